@@ -131,7 +131,7 @@ func TestStart_ThreeNodesInARow(t *testing.T) {
 		}
 	}
 	ready(t, servers...)
-	for i, s := range servers { // followers forward, although no node has an API port
+	for i, s := range servers { // followers forward writes to the leader, although no node has an API port
 		must(s.Client().Put(t.Context(), s.ID(), nil))(t)
 		if _, _, err := servers[(i+1)%3].Client().KeyValue(t.Context(), s.ID()); err != nil {
 			t.Error(err)
@@ -194,7 +194,7 @@ func TestStart_JoinWithTLS(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 		defer cancel()
 		if restarted, err := stave.Start(ctx, bConfig); err != nil || restarted.Close() != nil {
-			t.Errorf("restart of a member while its cluster is down: %v", err)
+			t.Errorf("restarting a member while its cluster is down failed: %v", err)
 		}
 		_, err := stave.Start(t.Context(), stave.Config{ID: "b", Dir: bConfig.Dir})
 		wantError(t, err, "cluster of 2 nodes", "Config.RaftAddr")
@@ -282,7 +282,7 @@ func TestServer_HandlerBelowPrefix(t *testing.T) {
 	}
 }
 
-// The host program's server trusts another CA, which can issue a certificate with any name.
+// The host program's server trusts a different CA. That CA can issue a certificate with any name.
 func TestServer_HandlerAuthenticates(t *testing.T) {
 	node, user := newCA(t)
 	foreignNode, foreignUser := newCA(t)

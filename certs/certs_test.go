@@ -55,8 +55,8 @@ func client(t *testing.T, i certs.Issue, name string) *certs.Credentials {
 	return opened(t, dir, err)
 }
 
-// handshake connects two peers. Each error includes the result of the first read, which is when the
-// dialer learns whether its certificate was rejected.
+// handshake connects two peers. Each returned error includes the result of the first read, because
+// the dialer only learns on that read whether its certificate was rejected.
 func handshake(t *testing.T, dials, accepts *certs.Credentials) (dialed, accepted []string, derr, aerr error) {
 	t.Helper()
 	a, b := pipe(t)
@@ -115,7 +115,8 @@ func TestCredentials_Peers(t *testing.T) {
 		for _, tt := range []struct {
 			name string
 			peer *certs.Credentials
-			// rejected is the error on n1, and peerErr is the error on its peer.
+			// The rejected field is the expected error on n1. The peerErr field is the expected
+			// error on n1's peer.
 			rejected, peerErr string
 		}{
 			{"client", client(t, ours, "alice"), "not a node certificate", "rejected the certificate of \"alice\""},
@@ -162,8 +163,8 @@ func TestCredentials_Plain(t *testing.T) {
 	})
 }
 
-// Changed files are used after the next Refresh. If they do not match, the old ones stay in use,
-// and Problem reports the reason.
+// Changed files are used after the next Refresh. If the certificate and key do not match, the old
+// credentials stay in use, and Problem reports the reason.
 func TestCredentials_Refresh(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := newCA(t)
@@ -229,7 +230,7 @@ func TestIssue_Files(t *testing.T) {
 		}
 	}
 	if _, err := os.Stat(filepath.Join(ca.Dir, "n1", certs.CAKeyFile)); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("the CA key was copied to n1: %v", err)
+		t.Errorf("Stat() of the CA key in n1's directory: error = %v, want fs.ErrNotExist", err)
 	}
 	if _, err := ca.Client("n1"); !errors.Is(err, fs.ErrExist) {
 		t.Errorf("issuing a second certificate for n1: error = %v, want fs.ErrExist", err)

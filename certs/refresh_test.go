@@ -12,6 +12,7 @@ func TestCredentials_RefreshKeepsValidCertificate(t *testing.T) {
 	ca.Overwrite, ca.ValidFor = true, -time.Minute
 	node(t, ca, "n1")
 	if changed, err := c.Refresh(); changed || err == nil || !c.Expiry().Equal(expiry) || c.Problem() == "" {
-		t.Errorf("Refresh() = %v, %v; expiry %s, problem %q", changed, err, c.Expiry(), c.Problem())
+		t.Errorf("Refresh() = %v, %v with expiry %s and problem %q; want no change, an error, the old expiry and a problem",
+			changed, err, c.Expiry(), c.Problem())
 	}
 }

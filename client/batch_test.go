@@ -63,8 +63,8 @@ func TestDo_BatchesConcurrentCommands(t *testing.T) {
 	})
 }
 
-// One caller's commands take effect in order, even if the stream keeps breaking and moving between
-// nodes.
+// The commands of one caller take effect in order, even if the stream repeatedly breaks and moves
+// to another node.
 func TestDo_OrderPerCaller(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 3)
@@ -84,7 +84,7 @@ func TestDo_OrderPerCaller(t *testing.T) {
 					cmd := catalog.PutKV{Key: fmt.Sprint(caller), ExpectedVersion: catalog.Some(version)}
 					res, err := c.Do(t.Context(), cmd)
 					if err != nil {
-						t.Errorf("put %d: %v", caller, err)
+						t.Errorf("put by caller %d failed: %v", caller, err)
 						return
 					}
 					version = res.Version
@@ -167,8 +167,8 @@ func TestDo_NeverSent(t *testing.T) {
 	})
 }
 
-// An unsent command does not inherit the unknown outcome of an earlier command. It is never
-// executed after its caller received an error that guarantees that nothing changed.
+// An unsent command does not inherit the unknown outcome of an earlier command. Once its caller has
+// been told that nothing changed, the command is never executed.
 func TestDo_NeverSentBehindUnknown(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 2)
@@ -210,7 +210,7 @@ func TestDo_NeverSentBehindUnknown(t *testing.T) {
 	})
 }
 
-// The backoff grows if every node redirects the client to another.
+// The backoff grows if every node redirects the client to another node.
 func TestDo_BacksOffWhileRejected(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 2)

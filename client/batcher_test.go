@@ -9,7 +9,8 @@ import (
 	"time"
 )
 
-// A call gets the error of a stream that fails to open, however quickly it fails.
+// If a stream fails to open, the call gets the stream's error, no matter how quickly the stream
+// fails.
 func TestBatcher_OpenFailsImmediately(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newFake(t, 1).client().pool

@@ -53,10 +53,10 @@ func TestWrite_CauseOfContext(t *testing.T) {
 			ctx, cancel := context.WithCancelCause(t.Context())
 			cancel(cause)
 			if err := put(ctx, "never sent"); err == nil || errors.Is(err, catalog.ErrOutcomeUnknown) {
-				t.Errorf("%s: a write that was never sent returns %v", name, err)
+				t.Errorf("%s: unsent write: error = %v, want an error other than OUTCOME_UNKNOWN", name, err)
 			}
 			if err := <-other; err != nil {
-				t.Errorf("%s: the write of another caller returns %v", name, err)
+				t.Errorf("%s: another caller's write failed: %v", name, err)
 			}
 			time.Sleep(time.Minute) // unknown outcomes are resolved in the background
 			if err := put(t.Context(), "last"); err != nil {

@@ -337,7 +337,7 @@ func TestSession_LostWhileSent(t *testing.T) {
 	}
 }
 
-// Without registration, a write is a single attempt.
+// Without registration, a write is only attempted once.
 func TestWithoutRegistration_OneAttempt(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 3)

@@ -25,7 +25,7 @@ import (
 	"github.com/stavedb/stave/stavetest"
 )
 
-// cluster is three nodes, with access to their network, metrics and directories.
+// cluster is a three-node test cluster. It exposes the nodes' network, metrics and directories.
 type cluster struct {
 	*stavetest.Cluster
 	t       *testing.T
@@ -40,7 +40,8 @@ func newCluster(t *testing.T, configure ...func(*stave.Config)) *cluster {
 	return (&cluster{t: t}).start(configure...)
 }
 
-// newSecuredCluster is newCluster with certificates for the nodes and for a client alice.
+// newSecuredCluster is like newCluster, but also issues certificates for the nodes and for a client
+// named alice.
 func newSecuredCluster(t *testing.T) *cluster {
 	t.Helper()
 	c := &cluster{t: t, ca: &certs.Issue{Dir: t.TempDir(), ValidFor: time.Hour, Overwrite: true}}
@@ -150,14 +151,15 @@ func TestCluster_LeadersKilled(t *testing.T) {
 		}
 		res, err := cl.Do(t.Context(), catalog.AllocateIDs{Counter: "jobs", Count: 1})
 		if id, _ := res.FirstID(); err != nil || id != callers*each {
-			t.Errorf("the next ID is %d, want %d: %v", id, callers*each, err)
+			t.Errorf("next allocated ID = %d, want %d (error %v)", id, callers*each, err)
 		}
 		checkSeen(t, w, rows, meta.Revision)
 		t.Log(cl.State())
 	})
 }
 
-// checkSeen reads a watch up to a revision and compares its events with the rows of that revision.
+// checkSeen reads a watch up to a revision, and compares the watch's events with the rows at that
+// revision.
 func checkSeen(t *testing.T, w *client.Watcher, rows []*catalog.KeyValue, until catalog.Revision) {
 	t.Helper()
 	seen := map[string]int{}
@@ -195,7 +197,8 @@ func checkSeen(t *testing.T, w *client.Watcher, rows []*catalog.KeyValue, until 
 	}
 }
 
-// The typed reads return what the commands created, each list from one state.
+// The typed read methods return the objects that the commands created. Each list is read from a
+// single state.
 func TestCluster_Reads(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -280,8 +283,7 @@ func TestCluster_Reads(t *testing.T) {
 	})
 }
 
-// If a principal sends more calls than its limit per second, the excess is delayed, and no call
-// fails.
+// If a principal exceeds its rate limit, the excess calls are delayed and none of them fails.
 func TestCluster_TooManyRequests(t *testing.T) {
 	for _, batching := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {

@@ -12,9 +12,9 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// wipedFirstNode simulates a member that lost its data. It returns the three-member cluster c1, a
-// one-node cluster c2 that runs at the address of c1's first member, and a function that creates
-// clients.
+// wipedFirstNode simulates a member that lost its data. It returns two clusters and a function that
+// creates clients. Cluster c1 has three members. Cluster c2 has one node, which runs at the address
+// of c1's first member.
 func wipedFirstNode(t *testing.T) (original, accidental *fake, connect func(endpoints string, opts ...Option) *Client) {
 	t.Helper()
 	original, accidental = newFake(t, 3), newFake(t, 1)

@@ -8,8 +8,8 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 )
 
-// A call that waits for an election completes soon afterward. The backoff must not grow in
-// proportion to a long election.
+// A call that waits for an election completes soon after the election ends. The backoff must not
+// grow in proportion to the election's duration.
 func TestClient_CompletesSoonAfterElection(t *testing.T) {
 	for _, batching := range []bool{true, false} {
 		inBubble(t, func(t *testing.T) {

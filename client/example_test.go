@@ -53,7 +53,7 @@ func ExampleClient_Do() {
 		var call *client.CallError
 		switch {
 		case errors.As(err, &call) && errors.Is(err, catalog.ErrOutcomeUnknown):
-			_, state := c.Outcome(ctx, call.Client, call.Sequence) // OutcomeNever: safe to try again
+			_, state := c.Outcome(ctx, call.Client, call.Sequence) // the outcome is OutcomeNever, so it is safe to retry
 			log.Fatalf("%s: executed: %s", cmd.Kind(), state)
 		case err != nil:
 			log.Fatal(err)

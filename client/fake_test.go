@@ -32,7 +32,7 @@ type fake struct {
 	nodes  []*fakeNode
 	state  *catalog.State
 	events []*catalog.Event
-	oldest catalog.Revision // compaction point of node 0's history; the other nodes keep all events
+	oldest catalog.Revision // the revision up to which node 0 has compacted; other nodes keep all events
 	leader string
 	// The before hook can intercept a request and respond to it. The lose hook decides whether a
 	// response is dropped.
@@ -45,7 +45,7 @@ type fake struct {
 	changed     chan struct{}
 	// cutAfter is the number of messages after which a watch stream is closed, or 0 for no limit.
 	cutAfter func() int
-	// late is the delay before the response to a layout read.
+	// The late field is how long the response to a layout read is delayed.
 	late func() time.Duration
 }
 
@@ -100,8 +100,8 @@ func (f *fake) incarnate(number uint64) {
 	f.state = tx.Publish()
 }
 
-// restore is like incarnate, but skips the client IDs that the old incarnation may have used. Must
-// hold mu.
+// restore is like incarnate, but skips the client IDs that the old incarnation may have used. The
+// caller must hold mu.
 func (f *fake) restore(number uint64) {
 	f.incarnate(number)
 	tx := f.state.Begin()

@@ -52,7 +52,7 @@ type fakeWatching struct {
 	n    *fakeNode
 	s    grpc.ServerStreamingServer[pb.WatchResponse]
 	left int
-	// held buffers the messages that are sent together.
+	// The held slice buffers the messages that are sent together.
 	grouped bool
 	held    *pb.WatchResponse
 }

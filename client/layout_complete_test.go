@@ -58,7 +58,7 @@ func TestCompleteLayout_ListsAllBuckets(t *testing.T) {
 			for _, p := range l.Known() {
 				for b := range p.Count {
 					if lead, ok := p.Leader(b); !ok || lead.Server != 3 || len(lead.Listeners) != 1 {
-						t.Errorf("%s %s bucket %d is led by %+v", table, p.Name, b, lead)
+						t.Errorf("table %s, partition %s: Leader(%d) = %+v, want server 3 with one listener", table, p.Name, b, lead)
 					}
 				}
 			}

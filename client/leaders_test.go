@@ -57,8 +57,8 @@ func asOrders(t *testing.T, cl *client.Client) {
 	}
 }
 
-// Every bucket gets exactly one successful request, with its partition's count, even if servers
-// reject requests for a while.
+// Every bucket gets exactly one successful request, even if servers reject requests for a while.
+// The request carries the bucket count of the bucket's partition.
 func TestQueryLeaders_OncePerBucket(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -90,7 +90,7 @@ func TestQueryLeaders_OncePerBucket(t *testing.T) {
 		}
 		for b, count := range got.done {
 			if want := int32(2 + 2*b.Partition); count != want {
-				t.Errorf("%s was queried with counts that sum to %d, want %d once", b, count, want)
+				t.Errorf("%s: bucket counts of all queries sum to %d, want a single query with count %d", b, count, want)
 			}
 		}
 	})
@@ -132,8 +132,9 @@ func TestQueryLeaders_PermanentError(t *testing.T) {
 	})
 }
 
-// Lake and bucket snapshots are read back as committed. A lake snapshot with too many buckets is
-// rejected with its size and the limit, and can be committed in parts.
+// Lake snapshots and bucket snapshots are read back exactly as they were committed. A lake snapshot
+// with too many buckets is rejected with an error that includes its size and the limit. Such a
+// snapshot can be committed in parts.
 func TestLakeSnapshot_Parts(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes long under the race detector")
@@ -181,7 +182,7 @@ func TestLakeSnapshot_Parts(t *testing.T) {
 		}
 		got, _, err := cl.LakeSnapshot(t.Context(), "shop.wide")
 		if d := cmp.Diff(want, got.Offsets); d != "" || err != nil || got.ID != 2 {
-			t.Errorf("snapshot %d, %v (-want +got)\n%s", got.ID, err, d)
+			t.Errorf("got snapshot ID %d and error %v, want ID 2; offsets (-want +got):\n%s", got.ID, err, d)
 		}
 	})
 }

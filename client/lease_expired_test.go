@@ -12,8 +12,8 @@ import (
 	"github.com/stavedb/stave/client"
 )
 
-// A command on behalf of a tablet server without a lease is rejected permanently. Its
-// SESSION_EXPIRED does not refer to the client, which keeps its registration.
+// A command is rejected permanently if it is sent on behalf of a tablet server that has no lease.
+// The SESSION_EXPIRED error refers to the tablet server, so the client keeps its registration.
 func TestCluster_TabletServerWithoutLease(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -35,8 +35,8 @@ func TestCluster_TabletServerWithoutLease(t *testing.T) {
 	})
 }
 
-// With a connect timeout, a client that never reached a node fails early. A client that was
-// connected before waits until the timeout of the call.
+// With a connect timeout, a client that never reached a node fails early. A client that has
+// connected before waits until the call times out.
 func TestCluster_ConnectTimeout(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

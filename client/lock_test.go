@@ -17,7 +17,8 @@ import (
 	"github.com/stavedb/stave/client"
 )
 
-// on returns a client that runs on its own host, so that it can be partitioned separately.
+// The on method returns a client that runs on its own host, so that the client can be partitioned
+// separately.
 func (c *cluster) on(host string) *client.Client {
 	c.t.Helper()
 	return c.client(client.WithDialer(c.net.Host(host).Dial))
@@ -53,7 +54,7 @@ func lock(t *testing.T, s *client.Session, name string) client.Lock {
 	return l
 }
 
-// lockRound is a set of contenders for one lock and what they observed.
+// lockRound records the contenders for one lock and their observations.
 type lockRound struct {
 	*cluster
 	mu      sync.Mutex
@@ -62,8 +63,8 @@ type lockRound struct {
 	written int
 }
 
-// got records that a session acquired the lock. It fails the test if another session may still rely
-// on the lock.
+// The got method records that a session acquired the lock. It fails the test if another session may
+// still rely on the lock.
 func (r *lockRound) got(host string, s *client.Session, token catalog.Revision) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -87,7 +88,7 @@ func (r *lockRound) gone(host string) {
 }
 
 // contend repeatedly acquires the lock until ctx is done, and writes while it believes that it
-// holds the lock. It is sometimes partitioned, and keeps writing.
+// holds the lock. The contender is sometimes partitioned from the cluster, but keeps writing.
 func (r *lockRound) contend(ctx context.Context, host string, random *rand.Rand) {
 	cl := r.on(host)
 	for ctx.Err() == nil {
@@ -203,7 +204,7 @@ func TestLock_Contenders(t *testing.T) {
 			}
 			last, events = token, events+1
 		}
-		t.Logf("the lock was acquired %d times, %d writes were accepted, %d of them acknowledged",
+		t.Logf("the lock was acquired %d times; %d writes were accepted and %d were acknowledged",
 			len(r.tokens), events, r.written)
 		if len(r.tokens) < 13*kills || events < r.written || r.written < 33*kills {
 			t.Error("the test produced too little contention")
@@ -211,8 +212,8 @@ func TestLock_Contenders(t *testing.T) {
 	})
 }
 
-// A session survives a cluster outage of any length. It expires if its holder is partitioned for
-// the TTL, and everything that it owned is then deleted in one event.
+// A session survives a cluster outage of any length. The session expires if its holder is
+// partitioned for the TTL. Everything that the session owned is then deleted in one event.
 func TestSession_Outage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
@@ -239,15 +240,16 @@ func TestSession_Outage(t *testing.T) {
 		start := time.Now()
 		taken := lock(t, next, "a")
 		if took := time.Since(start); took < 2*time.Second || took > 5*time.Second || taken.Token() <= l.Token() {
-			t.Errorf("lock was acquired after %s with token %d; the previous token was %d", took, taken.Token(), l.Token())
+			t.Errorf("lock was acquired after %s with token %d, want 2s to 5s and a token above %d", took,
+				taken.Token(), l.Token())
 		}
 		for b := range c.history("lock/") {
 			if b.Event.Changes[0].After == nil && len(b.Event.Changes) != 2 {
-				t.Errorf("one event deleted %d of 2 keys", len(b.Event.Changes))
+				t.Errorf("the deletion event has %d changes, want both keys deleted in one event", len(b.Event.Changes))
 			}
 		}
 		if s.Err() != nil {
-			t.Errorf("a partitioned holder cannot know that its session expired: %v", s.Err())
+			t.Errorf("Err() while the holder is partitioned = %v, want nil", s.Err())
 		}
 		c.partitionHost("holder", false)
 		<-s.Done()
@@ -295,7 +297,7 @@ func TestLock_GivesUp(t *testing.T) {
 		if _, err := c.client().Do(t.Context(), catalog.TxnKV{
 			Compares: []catalog.CompareKV{second.Guard()},
 		}); !errors.Is(err, catalog.ErrVersionConflict) {
-			t.Errorf("the guard of a broken lock still passes: %v", err)
+			t.Errorf("write guarded by a broken lock: error = %v, want VERSION_CONFLICT", err)
 		}
 	})
 }

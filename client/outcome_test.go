@@ -19,8 +19,8 @@ var ended = func() context.Context {
 	return ctx
 }()
 
-// A write that was not executed when its caller gave up is never executed, even if a delayed
-// attempt arrives later.
+// If a write has not been executed when its caller gives up, it is never executed, even if a
+// delayed attempt arrives later.
 func TestOutcome_Never(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1)
@@ -115,7 +115,7 @@ func TestOutcome_AfterTimeout(t *testing.T) {
 	}
 }
 
-// A write that was not sent because the client was closed at that moment does not have an unknown
+// If the client is closed just before a write is sent, the write does not report an unknown
 // outcome.
 func TestWrite_ClosedBeforeSent(t *testing.T) {
 	inBubble(t, func(t *testing.T) {

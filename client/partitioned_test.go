@@ -13,9 +13,9 @@ import (
 	"github.com/stavedb/stave/test/jepsen/testcluster"
 )
 
-// If a node is partitioned or removed, its watches resume on another node and deliver every event
-// exactly once, as do later watches of the same client. A tablet server's feed is closed, and the
-// next feed uses another node.
+// If a node is partitioned or removed, the watches on that node resume on another node and deliver
+// every event exactly once. Later watches of the same client also deliver every event exactly once.
+// A tablet server's feed is closed, and the next feed uses another node.
 func TestWatch_NodePartitioned(t *testing.T) {
 	for name, cut := range map[string]func(context.Context, *testcluster.Cluster, string) error{
 		"isolated": func(_ context.Context, c *testcluster.Cluster, id string) error {
@@ -151,7 +151,7 @@ func next(ctx context.Context, t *testing.T, w *client.Watcher, i int) {
 			continue
 		}
 		if kv, ok := b.Event.Changes[0].After.(*catalog.KeyValue); !ok || kv.Key != fmt.Sprintf("k%02d", i) {
-			t.Fatalf("got %+v, want k%02d", b.Event.Changes[0].After, i)
+			t.Fatalf("got row %+v, want key k%02d", b.Event.Changes[0].After, i)
 		}
 		return
 	}

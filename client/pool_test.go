@@ -116,8 +116,8 @@ func TestPool_BlackHole_Streams(t *testing.T) {
 	})
 }
 
-// If nodes swap addresses while they are down, the client identifies them again, and sends no call
-// to a node of another cluster at a reused address.
+// If nodes swap addresses while they are down, the client identifies them again. If a node of
+// another cluster reuses an address, the client sends no calls to that node.
 func TestPool_SwappedAddresses(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := withKey(newFake(t, 3))
@@ -246,8 +246,8 @@ func TestFill_BrokenPeer(t *testing.T) {
 	}
 }
 
-// A client with WithFollowRestore switches to the new cluster as it would after a restore. It
-// registers again, and watches that accept a snapshot receive one.
+// A client with WithFollowRestore switches to the new cluster in the same way as after a restore.
+// The client registers again, and watches with the Snapshot option receive a snapshot.
 func TestPool_FollowRestore(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := withKey(newFake(t, 3))
@@ -497,8 +497,8 @@ func TestCallError_LeadersReason(t *testing.T) {
 	})
 }
 
-// Connection attempts to unresponsive hosts do not prevent a call from retrying the nodes that
-// rejected it during an election.
+// If nodes rejected a call during an election, the call retries them without waiting for connection
+// attempts to unresponsive hosts.
 func TestPool_TwoSilentHosts(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := withKey(newFake(t, 5))

@@ -9,7 +9,8 @@ import (
 	"github.com/stavedb/stave/raftnode"
 )
 
-// The test covers a principal whose quota of stored results was used up by its other clients.
+// A client's writes take effect in order even if other clients of the same principal have used up
+// the principal's quota of stored results.
 func TestClient_WritesInOrderAboveResultBudget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)

@@ -17,7 +17,7 @@ import (
 	"github.com/stavedb/stave/internal/wire"
 )
 
-// readFake returns a fake with keys k0 to k99, whose values are their names.
+// readFake returns a fake with the keys k0 to k99. The value of each key is the key's name.
 func readFake(t *testing.T, nodes int, opts ...Option) (*fake, *Client) {
 	t.Helper()
 	f := newFake(t, nodes)
@@ -42,8 +42,8 @@ func readKey(ctx context.Context, t *testing.T, c *Client, i int) {
 	}
 }
 
-// Reads that are issued while others are in flight are sent together, each gets its own response, and
-// no timer delays a read.
+// Reads that are issued while others are in flight are sent together. Each read gets its own
+// response, and no timer delays a read.
 func TestReads_BatchesConcurrentReads(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f, c := readFake(t, 1)
@@ -115,7 +115,7 @@ func TestReads_ReplyUsedAgain(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := len(reply.GetPartitions()); got != want {
-			t.Errorf("%d partitions named %s, want %d", got, names, want)
+			t.Errorf("got %d partitions for the names %s, want %d", got, names, want)
 		}
 	}
 }
@@ -135,7 +135,8 @@ func TestReads_Kinds(t *testing.T) {
 		from := o.Mutable(o.Descriptor().Fields().ByName(fd.Name())).Message()
 		for k := range from.Descriptor().Fields().Len() {
 			switch f := from.Descriptor().Fields().Get(k); {
-			case f.Name() == "header", f.Name() == "result": // header is per batch; result is only for writes
+			// the header field is set per batch, and the result field is only used by writes
+			case f.Name() == "header", f.Name() == "result":
 			case f.IsList():
 				from.Mutable(f).List().AppendMutable()
 			default:

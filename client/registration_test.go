@@ -143,7 +143,7 @@ func TestDo_BackPressure(t *testing.T) {
 		}
 		synctest.Wait()
 		if s := c.State(); s.Queued+s.Sent != catalog.ClientWindow {
-			t.Errorf("%d queued, %d sent, want %d in all", s.Queued, s.Sent, catalog.ClientWindow)
+			t.Errorf("got %d queued and %d sent commands, want %d in total", s.Queued, s.Sent, catalog.ClientWindow)
 		}
 		// the fake does not respond to probes while it blocks a call
 		short, stop := context.WithTimeout(t.Context(), probeEvery/2)
@@ -182,8 +182,9 @@ func TestWindow_Close(t *testing.T) {
 	})
 }
 
-// A write waits for its own deadline instead of the shared registration's timeout, whether it
-// started that registration or joined it late. The same applies when a client registers again.
+// A write waits until its own deadline, not until the shared registration times out. This holds
+// whether the write started the registration or joined it later, and also when a client registers
+// again.
 func TestRegistration_LongOutage(t *testing.T) {
 	const outage = registerBudget + 10*time.Second
 	for what, tt := range map[string]struct {

@@ -9,7 +9,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// tiered creates a table whose lake needs the bucket count.
+// tiered creates a table whose bucket count must be propagated to its lake table.
 func (f *fake) tiered(buckets int32) *fake {
 	f.t.Helper()
 	c := createOrders(buckets)
@@ -63,7 +63,8 @@ func TestRescale_RetriesConflicts(t *testing.T) {
 			}
 		})
 		if tab := f.table(); err != nil || len(propagated) != 2 || propagated[1] != 1 || tab.Buckets != 6 || tab.Epoch != 2 {
-			t.Errorf("with one conflict: propagated at epochs %v, table has %d buckets at epoch %d, error = %v", propagated,
+			t.Errorf("with one conflict: propagated at epochs %v, got %d buckets at epoch %d and error %v; want 6 at epoch 2",
+				propagated,
 				tab.Buckets, tab.Epoch, err)
 		}
 		propagated, err = f.rescale(t, 100, func(call int) {
@@ -119,9 +120,9 @@ func TestRescale_TableDroppedConcurrently(t *testing.T) {
 // hookless removes the fake's hook from within that hook. The caller must hold mu.
 func (f *fake) hookless() { f.before = nil }
 
-// A count that can never be committed is not propagated. The current count is propagated again,
-// because an earlier commit may have been lost. A lake error or an unexpected epoch prevents the
-// commit.
+// A bucket count that can never be committed is not propagated. A rescale to the current count is
+// still propagated, because an earlier commit may have been lost. A lake error or an unexpected
+// epoch prevents the commit.
 func TestRescale_Errors(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).tiered(2)
@@ -170,7 +171,7 @@ func TestRescale_Errors(t *testing.T) {
 	})
 }
 
-// A count above the current limit of the database or cluster is not propagated.
+// A bucket count is not propagated if it exceeds the current limit of the database or cluster.
 func TestRescale_LimitBeforePropagation(t *testing.T) {
 	limits := func(database string, n uint32) catalog.Command {
 		return catalog.SetLimits{Database: database, Limits: catalog.Limits{Buckets: n}}
@@ -209,7 +210,7 @@ func TestRescale_LimitBeforePropagation(t *testing.T) {
 						propagated, f.table().Epoch)
 				}
 				if err := rescale(tc.limit); err != nil || propagated != 1 || f.table().Buckets != tc.limit {
-					t.Errorf("rescale to the limit: error = %v, propagated %d times, table has %d buckets", err,
+					t.Errorf("rescale to the limit: error = %v after %d propagations, with %d buckets; want success after 1", err,
 						propagated, f.table().Buckets)
 				}
 			})

@@ -91,7 +91,7 @@ func TestRestore_WaitsForHolders(t *testing.T) {
 				defer cancel()
 				if _, err := cl.Election("e").Campaign(ctx, s, nil); !errors.Is(err, catalog.ErrGracePeriod) ||
 					!errors.Is(err, context.DeadlineExceeded) {
-					t.Errorf("campaign with a deadline: %v, want the deadline and the grace period", err)
+					t.Errorf("Campaign() with a deadline: error = %v, want both ErrGracePeriod and DeadlineExceeded", err)
 				}
 				lease := registerTablet(t, cl)
 				if left := time.Until(leaseExpiry); left > 0 || lease.Incarnation <= oldLease.Incarnation {
@@ -110,7 +110,7 @@ func TestRestore_WaitsForHolders(t *testing.T) {
 }
 
 // A new cluster rejects the guards, sessions and leases of the cluster that it replaced, even if
-// both ran the same commands.
+// both clusters ran the same commands.
 func TestFollowRestore_RejectsOldHandles(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -24,10 +24,10 @@ func channelsOf(t *testing.T, r *Router, n int32, strict bool) *routing.Channels
 	return c
 }
 
-// Rows of a missing partition are distributed using the table's current count, not its count when
-// the router was opened, and nothing is created. Once the partition exists, its own count is used.
-// In strict mode the first row creates the partition, so that a later rescale does not move its
-// key. The test rescales from 4 to 6 buckets with 4 channels.
+// Rows of a missing partition are distributed using the table's current bucket count, not the count
+// from when the router was opened. No partition is created. Once the partition exists, its own
+// count is used. In strict mode, the first row creates the partition, so that a later rescale does
+// not move the row's key to another channel. The test rescales from 4 to 6 buckets with 4 channels.
 func TestRouter_ChannelsMissingPartition(t *testing.T) {
 	for _, strict := range []bool{false, true} {
 		inBubble(t, func(t *testing.T) {
@@ -68,8 +68,9 @@ func TestRouter_ChannelsMissingPartition(t *testing.T) {
 	}
 }
 
-// After a watch has reported that a partition was dropped, its rows are spread by the count of the new
-// partition with the same name, even if the router still has the old partition cached.
+// A watch reports that a partition was dropped, and the partition is then recreated. Rows are
+// distributed using the new partition's bucket count, even if the router still has the old
+// partition cached.
 func TestRouter_ChannelsFollow(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(4)

@@ -40,7 +40,7 @@ func (s shop) failingRow(t *testing.T) []routing.Value {
 
 func TestRouterDo_Failover(t *testing.T) {
 	for name, tc := range map[string]struct {
-		failure error // nil: the server never responds
+		failure error // if nil, the server never responds
 		opt     client.RouteOption
 	}{
 		"connection refused": {failure: fmt.Errorf("put: %w", &net.OpError{Op: "dial", Err: errors.New("refused")})},
@@ -88,7 +88,7 @@ func TestRouterDo_UnknownOutcomeIsNotRepeated(t *testing.T) {
 				checkErr(t, err, failure)
 				time.Sleep(20 * time.Second) // the lease expires
 				if err := s.router.Do(t.Context(), row, send); err != nil || calls != 1 {
-					t.Errorf("after the failover: Do() = %v with %d calls to the failed server", err, calls)
+					t.Errorf("after the failover: Do() = %v with %d calls to the failed server, want nil and 1 call", err, calls)
 				}
 			})
 		}
@@ -137,7 +137,7 @@ func TestRouterDo_RoutesAgainAfterDrop(t *testing.T) {
 		}
 		checkErr(t, s.router.Do(ctx, orderRow(1), send, client.CreatePartition()), nil)
 		if !slices.Equal(counts, []int32{4, 7}) {
-			t.Errorf("sent with the counts %v, want 4 and 7", counts)
+			t.Errorf("requests were sent with bucket counts %v, want 4 and 7", counts)
 		}
 
 		typo := []routing.Value{routing.Int(1), routing.String("mondya")}
@@ -201,7 +201,7 @@ func TestRouterDo_KeepsKeyOrder(t *testing.T) {
 		}
 		wg.Wait()
 		if got := []int{<-stored, <-stored, <-stored, <-stored}; !slices.Equal(got, []int{3, 0, 1, 2}) {
-			t.Errorf("stored in the order %v, want the other key first, then 0, 1, 2", got)
+			t.Errorf("rows were stored in the order %v, want the other key first, then 0, 1, 2", got)
 		}
 	})
 }

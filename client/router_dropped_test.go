@@ -12,9 +12,10 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// Each router refreshes a dropped partition at most once. Several routers (STAVE_ROUNDS sets how
-// many) have a hundred partitions cached, and send several requests to each partition, all of which
-// are rejected. After one read of a partition, a router knows that it was dropped.
+// Each router refreshes a dropped partition at most once. Several routers each cache a hundred
+// partitions and send several requests to each partition. All requests are rejected. After reading
+// a partition once, a router knows that the partition was dropped. STAVE_ROUNDS sets the number of
+// routers.
 func TestRouter_DroppedPartitions(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		readers, partitions := 20, 100

@@ -27,8 +27,8 @@ func (f *fake) onLayouts(do func(read int)) {
 	}, nil)
 }
 
-// A response for a table that has since been dropped is stale, so the lookup is retried a limited
-// number of times.
+// A response is stale if its table was dropped after the response was read. The lookup is then
+// retried a limited number of times.
 func TestRouter_StaleResponse(t *testing.T) {
 	for _, again := range []bool{true, false} {
 		inBubble(t, func(t *testing.T) {
@@ -59,8 +59,8 @@ func TestRouter_StaleResponse(t *testing.T) {
 	}
 }
 
-// If the table is replaced, or the response lost, between lookup and creation, the partition is created once,
-// in the current table.
+// The partition is created exactly once, in the current table, even if the table is replaced or a
+// response is lost between lookup and creation.
 func TestRouter_CreationOvertaken(t *testing.T) {
 	for name, first := range map[string]func(f *fake) error{
 		"table replaced": func(f *fake) error {
@@ -94,8 +94,8 @@ func TestRouter_CreationOvertaken(t *testing.T) {
 	}
 }
 
-// A lookup that finds that the table was dropped also evicts its partitions. A late response that
-// predates a partition does not evict it.
+// If a lookup finds that the table was dropped, it also evicts the table's partitions. A late
+// response that predates a partition does not evict that partition.
 func TestRouter_Eviction(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(2)
@@ -169,8 +169,8 @@ func TestRouter_ShareCalls(t *testing.T) {
 	})
 }
 
-// If the response for several partitions is too large, each of them is still found, even by a router that
-// caches only one.
+// If the response for several partitions is too large, each partition is still found, even if the
+// router only caches one partition.
 func TestRouter_ShareTooLarge(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(2)
@@ -198,8 +198,8 @@ func TestRouter_ShareTooLarge(t *testing.T) {
 }
 
 // A caller waits until its own deadline, regardless of what happens to the lookup that it started
-// or joined. Its error then includes the cluster's response, even if the RPC for its partition has
-// not started.
+// or joined. The caller's error then includes the cluster's response, even if the RPC for the
+// caller's partition has not started.
 func TestRouter_UsesCallerDeadline(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(2)

@@ -11,7 +11,8 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// held blocks layout reads until the returned release function is called, and counts the reads.
+// The held helper blocks layout reads until the returned release function is called. It also counts
+// the reads.
 func (f *fake) held() (reads func() int, release func()) {
 	hold, n := make(chan struct{}), 0
 	f.hook(func(_ *fakeNode, req any) error {
@@ -26,8 +27,8 @@ func (f *fake) held() (reads func() int, release func()) {
 	return func() int { f.mu.Lock(); defer f.mu.Unlock(); return n }, sync.OnceFunc(func() { close(hold) })
 }
 
-// A rejected request does not join an in-flight read, which may predate the rejection. Requests
-// that are rejected in the meantime share the next read.
+// A rejected request does not join an in-flight read, because that read may predate the rejection.
+// Requests that are rejected in the meantime share the next read.
 func TestRouter_RejectionForcesFreshRead(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(2)
@@ -80,8 +81,8 @@ func TestRouter_DroppedPartitionStaysEvicted(t *testing.T) {
 	})
 }
 
-// A table is replaced by a table with other partition keys. The router creates only the partition that a row has in
-// the new table.
+// A table is replaced by a table with different partition keys. The router only creates the
+// partition to which the row belongs in the new table.
 func TestRouter_OtherPartitionKeys(t *testing.T) {
 	table := func(keys ...string) catalog.CreateTable {
 		return catalog.CreateTable{
@@ -114,7 +115,7 @@ func TestRouter_OtherPartitionKeys(t *testing.T) {
 					names = append(names, p.Name)
 				}
 				if !slices.Equal(names, []string{want}) {
-					t.Errorf("partitions %q, want %s", names, want)
+					t.Errorf("partition names = %q, want only %s", names, want)
 				}
 			})
 		}

@@ -45,9 +45,9 @@ func TestRouter_IsPast(t *testing.T) {
 	})
 }
 
-// A lookup in an expired partition is routed to the historical partition using the dropped
-// partition's count, both before and after a rescale. If a name was used twice, the latest
-// partition applies.
+// A lookup in an expired partition is routed to the historical partition, both before and after a
+// rescale. The route uses the dropped partition's bucket count. If a name was used twice, the count
+// of the later partition applies.
 func TestRouter_HistoricalLookup(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).historical()

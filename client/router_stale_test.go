@@ -62,8 +62,9 @@ func TestRouter_StaleCountTooLarge(t *testing.T) {
 	})
 }
 
-// STALE_METADATA fails immediately, and the next route is different. NOT_LEADER_OR_FOLLOWER is
-// retried a limited number of times with the pinned count.
+// After STALE_METADATA, a request fails immediately and the next route is different. After
+// NOT_LEADER_OR_FOLLOWER, a request is retried a limited number of times with its original bucket
+// count.
 func TestRouter_FailFastAndRetry(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(2)
@@ -90,7 +91,7 @@ func TestRouter_FailFastAndRetry(t *testing.T) {
 			}
 		}
 		if n.layouts.Load() != 3 {
-			t.Errorf("%d refreshes, want 3", n.layouts.Load())
+			t.Errorf("got %d refreshes, want 3", n.layouts.Load())
 		}
 		_, err = r.Retry(t.Context(), out, 4, catalog.ErrNotLeaderOrFollower)
 		if !errors.Is(err, routing.ErrAttempts) || !errors.Is(err, catalog.ErrNotLeaderOrFollower) {
@@ -124,7 +125,7 @@ func TestRouter_ManyStale(t *testing.T) {
 			mustRoute(t, r, rowOf(3, "p1"))
 		}
 		if n.layouts.Load() != 1 {
-			t.Errorf("%d reads, want 1", n.layouts.Load())
+			t.Errorf("got %d reads, want 1", n.layouts.Load())
 		}
 	})
 }
@@ -150,7 +151,8 @@ func TestRouter_PartitionRecreated(t *testing.T) {
 	}
 }
 
-// The router treats a recreated table as a new table, and routes no rows while it does not exist.
+// The router treats a recreated table as a new table, and routes no rows while the table does not
+// exist.
 func TestRouter_TableRecreated(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(2)
@@ -200,8 +202,8 @@ func TestRouter_Restored(t *testing.T) {
 	})
 }
 
-// A restore brings back what was dropped. A tablet server that has not learned of the restore rejects
-// the restored table and partition as dropped, and the router then reads them again.
+// A restore brings back a dropped table and partition. A tablet server that is unaware of the
+// restore still reports them as dropped, and the router then reads them again.
 func TestRouter_RejectedAfterRestore(t *testing.T) {
 	for _, code := range []catalog.Code{catalog.ErrTableNotExist, catalog.ErrPartitionNotExists} {
 		inBubble(t, func(t *testing.T) {
@@ -219,8 +221,8 @@ func TestRouter_RejectedAfterRestore(t *testing.T) {
 }
 
 // A table that was dropped before a restore may have a higher ID than the restored table with the
-// same name. A late rejection of a request for the dropped table must not prevent routing to the
-// restored table.
+// same name. If a request for the dropped table is rejected late, the router must still route to
+// the restored table.
 func TestRouter_RestoredLowerID(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(2)
@@ -239,10 +241,10 @@ func TestRouter_RestoredLowerID(t *testing.T) {
 	})
 }
 
-// The test runs random sequences of rescales, drops, recreations and leader changes against routers
-// with caches of any age and long-delayed requests. Bucket leaders only ever accept a key in one
-// bucket per partition ID, and a rejected request reaches the correct bucket within a limited
-// number of attempts.
+// The test runs random sequences of rescales, drops, recreations and leader changes. Router caches
+// may have any age, and requests may be delayed for a long time. For each partition ID, bucket
+// leaders accept a key in only one bucket. A rejected request reaches the correct bucket within a
+// limited number of attempts.
 func TestRouter_OneBucketPerKey(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
@@ -308,7 +310,7 @@ func TestRouter_OneBucketPerKey(t *testing.T) {
 	})
 }
 
-// serve routes a row and sends it until the leader of its bucket accepts it, as a client does.
+// serve routes a row and resends it until the bucket's leader accepts it, as a client would.
 func serve(
 	t *testing.T, f *fake, r *Router, row []routing.Value, rejected map[catalog.Code]int, opts ...RouteOption,
 ) (routing.Route, error) {
@@ -368,7 +370,8 @@ func guardOfState(t *testing.T, f *fake) *routing.Guard {
 	return g
 }
 
-// Retry does not repeat a request whose error has no code. Its own error describes what is missing.
+// Retry does not repeat a request whose error has no code. The error that Retry returns explains
+// that a code is missing.
 func TestRouter_Retry_NoCode(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(2)

@@ -29,7 +29,7 @@ func TestRouter_OneCall(t *testing.T) {
 		}
 	}
 	if got := n.layouts.Load(); got != 1 {
-		t.Errorf("%d metadata calls, want 1", got)
+		t.Errorf("got %d metadata calls, want 1", got)
 	}
 }
 
@@ -48,8 +48,8 @@ func TestRouter_WithoutCreatePartition(t *testing.T) {
 	})
 }
 
-// Five rows create five partitions. Beyond the limit, the call for a new partition fails, and
-// rows of existing partitions are still routed.
+// Five rows create five partitions. Once the partition limit is reached, a call for a new partition
+// fails, and rows of existing partitions are still routed.
 func TestRouter_CreatePartition(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(4)
@@ -68,8 +68,8 @@ func TestRouter_CreatePartition(t *testing.T) {
 				t.Errorf("row %d: route = %+v, want its own partition with 4 buckets", i, out)
 			}
 		}
-		// Partitions 5 to 9 fit. In the same batch, ten more exceed the limit without failing the
-		// others.
+		// Partitions 5 to 9 are within the limit. Ten more partitions in the same batch exceed the
+		// limit, but do not fail the others.
 		rows = rows[:0]
 		for i := range 20 {
 			rows = append(rows, rowOf(1, fmt.Sprint(i)))
@@ -87,7 +87,7 @@ func TestRouter_CreatePartition(t *testing.T) {
 			}
 		}
 		if made != 10 || full != 10 {
-			t.Errorf("%d rows were routed and %d exceeded the partition limit", made, full)
+			t.Errorf("%d rows were routed and %d exceeded the partition limit, want 10 of each", made, full)
 		}
 		_, err := r.Route(t.Context(), rowOf(1, "eleventh"), CreatePartition())
 		wantCode(t, "the eleventh", err, catalog.ErrPartitionMaxNum)
@@ -109,7 +109,8 @@ func TestRouter_MissingPartitionIsNotCached(t *testing.T) {
 	})
 }
 
-// A thousand callers of one missing partition create it once and get one route.
+// If a thousand callers route to the same missing partition, it is created once and all callers get
+// the same route.
 func TestRouter_ThousandCallers(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 2).keyed(4)
@@ -162,7 +163,7 @@ func TestRouter_Blocked(t *testing.T) {
 		}
 		synctest.Wait()
 		if n := runtime.NumGoroutine() - before; n > 1000+500+20 {
-			t.Errorf("%d goroutines for 1000 callers of 500 partitions", n)
+			t.Errorf("got %d new goroutines for 1000 callers and 500 partitions, want at most 1520", n)
 		}
 		r.find.mu.Lock()
 		if r.find.count != 500 || len(r.find.pending) != 500 {
@@ -193,8 +194,8 @@ func TestRouter_Blocked(t *testing.T) {
 	})
 }
 
-// The ID and count of a route come from one layout, whatever rescales happen between lookup and
-// creation, and later rescales do not change the route.
+// The partition ID and bucket count of a route come from the same layout, even if the table is
+// rescaled between lookup and creation. Later rescales do not change the route.
 func TestRouter_OneLayout(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(2)
@@ -318,8 +319,8 @@ func TestOpenRouter_NoNode(t *testing.T) {
 	}
 }
 
-// Writers do not learn of a new column at the same time. Rows with and without it have the same
-// routes, whether or not the router knows the column.
+// Writers learn of a new column at different times. Rows get the same routes with and without the
+// new column, whether or not the router knows the column.
 func TestRouter_AddedColumn(t *testing.T) {
 	for _, keys := range [][]string{nil, {"dt"}} {
 		inBubble(t, func(t *testing.T) {

@@ -52,8 +52,8 @@ func TestClient_WaitsForBootstrap(t *testing.T) {
 	}
 }
 
-// One of two endpoints is dead. The other is used immediately if the dead one refuses connections,
-// and in parallel if it does not respond.
+// One of two endpoints is dead. If the dead endpoint refuses connections, the other one is used
+// immediately. If the dead endpoint does not respond, the other one is tried in parallel.
 func TestClient_SkipsDeadEndpoint(t *testing.T) {
 	for _, silent := range []bool{false, true} {
 		inBubble(t, func(t *testing.T) {
@@ -87,8 +87,8 @@ func TestClient_SkipsDeadEndpoint(t *testing.T) {
 	}
 }
 
-// The router backs off while a bucket has no leader. If none is elected, the request fails with the
-// cause after the attempt limit.
+// The router backs off while a bucket has no leader. If no leader is elected, the request fails
+// with the original error once it reaches the attempt limit.
 func TestRouter_NoBucketLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(2)
@@ -116,8 +116,8 @@ func TestRouter_NoBucketLeader(t *testing.T) {
 	})
 }
 
-// The addresses of all nodes change. The client reconnects through its endpoint, and tries no
-// old address twice meanwhile.
+// The addresses of all nodes change. The client reconnects through its endpoint, and tries each old
+// address at most once.
 func TestClient_AllAddressesChanged(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := withKey(newFake(t, 3))
@@ -167,7 +167,7 @@ func TestClient_AllAddressesChanged(t *testing.T) {
 		defer mu.Unlock()
 		for addr, n := range dials {
 			if n > 1 {
-				t.Errorf("%s was tried %d times: %v", addr, n, dials)
+				t.Errorf("address %s was dialed %d times, want at most once; all dials: %v", addr, n, dials)
 			}
 		}
 	})
@@ -197,8 +197,8 @@ func TestRouter_TabletServersMoved(t *testing.T) {
 	})
 }
 
-// served creates a keyed table with one partition, p1. Servers 0 to n-1 lead its buckets, and each
-// of them has a replica of every bucket.
+// served creates a table with a bucket key and one partition, p1. Servers 0 to n-1 lead the
+// buckets, and each server has a replica of every bucket.
 func (f *fake) served(n int, buckets int32) *fake {
 	f.t.Helper()
 	f.must(catalog.NewTerm{Term: 2, Leader: "n1"}, catalog.CreateDatabase{Name: "shop"})
@@ -266,9 +266,10 @@ func (f *fake) guardOf(id catalog.ServerID) *routing.Guard {
 	return g
 }
 
-// A bucket's leader changes between two rows, and one response is lost. Rows that the old leader
-// rejects with NOT_LEADER_OR_FOLLOWER go to the new leader with the same bucket and count, without
-// a backoff. Every row is stored once and in order, and one read suffices for all later rows.
+// A bucket's leader changes between two rows, and one response is lost. If the old leader rejects a
+// row with NOT_LEADER_OR_FOLLOWER, the row is immediately resent to the new leader with the same
+// bucket and count. Every row is stored once and in order, and one layout read suffices for all
+// later rows.
 func TestRouter_BucketLeaderChange(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).served(3, 2)

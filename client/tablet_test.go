@@ -14,8 +14,8 @@ import (
 )
 
 // Router.Do works with a real tablet server while the table is rescaled and a partition is
-// recreated with another count. A partitioned server rejects requests once its lease may have
-// expired, and serves again after it re-registers.
+// recreated with a different bucket count. A server that is disconnected from the cluster rejects
+// requests once its lease may have expired, and serves again after it re-registers.
 func TestCluster_Examples(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -59,7 +59,7 @@ func TestCluster_Examples(t *testing.T) {
 			t.Helper()
 			r, err := put(dt)
 			if err != nil || r.Count != count {
-				t.Fatalf("a row of %s was stored with the count %d, %v; want %d", dt, r.Count, err, count)
+				t.Fatalf("write to partition %s: bucket count = %d, error = %v; want count %d", dt, r.Count, err, count)
 			}
 			return r
 		}
@@ -70,7 +70,7 @@ func TestCluster_Examples(t *testing.T) {
 		do(catalog.DropPartitions{Table: "shop.orders", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "monday"}}}})
 		time.Sleep(time.Second) // the server learns of the change from its feed
 		if err := s.Check(old.Request()); !errors.Is(err, catalog.ErrPartitionNotExists) {
-			t.Errorf("a route to a dropped partition: %v, want %v", err, catalog.ErrPartitionNotExists)
+			t.Errorf("route to a dropped partition: error = %v, want %v", err, catalog.ErrPartitionNotExists)
 		}
 		now := wantCount("monday", 7)
 
@@ -79,7 +79,7 @@ func TestCluster_Examples(t *testing.T) {
 		}
 		time.Sleep(2 * ttl)
 		if err := s.Check(now.Request()); !errors.Is(err, catalog.ErrNotLeaderOrFollower) {
-			t.Errorf("without a lease: %v, want %v", err, catalog.ErrNotLeaderOrFollower)
+			t.Errorf("without a lease: error = %v, want %v", err, catalog.ErrNotLeaderOrFollower)
 		}
 		c.net.HealAll()
 		time.Sleep(5 * ttl)

@@ -16,7 +16,8 @@ import (
 	"github.com/stavedb/stave/client"
 )
 
-// load writes, reads and watches until stop is called. The test fails if any call does.
+// load writes, reads and watches until the stop function is called. The test fails if any call
+// fails.
 func (c *cluster) load(cl *client.Client) (stop func()) {
 	var wg sync.WaitGroup
 	var done atomic.Bool
@@ -62,8 +63,8 @@ func (c *cluster) load(cl *client.Client) (stop func()) {
 	}
 }
 
-// Certificates of nodes and clients are replaced under load, also while connections break, and no
-// call fails.
+// No call fails if node and client certificates are replaced under load, even while connections
+// break.
 func TestCluster_CertificatesReplaced(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes long under the race detector")
@@ -88,7 +89,7 @@ func TestCluster_CertificatesReplaced(t *testing.T) {
 	})
 }
 
-// A token is replaced in its file under load, the old one expires, and no call fails.
+// No call fails if the token file is updated under load and the old token then expires.
 func TestCluster_TokenReplaced(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes long under the race detector")

@@ -83,7 +83,7 @@ func TestTracing_OneTrace(t *testing.T) {
 			if traced := len(tc.opts) > 0; traced {
 				for _, s := range spans {
 					if s.SpanContext.TraceID() != job.SpanContext().TraceID() {
-						t.Errorf("%s is in another trace", s.Name)
+						t.Errorf("span %s has a different trace ID than the caller's span", s.Name)
 					}
 				}
 			}

@@ -29,8 +29,8 @@ func collect(ctx context.Context, w *Watcher) (out []Batch, err error) {
 	}
 }
 
-// checkLog compares the delivered events with the log: every event after from must arrive once,
-// complete and in order.
+// checkLog compares the delivered events with the log. Every event after the start revision must
+// arrive once, complete and in order.
 func checkLog(t interface{ Errorf(string, ...any) }, got []Batch, log []*catalog.Event, from catalog.Revision) {
 	var want, have []string
 	for _, e := range log {
@@ -49,7 +49,7 @@ func checkLog(t interface{ Errorf(string, ...any) }, got []Batch, log []*catalog
 		}
 	}
 	if d := cmp.Diff(want, have); d != "" {
-		t.Errorf("events: %s", d)
+		t.Errorf("events (-want +got):\n%s", d)
 	}
 }
 
@@ -107,8 +107,8 @@ func TestWatch_ResumesAfterAnyBreak(t *testing.T) {
 	})
 }
 
-// If one node no longer has the history, the watch tries the others. If none has it, the watch
-// continues with a snapshot if the options allow one.
+// If one node no longer has the history, the watch tries the other nodes. If no node has it, the
+// watch continues with a snapshot, provided that the options allow one.
 func TestWatch_Compacted(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		for _, nodes := range []int{1, 3} {
@@ -222,8 +222,8 @@ func TestWatch_NowDoesNotMove(t *testing.T) {
 	})
 }
 
-// A replica maintained by a watch with snapshots converges and never regresses, despite broken
-// streams, compactions and restores.
+// A local copy of the state is maintained by a watch with the Snapshot option. The copy converges
+// and never regresses, despite broken streams, compactions and restores.
 func TestWatch_KeepsCopy(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
 		steps := rapid.SliceOfN(rapid.IntRange(0, 11), 5, 60).Draw(r, "steps")

@@ -8,7 +8,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// ledBy returns a partition with leaders for some of its buckets.
+// ledBy returns a partition in which only some buckets have a leader.
 func ledBy(id catalog.PartitionID, count int32, led ...int32) *LayoutPartition {
 	p := &LayoutPartition{ID: id, Count: count, leaders: make([]Leader, count)}
 	for i := range p.leaders {
@@ -55,13 +55,14 @@ func TestAssigners_StickySwitchesOncePerBatch(t *testing.T) {
 		second := mustAssign(t, a, p)
 		a.NewBatch(p, first)
 		if b := mustAssign(t, a, p); second == first || b != second {
-			t.Fatalf("after the batch for bucket %d was full: got bucket %d and then %d", first, second, b)
+			t.Fatalf("after the batch for bucket %d was full: got bucket %d and then %d, want the same new bucket twice", first,
+				second, b)
 		}
 	}
 	one := ledBy(6, 4, 2)
 	a.NewBatch(one, mustAssign(t, a, one))
 	if b := mustAssign(t, a, one); b != 2 {
-		t.Errorf("the only bucket with a leader is 2, not %d", b)
+		t.Errorf("Bucket() = %d, want 2, which is the only bucket with a leader", b)
 	}
 }
 
@@ -103,7 +104,8 @@ func TestAssigners_Bounded(t *testing.T) {
 	}
 }
 
-// The bucket key determines a row's bucket. If the table has none, the assigner does.
+// The bucket key determines a row's bucket. If the table has no bucket key, the assigner chooses
+// the bucket.
 func TestLayout_RouteAny(t *testing.T) {
 	w := newTestCatalog(t)
 	w.create("p")

@@ -74,8 +74,8 @@ func owners(t *testing.T, w *testCatalog, channels int32, dt string) (out [40]in
 	return out
 }
 
-// Each row goes to the owner of its bucket under the partition's own count, even if the table's new
-// count is not a multiple of that count.
+// Each row goes to the owner of its bucket, as computed with the partition's own bucket count. This
+// holds even if the table's new count is not a multiple of the partition's count.
 func TestChannels_OwnCount(t *testing.T) {
 	for _, tt := range []struct{ from, to, channels int32 }{{4, 6, 4}, {3, 4, 2}, {3, 6, 2}, {8, 3, 3}} {
 		w := newTestCatalog(t)
@@ -93,7 +93,8 @@ func TestChannels_OwnCount(t *testing.T) {
 	}
 }
 
-// Rows of a missing partition are distributed using the table's current count, which is not cached.
+// Rows of a missing partition are distributed using the table's current bucket count. That count is
+// not cached.
 func TestChannels_MissingPartitionIsNotCached(t *testing.T) {
 	w := newTestCatalog(t)
 	w.must(catalog.RescaleTable{Table: "d.t", Buckets: 4})
@@ -106,7 +107,7 @@ func TestChannels_MissingPartitionIsNotCached(t *testing.T) {
 	}
 	w.create("p")
 	if got := channelsOf(t, c, "p"); got != early || got != owners(t, w, 4, "p") {
-		t.Errorf("channels after creation = %v, before = %v", got, early)
+		t.Errorf("channels after creation = %v, want the bucket owners, unchanged from %v", got, early)
 	}
 	channelsOf(t, c, "q")
 	w.must(catalog.RescaleTable{Table: "d.t", Buckets: 7})
@@ -235,7 +236,7 @@ func TestChannels_Follow(t *testing.T) {
 	again := w.event(catalog.CreatePartitions{Table: "d.t", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "p"}}}})
 	c.Follow(created)
 	if len(c.known) != 2 {
-		t.Errorf("%d partitions cached after an event for an unused partition", len(c.known))
+		t.Errorf("%d partitions are cached after an event for an unused partition, want 2", len(c.known))
 	}
 	c.Follow(dropped)
 	if got := channelsOf(t, c, "p"); got != owners(t, w, 4, "p") || src.calls != 3 {

@@ -91,7 +91,7 @@ func TestKeyEncoder_Vectors(t *testing.T) {
 		}
 		floats, deviates := hudiFloatRows[n]
 		if deviates && floats != strings.Join(r.Types, ", ") {
-			t.Fatalf("row %d has types %v, not %s", n, r.Types, floats)
+			t.Fatalf("row %d has types %v, want %s", n, r.Types, floats)
 		}
 		for f, want := range map[Format]*encoded{
 			FormatFluss: r.Fluss, FormatLance: r.Fluss, FormatPaimon: r.Paimon, FormatIceberg: r.Iceberg, FormatHudi: r.Hudi,
@@ -133,7 +133,8 @@ func checkEncoded(t *testing.T, counts []int32, f Format, cols []catalog.Column,
 		return
 	}
 	var buckets []int32
-	if json.Unmarshal(want.B, &buckets) != nil { // {"err": ...}: an empty key that Iceberg cannot place
+	// the vector is {"err": ...}, because Iceberg has no bucket for an empty key
+	if json.Unmarshal(want.B, &buckets) != nil {
 		_, err := f.Bucket(key, counts[0])
 		wantError(t, err, ErrEmptyKey)
 		return
@@ -149,8 +150,8 @@ func checkEncoded(t *testing.T, counts []int32, f Format, cols []catalog.Column,
 	}
 }
 
-// checkRejection compares an error with the Fluss exception: its class and, if present, the column,
-// position and type.
+// checkRejection compares an error with a Fluss exception. It checks the exception's class, and
+// also the column, position and type if the exception includes them.
 func checkRejection(t *testing.T, f Format, err error, exception string) {
 	t.Helper()
 	var want error
@@ -168,11 +169,11 @@ func checkRejection(t *testing.T, f Format, err error, exception string) {
 	}
 	var column *ColumnError
 	if !wantError(t, err, want) || !errors.As(err, &column) {
-		t.Errorf("%s: error %v (%T) for %q, want a *ColumnError", f, err, err, exception)
+		t.Errorf("format %s: error = %v (%T) for Fluss exception %q, want a *ColumnError", f, err, err, exception)
 		return
 	}
 	_, named, ok := strings.Cut(exception, "field '")
-	// Stave rejects this column before reaching the one that Fluss rejects
+	// Stave rejects this column before it reaches the column that Fluss rejects
 	float := column.Type.Root() == catalog.FloatType || column.Type.Root() == catalog.DoubleType
 	if ok && !float && !strings.HasPrefix(named, column.Column+"'") {
 		t.Errorf("error reports column %q, but the exception is %q", column.Column, exception)
@@ -316,7 +317,7 @@ func TestKeyEncoder_Columns(t *testing.T) {
 	}
 	e.Columns()[0].Name = "scribbled"
 	if diff := cmp.Diff(want, e.Columns()); diff != "" || e.Format() != FormatPaimon {
-		t.Errorf("%s, (-want +got):\n%s", e.Format(), diff)
+		t.Errorf("Format() = %s, want paimon; Columns() (-want +got):\n%s", e.Format(), diff)
 	}
 	n, err := NewPartitionNamer(want)
 	if err != nil {

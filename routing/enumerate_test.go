@@ -93,7 +93,8 @@ func TestLayout_CheckLakeBucket(t *testing.T) {
 	}
 }
 
-// A bucket spec that was changed in the lake is detected by its count, even if every bucket number exists on both sides.
+// If the bucket spec was changed in the lake, comparing bucket counts detects the change, even if
+// every bucket ID exists in both the lake and the catalog.
 func TestLayout_CheckLakeCount(t *testing.T) {
 	w := twoAndFour(t)
 	w.must(catalog.RescaleTable{Table: "d.t", Buckets: 3})

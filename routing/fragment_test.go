@@ -23,7 +23,7 @@ func TestFragment_Bytes(t *testing.T) {
 	}
 	back, err := DecodeFragment(want)
 	if diff := cmp.Diff(f, back); err != nil || diff != "" {
-		t.Errorf("%v, (-want +got):\n%s", err, diff)
+		t.Errorf("error = %v; result (-want +got):\n%s", err, diff)
 	}
 	for n := range want {
 		if _, err := DecodeFragment(want[:n]); err == nil {

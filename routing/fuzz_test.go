@@ -55,8 +55,8 @@ func fuzzRow(t *testing.T, data []byte) (cols []catalog.Column, row []Value) {
 	return cols, row
 }
 
-// For any row, encoders and namers do not panic, do not change or depend on the buffer's earlier content, and
-// return a bucket within the partition.
+// For any row, encoders and namers do not panic, and the returned bucket is in range. They neither
+// modify nor depend on the buffer's earlier contents.
 func FuzzKeyEncoder(f *testing.F) {
 	seed := func(types ...byte) []byte {
 		var b []byte
@@ -91,11 +91,11 @@ func FuzzKeyEncoder(f *testing.F) {
 		if name, err := n.Name(row); err == nil {
 			values := strings.Split(name, "$")
 			if len(values) != len(cols) {
-				t.Errorf("name %q of %#v has %d values", name, row, len(values))
+				t.Errorf("partition name %q for row %#v has %d values, want one per column", name, row, len(values))
 			}
 			for _, v := range values {
 				if err := catalog.CheckPartitionValue(v, false); err != nil {
-					t.Errorf("name %q of %#v: %v", name, row, err)
+					t.Errorf("partition name %q for row %#v contains an invalid value: %v", name, row, err)
 				}
 			}
 		}

@@ -109,8 +109,9 @@ func TestGuard_DroppedIDsAreLimited(t *testing.T) {
 	g.check("the first", bucketOf(0, 0), 1, catalog.ErrUnknownTableOrBucket)
 }
 
-// A partition's count is immutable. An activation with a different count is an error, even in a
-// snapshot. It leaves the partition unchanged, and the rest of the update is applied.
+// A partition's bucket count is immutable. An activation with a different count is an error, even
+// in a snapshot. Such an activation leaves the partition unchanged, and the rest of the update is
+// applied.
 func TestGuard_ImpossibleCount(t *testing.T) {
 	for _, reset := range []bool{false, true} {
 		g := newTestGuard(t)
@@ -280,18 +281,20 @@ func TestGuard_CheckWhole(t *testing.T) {
 	}
 }
 
-// A delayed epoch of a dropped table is not stored, because nothing would ever delete it.
+// If a table's epoch arrives after the table was dropped, the epoch is not stored, because nothing
+// would ever delete it.
 func TestGuard_EpochOfDroppedTable(t *testing.T) {
 	g := newTestGuard(t)
 	g.Apply(GuardUpdate{Epochs: map[catalog.TableID]catalog.Epoch{1: 0, 2: 0}})
 	g.Apply(GuardUpdate{DroppedTables: []catalog.TableID{1}})
 	if n := len(g.tables); n != 1 {
-		t.Errorf("%d epochs are kept after the drop of one of two tables", n)
+		t.Errorf("guard has %d table epochs after one of two tables was dropped, want 1", n)
 	}
 	g.Apply(GuardUpdate{Epochs: map[catalog.TableID]catalog.Epoch{1: 0, 2: 1}})
 	g.Apply(GuardUpdate{Reset: true, Epochs: map[catalog.TableID]catalog.Epoch{1: 0, 2: 1}})
 	if two, known := g.tables[2]; len(g.tables) != 1 || !known || two.epoch != 1 {
-		t.Errorf("guard keeps %d epochs, and the epoch of table 2 is %d", len(g.tables), two.epoch)
+		t.Errorf("guard has %d table epochs and table 2 is at epoch %d, want only table 2 at epoch 1",
+			len(g.tables), two.epoch)
 	}
 }
 
@@ -310,8 +313,9 @@ func TestGuard_UnknownEpoch(t *testing.T) {
 	}
 }
 
-// The rows of a table without a bucket key may be in any bucket: neither a wrong nor a missing count is rejected, at any
-// epoch and across a snapshot. The bucket must still exist, and this server must lead it.
+// The rows of a table without a bucket key may be in any bucket. The guard therefore accepts a
+// wrong or missing bucket count, at any epoch and after a snapshot. The bucket must still exist,
+// and this server must lead it.
 func TestGuard_WithoutBucketKey(t *testing.T) {
 	g := newTestGuard(t)
 	here := slices.Concat(active(bucketOf(7, 0), 2, 0, 0), active(bucketOf(7, 1), 2, 0, 0))
@@ -375,7 +379,7 @@ func TestGuard_Concurrent(t *testing.T) {
 		checks.Go(func() {
 			for range 2000 {
 				if r := g.CheckEach(list); r != nil {
-					t.Errorf("rejected during an update: %v", r.Codes)
+					t.Errorf("a request was rejected during an update: %v", r.Codes)
 				}
 				g.Replica(list[0].Bucket)
 			}

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// The three hashes equal those of Fluss for every vector.
+// For every test vector, the three hash functions return the same results as Fluss.
 func TestHashes_Vectors(t *testing.T) {
 	type row struct {
 		Key      string `json:"key"`
@@ -108,8 +108,8 @@ func TestFormat_Bucket_Vectors(t *testing.T) {
 	}
 }
 
-// In every format a count below one gives a typed error with the count, never a division by zero or a negative
-// bucket.
+// In every format, a bucket count below 1 causes a typed error that includes the count. It never
+// causes a division by zero or a negative bucket.
 func TestFormat_Bucket_Count(t *testing.T) {
 	for f := FormatFluss; f <= FormatLance; f++ {
 		for _, n := range []int32{0, -1, -7, math.MinInt32} {

@@ -36,11 +36,11 @@ func TestJavaFloat_ReadsBack(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		d := rapid.Float64().Draw(t, "double")
 		if got, err := strconv.ParseFloat(string(appendJavaDouble(nil, d)), 64); err != nil || got != d {
-			t.Errorf("double %x reads back as %x, %v", d, got, err)
+			t.Errorf("double %x did not round-trip: got %x, error %v", d, got, err)
 		}
 		f := rapid.Float32Range(-1e15, 1e15).Draw(t, "float")
 		if got, err := strconv.ParseFloat(string(appendJavaFloat(nil, f)), 32); err != nil || float32(got) != f {
-			t.Errorf("float %x reads back as %x, %v", f, got, err)
+			t.Errorf("float %x did not round-trip: got %x, error %v", f, got, err)
 		}
 	})
 }

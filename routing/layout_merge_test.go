@@ -47,7 +47,7 @@ func names(l *Layout) string {
 }
 
 // Merging responses in any order yields the same layout. An older response never replaces newer
-// information, but adds partitions that the others lack.
+// information, but it adds partitions that the other responses lack.
 func TestLayout_With_AnyOrder(t *testing.T) {
 	w := newTestCatalog(t)
 	w.create("a")
@@ -68,7 +68,7 @@ func TestLayout_With_AnyOrder(t *testing.T) {
 		}
 		if got := names(held); got != "b/2 c/2 a/5 " || held.Table().Buckets != 7 ||
 			held.Revision() != w.rev || held.Complete() {
-			t.Errorf("merged layout has partitions %q at revision %d, with default bucket count %d", got, held.Revision(),
+			t.Errorf("unexpected merged layout: partitions %q, revision %d, default bucket count %d", got, held.Revision(),
 				held.Table().Buckets)
 		}
 	})
@@ -94,7 +94,7 @@ func TestLayout_With_Complete(t *testing.T) {
 			t.Errorf("partitions = %q, want b and c", got)
 		}
 		if _, err := held.Partitions(); !errors.Is(err, ErrPartialLayout) {
-			t.Errorf("Partitions after merging a newer partial layout: %v", err)
+			t.Errorf("Partitions() after merging a newer partial layout: error = %v, want ErrPartialLayout", err)
 		}
 	})
 	full := newest.With(early).With(w.layout())
@@ -106,7 +106,7 @@ func TestLayout_With_Complete(t *testing.T) {
 	}
 }
 
-// A newer incarnation or table replaces the whole layout, an older one changes nothing.
+// A newer incarnation or table replaces the whole layout. An older one changes nothing.
 func TestLayout_With_Incarnations(t *testing.T) {
 	w := newTestCatalog(t)
 	w.create("a")
@@ -152,7 +152,7 @@ func TestLayout_Without_LateResponse(t *testing.T) {
 	}
 	parts := old.With(w.partial("b")).Without(p.ID) // this layout was never complete
 	if got := names(parts.With(old)); got != "b/2 " {
-		t.Errorf("a late response brought back %q of a partial layout", got)
+		t.Errorf("partial layout after a late response: partitions = %q, want only b", got)
 	}
 	w.drop("a")
 	w.create("a")
@@ -182,7 +182,7 @@ func TestLayout_Without_Bounded(t *testing.T) {
 	}
 }
 
-// The leaders of a partition are kept when a later response has only other servers.
+// A partition keeps its leaders even if a later response only includes other servers.
 func TestLayout_Leaders(t *testing.T) {
 	w := newTestCatalog(t)
 	w.must(catalog.RegisterServer{ID: 1, Listeners: []string{"h:1"}, TTL: 10_000, DirectoryID: "x"})
@@ -207,12 +207,12 @@ func TestLayout_Leaders(t *testing.T) {
 		t.Errorf("route %+v: Leader() = %+v, %v; want server 1 with its listener", r, lead, ok)
 	}
 	if _, ok := p.Leader(2); ok {
-		t.Error("a bucket that does not exist has a leader")
+		t.Error("Leader() reported a leader for a nonexistent bucket")
 	}
 }
 
-// If a partition was read twice, the later read is kept, with its leaders, in whatever order the responses arrive. The
-// same holds for the cache of RouteShort.
+// If a partition was read twice, the layout keeps the later read and its leaders, regardless of the
+// order in which the responses arrive. The same holds for the cache that RouteShort uses.
 func TestLayout_With_OlderReading(t *testing.T) {
 	w := newTestCatalog(t)
 	for id := range catalog.ServerID(2) {
@@ -273,7 +273,7 @@ func TestLayout_With_KeepsFloors(t *testing.T) {
 	}
 	back := plain.With(old).Without(p.ID).With(w.partial("a"))
 	if n := back.parts.floors.n; n != 0 || names(back) != "a/2 b/2 " {
-		t.Errorf("%d floors remain after %q was refreshed", n, names(back))
+		t.Errorf("after the refresh: got %d floors and partitions %q, want no floors and partitions a and b", n, names(back))
 	}
 }
 

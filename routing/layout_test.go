@@ -307,7 +307,7 @@ func permute(l []*Layout, i int, f func([]*Layout)) {
 	}
 }
 
-// Routes to a partition that was dropped and created again are rejected.
+// If a partition was dropped and recreated, routes to the old partition are rejected.
 func TestGuard_Recreated(t *testing.T) {
 	w := newTestCatalog(t)
 	w.create("p")
@@ -324,7 +324,7 @@ func TestGuard_Recreated(t *testing.T) {
 		t.Errorf("Check() of a route to a dropped partition = %v, want UNKNOWN_TABLE_OR_BUCKET", got)
 	}
 	if l := old.With(w.layout()); l.parts.byName("p").Count != 3 || l.Len() != 1 {
-		t.Errorf("joined layouts keep the old partition: %+v", l.Known())
+		t.Errorf("merged layout has partitions %+v, want only the recreated partition", l.Known())
 	}
 }
 

@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// A rejected row that is sent again does not overwrite a newer row of its key, because the newer row waits. Rows of other
-// keys do not wait.
+// If a rejected row is resent, it does not overwrite a newer row with the same key, because the
+// newer row waits. Rows with other keys do not wait.
 func TestKeyOrder_RejectedRow(t *testing.T) {
 	var order KeyOrder
 	stored := map[string]string{}
@@ -32,7 +32,7 @@ func TestKeyOrder_RejectedRow(t *testing.T) {
 		t.Error("the newer row was stored before the older one")
 	}
 	if !put(other, "other", "value") {
-		t.Error("a row of another key waits")
+		t.Error("a row with a different key was blocked")
 	}
 	if !put(older, "k", "old") || !put(newer, "k", "new") || stored["k"] != "new" {
 		t.Errorf("stored rows = %v, want the newer value", stored)
@@ -64,8 +64,8 @@ func TestKeyOrder_AbandonedTurn(t *testing.T) {
 	third.Leave()
 }
 
-// Many writers of few keys finish without a deadlock, the last value of each key is that of the last turn, and no queue
-// remains.
+// Many writers that contend for a few keys finish without a deadlock. Each key ends up with the
+// value from its last turn, and no queue remains.
 func TestKeyOrder_Concurrent(t *testing.T) {
 	var order KeyOrder
 	var mu sync.Mutex

@@ -81,8 +81,8 @@ func TestPartitionValue_Literals(t *testing.T) {
 	wantError(t, err, ErrPartitionValue)
 }
 
-// Values are joined in key order. A null, a value of the wrong kind and a separator within a value are rejected,
-// since (a$b, c) and (a, b$c) would have the same name.
+// Values are joined in key order. Nulls and values of the wrong kind are rejected. A value that
+// contains the separator is also rejected, because (a$b, c) and (a, b$c) would have the same name.
 func TestPartitionNamer_Append(t *testing.T) {
 	n, err := NewPartitionNamer([]catalog.Column{
 		{Name: "region", Type: "STRING"}, {Name: "hour", Type: "INT"},
@@ -119,7 +119,8 @@ func TestPartitionNamer_Append(t *testing.T) {
 	wantError(t, err, ErrKeyColumns)
 }
 
-// partitionValue returns the text of one partition column, which need not be a legal partition value.
+// partitionValue returns the string form of one partition column. The result is not necessarily a
+// valid partition value.
 func partitionValue(c catalog.Column, v Value) (string, error) {
 	n, err := NewPartitionNamer([]catalog.Column{c})
 	if err != nil {
@@ -132,7 +133,7 @@ func partitionValue(c catalog.Column, v Value) (string, error) {
 	return string(appendPartitionValue(nil, k.kind, &v)), nil
 }
 
-// The error for a value that cannot be part of a partition name includes the column and the reason.
+// If a value cannot be part of a partition name, the error includes the column and the reason.
 func TestPartitionValue_Errors(t *testing.T) {
 	tests := []struct {
 		name  string

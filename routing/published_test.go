@@ -31,8 +31,8 @@ type publishedVector struct {
 	Buckets []int32           `json:"buckets"`
 }
 
-// docs/reference/hashing.json has the valid keys of key_encoders.json, as this package encodes them. Values have the form that
-// RowFromJSON reads.
+// docs/reference/hashing.json contains the valid keys from key_encoders.json, encoded by this
+// package. The values use the format that RowFromJSON accepts.
 func TestPublishedVectors(t *testing.T) {
 	const published = "../docs/reference/hashing.json"
 	file := readVectors[encoderRow](t, "key_encoders.json", 264)
@@ -134,12 +134,13 @@ func valueJSON(t *testing.T, c *catalog.Column, v Value) json.RawMessage {
 	text := mustJSON(t, out)
 	row, err := RowFromJSON([]catalog.Column{*c}, fmt.Appendf(nil, "{%q:%s}", c.Name, text))
 	if err != nil || !row[0].Equal(v) {
-		t.Fatalf("%s of type %s reads as %#v, %v, want %#v", text, c.Type, row, err, v)
+		t.Fatalf("JSON %s of type %s: got %#v, %v; want %#v", text, c.Type, row, err, v)
 	}
 	return text
 }
 
-// floatJSON writes a number with a point or an exponent, so that no reader parses -0.0 as a whole number.
+// floatJSON always writes a number with a decimal point or an exponent, so that no reader parses
+// -0.0 as an integer.
 func floatJSON(c *catalog.Column, v Value) any {
 	f, bits := math.Float64frombits(uint64(v.i)), 64
 	if c.Type.Root() == catalog.FloatType {

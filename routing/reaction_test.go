@@ -26,7 +26,7 @@ func TestReact_Vectors(t *testing.T) {
 	for _, r := range readVectors[row](t, "errors.json", 75).Rows {
 		got := React(r.Code)
 		if got.Retry != r.Retriable || got.Refresh != r.Invalid || got.Fail == (r.Retriable || r.Code == catalog.Done) {
-			t.Errorf("%v: %+v, want retriable %v, invalid metadata %v", r.Code, got, r.Retriable, r.Invalid)
+			t.Errorf("React(%v) = %+v, want Retry = %v and Refresh = %v", r.Code, got, r.Retriable, r.Invalid)
 		}
 	}
 }
@@ -100,10 +100,10 @@ func TestAfterRefresh(t *testing.T) {
 			t.Errorf("AfterRefresh() with a different %s = %v, want TABLE_NOT_EXIST", what, err)
 		}
 		if err := CheckReroute(pinned, other); err != nil {
-			t.Errorf("route with the same IDs but a different %s: %v", what, err)
+			t.Errorf("CheckReroute() with the same IDs but a different %s = %v, want nil", what, err)
 		}
 		if pinned.BatchKey() == other.BatchKey() {
-			t.Errorf("rows of another %s share a batch", what)
+			t.Errorf("routes with a different %s have the same BatchKey, want different keys", what)
 		}
 	}
 	unknown := *w.layout().table
@@ -132,9 +132,9 @@ func TestRoute_PinsCount(t *testing.T) {
 		t.Errorf("Request() = %+v, want the route's bucket and count 2", r)
 	}
 	if again := w.route(3, "p1"); first.BatchKey() != again.BatchKey() {
-		t.Error("routes of one count do not share a batch")
+		t.Error("routes with the same bucket count have different batch keys, want the same key")
 	}
 	if first.BatchKey() == other.BatchKey() {
-		t.Error("routes of two counts share a batch")
+		t.Error("routes with different bucket counts have the same batch key, want different keys")
 	}
 }

@@ -85,8 +85,8 @@ func TestMergeFragments(t *testing.T) {
 	}
 }
 
-// Rows after a baseline are undone, a baseline beyond the end of the bucket is an inconsistency, and a bucket
-// without a known end is an error.
+// Rows after a baseline are undone. A baseline beyond the end of the bucket's log is an
+// inconsistency. A bucket whose end offset is unknown causes an error.
 func TestPlanRecovery(t *testing.T) {
 	b := recoveryBucket(0, 0)
 	tests := []struct {
@@ -178,8 +178,8 @@ func TestMergeFragments_ConflictIsNotRepaired(t *testing.T) {
 	}
 }
 
-// Every bucket of every partition is owned by exactly one subtask, which is the channel that
-// receives the bucket's rows. Ownership uses the partition's own count.
+// Every bucket of every partition is owned by exactly one subtask. That subtask is the channel that
+// receives the bucket's rows. Ownership is computed with the partition's own bucket count.
 func TestOwnedBuckets_Partition(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := Shuffle{channels: rapid.Int32Range(1, 12).Draw(t, "channels")}
@@ -208,7 +208,7 @@ func TestOwnedBuckets_Partition(t *testing.T) {
 			total++
 			writer, err := s.Channel(p.Ref(), b.Bucket, p.Count)
 			if err != nil || owner[b] != writer {
-				t.Fatalf("%s is written by %d and owned by %d: %v", b, writer, owner[b], err)
+				t.Fatalf("%s is written by subtask %d but owned by subtask %d (error %v)", b, writer, owner[b], err)
 			}
 		}
 		if total != len(owner) {
@@ -291,13 +291,14 @@ func TestTableBucket_CompareAndString(t *testing.T) {
 	}
 }
 
-// A table without partitions shuffles by bucket alone, and its buckets merge like any other.
+// For an unpartitioned table, the channel depends only on the bucket ID, and checkpoint fragments
+// are merged as usual.
 func TestOwnedBuckets_NoPartition(t *testing.T) {
 	live := []PartitionBuckets{{ID: NoPartition, Count: 5}}
 	owned, err := OwnedBuckets(mustShuffle(t, 2), 1, recoveryTable, live)
 	want := []TableBucket{recoveryBucket(NoPartition, 1), recoveryBucket(NoPartition, 3)}
 	if diff := cmp.Diff(want, owned); err != nil || diff != "" {
-		t.Errorf("%v, (-want +got):\n%s", err, diff)
+		t.Errorf("error = %v; result (-want +got):\n%s", err, diff)
 	}
 	r, err := MergeFragments(recoveryTable, live, []*Fragment{fragmentV2(BucketOffset{want[0], 3})})
 	if err != nil || r.Baselines[want[0]] != 3 {

@@ -9,8 +9,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// p1 has two buckets in every round, and partitions created after a rescale have four: rounds never use the table's
-// count.
+// Rounds never use the table's default bucket count. Partition p1 has two buckets in every round,
+// and partitions created after a rescale have four.
 func TestNextRound_OwnCountInEveryRound(t *testing.T) {
 	w := newTestCatalog(t)
 	w.create("p1")
@@ -159,7 +159,7 @@ func (m *readers) read(t *rapid.T, all bool) {
 		buckets += len(log)
 	}
 	if len(next.Offsets) != buckets {
-		t.Fatalf("%d buckets to read, the table has %d", len(next.Offsets), buckets)
+		t.Fatalf("the round lists %d buckets, want %d", len(next.Offsets), buckets)
 	}
 	for i := range next.Offsets {
 		o := &next.Offsets[i]
@@ -179,8 +179,8 @@ func (m *readers) read(t *rapid.T, all bool) {
 	m.last = next
 }
 
-// Every row of the remaining partitions is read exactly once, whatever is created, rescaled, dropped and created again
-// between the rounds.
+// Every row of the remaining partitions is read exactly once, regardless of the creations,
+// rescales, drops and recreations between rounds.
 func TestNextRound_Histories(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		m := readers{w: newTestCatalog(t), buckets: 2, live: map[string]tableLog{}}
@@ -232,6 +232,6 @@ func TestNextRound_NoPartitions(t *testing.T) {
 	w.must(catalog.DropTable{Table: flat.Table})
 	w.must(flat)
 	if next, ended := read(last); next.Offsets[1].Offset != 0 || !slices.Equal(ended, last.Offsets) {
-		t.Errorf("after recreating the table: next = %+v, ended = %v", next, ended)
+		t.Errorf("after recreating the table: next = %+v, ended = %v; want offset 0 and all old buckets ended", next, ended)
 	}
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// keyedLayout returns the layout of a table whose bucket key consists of its first columns. The
+// keyedLayout returns the layout of a table that uses its leading columns as the bucket key. The
 // partitions have 1 to 7 buckets.
 func keyedLayout(t *testing.T, types []string, partitions []string) *Layout {
 	t.Helper()
@@ -69,7 +69,7 @@ func TestRouteShort_MatchesRoute(t *testing.T) {
 			for _, name := range partitions {
 				row := []Value{values[rnd.IntN(len(values))], Int(rnd.Int32()), String(name)}
 				if e := l.keys.bucket; e.maxLen == 0 {
-					t.Fatalf("%s has no fast path", typ)
+					t.Fatalf("type %s: maxLen = 0, want the fast path to be enabled", typ)
 				} else if key, err := e.Append(nil, row); err != nil || len(key) > e.maxLen+len(row[0].s)+len(row[0].b) {
 					t.Fatalf("type %s: key has %d bytes (error %v), want at most %d", typ, len(key), err, e.maxLen)
 				}

@@ -8,7 +8,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Each type reads its JSON form exactly and rejects values that it would have to round or convert.
+// Each type parses its JSON form exactly, and rejects values that would need rounding or
+// conversion.
 func TestRowFromJSON_Values(t *testing.T) {
 	for _, tt := range []struct {
 		kind, text string
@@ -62,7 +63,8 @@ func TestRowFromJSON_Values(t *testing.T) {
 	}
 }
 
-// A row must be one complete object of known columns without duplicates. Columns may be in any order or absent.
+// A row must be one complete JSON object, with no unknown or duplicate columns. Columns may be in
+// any order, and may be omitted.
 func TestRowFromJSON_Objects(t *testing.T) {
 	cols := []catalog.Column{{Name: "a", Type: mustType(t, "INT")}, {Name: "dt", Type: mustType(t, "STRING")}}
 	row, err := RowFromJSON(cols, []byte(` {"dt":"x","a":1} `))

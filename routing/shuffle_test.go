@@ -86,13 +86,14 @@ func TestShuffle_Channel_Formula(t *testing.T) {
 				t.Fatal(err)
 			}
 			if (one == two) != tt.same {
-				t.Errorf("bucket %d with %d channels: the two partitions got channels %d and %d", b, tt.channels, one, two)
+				t.Errorf("bucket %d with %d channels: the two partitions unexpectedly got channels %d and %d", b,
+					tt.channels, one, two)
 			}
 		}
 	}
 }
 
-// No hash, not even that of the smallest int32, gives a channel outside 0..channels-1.
+// Every hash, including math.MinInt32, yields a channel in the range 0..channels-1.
 func TestShuffle_Channel_NeverNegative(t *testing.T) {
 	for _, name := range []string{"GydZG_", "polygenelubricants", "DESIGNING WORKHOUSES"} {
 		if h := JavaStringHash(name); h != math.MinInt32 {
@@ -111,8 +112,8 @@ func TestShuffle_Channel_NeverNegative(t *testing.T) {
 	})
 }
 
-// rescaleRow is a test vector for keys with one INT column. It lists the channels that result from
-// using a bucket count other than the partition's own.
+// rescaleRow is a test vector for keys with one INT column. It lists the channels that result if
+// the bucket count differs from the partition's own count.
 type rescaleRow struct {
 	Captured    int32  `json:"captured_table_count"`
 	Actual      int32  `json:"actual_partition_count"`
@@ -124,9 +125,9 @@ type rescaleRow struct {
 	Writers    map[string][]int32 `json:"writers_per_bucket_actual"`
 }
 
-// With the partition's own count, every bucket has one writer, which also recovers that bucket.
-// With a count that was captured before a rescale, each key gets the same wrong channel as in
-// Fluss.
+// If writers use the partition's own bucket count, every bucket has one writer, and that writer
+// also recovers the bucket. If they use a count that was captured before a rescale, each key gets
+// the same wrong channel as in Fluss.
 func TestShuffle_RescaleVectors(t *testing.T) {
 	e, err := NewKeyEncoder(FormatFluss, []catalog.Column{{Name: "id", Type: "INT"}})
 	if err != nil {

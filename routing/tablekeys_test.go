@@ -40,7 +40,8 @@ func TestPrimaryKeyFormat(t *testing.T) {
 	}
 }
 
-// Names of lake formats are accepted in any case. Without the property the format is Fluss's own.
+// Lake format names are case-insensitive. If the property is not set, the table uses the Fluss
+// format.
 func TestParseFormat(t *testing.T) {
 	for text, want := range map[string]Format{
 		"": FormatFluss, "fluss": FormatFluss, "PAIMON": FormatPaimon, "Iceberg": FormatIceberg, "hudi": FormatHudi,
@@ -75,8 +76,8 @@ func properties(lake Format, version string) []catalog.Property {
 	return out
 }
 
-// A table's encoders read full rows with columns in any order. They encode the bucket key in bucket key order,
-// and the primary key without the partition keys.
+// A table's encoders read full rows, whatever the table's column order. They encode the bucket key
+// in bucket key order. They omit the partition keys from the primary key.
 func TestTableKeys_FullRows(t *testing.T) {
 	row := []Value{Null(), String("2024-01-05"), Int(1), BigInt(2)}
 	tests := []struct {
@@ -202,12 +203,12 @@ func TestTableKeys_BucketsByPartitionCount(t *testing.T) {
 			}
 		}
 		if diff := cmp.Diff(tt.want, got); diff != "" {
-			t.Errorf("%s of %d (-want +got):\n%s", tt.lake, tt.count, diff)
+			t.Errorf("format %s with %d buckets (-want +got):\n%s", tt.lake, tt.count, diff)
 		}
 	}
 }
 
-// The catalog accepts a table with a lake format if and only if its rows have routes.
+// The catalog accepts a table with a lake format if and only if the table's rows can be routed.
 func TestTableKeys_AcceptedTables(t *testing.T) {
 	types := []catalog.DataType{
 		"BOOLEAN", "TINYINT", "SMALLINT", "INT", "BIGINT", "FLOAT", "DOUBLE", "DECIMAL(10, 2)", "CHAR(3)", "STRING",

@@ -14,8 +14,9 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// sumJob writes rows into a table whose merge engine adds them up, so that a duplicate write changes the sum. It has
-// several writers. After a failure it undoes the rows written since its last checkpoint and continues from there.
+// sumJob is a job with several writers. It writes to a table whose merge engine sums the rows, so a
+// duplicate write changes the sum. After a failure, the job undoes the rows written since its last
+// checkpoint and continues from that checkpoint.
 type sumJob struct {
 	w      *testCatalog
 	counts CountSource // provides the bucket counts to the job's writers
@@ -23,9 +24,9 @@ type sumJob struct {
 	sums   map[TableBucket]map[int32]int
 
 	channels *Channels
-	states   []map[TableBucket]int64 // by writer: the next offset of each bucket
+	states   []map[TableBucket]int64 // the next offset of each bucket, indexed by writer
 	written  int                     // number of input rows that are written
-	// The last checkpoint; nil before the first one.
+	// The last checkpoint, or nil before the first one.
 	checkpoint   []*Fragment
 	checkpointed int
 }
@@ -115,8 +116,8 @@ func (j *sumJob) start(writers int32, undo int) error {
 	return err
 }
 
-// beginning returns the end offsets of the buckets when the job first started. They are stored with
-// a put-if-absent, so later starts read the original value.
+// beginning returns the end offsets that the buckets had when the job first started. The offsets
+// are stored with a put-if-absent, so later starts read the original value.
 func (j *sumJob) beginning(table catalog.TableID, ends map[TableBucket]int64) (*Fragment, error) {
 	const key = "producers/sum"
 	f := &Fragment{Version: FragmentV2, TableID: table}
@@ -135,9 +136,9 @@ func (j *sumJob) beginning(table catalog.TableID, ends map[TableBucket]int64) (*
 	return DecodeFragment(kept.Value)
 }
 
-// undo restores every key in an offset range to the value that it had before the range. The key's
-// first row in the range records that value, even if an earlier undo wrote part of the range. It
-// returns how many more rows may be undone, or -1 if the budget ran out.
+// undo restores every key in an offset range to the value that the key had before the range. The
+// key's first row in the range records that value, even if an earlier undo wrote part of the range.
+// The function returns how many more rows may be undone, or -1 if the budget ran out.
 func (j *sumJob) undo(r UndoRange, left int) int {
 	seen := map[int32]bool{}
 	for _, c := range slices.Clone(j.logs[r.Bucket][r.From:r.To]) {
@@ -154,12 +155,12 @@ func (j *sumJob) undo(r UndoRange, left int) int {
 	return left
 }
 
-// input returns row i of the input, which is always the same.
+// input returns row i of the input. The input is deterministic.
 func (j *sumJob) input(i int) (dt string, key int32, add int) {
 	return []string{"old", "new"}[i%2], int32(i*i%11 + 1), i + 1
 }
 
-// write writes the next n rows of the input, each by the writer that the shuffle selects.
+// write writes the next n rows of the input. The shuffle selects the writer for each row.
 func (j *sumJob) write(n int) error {
 	for range n {
 		dt, key, add := j.input(j.written)
@@ -196,8 +197,8 @@ func (j *sumJob) save() error {
 	return nil
 }
 
-// diff compares the table with the expected sums, which are the sums from before the job plus each
-// input row counted once.
+// diff compares the table with the expected sums. Each expected sum is the value from before the
+// job started, plus each input row counted once.
 func (j *sumJob) diff(before map[string]int) string {
 	want, got := map[string]int{}, map[string]int{}
 	maps.Copy(want, before)
@@ -224,7 +225,8 @@ func must(t testing.TB, errs ...error) {
 	}
 }
 
-// frozenCount returns one count for all partitions, like a job that reads the table's count only when it is created.
+// frozenCount returns the same bucket count for all partitions. It simulates a job that only reads
+// the table's count when the job is created.
 type frozenCount struct {
 	CountSource
 	count int32
@@ -236,10 +238,10 @@ func (s frozenCount) Lookup(ctx context.Context, name string) (PartitionCount, e
 	return a, err
 }
 
-// A job writes to a rescaled table with merge engine aggregation and is restarted. With each
-// partition's own count, each bucket has one writer and the sums are correct. With a count frozen
-// at the job's creation, two writers have different offsets for one bucket, and it is not possible
-// to determine which rows to undo.
+// A job writes to a rescaled table that uses the aggregation merge engine, and is then restarted.
+// If the job uses each partition's own bucket count, each bucket has one writer and the sums are
+// correct. If it uses a count that was frozen when the job was created, two writers have different
+// offsets for one bucket, and recovery cannot determine which rows to undo.
 func TestAggregation_RestartAfterRescale(t *testing.T) {
 	for _, tt := range []struct{ from, to, writers int32 }{{4, 6, 4}, {3, 4, 2}} {
 		for _, frozen := range []bool{false, true} {
@@ -266,8 +268,9 @@ func TestAggregation_RestartAfterRescale(t *testing.T) {
 	}
 }
 
-// A job that fails before its first checkpoint rolls back to the end offsets at its first start.
-// Earlier rows from other writers are kept, and partitions created since then are emptied.
+// A job that fails before its first checkpoint rolls back to the end offsets from its first start.
+// Rows that other writers wrote before the job started are kept, and partitions created afterward
+// are emptied.
 func TestUndo_NoCheckpoint(t *testing.T) {
 	j := newSumJob(t, 4)
 	j.w.create("old")
@@ -287,7 +290,8 @@ func TestUndo_NoCheckpoint(t *testing.T) {
 	}
 }
 
-// A job that fails again during recovery, after any number of undone rows, recovers at the next start.
+// If a job fails again during recovery, it recovers at the next start, regardless of how many rows
+// were already undone.
 func TestUndo_SecondFailure(t *testing.T) {
 	for undone := 0; ; undone++ {
 		j := newSumJob(t, 3)
@@ -310,7 +314,8 @@ func TestUndo_SecondFailure(t *testing.T) {
 	}
 }
 
-// After any sequence of writes, checkpoints, rescales and failures, the sums are those of the input.
+// After any sequence of writes, checkpoints, rescales and failures, the sums in the table equal the
+// sums of the input.
 func TestUndo_Histories(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		j := newSumJob(t, 3)

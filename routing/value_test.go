@@ -12,7 +12,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// A decimal's minimal encoding, plain string form and number of digits match those computed by
+// A decimal's minimal encoding, plain string form and number of digits all match the results from
 // math/big.
 func TestDecimal_AgainstBig(t *testing.T) {
 	limit := new(big.Int).Exp(big.NewInt(10), big.NewInt(38), nil)
@@ -38,7 +38,7 @@ func TestDecimal_AgainstBig(t *testing.T) {
 			t.Fatalf("decimal %s was encoded as %x, want its shortest two's complement form", n, raw)
 		}
 		if got := string(v.int128().appendPlain(nil, 0)); got != n.String() {
-			t.Fatalf("decimal %s was formatted as %s", n, got)
+			t.Fatalf("decimal %s was incorrectly formatted as %s", n, got)
 		}
 		digits := len(new(big.Int).Abs(n).String())
 		for precision := 1; precision <= maxDecimalPrecision; precision++ {
@@ -123,7 +123,7 @@ func TestValue_NaN(t *testing.T) {
 		}
 	}
 	if got := Double(math.NaN()); got.i != 0x7ff8000000000000 {
-		t.Errorf("Double(math.NaN()) has bits %x, want those of Java's NaN", got.i)
+		t.Errorf("Double(math.NaN()) has bits %x, want the bits of Java's NaN", got.i)
 	}
 }
 
@@ -135,9 +135,9 @@ func TestValue_Equal(t *testing.T) {
 	}
 	nan := math.Float64frombits(0x7ff8000000000001)
 	if !Double(nan).Equal(Double(nan)) || Double(0).Equal(Double(math.Copysign(0, -1))) {
-		t.Error("doubles are not compared by their bits")
+		t.Error("Equal does not compare doubles by their bits")
 	}
 	if Int(1).Equal(BigInt(1)) || String("a").Equal(Bytes([]byte("a"))) || !Bytes([]byte("a")).Equal(Bytes([]byte("a"))) {
-		t.Error("values of different kinds compare equal")
+		t.Error("Equal() = true for values of different kinds, want false")
 	}
 }

@@ -29,14 +29,14 @@ func TestCluster_Isolate(t *testing.T) {
 				cl.Followers(), old)
 		}
 		if err := errors.Join(put(t, c, "a"), put(t, cl.Client(), "b")); err != nil {
-			t.Errorf("write to the majority: %v", err)
+			t.Errorf("write to the majority partition failed: %v", err)
 		}
 		if put(t, cl.Server(old).Client(), "c") == nil {
 			t.Error("the isolated node accepted a write")
 		}
 		cl.IsolateClient(c)
 		if put(t, c, "d") == nil {
-			t.Error("an isolated client wrote")
+			t.Error("a write from an isolated client succeeded, want an error")
 		}
 		cl.Heal()
 		cl.WaitReady()
@@ -70,7 +70,8 @@ func TestCluster_RestartKeepsData(t *testing.T) {
 	}
 }
 
-// In virtual time only timers count, so the result does not depend on the machine.
+// In virtual time, only timers advance the clock, so the result does not depend on the machine's
+// speed.
 func TestCluster_SingleNodeWaitsForNoTimer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		start := time.Now()

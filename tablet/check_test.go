@@ -48,7 +48,7 @@ func TestCheck_DoesNotAllocate(t *testing.T) {
 	f.awaitServed(time.Minute)
 	for _, req := range []routing.Request{f.requests[0], {Bucket: routing.TableBucket{Table: 99}}} {
 		if n := testing.AllocsPerRun(100_000, func() { _ = p.Check(req) }); n != 0 {
-			t.Errorf("Check of %s allocates %v times", req.Bucket, n)
+			t.Errorf("Check() of %s: got %v allocations, want 0", req.Bucket, n)
 		}
 	}
 }
@@ -61,7 +61,8 @@ func TestCheck_PartitionedLeader(t *testing.T) {
 		f.IsolateClient(old.conn.Client)
 		time.Sleep(12 * time.Second)
 		if err := old.Check(f.requests[0]); !errors.Is(err, tablet.ErrLeaseExpired) || old.store.last() != "stop" {
-			t.Errorf("12 s into the partition: Check = %v, store calls %v", err, old.store.history())
+			t.Errorf("after 12s of network partition: Check() = %v, store calls = %v; want ErrLeaseExpired and a final stop",
+				err, old.store.history())
 		}
 		f.awaitServed(ttl)
 		if now, err := f.leader().CheckEpoch(f.requests[0]); err != nil || now <= epoch {
@@ -91,12 +92,12 @@ func TestCheck_StalledFeed(t *testing.T) {
 		f.do(catalog.ElectLeaders{Reason: catalog.ElectControlledShutdown, Server: catalog.Some(old.id)})
 		time.Sleep(ttl)
 		if f.leader() == old {
-			t.Error("the old leader still serves")
+			t.Error("the old leader still accepts requests, want it to stop serving")
 		}
 	})
 }
 
-// A server that cannot serve because of its feed must not keep its leadership.
+// If a feed problem prevents a server from serving, the server must not keep its leadership.
 func TestLease_ExpiresWhileFeedIsStalled(t *testing.T) {
 	run(t, 1, func(t *testing.T, f *fixture) {
 		f.setUp(2, 1, 2)

@@ -9,7 +9,7 @@ import (
 	"github.com/stavedb/stave/tablet"
 )
 
-// A server that keeps its data in a shared database does not need its own Store.
+// A server that keeps its data in a shared database does not need to implement Store.
 func ExampleStart() {
 	c, err := client.New([]string{"127.0.0.1:7401"})
 	if err != nil {

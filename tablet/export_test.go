@@ -7,7 +7,7 @@ var (
 	ReceiveStep = receiveStep
 )
 
-// Age simulates a process pause by making the lease older without running any goroutine.
+// Age simulates a process pause. It makes the lease older, but does not let any goroutine run.
 func (s *Server) Age(d time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -47,7 +47,7 @@ func TestFeed_DecodesSteps(t *testing.T) {
 		do(catalog.CreateTable{
 			Table: "shop.wide", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}}, Buckets: catalog.Some[int32](2000),
 		})
-		// Both servers hold the historical partition of a table, and so learn which partitions were
+		// Both servers host a table's historical partition, so both learn which partitions were
 		// dropped.
 		do(catalog.CreateTable{
 			Table: "shop.days", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
@@ -102,7 +102,7 @@ func TestFeed_DecodesSteps(t *testing.T) {
 		}
 		moved := step.Activations[0].Bucket
 		do(catalog.Reassign{Moves: []catalog.Move{{Bucket: moved, To: []catalog.ServerID{1}}}})
-		// The new server receives all its buckets at once, and the old one has none left.
+		// The new server receives all its buckets at once, and the old server has no buckets left.
 		other, err := openFeed(t, cl, leases[1])
 		if err != nil {
 			t.Fatal(err)
@@ -123,7 +123,7 @@ func TestFeed_DecodesSteps(t *testing.T) {
 		step = next()
 		want := []feed.Deletion{{Table: moved.Table, Bucket: catalog.Some(moved.Bucket)}}
 		if diff := cmp.Diff(want, step.Deletions); diff != "" || len(step.Removed) != 1 || step.Removed[0] != moved {
-			t.Errorf("removed %v, deletions (-want +got):\n%s", step.Removed, diff)
+			t.Errorf("Removed = %v, want only the moved bucket; Deletions (-want +got):\n%s", step.Removed, diff)
 		}
 		served := 0
 		for b := range int32(2000) {
@@ -134,7 +134,7 @@ func TestFeed_DecodesSteps(t *testing.T) {
 			}
 		}
 		if served != 999 {
-			t.Errorf("%d buckets are served after one of 1000 was moved away", served)
+			t.Errorf("%d buckets are served after one of 1000 was moved away, want 999", served)
 		}
 	})
 }

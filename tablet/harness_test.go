@@ -226,7 +226,7 @@ type store struct {
 	t      *testing.T
 	id     catalog.ServerID
 	server atomic.Pointer[tablet.Server]
-	// lagging makes CaughtUp return false.
+	// If the lagging field is set, CaughtUp returns false.
 	lagging atomic.Bool
 
 	mu           sync.Mutex
@@ -267,14 +267,14 @@ func (s *store) record(ctx context.Context, call string) error {
 
 func (s *store) change(ctx context.Context, call string, r tablet.Replica) error {
 	if ts := s.server.Load(); ts != nil && ts.Check(routing.Request{Bucket: r.Bucket, Count: r.Count}) == nil {
-		s.t.Errorf("server %d: Check passes during %s of %s", s.id, call, r.Bucket)
+		s.t.Errorf("server %d: Check succeeded during the %s call for %s, want an error", s.id, call, r.Bucket)
 	}
 	s.mu.Lock()
 	if s.running == nil {
 		s.running, s.led = map[routing.TableBucket]bool{}, map[routing.TableBucket]bool{}
 	}
 	if s.running[r.Bucket] || call == "lead" && s.led[r.Bucket] {
-		s.t.Errorf("server %d: %s of %s is out of order after %v", s.id, call, r.Bucket, s.calls)
+		s.t.Errorf("server %d: the %s call for %s is out of order after the calls %v", s.id, call, r.Bucket, s.calls)
 	}
 	s.running[r.Bucket] = true
 	s.mu.Unlock()
@@ -301,7 +301,7 @@ func (s *store) Delete(ctx context.Context, d tablet.Deletion) error {
 	s.mu.Lock()
 	for b, running := range s.running {
 		if d.Covers(b) && (running || s.led[b]) {
-			s.t.Errorf("server %d: %s is deleted before it was stopped", s.id, b)
+			s.t.Errorf("server %d: %s was deleted before it was stopped", s.id, b)
 		}
 	}
 	s.mu.Unlock()

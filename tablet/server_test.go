@@ -97,7 +97,7 @@ func TestStart_ContextLimitsOnlyStartup(t *testing.T) {
 		_ = c.Close()
 		<-ts.Done()
 		if !errors.Is(ts.Err(), client.ErrClosed) {
-			t.Errorf("Err after the client was closed = %v", ts.Err())
+			t.Errorf("Err() after the client was closed = %v, want client.ErrClosed", ts.Err())
 		}
 	})
 }
@@ -168,8 +168,8 @@ func TestServer_RegistersAgainAfterRestore(t *testing.T) {
 	})
 }
 
-// The feed is slow in this test, so a server that kept serving until it was notified of the
-// election would overlap with the new leader.
+// The feed is slow in this test. If the old leader kept serving until it was notified of the
+// election, it would overlap with the new leader.
 func TestClose_StopsServingBeforeHandover(t *testing.T) {
 	run(t, 1, func(t *testing.T, f *fixture) {
 		f.setUp(2, 1, 2)
@@ -179,12 +179,13 @@ func TestClose_StopsServingBeforeHandover(t *testing.T) {
 		old.store.intercept(func(context.Context, string) error {
 			time.Sleep(time.Second)
 			if n := len(f.accepting(f.requests[0])); n != 0 {
-				t.Errorf("%d servers accept requests before Follow has returned", n)
+				t.Errorf("%d servers accepted requests before Follow returned, want 0", n)
 			}
 			return nil
 		})
 		if err := old.Close(); err != nil || !errors.Is(old.Err(), tablet.ErrClosed) || old.store.last() != "stop" {
-			t.Errorf("Close = %v, Err = %v, store calls %v", err, old.Err(), old.store.history())
+			t.Errorf("Close() = %v, Err() = %v, store calls = %v; want nil, ErrClosed and a final stop", err, old.Err(),
+				old.store.history())
 		}
 		f.awaitServed(time.Second)
 	})
@@ -297,13 +298,13 @@ func TestStore_ErrorsAreRetried(t *testing.T) {
 		p = f.start(0)
 		time.Sleep(time.Second)
 		if calls := p.store.history(); len(calls) != 0 {
-			t.Errorf("store calls %v after a restart; the deletion was not acknowledged", calls)
+			t.Errorf("store calls after a restart = %v, which shows that the deletion was not acknowledged", calls)
 		}
 	})
 }
 
-// If a bucket is moved back to a server, its deletion is canceled, and the bucket is not opened
-// until Delete has returned.
+// If a bucket is moved back to a server, the pending deletion is canceled, and the bucket is not
+// opened until Delete has returned.
 func TestStore_BucketMovedBackDuringDelete(t *testing.T) {
 	run(t, 1, func(t *testing.T, f *fixture) {
 		f.setUp(2, 1, 1)
@@ -315,7 +316,7 @@ func TestStore_BucketMovedBackDuringDelete(t *testing.T) {
 			<-ctx.Done()
 			time.Sleep(ttl)
 			if p.store.last() != "delete" {
-				t.Errorf("store calls %v overlap with Delete", p.store.history())
+				t.Errorf("store calls = %v, want no new call while Delete is running", p.store.history())
 			}
 			return ctx.Err()
 		})

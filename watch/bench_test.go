@@ -11,8 +11,8 @@ import (
 	"github.com/stavedb/stave/watch"
 )
 
-// startReaders starts n filtered subscriptions that read all their events, and one that never
-// reads.
+// startReaders starts n filtered subscriptions that read all their events. It also starts one
+// subscription that never reads.
 func startReaders(b *testing.B, h *watch.History, n int, f watch.Filter) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
@@ -33,8 +33,8 @@ func startReaders(b *testing.B, h *watch.History, n int, f watch.Filter) {
 	}
 }
 
-// BenchmarkPublish publishes one event per batch while no subscription reads.
-// Its time must not depend on their number.
+// BenchmarkPublish publishes one event per batch while no subscription reads. The time per publish
+// must not depend on the number of subscriptions.
 func BenchmarkPublish(b *testing.B) {
 	for _, n := range []int{1, 1000, 10_000} {
 		b.Run(fmt.Sprintf("stopped=%d", n), func(b *testing.B) {
@@ -78,7 +78,7 @@ func BenchmarkPublish_Waiting(b *testing.B) {
 	}
 }
 
-// BenchmarkNext measures the delivery of one event to a subscription that does not have to wait.
+// BenchmarkNext measures the delivery of one event that is already available to the subscription.
 func BenchmarkNext(b *testing.B) {
 	h := watch.New(watch.Config{})
 	put(h, 0, 10_000)

@@ -14,9 +14,9 @@ import (
 	"github.com/stavedb/stave/watch"
 )
 
-// A node falls behind, installs snapshots with and without a gap, and replays some entries. Its
-// watcher never sees a revision regress or an event twice. It either continues, or fails with a
-// typed error and resumes.
+// A node falls behind, installs snapshots with and without a gap, and replays some entries. A
+// watcher on that node never sees a decreasing revision or a duplicate event. The watcher either
+// continues, or fails with a typed error and resumes.
 func TestReset_SnapshotInstallNeverRegresses(t *testing.T) {
 	const threshold = 20
 	leader, node := watch.New(watch.Config{}), watch.New(watch.Config{})
@@ -70,12 +70,13 @@ func TestReset_SnapshotInstallNeverRegresses(t *testing.T) {
 		read()
 	}
 	if last != rev || resumed == 0 || len(delivered) < 300 {
-		t.Errorf("received %d events up to revision %d of %d, and resumed %d times", len(delivered), last, rev, resumed)
+		t.Errorf("received %d events, reached revision %d of %d and resumed %d times; "+
+			"want 300 or more events, the last revision and a resume", len(delivered), last, rev, resumed)
 	}
 }
 
-// If one of 200 readers does not read, the others receive the full log, and the
-// slow one gets a typed error with its position.
+// If one of 200 readers stops reading, the others still receive the full log. The stalled reader
+// gets a typed error that includes its position.
 func TestSubscription_StalledReaderFails(t *testing.T) { synctest.Test(t, stalledReaderFails) }
 
 func stalledReaderFails(t *testing.T) {
@@ -112,7 +113,7 @@ func stalledReaderFails(t *testing.T) {
 
 	var slow *watch.SlowError
 	if err := starved.Err(); !errors.As(err, &slow) || slow.Last != 0 || !errors.Is(err, catalog.ErrCompacted) {
-		t.Fatalf("the starved reader: %v, want SlowError at 0", err)
+		t.Fatalf("Err() of the stalled reader = %v, want a SlowError at revision 0", err)
 	}
 	starved.Close() // as a server does
 	again := subscribe(t, h, watch.Options{From: slow.Last})
@@ -121,8 +122,8 @@ func stalledReaderFails(t *testing.T) {
 	}
 }
 
-// If the history no longer has a reader's next event, the reader gets an error
-// and no gap, and its position is the last delivered revision.
+// If the history no longer has a reader's next event, the reader gets an error instead of skipping
+// the event. The reader's position is the last delivered revision.
 func TestSubscription_FallsOutOfHistory(t *testing.T) {
 	h := watch.New(watch.Config{MaxEvents: 10})
 	sub := subscribe(t, h, watch.Options{})
@@ -167,7 +168,7 @@ func TestHistory_Concurrent(t *testing.T) {
 	for rev := catalog.Revision(1); ctx.Err() == nil; {
 		switch rnd.IntN(200) {
 		case 0:
-			rev = rev/5*5 + 1002 // missed revisions; the tail covers only some of them
+			rev = rev/5*5 + 1002 // the tail covers only some of the missed revisions
 			h.Reset(incarnation(1), rev, []*catalog.Event{keyEvent(rev-1, 1), keyEvent(rev, 1)})
 		case 1:
 			time.Sleep(time.Millisecond) // let readers catch up and wait
@@ -269,7 +270,7 @@ func TestSubscription_Next_NoLostWakeUp(t *testing.T) {
 			h.Publish(rev, []*catalog.Event{keyEvent(rev, 1)})
 			for range readers {
 				if got := <-delivered; got != rev {
-					t.Errorf("received %d, want %d", got, rev)
+					t.Errorf("received revision %d, want %d", got, rev)
 				}
 			}
 		}
@@ -278,7 +279,7 @@ func TestSubscription_Next_NoLostWakeUp(t *testing.T) {
 	wg.Wait()
 }
 
-// A bookmark is never ahead of the events, even if the reader is at the head at
+// A bookmark is never delivered before an earlier event, even if the reader is fully caught up at
 // the moment of a publish.
 func TestSubscription_BookmarkAtTheHead(t *testing.T) {
 	const events = 200_000
@@ -291,7 +292,7 @@ func TestSubscription_BookmarkAtTheHead(t *testing.T) {
 		rnd := rand.New(rand.NewPCG(seed, 0))
 		for rev := catalog.Revision(1); rev <= events; rev++ {
 			h.Publish(rev, []*catalog.Event{keyEvent(rev, 1)})
-			for range rnd.IntN(300) { // a random moment of the reader's loop
+			for range rnd.IntN(300) { // publish at a random point in the reader's loop
 				published.Store(int64(rev))
 			}
 			published.Store(int64(rev))

@@ -62,7 +62,7 @@ func (s *source) tablePath(id catalog.TableID) (string, bool) {
 	return t.Path, true
 }
 
-// after returns the events above a revision.
+// The after method returns the events that are newer than the given revision.
 func (s *source) after(rev catalog.Revision) []*catalog.Event {
 	i, _ := slices.BinarySearchFunc(s.events, rev+1, func(e *catalog.Event, r catalog.Revision) int {
 		return int(int64(e.Revision) - int64(r))
@@ -113,7 +113,7 @@ func createTable(path string) catalog.CreateTable {
 
 func spec(v string) catalog.PartitionSpec { return catalog.PartitionSpec{{Key: "dt", Value: v}} }
 
-// wanted is the reference implementation of filters. It returns the changes in ev that a
+// The wanted method is the reference implementation of filters. It returns the changes in ev that a
 // subscription must receive.
 func (s *source) wanted(ev *catalog.Event, f watch.Filter, before bool) []catalog.Change {
 	var out []catalog.Change
@@ -182,7 +182,7 @@ func (p *nonblockingContext) Err() error {
 	return nil
 }
 
-// try returns the next batch, or false if there is none now.
+// try returns the next batch, or false if no batch is available.
 func try(s *watch.Subscription) (watch.Batch, bool, error) {
 	p := &nonblockingContext{Context: context.Background()}
 	b, err := s.Next(p)

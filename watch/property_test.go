@@ -37,9 +37,9 @@ type model struct {
 	followers []*follower
 }
 
-// A subscription with any filter delivers exactly the matching events of the full log, atomically,
-// in order and once, across trims, snapshot installs and restores. Otherwise it fails with the
-// correct error. Bookmarks never overtake events.
+// A subscription with any filter either delivers exactly the matching events of the full log, or
+// fails with the correct error. Events are delivered atomically, in order and once, across trims,
+// snapshot installs and restores. Bookmarks never overtake events.
 func TestSubscription_AgainstFullLog(t *testing.T) {
 	for _, cfg := range []watch.Config{
 		{MaxEvents: 5, MaxBytes: 1 << 20, MaxPending: 3000},
@@ -85,7 +85,7 @@ func againstFullLog(t *testing.T, cfg watch.Config) {
 func (m *model) check(t *rapid.T) {
 	tail := m.h.Tail(1<<30, 1<<30)
 	if n := len(m.src.events) - len(tail); n < 0 || !slices.Equal(tail, m.src.events[n:]) {
-		t.Fatalf("the history keeps %d events, which are not the last of the log", len(tail))
+		t.Fatalf("the history's %d events do not match the end of the log", len(tail))
 	}
 	s := m.h.Stats()
 	if s.Events != len(tail) || s.Current != m.published || s.Oldest > s.Current+1 || s.Incarnation != m.incarnation() {
@@ -114,7 +114,7 @@ func (m *model) publish(t *rapid.T) {
 	m.withinLimits(t)
 }
 
-// withinLimits checks the history's limits. Cached encodings may exceed them until the next
+// withinLimits checks the history's limits. Cached encodings may exceed the limits until the next
 // publish.
 func (m *model) withinLimits(t *rapid.T) {
 	if s := m.h.Stats(); s.Events > m.cfg.MaxEvents || s.Events > 1 && s.Bytes > m.cfg.MaxBytes {
@@ -122,8 +122,8 @@ func (m *model) withinLimits(t *rapid.T) {
 	}
 }
 
-// install resets the history to a later state of the same incarnation, as a
-// snapshot does. The history may miss some events before it.
+// install resets the history to a later state of the same incarnation, as a snapshot install does.
+// The history may miss some of the events before that state.
 func (m *model) install(t *rapid.T) {
 	var cmds []catalog.Command
 	for range rapid.IntRange(0, 30).Draw(t, "missed") {
@@ -244,14 +244,14 @@ func (m *model) drain(t *rapid.T, f *follower) {
 	}
 }
 
-// step reads one batch and compares it with the log; it reports whether there
-// may be more.
+// step reads one batch and compares it with the log. It reports whether more batches may be
+// available.
 func (m *model) step(t *rapid.T, f *follower) bool {
 	expected := f.sub.Err()
 	b, ok, err := try(f.sub)
 	var behind *watch.SlowError
 	if err == nil && errors.As(expected, &behind) && behind.Last+1 >= behind.Oldest {
-		m.behind(t, behind) // too far behind, but Next continues
+		m.behind(t, behind) // the reader exceeds the lag limit, but Next still delivers events
 	} else if fmt.Sprint(expected) != fmt.Sprint(err) {
 		t.Fatalf("Err returned %v, but Next returned %v", expected, err)
 	}
@@ -299,8 +299,8 @@ func (m *model) compare(t *rapid.T, f *follower, ev *catalog.Event, b watch.Batc
 	}
 }
 
-// failed checks that a subscription ended for the right reason and subscribes
-// again as a client would.
+// The failed method checks that a subscription was terminated for the correct reason. It then
+// subscribes again, as a client would.
 func (m *model) failed(t *rapid.T, f *follower, err error) {
 	f.sub.Close()
 	m.followers = slices.DeleteFunc(m.followers, func(g *follower) bool { return f == g })
@@ -333,15 +333,15 @@ func (m *model) failed(t *rapid.T, f *follower, err error) {
 func (m *model) cut(t *rapid.T, f *follower, err *watch.SlowError) {
 	for _, ev := range m.src.after(f.last) {
 		if ev.Revision <= err.Last && len(m.src.wanted(ev, f.opts.Filter, true)) > 0 {
-			t.Fatalf("event %d was skipped before %v", ev.Revision, err)
+			t.Fatalf("event %d was skipped before the subscription failed with %v", ev.Revision, err)
 		}
 	}
 	if err.Last+1 >= err.Oldest {
-		t.Fatalf("terminated although the next event is retained: %v", err)
+		t.Fatalf("subscription was terminated although its next event is retained: %v", err)
 	}
 }
 
-// behind checks that the reader's lag justifies the error from Err.
+// The behind method checks that the reader's lag justifies the error from Err.
 func (m *model) behind(t *rapid.T, err *watch.SlowError) {
 	var bytes int64
 	for _, ev := range m.src.after(err.Last) {

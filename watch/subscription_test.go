@@ -54,8 +54,8 @@ func revisions(t testing.TB, s *watch.Subscription) []catalog.Revision {
 	}
 }
 
-// Revisions that change nothing, such as those of lease renewals and rejected commands, do not
-// use up the history.
+// Revisions that change nothing do not count toward the history's limits. Lease renewals and
+// rejected commands produce such revisions.
 func TestHistory_Quiet(t *testing.T) {
 	h := watch.New(watch.Config{MaxEvents: 3})
 	put(h, 0, 2)
@@ -65,7 +65,7 @@ func TestHistory_Quiet(t *testing.T) {
 	}
 }
 
-// From is exclusive, may be as old as the history and may lie in the future.
+// From is exclusive. It may be as old as the start of the history, and may be in the future.
 func TestSubscribe_From(t *testing.T) {
 	h := watch.New(watch.Config{MaxEvents: 3})
 	put(h, 0, 10)
@@ -103,8 +103,8 @@ func TestSubscribe_From(t *testing.T) {
 	}
 }
 
-// A subscription that specifies an incarnation can start on a node that has none. It fails if the
-// node then learns a different incarnation.
+// A subscription that specifies an incarnation can start on a node that does not know its
+// incarnation yet. The subscription fails if the node then learns a different incarnation.
 func TestSubscribe_UnknownIncarnation(t *testing.T) {
 	h := watch.New(watch.Config{})
 	same := subscribe(t, h, watch.Options{From: 40, Incarnation: catalog.Some(incarnation(1))})
@@ -115,11 +115,11 @@ func TestSubscribe_UnknownIncarnation(t *testing.T) {
 	}
 	var restored *watch.RestoredError
 	if _, _, err := try(other); !errors.As(err, &restored) || restored.Incarnation != incarnation(1) {
-		t.Errorf("the other incarnation: %v, want RestoredError", err)
+		t.Errorf("subscription for the other incarnation: error = %v, want RestoredError", err)
 	}
 	if _, err := h.Subscribe(watch.Options{Filter: watch.Filter{Kinds: []catalog.ObjectKind{99}}}); !errors.Is(err,
 		catalog.ErrInvalidArgument) {
-		t.Errorf("unknown kind: %v, want INVALID_ARGUMENT", err)
+		t.Errorf("filter with an unknown kind: error = %v, want INVALID_ARGUMENT", err)
 	}
 }
 
@@ -239,7 +239,7 @@ func TestSubscription_Next_Waits(t *testing.T) {
 				select {
 				case got := <-results[i]:
 					if !waits || !errors.Is(got, err) {
-						t.Errorf("%s: subscription %d returned %v", when, i, got)
+						t.Errorf("%s: subscription %d unexpectedly returned %v", when, i, got)
 					}
 				default:
 					if waits {
@@ -300,7 +300,7 @@ func TestSubscription_Bookmarks(t *testing.T) {
 		last, n := catalog.Revision(0), 0
 		for r := range delivered {
 			if n++; r-last < 10 || r-last > 20 {
-				t.Errorf("bookmark %d after %d, want 10 to 20 later", r, last)
+				t.Errorf("got a bookmark at revision %d after revision %d, want a gap of 10 to 20 revisions", r, last)
 			}
 			last = r
 		}
@@ -333,10 +333,10 @@ func TestEntry_Encoded(t *testing.T) {
 		b.Entry.Encoded(encode)
 	}
 	if calls != 1 {
-		t.Errorf("%d encodings of an event without before-values, want 1", calls)
+		t.Errorf("got %d encodings of an event without previous values, want 1", calls)
 	}
 	if got := h.Stats().Bytes - before; got != 1000 {
-		t.Errorf("an encoding of 1000 bytes counts as %d", got)
+		t.Errorf("caching a 1000-byte encoding added %d bytes to Stats().Bytes, want 1000", got)
 	}
 	old, _, _ := try(subscribe(t, h, watch.Options{}))
 	h.Publish(2, []*catalog.Event{keyEvent(2, 1<<20)})
@@ -351,7 +351,8 @@ func TestEntry_Encoded(t *testing.T) {
 	}
 }
 
-// A history that is initialized from the tail of another can resume that history's subscriptions.
+// If a history is initialized from the tail of another history, subscriptions of the other history
+// can resume on it.
 func TestHistory_Tail(t *testing.T) {
 	h := watch.New(watch.Config{})
 	put(h, 0, 50)
@@ -386,9 +387,9 @@ func TestHistory_Tail(t *testing.T) {
 
 // A Subscription struct stays within a size limit.
 func TestSubscription_Size(t *testing.T) {
-	const limit = 1024 - 112 - 64 // without its channel and its compiled filter
+	const limit = 1024 - 112 - 64 // the size excludes the channel and the compiled filter
 	if n := unsafe.Sizeof(watch.Subscription{}); n > limit {
-		t.Errorf("a subscription takes %d bytes", n)
+		t.Errorf("Subscription is %d bytes, which exceeds the size limit", n)
 	}
 }
 
@@ -403,6 +404,6 @@ func within(t testing.TB, d time.Duration, what string, f func()) {
 	select {
 	case <-done:
 	case <-time.After(d):
-		t.Fatalf("%s takes longer than %v", what, d)
+		t.Fatalf("%s did not finish within %v", what, d)
 	}
 }

@@ -46,8 +46,8 @@ func (p *process) kill() {
 	_ = p.cmd.Wait()
 }
 
-// until reads the process's output up to a line with the given prefix and returns the rest of that
-// line. It returns "" if the process exits first.
+// The until method reads the process's output up to a line with the given prefix, and returns the
+// rest of that line. It returns "" if the process exits first.
 func (p *process) until(prefix string) string {
 	for p.out.Scan() {
 		if rest, ok := strings.CutPrefix(p.out.Text(), prefix); ok {
@@ -81,7 +81,8 @@ func startCluster(t *testing.T, program, dir string) string {
 	return endpoints
 }
 
-// acknowledged waits until n rows have been written and read back, or the load has finished.
+// The acknowledged helper waits until n rows have been written and read back, or the load has
+// finished.
 func (l *load) acknowledged(t *testing.T, n int, ended <-chan struct{}) {
 	t.Helper()
 	ticker := time.NewTicker(10 * time.Millisecond)
@@ -102,9 +103,9 @@ func (l *load) acknowledged(t *testing.T, n int, ended <-chan struct{}) {
 	t.Fatalf("%d rows were not written within two minutes", n)
 }
 
-// Server processes are killed and restarted while rows are written and the table is rescaled to
-// bucket counts that are not multiples of each other. Every acknowledged row can be read, no bucket
-// has two writers at once, and each key is in one bucket.
+// Server processes are killed and restarted while rows are written. Meanwhile, the table is
+// rescaled to bucket counts that are not multiples of each other. Every acknowledged row can be
+// read, no bucket has two concurrent writers, and each key is in one bucket.
 func TestLoad_ServersKilled(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds binaries and runs them for ten seconds")

@@ -26,8 +26,8 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// killStep is the environment variable that makes the test binary run as a tiering process, which
-// is killed after the given number of steps.
+// killStep is the name of an environment variable. If the variable is set, the test binary runs as
+// a tiering process and is killed after the given number of steps.
 const killStep = "TIERING_KILL_STEP"
 
 func TestMain(m *testing.M) {
@@ -116,7 +116,7 @@ func lakeValues(t *testing.T, dir string) []string {
 		rows, err := parquet.ReadFile[row](path)
 		for i, r := range rows {
 			if r.Offset != rows[0].Offset+int64(i) {
-				t.Errorf("%s: row %d has offset %d, the first has %d", path, i, r.Offset, rows[0].Offset)
+				t.Errorf("%s: row %d has offset %d, want consecutive offsets starting at %d", path, i, r.Offset, rows[0].Offset)
 			}
 			out = append(out, string(r.Value))
 		}
@@ -156,8 +156,8 @@ func TestTiering_KilledAtEveryStep(t *testing.T) {
 		return table
 	}
 	lake, w := t.TempDir(), writer{t: t, table: open()}
-	// tier runs the service until it is killed or has nothing left to copy. It returns the name of
-	// the step after which it was killed.
+	// tier runs the service until the service is killed or has nothing left to copy. It returns the
+	// name of the last step before the kill.
 	tier := func(step int) string {
 		t.Helper()
 		cmd := exec.CommandContext(t.Context(), os.Args[0], "--endpoints", addr, "--lake", lake, "--every", "0")
@@ -190,11 +190,11 @@ func TestTiering_KilledAtEveryStep(t *testing.T) {
 	}
 	want := []string{"bucket copied", "snapshot announced", "snapshot committed", "staged"}
 	if got := slices.Sorted(maps.Keys(killed)); !slices.Equal(got, want) || killed["bucket copied"] < 5 {
-		t.Errorf("killed after %v, want after each of %q", killed, want)
+		t.Errorf("kills by step = %v, want at least one kill after each of the steps %q", killed, want)
 	}
 	slices.Sort(w.written)
 	if got := lakeValues(t, lake); !slices.Equal(got, w.written) {
-		t.Errorf("%d rows written, %d in the lake:\n%q", len(w.written), len(got), got)
+		t.Errorf("the lake differs from the %d written rows; it contains these %d rows:\n%q", len(w.written), len(got), got)
 	}
 	l, err := c.CompleteLayout(t.Context(), "shop.orders")
 	if err != nil {

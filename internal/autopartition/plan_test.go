@@ -21,7 +21,7 @@ func (w *testCatalog) wantOK(names ...string) {
 	w.t.Helper()
 	for _, n := range names {
 		if err := w.check(n); err != nil {
-			w.t.Errorf("create %s: %v", n, err)
+			w.t.Errorf("creating partition %s failed: %v", n, err)
 		}
 	}
 }
@@ -31,12 +31,12 @@ func (w *testCatalog) wantInvalid(name string, texts ...string) {
 	err := w.check(name)
 	var e *catalog.Error
 	if !errors.As(err, &e) || e.Code != catalog.ErrPartitionSpecInvalid {
-		w.t.Errorf("create %s: %v, want %v", name, err, catalog.ErrPartitionSpecInvalid)
+		w.t.Errorf("creating partition %s: error = %v, want %v", name, err, catalog.ErrPartitionSpecInvalid)
 		return
 	}
 	for _, text := range texts {
 		if !strings.Contains(e.Message, text) {
-			w.t.Errorf("create %s: %q does not contain %q", name, e.Message, text)
+			w.t.Errorf("creating partition %s: error %q does not contain %q", name, e.Message, text)
 		}
 	}
 }
@@ -184,8 +184,8 @@ func TestPlan_MonthsQuartersYears(t *testing.T) {
 	}
 }
 
-// With multiple partition keys, only retention applies. It uses the auto partition key regardless
-// of its position.
+// If a table has multiple partition keys, partitions expire but are not precreated. Retention uses
+// the auto partition key regardless of the key's position.
 func TestPlan_MultiplePartitionKeys(t *testing.T) {
 	props := map[string]string{catalog.PropAutoKey: "dt", catalog.PropAutoRetention: "2"}
 	w := newTestCatalog(t, "2024-09-10T00:00:00Z")
@@ -244,7 +244,7 @@ func TestPlan_PartitionLimit(t *testing.T) {
 	w.create("20240910")
 	steps := w.strategy().Plan(w.st, w.row(), w.wall)
 	if d := cmp.Diff([]string{"20240911", "20240912"}, steps.Create); d != "" || !steps.Held {
-		t.Errorf("held %v, -want +got\n%s", steps.Held, d)
+		t.Errorf("Held = %v, want true; creations (-want +got):\n%s", steps.Held, d)
 	}
 	w.run()
 	w.wantNames("20240910", "20240911", "20240912")
@@ -257,8 +257,8 @@ func TestPlan_PartitionLimit(t *testing.T) {
 	w.wantNames("20240912", "20240914", "20240915", "20240916", "20240917", "20240918")
 }
 
-// A table with an unknown time zone is rejected with an error that includes the zone. Every form
-// that Java supports is accepted.
+// A table with an unknown time zone is rejected, and the error includes the zone. Every time zone
+// format that Java supports is accepted.
 func TestCheckCommand_UnknownZone(t *testing.T) {
 	create := func(zone string) error {
 		return CheckCommand(catalog.NewState(), catalog.CreateTable{
@@ -273,7 +273,7 @@ func TestCheckCommand_UnknownZone(t *testing.T) {
 		var e *catalog.Error
 		if err := create(zone); !errors.As(err, &e) || e.Code != catalog.ErrInvalidConfig ||
 			!strings.Contains(e.Message, "'"+zone+"'") {
-			t.Errorf("zone %s: %v, want %v", zone, err, catalog.ErrInvalidConfig)
+			t.Errorf("zone %s: error = %v, want %v", zone, err, catalog.ErrInvalidConfig)
 		}
 	}
 	if err := CheckZone(""); !errors.Is(err, catalog.ErrInvalidConfig) {
@@ -293,12 +293,12 @@ func TestCheckCommand_UnknownZone(t *testing.T) {
 		"Asia/Kolkata": 330 * time.Minute,
 	} {
 		if err := create(zone); err != nil {
-			t.Errorf("zone %s: %v", zone, err)
+			t.Errorf("zone %s was rejected: %v", zone, err)
 			continue
 		}
 		loc, _ := loadZone(zone)
 		if _, sec := winter.In(loc).Zone(); time.Duration(sec)*time.Second != want {
-			t.Errorf("zone %s is %d s east, want %s", zone, sec, want)
+			t.Errorf("zone %s: UTC offset = %d seconds, want %s", zone, sec, want)
 		}
 	}
 	for short := range shortZones {

@@ -72,7 +72,7 @@ func properties(m map[string]string) (out []catalog.Property) {
 }
 
 // silentlyGMT lists the zones in the test vectors that Fluss silently treats as GMT. Stave rejects
-// them for new tables, but an imported table keeps its partition names.
+// these zones for new tables, but an imported table keeps its partition names.
 var silentlyGMT = map[string]bool{"UTC-8": true, "Not/AZone": true}
 
 // Partition values match Fluss at six offsets for every unit, zone, instant and format.
@@ -113,8 +113,8 @@ func TestVectors_Names(t *testing.T) {
 	}
 }
 
-// stricter contains invalid times that the lenient date parser of Fluss accepts, each with the
-// reason why it is invalid. The last few are not in the vectors.
+// stricter contains invalid times that Fluss's lenient date parser accepts, each with the reason
+// why it is invalid. The last few entries are not in the test vectors.
 var stricter = map[string]string{
 	"MONTH||202400":              "month 0",
 	"DAY||20230229":              "2023 is not a leap year",
@@ -138,8 +138,8 @@ var stricter = map[string]string{
 	"HOUR|yyyy-MM-dd-HH|2024-1-": "too short",
 }
 
-// fixed lists quarter values in the default format that Stave can parse and Fluss cannot. It
-// records whether each one is in the past.
+// The fixed map lists quarter values that Stave can parse but Fluss cannot. The values use the
+// default format. The map records whether each value is in the past.
 var fixed = map[string]bool{
 	"QUARTER||20244": false,
 	"QUARTER||02024": true, // the fourth quarter of the year 202

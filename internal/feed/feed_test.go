@@ -67,8 +67,9 @@ func (k *serverState) take(t *testing.T, s Step) {
 	}
 }
 
-// forget drops information that is optional for the server: the epochs of tables that it does not
-// host, and the past partitions of tables whose historical partition it does not host.
+// forget drops information that is optional for the server. This includes the epochs of tables that
+// the server does not host. It also includes a table's past partitions if the server does not host
+// that table's historical partition.
 func (k *serverState) forget() {
 	held, historical := map[catalog.TableID]bool{}, map[catalog.TableID]bool{}
 	for _, a := range k.Buckets {

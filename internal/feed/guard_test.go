@@ -10,9 +10,9 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// A guard that receives every step agrees with the catalog on every bucket, for random sequences of
-// placements, moves, rescales, server losses and drops. This includes buckets whose neighbors were
-// moved away or back.
+// A guard that receives every step agrees with the catalog on every bucket. The test uses random
+// sequences of placements, moves, rescales, server losses and drops. The sequences include moving
+// other buckets of the same partition away from the server and back.
 func TestStep_GuardUpdate_MatchesCatalog(t *testing.T) {
 	seen := map[catalog.Code]int{}
 	codes := []catalog.Code{
@@ -61,14 +61,16 @@ func randomGuard(t *testing.T, r *rand.Rand, seen map[catalog.Code]int) {
 		for ref, count := range had {
 			got := g.Check(routing.Request{Bucket: TableBucket(ref), Count: count})
 			if seen[got]++; !isCorrectCode(st, ref, server, got) {
-				t.Fatalf("after %s %+v at %d: Check(%+v) = %v", c.Kind(), c, rev, ref, got)
+				t.Fatalf("after command %s %+v at revision %d: Check(%+v) = %v, which disagrees with the catalog",
+					c.Kind(), c, rev, ref, got)
 			}
 			want := got
 			if table, ok := st.TableByID(ref.Table); ok && got == catalog.Done && len(table.BucketKeys) > 0 {
 				want = catalog.ErrStaleMetadata
 			}
 			if other := g.Check(routing.Request{Bucket: TableBucket(ref), Count: count + 1}); other != want {
-				t.Fatalf("after %s at %d: Check(%+v) with a wrong count = %v, want %v", c.Kind(), rev, ref, other, want)
+				t.Fatalf("after command %s at revision %d: Check(%+v) with a wrong count = %v, want %v", c.Kind(),
+					rev, ref, other, want)
 			}
 		}
 	}
@@ -81,8 +83,8 @@ func randomGuard(t *testing.T, r *rand.Rand, seen map[catalog.Code]int) {
 	}
 }
 
-// isCorrectCode reports whether the given code is a valid response to a request that has the
-// correct bucket count.
+// isCorrectCode reports whether the given code is a valid response, assuming that the request has
+// the correct bucket count.
 func isCorrectCode(st *catalog.State, ref catalog.BucketRef, server catalog.ServerID, got catalog.Code) bool {
 	state, replicas, ok := st.Bucket(ref)
 	switch {

@@ -7,8 +7,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// A server that got replicas while it was offline learns of them, and of their deletion,
-// whether it resumes its feed or starts from a snapshot.
+// A server is assigned replicas while it is offline. It learns of the replicas and of their
+// deletion, whether it resumes its feed or starts from a snapshot.
 func TestFeed_ReplicasAssignedWhileOffline(t *testing.T) {
 	const offline = 2
 	tx, f, resumed := catalog.NewState().Begin(), New(offline), newServerState()
@@ -17,7 +17,7 @@ func TestFeed_ReplicasAssignedWhileOffline(t *testing.T) {
 		t.Helper()
 		res, ev := tx.Apply(tx.View().Revision()+1, env, c)
 		if res.Err() != nil || ev == nil {
-			t.Fatalf("%s: error %v, event %v", c.Kind(), res.Err(), ev)
+			t.Fatalf("%s returned error %v and event %v, want an event and no error", c.Kind(), res.Err(), ev)
 		}
 		if step, ok := f.Event(ev, tx.Publish()); ok {
 			resumed.take(t, step)
@@ -50,11 +50,11 @@ func TestFeed_ReplicasAssignedWhileOffline(t *testing.T) {
 
 	step := firstPart(f, tx.Publish())
 	if len(step.Activations) != 1 || len(step.Deletions) != 1 || len(resumed.Buckets) != 1 || len(resumed.Deletions) != 1 {
-		t.Fatalf("want one activation and one deletion; snapshot %+v, resumed feed %+v", step, resumed)
+		t.Fatalf("snapshot = %+v and resumed feed = %+v, want one activation and one deletion in each", step, resumed)
 	}
 	a, d := step.Activations[0], step.Deletions[0]
 	if slices.Contains(a.State.ISR, offline) {
-		t.Fatalf("server %d is in ISR %v before it caught up", offline, a.State.ISR)
+		t.Fatalf("server %d was added to ISR %v before it caught up", offline, a.State.ISR)
 	}
 	do(catalog.AdjustISR{
 		Server: a.State.Leader, Incarnation: server(a.State.Leader).Incarnation,
@@ -67,7 +67,7 @@ func TestFeed_ReplicasAssignedWhileOffline(t *testing.T) {
 	})
 	for _, a := range resumed.Buckets {
 		if !slices.Contains(a.State.ISR, offline) {
-			t.Errorf("server %d is not in ISR %v", offline, a.State.ISR)
+			t.Errorf("server %d is missing from ISR %v", offline, a.State.ISR)
 		}
 	}
 	do(catalog.AckDeletion{Server: offline, Incarnation: server(offline).Incarnation, Objects: []catalog.DeletionAck{

@@ -94,8 +94,8 @@ func openOrders(ctx context.Context, t *testing.T, c *client.Client, properties 
 	return table
 }
 
-// A table is rescaled, a partition is dropped and recreated, and a server that leads buckets goes
-// away. Throughout, every acknowledged row stays readable and each key stays in one bucket.
+// A table is rescaled, a partition is dropped and recreated, and a server that leads buckets is
+// stopped. Throughout, every acknowledged row stays readable and each key stays in one bucket.
 func TestBucketKV_NothingLost(t *testing.T) {
 	addr, dir := newCluster(t), t.TempDir()
 	c := newClient(t, addr)
@@ -131,10 +131,10 @@ func TestBucketKV_NothingLost(t *testing.T) {
 	stop[1] = startKV(t, addr, 1, dir)
 	phase("back", "p1", "p2", "p3")
 	if len(h.counts) != 2 || !h.counts[4] || !h.counts[6] {
-		t.Errorf("counts seen: %v, want 4 and 6", h.counts)
+		t.Errorf("observed bucket counts = %v, want 4 and 6", h.counts)
 	}
 	if len(h.servers) != 3 {
-		t.Errorf("rows written by servers %v, want three", h.servers)
+		t.Errorf("rows were written by servers %v, want three servers", h.servers)
 	}
 }
 
@@ -213,8 +213,8 @@ func (h *history) put(ctx context.Context, t *testing.T, table *kv.Table, key in
 	h.rows[fmt.Sprint(partition, "/", key)] = acked{key, partition, value}
 }
 
-// drop drops a partition and waits until its servers have noticed. Until then, they still accept
-// rows for it, which are dropped along with it.
+// drop drops a partition and waits until its servers have learned of the drop. Until then, the
+// servers still accept rows for the partition, and those rows are dropped too.
 func (h *history) drop(ctx context.Context, t *testing.T, c *client.Client, partition string) {
 	t.Helper()
 	w := watchDeletions(ctx, t, c)
@@ -240,7 +240,7 @@ func (h *history) check(ctx context.Context, t *testing.T, table *kv.Table) {
 	}
 }
 
-// A second server with the ID of a running server is rejected and returns an error.
+// A second server that uses the ID of a running server is rejected, and returns an error.
 func TestBucketKV_IDInUse(t *testing.T) {
 	addr := newCluster(t)
 	c := newClient(t, addr)

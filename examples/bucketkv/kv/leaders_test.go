@@ -12,9 +12,9 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// Offsets, row counts, sample rows and prefix lookups are read from the leaders of all buckets, in
-// one partition with 2 buckets and one with 4, even after a server goes away. Each request carries
-// its partition's bucket count.
+// Offsets, row counts, sample rows and prefix lookups are read from the leaders of all buckets,
+// even after a server is stopped. One partition has 2 buckets and the other has 4. Each request
+// carries its partition's bucket count.
 func TestBucketKV_QueryLeaders(t *testing.T) {
 	addr, dir := newCluster(t), t.TempDir()
 	c := newClient(t, addr)
@@ -63,7 +63,8 @@ func TestBucketKV_QueryLeaders(t *testing.T) {
 			rows, end = rows+b.Rows, end+b.LogEnd
 		}
 		if len(buckets) != 2 || buckets[0] != 2 || buckets[1] != 4 || rows != 60 || end != 120 {
-			t.Errorf("buckets %v with %d rows and %d records, want 2 and 4 with 60 and 120", buckets, rows, end)
+			t.Errorf("got bucket counts %v, %d rows and %d log records; want counts [2 4], 60 rows and 120 records", buckets,
+				rows, end)
 		}
 		for limit, want := range map[int]int{7: 7, 1000: 60} {
 			if got, err := table.Sample(ctx, limit); err != nil || len(got) != want {
@@ -75,14 +76,15 @@ func TestBucketKV_QueryLeaders(t *testing.T) {
 	// The row has only the columns of the partition key and the bucket key.
 	got, r, err := table.Lookup(ctx, []routing.Value{routing.Int(4), {}, routing.String("p1")})
 	if err != nil || len(got) != 6 || r.Count != 2 {
-		t.Errorf("lookup of a = 4 in p1 returned %d rows using bucket count %d, error %v", len(got), r.Count, err)
+		t.Errorf("lookup of a = 4 in p1 returned %d rows, bucket count %d and error %v; want 6 rows and count 2",
+			len(got), r.Count, err)
 	}
 	stop[0]()
 	check()
 }
 
-// A server rejects a request with another partition's bucket count and responds with the correct
-// count.
+// If a request carries another partition's bucket count, the server rejects it and responds with
+// the correct count.
 func TestBucketKV_QueryWithWrongCount(t *testing.T) {
 	addr := newCluster(t)
 	c := newClient(t, addr)

@@ -16,8 +16,9 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// One request covers three buckets. One is stale and one is dropped, but the third is still stored.
-// A Table that knows only the dropped partition still stores all of its rows.
+// One request covers three buckets. One bucket has a stale count and one was dropped, but the rows
+// for the third are still stored. A Table that has only the dropped partition cached still stores
+// all rows.
 func TestBucketKV_ManyBuckets(t *testing.T) {
 	addr, dir := newCluster(t), t.TempDir()
 	c := newClient(t, addr)
@@ -49,7 +50,7 @@ func TestBucketKV_ManyBuckets(t *testing.T) {
 	h.putAll(ctx, t, table, "second", "p1", "p2")
 	h.check(ctx, t, table)
 	if len(h.counts) != 2 || !h.counts[4] || !h.counts[6] {
-		t.Errorf("counts seen: %v, want 4 and 6", h.counts)
+		t.Errorf("observed bucket counts = %v, want 4 and 6", h.counts)
 	}
 
 	conn, err := grpc.NewClient("passthrough:///"+good.Addr(), grpc.WithTransportCredentials(insecure.NewCredentials()))

@@ -14,8 +14,9 @@ import (
 	"github.com/stavedb/stave/examples/bucketkv/kv"
 )
 
-// A bucket's leader takes and commits snapshots, and the next leader continues with higher IDs. Two
-// snapshots are retained, both in the cluster and on disk, and none for a dropped partition.
+// A bucket's leader takes and commits snapshots, and the next leader continues with higher snapshot
+// IDs. Two snapshots are retained, both in the cluster and on disk. No snapshots are retained for a
+// dropped partition.
 func TestBucketKV_Snapshots(t *testing.T) {
 	addr, dir := newCluster(t), t.TempDir()
 	c := newClient(t, addr)
