@@ -23,7 +23,7 @@ const (
 
 // Interval counts a node's operations during one ActivityInterval.
 type Interval struct {
-	// Writes counts applied commands, Reads counts the reads reported to CountReads, and Elections
+	// Writes counts applied commands. Reads counts the reads reported to CountReads. Elections
 	// counts the terms in which a leader started serving.
 	Writes, Reads, Elections uint32
 }
@@ -72,8 +72,9 @@ func (n *Node) totals() totals {
 	return totals{st.Incarnation(), st.Revision(), int64(st.Cluster().Coordinator), n.reads.Load()}
 }
 
-// CountReads adds reads to the node's Activity. Package server calls it for client reads. Read does
-// not call it, because an application may call Read millions of times per second.
+// CountReads adds reads to the node's Activity. Package server calls CountReads for client reads.
+// Node.Read does not count reads itself, because an application may call Read millions of times per
+// second.
 func (n *Node) CountReads(reads int) { n.reads.Add(uint64(reads)) }
 
 // countActivity closes an interval whenever the wall clock reaches a multiple of ActivityInterval,

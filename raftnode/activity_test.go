@@ -35,7 +35,7 @@ func TestNode_QueryActivity(t *testing.T) {
 			}
 		}
 		if len(got) != 3 {
-			t.Errorf("%d members responded", len(got))
+			t.Errorf("unexpected number of members responded: %d", len(got))
 		}
 		away := c.followers()[0]
 		c.isolate(away.cfg.ID)
@@ -81,7 +81,7 @@ func TestUntilNext(t *testing.T) {
 		0: 10 * time.Second, 4 * time.Second: 6 * time.Second, 9 * time.Second: 11 * time.Second,
 	} {
 		if got := untilNext(time.Unix(1_000_000, 0).Add(after)); got != want {
-			t.Errorf("%s past an interval boundary: got %s, want %s", after, got, want)
+			t.Errorf("untilNext at %s past an interval boundary = %s, want %s", after, got, want)
 		}
 	}
 }

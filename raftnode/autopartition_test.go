@@ -37,8 +37,9 @@ func timeTable(path, unit string, precreate, retention int) catalog.CreateTable 
 	}
 }
 
-// createdPartitions returns how many times each partition of a table was created, including
-// partitions that have since been dropped, and the names of the existing partitions.
+// createdPartitions returns two results for a table. The first is how many times each partition was
+// created, including partitions that were dropped later. The second is the names of the existing
+// partitions.
 func createdPartitions(st *catalog.State, t *catalog.Table) (times map[string]int, live []string) {
 	times = map[string]int{}
 	for p := range st.Partitions(t.ID, "") {
@@ -103,7 +104,7 @@ func TestNode_AutoPartition_OnceThroughKills(t *testing.T) {
 			st := c.leader().fsm.State()
 			table, _ := st.Table(path)
 			if _, live := createdPartitions(st, table); !slices.Equal(live, want) {
-				t.Errorf("%s has %v soon after its creation, want %v", path, live, want)
+				t.Errorf("%s has partitions %v soon after its creation, want %v", path, live, want)
 			}
 		}
 		kills := roundsOf(t, 12)
@@ -147,8 +148,8 @@ func TestNode_AutoPartition_OnceThroughKills(t *testing.T) {
 	})
 }
 
-// A command planned for a table or partition does not affect a later one with the
-// same name.
+// A command that was planned for a table or partition does not affect a later table or partition
+// with the same name.
 func TestNode_AutoPartition_StaleCommands(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		clock := fastClock{time.Now().UTC()}
@@ -178,7 +179,7 @@ func TestNode_AutoPartition_StaleCommands(t *testing.T) {
 		st := n.fsm.State()
 		table, _ := st.Table("d.create")
 		if _, live := createdPartitions(st, table); len(live) != 0 {
-			t.Errorf("the new table got %v", live)
+			t.Errorf("the new table has partitions %v, want none", live)
 		}
 		id, _ := again.FirstID()
 		if _, ok := st.PartitionByID(catalog.PartitionID(id)); !ok {
@@ -247,8 +248,8 @@ func TestNode_AutoPartition_Validation(t *testing.T) {
 	})
 }
 
-// A partition that cannot be created blocks neither drops nor other tables. The next check creates
-// it once that is possible.
+// A partition that cannot be created blocks neither drops nor other tables. The partition is
+// created by the first check after creation becomes possible.
 func TestNode_AutoPartition_Limits(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		clock := fastClock{time.Now().UTC()}

@@ -9,8 +9,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A new leader with a backlog of unapplied entries serves no requests and proposes only its NewTerm
-// until it has applied the backlog. It does not step down in the meantime.
+// A new leader may have a backlog of unapplied entries. Until it has applied the backlog, it serves
+// no requests and proposes only its NewTerm command. It does not step down in the meantime.
 func TestNode_TasksAfterBacklog(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		var delay atomic.Int64
@@ -48,7 +48,7 @@ func TestNode_TasksAfterBacklog(t *testing.T) {
 				t.Fatalf("the log grew to index %d while only %d of %d entries were applied", at, next.fsm.Index(), last)
 			}
 			if st, err := next.Read(c.timeout(time.Millisecond), Linearizable); err == nil && next.fsm.Index() < last {
-				t.Fatalf("served a read at revision %d", st.Revision())
+				t.Fatalf("the leader served a read at revision %d before applying its backlog", st.Revision())
 			}
 			time.Sleep(time.Millisecond)
 		}
@@ -57,7 +57,7 @@ func TestNode_TasksAfterBacklog(t *testing.T) {
 		}
 		delay.Store(0)
 		if l := c.leaderExcept(first); l != next {
-			t.Errorf("the leader is %s, but %s was elected", l.cfg.ID, next.cfg.ID)
+			t.Errorf("leader = %s, want the elected node %s", l.cfg.ID, next.cfg.ID)
 		}
 		c.until("the task proposed its marker", func() bool { return next.marker.Load().revision > 0 })
 		c.net.HealAll()

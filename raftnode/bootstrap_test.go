@@ -155,7 +155,7 @@ func TestOpen_LeaderIsFound(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		l := c.leader()
 		if m, ok := l.fsm.State().Member(l.cfg.ID); !ok || m.APIAddr != l.cfg.APIAddr {
-			t.Errorf("leader %s has addresses %+v", l.cfg.ID, m)
+			t.Errorf("leader %s has unexpected addresses: %+v", l.cfg.ID, m)
 		}
 	})
 }

@@ -45,9 +45,9 @@ func TestNode_ClientsExpire(t *testing.T) {
 	})
 }
 
-// The caller's context is canceled during replication, with another call's error as the cause.
-// Because the command takes effect, Propose must not return an error that implies that nothing was
-// changed.
+// The caller's context is canceled during replication, and the cancellation cause is another call's
+// error. The command takes effect, so Propose must not return an error that implies that nothing
+// was changed.
 func TestNode_Propose_CauseOfContext(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)

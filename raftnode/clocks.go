@@ -28,10 +28,10 @@ type termClock struct {
 	// node is running, so suspending the machine does not expire leases that their holders had no
 	// chance to renew. It never runs faster than real time.
 	lease time.Duration
-	// wall is the cluster time as Unix time: the median of the voters' wall clocks at the last
-	// comparison, plus the monotonic time elapsed since then. A single incorrect clock does not
-	// affect it. If a majority of the clocks are incorrect, catalog.Clocks delays deletions to give
-	// the operator time to correct them.
+	// wall is the cluster time, as Unix time. It is the median of the voters' wall clocks at the
+	// last comparison, plus the monotonic time elapsed since that comparison. A single incorrect
+	// clock does not affect it. If a majority of the clocks are incorrect, catalog.Clocks delays
+	// deletions to give the operator time to correct the clocks.
 	wall   time.Duration
 	offset time.Duration // offset of this node's wall clock from the median
 }

@@ -155,7 +155,7 @@ func TestNode_MajorityOfClocksWrong(t *testing.T) {
 				time.Sleep(25 * time.Second)
 				for _, name := range []string{day(0), day(-3)} {
 					if !has(name) {
-						t.Errorf("partition %s is gone after the clocks were wrong", name)
+						t.Errorf("partition %s was dropped while the clocks were wrong", name)
 					}
 				}
 				c.propose(c.leader(), create(day(-2)))
@@ -168,7 +168,7 @@ func TestNode_MajorityOfClocksWrong(t *testing.T) {
 }
 
 // An outage looks like a clock jump and suspends age-based drops. The status reports the reason
-// until they resume.
+// until drops resume.
 func TestNode_DropsDelayedAfterOutage(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		clock := &jumpClock{origin: time.Now()}
@@ -188,7 +188,7 @@ func TestNode_DropsDelayedAfterOutage(t *testing.T) {
 		c.until("the current partition exists", func() bool { return count() == 2 })
 		time.Sleep(2 * time.Minute)
 		if n := count(); n != 2 {
-			t.Errorf("%d partitions after an outage, want the old one and the current one", n)
+			t.Errorf("got %d partitions after an outage, want the old one and the current one", n)
 		}
 		if h := c.leader().Status().Health; len(h) != 1 || h[0].Code != "CLOCK_JUMP" ||
 			!strings.Contains(h[0].Message, "age-based deletion is suspended") {

@@ -50,8 +50,9 @@ func (n *Node) AddMember(ctx context.Context, id, raftAddr string) error {
 const catchUpTimeout = 5 * time.Second
 
 // PromoteMember promotes a non-voter to voter. The node must have announced itself and applied
-// everything that the leader had applied at the time of the call. Otherwise, the next failure could
-// leave a quorum that has to wait for this node (Raft dissertation, section 4.2.1).
+// everything that the leader had applied at the time of the call. Otherwise, after the next
+// failure, the quorum might have to wait for the node to catch up (Raft dissertation, section
+// 4.2.1).
 //
 // PromoteMember waits up to five seconds for these conditions. It returns ErrUnavailable if the
 // node does not respond or has not announced itself, and ErrBusy if the node is still catching up.
@@ -159,10 +160,11 @@ func (n *Node) TransferLeadership(ctx context.Context, id string) error {
 // Snapshot reads the state with the given consistency, writes a snapshot of it to w, and returns
 // the state. The context applies to the read but not to the write.
 //
-// Without a quorum, only Stale and AtLeast succeed. They write what this node has applied, which is
-// nearly all the data that remains if every other voter is lost. A node that was restarted without
-// a quorum has not applied the tail of its log and returns ErrUnavailable; use ReplayDir, which
-// includes the tail. All other errors come from Read or w.
+// If there is no quorum, only Stale and AtLeast succeed. They write the state that this node has
+// applied. If every other voter is lost, that state is nearly all the data that remains. A node
+// that has had no quorum since it restarted has not applied the tail of its log, and returns
+// ErrUnavailable. In that case, use ReplayDir, which includes the tail. All other errors come from
+// Read or w.
 func (n *Node) Snapshot(ctx context.Context, consistency Consistency, w io.Writer) (*catalog.State, error) {
 	if from, to := n.replica.Unapplied(); to > 0 && consistency.kind != kindLinearizable {
 		return nil, unavailable(

@@ -52,8 +52,8 @@ func (n *Node) writeMarker(st *catalog.State, _ catalog.Clocks) (catalog.Command
 	return catalog.Checksum{}, false
 }
 
-// compareStates compares this node's state with that of the other members at each checksum marker.
-// If the node has not applied a marker since it started, it proposes one.
+// compareStates compares this node's state with the other members' states at each checksum marker.
+// If the node has not applied a marker since startup, compareStates proposes a marker.
 func (n *Node) compareStates() {
 	var done catalog.Revision
 	for n.replica.Sleep(taskInterval) {
@@ -87,8 +87,8 @@ func (n *Node) compareAt(rev catalog.Revision) bool {
 	return false
 }
 
-// countHashes returns the number of voters that reported each hash, and the hash that a majority of
-// all voters agree on, if any.
+// countHashes returns the number of voters that reported each hash. If a majority of all voters
+// agree on a hash, it also returns that hash.
 func countHashes(reports []memberReport) (votes map[uint64]int, agreed uint64, ok bool) {
 	voters := 0
 	votes = map[uint64]int{}

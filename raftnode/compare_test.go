@@ -36,7 +36,7 @@ func diverging(t *testing.T, bad *atomic.Pointer[string]) func(*Config) {
 
 // A node whose state diverges from the majority fences itself, whether or not it is the leader. It
 // serves no reads and cannot be leader, but the cluster still counts its votes and acknowledgments.
-// Its health reports both hashes until its state is rebuilt.
+// Its health status reports both hashes until its state is rebuilt.
 func TestNode_DivergedIsFenced(t *testing.T) {
 	for _, leads := range []bool{true, false} {
 		t.Run(map[bool]string{true: "leader", false: "follower"}[leads], func(t *testing.T) {
@@ -62,20 +62,20 @@ func TestNode_DivergedIsFenced(t *testing.T) {
 				}
 				for _, consistency := range []Consistency{Linearizable, Stale, AtLeast(1)} {
 					if _, err := bad.Read(c.timeout(time.Second), consistency); !errors.Is(err, catalog.ErrDiverged) {
-						t.Errorf("read at the fenced node: %v", err)
+						t.Errorf("Read on the fenced node = %v, want ErrDiverged", err)
 					}
 				}
 				l = c.leader()
 				if l == bad {
-					t.Fatal("the fenced node is the leader")
+					t.Fatal("the fenced node is the leader, want another node")
 				}
 				for id, n := range c.nodes {
 					if n != bad && n.diverged.Load() != nil {
-						t.Errorf("%s is fenced, too", id)
+						t.Errorf("%s was also fenced, want only the diverged node fenced", id)
 					}
 				}
-				// With another node down, the cluster needs acknowledgments from the fenced node,
-				// which cannot be leader.
+				// With another node down, the cluster needs the fenced node's acknowledgments. The
+				// fenced node still cannot be leader.
 				other := ""
 				for id, n := range c.nodes {
 					if n != bad && n != l {
@@ -90,7 +90,7 @@ func TestNode_DivergedIsFenced(t *testing.T) {
 				c.leader()
 				c.converge()
 				if h := bad.Status().Health; len(h) > 0 {
-					t.Errorf("health after rebuilding the state: %v", h)
+					t.Errorf("unexpected health issues after the state was rebuilt: %v", h)
 				}
 			})
 		})

@@ -53,12 +53,12 @@ type Config struct {
 	// node can use it at a time.
 	Dir string
 	// RaftAddr is the host:port to listen on for peer traffic. If the port is 0, the system chooses
-	// one, which also replaces port 0 in AdvertiseRaft and in the node's own InitialCluster entry.
-	// Node.RaftAddr returns the resulting address.
+	// a port. The chosen port also replaces port 0 in AdvertiseRaft and in the node's own
+	// InitialCluster entry. Node.RaftAddr returns the resulting address.
 	RaftAddr string
-	// RaftListener, if set, is used instead of listening on RaftAddr, which defaults to the
-	// listener's address. Open takes ownership: the listener is closed when Open fails or the
-	// node is closed.
+	// RaftListener, if set, accepts peer connections, and the node does not listen on RaftAddr. In
+	// that case, RaftAddr defaults to the listener's address. Open takes ownership of the listener,
+	// which is closed when Open fails or the node is closed.
 	RaftListener net.Listener
 	// AdvertiseRaft is the host:port that other nodes use to reach this node. The default is
 	// RaftAddr. An unspecified host such as 0.0.0.0 is rejected.
@@ -75,17 +75,18 @@ type Config struct {
 	// ports. The node reloads the files when they change.
 	TLS *certs.Credentials
 	// Insecure allows a node without TLS to listen on addresses that are reachable from other
-	// machines. Anyone who can connect to one of them can read, modify and delete all data.
+	// machines. Anyone who can connect to such an address can read, modify and delete all data.
 	Insecure bool
 
-	// HeartbeatTimeout is how long a follower waits for the leader, how long a candidate waits for
-	// votes, and how long a leader remains leader without contact with a quorum. The default is 500
-	// ms. The node extends it automatically for slow disks and links.
+	// HeartbeatTimeout is used for three Raft timeouts. A follower waits this long for a message
+	// from the leader, and a candidate waits this long for votes. A leader steps down after it has
+	// been out of contact with a quorum for this long. The default is 500 ms. The node extends the
+	// timeout automatically for slow disks and links.
 	HeartbeatTimeout time.Duration
 	// SnapshotThreshold is the number of commands that triggers a snapshot. The default is 65,536.
-	// It counts commands rather than log entries, which can contain many commands each. The log is
-	// retained back to the older of the last two snapshots, so a follower that lags by less than
-	// the threshold does not need a snapshot.
+	// It counts commands rather than log entries, because one entry can contain many commands. The
+	// log is retained back to the older of the last two snapshots, so a follower that lags by less
+	// than the threshold does not need a snapshot.
 	SnapshotThreshold uint64
 	// SnapshotInterval is how often the node checks whether a snapshot is due. The default is 10
 	// seconds.
@@ -128,8 +129,8 @@ type Config struct {
 	newAddress bool
 	// featureLevel is the feature level of this build. Tests set it to simulate a different build.
 	featureLevel catalog.FeatureLevel
-	// apply, if set, wraps the state machine's ApplyBatch method, which it receives as the machine
-	// argument. Tests use it to slow down or corrupt the apply step.
+	// apply, if set, wraps the state machine's ApplyBatch method. The original method is passed as
+	// the machine argument. Tests use this hook to slow down or corrupt the apply step.
 	apply func(machine func([]*raft.Log) []any, logs []*raft.Log) []any
 }
 

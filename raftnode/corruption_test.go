@@ -38,8 +38,8 @@ func snapshotDirs(t *testing.T, cfg Config) []string {
 	return found
 }
 
-// withSnapshots gives a single node two snapshots and a log that reaches back to the older one. It
-// then stops the node and returns its state.
+// withSnapshots makes a single node take two snapshots, with a log that reaches back to the older
+// snapshot. It then stops the node and returns the node's state.
 func withSnapshots(t *testing.T, c *cluster) *catalog.State {
 	t.Helper()
 	n := c.leader()
@@ -134,7 +134,7 @@ func TestOpen_CorruptSnapshotQuarantined(t *testing.T) {
 			mustDo(t, os.RemoveAll(filepath.Join(cfg.Dir, "snapshots", "damaged")))
 			time.Sleep(2 * time.Second)
 			if h := n.Status().Health; len(h) > 0 {
-				t.Errorf("%s: health %v after the directory was deleted", d.name, h)
+				t.Errorf("%s: health issues = %v after the directory was deleted, want none", d.name, h)
 			}
 			if !n.isReady() {
 				t.Errorf("%s: node is not ready", d.name)
@@ -190,8 +190,8 @@ func TestOpen_CorruptSnapshotRejected(t *testing.T) {
 	})
 }
 
-// A node with a snapshot fails to open if its log, the only segment after the snapshot, or its
-// stable store was deleted.
+// A node that has a snapshot fails to open if any of the following was deleted: its log, the only
+// segment after the snapshot, or its stable store.
 func TestOpen_LogDeletedBehindSnapshot(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, compacting)
@@ -230,7 +230,7 @@ func TestNode_DirectoryRemoved(t *testing.T) {
 		select {
 		case <-n.Done():
 		case <-time.After(5 * time.Second):
-			t.Fatal("the node kept running without its directory")
+			t.Fatal("the node kept running after its directory was removed or replaced")
 		}
 		if err := n.Err(); !errors.Is(err, ErrDirGone) || !strings.Contains(err.Error(), n.cfg.Dir) {
 			t.Errorf("node stopped with an unexpected error: %v", err)

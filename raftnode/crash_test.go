@@ -20,8 +20,8 @@ func copyDir(t *testing.T, from, to string) {
 	}
 }
 
-// A copy of a single node's directory, which is what a kill at that moment would leave behind,
-// contains every write acknowledged so far.
+// A copy of a single node's directory contains every write acknowledged so far. The copy simulates
+// what a kill at that moment would leave behind.
 func TestNode_KilledAtAnyMoment(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, compacting)
@@ -48,7 +48,7 @@ func TestNode_KilledAtAnyMoment(t *testing.T) {
 			if err != nil {
 				t.Errorf("copy %d: %v", i, err)
 			} else if keys := st.Counts().Keys; keys < (i+1)*15 {
-				t.Errorf("copy %d has %d of %d acknowledged keys", i, keys, (i+1)*15)
+				t.Errorf("copy %d has only %d of %d acknowledged keys", i, keys, (i+1)*15)
 			}
 			if err := got.Close(); err != nil {
 				t.Error(err)
@@ -123,7 +123,7 @@ func flipped(t *testing.T, c *cluster, path string, keys int, dir string, rnd *r
 		}
 		for kv := range st.KeyValues("") {
 			if want := "value " + kv.Key; string(kv.Value) != want {
-				t.Errorf("%s, byte %d: key %s has value %q", rel, at, kv.Key, kv.Value)
+				t.Errorf("%s, byte %d flipped: key %s has the wrong value %q", rel, at, kv.Key, kv.Value)
 			}
 		}
 	}

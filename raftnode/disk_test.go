@@ -108,13 +108,13 @@ func TestNode_LeaderDiskFailure(t *testing.T) {
 				start := time.Now()
 				next := c.leaderExcept(id)
 				if d := time.Since(start); d > 6*time.Second {
-					t.Errorf("electing another leader took %s", d)
+					t.Errorf("electing another leader took %s, want at most 6s", d)
 				}
 				c.propose(next, catalog.CreateDatabase{Name: "after"})
 				term := old.Status().Term
 				for range 200 {
 					if old.leading() != nil || old.Status().Role == "leader" {
-						t.Fatal("the unhealthy node is the leader")
+						t.Fatal("the unhealthy node is the leader, want another node")
 					}
 					time.Sleep(100 * time.Millisecond)
 				}
@@ -125,7 +125,7 @@ func TestNode_LeaderDiskFailure(t *testing.T) {
 					t.Errorf("health issues = %v, want %s", old.Status().Health, tt.code)
 				}
 				if st, err := old.Read(c.timeout(time.Second), Stale); err != nil || st.Counts().Databases == 0 {
-					t.Errorf("stale read on the unhealthy node: %v", err)
+					t.Errorf("stale read failed on the unhealthy node: %v", err)
 				}
 				if n := c.leaderExcept(id); n != next {
 					t.Error("the unhealthy node disrupted the new leader")
@@ -134,11 +134,11 @@ func TestNode_LeaderDiskFailure(t *testing.T) {
 				well := time.Now()
 				c.caughtUp(old, next)
 				if d := time.Since(well); d > 15*time.Second {
-					t.Errorf("convergence took %s", d)
+					t.Errorf("convergence took %s, want at most 15s", d)
 				}
 				c.converge()
 				if h := old.Status().Health; len(h) > 0 {
-					t.Errorf("health after recovery: %v", h)
+					t.Errorf("unexpected health issues after recovery: %v", h)
 				}
 				c.propose(old, catalog.CreateDatabase{Name: "again"})
 			})
@@ -169,7 +169,7 @@ func TestNode_CloseWhileDiskHangs(t *testing.T) {
 				start := time.Now()
 				err := n.Close()
 				if d := time.Since(start); d > 10*time.Second {
-					t.Errorf("Close took %s", d)
+					t.Errorf("Close took too long: %s", d)
 				}
 				if err == nil {
 					t.Error("Close did not report the hung write")
@@ -223,7 +223,7 @@ func TestNode_SecondIOError(t *testing.T) {
 		select {
 		case <-n.Done():
 		case <-time.After(30 * time.Second):
-			t.Fatal("the node is still running")
+			t.Fatal("the node is still running, want it stopped")
 		}
 		if err := n.Err(); !errors.Is(err, syscall.EIO) {
 			t.Errorf("node stopped with an unexpected error: %v", err)
@@ -232,8 +232,8 @@ func TestNode_SecondIOError(t *testing.T) {
 	})
 }
 
-// Close returns even while other nodes are querying the end of this node's log, which cannot be
-// reopened because the disk is full.
+// The disk is full, so this node's log cannot be reopened. Close must return even while other nodes
+// are querying the end of that log.
 func TestNode_CloseWhileQueried(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c, disks := newFaultyDiskCluster(t)
@@ -250,13 +250,13 @@ func TestNode_CloseWhileQueried(t *testing.T) {
 		start := time.Now()
 		_ = n.Close()
 		if d := time.Since(start); d > 10*time.Second {
-			t.Errorf("Close took %s", d)
+			t.Errorf("Close took too long: %s", d)
 		}
 	})
 }
 
-// With one of three voters lost, a node whose disk has been hung since the last write is not
-// promoted, because the cluster could no longer commit with it as a voter.
+// One of three voters is lost, and a non-voter's disk has been hung since the last write. The
+// non-voter is not promoted, because the cluster could not commit with that node as a voter.
 func TestNode_PromoteUnhealthy(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		disk := &faultyDisk{}

@@ -12,8 +12,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Open rejects a directory that has lost its term and vote or its log, because the node could vote
-// twice in a term or be missing entries that it acknowledged.
+// Open rejects a directory that has lost its log, or has lost its term and vote. Otherwise, the
+// node could be missing entries that it acknowledged, or could vote twice in a term.
 func TestOpen_ForgottenTerm(t *testing.T) {
 	for _, lost := range []string{"stable-?.db", "wal"} {
 		t.Run(lost, func(t *testing.T) {

@@ -50,8 +50,8 @@ func TestNode_SubmitAll_Large(t *testing.T) {
 	})
 }
 
-// The fence that the leader adds to a forwarded command must not make the command look like it came
-// from a leader task.
+// The leader adds a fence to a forwarded command. That fence must not make the command look like it
+// came from a leader task.
 func TestForward_AutomaticPartitionIsValidated(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)

@@ -14,11 +14,11 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// A command without a client sequence number cannot simply be forwarded again after a leader
+// If a command has no client sequence number, it cannot simply be forwarded again after a leader
 // failure, because it might be executed twice. However, the follower applies the same log, so it
-// can determine the outcome itself. The leader tags the command in the log and fences it with its
-// term. Once the follower has applied the start of a later term, either it has seen the command's
-// result or the command will never take effect.
+// can determine the outcome itself. The leader tags the command in the log and fences the command
+// with the current term. Once the follower has applied the start of a later term, either it has
+// seen the command's result or the command will never take effect.
 
 // forwardTag identifies a forwarded command. It is stored in the log entry's Extensions field,
 // which the state machine ignores. Its encoding/binary layout is part of peer protocol v1 and must
@@ -34,8 +34,8 @@ type forwardedRequest struct {
 	id, term uint64
 	results  []catalog.Result // zero for a command that was not applied
 	missing  int              // number of results that are still zero
-	// done is closed once the other fields are final. The known field is false if a snapshot
-	// replaced entries that may have contained the commands.
+	// done is closed once the other fields are final. The known field is false if the commands may
+	// have been in entries that a snapshot replaced.
 	done  chan struct{}
 	known bool
 }
@@ -114,8 +114,8 @@ func (t *forwardTracker) skipped() {
 // leader.
 const failoverTimeouts = 4
 
-// forwardUnsequenced forwards commands that have no client sequence number to the leader. During a
-// failover, it resubmits the commands that are known not to have been executed.
+// forwardUnsequenced forwards commands to the leader when they have no client sequence number.
+// During a failover, it resubmits the commands that are known not to have been executed.
 func (n *Node) forwardUnsequenced(ctx context.Context, list []Submission, encoded [][]byte) []Outcome {
 	out := make([]Outcome, len(list))
 	deadline := sync.OnceValue(func() time.Time { // measured from the first failure

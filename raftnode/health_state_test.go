@@ -65,14 +65,14 @@ func TestNode_HealthAfterLeading(t *testing.T) {
 		l := c.leader()
 		l.taskErrors.set("purge", errors.New("disk on fire"))
 		if h := l.Status().Health; len(h) != 1 {
-			t.Errorf("health at the leader is %v", h)
+			t.Errorf("unexpected health issues on the leader: %v", h)
 		}
 		if err := l.TransferLeadership(t.Context(), c.followers()[0].cfg.ID); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(time.Second)
 		if h := l.Status().Health; len(h) != 0 {
-			t.Errorf("health at a follower is %v", h)
+			t.Errorf("unexpected health issues on a follower: %v", h)
 		}
 	})
 }

@@ -100,7 +100,8 @@ func TestNode_ReadyAfterReplay(t *testing.T) {
 				time.Sleep(100 * time.Microsecond)
 			}
 			if rev := n.State().Revision(); rev < missed {
-				t.Fatalf("round %d: ready at revision %d, but revision %d was acknowledged before the restart", i, rev, missed)
+				t.Fatalf("round %d: the node was ready at revision %d, but revision %d was acknowledged before the restart", i,
+					rev, missed)
 			}
 		}
 	})

@@ -82,10 +82,10 @@ func (c *cluster) logsAgree() {
 	}
 }
 
-// A former leader with uncommitted entries rejoins a cluster that has compacted its log. Whether
-// those entries end above, at or below the snapshot index, it installs a snapshot and catches up
-// within 10 seconds. None of the entries survives on any node, including a node that is added
-// later. See https://github.com/hashicorp/raft/issues/697.
+// A former leader with uncommitted entries rejoins a cluster that has compacted its log. The former
+// leader installs a snapshot and catches up within 10 seconds, whether its uncommitted entries end
+// above, at or below the snapshot index. None of the entries survives on any node, including a node
+// that is added later. See https://github.com/hashicorp/raft/issues/697.
 func TestNode_UncommittedTailThenInstall(t *testing.T) {
 	for _, tt := range []struct {
 		name string

@@ -37,7 +37,7 @@ func TestNode_Watch_Isolated(t *testing.T) {
 			b, err = sub.Next(c.timeout(20 * time.Second))
 		}
 		if !errors.Is(err, catalog.ErrUnavailable) {
-			t.Errorf("the subscription was closed with %v after %+v", err, b)
+			t.Errorf("the subscription was closed with an unexpected error %v after delivering %+v", err, b)
 		}
 		time.Sleep(time.Second)
 		select {

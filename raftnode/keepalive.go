@@ -13,16 +13,16 @@ import (
 )
 
 const (
-	// renewInterval is how long a node collects keepalives into a single command, regardless of the
-	// number of servers. It is much shorter than the minimum TTL.
+	// renewInterval is how long a node collects keepalives before it sends them as a single
+	// command. The interval does not depend on the number of servers, and is much shorter than the
+	// minimum TTL.
 	renewInterval = 250 * time.Millisecond
 	// renewTimeout is the timeout for a renewal command.
 	renewTimeout = 10 * time.Second
 	// expireInterval is how often the leader checks for expired leases.
 	expireInterval = 500 * time.Millisecond
 	// clockShare limits how far the lease clock recorded in the log may lag behind the leader's
-	// clock. The maximum lag is the shortest lease TTL divided by clockShare, plus one
-	// expireInterval.
+	// clock. The maximum lag is (shortest lease TTL / clockShare) + expireInterval.
 	clockShare = 25
 	// clockLag is the maximum lag of any clock recorded in the log.
 	clockLag = catalog.Millis(60_000)
@@ -95,8 +95,8 @@ func (n *Node) RenewClient(ctx context.Context, id catalog.ClientID) error {
 	return lost[h]
 }
 
-// holder identifies what a keepalive renews: a client if client is not 0, and a tablet server lease
-// otherwise.
+// holder identifies what a keepalive renews. If the client field is not 0, the keepalive renews
+// that client. Otherwise, it renews a tablet server lease.
 type holder struct {
 	lease  catalog.Lease
 	client catalog.ClientID
@@ -114,7 +114,7 @@ type keepalives struct {
 // renewal is a batch of keepalives that are sent as one command.
 type renewal struct {
 	holders map[holder]bool
-	done    chan struct{} // closed once the lost or err field is set
+	done    chan struct{} // closed once the result is stored in the fields named lost and err
 	lost    map[holder]error
 	err     error
 }

@@ -9,9 +9,9 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// leadership represents one term in which this node serves as leader, starting when its NewTerm
-// command is applied. After a restore, the term continues in the new incarnation with a copy of the
-// leadership.
+// leadership represents one term in which this node serves as leader. It starts when the term's
+// NewTerm command is applied. After a restore, the term continues in the new incarnation, which
+// gets a copy of this struct.
 type leadership struct {
 	term  uint64
 	fence catalog.Fence
@@ -20,7 +20,7 @@ type leadership struct {
 	// packer batches the commands of this term. Each term has its own packer, so that commands from
 	// different terms never share an entry.
 	packer *packer
-	next   chan *leadership // capacity 1; receives the new leadership after a restore
+	next   chan *leadership // receives the new leadership after a restore (capacity 1)
 }
 
 // leading returns this node's current leadership, or nil if it is not serving as leader.

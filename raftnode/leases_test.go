@@ -57,7 +57,7 @@ type leaseRound struct {
 	mu   struct {
 		sync.Mutex
 		ended      time.Duration // time from the silent server's registration until it expired
-		leaderless time.Duration // how much of that time had no leader
+		leaderless time.Duration // how much of that time the cluster had no leader
 	}
 }
 
@@ -110,7 +110,7 @@ func (r *leaseRound) renew(ctx context.Context, lease catalog.Lease, random *ran
 		case err != nil:
 			wait = 100 * time.Millisecond
 		case len(lost) > 0:
-			r.t.Errorf("%s after the start the live server lost its lease: %v", time.Since(r.last), lost[0].Err)
+			r.t.Errorf("the live server lost its lease %s after the start: %v", time.Since(r.last), lost[0].Err)
 			return
 		default:
 			r.renewed.Add(1)
@@ -161,7 +161,7 @@ func (r *leaseRound) finish() {
 		r.t.Errorf("the silent server expired %s after its last contact, want %s to %s", r.mu.ended, leaseTTL, most)
 	}
 	if r.renewed.Load() < 3 {
-		r.t.Errorf("the live server renewed its lease %d times", r.renewed.Load())
+		r.t.Errorf("the live server renewed its lease only %d times", r.renewed.Load())
 	}
 	r.late()
 }
@@ -182,7 +182,7 @@ func (r *leaseRound) late() {
 		Server: old.ID, Incarnation: old.Incarnation, Objects: []catalog.DeletionAck{{Table: 1}},
 	})
 	if !isCode(err, catalog.ErrSessionExpired) {
-		r.t.Errorf("a late command: %v, want %v", err, catalog.ErrSessionExpired)
+		r.t.Errorf("late command: err = %v, want %v", err, catalog.ErrSessionExpired)
 	}
 	if v, _ := r.leader().fsm.State().Server(silentServer); v.Live {
 		r.t.Error("a late request revived an expired server")

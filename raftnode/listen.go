@@ -9,8 +9,8 @@ import (
 	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
 
-// RaftAddr returns the address that the node advertises to other nodes, with the actual port if
-// the configured one was 0.
+// RaftAddr returns the address that the node advertises to other nodes. If the configured port was
+// 0, the address contains the port that the system chose.
 func (n *Node) RaftAddr() string { return n.cfg.AdvertiseRaft }
 
 // listen opens the Raft listener early if the system chooses the port, because the node must know

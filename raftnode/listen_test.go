@@ -25,7 +25,8 @@ func TestOpen_PortZero(t *testing.T) {
 	}
 }
 
-// The actual address of a listener decides whether TLS is required, and a failed Open closes it.
+// The actual address of a listener determines whether TLS is required. A failed Open closes the
+// listener.
 func TestOpen_UnprotectedListener(t *testing.T) {
 	l, err := net.Listen("tcp", ":0")
 	mustDo(t, err)
@@ -34,11 +35,11 @@ func TestOpen_UnprotectedListener(t *testing.T) {
 		t.Errorf("got %v, want an error about certificates", err)
 	}
 	if !errors.Is(l.Close(), net.ErrClosed) {
-		t.Error("the listener is still open")
+		t.Error("the listener is still open after Open failed")
 	}
 }
 
-// An inherited listener keeps its port across restarts, so an existing cluster may know it.
+// An inherited listener keeps its port across restarts, so an existing cluster may know that port.
 func TestListen_OpenListenerIsNotNewAddress(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	mustDo(t, err)

@@ -12,7 +12,7 @@ import (
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 )
 
-// slowDisk delays each write by the time of its fsync calls.
+// slowDisk delays each write to simulate slow fsync calls.
 type slowDisk struct{ fsync atomic.Int64 }
 
 func (d *slowDisk) Before(op raftlog.Op) error {
@@ -89,8 +89,8 @@ func TestLiveness_ElectionOnSlowDisks(t *testing.T) {
 	}
 }
 
-// The leader's disk is fast, so it expects commits sooner than the slow follower can acknowledge
-// them.
+// The leader's disk is fast, so the leader expects commits sooner than the slow follower can
+// acknowledge them.
 func TestLiveness_LeaderKeepsTermWithSlowFollower(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		disks := map[string]*slowDisk{"n1": {}, "n2": {}, "n3": {}}
@@ -146,7 +146,7 @@ func TestLiveness_CatchUpOnNarrowLink(t *testing.T) {
 				}
 				c.putWithin(transfer*5/4+20*time.Second, l, "after", 1)
 				if _, err := late.Read(c.timeout(20*time.Second), Linearizable); err != nil {
-					t.Errorf("read at the follower: %v", err)
+					t.Errorf("read failed on the follower: %v", err)
 				}
 				if got := late.Status().SnapshotsInstalled; (got > 0) != (tt.threshold > 0) {
 					t.Errorf("unexpected number of installed snapshots: %d", got)
@@ -169,7 +169,7 @@ func TestLiveness_LargeWriteKeepsLeader(t *testing.T) {
 		c.putWithin(20*time.Second, l, "at-leader", 500_000)
 		c.putWithin(30*time.Second, f[0], "forwarded", 500_000)
 		if got := l.Status().Term; got != term {
-			t.Errorf("term went from %d to %d", term, got)
+			t.Errorf("term changed from %d to %d, want no change", term, got)
 		}
 		if err := l.TransferLeadership(c.timeout(time.Minute), f[1].cfg.ID); err != nil {
 			t.Errorf("transfer: %v", err)
@@ -177,8 +177,8 @@ func TestLiveness_LargeWriteKeepsLeader(t *testing.T) {
 	})
 }
 
-// The leader takes many snapshots while it is sending one. It must retain the entries that follow
-// the snapshot being sent.
+// The leader takes many new snapshots while it is sending an earlier one to a follower. The leader
+// must retain the entries that follow the snapshot being sent.
 func TestLiveness_CatchUpOutlastsCompaction(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, func(cfg *Config) { cfg.SnapshotThreshold, cfg.SnapshotInterval = 5, 100*time.Millisecond })
@@ -202,8 +202,9 @@ func TestLiveness_CatchUpOutlastsCompaction(t *testing.T) {
 	})
 }
 
-// The partition occurs before the requests reach the leader, during replication, or before the
-// responses arrive. Each write is executed once, with or without a sequence number.
+// The network is partitioned at one of three points: before the requests reach the leader, during
+// replication, or before the responses arrive. Each write is executed once, whether or not it has a
+// sequence number.
 func TestLiveness_InFlightCallsFollowNewLeader(t *testing.T) {
 	for _, cutAfter := range []time.Duration{
 		0, 1500 * time.Microsecond, 2500 * time.Microsecond, 3500 * time.Microsecond,
@@ -269,7 +270,7 @@ func TestHealth_StalledReplication(t *testing.T) {
 		resumeSecond := disks[f[1].cfg.ID].makeHang()
 		defer resumeSecond()
 		if _, err := l.Propose(c.timeout(time.Second), catalog.PutKV{Key: "b"}); err == nil {
-			t.Fatal("committed without a quorum")
+			t.Fatal("a write was committed without a quorum")
 		}
 		c.until("COMMIT_STALLED", func() bool { return hasCondition(l, "COMMIT_STALLED") })
 		resumeFirst()
@@ -278,7 +279,7 @@ func TestHealth_StalledReplication(t *testing.T) {
 	})
 }
 
-// More voters mean more candidates that can split the votes while they wait for their disks.
+// With more voters, more candidates can split the vote while they are waiting for their disks.
 func TestLiveness_FiveVotersOnSlowDisks(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		disk := &slowDisk{}

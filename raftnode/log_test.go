@@ -55,17 +55,17 @@ func TestNode_Log(t *testing.T) {
 		want := func(when, node, lines string) {
 			t.Helper()
 			if got := log.take(node); got != lines {
-				t.Errorf("%s, %s logs %q, want %q", when, node, got, lines)
+				t.Errorf("%s: %s logged %q, want %q", when, node, got, lines)
 			}
 		}
 		l := c.leader().cfg.ID
 		time.Sleep(10 * time.Second)
 		if got := log.take(l); !strings.HasSuffix(got, "INFO node started; INFO leader found") {
-			t.Errorf("at startup, %s logs %q", l, got)
+			t.Errorf("at startup, %s logged unexpected lines: %q", l, got)
 		}
 		time.Sleep(2 * time.Minute)
 		if len(log.lines) != 0 {
-			t.Errorf("a healthy cluster logs %q", log.lines)
+			t.Errorf("a healthy cluster logged %q, want nothing", log.lines)
 		}
 
 		var f, other string
@@ -76,21 +76,21 @@ func TestNode_Log(t *testing.T) {
 		time.Sleep(time.Minute)
 		log.mu.Lock()
 		if got := strings.Join(log.lines[l], "; "); got != "WARN peer unreachable" {
-			t.Errorf("after losing a follower, the leader logs %q", got)
+			t.Errorf("after losing a follower, the leader logged unexpected lines: %q", got)
 		}
 		if got := log.lines[other]; len(got) != 0 {
-			t.Errorf("the other follower logs %q", got)
+			t.Errorf("the other follower logged unexpected lines: %q", got)
 		}
 		log.mu.Unlock()
 		if got := log.take(f); strings.Count(got, "ERROR leader lost") != 1 ||
 			strings.Count(got, "WARN peer unreachable") != 2 || strings.Count(got, ";") != 2 {
-			t.Errorf("the partitioned node logs %q", got)
+			t.Errorf("the partitioned node logged unexpected lines: %q", got)
 		}
 		c.net.HealAll()
 		time.Sleep(time.Minute)
 		if got := log.take(f); strings.Count(got, "INFO leader found") != 1 ||
 			strings.Count(got, "INFO peer reachable again") != 2 || strings.Count(got, ";") != 2 {
-			t.Errorf("the reconnected node logs %q", got)
+			t.Errorf("the reconnected node logged unexpected lines: %q", got)
 		}
 
 		l = c.leader().cfg.ID
@@ -100,7 +100,7 @@ func TestNode_Log(t *testing.T) {
 		log.mu.Lock()
 		if got := strings.Join(log.lines[l], "; "); !strings.HasSuffix(got, "INFO node stopped") ||
 			strings.Contains(got, "WARN") || strings.Contains(got, "ERROR") {
-			t.Errorf("a leader that is stopped logs %q", got)
+			t.Errorf("the stopped leader logged unexpected lines: %q", got)
 		}
 		log.mu.Unlock()
 		want("with a leader stopped", next, "INFO leader lost; INFO leader found; WARN peer unreachable")

@@ -43,8 +43,8 @@ func (n *Node) announced(a catalog.AnnounceMember) bool {
 
 // keepAnnounced announces the node whenever its member record is out of date, for example after an
 // address change or a restore. It also records the cluster's feature level in the data directory,
-// so that an older build cannot open it, and logs a warning if the node has too little memory for
-// the quota.
+// so that an older build cannot open the directory. In addition, it logs a warning if the node has
+// too little memory for the quota.
 func (n *Node) keepAnnounced() {
 	for warned := int64(0); ; {
 		a := n.announcement()

@@ -46,12 +46,12 @@ func TestNode_Metrics(t *testing.T) {
 			"stave_catalog_keys", "stave_build_info",
 		} {
 			if !found[name] {
-				t.Errorf("no metric %s", name)
+				t.Errorf("metric %s is missing", name)
 			}
 		}
 		c.stop("n1")
 		if families, err = reg.Gather(); err != nil || len(families) > 0 {
-			t.Errorf("%d metrics remain after Close, %v", len(families), err)
+			t.Errorf("%d metrics remain after Close, want 0 (error: %v)", len(families), err)
 		}
 	})
 }

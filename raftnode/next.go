@@ -34,7 +34,7 @@ func (n *Node) proposeMarker(ctx context.Context, l *leadership) error {
 		l.packer.propose()
 		err = n.wait(ctx, l, p).Err
 		if errors.Is(err, catalog.ErrUnsupportedCommandVersion) {
-			return nil // only the state machine rejected it, so the command is in the log
+			return nil // the command was rejected only by the state machine, so it is in the log
 		}
 		return err
 	}

@@ -30,14 +30,14 @@ type Node struct {
 	session     clientSession
 	keepalives  keepalives
 	marker      atomic.Pointer[marker] // the last checksum marker applied
-	split       atomic.Pointer[string] // non-nil while no state hash has a majority of the voters
+	split       atomic.Pointer[string] // non-nil while no majority of the voters agrees on a state hash
 	isolation   *isolation
 	taskErrors  taskErrors
 	nextChanges atomic.Pointer[[]string] // result of the leader's last member poll
-	inFlight    *admission.Budget        // bytes of commands that have not completed
+	inFlight    *admission.Budget        // total size of the commands that have not completed
 	restoring   chan struct{}            // semaphore held during a restore
 	appends     appends
-	unregister  func()        // unregisters the metrics; set by Open
+	unregister  func()        // set by Open to a function that unregisters the metrics
 	started     atomic.Bool   // true if the start has been logged but the stop has not
 	reads       atomic.Uint64 // reads served since the node started
 	activity    activity

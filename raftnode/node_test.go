@@ -31,7 +31,7 @@ func TestNode_WriteReadFailOver(t *testing.T) {
 				t.Fatalf("read at %s: %v", id, err)
 			}
 			if got := st.Counts().Databases; got != 3 {
-				t.Errorf("%s reads %d databases, want 3", id, got)
+				t.Errorf("%s read %d databases, want 3", id, got)
 			}
 		}
 		old := c.leader()

@@ -18,7 +18,7 @@ func TestNode_RemoveMember_PartialIsUnknown(t *testing.T) {
 		err := l.RemoveMember(c.timeout(5*time.Second), id)
 		full.Release()
 		if _, member := l.replica.Member(id); member || !errors.Is(err, ErrOutcomeUnknown) || errors.Is(err, ErrBusy) {
-			t.Errorf("member: %t, error: %v; want a removed member and only OUTCOME_UNKNOWN", member, err)
+			t.Errorf("still a member = %t, err = %v; want a removed member and only OUTCOME_UNKNOWN", member, err)
 		}
 	})
 }

@@ -14,9 +14,9 @@ import (
 	"github.com/stavedb/stave/internal/consensus"
 )
 
-// maxEntriesInFlight is the maximum number of log entries that a leader replicates concurrently. In
-// the meantime, commands accumulate for the next entry. With a higher limit, each entry would
-// contain fewer commands, and the per-entry cost would limit throughput.
+// maxEntriesInFlight is the maximum number of log entries that a leader replicates concurrently.
+// While the limit is reached, new commands accumulate for the next entry. With a higher limit, each
+// entry would contain fewer commands, and the per-entry cost would limit throughput.
 const maxEntriesInFlight = 2
 
 // packer batches the concurrently pending commands of one term into log entries. A caller adds all
@@ -41,7 +41,8 @@ type proposal struct {
 	// commands in the entry.
 	reserved map[admission.Principal]*admission.Reservation
 	done     chan struct{} // closed once the fields below are set
-	// results contains one result per command, unless err is set. err applies to all commands.
+	// results contains one result per command, unless err is set. If err is set, it applies to all
+	// commands.
 	results []catalog.Result
 	err     error
 }

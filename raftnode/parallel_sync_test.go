@@ -31,10 +31,10 @@ func TestNode_LeaderSyncsAlongsideFollowers(t *testing.T) {
 				t.Errorf("the log of %s ends at %d, want %d", id, got, last+1)
 			}
 			if got := n.fsm.State().Revision(); got != before {
-				t.Errorf("%s has applied %d while the leader's disk hangs", id, got)
+				t.Errorf("%s applied index %d although the leader's disk was hung", id, got)
 			}
 			if got := n.Status().CommitIndex; n != l && got > last {
-				t.Errorf("%s reports commit index %d", id, got)
+				t.Errorf("%s reported commit index %d although the leader's disk was hung", id, got)
 			}
 		}
 		if len(done) != 0 {
@@ -99,7 +99,7 @@ func TestNode_LeaderStopsBeforeSync(t *testing.T) {
 		closed := make(chan error, 1)
 		go func() { closed <- old.Close() }()
 		if err := <-done; !errors.Is(err, ErrOutcomeUnknown) && !errors.Is(err, ErrClosed) {
-			t.Errorf("propose on a stopping leader: %v", err)
+			t.Errorf("Propose on a stopping leader returned an unexpected result: %v", err)
 		}
 		next := c.leaderExcept(id)
 		c.propose(next, catalog.CreateDatabase{Name: "after"})
@@ -108,7 +108,7 @@ func TestNode_LeaderStopsBeforeSync(t *testing.T) {
 			t.Error("an entry stored by both followers was lost")
 		}
 		repair()
-		t.Logf("close while the disk hangs: %v", <-closed)
+		t.Logf("Close with a hung disk returned an unexpected result: %v", <-closed)
 		c.start(id)
 		c.converge()
 		c.logsAgree()

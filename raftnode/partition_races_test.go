@@ -64,7 +64,8 @@ func (p *parents) take(e *catalog.Event) {
 			p.of[v.ID] = v.Table
 			parent := p.tables[v.Table]
 			if parent == nil || parent.Dropped || v.Buckets != parent.Buckets || v.Epoch != parent.Epoch {
-				p.t.Errorf("revision %d: partition %d of table %d with %d buckets at epoch %d; the table is %+v", e.Revision, v.ID,
+				p.t.Errorf("revision %d: partition %d of table %d has %d buckets at epoch %d, which does not match the table %+v",
+					e.Revision, v.ID,
 					v.Table, v.Buckets, v.Epoch, parent)
 			}
 		}
@@ -112,20 +113,20 @@ func TestNode_PartitionRaces(t *testing.T) {
 			current, _ := st.Table("d.t")
 			for q := range st.PartitionsByID(0) {
 				if current == nil || q.Table != current.ID {
-					t.Errorf("partition %d %s belongs to table %d, d.t is %+v", q.ID, q.Name, q.Table, current)
+					t.Errorf("partition %d (%s) belongs to table %d, but d.t is %+v", q.ID, q.Name, q.Table, current)
 				}
 			}
 		}
 		c.converge()
 		t.Logf("%d rounds, %d partitions created, outcomes %v", rounds, len(p.of), outcomes)
 		if len(p.of) < rounds/2 {
-			t.Errorf("%d partitions were created in %d rounds", len(p.of), rounds)
+			t.Errorf("only %d partitions were created in %d rounds", len(p.of), rounds)
 		}
 	})
 }
 
-// race proposes the conflicting commands concurrently on arbitrary nodes. It returns the partitions
-// that were created or found in a table specified by ID.
+// race proposes the conflicting commands concurrently on arbitrary nodes. For the commands that
+// specify their table by ID, it returns the partitions that those commands created or found.
 func race(c *cluster, random *rand.Rand, outcomes map[string]int) map[catalog.PartitionID]catalog.TableID {
 	hour := time.Now().UTC().Add(time.Duration(random.IntN(6)) * time.Hour).Format("2006010215")
 	spec := []catalog.PartitionSpec{{{Key: "dt", Value: hour}}}

@@ -16,11 +16,11 @@ import (
 
 // Peer protocol methods. The numbers are part of peer protocol v1 and must not change.
 const (
-	methodReadIndex   = 1 // request: empty; response: a Raft index
-	methodForward     = 2 // request: a forwardMessage; response: one result per command
-	methodReport      = 3 // request: the revision of a checksum marker or 0; response: a report
-	methodActivity    = 4 // request: empty; response: an Activity
-	methodNextChanges = 5 // request: empty; response: a list of messages
+	methodReadIndex   = 1 // takes an empty request and returns a Raft index
+	methodForward     = 2 // takes a forwardMessage and returns one result per command
+	methodReport      = 3 // takes the revision of a checksum marker (or 0) and returns a report
+	methodActivity    = 4 // takes an empty request and returns an Activity
+	methodNextChanges = 5 // takes an empty request and returns a list of messages
 )
 
 func (n *Node) handlers() map[uint8]consensus.Handler {
@@ -47,7 +47,7 @@ const maxForwarded = 4096
 // forwardMessage is the request for methodForward. The format is part of peer protocol v1 and must
 // not change.
 type forwardMessage struct {
-	Request  uint64   // see forwardTag; 0 if the follower does not track the commands
+	Request  uint64   // the ID for forwardTag, or 0 if the follower does not track the commands
 	Term     uint64   // the only term in which the commands may be proposed
 	Commands [][]byte `limit:"4096"` // the limit must equal maxForwarded
 }
@@ -69,9 +69,10 @@ func (n *Node) serveForward(ctx context.Context, _ consensus.Member, req []byte)
 	return encodeResults(results)
 }
 
-// encodeResults encodes the results of executed forwarded commands. If they do not fit in one
-// message, it replaces the trailing results with OUTCOME_UNKNOWN. The proposer can retry to obtain
-// them, because the state stores each command's result under its sequence number.
+// encodeResults encodes the results of forwarded commands after they have been executed. If the
+// results do not fit in one message, it replaces the trailing ones with OUTCOME_UNKNOWN. The
+// proposer can retry to obtain those results, because the state stores each command's result under
+// its sequence number.
 func encodeResults(results []catalog.Result) ([]byte, error) {
 	for whole := len(results); ; {
 		if data, err := codec.Marshal(results); err != nil || len(data) <= raftnet.MaxPayload || whole == 0 {
@@ -105,7 +106,7 @@ func (n *Node) executeForwarded(ctx context.Context, m forwardMessage) []Outcome
 	}
 	out := n.submitTagged(ctx, l, list, m.Request)
 	for i, o := range out {
-		// Check whether the command was rejected by the fence that this leader added to it.
+		// Check whether the command was rejected because of the fence that this leader attached.
 		if m.Request != 0 && !list[i].Envelope.Fence.Set && o.Result.Code == catalog.ErrFenced &&
 			n.currentFence() != l.fence {
 			out[i] = Outcome{Err: n.notLeader()}
@@ -177,8 +178,8 @@ func fitting(commands [][]byte) int {
 	return len(commands)
 }
 
-// executeAtLeader sends commands to the leader in one message. encoded contains each command's
-// encoded entry.
+// executeAtLeader sends commands to the leader in one message. The encoded argument contains the
+// encoded entry of each command.
 func (n *Node) executeAtLeader(ctx context.Context, list []Submission, encoded [][]byte) []Outcome {
 	leader, ok := n.replica.RemoteLeader()
 	if !ok {

@@ -9,8 +9,9 @@ import (
 	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
 
-// Results that do not fit in one response are replaced with an unknown outcome, never with "nothing
-// was changed", because the commands were executed. The results that fit are returned.
+// If results do not fit in one response, the excess results are replaced with an unknown outcome.
+// They must never report "nothing was changed", because the commands were executed. The results
+// that fit are returned.
 func TestEncodeResults_TooLarge(t *testing.T) {
 	results := make([]catalog.Result, maxForwarded)
 	for i := range results {
@@ -31,11 +32,11 @@ func TestEncodeResults_TooLarge(t *testing.T) {
 		returned++
 	}
 	if returned < maxForwarded/4 || returned == maxForwarded {
-		t.Errorf("%d of %d results were returned", returned, maxForwarded)
+		t.Errorf("unexpected number of results returned: %d of %d", returned, maxForwarded)
 	}
 	for _, r := range got[returned:] {
 		if !errors.Is(r.Err(), catalog.ErrOutcomeUnknown) {
-			t.Fatalf("an omitted result has error %v", r.Err())
+			t.Fatalf("an omitted result has error %v, want an unknown outcome", r.Err())
 		}
 	}
 }

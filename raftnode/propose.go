@@ -121,9 +121,9 @@ func EndsBatch(err error) bool {
 		errors.Is(err, ErrUnavailable)
 }
 
-// enqueue adds a command to the next log entry. The caller must call l.packer.propose after its
-// last command. Calling it earlier would put the first command in an entry by itself and make the
-// others wait for that entry.
+// enqueue adds a command to the next log entry. The caller must call l.packer.propose after
+// enqueuing its last command. Proposing earlier would put the first command in an entry by itself
+// and make the others wait for that entry.
 func (n *Node) enqueue(l *leadership, env catalog.Envelope, cmd catalog.Command, tag forwardTag) (commandRef, error) {
 	env = l.envelope(env)
 	if err := n.admitCommand(env, cmd); err != nil {
@@ -131,8 +131,8 @@ func (n *Node) enqueue(l *leadership, env catalog.Envelope, cmd catalog.Command,
 		if env.Client == 0 || !errors.As(err, &rejection) {
 			return commandRef{}, err
 		}
-		// An earlier copy of the command may already be in the log. If it was executed, CancelWrite
-		// returns its result.
+		// An earlier copy of the command may already be in the log. If that copy was executed,
+		// CancelWrite returns its result.
 		cmd = catalog.CancelWrite{Rejection: *rejection}
 	}
 	if tag.Request != 0 && !env.Fence.Set {

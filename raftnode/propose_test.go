@@ -104,7 +104,7 @@ func TestNode_LostResponses(t *testing.T) {
 		c.converge()
 		res := c.propose(c.leader(), catalog.AllocateIDs{Counter: "c", Count: 1})
 		if id, _ := res.FirstID(); id != 3*each && id != 3*each+1 {
-			t.Errorf("the next ID is %d after %d allocations", id, 3*each)
+			t.Errorf("unexpected next ID %d after %d allocations", id, 3*each)
 		}
 	})
 }
@@ -140,8 +140,8 @@ func TestNode_UnknownOutcome(t *testing.T) {
 	})
 }
 
-// The leader returns ErrBusy to a principal with too many bytes in flight, and accepts its commands
-// again once the earlier ones complete.
+// The leader returns ErrBusy to a principal that has too many bytes in flight. It accepts the
+// principal's commands again once the earlier ones complete.
 func TestNode_Busy(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, func(cfg *Config) { cfg.MaxInFlight = 2 << 20 })
@@ -267,10 +267,10 @@ func TestNode_CanceledContext(t *testing.T) {
 		for range 100 {
 			if _, err := n.Propose(ctx, catalog.PutKV{Key: "a"}); !errors.Is(err, context.Canceled) ||
 				!errors.Is(err, ErrUnavailable) {
-				t.Fatalf("propose with a canceled context: %v", err)
+				t.Fatalf("Propose with a canceled context = %v, want the context's cause", err)
 			}
 			if _, err := n.Read(ctx, Linearizable); !errors.Is(err, context.Canceled) || !errors.Is(err, ErrUnavailable) {
-				t.Fatalf("read with a canceled context: %v", err)
+				t.Fatalf("Read with a canceled context = %v, want the context's cause", err)
 			}
 		}
 		if now := n.State().Revision(); now != before {

@@ -6,8 +6,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// checkPublic returns ErrInvalidArgument unless callers of this package are allowed to submit cmd.
-// All other commands are internal. For example, a single forged NewTerm would prevent any later
+// checkPublic returns ErrInvalidArgument if cmd is an internal command, which callers of this
+// package are not allowed to submit. For example, a single forged NewTerm would prevent any later
 // leader from serving.
 func checkPublic(env catalog.Envelope, cmd catalog.Command) error {
 	message := ""

@@ -60,7 +60,7 @@ func TestNode_RejectsInternalCommands(t *testing.T) {
 		task := l.leading().fenced(catalog.CreatePartitions{Table: "shop.orders", Automatic: true})
 		if res, err := l.Submit(c.timeout(time.Second), task.Envelope, task.Command); !isCode(err,
 			catalog.ErrInvalidArgument) || res.Revision != 0 {
-			t.Errorf("command of the partition task: revision %d, error %v", res.Revision, err)
+			t.Errorf("the partition task's command returned an unexpected result: revision %d, error %v", res.Revision, err)
 		}
 	})
 }

@@ -16,9 +16,9 @@ const (
 	// Requests may use a quarter of the memory, or defaultRequestBytes if the memory size is
 	// unknown.
 	minRequestBytes, defaultRequestBytes = 64 << 20, 1 << 30
-	// memoryPerQuota is the number of bytes of memory required per byte of quota. Client records
-	// add 25%, a restore or snapshot installation keeps two states in memory, and the heap may be
-	// 1.5 times the accounted size.
+	// memoryPerQuota is the number of bytes of memory required per byte of quota. It combines three
+	// factors: client records add 25%, two states are in memory during a restore or snapshot
+	// installation, and the heap may be 1.5 times the accounted size.
 	memoryPerQuota = 4
 )
 
@@ -40,8 +40,8 @@ func requestBytesFor(memory int64) int64 {
 }
 
 // RequestBytes returns the number of bytes that the default quota leaves for connections, requests
-// and responses. This is a quarter of Config.MemoryBytes but at least 64 MiB, or 1 GiB if
-// MemoryBytes is not set.
+// and responses. This is a quarter of Config.MemoryBytes, with a minimum of 64 MiB. If MemoryBytes
+// is not set, the result is 1 GiB.
 func (n *Node) RequestBytes() int64 { return requestBytesFor(n.cfg.MemoryBytes) }
 
 // ReplacedBytes returns the total size of all rows that have been replaced or deleted since the
@@ -73,8 +73,9 @@ func (n *Node) tooSmallFor(quota int64) bool {
 }
 
 // reclaimDropped purges the records of dropped objects before dropRetention has elapsed. It does so
-// if they use at least an eighth of the cluster quota, or if more than half of the cluster quota or
-// of a database quota is in use. Otherwise, dropping partitions would free little space for a week.
+// if the records use at least an eighth of the cluster quota, or if the cluster quota or a database
+// quota is more than half full. Without this early purge, dropping partitions would free little
+// space for a week.
 func reclaimDropped(st *catalog.State, now catalog.Clocks) (catalog.Command, bool) {
 	usage, quota := st.Usage(), st.Quota()
 	if usage.Dropped == 0 {

@@ -11,8 +11,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// The cluster quota is that of the smallest voter. It is enforced within a single log entry and
-// after a restart.
+// The cluster quota is the smallest quota of any voter. It is enforced within a single log entry
+// and after a restart.
 func TestNode_Quota(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		quotas := map[string]int64{"n2": 1 << 20, "n4": 1 << 19}
@@ -111,7 +111,7 @@ func TestNode_Quota_AutoPartition(t *testing.T) {
 		l := c.leader()
 		clock.sleepUntil(clock.Wall().Add(2 * time.Hour))
 		if n := l.fsm.State().Counts().Partitions; n != 2 {
-			t.Errorf("%d partitions, want the 2 from before the quota was used up", n)
+			t.Errorf("got %d partitions, want the 2 that existed before the quota was used up", n)
 		}
 		if h := fmt.Sprint(l.Status().Health); !strings.Contains(h, "d.hours: NO_SPACE") {
 			t.Errorf("health issues = %s, want NO_SPACE for d.hours", h)
@@ -141,7 +141,8 @@ func TestNode_RejectionIsFinal(t *testing.T) {
 	})
 }
 
-// Rejected commands are log entries, so a full cluster must not repeat them every second.
+// Rejected commands still take up log entries, so a cluster that has reached its quota must not
+// retry them every second.
 func TestNode_Quota_AutoPartitionBacksOff(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, func(cfg *Config) { cfg.QuotaBytes = 10_000 })

@@ -29,14 +29,14 @@ func TestNode_Read_PartitionedLeader(t *testing.T) {
 			t.Errorf("the partitioned leader served a read: %v, %v", st, err)
 		}
 		if st, err := old.Read(c.timeout(time.Second), Stale); err != nil || st.Revision() >= next.fsm.State().Revision() {
-			t.Errorf("stale read: %v", err)
+			t.Errorf("stale read: err = %v, want success at a revision older than the new leader's revision", err)
 		}
 		if _, err := old.Read(c.timeout(time.Second), AtLeast(next.fsm.State().Revision())); !errors.Is(err, ErrUnavailable) {
-			t.Errorf("AtLeast read of an unapplied revision: %v", err)
+			t.Errorf("AtLeast read of an unapplied revision = %v, want ErrUnavailable", err)
 		}
 		c.net.HealAll()
 		if st, err := old.Read(c.timeout(5*time.Second), Linearizable); err != nil || value(st) != "2" {
-			t.Errorf("read after healing: %v", err)
+			t.Errorf("read failed after healing: %v", err)
 		}
 	})
 }
@@ -180,7 +180,7 @@ func linearizable(t *testing.T, seed uint64) {
 		t.Errorf("seed %d: %d operations are not linearizable: %s", seed, len(history), res)
 	}
 	if len(history) < 100 {
-		t.Errorf("seed %d: only %d operations", seed, len(history))
+		t.Errorf("seed %d: only %d operations were recorded", seed, len(history))
 	}
 	c.converge()
 }

@@ -71,7 +71,7 @@ func syncOne(t *testing.T, c *cluster, st *catalog.State, inFlight int) bool {
 		}
 	}
 	if len(copying) > inFlight {
-		t.Fatalf("%d moves are in flight, want %d at most", len(copying), inFlight)
+		t.Fatalf("%d moves are in flight, want at most %d", len(copying), inFlight)
 	}
 	if len(copying) == 0 {
 		return false

@@ -92,7 +92,7 @@ func nextFeatureLevel(members []memberView) string {
 // memberWatch is the leader task that polls the members.
 type memberWatch struct {
 	n    *Node
-	lost map[string]catalog.Millis // maps a directory ID to the lease clock at its first missed poll
+	lost map[string]catalog.Millis // maps a directory ID to the lease clock reading when that member first missed a poll
 }
 
 func (w *memberWatch) run(ctx context.Context, l *leadership) error {

@@ -11,7 +11,8 @@ import (
 )
 
 // Unreachable voters are removed one at a time after the configured period, provided that other
-// voters have replaced them. A message for each unreachable member explains what will happen to it.
+// voters have replaced them. For each unreachable member, a message explains what will happen to
+// that member.
 func TestNextRemoval(t *testing.T) {
 	voter := func(id string, unreachableFor time.Duration) memberView {
 		return memberView{Member: consensus.Member{ID: id, Voter: true}, unreachableFor: unreachableFor}
@@ -126,8 +127,8 @@ func TestNextFeatureLevel(t *testing.T) {
 	}
 }
 
-// A voter's machine is lost. Once another node has replaced it, the leader removes the voter. Every
-// node reports the pending removal in advance.
+// A voter's machine is lost. Once another node has replaced the voter, the leader removes the lost
+// voter. Every node reports the pending removal in advance.
 func TestNode_LostVoterRemoved(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)

@@ -48,7 +48,7 @@ func TestNode_RemovedWhilePartitioned(t *testing.T) {
 		c.isolate(n.cfg.ID)
 		time.Sleep(20 * time.Second)
 		if hasHealth(n, "REMOVED") {
-			t.Errorf("node reports its removal while it is partitioned: %v", n.Status().Health)
+			t.Errorf("the node reported its removal while it was still partitioned: %v", n.Status().Health)
 		}
 		if err := c.leader().RemoveMember(c.timeout(10*time.Second), n.cfg.ID); err != nil {
 			t.Fatal(err)
@@ -71,8 +71,8 @@ func TestNode_RemovedWhilePartitioned(t *testing.T) {
 	})
 }
 
-// A node learns of its removal even if the cluster has shrunk to fewer than half of the voters that
-// the node knows about.
+// A node learns of its removal even if fewer than half of the voters in its last known
+// configuration are still members.
 func TestNode_RemovedFromSmallCluster(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 2, nil)
@@ -150,7 +150,7 @@ func TestNode_RemoveInterrupted(t *testing.T) {
 			t.Errorf("the removed node's record remains: %+v", m)
 		}
 		if err := l.RemoveMember(c.timeout(10*time.Second), id); !isCode(err, catalog.ErrInvalidArgument) {
-			t.Errorf("removing %s once more: %v", id, err)
+			t.Errorf("removing %s once more returned an unexpected result: %v", id, err)
 		}
 	})
 }

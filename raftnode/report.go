@@ -23,11 +23,11 @@ type MemberProgress struct {
 	Index    uint64
 	Revision catalog.Revision
 	// LastContact is the time since the member last received a message from the leader. It is 0 on
-	// the leader itself, and negative if the member has never received one.
+	// the leader itself, and negative if the member has never received such a message.
 	LastContact time.Duration
 	// LogTerm and LogIndex identify the last entry in the member's log, whether or not it is
-	// committed. Of two logs, the one with the higher term is more up to date. If the terms are
-	// equal, the one with the higher index is (Raft dissertation, section 3.6.1).
+	// committed. The log with the higher LogTerm is more up to date. If the terms are equal, the
+	// log with the higher LogIndex is more up to date (Raft dissertation, section 3.6.1).
 	LogTerm, LogIndex uint64
 }
 
@@ -45,7 +45,7 @@ type report struct {
 type memberReport struct {
 	consensus.Member
 	report
-	behind time.Duration // how far the member's wall clock is behind this node's
+	behind time.Duration // how far the member's wall clock is behind this node's wall clock
 }
 
 // QueryMembers concurrently queries all members of the latest configuration, including this node.

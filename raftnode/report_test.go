@@ -19,13 +19,13 @@ func TestNode_QueryMembers(t *testing.T) {
 		for id, n := range c.nodes {
 			got := n.QueryMembers(t.Context())
 			if len(got) != 3 {
-				t.Fatalf("%s queried %d members", id, len(got))
+				t.Fatalf("%s returned an unexpected number of members: %d", id, len(got))
 			}
 			for member, a := range got {
 				leads := member == l.cfg.ID
 				if !a.Reachable || a.Revision < rev || a.Index < index || a.LastContact < 0 || leads && a.LastContact != 0 ||
 					a.LastContact > l.cfg.HeartbeatTimeout {
-					t.Errorf("%s reports for %s (leader %s): %+v", id, member, l.cfg.ID, a)
+					t.Errorf("%s returned an unexpected report for %s (the leader is %s): %+v", id, member, l.cfg.ID, a)
 				}
 			}
 		}
@@ -35,7 +35,7 @@ func TestNode_QueryMembers(t *testing.T) {
 		startedAt := time.Now()
 		got := l.QueryMembers(t.Context())
 		if took := time.Since(startedAt); took > membersTimeout || took < membersTimeout/2 {
-			t.Errorf("query took %s", took)
+			t.Errorf("query took %s, want between half of membersTimeout and membersTimeout", took)
 		}
 		for member, a := range got {
 			if want := member != away.cfg.ID; a.Reachable != want {
@@ -50,7 +50,7 @@ func TestNode_QueryMembers(t *testing.T) {
 			t.Errorf("partitioned node's own report = %+v, want an old revision and no recent leader contact", own)
 		}
 		if a := away.QueryMembers(t.Context())[l.cfg.ID]; a.Reachable {
-			t.Errorf("report for the unreachable leader: %+v", a)
+			t.Errorf("unexpected report for the unreachable leader: %+v", a)
 		}
 		c.net.HealAll()
 	})
@@ -72,7 +72,7 @@ func TestNode_PromoteMember_Immediately(t *testing.T) {
 			t.Error(err)
 		}
 		if m, ok := l.fsm.State().Member("n4"); !ok || m.Build == "" {
-			t.Errorf("promoted before it announced itself: %+v", m)
+			t.Errorf("the node was promoted before it announced itself: %+v", m)
 		}
 		c.take(coming)
 	})
@@ -110,7 +110,7 @@ func TestNode_PromoteMember_Behind(t *testing.T) {
 		repair()
 		c.caughtUp(n, l)
 		if err := c.leader().PromoteMember(c.timeout(10*time.Second), "n4"); err != nil {
-			t.Errorf("promote after catching up: %v", err)
+			t.Errorf("promotion failed after the node caught up: %v", err)
 		}
 	})
 }

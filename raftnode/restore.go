@@ -24,10 +24,10 @@ const (
 // RestoreOption configures Node.Restore.
 type RestoreOption func(*catalog.CommitRestore)
 
-// WithGracePeriod sets how long after the restore no locks or leases are granted, from 0 to one
-// hour. It overrides the computed grace periods, including any that remain from an earlier restore.
-// If d is shorter than the TTL of a holder that is still running, a lock or lease can have two
-// holders at the same time.
+// WithGracePeriod sets the grace period, which is the time after the restore during which no locks
+// or leases are granted. d must be between 0 and one hour. It overrides the computed grace periods,
+// including any that remain from an earlier restore. If d is shorter than the TTL of a holder that
+// is still running, a lock or lease can have two holders at the same time.
 func WithGracePeriod(d time.Duration) RestoreOption {
 	return func(c *catalog.CommitRestore) { c.Grace = catalog.Some(catalog.Millis(d.Milliseconds())) }
 }
@@ -49,7 +49,7 @@ func (n *Node) Restore(ctx context.Context, r io.Reader, opts ...RestoreOption) 
 	if _, err := n.requireLeader(); err != nil {
 		return catalog.Incarnation{}, err
 	}
-	select { // acquire before reading the snapshot, because each restore keeps a full state in memory
+	select { // acquire the semaphore before reading the snapshot, because each restore keeps a full state in memory
 	case n.restoring <- struct{}{}:
 		defer func() { <-n.restoring }()
 	case <-ctx.Done():
@@ -141,7 +141,7 @@ func notRestored(err error) error {
 }
 
 // abortRestore makes every node discard the partially restored state. If the abort fails, the next
-// restore or the next leader discards it.
+// restore or the next leader discards that state.
 func (n *Node) abortRestore(l *leadership, id catalog.Revision) {
 	ctx, cancel := context.WithTimeout(n.replica.Context(), abortTimeout)
 	defer cancel()
@@ -151,8 +151,8 @@ func (n *Node) abortRestore(l *leadership, id catalog.Revision) {
 }
 
 // commitRestore activates the restored state and continues leadership in the new incarnation. It
-// waits for the outcome, which takes at most a few seconds, even if the caller's context is
-// canceled.
+// waits for the outcome even if the caller's context is canceled. The wait takes at most a few
+// seconds.
 func (n *Node) commitRestore(
 	l *leadership, id catalog.Revision, from catalog.Incarnation, opts []RestoreOption,
 ) (catalog.Incarnation, error) {

@@ -50,11 +50,12 @@ func TestNode_Restore(t *testing.T) {
 			}
 			if st.Incarnation() != inc || st.Revision() <= old.Revision() || st.Counts().Databases != 2 ||
 				st.Counts().Keys != 0 {
-				t.Errorf("%s: incarnation %v, revision %d, %d databases, %d keys", id, st.Incarnation(), st.Revision(),
+				t.Errorf("%s has an unexpected state: incarnation %v, revision %d, %d databases, %d keys", id,
+					st.Incarnation(), st.Revision(),
 					st.Counts().Databases, st.Counts().Keys)
 			}
 			if _, err := n.Read(c.timeout(time.Second), AtLeast(1).In(old.Incarnation())); !errors.Is(err, catalog.ErrRestored) {
-				t.Errorf("read in the old incarnation at %s: %v", id, err)
+				t.Errorf("read in the old incarnation on %s returned an unexpected result: %v", id, err)
 			}
 		}
 		for _, id := range []string{"n1", "n2", "n3"} {
@@ -92,7 +93,7 @@ func TestNode_RestoreWithOpenSequences(t *testing.T) {
 		}
 		time.Sleep(100 * time.Millisecond)
 		if n := l.fsm.State().Counts().Keys; n != cap(open) {
-			t.Fatalf("%d of the outstanding commands took effect", n)
+			t.Fatalf("unexpected number of outstanding commands took effect: %d", n)
 		}
 		if _, err := l.Restore(c.timeout(30*time.Second), &file); err != nil {
 			t.Fatal(err)
@@ -136,10 +137,10 @@ func TestNode_RestoreOnPartitionedLeader(t *testing.T) {
 		c.converge()
 		c.isolate(id)
 		if _, err := old.Restore(c.timeout(200*time.Millisecond), file); !errors.Is(err, ErrUnavailable) {
-			t.Errorf("restore on a partitioned leader: %v", err)
+			t.Errorf("Restore on a partitioned leader returned an unexpected result: %v", err)
 		}
 		if _, kept := old.fsm.State().KeyValue("kept0"); !kept {
-			t.Error("the leader exposes uncommitted state")
+			t.Error("the leader exposed uncommitted state")
 		}
 		next := c.leaderExcept(id)
 		c.net.HealAll()
@@ -164,7 +165,7 @@ func TestNode_RestoreOnPartitionedLeader(t *testing.T) {
 			}
 			for _, k := range keys {
 				if _, ok := st.KeyValue(k); !ok {
-					t.Errorf("a linearizable read on %s does not see acknowledged key %s", n.cfg.ID, k)
+					t.Errorf("a linearizable read on %s did not see acknowledged key %s", n.cfg.ID, k)
 				}
 			}
 		}
@@ -218,8 +219,8 @@ func TestNode_RestoreLeaderLost(t *testing.T) {
 				}
 				lose.Store(&f)
 				_, err := l.Restore(c.timeout(20*time.Second), bytes.NewReader(file.Bytes()))
-				// Entries that were in flight when the leader was partitioned may be committed,
-				// possibly including all parts.
+				// Entries that were in flight when the leader was partitioned may be committed.
+				// Those entries may include all parts of the restore.
 				r := l.fsm.State().Restore()
 				if err == nil || errors.Is(err, ErrOutcomeUnknown) && (r == nil || r.Received < r.Parts) {
 					t.Errorf("Restore() = %v with progress %+v, want a failure that is uncertain only after the last part", err, r)
@@ -236,7 +237,7 @@ func TestNode_RestoreLeaderLost(t *testing.T) {
 				}
 				c.converge()
 				if n := next.fsm.State().Counts().Keys; n != parts {
-					t.Errorf("%d keys after the restore, want %d", n, parts)
+					t.Errorf("got %d keys after the restore, want %d", n, parts)
 				}
 			})
 		})
@@ -263,7 +264,7 @@ func TestNode_RestoreUnderWrites(t *testing.T) {
 				for i := 0; ctx.Err() == nil; i++ {
 					_, err := l.Submit(c.timeout(10*time.Second), catalog.Envelope{}, catalog.PutKV{Key: fmt.Sprint("w", w, "-", i)})
 					if err != nil {
-						t.Errorf("write during a restore: %v", err)
+						t.Errorf("write failed during a restore: %v", err)
 						return
 					}
 					time.Sleep(time.Millisecond)
@@ -275,7 +276,7 @@ func TestNode_RestoreUnderWrites(t *testing.T) {
 			t.Fatal(err)
 		}
 		if now := l.leading(); now == nil || now.term != term || now.fence.Incarnation != inc.Number {
-			t.Errorf("leadership after the restore: %+v", now)
+			t.Errorf("unexpected leadership after the restore: %+v", now)
 		}
 		cancel()
 		writers.Wait()
@@ -289,8 +290,8 @@ func TestNode_RestoreUnderWrites(t *testing.T) {
 	})
 }
 
-// A new cluster continues the coordinator epochs of the cluster whose snapshot it restores. Its
-// leader tasks still work afterward.
+// When a new cluster restores another cluster's snapshot, its coordinator epoch continues from the
+// snapshot's epoch. Its leader tasks still work afterward.
 func TestNode_RestoreIntoNewCluster(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		old := newCluster(t, 1, nil)
@@ -337,8 +338,8 @@ func TestNode_ConcurrentRestores(t *testing.T) {
 	})
 }
 
-// Rows that are too large for a log entry are also restored. A table with many columns can grow
-// that large as columns are added, because it retains every schema version.
+// Rows that are too large for a log entry are also restored. A table's row can grow that large as
+// columns are added, because the row retains every schema version.
 func TestNode_Restore_LargeRows(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, compacting)

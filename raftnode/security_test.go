@@ -85,9 +85,9 @@ func TestConfig_Insecure(t *testing.T) {
 	}
 }
 
-// Certificates can be rotated on running nodes without failing any write. Until then, a health
-// issue reports that they expire soon. A node that was down during the rotation starts with its new
-// certificate.
+// Certificates can be rotated on running nodes without failing any write. Before the rotation, a
+// health issue reports that the certificates expire soon. A node that was down during the rotation
+// starts with its new certificate.
 func TestNode_CertificatesReplaced(t *testing.T) {
 	if testing.Short() {
 		t.Skip("too slow under the race detector")
@@ -118,7 +118,7 @@ func TestNode_CertificatesReplaced(t *testing.T) {
 		time.Sleep(certificateInterval)
 		for id, n := range c.nodes {
 			if hasHealth(n, "CERTIFICATE") {
-				t.Errorf("%s: health %v after the files were replaced", id, n.Status().Health)
+				t.Errorf("%s: unexpected health issues after the files were replaced: %v", id, n.Status().Health)
 			}
 		}
 		time.Sleep(time.Minute) // let the old certificates expire

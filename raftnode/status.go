@@ -22,8 +22,8 @@ type Status struct {
 	// never exceeds CommitIndex.
 	CommitIndex, LastIndex, AppliedIndex uint64
 	Revision                             catalog.Revision
-	// LastContact is when the node last received a message from the leader. It is zero on the
-	// leader, and on a node that has never received one.
+	// LastContact is when the node last received a message from the leader. It is zero if the node
+	// is the leader or has never received such a message.
 	LastContact time.Time
 	Members     []MemberStatus
 	// Health lists the current health issues. It is empty if the node is healthy.
@@ -40,10 +40,10 @@ type MemberStatus struct {
 	RaftAddr string
 }
 
-// HealthIssue describes a problem with a Code and a Message for the operator. The code is either
-// the name of an error code, such as NO_SPACE or DISK_STALLED, or one of STOPPED, REMOVED,
-// NO_LEADER, TASK_FAILED, FOLLOWER_STALLED, COMMIT_STALLED, DUPLICATE_CLUSTER, CERTIFICATE,
-// SNAPSHOT_DAMAGED, SNAPSHOT_FAILED, QUOTA_LOW, MEMORY_TOO_SMALL and TOO_MANY_CLIENTS.
+// HealthIssue describes a problem to the operator, as a Code and a Message. The code is either the
+// name of an error code, such as NO_SPACE or DISK_STALLED, or one of STOPPED, REMOVED, NO_LEADER,
+// TASK_FAILED, FOLLOWER_STALLED, COMMIT_STALLED, DUPLICATE_CLUSTER, CERTIFICATE, SNAPSHOT_DAMAGED,
+// SNAPSHOT_FAILED, QUOTA_LOW, MEMORY_TOO_SMALL and TOO_MANY_CLIENTS.
 type HealthIssue = consensus.Condition
 
 // Status returns the node's status. It never blocks on a disk or a peer.
@@ -54,8 +54,8 @@ func (n *Node) Status() Status {
 		Role: r.Role, Leader: r.Leader, Term: r.Term, LastContact: r.LastContact, SnapshotsInstalled: r.SnapshotsInstalled,
 		Revision: n.fsm.State().Revision(), AppliedIndex: n.fsm.Index(), LastIndex: r.Last, Health: n.health(),
 	}
-	// A follower learns the commit index from the leader, so it can be out of date, for example on
-	// a removed node. Applied entries are always committed.
+	// A follower learns the commit index from the leader, so its commit index can be out of date,
+	// for example on a removed node. Applied entries are always committed.
 	s.CommitIndex = max(s.AppliedIndex, r.Commit)
 	if r.Role == "leader" && n.leading() == nil {
 		s.Role = "follower" // elected, but not serving yet
@@ -118,8 +118,8 @@ func (n *Node) Isolated() error {
 }
 
 // ElectionTimeout returns Config.HeartbeatTimeout plus the time that the measured disk and network
-// latencies add to an election. The timeout of a call that requires a quorum should be a multiple
-// of it.
+// latencies add to an election. A call that requires a quorum should use a multiple of this value
+// as its timeout.
 func (n *Node) ElectionTimeout() time.Duration { return n.replica.ElectionTimeout() }
 
 // LacksMajority reports whether the only reason this node has no leader is that it cannot reach a

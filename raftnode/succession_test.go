@@ -10,8 +10,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// When the leader's process exits, a node that has every entry replaces it within milliseconds,
-// even if other nodes are missing entries or two of five nodes are down.
+// When the leader's process exits, a node that has every entry becomes leader within milliseconds.
+// This holds even if other nodes are missing entries or two of five nodes are down.
 func TestNode_DeadLeaderReplacedImmediately(t *testing.T) {
 	const soon = 100 * time.Millisecond
 	for _, size := range []int{3, 5} {
@@ -78,8 +78,8 @@ func (n *closable) Listen(addr string) (net.Listener, error) {
 	return l, err
 }
 
-// A leader that is still sending heartbeats is not replaced, even if its port refuses connections
-// and a follower has lost its connection to it.
+// A leader that is still sending heartbeats is not replaced, even if the leader's port refuses
+// connections and one follower's connection to the leader has closed.
 func TestNode_ClosedPortCausesNoElection(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		ports := map[string]*closable{}

@@ -87,8 +87,8 @@ func (e *taskErrors) all() (out []string) {
 }
 
 // whenDue builds a leader task from a callback. The callback receives the current state and the
-// clocks that the next command will have, and returns the command to propose, or nil. If the
-// callback also returns true, it is called again immediately.
+// clocks that the next command will have. It returns the command to propose, or nil. If its second
+// result is true, the callback is called again immediately.
 func (n *Node) whenDue(
 	due func(*catalog.State, catalog.Clocks) (cmd catalog.Command, again bool),
 ) func(context.Context, *leadership) error {

@@ -30,7 +30,7 @@ func TestNode_InterruptedTransfer(t *testing.T) {
 			done := make(chan struct{})
 			go func() {
 				defer close(done)
-				_ = old.TransferLeadership(c.timeout(5*time.Second), target) //nolint:errcheck // it may succeed or fail
+				_ = old.TransferLeadership(c.timeout(5*time.Second), target) //nolint:errcheck // either result is valid
 			}()
 			time.Sleep(time.Duration(rnd.IntN(6000)) * time.Microsecond)
 			c.isolate(target)
@@ -48,7 +48,7 @@ func TestNode_InterruptedTransfer(t *testing.T) {
 			startedAt := time.Now()
 			c.propose(old, catalog.PutKV{Key: fmt.Sprint("after", round)})
 			if took := time.Since(startedAt); took > 5*time.Second {
-				t.Errorf("round %d: the first write took %s", round, took)
+				t.Errorf("round %d: the first write took too long: %s", round, took)
 			}
 		}
 		c.converge()
@@ -72,7 +72,7 @@ func TestNode_TransferToAbsentVoter(t *testing.T) {
 			startedAt := time.Now()
 			c.propose(l, catalog.PutKV{Key: fmt.Sprint("after", try)})
 			if took := time.Since(startedAt); took > l.cfg.HeartbeatTimeout {
-				t.Errorf("attempt %d: a write took %s", try, took)
+				t.Errorf("attempt %d: a write took too long: %s", try, took)
 			}
 		}
 		if l.leading() == nil {
@@ -98,11 +98,11 @@ func TestNode_TransferToUnhealthyVoter(t *testing.T) {
 			}
 			c.propose(l, catalog.PutKV{Key: "b"})
 			if took := time.Since(startedAt); took > l.cfg.HeartbeatTimeout/2 {
-				t.Errorf("the first write after the transfer took %s", took)
+				t.Errorf("the first write after the transfer took too long: %s", took)
 			}
 		}
 		if err := l.TransferLeadership(c.timeout(5*time.Second), ""); err != nil {
-			t.Errorf("transfer to the other follower: %v", err)
+			t.Errorf("transfer to the other follower failed: %v", err)
 		}
 	})
 }

@@ -14,8 +14,8 @@ import (
 )
 
 // During a rolling upgrade, the feature level is raised only after the last member runs the new
-// build. A build below that level can then neither open an existing directory nor join, and its
-// error includes both levels.
+// build. A build that does not support the new level can then neither open an existing directory
+// nor join. The error includes both levels.
 func TestNode_RollingUpgrade(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		level := map[string]catalog.FeatureLevel{"n1": 1, "n2": 1, "n3": 1, "n4": 1}
@@ -59,8 +59,8 @@ func TestNode_RollingUpgrade(t *testing.T) {
 	})
 }
 
-// A node that was down when the feature level was raised, and that returns with a build below that
-// level, is rejected by the other nodes and stops.
+// A node is down while the feature level is raised, and returns with a build that does not support
+// the new level. The other nodes reject it, and it stops.
 func TestNode_FeatureLevelRaisedWhileDown(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		level := map[string]catalog.FeatureLevel{"n1": 1, "n2": 1, "n3": 1}
@@ -112,7 +112,7 @@ func TestNode_UnknownEntryStops(t *testing.T) {
 			select {
 			case <-n.Done():
 			case <-time.After(10 * time.Second):
-				t.Fatalf("round %d: the node is still running", round)
+				t.Fatalf("round %d: the node is still running, want it stopped", round)
 			}
 			var stop *fsm.StopError
 			if !errors.As(n.Err(), &stop) || !errors.Is(n.Err(), fsm.ErrUnknownKind) || round > 0 && stop.Index != at {
@@ -120,7 +120,7 @@ func TestNode_UnknownEntryStops(t *testing.T) {
 			}
 			at = stop.Index
 			if st := n.fsm.State(); st.Counts().Databases != 1 || uint64(st.Revision()) >= at {
-				t.Errorf("round %d: the state is at %d and has %d databases", round, st.Revision(), st.Counts().Databases)
+				t.Errorf("round %d: unexpected state at index %d with %d databases", round, st.Revision(), st.Counts().Databases)
 			}
 			c.stop("n1")
 			n = c.start("n1")
@@ -145,13 +145,13 @@ func TestNode_RestoreHigherFeatureLevel(t *testing.T) {
 		}
 		n := at(2)
 		if level := n.fsm.State().Cluster().Level; level != 1 {
-			t.Errorf("a new cluster starts at level %d", level)
+			t.Errorf("a new cluster started at feature level %d, want the first level", level)
 		}
 		if _, err := n.Restore(t.Context(), bytes.NewReader(saved.Bytes())); err != nil {
 			t.Error(err)
 		}
 		if _, err := at(1).Restore(t.Context(), bytes.NewReader(saved.Bytes())); !isCode(err, catalog.ErrUnsupportedVersion) {
-			t.Errorf("with level 1 members: %v, want %v", err, catalog.ErrUnsupportedVersion)
+			t.Errorf("Restore with members at feature level 1 = %v, want %v", err, catalog.ErrUnsupportedVersion)
 		}
 	})
 }

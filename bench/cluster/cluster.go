@@ -18,8 +18,8 @@ import (
 // Shape specifies the number of nodes in a cluster.
 type Shape struct {
 	Voters int
-	// Readers is the number of non-voting members, which replicate the log and serve reads. Only
-	// Stave supports them here.
+	// Readers is the number of non-voting members, which replicate the log and serve reads. This
+	// package supports readers only for Stave.
 	Readers int
 }
 
@@ -109,7 +109,7 @@ func (c *Cluster) Endpoints() []string {
 	return out
 }
 
-// HTTP returns the HTTP address of a Stave node, which serves its profiles.
+// HTTP returns a Stave node's HTTP address, at which the node serves profiles.
 func (c *Cluster) HTTP(i int) string { return loopback(c.nodes[i].ports[2]) }
 
 // Run starts the nodes that are not running and waits until every voter is ready.
@@ -135,8 +135,8 @@ func (c *Cluster) launch(i int) error {
 	return err
 }
 
-// Ready waits until every voter is ready, and every reader too if readers is true. If a node exits
-// meanwhile, the error includes the end of its log.
+// Ready waits until every voter is ready. If the readers argument is true, it also waits for every
+// reader. If a node exits during the wait, the error includes the end of that node's log.
 func (c *Cluster) Ready(ctx context.Context, readers bool) error {
 	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()

@@ -55,7 +55,7 @@ func (p *process) running() bool {
 
 // kill sends SIGKILL and waits for the process to exit.
 func (p *process) kill() {
-	_ = p.cmd.Process.Kill() // it may have exited already
+	_ = p.cmd.Process.Kill() // the process may have exited already
 	<-p.done
 }
 

@@ -40,7 +40,7 @@ const portsPerNode = 3
 type node struct {
 	name  string
 	dir   string
-	ports [portsPerNode]int // client, peer, and HTTP or election port
+	ports [portsPerNode]int // the client port, the peer port, and the HTTP or election port
 	proc  *process
 	// reader is true for a non-voter, which is added after the cluster has started.
 	reader bool
@@ -108,8 +108,9 @@ func (etcdSystem) ready(ctx context.Context, n *node) error {
 	return probe(ctx, "http://"+loopback(n.ports[0])+"/health")
 }
 
-// zooKeeperSystem runs the distribution's jars with the settings of its sample configuration,
-// except that it lifts the connection limit, which the many loopback connections would exceed.
+// zooKeeperSystem runs the ZooKeeper distribution's jars with the settings from the sample
+// configuration. The one exception is the connection limit, which is removed because the
+// benchmark's loopback connections would exceed it.
 type zooKeeperSystem struct{ java, classes string }
 
 func (z zooKeeperSystem) command(nodes []*node, i int) ([]string, error) {

@@ -18,7 +18,7 @@ type Options struct {
 	// Warmup is not measured.
 	Warmup, Duration time.Duration
 	// Timeout is the timeout of each call. It also limits how long Run continues past Duration if
-	// no call has succeeded. Zero disables both.
+	// no call has succeeded. Zero disables both limits.
 	Timeout time.Duration
 }
 
@@ -128,8 +128,8 @@ func call(ctx context.Context, timeout time.Duration, op Op, caller, n int) erro
 	return op(ctx, caller, n)
 }
 
-// Each calls f for 0..n-1 from at most workers goroutines. It returns the first error and starts no
-// further calls after it.
+// Each calls f for 0..n-1 from at most the given number of worker goroutines. After the first
+// error, it starts no further calls and returns that error.
 func Each(ctx context.Context, workers, n int, f func(ctx context.Context, i int) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

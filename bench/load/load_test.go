@@ -49,13 +49,13 @@ func TestRun_Window(t *testing.T) {
 	})
 }
 
-// A run in which no call has succeeded is extended until one does, up to the timeout.
+// If no call has succeeded, a run is extended until one does or the timeout elapses.
 func TestRun_Prolonged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := Options{Callers: 2, Warmup: time.Second, Duration: 2 * time.Second, Timeout: 10 * time.Second}
 		r := Run(t.Context(), o, func(_ context.Context, _, n int) error {
 			if n == 0 {
-				time.Sleep(5 * time.Second) // lasts from the warm-up until after the run should have ended
+				time.Sleep(5 * time.Second) // this call lasts from the warm-up until after the scheduled end of the run
 				return nil
 			}
 			time.Sleep(2 * time.Second)

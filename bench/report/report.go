@@ -91,7 +91,8 @@ func ReadJSON(in io.Reader) (*Run, error) {
 	return &r, nil
 }
 
-// Merge adds the samples of another run, which must be of other workloads on the same machine.
+// Merge adds the samples of another run. That run must have measured different workloads on the
+// same machine.
 func (r *Run) Merge(o *Run) {
 	r.Samples = append(r.Samples, o.Samples...)
 	r.Failed = append(r.Failed, o.Failed...)
@@ -161,7 +162,7 @@ func summarize(samples []Sample) Cell {
 	}
 }
 
-// Find returns a system's cell of a row.
+// Find returns the cell for the given system and row.
 func Find(rows []Row, work, point, metric, system string) (Cell, bool) {
 	for _, r := range rows {
 		if r.Work == work && r.Point == point && r.Metric == metric {

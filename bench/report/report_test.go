@@ -44,7 +44,7 @@ func TestRun_Rows(t *testing.T) {
 		t.Errorf("cell differs (-want +got):\n%s", cmp.Diff(want, got))
 	}
 	if got, _ := Find(rows, Rescale, "1,000 partitions", Millis, "etcd"); got.Refused != "too many" {
-		t.Errorf("cell of a rejection is %+v", got)
+		t.Errorf("unexpected cell for a rejection: %+v", got)
 	}
 	if got := ratio(rows[0], "etcd"); got != "2.50" {
 		t.Errorf("ratio is %s, want 2.50", got)
@@ -82,7 +82,7 @@ func TestGoals_Names(t *testing.T) {
 	works := []string{Write, WriteBatched, Create, Get, CreateUnderRescale, Rescale, List, StartUp, Failover}
 	for _, g := range Goals {
 		if !slices.Contains(works, g.ours.work) || g.peer != "" && !slices.Contains(peers, g.peer) {
-			t.Errorf("goal %q refers to operation %q and peer %q", g.Text, g.ours.work, g.peer)
+			t.Errorf("goal %q refers to operation %q and peer %q, which no run measures", g.Text, g.ours.work, g.peer)
 		}
 	}
 }
@@ -113,7 +113,7 @@ func TestChart_WriteSVG(t *testing.T) {
 			}
 			if rejected := len(r.Samples) > 0 &&
 				c.File == "rescale.svg"; rejected != strings.Contains(b.String(), "etcd rejected") {
-				t.Errorf("%s marks a rejection: %t, want %t", c.File, !rejected, rejected)
+				t.Errorf("%s: marks a rejection = %t, want %t", c.File, !rejected, rejected)
 			}
 			for d := xml.NewDecoder(&b); ; {
 				if _, err := d.Token(); errors.Is(err, io.EOF) {

@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// Point is one point of a line. Failed marks an operation that the system rejected, which is drawn
-// as a cross at the height of the previous point.
+// Point is one point of a line. Failed is true if the system rejected the operation. A failed point
+// is drawn as a cross at the height of the previous point.
 type Point struct {
 	X, Y   float64
 	Failed bool

@@ -8,12 +8,13 @@ import (
 	"text/tabwriter"
 )
 
-// Each ratio divides the result of the system in ours by the result of one of the systems in peers.
+// Each ratio divides the result of our system (the variable ours) by the result of one of the peer
+// systems.
 const ours = "stave"
 
 var peers = []string{"etcd", "zookeeper"}
 
-// ratio formats Stave's median divided by the peer's.
+// ratio formats Stave's median divided by the peer's median.
 func ratio(r Row, peer string) string {
 	a, ok := r.Cells[ours]
 	b, ok2 := r.Cells[peer]
@@ -73,7 +74,7 @@ func (r *Run) WriteTable(w io.Writer) error {
 	return t.Flush()
 }
 
-// MarkdownTable writes a Markdown table whose header is the first of lines.
+// MarkdownTable writes a Markdown table. The first line is the header.
 func MarkdownTable(w io.Writer, lines [][]string) {
 	for i, line := range lines {
 		fmt.Fprintf(w, "| %s |\n", strings.Join(line, " | "))

@@ -93,8 +93,8 @@ func (s etcdSession) table(ctx context.Context, table string) (record, int64, er
 	return r, res.Kvs[0].ModRevision, err
 }
 
-// CreatePartition reads the table's bucket count and writes the partition in a transaction that
-// checks that the table is unchanged.
+// CreatePartition reads the table's bucket count and then writes the partition in a transaction.
+// The transaction succeeds only if the table is unchanged.
 func (s etcdSession) CreatePartition(ctx context.Context, table, name string) (int, error) {
 	key := etcdPartition(table, name)
 	for retries := 0; ; retries++ {
@@ -140,8 +140,8 @@ func (s etcdSession) Rescale(ctx context.Context, table string, buckets int32) (
 }
 
 // RescaleImported writes every partition's bucket count in the same transaction that changes the
-// table's. Otherwise, a reader could apply the new count to partitions that were written with the
-// old one.
+// table's bucket count. Otherwise, a reader could apply the new count to partitions that were
+// written with the old one.
 func (s etcdSession) RescaleImported(ctx context.Context, table string, buckets int32) error {
 	t, rev, err := s.table(ctx, table)
 	if err != nil {

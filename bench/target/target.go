@@ -20,7 +20,7 @@ import (
 // RecordBytes is the size of every value that is written.
 const RecordBytes = 200
 
-// LegacyBuckets is the effective bucket count of partitions that have none of their own.
+// LegacyBuckets is the effective bucket count of partitions that do not store a bucket count.
 const LegacyBuckets = 4
 
 // ErrRejected is wrapped by errors that mean the system cannot perform an operation at this size,
@@ -38,8 +38,8 @@ type Session interface {
 
 	// CreateTable creates a partitioned table.
 	CreateTable(ctx context.Context, table string, buckets int32) error
-	// Fill creates the partitions from..from+n-1 of a table with 4 buckets each, as fast as the
-	// system allows.
+	// Fill creates n partitions of a table as fast as the system allows. They are numbered
+	// consecutively, starting at the from argument, and have 4 buckets each.
 	Fill(ctx context.Context, table string, from, n int) error
 	// Import creates a table with n partitions that have no bucket count.
 	Import(ctx context.Context, table string, n int) error
@@ -56,8 +56,8 @@ type Session interface {
 	// List reads a consistent snapshot of a table's partitions and returns their number.
 	List(ctx context.Context, table string) (int, error)
 
-	// Watch calls seen once for the key's initial value and then for every change that the system
-	// delivers, until ctx is done.
+	// Watch calls the seen callback once for the key's initial value and then for every change that
+	// the system delivers, until ctx is done.
 	Watch(ctx context.Context, key string, seen func()) error
 	// Leader returns the index of the leader's endpoint.
 	Leader(ctx context.Context) (int, error)

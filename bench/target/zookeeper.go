@@ -15,8 +15,8 @@ import (
 const (
 	// zkTimeout is a typical session timeout for ZooKeeper's default tick time.
 	zkTimeout = 10 * time.Second
-	// zkFill is the number of znodes per multi when loading data. It keeps requests well below 1
-	// MB.
+	// zkFill is the number of znodes per multi request when loading data. It keeps requests well
+	// below 1 MB.
 	zkFill = 500
 	// zkReads is the number of concurrent reads when listing a table.
 	zkReads = 256
@@ -136,8 +136,8 @@ func (s zkSession) table(table string) (record, int32, error) {
 	return r, stat.Version, err
 }
 
-// CreatePartition reads the table's bucket count and creates the partition in a multi that checks
-// that the table is unchanged.
+// CreatePartition reads the table's bucket count and then creates the partition in a multi request.
+// The request succeeds only if the table is unchanged.
 func (s zkSession) CreatePartition(_ context.Context, table, name string) (int, error) {
 	for retries := 0; ; retries++ {
 		t, version, err := s.table(table)
@@ -180,9 +180,9 @@ func (s zkSession) Rescale(_ context.Context, table string, buckets int32) (int,
 	}
 }
 
-// RescaleImported writes every partition's bucket count in the same multi that changes the table's.
-// The server drops the connection on a request above 1 MB, and the client does not encode one above
-// 1.5 MB.
+// RescaleImported writes every partition's bucket count in the same multi request that changes the
+// table's bucket count. The server drops the connection if a request exceeds 1 MB, and the client
+// cannot encode a request that exceeds 1.5 MB.
 func (s zkSession) RescaleImported(_ context.Context, table string, buckets int32) error {
 	t, version, err := s.table(table)
 	if err != nil {

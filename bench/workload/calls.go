@@ -37,8 +37,8 @@ func value() []byte { return bytes.Repeat([]byte("v"), target.RecordBytes) }
 // pick returns the key for the nth call of a caller, so that calls are spread over all keys.
 func pick(ks []string, caller, n int) string { return ks[(caller*61+n)%len(ks)] }
 
-// writes measures durable writes and partition creation with one request per call, and again with a
-// batching client if the system has one.
+// writes measures durable writes and partition creation. It first sends one request per call, and
+// then repeats the measurement with a batching client if the system has one.
 func writes(ctx context.Context, r *Run) error {
 	ks, v := keys(), value()
 	ss, err := r.open(ctx, 1)

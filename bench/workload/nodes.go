@@ -13,7 +13,7 @@ import (
 )
 
 // startUp fills a table, restarts all nodes and measures the time until all are ready. It also
-// measures their memory before and after.
+// measures the nodes' memory usage before and after these steps.
 func startUp(ctx context.Context, r *Run) error {
 	empty, err := r.memory(ctx)
 	if err != nil {
@@ -100,7 +100,7 @@ func (a *acks) add() {
 	a.times = append(a.times, time.Now())
 }
 
-// after counts the acknowledgments since t.
+// after counts the acknowledgments that were received since time t.
 func (a *acks) after(t time.Time) (n int) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -164,7 +164,7 @@ func (r *Run) killLeader(ctx context.Context, ss []target.Session, ks []string) 
 	}
 	killed := time.Now()
 	r.Cluster.Kill(leader)
-	// A late acknowledgment from the old leader does not show that there is a new one, so wait for
+	// A late acknowledgment from the old leader does not show that a new leader exists, so wait for
 	// a steady stream of acknowledgments.
 	steady := int(afterKill / writeEvery / 2)
 	for sleep(life, 100*time.Millisecond) {

@@ -24,7 +24,7 @@ func TestAcks_Gap(t *testing.T) {
 			t.Errorf("gap is %s, want 3s", got)
 		}
 		if got := a.after(killed.Add(time.Millisecond)); got != 2 {
-			t.Errorf("%d acknowledgments after the kill, want 2", got)
+			t.Errorf("got %d acknowledgments after the kill, want 2", got)
 		}
 	})
 }

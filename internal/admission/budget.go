@@ -59,20 +59,22 @@ func (e *Error) Error() string {
 	return fmt.Sprintf("%s uses %d and needs %d more, but its limit is %d", e.Principal, e.Used, e.Need, e.Limit)
 }
 
-// Budget is a resource with a fixed capacity. It and its reservations are safe for concurrent use.
+// Budget is a resource with a fixed capacity. A Budget and its reservations are safe for concurrent
+// use.
 type Budget struct {
 	capacity int64
 
 	mu       sync.Mutex // guards the fields below, and those of all accounts and reservations
 	used     int64
 	accounts map[Principal]*account
-	queues   map[queueKey]*list.List // each list is non-empty and contains *waiter values, oldest first
+	queues   map[queueKey]*list.List // each list is non-empty and holds *waiter values in arrival order
 }
 
 type account struct {
 	Principal
 	used int64
-	// evicted is the part of used that belongs to evicted reservations, and is about to be released.
+	// evicted is the total size of the reservations that have been evicted but not released yet. It
+	// is included in used.
 	evicted      int64
 	reservations map[*Reservation]struct{}
 }

@@ -40,7 +40,7 @@ func TestBudget_SharesByPriority(t *testing.T) {
 		want     int
 	}{{ann, Low, 420}, {ann, Normal, 560}, {ann, High, 672}, {operator, Low, 480}, {operator, High, 768}} {
 		if got := len(fill(NewBudget(960), tt.p, tt.priority)); got != tt.want {
-			t.Errorf("%v at priority %d got %d, want %d", tt.p, tt.priority, got, tt.want)
+			t.Errorf("%v at priority %d reserved %d units, want %d", tt.p, tt.priority, got, tt.want)
 		}
 	}
 }
@@ -69,7 +69,7 @@ func TestBudget_EvictsForStarvedPrincipal(t *testing.T) {
 			got += len(fill(b, Principal{Name: fmt.Sprint(i)}, High))
 		}
 		if want := 87_500 / (i + 1) / 4; got < want {
-			t.Errorf("principal %d got %d, want at least %d", i, got, want)
+			t.Errorf("principal %d reserved %d units, want at least %d", i, got, want)
 		}
 	}
 }
@@ -80,7 +80,7 @@ func TestBudget_DoesNotEvictPrivilegedForOthers(t *testing.T) {
 	fill(b, ann, High)
 	fill(b, bob, High)
 	if got := b.accounts[operator].used; got != 800 {
-		t.Errorf("the operator has %d, want 800", got)
+		t.Errorf("the operator reserved %d units, want 800", got)
 	}
 }
 
@@ -119,7 +119,7 @@ func TestReservation_WaitsInOrder(t *testing.T) {
 			t.Error("a request overtook an older one")
 		}
 		if err := held.Grow(1, High); err != nil {
-			t.Errorf("a higher priority is blocked: %v", err)
+			t.Errorf("a higher-priority request was blocked: %v", err)
 		}
 		cancel()
 		if n := <-granted; n != 50 {
@@ -177,7 +177,7 @@ func TestBudget_Accounting(t *testing.T) {
 			r.Release()
 		}
 		if b.Used() != 0 || len(b.accounts) != 0 {
-			t.Fatalf("%d used by %d accounts after the last release", b.Used(), len(b.accounts))
+			t.Fatalf("after the last release: %d units used by %d accounts, want 0 and 0", b.Used(), len(b.accounts))
 		}
 	})
 }
@@ -207,7 +207,7 @@ func TestListener_ReplacesOldestPendingConnection(t *testing.T) {
 		oldest, _ := connect()
 		rejected, c := connect()
 		if _, err := c.Admit(operator, charges); err == nil {
-			t.Error("a connection above the share was admitted")
+			t.Error("a connection was admitted although it exceeded the principal's share")
 		}
 		start := time.Now()
 		for i, client := range []net.Conn{rejected, oldest} {

@@ -19,7 +19,7 @@ type Listener struct {
 	replaced func()
 
 	mu      sync.Mutex
-	pending list.List     // contains *Conn values, oldest first; guarded by mu
+	pending list.List     // holds *Conn values in arrival order and is guarded by mu
 	room    chan struct{} // signaled when a connection is removed from the pending list
 }
 
@@ -109,9 +109,10 @@ type Charge struct {
 	N      int64
 }
 
-// Admit charges the connection to a principal until it is closed, and exempts it from replacement.
-// It has no effect on a connection that is already admitted. If a charge does not fit, Admit returns
-// its index and an *Error, and charges nothing.
+// Admit charges the connection to a principal until the connection is closed, and exempts the
+// connection from replacement. It has no effect on a connection that is already admitted. If one of
+// the charges does not fit into its budget, Admit charges nothing and returns the index of that
+// charge and an *Error.
 func (c *Conn) Admit(p Principal, charges []Charge) (failed int, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -33,7 +33,7 @@ func TestRepository_SaveListFetch(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "new")
 	p := New(Directory(dir))
 	if all, err := p.List(t.Context()); !errors.Is(err, os.ErrNotExist) {
-		t.Fatalf("List of a missing directory = %v, %v", all, err)
+		t.Fatalf("List() of a missing directory = %v, %v; want os.ErrNotExist", all, err)
 	}
 	first := save(t, p, "c-1", "one")
 	for _, other := range []string{"notes.txt", "x.stave", "c-1-20261223T120000Z-x.stave", first.Name + ".tmp-1"} {
@@ -62,7 +62,7 @@ func TestRepository_FailedSaveLeavesNoFiles(t *testing.T) {
 	if _, err := New(Directory(dir)).Save(t.Context(), "c", dir, func(io.Writer) (uint64, error) {
 		return 0, broken
 	}); !errors.Is(err, broken) {
-		t.Errorf("Save returned an unexpected result: %v", err)
+		t.Errorf("Save returned an unexpected error value: %v", err)
 	}
 	if left, err := os.ReadDir(dir); err != nil || len(left) != 0 {
 		t.Errorf("remaining files = %v, %v; want none", left, err)
@@ -85,7 +85,7 @@ func TestRepository_VerifiesBackup(t *testing.T) {
 		return 1, err
 	})
 	if err == nil || !strings.Contains(err.Error(), "checksum mismatch") {
-		t.Errorf("Save returned an unexpected result: %v", err)
+		t.Errorf("Save returned an unexpected error value: %v", err)
 	}
 	if all, err := p.List(t.Context()); err != nil || len(all) != 0 {
 		t.Errorf("remaining files = %v, %v; want none", all, err)
@@ -119,8 +119,8 @@ func TestScheduler_Unreadable(t *testing.T) {
 	})
 }
 
-// One of three nodes creates the backups, and another takes over when it stops. Old backups are
-// deleted. If no node can create a backup, all nodes report it.
+// One of three nodes creates the backups, and another takes over when the first one stops. Old
+// backups are deleted. If no node can create a backup, all nodes report that backups are late.
 func TestScheduler_FailoverAndRetention(t *testing.T) {
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
@@ -160,11 +160,11 @@ func TestScheduler_FailoverAndRetention(t *testing.T) {
 		stops[0]()
 		time.Sleep(20 * time.Hour)
 		if got := made(); got[0] != 5 || got[1] < 18 || got[2] != 0 {
-			t.Errorf("backups per node after the first node stopped = %v", got)
+			t.Errorf("unexpected backup counts per node after the first node stopped: %v", got)
 		}
 		all, err := keepers[1].Repository.List(ctx)
 		if err != nil || len(all) < 9 || len(all) > 11 {
-			t.Errorf("%d backups are kept, want those of the last 10 h: %v", len(all), err)
+			t.Errorf("%d backups were kept, want only the backups from the last 10 h: %v", len(all), err)
 		}
 		broken.Store(true)
 		if late := keepers[1].Late(); late != "" {
@@ -173,7 +173,7 @@ func TestScheduler_FailoverAndRetention(t *testing.T) {
 		time.Sleep(3 * time.Hour)
 		for _, k := range keepers[1:] {
 			if late := k.Late(); !strings.Contains(late, "no leader") || !strings.Contains(late, dir) {
-				t.Errorf("Late after 3 h without a backup = %q", late)
+				t.Errorf("Late() after 3 h without a backup returned an unexpected message: %q", late)
 			}
 		}
 	})
@@ -236,7 +236,7 @@ func TestScheduler_ClockCorrected(t *testing.T) {
 			}
 		}
 		if err != nil || made != int(revision)-11 {
-			t.Errorf("%d of the %d new backups are kept: %v", made, revision-11, err)
+			t.Errorf("only %d of the %d new backups were kept: %v", made, revision-11, err)
 		}
 	})
 }

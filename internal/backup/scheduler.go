@@ -23,8 +23,9 @@ type Scheduler struct {
 	Interval, Retention time.Duration
 	// Cluster is the cluster ID. TempDir is a directory with enough space for a snapshot.
 	Cluster, TempDir string
-	// Rank returns the number of nodes that take precedence over this one in creating a due backup.
-	// For example, followers precede the leader. The higher the rank, the longer this node waits.
+	// Rank returns the number of nodes that get a chance to create a due backup before this node
+	// does. For example, followers precede the leader. The higher the rank, the longer this node
+	// waits.
 	Rank func() int
 	// Write writes a snapshot of the state and returns its revision. It returns ErrEmptyState if
 	// there is nothing to back up.
@@ -79,7 +80,8 @@ func (s *Scheduler) step(ctx context.Context) (next time.Duration, err error) {
 	}
 	due := s.firstDue
 	all = slices.DeleteFunc(all, func(f File) bool {
-		return f.Cluster != s.Cluster || time.Until(f.At) >= slot // a future timestamp comes from a wrong clock
+		// a backup dated in the future was written by a node with a wrong clock
+		return f.Cluster != s.Cluster || time.Until(f.At) >= slot
 	})
 	if len(all) > 0 {
 		s.setNewest(all[0].At)

@@ -34,15 +34,15 @@ type addressBook struct {
 
 	mu    sync.Mutex          // guards the fields below
 	known map[string]*contact // by directory ID
-	dirty bool                // has unsaved changes
+	dirty bool                // whether there are unsaved changes
 }
 
 // contact is the address book entry for one directory.
 type contact struct {
 	raftnet.Peer
-	// Connected is the latest run of the directory that this replica has seen over a direct
-	// connection. In contrast, Peer.Run may have been relayed by a member that mistook an older
-	// copy of the directory for the original.
+	// Connected is the directory's latest run as seen by this replica over a direct connection. In
+	// contrast, Peer.Run may have been relayed by a member that mistook an older copy of the
+	// directory for the original.
 	Connected  raftnet.Run
 	useInitial bool // the address in Peer did not reach the directory
 }
@@ -217,7 +217,8 @@ func (b *addressBook) save(members []Member) error {
 	}
 	data, err := json.MarshalIndent(addressBookContent{list, addressBookSum(list)}, "", "  ")
 	if err == nil {
-		err = writeDurable(b.path, append(data, '\n'), "") // no failpoint: a lost address book is repopulated
+		// no failpoint is needed, because a lost address book is repopulated
+		err = writeDurable(b.path, append(data, '\n'), "")
 	}
 	if err != nil {
 		b.mu.Lock()

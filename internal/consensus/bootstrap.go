@@ -60,7 +60,8 @@ func (r *Replica) joinOrBootstrap(ctx context.Context) error {
 					return err
 				}
 			}
-			if err := r.addrs.save(nil); err != nil { // only the address book lists the members until the log arrives
+			// until the log is received, the address book is the only record of the members
+			if err := r.addrs.save(nil); err != nil {
 				return err
 			}
 			return r.dir.change(func(id *identity) { id.Cluster, id.Initial = cluster, initial })
@@ -79,9 +80,9 @@ func (r *Replica) joinOrBootstrap(ctx context.Context) error {
 }
 
 // queryInitialMembers concurrently queries the other initial members. It also queries every node
-// that has connected to this one, because the members of the cluster that added this directory may
-// have new addresses. missing lists the initial members that did not respond. The error is
-// ErrOldBuild if a member rejected this build.
+// that has connected to this one, because a cluster may have added this directory after its members
+// moved to new addresses. The missing result lists the initial members that did not respond. The
+// error is ErrOldBuild if a member rejected this build.
 func (r *Replica) queryInitialMembers(
 	ctx context.Context, peers reachability,
 ) (responses map[string]introduction, missing []string, err error) {
@@ -257,8 +258,8 @@ func (r *Replica) bootstrap() error {
 	return nil
 }
 
-// introduction describes a replica and its cluster. It is sent to nodes with a new directory that
-// does not belong to a cluster yet, and to current and former members; see greet.
+// introduction describes a replica and its cluster. It is sent to current and former members, and
+// to new nodes that do not belong to a cluster yet. See greet.
 type introduction struct {
 	raftnet.Peer `json:"-"` // filled in from the handshake
 
@@ -274,7 +275,8 @@ type introduction struct {
 
 func (r *Replica) introduce() ([]byte, error) {
 	id := r.dir.identity()
-	// Until the log has been opened, assume that a directory that belongs to a cluster has one.
+	// Until the log has been opened, assume that the directory has a log if it belongs to a
+	// cluster.
 	out := introduction{Cluster: id.Cluster, Initial: id.Initial, HasLog: id.bound()}
 	if i := r.current.Load(); i != nil {
 		out.HasLog, out.HasLeader, out.Commit = r.lastIndex() > 0, r.Leader() != "", i.raft.CommitIndex()

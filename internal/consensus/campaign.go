@@ -11,8 +11,8 @@ import (
 // not depend on this optimization, because a candidate still needs votes from a quorum, and the
 // voters check its log as usual. A false positive only costs an election.
 
-// refusedWithin is how long an exiting process may still accept new connections after its existing
-// connections have closed.
+// refusedWithin is the maximum time between an exiting process closing its connections and its host
+// refusing new ones.
 const refusedWithin = 100 * time.Millisecond
 
 // lostConnection is called whenever a connection to another directory closes.

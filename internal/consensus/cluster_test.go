@@ -102,7 +102,7 @@ type cluster struct {
 	dir      string
 	net      *memnet.Network
 	initial  map[string]string
-	replicas map[string]*Replica // by host
+	replicas map[string]*Replica // keyed by host name
 	journals map[string]*journal
 	tune     func(*Config)
 }
@@ -218,7 +218,8 @@ func (c *cluster) leader(hosts ...string) *Replica {
 	return l
 }
 
-// propose proposes an entry and returns its outcome, or an error if it does not complete within d.
+// propose proposes an entry and returns its outcome. It returns an error if the proposal does not
+// complete within d.
 func propose(r *Replica, entry string, d time.Duration) error {
 	outcome := make(chan error, 1)
 	if err := r.Propose([]byte(entry), func(_ any, err error) { outcome <- err }); err != nil {

@@ -45,8 +45,9 @@ type Config struct {
 	// members.
 	OnNewDirectory func()
 
-	// Timeout is how long a follower waits for the leader, how long a candidate waits for votes,
-	// and how long a leader remains leader without contact with a quorum.
+	// Timeout is used for three Raft timeouts. A follower waits this long for a message from the
+	// leader, and a candidate waits this long for votes. A leader steps down after it has been out
+	// of contact with a quorum for this long.
 	Timeout   time.Duration
 	Snapshots SnapshotPolicy
 	// Verify checks an entry's data each time the entry is read.
@@ -68,9 +69,9 @@ type SnapshotPolicy struct {
 	// Threshold triggers a snapshot when the total weight of the entries applied since the last
 	// snapshot reaches it. It is checked every Interval.
 	Threshold uint64
-	// Bytes is a second trigger. A snapshot is taken when the total size of the entries applied
-	// since the last snapshot reaches both Bytes and the size of that snapshot. This limits the
-	// disk space that the log uses. The default is 64 MiB.
+	// Bytes is a second trigger, which limits the disk space that the log uses. A snapshot is taken
+	// when the entries applied since the last snapshot total at least Bytes and are also at least
+	// as large as the last snapshot. The default is 64 MiB.
 	Bytes    uint64
 	Interval time.Duration
 	// Weigh returns the weight of an entry. If it is nil, every entry has weight 1.
@@ -84,8 +85,8 @@ type StateMachine interface {
 	Close()
 }
 
-// Handler serves a request from another member and takes ownership of req. Only the message of a
-// returned error reaches the caller.
+// Handler serves a request from another member and takes ownership of req. If it returns an error,
+// the caller receives only the error message.
 type Handler func(ctx context.Context, from Member, req []byte) ([]byte, error)
 
 // Member is a node in the latest Raft configuration.

@@ -11,11 +11,12 @@ import (
 type outage struct {
 	since    time.Time // zero while the node or leader is available
 	reported bool
-	seen     bool // whether it has ever been available
+	seen     bool // whether the node or leader has ever been available
 }
 
-// startFactor multiplies the reporting threshold for a node or leader that has not been seen since
-// this replica was opened, because the nodes of a cluster do not all start at the same time.
+// startFactor multiplies the outage reporting threshold if the node or leader has not been seen
+// since this replica was opened. The extra time is needed because the nodes of a cluster do not all
+// start at the same time.
 const startFactor = 5
 
 // update records whether the node or leader is available. The began result is true once per outage,
@@ -81,9 +82,10 @@ func (r *Replica) hasLeaderContact(s Status) bool {
 	return s.Role == "leader" || s.Leader != "" && time.Since(s.LastContact) < r.isolationTimeout()
 }
 
-// Isolated reports why this replica is running but not receiving new entries: it is no longer a
-// member, it lost its quorum as leader, or it has had no contact with a leader for several election
-// timeouts. It returns the zero Condition if the replica is not isolated.
+// Isolated reports why this replica is running but not receiving new entries. There are three
+// possible reasons: the replica is no longer a member, it was the leader and lost its quorum, or it
+// has had no contact with a leader for several election timeouts. Isolated returns the zero
+// Condition if the replica is not isolated.
 func (r *Replica) Isolated() Condition {
 	if why := r.Removed(); why != "" {
 		return Condition{"REMOVED", why}
@@ -130,9 +132,9 @@ func (r *Replica) deposed() bool {
 	return reachable <= len(voters)/2
 }
 
-// Unapplied returns the range of entries that were in the log when this replica started and are
-// still not applied, because no leader has confirmed that they are committed. Any of these entries
-// may be an acknowledged write. Unapplied returns 0, 0 if there are none.
+// Unapplied returns the range of entries that were already in the log at startup but have not been
+// applied yet. They remain unapplied until a leader confirms that they are committed. Any of these
+// entries may be an acknowledged write. Unapplied returns 0, 0 if there are none.
 func (r *Replica) Unapplied() (from, to uint64) {
 	s := r.Status()
 	if s.Commit > 0 || s.Last <= s.Applied {

@@ -106,8 +106,8 @@ func TestOpen_NoInitialCluster(t *testing.T) {
 	})
 }
 
-// A new machine replaces a removed one while a lagging member still lists the old one. The newest
-// configuration takes precedence, so the node waits to be added.
+// A new machine replaces a removed machine while a lagging member still lists the removed one. The
+// newest configuration takes precedence, so the new node waits to be added.
 func TestReplica_Decide_MemberBehind(t *testing.T) {
 	r := New(Config{ID: "n2", Advertise: "n2:7001", InitialCluster: map[string]string{"n1": "", "n2": "", "n3": ""}})
 	r.dir = &directory{}

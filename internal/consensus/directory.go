@@ -106,7 +106,7 @@ func decodeIdentity(data []byte) (identity, error) {
 // bound reports whether the directory belongs to a cluster.
 func (i identity) bound() bool { return i.Cluster != "" }
 
-// clusterID returns a hash of the IDs of the directories that bootstrap a cluster. Directory IDs
+// clusterID derives a cluster ID by hashing the directory IDs of the initial members. Directory IDs
 // are random, so two clusters have different IDs even if their nodes have the same IDs and
 // addresses.
 func clusterID(initial map[string]string) string {
@@ -197,7 +197,7 @@ func newIdentity(cfg *Config) (identity, error) {
 // identity returns the current identity.
 func (d *directory) identity() identity { return *d.id.Load() }
 
-// change applies f to the identity, and stores the result if it differs.
+// change applies f to the identity, and saves the identity if f modified it.
 func (d *directory) change(f func(*identity)) error {
 	d.saving.Lock()
 	defer d.saving.Unlock()
@@ -217,8 +217,9 @@ func (d *directory) change(f func(*identity)) error {
 }
 
 // missing returns an error if the directory has been removed or replaced since it was opened. In
-// that case, open files still accept writes, but the node could not restart from them, so those
-// writes must not be acknowledged. Other errors are ignored, because writes also report them.
+// that case, open files still accept writes, but the node could not restart from those files, so
+// the writes must not be acknowledged. Other file system errors are ignored here, because writes
+// also report them.
 func (d *directory) missing() error {
 	own, err := d.lock.Stat()
 	if err != nil {

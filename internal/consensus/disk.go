@@ -41,7 +41,7 @@ func (r *Replica) openStores() error {
 	return snaps.choose(stores, r.log)
 }
 
-// scan calls f with every entry of the log after the newest snapshot.
+// scan calls f for each log entry that follows the newest snapshot.
 func (r *Replica) scan(f func(*raft.Log) error) error {
 	from, _ := r.snaps.newest()
 	if err := r.stores.Scan(from+1, f); err != nil {
@@ -122,7 +122,7 @@ func (r *Replica) forgottenError(what string) error {
 }
 
 // snapshotBroken reports a snapshot that is found to be corrupt while the replica is running, for
-// example when a follower needs it. takeSnapshots then replaces it with a new one.
+// example when a follower needs it. The takeSnapshots goroutine then replaces the corrupt snapshot.
 func (r *Replica) snapshotBroken(id string, err error) {
 	what := fmt.Sprintf("snapshot %s cannot be read (%s); a new snapshot will replace it", id, err)
 	if r.snaps.broken.CompareAndSwap(nil, &what) {

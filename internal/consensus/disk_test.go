@@ -108,7 +108,7 @@ func TestReplica_SnapshotByBytes(t *testing.T) {
 		c.write(l, strings.Repeat("a", 100_000), 5)
 		time.Sleep(time.Second)
 		if end, _ := l.snaps.newest(); end != 0 {
-			t.Errorf("500 KB of entries triggered a snapshot at index %d", end)
+			t.Errorf("500 KB of entries triggered a snapshot at index %d, want no snapshot yet", end)
 		}
 		c.write(l, strings.Repeat("b", 100_000), 10)
 		c.until("a snapshot is taken", func() bool { return l.snaps.latest.Load() != nil })
@@ -130,7 +130,7 @@ func TestReplica_SnapshotBetweenCrashes(t *testing.T) {
 			c.stop("n1")
 			c.start("n1", "n1")()
 		}
-		t.Error("no snapshot after five runs")
+		t.Error("no snapshot was taken in five runs")
 	})
 }
 
@@ -211,7 +211,7 @@ func TestReplica_CorruptDirectoryErrorExplainsRecovery(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				c := newCluster(t, 3, nil)
-				c.stop("n1") // stop immediately; the node may already have voted
+				c.stop("n1") // stop immediately, although the node may already have voted
 				cfg := c.config("n1", "n1")
 				if err := corrupt(cfg.Dir); err != nil {
 					t.Fatal(err)

@@ -26,7 +26,7 @@ func (r *Replica) startsAlone() bool {
 // rival is another cluster that has a leader and lists this node as a member.
 type rival struct {
 	condition Condition
-	until     time.Time // when to stop reporting the rival, unless it dials again
+	until     time.Time // when to stop reporting the rival, unless the rival dials this node again
 }
 
 // awaitExistingCluster gives an existing cluster time to contact this node before the node
@@ -44,8 +44,8 @@ func (r *Replica) awaitExistingCluster(ctx context.Context) error {
 }
 
 // misdirected is called when a node dials this address but expects a different directory. It stops
-// this replica if the replica belongs to, or is about to bootstrap, a duplicate of the caller's
-// cluster.
+// this replica if the replica belongs to a duplicate of the dialing node's cluster, or is about to
+// bootstrap such a duplicate.
 func (r *Replica) misdirected(h raftnet.Hello) {
 	if h.Cluster == r.ClusterID() {
 		return
@@ -78,7 +78,7 @@ func (r *Replica) checkDuplicate(other introduction, dialed string) {
 		if r.startsAlone() { // with several initial members, the check is done in decide
 			r.retire(r.duplicateReason(other))
 		}
-	case !other.HasLeader: // the other cluster may be a remnant of one that this cluster replaced
+	case !other.HasLeader: // this cluster may have replaced the other one, whose nodes are still running
 	case r.terms.leads() && !r.mayBeFormerMember(other.Node) &&
 		(r.cfg.MayBeSuccessor == nil || !r.cfg.MayBeSuccessor()) && len(slices.DeleteFunc(Voters(r.Members()), lists)) == 0:
 		r.retire(r.duplicateReason(other))

@@ -47,8 +47,9 @@ var (
 	ErrInvalid = errors.New("invalid")
 )
 
-// The invalid and unavailable functions return errors with a message for operators. The errors
-// match ErrInvalid and ErrUnavailable with errors.Is, but do not include the sentinel's message.
+// The functions named invalid and unavailable return errors with a message for operators. These
+// errors match ErrInvalid and ErrUnavailable, respectively, under errors.Is, but do not include the
+// sentinel's message.
 func invalid(format string, args ...any) error {
 	return &callError{ErrInvalid, fmt.Sprintf(format, args...)}
 }

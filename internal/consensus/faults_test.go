@@ -26,8 +26,8 @@ func (c *cluster) followers(l *Replica) []string {
 }
 
 // Two of five replicas have hung disks, and the leader can reach only one of the other two
-// followers. Three replicas are healthy, so one of them must become leader and commit, even though
-// the replicas with hung disks keep the old leader in place by responding to its heartbeats.
+// followers. The replicas with hung disks keep the old leader in place by responding to its
+// heartbeats. Nevertheless, one of the three healthy replicas must become leader and commit.
 func TestReplica_LeaderWithoutQuorumStepsDown(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c, disks := newDiskCluster(t, 5, nil)
@@ -188,9 +188,9 @@ func TestReplica_OlderCopyRejected(t *testing.T) {
 	})
 }
 
-// A directory is rolled back in a way that no member can detect at startup. It is missing an entry,
-// and a different entry is committed at that index. A replica that would have to overwrite an
-// applied entry detects the problem and stops.
+// A directory is rolled back in a way that no member can detect at startup. The directory is
+// missing an entry, and a different entry is then committed at that index. A replica that would
+// have to overwrite an applied entry detects the problem and stops.
 func TestReplica_AppliedEntryReplaced(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
@@ -249,8 +249,8 @@ func TestReplica_TransferToFrozen(t *testing.T) {
 	})
 }
 
-// A read that was delayed from an earlier term of this leader must not get an index from the
-// current term, because the leader may not know yet which entries are committed in that term.
+// If a read from an earlier term of this leader is delayed, it must not get an index from the
+// current term. The leader may not know yet which entries are committed in the current term.
 func TestReplica_ReadIndexOfEarlierTerm(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
@@ -275,7 +275,8 @@ func TestReplica_ReadIndexOfEarlierTerm(t *testing.T) {
 	})
 }
 
-// Voters in a later term do not confirm a leader that has not learned of that term yet.
+// Voters that are in a later term do not confirm the leadership of a leader that is still in an
+// earlier term.
 func TestReplica_ReadIndexVotersInLaterTerm(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
@@ -314,7 +315,7 @@ func TestReplica_TransferStuck(t *testing.T) {
 			t.Errorf("entries were rejected for %s", took)
 		}
 		if err := <-failed; err == nil {
-			t.Error("leadership was transferred")
+			t.Error("leadership was transferred, want the transfer to fail")
 		}
 	})
 }

@@ -32,15 +32,15 @@ type instance struct {
 	trans *raftnet.Transport
 
 	notify    chan bool     // receives leadership changes from hashicorp/raft
-	recheck   chan struct{} // capacity 1; makes watchTerms recheck leadership
-	proposals chan proposal // in submission order; large enough for all in-flight proposals
+	recheck   chan struct{} // signals watchTerms to recheck leadership (capacity 1)
+	proposals chan proposal // holds proposals in submission order and has room for all that are in flight
 
 	followed followed
 	stalled  atomic.Pointer[[]Condition] // see replication
-	pending  atomic.Int64                // number of proposals without an outcome
+	pending  atomic.Int64                // number of proposals whose outcome is not known yet
 
 	mu                    sync.RWMutex  // guards the two fields below
-	closing, transferring bool          // no entry is submitted while either is true
+	closing, transferring bool          // no entry is submitted while either flag is set
 	gone                  chan struct{} // closed once no more proposals will complete
 }
 
@@ -95,7 +95,7 @@ func (r *Replica) openRaft() (_ *instance, err error) {
 		VoteLatency: r.voteLatency,
 	})
 	opened := false
-	defer func() { // also runs if a hung disk exits this goroutine; see raftlog.Stores.Log
+	defer func() { // also runs if this goroutine is terminated while the disk is hung (see raftlog.Stores.Log)
 		if !opened {
 			err = errors.Join(err, i.trans.Close())
 		}
@@ -144,7 +144,7 @@ func raftLogger(l *slog.Logger) hclog.Logger {
 	return hclog.New(&hclog.LoggerOptions{Level: level, Output: out, DisableTime: true})
 }
 
-// await waits up to d until no more proposals will complete.
+// await blocks until no more proposals can complete, or until the duration d has elapsed.
 func (i *instance) await(d time.Duration) {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
@@ -191,7 +191,7 @@ func (i *instance) Covers(index, term uint64) bool {
 }
 
 // SnapshotEnd implements raftnet.Owner. It returns the last index of the newest snapshot, or 0 if
-// Raft has not applied it.
+// Raft has not applied that snapshot.
 func (i *instance) SnapshotEnd() uint64 {
 	if end, _ := i.r.snaps.newest(); i.raft.AppliedIndex() >= end {
 		return end

@@ -6,7 +6,7 @@ import (
 	"sync"
 )
 
-// errLeaderChanged is the cause with which calls to a former leader are canceled.
+// errLeaderChanged is the cancellation cause for calls to a former leader.
 var errLeaderChanged = errors.New("lost contact with the leader")
 
 // RemoteLeader is another node that this replica follows in a specific term.
@@ -42,7 +42,7 @@ func (r *Replica) RemoteLeader() (RemoteLeader, bool) {
 // followed is the last known Raft leader.
 type followed struct {
 	mu     sync.Mutex
-	leader RemoteLeader // only Directory is set in Member
+	leader RemoteLeader // only the Directory field of Member is set
 	cancel context.CancelCauseFunc
 }
 

@@ -18,7 +18,7 @@ type machine struct {
 	r          *Replica
 	restoreErr error         // error of the last Restore, which hashicorp/raft does not return
 	applied    atomic.Uint64 // total weight of the entries since the last Restore
-	bytes      atomic.Uint64 // total size of those entries
+	bytes      atomic.Uint64 // total size of the entries since the last Restore
 
 	// persisting is a semaphore with capacity 1. A snapshot holds it from Persist until Release;
 	// see ownSnapshot.
@@ -30,10 +30,11 @@ var errSnapshotOutdated = errors.New("a newer snapshot was installed")
 
 // ownSnapshot is a snapshot taken by this replica, as opposed to one received from the leader.
 //
-// After writing a snapshot, hashicorp/raft sets its last snapshot index without checking whether it
-// has installed a newer snapshot in the meantime. As leader, it would then fail to find the entry
-// that precedes its log and would resend its snapshot forever. To prevent this, an installation
-// either waits until the snapshot has been released or causes it to fail.
+// After writing a snapshot, hashicorp/raft sets its last snapshot index without checking whether a
+// newer snapshot has been installed in the meantime. If the replica later became leader, it would
+// fail to find the entry that precedes its log and would resend its snapshot forever. To prevent
+// this, installing a snapshot either waits until the ownSnapshot has been released or makes the
+// ownSnapshot fail.
 type ownSnapshot struct {
 	raft.FSMSnapshot
 	m        *machine

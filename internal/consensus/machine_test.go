@@ -30,7 +30,7 @@ func TestReplica_SnapshotIndexNeverDecreases(t *testing.T) {
 						return len(names) > 0
 					})
 				}
-				_ = instance.raft.Snapshot().Error() // may be rejected as outdated
+				_ = instance.raft.Snapshot().Error() // this snapshot may be rejected as outdated
 				c.converged()
 				time.Sleep(10 * time.Second)
 				newest, _ := late.snaps.newest()

@@ -133,9 +133,9 @@ func (r *Replica) changeMember(id string, change func(i *instance, m Member, kno
 
 var errChanging = fmt.Errorf("another membership change is in progress: %w", ErrBusy)
 
-// awaitCommitted waits until this leader has committed its entire log. Until then, its latest
-// configuration may still be rolled back, so an operator who deletes the directory of an apparently
-// removed node could destroy a voter.
+// awaitCommitted waits until this leader has committed its entire log. Until then, the leader's
+// latest configuration may still be rolled back. A node could then appear to be removed while it is
+// still a voter, and an operator might delete its directory.
 func (i *instance) awaitCommitted() error {
 	term, last := i.r.terms.term(), i.raft.LastIndex()
 	for start := time.Now(); i.raft.CommitIndex() < last && i.r.terms.term() == term; {

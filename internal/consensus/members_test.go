@@ -19,7 +19,7 @@ func TestReplica_AddKnownIDWithAnotherDirectory(t *testing.T) {
 		id := c.followers(l)[0]
 		c.partition([]string{id}, []string{l.cfg.ID, c.followers(l)[1], "new"})
 		cfg := c.config(id, "new")
-		cfg.InitialCluster = map[string]string{"n0": "nowhere:7001"} // so that it cannot reach a node that would reject it
+		cfg.InitialCluster = map[string]string{"n0": "nowhere:7001"} // prevents contact with a node that would reject it
 		ctx, cancel := context.WithCancel(t.Context())
 		ended := make(chan error)
 		go func() { ended <- New(cfg).Open(ctx) }()
@@ -55,7 +55,7 @@ func TestReplica_LeaderLostWhileRemoving(t *testing.T) {
 		time.Sleep(60 * time.Millisecond)
 		c.partition([]string{l.cfg.ID}, f)
 		if next := c.leader(f...); propose(next, "b", time.Second) != nil {
-			t.Errorf("leader %s does not accept entries", next.cfg.ID)
+			t.Errorf("leader %s did not accept an entry", next.cfg.ID)
 		}
 		c.net.HealAll()
 		c.converged()
@@ -88,9 +88,9 @@ func TestReplica_RemoveWrongMember(t *testing.T) {
 	})
 }
 
-// Until a removal is committed, repeating it must not report that the node is not a member. If the
-// leader is lost, the node becomes a member again, and an operator who relied on that response
-// could have deleted a voter's directory.
+// Until a removal is committed, repeating the removal must not report that the node is not a
+// member. If the leader is lost, the node becomes a member again, and an operator who relied on
+// that response could have deleted a voter's directory.
 func TestReplica_RemoveNotCommitted(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
@@ -172,7 +172,7 @@ func TestReplica_PromoteWhileRemoving(t *testing.T) {
 			t.Errorf("PromoteMember: %v", err)
 		}
 		if m, ok := l.Member("n4"); ok {
-			t.Errorf("the removed node is a member: %+v", m)
+			t.Errorf("the removed node is still a member: %+v", m)
 		}
 	})
 }

@@ -8,11 +8,12 @@ import (
 // position describes the end of a replica's log and the leader that it follows. The field names are
 // JSON keys in the peer protocol.
 type position struct {
-	Follows        bool   // whether the replica is a follower (with or without a leader) that is eligible to lead
-	Held           bool   // whether the replica's disk is not accepting writes
-	Leader         string // directory ID, or empty if unknown
-	Term           uint64
-	Last, LastTerm uint64 // the last entry's index and term; LastTerm is 0 if it was deleted (see snapshotLog.GetLog)
+	Follows bool   // whether the replica is a follower and is eligible to lead, even if it knows no leader
+	Held    bool   // whether the replica's disk is not accepting writes
+	Leader  string // directory ID, or empty if unknown
+	Term    uint64
+	// index and term of the last entry (LastTerm is 0 if the entry was deleted; see snapshotLog.GetLog)
+	Last, LastTerm uint64
 }
 
 // position returns this replica's current position.
@@ -45,8 +46,8 @@ func (r *Replica) servePosition(context.Context, Member, []byte) ([]byte, error)
 	return json.Marshal(i.position())
 }
 
-// longer reports whether the log of p is more up to date than that of q. A voter rejects a
-// candidate whose log is less up to date than its own (Raft dissertation, section 3.6.1).
+// longer reports whether p's log is more up to date than q's log. A voter rejects a candidate whose
+// log is less up to date than the voter's own (Raft dissertation, section 3.6.1).
 func (p position) longer(q position) bool {
 	return p.LastTerm > q.LastTerm || p.LastTerm == q.LastTerm && p.Last > q.Last
 }

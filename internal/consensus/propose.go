@@ -89,8 +89,8 @@ func (i *instance) finish(f raft.Future) error {
 // cancelOnShutdown makes a future fail with raft.ErrRaftShutdown when the gone channel is closed.
 // It must be called before any goroutine waits for the future.
 //
-// hashicorp/raft never completes a future that its main goroutine had not received before shutdown,
-// so the caller would wait forever. Futures have a ShutdownCh field for this purpose, but the
+// If the hashicorp/raft main goroutine has not received a future before shutdown, the future never
+// completes and the caller waits forever. Futures have a ShutdownCh field for this purpose, but the
 // library leaves it nil in the futures that it returns. A future that is already complete when it
 // is returned has no such field. See https://github.com/hashicorp/raft/issues/498.
 func (i *instance) cancelOnShutdown(future any) {

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// probeTimeout plus Slack is the timeout for a term probe. A voter that does not respond in time
-// does not count toward the quorum.
+// probeTimeout is the timeout for a term probe, before Slack is added. A voter that does not
+// respond in time does not count toward the quorum.
 const probeTimeout = time.Second
 
 // serveTerm responds to a term probe. A response of term T proves that the voter had not reached a

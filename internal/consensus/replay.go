@@ -17,7 +17,8 @@ import (
 // Replayed describes the log of a stopped replica.
 type Replayed struct {
 	// Snapshot is the last index of the newest snapshot, or 0 if there is none. All entries up to
-	// it are known to be committed. Last and Term are the index and term of the last log entry.
+	// that index are known to be committed. Last and Term are the index and term of the last log
+	// entry.
 	Snapshot, Last, Term uint64
 }
 
@@ -25,12 +26,13 @@ type Replayed struct {
 const replayBatch = 256
 
 // Replay applies the data directory of a stopped replica to a state machine. It restores the newest
-// snapshot and applies all later entries, which is what a leader elected with this log would
-// commit. It returns ErrDirInUse if the replica is running.
+// snapshot and applies all later entries. These are the entries that the replica would commit if it
+// were elected leader. Replay returns ErrDirInUse if the replica is running.
 //
-// Replay does not modify dir. It copies dir under scratch, and opens and repairs the copy as it
-// would at startup. It returns early if ctx is done, and always removes the copy. If the state
-// machine cannot apply an entry, it exits the goroutine that called Replay.
+// Replay does not modify dir. It copies dir into the scratch directory, and opens and repairs the
+// copy as a starting replica would. It returns early if ctx is done, and always removes the copy.
+// If the state machine cannot apply an entry, the state machine terminates the goroutine that
+// called Replay.
 func Replay(
 	ctx context.Context, dir, scratch string, verify func([]byte) error, machine raft.BatchingFSM,
 ) (out Replayed, err error) {
@@ -41,7 +43,7 @@ func Replay(
 	if err != nil && !errors.Is(err, fs.ErrNotExist) { // a copied directory may not have a lock file
 		return out, err
 	}
-	defer lock.Close() //nolint:errcheck // read-only, or nil
+	defer lock.Close() //nolint:errcheck // the lock file is never written and may be nil
 	tmp, err := os.MkdirTemp(scratch, "stave-replay-*")
 	if err != nil {
 		return out, fmt.Errorf("copy %s: %w", dir, err)

@@ -121,7 +121,7 @@ func (r *Replica) open(ctx context.Context) (err error) {
 	}
 	r.Go(r.maintain)
 	r.Go(r.watchLeader)
-	go r.watchDirectory() // Close does not wait for it, because a hung disk may block it
+	go r.watchDirectory() // Close does not wait for this goroutine, which may be blocked on a hung disk
 	return nil
 }
 
@@ -168,8 +168,8 @@ func (r *Replica) rejected(why *raftnet.RejectedError) {
 	}
 }
 
-// retire stops this replica with ErrForgotten and marks its directory so that it can never be
-// opened again. It does not block.
+// retire stops this replica with ErrForgotten and marks the data directory so that the directory
+// can never be opened again. It does not block.
 func (r *Replica) retire(reason string) {
 	r.Go(func() { // start this task before calling Fail, so that Close waits for it
 		if err := r.dir.change(func(id *identity) { id.Refused = cmp.Or(id.Refused, reason) }); err != nil {
@@ -188,8 +188,9 @@ func (r *Replica) introduced(p raftnet.Peer) error {
 	return r.checkDirectory(p)
 }
 
-// saveAddressBook writes the address book as soon as it changes, because a rollback cannot be
-// detected if the record of a peer's run is lost in a crash. It retries after an error.
+// saveAddressBook writes the address book after every change, and retries if the write fails. The
+// write must be prompt: if a crash loses the record of a peer's run, a rollback of that peer cannot
+// be detected.
 func (r *Replica) saveAddressBook(i *instance) {
 	for r.Err() == nil {
 		select {

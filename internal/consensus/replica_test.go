@@ -93,7 +93,7 @@ func TestReplica_ReplacedMachineComesBack(t *testing.T) {
 			}
 		}
 		if err := propose(c.leader(l.cfg.ID, "new"), "kept", time.Second); err != nil {
-			t.Errorf("the majority does not accept entries: %v", err)
+			t.Errorf("the majority did not accept an entry: %v", err)
 		}
 		c.net.HealAll()
 		back := c.replicas[lost]
@@ -106,8 +106,8 @@ func TestReplica_ReplacedMachineComesBack(t *testing.T) {
 	})
 }
 
-// A new machine replaces a removed one while a partitioned member still lists the old one. The new
-// machine waits to be added, because the newer configuration takes precedence.
+// A new machine replaces a removed machine while a partitioned member still lists the removed one.
+// The new machine waits to be added, because the newer configuration takes precedence.
 func TestReplica_ReplacedWhileMemberBehind(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 4, nil)
@@ -258,7 +258,7 @@ func TestReplica_AllMoveBeforeFirstEntry(t *testing.T) {
 }
 
 // A node that has joined but has no entries yet restarts at a new address. The other nodes know
-// only its old address, and it knows only the nodes that it contacted.
+// only its old address, and it knows only the nodes that it has contacted.
 func TestReplica_NewAddressBeforeFirstEntry(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)

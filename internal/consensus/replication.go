@@ -15,14 +15,14 @@ const stallTimeouts = 10
 type replication struct {
 	commit    uint64
 	committed time.Time // when the commit index last advanced or equaled the last index
-	// advanced is like the committed field, but is also updated when a voter that is needed for the
-	// next commit makes progress.
+	// advanced is like the committed field, but it is also updated on progress by any voter that
+	// the next commit depends on.
 	advanced time.Time
-	behind   map[string]time.Time // by directory ID: when each follower fell behind
+	behind   map[string]time.Time // when each follower fell behind, by directory ID
 }
 
-// update measures replication progress in the given term, which is 0 if this replica is not the
-// leader. It returns the health conditions, and how long uncommitted entries have gone without
+// update measures replication progress in the given term. The term is 0 if this replica is not the
+// leader. It returns the health conditions and the time since the uncommitted entries last made
 // progress toward a quorum.
 func (p *replication) update(i *instance, term uint64) (conditions []Condition, stuck time.Duration) {
 	now, commit, last := time.Now(), i.raft.CommitIndex(), i.raft.LastIndex()
@@ -66,13 +66,13 @@ const (
 	// retainIdle is how long a follower may go without progress, for example while it loads the
 	// snapshot.
 	retainIdle = time.Minute
-	// retainFactor limits the log to a multiple of the size that triggers a snapshot.
+	// retainFactor limits the log size to a multiple of the snapshot trigger size.
 	retainFactor = 4
 )
 
 // compactionLimit returns the highest index that a compaction may delete. A follower that is
-// receiving a snapshot needs the entries that follow it. If they were deleted during a slow
-// transfer, the follower would need another snapshot and might never catch up.
+// receiving a snapshot needs the entries after that snapshot. If those entries were deleted during
+// a slow transfer, the follower would need another snapshot and might never catch up.
 func (r *Replica) compactionLimit() uint64 {
 	limit, i := uint64(math.MaxUint64), r.current.Load()
 	if i == nil || i.leaderTerm() == 0 ||

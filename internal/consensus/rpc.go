@@ -12,10 +12,10 @@ import (
 // Peer methods reserved by this package. The numbers are part of peer protocol v1 and must not
 // change.
 const (
-	methodTerm     = 0xF0 // response: the current term as 8 bytes
-	methodPosition = 0xF1 // response: a position
-	methodCampaign = 0xF2 // request: a position; response: true if the sender should campaign
-	methodGreet    = 0xF3 // response: an introduction; also served to non-members
+	methodTerm     = 0xF0 // returns the current term as 8 bytes
+	methodPosition = 0xF1 // returns a position
+	methodCampaign = 0xF2 // takes a position and returns true if the sender should campaign
+	methodGreet    = 0xF3 // returns an introduction, even to non-members
 )
 
 func (r *Replica) handle() {
@@ -66,9 +66,9 @@ func (r *Replica) Broadcast(ctx context.Context, targets []Member, method uint8,
 	return ch
 }
 
-// Call sends a request to one member and returns its response. ErrUnavailable means that the
-// handler did not run, or that it returned an error, which is included in the message.
-// ErrOutcomeUnknown means that the handler may have run.
+// Call sends a request to one member and returns the response. ErrUnavailable means that the
+// handler either did not run or returned an error. In the second case, the error message includes
+// the handler's error. ErrOutcomeUnknown means that the handler may have run.
 func (r *Replica) Call(ctx context.Context, m Member, method uint8, req []byte) ([]byte, error) {
 	data, err := r.mux.Call(ctx, m.Directory, method, req)
 	var broken *raftnet.PeerError

@@ -37,10 +37,10 @@ func (h runHistory) run(number uint32) raftnet.Run {
 
 func (h runHistory) latest() raftnet.Run { return h.run(uint32(len(h) / tokenBytes)) }
 
-// unchecked returns p without its run token. The run number still orders the peer's addresses, but
-// the run is not used for rollback detection. This matters because the peer may be an older copy of
-// a directory. If its run were recorded, the original directory would be rejected for not having
-// that run.
+// unchecked returns a copy of p with the run token cleared. The run number still orders the peer's
+// addresses, but the run is not used for rollback detection. This matters because the peer may be
+// an older copy of a directory. If the copy's run were recorded, the original directory would be
+// rejected for not having that run.
 func unchecked(p raftnet.Peer) raftnet.Peer {
 	p.Run.Token = 0
 	return p

@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// An older copy is detected no matter how often it was started without reaching a member, and the
-// current directory is accepted after any number of such starts.
+// An older copy of a directory is detected no matter how often the copy was started without
+// reaching a member. The current directory is accepted after any number of such starts.
 func TestReplica_OlderCopyCannotCatchUp(t *testing.T) {
 	for _, starts := range []int{0, 1, 20} {
 		t.Run(fmt.Sprint(starts, " failed starts"), func(t *testing.T) {
@@ -27,7 +27,7 @@ func TestReplica_OlderCopyCannotCatchUp(t *testing.T) {
 					}
 					for range starts {
 						if New(c.config(id, id)).Open(t.Context()) == nil {
-							t.Fatal("opened on a busy port")
+							t.Fatal("Open succeeded although the port was in use")
 						}
 					}
 					_ = busy.Close()
@@ -58,7 +58,7 @@ func TestReplica_OlderCopyCannotCatchUp(t *testing.T) {
 				restart()
 				c.until("the copy stops", func() bool { return errors.Is(c.replicas[id].Err(), ErrForgotten) })
 				if got := c.journals[id].list(); len(got) > 0 {
-					t.Errorf("the copy received %v", got)
+					t.Errorf("the copy received %v, want nothing", got)
 				}
 				c.stop(id)
 
@@ -94,7 +94,8 @@ func TestReplica_CorruptAddressBookRejectsNoDirectory(t *testing.T) {
 	})
 }
 
-// A follower that has seen the later start rejects the copy, even if the leader has not seen it.
+// A follower that has seen the later start rejects the copy, even if the leader has not seen that
+// start.
 func TestReplica_FollowerDetectsOlderCopy(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)

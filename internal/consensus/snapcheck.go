@@ -31,10 +31,11 @@ type foundSnapshot struct {
 	err         error // nil if the snapshot is intact
 }
 
-// choose selects the snapshot to start from, before hashicorp/raft reads any. Normally this is the
-// newest one. If the newest snapshot is corrupt, choose quarantines it, provided that the previous
-// snapshot is intact and the log contains all entries between the two. Otherwise it returns an
-// error, because the state would be missing entries.
+// choose selects the snapshot to start from, before hashicorp/raft reads any snapshot. Normally
+// this is the newest one. If the newest snapshot is corrupt, choose quarantines it and falls back
+// to the previous one. The fallback requires that the previous snapshot is intact and that the log
+// contains all entries between the two. If the fallback is not possible, choose returns an error,
+// because the state would be missing entries.
 func (s *snapshotStore) choose(stores *raftlog.Stores, log *slog.Logger) error {
 	found, err := s.reap()
 	if err != nil || len(found) == 0 {
@@ -79,7 +80,7 @@ func (s *snapshotStore) find() ([]foundSnapshot, error) {
 			if _, err := os.Stat(filepath.Join(s.pathOf(f.id), metaFile)); err == nil {
 				return nil, fmt.Errorf("%w: %s is not a valid snapshot name", ErrCorrupt, s.pathOf(f.id))
 			}
-			continue // not a snapshot; hashicorp/raft also ignores it
+			continue // not a snapshot, so hashicorp/raft also ignores it
 		}
 		out = append(out, f)
 	}

@@ -8,9 +8,9 @@ import (
 )
 
 // snapshotLog is the log store passed to hashicorp/raft. It retains the log back to the older of
-// the two snapshots, so that lagging followers can catch up and a corrupt newest snapshot can be
-// rebuilt. On its own, the library would retain a fixed number of entries regardless of what the
-// snapshots cover.
+// the two snapshots, so that lagging followers can catch up and the newest snapshot can be rebuilt
+// if it is corrupt. On its own, the library would retain a fixed number of entries regardless of
+// what the snapshots cover.
 type snapshotLog struct {
 	raft.LogStore
 	r *Replica
@@ -71,7 +71,7 @@ func (l snapshotLog) DeleteRange(lo, hi uint64) error {
 // checkNotApplied stops this replica if the leader overwrites an entry that the replica has already
 // applied. An applied entry was committed, so some voter must have lost acknowledged entries, for
 // example because its directory was rolled back. This replica's state has then diverged from the
-// cluster's.
+// cluster's state.
 func (l snapshotLog) checkNotApplied(lo, hi uint64) error {
 	i := l.r.current.Load()
 	if end, _ := l.r.snaps.newest(); i == nil || lo <= end || lo > i.raft.AppliedIndex() {

@@ -17,8 +17,8 @@ type Status struct {
 	Commit, Last uint64
 	// Applied is the last index that the state machine has received.
 	Applied uint64
-	// LastContact is when the replica last received a message from the leader. It is zero on the
-	// leader, and on a replica that has never received one.
+	// LastContact is when the replica last received a message from the leader. It is zero if the
+	// replica is the leader or has never received such a message.
 	LastContact time.Time
 	// SnapshotsInstalled is the number of snapshots received from a leader since the replica
 	// started.

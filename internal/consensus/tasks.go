@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// tasks runs the goroutines of a replica and its owner. They share a context that is canceled when
-// the replica stops, and Close waits for them.
+// tasks runs goroutines for a replica and for the replica's owner. The goroutines share a context
+// that is canceled when the replica stops, and Close waits for them.
 type tasks struct {
 	ctx    context.Context //nolint:containedctx // canceled when the replica stops
 	cancel context.CancelCauseFunc

@@ -14,8 +14,8 @@ import (
 type blocker uint8
 
 const (
-	blockerDisk    blocker = 1 << iota // disk writes are blocked; no Raft messages are sent
-	blockerFenced                      // see Replica.ForbidLeading; the replica still votes and replicates
+	blockerDisk    blocker = 1 << iota // disk writes are blocked, so no Raft messages are sent
+	blockerFenced                      // set by Replica.ForbidLeading (the replica still votes and replicates)
 	blockerStopped                     // the replica has stopped
 )
 
@@ -67,7 +67,7 @@ func (t *terms) allow(f blocker) {
 	}
 }
 
-// control applies current and future blockers to the transport.
+// control applies the current blockers, and any that are added later, to the transport.
 func (t *terms) control(trans *raftnet.Transport) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -194,8 +194,8 @@ func (i *instance) watchTerms() {
 	}
 }
 
-// resign transfers leadership away from a replica that is fenced or whose commit index is stuck at
-// the given value.
+// resign transfers leadership away from this replica because the replica is fenced or its commit
+// index is stuck at the given value.
 //
 // The first voter to catch up may be the slow voter that the commit was waiting for. Transferring
 // leadership to that voter would end a term that has just started to make progress, and the next

@@ -38,11 +38,12 @@ func (r *Replica) ElectionTimeout() time.Duration {
 	return r.cfg.Timeout + r.Slack() + electionSyncs*min(r.stores.SyncLatency().Get(), maxSync)
 }
 
-// voteLatency returns the part of an election's disk and network delay that falls on the candidate,
-// which is half of it, plus a margin.
+// voteLatency returns the candidate's half of the disk and network delay of an election, plus a
+// margin.
 func (r *Replica) voteLatency() time.Duration { return (r.ElectionTimeout() - r.cfg.Timeout) * 5 / 8 }
 
-// timers manages the hashicorp/raft timeouts. Only the goroutine that calls run uses it.
+// timers manages the hashicorp/raft timeouts. It is used only by the goroutine that calls
+// timers.run.
 type timers struct {
 	i *instance
 	// commit is the last observed commit index, and commitTerm is the term at that time. Each later
@@ -101,7 +102,7 @@ func (t *timers) adjust() time.Duration {
 		election = max(election, base+min(electionSyncs*r.stores.SyncLatency().Last(), 4*base))
 	}
 	switch {
-	case !follower: // do not extend it on a leader, which derives its heartbeat interval from it
+	case !follower: // do not extend the timeout on a leader, because it determines the leader's heartbeat interval
 	case leader != "":
 		heartbeat += r.mux.Slack(leader).Truncate(base / 4) // rounded, because each decrease wakes hashicorp/raft
 	case term > t.commitTerm: // an election is in progress, which another candidate would disrupt

@@ -14,19 +14,20 @@ import (
 // is not.
 //
 // It follows section 3.10 of the Raft dissertation. Proposals are rejected with ErrNotLeader for up
-// to half an election timeout while the target catches up, and for up to the same time again while
-// it is being elected.
+// to half an election timeout while the target catches up, and for up to another half while the
+// target is being elected.
 //
-// The transfer in hashicorp/raft is not used because, if it is interrupted at the wrong moment, the
-// library rejects all later entries. See https://github.com/hashicorp/raft/issues/696.
+// The hashicorp/raft leadership transfer is not used, because the library rejects all later entries
+// if that transfer is interrupted at the wrong moment. See
+// https://github.com/hashicorp/raft/issues/696.
 func (r *Replica) TransferLeadership(ctx context.Context, id string) error {
 	return r.transfer(ctx, id, func() bool { return true })
 }
 
 var errTransferUnneeded = errors.New("the transfer is no longer needed")
 
-// transfer implements TransferLeadership. Once the target has every entry, it calls the needed
-// callback and aborts the transfer if the callback returns false.
+// transfer implements TransferLeadership. Once the target has every entry, transfer calls the
+// callback, and aborts if the callback returns false.
 func (r *Replica) transfer(ctx context.Context, id string, needed func() bool) error {
 	i := r.current.Load()
 	if i == nil || i.leaderTerm() == 0 {
@@ -55,7 +56,7 @@ func (r *Replica) transfer(ctx context.Context, id string, needed func() bool) e
 	ctx, cancel := context.WithTimeout(ctx, 2*r.ElectionTimeout())
 	defer cancel()
 	for start := time.Now(); ; {
-		if time.Since(start) >= r.transferStep() { // accept proposals again; the stalled election may still succeed
+		if time.Since(start) >= r.transferStep() { // accept proposals again, although the stalled election may still succeed
 			resume()
 		}
 		switch _, _, leader := i.view(); {

@@ -13,7 +13,7 @@ import (
 // where a peer can claim any ID.
 
 // checkDirectory rejects a peer that claims the directory of another member. A directory never
-// changes its node ID, so this is correct even if the configuration is outdated.
+// changes its node ID, so this check is correct even if the configuration is outdated.
 func (r *Replica) checkDirectory(p raftnet.Peer) error {
 	if m, ok := find(r.Members(), func(m Member) bool {
 		return m.Directory == p.Directory
@@ -26,10 +26,10 @@ func (r *Replica) checkDirectory(p raftnet.Peer) error {
 // trusts reports whether a peer is allowed to send Raft messages to this replica, or to report that
 // this replica's directory was rolled back.
 //
-// Membership alone is not a sufficient test, because a lagging replica must be able to vote for and
-// follow a member that it does not know about yet (Raft dissertation, section 4.1). However, that
-// is necessary only when no known member is its leader. Waiting for isolationTimeout keeps
-// non-members out during elections and restarts.
+// Trusting only known members would be too strict, because a lagging replica must be able to vote
+// for and follow a member that it does not know about yet (Raft dissertation, section 4.1).
+// However, this exception is needed only while the replica is not following a known member. Waiting
+// for isolationTimeout keeps non-members out during elections and restarts.
 func (r *Replica) trusts(p raftnet.Peer) bool {
 	if r.cfg.TLS == nil {
 		return true
@@ -50,8 +50,8 @@ func (r *Replica) trusts(p raftnet.Peer) bool {
 }
 
 // mayBeFormerMember reports whether a node may have belonged to this cluster in the past. Only an
-// initial member knows enough of the cluster's history to rule that out. Without TLS, it always
-// returns false.
+// initial member knows enough of the cluster's history to rule that out. If TLS is off,
+// mayBeFormerMember always returns false.
 func (r *Replica) mayBeFormerMember(node string) bool {
 	if r.cfg.TLS == nil {
 		return false

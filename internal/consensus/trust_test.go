@@ -99,15 +99,15 @@ func TestTrust_RemovedMember(t *testing.T) {
 					}
 				}
 				if got := leader.addrs.peer(Member{Directory: follower.DirectoryID()}); got != follower.self() {
-					t.Errorf("the address book has %+v for the follower", got)
+					t.Errorf("the address book has an unexpected entry for the follower: %+v", got)
 				}
 			})
 		})
 	}
 }
 
-// A follower misses the replacement of a member, and afterward the new member is the only other
-// node that it can reach.
+// A follower misses the replacement of a member. Afterward, the follower can reach only the new
+// member.
 func TestTrust_LaggingFollowerElectsUnknownMember(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTLSCluster(t)

@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// Estimate is the smaller of the last two samples. It tracks a sustained increase after two samples
-// but ignores a single outlier, such as an operation that hung for an hour, which would inflate a
-// moving average for a long time.
+// Estimate is the smaller of the last two samples. It tracks a sustained increase after two
+// samples, but ignores a single outlier such as an operation that hung for an hour. A moving
+// average would stay inflated for a long time after such an outlier.
 //
 // The zero value is an estimate of 0. An Estimate is safe for concurrent use.
 type Estimate struct {

@@ -16,12 +16,12 @@ type queue struct {
 	link  *link
 	ready *sync.Cond // signaled when readers and writers must recheck their conditions
 	segs  []segment
-	size  int // total length of segs; at most queueSize
+	size  int // total length of segs, which is at most queueSize
 
-	finished  bool      // the writer has closed; the reader gets EOF after the queued bytes
+	finished  bool      // the writer has closed, so the reader gets EOF after the queued bytes
 	finishAt  time.Time // when the reader sees the close
-	abandoned bool      // the reader has closed; writes fail
-	broken    bool      // the connection was reset; both sides fail immediately
+	abandoned bool      // the reader has closed, so writes fail
+	broken    bool      // the connection was reset, so reads and writes fail immediately
 }
 
 // segment is the data from one write. Arrival times never decrease within a queue.
@@ -88,7 +88,7 @@ func (q *queue) take(p []byte) int {
 // conn is one end of a connection. Network.mu guards all mutable fields.
 type conn struct {
 	n                     *Network
-	local, remote         string // host names; immutable
+	local, remote         string // host names (immutable)
 	localAddr, remoteAddr Addr   // immutable
 	in, out               *queue // immutable
 

@@ -34,16 +34,17 @@ type Network struct {
 type link struct {
 	delay  time.Duration
 	cut    bool
-	budget int64 // bytes remaining until the link is cut; negative if unlimited
+	budget int64 // bytes remaining until the link is cut, or negative if unlimited
 
-	rate int64     // bits per second; 0 if unlimited
+	rate int64     // bits per second, or 0 if unlimited
 	idle time.Time // when the link will have transmitted everything written so far
 	loss float64   // probability that a packet is dropped
 	rand *rand.Rand
 }
 
 const (
-	// packetSize is the unit in which a link with a rate limit or packet loss delivers bytes.
+	// packetSize is the size of the chunks in which bytes are delivered if the link has a rate
+	// limit or packet loss.
 	packetSize = 4 << 10
 	// minRetransmit is the minimum retransmission timeout of Linux TCP.
 	minRetransmit = 200 * time.Millisecond

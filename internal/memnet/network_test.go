@@ -73,11 +73,11 @@ func TestNetwork_Cut(t *testing.T) {
 		mustWrite(t, c, "held")
 		mustWrite(t, s, "free")
 		if got := mustRead(t, c, 4); got != "free" {
-			t.Errorf("read %q in the uncut direction", got)
+			t.Errorf("read unexpected data %q in the direction that was not cut", got)
 		}
 		_ = s.SetReadDeadline(time.Now().Add(time.Minute))
 		if _, err := s.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("read over a cut link: %v", err)
+			t.Errorf("Read over a cut link = %v, want a timeout", err)
 		}
 		_ = s.SetReadDeadline(time.Time{})
 		time.AfterFunc(time.Second, func() { n.Heal("a", "b") })
@@ -103,7 +103,7 @@ func TestNetwork_CutFillsBuffer(t *testing.T) {
 		_ = c.Close()
 		_ = s.SetReadDeadline(time.Now().Add(time.Minute))
 		if _, err := s.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("a close crossed a cut link: %v", err)
+			t.Errorf("the close was noticed across a cut link: %v", err)
 		}
 		n.Heal("a", "b")
 		_ = s.SetReadDeadline(time.Time{})
@@ -141,7 +141,7 @@ func TestNetwork_Reset(t *testing.T) {
 		c, s := pair(t, n)
 		time.AfterFunc(time.Second, func() { n.Reset("b", "a") })
 		if _, err := s.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
-			t.Errorf("blocked read: %v", err)
+			t.Errorf("blocked Read = %v, want ECONNRESET", err)
 		}
 		if _, err := c.Write([]byte("x")); !errors.Is(err, syscall.ECONNRESET) {
 			t.Errorf("write: %v", err)
@@ -182,7 +182,7 @@ func TestHost_Dial(t *testing.T) {
 			t.Errorf("Read on a connection that was never accepted = %v, want ECONNRESET", err)
 		}
 		if _, err := l.Accept(); !errors.Is(err, net.ErrClosed) {
-			t.Errorf("accept after close: %v", err)
+			t.Errorf("Accept after Close = %v, want net.ErrClosed", err)
 		}
 		if _, err := b.Listen("b:1"); err != nil {
 			t.Errorf("listen again: %v", err)

@@ -84,14 +84,14 @@ func TestFaults_LeaderDiskFailure(t *testing.T) {
 			other := c.awaitLeader(lead)
 			took := time.Since(start)
 			if fault == "hang" && took > 6*time.Second {
-				t.Errorf("electing a new leader took %s", took)
+				t.Errorf("electing a new leader took too long: %s", took)
 			}
 			l.await(t, 50)
 			// follower returns the status of the faulty node, which must not be the leader.
 			follower := func() testcluster.Status {
 				st, _ := c.Status(t.Context(), lead) //nolint:errcheck // a node that does not respond is not the leader
 				if st.Role == "leader" {
-					t.Fatal("the node with the faulty disk is the leader")
+					t.Fatal("the node with the faulty disk is the leader, want a follower")
 				}
 				return st
 			}
@@ -108,7 +108,7 @@ func TestFaults_LeaderDiskFailure(t *testing.T) {
 			})
 			back := time.Since(cured)
 			if back > 10*time.Second {
-				t.Errorf("recovery took %s", back)
+				t.Errorf("recovery took too long: %s", back)
 			}
 			t.Logf("new leader after %s, recovered after %s, longest write gap %s", took, back, l.gap(start))
 			l.await(t, 50)
@@ -120,8 +120,7 @@ func TestFaults_LeaderDiskFailure(t *testing.T) {
 }
 
 // After a failed fsync, the page cache can hold entries that are not on disk and that the kernel
-// will never write back. When the log is opened, it must persist such entries before it treats them
-// as durable.
+// will never write back. Opening the log must persist such entries before treating them as durable.
 func TestFaults_FailedSync(t *testing.T) {
 	ownDisks(t)
 	dir := t.TempDir()

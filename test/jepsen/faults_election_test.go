@@ -126,7 +126,7 @@ func TestFaults_ElectionsUnderLoad(t *testing.T) {
 			t.Logf("%s: %v elections, %.0f writes/s, longest write gap %s; concurrent fsync p50 %s, p99 %s, max %s",
 				loadTime(t), elections, rate, l.gap(start), took[len(took)/2], took[len(took)*99/100], worst)
 			if elections > 0 && worst < 500*time.Millisecond {
-				t.Errorf("%v elections, although the slowest concurrent fsync took only %s", elections, worst)
+				t.Errorf("%v elections occurred, although the slowest concurrent fsync took only %s", elections, worst)
 			}
 		})
 	}

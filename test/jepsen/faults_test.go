@@ -68,8 +68,8 @@ func build(t *testing.T, tag string) string {
 type processes struct {
 	*testcluster.Cluster
 	t *testing.T
-	// The program and env fields give the binary and the extra environment variables of each node.
-	// By default, a node runs this test binary with no extra variables.
+	// The program field is each node's binary, and the env field is each node's extra environment
+	// variables. By default, a node runs this test binary with no extra variables.
 	program, env map[string]string
 }
 

@@ -49,7 +49,7 @@ func TestFaults_RollingUpgrade(t *testing.T) {
 	c.must(c.Start("n1"))
 	c.exit("n1")
 	if text := c.tail("n1", 3); !contains(text, "feature level 2", "this build supports level 1") {
-		t.Errorf("output of the older build: %s", text)
+		t.Errorf("unexpected output from the older build: %s", text)
 	}
 	c.program["n1"] = next
 	c.open("n1")
@@ -58,7 +58,7 @@ func TestFaults_RollingUpgrade(t *testing.T) {
 }
 
 // If a newer build proposes a command without waiting for the feature level, an older build stops
-// before the unknown entry, even after a restart. The other nodes continue.
+// before the unknown entry, and stops again after a restart. The other nodes continue.
 func TestFaults_UnknownEntry(t *testing.T) {
 	long(t)
 	c := newProcesses(t, build(t, "stave_next"), ownDefaults)
@@ -77,7 +77,7 @@ func TestFaults_UnknownEntry(t *testing.T) {
 	for round := range 2 {
 		c.exit("n3")
 		if text := c.tail("n3", 3); !contains(text, "unknown kind", "Kind95") || contains(text, "goroutine ") {
-			t.Errorf("round %d: output of the older build: %s", round, text)
+			t.Errorf("round %d: unexpected output from the older build: %s", round, text)
 		}
 		l := &load{size: 100}
 		l.run(cl, 2)

@@ -22,8 +22,8 @@ import (
 	"github.com/stavedb/stave/test/jepsen/testtablet"
 )
 
-// TestMain doubles as the main function of the processes in a test cluster: tablet servers, and
-// nodes that run the server with injectable disk and clock faults.
+// TestMain doubles as the main function of the processes in a test cluster. Those processes are
+// either tablet servers or nodes. A node runs the server with injectable disk and clock faults.
 func TestMain(m *testing.M) {
 	seams, isNode, err := testcluster.NodeSeams()
 	if !isNode {

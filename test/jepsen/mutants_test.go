@@ -18,8 +18,9 @@ var runMutants = flag.Bool("mutants", false,
 	"apply each mutant in testdata/mutants and check that the suite detects it")
 
 // mutant is a deliberate bug in one source file. If a second line of defense masks the bug in the
-// full system, the unit field specifies the package whose tests must detect it. For a consensus
-// bug, the simulate field specifies the faults under which the simulation must detect it.
+// full system, the unit field specifies the package whose tests must detect the bug. For a
+// consensus bug, the simulate field specifies the faults under which the simulation must detect the
+// bug.
 type mutant struct{ name, why, file, unit, simulate, old, new string }
 
 func readMutant(file string) (mutant, error) {

@@ -83,8 +83,8 @@ func (s *sharded) awaitSync() []*pb.Partition {
 	return list.GetPartitions()
 }
 
-// check writes to every bucket of a day through one process, then reads back everything written so
-// far.
+// check writes to every bucket of one day's partition through one process, then reads back
+// everything written so far.
 func (s *sharded) check(via int, day, when string) {
 	s.t.Helper()
 	for k := range 16 {
@@ -166,6 +166,6 @@ func TestShardedExample(t *testing.T) {
 	s.check((leader+1)%3, "monday", "during a pause")
 	_ = s.running[leader].Process.Signal(syscall.SIGCONT)
 	if code := <-late; code != http.StatusMisdirectedRequest {
-		t.Errorf("the replaced leader returned %d for a write", code)
+		t.Errorf("the replaced leader returned unexpected status %d for a write", code)
 	}
 }

@@ -20,8 +20,8 @@ var (
 		"do not inject power losses in TestTorture, even if the machine supports them")
 )
 
-// requiredEffects lists the faults and effects that must occur in a run of two minutes or more;
-// without them, the run proves nothing. A run of ten minutes or more also needs
+// requiredEffects lists the faults and effects that must occur in a run of two minutes or more.
+// Without them, the run proves nothing. A run of ten minutes or more also needs
 // requiredEffectsLong.
 var (
 	requiredEffects     = strings.Fields("kill pause isolate leader-change installed duplicate events rejected")
@@ -41,7 +41,7 @@ func TestTorture(t *testing.T) {
 	cfg := testcluster.Config{
 		Dir: t.TempDir(), Nodes: *torturedNodes, Spares: 1, Command: nodeProcess,
 		// With these settings, a node that is down for more than a second needs a snapshot. The
-		// archive must never receive a snapshot, so it must not lag by more than a second.
+		// archive must never receive a snapshot, so the archive must not lag by more than a second.
 		SnapshotThreshold: 500, SnapshotInterval: 300 * time.Millisecond,
 		TLS: encrypted(t.Name()),
 	}

@@ -54,9 +54,9 @@ type system[S comparable] struct {
 	next func(s S, emit func(step, S))
 	// broken returns the property that a state violates, or the constant intact if there is none.
 	broken func(S) property
-	// recovered, if set, defines a liveness property: from every state for which mustRecover is
-	// true, a recovered state must be reachable without a fault. Otherwise, the property in the
-	// stuck field is reported as violated.
+	// recovered, if set, defines a liveness property. From every state for which mustRecover is
+	// true, a recovered state must be reachable by steps that are not faults. If none is reachable,
+	// the property in the stuck field is reported as violated.
 	recovered, mustRecover func(S) bool
 	stuck                  property
 }
@@ -73,8 +73,8 @@ func change[S any](s S, emit func(step, S)) func(step, func(*S)) {
 // outcome is the result of an exploration.
 type outcome struct {
 	states int
-	depth  int      // steps to the farthest state
-	broken property // the first violated property; intact if there is none
+	depth  int      // number of steps to the farthest state
+	broken property // the first violated property, or the constant intact if there is none
 	trace  []string
 }
 
@@ -83,11 +83,11 @@ type outcome struct {
 type search[S comparable] struct {
 	system[S]
 	seed   maphash.Seed
-	index  map[uint64]uint32 // by hash
+	index  map[uint64]uint32 // keyed by state hash
 	hashes []uint64
 	parent []uint32
 	queue  []S         // discovered states that have not been expanded yet
-	edges  [][2]uint32 // every non-fault transition; recorded only for a liveness check
+	edges  [][2]uint32 // every transition that is not a fault (recorded only for a liveness check)
 	good   []uint32    // the recovered states
 	must   []uint32    // the states that must recover
 	bad    property
@@ -152,7 +152,7 @@ func (e *search[S]) add(s S, from uint32) uint32 {
 // recovering reports, for each state, whether a recovered state is reachable from it without
 // faults. It walks the edges backward.
 func (e *search[S]) recovering() []bool {
-	into := make([]uint32, len(e.hashes)+1) // predecessors of state i: from[into[i]:into[i+1]]
+	into := make([]uint32, len(e.hashes)+1) // the predecessors of state i are from[into[i]:into[i+1]]
 	for _, w := range e.edges {
 		into[w[1]]++
 	}

@@ -1,15 +1,15 @@
 package model
 
-// diskRules are the guards that cover entries that are not yet on the leader's disk. The leader
-// sends such entries to followers, and Raft already counts them as stored.
+// diskRules are the guards for entries that the leader has not synced yet. The leader sends such
+// entries to followers, and Raft already counts them as stored.
 type diskRules struct {
 	// A leader applies an entry, and responds to its client, only after the entry is on the
 	// leader's own disk.
 	AppliesSynced bool
 	// A leader announces a commit index no higher than the last entry on its own disk.
 	AnnouncesSynced bool
-	// A follower applies only entries that were verified by the append that carried the commit
-	// index.
+	// When an append carries a commit index, the follower applies only the entries that this append
+	// has verified.
 	AppliesCompared bool
 	// A directory that has lost its log no longer participates.
 	RejectsBlank bool
@@ -57,8 +57,9 @@ func (r diskRules) next(s disk, b bounds, do func(step, func(*disk))) {
 	}
 }
 
-// replicate lets a leader send a new entry, or entries that the follower already has. The follower
-// acknowledges entries that it already has even if it is a former leader that has not synced them.
+// replicate lets a leader send either a new entry or entries that the follower already has. The
+// follower acknowledges entries that it already has, even if it appended them as a former leader
+// and has not synced them.
 func (r diskRules) replicate(s disk, l int, do func(step, func(*disk))) {
 	for f := range s.trio {
 		if f == l {

@@ -2,12 +2,13 @@ package model
 
 // installRules are the guards of a follower that receives snapshots.
 type installRules struct {
-	// A follower acknowledges a snapshot without installing it if it has applied the snapshot's
-	// last entry or has that entry in its log.
+	// If a follower has applied a snapshot's last entry or has that entry in its log, the follower
+	// acknowledges the snapshot but does not install it.
 	SkipsCovered bool
 	// An append skips entries that the log already has.
 	SkipsPresent bool
-	// An append that starts before the end of the follower's snapshot is trimmed to start there.
+	// If an append starts before the end of the follower's snapshot, it is trimmed to start at the
+	// end of the snapshot.
 	CutsAtSnapshot bool
 	// If a snapshot installation deleted an entry that Raft still has cached, an append treats that
 	// entry as a conflict rather than as an error.
@@ -21,7 +22,7 @@ type installRules struct {
 type install struct {
 	leader   sender
 	follower receiver
-	late     message // a message that is still in flight after its sender gave up on it
+	late     message // a message that is still in flight after its sender has timed out
 	owed     uint8   // the last committed entry that the follower acknowledged
 }
 
@@ -65,8 +66,8 @@ func (r installRules) system(b bounds) system[install] {
 				}
 			}
 			if f := s.follower; f.last > max(f.stored(), f.snapshot) && f.lastTerm >= s.leader.log[s.leader.commit] {
-				// The follower could be elected without the committed entries, or deny its vote to
-				// a candidate that has them.
+				// The follower could be elected although it lacks committed entries, or could deny
+				// its vote to a candidate that has them.
 				return claimsDeleted
 			}
 			return intact
@@ -142,8 +143,8 @@ func (l sender) proceed(b bounds, do func(step, func(*install))) {
 	}
 }
 
-// message returns what Raft sends next: the entries starting at the follower's nextIndex, or the
-// snapshot if those entries or their predecessor have been compacted.
+// message returns what Raft sends next. This is normally the entries starting at the follower's
+// nextIndex. If those entries or their predecessor have been compacted, it is the snapshot.
 func (l sender) message() message {
 	m := message{term: l.term, prev: l.next - 1, last: l.last, commit: l.commit, log: l.log}
 	if m.prev < l.snapshot {

@@ -17,8 +17,8 @@ var (
 	update = flag.Bool("update", false, "update the golden files")
 )
 
-// In this model, directories are replaced, come back, and are contacted by nodes that restarted
-// with an old state.
+// In this model, directories are replaced and later come back. Nodes that restarted with an old
+// state contact them.
 func TestVoters(t *testing.T) {
 	check(t, voterRules.system, []bounds{
 		{terms: 2, entries: 4}, {terms: 2, entries: 5, delays: 1}, {terms: 3, entries: 5},
@@ -77,9 +77,10 @@ func TestRestore(t *testing.T) {
 	})
 }
 
-// check explores a model with all guards on, where every property must hold, and then with each
-// guard off, where the given property must be violated. The guards are the fields of R. Without
-// -full, only the first bounds are used. The counterexamples are compared with golden files.
+// check first explores a model with all guards on, and expects every property to hold. It then
+// turns each guard off in turn, and expects the given property to be violated. The guards are the
+// fields of R. Unless -full is set, only the first bounds are used. The counterexamples are
+// compared with golden files.
 func check[R any, S comparable](
 	t *testing.T, build func(R, bounds) system[S], within []bounds, want map[string]property,
 ) {

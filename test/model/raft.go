@@ -120,16 +120,16 @@ func (l entries) upToDate(o entries) bool {
 
 // member is the Raft state of one directory.
 type member struct {
-	term, vote uint8 // vote is 1 + the directory voted for in this term, or 0 if none
+	term, vote uint8 // vote is the index of the directory voted for in this term plus 1, or 0 if there is no vote
 	role       uint8
-	votes      uint8 // candidate only: bit set of the nodes that granted their vote
+	votes      uint8 // bit set of the nodes that granted their vote (candidates only)
 	excluded   bool  // the directory no longer participates
 	log        entries
-	commit     uint8              // leader only
-	acked      [directories]uint8 // leader only: the index that each node acknowledged
+	commit     uint8              // used only by leaders
+	acked      [directories]uint8 // the index that each node acknowledged (leaders only)
 }
 
-// follow makes m a follower in the given term, which must be at least its own.
+// follow makes m a follower in the given term, which must be at least m's current term.
 func (m *member) follow(term uint8) {
 	if term > m.term {
 		m.term, m.vote = term, 0

@@ -18,8 +18,9 @@ type readRules struct {
 // reads models three voters and one ReadIndex round (Raft dissertation, section 6.4).
 type reads struct {
 	trio trio
-	// leads contains, for each node, the term in which the layer above Raft believes the node to be
-	// the leader, or 0. That layer learns of leadership changes with a delay.
+	// leads contains, for each node, the term in which the layer above Raft believes that the node
+	// is the leader. It is 0 if that layer believes that the node is not the leader. The layer
+	// learns of leadership changes with a delay.
 	leads     [3]uint8
 	commit    [3]uint8 // the commit index that each node knows
 	committed entries  // the entries that any leader has committed, which include all acknowledged writes

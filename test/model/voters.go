@@ -20,10 +20,9 @@ type voterRules struct {
 	VotesForAnyone bool
 	// A leader does not remove itself. It steps down first.
 	KeepsLeader bool
-	// A leader has a configuration on its disk before it sends it.
+	// A leader syncs a configuration to its disk before sending the configuration.
 	SyncsConfigurations bool
-	// A member gets the configuration that removes it only after that configuration is
-	// committed.
+	// A configuration that removes a member is sent to that member only after it is committed.
 	WithholdsRemoval bool
 }
 
@@ -95,8 +94,8 @@ func (r voterRules) system(b bounds) system[voters] {
 	}
 }
 
-// canElect reports whether a majority of the voters is running, both in the committed configuration
-// and in any later one, and whether the bounds allow another election.
+// canElect reports whether an election can succeed. The bounds must allow it, and a majority
+// of the voters must be running in the committed configuration and in every later configuration.
 func (s voters) canElect(b bounds) bool {
 	running := uint8(0)
 	for d, m := range s.dir {
@@ -161,8 +160,8 @@ func (r voterRules) next(s voters, b bounds, do func(step, func(*voters))) {
 	}
 }
 
-// call runs f for every directory that can respond when directory d calls one of the given members.
-// It passes the ID of the called member to f.
+// call simulates a call from directory d to each of the given members. It runs f for every
+// directory that can respond, and passes f the ID of the member that was called.
 func (r voterRules) call(d int, members uint8, f func(to, id int)) {
 	for m := range directories {
 		if members>>m&1 == 0 || r.id(m) == r.id(d) {
@@ -195,9 +194,9 @@ func (r voterRules) elect(s voters, d int, do func(step, func(*voters))) {
 	})
 }
 
-// replicate sends entries to the members and, for a while, to removed members. The only entry that
-// it withholds from a member is that member's uncommitted removal in the leader's own term. Earlier
-// removals are sent, because a member that was added back must receive them.
+// replicate sends entries to the members and, for a while, to removed members. It withholds an
+// entry from a member only if the entry removes that member, is uncommitted, and belongs to the
+// leader's term. Earlier removals are sent, because a member that was added back must receive them.
 func (r voterRules) replicate(s voters, d int, do func(step, func(*voters))) {
 	m := s.dir[d]
 	members := uint8(0) // every node that has been a member since d became the leader
@@ -234,8 +233,9 @@ func (r voterRules) replicate(s voters, d int, do func(step, func(*voters))) {
 	})
 }
 
-// propose emits the entries that a leader can append: a write or, once the latest configuration and
-// an entry of the leader's term are committed, a new configuration.
+// propose emits the entries that a leader can append. A write is always possible. A new
+// configuration is possible once both the latest configuration and an entry of the leader's term
+// are committed.
 func (r voterRules) propose(s voters, d int, do func(step, func(*voters))) {
 	m, name := s.dir[d], uint8(d)
 	store := func(st step, content entry) {

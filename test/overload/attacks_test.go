@@ -128,7 +128,7 @@ func nestedStruct() proto.Message {
 	return m
 }
 
-// commands sends n commands in one message. It counts each outcome, and returns the last one.
+// commands sends n commands in one message. It counts each outcome, and returns the last outcome.
 func (a *attacker) commands(ctx context.Context, client uint64, n int, command func(int) *pb.Command) error {
 	req := &pb.CommandsRequest{ClientId: client}
 	for j := range n {

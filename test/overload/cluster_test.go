@@ -131,8 +131,8 @@ func (c *cluster) client(p *principal) *client.Client {
 	return cl
 }
 
-// dial returns a connection without retries or failover. Its flow control window is fixed, so an
-// unread response stays in the node's memory.
+// dial returns a connection that neither retries nor fails over. Its flow control window is fixed,
+// so an unread response stays in the node's memory.
 func (p *principal) dial(n *node) *grpc.ClientConn {
 	conn, err := grpc.NewClient(n.api, grpc.WithTransportCredentials(credentials.NewTLS(p.tls)), grpc.WithNoProxy(),
 		grpc.WithStaticStreamWindowSize(64<<10), grpc.WithStaticConnWindowSize(16<<20))

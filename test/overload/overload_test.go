@@ -63,7 +63,7 @@ func TestOverload(t *testing.T) {
 	attackers := r.prepare(selected)
 
 	ctx, stop := context.WithCancel(t.Context())
-	defer time.AfterFunc(*duration, stop).Stop() // not a context deadline, which would be sent to the nodes
+	defer time.AfterFunc(*duration, stop).Stop() // avoid a context deadline, because it would be sent to the nodes
 	start := time.Now()
 	var wg sync.WaitGroup
 	for _, n := range r.nodes {
@@ -159,8 +159,8 @@ func (r *run) prepare(selected []attack) (attackers []*attacker) {
 	for i := range blobs {
 		r.do(catalog.PutKV{Key: fmt.Sprint("blob/", i), Value: make([]byte, blobBytes)})
 	}
-	// The victim hosts none of the attackers' buckets, because reading them would dominate this
-	// process's CPU time.
+	// The victim's tablet server hosts none of the attackers' buckets, because reading those
+	// buckets would dominate this process's CPU time.
 	must(pb.NewPlacementClient(r.admin).TagServers(ctx, &pb.TagServersRequest{
 		ServerIds: []int32{int32(own.ID)}, Tag: pb.ServerTag_SERVER_TAG_TEMPORARY_OFFLINE,
 	}))(t)
@@ -245,7 +245,8 @@ func (r *run) addVictim(name string, every time.Duration, f func(context.Context
 // hide a lockout.
 func (r *run) addVictims() catalog.Lease {
 	app, probe := r.client(r.principal("app", everywhere(catalog.Writer))), r.anonymous()
-	put := catalog.PutKV{Key: "app", Value: make([]byte, 100)} // an overwrite adds no bytes, so it works at the quota
+	// an overwrite adds no bytes, so it succeeds even when the quota is used up
+	put := catalog.PutKV{Key: "app", Value: make([]byte, 100)}
 	must(app.Do(r.t.Context(), put))(r.t)
 	r.addVictim("put", 25*time.Millisecond, func(ctx context.Context) error { _, err := app.Do(ctx, put); return err })
 	r.addVictim("get", 25*time.Millisecond, func(ctx context.Context) error {

@@ -71,8 +71,8 @@ var allowedImports = map[string][]string{
 	"internal/memnet":            {"internal/consensus/raftnet"},
 }
 
-// free lists the directory trees that may import any package: the binary, the examples and
-// test-only code.
+// free lists the directory trees that may import any package. They contain the binary, the examples
+// and test-only code.
 var free = []string{"cmd/", "examples/", "internal/cli/", "test/"}
 
 // banned lists the forbidden imports of each package that has to be deterministic. A ban also
@@ -256,7 +256,7 @@ func TestImports_FindsViolations(t *testing.T) {
 	}
 }
 
-// Rows refer only to packages that have a row, so that a typo in the table cannot allow an
+// Every package that a row refers to has its own row, so that a typo in the table cannot allow an
 // unintended import.
 func TestImports_TableIsClosed(t *testing.T) {
 	for pkg, may := range allowedImports {

@@ -3,8 +3,9 @@ package repo
 
 import "testing"
 
-// chdirRoot changes to the root of the repository for the duration of a test. Doing this in TestMain
-// would hide the change from the go command, which would then cache results despite modified files.
+// chdirRoot changes to the root of the repository for the duration of a test. Doing this in
+// TestMain would hide the directory change from the go command, which would then reuse cached
+// results after files are modified.
 func chdirRoot(t *testing.T) {
 	t.Helper()
 	t.Chdir("../..")

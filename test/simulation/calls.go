@@ -145,7 +145,8 @@ func (k *caller) fill(ctx context.Context) {
 	}
 }
 
-// propose writes a key, either through the node's built-in client or without a sequence number.
+// propose writes a key. It either uses the node's built-in client or submits a command that has no
+// sequence number.
 func (k *caller) propose(p *process, key string, sequenced bool) {
 	if p == nil {
 		return
@@ -165,8 +166,8 @@ func (k *caller) propose(p *process, key string, sequenced bool) {
 	k.c.Add(op)
 }
 
-// outcome returns the outcome that a caller can infer from err. The response of a process that is
-// dead or stays paused never arrives.
+// outcome returns the outcome that a caller can infer from err. If the process is dead or stays
+// paused, the caller never receives its response.
 func (c *calls) outcome(ctx context.Context, p *process, err error) testhistory.Outcome {
 	switch {
 	case !c.arrives(ctx, p), errors.Is(err, raftnode.ErrOutcomeUnknown), errors.Is(err, raftnode.ErrClosed):

@@ -165,8 +165,8 @@ func (s *simulation) replace() error {
 	return nil
 }
 
-// lostMachine takes a machine down permanently. The operator only starts a new one; the leader
-// removes the old node.
+// lostMachine takes a machine down permanently. The operator starts a new machine but leaves it to
+// the leader to remove the old node.
 func lostMachine(_ context.Context, s *simulation) error {
 	if s.sameIDs || !s.op.pause() {
 		return nil
@@ -246,7 +246,8 @@ func setBack(ctx context.Context, s *simulation) error {
 		s.op.resume()
 		return err
 	}
-	if l := s.w.leader(); l != nil && s.w.r.IntN(2) == 0 { // let the copy reach the other followers before the leader
+	// let the copy reach the other followers before it reaches the leader
+	if l := s.w.leader(); l != nil && s.w.r.IntN(2) == 0 {
 		s.w.cut(l, m, true)
 		s.w.start(m)
 		testcluster.Sleep(ctx, time.Second)
@@ -262,9 +263,9 @@ func setBack(ctx context.Context, s *simulation) error {
 	return nil
 }
 
-// rollBack stops a member and switches it to an older copy of its directory. The leader has seen a
-// start of the member that happened after the copy was taken. If the member finds no leader,
-// rollBack returns false and leaves the directory unchanged.
+// rollBack stops a member and switches it to an older copy of its directory. It ensures that the
+// member has restarted since the copy was taken, and that the leader has seen this restart. If the
+// member finds no leader, rollBack returns false and leaves the directory unchanged.
 func (s *simulation) rollBack(ctx context.Context, m *machine) (bool, error) {
 	if !within(ctx, convergeTimeout, func() bool { return follows(m) }) {
 		return false, nil
@@ -286,7 +287,7 @@ func (s *simulation) rollBack(ctx context.Context, m *machine) (bool, error) {
 	m.dir = older
 	s.w.freeze(m, true)
 	defer s.w.freeze(m, false)
-	for range s.w.r.IntN(4) { // restarts that reach no other member must not make the copy acceptable
+	for range s.w.r.IntN(4) { // the copy must still be rejected after restarts during which it reaches no other member
 		s.w.start(m)
 		if err := s.w.kill(m); err != nil {
 			return false, err
@@ -381,8 +382,8 @@ func (s *simulation) restoreSaved(ctx context.Context, at *machine, within time.
 }
 
 // lostAckAfterInstall isolates a member until it needs a snapshot, and then drops its
-// acknowledgment of the first entries after the snapshot. This leaves the member with entries that
-// the leader does not know it has.
+// acknowledgment of the first entries after the snapshot. As a result, the member has those
+// entries, but the leader does not know it.
 func lostAckAfterInstall(ctx context.Context, s *simulation) error {
 	l := s.w.leader()
 	if l == nil {
@@ -413,9 +414,9 @@ func lostAckAfterInstall(ctx context.Context, s *simulation) error {
 	return nil
 }
 
-// stuckLeader leaves the leader of five nodes without a quorum, although three nodes are healthy
-// and one of them can reach the other two. Two followers have stalled disks but still respond to
-// heartbeats, and a third is partitioned from the leader. Writes must still succeed.
+// stuckLeader makes the leader of a five-node cluster lose its quorum. Two followers have stalled
+// disks but still respond to heartbeats, and a third is partitioned from the leader. Three nodes
+// remain healthy, and one of them can reach the other two, so writes must still succeed.
 func stuckLeader(ctx context.Context, s *simulation) error {
 	l := s.w.leader()
 	if l == nil || len(s.w.members()) != 5 {

@@ -81,8 +81,9 @@ func (s *simulation) whenStable(ctx context.Context, f func(leader *machine) err
 	return nil
 }
 
-// degraded leaves a bare majority running with slow disks, narrow links or both, and with one
-// member far behind. Every remaining member must serve writes and reads under these conditions.
+// degraded leaves only a bare majority running, with one of its members far behind. It also slows
+// the disks, limits the bandwidth of the links, or both. Every remaining member must serve writes
+// and reads under these conditions.
 func degraded(ctx context.Context, s *simulation) error {
 	return s.whenStable(ctx, func(leader *machine) error {
 		r, late := s.w.r, pick(s.w.r, s.w.others(leader))
@@ -146,8 +147,8 @@ func (s *simulation) serves(ctx context.Context, m *machine, cmd catalog.Command
 		degradedTimeout, err, s.w.state())
 }
 
-// form bootstraps the cluster, either with all nodes together or with n1 alone and the others
-// joining it.
+// form bootstraps the cluster. Either all nodes bootstrap together, or n1 bootstraps alone and the
+// others join it.
 func (s *simulation) form(ctx context.Context) {
 	initial := s.w.nodes
 	if s.w.r.IntN(3) == 0 {
@@ -172,8 +173,9 @@ func (s *simulation) form(ctx context.Context) {
 	}
 }
 
-// wipeFounder restarts the node that bootstrapped the cluster alone, with an empty directory and
-// unchanged settings. The node must fail to open. Afterward, it gets its directory back.
+// wipeFounder applies to a cluster that one node bootstrapped alone. It restarts that node with an
+// empty directory and unchanged settings. The node must fail to open. Afterward, the original
+// directory is put back.
 func wipeFounder(ctx context.Context, s *simulation) error {
 	m := s.w.all()[0]
 	if len(m.initial) != 1 {

@@ -24,8 +24,8 @@ import (
 	"github.com/stavedb/stave/test/jepsen/testcluster"
 )
 
-// machine is a data directory and an address. A replaced node gets a new machine, and the old one
-// may come back with its directory.
+// machine is a data directory and an address. A replaced node gets a new machine, and the old
+// machine may later restart with its old directory.
 type machine struct {
 	id      string // node ID
 	name    string // unique host name in the network
@@ -36,7 +36,7 @@ type machine struct {
 	initial map[string]string
 	clock   *testcluster.Clock
 	log     *recorder
-	fsync   atomic.Int64            // additional nanoseconds per fsync; see slowDisks
+	fsync   atomic.Int64            // additional nanoseconds per fsync (see slowDisks)
 	retired bool                    // the machine was replaced, and its node is or will be removed
 	lost    bool                    // the machine never starts again
 	current atomic.Pointer[process] // nil while stopped
@@ -53,7 +53,7 @@ type process struct {
 	err    error
 }
 
-// ready returns the node if it is open, else nil.
+// ready returns the node if it is open, and nil otherwise.
 func (p *process) ready() *raftnode.Node {
 	if p == nil {
 		return nil
@@ -66,8 +66,8 @@ func (p *process) ready() *raftnode.Node {
 	}
 }
 
-// exitErr returns the error with which the process exited on its own or failed to open, or nil if
-// it did neither.
+// exitErr returns the error of a process that failed to open or exited on its own. For any other
+// process, it returns nil.
 func (p *process) exitErr() error {
 	select {
 	case <-p.opened:

@@ -245,7 +245,7 @@ func (s *simulation) readAll(ctx context.Context) {
 }
 
 // saw records a linearizable read that returned st. It adds one read to the history for each key
-// that the most recent calls used; the last argument is the number of calls to consider.
+// that the most recent calls used. The final argument is the number of recent calls to consider.
 func (c *calls) saw(by string, call time.Duration, st *catalog.State, last int) {
 	c.state(by, st)
 	now := c.w.now()

@@ -146,7 +146,7 @@ func simulate(t *testing.T) {
 			case !working.MatchString(text):
 				fmt.Println(clockStopped)
 				os.Exit(1)
-			} // otherwise the run is not stuck; the machine is just slow
+			} // otherwise, the run is only slow and not stuck
 		}
 	}()
 	started := time.Now()
@@ -172,14 +172,14 @@ func simulate(t *testing.T) {
 }
 
 // The first pattern matches the stack header of a bubble goroutine that is waiting for a lock. The
-// second matches one that is not waiting for the clock.
+// second matches the header of a bubble goroutine that is not waiting for the clock.
 var (
 	locked  = regexp.MustCompile(`\[(sync\.|semacquire)[^(\]]*minutes, synctest`)
 	working = regexp.MustCompile(`\[[^(\]]*, synctest`)
 )
 
-// history runs a simulation in a bubble. The left result contains the stacks of goroutines that
-// outlived their nodes.
+// history runs a simulation in a bubble. The result named left contains the stacks of goroutines
+// that outlived their nodes.
 func history(t *testing.T, cfg simulation.Config) (h *simulation.History, left string) {
 	defer func() {
 		if p := recover(); p != nil && h != nil {
@@ -204,8 +204,8 @@ func stacks() string {
 	return strings.Join(out, "\n\n")
 }
 
-// memoryDir returns a directory on an in-memory file system, where fsync is free, if one is
-// available.
+// memoryDir returns a directory on an in-memory file system if one is available, because fsync is
+// free there.
 func memoryDir(t *testing.T) string {
 	dir, err := os.MkdirTemp("/dev/shm", "stave-simulate-") //nolint:usetesting // t.TempDir is on a disk
 	if err != nil {

@@ -32,8 +32,8 @@ type Config struct {
 	LogLevel slog.Level
 }
 
-// world is the simulated environment: machines, network and event log. Only the goroutine that
-// injects faults uses its random source and the fields of the machines. mu guards the fields that
+// world is the simulated environment: machines, network and event log. The random source and the
+// machines' fields are used only by the goroutine that injects faults. mu guards the fields that
 // other goroutines read.
 type world struct {
 	cfg     Config
@@ -284,8 +284,8 @@ func (w *world) Events() []testcluster.Event {
 	return slices.Clone(w.events)
 }
 
-// atLeader runs the callback on each member that claims to be the leader, until it returns
-// something other than ErrNotLeader.
+// atLeader runs the callback on each member that claims to be the leader, until the callback
+// returns something other than ErrNotLeader.
 func (w *world) atLeader(ctx context.Context, do func(context.Context, *raftnode.Node) error) error {
 	err := error(raftnode.ErrUnavailable)
 	for _, m := range w.members() {

@@ -1,5 +1,5 @@
-// Package testfill generates values with no zero fields, for testing that an encoding covers every
-// field.
+// Package testfill generates values in which every field is nonzero. Tests use them to check that
+// an encoding covers every field.
 package testfill
 
 import (
@@ -65,8 +65,8 @@ func (f *filler) fill(v reflect.Value) {
 	}
 }
 
-// placement returns a placement with one replica list per bucket and an ISR equal to
-// the replicas.
+// placement returns a placement that has one replica list per bucket. Each bucket's ISR equals its
+// replica list.
 func (f *filler) placement() *catalog.Placement {
 	p := &catalog.Placement{Replicas: make([][]catalog.ServerID, 3), Buckets: make([]catalog.BucketState, 3)}
 	for i := range p.Buckets {

@@ -73,7 +73,8 @@ func specs(values ...string) (out []catalog.PartitionSpec) {
 	return out
 }
 
-// Requests returns the result of Commands converted to requests, without client references.
+// Requests converts each command in Commands(s) to a request. The requests have no client
+// reference.
 func Requests(s *catalog.State) (out []wire.Request) {
 	for _, cmd := range Commands(s) {
 		req, err := wire.RequestFromCommand(cmd)

@@ -195,7 +195,8 @@ func setFirst(m protoreflect.Message, f protoreflect.FieldDescriptor, v protoref
 	m.Mutable(f).List().Set(0, v)
 }
 
-// number returns the value of a numeric field that is closest to n. Unsigned fields wrap around.
+// number returns the value closest to n that a numeric field can store. Unsigned fields wrap
+// around.
 func number(f protoreflect.FieldDescriptor, n int64) protoreflect.Value {
 	small := int32(max(math.MinInt32, min(n, math.MaxInt32)))
 	switch f.Kind() {

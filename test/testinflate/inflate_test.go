@@ -18,7 +18,7 @@ func TestVariants_FillTheLimit(t *testing.T) {
 		_, how, _ := strings.Cut(name, "/")
 		fills := how == "empty" || how == "same" || how == "distinct" || how == "long" || how == "deep"
 		if n := proto.Size(m); n > limit || fills && n < limit/2 {
-			t.Errorf("%s has %d bytes, limit %d", name, n, limit)
+			t.Errorf("variant %s has unexpected size %d for a limit of %d bytes", name, n, limit)
 		}
 	}
 	for _, name := range []string{
@@ -26,7 +26,7 @@ func TestVariants_FillTheLimit(t *testing.T) {
 		"create_table.buckets/max",
 	} {
 		if !seen["commands.command."+name] {
-			t.Errorf("no variant %s", name)
+			t.Errorf("variant %s is missing", name)
 		}
 	}
 }

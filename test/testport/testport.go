@@ -65,7 +65,7 @@ func (r *Reservation) Close() (err error) {
 	return err
 }
 
-// addBound holds a port with a socket that is bound but never listens.
+// addBound reserves a port by binding a socket to it. The socket never listens.
 func (r *Reservation) addBound() error {
 	syscall.ForkLock.RLock()
 	fd, err := syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM, 0)

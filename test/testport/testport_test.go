@@ -17,11 +17,11 @@ func TestReserve_HeldAcrossRestarts(t *testing.T) {
 	for _, addr := range append(Addrs(t, 1), portable.Addrs...) {
 		for range 3 {
 			if _, err := net.Dial("tcp", addr); !errors.Is(err, syscall.ECONNREFUSED) {
-				t.Fatalf("dial without a server: %v, want ECONNREFUSED", err)
+				t.Fatalf("Dial while no server is listening: err = %v, want ECONNREFUSED", err)
 			}
 			other := net.Dialer{LocalAddr: net.TCPAddrFromAddrPort(netip.MustParseAddrPort(addr))}
 			if _, err := other.Dial("tcp", "127.0.0.1:1"); !errors.Is(err, syscall.EADDRINUSE) {
-				t.Fatalf("use as a source port: %v, want EADDRINUSE", err)
+				t.Fatalf("Dial from the reserved port: err = %v, want EADDRINUSE", err)
 			}
 			l, err := net.Listen("tcp", addr)
 			if err != nil {

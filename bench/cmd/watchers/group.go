@@ -53,7 +53,7 @@ func (b *bench) openWatchers(ctx context.Context, n int, prefix func(int) string
 		if err != nil {
 			return err
 		}
-		if _, err := w.Next(ctx); err != nil { // receive the initial snapshot; every later change is an event
+		if _, err := w.Next(ctx); err != nil { // receive the initial snapshot, so that every later change arrives as an event
 			return err
 		}
 		c.group.Go(func() { c.follow(life, w) })
@@ -117,7 +117,8 @@ func (c *watcherGroup) await(ctx context.Context, n int64) error {
 	return nil
 }
 
-// close cancels all watches. Afterward, delays contains the sorted latencies of all events.
+// close cancels all watches. Afterward, the delays field contains the sorted latencies of all
+// events.
 func (c *watcherGroup) close() error {
 	c.stop()
 	c.group.Wait()

@@ -26,7 +26,7 @@ const (
 	mib    = 1 << 20
 )
 
-// grown returns the memory growth of each node in MiB, and the total.
+// grown returns the memory growth of each node and the total growth, in MiB.
 func grown(before, after []int64) (each []int64, sum int64) {
 	for i := range after {
 		each = append(each, (after[i]-before[i])/mib)
@@ -76,7 +76,7 @@ func (b *bench) alone(ctx context.Context, writer *client.Client, addr string) (
 	if err != nil {
 		return nil, err
 	}
-	if _, err := w.Recv(); err != nil { // receive the hello message; every later change is delivered
+	if _, err := w.Recv(); err != nil { // receive the hello message, after which every change is delivered
 		return nil, err
 	}
 	arrived := make(chan time.Time, 1)
@@ -182,7 +182,8 @@ func idle(ctx context.Context, b *bench) error {
 	return nil
 }
 
-// pendingBytes is the backlog of a stopped watcher before writes are measured.
+// pendingBytes is the size of the backlog that a stopped watcher accumulates before writes are
+// measured.
 const pendingBytes = 10 * mib
 
 // stopped runs the stopped-watcher scenario. It measures write latency in alternating rounds, with
@@ -195,7 +196,7 @@ func stopped(ctx context.Context, b *bench) (err error) {
 	defer func() { err = errors.Join(err, c.Close()) }()
 	var p99 [2][]time.Duration
 	for round := range 2 * b.rounds {
-		stop := (round + round/2) % 2 // alternating as 0, 1, 1, 0 cancels out performance drift
+		stop := (round + round/2) % 2 // running the rounds in the order 0, 1, 1, 0 cancels out performance drift
 		w := exec.CommandContext(ctx, b.stave, "watch", "-o", "json", "--endpoints", strings.Join(b.c.Endpoints(), ","))
 		out, err := w.StdoutPipe()
 		if err != nil {
@@ -205,7 +206,7 @@ func stopped(ctx context.Context, b *bench) (err error) {
 			return err
 		}
 		d, err := b.withWatcher(ctx, c, w, out, stop == 1)
-		_ = w.Process.Kill() // it may have exited already
+		_ = w.Process.Kill() // the process may have exited already
 		_ = w.Wait()         // as above
 		if err != nil {
 			return err
@@ -222,8 +223,8 @@ func stopped(ctx context.Context, b *bench) (err error) {
 	return nil
 }
 
-// withWatcher returns the p99 write latency while a watcher is reading or, if stop is true, stopped
-// in mid-stream.
+// withWatcher returns the p99 write latency while one watcher is connected. If stop is true, the
+// watcher is stopped in mid-stream. Otherwise, it keeps reading.
 func (b *bench) withWatcher(
 	ctx context.Context, c *client.Client, w *exec.Cmd, out io.Reader, stop bool,
 ) (time.Duration, error) {

@@ -11,7 +11,7 @@ import (
 func TestAlign_WithSnapshot(t *testing.T) {
 	tests := []struct {
 		name        string
-		first, last uint64 // log range, all in term 2; 0 if the log is empty
+		first, last uint64 // index range of the log (0 if the log is empty), with all entries in term 2
 		snap, term  uint64
 		kept        bool
 		err         error

@@ -54,7 +54,7 @@ func TestBoltFile_FlippedBitNeverYieldsAnotherValue(t *testing.T) {
 		}
 	}
 	if detected == 0 {
-		t.Error("no flip was detected")
+		t.Error("no flipped bit was detected")
 	}
 }
 
@@ -96,6 +96,6 @@ func TestStable_VoteIsOneWrite(t *testing.T) {
 	term, _ := s.Stable().GetUint64([]byte(voteTerm))
 	candidate, _ := s.Stable().Get([]byte(voteCandidate))
 	if f.count(OpSet) != 1 || term != 7 || string(candidate) != "n2" {
-		t.Errorf("%d writes stored a vote for %q in term %d", f.count(OpSet), candidate, term)
+		t.Errorf("unexpected result: %d writes stored a vote for %q in term %d", f.count(OpSet), candidate, term)
 	}
 }

@@ -11,8 +11,8 @@ type Config struct {
 	// other code may write to it.
 	Dir string
 	// Verify checks the data of a raft.LogCommand entry each time the entry is read, even from the
-	// cache. It must not retain or modify data, and it may be called concurrently. If it is nil,
-	// only the store's own checksum is verified.
+	// cache. It must not retain or modify data, and it may be called concurrently. If Verify is
+	// nil, only the store's own checksum is verified.
 	Verify func(data []byte) error
 	// Logger receives repair notices and raft-wal warnings. If it is nil, nothing is logged.
 	Logger *slog.Logger
@@ -23,9 +23,9 @@ type Config struct {
 	// leader. If the field is nil, every append is synced before it returns.
 	AllowPending func() bool
 
-	// OnAppend, if set, is called after each append is synced, with the number of entries and the
-	// time taken to write and sync them, excluding failed attempts. It runs on the writer goroutine
-	// and must not block.
+	// OnAppend, if set, is called after each append is synced. It receives the number of entries
+	// and the time taken to write and sync them. That time excludes failed attempts. OnAppend runs
+	// on the writer goroutine and must not block.
 	OnAppend func(entries int, took time.Duration)
 
 	// OnFault is called when writes start to hang or fail, and with nil when they succeed again.
@@ -44,7 +44,7 @@ type Config struct {
 	Faults Faults
 
 	// Tests override the next two fields with small values.
-	segmentBytes int // raft-wal's default of 64 MiB is preallocated and no faster
+	segmentBytes int // raft-wal's default of 64 MiB preallocates more disk space and is not faster
 	// cacheEntries is the number of recent entries cached in memory. It must be at least
 	// maxPending. The cache must cover a follower that is a few appends behind, because reading
 	// those entries from disk would put the follower further behind.

@@ -55,7 +55,7 @@ func TestCorrupt_WALTailBits(t *testing.T) {
 		if got := scanTail(b); got == used && b[bit/8&^7] == frameCommit && bit/8%8 >= 1 && bit/8%8 <= 3 {
 			reserved++
 		} else if !got.corrupt {
-			t.Errorf("bit %d of byte %d: not detected: %+v", bit%8, bit/8, got)
+			t.Errorf("flipping bit %d of byte %d was not detected: scanTail() = %+v", bit%8, bit/8, got)
 		}
 		b[bit/8] ^= 1 << (bit % 8)
 	}
@@ -72,7 +72,7 @@ func TestCorrupt_WALTailBits(t *testing.T) {
 		before, _ := os.ReadFile(corrupt)
 		_, err := Open(Config{Dir: dir})
 		if !errors.Is(err, ErrCorrupt) || !strings.Contains(err.Error(), corrupt) {
-			t.Errorf("bit %d (seed %d): %v, want ErrCorrupt naming %s", bit, seed, err, corrupt)
+			t.Errorf("bit %d flipped (seed %d): err = %v, want ErrCorrupt that mentions %s", bit, seed, err, corrupt)
 		}
 		if after, _ := os.ReadFile(corrupt); !bytes.Equal(before, after) {
 			t.Errorf("bit %d: Open modified a corrupt file", bit)
@@ -104,13 +104,13 @@ func TestCorrupt_FlippedEntry(t *testing.T) {
 			s := mustOpen(t, re)
 			_, err := s.Get(victim)
 			if !errors.Is(err, ErrCorrupt) || !strings.Contains(err.Error(), fmt.Sprintf("entry %d:", victim)) {
-				t.Fatalf("Get: %v, want ErrCorrupt naming entry %d", err, victim)
+				t.Fatalf("Get() = %v, want ErrCorrupt that mentions entry %d", err, victim)
 			}
 			if err := s.Scan(1, func(*raft.Log) error { return nil }); !errors.Is(err, ErrCorrupt) {
 				t.Errorf("Scan: %v", err)
 			}
 			ended := make(chan bool, 2)
-			for range 2 { // calls from Raft block instead
+			for range 2 { // calls from Raft block instead of returning the error
 				go func() {
 					returned := false
 					defer func() { ended <- returned }()
@@ -128,11 +128,11 @@ func TestCorrupt_FlippedEntry(t *testing.T) {
 			mustClose(t, s)
 			for range 2 {
 				if <-ended {
-					t.Error("GetLog returned to its caller")
+					t.Error("GetLog returned to its caller, want it to block")
 				}
 			}
 			if len(called) != 1 {
-				t.Errorf("OnFatal called %d times", len(called))
+				t.Errorf("OnFatal was called %d times, want 1", len(called))
 			}
 		})
 	}
@@ -183,7 +183,7 @@ func TestCorrupt_SumCoversEntry(t *testing.T) {
 	var got raft.Log
 	if err := readEntry(oneEntry{l: sealEntry(&base)}, 5, &got); err != nil || string(got.Data) != "data" ||
 		string(base.Data) != "data" {
-		t.Errorf("valid entry: %v, %q, %q", err, got.Data, base.Data)
+		t.Errorf("reading a valid entry returned unexpected values: %v, %q, %q", err, got.Data, base.Data)
 	}
 }
 
@@ -210,8 +210,8 @@ func TestCorrupt_MissingInside(t *testing.T) {
 	}
 }
 
-// A segment list that is corrupt or older than the files is rejected before raft-wal can delete the
-// files that it does not include.
+// A segment list is rejected if it is corrupt or older than the segment files. This happens before
+// raft-wal can delete the files that are missing from the list.
 func TestCorrupt_SegmentList(t *testing.T) {
 	c := Config{Dir: t.TempDir(), segmentBytes: 4 << 10}
 	s := mustOpen(t, c)
@@ -241,7 +241,7 @@ func TestCorrupt_SegmentList(t *testing.T) {
 				t.Errorf("open: %v", err)
 			}
 			if n := len(walFiles(t, dir)); n != 2 {
-				t.Errorf("%d of 2 segments remain", n)
+				t.Errorf("only %d of 2 segments remain", n)
 			}
 		})
 	}

@@ -75,7 +75,7 @@ func TestCrash_StaleIndexFrame(t *testing.T) {
 	mustClose(t, s)
 	c.Faults = f
 	s = mustOpen(t, c)
-	mustStore(t, s, entries(9, 200, 1)) // seals the segment; the following rotation fails
+	mustStore(t, s, entries(9, 200, 1)) // this append seals the segment, and the following rotation fails
 	dir := copyDir(t, c.Dir)
 	mustClose(t, s)
 	sealed, _ := os.ReadFile(filepath.Join(dir, walName, filepath.Base(file)))
@@ -209,7 +209,7 @@ func TestCrash_SealedTail(t *testing.T) {
 func TestCrash_SealedAtRunTime(t *testing.T) {
 	f := &faults{}
 	c := Config{Dir: t.TempDir(), segmentBytes: 4 << 10, Faults: f, OnFault: func(tr *Fault) {
-		t.Errorf("fault reported: %v", tr)
+		t.Errorf("unexpected fault reported: %v", tr)
 	}}
 	s := mustOpen(t, c)
 	mustStore(t, s, entries(1, 5, 1))
@@ -242,7 +242,7 @@ func FuzzScanTail(f *testing.F) {
 		}
 		again := scanTail(b[:got.end])
 		if again.end != got.end || again.entries != got.entries || again.corrupt {
-			t.Fatalf("%+v, but its valid prefix alone gives %+v", got, again)
+			t.Fatalf("scanTail() = %+v, but scanning only the valid prefix gives %+v", got, again)
 		}
 	})
 }

@@ -39,7 +39,7 @@ type disk struct {
 // job is a single write operation.
 type job struct {
 	op        Op
-	write     func(logFile) error // retried until it succeeds; the log is reopened before each retry
+	write     func(logFile) error // retried until it succeeds, with the log reopened before each retry
 	onSuccess func()              // called on the writer goroutine after the write succeeds
 	done      chan struct{}       // closed after onSuccess returns
 }
@@ -131,7 +131,7 @@ func (d *disk) do(j *job) bool {
 			return true
 		}
 		if errors.Is(err, types.ErrSealed) && !again {
-			continue // a segment rotation failed; reopening the log completes it or returns the disk error
+			continue // a segment rotation failed, and reopening the log either completes the rotation or returns the disk error
 		}
 		if !d.health.recordFailure(j.op, err) {
 			<-d.closing
@@ -146,8 +146,9 @@ func (d *disk) do(j *job) bool {
 	}
 }
 
-// attempt runs a job once under the stall timer. On a retry, it first reopens the log, because
-// after an error raft-wal no longer knows the content of its file and rejects further appends.
+// attempt runs a job once while the stall timer is running. On a retry, it first reopens the log,
+// because after an error raft-wal no longer knows the content of its file and rejects further
+// appends.
 func (d *disk) attempt(j *job, again bool) error {
 	stop := d.health.watch(j.op)
 	defer stop()
@@ -183,7 +184,7 @@ func (d *disk) reopen() error {
 	return nil
 }
 
-// closeLog waits for all readers and closes the log. New readers block until it is reopened.
+// closeLog waits for all readers and closes the log. New readers block until the log is reopened.
 func (d *disk) closeLog() {
 	if d.closed {
 		return

@@ -7,8 +7,8 @@ import (
 
 // Errors returned while opening the stores.
 var (
-	// ErrLocked is returned, within one second, when another process or another Stores in this
-	// process is using the directory.
+	// ErrLocked is returned when another process, or another Stores in this process, is using the
+	// directory. It is returned within one second.
 	ErrLocked = errors.New("data directory is in use")
 	// ErrLost is returned when acknowledged entries, the term or the vote have been or may have
 	// been lost, because a file is missing, blank, truncated, or older than another file. Open does
@@ -25,7 +25,7 @@ var (
 	// ErrCorrupt is returned when the data on disk differs from what was written. The message
 	// identifies the entry or file. The files are left unchanged.
 	ErrCorrupt = errors.New("data directory is corrupt")
-	// errClosed is returned by calls that are blocked when Close is called or that start afterward.
+	// errClosed is returned by calls that Close interrupts, and by calls that start after Close.
 	errClosed = errors.New("log stores are closed")
 	// errStillWriting is returned by Close when a hung write prevents it from closing the files.
 	// The files are closed and unlocked once that write returns.

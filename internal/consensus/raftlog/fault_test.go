@@ -94,7 +94,7 @@ func blockedThenRecovered(t *testing.T, op Op, fault func(Op) error, after bool)
 		err = s.Stable().SetUint64([]byte("CurrentTerm"), 7)
 	}
 	if err != nil {
-		t.Fatalf("the blocked call returned: %v", err)
+		t.Fatalf("the write returned %v, want nil after the disk recovers", err)
 	}
 	synctest.Wait()
 	if len(r.faults) != 1 || r.faults[0].Err == nil || r.faults[0].Op != op || r.recovered != 1 {
@@ -143,7 +143,7 @@ func TestFault_Stall(t *testing.T) {
 				time.Sleep(writeLimit - time.Millisecond)
 				synctest.Wait()
 				if len(r.faults) != 0 || s.Fault() != nil {
-					t.Fatalf("reported too early: %v", r.faults)
+					t.Fatalf("a fault was reported before writeLimit: %v", r.faults)
 				}
 				time.Sleep(2 * time.Millisecond)
 				synctest.Wait()
@@ -152,7 +152,7 @@ func TestFault_Stall(t *testing.T) {
 					t.Fatalf("reported faults = %v, Fault() = %v; want one stall", r.faults, h)
 				}
 				if l, err := s.Get(5); err != nil || l.Index != 5 {
-					t.Errorf("read during a hanging write: %v", err)
+					t.Errorf("read failed during a hung write: %v", err)
 				}
 				close(thaw)
 				if err := <-returned; err != nil {
@@ -199,7 +199,7 @@ func TestFault_CloseUnderHang(t *testing.T) {
 		for i, e := range ends {
 			<-e
 			if len(held[i]) != 0 {
-				t.Errorf("blocked call %d returned %v", i, <-held[i])
+				t.Errorf("call %d returned %v, want it to never return", i, <-held[i])
 			}
 		}
 		f.set(nil, nil)
@@ -231,12 +231,12 @@ func TestFault_SecondIOErrorIsFatal(t *testing.T) {
 				r.faults, r.recovered)
 		}
 		if len(returned) != 0 {
-			t.Error("the blocked call returned")
+			t.Error("the call returned, want it to stay blocked")
 		}
 		mustClose(t, s)
 		<-ended
 		if len(returned) != 0 {
-			t.Error("the blocked call returned")
+			t.Error("the call returned, want it to stay blocked")
 		}
 	})
 }

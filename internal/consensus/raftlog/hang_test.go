@@ -42,7 +42,7 @@ func TestStores_ReadsDoNotWaitForTheDisk(t *testing.T) {
 				time.Sleep(writeLimit + time.Second)
 				start := time.Now()
 				if s.Fault() == nil {
-					t.Error("no fault is reported")
+					t.Error("no fault was reported")
 				}
 				first, err1 := s.FirstIndex()
 				last, err2 := s.LastIndex()
@@ -56,7 +56,7 @@ func TestStores_ReadsDoNotWaitForTheDisk(t *testing.T) {
 					t.Error("not synced")
 				}
 				if took := time.Since(start); took > 0 {
-					t.Errorf("reading took %v", took)
+					t.Errorf("reading took %v, want it not to block", took)
 				}
 				close(thaw)
 				if err := <-written; err != nil {

@@ -84,8 +84,8 @@ func (h *health) update(change func()) {
 	}
 }
 
-// watch times a write, and reports it as stalled unless the returned stop function is called in
-// time.
+// watch starts a timer for a write. The write is reported as stalled unless the returned stop
+// function is called before the timer fires.
 func (h *health) watch(op Op) (stop func()) {
 	finished, start := false, time.Now()
 	t := time.AfterFunc(max(writeLimit, maxSyncsPerWrite*h.syncs.Get()), func() {
@@ -123,9 +123,9 @@ func (h *health) recordSuccess() {
 // full or read-only disk, and too many open files in the process or system.
 var transientErrors = []error{syscall.ENOSPC, syscall.EDQUOT, syscall.EROFS, syscall.EMFILE, syscall.ENFILE}
 
-// recordFailure records a failed write and reports whether it may be retried. Transient errors are
-// always retried. An I/O error or unknown error is retried once during the lifetime of the stores.
-// Corruption is never retried.
+// recordFailure records a failed write and reports whether the write may be retried. Transient
+// errors are always retried. An I/O error or unknown error is retried once during the lifetime of
+// the stores. A write that fails because of corruption is never retried.
 func (h *health) recordFailure(op Op, err error) (retry bool) {
 	h.update(func() {
 		if errors.Is(err, ErrCorrupt) {

@@ -89,12 +89,12 @@ func (f *follower) accepts(k uint64) bool {
 
 var installCases = []struct {
 	name      string
-	own, snap uint64 // last index of the follower's uncommitted log, and of the snapshot
+	own, snap uint64 // the last index of the follower's uncommitted log, and the last index of the snapshot
 }{{"beyond", 20, 10}, {"at", 10, 10}, {"below", 5, 100}}
 
-// After installing a snapshot over its own uncommitted tail, a follower accepts appends, at the
-// latest after Raft is restarted. This is also true after a crash between the installation and the
-// removal of the old log. See https://github.com/hashicorp/raft/issues/697.
+// A follower that installs a snapshot over its own uncommitted tail must accept appends, either
+// immediately or after a Raft restart. This is also true after a crash between the installation and
+// the removal of the old log. See https://github.com/hashicorp/raft/issues/697.
 func TestInstall_OverOwnTail(t *testing.T) {
 	for _, tt := range installCases {
 		for _, killed := range []bool{false, true} {

@@ -44,7 +44,7 @@ func TestOpen_OlderLog(t *testing.T) {
 			s, err := Open(Config{Dir: older})
 			if !errors.Is(err, ErrLost) {
 				last, _ := s.LastIndex()
-				t.Fatalf("Open returned %v, and the log ends at %d", err, last)
+				t.Fatalf("unexpected result: Open returned %v, and the log ends at %d", err, last)
 			}
 		})
 	}
@@ -64,9 +64,9 @@ func stableFiles(dir string) []string {
 	return []string{filepath.Join(dir, StableFiles[0]), filepath.Join(dir, StableFiles[1])}
 }
 
-// Open fails, without modifying any file, if a segment with synced entries or both copies of the
-// stable store are missing, blank, truncated, zeroed, or corrupt at the start. Losing one copy of
-// the stable store is tolerated.
+// Open fails if a segment with synced entries is unusable, or if both copies of the stable store
+// are. A file is unusable if it is missing, blank, truncated, zeroed, or corrupt at the start. The
+// failed Open does not modify any file. Losing one copy of the stable store is tolerated.
 func TestOpen_FileLostItsContent(t *testing.T) {
 	c := Config{Dir: t.TempDir(), segmentBytes: 4 << 10}
 	s := mustOpen(t, c)
@@ -116,7 +116,7 @@ func TestOpen_FileLostItsContent(t *testing.T) {
 				s, err := Open(Config{Dir: dir})
 				if len(files) == 1 && files[0] != newestSegment(t, c.Dir) {
 					if err != nil {
-						t.Fatalf("rejected although one copy is intact: %v", err)
+						t.Fatalf("Open failed although one copy is intact: %v", err)
 					}
 					term, err := s.Stable().GetUint64([]byte("CurrentTerm"))
 					if err != nil || term != 7 {
@@ -129,7 +129,7 @@ func TestOpen_FileLostItsContent(t *testing.T) {
 				if err == nil {
 					last, _ := s.LastIndex()
 					mustClose(t, s)
-					t.Fatalf("Open succeeded, and the log ends at %d", last)
+					t.Fatalf("Open succeeded with a log that ends at %d, want an error", last)
 				}
 				if !errors.Is(err, ErrCorrupt) && !errors.Is(err, ErrLost) {
 					t.Errorf("Open() = %v, want ErrCorrupt or ErrLost", err)

@@ -66,7 +66,7 @@ func TestPending_ReturnsBeforeSync(t *testing.T) {
 			}
 		}
 		if err := awaitSynced(t.Context(), s, 10); err != nil {
-			t.Errorf("waiting for an already synced index: %v", err)
+			t.Errorf("WaitSynced failed for an index that is already synced: %v", err)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
@@ -124,8 +124,8 @@ func TestPending_IneligibleAppends(t *testing.T) {
 	}
 }
 
-// Deletions wait for a pending append, whether they delete a prefix or a suffix that includes the
-// append.
+// A deletion waits for a pending append. This applies both to deleting a prefix and to deleting a
+// suffix that includes the append.
 func TestPending_ThenDelete(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, f, _ := openPending(t)
@@ -163,7 +163,7 @@ func TestPending_FailsAndRecovers(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
 		defer cancel()
 		if err := awaitSynced(ctx, s, 11); err == nil {
-			t.Error("reported as synced although the append is failing")
+			t.Error("the append was reported as synced although it is failing")
 		}
 		if err := awaitSynced(t.Context(), s, 11); err != nil {
 			t.Fatal(err)
@@ -179,7 +179,7 @@ func TestPending_FailsAndRecovers(t *testing.T) {
 }
 
 // If the stores are closed while an append is hung, the append is not stored, and a call that is
-// waiting for it never returns.
+// waiting for the append never returns.
 func TestPending_CloseUnderHang(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &faults{}

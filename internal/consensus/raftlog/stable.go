@@ -37,7 +37,7 @@ type stableFile struct {
 
 	mu     sync.Mutex // guards the fields below; never held during I/O
 	state  stableState
-	synced syncedEntries // the current value; the copy in the state field is as of the last write
+	synced syncedEntries // the current value (the state field has the value as of the last write)
 }
 
 // stableState is the value of each copy, encoded as JSON. It is part of log format 1 and must not
@@ -48,7 +48,7 @@ type stableState struct {
 	Segments segmentState      `json:"segments"`
 }
 
-// segmentState is the raft-wal segment list, with the minimum number of entries that the newest
+// segmentState holds the raft-wal segment list and the minimum number of entries that the newest
 // segment must contain.
 type segmentState struct {
 	types.PersistentState
@@ -124,9 +124,9 @@ func (s *stableFile) close() error {
 	return errors.Join(s.copies[0].close(), s.copies[1].close())
 }
 
-// sync sets the count of synced entries, which is written with the next change to the file. It
-// reports whether the count must be written immediately, which is the case for the first entries of
-// a segment.
+// sync sets the count of synced entries. The count is normally written with the next change to the
+// file. The result is true if the count must be written immediately, which is the case for the
+// first entries of a segment.
 func (s *stableFile) sync(now syncedEntries) (first bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

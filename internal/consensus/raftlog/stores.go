@@ -34,7 +34,7 @@ type Stores struct {
 
 	mu struct {
 		sync.RWMutex
-		first, last uint64 // log range, including any pending append; 0, 0 if empty
+		first, last uint64 // index range of the log, including any pending append (0, 0 if the log is empty)
 		// recent caches the newest entries. Invariant: its final entry is the last entry of the
 		// log.
 		recent  []*raft.Log
@@ -42,8 +42,8 @@ type Stores struct {
 		pending *pendingAppend
 	}
 
-	// synced is the last synced index. A reopened log must not end before it. Only the writer
-	// goroutine uses it.
+	// synced is the last synced index. A reopened log must not end before this index. Only the
+	// writer goroutine uses this field.
 	synced uint64
 
 	once     sync.Once
@@ -51,9 +51,9 @@ type Stores struct {
 }
 
 // Open opens or creates the stores in c.Dir and recovers them after a crash. It returns ErrLocked
-// if another process is using them, and ErrCorrupt or ErrLost, without modifying any entries, if
-// they cannot be recovered. File system errors are returned immediately; Open does not retry
-// writes.
+// if another process is using the stores. If the stores cannot be recovered, it returns ErrCorrupt
+// or ErrLost and does not modify any entries. File system errors are returned immediately; Open
+// does not retry writes.
 func Open(c Config) (_ *Stores, err error) {
 	c = c.withDefaults()
 	if err := os.MkdirAll(filepath.Join(c.Dir, walName), 0o700); err != nil {
@@ -181,8 +181,8 @@ func (s *Stores) AlignWithSnapshot(snapIndex, snapTerm uint64) error {
 	return s.deleteRange(first, last)
 }
 
-// Close terminates all blocked calls and closes the files. It returns within 5 seconds, with
-// errStillWriting if a write is still hung. Later calls return the same error.
+// Close terminates all blocked calls and closes the files. It returns within 5 seconds. If a write
+// is still hung by then, it returns errStillWriting. Later calls return the same error.
 func (s *Stores) Close() error {
 	s.once.Do(func() {
 		close(s.disk.closing)

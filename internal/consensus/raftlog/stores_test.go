@@ -96,7 +96,7 @@ func mustContain(t testing.TB, s *Stores, want []*raft.Log) {
 	f, err1 := s.FirstIndex()
 	l, err2 := s.LastIndex()
 	if err1 != nil || err2 != nil || f != first || l != last {
-		t.Fatalf("index range %d..%d (%v, %v), want %d..%d", f, l, err1, err2, first, last)
+		t.Fatalf("index range = %d..%d (errors: %v, %v), want %d..%d", f, l, err1, err2, first, last)
 	}
 }
 
@@ -131,7 +131,7 @@ func TestStores_Contract(t *testing.T) {
 	var l raft.Log
 	for _, i := range []uint64{0, 601, 1 << 40} {
 		if err := s.GetLog(i, &l); err != raft.ErrLogNotFound { //nolint:errorlint // raft compares with ==
-			t.Errorf("GetLog(%d): %v, want ErrLogNotFound itself", i, err)
+			t.Errorf("GetLog(%d) = %v, want an unwrapped ErrLogNotFound", i, err)
 		}
 	}
 	mustClose(t, s)
@@ -308,7 +308,7 @@ func TestStores_Stable(t *testing.T) {
 	c := Config{Dir: t.TempDir()}
 	s := mustOpen(t, c)
 	if _, err := s.Stable().GetUint64([]byte("CurrentTerm")); err == nil || err.Error() != "not found" {
-		t.Errorf("missing key: %v, want not found", err)
+		t.Errorf("reading a missing key: err = %v, want \"not found\"", err)
 	}
 	if err := s.Stable().SetUint64([]byte("CurrentTerm"), 9); err != nil {
 		t.Fatal(err)

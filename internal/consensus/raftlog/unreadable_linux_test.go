@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-// A copy of the stable file that cannot be read, for example because of a bad sector, is rewritten
-// from the other copy.
+// If one copy of the stable file cannot be read, for example because of a bad sector, it is
+// rewritten from the other copy.
 func TestStable_CopyUnreadable(t *testing.T) {
 	const nobody = 65534
 	for i, name := range StableFiles {
@@ -41,7 +41,7 @@ func TestStable_CopyUnreadable(t *testing.T) {
 				}
 				s, err := openStable(".", slog.New(slog.DiscardHandler))
 				if err != nil || s.state.Values["term"][0] != 7 {
-					t.Errorf("Open returned %+v, %v", s, err)
+					t.Errorf("Open returned an unexpected result: %+v, %v", s, err)
 				}
 			}()
 			<-ended

@@ -40,8 +40,8 @@ func (f *follower) requestVote(candidate string, term, last uint64) bool {
 }
 
 // hashicorp/raft stores a vote's term and candidate in two steps, and repeats a stored vote without
-// checking the candidate's log. A crash between the two steps must not carry a vote from an older
-// term over to a candidate that is missing committed entries.
+// checking the candidate's log. A crash between the two steps must not turn a vote from an older
+// term into a vote in the new term, because that candidate may be missing committed entries.
 func TestStable_KillWithinVote(t *testing.T) {
 	c := Config{Dir: t.TempDir(), segmentBytes: 4 << 10}
 	s := mustOpen(t, c)
@@ -51,7 +51,7 @@ func TestStable_KillWithinVote(t *testing.T) {
 	f := &follower{t: t, log: s, stable: stable, snaps: raft.NewInmemSnapshotStore()}
 	f.open()
 	if !f.requestVote("lead", 2, 3) {
-		t.Fatal("no vote in term 2")
+		t.Fatal("the vote in term 2 was not granted")
 	}
 	f.close()
 	mustStore(t, s, entries(4, 6, 1)) // the candidate does not have these entries

@@ -52,8 +52,8 @@ func openWAL(c *Config, stable *stableFile) (logFile, error) {
 }
 
 // segmentList implements raft-wal's types.MetaStore on top of the stable file. It validates the
-// newest segment before raft-wal reads it, and repairs it after a crash. raft-wal calls every
-// method except Load under its own lock.
+// newest segment before raft-wal reads the segment, and repairs the segment after a crash. raft-wal
+// holds its own lock when it calls any method other than Load.
 type segmentList struct {
 	stable *stableFile
 	faults Faults
@@ -107,10 +107,11 @@ func (m *segmentList) Load(dir string) (types.PersistentState, error) {
 	return m.state, err
 }
 
-// repairTail validates the newest segment and repairs the effects of a crash. It zeroes an
-// interrupted write, because a stale index frame in it would seal the segment permanently. If the
-// segment is sealed, it adds the missing successor to the list. It ignores a missing file that was
-// never written, because raft-wal creates it.
+// repairTail validates the newest segment and repairs the effects of a crash. It zeroes the data of
+// an interrupted write, because a stale index frame in that data would seal the segment
+// permanently. If the segment is sealed, repairTail adds the missing successor to the segment list.
+// A missing segment file is not an error if the segment was never written, because raft-wal creates
+// the file.
 func (m *segmentList) repairTail(dir string) error {
 	info := &m.state.Segments[len(m.state.Segments)-1]
 	file := filepath.Join(dir, segment.FileName(*info))

@@ -79,7 +79,7 @@ type batch struct {
 	end        int
 	entries    uint64
 	indexStart uint64
-	crc        bool // the checksum in the commit frame matches
+	crc        bool // whether the checksum in the commit frame matches
 }
 
 // scanBatch reads the batch at the given offset. It reports whether the batch is complete and its
@@ -105,7 +105,7 @@ func walkBatch(b []byte, start int) (batch, bool) {
 			out.indexStart = uint64(pos) + walFrame
 		case frameCommit:
 			if out.entries == 0 && out.indexStart == 0 {
-				return out, false // an empty batch has checksum 0, so any payload could look like one
+				return out, false // an empty batch has checksum 0, so any payload could be mistaken for an empty batch
 			}
 			out.end = pos + walFrame
 			out.crc = crc32.Checksum(b[start:pos], castagnoli) == uint32(n)

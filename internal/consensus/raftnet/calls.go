@@ -10,8 +10,8 @@ import (
 const MaxPayload = 2 << 20
 
 // These constants limit the memory that one connection may use for in-flight requests and unread
-// responses. When usage exceeds maxHeld, requests are rejected. When it exceeds twice that amount,
-// the caller is not reading its responses and is disconnected.
+// responses. When usage exceeds maxHeld, requests are rejected. Usage above twice maxHeld means
+// that the caller is not reading its responses, so the connection is closed.
 const (
 	maxHeld     = 64 << 20
 	requestCost = 16 << 10 // overhead charged to each request in addition to its size
@@ -32,14 +32,14 @@ type Handler func(ctx context.Context, from Peer, req []byte) ([]byte, error)
 // next request. A nil handler unregisters the method.
 func (m *Mux) Handle(method uint8, h Handler) { m.handlers[method].Store(&h) }
 
-// Call sends a request to the node that has the given directory and waits for the response, which
-// the caller then owns. If there is no connection, Call dials one, sharing the attempt with
-// concurrent callers.
+// Call sends a request to the node that has the given directory and waits for the response. The
+// caller owns the response. If there is no connection, Call dials one. Concurrent callers share
+// that dial attempt.
 //
-// Call returns errTooLarge if req exceeds MaxPayload, and an error with the handler's message if
-// the handler failed. Any other error is a *PeerError, which wraps the cause and reports whether
-// the request may have been sent. If it may have been sent, req may still be in use after Call
-// returns and must not be modified.
+// Call returns errTooLarge if req exceeds MaxPayload. If the handler failed, Call returns an error
+// with the handler's message. Any other error is a *PeerError, which wraps the cause and reports
+// whether the request may have been sent. If the request may have been sent, req may still be in
+// use after Call returns and must not be modified.
 func (m *Mux) Call(ctx context.Context, directory string, method uint8, req []byte) ([]byte, error) {
 	if len(req) > MaxPayload {
 		return nil, fmt.Errorf("request of %d bytes exceeds the limit of %d: %w", len(req), MaxPayload, errTooLarge)

@@ -96,7 +96,7 @@ type clusterOptions struct {
 	unwrapped bool // use the library's own network transport
 	raft      func(*raft.Config)
 	mux       func(*MuxConfig)
-	owner     func(*node) Owner // default: testOwner{}
+	owner     func(*node) Owner // defaults to testOwner{}
 	nonvoters int               // how many of the last nodes start as non-voters
 
 	preVoteDelay time.Duration

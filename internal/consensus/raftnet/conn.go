@@ -19,7 +19,7 @@ type connKind uint8
 const (
 	connIdentity connKind = iota // an identity query
 	connCalls                    // Mux.Call requests
-	connRaft                     // votes and heartbeats; this and all later kinds carry Raft messages
+	connRaft                     // votes and heartbeats (this kind and all later kinds carry Raft messages)
 	connAppends                  // log entries
 	connSnapshot                 // a single snapshot
 )
@@ -31,18 +31,18 @@ type conn struct {
 	m        *Mux
 	kind     connKind // set only on the dialing side
 	accepted bool     // true if the other side dialed
-	// peer is the other node. On the dialing side, only its directory is set. On the accepting
-	// side, it is set after the handshake. It is written under Mux.mu.
+	// peer is the other node. On the dialing side, only peer.Directory is set. On the accepting
+	// side, peer is set after the handshake. Writes to this field hold Mux.mu.
 	peer Peer
 
-	ctx    context.Context // canceled, with the reason as its cause, when the connection closes
+	ctx    context.Context // canceled when the connection closes, with the close reason as the cause
 	cancel context.CancelCauseFunc
 	ready  chan struct{} // closed after the handshake
 	raw    atomic.Pointer[net.Conn]
 	wire   wire
 	stream net.Conn      // the TLS connection, or the wire field if TLS is disabled
 	r      *bufio.Reader // reads from the stream field
-	nodes  []string      // node IDs in the peer's certificate; nil without TLS
+	nodes  []string      // node IDs in the peer's certificate, or nil if TLS is off
 
 	started  time.Time
 	link     atomic.Pointer[link] // empty until the directory is known
@@ -50,12 +50,12 @@ type conn struct {
 	transfer timestamp            // see transferring
 
 	held     atomic.Int64  // bytes used by requests and responses; see maxHeld
-	snapshot *snapshotBody // the incoming snapshot; used only by the reader goroutine
+	snapshot *snapshotBody // the incoming snapshot, which only the reader goroutine uses
 
 	wake chan struct{} // wakes the writer when the queue has frames
 	mu   struct {
 		sync.Mutex
-		queue   []frame               // unsent frames; a frame that the writer has dequeued may have been sent
+		queue   []frame               // frames that are known to be unsent (a dequeued frame may have been sent)
 		waiting map[uint64]chan frame // by request ID
 		last    uint64                // the last request ID that was assigned
 	}
@@ -66,12 +66,13 @@ type conn struct {
 func (c *conn) close(why error) {
 	c.cancel(why)
 	if raw := c.raw.Load(); raw != nil {
-		_ = (*raw).Close() // close the raw connection; TLS would first send a close_notify alert
+		// close the raw connection, because closing the TLS connection would first send a close_notify alert
+		_ = (*raw).Close()
 	}
 }
 
 // secure attaches the network connection and, if this node has certificates, performs the TLS
-// handshake. No frame is sent before that.
+// handshake. No frame is sent until secure has completed.
 func (c *conn) secure(raw net.Conn) (err error) {
 	c.raw.Store(&raw)
 	if c.ctx.Err() != nil { // the connection was closed before c.raw was set
@@ -118,7 +119,8 @@ func (c *conn) run() error {
 		if first && c.accepted { // the peer has now checked the runs in the Welcome
 			c.m.cfg.Runs.Record(c.peer)
 		}
-		if f.typ != framePing { // a ping is not progress: it arrives even if the link is down in the other direction
+		// a ping does not count as progress, because pings arrive even if the link is down in the other direction
+		if f.typ != framePing {
 			c.progress.touch()
 		}
 		switch {
@@ -149,8 +151,8 @@ func (c *conn) run() error {
 
 func (c *conn) ping() { c.queue(frame{typ: framePing, id: uint64(time.Since(c.started))}, nil) }
 
-// reply queues a frame without a payload. The frame counts toward maxHeld, because the peer may not
-// be reading.
+// reply queues a frame that has no payload. The frame counts toward maxHeld, because the peer may
+// not be reading.
 func (c *conn) reply(f frame) {
 	f.held = requestCost
 	if c.held.Add(f.held) > 2*maxHeld {

@@ -91,8 +91,8 @@ func (m *Mux) validateHello(c *conn, h Hello) *RejectedError {
 	return nil
 }
 
-// connect returns the connection of the given kind to a directory, dialing one if necessary. After
-// an error, the connection may still be in its handshake.
+// connect returns the connection of the given kind to a directory, dialing one if necessary. If
+// connect returns an error, the connection's handshake may still be in progress.
 func (m *Mux) connect(ctx context.Context, directory string, kind connKind) (*conn, error) {
 	m.mu.Lock()
 	i := slices.IndexFunc(m.mu.conns, func(c *conn) bool {
@@ -158,7 +158,7 @@ func (m *Mux) dial(c *conn) error {
 
 // QueryIdentity queries the node at addr and returns its identity along with the result of its
 // MuxConfig.Identity function. Neither node needs to belong to a cluster. The query fails when ctx
-// is done, or after five seconds without a response.
+// is done, or if no response arrives within five seconds.
 func (m *Mux) QueryIdentity(ctx context.Context, addr string) (Peer, []byte, error) {
 	var w Welcome
 	m.mu.Lock()

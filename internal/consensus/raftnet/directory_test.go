@@ -21,9 +21,9 @@ func headerOf(node string, t *Transport) raft.RPCHeader {
 	}
 }
 
-// replaced returns two transports for a node that was replaced: one for its old machine, which has
-// come back, and one for its new machine. They have the same node ID but different directories, and
-// both are reachable.
+// replaced returns two transports for a node that was replaced. One belongs to the node's old
+// machine, which has come back, and the other to its new machine. They have the same node ID but
+// different directories, and both are reachable.
 func replaced(t *testing.T, net *memnet.Network, node string) (old, current *Transport) {
 	t.Helper()
 	open := func(directory string) *Transport {

@@ -9,7 +9,7 @@ import (
 
 const (
 	// busyAfter is how long Raft may spend on one message before the dispatcher starts responding
-	// to heartbeats on its behalf.
+	// to heartbeats on Raft's behalf.
 	busyAfter = 20 * time.Millisecond
 	// pollInterval is how often the dispatcher checks waiting heartbeats and delayed requests.
 	pollInterval = 5 * time.Millisecond
@@ -27,22 +27,22 @@ type dispatcher struct {
 	timer   *time.Timer
 	armed   bool // whether the timer is running
 
-	// delayed contains pre-vote requests (Raft dissertation, section 9.6) that are held back
-	// because this node still follows a leader with which the candidate has lost contact.
-	// hashicorp/raft would reject them immediately, and the candidate would then wait for an
-	// election timeout. If this node also lost the leader a moment later but had the shorter log,
-	// neither node could be elected until that timeout elapsed.
+	// delayed contains the pre-vote requests (Raft dissertation, section 9.6) that are being held
+	// back. A request is held back if this node still follows a leader that the candidate can no
+	// longer reach. hashicorp/raft would reject such a request immediately, and the candidate would
+	// then wait for an election timeout. If this node also lost the leader a moment later but had
+	// the shorter log, neither node could be elected until that timeout elapsed.
 	delayed    []*message
-	leaderless time.Time // when the node lost its leader; zero while it has one
+	leaderless time.Time // when the node lost its leader, or zero while it has a leader
 }
 
 // message is an RPC that is waiting to be passed to Raft.
 type message struct {
-	rpc     raft.RPC        // its response channel delivers to the sender
+	rpc     raft.RPC        // the RPC's response channel delivers the response to the sender
 	from    string          // directory ID
-	gone    <-chan struct{} // closed when the sender stops waiting; may be nil
+	gone    <-chan struct{} // if not nil, closed when the sender stops waiting
 	offered bool            // whether the offer method has already rewritten the message
-	term    uint64          // for TimeoutNow, the required term, or 0 for any term
+	term    uint64          // the term in which a TimeoutNow request is valid, or 0 for any term
 	until   time.Time       // when a delayed request is released
 }
 
@@ -196,7 +196,8 @@ func (d *dispatcher) arm() {
 // respondToHeartbeats responds to heartbeats that are waiting while Raft is busy, provided that
 // they come from the current leader in the current term. The response only confirms that the sender
 // is still this node's leader, and does not change Raft's state. Raft cannot start an election
-// while it is busy, and it updates its last contact time when its work succeeds.
+// while it is busy, and it updates its last contact time when it has successfully processed the
+// current message.
 func (d *dispatcher) respondToHeartbeats() {
 	if d.current == nil || time.Since(d.since) < busyAfter {
 		return

@@ -113,7 +113,7 @@ func TestTransport_Superseded(t *testing.T) {
 			rpc := <-tr.Consumer()
 			if is, ok := rpc.Command.(*raft.InstallSnapshotRequest); ok {
 				if k, err := io.Copy(io.Discard, rpc.Reader); k != is.Size || err != nil {
-					t.Errorf("Raft received a snapshot of %d bytes, %v", k, err)
+					t.Errorf("Raft received an unexpected snapshot: %d bytes, error %v", k, err)
 				}
 			}
 			rpc.Respond(&raft.AppendEntriesResponse{}, nil)
@@ -124,15 +124,16 @@ func TestTransport_Superseded(t *testing.T) {
 		synctest.Wait()
 		select {
 		case rpc := <-tr.Consumer():
-			t.Errorf("Raft also received %+v", rpc.Command)
+			t.Errorf("Raft received an unexpected additional message: %+v", rpc.Command)
 		default:
 		}
 		stop()
 	})
 }
 
-// An append that starts within the follower's snapshot reaches Raft without the entries that the
-// snapshot covers, even if other messages arrive before Raft receives it.
+// If an append starts within the follower's snapshot, the entries that the snapshot covers are
+// removed before the append reaches Raft. This holds even if other messages arrive while the append
+// is waiting.
 func TestTransport_AppendWithinSnapshot(t *testing.T) {
 	tests := []struct {
 		name       string
@@ -167,7 +168,7 @@ func TestTransport_AppendWithinSnapshot(t *testing.T) {
 					got = append(got, e.Index)
 				}
 				if d := cmp.Diff(tt.want, got); d != "" || a.PrevLogEntry != tt.wantPrev {
-					t.Errorf("previous index is %d, want %d; entries %s", a.PrevLogEntry, tt.wantPrev, d)
+					t.Errorf("previous index = %d, want %d (entries: %s)", a.PrevLogEntry, tt.wantPrev, d)
 				}
 				rpc.Respond(&raft.AppendEntriesResponse{}, nil)
 				(<-tr.Consumer()).RespChan <- raft.RPCResponse{Response: &raft.RequestVoteResponse{}}
@@ -180,8 +181,8 @@ func TestTransport_AppendWithinSnapshot(t *testing.T) {
 	}
 }
 
-// Messages that arrive while Raft is starting get a response as soon as it has started. Otherwise,
-// the leader would treat the node as unreachable.
+// Messages that arrive while Raft is starting get a response as soon as Raft has started.
+// Otherwise, the leader would treat the node as unreachable.
 func TestTransport_ReceivedBeforeRaft(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := memnet.New()
@@ -212,9 +213,9 @@ func TestTransport_ReceivedBeforeRaft(t *testing.T) {
 	})
 }
 
-// A snapshot is not passed to Raft if the node already has its entries, because Raft would delete
-// the log that follows it. This applies both to a follower and to a candidate in the snapshot's
-// term.
+// A snapshot is not passed to Raft if the node already has the snapshot's entries, because Raft
+// would delete the log after the snapshot. This applies both to a follower and to a candidate in
+// the snapshot's term.
 func TestTransport_CoveredSnapshot(t *testing.T) {
 	for name, past := range map[string]fakeRaft{
 		"follows": {role: raft.Follower, term: 7, leader: "n1"}, "stands": {role: raft.Candidate, term: 7},
@@ -247,8 +248,8 @@ func TestTransport_CoveredSnapshot(t *testing.T) {
 	}
 }
 
-// A node that is not allowed to campaign never increments its term, regardless of which messages it
-// receives or how long it receives none. It still votes and accepts entries.
+// A node that is not allowed to campaign never increments its term, no matter which messages it
+// receives or how long it goes without a message. It still votes and accepts entries.
 func TestTransport_NoCandidacy(t *testing.T) {
 	tests := []struct {
 		name    string
@@ -271,7 +272,7 @@ func TestTransport_NoCandidacy(t *testing.T) {
 				c.isolate(quiet)
 				time.Sleep(30 * time.Second)
 				if got := quiet.raft.CurrentTerm(); got != term {
-					t.Errorf("term went from %d to %d", term, got)
+					t.Errorf("term changed from %d to %d, want no change", term, got)
 				}
 				c.net.HealAll()
 				l = c.leader()

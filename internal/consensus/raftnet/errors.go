@@ -6,8 +6,8 @@ import (
 )
 
 var (
-	// errClosed is returned by calls on a connection, Mux or Transport that its owner has
-	// closed.
+	// errClosed is returned by calls on a connection, Mux or Transport after the owner has closed
+	// it.
 	errClosed = errors.New("raftnet: closed")
 	// errStalled is returned when a connection has made no progress; see stallAfter. The
 	// connection is then closed.
@@ -21,8 +21,8 @@ var (
 	// errBlocked is returned for every Raft message while outbound messages are blocked. The
 	// message was not sent, or was only partially sent.
 	errBlocked = errors.New("raftnet: outbound messages are blocked")
-	// errNoCandidate is returned for vote requests from, and TimeoutNow requests to, a node that is
-	// not allowed to campaign.
+	// errNoCandidate is returned when a node that is not allowed to campaign tries to send a vote
+	// request or receives a TimeoutNow request.
 	errNoCandidate = errors.New("raftnet: node is not eligible to campaign")
 )
 
@@ -30,7 +30,7 @@ var (
 type RejectedError struct {
 	Code   Code   // the rule that was violated
 	Reason string // a message for operators, with the conflicting values
-	Node   string // the node ID that the peer presented; may be empty
+	Node   string // the node ID that the peer presented, if any
 }
 
 func rejected(node string, code Code, format string, args ...any) *RejectedError {

@@ -12,19 +12,20 @@ import (
 type Follower struct {
 	// Match is the last index that the follower has acknowledged.
 	Match uint64
-	// Snapshot is the last index of the most recent snapshot that was or is being sent, or 0 if
-	// there is none.
+	// Snapshot is the last index of the most recent snapshot sent to the follower, or 0 if there is
+	// none. The transfer may still be in progress.
 	Snapshot uint64
 	// Progress is when Match last increased or a transfer last advanced, or zero if neither has
 	// happened. Repeated transfers that do not increase Match do not count; see maxRetries.
 	Progress time.Time
 
 	term    uint64
-	retries int // appends and snapshots transferred since Match last increased
+	retries int // number of appends and snapshots transferred since Match last increased
 }
 
 // maxRetries is the number of transfers that count as progress even though they do not increase
-// Match. Some are allowed because the first append after an outage is usually rejected.
+// Match. A few such transfers are allowed because the first append after an outage is usually
+// rejected.
 const maxRetries = 3
 
 type followers struct {
@@ -48,7 +49,7 @@ func (fs *followers) update(id raft.ServerID, term uint64, change func(*Follower
 	return *f
 }
 
-// replicated records the outcome of an append or snapshot that ends at index.
+// replicated records the outcome of sending an append or snapshot that ends at the given index.
 func (t *Transport) replicated(id raft.ServerID, term, index uint64, started time.Time, acknowledged bool) {
 	t.followers.update(id, term, func(f *Follower) {
 		switch {
@@ -62,7 +63,8 @@ func (t *Transport) replicated(id raft.ServerID, term, index uint64, started tim
 
 func lastIndex(a *raft.AppendEntriesRequest) uint64 { return a.PrevLogEntry + uint64(len(a.Entries)) }
 
-// Follower returns the replication state of a directory in a term in which this node is the leader.
+// Follower returns a directory's replication state for the given term. This node must be the leader
+// of that term.
 func (t *Transport) Follower(directory string, term uint64) Follower {
 	sending := t.cfg.Mux.connsOf(func(c *conn) bool { return c.kind >= connAppends && c.peer.Directory == directory })
 	return t.followers.update(raft.ServerID(directory), term, func(f *Follower) {

@@ -9,12 +9,12 @@ import (
 	"github.com/stavedb/stave/certs"
 )
 
-// ProtocolVersion is the version of the wire format that follows a frame's magic bytes. Nodes
-// communicate only with nodes that use the same version.
+// ProtocolVersion is the version of the wire format. In each frame, the version follows the magic
+// bytes. Nodes communicate only with nodes that use the same version.
 const ProtocolVersion = 1
 
-// tlsHello is the first byte of a TLS handshake, which a node without certificates receives from a
-// node that uses TLS.
+// tlsHello is the first byte of a TLS handshake. A node that has no certificates receives this byte
+// when its peer uses TLS.
 const tlsHello = 22
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -45,18 +45,18 @@ const (
 	framePing     frameType = 4 // the ID field carries the sender's connection age in nanoseconds
 	frameHello    frameType = 5 // first frame from the dialing side
 	frameWelcome  frameType = 6
-	framePong     frameType = 7 // carries the ID of the ping that it responds to
+	framePong     frameType = 7 // a ping response, which carries the ID of the ping
 	frameProgress frameType = 8 // part of a frame has arrived
 )
 
 // frame is a single message on a connection.
 type frame struct {
 	typ     frameType
-	method  uint8         // requests only
+	method  uint8         // set only in requests
 	id      uint64        // a response carries the ID of its request
-	budget  time.Duration // requests only: the caller's timeout, sent in microseconds; 0 if none
+	budget  time.Duration // the caller's timeout for a request (sent in microseconds), or 0 if there is none
 	payload []byte
-	held    int64 // subtracted from conn.held once the frame is written; not sent
+	held    int64 // bytes to subtract from conn.held once the frame is written (not sent to the peer)
 }
 
 // appendFrameHead appends the frame header to b.

@@ -26,7 +26,7 @@ const (
 	RejectedCluster     Code = "cluster id"
 	RejectedNode        Code = "node id"      // the caller claims this node's ID
 	RejectedDirectory   Code = "directory id" // the caller expected a different directory, or Admit rejected it
-	RejectedBuild       Code = "build level"  // the build is below the cluster's feature level
+	RejectedBuild       Code = "build level"  // the build does not support the cluster's feature level
 	RejectedNotReady    Code = "not ready"    // this node does not belong to a cluster yet
 	RejectedOldCopy     Code = "older copy"   // this node's directory was rolled back
 	RejectedCertificate Code = "certificate"  // the certificate does not match the claimed node ID
@@ -37,17 +37,18 @@ type Peer struct {
 	Node      string `limit:"255"` // node ID
 	Directory string `limit:"255"` // data directory ID, under which the node votes
 	Addr      string `limit:"255"` // advertised address of the node's Raft port
-	Run       Run    // orders the addresses of a directory; the later run takes precedence
+	Run       Run    // when a directory has two addresses, the one from the later run takes precedence
 }
 
 // Run identifies one start of a node with a given directory. The zero value means no run.
 type Run struct {
 	Number uint32 // starts at 1
-	Token  uint32 // random; 0 if the run has not been checked
+	Token  uint32 // a random value, or 0 if the run has not been checked
 }
 
-// KnownRuns contains the runs that one node remembers for another node's directory: the latest run
-// that it was connected to, and the latest run that any member has reported.
+// KnownRuns contains the two runs that a node remembers for another node's directory. One is the
+// latest run that the node has been connected to. The other is the latest run that any member has
+// reported.
 type KnownRuns [2]Run
 
 // RunChecker detects directory rollbacks. During a handshake, each side uses it to verify that its
@@ -59,7 +60,8 @@ type RunChecker interface {
 	// Check returns an error if this node's directory is missing one of the known runs. The error
 	// fails the handshake.
 	Check(by Peer, known KnownRuns) error
-	// Record is called once a peer has passed its own check, before any of its messages is handled.
+	// Record is called once a peer has passed its own rollback check, before any message from that
+	// peer is handled.
 	Record(Peer)
 }
 
@@ -73,7 +75,7 @@ func (noRuns) Record(Peer)                 {}
 type Hello struct {
 	Cluster string `limit:"255"` // empty only in an identity query
 	From    Peer
-	To      string    `limit:"255"` // ID of the target directory; empty for an identity query
+	To      string    `limit:"255"` // ID of the target directory, or empty for an identity query
 	Build   uint32    // feature level of the dialing side's build
 	Known   KnownRuns // remembered runs of the target directory
 }
@@ -81,12 +83,12 @@ type Hello struct {
 // Welcome is the response to a Hello.
 type Welcome struct {
 	Code    Code   `limit:"255"`
-	Reason  string `limit:"1024"` // at most 1,024 bytes; empty if accepted
+	Reason  string `limit:"1024"` // at most 1,024 bytes, and empty if the Hello was accepted
 	Cluster string `limit:"255"`
 	Peer    Peer
 	Build   uint32
 	Known   KnownRuns // remembered runs of the dialing side
-	// Identity is the response to an identity query. Otherwise, it is empty.
+	// Identity is the response to an identity query. It is empty for any other Hello.
 	Identity []byte
 }
 

@@ -94,7 +94,7 @@ func TestMux_Handshake(t *testing.T) {
 					t.Errorf("rejected with %+v, want %v with %q", rejected, tt.code, tt.reason)
 				default:
 					if _, err := c.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
-						t.Errorf("after rejection: %v, want closed", err)
+						t.Errorf("Read after the rejection = %v, want a closed connection", err)
 					}
 				}
 			})
@@ -223,7 +223,7 @@ func TestMux_Dial_Mismatch(t *testing.T) {
 					t.Errorf("error %v, want code %v", err, tt.code)
 				}
 				if d := cmp.Diff([]string{dirOf("n2") + " at " + addrOf("n2")}, resolver.unreachable); d != "" {
-					t.Errorf("reported as unreachable: %s", d)
+					t.Errorf("unexpected addresses reported as unreachable: %s", d)
 				}
 			})
 		})
@@ -262,7 +262,7 @@ func TestMux_Dial_LyingWelcome(t *testing.T) {
 			t.Errorf("error = %v, want RejectedDirectory for the unexpected directory", err)
 		}
 		if k := n.Open(); k > 1 { // the listener's endpoint may still be open
-			t.Errorf("%d endpoints are open", k)
+			t.Errorf("%d connection endpoints are still open", k)
 		}
 	})
 }
@@ -333,7 +333,7 @@ func fuzzHandshake[T any](f *testing.F, typ frameType, limit int, seed T) {
 			return
 		}
 		if again, err := encode(&v); err != nil || !bytes.Equal(again, b) {
-			t.Errorf("%+v encodes to %x (%v), came from %x", v, again, err, b)
+			t.Errorf("%+v encodes to %x (error: %v), want the original input %x", v, again, err, b)
 		}
 	})
 }

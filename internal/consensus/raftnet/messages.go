@@ -19,7 +19,7 @@ const (
 	methodVote                                // vote request
 	methodPreVote                             // pre-vote request
 	methodTimeoutNow                          // request to start an election
-	methodInstallSnapshot                     // snapshot header; the parts follow on the same connection
+	methodInstallSnapshot                     // snapshot header, which is followed by the parts on the same connection
 	methodSnapshotPart                        // snapshot data
 )
 

@@ -16,9 +16,9 @@ import (
 	"github.com/stavedb/stave/certs"
 )
 
-// maxHandshakes limits the number of accepted connections with a handshake in progress. Beyond the
-// limit, the oldest one is closed. A real node completes its handshake in milliseconds, so idle
-// connections cannot lock nodes out.
+// maxHandshakes limits the number of accepted connections that are still in their handshake. When
+// the limit is exceeded, the oldest of those connections is closed. A real node completes its
+// handshake in milliseconds, so idle connections cannot lock nodes out.
 const maxHandshakes = 256
 
 // MuxConfig specifies this node's identity and its rules for admitting peers.
@@ -36,11 +36,11 @@ type MuxConfig struct {
 	Build uint32
 	// Resolver maps directories to addresses. It is required.
 	Resolver Resolver
-	// Admit, if set, is called for the peer of every connection, whether dialed or accepted. An
-	// error rejects the connection, and its message is sent to the peer. Admit must not require
-	// membership, because a node that was down while a member was replaced has an outdated
-	// configuration and would reject the leader that has the new one. It may be called concurrently
-	// and must not block.
+	// Admit, if set, is called for the peer of every connection, whether dialed or accepted. If
+	// Admit returns an error, the connection is rejected and the error message is sent to the peer.
+	// Admit must not require the peer to be a member. A node that was down during a member
+	// replacement has an outdated configuration, and would otherwise reject the current leader.
+	// Admit may be called concurrently and must not block.
 	Admit func(Peer) error
 	// Runs, if set, detects directories that were rolled back.
 	Runs RunChecker
@@ -55,8 +55,8 @@ type MuxConfig struct {
 	// OnClosed, if set, is called when a connection to a directory closes for any reason. It must
 	// not block.
 	OnClosed func(directory string)
-	// Identity returns the response to an identity query, which must be smaller than 2 MiB. It may
-	// be called concurrently. If it is nil, identity queries are rejected.
+	// Identity returns the response to an identity query. The response must be smaller than 2 MiB.
+	// Identity may be called concurrently. If the field is nil, identity queries are rejected.
 	Identity func() ([]byte, error)
 	// Logger receives rejected handshakes at level Warn. If it is nil, nothing is logged.
 	Logger *slog.Logger
@@ -72,7 +72,7 @@ type Mux struct {
 	listener net.Listener
 	handlers [256]atomic.Pointer[Handler]
 	raft     atomic.Pointer[Transport]
-	links    sync.Map       // directory ID to *link
+	links    sync.Map       // maps a directory ID to its *link
 	wg       sync.WaitGroup // tracks all goroutines
 
 	mu struct {
@@ -129,8 +129,8 @@ func (m *Mux) Disconnect(directory string) {
 	m.closeConns(errClosed, func(c *conn) bool { return c.peer.Directory == directory })
 }
 
-// Exited reports whether the process that owns a directory has exited. The process is considered to
-// have exited if none of the connections that it dialed is still open and its host refuses new
+// Exited reports whether the process that owns a directory has exited. This requires two
+// conditions: every connection that the process dialed is closed, and its host refuses new
 // connections to its address. A refused connection alone is not enough, because a running leader
 // always has an open connection. Exited returns false if ctx is done before the result is known.
 func (m *Mux) Exited(ctx context.Context, directory string) bool {
@@ -240,8 +240,8 @@ func (m *Mux) accept() {
 	}
 }
 
-// logInterval limits how often the same rejection of the same node is logged, because the node
-// retries many times per second.
+// logInterval limits how often an identical rejection is logged, because a rejected node retries
+// many times per second.
 const logInterval = time.Minute
 
 // warn logs a warning unless the same one was logged within logInterval.
@@ -296,5 +296,5 @@ func (m *Mux) checkBuild(node string, build uint32) *RejectedError {
 		return nil
 	}
 	return rejected(node, RejectedBuild,
-		"feature level %d of node %q is below the cluster's level %d", build, node, m.cfg.MinBuild())
+		"node %q supports feature level %d, but the cluster requires level %d", node, build, m.cfg.MinBuild())
 }

@@ -118,17 +118,17 @@ func TestPeers_Call_Deadline(t *testing.T) {
 		_, err = a.Call(ctx, dirOf("b"), methodWait, nil)
 		wantPeerError(t, err, true, context.DeadlineExceeded)
 		if d := time.Since(start); d != time.Second {
-			t.Errorf("call returned after %v", d)
+			t.Errorf("call returned after %v, want it to return at its deadline", d)
 		}
 		if d := (<-ended).Sub(start); d != time.Second {
-			t.Errorf("handler returned after %v", d)
+			t.Errorf("handler returned after %v, want it to return at the caller's deadline", d)
 		}
 		n.HealAll()
 	})
 }
 
-// A slow request does not close a connection. A silent network closes it after five seconds, and
-// the next call dials again.
+// A slow request does not close a connection. A silent network closes the connection after five
+// seconds, and the next call dials again.
 func TestPeers_SilentNetwork(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New()
@@ -151,7 +151,7 @@ func TestPeers_SilentNetwork(t *testing.T) {
 		_, err := a.Call(t.Context(), dirOf("b"), methodEcho, nil)
 		wantPeerError(t, err, true, errStalled)
 		if d := time.Since(start); d < stallAfter || d > stallAfter+2*pingInterval {
-			t.Errorf("connection closed after %v", d)
+			t.Errorf("connection was closed after %v, want about five seconds", d)
 		}
 		n.HealAll()
 		if _, err := a.Call(t.Context(), dirOf("b"), methodEcho, nil); err != nil {
@@ -182,11 +182,11 @@ func TestPeers_SilentNetwork_ShortCalls(t *testing.T) {
 		start := time.Now()
 		for err := call(); err == nil || err.MaybeSent; err = call() {
 			if time.Since(start) > stallAfter+2*pingInterval {
-				t.Fatalf("still on the silent connection after %v: %v", time.Since(start), err)
+				t.Fatalf("calls were still using the silent connection after %v: %v", time.Since(start), err)
 			}
 		}
 		if d := time.Since(start); d < stallAfter {
-			t.Errorf("connection closed after %v", d)
+			t.Errorf("connection was closed after %v, want about five seconds", d)
 		}
 		n.HealAll()
 		for end := time.Now().Add(stallAfter); call() != nil; {
@@ -253,7 +253,7 @@ func TestPeers_Close(t *testing.T) {
 		wantPeerError(t, err, false, errClosed)
 		_ = b.Close()
 		if k := n.Open(); k != 0 {
-			t.Errorf("%d endpoints are open", k)
+			t.Errorf("%d connection endpoints are still open", k)
 		}
 	})
 }
@@ -283,7 +283,7 @@ func TestMux_Disconnect(t *testing.T) {
 		reject.Store(true)
 		ma.Disconnect(dirOf("b"))
 		if k := n.Open(); k > 2 { // b may not have closed its endpoints yet
-			t.Errorf("%d endpoints are open", k)
+			t.Errorf("%d connection endpoints are still open", k)
 		}
 		synctest.Wait()
 		for from, to := range map[*Mux]string{a: "b", b: "a"} {
@@ -433,7 +433,7 @@ func TestPeers_UnreadResponses(t *testing.T) {
 		close(asked)
 		synctest.Wait()
 		if open := b.connsOf(func(*conn) bool { return true }); len(open) != 0 {
-			t.Error("the connection is still open")
+			t.Error("the connection is still open, want it closed")
 		}
 	})
 }
@@ -450,7 +450,7 @@ func FuzzReadFrame(f *testing.F) {
 		}
 		again := append(appendFrameHead(nil, &x), x.payload...)
 		if !bytes.Equal(again, b[:len(again)]) {
-			t.Errorf("%+v encodes to %x, came from %x", x, again, b)
+			t.Errorf("%+v encodes to %x, want the original input %x", x, again, b)
 		}
 	})
 }

@@ -82,12 +82,12 @@ func (p *pipeline) receive() {
 	defer func() {
 		p.c.close(errClosed)
 		select {
-		case <-p.out: // make room for the final response; only this goroutine sends
+		case <-p.out: // make room for the final response (only this goroutine sends on the channel)
 		default:
 		}
 		p.out <- last
 	}()
-	var notice raft.AppendEntriesRequest // an empty append that follows the latest acknowledged one
+	var notice raft.AppendEntriesRequest // an empty append that follows the latest acknowledged append
 	wait := notifyAfter
 	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
@@ -118,9 +118,9 @@ func (p *pipeline) receive() {
 	}
 }
 
-// notifyAfter is the delay between a response and the commit notification to the follower, unless
-// another append has carried the commit index by then. While nothing new is committed, the delay
-// doubles after each check.
+// notifyAfter is how long the pipeline waits after a response before it notifies the follower of a
+// new commit index. No notification is sent if another append has carried the commit index by then.
+// While nothing new is committed, the delay doubles after each check.
 const notifyAfter = time.Millisecond
 
 // emptyAppendAfter returns an empty append that follows the given append and has the same

@@ -27,10 +27,10 @@ func TestPipeline_StopsAtFirstFailure(t *testing.T) {
 				&raft.AppendEntriesResponse{})
 		}
 		if err == nil || time.Since(start) > time.Second {
-			t.Errorf("the last append returned %v after %v", err, time.Since(start))
+			t.Errorf("the last append returned an unexpected result: %v after %v", err, time.Since(start))
 		}
 		if f := <-p.Consumer(); f.Response().Success {
-			t.Errorf("the last response is %+v, which does not stop the reader", f.Response())
+			t.Errorf("last response = %+v, want a failure that stops the reader", f.Response())
 		}
 		if err := p.Close(); err != nil {
 			t.Error(err)
@@ -40,7 +40,7 @@ func TestPipeline_StopsAtFirstFailure(t *testing.T) {
 }
 
 // Closing a pipeline stops the library's response reader. The library's sending goroutine normally
-// stops the reader, but cannot do so if it has been terminated.
+// stops the reader, but that goroutine may have been terminated.
 func TestPipeline_CloseStopsReader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, clusterOptions{})
@@ -61,17 +61,17 @@ func TestPipeline_CloseStopsReader(t *testing.T) {
 		select {
 		case f := <-p.Consumer():
 			if f.Response().Success || f.Response().Term > f.Request().Term {
-				t.Errorf("the last response is %+v, which does not stop the reader", f.Response())
+				t.Errorf("last response = %+v, want a failure that stops the reader", f.Response())
 			}
 		default:
-			t.Error("the response reader would wait forever")
+			t.Error("the pipeline delivered no final response, so the response reader would wait forever")
 		}
 		c.close()
 	})
 }
 
-// Followers apply a write soon after the caller gets the result, even if no other write follows and
-// CommitTimeout is long, and even if one follower responds long before the others.
+// Followers apply a write soon after the caller gets the result. This holds even if no other write
+// follows and CommitTimeout is long. It also holds if one follower responds long before the others.
 func TestPipeline_NotifiesOfCommits(t *testing.T) {
 	for _, late := range []time.Duration{0, 20 * time.Millisecond} {
 		synctest.Test(t, func(t *testing.T) {

@@ -11,8 +11,8 @@ import (
 // Messages do not have individual deadlines, because a large message on a low-bandwidth link would
 // miss its deadline on every attempt. Instead, a connection is closed when it makes no progress.
 const (
-	// stallAfter is how long a connection may go without progress, and how long a handshake may
-	// take. The time for stallRoundTrips round trips is added to it.
+	// stallAfter is how long a connection may go without progress. It is also the handshake
+	// timeout. Both limits are extended by stallRoundTrips times the round-trip time.
 	stallAfter = 5 * time.Second
 	// raftStallAfter replaces stallAfter for votes, heartbeats and appends on an idle link. After a
 	// network fault, TCP retransmissions are seconds apart, so a new connection recovers sooner.
@@ -40,15 +40,17 @@ func (t *timestamp) get() time.Time {
 	return time.Time{}
 }
 
-// link contains the measurements that all connections with one directory share.
+// link contains the measurements for one directory. All connections to and from that directory
+// share them.
 type link struct {
 	roundTrip latency.Estimate // includes queueing delay
 	measured  timestamp        // when roundTrip was last sampled
 	transfer  timestamp        // when an incomplete frame last made progress, in either direction
-	contact   timestamp        // the last transfer progress or response to a Raft message
+	contact   timestamp        // when a transfer last made progress or a Raft message was last responded to
 }
 
-// sampleLifetime is how long the round-trip time to a silent node remains valid.
+// sampleLifetime is how long a measured round-trip time remains valid after the node has gone
+// silent.
 const sampleLifetime = 10 * time.Second
 
 // measure records the round-trip time of a ping. It ignores pings that overlap the previous sample,
@@ -82,9 +84,9 @@ func (m *Mux) link(directory string) *link {
 	return l.(*link) //nolint:errcheck // the only type in the map
 }
 
-// Slack returns the time to add to a timeout that involves a directory. It is up to four round
-// trips, which is enough to connect with TLS and complete a request. It is 0 for a node that has
-// been silent for ten seconds.
+// Slack returns the time to add to the timeout of a call to a directory. The result is at most four
+// round-trip times, which is enough to establish a TLS connection and complete a request. It is 0
+// for a node that has been silent for ten seconds.
 func (m *Mux) Slack(directory string) time.Duration {
 	// a longer round trip is mostly queueing, and must not delay a failover further
 	const maxMargin = 1500 * time.Millisecond

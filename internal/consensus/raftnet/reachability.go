@@ -23,7 +23,7 @@ const reachInterval = 50 * time.Millisecond
 // so another failure could leave the cluster unable to write. Heartbeats, however, are retried
 // after at most half a heartbeat timeout. Appends and snapshots for an unreachable node therefore
 // wait until a heartbeat reaches it, so that they rarely fail.
-type reachability struct{ lost sync.Map } // raft.ServerID to term
+type reachability struct{ lost sync.Map } // maps a raft.ServerID to the term of the failed message
 
 func (r *reachability) set(id raft.ServerID, term uint64, lost bool) {
 	if lost {
@@ -39,8 +39,8 @@ func (r *reachability) isLost(id raft.ServerID, term uint64) bool {
 }
 
 // awaitReachable waits until a node responds to heartbeats again. It returns an error if the
-// message is no longer needed, because this node is no longer the leader of term, its outbound
-// messages are blocked, or the other node is no longer a member.
+// message is no longer needed. That is the case if this node is no longer the leader of the given
+// term, if outbound messages are blocked, or if the recipient is no longer a member.
 func (t *Transport) awaitReachable(id raft.ServerID, term uint64) error {
 	ticker := time.NewTicker(reachInterval)
 	defer ticker.Stop()

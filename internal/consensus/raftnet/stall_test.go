@@ -115,10 +115,10 @@ func TestTransport_Snapshot_Stall(t *testing.T) {
 					t.Errorf("InstallSnapshot() = %v after %v, want an error within the stall timeout", err, time.Since(start))
 				}
 				if d := (<-free).Sub(start); d > stallAfter+time.Second {
-					t.Errorf("receiver was unblocked after %v", d)
+					t.Errorf("receiver was unblocked after %v, want it unblocked within the stall timeout", d)
 				}
 				if last := receiver.Stats()["last_snapshot_index"]; last != "0" {
-					t.Errorf("a partial snapshot was installed, up to %s", last)
+					t.Errorf("a partial snapshot was installed (last index %s)", last)
 				}
 				c.net.HealAll()
 				_ = l.Close()

@@ -51,8 +51,8 @@ func withTLS(t testing.TB, i certs.Issue, node string) func(*MuxConfig) {
 	return func(c *MuxConfig) { c.TLS = certified(t, i, node, true) }
 }
 
-// A caller that knows everything about a cluster but has no node key learns nothing and changes
-// nothing. Its messages reach neither the owner nor Raft.
+// A caller without a node key can neither read nor change anything, even if it knows all of the
+// cluster's IDs. Its messages reach neither the owner nor Raft.
 func TestTLS_ForgedPeer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ours, theirs := issuer(t), issuer(t)
@@ -67,7 +67,7 @@ func TestTLS_ForgedPeer(t *testing.T) {
 		defer tr.Close()
 		for _, who := range []struct {
 			name string
-			tls  *certs.Credentials // nil: without TLS
+			tls  *certs.Credentials // nil if the caller does not use TLS
 		}{
 			{"without TLS", nil},
 			{"client", certified(t, ours, "alice", false)},
@@ -76,15 +76,15 @@ func TestTLS_ForgedPeer(t *testing.T) {
 		} {
 			forged := newMux(t, n, "n2", func(c *MuxConfig) { c.TLS, c.Self.Run.Number = who.tls, 256 })
 			if _, err := forged.connect(t.Context(), dirOf("n1"), connCalls); err == nil {
-				t.Errorf("%s: connection succeeded", who.name)
+				t.Errorf("%s: connection succeeded, want a rejection", who.name)
 			}
 			if _, received, err := forged.QueryIdentity(t.Context(), addrOf("n1")); err == nil || received != nil {
-				t.Errorf("%s: received %s", who.name, received)
+				t.Errorf("%s: the caller received %s, want no data", who.name, received)
 			}
 			_ = forged.Close()
 		}
 		if calls > 0 {
-			t.Errorf("the owner was called %d times", calls)
+			t.Errorf("the owner was called %d times, want 0", calls)
 		}
 		raw, err := n.Host("n2").Dial(t.Context(), addrOf("n1"))
 		if err != nil {
@@ -100,7 +100,7 @@ func TestTLS_ForgedPeer(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got, _ := io.ReadAll(raw); len(got) != 7 || !certs.IsAlert(got) {
-			t.Errorf("a Hello without TLS got the response %q", got)
+			t.Errorf("a Hello without TLS got an unexpected response: %q", got)
 		}
 	})
 }
@@ -158,7 +158,7 @@ func TestTLS_OneSideOnly(t *testing.T) {
 		_, _ = secure.Close(), plain.Close()
 		for i, want := range []string{"does not use TLS", "uses TLS, but this node has no certificates"} {
 			if !strings.Contains(logs[i].String(), want) {
-				t.Errorf("log of n%d: %s, want %q", i+1, logs[i].String(), want)
+				t.Errorf("log of n%d = %s, want it to contain %q", i+1, logs[i].String(), want)
 			}
 		}
 	})

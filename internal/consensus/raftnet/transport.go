@@ -32,7 +32,7 @@ type Owner interface {
 	// index and term. Such a snapshot is acknowledged without being installed.
 	Covers(index, term uint64) bool
 	// SnapshotEnd returns the last index of the newest snapshot. It returns 0 if there is no
-	// snapshot or Raft has not applied all of it.
+	// snapshot or Raft has not applied the whole snapshot.
 	SnapshotEnd() uint64
 }
 
@@ -146,7 +146,7 @@ func (t *Transport) anyVoter() []byte {
 
 // committed returns the index up to which a follower may commit, or 0 if this node is not the
 // leader of the given term. It reads the commit index before it checks the term, because a later
-// term may have committed entries that differ from those that the followers received in this term.
+// term may have committed entries that conflict with the followers' entries from this term.
 func (t *Transport) committed(term uint64) uint64 {
 	r := t.raft.Load()
 	if r == nil {
@@ -160,11 +160,11 @@ func (t *Transport) committed(term uint64) uint64 {
 }
 
 // BlockOutbound blocks or unblocks all messages that Raft initiates. Responses are always sent.
-// After BlockOutbound(true) returns, nothing is sent that had not already been passed to the
-// network, including on pipelines, and every call fails with errBlocked until BlockOutbound(false).
+// After BlockOutbound(true) returns, no further message is passed to the network, even on a
+// pipeline. Every call fails with errBlocked until BlockOutbound(false) is called.
 //
-// It lets the cluster replace a leader whose disk is hung, which would otherwise keep sending
-// heartbeats. See https://github.com/hashicorp/raft/issues/503.
+// Blocking lets the cluster replace a leader whose disk is hung. Such a leader would otherwise keep
+// sending heartbeats. See https://github.com/hashicorp/raft/issues/503.
 func (t *Transport) BlockOutbound(blocked bool) {
 	if t.blocked.Store(blocked); blocked {
 		t.closeConns(errBlocked)
@@ -240,9 +240,9 @@ func (t *Transport) DecodePeer(b []byte) raft.ServerAddress { return raft.Server
 func (t *Transport) SetHeartbeatHandler(func(raft.RPC)) {}
 
 // prepare modifies an append in place before it is sent. It trims the append to maxAppend and
-// limits its commit index to the entries on this node's disk, because hashicorp/raft counts the
-// leader toward the quorum as soon as the log store accepts an entry, which may be before the entry
-// is synced. It also applies checkRemoval.
+// applies checkRemoval. It also limits the append's commit index to the entries on this node's
+// disk. That limit is needed because hashicorp/raft counts the leader toward the quorum as soon as
+// the log store accepts an entry, which may be before the entry is synced.
 func (t *Transport) prepare(id raft.ServerID, args *raft.AppendEntriesRequest) error {
 	trim(args, maxAppend)
 	args.LeaderCommitIndex = t.cfg.Owner.Synced(args.LeaderCommitIndex)
@@ -251,10 +251,11 @@ func (t *Transport) prepare(id raft.ServerID, args *raft.AppendEntriesRequest) e
 
 var errRemoved = errors.New("raftnet: the member is being removed")
 
-// checkRemoval rejects an append that contains an uncommitted entry from the current term that
-// removes the recipient. hashicorp/raft would send that entry immediately. If the leader were then
-// lost before any other member had the entry, the removed member would have the longest log. That
-// member could not campaign and would deny its vote to all others, so no leader could be elected.
+// checkRemoval rejects an append if one of its entries removes the recipient from the cluster, is
+// uncommitted, and belongs to the current term. hashicorp/raft would send that entry immediately.
+// If the leader were then lost before any other member had the entry, the removed member would have
+// the longest log. That member could not campaign and would deny its vote to all others, so no
+// leader could be elected.
 func checkRemoval(id raft.ServerID, args *raft.AppendEntriesRequest) error {
 	for _, e := range args.Entries {
 		if e.Type != raft.LogConfiguration || e.Term != args.Term || e.Index <= args.LeaderCommitIndex {

@@ -194,7 +194,7 @@ func TestTransport_RejectsHostileAppends(t *testing.T) {
 			q := &raft.AppendEntriesRequest{RPCHeader: from("l"), Term: 99, PrevLogEntry: 1, PrevLogTerm: 1, Entries: entries}
 			var resp raft.AppendEntriesResponse
 			if err := l.AppendEntries(idOf("n1"), "", q, &resp); err == nil {
-				t.Errorf("%s: accepted: %+v", name, resp)
+				t.Errorf("%s: the append was accepted, want a rejection: %+v", name, resp)
 			}
 		}
 		is := &raft.InstallSnapshotRequest{
@@ -203,10 +203,10 @@ func TestTransport_RejectsHostileAppends(t *testing.T) {
 		}
 		if err := l.InstallSnapshot(idOf("n1"), "", is, &raft.InstallSnapshotResponse{},
 			bytes.NewReader([]byte{1})); err == nil {
-			t.Error("snapshot with a bad configuration: accepted")
+			t.Error("a snapshot with an invalid configuration was accepted")
 		}
 		if got := c.leader().raft.CurrentTerm(); got >= 99 {
-			t.Errorf("adopted term %d from a rejected message", got)
+			t.Errorf("the follower adopted term %d from a rejected message", got)
 		}
 		_ = l.Close()
 		c.close()
@@ -214,8 +214,8 @@ func TestTransport_RejectsHostileAppends(t *testing.T) {
 }
 
 // A follower that spends a long time on an append keeps its leader, because the dispatcher responds
-// to heartbeats on its behalf and no node starts an election. The test also shows that the leader
-// is lost without those responses.
+// to heartbeats on the follower's behalf and no node starts an election. The test also shows that
+// the leader is lost if the dispatcher does not respond.
 func TestTransport_BusyFollower(t *testing.T) {
 	for _, on := range []bool{true, false} {
 		t.Run(fmt.Sprintf("responds=%v", on), func(t *testing.T) {
@@ -297,7 +297,7 @@ func TestTransport_BusyFollower_OtherTermOrLeader(t *testing.T) {
 		go func() {
 			_, resp, err := heartbeat(4, "l")
 			if err == nil && resp.Success {
-				err = errors.New("older term: success")
+				err = errors.New("a heartbeat from an older term succeeded")
 			}
 			done <- err
 		}()
@@ -310,7 +310,7 @@ func TestTransport_BusyFollower_OtherTermOrLeader(t *testing.T) {
 		}()
 		time.Sleep(500 * time.Millisecond)
 		if got := f.raft.CurrentTerm(); got != 5 {
-			t.Errorf("term %d while Raft is busy in term 5", got)
+			t.Errorf("term = %d while Raft is busy, want 5", got)
 		}
 		for range 3 {
 			if err := <-done; err != nil {
@@ -355,7 +355,7 @@ func TestTransport_BlockOutbound(t *testing.T) {
 			}
 		}
 		if d := time.Since(start); d != 0 {
-			t.Errorf("calls took %v", d)
+			t.Errorf("calls took %v, want them to fail immediately", d)
 		}
 		_ = p.Close()
 		next := c.leader(c.others(l)...)
@@ -447,8 +447,8 @@ func TestTransport_SnapshotAndTrim(t *testing.T) {
 	})
 }
 
-// A leader never sends a commit index beyond what is on its own disk, because it must not count
-// toward the quorum for entries that it has not synced.
+// A leader never sends a commit index beyond what is on its own disk, because the leader must not
+// count toward the quorum for entries that it has not synced.
 func TestTransport_CommitIndexLimitedToSynced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var limit atomic.Uint64 // the last synced index

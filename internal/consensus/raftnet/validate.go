@@ -67,13 +67,13 @@ func validateConfiguration(b []byte) (err error) {
 	return nil
 }
 
-// skipSnapshot rewrites an append that starts at or before the end of the follower's snapshot so
-// that it starts after the snapshot. It must be called only once per append.
+// skipSnapshot removes the part of an append that the follower's snapshot already covers, so that
+// the append starts after the snapshot. It must be called only once per append.
 //
-// Otherwise, hashicorp/raft would not find the previous entry in its log and would reject the
-// append. The leader would then resend a snapshot that the follower already has, followed by the
-// same append, in an endless loop. Entries up to the end of the snapshot are committed and need no
-// check, and the library skips the check if the previous index is 0.
+// Without this change, hashicorp/raft would not find the previous entry in its log and would reject
+// the append. The leader would then resend a snapshot that the follower already has, followed by
+// the same append, in an endless loop. Entries up to the end of the snapshot are committed and need
+// no check, and the library skips the check if the previous index is 0.
 func skipSnapshot(a *raft.AppendEntriesRequest, end uint64) {
 	if a.PrevLogEntry > end {
 		return
@@ -89,7 +89,7 @@ func isHeartbeat(a *raft.AppendEntriesRequest) bool {
 
 const (
 	// maxAppend limits the total size of the entries in one append, although an append always keeps
-	// at least one entry. It must be less than maxMessage.
+	// at least one entry. maxAppend must be less than maxMessage.
 	maxAppend = 8 << 20
 	// maxCatchUp replaces maxAppend outside a pipeline. It limits the traffic that is wasted when a
 	// follower rejects the append or the connection breaks.

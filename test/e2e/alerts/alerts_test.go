@@ -22,8 +22,8 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 )
 
-// The scrape constant is the scrape interval, length is the total simulated time, and fault is the
-// time at which the faults start.
+// The constant scrape is the scrape interval. The constant length is the total simulated time. The
+// constant fault is the time at which the faults start.
 const (
 	scrape = 15 * time.Second
 	fault  = 15 * time.Minute
@@ -48,8 +48,8 @@ type series struct {
 	metric, cluster, node, label string
 }
 
-// healthy returns the value of a series in a healthy cluster led by n1, or false if it is not
-// scraped. now is the time since the start.
+// healthy returns the value of a series in a healthy cluster led by n1. It returns false if the
+// series is not scraped. The now argument is the time since the start.
 func healthy(s series, now time.Duration) (float64, bool) {
 	sec := now.Seconds()
 	switch s.metric {

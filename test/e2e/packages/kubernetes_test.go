@@ -71,7 +71,7 @@ func TestManifests(t *testing.T) {
 	}
 	if m.set.Spec.ServiceName != m.service.Name || m.service.Spec.ClusterIP != corev1.ClusterIPNone ||
 		!m.service.Spec.PublishNotReadyAddresses {
-		t.Errorf("pods have no DNS names of their own while they start: %+v", m.service.Spec)
+		t.Errorf("the service does not give pods their own DNS names while they start: %+v", m.service.Spec)
 	}
 	c := pod.Spec.Containers[0]
 	ports := map[string]int32{}
@@ -91,13 +91,13 @@ func TestManifests(t *testing.T) {
 	volumes := map[string]bool{m.set.Spec.VolumeClaimTemplates[0].Name: true, pod.Spec.Volumes[0].Name: true}
 	for _, v := range c.VolumeMounts {
 		if !volumes[v.Name] {
-			t.Errorf("no volume %s", v.Name)
+			t.Errorf("volume %s is missing", v.Name)
 		}
 	}
 }
 
-// cluster emulates Kubernetes. A pod is a process with the flags, environment, volumes and user
-// from the manifest, in a network namespace with its own address and host name.
+// cluster emulates Kubernetes. Each pod is a process that uses the flags, environment, volumes and
+// user from the manifest. It runs in a network namespace that has its own address and host name.
 type cluster struct {
 	t       *testing.T
 	m       manifests
@@ -114,8 +114,8 @@ func (c *cluster) names() (out []string) {
 	return out
 }
 
-// command returns a command that runs in a pod's container. Without arguments, it is the
-// container's entry point.
+// command returns a command that runs in a pod's container. If there are no arguments, the command
+// is the container's entry point.
 func (c *cluster) command(pod string, args ...string) *exec.Cmd {
 	spec := c.m.set.Spec.Template.Spec
 	known := map[string]string{}
@@ -202,8 +202,9 @@ func (c *cluster) exec(pod string, args ...string) string {
 	return string(out)
 }
 
-// Nodes with exactly the manifest's flags find each other through the headless service's DNS names:
-// when the pods start in order, when one pod returns with a new address, and when all do.
+// Nodes that use exactly the manifest's flags find each other through the headless service's DNS
+// names. The test covers three cases: the pods start in order, one pod returns with a new address,
+// and all pods return with new addresses.
 func TestKubernetes(t *testing.T) {
 	m := readManifests(t)
 	if !sandbox(t) {
@@ -255,7 +256,7 @@ func TestKubernetes(t *testing.T) {
 	c.awaitReady(pods...)
 	for _, pod := range pods {
 		if out := c.exec(pod, "database", "list", "--endpoints", "dns:///"+service+":7401"); !strings.Contains(out, "shop") {
-			t.Errorf("databases in %s: %s", pod, out)
+			t.Errorf("unexpected databases in %s: %s", pod, out)
 		}
 		if out := c.exec(pod, "cluster", "status"); strings.Count(out, " true ") < len(pods) { // every member is reachable
 			t.Errorf("status in %s:\n%s", pod, out)

@@ -88,12 +88,12 @@ func TestPackage(t *testing.T) {
 	}
 	run(t, "dpkg", "-i", debs[0])
 	if now, err := os.ReadFile(config); string(now) != string(edited) {
-		t.Errorf("configuration after an upgrade: %s, %v", now, err)
+		t.Errorf("unexpected configuration after an upgrade: %s (error: %v)", now, err)
 	}
 	run(t, "dpkg", "-r", "stave")
 	there("removed", map[string]bool{"/usr/bin/stave": false, unit: false, config: true, data + "/identity.json": true})
 	if out := run(t, "dpkg", "-P", "stave"); !strings.Contains(out, data+" was not removed") {
-		t.Errorf("purge output: %s", out)
+		t.Errorf("unexpected purge output: %s", out)
 	}
 	there("purged", map[string]bool{config: false, data + "/identity.json": true})
 }

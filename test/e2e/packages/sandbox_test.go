@@ -21,8 +21,8 @@ import (
 const program = "/mnt/stave-linux-" + runtime.GOARCH
 
 // sandbox reruns the calling test as PID 1 in new namespaces, with its own network and a throwaway
-// overlay of the host's files. It returns true inside the sandbox, and false outside once the test
-// has finished.
+// overlay of the host's files. Inside the sandbox, it returns true. Outside the sandbox, it waits
+// for the rerun to finish and returns false.
 func sandbox(t *testing.T) bool {
 	t.Helper()
 	const variable = "STAVE_SANDBOX"

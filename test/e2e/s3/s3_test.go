@@ -59,7 +59,7 @@ func TestS3(t *testing.T) {
 	short, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 	defer cancel()
 	if f, err := save(short); err == nil {
-		t.Fatalf("a failed upload returned %+v", f)
+		t.Fatalf("a failed upload returned %+v, want an error", f)
 	}
 	if all, err := p.List(t.Context()); err != nil || len(all) != 0 {
 		t.Fatalf("a failed upload left files behind: %v, %v", all, err)
@@ -75,7 +75,7 @@ func TestS3(t *testing.T) {
 	}
 	var read bytes.Buffer
 	if err := p.Fetch(t.Context(), f.Name, &read); err != nil || !bytes.Equal(read.Bytes(), state) {
-		t.Errorf("read %d bytes, %v, want %d", read.Len(), err, len(state))
+		t.Errorf("read %d bytes (error: %v), want %d bytes", read.Len(), err, len(state))
 	}
 }
 

@@ -266,7 +266,8 @@ func (c *Cluster) OneWay(id string, inbound bool) {
 	c.record("one-way", "one-way %s inbound=%t", id, inbound)
 }
 
-// Bridge partitions the other nodes into two halves that can both still reach the given node.
+// Bridge partitions all nodes except the given one into two halves. Both halves can still reach the
+// given node.
 func (c *Cluster) Bridge(id string) {
 	others := slices.DeleteFunc(slices.Clone(c.ids), func(o string) bool { return o == id })
 	for _, a := range others[:len(others)/2] {

@@ -38,7 +38,7 @@ type Config struct {
 	// SnapshotInterval is how often a node checks whether a snapshot is due. The default is 1 s.
 	SnapshotInterval time.Duration
 	// OwnDisks, if not zero, gives each node of the proc backend its own file system of this many
-	// megabytes. PowerLoss requires it; see CanLosePower.
+	// megabytes. PowerLoss requires this setting; see CanLosePower.
 	OwnDisks int64
 	// Direct runs the proc backend without proxies, for benchmarks. Links then cannot be cut or
 	// slowed down.
@@ -47,9 +47,9 @@ type Config struct {
 	TLS bool
 	// Logger receives the node logs of the sim backend. By default, they are discarded.
 	Logger *slog.Logger
-	// Command returns the command that runs a node, or a process on ClientHost, with the given
-	// arguments. The proc backend requires it. The binary must call NodeSeams and run a server with
-	// the result.
+	// Command returns a command that runs with the given arguments, either as a node or as a
+	// process on ClientHost. The proc backend requires this field. The binary must call NodeSeams
+	// and run a server with the result.
 	Command func(host string, args ...string) *exec.Cmd
 }
 
@@ -72,13 +72,13 @@ func (c Config) withDefaults() Config {
 // Status is a node's local view of itself.
 type Status struct {
 	ID, Role, Leader string
-	Ready            bool // the result of raftnode.Node.Ready; proc backend only
+	Ready            bool // the result of raftnode.Node.Ready (set only by the proc backend)
 	Term             uint64
 	Revision         catalog.Revision
 	Incarnation      uint64
 	Hash             uint64
-	// Installed counts the snapshots installed since the process started. Full and Stalled count
-	// the writes to a full and to a stalled disk.
+	// Installed counts the snapshots installed since the process started. Full counts the writes
+	// that hit a full disk, and Stalled counts the writes that hit a stalled disk.
 	Installed     int64
 	Full, Stalled int64
 	// Goroutines and Files count the goroutines and open files of the process. They are 0 in the

@@ -37,8 +37,9 @@ type Cluster struct {
 	joined  []string // spares that are members or are being added
 	running map[string]bool
 	paused  map[string]bool
-	links   map[[2]string]link // keyed by (from, to); excludes the effects of Drop
-	drops   context.CancelFunc // stops the Drop loop; nil if it is not running
+	// links contains the faults on each link, keyed by (from, to). It excludes the effects of Drop.
+	links   map[[2]string]link
+	drops   context.CancelFunc // stops the Drop loop, or is nil if the loop is not running
 	dropped chan struct{}      // closed when the Drop loop has exited
 	last    []string           // the result of the last Select
 	leader  string             // the last leader seen
@@ -108,7 +109,7 @@ func (c *Cluster) Nodes() []string { return slices.Clone(c.ids) }
 // Spares returns the IDs of the spare nodes.
 func (c *Cluster) Spares() []string { return slices.Clone(c.spares) }
 
-// Running returns the nodes that have been started and not stopped or killed since.
+// Running returns the nodes that were started and have not been stopped or killed.
 func (c *Cluster) Running() []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -165,8 +166,8 @@ func (c *Cluster) ClientProcess(args ...string) (*exec.Cmd, error) {
 	return p.command(ClientHost, args...), nil
 }
 
-// Client creates a client for the given nodes, or for all nodes if there are none. The caller must
-// close it.
+// Client creates a client for the given nodes, or for all nodes if no nodes are given. The caller
+// must close the client.
 func (c *Cluster) Client(nodes []string, opts ...client.Option) (*client.Client, error) {
 	addrs := c.Endpoints()
 	if len(nodes) > 0 {
@@ -313,7 +314,7 @@ func (c *Cluster) Difference(ctx context.Context) string {
 // are writing.
 func (c *Cluster) AwaitEqual(ctx context.Context, within time.Duration) error {
 	if err := Until(ctx, within, c.Difference); err != nil {
-		return fmt.Errorf("nodes did not converge within %w", err)
+		return fmt.Errorf("nodes did not converge: %w", err)
 	}
 	return nil
 }
@@ -337,14 +338,14 @@ func (c *Cluster) AwaitApplied(ctx context.Context, within time.Duration) error 
 		return ""
 	})
 	if err != nil {
-		return fmt.Errorf("nodes did not catch up within %w", err)
+		return fmt.Errorf("nodes did not catch up: %w", err)
 	}
 	return nil
 }
 
-// Until polls a condition until it is met. The missing callback describes what is still missing, or
-// returns "" once the condition is met. If the timeout elapses first, Until returns an error that
-// contains the last description.
+// Until polls a condition until it is met. The callback returns a description of what is still
+// missing, or "" once the condition is met. If the timeout elapses first, Until returns an error
+// that contains the last description.
 func Until(ctx context.Context, within time.Duration, missing func(context.Context) string) error {
 	ctx, cancel := context.WithTimeout(ctx, within)
 	defer cancel()
@@ -355,7 +356,7 @@ func Until(ctx context.Context, within time.Duration, missing func(context.Conte
 			return nil
 		}
 		if ctx.Err() != nil { // prefer the previous result, because this one may only report the timeout
-			return fmt.Errorf("%s: %s", within, cmp.Or(last, now))
+			return fmt.Errorf("timed out after %s: %s", within, cmp.Or(last, now))
 		}
 		last = now
 		Sleep(ctx, 50*time.Millisecond)
@@ -417,10 +418,11 @@ func (c *Cluster) meter(id string, st Status) {
 // Meters contains the counters of all nodes, summed across restarts, as of the last call to
 // Statuses.
 type Meters struct {
-	// Installed counts installed snapshots. Full and Stalled count the writes to a full and to a
-	// stalled disk.
+	// Installed counts installed snapshots. Full counts the writes that hit a full disk, and
+	// Stalled counts the writes that hit a stalled disk.
 	Installed, Full, Stalled int64
-	// Goroutines and Files are the peak values of any one process. They are 0 in the sim backend.
+	// Goroutines and Files are the highest goroutine and open file counts seen in a single process.
+	// They are 0 in the sim backend.
 	Goroutines, Files int
 }
 

@@ -46,7 +46,7 @@ func NodeSeams() (Seams, bool, error) {
 type proxiedNetwork struct {
 	raftnet.TCP `json:"-"`
 	Via         map[string]string
-	Greeted     bool // the proxies send a byte once the target has accepted the connection
+	Greeted     bool // whether the proxies send a byte once the target has accepted the connection
 }
 
 // Dial implements raftnode.Network. The proxy accepts every connection, so Dial waits for its first

@@ -25,12 +25,14 @@ import (
 type proc struct {
 	cfg     Config
 	hosts   []string
-	initial []string          // id=addr of each initial node
+	initial []string          // an "id=addr" string for each initial node
 	raft    map[string]string // actual Raft address by host
 	api     map[string]string
 	http    map[string]string
 	gates   map[[2]string]*gate
-	proxies map[[2]string]*proxy // keyed by (from, to); targets the API port for ClientHost, else the Raft port
+	// proxies is keyed by (from, to). A proxy from ClientHost forwards to the node's API port. All
+	// other proxies forward to the Raft port.
+	proxies map[[2]string]*proxy
 	images  map[string]*Image
 	ports   *testport.Reservation
 
@@ -47,7 +49,7 @@ type process struct {
 	out       *bufio.Reader
 	controlMu sync.Mutex
 	exited    chan struct{}
-	err       error // nil or an *exec.ExitError; valid once exited is closed
+	err       error // set to nil or an *exec.ExitError before the exited channel is closed
 	// broke is true if the disk has ever been in mode DiskBroken, which makes a node exit. It is
 	// guarded by proc.mu.
 	broke bool
@@ -132,7 +134,7 @@ func (p *proc) via(from string) map[string]string {
 func (p *proc) command(host string, args ...string) *exec.Cmd {
 	network, err := json.Marshal(p.network(host))
 	if err != nil {
-		panic(err) // cannot fail: strings and a bool
+		panic(err) // cannot fail, because the fields are strings and a bool
 	}
 	cmd := p.cfg.Command(host, args...)
 	cmd.Env = append(cmd.Environ(), nodeEnv+"="+string(network), "STAVE_CERTS_DIR="+p.cfg.certsDir(host))
@@ -295,8 +297,8 @@ func (p *proc) setMode(id string, m DiskMode) DiskMode {
 	return before
 }
 
-// powerLoss shuts down the node's file system without a flush and kills the node before it can
-// react.
+// powerLoss shuts down the node's file system without flushing it, and kills the node before the
+// node can react.
 func (p *proc) powerLoss(id string) error {
 	img := p.images[id]
 	if img == nil {

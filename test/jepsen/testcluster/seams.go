@@ -21,7 +21,8 @@ const (
 	DiskReadOnly DiskMode = "read-only" // every write fails with EROFS
 	DiskBroken   DiskMode = "broken"    // every write fails with EIO, which soon makes the node exit
 	DiskStall    DiskMode = "stall"     // appends block until the mode changes
-	// freezes the node's file system; acts as DiskStall if it has none
+	// freezes the node's file system, or acts like DiskStall if the node has no separate file
+	// system
 	DiskFrozen DiskMode = "frozen"
 )
 

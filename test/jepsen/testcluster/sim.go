@@ -29,7 +29,7 @@ type sim struct {
 
 type simNode struct {
 	cancel context.CancelFunc
-	opened chan struct{} // closed once the node or err field is set
+	opened chan struct{} // closed once either the node field or the err field is set
 	node   *raftnode.Node
 	srv    *server.Server
 	served chan error

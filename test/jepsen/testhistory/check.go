@@ -28,11 +28,11 @@ type Report struct {
 	Entries, Repeats, Resent    int
 	Events, WatchSteps, Watches int
 	Compacted                   int
-	Hashes                      int // state hashes compared
-	LogEntries                  int // node log entries compared with the archive
-	Snapshots                   int // snapshot files compared with the replay
-	Objects                     int // objects checked by Porcupine
-	PausedReading               int // leader pauses with reads in flight
+	Hashes                      int // number of state hashes compared
+	LogEntries                  int // number of node log entries compared with the archive
+	Snapshots                   int // number of snapshot files compared with the replay
+	Objects                     int // number of objects checked by Porcupine
+	PausedReading               int // number of times that the leader was paused while reads were in flight
 	Counts                      map[string]int
 	Meters                      testcluster.Meters
 }
@@ -50,7 +50,7 @@ type checker struct {
 	h    *History
 	logs []*raft.Log
 	r    *Replay
-	seqs map[[2]uint64]uint64 // maps (client, sequence) to the first revision that contains it
+	seqs map[[2]uint64]uint64 // maps each (client, sequence) pair to the first revision that contains the pair
 }
 
 // Check shuts down the cluster and runs all checkers on a history. The load must have stopped.
@@ -91,8 +91,8 @@ func Check(c *testcluster.Cluster, h *History) (*Report, error) {
 	return j.Report, nil
 }
 
-// executed returns the revision at which a write with an unknown outcome took effect, or 0 if it
-// did not.
+// executed looks up a write whose outcome is unknown. It returns the revision at which the write
+// took effect, or 0 if the write had no effect.
 func (j *checker) executed(op *Op) uint64 {
 	at := j.seqs[[2]uint64{uint64(op.Client), op.Sequence}]
 	if _, canceled := j.r.Entries[at].Command.(catalog.CancelWrite); canceled {
@@ -182,9 +182,9 @@ func (j *checker) calls() {
 	}
 }
 
-// outcomes compares every entry that wrote a unique value with the outcome reported to its caller.
-// A failed write must not be in the log. A write with an unknown outcome may be in the log, but
-// only under its own sequence number.
+// outcomes checks every entry that wrote a unique value against the outcome that the entry's caller
+// received. A failed write must not be in the log. A write with an unknown outcome may be in the
+// log, but only under its own sequence number.
 func (j *checker) outcomes() {
 	byValue := map[string]*Op{}
 	for i := range j.h.Ops {

@@ -23,8 +23,8 @@ func Touch(ctx context.Context, cl *client.Client) error {
 }
 
 // Recover clears all faults and restarts the stopped nodes. It returns an error unless a write
-// succeeds within 10 s. The write can be one that Recover makes, or one that the load has recorded
-// in h.
+// succeeds within 10 s. Both Recover's own writes and the load's writes that are recorded in h
+// count.
 func Recover(ctx context.Context, c *testcluster.Cluster, h *History) error {
 	if err := c.Heal(); err != nil {
 		return fmt.Errorf("heal: %w", err)

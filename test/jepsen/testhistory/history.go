@@ -23,7 +23,7 @@ const (
 // Op is one recorded call.
 type Op struct {
 	Caller       int
-	Object       string // Porcupine checks each object separately and skips calls that have no object
+	Object       string // the object for Porcupine, which checks each object separately and skips calls that have none
 	Call, Return time.Duration
 	Outcome      Outcome
 
@@ -60,7 +60,7 @@ type Watched struct {
 type Watch struct {
 	Watcher int
 	From    catalog.Revision // the watch starts after this revision
-	Prefix  bool             // only keys under watchPrefix
+	Prefix  bool             // whether the watch covers only keys under watchPrefix
 	Steps   []Watched
 	// Compacted is true if the history after From had been compacted.
 	Compacted bool
@@ -144,8 +144,8 @@ func (h *History) Len() int {
 	return len(h.Ops)
 }
 
-// WroteSince reports whether any write started after the given time and was acknowledged no later
-// than d after that time.
+// WroteSince reports whether any write both started and was acknowledged within the interval of
+// length d that follows the given time.
 func (h *History) WroteSince(at time.Time, d time.Duration) bool {
 	from := at.Sub(h.started)
 	h.mu.Lock()

@@ -13,8 +13,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// step is the Porcupine input of one call: a read or write of one object, or a restore, which
-// resets the object to its value in a snapshot.
+// step is the Porcupine input of one call. The call is a read of one object, a write of one object,
+// or a restore. A restore resets the object to its value in a snapshot.
 type step struct {
 	read, restored *Seen
 	cmd            catalog.Command
@@ -75,8 +75,8 @@ func write(s Seen, cmd catalog.Command, o output) (bool, Seen) {
 }
 
 // bounds returns the time window in which each revision was committed. The window opens once every
-// call with an earlier revision has started, and closes with the first response that has the same
-// or a later revision.
+// call that got an earlier revision has started. It closes when the first response with the same or
+// a later revision arrives.
 func (j *checker) bounds() (after, before []int64) {
 	n := len(j.r.Entries)
 	after, before = make([]int64, n+1), make([]int64, n+1)
@@ -98,7 +98,7 @@ func (j *checker) bounds() (after, before []int64) {
 }
 
 // objects checks each object with Porcupine. A call with an unknown outcome took effect if it is in
-// the log, and its revision determines when.
+// the log, and its revision determines when it took effect.
 func (j *checker) objects() {
 	byObject := map[string][]porcupine.Operation{}
 	after, before := j.bounds()

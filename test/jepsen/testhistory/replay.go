@@ -20,7 +20,7 @@ type Entry struct {
 	Command  catalog.Command
 	Result   catalog.Result
 	Repeat   bool // the same (client, sequence) was executed before
-	Changes  int  // number of changed rows in the watch event; 0 if there is no event
+	Changes  int  // number of changed rows in the watch event, or 0 if there is no event
 	Prefixed int  // number of changed keys under watchPrefix
 	Hash     uint64
 }
@@ -159,8 +159,9 @@ func (r *Replay) leases(s *catalog.State, env catalog.Envelope, cmd catalog.Comm
 	return out
 }
 
-// expirableClients reports, for each client in an ExpireClients command, whether it no longer
-// exists or has expired at the entry's lease clock.
+// expirableClients reports, for each client in an ExpireClients command, whether the client may be
+// expired. That is the case if the client no longer exists, or if its TTL has elapsed according to
+// the entry's lease clock.
 func expirableClients(s *catalog.State, env catalog.Envelope, cmd catalog.Command) map[catalog.ClientID]bool {
 	out := map[catalog.ClientID]bool{}
 	x, _ := cmd.(catalog.ExpireClients)
@@ -172,8 +173,8 @@ func expirableClients(s *catalog.State, env catalog.Envelope, cmd catalog.Comman
 	return out
 }
 
-// staleChanges returns the indexes of the changes in an AdjustISR command whose epochs do not match
-// the bucket's.
+// staleChanges returns the index of each change in an AdjustISR command that has epochs different
+// from its bucket's current epochs.
 func staleChanges(s *catalog.State, cmd catalog.Command) []int {
 	c, ok := cmd.(catalog.AdjustISR)
 	if !ok {

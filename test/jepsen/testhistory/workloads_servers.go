@@ -31,7 +31,8 @@ func (c *caller) register(
 		if inc, ok := op.Result.FirstID(); ok && op.Outcome == Acked {
 			return catalog.ServerIncarnation(inc), true
 		}
-		if op.Outcome == Unknown { // resolve it now; a late registration would revoke the lease of the next one
+		// resolve the outcome now, because a late registration would revoke the next registration's lease
+		if op.Outcome == Unknown {
 			_, _ = c.c.Outcome(ctx, op.Client, op.Sequence)
 		}
 	}
@@ -191,8 +192,9 @@ func (c *caller) sendTwice(stubs []pb.KVClient, req *pb.AllocateIDsRequest) []ca
 	return out
 }
 
-// watch repeatedly watches a random node for a random time. It resumes from the last revision it
-// saw or, occasionally, from an older revision that may be compacted.
+// watch repeatedly watches a random node for a random time. It usually resumes from the last
+// revision that it saw. Occasionally, it resumes from an older revision, which may have been
+// compacted.
 func (c *caller) watch(ctx context.Context) {
 	last := catalog.Revision(0)
 	for c.next(ctx) {

@@ -14,7 +14,7 @@ import (
 
 const nodesUsage = "NODE|leader|follower|followers|majority|all|last|down..."
 
-// each creates a script command for an action whose only arguments are nodes.
+// each creates a script command for an action that takes only nodes as arguments.
 func (x *run) each(summary string, do func(ids ...string) error) script.Cmd {
 	return x.action(nodesUsage, summary, func(args []string) error {
 		ids, err := x.nodes(args)

@@ -77,7 +77,7 @@ func (x *run) cluster(_ *script.State, args ...string) (script.WaitFunc, error) 
 	x.h = testhistory.New(x.c.StartTime())
 	x.load = testhistory.NewLoad(x.c, x.h, x.Seed)
 	x.load.Pause = 20 * time.Millisecond
-	if x.Kind == "sim" { // pause longer, because in virtual time only the calls cost real time
+	if x.Kind == "sim" { // use a longer pause, because in virtual time pauses are free and only calls take real time
 		x.load.Pause = 100 * time.Millisecond
 	}
 	if err := x.c.Open(x.ctx); err != nil {
@@ -246,7 +246,7 @@ func (x *run) await(args []string) error {
 		return fmt.Errorf("condition %q: want leader, new-leader, ready, equal, installed, stalled or calls", args[0])
 	}
 	if err := testcluster.Until(x.ctx, within, missing); err != nil {
-		return fmt.Errorf("%s: timed out after %w", args[0], err)
+		return fmt.Errorf("%s: %w", args[0], err)
 	}
 	return nil
 }

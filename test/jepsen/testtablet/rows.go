@@ -33,10 +33,11 @@ type key struct {
 	partition string
 }
 
-// keyState bounds the number stored under a key: acked <= stored <= tried.
+// keyState holds the lower and upper limits for the number stored under a key: acked <= stored <=
+// tried.
 type keyState struct {
 	acked, tried int
-	home         string // table, partition and bucket of the key; must never change
+	home         string // the key's table, partition and bucket, which must never change
 }
 
 // writer writes keys that no other writer uses.
@@ -86,7 +87,7 @@ func (s *Servers) Write(ctx context.Context, writers int, seed uint64) (Written,
 	}
 	r := rand.New(rand.NewPCG(seed, uint64(writers)))
 	for testcluster.Sleep(ctx, partitionEvery); ctx.Err() == nil; testcluster.Sleep(ctx, partitionEvery) {
-		// The rescale may fail: the next partition then has the old bucket count.
+		// The rescale may fail, in which case the next partition has the old bucket count.
 		_, _ = c.Do(ctx, catalog.RescaleTable{Table: table, Buckets: 1 + r.Int32N(8)}) //nolint:errcheck // see above
 		newest.Add(1)
 	}

@@ -169,8 +169,8 @@ func restartTwice(ctx context.Context, t *torturer) error {
 	return nil
 }
 
-// pauseLeaders pauses three successive leaders, each until another node has taken over and
-// committed. Meanwhile, reads queue up at the paused leader.
+// pauseLeaders pauses three successive leaders. Each stays paused until another node has taken over
+// and committed an entry. Meanwhile, reads queue up at the paused leader.
 func pauseLeaders(ctx context.Context, t *torturer) error {
 	for range 3 {
 		id := t.leader(ctx)
@@ -208,7 +208,7 @@ func (t *torturer) majority() []string {
 	return ids[:len(ids)/2+1]
 }
 
-// terminate passes the running nodes among ids to the end callback.
+// terminate passes each node in ids that is running to the callback.
 func (t *torturer) terminate(end func(ids ...string) error, ids ...string) error {
 	running, paused := t.c.Running(), t.c.Paused()
 	ids = slices.DeleteFunc(slices.Clone(ids), func(id string) bool { return !slices.Contains(running, id) })

@@ -60,8 +60,8 @@ type torturer struct {
 	r *rand.Rand
 	// victim is the node that the faults of this round affect.
 	victim string
-	// wantSpares is true if the spares should be members. The changing field is true while that
-	// membership change is incomplete.
+	// wantSpares is true if the spares should be members. The changing field is true while adding
+	// or removing the spares is still incomplete.
 	wantSpares, changing bool
 }
 
