@@ -39,14 +39,14 @@ func StatusFromError(err error) *status.Status {
 	full, derr := st.WithDetails(&errdetails.ErrorInfo{
 		Reason: e.GetName(), Domain: ErrorDomain, Metadata: map[string]string{metadataCode: strconv.Itoa(int(code))},
 	}, e.GetDetail())
-	if derr != nil { // WithDetails fails only for status OK, which no error has
+	if derr != nil { // WithDetails fails only for status OK, and an error never maps to OK.
 		return status.New(codes.Unknown, err.Error())
 	}
 	return full
 }
 
-// foreignStatus returns the status of a gRPC or context error that has no Stave code, and nil for
-// any other error.
+// foreignStatus returns the status of err if err is a gRPC or context error without a Stave code.
+// Otherwise, it returns nil.
 func foreignStatus(err error) *status.Status {
 	var rpc *RPCError
 	if errors.As(err, &rpc) {
@@ -131,9 +131,9 @@ func freshLayout(e *routing.StaleError) Layout {
 	return l
 }
 
-// messageOf returns the description to send for err, where inner is the typed error in its chain.
-// If err is inner, it returns the message argument, so that the code does not appear twice.
-// Otherwise, it returns the message of the whole chain.
+// messageOf returns the description to send for err. The inner argument is the typed error in err's
+// chain. If nothing wraps inner, messageOf returns the message argument, so that the error code
+// does not appear twice. Otherwise, it returns the full text of err.
 func messageOf(err, inner error, message string) string {
 	if err == inner { //nolint:errorlint // this compares identity on purpose
 		return message

@@ -31,8 +31,8 @@ func (e *NotLeaderError) Error() string {
 // Unwrap returns catalog.ErrNotLeader.
 func (e *NotLeaderError) Unwrap() error { return catalog.ErrNotLeader }
 
-// Layout describes how the rows of a table or partition are distributed over buckets, as of one
-// revision of one incarnation.
+// Layout describes how the rows of a table or partition are distributed over buckets at a given
+// incarnation and revision.
 type Layout struct {
 	Incarnation catalog.Incarnation
 	Revision    catalog.Revision

@@ -35,7 +35,8 @@ func wire(t *testing.T, err error) error {
 	return ErrorFromStatus(status.FromProto(&received))
 }
 
-// Every code has exactly one row, is sent with its number, and is decoded as the same sentinel.
+// Every error code has exactly one row in the error table. Each code is sent with its number and is
+// decoded as the same sentinel error.
 func TestErrorTable_EveryCode(t *testing.T) {
 	rows := ErrorTable()
 	var listed []catalog.Code
@@ -62,7 +63,7 @@ func TestErrorTable_EveryCode(t *testing.T) {
 			}
 			got := wire(t, want)
 			if !errors.Is(got, r.Code) || CodeOf(got) != r.Code || RetryOf(got) != r.Retry {
-				t.Errorf("decoded error %v has code %d and retry class %v, want those in the error table", got,
+				t.Errorf("decoded error %v has code %d and retry class %v, want the code and class from the error table", got,
 					CodeOf(got), RetryOf(got))
 			}
 			var rejection *catalog.Error
@@ -80,7 +81,7 @@ func TestErrorTable_EveryCode(t *testing.T) {
 	}
 }
 
-// The table agrees with Fluss on names, numbers and retries.
+// The error table has the same names, numbers and retry behavior as Fluss.
 func TestErrorTable_Vectors(t *testing.T) {
 	text, err := os.ReadFile("../testdata/vectors/errors.json")
 	if err != nil {
@@ -115,7 +116,7 @@ func TestErrorTable_Vectors(t *testing.T) {
 	}
 }
 
-// A write with an unknown outcome has the status UNKNOWN, because middleware would retry
+// A write whose outcome is unknown gets the gRPC status UNKNOWN, because middleware would retry
 // UNAVAILABLE.
 func TestErrorTable_OutcomeUnknown(t *testing.T) {
 	st := StatusFromError(fmt.Errorf("propose RescaleTable: %w: %w", catalog.ErrOutcomeUnknown, context.DeadlineExceeded))
@@ -164,8 +165,8 @@ func TestErrors_Typed(t *testing.T) {
 	}
 }
 
-// A guard's stale route error is decoded with the current layout of the partition or unpartitioned
-// table.
+// When a stale route error from a routing.Guard is decoded, it contains the current layout of the
+// partition or unpartitioned table.
 func TestErrors_StaleRoute(t *testing.T) {
 	for _, id := range []catalog.PartitionID{7, routing.NoPartition} {
 		rejected := &routing.StaleError{
@@ -215,7 +216,7 @@ func TestErrors_Foreign(t *testing.T) {
 		t.Errorf("status of an error without a code = %v, want Unknown", got)
 	}
 	if StatusFromError(nil).Code() != codes.OK || ErrorFromStatus(nil) != nil {
-		t.Error("nil is not OK")
+		t.Error("a nil error did not round-trip as status OK")
 	}
 	newer, err := status.New(codes.Aborted, "x").WithDetails(&errdetails.ErrorInfo{
 		Domain: "stave", Reason: "NEWER", Metadata: map[string]string{"code": "1999"},
@@ -224,6 +225,6 @@ func TestErrors_Foreign(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := ErrorFromStatus(newer); CodeOf(got) != 1999 || RetryOf(got) != RetryNone {
-		t.Errorf("unknown code from a newer node: %v", got)
+		t.Errorf("an unknown code from a newer node was decoded incorrectly: %v", got)
 	}
 }

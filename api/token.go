@@ -9,7 +9,7 @@ import (
 	"unicode/utf8"
 )
 
-// The size of a token's secret, and the maximum size of an encoded token.
+// These constants are the size of a token's secret and the maximum size of an encoded token.
 const (
 	secretBytes   = 32
 	maxTokenBytes = 1024
@@ -18,8 +18,8 @@ const (
 // ErrToken is returned for a malformed token. The error never includes the token.
 var ErrToken = errors.New("malformed token")
 
-// NewToken creates a token for a principal. It returns the token's text, with which clients
-// authenticate, and its hash, which is all that the cluster stores. See catalog.AddToken.
+// NewToken creates a token for a principal. It returns the token string, which clients use to
+// authenticate, and the token's hash. The cluster stores only the hash. See catalog.AddToken.
 func NewToken(principal string) (text string, hash []byte) {
 	secret := make([]byte, secretBytes)
 	_, _ = rand.Read(secret) // rand.Read never returns an error

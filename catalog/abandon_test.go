@@ -24,8 +24,8 @@ func (h *history) problem(i int) string {
 	return h.last.MoveProblem(h.last.Rebalance().Moves[i])
 }
 
-// A plan fails, and reports why, if one of its buckets has no surviving copy. Its other moves still
-// complete, and later plans are not affected.
+// If one of a plan's buckets has no surviving copy, the plan fails and reports the reason. The
+// plan's other moves still complete, and later plans are not affected.
 func TestRebalance_NoCopyLeft(t *testing.T) {
 	h := placed(t, 4, "1", 2)
 	h.must(CreatePartitions{Table: "d.t", Specs: dt("p"), Assignment: [][]ServerID{{0}, {0}}})
@@ -34,7 +34,7 @@ func TestRebalance_NoCopyLeft(t *testing.T) {
 	h.must(TagServer{IDs: ids(0, 1), Tag: PermanentOffline})
 	p := mustPlan(t, h.last, 0)
 	if len(p.Moves) != 4 {
-		t.Fatalf("plan %+v, want the moves of four buckets", p.Moves)
+		t.Fatalf("plan = %+v, want moves for four buckets", p.Moves)
 	}
 	h.must(StartRebalance{ID: "r", Moves: p.Moves})
 	for i := range 2 {
@@ -44,7 +44,7 @@ func TestRebalance_NoCopyLeft(t *testing.T) {
 	}
 	r := h.last.Rebalance()
 	if r.Status != RebalanceFailed || r.Moves[0].Done || r.Moves[1].Done || !r.Moves[2].Done || !r.Moves[3].Done {
-		t.Fatalf("plan %+v, want a failed plan with the buckets of q moved", r)
+		t.Fatalf("plan = %+v, want a failed plan that still moved the buckets of q", r)
 	}
 	for i := range 2 {
 		if got := h.problem(i); !strings.Contains(got, "no copy is left") || !strings.Contains(got, "[0]") {
@@ -60,8 +60,8 @@ func TestRebalance_NoCopyLeft(t *testing.T) {
 	}
 }
 
-// A plan fails if a server dies while data is being copied: immediately if the server is tagged,
-// and after goneAfter otherwise.
+// A plan fails if a server dies while data is being copied. It fails immediately if the server is
+// tagged, and after goneAfter otherwise.
 func TestRebalance_LostWhileCopying(t *testing.T) {
 	for _, tt := range []struct {
 		name string
@@ -77,7 +77,7 @@ func TestRebalance_LostWhileCopying(t *testing.T) {
 				h.must(StartRebalance{ID: "r", Moves: []Move{{Bucket: ref, From: ids(0), To: ids(1)}}})
 				h.lose(tt.dies)
 				if _, due := h.last.RebalanceDue(0); due {
-					t.Fatal("a step is due before the grace period has elapsed")
+					t.Fatal("a rebalance step became due before the grace period elapsed")
 				}
 				if got := h.problem(0); !strings.Contains(got, "is down") {
 					t.Errorf("problem = %q, want it to report that the server is down", got)
@@ -88,7 +88,7 @@ func TestRebalance_LostWhileCopying(t *testing.T) {
 					h.env.Lease += goneAfter
 				}
 				if _, due := h.last.RebalanceDue(h.env.Lease); !due {
-					t.Fatal("no step is due after the server was lost")
+					t.Fatal("RebalanceDue() = false after the server was lost, want true")
 				}
 				h.must(StepRebalance{ID: "r"})
 				if r := h.last.Rebalance(); r.Status != RebalanceFailed {
@@ -155,7 +155,7 @@ func TestUnregisterServer_Abandon(t *testing.T) {
 	h.wantBucket(late, 1, 2, ids(1), ids(0, 1))
 	h.must(StartRebalance{ID: "r", Moves: mustPlan(t, h.last, 0).Moves})
 	if s, replicas := h.bucket(only); s.Leader != replicas[0] || s.LeaderEpoch != 2 || slices.Contains(replicas, 0) {
-		t.Errorf("bucket %+v with replicas %v, want it led by another server at epoch 2", s, replicas)
+		t.Errorf("bucket state = %+v with replicas %v, want another server as the leader at epoch 2", s, replicas)
 	}
 	if got := h.toDelete(only); got != nil {
 		t.Errorf("unregistered servers %v still have pending deletions", got)

@@ -109,15 +109,15 @@ func (p *Principal) Allows(role Role, database string) bool {
 	return false
 }
 
-// Includes reports whether p has all permissions of o.
+// Includes reports whether principal p has every permission that principal o has.
 func (p *Principal) Includes(o *Principal) bool {
 	return p == o || o == nil || !slices.ContainsFunc(o.Permissions, func(r Permission) bool {
 		return !p.Allows(r.Role, r.Database)
 	})
 }
 
-// AuthorizationEnabled reports whether callers need permissions. Once enabled, authorization can
-// only be disabled by restoring a snapshot without principals into a new cluster.
+// AuthorizationEnabled reports whether callers need permissions. Once authorization is enabled, the
+// only way to disable it is to create a new cluster from a snapshot that has no principals.
 func (s *State) AuthorizationEnabled() bool { return s.principals.len() > 0 }
 
 // Principal returns a principal by name.
@@ -278,8 +278,8 @@ func (s *State) operators() (n int) {
 	return n
 }
 
-// AddToken adds a token to a principal, which must have a permission. The secret itself is never
-// sent to the cluster.
+// AddToken adds a token to a principal. The principal must already have a permission. The token's
+// secret is never sent to the cluster.
 type AddToken struct {
 	Principal string
 	// Hash is the SHA-256 of the secret, which must be 256 random bits.

@@ -16,13 +16,13 @@ func TestAccess_FirstAndLastOperator(t *testing.T) {
 	h := newHistory(t)
 	h.env.Actor = "ann"
 	if h.last.AuthorizationEnabled() {
-		t.Fatal("a new state enforces access control")
+		t.Fatal("authorization is enabled in a new state, want it disabled")
 	}
 	h.mustReject(ErrInvalidArgument, Grant{"bob", right(Reader, "shop")}, "make ann an operator")
 	h.mustReject(ErrInvalidArgument, AddToken{"ann", tokenHash(1), 1000}, "has no permissions")
 	h.must(Grant{"ann", right(Operator, AllDatabases)})
 	if !h.last.AuthorizationEnabled() {
-		t.Fatal("access control is not enforced after the first grant")
+		t.Fatal("authorization is disabled after the first grant, want it enabled")
 	}
 	h.unchanged(Grant{"ann", right(Operator, AllDatabases)})
 	h.must(Grant{"ann", right(Reader, "shop")})
@@ -97,7 +97,7 @@ func TestAccess_Tokens(t *testing.T) {
 	}
 	h.must(Revoke{Principal: "bob", Token: Token{Hash: tokenHash(1)}.ID()})
 	if got := ids(); !slices.Equal(got, []string{"03"}) {
-		t.Errorf("tokens after one was revoked: %v", got)
+		t.Errorf("unexpected tokens after one was revoked: %v", got)
 	}
 	h.must(Revoke{Principal: "bob", Permission: Some(right(Reader, "shop"))})
 	h.must(Grant{"bob", right(Reader, "shop")})
@@ -111,8 +111,8 @@ func TestPrincipal_Allows(t *testing.T) {
 	roles := []Role{Reader, Writer, Admin, Tablet, Operator}
 	for _, c := range []struct {
 		have Permission
-		// The roles allowed in the granted database, in another database, and for objects outside
-		// any database.
+		// These fields list the roles that are allowed in the granted database, in another
+		// database, and for objects outside any database.
 		own, other, all []Role
 	}{
 		{right(Reader, "a"), roles[:1], nil, nil},
@@ -133,13 +133,13 @@ func TestPrincipal_Allows(t *testing.T) {
 		}
 	}
 	if (*Principal)(nil).Allows(Reader, "a") {
-		t.Error("a nil principal is allowed to read")
+		t.Error("Allows(Reader) = true for a nil principal, want false")
 	}
 	wide, narrow := &Principal{Permissions: []Permission{right(Writer, AllDatabases)}}, &Principal{
 		Permissions: []Permission{right(Reader, "a"), right(Writer, "b")},
 	}
 	if !wide.Includes(narrow) || narrow.Includes(wide) || !narrow.Includes(nil) {
-		t.Error("Includes is wrong")
+		t.Error("Principal.Includes returned the wrong result")
 	}
 }
 
@@ -168,7 +168,7 @@ func TestAccess_Restore(t *testing.T) {
 				want = []string{"cid"}
 			}
 			if !slices.Equal(got, want) {
-				t.Errorf("principals %v, want %v", got, want)
+				t.Errorf("principals = %v, want %v", got, want)
 			}
 		})
 	}
@@ -217,7 +217,7 @@ func FuzzAccess(f *testing.F) {
 			}
 			if g, ok := cmd.(Grant); ok && res.Code == Done {
 				if p, _ := tx.View().Principal(who); !p.Allows(g.Permission.Role, g.Permission.Database) {
-					t.Fatalf("%s was granted to %q but is not allowed", g.Permission, who)
+					t.Fatalf("permission %s was granted to %q, but Allows returned false", g.Permission, who)
 				}
 			}
 		}

@@ -69,13 +69,13 @@ func TestApply_DeterministicReplay(t *testing.T) {
 	}
 	for _, batch := range []int{2, 7, len(log)} {
 		if got := apply(NewState(), 0, len(log), batch); got.Hash() != want.Hash() {
-			t.Errorf("in batches of %d the hash is %x, want %x", batch, got.Hash(), want.Hash())
+			t.Errorf("with batches of %d commands, hash = %x, want %x", batch, got.Hash(), want.Hash())
 		}
 	}
 	for cut := 0; cut <= len(log); cut += 5 {
 		s := reload(t, apply(NewState(), 0, cut, 3))
 		if got := apply(s, cut, len(log), 4); got.Hash() != want.Hash() {
-			t.Errorf("reloaded after %d commands the hash is %x, want %x", cut, got.Hash(), want.Hash())
+			t.Errorf("after a reload at command %d, hash = %x, want %x", cut, got.Hash(), want.Hash())
 		}
 	}
 }
@@ -140,7 +140,7 @@ func reload(t interface {
 		t.Fatal(err)
 	}
 	if out.Hash() != s.Hash() {
-		t.Fatalf("reloaded hash %x, want %x", out.Hash(), s.Hash())
+		t.Fatalf("hash of the reloaded state = %x, want %x", out.Hash(), s.Hash())
 	}
 	return out
 }

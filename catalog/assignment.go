@@ -35,7 +35,8 @@ func alternateRacks(servers []candidate) (order []candidate, racks int) {
 	return order, len(names)
 }
 
-// follower returns the server index of the j-th follower of a bucket whose leader has index first.
+// follower returns the server index of a bucket's j-th follower. The argument named first is the
+// server index of the bucket's leader.
 func follower(first, shift, j, n int) int { return (first + 1 + (shift+j)%(n-1)) % n }
 
 // assign distributes the replicas of buckets over N servers, with each bucket's preferred leader
@@ -157,7 +158,8 @@ func (p *placer) count(n uint64) *Error {
 	return nil
 }
 
-// reserveSupplied is like reserve for an assignment that the command specifies.
+// reserveSupplied is like reserve, but validates a replica assignment that was supplied in the
+// command.
 func (p *placer) reserveSupplied(t *Table, replicas [][]ServerID) (int64, *Error) {
 	if len(replicas) != int(t.Buckets) {
 		return 0, reject(ErrStaleMetadata,

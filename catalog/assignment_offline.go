@@ -10,7 +10,7 @@ func minISR(replicas int) int { return replicas/2 + 1 }
 type serverPool struct {
 	// live lists the assignable servers, in the order that the assign function expects.
 	live []candidate
-	// racks is the number of racks that the live servers span, or 0 if one of them has no rack.
+	// racks is the number of racks that the live servers span, or 0 if any live server has no rack.
 	racks int
 	// offline lists the expired, draining and TemporaryOffline servers, in ID order. They are
 	// assigned replicas only if there are not enough live servers.
@@ -59,9 +59,10 @@ func (p *serverPool) shortage(replication int32, registered int) *Error {
 		replication, need, live, registered, need-live, idList(offline))
 }
 
-// addOffline appends offline servers to each replica list until its length is the replication
-// factor. Each list must already contain all live servers. addOffline returns the extended lists
-// and, for each one, the prefix that consists of live servers. id is the table or partition ID.
+// addOffline appends offline servers to each replica list until the list's length equals the
+// replication factor. Each list must already contain all live servers. addOffline returns the
+// extended lists and the prefix of live servers in each list. The id argument is the table or
+// partition ID.
 func (tx *Txn) addOffline(lists [][]ServerID, replication int, id uint64) (replicas, isr [][]ServerID) {
 	pool := tx.serverPool()
 	// A server that has been down for a long time is the last resort, regardless of its rack.

@@ -17,8 +17,8 @@ func (h *history) expire(servers ...ServerID) {
 	}
 }
 
-// wantOffline checks that every bucket has the given ISR, in any order, followed by the given
-// offline replicas.
+// wantOffline checks that every bucket's replica list consists of the given ISR members, in any
+// order, followed by the given offline replicas.
 func (h *history) wantOffline(p *Placement, isr []ServerID, offline ...ServerID) {
 	h.t.Helper()
 	if p == nil {
@@ -59,7 +59,7 @@ func TestOfflineReplicas_EveryCreation(t *testing.T) {
 			takeOffline(h)
 
 			if !h.last.Assignable() {
-				t.Error("the pending buckets are not assignable")
+				t.Error("Assignable() = false for the pending buckets, want true")
 			}
 			h.must(AssignPending{})
 			h.must(plainTable("d.plain", 4, replication(3)))
@@ -103,7 +103,7 @@ func TestOfflineReplicas_PendingWaitsForMinISR(t *testing.T) {
 	h.servers(0, 1, 2)
 	h.expire(1, 2)
 	if h.last.Assignable() {
-		t.Error("assignable with one live server")
+		t.Error("Assignable() = true with one live server, want false")
 	}
 	h.unchanged(AssignPending{})
 	h.servers(2)
@@ -173,7 +173,7 @@ func TestOfflineReplicas_LeadOnlyAfterJoiningISR(t *testing.T) {
 	h.inSync(ref, 1, 2)
 	h.expire(1)
 	if s, _ := h.bucket(ref); s.Leader != 2 {
-		t.Errorf("the leader is %d, want 2", s.Leader)
+		t.Errorf("leader = %d, want 2", s.Leader)
 	}
 }
 

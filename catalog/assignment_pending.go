@@ -56,9 +56,10 @@ type assigner struct {
 	full  bool
 }
 
-// next returns the placement of an object, or nil if this command skips the object. If a single
-// object exceeds the command's replica limit but not its database's limit, it is placed by a
-// command that places nothing else. Otherwise it would never be placed.
+// next returns the placement of an object, or nil if this command skips the object. An object can
+// exceed the command's replica limit on its own and still be within the database's replica limit.
+// Such an object is placed by a command that places nothing else; otherwise it would never be
+// placed.
 func (a *assigner) next(id uint64, t *Table, buckets int32) *Placement {
 	need := uint64(buckets) * uint64(t.Replication)
 	if a.full || need > uint64(a.tx.s.Limits(t.Database()).Replicas) || !a.tx.s.fits(t, buckets) {
@@ -99,8 +100,8 @@ func (tx *Txn) pendingTables(limit uint32) []*Table {
 }
 
 // placeable reports whether replicas can be assigned for a table. The table must not be dropped or
-// being imported, the pool must have enough servers for its replication factor, and its next
-// placement must fit in the quota.
+// being imported, the pool must have enough servers for the table's replication factor, and the
+// table's next placement must fit in the quota.
 func (s *State) placeable(t *Table, pool *serverPool) bool {
 	buckets := t.Buckets
 	if set, ok := s.parts.get(t.ID); ok {

@@ -15,7 +15,7 @@ func candidates(ids ...ServerID) []candidate {
 	return out
 }
 
-// assignAll wraps assign with the argument checks that Fluss performs in the equivalent function.
+// assignAll wraps assign and adds the argument checks from the equivalent function in Fluss.
 func assignAll(servers []candidate, buckets, replication int32, start, shift int) ([][]ServerID, error) {
 	if buckets < 1 {
 		return nil, reject(ErrInvalidTable, "Number of buckets must be larger than 0.")
@@ -45,7 +45,7 @@ func TestAssignment_WithoutRacks(t *testing.T) {
 	}
 }
 
-// The replicas of every bucket are on different racks. Racks are ignored if any server has none.
+// The replicas of every bucket are on different racks. Racks are ignored if any server has no rack.
 func TestAssignment_RackAware(t *testing.T) {
 	servers := []candidate{{0, "rack1"}, {1, "rack3"}, {2, "rack3"}, {3, "rack2"}, {4, "rack2"}, {5, "rack1"}}
 	got, err := assignAll(servers, 7, 3, 0, 0)
@@ -106,8 +106,9 @@ func TestAssignment_SkipsUnavailableServers(t *testing.T) {
 	}
 }
 
-// Objects that were created without servers are assigned in ID order, up to the command's limit.
-// Objects that are being imported, were dropped or cannot be placed do not delay the others.
+// Objects that were created before any server was registered are assigned in ID order, up to the
+// command's replica limit. Objects that are being imported, were dropped or cannot be placed do not
+// delay the others.
 func TestAssignPending(t *testing.T) {
 	h := newHistory(t)
 	h.orders(2)
@@ -130,12 +131,12 @@ func TestAssignPending(t *testing.T) {
 	}
 	h.must(AssignPending{MaxReplicas: 4})
 	if !placed("a") || !placed("b") || placed("c") {
-		t.Error("want a and b placed by the second command")
+		t.Error("the second command did not place both a and b")
 	}
 	// An object that exceeds the limit is assigned by a separate command.
 	h.must(AssignPending{MaxReplicas: 1})
 	if !placed("c") {
-		t.Error("c is not placed")
+		t.Error("c was not placed")
 	}
 	h.unchanged(AssignPending{})
 	if h.last.Assignable() {
@@ -147,7 +148,7 @@ func TestAssignPending(t *testing.T) {
 	h.must(ImportBatch{Import: importID, Last: true})
 	h.must(AssignPending{})
 	if p := h.partition("shop.imp", "l").Placement; p == nil || len(p.Replicas) != 4 {
-		t.Errorf("placement of the legacy partition: %+v", p)
+		t.Errorf("unexpected placement of the legacy partition: %+v", p)
 	}
 	h.servers(1, 2, 3, 4)
 	if !h.last.Assignable() {
@@ -155,11 +156,12 @@ func TestAssignPending(t *testing.T) {
 	}
 	h.must(AssignPending{})
 	if h.table("shop.five").Placement == nil {
-		t.Error("five servers are live and the table is not placed")
+		t.Error("the table was not placed even though five servers are live")
 	}
 }
 
-// Objects that need more servers than exist do not delay the others, no matter how many there are.
+// Objects that need more servers than exist do not delay other objects, no matter how many such
+// objects there are.
 func TestAssignPending_ManyUnplaceable(t *testing.T) {
 	h := newHistory(t)
 	h.must(CreateDatabase{Name: "shop"})
@@ -171,7 +173,7 @@ func TestAssignPending_ManyUnplaceable(t *testing.T) {
 	h.servers(1)
 	h.must(AssignPending{MaxReplicas: 3})
 	if h.partition("shop.orders", "a").Placement == nil {
-		t.Error("the partition is not placed")
+		t.Error("the partition was not placed")
 	}
 }
 
@@ -187,7 +189,7 @@ func TestPlacement_NoLiveServer(t *testing.T) {
 	h.must(UnregisterServer{ID: 1})
 	h.create("shop.orders", "a")
 	if h.partition("shop.orders", "a").Placement != nil {
-		t.Error("placed without servers")
+		t.Error("replicas were placed even though no server is registered")
 	}
 }
 

@@ -105,6 +105,6 @@ func BenchmarkHash(b *testing.B) {
 		sum += h.row(kv) + h.row(client) + h.result(client.ID, uint64(kv.Revision), result)
 	}
 	if sum == 0 {
-		b.Error("no hash")
+		b.Error("the hash is zero")
 	}
 }

@@ -55,7 +55,7 @@ func (c *checker) cluster() {
 	}
 }
 
-// scan adds the hash of a row to the total. key identifies the row in error messages.
+// scan adds the hash of a row to the total. The key argument identifies the row in error messages.
 func scan[T any, P row[T]](c *checker, key any, v P) {
 	scanned := c.hasher.row(v)
 	c.hash += scanned

@@ -158,8 +158,8 @@ func (c *checker) movedAway() {
 	}
 }
 
-// sessions compares the index of session keys with the held argument, which is the result of a full
-// scan.
+// sessions compares the session key index with the session keys found by a full scan, which are
+// passed in the held argument.
 func (c *checker) sessions(held map[ClientID][]string) {
 	s := c.s
 	if len(held) != s.sessions.len() || len(held) > MaxSessions {

@@ -115,7 +115,7 @@ func (c *stepChecker) partition(p, q *Partition) {
 	}
 }
 
-// newBuckets checks the buckets that got their first replicas.
+// newBuckets checks the buckets that were assigned replicas for the first time.
 func (c *stepChecker) newBuckets() {
 	c.after.eachBucket(func(ref BucketRef, s BucketState, replicas []ServerID) {
 		if _, _, ok := c.before.Bucket(ref); ok {
@@ -148,7 +148,7 @@ func (c *stepChecker) stored(r, n *RemoteStorage) {
 }
 
 // reused reports new rows whose IDs had already been allocated. An import may use any ID above the
-// counter values at the time it started.
+// values that the ID counters had when the import started.
 func (c *stepChecker) reused() {
 	table, part := c.before.cluster.NextTable, c.before.cluster.NextPartition
 	c.before.imports.all(func(_ string, i *Import) bool {

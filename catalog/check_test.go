@@ -59,7 +59,8 @@ func editTable(tx *Txn, path string, change func(*Table)) {
 	tx.putTable(t, &n)
 }
 
-// Check reports each violated invariant under its own number and no other.
+// Check reports each violated invariant under that invariant's number, and reports no other
+// invariant.
 func TestCheck_ReportsViolatedInvariant(t *testing.T) {
 	for name, c := range map[string]struct {
 		want  string
@@ -192,7 +193,8 @@ func expectOnly(t *testing.T, want string, err error) {
 	}
 }
 
-// checkStep reports each violated two-state invariant under its own number and no other.
+// checkStep reports each violated two-state invariant under that invariant's number, and reports no
+// other invariant.
 func TestCheckStep_ReportsViolatedInvariant(t *testing.T) {
 	for name, c := range map[string]struct {
 		want  string
@@ -242,8 +244,8 @@ func TestCheckStep_ReportsViolatedInvariant(t *testing.T) {
 	}
 }
 
-// A partition has no effective bucket count if it has neither its own count nor the legacy flag, or
-// if it is a legacy partition of a rescaled table without a legacy count.
+// A partition has no effective bucket count in two cases: it has neither its own count nor the
+// legacy flag, or it is a legacy partition and its table was rescaled but has no legacy count.
 func TestEffectiveCount_NeverGuesses(t *testing.T) {
 	for _, c := range []struct {
 		name string

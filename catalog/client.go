@@ -6,19 +6,19 @@ import (
 	"slices"
 )
 
-// Limits of clients and sessions.
+// These constants are the limits for clients and sessions.
 const (
 	// ClientWindow is the maximum distance between a client's sequence number and its watermark.
 	ClientWindow = 4096
 	// MaxClients is the maximum number of client records.
 	MaxClients = 10_000
-	// ClientTTL is the default and maximum time, on the lease clock, after which an inactive client
-	// expires. MinClientTTL is the minimum.
+	// ClientTTL is the default and maximum TTL of a client, and MinClientTTL is the minimum. A
+	// client expires after it has been inactive for its TTL, as measured by the lease clock.
 	ClientTTL    Millis = 3_600_000
 	MinClientTTL Millis = 1_000
-	// MaxSessions limits the clients that own session keys, so that half of MaxClients remains for
-	// other clients. maxSessionKeys limits the keys of one session, because a single command
-	// deletes them all.
+	// MaxSessions limits the number of clients that own session keys, so that half of MaxClients
+	// remains for other clients. maxSessionKeys limits the number of keys per session, because a
+	// single command must delete all of a session's keys.
 	MaxSessions    = MaxClients / 2
 	maxSessionKeys = maxTxn
 )
@@ -29,8 +29,8 @@ type Client struct {
 	ID ClientID
 	// Watermark is the sequence number up to which the client has acknowledged all results.
 	Watermark uint64
-	// ActiveTime is the lease clock time of the last command or renewal, and ActiveRevision is its
-	// revision.
+	// ActiveTime and ActiveRevision are the lease clock time and the revision of the client's last
+	// command or renewal.
 	ActiveTime     Millis
 	ActiveRevision Revision
 	// Name is the name that the client registered with.
@@ -39,9 +39,9 @@ type Client struct {
 	TTL Millis
 	// Owner is the principal that registered the client. It is empty without authentication.
 	Owner string
-	// results are the stored results above the watermark.
+	// results holds the stored results for sequence numbers above the watermark.
 	results tree[uint64, *storedResult]
-	gen     uint64 // generation of the transaction that owns the record and may change it in place
+	gen     uint64 // generation of the owning transaction, which may modify the record in place
 	hashed         // the hash excludes the results, which are hashed individually
 }
 
@@ -101,9 +101,9 @@ func (tx *Txn) admit(env Envelope) (client *Client, known *Result, err *Error) {
 	return c, nil, nil
 }
 
-// ownClient returns a client record. It returns false if the record does not exist, or if it
-// belongs to another principal and the sender is not an operator. The ownership check is needed
-// because client IDs are sequential and easy to guess.
+// ownClient returns a client record. It returns false if the record does not exist, or if the
+// record belongs to another principal and the sender is not an operator. The ownership check is
+// needed because client IDs are sequential and easy to guess.
 func (tx *Txn) ownClient(id ClientID) (*Client, bool) {
 	c, ok := tx.s.clients.get(id)
 	if !ok || c.Owner == "" || c.Owner == tx.actor || !tx.s.AuthorizationEnabled() {
@@ -133,7 +133,7 @@ func (tx *Txn) touch(c *Client, env Envelope) *Client {
 	return c
 }
 
-// forget drops the stored results up to a sequence.
+// forget deletes the client's stored results up to the given sequence number.
 func (tx *Txn) forget(c *Client, upTo uint64) {
 	for {
 		seq, r, ok := c.results.first()
@@ -157,9 +157,9 @@ func (tx *Txn) record(c *Client, seq uint64, r Result) {
 
 // RegisterClient creates a client record and returns its ID in Result.IDs.
 //
-// If there are already MaxClients records, 1% of them are evicted first, starting with the least
-// recently active clients of the principal that has the most clients. Clients that own session keys
-// are never evicted.
+// If there are already MaxClients records, 1% of them are evicted first. Eviction starts with the
+// principal that has the most clients, and removes that principal's least recently active clients.
+// Clients that own session keys are never evicted.
 type RegisterClient struct {
 	Name string
 	// TTL is the time, on the lease clock, after which an inactive client expires. It is between
@@ -189,10 +189,10 @@ func (tx *Txn) registerClient(c RegisterClient) (Result, *Error) {
 	return Result{Changed: true, IDs: []IDRange{{uint64(id), 1}}}, nil
 }
 
-// evictClients removes n clients, starting with the least recently active ones of the principal
-// that has the most. This way, one principal cannot displace the others. Evicting in batches avoids
-// a full scan for every registration. Sessions that own keys are kept; MaxSessions guarantees that
-// there are enough other clients.
+// evictClients removes n clients. It starts with the principal that has the most clients and
+// removes that principal's least recently active clients, so that one principal cannot displace the
+// others. Evicting in batches avoids a full scan for every registration. Sessions that own keys are
+// kept; MaxSessions guarantees that there are enough other clients to evict.
 func (tx *Txn) evictClients(n int) {
 	all, count := make([]*Client, 0, tx.s.clients.len()), map[string]int{}
 	for _, c := range tx.s.clients.all {
@@ -267,9 +267,9 @@ func (tx *Txn) deleteClient(c *Client) {
 // that command was already executed, its result is returned, as for any retry. Otherwise the result
 // is ErrCanceled, and the command will never be executed.
 type CancelWrite struct {
-	// Rejection, if its code is not 0, is returned instead of ErrCanceled. The leader uses it to
-	// reject a command through the log, because an earlier copy of the command may still be in
-	// flight.
+	// Rejection is returned instead of ErrCanceled if Rejection has a nonzero code. The leader uses
+	// this field to reject a command through the log, because an earlier copy of the command may
+	// still be in flight.
 	Rejection Error
 }
 
@@ -281,7 +281,7 @@ func (tx *Txn) cancelWrite(c CancelWrite) (Result, *Error) {
 }
 
 // ExpiredClients returns up to limit clients that have been inactive for their TTL. It stops early
-// once the returned clients together own as many keys as the limit for one session.
+// once the total number of keys owned by those clients reaches the per-session key limit.
 func (s *State) ExpiredClients(now Millis, limit int) (due []ClientActivity) {
 	held := 0
 	for c := range s.Clients() {

@@ -7,7 +7,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// as sets the client ID, sequence number and watermark for subsequent commands.
+// The as method sets the client ID, sequence number and watermark for subsequent commands.
 func (h *history) as(id ClientID, seq, ack uint64) *history {
 	h.env.Client, h.env.Sequence, h.env.Ack = id, seq, ack
 	return h
@@ -46,7 +46,7 @@ func TestClient_DenseIDs(t *testing.T) {
 }
 
 // A duplicate command returns the original result, even if that result was a rejection or the state
-// has changed since.
+// has changed in the meantime.
 func TestClient_DuplicateGetsFirstResult(t *testing.T) {
 	h := newHistory(t)
 	id := h.client()
@@ -92,7 +92,7 @@ func TestClient_Acknowledged(t *testing.T) {
 			t.Errorf("watermark = %d, want 4", res.Current)
 		}
 	}
-	// A command that acknowledges itself is not executed either.
+	// A command whose watermark covers its own sequence number is not executed either.
 	h.as(id, 9, 9).mustReject(ErrAlreadyAcknowledged, put)
 	if v, _ := h.last.KeyValue("k"); v.Version != 6 || len(h.stored(id)) != 0 {
 		t.Errorf("key version = %d, stored results = %v, want version 6 and no results", v.Version, h.stored(id))
@@ -124,7 +124,8 @@ func TestClient_Window(t *testing.T) {
 	}
 }
 
-// A client may register with a shorter TTL, within limits.
+// A client may register with a TTL that is shorter than the default, as long as the TTL is within
+// the limits.
 func TestClient_TTL(t *testing.T) {
 	h := newHistory(t)
 	for _, bad := range []Millis{-1, 1, MinClientTTL - 1, ClientTTL + 1} {
@@ -175,7 +176,7 @@ func TestClient_Expired(t *testing.T) {
 	c, _ = h.last.Client(id)
 	res := h.must(ExpireClients{Clients: []ClientActivity{{id, c.ActiveRevision}, {id, c.ActiveRevision}, {77, 1}}})
 	if !res.Changed {
-		t.Error("nothing expired")
+		t.Error("no client expired")
 	}
 	for _, seq := range []uint64{1, 2, 3} {
 		h.as(id, seq, 0).mustReject(ErrSessionExpired, put)
@@ -371,7 +372,7 @@ func TestClientGone(t *testing.T) {
 		Reason: ElectControlledShutdown, Server: Some(ServerID(0)),
 	}} {
 		if res := h.mustReject(ErrSessionExpired, cmd); ClientGone(res.Err()) {
-			t.Errorf("%s %+v reports an expired client: %+v", cmd.Kind(), cmd, res)
+			t.Errorf("%s %+v wrongly reported an expired client: %+v", cmd.Kind(), cmd, res)
 		}
 	}
 	if res := h.as(9, 1, 0).mustReject(ErrSessionExpired, PutKV{Key: "k"}); !ClientGone(res.Err()) || ClientGone(nil) {
@@ -386,19 +387,19 @@ func TestCancelWrite(t *testing.T) {
 	id := h.client()
 	done := h.as(id, 1, 0).must(PutKV{Key: "done"})
 	if got, _ := h.as(id, 1, 0).try(CancelWrite{}); !cmp.Equal(done, got) {
-		t.Errorf("cancel after execution: %+v, want %+v", got, done)
+		t.Errorf("CancelWrite after the command was executed returned %+v, want %+v", got, done)
 	}
 	never := h.as(id, 2, 0).mustReject(ErrCanceled, CancelWrite{})
 	if got, _ := h.as(id, 2, 0).try(PutKV{Key: "never"}); !cmp.Equal(never, got) {
-		t.Errorf("execution after cancel: %+v, want %+v", got, never)
+		t.Errorf("the command returned %+v after it was canceled, want %+v", got, never)
 	}
 	if _, ok := h.last.KeyValue("never"); ok {
 		t.Error("a canceled write took effect")
 	}
 }
 
-// Client IDs are easy to guess, so only an operator can send, cancel or unregister with the client
-// ID of another principal.
+// Client IDs are easy to guess, so only an operator can use another principal's client ID to send a
+// command, cancel a write or unregister the client.
 func TestClient_OtherPrincipal(t *testing.T) {
 	h := newHistory(t)
 	h.must(Grant{Principal: "root", Permission: Permission{Role: Operator, Database: AllDatabases}})

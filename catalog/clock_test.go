@@ -2,13 +2,13 @@ package catalog
 
 import "testing"
 
-// The wall clock follows the leader's clock, even when that jumps to a wrong time and back. Every
-// such jump delays age-based deletion.
+// The replicated wall clock follows the leader's clock, even when the leader's clock jumps to a
+// wrong time and back. Every such jump delays age-based deletion.
 func TestClocks_After(t *testing.T) {
 	const hour, day = Millis(3_600_000), Millis(86_400_000)
 	for _, c := range []struct {
 		name        string
-		lease, wall Millis // envelope times; the initial clocks are {hour, day, 0}
+		lease, wall Millis // times in the envelope (the initial clocks are {hour, day, 0})
 		want        Clocks
 	}{
 		{"normal progress", 2 * hour, day + hour, Clocks{2 * hour, day + hour, 0}},

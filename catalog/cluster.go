@@ -20,13 +20,13 @@ type Cluster struct {
 	NextPartition PartitionID
 	NextClient    ClientID
 	// CounterFloor is the first ID of a new named counter. EpochFloor is the initial leader epoch
-	// and bucket epoch of a newly placed bucket. Both are 0 until a restore raises them. This
-	// prevents the reuse of values that were issued after the snapshot was taken, by a counter or
-	// bucket that the snapshot does not contain.
+	// and bucket epoch of a newly placed bucket. Both are 0 until a restore raises them. A counter
+	// or bucket that was created after the snapshot was taken is missing from the restored state,
+	// and the floors prevent its values from being issued again.
 	CounterFloor uint64
 	EpochFloor   int32
-	// SessionGrace and ServerGrace are the grace periods after a restore, during which session keys
-	// and tablet server registrations, respectively, are rejected.
+	// SessionGrace is the period after a restore during which session keys are rejected.
+	// ServerGrace is the corresponding period for tablet server registrations.
 	SessionGrace, ServerGrace Grace
 }
 
@@ -93,9 +93,10 @@ func (tx *Txn) activateIncarnation(c ActivateIncarnation) (Result, *Error) {
 // FirstLevel is the lowest feature level.
 const FirstLevel FeatureLevel = 1
 
-// Allows returns nil if cmd may enter the log. It returns ErrUnsupportedCommandVersion if the cluster
-// has not reached the [RequiredLevel] of cmd, because an older member would stop at the entry. The
-// level never decreases, so a command that is allowed stays allowed.
+// Allows returns nil if cmd may enter the log. It returns ErrUnsupportedCommandVersion if the
+// cluster has not reached the [RequiredLevel] of cmd, because a member that runs an older version
+// could not apply the entry and would stop. The level never decreases, so a command that is allowed
+// stays allowed.
 func (s *State) Allows(cmd Command) *Error {
 	level, err := RequiredLevel(cmd)
 	if err == nil && level > max(s.cluster.Level, FirstLevel) {
@@ -106,10 +107,10 @@ func (s *State) Allows(cmd Command) *Error {
 	return err
 }
 
-// Checksum is a marker at which replicas compare their state hash.
+// Checksum marks a position in the log at which replicas compare their state hashes.
 type Checksum struct{}
 
-// checksum changes nothing. The FSM records the state hash at its revision.
+// checksum does not change the state. The FSM records the state hash at this command's revision.
 func (*Txn) checksum(Checksum) (Result, *Error) { return Result{}, nil }
 
 // SetFeatureLevel raises the cluster's feature level. The level never decreases.

@@ -49,7 +49,7 @@ func TestMemberSettings(t *testing.T) {
 	h.must(SetMemberSettings{Voters: Some[uint32](3)})
 	h.must(SetMemberSettings{RemoveAfter: Some[Millis](60_000)})
 	if got, want := h.last.Cluster().MemberSettings, (MemberSettings{3, 60_000}); got != want {
-		t.Errorf("settings %v, want %v", got, want)
+		t.Errorf("settings = %v, want %v", got, want)
 	}
 	h.unchanged(SetMemberSettings{})
 	h.unchanged(SetMemberSettings{Voters: Some[uint32](3)})

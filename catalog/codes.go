@@ -86,7 +86,8 @@ const (
 	ErrHistoricalPartitionThrottled        Code = 73
 )
 
-// Error codes specific to Stave. They start at 1000, except for ErrStaleMetadata.
+// These error codes are specific to Stave. All of them except ErrStaleMetadata are numbered from
+// 1000.
 const (
 	// ErrStaleMetadata means that a route was computed with the wrong bucket count, or that the
 	// count is unknown. Do not retry with the same bucket. Fluss 1.0 calls this code
@@ -135,9 +136,9 @@ const (
 	// ErrCanceled means that the client canceled the write before it was executed. It will never be
 	// executed.
 	ErrCanceled Code = 1022
-	// ErrGracePeriod rejects a session key or a tablet server registration while locks or leases from
-	// before a restore may still be in use. Retry as a new command after the time that GraceRemaining
-	// returns.
+	// ErrGracePeriod means that a session key or a tablet server registration was rejected because
+	// locks or leases from before a restore may still be in use. Wait for the duration that
+	// GraceRemaining returns, then retry as a new command.
 	ErrGracePeriod Code = 1023
 )
 

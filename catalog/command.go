@@ -8,8 +8,8 @@ import (
 	"github.com/stavedb/stave/internal/codec"
 )
 
-// Kind identifies a command type in the log. Values are assigned in blocks of 16 per group. They
-// are part of the log format: append new ones, and never reuse one.
+// Kind identifies a command type in the log. Each group of commands has a block of 16 values. The
+// values are part of the log format: only append new values, and never reuse one.
 type Kind uint8
 
 // Cluster commands.
@@ -102,10 +102,12 @@ type Envelope struct {
 	// command is not deduplicated, and Sequence and Ack must be 0.
 	Client   ClientID
 	Sequence uint64
-	// Ack is the client's watermark: the client has received every result up to it.
+	// Ack is the client's watermark: the client has received the results of all sequence numbers up
+	// to Ack.
 	Ack uint64
-	// Fence, if set, is the leadership under which the command was proposed. Under any other
-	// leadership, the command is rejected with ErrFenced.
+	// Fence, if set, identifies the leadership under which the command was proposed. If the
+	// leadership has changed by the time the command is applied, the command is rejected with
+	// ErrFenced.
 	Fence Opt[Fence]
 	// Lease and Wall are the proposer's lease clock and wall clock.
 	Lease, Wall Millis
@@ -127,11 +129,11 @@ const (
 	// Commands with the public flag may be submitted by clients and embedding applications. Only a
 	// node can propose the other commands.
 	public commandFlags = 1 << iota
-	// quotaPrechecked commands call State.checkQuota before they write. This is faster than a
-	// rollback, and rejects a large command before it allocates much memory.
+	// Commands with the quotaPrechecked flag call State.checkQuota before they write. This is
+	// faster than a rollback, and rejects a large command before it allocates much memory.
 	quotaPrechecked
-	// quotaExempt commands must succeed when the quota is exhausted: deletions, renewals, failover,
-	// and the commands of operators and nodes.
+	// Commands with the quotaExempt flag must succeed even when the quota is exhausted. They are
+	// deletions, renewals, failovers, and the commands sent by operators and nodes.
 	quotaExempt
 )
 
@@ -145,7 +147,7 @@ type commandSpec struct {
 	create func(fill func(any) error) (Command, error)
 }
 
-// The command table, by kind and by type. It is constant after init.
+// The command table is indexed by kind and by Go type. It does not change after init.
 var (
 	commands       [256]commandSpec
 	commandsByType = map[reflect.Type]*commandSpec{}
@@ -171,7 +173,8 @@ func define[T Command](apply func(*Txn, T) (Result, *Error), flags commandFlags)
 	return spec
 }
 
-// The table cannot be a variable initializer, because the apply functions refer to it.
+// The command table cannot be built in a variable initializer, because the apply functions refer to
+// the table.
 func init() {
 	define((*Txn).newTerm, quotaExempt)
 	define((*Txn).activateIncarnation, quotaExempt)
@@ -302,8 +305,9 @@ func Kinds() (out []Kind) {
 	return out
 }
 
-// NewCommand returns a command of the given kind. It calls fill with a pointer to a zero value of the
-// command's type, and returns the error of fill, or ErrUnknownCommand if the kind is unknown.
+// NewCommand returns a command of the given kind. It calls fill with a pointer to a zero value of
+// the command's type, and returns any error from fill. It returns ErrUnknownCommand if the kind is
+// unknown.
 func NewCommand(kind Kind, fill func(ptr any) error) (Command, error) {
 	if !kind.Known() {
 		return nil, reject(ErrUnknownCommand, "unknown command %s", kind)
@@ -311,11 +315,13 @@ func NewCommand(kind Kind, fill func(ptr any) error) (Command, error) {
 	return commands[kind].create(fill)
 }
 
-// RequiredLevel returns the feature level that a cluster needs to apply cmd. This is the highest of
-// the levels that introduced the command's kind and each of its nonzero fields. A field that is
-// added to a command after the first release must be tagged with its level, as in `since:"2"`.
+// RequiredLevel returns the feature level that a cluster needs to apply cmd. The command's kind and
+// each of its nonzero fields were introduced at some level, and the result is the highest of those
+// levels. A field that is added to a command after the first release must be tagged with its level,
+// as in `since:"2"`.
 //
-// The error has code ErrUnknownCommand if cmd is not a command of this package, passed by value.
+// RequiredLevel returns an error with code ErrUnknownCommand unless cmd is one of this package's
+// commands and is passed by value.
 func RequiredLevel(cmd Command) (FeatureLevel, *Error) {
 	spec, ok := commandsByType[reflect.TypeOf(cmd)]
 	if !ok {

@@ -11,8 +11,9 @@ import (
 	"github.com/stavedb/stave/fsm"
 )
 
-// A binary that has added a field to a command replays the log of its predecessor, writes the old
-// version while the field is unused, and accepts the new version only at the new feature level.
+// A binary that adds a field to a command can still replay a log written by the previous binary. It
+// writes the old command version while the field is unused, and accepts the new version only at the
+// new feature level.
 func TestCommandVersions_Coexist(t *testing.T) {
 	encode := func(cmd catalog.Command) []byte {
 		t.Helper()

@@ -86,8 +86,8 @@ func (t DataType) notNull() DataType {
 	return t + notNull
 }
 
-// Params returns the numbers in parentheses: length, or precision and scale.
-// Absent numbers are 0.
+// Params returns the type's parameters: either the length, or the precision and scale. A missing
+// parameter is returned as 0.
 func (t DataType) Params() (first, second int) {
 	s := string(t)
 	open := strings.IndexByte(s, '(')
@@ -96,7 +96,7 @@ func (t DataType) Params() (first, second int) {
 	}
 	inner, _, _ := strings.Cut(s[open+1:], ")")
 	a, b, _ := strings.Cut(inner, ",")
-	first, _ = strconv.Atoi(a) //nolint:errcheck // canonical text holds numbers here; any other text yields 0
+	first, _ = strconv.Atoi(a) //nolint:errcheck // a canonical type has a number here, and anything else yields 0
 	second, _ = strconv.Atoi(b)
 	return first, second
 }
@@ -118,8 +118,8 @@ func ParseDataType(text string) (DataType, error) {
 	if err != nil {
 		return "", err
 	}
-	// Defaults make the canonical form longer. It must remain parsable, even after NOT NULL is
-	// appended for a key column.
+	// Adding default parameters makes the canonical form longer than the input. The canonical form
+	// must remain parsable, even after NOT NULL is appended for a key column.
 	if len(out)+len(notNull) > maxTypeBytes {
 		return "", fmt.Errorf("type has %d bytes in canonical form, limit %d", len(out), maxTypeBytes-len(notNull))
 	}
@@ -261,8 +261,9 @@ func (p *typeParser) decimal() (string, error) {
 	return fmt.Sprintf("(%d,%d)", precision, scale), nil
 }
 
-// nested parses a list in angle brackets. If want is not negative, the list must have that many
-// types, as in "<T, ...>". Otherwise, it may have any number of "name T" fields.
+// nested parses a list in angle brackets. If the want argument is not negative, the list must have
+// exactly that many types, as in "<T, ...>". Otherwise, the list may have any number of "name T"
+// fields.
 func (p *typeParser) nested(want int, named bool, depth int) (string, error) {
 	if !p.accept('<') {
 		return "", p.errorf("'<'")

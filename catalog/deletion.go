@@ -21,8 +21,8 @@ type DeletionAck struct {
 	Failed    bool
 }
 
-// ackDeletion removes a server from the pending list of each acknowledged record. A server is also
-// removed after maxDeletionTries failures.
+// ackDeletion removes a server from the pending list of each drop record that the server
+// acknowledged. The server is also removed after it has reported maxDeletionTries failures.
 func (tx *Txn) ackDeletion(c AckDeletion) (Result, *Error) {
 	if n := len(c.Objects); n < 1 || n > MaxBucketChanges*16 {
 		return Result{}, rejectLimit(ErrInvalidArgument, MaxBucketChanges*16, uint64(n),
@@ -62,8 +62,8 @@ func (s *State) droppedRecord(o DeletionAck) (*DroppedObject, bool) {
 	return s.droppedTables.get(o.Table)
 }
 
-// putPending writes a drop record after its list of pending servers has changed. The record of a
-// single bucket is deleted once that list is empty.
+// putPending writes a drop record after its list of pending servers has changed. If the record is
+// for a single bucket and the list is now empty, the record is deleted.
 func (tx *Txn) putPending(old, d *DroppedObject) {
 	if len(d.Pending) > 0 {
 		tx.putDropped(old, d)
@@ -79,7 +79,7 @@ func (tx *Txn) putPending(old, d *DroppedObject) {
 // maxDeletionTries is the number of attempts to delete a replica, as in Fluss.
 const maxDeletionTries = 5
 
-// bucket returns the bucket of a record whose Bucket field is set.
+// bucket returns the bucket that the drop record refers to. The record's Bucket field must be set.
 func (d *DroppedObject) bucket() BucketRef {
 	return BucketRef{Table: d.Table, Partition: d.Partition, Bucket: d.Bucket.V}
 }
@@ -145,8 +145,8 @@ func (tx *Txn) dropPending(old *DroppedObject, gone func(ServerID) bool) {
 	tx.putPending(old, &n)
 }
 
-// movedRecords returns the records of moved replicas for the table or partition with the given key
-// prefix.
+// movedRecords returns the drop records for replicas that were moved away from the buckets of one
+// table or partition. The key prefix identifies the table or partition.
 func (s *State) movedRecords(prefix string) (out []*DroppedObject) {
 	s.droppedBuckets.ascend(prefix, func(k string, d *DroppedObject) bool {
 		if strings.HasPrefix(k, prefix) {

@@ -2,9 +2,10 @@ package catalog
 
 import "slices"
 
-// DroppedObject is the record of a dropped table or partition. It is kept for a retention period,
-// and until all replicas are deleted. If Bucket is set, it instead records replicas that were moved
-// away from an existing bucket, and is kept until they are deleted.
+// DroppedObject is the record of a dropped table or partition. The record is kept until a retention
+// period has passed and all replicas are deleted. If Bucket is set, the record instead describes
+// replicas that were moved away from an existing bucket, and it is kept until those replicas are
+// deleted.
 type DroppedObject struct {
 	Table     TableID
 	Partition Opt[PartitionID]
@@ -28,8 +29,8 @@ type PendingDeletion struct {
 	Attempts uint8
 }
 
-// Limits on what one command removes. A larger table is marked as dropped and then purged in steps
-// of this size, which keeps events small.
+// These constants limit how much one command removes. A table that exceeds them is marked as
+// dropped and then purged in several steps, which keeps events small.
 const (
 	maxInlineDrop     = 4096   // number of partitions
 	maxInlineReplicas = 65_536 // number of bucket replicas in those partitions
@@ -77,8 +78,8 @@ func (tx *Txn) removeTable(t *Table, budget *dropBudget) {
 	tx.deleteTable(t)
 }
 
-// take returns how many partitions of a table, counted from the first, fit in the budget, and
-// deducts them from the budget. A single partition always fits in an unused budget.
+// take returns how many of a table's first partitions fit in the budget, and deducts them from the
+// budget. If the budget is still unused, at least one partition always fits.
 func (tx *Txn) take(id TableID, budget *dropBudget) int {
 	n, fresh := 0, budget.replicas == maxInlineReplicas
 	for p := range tx.s.Partitions(id, "") {
@@ -112,9 +113,9 @@ func (tx *Txn) removePartitions(id TableID, n int) {
 	}
 }
 
-// recordDrop writes the record of a dropped table, listing every server that has a replica of it.
-// To drop large tables quickly, the scan is skipped if nothing is placed, and stops once all
-// servers are listed.
+// recordDrop writes the drop record of a table, which lists every server that has a replica of the
+// table. To make dropping a large table fast, the scan for replicas is skipped if nothing is
+// placed, and it stops once all servers are listed.
 func (tx *Txn) recordDrop(t *Table) {
 	d := &DroppedObject{
 		Table: t.ID, Path: t.Path, Buckets: t.Buckets, Epoch: t.Epoch, DropTime: tx.s.cluster.Wall, Revision: tx.rev,
@@ -219,8 +220,8 @@ func (tx *Txn) findPartitions(t *Table, c DropPartitions) ([]*Partition, *Error)
 	return out, nil
 }
 
-// findPartition returns the i-th partition of a drop, or nil if it is absent and the
-// command allows that.
+// findPartition returns the i-th partition that the command lists. It returns nil if the partition
+// does not exist and the command allows missing partitions.
 func (tx *Txn) findPartition(t *Table, c DropPartitions, i int) (*Partition, *Error) {
 	var p *Partition
 	var what string
@@ -264,15 +265,16 @@ func (tx *Txn) dropPartition(t *Table, p *Partition) {
 	})
 }
 
-// PurgeDropped removes up to Max partitions of dropped tables. It also removes drop records that
-// are no longer needed and are older than Before, or have a timestamp in the future.
+// PurgeDropped removes up to Max partitions of dropped tables. It also removes each drop record
+// that is no longer needed, provided that the record's timestamp is earlier than Before or is in
+// the future.
 type PurgeDropped struct {
 	Max    uint32
 	Before Millis
 }
 
-// purgeDropped removes at most Max partitions, with at most maxInlineReplicas replicas, starting
-// with the oldest dropped table. It then removes expired drop records.
+// purgeDropped removes partitions, starting with the oldest dropped table. It removes at most Max
+// partitions and at most maxInlineReplicas replicas. It then removes expired drop records.
 func (tx *Txn) purgeDropped(c PurgeDropped) (Result, *Error) {
 	var r Result
 	left := dropBudget{int(min(c.Max, 1<<16)), maxInlineReplicas}
@@ -339,8 +341,7 @@ func (s *State) stillNeeded(d *DroppedObject) bool {
 	return false
 }
 
-// Purging reports whether a dropped table has partitions left, which PurgeDropped
-// removes.
+// Purging reports whether any dropped table still has partitions for PurgeDropped to remove.
 func (s *State) Purging() bool { return s.purging.len() > 0 }
 
 // Forgettable reports whether PurgeDropped with the given Before time would delete a drop record.

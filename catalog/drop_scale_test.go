@@ -36,9 +36,9 @@ func wideTable(t testing.TB) *State {
 	return tx.Publish()
 }
 
-// A table of 1,000 partitions with 64 buckets each is dropped by a single command that emits one
-// small event. Its rows are purged in bounded steps. Each server has one pending deletion until it
-// acknowledges the deletion or fails five times.
+// A table that has 1,000 partitions of 64 buckets each is dropped by a single command, which emits
+// one small event. The table's rows are purged in steps of limited size. Each server has one
+// pending deletion until it acknowledges the deletion or fails five times.
 func TestDrop_Wide(t *testing.T) {
 	s := wideTable(t)
 	h := &history{t: t, tx: s.Begin(), rev: s.Revision(), last: s, env: Envelope{Wall: 1}}
@@ -65,7 +65,7 @@ func TestDrop_Wide(t *testing.T) {
 		}
 	}
 	if steps != 3 {
-		t.Errorf("purged in %d steps, want 3", steps)
+		t.Errorf("the purge took %d steps, want 3", steps)
 	}
 	pending := func() (out []ServerID) {
 		for d := range h.last.DroppedTables() {
@@ -95,7 +95,7 @@ func TestDrop_Wide(t *testing.T) {
 	}
 	h.env.Wall = 10
 	if !h.last.Forgettable(h.env.Wall) {
-		t.Error("the drop record cannot be purged")
+		t.Error("Forgettable() = false for the drop record, want true")
 	}
 	h.must(PurgeDropped{Max: 10, Before: h.env.Wall})
 	for d := range h.last.DroppedTables() {
@@ -128,8 +128,8 @@ func TestDropDatabase_Wide(t *testing.T) {
 	}
 }
 
-// If a bucket leader is down when its partition is dropped, its deletion stays pending until the
-// server returns and either deletes its replicas or fails five times.
+// If a bucket leader is down when its partition is dropped, the server's deletion stays pending. It
+// is cleared once the server returns and either deletes its replicas or fails five times.
 func TestDrop_DuringOutage(t *testing.T) {
 	h := placed(t, 3, "3", 2)
 	h.must(CreatePartitions{Table: "d.t", Specs: dt("p")})
@@ -166,8 +166,8 @@ func TestDrop_DuringOutage(t *testing.T) {
 	}
 }
 
-// A drop record that a server never acknowledges does not block the purge of newer records, and
-// Forgettable ignores it. It can be purged once the server is unregistered.
+// If a server never acknowledges a drop record, the record does not block the purge of newer
+// records, and Forgettable ignores it. The record can be purged once the server is unregistered.
 func TestDrop_StuckRecord(t *testing.T) {
 	h := placed(t, 3, "1", 1)
 	h.must(CreatePartitions{Table: "d.t", Specs: dt("old", "young")})
@@ -186,7 +186,7 @@ func TestDrop_StuckRecord(t *testing.T) {
 	}
 	h.env.Wall += 10
 	if !h.last.Forgettable(h.env.Wall) || h.last.Forgettable(0) {
-		t.Error("the older record blocks the purge of the newer one")
+		t.Error("the older record blocked the purge of the newer record")
 	}
 	h.must(PurgeDropped{Max: 10, Before: h.env.Wall})
 	if _, ok := h.last.droppedParts.get(parts[0]); !ok {

@@ -58,7 +58,8 @@ func TestDrop_LargeTable(t *testing.T) {
 	if got := h.counts("shop.orders"); got["1000000"] != 3 || h.table("shop.orders") != now {
 		t.Errorf("the new table was modified: %v", got)
 	}
-	// The record is kept until its servers acknowledge the deletion and it is old enough.
+	// The drop record is kept until its servers acknowledge the deletion and the record is old
+	// enough.
 	h.env.Wall += 500
 	h.unchanged(PurgeDropped{Max: 10, Before: h.env.Wall})
 	if h.last.Counts().Tables != 1 {
@@ -67,7 +68,7 @@ func TestDrop_LargeTable(t *testing.T) {
 }
 
 // A table below the size limit is removed with its partitions in one command. Its drop record is
-// purged once it is old enough and no deletion is pending.
+// purged once the record is old enough and no deletion is pending.
 func TestDrop_SmallTable(t *testing.T) {
 	h := newHistory(t)
 	h.orders(1)

@@ -23,8 +23,8 @@ func startBucket(s BucketState, replicas []ServerID, standby bool, alive aliveFu
 	return s, true
 }
 
-// electLeader chooses the first replica that is live and in isr. If standby is set, it prefers the
-// current standby, and makes the next candidate the new standby.
+// electLeader chooses the first replica that is live and in the ISR. If the standby argument is
+// true, it prefers the current standby replica, and makes the next candidate the new standby.
 func electLeader(
 	replicas, isr, current []ServerID, standby bool, alive aliveFunc,
 ) (leader ServerID, next []ServerID, ok bool) {
@@ -60,10 +60,10 @@ func elected(s BucketState, replicas []ServerID, standby bool, alive aliveFunc) 
 	return s, true
 }
 
-// withoutServers returns the state after servers have failed, and whether it changed. Failed
-// servers leave the ISR only if a live member remains, because the last ISR members are the only
-// complete copies. If the leader failed, the leader epoch is incremented and another leader is
-// elected if possible.
+// withoutServers returns the bucket state after the given servers have failed, and reports whether
+// the state changed. Failed servers leave the ISR only if a live member remains, because the last
+// ISR members have the only complete copies. If the leader failed, the leader epoch is incremented
+// and another leader is elected if possible.
 func withoutServers(s BucketState, replicas []ServerID, standby bool, gone, alive aliveFunc) (BucketState, bool) {
 	hit := s.Leader != NoServer && gone(s.Leader)
 	isr := filter(s.ISR, func(id ServerID) bool { return !gone(id) })
@@ -97,9 +97,9 @@ func abandoned(s BucketState, replicas []ServerID, standby bool, alive aliveFunc
 	return next
 }
 
-// handedOver returns the state after a controlled shutdown: the departing servers leave the ISR and
-// another replica leads. It returns false, leaving the leader in place, if no other replica can
-// lead.
+// handedOver returns the bucket state after a controlled shutdown: the departing servers leave the
+// ISR and another replica becomes the leader. If no other replica can lead, it returns false and
+// the leader does not change.
 func handedOver(s BucketState, replicas []ServerID, standby bool, leaving, alive aliveFunc) (BucketState, bool) {
 	isr := filter(s.ISR, func(id ServerID) bool { return !leaving(id) })
 	leader, next, ok := electLeader(replicas, isr, s.Standby, standby, func(id ServerID) bool {
@@ -114,8 +114,8 @@ func handedOver(s BucketState, replicas []ServerID, standby bool, leaving, alive
 	return s, true
 }
 
-// reassigned returns the state after electing the first of the given replicas that is live and in
-// sync.
+// reassigned returns the bucket state after an election among the given replicas. The first live,
+// in-sync replica wins.
 func reassigned(s BucketState, replicas []ServerID, standby bool, alive aliveFunc) (BucketState, bool) {
 	leader, next, ok := electLeader(replicas, s.ISR, nil, standby, alive)
 	if !ok {
@@ -221,8 +221,8 @@ func (tx *Txn) electBucket(
 	return next, Done
 }
 
-// shutDownServer moves leadership away from a server and removes it from the ISRs. The server keeps
-// the buckets that no other server can lead.
+// shutDownServer moves leadership away from a server and removes the server from the ISRs. The
+// server remains the leader of any bucket that no other server can lead.
 func (tx *Txn) shutDownServer(c ElectLeaders) (Result, *Error) {
 	old, ok := tx.s.servers.get(c.Server.V)
 	if !c.Server.Set || !ok {

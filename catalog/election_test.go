@@ -26,7 +26,7 @@ func (e electionState) bucket() BucketState {
 	}
 }
 
-// TestElection_Vectors compares elections with every recorded result of Fluss's
+// TestElection_Vectors compares election results with the results that were recorded from Fluss's
 // election code.
 func TestElection_Vectors(t *testing.T) {
 	data, err := os.ReadFile("../testdata/vectors/leader_election.json")
@@ -52,7 +52,7 @@ func TestElection_Vectors(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(file.Rows) != file.Count || file.Count == 0 {
-		t.Fatalf("got %d rows, the file declares %d", len(file.Rows), file.Count)
+		t.Fatalf("got %d rows, but the file declares %d", len(file.Rows), file.Count)
 	}
 	for i, r := range file.Rows {
 		alive := func(id ServerID) bool { return slices.Contains(r.Live, id) }
@@ -109,7 +109,7 @@ func TestElection_NewBucket(t *testing.T) {
 			t.Errorf("%s: got state %+v and ok = %v, want %+v and %v", c.name, got, ok, c.want, c.ok)
 		}
 	}
-	// Repeat the check through commands, and again after a server returns.
+	// Repeat the check by applying commands, and once more after a server returns.
 	h, ref := oneBucket(t, 3, 0, 1)
 	h.wantBucket(ref, 0, 0, ids(0, 1), ids(0, 1))
 	h.env.Lease = 20_000
@@ -191,6 +191,6 @@ func TestCoordinatorEpoch_FencesDeposedLeader(t *testing.T) {
 	}
 	h.inSync(ref, s.Leader)
 	if got, _ := h.bucket(ref); got.CoordinatorEpoch != 2 {
-		t.Errorf("the bucket has coordinator epoch %d", got.CoordinatorEpoch)
+		t.Errorf("the bucket has unexpected coordinator epoch %d", got.CoordinatorEpoch)
 	}
 }

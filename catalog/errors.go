@@ -36,12 +36,12 @@ type Error struct {
 	//     own client record has expired.
 	//   - ErrGracePeriod: the remaining time in milliseconds.
 	Current uint64
-	// Limit and Size are the limit and the value that exceeded it, if there is one.
+	// Limit is the limit that was exceeded, if any, and Size is the value that exceeded it.
 	Limit, Size uint64
 	// Reason identifies the condition if Code alone does not. It is usually empty.
 	Reason Reason
-	// Row is the position, starting at 1, of the row that caused an ImportBatch to be
-	// rejected, or 0 if no single row did. Rows are counted in the order databases, tables,
+	// Row is the 1-based position of the row that caused an ImportBatch to be rejected. It is 0 if
+	// no single row caused the rejection. Rows are counted in this order: databases, tables,
 	// partitions, key-value pairs, ID counters.
 	Row uint64
 }
@@ -58,8 +58,9 @@ const (
 	ReasonOperatorRequired Reason = "OPERATOR_REQUIRED"
 	// ReasonPermissionRequired means that a principal must have a permission before it gets a token.
 	ReasonPermissionRequired Reason = "PERMISSION_REQUIRED"
-	// ReasonAbandonRequired means that a tablet server that is down still has replicas.
-	// UnregisterServer with Abandon set removes them, even if they are the last copy.
+	// ReasonAbandonRequired means that a tablet server is down but still has replicas.
+	// UnregisterServer removes those replicas if Abandon is set, even if they are the last copy of
+	// the data.
 	ReasonAbandonRequired Reason = "ABANDON_REQUIRED"
 	// ReasonLakeNotRescaled means that the lake table must be rescaled first, and that
 	// the rescale command must then set Propagated.
@@ -83,8 +84,9 @@ func (e *Error) Error() string { return e.Code.String() + ": " + e.Message }
 func (e *Error) Unwrap() error { return e.Code }
 
 // ClientGone reports whether err means that the caller's client record is unknown or has expired.
-// The command was then not evaluated, and the client must register again. An expired tablet server
-// lease, or an expired session that a command refers to, has the same code but is a final result.
+// In that case, the command was not evaluated, and the client must register again. The same error
+// code is used when a tablet server's lease has expired or a command refers to an expired session,
+// but those errors are final results.
 func ClientGone(err error) bool {
 	var e *Error
 	return errors.As(err, &e) && e.Code == ErrSessionExpired && e.Current == 0
@@ -98,8 +100,9 @@ func rejectLimit(c Code, limit, size uint64, format string, args ...any) *Error 
 	return &Error{Code: c, Message: fmt.Sprintf(format, args...), Limit: limit, Size: size}
 }
 
-// exists returns the error for creating an object that already exists. It includes the object's ID,
-// so that the loser of a race needs no second request.
+// exists returns the error for an attempt to create an object that already exists. The error
+// includes the object's ID, so that a caller who loses a creation race does not need a second
+// request to get the ID.
 func exists(c Code, id uint64, format string, args ...any) *Error {
 	return &Error{Code: c, Message: fmt.Sprintf(format, args...), Current: id}
 }

@@ -83,8 +83,8 @@ func (*RemoteStorage) Object() ObjectKind { return ObjectRemoteStorage }
 func (*Principal) Object() ObjectKind     { return ObjectPrincipal }
 func (*PastPartition) Object() ObjectKind { return ObjectPast }
 
-// Change is one row before and after a command. Before is nil for a new row,
-// After for a deleted one.
+// Change holds one row before and after a command. Before is nil if the row was created, and After
+// is nil if the row was deleted.
 type Change struct{ Before, After Object }
 
 // Kind returns the kind of the row.

@@ -5,19 +5,20 @@ import (
 	"time"
 )
 
-// MinRecoveryGrace is the shortest default grace period after the restore of another cluster's
-// snapshot. It covers the locks and leases that the other cluster granted after the snapshot.
+// MinRecoveryGrace is the minimum default grace period after a snapshot from another cluster is
+// restored. The period lets any locks and leases expire that the other cluster granted after the
+// snapshot was taken.
 const MinRecoveryGrace Millis = 60_000
 
-// Grace is the state of the grace period for one kind of lease: sessions with keys, or tablet
-// servers. A restore revokes all leases, but a holder may rely on its lease for one more TTL,
-// so no new one is granted in that time.
+// Grace is the state of the grace period for one kind of lease: either sessions that own keys, or
+// tablet servers. A restore revokes all leases, but a holder may rely on its lease for one more
+// TTL, so no new lease is granted during that time.
 type Grace struct {
 	// Until is the lease clock time at which the grace period expires.
 	Until Millis
-	// LongestTTL is the longest TTL ever granted. Another cluster that restores a snapshot of this
-	// cluster cannot know which leases were granted after the snapshot, so it waits at least this
-	// long.
+	// LongestTTL is the longest TTL ever granted. If another cluster restores this cluster's
+	// snapshot, it cannot know which leases were granted after the snapshot was taken, so it waits
+	// at least this long.
 	LongestTTL Millis
 }
 
@@ -26,7 +27,8 @@ func (g *Grace) Remaining(lease Millis) Millis { return max(0, g.Until-lease) }
 
 func (g *Grace) granted(ttl Millis) { g.LongestTTL = max(g.LongestTTL, ttl) }
 
-// check rejects a grant during the grace period.
+// check returns an error if the grace period is still active, in which case no lease may be
+// granted.
 func (g *Grace) check(lease Millis, what string) *Error {
 	left := g.Remaining(lease)
 	if left == 0 {
@@ -37,8 +39,9 @@ func (g *Grace) check(lease Millis, what string) *Error {
 	return err
 }
 
-// GraceRemaining reports whether err is ErrGracePeriod, and returns the remaining time. Time
-// without a leader does not count, so the wait can be longer.
+// GraceRemaining reports whether err is ErrGracePeriod, and returns the time left in the grace
+// period. The period does not elapse while the cluster has no leader, so the actual wait can be
+// longer.
 func GraceRemaining(err error) (time.Duration, bool) {
 	var e *Error
 	if !errors.As(err, &e) || e.Code != ErrGracePeriod {

@@ -93,7 +93,8 @@ func (h *history) unchanged(cmd Command) Result {
 	hash := h.last.hash
 	res, ev := h.try(cmd)
 	if res.Code != Done || res.Changed || ev != nil || h.last.hash != hash {
-		h.t.Errorf("%s: %v, changed %v, event %v, want success and no change", cmd.Kind(), res.Err(), res.Changed, ev)
+		h.t.Errorf("%s: error = %v, changed = %v, event = %v, want success and no change", cmd.Kind(),
+			res.Err(), res.Changed, ev)
 	}
 	return res
 }

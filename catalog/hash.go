@@ -41,8 +41,8 @@ func (*hasher) row(o Object) uint64 {
 	return codec.Hash(o, uint64(o.Object()), placement)
 }
 
-// placementSum caches the sum of the bucket hashes of one placement. It must be recomputed when the
-// row gets a different placement.
+// placementSum caches the sum of the bucket hashes of one placement. The sum must be recomputed
+// when the row's placement changes.
 type placementSum struct {
 	of       *Placement
 	hash     uint64
@@ -72,7 +72,8 @@ func (h *hasher) known(s placementSum, p *Placement) placementSum {
 	return h.sumOf(p)
 }
 
-// sumAfter returns the sum of placement q, which differs from placement p only in some buckets.
+// sumAfter returns the hash sum of placement q, which differs from placement p only in some
+// buckets.
 func (h *hasher) sumAfter(s placementSum, p, q *Placement, buckets []int) placementSum {
 	s = h.known(s, p)
 	s.of = q
@@ -83,8 +84,8 @@ func (h *hasher) sumAfter(s placementSum, p, q *Placement, buckets []int) placem
 	return s
 }
 
-// bucket returns the hash of bucket i. It tolerates a placement whose two lists differ in length,
-// so that Check can report it.
+// bucket returns the hash of bucket i. It tolerates a placement whose Replicas and Buckets lists
+// differ in length, so that Check can report the mismatch.
 func (h *hasher) bucket(p *Placement, i int) uint64 {
 	s, replicas := &noBucket, []ServerID(nil)
 	if i < len(p.Buckets) {

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// unhashed lists the fields that are excluded from the hash of their row, with the reason.
+// unhashed lists the fields that are excluded from their row's hash, and gives the reason for each.
 var unhashed = map[string]string{
 	"Client.gen":              "tracks in-memory ownership of the record",
 	"Client.results":          "hashed individually, see Result",
@@ -29,7 +29,7 @@ func TestHash_EveryField(t *testing.T) {
 			n++
 			undo := bump(leaf)
 			if hash() == want {
-				t.Errorf("%s does not affect the hash", path)
+				t.Errorf("changing %s did not change the hash", path)
 			}
 			undo()
 		})
@@ -51,7 +51,7 @@ func TestHash_EveryField(t *testing.T) {
 	}
 	r := &Result{}
 	if h.result(1, 2, r) == h.result(2, 1, r) || h.result(1, 2, r) == h.result(1, 3, r) {
-		t.Error("client and sequence do not affect the hash of a result")
+		t.Error("changing the client or sequence number did not change the result's hash")
 	}
 	check("Result", r, func() uint64 { return h.result(1, 1, r) })
 	s := &BucketSnapshot{}
@@ -72,11 +72,11 @@ func TestHash_IgnoresMessageWording(t *testing.T) {
 		return h.last.Hash()
 	}
 	if hash("key \"a\" does not exist") != hash("there is no key \"a\"") {
-		t.Error("the rejection message affects the state hash")
+		t.Error("changing the rejection message changed the state hash")
 	}
 }
 
-// fillValue sets every field to a different value, and lists to two elements.
+// fillValue sets every field to a different value. It gives each list two elements.
 func fillValue(v reflect.Value, n *int) {
 	*n++
 	switch v.Kind() {
@@ -176,11 +176,11 @@ func TestHash_EnvelopeData(t *testing.T) {
 		"client":   {},
 	} {
 		if hash(env) == want {
-			t.Errorf("%s does not affect the hash", name)
+			t.Errorf("changing %s did not change the hash", name)
 		}
 	}
 	// The actor is in the event, not in the state.
 	if hash(Envelope{Client: 1, Sequence: 2, Actor: "me"}) != want {
-		t.Error("the actor affects the hash")
+		t.Error("changing the actor changed the hash")
 	}
 }

@@ -6,8 +6,8 @@ import "iter"
 // exists while the table property PropHistorical is true.
 const HistoricalPartition = "__historical__"
 
-// PastPartition records the bucket count of a dropped partition, for tables that have a historical
-// partition. Lookups need the count to find the bucket of a row.
+// PastPartition records the bucket count of a dropped partition. It is kept only for tables that
+// have a historical partition. Lookups need the count to find the bucket of a row.
 type PastPartition struct {
 	Table TableID
 	Name  string
@@ -17,8 +17,8 @@ type PastPartition struct {
 }
 
 // PastCount returns the bucket count of the most recently dropped partition with the given name. It
-// returns false if the count is unknown, or if the table had no historical partition at the time.
-// It does not allocate.
+// returns false if the count is unknown, or if the table had no historical partition at the time of
+// the drop. It does not allocate.
 func (s *State) PastCount(table TableID, name string) (int32, bool) {
 	set, ok := s.parts.get(table)
 	if !ok {

@@ -53,7 +53,7 @@ func TestHistorical_CountsOfDroppedPartitions(t *testing.T) {
 	h.must(historical("false"))
 	h.drop(HistoricalPartition)
 	if got := past(h.last); len(got) != 0 || len(past(before)) != 3 {
-		t.Errorf("counts kept without a historical partition: %v", got)
+		t.Errorf("bucket counts were kept even though the table has no historical partition: %v", got)
 	}
 	h.must(historical("true"))
 	h.create("shop.orders", "p4")
@@ -75,8 +75,8 @@ func TestHistorical_AtCreation(t *testing.T) {
 	}
 }
 
-// An import includes the bucket counts of dropped partitions, which must follow the historical
-// partition. Resending the rows has no effect.
+// An import includes the bucket counts of dropped partitions. Those rows must come after the
+// historical partition. Resending the rows has no effect.
 func TestHistorical_Import(t *testing.T) {
 	h := newHistory(t)
 	past := func(name string, n int32) ImportPartition {

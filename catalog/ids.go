@@ -8,8 +8,8 @@ import (
 // Identifiers and counters are named types, so that they cannot be mixed up.
 type (
 	// Revision is the version of a state. Every command in the log increments it, including
-	// rejected commands and retries. After a restore, it is higher than the revisions of both
-	// states. It never decreases.
+	// rejected commands and retries. After a restore, it is higher than the revisions of both the
+	// snapshot and the replaced state. It never decreases.
 	Revision uint64
 	// TableID identifies a table. IDs start at 0 and are never reused.
 	TableID uint64
@@ -68,13 +68,13 @@ type Incarnation struct {
 	Random uint64
 }
 
-// firstClient returns the first client ID of a cluster that starts with this incarnation. It has
-// 52 random bits, so that IDs stay exact in JavaScript.
+// firstClient returns the first client ID for a cluster that starts with this incarnation. The ID
+// has 52 random bits, so that JavaScript numbers can represent client IDs exactly.
 func (i Incarnation) firstClient() ClientID { return ClientID(1 + i.Random>>12) }
 
-// serverAt returns the incarnation of a tablet server that registers at the given revision. The
-// revision alone is not enough, because revisions repeat in a new cluster, which would then renew
-// leases that the old cluster granted.
+// serverAt returns the server incarnation for a tablet server that registers at the given revision.
+// The revision alone is not unique enough: a new cluster repeats the old cluster's revisions, so it
+// would renew leases that the old cluster granted.
 func (i Incarnation) serverAt(rev Revision) ServerIncarnation {
 	return ServerIncarnation(i.Number*idsPerMilli + uint64(rev))
 }

@@ -14,10 +14,11 @@ func (i ImportID) String() string { return i.Incarnation.String() + "@" + utoa(u
 // Import is the record of an import in progress.
 type Import struct {
 	ID ImportID
-	// Rows is the number of rows imported so far. An interrupted import resumes there.
+	// Rows is the number of rows imported so far. An interrupted import resumes after that many
+	// rows.
 	Rows uint64
-	// BaseTable and BasePartition are the ID counters at the start of the import. Lower IDs were
-	// already used by this cluster and cannot be imported.
+	// BaseTable and BasePartition are the values of the table and partition ID counters when the
+	// import started. Lower IDs were already used by this cluster and cannot be imported.
 	BaseTable     TableID
 	BasePartition PartitionID
 	Tables        []TableID // tables that are still being imported
@@ -28,8 +29,8 @@ type Import struct {
 // MaxImportRows is the maximum number of rows in one ImportBatch.
 const MaxImportRows = 65_536
 
-// maxImportedID limits the IDs, epochs and versions of imported rows, so that the counters that
-// continue from them cannot overflow.
+// maxImportedID limits the IDs, epochs and versions of imported rows. The cluster's counters
+// continue from the imported values, and the limit keeps them from overflowing.
 const maxImportedID = 1 << 62
 
 // ImportBatch adds rows from an export. Rows that already exist unchanged are skipped. Any other
@@ -71,8 +72,8 @@ type ImportPartition struct {
 	Legacy     bool
 	Epoch      Epoch
 	CreateTime Millis
-	// Past marks a dropped partition, for which only Name and Buckets are kept. It must follow the
-	// historical partition of its table.
+	// Past marks a dropped partition, for which only Name and Buckets are kept. In the export, such
+	// a row must come after the table's historical partition.
 	Past bool
 }
 
@@ -241,8 +242,8 @@ func (im *importer) checkTable(t *Table, limits Limits) (*Table, *Error) {
 	return n, nil
 }
 
-// sameTable accepts a table that an earlier run of this import created, if it still
-// equals the imported row apart from revisions and placement.
+// sameTable accepts a table that an earlier run of this import created, provided that the table
+// still equals the imported row. Revisions and placement are not compared.
 func (im *importer) sameTable(have, t *Table, finished bool) *Error {
 	n, err := im.checkTable(t, MaxLimits)
 	if err != nil {
@@ -301,8 +302,8 @@ func (im *importer) finish() *Error {
 }
 
 // leaveImport removes a dropped table from its import record. If no tables remain, the import is
-// considered abandoned and its record is deleted, because the record would prevent all later drop
-// records from being purged.
+// considered abandoned and its record is deleted. Otherwise, the import record would prevent all
+// later drop records from being purged.
 func (tx *Txn) leaveImport(t *Table) {
 	old, ok := tx.s.imports.get(t.Import.String())
 	if !ok {

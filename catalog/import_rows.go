@@ -127,10 +127,10 @@ func (im *importer) checkPartition(t *Table, r *ImportPartition) *Error {
 	return checkFirstCount(t, r)
 }
 
-// checkFirstCount rejects a partition whose bucket count differs from that of a table that was
-// never rescaled. Such a table accepts requests without a count, which is only safe if all its
+// checkFirstCount rejects a partition if its table was never rescaled and their bucket counts
+// differ. Such a table accepts requests that specify no bucket count, which is only safe if all its
 // partitions have the same count. The historical partition is exempt, because its rows are located
-// by the counts of other partitions.
+// by using the bucket counts of other partitions.
 func checkFirstCount(t *Table, r *ImportPartition) *Error {
 	if t.Epoch == 0 && r.Buckets != t.Buckets && r.Name != HistoricalPartition {
 		return reject(ErrInvalidTable,
@@ -184,7 +184,7 @@ func (im *importer) idCounters() *Error {
 	return nil
 }
 
-// counters raises the ID counters to those of the source.
+// counters raises this cluster's ID counters to the source cluster's values.
 func (im *importer) counters() *Error {
 	if !im.c.Counters.Set {
 		return nil
@@ -204,7 +204,7 @@ func (im *importer) counters() *Error {
 	return nil
 }
 
-// maxImportedColumn is the maximum column ID counter of an imported table.
+// maxImportedColumn is the maximum value of an imported table's column ID counter.
 const maxImportedColumn = 1 << 30
 
 // newImportedTable validates an exported table with the same rules as CreateTable, and returns a
@@ -235,8 +235,8 @@ func newImportedTable(t *Table, limits Limits) (*Table, *Error) {
 	if n.CustomProperties, err = sortedProperties("custom properties", t.CustomProperties); err != nil {
 		return nil, err
 	}
-	// Do not apply the other defaults: they would bring back properties that were reset at the
-	// source.
+	// Do not apply the other defaults, because they would restore properties that were reset in the
+	// source cluster.
 	if _, ok := PropertyValue(n.Properties, PropReplication); !ok {
 		n.Properties = setProperty(n.Properties, Property{PropReplication, "1"})
 	}
@@ -275,9 +275,8 @@ func importedSchemas(t *Table) ([]Schema, *Error) {
 	return out, nil
 }
 
-// checkVersions checks that each schema version begins with the columns of the
-// previous version, so that every version has the keys. It makes key columns NOT
-// NULL in all versions.
+// checkVersions checks that each schema version starts with the columns of the previous version, so
+// that every version contains the key columns. It makes key columns NOT NULL in all versions.
 func checkVersions(t *Table) *Error {
 	for i := 1; i < len(t.Schemas); i++ {
 		was, is := t.Schemas[i-1].Columns, t.Schemas[i].Columns
@@ -294,9 +293,9 @@ func checkVersions(t *Table) *Error {
 	return nil
 }
 
-// tableDifference returns the name of the first field in which an existing table
-// differs from the imported row; "" if there is none. Revisions, wall time,
-// placement and Import are not compared.
+// tableDifference returns the name of the first field in which an existing table differs from the
+// imported row. It returns "" if no field differs. Revisions, wall time, placement and Import are
+// not compared.
 func tableDifference(have, row *Table) string {
 	same := func(a, b Schema) bool { return a.ID == b.ID && slices.Equal(a.Columns, b.Columns) }
 	entry := func(a, b LayoutEntry) bool {
@@ -327,8 +326,8 @@ func tableDifference(have, row *Table) string {
 	return ""
 }
 
-// checkLayout checks that the history has increasing epochs and ends at the current layout, and
-// that a legacy count is only set after epoch 0.
+// checkLayout checks that the layout history has increasing epochs and ends at the current layout.
+// It also checks that a table at epoch 0 has no legacy count.
 func checkLayout(t *Table, limits Limits) *Error {
 	if t.Epoch > maxImportedID || t.NextColumn > maxImportedColumn {
 		return reject(ErrInvalidTable,

@@ -90,7 +90,7 @@ func TestImport_Batches(t *testing.T) {
 	h.must(third)
 	c := h.last.Cluster()
 	if c.NextTable != 11 || c.NextPartition != 100 {
-		t.Errorf("counters %d and %d, want 11 and 100", c.NextTable, c.NextPartition)
+		t.Errorf("ID counters = %d and %d, want 11 and 100", c.NextTable, c.NextPartition)
 	}
 	if v, _ := h.last.KeyValue("k"); v.Version != 9 || v.Revision != h.rev {
 		t.Errorf("imported key = %+v, want version 9 at the current revision", v)
@@ -315,8 +315,8 @@ func TestImport_CountBeforeRescale(t *testing.T) {
 	}
 }
 
-// Legacy partitions are accepted only for a table that the same unfinished import created. The
-// table must be at epoch 0 or have a legacy count.
+// A legacy partition is accepted only if the same import created its table and is still in
+// progress. The table must be at epoch 0 or have a legacy count.
 func TestImport_LegacyRows(t *testing.T) {
 	other := ImportID{Incarnation: Incarnation{Number: 8}, Revision: 1}
 	row := func(id ImportID) ImportBatch {
@@ -337,7 +337,7 @@ func TestImport_LegacyRows(t *testing.T) {
 		h.must(begin(rescaled(8, Some[int32](4))))
 		h.must(row(importID))
 		if got := h.counts("shop.orders")["l"]; got != 4 {
-			t.Errorf("effective count %d, want 4", got)
+			t.Errorf("effective count = %d, want 4", got)
 		}
 	})
 	t.Run("epoch 1 without legacy count", func(t *testing.T) {
@@ -379,7 +379,7 @@ func TestImport_DropWhileImporting(t *testing.T) {
 	h.mustReject(ErrTableAlreadyExist, b, "ID 5", "was dropped")
 	h.env.Wall += 1_000_000
 	if !h.last.Forgettable(h.env.Wall) {
-		t.Error("the drop record is kept for an import that has no tables left")
+		t.Error("the drop record was kept for an import that has no tables left")
 	}
 	h.must(PurgeDropped{Max: 100, Before: h.env.Wall})
 	h.mustReject(ErrTableAlreadyExist, b, "ID 5", "already used")

@@ -50,8 +50,9 @@ func (tx *Txn) adjustISR(c AdjustISR) (Result, *Error) {
 	return r, nil
 }
 
-// checkISR runs the same checks as Fluss, in the same order. Unlike Fluss, it allows a leader that
-// is draining; otherwise no replica could join the ISR and take over.
+// checkISR runs the same checks as Fluss, in the same order. Unlike Fluss, it accepts changes from
+// a leader that is draining. Otherwise, no replica could join the ISR and take over from that
+// leader.
 func (tx *Txn) checkISR(server ServerID, c *ISRChange, edits bucketEdits) Code {
 	s, replicas, ok := edits.bucket(&tx.s, c.Bucket)
 	within := func(ids []ServerID) bool {

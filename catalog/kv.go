@@ -5,7 +5,7 @@ const (
 	// MaxKeyBytes and MaxValueBytes are the maximum sizes of a key and a value.
 	MaxKeyBytes   = 1024
 	MaxValueBytes = 512 << 10
-	// maxTxn is the maximum number of comparisons, and of operations, in one TxnKV.
+	// maxTxn limits both the number of comparisons and the number of operations in one TxnKV.
 	maxTxn = 128
 )
 
@@ -104,16 +104,17 @@ func (tx *Txn) checkSessions(ops []OpKV) *Error {
 	return nil
 }
 
-// SessionExpired returns the error for a command that refers to an expired or closed session. Its
-// Current field is never 0; see [ClientGone].
+// SessionExpired returns the error for a command that refers to an expired or closed session. The
+// error's Current field is never 0; see [ClientGone].
 func SessionExpired(id ClientID) *Error {
 	return &Error{
 		Code: ErrSessionExpired, Current: uint64(id), Message: "session " + utoa(uint64(id)) + " has expired or was closed",
 	}
 }
 
-// SessionError returns the outcome of a session renewal in the RenewLeases command at the given
-// revision: nil if the session was renewed then or later, and ErrSessionExpired otherwise.
+// SessionError returns the outcome of a session renewal that was part of the RenewLeases command at
+// the given revision. It returns nil if the session was renewed at that revision or later, and
+// ErrSessionExpired otherwise.
 func (s *State) SessionError(id ClientID, at Revision) error {
 	if c, ok := s.clients.get(id); ok && c.ActiveRevision >= at {
 		return nil
@@ -121,7 +122,8 @@ func (s *State) SessionError(id ClientID, at Revision) error {
 	return SessionExpired(id)
 }
 
-// checkKeyQuota checks operations on distinct keys against the quota.
+// checkKeyQuota checks whether the operations fit in the quota. Each operation must be on a
+// different key.
 func (tx *Txn) checkKeyQuota(ops ...OpKV) *Error {
 	var bytes int64
 	for _, o := range ops {

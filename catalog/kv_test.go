@@ -36,7 +36,8 @@ func TestKV_Versions(t *testing.T) {
 	h.unchanged(DeleteKV{Key: "k", IfExists: true})
 }
 
-// Keys, values and transactions have size limits, which the rejections report.
+// Keys, values and transactions have size limits. Each rejection reports the limit that was
+// exceeded.
 func TestKV_Limits(t *testing.T) {
 	h := newHistory(t)
 	h.mustReject(ErrInvalidArgument, PutKV{}, "key is empty")

@@ -40,9 +40,9 @@ func (tx *Txn) renewLeases(c RenewLeases) (Result, *Error) {
 	return r, nil
 }
 
-// RenewalError returns the outcome of a keepalive in the RenewLeases command at the given revision.
-// It returns nil if the lease was renewed then or later, ErrFenced if the server has registered
-// again, and ErrSessionExpired otherwise.
+// RenewalError returns the outcome of a keepalive that was part of the RenewLeases command at the
+// given revision. It returns nil if the lease was renewed at that revision or later, ErrFenced if
+// the server has registered again, and ErrSessionExpired otherwise.
 func (s *State) RenewalError(l Lease, at Revision) error {
 	v, ok := s.servers.get(l.ID)
 	switch {
@@ -65,8 +65,8 @@ func replacedBy(v *Server, other ServerIncarnation) *Error {
 	}
 }
 
-// noLease returns the error for a request from a tablet server without a lease. Its Current field
-// is never 0; see ClientGone.
+// noLease returns the error for a request from a tablet server that has no lease. The error's
+// Current field is never 0; see ClientGone.
 func noLease(id ServerID, incarnation ServerIncarnation, why string) *Error {
 	return &Error{
 		Code: ErrSessionExpired, Current: max(1, uint64(incarnation)),
@@ -148,8 +148,8 @@ func serverSet(ids []ServerID) aliveFunc {
 	return func(id ServerID) bool { return set[id] }
 }
 
-// serverReturned elects leaders for the buckets that were waiting for a server: new buckets that
-// never had a live replica, and leaderless buckets with the server in their ISR.
+// serverReturned elects leaders for the buckets that were waiting for a server. These are new
+// buckets that never had a live replica, and leaderless buckets whose ISR contains the server.
 func (tx *Txn) serverReturned(id ServerID) {
 	alive := tx.aliveSet()
 	tx.eachPlaced(serverSet([]ServerID{id}), func(standby bool, s BucketState, replicas []ServerID) (BucketState, bool) {
@@ -233,8 +233,9 @@ func (tx *Txn) changedPlacement(
 	return out, tx.hash.sumAfter(sum, p, out, buckets), true
 }
 
-// ExpiredServers returns up to limit live tablet servers whose leases have expired at the given
-// lease clock time. Each Expiry includes the last renewal, so a later renewal invalidates it.
+// ExpiredServers returns up to limit tablet servers that are still marked live but whose leases
+// have expired at the given lease clock time. Each Expiry records the server's last renewal, so a
+// later renewal invalidates the Expiry.
 func (s *State) ExpiredServers(now Millis, limit int) (due []Expiry) {
 	for v := range s.Servers() {
 		if v.Live && now-v.RenewTime >= v.TTL {

@@ -2,9 +2,9 @@
 
 package catalog
 
-// This file simulates the next version: its feature level is one higher and it
-// has one more kind. It is used to test rolling upgrades, mixed clusters, and
-// older builds that read an unknown entry. It is never shipped.
+// This file simulates the next release, which has the next feature level and one additional command
+// kind. It is used to test rolling upgrades, mixed-version clusters, and older builds that read an
+// unknown entry. It is never shipped.
 
 // CurrentLevel is the feature level of this build.
 const CurrentLevel FeatureLevel = 2

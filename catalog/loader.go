@@ -71,7 +71,8 @@ func loaderOn(s *State) *Loader { return &Loader{tx: s.Begin()} }
 // Restore sets the restore in progress.
 func (l *Loader) Restore(r *Restore) { l.tx.s.restore = r }
 
-// Built returns the unverified state with the rows added so far, for use as Restore.State.
+// Built returns a state that contains the rows added so far, for use as Restore.State. The state
+// has not been verified.
 func (l *Loader) Built() *State { return l.tx.Publish() }
 
 // Add adds a row. Rows must be added in the order of [State.Rows]. Finish detects duplicates,
@@ -90,7 +91,8 @@ func (l *Loader) Add(o Object) {
 		b.putPartition(nil, r)
 	case *PastPartition:
 		set := b.partitions(r.Table)
-		set.past.delete(b.s.gen, r.Name) // otherwise putPast would subtract a duplicate from the hash and hide it from Check
+		// Without this check, putPast would subtract the duplicate from the hash and hide it from Check.
+		set.past.delete(b.s.gen, r.Name)
 		b.putPast(set, *r)
 	case *Server:
 		b.putServer(nil, r, true)

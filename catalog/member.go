@@ -12,8 +12,8 @@ type Member struct {
 	Level FeatureLevel
 	// Build is the human-readable version of the binary.
 	Build string
-	// Quota is the storage quota in bytes that the node's memory supports, or 0 for a non-voter.
-	// See [State.Quota].
+	// Quota is the storage quota in bytes that the node has enough memory for. It is 0 for a
+	// non-voter. See [State.Quota].
 	Quota    uint64
 	Revision Revision
 	hashed

@@ -14,7 +14,8 @@ type modelStored struct {
 
 func (s modelStored) String() string { return fmt.Sprint("lake ", s.offsets, " snapshots ", s.ids) }
 
-// stored finds the row of a bucket's table or partition, with its bucket count.
+// stored returns the RemoteStorage row and the bucket count of the table or partition that a bucket
+// belongs to.
 func (m *model) stored(table uint64, part Opt[PartitionID]) (*modelStored, int) {
 	for _, t := range m.tables {
 		if t.id != table {

@@ -141,8 +141,8 @@ func (m *model) dropPartitions(c DropPartitions) outcome {
 	return res
 }
 
-// importBatch imports one table with legacy partitions, the only kind that the
-// generator produces.
+// importBatch imports one table with legacy partitions. The generator produces no other kind of
+// import.
 func (m *model) importBatch(c ImportBatch) outcome {
 	key := c.Import.String()
 	run := m.importing[key]

@@ -130,9 +130,9 @@ func (r *modelRun) apply(cmd Command) {
 	}
 }
 
-// followElections copies into the model the revisions of tables whose bucket leaders changed when a
-// server expired or registered again. The model does not implement elections; other tests cover
-// them.
+// followElections copies table revisions from the catalog into the model. It does so for tables
+// whose bucket leaders changed when a server expired or registered again. The model does not
+// implement elections; other tests cover them.
 func (r *modelRun) followElections(now *State) {
 	for path, t := range r.m.tables {
 		if row, ok := now.Table(path); ok && t.placement != "" && uint64(row.Revision) == r.rev {

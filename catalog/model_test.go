@@ -13,7 +13,7 @@ type model struct {
 	rev, lease, wall uint64
 	term             uint64
 	coordinator      int
-	limits           [3]uint64 // buckets, partitions, replicas; 0: default
+	limits           [3]uint64 // bucket, partition and replica limits (0 means the default)
 	dbs              map[string]*modelDB
 	tables           map[string]*modelTable
 	dead, deadParts  map[uint64]bool // IDs of dropped tables and partitions
@@ -48,9 +48,9 @@ type modelTable struct {
 	id          uint64
 	buckets, rf int
 	epoch       uint64
-	legacy      int // 0: not set
+	legacy      int // 0 if not set
 	partitioned bool
-	lake        string // "" or format
+	lake        string // lake format, or empty if there is none
 	tiered      bool
 	imp         string
 	comment     string
@@ -65,7 +65,7 @@ type modelTable struct {
 
 type modelPart struct {
 	id        uint64
-	own       int // 0: legacy
+	own       int // 0 for a legacy partition
 	epoch     uint64
 	placement string
 	stored    modelStored
@@ -254,7 +254,8 @@ func (m *model) setLimits(c SetLimits) outcome {
 	return outcome{Changed: changed}
 }
 
-// alterMap applies set and then reset, and reports whether anything changed.
+// alterMap applies the properties to set and then the properties to reset. It reports whether
+// anything changed.
 func alterMap(have map[string]string, set []Property, reset []string) (map[string]string, bool) {
 	out := maps.Clone(have)
 	for _, p := range set {

@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// Partition is one partition of a table. It is immutable: a change of its placement
-// creates a new Partition; ID, Table, Name, Buckets, Epoch and Legacy never change.
+// Partition is one partition of a table. It is immutable, so changing its placement creates a new
+// Partition. The fields ID, Table, Name, Buckets, Epoch and Legacy never change.
 type Partition struct {
 	ID    PartitionID
 	Table TableID
@@ -136,9 +136,10 @@ func qualifiedName(keys []string, name string) string {
 // PartitionSpec assigns a value to each partition key, in any order.
 type PartitionSpec []Property
 
-// CreatePartitions atomically creates partitions, with the bucket count that the table has when the
-// command is applied. Result.IDs follows the order of Specs, and includes existing partitions if
-// IfNotExists is set. Result.Count and Result.Epoch describe the last partition.
+// CreatePartitions atomically creates partitions. Each partition gets the bucket count that the
+// table has when the command is applied. Result.IDs follows the order of Specs, and includes
+// existing partitions if IfNotExists is set. Result.Count and Result.Epoch describe the last
+// partition.
 type CreatePartitions struct {
 	Table       string
 	TableID     Opt[TableID]
@@ -238,8 +239,8 @@ func (tx *Txn) planPartitions(t *Table, c CreatePartitions) ([]planned, *Error) 
 	return plan, nil
 }
 
-// checkPartitionLimits returns an error if n partitions, or the table's bucket count, exceed the
-// limits.
+// checkPartitionLimits returns an error if n exceeds the partition limit, or if the table's bucket
+// count exceeds the bucket limit.
 func checkPartitionLimits(t *Table, n int, limits Limits) *Error {
 	if uint64(n) > uint64(limits.Partitions) {
 		return rejectLimit(ErrPartitionMaxNum, uint64(limits.Partitions), uint64(n),
@@ -251,7 +252,7 @@ func checkPartitionLimits(t *Table, n int, limits Limits) *Error {
 	return nil
 }
 
-// newPartition returns the row of the next partition. assignment may be empty.
+// newPartition returns the row for the next new partition. The assignment argument may be empty.
 func (tx *Txn) newPartition(t *Table, name string, assignment [][]ServerID) *Partition {
 	made := &struct { // allocate the row and its placement together, because most partitions are placed immediately
 		row       Partition

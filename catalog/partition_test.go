@@ -93,8 +93,8 @@ func TestCreatePartitions_InvalidSpecs(t *testing.T) {
 	h.mustReject(ErrTableNotExist, DropPartitions{Table: "d.none", Specs: age("1"), IfExists: true})
 }
 
-// With a limit of ten, the eleventh partition is rejected, even with many creators. Dropping a
-// partition makes room for another.
+// With a limit of ten, the eleventh partition is rejected, even if many clients are creating
+// partitions. Dropping a partition makes room for another.
 func TestCreatePartitions_PartitionLimit(t *testing.T) {
 	h := newHistory(t)
 	h.must(SetLimits{Limits: Limits{Partitions: 10}})

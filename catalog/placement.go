@@ -70,8 +70,8 @@ func (r BucketRef) String() string {
 	return s + "table " + utoa(uint64(r.Table))
 }
 
-// key returns a string that sorts in the order of Compare. The keys of a table, and of a partition,
-// share a prefix.
+// key returns a string that sorts in the same order as Compare. All bucket keys of one table share
+// a prefix, and so do all bucket keys of one partition.
 func (r BucketRef) key() string {
 	k := objectKey(r.Table, r.Partition)
 	return string(binary.BigEndian.AppendUint32(k, uint32(r.Bucket)))
@@ -114,8 +114,9 @@ func (s *State) Bucket(ref BucketRef) (BucketState, []ServerID, bool) {
 	return p.Buckets[ref.Bucket], p.Replicas[ref.Bucket], true
 }
 
-// bucketEdits collects the bucket states that one command changes. Writing a row copies its whole
-// placement, and the event keeps that copy, so each row is written only once.
+// bucketEdits collects the bucket states that one command changes, so that each row is written only
+// once. Every write of a row copies the row's whole placement, and the event keeps that copy in
+// memory.
 type bucketEdits map[BucketRef]BucketState
 
 // bucket is like State.Bucket, with the edits applied.
@@ -163,8 +164,8 @@ func (tx *Txn) setPlacement(ref BucketRef, q *Placement, buckets []int) {
 	tx.putTable(old, &n)
 }
 
-// BucketCounts is the number of buckets that a server leads and the number of replicas that it
-// hosts.
+// BucketCounts holds the number of buckets that a server leads and the number of replicas that the
+// server hosts.
 type BucketCounts struct{ Leaders, Replicas int }
 
 // BucketCounts counts the buckets of all servers. It scans all placements.

@@ -84,7 +84,7 @@ func (p *Placement) UnmarshalBinary(data []byte) error {
 	return nil
 }
 
-// placementReader reads varints. An invalid value sets failed and reads as 0.
+// placementReader reads varints. On an invalid value, it sets the failed field and returns 0.
 type placementReader struct {
 	data   []byte
 	free   []ServerID // preallocated space for the lists that follow
@@ -103,8 +103,8 @@ func (r *placementReader) number(low, high int64) int64 {
 
 func (r *placementReader) int32() int32 { return int32(r.number(math.MinInt32, math.MaxInt32)) }
 
-// servers reads a list of server IDs. If the preallocated space is used up, it allocates enough for
-// the given number of lists of the same length.
+// servers reads a list of server IDs. If the preallocated space is used up, it allocates room for
+// the given number of lists, assuming that they are as long as this one.
 func (r *placementReader) servers(lists int) []ServerID {
 	n := int(r.number(0, int64(len(r.data))))
 	if n == 0 {

@@ -86,14 +86,14 @@ func BenchmarkStepRebalance(b *testing.B) {
 	b.ResetTimer()
 	for range b.N {
 		if _, due := s.RebalanceDue(0); due {
-			b.Fatal("a step is due")
+			b.Fatal("a rebalance step is unexpectedly due")
 		}
 	}
 }
 
-// After 10,000 creations on 100 servers, every server leads within 5% of an even share of the
-// buckets. The same is true for replicas unless the racks differ in size, in which case each rack
-// gets the same number.
+// After 10,000 creations on 100 servers, the number of buckets that each server leads is within 5%
+// of an even share. The same is true for replicas, unless the racks differ in size. In that case,
+// each rack gets the same number of replicas.
 func TestPlacement_Even(t *testing.T) {
 	for name, racks := range map[string]int{"no racks": 0, "5 racks": 5, "uneven racks": 7} {
 		t.Run(name, func(t *testing.T) {
@@ -129,10 +129,10 @@ func TestPlacement_Even(t *testing.T) {
 			})
 			for i := range 100 {
 				if n := leaders[i]; n < 380 || n > 420 {
-					t.Errorf("server %d leads %d buckets, an even share is 400", i, n)
+					t.Errorf("server %d leads %d buckets, want about 400", i, n)
 				}
 				if n := replicas[i]; racks != 7 && (n < 1140 || n > 1260) {
-					t.Errorf("server %d holds %d replicas, an even share is 1200", i, n)
+					t.Errorf("server %d holds %d replicas, want about 1200", i, n)
 				}
 			}
 		})

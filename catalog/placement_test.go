@@ -38,8 +38,8 @@ func lease(h *history, id int) Expiry {
 	return Expiry{ID: v.ID, Incarnation: v.Incarnation, RenewRevision: v.RenewRevision}
 }
 
-// The buckets of a dead server get new leaders in one command and one event. Replicas do not move,
-// and leadership does not move back when the server returns.
+// The buckets that a dead server led get new leaders in one command and one event. Replicas do not
+// move, and leadership does not move back when the server returns.
 func TestExpireServers_ElectsNewLeaders(t *testing.T) {
 	h := placed(t, 3, "3", 6)
 	h.must(CreatePartitions{Table: "d.t", Specs: []PartitionSpec{{{"dt", "p"}}}})
@@ -180,24 +180,24 @@ func TestAdjustISR_CheckOrder(t *testing.T) {
 	}
 }
 
-// A draining server remains the leader of a bucket whose other replica is out of sync. Once that
-// replica is in sync, a second drain transfers leadership to it.
+// A draining server remains the leader of a bucket if the bucket's other replica is out of sync.
+// Once that replica is in sync, a second drain transfers leadership to it.
 func TestDrain_Repeated(t *testing.T) {
 	h, ref := oneBucket(t, 2, 0, 1)
 	h.inSync(ref, 0)
 	drain := ElectLeaders{Reason: ElectControlledShutdown, Server: Some(ServerID(0))}
 	if res := h.must(drain); res.Count != 1 {
-		t.Errorf("the server leads %d buckets after the first drain", res.Count)
+		t.Errorf("after the first drain, the server leads an unexpected number of buckets: %d", res.Count)
 	}
 	h.inSync(ref, 0, 1)
 	if res := h.must(drain); res.Count != 0 {
-		t.Errorf("the server leads %d buckets after the second drain", res.Count)
+		t.Errorf("after the second drain, the server leads an unexpected number of buckets: %d", res.Count)
 	}
 	h.wantBucket(ref, 1, 1, ids(1), ids(0, 1))
 }
 
 // In a controlled shutdown, the server hands over leadership and leaves the ISRs in which it is a
-// follower. It keeps the buckets that no other server can lead.
+// follower. It remains the leader of any bucket that no other server can lead.
 func TestDrain_ControlledShutdown(t *testing.T) {
 	h := placed(t, 2, "2", 2)
 	h.must(CreatePartitions{Table: "d.t", Specs: []PartitionSpec{{{"dt", "p"}}}})
@@ -211,7 +211,7 @@ func TestDrain_ControlledShutdown(t *testing.T) {
 		}
 	}
 	if r := h.must(ElectLeaders{Reason: ElectControlledShutdown, Server: Some[ServerID](1)}); r.Count != 2 {
-		t.Errorf("both shut down: server 1 leads %d buckets, want 2", r.Count)
+		t.Errorf("with both servers shutting down, server 1 leads %d buckets, want 2", r.Count)
 	}
 }
 
@@ -225,7 +225,7 @@ func TestTagServer(t *testing.T) {
 	h.mustReject(ErrServerTagNotExist, TagServer{IDs: []ServerID{1}, Tag: PermanentOffline, Remove: true})
 	h.must(CreatePartitions{Table: "d.t", Specs: []PartitionSpec{{{"dt", "p"}}}})
 	if n := h.last.replicasOn(0); n != 0 {
-		t.Errorf("a tagged server got %d replicas", n)
+		t.Errorf("a tagged server got %d replicas, want 0", n)
 	}
 	h.must(TagServer{IDs: []ServerID{0}, Tag: PermanentOffline, Remove: true})
 }

@@ -11,11 +11,10 @@ import (
 	"strings"
 )
 
-// Usage is the size of a state in bytes. It estimates the heap that the rows keep alive, and is
+// Usage is the size of a state in bytes. It estimates the heap memory that the rows occupy, and is
 // the same on every node.
 type Usage struct {
-	// Data is the size of all rows except those of clients and members. The quota applies to this
-	// value.
+	// Data is the size of all rows except client and member rows. The quota applies to this value.
 	Data int64
 	// Dropped is the part of Data that records dropped tables, partitions and replicas.
 	Dropped int64
@@ -35,8 +34,8 @@ type usage struct {
 // Usage returns the size of the state.
 func (s *State) Usage() Usage { return s.usage.Usage }
 
-// DatabaseUsage is the part of Usage.Data that belongs to a database: its own row, its tables and
-// partitions, their bucket snapshots, and the records of dropped ones.
+// DatabaseUsage is the part of Usage.Data that belongs to a database. It covers the database row,
+// its tables and partitions, their bucket snapshots, and the database's drop records.
 type DatabaseUsage struct {
 	Name string
 	// Used and Quota are in bytes. Quota is 0 if only the cluster quota applies.
@@ -66,8 +65,9 @@ func (s *State) LargestDatabases(include func(name string) bool) (out []Database
 	return out
 }
 
-// Quota returns the limit of Usage.Data: the cluster's Limits.Bytes if that is set, otherwise the
-// smallest quota that a voter has announced. 0 means no limit.
+// Quota returns the limit on Usage.Data. If the cluster's Limits.Bytes is set, that value is the
+// limit. Otherwise, the limit is the smallest quota that any voter has announced. Zero means no
+// limit.
 func (s *State) Quota() int64 {
 	quota := s.cluster.Limits.Bytes
 	if quota == 0 {
@@ -80,8 +80,8 @@ func (s *State) Quota() int64 {
 	return int64(min(quota, math.MaxInt64))
 }
 
-// add adds the given number of bytes, which may be negative, to the usage that a row of s counts
-// toward.
+// add adds a byte count, which may be negative, to the usage totals that the given row counts
+// toward. The row belongs to state s.
 func (u *usage) add(s *State, o Object, bytes int64) {
 	if bytes == 0 {
 		return
@@ -132,8 +132,8 @@ func (s *State) databaseOf(o Object) string {
 	return t.Database()
 }
 
-// charge adds the given number of bytes to the usage for a row. If the row belongs to a table, that
-// table must be in the state.
+// charge adds bytes to the usage totals that row o counts toward. If the row belongs to a table,
+// that table must be in the state.
 func (tx *Txn) charge(o Object, bytes int64) {
 	tx.s.usage.add(&tx.s, o, bytes)
 	if tx.grown != nil && bytes > 0 {

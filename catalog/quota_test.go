@@ -59,7 +59,7 @@ func TestQuota_AtTheLimit(t *testing.T) {
 	}
 }
 
-// A discarded command must not disturb the commands around it in the same transaction.
+// A command that is rolled back must not affect the other commands in the same transaction.
 func TestQuota_UndoWithinBatch(t *testing.T) {
 	run := func(middle Command) *State {
 		tx := NewState().Begin()
@@ -128,7 +128,7 @@ func TestQuota_UnacknowledgedResults(t *testing.T) {
 		for env := register("greedy"); env.Sequence < ClientWindow; {
 			env.Sequence++
 			if last = apply(env, CancelWrite{}); env.Sequence == 1 && last.Code == ErrBusy {
-				t.Fatal("the oldest sequence of a client was rejected")
+				t.Fatal("a client's oldest outstanding sequence number was rejected")
 			}
 		}
 	}

@@ -6,8 +6,8 @@ import "slices"
 // its buckets; see [State.Phase]. The row is only written when the rebalance starts and finishes,
 // so that thousands of moves do not flood the watch history.
 //
-// Moves is sorted by bucket and has no duplicates. While the rebalance runs, the replica list of
-// each moved bucket is one of Move.From, Move.To, or Move.To followed by the remaining servers of
+// Moves is sorted by bucket and has no duplicates. While the rebalance runs, each moved bucket has
+// one of three replica lists: Move.From, Move.To, or Move.To followed by the remaining servers of
 // Move.From.
 type Rebalance struct {
 	ID     string
@@ -37,7 +37,7 @@ const (
 type Move struct {
 	Bucket   BucketRef
 	From, To []ServerID
-	// Done is set on completed moves when the rebalance finishes.
+	// Done reports that the move completed. It is set only when the rebalance finishes.
 	Done bool
 }
 
@@ -257,8 +257,8 @@ func (tx *Txn) reassign(c Reassign) (Result, *Error) {
 	return Result{Changed: true, Count: int32(len(moves))}, nil
 }
 
-// joined returns the running rebalance with additional moves, which replace completed moves of the
-// same buckets.
+// joined returns the running rebalance with the given moves added. A new move replaces a completed
+// move of the same bucket.
 func (tx *Txn) joined(old *Rebalance, moves []Move) (*Rebalance, *Error) {
 	r := *old
 	r.Revision = tx.rev
@@ -393,8 +393,8 @@ func (tx *Txn) endPlan(r *Rebalance, status RebalanceStatus) int {
 
 // planStep describes the next step of a plan.
 type planStep struct {
-	// due lists the moves to start, and those that can complete without an AdjustISR from their
-	// leader.
+	// due lists the moves to start, and the moves that can complete without an AdjustISR from the
+	// bucket's leader.
 	due []Move
 	// left is the number of moves that are copying data or waiting, excluding those that are due.
 	// impossible is the number of moves that cannot complete.

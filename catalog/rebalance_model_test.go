@@ -189,7 +189,7 @@ func (m *placementModel) step(cmd Command) {
 		if len(got) != len(pendingDeletions) || slices.ContainsFunc(got, func(id ServerID) bool {
 			return !pendingDeletions[id]
 		}) {
-			fail(ref, "%v have replicas to delete, want %v", got, pendingDeletions)
+			fail(ref, "servers %v have replicas to delete, want %v", got, pendingDeletions)
 		}
 	}
 	for _, mv := range copying {
@@ -245,8 +245,8 @@ func (m *placementModel) trackDeletions(ref BucketRef, old BucketState, had, rep
 	}
 }
 
-// deleted clears the pending deletions that a command acknowledged, or whose server it
-// unregistered.
+// deleted clears a pending deletion if the command acknowledged the deletion or unregistered the
+// server.
 func (m *placementModel) deleted(cmd Command, res Result) {
 	if res.Code != Done {
 		return

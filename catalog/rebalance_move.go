@@ -48,14 +48,15 @@ func allIn(ids, list []ServerID) bool {
 	return !slices.ContainsFunc(ids, func(id ServerID) bool { return !slices.Contains(list, id) })
 }
 
-// inProgress reports whether replicas is the list that the bucket has while the move copies data.
+// inProgress reports whether the given replica list is the one that the bucket has while the move
+// copies data.
 func (m *Move) inProgress(replicas []ServerID) bool {
 	n := len(m.To)
 	return len(replicas) >= n && slices.Equal(replicas[:n], m.To) && slices.Equal(replicas[n:], m.removed())
 }
 
-// added returns the servers that get a replica of the bucket, in the order of To.
-// The slice is To itself if all of them are new.
+// added returns the servers that gain a replica of the bucket, in the same order as in To. If every
+// server in To is new, it returns To itself instead of a copy.
 func (m *Move) added() []ServerID {
 	return filter(m.To, func(id ServerID) bool { return !slices.Contains(m.From, id) })
 }
@@ -65,13 +66,13 @@ func (m *Move) removed() []ServerID {
 	return filter(m.From, func(id ServerID) bool { return !slices.Contains(m.To, id) })
 }
 
-// union returns the replicas of a bucket while the move copies data: the new
-// replicas, which are preferred as leaders, then the replicas to be removed.
+// union returns the replica list that a bucket has while the move copies data. The new replicas
+// come first, so that they are preferred as leaders. The replicas to be removed come last.
 func (m *Move) union() []ServerID { return slices.Concat(m.To, m.removed()) }
 
 // withReplicas returns the state of a bucket after its replicas are reduced to the given list. The
-// first of them that is live and in sync leads, and the leader epoch increases only if the leader
-// changes. It returns false if the bucket would lose its data or its leader.
+// first live, in-sync replica in the list becomes the leader. The leader epoch increases only if
+// the leader changes. withReplicas returns false if the bucket would lose its data or its leader.
 func withReplicas(s BucketState, to []ServerID, standby bool, alive aliveFunc) (BucketState, bool) {
 	within := func(id ServerID) bool { return slices.Contains(to, id) }
 	next := s
@@ -99,8 +100,8 @@ type bucketMove struct {
 	replicas []ServerID
 }
 
-// afterStart returns the bucket after its move has started. It has both the old and new replicas,
-// or only the new ones if no data needs to be copied.
+// afterStart returns the bucket after its move has started. The bucket then has both the old and
+// new replicas, or only the new replicas if no data needs to be copied.
 func afterStart(m *Move, s BucketState, standby bool, alive aliveFunc) bucketMove {
 	if !s.Ready { // no replica has data
 		if next, ok := startBucket(s, m.To, standby, alive); ok {
@@ -130,8 +131,8 @@ func afterFinish(m *Move, s BucketState, standby bool, alive aliveFunc) (BucketS
 	return withReplicas(s, m.To, standby, alive)
 }
 
-// rolledBack returns the bucket after its move was canceled. It has its old replicas, plus the new
-// in-sync replicas if the bucket would otherwise lose its data or its leader.
+// rolledBack returns the bucket after its move was canceled. The bucket gets its old replicas back.
+// It also keeps the new in-sync replicas if it would otherwise lose its data or its leader.
 func rolledBack(m *Move, s BucketState, standby bool, alive aliveFunc) bucketMove {
 	if next, ok := withReplicas(s, m.From, standby, alive); ok {
 		return bucketMove{next, m.From}
@@ -145,8 +146,8 @@ func rolledBack(m *Move, s BucketState, standby bool, alive aliveFunc) bucketMov
 	return bucketMove{s, replicas}
 }
 
-// goneAfter is how long a rebalance waits for a tablet server after its lease expired. It does not
-// wait for a server tagged PermanentOffline.
+// goneAfter is how long a rebalance waits for a tablet server after the server's lease has expired.
+// A rebalance does not wait for a server tagged PermanentOffline.
 const goneAfter Millis = 300_000
 
 // gone reports whether a server is not expected to come back.

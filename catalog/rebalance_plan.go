@@ -8,21 +8,23 @@ type RebalancePlan struct {
 	// Copies is the number of replicas that the moves copy. A move that only changes the preferred
 	// leader copies none.
 	Copies int
-	// More reports that another plan is needed after this one, because it reached its limit or some
-	// buckets cannot be placed. In the second case, planning eventually returns an error.
+	// More reports that another plan is needed after this one, because this plan reached the move
+	// limit or because some buckets cannot be placed. In the second case, a later call to
+	// PlanRebalance returns an error.
 	More bool
 	// Load lists the load of each registered server before and after the plan, sorted by ID.
 	Load []ServerLoad
 }
 
-// ServerLoad counts a server's replicas and preferred leaderships before and after a plan.
+// ServerLoad holds a server's load before and after a plan: the number of replicas it hosts and the
+// number of buckets for which it is the preferred leader.
 type ServerLoad struct {
 	ID                          ServerID
 	Replicas, Leaders           int
 	ReplicasAfter, LeadersAfter int
 }
 
-// serverLoad is a server during planning.
+// serverLoad tracks the load of one server during planning.
 type serverLoad struct {
 	ServerLoad
 	replicas, leaders, rack int
@@ -67,7 +69,8 @@ func (s *State) PlanRebalance(limit int) (*RebalancePlan, error) {
 	return p.plan(), nil
 }
 
-// planBucket is a bucket during planning. Its to field is nil until the bucket is changed.
+// planBucket tracks one bucket during planning. The field named to is nil until the plan changes
+// the bucket.
 type planBucket struct {
 	ref      BucketRef
 	from, to []ServerID
@@ -210,8 +213,8 @@ func (p *planner) rackConflicts(b *planBucket, slot int, l *serverLoad) int {
 }
 
 // best returns the least loaded server that can take over a slot in a bucket's replica list. The
-// server must not already host the bucket, and must be on a rack with the fewest replicas of the
-// bucket.
+// server must not already host the bucket, and its rack must be among those with the fewest
+// replicas of the bucket.
 func (p *planner) best(b *planBucket, slot int, ok func(*serverLoad) bool) *serverLoad {
 	var out *serverLoad
 	least := 0
@@ -227,9 +230,9 @@ func (p *planner) best(b *planBucket, slot int, ok func(*serverLoad) bool) *serv
 	return out
 }
 
-// drain moves replicas off servers that are permanently gone, and preferred leaderships off all
-// tagged servers. If lost is true, it handles only buckets with no remaining copy; otherwise it
-// handles all others.
+// drain moves replicas off servers that are permanently gone, and moves preferred leadership off
+// all tagged servers. If the lost argument is true, it handles only the buckets that have no
+// remaining copy. Otherwise, it handles all other buckets.
 func (p *planner) drain(lost bool) *Error {
 	anyServer := func(*serverLoad) bool { return true }
 	var failed *Error
@@ -282,8 +285,8 @@ func (p *planner) successor(b *planBucket, ok func(*serverLoad) bool) int {
 	return out
 }
 
-// share is the accepted range of load: within 5% of an even share, rounded so that even a few
-// replicas are spread evenly.
+// share is the acceptable load range for a server, which is within 5% of an even share. The range
+// is rounded so that a small number of replicas is also spread evenly.
 type share struct{ low, even, high int }
 
 func (p *planner) share(count func(*serverLoad) int) share {
@@ -303,8 +306,9 @@ func (p *planner) outside(band share, count func(*serverLoad) int) bool {
 	return slices.ContainsFunc(p.free, func(l *serverLoad) bool { return count(l) < band.low || count(l) > band.high })
 }
 
-// improves reports whether moving one replica between two servers with the given loads brings one
-// of them closer to the accepted range without pushing either out of it.
+// improves reports whether it helps to move one replica between two servers with the given loads. A
+// move helps if it brings one server closer to the acceptable range and pushes neither server out
+// of that range.
 func (b share) improves(from, to int) bool {
 	return from-to >= 2 && (from > b.high && to < b.high || to < b.low && from > b.even)
 }
@@ -350,8 +354,8 @@ func (p *planner) leastReplicas() int {
 	return least
 }
 
-// evenLeaders evens out preferred leaders by changing the order of replicas. Later
-// passes find changes that earlier passes made possible.
+// evenLeaders balances preferred leaders by reordering replica lists. It makes several passes,
+// because one change can make another possible.
 func (p *planner) evenLeaders() {
 	if len(p.free) < 2 {
 		return

@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-// spread returns a history with one server per element of racks, where 0 means no rack, and a
-// partition whose buckets have the given replicas.
+// spread returns a history with one server per element of racks, where 0 means no rack. The history
+// has one partition, whose buckets have the given replicas.
 func spread(t *testing.T, racks []int, replicas [][]ServerID) *history {
 	t.Helper()
 	h := newHistory(t)
@@ -132,9 +132,9 @@ func zeros(list []int) (out []bool) {
 }
 
 // In random clusters, a completed plan empties the servers that are being decommissioned, never
-// reduces the number of racks of a bucket, and balances replicas and leaders as far as the racks
-// allow. The plan is deterministic, predicts the load of every server, and leaves no work for a
-// second plan.
+// reduces the number of racks that a bucket spans, and balances replicas and leaders as far as the
+// racks allow. The plan is deterministic, predicts the load of every server, and leaves no work for
+// a second plan.
 func TestPlan_Properties(t *testing.T) {
 	for range 60 {
 		seed := rand.Uint64()
@@ -178,10 +178,10 @@ func planProperties(t *testing.T, r *rand.Rand) {
 	}
 	for _, m := range p.Moves {
 		if withRacks && tagged == NoServer && rackCount(m.To) < rackCount(m.From) {
-			t.Errorf("%s goes from %d racks to %d: %+v", m.Bucket, rackCount(m.From), rackCount(m.To), m)
+			t.Errorf("%s went from %d racks to %d: %+v", m.Bucket, rackCount(m.From), rackCount(m.To), m)
 		}
 		if slices.Contains(m.To, tagged) {
-			t.Errorf("%s stays on tagged server %d in move %+v", m.Bucket, tagged, m)
+			t.Errorf("%s was left on tagged server %d by move %+v", m.Bucket, tagged, m)
 		}
 	}
 	if len(p.Moves) > 0 {
@@ -200,7 +200,8 @@ func planProperties(t *testing.T, r *rand.Rand) {
 	low, high := 1<<30, 0
 	for _, l := range p.Load {
 		if l.ReplicasAfter != replicas[l.ID] || l.LeadersAfter != leaders[l.ID] {
-			t.Errorf("server %d has %d replicas and leads %d, the plan predicted %+v", l.ID, replicas[l.ID], leaders[l.ID], l)
+			t.Errorf("server %d has %d replicas and leads %d buckets, but the plan predicted %+v", l.ID,
+				replicas[l.ID], leaders[l.ID], l)
 		}
 		if l.ID != tagged {
 			low, high = min(low, l.ReplicasAfter), max(high, l.ReplicasAfter)
@@ -212,10 +213,10 @@ func planProperties(t *testing.T, r *rand.Rand) {
 		n--
 	}
 	if !withRacks && (low < min(total/n, (total*95+100*n-1)/(100*n)) || high > max((total+n-1)/n, total*105/(100*n))) {
-		t.Errorf("replicas per server are %d..%d, %d in total on %d servers", low, high, total, n)
+		t.Errorf("replicas are unbalanced: each server has %d..%d, with %d in total on %d servers", low, high, total, n)
 	}
 	if second := mustPlan(t, h.last, 0); second.Copies > 0 && !withRacks {
-		t.Errorf("a second plan copies %d replicas: %+v", second.Copies, second.Moves)
+		t.Errorf("a second plan copies %d replicas, want 0: %+v", second.Copies, second.Moves)
 	}
 	if tagged != NoServer {
 		h.must(UnregisterServer{ID: tagged})
@@ -230,7 +231,7 @@ func TestPlan_DrainKeepsRacks(t *testing.T) {
 	h.executePlan(mustPlan(t, h.last, 0))
 	for i := range 5 {
 		if _, replicas := h.bucket(partitionRef(h, "p", i)); !slices.Contains(replicas, 1) {
-			t.Errorf("bucket %d has replicas %v, of which none is on rack 1", i, replicas)
+			t.Errorf("bucket %d has replicas %v, want one of them on rack 1", i, replicas)
 		}
 	}
 }
@@ -282,8 +283,8 @@ func (h *history) mustRejectPlan(code Code, texts ...string) {
 	}
 }
 
-// A plan can start even if no server can replace an unregistered one. The affected buckets keep the
-// unregistered replica, and their preferred leaders still change.
+// A plan can start even if no server can replace an unregistered server. The affected buckets keep
+// their replica on the unregistered server, and their preferred leaders still change.
 func TestPlan_UnregisteredStays(t *testing.T) {
 	h := spread(t, []int{0, 0, 0}, repeat(2, 0, 1, 2))
 	h.env.Lease += 10_000

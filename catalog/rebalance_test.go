@@ -41,7 +41,7 @@ func (h *history) inSync(ref BucketRef, isr ...ServerID) Result {
 	return res
 }
 
-// toDelete returns the servers with a pending deletion of a replica of the bucket.
+// toDelete returns the servers that still have to delete their replica of the bucket.
 func (h *history) toDelete(ref BucketRef) (out []ServerID) {
 	for d := range h.last.DroppedBuckets() {
 		if d.bucket() == ref {
@@ -271,7 +271,7 @@ func TestRebalance_Throttle(t *testing.T) {
 	h.must(RenewLeases{Leases: []Lease{{0, 1}, {1, 1}, {3, 1}}})
 	h.must(ExpireServers{Servers: []Expiry{lease(h, 2)}})
 	if _, due := h.last.RebalanceDue(0); !due {
-		t.Error("no step is due after the target of all copies was lost")
+		t.Error("RebalanceDue() = false after the target server of all moves was lost, want true")
 	}
 	h.must(StepRebalance{ID: "r"})
 	want(0, 1, 2, 3)
@@ -289,7 +289,7 @@ func TestRebalance_Throttle(t *testing.T) {
 	h.must(StepRebalance{ID: "r"})
 	r := h.last.Rebalance()
 	if r.Status != RebalanceCompleted {
-		t.Errorf("plan after its last bucket was dropped: %+v", r)
+		t.Errorf("unexpected plan after its last bucket was dropped: %+v", r)
 	}
 }
 
@@ -346,8 +346,8 @@ func TestRebalance_Cancel(t *testing.T) {
 	if r.Status != RebalanceCanceled || !r.Moves[0].Done || r.Moves[1].Done || r.Moves[2].Done {
 		t.Errorf("plan has an unexpected status or moves: %+v", r)
 	}
-	// Server 1 is assigned the replica again before it has deleted the old one, which cancels the
-	// deletion.
+	// Server 1 is assigned the replica again before it has deleted its old copy. The new assignment
+	// cancels the deletion.
 	h.must(RegisterServer{ID: 1, DirectoryID: dirOf(1), Listeners: []string{"h:1"}, TTL: 10_000})
 	h.must(Reassign{Moves: []Move{{Bucket: ref(1), To: ids(1, 0)}}})
 	if got := h.toDelete(ref(1)); got != nil {

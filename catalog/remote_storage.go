@@ -6,19 +6,19 @@ import (
 	"slices"
 )
 
-// RemoteStorage describes the data of a table or partition that is stored outside its tablet
-// servers: bucket snapshots, and the offsets that have been tiered to the lake. It is immutable,
-// and is deleted with its table or partition.
+// RemoteStorage describes the data that a table or partition stores outside its tablet servers:
+// bucket snapshots, and the offsets that have been tiered to the lake. It is immutable, and is
+// deleted with its table or partition.
 //
 // Offsets and Snapshots are either nil or have one element per bucket.
 type RemoteStorage struct {
 	Table TableID
-	// Partition is unset in the row of a table.
+	// Partition is unset if the row describes a table.
 	Partition Opt[PartitionID]
-	// Lake is the latest lake snapshot. It is only set in the row of a table.
+	// Lake is the latest lake snapshot. It is set only if the row describes a table.
 	Lake LakeSnapshot
-	// Offsets[b] is the first log offset of bucket b that is not in the lake. Readers continue from
-	// there.
+	// Offsets[b] is the first log offset in bucket b that has not been tiered to the lake. Readers
+	// continue from that offset.
 	Offsets []LogOffset
 	// Snapshots[b] holds the retained snapshots of bucket b, in ascending order.
 	Snapshots [][]BucketSnapshot `hash:"-"`
@@ -88,8 +88,9 @@ func (s *State) editStored(t TableID, p Opt[PartitionID]) (old, edited *RemoteSt
 	return old, &n
 }
 
-// putStored writes a row without an event, because such changes are frequent and readers query the
-// rows that they need. buckets lists the buckets whose snapshots differ between old and r.
+// putStored writes a RemoteStorage row. It emits no event, because these rows change frequently and
+// readers query the rows that they need. The buckets argument lists the buckets whose snapshots
+// differ between the old row and r.
 func (tx *Txn) putStored(old, r *RemoteStorage, buckets ...BucketID) {
 	tx.s.hash += tx.hash.row(r)
 	bytes := sizeOf(r)
@@ -166,8 +167,8 @@ func (tx *Txn) commitSnapshots(c CommitSnapshots) (Result, *Error) {
 	return r, tx.putSnapshots(edits)
 }
 
-// snapshotEdits collects the snapshot lists that one command changes. Writing a row copies the
-// slice of all its buckets, so each row is written only once.
+// snapshotEdits collects the snapshot lists that one command changes, so that each row is written
+// only once. Every write of a row copies a slice with one element per bucket.
 type snapshotEdits map[BucketRef][]BucketSnapshot
 
 // putSnapshots writes the edits. If the quota is exceeded, it stops early and relies on
@@ -222,23 +223,24 @@ func (tx *Txn) commitSnapshot(server ServerID, c *SnapshotCommit, edits snapshot
 	return Done
 }
 
-// CommitLakeSnapshot atomically records a table's latest lake snapshot and the log offsets that it
-// covers. Buckets that are not listed keep their previous offsets. It fails with ErrVersionConflict
-// if ID is not higher than the latest snapshot ID, or if Expected differs from it; Error.Current is
-// then the latest ID.
+// CommitLakeSnapshot atomically records a table's latest lake snapshot and the log offsets that the
+// snapshot covers. Buckets that are not listed keep their previous offsets. The command fails with
+// ErrVersionConflict if ID is not higher than the latest snapshot ID, or if Expected differs from
+// the latest snapshot ID. Error.Current is then the latest snapshot ID.
 type CommitLakeSnapshot struct {
 	Table   string
 	TableID Opt[TableID]
 	// ID must be at least 1.
 	ID SnapshotID
-	// Expected, if set, must equal the latest snapshot ID, or 0 if there is none.
+	// Expected, if set, must equal the latest snapshot ID. Use 0 if the table has no lake snapshot
+	// yet.
 	Expected Opt[SnapshotID]
 	// Offsets must be sorted by partition ID, without duplicates.
 	Offsets []LakeOffsets
 }
 
-// LakeOffsets are the offsets up to which the lake contains the buckets of one
-// partition, or of a table without partitions.
+// LakeOffsets holds the log offset up to which each bucket has been tiered to the lake. It
+// describes one partition or one unpartitioned table.
 type LakeOffsets struct {
 	Partition Opt[PartitionID]
 	// Buckets must be sorted by bucket ID, without duplicates.

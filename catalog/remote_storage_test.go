@@ -48,7 +48,7 @@ func TestSnapshots_NewestKept(t *testing.T) {
 		if r := h.must(h.commit(p1, 1, BucketSnapshot{
 			id, LogOffset(id) * 10, "s" + utoa(uint64(id)),
 		})); r.Buckets[0] != Done || !r.Changed {
-			t.Fatalf("committing snapshot %d returned %+v, want it accepted", id, r)
+			t.Fatalf("committing snapshot %d returned %+v, want success", id, r)
 		}
 	}
 	want := [][]BucketSnapshot{nil, {{2, 20, "s2"}, {3, 30, "s3"}}}
@@ -95,7 +95,7 @@ func TestSnapshots_StaleLeader(t *testing.T) {
 	h.must(ElectLeaders{Reason: ElectControlledShutdown, Server: Some(old.Leader)})
 	now, _, _ := h.last.Bucket(ref)
 	if now.Leader == old.Leader {
-		t.Fatalf("server %d still leads", old.Leader)
+		t.Fatalf("server %d is still the leader", old.Leader)
 	}
 	for _, c := range []struct {
 		name   string
@@ -205,7 +205,7 @@ func TestStored_Dropped(t *testing.T) {
 		t.Errorf("%d remote storage rows remain, want 0", n)
 	}
 	if again := h.orders(2); h.last.LakeSnapshot(again.ID).ID != 0 {
-		t.Error("the new table has the lake snapshot of the old one")
+		t.Error("the new table inherited the old table's lake snapshot")
 	}
 }
 

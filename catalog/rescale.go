@@ -8,14 +8,14 @@ type LayoutEntry struct {
 	UpdateTime Millis
 }
 
-// maxHistory is the length at which a table's layout history drops the epochs that have no
-// partitions.
+// maxHistory is the layout history length above which epochs that have no partitions are removed
+// from the history.
 const maxHistory = 1024
 
 // EffectiveCount returns the bucket count of partition p, which must belong to table t. A partition
-// normally has its own count. A legacy partition uses the table's LegacyCount or, if the table was
-// never rescaled, its Buckets. In any other case, the error has code ErrStaleMetadata: the count is
-// never guessed.
+// normally has its own count. A legacy partition uses t.LegacyCount, or t.Buckets if the table was
+// never rescaled. In any other case, EffectiveCount returns an error with code ErrStaleMetadata
+// instead of guessing the count.
 func EffectiveCount(t *Table, p *Partition) (int32, error) {
 	switch {
 	case p.Buckets > 0:
@@ -122,14 +122,14 @@ func (t *Table) lakeFixesCount() bool {
 }
 
 // PropagatesRescale reports whether the lake table must be rescaled first; see
-// RescaleTable.Propagated. This does not apply to a Paimon table without a bucket key: its bucket
-// option is -1, and setting a count would change its mode.
+// RescaleTable.Propagated. It returns false for a Paimon table that has no bucket key. Such a table
+// has the bucket option -1, and setting a count would change its bucket mode.
 func (t *Table) PropagatesRescale() bool {
 	return t.lakeEnabled() && t.LakeFormat() == "paimon" && len(t.BucketKeys) > 0
 }
 
-// appendHistory returns the layout history with e appended. Above maxHistory entries, it drops the
-// epochs that have no partitions.
+// appendHistory returns the layout history with e appended. If the history has more than maxHistory
+// entries, it removes the epochs that have no partitions.
 func (tx *Txn) appendHistory(t *Table, e LayoutEntry) []LayoutEntry {
 	h := make([]LayoutEntry, 0, len(t.History)+1)
 	if len(t.History) < maxHistory {

@@ -129,7 +129,7 @@ func TestRescale_PaimonWithoutBucketKey(t *testing.T) {
 		Buckets:       Some[int32](2), Properties: []Property{{PropLakeFormat, "paimon"}, {PropLakeEnabled, "true"}},
 	})
 	if got := h.table("d.log"); got.PropagatesRescale() {
-		t.Errorf("table %+v requires propagation to its lake table", got)
+		t.Errorf("PropagatesRescale() = true for table %+v, want false", got)
 	}
 	h.must(RescaleTable{Table: "d.log", Buckets: 4})
 }
@@ -145,8 +145,8 @@ func TestRescale_Aggregation(t *testing.T) {
 	h.must(RescaleTable{Table: "d.sums", Buckets: 3})
 }
 
-// The bucket count is not a property. Setting or resetting it as one is rejected with a message
-// that points to the rescale command.
+// The bucket count is not a property. An attempt to set or reset it as a property is rejected with
+// a message that points to the rescale command.
 func TestAlter_BucketNum(t *testing.T) {
 	h := newHistory(t)
 	h.orders(4)
@@ -175,7 +175,7 @@ func TestRescale_Lakes(t *testing.T) {
 	c := ordersTable("d.paimon", 2)
 	c.Properties = []Property{{PropLakeFormat, "paimon"}}
 	h.must(c)
-	h.must(RescaleTable{Table: "d.paimon", Buckets: 3}) // not tiered: there is no lake table to rescale
+	h.must(RescaleTable{Table: "d.paimon", Buckets: 3}) // the table is not tiered, so there is no lake table to rescale
 	h.must(AlterTable{Table: "d.paimon", Set: []Property{{PropLakeEnabled, "true"}}})
 	h.mustReject(ErrInvalidAlterTable, RescaleTable{Table: "d.paimon", Buckets: 4}, "propagated")
 	h.unchanged(RescaleTable{Table: "d.paimon", Buckets: 3})
@@ -255,7 +255,7 @@ func TestRescale_HistoryLimit(t *testing.T) {
 	}
 	for i, want := range []Epoch{7, 407, 807} {
 		if got := table.History[i].Epoch; got != want {
-			t.Errorf("history entry %d has epoch %d, want %d, which has a partition", i, got, want)
+			t.Errorf("history entry %d has epoch %d, want %d because that epoch has a partition", i, got, want)
 		}
 	}
 }

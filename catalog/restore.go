@@ -7,12 +7,12 @@ import (
 	"github.com/stavedb/stave/internal/codec"
 )
 
-// Restore is a restore in progress. It holds a state that is built alongside the current state and
-// replaces it at CommitRestore. A Restore is immutable.
+// Restore is a restore in progress. It holds a new state, which is built alongside the current
+// state. CommitRestore replaces the current state with the new one. A Restore is immutable.
 type Restore struct {
 	// ID is the revision of the BeginRestore command that started the restore.
 	ID Revision
-	// Revision, Hash and Parts are the fields of BeginRestore.
+	// Revision, Hash and Parts are copied from the BeginRestore command.
 	Revision Revision
 	Hash     uint64
 	Parts    uint32
@@ -169,9 +169,9 @@ func (tx *Txn) abortRestore(c AbortRestore) (Result, *Error) {
 	return Result{Changed: gone == nil}, nil
 }
 
-// CommitRestore verifies the restored state and makes it current, under a new incarnation whose
-// number is higher than those of both states. If verification fails, the current state is
-// unchanged.
+// CommitRestore verifies the restored state and makes it current under a new incarnation. The new
+// incarnation number is higher than the numbers of both the snapshot and the replaced state. If
+// verification fails, the current state is unchanged.
 type CommitRestore struct {
 	Restore     Revision
 	Incarnation Incarnation
@@ -179,9 +179,9 @@ type CommitRestore struct {
 	Grace Opt[Millis]
 }
 
-// commitRestore starts a new incarnation with the restored rows. The cluster keeps its ID, level,
-// members and their settings, term, clocks and range of client IDs. All sessions and leases are
-// revoked (see Grace), and IDs, revisions and epochs skip ahead (see RestoreGap).
+// commitRestore starts a new incarnation with the restored rows. The cluster keeps its ID, feature
+// level, members, member settings, term, clocks and client ID range. All sessions and leases are
+// revoked (see Grace). IDs, revisions and epochs skip ahead (see RestoreGap).
 func (tx *Txn) commitRestore(c CommitRestore) (Result, *Error) {
 	r, e := tx.restoring(c.Restore)
 	if e != nil {

@@ -3,15 +3,15 @@ package catalog
 import "math"
 
 // A restore skips the IDs, revisions and epochs that may have been issued since the snapshot was
-// taken. It adds a fixed gap, which does not depend on a clock, and an allowance that grows with
-// the time since the snapshot's incarnation started. If several clusters restore the same snapshot,
-// the allowance gives the later ones higher numbers without any coordination. Over successive
-// restores, the allowances add up to the age of the first cluster. The rates are chosen so that
-// 64-bit numbers stay exact in JavaScript for 28 years, and epochs fit in 32 bits for longer than
-// that.
+// taken. It adds two amounts to each number: a fixed gap, which does not depend on a clock, and an
+// allowance, which grows with the age of the snapshot's incarnation. If several clusters restore
+// the same snapshot, the allowance gives higher numbers to the clusters that restore later, without
+// any coordination. Over successive restores, the total allowance is proportional to the age of the
+// first cluster. The growth rates are chosen so that 64-bit numbers stay exact in JavaScript for 28
+// years, and epochs fit in 32 bits for even longer.
 const (
-	// RestoreGap is the minimum that a restore adds to the revision of a snapshot, and to its next
-	// table and partition IDs.
+	// RestoreGap is the minimum amount that a restore adds to the snapshot's revision and to its
+	// next table and partition IDs.
 	RestoreGap  = 1_000_000_000
 	idsPerMilli = 1_000
 
@@ -21,11 +21,12 @@ const (
 	epochGap       = 10_000
 	millisPerEpoch = 1_000
 
-	// maxRestoreAge limits the allowance, so that a wrong clock cannot overflow a number.
+	// maxRestoreAge limits the age from which the allowance is computed, so that a wrong clock
+	// cannot cause an overflow.
 	maxRestoreAge = 100 * 365 * 86_400_000
 )
 
-// restoreBump is what a restore adds to the numbers of a snapshot.
+// restoreBump holds the amounts that a restore adds to a snapshot's revision, IDs and epochs.
 type restoreBump struct {
 	ids      uint64 // added to revisions, table IDs and partition IDs
 	counters uint64
@@ -61,9 +62,10 @@ func (tx *Txn) bumpCounters(replaced *State, b restoreBump) {
 	}
 }
 
-// fenceServers expires every restored tablet server and leaves every bucket without a leader,
-// under epochs that were not used before. The snapshot's leases and leaders may have been
-// replaced since. ISRs are kept, so leaders are elected as servers register again.
+// fenceServers expires every restored tablet server, removes the leader of every bucket, and
+// assigns epochs that were not used before. This is needed because the leases and leaders in the
+// snapshot may have been replaced after it was taken. ISRs are kept, so leaders are elected as
+// servers register again.
 func (tx *Txn) fenceServers(replaced *State, b restoreBump) {
 	for v := range tx.Publish().Servers() {
 		row := *v

@@ -100,7 +100,8 @@ func TestRestore_NumbersIncrease(t *testing.T) {
 	use("same backup, another cluster", maxAllocate)
 	recoverAt(12_001, second)
 	use("backup of a restored cluster", 1)
-	delete(highest, "table ID") // these were assumed above rather than allocated, so the cluster does not know them
+	// the test assumed these values above instead of allocating them, so the cluster does not know them
+	delete(highest, "table ID")
 	delete(highest, "partition ID")
 	h.restoreAt(12_002, backup)
 	use("first backup, same cluster", 1)
@@ -125,7 +126,8 @@ func TestRestore_WrongClockDoesNotOverflow(t *testing.T) {
 	h.mustReject(ErrTooLarge, AllocateIDs{Counter: "full", Count: 1})
 }
 
-// A restore must not revive a lease, or a bucket leader, that was replaced after the backup.
+// A restore must not revive a lease or a bucket leader if it was replaced after the backup was
+// taken.
 func TestRestore_ExpiresLeases(t *testing.T) {
 	h := newClusterAt(t, 1)
 	h.must(CreateDatabase{Name: "shop"})
@@ -136,7 +138,7 @@ func TestRestore_ExpiresLeases(t *testing.T) {
 	h.restoreAt(2, backup)
 	h.unchanged(RenewLeases{Leases: []Lease{old}})
 	if b := h.table("shop.placed").Placement.Buckets[0]; b.Leader != NoServer || len(b.ISR) != 1 {
-		t.Errorf("bucket %+v, want its ISR and no leader", b)
+		t.Errorf("bucket state = %+v, want the original ISR and no leader", b)
 	}
 }
 

@@ -27,7 +27,8 @@ type Result struct {
 	Version uint64
 	// Current, Limit and Size are details of a rejection, as in [Error].
 	Current, Limit, Size uint64
-	// More reports that IDs was truncated. The caller can read the remaining IDs from the state.
+	// More reports that the IDs field was truncated. The caller can read the remaining IDs from the
+	// state.
 	More bool
 	// Buckets holds one code for each bucket of an AdjustISR, ElectLeaders or CommitSnapshots
 	// command, in order.

@@ -231,8 +231,9 @@ func (tx *Txn) deleteKeyValue(v *KeyValue) {
 	tx.moveKey(v, nil)
 }
 
-// moveKey updates the index of sessions when the session of a key changes. Either row may
-// be nil. The lists are short, and shared with earlier states, so they are copied.
+// moveKey updates the session key index when a key's session changes. Either row may be nil. The
+// key lists are shared with earlier states, so moveKey copies them. They are short, so copying is
+// cheap.
 func (tx *Txn) moveKey(old, v *KeyValue) {
 	var from, to ClientID
 	if old != nil {

@@ -11,14 +11,14 @@ import (
 type Server struct {
 	ID          ServerID
 	Incarnation ServerIncarnation
-	// DirectoryID identifies the server's data. A server that registers with the same ID but a
-	// different directory ID does not have the data that the ISRs refer to.
+	// DirectoryID identifies the server's data. If a server registers with the same server ID but a
+	// different directory ID, it no longer has the data that the ISRs refer to.
 	DirectoryID string
 	// Listeners are "NAME://host:port" or "host:port".
 	Listeners []string
 	Rack      string
 	TTL       Millis
-	// RenewTime is the lease clock time of the last renewal, and RenewRevision is its revision.
+	// RenewTime and RenewRevision are the lease clock time and the revision of the last renewal.
 	RenewTime     Millis
 	RenewRevision Revision
 	// Live is false once the lease expired.
@@ -33,8 +33,8 @@ type Server struct {
 	hashed
 }
 
-// ServerTag keeps new replicas away from a server. A TemporaryOffline server still gets
-// the replicas of new buckets that the live servers cannot cover.
+// ServerTag keeps new replicas away from a server. A TemporaryOffline server still gets replicas of
+// new buckets if there are not enough live servers.
 type ServerTag uint8
 
 // Tablet server tags.
@@ -66,8 +66,8 @@ const (
 	minServerTTL Millis = 1_000
 	MaxServerTTL Millis = 600_000
 	maxListeners        = 16
-	// ordinaryServerBytes is the record size up to which a known server can register again when the
-	// quota is exhausted, even if its record grows.
+	// ordinaryServerBytes is the maximum size of a server record that is exempt from the quota when
+	// a known server registers again. The exemption applies even if the record grows.
 	ordinaryServerBytes = 1024
 )
 
@@ -142,8 +142,8 @@ func (s *State) soleCopies(id ServerID) (n int) {
 	return n
 }
 
-// leaveISRs removes servers that lost their data from every ISR that has another member,
-// alive or not.
+// leaveISRs removes servers that lost their data from every ISR that has another member. The other
+// member does not have to be alive.
 func (tx *Txn) leaveISRs(lost aliveFunc) {
 	tx.eachPlaced(lost, func(_ bool, s BucketState, _ []ServerID) (BucketState, bool) {
 		isr := filter(s.ISR, func(id ServerID) bool { return !lost(id) })
@@ -157,7 +157,8 @@ func (tx *Txn) leaveISRs(lost aliveFunc) {
 }
 
 // serversReplaced moves leadership from a restarted server to another in-sync replica. If there is
-// none, the server is elected again with a new leader epoch, which fences its previous incarnation.
+// none, the server is elected again with a new leader epoch, which fences the server's previous
+// incarnation.
 func (tx *Txn) serversReplaced(id ServerID) {
 	alive := tx.aliveSet()
 	self := serverSet([]ServerID{id})
@@ -311,7 +312,7 @@ type TagServer struct {
 	Remove bool
 }
 
-// tagServer sets or clears a tag on servers, all or none.
+// tagServer atomically sets or clears a tag on all listed servers.
 func (tx *Txn) tagServer(c TagServer) (Result, *Error) {
 	if c.Tag != PermanentOffline && c.Tag != TemporaryOffline {
 		return Result{}, reject(ErrInvalidArgument,

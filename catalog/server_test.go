@@ -4,8 +4,8 @@ import (
 	"testing"
 )
 
-// A registration with the same directory ID replaces the server immediately. One with a different
-// directory ID must wait for the lease to expire. The server keeps its tag.
+// A registration with the same directory ID replaces the server immediately. A registration with a
+// different directory ID must wait for the lease to expire. The server keeps its tag.
 func TestRegisterServer(t *testing.T) {
 	h := newHistory(t)
 	reg := func(dir string) RegisterServer {
@@ -63,8 +63,8 @@ func TestUnregisterServer(t *testing.T) {
 	h.must(PurgeDropped{Max: 9, Before: h.env.Wall}) // no pending deletions remain
 }
 
-// After a server ID is registered again, delayed requests from or for its earlier incarnations are
-// rejected.
+// After a server ID is registered again, delayed requests that refer to the server's earlier
+// incarnations are rejected.
 func TestUnregisterServer_FencesOldIncarnations(t *testing.T) {
 	h := newHistory(t)
 	reg := RegisterServer{ID: 1, DirectoryID: "a", Listeners: []string{"h:1"}, TTL: 10_000}

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// keysOf returns the keys of a session by a full scan.
+// keysOf scans all keys and returns those that belong to a session.
 func (h *history) keysOf(id ClientID) (keys []string) {
 	for v := range h.last.KeyValues("") {
 		if v.Session == id {
@@ -90,7 +90,8 @@ func TestSession_Renewal(t *testing.T) {
 	h.must(ExpireClients{Clients: h.last.ExpiredClients(h.env.Lease, 10)})
 	h.unchanged(RenewLeases{Clients: []ClientID{id}})
 	if err := h.last.SessionError(id, h.rev); ClientGone(err) || err == nil {
-		t.Errorf("renewal of an expired session: %v, which must not look like the expiry of the calling client", err)
+		t.Errorf("renewing an expired session returned %v, "+
+			"want an error that is distinct from the expiry of the calling client", err)
 	}
 }
 
@@ -112,8 +113,8 @@ func TestSession_Limits(t *testing.T) {
 	h.must(PutKV{Key: "more", Session: id})
 }
 
-// Sessions with keys are never evicted for new clients. Their limit is low enough that there is
-// always another client to evict.
+// Sessions that own keys are never evicted to make room for new clients. The session limit is low
+// enough that there is always another client to evict.
 func TestSession_MaxSessions(t *testing.T) {
 	tx := NewState().Begin()
 	rev := Revision(0)
@@ -139,7 +140,8 @@ func TestSession_MaxSessions(t *testing.T) {
 	}
 	s := tx.Publish()
 	if n := s.Counts(); n.Keys != MaxSessions || n.Clients > MaxClients {
-		t.Errorf("%d keys and %d clients, want %d and at most %d", n.Keys, n.Clients, MaxSessions, MaxClients)
+		t.Errorf("got %d keys and %d clients, want %d keys and at most %d clients", n.Keys, n.Clients,
+			MaxSessions, MaxClients)
 	}
 	if err := s.Check(); err != nil {
 		t.Error(err)
@@ -147,7 +149,7 @@ func TestSession_MaxSessions(t *testing.T) {
 	// All sessions are due at the same time, but they expire in commands of limited size.
 	due := s.ExpiredClients(2*ClientTTL, MaxClients)
 	if len(due) != maxSessionKeys {
-		t.Errorf("%d sessions expire in one command, want %d with one key each", len(due), maxSessionKeys)
+		t.Errorf("%d sessions expired in one command, want %d sessions with one key each", len(due), maxSessionKeys)
 	}
 }
 
@@ -162,9 +164,9 @@ func TestSession_Restore(t *testing.T) {
 		t.Error(err)
 	}
 	if _, ok := s.KeyValue("lock"); ok || s.Counts().Keys != 1 {
-		t.Errorf("%d keys are restored, want the one without a session", s.Counts().Keys)
+		t.Errorf("%d keys were restored, want only the key that has no session", s.Counts().Keys)
 	}
 	if keys := h.keysOf(id); !slices.Equal(keys, []string{"lock"}) {
-		t.Errorf("the source state has keys %q", keys)
+		t.Errorf("the source state has unexpected keys %q", keys)
 	}
 }

@@ -1,15 +1,15 @@
 package catalog
 
-// The size of a row estimates the heap that it keeps alive, index entries included. It depends only
-// on the row's content, so that all nodes agree on it. The constants were measured on a 64-bit
-// platform; see BenchmarkSize. They determine which commands are rejected, so they are part of
-// feature level 1 and must not change.
+// The size of a row is an estimate of the heap memory that the row occupies, including its index
+// entries. The size depends only on the row's content, so that all nodes agree on it. The constants
+// were measured on a 64-bit platform; see BenchmarkSize. They determine which commands are
+// rejected, so they are part of feature level 1 and must not change.
 const (
 	stringBytes = 16
 	sliceBytes  = 24
 	// replicaBytes is the size of one replica: a server ID in the replica list, plus half a server
-	// ID for the ISR. The ISR counts half on average because it shares memory with the replica list
-	// until it first changes.
+	// ID for the ISR. The ISR is counted at half size because it shares memory with the replica
+	// list until the ISR first changes.
 	replicaBytes = 6
 	bucketBytes  = 100
 	offsetBytes  = 8

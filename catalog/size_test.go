@@ -14,8 +14,9 @@ func liveHeap() int64 {
 	return int64(m.HeapAlloc)
 }
 
-// BenchmarkSize reports the live heap per accounted byte for each kind of row, and fails outside
-// of a factor of 1.5. Strings are allocated separately, as by a decoder.
+// BenchmarkSize reports the ratio of live heap to accounted bytes for each kind of row. It fails if
+// the two differ by more than a factor of 1.5. Each string is allocated separately, as a decoder
+// would allocate it.
 func BenchmarkSize(b *testing.B) {
 	const rows = 4000
 	name := func(i int) string { return fmt.Sprintf("name-%08d", i*7919%rows) }

@@ -17,14 +17,14 @@ type State struct {
 	usage    usage
 
 	databases tree[string, *Database]
-	tables    tree[string, *Table] // keyed by path; excludes dropped tables
+	tables    tree[string, *Table] // tables that are not dropped, keyed by path
 	tableIDs  tree[TableID, *Table]
 	parts     tree[TableID, *partitionSet]
 	partIDs   tree[PartitionID, *Partition]
 	servers   tree[ServerID, *Server]
 	clients   tree[ClientID, *Client]
 	kv        tree[string, *KeyValue]
-	sessions  tree[ClientID, []string] // the session keys of a client, in order; derived from kv
+	sessions  tree[ClientID, []string] // sorted session keys of each client, derived from kv
 	counters  tree[string, *Counter]
 	members   tree[string, *Member]
 	imports   tree[string, *Import]
@@ -34,13 +34,13 @@ type State struct {
 	// droppedBuckets are the records of replicas that were moved away.
 	droppedBuckets tree[string, *DroppedObject]
 
-	stored tree[string, *RemoteStorage] // by objectKey
+	stored tree[string, *RemoteStorage] // keyed by objectKey
 
 	principals tree[string, *Principal]
 
-	// Derived indexes, verified by Check: unpartitioned tables without a placement, tables with
-	// unplaced partitions, the number of those partitions, and dropped tables that still have
-	// partitions.
+	// These derived indexes are verified by Check. They hold the unpartitioned tables that have no
+	// placement, the tables that have unplaced partitions, the number of unplaced partitions, and
+	// the dropped tables that still have partitions.
 	unplacedTables tree[TableID, struct{}]
 	unplacedSets   tree[TableID, struct{}]
 	unplacedParts  int
@@ -208,8 +208,8 @@ func (s *State) DroppedPartitions(from PartitionID) iter.Seq[*DroppedObject] {
 	}
 }
 
-// DroppedBuckets returns an iterator over the records of replicas that were moved away and
-// are still to be deleted, in bucket order.
+// DroppedBuckets returns an iterator, in bucket order, over the drop records for moved replicas
+// that have not been deleted yet.
 func (s *State) DroppedBuckets() iter.Seq[*DroppedObject] {
 	return s.droppedBuckets.values
 }

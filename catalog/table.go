@@ -30,21 +30,22 @@ type Table struct {
 	PrimaryKey []string
 	// PartitionKeys is empty for a table that is not partitioned.
 	PartitionKeys []string
-	// BucketKeys is empty for a log table whose rows may be written to any bucket.
+	// BucketKeys is empty if the table is a log table and a row may be written to any bucket.
 	BucketKeys []string
 	// Buckets is the bucket count of an unpartitioned table, or the count that new partitions get.
 	Buckets int32
 	// Epoch is the layout epoch.
 	Epoch Epoch
-	// LegacyCount is the bucket count before the first rescale, which sets it. From then on, it is
-	// the effective count of legacy partitions.
+	// LegacyCount is the bucket count that the table had before its first rescale. The first
+	// rescale sets this field. From then on, it is the effective bucket count of legacy partitions.
 	LegacyCount Opt[int32]
 	// History holds the layouts since creation, oldest first; its last entry is
 	// the current (Epoch, Buckets).
 	History []LayoutEntry
 	// Replication is the replication factor for new buckets.
 	Replication int32
-	// Properties are keys with prefix "table."; CustomProperties are the others.
+	// Properties holds the properties whose keys start with "table.", and CustomProperties holds
+	// all others.
 	Properties       []Property
 	CustomProperties []Property
 	// Import identifies the import that is creating this table. It is zero once the import is

@@ -23,13 +23,14 @@ type CreateTable struct {
 	PrimaryKey       []string
 	PartitionKeys    []string
 	BucketKeys       []string
-	Buckets          Opt[int32] // defaults to 1; use Some[int32](4) for four
+	Buckets          Opt[int32] // set with Some[int32](n); the default is 1
 	Properties       []Property // keys with prefix "table."
 	CustomProperties []Property
 	IfNotExists      bool
-	// ReplicationFactor is the number of replicas of each bucket, 1 to 128. It is stored as the
-	// property PropReplication. Zero means the value of that property, or 1 if it is not set. If
-	// both are set and differ, the command fails with ErrInvalidConfig.
+	// ReplicationFactor is the number of replicas of each bucket, from 1 to 128. It is stored as
+	// the property PropReplication. If ReplicationFactor is zero, the property's value is used, or
+	// 1 if the property is not set. If both are set and they differ, the command fails with
+	// ErrInvalidConfig.
 	ReplicationFactor int32
 }
 

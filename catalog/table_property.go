@@ -40,8 +40,8 @@ const (
 	propBucketNum        = "bucket.num"
 )
 
-// propertyRule has the parser of a table property, and whether the property may
-// be altered after creation.
+// propertyRule holds the parser for a table property and specifies whether the property may be
+// altered after the table is created.
 type propertyRule struct {
 	parse     func(string) error
 	alterable bool
@@ -210,12 +210,12 @@ func (t *Table) AutoRetention() int { return t.propertyInt(PropAutoRetention, 7)
 // when a command is applied, so after v0.1.0, changing a rule requires a new feature level.
 // Otherwise, nodes of different versions would diverge.
 
-// validateFormats checks the formats of the log and of the rows of a primary key table.
+// validateFormats checks a table's log format and, for a primary key table, its row format.
 func validateFormats(t *Table) *Error {
 	log, kv := strings.ToLower(t.property(propLogFormat)), strings.ToLower(t.property(propKVFormat))
 	if len(t.PrimaryKey) > 0 && log == "indexed" && kv != "indexed" {
 		return reject(ErrInvalidConfig,
-			"'%s' must be arrow or compacted for a primary key table whose '%s' is compacted, the default, but is indexed",
+			"'%s' is indexed, but must be arrow or compacted for a primary key table whose '%s' is compacted (the default)",
 			propLogFormat, propKVFormat)
 	}
 	return nil
@@ -236,10 +236,11 @@ func validateMerge(t *Table) *Error {
 	switch {
 	case allow && (engine == "first_row" || engine == "versioned"):
 		return reject(ErrInvalidConfig,
-			"'%s' must be ignore or disable with merge engine %s, which cannot delete, but is allow", propDeleteBehavior, engine)
+			"'%s' is allow, but must be ignore or disable because merge engine %s cannot delete rows",
+			propDeleteBehavior, engine)
 	case engine == "aggregation" && strings.EqualFold(t.property(propChangelogImage), "wal"):
 		return reject(ErrInvalidConfig,
-			"'%s' must be full with the aggregation merge engine, which needs it to undo writes, but is wal", propChangelogImage)
+			"'%s' is wal, but must be full so that the aggregation merge engine can undo writes", propChangelogImage)
 	case engine != "versioned":
 		return nil
 	}

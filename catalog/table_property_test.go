@@ -16,7 +16,7 @@ func TestTableProperties_Conflicts(t *testing.T) {
 	for name, tt := range map[string]struct {
 		table CreateTable
 		props []Property
-		want  string // substring of the rejection message; empty if accepted
+		want  string // substring of the rejection message, or empty if accepted
 	}{
 		"first_row allow": {
 			two, []Property{{propMergeEngine, "first_row"}, {propDeleteBehavior, "ALLOW"}}, "must be ignore or disable",

@@ -62,7 +62,8 @@ func TestCreate_InvalidNames(t *testing.T) {
 	}
 }
 
-// A table has one bucket and one replica by default. A primary key sets additional defaults.
+// A table has one bucket and one replica by default. A table with a primary key gets additional
+// defaults.
 func TestCreateTable_Defaults(t *testing.T) {
 	h := newHistory(t)
 	h.must(CreateDatabase{Name: "d"})
@@ -104,7 +105,7 @@ func TestCreateTable_BucketLimit(t *testing.T) {
 	h.mustReject(ErrTooLarge, SetLimits{Limits: Limits{Partitions: 10_000_001}}, "partitions", "10000001", "10000000")
 }
 
-// The bucket limit applies to each partition, not to their sum.
+// The bucket limit applies to each partition, not to the total across partitions.
 func TestBucketLimit_AppliesPerPartition(t *testing.T) {
 	h := newHistory(t)
 	h.must(SetLimits{Limits: Limits{Buckets: 30}})
@@ -181,7 +182,7 @@ func TestCreateTable_IDsNeverReused(t *testing.T) {
 		t.Errorf("re-created table = %+v, want it to inherit nothing from the dropped table", got)
 	}
 	if id := h.firstID(CreatePartitions{Table: "d.t9", Specs: dt("p")}); id != 1 {
-		t.Errorf("its partition got ID %d, want 1", id)
+		t.Errorf("the re-created table's partition got ID %d, want 1", id)
 	}
 }
 
@@ -228,7 +229,7 @@ func TestAlterTable_Properties(t *testing.T) {
 	}
 	h.must(AlterTable{Table: "shop.orders", Reset: []string{"k"}})
 	if _, ok := PropertyValue(h.table("shop.orders").CustomProperties, "k"); ok {
-		t.Error("k is still there after reset")
+		t.Error("property k still exists after it was reset")
 	}
 	// Set is applied before Reset.
 	h.unchanged(AlterTable{Table: "shop.orders", Set: []Property{{"n", "1"}}, Reset: []string{"n"}})
@@ -263,14 +264,14 @@ func TestAlterTable_SameValueIsNoOp(t *testing.T) {
 		{"k", "v"}, {PropReplication, "1"},
 	}, Reset: []string{"absent"}, Comment: Some("c")})
 	if h.table("shop.orders") != before {
-		t.Error("the row was written")
+		t.Error("the table row was rewritten even though nothing changed")
 	}
 	h.must(AlterDatabase{Name: "shop", Set: []Property{{"k", "v"}}})
 	h.unchanged(AlterDatabase{Name: "shop", Set: []Property{{"k", "v"}}, Reset: []string{"absent"}})
 }
 
-// Concurrent writes to different properties are both kept. With an expected revision, the second
-// write is rejected.
+// Concurrent writes to different properties are both kept. If both writes specify an expected
+// revision, the second write is rejected.
 func TestAlterTable_NoLostUpdate(t *testing.T) {
 	h := newHistory(t)
 	h.orders(2)

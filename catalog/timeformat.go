@@ -134,8 +134,8 @@ func quotedLiteral(format string, at int) (text string, n int, err error) {
 	return "", 0, fmt.Errorf("time format '%s' has an unterminated quote", format)
 }
 
-// validateTimeFormat checks that a format has exactly the unit's fields, in
-// order and of fixed width, and yields valid partition values.
+// validateTimeFormat checks that a format contains exactly the fields of the time unit, in order
+// and with fixed widths. It also checks that the format yields valid partition values.
 func validateTimeFormat(unit TimeUnit, format string) error {
 	if len(format) > maxNameBytes {
 		return fmt.Errorf("time format has %d bytes, limit %d", len(format), maxNameBytes)
@@ -187,9 +187,9 @@ func formatTokens(tokens []timeToken, v [5]int) string {
 	return b.String()
 }
 
-// TimeValue is the time that an automatic partition covers, down to its unit;
-// the fields below the unit are 0. Year is 1..9999, Quarter 1..4, Month 1..12,
-// Day 1..31, Hour 0..23. Quarter is set for UnitQuarter only.
+// TimeValue is the time span that an automatic partition covers. Fields finer than the partition's
+// time unit are 0. Year is 1..9999, Quarter 1..4, Month 1..12, Day 1..31, Hour 0..23. Quarter is
+// set only for UnitQuarter.
 type TimeValue struct{ Year, Quarter, Month, Day, Hour int }
 
 // Years that a partition value can hold.

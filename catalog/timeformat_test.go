@@ -14,7 +14,7 @@ func TestParseTimeValue(t *testing.T) {
 		unit          TimeUnit
 		format, value string
 		want          TimeValue
-		text          string // substring of the error; empty if accepted
+		text          string // substring of the error, or empty if accepted
 	}{
 		{UnitYear, "", "2024", TimeValue{Year: 2024}, ""},
 		{UnitYear, "", "0000", TimeValue{}, "year 0 is out of range 1..9999"},
@@ -107,7 +107,7 @@ func FuzzParseTimeValue(f *testing.F) {
 			return
 		}
 		if s, ok := p.Format(v); !ok || s != value {
-			t.Fatalf("%q in %q is read as %+v and written as %q", value, p, v, s)
+			t.Fatalf("value %q in format %q was parsed as %+v but formatted back as %q", value, p, v, s)
 		}
 	})
 }

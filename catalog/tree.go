@@ -6,9 +6,9 @@ import (
 	"github.com/tidwall/btree"
 )
 
-// tree is a copy-on-write ordered map that a state shares with its successors. gen is the
-// generation of the transaction that owns it. Any other transaction copies it, in constant time,
-// before its first write. Concurrent reads are safe.
+// tree is a copy-on-write ordered map that a state shares with later states. The gen field is the
+// generation of the transaction that owns the tree. Any other transaction copies the tree, in
+// constant time, before writing to it. Concurrent reads are safe.
 type tree[K cmp.Ordered, V any] struct {
 	m   *btree.Map[K, V]
 	gen uint64

@@ -38,7 +38,7 @@ func (r tableRow) command() CreateTable {
 	return c
 }
 
-// stricter lists the rows that Fluss accepts and Stave deliberately rejects.
+// stricter lists the test vectors that Fluss accepts and Stave deliberately rejects.
 var stricter = map[string]Code{
 	"bucket_count_zero":             ErrInvalidTable,  // no row could be routed
 	"bucket_count_negative":         ErrInvalidTable,  // no row could be routed
@@ -48,14 +48,15 @@ var stricter = map[string]Code{
 	"precreate_negative":            ErrInvalidConfig, // meaningless
 }
 
-// defaulted lists the rows that the Fluss validator rejects only because it ran without the server
-// defaults. Stave applies its defaults first.
+// defaulted lists the test vectors that the Fluss validator rejected only because it ran without
+// the server defaults. Stave applies its defaults before validating.
 var defaulted = map[string]string{
 	"no_distribution_log": "the bucket count defaults to 1",
 	"rf_missing":          "the replication factor defaults to 1",
 }
 
-// notApplicable lists the rows that need information that the catalog does not have.
+// notApplicable lists the test vectors that Stave cannot check, because the catalog lacks the
+// necessary information.
 var notApplicable = map[string]string{
 	"lake_mismatch": "depends on a cluster-wide lake format, which is configured on the proposer",
 }
@@ -107,7 +108,7 @@ func TestVectors_TableValidation(t *testing.T) {
 				t.Errorf("bucket keys: -want +got\n%s", d)
 			}
 			if d := slices.Equal(got.BucketKeys, got.physicalPrimaryKey()); d != r.DefaultKey {
-				t.Errorf("default bucket key: %v, want %v", d, r.DefaultKey)
+				t.Errorf("default bucket key = %v, want %v", d, r.DefaultKey)
 			}
 			for _, c := range got.Schema().Columns {
 				if c.Type.Nullable() == slices.Contains(r.PrimaryKey, c.Name) {
@@ -129,7 +130,7 @@ func TestVectors_TableValidation(t *testing.T) {
 	}
 }
 
-// TestCreateTable_Stricter covers each rejection that Fluss does not have.
+// TestCreateTable_Stricter covers each case that Stave rejects but Fluss accepts.
 func TestCreateTable_Stricter(t *testing.T) {
 	base := func() CreateTable {
 		return CreateTable{

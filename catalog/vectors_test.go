@@ -103,7 +103,8 @@ func TestVectors_PartitionSpecs(t *testing.T) {
 		}
 		got, err := PartitionName(table, spec, r.Create)
 		if strings.HasPrefix(r.Name, "ERR") {
-			if e, ok := err.(*Error); !ok || e.Code != ErrPartitionSpecInvalid { //nolint:errorlint // the documented type
+			//nolint:errorlint // the function is documented to return this type
+			if e, ok := err.(*Error); !ok || e.Code != ErrPartitionSpecInvalid {
 				t.Errorf("PartitionName(%v, create=%v) = %q, %v, want ErrPartitionSpecInvalid", r.Spec, r.Create, got, err)
 			}
 			continue
@@ -158,7 +159,8 @@ func TestVectors_Assignments(t *testing.T) {
 			if strings.HasPrefix(text, "InvalidBucketsException") {
 				code = ErrInvalidTable
 			}
-			if e, ok := err.(*Error); !ok || e.Code != code || e.Message != sentence { //nolint:errorlint // the documented type
+			//nolint:errorlint // the function is documented to return this type
+			if e, ok := err.(*Error); !ok || e.Code != code || e.Message != sentence {
 				t.Errorf("row %d: error = %v, want code %v with message %q", i, err, code, sentence)
 			}
 			continue

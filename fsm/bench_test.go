@@ -46,8 +46,8 @@ func spec(value string) []catalog.PartitionSpec {
 	return []catalog.PartitionSpec{{{Key: "dt", Value: value}}}
 }
 
-// newShop returns an FSM with a partitioned table of 4 buckets, the given number of servers, and
-// client 1.
+// newShop returns an FSM that contains a partitioned table with 4 buckets, the given number of
+// servers, and client 1.
 func newShop(t testing.TB, cfg Config, servers int) *feed {
 	t.Helper()
 	fd := &feed{t: t, f: New(cfg)}
@@ -75,8 +75,9 @@ func newShop(t testing.TB, cfg Config, servers int) *feed {
 
 const benchBatch = 64
 
-// BenchmarkApply applies entries in batches of 64, each with one CreatePartitions of one spec. It
-// covers the checksum, decoding, deduplication, placement, hashing and the event.
+// BenchmarkApply applies entries in batches of 64. Each entry has one CreatePartitions command with
+// one spec. The benchmark covers the checksum, decoding, deduplication, placement, hashing and the
+// event.
 func BenchmarkApply(b *testing.B) {
 	fd := newShop(b, Config{}, 3)
 	var used time.Duration
@@ -110,8 +111,8 @@ func BenchmarkApply(b *testing.B) {
 	b.ReportMetric(float64(b.N)/used.Seconds(), "entries/cpu-s")
 }
 
-// cpuTime returns the CPU time used by the process, which is less affected by other processes than
-// wall time.
+// cpuTime returns the CPU time that the process has used. Other processes affect CPU time less than
+// they affect wall time.
 func cpuTime(b *testing.B) time.Duration {
 	b.Helper()
 	var r syscall.Rusage
@@ -123,8 +124,8 @@ func cpuTime(b *testing.B) time.Duration {
 
 const million = 1_000_000
 
-// newMillion returns an FSM with a million partitions of 4 buckets each, and the heap bytes per
-// partition.
+// newMillion returns an FSM that contains a million partitions of 4 buckets each. It also returns
+// the heap bytes used per partition.
 func newMillion(b *testing.B, servers int) (*feed, float64) {
 	b.Helper()
 	fd := newShop(b, Config{}, servers)

@@ -84,8 +84,8 @@ func AppendEntry(buf []byte, env catalog.Envelope, cmd catalog.Command) ([]byte,
 	return append(buf, e.Seal()...), nil
 }
 
-// AppendCommand appends the encoding of a command to buf, which may be nil. The bytes pass the same
-// checks as in Decode, because an undecodable entry would stop every replica.
+// AppendCommand appends the encoding of a command to buf, which may be nil. It runs the same checks
+// on the encoded bytes as Decode does, because an undecodable entry would stop every replica.
 //
 // On error, it returns buf unchanged and a *catalog.Error: ErrTooLarge if the command does not fit
 // in an entry, ErrInvalidArgument if it cannot be encoded (for example, if a string is not valid
@@ -146,9 +146,9 @@ type Decoder struct {
 	out []Submission
 }
 
-// Decode verifies an entry and decodes all of its commands, at least one. The caller
-// owns the commands, which share no memory with data; the slice is valid until the next
-// call. The error unwraps to ErrCorruptEntry or is an *UnknownKindError.
+// Decode verifies an entry and decodes its commands. A valid entry has at least one command. The
+// caller owns the commands, which share no memory with data, but the returned slice is only valid
+// until the next call. The error unwraps to ErrCorruptEntry or is an *UnknownKindError.
 func (d *Decoder) Decode(data []byte) ([]Submission, error) {
 	if err := VerifyEntry(data); err != nil {
 		return nil, err

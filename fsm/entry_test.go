@@ -48,8 +48,8 @@ func packed(t testing.TB, cmds ...catalog.Command) []byte {
 	return e.Seal()
 }
 
-// An entry accepts commands up to its limits, and any single command that can be
-// encoded.
+// An entry accepts commands until it reaches its limits. An empty entry accepts any command that
+// can be encoded.
 func TestEntry_Limits(t *testing.T) {
 	small, err := AppendCommand(nil, catalog.Envelope{}, catalog.Checksum{})
 	if err != nil {
@@ -106,13 +106,13 @@ func TestEntry_EveryKindEveryField(t *testing.T) {
 				if err != nil {
 					return err
 				}
-				clear(input) // the decoded command must not share memory with it
+				clear(input) // the decoded command must not share memory with the encoded entry
 				gotEnv, got := list[0].Envelope, list[0].Command
 				if diff := cmp.Diff(env, gotEnv) + cmp.Diff(cmd, got, exact); diff != "" {
-					return fmt.Errorf("changed (-encoded +decoded):\n%s", diff)
+					return fmt.Errorf("command changed in the round trip (-encoded +decoded):\n%s", diff)
 				}
 				if again, err := AppendEntry(nil, gotEnv, got); err != nil || !bytes.Equal(again, data) {
-					return fmt.Errorf("encoded again: %x, %w, want %x", again, err, data)
+					return fmt.Errorf("re-encoding returned %x, %w, want %x", again, err, data)
 				}
 				return nil
 			}
@@ -173,7 +173,7 @@ func TestDecode_InvalidEntries(t *testing.T) {
 		out[at] = b
 		return seal(out)
 	}
-	// The command is the last of three, and the others are valid.
+	// The command under test is the last of three. The other two are valid.
 	behind := func(cmd []byte) []byte {
 		var e Entry
 		e.Add(good[headBytes : len(good)-crcBytes])

@@ -22,8 +22,9 @@ var (
 	ErrClosed = errors.New("state machine is closed")
 	// ErrStopped is wrapped by every *StopError.
 	ErrStopped = errors.New("state machine stopped")
-	// ErrRepeated means that the state already includes a snapshot or entry. Restore returns this
-	// error for such a snapshot, and ApplyBatch stops the FSM with it for such an entry.
+	// ErrRepeated means that the state already includes the given snapshot or entry. Restore
+	// returns this error for a repeated snapshot. ApplyBatch stops the FSM with this error for a
+	// repeated entry.
 	ErrRepeated = errors.New("already applied")
 )
 
@@ -42,8 +43,8 @@ func (e *UnknownKindError) Error() string {
 // Unwrap returns ErrUnknownKind.
 func (e *UnknownKindError) Unwrap() error { return ErrUnknownKind }
 
-// LevelError is returned for an entry that raises the cluster to a feature level that this FSM does
-// not support.
+// LevelError is returned when an entry raises the cluster's feature level above the highest level
+// that this FSM supports.
 type LevelError struct{ Have, Need catalog.FeatureLevel }
 
 // Error implements the error interface.

@@ -33,7 +33,7 @@ const (
 	historyBytes  = 8 << 20
 )
 
-// keptMarkers is the number of checksum markers whose hash is kept.
+// keptMarkers is the number of checksum markers for which the FSM retains the state hash.
 const keptMarkers = 64
 
 // Config configures an FSM. All fields are optional.
@@ -158,7 +158,7 @@ func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 				run = f.run(logs[:run.done])
 			}
 			if run.cause != nil {
-				run = &batchRun{} // the earlier entries cannot be replayed; publish nothing more
+				run = &batchRun{} // The earlier entries cannot be replayed, so publish nothing more.
 			}
 		}
 	}
@@ -169,10 +169,10 @@ func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 	return run.responses
 }
 
-// maxReplaced limits the total size of the replaced rows that the events of a batch keep in memory.
-// A batch that exceeds the limit is published in parts, so that the watch history can trim the
-// earlier events. Otherwise one entry that creates and drops large partitions could exhaust the
-// memory of every node without exceeding the quota.
+// maxReplaced limits the total size of the replaced rows that one batch's events keep in memory. A
+// batch that exceeds the limit is published in parts, so that the watch history can trim the
+// earlier events. Otherwise, a single entry could exhaust the memory of every node by creating and
+// dropping large partitions, while staying within the quota.
 const maxReplaced = 32 << 20
 
 // batchRun is the outcome of applying a batch. The done field is the number of entries that were

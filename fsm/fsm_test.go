@@ -167,8 +167,8 @@ func TestFSM_Deterministic(t *testing.T) {
 	})
 }
 
-// The hash of a marker is the state hash at its entry, not at the end of its batch. Only the last
-// 64 hashes are kept.
+// A marker's hash is the state hash at the marker's entry, not at the end of the batch. Only the
+// last 64 hashes are kept.
 func TestFSM_HashAt(t *testing.T) {
 	var got []catalog.Revision
 	fd := newShop(t, Config{OnChecksum: func(rev catalog.Revision, _ uint64) { got = append(got, rev) }}, 0)
@@ -184,10 +184,10 @@ func TestFSM_HashAt(t *testing.T) {
 		fd.do(catalog.Checksum{})
 	}
 	if _, ok := fd.f.HashAt(marker); ok {
-		t.Errorf("the first of %d markers is still known", keptMarkers+1)
+		t.Errorf("the hash of the first of %d markers was not discarded", keptMarkers+1)
 	}
 	if _, ok := fd.f.HashAt(0); ok {
-		t.Error("revision 0 has a hash")
+		t.Error("HashAt(0) returned a hash, want none")
 	}
 	if len(got) != keptMarkers+1 {
 		t.Errorf("OnChecksum was called %d times, want once per marker", len(got))
@@ -370,7 +370,8 @@ func TestFSM_Wait(t *testing.T) {
 
 var errWaitCanceled = errors.New("wait canceled")
 
-// The state shares no memory with entries or results, so overwriting them does not change its hash.
+// The state shares no memory with entries or results, so overwriting them does not change the state
+// hash.
 func TestFSM_NoAliasing(t *testing.T) {
 	logs := workload(t, 200, 4)
 	f := New(Config{})

@@ -31,8 +31,8 @@ func processCPU(b *testing.B) time.Duration {
 	return time.Duration(r.Utime.Nano() + r.Stime.Nano())
 }
 
-// measure returns the cheaper of up to two runs, because the CPU time of the process includes
-// garbage collections that earlier work started.
+// measure runs a command up to twice and returns the lower cost. A single run can be misleading,
+// because the process's CPU time includes garbage collections that earlier work started.
 func measure(b *testing.B, name string, s *catalog.State, cmd catalog.Command) cost {
 	b.Helper()
 	c := cost{name: name, cpu: time.Hour}
@@ -56,8 +56,9 @@ func (c cost) report(b *testing.B) {
 	b.ReportMetric(float64(c.bytes)/(1<<20), "alloc-MiB")
 }
 
-// BenchmarkWorstApply reports the apply time of the slowest inflated variant of every kind, and of
-// commands whose cost depends on the state. Run it with -benchtime=1x. The target is 250 ms.
+// BenchmarkWorstApply reports the apply time of the slowest inflated variant of each command kind.
+// It also measures commands whose cost depends on the state. Run it with -benchtime=1x. The target
+// is 250 ms.
 func BenchmarkWorstApply(b *testing.B) {
 	b.Run("inflated", func(b *testing.B) {
 		s := mustApply(b, populated(b), catalog.SetLimits{Limits: catalog.Limits{Bytes: benchQuota}})
@@ -199,7 +200,7 @@ func benchPlaced(b *testing.B, buckets int32, step int) {
 	bench(b, "", restoring, catalog.CommitRestore{Restore: id, Incarnation: catalog.Incarnation{Number: 1}})
 }
 
-// benchTables fills the quota with small tables that have not been assigned tablet servers.
+// benchTables fills the quota with small tables whose replicas have not been assigned.
 func benchTables(b *testing.B) {
 	s := mustApply(b, catalog.NewState(), catalog.CreateDatabase{Name: "db"})
 	s = fill(b, s, func(i int) (out []catalog.Command) {
@@ -233,8 +234,8 @@ func benchPartitionKeys(b *testing.B) {
 	chain(b, cluster(b), table, create, catalog.DropPartitions{Table: table.Table, Specs: create.Specs})
 }
 
-// benchRacks places buckets on 1,000 servers in two layouts: one rack per server, and all servers
-// but one in the same rack.
+// benchRacks places buckets on 1,000 servers in two layouts. In the first, each server has its own
+// rack. In the second, all servers but one are in the same rack.
 func benchRacks(b *testing.B) {
 	for _, racks := range []catalog.ServerID{1000, 2} {
 		s := mustApply(b, catalog.NewState(), catalog.CreateDatabase{Name: "db"}, testinflate.Table("db.t", 4096, 2, "p"))
@@ -247,8 +248,8 @@ func benchRacks(b *testing.B) {
 	}
 }
 
-// benchSessions expires as many sessions as the leader would in one command, each with the maximum
-// number of keys.
+// benchSessions expires as many sessions as the leader would expire in one command. Each session
+// has the maximum number of keys.
 func benchSessions(b *testing.B) {
 	s := catalog.NewState()
 	for range 10 {

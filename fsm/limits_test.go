@@ -21,8 +21,8 @@ import (
 // created by testinflate.Setup.
 const maxApplyBytes = 16 << 20
 
-// growthAtQuota lists the command kinds that may grow a catalog that has reached its quota, with
-// the maximum number of bytes per command.
+// growthAtQuota lists the command kinds that may grow a catalog after it has reached its quota.
+// Each value is the maximum growth in bytes per command.
 var growthAtQuota = map[catalog.Kind]int64{
 	catalog.KindRegisterServer:  1024, // when a known server registers again
 	catalog.KindGrant:           1024,
@@ -45,8 +45,8 @@ func roundTrip(cmd catalog.Command) (catalog.Command, error) {
 	return list[0].Command, nil
 }
 
-// apply applies commands as one batch, and returns the result of the last. The lease clock is late
-// enough for every lease of testinflate.Setup to expire.
+// apply applies commands as one batch, and returns the last command's result. The lease clock is
+// late enough for every lease created by testinflate.Setup to expire.
 func apply(s *catalog.State, cmds ...catalog.Command) (_ *catalog.State, res catalog.Result) {
 	tx := s.Begin()
 	for _, cmd := range cmds {
@@ -186,15 +186,15 @@ func dropPartitions(s *catalog.State, t *catalog.Table, limit int) catalog.DropP
 	return c
 }
 
-// scaled reports whether a variant fills the message with list elements, so that its size can be
-// scaled down.
+// scaled reports whether a variant can be scaled down, which is the case if it fills the message
+// with list elements.
 func scaled(name string) bool {
 	_, how, _ := strings.Cut(name, "/")
 	return slices.Contains([]string{"empty", "same", "distinct", "deep"}, how)
 }
 
-// inflated calls f with base and with each of its variants that can enter the log. The message limit
-// is divided by scale for scaled variants.
+// inflated calls f with the base command and with each variant of it that can enter the log. For
+// variants that can be scaled down, the message limit is divided by the scale argument.
 func inflated(tb testing.TB, base catalog.Command, scale int, f func(name string, cmd catalog.Command)) {
 	tb.Helper()
 	// try builds a variant at the message limit. If the log entry is too large, it retries with a
@@ -312,8 +312,8 @@ func TestApply_InflatedCommandsStayWithinLimits(t *testing.T) {
 
 func rejected(c catalog.Code) bool { return c != catalog.Done }
 
-// A command that does not fit must be rejected before its placements are built. Otherwise one small
-// entry of such commands occupies every node for seconds.
+// A command that does not fit in the quota must be rejected before its placements are built.
+// Otherwise, one small entry that contains such commands would keep every node busy for seconds.
 func TestApply_RejectsBatchCheaplyAtQuota(t *testing.T) {
 	const commands, partitionBytes = 256, 4096 * 106
 	s := mustApply(t, populated(t), testinflate.Table("db.t", 4096, 1, "p"))

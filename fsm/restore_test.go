@@ -9,8 +9,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// restoreOf returns the commands that restore a state without a grace period. The parts are small,
-// so some rows span several of them. id is the revision of the first command.
+// restoreOf returns the commands that restore a state. The restore has no grace period. The parts
+// are small, so some rows span several parts. The id argument is the revision of the first command.
 func restoreOf(st *catalog.State, id catalog.Revision, inc catalog.Incarnation) []catalog.Command {
 	st = st.Restorable()
 	parts, err := st.RestoreParts(100)
@@ -25,8 +25,8 @@ func restoreOf(st *catalog.State, id catalog.Revision, inc catalog.Incarnation) 
 	return append(out, catalog.CommitRestore{Restore: id, Incarnation: inc, Grace: catalog.Some[catalog.Millis](0)})
 }
 
-// restoring returns an FSM that has rows and a term, and a state to restore into it. That state
-// comes from another cluster and has a higher revision.
+// restoring returns an FSM that has rows and a term. It also returns a state to restore into the
+// FSM. That state comes from another cluster and has a higher revision.
 func restoring(t *testing.T, cfg Config) (*feed, *catalog.State) {
 	t.Helper()
 	src := newShop(t, Config{}, 3)
@@ -45,8 +45,9 @@ func restoring(t *testing.T, cfg Config) (*feed, *catalog.State) {
 	return fd, src.f.State()
 }
 
-// A restore has no visible effect until its last command, which starts a new incarnation above both
-// revisions. The cluster keeps its members and its leader, and no ID is reused.
+// A restore has no visible effect until its last command. That command starts a new incarnation, at
+// a revision higher than both the snapshot's and the cluster's. The cluster keeps its members and
+// its leader, and no ID is reused.
 func TestRestoreCommands(t *testing.T) {
 	var rec recorder
 	fd, src := restoring(t, Config{Publisher: &rec})
@@ -85,7 +86,7 @@ func TestRestoreCommands(t *testing.T) {
 		t.Errorf("row counts after the restore = %+v, want 30 partitions, no clients and no old keys", st.Counts())
 	}
 	if _, ok := st.Member("m1"); !ok {
-		t.Error("the member is gone")
+		t.Error("the restore removed the member")
 	}
 	from := src.Cluster()
 	if c.NextTable < from.NextTable+catalog.RestoreGap || c.NextPartition < from.NextPartition+catalog.RestoreGap {
@@ -135,7 +136,7 @@ func TestRestoreCommands_ServerIncarnations(t *testing.T) {
 }
 
 // After a restore into a new cluster, a bucket leader can still change the ISR, because the
-// cluster's coordinator epoch is not below the bucket's.
+// cluster's coordinator epoch is at least as high as the bucket's coordinator epoch.
 func TestRestoreCommands_CoordinatorEpoch(t *testing.T) {
 	src := newShop(t, Config{}, 3)
 	src.do(catalog.NewTerm{Term: 2, Leader: "n2"})
@@ -161,8 +162,8 @@ func TestRestoreCommands_CoordinatorEpoch(t *testing.T) {
 	}
 }
 
-// A snapshot taken between any two entries of a restore contains the partial restore, and an FSM
-// that starts from it reaches the same final state.
+// A snapshot taken between any two entries of a restore contains the partial restore. An FSM that
+// starts from such a snapshot reaches the same final state.
 func TestRestoreCommands_Snapshot(t *testing.T) {
 	fd, src := restoring(t, Config{})
 	cmds := restoreOf(src, fd.f.State().Revision()+1, catalog.Incarnation{Number: 100})

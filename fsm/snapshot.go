@@ -24,9 +24,9 @@ func (f *FSM) Snapshot() (raft.FSMSnapshot, error) {
 	return c, nil
 }
 
-// Persist writes the snapshot and closes the sink. If writing fails, it cancels the sink and
-// returns the error: canceling deletes the snapshot, and hashicorp/raft would compact its log after
-// a nil result.
+// Persist writes the snapshot and closes the sink. If writing fails, it cancels the sink, which
+// deletes the snapshot, and returns the error. Returning nil in that case would make hashicorp/raft
+// compact its log.
 func (c *capture) Persist(sink raft.SnapshotSink) error {
 	if err := snapshots.Write(sink, c.Content); err != nil {
 		if cancel := sink.Cancel(); cancel != nil {
@@ -43,10 +43,10 @@ func (c *capture) Persist(sink raft.SnapshotSink) error {
 // Release implements raft.FSMSnapshot.
 func (c *capture) Release() {}
 
-// Restore replaces the state and index with those of a snapshot. It changes nothing until the whole
-// snapshot has been verified. It returns the error of snapshots.Read, or ErrRepeated if the
-// snapshot is not newer than the state, because readers and watchers must never go back in time. It
-// does not return if the FSM has stopped.
+// Restore replaces the FSM's state and index with the snapshot's. It changes nothing until the
+// whole snapshot has been verified. It returns any error from snapshots.Read. It returns
+// ErrRepeated if the snapshot is not newer than the current state, because readers and watchers
+// must never go back in time. It does not return if the FSM has stopped.
 func (f *FSM) Restore(source io.ReadCloser) error {
 	if f.stopped.Load() != nil {
 		f.hold()

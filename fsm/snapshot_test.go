@@ -93,7 +93,7 @@ func TestPersist_FileStore(t *testing.T) {
 	}
 	list, err := store.List()
 	if err != nil || len(list) != 1 {
-		t.Fatalf("%d snapshots after one success and one error: %v", len(list), err)
+		t.Fatalf("got %d snapshots after one success and one error, want 1 (error %v)", len(list), err)
 	}
 	_, rc, err := store.Open(list[0].ID)
 	if err != nil {

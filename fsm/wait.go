@@ -12,7 +12,7 @@ func (f *FSM) Wait(ctx context.Context, index uint64) (*catalog.State, error) {
 	return f.await(ctx, func() bool { return f.Index() >= index })
 }
 
-// WaitRevision is like Wait for a revision.
+// WaitRevision is like Wait, but waits for a revision instead of a Raft index.
 func (f *FSM) WaitRevision(ctx context.Context, rev catalog.Revision) (*catalog.State, error) {
 	return f.await(ctx, func() bool { return f.State().Revision() >= rev })
 }

@@ -17,8 +17,8 @@ var (
 	ErrLevel = errors.New("snapshot needs a newer build")
 )
 
-// CorruptError describes where a snapshot is corrupt. It wraps ErrCorrupt or ErrTruncated, and its
-// cause.
+// CorruptError describes where a snapshot is corrupt. It wraps its cause and either ErrCorrupt or
+// ErrTruncated.
 type CorruptError struct {
 	// Offset is the start of the corrupt block, header or trailer, in bytes.
 	Offset int64

@@ -46,15 +46,16 @@ type RowCounts struct {
 	RemoteStorage uint64
 	// Principals counts the entries of the access control list.
 	Principals uint64
-	// Past counts the retained bucket counts of dropped partitions.
+	// Past is the number of dropped partitions whose bucket counts are retained.
 	Past uint64
 	// Events counts the events of the watch history.
 	Events uint64
-	// Restores is 1 if a restore is in progress, and Restored counts its rows.
+	// Restores is 1 if a restore is in progress. Restored is the number of rows in that restore.
 	Restores, Restored uint64
 }
 
-// byTag returns pointers to the counters, indexed by row tag. Tags that are not counted are nil.
+// byTag returns pointers to the row counters, indexed by row tag. The pointer is nil for a tag that
+// is not counted.
 func (n *RowCounts) byTag() [tags]*uint64 {
 	return [tags]*uint64{
 		catalog.ObjectDatabase: &n.Databases, catalog.ObjectTable: &n.Tables, catalog.ObjectPartition: &n.Partitions,

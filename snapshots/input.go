@@ -16,8 +16,8 @@ import (
 type input struct {
 	r   io.Reader
 	sum *xxhash.Digest
-	// begin is the offset of the current header, block or trailer, and off is the number of bytes
-	// read.
+	// The begin field is the offset of the current header, block or trailer. The off field is the
+	// number of bytes read.
 	begin, off int64
 	blocks     uint64
 	buf        []byte
@@ -29,7 +29,8 @@ func (in *input) corrupt(reason string, err error) error {
 	return &CorruptError{Offset: in.begin, Reason: reason, Err: err}
 }
 
-// step limits how much memory an unverified length field can make the reader allocate at a time.
+// step is the maximum number of bytes that the reader allocates at a time, so that an unverified
+// length field cannot cause a huge allocation.
 const step = 1 << 20
 
 // read appends n bytes of the input to in.buf.
@@ -103,8 +104,7 @@ func (in *input) head() (h Header, err error) {
 	return h, nil
 }
 
-// block returns the kind and the body of the next block, valid until the next
-// call.
+// block returns the kind and the body of the next block. The body is valid until the next call.
 func (in *input) block() (kind byte, body []byte, err error) {
 	in.start()
 	if err := in.read(frameBytes); err != nil {

@@ -32,8 +32,8 @@ func Verify(r io.Reader, maxLevel catalog.FeatureLevel) (Header, error) {
 }
 
 // Read reads a snapshot to the end of the input. It verifies the version, the feature level, all
-// checksums and counts, the state hash and all catalog invariants. The error is a *CorruptError, a
-// *LevelError, or wraps the reader's error. Memory use is proportional to the input.
+// checksums and counts, the state hash and all catalog invariants. It returns a *CorruptError, a
+// *LevelError, or an error that wraps the reader's error. Memory use is proportional to the input.
 func Read(r io.Reader, maxLevel catalog.FeatureLevel) (*Snapshot, error) {
 	in := newInput(r)
 	h, err := in.head()

@@ -105,7 +105,7 @@ func TestRead_RoundTrip(t *testing.T) {
 	}
 }
 
-// Any modified byte and any truncation is detected.
+// Read detects any modified byte and any truncation.
 func TestRead_DetectsCorruption(t *testing.T) {
 	data := mustWrite(t, richState(t), richHistory())
 	for i := range data {
@@ -140,7 +140,7 @@ func TestRead_NewerLevel(t *testing.T) {
 	}
 }
 
-// withVersion returns the file with a different version and a valid header checksum.
+// withVersion returns a snapshot file with its version replaced and its header checksum corrected.
 func withVersion(data []byte, version byte) []byte {
 	n := headFixed + int(data[headFixed-1]) + int(data[headFixed-2])<<8
 	out := bytes.Clone(data[:n])
@@ -153,7 +153,7 @@ func withVersion(data []byte, version byte) []byte {
 	return append(b.Bytes(), data[n+crcBytes:]...)
 }
 
-// Write returns the error of the io.Writer, regardless of the offset at which it occurs.
+// Write returns the io.Writer's error, regardless of the offset at which the error occurs.
 func TestWrite_Error(t *testing.T) {
 	s := richState(t)
 	full := len(mustWrite(t, s, nil))

@@ -109,8 +109,8 @@ func richState(t testing.TB) *catalog.State {
 	return s
 }
 
-// silentRows returns a principal, and RemoteStorage rows for the table and one partition of
-// richRows. These kinds of row never appear in events.
+// silentRows returns rows of the kinds that never appear in events: a principal, and RemoteStorage
+// rows for the table and one partition in richRows.
 func silentRows() []catalog.Object {
 	hash := bytes.Repeat([]byte{7}, catalog.TokenHashBytes)
 	return []catalog.Object{

@@ -22,7 +22,7 @@ const (
 	frameBytes = 5
 	crcBytes   = 4
 	sumBytes   = 8
-	// maxBlock limits the length field. Every row is much smaller.
+	// maxBlock is the maximum value of a block's length field. Every row is much smaller than this.
 	maxBlock = 1 << 30
 )
 
@@ -30,8 +30,8 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // Content is the data from which a snapshot is written. Only State is required.
 type Content struct {
-	// Index is the Raft index of the last log entry in the state. It is 0 in a snapshot that does
-	// not replace a log.
+	// Index is the Raft index of the last log entry that the state includes. It is 0 if the
+	// snapshot is not used to compact a Raft log.
 	Index uint64
 	State *catalog.State
 	// History holds the most recent events up to the state's revision, oldest first.
@@ -39,8 +39,8 @@ type Content struct {
 }
 
 // Write writes a snapshot to w. It can run concurrently with later commands. Equal contents produce
-// equal bytes. The error wraps the writer's error, or identifies a row that cannot be encoded; the
-// output is then not a valid snapshot.
+// equal bytes. The returned error either wraps the writer's error or identifies a row that cannot
+// be encoded. After an error, the output is not a valid snapshot.
 func Write(w io.Writer, c Content) error {
 	var n RowCounts
 	counts := n.byTag()
@@ -81,7 +81,7 @@ func (c *Content) records(yield func(tag uint8, record any) bool) {
 			return
 		}
 	}
-	// A restore without rows has no cluster row yet.
+	// A restore that has not received any rows does not have a cluster row yet.
 	if r := c.State.Restore(); r != nil && yield(tagRestore, r) && r.Rows > 0 {
 		for o := range r.State.Rows() {
 			if !yield(tagRestored, o) {

@@ -16,8 +16,8 @@ import (
 )
 
 // An operator grants and revokes permissions and tokens. A caller that lacks a permission gets an
-// error that identifies it. A token works over gRPC and HTTP until it is revoked. The audit log
-// records every denied call and every operator call.
+// error that names the missing permission. A token works over gRPC and HTTP until it is revoked.
+// The audit log records every denied call and every operator call.
 func TestAccess(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -92,14 +92,14 @@ func TestAccess(t *testing.T) {
 		return res.StatusCode
 	}
 	if code := web("GET", "/v1/databases/shop", created.Token); code != http.StatusOK {
-		t.Errorf("HTTP request with a token: status %d", code)
+		t.Errorf("HTTP request with a token returned unexpected status %d", code)
 	}
 	if code := web("DELETE", "/v1/databases/shop", created.Token); code != http.StatusForbidden {
-		t.Errorf("HTTP request without the required permission: status %d", code)
+		t.Errorf("HTTP request without the required permission returned unexpected status %d", code)
 	}
 	alice.must(t, "access", "revoke", "bob", "--token", created.ID)
 	if code := web("GET", "/v1/databases/shop", created.Token); code != http.StatusUnauthorized {
-		t.Errorf("HTTP request with a revoked token: status %d", code)
+		t.Errorf("HTTP request with a revoked token returned unexpected status %d", code)
 	}
 	program.fails(t, exitFailure, []string{"AUTHENTICATE_EXCEPTION", "token is unknown, revoked or expired"}, "database",
 		"list", "--timeout", "1s")

@@ -53,8 +53,8 @@ func withHint(err error) error {
 	return err
 }
 
-// withEndpointHint rewrites the error of a call that did not reach any node. It reports where the
-// endpoints came from and how to override them.
+// withEndpointHint rewrites the error from a call that did not reach any node. The new error
+// reports where the endpoints came from and how to override them.
 func (a *app) withEndpointHint(err error) error {
 	var call *client.CallError
 	var noNode *client.NoNodeError
@@ -109,8 +109,8 @@ func hasCondition(st *pb.StatusResponse, code string) bool {
 	return slices.ContainsFunc(st.GetConditions(), func(c *pb.Condition) bool { return c.GetCode() == code })
 }
 
-// withQuorumHint adds instructions for saving a snapshot offline to err if a quorum of voters is
-// not reachable.
+// withQuorumHint adds a hint to err if a quorum of voters is not reachable. The hint explains how
+// to save a snapshot from a stopped node.
 func (s *connection) withQuorumHint(ctx context.Context, err error, file string) error {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()

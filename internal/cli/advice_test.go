@@ -13,8 +13,8 @@ import (
 )
 
 // Without a quorum, the error from 'snapshot save' suggests a command that works. A node that is
-// restarted alone has not applied its log. It reports its status, but never serves a state that is
-// empty or older than what it acknowledged.
+// restarted alone has not applied its log. Such a node reports its status, but it never serves an
+// empty state or a state that is missing writes it acknowledged.
 func TestAdvice_SnapshotWithoutMajority(t *testing.T) {
 	t.Parallel()
 	f := devFlags{nodes: 3, addrs: testport.Addrs(t, 9), dir: t.TempDir()}
@@ -47,7 +47,7 @@ func TestAdvice_SnapshotWithoutMajority(t *testing.T) {
 		recovery
 		Members []any `json:"members"`
 	}](t, last.must(t, "recover", "plan", "-o", "json")); !p.Lost || p.Reachable != 1 || p.Best != "n3" {
-		t.Errorf("plan %+v, want one from n3", p)
+		t.Errorf("recovery plan = %+v, want a plan that recovers from n3", p)
 	}
 
 	if err := d.nodes[2].Close(); err != nil {

@@ -20,8 +20,8 @@ import (
 const (
 	defaultEndpoint = "127.0.0.1:7401"
 	defaultTimeout  = 10 * time.Second
-	// connectTimeout limits the first connection to any node. It exceeds the two seconds that a
-	// new one-node cluster takes to start.
+	// connectTimeout is the time allowed for the first connection to any node. It is longer than
+	// the two seconds that a new one-node cluster takes to start.
 	connectTimeout = 3 * time.Second
 )
 
@@ -30,7 +30,8 @@ type app struct {
 	in        io.Reader
 	out, errs io.Writer
 	env       func(string) (string, bool)
-	// atTerminal forces in to be treated as a terminal. If it is false, in is inspected.
+	// atTerminal forces standard input to be treated as a terminal. If atTerminal is false, the
+	// input is inspected to find out.
 	atTerminal bool
 	// dial connects to nodes. If it is nil, TCP is used.
 	dial func(ctx context.Context, addr string) (net.Conn, error)
@@ -42,7 +43,7 @@ type app struct {
 	certs       certFlags
 	tokenFile   string
 	timeout     time.Duration
-	waits       bool // set if --timeout was given; the command then waits for a cluster that is starting
+	waits       bool // true if --timeout was given, in which case the command waits for a starting cluster
 	consistency consistencyFlag
 	maxAge      time.Duration
 

@@ -63,8 +63,8 @@ func openBackupStore(url string) (backup.Store, error) {
 	return backup.Directory(url), nil
 }
 
-// openBackupFile splits the URL of a backup in an object store into its repository and its name,
-// which is the last path element. If url is a local path, remote is false.
+// openBackupFile splits an object store URL into the backup repository and the backup name, which
+// is the last path element. If url is a local path, the remote result is false.
 func openBackupFile(url string) (p *backup.Repository, name string, remote bool, err error) {
 	if !strings.HasPrefix(url, s3Scheme) {
 		return nil, "", false, nil

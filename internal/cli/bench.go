@@ -15,7 +15,8 @@ import (
 	"github.com/stavedb/stave/client"
 )
 
-// workersPerClient is the number of workers that share a client, which has one connection per node.
+// workersPerClient is the number of workers that share one client. Each client has one connection
+// per node.
 const workersPerClient = 64
 
 // benchFlags configure a benchmark.
@@ -166,8 +167,8 @@ func (b *bencher) close() error {
 
 func (b *bencher) table() string { return b.database + ".t" }
 
-// prepare creates the benchmark's database and table, and raises the partition limit to its
-// maximum.
+// prepare creates the benchmark's database and table, and raises the partition limit to the highest
+// allowed value.
 func (b *bencher) prepare(ctx context.Context) error {
 	ctx, cancel := b.app.withTimeout(ctx)
 	defer cancel()

@@ -86,7 +86,7 @@ func percentile(sorted []time.Duration, p int) int64 {
 
 func (b *bencher) key(worker int) string { return fmt.Sprintf("%s/%d", b.database, worker) }
 
-// operation returns a function that runs the nth operation of a worker.
+// operation returns a function that runs a worker's nth operation.
 func (b *bencher) operation(kind string, worker int) func(context.Context, int) error {
 	s := b.sessions[worker%len(b.sessions)]
 	write := func(ctx context.Context, c catalog.Command) error {

@@ -23,7 +23,7 @@ func (r runner) withCerts(dir string) runner {
 
 // The three cert subcommands create everything that a node and its clients need. A caller without a
 // valid certificate gets an error that explains what is missing. The history records the principal
-// of each write, and no header can override it.
+// of each write, and no header can override that principal.
 func TestServer_Certificates(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -142,7 +142,7 @@ func TestServer_Certificates(t *testing.T) {
 	}
 	if d := cmp.Diff(map[string]string{"shop": "alice", "by-node": "n1", "web": "alice", "last": "alice"},
 		actors); d != "" {
-		t.Errorf("principals that created the databases: %s", d)
+		t.Errorf("the databases were created by unexpected principals: %s", d)
 	}
 	if code := b.end(t); code != exitOK {
 		t.Errorf("unexpected exit code %d; stderr: %s", code, b.errs.String())

@@ -132,8 +132,8 @@ func conditionsOf(v *pb.StatusResponse) []string {
 	return order
 }
 
-// showChange prints the status after a membership change. If the change had no effect, it prints a
-// notice, except in JSON output, which has the changed field for that purpose.
+// showChange prints the cluster status after a membership change. If the change had no effect, it
+// prints a notice. JSON output has no notice, because its changed field reports the same thing.
 func (a *app) showChange(already string, r *pb.StatusResponse, err error) error {
 	if err == nil && r.Changed != nil && !r.GetChanged() && !a.json() {
 		a.notice("nothing changed: node %s", already)

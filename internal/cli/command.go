@@ -74,7 +74,8 @@ func requireSubcommand(c *cobra.Command, args []string) error {
 	return usagef("unknown command %q for '%s'; available commands: %s", args[0], c.CommandPath(), list)
 }
 
-// argumentsOf returns the arguments in a usage line, without the flags after them.
+// argumentsOf returns the argument placeholders in a usage line. It omits any flags that follow
+// them.
 func argumentsOf(c *cobra.Command) []string {
 	line, _, _ := strings.Cut(c.Use, " --")
 	return strings.Fields(line)[1:]

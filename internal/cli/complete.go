@@ -47,9 +47,9 @@ var argumentNames = map[string]completer{
 // filePlaceholders lists the placeholders in usage lines that stand for a file or directory.
 var filePlaceholders = []string{"FILE", "[FILE]", "LOCATION"}
 
-// completeArgs completes an argument with names from the cluster, or with file names for a file
-// argument. It returns nothing if no node responds in time, or if the argument is the name of a new
-// object.
+// completeArgs completes an argument with object names from the cluster. For a file argument, it
+// completes file names instead. It returns nothing if no node responds in time, or if the argument
+// is the name of a new object.
 func (a *app) completeArgs(c *cobra.Command, args []string, _ string) ([]cobra.Completion, cobra.ShellCompDirective) {
 	words := argumentsOf(c)
 	more := len(words) > 0 && words[len(words)-1][0] == '.'
@@ -96,8 +96,8 @@ func isShellSpecial(r rune) bool {
 // maxCompleted limits the number of partitions read for a completion.
 const maxCompleted = 1000
 
-// partitionValues returns the values of the first missing partition key, from the partitions that
-// match the given keys.
+// partitionValues returns completions for the first partition key that the user has not specified
+// yet. It takes the values from the partitions that match the keys specified so far.
 func partitionValues(ctx context.Context, s *connection, before []string) ([]string, error) {
 	filter, err := parseSpec(before[1:])
 	if err != nil {
@@ -120,7 +120,8 @@ func partitionValues(ctx context.Context, s *connection, before []string) ([]str
 	return out, err
 }
 
-// staleRead returns the consistency level for completions, which works without a leader.
+// staleRead returns the consistency level for completions. Stale reads are used because they work
+// without a leader.
 func staleRead() *pb.Consistency {
 	return &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE}
 }

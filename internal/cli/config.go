@@ -14,10 +14,10 @@ import (
 // configFlag is the flag that specifies the configuration file. It cannot be set in that file.
 const configFlag = "config"
 
-// fillFlags sets the flags that are not on the command line. A value comes from the flag's
-// environment variable (see envVar), or else from the TOML file specified by --config or
-// STAVE_CONFIG. The file has one key per flag, spelled with hyphens or underscores, and no tables.
-// Unknown keys are rejected with their line number.
+// fillFlags sets the flags that are not on the command line. It takes each value from the flag's
+// environment variable (see envVar). If that variable is not set, it takes the value from the TOML
+// file specified by --config or STAVE_CONFIG. The file has one key per flag, spelled with hyphens
+// or underscores, and no tables. An unknown key causes an error that includes its line number.
 func fillFlags(f *pflag.FlagSet, env func(string) (string, bool)) error {
 	path := f.Lookup(configFlag).Value.String()
 	if !f.Changed(configFlag) {

@@ -60,7 +60,7 @@ heartbeat-timeout = "700ms"
 		}
 	}
 	if f.node.SnapshotThreshold != 77 || !f.node.Insecure {
-		t.Errorf("snapshot threshold %d and insecure %t, want 77 and true", f.node.SnapshotThreshold, f.node.Insecure)
+		t.Errorf("snapshot threshold = %d, insecure = %t, want 77 and true", f.node.SnapshotThreshold, f.node.Insecure)
 	}
 }
 

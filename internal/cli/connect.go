@@ -75,9 +75,9 @@ func (a *app) connect(opts ...client.Option) (*connection, error) {
 	}, nil
 }
 
-// recordTTL returns how long the cluster keeps the client record of this invocation: twice the
-// timeout, but at least a minute. It is short because most invocations write only once, and there
-// may be thousands per hour.
+// recordTTL returns how long the cluster keeps this invocation's client record: twice the timeout,
+// but at least a minute. The TTL is short because most invocations write only once, and there may
+// be thousands of invocations per hour.
 func (a *app) recordTTL() time.Duration {
 	const maximum = time.Duration(catalog.ClientTTL) * time.Millisecond
 	if a.timeout <= 0 {
@@ -86,7 +86,7 @@ func (a *app) recordTTL() time.Duration {
 	return min(max(time.Minute, 2*a.timeout), maximum)
 }
 
-// addresses returns the endpoints and the setting that they come from.
+// addresses returns the endpoints and the name of the setting that supplied them.
 func (a *app) addresses() (endpoints []string, from string) {
 	endpoints, from = a.endpoints, "--endpoints"
 	if len(endpoints) == 0 {
@@ -101,8 +101,8 @@ func (a *app) addresses() (endpoints []string, from string) {
 	return endpoints, from
 }
 
-// token returns the token from --token-file, or else from STAVE_TOKEN. It returns "" if neither is
-// set.
+// token returns the token from --token-file. If that flag is not set, it returns the value of
+// STAVE_TOKEN, which may be empty.
 func (a *app) token() (string, error) {
 	text, from := "", "STAVE_TOKEN"
 	if a.tokenFile != "" {
@@ -171,8 +171,8 @@ func (a *app) stream(ctx context.Context, f func(context.Context, *connection) e
 // followUsage is the help text of --follow-restore.
 const followUsage = "continue after a restore, even into a new cluster at the same endpoints"
 
-// streamFollowing is like stream, but if follow is set, the connection accepts a different cluster
-// after a restore.
+// streamFollowing is like stream. If the follow argument is true, the connection also accepts a
+// different cluster after a restore.
 func (a *app) streamFollowing(ctx context.Context, follow bool, f func(context.Context, *connection) error) error {
 	var opts []client.Option
 	if follow {

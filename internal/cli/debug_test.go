@@ -49,7 +49,7 @@ var debugFiles = map[string]string{
 }
 
 // An archive contains the files of every reachable node, even if only one endpoint is given. For
-// unreachable nodes, it records the reason.
+// each unreachable node, it records why the node could not be reached.
 func TestDebug_Collect(t *testing.T) {
 	t.Parallel()
 	r, d := newDev(t, 3)
@@ -104,7 +104,8 @@ func TestDebug_Collect(t *testing.T) {
 	r.endpoints = append(r.endpoints, strings.Replace(d.endpoints[1], devHost, "localhost", 1))
 	again := readArchive(t, strings.NewReader(r.must(t, "debug", "collect", "-")))
 	if n := strings.Count(again["index.json"], `"address"`); n != 3 || len(again) != len(files) {
-		t.Errorf("%d nodes and %d files from all endpoints, %d files from one", n, len(again), len(files))
+		t.Errorf("collecting from all endpoints returned %d nodes and %d files, "+
+			"but collecting from one endpoint returned %d files", n, len(again), len(files))
 	}
 	runner{endpoints: []string{"127.0.0.1:1"}}.fails(t, exitUnavailable, []string{"connection refused"},
 		"debug", "collect", file)

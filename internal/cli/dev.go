@@ -22,9 +22,10 @@ import (
 
 const (
 	devHost = "127.0.0.1"
-	// maxDevNodes prevents the port ranges from overlapping.
+	// maxDevNodes limits the number of nodes so that the API, HTTP and Raft port ranges do not
+	// overlap.
 	maxDevNodes = 9
-	// devReady limits the wait for a leader.
+	// devReady is the maximum time to wait for a leader.
 	devReady = 60 * time.Second
 )
 
@@ -174,9 +175,9 @@ func (f devFlags) configs(log *slog.Logger) []stave.Config {
 	return out
 }
 
-// checkDir rejects a directory that has data for a different number of nodes. A node whose
-// directory is missing must not start with an empty one: it could vote, although it has lost
-// entries that it acknowledged.
+// checkDir rejects a directory that has data for a different number of nodes. If a node's directory
+// is missing, the node must not start with an empty directory. It would be able to vote even though
+// it has lost entries that it acknowledged.
 func (f devFlags) checkDir() error {
 	var started, missing []string
 	for i := range f.nodes {
@@ -219,7 +220,7 @@ func (d *devCluster) awaitReads(ctx context.Context) error {
 	return nil
 }
 
-// wait blocks until ctx is done or a node fails, and returns the error of that node.
+// wait blocks until ctx is done or a node fails. If a node fails, wait returns that node's error.
 func (d *devCluster) wait(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

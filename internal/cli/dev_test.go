@@ -95,7 +95,7 @@ func TestDev_DataDir(t *testing.T) {
 		t.Errorf("value after a restart = %q, want kept", got)
 	}
 	if again := current(r); again != first {
-		t.Errorf("incarnation %s after a restart, was %s", again, first)
+		t.Errorf("incarnation changed to %s after a restart, want %s", again, first)
 	}
 	checkAdvertised(t, r, 3)
 	runner{}.fails(t, exitFailure, []string{"another node is running in"}, append([]string{"dev"}, args...)...)
@@ -119,12 +119,12 @@ func TestDev_DataDir(t *testing.T) {
 	b, r = devUp(t, args...)
 	r.fails(t, exitFailure, []string{"KEY_NOT_EXIST"}, "kv", "get", "a")
 	if again := current(r); catalog.Incarnation(again).Number <= catalog.Incarnation(first).Number {
-		t.Errorf("incarnation %s of a new directory is not above %s", again, first)
+		t.Errorf("incarnation of a new directory = %s, want one higher than %s", again, first)
 	}
 	b.end(t)
 }
 
-// Without --data-dir, no files remain.
+// If --data-dir is not set, 'stave dev' leaves no files behind.
 func TestDev_Temporary(t *testing.T) {
 	tmp := t.TempDir()
 	t.Setenv("TMPDIR", tmp)
@@ -138,7 +138,7 @@ func TestDev_Temporary(t *testing.T) {
 	}
 }
 
-// A command succeeds while the leader stops, and a watch misses no event.
+// A command succeeds even if the leader is stopping, and a watch misses no events.
 func TestWatch_LeaderStops(t *testing.T) {
 	t.Parallel()
 	r, d := newDev(t, 3)

@@ -76,8 +76,8 @@ type localError struct{ err error }
 func (e *localError) Error() string { return e.err.Error() }
 func (e *localError) Unwrap() error { return e.err }
 
-// reportedError wraps an error that has already been printed, either by a node in its log or by a
-// child process.
+// reportedError wraps an error that has already been reported, either in a node's log or by a child
+// process.
 type reportedError struct {
 	error
 	code int

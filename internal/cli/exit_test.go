@@ -10,7 +10,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// A cell shows the whole string, with terminal control characters escaped.
+// A table cell shows the whole string and escapes any terminal control characters.
 func TestOneLine(t *testing.T) {
 	for in, want := range map[string]string{
 		"dt=2026-12-17 é 表":          "dt=2026-12-17 é 表",

@@ -69,9 +69,9 @@ func (d diskWriter) Write(p []byte) (int, error) {
 	return n, nil
 }
 
-// writeOut gives f a non-blocking writer for standard output. Data that a slow reader, such as a
-// pager, has not consumed is buffered in memory, because a node closes a stream that is not being
-// read.
+// writeOut calls f with a non-blocking writer for standard output. If the output is consumed
+// slowly, for example by a pager, the unread data is buffered in memory. Blocking is not an option,
+// because a node closes a stream that is not being read.
 func (a *app) writeOut(f func(io.Writer) error) error {
 	q := &outQueue{}
 	q.changed.L = &q.mu

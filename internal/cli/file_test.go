@@ -89,7 +89,7 @@ func TestWriteOut_SlowReader(t *testing.T) {
 	}
 	_ = r.Close()
 	if err := a.writeOut(func(w io.Writer) error { _, err := io.WriteString(w, "x"); return err }); err == nil {
-		t.Error("no error after the reader was closed")
+		t.Error("writing succeeded after the reader was closed, want an error")
 	}
 }
 

@@ -137,8 +137,8 @@ func parseSpec(args []string) (map[string]string, error) {
 	return out, nil
 }
 
-// columnFlag defines a flag that adds a column to a list: "NAME TYPE" with an optional comment
-// after " -- ".
+// columnFlag defines a flag that adds a column to a list. The flag's value is "NAME TYPE",
+// optionally followed by " -- " and a comment.
 func columnFlag(f *pflag.FlagSet, to *[]*pb.NewColumn, name, usage string) {
 	f.Func(name, usage, func(arg string) error {
 		text, comment, _ := strings.Cut(arg, " -- ")
@@ -164,7 +164,7 @@ func optional[T comparable](
 	}
 }
 
-// optionalValue sets the pointer to a flag's variable when the flag is set.
+// optionalValue is a flag value that leaves its pointer variable nil until the flag is set.
 type optionalValue[T any] struct {
 	pflag.Value
 	v  *T

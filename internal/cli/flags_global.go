@@ -8,13 +8,14 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// offlineCommands do not use the global connection flags. The server has its own certificate flags.
+// offlineCommands lists the commands that do not use the global connection flags. The server
+// command has its own certificate flags.
 var offlineCommands = []string{
 	"cert ca", "cert client", "cert node", "completion", "dev", "server", "snapshot inspect", "snapshot list",
 	"snapshot verify", "version",
 }
 
-// readCommands use --consistency and --max-age.
+// readCommands lists the commands that use --consistency and --max-age.
 var readCommands = []string{
 	"access list", "bench", "cluster status", "database get", "database list", "export", "kv get", "kv list",
 	"lake get", "layout",

@@ -86,8 +86,8 @@ var masks = []struct {
 	{regexp.MustCompile(`(?m)^revision  \d+$`), "revision  R"},
 }
 
-// mask replaces values that differ between runs, including the columns REVISION and INCARNATION,
-// and the width of columns.
+// mask replaces values that differ between runs, including the REVISION and INCARNATION columns. It
+// also normalizes column widths.
 func mask(s string) string {
 	for _, m := range masks {
 		s = m.find.ReplaceAllString(s, m.with)
@@ -113,7 +113,7 @@ func mask(s string) string {
 	return strings.Join(lines, "\n")
 }
 
-// words splits a command line as a shell does with single quotes.
+// words splits a command line into words. It handles single quotes as a shell does.
 func words(t *testing.T, line string) []string {
 	t.Helper()
 	var out []string

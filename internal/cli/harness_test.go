@@ -78,8 +78,8 @@ func (r runner) must(t testing.TB, args ...string) string {
 	return o.out
 }
 
-// fails runs a command that is expected to exit with code and to print an error that contains all
-// of texts.
+// fails runs a command that is expected to fail. The command must exit with the given code and
+// print an error that contains all of the given strings.
 func (r runner) fails(t testing.TB, code int, texts []string, args ...string) {
 	t.Helper()
 	o := r.run(t.Context(), args...)
@@ -96,8 +96,8 @@ func (r runner) fails(t testing.TB, code int, texts []string, args ...string) {
 	}
 }
 
-// newDev starts a cluster in this process and returns a runner for it. Its addresses are reserved,
-// so that the endpoint of a stopped node never leads to the cluster of another test.
+// newDev starts a cluster in this process and returns a runner for it. The cluster's addresses are
+// reserved, so that another test's cluster can never take over a stopped node's endpoint.
 func newDev(t testing.TB, nodes int) (runner, *devCluster) {
 	t.Helper()
 	f := devFlags{nodes: nodes, addrs: testport.Addrs(t, 3*nodes), dir: t.TempDir()}
@@ -116,7 +116,7 @@ func newDev(t testing.TB, nodes int) (runner, *devCluster) {
 	return runner{endpoints: d.endpoints}, d
 }
 
-// await waits until f returns true. After a minute, it fails the test with the string that f
+// await waits until f returns true. After a minute, it fails the test and reports the string that f
 // returned.
 func await(t testing.TB, what string, f func() (bool, string)) {
 	t.Helper()

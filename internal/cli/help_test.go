@@ -105,7 +105,8 @@ func TestCompletion(t *testing.T) {
 			t.Errorf("completions of %q = %q, want %q", c.line, got, c.want)
 		}
 	}
-	// files are completed only for file arguments, and existing names only if the command does not create them
+	// File names are completed only for file arguments. Existing object names are completed only if
+	// the command does not create the object.
 	for line, want := range map[string]string{
 		"table create": ":4\n", "database create": ":4\n", "partition create shop.p": ":4\n",
 		"partition create shop.p day=1": ":4\n",
@@ -124,7 +125,7 @@ func TestCompletion(t *testing.T) {
 	}
 }
 
-// The version lists every format.
+// The version output lists every file format version.
 func TestVersion(t *testing.T) {
 	v := decode[buildVersion](t, runner{}.must(t, "version", "-o", "json"))
 	if v.Version == "" || v.Commit == "" || v.Date == "" || v.Go == "" || v.Platform == "" || v.FeatureLevel == 0 ||

@@ -14,8 +14,8 @@ import (
 	"github.com/stavedb/stave/internal/wire"
 )
 
-// importBatchBytes limits the size of the rows in one batch. It leaves room below
-// api.MaxImportBytes for the ID and the counters.
+// importBatchBytes limits the total size of the rows in one batch. It is less than
+// api.MaxImportBytes to leave room for the request's import ID and ID counters.
 const importBatchBytes = 120 << 10
 
 // importLine is a data row with its line number.
@@ -80,7 +80,8 @@ func (f *importFile) dryRun() error {
 	return nil
 }
 
-// request returns a request that imports lines. It does not set the ID counters.
+// request returns an import request that contains the given lines. It does not set the request's ID
+// counters.
 func (f *importFile) request(lines []importLine) *pb.ImportRequest {
 	req := &pb.ImportRequest{}
 	wire.AddToImport(req, f.cluster)
@@ -120,15 +121,16 @@ func (f *importFile) batches() []importBatch {
 	return out
 }
 
-// locate adds the position of the rejected row to err. If the error does not identify a row, it
-// adds the line range of the batch.
+// locate adds the file position of the rejected row to err. If err does not identify a row, locate
+// adds the batch's line range instead.
 func (f *importFile) locate(b importBatch, err error) error {
 	if len(b.lines) == 0 {
 		return &wire.LineError{File: f.name, Line: 1, Err: err}
 	}
 	var rejected *catalog.Error
 	if errors.As(err, &rejected) && rejected.Row >= 1 && rejected.Row <= uint64(len(b.lines)) {
-		// The catalog counts rows grouped by kind, and a file may mix the kinds.
+		// The catalog numbers the rows after grouping them by kind, but a file may list the kinds
+		// in any order.
 		lines := slices.Clone(b.lines)
 		slices.SortStableFunc(lines, func(x, y importLine) int { return wire.ImportOrder(x.row) - wire.ImportOrder(y.row) })
 		return &wire.LineError{File: f.name, Line: lines[rejected.Row-1].number, Err: err}

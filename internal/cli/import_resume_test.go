@@ -15,8 +15,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// twoBatches writes a file that is sent as two batches, each with partitions of shop.orders, and
-// returns its path. Line 78 is the key "k/014", in the second batch.
+// twoBatches writes an export file and returns its path. The file is imported in two batches, and
+// both contain partitions of shop.orders. Line 78 is the key "k/014", which is in the second batch.
 func twoBatches(t *testing.T) string {
 	t.Helper()
 	rows := []string{
@@ -89,7 +89,7 @@ func TestImport_Resume(t *testing.T) {
 	}
 	table := message[pb.TableResponse](t, r.must(t, "table", "get", "shop.orders", "-o", "json"))
 	if table.GetTable().GetImport() == nil {
-		t.Errorf("shop.orders is not importing: %+v", table)
+		t.Errorf("shop.orders is not marked as being imported: %+v", table)
 	}
 	for _, args := range [][]string{
 		{"table", "rescale", "shop.orders", "--buckets", "8"},

@@ -22,7 +22,8 @@ func exportFile(rows ...string) string {
 	return clusterRow + strings.Join(rows, "\n") + fmt.Sprintf("\n{\"end\":{\"rows\":%d}}\n", len(rows))
 }
 
-// withoutCluster removes the first line of an export, which has the cluster and revision.
+// withoutCluster removes the first line of an export. That line contains the cluster and the
+// revision.
 func withoutCluster(t *testing.T, export string) string {
 	t.Helper()
 	first, rest, ok := strings.Cut(export, "\n")
@@ -32,8 +33,8 @@ func withoutCluster(t *testing.T, export string) string {
 	return rest
 }
 
-// Importing an export into another cluster reproduces it line for line, including the counters.
-// Repeating the import changes nothing. New IDs continue after those of the source.
+// Importing an export into another cluster reproduces the export line for line, including the ID
+// counters. Repeating the import changes nothing. New IDs continue after the source cluster's IDs.
 func TestImport_RoundTrip(t *testing.T) {
 	t.Parallel()
 	first, _ := newDev(t, 1)
@@ -74,7 +75,7 @@ func TestImport_RoundTrip(t *testing.T) {
 	exported := first.must(t, "export")
 	if !strings.Contains(exported,
 		`"name":"20260605","bucket_count":4,"legacy":false,"layout_epoch":"0","create_time_ms":"0","past":true`) {
-		t.Error("the export has no count of the dropped partition")
+		t.Error("the export is missing the dropped partition's bucket count")
 	}
 
 	second, _ := newDev(t, 1)
@@ -95,8 +96,8 @@ func TestImport_RoundTrip(t *testing.T) {
 	}
 }
 
-// Every error in a file is reported with its line before anything is proposed. A conflict with the
-// cluster is reported, too, and its batch is not imported.
+// Every error in a file is reported with its line number before anything is proposed. A conflict
+// with the cluster is also reported, and the conflicting batch is not imported.
 func TestImport_InvalidFile(t *testing.T) {
 	t.Parallel()
 	r, _ := newDev(t, 1)

@@ -13,7 +13,8 @@ import (
 // inherit adopts the sockets that are specified as fd://N.
 func inherit(cfg *stave.Config) error {
 	var files []*os.File
-	// close the original descriptors last, or a duplicate could reuse the number that a later flag specifies
+	// Close the original descriptors last. Otherwise, a duplicated descriptor could reuse a number
+	// that a later flag specifies.
 	defer func() {
 		for _, f := range files {
 			_ = f.Close() //nolint:errcheck // the listener has its own descriptor

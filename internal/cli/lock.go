@@ -62,8 +62,8 @@ docs/guides/locks.md.`,
 	return c
 }
 
-// sessionOpenSlack is the time, in addition to --wait, that opening a session may take. It allows
-// for a leader election.
+// sessionOpenSlack is the extra time, beyond --wait, that is allowed for opening a session. It
+// leaves time for a leader election.
 const sessionOpenSlack = 2 * time.Second
 
 // heldLock is a lock with its own session.
@@ -101,8 +101,9 @@ func (a *app) lock(
 	return nil, errors.Join(err, session.Close())
 }
 
-// run runs c and then releases the lock. It terminates c early if the lock may be lost or ctx is
-// done. If group is set, c runs in its own process group, and signals go to the whole group.
+// run runs command c and then releases the lock. It terminates c early if the lock may have been
+// lost or ctx is done. If the group argument is true, c runs in its own process group, and signals
+// are sent to the whole group.
 func (l *heldLock) run(ctx context.Context, c *exec.Cmd, group bool) error {
 	c.Env = append(c.Environ(), "STAVE_LOCK_TOKEN="+strconv.FormatUint(uint64(l.Token()), 10),
 		"STAVE_LOCK_KEY="+l.Guard().Key)
@@ -134,8 +135,9 @@ func (l *heldLock) run(ctx context.Context, c *exec.Cmd, group bool) error {
 	return closed
 }
 
-// supervise waits for the command to exit. If ctx is done, it sends SIGTERM. If the lock may be
-// lost, it kills the command before another session can acquire the lock, and returns the reason.
+// supervise waits for the command to exit. If ctx is done, it sends SIGTERM to the command. If the
+// lock may have been lost, it kills the command before another session can acquire the lock, and
+// returns the reason.
 func (l *heldLock) supervise(ctx context.Context, exited <-chan struct{}, signal func(syscall.Signal)) (lost error) {
 	loss := make(chan error, 1)
 	go func() { loss <- l.awaitLoss() }()
@@ -165,8 +167,8 @@ func (l *heldLock) supervise(ctx context.Context, exited <-chan struct{}, signal
 	}
 }
 
-// awaitLoss waits until the session is closed or has not been renewed for two thirds of its TTL,
-// and returns the reason.
+// awaitLoss waits until the session is closed or has gone without a renewal for two thirds of its
+// TTL. It returns the reason.
 func (l *heldLock) awaitLoss() error {
 	for {
 		left := time.Until(l.session.SafeUntil()) - l.ttl/3

@@ -19,8 +19,8 @@ import (
 	"github.com/stavedb/stave/client"
 )
 
-// lockedCommand is "stave lock" with a command that writes its token to a file and then waits for
-// another file.
+// lockedCommand runs "stave lock". The locked command writes its token to a file and then waits for
+// another file to appear.
 type lockedCommand struct {
 	t    *testing.T
 	dir  string
@@ -86,9 +86,9 @@ func (l *lockedCommand) awaitExit(code int) {
 	}
 }
 
-// If a holder is paused for longer than its session TTL, another client acquires the lock. While
-// both believe that they hold it, only writes with the newer token are accepted. When the first
-// holder resumes, it terminates its command.
+// If a lock holder is paused for longer than its session TTL, another client acquires the lock.
+// While both clients believe that they hold the lock, only writes with the newer token are
+// accepted. When the first holder resumes, it terminates its command.
 func TestLock_PausedHolder(t *testing.T) {
 	t.Parallel()
 	r, d := newDev(t, 3)
@@ -165,7 +165,8 @@ func TestLock_PartitionedHolder(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := syscall.Kill(pid, 0); err == nil {
-		t.Errorf("command %d still runs, and the next holder has token %d after %d", pid, next.Token(), token)
+		t.Errorf("command %d is still running even though the next holder has token %d (the previous token was %d)", pid,
+			next.Token(), token)
 	}
 	if code := <-ended; code != exitFailure || !strings.Contains(first.errs.String(), "SESSION_EXPIRED") {
 		t.Errorf("unexpected exit code %d; stderr: %s", code, first.errs.String())
@@ -241,6 +242,6 @@ func TestLock_Busy(t *testing.T) {
 	cancel()
 	<-ended
 	if strings.Contains(out.String(), "other") {
-		t.Errorf("a watch of keys with a prefix shows %q", out.String())
+		t.Errorf("a watch with a key prefix printed unexpected output %q", out.String())
 	}
 }

@@ -24,7 +24,8 @@ type Process struct {
 	Start func(context.Context, stave.Config) (*stave.Server, error)
 }
 
-// Run executes a command line, without the name of the binary, and returns the exit code.
+// Run executes a command line and returns the exit code. The arguments must not include the name of
+// the binary.
 func Run(ctx context.Context, p Process, args []string) int {
 	a := &app{in: p.Stdin, out: p.Stdout, errs: p.Stderr, env: p.LookupEnv, dial: p.Dial, start: p.Start}
 	return a.run(ctx, args)

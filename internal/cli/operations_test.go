@@ -16,7 +16,8 @@ func TestOperations_Metrics(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, d := newDev(t, 1)
-	resp, err := http.Get("http://" + d.httpAddrs[0] + "/metrics") //nolint:noctx // a server of this test
+	//nolint:noctx // the request goes to this test's own server
+	resp, err := http.Get("http://" + d.httpAddrs[0] + "/metrics")
 	if err != nil {
 		t.Fatal(err)
 	}

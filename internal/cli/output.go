@@ -71,8 +71,9 @@ func (a *app) warn(format string, args ...any) {
 	_, _ = fmt.Fprintln(a.errs, oneLine(fmt.Sprintf(format, args...)))
 }
 
-// show prints v as JSON, or the grid. If a command corresponds to an API call, v is the response
-// message, so that the JSON is the same as that of the HTTP API.
+// show prints v if the output format is JSON, and prints the grid otherwise. If a command
+// corresponds to an API call, v is the response message, so that the JSON output matches the HTTP
+// API.
 func (a *app) show(v any, g *grid) error {
 	if !a.json() {
 		return g.write(a.out)
@@ -99,8 +100,8 @@ type savedState struct {
 	Revision    uint64      `json:"revision,string"`
 }
 
-// showSaved prints the incarnation and revision of the state that was streamed to a file. It takes
-// them from the last message of the stream.
+// showSaved prints the incarnation and revision of a state that was streamed to a file. It takes
+// both from the stream's last message.
 func (a *app) showSaved(last response, err error) error {
 	if err != nil {
 		return err
@@ -117,7 +118,7 @@ type response interface {
 	GetHeader() *pb.ResponseHeader
 }
 
-// incarnation is an incarnation in command output. Its JSON is that of pb.Incarnation.
+// incarnation is an incarnation in command output. It has the same JSON encoding as pb.Incarnation.
 type incarnation struct {
 	Number uint64 `json:"number,string"`
 	Random uint64 `json:"random,string"`
@@ -135,8 +136,8 @@ func (i incarnation) String() string {
 	return catalog.Incarnation(i).String()
 }
 
-// enumText formats an enum value in lower case, without its prefix. For the zero value, it returns
-// the string passed as unspecified.
+// enumText formats an enum value in lower case and removes its prefix. For the zero value, it
+// returns the argument named unspecified.
 func enumText[E interface {
 	~int32
 	fmt.Stringer

@@ -63,7 +63,7 @@ func (a *app) showPlan(r *pb.PlanRebalanceResponse, moves bool) error {
 	return a.print(fmt.Sprintf("%d moves, %d replicas to copy%s\n", len(r.GetMoves()), r.GetCopies(), more))
 }
 
-// movesGrid lists moves. phases has one element for each move.
+// movesGrid returns a grid that lists moves. The phases argument has one element for each move.
 func movesGrid(moves []*pb.Move, phases []string) *grid {
 	g := newGrid("TABLE ID", "PARTITION ID", "BUCKET", "FROM", "TO", "PHASE")
 	for i, m := range moves {
@@ -92,7 +92,8 @@ func movePhases(r *pb.RebalanceResponse) []string {
 
 func rebalanceStatusText(r *pb.Rebalance) string { return enumText(r.GetStatus(), "not_started") }
 
-// planAttempts limits how many times a plan is computed if buckets change before it can start.
+// planAttempts is the maximum number of times that a plan is computed. A plan must be recomputed if
+// buckets change before it can start.
 const planAttempts = 3
 
 func (a *app) rebalanceApply() *cobra.Command {
@@ -125,7 +126,7 @@ command again.`,
 }
 
 // applyPlan computes a plan and starts it. If there is nothing to do, the response contains no
-// plan. The more result reports whether the plan was truncated to the limit.
+// plan. The result named more reports whether the plan was truncated at the move limit.
 func (s *connection) applyPlan(
 	ctx context.Context, limit int32, req *pb.StartRebalanceRequest,
 ) (r *pb.RebalanceResponse, more bool, err error) {

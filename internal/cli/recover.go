@@ -21,7 +21,8 @@ type recovery struct {
 	Voters    int  `json:"voters"`
 	Reachable int  `json:"reachable"`
 	Lost      bool `json:"majority_lost"`
-	// Best is the member with the most complete log. Missing describes the writes that it may lack.
+	// Best is the member with the most complete log. Missing describes the writes that this member
+	// may not have.
 	Best    string             `json:"best,omitempty"`
 	Missing string             `json:"may_be_missing,omitempty"`
 	Steps   []string           `json:"steps"`

@@ -7,8 +7,8 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 )
 
-// The plan suggests a new cluster only as a last resort, and builds it from the log that would have
-// won an election.
+// The recovery plan suggests a new cluster only as a last resort. It builds that cluster from the
+// member whose log would have won an election.
 func TestPlanRecovery(t *testing.T) {
 	const voter, nonVoter = pb.MemberRole_MEMBER_ROLE_VOTER, pb.MemberRole_MEMBER_ROLE_NON_VOTER
 	member := func(id string, role pb.MemberRole, log ...uint64) *pb.MemberStatus {

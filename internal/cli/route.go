@@ -48,8 +48,8 @@ partition if it does not exist.`,
 	return c
 }
 
-// magnitude formats the absolute value of a hash, from which the bucket is computed. Paimon's
-// hashes may be negative.
+// magnitude formats the absolute value of a hash. The bucket is computed from the absolute value,
+// because Paimon's hashes may be negative.
 func magnitude(hash int32) string {
 	if hash < 0 {
 		return fmt.Sprintf("|%d|", hash)

@@ -18,7 +18,8 @@ import (
 	"github.com/stavedb/stave/internal/configerr"
 )
 
-// serverFlags are the flags of a node. Flags that need no conversion are stored in node.
+// serverFlags holds the flags of 'stave server'. Flags that need no conversion are stored directly
+// in the node field.
 type serverFlags struct {
 	node                stave.Config
 	auditLog            string

@@ -11,8 +11,8 @@ import (
 	"github.com/stavedb/stave/test/testport"
 )
 
-// oneNode returns the command line for a single-node cluster in dir. id may differ from the ID in
-// the initial cluster.
+// oneNode returns the command line for a single-node cluster in dir. The id argument may differ
+// from the node ID in the initial cluster.
 func oneNode(t *testing.T, id, dir string) []string {
 	t.Helper()
 	addrs := testport.Addrs(t, 3)
@@ -32,7 +32,8 @@ func flagOf(args []string, name string) string {
 	return ""
 }
 
-// serve runs a server until the test calls stop, which checks that it exits without an error.
+// serve runs a server until the test calls the returned stop function. That function checks that
+// the server exits without an error.
 func serve(t *testing.T, args []string) (r runner, stop func()) {
 	t.Helper()
 	b := runner{}.background(t, args...)
@@ -106,7 +107,7 @@ func TestServer_BadDirectory(t *testing.T) {
 	}
 }
 
-// If the log of a node is JSON, its final error is a JSON line, too.
+// If a node logs in JSON format, its final error is also a JSON line.
 func TestServer_FatalErrorAsJSON(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, "identity.json"), []byte("{"), 0o600); err != nil {

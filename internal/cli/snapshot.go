@@ -126,7 +126,8 @@ func (a *app) saveDirectory(ctx context.Context, path, dir string) error {
 	return a.show(v, g)
 }
 
-// saveSnapshot receives a whole snapshot and returns its first message, which has the header.
+// saveSnapshot receives a whole snapshot. It returns the stream's first message, which contains the
+// header.
 func (s *connection) saveSnapshot(ctx context.Context, read *pb.Consistency, w io.Writer) (*pb.SnapshotChunk, error) {
 	var first *pb.SnapshotChunk
 	last := false
@@ -211,7 +212,8 @@ func (a *app) snapshotCheck(use, short string, check func(io.Reader) (snapshots.
 	return c
 }
 
-// checkSnapshot checks a file. Its errors have the same codes as those of a restore.
+// checkSnapshot checks a snapshot file. It returns the same error codes that a restore of the file
+// would return.
 func checkSnapshot(path string, check func(io.Reader) (snapshots.Header, error)) (snapshots.Header, error) {
 	f, err := os.Open(path)
 	if err != nil {

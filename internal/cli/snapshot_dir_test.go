@@ -14,7 +14,8 @@ import (
 	"github.com/stavedb/stave/raftnode"
 )
 
-// fingerprint lists every file of a directory with its content and time.
+// fingerprint lists every file in a directory, along with each file's content and modification
+// time.
 func fingerprint(t *testing.T, dir string) string {
 	t.Helper()
 	var out strings.Builder
@@ -42,9 +43,9 @@ func fingerprint(t *testing.T, dir string) string {
 	return out.String()
 }
 
-// Only one data directory of a cluster survives, and its node cannot start. All writes are saved
-// from its log, with or without a preceding snapshot, and are restored into a new cluster. The
-// directory is not modified. A directory that is in use is rejected.
+// Only one of a cluster's data directories survives, and its node cannot start. All writes are
+// saved from that directory's log, whether or not a snapshot precedes the log, and are restored
+// into a new cluster. The directory is not modified. A directory that is in use is rejected.
 func TestSnapshotSave_DataDir(t *testing.T) {
 	for _, threshold := range []string{"0", "20"} {
 		t.Run("threshold "+threshold, func(t *testing.T) {
@@ -103,7 +104,8 @@ func TestSnapshotSave_DataDir(t *testing.T) {
 		filepath.Join(t.TempDir(), "f"), "--data-dir", t.TempDir())
 }
 
-// rowsOf returns an export without its first line, which has the cluster's history.
+// rowsOf returns an export after removing its first line. That line identifies the cluster's
+// history.
 func rowsOf(export string) string {
 	_, rows, _ := strings.Cut(export, "\n")
 	return rows

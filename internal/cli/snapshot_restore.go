@@ -47,7 +47,8 @@ func unexpiredTokens(st *catalog.State) (out []restoredToken) {
 	return out
 }
 
-// hasAccessList reports whether the cluster is known to have principals, which a restore keeps.
+// hasAccessList reports whether the cluster is known to have principals. A restore keeps a
+// cluster's existing principals.
 func (s *connection) hasAccessList(ctx context.Context) bool {
 	list, err := collect[pb.ListPrincipalsResponse](ctx, s, pb.Access_ListPrincipals_FullMethodName,
 		&pb.ListPrincipalsRequest{})
@@ -99,8 +100,8 @@ requires --yes if standard input is not a terminal.`,
 	return c
 }
 
-// restoreFile verifies and restores the snapshot file at path. name identifies the snapshot in the
-// confirmation prompt.
+// restoreFile verifies and restores the snapshot file at path. The name argument identifies the
+// snapshot in the confirmation prompt.
 func (a *app) restoreFile(ctx context.Context, name, path string, yes bool, graceMs *uint32) error {
 	var hasPrincipals bool
 	var tokens []restoredToken
@@ -150,7 +151,7 @@ func (a *app) restoreFile(ctx context.Context, name, path string, yes bool, grac
 	})
 }
 
-// confirm prompts for confirmation of an irreversible change, unless yes is set.
+// confirm prompts the user to confirm an irreversible change, unless the yes argument is true.
 func (a *app) confirm(yes bool, question string) error {
 	if yes {
 		return nil
@@ -177,9 +178,9 @@ func (a *app) interactive() bool {
 	return a.atTerminal || ok && term.IsTerminal(int(f.Fd()))
 }
 
-// restoreSnapshot sends a snapshot file to the leader. NOT_LEADER guarantees that nothing was
-// restored, so it retries that error until retryCtx is done. It does not retry other errors,
-// because the cluster cannot detect a duplicate restore.
+// restoreSnapshot sends a snapshot file to the leader. It retries after NOT_LEADER until retryCtx
+// is done, because that error guarantees that nothing was restored. It does not retry after other
+// errors, because the cluster cannot detect a duplicate restore.
 func (s *connection) restoreSnapshot(
 	ctx, retryCtx context.Context, path string, graceMs *uint32,
 ) (*pb.SnapshotRestoreResponse, error) {
@@ -199,8 +200,9 @@ func (s *connection) restoreSnapshot(
 // restorePause is the pause before the next attempt to find a leader.
 const restorePause = 100 * time.Millisecond
 
-// restoreOutcome classifies the error of a restore. If the connection was lost, the restore can
-// have taken effect only if the whole file was sent.
+// restoreOutcome classifies the error from a restore. If the connection was lost before the whole
+// file was sent, the restore did not take effect. If it was lost afterward, the restore may have
+// taken effect.
 func restoreOutcome(err error, whole bool) error {
 	err = apiError(err)
 	rpc := (*api.RPCError)(nil)

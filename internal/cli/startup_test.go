@@ -17,7 +17,7 @@ import (
 // probe requests a path on a node's HTTP port and returns the status and body. The status is 0 if
 // there is no response.
 func probe(addr, path string) (int, string) {
-	resp, err := http.Get("http://" + addr + path) //nolint:noctx // a server of this test
+	resp, err := http.Get("http://" + addr + path) //nolint:noctx // the request goes to this test's own server
 	if err != nil {
 		return 0, err.Error()
 	}
@@ -29,7 +29,7 @@ func probe(addr, path string) (int, string) {
 	return resp.StatusCode, string(text)
 }
 
-// serviceManager returns a socket for a node's notifications, like that of systemd.
+// serviceManager returns a socket that receives a node's notifications, as systemd does.
 func serviceManager(t *testing.T) (runner, *net.UnixConn) {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "") //nolint:usetesting // t.TempDir may exceed the length limit of a socket path
@@ -57,8 +57,8 @@ func notified(t *testing.T, l *net.UnixConn, d time.Duration) string {
 	return string(buf[:n])
 }
 
-// The service manager is notified once, when a node is ready, and not while the node waits to be
-// added.
+// The service manager is notified once, when the node is ready. It is not notified while the node
+// is waiting to be added.
 func TestServer_Notifies(t *testing.T) {
 	t.Parallel()
 	first := oneNode(t, "n1", t.TempDir())
@@ -86,9 +86,9 @@ func TestServer_Notifies(t *testing.T) {
 	stop()
 }
 
-// An orchestrator may start each node only when the previous one is ready, as a Kubernetes
-// StatefulSet does. With exclude=peers, it can start both a new cluster and a fully stopped
-// cluster. The plain probe fails until there is a leader.
+// An orchestrator may start each node only when the previous node is ready, as a Kubernetes
+// StatefulSet does. With exclude=peers, the orchestrator can start both a new cluster and a fully
+// stopped cluster. A probe without that parameter fails until there is a leader.
 func TestServer_StartedOneByOne(t *testing.T) {
 	t.Parallel()
 	const size = 3

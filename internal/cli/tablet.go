@@ -88,7 +88,7 @@ With --follow-restore, it registers again instead of failing with RESTORED.`,
 	return c
 }
 
-// heldLease is a lease together with the incarnation of the cluster that granted it.
+// heldLease holds a lease and the cluster incarnation under which the lease was granted.
 type heldLease struct {
 	lease       catalog.Lease
 	incarnation catalog.Incarnation
@@ -150,8 +150,8 @@ func (a *app) registerAgain(ctx context.Context, s *connection, req *pb.Register
 	}
 }
 
-// keepLease renews a lease until ctx is done, and then returns nil. If the lease is lost, it
-// returns an error, which is RESTORED if the cluster was restored.
+// keepLease renews a lease until ctx is done, and then returns nil. It returns an error if the
+// lease is lost. The error is RESTORED if a restore revoked the lease.
 func (a *app) keepLease(ctx context.Context, s *connection, h heldLease, ttl time.Duration) error {
 	err := a.renewLease(ctx, s, h.lease, ttl)
 	if !isCode(err, catalog.ErrSessionExpired) {
@@ -171,8 +171,9 @@ func (a *app) keepLease(ctx context.Context, s *connection, h heldLease, ttl tim
 	return err
 }
 
-// renewLease sends three keepalives per ttl until ctx is done or one is rejected. The command only
-// keeps a record alive. Unlike a tablet.Server, it must not change ISRs or acknowledge deletions.
+// renewLease sends a keepalive every ttl/3 until ctx is done or a keepalive is rejected. It does
+// not use a tablet.Server, because the CLI must only keep the registration alive and must not
+// change ISRs or acknowledge deletions.
 func (a *app) renewLease(ctx context.Context, s *connection, lease catalog.Lease, ttl time.Duration) error {
 	req := &pb.KeepAliveRequest{Leases: wire.LeasesToProto([]catalog.Lease{lease})}
 	for failing := false; ; {
@@ -200,8 +201,8 @@ func (a *app) renewLease(ctx context.Context, s *connection, lease catalog.Lease
 	}
 }
 
-// defaultDirectory derives a directory ID from the server ID and listeners, so that a repeated
-// registration replaces its own record.
+// defaultDirectory derives a directory ID from the server ID and listeners, so that repeating a
+// registration replaces the existing record.
 func defaultDirectory(id int32, listeners []string) string {
 	h := fnv.New64a()
 	fmt.Fprintf(h, "%d\x00%s", id, strings.Join(listeners, "\x00")) //nolint:errcheck // a hash never fails

@@ -95,7 +95,8 @@ func (s *connection) allBuckets(ctx context.Context, args []string) ([]assignedB
 	return out, err
 }
 
-// elect elects the preferred leaders of buckets, with as many buckets per command as allowed.
+// elect makes each bucket's preferred leader its leader. It puts as many buckets in each command as
+// the limit allows.
 func (s *connection) elect(ctx context.Context, list []assignedBucket) (codes []int32, err error) {
 	for some := range slices.Chunk(list, catalog.MaxBucketChanges) {
 		req := &pb.ElectLeadersRequest{Reason: pb.ElectionReason_ELECTION_REASON_PREFERRED}

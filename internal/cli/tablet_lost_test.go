@@ -7,8 +7,9 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 )
 
-// A tablet server that is permanently lost does not prevent table creation. It can be removed with
-// the commands that the errors suggest, whether or not there are other servers.
+// A tablet server that is permanently lost does not prevent table creation. The server can be
+// removed by running the commands that the error messages suggest, whether or not there are other
+// servers.
 func TestTablet_PermanentlyLost(t *testing.T) {
 	t.Parallel()
 	for _, others := range []bool{false, true} {
@@ -28,7 +29,7 @@ func TestTablet_PermanentlyLost(t *testing.T) {
 			plan := message[pb.RebalanceResponse](t, o.out)
 			if o.code != exitOK || plan.GetRebalance().GetStatus() != pb.RebalanceStatus_REBALANCE_STATUS_FAILED ||
 				len(plan.GetProblems()) != 2 || !strings.Contains(plan.GetProblems()[1], "bucket 1 of shop.old: no copy is left") {
-				t.Errorf("a plan without a copy to move: %+v", plan)
+				t.Errorf("unexpected plan for buckets that have no copy left: %+v", plan)
 			}
 		} else {
 			r.fails(t, exitFailure, []string{"0 live of 1 registered", "unregister"}, create...)
@@ -41,7 +42,7 @@ func TestTablet_PermanentlyLost(t *testing.T) {
 		}
 		r.must(t, "rebalance", "apply")
 		if text := r.must(t, "tablet", "elect", "shop.old"); strings.Count(text, "done") != 2 {
-			t.Errorf("buckets of the lost server: %s", text)
+			t.Errorf("unexpected buckets after the server was lost: %s", text)
 		}
 	}
 }

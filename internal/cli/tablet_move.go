@@ -64,7 +64,7 @@ func (s *connection) bucket(ctx context.Context, args []string, n int32) (assign
 	return all[n], nil
 }
 
-// bucketWithLeader reads a bucket and the record of its leader.
+// bucketWithLeader reads a bucket and the tablet server record of the bucket's leader.
 func (s *connection) bucketWithLeader(ctx context.Context, args []string, n int32) (assignedBucket, *pb.Server, error) {
 	b, err := s.bucket(ctx, args, n)
 	if err != nil {
@@ -77,8 +77,8 @@ func (s *connection) bucketWithLeader(ctx context.Context, args []string, n int3
 	return b, r.GetServer(), err
 }
 
-// bucketError returns the per-bucket error in the response to a command that changes one bucket. If
-// the response has no such error, it returns err.
+// bucketError returns the per-bucket error from a response. The command must have changed exactly
+// one bucket. If the response has no per-bucket error, bucketError returns err.
 func bucketError(r *pb.WriteResponse, err error, format string, args ...any) error {
 	for _, code := range r.GetResult().GetBucketCodes() {
 		if c := catalog.Code(code); c != catalog.Done {

@@ -177,8 +177,8 @@ func (a *app) showBatch(b *client.Batch) error {
 	return nil
 }
 
-// valueAsText moves a value that is valid UTF-8 to the text field, as the server does for
-// 'stave kv get'. kv may be nil.
+// valueAsText moves the value of kv to the text field if the value is valid UTF-8, as the server
+// does for 'stave kv get'. The kv argument may be nil.
 func valueAsText(kv *pb.KeyValue) {
 	if kv != nil && kv.Text == nil && utf8.Valid(kv.GetValue()) {
 		kv.Text, kv.Value = proto.String(string(kv.GetValue())), nil
@@ -217,7 +217,7 @@ func changeText(c *pb.Change) string {
 // shownBuckets is the maximum number of buckets printed per row in an event.
 const shownBuckets = 3
 
-// placementText describes the buckets of a row whose replicas or leaders have changed.
+// placementText describes each bucket in a row whose replica list or leader changed.
 func placementText(c *pb.Change) string {
 	before, after := assignmentOf(c.GetBefore()).GetBuckets(), assignmentOf(c.GetAfter()).GetBuckets()
 	if len(before) != len(after) {

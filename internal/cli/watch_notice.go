@@ -14,8 +14,8 @@ import (
 // watched object does not exist or because the cluster has not reached the start revision. Errors
 // from these checks are ignored.
 //
-// If notices returns a revision, a watch from that revision includes the creation of any object
-// that was reported as missing.
+// If notices reports an object as missing and returns a revision, a watch that starts from that
+// revision will see the object's creation.
 func (a *app) notices(
 	ctx context.Context, s *connection, o client.WatchOptions,
 ) (checked catalog.Opt[catalog.Revision]) {

@@ -17,8 +17,8 @@ func revisionOf(t *testing.T, text string) uint64 {
 	return message[pb.WriteResponse](t, text).GetResult().GetRevision()
 }
 
-// fill creates a database with a table, partitions, a rescale and a key, and returns the revisions
-// before and after.
+// fill creates a database, a table, partitions and a key, and rescales the table. It returns the
+// revisions before and after these changes.
 func fill(t *testing.T, r runner) (before, after uint64) {
 	t.Helper()
 	before = revisionOf(t, r.must(t, "kv", "put", "first", "1", "-o", "json"))
@@ -32,7 +32,7 @@ func fill(t *testing.T, r runner) (before, after uint64) {
 	return before, after
 }
 
-// watchLines returns the output lines of a watch without revisions and times. It omits the
+// watchLines returns the output lines of a watch after removing revisions and times. It omits the
 // background activity of clients and nodes.
 func watchLines(out string) []string {
 	var list []string
@@ -98,7 +98,7 @@ func TestWatch_Until(t *testing.T) {
 			names = append(names, e.Command)
 		}
 		if want := []string{"CreateTable", "CreatePartitions", "RescaleTable"}; !slices.Equal(names, want) {
-			t.Errorf("commands %v, want %v", names, want)
+			t.Errorf("commands = %v, want %v", names, want)
 		}
 	})
 	t.Run("snapshot", func(t *testing.T) {
@@ -164,7 +164,7 @@ func TestSnapshot(t *testing.T) {
 	}
 	runner{}.must(t, "snapshot", "verify", "piped.stave")
 	if _, err := os.Stat("-"); err == nil {
-		t.Error("there is a file named -")
+		t.Error("a file named - was created")
 	}
 	r.must(t, "database", "create", "ads")
 	r.fails(t, exitUsage, []string{"backup.stave", "--yes"}, "snapshot", "restore", "backup.stave")
@@ -183,7 +183,7 @@ func TestSnapshot(t *testing.T) {
 	}
 	if got := message[pb.ListDatabasesResponse](t,
 		r.must(t, "database", "list", "-o", "json")).GetDatabases(); len(got) != 2 {
-		t.Errorf("databases after restores that were not confirmed: %+v", got)
+		t.Errorf("unconfirmed restores changed the databases: %+v", got)
 	}
 	back := decode[restored](t, r.must(t, "snapshot", "restore", "backup.stave", "--yes", "-o", "json"))
 	if back.SourceRevision != saved.Revision || back.SourceIncarnation != saved.Incarnation ||
@@ -208,7 +208,7 @@ func TestSnapshot(t *testing.T) {
 		runner{}.fails(t, exitFailure, []string{"CORRUPT_MESSAGE", "broken.stave"}, "snapshot", "verify", "broken.stave")
 		if got := message[pb.ListDatabasesResponse](t,
 			r.must(t, "database", "list", "-o", "json")).GetDatabases(); len(got) != 1 {
-			t.Errorf("databases after the rejected restore of a %s file: %+v", name, got)
+			t.Errorf("the rejected restore of a %s file changed the databases: %+v", name, got)
 		}
 	}
 }

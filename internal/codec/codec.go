@@ -93,8 +93,8 @@ func (c *coder) encode(v any) error {
 	return c.normalize(s, c.raw)
 }
 
-// Append appends the encoding of v, a value or a pointer to one, to buf. On error, it returns buf
-// unchanged.
+// Append appends the encoding of v to buf. The argument v may be a value or a pointer to a value.
+// On error, Append returns buf unchanged.
 func Append(buf []byte, v any) ([]byte, error) {
 	c := acquire()
 	defer c.release()
@@ -104,7 +104,7 @@ func Append(buf []byte, v any) ([]byte, error) {
 	return append(buf, c.out...), nil
 }
 
-// Marshal returns the encoding of v, a value or a pointer to one.
+// Marshal returns the encoding of v, which may be a value or a pointer to a value.
 func Marshal(v any) ([]byte, error) { return Append(nil, v) }
 
 // Decode decodes the first value of data into v, which must point to a zero value, and returns the
@@ -138,8 +138,9 @@ func Unmarshal(data []byte, v any) error {
 	return err
 }
 
-// Version returns the oldest version that can represent v: the highest "since" tag among its nonzero
-// fields, at any depth, or 1. It is cheap for a type that has no such tags.
+// Version returns the oldest version that can represent v. This is the highest "since" tag among
+// the nonzero fields of v at any depth, or 1 if no such field has the tag. Version is cheap for a
+// type that has no "since" tags.
 func Version(v any) uint32 {
 	if s, err := schemaOf(v); err != nil || !s.versioned {
 		return 1

@@ -169,7 +169,8 @@ func TestUnmarshal_RejectsInvalidInput(t *testing.T) {
 	}
 }
 
-// The library alone decodes each nil as a zero struct, and allocates 300 times the input.
+// Without this package's checks, the library would decode each nil as a zero struct and allocate
+// 300 times the size of the input.
 func TestUnmarshal_HostileInputAllocatesLittle(t *testing.T) {
 	const count = 1 << 20
 	data := append(appendArrayHeader(nil, count), bytes.Repeat([]byte{nilByte}, count)...)
@@ -190,7 +191,7 @@ func TestMarshal_ErrorNamesField(t *testing.T) {
 		t.Errorf("Append = %q, %v, want error %q", buf, err, want)
 	}
 	if Hash(bad) == Hash(sample{Items: []Item{{}, {Name: "\xfe"}}}) {
-		t.Error("the hash ignores invalid strings")
+		t.Error("invalid strings did not affect the hash")
 	}
 }
 
@@ -231,7 +232,7 @@ func TestSinceTag(t *testing.T) {
 		}
 		first := tt.version == 1
 		if bytes.Equal(data, old) != first || (Hash(want) == Hash([]Item{{"a", 1}})) != first {
-			t.Errorf("version %d is encoded as %x, the old type as %x", tt.version, data, old)
+			t.Errorf("version %d was encoded as %x, but the old type was encoded as %x", tt.version, data, old)
 		}
 		if err := Unmarshal(data, new([]Item)); (err == nil) != first {
 			t.Errorf("decoding version %d as the old type returned %v, want only the first version to succeed", tt.version, err)
@@ -242,11 +243,11 @@ func TestSinceTag(t *testing.T) {
 		Old bool
 	}
 	if _, err := Marshal(misplaced{}); err == nil {
-		t.Error("a new field before an old one was accepted")
+		t.Error("a type that declares a newer field before an older field was accepted")
 	}
 }
 
-// Any accepted input is the only encoding of its value.
+// Every accepted input is the only valid encoding of its value.
 func FuzzUnmarshal(f *testing.F) {
 	f.Add(mustMarshal(f, sample{}))
 	f.Add(mustMarshal(f, sample{

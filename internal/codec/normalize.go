@@ -30,11 +30,11 @@ const (
 
 var errLongForm = errors.New("number or length is not in its shortest form")
 
-// normalizer checks one encoded value against a schema and copies it in canonical form. Working on
-// the bytes leaves the Go value, which is often shared and immutable, untouched.
+// normalizer checks one encoded value against a schema and copies it in canonical form. It works on
+// the encoded bytes because the Go value is often shared and must not be modified.
 type normalizer struct {
 	in, out []byte
-	// version is the highest "since" tag among the fields in out.
+	// version is the highest "since" tag among the fields that have been written to the output.
 	version uint32
 }
 
@@ -98,8 +98,8 @@ func (n *normalizer) number(size int) (v uint64, err error) {
 	return v, nil
 }
 
-// integer skips an integer that does not fit in its type byte. The library checks the range of
-// narrow Go types.
+// integer skips an integer that is too large to be encoded within its type byte. The MessagePack
+// library checks that the value fits in a narrow Go type.
 func (n *normalizer) integer(s *schema, tag byte) error {
 	width := (tag - uint8Tag) % 4
 	size := 1 << width
@@ -185,7 +185,7 @@ func (n *normalizer) record(s *schema, count int) (zero bool, err error) {
 	start, version := len(n.out), n.version
 	n.out = appendArrayHeader(n.out, count)
 	body := len(n.out)
-	kept, end := 0, body // count and end offset of the fields up to the last required or nonzero one
+	kept, end := 0, body // number of fields, and end offset, through the last required or nonzero field
 	zero = true
 	for i := range count {
 		f := &s.fields[i]

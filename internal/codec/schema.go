@@ -43,7 +43,7 @@ type schema struct {
 	versioned bool
 }
 
-var schemas sync.Map // reflect.Type to *schema
+var schemas sync.Map // maps reflect.Type to *schema
 
 // schemaOf returns the schema of v, or of the value that v points to.
 func schemaOf(v any) (*schema, error) {
@@ -98,7 +98,8 @@ func newSchema(t reflect.Type) (schema, error) {
 	}
 }
 
-// addFields appends the fields of a struct, selected by the same rules as in the library.
+// addFields appends the fields of a struct to the schema. It selects fields by the same rules as
+// the MessagePack library.
 func (s *schema) addFields(t reflect.Type, parent []int) error {
 	for f := range t.Fields() {
 		f.Index = slices.Concat(parent, f.Index)

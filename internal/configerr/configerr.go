@@ -31,9 +31,10 @@ type fieldError struct {
 func (e *fieldError) Error() string { return e.err.Error() }
 func (e *fieldError) Unwrap() error { return e.err }
 
-// Rename wraps err in an error whose message uses names[f] in place of each field f that is in
-// names. It applies to every error from Errorf in the tree of err. A name may itself be a Field,
-// which a later call can rename again. Rename returns nil if err is nil.
+// Rename wraps err in an error whose message shows names[f] in place of each Field f that is a key
+// of names. The renaming applies to every error in err's tree that was created by Errorf. A
+// replacement name may itself be a Field, in which case a later call can rename it again. Rename
+// returns nil if err is nil.
 func Rename[N ~string](err error, names map[Field]N) error {
 	if err == nil {
 		return nil
@@ -54,7 +55,8 @@ type renamedError struct {
 func (e *renamedError) Error() string { return message(e.err, e.rename) }
 func (e *renamedError) Unwrap() error { return e.err }
 
-// message returns the message of err with rename applied to the arguments of Errorf.
+// message returns the message of err after applying the rename function to the arguments that were
+// passed to Errorf.
 func message(err error, rename func(any) any) string {
 	var wrapped []error
 	switch e := err.(type) { //nolint:errorlint // this function walks the tree itself

@@ -13,8 +13,8 @@ import (
 	"github.com/stavedb/stave/certs"
 )
 
-// BenchmarkCommands_AccessControl is BenchmarkCommands with TLS, both before the first grant and
-// after it, as a writer.
+// BenchmarkCommands_AccessControl is like BenchmarkCommands, but uses TLS. It runs once before the
+// first grant, and once afterward as a principal with the Writer role.
 func BenchmarkCommands_AccessControl(b *testing.B) {
 	ca := certs.Issue{Dir: b.TempDir(), ValidFor: time.Hour}
 	creds := map[string]*certs.Credentials{}

@@ -62,8 +62,8 @@ func TestAccess_OutdatedSnapshot(t *testing.T) {
 					t.Errorf("pprof returned status %d, want 503", w.Code)
 				}
 
-				// Once the node has caught up, even without any request, it serves stale reads
-				// without a quorum.
+				// Once the node has caught up, it can serve stale reads without a quorum, even if
+				// it received no requests while it had a quorum.
 				s.net.HealAll()
 				time.Sleep(8 * time.Second)
 				s.net.CutBoth(id, nodes[0].srv.id)

@@ -80,8 +80,8 @@ func TestAccess_Watch(t *testing.T) {
 	})
 }
 
-// A watch on a node that has not applied a revocation yet must not include objects that the caller
-// may no longer read.
+// A watch must not include objects that the caller may no longer read, even if the node has not
+// applied the revocation yet.
 func TestAccess_WatchBehindRevocation(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTLSCluster(t, 3)
@@ -156,8 +156,8 @@ func TestAccess_Streams(t *testing.T) {
 	})
 }
 
-// A caller cannot delay queued commands past the revocation of its permission by not reading its
-// responses.
+// A caller can keep commands queued by not reading the responses. Those commands must not be
+// executed after the caller's permission is revoked.
 func TestAccess_QueuedCommands(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTLSCluster(t, 1)

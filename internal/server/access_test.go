@@ -20,8 +20,8 @@ import (
 	"github.com/stavedb/stave/raftnode"
 )
 
-// Every method of the server, and every command and read on a stream, must have an entry in
-// requirements whose scope function accepts the request.
+// The requirements map must have an entry for every server method, and for every command and read
+// on a stream. Each entry's scope function must accept the request.
 func TestRequirements_CoverEveryMethod(t *testing.T) {
 	rows := map[reflect.Type]string{}
 	want := func(m protoreflect.MessageDescriptor, sender string) {
@@ -64,8 +64,8 @@ func TestRequirements_CoverEveryMethod(t *testing.T) {
 	}
 }
 
-// Before the first grant, any certificate has full access. After it, each caller may do only what
-// its permissions allow, and learns nothing about other objects.
+// Before the first grant, any certificate has full access. After the first grant, each caller may
+// do only what its permissions allow, and learns nothing about other objects.
 func TestAccess(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTLSCluster(t, 1)
@@ -182,7 +182,7 @@ func TestAccess_Tokens(t *testing.T) {
 				return "Bearer " + o
 			}()} {
 				wantCode(t, status(anonymous, wrong), catalog.ErrAuthenticate)
-				wantCode(t, status(s.at(n, "ann"), wrong), catalog.ErrAuthenticate) // the certificate does not help
+				wantCode(t, status(s.at(n, "ann"), wrong), catalog.ErrAuthenticate) // the call fails even with a certificate
 			}
 		}
 		anonymous := s.at(nodes[0], "")
@@ -217,8 +217,8 @@ func TestAccess_Tokens(t *testing.T) {
 	})
 }
 
-// Every node accepts a caller immediately after a grant, and no node accepts its writes after a
-// revocation.
+// Immediately after a grant, every node accepts the caller. After a revocation, no node accepts the
+// caller's writes.
 func TestAccess_Followers(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTLSCluster(t, 3)
@@ -335,8 +335,8 @@ func TestAccess_Restarted(t *testing.T) {
 	})
 }
 
-// A node that has not caught up does not forward the condition messages of other nodes, because
-// they can mention tables.
+// A node that has not caught up does not forward other nodes' condition messages, because the
+// messages can mention tables.
 func TestAccess_RestartedConditions(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTLSCluster(t, 3)
@@ -440,7 +440,7 @@ func TestAccess_WithoutCertificates(t *testing.T) {
 			t.Errorf("outcome on a command stream = %v, want ErrSecurityDisabled", o)
 		}
 		if n.node.State().AuthorizationEnabled() {
-			t.Error("access control is enforced")
+			t.Error("access control is enforced even though TLS is off")
 		}
 	})
 }

@@ -37,16 +37,17 @@ const (
 	itemBytes = 1 << 10
 	// queuedBytes is the overhead of a message that gRPC has not written yet.
 	queuedBytes = 256
-	// smallResponse is the size of the largest response that needs no charge beyond callBytes or
-	// streamBytes.
+	// smallResponse is the maximum size of a response that is already covered by callBytes or
+	// streamBytes and needs no additional charge.
 	smallResponse = 2 << 10
-	// objectFactor is the memory used by a response's Go objects per encoded byte. Buckets are the
-	// worst case.
+	// objectFactor is the number of bytes that a response's Go objects use for each byte of the
+	// encoded response. Bucket lists are the worst case.
 	objectFactor = 8
 )
 
-// anonymousBytes is the per-connection budget for unauthenticated calls. Connections do not share
-// it, so they cannot lock out health checks. maxPending limits the number of such connections.
+// anonymousBytes is the memory budget for the unauthenticated calls on one connection. Each
+// connection has its own budget, so one connection cannot block the health checks on another.
+// maxPending limits the number of unauthenticated connections.
 const anonymousBytes = 256 << 10
 
 // budgets are the resources that principals share.
@@ -54,7 +55,7 @@ type budgets struct {
 	memory, connections *admission.Budget
 	// perConnection lists the charges for one connection.
 	perConnection []admission.Charge
-	// rejected is the last rejection of an authenticated principal.
+	// rejected describes the most recent time that an authenticated principal was rejected.
 	rejected atomic.Pointer[rejection]
 }
 
@@ -86,8 +87,8 @@ func fileLimit() int64 {
 func maxPending() int { return int(max(1, min(256, fileLimit()/16))) }
 
 // admit charges a new call to its principal. For the first call on a connection, it also charges
-// the connection. Health checks and unauthenticated calls use the anonymous budget instead. Both
-// conn and anonymous may be nil.
+// the principal for the connection. Health checks and unauthenticated calls use the anonymous
+// budget instead. The conn and anonymous arguments may be nil.
 func (s *Server) admit(
 	c *call, conn *admission.Conn, anonymous *admission.Budget, size int64, priority admission.Priority,
 ) (err error) {
@@ -131,9 +132,10 @@ func (s *Server) principal(c *caller) (admission.Principal, bool) {
 	return admission.Principal{Name: c.account(), Privileged: p.Allows(catalog.Tablet, catalog.AllDatabases)}, true
 }
 
-// admitCertificate charges a connection to its principal as soon as its certificate is known. The
-// connection then no longer counts as unauthenticated, and cannot displace one that is still
-// authenticating. If admission fails, the connection's first call reports the error.
+// admitCertificate charges a connection to its principal as soon as the client certificate is
+// known. The connection then no longer counts as unauthenticated, so it cannot displace another
+// connection that is still authenticating. If admission fails, the connection's first call reports
+// the error.
 func (s *Server) admitCertificate(conn *admission.Conn, t *tls.ConnectionState) {
 	c := newCaller(t, "", "")
 	if p, ok := s.principal(&c); ok && c.name != "" {
@@ -207,8 +209,8 @@ func (c *call) await(ctx context.Context, n int64, priority admission.Priority) 
 	return c.overloaded(c.memory.Wait(ctx, n, priority))
 }
 
-// chargeResponse charges n bytes for a response that is being built. They are released by
-// releaseResponse or when the call finishes. Only the sending goroutine may call it.
+// chargeResponse charges n bytes for a response that is being built. The bytes are released by
+// releaseResponse or when the call finishes. Only the sending goroutine may call chargeResponse.
 func (c *call) chargeResponse(n int64) error {
 	err := c.charge(n, c.responsePriority())
 	if err == nil {

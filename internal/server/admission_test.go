@@ -92,7 +92,7 @@ func (h *hostile) call(method string, size int, data []byte) {
 	}
 }
 
-// trickle starts a large message, and sends its first bytes in padded frames of one byte.
+// trickle starts a large message and sends the first bytes one at a time, each in a padded frame.
 func (h *hostile) trickle(method string, n int) {
 	h.call(method, 1_000_000, nil)
 	padding := make([]byte, 255)
@@ -272,7 +272,7 @@ func TestAdmission_InterleavedLargeMessages(t *testing.T) {
 		for range 5 {
 			h.call(pb.Cluster_Commands_FullMethodName, 3_500_000, make([]byte, 100_000))
 		}
-		for range 200 { // more than the buffers of the connection hold
+		for range 200 { // more data than the connection's buffers can hold
 			h.check(h.framer.WriteData(1, false, make([]byte, maxFrameBytes)))
 		}
 		if time.Since(start) > 0 {
@@ -281,8 +281,8 @@ func TestAdmission_InterleavedLargeMessages(t *testing.T) {
 	})
 }
 
-// hog reserves all memory available to the callers of a node without TLS, except for the given
-// amount.
+// hog reserves all but the given amount of the memory that is available to callers. The node must
+// have TLS off.
 func (s *testNode) hog(spare int64) *admission.Reservation {
 	b := s.srv.budgets.memory
 	r := must(b.Reserve(admission.Principal{Name: "bufconn", Privileged: true}, 0, admission.High, nil))(s.t)
@@ -401,7 +401,7 @@ func TestAdmission_StreamsReleaseMemory(t *testing.T) {
 	})
 }
 
-// Each list stream that is not being read keeps its own version of all keys in memory.
+// If a list stream is not being read, it keeps its own version of all keys in memory.
 func TestAdmission_LimitsPinnedStates(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTestNode(t, nil)
@@ -460,8 +460,8 @@ func TestAdmission_HTTP(t *testing.T) {
 	})
 }
 
-// BenchmarkFootprint compares the memory of idle connections and streams, of client and server together,
-// with the estimates in admission.go.
+// BenchmarkFootprint measures the memory that idle connections and streams use, and compares it
+// with the estimates in admission.go. The measurement includes both the client and the server.
 func BenchmarkFootprint(b *testing.B) {
 	_, conn := loopbackNode(b)
 	const n = 1000

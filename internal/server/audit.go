@@ -12,8 +12,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// audit writes an audit record for a call, or for a command or read on a stream, if it was denied
-// or requires the Operator role.
+// audit writes an audit record for a request that was denied or that requires the Operator role.
+// The request may be a call, or a single command or read on a stream.
 func (s *Server) audit(c *call, req any, err error) {
 	if s.cfg.AuditLog == nil {
 		return
@@ -50,9 +50,9 @@ func (s *Server) audit(c *call, req any, err error) {
 	}
 }
 
-// maxAuditedRejections is the number of rejections per second, for any reason, that are audited per
-// principal. All unauthenticated callers share one allowance. The limit keeps rejected requests
-// from filling the disk.
+// maxAuditedRejections is the maximum number of rejections that are audited per second for each
+// principal, whatever their cause. All unauthenticated callers count as one principal. The limit
+// keeps rejected requests from filling the disk.
 const maxAuditedRejections = 10
 
 // maxSubject is the maximum number of bytes logged per name, because a rejected caller can send a

@@ -71,7 +71,7 @@ func TestAudit(t *testing.T) {
 			_ = bob.grant("bob operator")
 		}
 		if n := len(s.log.lines(t)); n > 2*maxAuditedRejections {
-			t.Errorf("%d records for 100 rate-limited calls", n)
+			t.Errorf("unexpected number of audit records for 100 rate-limited calls: %d", n)
 		}
 		srv.cfg.MaxRequests = 0
 		text, hash := api.NewToken("ann")
@@ -110,7 +110,7 @@ func TestAudit(t *testing.T) {
 			members := must(p.cluster.Activity(s.ctx(), &pb.ActivityRequest{}))(t).GetMembers()
 			if got := members[0].GetConditions(); len(got) != 1 ||
 				strings.Contains(got[0].GetMessage(), "secret") != (p == ann) {
-				t.Errorf("member conditions = %q, want one whose details only ann can see", got)
+				t.Errorf("member conditions = %q, want one condition whose details are visible only to ann", got)
 			}
 		}
 		s.log.fail = nil

@@ -17,21 +17,23 @@ import (
 	"github.com/stavedb/stave/raftnode"
 )
 
-// authorization is the most recently authorized request of a call, together with the caller's
-// permissions. For a client stream, req is nil.
+// authorization holds a call's most recently authorized request and the caller's permissions. For a
+// client stream, req is nil.
 type authorization struct {
 	req       any
 	principal *catalog.Principal
 }
 
-// Sentinel principals with all permissions and with none.
+// These sentinel principals represent a caller with all permissions and a caller with no
+// permissions.
 var (
 	allowAll = &catalog.Principal{
 		Permissions: []catalog.Permission{{Role: catalog.Operator, Database: catalog.AllDatabases}},
 	}
 	denyAll = &catalog.Principal{}
-	// undetermined represents a client's permissions in a state that may be missing grants and
-	// revocations from before this node started. It allows nothing. See accessFloor.
+	// undetermined represents a client whose permissions are unknown, because the state may be
+	// missing grants and revocations that were made before this node started. It allows nothing.
+	// See accessFloor.
 	undetermined = &catalog.Principal{}
 )
 
@@ -60,13 +62,13 @@ func (s *Server) permissions(st *catalog.State, c *caller) (*catalog.Principal, 
 	return p, nil
 }
 
-// isMember reports whether the caller has the certificate of a current member, or of this node,
-// which may not know any members yet.
+// isMember reports whether the caller has the certificate of a current member or of this node. This
+// node's certificate is accepted separately because the node may not know any members yet.
 func (s *Server) isMember(c *caller) bool {
 	return slices.Contains(c.nodes, s.id) || slices.ContainsFunc(c.nodes, s.node.HasMember)
 }
 
-// hasToken reports whether a principal has a token with this hash that has not expired.
+// hasToken reports whether a principal has an unexpired token with the given hash.
 func hasToken(p *catalog.Principal, hash []byte) bool {
 	for _, t := range p.Tokens {
 		if subtle.ConstantTimeCompare(t.Hash, hash) == 1 {
@@ -230,7 +232,8 @@ func (s *Server) latestAccessState(ctx context.Context) (st *catalog.State, err 
 	return st, err
 }
 
-// reauthorize checks the request again, against the state from which its response is read.
+// reauthorize authorizes the request again, this time against the state that is used to build the
+// response.
 func (s *Server) reauthorize(ctx context.Context, st *catalog.State) error {
 	c := callOf(ctx)
 	if c == nil || c.authorized.Load() == nil {
@@ -244,7 +247,7 @@ func (s *Server) reauthorize(ctx context.Context, st *catalog.State) error {
 	return err
 }
 
-// callerPermissions returns the permissions by which the response to a call must be filtered.
+// callerPermissions returns the caller's permissions, for use in filtering the response.
 func callerPermissions(ctx context.Context) *catalog.Principal {
 	if c := callOf(ctx); c != nil {
 		if p := c.authorized.Load(); p != nil {

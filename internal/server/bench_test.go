@@ -11,8 +11,8 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 )
 
-// BenchmarkUnary measures one call over the loopback interface to a single-node cluster whose log
-// is on a real disk.
+// BenchmarkUnary measures one call to a single-node cluster over the loopback interface. The node's
+// log is on a real disk.
 func BenchmarkUnary(b *testing.B) {
 	_, conn := loopbackNode(b)
 	kv := pb.NewKVClient(conn)

@@ -26,7 +26,8 @@ type call struct {
 	method string
 	// request is the original request of an HTTP call.
 	request *http.Request
-	// operatorOnly is set if the call requires the Operator role regardless of its message.
+	// operatorOnly is set if the call requires the Operator role regardless of the request's
+	// contents.
 	operatorOnly bool
 	authorized   atomic.Pointer[authorization]
 	// writing is true while a write on the stream has been submitted but has no response yet.
@@ -37,7 +38,8 @@ type call struct {
 	// reservation that chargeResponse has charged.
 	memory   *admission.Reservation
 	building int64
-	// anonymous is set if the call is charged to its connection's budget instead of a principal's.
+	// anonymous is set if the call is charged to the connection's budget instead of a principal's
+	// budget.
 	anonymous bool
 	// started is set when the call has had an effect or has sent a message.
 	started bool
@@ -50,9 +52,9 @@ type call struct {
 	holders atomic.Int32
 	in      inbound
 	out     outbound
-	aborted chan error // holds at most one reason for aborting the call; see abort
+	aborted chan error // carries at most one abort reason; see the abort method
 	// The receives field tracks how long the call has been waiting for the peer to send a message.
-	// The sends field tracks how long it has been waiting for the peer to read one.
+	// The sends field tracks how long the call has been waiting for the peer to read a message.
 	receives, sends waitTracker
 	// pinned is set while the stream is sending data from a single state.
 	pinned atomic.Pointer[pin]
@@ -98,9 +100,9 @@ func (c *call) abort(why error) bool {
 	}
 }
 
-// pollInterval is how often the server checks the calls in flight. Waits are measured in polls
-// rather than with a clock, so that time during which this process was suspended does not count
-// against a peer.
+// pollInterval is how often the server checks the calls in flight. Waits are measured by counting
+// polls instead of reading a clock, so a peer is not penalized for time during which this process
+// was suspended.
 const pollInterval = 500 * time.Millisecond
 
 // waitTracker measures how long a call has been waiting for its peer. It tracks one wait at a time.
@@ -223,7 +225,7 @@ const (
 	// disconnected, no matter how long the response takes. After a stream is closed, gRPC buffers
 	// the last message or two until the peer reads them or disconnects.
 	stallTimeout = time.Minute
-	// slowTimeout is how long a watch that has fallen too far behind may wait for its peer.
+	// slowTimeout is how long a send may wait for the peer when a watch has fallen too far behind.
 	slowTimeout = time.Second
 )
 
@@ -257,8 +259,8 @@ func (s *Server) pollCalls() {
 	}
 }
 
-// checkStalled returns the error with which to abort a call whose peer has not read anything for
-// the given duration, or nil if the call may continue.
+// checkStalled decides whether to abort a call after the peer has read nothing for the given
+// duration. It returns the error to abort the call with, or nil if the call may continue.
 func (c *call) checkStalled(waited time.Duration) error {
 	sub := c.sub.Load()
 	if sub != nil && waited >= slowTimeout && sub.Err() != nil {

@@ -62,7 +62,8 @@ func keysOf[M any](s grpc.ServerStreamingClient[M], count func(*M) int) func() (
 	}
 }
 
-// unreadStreams opens one stream of each kind that returns the keys written by fill.
+// unreadStreams opens one stream of each kind. Every stream returns the keys that the fill function
+// wrote.
 func unreadStreams(t *testing.T, conn *grpc.ClientConn, from uint64) map[string]func() (int, error) {
 	t.Helper()
 	ctx := t.Context()
@@ -143,8 +144,8 @@ func TestOutgoing_SlowReader(t *testing.T) {
 	})
 }
 
-// The same rule applies to HTTP. A connection whose peer reads nothing fails and releases the
-// memory of its request. A peer that reads a little at a time receives the whole response.
+// The same rule applies to HTTP. If the peer reads nothing, the connection fails and the request's
+// memory is released. A peer that reads a little at a time receives the whole response.
 func TestOutgoing_HTTP(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTestNode(t, nil)

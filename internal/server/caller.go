@@ -22,8 +22,8 @@ import (
 // caller identifies the sender of a call by its certificate or token. The token has not been
 // validated, because its validity depends on the state.
 type caller struct {
-	// name is the principal name: the common name of a verified certificate, or the name in the
-	// token. It is empty if the call has neither.
+	// name is the principal name. It is the common name of a verified certificate, or the name in
+	// the token. It is empty if the call has neither a certificate nor a token.
 	name string
 	// nodes are the node IDs in the certificate.
 	nodes []string
@@ -34,8 +34,8 @@ type caller struct {
 	remote string
 }
 
-// account returns the name under which the caller's usage is counted. Without TLS, each remote host is
-// a principal.
+// account returns the name under which the caller's resource usage is counted. If TLS is off, each
+// remote host counts as a separate principal.
 func (c *caller) account() string {
 	if c.name != "" {
 		return c.name
@@ -43,7 +43,7 @@ func (c *caller) account() string {
 	return hostOf(c.remote)
 }
 
-// callerOf returns the caller of a gRPC call, and its connection.
+// callerOf returns the caller and the connection of a gRPC call.
 func (s *Server) callerOf(ctx context.Context, headers metadata.MD) (caller, *meteredConn) {
 	p, _ := peer.FromContext(ctx)
 	info := p.AuthInfo.(connInfo) // every connection goes through portCredentials
@@ -90,8 +90,8 @@ func newCaller(t *tls.ConnectionState, authorization, remote string) caller {
 }
 
 // tokenHeader carries the bearer token. The HTTP gateway uses the other headers to pass the
-// caller's identity to the gRPC server. They are trusted only on the gateway's in-memory
-// connection, where the gateway overwrites them in every call.
+// caller's identity to the gRPC server. Those headers are trusted only on the gateway's in-memory
+// connection, because the gateway overwrites them in every call.
 const (
 	tokenHeader  = "authorization"
 	callerHeader = "stave-caller-bin"

@@ -14,8 +14,8 @@ import (
 	"github.com/stavedb/stave/internal/wire"
 )
 
-// Writes have no handlers, so check that each one returns the response type that its method
-// declares.
+// Write methods have no handlers, so this test checks that each one returns its declared response
+// type.
 func TestWrites_ReturnDeclaredType(t *testing.T) {
 	w := writeResult{view: view{State: catalog.NewState()}, result: &pb.Result{}}
 	writes := 0
@@ -34,7 +34,7 @@ func TestWrites_ReturnDeclaredType(t *testing.T) {
 		}
 	}
 	if want := (&pb.Command{}).ProtoReflect().Descriptor().Oneofs().Get(0).Fields().Len(); writes != want {
-		t.Errorf("%d calls are writes, want one for each of %d commands", writes, want)
+		t.Errorf("found %d write methods, want one for each of the %d commands", writes, want)
 	}
 }
 

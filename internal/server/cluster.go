@@ -41,8 +41,8 @@ func (s *service) Status(ctx context.Context, r *pb.StatusRequest) (*pb.StatusRe
 	return out, nil
 }
 
-// redactConditions returns the conditions of a node as the caller may see them. Condition messages
-// can mention tables and clients, so callers without read access to all databases get only the
+// redactConditions returns a node's conditions, redacted for the caller. Condition messages can
+// mention tables and clients, so a caller that cannot read all databases gets only the condition
 // codes.
 func (s *Server) redactConditions(ctx context.Context, node string, conditions []*pb.Condition) []*pb.Condition {
 	empty := node == s.id && s.node.State().Revision() == 0 // an empty state has nothing to reveal
@@ -56,7 +56,8 @@ func (s *Server) redactConditions(ctx context.Context, node string, conditions [
 	return out
 }
 
-// statusView is like read, except that a stale read succeeds even if the node is unhealthy.
+// statusView is like the read method, except that a stale read succeeds even if the node is
+// unhealthy.
 func (s *Server) statusView(ctx context.Context, want *pb.Consistency) (view, error) {
 	c, err := wire.ConsistencyFromProto(want)
 	if err != nil || c.Level != wire.Stale {
@@ -137,7 +138,7 @@ func (s *Server) clusterStatus(v view) *pb.StatusResponse {
 	return out
 }
 
-// memberStatus returns what this node knows about a member without querying it.
+// memberStatus returns what this node already knows about a member. It does not query the member.
 func memberStatus(v view, st raftnode.Status, m raftnode.MemberStatus) *pb.MemberStatus {
 	out := &pb.MemberStatus{
 		Member: &pb.Member{NodeId: m.ID, RaftAddress: m.RaftAddr}, Leader: m.Leader,
@@ -202,8 +203,8 @@ func (s *service) PromoteMember(ctx context.Context, r *pb.PromoteMemberRequest)
 	return s.membershipResponse(ctx, was != "voter", s.node.PromoteMember(ctx, r.GetNodeId()))
 }
 
-// suffrage returns the suffrage of a node in this node's Raft configuration, or "" if it is not a
-// member. The leader always has the latest configuration.
+// suffrage returns the given node's suffrage in the local Raft configuration, or "" if that node is
+// not a member. The leader always has the latest configuration.
 func (s *service) suffrage(id string) string {
 	for _, m := range s.node.Status().Members {
 		if m.ID == id {

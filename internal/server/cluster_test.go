@@ -13,8 +13,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// A follower forwards a write. Its response is read from a state that includes the write, and
-// contains the leader's address.
+// A follower forwards a write to the leader. The follower's response is read from a state that
+// includes the write, and contains the leader's address.
 func TestCluster_WriteAtFollower(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		leader, followers := leaderOf(t, newCluster(t, 3, nil))
@@ -164,7 +164,7 @@ func TestRead_FailsBeforeDeadline(t *testing.T) {
 	})
 }
 
-// A read that is invalid in any state is rejected immediately, without waiting for a state.
+// A read that would be invalid in every state is rejected immediately, without waiting for a state.
 func TestRead_ValidatesBeforeWaiting(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTestNode(t, nil)
@@ -224,7 +224,7 @@ func TestHealth(t *testing.T) {
 			}
 		}
 		if _, err := h.Check(s.ctx(), &healthpb.HealthCheckRequest{Service: "x"}); err == nil {
-			t.Error("an unknown service is served")
+			t.Error("the health check for an unknown service succeeded, want an error")
 		}
 		w := must(h.Watch(s.ctx(), &healthpb.HealthCheckRequest{}))(t)
 		if r := must(w.Recv())(t); r.GetStatus() != healthpb.HealthCheckResponse_SERVING {

@@ -22,8 +22,8 @@ type frame mem.BufferSlice
 
 func (f frame) size() int { return mem.BufferSlice(f).Len() }
 
-// encode marshals m. It avoids gRPC's buffer pool, which returns 1 MiB for anything larger than 32
-// KiB.
+// encode marshals m. It does not use gRPC's buffer pool, because the pool returns a 1 MiB buffer
+// for any message larger than 32 KiB.
 func encode(m any) (frame, error) {
 	switch m := m.(type) {
 	case frame:
@@ -35,11 +35,13 @@ func encode(m any) (frame, error) {
 	return nil, fmt.Errorf("unsupported message type %T", m)
 }
 
-// undecoded receives a message as bytes, so that it can be charged before it is decoded. An error from
-// the codec itself would close the stream with the code Internal.
+// undecoded receives a message as raw bytes, so that the call can be charged before the message is
+// decoded. The codec cannot do the charging, because an error from the codec would close the stream
+// with the gRPC code Internal.
 type undecoded []byte
 
-// codec is gRPC's protobuf codec, except that it passes frame and undecoded through.
+// codec is gRPC's protobuf codec, except that values of type frame and undecoded pass through
+// unchanged.
 type codec struct{}
 
 // Marshal implements encoding.CodecV2.
@@ -63,17 +65,16 @@ func (codec) Unmarshal(data mem.BufferSlice, v any) error {
 func (codec) Name() string { return grpcproto.Name }
 
 const (
-	// valueBytes is the minimum memory used by a nested message and its domain object, and
-	// fieldBytes is the memory per field of its type. By comparison, an empty message takes two
-	// bytes on the wire.
+	// A decoded nested message and its domain object are charged fieldBytes per field, and at least
+	// valueBytes in total. By comparison, an empty message takes two bytes on the wire.
 	valueBytes, fieldBytes = 256, 48
 	// copies is the number of bytes of memory used per encoded byte. It accounts for the decoded
 	// message, the command and its log entry.
 	copies = 4
 	// numberBytes is the additional memory per byte of a packed list of numbers.
 	numberBytes = 16
-	// uncountedBytes is the size up to which a message is covered by the fixed charge for its call
-	// or item.
+	// uncountedBytes is the maximum size of a message that needs no separate charge. The fixed
+	// charge for the call or item covers such a message.
 	uncountedBytes = 64
 )
 
@@ -81,7 +82,8 @@ const (
 type footprint struct {
 	values, depth int
 	bytes         int64
-	// malformed is set if a part could not be measured. The decoder might still accept it.
+	// malformed is set if part of the message could not be measured. The decoder might still accept
+	// the message.
 	malformed bool
 }
 
@@ -117,10 +119,10 @@ func (f *footprint) add(m *shape, b []byte, depth int) {
 	}
 }
 
-// shape stores the precomputed memory costs of a message type. Looking them up in the descriptor
-// would take as long as decoding.
+// shape stores the precomputed memory costs of a message type. Looking the costs up in the
+// descriptor would take as long as decoding the message.
 type shape struct {
-	fields []fieldShape // by field number
+	fields []fieldShape // indexed by field number
 }
 
 type fieldShape struct {
@@ -176,9 +178,9 @@ func emptyBytes(m protoreflect.MessageDescriptor) int64 {
 	return int64(max(valueBytes, fieldBytes*fields))
 }
 
-// firstField parses the first field of an encoded message. It returns the entire field as whole,
-// which is nil if b is malformed. For a length-delimited field, it also returns the payload as
-// value.
+// firstField parses the first field of an encoded message. The result named whole is the entire
+// field, or nil if b is malformed. For a length-delimited field, the result named value is the
+// payload.
 func firstField(b []byte) (number protowire.Number, kind protowire.Type, whole, value []byte) {
 	number, kind, tag := protowire.ConsumeTag(b)
 	var n int
@@ -210,7 +212,8 @@ func (f footprint) check() error {
 	return nil
 }
 
-// decode charges the call for a request and decodes it. It returns the charge, even after an error.
+// decode charges the call for a request and decodes the request. It returns the number of bytes
+// charged, even if it also returns an error.
 func (c *call) decode(b []byte, into proto.Message, priority admission.Priority) (int64, error) {
 	f := measure(into.ProtoReflect().Descriptor(), b)
 	if err := f.check(); err != nil {
@@ -236,15 +239,16 @@ func unmarshal(b []byte, into proto.Message) error {
 // is invalid or exceeds the budget fails without affecting the others.
 type batch struct {
 	message proto.Message
-	// items is the name of the repeated field in message, and limit is its maximum length.
+	// items is the name of the repeated field that holds the batch's items, and limit is the
+	// maximum number of items.
 	items protoreflect.Name
 	limit int
 
 	// failed holds the errors of the items that were not decoded, by index. Only the numeric fields of
 	// those items are set.
 	failed map[int]error
-	// charged is the memory charged for the items. It must be released once they have been
-	// responded to.
+	// charged is the memory charged for the items. It must be released after the responses for
+	// those items have been sent.
 	charged int64
 }
 

@@ -13,19 +13,20 @@ import (
 	"github.com/stavedb/stave/raftnode"
 )
 
-// batchBytes limits a batch, so that a follower can forward it in one message. messageCommands
-// limits the commands per message. queueBytes limits the commands that a stream buffers before it
-// stops reading.
+// batchBytes limits the size of a batch, so that a follower can forward the batch in one message.
+// messageCommands limits the number of commands per message. queueBytes limits the total size of
+// the commands that a stream buffers before it stops reading.
 const (
 	batchBytes      = 512 << 10
 	messageCommands = 4096
 	queueBytes      = 4 << 20
-	// minCommandBytes is the minimum accounted size of a command, which limits a batch to 1024
-	// commands.
+	// minCommandBytes is the minimum size that a command is counted as. This minimum limits a batch
+	// to 1024 commands.
 	minCommandBytes = batchBytes / 1024
 )
 
-// queuedCommand is a command received on a stream, or the error with which it was rejected.
+// queuedCommand holds either a command that was received on a stream, or the error that rejected
+// the command.
 type queuedCommand struct {
 	sequence uint64
 	sub      raftnode.Submission
@@ -38,8 +39,8 @@ type queuedCommand struct {
 }
 
 // commandStream serves one Commands stream. Commands that arrive while a batch is in flight are
-// submitted together as the next batch. Only one batch is in flight at a time, which preserves
-// their order.
+// submitted together as the next batch. Only one batch is in flight at a time, which preserves the
+// order of the commands.
 type commandStream struct {
 	grpc.BidiStreamingServer[pb.CommandsRequest, pb.CommandsResponse]
 	s    *Server
@@ -130,7 +131,8 @@ func (b *commandStream) authorize(st *catalog.State, req wire.Request) error {
 // stream. Permissions are checked here rather than on receipt, because a client that does not read
 // its responses can keep commands queued for minutes.
 func (b *commandStream) run(ctx context.Context, list []queuedCommand) error {
-	b.call.writing.Store(true) // set before the check, because a permission may be revoked before the submission
+	// set the flag before authorizing, because a permission may be revoked before the batch is submitted
+	b.call.writing.Store(true)
 	subs := make([]raftnode.Submission, 0, len(list))
 	st, unknown := b.s.latestAccessState(ctx)
 	for i := range list {
@@ -197,8 +199,9 @@ func (b *commandStream) buildResponse(
 	return msg, end
 }
 
-// executed reports whether a command has a result, which may be a rejection. A command was not
-// executed if it has no revision or was rejected because of its client record.
+// executed reports whether a command has a result, even if that result is a rejection. A command
+// was not executed if its result has no revision, or if the command was rejected because of its
+// client record.
 func executed(o *raftnode.Outcome) bool {
 	if o.Err == nil {
 		return true

@@ -127,7 +127,7 @@ func TestCommands_NoLeader(t *testing.T) {
 		for _, o := range outcomes(t, stream, 2) {
 			err := api.ErrorFromProto(o.GetError())
 			if !raftnode.EndsBatch(err) {
-				t.Errorf("sequence %d: %v, want an error that closes the stream", o.GetSequence(), err)
+				t.Errorf("outcome of sequence %d = %v, want an error that closes the stream", o.GetSequence(), err)
 			}
 		}
 		if _, err := stream.Recv(); err == nil || errors.Is(err, io.EOF) {
@@ -169,7 +169,7 @@ func TestCommands_InvalidMessages(t *testing.T) {
 	})
 }
 
-// Commands are submitted in batches that a follower can forward.
+// Commands are submitted in batches that are small enough for a follower to forward.
 func TestCommands_Batch(t *testing.T) {
 	for _, tt := range []struct {
 		name  string

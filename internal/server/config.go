@@ -34,18 +34,18 @@ type Config struct {
 	// Operator role. Without TLS, anyone can read them.
 	PProf http.Handler
 	// RegisterServices, if set, registers the gRPC services of the embedding application. The
-	// server authenticates their callers and charges their connections, but applies no other checks
-	// or limits.
+	// server authenticates the callers of those services and charges the callers for their
+	// connections, but applies no other checks or limits.
 	RegisterServices func(grpc.ServiceRegistrar)
 	// Front, if set, is an HTTP server that is already serving health probes. The Server takes
-	// ownership of it and closes it.
+	// ownership of the Front and closes it.
 	Front *Front
 	// AuditLog, if set, receives a record for each call that was denied and each call that requires
 	// the Operator role. A record contains the principal, address, method, object names and
 	// outcome, but no values. At most ten rejections per second are recorded for each principal. If
 	// the handler fails, the error is logged and reported as a condition, and calls continue.
 	AuditLog slog.Handler
-	// Conditions, if set, returns additional problems of this node.
+	// Conditions, if set, returns additional problems to report for this node.
 	Conditions func() []raftnode.HealthIssue
 	// RecentLog, if set, returns the most recent log lines of the process for Cluster.Diagnostics.
 	RecentLog func() string
@@ -54,22 +54,22 @@ type Config struct {
 	SpoolDir string
 
 	// HTTPHosts lists additional host names that are accepted in the Host header when TLS is off.
-	// The addresses that nodes advertise, IP addresses and names without a dot are always accepted.
-	// Other names are rejected to prevent DNS rebinding attacks.
+	// Three kinds of host are always accepted: the addresses that nodes advertise, IP addresses,
+	// and names that contain no dot. Other names are rejected to prevent DNS rebinding attacks.
 	HTTPHosts []string
 
-	// RequestTimeout is the timeout for unary calls without a deadline, and for the initial reads
-	// of a stream. The default is 30 seconds.
+	// RequestTimeout is the timeout for unary calls that have no deadline, and for the initial
+	// reads of a stream. The default is 30 seconds.
 	RequestTimeout time.Duration
 	// AwaitRestore makes a new cluster reject requests until a snapshot has been restored into it.
-	// Until then, callers without a node certificate can only read its status. Without this option,
-	// clients could write data that the restore would overwrite, and anyone could become an
-	// operator.
+	// Until then, a caller that has no node certificate can only read the cluster status. Without
+	// this option, clients could write data that the restore would overwrite, and anyone could
+	// become an operator.
 	AwaitRestore bool
-	// MaxRequests is the maximum number of requests per second for each principal, or for each
-	// address without TLS. Every call counts, as does every command and read on a stream. Excess
-	// requests fail with BUSY, and clients retry them after a delay. The default of 0 means no
-	// limit, because a principal may be one person or a thousand processes.
+	// MaxRequests is the maximum number of requests per second per principal, or per client address
+	// if TLS is off. Each call counts as one request, and so does each command or read on a stream.
+	// Excess requests fail with BUSY, and clients retry them after a delay. The default is 0, which
+	// means no limit, because a principal may be one person or a thousand processes.
 	MaxRequests int
 	// RequestBytes is the total memory available to connections, requests and responses. Principals
 	// share it, and calls that exceed a principal's share fail with BUSY. The default is
@@ -107,20 +107,20 @@ func (c Config) Validate() error {
 	var errs []error
 	fail := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
 	if c.Node == nil {
-		fail("node is not set")
+		fail("Node is not set")
 	}
 	d := c.withDefaults()
 	if d.RequestTimeout < time.Millisecond {
-		fail("request timeout %s is below 1ms", d.RequestTimeout)
+		fail("RequestTimeout is %s, must be at least 1ms", d.RequestTimeout)
 	}
 	if d.MaxRequests < 0 {
-		fail("max requests %d is below 0", d.MaxRequests)
+		fail("MaxRequests is %d, must not be negative", d.MaxRequests)
 	}
 	if c.RequestBytes != 0 && c.RequestBytes < minRequestBytes {
-		fail("request bytes %d is below %d", c.RequestBytes, minRequestBytes)
+		fail("RequestBytes is %d, must be at least %d", c.RequestBytes, minRequestBytes)
 	}
 	if d.MaxSnapshot < 1 {
-		fail("max snapshot %d is below 1 byte", d.MaxSnapshot)
+		fail("MaxSnapshot is %d, must be at least 1 byte", d.MaxSnapshot)
 	}
 	return errors.Join(errs...)
 }

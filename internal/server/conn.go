@@ -21,18 +21,20 @@ const (
 	prefixBytes      = 5
 )
 
-// sharedWait is how long a message of a shared stream may wait for memory before the stream is closed.
+// sharedWait is how long a message on a shared stream may wait for memory. After that time, the
+// stream is closed.
 const sharedWait = 3 * time.Second
 
 // meteredConn is the plaintext side of a gRPC connection. It tracks the HTTP/2 frames in both
-// directions to charge each call for the bytes that gRPC buffers for it.
+// directions, so that each call can be charged for the bytes that gRPC buffers on the call's
+// behalf.
 //
-// gRPC has no hook for that. It accepts a whole message on any number of streams before the
-// application sees a byte, and keeps a response after the handler has returned for as long as the peer
-// does not read it.
+// gRPC has no hook for this accounting. It accepts a whole message on any number of streams before
+// the application sees a byte. It also keeps a response in memory until the peer reads it, even
+// after the handler has returned.
 type meteredConn struct {
 	net.Conn
-	// anonymous is the budget of the connection's unauthenticated calls and health checks.
+	// anonymous is the memory budget for the connection's unauthenticated calls and health checks.
 	anonymous *admission.Budget
 	socket    *admission.Conn // nil for the gateway
 
@@ -50,7 +52,7 @@ type meteredConn struct {
 	unwritten int // payload bytes of the current frame that have not been written yet
 
 	mu    sync.Mutex
-	calls map[uint32]*call // open streams by ID; guarded by mu; nil after Close
+	calls map[uint32]*call // open streams by ID (guarded by mu, and nil after Close)
 }
 
 func newMeteredConn(c net.Conn, socket *admission.Conn) *meteredConn {
@@ -145,8 +147,8 @@ func (m *meteredConn) inspect() error {
 			return err
 		}
 		if c := m.call(h.stream); c != nil && !c.accept(h, b[frameHeaderBytes:]) {
-			// gRPC discards frames of unknown streams, and still counts them for the connection's flow
-			// control. Clients only open streams with odd IDs.
+			// gRPC discards frames for unknown streams, but still counts those frames toward the
+			// connection's flow control. Clients only open streams with odd IDs.
 			binary.BigEndian.PutUint32(b[5:], 2)
 		}
 	}
@@ -200,8 +202,8 @@ func (m *meteredConn) Close() error {
 type inbound struct {
 	// complete is closed when all messages have been admitted and have arrived.
 	complete chan struct{}
-	// charged is the memory charged for messages that gRPC has not delivered yet, and slack is the
-	// memory charged for the unused space in their buffers.
+	// charged is the memory charged for messages that gRPC has not delivered yet. The slack field
+	// is the memory charged for unused space in the buffers that hold those messages.
 	charged, slack atomic.Int64
 
 	// Only the connection's reading goroutine uses these fields.
@@ -251,8 +253,8 @@ func (c *call) accept(h frameHeader, data []byte) bool {
 	return err == nil
 }
 
-// bufferBytes returns the memory that gRPC uses for a frame until its message is complete. Frames above
-// 1 KiB get a buffer from a pool.
+// bufferBytes returns the memory that gRPC uses to hold a frame while the frame's message is
+// incomplete. Frames larger than 1 KiB get a buffer from a pool.
 func bufferBytes(length int) int64 {
 	const overhead = 128
 	switch {
@@ -267,7 +269,7 @@ func bufferBytes(length int) int64 {
 // chargeSlack charges unused buffer space. Otherwise a message sent in tiny or padded frames could
 // use many times its size.
 func (c *call) chargeSlack(n int64) error {
-	// allow some slack, because flow control splits frames of any client
+	// allow some unused space, because flow control can split any client's frames
 	if c.info.IsClientStream && c.in.slack.Load() < 4*maxFrameBytes {
 		c.memory.Force(n)
 	} else if err := c.charge(n, admission.High); err != nil {
@@ -315,7 +317,8 @@ func (c *call) admitMessage(size int64) error {
 		c.memory.Grow(size, admission.Normal) == nil {
 		return nil
 	}
-	if c.conn.receiving() { // pausing would prevent an incomplete message from arriving and releasing its memory
+	// pausing would keep an incomplete message from finishing, so its memory would never be released
+	if c.conn.receiving() {
 		return c.charge(size, admission.High)
 	}
 	ctx, cancel := context.WithTimeout(c.server.closing, sharedWait)
@@ -344,7 +347,7 @@ type outbound struct {
 // queuedCost returns the charge for a message that has not been written yet.
 func queuedCost(size int) int64 { return int64(size) + prefixBytes + queuedBytes }
 
-// add records a message that was charged with queuedCost.
+// add records a message whose queuedCost has been charged to the call.
 func (o *outbound) add(size int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -352,7 +355,8 @@ func (o *outbound) add(size int) {
 	o.charged += queuedCost(size)
 }
 
-// written records that n bytes were written, and returns the amount to release for them.
+// written records that n bytes were written, and returns how much charged memory can now be
+// released.
 func (o *outbound) written(n int64) int64 {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// Pages on other websites can neither write nor read. Other clients are not affected.
+// Pages on other websites can neither write nor read through the API. Other clients are not
+// affected.
 func TestHTTP_RejectsCrossSite(t *testing.T) {
 	w, s := newWeb(t)
 	s.srv.cfg.HTTPHosts = []string{"stave.example.com"}

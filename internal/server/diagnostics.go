@@ -74,8 +74,9 @@ func (s *Server) writeMetrics(_ context.Context, w io.Writer) error {
 	return nil
 }
 
-// writeGoroutines writes each distinct stack once, with its number of goroutines. The format that
-// lists every goroutine would stop the world while it is collected.
+// writeGoroutines writes each distinct stack once, along with the number of goroutines that have
+// that stack. It avoids the format that lists every goroutine, because collecting that format stops
+// the world.
 func writeGoroutines(_ context.Context, w io.Writer) error {
 	return pprof.Lookup("goroutine").WriteTo(w, 1)
 }

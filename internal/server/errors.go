@@ -61,8 +61,8 @@ func (s *Server) clientError(err error) error {
 	case errors.As(err, &replaced):
 		return &api.RestoredError{Incarnation: replaced.Incarnation}
 	case errors.As(err, &slow):
-		// Do not report slow.Last. Revisions up to it were read from the history, but may never
-		// have been sent.
+		// Do not report slow.Last to the client. Revisions up to slow.Last were read from the
+		// history, but may never have been sent.
 		return reject(catalog.ErrBusy,
 			"stream closed because the client is reading too slowly: resume from the last revision received")
 	case errors.As(err, &compacted):

@@ -22,9 +22,9 @@ const (
 	pastChunk = 16_384 // past partitions per message
 )
 
-// progressPerTTL is how many times per lease TTL a feed reports its position, if that has advanced.
-// A tablet server counts a renewal only once its feed has reached the renewal's revision, and
-// renewals create no events.
+// progressPerTTL is how many times per lease TTL a feed reports its position, provided that the
+// position has advanced. These reports are needed because renewals create no events, and a tablet
+// server counts a renewal only after its feed has reached the renewal's revision.
 const progressPerTTL = 10
 
 // Feed implements pb.PlacementServer.
@@ -52,8 +52,8 @@ type feeder struct {
 	sent catalog.Revision
 }
 
-// start resumes from the requested revision if it is still in the history, and from a snapshot
-// otherwise.
+// start resumes the feed from the requested revision if that revision is still in the history.
+// Otherwise, it starts from a snapshot.
 func (f *feeder) start(ctx context.Context, r *pb.FeedRequest) error {
 	v, err := f.s.readForStream(ctx, nil)
 	if err != nil {
@@ -88,7 +88,7 @@ func (f *feeder) subscribe(o watch.Options) error {
 	return err
 }
 
-// run sends every change until the server's registration is no longer valid or the call is
+// run sends every change until the tablet server's registration is no longer valid or the call is
 // canceled.
 func (f *feeder) run(ctx context.Context) error {
 	if f.snap != nil {
@@ -129,7 +129,8 @@ func (f *feeder) forward(ctx context.Context) error {
 	}
 }
 
-// sendProgress sends an empty step with the position of the subscription, if that has advanced.
+// sendProgress sends an empty step that carries the subscription's position, if the position has
+// advanced.
 func (f *feeder) sendProgress(ctx context.Context) error {
 	// Revisions without events do not wake Next, so the position may be out of date.
 	b, ok, err := f.sub.TryNext()
@@ -142,7 +143,8 @@ func (f *feeder) sendProgress(ctx context.Context) error {
 	return f.sendBatch(ctx, watch.Batch{Revision: f.sub.Last()})
 }
 
-// sendBatch sends a bookmark, or the changes in an event that affect the tablet server.
+// sendBatch sends either a bookmark or an event. It includes only the changes that affect the
+// tablet server.
 func (f *feeder) sendBatch(ctx context.Context, b watch.Batch) error {
 	st, err := f.s.node.Read(ctx, raftnode.Stale)
 	if err != nil {

@@ -15,7 +15,7 @@ import (
 	"github.com/stavedb/stave/raftnode"
 )
 
-// nextStep reads the feed up to the next message that has a change.
+// nextStep reads the feed until it receives a message that contains a change.
 func nextStep(t *testing.T, stream grpc.ServerStreamingClient[pb.FeedResponse]) *pb.FeedResponse {
 	t.Helper()
 	for {
@@ -29,8 +29,8 @@ func nextStep(t *testing.T, stream grpc.ServerStreamingClient[pb.FeedResponse]) 
 	}
 }
 
-// A tablet server's feed reports its buckets with their bucket count, every rescale, and the
-// replicas to delete. The feed is closed when the server's incarnation is replaced.
+// A tablet server's feed reports the server's buckets and their bucket count, every rescale, and
+// the replicas to delete. The feed is closed when the server's incarnation is replaced.
 func TestFeed(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTestNode(t, nil)
@@ -100,7 +100,7 @@ func TestFeed(t *testing.T) {
 			_, err = stream.Recv()
 		}
 		if got := api.ErrorFromStatus(status.Convert(err)); api.CodeOf(got) != catalog.ErrFenced {
-			t.Errorf("the feed of a replaced incarnation ended with %v", got)
+			t.Errorf("the feed of a replaced incarnation failed with unexpected error %v", got)
 		}
 		old, err := s.placement.Feed(ctx, &pb.FeedRequest{ServerId: 1, Incarnation: inc})
 		if err == nil {
@@ -116,9 +116,9 @@ func TestFeed(t *testing.T) {
 	})
 }
 
-// A server that hosts the historical partition receives every dropped partition, no matter how many
-// there are, both in the initial snapshot and on each drop. A layout includes the dropped
-// partitions that were requested.
+// A server that hosts the historical partition is notified of every dropped partition, no matter
+// how many there are. It receives them in the initial snapshot and after each drop. A layout
+// includes the dropped partitions that were requested.
 func TestFeed_PastPartitions(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTestNode(t, nil)
@@ -186,7 +186,8 @@ func TestFeed_PastPartitions(t *testing.T) {
 		hear(many + 1)
 		last := day(many)
 		if counts[day(0)] != 1 || counts[last] != 3 {
-			t.Errorf("the first has %d buckets and %s %d, want 1 and 3", counts[day(0)], last, counts[last])
+			t.Errorf("the first past partition has %d buckets and partition %s has %d, want 1 and 3",
+				counts[day(0)], last, counts[last])
 		}
 		l, err := s.catalog.GetLayout(ctx, &pb.GetLayoutRequest{
 			Table: "d.t", Names: []string{last, "never", catalog.HistoricalPartition},
@@ -199,7 +200,7 @@ func TestFeed_PastPartitions(t *testing.T) {
 	})
 }
 
-// A feed that the server does not read is closed with BUSY.
+// A feed is closed with BUSY if the tablet server does not read it.
 func TestFeed_SlowReader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTestNode(t, nil)
@@ -229,8 +230,8 @@ func TestFeed_SlowReader(t *testing.T) {
 	})
 }
 
-// A registration that is replaced while its feed is starting does not receive the buckets of its
-// successor.
+// If a registration is replaced while its feed is starting, the feed does not receive the new
+// registration's buckets.
 func TestFeed_ReplacedDuringStart(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		net := memnet.New()

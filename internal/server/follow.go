@@ -35,8 +35,8 @@ func (s *Server) follow(out grpc.ServerStream, w *sender, start func() error, ru
 	return run(out.Context())
 }
 
-// subscribeAttempts limits the attempts to subscribe when the state's revision is compacted between
-// the read and the subscription.
+// subscribeAttempts limits the number of attempts to subscribe. An attempt fails if the state's
+// revision is compacted after the state is read but before the subscription starts.
 const subscribeAttempts = 3
 
 // subscribeToState reads a state and subscribes from its revision, so that no event is missed.

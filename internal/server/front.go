@@ -19,8 +19,9 @@ import (
 	"github.com/stavedb/stave/internal/wire"
 )
 
-// Front is the HTTP server of a node. It serves health probes while the node is opening, and the
-// whole API once a Server has taken it over through Config.Front. It is safe for concurrent use.
+// Front is the HTTP server of a node. While the node is opening, it serves only health probes.
+// After it is passed to a Server through Config.Front, it serves the whole API. It is safe for
+// concurrent use.
 type Front struct {
 	http     *http.Server
 	tls      *certs.Credentials
@@ -28,9 +29,9 @@ type Front struct {
 	rejected atomic.Pointer[func()] // called for each connection beyond the limit
 }
 
-// NewFront returns a Front that responds to /livez with 200, to /readyz with 503 and the reason
-// (which may be empty), and to all other paths with 503 and UNAVAILABLE. It uses TLS if c is not
-// nil.
+// NewFront returns a Front for a node that is not open yet. The Front responds to /livez with 200,
+// and to /readyz with 503 and the reason, which may be empty. It responds to all other paths with
+// 503 and UNAVAILABLE. It uses TLS if c is not nil.
 func NewFront(reason func() Waiting, c *certs.Credentials) *Front {
 	f := newFront(slog.New(slog.DiscardHandler), c)
 	f.setHandler(startupHandler(reason), func() {})
@@ -69,7 +70,8 @@ func newFront(log *slog.Logger, c *certs.Credentials) *Front {
 
 type socketKey struct{}
 
-// socketOf returns the connection of an HTTP request, or nil if a Front did not accept it.
+// socketOf returns the connection that an HTTP request arrived on, or nil if the connection was not
+// accepted by a Front.
 func socketOf(ctx context.Context) *admission.Conn {
 	c, _ := ctx.Value(socketKey{}).(*admission.Conn)
 	return c
@@ -101,8 +103,8 @@ func (f *Front) setHandler(h http.Handler, rejected func()) {
 }
 
 // Mounted returns a handler to mount in another HTTP server. That server may trust other CAs, so
-// the handler verifies client certificates again. Without TLS, it accepts only loopback connections
-// unless insecure is set.
+// the handler verifies client certificates again. If TLS is off, the handler accepts only loopback
+// connections unless the insecure argument is true.
 func (f *Front) Mounted(insecure bool) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		local, _ := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr)
@@ -175,11 +177,11 @@ func startupHandler(reason func() Waiting) http.Handler {
 	}))
 }
 
-// readyHandler serves /readyz. The ready function returns nil if the node is ready. Otherwise it
-// returns the reason, and whether the node is only waiting for its peers.
+// readyHandler serves /readyz. The ready function returns nil if the node is ready. Otherwise, it
+// returns the reason and reports whether the node is only waiting for its peers.
 //
-// An orchestrator that starts each node only after the previous one is ready would deadlock waiting
-// for a quorum. It avoids this by passing exclude=peers.
+// If an orchestrator starts each node only after the previous node is ready, it would wait forever
+// for a quorum. Such an orchestrator should pass exclude=peers.
 func readyHandler(ready func(context.Context) (peers bool, err error)) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		exclude := r.URL.Query()["exclude"]
@@ -201,10 +203,10 @@ func readyHandler(ready func(context.Context) (peers bool, err error)) http.Hand
 	})
 }
 
-// readOnly returns a handler that serves GET and HEAD requests for the paths in the own map,
-// rejects other methods on those paths, and passes all other paths unchanged to the rest handler.
-// http.ServeMux cannot be used because it redirects to a cleaned path, and a key may contain
-// consecutive slashes.
+// readOnly returns a handler for the paths in the map named own. It serves GET and HEAD requests
+// for those paths and rejects other methods. It passes requests for all other paths unchanged to
+// the handler named rest. http.ServeMux cannot be used because it redirects to a cleaned path, and
+// a key may contain consecutive slashes.
 func readOnly(own map[string]http.Handler, rest http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		h, ok := own[r.URL.Path]
@@ -250,7 +252,7 @@ const (
 )
 
 // idleTimeoutListener is a listener whose connections fail if the peer reads nothing for
-// stallTimeout. The whole response may take longer.
+// stallTimeout. A response may take longer than stallTimeout as long as the peer keeps reading.
 type idleTimeoutListener struct{ net.Listener }
 
 // Accept implements net.Listener.

@@ -57,7 +57,7 @@ func loopbackNode(tb testing.TB) (*raftnode.Node, *grpc.ClientConn) {
 	return n.Node, conn
 }
 
-// loopbackNodeWith serves a node with the given certificates. The returned connection has no
+// loopbackNodeWith serves a node that uses the given certificates. The returned connection has no
 // certificate.
 func loopbackNodeWith(tb testing.TB, own *certs.Credentials) (loopback, *grpc.ClientConn) {
 	tb.Helper()
@@ -90,7 +90,7 @@ func loopbackNodeWith(tb testing.TB, own *certs.Credentials) (loopback, *grpc.Cl
 	tb.Cleanup(func() { _ = conn.Close() }) //nolint:errcheck // the test is over
 	for n.Ready(timeout(tb, 20*time.Second)) != nil {
 		if tb.Context().Err() != nil {
-			tb.Fatal("the node does not become ready")
+			tb.Fatal("the node did not become ready")
 		}
 		time.Sleep(10 * time.Millisecond)
 	}
@@ -190,7 +190,8 @@ func newMessage(t *testing.T, d protoreflect.MessageDescriptor) proto.Message {
 	return mt.New().Interface()
 }
 
-// words contains a few names, so that commands refer to the same objects. Some of them are invalid.
+// words is a short list of names, so that random commands often refer to the same objects. Some of
+// the names are invalid.
 var words = []string{
 	"shop", "shop.orders", "orders", "dt", "a", "b", "INT", "STRING", "table.replication.factor", "1", "x", "", "k/1",
 	"n1", "n2:1", "h:9123",

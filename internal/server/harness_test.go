@@ -102,8 +102,8 @@ func newClusterOn(t *testing.T, net *memnet.Network, size int, tune func(*Config
 	return out
 }
 
-// raftAddr returns the Raft address of a node in a cluster of the given size. On a fixed port, a
-// single node would first wait for an existing cluster.
+// raftAddr returns the Raft address for a node in a cluster of the given size. A single node avoids
+// a fixed port, because on a fixed port it would first wait for an existing cluster.
 func raftAddr(id string, size int) string {
 	if size == 1 {
 		return id + ":0"

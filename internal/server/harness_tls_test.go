@@ -168,7 +168,8 @@ type principal struct {
 	access  pb.AccessClient
 }
 
-// at connects to a node, presenting the named client or node certificate if a name is given.
+// The at method connects to a node. If a name is given, it presents the client or node certificate
+// with that name.
 func (s *tlsCluster) at(n *tlsNode, name string, opts ...grpc.DialOption) *principal {
 	s.t.Helper()
 	conn := s.conn(n, name, opts...)

@@ -31,8 +31,8 @@ func (s *Server) Ready(ctx context.Context) (peers bool, err error) {
 
 func (s *Server) certificateInvalid() bool { return s.node.TLS() != nil && !s.node.TLS().Valid() }
 
-// ready returns nil if the node can serve requests. Otherwise it returns the reason, including the
-// condition that explains it, if any.
+// ready returns nil if the node can serve requests. Otherwise, it returns the reason. If a
+// condition explains why the node is not ready, the reason includes that condition.
 func (s *Server) ready(ctx context.Context) error {
 	if s.isClosing() {
 		return fmt.Errorf("node %s is shutting down", s.id)

@@ -136,8 +136,8 @@ func (s *Server) routes(gateway http.Handler) http.Handler {
 					reject(catalog.ErrInvalidArgument, "%.256s is not valid UTF-8", r.URL.RequestURI()))
 				return
 			}
-			// The gateway would ignore the body and perform the delete without the condition that it
-			// contains.
+			// The gateway would ignore the body, so any condition in the body would not be applied
+			// to the delete.
 			if r.Method == http.MethodDelete && !slices.Contains([]string{"", "{}", "null"}, strings.TrimSpace(string(body))) {
 				writeError(w, http.StatusBadRequest,
 					reject(catalog.ErrInvalidArgument, "DELETE does not accept a request body: use query parameters"))
@@ -154,12 +154,12 @@ func (s *Server) routes(gateway http.Handler) http.Handler {
 		})))))
 }
 
-// drainBytes is how much of a rejected body is read and discarded. A client that is disconnected
-// while it is still writing never sees the response.
+// drainBytes is how much of a rejected request body is read and discarded. Draining is needed
+// because a client never sees the response if it is disconnected while it is still writing.
 const drainBytes = 16 * bodyBytes
 
-// readBody reads the whole body, so that a body that is too long is rejected before any of it is
-// processed. It charges the call for the body and for decoding it.
+// readBody reads the whole request body, so that an oversized body is rejected before any part is
+// processed. It charges the call for the memory needed to hold and decode the body.
 func readBody(w http.ResponseWriter, r *http.Request) ([]byte, error) {
 	c := callOf(r.Context())
 	body, err := io.ReadAll(&chargedReader{io.LimitReader(r.Body, bodyBytes+1), c})
@@ -172,7 +172,7 @@ func readBody(w http.ResponseWriter, r *http.Request) ([]byte, error) {
 		fallthrough
 	case errors.Is(err, catalog.ErrBusy), errors.Is(err, catalog.ErrTooLarge):
 		c.memory.Shrink(2 * int64(len(body)))
-		//nolint:errcheck // best effort for a client that still writes
+		//nolint:errcheck // draining the body is best effort
 		_, _ = io.Copy(io.Discard, http.MaxBytesReader(w, r.Body, drainBytes))
 		return nil, err
 	case err != nil:
@@ -208,8 +208,8 @@ func (r *chargedReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// measureJSON counts the opening brackets and commas in a JSON document, as an upper bound on its
-// number of nested values. It also returns the maximum nesting depth.
+// measureJSON counts the opening brackets and commas in a JSON document. The count is an upper
+// bound on the number of nested values. measureJSON also returns the maximum nesting depth.
 func measureJSON(text []byte) (n, depth int) {
 	quoted, level := false, 0
 	for i := 0; i < len(text); i++ {
@@ -305,8 +305,8 @@ func bodyError(err error, request any) error {
 	return fmt.Errorf("%w; want JSON with the fields %s", err, strings.Join(names, ", "))
 }
 
-// quoteRows replaces each element of the body's rows field with a string that contains its JSON.
-// Decoding a row as a protobuf Value would lose the precision of large numbers.
+// quoteRows replaces each element in the body's "rows" field with a string that contains the
+// element's JSON. Decoding a row as a protobuf Value would lose the precision of large numbers.
 func quoteRows(r io.Reader) ([]byte, error) {
 	body, err := io.ReadAll(r)
 	fields := map[string]json.RawMessage{}
@@ -330,8 +330,8 @@ func quoteRows(r io.Reader) ([]byte, error) {
 	return json.Marshal(fields)
 }
 
-// ndjsonMarshaler is the jsonMarshaler for requests that accept ndjsonType. It streams lists line
-// by line as well.
+// ndjsonMarshaler is the jsonMarshaler for requests that accept ndjsonType. Unlike jsonMarshaler,
+// it also streams lists line by line.
 type ndjsonMarshaler struct{ jsonMarshaler }
 
 // StreamContentType implements runtime.StreamContentType.

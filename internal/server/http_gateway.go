@@ -133,8 +133,8 @@ func gatewayUnary(
 	return nil
 }
 
-// gatewayWindow is the gateway's flow control window, which limits how much of a stream it buffers
-// before the messages are charged.
+// gatewayWindow is the gateway's flow control window. It limits how much stream data the gateway
+// can buffer before the HTTP call is charged for that data.
 const gatewayWindow = 64 << 10
 
 // decodeResponse decodes a response from the gRPC server, and charges the HTTP call for the message
@@ -197,12 +197,12 @@ func gatewayStream(
 	return &listPage{chargedStream: charged}, nil
 }
 
-// pageBytes is the approximate protobuf size of a list page, which is sent as one JSON document
-// about three times as large. A page has at least one row.
+// pageBytes is the approximate size of a list page in protobuf encoding. The page is sent as one
+// JSON document, which is about three times as large. A page has at least one row.
 const pageBytes = 1 << 20
 
-// listPage merges the chunks of a list into one message of up to pageBytes, whose next field
-// identifies the start of the next page. Other streams pass through unchanged.
+// listPage merges the chunks of a list into one message of up to pageBytes. The message's "next"
+// field identifies the start of the next page. Streams that are not lists pass through unchanged.
 type listPage struct {
 	*chargedStream
 	done bool
@@ -230,7 +230,7 @@ func (p *listPage) RecvMsg(into any) error {
 		chunk := m.New()
 		//nolint:errorlint // gRPC returns io.EOF unwrapped
 		if err := p.chargedStream.RecvMsg(chunk.Interface()); err == io.EOF {
-			return nil // the row limit was reached; the next field identifies the first row beyond it
+			return nil // the row limit was reached, and the "next" field identifies the first row that was left out
 		} else if err != nil {
 			return err
 		}

@@ -53,7 +53,8 @@ func (w web) send(method, path string, body io.Reader) (int, string, http.Header
 	return res.StatusCode, string(text), res.Header
 }
 
-// newWeb opens a node and serves HTTP on the loopback interface, first with a Front.
+// newWeb opens a node and serves HTTP on the loopback interface. A Front serves requests until the
+// node is open.
 func newWeb(t *testing.T) (web, *testNode) {
 	t.Helper()
 	l := must(net.Listen("tcp", "127.0.0.1:0"))(t)
@@ -182,8 +183,9 @@ func TestHTTP(t *testing.T) {
 	}
 }
 
-// A body above the limit gets an error response rather than a closed connection, with or without a
-// Content-Length and regardless of its contents. No part of it is executed.
+// A request body that exceeds the limit gets an error response rather than a closed connection.
+// This holds whether or not the request has a Content-Length, and regardless of the body's
+// contents. No part of the request is executed.
 func TestHTTP_LongBodies(t *testing.T) {
 	w, _ := newWeb(t)
 	text := `{"value":"` + strings.Repeat("A", 8*bodyBytes) + `"}`
@@ -227,7 +229,8 @@ func (w web) listed(path, rows, field string) (values []string, next string) {
 }
 
 // Every list is a single JSON document, regardless of its length, and can be paginated. A row that
-// exists throughout appears in exactly one page, even if other rows are created and dropped.
+// exists during the whole pagination appears in exactly one page, even if other rows are created
+// and dropped.
 func TestHTTP_Lists(t *testing.T) {
 	if testing.Short() {
 		t.Skip("too slow with the race detector")
@@ -258,7 +261,7 @@ func TestHTTP_Lists(t *testing.T) {
 	}
 	post("/v1/tables/a.a/partitions", `{"partitions":[`+strings.Join(specs, ",")+`]}`)
 	if got, next := w.listed("/v1/tables/a.a/partitions", "partitions", "name"); !slices.Equal(got, names) || next != "" {
-		t.Errorf("%d partitions and next %q, want 2000 and no more", len(got), next)
+		t.Errorf("got %d partitions and next = %q, want 2000 partitions and no next page", len(got), next)
 	}
 	for _, tt := range []struct{ path, from, limit, rows, field, want string }{
 		{"/v1/databases?", "", "2", "databases", "name", "[a b] [c]"},
@@ -284,7 +287,7 @@ func TestHTTP_Lists(t *testing.T) {
 	post("/v1/tables/a.a/partitions", `{"partitions":[{"dt":"0000"}]}`)
 	if got, _ := w.listed("/v1/tables/a.a/partitions?limit=2&from="+next, "partitions",
 		"name"); !slices.Equal(got, names[101:103]) {
-		t.Errorf("after creating and dropping partitions: %v, want %v", got, names[101:103])
+		t.Errorf("list after creating and dropping partitions = %v, want %v", got, names[101:103])
 	}
 	if code, text, _ := w.do("GET", "/v1/servers?from=x", ""); code != 400 || !strings.Contains(text, `from is \"x\"`) {
 		t.Errorf("an invalid from parameter returned %d %s, want 400", code, text)

@@ -29,7 +29,8 @@ type rpc struct {
 	base   proto.Message
 }
 
-// allRPCs returns every method of every service. Reads come first, because writes drop their objects.
+// allRPCs returns every method of every service. Reads come first, because some writes drop the
+// objects that the reads need.
 func allRPCs(t *testing.T, st *catalog.State) (out []rpc) {
 	writes := map[reflect.Type]proto.Message{}
 	for _, r := range testinflate.Requests(st) {
@@ -65,10 +66,10 @@ func allRPCs(t *testing.T, st *catalog.State) (out []rpc) {
 	return out
 }
 
-// The test inflates every field of every request. Decoding must not allocate more than the request
-// is charged, apart from the garbage of growing lists. The whole call must not allocate more than
-// the request budget of the smallest node. The test measures the whole process, so it does not run
-// in parallel with others.
+// The test inflates every field of every request. Decoding must not allocate more memory than the
+// request is charged for, apart from the garbage left by growing lists. The whole call must not
+// allocate more than the request budget of the smallest node. The test measures the whole process,
+// so it does not run in parallel with other tests.
 func TestAdmission_InflatedRequests(t *testing.T) {
 	if testing.Short() {
 		t.Skip("too slow with the race detector")
@@ -88,7 +89,8 @@ func TestAdmission_InflatedRequests(t *testing.T) {
 				f := measure(m.ProtoReflect().Descriptor(), data)
 				if f.check() == nil {
 					if n := allocated(func() { decodeToCommand(data, m) }); int64(n) > 2*f.bytes+callBytes {
-						t.Errorf("%s %s: decoding %d bytes allocates %d, but is charged %d", r.method, name, len(data), n, f.bytes)
+						t.Errorf("%s %s: decoding %d bytes allocated %d bytes, but was charged only %d", r.method, name,
+							len(data), n, f.bytes)
 					}
 				}
 				var err error

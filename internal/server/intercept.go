@@ -20,8 +20,9 @@ import (
 	"github.com/stavedb/stave/internal/wire"
 )
 
-// authenticate rejects a call without a certificate or a valid token before its message is decoded.
-// Server.tap cannot do that: it must not block, and checking a new token may require the leader.
+// authenticate rejects a call that has neither a certificate nor a valid token. It runs before the
+// call's message is decoded. Server.tap cannot do this check, because tap must not block and
+// checking a new token may require contacting the leader.
 func (s *Server) authenticate(ctx context.Context, c *call) error {
 	if _, err := s.permissions(s.node.State(), &c.caller); err == nil ||
 		c.method == healthpb.Health_Watch_FullMethodName || c.method == healthpb.Health_Check_FullMethodName {
@@ -30,9 +31,9 @@ func (s *Server) authenticate(ctx context.Context, c *call) error {
 	return s.authorize(ctx, c, nil)
 }
 
-// withAdmission returns a copy of the service whose unary methods authenticate the caller and
-// charge the request before decoding it. An interceptor cannot do this, because gRPC runs unary
-// interceptors after decoding.
+// withAdmission returns a copy of a service description. In the copy, each unary method
+// authenticates the caller and charges for the request before decoding the request. An interceptor
+// cannot do this, because gRPC runs unary interceptors after decoding.
 func (s *Server) withAdmission(d grpc.ServiceDesc) *grpc.ServiceDesc {
 	d.Methods = slices.Clone(d.Methods)
 	for i, m := range d.Methods {
@@ -71,7 +72,7 @@ func (s *Server) receiveUnary(ctx context.Context, c *call, recv func(any) error
 	return err
 }
 
-// respond encodes the response of a unary call and charges it.
+// respond encodes the response to a unary call and charges the call for it.
 func (c *call) respond(req, res any) (any, error) {
 	f, err := encode(res)
 	if err != nil {
@@ -97,7 +98,8 @@ func responseError(req any, err error) error {
 }
 
 // unary is the interceptor for unary calls. It authorizes the call, applies the timeout, converts
-// the error to a status and records metrics. It executes writes itself, so they have no handlers.
+// the error to a status and records metrics. It also executes writes directly, so write methods
+// have no handlers.
 func (s *Server) unary(
 	ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler,
 ) (res any, err error) {
@@ -246,8 +248,8 @@ func (p *authorizedStream) SendMsg(m any) error {
 // sharedFrame is a frame whose memory belongs to the watch history.
 type sharedFrame frame
 
-// charge encodes a response and charges the call for it. If memory is unavailable, a large response
-// that is not shared fails instead of waiting, because a waiting stream would hold memory that it
+// charge encodes a response and charges the call for it. If no memory is available for a large,
+// unshared response, charge fails instead of waiting. A waiting stream would hold memory that it
 // has not been charged for.
 func (p *authorizedStream) charge(m any) (frame, error) {
 	if f, ok := m.(sharedFrame); ok {
@@ -267,8 +269,8 @@ func (p *authorizedStream) charge(m any) (frame, error) {
 		err = p.c.charge(queuedCost(size), admission.High)
 	default:
 		// The handler keeps the response objects in memory while the send blocks. A list stream
-		// keeps this charge between messages, so if it runs out of memory, it usually does so at
-		// the first message.
+		// keeps this charge between messages. As a result, a list that runs out of memory usually
+		// fails at its first message.
 		more := max(0, objectFactor*int64(size)-p.objects)
 		if more > 0 {
 			err = p.c.charge(more, p.c.responsePriority())
@@ -281,7 +283,8 @@ func (p *authorizedStream) charge(m any) (frame, error) {
 	return f, err
 }
 
-// recovering runs a handler. If the handler panics, it returns an error, and the node keeps running.
+// recovering runs a handler. If the handler panics, recovering returns an error, and the node keeps
+// running.
 func (s *Server) recovering(method string, handler func() error) (err error) {
 	defer func() {
 		if p := recover(); p != nil {

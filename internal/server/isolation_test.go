@@ -45,8 +45,8 @@ func wantStreamError[M any](t *testing.T, s grpc.ServerStreamingClient[M], code 
 	}
 }
 
-// diverge reopens the node with a different command in its log at the index where the other nodes
-// put the key.
+// diverge reopens the node with a modified log. At the index where the other nodes have the put of
+// the key, this node has a different command.
 func (s *testNode) diverge(key string) *testNode {
 	s.t.Helper()
 	s.close()
@@ -131,7 +131,7 @@ func TestServer_IsolatedNodeClosesStreams(t *testing.T) {
 
 				st := must(node.cluster.Status(node.ctx(), &pb.StatusRequest{}))(t)
 				if !slices.ContainsFunc(st.GetConditions(), func(got *pb.Condition) bool { return got.GetCode() == c.condition }) {
-					t.Errorf("conditions %q, want %s", st.GetConditions(), c.condition)
+					t.Errorf("conditions = %q, want %s", st.GetConditions(), c.condition)
 				}
 				stale := &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE}
 				_, err := node.catalog.GetDatabase(node.ctx(), &pb.GetDatabaseRequest{Name: "none", Consistency: stale})
@@ -157,8 +157,8 @@ func TestServer_IsolatedNodeClosesStreams(t *testing.T) {
 	}
 }
 
-// A linearizable read without a deadline fails within a few seconds after the quorum is lost. Later
-// reads fail immediately.
+// After the quorum is lost, a linearizable read that has no deadline fails within a few seconds.
+// Later reads fail immediately.
 func TestServer_ReadWithoutQuorum(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		net := memnet.New()
@@ -178,7 +178,7 @@ func TestServer_ReadWithoutQuorum(t *testing.T) {
 					t.Errorf("the error does not report the reason: %s", e)
 				}
 				if took := time.Since(started); took > most {
-					t.Errorf("responded after %s, want at most %s", took, most)
+					t.Errorf("the node responded after %s, want at most %s", took, most)
 				}
 			}
 		}

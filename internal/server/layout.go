@@ -13,8 +13,9 @@ import (
 // maxLayout limits the number of partitions in one GetLayout request.
 const maxLayout = 4096
 
-// maxLayoutBuckets limits the total number of buckets in those partitions. The response is built in
-// memory and takes about 35 bytes per bucket, and clients accept at most 64 MiB.
+// maxLayoutBuckets limits the total number of buckets in the partitions of one GetLayout request.
+// The response is built in memory and takes about 35 bytes per bucket, and clients accept at most
+// 64 MiB.
 const maxLayoutBuckets = 1 << 20
 
 // GetLayout implements pb.CatalogServer.
@@ -86,8 +87,8 @@ func checkBuckets(t *catalog.Table, list []*catalog.Partition) error {
 	return nil
 }
 
-// requestedPartitions returns the requested partitions that exist, without duplicates. Partitions
-// requested by name come first.
+// requestedPartitions returns the requested partitions. It omits duplicates and partitions that do
+// not exist. Partitions requested by name come first.
 func requestedPartitions(st *catalog.State, t *catalog.Table, r *pb.GetLayoutRequest) []*catalog.Partition {
 	var out []*catalog.Partition
 	seen := map[catalog.PartitionID]bool{}

@@ -25,8 +25,8 @@ const (
 	// two bytes on the wire but about a hundred in memory. Any command that fits in a log entry is
 	// below this limit.
 	messageValues = 256 << 10
-	// bodyValues limits the number of values in an HTTP body, for the same reason. Fields also
-	// count as values, but each takes at least eight bytes including its name.
+	// bodyValues limits the number of values in an HTTP body, for the same reason as messageValues.
+	// Fields also count as values, but each field takes at least eight bytes including its name.
 	bodyValues = bodyBytes / 8
 	// messageDepth limits the nesting of a gRPC message, because decoding is recursive.
 	messageDepth = 100
@@ -39,8 +39,9 @@ const (
 const maxRates = 10_000
 
 // checkRate returns BUSY if the caller has sent more than Config.MaxRequests requests within a
-// second. Requests are counted per principal, or per address without TLS. Unauthenticated requests
-// are not counted, because they could exhaust the limit of the principal that they claim to be.
+// second. Requests are counted per principal, or per client address if TLS is off. Unauthenticated
+// requests are not counted, because a caller could otherwise exhaust a principal's limit by
+// claiming that principal's name.
 func (s *Server) checkRate(st *catalog.State, c *caller, req any) error {
 	if s.cfg.MaxRequests == 0 || requirements[reflect.TypeOf(req)].role == unauthenticated {
 		return nil

@@ -44,7 +44,8 @@ func allocated(f func()) uint64 {
 	return after.TotalAlloc - before.TotalAlloc
 }
 
-// Decoding a message of many small values must not allocate hundreds of times its size.
+// Decoding a message that contains many small values must not allocate hundreds of times the
+// message's size.
 func TestLimits_DecodedSize(t *testing.T) {
 	s := newTestNode(t, nil)
 	for name, tt := range map[string]struct {
@@ -118,8 +119,8 @@ func TestLimits_Headers(t *testing.T) {
 	}
 }
 
-// A principal cannot exceed its request rate limit through any API. It also cannot exhaust another
-// principal's limit, even with an invalid token in that principal's name.
+// A principal cannot exceed its request rate limit through any API. A caller also cannot exhaust
+// another principal's limit, even by sending an invalid token in that principal's name.
 func TestLimits_RequestRate(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTLSCluster(t, 1)
@@ -192,7 +193,7 @@ func TestRateLimiter(t *testing.T) {
 	}
 }
 
-// An HTTP connection without credentials is closed after one response.
+// An HTTP connection that has no credentials is closed after one response.
 func TestLimits_UnauthenticatedHTTP(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTLSCluster(t, 1)
@@ -235,8 +236,8 @@ func TestLimits_UnauthenticatedHTTP(t *testing.T) {
 	})
 }
 
-// The node stops receiving from a client that sends large reads without reading the responses.
-// Otherwise a single stream could exhaust its memory.
+// If a client sends large read requests but does not read the responses, the node stops receiving
+// from that client. Otherwise, a single stream could exhaust the node's memory.
 func TestReads_Backpressure(t *testing.T) {
 	_, conn := loopbackNode(t)
 	s := must(pb.NewClusterClient(conn).Reads(t.Context()))(t)
@@ -269,7 +270,7 @@ func TestReads_Backpressure(t *testing.T) {
 			return // the node has buffered n messages
 		}
 		if n == most-1 {
-			t.Errorf("the node accepted %d messages of 4 MiB", most)
+			t.Errorf("the node accepted too many messages of 4 MiB: %d", most)
 		}
 	}
 }

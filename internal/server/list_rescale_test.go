@@ -68,7 +68,7 @@ func TestListPartitions_ConsistentDuringRescale(t *testing.T) {
 		}
 		for i, seen := range epochs {
 			if len(seen) < 2 {
-				t.Errorf("reader %d saw epochs %v: it did not race", i, seen)
+				t.Errorf("reader %d saw only epochs %v, so it did not race with the rescales", i, seen)
 			}
 		}
 	})
@@ -90,7 +90,8 @@ func (s *testNode) listOnce(t *testing.T) uint64 {
 		}
 		for _, p := range m.GetPartitions() {
 			if want := counts[p.GetLayoutEpoch()]; p.BucketCount == nil || p.GetBucketCount() != want {
-				t.Errorf("partition %s of epoch %d, listed at epoch %d: %v, want %d buckets", p.GetName(), p.GetLayoutEpoch(),
+				t.Errorf("partition %s was created at epoch %d and listed at epoch %d: got %v, want %d buckets",
+					p.GetName(), p.GetLayoutEpoch(),
 					table.GetLayoutEpoch(), p.BucketCount, want)
 			}
 			if p.GetLegacy() {

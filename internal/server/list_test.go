@@ -15,8 +15,8 @@ import (
 	"github.com/stavedb/stave/internal/wire"
 )
 
-// A list with many chunks is read from a single state, regardless of concurrent writes, and
-// contains its table only once.
+// A list with many chunks is read from a single state, regardless of concurrent writes. Only one
+// chunk contains the table.
 func TestCatalog_ListPartitions_OneState(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTestNode(t, nil)
@@ -57,7 +57,7 @@ func TestCatalog_ListPartitions_OneState(t *testing.T) {
 			}
 		}
 		if first.GetTable().GetBucketCount() != 64 {
-			t.Errorf("table of the list has %d buckets, want 64", first.GetTable().GetBucketCount())
+			t.Errorf("the listed table has %d buckets, want 64", first.GetTable().GetBucketCount())
 		}
 		if d := cmp.Diff(names, got); d != "" {
 			t.Errorf("listed partitions differ: %s", d)
@@ -70,7 +70,7 @@ func TestCatalog_Lists(t *testing.T) {
 		s := newTestNode(t, nil)
 		empty := all(t, must(s.catalog.ListDatabases(s.ctx(), &pb.ListDatabasesRequest{}))(t), nil)
 		if len(empty) != 1 || empty[0].GetHeader().GetRevision() == 0 {
-			t.Errorf("an empty list: %v, want one message with a header", empty)
+			t.Errorf("empty list = %v, want one message with a header", empty)
 		}
 		s.ordersTable(4)
 		must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{
@@ -143,7 +143,7 @@ func TestCatalog_GetLayout(t *testing.T) {
 			t.Errorf("partitions = %v, want 2 partitions, the first with 2 buckets", l.GetPartitions())
 		}
 		if len(l.GetServers()) != 1 || l.GetServers()[0].GetServerId() != 7 {
-			t.Errorf("servers: %v, want the leader 7", l.GetServers())
+			t.Errorf("servers = %v, want leader 7", l.GetServers())
 		}
 		inc := reg.GetServer().GetIncarnation()
 		for _, tt := range []struct {
@@ -193,7 +193,7 @@ func TestCatalog_ExportImport(t *testing.T) {
 		must(b.catalog.Import(b.ctx(), batch))(t)
 		again := exported(t, b)
 		if d := cmp.Diff(texts(t, rows[1:]), texts(t, again[1:])); d != "" {
-			t.Errorf("the export of the import differs: %s", d)
+			t.Errorf("the importing cluster's export differs from the original: %s", d)
 		}
 	})
 }

@@ -17,7 +17,7 @@ import (
 
 // metrics contains the server's Prometheus collectors.
 type metrics struct {
-	reg            prometheus.Registerer // registers all metrics as one collector, and may be a no-op
+	reg            prometheus.Registerer // registers all metrics as one collector (may be a no-op)
 	all            *prometheus.Registry
 	requests       *prometheus.CounterVec
 	duration       *prometheus.HistogramVec

@@ -11,8 +11,8 @@ import (
 	"github.com/stavedb/stave/internal/wire"
 )
 
-// outcomeUnknown returns the error of a write that may have entered the log. It does not wrap the
-// cause, whose code could promise that nothing was changed.
+// outcomeUnknown returns the error to report when a write may have entered the log. The error does
+// not wrap the cause, because the cause's code could wrongly imply that nothing was changed.
 func outcomeUnknown(cause error) error {
 	return reject(catalog.ErrOutcomeUnknown,
 		"the write may or may not have been applied: %s", status.Convert(cause).Message())

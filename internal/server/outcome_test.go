@@ -13,7 +13,8 @@ import (
 	"github.com/stavedb/stave/internal/wire"
 )
 
-// slowCluster returns the leader and a follower of a cluster that needs 150 ms to commit.
+// slowCluster starts a cluster in which a commit takes 150 ms. It returns the leader and a
+// follower.
 func slowCluster(t *testing.T) (leader, follower *testNode) {
 	t.Helper()
 	network := memnet.New()

@@ -21,8 +21,8 @@ const (
 	maxResponsePartitionBytes = 2 << 20
 )
 
-// createdPartitions builds the CreatePartitions response, with as many of the resulting partitions
-// as fit.
+// createdPartitions builds the CreatePartitions response. It includes as many of the resulting
+// partitions as the size limits allow.
 func (w writeResult) createdPartitions(r *pb.CreatePartitionsRequest) *pb.PartitionsResponse {
 	out := &pb.PartitionsResponse{Header: w.header, Result: w.result}
 	t, err := findTable(w.State, r.GetTable(), r.TableId)

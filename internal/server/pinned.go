@@ -8,24 +8,26 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// pin describes the state from which a stream is sending. The stream keeps that state's rows in
-// memory even after they have been replaced and no longer count toward the quota.
+// pin describes the state that a stream is sending. The stream keeps that state's rows in memory,
+// even after the rows have been replaced and no longer count toward the quota.
 type pin struct {
 	size int64 // size of the state in bytes
 	// replaced is the value of raftnode.Node.ReplacedBytes when the state was read.
 	replaced int64
 }
 
-// pin records that the stream of ctx uses st until it is closed or calls unpin.
+// pin records that the stream in ctx is using state st. The record remains until the stream is
+// closed or calls unpin.
 func (s *Server) pin(ctx context.Context, st *catalog.State) {
 	callOf(ctx).pinned.Store(&pin{size: st.Usage().Data, replaced: s.node.ReplacedBytes()})
 }
 
 func unpin(ctx context.Context) { callOf(ctx).pinned.Store(nil) }
 
-// limitPinned closes streams until the replaced rows that they keep in memory fit within the quota.
-// A node keeps that much memory in reserve. The oldest streams of the principal that retains the
-// most memory are closed first. If there is only one stream, it is never closed.
+// limitPinned limits the replaced rows that streams keep in memory. It closes streams until the
+// total size of those rows fits within the quota, which is how much memory a node keeps in reserve.
+// It starts with the principal that retains the most memory, and closes that principal's oldest
+// streams first. If there is only one stream, that stream is never closed.
 func (s *Server) limitPinned(calls []*call) {
 	type holder struct {
 		*call

@@ -16,9 +16,9 @@ type requestQueue[T any] struct {
 	end error
 }
 
-// receive starts a goroutine that fills a requestQueue by calling the next function, which returns
-// items and their total size. While the queued size exceeds limit, the goroutine stops receiving,
-// which applies backpressure to the client.
+// receive starts a goroutine that fills a requestQueue. The goroutine repeatedly calls the function
+// named next, which returns items and their total size. While the queued size exceeds limit, the
+// goroutine stops receiving, which applies backpressure to the client.
 func receive[T any](
 	ctx context.Context, s *Server, limit int, next func() (items []T, size int, err error),
 ) *requestQueue[T] {

@@ -16,7 +16,7 @@ import (
 type view struct {
 	*catalog.State
 	header *pb.ResponseHeader
-	// call is the call to charge if the response can be large.
+	// call is the call that is charged if the response can be large.
 	call *call
 }
 
@@ -85,7 +85,7 @@ func serveRead[R readRequest, A any](
 }
 
 // beforeDeadline returns a context that expires shortly before the deadline of ctx, so that the
-// client still receives the specific error.
+// client receives a specific error before its own deadline expires.
 func beforeDeadline(ctx context.Context) (context.Context, context.CancelFunc) {
 	d, ok := ctx.Deadline()
 	if !ok {
@@ -94,8 +94,8 @@ func beforeDeadline(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithDeadline(ctx, d.Add(-min(time.Until(d)/10, 200*time.Millisecond)))
 }
 
-// readForStream is like read, for the start of a stream. It applies the request timeout, because a
-// stream has no deadline of its own, and pins the state.
+// readForStream is like the read method, but is used at the start of a stream. It applies the
+// request timeout, because a stream has no deadline of its own. It also pins the state.
 func (s *Server) readForStream(ctx context.Context, want *pb.Consistency) (view, error) {
 	ctx, cancel := s.withRequestTimeout(ctx)
 	defer cancel()

@@ -12,7 +12,8 @@ import (
 	"github.com/stavedb/stave/internal/wire"
 )
 
-// Limits of a read stream: the number of reads per request, and the approximate size of a response.
+// These constants limit a read stream: they are the maximum number of reads per request and the
+// approximate maximum size of a response.
 const (
 	maxReadsPerMessage = 1024
 	readResponseBytes  = 1 << 20
@@ -26,7 +27,8 @@ type readStream struct {
 	call *call
 }
 
-// queuedRead is a read received on a stream, or the error with which it was rejected.
+// queuedRead holds either a read that was received on a stream, or the error that rejected the
+// read.
 type queuedRead struct {
 	*pb.Read
 	err error
@@ -65,8 +67,8 @@ func (r *readStream) receive() ([]queuedRead, int, error) {
 	return out, int(in.charged), nil
 }
 
-// run serves a batch from a single state, which includes everything that was committed when the
-// last read of the batch arrived. An error closes the stream.
+// run serves a batch of reads from a single state. That state includes everything that had been
+// committed when the batch's last read arrived. An error closes the stream.
 func (r *readStream) run(ctx context.Context, batch []queuedRead) error {
 	r.s.metrics.reads.Add(float64(len(batch)))
 	r.s.metrics.rounds.Inc()

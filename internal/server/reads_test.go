@@ -16,7 +16,7 @@ func getRead(key string) *pb.Read {
 	return &pb.Read{Read: &pb.Read_Get{Get: &pb.GetRequest{Key: key}}}
 }
 
-// readOutcomes receives n outcomes, and the headers they came with.
+// readOutcomes receives n outcomes and their response headers.
 func readOutcomes(t *testing.T, s pb.Cluster_ReadsClient, n int) (out []*pb.ReadOutcome, headers []*pb.ResponseHeader) {
 	t.Helper()
 	for len(out) < n {
@@ -31,8 +31,8 @@ func readOutcomes(t *testing.T, s pb.Cluster_ReadsClient, n int) (out []*pb.Read
 	return out, headers
 }
 
-// Every kind of read gets its outcome, in order, on every node. A rejected read does not close the
-// stream, and a batch sees all earlier writes.
+// On every node, each kind of read gets an outcome, and the outcomes arrive in order. A rejected
+// read does not close the stream, and a batch sees all earlier writes.
 func TestReads_Outcomes(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		nodes := newCluster(t, 3, nil)

@@ -9,8 +9,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// When the buckets of a tablet server are moved, the new server is notified of its replicas before
-// the old ones are removed. The old server is notified of each replica that it must delete, and an
+// When a tablet server's buckets are moved, the new server is notified of its replicas before the
+// old replicas are removed. The old server is notified of each replica that it must delete, and an
 // acknowledged deletion is not sent again.
 func TestRebalance(t *testing.T) {
 	inBubble(t, func(t *testing.T) {

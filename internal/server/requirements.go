@@ -13,8 +13,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// requirement is the permission that a request requires: a role, and the scope in which the caller
-// must have it. If scope is nil, any authenticated caller may send the request.
+// requirement is the permission that a request needs. It consists of a role and the scope in which
+// the caller must have that role. If scope is nil, any authenticated caller may send the request.
 type requirement struct {
 	role  catalog.Role
 	scope func(*catalog.State, *caller, any) scope
@@ -114,8 +114,8 @@ type scope struct {
 	// database is a database name or catalog.AllDatabases. If it is empty, any permission is
 	// sufficient, and the response is filtered to what the caller may see.
 	database string
-	// hidden, if set, is returned instead of a permission error that would reveal that an object
-	// exists.
+	// hidden, if set, is returned in place of a permission error, because the permission error
+	// would reveal that an object exists.
 	hidden error
 	// denied, if set, is returned to any caller that is not an operator.
 	denied error
@@ -136,8 +136,8 @@ func importScope(_ *catalog.State, c *caller, req any) scope {
 	return scope{database: catalog.AllDatabases}
 }
 
-// scopeOf returns the scope for a database name. An empty name maps to all databases. Such a
-// request is rejected later and reveals nothing.
+// scopeOf returns the scope for a database name. An empty name maps to all databases. This reveals
+// nothing, because a request with an empty name is rejected later.
 func scopeOf(database string) scope {
 	if database == "" {
 		return scope{database: catalog.AllDatabases}
@@ -149,8 +149,8 @@ func nameScope(_ *catalog.State, _ *caller, req any) scope {
 	return scopeOf(req.(interface{ GetName() string }).GetName())
 }
 
-// databaseScope is the scope of a request that lists one database, or all databases that the caller
-// may see.
+// databaseScope is the scope of a list request. The request covers either one database or all
+// databases that the caller may see.
 func databaseScope(_ *catalog.State, _ *caller, req any) scope {
 	return scope{database: req.(interface{ GetDatabase() string }).GetDatabase()}
 }
@@ -193,9 +193,9 @@ func filterScope(_ *catalog.State, _ *caller, req any) scope {
 	return scope{}
 }
 
-// clientScope rejects the renewal of another principal's client with the same error as for a
-// missing client. For all other commands, the catalog checks the owner. It cannot do so for
-// renewals, because they are batched into one command without an actor.
+// clientScope rejects an attempt to renew another principal's client. It returns the same error as
+// for a missing client. For all other commands, the catalog checks the client's owner. The catalog
+// cannot check renewals, because they are batched into one command that has no actor.
 func clientScope(st *catalog.State, c *caller, req any) scope {
 	id := catalog.ClientID(req.(*pb.RenewClientRequest).GetClientId())
 	if row, ok := st.Client(id); ok && row.Owner != "" && row.Owner != c.name {

@@ -214,8 +214,9 @@ func (r *rowRouter) explain(p *catalog.Partition, row []routing.Value) (*pb.Rout
 	}, err
 }
 
-// checkCreatable returns an error if a partition with this name cannot be created. Such a partition
-// must be excluded, because it would fail the single command that creates all missing partitions.
+// checkCreatable returns an error if a partition with this name cannot be created. All missing
+// partitions are created by a single command, so including an invalid one would make the whole
+// command fail.
 func (r *rowRouter) checkCreatable(name string) error {
 	spec := specNamed(r.table, name)
 	if _, err := catalog.PartitionName(r.table, spec, true); err != nil {
@@ -224,8 +225,8 @@ func (r *rowRouter) checkCreatable(name string) error {
 	return autopartition.CheckCreate(r.table, spec, r.Cluster().Wall)
 }
 
-// noRoute returns the outcome for a row that cannot be routed. An error without a code means that
-// the row is invalid.
+// noRoute returns the outcome for a row that cannot be routed. If the error has no code, the row is
+// treated as invalid.
 func noRoute(err error) *pb.RouteOutcome {
 	if api.CodeOf(err) == catalog.ErrUnknownServerError {
 		err = reject(catalog.ErrInvalidArgument, "%s", strings.TrimPrefix(err.Error(), "routing: "))

@@ -26,8 +26,8 @@ func (s *testNode) routes(r *pb.RouteRequest) []string {
 	return out
 }
 
-// Each row has its own outcome: either an error, or a bucket computed from its partition's bucket
-// count, even after a rescale.
+// Each row has its own outcome, which is either an error or a bucket. The bucket is computed from
+// the bucket count of the row's partition, even after a rescale.
 func TestCatalog_Route(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTestNode(t, nil)
@@ -82,8 +82,8 @@ func TestCatalog_Route(t *testing.T) {
 	})
 }
 
-// Missing partitions are created in one command, once each, with the table's bucket count. If a
-// partition value is invalid or a limit is reached, only the affected rows fail.
+// All missing partitions are created in one command. Each is created once and gets the table's
+// bucket count. If a partition value is invalid or a limit is reached, only the affected rows fail.
 func TestCatalog_Route_CreatePartitions(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTestNode(t, nil)
@@ -201,7 +201,7 @@ func TestLists_AssignmentAndCountOptions(t *testing.T) {
 				sum += l.GetLeaders()
 			}
 			if want := map[bool]uint32{true: 8}[count]; sum != want {
-				t.Errorf("with bucket_counts %t: %d buckets are led, want %d", count, sum, want)
+				t.Errorf("with bucket_counts = %t, the total leader count is %d, want %d", count, sum, want)
 			}
 		}
 	})

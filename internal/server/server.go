@@ -40,7 +40,7 @@ type Server struct {
 	hosted  map[string]bool            // the methods registered by Config.RegisterServices
 	spools  chan struct{}              // semaphore for snapshot transfers
 
-	hostedCalls       atomic.Int64 // number of calls in flight to those methods
+	hostedCalls       atomic.Int64 // number of in-flight calls to the methods registered by Config.RegisterServices
 	serving, draining atomic.Bool
 	closing           context.Context //nolint:containedctx // canceled when Close starts, which terminates streams
 	close             context.CancelFunc
@@ -48,8 +48,8 @@ type Server struct {
 	planning chan struct{}
 	// auditErr is the error from the last write to the audit log, or nil if it succeeded.
 	auditErr atomic.Pointer[error]
-	// The requests limiter applies to the requests of each principal. The rejections limiter
-	// applies to the audit records for rejected requests.
+	// The limiter named requests limits each principal's request rate. The limiter named rejections
+	// limits the rate of audit records for rejected requests.
 	requests, rejections *rateLimiter
 	once                 sync.Once
 	group                sync.WaitGroup
@@ -62,7 +62,7 @@ var services = []*grpc.ServiceDesc{
 	&pb.Access_ServiceDesc,
 }
 
-// service implements the handlers of all API calls except writes, which Server.unary executes
+// service implements the handlers for all API calls except writes. Server.unary executes writes
 // directly.
 type service struct {
 	*Server
@@ -165,8 +165,8 @@ func methodsOf(s *grpc.Server) map[string]grpc.MethodInfo {
 // memoryBuffer is the buffer size of an in-memory connection in each direction.
 const memoryBuffer = 256 << 10
 
-// DialLocal returns an in-memory gRPC connection without TLS. Calls on it are authenticated as this
-// node.
+// DialLocal returns an in-memory gRPC connection that does not use TLS. Calls on the connection are
+// authenticated as this node.
 func (s *Server) DialLocal(ctx context.Context) (net.Conn, error) { return s.local.DialContext(ctx) }
 
 // Flow control windows limit how many unread bytes a client may send per stream and per connection.
@@ -181,8 +181,9 @@ func (s *Server) options() []grpc.ServerOption {
 	out := []grpc.ServerOption{
 		grpc.ForceServerCodecV2(codec{}),
 		grpc.Creds(s.portCredentials()),
-		// Without workers, every call starts a new goroutine whose stack has to grow again. A write
-		// occupies its worker until it is applied, so there must be more workers than cores.
+		// Without a worker pool, every call would start a new goroutine and grow a new stack. A
+		// write occupies its worker until the write is applied, so there must be more workers than
+		// cores.
 		grpc.NumStreamWorkers(uint32(128 * runtime.GOMAXPROCS(0))),
 		// Use static windows, because gRPC's BDP estimator would keep pinging the peer while data
 		// arrives.
@@ -205,11 +206,11 @@ func (s *Server) options() []grpc.ServerOption {
 	return out
 }
 
-// Serve serves gRPC on api and HTTP on http. Either listener may be nil. Both use TLS if the node
-// has certificates.
+// Serve serves gRPC on the api listener and HTTP on the http listener. Either listener may be nil.
+// Both use TLS if the node has certificates.
 //
-// Serve blocks until a listener fails or Close is called, and returns nil in the latter case. It
-// closes the listeners and may be called only once.
+// Serve blocks until a listener fails or Close is called. It returns nil after Close. It closes the
+// listeners and may be called only once.
 func (s *Server) Serve(api, http net.Listener) error {
 	if !s.serving.CompareAndSwap(false, true) {
 		return errors.New("server: Serve called more than once")

@@ -10,9 +10,9 @@ import (
 	"github.com/stavedb/stave/internal/wire"
 )
 
-// Only operators and the principal that opened a session may renew it, close it or create keys in
-// it. Other callers get the error for an expired session, which does not refer to their own client
-// record.
+// Only operators and the principal that opened a session may renew the session, close it or create
+// keys in it. Other callers get the error for an expired session. That error must not imply that
+// the caller's own client record has expired.
 func TestAccess_Sessions(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTLSCluster(t, 1)

@@ -25,7 +25,8 @@ const snapshotChunk = 256 << 10
 const maxSpools = 4
 
 // spool creates a temporary file for a snapshot. The file is unlinked immediately, so nothing is
-// left behind if the process is killed. Calling free closes it and releases its disk space.
+// left behind if the process is killed. The returned free function closes the file and releases its
+// disk space.
 func (s *Server) spool() (f *os.File, free func(), err error) {
 	select {
 	case s.spools <- struct{}{}:
@@ -109,7 +110,7 @@ func (s *service) sendFile(f *os.File, h *pb.ResponseHeader, out grpc.ServerStre
 }
 
 // SnapshotRestore implements pb.ClusterServer. It passes the snapshot to the node only after the
-// last chunk has arrived, and the node verifies all of it before changing anything.
+// last chunk has arrived. The node verifies the whole snapshot before changing anything.
 func (s *service) SnapshotRestore(
 	in grpc.ClientStreamingServer[pb.SnapshotRestoreRequest, pb.SnapshotRestoreResponse],
 ) error {

@@ -105,7 +105,7 @@ func compactedAndSnapshot(t *testing.T, n *testNode, old *pb.ResponseHeader) {
 			t.Fatal(err)
 		}
 		if m.GetSnapshot() == nil {
-			t.Fatalf("got %v before the whole state", m)
+			t.Fatalf("received %v before the snapshot was complete", m)
 		}
 		rows += len(m.GetSnapshot().GetRows())
 		if !m.GetSnapshot().GetMore() {
@@ -156,8 +156,9 @@ func TestSnapshot_RestoreRejectsInvalid(t *testing.T) {
 	})
 }
 
-// Clients that stall during a snapshot transfer occupy a limited number of files, and eventually
-// lose their slots to other clients. The files are unlinked, so none would remain after a crash.
+// Clients that stall during a snapshot transfer occupy a limited number of temporary files, and
+// eventually lose their transfer slots to other clients. The files are unlinked, so none would
+// remain after a crash.
 func TestSnapshot_StalledClients(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		dir := t.TempDir()

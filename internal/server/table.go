@@ -11,8 +11,8 @@ import (
 )
 
 // writtenTable returns the table that a write changed, or nil if the table has since been dropped.
-// It looks the table up by the ID in the result or the request, so that it never returns a new
-// table at the same path.
+// It looks up the table by ID, which it takes from the result or the request. It therefore never
+// returns a new table that was created at the same path.
 func (w writeResult) writtenTable(path string, id *uint64) *pb.Table {
 	if len(w.ids) > 0 {
 		id = &w.ids[0].First
@@ -68,8 +68,9 @@ func (s *service) ListTables(r *pb.ListTablesRequest, out grpc.ServerStreamingSe
 	return list.finish()
 }
 
-// withoutHistory converts a table for use in a response about its partitions. It omits the layout
-// history, which would dominate the message for a frequently rescaled table.
+// withoutHistory converts a table for use in a response that describes the table's partitions. It
+// omits the layout history, which would make up most of the message for a frequently rescaled
+// table.
 func withoutHistory(t *catalog.Table) *pb.Table {
 	short := *t
 	short.History = nil

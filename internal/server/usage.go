@@ -14,7 +14,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// databaseUsage returns the usage of the largest databases that the caller may read.
+// databaseUsage returns the usage of the largest databases among those that the caller may read.
 func databaseUsage(ctx context.Context, st *catalog.State) (out []*pb.Usage) {
 	perms := callerPermissions(ctx)
 	for _, d := range st.LargestDatabases(func(name string) bool { return perms.Allows(catalog.Reader, name) }) {
@@ -23,8 +23,8 @@ func databaseUsage(ctx context.Context, st *catalog.State) (out []*pb.Usage) {
 	return out
 }
 
-// serveMetrics serves /metrics. Any authenticated caller can scrape it, so it omits the series of
-// databases that the caller may not read.
+// serveMetrics serves /metrics. Any authenticated caller can scrape this endpoint, so the response
+// omits the series for any database that the caller may not read.
 func (s *Server) serveMetrics(w http.ResponseWriter, r *http.Request) {
 	perms := callerPermissions(r.Context())
 	hidden := func(l *dto.LabelPair) bool {

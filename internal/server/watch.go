@@ -75,9 +75,9 @@ func (w *watcher) start(ctx context.Context, r *pb.WatchRequest) error {
 	return err
 }
 
-// subscribe subscribes to the history, with the filter restricted by the caller's permissions in
-// the most recently read state. An earlier state might be missing a revocation, and only later
-// revocations cancel the watch.
+// subscribe subscribes to the history. It restricts the filter by the caller's permissions in the
+// most recently read state. An earlier state might be missing a revocation, and the watch is
+// canceled only by revocations that happen after it subscribes.
 func (w *watcher) subscribe(o watch.Options) error {
 	w.filter = w.requested
 	if err := w.filter.restrict(callerPermissions(w.out.Context())); err != nil {

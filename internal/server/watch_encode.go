@@ -31,9 +31,9 @@ func (s *Server) encodeEvent(ev *catalog.Event) (all []byte) {
 	return all
 }
 
-// fragments yields each message of an event as a block of one element, or nil if a row cannot be
-// encoded. It converts one message at a time, because converting a whole event would need many
-// times its size in memory.
+// fragments yields each message of an event as a block that contains one element. It yields nil if
+// a row cannot be encoded. It converts one message at a time, because converting a whole event
+// would use many times the event's size in memory.
 func (s *Server) fragments(ev *catalog.Event, before bool) iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {
 		tables := s.tablesOf(ev)
@@ -51,7 +51,8 @@ func (s *Server) fragments(ev *catalog.Event, before bool) iter.Seq[[]byte] {
 	}
 }
 
-// encodeFragment encodes the leading changes that fit in one message, and returns their number.
+// encodeFragment encodes as many leading changes as fit in one message, and returns the number of
+// changes that it encoded.
 func encodeFragment(
 	ev *catalog.Event, changes []catalog.Change, before bool, tables func(catalog.TableID) *catalog.Table,
 ) (message []byte, n int, err error) {
@@ -74,9 +75,10 @@ func encodeFragment(
 	return message, n, err
 }
 
-// tablesOf returns a function that looks up the table of a partition. It searches the event first,
-// in case both were dropped together, and then this node's state. Any state works, because a
-// partition's effective bucket count never changes.
+// tablesOf returns a function that looks up a partition's table. The function searches the event
+// first, because the event may have dropped both the table and the partition. It then searches this
+// node's state. The state's revision does not matter, because a partition's effective bucket count
+// never changes.
 func (s *Server) tablesOf(ev *catalog.Event) func(catalog.TableID) *catalog.Table {
 	var st *catalog.State
 	return func(id catalog.TableID) *catalog.Table {

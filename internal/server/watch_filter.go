@@ -49,8 +49,8 @@ func newWatchFilter(r *pb.WatchRequest) (watchFilter, error) {
 	return f, nil
 }
 
-// restrict limits a watch that specifies no database or table to the databases that its caller may
-// read.
+// restrict limits a watch to the databases that the caller may read. It applies to watches that
+// specify no database or table.
 func (f *watchFilter) restrict(p *catalog.Principal) error {
 	if f.scoped() || p.Allows(catalog.Reader, catalog.AllDatabases) {
 		return nil
@@ -68,8 +68,8 @@ func (f *watchFilter) restrict(p *catalog.Principal) error {
 
 func (f *watchFilter) scoped() bool { return len(f.history.Databases)+len(f.history.Tables) > 0 }
 
-// keep returns the event without the changes that the key prefix excludes. If nothing is excluded,
-// it returns ev itself.
+// keep returns the event after removing the changes that the key prefix excludes. If nothing is
+// excluded, it returns ev itself.
 func (f *watchFilter) keep(ev *catalog.Event) *catalog.Event {
 	if f.prefix == "" || !slices.ContainsFunc(ev.Changes, f.excludes) {
 		return ev

@@ -72,8 +72,8 @@ func keys(t *testing.T, w watchStream) (keys []string, last uint64) {
 	}
 }
 
-// A watch delivers every change after its start revision exactly once, and can be resumed on any
-// node from any revision that it reported.
+// A watch delivers every change after its start revision exactly once. It can be resumed on any
+// node, from any revision that it has reported.
 func TestWatch_Resume(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		nodes := newCluster(t, 3, nil)
@@ -102,8 +102,8 @@ func TestWatch_Resume(t *testing.T) {
 	})
 }
 
-// Without a start revision, a watch starts at the current state. A watch from a future revision
-// waits for it.
+// Without a start revision, a watch starts at the current state. A watch that starts from a future
+// revision waits for that revision.
 func TestWatch_Starts(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTestNode(t, nil)
@@ -133,7 +133,8 @@ func TestWatch_Starts(t *testing.T) {
 	})
 }
 
-// An update is marked as such, and includes the previous row only if the client requested it.
+// An update is marked as UPDATED. It includes the previous row only if the client requested
+// previous rows.
 func TestWatch_BeforeValuesAndFilters(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTestNode(t, nil)
@@ -238,8 +239,8 @@ func TestWatch_Fragments(t *testing.T) {
 	})
 }
 
-// If a client does not read, its watch fails with BUSY without delaying other watches. The client
-// can resume from the last revision that it received.
+// If a client does not read, its watch fails with BUSY and other watches are not delayed. The
+// client can resume from the last revision that it received.
 func TestWatch_SlowReader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTestNode(t, nil)
@@ -289,8 +290,8 @@ func TestServer_Close_TerminatesWatches(t *testing.T) {
 	})
 }
 
-// A lagging watch that requested grouping receives several messages combined into one, with the
-// same contents.
+// If a lagging watch requested grouping, it receives several messages combined into one. The
+// contents are the same as without grouping.
 func TestWatch_Grouped(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTestNode(t, nil)

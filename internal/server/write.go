@@ -16,7 +16,7 @@ import (
 	"github.com/stavedb/stave/raftnode"
 )
 
-// writeResult is the result of an executed write, with a state that includes it.
+// writeResult holds the result of an executed write and a state that includes the write.
 type writeResult struct {
 	view
 	result *pb.Result
@@ -41,7 +41,7 @@ func envelope(r wire.Ref, caller string) catalog.Envelope {
 	return catalog.Envelope{Client: r.Client, Sequence: r.Sequence, Ack: r.Ack, Actor: caller}
 }
 
-// submit submits a command once and reads a state that includes it.
+// submit submits a command once, and then reads a state that includes the command.
 func (s *Server) submit(ctx context.Context, env catalog.Envelope, cmd catalog.Command) (writeResult, error) {
 	res, err := s.propose(ctx, env, cmd)
 	if err != nil {
@@ -55,8 +55,8 @@ func (s *Server) submit(ctx context.Context, env catalog.Envelope, cmd catalog.C
 	return writeResult{view: v, result: wire.ResultToProto(&res), ids: res.IDs}, nil
 }
 
-// propose submits a command once. If tracing is enabled, the command gets its own span, which lasts
-// until the outcome is known, regardless of which node is the leader.
+// propose submits a command once. If tracing is enabled, the command gets its own span. The span
+// lasts until the outcome is known, regardless of which node is the leader.
 func (s *Server) propose(ctx context.Context, env catalog.Envelope, cmd catalog.Command) (catalog.Result, error) {
 	if s.cfg.TracerProvider == nil {
 		return s.node.Submit(ctx, env, cmd)
@@ -112,7 +112,7 @@ func tableLayout(st *catalog.State, t *catalog.Table) api.Layout {
 }
 
 // response builds the response to a write. It includes the written object if the response type has
-// a field for it.
+// a field for that object.
 func (w writeResult) response(req wire.Request) proto.Message {
 	switch r := req.(type) {
 	case *pb.CreateDatabaseRequest, *pb.AlterDatabaseRequest:

@@ -19,7 +19,7 @@ type Request interface {
 }
 
 // CommandFromRequest converts a unary write request to a command. It validates the client reference
-// and returns it separately. An oversized request is rejected with ErrTooLarge.
+// and returns the reference separately. An oversized request is rejected with ErrTooLarge.
 func CommandFromRequest(req Request) (catalog.Command, Ref, error) {
 	ref, err := refFromProto(req.GetClient())
 	if err != nil {

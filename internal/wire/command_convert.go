@@ -10,8 +10,8 @@ import (
 
 // Every command that clients can send has one case in commandFrom and one in requestFrom.
 
-// commandFrom converts a write request to a command. It rejects field values that a command cannot
-// represent with ErrInvalidArgument, and leaves all other validation to the catalog.
+// commandFrom converts a write request to a command. If a field has a value that the command cannot
+// represent, it returns ErrInvalidArgument. It leaves all other validation to the catalog.
 func commandFrom(req Request) (catalog.Command, error) {
 	if err := checkSize(req); err != nil {
 		return nil, err
@@ -159,9 +159,9 @@ func commandFrom(req Request) (catalog.Command, error) {
 	return nil, &catalog.Error{Code: catalog.ErrUnknownCommand, Message: fmt.Sprintf("unsupported command type %T", req)}
 }
 
-// RequestFromCommand converts a command to a request without a client reference. The request shares
-// no memory with the command, because it may still be in use after the caller has returned.
-// Internal commands, which only nodes propose, are rejected with ErrUnknownCommand.
+// RequestFromCommand converts a command to a request. The request has no client reference. It
+// shares no memory with the command, because the request may still be in use after the caller has
+// returned. Internal commands, which only nodes propose, are rejected with ErrUnknownCommand.
 func RequestFromCommand(cmd catalog.Command) (Request, error) {
 	if req := requestFrom(cmd); req != nil {
 		return req, nil

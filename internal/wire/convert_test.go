@@ -42,8 +42,8 @@ func commandTo(cmd catalog.Command) (*pb.Command, error) {
 	return WrapRequest(req), nil
 }
 
-// commandTypes returns the catalog type of each member of pb.Command, except CancelWrite, whose
-// fields are not part of the API.
+// commandTypes returns the catalog type of each member of pb.Command. It omits CancelWrite, because
+// that command's fields are not part of the API.
 func commandTypes(t testing.TB) []reflect.Type {
 	t.Helper()
 	var out []reflect.Type
@@ -73,8 +73,7 @@ func (f *filler) command(typ reflect.Type) catalog.Command {
 	return v.Interface().(catalog.Command)
 }
 
-// Every command of the API is unchanged after a round trip, and its field
-// number is its kind.
+// Every API command is unchanged after a round trip, and its protobuf field number equals its kind.
 func TestCommand_RoundTrip(t *testing.T) {
 	for _, typ := range commandTypes(t) {
 		t.Run(typ.Name(), func(t *testing.T) {
@@ -85,7 +84,7 @@ func TestCommand_RoundTrip(t *testing.T) {
 					t.Fatalf("convert to proto: %v", err)
 				}
 				if member := m.ProtoReflect().WhichOneof(commandOneof); catalog.Kind(member.Number()) != c.Kind() {
-					t.Fatalf("field number %d of %s is not its kind %d", member.Number(), member.Name(), c.Kind())
+					t.Fatalf("field number is %d for %s, want its kind %d", member.Number(), member.Name(), c.Kind())
 				}
 				got, err := CommandFromProto(overTheWire(t, m))
 				if err != nil {
@@ -164,7 +163,7 @@ func rowRoundTrip[R any, P interface {
 			m = overTheWire(t, m)
 			member := m.ProtoReflect().WhichOneof(m.ProtoReflect().Descriptor().Oneofs().ByName("row"))
 			if got := catalog.ObjectKind(member.Number()); got != P(&row).Object() {
-				t.Fatalf("kind %v, want %v", got, P(&row).Object())
+				t.Fatalf("kind = %v, want %v", got, P(&row).Object())
 			}
 			got, err := ObjectFromProto(m)
 			if err != nil {
@@ -213,8 +212,8 @@ func TestResult_RoundTrip(t *testing.T) {
 	})
 }
 
-// Events are unchanged after a round trip, even when fragmented. Without before_values, only the
-// previous versions of updated rows are lost.
+// Events are unchanged after a round trip, even when fragmented. If before_values is not set, the
+// only information lost is the previous version of each updated row.
 func TestEvent_RoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		e := &catalog.Event{Revision: 9, Kind: catalog.KindDropTable, CommitTime: 7, Actor: "ops"}
@@ -263,8 +262,8 @@ func TestEvent_RoundTrip(t *testing.T) {
 	})
 }
 
-// A value that a message can represent but the catalog cannot is rejected with an error that
-// includes the field name.
+// If a message has a value that the catalog cannot represent, the conversion fails with an error
+// that includes the field name.
 func TestConvert_RejectsInvalidValues(t *testing.T) {
 	consistency := func(c *pb.Consistency) error { _, err := ConsistencyFromProto(c); return err }
 	ref := func(r *pb.ClientRef) error { _, err := refFromProto(r); return err }
@@ -342,8 +341,8 @@ func TestConvert_RejectsInvalidValues(t *testing.T) {
 	}
 }
 
-// Invalid bucket counts are passed to the catalog unchanged, because it has its
-// own code for them.
+// Invalid bucket counts are passed to the catalog unchanged, because the catalog has its own error
+// code for them.
 func TestCommand_PassesInvalidCountsThrough(t *testing.T) {
 	cmd, ref, err := CommandFromRequest(&pb.RescaleTableRequest{
 		Client: &pb.ClientRef{ClientId: 1, Sequence: 2, Ack: 1}, Table: "a.b", Buckets: -4,

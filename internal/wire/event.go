@@ -71,8 +71,8 @@ func changeTo(c catalog.Change, before bool, tables func(catalog.TableID) *catal
 }
 
 // EventFromProto validates and converts a complete batch. The caller must join fragments first. If
-// an update was sent without its previous row, Change.Before is nil, as it is for a creation. Only
-// the protobuf message then distinguishes the two.
+// an update was sent without its previous row, Change.Before is nil, as it is for a creation. In
+// that case, only the protobuf message distinguishes an update from a creation.
 func EventFromProto(p *pb.EventBatch) (*catalog.Event, error) {
 	kind, err := byteField("command_kind", p.GetCommandKind())
 	if err != nil {
@@ -119,7 +119,7 @@ func changeFrom(p *pb.Change) (c catalog.Change, err error) {
 }
 
 // JoinFragments appends the changes in the next fragment to batch, and reports whether the batch is
-// complete. Both must have the same revision. Afterward, they share memory.
+// complete. The batch and the fragment must have the same revision. Afterward, they share memory.
 func JoinFragments(batch, next *pb.EventBatch) (whole bool, err error) {
 	if batch.GetRevision() != next.GetRevision() {
 		return false, invalid("batch.revision", next.GetRevision(), "the revision of the previous fragment")

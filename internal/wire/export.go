@@ -12,9 +12,9 @@ import (
 // ExportFormat is the version of the export format that this build reads and writes.
 const ExportFormat = 1
 
-// ExportRows returns the export of a state: the cluster row, the data rows in the order that an
-// import requires, and the end record. It omits revisions, placements, session keys and the
-// progress of imports, which are only meaningful in the source cluster.
+// ExportRows returns the rows of a state's export: first the cluster row, then the data rows in the
+// order that an import requires, and finally the end record. It omits revisions, placements,
+// session keys and import progress, because they are only meaningful in the source cluster.
 func ExportRows(st *catalog.State) iter.Seq[*pb.ExportRow] {
 	return func(yield func(*pb.ExportRow) bool) {
 		c := st.Cluster()
@@ -98,8 +98,8 @@ func partitionRow(p catalog.ImportPartition) *pb.ExportRow {
 	return &pb.ExportRow{Row: &pb.ExportRow_Partition{Partition: importPartitionToProto(p)}}
 }
 
-// AddToImport adds an export row to an import request. The cluster row sets the import ID and the
-// counters. The end record is ignored.
+// AddToImport adds an export row to an import request. The cluster row sets the request's import ID
+// and ID counters. The end record is ignored.
 func AddToImport(req *pb.ImportRequest, row *pb.ExportRow) {
 	switch r := row.GetRow().(type) {
 	case *pb.ExportRow_Cluster:
@@ -118,8 +118,8 @@ func AddToImport(req *pb.ImportRequest, row *pb.ExportRow) {
 	}
 }
 
-// ImportOrder returns the rank of a data row's kind in the order in which the catalog applies
-// the rows of a batch. catalog.Error.Row counts rows in this order.
+// ImportOrder returns a sort key for a data row, based on the row's kind. The catalog applies the
+// rows of a batch in this order, and catalog.Error.Row counts rows in this order.
 func ImportOrder(r *pb.ExportRow) int {
 	return slices.Index([]bool{
 		r.GetDatabase() != nil, r.GetTable() != nil, r.GetPartition() != nil, r.GetKeyValue() != nil, r.GetCounter() != nil,

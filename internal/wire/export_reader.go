@@ -33,12 +33,12 @@ func (e *LineError) Error() string { return fmt.Sprintf("%s:%d: %s", e.File, e.L
 // Unwrap returns the cause.
 func (e *LineError) Unwrap() error { return e.Err }
 
-// ReadExport reads an export file, in which each line is a pb.ExportRow as JSON. The last line
-// may lack its line feed. It returns every row except the end record, so rows[0] is the cluster
+// ReadExport reads an export file, in which each line is a pb.ExportRow as JSON. The last line may
+// lack its line feed. ReadExport returns every row except the end record, so rows[0] is the cluster
 // row and rows[i] is from line i+1.
 //
-// A malformed line is reported as a *LineError. So is a file without an end record or with a
-// different number of rows than the end record specifies, which catches truncation at a line
+// A malformed line is reported as a *LineError. ReadExport also returns a *LineError if the end
+// record is missing or specifies the wrong number of rows, which catches truncation at a line
 // boundary. Errors from r are returned unchanged.
 func ReadExport(name string, r io.Reader) (rows []*pb.ExportRow, err error) {
 	in := bufio.NewScanner(r)
@@ -124,8 +124,9 @@ func parseExportLine(text []byte) (*pb.ExportRow, error) {
 	return row, nil
 }
 
-// requiredFields returns the fields that a row must specify, relative to prefix. A default of
-// zero would silently change the meaning of these fields; for example, 0 is a valid table ID.
+// requiredFields returns the fields that a row must specify. The field paths are relative to
+// prefix. These fields must not default to zero, because that would silently change the row's
+// meaning. For example, 0 is a valid table ID.
 func requiredFields(row *pb.ExportRow) (prefix string, names []string) {
 	switch r := row.GetRow().(type) {
 	case *pb.ExportRow_Cluster:
@@ -155,8 +156,9 @@ func requiredFields(row *pb.ExportRow) (prefix string, names []string) {
 	return "end", []string{"rows"}
 }
 
-// hasField reports whether the JSON object of a message of type m has a non-null value at a
-// dotted path of proto field names. Like protojson, it also accepts the camelCase names.
+// hasField reports whether a JSON object has a non-null value at the given path. The object encodes
+// a message of type m, and the path consists of proto field names separated by dots. Like
+// protojson, hasField also accepts camelCase names.
 func hasField(object map[string]any, m protoreflect.MessageDescriptor, path string) bool {
 	name, rest, nested := strings.Cut(path, ".")
 	field := m.Fields().ByName(protoreflect.Name(name))

@@ -17,7 +17,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// dataRowsOfEachKind returns random rows, or rows with every field set if t is nil.
+// dataRowsOfEachKind returns one or more random rows of each kind. If t is nil, it returns rows in
+// which every field is set.
 func dataRowsOfEachKind(t *rapid.T) []*pb.ExportRow {
 	database, table := filled[catalog.Database](t), filled[catalog.Table](t)
 	return []*pb.ExportRow{
@@ -37,7 +38,7 @@ func checkLine(t rapid.TB, row *pb.ExportRow) {
 		t.Fatal(err)
 	}
 	if n := strings.Count(b.String(), "\n"); n != 1 || !strings.HasSuffix(b.String(), "\n") {
-		t.Fatalf("%d line feeds in %q", n, b.String())
+		t.Fatalf("unexpected number of line feeds (%d) in %q", n, b.String())
 	}
 	got, err := parseExportLine(b.Bytes())
 	if err != nil {

@@ -23,7 +23,8 @@ func seed(f *testing.F, m proto.Message) {
 	f.Add(b)
 }
 
-// Any input is either rejected or decoded to a command that is unchanged after a round trip.
+// Every input is either rejected or decoded to a command. A decoded command is unchanged after a
+// round trip.
 func FuzzCommandFromProto(f *testing.F) {
 	for _, typ := range commandTypes(f) {
 		m, err := commandTo((&filler{}).command(typ))
@@ -100,7 +101,7 @@ func FuzzEventFromProto(f *testing.F) {
 	})
 }
 
-// Any status becomes an error that can be sent again.
+// Every gRPC status is converted to an error that can be converted back to a status.
 func FuzzErrorFromStatus(f *testing.F) {
 	for _, err := range []error{
 		&api.NotLeaderError{Leader: "n", Addr: "a"}, &api.StaleMetadataError{Layout: api.Layout{Table: "a.b"}},
@@ -130,8 +131,8 @@ func FuzzErrorFromStatus(f *testing.F) {
 	})
 }
 
-// Any line is either rejected with an error code or parsed to a row that is unchanged after a round
-// trip.
+// Every line is either rejected with an error code or parsed to a row. A parsed row is unchanged
+// after a round trip.
 func FuzzParseExportLine(f *testing.F) {
 	for _, row := range dataRowsOfEachKind(nil) {
 		var b bytes.Buffer

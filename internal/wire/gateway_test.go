@@ -131,7 +131,7 @@ func TestGateway(t *testing.T) {
 		})
 	}
 	if http.StatusConflict != runtime.HTTPStatusFromCode(api.LookupError(catalog.ErrVersionConflict).Status) {
-		t.Error("a version conflict is not 409")
+		t.Error("ErrVersionConflict did not map to HTTP status 409")
 	}
 }
 

@@ -13,8 +13,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// same compares catalog values. It treats an empty list as nil, and ignores hashes, which depend on
-// the state that contains the row.
+// These options compare catalog values. They treat an empty list as nil. They ignore hashes,
+// because a row's hash depends on the state that contains the row.
 var same = cmp.Options{
 	cmpopts.EquateEmpty(),
 	cmpopts.IgnoreUnexported(
@@ -23,8 +23,8 @@ var same = cmp.Options{
 	),
 }
 
-// filler sets every exported field of a value. It uses random values, or nonzero values if t is
-// nil, so that tests detect a field that a conversion omits.
+// filler sets every exported field of a value, so that tests detect any field that a conversion
+// omits. It uses random values, or fixed nonzero values if t is nil.
 type filler struct {
 	t *rapid.T
 	n int64
@@ -119,7 +119,7 @@ func (f *filler) fields(v reflect.Value) {
 	}
 }
 
-// placement fills a placement whose replicas and states have the same length.
+// placement fills a placement so that its replica list and state list have the same length.
 func (f *filler) placement(p *catalog.Placement) {
 	n := f.length()
 	p.Replicas, p.Buckets = make([][]catalog.ServerID, n), make([]catalog.BucketState, n)
@@ -137,7 +137,8 @@ func filled[T any](t *rapid.T) T {
 	return v
 }
 
-// checkFilled checks a property on a value with every field set, and then on random values.
+// checkFilled checks a property first on a value in which every field is set, and then on random
+// values.
 func checkFilled[T any](t *testing.T, check func(t rapid.TB, v T)) {
 	t.Helper()
 	full := filled[T](nil)
@@ -159,7 +160,7 @@ func TestFiller_Full(t *testing.T) {
 			return
 		}
 		if v.IsZero() {
-			t.Errorf("%s is zero", path)
+			t.Errorf("field %s was left at zero", path)
 		}
 		if v.Kind() == reflect.Slice {
 			for i := range v.Len() {

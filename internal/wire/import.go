@@ -51,8 +51,8 @@ func importTableToProto(t catalog.ImportTable) *pb.ImportTable {
 	return &pb.ImportTable{Table: TableToProto(&t.Table), Finished: t.Finished}
 }
 
-// importTableFromProto converts a table row of an export. It does not check for a schema, because
-// the catalog does.
+// importTableFromProto converts a table row of an export. It does not check that the table has a
+// schema, because the catalog checks that.
 func importTableFromProto(p *pb.ImportTable) catalog.ImportTable {
 	return catalog.ImportTable{Table: *tableFrom(p.GetTable()), Finished: p.GetFinished()}
 }

@@ -3,7 +3,8 @@ package wire
 import pb "github.com/stavedb/stave/api/stave/v1"
 
 // Mutates reports whether a request may change the cluster. If such a request was sent and its
-// response is lost, the outcome is unknown. A request mutates unless it is known to be read-only.
+// response is lost, the outcome is unknown. Mutates returns true unless the request is known to be
+// read-only.
 func Mutates(req any) bool {
 	switch r := req.(type) {
 	case *pb.RouteRequest:

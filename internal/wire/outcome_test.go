@@ -58,7 +58,8 @@ func TestStreamRef(t *testing.T) {
 }
 
 // outcomeFrom decodes the outcome of one command of a batch stream. As in a unary call, a rejection
-// yields both a result and an error. If neither is set, it returns catalog.ErrOutcomeUnknown.
+// yields both a result and an error. If the outcome has neither a result nor an error, outcomeFrom
+// returns catalog.ErrOutcomeUnknown.
 func outcomeFrom(p *pb.CommandOutcome) (catalog.Result, error) {
 	switch o := p.GetOutcome().(type) {
 	case *pb.CommandOutcome_Result:

@@ -34,7 +34,7 @@ func deletionAckTo(d catalog.DeletionAck) *pb.DeletionAck {
 	}
 }
 
-// DeletionToProto returns the message that tells a server to delete its replicas of a table, a
+// DeletionToProto returns the message that instructs a server to delete its replicas of a table, a
 // partition or a single bucket.
 func DeletionToProto(
 	table catalog.TableID, partition catalog.Opt[catalog.PartitionID], bucket catalog.Opt[catalog.BucketID],
@@ -55,8 +55,9 @@ func PlanToProto(p *catalog.RebalancePlan) *pb.PlanRebalanceResponse {
 	}
 }
 
-// RebalanceToProto adds the rebalance plan in s, if any, to out. It includes the problem of each
-// move and, while the plan is running, its phase.
+// RebalanceToProto adds the rebalance plan in state s, if there is one, to the out message. It
+// includes each move's problem, if any. While the plan is running, it also includes each move's
+// phase.
 func RebalanceToProto(out *pb.RebalanceResponse, s *catalog.State) *pb.RebalanceResponse {
 	r := s.Rebalance()
 	if r == nil {

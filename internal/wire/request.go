@@ -40,8 +40,8 @@ type Consistency struct {
 	Revision catalog.Revision
 	// Incarnation, if not zero, must be the cluster's current incarnation.
 	Incarnation catalog.Incarnation
-	// MaxAge, for Stale, is the maximum time since the node's last contact with the leader. Zero
-	// means no limit. It is truncated to milliseconds on the wire.
+	// MaxAge applies to Stale reads. It is the maximum time since the node's last contact with the
+	// leader. Zero means no limit. It is truncated to milliseconds on the wire.
 	MaxAge time.Duration
 }
 
@@ -66,7 +66,7 @@ func ConsistencyToProto(c Consistency) *pb.Consistency {
 }
 
 // ConsistencyFromProto validates and converts p. Nil means linearizable. It rejects an unknown
-// level, and a revision or maximum age that does not apply to the level.
+// level. It also rejects a revision or maximum age if the level does not support that field.
 func ConsistencyFromProto(p *pb.Consistency) (Consistency, error) {
 	const maxAgeMs = uint64(math.MaxInt64 / time.Millisecond)
 	if p.GetMaxAgeMs() > maxAgeMs {
@@ -141,9 +141,9 @@ func ValidateWatchRequest(r *pb.WatchRequest) error {
 	return nil
 }
 
-// StreamRef returns the Ref of one command in a batch stream. Without a client ID, the sequence
-// number only identifies the command within its stream, and the Ref is zero. Otherwise, it is
-// validated like the reference of a unary write.
+// StreamRef returns the Ref of one command in a batch stream. If there is no client ID, the
+// sequence number only identifies the command within its stream, and the Ref is zero. If there is a
+// client ID, the Ref is validated in the same way as for a unary write.
 func StreamRef(m *pb.CommandsRequest, c *pb.SequencedCommand) (Ref, error) {
 	if m.GetClientId() == 0 {
 		if m.GetAck() != 0 {

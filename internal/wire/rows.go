@@ -145,8 +145,8 @@ func placementFrom(p *pb.Assignment) *catalog.Placement {
 	return out
 }
 
-// PartitionToProto converts a partition to its message. If its table t is not nil, the message
-// includes the spec and, if known, the effective bucket count.
+// PartitionToProto converts a partition to its message. The argument t is the partition's table. If
+// t is not nil, the message includes the partition spec and, if known, the effective bucket count.
 func PartitionToProto(t *catalog.Table, r *catalog.Partition) *pb.Partition {
 	out := &pb.Partition{
 		PartitionId: uint64(r.ID), TableId: uint64(r.Table), Name: r.Name, OwnBucketCount: r.Buckets, Legacy: r.Legacy,

@@ -15,8 +15,8 @@ import (
 //go:embed static
 var static embed.FS
 
-// policy is the Content Security Policy. It allows the page only to load its own files and call its
-// own node.
+// policy is the Content Security Policy. Under this policy, the page can load only its own files
+// and can call only the node that served it.
 const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 

@@ -9,7 +9,8 @@ import (
 	"testing"
 )
 
-// Every file has a content type and a policy, and is not sent again if its ETag matches.
+// Every file is served with a content type and a Content Security Policy. A file is not sent again
+// if its ETag matches.
 func TestFiles(t *testing.T) {
 	files := Files()
 	for path, h := range files {

@@ -53,7 +53,8 @@ export const nodeURL = (member) => `${location.protocol}//${member.http_address}
 
 export const stale = { 'consistency.level': 'CONSISTENCY_LEVEL_STALE' };
 
-// pages yields the pages of a list. limit applies only to the first page, so that it arrives quickly.
+// pages yields the pages of a list. The limit applies only to the first page, so that the first
+// page arrives quickly.
 export async function* pages(path, query, signal, limit) {
   for (let from; ; limit = undefined) {
     const page = await get(path, { ...query, from, limit }, signal);

@@ -8,12 +8,12 @@ const height = 232; // height of the tallest bar
 const above = 22; // space for epoch labels
 const below = 22; // space for partition names
 const gap = 2;
-const colors = 6; // --epoch-0 to --epoch-5; epoch 6 has the color of epoch 0
+const colors = 6; // number of epoch colors (--epoch-0 to --epoch-5), which repeat from epoch 6
 
 export const epochColor = (epoch) => `var(--epoch-${Number(epoch) % colors})`;
 
 // openBars returns the chart. It calls select(row) when a bar is selected, and hover(row, bucket,
-// event) when the pointer moves; bucket is -1 if the pointer is above the bar.
+// event) when the pointer moves. The bucket argument is -1 if the pointer is above the bar.
 export function openBars({ signal, select, hover }) {
   const all = h('canvas');
   const part = h('div.part'); // marks the range that is visible in the main chart
@@ -65,7 +65,8 @@ export function openBars({ signal, select, hover }) {
     return [first, Math.min(rows.length, first + Math.ceil(scroller.clientWidth / step) + 1)];
   }
 
-  // scale returns the bucket count that fills the height. It is a power of two, so that it changes rarely.
+  // scale returns the bucket count that corresponds to a full-height bar. The count is a power of
+  // two, so that the scale rarely changes.
   function scale() {
     const [first, end] = visible();
     let most = 4;
@@ -148,7 +149,8 @@ export function openBars({ signal, select, hover }) {
     g.stroke();
   }
 
-  // drawOverview fits all rows into the page width. If rows share a pixel, it draws the tallest.
+  // drawOverview fits all rows into the page width. If several rows map to the same pixel, it draws
+  // the tallest row.
   function drawOverview() {
     const width = scroller.clientWidth;
     const tall = 36;
@@ -226,7 +228,8 @@ export function openBars({ signal, select, hover }) {
       canvas.setAttribute('aria-label', `${plural(rows.length, 'partition')} as bars of buckets. Use the arrow keys to select a partition.`);
       redraw();
     },
-    // choose selects row i, scrolls to it and marks a bucket, if one is given. It does nothing if i is -1.
+    // choose selects row i and scrolls to it. If a bucket is given, it also highlights that bucket.
+    // It does nothing if i is -1.
     choose(i, bucket) {
       if (i < 0) return;
       reveal(i);

@@ -7,8 +7,8 @@ import { moment, plural } from './format.js';
 const keptLayouts = 200;
 const shownBuckets = 1024;
 
-// openBuckets returns a list of the buckets of the selected partition, and a tooltip for the bar under
-// the pointer. A partition is a row of keepPartitions.
+// openBuckets returns a list that shows the selected partition's buckets, and a tooltip for the bar
+// under the pointer. Partitions are represented by the rows that keepPartitions produces.
 export function openBuckets(url, signal) {
   const layouts = new Map(); // promises of buckets, by partition ID
   const root = h('section', null, h('h2', null, 'Partition'), h('p.empty', null, 'Select a bar to see its bucket leaders.'));
@@ -45,7 +45,7 @@ export function openBuckets(url, signal) {
     root,
     tip,
     choose,
-    // forget removes changed partitions from the cache. rows lists all partitions.
+    // forget removes changed partitions from the cache. The rows argument lists all partitions.
     forget(ids, rows) {
       for (const id of ids) layouts.delete(id);
       const row = chosen && ids.includes(chosen.id) && rows.find((r) => r.id === chosen.id);

@@ -6,9 +6,9 @@ import { clock } from './format.js';
 const width = 360;
 const height = 56;
 
-// chart returns a chart with room for the given number of slots. Each value covers step
-// milliseconds, and the last one finishes at the end time. The text function formats a value. If
-// bars is set, positive values are drawn as bars instead of a line.
+// chart returns a chart with room for the given number of slots. Each value covers an interval of
+// step milliseconds, and the last interval finishes at the end time. The text function formats a
+// value. If bars is set, positive values are drawn as bars instead of a line.
 export function chart({ title, summary, values, end, step, slots, text, bars }) {
   const most = Math.max(...values, 0);
   const x = (i) => ((slots - values.length + i) / slots) * width;

@@ -29,8 +29,8 @@ function facts({ header, cluster, counts }) {
 
 const slots = 360;
 
-// lastHour merges the matching intervals of all members. It sums them if add is set. Otherwise it
-// takes the maximum, which suits counters that are the same on all members.
+// lastHour merges the matching intervals of all members. If the add argument is true, it sums their
+// values. Otherwise, it takes the maximum, which suits counters that are the same on all members.
 function lastHour(activity, name, add) {
   const members = activity.members.filter((m) => Number(m.end_time_ms) > 0);
   const end = Math.max(...members.map((m) => Number(m.end_time_ms)));

@@ -27,13 +27,13 @@ export function h(name, properties, ...children) {
 // a token, because main.js shows those errors above every view.
 export const problem = (e, ...more) => (e?.code && e.status !== 401 ? h('p.bad', null, sentence(e.message), ...more) : null);
 
-// fact returns a summary value for the top of a view. badge returns a status with a colored dot; kind
-// is good, warn or bad.
+// fact returns a summary value for the top of a view. The badge function returns a status label
+// with a colored dot, and its kind argument is good, warn or bad.
 export const fact = (name, value) => h('div', null, h('dt', null, name), h('dd', null, value));
 export const badge = (kind, text) => h(`span.state.${kind}`, null, text);
 
-// table returns a table in which each row is a key followed by its cells. A leading '#' marks a numeric
-// column. On a narrow page, each cell shows its column name.
+// table returns a table element. Each input row is a key followed by the row's cells. A column name
+// that starts with '#' marks a numeric column. On a narrow page, each cell shows its column name.
 export function table(columns, rows) {
   const of = columns.map((c) => ({ class: c.startsWith('#') && 'number', 'data-label': c.replace('#', '') }));
   return h('table.stacked', null,
@@ -46,9 +46,10 @@ function nodes(children) {
     .map((c) => (c instanceof Node ? c : document.createTextNode(c)));
 }
 
-// show replaces the content of parent with children, which must not be reused. Existing elements are
-// updated instead of replaced where possible, to keep focus, selection and scroll positions. data-key
-// identifies an element that may move. The content of elements with data-own is not changed.
+// show replaces the content of parent with children. The caller must not reuse the children. Where
+// possible, existing elements are updated instead of replaced, which preserves focus, selection and
+// scroll positions. The data-key attribute identifies an element that may move. If an element has
+// the data-own attribute, its content is not changed.
 export function show(parent, ...children) {
   const next = nodes(children);
   const keyed = new Map(Array.from(parent.children, (e) => [e.dataset.key, e]));
@@ -62,7 +63,8 @@ export function show(parent, ...children) {
   while (parent.childNodes.length > next.length) parent.lastChild.remove();
 }
 
-// merge updates old to be equal to next. It returns false if they have different tags or keys.
+// merge updates the old element to match the next element. It returns false if they have different
+// tags or keys.
 function merge(old, next) {
   if (old.nodeName !== next.nodeName || old.dataset?.key !== next.dataset?.key) return false;
   if (old.nodeType === Node.TEXT_NODE) {

@@ -15,7 +15,7 @@ const kinds = {
 
 export function openEvents({ root, signal }) {
   let events = []; // newest first
-  let waiting = []; // arrived while the list was paused; newest first
+  let waiting = []; // events that arrived while the list was paused, newest first
   let paused = false;
   let run = new AbortController();
   let oldest = 0;
@@ -58,8 +58,8 @@ export function openEvents({ root, signal }) {
     start(revision && Math.max(0, Number(revision) - 1));
   }
 
-  // start clears the list and follows the changes after the given revision, or the latest changes by
-  // default.
+  // start clears the list and follows the changes after the given revision. If no revision is
+  // given, it starts with the most recent changes.
   async function start(after) {
     run.abort();
     run = new AbortController();
@@ -133,7 +133,7 @@ function details(e) {
   } }, h('summary', null, summary(e)), h('pre', { 'data-own': '' }));
 }
 
-// summary describes an event in one line. Among similar changes, it lists only the first.
+// summary describes an event in one line. If several changes are similar, it lists only the first.
 function summary(e) {
   if (!e.summary || e.counted !== e.changes.length) {
     const alike = Map.groupBy(e.changes, (c) => `${c.type} ${kindOf(c)}`);

@@ -10,9 +10,10 @@ const rowOf = (table, p) => ({
 // wholeTable returns the single row for a non-partitioned table.
 const wholeTable = (t) => ({ id: '', order: 0, name: 'the whole table', count: t.bucket_count, epoch: Number(t.layout_epoch), legacy: false, created: Number(t.create_time_ms) });
 
-// keepPartitions reads the partitions of a table and follows their changes until signal is aborted. It
-// calls changed(table, rows, complete, ids) after each page and each change. rows are in creation order,
-// and ids lists the changed partitions. It calls failed(error) when a request fails.
+// keepPartitions reads the partitions of a table and follows their changes until signal is aborted.
+// It calls changed(table, rows, complete, ids) after each page and each change. The rows argument
+// is in creation order, and ids lists the changed partitions. It calls failed(error) when a request
+// fails.
 export async function keepPartitions(path, signal, changed, failed) {
   do {
     try {
@@ -28,7 +29,7 @@ export async function keepPartitions(path, signal, changed, failed) {
 async function readAndFollow(path, signal, changed) {
   const rows = new Map();
   let table = null;
-  let from = null; // the revision of the first page; later pages may be newer
+  let from = null; // revision of the first page (later pages may be newer)
   let header = null;
   const report = (whole, ids = []) => changed(table, [...rows.values()].sort((a, b) => a.order - b.order), whole, ids);
   for await (const page of pages(`/v1/tables/${encodeURIComponent(path)}/partitions`, { ...stale, compact: true, omit_assignment: true }, signal, 2000)) {

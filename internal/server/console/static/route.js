@@ -47,7 +47,8 @@ function explain({ partition, bucket, bucket_count: size, leader, explanation })
   ];
 }
 
-// example returns a row with the keys of a table and the values of its newest partition.
+// example returns a sample row that contains the table's key columns. It takes the partition values
+// from the table's newest partition.
 function example(table, partitions) {
   const values = (partitions.at(-1)?.name ?? '').split('$');
   const row = {};

@@ -102,7 +102,8 @@ function inFlight({ rebalance: plan, phases, problems }) {
   return (plan?.moves ?? []).map((move, i) => ({ ...move, problem: problems[i], copies: phases[i] === 'MOVE_PHASE_COPYING' })).filter((m) => m.copies || m.problem);
 }
 
-// loadNames adds the names of the tables and partitions in the first moves of list.
+// loadNames looks up the names of the tables and partitions that the first moves in the list refer
+// to.
 async function loadNames(names, list, signal) {
   const unknown = list.slice(0, shownMoves).filter(({ bucket: b }) => !names.has(`${b.table_id}/${b.partition_id}`));
   if (unknown.length === 0) return;

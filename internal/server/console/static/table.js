@@ -70,7 +70,8 @@ function facts(table, all, rows) {
     fact('Bucket key', table.bucket_keys.join(', ') || 'none'), fact('Replicas', count(table.replication_factor)));
 }
 
-// epochs returns a button for each of the latest layout epochs. It calls goTo with the first row of an epoch.
+// epochs returns a button for each of the latest layout epochs. Clicking a button calls goTo with
+// the first row of that epoch.
 function epochs(rows, goTo) {
   const found = new Map();
   rows.forEach(({ epoch, legacy, count: size }, i) => {
