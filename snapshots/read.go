@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"sync"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/codec"
@@ -45,20 +46,8 @@ func Read(r io.Reader, maxLevel catalog.FeatureLevel) (*Snapshot, error) {
 	}
 	var n RowCounts
 	ld := loading{counts: n.byTag(), loader: catalog.NewLoader()}
-	for {
-		kind, body, err := in.block()
-		if err != nil {
-			return nil, err
-		}
-		if kind == kindTrailer {
-			if err := in.end(body, ld.rows, &h); err != nil {
-				return nil, err
-			}
-			break
-		}
-		if err := ld.block(body); err != nil {
-			return nil, in.corrupt("invalid row", err)
-		}
+	if err := ld.readBlocks(in, &h); err != nil {
+		return nil, err
 	}
 	if ld.restore != nil {
 		ld.restore.State = ld.restored.Built()
@@ -90,36 +79,68 @@ type loading struct {
 	restored *catalog.Loader
 }
 
-// block decodes the rows of one block.
-func (l *loading) block(body []byte) error {
-	for len(body) > 0 {
-		tag := body[0]
-		rest, err := l.row(tag, body[1:])
+// readBlocks loads all blocks and verifies the trailer. Decoding takes about as long as adding rows
+// to the state, so each block is decoded while the rows of the previous block are added.
+func (l *loading) readBlocks(in *input, h *Header) error {
+	var previous decodedBlock
+	for {
+		kind, body, err := in.block()
 		if err != nil {
-			return fmt.Errorf("row %d with tag %d: %w", l.rows, tag, err)
+			return err
 		}
-		body = rest
-		l.rows++
+		next := decodedBlock{offset: in.begin}
+		var decoding sync.WaitGroup
+		if kind == kindBlock {
+			decoding.Go(func() { next.decode(body) })
+		}
+		err = l.addBlock(&previous)
+		decoding.Wait()
+		switch {
+		case err != nil:
+			return &CorruptError{Offset: previous.offset, Reason: fmt.Sprintf("invalid row %d", l.rows), Err: err}
+		case kind == kindTrailer:
+			return in.end(body, l.rows, h)
+		}
+		previous = next
 	}
-	return nil
 }
 
-// row decodes and adds the first row of data, and returns the remaining bytes.
-func (l *loading) row(tag uint8, data []byte) (rest []byte, err error) {
-	if (tag == uint8(catalog.ObjectCluster)) != (l.rows == 0) {
-		return nil, errors.New("the cluster row must come first, and only once")
+// decodedBlock holds the rows of a block, up to the first one that cannot be decoded.
+type decodedBlock struct {
+	offset  int64
+	tags    []uint8
+	records []any
+	err     error
+}
+
+func (b *decodedBlock) decode(body []byte) {
+	for len(body) > 0 {
+		tag, record := body[0], newRecord(body[0])
+		if record == nil {
+			b.err = fmt.Errorf("unknown tag %d", tag)
+			return
+		}
+		if body, b.err = codec.Decode(body[1:], record); b.err != nil {
+			return
+		}
+		b.tags, b.records = append(b.tags, tag), append(b.records, record)
 	}
-	if tag < tags && l.counts[tag] != nil {
-		*l.counts[tag]++
+}
+
+func (l *loading) addBlock(b *decodedBlock) error {
+	for i, tag := range b.tags {
+		if (tag == uint8(catalog.ObjectCluster)) != (l.rows == 0) {
+			return errors.New("the cluster row must come first, and only once")
+		}
+		if err := l.add(b.records[i]); err != nil {
+			return err
+		}
+		if count := l.counts[tag]; count != nil {
+			*count++
+		}
+		l.rows++
 	}
-	record := newRecord(tag)
-	if record == nil {
-		return nil, errors.New("unknown tag")
-	}
-	if rest, err = codec.Decode(data, record); err != nil {
-		return nil, err
-	}
-	return rest, l.add(record)
+	return b.err
 }
 
 func (l *loading) add(record any) error {
