@@ -12,7 +12,7 @@ import (
 //
 //   - the invariants hold, and every leader is alive;
 //   - only AdjustISR adds to an ISR, and at least one member of the old ISR remains;
-//   - only rebalance plans change replicas, and a server that lost a replica must delete it;
+//   - only rebalance plans change replicas, and a server must delete a replica that is moved away;
 //   - data is abandoned only if all of its copies were on unregistered servers.
 func TestRebalance_Model(t *testing.T) {
 	started, finished := 0, 0

@@ -27,8 +27,8 @@ func (f *fake) onLayouts(do func(read int)) {
 	}, nil)
 }
 
-// A response is stale if its table was dropped after the response was read. The lookup is then
-// retried a limited number of times.
+// If the router learns that the table was dropped while a lookup is in flight, it discards the
+// response as stale and retries a limited number of times.
 func TestRouter_StaleResponse(t *testing.T) {
 	for _, again := range []bool{true, false} {
 		inBubble(t, func(t *testing.T) {

@@ -275,7 +275,7 @@ func TestFSM_StopsAtBadEntry(t *testing.T) {
 							logs[29].Index, ref.State().Hash())
 					}
 					if s, err := f.Wait(t.Context(), logs[29].Index); err != nil || s == nil {
-						t.Errorf("Wait for an index before the stop failed: %v", err)
+						t.Errorf("Wait(last applied index) on a stopped FSM = %v, want success", err)
 					}
 					if _, err := f.Snapshot(); !errors.Is(err, ErrStopped) {
 						t.Errorf("Snapshot of a stopped FSM = %v, want ErrStopped", err)

@@ -140,7 +140,7 @@ func (n *Node) RemoveMember(ctx context.Context, id string) error {
 		}
 	}
 	_, err = n.proposeFenced(ctx, l, catalog.ForgetMember{NodeID: id})
-	n.nextChanges.Store(nil) // the cached messages may refer to this member
+	n.nextChanges.Store(nil) // the cached list of planned changes may still mention the removed member
 	if err != nil && known {
 		return partlyApplied("node %s was removed, but its member record may remain; repeat the removal: %s", id, err)
 	}

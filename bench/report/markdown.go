@@ -26,7 +26,8 @@ func (r *Run) WriteMarkdown(w io.Writer) error {
 		goals = append(goals, g.Evaluate(rows).cells())
 	}
 	MarkdownTable(&b, goals)
-	b.WriteString("\n### All measurements\n\nValues are medians, with half the range as a percentage of the median.\n" +
+	b.WriteString("\n### All measurements\n\nEach value is a median. The ± percentage is half the range, " +
+		"relative to the median.\n" +
 		"Higher is better for calls/s and deliveries/s; lower is better for all other metrics.\n\n")
 	MarkdownTable(&b, r.grid())
 	if rejected := rejections(rows); len(rejected) > 0 {

@@ -34,7 +34,7 @@ var reasonHints = map[catalog.Reason]string{
 	catalog.ReasonOperatorRequired:   "use 'stave access grant PRINCIPAL operator'",
 	catalog.ReasonPermissionRequired: "use 'stave access grant PRINCIPAL ROLE DATABASE'",
 	catalog.ReasonAbandonRequired:    "to abandon replicas, use 'stave tablet unregister ID --abandon'",
-	catalog.ReasonLakeNotRescaled:    "use --no-propagate to set it",
+	catalog.ReasonLakeNotRescaled:    "after rescaling the lake table, rerun this command with --no-propagate",
 	catalog.ReasonRateLimit:          "the limit is set by 'stave server --max-requests'",
 	catalog.ReasonNodeCertRequired:   "set --certs-dir to the certificate directory of a node",
 }

@@ -178,9 +178,9 @@ func emptyBytes(m protoreflect.MessageDescriptor) int64 {
 	return int64(max(valueBytes, fieldBytes*fields))
 }
 
-// firstField parses the first field of an encoded message. The result named whole is the entire
-// field, or nil if b is malformed. For a length-delimited field, the result named value is the
-// payload.
+// firstField parses the first field of an encoded message. It returns the field's number, wire type
+// and complete encoding, and the payload if the field is length-delimited. If b is malformed, the
+// returned encoding is nil.
 func firstField(b []byte) (number protowire.Number, kind protowire.Type, whole, value []byte) {
 	number, kind, tag := protowire.ConsumeTag(b)
 	var n int

@@ -30,7 +30,7 @@ func (p property) String() string {
 		intact:         "no property is violated",
 		splitBrain:     "two leaders have acknowledged writes at the same index",
 		lostWrite:      "an acknowledged write is lost",
-		wrongMajority:  "a majority confirms a leader that misses acknowledged writes",
+		wrongMajority:  "a majority confirms a leader that lacks an acknowledged write",
 		lostApplied:    "an applied entry, already visible to clients, is lost",
 		staleRead:      "a linearizable read misses an acknowledged write",
 		lostEntries:    "a follower has lost entries that it acknowledged",

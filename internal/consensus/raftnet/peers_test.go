@@ -161,7 +161,7 @@ func TestPeers_SilentNetwork(t *testing.T) {
 	})
 }
 
-// A silent connection is closed even if no single call waits for five seconds.
+// An unresponsive connection is closed after stallAfter, even if each call on it times out sooner.
 func TestPeers_SilentNetwork_ShortCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New()
