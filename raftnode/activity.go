@@ -34,11 +34,11 @@ type Activity struct {
 	// End is the end time of the last interval, or 0 if no interval has completed yet.
 	End catalog.Millis
 	// Intervals are in chronological order. They cover only the time since the node started.
-	Intervals []Interval
+	Intervals []Interval `limit:"360"` // activityKept
 	// DiskFree and DiskSize describe the file system that contains the data directory, in bytes.
 	// They are 0 if unknown.
 	DiskFree, DiskSize uint64
-	Health             []HealthIssue
+	Health             []HealthIssue `limit:"100"` // maxIssues
 }
 
 // activity stores this node's Activity, except for the Health field.

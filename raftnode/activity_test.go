@@ -1,11 +1,13 @@
 package raftnode
 
 import (
+	"errors"
 	"math"
 	"testing"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/codec"
 )
 
 // Every node reports the activity of all members. Writes and elections are the same for all
@@ -82,6 +84,22 @@ func TestUntilNext(t *testing.T) {
 	} {
 		if got := untilNext(time.Unix(1_000_000, 0).Add(after)); got != want {
 			t.Errorf("untilNext at %s past an interval boundary = %s, want %s", after, got, want)
+		}
+	}
+}
+
+func TestActivity_EncodingLimits(t *testing.T) {
+	for _, tt := range []struct {
+		intervals, issues int
+		want              error
+	}{
+		{activityKept, maxIssues, nil},
+		{activityKept + 1, 0, codec.ErrLimit},
+		{0, maxIssues + 1, codec.ErrLimit},
+	} {
+		a := Activity{Intervals: make([]Interval, tt.intervals), Health: make([]HealthIssue, tt.issues)}
+		if _, err := codec.Marshal(&a); !errors.Is(err, tt.want) {
+			t.Errorf("Marshal with %d intervals and %d issues = %v, want %v", tt.intervals, tt.issues, err, tt.want)
 		}
 	}
 }
