@@ -9,7 +9,7 @@ import (
 )
 
 // The state hash is the sum, modulo 2^64, of the hashes of all rows, so a command updates it in
-// time proportional to the rows that it changes. A row's hash covers its kind and its encoding. A
+// time proportional to the rows that it changes. A row's hash covers its kind and its fields. A
 // placement contributes the sum of its buckets' hashes, which makes changing a few buckets cheap.
 // All nodes of a cluster must compute the same hash.
 

@@ -100,7 +100,7 @@ func TestRun_JSON(t *testing.T) {
 	}
 }
 
-// Charts are well formed even without data, and they mark rejections.
+// Charts are well-formed even without data, and they mark rejections.
 func TestChart_WriteSVG(t *testing.T) {
 	for _, r := range []*Run{sampleRun(), {Systems: []string{"stave"}}} {
 		for _, c := range r.Charts() {

@@ -11,7 +11,7 @@ import (
 // encoding have the same hash, and a zero field contributes nothing, so adding a field does not
 // change the hash of old records. Hash panics if the type of v is not supported.
 //
-// It reads the fields directly, which is several times faster than hashing the encoding.
+// It reads the fields directly, so that applying a command does not have to encode any rows.
 func Hash(v any, seeds ...uint64) uint64 {
 	s, err := schemaOf(v)
 	if err != nil {

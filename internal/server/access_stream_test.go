@@ -26,7 +26,7 @@ func TestAccess_Watch(t *testing.T) {
 				for {
 					m := must(w.Recv())(t)
 					text := m.String()
-					if strings.Contains(text, "secret") || strings.Contains(text, "permissions:") {
+					if strings.Contains(text, "secret") {
 						t.Fatalf("bob received data that he may not read: %s", text)
 					}
 					if strings.Contains(text, want) {

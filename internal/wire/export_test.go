@@ -89,8 +89,9 @@ func TestReadExport(t *testing.T) {
 
 func TestReadExport_RejectsEveryTruncation(t *testing.T) {
 	for n := range len(completeFile) {
-		if _, err := ReadExport("f", strings.NewReader(completeFile[:n])); !errors.Is(err, catalog.ErrInvalidArgument) {
-			t.Errorf("first %d bytes: got %v, want %v", n, err, catalog.ErrInvalidArgument)
+		_, err := ReadExport("f", strings.NewReader(completeFile[:n]))
+		if !errors.Is(err, catalog.ErrInvalidArgument) || n > 0 && !strings.Contains(err.Error(), "truncated") {
+			t.Errorf("first %d bytes: got %v, want INVALID_ARGUMENT that mentions truncation", n, err)
 		}
 	}
 }

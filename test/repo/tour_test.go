@@ -27,6 +27,6 @@ func TestTour_NamesExist(t *testing.T) {
 		}
 	}
 	if n := strings.Count(string(page), ".go |"); n != len(rows) {
-		t.Errorf("only %d of the %d rows that mention a file are well formed", len(rows), n)
+		t.Errorf("only %d of the %d rows that mention a file have the expected format", len(rows), n)
 	}
 }
