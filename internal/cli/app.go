@@ -53,10 +53,6 @@ type app struct {
 
 	// errorLog, if set, receives the final error of a server that logs in JSON format.
 	errorLog *slog.Logger
-
-	// ballast is an unused allocation that makes garbage collection less frequent. See
-	// ballastBytes.
-	ballast []byte
 }
 
 // run executes one command line and returns the exit code.

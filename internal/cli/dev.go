@@ -82,7 +82,9 @@ func (a *app) runDev(ctx context.Context, f devFlags) (err error) {
 	if err != nil {
 		return err
 	}
-	f.memory = a.tuneMemory()
+	memory, stopTuning := a.tuneMemory()
+	defer stopTuning()
+	f.memory = memory
 	if f.dir == "" {
 		if f.dir, err = os.MkdirTemp("", "stave-dev-*"); err != nil {
 			return local("create temporary directory: %w", err)

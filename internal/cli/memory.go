@@ -2,41 +2,119 @@ package cli
 
 import (
 	"math"
+	"runtime"
 	"runtime/debug"
+	"runtime/metrics"
+	"sync"
+	"time"
 
 	"github.com/KimMachineGun/automemlimit/memlimit"
 )
 
+// Every GC cycle marks the whole catalog, so the cost of garbage collection is proportional to the
+// live heap divided by the headroom, which is the amount that may be allocated between two cycles.
+// No single GOGC value suits all nodes: a small heap would be collected many times per second under
+// load, or a large heap would need several times its size. A node therefore recomputes GOGC after
+// every cycle, and returns the headroom to the operating system when the load stops.
 const (
-	// nodeGCPercent is the default GOGC value of a node. Each applied command allocates little
-	// memory, but the state machine constantly copies tree nodes, and every GC cycle marks the
-	// whole catalog. At Go's default of 100, garbage collection costs a fifth of the apply
-	// throughput: one core applies 204,000 CreatePartitions commands per second, compared with
-	// 255,000 at GOGC=200. The tradeoff is that the heap can grow to three times the size of the
-	// live data, rather than two times.
-	nodeGCPercent = 200
-	// ballastBytes is the size of the ballast, an allocation that counts as live heap but is never
-	// touched and therefore uses no physical memory. Without the ballast, a node with a small
-	// catalog would run the GC several times per second under load, which would cost a tenth of its
-	// CPU time. The tradeoff is that up to 64 MiB more garbage can accumulate.
-	ballastBytes = 32 << 20
+	// The headroom is minHeadroom bytes or minGCPercent of the live heap, whichever is larger.
+	minHeadroom  = 192 << 20
+	minGCPercent = 50
+	// runtimeMinHeap is the Go runtime's smallest heap goal at GOGC=100. It is scaled by GOGC.
+	runtimeMinHeap = 4 << 20
+
+	// A node is idle if it allocates less than idleBytes in one idleInterval.
+	idleInterval = time.Second
+	idleBytes    = 2 << 20
+	// An idle node releases memory if it can expect to free minRelease bytes and 1/releaseShare of
+	// the live heap. The second condition limits the CPU time that a large heap spends on this.
+	minRelease   = 8 << 20
+	releaseShare = 8
+
 	// memoryShare sets the Go runtime's soft memory limit, as a fraction of the machine's or
-	// container's memory.
+	// container's memory. The limit takes precedence over the headroom.
 	memoryShare = 0.8
 )
 
-// tuneMemory configures the Go runtime. Unless GOGC is set, it applies nodeGCPercent and allocates
-// the ballast. Unless GOMEMLIMIT is set, it sets the memory limit. It returns the memory limit, or
-// 0 if the limit is unknown.
-func (a *app) tuneMemory() int64 {
+// tuneMemory configures the Go runtime. Unless GOGC is set, it paces the garbage collector until
+// stop is called. Unless GOMEMLIMIT is set, it sets the memory limit. It returns the memory limit,
+// or 0 if the limit is unknown.
+func (a *app) tuneMemory() (limit int64, stop func()) {
+	stop = func() {}
 	if _, ok := a.env("GOGC"); !ok {
-		debug.SetGCPercent(nodeGCPercent)
-		a.ballast = make([]byte, ballastBytes)
+		done := make(chan struct{})
+		var pacer sync.WaitGroup
+		pacer.Go(func() { paceGC(done) })
+		stop = func() { close(done); pacer.Wait() }
 	}
 	limit, err := memlimit.Set(memlimit.WithRatio(memoryShare),
 		memlimit.WithProvider(memlimit.ApplyFallback(memlimit.FromCgroup, memlimit.FromSystem)))
 	if err != nil || limit == math.MaxInt64 {
-		return 0
+		return 0, stop
 	}
-	return limit
+	return limit, stop
+}
+
+// paceGC adjusts GOGC and releases idle memory until done is closed. It then restores GOGC.
+func paceGC(done <-chan struct{}) {
+	last := readHeap()
+	percent := last.gcPercent()
+	defer debug.SetGCPercent(debug.SetGCPercent(percent))
+	ticker := time.NewTicker(idleInterval)
+	defer ticker.Stop()
+	for collected := nextGC(); ; {
+		select {
+		case <-done:
+			return
+		case <-collected:
+			collected = nextGC()
+		case <-ticker.C:
+			if readHeap().shouldRelease(last) {
+				debug.FreeOSMemory()
+			}
+			last = readHeap()
+		}
+		if p := readHeap().gcPercent(); p != percent { // SetGCPercent briefly stops the world
+			percent = p
+			debug.SetGCPercent(p)
+		}
+	}
+}
+
+// nextGC returns a channel that is closed after the next complete GC cycle.
+func nextGC() <-chan struct{} {
+	collected := make(chan struct{})
+	// The object contains a pointer, so the runtime does not combine it with other tiny objects.
+	runtime.AddCleanup(new(*byte), func(c chan struct{}) { close(c) }, collected)
+	return collected
+}
+
+// heapStats describes the Go heap, in bytes.
+type heapStats struct {
+	live      uint64 // marked by the last cycle, including stacks and globals as GOGC does
+	spare     uint64 // allocated since the last cycle, or free but still resident
+	allocated uint64 // total since the process started
+}
+
+func readHeap() heapStats {
+	samples := []metrics.Sample{
+		{Name: "/gc/heap/live:bytes"}, {Name: "/gc/scan/stack:bytes"}, {Name: "/gc/scan/globals:bytes"},
+		{Name: "/memory/classes/heap/objects:bytes"}, {Name: "/memory/classes/heap/free:bytes"},
+		{Name: "/gc/heap/allocs:bytes"},
+	}
+	metrics.Read(samples)
+	value := func(i int) uint64 { return samples[i].Value.Uint64() }
+	marked, roots, objects, free := value(0), value(1)+value(2), value(3), value(4)
+	return heapStats{live: marked + roots, spare: objects - min(objects, marked) + free, allocated: value(5)}
+}
+
+// gcPercent returns the GOGC value that gives the heap its headroom.
+func (h heapStats) gcPercent() int {
+	return int(max(minGCPercent, 100*minHeadroom/max(h.live, runtimeMinHeap)))
+}
+
+// shouldRelease reports whether the node has been idle since the previous sample, and has enough
+// spare memory to justify a GC cycle.
+func (h heapStats) shouldRelease(previous heapStats) bool {
+	return h.allocated-previous.allocated < idleBytes && h.spare >= max(minRelease, h.live/releaseShare)
 }

@@ -52,7 +52,8 @@ All initial members must use the same --initial-cluster. A node with a new data
 directory waits until all of them have responded. Until then, /livez succeeds on the
 HTTP port and /readyz fails.
 
-The garbage collector is tuned for speed. Set GOGC to override this.`,
+The node tunes the garbage collector to the size of its heap, and releases unused
+memory when it is idle. Set GOGC to disable both.`,
 		Example: `  stave server --data-dir ./stave-data
   stave server --id n1 --data-dir /var/lib/stave --certs-dir /etc/stave/certs \
     --raft-addr 10.0.0.1:7601 --api-addr 10.0.0.1:7401 --http-addr 10.0.0.1:7501 \
@@ -72,7 +73,9 @@ The garbage collector is tuned for speed. Set GOGC to override this.`,
 			if err != nil {
 				return err
 			}
-			cfg.AuditLog, cfg.MemoryBytes = audit, a.tuneMemory()
+			memory, stopTuning := a.tuneMemory()
+			defer stopTuning()
+			cfg.AuditLog, cfg.MemoryBytes = audit, memory
 			return errors.Join(a.runServer(c.Context(), cfg), closer.Close())
 		},
 	}
