@@ -26,7 +26,7 @@ MODULES := $(patsubst %/go.mod,%,$(wildcard bench/go.mod test/e2e/go.mod test/in
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help build test race race-short chaos jepsen jepsen-short scripts simulate torture torture-short soak overload mutants model faults fuzz golden bench bench-peers bench-scaling bench-leases bench-watchers bench-zookeeper bench-smoke lint fmt vet python tiering alerts backup console interop interop-short buckets parallel check nightly cross dist package examples generate demo demo-fluss demo-flink day clean
+.PHONY: help build test race race-short chaos jepsen jepsen-short scripts simulate torture torture-short soak overload mutants model faults fuzz golden bench bench-peers bench-report bench-scaling bench-leases bench-watchers bench-zookeeper bench-smoke lint fmt vet python tiering alerts backup console interop interop-short buckets parallel check nightly cross dist package examples generate demo demo-fluss demo-flink day clean
 
 ##@ Develop
 
@@ -49,7 +49,7 @@ vet: ## vet the code behind build tags, which lint skips
 	@tools/tags.sh | while read -r tag packages; do echo "$(GO) vet -tags $$tag $$packages"; $(GO) vet -tags $$tag $$packages || exit 1; done
 
 vet-modules: ## vet the nested modules
-	@for m in $(MODULES); do (cd $$m && $(GO) vet $$($(GO) list ./... | grep -v /bench/etcd$$)) || exit 1; done # etcd's server takes minutes to compile
+	@for m in $(MODULES); do (cd $$m && $(GO) vet ./...) || exit 1; done
 
 generate: ## regenerate the Go code and the OpenAPI spec from the .proto files
 	$(BUF) lint --config tools/buf.yaml
@@ -203,7 +203,7 @@ bench: ## run the Go benchmarks
 	$(GO) test -run '^$$' -bench . -benchmem $(PKGS)
 	@for m in $(MODULES); do (cd $$m && $(GO) test -run '^$$' -bench . -benchmem ./...) || exit 1; done
 
-# Extra flags for bench-peers, such as -workloads a,b -reps 2.
+# Extra flags for bench-peers, such as -workloads write,read -merge. See bin/peers -help.
 PEERFLAGS ?=
 # Extra flags for bench-watchers, such as -parts one,idle.
 WATCHFLAGS ?=
@@ -212,9 +212,15 @@ bench-programs:
 	$(GO) build -o bin/stave ./cmd/stave
 	cd bench && $(GO) build -o ../bin/etcd ./etcd && for p in leases peers scaling watchers; do $(GO) build -o ../bin/$$p ./cmd/$$p || exit 1; done
 
-bench-peers: bench-programs ## compare with etcd and ZooKeeper; updates bench/RESULTS.md
-	bench/install.sh
-	bin/peers -stave bin/stave -etcd bin/etcd -out bench $(PEERFLAGS)
+bin/zookeeper: bench/zookeeper/pom.xml
+	rm -rf $@
+	mvn -B -q -f $< org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies -DoutputDirectory=$(CURDIR)/$@
+
+bench-peers: bench-programs bin/zookeeper ## compare with etcd and ZooKeeper; updates bench/RESULTS.md (25 minutes; needs Java, Maven and nftables)
+	bin/peers -out bench $(PEERFLAGS)
+
+bench-report: ## regenerate bench/RESULTS.md, its charts and the README's table from bench/results.json
+	cd bench && $(GO) test -count=1 ./report -run TestPublished -update
 
 bench-scaling: bench-programs ## measure clusters of increasing size; updates docs/guides/scaling.md (10 minutes)
 	bin/scaling -stave bin/stave
@@ -231,8 +237,9 @@ ZOOKEEPERFLAGS ?=
 bench-zookeeper: ## compare the ZooKeeper listener with ZooKeeper (4 minutes; needs Java and Maven)
 	cd test/interop && $(GO) run ./cmd/bench-zookeeper $(ZOOKEEPERFLAGS)
 
-bench-smoke: bench-programs ## check that the benchmark tools still work (1 minute)
-	bin/peers -smoke -reps 1 -systems stave,etcd -stave bin/stave -etcd bin/etcd
+bench-smoke: bench-programs ## check that the benchmark tools still work (2 minutes)
+	cd bench && $(GO) test ./cluster ./load ./report ./workload
+	bin/peers -smoke -reps 1 -systems stave,etcd,stave-zookeeper
 	bin/scaling -smoke -stave bin/stave
 	bin/watchers -watchers 20 -idle 100 -duration 1s -rounds 1 -parts one,all,filtered,idle,stopped
 	bin/leases -servers 100 -connections 1 -ttl 1s -duration 1s

@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -26,11 +27,12 @@ type Shape struct {
 // Three is the cluster shape used to compare systems.
 var Three = Shape{Voters: 3}
 
-// readyTimeout is how long to wait for the nodes to become ready. pollEvery is the interval between
-// readiness checks.
+// readyTimeout is how long to wait for the nodes to become ready, and leaderTimeout how long to
+// wait for a leader. pollEvery is the interval between checks.
 const (
-	readyTimeout = 3 * time.Minute
-	pollEvery    = 10 * time.Millisecond
+	readyTimeout  = 3 * time.Minute
+	leaderTimeout = 30 * time.Second
+	pollEvery     = 10 * time.Millisecond
 )
 
 // Cluster is a running cluster of one of the benchmarked systems. Each cluster has its own
@@ -102,9 +104,13 @@ func (c *Cluster) addReaders(ctx context.Context) error {
 
 // Endpoints returns the client addresses in node order.
 func (c *Cluster) Endpoints() []string {
+	port := 0
+	if c.Kind == Listener {
+		port = 3
+	}
 	out := make([]string, len(c.nodes))
 	for i, n := range c.nodes {
-		out[i] = loopback(n.ports[0])
+		out[i] = loopback(n.ports[port])
 	}
 	return out
 }
@@ -221,16 +227,55 @@ func (c *Cluster) CPUTime() ([]time.Duration, error) {
 	return out, nil
 }
 
-// ZooKeeperLeader queries the mode of every node in a ZooKeeper cluster and returns the index of
-// the leader.
-func (c *Cluster) ZooKeeperLeader(ctx context.Context) (int, error) {
-	for i, n := range c.nodes {
-		response, err := fourLetters(ctx, loopback(n.ports[0]), "srvr")
-		if err == nil && strings.Contains(response, "Mode: leader") {
-			return i, nil
+// Leader waits until exactly one node reports that it is the leader, and returns its index.
+func (c *Cluster) Leader(ctx context.Context) (int, error) {
+	ctx, cancel := context.WithTimeout(ctx, leaderTimeout)
+	defer cancel()
+	for {
+		var leaders []int
+		for i, n := range c.nodes {
+			if c.sys.leads(ctx, n) {
+				leaders = append(leaders, i)
+			}
+		}
+		if len(leaders) == 1 {
+			return leaders[0], nil
+		}
+		select {
+		case <-time.After(pollEvery):
+		case <-ctx.Done():
+			return 0, fmt.Errorf("find the leader of %s: %w", c.Kind, ctx.Err())
 		}
 	}
-	return 0, errors.New("no ZooKeeper leader")
+}
+
+// Snapshots returns, for each node, the modification times of its snapshot files by path.
+func (c *Cluster) Snapshots() []map[string]time.Time {
+	out := make([]map[string]time.Time, len(c.nodes))
+	for i, n := range c.nodes {
+		out[i] = map[string]time.Time{}
+		paths, _ := filepath.Glob(filepath.Join(n.dir, "data", c.sys.snapshots())) // the pattern is valid
+		for _, path := range paths {
+			if info, err := os.Stat(path); err == nil { // a node deletes its old snapshots
+				out[i][path] = info.ModTime()
+			}
+		}
+	}
+	return out
+}
+
+// Logged reports whether the log of any node contains the given text.
+func (c *Cluster) Logged(text string) bool {
+	return slices.ContainsFunc(c.nodes, func(n *node) bool {
+		b, err := os.ReadFile(filepath.Join(n.dir, "server.log"))
+		return err == nil && strings.Contains(string(b), text)
+	})
+}
+
+// Profile returns a CPU profile of a Stave node. Its duration is d, rounded down to whole seconds
+// but at least one second.
+func (c *Cluster) Profile(ctx context.Context, i int, d time.Duration) ([]byte, error) {
+	return get(ctx, fmt.Sprintf("http://%s/debug/pprof/profile?seconds=%d", c.HTTP(i), max(1, int(d.Seconds()))))
 }
 
 func loopback(port int) string { return fmt.Sprintf("127.0.0.1:%d", port) }

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"os"
 	"os/exec"
 	"path/filepath"
 	"testing"
@@ -47,5 +48,19 @@ func TestNewSystem(t *testing.T) {
 	}
 	if _, err := newSystem("consul", Programs{}); err == nil {
 		t.Error("an unknown system was accepted")
+	}
+}
+
+// Packets are never dropped in the host's network namespace, even if the variable is inherited.
+func TestSilence_RequiresIsolation(t *testing.T) {
+	own, err := os.Readlink(ownNamespace)
+	if err != nil {
+		t.Skip("no network namespaces")
+	}
+	for _, host := range []string{"", own} {
+		t.Setenv(hostNamespaceVar, host)
+		if _, err := new(Cluster).Silence(t.Context(), 0); err == nil {
+			t.Errorf("Silence succeeded with %s=%q", hostNamespaceVar, host)
+		}
 	}
 }

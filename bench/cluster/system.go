@@ -9,6 +9,8 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"regexp"
+	"strconv"
 	"strings"
 	"time"
 )
@@ -21,26 +23,42 @@ const (
 	Stave     Kind = "stave"
 	Etcd      Kind = "etcd"
 	ZooKeeper Kind = "zookeeper"
+	// Listener is Stave, accessed through its ZooKeeper listener.
+	Listener Kind = "stave-zookeeper"
 )
 
 // Kinds lists all systems in display order.
-var Kinds = []Kind{Stave, Etcd, ZooKeeper}
+var Kinds = []Kind{Stave, Etcd, ZooKeeper, Listener}
 
-// Programs contains the paths of the server binaries.
+// Programs contains the paths of the server binaries, and their settings.
 type Programs struct {
 	Stave, Etcd string
 	// Java is the java binary, and ZooKeeperClasses is the class path of ZooKeeper.
 	Java, ZooKeeperClasses string
+	Tuning                 Tuning
 }
 
+// Tuning lists the settings that differ from a system's defaults.
+type Tuning struct {
+	// LargeRequests raises the limits of etcd and ZooKeeper to MaxRequestBytes per transaction.
+	LargeRequests bool
+	// LargeHeap doubles ZooKeeper's heap.
+	LargeHeap bool
+	// SnapshotEvery, if not zero, is the average number of writes between two snapshots of a node.
+	SnapshotEvery int
+}
+
+// MaxRequestBytes is the request size limit with Tuning.LargeRequests.
+const MaxRequestBytes = 64 << 20
+
 // portsPerNode is the maximum number of ports that a node of any system needs.
-const portsPerNode = 3
+const portsPerNode = 4
 
 // node is one server and its ports.
 type node struct {
 	name  string
 	dir   string
-	ports [portsPerNode]int // the client port, the peer port, and the HTTP or election port
+	ports [portsPerNode]int // client, peer, HTTP or election, and Stave's ZooKeeper listener
 	proc  *process
 	// reader is true for a non-voter, which is added after the cluster has started.
 	reader bool
@@ -52,21 +70,29 @@ type system interface {
 	command(nodes []*node, i int) ([]string, error)
 	// ready returns an error if a node is not ready yet.
 	ready(ctx context.Context, n *node) error
+	// leads reports whether a node is the leader.
+	leads(ctx context.Context, n *node) bool
+	// snapshots returns a pattern that matches the snapshot files in a node's data directory.
+	snapshots() string
 }
 
 func newSystem(k Kind, p Programs) (system, error) {
 	switch k {
-	case Stave:
-		return staveSystem{program: p.Stave}, nil
+	case Stave, Listener:
+		return staveSystem{program: p.Stave, listener: k == Listener, tuning: p.Tuning}, nil
 	case Etcd:
-		return etcdSystem{program: p.Etcd}, nil
+		return etcdSystem{program: p.Etcd, tuning: p.Tuning}, nil
 	case ZooKeeper:
-		return zooKeeperSystem{java: p.Java, classes: p.ZooKeeperClasses}, nil
+		return zooKeeperSystem{java: p.Java, classes: p.ZooKeeperClasses, tuning: p.Tuning}, nil
 	}
 	return nil, fmt.Errorf("unknown system %q, want one of %v", k, Kinds)
 }
 
-type staveSystem struct{ program, store string }
+type staveSystem struct {
+	program  string
+	listener bool
+	tuning   Tuning
+}
 
 func (s staveSystem) command(nodes []*node, i int) ([]string, error) {
 	var members []string
@@ -76,18 +102,34 @@ func (s staveSystem) command(nodes []*node, i int) ([]string, error) {
 		}
 	}
 	n := nodes[i]
-	return []string{
+	args := []string{
 		s.program, "server", "--id", n.name, "--data-dir", filepath.Join(n.dir, "data"),
 		"--api-addr", loopback(n.ports[0]), "--raft-addr", loopback(n.ports[1]), "--http-addr", loopback(n.ports[2]),
 		"--initial-cluster", strings.Join(members, ","), "--log-level", "warn", "--pprof",
-	}, nil
+	}
+	if s.listener {
+		args = append(args, "--zookeeper-addr", loopback(n.ports[3]))
+	}
+	if every := s.tuning.SnapshotEvery; every > 0 {
+		args = append(args, "--snapshot-threshold", strconv.Itoa(every), "--snapshot-interval", "200ms")
+	}
+	return args, nil
 }
+
+func (staveSystem) leads(ctx context.Context, n *node) bool {
+	return gaugeIsSet(ctx, loopback(n.ports[2]), "stave_raft_leading")
+}
+
+func (staveSystem) snapshots() string { return "snapshots/snapshots/*[0-9]/state.bin" }
 
 func (staveSystem) ready(ctx context.Context, n *node) error {
 	return probe(ctx, "http://"+loopback(n.ports[2])+"/readyz")
 }
 
-type etcdSystem struct{ program string }
+type etcdSystem struct {
+	program string
+	tuning  Tuning
+}
 
 func (e etcdSystem) command(nodes []*node, i int) ([]string, error) {
 	var members []string
@@ -96,22 +138,37 @@ func (e etcdSystem) command(nodes []*node, i int) ([]string, error) {
 	}
 	n := nodes[i]
 	client, peer := "http://"+loopback(n.ports[0]), "http://"+loopback(n.ports[1])
-	return []string{
+	args := []string{
 		e.program, "--name", n.name, "--data-dir", filepath.Join(n.dir, "data"),
 		"--listen-client-urls", client, "--advertise-client-urls", client,
 		"--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
 		"--initial-cluster", strings.Join(members, ","), "--initial-cluster-state", "new", "--log-level", "warn",
-	}, nil
+	}
+	if e.tuning.LargeRequests {
+		args = append(args, "--max-txn-ops", "1000000", "--max-request-bytes", strconv.Itoa(MaxRequestBytes))
+	}
+	if every := e.tuning.SnapshotEvery; every > 0 {
+		args = append(args, "--snapshot-count", strconv.Itoa(every))
+	}
+	return args, nil
 }
+
+func (etcdSystem) leads(ctx context.Context, n *node) bool {
+	return gaugeIsSet(ctx, loopback(n.ports[0]), "etcd_server_is_leader")
+}
+
+func (etcdSystem) snapshots() string { return "member/snap/*.snap" }
 
 func (etcdSystem) ready(ctx context.Context, n *node) error {
 	return probe(ctx, "http://"+loopback(n.ports[0])+"/health")
 }
 
-// zooKeeperSystem runs the ZooKeeper distribution's jars with the settings from the sample
-// configuration. The one exception is the connection limit, which is removed because the
-// benchmark's loopback connections would exceed it.
-type zooKeeperSystem struct{ java, classes string }
+// zooKeeperSystem runs ZooKeeper with the settings of its sample configuration and the heap size of
+// zkServer.sh. The connection limit is removed, because all clients have the same address.
+type zooKeeperSystem struct {
+	java, classes string
+	tuning        Tuning
+}
 
 func (z zooKeeperSystem) command(nodes []*node, i int) ([]string, error) {
 	var b bytes.Buffer
@@ -120,6 +177,9 @@ func (z zooKeeperSystem) command(nodes []*node, i int) ([]string, error) {
 	fmt.Fprintf(&b, "tickTime=2000\ninitLimit=10\nsyncLimit=5\ndataDir=%s\nclientPort=%d\n", data, n.ports[0])
 	fmt.Fprintln(&b,
 		"clientPortAddress=127.0.0.1\nadmin.enableServer=false\n4lw.commands.whitelist=srvr\nmaxClientCnxns=0")
+	if every := z.tuning.SnapshotEvery; every > 0 {
+		fmt.Fprintf(&b, "snapCount=%d\n", every*4/3) // a server picks a count between snapCount/2 and snapCount
+	}
 	for j, m := range nodes {
 		fmt.Fprintf(&b, "server.%d=127.0.0.1:%d:%d\n", j+1, m.ports[1], m.ports[2])
 	}
@@ -133,8 +193,23 @@ func (z zooKeeperSystem) command(nodes []*node, i int) ([]string, error) {
 	if err := os.WriteFile(filepath.Join(data, "myid"), fmt.Appendln(nil, i+1), 0o644); err != nil {
 		return nil, fmt.Errorf("write myid file of %s: %w", n.name, err)
 	}
-	return []string{z.java, "-cp", z.classes, "org.apache.zookeeper.server.quorum.QuorumPeerMain", cfg}, nil
+	heap := "-Xmx1000m"
+	if z.tuning.LargeHeap {
+		heap = "-Xmx2000m"
+	}
+	args := []string{z.java, heap, "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp", z.classes}
+	if z.tuning.LargeRequests {
+		args = append(args, fmt.Sprint("-Djute.maxbuffer=", MaxRequestBytes))
+	}
+	return append(args, "org.apache.zookeeper.server.quorum.QuorumPeerMain", cfg), nil
 }
+
+func (zooKeeperSystem) leads(ctx context.Context, n *node) bool {
+	response, err := fourLetters(ctx, loopback(n.ports[0]), "srvr")
+	return err == nil && strings.Contains(response, "Mode: leader")
+}
+
+func (zooKeeperSystem) snapshots() string { return "version-2/snapshot.*" }
 
 // ready sends the four-letter command "srvr". The response includes a mode only once the server is
 // serving.
@@ -169,23 +244,31 @@ func fourLetters(ctx context.Context, addr, command string) (string, error) {
 }
 
 func probe(ctx context.Context, url string) error {
+	_, err := get(ctx, url)
+	return err
+}
+
+// gaugeIsSet reports whether a Prometheus gauge of the server at addr has the value 1.
+func gaugeIsSet(ctx context.Context, addr, name string) bool {
+	b, err := get(ctx, "http://"+addr+"/metrics")
+	return err == nil && regexp.MustCompile(`(?m)^`+name+`(\{.*\})? 1$`).Match(b)
+}
+
+func get(ctx context.Context, url string) ([]byte, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	res, err := http.DefaultClient.Do(req)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	defer res.Body.Close() //nolint:errcheck // read-only
-	b, err := io.ReadAll(io.LimitReader(res.Body, 1<<10))
-	if err != nil {
-		return err
+	b, err := io.ReadAll(res.Body)
+	if err == nil && res.StatusCode != http.StatusOK {
+		err = fmt.Errorf("%s: %s: %s", url, res.Status, bytes.TrimSpace(b))
 	}
-	if res.StatusCode != http.StatusOK {
-		return fmt.Errorf("%s: %s: %s", url, res.Status, bytes.TrimSpace(b))
-	}
-	return nil
+	return b, err
 }
 
 // probeTimeout is the timeout of one readiness probe.

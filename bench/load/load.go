@@ -2,10 +2,10 @@
 package load
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 )
 
@@ -18,16 +18,20 @@ type Options struct {
 	// Warmup is how long calls run before the measurement starts. Duration is the length of the
 	// measurement.
 	Warmup, Duration time.Duration
-	// Timeout is the timeout of each call. If no call has succeeded by the end of the measurement,
-	// Run also continues for at most this long. Zero disables both the call timeout and the
-	// extension.
+	// Timeout is the timeout of each call. Zero disables it.
 	Timeout time.Duration
+	// During, if set, is called when the measurement starts, with a context that is done when the
+	// measurement ends. Run waits for it to return.
+	During func(window context.Context)
 }
 
-// Result contains the measurements of Run.
+// Result contains the measurements of Run or Paced.
 type Result struct {
 	Elapsed time.Duration
-	// Latencies contains the sorted latencies of the successful calls.
+	// Completed is the number of calls that succeeded during the measurement.
+	Completed int
+	// Latencies contains the sorted latencies of the successful calls. It includes the calls that
+	// were still in flight when the measurement ended, so that it cannot hide a stall.
 	Latencies []time.Duration
 	Errors    int
 	// First is the first error that one of the callers encountered. It is nil if no call failed.
@@ -39,7 +43,7 @@ func (r *Result) PerSecond() float64 {
 	if r.Elapsed <= 0 {
 		return 0
 	}
-	return float64(len(r.Latencies)) / r.Elapsed.Seconds()
+	return float64(r.Completed) / r.Elapsed.Seconds()
 }
 
 // Quantile returns the q-quantile of the latencies, or 0 if there are none.
@@ -55,69 +59,62 @@ func Quantile(sorted []time.Duration, q float64) time.Duration {
 	return sorted[min(max(i, 0), len(sorted)-1)]
 }
 
-// run is one measurement.
-type run struct {
-	Options
-	op         Op
-	begin, end time.Time
-	// succeeded is true once a successful call has been counted.
-	succeeded atomic.Bool
-}
-
-// tally contains the results of one caller.
-type tally struct {
-	latencies []time.Duration
-	last      time.Time // when the last counted call returned
-	errors    int
-	first     error
-}
-
-// Run calls op in a closed loop from o.Callers goroutines, and waits for all calls to return. It
-// counts the calls that start after the warm-up and finish within the duration. If no call succeeds
-// in that time, for example because the machine stalled, Run continues until a call succeeds or
-// o.Timeout has elapsed.
+// Run calls op in a closed loop from o.Callers goroutines, and waits for all calls to return.
+//
+// A call counts toward the rate if it finishes during the measurement, no matter when it started.
+// Requiring both would discard one call per caller, which penalizes a system for its latency.
 func Run(ctx context.Context, o Options, op Op) Result {
-	m := &run{Options: o, op: op, begin: time.Now().Add(o.Warmup)}
-	m.end = m.begin.Add(o.Duration)
-	tallies := make([]tally, o.Callers)
+	begin := time.Now().Add(o.Warmup)
+	end := begin.Add(o.Duration)
+	parts := make([]Result, o.Callers)
 	var group sync.WaitGroup
-	for c := range tallies {
-		group.Go(func() { tallies[c].loop(ctx, m, c) })
+	if o.During != nil {
+		group.Go(func() {
+			window, cancel := context.WithDeadline(ctx, end)
+			defer cancel()
+			if Sleep(ctx, time.Until(begin)) == nil {
+				o.During(window)
+			}
+		})
+	}
+	for caller := range parts {
+		group.Go(func() {
+			var r Result
+			for n, start := 0, time.Now(); ctx.Err() == nil && start.Before(end); n++ {
+				err := call(ctx, o.Timeout, op, caller, n)
+				now := time.Now()
+				switch {
+				case !now.After(begin):
+				case err != nil:
+					r.Errors, r.First = r.Errors+1, cmp.Or(r.First, err)
+				default:
+					r.Latencies = append(r.Latencies, now.Sub(start))
+					if !now.After(end) {
+						r.Completed++
+					}
+				}
+				start = now
+			}
+			parts[caller] = r
+		})
 	}
 	group.Wait()
-	r := Result{Elapsed: min(o.Duration, max(time.Since(m.begin), 0))}
-	for _, t := range tallies {
-		r.Latencies = append(r.Latencies, t.latencies...)
-		r.Elapsed = max(r.Elapsed, t.last.Sub(m.begin))
-		r.Errors += t.errors
-		if r.First == nil {
-			r.First = t.first
-		}
+	r := Result{Elapsed: min(o.Duration, max(time.Since(begin), 0))}
+	for _, p := range parts {
+		r.Latencies = append(r.Latencies, p.Latencies...)
+		r.Completed, r.Errors, r.First = r.Completed+p.Completed, r.Errors+p.Errors, cmp.Or(r.First, p.First)
 	}
 	slices.Sort(r.Latencies)
 	return r
 }
 
-func (t *tally) loop(ctx context.Context, m *run, caller int) {
-	for n := 0; ctx.Err() == nil; n++ {
-		start := time.Now()
-		if !start.Before(m.end) && (m.succeeded.Load() || start.Sub(m.end) >= m.Timeout) {
-			return
-		}
-		err := call(ctx, m.Timeout, m.op, caller, n)
-		now := time.Now()
-		if start.Before(m.begin) || now.After(m.end) && m.succeeded.Load() {
-			continue
-		}
-		if err != nil {
-			t.errors++
-			if t.first == nil {
-				t.first = err
-			}
-			continue
-		}
-		m.succeeded.Store(true)
-		t.latencies, t.last = append(t.latencies, now.Sub(start)), now
+// Sleep waits for d, and returns ctx's error if ctx is done first.
+func Sleep(ctx context.Context, d time.Duration) error {
+	select {
+	case <-time.After(d):
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
 	}
 }
 

@@ -28,50 +28,68 @@ func TestQuantile(t *testing.T) {
 	}
 }
 
-// Calls during the warm-up and calls that finish too late are not counted.
+// The rate does not depend on how calls straddle the start and the end of the measurement.
 func TestRun_Window(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		o := Options{Callers: 2, Warmup: time.Second, Duration: 2 * time.Second}
-		r := Run(t.Context(), o, func(_ context.Context, caller, n int) error {
+		start := time.Now()
+		var from, to time.Duration
+		o := Options{Callers: 2, Warmup: time.Second, Duration: 3 * time.Second, During: func(window context.Context) {
+			from = time.Since(start)
+			<-window.Done()
+			to = time.Since(start)
+		}}
+		r := Run(t.Context(), o, func(_ context.Context, caller, _ int) error {
 			time.Sleep(300 * time.Millisecond)
 			if caller == 1 {
 				return errors.New("rejected")
 			}
 			return nil
 		})
-		// Calls start every 300 ms. Those that start from 1.2 s to 2.7 s are counted.
-		if len(r.Latencies) != 6 || r.Errors != 6 || r.First == nil {
-			t.Errorf("Run counted %d calls and %d errors, want 6 of each", len(r.Latencies), r.Errors)
+		if r.Completed != 10 || r.Elapsed != o.Duration || r.Errors != 11 || r.First == nil {
+			t.Errorf("Run counted %d calls and %d errors in %s, want 10 and 11 in 3s", r.Completed, r.Errors, r.Elapsed)
 		}
-		if got := r.PerSecond(); got != 3 {
-			t.Errorf("rate is %g, want 3", got)
+		if from != time.Second || to != 4*time.Second {
+			t.Errorf("During ran from %s to %s, want 1s to 4s", from, to)
 		}
 	})
 }
 
-// If no call has succeeded, a run is extended until a call succeeds or the timeout elapses.
-func TestRun_Prolonged(t *testing.T) {
+// A call that stalls past the end of the measurement appears in the latencies.
+func TestRun_Stall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		o := Options{Callers: 2, Warmup: time.Second, Duration: 2 * time.Second, Timeout: 10 * time.Second}
-		r := Run(t.Context(), o, func(_ context.Context, _, n int) error {
-			if n == 0 {
-				time.Sleep(5 * time.Second) // this call lasts from the warm-up until after the scheduled end of the run
-				return nil
+		r := Run(t.Context(), Options{Callers: 1, Duration: time.Second}, func(_ context.Context, _, n int) error {
+			time.Sleep(time.Millisecond)
+			if n == 20 {
+				time.Sleep(3 * time.Second)
 			}
-			time.Sleep(2 * time.Second)
 			return nil
 		})
-		if len(r.Latencies) == 0 || r.Elapsed != 6*time.Second {
-			t.Errorf("Run counted %d calls in %s, want one or two calls in 6s", len(r.Latencies), r.Elapsed)
+		if r.PerSecond() != 20 || r.Quantile(1) < 3*time.Second {
+			t.Errorf("rate is %g with a maximum latency of %s, want 20 and 3s", r.PerSecond(), r.Quantile(1))
 		}
-		begin, rejected := time.Now(), errors.New("rejected")
-		r = Run(t.Context(), o, func(context.Context, int, int) error {
-			time.Sleep(time.Second)
-			return rejected
-		})
-		if len(r.Latencies) != 0 || !errors.Is(r.First, rejected) || time.Since(begin) != 13*time.Second {
-			t.Errorf("Run counted %d calls with first error %v and took %s; want 0 calls, the rejection, and 13s",
-				len(r.Latencies), r.First, time.Since(begin))
+	})
+}
+
+// When the generator itself is delayed, it catches up, and the delay counts as latency.
+func TestPaced_IntendedStart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ticks := 0
+		tick := func() error {
+			if ticks++; ticks == 10 {
+				time.Sleep(500 * time.Millisecond)
+			}
+			time.Sleep(10 * time.Millisecond)
+			return nil
+		}
+		r, err := paced(t.Context(), 10*time.Millisecond, tick, func(n int) bool { return n < 100 },
+			func(context.Context, int, int) error {
+				time.Sleep(100 * time.Millisecond)
+				return nil
+			})
+		if err != nil || r.Completed != 100 || r.Quantile(0) != 100*time.Millisecond ||
+			r.Quantile(0.75) != 350*time.Millisecond || r.Quantile(1) != 600*time.Millisecond {
+			t.Errorf("paced() = %d calls with latencies %v, %v; want 100 calls, half of them delayed by up to 500ms",
+				r.Completed, r.Latencies, err)
 		}
 	})
 }

@@ -6,38 +6,38 @@ import (
 	"gonum.org/v1/plot"
 )
 
-// NamedChart is a chart and its file name.
-type NamedChart struct {
-	File  string
-	Chart Chart
-}
+var displayNames = map[string]string{stave: "Stave", etcd: "etcd", zooKeeper: "ZooKeeper"}
 
-// Charts returns the charts of the run.
-func (r *Run) Charts() []NamedChart {
-	rows := r.Rows()
-	return []NamedChart{
-		{"throughput.svg", r.throughput(rows)},
-		{"rescale.svg", r.rescale(rows)},
-		{"latency.svg", r.latency(rows)},
-		{"failover.svg", r.failover()},
+var charted = []string{stave, etcd, zooKeeper}
+
+func (r *Results) charts() []Chart {
+	return []Chart{
+		r.throughput(),
+		r.latency("latency.svg", "Write latency at 1,000 writes/s", Latency, 1000),
+		r.latency("snapshot.svg", "The same during snapshots of a million partitions", Million, million),
+		r.rescale(),
 	}
 }
 
-// series returns a system's points for one metric, ordered by x.
-func series(rows []Row, work, metric, system string) []Point {
+// bySize returns a system's medians, ordered by size. It stops at the first rejection.
+func (r *Results) bySize(workload, system, metric string) []Point {
+	var sizes []int
+	for _, s := range r.Series {
+		if s.Workload == workload && s.System == system {
+			sizes = append(sizes, s.Size)
+		}
+	}
+	slices.Sort(sizes)
 	var out []Point
 	last := 0.0
-	for _, row := range rows {
-		c, ok := row.Cells[system]
-		if !ok || row.Work != work || row.Metric != metric {
-			continue
+	for _, size := range slices.Compact(sizes) {
+		if s, _ := r.best(workload, size, system, metric); s.Rejected != "" {
+			return append(out, Point{X: float64(size), Y: last, Failed: true})
+		} else if s.measured() {
+			last = s.Median()
+			out = append(out, Point{X: float64(size), Y: last})
 		}
-		if c.Refused == "" {
-			last = c.Median
-		}
-		out = append(out, Point{X: row.X, Y: last, Failed: c.Refused != ""})
 	}
-	slices.SortStableFunc(out, func(a, b Point) int { return int(a.X - b.X) })
 	return out
 }
 
@@ -47,68 +47,46 @@ func (c *Chart) add(name string, points []Point) {
 	}
 }
 
-func (r *Run) throughput(rows []Row) Chart {
-	c := Chart{Title: "Durable writes of 200 bytes", XTitle: "clients", YTitle: "writes/s", LogX: true, LogY: true}
-	for _, s := range r.Systems {
-		c.add(s, series(rows, Write, Rate, s))
-		c.add(s+", batched", series(rows, WriteBatched, Rate, s))
-	}
-	return c
-}
-
-func (r *Run) rescale(rows []Row) Chart {
+func (r *Results) throughput() Chart {
 	c := Chart{
-		Title: "Rescale with legacy partitions", XTitle: "partitions", YTitle: "ms", LogX: true, LogY: true,
+		file: "throughput.svg", Title: "Durable writes of 200 bytes", XTitle: "concurrent callers", YTitle: "writes/s",
+		LogX: true, LogY: true,
 	}
-	for _, s := range r.Systems {
-		c.add(s, series(rows, Rescale, Millis, s))
+	for _, s := range charted {
+		c.add(displayNames[s], r.bySize(Write, s, Rate))
+		c.add(displayNames[s]+", one RPC each", r.bySize(WriteRPC, s, Rate))
+	}
+	for _, n := range []int{1, 16, 256, 1024} {
+		c.XTicks = append(c.XTicks, plot.Tick{Value: float64(n), Label: Number(n)})
 	}
 	return c
 }
 
-// latencyCallers is the number of callers for which the latency distribution is charted.
-const latencyCallers = 64
+func (r *Results) rescale() Chart {
+	c := Chart{
+		file: "rescale.svg", Title: "Atomic rescale of a table", XTitle: "partitions", YTitle: "ms", LogX: true, LogY: true,
+	}
+	for _, s := range charted {
+		c.add(displayNames[s], r.bySize(Rescale, s, Millis))
+		c.add(displayNames[s]+", limits raised", r.bySize(RescaleRaised, s, Millis))
+	}
+	return c
+}
 
-// latency charts the latency distribution. The x axis is logarithmic in the fraction of slower
-// calls, which expands the tail.
-func (r *Run) latency(rows []Row) Chart {
-	c := Chart{Title: "Latency of durable writes, 64 clients", XTitle: "percentile", YTitle: "us", LogX: true, LogY: true}
-	for _, s := range r.Systems {
-		cell, ok := Find(rows, Write, at(latencyCallers), Rate, s)
-		if !ok || len(cell.Quantiles) != len(Quantiles) {
-			continue
-		}
+// latency charts a latency distribution, with the quantiles at equal distances.
+func (r *Results) latency(file, title, workload string, size int) Chart {
+	c := Chart{file: file, Title: title, XTitle: "percentile", YTitle: "ms", LogY: true}
+	for _, system := range charted {
 		var points []Point
 		for i, q := range Quantiles {
-			points = append(points, Point{X: 1 / (1 - q), Y: cell.Quantiles[i]})
-		}
-		c.add(s, points)
-	}
-	for _, t := range []struct {
-		share float64
-		label string
-	}{{0, "0"}, {0.5, "50"}, {0.9, "90"}, {0.99, "99"}, {0.999, "99.9"}} {
-		c.XTicks = append(c.XTicks, plot.Tick{Value: 1 / (1 - t.share), Label: t.label})
-	}
-	return c
-}
-
-// failover charts the failover times of all rounds in sorted order.
-func (r *Run) failover() Chart {
-	c := Chart{Title: "Write downtime after kill -9 of the leader", XTitle: "percent of rounds", YTitle: "ms"}
-	for _, s := range r.Systems {
-		var values []float64
-		for _, v := range r.Samples {
-			if v.Work == Failover && v.System == s && v.Refused == "" {
-				values = append(values, v.Value)
+			if s, ok := r.best(workload, size, system, q.Metric); ok {
+				points = append(points, Point{X: float64(i), Y: s.Median()})
 			}
 		}
-		slices.Sort(values)
-		var points []Point
-		for i, v := range values {
-			points = append(points, Point{X: float64(i+1) / float64(len(values)) * 100, Y: v})
-		}
-		c.add(s, points)
+		c.add(displayNames[system], points)
+	}
+	for i, q := range Quantiles {
+		c.XTicks = append(c.XTicks, plot.Tick{Value: float64(i), Label: q.Metric[len("ms "):]})
 	}
 	return c
 }

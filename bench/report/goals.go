@@ -2,122 +2,193 @@ package report
 
 import "fmt"
 
-// metricKey identifies one measurement in a run.
-type metricKey struct{ work, point, metric string }
-
-// Goal is a performance target for Stave, either absolute or relative to a peer.
-type Goal struct {
-	Text string
-	ours metricKey
-	// These two fields identify the peer system and the peer's measurement to compare with. If
-	// there is no peer, Stave's own value is compared with the threshold.
-	peer      string
-	theirs    metricKey
-	threshold float64
-	// less is true if the threshold is a maximum instead of a minimum.
-	less bool
+// row is one line of the table in RESULTS.md.
+type row struct {
+	label    string
+	workload string
+	size     int
+	metric   string
+	// peers names the workload that the peers are measured with, if it is not the same as Stave's.
+	peers string
+	// listener reports whether the row compares Stave's ZooKeeper listener with ZooKeeper.
+	listener bool
+	// floor reports whether the values are divided by the floor.
+	floor bool
+	// readme reports whether the README also has the row.
+	readme bool
+	goal   goal
 }
 
-func at(callers int) string {
-	if callers == 1 {
-		return "1 caller"
-	}
-	return Number(callers) + " callers"
+// goal is a target for Stave's median. The zero value means that there is no goal.
+type goal struct {
+	// id is the key of the goal's explanation in the missed map.
+	id string
+	// times is the minimum advantage over the better peer. If it is zero, the value must be at most
+	// limit.
+	times, limit float64
 }
 
-func same(text, peer string, p metricKey, threshold float64) Goal {
-	return Goal{Text: text, ours: p, peer: peer, theirs: p, threshold: threshold}
-}
+const million = 1_000_000
 
-// Goals lists the performance targets. They apply to the medians of one run.
-var Goals = []Goal{
-	same("durable write, 1 client: >= 1.2 x etcd", "etcd", metricKey{Write, at(1), Rate}, 1.2),
-	same("durable write, 1 client: >= 1.8 x ZooKeeper", "zookeeper", metricKey{Write, at(1), Rate}, 1.8),
-	same("durable write, 256 clients: >= 2.2 x etcd", "etcd", metricKey{Write, at(256), Rate}, 2.2),
-	same("durable write, 256 clients: >= 2.2 x ZooKeeper", "zookeeper", metricKey{Write, at(256), Rate}, 2.2),
+var rows = []row{
 	{
-		Text: "create a partition, 256 clients: >= 1.8 x etcd's put",
-		ours: metricKey{Create, at(256), Rate}, peer: "etcd", theirs: metricKey{Write, at(256), Rate}, threshold: 1.8,
+		label: "Writes/s, 1 caller", workload: Write, size: 1, metric: Rate, readme: true,
+		goal: goal{id: "write-1", times: 1.2},
+	},
+	{label: "Writes/s, 16 callers", workload: Write, size: 16, metric: Rate, readme: true},
+	{
+		label: "Writes/s, 256 callers", workload: Write, size: 256, metric: Rate,
+		goal: goal{id: "write-256", times: 5},
 	},
 	{
-		Text: "durable write, 1,024 clients, batched: >= 6 x etcd's put",
-		ours: metricKey{WriteBatched, at(1024), Rate}, peer: "etcd", theirs: metricKey{Write, at(1024), Rate}, threshold: 6,
-	},
-	same("linearizable get, 256 clients: >= 2.2 x etcd", "etcd", metricKey{Get, at(256), Rate}, 2.2),
-	same("linearizable get, 256 clients: >= 1.8 x ZooKeeper", "zookeeper", metricKey{Get, at(256), Rate}, 1.8),
-	same("create a partition under rescale: >= 4 x etcd", "etcd", metricKey{CreateUnderRescale, at(256), Rate}, 4),
-	{Text: "create a partition under rescale: no conflict retries at the client", ours: metricKey{
-		CreateUnderRescale, at(256), Retries,
-	}, less: true},
-	{Text: "rescale with 1,000,000 legacy partitions: < 5 ms", ours: metricKey{
-		Rescale, "1,000,000 partitions", Millis,
-	}, threshold: 5, less: true},
-	{
-		Text: "consistent list of 100,000: >= 3 x etcd",
-		ours: metricKey{List, "100,000 partitions", Millis}, peer: "etcd", theirs: metricKey{
-			List, "100,000 partitions", Millis,
-		}, threshold: 1.0 / 3, less: true,
+		label: "Writes/s, 1,024 callers", workload: Write, size: 1024, metric: Rate, readme: true,
+		goal: goal{id: "write-1024", times: 6},
 	},
 	{
-		Text: "write downtime after kill -9 of the leader: <= 0.8 x etcd's",
-		ours: metricKey{Failover, "kill -9", Millis}, peer: "etcd", theirs: metricKey{Failover, "kill -9", Millis},
-		threshold: 0.8, less: true,
+		label: "Writes/s, 16 callers, one RPC each", workload: WriteRPC, peers: Write, size: 16, metric: Rate,
+		goal: goal{id: "write-rpc-16", times: 1.5},
 	},
-	{Text: "startup with 1,000,000 partitions: <= 6 s", ours: metricKey{
-		StartUp, "1,000,000 objects", Millis,
-	}, threshold: 6000, less: true},
-	{Text: "durable write of a partition, 256 clients: >= 20,000/s", ours: metricKey{
-		Create, at(256), Rate,
-	}, threshold: 20_000},
-	{Text: "durable write, 1 client: p50 <= 700 us", ours: metricKey{Write, at(1), P50}, threshold: 700, less: true},
-	{Text: "linearizable get, 256 clients: >= 40,000/s", ours: metricKey{Get, at(256), Rate}, threshold: 40_000},
-	{Text: "linearizable get, 1 client: p50 <= 250 us", ours: metricKey{Get, at(1), P50}, threshold: 250, less: true},
+	{
+		label: "Writes/s, 1,024 callers, one RPC each", workload: WriteRPC, peers: Write, size: 1024, metric: Rate,
+		readme: true, goal: goal{id: "write-rpc-1024", times: 1.5},
+	},
+	{label: "Linearizable reads/s, 1 caller", workload: Read, size: 1, metric: Rate, readme: true},
+	{
+		label: "Linearizable reads/s, 256 callers", workload: Read, size: 256, metric: Rate, readme: true,
+		goal: goal{id: "read-256", times: 8},
+	},
+	{label: "Linearizable reads/s, 256 callers, one RPC each", workload: ReadRPC, peers: Read, size: 256, metric: Rate},
+	{label: "Stale reads/s, 256 callers", workload: StaleRead, size: 256, metric: Rate, readme: true},
+	{label: "Partitions created/s during rescales, 256 callers", workload: Create, size: 256, metric: Rate, readme: true},
+	{
+		label: "Watch deliveries/s, 100 clients", workload: WatchClients, size: 100, metric: Rate,
+		goal: goal{id: "watch-100", times: 2},
+	},
+	{
+		label: "Watch deliveries/s, 1,000 clients", workload: WatchClients, size: 1000, metric: Rate, readme: true,
+		goal: goal{id: "watch-1000", times: 3},
+	},
+	{label: "Watch deliveries/s, 1,000 watches of one client", workload: WatchShared, size: 1000, metric: Rate},
+	{label: "Write latency, 1 caller, p50, ms", workload: Write, size: 1, metric: P50},
+	{label: "The same as a multiple of the floor", workload: Write, size: 1, metric: P50, floor: true},
+	{label: "Write latency at 1,000/s, p50, ms", workload: Latency, size: 1000, metric: P50},
+	{label: "Write latency at 1,000/s, p99, ms", workload: Latency, size: 1000, metric: P99, readme: true},
+	{label: "The same during snapshots of a million partitions, p99.9, ms", workload: Million, size: million, metric: P999},
+	{
+		label: "Time without writes after `kill -9` of the leader, ms", workload: Kill, metric: Millis, readme: true,
+		goal: goal{id: "kill", limit: 100},
+	},
+	{label: "Time without writes when the leader is silent, ms", workload: Silent, metric: Millis, readme: true},
+	{label: "Rescale of 100 partitions, ms", workload: Rescale, size: 100, metric: Millis},
+	{label: "Rescale of 1,000 partitions, ms", workload: Rescale, size: 1000, metric: Millis},
+	{label: "Rescale of 10,000 partitions, ms", workload: Rescale, size: 10_000, metric: Millis},
+	{
+		label: "Rescale of 10,000 partitions, peers' limits raised, ms", workload: Rescale, peers: RescaleRaised,
+		size: 10_000, metric: Millis,
+	},
+	{
+		label: "Rescale of 100,000 partitions, peers' limits raised, ms", workload: Rescale, peers: RescaleRaised,
+		size: 100_000, metric: Millis,
+	},
+	{label: "Memory of an idle node, MB", workload: Idle, metric: Resident, goal: goal{id: "memory-idle", limit: 50}},
+	{
+		label: "Memory with a million partitions, MB", workload: Million, size: million, metric: Resident, readme: true,
+		goal: goal{id: "memory-million", limit: 500},
+	},
+	{label: "The same after a restart, MB", workload: Million, size: million, metric: Restarted},
+	{
+		label: "Restart of all nodes with a million partitions, ms", workload: Million, size: million, metric: Restart,
+		goal: goal{id: "restart", limit: 3000},
+	},
+	{label: "Embedded: writes/s, 1 caller", workload: EmbeddedWrite, size: 1, metric: Rate},
+	{label: "Embedded: writes/s, 256 callers", workload: EmbeddedWrite, size: 256, metric: Rate},
+	{label: "Embedded: linearizable reads/s, 256 callers", workload: EmbeddedRead, size: 256, metric: Rate},
+	{label: "ZooKeeper client: writes/s, 1 caller", workload: Write, size: 1, metric: Rate, listener: true},
+	{label: "ZooKeeper client: writes/s, 256 callers", workload: Write, size: 256, metric: Rate, listener: true},
+	{label: "ZooKeeper client: sync and get/s, 1 caller", workload: Read, size: 1, metric: Rate, listener: true},
+	{label: "ZooKeeper client: sync and get/s, 256 callers", workload: Read, size: 256, metric: Rate, listener: true},
+	{label: "ZooKeeper client: gets/s, 256 callers", workload: StaleRead, size: 256, metric: Rate, listener: true},
 }
 
-// Verdict is the result of evaluating a goal.
-type Verdict struct {
-	Goal     Goal
-	Measured bool
-	Value    float64
-	Reached  bool
+// line is a row with its data.
+type line struct {
+	row
+	// cells contains the series of Stave, etcd and ZooKeeper. A missing series is the zero value.
+	cells [3]Series
+	// lead is Stave's advantage over the better peer, or 0 if there is nothing to compare.
+	lead float64
 }
 
-// Evaluate compares a goal with the medians of a run.
-func (g Goal) Evaluate(rows []Row) Verdict {
-	v := Verdict{Goal: g}
-	c, ok := Find(rows, g.ours.work, g.ours.point, g.ours.metric, ours)
-	if !ok || c.Refused != "" {
-		return v
-	}
-	v.Value = c.Median
-	if g.peer != "" {
-		p, ok := Find(rows, g.theirs.work, g.theirs.point, g.theirs.metric, g.peer)
-		if !ok || p.Refused != "" || p.Median == 0 {
-			return v
+// lines returns the rows that have data or a goal.
+func (r *Results) lines() []line {
+	var out []line
+	for _, row := range rows {
+		l := r.line(row)
+		if row.goal.id != "" || l.cells[0].Metric+l.cells[1].Metric+l.cells[2].Metric != "" {
+			out = append(out, l)
 		}
-		v.Value /= p.Median
 	}
-	v.Measured = true
-	v.Reached = v.Value >= g.threshold
-	if g.less {
-		v.Reached = v.Value <= g.threshold
-	}
-	return v
+	return out
 }
 
-func (v Verdict) cells() []string {
-	if !v.Measured {
-		return []string{v.Goal.Text, "not measured", ""}
+func (r *Results) line(row row) line {
+	l := line{row: row}
+	systems, workloads := [3]string{stave, etcd, zooKeeper}, [3]string{row.workload, row.workload, row.workload}
+	if row.listener {
+		systems[0], systems[1] = listener, ""
 	}
-	value := formatValue(v.Value)
-	if v.Goal.peer != "" {
-		value += " x"
+	if row.peers != "" {
+		workloads[1], workloads[2] = row.peers, row.peers
 	}
-	if v.Reached {
-		return []string{v.Goal.Text, value, "reached"}
+	floor := r.median(Key{Workload: Floor, System: NoSystem}, P50)
+	if row.floor && floor == 0 {
+		return l
 	}
-	if v.Goal.threshold == 0 {
-		return []string{v.Goal.Text, value, "**not reached**"}
+	for i, system := range systems {
+		s, _ := r.best(workloads[i], row.size, system, row.metric)
+		if values := s.Values; row.floor {
+			s.Values = nil
+			for _, v := range values {
+				s.Values = append(s.Values, v/floor)
+			}
+		}
+		l.cells[i] = s
+		if i > 0 && s.measured() && l.cells[0].measured() {
+			if a := advantage(row.metric, l.cells[0].Median(), s.Median()); l.lead == 0 || a < l.lead {
+				l.lead = a
+			}
+		}
 	}
-	return []string{v.Goal.Text, value, fmt.Sprintf("**not reached**, %.0f%% of the target", v.Value/v.Goal.threshold*100)}
+	return l
+}
+
+func (s Series) measured() bool { return s.Median() > 0 && s.Rejected == "" }
+
+// verdict is the result of evaluating a goal.
+type verdict string
+
+const (
+	goalMet     verdict = "met"
+	goalMissed  verdict = "**missed**"
+	goalUnknown verdict = "not measured"
+)
+
+// verdict evaluates the line's goal. A relative goal needs both peers, because the missing one
+// could be the better one.
+func (l line) verdict() verdict {
+	relative := l.goal.times > 0
+	switch {
+	case !l.cells[0].measured() || relative && (!l.cells[1].measured() || !l.cells[2].measured()):
+		return goalUnknown
+	case relative && l.lead >= l.goal.times, !relative && l.cells[0].Median() <= l.goal.limit:
+		return goalMet
+	}
+	return goalMissed
+}
+
+func (g goal) String() string {
+	if g.times > 0 {
+		return fmt.Sprintf("%g×", g.times)
+	}
+	return "≤ " + Number(int(g.limit))
 }

@@ -1,63 +1,114 @@
 package report
 
 import (
+	"cmp"
+	_ "embed"
 	"fmt"
-	"io"
+	"os"
+	"path/filepath"
+	"slices"
 	"strings"
+	"text/template"
 )
 
-// These markers delimit the generated section of RESULTS.md. The rest of the file is handwritten
-// and preserved.
+// These markers delimit the generated section of a handwritten document.
 const (
 	BeginMark = "<!-- measured: begin -->"
 	EndMark   = "<!-- measured: end -->"
 )
 
-// WriteMarkdown writes the generated section of RESULTS.md.
-func (r *Run) WriteMarkdown(w io.Writer) error {
-	var b strings.Builder
-	fmt.Fprintf(&b, "Measured %s in %s: up to %d repetitions, %s per throughput measurement.\n\n",
-		r.Begin.UTC().Format("2006-01-02 15:04 MST"), r.Took, r.Reps, r.Duration)
-	MarkdownTable(&b, r.Machine.Lines())
-	b.WriteString("\n### Goals\n\n")
-	rows := r.Rows()
-	goals := [][]string{{"goal", "measured", ""}}
-	for _, g := range Goals {
-		goals = append(goals, g.Evaluate(rows).cells())
+//go:embed results.md.tmpl
+var resultsTemplate string
+
+// Publish writes RESULTS.md and the charts to the repository's bench directory, and updates the
+// table in the README of its parent.
+func (r *Results) Publish(dir string) error {
+	files, err := r.documents(dir)
+	if err != nil {
+		return err
 	}
-	MarkdownTable(&b, goals)
-	b.WriteString("\n### All measurements\n\nEach value is a median. The ± percentage is half the range, " +
-		"relative to the median.\n" +
-		"Higher is better for calls/s and deliveries/s; lower is better for all other metrics.\n\n")
-	MarkdownTable(&b, r.grid())
-	if rejected := rejections(rows); len(rejected) > 0 {
-		b.WriteString("\nOperations that a system rejected:\n\n" + strings.Join(rejected, "\n") + "\n")
+	for _, c := range r.charts() {
+		var b strings.Builder
+		if err := c.WriteSVG(&b); err != nil {
+			return err
+		}
+		files[filepath.Join(dir, "charts", c.file)] = b.String()
 	}
-	if len(r.Failed) > 0 {
-		b.WriteString("\nFailed repetitions, which are not in the table:\n\n")
-		for _, f := range r.Failed {
-			fmt.Fprintf(&b, "- %s\n", strings.ReplaceAll(f, "\n", " "))
+	if err := os.MkdirAll(filepath.Join(dir, "charts"), 0o755); err != nil {
+		return err
+	}
+	for path, content := range files {
+		if err := os.WriteFile(path, []byte(content), 0o644); err != nil {
+			return err
 		}
 	}
-	b.WriteString("\n")
-	for _, c := range r.Charts() {
-		fmt.Fprintf(&b, "![%s](%s)\n\n", c.Chart.Title, "charts/"+c.File)
-	}
-	_, err := io.WriteString(w, b.String())
-	return err
+	return nil
 }
 
-func rejections(rows []Row) []string {
-	var out []string
-	for _, row := range rows {
-		for _, s := range append([]string{ours}, peers...) {
-			if c := row.Cells[s]; c.Refused != "" {
-				out = append(out,
-					labels.Replace(fmt.Sprintf("- %s, %s, %s: %s", s, row.Work, row.Point, strings.ReplaceAll(c.Refused, "\n", " "))))
-			}
+// documents returns the contents of RESULTS.md and the README by path.
+func (r *Results) documents(dir string) (map[string]string, error) {
+	results, err := r.markdown()
+	if err != nil {
+		return nil, err
+	}
+	files := map[string]string{filepath.Join(dir, "RESULTS.md"): results}
+	path := filepath.Join(dir, "..", "README.md")
+	readme, err := os.ReadFile(path)
+	if err == nil && strings.Contains(string(readme), BeginMark) {
+		files[path] = Insert(string(readme), markdownTable(r.summary()))
+	} else if err != nil && !os.IsNotExist(err) {
+		return nil, err
+	}
+	return files, nil
+}
+
+func markdownTable(lines [][]string) string {
+	var b strings.Builder
+	MarkdownTable(&b, lines)
+	return b.String()
+}
+
+// markdown returns the content of RESULTS.md.
+func (r *Results) markdown() (string, error) {
+	var goals, notes, images []string
+	for _, l := range r.lines() {
+		if l.goal.id == "" || l.verdict() != goalMissed {
+			continue
+		}
+		got := l.cells[0].short()
+		if l.goal.times > 0 {
+			got = l.leadText()
+		}
+		goals = append(goals, fmt.Sprintf("**%s: %s, goal %s.** %s", l.label, got, l.goal,
+			cmp.Or(missed[l.goal.id], "The cause has not been analyzed.")))
+	}
+	for _, s := range r.Series {
+		note := fmt.Sprintf("%s, `%s`: %s.", displayNames[s.System], s.Workload, s.Rejected)
+		if s.Rejected != "" && !slices.Contains(notes, note) {
+			notes = append(notes, note)
 		}
 	}
-	return out
+	for _, f := range r.Failures {
+		notes = append(notes, fmt.Sprintf("`%s` had an error: `%s`", f.Key, strings.Join(strings.Fields(f.Error), " ")))
+	}
+	for _, c := range r.charts() {
+		images = append(images, fmt.Sprintf("![%s](charts/%s)", c.Title, c.file))
+	}
+	t, err := template.New("RESULTS.md").Funcs(template.FuncMap{
+		"join": strings.Join,
+		"floor": func(metric string) string {
+			return formatValue(r.median(Key{Workload: Floor, System: NoSystem}, metric))
+		},
+	}).Parse(resultsTemplate)
+	if err != nil {
+		return "", err
+	}
+	var b strings.Builder
+	err = t.Execute(&b, map[string]any{
+		"Machine": r.Machine, "Runs": r.Runs, "Table": markdownTable(r.table()), "Missed": goals, "Notes": notes,
+		"Charts": images,
+	})
+	return b.String(), err
 }
 
 // Insert replaces the generated section of a document, or appends it if there is none.

@@ -36,14 +36,16 @@ type Chart struct {
 	Lines                 []Line
 	// XTicks, if not empty, replaces the default ticks of the x axis.
 	XTicks plot.ConstantTicks
+	// file is the chart's file name.
+	file string
 }
 
-const chartWidth, chartHeight, legendWidth = 560, 315, 125
+const chartWidth, chartHeight, legendWidth = 620, 315, 160
 
 var colors = map[string]color.Color{
-	"stave":     color.RGBA{0x1f, 0x6f, 0xeb, 0xff},
+	"Stave":     color.RGBA{0x1f, 0x6f, 0xeb, 0xff},
 	"etcd":      color.RGBA{0xd9, 0x82, 0x2b, 0xff},
-	"zookeeper": color.RGBA{0x4c, 0x9f, 0x50, 0xff},
+	"ZooKeeper": color.RGBA{0x4c, 0x9f, 0x50, 0xff},
 }
 
 // WriteSVG draws the chart. A chart without points is labeled "not measured".
@@ -122,7 +124,7 @@ func (l Line) addTo(p *plot.Plot) error {
 	if err != nil {
 		return err
 	}
-	system, _, secondary := strings.Cut(l.Name, ",") // such as "stave, batched"
+	system, _, secondary := strings.Cut(l.Name, ",") // such as "Stave, one RPC each"
 	if line.Color, line.Width = color.Color(color.Gray{0x66}), 1.5; colors[system] != nil {
 		line.Color = colors[system]
 	}

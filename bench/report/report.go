@@ -1,181 +1,247 @@
-// Package report summarizes benchmark samples as medians and evaluates the performance goals. It
-// renders the results as a table, JSON, a Markdown section and charts.
+// Package report stores benchmark results, evaluates the performance goals, and generates
+// RESULTS.md, its charts and the table in the README.
 package report
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/json"
 	"fmt"
-	"io"
+	"os"
 	"slices"
 	"strconv"
 	"time"
 )
 
-// Names of the measured operations. They are keys in stored results, so they must not change.
+// Names of the workloads, as used on the command line and in results.json.
 const (
-	Write              = "durable write"
-	WriteBatched       = "durable write, batching client"
-	Create             = "create a partition"
-	CreateBatched      = "create a partition, batching client"
-	Get                = "linearizable get"
-	CreateUnderRescale = "create a partition under rescale"
-	Rescale            = "rescale, partitions without a count"
-	List               = "consistent list"
-	FanOut             = "watch fan-out"
-	StartUp            = "start-up until every node serves"
-	MemoryEmpty        = "memory of a node, empty"
-	MemoryFilled       = "memory of a node, filled"
-	MemoryStarted      = "memory of a node, after start-up"
-	Failover           = "time without a write"
-	Mixed              = "mixed day"
+	Floor         = "floor"
+	Write         = "write"
+	WriteRPC      = "write-rpc"
+	Read          = "read"
+	ReadRPC       = "read-rpc"
+	StaleRead     = "stale-read"
+	Latency       = "latency"
+	WatchClients  = "watch-clients"
+	WatchShared   = "watch-shared"
+	Create        = "create"
+	Kill          = "kill"
+	Silent        = "silent"
+	EmbeddedWrite = "embedded-write"
+	EmbeddedRead  = "embedded-read"
+	Rescale       = "rescale"
+	RescaleRaised = "rescale-raised"
+	Idle          = "idle"
+	Million       = "million"
 )
 
-// Metrics. Higher is better for Rate and Deliveries, and lower is better for the others.
+// Metrics. Higher is better for Rate, and lower is better for the others.
 const (
-	Rate       = "calls/s"
-	Deliveries = "deliveries/s"
-	P50        = "p50 us"
-	P99        = "p99 us"
-	Millis     = "ms"
-	Megabytes  = "MB"
-	Retries    = "retries/s"
-	Failures   = "errors"
+	Rate = "ops/s"
+	// These are CPU times per operation. ServerCPU is the sum over all nodes, including the leader.
+	ServerCPU = "µs servers"
+	LeaderCPU = "µs leader"
+	ClientCPU = "µs client"
+
+	P50  = "ms p50"
+	P90  = "ms p90"
+	P99  = "ms p99"
+	P999 = "ms p99.9"
+	Max  = "ms max"
+
+	Millis    = "ms"
+	Sync      = "ms fsync"
+	RoundTrip = "ms round trip"
+	Restart   = "ms restart"
+	Resident  = "MB"
+	Restarted = "MB restarted"
 )
 
-// Quantiles lists the latency quantiles that a sample records.
-var Quantiles = []float64{0.01, 0.1, 0.25, 0.5, 0.75, 0.9, 0.95, 0.99, 0.995, 0.999}
+// Quantiles lists the latency metrics in increasing order.
+var Quantiles = []struct {
+	Metric string
+	Share  float64
+}{{P50, 0.5}, {P90, 0.9}, {P99, 0.99}, {P999, 0.999}, {Max, 1}}
 
-// Sample is one measurement from one repetition on one system.
-type Sample struct {
-	Workload string  `json:"workload"`
-	Work     string  `json:"work"`
-	Point    string  `json:"point"`
-	X        float64 `json:"x,omitempty"`
-	Metric   string  `json:"metric"`
-	System   string  `json:"system"`
-	Rep      int     `json:"rep"`
-	Value    float64 `json:"value"`
-	// Refused, if not empty, is the reason why the system rejected the operation.
-	Refused string `json:"refused,omitempty"`
-	// Quantiles contains one latency, in microseconds, for each quantile in the package variable
-	// Quantiles.
-	Quantiles []float64 `json:"quantiles_us,omitempty"`
+// Names of the systems in results.json. NoSystem identifies measurements of the machine itself.
+const (
+	stave     = "stave"
+	etcd      = "etcd"
+	zooKeeper = "zookeeper"
+	listener  = "stave-zookeeper"
+	NoSystem  = "machine"
+)
+
+// Key identifies a measurement.
+type Key struct {
+	Workload string `json:"workload"`
+	// Size is the number of callers, watches, partitions, or calls per second.
+	Size   int    `json:"size,omitempty"`
+	System string `json:"system"`
+	// Topology names the way in which clients were connected, if there was more than one.
+	Topology string `json:"topology,omitempty"`
 }
 
-// Run contains all results of one benchmark run.
+func (k Key) String() string {
+	s := k.Workload
+	if k.Size > 0 {
+		s += "-" + strconv.Itoa(k.Size)
+	}
+	if s += "-" + k.System; k.Topology != "" {
+		s += "-" + k.Topology
+	}
+	return s
+}
+
+// Series contains all repetitions of one metric of a measurement.
+type Series struct {
+	Key
+	Metric string    `json:"metric"`
+	Values []float64 `json:"values,omitempty"`
+	// Rejected, if not empty, is the reason why the system rejected the operation.
+	Rejected string `json:"rejected,omitempty"`
+}
+
+// Median returns the median of the values, or 0 if there are none.
+func (s Series) Median() float64 {
+	if len(s.Values) == 0 {
+		return 0
+	}
+	v := slices.Sorted(slices.Values(s.Values))
+	return (v[(len(v)-1)/2] + v[len(v)/2]) / 2
+}
+
+// Failure is an error in one repetition of a measurement.
+type Failure struct {
+	Key
+	Error string `json:"error"`
+}
+
+// Run describes one invocation of the benchmark.
 type Run struct {
-	Begin    time.Time `json:"begin"`
-	Took     string    `json:"took"`
-	Machine  Machine   `json:"machine"`
-	Systems  []string  `json:"systems"`
-	Reps     int       `json:"reps"`
-	Duration string    `json:"duration"`
-	Samples  []Sample  `json:"samples"`
-	// Failed contains the errors of failed repetitions.
-	Failed []string `json:"failed,omitempty"`
+	Begin time.Time `json:"begin"`
+	// Took, Window and JVMWarmup are formatted durations.
+	Took      string `json:"took"`
+	Window    string `json:"window"`
+	JVMWarmup string `json:"jvm_warmup"`
+	Reps      int    `json:"reps"`
+	Commit    string `json:"commit"`
+	// Only lists the workloads, unless all were run.
+	Only []string `json:"only,omitempty"`
 }
 
-// WriteJSON writes the run as JSON.
-func (r *Run) WriteJSON(w io.Writer) error {
-	e := json.NewEncoder(w)
-	e.SetIndent("", " ")
-	return e.Encode(r)
+// Results is the content of results.json.
+type Results struct {
+	Machine Machine `json:"machine"`
+	// Etcd and ZooKeeper are the versions of the peers.
+	Etcd      string    `json:"etcd,omitempty"`
+	ZooKeeper string    `json:"zookeeper,omitempty"`
+	Runs      []Run     `json:"runs"`
+	Failures  []Failure `json:"failures,omitempty"`
+	Series    []Series  `json:"series,omitempty"`
 }
 
-// ReadJSON reads a run written by WriteJSON.
-func ReadJSON(in io.Reader) (*Run, error) {
-	var r Run
-	if err := json.NewDecoder(in).Decode(&r); err != nil {
-		return nil, fmt.Errorf("results: %w", err)
+// Add adds the values or the rejection of s to the series that has the same key and metric.
+func (r *Results) Add(s Series) {
+	i := slices.IndexFunc(r.Series, func(o Series) bool { return o.Key == s.Key && o.Metric == s.Metric })
+	if i < 0 {
+		i, r.Series = len(r.Series), append(r.Series, Series{Key: s.Key, Metric: s.Metric})
+	}
+	for _, v := range s.Values {
+		rounded, _ := strconv.ParseFloat(strconv.FormatFloat(v, 'g', 5, 64), 64)
+		r.Series[i].Values = append(r.Series[i].Values, rounded)
+	}
+	r.Series[i].Rejected = cmp.Or(r.Series[i].Rejected, s.Rejected)
+}
+
+// Merge returns the results of r, with everything that newer has measured or attempted replaced.
+func (r *Results) Merge(newer *Results) *Results {
+	replaced := map[Key]bool{}
+	for _, s := range newer.Series {
+		replaced[s.Key] = true
+	}
+	for _, f := range newer.Failures {
+		replaced[f.Key] = true
+	}
+	series := slices.DeleteFunc(slices.Clone(r.Series), func(s Series) bool { return replaced[s.Key] })
+	failures := slices.DeleteFunc(slices.Clone(r.Failures), func(f Failure) bool {
+		// A failure without a size belongs to a workload that chooses its sizes itself.
+		return replaced[f.Key] || f.Size == 0 && slices.ContainsFunc(newer.Series, func(s Series) bool {
+			return s.Workload == f.Workload && s.System == f.System
+		})
+	})
+	machine := newer.Machine
+	machine.Java = cmp.Or(machine.Java, r.Machine.Java)
+	return &Results{
+		Machine: machine, Etcd: cmp.Or(newer.Etcd, r.Etcd), ZooKeeper: cmp.Or(newer.ZooKeeper, r.ZooKeeper),
+		Runs: slices.Concat(r.Runs, newer.Runs), Failures: append(failures, newer.Failures...),
+		Series: append(series, newer.Series...),
+	}
+}
+
+// best returns a system's series in the topology that has the better median.
+func (r *Results) best(workload string, size int, system, metric string) (best Series, ok bool) {
+	for _, s := range r.Series {
+		if s.Workload == workload && s.Size == size && s.System == system && s.Metric == metric &&
+			(!ok || advantage(metric, s.Median(), best.Median()) > 1) {
+			best, ok = s, true
+		}
+	}
+	return best, ok
+}
+
+// advantage returns how many times better the value a is than b.
+func advantage(metric string, a, b float64) float64 {
+	if metric == Rate {
+		return a / b
+	}
+	return b / a
+}
+
+// median returns the median of a metric of a measurement, or 0 if it is missing.
+func (r *Results) median(k Key, metric string) float64 {
+	for _, s := range r.Series {
+		if s.Key == k && s.Metric == metric {
+			return s.Median()
+		}
+	}
+	return 0
+}
+
+// Save writes the results as JSON, with one line per series. It replaces the file atomically.
+func (r *Results) Save(path string) error {
+	head := *r
+	head.Series = nil
+	b, err := json.MarshalIndent(head, "", " ")
+	if err != nil {
+		return err
+	}
+	lines := make([][]byte, len(r.Series))
+	for i, s := range r.Series {
+		if lines[i], err = json.Marshal(s); err != nil {
+			return fmt.Errorf("%s: %w", s.Key, err)
+		}
+	}
+	b = fmt.Appendf(bytes.TrimSuffix(b, []byte("\n}")), ",\n \"series\": [\n  %s\n ]\n}\n",
+		bytes.Join(lines, []byte(",\n  ")))
+	if err := os.WriteFile(path+".tmp", b, 0o644); err != nil {
+		return err
+	}
+	return os.Rename(path+".tmp", path)
+}
+
+// Load reads a file written by Save.
+func Load(path string) (*Results, error) {
+	b, err := os.ReadFile(path)
+	if err != nil {
+		return nil, err
+	}
+	var r Results
+	if err := json.Unmarshal(b, &r); err != nil {
+		return nil, fmt.Errorf("read %s: %w", path, err)
 	}
 	return &r, nil
 }
-
-// Merge adds the samples of another run. That run must have measured different workloads on the
-// same machine.
-func (r *Run) Merge(o *Run) {
-	r.Samples = append(r.Samples, o.Samples...)
-	r.Failed = append(r.Failed, o.Failed...)
-	r.Reps = max(r.Reps, o.Reps)
-	r.Took += " + " + o.Took
-	for _, s := range o.Systems {
-		if !slices.Contains(r.Systems, s) {
-			r.Systems = append(r.Systems, s)
-		}
-	}
-}
-
-// Cell summarizes one system's repetitions of a measurement by their median and range.
-type Cell struct {
-	Median, Min, Max float64
-	N                int
-	Refused          string
-	Quantiles        []float64
-}
-
-// Row is one line of the table.
-type Row struct {
-	Workload, Work, Point, Metric string
-	X                             float64
-	Cells                         map[string]Cell
-}
-
-// Rows groups the samples into rows, ordered by workload and then by first occurrence.
-func (r *Run) Rows() []Row {
-	type key struct{ workload, work, point, metric string }
-	var rows []Row
-	index := map[key]int{}
-	values := map[key]map[string][]Sample{}
-	for _, s := range r.Samples {
-		k := key{s.Workload, s.Work, s.Point, s.Metric}
-		if _, ok := index[k]; !ok {
-			index[k] = len(rows)
-			values[k] = map[string][]Sample{}
-			rows = append(rows, Row{
-				Workload: s.Workload, Work: s.Work, Point: s.Point, Metric: s.Metric, X: s.X, Cells: map[string]Cell{},
-			})
-		}
-		values[k][s.System] = append(values[k][s.System], s)
-	}
-	for k, bySystem := range values {
-		for system, samples := range bySystem {
-			rows[index[k]].Cells[system] = summarize(samples)
-		}
-	}
-	slices.SortStableFunc(rows, func(a, b Row) int { return cmp.Compare(a.Workload, b.Workload) })
-	return rows
-}
-
-// summarize computes the median and range of the repetitions. The quantiles come from the median
-// repetition. With an even number of repetitions, they come from the lower of the two middle ones.
-func summarize(samples []Sample) Cell {
-	slices.SortFunc(samples, func(a, b Sample) int { return cmp.Compare(a.Value, b.Value) })
-	for _, s := range samples {
-		if s.Refused != "" {
-			return Cell{N: len(samples), Refused: s.Refused}
-		}
-	}
-	mid := samples[(len(samples)-1)/2]
-	median := (mid.Value + samples[len(samples)/2].Value) / 2
-	return Cell{
-		Median: median, Min: samples[0].Value, Max: samples[len(samples)-1].Value, N: len(samples), Quantiles: mid.Quantiles,
-	}
-}
-
-// Find returns the cell for the given system and row.
-func Find(rows []Row, work, point, metric, system string) (Cell, bool) {
-	for _, r := range rows {
-		if r.Work == work && r.Point == point && r.Metric == metric {
-			c, ok := r.Cells[system]
-			return c, ok
-		}
-	}
-	return Cell{}, false
-}
-
-// Micros returns a duration in microseconds.
-func Micros(d time.Duration) float64 { return float64(d.Nanoseconds()) / 1000 }
 
 // Number formats an integer with thousands separators.
 func Number(n int) string {

@@ -1,10 +1,10 @@
 package report
 
 import (
-	"bytes"
 	"encoding/xml"
 	"errors"
 	"io"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -12,114 +12,119 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// sampleRun returns a run with one throughput result, and a rescale that one system rejects.
-func sampleRun() *Run {
-	r := &Run{Systems: []string{"stave", "etcd", "zookeeper"}, Reps: 3, Failed: []string{"one\ntwo"}}
-	for rep, v := range []float64{30_000, 10_000, 20_000} {
-		r.Samples = append(r.Samples,
-			Sample{Workload: "a", Work: Write, Point: "256 callers", X: 256, Metric: Rate, System: "stave", Rep: rep, Value: v},
-			Sample{
-				Workload: "a", Work: Write, Point: "256 callers", X: 256, Metric: Rate, System: "etcd", Rep: rep, Value: v / 2.5,
-			},
-			Sample{
-				Workload: "d", Work: Rescale, Point: "1,000 partitions", X: 1000, Metric: Millis,
-				System: "stave", Rep: rep, Value: 1,
-			},
-			Sample{
-				Workload: "d", Work: Rescale, Point: "1,000 partitions", X: 1000, Metric: Millis, System: "etcd", Rep: rep,
-				Refused: "too many",
-			},
-			Sample{Workload: "h", Work: Failover, Point: "kill -9", Metric: Millis, System: "etcd", Rep: rep, Value: v / 10},
-		)
+func series(workload string, size int, system, topology, metric string, values ...float64) Series {
+	return Series{Key: Key{workload, size, system, topology}, Metric: metric, Values: values}
+}
+
+func sample() *Results {
+	r := &Results{Runs: []Run{{Reps: 3}}, Failures: []Failure{{Key{Workload: Kill, System: etcd}, "one\ntwo"}}}
+	for _, s := range []Series{
+		series(Floor, 0, NoSystem, "", P50, 0.5),
+		series(Write, 1, stave, "", P50, 1, 1.5, 2),
+		series(Write, 256, stave, "", Rate, 30_000, 10_000),
+		series(Write, 256, stave, "", Rate, 20_000),
+		series(Write, 256, etcd, "leader", Rate, 1000),
+		series(Write, 256, etcd, "leader", ServerCPU, 11),
+		series(Write, 256, etcd, "leader", ClientCPU, 12),
+		series(Write, 256, etcd, "spread", Rate, 4001),
+		series(Write, 256, etcd, "spread", ServerCPU, 21),
+		series(Write, 256, etcd, "spread", ClientCPU, 22),
+		series(Write, 256, zooKeeper, "leader", Rate, 3000),
+		series(Write, 1024, stave, "", Rate, 60_000),
+		series(Write, 1024, etcd, "leader", Rate, 5000),
+		series(Write, 1024, zooKeeper, "leader", Rate, 10_000),
+		series(Read, 256, stave, "", Rate, 90_000),
+		series(Read, 256, etcd, "leader", Rate, 1000),
+		series(Kill, 0, stave, "", Millis, 50),
+		series(Kill, 0, etcd, "", Millis, 1000),
+		series(Kill, 0, zooKeeper, "", Millis, 25),
+		series(Idle, 0, stave, "", Resident, 51),
+		series(Rescale, 1000, stave, "", Millis, 1),
+		{Key: Key{Workload: Rescale, Size: 1000, System: etcd}, Metric: Millis, Rejected: "too many"},
+	} {
+		r.Add(s)
 	}
 	return r
 }
 
-// A cell contains the median and range of the repetitions. A rejection is never reported as a
-// value.
-func TestRun_Rows(t *testing.T) {
-	rows := sampleRun().Rows()
-	got, ok := Find(rows, Write, "256 callers", Rate, "stave")
-	if want := (Cell{Median: 20_000, Min: 10_000, Max: 30_000, N: 3}); !ok || !cmp.Equal(got, want) {
-		t.Errorf("cell differs (-want +got):\n%s", cmp.Diff(want, got))
-	}
-	if got, _ := Find(rows, Rescale, "1,000 partitions", Millis, "etcd"); got.Refused != "too many" {
-		t.Errorf("unexpected cell for a rejection: %+v", got)
-	}
-	if got := ratio(rows[0], "etcd"); got != "2.50" {
-		t.Errorf("ratio is %s, want 2.50", got)
-	}
-	if got := ratio(rows[1], "etcd"); got != "-" {
-		t.Errorf("ratio to a rejection is %s, want -", got)
-	}
-}
-
-// A goal treats its threshold as a minimum or a maximum, as configured. It has no verdict if a
-// measurement is missing.
-func TestGoal_Evaluate(t *testing.T) {
-	rows := sampleRun().Rows()
-	p := metricKey{Write, "256 callers", Rate}
-	for _, c := range []struct {
-		name              string
-		goal              Goal
-		measured, reached bool
-	}{
-		{"above", same("", "etcd", p, 2.4), true, true},
-		{"below", same("", "etcd", p, 2.6), true, false},
-		{"less is better", Goal{ours: p, peer: "etcd", theirs: p, threshold: 2.6, less: true}, true, true},
-		{"absolute", Goal{ours: p, threshold: 20_001}, true, false},
-		{"peer not measured", same("", "zookeeper", p, 1), false, false},
-		{"not measured", Goal{ours: metricKey{Get, "1 caller", P50}, threshold: 1}, false, false},
+// Stave is compared with the better peer in that peer's better topology, and goals are evaluated on
+// medians.
+func TestResults_Table(t *testing.T) {
+	table := sample().table()
+	for _, want := range [][]string{
+		{
+			"Writes/s, 256 callers", "20,000 (10,000–30,000)", "4,001<br><sub>21.0 + 22.0 µs</sub>", "3,000",
+			"4.99×", "5×: **missed**",
+		},
+		{"Writes/s, 1,024 callers", "60,000", "5,000", "10,000", "6.00×", "6×: met"},
+		{"Linearizable reads/s, 256 callers", "90,000", "1,000", "-", "90.0×", "8×: not measured"},
+		{"Time without writes after `kill -9` of the leader, ms", "50.0", "1,000", "25.0", "0.50×", "≤ 100: met"},
+		{"Memory of an idle node, MB", "51.0", "-", "-", "", "≤ 50: **missed**"},
+		{"Rescale of 1,000 partitions, ms", "1.00", "rejected", "-", "", ""},
+		{"The same as a multiple of the floor", "3.00 (2.00–4.00)", "-", "-", "", ""},
 	} {
-		if v := c.goal.Evaluate(rows); v.Measured != c.measured || v.Reached != c.reached {
-			t.Errorf("%s: measured %t, reached %t; want %t, %t", c.name, v.Measured, v.Reached, c.measured, c.reached)
+		var got []string
+		if i := slices.IndexFunc(table, func(cells []string) bool { return cells[0] == want[0] }); i >= 0 {
+			got = table[i]
+		}
+		if diff := cmp.Diff(want, got); diff != "" {
+			t.Errorf("row differs (-want +got):\n%s", diff)
 		}
 	}
 }
 
-// Every goal refers to measurements that a run produces.
-func TestGoals_Names(t *testing.T) {
-	works := []string{Write, WriteBatched, Create, Get, CreateUnderRescale, Rescale, List, StartUp, Failover}
-	for _, g := range Goals {
-		if !slices.Contains(works, g.ours.work) || g.peer != "" && !slices.Contains(peers, g.peer) {
-			t.Errorf("goal %q refers to operation %q and peer %q, which no run measures", g.Text, g.ours.work, g.peer)
-		}
+// A later run replaces the values and failures of what it measured, and keeps the rest.
+func TestResults_Merge(t *testing.T) {
+	newer := &Results{Runs: []Run{{Reps: 1}}}
+	newer.Add(series(Kill, 0, etcd, "", Millis, 7))
+	got := sample().Merge(newer)
+	replaced, _ := got.best(Kill, 0, etcd, Millis)
+	if !slices.Equal(replaced.Values, []float64{7}) || len(got.Series) != len(sample().Series) ||
+		len(got.Failures) != 0 || len(got.Runs) != 2 {
+		t.Errorf("unexpected merged results: %+v", got)
 	}
 }
 
-// The JSON form contains everything that the table, Markdown and charts need.
-func TestRun_JSON(t *testing.T) {
-	want := sampleRun()
-	var b bytes.Buffer
-	if err := want.WriteJSON(&b); err != nil {
+func TestResults_SaveLoad(t *testing.T) {
+	want, path := sample(), filepath.Join(t.TempDir(), "results.json")
+	if err := want.Save(path); err != nil {
 		t.Fatal(err)
 	}
-	got, err := ReadJSON(&b)
+	got, err := Load(path)
 	if err != nil || !cmp.Equal(want, got) {
-		t.Errorf("ReadJSON() error = %v; run differs (-want +got):\n%s", err, cmp.Diff(want, got))
+		t.Errorf("Load() error = %v; results differ (-want +got):\n%s", err, cmp.Diff(want, got))
+	}
+}
+
+// Every explanation belongs to a goal.
+func TestMissed_IDs(t *testing.T) {
+	for id := range missed {
+		if !slices.ContainsFunc(rows, func(r row) bool { return r.goal.id == id }) {
+			t.Errorf("there is no goal with the ID %q", id)
+		}
 	}
 }
 
 // Charts are well-formed even without data, and they mark rejections.
 func TestChart_WriteSVG(t *testing.T) {
-	for _, r := range []*Run{sampleRun(), {Systems: []string{"stave"}}} {
-		for _, c := range r.Charts() {
-			var b bytes.Buffer
-			if err := c.Chart.WriteSVG(&b); err != nil {
+	for _, r := range []*Results{sample(), {}} {
+		for _, c := range r.charts() {
+			var b strings.Builder
+			if err := c.WriteSVG(&b); err != nil {
 				t.Fatal(err)
 			}
-			if strings.Contains(b.String(), "NaN") || strings.Contains(b.String(), "Inf") {
-				t.Errorf("%s has a coordinate that is not a number", c.File)
+			svg := b.String()
+			if strings.Contains(svg, "NaN") || strings.Contains(svg, "Inf") {
+				t.Errorf("%s has a coordinate that is not a number", c.file)
 			}
-			if rejected := len(r.Samples) > 0 &&
-				c.File == "rescale.svg"; rejected != strings.Contains(b.String(), "etcd rejected") {
-				t.Errorf("%s: marks a rejection = %t, want %t", c.File, !rejected, rejected)
+			if want := len(r.Series) > 0 && c.file == "rescale.svg"; want != strings.Contains(svg, "etcd rejected") {
+				t.Errorf("%s: marks a rejection = %t, want %t", c.file, !want, want)
 			}
-			for d := xml.NewDecoder(&b); ; {
+			for d := xml.NewDecoder(strings.NewReader(svg)); ; {
 				if _, err := d.Token(); errors.Is(err, io.EOF) {
 					break
 				} else if err != nil {
-					t.Fatalf("%s: %v", c.File, err)
+					t.Fatalf("%s: %v", c.file, err)
 				}
 			}
 		}

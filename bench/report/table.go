@@ -4,72 +4,129 @@ import (
 	"fmt"
 	"io"
 	"math"
+	"slices"
 	"strings"
 	"text/tabwriter"
 )
 
-// This constant names the system whose results are compared with the peers. Each ratio is its
-// result divided by a peer's result.
-const ours = "stave"
-
-var peers = []string{"etcd", "zookeeper"}
-
-// ratio formats Stave's median divided by the peer's median.
-func ratio(r Row, peer string) string {
-	a, ok := r.Cells[ours]
-	b, ok2 := r.Cells[peer]
-	if !ok || !ok2 || a.Refused != "" || b.Refused != "" || b.Median == 0 {
-		return "-"
-	}
-	return fmt.Sprintf("%.2f", a.Median/b.Median)
-}
-
-func (c Cell) String() string {
+// short formats the median.
+func (s Series) short() string {
 	switch {
-	case c.N == 0:
-		return "-"
-	case c.Refused != "":
+	case s.Rejected != "":
 		return "rejected"
+	case len(s.Values) == 0:
+		return "-"
 	}
-	return formatValue(c.Median)
+	return formatValue(s.Median())
 }
 
-// spread formats half the range as a percentage of the median.
-func (c Cell) spread() string {
-	if c.N < 2 || c.Median == 0 || c.Refused != "" {
+// withRange formats the median and the range.
+func (s Series) withRange() string {
+	if !s.measured() || len(s.Values) == 1 {
+		return s.short()
+	}
+	return fmt.Sprintf("%s (%s–%s)", s.short(), formatValue(slices.Min(s.Values)), formatValue(slices.Max(s.Values)))
+}
+
+// cpu formats the CPU time per operation that belongs to a rate.
+func (r *Results) cpu(rate Series) string {
+	servers, client := r.median(rate.Key, ServerCPU), r.median(rate.Key, ClientCPU)
+	switch {
+	case rate.Metric != Rate || client == 0:
+		return ""
+	case servers == 0:
+		return formatValue(client) + " µs"
+	}
+	return formatValue(servers) + " + " + formatValue(client) + " µs"
+}
+
+// leadText rounds down, so that a missed goal never looks met.
+func (l line) leadText() string {
+	switch {
+	case l.lead == 0 || l.floor:
+		return ""
+	case l.lead >= 100:
+		return Number(int(l.lead)) + "×"
+	case l.lead >= 10:
+		return fmt.Sprintf("%.1f×", math.Floor(l.lead*10)/10)
+	}
+	return fmt.Sprintf("%.2f×", math.Floor(l.lead*100)/100)
+}
+
+func (l line) goalText() string {
+	if l.goal.id == "" {
 		return ""
 	}
-	return fmt.Sprintf(" ±%.0f%%", math.Ceil((c.Max-c.Min)/2/c.Median*100))
+	return fmt.Sprintf("%s: %s", l.goal, l.verdict())
 }
 
-// grid returns the header and the lines of the table.
-func (r *Run) grid() [][]string {
-	head := append([]string{"", "workload", "scale", "metric"}, r.Systems...)
-	for _, p := range peers {
-		head = append(head, "stave / "+p)
-	}
-	out := [][]string{head}
-	for _, row := range r.Rows() {
-		line := []string{row.Workload, labels.Replace(row.Work), labels.Replace(row.Point), row.Metric}
-		for _, s := range r.Systems {
-			c := row.Cells[s]
-			line = append(line, c.String()+c.spread())
+func (r *Results) header() []string {
+	return []string{"", "Stave", strings.TrimSpace("etcd " + r.Etcd), strings.TrimSpace("ZooKeeper " + r.ZooKeeper)}
+}
+
+// table returns the table of RESULTS.md.
+func (r *Results) table() [][]string {
+	out := [][]string{append(r.header(), "Lead", "Goal")}
+	for _, l := range r.lines() {
+		cells := []string{l.label}
+		for _, s := range l.cells {
+			cell := s.withRange()
+			if cpu := r.cpu(s); cpu != "" {
+				cell += "<br><sub>" + cpu + "</sub>"
+			}
+			cells = append(cells, cell)
 		}
-		for _, p := range peers {
-			line = append(line, ratio(row, p))
-		}
-		out = append(out, line)
+		out = append(out, append(cells, l.leadText(), l.goalText()))
 	}
 	return out
 }
 
-// WriteTable prints all measurements, with the ratios of Stave to its peers.
-func (r *Run) WriteTable(w io.Writer) error {
-	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	for _, line := range r.grid() {
-		if _, err := fmt.Fprintln(t, strings.Join(line, "\t")); err != nil {
-			return err
+// summary returns the table of the README.
+func (r *Results) summary() [][]string {
+	out := [][]string{r.header()}
+	for _, l := range r.lines() {
+		if l.readme && l.cells[0].measured() {
+			out = append(out, []string{l.label, l.cells[0].short(), l.cells[1].short(), l.cells[2].short()})
 		}
+	}
+	return out
+}
+
+// Brief formats the results of one repetition as one line.
+func Brief(results []Series) string {
+	var parts []string
+	for _, s := range results {
+		if s.Metric != P90 {
+			parts = append(parts, s.short()+" "+s.Metric)
+		}
+	}
+	return strings.Join(parts, ", ")
+}
+
+// Print prints the medians of all measurements, followed by the comparisons with the peers.
+func (r *Results) Print(w io.Writer) error {
+	var b strings.Builder
+	var keys []Key
+	byKey := map[Key][]Series{}
+	for _, s := range r.Series {
+		if byKey[s.Key] = append(byKey[s.Key], s); len(byKey[s.Key]) == 1 {
+			keys = append(keys, s.Key)
+		}
+	}
+	for _, k := range keys {
+		first := byKey[k][0]
+		fmt.Fprintf(&b, "%s\t%s %s\t%s\n", k, first.withRange(), first.Metric, Brief(byKey[k][1:]))
+	}
+	b.WriteString("\n")
+	for _, l := range r.lines() {
+		if l.cells[0].measured() && !l.floor {
+			fmt.Fprintf(&b, "%s\t%s\t%s\t%s\t%s\t%s\n", l.label, l.cells[0].short(), l.cells[1].short(), l.cells[2].short(),
+				l.leadText(), strings.ReplaceAll(l.goalText(), "*", ""))
+		}
+	}
+	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
+	if _, err := io.WriteString(t, b.String()); err != nil {
+		return err
 	}
 	return t.Flush()
 }

@@ -9,6 +9,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
+	"github.com/stavedb/stave/bench/cluster"
 	"github.com/stavedb/stave/bench/load"
 )
 
@@ -16,11 +17,14 @@ import (
 // limit is 128.
 const etcdFill = 100
 
-// etcdSession wraps an etcd client that has the default settings and connects to all endpoints.
 type etcdSession struct{ *clientv3.Client }
 
-func openEtcd(endpoints []string) (Session, error) {
-	c, err := clientv3.New(clientv3.Config{Endpoints: endpoints, Logger: zap.NewNop()})
+func openEtcd(o Options) (Session, error) {
+	cfg := clientv3.Config{Endpoints: o.Endpoints, Logger: zap.NewNop()}
+	if o.Large {
+		cfg.MaxCallSendMsgSize = cluster.MaxRequestBytes
+	}
+	c, err := clientv3.New(cfg)
 	if err != nil {
 		return nil, fmt.Errorf("etcd client: %w", err)
 	}
@@ -32,8 +36,14 @@ func (s etcdSession) Put(ctx context.Context, key string, value []byte) error {
 	return err
 }
 
-func (s etcdSession) Get(ctx context.Context, key string) ([]byte, error) {
-	res, err := s.Client.Get(ctx, key)
+func (s etcdSession) Get(ctx context.Context, key string) ([]byte, error) { return s.get(ctx, key) }
+
+func (s etcdSession) GetStale(ctx context.Context, key string) ([]byte, error) {
+	return s.get(ctx, key, clientv3.WithSerializable())
+}
+
+func (s etcdSession) get(ctx context.Context, key string, opts ...clientv3.OpOption) ([]byte, error) {
+	res, err := s.Client.Get(ctx, key, opts...)
 	if err != nil {
 		return nil, err
 	}
@@ -63,20 +73,22 @@ func (s etcdSession) Prepare(ctx context.Context, keys []string, value []byte) e
 func etcdTable(table string) string           { return "tables/" + table }
 func etcdPartition(table, name string) string { return "partitions/" + table + "/" + name }
 
-func (s etcdSession) CreateTable(ctx context.Context, table string, buckets int32) error {
-	return s.Put(ctx, etcdTable(table), record{Buckets: buckets}.encode())
+func (s etcdSession) CreateTable(ctx context.Context, table string) error {
+	return s.Put(ctx, etcdTable(table), record{Buckets: LegacyBuckets}.encode())
 }
 
-func (s etcdSession) Fill(ctx context.Context, table string, from, n int) error {
-	value := record{Buckets: LegacyBuckets}.encode()
-	return s.putAll(ctx, n, func(i int) (string, []byte) { return etcdPartition(table, PartitionName(from+i)), value })
+func (s etcdSession) Fill(ctx context.Context, table string, n int) error {
+	return s.fill(ctx, table, n, record{Buckets: LegacyBuckets}.encode())
 }
 
 func (s etcdSession) Import(ctx context.Context, table string, n int) error {
-	if err := s.CreateTable(ctx, table, LegacyBuckets); err != nil {
+	return s.fill(ctx, table, n, record{}.encode())
+}
+
+func (s etcdSession) fill(ctx context.Context, table string, n int, value []byte) error {
+	if err := s.CreateTable(ctx, table); err != nil {
 		return err
 	}
-	value := record{}.encode()
 	return s.putAll(ctx, n, func(i int) (string, []byte) { return etcdPartition(table, PartitionName(i)), value })
 }
 
@@ -96,19 +108,19 @@ func (s etcdSession) table(ctx context.Context, table string) (record, int64, er
 
 // CreatePartition reads the table's bucket count and then writes the partition in a transaction.
 // The transaction succeeds only if the table is unchanged.
-func (s etcdSession) CreatePartition(ctx context.Context, table, name string) (int, error) {
+func (s etcdSession) CreatePartition(ctx context.Context, table, name string) error {
 	key := etcdPartition(table, name)
-	for retries := 0; ; retries++ {
+	for {
 		t, rev, err := s.table(ctx, table)
 		if err != nil {
-			return retries, err
+			return err
 		}
 		res, err := s.Txn(ctx).If(
 			clientv3.Compare(clientv3.ModRevision(etcdTable(table)), "=", rev),
 			clientv3.Compare(clientv3.CreateRevision(key), "=", 0),
 		).Then(clientv3.OpPut(key, string(record{Buckets: t.Buckets, Epoch: t.Epoch}.encode()))).Commit()
 		if err != nil || res.Succeeded {
-			return retries, err
+			return err
 		}
 	}
 }
@@ -126,16 +138,16 @@ func (s etcdSession) Partition(ctx context.Context, table, name string) error {
 	return nil
 }
 
-func (s etcdSession) Rescale(ctx context.Context, table string, buckets int32) (int, error) {
-	for retries := 0; ; retries++ {
+func (s etcdSession) Rescale(ctx context.Context, table string, buckets int32) error {
+	for {
 		t, rev, err := s.table(ctx, table)
 		if err != nil {
-			return retries, err
+			return err
 		}
 		res, err := s.Txn(ctx).If(clientv3.Compare(clientv3.ModRevision(etcdTable(table)), "=", rev)).
 			Then(clientv3.OpPut(etcdTable(table), string(record{Buckets: buckets, Epoch: t.Epoch + 1}.encode()))).Commit()
 		if err != nil || res.Succeeded {
-			return retries, err
+			return err
 		}
 	}
 }
@@ -169,14 +181,6 @@ func (s etcdSession) RescaleImported(ctx context.Context, table string, buckets 
 	return nil
 }
 
-func (s etcdSession) List(ctx context.Context, table string) (int, error) {
-	res, err := s.Client.Get(ctx, etcdPartition(table, ""), clientv3.WithPrefix())
-	if err != nil {
-		return 0, err
-	}
-	return len(res.Kvs), nil
-}
-
 func (s etcdSession) Watch(ctx context.Context, key string, seen func()) error {
 	res, err := s.Client.Get(ctx, key)
 	if err != nil {
@@ -192,14 +196,4 @@ func (s etcdSession) Watch(ctx context.Context, key string, seen func()) error {
 		}
 	}
 	return nil
-}
-
-func (s etcdSession) Leader(ctx context.Context) (int, error) {
-	for i, e := range s.Endpoints() {
-		st, err := s.Status(ctx, e)
-		if err == nil && st.Leader == st.Header.MemberId {
-			return i, nil
-		}
-	}
-	return 0, errors.New("no etcd leader")
 }

@@ -5,13 +5,9 @@ import (
 	"errors"
 	"fmt"
 
-	"google.golang.org/protobuf/types/known/structpb"
-
-	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/bench/load"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
-	"github.com/stavedb/stave/internal/wire"
 )
 
 const (
@@ -22,97 +18,97 @@ const (
 	staveFill, staveImport = 1000, 1000
 )
 
-// staveSession makes one gRPC call per operation, except in the Batcher methods and when loading
-// data.
-type staveSession struct {
-	plain, batching *client.Client
-	endpoints       []string
-	kv              pb.KVClient
-	catalog         pb.CatalogClient
-	cluster         pb.ClusterClient
+type staveSession struct{ c *client.Client }
+
+func openStave(o Options) (Session, error) {
+	c, err := client.New(o.Endpoints, client.WithBatching(!o.Unbatched))
+	return staveSession{c}, err
 }
 
-func openStave(endpoints []string) (Session, error) {
-	plain, err := client.New(endpoints, client.WithBatching(false))
-	if err != nil {
-		return nil, err
-	}
-	batching, err := client.New(endpoints)
-	if err != nil {
-		return nil, errors.Join(err, plain.Close())
-	}
-	return &staveSession{
-		plain: plain, batching: batching, endpoints: endpoints,
-		kv: pb.NewKVClient(plain), catalog: pb.NewCatalogClient(plain), cluster: pb.NewClusterClient(plain),
-	}, nil
-}
+func (s staveSession) Close() error { return s.c.Close() }
 
-func (s *staveSession) Close() error { return errors.Join(s.plain.Close(), s.batching.Close()) }
-
-func (s *staveSession) Put(ctx context.Context, key string, value []byte) error {
-	_, err := s.kv.Put(ctx, &pb.PutRequest{Key: key, Value: value})
+func (s staveSession) Put(ctx context.Context, key string, value []byte) error {
+	_, err := s.c.Put(ctx, key, value)
 	return err
 }
 
-func (s *staveSession) PutBatched(ctx context.Context, key string, value []byte) error {
-	_, err := s.batching.Do(ctx, catalog.PutKV{Key: key, Value: value})
+func (s staveSession) Get(ctx context.Context, key string) ([]byte, error) {
+	value, _, err := s.c.Get(ctx, key)
+	return value, err
+}
+
+func (s staveSession) GetStale(ctx context.Context, key string) ([]byte, error) {
+	value, _, err := s.c.Get(ctx, key, client.Stale())
+	return value, err
+}
+
+func (s staveSession) Prepare(ctx context.Context, keys []string, value []byte) error {
+	return load.Each(ctx, 256, len(keys), func(ctx context.Context, i int) error { return s.Put(ctx, keys[i], value) })
+}
+
+func (s staveSession) do(ctx context.Context, cmd catalog.Command) error {
+	_, err := s.c.Do(ctx, cmd)
 	return err
 }
 
-func (s *staveSession) Get(ctx context.Context, key string) ([]byte, error) {
-	res, err := s.kv.Get(ctx, &pb.GetRequest{Key: key})
-	return res.GetKeyValue().GetValue(), err
-}
-
-func (s *staveSession) Prepare(ctx context.Context, keys []string, value []byte) error {
-	return load.Each(ctx, 256, len(keys), func(ctx context.Context, i int) error {
-		return s.PutBatched(ctx, keys[i], value)
-	})
-}
-
-func (s *staveSession) database(ctx context.Context) error {
-	_, err := s.batching.Do(ctx, catalog.CreateDatabase{Name: staveDatabase, IfNotExists: true})
-	if err == nil {
-		_, err = s.batching.Do(ctx, catalog.SetLimits{Limits: catalog.Limits{Partitions: catalog.MaxLimits.Partitions}})
+func (s staveSession) database(ctx context.Context) error {
+	if err := s.c.CreateDatabase(ctx, staveDatabase); err != nil {
+		return err
 	}
-	return err
+	return s.do(ctx, catalog.SetLimits{Limits: catalog.Limits{Partitions: catalog.MaxLimits.Partitions}})
 }
 
 func stavePath(table string) string { return staveDatabase + "." + table }
 
-func (s *staveSession) CreateTable(ctx context.Context, table string, buckets int32) error {
+func (s staveSession) CreateTable(ctx context.Context, table string) error {
+	return s.createTable(ctx, table, 1)
+}
+
+func (s staveSession) createTable(ctx context.Context, table string, replicas int32) error {
 	if err := s.database(ctx); err != nil {
 		return err
 	}
-	_, err := s.catalog.CreateTable(ctx, &pb.CreateTableRequest{
-		Table: stavePath(table), Columns: []*pb.NewColumn{{Name: "id", Type: "INT"}, {Name: partitionKey, Type: "STRING"}},
-		PartitionKeys: []string{partitionKey}, BucketKeys: []string{"id"}, Buckets: &buckets,
+	return s.c.CreateTable(ctx, stavePath(table), client.TableSpec{
+		Columns:       []catalog.NewColumn{{Name: "id", Type: "INT"}, {Name: partitionKey, Type: "STRING"}},
+		PartitionKeys: []string{partitionKey}, BucketKeys: []string{"id"},
+		Buckets: LegacyBuckets, ReplicationFactor: replicas,
 	})
-	return err
 }
 
 func staveSpec(name string) catalog.PartitionSpec {
 	return catalog.PartitionSpec{{Key: partitionKey, Value: name}}
 }
 
-func (s *staveSession) Fill(ctx context.Context, table string, from, n int) error {
+// Fill registers tablet servers with the longest possible lease, which nothing renews.
+func (s staveSession) Fill(ctx context.Context, table string, n int) error {
+	for i := range Replicas {
+		err := s.do(ctx, catalog.RegisterServer{
+			ID: catalog.ServerID(i), DirectoryID: fmt.Sprint("d", i), Listeners: []string{fmt.Sprintf("tablet%d:9123", i)},
+			TTL: catalog.MaxServerTTL,
+		})
+		if err != nil {
+			return err
+		}
+	}
+	if err := s.createTable(ctx, table, Replicas); err != nil {
+		return err
+	}
 	return load.Each(ctx, 4, (n+staveFill-1)/staveFill, func(ctx context.Context, i int) error {
 		cmd := catalog.CreatePartitions{Table: stavePath(table)}
 		for j := i * staveFill; j < min((i+1)*staveFill, n); j++ {
-			cmd.Specs = append(cmd.Specs, staveSpec(PartitionName(from+j)))
+			cmd.Specs = append(cmd.Specs, staveSpec(PartitionName(j)))
 		}
-		_, err := s.batching.Do(ctx, cmd)
-		return err
+		return s.do(ctx, cmd)
 	})
 }
 
 // Import loads the partitions as import batches. In Stave, only an import can create partitions
 // that have no bucket count.
-func (s *staveSession) Import(ctx context.Context, table string, n int) error {
+func (s staveSession) Import(ctx context.Context, table string, n int) error {
 	if err := s.database(ctx); err != nil {
 		return err
 	}
-	_, meta, err := s.plain.Database(ctx, staveDatabase)
+	_, meta, err := s.c.Database(ctx, staveDatabase)
 	if err != nil {
 		return err
 	}
@@ -122,7 +118,7 @@ func (s *staveSession) Import(ctx context.Context, table string, n int) error {
 	if err != nil {
 		return err
 	}
-	_, err = s.batching.Do(ctx, catalog.ImportBatch{Import: id, Tables: []catalog.ImportTable{{Table: row}}})
+	_, err = s.c.Do(ctx, catalog.ImportBatch{Import: id, Tables: []catalog.ImportTable{{Table: row}}})
 	if err != nil {
 		return fmt.Errorf("import table: %w", err)
 	}
@@ -134,7 +130,7 @@ func (s *staveSession) Import(ctx context.Context, table string, n int) error {
 				Table: row.ID, ID: first + catalog.PartitionID(j), Name: PartitionName(j), Legacy: true,
 			})
 		}
-		_, err := s.batching.Do(ctx, b)
+		_, err := s.c.Do(ctx, b)
 		return err
 	}
 	for i := range batches {
@@ -142,7 +138,7 @@ func (s *staveSession) Import(ctx context.Context, table string, n int) error {
 			return fmt.Errorf("import partitions: %w", err)
 		}
 	}
-	_, err = s.batching.Do(ctx, catalog.ImportBatch{Import: id, Skip: uint64(1 + n), Last: true})
+	_, err = s.c.Do(ctx, catalog.ImportBatch{Import: id, Skip: uint64(1 + n), Last: true})
 	return err
 }
 
@@ -163,43 +159,25 @@ func importedTable(table string, id catalog.TableID) (catalog.Table, error) {
 	}, nil
 }
 
-func (s *staveSession) CreatePartition(ctx context.Context, table, name string) (int, error) {
-	p := wire.SpecToProto(catalog.PartitionSpec{{Key: partitionKey, Value: name}})
-	_, err := s.catalog.CreatePartitions(ctx, &pb.CreatePartitionsRequest{
-		Table: stavePath(table), Partitions: []*structpb.Struct{p},
-	})
-	return 0, err
+func (s staveSession) CreatePartition(ctx context.Context, table, name string) error {
+	return s.do(ctx, catalog.CreatePartitions{Table: stavePath(table), Specs: []catalog.PartitionSpec{staveSpec(name)}})
 }
 
-func (s *staveSession) CreatePartitionBatched(ctx context.Context, table, name string) error {
-	_, err := s.batching.Do(ctx, catalog.CreatePartitions{
-		Table: stavePath(table), Specs: []catalog.PartitionSpec{staveSpec(name)},
-	})
+func (s staveSession) Partition(ctx context.Context, table, name string) error {
+	_, _, err := s.c.Partition(ctx, stavePath(table), name)
 	return err
 }
 
-func (s *staveSession) Partition(ctx context.Context, table, name string) error {
-	_, err := s.catalog.GetPartition(ctx, &pb.GetPartitionRequest{Table: stavePath(table), Name: name})
-	return err
+func (s staveSession) Rescale(ctx context.Context, table string, buckets int32) error {
+	return s.do(ctx, catalog.RescaleTable{Table: stavePath(table), Buckets: buckets})
 }
 
-func (s *staveSession) Rescale(ctx context.Context, table string, buckets int32) (int, error) {
-	_, err := s.catalog.RescaleTable(ctx, &pb.RescaleTableRequest{Table: stavePath(table), Buckets: buckets})
-	return 0, err
+func (s staveSession) RescaleImported(ctx context.Context, table string, buckets int32) error {
+	return s.Rescale(ctx, table, buckets)
 }
 
-func (s *staveSession) RescaleImported(ctx context.Context, table string, buckets int32) error {
-	_, err := s.Rescale(ctx, table, buckets)
-	return err
-}
-
-func (s *staveSession) List(ctx context.Context, table string) (int, error) {
-	out, _, err := s.plain.Partitions(ctx, stavePath(table))
-	return len(out.Partitions), err
-}
-
-func (s *staveSession) Watch(ctx context.Context, key string, seen func()) error {
-	w, err := s.plain.Watch(ctx, client.WatchOptions{
+func (s staveSession) Watch(ctx context.Context, key string, seen func()) error {
+	w, err := s.c.Watch(ctx, client.WatchOptions{
 		Snapshot: true, Filter: client.WatchFilter{KeyPrefix: key, Kinds: []catalog.ObjectKind{catalog.ObjectKeyValue}},
 	})
 	if err != nil {
@@ -217,18 +195,4 @@ func (s *staveSession) Watch(ctx context.Context, key string, seen func()) error
 			seen()
 		}
 	}
-}
-
-func (s *staveSession) Leader(ctx context.Context) (int, error) {
-	res, err := s.cluster.Status(ctx, &pb.StatusRequest{})
-	if err != nil {
-		return 0, err
-	}
-	addr := res.GetHeader().GetLeader().GetAddress()
-	for i, e := range s.endpoints {
-		if e == addr {
-			return i, nil
-		}
-	}
-	return 0, fmt.Errorf("leader %q is not one of %v", addr, s.endpoints)
 }

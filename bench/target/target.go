@@ -23,63 +23,71 @@ const RecordBytes = 200
 // LegacyBuckets is the effective bucket count of partitions that do not store a bucket count.
 const LegacyBuckets = 4
 
-// ErrRejected indicates that the system cannot perform an operation at this size, even with
-// retries.
-var ErrRejected = errors.New("rejected")
+// Replicas is the replication factor of the buckets that Fill creates in Stave.
+const Replicas = 3
 
-// Session represents one client process of a system. It is safe for concurrent use.
+// ErrRejected indicates that a server rejected a request because of its size. The clients' own size
+// limits are disabled for such requests.
+var ErrRejected = errors.New("rejected by the server")
+
+// Session is one instance of a system's client library. It is safe for concurrent use.
 type Session interface {
-	// Put writes durably.
+	// Put writes durably to a key that Prepare has created.
 	Put(ctx context.Context, key string, value []byte) error
 	// Get reads the newest acknowledged value.
 	Get(ctx context.Context, key string) ([]byte, error)
+	// GetStale reads the value from the local state of any server.
+	GetStale(ctx context.Context, key string) ([]byte, error)
 	// Prepare creates all keys with the given value, as fast as the system allows.
 	Prepare(ctx context.Context, keys []string, value []byte) error
-
-	// CreateTable creates a partitioned table.
-	CreateTable(ctx context.Context, table string, buckets int32) error
-	// Fill creates n partitions of a table as fast as the system allows. The partitions are
-	// numbered consecutively, starting at the given number, and have 4 buckets each.
-	Fill(ctx context.Context, table string, from, n int) error
-	// Import creates a table with n partitions. The partitions do not store their own bucket
-	// counts.
-	Import(ctx context.Context, table string, n int) error
-	// CreatePartition atomically creates a partition that uses the table's current bucket count. It
-	// returns the number of retries caused by conflicts.
-	CreatePartition(ctx context.Context, table, name string) (retries int, err error)
-	// Partition reads the latest state of a partition and its table's bucket count.
-	Partition(ctx context.Context, table, name string) error
-	// Rescale sets the table's bucket count.
-	Rescale(ctx context.Context, table string, buckets int32) (retries int, err error)
-	// RescaleImported atomically sets the bucket count of a table created by Import. The table's
-	// existing partitions keep their effective bucket count.
-	RescaleImported(ctx context.Context, table string, buckets int32) error
-	// List reads a consistent snapshot of a table's partitions and returns their number.
-	List(ctx context.Context, table string) (int, error)
-
 	// Watch calls the callback once for the key's initial value, and then once for every change
 	// that the system delivers, until ctx is done.
 	Watch(ctx context.Context, key string, seen func()) error
-	// Leader returns the index of the leader's endpoint.
-	Leader(ctx context.Context) (int, error)
+
+	// CreateTable creates a partitioned table whose partitions get LegacyBuckets buckets.
+	CreateTable(ctx context.Context, table string) error
+	// Fill creates a table with n partitions, as fast as the system allows. In Stave, each of their
+	// LegacyBuckets buckets is placed on Replicas tablet servers.
+	Fill(ctx context.Context, table string, n int) error
+	// Import creates a table with n partitions that do not store their own bucket counts.
+	Import(ctx context.Context, table string, n int) error
+	// CreatePartition atomically creates a partition that uses the table's current bucket count. It
+	// retries after conflicts.
+	CreatePartition(ctx context.Context, table, name string) error
+	// Partition reads the latest state of a partition and its table's bucket count.
+	Partition(ctx context.Context, table, name string) error
+	// Rescale sets the table's bucket count.
+	Rescale(ctx context.Context, table string, buckets int32) error
+	// RescaleImported atomically sets the bucket count of a table created by Import. The table's
+	// existing partitions keep their effective bucket count.
+	RescaleImported(ctx context.Context, table string, buckets int32) error
+
 	Close() error
 }
 
-// Batcher is implemented by sessions whose client can batch concurrent requests.
-type Batcher interface {
-	PutBatched(ctx context.Context, key string, value []byte) error
-	CreatePartitionBatched(ctx context.Context, table, name string) error
+// Options configures a session. The zero value is the client's default configuration.
+type Options struct {
+	// Endpoints replaces the cluster's endpoints. A ZooKeeper session tries them in this order.
+	Endpoints []string
+	// Unbatched makes Stave's client send one RPC per call, as the other clients always do.
+	Unbatched bool
+	// Large lifts the client's limit on the size of a request.
+	Large bool
 }
 
-// Open opens a session on a cluster. The caller must close it.
-func Open(ctx context.Context, c *cluster.Cluster) (Session, error) {
+// Open opens a session on a cluster. The caller must close it, and must not use it after ctx is
+// done.
+func Open(ctx context.Context, c *cluster.Cluster, o Options) (Session, error) {
+	if o.Endpoints == nil {
+		o.Endpoints = c.Endpoints()
+	}
 	switch c.Kind {
 	case cluster.Stave:
-		return openStave(c.Endpoints())
+		return openStave(o)
 	case cluster.Etcd:
-		return openEtcd(c.Endpoints())
-	case cluster.ZooKeeper:
-		return openZooKeeper(ctx, c)
+		return openEtcd(o)
+	case cluster.ZooKeeper, cluster.Listener:
+		return openZooKeeper(ctx, c, o)
 	}
 	return nil, fmt.Errorf("no client for system %q", c.Kind)
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"github.com/go-zookeeper/zk"
@@ -15,45 +16,73 @@ import (
 const (
 	// zkTimeout is a typical session timeout for ZooKeeper's default tick time.
 	zkTimeout = 10 * time.Second
-	// zkFill is the number of znodes per multi request when loading data. It keeps requests well
-	// below 1 MB.
-	zkFill = 500
-	// zkReads is the number of concurrent reads when listing a table.
-	zkReads = 256
+	// zkFill is the number of znodes per multi request when loading data. A server keeps its last 500
+	// transactions in memory, so larger requests would inflate its memory use.
+	zkFill = 100
+	// zkBuffer is the size of a session's two buffers. With the default of 1.5 MB, a thousand
+	// sessions would need 3 GB.
+	zkBuffer = 64 << 10
+	// zkRetry is the pause after a session has failed to connect to every server.
+	zkRetry = 20 * time.Millisecond
 )
 
 type quiet struct{}
 
 func (quiet) Printf(string, ...any) {}
 
-// zkSession wraps a session of the standard Go client, configured with all endpoints. The client's
-// calls take no context and are canceled only when the session closes.
+// zkHosts chooses the servers of a session in a fixed order. It also shortens the client's pause
+// between two rounds of attempts to zkRetry. The default of one second would be most of
+// ZooKeeper's measured failover time.
+type zkHosts struct {
+	servers        []string
+	next, attempts int
+	closed         atomic.Bool
+}
+
+func (*zkHosts) Init([]string) error { return nil }
+func (h *zkHosts) Len() int          { return len(h.servers) }
+func (h *zkHosts) Connected()        { h.attempts = 0 }
+
+// Next requests the client's own pause only after Close, because that is where the client exits.
+func (h *zkHosts) Next() (server string, pause bool) {
+	if h.attempts > 0 && h.attempts%len(h.servers) == 0 {
+		time.Sleep(zkRetry)
+	}
+	server = h.servers[h.next%len(h.servers)]
+	h.next, h.attempts = h.next+1, h.attempts+1
+	return server, h.closed.Load()
+}
+
+// zkSession wraps a session of the standard Go client. The client's calls take no context, so the
+// session is closed when the context of Open is done.
 type zkSession struct {
 	*zk.Conn
 	cluster *cluster.Cluster
+	hosts   *zkHosts
 }
 
-func openZooKeeper(ctx context.Context, c *cluster.Cluster) (Session, error) {
-	conn, events, err := zk.Connect(c.Endpoints(), zkTimeout, zk.WithLogger(quiet{}))
+func openZooKeeper(ctx context.Context, c *cluster.Cluster, o Options) (Session, error) {
+	buffer, hosts := zkBuffer, &zkHosts{servers: o.Endpoints}
+	if o.Large {
+		buffer = cluster.MaxRequestBytes
+	}
+	conn, events, err := zk.Connect(o.Endpoints, zkTimeout, zk.WithLogger(quiet{}), zk.WithHostProvider(hosts),
+		zk.WithMaxConnBufferSize(buffer), zk.WithMaxBufferSize(buffer))
 	if err != nil {
 		return nil, fmt.Errorf("zookeeper client: %w", err)
 	}
-	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
-	defer cancel()
-	for {
-		select {
-		case e := <-events:
-			if e.State == zk.StateHasSession {
-				return zkSession{conn, c}, nil
-			}
-		case <-ctx.Done():
-			conn.Close()
-			return nil, fmt.Errorf("zookeeper session: %w", ctx.Err())
+	s := zkSession{conn, c, hosts}
+	context.AfterFunc(ctx, func() { _ = s.Close() })
+	for conn.State() != zk.StateHasSession {
+		if _, ok := <-events; !ok {
+			return nil, fmt.Errorf("zookeeper session: %w", context.Cause(ctx))
 		}
 	}
+	return s, nil
 }
 
 func (s zkSession) Close() error {
+	s.hosts.closed.Store(true)
 	s.Conn.Close()
 	return nil
 }
@@ -71,11 +100,16 @@ func (s zkSession) Put(_ context.Context, key string, value []byte) error {
 	return err
 }
 
-// Get makes the connected server sync with the leader, and then reads the key.
-func (s zkSession) Get(_ context.Context, key string) ([]byte, error) {
+// Get makes the connected server catch up with the leader, and then reads the key. This is the
+// strongest read that ZooKeeper offers.
+func (s zkSession) Get(ctx context.Context, key string) ([]byte, error) {
 	if _, err := s.Sync(zkKey(key)); err != nil {
 		return nil, err
 	}
+	return s.GetStale(ctx, key)
+}
+
+func (s zkSession) GetStale(_ context.Context, key string) ([]byte, error) {
 	b, _, err := s.Conn.Get(zkKey(key))
 	return b, err
 }
@@ -91,7 +125,7 @@ func (s zkSession) ensure(path string, value []byte) error {
 
 // createAll creates n znodes in multi requests.
 func (s zkSession) createAll(ctx context.Context, n int, path func(i int) string, value []byte) error {
-	return load.Each(ctx, 8, (n+zkFill-1)/zkFill, func(_ context.Context, b int) error {
+	return load.Each(ctx, 16, (n+zkFill-1)/zkFill, func(_ context.Context, b int) error {
 		var ops []any
 		for i := b * zkFill; i < min((b+1)*zkFill, n); i++ {
 			ops = append(ops, &zk.CreateRequest{Path: path(i), Data: value, Acl: zkOpen})
@@ -108,22 +142,24 @@ func (s zkSession) Prepare(ctx context.Context, keys []string, value []byte) err
 	return s.createAll(ctx, len(keys), func(i int) string { return zkKey(keys[i]) }, value)
 }
 
-func (s zkSession) CreateTable(_ context.Context, table string, buckets int32) error {
-	return errors.Join(s.ensure("/tables", nil), s.ensure(zkTable(table), record{Buckets: buckets}.encode()),
+func (s zkSession) CreateTable(_ context.Context, table string) error {
+	return errors.Join(s.ensure("/tables", nil), s.ensure(zkTable(table), record{Buckets: LegacyBuckets}.encode()),
 		s.ensure(zkPartitions(table), nil))
 }
 
-func (s zkSession) Fill(ctx context.Context, table string, from, n int) error {
-	return s.createAll(ctx, n, func(i int) string {
-		return zkPartition(table, PartitionName(from+i))
-	}, record{Buckets: LegacyBuckets}.encode())
+func (s zkSession) Fill(ctx context.Context, table string, n int) error {
+	return s.fill(ctx, table, n, record{Buckets: LegacyBuckets}.encode())
 }
 
 func (s zkSession) Import(ctx context.Context, table string, n int) error {
-	if err := s.CreateTable(ctx, table, LegacyBuckets); err != nil {
+	return s.fill(ctx, table, n, record{}.encode())
+}
+
+func (s zkSession) fill(ctx context.Context, table string, n int, value []byte) error {
+	if err := s.CreateTable(ctx, table); err != nil {
 		return err
 	}
-	return s.createAll(ctx, n, func(i int) string { return zkPartition(table, PartitionName(i)) }, record{}.encode())
+	return s.createAll(ctx, n, func(i int) string { return zkPartition(table, PartitionName(i)) }, value)
 }
 
 // table reads a table's record. It also returns the znode's version, for use in a conditional
@@ -139,11 +175,11 @@ func (s zkSession) table(table string) (record, int32, error) {
 
 // CreatePartition reads the table's bucket count and then creates the partition in a multi request.
 // The request succeeds only if the table is unchanged.
-func (s zkSession) CreatePartition(_ context.Context, table, name string) (int, error) {
-	for retries := 0; ; retries++ {
+func (s zkSession) CreatePartition(_ context.Context, table, name string) error {
+	for {
 		t, version, err := s.table(table)
 		if err != nil {
-			return retries, err
+			return err
 		}
 		_, err = s.Multi(
 			&zk.CheckVersionRequest{Path: zkTable(table), Version: version},
@@ -152,7 +188,7 @@ func (s zkSession) CreatePartition(_ context.Context, table, name string) (int, 
 			},
 		)
 		if !errors.Is(err, zk.ErrBadVersion) {
-			return retries, err
+			return err
 		}
 	}
 }
@@ -168,23 +204,23 @@ func (s zkSession) Partition(_ context.Context, table, name string) error {
 	return err
 }
 
-func (s zkSession) Rescale(_ context.Context, table string, buckets int32) (int, error) {
-	for retries := 0; ; retries++ {
+func (s zkSession) Rescale(_ context.Context, table string, buckets int32) error {
+	for {
 		t, version, err := s.table(table)
 		if err != nil {
-			return retries, err
+			return err
 		}
 		_, err = s.Set(zkTable(table), record{Buckets: buckets, Epoch: t.Epoch + 1}.encode(), version)
 		if !errors.Is(err, zk.ErrBadVersion) {
-			return retries, err
+			return err
 		}
 	}
 }
 
 // RescaleImported writes every partition's bucket count in the same multi request that changes the
-// table's bucket count. The server drops the connection if a request exceeds 1 MB, and the client
-// cannot encode a request that exceeds 1.5 MB.
-func (s zkSession) RescaleImported(_ context.Context, table string, buckets int32) error {
+// table's bucket count. If a request exceeds jute.maxbuffer, the server closes the connection and
+// reports the reason only in its log.
+func (s zkSession) RescaleImported(ctx context.Context, table string, buckets int32) error {
 	t, version, err := s.table(table)
 	if err != nil {
 		return err
@@ -197,43 +233,26 @@ func (s zkSession) RescaleImported(_ context.Context, table string, buckets int3
 	ops := []any{&zk.SetDataRequest{
 		Path: zkTable(table), Data: record{Buckets: buckets, Epoch: t.Epoch + 1}.encode(), Version: version,
 	}}
-	size := 0
 	for _, name := range names {
-		path := zkPartition(table, name)
-		size += len(path) + len(own)
-		ops = append(ops, &zk.SetDataRequest{Path: path, Data: own, Version: -1})
+		ops = append(ops, &zk.SetDataRequest{Path: zkPartition(table, name), Data: own, Version: -1})
 	}
-	if _, err = s.Multi(ops...); err != nil && size > 900<<10 {
-		return fmt.Errorf("%w: %d bytes in one multi: %w", ErrRejected, size, err)
+	if _, err = s.Multi(ops...); err != nil && s.loggedTooLarge(ctx) {
+		return fmt.Errorf("%w: the request exceeds jute.maxbuffer", ErrRejected)
 	}
 	return err
 }
 
-// errListChanged means that partitions were created or deleted while they were being read.
-var errListChanged = errors.New("the list was modified concurrently")
-
-// List reads the partition names and then each partition, because ZooKeeper has no range read. The
-// result is consistent only if no partition was created, deleted or changed in the meantime.
-func (s zkSession) List(ctx context.Context, table string) (int, error) {
-	if _, err := s.Sync(zkPartitions(table)); err != nil {
-		return 0, err
+// loggedTooLarge waits up to a second for a server to log that a request was too large.
+func (s zkSession) loggedTooLarge(ctx context.Context) bool {
+	for range 20 {
+		if s.cluster.Logged("Len error") {
+			return true
+		}
+		if load.Sleep(ctx, 50*time.Millisecond) != nil {
+			break
+		}
 	}
-	names, before, err := s.Children(zkPartitions(table))
-	if err != nil {
-		return 0, err
-	}
-	err = load.Each(ctx, zkReads, len(names), func(_ context.Context, i int) error {
-		_, _, err := s.Conn.Get(zkPartition(table, names[i]))
-		return err
-	})
-	if err != nil {
-		return 0, err
-	}
-	_, after, err := s.Exists(zkPartitions(table))
-	if err == nil && after.Pzxid != before.Pzxid {
-		err = errListChanged
-	}
-	return len(names), err
+	return false
 }
 
 // Watch sets a new watch with each read, because a ZooKeeper watch fires only once.
@@ -251,5 +270,3 @@ func (s zkSession) Watch(ctx context.Context, key string, seen func()) error {
 		}
 	}
 }
-
-func (s zkSession) Leader(ctx context.Context) (int, error) { return s.cluster.ZooKeeperLeader(ctx) }

@@ -3,252 +3,144 @@ package workload
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
-	"math/rand/v2"
-	"slices"
-	"sync"
-	"sync/atomic"
+	"os"
 	"time"
 
 	"github.com/stavedb/stave/bench/load"
-	"github.com/stavedb/stave/bench/report"
 	"github.com/stavedb/stave/bench/target"
 )
 
-// keyCount is how many keys are written and read.
-const keyCount = 4096
-
-// theTable is the table that callers share. warmupTable is the table used during the warm-up.
-const (
-	theTable    = "t"
-	warmupTable = "warm"
+// keys are the keys that are written and read, and value is the value of each of them.
+var (
+	keys = func() []string {
+		out := make([]string, 4096)
+		for i := range out {
+			out[i] = fmt.Sprintf("k%04d", i)
+		}
+		return out
+	}()
+	value = bytes.Repeat([]byte("v"), target.RecordBytes)
 )
 
-func keys() []string {
-	out := make([]string, keyCount)
-	for i := range out {
-		out[i] = fmt.Sprintf("k%04d", i)
-	}
-	return out
+// pick returns the key for the nth call of a caller, so that calls are spread over all keys.
+func pick(caller, n int) string { return keys[(caller*61+n)%len(keys)] }
+
+// operation is one call on one key.
+type operation func(ctx context.Context, s target.Session, key string) error
+
+func put(ctx context.Context, s target.Session, key string) error { return s.Put(ctx, key, value) }
+
+func get(ctx context.Context, s target.Session, key string) error { return check(s.Get(ctx, key)) }
+
+func getStale(ctx context.Context, s target.Session, key string) error {
+	return check(s.GetStale(ctx, key))
 }
 
-func value() []byte { return bytes.Repeat([]byte("v"), target.RecordBytes) }
-
-// pick returns the key for the nth call of a caller, so that calls are spread over all keys.
-func pick(ks []string, caller, n int) string { return ks[(caller*61+n)%len(ks)] }
-
-// writes measures durable writes and partition creation. It first sends one request per call, and
-// then repeats the measurement with a batching client if the system has one.
-func writes(ctx context.Context, r *Run) error {
-	ks, v := keys(), value()
-	ss, err := r.open(ctx, 1)
-	if err != nil {
-		return err
-	}
-	for _, callers := range r.Scale.WriteCallers {
-		of, err := r.forCallers(ctx, callers)
-		if err != nil {
-			return err
-		}
-		err = r.measure(ctx, report.Write, callers, func(ctx context.Context, c, n int) error {
-			return of(c).Put(ctx, pick(ks, c, n), v)
-		})
-		if err != nil {
-			return err
-		}
-	}
-	if err := ss[0].CreateTable(ctx, theTable, target.LegacyBuckets); err != nil {
-		return err
-	}
-	callers := r.Scale.CreateCallers
-	of, err := r.forCallers(ctx, callers)
-	if err != nil {
-		return err
-	}
-	err = r.measure(ctx, report.Create, callers, func(ctx context.Context, c, n int) error {
-		_, err := of(c).CreatePartition(ctx, theTable, fmt.Sprintf("w%d_%d", c, n))
-		return err
-	})
-	if b, ok := ss[0].(target.Batcher); ok && err == nil {
-		err = r.batched(ctx, b, ks, v)
+func check(got []byte, err error) error {
+	if err == nil && !bytes.Equal(got, value) {
+		return fmt.Errorf("read %q, want %q", got, value)
 	}
 	return err
 }
 
-func (r *Run) batched(ctx context.Context, b target.Batcher, ks []string, v []byte) error {
-	for _, callers := range r.Scale.BatchCallers {
-		err := r.measure(ctx, report.WriteBatched, callers, func(ctx context.Context, c, n int) error {
-			return b.PutBatched(ctx, pick(ks, c, n), v)
-		})
-		if err != nil {
-			return err
-		}
-		err = r.measure(ctx, report.CreateBatched, callers, func(ctx context.Context, c, n int) error {
-			return b.CreatePartitionBatched(ctx, theTable, fmt.Sprintf("b%d_%d_%d", callers, c, n))
-		})
-		if err != nil {
-			return err
-		}
+// on returns a load that distributes the callers over the sessions.
+func (op operation) on(sessions ...target.Session) load.Op {
+	return func(ctx context.Context, caller, n int) error {
+		return op(ctx, sessions[caller%len(sessions)], pick(caller, n))
+	}
+}
+
+// warmupCallers is the number of callers that warm up a new cluster.
+const warmupCallers = 96
+
+// warmUp creates the keys, and then runs a mix of writes and reads through all servers for d.
+func (t *trial) warmUp(ctx context.Context, d time.Duration) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, d+trialTimeout)
+	defer cancel()
+	w := trial{cluster: t.cluster}
+	defer func() { err = errors.Join(err, w.cleanUp()) }()
+	sessions, err := w.openSpread(ctx, len(t.cluster.Endpoints()))
+	if err != nil {
+		return err
+	}
+	if err := sessions[0].Prepare(ctx, keys, value); err != nil {
+		return fmt.Errorf("create keys: %w", err)
+	}
+	mix := []load.Op{operation(put).on(sessions...), operation(get).on(sessions...)}
+	res := load.Run(ctx, load.Options{Callers: warmupCallers, Duration: d, Timeout: callTimeout},
+		func(ctx context.Context, caller, n int) error { return mix[n%len(mix)](ctx, caller, n) })
+	if len(res.Latencies) == 0 {
+		return fmt.Errorf("warm-up: no call succeeded: %w", errors.Join(res.First, context.Cause(ctx)))
 	}
 	return nil
 }
 
-func reads(ctx context.Context, r *Run) error {
-	ks, v := keys(), value()
-	for _, callers := range r.Scale.ReadCallers {
-		of, err := r.forCallers(ctx, callers)
+// calls returns a workload that measures the throughput of op.
+func calls(op operation, unbatched bool) func(context.Context, *trial) error {
+	return func(ctx context.Context, t *trial) (err error) {
+		sessions := make([]target.Session, 1)
+		if t.key.Topology == spread {
+			sessions, err = t.openSpread(ctx, (t.key.Size+callersPerClient-1)/callersPerClient)
+		} else {
+			o := t.direct()
+			o.Unbatched = unbatched
+			sessions[0], err = t.open(ctx, o)
+		}
 		if err != nil {
 			return err
 		}
-		err = r.measure(ctx, report.Get, callers, func(ctx context.Context, c, n int) error {
-			got, err := of(c).Get(ctx, pick(ks, c, n))
-			if err == nil && len(got) != len(v) {
-				err = fmt.Errorf("value has %d bytes, want %d", len(got), len(v))
+		return t.measure(ctx, t.key.Size, 1, op.on(sessions...))
+	}
+}
+
+// embedded returns a workload that measures the throughput of op on a cluster in this process.
+func embedded(op operation) func(context.Context, *trial) error {
+	return func(ctx context.Context, t *trial) error {
+		dir, err := os.MkdirTemp(t.Dir, "bench-embedded-")
+		if err != nil {
+			return err
+		}
+		err = target.Embed(ctx, t.system(), dir, func(s target.Session) error {
+			if err := s.Prepare(ctx, keys, value); err != nil {
+				return err
 			}
-			return err
+			return t.measure(ctx, t.key.Size, 1, op.on(s))
 		})
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// rescaleEvery is the interval between concurrent rescales.
-const rescaleEvery = 100 * time.Millisecond
-
-func createUnderRescale(ctx context.Context, r *Run) error {
-	ss, err := r.open(ctx, 1)
-	if err != nil {
-		return err
-	}
-	if err := ss[0].CreateTable(ctx, theTable, target.LegacyBuckets); err != nil {
-		return err
-	}
-	of, err := r.forCallers(ctx, r.Scale.CreateCallers)
-	if err != nil {
-		return err
-	}
-	other, err := target.Open(ctx, r.Cluster)
-	if err != nil {
-		return err
-	}
-	r.sessions = append(r.sessions, other)
-	life, stop := context.WithCancel(ctx)
-	var rescaled error
-	var group sync.WaitGroup
-	group.Go(func() { rescaled = rescaleSteadily(life, other) })
-	var retries atomic.Int64
-	err = r.measure(ctx, report.CreateUnderRescale, r.Scale.CreateCallers, func(ctx context.Context, c, n int) error {
-		again, err := of(c).CreatePartition(ctx, theTable, fmt.Sprintf("c%d_%d", c, n))
-		retries.Add(int64(again))
-		return err
-	})
-	stop()
-	group.Wait()
-	if err == nil {
-		err = rescaled
-	}
-	if err != nil {
-		return err
-	}
-	r.add(report.Sample{
-		Work: report.CreateUnderRescale, Point: callersPoint(r.Scale.CreateCallers), Metric: report.Retries,
-		Value: float64(retries.Load()) / (r.Scale.Warmup + r.Scale.Duration).Seconds(),
-	})
-	return nil
-}
-
-func rescaleSteadily(ctx context.Context, s target.Session) error {
-	tick := time.NewTicker(rescaleEvery)
-	defer tick.Stop()
-	for n := 0; ; n++ {
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return nil
-		}
-		if _, err := s.Rescale(ctx, theTable, int32(2+n%64)); err != nil && ctx.Err() == nil {
-			return fmt.Errorf("concurrent rescale: %w", err)
-		}
+		return errors.Join(err, os.RemoveAll(dir))
 	}
 }
 
-// mixedCallers is the number of callers in the mixed workload.
-const mixedCallers = 64
-
-func mixed(ctx context.Context, r *Run) error {
-	ss, err := r.open(ctx, 1)
-	if err != nil {
-		return err
-	}
-	if err := ss[0].CreateTable(ctx, theTable, target.LegacyBuckets); err != nil {
-		return err
-	}
-	if err := ss[0].Fill(ctx, theTable, 0, r.Scale.MixedSize); err != nil {
-		return err
-	}
-	of, err := r.forCallers(ctx, mixedCallers)
-	if err != nil {
-		return err
-	}
-	random := make([]*rand.Rand, mixedCallers)
-	for i := range random {
-		random[i] = rand.New(rand.NewPCG(uint64(i), uint64(r.Rep)))
-	}
-	return r.measure(ctx, report.Mixed, mixedCallers, func(ctx context.Context, c, n int) (err error) {
-		switch dice := random[c].IntN(100); {
-		case dice < 90:
-			err = of(c).Partition(ctx, theTable, target.PartitionName(random[c].IntN(r.Scale.MixedSize)))
-		case dice < 99:
-			_, err = of(c).CreatePartition(ctx, theTable, fmt.Sprintf("m%d_%d", c, n))
-		default:
-			_, err = of(c).Rescale(ctx, theTable, int32(1+random[c].IntN(64)))
-		}
-		return err
-	})
-}
-
-// listTimeout is the timeout of one list call.
-const listTimeout = time.Minute
-
-// list measures how long a single caller takes to list the partitions of a table.
-func list(ctx context.Context, r *Run) error {
-	ss, err := r.open(ctx, 1)
-	if err != nil {
-		return err
-	}
-	s, n := ss[0], r.Scale.ListSize
-	if err := s.CreateTable(ctx, theTable, target.LegacyBuckets); err != nil {
-		return err
-	}
-	if err := s.Fill(ctx, theTable, 0, n); err != nil {
-		return err
-	}
-	once := func(ctx context.Context) error {
-		ctx, cancel := context.WithTimeout(ctx, listTimeout)
+// writeAtRate writes at Scale.Rate in an open loop for as long as more returns true.
+func (t *trial) writeAtRate(ctx context.Context, s target.Session, more func(n int) bool) (load.Result, error) {
+	return load.Paced(ctx, time.Second/time.Duration(t.Scale.Rate), more, func(ctx context.Context, _, n int) error {
+		ctx, cancel := context.WithTimeout(ctx, callTimeout)
 		defer cancel()
-		got, err := s.List(ctx, theTable)
-		if err == nil && got != n {
-			err = fmt.Errorf("list has %d partitions, want %d", got, n)
-		}
-		return err
-	}
-	if err := once(ctx); err != nil { // warm up connections and buffers
-		return err
-	}
-	var took []time.Duration
-	for begin := time.Now(); len(took) == 0 || time.Since(begin) < r.Scale.ListTime; {
-		start := time.Now()
-		if err := once(ctx); err != nil {
-			return err
-		}
-		took = append(took, time.Since(start))
-	}
-	slices.Sort(took)
-	r.add(report.Sample{
-		Work: report.List, Point: report.Number(n) + " partitions", X: float64(n), Metric: report.Millis,
-		Value: report.Micros(load.Quantile(took, 0.5)) / 1000,
+		return put(ctx, s, pick(0, n))
 	})
-	return nil
+}
+
+// lasting returns a condition for writeAtRate that holds for the given duration.
+func (t *trial) lasting(d time.Duration) func(n int) bool {
+	return func(n int) bool { return float64(n) < d.Seconds()*float64(t.Scale.Rate) }
+}
+
+// latency measures write latency at a fixed rate. It runs for two windows, because the tail needs
+// more calls than the rate does.
+func latency(ctx context.Context, t *trial) error {
+	t.key.Size = t.Scale.Rate
+	s, err := t.open(ctx, t.direct())
+	if err != nil {
+		return err
+	}
+	if _, err := t.writeAtRate(ctx, s, t.lasting(t.Scale.Warmup)); err != nil {
+		return err
+	}
+	stop := t.profile(ctx, 2*t.Scale.Window)
+	res, err := t.writeAtRate(ctx, s, t.lasting(2*t.Scale.Window))
+	if err := errors.Join(err, stop()); err != nil {
+		return err
+	}
+	return t.addLatencies(res)
 }

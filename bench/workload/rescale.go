@@ -6,50 +6,110 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/stavedb/stave/bench/cluster"
+	"github.com/stavedb/stave/bench/load"
 	"github.com/stavedb/stave/bench/report"
 	"github.com/stavedb/stave/bench/target"
 )
 
-// rescaledBuckets is the bucket count that tables are rescaled to.
-const rescaledBuckets = 16
+// rescaleEvery is the interval between the rescales that compete with partition creation.
+const rescaleEvery = 100 * time.Millisecond
 
-// rescale measures a single rescale on tables of increasing size. Once a system rejects a size,
-// larger sizes are skipped.
-func rescale(ctx context.Context, r *Run) error {
-	ss, err := r.open(ctx, 1)
+// createDuringRescales measures partition creation while another client rescales the table.
+func createDuringRescales(ctx context.Context, t *trial) error {
+	table := fmt.Sprintf("t%d_%d", t.key.Size, t.rep)
+	creator, err := t.open(ctx, t.direct())
 	if err != nil {
 		return err
 	}
-	s := ss[0]
-	var rejection error
-	for _, n := range r.Scale.RescaleSizes {
-		sample := report.Sample{
-			Work: report.Rescale, Point: report.Number(n) + " partitions", X: float64(n), Metric: report.Millis,
+	rescaler, err := t.open(ctx, t.direct())
+	if err != nil {
+		return err
+	}
+	if err := creator.CreateTable(ctx, table); err != nil {
+		return err
+	}
+	life, stop := context.WithCancel(ctx)
+	rescaled := make(chan error, 1)
+	go func() {
+		var err error
+		for n := 0; err == nil && load.Sleep(life, rescaleEvery) == nil; n++ {
+			err = rescaler.Rescale(ctx, table, int32(5+n%64))
 		}
-		if rejection != nil {
-			sample.Refused = "already rejected at a smaller size"
-			r.add(sample)
-			continue
+		rescaled <- err
+	}()
+	err = t.measure(ctx, t.key.Size, 1, func(ctx context.Context, caller, n int) error {
+		return creator.CreatePartition(ctx, table, fmt.Sprintf("c%d_%d", caller, n))
+	})
+	stop()
+	return errors.Join(err, <-rescaled)
+}
+
+// warmupPartitions is the size of the table that warms up a cluster for rescales. It is within
+// every system's default limits.
+const warmupPartitions = 100
+
+// rescale returns a workload that measures single rescales of tables of increasing size, until the
+// system rejects one.
+func rescale(raised bool) func(context.Context, *trial) error {
+	return func(ctx context.Context, t *trial) error {
+		if err := t.start(ctx, cluster.Tuning{LargeRequests: raised, LargeHeap: raised}); err != nil {
+			return err
 		}
-		table := fmt.Sprintf("r%d", n)
-		if err := s.Import(ctx, table, n); err != nil {
-			return fmt.Errorf("import of %d partitions: %w", n, err)
+		o := t.direct()
+		o.Large = true
+		s, err := t.open(ctx, o)
+		if err != nil {
+			return err
 		}
-		// Read once to open connections and fill caches, like a client that has used the table
-		// before.
-		if err := s.Partition(ctx, table, target.PartitionName(n-1)); err != nil {
+		if err := s.Import(ctx, "warmup", warmupPartitions); err != nil {
+			return err
+		}
+		for n, end := 0, time.Now().Add(t.warmup(t.system())/4); time.Now().Before(end); n++ {
+			if err := s.RescaleImported(ctx, "warmup", int32(5+n%64)); err != nil {
+				return fmt.Errorf("warm-up: %w", err)
+			}
+		}
+		var rejected error
+		for _, t.key.Size = range t.Scale.RescaleSizes {
+			if rejected == nil {
+				if err := t.rescaleTables(ctx, s); errors.Is(err, target.ErrRejected) {
+					rejected = err
+				} else if err != nil {
+					return fmt.Errorf("%d partitions: %w", t.key.Size, err)
+				}
+			}
+			if rejected != nil {
+				t.results = append(t.results, report.Series{Key: t.key, Metric: report.Millis, Rejected: rejected.Error()})
+			}
+		}
+		return nil
+	}
+}
+
+// rescaleTables performs all repetitions for one size. In Stave, only the first rescale of a table
+// has to preserve the bucket count of imported partitions, so each repetition gets a new table. The
+// peers do the same work every time.
+func (t *trial) rescaleTables(ctx context.Context, s target.Session) error {
+	var table string
+	for rep := range t.Reps {
+		if rep == 0 || t.system() == cluster.Stave {
+			table = fmt.Sprintf("r%d_%d", t.key.Size, rep)
+			if err := s.Import(ctx, table, t.key.Size); err != nil {
+				return fmt.Errorf("import: %w", err)
+			}
+		}
+		if err := s.Partition(ctx, table, target.PartitionName(t.key.Size-1)); err != nil {
+			return err
+		}
+		if err := load.Sleep(ctx, t.Scale.Warmup/2); err != nil { // followers catch up
 			return err
 		}
 		begin := time.Now()
-		err := s.RescaleImported(ctx, table, rescaledBuckets)
-		sample.Value = report.Micros(time.Since(begin)) / 1000
-		if errors.Is(err, target.ErrRejected) {
-			rejection = err
-			sample.Refused = err.Error()
-		} else if err != nil {
-			return fmt.Errorf("rescale of %d partitions: %w", n, err)
+		if err := s.RescaleImported(ctx, table, int32(16+rep)); err != nil {
+			return err
 		}
-		r.add(sample)
+		t.add(report.Millis, millis(time.Since(begin)))
 	}
 	return nil
 }

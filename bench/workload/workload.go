@@ -1,225 +1,300 @@
-// Package workload defines the benchmark workloads. Each runs on a fresh cluster of one system and
-// adds its samples to a Run.
+// Package workload defines the workloads of the comparison and runs them. RESULTS.md describes the
+// method.
 package workload
 
 import (
 	"context"
 	"errors"
-	"fmt"
+	"slices"
 	"time"
 
 	"github.com/stavedb/stave/bench/cluster"
 	"github.com/stavedb/stave/bench/load"
 	"github.com/stavedb/stave/bench/report"
-	"github.com/stavedb/stave/bench/target"
 )
 
 // Scale sets the durations and sizes of the workloads.
 type Scale struct {
-	Warmup, Duration time.Duration
-	// ClusterWarmup is how long a fresh cluster is exercised before any measurement, so that the
-	// JVM can compile ZooKeeper's hot paths.
-	ClusterWarmup time.Duration
-	// These fields list the numbers of concurrent callers at which writes, reads and batched writes
-	// are measured.
-	WriteCallers, ReadCallers, BatchCallers []int
-	// CreateCallers is the number of concurrent callers in the partition creation workloads.
-	CreateCallers int
+	// Warmup precedes each measurement, and Window is the duration of the measurement.
+	Warmup, Window time.Duration
+	// ClusterWarmup is how long a new cluster is exercised before its first measurement. JVMWarmup
+	// replaces it for ZooKeeper, whose hot paths must be compiled first.
+	ClusterWarmup, JVMWarmup time.Duration
+	// Settle is how long servers are idle before their memory is measured.
+	Settle time.Duration
+	// Callers, if not empty, replaces the sizes of all workloads that have callers or watches.
+	Callers []int
+	// Rate is the number of writes per second in the latency and snapshot measurements.
+	Rate int
+	// Kills is the number of leader kills per repetition.
+	Kills int
 	// RescaleSizes lists the partition counts of the tables to rescale, in increasing order.
 	RescaleSizes []int
-	// These fields are partition counts. ListSize applies to the list workload, Objects to the
-	// startup workload, and MixedSize to the mixed workload.
-	ListSize, Objects, MixedSize int
-	Watchers                     []int
-	KillRounds                   int
-	// ListTime is how long the list workload is repeated.
-	ListTime time.Duration
-	// Settle is how long servers stay idle before their memory is measured.
-	Settle time.Duration
+	// Partitions is the size of the million workload, and SnapshotEvery is the number of writes
+	// between two of its snapshots.
+	Partitions, SnapshotEvery int
 }
 
-// Full returns the scale used for published results.
-func Full(duration time.Duration) Scale {
+// Full returns the scale of the published results.
+func Full() Scale {
 	return Scale{
-		Warmup: time.Second, Duration: duration, ClusterWarmup: 5 * time.Second,
-		WriteCallers: []int{1, 16, 64, 256, 1024}, ReadCallers: []int{1, 64, 256}, BatchCallers: []int{256, 1024},
-		CreateCallers: 256, RescaleSizes: []int{100, 1_000, 10_000, 100_000, 1_000_000},
-		ListSize: 100_000, Objects: 1_000_000, MixedSize: 10_000, Watchers: []int{1, 100, 1000}, KillRounds: 20,
-		ListTime: 2 * max(duration, 5*time.Second), Settle: 3 * time.Second,
+		Warmup: 500 * time.Millisecond, Window: 2 * time.Second,
+		ClusterWarmup: 3 * time.Second, JVMWarmup: 40 * time.Second, Settle: 5 * time.Second,
+		Rate: 1000, Kills: 2, RescaleSizes: []int{100, 1_000, 10_000, 100_000},
+		Partitions: 1_000_000, SnapshotEvery: 10_000,
 	}
 }
 
 // Smoke returns a minimal scale that only checks that the workloads run.
 func Smoke() Scale {
 	return Scale{
-		Warmup: 100 * time.Millisecond, Duration: 300 * time.Millisecond, ClusterWarmup: 200 * time.Millisecond,
-		WriteCallers: []int{1, 16}, ReadCallers: []int{1, 16}, BatchCallers: []int{16},
-		CreateCallers: 16, RescaleSizes: []int{100, 1_000},
-		ListSize: 1_000, Objects: 5_000, MixedSize: 100, Watchers: []int{1, 10}, KillRounds: 1,
-		ListTime: 500 * time.Millisecond, Settle: 200 * time.Millisecond,
+		Warmup: 100 * time.Millisecond, Window: 300 * time.Millisecond,
+		ClusterWarmup: 200 * time.Millisecond, JVMWarmup: time.Second, Settle: 200 * time.Millisecond,
+		Callers: []int{8}, Rate: 200, Kills: 1, RescaleSizes: []int{100, 5_000},
+		Partitions: 5_000, SnapshotEvery: 200,
 	}
 }
+
+// stage orders the workloads. All repetitions of one stage finish before the next stage starts.
+type stage int
+
+const (
+	// These two stages share one warm cluster per system. Workloads that grow the state run last,
+	// because they grow it by a different amount on each system.
+	steady stage = iota
+	growing
+	// Workloads in this stage start their own clusters, while no other cluster is running.
+	alone
+)
 
 // Workload is one benchmark.
 type Workload struct {
-	// ID is the letter that selects the workload on the command line.
-	ID    string
-	Title string
-	run   func(ctx context.Context, r *Run) error
+	// Name selects the workload on the command line.
+	Name    string
+	Summary string
+	stage   stage
+	systems []cluster.Kind
+	// sizes lists the numbers of callers or watches to measure, if the workload has any.
+	sizes []int
+	// topologies reports whether the peers are measured with each of the client topologies.
+	topologies bool
+	// once reports whether run performs all repetitions itself.
+	once bool
+	run  func(ctx context.Context, t *trial) error
 }
+
+var (
+	everySystem = cluster.Kinds
+	servers     = []cluster.Kind{cluster.Stave, cluster.Etcd, cluster.ZooKeeper}
+	embeddable  = []cluster.Kind{cluster.Stave, cluster.Etcd}
+	peers       = []cluster.Kind{cluster.Etcd, cluster.ZooKeeper}
+	onlyStave   = []cluster.Kind{cluster.Stave}
+	noSystem    = []cluster.Kind{report.NoSystem}
+)
+
+// listenerSizes are the default sizes at which the ZooKeeper listener is measured.
+var listenerSizes = []int{1, 256}
 
 // All lists the workloads in the order in which they run.
 var All = []Workload{
-	{"a", "durable write of 200 bytes", writes},
-	{"b", "linearizable get", reads},
+	{Name: report.Floor, Summary: "one fsync and two loopback round trips", systems: noSystem, run: floor},
 	{
-		"c", "create partitions while another client rescales the table 10 times per second",
-		createUnderRescale,
+		Name: report.Write, Summary: "durable writes with the default client", systems: everySystem,
+		sizes: []int{1, 16, 256, 1024}, topologies: true, run: calls(put, false),
 	},
-	{"d", "atomically rescale a table whose partitions have no bucket count", rescale},
-	{"e", "consistent list of all partitions", list},
-	{"f", "watch fan-out", fanOut},
-	{"g", "startup time and memory with many objects", startUp},
-	{"h", "write downtime when the leader is killed", failover},
-	{"j", "mixed workload: 90% reads, 9% creates, 1% rescales", mixed},
+	{
+		Name: report.WriteRPC, Summary: "durable writes, one RPC each", systems: onlyStave,
+		sizes: []int{1, 16, 256, 1024}, run: calls(put, true),
+	},
+	{
+		Name: report.Read, Summary: "linearizable reads with the default client", systems: everySystem,
+		sizes: []int{1, 256}, topologies: true, run: calls(get, false),
+	},
+	{
+		Name: report.ReadRPC, Summary: "linearizable reads, one RPC each", systems: onlyStave,
+		sizes: []int{256}, run: calls(get, true),
+	},
+	{
+		Name: report.StaleRead, Summary: "reads from a server's local state", systems: everySystem,
+		sizes: []int{256}, topologies: true, run: calls(getStale, false),
+	},
+	{Name: report.Latency, Summary: "write latency at a fixed rate", systems: servers, run: latency},
+	{
+		Name: report.WatchClients, Summary: "watch deliveries to clients with one watch each", systems: servers,
+		sizes: []int{100, 1000}, run: fanOut(false),
+	},
+	{
+		Name: report.WatchShared, Summary: "watch deliveries to one client with many watches", systems: servers,
+		sizes: []int{1000}, run: fanOut(true),
+	},
+	{
+		Name: report.Create, Summary: "partition creation during rescales", stage: growing, systems: servers,
+		sizes: []int{256}, run: createDuringRescales,
+	},
+	{
+		Name: report.Kill, Summary: "time without writes after kill -9 of the leader", stage: alone,
+		systems: servers, once: true, run: killLeader,
+	},
+	{
+		Name: report.Silent, Summary: "time without writes when the leader's packets are dropped", stage: alone,
+		systems: servers, once: true, run: silenceLeader,
+	},
+	{
+		Name: report.EmbeddedWrite, Summary: "durable writes in process", stage: alone, systems: embeddable,
+		sizes: []int{1, 256}, run: embedded(put),
+	},
+	{
+		Name: report.EmbeddedRead, Summary: "linearizable reads in process", stage: alone, systems: embeddable,
+		sizes: []int{256}, run: embedded(get),
+	},
+	{Name: report.Idle, Summary: "memory of an empty node", stage: alone, systems: servers, once: true, run: idle},
+	{
+		Name: report.Rescale, Summary: "atomic rescale with default limits", stage: alone, systems: servers,
+		once: true, run: rescale(false),
+	},
+	{
+		Name: report.RescaleRaised, Summary: "atomic rescale with raised limits", stage: alone, systems: peers,
+		once: true, run: rescale(true),
+	},
+	{
+		Name: report.Million, Summary: "memory, snapshot latency and restart with a million partitions", stage: alone,
+		systems: servers, once: true, run: million,
+	},
 }
 
-// callersPerSession is the number of callers that share one session, and therefore one connection
-// to each node.
-const callersPerSession = 64
+// These timeouts turn a hanging system into a recorded failure.
+const (
+	callTimeout  = 20 * time.Second
+	trialTimeout = 90 * time.Second
+	// onceTimeout applies to each repetition of a workload that performs all repetitions itself.
+	onceTimeout = 3 * time.Minute
+)
 
-// callTimeout is the timeout of each call, so that a hanging system shows up as errors.
-const callTimeout = 20 * time.Second
+// Runner runs workloads.
+type Runner struct {
+	Programs cluster.Programs
+	// Dir is the parent of the data directories. It must be on a real disk.
+	Dir       string
+	Scale     Scale
+	Systems   []cluster.Kind
+	Workloads []Workload
+	Reps      int
+	// ProfileDir, if not empty, receives CPU profiles of Stave and of the load generator.
+	ProfileDir string
+	// Done is called after each repetition of a measurement. There can be results despite an error.
+	Done func(k report.Key, results []report.Series, err error)
 
-// Run is one repetition of a workload on one system.
-type Run struct {
-	Cluster *cluster.Cluster
-	Scale   Scale
-	Rep     int
-	// Samples contains the measurements.
-	Samples  []report.Sample
-	sessions []target.Session
+	shared map[cluster.Kind]*cluster.Cluster
 }
 
-// Do runs the workload and closes the sessions it opened.
-func (w Workload) Do(ctx context.Context, r *Run) error {
-	err := r.warmUp(ctx)
-	if err == nil {
-		err = w.run(ctx, r)
+// Run runs all workloads. It reports failed measurements to r.Done, and continues with the others.
+func (r *Runner) Run(ctx context.Context) error {
+	r.shared = map[cluster.Kind]*cluster.Cluster{}
+	r.runStage(ctx, steady)
+	r.runStage(ctx, growing)
+	var err error
+	for _, c := range r.shared {
+		err = errors.Join(err, c.Close())
 	}
-	for i := range r.Samples {
-		r.Samples[i].Workload = w.ID
-	}
-	if err != nil {
-		err = fmt.Errorf("%s on %s: %w", w.Title, r.Cluster.Kind, err)
-	}
-	return errors.Join(err, r.close())
+	clear(r.shared)
+	r.runStage(ctx, alone)
+	return errors.Join(err, context.Cause(ctx))
 }
 
-// warmupCallers is the number of callers that warm up a fresh cluster.
-const warmupCallers = 32
-
-// warmUp runs a mix of writes and reads for Scale.ClusterWarmup.
-func (r *Run) warmUp(ctx context.Context) error {
-	ss, err := r.open(ctx, 1)
-	if err != nil {
-		return err
-	}
-	s, ks, v := ss[0], keys(), value()
-	if err := s.Prepare(ctx, ks, v); err != nil {
-		return err
-	}
-	if err := s.CreateTable(ctx, warmupTable, target.LegacyBuckets); err != nil {
-		return err
-	}
-	res := load.Run(ctx, load.Options{
-		Callers: warmupCallers, Duration: r.Scale.ClusterWarmup, Timeout: callTimeout,
-	}, func(ctx context.Context, c, n int) error {
-		switch n % 4 {
-		case 0:
-			_, err := s.Get(ctx, pick(ks, c, n))
-			return err
-		case 1:
-			_, err := s.CreatePartition(ctx, warmupTable, fmt.Sprintf("h%d_%d", c, n))
-			return err
+// runStage lets the systems take turns at each measurement, so that a drift in the machine's speed
+// affects them equally.
+func (r *Runner) runStage(ctx context.Context, s stage) {
+	for rep := range r.Reps {
+		for _, w := range r.Workloads {
+			if w.stage != s || w.once && rep > 0 {
+				continue
+			}
+			for _, k := range r.keys(w) {
+				if ctx.Err() != nil {
+					return
+				}
+				t := &trial{Runner: r, key: k, rep: rep}
+				if err := t.do(ctx, w); ctx.Err() == nil {
+					r.Done(k, t.results, err)
+				}
+			}
 		}
-		return s.Put(ctx, pick(ks, c, n), v)
-	})
-	if len(res.Latencies) == 0 {
-		return fmt.Errorf("warm-up: no call succeeded: %w", errors.Join(res.First, context.Cause(ctx)))
 	}
-	return nil
 }
 
-func (r *Run) close() error {
-	errs := make([]error, len(r.sessions))
-	for i, s := range r.sessions {
-		errs[i] = s.Close()
+// keys returns the measurements of a workload.
+func (r *Runner) keys(w Workload) []report.Key {
+	sizes, defaults := w.sizes, len(r.Scale.Callers) == 0
+	if sizes == nil {
+		sizes = []int{0}
+	} else if !defaults {
+		sizes = r.Scale.Callers
 	}
-	r.sessions = nil
-	return errors.Join(errs...)
-}
-
-// open returns n sessions, opening more if necessary.
-func (r *Run) open(ctx context.Context, n int) ([]target.Session, error) {
-	for len(r.sessions) < n {
-		s, err := target.Open(ctx, r.Cluster)
-		if err != nil {
-			return nil, err
+	var out []report.Key
+	for _, size := range sizes {
+		for _, system := range w.systems {
+			if system != report.NoSystem && !slices.Contains(r.Systems, system) ||
+				system == cluster.Listener && defaults && !slices.Contains(listenerSizes, size) {
+				continue
+			}
+			topologies := []string{""}
+			if w.topologies && system != cluster.Stave {
+				topologies = []string{onLeader, spread}
+			}
+			for _, topology := range topologies {
+				out = append(out, report.Key{Workload: w.Name, Size: size, System: string(system), Topology: topology})
+			}
 		}
-		r.sessions = append(r.sessions, s)
 	}
-	return r.sessions[:n], nil
+	return out
 }
 
-// forCallers opens enough sessions for the given number of callers, and returns a function that
-// maps a caller to its session.
-func (r *Run) forCallers(ctx context.Context, callers int) (func(caller int) target.Session, error) {
-	ss, err := r.open(ctx, (callers+callersPerSession-1)/callersPerSession)
-	return func(caller int) target.Session { return ss[caller%len(ss)] }, err
+// sharedCluster returns the warm cluster of a system, and starts it on first use.
+func (r *Runner) sharedCluster(ctx context.Context, k cluster.Kind) (*cluster.Cluster, error) {
+	if c, ok := r.shared[k]; ok {
+		return c, c.Run(ctx)
+	}
+	c, err := cluster.Start(ctx, k, r.Programs, r.Dir, cluster.Three)
+	if err != nil {
+		return nil, err
+	}
+	t := trial{Runner: r, cluster: c}
+	if err := t.warmUp(ctx, r.warmup(k)); err != nil {
+		return nil, errors.Join(err, c.Close())
+	}
+	r.shared[k] = c
+	return c, nil
 }
 
-func (r *Run) add(s report.Sample) {
-	s.System, s.Rep = string(r.Cluster.Kind), r.Rep
-	r.Samples = append(r.Samples, s)
+// warmup returns the warm-up time of a new cluster.
+func (r *Runner) warmup(k cluster.Kind) time.Duration {
+	if k == cluster.ZooKeeper {
+		return r.Scale.JVMWarmup
+	}
+	return r.Scale.ClusterWarmup
 }
 
-// quantiles lists the latency quantiles recorded for the distribution chart.
-var quantiles = report.Quantiles
+// The shared clusters are quiet if they use at most quietCPU during quietPeriod.
+const (
+	quietPeriod, quietCPU = 100 * time.Millisecond, 20 * time.Millisecond
+	quietTimeout          = 2 * time.Second
+)
 
-// measure runs op and records its throughput and latencies.
-func (r *Run) measure(ctx context.Context, work string, callers int, op load.Op) error {
-	res := load.Run(ctx, load.Options{
-		Callers: callers, Warmup: r.Scale.Warmup, Duration: r.Scale.Duration, Timeout: callTimeout,
-	}, op)
-	if len(res.Latencies) == 0 {
-		return fmt.Errorf("%s, %d callers: no call succeeded: %w", work, callers, errors.Join(res.First, context.Cause(ctx)))
+// awaitQuiet waits for background work, such as a snapshot or a garbage collection, so that the
+// previous system's work does not slow down the next one.
+func (r *Runner) awaitQuiet(ctx context.Context) {
+	used := func() (sum time.Duration) {
+		for _, c := range r.shared {
+			times, _ := c.CPUTime() // a node that has exited uses no CPU time
+			for _, d := range times {
+				sum += d
+			}
+		}
+		return sum
 	}
-	point := callersPoint(callers)
-	var q []float64
-	for _, share := range quantiles {
-		q = append(q, report.Micros(res.Quantile(share)))
+	for range quietTimeout / quietPeriod {
+		if before := used(); load.Sleep(ctx, quietPeriod) != nil || used()-before <= quietCPU {
+			return
+		}
 	}
-	r.add(report.Sample{
-		Work: work, Point: point, X: float64(callers), Metric: report.Rate, Value: res.PerSecond(), Quantiles: q,
-	})
-	r.add(report.Sample{
-		Work: work, Point: point, X: float64(callers), Metric: report.P50, Value: report.Micros(res.Quantile(0.5)),
-	})
-	r.add(report.Sample{
-		Work: work, Point: point, X: float64(callers), Metric: report.P99, Value: report.Micros(res.Quantile(0.99)),
-	})
-	if res.Errors > 0 {
-		r.add(report.Sample{
-			Work: work, Point: point, X: float64(callers), Metric: report.Failures, Value: float64(res.Errors),
-		})
-	}
-	return ctx.Err()
-}
-
-func callersPoint(n int) string {
-	if n == 1 {
-		return "1 caller"
-	}
-	return report.Number(n) + " callers"
 }

@@ -1,9 +1,5 @@
-// Command peers benchmarks Stave against etcd and ZooKeeper in a single run and writes the results
-// as a table, JSON, Markdown and charts.
-//
-// Each system gets a fresh three-process cluster for every workload and repetition. The systems
-// take turns, so they do not disturb each other. This also ensures that any drift in the machine's
-// performance affects all systems equally.
+// Command peers compares Stave with etcd and ZooKeeper in a single run. It prints the results, and
+// with -out it also updates results.json, RESULTS.md, the charts and the table in the README.
 package main
 
 import (
@@ -15,7 +11,10 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
+	"regexp"
+	"runtime/debug"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -25,232 +24,204 @@ import (
 	"github.com/stavedb/stave/bench/workload"
 )
 
+// gcPercent makes the load generator collect garbage less often. With its tiny heap and the default
+// setting, it would spend more CPU time on that than a real application does.
+const gcPercent = 400
+
 type options struct {
-	systems, workloads []string
-	reps               int
-	duration           time.Duration
-	out, dir, render   string
-	smoke              bool
-	kills              int
-	programs           cluster.Programs
+	workload.Runner
+	out   string
+	merge bool
 }
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer stop()
-	if err := run(ctx, os.Args[1:]); err != nil {
+	err := run(ctx, os.Args[1:])
+	stop()
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok && err == error(exit) {
+		os.Exit(1) // the isolated process has reported the error
+	} else if err != nil && !errors.Is(err, flag.ErrHelp) {
 		fmt.Fprintln(os.Stderr, "peers:", err)
-		stop()
-		os.Exit(1) //nolint:gocritic // the deferred stop has already been called
+		os.Exit(1)
 	}
 }
 
-func parse(args []string) (options, error) {
-	var o options
-	var all []string
-	for _, w := range workload.All {
-		all = append(all, w.ID)
+// list returns a flag function that parses each element of a comma-separated list into *to.
+func list[T any](to *[]T, parse func(string) (T, error)) func(string) error {
+	return func(arg string) error {
+		*to = nil
+		for s := range strings.SplitSeq(arg, ",") {
+			v, err := parse(s)
+			if err != nil {
+				return err
+			}
+			*to = append(*to, v)
+		}
+		return nil
 	}
-	var kinds []string
-	for _, k := range cluster.Kinds {
-		kinds = append(kinds, string(k))
+}
+
+func parseSystem(s string) (cluster.Kind, error) {
+	if !slices.Contains(cluster.Kinds, cluster.Kind(s)) {
+		return "", fmt.Errorf("unknown system %q", s)
+	}
+	return cluster.Kind(s), nil
+}
+
+func parseWorkload(s string) (workload.Workload, error) {
+	if i := slices.IndexFunc(workload.All, named(s)); i >= 0 {
+		return workload.All[i], nil
+	}
+	return workload.Workload{}, fmt.Errorf("unknown workload %q", s)
+}
+
+func named(name string) func(workload.Workload) bool {
+	return func(w workload.Workload) bool { return w.Name == name }
+}
+
+func parseCount(s string) (int, error) {
+	n, err := strconv.Atoi(s)
+	if err != nil || n < 1 {
+		return 0, fmt.Errorf("%q is not a positive number", s)
+	}
+	return n, nil
+}
+
+func parse(args []string) (*options, error) {
+	o := &options{Runner: workload.Runner{Scale: workload.Full(), Systems: cluster.Kinds, Workloads: workload.All}}
+	var names strings.Builder
+	for _, w := range workload.All {
+		fmt.Fprintf(&names, "\n  %-15s %s", w.Name, w.Summary)
 	}
 	f := flag.NewFlagSet("peers", flag.ContinueOnError)
-	systems := f.String("systems", strings.Join(kinds, ","),
-		"comma-separated systems to measure: "+strings.Join(kinds, ", "))
-	works := f.String("workloads", strings.Join(all, ","), "comma-separated IDs of the workloads to run")
-	f.IntVar(&o.reps, "reps", 3, "repetitions of each workload on each system")
-	f.DurationVar(&o.duration, "duration", 5*time.Second, "duration of each throughput measurement")
-	f.IntVar(&o.kills, "kills", 20, "number of leader kills per repetition")
-	f.StringVar(&o.out, "out", ".", "directory for RESULTS.md, results.json and charts")
-	f.StringVar(&o.dir, "dir", os.TempDir(),
-		"data directory for the servers; must be on a real disk to include the cost of fsync")
-	f.StringVar(&o.render, "render", "",
-		"comma-separated results.json files to render as reports, instead of running the benchmarks")
-	f.BoolVar(&o.smoke, "smoke", false, "run a small smoke test without writing any files")
-	f.StringVar(&o.programs.Stave, "stave", "bin/stave", "path of the stave binary")
-	f.StringVar(&o.programs.Etcd, "etcd", "bin/etcd", "path of the etcd binary")
-	f.StringVar(&o.programs.Java, "java", "java", "path of the java binary")
-	f.StringVar(&o.programs.ZooKeeperClasses, "zookeeper-classes", "/usr/share/java/zookeeper.jar",
-		"class path of ZooKeeper")
+	f.Func("systems", fmt.Sprint("comma-separated `list` of systems (default: all) ", cluster.Kinds),
+		list(&o.Systems, parseSystem))
+	f.Func("workloads", "comma-separated `list` of workloads (default: all)"+names.String(),
+		list(&o.Workloads, parseWorkload))
+	f.Func("callers", "comma-separated `list` of caller or watch counts (default: those of each workload)",
+		list(&o.Scale.Callers, parseCount))
+	f.IntVar(&o.Reps, "reps", 3, "repetitions of each measurement")
+	f.DurationVar(&o.Scale.Window, "duration", o.Scale.Window, "duration of each throughput measurement")
+	f.DurationVar(&o.Scale.ClusterWarmup, "warmup", o.Scale.ClusterWarmup, "warm-up of a new Stave or etcd cluster")
+	f.DurationVar(&o.Scale.JVMWarmup, "jvm-warmup", o.Scale.JVMWarmup, "warm-up of a new ZooKeeper cluster")
+	f.IntVar(&o.Scale.Partitions, "partitions", o.Scale.Partitions, "size of the million workload")
+	f.BoolFunc("smoke", "use tiny sizes and durations, except those that later flags set", func(string) error {
+		o.Scale = workload.Smoke()
+		return nil
+	})
+	f.StringVar(&o.out, "out", "", "the repository's bench `directory`, to update the results in (default: only print)")
+	f.BoolVar(&o.merge, "merge", false, "with -out, keep the existing results of everything that is not measured again")
+	f.StringVar(&o.ProfileDir, "profile", "",
+		"`directory` for CPU profiles of Stave's leader, one follower and the load generator")
+	f.StringVar(&o.Dir, "dir", "/var/tmp", "parent of the data directories; must be on a real disk")
+	f.StringVar(&o.Programs.Stave, "stave", "bin/stave", "path of the stave binary")
+	f.StringVar(&o.Programs.Etcd, "etcd", "bin/etcd", "path of the etcd binary")
+	f.StringVar(&o.Programs.Java, "java", "java", "path of the java binary")
+	f.StringVar(&o.Programs.ZooKeeperClasses, "zookeeper", "bin/zookeeper", "`directory` that contains ZooKeeper's jars")
 	if err := f.Parse(args); err != nil {
-		return options{}, err
+		return nil, err
 	}
-	o.systems, o.workloads = strings.Split(*systems, ","), strings.Split(*works, ",")
-	for _, s := range o.systems {
-		if !slices.Contains(kinds, s) {
-			return options{}, fmt.Errorf("-systems: unknown system %q, want any of %s", s, strings.Join(kinds, ","))
-		}
+	if o.Reps < 1 || o.Scale.Partitions < 1 || o.Scale.Window < 100*time.Millisecond {
+		return nil, errors.New("-reps and -partitions must be at least 1, and -duration at least 100ms")
 	}
-	for _, w := range o.workloads {
-		if !slices.Contains(all, w) {
-			return options{}, fmt.Errorf("-workloads: unknown workload %q, want any of %s", w, strings.Join(all, ","))
-		}
-	}
-	if o.reps < 1 || o.kills < 1 || o.duration < 100*time.Millisecond {
-		return options{}, errors.New("-reps and -kills must be at least 1, and -duration at least 100ms")
-	}
-	for _, path := range []*string{&o.programs.Stave, &o.programs.Etcd} { // servers run in their own working directories
+	// Servers run in their own working directories.
+	for _, path := range []*string{&o.Dir, &o.Programs.Stave, &o.Programs.Etcd, &o.Programs.ZooKeeperClasses} {
 		var err error
 		if *path, err = filepath.Abs(*path); err != nil {
-			return options{}, err
+			return nil, err
 		}
 	}
+	o.Programs.ZooKeeperClasses += "/*"
 	return o, nil
 }
 
 func run(ctx context.Context, args []string) error {
 	o, err := parse(args)
-	if errors.Is(err, flag.ErrHelp) {
-		return nil
-	}
 	if err != nil {
 		return err
 	}
-	if o.render != "" {
-		r, err := readAll(strings.Split(o.render, ","))
-		if err != nil {
+	if slices.ContainsFunc(o.Workloads, named(report.Silent)) && !cluster.IsIsolated() {
+		cmd, err := cluster.Isolated(ctx, args)
+		if err == nil {
+			err = cmd.Start()
+		}
+		if err == nil {
+			return cmd.Wait()
+		}
+		fmt.Fprintf(os.Stderr, "skipping the %s workload: create a network namespace: %v\n", report.Silent, err)
+		o.Workloads = slices.DeleteFunc(slices.Clone(o.Workloads), named(report.Silent))
+	}
+	if o.ProfileDir != "" {
+		if err := os.MkdirAll(o.ProfileDir, 0o755); err != nil {
 			return err
 		}
-		return write(o, r)
 	}
-	r := &report.Run{
-		Begin: time.Now(), Machine: report.Describe(o.dir), Systems: o.systems, Reps: o.reps, Duration: o.duration.String(),
-	}
-	r.Machine.Java = javaVersion(ctx, o)
-	measureAll(ctx, o, r)
-	r.Took = time.Since(r.Begin).Round(time.Second).String()
-	if o.smoke {
-		if err := r.WriteTable(os.Stdout); err != nil {
+	debug.SetGCPercent(gcPercent)
+	return o.measure(ctx)
+}
+
+// measure runs the workloads. With -out, it saves the results after every measurement.
+func (o *options) measure(ctx context.Context) (err error) {
+	path, earlier := filepath.Join(o.out, "results.json"), &report.Results{}
+	if o.merge {
+		if earlier, err = report.Load(path); err != nil {
 			return err
 		}
-		if len(r.Failed) > 0 {
-			return errors.New(strings.Join(r.Failed, "\n"))
-		}
-		return ctx.Err()
 	}
-	return write(o, r)
-}
-
-// readAll reads and merges the results of several runs.
-func readAll(paths []string) (*report.Run, error) {
-	var all *report.Run
-	for _, path := range paths {
-		f, err := os.Open(path)
+	r := o.describe(ctx)
+	var errSave error
+	o.Done = func(k report.Key, results []report.Series, err error) {
+		took := time.Since(r.Runs[0].Begin).Round(time.Second)
+		r.Runs[0].Took = took.String()
+		for _, s := range results {
+			r.Add(s)
+		}
+		status := report.Brief(results)
 		if err != nil {
-			return nil, err
+			r.Failures = append(r.Failures, report.Failure{Key: k, Error: err.Error()})
+			status += " FAILED: " + err.Error()
 		}
-		r, err := report.ReadJSON(f)
-		if err = errors.Join(err, f.Close()); err != nil {
-			return nil, fmt.Errorf("%s: %w", path, err)
-		}
-		if all == nil {
-			all = r
-		} else {
-			all.Merge(r)
+		fmt.Fprintf(os.Stderr, "%6s %-38s %s\n", took, k, status)
+		if o.out != "" {
+			errSave = earlier.Merge(r).Save(path)
 		}
 	}
-	return all, nil
+	err = errors.Join(o.Run(ctx), errSave, r.Print(os.Stdout))
+	if o.out != "" && len(r.Series) > 0 {
+		err = errors.Join(err, earlier.Merge(r).Publish(o.out))
+	}
+	for _, f := range r.Failures {
+		err = errors.Join(err, fmt.Errorf("%s: %s", f.Key, f.Error))
+	}
+	return err
 }
 
-// measureAll runs the workloads. It records a failed repetition and continues with the next one.
-func measureAll(ctx context.Context, o options, r *report.Run) {
-	scale := workload.Full(o.duration)
-	scale.KillRounds = o.kills
-	if o.smoke {
-		scale = workload.Smoke()
-	}
-	for _, w := range workload.All {
-		if !slices.Contains(o.workloads, w.ID) {
-			continue
+// describe returns empty results that describe this run and the versions that it uses.
+func (o *options) describe(ctx context.Context) *report.Results {
+	find := func(pattern string, command ...string) string {
+		out, _ := exec.CommandContext(ctx, command[0], command[1:]...).CombinedOutput() // nothing matches after a failure
+		if m := regexp.MustCompile(pattern).FindSubmatch(out); m != nil {
+			return string(m[1])
 		}
-		for rep := range o.reps {
-			for _, s := range o.systems {
-				if ctx.Err() != nil {
-					r.Failed = append(r.Failed, "interrupted before "+w.Title)
-					return
-				}
-				begin := time.Now()
-				samples, err := once(ctx, o, w, scale, cluster.Kind(s), rep)
-				r.Samples = append(r.Samples, samples...)
-				if err != nil {
-					r.Failed = append(r.Failed, err.Error())
-				}
-				fmt.Fprintf(os.Stderr, "%s rep %d %-13s %6.1fs %s\n", w.ID, rep+1, s, time.Since(begin).Seconds(), verdict(err))
-			}
-		}
-	}
-}
-
-func verdict(err error) string {
-	if err != nil {
-		return err.Error()
-	}
-	return "ok"
-}
-
-func once(
-	ctx context.Context, o options, w workload.Workload, scale workload.Scale, k cluster.Kind, rep int,
-) (_ []report.Sample, err error) {
-	c, err := cluster.Start(ctx, k, o.programs, o.dir, cluster.Three)
-	if err != nil {
-		return nil, err
-	}
-	defer func() { err = errors.Join(err, c.Close()) }()
-	r := workload.Run{Cluster: c, Scale: scale, Rep: rep}
-	err = w.Do(ctx, &r)
-	return r.Samples, err
-}
-
-// javaVersion returns the first line of "java -version", or "" if ZooKeeper is not measured.
-func javaVersion(ctx context.Context, o options) string {
-	if !slices.Contains(o.systems, string(cluster.ZooKeeper)) {
-		return ""
-	}
-	out, err := exec.CommandContext(ctx, o.programs.Java, "-version").CombinedOutput()
-	if err != nil {
 		return "unknown"
 	}
-	line, _, _ := strings.Cut(string(out), "\n")
-	return line
-}
-
-// write prints a run's results as a table, and writes them to the output files.
-func write(o options, r *report.Run) error {
-	if err := r.WriteTable(os.Stdout); err != nil {
-		return err
+	run := report.Run{
+		Begin: time.Now(), Reps: o.Reps, Window: o.Scale.Window.String(), JVMWarmup: o.Scale.JVMWarmup.String(),
+		Commit: find(`^([0-9a-f]+)\n$`, "git", "rev-parse", "--short", "HEAD"),
 	}
-	charts := filepath.Join(o.out, "charts")
-	if err := os.MkdirAll(charts, 0o755); err != nil {
-		return err
-	}
-	var data strings.Builder
-	if err := r.WriteJSON(&data); err != nil {
-		return err
-	}
-	if err := os.WriteFile(filepath.Join(o.out, "results.json"), []byte(data.String()), 0o644); err != nil {
-		return err
-	}
-	for _, c := range r.Charts() {
-		var b strings.Builder
-		if err := c.Chart.WriteSVG(&b); err != nil {
-			return err
-		}
-		if err := os.WriteFile(filepath.Join(charts, c.File), []byte(b.String()), 0o644); err != nil {
-			return err
+	if len(o.Workloads) < len(workload.All) {
+		for _, w := range o.Workloads {
+			run.Only = append(run.Only, w.Name)
 		}
 	}
-	var b strings.Builder
-	if err := r.WriteMarkdown(&b); err != nil {
-		return err
+	r := &report.Results{Machine: report.Describe(o.Dir), Runs: []report.Run{run}}
+	if slices.Contains(o.Systems, cluster.Etcd) {
+		r.Etcd = find(`etcd Version: (\S+)`, o.Programs.Etcd, "--version")
 	}
-	path := filepath.Join(o.out, "RESULTS.md")
-	document, err := os.ReadFile(path)
-	if errors.Is(err, os.ErrNotExist) {
-		document, err = []byte("# Results\n"), nil
+	if slices.Contains(o.Systems, cluster.ZooKeeper) {
+		r.Machine.Java = find(`version "(.*?)"`, o.Programs.Java, "-version")
+		r.ZooKeeper = find(`version (\d\S*)`, o.Programs.Java, "-cp", o.Programs.ZooKeeperClasses,
+			"org.apache.zookeeper.version.VersionInfoMain")
 	}
-	if err != nil {
-		return err
-	}
-	return os.WriteFile(path, []byte(report.Insert(string(document), b.String())), 0o644)
+	return r
 }

@@ -1,0 +1,152 @@
+package workload
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/stavedb/stave/bench/cluster"
+	"github.com/stavedb/stave/bench/load"
+	"github.com/stavedb/stave/bench/report"
+)
+
+// These constants set the timing of the failover workloads. Writes start at a fixed rate without
+// waiting for earlier writes, so that hanging calls do not hide the recovery.
+const (
+	writeEvery   = 5 * time.Millisecond
+	writeTimeout = 2 * time.Second
+	// steadyWrites is the number of acknowledged writes that precede a fault, and that show that the
+	// system has recovered from it.
+	steadyWrites    = 100
+	failoverTimeout = 45 * time.Second
+)
+
+// acks records acknowledged writes in the order of their acknowledgment.
+type acks struct {
+	mu   sync.Mutex
+	list []ack
+}
+
+type ack struct{ started, at time.Time }
+
+func (a *acks) add(started time.Time) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.list = append(a.list, ack{started, time.Now()})
+}
+
+// startedAfter counts the acknowledged writes that started after t. Unlike a late acknowledgment
+// from the old leader, such a write shows that there is a new leader.
+func (a *acks) startedAfter(t time.Time) (n int) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, w := range a.list {
+		if w.started.After(t) {
+			n++
+		}
+	}
+	return n
+}
+
+// gap returns the longest interval between two consecutive acknowledgments, considering only
+// intervals that end after t.
+func (a *acks) gap(t time.Time) (longest time.Duration) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for i := 1; i < len(a.list); i++ {
+		if a.list[i].at.After(t) {
+			longest = max(longest, a.list[i].at.Sub(a.list[i-1].at))
+		}
+	}
+	return longest
+}
+
+// fault makes the leader fail. After end has returned, the node can be started again.
+type fault func(ctx context.Context, leader int) (end func() error, err error)
+
+func killLeader(ctx context.Context, t *trial) error {
+	return t.failovers(ctx, t.Reps*t.Scale.Kills, func(_ context.Context, leader int) (func() error, error) {
+		t.cluster.Kill(leader)
+		return func() error { return nil }, nil
+	})
+}
+
+func silenceLeader(ctx context.Context, t *trial) error {
+	return t.failovers(ctx, t.Reps, func(ctx context.Context, leader int) (func() error, error) {
+		return t.cluster.Silence(ctx, leader)
+	})
+}
+
+func (t *trial) failovers(ctx context.Context, rounds int, f fault) error {
+	if err := t.start(ctx, cluster.Tuning{}); err != nil {
+		return err
+	}
+	if err := t.warmUp(ctx, t.warmup(t.system())/8); err != nil {
+		return err
+	}
+	var errs error
+	for round := range rounds {
+		if err := t.cluster.Run(ctx); err != nil {
+			return errors.Join(errs, err)
+		}
+		if err := t.failover(ctx, f); err != nil {
+			errs = errors.Join(errs, fmt.Errorf("round %d: %w", round+1, err))
+		}
+	}
+	return errs
+}
+
+// failover injects a fault while one client per server is writing, and records the longest gap
+// between acknowledgments.
+func (t *trial) failover(ctx context.Context, f fault) (err error) {
+	var writer sync.WaitGroup
+	defer writer.Wait()
+	ctx, cancel := context.WithTimeout(ctx, failoverTimeout)
+	defer cancel()
+	clients := trial{cluster: t.cluster}
+	defer func() { err = errors.Join(err, clients.cleanUp()) }()
+	sessions, err := clients.openSpread(ctx, len(t.cluster.Endpoints()))
+	if err != nil {
+		return err
+	}
+	var a acks
+	writer.Go(func() {
+		// Failed writes are expected, and the loop stops only when ctx is done.
+		_, _ = load.Paced(ctx, writeEvery, func(int) bool { return true }, func(ctx context.Context, _, n int) error {
+			ctx, cancel := context.WithTimeout(ctx, writeTimeout)
+			defer cancel()
+			started := time.Now()
+			err := put(ctx, sessions[n%len(sessions)], pick(0, n))
+			if err == nil {
+				a.add(started)
+			}
+			return err
+		})
+	})
+	awaitWrites := func(when string) error {
+		for since := time.Now(); a.startedAfter(since) < steadyWrites; {
+			if err := load.Sleep(ctx, 20*time.Millisecond); err != nil {
+				return fmt.Errorf("no steady writes %s the fault: %w", when, err)
+			}
+		}
+		return nil
+	}
+	if err := awaitWrites("before"); err != nil {
+		return err
+	}
+	leader, err := t.cluster.Leader(ctx)
+	if err != nil {
+		return err
+	}
+	failed := time.Now()
+	end, err := f(ctx, leader)
+	if err != nil {
+		return err
+	}
+	if err = awaitWrites("after"); err == nil {
+		t.add(report.Millis, millis(a.gap(failed)))
+	}
+	return errors.Join(err, end())
+}

@@ -1,0 +1,112 @@
+package workload
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net"
+	"os"
+	"sync"
+	"syscall"
+
+	"github.com/stavedb/stave/bench/load"
+	"github.com/stavedb/stave/bench/report"
+)
+
+// floorFileBytes is the size of the file that the floor workload overwrites.
+const floorFileBytes = 4 << 20
+
+// floor measures the least that a replicated durable write can cost on this machine: a round trip
+// from the client to the leader, one from the leader to a follower, and one fsync. It also measures
+// the parts. The file is written in advance, so that a sync does not have to update metadata.
+func floor(ctx context.Context, t *trial) error {
+	f, err := os.CreateTemp(t.Dir, "bench-floor-")
+	if err != nil {
+		return err
+	}
+	t.cleanups = append(t.cleanups, func() error { return errors.Join(f.Close(), os.Remove(f.Name())) })
+	// Small writes keep the kernel from caching the file in large folios, which are slower to sync.
+	page := make([]byte, os.Getpagesize())
+	for range floorFileBytes / len(page) {
+		if _, err := f.Write(page); err != nil {
+			return err
+		}
+	}
+	if err := f.Sync(); err != nil {
+		return err
+	}
+	var offset int64
+	fsync := func() error {
+		offset = (offset + int64(len(value))) % (floorFileBytes - int64(len(value)))
+		_, err := f.WriteAt(value, offset)
+		return errors.Join(err, syscall.Fdatasync(int(f.Fd())))
+	}
+	roundTrip, err := t.remote(func() error { return nil })
+	if err != nil {
+		return err
+	}
+	follower, err := t.remote(fsync)
+	if err != nil {
+		return err
+	}
+	leader, err := t.remote(follower)
+	if err != nil {
+		return err
+	}
+	for _, part := range []struct {
+		metric string
+		call   func() error
+	}{{report.Sync, fsync}, {report.RoundTrip, roundTrip}, {report.P50, leader}} {
+		res := load.Run(ctx, load.Options{Callers: 1, Duration: t.Scale.Window / 2},
+			func(context.Context, int, int) error { return part.call() })
+		if res.First != nil {
+			return res.First
+		}
+		t.add(part.metric, millis(res.Quantile(0.5)))
+	}
+	return nil
+}
+
+// remote returns a function that calls f through a loopback connection, with one value as the
+// request and as the response.
+func (t *trial) remote(f func() error) (call func() error, err error) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		return nil, err
+	}
+	defer l.Close() //nolint:errcheck // only needed for one connection
+	client, err := net.Dial("tcp", l.Addr().String())
+	if err != nil {
+		return nil, err
+	}
+	server, err := l.Accept()
+	if err != nil {
+		return nil, errors.Join(err, client.Close())
+	}
+	var group sync.WaitGroup
+	var failed error
+	group.Go(func() {
+		for request := make([]byte, len(value)); failed == nil; {
+			if _, err := io.ReadFull(server, request); err != nil {
+				break // the client has closed the connection
+			}
+			if failed = f(); failed == nil {
+				_, failed = server.Write(request)
+			}
+		}
+		failed = errors.Join(failed, server.Close())
+	})
+	t.cleanups = append(t.cleanups, func() error {
+		err := client.Close()
+		group.Wait()
+		return errors.Join(err, failed)
+	})
+	response := make([]byte, len(value))
+	return func() error {
+		if _, err := client.Write(value); err != nil {
+			return err
+		}
+		_, err := io.ReadFull(client, response)
+		return err
+	}, nil
+}
