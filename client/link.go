@@ -32,6 +32,15 @@ const (
 	maxMessageBytes = 64 << 20
 )
 
+// HTTP/2 flow control windows. They are static, because gRPC sizes dynamic windows by sending a
+// ping whenever data arrives, which triples the system calls for a small message. An unread stream
+// buffers at most streamWindow bytes, and a stream can transfer that much per round trip. The
+// connection's window limits only the data in flight, because gRPC replenishes it on receipt.
+const (
+	streamWindow = 4 << 20
+	connWindow   = 16 << 20
+)
+
 // identity identifies the node on a connection. An address is not enough, because it can move to
 // another node.
 type identity struct{ cluster, node string }
@@ -162,6 +171,7 @@ func openLink(ctx context.Context, addr, name string, cfg *config) (*link, *pb.S
 			return l.raw, nil
 		}),
 		grpc.WithDisableServiceConfig(), grpc.WithDisableRetry(), grpc.WithNoProxy(), grpc.WithIdleTimeout(0),
+		grpc.WithStaticStreamWindowSize(streamWindow), grpc.WithStaticConnWindowSize(connWindow),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxMessageBytes), grpc.MaxCallSendMsgSize(maxMessageBytes)),
 	}, cfg.tracing...)
 	if cfg.token != nil {
