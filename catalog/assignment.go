@@ -39,9 +39,15 @@ func alternateRacks(servers []candidate) (order []candidate, racks int) {
 // the server that hosts its leader.
 func follower(first, shift, j, n int) int { return (first + 1 + (shift+j)%(n-1)) % n }
 
+// assignment is the memory that assign reuses for its result.
+type assignment struct {
+	flat  []ServerID
+	lists [][]ServerID
+}
+
 // assign distributes bucket replicas across N servers, using the algorithm of Apache Fluss and
-// Kafka. Each returned list starts with the bucket's preferred leader. The lists share one backing
-// array.
+// Kafka. Each returned list starts with the bucket's preferred leader. The lists are valid until
+// the next call.
 //
 // If racks are not used, the first replica of bucket b is at server index (b + start) mod N.
 // Follower j is 1 + (shift + j) mod (N-1) positions after the first replica. The shift increases
@@ -50,10 +56,10 @@ func follower(first, shift, j, n int) int { return (first + 1 + (shift+j)%(n-1))
 //
 // The server list must be ordered by alternateRacks. A rack count of 0 means that racks are not
 // used.
-func assign(order []candidate, racks int, buckets, replication int32, start, shift int) [][]ServerID {
+func (a *assignment) assign(order []candidate, racks int, buckets, replication int32, start, shift int) [][]ServerID {
 	n, r := len(order), int(replication)
-	flat := make([]ServerID, 0, int(buckets)*r)
-	out := make([][]ServerID, buckets)
+	a.flat, a.lists = slices.Grow(a.flat, int(buckets)*r), slices.Grow(a.lists, int(buckets))
+	flat, out := a.flat, a.lists[:buckets]
 	for b := range int(buckets) {
 		if b > 0 && b%n == 0 {
 			shift++
@@ -140,7 +146,7 @@ func (p *placer) build(into *Placement, id uint64, t *Table, buckets int32) *Pla
 	pool := p.tx.serverPool()
 	n := uint64(len(pool.live))
 	start, shift := int(id%n), int((id/n)%max(1, n-1))
-	replicas := assign(pool.live, pool.racks, buckets, min(t.Replication, int32(n)), start, shift)
+	replicas := p.tx.assigned.assign(pool.live, pool.racks, buckets, min(t.Replication, int32(n)), start, shift)
 	isr := replicas
 	if uint64(t.Replication) > n {
 		replicas, isr = p.tx.addOffline(replicas, int(t.Replication), id)
@@ -212,16 +218,16 @@ func (p *placer) buildSupplied(into *Placement, t *Table, replicas [][]ServerID)
 
 // newPlacement initializes p. The first ISR member of each bucket becomes the bucket's leader.
 func (tx *Txn) newPlacement(p *Placement, t *Table, replicas, isr [][]ServerID) *Placement {
-	p.Replicas, p.Buckets = replicas, make([]BucketState, len(replicas))
-	standby := t.standby()
-	for i, list := range isr {
-		s := &p.Buckets[i]
-		s.Ready, s.Leader, s.ISR = true, list[0], list
-		s.LeaderEpoch, s.BucketEpoch = LeaderEpoch(tx.s.cluster.EpochFloor), BucketEpoch(tx.s.cluster.EpochFloor)
-		s.CoordinatorEpoch = tx.s.cluster.Coordinator
-		if standby && len(list) > 1 {
-			s.Standby = list[1:2:2]
+	standby, cluster := t.standby(), &tx.s.cluster
+	p.pack(len(replicas), func(i int) Bucket {
+		s := BucketState{
+			Ready: true, Leader: isr[i][0], ISR: isr[i], CoordinatorEpoch: cluster.Coordinator,
+			LeaderEpoch: LeaderEpoch(cluster.EpochFloor), BucketEpoch: BucketEpoch(cluster.EpochFloor),
 		}
-	}
+		if standby && len(s.ISR) > 1 {
+			s.Standby = s.ISR[1:2]
+		}
+		return Bucket{s, replicas[i]}
+	})
 	return p
 }

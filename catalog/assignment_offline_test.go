@@ -24,12 +24,12 @@ func (h *history) wantOffline(p *Placement, isr []ServerID, offline ...ServerID)
 	if p == nil {
 		h.t.Fatal("the buckets have no replicas")
 	}
-	for b, s := range p.Buckets {
+	for b, s := range p.Buckets() {
 		if !slices.Equal(slices.Sorted(slices.Values(s.ISR)), isr) ||
-			!slices.Equal(p.Replicas[b], slices.Concat(s.ISR, offline)) ||
+			!slices.Equal(s.Replicas, slices.Concat(s.ISR, offline)) ||
 			s.Leader != s.ISR[0] || len(s.Standby) > 0 && !slices.Contains(isr, s.Standby[0]) {
 			h.t.Errorf("bucket %d has replicas %v and state %+v, want ISR %v and offline replicas %v", b,
-				p.Replicas[b], s, isr, offline)
+				s.Replicas, s.BucketState, isr, offline)
 		}
 	}
 }
@@ -73,7 +73,7 @@ func TestOfflineReplicas_EveryCreation(t *testing.T) {
 				h.wantOffline(h.partition("d.t", name).Placement, ids(0, 2), 1)
 			}
 			h.wantOffline(h.partition("d.imported", "a").Placement, ids(0, 2), 1)
-			if b := h.table("d.plain").Placement.Buckets; b[0].Leader == b[1].Leader {
+			if b := bucketsOf(h.table("d.plain").Placement); b[0].Leader == b[1].Leader {
 				t.Errorf("server %d leads two consecutive buckets, want different leaders", b[0].Leader)
 			}
 		})
@@ -138,7 +138,7 @@ func TestOfflineReplicas_Choice(t *testing.T) {
 			tt.setup(h)
 			h.create("d.t", "a")
 			var got []ServerID
-			for _, replicas := range h.partition("d.t", "a").Placement.Replicas {
+			for _, replicas := range replicaLists(h.partition("d.t", "a").Placement) {
 				got = append(got, replicas[2:]...)
 			}
 			if d := cmp.Diff(tt.want, got); d != "" {

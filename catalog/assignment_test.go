@@ -31,7 +31,7 @@ func assignAll(servers []candidate, buckets, replication int32, start, shift int
 	if !slices.ContainsFunc(servers, func(c candidate) bool { return c.Rack == "" }) {
 		order, racks = alternateRacks(servers)
 	}
-	return assign(order, racks, buckets, replication, start, shift), nil
+	return new(assignment).assign(order, racks, buckets, replication, start, shift), nil
 }
 
 // Ten buckets are spread over five servers without racks.
@@ -71,10 +71,10 @@ func TestPlacement_StartAndShift(t *testing.T) {
 		h.must(plainTable("d.t"+utoa(id), 6, replication(3)))
 		want, _ := assignAll(candidates(0, 1, 2, 3, 4), 6, 3, int(id%5), int(id/5%4))
 		got := h.table("d.t" + utoa(id)).Placement
-		if d := cmp.Diff(want, got.Replicas); d != "" {
+		if d := cmp.Diff(want, replicaLists(got)); d != "" {
 			t.Errorf("table %d: -want +got\n%s", id, d)
 		}
-		for i, b := range got.Buckets {
+		for i, b := range got.Buckets() {
 			if b.Leader != want[i][0] || !b.Ready || !cmp.Equal(b.ISR, want[i]) || !cmp.Equal(b.Standby, want[i][1:2]) {
 				t.Errorf("bucket %d has an unexpected leader or ISR: %+v", i, b)
 			}
@@ -147,7 +147,7 @@ func TestAssignPending(t *testing.T) {
 	}
 	h.must(ImportBatch{Import: importID, Last: true})
 	h.must(AssignPending{})
-	if p := h.partition("shop.imp", "l").Placement; p == nil || len(p.Replicas) != 4 {
+	if p := h.partition("shop.imp", "l").Placement; p == nil || p.Len() != 4 {
 		t.Errorf("unexpected placement of the legacy partition: %+v", p)
 	}
 	h.servers(1, 2, 3, 4)
@@ -209,7 +209,7 @@ func TestPlacement_Supplied(t *testing.T) {
 	h.must(SetLimits{Limits: Limits{Replicas: 3}})
 	h.mustReject(ErrTooLarge, give([]ServerID{1, 2}, []ServerID{2, 1}), "4 bucket replicas, limit 3")
 	h.must(give([]ServerID{2, 1}, []ServerID{1}))
-	if d := cmp.Diff([][]ServerID{{2, 1}, {1}}, h.partition("shop.orders", "a").Placement.Replicas); d != "" {
+	if d := cmp.Diff([][]ServerID{{2, 1}, {1}}, replicaLists(h.partition("shop.orders", "a").Placement)); d != "" {
 		t.Error(d)
 	}
 	h.must(RescaleTable{Table: "shop.orders", Buckets: 3})

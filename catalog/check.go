@@ -34,6 +34,7 @@ type checker struct {
 	hash    uint64
 	errs    []error
 	tablesN int
+	servers [stackServers]ServerID // scratch space
 }
 
 const maxViolations = 100
@@ -58,20 +59,11 @@ func (c *checker) cluster() {
 }
 
 // scan adds the hash of a row to the total. The key argument identifies the row in error messages.
-func scan[T any, P row[T]](c *checker, key any, v P) {
+func scan[K, T any, P row[T]](c *checker, key K, v P) {
 	scanned := c.hasher.row(v)
 	c.hash += scanned
 	if cached := *v.share(); cached != scanned {
 		c.failf("I11: row hash of %s %v is %016x, but a scan computed %016x", v.Object(), key, cached, scanned)
-	}
-}
-
-// sum recomputes the hash of a placement's buckets and compares it with the value cached in the
-// row.
-func (c *checker) sum(kind ObjectKind, id any, cached placementSum, p *Placement) {
-	if scanned := c.hasher.sumOf(p); cached != scanned {
-		c.failf("I11: the buckets of %s %v have the cached hash %016x, but a scan computed %016x", kind, id,
-			cached.hash, scanned.hash)
 	}
 }
 
@@ -97,7 +89,6 @@ func (c *checker) tables() {
 
 func (c *checker) table(id TableID, t *Table) {
 	s := c.s
-	c.sum(ObjectTable, id, t.sum, t.Placement)
 	scan(c, id, t)
 	if t.ID != id {
 		c.failf("I10: table %s with ID %d is indexed under %d", t.Path, t.ID, id)
@@ -231,7 +222,6 @@ func (c *checker) partitions() {
 
 func (c *checker) partition(id PartitionID, p *Partition) {
 	s := c.s
-	c.sum(ObjectPartition, id, p.sum, p.Placement)
 	scan(c, id, p)
 	if id != p.ID || id >= s.cluster.NextPartition {
 		c.failf("I6: partition '%s' has ID %d and is indexed under %d; the next partition ID is %d", p.Name, p.ID, id,

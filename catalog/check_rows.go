@@ -10,13 +10,13 @@ func (c *checker) placement(kind ObjectKind, id uint64, p *Placement, count int)
 	if p == nil {
 		return
 	}
-	if len(p.Replicas) != count || len(p.Buckets) != count {
-		c.failf("I2: %s %d has %d buckets, %d replica lists and %d bucket states", kind, id, count,
-			len(p.Replicas), len(p.Buckets))
+	if p.Len() != count {
+		c.failf("I2: %s %d has %d buckets, but its placement has %d", kind, id, count, p.Len())
 		return
 	}
-	for i := range p.Buckets {
-		b, replicas := &p.Buckets[i], p.Replicas[i]
+	for i := range count {
+		b := p.unpack(i, c.servers[:0])
+		replicas := b.Replicas
 		if len(replicas) == 0 {
 			c.failf("I2: bucket %d of %s %d has no replicas", i, kind, id)
 		}

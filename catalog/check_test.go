@@ -43,12 +43,18 @@ func editPartition(tx *Txn, table, name string, change func(*Partition)) {
 	t, _ := tx.s.Table(table)
 	p, _ := tx.s.Partition(t.ID, name)
 	n := *p
-	if p.Placement != nil {
-		n.Placement = &Placement{Replicas: slices.Clone(p.Placement.Replicas), Buckets: slices.Clone(p.Placement.Buckets)}
-	}
 	tx.deletePartition(p)
 	change(&n)
 	tx.putPartition(nil, &n)
+}
+
+// editBucket changes the second bucket of a partition.
+func editBucket(tx *Txn, change func(*Bucket)) {
+	editPartition(tx, "shop.orders", "p1", func(p *Partition) {
+		buckets := bucketsOf(p.Placement)
+		change(&buckets[1])
+		p.Placement = NewPlacement(buckets)
+	})
 }
 
 func editTable(tx *Txn, path string, change func(*Table)) {
@@ -69,12 +75,10 @@ func TestCheck_ReportsViolatedInvariant(t *testing.T) {
 			editTable(tx, "shop.plain", func(t *Table) { t.LegacyCount = Some[int32](3) })
 		}},
 		"I2 assignment length": {"I2", func(tx *Txn) {
-			editPartition(tx, "shop.orders", "p1", func(p *Partition) { p.Placement.Replicas = p.Placement.Replicas[:3] })
+			editPartition(tx, "shop.orders", "p1", func(p *Partition) { p.Placement = NewPlacement(bucketsOf(p.Placement)[:3]) })
 		}},
 		"I2 no replicas": {"I2", func(tx *Txn) {
-			editPartition(tx, "shop.orders", "p1", func(p *Partition) {
-				p.Placement.Replicas[1], p.Placement.Buckets[1] = nil, BucketState{Leader: NoServer}
-			})
+			editBucket(tx, func(b *Bucket) { *b = Bucket{BucketState: BucketState{Leader: NoServer}} })
 		}},
 		"I3 history end": {"I3", func(tx *Txn) { editTable(tx, "shop.legacy", func(t *Table) { t.Buckets = 7 }) }},
 		"I3 partition from the future": {"I3", func(tx *Txn) {
@@ -105,25 +109,15 @@ func TestCheck_ReportsViolatedInvariant(t *testing.T) {
 			d, _ := tx.s.Database("shop")
 			tx.deleteDatabase(d)
 		}},
-		"I8 leader not in ISR": {"I8", func(tx *Txn) {
-			editPartition(tx, "shop.orders", "p1", func(p *Partition) { p.Placement.Buckets[0].Leader = 77 })
-		}},
+		"I8 leader not in ISR": {"I8", func(tx *Txn) { editBucket(tx, func(b *Bucket) { b.Leader = 77 }) }},
 		"I8 ISR outside the replicas": {"I8", func(tx *Txn) {
-			editPartition(tx, "shop.orders", "p1", func(p *Partition) {
-				s := &p.Placement.Buckets[0]
-				s.ISR = append(slices.Clone(s.ISR), 77)
-			})
+			editBucket(tx, func(b *Bucket) { b.ISR = append(b.ISR, 77) })
 		}},
 		"I8 replica listed twice": {"I8", func(tx *Txn) {
-			editPartition(tx, "shop.orders", "p1", func(p *Partition) {
-				p.Placement.Replicas = slices.Clone(p.Placement.Replicas)
-				p.Placement.Replicas[0] = slices.Repeat(p.Placement.Replicas[0], 2)
-			})
+			editBucket(tx, func(b *Bucket) { b.Replicas = slices.Repeat(b.Replicas, 2) })
 		}},
 		"I8 ISR empty once set": {"I8", func(tx *Txn) {
-			editPartition(tx, "shop.orders", "p1", func(p *Partition) {
-				p.Placement.Buckets[0].ISR, p.Placement.Buckets[0].Leader = nil, NoServer
-			})
+			editBucket(tx, func(b *Bucket) { b.ISR, b.Leader = nil, NoServer })
 		}},
 		"I9 coordinator epoch": {"I9", func(tx *Txn) { tx.s.cluster.Coordinator = -2 }},
 		"I10 name index": {"I10", func(tx *Txn) {

@@ -85,12 +85,7 @@ func (tx *Txn) removeTable(t *Table, budget *dropBudget) {
 func (tx *Txn) take(id TableID, budget *dropBudget) int {
 	n, fresh := 0, budget.replicas == maxInlineReplicas
 	for p := range tx.s.Partitions(id, "") {
-		replicas := 0
-		if p.Placement != nil {
-			for _, list := range p.Placement.Replicas {
-				replicas += len(list)
-			}
-		}
+		replicas := p.Placement.ReplicaCount()
 		if budget.partitions == 0 || replicas > budget.replicas && (n > 0 || !fresh) {
 			break
 		}
@@ -139,14 +134,9 @@ func (tx *Txn) recordDrop(t *Table) {
 // addHolders adds the servers that host a replica to the set. It skips unregistered servers, which
 // cannot delete their replicas.
 func (tx *Txn) addHolders(holders map[ServerID]bool, p *Placement) {
-	if p == nil {
-		return
-	}
-	for _, replicas := range p.Replicas {
-		for _, s := range replicas {
-			if !holders[s] && tx.s.servers.has(s) {
-				holders[s] = true
-			}
+	for s := range p.servers {
+		if !holders[s] && tx.s.servers.has(s) {
+			holders[s] = true
 		}
 	}
 }

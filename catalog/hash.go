@@ -9,9 +9,8 @@ import (
 )
 
 // The state hash is the sum, modulo 2^64, of the hashes of all rows, so a command updates it in
-// time proportional to the rows that it changes. A row's hash covers its kind and its fields. A
-// placement contributes the sum of its buckets' hashes, which makes changing a few buckets cheap.
-// All nodes of a cluster must compute the same hash.
+// time proportional to the rows that it changes. A row's hash covers its kind and its fields. All
+// nodes of a cluster must compute the same hash.
 
 // Hash returns the rolling hash of the state. Equal states have equal hashes on every node. The
 // hash does not cover the revision.
@@ -25,83 +24,51 @@ type hashed struct{ hash uint64 }
 func (h *hashed) share() *uint64 { return &h.hash }
 
 // hasher computes hashes. The zero value is ready to use.
-type hasher struct {
-	buf []byte // scratch space
-}
+type hasher struct{}
 
-// row returns the hash of a row. It uses the cached placement sum of a table or partition and the
-// cached data hash of a znode, so the caller must update those first.
+// row returns the hash of a row. It uses the cached data hash of a znode, so the caller must update
+// that first.
 func (*hasher) row(o Object) uint64 {
 	var cached uint64
 	switch r := o.(type) {
 	case *Table:
-		cached = r.sum.hash
+		cached = r.Placement.hash()
 	case *Partition:
-		cached = r.sum.hash
+		return r.digest()
 	case *Znode:
 		cached = r.dataHash
 	}
 	return codec.Hash(o, uint64(o.Object()), cached)
 }
 
-// placementSum caches the sum of the bucket hashes of one placement. The sum must be recomputed
-// when the row's placement changes.
-type placementSum struct {
-	of       *Placement
-	hash     uint64
-	replicas int // total number of replicas, used to compute the row's size
+// digest returns the hash of a partition. It avoids reflection, because loading a snapshot hashes
+// millions of partitions twice.
+func (p *Partition) digest() uint64 {
+	var flags uint64
+	if p.Legacy {
+		flags |= 1
+	}
+	if p.Imported {
+		flags |= 2
+	}
+	fields := [...]uint64{
+		uint64(ObjectPartition), uint64(p.ID), uint64(p.Table), xxhash.Sum64String(p.Name), uint64(p.Buckets), flags,
+		uint64(p.Epoch), uint64(p.CreateTime), uint64(p.CreateRevision), uint64(p.Revision), p.Placement.hash(),
+	}
+	var buf [8 * len(fields)]byte
+	for i, n := range fields {
+		binary.LittleEndian.PutUint64(buf[8*i:], n)
+	}
+	return xxhash.Sum64(buf[:])
 }
 
-// sumOf computes the hash sum of a placement from scratch.
-func (h *hasher) sumOf(p *Placement) placementSum {
-	s := placementSum{of: p}
-	if p != nil {
-		for i := range max(len(p.Buckets), len(p.Replicas)) {
-			s.hash += h.bucket(p, i)
-		}
-		for _, list := range p.Replicas {
-			s.replicas += len(list)
-		}
+// hash returns the hash of a placement, or 0 if p is nil.
+func (p *Placement) hash() uint64 {
+	if p == nil {
+		return 0
 	}
-	return s
+	return xxhash.Sum64String(p.data)
 }
-
-// The known method returns the cached sum s if s was computed for placement p. If it was not, the
-// method computes the sum for p.
-func (h *hasher) known(s placementSum, p *Placement) placementSum {
-	if s.of == p {
-		return s
-	}
-	return h.sumOf(p)
-}
-
-// sumAfter returns the hash sum of placement q, given the sum of placement p. The two placements
-// must differ only in the listed buckets.
-func (h *hasher) sumAfter(s placementSum, p, q *Placement, buckets []int) placementSum {
-	s = h.known(s, p)
-	s.of = q
-	for _, i := range buckets {
-		s.hash += h.bucket(q, i) - h.bucket(p, i)
-		s.replicas += len(q.Replicas[i]) - len(p.Replicas[i])
-	}
-	return s
-}
-
-// bucket returns the hash of bucket i. It tolerates a placement whose Replicas and Buckets lists
-// differ in length, so that Check can report the mismatch.
-func (h *hasher) bucket(p *Placement, i int) uint64 {
-	s, replicas := &noBucket, []ServerID(nil)
-	if i < len(p.Buckets) {
-		s = &p.Buckets[i]
-	}
-	if i < len(p.Replicas) {
-		replicas = p.Replicas[i]
-	}
-	h.buf = s.appendBinary(binary.AppendVarint(h.buf[:0], int64(i)), replicas)
-	return xxhash.Sum64(h.buf)
-}
-
-var noBucket BucketState
 
 // The stored method returns the hash of a RemoteStorage row, including its snapshots.
 func (h *hasher) stored(r *RemoteStorage) uint64 {

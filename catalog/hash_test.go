@@ -43,17 +43,14 @@ func TestHash_EveryField(t *testing.T) {
 	for k := ObjectCluster; int(k) < len(objects); k++ {
 		row := NewObject(k)
 		check(reflect.TypeOf(row).Elem().Name(), row, func() uint64 {
-			switch r := row.(type) {
-			case *Table:
-				r.sum = h.sumOf(r.Placement)
-			case *Partition:
-				r.sum = h.sumOf(r.Placement)
-			case *Znode:
+			if r, ok := row.(*Znode); ok {
 				r.dataHash = xxhash.Sum64(r.Data)
 			}
 			return h.row(row)
 		})
 	}
+	b := &Bucket{}
+	check("Bucket", b, func() uint64 { return h.row(&Partition{Placement: NewPlacement([]Bucket{{}, *b})}) })
 	r := &Result{}
 	if h.result(1, 2, r) == h.result(2, 1, r) || h.result(1, 2, r) == h.result(1, 3, r) {
 		t.Error("changing the client or sequence number did not change the result's hash")
@@ -120,7 +117,7 @@ func eachLeaf(v reflect.Value, path string, f func(string, reflect.Value)) {
 			if _, ok := unhashed[name]; ok {
 				continue
 			}
-			if field.Type == reflect.TypeFor[hashed]() || field.Type == reflect.TypeFor[placementSum]() {
+			if field.Type == reflect.TypeFor[hashed]() {
 				continue // skip the cached hash
 			}
 			if !field.IsExported() {
@@ -129,8 +126,7 @@ func eachLeaf(v reflect.Value, path string, f func(string, reflect.Value)) {
 			eachLeaf(v.Field(i), name, f)
 		}
 	case reflect.Pointer:
-		f(path, v) // set to nil
-		eachLeaf(v.Elem(), path, f)
+		f(path, v) // set to nil; the only pointer is a placement, whose buckets are checked separately
 	case reflect.Slice:
 		f(path, v) // remove one element
 		for i := range v.Len() {

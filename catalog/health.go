@@ -21,10 +21,16 @@ const (
 // full if it contains all replicas, or if its size is at least the replication factor. The extra
 // replicas of a bucket that is being moved therefore do not make the bucket under-replicated.
 func (p *Placement) Health(bucket int, replication int32) BucketHealth {
-	s, full := &p.Buckets[bucket], min(len(p.Replicas[bucket]), int(replication))
-	switch {
-	case s.Leader == NoServer:
+	if leader, _ := p.Leader(bucket); leader == NoServer {
 		return BucketLeaderless
+	}
+	if p.packed(bucket)[0]&flagOwnISR == 0 { // the usual case, which needs no unpacking
+		return BucketHealthy
+	}
+	var space [stackServers]ServerID
+	s := p.unpack(bucket, space[:0])
+	full := min(len(s.Replicas), int(replication))
+	switch {
 	case len(s.ISR) >= full:
 		return BucketHealthy
 	case len(s.ISR) >= minISR(full):
@@ -50,13 +56,9 @@ func (u *UnhealthyBuckets) add(o UnhealthyBuckets, sign int) {
 	u.BelowMinISR += sign * o.BelowMinISR
 }
 
-// unhealthy counts the unhealthy buckets of a placement, which may be nil. It tolerates lists that
-// differ in length, so that Check can report the mismatch.
+// unhealthy counts the unhealthy buckets of a placement, which may be nil.
 func (p *Placement) unhealthy(replication int32) (u UnhealthyBuckets) {
-	if p == nil {
-		return u
-	}
-	for i := range min(len(p.Buckets), len(p.Replicas)) {
+	for i := range p.Len() {
 		switch p.Health(i, replication) {
 		case BucketLeaderless:
 			u.Leaderless++

@@ -80,7 +80,7 @@ func TestPlacement_Health(t *testing.T) {
 		"reassigned to fewer replicas": {ids(1), ids(1), 3, BucketHealthy},
 		"one of two replicas":          {ids(1, 2), ids(1), 2, BucketBelowMinISR},
 	} {
-		p := Placement{Replicas: [][]ServerID{c.replicas}, Buckets: []BucketState{{Leader: 1, ISR: c.isr}}}
+		p := NewPlacement([]Bucket{{BucketState{Leader: 1, ISR: c.isr}, c.replicas}})
 		if got := p.Health(0, c.replication); got != c.want {
 			t.Errorf("%s: health = %d, want %d", name, got, c.want)
 		}

@@ -175,9 +175,9 @@ func (tx *Txn) eachPlaced(on aliveFunc, f bucketChange) {
 	var tables []*Table
 	for _, t := range tx.s.tableIDs.all {
 		if p := t.Placement; p != nil {
-			if q, sum, ok := tx.changedPlacement(t.standby(), p, t.sum, on, f); ok {
+			if q := tx.changedPlacement(t.standby(), p, on, f); q != nil {
 				n := *t
-				n.Placement, n.sum, n.Revision = q, sum, tx.rev
+				n.Placement, n.Revision = q, tx.rev
 				tables = append(tables, t, &n)
 			}
 		}
@@ -196,9 +196,9 @@ func (tx *Txn) eachPlaced(on aliveFunc, f bucketChange) {
 			table, _ = tx.s.tableIDs.get(p.Table)
 			standby = table.standby()
 		}
-		if q, sum, ok := tx.changedPlacement(standby, p.Placement, p.sum, on, f); ok {
+		if q := tx.changedPlacement(standby, p.Placement, on, f); q != nil {
 			n := *p
-			n.Placement, n.sum, n.Revision = q, sum, tx.rev
+			n.Placement, n.Revision = q, tx.rev
 			parts = append(parts, p, &n)
 		}
 	}
@@ -208,32 +208,24 @@ func (tx *Txn) eachPlaced(on aliveFunc, f bucketChange) {
 }
 
 // changedPlacement applies f to the buckets of a placement, and returns a modified copy of the
-// placement and the copy's hash sum. It returns false if f changed no bucket.
-func (tx *Txn) changedPlacement(
-	standby bool, p *Placement, sum placementSum, on aliveFunc, f bucketChange,
-) (*Placement, placementSum, bool) {
-	var out *Placement
-	buckets := tx.touched[:0]
-	for i, replicas := range p.Replicas {
-		if !slices.ContainsFunc(replicas, on) {
+// placement. It returns nil if f changed no bucket.
+func (tx *Txn) changedPlacement(standby bool, p *Placement, on aliveFunc, f bucketChange) *Placement {
+	edits := tx.touched[:0]
+	var space [stackServers]ServerID
+	for i := range p.Len() {
+		if !slices.ContainsFunc(p.unpack(i, space[:0]).Replicas, on) {
 			continue
 		}
-		s, ok := f(standby, p.Buckets[i], replicas)
-		if !ok {
-			continue
+		b := p.Bucket(i)
+		if s, ok := f(standby, b.BucketState, b.Replicas); ok {
+			s.CoordinatorEpoch = tx.s.cluster.Coordinator
+			edits = append(edits, bucketEdit{BucketID(i), Bucket{s, b.Replicas}})
 		}
-		if out == nil {
-			out = &Placement{Replicas: p.Replicas, Buckets: slices.Clone(p.Buckets)}
-		}
-		s.CoordinatorEpoch = tx.s.cluster.Coordinator
-		out.Buckets[i] = s
-		buckets = append(buckets, i)
 	}
-	tx.touched = buckets
-	if out == nil {
-		return nil, placementSum{}, false
+	if tx.touched = edits; len(edits) == 0 {
+		return nil
 	}
-	return out, tx.hash.sumAfter(sum, p, out, buckets), true
+	return p.with(edits)
 }
 
 // ExpiredServers returns tablet servers that are still marked live although their leases have

@@ -396,7 +396,7 @@ func dump(s *State) []string {
 	}
 	replicas := func(p *Placement) (text string) {
 		if p != nil {
-			for _, l := range p.Replicas {
+			for _, l := range replicaLists(p) {
 				text += fmt.Sprint(l)
 			}
 		}

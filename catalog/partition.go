@@ -28,7 +28,6 @@ type Partition struct {
 	// Placement is nil until replicas are assigned.
 	Placement *Placement `hash:"-"`
 	hashed
-	sum placementSum
 }
 
 // maxSpecs is the maximum number of partitions in one CreatePartitions.

@@ -7,16 +7,6 @@ import (
 	"slices"
 )
 
-// Placement records which tablet servers host the buckets of a table or partition, and which server
-// leads each bucket. It is immutable. Both lists have one element per bucket.
-type Placement struct {
-	// Replicas[b] lists the servers assigned to bucket b, starting with the preferred leader. The
-	// lists may share one backing array.
-	Replicas [][]ServerID
-	// Buckets[b] is the state of bucket b.
-	Buckets []BucketState
-}
-
 // BucketState is the leader and in-sync replica set (ISR) of one bucket.
 //
 // Leader is either NoServer or a member of ISR. ISR is a subset of the bucket's replicas, and is
@@ -102,7 +92,7 @@ func (s *State) bucket(ref BucketRef) (*Placement, bool) {
 	} else if row, ok := s.tableIDs.get(ref.Table); ok && !row.Dropped {
 		p = row.Placement
 	}
-	return p, p != nil && ref.Bucket >= 0 && int(ref.Bucket) < len(p.Buckets)
+	return p, ref.Bucket >= 0 && int(ref.Bucket) < p.Len()
 }
 
 // Bucket returns the state and the replicas of a bucket.
@@ -111,7 +101,8 @@ func (s *State) Bucket(ref BucketRef) (BucketState, []ServerID, bool) {
 	if !ok {
 		return BucketState{}, nil, false
 	}
-	return p.Buckets[ref.Bucket], p.Replicas[ref.Bucket], true
+	b := p.Bucket(int(ref.Bucket))
+	return b.BucketState, b.Replicas, true
 }
 
 // bucketEdits collects the bucket states that one command changes, so that each row is written only
@@ -134,33 +125,29 @@ func (tx *Txn) setBuckets(edits bucketEdits) []BucketRef {
 	for i := 0; i < len(refs); {
 		first := refs[i]
 		p, _ := tx.s.bucket(first)
-		q := &Placement{Replicas: p.Replicas, Buckets: slices.Clone(p.Buckets)}
-		var buckets []int
+		var changed []bucketEdit
 		for ; i < len(refs) && refs[i].sameObject(first); i++ {
-			s := edits[refs[i]]
-			s.CoordinatorEpoch = tx.s.cluster.Coordinator
-			q.Buckets[refs[i].Bucket] = s
-			buckets = append(buckets, int(refs[i].Bucket))
+			b := Bucket{edits[refs[i]], p.Bucket(int(refs[i].Bucket)).Replicas}
+			b.CoordinatorEpoch = tx.s.cluster.Coordinator
+			changed = append(changed, bucketEdit{refs[i].Bucket, b})
 		}
-		tx.setPlacement(first, q, buckets)
+		tx.setPlacement(first, p.with(changed))
 	}
 	return refs
 }
 
 // setPlacement replaces the placement of the table or partition that contains the given bucket.
-func (tx *Txn) setPlacement(ref BucketRef, q *Placement, buckets []int) {
+func (tx *Txn) setPlacement(ref BucketRef, q *Placement) {
 	if ref.Partition.Set {
 		old, _ := tx.s.partIDs.get(ref.Partition.V)
 		n := *old
 		n.Placement, n.Revision = q, tx.rev
-		n.sum = tx.hash.sumAfter(old.sum, old.Placement, q, buckets)
 		tx.putPartition(old, &n)
 		return
 	}
 	old, _ := tx.s.tableIDs.get(ref.Table)
 	n := *old
 	n.Placement, n.Revision = q, tx.rev
-	n.sum = tx.hash.sumAfter(old.sum, old.Placement, q, buckets)
 	tx.putTable(old, &n)
 }
 
@@ -187,12 +174,9 @@ func (s *State) BucketCounts() map[ServerID]BucketCounts {
 // eachBucket calls f for every bucket that can be moved, in order.
 func (s *State) eachBucket(f func(BucketRef, BucketState, []ServerID)) {
 	object := func(ref BucketRef, p *Placement) {
-		if p == nil {
-			return
-		}
-		for i := range p.Replicas {
+		for i, b := range p.Buckets() {
 			ref.Bucket = BucketID(i)
-			f(ref, p.Buckets[i], p.Replicas[i])
+			f(ref, b.BucketState, b.Replicas)
 		}
 	}
 	for id, t := range s.tableIDs.all {

@@ -1,55 +1,221 @@
 package catalog
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"iter"
 	"math"
 	"slices"
 )
 
-// Flags of a bucket in the binary form of a placement.
+// Placement records which tablet servers host the buckets of a table or partition, and which server
+// leads each bucket. It is immutable. Placements with the same buckets are equal as values.
+//
+// A state can have tens of millions of buckets, so they are stored packed, in about 15 bytes each.
+type Placement struct {
+	// The data field starts with an index: for each bucket except the first, the bucket's offset in
+	// data as a little-endian uint32. The buckets follow, as encoded by Bucket.appendBinary.
+	data              string
+	buckets, replicas int32
+}
+
+// Bucket is one bucket of a placement.
+type Bucket struct {
+	BucketState
+	// Replicas lists the servers assigned to the bucket, starting with the preferred leader.
+	Replicas []ServerID
+}
+
+// Flags of a packed bucket.
 const (
 	flagReady  = 1 << iota
 	flagOwnISR // the ISR differs from the replicas
 )
 
-// minBucketBytes is the smallest size of a bucket in binary form.
-const minBucketBytes = 7
+const (
+	// minBucketBytes is the smallest size of a packed bucket, and indexBytes is the size of its
+	// index entry.
+	minBucketBytes = 7
+	indexBytes     = 4
+	// A placement of up to stackBytes bytes is built, and a bucket that lists up to stackServers
+	// servers is scanned, without a temporary allocation.
+	stackBytes   = 512
+	stackServers = 16
+)
 
 var errInvalidPlacement = errors.New("invalid placement")
 
-// MarshalBinary implements [encoding.BinaryMarshaler]. A state can have millions of buckets, so they
-// are packed as varints instead of being encoded by reflection.
-func (p *Placement) MarshalBinary() ([]byte, error) {
-	if len(p.Replicas) != len(p.Buckets) {
-		return nil, fmt.Errorf("%w: %d replica lists for %d buckets", errInvalidPlacement, len(p.Replicas), len(p.Buckets))
-	}
-	buf := binary.AppendVarint(make([]byte, 0, 2*minBucketBytes*len(p.Buckets)), int64(len(p.Buckets)))
-	for i := range p.Buckets {
-		buf = p.Buckets[i].appendBinary(buf, p.Replicas[i])
-	}
-	return buf, nil
+// NewPlacement returns a placement that contains a copy of the given buckets.
+func NewPlacement(buckets []Bucket) *Placement {
+	p := new(Placement)
+	p.pack(len(buckets), func(i int) Bucket { return buckets[i] })
+	return p
 }
 
-func (s *BucketState) appendBinary(buf []byte, replicas []ServerID) []byte {
-	var flags int64
-	if s.Ready {
+// pack initializes p with n buckets.
+func (p *Placement) pack(n int, bucket func(i int) Bucket) {
+	buf, replicas := newPacked(slices.Grow(make([]byte, 0, stackBytes), n*bucketBytes), n), 0
+	for i := range n {
+		b := bucket(i)
+		buf = b.appendBinary(startPacked(buf, i))
+		replicas += len(b.Replicas)
+	}
+	*p = Placement{data: string(buf), buckets: int32(n), replicas: int32(replicas)}
+}
+
+// newPacked appends the empty index of n buckets to an empty buffer.
+func newPacked(buf []byte, n int) []byte {
+	return append(buf, make([]byte, indexBytes*max(0, n-1))...)
+}
+
+// startPacked records in the index that bucket i starts at the end of buf, and returns buf.
+func startPacked(buf []byte, i int) []byte {
+	if i > 0 {
+		binary.LittleEndian.PutUint32(buf[indexBytes*(i-1):], uint32(len(buf)))
+	}
+	return buf
+}
+
+// bucketEdit is the new value of one bucket of a placement.
+type bucketEdit struct {
+	id BucketID
+	Bucket
+}
+
+// with returns a copy of p in which some buckets are replaced. The edits must be in strictly
+// ascending order of bucket ID.
+func (p *Placement) with(edits []bucketEdit) *Placement {
+	q := *p
+	buf := newPacked(slices.Grow(make([]byte, 0, stackBytes), len(p.data)+len(p.data)/4), p.Len())
+	var space [stackServers]ServerID
+	for i := range p.Len() {
+		if buf = startPacked(buf, i); len(edits) == 0 || int(edits[0].id) != i {
+			buf = append(buf, p.packed(i)...)
+			continue
+		}
+		q.replicas += int32(len(edits[0].Replicas) - len(p.unpack(i, space[:0]).Replicas))
+		buf, edits = edits[0].appendBinary(buf), edits[1:]
+	}
+	q.data = string(buf)
+	return &q
+}
+
+// Len returns the number of buckets. It returns 0 if p is nil.
+func (p *Placement) Len() int {
+	if p == nil {
+		return 0
+	}
+	return int(p.buckets)
+}
+
+// ReplicaCount returns the total number of replicas of all buckets. It returns 0 if p is nil.
+func (p *Placement) ReplicaCount() int {
+	if p == nil {
+		return 0
+	}
+	return int(p.replicas)
+}
+
+// Bucket returns a copy of bucket i, in constant time. Its ISR and Replicas may share memory with
+// each other. Like Leader, Hosts and Health, Bucket panics unless 0 <= i < Len().
+func (p *Placement) Bucket(i int) Bucket {
+	// Every server takes at least one of the bytes beyond the minimum.
+	return p.unpack(i, make([]ServerID, 0, len(p.packed(i))-minBucketBytes))
+}
+
+// Buckets returns an iterator over the IDs and copies of the buckets. p may be nil.
+func (p *Placement) Buckets() iter.Seq2[int, Bucket] {
+	return func(yield func(int, Bucket) bool) {
+		for i := 0; i < p.Len() && yield(i, p.Bucket(i)); {
+			i++
+		}
+	}
+}
+
+// Leader returns the leader of bucket i, which may be NoServer, and the leader epoch. It does not
+// allocate.
+func (p *Placement) Leader(i int) (ServerID, LeaderEpoch) {
+	r := p.packed(i)[1:]
+	return ServerID(r.number()), LeaderEpoch(r.number())
+}
+
+// Hosts reports whether the server has a replica of bucket i.
+func (p *Placement) Hosts(i int, server ServerID) bool {
+	var space [stackServers]ServerID
+	return slices.Contains(p.unpack(i, space[:0]).Replicas, server)
+}
+
+// Equal reports whether two placements have the same buckets. Either may be nil.
+func (p *Placement) Equal(q *Placement) bool { return p == q || p != nil && q != nil && *p == *q }
+
+// servers is an iterator over the replicas of all buckets. p may be nil.
+func (p *Placement) servers(yield func(ServerID) bool) {
+	var space [stackServers]ServerID
+	for i := range p.Len() {
+		for _, id := range p.unpack(i, space[:0]).Replicas {
+			if !yield(id) {
+				return
+			}
+		}
+	}
+}
+
+// packed returns the encoding of bucket i.
+func (p *Placement) packed(i int) varints {
+	n := p.Len()
+	if i < 0 || i >= n {
+		panic(fmt.Sprintf("bucket %d of a placement with %d buckets", i, n))
+	}
+	from, to := indexBytes*(n-1), len(p.data)
+	if i > 0 {
+		from = p.offset(i)
+	}
+	if i < n-1 {
+		to = p.offset(i + 1)
+	}
+	return varints(p.data[from:to])
+}
+
+func (p *Placement) offset(i int) int {
+	return int(binary.LittleEndian.Uint32([]byte(p.data[indexBytes*(i-1) : indexBytes*i])))
+}
+
+// unpack returns bucket i. The bucket's lists use the capacity of the empty slice space if they fit.
+func (p *Placement) unpack(i int, space []ServerID) (b Bucket) {
+	r := p.packed(i)
+	flags := r[0]
+	r = r[1:]
+	b.Ready = flags&flagReady != 0
+	b.Leader, b.LeaderEpoch, b.BucketEpoch = ServerID(r.number()), LeaderEpoch(r.number()), BucketEpoch(r.number())
+	b.CoordinatorEpoch = CoordinatorEpoch(r.number())
+	b.Replicas, space = r.servers(space)
+	if b.ISR = b.Replicas; flags&flagOwnISR != 0 {
+		b.ISR, space = r.servers(space)
+	}
+	b.Standby, _ = r.servers(space)
+	return b
+}
+
+// appendBinary appends the packed form of a bucket: a byte of flags, followed by varints.
+func (b *Bucket) appendBinary(buf []byte) []byte {
+	var flags byte
+	if b.Ready {
 		flags |= flagReady
 	}
-	if !slices.Equal(s.ISR, replicas) {
+	if !slices.Equal(b.ISR, b.Replicas) {
 		flags |= flagOwnISR
 	}
-	buf = appendServers(buf, replicas)
-	for _, n := range [...]int64{
-		int64(s.Leader), int64(s.LeaderEpoch), int64(s.BucketEpoch), int64(s.CoordinatorEpoch), flags,
-	} {
+	buf = append(buf, flags)
+	for _, n := range [...]int64{int64(b.Leader), int64(b.LeaderEpoch), int64(b.BucketEpoch), int64(b.CoordinatorEpoch)} {
 		buf = binary.AppendVarint(buf, n)
 	}
+	buf = appendServers(buf, b.Replicas)
 	if flags&flagOwnISR != 0 {
-		buf = appendServers(buf, s.ISR)
+		buf = appendServers(buf, b.ISR)
 	}
-	return appendServers(buf, s.Standby)
+	return appendServers(buf, b.Standby)
 }
 
 func appendServers(buf []byte, ids []ServerID) []byte {
@@ -60,63 +226,115 @@ func appendServers(buf []byte, ids []ServerID) []byte {
 	return buf
 }
 
+// varints is the unread part of a packed bucket, which must be valid.
+type varints string
+
+// number is like [binary.Varint], which cannot read a string.
+func (r *varints) number() int64 {
+	s, n := *r, 1
+	u := uint64(s[0] & 0x7f)
+	for ; s[n-1] >= 0x80; n++ {
+		u |= uint64(s[n]&0x7f) << (7 * uint(n))
+	}
+	*r = s[n:]
+	return int64(u>>1) ^ -int64(u&1)
+}
+
+// servers reads a list into the capacity of space, and returns the capacity that remains.
+func (r *varints) servers(space []ServerID) (list, rest []ServerID) {
+	n := int(r.number())
+	if n == 0 {
+		return nil, space
+	}
+	if n > cap(space) {
+		space = make([]ServerID, 0, n)
+	}
+	list = space[:n:n]
+	for i := range list {
+		list[i] = ServerID(r.number())
+	}
+	return list, space[n:n]
+}
+
+// MarshalBinary implements [encoding.BinaryMarshaler].
+func (p *Placement) MarshalBinary() ([]byte, error) {
+	return p.AppendBinary(make([]byte, 0, binary.MaxVarintLen32+len(p.data)))
+}
+
+// AppendBinary implements [encoding.BinaryAppender]. It appends the number of buckets as a varint,
+// followed by the packed buckets.
+func (p *Placement) AppendBinary(buf []byte) ([]byte, error) {
+	return append(binary.AppendVarint(buf, int64(p.buckets)), p.data[indexBytes*max(0, p.Len()-1):]...), nil
+}
+
 // UnmarshalBinary implements [encoding.BinaryUnmarshaler]. It accepts only the output of
 // MarshalBinary.
 func (p *Placement) UnmarshalBinary(data []byte) error {
-	r := placementReader{data: data}
-	n := int(r.number(0, int64(len(data)/minBucketBytes)))
-	p.Replicas, p.Buckets = make([][]ServerID, n), make([]BucketState, n)
-	for i := 0; i < n && !r.failed; i++ {
-		replicas, s := r.servers(n-i), &p.Buckets[i]
-		s.Leader, s.LeaderEpoch, s.BucketEpoch = ServerID(r.int32()), LeaderEpoch(r.int32()), BucketEpoch(r.int32())
-		s.CoordinatorEpoch = CoordinatorEpoch(r.number(math.MinInt64, math.MaxInt64))
-		flags := r.number(0, flagReady|flagOwnISR)
-		p.Replicas[i], s.Ready, s.ISR = replicas, flags&flagReady != 0, replicas
-		if flags&flagOwnISR != 0 {
-			s.ISR = r.servers(1)
-			r.failed = r.failed || slices.Equal(s.ISR, replicas)
-		}
-		s.Standby = r.servers(1)
+	v := validator{data: data, failed: len(data) > math.MaxInt32}
+	n, replicas := int(v.number(0, int64(len(data)/minBucketBytes))), 0
+	buf := newPacked(slices.Grow(make([]byte, 0, stackBytes), n*indexBytes+len(data)), n)
+	for i := 0; i < n && !v.failed; i++ {
+		start := v.at
+		replicas += v.bucket()
+		buf = append(startPacked(buf, i), data[start:v.at]...)
 	}
-	if r.failed || len(r.data) > 0 {
-		return fmt.Errorf("%w at offset %d", errInvalidPlacement, len(data)-len(r.data))
+	if v.failed || v.at < len(data) {
+		return fmt.Errorf("%w at offset %d", errInvalidPlacement, v.at)
 	}
+	*p = Placement{data: string(buf), buckets: int32(n), replicas: int32(replicas)}
 	return nil
 }
 
-// placementReader reads varints. On an invalid value, it sets the failed field and returns 0.
-type placementReader struct {
+// validator checks packed buckets. On an invalid value, it sets the failed field and returns 0.
+type validator struct {
 	data   []byte
-	free   []ServerID // preallocated space for the lists that follow
+	at     int
 	failed bool
 }
 
-func (r *placementReader) number(low, high int64) int64 {
-	v, size := binary.Varint(r.data)
-	if size <= 0 || size > 1 && r.data[size-1] == 0 || v < low || v > high {
-		r.failed = true
+// bucket skips a bucket and returns its number of replicas.
+func (v *validator) bucket() int {
+	if v.at == len(v.data) || v.data[v.at] > flagReady|flagOwnISR {
+		v.failed = true
 		return 0
 	}
-	r.data = r.data[size:]
-	return v
+	flags := v.data[v.at]
+	v.at++
+	v.int32s(3) // the leader and two epochs
+	v.number(math.MinInt64, math.MaxInt64)
+	n, replicas := v.servers()
+	if flags&flagOwnISR != 0 {
+		_, isr := v.servers()
+		v.failed = v.failed || bytes.Equal(isr, replicas)
+	}
+	v.servers()
+	return n
 }
 
-func (r *placementReader) int32() int32 { return int32(r.number(math.MinInt32, math.MaxInt32)) }
+// servers skips a list, and returns its length and its encoded elements.
+func (v *validator) servers() (int, []byte) {
+	n := int(v.number(0, int64(len(v.data)-v.at)))
+	start := v.at
+	v.int32s(n)
+	return n, v.data[start:v.at]
+}
 
-// servers reads a list of server IDs. If the preallocated space is used up, it allocates room for
-// the given number of lists. It assumes that each of them is as long as the current list.
-func (r *placementReader) servers(lists int) []ServerID {
-	n := int(r.number(0, int64(len(r.data))))
-	if n == 0 {
-		return nil
+func (v *validator) int32s(n int) {
+	for ; n > 0 && !v.failed; n-- {
+		if v.at < len(v.data) && v.data[v.at] < 0x80 { // most values take one byte, and are always valid
+			v.at++
+		} else {
+			v.number(math.MinInt32, math.MaxInt32)
+		}
 	}
-	if n > len(r.free) {
-		r.free = make([]ServerID, max(n, min(n*lists, len(r.data))))
+}
+
+func (v *validator) number(low, high int64) int64 {
+	n, size := binary.Varint(v.data[v.at:])
+	if size <= 0 || size > 1 && v.data[v.at+size-1] == 0 || n < low || n > high {
+		v.failed = true
+		return 0
 	}
-	ids := r.free[:n:n]
-	r.free = r.free[n:]
-	for i := range ids {
-		ids[i] = ServerID(r.int32())
-	}
-	return ids
+	v.at += size
+	return n
 }

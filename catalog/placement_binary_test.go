@@ -2,18 +2,76 @@ package catalog
 
 import (
 	"bytes"
+	"slices"
 	"testing"
+
+	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
+	"pgregory.net/rapid"
 )
+
+func bucketsOf(p *Placement) (out []Bucket) {
+	for _, b := range p.Buckets() {
+		out = append(out, b)
+	}
+	return out
+}
+
+func replicaLists(p *Placement) (out [][]ServerID) {
+	for _, b := range p.Buckets() {
+		out = append(out, b.Replicas)
+	}
+	return out
+}
+
+// A placement behaves like a slice of buckets, also after edits and after being encoded.
+func TestPlacement_MatchesSlice(t *testing.T) {
+	bucket := rapid.Custom(func(t *rapid.T) Bucket {
+		b := rapid.Make[Bucket]().Draw(t, "bucket")
+		if rapid.Bool().Draw(t, "full ISR") {
+			b.ISR = b.Replicas
+		}
+		return b
+	})
+	rapid.Check(t, func(t *rapid.T) {
+		want := rapid.SliceOf(bucket).Draw(t, "buckets")
+		p := NewPlacement(want)
+		var edits []bucketEdit
+		var servers []ServerID
+		for i := range want {
+			if rapid.Bool().Draw(t, "edit") {
+				want[i] = bucket.Draw(t, "new")
+				edits = append(edits, bucketEdit{BucketID(i), want[i]})
+			}
+			servers = append(servers, want[i].Replicas...)
+		}
+		p = p.with(edits)
+		if d := cmp.Diff(want, bucketsOf(p), cmpopts.EquateEmpty()); d != "" {
+			t.Fatalf("unexpected buckets (-want +got):\n%s", d)
+		}
+		if got := slices.Collect(p.servers); !slices.Equal(got, servers) || p.ReplicaCount() != len(servers) {
+			t.Fatalf("%d replicas on %v, want %v", p.ReplicaCount(), got, servers)
+		}
+		for i, b := range want {
+			leader, epoch := p.Leader(i)
+			if leader != b.Leader || epoch != b.LeaderEpoch || p.Hosts(i, 1) != slices.Contains(b.Replicas, 1) {
+				t.Fatalf("bucket %d has leader %d at epoch %d, hosted on 1: %v; want %+v", i, leader, epoch, p.Hosts(i, 1), b)
+			}
+		}
+		data, _ := p.MarshalBinary()
+		decoded := new(Placement)
+		if err := decoded.UnmarshalBinary(data); err != nil || !decoded.Equal(p) || !p.Equal(NewPlacement(want)) {
+			t.Fatalf("equal buckets produce different placements, error %v", err)
+		}
+	})
+}
 
 // FuzzPlacement checks that the encoding is canonical: any accepted input re-encodes to the same
 // bytes.
 func FuzzPlacement(f *testing.F) {
-	seed, err := (&Placement{
-		Replicas: [][]ServerID{{1, 2, 300}, {2}},
-		Buckets: []BucketState{
-			{Leader: 1, Ready: true, ISR: []ServerID{1, 2, 300}, Standby: []ServerID{2}},
-			{Leader: NoServer, LeaderEpoch: 1 << 30, CoordinatorEpoch: 1 << 40},
-		},
+	seed, err := NewPlacement([]Bucket{
+		{BucketState{Leader: 1, Ready: true, ISR: ids(1, 2, 300), Standby: ids(2)}, ids(1, 2, 300)},
+		{BucketState{Leader: NoServer, LeaderEpoch: 1 << 30, CoordinatorEpoch: 1 << 40}, ids(2)},
 	}).MarshalBinary()
 	if err != nil {
 		f.Fatal(err)
@@ -21,14 +79,17 @@ func FuzzPlacement(f *testing.F) {
 	for n := range len(seed) + 1 {
 		f.Add(seed[:n])
 	}
-	f.Add([]byte{0xfe, 0xff, 0xff, 0xff, 0x0f}) // claims two billion buckets
-	f.Add([]byte{0x80, 0})                      // a non-minimal encoding of zero
+	f.Add([]byte{0xfe, 0xff, 0xff, 0xff, 0x0f})                      // claims two billion buckets
+	f.Add([]byte{2, flagOwnISR, 0, 0, 0, 0, 2, 2, 2, 2, 0})          // an ISR that repeats the replicas
+	f.Add([]byte{2, 4, 0, 0, 0, 0, 0, 0})                            // an unknown flag
+	f.Add([]byte{2, 0, 0x80, 0x80, 0x80, 0x80, 0x10, 0, 0, 0, 0, 0}) // a leader that overflows
+	f.Add([]byte{0x80, 0})                                           // a non-minimal encoding of zero
 	f.Fuzz(func(t *testing.T, data []byte) {
 		var p Placement
 		if p.UnmarshalBinary(data) != nil {
 			return
 		}
-		if again, err := p.MarshalBinary(); err != nil || !bytes.Equal(again, data) {
+		if again, err := NewPlacement(bucketsOf(&p)).MarshalBinary(); err != nil || !bytes.Equal(again, data) {
 			t.Errorf("%x re-encodes as %x, error %v", data, again, err)
 		}
 	})

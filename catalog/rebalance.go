@@ -334,22 +334,20 @@ func (tx *Txn) moveBuckets(moves []Move, f func(*Move, BucketState, bool, aliveF
 func (tx *Txn) moveObject(moves []Move, f func(*Move, BucketState, bool, aliveFunc) bucketMove) {
 	p, _ := tx.s.bucket(moves[0].Bucket)
 	t, _ := tx.s.tableIDs.get(moves[0].Bucket.Table)
-	q := &Placement{Replicas: slices.Clone(p.Replicas), Buckets: slices.Clone(p.Buckets)}
-	buckets := make([]int, len(moves))
+	edits := make([]bucketEdit, len(moves))
 	for i := range moves {
 		at := moves[i].Bucket.Bucket
-		buckets[i] = int(at)
-		next := f(&moves[i], p.Buckets[at], t.standby(), tx.alive)
+		next := f(&moves[i], p.Bucket(int(at)).BucketState, t.standby(), tx.alive)
 		next.s.CoordinatorEpoch = tx.s.cluster.Coordinator
-		q.Buckets[at], q.Replicas[at] = next.s, next.replicas
+		edits[i] = bucketEdit{at, Bucket{next.s, next.replicas}}
 	}
-	tx.setPlacement(moves[0].Bucket, q, buckets)
-	for _, m := range moves {
-		old, now := p.Replicas[m.Bucket.Bucket], q.Replicas[m.Bucket.Bucket]
+	tx.setPlacement(moves[0].Bucket, p.with(edits))
+	for i, m := range moves {
+		old, now := p.Bucket(int(m.Bucket.Bucket)), edits[i].Replicas
 		tx.regained(m.Bucket, now)
 		// a bucket that never had a leader has no data to delete
-		if s := p.Buckets[m.Bucket.Bucket]; s.Ready || s.LeaderEpoch > 0 {
-			tx.movedAway(m.Bucket, filter(old, func(id ServerID) bool { return !slices.Contains(now, id) }))
+		if old.Ready || old.LeaderEpoch > 0 {
+			tx.movedAway(m.Bucket, filter(old.Replicas, func(id ServerID) bool { return !slices.Contains(now, id) }))
 		}
 	}
 }

@@ -181,10 +181,10 @@ func (tx *Txn) putSnapshots(edits snapshotEdits) *Error {
 		old, n := tx.s.editStored(first.Table, first.Partition)
 		if n.Snapshots = slices.Clone(n.Snapshots); n.Snapshots == nil {
 			p, _ := tx.s.bucket(first)
-			if err := tx.s.checkQuota(tx.s.databaseOf(n), sliceBytes*int64(len(p.Buckets))); err != nil {
+			if err := tx.s.checkQuota(tx.s.databaseOf(n), sliceBytes*int64(p.Len())); err != nil {
 				return err
 			}
-			n.Snapshots = make([][]BucketSnapshot, len(p.Buckets))
+			n.Snapshots = make([][]BucketSnapshot, p.Len())
 		}
 		var buckets []BucketID
 		for ; i < len(refs) && refs[i].sameObject(first); i++ {
@@ -203,10 +203,10 @@ func (tx *Txn) commitSnapshot(server ServerID, c *SnapshotCommit, edits snapshot
 	if !ok {
 		return ErrUnknownTableOrBucket
 	}
-	switch s := &p.Buckets[c.Bucket.Bucket]; {
-	case c.LeaderEpoch > s.LeaderEpoch:
+	switch leader, epoch := p.Leader(int(c.Bucket.Bucket)); {
+	case c.LeaderEpoch > epoch:
 		return ErrInvalidCoordinator
-	case c.LeaderEpoch < s.LeaderEpoch || s.Leader != server:
+	case c.LeaderEpoch < epoch || leader != server:
 		return ErrFencedLeaderEpoch
 	}
 	list, edited := edits[c.Bucket]

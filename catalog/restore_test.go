@@ -77,7 +77,7 @@ func TestRestore_NumbersIncrease(t *testing.T) {
 			issued("server incarnation", h.firstID(leaseFor(1_000)), 1)
 			h.must(AssignPending{MaxReplicas: 10})
 			for _, path := range []string{"shop.placed", "shop.pending"} {
-				b := h.table(path).Placement.Buckets[0]
+				b := h.table(path).Placement.Bucket(0)
 				issued("leader epoch of "+path, uint64(b.LeaderEpoch), 1)
 				issued("bucket epoch of "+path, uint64(b.BucketEpoch), 1)
 			}
@@ -116,9 +116,9 @@ func TestRestore_WrongClockDoesNotOverflow(t *testing.T) {
 	h.must(plainTable("shop.placed", 1))
 	h.must(ImportBatch{Import: importID, IDCounters: []ImportCounter{{Name: "full", Next: math.MaxInt64 - 1}}})
 	for i := range uint64(3) {
-		before := h.table("shop.placed").Placement.Buckets[0].LeaderEpoch
+		before := h.table("shop.placed").Placement.Bucket(0).LeaderEpoch
 		h.restoreAt((i+1)<<50, h.last)
-		if after := h.table("shop.placed").Placement.Buckets[0].LeaderEpoch; after <= before {
+		if after := h.table("shop.placed").Placement.Bucket(0).LeaderEpoch; after <= before {
 			t.Errorf("leader epoch after the restore = %d, want more than %d", after, before)
 		}
 	}
@@ -137,7 +137,7 @@ func TestRestore_ExpiresLeases(t *testing.T) {
 	h.must(leaseFor(1_000))
 	h.restoreAt(2, backup)
 	h.unchanged(RenewLeases{Leases: []Lease{old}})
-	if b := h.table("shop.placed").Placement.Buckets[0]; b.Leader != NoServer || len(b.ISR) != 1 {
+	if b := h.table("shop.placed").Placement.Bucket(0); b.Leader != NoServer || len(b.ISR) != 1 {
 		t.Errorf("bucket state = %+v, want the original ISR and no leader", b)
 	}
 }

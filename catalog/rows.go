@@ -94,7 +94,6 @@ func (tx *Txn) deleteImport(i *Import)       { remove(tx, &tx.s.imports, i.ID.St
 
 // putTable writes a table row. A dropped table is removed from the name index.
 func (tx *Txn) putTable(old, t *Table) {
-	t.sum = tx.hash.known(t.sum, t.Placement)
 	replace(tx, old, t)
 	tx.recountTable(old, t)
 	g := tx.s.gen
@@ -152,7 +151,6 @@ func (tx *Txn) partitions(id TableID) *partitionSet {
 
 func (tx *Txn) putPartition(old, p *Partition) {
 	g := tx.s.gen
-	p.sum = tx.hash.known(p.sum, p.Placement)
 	replace(tx, old, p)
 	set := tx.partitions(p.Table)
 	tx.recountPartition(set, old, -1)
@@ -164,8 +162,8 @@ func (tx *Txn) putPartition(old, p *Partition) {
 		n, _ := set.perEpoch.get(p.Epoch)
 		set.perEpoch.set(g, p.Epoch, n+1)
 	}
-	set.byName.set(g, p.Name, p)
-	tx.s.partIDs.set(g, p.ID, p)
+	set.byName.add(g, p.Name, p)
+	tx.s.partIDs.add(g, p.ID, p)
 	switch had := old != nil && old.Placement == nil; {
 	case p.Placement == nil && !had:
 		set.unplaced.set(g, p.ID, struct{}{})

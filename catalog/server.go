@@ -287,14 +287,9 @@ func (tx *Txn) abandonReplicas(n int) (count int32) {
 func (s *State) replicasOn(id ServerID) int {
 	n := 0
 	count := func(p *Placement) {
-		if p == nil {
-			return
-		}
-		for _, list := range p.Replicas {
-			for _, r := range list {
-				if r == id {
-					n++
-				}
+		for r := range p.servers {
+			if r == id {
+				n++
 			}
 		}
 	}

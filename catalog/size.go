@@ -7,27 +7,26 @@ package catalog
 const (
 	stringBytes = 16
 	sliceBytes  = 24
-	// replicaBytes is the size of one replica: a server ID in the replica list, plus half a server
-	// ID for the ISR. The ISR is counted at half size because it shares memory with the replica
-	// list until the ISR first changes.
-	replicaBytes = 6
-	bucketBytes  = 100
+	// A packed bucket with three replicas takes 15 to 50 bytes, depending on the magnitude of its
+	// epochs and server IDs and on whether its ISR is full. Its size here ignores those values, so
+	// that an election or an ISR change never needs more quota.
+	bucketBytes  = 20
+	replicaBytes = 4
 	offsetBytes  = 8
 	// znodeResultBytes is the size of a ZnodeResult, excluding its path.
 	znodeResultBytes = 96
 )
 
-// sizeOf returns the size of a row. For a table or partition, the cached placement sum must be up
-// to date. The cluster row and member rows are not counted.
+// sizeOf returns the size of a row. The cluster row and member rows are not counted.
 func sizeOf(o Object) int64 {
 	n := 0
 	switch r := o.(type) {
 	case *Database:
 		n = 240 + len(r.Name) + len(r.Comment) + propertiesSize(r.Properties)
 	case *Table:
-		return tableSize(r) + r.sum.size()
+		return tableSize(r) + r.Placement.size()
 	case *Partition:
-		return partitionSize(r.Name) + r.sum.size()
+		return partitionSize(r.Name) + r.Placement.size()
 	case *PastPartition:
 		n = 56 + len(r.Name)
 	case *Server:
@@ -69,18 +68,13 @@ func sizeOf(o Object) int64 {
 func keyValueSize(key string, value []byte) int64 { return int64(152 + len(key) + len(value)) }
 
 // partitionSize returns the size of a partition row, excluding its placement.
-func partitionSize(name string) int64 { return int64(232 + len(name)) }
+func partitionSize(name string) int64 { return int64(200 + len(name)) }
 
 func placementSize(buckets int, replicas uint64) int64 {
 	return bucketBytes*int64(buckets) + replicaBytes*int64(replicas)
 }
 
-func (s *placementSum) size() int64 {
-	if s.of == nil {
-		return 0
-	}
-	return placementSize(len(s.of.Buckets), uint64(s.replicas))
-}
+func (p *Placement) size() int64 { return placementSize(p.Len(), uint64(p.ReplicaCount())) }
 
 // tableSize returns the size of a table row, excluding its placement.
 func tableSize(t *Table) int64 {

@@ -3,6 +3,7 @@ package catalog
 import (
 	"fmt"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -31,7 +32,7 @@ func BenchmarkSize(b *testing.B) {
 	}
 	partition := func(buckets int32) func(int) Object {
 		return func(i int) Object {
-			replicas := assign([]candidate{{ID: 1}, {ID: 2}, {ID: 3}}, 0, buckets, 3, 0, 0)
+			replicas := new(assignment).assign([]candidate{{ID: 100_001}, {ID: 100_002}, {ID: 100_003}}, 0, buckets, 3, 0, 0)
 			return &Partition{
 				ID: PartitionID(i), Name: name(i), Placement: new(Txn).newPlacement(new(Placement), new(Table), replicas, replicas),
 			}
@@ -54,12 +55,12 @@ func BenchmarkSize(b *testing.B) {
 		"large value": func(i int) Object { return &KeyValue{Key: name(i), Value: make([]byte, 5000)} },
 		"session key": func(i int) Object { return &KeyValue{Key: name(i), Session: ClientID(i + 1)} },
 		"offsets":     func(i int) Object { return &RemoteStorage{Table: TableID(i), Offsets: make([]LogOffset, 64)} },
-		"after failover": func(i int) Object {
-			p, _ := partition(64)(i).(*Partition)
-			for k, s := range p.Placement.Buckets {
-				p.Placement.Buckets[k], _ = withoutServers(s, s.ISR, true, serverSet([]ServerID{1}), serverSet([]ServerID{2, 3}))
+		"large server IDs": func(i int) Object { // the worst case: an incomplete ISR and long varints
+			replicas := []ServerID{1 << 30, 1<<30 + 1, 1<<30 + 2}
+			s := BucketState{Leader: replicas[0], LeaderEpoch: 100_000, BucketEpoch: 100_000, ISR: replicas[:2]}
+			return &Partition{
+				ID: PartitionID(i), Name: name(i), Placement: NewPlacement(slices.Repeat([]Bucket{{s, replicas}}, 64)),
 			}
-			return p
 		},
 		"znode":     func(i int) Object { return &Znode{Path: "/" + name(i), Data: make([]byte, 8)} },
 		"ephemeral": func(i int) Object { return &Znode{Path: "/" + name(i), Owner: 1} },

@@ -60,7 +60,6 @@ type Table struct {
 	// Placement is nil if the table is partitioned or has not been assigned replicas yet.
 	Placement *Placement `hash:"-"`
 	hashed
-	sum placementSum
 }
 
 // Partitioned reports whether the table has partition keys.

@@ -47,6 +47,16 @@ func (t *tree[K, V]) len() int {
 
 func (t *tree[K, V]) set(gen uint64, k K, v V) { t.own(gen).Set(k, v) }
 
+// add is like set, but is faster if k is the highest key, as it is when a snapshot is loaded.
+func (t *tree[K, V]) add(gen uint64, k K, v V) {
+	m := t.own(gen)
+	if last, _, _ := m.Max(); k > last {
+		m.Load(k, v)
+	} else {
+		m.Set(k, v)
+	}
+}
+
 func (t *tree[K, V]) delete(gen uint64, k K) {
 	if t.has(k) {
 		t.own(gen).Delete(k)

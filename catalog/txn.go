@@ -20,8 +20,9 @@ type Txn struct {
 	// znodeEvents lists the znode events of the command being applied.
 	znodeEvents []ZnodeEvent
 	hash        hasher
-	touched     []int     // scratch space for the buckets that a command changed in one row
-	plan        []planned // scratch space for createPartitions
+	touched     []bucketEdit // scratch space for the buckets that a command changed in one row
+	assigned    assignment   // scratch space for new placements
+	plan        []planned    // scratch space for createPartitions
 	// grown is the set of databases whose usage the current command has increased. It is nil
 	// outside of applyMeasured.
 	grown    map[string]bool

@@ -154,10 +154,11 @@ func benchPlaced(b *testing.B, buckets int32, step int) {
 		lake.Offsets = append(lake.Offsets, catalog.LakeOffsets{
 			Partition: catalog.Some(p.ID), Buckets: []catalog.BucketOffset{{Offset: 1}},
 		})
-		for i, state := range p.Placement.Buckets[:min(buckets, 14)] {
+		for i := range int(min(buckets, 14)) {
+			state := p.Placement.Bucket(i)
 			ref := catalog.BucketRef{Table: t.ID, Partition: catalog.Some(p.ID), Bucket: catalog.BucketID(i)}
 			if len(moves) < catalog.MaxMoves {
-				moves = append(moves, catalog.Move{Bucket: ref, From: p.Placement.Replicas[i], To: []catalog.ServerID{4}})
+				moves = append(moves, catalog.Move{Bucket: ref, From: state.Replicas, To: []catalog.ServerID{4}})
 			}
 			if state.Leader == 1 && i < 3 && len(isr.Changes) < catalog.MaxBucketChanges {
 				isr.Changes = append(isr.Changes, catalog.ISRChange{

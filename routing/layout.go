@@ -150,10 +150,10 @@ func leadersOf(p *catalog.Placement, listeners map[catalog.ServerID][]string) []
 	if p == nil {
 		return nil
 	}
-	out := make([]Leader, len(p.Buckets))
-	for i := range p.Buckets {
-		s := &p.Buckets[i]
-		out[i] = Leader{Server: s.Leader, Listeners: listeners[s.Leader], LeaderEpoch: s.LeaderEpoch}
+	out := make([]Leader, p.Len())
+	for i := range out {
+		server, epoch := p.Leader(i)
+		out[i] = Leader{Server: server, Listeners: listeners[server], LeaderEpoch: epoch}
 	}
 	return out
 }

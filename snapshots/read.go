@@ -7,7 +7,6 @@ import (
 	"sync"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/codec"
 )
 
 // Snapshot is the decoded content of a snapshot file. The caller owns it.
@@ -115,12 +114,9 @@ type decodedBlock struct {
 
 func (b *decodedBlock) decode(body []byte) {
 	for len(body) > 0 {
-		tag, record := body[0], newRecord(body[0])
-		if record == nil {
-			b.err = fmt.Errorf("unknown tag %d", tag)
-			return
-		}
-		if body, b.err = codec.Decode(body[1:], record); b.err != nil {
+		var record any
+		tag := body[0]
+		if record, body, b.err = decodeRecord(tag, body[1:]); b.err != nil {
 			return
 		}
 		b.tags, b.records = append(b.tags, tag), append(b.records, record)

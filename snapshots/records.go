@@ -33,6 +33,26 @@ func newRecord(tag uint8) any {
 	return catalog.NewObject(catalog.ObjectKind(tag))
 }
 
+// appendRecord appends the encoding of a record.
+func appendRecord(buf []byte, record any) ([]byte, error) {
+	if p, ok := record.(*catalog.Partition); ok {
+		return appendPartition(buf, p)
+	}
+	return codec.Append(buf, record)
+}
+
+// decodeRecord decodes the record at the start of data, and returns the remaining bytes.
+func decodeRecord(tag uint8, data []byte) (record any, rest []byte, err error) {
+	if tag == uint8(catalog.ObjectPartition) {
+		return decodePartition(data)
+	}
+	if record = newRecord(tag); record == nil {
+		return nil, nil, fmt.Errorf("unknown tag %d", tag)
+	}
+	rest, err = codec.Decode(data, record)
+	return record, rest, err
+}
+
 // resultRecord is the stored result of one command from a client.
 type resultRecord struct {
 	Client   catalog.ClientID

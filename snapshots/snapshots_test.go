@@ -39,8 +39,10 @@ func TestRecords_EveryField(t *testing.T) {
 		t.Run(typ.Name(), rapid.MakeCheck(func(rt *rapid.T) {
 			want, got := reflect.New(typ).Interface(), reflect.New(typ).Interface()
 			testfill.Fill(want, rapid.Uint64().Draw(rt, "seed"), rapid.Bool().Draw(rt, "sparse"))
-			data, err := codec.Marshal(want)
-			if err == nil {
+			data, err := appendRecord(nil, want)
+			if o, ok := want.(catalog.Object); ok && err == nil {
+				got, _, err = decodeRecord(uint8(o.Object()), data)
+			} else if err == nil {
 				err = codec.Unmarshal(data, got)
 			}
 			if diff := cmp.Diff(want, got, exact); err != nil || diff != "" {

@@ -71,17 +71,15 @@ func richRows() (cl catalog.Cluster, rows []catalog.Object) {
 }
 
 func placed(buckets int) *catalog.Placement {
-	p := &catalog.Placement{}
-	for i := range buckets {
+	out := make([]catalog.Bucket, buckets)
+	for i := range out {
 		list := []catalog.ServerID{catalog.ServerID(i), catalog.ServerID(i + 1), catalog.ServerID(i + 2)}
-		p.Replicas = append(p.Replicas, list)
-		p.Buckets = append(p.Buckets, catalog.BucketState{
+		out[i] = catalog.Bucket{Replicas: list, BucketState: catalog.BucketState{
 			Leader: list[0], LeaderEpoch: 1, BucketEpoch: 2, CoordinatorEpoch: 3, Ready: true, ISR: list,
-		})
+		}}
 	}
-	p.Buckets[1].ISR = p.Replicas[1][:2:2]
-	p.Buckets[1].Standby = []catalog.ServerID{3}
-	return p
+	out[1].ISR, out[1].Standby = out[1].Replicas[:2], []catalog.ServerID{3}
+	return catalog.NewPlacement(out)
 }
 
 // richState returns a state with at least one row of every kind.

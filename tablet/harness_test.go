@@ -123,7 +123,7 @@ func (f *fixture) table() *catalog.Table {
 }
 
 // state returns the cluster's view of bucket 0.
-func (f *fixture) state() catalog.BucketState { return f.table().Placement.Buckets[0] }
+func (f *fixture) state() catalog.BucketState { return f.table().Placement.Bucket(0).BucketState }
 
 // move reassigns bucket 0.
 func (f *fixture) move(to ...catalog.ServerID) {

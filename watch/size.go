@@ -13,7 +13,8 @@ const (
 	propertyBytes = 32
 	stringBytes   = 16
 	entryBytes    = 32
-	bucketBytes   = 112
+	bucketBytes   = 20
+	replicaBytes  = 4
 	serverBytes   = 8
 	moveBytes     = 96
 )
@@ -82,13 +83,8 @@ func tableSize(t *catalog.Table, schemas bool) int {
 	return n
 }
 
-// placementSize extrapolates from the first bucket, because all buckets have the same replication
-// factor.
 func placementSize(p *catalog.Placement) int {
-	if p == nil || len(p.Replicas) == 0 {
-		return 0
-	}
-	return len(p.Replicas) * (bucketBytes + serverBytes*len(p.Replicas[0]))
+	return p.Len()*bucketBytes + p.ReplicaCount()*replicaBytes
 }
 
 func rebalanceSize(r *catalog.Rebalance) int {

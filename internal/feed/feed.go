@@ -216,9 +216,12 @@ func addEpoch(step *Step, t *catalog.Table) {
 }
 
 func (f *Feed) hosts(p *catalog.Placement) bool {
-	return p != nil && slices.ContainsFunc(p.Replicas, func(r []catalog.ServerID) bool {
-		return slices.Contains(r, f.server)
-	})
+	for b := range p.Len() {
+		if p.Hosts(b, f.server) {
+			return true
+		}
+	}
+	return false
 }
 
 func (f *Feed) hostsHistorical(st *catalog.State, id catalog.TableID) bool {
@@ -238,7 +241,7 @@ func (f *Feed) addObject(step *Step, t *catalog.Table, p *catalog.Partition, bef
 		}
 		count, name, ref.Partition = c, p.Name, catalog.Some(p.ID)
 	}
-	for b := range max(buckets(before), buckets(after)) {
+	for b := range max(before.Len(), after.Len()) {
 		ref.Bucket = catalog.BucketID(b)
 		old, now := f.at(before, b), f.at(after, b)
 		switch {
@@ -247,7 +250,7 @@ func (f *Feed) addObject(step *Step, t *catalog.Table, p *catalog.Partition, bef
 		case now != nil && (old == nil || changed(old, now)):
 			addEpoch(step, t)
 			step.Activations = append(step.Activations, Activation{
-				Bucket: ref, Table: t.Path, Partition: name, Count: count, State: *now.state, Replicas: now.replicas,
+				Bucket: ref, Table: t.Path, Partition: name, Count: count, State: now.BucketState, Replicas: now.Replicas,
 			})
 		}
 	}
@@ -264,30 +267,16 @@ func (f *Feed) deletes(d *catalog.DroppedObject) bool {
 	return d != nil && slices.ContainsFunc(d.Pending, func(p catalog.PendingDeletion) bool { return p.Server == f.server })
 }
 
-// bucketView is one bucket of a placement.
-type bucketView struct {
-	state    *catalog.BucketState
-	replicas []catalog.ServerID
-}
-
-func buckets(p *catalog.Placement) int {
-	if p == nil {
-		return 0
-	}
-	return len(p.Buckets)
-}
-
 // The at method returns bucket b of the placement, or nil if the server has no replica of that
 // bucket.
-func (f *Feed) at(p *catalog.Placement, b int) *bucketView {
-	if b >= buckets(p) || !slices.Contains(p.Replicas[b], f.server) {
+func (f *Feed) at(p *catalog.Placement, b int) *catalog.Bucket {
+	if b >= p.Len() || !p.Hosts(b, f.server) {
 		return nil
 	}
-	return &bucketView{&p.Buckets[b], p.Replicas[b]}
+	return new(p.Bucket(b))
 }
 
-func changed(a, b *bucketView) bool {
-	return a.state.LeaderEpoch != b.state.LeaderEpoch || a.state.BucketEpoch != b.state.BucketEpoch ||
-		a.state.Ready != b.state.Ready ||
-		!slices.Equal(a.replicas, b.replicas)
+func changed(a, b *catalog.Bucket) bool {
+	return a.LeaderEpoch != b.LeaderEpoch || a.BucketEpoch != b.BucketEpoch || a.Ready != b.Ready ||
+		!slices.Equal(a.Replicas, b.Replicas)
 }

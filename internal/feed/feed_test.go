@@ -209,7 +209,7 @@ func randomCommand(r *rand.Rand, st *catalog.State) catalog.Command {
 func someBucket(r *rand.Rand, st *catalog.State) (ref catalog.BucketRef, ok bool) {
 	add := func(t catalog.TableID, p catalog.Opt[catalog.PartitionID], placed *catalog.Placement) {
 		if placed != nil && (!ok || r.IntN(2) == 0) {
-			ref, ok = catalog.BucketRef{Table: t, Partition: p, Bucket: catalog.BucketID(r.IntN(len(placed.Buckets)))}, true
+			ref, ok = catalog.BucketRef{Table: t, Partition: p, Bucket: catalog.BucketID(r.IntN(placed.Len()))}, true
 		}
 	}
 	for t := range st.Tables("") {

@@ -84,7 +84,7 @@ func addBuckets(
 		if at.partition == from.partition {
 			at.bucket = from.bucket
 		}
-		for ; at.bucket < len(placement.Buckets); at.bucket++ {
+		for ; at.bucket < placement.Len(); at.bucket++ {
 			if filter.matches(placement.Health(at.bucket, t.Replication)) &&
 				!list.add(at.String(), wire.BucketToProto(t, p, at.bucket)) {
 				return false

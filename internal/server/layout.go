@@ -108,11 +108,8 @@ func requestedPartitions(st *catalog.State, t *catalog.Table, r *pb.GetLayoutReq
 }
 
 func addLeaders(leaders map[catalog.ServerID]bool, p *catalog.Placement) {
-	if p == nil {
-		return
-	}
-	for i := range p.Buckets {
-		if id := p.Buckets[i].Leader; id != catalog.NoServer {
+	for i := range p.Len() {
+		if id, _ := p.Leader(i); id != catalog.NoServer {
 			leaders[id] = true
 		}
 	}

@@ -56,7 +56,7 @@ func (w writeResult) createdPartitions(r *pb.CreatePartitionsRequest) *pb.Partit
 func partitionBytes(p *catalog.Partition) int64 {
 	n := int64(2*valueBytes + copies*len(p.Name))
 	if p.Placement != nil {
-		n += valueBytes * int64(len(p.Placement.Buckets))
+		n += valueBytes * int64(p.Placement.Len())
 	}
 	return n
 }

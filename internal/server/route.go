@@ -214,9 +214,9 @@ func (r *rowRouter) route(text string, channels int32, explain bool) (*pb.RowRou
 		return nil, err
 	}
 	if placement != nil {
-		led := placement.Buckets[out.Bucket]
-		if s, ok := r.Server(led.Leader); ok {
-			out.Leader = &pb.BucketLeader{ServerId: int32(s.ID), Listeners: s.Listeners, LeaderEpoch: int32(led.LeaderEpoch)}
+		leader, epoch := placement.Leader(int(out.Bucket))
+		if s, ok := r.Server(leader); ok {
+			out.Leader = &pb.BucketLeader{ServerId: int32(s.ID), Listeners: s.Listeners, LeaderEpoch: int32(epoch)}
 		}
 	}
 	if channels > 0 {

@@ -194,9 +194,9 @@ func TestObject_RoundTrip(t *testing.T) {
 
 // A leaderless bucket is still leaderless after a round trip.
 func TestPlacement_NoLeader(t *testing.T) {
-	p := &catalog.Placement{
-		Replicas: [][]catalog.ServerID{{0}}, Buckets: []catalog.BucketState{{Leader: catalog.NoServer}},
-	}
+	p := catalog.NewPlacement([]catalog.Bucket{
+		{Replicas: []catalog.ServerID{0}, BucketState: catalog.BucketState{Leader: catalog.NoServer}},
+	})
 	got := placementFrom(overTheWire(t, placementTo(p)))
 	if diff := cmp.Diff(p, got, same); diff != "" {
 		t.Fatal(diff)

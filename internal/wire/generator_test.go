@@ -124,14 +124,12 @@ func (f *filler) fields(v reflect.Value) {
 	}
 }
 
-// The placement method fills p so that p.Replicas and p.Buckets have the same length.
 func (f *filler) placement(p *catalog.Placement) {
-	n := f.length()
-	p.Replicas, p.Buckets = make([][]catalog.ServerID, n), make([]catalog.BucketState, n)
-	for i := range n {
-		f.fill(reflect.ValueOf(&p.Replicas[i]).Elem())
-		f.fill(reflect.ValueOf(&p.Buckets[i]).Elem())
+	buckets := make([]catalog.Bucket, f.length())
+	for i := range buckets {
+		f.fill(reflect.ValueOf(&buckets[i]).Elem())
 	}
+	*p = *catalog.NewPlacement(buckets)
 }
 
 // filled returns a random value of type T. If t is nil, every field is nonzero instead.

@@ -105,24 +105,23 @@ func placementTo(p *catalog.Placement) *pb.Assignment {
 	if p == nil {
 		return nil
 	}
-	out := &pb.Assignment{Buckets: make([]*pb.BucketState, len(p.Replicas))}
-	for i := range p.Replicas {
+	out := &pb.Assignment{Buckets: make([]*pb.BucketState, p.Len())}
+	for i := range out.Buckets {
 		out.Buckets[i] = bucketStateTo(p, i)
 	}
 	return out
 }
 
 func bucketStateTo(p *catalog.Placement, i int) *pb.BucketState {
-	b := &pb.BucketState{Replicas: numbers[int32](p.Replicas[i])}
-	if i < len(p.Buckets) {
-		s := &p.Buckets[i]
-		b.LeaderEpoch, b.BucketEpoch = int32(s.LeaderEpoch), int32(s.BucketEpoch)
-		b.CoordinatorEpoch, b.Ready = int64(s.CoordinatorEpoch), s.Ready
-		b.Isr, b.Standby = numbers[int32](s.ISR), numbers[int32](s.Standby)
-		if s.Leader != catalog.NoServer {
-			leader := int32(s.Leader)
-			b.Leader = &leader
-		}
+	s := p.Bucket(i)
+	b := &pb.BucketState{
+		Replicas: numbers[int32](s.Replicas), LeaderEpoch: int32(s.LeaderEpoch), BucketEpoch: int32(s.BucketEpoch),
+		CoordinatorEpoch: int64(s.CoordinatorEpoch), Ready: s.Ready,
+		Isr: numbers[int32](s.ISR), Standby: numbers[int32](s.Standby),
+	}
+	if s.Leader != catalog.NoServer {
+		leader := int32(s.Leader)
+		b.Leader = &leader
 	}
 	return b
 }
@@ -150,11 +149,10 @@ func placementFrom(p *pb.Assignment) *catalog.Placement {
 	if p == nil {
 		return nil
 	}
-	n := len(p.GetBuckets())
-	out := &catalog.Placement{Replicas: make([][]catalog.ServerID, n), Buckets: make([]catalog.BucketState, n)}
+	out := make([]catalog.Bucket, len(p.GetBuckets()))
 	for i, b := range p.GetBuckets() {
-		out.Replicas[i] = numbers[catalog.ServerID](b.GetReplicas())
-		s := &out.Buckets[i]
+		out[i].Replicas = numbers[catalog.ServerID](b.GetReplicas())
+		s := &out[i].BucketState
 		*s = catalog.BucketState{
 			Leader: catalog.NoServer, LeaderEpoch: catalog.LeaderEpoch(b.GetLeaderEpoch()),
 			BucketEpoch:      catalog.BucketEpoch(b.GetBucketEpoch()),
@@ -165,7 +163,7 @@ func placementFrom(p *pb.Assignment) *catalog.Placement {
 			s.Leader = catalog.ServerID(b.GetLeader())
 		}
 	}
-	return out
+	return catalog.NewPlacement(out)
 }
 
 // PartitionToProto converts a partition to its message. The argument t is the partition's table. If

@@ -68,13 +68,13 @@ func (f *filler) fill(v reflect.Value) {
 // placement returns a placement with three buckets. The ISR of bucket 1 equals its replica list,
 // and the other ISRs are random.
 func (f *filler) placement() *catalog.Placement {
-	p := &catalog.Placement{Replicas: make([][]catalog.ServerID, 3), Buckets: make([]catalog.BucketState, 3)}
-	for i := range p.Buckets {
-		p.Replicas[i] = []catalog.ServerID{catalog.ServerID(i), 7, catalog.ServerID(10 + i)}
-		f.fill(reflect.ValueOf(&p.Buckets[i]).Elem())
+	buckets := make([]catalog.Bucket, 3)
+	for i := range buckets {
+		buckets[i].Replicas = []catalog.ServerID{catalog.ServerID(i), 7, catalog.ServerID(10 + i)}
+		f.fill(reflect.ValueOf(&buckets[i].BucketState).Elem())
 	}
-	p.Buckets[1].ISR = p.Replicas[1]
-	return p
+	buckets[1].ISR = buckets[1].Replicas
+	return catalog.NewPlacement(buckets)
 }
 
 // New returns a value whose exported fields, including nested ones, are all nonzero. If sparse is

@@ -105,7 +105,7 @@ func Commands(s *catalog.State) []catalog.Command {
 	ref := func(b catalog.BucketID) catalog.BucketRef {
 		return catalog.BucketRef{Table: wide.ID, Partition: catalog.Some(a.ID), Bucket: b}
 	}
-	bucket := a.Placement.Buckets[0]
+	bucket := a.Placement.Bucket(0)
 	leader, _ := s.Server(bucket.Leader)
 	isr := func(b catalog.BucketID) catalog.ISRChange {
 		return catalog.ISRChange{
@@ -120,7 +120,8 @@ func Commands(s *catalog.State) []catalog.Command {
 	}
 	move := func(b catalog.BucketID) catalog.Move {
 		return catalog.Move{
-			Bucket: catalog.BucketRef{Table: flat.ID, Bucket: b}, From: flat.Placement.Replicas[b], To: ids{Servers + 1},
+			Bucket: catalog.BucketRef{Table: flat.ID, Bucket: b}, From: flat.Placement.Bucket(int(b)).Replicas,
+			To: ids{Servers + 1},
 		}
 	}
 	offsets := func(id catalog.PartitionID) catalog.LakeOffsets {

@@ -32,7 +32,7 @@ func TestBucketKV_ReplicaMoved(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	from := row.Partition.Placement.Replicas[0]
+	from := row.Partition.Placement.Bucket(0).Replicas
 	mustDo(t, c, catalog.Reassign{Moves: []catalog.Move{{
 		Bucket: catalog.BucketRef{Table: row.Table.ID, Partition: catalog.Some(row.Partition.ID)}, From: from,
 		To: []catalog.ServerID{1 - from[0]},

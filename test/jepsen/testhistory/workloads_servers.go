@@ -98,7 +98,7 @@ func (c *caller) isr(ctx context.Context) {
 			continue
 		}
 		cmd := catalog.AdjustISR{Server: id, Incarnation: inc}
-		for b, s := range row.Partition.Placement.Buckets {
+		for b, s := range row.Partition.Placement.Buckets() {
 			cmd.Changes = append(cmd.Changes, catalog.ISRChange{
 				Bucket: catalog.BucketRef{
 					Table: row.Table.ID, Partition: catalog.Some(row.Partition.ID), Bucket: catalog.BucketID(b),
