@@ -112,8 +112,9 @@ type Config struct {
 	// HeartbeatTimeout is how long a follower waits for the leader before starting an election. The
 	// node extends the timeout if disks or network links are slow. The default is 500 ms.
 	HeartbeatTimeout time.Duration
-	// SnapshotThreshold is the number of commands between Raft snapshots. The default is 65,536.
-	// SnapshotInterval is how often the node checks the threshold. The default is 10 s.
+	// SnapshotThreshold is the number of commands between Raft snapshots. By default, it grows with
+	// the state; see [raftnode.Config]. SnapshotInterval is how often the node checks the threshold.
+	// The default is 10 s.
 	SnapshotThreshold uint64
 	SnapshotInterval  time.Duration
 	// MaxInFlight limits the total size, in bytes, of the commands that a leader has accepted but

@@ -59,6 +59,7 @@ type FSM struct {
 	// state always includes the entry at this index.
 	index    atomic.Uint64
 	replaced atomic.Int64                  // see Replaced
+	work     atomic.Uint64                 // see Work
 	changed  atomic.Pointer[chan struct{}] // closed and replaced whenever the state and index are updated
 	ended    atomic.Pointer[error]         // why the FSM no longer applies entries, or nil
 	decoder  Decoder                       // used only by the applying goroutine
@@ -98,6 +99,10 @@ func (f *FSM) State() *catalog.State { return f.state.Load() }
 
 // Replaced returns the total size in bytes of all rows that were replaced or deleted since New.
 func (f *FSM) Replaced() int64 { return f.replaced.Load() }
+
+// Work estimates the cost of applying the commands since New again. A command counts as the number
+// of rows that it changed, and at least as one. A restore counts as the revisions that it skips.
+func (f *FSM) Work() uint64 { return f.work.Load() }
 
 // Index returns the Raft index of the last applied entry or restored snapshot. The published state
 // is at least that recent.
@@ -282,6 +287,11 @@ func (f *FSM) publish(logs []*raft.Log, r *batchRun) {
 func (f *FSM) publishState(r *batchRun, index uint64) {
 	f.replaced.Add(r.tx.Replaced())
 	state := r.tx.Publish()
+	work := uint64(state.Revision() - f.State().Revision())
+	for _, e := range r.events {
+		work += uint64(max(1, len(e.Changes), len(e.Znodes)) - 1)
+	}
+	f.work.Add(work)
 	f.adopt(state, index)
 	if f.cfg.Publisher != nil {
 		f.cfg.Publisher.Publish(state.Revision(), r.events)

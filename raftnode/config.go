@@ -84,10 +84,11 @@ type Config struct {
 	// been out of contact with a quorum for this long. The default is 500 ms. The node extends the
 	// timeout automatically for slow disks and links.
 	HeartbeatTimeout time.Duration
-	// SnapshotThreshold is the number of commands that triggers a snapshot. The default is 65,536.
-	// It counts commands rather than log entries, because one entry can contain many commands. The
-	// node retains all log entries after its second most recent snapshot, so a follower that lags
-	// by less than the threshold does not need a snapshot.
+	// SnapshotThreshold is the number of commands that triggers a snapshot. It counts commands
+	// rather than log entries, because one entry can contain many commands. By default, the
+	// threshold is 65,536 or one per KiB of state, whichever is larger, and a command counts once
+	// for each row that it changes. The node retains all log entries after its second most recent
+	// snapshot, so a follower that lags by less than the threshold does not need a snapshot.
 	SnapshotThreshold uint64
 	// SnapshotInterval is how often the node checks whether a snapshot is due. The default is 10
 	// seconds.
@@ -142,7 +143,6 @@ type Config struct {
 func (c Config) withDefaults() Config {
 	c.HeartbeatTimeout = cmp.Or(c.HeartbeatTimeout, 500*time.Millisecond)
 	c.SnapshotInterval = cmp.Or(c.SnapshotInterval, 10*time.Second)
-	c.SnapshotThreshold = cmp.Or(c.SnapshotThreshold, 65_536)
 	c.MaxInFlight = cmp.Or(c.MaxInFlight, 32<<20)
 	c.ContainerRetention = cmp.Or(c.ContainerRetention, 24*time.Hour)
 	c.QuotaBytes = cmp.Or(c.QuotaBytes, QuotaFor(c.MemoryBytes))

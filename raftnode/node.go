@@ -110,10 +110,8 @@ func newNode(cfg Config) *Node {
 		// leader cannot rule that out until it is serving and has the full state.
 		MayBeSuccessor: func() bool { return !n.Leads() || new(n.State().Cluster()).Restored() },
 		Timeout:        cfg.HeartbeatTimeout,
-		Snapshots: consensus.SnapshotPolicy{
-			Threshold: cfg.SnapshotThreshold, Interval: cfg.SnapshotInterval, Weigh: fsm.CountCommands,
-		},
-		Verify: fsm.VerifyEntry, OnAppend: n.appends.observe, Faults: cfg.Faults,
+		Snapshots:      n.snapshotPolicy(),
+		Verify:         fsm.VerifyEntry, OnAppend: n.appends.observe, Faults: cfg.Faults,
 		Network: cfg.Network, TLS: cfg.TLS, Logger: cfg.Logger,
 	})
 	return n

@@ -170,7 +170,7 @@ func (f *serverFlags) define(s *pflag.FlagSet) {
 	s.DurationVar(&r.HeartbeatTimeout, "heartbeat-timeout", 0,
 		"time to wait for the leader or for votes, and before a leader without a quorum steps down (0 defaults to 500ms)")
 	s.Uint64Var(&r.SnapshotThreshold, "snapshot-threshold", 0,
-		"number of commands that trigger a snapshot (0 defaults to 65536)")
+		"number of commands that trigger a snapshot (0 defaults to a limit that grows with the state)")
 	s.DurationVar(&r.SnapshotInterval, "snapshot-interval", 0,
 		"interval between checks of --snapshot-threshold (0 defaults to 10s)")
 	s.Int64Var(&r.MaxInFlight, "max-in-flight", 0,

@@ -117,10 +117,13 @@ func (i *instance) takeSnapshots(m *machine) {
 	limit := cmp.Or(policy.Bytes, logBytes)
 	interval := policy.Interval / 5
 	for saved, savedBytes := uint64(0), uint64(0); i.r.Sleep(interval + rand.N(interval/2)); interval = policy.Interval {
-		all, bytes := m.applied.Load(), m.bytes.Load()
+		all, threshold, bytes := m.applied.Load(), policy.Threshold, m.bytes.Load()
+		if policy.Work != nil {
+			all, threshold = policy.Work()
+		}
 		saved, savedBytes = min(saved, all), min(savedBytes, bytes) // a Restore resets the counters
 		grown := bytes - savedBytes
-		if i.r.snaps.broken.Load() == nil && all-saved < policy.Threshold && (grown < limit || grown < i.r.snaps.size()) {
+		if i.r.snaps.broken.Load() == nil && all-saved < threshold && (grown < limit || grown < i.r.snaps.size()) {
 			continue
 		}
 		restores := m.restores.Load()

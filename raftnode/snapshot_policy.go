@@ -1,0 +1,29 @@
+package raftnode
+
+import (
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/fsm"
+	"github.com/stavedb/stave/internal/consensus"
+)
+
+// The default snapshot threshold is minSnapshotWork changed rows, or one for every bytesPerWork
+// bytes of state, whichever is larger. At that ratio, replaying the log takes about as long as
+// loading the snapshot, and the cost of snapshots per write does not grow with the state.
+const (
+	minSnapshotWork = 65_536
+	bytesPerWork    = 1024
+)
+
+func (n *Node) snapshotPolicy() consensus.SnapshotPolicy {
+	policy := consensus.SnapshotPolicy{Threshold: n.cfg.SnapshotThreshold, Interval: n.cfg.SnapshotInterval}
+	if policy.Threshold > 0 {
+		policy.Weigh = fsm.CountCommands
+	} else {
+		policy.Work = func() (total, threshold uint64) { return n.fsm.Work(), snapshotThreshold(n.fsm.State().Usage()) }
+	}
+	return policy
+}
+
+func snapshotThreshold(u catalog.Usage) uint64 {
+	return uint64(max(minSnapshotWork, (u.Data+u.Clients)/bytesPerWork))
+}

@@ -1,0 +1,44 @@
+package raftnode
+
+import (
+	"fmt"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+func TestSnapshotThreshold_GrowsWithState(t *testing.T) {
+	for data, want := range map[int64]uint64{0: minSnapshotWork, 1 << 20: minSnapshotWork, 1 << 30: 1 << 20} {
+		if got := snapshotThreshold(catalog.Usage{Data: data}); got != want {
+			t.Errorf("threshold for %d bytes = %d, want %d", data, got, want)
+		}
+	}
+}
+
+// A few small commands can take seconds to replay, so they count by the rows that they change.
+func TestSnapshot_CountsChangedRows(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 1, func(cfg *Config) { cfg.SnapshotInterval = 50 * time.Millisecond })
+		l := c.leader()
+		c.propose(l, catalog.CreateDatabase{Name: "d"})
+		c.propose(l, catalog.CreateTable{
+			Table: "d.t", Columns: []catalog.NewColumn{{Name: "id", Type: "INT"}, {Name: "p", Type: "STRING"}},
+			PartitionKeys: []string{"p"}, Buckets: catalog.Some[int32](1),
+		})
+		const commands = 8
+		for i := range commands {
+			cmd := catalog.CreatePartitions{Table: "d.t"}
+			for k := range minSnapshotWork / commands {
+				cmd.Specs = append(cmd.Specs, catalog.PartitionSpec{{Key: "p", Value: fmt.Sprintf("p%d-%d", i, k)}})
+			}
+			c.propose(l, cmd)
+			time.Sleep(time.Second)
+			found, _ := filepath.Glob(filepath.Join(l.cfg.Dir, "snapshots", "snapshots", "*"))
+			if want := (i + 1) / commands; len(found) != want {
+				t.Fatalf("%d snapshots after %d commands, want %d", len(found), i+1, want)
+			}
+		}
+	})
+}
