@@ -241,7 +241,7 @@ bench-smoke: bench-programs ## check that the benchmark tools still work (2 minu
 	cd bench && $(GO) test ./cluster ./load ./report ./workload
 	bin/peers -smoke -reps 1 -systems stave,etcd,stave-zookeeper
 	bin/scaling -smoke -stave bin/stave
-	bin/watchers -watchers 20 -idle 100 -duration 1s -rounds 1 -parts one,all,filtered,idle,stopped
+	bin/watchers -watchers 20 -idle 100 -duration 1s -rounds 1 -parts one,all,filtered,rounds,idle,stopped
 	bin/leases -servers 100 -connections 1 -ttl 1s -duration 1s
 
 ##@ Release

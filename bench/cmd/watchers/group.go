@@ -15,10 +15,6 @@ import (
 	"github.com/stavedb/stave/client"
 )
 
-// watchersPerClient is the number of watchers that share one client, and therefore one connection
-// to each node.
-const watchersPerClient = 100
-
 // deliveryTimeout is the time limit for writes to reach all watchers.
 const deliveryTimeout = 30 * time.Second
 
@@ -30,6 +26,9 @@ type watcherGroup struct {
 	stop    context.CancelFunc
 	events  atomic.Int64
 	failed  chan error
+	// The reached channel is signaled when events reaches want.
+	want    atomic.Int64
+	reached chan struct{}
 
 	mu     sync.Mutex
 	delays []time.Duration // guarded by mu
@@ -38,8 +37,8 @@ type watcherGroup struct {
 // openWatchers opens n watchers. Watcher i watches the keys that start with prefix(i).
 func (b *bench) openWatchers(ctx context.Context, n int, prefix func(int) string) (*watcherGroup, error) {
 	life, stop := context.WithCancel(ctx)
-	c := &watcherGroup{stop: stop, failed: make(chan error, 1)}
-	for range (n + watchersPerClient - 1) / watchersPerClient {
+	c := &watcherGroup{stop: stop, failed: make(chan error, 1), reached: make(chan struct{}, 1)}
+	for range (n + b.perClient - 1) / b.perClient {
 		cl, err := client.New(b.c.Endpoints())
 		if err != nil {
 			return nil, errors.Join(err, c.close())
@@ -47,7 +46,7 @@ func (b *bench) openWatchers(ctx context.Context, n int, prefix func(int) string
 		c.clients = append(c.clients, cl)
 	}
 	err := load.Each(ctx, 32, n, func(ctx context.Context, i int) error {
-		w, err := c.clients[i/watchersPerClient].Watch(life, client.WatchOptions{
+		w, err := c.clients[i/b.perClient].Watch(life, client.WatchOptions{
 			Snapshot: true, Filter: client.WatchFilter{KeyPrefix: prefix(i)},
 		})
 		if err != nil {
@@ -94,7 +93,12 @@ func (c *watcherGroup) follow(ctx context.Context, w *client.Watcher) {
 		for _, change := range b.Event.Changes {
 			if kv, ok := change.After.(*catalog.KeyValue); ok {
 				delays = append(delays, time.Duration(time.Now().UnixNano()-int64(binary.BigEndian.Uint64(kv.Value))))
-				c.events.Add(1)
+				if c.events.Add(1) == c.want.Load() {
+					select {
+					case c.reached <- struct{}{}:
+					default:
+					}
+				}
 			}
 		}
 	}
@@ -103,9 +107,9 @@ func (c *watcherGroup) follow(ctx context.Context, w *client.Watcher) {
 // await waits until a total of n events have arrived.
 func (c *watcherGroup) await(ctx context.Context, n int64) error {
 	deadline := time.After(deliveryTimeout)
-	for c.events.Load() < n {
+	for c.want.Store(n); c.events.Load() < n; {
 		select {
-		case <-time.After(10 * time.Millisecond):
+		case <-c.reached:
 		case err := <-c.failed:
 			return err
 		case <-ctx.Done():

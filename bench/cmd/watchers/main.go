@@ -1,6 +1,7 @@
 // Command watchers measures the cost and latency of Stave watches in several scenarios: a single
-// watcher, many unfiltered watchers, many filtered watchers, many idle watchers, many watches that
-// are never read, and a watcher whose process is stopped during writes.
+// watcher, many unfiltered watchers, many filtered watchers, many watchers of one write at a time,
+// many idle watchers, many watches that are never read, and a watcher whose process is stopped
+// during writes.
 //
 // Each scenario gets a fresh multi-process cluster. The results are printed as table rows for
 // bench/RESULTS.md.
@@ -26,6 +27,7 @@ import (
 // scale sets the size of the measurements.
 type scale struct {
 	watchers, idle int
+	perClient      int // number of watchers that share one client, and therefore one stream
 	duration       time.Duration
 	rounds         int
 }
@@ -38,9 +40,8 @@ type part struct {
 }
 
 var parts = []part{
-	{"one", 3, one}, {"all", 3, all}, {"filtered", 3, filtered}, {"idle", 3, idle}, {"unread", 1, unread}, {
-		"stopped", 3, stopped,
-	},
+	{"one", 3, one}, {"all", 3, all}, {"filtered", 3, filtered}, {"rounds", 3, rounds}, {"idle", 3, idle},
+	{"unread", 1, unread}, {"stopped", 3, stopped},
 }
 
 // bench is the environment of a scenario.
@@ -77,6 +78,7 @@ func run(ctx context.Context, args []string) error {
 	chosen := f.String("parts", strings.Join(names, ","), "comma-separated scenarios to run")
 	var s scale
 	f.IntVar(&s.watchers, "watchers", 1000, "number of concurrent watchers")
+	f.IntVar(&s.perClient, "per-client", 100, "number of watchers that share one client")
 	f.IntVar(&s.idle, "idle", 10_000, "number of idle watchers")
 	f.DurationVar(&s.duration, "duration", 10*time.Second, "duration of each measurement")
 	f.IntVar(&s.rounds, "rounds", 5, "number of measurement rounds in the stopped-watcher scenario")
@@ -86,8 +88,8 @@ func run(ctx context.Context, args []string) error {
 	} else if err != nil {
 		return err
 	}
-	if s.watchers < 1 || s.idle < 1 || s.rounds < 1 || s.duration < time.Second {
-		return errors.New("-watchers, -idle and -rounds must be at least 1, and -duration at least 1s")
+	if s.watchers < 1 || s.perClient < 1 || s.idle < 1 || s.rounds < 1 || s.duration < time.Second {
+		return errors.New("-watchers, -per-client, -idle and -rounds must be at least 1, and -duration at least 1s")
 	}
 	want := strings.Split(*chosen, ",")
 	for _, w := range want {

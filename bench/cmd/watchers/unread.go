@@ -41,7 +41,7 @@ func unread(ctx context.Context, b *bench) (err error) {
 	if err != nil {
 		return err
 	}
-	conns := make([]*grpc.ClientConn, (b.idle+watchersPerClient-1)/watchersPerClient)
+	conns := make([]*grpc.ClientConn, (b.idle+b.perClient-1)/b.perClient)
 	for i := range conns {
 		// Use static flow control windows. Dynamic windows would grow until the client buffers
 		// gigabytes.
@@ -54,7 +54,7 @@ func unread(ctx context.Context, b *bench) (err error) {
 	life, end := context.WithCancel(ctx)
 	defer end()
 	err = load.Each(ctx, 32, b.idle, func(_ context.Context, i int) error {
-		w, err := pb.NewWatchClient(conns[i/watchersPerClient]).Watch(life, &pb.WatchRequest{Grouped: true})
+		w, err := pb.NewWatchClient(conns[i/b.perClient]).Watch(life, &pb.WatchRequest{Grouped: true})
 		if err != nil {
 			return err
 		}
