@@ -63,6 +63,7 @@ type link struct {
 	// The batchers for commands and for reads on this link.
 	commands *commandBatcher
 	reads    *readBatcher
+	watches  sharedWatches
 }
 
 // trackedConn records when data last arrived and when the connection was closed.

@@ -78,6 +78,11 @@ type Watcher struct {
 // Watch starts a watch. By default, it delivers every change that is made after Watch returns. The
 // watch runs until ctx is done, Close is called or it fails. Watch returns an error if the options
 // are invalid.
+//
+// A client's watches share one stream per node, but each has its own flow control. A watch that is
+// not read does not delay the others. It buffers 16 batches and a limited number of bytes: 64 KiB
+// at first, and up to 4 MiB if it has needed that much to keep up. It continues without a gap when
+// it is read again, provided that a node still has the events.
 func (c *Client) Watch(ctx context.Context, o WatchOptions) (*Watcher, error) {
 	if !o.Incarnation.IsZero() && !o.From.Set {
 		return nil, &catalog.Error{
@@ -193,6 +198,8 @@ func (f *watchCursor) classify(ctx context.Context, l *link, err error) step {
 		return f.afterCompacted(l)
 	case errors.Is(err, catalog.ErrRestored):
 		return f.afterRestored(err)
+	case errors.Is(err, catalog.ErrRequestTimeOut):
+		return stepElsewhere // the node may be unable to reach the leader
 	}
 	if s := classify(ctx, err); s != stepAmbiguous {
 		return s

@@ -15,50 +15,22 @@ import (
 // errWatchOrder means that a node sent messages out of order. The watch retries on another node.
 var errWatchOrder = &catalog.Error{Code: catalog.ErrUnavailable, Message: "the node's watch stream is out of order"}
 
-// stream opens a watch stream on one node and delivers its batches.
+// stream starts the watch on one node and delivers its batches.
 func (f *watchCursor) stream(ctx context.Context, l *link, out chan<- Batch) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	s, err := pb.NewWatchClient(l.conn).Watch(ctx, f.request(f.o.Snapshot && (!f.resume || f.needSnapshot)))
+	w, err := f.c.openWatch(ctx, l, f.request(f.o.Snapshot && (!f.resume || f.needSnapshot)))
 	if err != nil {
-		return errorOf(err)
-	}
-	a := assembly{f: f}
-	for {
-		m, err := s.Recv()
-		switch {
-		case errors.Is(err, io.EOF) && f.reached():
-			return nil
-		case errors.Is(err, io.EOF):
-			return errStreamClosed
-		case err != nil:
-			return errorOf(err)
-		}
-		if err := f.deliver(ctx, &a, m, out); err != nil {
-			return err
-		}
-		for _, next := range m.GetMore() {
-			if err := f.deliver(ctx, &a, next, out); err != nil {
-				return err
-			}
-		}
-	}
-}
-
-// deliver processes one message. If the message completes a batch, deliver sends the batch to the
-// caller.
-func (f *watchCursor) deliver(ctx context.Context, a *assembly, m *pb.WatchResponse, out chan<- Batch) error {
-	b, err := a.add(m)
-	if b == nil || err != nil {
 		return err
 	}
-	select {
-	case out <- *b:
-	case <-ctx.Done():
-		return errorOf(ctx.Err())
+	switch err := w.serve(ctx, &assembly{f: f, ctx: ctx, out: out}); {
+	case errors.Is(err, io.EOF) && f.reached():
+		return nil
+	case errors.Is(err, io.EOF):
+		return errStreamClosed
+	default:
+		return err
 	}
-	f.advance(b)
-	return nil
 }
 
 // advance moves the cursor past a delivered batch.
@@ -75,10 +47,44 @@ func (f *watchCursor) advance(b *Batch) {
 // batch is discarded, and the next stream sends it again.
 type assembly struct {
 	f     *watchCursor
+	ctx   context.Context //nolint:containedctx // an assembly lives as long as its stream
+	out   chan<- Batch
 	inc   catalog.Incarnation
 	hello bool
 	batch *pb.EventBatch
 	snap  *pb.WatchSnapshot
+}
+
+// room implements watchSink. Each message completes at most one batch.
+func (a *assembly) room() int { return cap(a.out) - len(a.out) }
+
+// deliver implements watchSink.
+func (a *assembly) deliver(m *pb.WatchResponse) error {
+	err := a.deliverOne(m)
+	for more := m.GetMore(); err == nil && len(more) > 0; more = more[1:] {
+		err = a.deliverOne(more[0])
+	}
+	return err
+}
+
+// deliverOne processes one message. If the message completes a batch, it sends the batch to the
+// caller.
+func (a *assembly) deliverOne(m *pb.WatchResponse) error {
+	b, err := a.add(m)
+	if b == nil || err != nil {
+		return err
+	}
+	select {
+	case a.out <- *b: // this is much cheaper than a select that can block
+	default:
+		select {
+		case a.out <- *b:
+		case <-a.ctx.Done():
+			return errorOf(a.ctx.Err())
+		}
+	}
+	a.f.advance(b)
+	return nil
 }
 
 func (a *assembly) add(m *pb.WatchResponse) (*Batch, error) {

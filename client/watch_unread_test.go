@@ -34,17 +34,7 @@ func TestCluster_WatchUnread(t *testing.T) {
 		}
 		cut := 0.0
 		for began := time.Now(); cut == 0 && time.Since(began) < 5*time.Minute; time.Sleep(5 * time.Second) {
-			families, err := c.metrics.Gather()
-			if err != nil {
-				t.Fatal(err)
-			}
-			for _, f := range families {
-				for _, m := range f.GetMetric() {
-					if f.GetName() == "stave_server_streams_cut_total" {
-						cut += m.GetCounter().GetValue()
-					}
-				}
-			}
+			cut = c.total("stave_server_streams_cut_total", "")
 		}
 		if cut == 0 {
 			t.Error("no server closed the stream, so the test is ineffective")

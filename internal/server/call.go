@@ -166,7 +166,8 @@ func (s *Server) tap(ctx context.Context, info *tap.Info) (context.Context, erro
 	switch {
 	case c.unary():
 		size = callBytes
-	case c.method == pb.Watch_Watch_FullMethodName, c.method == healthpb.Health_Watch_FullMethodName:
+	case c.method == pb.Watch_Watch_FullMethodName, c.method == pb.Watch_Watches_FullMethodName,
+		c.method == healthpb.Health_Watch_FullMethodName:
 		priority = admission.Low
 	}
 	if err := s.admit(c, c.conn.socket, c.conn.anonymous, size+headerSize(info.Header), priority); err != nil {

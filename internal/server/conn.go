@@ -36,6 +36,7 @@ type meteredConn struct {
 	// anonymous is the memory budget for the connection's unauthenticated calls and health checks.
 	anonymous *admission.Budget
 	socket    *admission.Conn // nil for the gateway
+	watches   atomic.Int32    // number of open watches
 
 	// Only gRPC's reading goroutine uses these fields. A single Read never spans two frames.
 	// Therefore, when gRPC calls the tap handler, m.headers is the header of the frame that opened

@@ -16,6 +16,9 @@ import (
 const (
 	// headerBytes limits the size of the headers of a gRPC or HTTP request.
 	headerBytes = 64 << 10
+	// maxStreams limits the number of gRPC streams per connection. It also limits the number of
+	// watches per connection, whether or not they share streams.
+	maxStreams = 16_384
 	// messageBytes limits the size of a gRPC message.
 	messageBytes = 4 << 20
 	// bodyBytes limits the size of an HTTP request body. Note that base64 makes binary values a

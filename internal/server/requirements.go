@@ -85,7 +85,8 @@ var requirements = map[reflect.Type]requirement{
 	typeOf[pb.ListZnodesRequest]():   {catalog.Operator, allDatabases},
 	typeOf[pb.ImportZnodesRequest](): {catalog.Operator, allDatabases},
 
-	typeOf[pb.WatchRequest](): {catalog.Reader, filterScope},
+	typeOf[pb.WatchRequest]():   {catalog.Reader, filterScope},
+	typeOf[pb.WatchesRequest](): {}, // each watch is authorized individually
 
 	typeOf[pb.StatusRequest]():      {},
 	typeOf[pb.ActivityRequest]():    {},

@@ -195,7 +195,7 @@ func (s *Server) options() []grpc.ServerOption {
 		grpc.MaxRecvMsgSize(messageBytes),
 		grpc.InTapHandle(s.tap),
 		grpc.ChainStreamInterceptor(s.stream),
-		grpc.MaxConcurrentStreams(16_384), // per connection
+		grpc.MaxConcurrentStreams(maxStreams),
 		grpc.MaxHeaderListSize(headerBytes),
 		grpc.ConnectionTimeout(10 * time.Second),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}),

@@ -22,6 +22,13 @@ func (s *service) Watch(r *pb.WatchRequest, out grpc.ServerStreamingServer[pb.Wa
 	if err != nil {
 		return err
 	}
+	open := &callOf(out.Context()).conn.watches
+	defer open.Add(-1)
+	if open.Add(1) > maxStreams {
+		s.metrics.rejected("connection_watches")()
+		return busy(maxStreams, "this connection has reached the limit of %d watches: close some, or use another client",
+			maxStreams)
+	}
 	w := &watcher{
 		s: s.Server, requested: filter, before: r.GetBeforeValues(), until: r.UntilRevision, grouped: r.GetGrouped(),
 	}

@@ -14,7 +14,7 @@ func Mutates(req any) bool {
 	case *pb.SnapshotRestoreRequest:
 		return r.GetLast()
 	case interface{ GetConsistency() *pb.Consistency }, *pb.ReadsRequest, *pb.ActivityRequest, *pb.DiagnosticsRequest,
-		*pb.WatchRequest, *pb.FeedRequest:
+		*pb.WatchRequest, *pb.WatchesRequest, *pb.FeedRequest:
 		return false
 	}
 	return true
