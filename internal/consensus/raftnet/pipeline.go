@@ -88,6 +88,7 @@ func (p *pipeline) receive() {
 		p.out <- last
 	}()
 	var notice raft.AppendEntriesRequest // an empty append that follows the latest acknowledged append
+	var written time.Time                // when the follower last acknowledged entries
 	wait := notifyAfter
 	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
@@ -106,10 +107,16 @@ func (p *pipeline) receive() {
 				return
 			}
 			notice, wait = emptyAppendAfter(a.args), notifyAfter
+			if len(a.args.Entries) > 0 {
+				if a.start.Sub(written) >= notifyAfter {
+					wait = 0 // writes are too far apart for the next one to carry the commit index
+				}
+				written = time.Now()
+			}
 			timer.Reset(wait)
 		case <-timer.C:
 			if p.notifyCommit(&notice) {
-				wait *= 2
+				wait = max(2*wait, minNotifyRetry)
 				timer.Reset(wait)
 			}
 		case <-p.c.ctx.Done():
@@ -118,10 +125,15 @@ func (p *pipeline) receive() {
 	}
 }
 
-// notifyAfter is how long the pipeline waits after a response before it notifies the follower of a
-// new commit index. No notification is sent if another append has carried the commit index by then.
-// While nothing new is committed, the delay doubles after each check.
-const notifyAfter = time.Millisecond
+const (
+	// notifyAfter is how long the pipeline waits after a response before it notifies the follower
+	// of a new commit index. No notification is sent if another append has carried the commit index
+	// by then. The pipeline does not wait if the entries followed a pause of this length.
+	notifyAfter = time.Millisecond
+	// While nothing new is committed, the delay doubles after each check, starting at
+	// minNotifyRetry.
+	minNotifyRetry = 50 * time.Microsecond
+)
 
 // emptyAppendAfter returns an empty append that follows the given append and has the same
 // LeaderCommitIndex.

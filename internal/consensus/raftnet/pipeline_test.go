@@ -2,6 +2,7 @@ package raftnet
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -97,6 +98,28 @@ func TestPipeline_NotifiesOfCommits(t *testing.T) {
 			c.close()
 		})
 	}
+}
+
+// A write that follows a pause is announced without delay. While writes follow each other closely,
+// each one carries the commit index of the previous one instead.
+func TestPipeline_DelaysOnlyFrequentNotifications(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3, clusterOptions{raft: func(conf *raft.Config) { conf.CommitTimeout = time.Hour }})
+		l := c.leader()
+		time.Sleep(5 * time.Second) // wait until both followers have a pipeline
+		for i := range 5 {
+			if err := l.raft.Apply(fmt.Append(nil, i), time.Second).Error(); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(notifyAfter / 2)
+			for _, f := range c.others(l) {
+				if applied := slices.Contains(f.fsm.list(), fmt.Sprint(i)); applied != (i == 0) {
+					t.Errorf("%s has applied write %d: %t, want %t", f.id, i, applied, i == 0)
+				}
+			}
+		}
+		c.close()
+	})
 }
 
 // A leader's commit index is valid only for followers in the same term, because a later term may
