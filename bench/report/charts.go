@@ -14,7 +14,7 @@ func (r *Results) charts() []Chart {
 	return []Chart{
 		r.throughput(),
 		r.latency("latency.svg", "Write latency at 1,000 writes/s", Latency, 1000),
-		r.latency("snapshot.svg", "The same during snapshots of a million partitions", Million, million),
+		r.latency("snapshot.svg", "Write latency during snapshots of a million partitions", Million, million),
 		r.rescale(),
 	}
 }

@@ -92,10 +92,13 @@ var rows = []row{
 	},
 	{label: "Memory of an idle node, MB", workload: Idle, metric: Resident, goal: goal{id: "memory-idle", limit: 50}},
 	{
-		label: "Memory with a million partitions, MB", workload: Million, size: million, metric: Resident, readme: true,
+		label: "Memory after loading a million partitions, MB", workload: Million, size: million, metric: Resident,
 		goal: goal{id: "memory-million", limit: 500},
 	},
-	{label: "The same after a restart, MB", workload: Million, size: million, metric: Restarted},
+	{
+		label: "Memory after a restart with a million partitions, MB", workload: Million, size: million,
+		metric: Restarted, readme: true,
+	},
 	{
 		label: "Restart of all nodes with a million partitions, ms", workload: Million, size: million, metric: Restart,
 		goal: goal{id: "restart", limit: 3000},

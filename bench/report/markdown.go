@@ -97,7 +97,10 @@ func (r *Results) markdown() (string, error) {
 	t, err := template.New("RESULTS.md").Funcs(template.FuncMap{
 		"join": strings.Join,
 		"floor": func(metric string) string {
-			return formatValue(r.median(Key{Workload: Floor, System: NoSystem}, metric))
+			if s, ok := r.best(Floor, 0, NoSystem, metric); ok {
+				return s.withRange()
+			}
+			return ""
 		},
 	}).Parse(resultsTemplate)
 	if err != nil {

@@ -63,6 +63,7 @@ func (c Chart) WriteSVG(w io.Writer) error {
 			return fmt.Errorf("%s: %s: %w", c.Title, l.Name, err)
 		}
 	}
+	dataMax := p.X.Max
 	if math.IsInf(p.Y.Min, 1) {
 		p.Title.Text += " (not measured)"
 	} else {
@@ -70,7 +71,7 @@ func (c Chart) WriteSVG(w io.Writer) error {
 		scale(&p.Y, c.LogY)
 	}
 	if len(c.XTicks) > 0 {
-		p.X.Tick.Marker = c.XTicks
+		p.X.Tick.Marker, p.X.Max = c.XTicks, max(dataMax, c.XTicks[len(c.XTicks)-1].Value)
 	}
 	svg := vgsvg.New(chartWidth, chartHeight)
 	all := draw.New(svg)

@@ -259,6 +259,8 @@ func formatValue(v float64) string {
 		return "0"
 	case v >= 100:
 		return Number(int(v + 0.5))
+	case v < 0.1:
+		return strconv.FormatFloat(v, 'f', 3, 64)
 	case v >= 10:
 		return strconv.FormatFloat(v, 'f', 1, 64)
 	}

@@ -3,7 +3,9 @@ package report
 import (
 	"encoding/xml"
 	"errors"
+	"flag"
 	"io"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -93,6 +95,30 @@ func TestResults_SaveLoad(t *testing.T) {
 	got, err := Load(path)
 	if err != nil || !cmp.Equal(want, got) {
 		t.Errorf("Load() error = %v; results differ (-want +got):\n%s", err, cmp.Diff(want, got))
+	}
+}
+
+var update = flag.Bool("update", false, "regenerate RESULTS.md, its charts and the README's table")
+
+// RESULTS.md and the README show what results.json contains.
+func TestPublished(t *testing.T) {
+	const dir = ".."
+	r, err := Load(filepath.Join(dir, "results.json"))
+	if err == nil && *update {
+		err = r.Publish(dir)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	files, err := r.documents(dir)
+	if err != nil || len(files) != 2 {
+		t.Fatalf("documents() = %d files, %v; want RESULTS.md and the README", len(files), err)
+	}
+	for path, want := range files {
+		got, err := os.ReadFile(path)
+		if diff := cmp.Diff(want, string(got)); err != nil || diff != "" {
+			t.Errorf("%s is out of date; run 'make bench-report' (error: %v; -want +got):\n%s", path, err, diff)
+		}
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/bench/load"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
@@ -93,13 +94,22 @@ func (s staveSession) Fill(ctx context.Context, table string, n int) error {
 	if err := s.createTable(ctx, table, Replicas); err != nil {
 		return err
 	}
-	return load.Each(ctx, 4, (n+staveFill-1)/staveFill, func(ctx context.Context, i int) error {
+	err := load.Each(ctx, 4, (n+staveFill-1)/staveFill, func(ctx context.Context, i int) error {
 		cmd := catalog.CreatePartitions{Table: stavePath(table)}
 		for j := i * staveFill; j < min((i+1)*staveFill, n); j++ {
 			cmd.Specs = append(cmd.Specs, staveSpec(PartitionName(j)))
 		}
 		return s.do(ctx, cmd)
 	})
+	if err != nil {
+		return err
+	}
+	last := &pb.GetPartitionRequest{Table: stavePath(table), Name: PartitionName(n - 1)}
+	res, err := pb.NewCatalogClient(s.c).GetPartition(ctx, last)
+	if placed := len(res.GetPartition().GetAssignment().GetBuckets()); err == nil && placed != LegacyBuckets {
+		err = fmt.Errorf("partition %s has %d placed buckets, want %d", last.GetName(), placed, LegacyBuckets)
+	}
+	return err
 }
 
 // Import loads the partitions as import batches. In Stave, only an import can create partitions

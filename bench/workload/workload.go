@@ -190,6 +190,7 @@ type Runner struct {
 // Run runs all workloads. It reports failed measurements to r.Done, and continues with the others.
 func (r *Runner) Run(ctx context.Context) error {
 	r.shared = map[cluster.Kind]*cluster.Cluster{}
+	r.rehearse(ctx)
 	r.runStage(ctx, steady)
 	r.runStage(ctx, growing)
 	var err error
@@ -199,6 +200,19 @@ func (r *Runner) Run(ctx context.Context) error {
 	clear(r.shared)
 	r.runStage(ctx, alone)
 	return errors.Join(err, context.Cause(ctx))
+}
+
+// rehearse runs the workloads of the shared cluster once on ZooKeeper and discards the results, so
+// that the JVM has also compiled the paths that the warm-up does not exercise.
+func (r *Runner) rehearse(ctx context.Context) {
+	for _, w := range r.Workloads {
+		for _, k := range r.keys(w) {
+			if w.stage != alone && k.System == string(cluster.ZooKeeper) && ctx.Err() == nil {
+				t := &trial{Runner: r, key: k, rep: r.Reps}
+				_ = t.do(ctx, w) // the measured repetitions report a persistent error
+			}
+		}
+	}
 }
 
 // runStage lets the systems take turns at each measurement, so that a drift in the machine's speed
