@@ -203,7 +203,7 @@ bench: ## run the Go benchmarks
 	$(GO) test -run '^$$' -bench . -benchmem $(PKGS)
 	@for m in $(MODULES); do (cd $$m && $(GO) test -run '^$$' -bench . -benchmem ./...) || exit 1; done
 
-# Extra flags for bench-peers, such as -workloads write,read -merge. See bin/peers -help.
+# Extra flags for bench-peers, such as -workloads write,read. See bin/peers -help.
 PEERFLAGS ?=
 # Extra flags for bench-watchers, such as -parts one,idle.
 WATCHFLAGS ?=

@@ -73,7 +73,10 @@ var rows = []row{
 	{label: "The same as a multiple of the floor", workload: Write, size: 1, metric: P50, floor: true},
 	{label: "Write latency at 1,000/s, p50, ms", workload: Latency, size: 1000, metric: P50},
 	{label: "Write latency at 1,000/s, p99, ms", workload: Latency, size: 1000, metric: P99, readme: true},
-	{label: "The same during snapshots of a million partitions, p99.9, ms", workload: Million, size: million, metric: P999},
+	{
+		label: "Write latency during snapshots of a million partitions, p99.9, ms", workload: Million, size: million,
+		metric: P999,
+	},
 	{
 		label: "Time without writes after `kill -9` of the leader, ms", workload: Kill, metric: Millis, readme: true,
 		goal: goal{id: "kill", limit: 100},

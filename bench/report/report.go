@@ -126,7 +126,7 @@ type Run struct {
 	JVMWarmup string `json:"jvm_warmup"`
 	Reps      int    `json:"reps"`
 	Commit    string `json:"commit"`
-	// Only lists the workloads, unless all were run.
+	// Only lists the selected workloads and systems, unless all were run.
 	Only []string `json:"only,omitempty"`
 }
 

@@ -30,8 +30,7 @@ const gcPercent = 400
 
 type options struct {
 	workload.Runner
-	out   string
-	merge bool
+	out string
 }
 
 func main() {
@@ -109,8 +108,8 @@ func parse(args []string) (*options, error) {
 		o.Scale = workload.Smoke()
 		return nil
 	})
-	f.StringVar(&o.out, "out", "", "the repository's bench `directory`, to update the results in (default: only print)")
-	f.BoolVar(&o.merge, "merge", false, "with -out, keep the existing results of everything that is not measured again")
+	f.StringVar(&o.out, "out", "", "the repository's bench `directory`, to update the results in (default: only print);\n"+
+		"a run of some workloads or systems keeps the results of the others")
 	f.StringVar(&o.ProfileDir, "profile", "",
 		"`directory` for CPU profiles of Stave's leader, one follower and the load generator")
 	f.StringVar(&o.Dir, "dir", "/var/tmp", "parent of the data directories; must be on a real disk")
@@ -161,14 +160,16 @@ func run(ctx context.Context, args []string) error {
 }
 
 // measure runs the workloads. With -out, it saves the results after every measurement.
-func (o *options) measure(ctx context.Context) (err error) {
+func (o *options) measure(ctx context.Context) error {
 	path, earlier := filepath.Join(o.out, "results.json"), &report.Results{}
-	if o.merge {
-		if earlier, err = report.Load(path); err != nil {
+	r := o.describe(ctx)
+	if partial := len(r.Runs[0].Only) > 0; partial && o.out != "" {
+		if loaded, err := report.Load(path); err == nil {
+			earlier = loaded
+		} else if !errors.Is(err, os.ErrNotExist) {
 			return err
 		}
 	}
-	r := o.describe(ctx)
 	var errSave error
 	o.Done = func(k report.Key, results []report.Series, err error) {
 		took := time.Since(r.Runs[0].Begin).Round(time.Second)
@@ -186,7 +187,8 @@ func (o *options) measure(ctx context.Context) (err error) {
 			errSave = earlier.Merge(r).Save(path)
 		}
 	}
-	err = errors.Join(o.Run(ctx), errSave, r.Print(os.Stdout))
+	err := o.Run(ctx)
+	err = errors.Join(err, errSave, r.Print(os.Stdout))
 	if o.out != "" && len(r.Series) > 0 {
 		err = errors.Join(err, earlier.Merge(r).Publish(o.out))
 	}
@@ -212,6 +214,11 @@ func (o *options) describe(ctx context.Context) *report.Results {
 	if len(o.Workloads) < len(workload.All) {
 		for _, w := range o.Workloads {
 			run.Only = append(run.Only, w.Name)
+		}
+	}
+	if len(o.Systems) < len(cluster.Kinds) {
+		for _, k := range o.Systems {
+			run.Only = append(run.Only, string(k))
 		}
 	}
 	r := &report.Results{Machine: report.Describe(o.Dir), Runs: []report.Run{run}}

@@ -3,8 +3,7 @@
 // many idle watchers, many watches that are never read, and a watcher whose process is stopped
 // during writes.
 //
-// Each scenario gets a fresh multi-process cluster. The results are printed as table rows for
-// bench/RESULTS.md.
+// Each scenario gets a fresh multi-process cluster. The results are printed as table rows.
 package main
 
 import (
