@@ -10,7 +10,7 @@ import (
 // Check scans the whole state and verifies the invariants listed in the package documentation. It
 // returns up to 100 violations as a joined error.
 func (s *State) Check() error {
-	c := checker{s: s}
+	c := checker{s: s, valid: map[*Placement]bool{}}
 	c.cluster()
 	c.tables()
 	c.partitionSets()
@@ -34,10 +34,15 @@ type checker struct {
 	hash    uint64
 	errs    []error
 	tablesN int
+	// The valid field contains placements that have been checked. Many partitions may share one.
+	valid   map[*Placement]bool
 	servers [stackServers]ServerID // scratch space
 }
 
-const maxViolations = 100
+const (
+	maxViolations = 100
+	maxValid      = 16_384 // limits the size of checker.valid
+)
 
 func (c *checker) failf(format string, args ...any) {
 	if len(c.errs) < maxViolations {

@@ -14,6 +14,12 @@ func (c *checker) placement(kind ObjectKind, id uint64, p *Placement, count int)
 		c.failf("I2: %s %d has %d buckets, but its placement has %d", kind, id, count, p.Len())
 		return
 	}
+	if c.valid[p] {
+		return
+	}
+	if len(c.valid) < maxValid {
+		c.valid[p] = true // otherwise, the loop below fails the whole check
+	}
 	for i := range count {
 		b := p.unpack(i, c.servers[:0])
 		replicas := b.Replicas

@@ -21,10 +21,12 @@ const (
 // full if it contains all replicas, or if its size is at least the replication factor. The extra
 // replicas of a bucket that is being moved therefore do not make the bucket under-replicated.
 func (p *Placement) Health(bucket int, replication int32) BucketHealth {
-	if leader, _ := p.Leader(bucket); leader == NoServer {
+	packed := p.packed(bucket)
+	flags, rest := packed[0], packed[1:]
+	if ServerID(rest.number()) == NoServer {
 		return BucketLeaderless
 	}
-	if p.packed(bucket)[0]&flagOwnISR == 0 { // the usual case, which needs no unpacking
+	if flags&flagOwnISR == 0 { // the usual case, which needs no unpacking
 		return BucketHealthy
 	}
 	var space [stackServers]ServerID

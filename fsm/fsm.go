@@ -29,8 +29,9 @@ type Publisher interface {
 
 // Limits of the watch history in a snapshot.
 const (
-	historyEvents = 4096
-	historyBytes  = 8 << 20
+	historyEvents  = 4096
+	historyBytes   = 8 << 20
+	historyChanges = 65_536 // in one event
 )
 
 // keptMarkers is the number of checksum markers for which the FSM retains the state hash.

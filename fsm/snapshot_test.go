@@ -3,6 +3,7 @@ package fsm
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"io"
 	"testing"
 
@@ -11,6 +12,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/snapshots"
 	"github.com/stavedb/stave/test/testfill"
+	"github.com/stavedb/stave/watch"
 )
 
 func readCloser(data []byte) io.ReadCloser { return io.NopCloser(bytes.NewReader(data)) }
@@ -178,5 +180,24 @@ func TestRescale_EntrySize(t *testing.T) {
 	})
 	if len(data) >= 200 {
 		t.Errorf("the log entry has %d bytes, want fewer than 200", len(data))
+	}
+}
+
+// An event that changes a large part of the state must not multiply the size of the snapshot.
+func TestSnapshot_OmitsHugeEvent(t *testing.T) {
+	fd := newShop(t, Config{Publisher: watch.New(watch.Config{})}, 3)
+	const commands, perCommand = 5, historyChanges / 4
+	for i := range commands {
+		cmd := catalog.CreatePartitions{Table: "shop.orders"}
+		for k := range perCommand {
+			cmd.Specs = append(cmd.Specs, spec(fmt.Sprintf("p%d-%d", i, k))...)
+		}
+		fd.do(catalog.SetLimits{Limits: catalog.Limits{Replicas: catalog.MaxLimits.Replicas}})
+		fd.do(cmd)
+	}
+	before := len(persisted(t, fd.f))
+	fd.do(catalog.RegisterServer{ID: 0, DirectoryID: "0", Listeners: []string{"h0:1"}, TTL: 10_000})
+	if after := len(persisted(t, fd.f)); after > before*3/2 {
+		t.Errorf("a failover grew the snapshot from %d to %d bytes", before, after)
 	}
 }

@@ -48,24 +48,38 @@ func appendPartition(buf []byte, p *catalog.Partition) ([]byte, error) {
 	return append(binary.AppendUvarint(buf, uint64(len(placement))), placement...), err
 }
 
-func decodePartition(data []byte) (p *catalog.Partition, rest []byte, err error) {
+// placements maps the binary form of decoded placements to their values. Replicas are assigned
+// round-robin, so partitions with the same history often have equal placements and can share one.
+type placements map[string]*catalog.Placement
+
+// The map retains at most maxShared placements of at most maxSharedBytes each.
+const maxShared, maxSharedBytes = 16_384, 1024
+
+func (known placements) decode(data []byte) (*catalog.Placement, error) {
+	if p, ok := known[string(data)]; ok {
+		return p, nil
+	}
+	p := new(catalog.Placement)
+	if err := p.UnmarshalBinary(data); err != nil {
+		return nil, err
+	}
+	if len(known) < maxShared && len(data) <= maxSharedBytes {
+		known[string(data)] = p
+	}
+	return p, nil
+}
+
+func decodePartition(data []byte, known placements) (p *catalog.Partition, rest []byte, err error) {
 	r := fieldReader{data: data}
 	flags := r.number(allFlags)
-	row := catalog.Partition{
+	p = &catalog.Partition{
 		ID: catalog.PartitionID(r.any()), Table: catalog.TableID(r.any()), Buckets: int32(r.number(math.MaxUint32)),
 		Epoch: catalog.Epoch(r.any()), CreateTime: catalog.Millis(r.any()), CreateRevision: catalog.Revision(r.any()),
 		Revision: catalog.Revision(r.any()), Name: string(r.bytes()),
 		Legacy: flags&flagLegacy != 0, Imported: flags&flagImported != 0,
 	}
-	if flags&flagPlaced == 0 {
-		p = new(row)
-	} else {
-		both := &struct { // one allocation instead of two
-			row       catalog.Partition
-			placement catalog.Placement
-		}{row: row}
-		p, both.row.Placement = &both.row, &both.placement
-		err = both.placement.UnmarshalBinary(r.bytes())
+	if flags&flagPlaced != 0 {
+		p.Placement, err = known.decode(r.bytes())
 	}
 	if r.failed || !utf8.ValidString(p.Name) {
 		return nil, nil, errInvalidPartition

@@ -82,6 +82,7 @@ type loading struct {
 // to the state, so each block is decoded while the rows of the previous block are added.
 func (l *loading) readBlocks(in *input, h *Header) error {
 	var previous decodedBlock
+	known := placements{}
 	for {
 		kind, body, err := in.block()
 		if err != nil {
@@ -90,7 +91,7 @@ func (l *loading) readBlocks(in *input, h *Header) error {
 		next := decodedBlock{offset: in.begin}
 		var decoding sync.WaitGroup
 		if kind == kindBlock {
-			decoding.Go(func() { next.decode(body) })
+			decoding.Go(func() { next.decode(body, known) })
 		}
 		err = l.addBlock(&previous)
 		decoding.Wait()
@@ -112,11 +113,11 @@ type decodedBlock struct {
 	err     error
 }
 
-func (b *decodedBlock) decode(body []byte) {
+func (b *decodedBlock) decode(body []byte, known placements) {
 	for len(body) > 0 {
 		var record any
 		tag := body[0]
-		if record, body, b.err = decodeRecord(tag, body[1:]); b.err != nil {
+		if record, body, b.err = decodeRecord(tag, body[1:], known); b.err != nil {
 			return
 		}
 		b.tags, b.records = append(b.tags, tag), append(b.records, record)

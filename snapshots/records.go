@@ -42,9 +42,9 @@ func appendRecord(buf []byte, record any) ([]byte, error) {
 }
 
 // decodeRecord decodes the record at the start of data, and returns the remaining bytes.
-func decodeRecord(tag uint8, data []byte) (record any, rest []byte, err error) {
+func decodeRecord(tag uint8, data []byte, known placements) (record any, rest []byte, err error) {
 	if tag == uint8(catalog.ObjectPartition) {
-		return decodePartition(data)
+		return decodePartition(data, known)
 	}
 	if record = newRecord(tag); record == nil {
 		return nil, nil, fmt.Errorf("unknown tag %d", tag)

@@ -41,7 +41,7 @@ func TestRecords_EveryField(t *testing.T) {
 			testfill.Fill(want, rapid.Uint64().Draw(rt, "seed"), rapid.Bool().Draw(rt, "sparse"))
 			data, err := appendRecord(nil, want)
 			if o, ok := want.(catalog.Object); ok && err == nil {
-				got, _, err = decodeRecord(uint8(o.Object()), data)
+				got, _, err = decodeRecord(uint8(o.Object()), data, placements{})
 			} else if err == nil {
 				err = codec.Unmarshal(data, got)
 			}
