@@ -28,7 +28,8 @@ type journal struct {
 	entries      []string
 	failRestores int // number of Restore calls that should fail
 
-	persistTime atomic.Int64 // how long the next snapshot takes to write
+	persistTime atomic.Int64  // how long the next snapshot takes to write
+	restoreTime time.Duration // how long each Restore takes
 }
 
 func (j *journal) Apply(l *raft.Log) any { return j.ApplyBatch([]*raft.Log{l})[0] }
@@ -66,6 +67,7 @@ func (j *journal) Snapshot() (raft.FSMSnapshot, error) {
 }
 
 func (j *journal) Restore(r io.ReadCloser) error {
+	time.Sleep(j.restoreTime)
 	data, err := io.ReadAll(r)
 	if err != nil {
 		return err

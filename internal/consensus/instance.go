@@ -102,6 +102,7 @@ func (r *Replica) openRaft() (_ *instance, err error) {
 	}()
 	r.terms.control(i.trans) // must be called before Raft starts
 	m := &machine{StateMachine: r.cfg.Machine, r: r, persisting: make(chan struct{}, 1)}
+	begin := time.Now()
 	i.raft, err = raft.NewRaft(i.raftConfig(), m, snapshotLog{r.stores, r}, r.stores.Stable(), r.snaps, i.trans)
 	if err != nil {
 		return nil, fmt.Errorf("open raft: %w", errors.Join(m.restoreErr, err))
@@ -111,7 +112,7 @@ func (r *Replica) openRaft() (_ *instance, err error) {
 	i.trans.SetRaft(i.raft)
 	r.Go(func() { r.saveAddressBook(i) })
 	r.Go(i.watchTerms)
-	r.Go((&timers{i: i}).run)
+	r.Go((&timers{i: i, overdue: time.Since(begin) > r.cfg.Timeout}).run)
 	r.Go(func() { i.takeSnapshots(m) })
 	return i, nil
 }

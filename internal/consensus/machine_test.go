@@ -3,6 +3,7 @@ package consensus
 import (
 	"fmt"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -41,6 +42,40 @@ func TestReplica_SnapshotIndexNeverDecreases(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Replicas that needed longer than a timeout to load their snapshots elect a leader without waiting
+// for another timeout. A single such replica does not disrupt the current leader.
+func TestReplica_SlowStartCampaignsAtOnce(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 3, func(cfg *Config) {
+			load := map[string]time.Duration{"n1": 2000, "n2": 2050, "n3": 2100}[cfg.ID] * time.Millisecond
+			cfg.Machine, cfg.Snapshots.Threshold = &journal{restoreTime: load}, 1
+		})
+		c.write(c.leader(), "a", 3)
+		time.Sleep(5 * time.Second)
+		hosts := []string{"n1", "n2", "n3"}
+		for _, host := range hosts {
+			c.stop(host)
+		}
+		for _, wait := range []func(){c.start("n1", "n1"), c.start("n2", "n2"), c.start("n3", "n3")} {
+			wait()
+		}
+		opened := time.Now()
+		l := c.leader()
+		if took := time.Since(opened); took > l.cfg.Timeout/2 {
+			t.Errorf("the election took %s, want at most %s", took, l.cfg.Timeout/2)
+		}
+		c.converged()
+		term := l.Status().Term
+		follower := hosts[(slices.Index(hosts, l.cfg.ID)+1)%len(hosts)]
+		c.stop(follower)
+		c.start(follower, follower)()
+		time.Sleep(5 * time.Second)
+		if s := c.replicas[follower].Status(); s.Term != term || s.Leader != l.cfg.ID {
+			t.Errorf("the restarted follower has status %+v, want leader %s in term %d", s, l.cfg.ID, term)
+		}
+	})
 }
 
 type slowSnapshot struct {

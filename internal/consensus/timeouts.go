@@ -47,6 +47,9 @@ func (r *Replica) voteLatency() time.Duration { return (r.ElectionTimeout() - r.
 // timers.run.
 type timers struct {
 	i *instance
+	// The overdue field is true if loading the snapshot took longer than a timeout. The replica
+	// then looks for votes without waiting again. If there is a leader, the pre-vote fails.
+	overdue bool
 	// commit is the last observed commit index, and commitTerm is the term in which it was
 	// observed. Each later term represents an election that has not yet produced a working leader.
 	// Because of pre-vote (Raft dissertation, section 9.6), terms do not advance during a
@@ -62,8 +65,8 @@ func (t *timers) run() {
 	r, interval := t.i.r, t.i.r.cfg.Timeout/4
 	t.commitTerm = t.i.raft.CurrentTerm()
 	changed := t.i.observeLeader()
-	if voters := Voters(t.i.members()); len(voters) == 1 && voters[0].Directory == r.DirectoryID() {
-		t.recheckLeader() // there is no other leader to wait for
+	if voters := Voters(t.i.members()); t.overdue || len(voters) == 1 && voters[0].Directory == r.DirectoryID() {
+		t.recheckLeader() // a sole voter has no other leader to wait for
 	}
 	for factor := 1.5 + rand.Float64()/4; ; {
 		limit := time.Duration(factor * float64(t.adjust()))
