@@ -25,10 +25,10 @@ const (
 
 	// A node is idle if it allocates less than idleBytes in one idleInterval.
 	idleInterval = time.Second
-	idleBytes    = 2 << 20
+	idleBytes    = 1 << 20
 	// An idle node releases memory if it can expect to free minRelease bytes and 1/releaseShare of
 	// the live heap. The second condition limits the CPU time that a large heap spends on this.
-	minRelease   = 8 << 20
+	minRelease   = 4 << 20
 	releaseShare = 8
 
 	// memoryShare sets the Go runtime's soft memory limit, as a fraction of the machine's or
