@@ -39,6 +39,8 @@ const (
 	// index entry.
 	minBucketBytes = 7
 	indexBytes     = 4
+	// usualBucketBytes is enough for most buckets, including the index entry.
+	usualBucketBytes = 20
 	// A placement of up to stackBytes bytes is built, and a bucket that lists up to stackServers
 	// servers is scanned, without a temporary allocation.
 	stackBytes   = 512
@@ -56,7 +58,7 @@ func NewPlacement(buckets []Bucket) *Placement {
 
 // pack initializes p with n buckets.
 func (p *Placement) pack(n int, bucket func(i int) Bucket) {
-	buf, replicas := newPacked(slices.Grow(make([]byte, 0, stackBytes), n*bucketBytes), n), 0
+	buf, replicas := newPacked(slices.Grow(make([]byte, 0, stackBytes), n*usualBucketBytes), n), 0
 	for i := range n {
 		b := bucket(i)
 		buf = b.appendBinary(startPacked(buf, i))

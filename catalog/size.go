@@ -7,11 +7,11 @@ package catalog
 const (
 	stringBytes = 16
 	sliceBytes  = 24
-	// A packed bucket with three replicas takes 15 to 50 bytes, depending on the magnitude of its
-	// epochs and server IDs and on whether its ISR is full. Its size here ignores those values, so
-	// that an election or an ISR change never needs more quota.
-	bucketBytes  = 20
-	replicaBytes = 4
+	// A packed bucket with three replicas takes only 15 to 50 bytes, but it is counted at its
+	// unpacked size. Planning a rebalance and sending a failover to a feed unpack every bucket at
+	// once, and only the quota limits their memory and CPU time.
+	bucketBytes  = 100
+	replicaBytes = 6
 	offsetBytes  = 8
 	// znodeResultBytes is the size of a ZnodeResult, excluding its path.
 	znodeResultBytes = 96
@@ -68,7 +68,7 @@ func sizeOf(o Object) int64 {
 func keyValueSize(key string, value []byte) int64 { return int64(152 + len(key) + len(value)) }
 
 // partitionSize returns the size of a partition row, excluding its placement.
-func partitionSize(name string) int64 { return int64(200 + len(name)) }
+func partitionSize(name string) int64 { return int64(232 + len(name)) }
 
 func placementSize(buckets int, replicas uint64) int64 {
 	return bucketBytes*int64(buckets) + replicaBytes*int64(replicas)

@@ -11,7 +11,7 @@ import (
 // loading the snapshot, and the cost of snapshots per write does not grow with the state.
 const (
 	minSnapshotWork = 65_536
-	bytesPerWork    = 1024
+	bytesPerWork    = 2048
 )
 
 func (n *Node) snapshotPolicy() consensus.SnapshotPolicy {

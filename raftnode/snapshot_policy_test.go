@@ -10,7 +10,7 @@ import (
 )
 
 func TestSnapshotThreshold_GrowsWithState(t *testing.T) {
-	for data, want := range map[int64]uint64{0: minSnapshotWork, 1 << 20: minSnapshotWork, 1 << 30: 1 << 20} {
+	for data, want := range map[int64]uint64{0: minSnapshotWork, 1 << 20: minSnapshotWork, 1 << 30: 1 << 19} {
 		if got := snapshotThreshold(catalog.Usage{Data: data}); got != want {
 			t.Errorf("threshold for %d bytes = %d, want %d", data, got, want)
 		}
