@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"fmt"
 	"iter"
 
@@ -83,13 +84,13 @@ func encodeFragment(
 // bucket count never changes.
 func (s *Server) tablesOf(ev *catalog.Event) func(catalog.TableID) *catalog.Table {
 	var st *catalog.State
+	var written map[catalog.TableID]*catalog.Table
 	return func(id catalog.TableID) *catalog.Table {
-		for _, c := range ev.Changes {
-			for _, o := range []catalog.Object{c.After, c.Before} {
-				if t, ok := o.(*catalog.Table); ok && t.ID == id {
-					return t
-				}
-			}
+		if written == nil { // scan only once, because a failover can change millions of partitions
+			written = tablesIn(ev)
+		}
+		if t, ok := written[id]; ok {
+			return t
 		}
 		if st == nil {
 			st = s.node.State()
@@ -100,6 +101,17 @@ func (s *Server) tablesOf(ev *catalog.Event) func(catalog.TableID) *catalog.Tabl
 		}
 		return t
 	}
+}
+
+// tablesIn returns the first version of each table that an event contains.
+func tablesIn(ev *catalog.Event) map[catalog.TableID]*catalog.Table {
+	tables := map[catalog.TableID]*catalog.Table{}
+	for _, c := range ev.Changes {
+		if t, ok := cmp.Or(c.After, c.Before).(*catalog.Table); ok && tables[t.ID] == nil {
+			tables[t.ID] = t
+		}
+	}
+	return tables
 }
 
 // moreField is the field number of WatchResponse.more.
