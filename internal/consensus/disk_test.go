@@ -165,6 +165,32 @@ func TestSnapshotStore_DiskFull(t *testing.T) {
 	})
 }
 
+// A large snapshot is synced while it is written, and a failed sync fails the snapshot.
+func TestSnapshotStore_SyncsWhileWriting(t *testing.T) {
+	s, err := openSnapshots(t.TempDir(), slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	sink, err := s.Create(1, 5, 1, raft.Configuration{}, 1, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer sink.Cancel() //nolint:errcheck // only closes the file
+	if _, err := sink.Write(make([]byte, syncBytes)); err != nil {
+		t.Fatal(err)
+	}
+	// Without its name, the file can still be written, but it cannot be opened for a sync.
+	if err := os.Remove(filepath.Join(s.pathOf(sink.ID())+unfinished, contentFile)); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := sink.Write(make([]byte, syncBytes-1)); err != nil {
+		t.Errorf("write before the next sync: %v", err)
+	}
+	if _, err := sink.Write([]byte{0}); !errors.Is(err, os.ErrNotExist) || s.unwritten.Load() == nil {
+		t.Errorf("write at the next sync returned %v, want a recorded error", err)
+	}
+}
+
 // brokenDisk fails every operation except opening the log.
 type brokenDisk struct{}
 

@@ -29,6 +29,9 @@ const (
 	// retainSnapshots is the number of snapshots to keep. An older snapshot is useful only while
 	// the log contains all entries after it; see snapshotLog.
 	retainSnapshots = 2
+	// A snapshot is synced every syncBytes bytes. Syncing it only at the end would occupy the disk
+	// for long enough to delay the syncs of the log.
+	syncBytes = 2 << 20
 )
 
 // snapshotStore wraps raft.FileSnapshotStore and adds a checksum for every meta file.
@@ -133,7 +136,7 @@ func (s *snapshotStore) Create(
 	if err != nil {
 		return nil, s.recordWriteError(err)
 	}
-	out := &snapshotSink{sink, s}
+	out := &snapshotSink{SnapshotSink: sink, s: s}
 	dir := s.pathOf(sink.ID()) + unfinished
 	meta, err := readMeta(dir)
 	if err == nil {
@@ -155,16 +158,30 @@ func (s *snapshotStore) recordWriteError(err error) error {
 
 type snapshotSink struct {
 	raft.SnapshotSink
-	s *snapshotStore
+	s        *snapshotStore
+	unsynced int // bytes written since the last sync
 }
 
 // Write implements raft.SnapshotSink.
 func (s *snapshotSink) Write(b []byte) (int, error) {
 	k, err := s.SnapshotSink.Write(b)
+	if s.unsynced += k; err == nil && s.unsynced >= syncBytes {
+		s.unsynced, err = 0, s.sync()
+	}
 	if err != nil {
 		err = s.s.recordWriteError(err)
 	}
 	return k, err
+}
+
+// sync writes the content so far to the disk. It opens the file again, because the hashicorp/raft
+// sink does not expose its own.
+func (s *snapshotSink) sync() error {
+	f, err := os.OpenFile(filepath.Join(s.s.pathOf(s.ID())+unfinished, contentFile), os.O_WRONLY, 0)
+	if err != nil {
+		return err
+	}
+	return errors.Join(f.Sync(), f.Close())
 }
 
 // Cancel deletes an unfinished snapshot. The hashicorp/raft sink does not do this after a failed
