@@ -1,5 +1,5 @@
 // Package scaling measures how a Stave cluster behaves as the number of partitions, tables or nodes
-// grows. It does not run other systems; the rows of a run are compared with each other.
+// grows, and fits the growth of each operation. It does not run other systems.
 package scaling
 
 import (
@@ -11,23 +11,25 @@ import (
 
 	"github.com/stavedb/stave/bench/cluster"
 	"github.com/stavedb/stave/bench/load"
-	"github.com/stavedb/stave/bench/report"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 )
 
 const (
 	database  = "scale"
-	buckets   = 4
 	partition = "p"
+	// Every partition has this many buckets, with this many replicas on this many tablet servers.
+	buckets, replicas, servers = 4, 3, 6
 	// perCommand is the number of partitions per command when filling a table. perTable is the
-	// number of partitions per table in GrowTables.
+	// number of partitions per table in Tables.
 	perCommand, perTable = 1000, 10
-	// callers is the number of concurrent callers, which share one client.
-	callers     = 64
+	// Callers is the number of concurrent callers in a throughput measurement. They share one client.
+	Callers     = 64
 	callTimeout = 30 * time.Second
-	warmup      = 500 * time.Millisecond
-	settle      = 3 * time.Second
+	// slowTimeout is the timeout of other calls, some of which rewrite every partition.
+	slowTimeout = 5 * time.Minute
+	// quota has room for the largest table, whatever the default quota on this machine is.
+	quota = 8 << 30
 )
 
 // Options configures the measurements.
@@ -38,120 +40,97 @@ type Options struct {
 	Dir string
 	// Duration is the duration of each throughput measurement.
 	Duration time.Duration
-	// Partitions and Tables are the sizes that GrowPartitions and GrowTables measure.
-	Partitions, Tables []int
-	Shapes             []cluster.Shape
-}
-
-// Table contains the results of one series. Its first line is the header.
-type Table struct {
-	Title string
-	Lines [][]string
+	// Settle is how long a cluster is idle before its memory is measured. A second is added for
+	// each million partitions, because releasing memory takes a garbage collection.
+	Settle time.Duration
+	// SnapshotWait is the minimum time between loading a large state and restarting the cluster.
+	// It allows each node to take the snapshot that is due.
+	SnapshotWait time.Duration
 }
 
 // testbed is a running cluster with a client.
 type testbed struct {
 	o Options
 	*cluster.Cluster
-	c *client.Client
+	c     *client.Client
+	point *Point
+	// The loaded field is when the last of the given number of partitions was created.
+	loaded     time.Time
+	partitions int
 }
 
-// The with method starts a fresh cluster, runs f on it, and closes the cluster.
-func (o Options) with(ctx context.Context, shape cluster.Shape, f func(*testbed) error) (err error) {
-	c, err := cluster.Start(ctx, cluster.Stave, o.Programs, o.Dir, shape)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, c.Close()) }()
-	b := &testbed{o: o, Cluster: c}
-	if b.c, err = client.New(c.Endpoints()); err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, b.c.Close()) }()
-	if err := b.do(ctx, catalog.CreateDatabase{Name: database}); err != nil {
-		return err
-	}
-	if err := b.do(ctx, catalog.SetLimits{Limits: catalog.Limits{Partitions: catalog.MaxLimits.Partitions}}); err != nil {
-		return err
-	}
-	return f(b)
+// step measures one or more columns and records them in the testbed's point.
+type step func(ctx context.Context, b *testbed) error
+
+// measure starts a fresh cluster and runs the steps on it until one fails.
+func (o Options) measure(ctx context.Context, size int, shape cluster.Shape, steps ...step) Point {
+	p := Point{Size: size, Values: map[Column]float64{}}
+	p.Err = func() (err error) {
+		c, err := cluster.Start(ctx, cluster.Stave, o.Programs, o.Dir, shape)
+		if err != nil {
+			return err
+		}
+		defer func() { err = errors.Join(err, c.Close()) }()
+		b := &testbed{o: o, Cluster: c, point: &p}
+		if b.c, err = client.New(c.Endpoints(), client.WithTimeout(slowTimeout)); err != nil {
+			return err
+		}
+		defer func() { err = errors.Join(err, b.c.Close()) }()
+		for _, s := range steps {
+			if err := s(ctx, b); err != nil {
+				return errors.Join(err, context.Cause(ctx))
+			}
+		}
+		return nil
+	}()
+	return p
 }
 
 func (b *testbed) do(ctx context.Context, cmd catalog.Command) error {
-	_, err := b.c.Do(ctx, cmd)
-	return err
-}
-
-func path(table int) string { return fmt.Sprintf("%s.t%06d", database, table) }
-
-func spec(n int) catalog.PartitionSpec {
-	return catalog.PartitionSpec{{Key: partition, Value: fmt.Sprintf("v%07d", n)}}
-}
-
-func (b *testbed) createTable(ctx context.Context, table int) error {
-	return b.do(ctx, catalog.CreateTable{
-		Table: path(table), Columns: []catalog.NewColumn{{Name: "id", Type: "INT"}, {Name: partition, Type: "STRING"}},
-		PartitionKeys: []string{partition}, BucketKeys: []string{"id"}, Buckets: catalog.Some[int32](buckets),
-	})
-}
-
-// fill creates the first n partitions of a table.
-func (b *testbed) fill(ctx context.Context, table, n int) error {
-	return load.Each(ctx, 4, (n+perCommand-1)/perCommand, func(ctx context.Context, i int) error {
-		cmd := catalog.CreatePartitions{Table: path(table)}
-		for j := i * perCommand; j < min((i+1)*perCommand, n); j++ {
-			cmd.Specs = append(cmd.Specs, spec(j))
-		}
-		return b.do(ctx, cmd)
-	})
-}
-
-// rate measures calls per second.
-func (b *testbed) rate(ctx context.Context, op load.Op) (string, error) {
-	r := load.Run(ctx, load.Options{Callers: callers, Warmup: warmup, Duration: b.o.Duration, Timeout: callTimeout}, op)
-	if len(r.Latencies) == 0 {
-		return "", fmt.Errorf("no call succeeded: %w", errors.Join(r.First, context.Cause(ctx)))
+	if _, err := b.c.Do(ctx, cmd); err != nil {
+		return fmt.Errorf("%s: %w", cmd.Kind(), err)
 	}
-	return report.Number(int(r.PerSecond())), nil
+	return nil
 }
 
-// took calls f five times and returns the median duration in milliseconds.
-func took(f func() error) (string, error) {
+// run calls op from all callers. Any failed call fails the measurement.
+func (b *testbed) run(ctx context.Context, warmup time.Duration, op load.Op) (load.Result, error) {
+	r := load.Run(ctx, load.Options{Callers: Callers, Warmup: warmup, Duration: b.o.Duration, Timeout: callTimeout}, op)
+	if r.Errors == 0 && r.Completed == 0 {
+		return r, errors.New("no call completed")
+	}
+	return r, r.First
+}
+
+// timed records the median duration of f in milliseconds. It calls f the given number of times, but
+// stops early once the calls have taken as long as a throughput measurement.
+func (b *testbed) timed(c Column, times int, f func(i int) error) error {
 	var all []time.Duration
-	for range 5 {
-		begin := time.Now()
-		if err := f(); err != nil {
-			return "", err
+	for begin := time.Now(); len(all) == 0 || len(all) < times && time.Since(begin) < b.o.Duration; {
+		start := time.Now()
+		if err := f(len(all)); err != nil {
+			return fmt.Errorf("%s: %w", c.Name, err)
 		}
-		all = append(all, time.Since(begin))
+		all = append(all, time.Since(start))
 	}
 	slices.Sort(all)
-	return millis(all[len(all)/2]), nil
+	b.record(c, load.Quantile(all, 0.5))
+	return nil
 }
 
-func millis(d time.Duration) string { return fmt.Sprintf("%.1f", float64(d.Microseconds())/1000) }
+func (b *testbed) record(c Column, d time.Duration) { b.point.Values[c] = d.Seconds() * 1000 }
 
-// memory returns the median resident memory of the nodes after an idle period.
-func (b *testbed) memory(ctx context.Context) (string, error) {
-	select {
-	case <-time.After(settle):
-	case <-ctx.Done():
-		return "", ctx.Err()
+// resident records the highest resident memory among the nodes.
+func resident(c Column) step {
+	return func(_ context.Context, b *testbed) error {
+		all, err := b.Resident()
+		if err == nil {
+			b.point.Values[c] = float64(slices.Max(all)) / 1e6
+		}
+		return err
 	}
-	r, err := b.Resident()
-	if err != nil {
-		return "", err
-	}
-	slices.Sort(r)
-	return report.Number(int(r[len(r)/2] / 1e6)), nil
 }
 
-// restart restarts all nodes and measures the time until all are ready.
-func (b *testbed) restart(ctx context.Context) (string, error) {
-	b.Stop()
-	begin := time.Now()
-	if err := b.Run(ctx); err != nil {
-		return "", err
-	}
-	return millis(time.Since(begin)), nil
+func settle(ctx context.Context, b *testbed) error {
+	return load.Sleep(ctx, b.o.Settle+time.Duration(b.partitions)*time.Microsecond)
 }

@@ -1,5 +1,5 @@
 // Command scaling measures Stave clusters of increasing size and writes the results to
-// docs/guides/scaling.md.
+// docs/guides/scaling.md. It fails if an operation grows faster than n log n.
 package main
 
 import (
@@ -7,10 +7,10 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"io/fs"
 	"os"
 	"os/signal"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -30,13 +30,54 @@ func main() {
 	}
 }
 
+// plan is a series with the sizes to measure.
+type plan struct {
+	scaling.Series
+	sizes   []int
+	measure func(ctx context.Context, size int) scaling.Point
+}
+
+// plans returns the series in the order of the document, up to the given number of partitions.
+func plans(o scaling.Options, largest int) []*plan {
+	return []*plan{
+		newPlan("Partitions in one table, one node", "partitions", scaling.PartitionColumns, powers(1000, largest),
+			func(ctx context.Context, n int) scaling.Point { return o.Partitions(ctx, 1, n) }),
+		newPlan("Partitions in one table, three voters", "partitions", scaling.PartitionColumns,
+			[]int{min(largest, 1_000_000)},
+			func(ctx context.Context, n int) scaling.Point { return o.Partitions(ctx, 3, n) }),
+		newPlan("Tables with ten partitions each, one node", "tables", scaling.TableColumns,
+			powers(100, min(largest/10, 100_000)),
+			func(ctx context.Context, n int) scaling.Point { return o.Tables(ctx, 1, n) }),
+		newPlan("Voters", "voters", scaling.NodeColumns, []int{3, 5, 7},
+			func(ctx context.Context, n int) scaling.Point { return o.Nodes(ctx, cluster.Shape{Voters: n}) }),
+		newPlan("Three voters and two non-voters", "nodes", scaling.NodeColumns, []int{5},
+			func(ctx context.Context, n int) scaling.Point {
+				return o.Nodes(ctx, cluster.Shape{Voters: 3, Readers: n - 3})
+			}),
+	}
+}
+
+func newPlan(title, unit string, c []scaling.Column, sizes []int, f func(context.Context, int) scaling.Point) *plan {
+	return &plan{scaling.Series{Title: title, Unit: unit, Columns: c}, sizes, f}
+}
+
+func powers(from, to int) (out []int) {
+	for n := from; n <= to; n *= 10 {
+		out = append(out, n)
+	}
+	return out
+}
+
 func run(ctx context.Context) error {
 	program := flag.String("stave", "bin/stave", "path of the stave binary")
 	out := flag.String("out", "docs/guides/scaling.md",
 		"Markdown file in which to update the results section; if empty, only print the results")
 	dir := flag.String("dir", os.TempDir(),
 		"data directory for the servers; must be on a real disk to include the cost of fsync")
-	duration := flag.Duration("duration", 3*time.Second, "duration of each throughput measurement")
+	duration := flag.Duration("duration", 2*time.Second, "duration of each throughput measurement")
+	largest := flag.Int("partitions", 10_000_000, "largest number of partitions; the default needs 12 GB of memory")
+	only := flag.String("series", "", "only measure the series whose titles contain this string")
+	timeout := flag.Duration("timeout", 11*time.Minute, "time after which the remaining measurements fail")
 	smoke := flag.Bool("smoke", false, "run a small smoke test")
 	flag.Parse()
 	path, err := filepath.Abs(*program) // servers run in their own working directories
@@ -45,40 +86,60 @@ func run(ctx context.Context) error {
 	}
 	o := scaling.Options{
 		Programs: cluster.Programs{Stave: path}, Dir: *dir, Duration: *duration,
-		Partitions: []int{1_000, 10_000, 100_000, 1_000_000}, Tables: []int{100, 1_000, 10_000, 100_000},
-		Shapes: []cluster.Shape{{Voters: 3}, {Voters: 5}, {Voters: 3, Readers: 2}},
+		Settle: 3 * time.Second, SnapshotWait: 17 * time.Second, // nodes check for snapshots every 10 to 15 s
 	}
 	if *smoke {
-		o.Duration, o.Partitions, o.Tables, *out = 200*time.Millisecond, []int{100}, []int{10}, ""
-		o.Shapes = []cluster.Shape{{Voters: 3, Readers: 1}}
+		o.Duration, o.Settle, *largest, *out = 200*time.Millisecond, 0, 1000, ""
 	}
 	var document []byte
 	if *out != "" { // fail early, before the measurements
-		if document, err = os.ReadFile(*out); errors.Is(err, fs.ErrNotExist) {
-			document = []byte("# How Stave scales\n")
-		} else if err != nil {
+		if document, err = os.ReadFile(*out); err != nil {
 			return err
 		}
 	}
-	begin := time.Now()
-	var b strings.Builder
-	for _, curve := range []func(context.Context) (scaling.Table, error){o.GrowPartitions, o.GrowTables, o.GrowNodes} {
-		t, err := curve(ctx)
-		if err != nil {
-			return fmt.Errorf("%s: %w", t.Title, err)
+	ctx, cancel := context.WithTimeout(ctx, *timeout)
+	defer cancel()
+	begin, all := time.Now(), plans(o, *largest)
+	var errs []error
+	// The first series takes longest, so measure it last, and save the results after every size.
+	for _, p := range slices.Backward(all) {
+		if !strings.Contains(p.Title, *only) {
+			continue
 		}
-		fmt.Fprintf(&b, "### %s\n\n", t.Title)
-		report.MarkdownTable(&b, t.Lines)
-		b.WriteString("\n")
+		for _, size := range p.sizes {
+			fmt.Fprintf(os.Stderr, "%4.0f s  %s: %s\n", time.Since(begin).Seconds(), p.Title, report.Number(size))
+			p.Points = append(p.Points, p.measure(ctx, size))
+			if *out != "" {
+				text := report.Insert(string(document), preamble(o, begin)+sections(all))
+				errs = append(errs, os.WriteFile(*out, []byte(text), 0o644))
+			}
+		}
+		if *smoke { // the measurements are too short to judge their growth
+			for _, point := range p.Points {
+				errs = append(errs, point.Err)
+			}
+		} else {
+			errs = append(errs, p.Err())
+		}
 	}
-	fmt.Print(b.String())
-	if *out == "" {
-		return nil
+	fmt.Print(sections(all))
+	return errors.Join(errs...)
+}
+
+func preamble(o scaling.Options, begin time.Time) string {
+	var b strings.Builder
+	fmt.Fprintf(&b, "Measured %s in %s, %s per throughput measurement, with %d callers.\n\n",
+		begin.UTC().Format("2006-01-02 15:04 MST"), time.Since(begin).Round(time.Second), o.Duration, scaling.Callers)
+	report.MarkdownTable(&b, report.Describe(o.Dir).Lines())
+	return b.String()
+}
+
+func sections(all []*plan) string {
+	var b strings.Builder
+	for _, p := range all {
+		if len(p.Points) > 0 {
+			b.WriteString("\n" + p.Markdown())
+		}
 	}
-	measured := fmt.Sprintf("Measured %s in %s, %s per throughput measurement, with 64 callers.\n\n",
-		begin.UTC().Format("2006-01-02 15:04 MST"),
-		time.Since(begin).Round(time.Second), o.Duration)
-	var m strings.Builder
-	report.MarkdownTable(&m, report.Describe(*dir).Lines())
-	return os.WriteFile(*out, []byte(report.Insert(string(document), measured+m.String()+"\n"+b.String())), 0o644)
+	return b.String()
 }
