@@ -126,6 +126,19 @@ func TestCluster_WatchesAreIndependent(t *testing.T) {
 			w := watchKeys(t, cl)
 			readers.Go(func() { wantKeys(t, w, keys) })
 		}
+		readers.Go(func() { // close watches while their events are being delivered
+			for range 30 {
+				w, err := cl.Watch(t.Context(), client.WatchOptions{
+					From: catalog.Some[catalog.Revision](0), Filter: client.WatchFilter{KeyPrefix: "k0"},
+				})
+				if err != nil {
+					t.Error(err)
+					return
+				}
+				wantKeys(t, w, 1)
+				_ = w.Close()
+			}
+		})
 		putKeys(t, writer, 0, keys, size)
 		readers.Wait()
 		if n := c.total("stave_server_watch_events_total", ""); n > each*keys*3/2 {
