@@ -223,9 +223,9 @@ const (
 	// abandoned a stream still responds to gRPC pings.
 	//
 	// A peer makes progress when it reads a whole message or a quarter of its flow control window
-	// (usually 16 KiB), whichever is larger. A peer that keeps making progress is never
-	// disconnected, no matter how long the response takes. After a stream is closed, gRPC buffers
-	// the last message or two until the peer reads them or disconnects.
+	// (usually 16 KiB, but 1 MiB for the Go client), whichever is larger. A peer that keeps making
+	// progress is never disconnected, no matter how long the response takes. After a stream is
+	// closed, gRPC buffers the last message or two until the peer reads them or disconnects.
 	stallTimeout = time.Minute
 	// slowTimeout is used instead of stallTimeout for a watch that has already fallen too far
 	// behind.

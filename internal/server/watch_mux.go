@@ -348,7 +348,10 @@ func (w *muxedWatch) SendMsg(message any) error {
 		case w.credit > 0 && !w.queued:
 			w.credit, w.queued = w.credit-int64(body.size()), true
 			o := watchOutput{id: w.id, body: body, exhausted: w.credit <= 0, done: w.onSent}
-			if len(m.watches) == 1 && len(m.queue) == 0 && !m.sending { // there is nothing to coalesce
+			// If there is nothing to coalesce, save the hand-off to the sending goroutine.
+			// Canceling the watch cannot interrupt such a send, so it must not keep a pinned state
+			// in memory.
+			if len(m.watches) == 1 && len(m.queue) == 0 && !m.sending && w.call.pinned.Load() == nil {
 				m.sending = true
 				m.mu.Unlock()
 				return m.send([]watchOutput{o})

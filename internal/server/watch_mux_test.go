@@ -338,3 +338,21 @@ func TestWatches_UnreadStream(t *testing.T) {
 		}
 	})
 }
+
+// A watch that is closed for keeping old rows in memory must release them, although its stream
+// stays open and blocked.
+func TestWatches_ReleasePinnedState(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := newTestNode(t, nil)
+		must(s.cluster.SetLimits(s.ctx(), &pb.SetLimitsRequest{Limits: &pb.Limits{Bytes: 16 << 20}}))(t)
+		unread := pb.NewWatchClient(s.dialFixed())
+		for range 4 {
+			s.fill(70) // 7 MB
+			newMuxClient(t.Context(), t, unread).start(1, &pb.WatchRequest{Snapshot: true})
+			time.Sleep(2 * pollInterval)
+		}
+		if n := s.srv.calls.all()[0].conn.watches.Load(); n != 3 {
+			t.Errorf("%d watches are running, want all but the oldest of 4", n)
+		}
+	})
+}
