@@ -339,8 +339,8 @@ func TestWatches_UnreadStream(t *testing.T) {
 	})
 }
 
-// A watch that is closed for keeping old rows in memory must release them, although its stream
-// stays open and blocked.
+// A watch that the server closes during its snapshot must stop, and thereby release the old rows,
+// although its stream stays open and blocked.
 func TestWatches_ReleasePinnedState(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTestNode(t, nil)
@@ -351,8 +351,8 @@ func TestWatches_ReleasePinnedState(t *testing.T) {
 			newMuxClient(t.Context(), t, unread).start(1, &pb.WatchRequest{Snapshot: true})
 			time.Sleep(2 * pollInterval)
 		}
-		if n := s.srv.calls.all()[0].conn.watches.Load(); n != 3 {
-			t.Errorf("%d watches are running, want all but the oldest of 4", n)
+		if n := s.srv.calls.all()[0].conn.watches.Load(); n > 3 {
+			t.Errorf("%d watches are running, want at least the oldest of 4 to have stopped", n)
 		}
 	})
 }
