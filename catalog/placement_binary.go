@@ -184,7 +184,7 @@ func (p *Placement) offset(i int) int {
 	return int(binary.LittleEndian.Uint32([]byte(p.data[indexBytes*(i-1) : indexBytes*i])))
 }
 
-// unpack returns bucket i. The bucket's lists use the capacity of the empty slice space if they fit.
+// unpack returns bucket i. Its lists use the capacity of the empty slice space if they fit.
 func (p *Placement) unpack(i int, space []ServerID) (b Bucket) {
 	r := p.packed(i)
 	flags := r[0]
