@@ -6,9 +6,6 @@ import (
 	"fmt"
 	"time"
 
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/insecure"
-
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/bench/cluster"
 	"github.com/stavedb/stave/bench/load"
@@ -56,8 +53,7 @@ func calls(ctx context.Context, b *testbed) (err error) {
 	if err != nil {
 		return err
 	}
-	// Use a plain connection, because the client would choose the node itself.
-	conn, err := grpc.NewClient(b.Endpoints()[other], grpc.WithTransportCredentials(insecure.NewCredentials()))
+	conn, err := b.dial(other) // the client would choose the node itself
 	if err != nil {
 		return err
 	}

@@ -9,6 +9,9 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+
 	"github.com/stavedb/stave/bench/cluster"
 	"github.com/stavedb/stave/bench/load"
 	"github.com/stavedb/stave/catalog"
@@ -52,7 +55,10 @@ type Options struct {
 type testbed struct {
 	o Options
 	*cluster.Cluster
-	c     *client.Client
+	c *client.Client
+	// The plain field is a connection to the first node, for long streams. The client would close
+	// its connection if the busy node missed a health check.
+	plain *grpc.ClientConn
 	point *Point
 	// The loaded field is when the last of the given number of partitions was created.
 	loaded     time.Time
@@ -76,6 +82,10 @@ func (o Options) measure(ctx context.Context, size int, shape cluster.Shape, ste
 			return err
 		}
 		defer func() { err = errors.Join(err, b.c.Close()) }()
+		if b.plain, err = b.dial(0); err != nil {
+			return err
+		}
+		defer func() { err = errors.Join(err, b.plain.Close()) }()
 		for _, s := range steps {
 			if err := s(ctx, b); err != nil {
 				return errors.Join(err, context.Cause(ctx))
@@ -84,6 +94,11 @@ func (o Options) measure(ctx context.Context, size int, shape cluster.Shape, ste
 		return nil
 	}()
 	return p
+}
+
+// dial returns a connection to one node that bypasses the client.
+func (b *testbed) dial(node int) (*grpc.ClientConn, error) {
+	return grpc.NewClient(b.Endpoints()[node], grpc.WithTransportCredentials(insecure.NewCredentials()))
 }
 
 func (b *testbed) do(ctx context.Context, cmd catalog.Command) error {

@@ -76,7 +76,7 @@ func (o Options) Partitions(ctx context.Context, voters, n int) Point {
 	}
 	list := func(ctx context.Context, b *testbed) error {
 		return b.timed(listTime, repeats, func(int) error {
-			s, err := pb.NewCatalogClient(b.c).ListPartitions(ctx, &pb.ListPartitionsRequest{Table: path(0), Compact: true})
+			s, err := pb.NewCatalogClient(b.plain).ListPartitions(ctx, &pb.ListPartitionsRequest{Table: path(0), Compact: true})
 			return expect(n, s, err, func(m *pb.ListPartitionsResponse) int { return len(m.GetPartitions()) })
 		})
 	}
@@ -98,7 +98,7 @@ func (o Options) Tables(ctx context.Context, voters, n int) Point {
 	}
 	list := func(ctx context.Context, b *testbed) error {
 		return b.timed(listTime, repeats, func(int) error {
-			s, err := pb.NewCatalogClient(b.c).ListTables(ctx, &pb.ListTablesRequest{Database: database})
+			s, err := pb.NewCatalogClient(b.plain).ListTables(ctx, &pb.ListTablesRequest{Database: database})
 			return expect(n, s, err, func(m *pb.ListTablesResponse) int { return len(m.GetTables()) })
 		})
 	}
@@ -186,7 +186,7 @@ func rescale(ctx context.Context, b *testbed) error {
 // save downloads a snapshot.
 func save(ctx context.Context, b *testbed) error {
 	return b.timed(saveTime, repeats, func(int) error {
-		s, err := pb.NewClusterClient(b.c).SnapshotSave(ctx, &pb.SnapshotSaveRequest{})
+		s, err := pb.NewClusterClient(b.plain).SnapshotSave(ctx, &pb.SnapshotSaveRequest{})
 		for err == nil {
 			_, err = s.Recv()
 		}
