@@ -43,28 +43,26 @@ func checkValue(v []byte) *Error {
 	return nil
 }
 
-func (tx *Txn) version(key string) uint64 {
-	if v, ok := tx.s.kv.get(key); ok {
-		return v.Version
+// expectVersion checks the version of a key. Its row is nil if the key does not exist.
+func expectVersion(key string, row *KeyValue, want Opt[uint64]) *Error {
+	var have uint64
+	if row != nil {
+		have = row.Version
 	}
-	return 0
-}
-
-func (tx *Txn) expectVersion(key string, want Opt[uint64]) *Error {
-	if have := tx.version(key); want.Set && want.V != have {
+	if want.Set && want.V != have {
 		return conflict(have, "key %q has version %d, expected %d", key, have, want.V)
 	}
 	return nil
 }
 
-func (tx *Txn) writeKV(key string, value []byte, session ClientID) uint64 {
-	old, _ := tx.s.kv.get(key)
+// writeKV replaces the old row of a key, which is nil if the key does not exist.
+func (tx *Txn) writeKV(old *KeyValue, key string, value []byte, session ClientID) uint64 {
 	v := &KeyValue{
 		Key: key, Value: value, Version: 1, CreateRevision: tx.rev, Revision: tx.rev,
 		UpdateTime: tx.s.cluster.Wall, Session: session,
 	}
 	if old != nil {
-		v.Version, v.CreateRevision = old.Version+1, old.CreateRevision
+		v.Key, v.Version, v.CreateRevision = old.Key, old.Version+1, old.CreateRevision
 	}
 	tx.putKeyValue(old, v)
 	if session != 0 {
@@ -126,19 +124,15 @@ func (s *State) SessionError(id ClientID, at Revision) error {
 	return SessionExpired(id)
 }
 
-// checkKeyQuota checks whether the operations fit in the quota. Each operation must be on a
-// different key.
-func (tx *Txn) checkKeyQuota(ops ...OpKV) *Error {
-	var bytes int64
-	for _, o := range ops {
-		if old, ok := tx.s.kv.get(o.Key); ok {
-			bytes -= sizeOf(old)
-		}
-		if !o.Delete {
-			bytes += keyValueSize(o.Key, o.Value)
-		}
+// growth returns how many bytes an operation adds to the usage, given the key's old row or nil.
+func (o OpKV) growth(old *KeyValue) (bytes int64) {
+	if old != nil {
+		bytes -= sizeOf(old)
 	}
-	return tx.s.checkQuota("", bytes)
+	if !o.Delete {
+		bytes += keyValueSize(o.Key, o.Value)
+	}
+	return bytes
 }
 
 // PutKV writes a value. Result.Version is the new version of the key.
@@ -163,16 +157,17 @@ func (tx *Txn) putKV(c PutKV) (Result, *Error) {
 	if err := checkValue(c.Value); err != nil {
 		return Result{}, err
 	}
-	if err := tx.expectVersion(c.Key, c.ExpectedVersion); err != nil {
+	old, _ := tx.s.kv.get(c.Key)
+	if err := expectVersion(c.Key, old, c.ExpectedVersion); err != nil {
 		return Result{}, err
 	}
 	if err := tx.checkSessions([]OpKV{{Key: c.Key, Session: c.Session}}); err != nil {
 		return Result{}, err
 	}
-	if err := tx.checkKeyQuota(OpKV{Key: c.Key, Value: c.Value}); err != nil {
+	if err := tx.s.checkQuota("", OpKV{Key: c.Key, Value: c.Value}.growth(old)); err != nil {
 		return Result{}, err
 	}
-	return Result{Changed: true, Version: tx.writeKV(c.Key, c.Value, c.Session)}, nil
+	return Result{Changed: true, Version: tx.writeKV(old, c.Key, c.Value, c.Session)}, nil
 }
 
 // DeleteKV removes a key. If the key is absent it fails with ErrKeyNotExist, unless
@@ -194,10 +189,10 @@ func (tx *Txn) deleteKV(c DeleteKV) (Result, *Error) {
 	if c.Prefix {
 		return tx.deletePrefix(c)
 	}
-	if err := tx.expectVersion(c.Key, c.ExpectedVersion); err != nil {
+	v, ok := tx.s.kv.get(c.Key)
+	if err := expectVersion(c.Key, v, c.ExpectedVersion); err != nil {
 		return Result{}, err
 	}
-	v, ok := tx.s.kv.get(c.Key)
 	switch {
 	case ok:
 		tx.deleteKeyValue(v)
@@ -272,22 +267,28 @@ func (tx *Txn) txnKV(c TxnKV) (Result, *Error) {
 		seen[o.Key] = true
 	}
 	for _, p := range c.Compares {
-		if err := tx.expectVersion(p.Key, Some(p.Version)); err != nil {
+		row, _ := tx.s.kv.get(p.Key)
+		if err := expectVersion(p.Key, row, Some(p.Version)); err != nil {
 			return Result{}, err
 		}
 	}
 	if err := tx.checkSessions(c.Ops); err != nil {
 		return Result{}, err
 	}
-	if err := tx.checkKeyQuota(c.Ops...); err != nil {
+	var bytes int64
+	for _, o := range c.Ops {
+		old, _ := tx.s.kv.get(o.Key)
+		bytes += o.growth(old)
+	}
+	if err := tx.s.checkQuota("", bytes); err != nil {
 		return Result{}, err
 	}
 	var r Result
 	for _, o := range c.Ops {
-		if !o.Delete {
-			r.Version, r.Changed = tx.writeKV(o.Key, o.Value, o.Session), true
-		} else if v, ok := tx.s.kv.get(o.Key); ok {
-			tx.deleteKeyValue(v)
+		if old, ok := tx.s.kv.get(o.Key); !o.Delete {
+			r.Version, r.Changed = tx.writeKV(old, o.Key, o.Value, o.Session), true
+		} else if ok {
+			tx.deleteKeyValue(old)
 			r.Changed = true
 		}
 	}

@@ -146,7 +146,10 @@ func (tx *Txn) charge(o Object, bytes int64) {
 // checkQuota returns ErrNoSpace if adding bytes would exceed the quota of the cluster or of the
 // database. The database name may be empty.
 func (s *State) checkQuota(database string, bytes int64) *Error {
-	if quota := s.Quota(); bytes > 0 && quota > 0 && bytes > quota-s.usage.Data {
+	if bytes <= 0 {
+		return nil
+	}
+	if quota := s.Quota(); quota > 0 && bytes > quota-s.usage.Data {
 		return noSpace("the cluster", quota, s.usage.Data, bytes)
 	}
 	return s.checkDatabaseQuota(database, bytes)
