@@ -64,9 +64,12 @@ type conn struct {
 	pending atomic.Int32
 	// These fields count the frames received and sent.
 	received, sent atomic.Int64
-	requests       chan *request
-	out            *outbox
-	writes         writeQueue
+	// synced is the number of requests that had been received when the latest sync started. Only
+	// the execute goroutine uses it.
+	synced   int64
+	requests chan *request
+	out      *outbox
+	writes   writeQueue
 
 	// watched holds the paths that the connection watches. lastEvent is the sequence number of the
 	// last event that was queued for the connection. Both fields are guarded by watchTable.mu.
@@ -200,7 +203,7 @@ func (c *conn) readRequests() error {
 		}
 		r.received = time.Now()
 		c.lease.touch()
-		c.received.Add(1)
+		r.number = c.received.Add(1)
 		c.server.stats.received.Add(1)
 		if r.op == opPing {
 			// Omit the zxid from the response. A ping response can overtake a request that restores
@@ -314,7 +317,7 @@ func (c *conn) executeOne(r *request) error {
 	case r.op == opAuth, r.op == opSASL:
 		c.authenticate(r)
 		return nil
-	case r.op == opSync:
+	case r.op == opSync && r.number > c.synced:
 		if err := c.sync(); err != nil {
 			return err
 		}

@@ -74,6 +74,7 @@ type request struct {
 	// responds with it instead of executing the request.
 	rejected catalog.ZnodeCode
 	received time.Time
+	number   int64 // position among the connection's requests, starting at 1
 	// size is the length of the frame, and reserved is the memory that was reserved for the request.
 	size, reserved int64
 

@@ -135,9 +135,11 @@ func (c *conn) closeSession(r *request) error {
 	return c.read(r)
 }
 
-// sync waits until the view contains every write that was acknowledged before the call.
+// sync waits until the view contains every write that was acknowledged before the call. It also
+// satisfies the sync requests that are already queued, because they were sent before the call.
 func (c *conn) sync() error {
 	for {
+		c.synced = c.received.Load() // on an error, the connection is closed
 		st, err := c.server.node.Read(c.ctx, raftnode.Linearizable)
 		if err == nil {
 			_, err = c.server.awaitRevision(c.ctx, st.Revision())

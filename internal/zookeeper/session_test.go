@@ -5,12 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/memnet"
 	"github.com/stavedb/stave/raftnode"
 	zk "github.com/stavedb/stave/test/testzk"
 )
@@ -245,4 +247,25 @@ func TestRestore_AwaitedBeforeSessions(t *testing.T) {
 			c.t.Errorf("Connect before the restore: error = %v, want a closed connection", err)
 		}
 	}, func(c *stave.Config) { c.AwaitRestore = true })
+}
+
+// Queued sync requests share one round trip to the leader, but a later request gets its own.
+func TestSync_SharedByQueuedRequests(t *testing.T) {
+	var network *memnet.Network
+	inCluster(t, 3, func(c *cluster) {
+		const delay, syncs = 20 * time.Millisecond, 100
+		leader, follower := c.Leader(), c.Followers()[0]
+		z, w := c.connect(follower), c.connect(leader)
+		network.Delay(leader, follower, delay)
+		start := time.Now()
+		z.send(slices.Repeat([]zk.Request{zk.Sync()}, syncs)...)
+		for range syncs {
+			z.receive()
+		}
+		if took := time.Since(start); took > 5*delay {
+			c.t.Errorf("%d syncs took %s of virtual time with a delay of %s, want a few round trips", syncs, took, delay)
+		}
+		w.must(create("/new"))
+		z.must(zk.Sync(), zk.Exists("/new", false))
+	}, func(cfg *stave.Config) { network = cfg.Network.(*memnet.Host).Network() })
 }
