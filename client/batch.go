@@ -5,15 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/metadata"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
@@ -26,6 +24,10 @@ const (
 	maxBatchCalls = 1024
 	maxBatchBytes = 1 << 20
 	maxBatches    = 2
+	// efficientBatch is the number of calls at which the fixed cost of a batch (a round trip, and a
+	// log sync on every node) no longer dominates. Smaller batches are merged, and larger ones are
+	// divided, so that the node executes one batch while the callers process the responses to another.
+	efficientBatch = 64
 )
 
 // batcher multiplexes requests (type Q) and responses (type A) on a stream to one node. Requests
@@ -50,7 +52,7 @@ type batchLoad struct {
 // batchStream is a stream whose messages each contain several requests or responses. Responses
 // arrive in request order.
 type batchStream[Q, A any] interface {
-	send([]Q) error
+	send(list []Q, size int) error // size is the total size of the requests in bytes
 	receive() (*pb.ResponseHeader, []A, error)
 	CloseSend() error
 }
@@ -82,6 +84,9 @@ type pipeline[Q, A any] struct {
 	served  bool                 // set by the first response, which shows that the node accepted the stream
 	retired bool                 // set once the stream accepts no more calls
 	ended   bool
+	// expected is the length that the queue will have if every caller that received one of the latest
+	// responses calls again.
+	expected int
 }
 
 // do sends one request and waits for its response. For a command, reg is the client's registration;
@@ -183,7 +188,8 @@ func (s *pipeline[Q, A]) run() {
 // retired and no calls remain.
 func (s *pipeline[Q, A]) send() {
 	for {
-		batch, finished := s.take()
+		s.gather()
+		batch, size, finished := s.take()
 		switch {
 		case finished:
 			_ = s.str.CloseSend()
@@ -193,24 +199,42 @@ func (s *pipeline[Q, A]) send() {
 		default:
 			s.n.load.batches.Inc()
 			s.n.load.calls.Add(float64(len(batch)))
-			_ = s.str.send(batch) // the receiving goroutine reports the error
+			_ = s.str.send(batch, size) // the receiving goroutine reports the error
 		}
 	}
 }
 
+// gather yields the processor for as long as the callers that were just woken keep queuing new calls.
+// Otherwise, the first of them would be sent alone. It never waits for a caller that is not runnable.
+func (s *pipeline[Q, A]) gather() {
+	for last := 0; ; runtime.Gosched() {
+		s.mu.Lock()
+		n := len(s.queue)
+		done := n == last || n >= s.expected || s.batches == maxBatches
+		s.mu.Unlock()
+		if done {
+			return
+		}
+		last = n
+	}
+}
+
 // take moves the next batch of calls from the queue to the in-flight list, and returns their
-// requests. It returns finished=true if there will be no more batches.
-func (s *pipeline[Q, A]) take() (batch []Q, finished bool) {
+// requests and total size. It returns finished=true if there will be no more batches.
+func (s *pipeline[Q, A]) take() (batch []Q, size int, finished bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.ended || s.retired && len(s.queue)+len(s.open) == 0 {
-		return nil, true
+		return nil, 0, true
 	}
-	if len(s.queue) == 0 || s.batches == maxBatches {
-		return nil, false
+	if len(s.queue) == 0 || s.batches == maxBatches || len(s.queue) < min(len(s.open), efficientBatch/2) {
+		return nil, 0, false
 	}
-	n, size := 0, 0
-	for n < min(len(s.queue), maxBatchCalls) && (n == 0 || size+s.queue[n].size <= maxBatchBytes) {
+	n, limit := 0, maxBatchCalls
+	if share := (len(s.queue) + len(s.open) + 1) / maxBatches; share >= efficientBatch {
+		limit = min(limit, share)
+	}
+	for n < min(len(s.queue), limit) && (n == 0 || size+s.queue[n].size <= maxBatchBytes) {
 		size += s.queue[n].size
 		n++
 	}
@@ -224,7 +248,7 @@ func (s *pipeline[Q, A]) take() (batch []Q, finished bool) {
 	s.queue = slices.Delete(s.queue, 0, n)
 	s.n.load.queued.Add(-int64(n))
 	s.n.load.sent.Add(int64(n))
-	return batch, false
+	return batch, size, false
 }
 
 // errStreamClosed means that a node closed a stream without an error, as it does when it shuts
@@ -269,7 +293,7 @@ func (s *pipeline[Q, A]) deliver(h *pb.ResponseHeader, responses []A) bool {
 		k.header, k.response = h, a
 		close(k.done)
 	}
-	s.served = true
+	s.served, s.expected = true, len(s.queue)+len(responses)
 	s.open = slices.Delete(s.open, 0, len(responses))
 	s.signal()
 	return true
@@ -324,136 +348,4 @@ func (e *streamError) step(s step) step {
 		return stepAmbiguous
 	}
 	return s
-}
-
-// Two kinds of calls are batched: commands passed to Do, and linearizable reads of a single object.
-type (
-	commandBatcher = batcher[*pb.SequencedCommand, *pb.CommandOutcome]
-	readBatcher    = batcher[*pb.Read, *pb.ReadOutcome]
-)
-
-type commandStream struct {
-	pb.Cluster_CommandsClient
-	reg *registration
-}
-
-func (s commandStream) send(list []*pb.SequencedCommand) error {
-	return s.Send(&pb.CommandsRequest{ClientId: uint64(s.reg.id), Ack: s.reg.watermark(), Commands: list})
-}
-
-func (s commandStream) receive() (*pb.ResponseHeader, []*pb.CommandOutcome, error) {
-	m, err := s.Recv()
-	return m.GetHeader(), m.GetOutcomes(), err
-}
-
-type readStream struct{ pb.Cluster_ReadsClient }
-
-func (s readStream) send(list []*pb.Read) error { return s.Send(&pb.ReadsRequest{Reads: list}) }
-
-func (s readStream) receive() (*pb.ResponseHeader, []*pb.ReadOutcome, error) {
-	m, err := s.Recv()
-	return m.GetHeader(), m.GetOutcomes(), err
-}
-
-// addBatchers creates the batchers of a link.
-func (p *pool) addBatchers(l *link) {
-	node := pb.NewClusterClient(l.conn)
-	l.commands = &commandBatcher{
-		p: p, load: &p.commands,
-		open: func(ctx context.Context, reg *registration) (batchStream[*pb.SequencedCommand, *pb.CommandOutcome], error) {
-			s, err := node.Commands(ctx)
-			return commandStream{s, reg}, err
-		},
-	}
-	l.reads = &readBatcher{
-		p: p, load: &p.reads,
-		open: func(ctx context.Context, _ *registration) (batchStream[*pb.Read, *pb.ReadOutcome], error) {
-			s, err := node.Reads(ctx)
-			return readStream{s}, err
-		},
-	}
-}
-
-// batchedRead converts req to a message for the read stream. It returns nil if req cannot be
-// batched. That depends on the request's type, size and consistency level, and on whether the call
-// has options, metadata or a sampled trace.
-func (c *Client) batchedRead(ctx context.Context, req proto.Message, size int, opts []grpc.CallOption) *pb.Read {
-	if r, ok := req.(reader); !ok || !linearizable(r) || !c.cfg.batching || size > maxBatchBytes || c.traced(ctx) {
-		return nil
-	}
-	for _, o := range opts {
-		if _, ok := o.(grpc.StaticMethodCallOption); !ok { // generated stubs add this option to every call
-			return nil
-		}
-	}
-	if _, more := metadata.FromOutgoingContext(ctx); more {
-		return nil
-	}
-	switch r := req.(type) { // clone req, because the caller may modify it as soon as ctx is done
-	case *pb.GetRequest:
-		return &pb.Read{Read: &pb.Read_Get{Get: proto.CloneOf(r)}}
-	case *pb.GetDatabaseRequest:
-		return &pb.Read{Read: &pb.Read_Database{Database: proto.CloneOf(r)}}
-	case *pb.GetTableRequest:
-		return &pb.Read{Read: &pb.Read_Table{Table: proto.CloneOf(r)}}
-	case *pb.GetPartitionRequest:
-		return &pb.Read{Read: &pb.Read_Partition{Partition: proto.CloneOf(r)}}
-	case *pb.GetLayoutRequest:
-		return &pb.Read{Read: &pb.Read_Layout{Layout: proto.CloneOf(r)}}
-	}
-	return nil
-}
-
-// batchedReadAttempt returns the attempt function for a batched read.
-func (c *Client) batchedReadAttempt(m *pb.Read, size int, reply proto.Message) func(context.Context, *link) error {
-	return func(ctx context.Context, l *link) error {
-		h, out, err := l.reads.do(ctx, nil, m, size)
-		if err != nil {
-			return err
-		}
-		return fill(reply, h, out)
-	}
-}
-
-// errWrongResponse means that a response has the wrong type for its request.
-var errWrongResponse = &catalog.Error{
-	Code: catalog.ErrUnavailable, Message: "the response type does not match the read request",
-}
-
-// fill copies the result of a batched read into reply. It sets the fields explicitly, because
-// reflection would take 20% of the time that this package spends on each read.
-func fill(reply proto.Message, h *pb.ResponseHeader, o *pb.ReadOutcome) error {
-	proto.Reset(reply)
-	switch to := reply.(type) {
-	case *pb.GetResponse:
-		if from := o.GetGet(); from != nil {
-			to.Header, to.KeyValue = h, from.GetKeyValue()
-			return nil
-		}
-	case *pb.DatabaseResponse:
-		if from := o.GetDatabase(); from != nil {
-			to.Header, to.Database = h, from.GetDatabase()
-			return nil
-		}
-	case *pb.TableResponse:
-		if from := o.GetTable(); from != nil {
-			to.Header, to.Table, to.LegacyPartitions = h, from.GetTable(), from.GetLegacyPartitions()
-			return nil
-		}
-	case *pb.PartitionResponse:
-		if from := o.GetPartition(); from != nil {
-			to.Header, to.Table, to.Partition = h, from.GetTable(), from.GetPartition()
-			return nil
-		}
-	case *pb.GetLayoutResponse:
-		if from := o.GetLayout(); from != nil {
-			to.Header, to.Table, to.Partitions, to.Servers, to.PastPartitions = h, from.GetTable(), from.GetPartitions(),
-				from.GetServers(), from.GetPastPartitions()
-			return nil
-		}
-	}
-	if o.GetError() != nil {
-		return api.ErrorFromProto(o.GetError())
-	}
-	return errWrongResponse
 }

@@ -36,3 +36,22 @@ func TestBatcher_OpenFailsImmediately(t *testing.T) {
 		callers.Wait()
 	})
 }
+
+// A small batch waits for a larger one in flight, and a large queue is divided between two batches.
+func TestBatcher_BatchSizes(t *testing.T) {
+	for _, c := range []struct{ queued, inFlight, want int }{
+		{1, 0, 1}, {1, 1, 1}, {100, 0, 100},
+		{1, 15, 0}, {15, 15, 15}, {31, 500, 0}, {32, 500, 32},
+		{256, 0, 128}, {255, 1, 128}, {4000, 0, maxBatchCalls},
+	} {
+		s := &pipeline[int, int]{n: &batcher[int, int]{load: &batchLoad{}}, batches: min(c.inFlight, 1)}
+		s.open = make([]*batchedCall[int, int], c.inFlight)
+		for range c.queued {
+			s.add(&batchedCall[int, int]{})
+		}
+		if batch, _, _ := s.take(); len(batch) != c.want {
+			t.Errorf("batch size with %d calls queued and %d in flight = %d, want %d",
+				c.queued, c.inFlight, len(batch), c.want)
+		}
+	}
+}

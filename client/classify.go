@@ -40,12 +40,10 @@ const (
 // classify maps the error from one attempt to a retry action. It uses the attempt's context to
 // distinguish a cancellation by the caller from a broken connection.
 func classify(own context.Context, err error) step {
-	var stream *streamError
-	if errors.As(err, &stream) {
+	if stream, ok := errors.AsType[*streamError](err); ok {
 		return stream.step(classify(own, stream.err))
 	}
-	var rpc *api.RPCError
-	if errors.As(err, &rpc) {
+	if rpc, ok := errors.AsType[*api.RPCError](err); ok {
 		return classifyRPC(own, rpc.Status)
 	}
 	code := api.CodeOf(err)
@@ -155,6 +153,11 @@ func linearizable(r reader) bool {
 	default:
 		return false
 	}
+}
+
+func stale(req any) bool {
+	r, ok := req.(reader)
+	return ok && r.GetConsistency().GetLevel() == pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE
 }
 
 // errorOf converts an error returned by a generated gRPC stub to a Stave error.

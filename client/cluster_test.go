@@ -372,3 +372,34 @@ func TestCluster_TokenExpiresDuringWrite(t *testing.T) {
 		})
 	}
 }
+
+// Stale reads do not wait behind a linearizable read that is waiting for a leader.
+func TestCluster_StaleReadsWithoutLeader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		cl := c.client()
+		if _, err := cl.Put(t.Context(), "k", []byte("v")); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Second) // let all nodes apply the write
+		for _, id := range c.Followers() {
+			c.Crash(id)
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+		defer cancel()
+		var wg sync.WaitGroup
+		defer wg.Wait()
+		wg.Go(func() {
+			if _, _, err := cl.Get(ctx, "k"); err == nil {
+				t.Error("a linearizable read succeeded without a quorum")
+			}
+		})
+		for range 20 {
+			time.Sleep(100 * time.Millisecond)
+			start := time.Now()
+			if v, _, err := cl.Get(ctx, "k", client.Stale()); err != nil || string(v) != "v" || time.Since(start) > 0 {
+				t.Fatalf("stale Get() = %q, %v after %s, want the value at once", v, err, time.Since(start))
+			}
+		}
+	})
+}

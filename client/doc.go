@@ -40,10 +40,10 @@
 // # Batching
 //
 // Commands that are passed to [Client.Do] while others are in flight to the same node are batched
-// into one message. The same applies to linearizable reads of a single object (a key, database,
-// table, partition or layout), and all reads in a message are served from the same state. Batching
-// uses no timer, so it never delays a call on an idle connection. [Client.State] and the metrics
-// report the number of batched calls.
+// into one message. The same applies to linearizable or stale reads of a single object (a key,
+// database, table, partition or layout), and all reads in a message are served from the same state.
+// Batching uses no timer, so it never delays a call on an idle connection. [Client.State] and the
+// metrics report the number of batched calls.
 //
 // # Exactly-once writes
 //

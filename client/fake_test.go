@@ -437,7 +437,7 @@ func (n *fakeCluster) batch(m *pb.CommandsRequest) (*pb.CommandsResponse, error)
 				continue
 			}
 		}
-		cmd, err := wire.CommandFromProto(c.GetCommand())
+		cmd, err := wire.CommandOf(req)
 		if err != nil {
 			return out, err
 		}

@@ -23,9 +23,9 @@ import (
 //
 // A write is assigned the client's ID and next sequence number, unless it already has a client
 // reference, and is retried until it gets a final response or the deadline passes. A read is
-// retried on other nodes. Linearizable reads of a single object are batched unless the call has
-// options or outgoing metadata; see WithBatching. Batched responses share one header, which must
-// not be modified.
+// retried on other nodes. Linearizable and stale reads of a single object are batched unless the
+// call has options or outgoing metadata; see WithBatching. Batched responses share one header, which
+// must not be modified.
 //
 // Invoke does not modify args, and the caller must not modify it until Invoke returns.
 func (c *Client) Invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
@@ -34,18 +34,15 @@ func (c *Client) Invoke(ctx context.Context, method string, args, reply any, opt
 	if !ok || !ok2 {
 		return &catalog.Error{Code: catalog.ErrInvalidArgument, Message: "args and reply must be protobuf messages"}
 	}
-	size, err := checkSendable(req)
-	if err != nil {
-		return err
-	}
 	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
 	if c.cfg.tracer == nil {
-		return c.invoke(ctx, method, req, size, out, opts)
+		return c.invoke(ctx, method, req, out, opts)
 	}
 	ctx, span := c.cfg.tracer.Start(ctx, "call "+strings.TrimPrefix(method, "/"))
 	defer span.End()
-	if err = c.invoke(ctx, method, req, size, out, opts); err != nil {
+	err := c.invoke(ctx, method, req, out, opts)
+	if err != nil {
 		span.SetStatus(otelcodes.Error, err.Error())
 	}
 	return err
@@ -56,18 +53,19 @@ func (c *Client) traced(ctx context.Context) bool {
 	return c.cfg.tracer != nil && oteltrace.SpanContextFromContext(ctx).IsSampled()
 }
 
-func (c *Client) invoke(
-	ctx context.Context, method string, req proto.Message, size int, reply proto.Message, opts []grpc.CallOption,
-) error {
+func (c *Client) invoke(ctx context.Context, method string, req, reply proto.Message, opts []grpc.CallOption) error {
 	kind := kindOf(req)
 	a := c.newCall(method, kind, kind != kindIdempotent || prefersLeader(req))
 	a.readOnly = !wire.Mutates(req)
 	a.reportsUnknown = !a.readOnly && !expiresUnused(req)
+	if m := c.batchedRead(ctx, req, opts); m != nil {
+		return a.run(ctx, batchedReadAttempt(m, stale(req), reply))
+	}
+	if err := checkSendable(req); err != nil {
+		return err
+	}
 	if w, ok := req.(wire.Request); ok {
 		return c.write(ctx, a, w, reply, opts)
-	}
-	if m := c.batchedRead(ctx, req, size, opts); m != nil {
-		return a.run(ctx, c.batchedReadAttempt(m, size, reply))
 	}
 	return a.run(ctx, c.unary(method, req, reply, opts))
 }
@@ -141,13 +139,11 @@ func (c *Client) Do(ctx context.Context, cmd catalog.Command) (catalog.Result, e
 	if err != nil {
 		return catalog.Result{}, err
 	}
-	size, err := checkSendable(req)
-	if err != nil {
-		return catalog.Result{}, err
+	var encoded []byte
+	if c.cfg.batching && c.cfg.sessions && !c.traced(ctx) {
+		encoded = encodeMember(commandFields, req)
 	}
-	// Send a large command as a unary call. If a node rejected the message on the shared stream, it
-	// would close the stream and fail all other commands on it.
-	if !c.cfg.batching || !c.cfg.sessions || size > maxBatchBytes || c.traced(ctx) {
+	if encoded == nil {
 		method, reply, err := unaryOf(req)
 		if err != nil {
 			return catalog.Result{}, err
@@ -158,15 +154,14 @@ func (c *Client) Do(ctx context.Context, cmd catalog.Command) (catalog.Result, e
 	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
 	a := c.newCall(cmd.Kind().String(), kindWrite, true)
-	wrapped := wire.WrapRequest(req)
 	var out *pb.CommandOutcome
 	err = a.run(ctx, func(ctx context.Context, l *link) (err error) {
-		k := &pb.SequencedCommand{Sequence: a.ticket.seq, Command: wrapped}
-		if _, out, err = l.commands.do(ctx, a.ticket.reg, k, size); err != nil {
+		k := sequencedCommand{a.ticket.seq, encoded}
+		if _, out, err = l.commands.do(ctx, a.ticket.reg, k, len(encoded)); err != nil {
 			return err
 		}
 		switch {
-		case out.GetSequence() != k.Sequence:
+		case out.GetSequence() != k.sequence:
 			return errResponseOrder
 		case out.GetError() != nil:
 			return api.ErrorFromProto(out.GetError())

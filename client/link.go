@@ -60,10 +60,11 @@ type link struct {
 	// calls.
 	calls     atomic.Int64
 	abandoned atomic.Bool
-	// The batchers for commands and for reads on this link.
-	commands *commandBatcher
-	reads    *readBatcher
-	watches  sharedWatches
+	// Stale reads have their own batcher, so that they never wait for a leader behind a linearizable
+	// read.
+	commands          *commandBatcher
+	reads, staleReads *readBatcher
+	watches           sharedWatches
 }
 
 // trackedConn records when data last arrived and when the connection was closed.

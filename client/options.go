@@ -188,9 +188,9 @@ func WithTracerProvider(tp oteltrace.TracerProvider) Option {
 	})
 }
 
-// WithBatching enables or disables batching of commands passed to Do and of linearizable
+// WithBatching enables or disables batching of commands passed to Do and of linearizable or stale
 // single-object reads. With batching, requests that are issued while others are in flight are sent
-// together, on one stream for commands and one for reads. It is enabled by default.
+// together, on one stream for commands and one for each consistency level. It is enabled by default.
 func WithBatching(on bool) Option {
 	return option(true, "", func(c *config) { c.batching = on })
 }

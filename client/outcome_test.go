@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/api"
-	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/wire"
 )
@@ -123,7 +122,7 @@ func TestWrite_ClosedBeforeSent(t *testing.T) {
 		a := c.newCall("x", kindWrite, true)
 		err := a.run(t.Context(), func(ctx context.Context, l *link) error {
 			c.pool.end(ErrClosed)
-			_, _, err := l.commands.do(ctx, a.ticket.reg, &pb.SequencedCommand{Sequence: a.ticket.seq}, 1)
+			_, _, err := l.commands.do(ctx, a.ticket.reg, sequencedCommand{sequence: a.ticket.seq}, 1)
 			return err
 		})
 		if !errors.Is(err, ErrClosed) || errors.Is(err, catalog.ErrOutcomeUnknown) {

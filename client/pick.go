@@ -27,14 +27,14 @@ const (
 // leader.
 func (p *pool) acquire(ctx context.Context, leader, readOnly bool, avoid map[string]bool) (*link, error) {
 	start := time.Now()
-	for {
+	for now := start; ; now = time.Now() {
 		p.mu.Lock()
 		if p.ctx.Err() != nil {
 			p.mu.Unlock()
 			return nil, context.Cause(p.ctx)
 		}
-		waited := time.Since(start)
-		l, wait := p.choose(waited, leader, readOnly, avoid)
+		waited := now.Sub(start)
+		l, wait := p.choose(now, waited, leader, readOnly, avoid)
 		changed, failFast := p.mu.changed, p.cfg.connect > 0 && p.mu.cluster == ""
 		failFast = failFast && !slices.ContainsFunc(p.mu.peers, func(q *peer) bool {
 			return q.candidate != nil && q.candidate.err == nil
@@ -139,8 +139,9 @@ func (p *pool) ready(wanted func(*link) bool) *link {
 
 // choose either returns a link, or starts connecting and returns how long to wait before trying
 // again. The caller must hold mu.
-func (p *pool) choose(waited time.Duration, leader, readOnly bool, avoid map[string]bool) (*link, time.Duration) {
-	now := time.Now()
+func (p *pool) choose(
+	now time.Time, waited time.Duration, leader, readOnly bool, avoid map[string]bool,
+) (*link, time.Duration) {
 	if p.mu.cluster == "" {
 		return nil, p.discover(now, readOnly)
 	}

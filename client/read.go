@@ -274,7 +274,7 @@ func Collect[M any, P message[M]](ctx context.Context, c *Client, method string,
 func list[M any, P message[M]](
 	ctx context.Context, c *Client, method string, req proto.Message,
 ) (pages []P, meta Meta, err error) {
-	if _, err := checkSendable(req); err != nil {
+	if err := checkSendable(req); err != nil {
 		return nil, Meta{}, err
 	}
 	ctx, cancel := c.withDefaultTimeout(ctx)

@@ -129,7 +129,8 @@ func TestReads_Kinds(t *testing.T) {
 	for i := range reads.Descriptor().Fields().Len() {
 		fd := reads.Descriptor().Fields().Get(i)
 		req := reads.NewField(fd).Message()
-		if m := c.batchedRead(t.Context(), req.Interface(), 1, nil); m == nil ||
+		m := &pb.Read{}
+		if err := proto.Unmarshal(c.batchedRead(t.Context(), req.Interface(), nil), m); err != nil ||
 			m.ProtoReflect().WhichOneof(fd.ContainingOneof()) != fd {
 			t.Errorf("batchedRead() for kind %s = %v, want a read of that kind", fd.Name(), m)
 		}

@@ -22,11 +22,11 @@ type registration struct {
 
 	mu        sync.Mutex // guards the fields below
 	sequences catalog.Sequences
-	moved     chan struct{} // closed and replaced when the watermark moves
+	moved     chan struct{} // see whenMoved; nil if nothing is waiting
 }
 
 func newRegistration(id catalog.ClientID) *registration {
-	return &registration{id: id, moved: make(chan struct{}), gone: make(chan struct{})}
+	return &registration{id: id, gone: make(chan struct{})}
 }
 
 // ticket identifies a write by its registration and sequence number. A client that has registration
@@ -79,7 +79,7 @@ func (t ticket) awaitTurn(ctx context.Context, closed <-chan struct{}) bool {
 	}
 	for {
 		t.reg.mu.Lock()
-		ack, moved := t.reg.sequences.Ack(), t.reg.moved
+		ack, moved := t.reg.sequences.Ack(), t.reg.whenMoved()
 		t.reg.mu.Unlock()
 		if t.seq <= ack+1 {
 			return true
@@ -108,7 +108,7 @@ func (r *registration) take() (t ticket, wait <-chan struct{}) {
 	defer r.mu.Unlock()
 	seq, ok := r.sequences.Next()
 	if !ok {
-		return ticket{}, r.moved
+		return ticket{}, r.whenMoved()
 	}
 	return ticket{r, seq}, nil
 }
@@ -116,10 +116,18 @@ func (r *registration) take() (t ticket, wait <-chan struct{}) {
 func (r *registration) complete(seq uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.sequences.Complete(seq) {
+	if r.sequences.Complete(seq) && r.moved != nil {
 		close(r.moved)
+		r.moved = nil
+	}
+}
+
+// whenMoved returns a channel that is closed when the watermark advances. The caller must hold mu.
+func (r *registration) whenMoved() <-chan struct{} {
+	if r.moved == nil {
 		r.moved = make(chan struct{})
 	}
+	return r.moved
 }
 
 // end marks the registration as lost. It returns false if the registration was already lost.

@@ -13,12 +13,11 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// checkSendable returns the encoded size of m, or an error if m exceeds maxMessageBytes or contains
-// invalid UTF-8. Such a message must not join a batch, because it would make the whole batch fail.
-// The failure would look like a broken stream, so the batch would be retried forever.
-func checkSendable(m proto.Message) (size int, err error) {
-	if size = proto.Size(m); size > maxMessageBytes {
-		return 0, &catalog.Error{
+// checkSendable returns an error if m exceeds maxMessageBytes or contains invalid UTF-8. gRPC would
+// report such a message as a transport failure, which would be retried forever.
+func checkSendable(m proto.Message) error {
+	if size := proto.Size(m); size > maxMessageBytes {
+		return &catalog.Error{
 			Code: catalog.ErrTooLarge, Limit: maxMessageBytes, Size: uint64(size),
 			Message: fmt.Sprintf("message of %d bytes exceeds the limit of %d", size, maxMessageBytes),
 		}
@@ -26,13 +25,13 @@ func checkSendable(m proto.Message) (size int, err error) {
 	buf := scratch.Get().(*[]byte) //nolint:errcheck,forcetypeassert // the pool only contains *[]byte
 	out, err := proto.MarshalOptions{UseCachedSize: true}.MarshalAppend((*buf)[:0], m)
 	if err != nil {
-		return 0, &catalog.Error{Code: catalog.ErrInvalidArgument, Message: describeEncodingError(m, err)}
+		return &catalog.Error{Code: catalog.ErrInvalidArgument, Message: describeEncodingError(m, err)}
 	}
 	if cap(out) <= maxBatchBytes { // do not keep a large buffer
 		*buf = out
 		scratch.Put(buf)
 	}
-	return size, nil
+	return nil
 }
 
 // scratch holds buffers for the trial encoding in checkSendable.

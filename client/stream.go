@@ -126,7 +126,7 @@ func (s *stream) RecvMsg(m any) error {
 // returns the reason.
 func (s *stream) SendMsg(m any) error {
 	if p, ok := m.(proto.Message); ok {
-		if _, err := checkSendable(p); err != nil {
+		if err := checkSendable(p); err != nil {
 			return err
 		}
 	}

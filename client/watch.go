@@ -96,7 +96,7 @@ func (c *Client) Watch(ctx context.Context, o WatchOptions) (*Watcher, error) {
 	f.call.classify = f.classify
 	f.last, f.resume = o.From.V, o.From.Set
 	req := f.request(false)
-	if _, err := checkSendable(req); err != nil {
+	if err := checkSendable(req); err != nil {
 		return nil, err
 	}
 	if err := wire.ValidateWatchRequest(req); err != nil {

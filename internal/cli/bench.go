@@ -56,7 +56,7 @@ The workloads are:
 	c.Flags().StringSliceVar(&f.kinds, "kind", benchKinds, "workloads to run: kv, partition, rescale, read")
 	c.Flags().IntVar(&f.workers, "clients", 16, "number of concurrent workers")
 	c.Flags().DurationVar(&f.duration, "duration", 5*time.Second, "duration of each workload")
-	c.Flags().BoolVar(&f.batch, "batch", false, "share one client that batches writes and linearizable reads")
+	c.Flags().BoolVar(&f.batch, "batch", false, "share one client that batches writes and reads")
 	c.Flags().IntVar(&f.valueSize, "value-size", 128, "value size in bytes for the kv workload")
 	return c
 }

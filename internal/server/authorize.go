@@ -187,6 +187,15 @@ func (s *Server) checkSecurityEnabled(req any) error {
 	return nil
 }
 
+// unconfirmed returns the error for a denial that this node could not confirm with the leader.
+func (s *Server) unconfirmed(denial error) error {
+	if errors.Is(denial, catalog.ErrUnavailable) {
+		return denial
+	}
+	return reject(catalog.ErrUnavailable,
+		"%s; this node cannot reach the leader to check whether that has changed", s.clientError(denial))
+}
+
 // authorize checks a request against this node's state and stores the authorization in the call.
 //
 // Only the leader is known to have the latest state. A follower therefore reads the latest state in
@@ -201,11 +210,10 @@ func (s *Server) authorize(ctx context.Context, c *call, req any) error {
 		switch {
 		case nerr == nil:
 			p, err = s.authorizeAt(newest, &c.caller, req)
-		case nerr != nil && err == nil:
+		case err == nil:
 			err = nerr
-		case nerr != nil && !errors.Is(err, catalog.ErrUnavailable):
-			err = reject(catalog.ErrUnavailable,
-				"%s; this node cannot reach the leader to check whether that has changed", s.clientError(err))
+		default:
+			err = s.unconfirmed(err)
 		}
 	}
 	if err == nil {

@@ -85,7 +85,8 @@ func (s *Server) statusView(ctx context.Context, want *pb.Consistency) (view, er
 		return view{}, &api.RestoredError{Incarnation: st.Incarnation()}
 	}
 	v := view{State: st, header: s.header(st)}
-	return v, s.checkAge(v, c.MaxAge)
+	v.header.AgeMs = s.age()
+	return v, s.checkAge(v.header.AgeMs, c.MaxAge)
 }
 
 // queryMembers adds each member's self-reported status to out. It waits for at most half of the time

@@ -96,6 +96,7 @@ func (b *commandStream) receive() (out []queuedCommand, size int, err error) {
 			"client_id is %d, but must be %d in every message of this stream", m.GetClientId(), b.client.V)
 	}
 	b.client = catalog.Some(m.GetClientId())
+	out = make([]queuedCommand, 0, len(m.GetCommands()))
 	for i, c := range m.GetCommands() {
 		item := queuedCommand{
 			sequence: c.GetSequence(), size: max(proto.Size(c), minCommandBytes), req: wire.RequestOf(c.GetCommand()),
@@ -106,7 +107,7 @@ func (b *commandStream) receive() (out []queuedCommand, size int, err error) {
 		}
 		if item.err == nil {
 			item.sub.Envelope = envelope(ref, b.call.name)
-			item.sub.Command, item.err = wire.CommandFromProto(c.GetCommand())
+			item.sub.Command, item.err = wire.CommandOf(item.req)
 		}
 		out = append(out, item)
 		size += item.size
@@ -170,7 +171,8 @@ func (b *commandStream) buildResponse(
 ) (msg *pb.CommandsResponse, end error) {
 	msg = &pb.CommandsResponse{Outcomes: make([]*pb.CommandOutcome, len(list))}
 	var highest catalog.Revision
-	for i, c := range list {
+	for i := range list {
+		c := &list[i]
 		err := c.err
 		var result *catalog.Result
 		if err == nil {

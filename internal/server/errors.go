@@ -38,6 +38,9 @@ func closingError() error { return reject(catalog.ErrUnavailable, "node is shutt
 // clientError converts an error from the node or the watch history to the form that clients see. It
 // adds the error code and, for a NotLeaderError, the leader's address.
 func (s *Server) clientError(err error) error {
+	if err == nil { // return before the variables below are allocated
+		return nil
+	}
 	var (
 		notLeader *raftnode.NotLeaderError
 		restored  *raftnode.RestoredError
@@ -48,8 +51,6 @@ func (s *Server) clientError(err error) error {
 		code      catalog.Code
 	)
 	switch {
-	case err == nil:
-		return nil
 	case errors.As(err, &hidden):
 		return hidden.error
 	case errors.Is(err, catalog.ErrOutcomeUnknown):

@@ -30,29 +30,35 @@ func (s *Server) read(ctx context.Context, want *pb.Consistency) (view, error) {
 	defer cancel()
 	ctx, release := s.node.UntilIsolated(ctx)
 	defer release()
-	st, err := s.node.Read(ctx, level(c))
+	st, err := s.readState(ctx, level(c))
 	if err != nil {
 		return view{}, err
-	}
-	if st.Incarnation().IsZero() {
-		return view{}, reject(catalog.ErrUnavailable,
-			"node %s has no state yet: it has not been in contact with a leader since it started", s.id)
 	}
 	s.node.CountReads(1)
 	v := view{State: st, header: s.header(st), call: callOf(ctx)}
 	if c.Level == wire.Stale {
-		if err := s.checkAge(v, c.MaxAge); err != nil {
+		v.header.AgeMs = s.age()
+		if err := s.checkAge(v.header.AgeMs, c.MaxAge); err != nil {
 			return v, err
 		}
 	}
 	return v, s.reauthorize(ctx, st)
 }
 
-// checkAge records the age of a stale view in its header, and returns an error if the view is older
-// than maxAge. A maxAge of 0 accepts any age.
-func (s *Server) checkAge(v view, maxAge time.Duration) error {
-	v.header.AgeMs = s.age()
-	switch age := v.header.AgeMs; {
+// readState is like Node.Read, but fails if the node has not received any state yet.
+func (s *Server) readState(ctx context.Context, c raftnode.Consistency) (*catalog.State, error) {
+	st, err := s.node.Read(ctx, c)
+	if err == nil && st.Incarnation().IsZero() {
+		return nil, reject(catalog.ErrUnavailable,
+			"node %s has no state yet: it has not been in contact with a leader since it started", s.id)
+	}
+	return st, err
+}
+
+// checkAge returns an error if a stale view is older than maxAge. The age is a result of Server.age.
+// A maxAge of 0 accepts any age.
+func (s *Server) checkAge(age *uint64, maxAge time.Duration) error {
+	switch {
 	case maxAge == 0 || age != nil && *age <= uint64(maxAge.Milliseconds()):
 		return nil
 	case age == nil:

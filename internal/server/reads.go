@@ -2,6 +2,8 @@ package server
 
 import (
 	"context"
+	"slices"
+	"sync"
 
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
@@ -10,6 +12,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/wire"
+	"github.com/stavedb/stave/raftnode"
 )
 
 // Limits for a read stream: the maximum number of reads per request, and the approximate maximum
@@ -29,8 +32,9 @@ type readStream struct {
 
 // queuedRead is a read that was received on a stream. If the read was rejected, err is set.
 type queuedRead struct {
-	*pb.Read
-	err error
+	req  readRequest
+	want wire.Consistency
+	err  error
 	// The charged field is the memory charged for the enclosing message. It is set only on the
 	// message's last read.
 	charged int64
@@ -60,26 +64,91 @@ func (r *readStream) receive() ([]queuedRead, int, error) {
 	}
 	out := make([]queuedRead, len(m.GetReads()))
 	for i, read := range m.GetReads() {
-		out[i] = queuedRead{Read: read, err: in.failed[i]}
+		q := &out[i]
+		if q.req, q.err = requestOf(read), in.failed[i]; q.err == nil {
+			q.want, q.err = streamConsistency(q.req)
+		}
 	}
 	out[len(out)-1].charged = in.charged
 	return out, int(in.charged), nil
 }
 
-// run serves a batch of reads from a single state. That state includes everything that had been
-// committed when the batch's last read arrived. An error closes the stream.
+// requestOf returns the request inside r, or nil if none is set.
+func requestOf(r *pb.Read) readRequest {
+	switch q := r.GetRead().(type) {
+	case *pb.Read_Get:
+		return q.Get
+	case *pb.Read_Database:
+		return q.Database
+	case *pb.Read_Table:
+		return q.Table
+	case *pb.Read_Partition:
+		return q.Partition
+	case *pb.Read_Layout:
+		return q.Layout
+	}
+	return nil
+}
+
+// streamConsistency validates and returns the consistency of a read on a stream. An at-least read is
+// rejected, because it may wait indefinitely and would block the reads behind it.
+func streamConsistency(req readRequest) (c wire.Consistency, err error) {
+	if req == nil {
+		return c, reject(catalog.ErrInvalidArgument, "read is not set, or its type is unknown to this node")
+	}
+	if c, err = wire.ConsistencyFromProto(req.GetConsistency()); err == nil && c.Level == wire.AtLeast {
+		err = reject(catalog.ErrInvalidArgument,
+			"consistency.level is %s, but a read stream supports only linearizable and stale reads",
+			req.GetConsistency().GetLevel())
+	}
+	return c, err
+}
+
+// state returns the state that serves a batch. If any read is linearizable, the state includes
+// everything that had been committed when the batch's last read arrived. Like Server.authorize, state
+// consults the leader before it lets this node's own state deny a stale read.
+func (r *readStream) state(ctx context.Context, batch []queuedRead) (*catalog.State, error) {
+	if slices.ContainsFunc(batch, func(q queuedRead) bool { return q.err == nil && q.want.Level != wire.Stale }) {
+		return r.s.readLatest(ctx)
+	}
+	st, err := r.s.readState(ctx, raftnode.Stale)
+	if err != nil || r.call.name == "" {
+		return st, err
+	}
+	latest := sync.OnceValues(func() (*catalog.State, error) { return r.s.latestAccessState(ctx) })
+	for i := range batch {
+		q := &batch[i]
+		if q.err != nil {
+			continue
+		}
+		if _, denied := r.s.authorizeAt(st, &r.call.caller, q.req); denied != nil {
+			newest, err := latest()
+			if err == nil {
+				return newest, nil
+			}
+			q.err = r.s.unconfirmed(denied)
+		}
+	}
+	return st, nil
+}
+
+// run serves a batch of reads from a single state. An error closes the stream.
 func (r *readStream) run(ctx context.Context, batch []queuedRead) error {
 	r.s.metrics.reads.Add(float64(len(batch)))
 	r.s.metrics.rounds.Inc()
-	st, err := r.s.readLatest(ctx)
+	st, err := r.state(ctx, batch)
 	if err != nil {
 		return r.failBatch(batch, r.s.clientError(err))
 	}
 	r.s.node.CountReads(len(batch))
-	header, v := r.s.header(st), view{State: st, call: r.call}
+	v := view{State: st, call: r.call}
+	header := r.s.header(st)
+	if slices.ContainsFunc(batch, func(q queuedRead) bool { return q.want.Level == wire.Stale }) {
+		header.AgeMs = r.s.age()
+	}
 	outs, size := make([]*pb.ReadOutcome, 0, len(batch)), 0
-	for i, read := range batch {
-		out, n := r.execute(v, read)
+	for i := range batch {
+		out, n := r.execute(v, header.AgeMs, &batch[i])
 		size += n
 		outs = append(outs, out)
 		if size >= readResponseBytes || i == len(batch)-1 {
@@ -98,11 +167,14 @@ func (r *readStream) run(ctx context.Context, batch []queuedRead) error {
 
 // execute returns the outcome of a read and the outcome's size. If the fixed itemBytes charge does
 // not cover the outcome, execute charges the call for more memory.
-func (r *readStream) execute(v view, read queuedRead) (*pb.ReadOutcome, int) {
+func (r *readStream) execute(v view, ageMs *uint64, read *queuedRead) (*pb.ReadOutcome, int) {
 	err := read.err
 	if err == nil {
+		err = r.admit(v, ageMs, read)
+	}
+	if err == nil {
 		before := r.call.building // the handler may charge part of the response itself
-		out := r.s.outcome(r.call, v, read.Read)
+		out := r.s.outcome(v, read.req)
 		size := outcomeSize(out)
 		if more := objectFactor*int64(size) - (r.call.building - before); size > itemBytes/2 && more > 0 {
 			err = r.call.chargeResponse(more)
@@ -111,12 +183,27 @@ func (r *readStream) execute(v view, read queuedRead) (*pb.ReadOutcome, int) {
 			return out, size
 		}
 	}
-	return &pb.ReadOutcome{Outcome: &pb.ReadOutcome_Error{Error: api.ErrorToProto(err)}}, outcomeOverhead
+	return r.s.errorOutcome(err), outcomeOverhead
+}
+
+// admit checks that the caller may send a read, and that the view has the requested consistency.
+func (r *readStream) admit(v view, ageMs *uint64, read *queuedRead) error {
+	if err := r.s.checkRate(v.State, &r.call.caller, read.req); err != nil {
+		return err
+	}
+	if _, err := r.s.authorizeAt(v.State, &r.call.caller, read.req); err != nil {
+		r.s.audit(r.call, read.req, err)
+		return err
+	}
+	if want := read.want.Incarnation; !want.IsZero() && want != v.Incarnation() {
+		return &api.RestoredError{Incarnation: v.Incarnation()}
+	}
+	return r.s.checkAge(ageMs, read.want.MaxAge)
 }
 
 // failBatch fails every read in a batch with err, and returns err to close the stream.
 func (r *readStream) failBatch(batch []queuedRead, err error) error {
-	out := &pb.ReadOutcome{Outcome: &pb.ReadOutcome_Error{Error: api.ErrorToProto(err)}}
+	out := r.s.errorOutcome(err)
 	msg := &pb.ReadsResponse{Header: r.s.headerAt(0), Outcomes: make([]*pb.ReadOutcome, len(batch))}
 	for i := range msg.Outcomes {
 		msg.Outcomes[i] = out
@@ -136,64 +223,45 @@ func outcomeSize(o *pb.ReadOutcome) int {
 }
 
 // outcome dispatches one read to its handler.
-func (s *Server) outcome(c *call, v view, r *pb.Read) *pb.ReadOutcome {
+func (s *Server) outcome(v view, req readRequest) *pb.ReadOutcome {
 	out := &pb.ReadOutcome{}
 	var err error
-	switch q := r.GetRead().(type) {
-	case *pb.Read_Get:
+	switch q := req.(type) {
+	case *pb.GetRequest:
 		o := &pb.ReadOutcome_Get{}
-		o.Get, err = readFrom(s, c, v, q.Get, checkKey, getKey)
+		o.Get, err = readFrom(v, q, checkKey, getKey)
 		out.Outcome = o
-	case *pb.Read_Database:
+	case *pb.GetDatabaseRequest:
 		o := &pb.ReadOutcome_Database{}
-		o.Database, err = readFrom(s, c, v, q.Database, checkDatabase, getDatabase)
+		o.Database, err = readFrom(v, q, checkDatabase, getDatabase)
 		out.Outcome = o
-	case *pb.Read_Table:
+	case *pb.GetTableRequest:
 		o := &pb.ReadOutcome_Table{}
-		o.Table, err = readFrom(s, c, v, q.Table, checkGetTable, getTable)
+		o.Table, err = readFrom(v, q, checkGetTable, getTable)
 		out.Outcome = o
-	case *pb.Read_Partition:
+	case *pb.GetPartitionRequest:
 		o := &pb.ReadOutcome_Partition{}
-		o.Partition, err = readFrom(s, c, v, q.Partition, checkPartition, getPartition)
+		o.Partition, err = readFrom(v, q, checkPartition, getPartition)
 		out.Outcome = o
-	case *pb.Read_Layout:
+	case *pb.GetLayoutRequest:
 		o := &pb.ReadOutcome_Layout{}
-		o.Layout, err = readFrom(s, c, v, q.Layout, checkLayout, getLayout)
+		o.Layout, err = readFrom(v, q, checkLayout, getLayout)
 		out.Outcome = o
-	default:
-		err = reject(catalog.ErrInvalidArgument, "read is not set, or its type is unknown to this node")
 	}
 	if err != nil {
-		out.Outcome = &pb.ReadOutcome_Error{Error: api.ErrorToProto(s.clientError(err))}
+		return s.errorOutcome(err)
 	}
 	return out
 }
 
-// readFrom authorizes, validates and serves a read from the given view.
-func readFrom[R readRequest, A any](
-	s *Server, c *call, v view, r R, check func(R) error, from func(view, R) (A, error),
-) (A, error) {
-	var none A
-	if err := s.checkRate(v.State, &c.caller, r); err != nil {
-		return none, err
-	}
-	if _, err := s.authorizeAt(v.State, &c.caller, r); err != nil {
-		s.audit(c, r, err)
-		return none, err
-	}
-	if want := r.GetConsistency(); want != nil {
-		c, err := wire.ConsistencyFromProto(want)
-		switch {
-		case err != nil:
-			return none, err
-		case c.Level != wire.Linearizable:
-			return none, reject(catalog.ErrInvalidArgument,
-				"consistency.level is %s, but a read stream supports only linearizable reads", want.GetLevel())
-		case !c.Incarnation.IsZero() && c.Incarnation != v.Incarnation():
-			return none, &api.RestoredError{Incarnation: v.Incarnation()}
-		}
-	}
+func (s *Server) errorOutcome(err error) *pb.ReadOutcome {
+	return &pb.ReadOutcome{Outcome: &pb.ReadOutcome_Error{Error: api.ErrorToProto(s.clientError(err))}}
+}
+
+// readFrom validates a read and serves it from the given view.
+func readFrom[R, A any](v view, r R, check func(R) error, from func(view, R) (A, error)) (A, error) {
 	if err := check(r); err != nil {
+		var none A
 		return none, err
 	}
 	return from(v, r)

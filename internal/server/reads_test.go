@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -55,7 +56,7 @@ func TestReads_Outcomes(t *testing.T) {
 			getRead(""),
 			{},
 			{Read: &pb.Read_Get{
-				Get: &pb.GetRequest{Key: "k", Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE}},
+				Get: &pb.GetRequest{Key: "k", Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST}},
 			}},
 			{Read: &pb.Read_Get{
 				Get: &pb.GetRequest{Key: "k", Consistency: &pb.Consistency{Incarnation: &pb.Incarnation{Number: 1, Random: 1}}},
@@ -166,6 +167,87 @@ func TestReads_NoLeader(t *testing.T) {
 		wantCode(t, err, catalog.ErrUnavailable)
 		if d := time.Since(start); d > 2*time.Second {
 			t.Errorf("the reads failed after %s, want at most 2s", d)
+		}
+	})
+}
+
+func staleRead(key string, maxAgeMs uint64) *pb.Read {
+	return &pb.Read{Read: &pb.Read_Get{Get: &pb.GetRequest{
+		Key: key, Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE, MaxAgeMs: maxAgeMs},
+	}}}
+}
+
+// A batch of stale reads needs no leader, reports its age, and applies each read's maximum age. A
+// linearizable read in the batch is never served from the stale state.
+func TestReads_Stale(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		leader, followers := leaderOf(t, newCluster(t, 3, nil))
+		s := followers[0]
+		must(s.kv.Put(s.ctx(), &pb.PutRequest{Key: "k", Value: []byte("v")}))(t)
+		if err := errors.Join(leader.node.Close(), followers[1].node.Close()); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(5 * time.Second)
+		stream := must(s.cluster.Reads(s.ctx()))(t)
+		send := func(reads ...*pb.Read) ([]*pb.ReadOutcome, []*pb.ResponseHeader) {
+			if err := stream.Send(&pb.ReadsRequest{Reads: reads}); err != nil {
+				t.Fatal(err)
+			}
+			return readOutcomes(t, stream, len(reads))
+		}
+		unavailable := func(o *pb.ReadOutcome) bool {
+			return catalog.Code(o.GetError().GetDetail().GetCode()) == catalog.ErrUnavailable
+		}
+		got, headers := send(staleRead("k", 0), staleRead("k", 1000), staleRead("k", 60_000))
+		if string(got[0].GetGet().GetKeyValue().GetValue()) != "v" || !unavailable(got[1]) || got[2].GetGet() == nil {
+			t.Errorf("outcomes = %v, want the value, UNAVAILABLE and the value", got)
+		}
+		if age := headers[0].GetAgeMs(); age < 4000 {
+			t.Errorf("age = %d ms, want at least 4000", age)
+		}
+		if got, _ := send(staleRead("k", 0), getRead("k")); !unavailable(got[1]) {
+			t.Errorf("outcome of a linearizable read without a leader = %v, want UNAVAILABLE", got[1])
+		}
+	})
+}
+
+// A node denies a stale read only after it has confirmed the denial with the leader.
+func TestReads_StaleAfterGrant(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := newTLSCluster(t, 3)
+		nodes := s.sorted()
+		s.ok(s.at(nodes[0], "ann").grant("ann operator"))
+		i := slices.IndexFunc(nodes, func(n *tlsNode) bool { return n.node.Leads() })
+		leader, followers := nodes[i], slices.Concat(nodes[:i], nodes[i+1:])
+		ann, bob := s.at(leader, "ann"), s.at(followers[0], "bob")
+		s.ok(ann.createDatabase("shop"), ann.createDatabase("other"), ann.grant("bob reader other"))
+		stream := must(bob.cluster.Reads(s.ctx()))(t)
+		read := func() catalog.Code {
+			if err := stream.Send(&pb.ReadsRequest{Reads: []*pb.Read{{Read: &pb.Read_Database{
+				Database: &pb.GetDatabaseRequest{
+					Name: "shop", Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE},
+				},
+			}}}}); err != nil {
+				t.Fatal(err)
+			}
+			got, _ := readOutcomes(t, stream, 1)
+			return catalog.Code(got[0].GetError().GetDetail().GetCode())
+		}
+		if code := read(); code != catalog.ErrAuthorization {
+			t.Errorf("code before the grant = %s, want ErrAuthorization", code)
+		}
+		s.net.Delay(leader.srv.id, followers[0].srv.id, 50*time.Millisecond)
+		s.ok(ann.grant("bob reader shop"))
+		if code := read(); code != catalog.Done {
+			t.Errorf("code after the grant = %s, want success", code)
+		}
+		s.ok(ann.revoke("bob reader shop"))
+		time.Sleep(time.Second)
+		if err := errors.Join(leader.node.Close(), followers[1].node.Close()); err != nil {
+			t.Fatal(err)
+		}
+		if code := read(); code != catalog.ErrUnavailable {
+			t.Errorf("code of an unconfirmed denial = %s, want ErrUnavailable", code)
 		}
 	})
 }

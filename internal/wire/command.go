@@ -29,10 +29,9 @@ func CommandFromRequest(req Request) (catalog.Command, Ref, error) {
 	return cmd, ref, err
 }
 
-// CommandFromProto converts one command of a batch stream. It ignores the command's client
-// reference, if any. An unset command is rejected.
-func CommandFromProto(c *pb.Command) (catalog.Command, error) {
-	req := RequestOf(c)
+// CommandOf converts the result of RequestOf to a command. It ignores the request's client reference,
+// if any. A nil request is rejected.
+func CommandOf(req Request) (catalog.Command, error) {
 	if req == nil {
 		return nil, invalid("command", "not set", "one of the known commands")
 	}

@@ -2,7 +2,6 @@ package wire
 
 import (
 	"fmt"
-	"slices"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
@@ -162,9 +161,9 @@ func commandFrom(req Request) (catalog.Command, error) {
 	return nil, &catalog.Error{Code: catalog.ErrUnknownCommand, Message: fmt.Sprintf("unsupported command type %T", req)}
 }
 
-// RequestFromCommand converts a command to a request. The request has no client reference. It
-// shares no memory with the command, because the request may still be in use after the caller has
-// returned. Internal commands, which only nodes propose, are rejected with ErrUnknownCommand.
+// RequestFromCommand converts a command to a request. The request has no client reference, and may
+// share memory with the command. Internal commands, which only nodes propose, are rejected with
+// ErrUnknownCommand.
 func RequestFromCommand(cmd catalog.Command) (Request, error) {
 	if req := requestFrom(cmd); req != nil {
 		return req, nil
@@ -187,7 +186,7 @@ func requestFrom(cmd catalog.Command) Request {
 		return &pb.CancelWriteRequest{}
 	case catalog.PutKV:
 		return &pb.PutRequest{
-			Key: c.Key, Value: slices.Clone(c.Value), ExpectedVersion: optTo[uint64](c.ExpectedVersion),
+			Key: c.Key, Value: c.Value, ExpectedVersion: optTo[uint64](c.ExpectedVersion),
 			Session: uint64(c.Session),
 		}
 	case catalog.DeleteKV:
@@ -204,7 +203,7 @@ func requestFrom(cmd catalog.Command) Request {
 		}
 	case catalog.AlterDatabase:
 		return &pb.AlterDatabaseRequest{
-			Name: c.Name, Comment: optStringTo(c.Comment), Set: propertiesToProto(c.Set), Reset_: slices.Clone(c.Reset),
+			Name: c.Name, Comment: optStringTo(c.Comment), Set: propertiesToProto(c.Set), Reset_: c.Reset,
 			IfExists: c.IfExists, ExpectedRevision: optTo[uint64](c.ExpectedRevision),
 		}
 	case catalog.DropDatabase:
@@ -212,8 +211,8 @@ func requestFrom(cmd catalog.Command) Request {
 	case catalog.CreateTable:
 		return &pb.CreateTableRequest{
 			Table: c.Table, Comment: c.Comment, Columns: each(c.Columns, newColumnTo),
-			PrimaryKey: slices.Clone(c.PrimaryKey), PartitionKeys: slices.Clone(c.PartitionKeys),
-			BucketKeys: slices.Clone(c.BucketKeys),
+			PrimaryKey: c.PrimaryKey, PartitionKeys: c.PartitionKeys,
+			BucketKeys: c.BucketKeys,
 			Buckets:    optTo[int32](c.Buckets), Properties: propertiesToProto(c.Properties),
 			CustomProperties: propertiesToProto(c.CustomProperties), IfNotExists: c.IfNotExists,
 			ReplicationFactor: c.ReplicationFactor,
@@ -221,7 +220,7 @@ func requestFrom(cmd catalog.Command) Request {
 	case catalog.AlterTable:
 		return &pb.AlterTableRequest{
 			Table: c.Table, TableId: optTo[uint64](c.TableID), AddColumns: each(c.AddColumns, newColumnTo),
-			Set: propertiesToProto(c.Set), Reset_: slices.Clone(c.Reset), Comment: optStringTo(c.Comment), IfExists: c.IfExists,
+			Set: propertiesToProto(c.Set), Reset_: c.Reset, Comment: optStringTo(c.Comment), IfExists: c.IfExists,
 			ExpectedRevision: optTo[uint64](c.ExpectedRevision),
 		}
 	case catalog.RescaleTable:
@@ -246,7 +245,7 @@ func requestFrom(cmd catalog.Command) Request {
 		return importTo(c)
 	case catalog.RegisterServer:
 		return &pb.RegisterServerRequest{
-			ServerId: int32(c.ID), DirectoryId: c.DirectoryID, Listeners: slices.Clone(c.Listeners), Rack: c.Rack,
+			ServerId: int32(c.ID), DirectoryId: c.DirectoryID, Listeners: c.Listeners, Rack: c.Rack,
 			TtlMs: int64(c.TTL),
 		}
 	case catalog.UnregisterServer:
@@ -293,7 +292,7 @@ func requestFrom(cmd catalog.Command) Request {
 		}
 		return r
 	case catalog.AddToken:
-		return &pb.AddTokenRequest{Principal: c.Principal, Hash: slices.Clone(c.Hash), TtlMs: int64(c.TTL)}
+		return &pb.AddTokenRequest{Principal: c.Principal, Hash: c.Hash, TtlMs: int64(c.TTL)}
 	case catalog.ImportZnodes:
 		return &pb.ImportZnodesRequest{Zxid: int64(c.Zxid), Znodes: each(c.Znodes, importedZnodeTo)}
 	}

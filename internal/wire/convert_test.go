@@ -86,7 +86,7 @@ func TestCommand_RoundTrip(t *testing.T) {
 				if member := m.ProtoReflect().WhichOneof(commandOneof); catalog.Kind(member.Number()) != c.Kind() {
 					t.Fatalf("field number is %d for %s, want its kind %d", member.Number(), member.Name(), c.Kind())
 				}
-				got, err := CommandFromProto(overTheWire(t, m))
+				got, err := CommandOf(RequestOf(overTheWire(t, m)))
 				if err != nil {
 					t.Fatalf("convert from proto: %v", err)
 				}
@@ -118,7 +118,7 @@ func TestCommand_EveryMember(t *testing.T) {
 		if !proto.Equal(WrapRequest(req), c) {
 			t.Errorf("WrapRequest did not reproduce the command for %s", fields.Get(i).Name())
 		}
-		cmd, err := CommandFromProto(c)
+		cmd, err := CommandOf(RequestOf(c))
 		if errors.Is(err, catalog.ErrUnknownCommand) {
 			t.Errorf("cannot convert %s to a command: %v", fields.Get(i).Name(), err)
 		}
@@ -268,7 +268,7 @@ func TestConvert_RejectsInvalidValues(t *testing.T) {
 	consistency := func(c *pb.Consistency) error { _, err := ConsistencyFromProto(c); return err }
 	ref := func(r *pb.ClientRef) error { _, err := refFromProto(r); return err }
 	object := func(o *pb.Object) error { _, err := ObjectFromProto(o); return err }
-	command := func(c *pb.Command) error { _, err := CommandFromProto(c); return err }
+	command := func(c *pb.Command) error { _, err := CommandOf(RequestOf(c)); return err }
 	three := uint64(3)
 	tests := []struct {
 		name  string

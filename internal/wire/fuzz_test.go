@@ -25,7 +25,7 @@ func seed(f *testing.F, m proto.Message) {
 
 // Every input is either rejected or decoded to a command. A decoded command is unchanged after a
 // round trip.
-func FuzzCommandFromProto(f *testing.F) {
+func FuzzCommandOf(f *testing.F) {
 	for _, typ := range commandTypes(f) {
 		m, err := commandTo((&filler{}).command(typ))
 		if err != nil {
@@ -38,7 +38,7 @@ func FuzzCommandFromProto(f *testing.F) {
 		if proto.Unmarshal(in, &m) != nil {
 			return
 		}
-		cmd, err := CommandFromProto(&m)
+		cmd, err := CommandOf(RequestOf(&m))
 		if err != nil {
 			if api.CodeOf(err) != catalog.ErrInvalidArgument && api.CodeOf(err) != catalog.ErrTooLarge {
 				t.Fatalf("the input was rejected with an unexpected error: %v", err)
@@ -49,7 +49,7 @@ func FuzzCommandFromProto(f *testing.F) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		got, err := CommandFromProto(again)
+		got, err := CommandOf(RequestOf(again))
 		if err != nil {
 			t.Fatal(err)
 		}

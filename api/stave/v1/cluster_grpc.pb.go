@@ -109,10 +109,11 @@ type ClusterClient interface {
 	// though an earlier one was not. If a registered client receives no outcome for a command, it
 	// resends the command with the same sequence number.
 	Commands(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[CommandsRequest, CommandsResponse], error)
-	// Reads serves batches of linearizable reads and returns one outcome per read, in order. Reads
-	// that arrive while a batch is in progress are served together, at a single revision. If no
-	// leader confirms the state in time, all reads in the batch fail with UNAVAILABLE and the stream
-	// is closed. Errors: TOO_LARGE.
+	// Reads serves batches of linearizable or stale reads and returns one outcome per read, in order.
+	// Reads that arrive while a batch is in progress are served together, at a single revision. If a
+	// batch has a linearizable read and no leader confirms the state in time, all its reads fail with
+	// UNAVAILABLE and the stream is closed. Use a separate stream for stale reads that must not depend
+	// on a leader. Errors: TOO_LARGE.
 	Reads(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ReadsRequest, ReadsResponse], error)
 }
 
@@ -383,10 +384,11 @@ type ClusterServer interface {
 	// though an earlier one was not. If a registered client receives no outcome for a command, it
 	// resends the command with the same sequence number.
 	Commands(grpc.BidiStreamingServer[CommandsRequest, CommandsResponse]) error
-	// Reads serves batches of linearizable reads and returns one outcome per read, in order. Reads
-	// that arrive while a batch is in progress are served together, at a single revision. If no
-	// leader confirms the state in time, all reads in the batch fail with UNAVAILABLE and the stream
-	// is closed. Errors: TOO_LARGE.
+	// Reads serves batches of linearizable or stale reads and returns one outcome per read, in order.
+	// Reads that arrive while a batch is in progress are served together, at a single revision. If a
+	// batch has a linearizable read and no leader confirms the state in time, all its reads fail with
+	// UNAVAILABLE and the stream is closed. Use a separate stream for stale reads that must not depend
+	// on a leader. Errors: TOO_LARGE.
 	Reads(grpc.BidiStreamingServer[ReadsRequest, ReadsResponse]) error
 	mustEmbedUnimplementedClusterServer()
 }

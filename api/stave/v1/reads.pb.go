@@ -21,8 +21,7 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Read is one read in the Reads stream. These reads are always linearizable and must not specify
-// another consistency level.
+// Read is one read in the Reads stream. Its consistency level must not be AT_LEAST.
 type Read struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Read:

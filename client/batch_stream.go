@@ -1,0 +1,232 @@
+package client
+
+import (
+	"context"
+
+	"google.golang.org/grpc"
+	grpcproto "google.golang.org/grpc/encoding/proto"
+	"google.golang.org/grpc/mem"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+)
+
+// Two kinds of calls are batched: commands passed to Do, and reads of a single object.
+// Each caller encodes its own request, and a batch concatenates the encodings. A request that cannot
+// be encoded therefore never joins a batch, and a queued call shares no memory with its caller.
+type (
+	commandBatcher = batcher[sequencedCommand, *pb.CommandOutcome]
+	readBatcher    = batcher[encodedRead, *pb.ReadOutcome]
+
+	// encodedRead is an encoded pb.Read.
+	encodedRead []byte
+)
+
+// sequencedCommand is a pb.SequencedCommand whose command is already encoded.
+type sequencedCommand struct {
+	sequence uint64
+	command  []byte
+}
+
+// Field numbers of the messages that are assembled from encoded parts.
+const (
+	fieldClientID, fieldAck, fieldCommands = 1, 2, 3 // pb.CommandsRequest
+	fieldSequence, fieldCommand            = 1, 2    // pb.SequencedCommand
+	fieldReads                             = 1       // pb.ReadsRequest
+)
+
+// commandFields and readFields map each member of the oneof in pb.Command and pb.Read to its field
+// number.
+var commandFields, readFields = fieldsByType(&pb.Command{}), fieldsByType(&pb.Read{})
+
+func fieldsByType(m proto.Message) map[protoreflect.MessageDescriptor]protowire.Number {
+	out, fields := map[protoreflect.MessageDescriptor]protowire.Number{}, m.ProtoReflect().Descriptor().Fields()
+	for i := range fields.Len() {
+		out[fields.Get(i).Message()] = fields.Get(i).Number()
+	}
+	return out
+}
+
+// encodeMember returns the encoding of a message whose only field is req. It returns nil if req is
+// not one of the given fields, cannot be encoded or exceeds maxBatchBytes. Such a request takes the
+// unary path, so that its failure cannot close a stream that other calls share.
+func encodeMember(fields map[protoreflect.MessageDescriptor]protowire.Number, req proto.Message) []byte {
+	number, ok := fields[req.ProtoReflect().Descriptor()]
+	if !ok {
+		return nil
+	}
+	size := proto.Size(req)
+	if size > maxBatchBytes {
+		return nil
+	}
+	b := make([]byte, 0, protowire.SizeTag(number)+protowire.SizeBytes(size))
+	b, err := proto.MarshalOptions{UseCachedSize: true}.MarshalAppend(appendLength(b, number, size), req)
+	if err != nil {
+		return nil
+	}
+	return b
+}
+
+// appendLength appends the tag and length of a length-delimited field.
+func appendLength(b []byte, number protowire.Number, size int) []byte {
+	return protowire.AppendVarint(protowire.AppendTag(b, number, protowire.BytesType), uint64(size))
+}
+
+func appendVarint(b []byte, number protowire.Number, v uint64) []byte {
+	return protowire.AppendVarint(protowire.AppendTag(b, number, protowire.VarintType), v)
+}
+
+// batchCodec sends messages that are already encoded, and decodes responses. Unlike gRPC's codec, it
+// does not use gRPC's buffer pool, which clears a 1 MiB buffer for every message above 32 KiB.
+type batchCodec struct{}
+
+// Marshal implements encoding.CodecV2.
+func (batchCodec) Marshal(v any) (mem.BufferSlice, error) {
+	return mem.BufferSlice{mem.SliceBuffer(v.([]byte))}, nil
+}
+
+// Unmarshal implements encoding.CodecV2.
+func (batchCodec) Unmarshal(data mem.BufferSlice, v any) error {
+	return proto.Unmarshal(data.Materialize(), v.(proto.Message))
+}
+
+// Name implements encoding.CodecV2.
+func (batchCodec) Name() string { return grpcproto.Name }
+
+// framingBytes is enough for the tags, lengths and numbers around one request in a batch.
+const framingBytes = 24
+
+type commandStream struct {
+	pb.Cluster_CommandsClient
+	reg *registration
+}
+
+func (s commandStream) send(list []sequencedCommand, size int) error {
+	b := make([]byte, 0, size+(len(list)+1)*framingBytes)
+	b = appendVarint(appendVarint(b, fieldClientID, uint64(s.reg.id)), fieldAck, s.reg.watermark())
+	var scratch [framingBytes]byte
+	for _, c := range list {
+		head := appendLength(appendVarint(scratch[:0], fieldSequence, c.sequence), fieldCommand, len(c.command))
+		b = append(append(appendLength(b, fieldCommands, len(head)+len(c.command)), head...), c.command...)
+	}
+	return s.SendMsg(b)
+}
+
+func (s commandStream) receive() (*pb.ResponseHeader, []*pb.CommandOutcome, error) {
+	m, err := s.Recv()
+	return m.GetHeader(), m.GetOutcomes(), err
+}
+
+type readStream struct{ pb.Cluster_ReadsClient }
+
+func (s readStream) send(list []encodedRead, size int) error {
+	b := make([]byte, 0, size+len(list)*framingBytes)
+	for _, read := range list {
+		b = append(appendLength(b, fieldReads, len(read)), read...)
+	}
+	return s.SendMsg(b)
+}
+
+func (s readStream) receive() (*pb.ResponseHeader, []*pb.ReadOutcome, error) {
+	m, err := s.Recv()
+	return m.GetHeader(), m.GetOutcomes(), err
+}
+
+// addBatchers creates the batchers of a link.
+func (p *pool) addBatchers(l *link) {
+	node, codec := pb.NewClusterClient(l.conn), grpc.ForceCodecV2(batchCodec{})
+	l.commands = &commandBatcher{
+		p: p, load: &p.commands,
+		open: func(ctx context.Context, reg *registration) (batchStream[sequencedCommand, *pb.CommandOutcome], error) {
+			s, err := node.Commands(ctx, codec)
+			return commandStream{s, reg}, err
+		},
+	}
+	reads := func(ctx context.Context, _ *registration) (batchStream[encodedRead, *pb.ReadOutcome], error) {
+		s, err := node.Reads(ctx, codec)
+		return readStream{s}, err
+	}
+	l.reads = &readBatcher{p: p, load: &p.reads, open: reads}
+	l.staleReads = &readBatcher{p: p, load: &p.reads, open: reads}
+}
+
+// batchedRead converts req to a message for the read stream. It returns nil if req cannot be
+// batched. That depends on the request's type, size and consistency level, and on whether the call
+// has options, metadata or a sampled trace.
+func (c *Client) batchedRead(ctx context.Context, req proto.Message, opts []grpc.CallOption) encodedRead {
+	if r, ok := req.(reader); !ok || !linearizable(r) && !stale(r) || !c.cfg.batching || c.traced(ctx) {
+		return nil
+	}
+	for _, o := range opts {
+		if _, ok := o.(grpc.StaticMethodCallOption); !ok { // generated stubs add this option to every call
+			return nil
+		}
+	}
+	if _, more := metadata.FromOutgoingContext(ctx); more {
+		return nil
+	}
+	return encodeMember(readFields, req)
+}
+
+// batchedReadAttempt returns the attempt function for a batched read.
+func batchedReadAttempt(m encodedRead, stale bool, reply proto.Message) func(context.Context, *link) error {
+	return func(ctx context.Context, l *link) error {
+		reads := l.reads
+		if stale {
+			reads = l.staleReads
+		}
+		h, out, err := reads.do(ctx, nil, m, len(m))
+		if err != nil {
+			return err
+		}
+		return fill(reply, h, out)
+	}
+}
+
+// errWrongResponse means that a response has the wrong type for its request.
+var errWrongResponse = &catalog.Error{
+	Code: catalog.ErrUnavailable, Message: "the response type does not match the read request",
+}
+
+// fill copies the result of a batched read into reply. It sets the fields explicitly, because
+// reflection would take 20% of the time that this package spends on each read.
+func fill(reply proto.Message, h *pb.ResponseHeader, o *pb.ReadOutcome) error {
+	proto.Reset(reply)
+	switch to := reply.(type) {
+	case *pb.GetResponse:
+		if from := o.GetGet(); from != nil {
+			to.Header, to.KeyValue = h, from.GetKeyValue()
+			return nil
+		}
+	case *pb.DatabaseResponse:
+		if from := o.GetDatabase(); from != nil {
+			to.Header, to.Database = h, from.GetDatabase()
+			return nil
+		}
+	case *pb.TableResponse:
+		if from := o.GetTable(); from != nil {
+			to.Header, to.Table, to.LegacyPartitions = h, from.GetTable(), from.GetLegacyPartitions()
+			return nil
+		}
+	case *pb.PartitionResponse:
+		if from := o.GetPartition(); from != nil {
+			to.Header, to.Table, to.Partition = h, from.GetTable(), from.GetPartition()
+			return nil
+		}
+	case *pb.GetLayoutResponse:
+		if from := o.GetLayout(); from != nil {
+			to.Header, to.Table, to.Partitions, to.Servers, to.PastPartitions = h, from.GetTable(), from.GetPartitions(),
+				from.GetServers(), from.GetPastPartitions()
+			return nil
+		}
+	}
+	if o.GetError() != nil {
+		return api.ErrorFromProto(o.GetError())
+	}
+	return errWrongResponse
+}
