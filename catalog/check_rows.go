@@ -18,7 +18,7 @@ func (c *checker) placement(kind ObjectKind, id uint64, p *Placement, count int)
 		return
 	}
 	if len(c.valid) < maxValid {
-		c.valid[p] = true // otherwise, the loop below fails the whole check
+		c.valid[p] = true // if p is invalid, the loop below fails the whole check
 	}
 	for i := range count {
 		b := p.unpack(i, c.servers[:0])

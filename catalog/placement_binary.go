@@ -123,7 +123,7 @@ func (p *Placement) ReplicaCount() int {
 // Bucket returns a copy of bucket i, in constant time. Its ISR and Replicas may share memory with
 // each other. Like Leader, Hosts and Health, Bucket panics unless 0 <= i < Len().
 func (p *Placement) Bucket(i int) Bucket {
-	// Every server takes at least one of the bytes beyond the minimum.
+	// Each listed server adds at least one byte to minBucketBytes, so this capacity is enough.
 	return p.unpack(i, make([]ServerID, 0, len(p.packed(i))-minBucketBytes))
 }
 
@@ -184,7 +184,8 @@ func (p *Placement) offset(i int) int {
 	return int(binary.LittleEndian.Uint32([]byte(p.data[indexBytes*(i-1) : indexBytes*i])))
 }
 
-// unpack returns bucket i. Its lists use the capacity of the empty slice space if they fit.
+// unpack returns bucket i. Its server lists are stored in space, which must be empty, if they fit
+// its capacity.
 func (p *Placement) unpack(i int, space []ServerID) (b Bucket) {
 	r := p.packed(i)
 	flags := r[0]
@@ -231,7 +232,7 @@ func appendServers(buf []byte, ids []ServerID) []byte {
 // varints is the unread part of a packed bucket, which must be valid.
 type varints string
 
-// number is like [binary.Varint], which cannot read a string.
+// number reads one varint. It is like [binary.Varint], but reads from a string.
 func (r *varints) number() int64 {
 	s, n := *r, 1
 	u := uint64(s[0] & 0x7f)
@@ -242,7 +243,8 @@ func (r *varints) number() int64 {
 	return int64(u>>1) ^ -int64(u&1)
 }
 
-// servers reads a list into the capacity of space, and returns the capacity that remains.
+// servers reads a list of servers, using space as storage. It also returns the unused part of
+// space.
 func (r *varints) servers(space []ServerID) (list, rest []ServerID) {
 	n := int(r.number())
 	if n == 0 {

@@ -24,7 +24,7 @@ func replicaLists(p *Placement) (out [][]ServerID) {
 	return out
 }
 
-// A placement behaves like a slice of buckets, also after edits and after being encoded.
+// A placement behaves like a slice of buckets, even after it is edited or encoded.
 func TestPlacement_MatchesSlice(t *testing.T) {
 	bucket := rapid.Custom(func(t *rapid.T) Bucket {
 		b := rapid.Make[Bucket]().Draw(t, "bucket")

@@ -204,8 +204,9 @@ func (s *pipeline[Q, A]) send() {
 	}
 }
 
-// gather yields the processor for as long as the callers that were just woken keep queuing new calls.
-// Otherwise, the first of them would be sent alone. It never waits for a caller that is not runnable.
+// gather yields the processor while the callers that were just woken keep queuing new calls.
+// Otherwise, the first of them would be sent alone. It never waits for a caller that is not
+// runnable.
 func (s *pipeline[Q, A]) gather() {
 	for last := 0; ; runtime.Gosched() {
 		s.mu.Lock()

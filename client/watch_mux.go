@@ -39,7 +39,7 @@ type sharedWatches struct {
 
 // openWatch starts a watch on a link. The caller must call serve on the result.
 func (c *Client) openWatch(ctx context.Context, l *link, req *pb.WatchRequest) (*muxedWatch, error) {
-	// Metadata and traces apply to a whole stream, so such a watch needs its own.
+	// Metadata and traces apply to a whole stream, so a watch that has either needs its own stream.
 	if _, more := metadata.FromOutgoingContext(ctx); more || c.traced(ctx) || proto.Size(req) > maxSharedWatchBytes {
 		return c.startWatchMux(ctx, l, req)
 	}
@@ -193,7 +193,7 @@ type muxedWatch struct {
 
 	// These fields are guarded by m.mu.
 	inbox []*pb.WatchOutput
-	err   error // the reason why the watch was closed, which follows the inbox
+	err   error // why the watch was closed; reported after the inbox is drained
 	// The idle field is set while serve waits for an empty inbox to fill. During that time, the
 	// holder of m.mu may use the sink.
 	idle      watchSink

@@ -17,7 +17,7 @@ type countingSink struct {
 func (s *countingSink) deliver(*pb.WatchResponse) error { s.delivered++; return s.err }
 func (s *countingSink) room() int                       { return s.free }
 
-// startedWatch returns a watch whose start has been sent, on a mux without a stream.
+// startedWatch returns a watch whose start control has been sent, on a mux without a stream.
 func startedWatch() *muxedWatch {
 	w := newWatchMux().add(&pb.WatchRequest{})
 	clear(w.m.controls)

@@ -101,8 +101,9 @@ func (f *FSM) State() *catalog.State { return f.state.Load() }
 // Replaced returns the total size in bytes of all rows that were replaced or deleted since New.
 func (f *FSM) Replaced() int64 { return f.replaced.Load() }
 
-// Work estimates the cost of applying the commands since New again. A command counts as the number
-// of rows that it changed, and at least as one. A restore counts as the revisions that it skips.
+// Work estimates the cost of replaying all commands applied since New was called. Each command adds
+// the number of rows that it changed, with a minimum of one. A restore adds the number of revisions
+// that it skips.
 func (f *FSM) Work() uint64 { return f.work.Load() }
 
 // Index returns the Raft index of the last applied entry or restored snapshot. The published state

@@ -86,9 +86,10 @@ type Config struct {
 	HeartbeatTimeout time.Duration
 	// SnapshotThreshold is the number of commands that triggers a snapshot. It counts commands
 	// rather than log entries, because one entry can contain many commands. By default, the
-	// threshold is 65,536 or one per 2 KiB of state, whichever is larger, and a command counts once
-	// for each row that it changes. The node retains all log entries after its second most recent
-	// snapshot, so a follower that lags by less than the threshold does not need a snapshot.
+	// threshold is 65,536 or the state size divided by 2 KiB, whichever is larger, and a command
+	// counts once for each row that it changes. The node retains all log entries after its second
+	// most recent snapshot, so a follower that lags by less than the threshold does not need a
+	// snapshot.
 	SnapshotThreshold uint64
 	// SnapshotInterval is how often the node checks whether a snapshot is due. The default is 10
 	// seconds.

@@ -17,7 +17,8 @@ func TestSnapshotThreshold_GrowsWithState(t *testing.T) {
 	}
 }
 
-// A few small commands can take seconds to replay, so they count by the rows that they change.
+// A few small commands can take seconds to replay, so they are weighted by the number of rows that
+// they change.
 func TestSnapshot_CountsChangedRows(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, func(cfg *Config) { cfg.SnapshotInterval = 50 * time.Millisecond })

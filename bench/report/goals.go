@@ -12,7 +12,7 @@ type row struct {
 	peers string
 	// listener reports whether the row compares Stave's ZooKeeper listener with ZooKeeper.
 	listener bool
-	// floor reports whether the values are divided by the floor.
+	// floor reports whether the values are divided by the result of the floor workload.
 	floor bool
 	// readme reports whether the README also has the row.
 	readme bool

@@ -154,7 +154,8 @@ func (r *Results) Add(s Series) {
 	r.Series[i].Rejected = cmp.Or(r.Series[i].Rejected, s.Rejected)
 }
 
-// Merge returns the results of r, with everything that newer has measured or attempted replaced.
+// Merge returns the results of r, replacing every measurement that newer has completed or
+// attempted.
 func (r *Results) Merge(newer *Results) *Results {
 	replaced := map[Key]bool{}
 	for _, s := range newer.Series {

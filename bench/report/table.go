@@ -28,7 +28,7 @@ func (s Series) withRange() string {
 	return fmt.Sprintf("%s (%s–%s)", s.short(), formatValue(slices.Min(s.Values)), formatValue(slices.Max(s.Values)))
 }
 
-// cpu formats the CPU time per operation that belongs to a rate.
+// cpu formats the CPU time per operation for a throughput measurement.
 func (r *Results) cpu(rate Series) string {
 	servers, client := r.median(rate.Key, ServerCPU), r.median(rate.Key, ClientCPU)
 	switch {

@@ -60,7 +60,8 @@ type testbed struct {
 	// its connection if the busy node missed a health check.
 	plain *grpc.ClientConn
 	point *Point
-	// The loaded field is when the last of the given number of partitions was created.
+	// The loaded field is the time at which the last partition was created, and the partitions
+	// field is the number of partitions.
 	loaded     time.Time
 	partitions int
 }

@@ -50,8 +50,8 @@ const (
 
 // Partitions measures a cluster that has one table with n placed partitions.
 func (o Options) Partitions(ctx context.Context, voters, n int) Point {
-	// The last partitions are created one at a time. They cannot be added on top, because n may be
-	// the limit for a table.
+	// The last partitions are created one at a time. They count toward n, because n may be the
+	// maximum number of partitions in a table.
 	bulk := max(0, n-repeats)
 	fill := func(ctx context.Context, b *testbed) error {
 		if err := b.createTable(ctx, 0); err != nil {

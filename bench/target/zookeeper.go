@@ -43,7 +43,8 @@ func (*zkHosts) Init([]string) error { return nil }
 func (h *zkHosts) Len() int          { return len(h.servers) }
 func (h *zkHosts) Connected()        { h.attempts = 0 }
 
-// Next requests the client's own pause only after Close, because that is where the client exits.
+// Next returns the next server to try. It requests the client's built-in pause only after Close,
+// because the client exits at that pause.
 func (h *zkHosts) Next() (server string, pause bool) {
 	if h.attempts > 0 && h.attempts%len(h.servers) == 0 {
 		time.Sleep(zkRetry)

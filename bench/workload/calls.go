@@ -126,8 +126,8 @@ func (t *trial) lasting(d time.Duration) func(n int) bool {
 	return func(n int) bool { return float64(n) < d.Seconds()*float64(t.Scale.Rate) }
 }
 
-// latency measures write latency at a fixed rate. It runs for two windows, because the tail needs
-// more calls than the rate does.
+// latency measures write latency at a fixed rate. It runs for two windows, because measuring tail
+// latency requires more calls than measuring throughput.
 func latency(ctx context.Context, t *trial) error {
 	t.key.Size = t.Scale.Rate
 	s, err := t.open(ctx, t.direct())

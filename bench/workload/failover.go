@@ -17,8 +17,8 @@ import (
 const (
 	writeEvery   = 5 * time.Millisecond
 	writeTimeout = 2 * time.Second
-	// steadyWrites is the number of acknowledged writes that precede a fault, and that show that the
-	// system has recovered from it.
+	// steadyWrites is the number of acknowledged writes required before a fault is injected, and
+	// again afterward to show that the system has recovered.
 	steadyWrites    = 100
 	failoverTimeout = 45 * time.Second
 )

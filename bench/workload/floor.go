@@ -16,7 +16,7 @@ import (
 // floorFileBytes is the size of the file that the floor workload overwrites.
 const floorFileBytes = 4 << 20
 
-// floor measures the least that a replicated durable write can cost on this machine: a round trip
+// floor measures the minimum latency of a replicated durable write on this machine: a round trip
 // from the client to the leader, one from the leader to a follower, and one fsync. It also measures
 // the parts. The file is written in advance, so that a sync does not have to update metadata.
 func floor(ctx context.Context, t *trial) error {

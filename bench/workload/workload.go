@@ -30,8 +30,8 @@ type Scale struct {
 	Kills int
 	// RescaleSizes lists the partition counts of the tables to rescale, in increasing order.
 	RescaleSizes []int
-	// Partitions is the size of the million workload, and SnapshotEvery is the number of writes
-	// between two of its snapshots.
+	// Partitions is the number of partitions in the million workload, and SnapshotEvery is the
+	// number of writes between two of its snapshots.
 	Partitions, SnapshotEvery int
 }
 

@@ -13,9 +13,10 @@ import (
 
 // Every GC cycle marks the whole catalog, so the cost of garbage collection is proportional to the
 // live heap divided by the headroom, which is the amount that may be allocated between two cycles.
-// No single GOGC value suits all nodes: a small heap would be collected many times per second under
-// load, or a large heap would need several times its size. A node therefore recomputes GOGC after
-// every cycle, and returns the headroom to the operating system when the load stops.
+// No single GOGC value suits all nodes: either a small heap would be collected many times per
+// second under load, or a large heap would need several times its size in memory. A node therefore
+// recomputes GOGC after every cycle, and returns the headroom to the operating system when the load
+// stops.
 const (
 	// The headroom is minHeadroom bytes or minGCPercent of the live heap, whichever is larger.
 	minHeadroom  = 192 << 20

@@ -78,8 +78,8 @@ type SnapshotPolicy struct {
 	Interval time.Duration
 	// Weigh returns the weight of an entry. If it is nil, every entry has weight 1.
 	Weigh func(entry []byte) uint64
-	// Work is optional, and replaces Weigh and Threshold. It returns the total weight of everything
-	// that the state machine has applied, and the threshold for its current state.
+	// Work, if set, replaces Weigh and Threshold. It returns the total weight of everything that
+	// the state machine has applied, and the threshold for its current state.
 	Work func() (total, threshold uint64)
 }
 

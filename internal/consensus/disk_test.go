@@ -179,7 +179,7 @@ func TestSnapshotStore_SyncsWhileWriting(t *testing.T) {
 	if _, err := sink.Write(make([]byte, syncBytes)); err != nil {
 		t.Fatal(err)
 	}
-	// Without its name, the file can still be written, but it cannot be opened for a sync.
+	// Once its path is gone, the file can still be written, but it cannot be opened for a sync.
 	if err := os.Remove(filepath.Join(s.pathOf(sink.ID())+unfinished, contentFile)); err != nil {
 		t.Fatal(err)
 	}

@@ -48,7 +48,7 @@ func (r *Replica) voteLatency() time.Duration { return (r.ElectionTimeout() - r.
 type timers struct {
 	i *instance
 	// The overdue field is true if loading the snapshot took longer than a timeout. The replica
-	// then looks for votes without waiting again. If there is a leader, the pre-vote fails.
+	// then requests votes without waiting again. If there is a leader, the pre-vote fails.
 	overdue bool
 	// commit is the last observed commit index, and commitTerm is the term in which it was
 	// observed. Each later term represents an election that has not yet produced a working leader.

@@ -55,8 +55,8 @@ func (s *Server) readState(ctx context.Context, c raftnode.Consistency) (*catalo
 	return st, err
 }
 
-// checkAge returns an error if a stale view is older than maxAge. The age is a result of Server.age.
-// A maxAge of 0 accepts any age.
+// checkAge returns an error if a stale view is older than maxAge. The age argument comes from
+// Server.age. A maxAge of 0 accepts any age.
 func (s *Server) checkAge(age *uint64, maxAge time.Duration) error {
 	switch {
 	case maxAge == 0 || age != nil && *age <= uint64(maxAge.Milliseconds()):

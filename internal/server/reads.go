@@ -105,8 +105,8 @@ func streamConsistency(req readRequest) (c wire.Consistency, err error) {
 }
 
 // state returns the state that serves a batch. If any read is linearizable, the state includes
-// everything that had been committed when the batch's last read arrived. Like Server.authorize, state
-// consults the leader before it lets this node's own state deny a stale read.
+// everything that had been committed when the batch's last read arrived. Like Server.authorize, it
+// checks with the leader before denying a stale read based on this node's local state.
 func (r *readStream) state(ctx context.Context, batch []queuedRead) (*catalog.State, error) {
 	if slices.ContainsFunc(batch, func(q queuedRead) bool { return q.err == nil && q.want.Level != wire.Stale }) {
 		return r.s.readLatest(ctx)

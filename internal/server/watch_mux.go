@@ -28,8 +28,8 @@ const (
 	coalescedBytes = 64 << 10
 )
 
-// watchMux serves one Watches stream. Each watch on it is a call of its own, which passes through
-// the same admission, interceptor and handler as a Watch call. The mux only replaces the transport.
+// watchMux serves one Watches stream. Each watch on it is a separate call, which passes through the
+// same admission, interceptor and handler as a Watch call. The mux only replaces the transport.
 type watchMux struct {
 	s      *service
 	stream grpc.ServerStream
@@ -39,8 +39,8 @@ type watchMux struct {
 	mu      sync.Mutex             // guards the fields below, and the flow control of each watch
 	watches map[uint64]*muxedWatch // the open watches
 	// The queue holds at most one response per watch, followed by the watch's last output. Each
-	// output is charged until it has been passed to gRPC, which is when the stream is charged for
-	// it.
+	// output is charged to the memory budget until it has been passed to gRPC. From then on, the
+	// stream is charged for it.
 	queue   []watchOutput
 	sending bool // true while a goroutine is sending on the stream
 	stopped bool // set once the queue is no longer served
@@ -94,7 +94,8 @@ func (m *watchMux) receive() error {
 			return err
 		}
 		// A rejected watch has no reservation, so its error is covered by the charge for this
-		// message. Waiting for the errors to be sent stops a client that does not read them.
+		// message. Waiting for the errors to be sent applies backpressure to a client that does not
+		// read them.
 		var rejections sync.WaitGroup
 		for i, c := range r.GetControls() {
 			if err := m.control(c, in.failed[i], &rejections); err != nil {
@@ -348,9 +349,9 @@ func (w *muxedWatch) SendMsg(message any) error {
 		case w.credit > 0 && !w.queued:
 			w.credit, w.queued = w.credit-int64(body.size()), true
 			o := watchOutput{id: w.id, body: body, exhausted: w.credit <= 0, done: w.onSent}
-			// If there is nothing to coalesce, save the hand-off to the sending goroutine.
-			// Canceling the watch cannot interrupt such a send, so it must not keep a pinned state
-			// in memory.
+			// If there is nothing to coalesce, send directly to avoid the handoff to the sending
+			// goroutine. Canceling the watch cannot interrupt a direct send, so a watch that pins a
+			// state in memory must use the queue.
 			if len(m.watches) == 1 && len(m.queue) == 0 && !m.sending && w.call.pinned.Load() == nil {
 				m.sending = true
 				m.mu.Unlock()

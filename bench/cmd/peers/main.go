@@ -103,13 +103,13 @@ func parse(args []string) (*options, error) {
 	f.DurationVar(&o.Scale.Window, "duration", o.Scale.Window, "duration of each throughput measurement")
 	f.DurationVar(&o.Scale.ClusterWarmup, "warmup", o.Scale.ClusterWarmup, "warm-up of a new Stave or etcd cluster")
 	f.DurationVar(&o.Scale.JVMWarmup, "jvm-warmup", o.Scale.JVMWarmup, "warm-up of a new ZooKeeper cluster")
-	f.IntVar(&o.Scale.Partitions, "partitions", o.Scale.Partitions, "size of the million workload")
-	f.BoolFunc("smoke", "use tiny sizes and durations, except those that later flags set", func(string) error {
+	f.IntVar(&o.Scale.Partitions, "partitions", o.Scale.Partitions, "number of partitions in the million workload")
+	f.BoolFunc("smoke", "use minimal sizes and durations; later flags override them", func(string) error {
 		o.Scale = workload.Smoke()
 		return nil
 	})
-	f.StringVar(&o.out, "out", "", "the repository's bench `directory`, to update the results in (default: only print);\n"+
-		"a run of some workloads or systems keeps the results of the others")
+	f.StringVar(&o.out, "out", "", "path of the repository's bench `directory`, where results are saved (default: only print);\n"+
+		"existing results are kept for workloads and systems that are not run")
 	f.StringVar(&o.ProfileDir, "profile", "",
 		"`directory` for CPU profiles of Stave's leader, one follower and the load generator")
 	f.StringVar(&o.Dir, "dir", "/var/tmp", "parent of the data directories; must be on a real disk")
@@ -201,7 +201,7 @@ func (o *options) measure(ctx context.Context) error {
 // describe returns empty results that describe this run and the versions that it uses.
 func (o *options) describe(ctx context.Context) *report.Results {
 	find := func(pattern string, command ...string) string {
-		out, _ := exec.CommandContext(ctx, command[0], command[1:]...).CombinedOutput() // nothing matches after a failure
+		out, _ := exec.CommandContext(ctx, command[0], command[1:]...).CombinedOutput() // on failure, the pattern does not match
 		if m := regexp.MustCompile(pattern).FindSubmatch(out); m != nil {
 			return string(m[1])
 		}

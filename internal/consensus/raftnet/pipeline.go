@@ -128,7 +128,8 @@ func (p *pipeline) receive() {
 const (
 	// notifyAfter is how long the pipeline waits after a response before it notifies the follower
 	// of a new commit index. No notification is sent if another append has carried the commit index
-	// by then. The pipeline does not wait if the entries followed a pause of this length.
+	// by then. The pipeline does not wait if the entries were sent after an idle period at least
+	// this long.
 	notifyAfter = time.Millisecond
 	// While nothing new is committed, the delay doubles after each check, starting at
 	// minNotifyRetry.
