@@ -394,7 +394,7 @@ func (tx *Txn) endPlan(r *Rebalance, status RebalanceStatus) int {
 // planStep describes which moves of a rebalance can make progress now, and how many cannot.
 type planStep struct {
 	// The due field lists the moves that can start, and the moves that can complete without waiting
-	// for an AdjustISR from the bucket's leader.
+	// for an AdjustISR from the bucket's leader. It is sorted by bucket, as moveBuckets requires.
 	due []Move
 	// The left field counts the other moves that are copying data or waiting. The impossible field
 	// counts the moves that cannot complete.
@@ -439,6 +439,7 @@ func (s *State) planStep(r *Rebalance, now Millis) planStep {
 			}
 		}
 	}
+	slices.SortFunc(next.due, func(a, b Move) int { return a.Bucket.Compare(b.Bucket) })
 	return next
 }
 

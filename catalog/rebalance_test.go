@@ -177,6 +177,28 @@ func TestReassign_NewBucket(t *testing.T) {
 	}
 }
 
+// One step completes a move that is copying and a waiting move of an earlier bucket of the same
+// partition. A server must never be told to delete a replica that is still assigned to it.
+func TestRebalance_StepCompletesCopyingAndWaitingMoves(t *testing.T) {
+	h := placed(t, 4, "3", 2)
+	from := ids(0, 1, 2)
+	h.must(CreatePartitions{Table: "d.t", Specs: dt("p"), Assignment: [][]ServerID{from, from}})
+	waiting, copying := partitionRef(h, "p", 0), partitionRef(h, "p", 1)
+	h.inSync(waiting, 0, 2) // both moves wait for server 1 as long as it is live
+	h.inSync(copying, 0, 2)
+	h.must(StartRebalance{ID: "r", Moves: []Move{
+		{Bucket: waiting, From: from, To: ids(0, 1)}, {Bucket: copying, From: from, To: ids(0, 1, 3)},
+	}})
+	h.inSync(copying, 0, 2, 3)
+	h.editServer(1, func(v *Server) { v.Live = false })
+	h.must(StepRebalance{ID: "r"})
+	h.wantBucket(waiting, 0, 0, ids(0), ids(0, 1))
+	h.wantBucket(copying, 0, 0, ids(0, 3), ids(0, 1, 3))
+	if got := h.toDelete(waiting); !slices.Equal(got, ids(2)) {
+		t.Errorf("servers with pending deletions = %v, want 2", got)
+	}
+}
+
 // Every rejection reports the bucket or server, the value and the limit, and changes nothing.
 func TestReassign_Rejections(t *testing.T) {
 	h, ref := oneBucket(t, 6, 0, 1)
