@@ -181,7 +181,7 @@ func (m *watchMux) end(err error) {
 type watchSink interface {
 	// deliver processes a response and its nested responses. An error stops the watch.
 	deliver(*pb.WatchResponse) error
-	// room returns the number of responses that deliver can process without blocking.
+	// room returns the number of responses that deliver can process quickly and without blocking.
 	room() int
 }
 

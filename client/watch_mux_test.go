@@ -84,3 +84,21 @@ func TestWatchMux_CancelUnsent(t *testing.T) {
 			err, len(m.controls), len(m.watches))
 	}
 }
+
+// A small response may complete a huge snapshot or event. Converting that in the receiving goroutine
+// would delay every other watch on the stream.
+func TestWatchMux_LastFragmentIsNotDeliveredDirectly(t *testing.T) {
+	for name, first := range map[string]*pb.WatchResponse{
+		"snapshot": {Message: &pb.WatchResponse_Snapshot{Snapshot: &pb.WatchSnapshot{Revision: 1, More: true}}},
+		"event":    {Message: &pb.WatchResponse_Batch{Batch: &pb.EventBatch{Revision: 1, More: true}}},
+	} {
+		w, sink := startedWatch(), &assembly{f: &watchCursor{}, hello: true, out: make(chan Batch, watchBuffer)}
+		if err := sink.deliver(first); err != nil {
+			t.Fatal(err)
+		}
+		_, _ = w.take(sink)
+		if w.m.dispatch([]*pb.WatchOutput{{Id: w.id}}); len(w.inbox) != 1 {
+			t.Errorf("%s: the inbox has %d responses, want 1", name, len(w.inbox))
+		}
+	}
+}

@@ -56,7 +56,12 @@ type assembly struct {
 }
 
 // room implements watchSink. Each message completes at most one batch.
-func (a *assembly) room() int { return cap(a.out) - len(a.out) }
+func (a *assembly) room() int {
+	if a.batch != nil || a.snap != nil {
+		return 0 // the last fragment may be small, but converting the whole batch can take seconds
+	}
+	return cap(a.out) - len(a.out)
+}
 
 // deliver implements watchSink.
 func (a *assembly) deliver(m *pb.WatchResponse) error {
