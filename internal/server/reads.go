@@ -129,7 +129,7 @@ func (r *readStream) state(ctx context.Context, batch []queuedRead) (*catalog.St
 			q.err = r.s.unconfirmed(denied)
 		}
 	}
-	return st, nil
+	return r.s.node.State(), nil // not st, which has aged if this node waited for the leader
 }
 
 // run serves a batch of reads from a single state. An error closes the stream.

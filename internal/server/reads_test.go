@@ -243,11 +243,56 @@ func TestReads_StaleAfterGrant(t *testing.T) {
 		}
 		s.ok(ann.revoke("bob reader shop"))
 		time.Sleep(time.Second)
-		if err := errors.Join(leader.node.Close(), followers[1].node.Close()); err != nil {
+		// Close the leader last, so that it cannot hand over its leadership.
+		if err := errors.Join(followers[1].node.Close(), leader.node.Close()); err != nil {
 			t.Fatal(err)
 		}
 		if code := read(); code != catalog.ErrUnavailable {
 			t.Errorf("code of an unconfirmed denial = %s, want ErrUnavailable", code)
+		}
+	})
+}
+
+// The age of a batch is measured after the node has tried to confirm a denial. The other reads must
+// not be served from the state that the node had before that attempt.
+func TestReads_StaleAfterUnconfirmedDenial(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := newTLSCluster(t, 3)
+		nodes := s.sorted()
+		s.ok(s.at(nodes[0], "ann").grant("ann operator"))
+		i := slices.IndexFunc(nodes, func(n *tlsNode) bool { return n.node.Leads() })
+		leader, follower := nodes[i], nodes[(i+1)%3]
+		ann := s.at(leader, "ann")
+		s.ok(ann.createDatabase("shop"), ann.grant("bob reader shop"))
+		time.Sleep(time.Second)
+		follower.srv.cfg.RequestTimeout = 190 * time.Millisecond // less than a round trip
+		s.net.Delay(leader.srv.id, follower.srv.id, 100*time.Millisecond)
+		s.net.Delay(follower.srv.id, leader.srv.id, 100*time.Millisecond)
+		stream := must(s.at(follower, "bob").cluster.Reads(s.ctx()))(t)
+		read := func(name string) *pb.Read {
+			return &pb.Read{Read: &pb.Read_Database{Database: &pb.GetDatabaseRequest{
+				Name: name, Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE},
+			}}}
+		}
+		write := func() { // keeps the follower's state advancing
+			for range 40 {
+				s.ok(ann.grant("bob reader shop"))
+				time.Sleep(10 * time.Millisecond)
+			}
+		}
+		write()
+		before := follower.node.State().Revision()
+		if err := stream.Send(&pb.ReadsRequest{Reads: []*pb.Read{read("secret"), read("shop")}}); err != nil {
+			t.Fatal(err)
+		}
+		write()
+		got, headers := readOutcomes(t, stream, 2)
+		if catalog.Code(got[0].GetError().GetDetail().GetCode()) != catalog.ErrUnavailable || got[1].GetDatabase() == nil {
+			t.Fatalf("outcomes = %v, want UNAVAILABLE and the database", got)
+		}
+		if h := headers[0]; h.GetRevision() <= uint64(before) {
+			t.Errorf("got revision %d with an age of %d ms, but the node had revision %d 190 ms earlier",
+				h.GetRevision(), h.GetAgeMs(), before)
 		}
 	})
 }
