@@ -2,6 +2,7 @@ package catalog
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -86,9 +87,10 @@ type bucketEdit struct {
 	Bucket
 }
 
-// with returns a copy of p in which some buckets are replaced. The edits must be in strictly
-// ascending order of bucket ID.
+// with returns a copy of p in which some buckets are replaced. It sorts the edits in place. If a
+// bucket has several edits, the last one applies.
 func (p *Placement) with(edits []bucketEdit) *Placement {
+	slices.SortStableFunc(edits, func(a, b bucketEdit) int { return cmp.Compare(a.id, b.id) })
 	q := *p
 	buf := newPacked(slices.Grow(make([]byte, 0, stackBytes), len(p.data)+len(p.data)/4), p.Len())
 	var space [stackServers]ServerID
@@ -96,6 +98,9 @@ func (p *Placement) with(edits []bucketEdit) *Placement {
 		if buf = startPacked(buf, i); len(edits) == 0 || int(edits[0].id) != i {
 			buf = append(buf, p.packed(i)...)
 			continue
+		}
+		for len(edits) > 1 && edits[1].id == edits[0].id {
+			edits = edits[1:]
 		}
 		q.replicas += int32(len(edits[0].Replicas) - len(p.unpack(i, space[:0]).Replicas))
 		buf, edits = edits[0].appendBinary(buf), edits[1:]

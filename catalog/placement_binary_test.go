@@ -45,6 +45,10 @@ func TestPlacement_MatchesSlice(t *testing.T) {
 			}
 			servers = append(servers, want[i].Replicas...)
 		}
+		slices.Reverse(edits)
+		if len(edits) > 0 { // a later edit of the same bucket overrides this one
+			edits = slices.Insert(edits, 0, bucketEdit{id: edits[0].id})
+		}
 		p = p.with(edits)
 		if d := cmp.Diff(want, bucketsOf(p), cmpopts.EquateEmpty()); d != "" {
 			t.Fatalf("unexpected buckets (-want +got):\n%s", d)
