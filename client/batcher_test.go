@@ -40,9 +40,16 @@ func TestBatcher_OpenFailsImmediately(t *testing.T) {
 // A small batch waits for a larger one in flight, and a large queue is divided between two batches.
 func TestBatcher_BatchSizes(t *testing.T) {
 	for _, c := range []struct{ queued, inFlight, want int }{
-		{1, 0, 1}, {1, 1, 1}, {100, 0, 100},
-		{1, 15, 0}, {15, 15, 15}, {31, 500, 0}, {32, 500, 32},
-		{256, 0, 128}, {255, 1, 128}, {4000, 0, maxBatchCalls},
+		{1, 0, 1},
+		{1, 1, 1},
+		{100, 0, 100},
+		{1, 15, 0},
+		{15, 15, 15},
+		{31, 500, 0},
+		{32, 500, 32},
+		{256, 0, 128},
+		{255, 1, 128},
+		{4000, 0, maxBatchCalls},
 	} {
 		s := &pipeline[int, int]{n: &batcher[int, int]{load: &batchLoad{}}, batches: min(c.inFlight, 1)}
 		s.open = make([]*batchedCall[int, int], c.inFlight)

@@ -7,8 +7,12 @@ import (
 
 func TestGCPercent_KeepsHeadroom(t *testing.T) {
 	for _, c := range []struct{ live, headroom uint64 }{
-		{0, minHeadroom}, {1 << 20, minHeadroom}, {16 << 20, minHeadroom}, {256 << 20, minHeadroom},
-		{1 << 30, 512 << 20}, {64 << 30, 32 << 30},
+		{0, minHeadroom},
+		{1 << 20, minHeadroom},
+		{16 << 20, minHeadroom},
+		{256 << 20, minHeadroom},
+		{1 << 30, 512 << 20},
+		{64 << 30, 32 << 30},
 	} {
 		percent := uint64(heapStats{live: c.live}.gcPercent())
 		if got := max(c.live, runtimeMinHeap) * percent / 100; got != c.headroom {

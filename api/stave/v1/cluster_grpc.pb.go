@@ -111,9 +111,9 @@ type ClusterClient interface {
 	Commands(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[CommandsRequest, CommandsResponse], error)
 	// Reads serves batches of linearizable or stale reads and returns one outcome per read, in order.
 	// Reads that arrive while a batch is in progress are served together, at a single revision. If a
-	// batch has a linearizable read and no leader confirms the state in time, all its reads fail with
-	// UNAVAILABLE and the stream is closed. Use a separate stream for stale reads that must not depend
-	// on a leader. Errors: TOO_LARGE.
+	// batch contains a linearizable read and no leader confirms the state in time, all its reads fail
+	// with UNAVAILABLE and the stream is closed. Use a separate stream for stale reads that must not
+	// depend on a leader. Errors: TOO_LARGE.
 	Reads(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ReadsRequest, ReadsResponse], error)
 }
 
@@ -386,9 +386,9 @@ type ClusterServer interface {
 	Commands(grpc.BidiStreamingServer[CommandsRequest, CommandsResponse]) error
 	// Reads serves batches of linearizable or stale reads and returns one outcome per read, in order.
 	// Reads that arrive while a batch is in progress are served together, at a single revision. If a
-	// batch has a linearizable read and no leader confirms the state in time, all its reads fail with
-	// UNAVAILABLE and the stream is closed. Use a separate stream for stale reads that must not depend
-	// on a leader. Errors: TOO_LARGE.
+	// batch contains a linearizable read and no leader confirms the state in time, all its reads fail
+	// with UNAVAILABLE and the stream is closed. Use a separate stream for stale reads that must not
+	// depend on a leader. Errors: TOO_LARGE.
 	Reads(grpc.BidiStreamingServer[ReadsRequest, ReadsResponse]) error
 	mustEmbedUnimplementedClusterServer()
 }

@@ -709,7 +709,7 @@ func (*WatchResponse_Bookmark) isWatchResponse_Message() {}
 
 func (*WatchResponse_Snapshot) isWatchResponse_Message() {}
 
-// WatchesRequest contains up to 128 controls, which are applied in order.
+// WatchesRequest contains up to 128 control messages, which are applied in order.
 type WatchesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Controls      []*WatchControl        `protobuf:"bytes,1,rep,name=controls,proto3" json:"controls,omitempty"`
@@ -888,7 +888,8 @@ type WatchOutput struct {
 	Response []byte `protobuf:"bytes,3,opt,name=response,proto3" json:"response,omitempty"`
 	// closed is true in the last output of a watch, which has no response and needs no credit.
 	Closed bool `protobuf:"varint,4,opt,name=closed,proto3" json:"closed,omitempty"`
-	// error is the reason why the watch was closed. It is unset if the watch reached until_revision.
+	// error is the reason why the watch was closed. It is unset if the watch reached
+	// until_revision. Ignore it after canceling the watch.
 	Error         *Error `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

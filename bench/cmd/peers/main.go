@@ -108,8 +108,13 @@ func parse(args []string) (*options, error) {
 		o.Scale = workload.Smoke()
 		return nil
 	})
-	f.StringVar(&o.out, "out", "", "path of the repository's bench `directory`, where results are saved (default: only print);\n"+
-		"existing results are kept for workloads and systems that are not run")
+	f.StringVar(
+		&o.out,
+		"out",
+		"",
+		"path of the repository's bench `directory`, where results are saved (default: only print);\n"+
+			"existing results are kept for workloads and systems that are not run",
+	)
 	f.StringVar(&o.ProfileDir, "profile", "",
 		"`directory` for CPU profiles of Stave's leader, one follower and the load generator")
 	f.StringVar(&o.Dir, "dir", "/var/tmp", "parent of the data directories; must be on a real disk")
@@ -201,7 +206,10 @@ func (o *options) measure(ctx context.Context) error {
 // describe returns empty results that describe this run and the versions that it uses.
 func (o *options) describe(ctx context.Context) *report.Results {
 	find := func(pattern string, command ...string) string {
-		out, _ := exec.CommandContext(ctx, command[0], command[1:]...).CombinedOutput() // on failure, the pattern does not match
+		out, _ := exec.CommandContext(
+			ctx,
+			command[0],
+			command[1:]...).CombinedOutput() // on failure, the pattern does not match
 		if m := regexp.MustCompile(pattern).FindSubmatch(out); m != nil {
 			return string(m[1])
 		}

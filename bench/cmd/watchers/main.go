@@ -39,8 +39,13 @@ type part struct {
 }
 
 var parts = []part{
-	{"one", 3, one}, {"all", 3, all}, {"filtered", 3, filtered}, {"rounds", 3, rounds}, {"idle", 3, idle},
-	{"unread", 1, unread}, {"stopped", 3, stopped},
+	{"one", 3, one},
+	{"all", 3, all},
+	{"filtered", 3, filtered},
+	{"rounds", 3, rounds},
+	{"idle", 3, idle},
+	{"unread", 1, unread},
+	{"stopped", 3, stopped},
 }
 
 // bench is the environment of a scenario.

@@ -26,7 +26,8 @@ func (c *cluster) smallTable(path, replication string) {
 	c.do("POST", "/v1/tables", object{
 		"table": path, "partition_keys": []string{"dt"}, "bucket_keys": []string{"id"}, "buckets": 4,
 		"columns": []object{
-			{"name": "id", "type": "BIGINT"}, {"name": "amount", "type": "DECIMAL(10,2)", "comment": "in euros"},
+			{"name": "id", "type": "BIGINT"},
+			{"name": "amount", "type": "DECIMAL(10,2)", "comment": "in euros"},
 			{"name": "dt", "type": "STRING"},
 		},
 		"properties": object{"table.replication.factor": replication}, "custom_properties": object{"owner": "checkout"},
