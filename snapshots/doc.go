@@ -18,8 +18,7 @@
 //	         +-------------------------------------------------+
 //
 // Each CRC covers the bytes since the previous one. The trailer repeats the state hash from the
-// [Header], and counts the rows and blocks. A row is a tag byte followed by one record. Records
-// are MessagePack, except that partitions, of which there can be millions, are packed as varints.
-// Rows are in the order of [catalog.State.Rows], followed by the watch history, which the state
-// hash does not cover.
+// [Header], and counts the rows and blocks. A row is a tag byte followed by one record. Rows are in
+// the order of [catalog.State.Rows], followed by the watch history, which the state hash does not
+// cover.
 package snapshots

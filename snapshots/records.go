@@ -33,24 +33,34 @@ func newRecord(tag uint8) any {
 	return catalog.NewObject(catalog.ObjectKind(tag))
 }
 
-// appendRecord appends the encoding of a record.
-func appendRecord(buf []byte, record any) ([]byte, error) {
-	if p, ok := record.(*catalog.Partition); ok {
-		return appendPartition(buf, p)
-	}
-	return codec.Append(buf, record)
-}
-
 // decodeRecord decodes the record at the start of data, and returns the remaining bytes.
 func decodeRecord(tag uint8, data []byte, known placements) (record any, rest []byte, err error) {
-	if tag == uint8(catalog.ObjectPartition) {
-		return decodePartition(data, known)
-	}
 	if record = newRecord(tag); record == nil {
 		return nil, nil, fmt.Errorf("unknown tag %d", tag)
 	}
 	rest, err = codec.Decode(data, record)
+	if p, ok := record.(*catalog.Partition); ok && err == nil && p.Placement != nil {
+		p.Placement = known.share(p.Placement)
+	}
 	return record, rest, err
+}
+
+// placements is a set of decoded placements. Replicas are assigned round-robin, so partitions with
+// the same history often have equal placements and can share one.
+type placements map[catalog.Placement]*catalog.Placement
+
+// maxShared limits the size of the set.
+const maxShared = 16_384
+
+// share returns a known placement that equals p, or else p.
+func (known placements) share(p *catalog.Placement) *catalog.Placement {
+	if equal, ok := known[*p]; ok {
+		return equal
+	}
+	if len(known) < maxShared {
+		known[*p] = p
+	}
+	return p
 }
 
 // resultRecord is the stored result of one command from a client.

@@ -39,10 +39,8 @@ func TestRecords_EveryField(t *testing.T) {
 		t.Run(typ.Name(), rapid.MakeCheck(func(rt *rapid.T) {
 			want, got := reflect.New(typ).Interface(), reflect.New(typ).Interface()
 			testfill.Fill(want, rapid.Uint64().Draw(rt, "seed"), rapid.Bool().Draw(rt, "sparse"))
-			data, err := appendRecord(nil, want)
-			if o, ok := want.(catalog.Object); ok && err == nil {
-				got, _, err = decodeRecord(uint8(o.Object()), data, placements{})
-			} else if err == nil {
+			data, err := codec.Marshal(want)
+			if err == nil {
 				err = codec.Unmarshal(data, got)
 			}
 			if diff := cmp.Diff(want, got, exact); err != nil || diff != "" {
@@ -329,4 +327,19 @@ func fixChecksums(data []byte) []byte {
 		}
 	}
 	return b.Bytes()
+}
+
+func TestDecodeRecord_SharesEqualPlacements(t *testing.T) {
+	known := placements{}
+	decode := func(buckets int) *catalog.Placement {
+		data, _ := codec.Marshal(&catalog.Partition{Placement: placed(buckets)})
+		record, _, err := decodeRecord(uint8(catalog.ObjectPartition), data, known)
+		if err != nil || !record.(*catalog.Partition).Placement.Equal(placed(buckets)) {
+			t.Fatalf("decoded %+v, error %v; want a placement with %d buckets", record, err, buckets)
+		}
+		return record.(*catalog.Partition).Placement
+	}
+	if first, _, again := decode(2), decode(3), decode(2); first != again {
+		t.Error("equal placements are not shared")
+	}
 }

@@ -129,7 +129,7 @@ func (w *writer) row(tag uint8, record any) (err error) {
 		record, err = encodeObject(o)
 	}
 	if err == nil {
-		w.block, err = appendRecord(append(w.block, tag), record)
+		w.block, err = codec.Append(append(w.block, tag), record)
 	}
 	if size := len(w.block) - frameBytes; err == nil && size > maxBlock {
 		err = fmt.Errorf("%d bytes, limit %d", size, maxBlock)
