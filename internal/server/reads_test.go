@@ -264,8 +264,8 @@ func TestReads_StaleAfterUnconfirmedDenial(t *testing.T) {
 		leader, follower := nodes[i], nodes[(i+1)%3]
 		ann := s.at(leader, "ann")
 		s.ok(ann.createDatabase("shop"), ann.grant("bob reader shop"))
+		follower = s.serve(Config{Node: follower.node, RequestTimeout: 190 * time.Millisecond}) // less than a round trip
 		time.Sleep(time.Second)
-		follower.srv.cfg.RequestTimeout = 190 * time.Millisecond // less than a round trip
 		s.net.Delay(leader.srv.id, follower.srv.id, 100*time.Millisecond)
 		s.net.Delay(follower.srv.id, leader.srv.id, 100*time.Millisecond)
 		stream := must(s.at(follower, "bob").cluster.Reads(s.ctx()))(t)
