@@ -377,15 +377,18 @@ func TestCluster_TokenExpiresDuringWrite(t *testing.T) {
 func TestCluster_StaleReadsWithoutLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
+		leader := c.Leader()
+		for _, id := range c.Followers() {
+			c.net.CutBoth("client", id) // all reads must use the same connection
+		}
 		cl := c.client()
 		if _, err := cl.Put(t.Context(), "k", []byte("v")); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(time.Second) // let all nodes apply the write
 		for _, id := range c.Followers() {
-			c.Crash(id)
+			c.net.CutBoth(leader, id) // unlike after a crash, the leader waits for a response
 		}
-		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), 350*time.Millisecond) // shorter than an election
 		defer cancel()
 		var wg sync.WaitGroup
 		defer wg.Wait()
@@ -394,7 +397,7 @@ func TestCluster_StaleReadsWithoutLeader(t *testing.T) {
 				t.Error("a linearizable read succeeded without a quorum")
 			}
 		})
-		for range 20 {
+		for range 3 {
 			time.Sleep(100 * time.Millisecond)
 			start := time.Now()
 			if v, _, err := cl.Get(ctx, "k", client.Stale()); err != nil || string(v) != "v" || time.Since(start) > 0 {
