@@ -138,15 +138,8 @@ func (s *pipeline[Q, A]) add(k *batchedCall[Q, A]) bool {
 	}
 	s.queue = append(s.queue, k)
 	s.n.load.queued.Add(1)
-	s.signal()
+	notify(s.wake)
 	return true
-}
-
-func (s *pipeline[Q, A]) signal() {
-	select {
-	case s.wake <- struct{}{}:
-	default:
-	}
 }
 
 // retire stops accepting calls, and closes the stream once all its calls have completed.
@@ -154,7 +147,7 @@ func (s *pipeline[Q, A]) retire() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.retired = true
-	s.signal()
+	notify(s.wake)
 }
 
 // withdraw removes an abandoned call from the queue. It returns false if the call was already sent.
@@ -296,7 +289,7 @@ func (s *pipeline[Q, A]) deliver(h *pb.ResponseHeader, responses []A) bool {
 	}
 	s.served, s.expected = true, len(s.queue)+len(responses)
 	s.open = slices.Delete(s.open, 0, len(responses))
-	s.signal()
+	notify(s.wake)
 	return true
 }
 
@@ -315,7 +308,7 @@ func (s *pipeline[Q, A]) end(err error) {
 		close(k.done)
 	}
 	s.open, s.queue = nil, nil
-	s.signal()
+	notify(s.wake)
 }
 
 // streamError reports why a batched call got no response.
