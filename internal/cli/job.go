@@ -16,11 +16,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// job is a command together with the processes that it starts. The command leads a new process group, so the
-// job can be signaled and awaited as a unit. Its methods are not safe for concurrent use.
+// job is a command together with the processes that it starts. The command runs in a new process
+// group, so the job can be signaled and awaited as a unit. Its methods are not safe for concurrent use.
 type job struct {
 	pid int
 	// groups holds the job's process groups. Programs such as timeout(1) create additional ones.
+	// While the command runs, the list includes its PID, because it may start a group at any time.
 	groups   []int
 	watchdog *watchdog
 
@@ -41,13 +42,22 @@ type job struct {
 // startJob starts cmd. If this process dies before calling job.close, the watchdog kills the job.
 // The watchdog may be nil.
 func startJob(cmd *exec.Cmd, w *watchdog) (*job, error) {
+	// The watchdog must know the group before the command runs, because this process may die at any
+	// time. A placeholder process therefore creates the group, and the command joins it.
+	var groups []int
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	if placeholder, err := startShell("read -r line", &syscall.SysProcAttr{Setpgid: true}); err == nil {
+		defer placeholder.dismiss()
+		cmd.SysProcAttr.Pgid = placeholder.cmd.Process.Pid
+		groups = append(groups, cmd.SysProcAttr.Pgid)
+		w.watch(groups)
+	}
 	if err := cmd.Start(); err != nil {
 		w.dismiss()
 		return nil, err
 	}
 	j := &job{
-		pid: cmd.Process.Pid, groups: []int{cmd.Process.Pid}, watchdog: w,
+		pid: cmd.Process.Pid, groups: append(groups, cmd.Process.Pid), watchdog: w,
 		stopped: make(chan syscall.Signal, 1), exited: make(chan struct{}),
 	}
 	w.watch(j.groups)
@@ -95,8 +105,9 @@ func (j *job) offerTerminal() {
 	}
 	signal.Ignore(syscall.SIGTTIN, syscall.SIGTTOU) // this process must keep running in the background
 	foreground, err := unix.IoctlGetInt(int(tty.Fd()), unix.TIOCGPGRP)
-	if err != nil || foreground != syscall.Getpgrp() ||
-		unix.IoctlSetPointerInt(int(tty.Fd()), unix.TIOCSPGRP, j.pid) != nil {
+	group, groupErr := syscall.Getpgid(j.pid)
+	if err != nil || groupErr != nil || foreground != syscall.Getpgrp() ||
+		unix.IoctlSetPointerInt(int(tty.Fd()), unix.TIOCSPGRP, group) != nil {
 		_ = tty.Close() //nolint:errcheck // nothing was written
 		return
 	}
@@ -112,28 +123,28 @@ func (j *job) signal(s syscall.Signal) {
 }
 
 // scan updates the job's process groups, and reports whether any of its processes is running.
-func (j *job) scan() (running bool) {
-	if groups, ok := descendantGroups(j.groups); ok {
-		if !slices.Equal(groups, j.groups) {
-			j.groups = groups
-			j.watchdog.watch(groups)
-		}
-		running = len(groups) > 0
-	} else {
-		running = !errors.Is(syscall.Kill(-j.pid, 0), syscall.ESRCH)
-	}
+func (j *job) scan() bool {
+	alive := true
 	select {
 	case <-j.exited:
-		return running
+		alive = false
 	default:
-		return true
 	}
+	groups := descendantGroups(j.groups)
+	if alive && !slices.Contains(groups, j.pid) {
+		groups = append(groups, j.pid)
+	}
+	if !slices.Equal(groups, j.groups) {
+		j.groups = groups
+		j.watchdog.watch(groups)
+	}
+	return len(groups) > 0
 }
 
-// descendantGroups returns the given process groups that still have a running process, plus the
-// groups of their descendants. It excludes processes in other sessions, because they are daemons.
-// The ok result is false if the system has no Linux /proc.
-func descendantGroups(groups []int) (found []int, ok bool) {
+// descendantGroups returns the given process groups that still have a running process. If the system
+// has a Linux /proc, it adds the groups of their descendants. It excludes descendants in other
+// sessions, because they are daemons.
+func descendantGroups(groups []int) (found []int) {
 	type process struct {
 		state                  string
 		parent, group, session int
@@ -173,7 +184,7 @@ func descendantGroups(groups []int) (found []int, ok bool) {
 		}
 	}
 	slices.Sort(found)
-	return found, ok
+	return found
 }
 
 // jobPollInterval is how often a job that is terminating is checked for remaining processes.
@@ -219,10 +230,14 @@ type watchdog struct {
 // startWatchdog starts a watchdog. The watchdog is a shell in a separate session, so it does not
 // receive signals that are sent to this process's group or name.
 func startWatchdog() (*watchdog, error) {
-	//nolint:noctx // the process must outlive this one
-	cmd := exec.Command("/bin/sh", "-c", `trap '' HUP INT QUIT TERM; groups=; while read -r line; do groups=$line; done; `+
-		`for group in $groups; do kill -s KILL -- "-$group"; done`)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	return startShell(`trap '' HUP INT QUIT TERM; groups=; while read -r line; do groups=$line; done; `+
+		`for group in $groups; do kill -s KILL -- "-$group"; done`, &syscall.SysProcAttr{Setsid: true})
+}
+
+// startShell starts a script whose standard input is closed when this process dies.
+func startShell(script string, attr *syscall.SysProcAttr) (*watchdog, error) {
+	cmd := exec.Command("/bin/sh", "-c", script) //nolint:gosec,noctx // the script is constant, and must outlive this process
+	cmd.SysProcAttr = attr
 	pipe, err := cmd.StdinPipe()
 	if err != nil {
 		return nil, err

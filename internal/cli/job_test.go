@@ -8,6 +8,7 @@ import (
 	"os/signal"
 	"path/filepath"
 	"runtime"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -51,7 +52,6 @@ func TestLock_JobExitsWithWrapper(t *testing.T) {
 				t.Skip("the test runs under nohup")
 			}
 			wrapper, out := startWrapper(t, r, s.String(), "50ms", `(trap '' HUP INT QUIT TERM; echo; exec sleep 300); true`)
-			r.must(t, "session", "list") // the wrapper registers the job with its watchdog while the job starts
 			if err := wrapper.Process.Signal(s); err != nil {
 				t.Fatal(err)
 			}
@@ -59,6 +59,18 @@ func TestLock_JobExitsWithWrapper(t *testing.T) {
 				t.Errorf("the job is still running: %v", err)
 			}
 		})
+	}
+}
+
+// The wrapper dies as early as possible: the job's first action is to kill it.
+func TestLock_WrapperKilledAtStart(t *testing.T) {
+	t.Parallel()
+	r, _ := newDev(t, 1)
+	for i := range 10 {
+		_, out := startWrapper(t, r, strconv.Itoa(i), "1s", `echo; kill -s KILL $PPID; exec sleep 300`)
+		if _, err := io.Copy(io.Discard, out); err != nil {
+			t.Fatalf("the job is still running: %v", err)
+		}
 	}
 }
 
