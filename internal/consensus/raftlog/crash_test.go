@@ -115,25 +115,15 @@ func TestCrash_EveryOperation(t *testing.T) {
 	}
 	var moments []moment
 	var from, to uint64
+	// The steps of the background rotation need no copies of their own, because the directory
+	// copies made at the surrounding appends cover them.
 	snap := func(op Op) error {
-		if op != OpMeta || len(moments) < 60 {
+		if op != OpMeta {
 			moments = append(moments, moment{op, copyDir(t, c.Dir), from, to})
 		}
 		return nil
 	}
-	// The steps of the background rotation need no copies of their own, because the directory
-	// copies made at the surrounding appends cover them.
-	f.set(func(op Op) error {
-		if op == OpMeta {
-			return nil
-		}
-		return snap(op)
-	}, func(op Op) error {
-		if op == OpMeta {
-			return nil
-		}
-		return snap(op)
-	})
+	f.set(snap, snap)
 	from = 1
 	for i := uint64(1); i <= 60; i += 6 {
 		mustStore(t, s, entries(i, i+5, 1))

@@ -6,11 +6,14 @@ import (
 	"flag"
 	"fmt"
 	"hash/crc32"
+	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"reflect"
 	"syscall"
 	"testing"
+	"testing/fstest"
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
@@ -101,13 +104,41 @@ func mustContain(t testing.TB, s *Stores, want []*raft.Log) {
 }
 
 // copyDir copies a directory to simulate the state that a kill -9 at this moment would leave.
+// raft-wal rotates and deletes segments in the background, so the files are read until two passes
+// agree. Otherwise, the copy could combine files that never existed at the same time.
 func copyDir(t testing.TB, from string) string {
 	t.Helper()
-	to := t.TempDir()
-	if err := os.CopyFS(to, os.DirFS(from)); err != nil {
-		t.Fatalf("copy: %v", err)
+	var previous fstest.MapFS
+	for range 100 {
+		files, err := readTree(os.DirFS(from))
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			t.Fatalf("copy: %v", err)
+		}
+		if err == nil && reflect.DeepEqual(files, previous) {
+			to := t.TempDir()
+			if err := os.CopyFS(to, files); err != nil {
+				t.Fatalf("copy: %v", err)
+			}
+			return to
+		}
+		previous = files
 	}
-	return to
+	t.Fatalf("copy: %s is missing or keeps changing", from)
+	return ""
+}
+
+func readTree(tree fs.FS) (fstest.MapFS, error) {
+	files := fstest.MapFS{}
+	return files, fs.WalkDir(tree, ".", func(name string, d fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		files[name] = &fstest.MapFile{Mode: d.Type()}
+		if !d.IsDir() {
+			files[name].Data, err = fs.ReadFile(tree, name)
+		}
+		return err
+	})
 }
 
 // A log store returns the stored entries in order, even after it is reopened.
