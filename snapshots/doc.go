@@ -9,7 +9,7 @@
 //	         | STAVSNAP | 01      | u32      | msgpack record  | u32     |
 //	         +----------+---------+----------+-----------------+---------+
 //	block    +----------+---------+----------------------------+---------+
-//	(many)   | 42 'B'   | u32     | whole rows, about 64 KiB   | CRC-32C |
+//	(many)   | 42 'B'   | u32     | records, about 64 KiB      | CRC-32C |
 //	         +----------+---------+----------------------------+---------+
 //	trailer  +----------+---------+----------------------------+---------+
 //	         | 54 'T'   | u32     | msgpack record             | CRC-32C |
@@ -18,7 +18,7 @@
 //	         +-------------------------------------------------+
 //
 // Each CRC covers the bytes since the previous one. The trailer repeats the state hash from the
-// [Header], and counts the rows and blocks. A row is a tag byte followed by one record. Rows are in
-// the order of [catalog.State.Rows], followed by the watch history, which the state hash does not
-// cover.
+// [Header], and counts the rows and blocks. A block holds records, each preceded by a tag byte. A
+// record is one row, except that consecutive partitions of a table share a record. Rows are in the
+// order of [catalog.State.Rows], followed by the watch history, which the state hash does not cover.
 package snapshots

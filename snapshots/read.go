@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/codec"
 )
 
 // Snapshot is the decoded content of a snapshot file. The caller owns it.
@@ -114,13 +115,24 @@ type decodedBlock struct {
 }
 
 func (b *decodedBlock) decode(body []byte, known placements) {
-	for len(body) > 0 {
-		var record any
+	for len(body) > 0 && b.err == nil {
 		tag := body[0]
-		if record, body, b.err = decodeRecord(tag, body[1:], known); b.err != nil {
+		record := newRecord(tag)
+		if record == nil {
+			b.err = fmt.Errorf("unknown tag %d", tag)
 			return
 		}
-		b.tags, b.records = append(b.tags, tag), append(b.records, record)
+		if body, b.err = codec.Decode(body[1:], record); b.err != nil {
+			return
+		}
+		if columns, ok := record.(*partitionColumns); ok {
+			b.records, b.err = columns.appendRows(b.records, known)
+		} else {
+			b.records = append(b.records, record)
+		}
+		for len(b.tags) < len(b.records) {
+			b.tags = append(b.tags, tag)
+		}
 	}
 }
 

@@ -21,6 +21,8 @@ const (
 // newRecord returns a pointer to an empty record for a tag, or nil if the tag is unknown.
 func newRecord(tag uint8) any {
 	switch tag {
+	case uint8(catalog.ObjectPartition):
+		return new(partitionColumns)
 	case tagResult:
 		return new(resultRecord)
 	case tagEvent:
@@ -31,36 +33,6 @@ func newRecord(tag uint8) any {
 		return new(objectRecord)
 	}
 	return catalog.NewObject(catalog.ObjectKind(tag))
-}
-
-// decodeRecord decodes the record at the start of data, and returns the remaining bytes.
-func decodeRecord(tag uint8, data []byte, known placements) (record any, rest []byte, err error) {
-	if record = newRecord(tag); record == nil {
-		return nil, nil, fmt.Errorf("unknown tag %d", tag)
-	}
-	rest, err = codec.Decode(data, record)
-	if p, ok := record.(*catalog.Partition); ok && err == nil && p.Placement != nil {
-		p.Placement = known.share(p.Placement)
-	}
-	return record, rest, err
-}
-
-// placements is a set of decoded placements. Replicas are assigned round-robin, so partitions with
-// the same history often have equal placements and can share one.
-type placements map[catalog.Placement]*catalog.Placement
-
-// maxShared limits the size of the set.
-const maxShared = 16_384
-
-// share returns a known placement that equals p, or else p.
-func (known placements) share(p *catalog.Placement) *catalog.Placement {
-	if equal, ok := known[*p]; ok {
-		return equal
-	}
-	if len(known) < maxShared {
-		known[*p] = p
-	}
-	return p
 }
 
 // resultRecord is the stored result of one command from a client.

@@ -28,7 +28,7 @@ var update = flag.Bool("update", false, "rewrite the golden files")
 var exact = cmp.Exporter(func(reflect.Type) bool { return true })
 
 func TestRecords_EveryField(t *testing.T) {
-	records := []any{new(Header), new(trailer)}
+	records := []any{new(Header), new(trailer), new(catalog.Partition)}
 	for tag := uint8(1); tag < tags; tag++ {
 		if record := newRecord(tag); record != nil {
 			records = append(records, record)
@@ -327,19 +327,4 @@ func fixChecksums(data []byte) []byte {
 		}
 	}
 	return b.Bytes()
-}
-
-func TestDecodeRecord_SharesEqualPlacements(t *testing.T) {
-	known := placements{}
-	decode := func(buckets int) *catalog.Placement {
-		data, _ := codec.Marshal(&catalog.Partition{Placement: placed(buckets)})
-		record, _, err := decodeRecord(uint8(catalog.ObjectPartition), data, known)
-		if err != nil || !record.(*catalog.Partition).Placement.Equal(placed(buckets)) {
-			t.Fatalf("decoded %+v, error %v; want a placement with %d buckets", record, err, buckets)
-		}
-		return record.(*catalog.Partition).Placement
-	}
-	if first, _, again := decode(2), decode(3), decode(2); first != again {
-		t.Error("equal placements are not shared")
-	}
 }

@@ -15,14 +15,14 @@ import (
 const (
 	kindBlock   = 'B'
 	kindTrailer = 'T'
-	// blockBytes is the size at which the writer ends a block. A row is never split, so a block may
+	// blockBytes is the size at which the writer ends a block. A record is never split, so a block may
 	// be longer.
 	blockBytes = 64 << 10
 	// frameBytes is the size of the kind and length that precede a block.
 	frameBytes = 5
 	crcBytes   = 4
 	sumBytes   = 8
-	// maxBlock is the maximum value of a block's length field. Every row is much smaller than this.
+	// maxBlock is the maximum value of a block's length field. Every record is much smaller than this.
 	maxBlock = 1 << 30
 )
 
@@ -97,6 +97,7 @@ type writer struct {
 	block        []byte // the current block; its first frameBytes bytes are reserved for the kind and length
 	sum          *xxhash.Digest
 	rows, blocks uint64
+	run          partitionRun // partitions that have not been appended to the block yet
 }
 
 func (w *writer) head(h *Header) error {
@@ -121,8 +122,35 @@ func (w *writer) emit(b []byte) error {
 	return nil
 }
 
-// row appends a row to the current block, and writes the block when it is full.
-func (w *writer) row(tag uint8, record any) (err error) {
+// row adds a row to the snapshot.
+func (w *writer) row(tag uint8, record any) error {
+	p, _ := record.(*catalog.Partition)
+	inRun := p != nil && tag != tagRestored
+	if !inRun || !w.run.accepts(p) {
+		if err := w.endRun(); err != nil {
+			return err
+		}
+	}
+	if inRun {
+		w.run.add(p)
+		return nil
+	}
+	return w.record(tag, record, 1)
+}
+
+// endRun appends the collected partitions, if any, to the current block.
+func (w *writer) endRun() error {
+	rows := len(w.run.columns.Names)
+	if rows == 0 {
+		return nil
+	}
+	defer w.run.reset()
+	return w.record(uint8(catalog.ObjectPartition), &w.run.columns, rows)
+}
+
+// record appends a record that holds the given number of rows to the current block, and writes the
+// block when it is full.
+func (w *writer) record(tag uint8, record any, rows int) (err error) {
 	if e, ok := record.(*catalog.Event); ok {
 		record, err = encodeEvent(e)
 	} else if o, ok := record.(catalog.Object); ok && tag == tagRestored {
@@ -137,7 +165,7 @@ func (w *writer) row(tag uint8, record any) (err error) {
 	if err != nil {
 		return fmt.Errorf("encode snapshot row %d with tag %d: %w", w.rows, tag, err)
 	}
-	w.rows++
+	w.rows += uint64(rows)
 	if len(w.block)-frameBytes < blockBytes {
 		return nil
 	}
@@ -159,6 +187,9 @@ func (w *writer) flush(kind byte) error {
 
 // finish writes the last block, the trailer and the checksum of the file.
 func (w *writer) finish(hash uint64) (err error) {
+	if err := w.endRun(); err != nil {
+		return err
+	}
 	if err := w.flush(kindBlock); err != nil {
 		return err
 	}

@@ -1,0 +1,155 @@
+package snapshots
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+// partitionColumns is a record that holds consecutive partitions of one table, with one slice per
+// field. A snapshot can have millions of partitions, and go-msgpack is several times faster on
+// slices than on structs, because it looks up the type of every struct field that it visits.
+type partitionColumns struct {
+	Table catalog.TableID
+	Names []string
+	// These columns hold the difference from the previous row, modulo 2^64. It usually fits in one
+	// byte.
+	IDs, CreateTimes, CreateRevisions, Revisions []int64
+	// The columns Layout and Placement hold indexes into the distinct values in Layouts and
+	// Placements. The index is -1 for a partition without a placement.
+	Layout, Placement []int32
+	Layouts           []partitionLayout
+	Placements        []*catalog.Placement
+}
+
+// partitionLayout holds the fields that the partitions of a layout epoch usually share.
+type partitionLayout struct {
+	Buckets          int32
+	Legacy, Imported bool
+	Epoch            catalog.Epoch
+}
+
+// A record ends after runPartitions partitions, or once its distinct placements have runBuckets
+// buckets.
+const (
+	runPartitions = 1024
+	runBuckets    = 16_384
+)
+
+// partitionRun collects the partitions of one record. The zero value is an empty run.
+type partitionRun struct {
+	columns    partitionColumns
+	last       catalog.Partition
+	placements map[catalog.Placement]int32
+	buckets    int
+}
+
+// accepts reports whether p can be added to the run.
+func (r *partitionRun) accepts(p *catalog.Partition) bool {
+	n := len(r.columns.Names)
+	return n == 0 || p.Table == r.columns.Table && n < runPartitions && r.buckets < runBuckets
+}
+
+func (r *partitionRun) add(p *catalog.Partition) {
+	c := &r.columns
+	c.Table, c.Names = p.Table, append(c.Names, p.Name)
+	c.IDs = append(c.IDs, int64(p.ID-r.last.ID))
+	c.CreateTimes = append(c.CreateTimes, int64(p.CreateTime-r.last.CreateTime))
+	c.CreateRevisions = append(c.CreateRevisions, int64(p.CreateRevision-r.last.CreateRevision))
+	c.Revisions = append(c.Revisions, int64(p.Revision-r.last.Revision))
+	c.Layout = append(c.Layout, r.layoutIndex(partitionLayout{p.Buckets, p.Legacy, p.Imported, p.Epoch}))
+	c.Placement = append(c.Placement, r.placementIndex(p.Placement))
+	r.last = *p
+}
+
+func (r *partitionRun) layoutIndex(l partitionLayout) int32 {
+	i := slices.Index(r.columns.Layouts, l)
+	if i < 0 {
+		i, r.columns.Layouts = len(r.columns.Layouts), append(r.columns.Layouts, l)
+	}
+	return int32(i)
+}
+
+// placementIndex compares placements by value, so that the encoding does not depend on which
+// partitions share a placement in memory.
+func (r *partitionRun) placementIndex(p *catalog.Placement) int32 {
+	if p == nil {
+		return -1
+	}
+	i, ok := r.placements[*p]
+	if !ok {
+		if r.placements == nil {
+			r.placements = map[catalog.Placement]int32{}
+		}
+		i, r.columns.Placements = int32(len(r.columns.Placements)), append(r.columns.Placements, p)
+		r.placements[*p] = i
+		r.buckets += p.Len()
+	}
+	return i
+}
+
+// reset empties the run and keeps its memory.
+func (r *partitionRun) reset() {
+	c := &r.columns
+	clear(r.placements)
+	*r = partitionRun{placements: r.placements, columns: partitionColumns{
+		Names: c.Names[:0], IDs: c.IDs[:0], CreateTimes: c.CreateTimes[:0], CreateRevisions: c.CreateRevisions[:0],
+		Revisions: c.Revisions[:0], Layout: c.Layout[:0], Placement: c.Placement[:0], Layouts: c.Layouts[:0],
+		Placements: c.Placements[:0],
+	}}
+}
+
+// appendRows appends a *catalog.Partition to rows for each partition of the record.
+func (c *partitionColumns) appendRows(rows []any, known placements) ([]any, error) {
+	lengths := []int{
+		len(c.Names), len(c.IDs), len(c.CreateTimes), len(c.CreateRevisions), len(c.Revisions), len(c.Layout),
+		len(c.Placement),
+	}
+	if n := slices.Min(lengths); n == 0 || n != slices.Max(lengths) {
+		return rows, fmt.Errorf("partition columns have the lengths %v, want equal and nonzero lengths", lengths)
+	}
+	for i, p := range c.Placements {
+		c.Placements[i] = known.share(p)
+	}
+	p := catalog.Partition{Table: c.Table}
+	for i, name := range c.Names {
+		layout, placement := int(c.Layout[i]), int(c.Placement[i])
+		if layout < 0 || layout >= len(c.Layouts) || placement < -1 || placement >= len(c.Placements) {
+			return rows, fmt.Errorf("partition %q refers to layout %d of %d and placement %d of %d", name, layout,
+				len(c.Layouts), placement, len(c.Placements))
+		}
+		l := c.Layouts[layout]
+		p.Name, p.Buckets, p.Legacy, p.Imported, p.Epoch = name, l.Buckets, l.Legacy, l.Imported, l.Epoch
+		p.ID += catalog.PartitionID(c.IDs[i])
+		p.CreateTime += catalog.Millis(c.CreateTimes[i])
+		p.CreateRevision += catalog.Revision(c.CreateRevisions[i])
+		p.Revision += catalog.Revision(c.Revisions[i])
+		if p.Placement = nil; placement >= 0 {
+			p.Placement = c.Placements[placement]
+		}
+		rows = append(rows, new(p))
+	}
+	return rows, nil
+}
+
+// placements is a set of decoded placements. Replicas are assigned round-robin, so partitions with
+// the same history often have equal placements and can share one.
+type placements map[catalog.Placement]*catalog.Placement
+
+// maxShared limits the size of the set.
+const maxShared = 16_384
+
+// share returns a known placement that equals p, or else p, which may be nil.
+func (known placements) share(p *catalog.Placement) *catalog.Placement {
+	if p == nil {
+		return nil
+	}
+	if equal, ok := known[*p]; ok {
+		return equal
+	}
+	if len(known) < maxShared {
+		known[*p] = p
+	}
+	return p
+}
