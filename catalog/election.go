@@ -241,18 +241,12 @@ func (tx *Txn) shutDownServer(c ElectLeaders) (Result, *Error) {
 	}
 	alive := tx.aliveSet()
 	leaving := serverSet([]ServerID{id})
-	tx.eachPlaced(leaving, func(standby bool, s BucketState, replicas []ServerID) (BucketState, bool) {
+	tally := tx.eachPlaced(leaving, func(standby bool, s BucketState, replicas []ServerID) (BucketState, bool) {
 		if s.Leader == id {
-			next, ok := handedOver(s, replicas, standby, leaving, alive)
-			if !ok {
-				r.Count++
-			}
-			r.Changed = r.Changed || ok
-			return next, ok
+			return handedOver(s, replicas, standby, leaving, alive)
 		}
-		next, ok := withoutServers(s, replicas, standby, leaving, alive)
-		r.Changed = r.Changed || ok
-		return next, ok
+		return withoutServers(s, replicas, standby, leaving, alive)
 	})
+	r.Changed, r.Count = r.Changed || tally.changed > 0, tally.stillLed
 	return r, nil
 }

@@ -1,7 +1,5 @@
 package catalog
 
-import "slices"
-
 // Lease identifies the lease of a tablet server incarnation.
 type Lease struct {
 	ID          ServerID
@@ -164,68 +162,6 @@ func (tx *Txn) serverReturned(id ServerID) {
 		}
 		return elected(s, replicas, standby, alive)
 	})
-}
-
-// bucketChange returns the new state of a bucket, or false if the state stays the same.
-type bucketChange func(standby bool, s BucketState, replicas []ServerID) (BucketState, bool)
-
-// eachPlaced calls f for every bucket that has a replica on one of the selected servers, and writes
-// the rows that f changed. It visits tables first, then partitions, in ID order.
-func (tx *Txn) eachPlaced(on aliveFunc, f bucketChange) {
-	var tables []*Table
-	for _, t := range tx.s.tableIDs.all {
-		if p := t.Placement; p != nil {
-			if q := tx.changedPlacement(t.standby(), p, on, f); q != nil {
-				n := *t
-				n.Placement, n.Revision = q, tx.rev
-				tables = append(tables, t, &n)
-			}
-		}
-	}
-	for i := 0; i < len(tables); i += 2 {
-		tx.putTable(tables[i], tables[i+1])
-	}
-	var parts []*Partition
-	var table *Table
-	standby := false
-	for _, p := range tx.s.partIDs.all {
-		if p.Placement == nil {
-			continue
-		}
-		if table == nil || table.ID != p.Table {
-			table, _ = tx.s.tableIDs.get(p.Table)
-			standby = table.standby()
-		}
-		if q := tx.changedPlacement(standby, p.Placement, on, f); q != nil {
-			n := *p
-			n.Placement, n.Revision = q, tx.rev
-			parts = append(parts, p, &n)
-		}
-	}
-	for i := 0; i < len(parts); i += 2 {
-		tx.putPartition(parts[i], parts[i+1])
-	}
-}
-
-// changedPlacement applies f to the buckets of a placement, and returns a modified copy of the
-// placement. It returns nil if f changed no bucket.
-func (tx *Txn) changedPlacement(standby bool, p *Placement, on aliveFunc, f bucketChange) *Placement {
-	edits := tx.touched[:0]
-	var space [stackServers]ServerID
-	for i := range p.Len() {
-		if !slices.ContainsFunc(p.unpack(i, space[:0]).Replicas, on) {
-			continue
-		}
-		b := p.Bucket(i)
-		if s, ok := f(standby, b.BucketState, b.Replicas); ok {
-			s.CoordinatorEpoch = tx.s.cluster.Coordinator
-			edits = append(edits, bucketEdit{BucketID(i), Bucket{s, b.Replicas}})
-		}
-	}
-	if tx.touched = edits; len(edits) == 0 {
-		return nil
-	}
-	return p.with(edits)
 }
 
 // ExpiredServers returns tablet servers that are still marked live although their leases have

@@ -265,21 +265,19 @@ func (s *State) removalAdvice(v *Server) string {
 // abandonReplicas restarts each bucket whose ISR has only unregistered servers, and returns the
 // number of restarted buckets. n is the number of replicas on the server that was just
 // unregistered.
-func (tx *Txn) abandonReplicas(n int) (count int32) {
+func (tx *Txn) abandonReplicas(n int) int32 {
 	if n == 0 {
 		return 0
 	}
 	alive := tx.aliveSet()
 	unknown := func(id ServerID) bool { return !tx.s.servers.has(id) }
 	tx.leaveISRs(unknown)
-	tx.eachPlaced(unknown, func(standby bool, s BucketState, replicas []ServerID) (BucketState, bool) {
+	return tx.eachPlaced(unknown, func(standby bool, s BucketState, replicas []ServerID) (BucketState, bool) {
 		if !s.Ready || slices.ContainsFunc(s.ISR, tx.s.servers.has) {
 			return s, false
 		}
-		count++
 		return abandoned(s, replicas, standby, alive), true
-	})
-	return count
+	}).changed
 }
 
 // replicasOn counts the bucket replicas assigned to a server. It scans all

@@ -146,8 +146,8 @@ func newMillion(b *testing.B, servers int) (*feed, float64) {
 	return fd, float64(after.HeapAlloc-before.HeapAlloc) / million
 }
 
-// BenchmarkMillion measures heap usage, snapshots, restores and point reads with a million
-// partitions, both unassigned and assigned.
+// BenchmarkMillion measures heap usage, snapshots, restores, point reads and a tablet server
+// failover with a million partitions, both unassigned and assigned.
 func BenchmarkMillion(b *testing.B) {
 	for _, tt := range []struct {
 		name    string
@@ -183,6 +183,20 @@ func BenchmarkMillion(b *testing.B) {
 			}
 			b.ReportMetric(float64((cpuTime(b)-from).Nanoseconds())/float64(b.N), "cpu-ns/op")
 		})
+		if server, ok := s.Server(0); ok {
+			b.Run(tt.name+"/failover", func(b *testing.B) {
+				expire := catalog.ExpireServers{
+					Servers: []catalog.Expiry{{Incarnation: server.Incarnation, RenewRevision: server.RenewRevision}},
+				}
+				b.ReportAllocs()
+				for range b.N {
+					_, event := s.Begin().Apply(s.Revision()+1, catalog.Envelope{Lease: server.RenewTime + server.TTL}, expire)
+					if event == nil || len(event.Changes) < million {
+						b.Fatal("the failover did not change every partition")
+					}
+				}
+			})
+		}
 		// Release the old state, because a node that is restoring does not have one.
 		fd, s = nil, nil
 		runtime.GC()
