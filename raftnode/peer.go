@@ -30,7 +30,7 @@ func (n *Node) handlers() map[uint8]consensus.Handler {
 	}
 }
 
-func (n *Node) serveReadIndex(ctx context.Context, _ consensus.Member, _ []byte) ([]byte, error) {
+func (n *Node) serveReadIndex(ctx context.Context, from consensus.Member, _ []byte) ([]byte, error) {
 	if n.leading() == nil {
 		return nil, n.notLeader()
 	}
@@ -38,6 +38,7 @@ func (n *Node) serveReadIndex(ctx context.Context, _ consensus.Member, _ []byte)
 	if err != nil {
 		return nil, err
 	}
+	n.replica.NotifyCommit(from) // the reader now waits until its node has applied the index
 	return binary.BigEndian.AppendUint64(nil, index), nil
 }
 
@@ -53,12 +54,13 @@ type forwardMessage struct {
 }
 
 // serveForward executes commands forwarded by another node. It never forwards them again.
-func (n *Node) serveForward(ctx context.Context, _ consensus.Member, req []byte) ([]byte, error) {
+func (n *Node) serveForward(ctx context.Context, from consensus.Member, req []byte) ([]byte, error) {
 	var m forwardMessage
 	if err := codec.Unmarshal(req, &m); err != nil {
 		return nil, fmt.Errorf("forwarded commands: %w", err)
 	}
 	outcomes := n.executeForwarded(ctx, m)
+	n.replica.NotifyCommit(from) // a ZooKeeper write is acknowledged only after its own node has applied it
 	results := make([]catalog.Result, len(outcomes))
 	for i, o := range outcomes {
 		results[i] = o.Result

@@ -41,6 +41,32 @@ func TestNode_Read_PartitionedLeader(t *testing.T) {
 	})
 }
 
+// A follower does not wait for a timer to learn of a commit that one of its requests needs. Only
+// timers advance the clock of a bubble.
+func TestNode_Read_FollowerIsNotified(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 3, nil)
+		l, f := c.leader(), c.followers()[0]
+		put := catalog.PutKV{Key: "x"}
+		time.Sleep(time.Second) // wait until the follower has a pipeline
+		for name, write := range map[string]func() Consistency{
+			"leader":    func() Consistency { c.propose(l, put); return Linearizable },
+			"forwarded": func() Consistency { return AtLeast(c.propose(f, put).Revision) },
+		} {
+			start := time.Now()
+			for range 200 {
+				if _, err := f.Read(c.timeout(time.Second), write()); err != nil {
+					t.Fatal(err)
+				}
+			}
+			// The timer would add 100 ms. Allow some delays, because a request can overtake an append.
+			if took := time.Since(start); took > 40*time.Millisecond {
+				t.Errorf("%s writes and follower reads took %s of virtual time, want at most 40 ms", name, took)
+			}
+		}
+	})
+}
+
 // A leader does not serve a linearizable read until a quorum confirms its term, even if it has not
 // stepped down yet.
 func TestNode_Read_Confirmed(t *testing.T) {

@@ -21,6 +21,15 @@ func (r *Replica) serveTerm(context.Context, Member, []byte) ([]byte, error) {
 	return binary.BigEndian.AppendUint64(nil, i.raft.CurrentTerm()), nil
 }
 
+// NotifyCommit sends the commit index to a follower now instead of with the next entry. Call it when
+// a request on that follower is waiting for a committed entry. It does not block, and has no effect
+// unless this replica is the leader.
+func (r *Replica) NotifyCommit(follower Member) {
+	if i := r.current.Load(); i != nil {
+		i.trans.NotifyCommit(follower.Directory)
+	}
+}
+
 // ReadIndex returns an index that covers every entry acknowledged before the call. It implements
 // the protocol in section 6.4 of the Raft dissertation.
 //

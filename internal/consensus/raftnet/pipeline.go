@@ -9,7 +9,7 @@ import (
 
 // pipeline sends appends to one node without waiting for the responses. It stops at the first
 // unsuccessful response, as the response reader in hashicorp/raft does, so it does not need to
-// deliver responses for later appends. It also notifies the follower of commits; see notifyCommit.
+// deliver responses for later appends. It also notifies the follower of commits; see notifier.
 type pipeline struct {
 	t    *Transport
 	id   raft.ServerID
@@ -87,76 +87,21 @@ func (p *pipeline) receive() {
 		}
 		p.out <- last
 	}()
-	var notice raft.AppendEntriesRequest // an empty append that follows the latest acknowledged append
-	var written time.Time                // when the follower last acknowledged entries
-	wait := notifyAfter
-	timer := time.NewTimer(time.Hour)
-	defer timer.Stop()
-	for {
+	n := notifier{p: p, timer: time.NewTimer(time.Hour), request: p.t.followers.request(p.id)}
+	defer n.timer.Stop()
+	for a := n.nextAppend(); a != nil; a = n.nextAppend() {
+		a.err = a.read(p.t.ctx, a.resp)
+		p.t.replicated(p.id, a.args.Term, lastIndex(a.args), a.start, a.err == nil && a.resp.Success)
+		if a.err != nil || !a.resp.Success {
+			last = a
+			return
+		}
 		select {
-		case a := <-p.sent:
-			a.err = a.read(p.t.ctx, a.resp)
-			p.t.replicated(p.id, a.args.Term, lastIndex(a.args), a.start, a.err == nil && a.resp.Success)
-			if a.err != nil || !a.resp.Success {
-				last = a
-				return
-			}
-			select {
-			case p.out <- a:
-			case <-p.c.ctx.Done():
-				return
-			}
-			notice, wait = emptyAppendAfter(a.args), notifyAfter
-			if len(a.args.Entries) > 0 {
-				if a.start.Sub(written) >= notifyAfter {
-					wait = 0 // writes are too far apart for the next one to carry the commit index
-				}
-				written = time.Now()
-			}
-			timer.Reset(wait)
-		case <-timer.C:
-			if p.notifyCommit(&notice) {
-				wait = max(2*wait, minNotifyRetry)
-				timer.Reset(wait)
-			}
+		case p.out <- a:
 		case <-p.c.ctx.Done():
 			return
 		}
+		n.acknowledged(a)
 	}
 }
 
-const (
-	// notifyAfter is how long the pipeline waits after a response before it notifies the follower
-	// of a new commit index. No notification is sent if another append has carried the commit index
-	// by then. The pipeline does not wait if the entries were sent after an idle period at least
-	// this long.
-	notifyAfter = time.Millisecond
-	// While nothing new is committed, the delay doubles after each check, starting at
-	// minNotifyRetry.
-	minNotifyRetry = 50 * time.Microsecond
-)
-
-// emptyAppendAfter returns an empty append that follows the given append and has the same
-// LeaderCommitIndex.
-func emptyAppendAfter(a *raft.AppendEntriesRequest) raft.AppendEntriesRequest {
-	e := *a
-	if n := len(a.Entries); n > 0 {
-		e.PrevLogEntry, e.PrevLogTerm = a.Entries[n-1].Index, a.Entries[n-1].Term
-	}
-	e.Entries = nil
-	return e
-}
-
-// notifyCommit sends an empty append if the commit index has advanced since the latest acknowledged
-// append. hashicorp/raft does this only once per CommitTimeout, which would delay the follower's
-// watches and reads after a write. notifyCommit reports whether the caller should check again
-// later.
-func (p *pipeline) notifyCommit(notice *raft.AppendEntriesRequest) (again bool) {
-	if commit := min(p.t.committed(notice.Term), notice.PrevLogEntry); commit > notice.LeaderCommitIndex {
-		notice.LeaderCommitIndex = commit
-		if p.t.roundTrip(p.t.ctx, p.id, connAppends, methodAppend, notice, new(raft.AppendEntriesResponse)) != nil {
-			return false // the next append will also fail
-		}
-	}
-	return notice.LeaderCommitIndex < notice.PrevLogEntry
-}

@@ -94,7 +94,7 @@ var (
 // transport must close it. No message is delivered to Raft until SetRaft is called.
 func NewTransport(cfg TransportConfig) *Transport {
 	t := &Transport{cfg: cfg, hasRaft: make(chan struct{}, 1), received: make(chan *message), toRaft: make(chan raft.RPC)}
-	t.followers.byID = map[raft.ServerID]*Follower{}
+	t.followers.byID, t.followers.requests = map[raft.ServerID]*Follower{}, map[raft.ServerID]chan struct{}{}
 	t.ctx, t.stop = context.WithCancel(context.Background())
 	f := &dispatcher{t: t, done: make(chan raft.RPCResponse, 1), timer: time.NewTimer(time.Hour)}
 	f.timer.Stop()
