@@ -265,15 +265,11 @@ func (r *varints) servers(space []ServerID) (list, rest []ServerID) {
 	return list, space[n:n]
 }
 
-// MarshalBinary implements [encoding.BinaryMarshaler].
-func (p *Placement) MarshalBinary() ([]byte, error) {
-	return p.AppendBinary(make([]byte, 0, binary.MaxVarintLen32+len(p.data)))
-}
-
-// AppendBinary implements [encoding.BinaryAppender]. It appends the number of buckets as a varint,
+// MarshalBinary implements [encoding.BinaryMarshaler]. It returns the number of buckets as a varint,
 // followed by the packed buckets.
-func (p *Placement) AppendBinary(buf []byte) ([]byte, error) {
-	return append(binary.AppendVarint(buf, int64(p.buckets)), p.data[indexBytes*max(0, p.Len()-1):]...), nil
+func (p *Placement) MarshalBinary() ([]byte, error) {
+	buf := binary.AppendVarint(make([]byte, 0, binary.MaxVarintLen32+len(p.data)), int64(p.buckets))
+	return append(buf, p.data[indexBytes*max(0, p.Len()-1):]...), nil
 }
 
 // UnmarshalBinary implements [encoding.BinaryUnmarshaler]. It accepts only the output of

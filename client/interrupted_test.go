@@ -9,7 +9,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/wire"
+	"github.com/stavedb/stave/test/testwire"
 )
 
 // A write that has no client sequence number also fails with OUTCOME_UNKNOWN if its response is
@@ -30,7 +30,7 @@ func TestClient_LostResponseIsUnknown(t *testing.T) {
 				return err
 			}
 			sendErr := s.Send(&pb.CommandsRequest{
-				Commands: []*pb.SequencedCommand{{Command: wire.WrapRequest(&pb.PutRequest{Key: "k"})}},
+				Commands: []*pb.SequencedCommand{{Command: testwire.Command(&pb.PutRequest{Key: "k"})}},
 			})
 			_, err = s.Recv()
 			return errors.Join(sendErr, err)

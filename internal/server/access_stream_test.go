@@ -8,7 +8,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/wire"
+	"github.com/stavedb/stave/test/testwire"
 )
 
 // A watch includes only objects that its caller may read. It is canceled when a permission is
@@ -121,7 +121,7 @@ func TestAccess_Streams(t *testing.T) {
 			return must(p.cluster.RegisterClient(s.ctx(), &pb.RegisterClientRequest{}))(t).GetClientId()
 		}
 		create := func(seq uint64, db string) *pb.SequencedCommand {
-			return &pb.SequencedCommand{Sequence: seq, Command: wire.WrapRequest(&pb.CreateDatabaseRequest{Name: db})}
+			return &pb.SequencedCommand{Sequence: seq, Command: testwire.Command(&pb.CreateDatabaseRequest{Name: db})}
 		}
 		codes := func(id uint64, cmds ...*pb.SequencedCommand) (out []catalog.Code) {
 			c := must(bob.cluster.Commands(s.ctx()))(t)
@@ -167,11 +167,11 @@ func TestAccess_QueuedCommands(t *testing.T) {
 		m := &pb.CommandsRequest{}
 		for range messageCommands - 1 { // the responses to these commands fill the flow control window
 			m.Commands = append(m.Commands, &pb.SequencedCommand{
-				Command: wire.WrapRequest(&pb.DropTableRequest{Table: "shop." + strings.Repeat("t", 150)}),
+				Command: testwire.Command(&pb.DropTableRequest{Table: "shop." + strings.Repeat("t", 150)}),
 			})
 		}
 		m.Commands = append(m.Commands, &pb.SequencedCommand{
-			Command: wire.WrapRequest(&pb.CreateDatabaseRequest{Name: "shop"}),
+			Command: testwire.Command(&pb.CreateDatabaseRequest{Name: "shop"}),
 		})
 		s.ok(c.Send(m))
 		time.Sleep(time.Second)

@@ -16,8 +16,8 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/raftnode"
+	"github.com/stavedb/stave/test/testwire"
 )
 
 // The requirements map must have an entry for every server method, and for every command and read
@@ -311,7 +311,7 @@ func TestAccess_Restarted(t *testing.T) {
 			go func() {
 				c := must(bob.cluster.Commands(s.ctx()))(t)
 				_ = c.Send(&pb.CommandsRequest{
-					Commands: []*pb.SequencedCommand{{Command: wire.WrapRequest(&pb.CreateDatabaseRequest{Name: "shop"})}},
+					Commands: []*pb.SequencedCommand{{Command: testwire.Command(&pb.CreateDatabaseRequest{Name: "shop"})}},
 				})
 				m, err := c.Recv()
 				if err == nil {
@@ -432,7 +432,7 @@ func TestAccess_WithoutCertificates(t *testing.T) {
 		wantCode(t, err, catalog.ErrSecurityDisabled)
 		c := must(n.cluster.Commands(n.ctx()))(t)
 		if err := c.Send(&pb.CommandsRequest{
-			Commands: []*pb.SequencedCommand{{Command: wire.WrapRequest(grant)}},
+			Commands: []*pb.SequencedCommand{{Command: testwire.Command(grant)}},
 		}); err != nil {
 			t.Fatal(err)
 		}

@@ -27,7 +27,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/admission"
-	"github.com/stavedb/stave/internal/wire"
+	"github.com/stavedb/stave/test/testwire"
 )
 
 const testBudget = 16 << 20
@@ -295,7 +295,7 @@ func (s *testNode) hog(spare int64) *admission.Reservation {
 }
 
 func sizedPut(key string, size int) *pb.SequencedCommand {
-	return &pb.SequencedCommand{Command: wire.WrapRequest(&pb.PutRequest{Key: key, Value: make([]byte, size)})}
+	return &pb.SequencedCommand{Command: testwire.Command(&pb.PutRequest{Key: key, Value: make([]byte, size)})}
 }
 
 func TestAdmission_SharedStreamSurvives(t *testing.T) {
@@ -326,7 +326,7 @@ func TestAdmission_SharedStreamSurvives(t *testing.T) {
 		for range messageValues + 1 {
 			many.Ops = append(many.Ops, &pb.TxnOp{})
 		}
-		send("ok TOO_LARGE ok", sizedPut("a", 1), &pb.SequencedCommand{Command: wire.WrapRequest(many)}, sizedPut("b", 1))
+		send("ok TOO_LARGE ok", sizedPut("a", 1), &pb.SequencedCommand{Command: testwire.Command(many)}, sizedPut("b", 1))
 
 		hog := s.hog(30_000)
 		send("ok BUSY ok", sizedPut("a", 1), sizedPut("large", 10_000), sizedPut("b", 1))

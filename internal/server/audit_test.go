@@ -12,7 +12,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/wire"
+	"github.com/stavedb/stave/test/testwire"
 )
 
 // Denied calls and operator calls are audited. Each record contains only the principal, address,
@@ -27,7 +27,7 @@ func TestAudit(t *testing.T) {
 		_, _ = s.at(s.nodes[0], "").cluster.Status(s.ctx(), &pb.StatusRequest{})
 		c := must(bob.cluster.Commands(s.ctx()))(t)
 		s.ok(c.Send(&pb.CommandsRequest{
-			Commands: []*pb.SequencedCommand{{Command: wire.WrapRequest(&pb.DropDatabaseRequest{Name: "shop"})}},
+			Commands: []*pb.SequencedCommand{{Command: testwire.Command(&pb.DropDatabaseRequest{Name: "shop"})}},
 		}))
 		must(c.Recv())(t)
 		save := must(ann.cluster.SnapshotSave(s.ctx(), &pb.SnapshotSaveRequest{}))(t)

@@ -23,7 +23,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/memnet"
-	"github.com/stavedb/stave/internal/wire"
+	"github.com/stavedb/stave/test/testwire"
 )
 
 // raw is an already encoded message that is sent unchanged.
@@ -153,7 +153,7 @@ func TestLimits_RequestRate(t *testing.T) {
 		time.Sleep(time.Second)
 		m, r := &pb.CommandsRequest{}, &pb.ReadsRequest{}
 		for range 8 {
-			m.Commands = append(m.Commands, &pb.SequencedCommand{Command: wire.WrapRequest(&pb.PutRequest{Key: "k"})})
+			m.Commands = append(m.Commands, &pb.SequencedCommand{Command: testwire.Command(&pb.PutRequest{Key: "k"})})
 			r.Reads = append(r.Reads, &pb.Read{Read: &pb.Read_Get{Get: &pb.GetRequest{Key: "k"}}})
 		}
 		s.ok(commands.Send(m))

@@ -10,7 +10,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/memnet"
-	"github.com/stavedb/stave/internal/wire"
+	"github.com/stavedb/stave/test/testwire"
 )
 
 // slowCluster starts a cluster in which a commit takes 150 ms. It returns the leader and a
@@ -66,7 +66,7 @@ func TestGRPC_InterruptedWriteIsUnknown(t *testing.T) {
 		send := func(ctx context.Context, s *testNode) (*pb.CommandsResponse, error) {
 			stream := must(s.cluster.Commands(ctx))(t)
 			if err := stream.Send(&pb.CommandsRequest{
-				ClientId: client, Commands: []*pb.SequencedCommand{{Sequence: 1, Command: wire.WrapRequest(put)}},
+				ClientId: client, Commands: []*pb.SequencedCommand{{Sequence: 1, Command: testwire.Command(put)}},
 			}); err != nil {
 				t.Fatal(err)
 			}

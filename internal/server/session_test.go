@@ -8,6 +8,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/wire"
+	"github.com/stavedb/stave/test/testwire"
 )
 
 // A session can be renewed, closed or given keys only by an operator or by the principal that
@@ -35,7 +36,7 @@ func TestAccess_Sessions(t *testing.T) {
 			"stream": func(p *principal) error {
 				c := must(p.cluster.Commands(s.ctx()))(t)
 				s.ok(c.Send(&pb.CommandsRequest{
-					Commands: []*pb.SequencedCommand{{Command: wire.WrapRequest(&pb.PutRequest{Key: "k", Session: id})}},
+					Commands: []*pb.SequencedCommand{{Command: testwire.Command(&pb.PutRequest{Key: "k", Session: id})}},
 				}))
 				res := wire.ResultFromProto(must(c.Recv())(t).GetOutcomes()[0].GetResult())
 				return res.Err()

@@ -4,7 +4,6 @@ import (
 	"fmt"
 
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
@@ -58,19 +57,8 @@ func importRows(r *pb.ImportRequest) int {
 		len(r.GetIdCounters())
 }
 
-// commandOneof describes the oneof in pb.Command. commandMembers maps each message type to its
-// field in that oneof.
-var (
-	commandOneof   = (&pb.Command{}).ProtoReflect().Descriptor().Oneofs().ByName("command")
-	commandMembers = func() map[protoreflect.MessageDescriptor]protoreflect.FieldDescriptor {
-		out := map[protoreflect.MessageDescriptor]protoreflect.FieldDescriptor{}
-		for i := range commandOneof.Fields().Len() {
-			member := commandOneof.Fields().Get(i)
-			out[member.Message()] = member
-		}
-		return out
-	}()
-)
+// commandOneof describes the oneof in pb.Command.
+var commandOneof = (&pb.Command{}).ProtoReflect().Descriptor().Oneofs().ByName("command")
 
 // RequestOf returns the message inside c, or nil if none is set.
 func RequestOf(c *pb.Command) Request {
@@ -81,14 +69,4 @@ func RequestOf(c *pb.Command) Request {
 	}
 	req, _ := m.Get(member).Message().Interface().(Request)
 	return req
-}
-
-// WrapRequest wraps req in a Command without copying it. If req is not a member of the oneof, it
-// returns an empty Command.
-func WrapRequest(req Request) *pb.Command {
-	out, m := &pb.Command{}, req.ProtoReflect()
-	if member := commandMembers[m.Descriptor()]; member != nil {
-		out.ProtoReflect().Set(member, protoreflect.ValueOfMessage(m))
-	}
-	return out
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/test/testwire"
 )
 
 // overTheWire encodes and decodes a message.
@@ -39,7 +40,7 @@ func commandTo(cmd catalog.Command) (*pb.Command, error) {
 	if err != nil {
 		return nil, err
 	}
-	return WrapRequest(req), nil
+	return testwire.Command(req), nil
 }
 
 // commandTypes returns the catalog type of each member of the pb.Command oneof. It omits
@@ -115,8 +116,8 @@ func TestCommand_EveryMember(t *testing.T) {
 			t.Errorf("RequestOf() = nil for oneof member %s, want a request", fields.Get(i).Name())
 			continue
 		}
-		if !proto.Equal(WrapRequest(req), c) {
-			t.Errorf("WrapRequest did not reproduce the command for %s", fields.Get(i).Name())
+		if !proto.Equal(testwire.Command(req), c) {
+			t.Errorf("testwire.Command did not reproduce the command for %s", fields.Get(i).Name())
 		}
 		cmd, err := CommandOf(RequestOf(c))
 		if errors.Is(err, catalog.ErrUnknownCommand) {
