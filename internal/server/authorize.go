@@ -288,7 +288,7 @@ func (s *Server) checkStillAuthorized(c *call) error {
 func (s *service) ListPrincipals(
 	r *pb.ListPrincipalsRequest, out grpc.ServerStreamingServer[pb.ListPrincipalsResponse],
 ) error {
-	v, err := s.readForStream(out.Context(), r.GetConsistency())
+	v, err := s.readForList(out.Context(), r.GetConsistency())
 	if err != nil {
 		return err
 	}

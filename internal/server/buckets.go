@@ -22,7 +22,7 @@ func (s *service) ListBuckets(r *pb.ListBucketsRequest, out grpc.ServerStreaming
 		return reject(catalog.ErrInvalidArgument, "from is %.64q, must be a position in table %.64q", r.GetFrom(),
 			r.GetTable())
 	}
-	v, err := s.readForStream(out.Context(), r.GetConsistency())
+	v, err := s.readForList(out.Context(), r.GetConsistency())
 	if err != nil {
 		return err
 	}

@@ -43,6 +43,8 @@ type call struct {
 	anonymous bool
 	// The started flag is set once the call has changed the state or has sent a message.
 	started bool
+	// The scanning flag is set while the call holds a slot; see startScan.
+	scanning bool
 
 	// The fields below are for gRPC calls.
 	info grpc.MethodInfo

@@ -43,8 +43,9 @@ func (c *chunker[R]) add(key string, row R) bool {
 }
 
 func (c *chunker[R]) flush(next string) {
-	c.err = c.send(c.rows, next)
-	c.rows, c.bytes, c.sent = nil, 0, true
+	rows := c.rows
+	c.rows, c.bytes, c.sent = nil, 0, true // do not retain the rows while the send blocks
+	c.err = c.send(rows, next)
 }
 
 // finish sends the remaining rows.

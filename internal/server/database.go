@@ -37,7 +37,7 @@ func findDatabase(st *catalog.State, name string) (*catalog.Database, error) {
 func (s *service) ListDatabases(
 	r *pb.ListDatabasesRequest, out grpc.ServerStreamingServer[pb.ListDatabasesResponse],
 ) error {
-	v, err := s.readForStream(out.Context(), r.GetConsistency())
+	v, err := s.readForList(out.Context(), r.GetConsistency())
 	if err != nil {
 		return err
 	}

@@ -96,7 +96,7 @@ func (f *feeder) run(ctx context.Context) error {
 		if err := f.snap.RenewalError(f.lease, 0); err != nil { // the lease may have changed since f.start checked it
 			return err
 		}
-		if err := f.sendSnapshot(ctx); err != nil {
+		if err := scan(ctx, func() error { return f.sendSnapshot(ctx) }); err != nil {
 			return err
 		}
 		f.snap = nil // allow the state to be garbage collected

@@ -158,6 +158,7 @@ func (s *Server) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerIn
 	s.group.Go(func() {
 		defer c.release()
 		ended <- s.recovering(info.FullMethod, func() error {
+			defer c.stopScan()
 			if err := s.authenticate(ss.Context(), c); err != nil {
 				return err
 			}
@@ -229,20 +230,36 @@ func (p *authorizedStream) SendMsg(m any) error {
 	if err := p.s.checkStillAuthorized(p.c); err != nil {
 		return err
 	}
-	p.c.sends.count.Add(1)
-	defer p.c.sends.count.Add(1)
-	f, err := p.charge(m)
-	if err != nil {
-		return err
+	scanning := p.c.scanning
+	err := p.send(m)
+	if err == nil && scanning { // the handler's objects stay charged while it waits for a slot
+		err = p.c.startScan(p.Context())
 	}
-	p.c.started = true
-	p.c.out.add(f.size())
-	err = p.ServerStream.SendMsg(f)
 	if p.c.sub.Load() != nil { // a watch or feed may be idle for a long time
 		p.c.memory.Shrink(p.objects)
 		p.objects = 0
 	}
 	return err
+}
+
+// send charges for a message and sends it. A scan keeps its slot until the message is charged, so the
+// slots also limit the memory that has not been charged yet.
+func (p *authorizedStream) send(m any) error {
+	p.c.sends.count.Add(1)
+	defer p.c.sends.count.Add(1)
+	f, err := p.charge(m)
+	if p.c.stopScan(); err != nil {
+		return err
+	}
+	p.c.started = true
+	p.c.out.add(f.size())
+	return p.ServerStream.SendMsg(f)
+}
+
+// await waits for the memory that a queued message needs.
+func (p *authorizedStream) await(size int) error {
+	p.c.stopScan()
+	return p.c.await(p.Context(), queuedCost(size), admission.High)
 }
 
 // sharedFrame is a frame whose memory belongs to the watch history.
@@ -253,7 +270,7 @@ type sharedFrame frame
 // without charging for it.
 func (p *authorizedStream) charge(m any) (frame, error) {
 	if f, ok := m.(sharedFrame); ok {
-		return frame(f), p.c.await(p.Context(), queuedCost(frame(f).size()), admission.High)
+		return frame(f), p.await(frame(f).size())
 	}
 	f, err := encode(m)
 	if err != nil {
@@ -264,7 +281,7 @@ func (p *authorizedStream) charge(m any) (frame, error) {
 	case p.many: // the charge for the request's items already covers the response
 		p.c.memory.Force(queuedCost(size))
 	case size <= smallResponse:
-		err = p.c.await(p.Context(), queuedCost(size), admission.High)
+		err = p.await(size)
 	case encoded:
 		err = p.c.charge(queuedCost(size), admission.High)
 	default:

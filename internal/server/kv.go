@@ -34,7 +34,7 @@ func getKey(v view, r *pb.GetRequest) (*pb.GetResponse, error) {
 
 // List implements pb.KVServer.
 func (s *service) List(r *pb.ListRequest, out grpc.ServerStreamingServer[pb.ListResponse]) error {
-	v, err := s.readForStream(out.Context(), r.GetConsistency())
+	v, err := s.readForList(out.Context(), r.GetConsistency())
 	if err != nil {
 		return err
 	}

@@ -141,7 +141,7 @@ func (s *service) ListPartitions(
 	if err := checkTable(r.GetTable(), r.TableId); err != nil {
 		return err
 	}
-	v, err := s.readForStream(out.Context(), r.GetConsistency())
+	v, err := s.readForList(out.Context(), r.GetConsistency())
 	if err != nil {
 		return err
 	}

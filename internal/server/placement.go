@@ -88,7 +88,7 @@ func (s *service) ListServers(r *pb.ListServersRequest, out grpc.ServerStreaming
 	if err != nil {
 		return err
 	}
-	v, err := s.readForStream(out.Context(), r.GetConsistency())
+	v, err := s.readForList(out.Context(), r.GetConsistency())
 	if err != nil {
 		return err
 	}

@@ -112,6 +112,15 @@ func (s *Server) readForStream(ctx context.Context, want *pb.Consistency) (view,
 	return v, err
 }
 
+// readForList is like readForStream, but also starts a scan; see call.startScan.
+func (s *Server) readForList(ctx context.Context, want *pb.Consistency) (view, error) {
+	v, err := s.readForStream(ctx, want)
+	if err != nil {
+		return v, err
+	}
+	return v, callOf(ctx).startScan(ctx)
+}
+
 func level(c wire.Consistency) raftnode.Consistency {
 	l := raftnode.Linearizable
 	switch c.Level {

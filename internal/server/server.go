@@ -39,6 +39,7 @@ type Server struct {
 	methods map[string]grpc.MethodInfo // keyed by full method name
 	hosted  map[string]bool            // the methods registered by Config.RegisterServices
 	spools  chan struct{}              // semaphore for snapshot transfers
+	scans   chan struct{}              // see call.startScan
 
 	hostedCalls       atomic.Int64 // number of in-flight calls to the methods registered by Config.RegisterServices
 	serving, draining atomic.Bool
@@ -84,6 +85,7 @@ func New(cfg Config) (*Server, error) {
 	}
 	s := &Server{
 		cfg: cfg.withDefaults(), node: cfg.Node, planning: make(chan struct{}, 1), spools: make(chan struct{}, maxSpools),
+		scans: newScanSlots(),
 	}
 	s.requests, s.rejections = newRateLimiter(s.cfg.MaxRequests), newRateLimiter(maxAuditedRejections)
 	s.budgets = newBudgets(s.cfg.RequestBytes)

@@ -21,7 +21,7 @@ func (s *service) ListSessions(
 	if err != nil {
 		return err
 	}
-	v, err := s.readForStream(out.Context(), r.GetConsistency())
+	v, err := s.readForList(out.Context(), r.GetConsistency())
 	if err != nil {
 		return err
 	}

@@ -17,7 +17,7 @@ func (s *service) table(ctx context.Context, c *pb.Consistency, path string, id 
 	if err := checkTable(path, id); err != nil {
 		return view{}, nil, err
 	}
-	v, err := s.readForStream(ctx, c)
+	v, err := s.readForList(ctx, c)
 	if err != nil {
 		return view{}, nil, err
 	}

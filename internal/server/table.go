@@ -49,7 +49,7 @@ func (s *service) ListTables(r *pb.ListTablesRequest, out grpc.ServerStreamingSe
 			return err
 		}
 	}
-	v, err := s.readForStream(out.Context(), r.GetConsistency())
+	v, err := s.readForList(out.Context(), r.GetConsistency())
 	if err != nil {
 		return err
 	}

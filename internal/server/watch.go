@@ -128,8 +128,10 @@ func (w *watcher) run(ctx context.Context) error {
 	if err := w.sendHello(); err != nil {
 		return err
 	}
-	if err := w.sendSnapshot(); err != nil {
-		return err
+	if w.snap != nil {
+		if err := scan(ctx, w.sendSnapshot); err != nil {
+			return err
+		}
 	}
 	unpin(ctx)
 	if w.until != nil && catalog.Revision(*w.until) <= w.from {
@@ -222,13 +224,20 @@ func (w *watcher) sendEvent(b watch.Batch) (bool, error) {
 		return false, nil
 	case b.Entry != nil && ev == b.Event && !w.before:
 		return true, w.addBlock(ev, b.Entry.Encoded(func() []byte { return w.s.encodeEvent(ev) }), false)
+	case isLarge(ev):
+		return true, scan(w.out.Context(), func() error { return w.addPrivate(ev) })
 	}
+	return true, w.addPrivate(ev)
+}
+
+// addPrivate encodes an event for this watch alone.
+func (w *watcher) addPrivate(ev *catalog.Event) error {
 	for block := range w.s.fragments(ev, w.before) {
 		if err := w.addBlock(ev, block, true); err != nil {
-			return false, err
+			return err
 		}
 	}
-	return true, nil
+	return nil
 }
 
 func (w *watcher) addBlock(ev *catalog.Event, block []byte, private bool) error {
@@ -289,12 +298,9 @@ func (w *watcher) sendBookmark(rev catalog.Revision) error {
 	})
 }
 
-// sendSnapshot sends the rows of the watch's initial state, if the client requested them.
+// sendSnapshot sends the rows of the watch's initial state.
 func (w *watcher) sendSnapshot() error {
 	st := w.snap
-	if st == nil {
-		return nil
-	}
 	w.snap = nil // do not retain the state for the lifetime of the watch
 	part := func(rows []*pb.Object, more bool) error {
 		return w.send(&pb.WatchResponse{Message: &pb.WatchResponse_Snapshot{
@@ -306,18 +312,17 @@ func (w *watcher) sendSnapshot() error {
 		t, _ := st.TableByID(id)
 		return t
 	}
-	var failed error
 	for o := range st.Rows() {
-		if failed != nil || list.err != nil || !w.filter.matchesRow(o, st) {
+		if !w.filter.matchesRow(o, st) {
 			continue
 		}
-		var row *pb.Object
-		if row, failed = wire.ObjectToProto(o, tables); failed == nil {
-			list.add("", row)
+		row, err := wire.ObjectToProto(o, tables)
+		if err != nil {
+			return err
 		}
-	}
-	if failed != nil {
-		return failed
+		if !list.add("", row) {
+			break
+		}
 	}
 	if list.err != nil {
 		return list.err

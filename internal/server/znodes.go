@@ -50,7 +50,7 @@ func (s *service) ListZnodes(r *pb.ListZnodesRequest, out grpc.ServerStreamingSe
 	if prefix := strings.TrimSuffix(path, "/") + "/"; from != "" && !strings.HasPrefix(from, prefix) {
 		return reject(catalog.ErrInvalidArgument, "from is %.128q, want a path that starts with %.128s", from, prefix)
 	}
-	v, err := s.readForStream(out.Context(), r.GetConsistency())
+	v, err := s.readForList(out.Context(), r.GetConsistency())
 	if err != nil {
 		return err
 	}

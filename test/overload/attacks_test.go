@@ -8,6 +8,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"io"
+	"math"
 	"net/http"
 	"slices"
 	"strings"
@@ -22,7 +23,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/wire"
+	"github.com/stavedb/stave/test/testwire"
 )
 
 // attack describes one kind of abusive load. An attack starts attempts at a fixed rate, limits the
@@ -89,6 +90,7 @@ func attacks() []attack {
 			unread(pb.Catalog_GetLayout_FullMethodName, &pb.GetLayoutRequest{Table: "data.t", Names: partitionNames()}),
 		},
 		{"unread-watch", reader, 20, 1000, m, unread(pb.Watch_Watch_FullMethodName, &pb.WatchRequest{BeforeValues: true})},
+		{"unread-watches", reader, 1, 100, m, unreadWatches},
 		{"unread-snapshot", reader, 5, 500, 2 * m, unread(pb.Watch_Watch_FullMethodName, &pb.WatchRequest{Snapshot: true})},
 		{"unread-export", reader, 5, 500, 2 * m, unread(pb.Catalog_Export_FullMethodName, &pb.ExportRequest{})},
 		{"unread-feed", tablet, 2, 200, 2 * m, unreadFeed},
@@ -165,7 +167,7 @@ func createPartitions(ctx context.Context, a *attacker, i int) error {
 			spec, _ := structpb.NewStruct(map[string]any{"p": fmt.Sprint((i*256+j)*16 + k)})
 			req.Partitions = append(req.Partitions, spec)
 		}
-		return wire.WrapRequest(req)
+		return testwire.Command(req)
 	})
 }
 
@@ -176,7 +178,7 @@ func cancelWrites(ctx context.Context, a *attacker, i int) error {
 		return err
 	}
 	return a.commands(ctx, res.GetClientId(), catalog.ClientWindow, func(int) *pb.Command {
-		return wire.WrapRequest(&pb.CancelWriteRequest{})
+		return testwire.Command(&pb.CancelWriteRequest{})
 	})
 }
 
@@ -238,6 +240,29 @@ func unread(method string, req proto.Message) attempt {
 		<-ctx.Done()
 		return held
 	}
+}
+
+// unreadWatches starts many watches on one stream, grants them unlimited credit, and never reads
+// the stream.
+func unreadWatches(ctx context.Context, a *attacker, i int) error {
+	stream, err := pb.NewWatchClient(a.conn(i)).Watches(ctx)
+	if err != nil {
+		return err
+	}
+	start := &pb.WatchRequest{BeforeValues: true, Snapshot: i%2 == 0}
+	for id := uint64(0); id < 1024; {
+		r := &pb.WatchesRequest{}
+		for ; len(r.Controls) < 128; id++ {
+			r.Controls = append(r.Controls, &pb.WatchControl{Id: id, Start: start, Credit: math.MaxUint32})
+		}
+		stream.Send(r) // the next Recv reports the error
+	}
+	if header, _ := stream.Header(); header == nil {
+		_, err := stream.Recv()
+		return err
+	}
+	<-ctx.Done()
+	return held
 }
 
 func unreadFeed(ctx context.Context, a *attacker, i int) error {
