@@ -236,7 +236,11 @@ func startWatchdog() (*watchdog, error) {
 
 // startShell starts a script whose standard input is closed when this process dies.
 func startShell(script string, attr *syscall.SysProcAttr) (*watchdog, error) {
-	cmd := exec.Command("/bin/sh", "-c", script) //nolint:gosec,noctx // the script is constant, and must outlive this process
+	cmd := exec.Command(
+		"/bin/sh",
+		"-c",
+		script,
+	) //nolint:gosec,noctx // the script is constant, and must outlive this process
 	cmd.SysProcAttr = attr
 	pipe, err := cmd.StdinPipe()
 	if err != nil {

@@ -25,7 +25,11 @@ func TestScan_WaitsForSlot(t *testing.T) {
 		for i := range largeEvent {
 			names = append(names, strconv.Itoa(i))
 		}
-		must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{Table: "shop.orders", Partitions: dts(names...)}))(t)
+		must(
+			s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{Table: "shop.orders", Partitions: dts(names...)}),
+		)(
+			t,
+		)
 		shared.event(1)
 
 		list := must(s.kv.List(s.ctx(), &pb.ListRequest{}))(t)

@@ -104,4 +104,3 @@ func (p *pipeline) receive() {
 		n.acknowledged(a)
 	}
 }
-
