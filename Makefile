@@ -203,7 +203,8 @@ bench: ## run the Go benchmarks
 	$(GO) test -run '^$$' -bench . -benchmem $(PKGS)
 	@for m in $(MODULES); do (cd $$m && $(GO) test -run '^$$' -bench . -benchmem ./...) || exit 1; done
 
-# Extra flags for bench-peers, such as -workloads write,read. See bin/peers -help.
+# Extra flags for bench-peers, such as -workloads write,read. See bin/peers -help. Only a complete
+# run with the default settings updates the published results; any other run only prints its results.
 PEERFLAGS ?=
 # Extra flags for bench-watchers, such as -parts one,idle.
 WATCHFLAGS ?=

@@ -95,7 +95,6 @@ func (r *Results) markdown() (string, error) {
 		images = append(images, fmt.Sprintf("![%s](charts/%s)", c.Title, c.file))
 	}
 	t, err := template.New("RESULTS.md").Funcs(template.FuncMap{
-		"join": strings.Join,
 		"floor": func(metric string) string {
 			if s, ok := r.best(Floor, 0, NoSystem, metric); ok {
 				return s.withRange()
@@ -108,7 +107,7 @@ func (r *Results) markdown() (string, error) {
 	}
 	var b strings.Builder
 	err = t.Execute(&b, map[string]any{
-		"Machine": r.Machine, "Runs": r.Runs, "Table": markdownTable(r.table()), "Missed": goals, "Notes": notes,
+		"Machine": r.Machine, "Run": r.Run, "Table": markdownTable(r.table()), "Missed": goals, "Notes": notes,
 		"Charts": images,
 	})
 	return b.String(), err

@@ -117,7 +117,15 @@ type Failure struct {
 	Error string `json:"error"`
 }
 
-// Run describes one invocation of the benchmark.
+// affects reports whether the error occurred while s was measured.
+func (f Failure) affects(s Series) bool {
+	if f.Size == 0 { // the workload may choose its sizes itself
+		s.Size = 0
+	}
+	return f.Key == s.Key
+}
+
+// Run describes the invocation of the benchmark.
 type Run struct {
 	Begin time.Time `json:"begin"`
 	// Took, Window and JVMWarmup are formatted durations.
@@ -126,8 +134,6 @@ type Run struct {
 	JVMWarmup string `json:"jvm_warmup"`
 	Reps      int    `json:"reps"`
 	Commit    string `json:"commit"`
-	// Only lists the selected workloads and systems, unless all were run.
-	Only []string `json:"only,omitempty"`
 }
 
 // Results is the content of results.json.
@@ -136,7 +142,7 @@ type Results struct {
 	// Etcd and ZooKeeper are the versions of the peers.
 	Etcd      string    `json:"etcd,omitempty"`
 	ZooKeeper string    `json:"zookeeper,omitempty"`
-	Runs      []Run     `json:"runs"`
+	Run       Run       `json:"run"`
 	Failures  []Failure `json:"failures,omitempty"`
 	Series    []Series  `json:"series,omitempty"`
 }
@@ -154,30 +160,14 @@ func (r *Results) Add(s Series) {
 	r.Series[i].Rejected = cmp.Or(r.Series[i].Rejected, s.Rejected)
 }
 
-// Merge returns the results of r, replacing every measurement that newer has completed or
-// attempted.
-func (r *Results) Merge(newer *Results) *Results {
-	replaced := map[Key]bool{}
-	for _, s := range newer.Series {
-		replaced[s.Key] = true
+// Complete reports whether every measurement that had an error still has a result.
+func (r *Results) Complete() bool {
+	for _, f := range r.Failures {
+		if !slices.ContainsFunc(r.Series, f.affects) {
+			return false
+		}
 	}
-	for _, f := range newer.Failures {
-		replaced[f.Key] = true
-	}
-	series := slices.DeleteFunc(slices.Clone(r.Series), func(s Series) bool { return replaced[s.Key] })
-	failures := slices.DeleteFunc(slices.Clone(r.Failures), func(f Failure) bool {
-		// A failure without a size belongs to a workload that chooses its sizes itself.
-		return replaced[f.Key] || f.Size == 0 && slices.ContainsFunc(newer.Series, func(s Series) bool {
-			return s.Workload == f.Workload && s.System == f.System
-		})
-	})
-	machine := newer.Machine
-	machine.Java = cmp.Or(machine.Java, r.Machine.Java)
-	return &Results{
-		Machine: machine, Etcd: cmp.Or(newer.Etcd, r.Etcd), ZooKeeper: cmp.Or(newer.ZooKeeper, r.ZooKeeper),
-		Runs: slices.Concat(r.Runs, newer.Runs), Failures: append(failures, newer.Failures...),
-		Series: append(series, newer.Series...),
-	}
+	return true
 }
 
 // best returns a system's series in the topology that has the better median.

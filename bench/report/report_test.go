@@ -19,7 +19,7 @@ func series(workload string, size int, system, topology, metric string, values .
 }
 
 func sample() *Results {
-	r := &Results{Runs: []Run{{Reps: 3}}, Failures: []Failure{{Key{Workload: Kill, System: etcd}, "one\ntwo"}}}
+	r := &Results{Run: Run{Reps: 3}, Failures: []Failure{{Key{Workload: Kill, System: etcd}, "one\ntwo"}}}
 	for _, s := range []Series{
 		series(Floor, 0, NoSystem, "", P50, 0.5),
 		series(Write, 1, stave, "", P50, 1, 1.5, 2),
@@ -75,15 +75,19 @@ func TestResults_Table(t *testing.T) {
 	}
 }
 
-// A later run replaces the values and failures of what it measured, and keeps the rest.
-func TestResults_Merge(t *testing.T) {
-	newer := &Results{Runs: []Run{{Reps: 1}}}
-	newer.Add(series(Kill, 0, etcd, "", Millis, 7))
-	got := sample().Merge(newer)
-	replaced, _ := got.best(Kill, 0, etcd, Millis)
-	if !slices.Equal(replaced.Values, []float64{7}) || len(got.Series) != len(sample().Series) ||
-		len(got.Failures) != 0 || len(got.Runs) != 2 {
-		t.Errorf("unexpected merged results: %+v", got)
+// An error makes the results incomplete only if it leaves a measurement without any result.
+func TestResults_Complete(t *testing.T) {
+	for k, want := range map[Key]bool{
+		{Write, 256, etcd, "spread"}:  true,
+		{Write, 1024, etcd, "spread"}: false,
+		{Rescale, 0, stave, ""}:       true,
+		{Rescale, 0, zooKeeper, ""}:   false,
+	} {
+		r := sample()
+		r.Failures = append(r.Failures, Failure{Key: k})
+		if got := r.Complete(); got != want {
+			t.Errorf("Complete() after an error in %s = %t, want %t", k, got, want)
+		}
 	}
 }
 

@@ -1,5 +1,6 @@
-// Command peers compares Stave with etcd and ZooKeeper in a single run. It prints the results, and
-// with -out it also updates results.json, RESULTS.md, the charts and the table in the README.
+// Command peers compares Stave with etcd and ZooKeeper in a single run. It prints the results. With
+// -out, a complete run with the default settings also replaces results.json, RESULTS.md, the charts
+// and the table in the README.
 package main
 
 import (
@@ -28,8 +29,12 @@ import (
 // setting, it would spend more CPU time on that than a real application does.
 const gcPercent = 400
 
+// pathFlags are the flags that a published run may set. The others change what is measured.
+var pathFlags = []string{"out", "dir", "stave", "etcd", "java", "zookeeper"}
+
 type options struct {
 	workload.Runner
+	// out is the directory in which to publish the results. It is empty if they are only printed.
 	out string
 }
 
@@ -108,13 +113,9 @@ func parse(args []string) (*options, error) {
 		o.Scale = workload.Smoke()
 		return nil
 	})
-	f.StringVar(
-		&o.out,
-		"out",
-		"",
-		"path of the repository's bench `directory`, where results are saved (default: only print);\n"+
-			"existing results are kept for workloads and systems that are not run",
-	)
+	f.StringVar(&o.out, "out", "",
+		"path of the repository's bench `directory`, where results are published (default: only print);\n"+
+			"ignored if the run is incomplete, or if a flag other than -dir or a program's path is set")
 	f.StringVar(&o.ProfileDir, "profile", "",
 		"`directory` for CPU profiles of Stave's leader, one follower and the load generator")
 	f.StringVar(&o.Dir, "dir", "/var/tmp", "parent of the data directories; must be on a real disk")
@@ -125,6 +126,11 @@ func parse(args []string) (*options, error) {
 	if err := f.Parse(args); err != nil {
 		return nil, err
 	}
+	f.Visit(func(set *flag.Flag) {
+		if !slices.Contains(pathFlags, set.Name) {
+			o.out = ""
+		}
+	})
 	if o.Reps < 1 || o.Scale.Partitions < 1 || o.Scale.Window < 100*time.Millisecond {
 		return nil, errors.New("-reps and -partitions must be at least 1, and -duration at least 100ms")
 	}
@@ -154,6 +160,10 @@ func run(ctx context.Context, args []string) error {
 		}
 		fmt.Fprintf(os.Stderr, "skipping the %s workload: create a network namespace: %v\n", report.Silent, err)
 		o.Workloads = slices.DeleteFunc(slices.Clone(o.Workloads), named(report.Silent))
+		o.out = ""
+	}
+	if o.out == "" {
+		fmt.Fprintln(os.Stderr, "the results will be printed, but not published")
 	}
 	if o.ProfileDir != "" {
 		if err := os.MkdirAll(o.ProfileDir, 0o755); err != nil {
@@ -164,21 +174,12 @@ func run(ctx context.Context, args []string) error {
 	return o.measure(ctx)
 }
 
-// measure runs the workloads. With -out, it saves the results after every measurement.
+// measure runs the workloads, prints the results, and publishes them if the run is complete.
 func (o *options) measure(ctx context.Context) error {
-	path, earlier := filepath.Join(o.out, "results.json"), &report.Results{}
 	r := o.describe(ctx)
-	if partial := len(r.Runs[0].Only) > 0; partial && o.out != "" {
-		if loaded, err := report.Load(path); err == nil {
-			earlier = loaded
-		} else if !errors.Is(err, os.ErrNotExist) {
-			return err
-		}
-	}
-	var errSave error
 	o.Done = func(k report.Key, results []report.Series, err error) {
-		took := time.Since(r.Runs[0].Begin).Round(time.Second)
-		r.Runs[0].Took = took.String()
+		took := time.Since(r.Run.Begin).Round(time.Second)
+		r.Run.Took = took.String()
 		for _, s := range results {
 			r.Add(s)
 		}
@@ -188,19 +189,26 @@ func (o *options) measure(ctx context.Context) error {
 			status += " FAILED: " + err.Error()
 		}
 		fmt.Fprintf(os.Stderr, "%6s %-38s %s\n", took, k, status)
-		if o.out != "" {
-			errSave = earlier.Merge(r).Save(path)
-		}
 	}
-	err := o.Run(ctx)
-	err = errors.Join(err, errSave, r.Print(os.Stdout))
-	if o.out != "" && len(r.Series) > 0 {
-		err = errors.Join(err, earlier.Merge(r).Publish(o.out))
-	}
+	err := errors.Join(o.Run(ctx), r.Print(os.Stdout), o.publish(ctx, r))
 	for _, f := range r.Failures {
 		err = errors.Join(err, fmt.Errorf("%s: %s", f.Key, f.Error))
 	}
 	return err
+}
+
+// publish replaces the published results, unless the run was interrupted or lacks a measurement.
+func (o *options) publish(ctx context.Context, r *report.Results) error {
+	if o.out == "" {
+		return nil
+	}
+	if ctx.Err() != nil || !r.Complete() {
+		return errors.New("the run is incomplete, so its results were not published")
+	}
+	if err := r.Save(filepath.Join(o.out, "results.json")); err != nil {
+		return err
+	}
+	return r.Publish(o.out)
 }
 
 // describe returns empty results that describe this run and the versions that it uses.
@@ -219,17 +227,7 @@ func (o *options) describe(ctx context.Context) *report.Results {
 		Begin: time.Now(), Reps: o.Reps, Window: o.Scale.Window.String(), JVMWarmup: o.Scale.JVMWarmup.String(),
 		Commit: find(`^([0-9a-f]+)\n$`, "git", "rev-parse", "--short", "HEAD"),
 	}
-	if len(o.Workloads) < len(workload.All) {
-		for _, w := range o.Workloads {
-			run.Only = append(run.Only, w.Name)
-		}
-	}
-	if len(o.Systems) < len(cluster.Kinds) {
-		for _, k := range o.Systems {
-			run.Only = append(run.Only, string(k))
-		}
-	}
-	r := &report.Results{Machine: report.Describe(o.Dir), Runs: []report.Run{run}}
+	r := &report.Results{Machine: report.Describe(o.Dir), Run: run}
 	if slices.Contains(o.Systems, cluster.Etcd) {
 		r.Etcd = find(`etcd Version: (\S+)`, o.Programs.Etcd, "--version")
 	}

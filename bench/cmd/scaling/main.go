@@ -1,5 +1,6 @@
-// Command scaling measures Stave clusters of increasing size and writes the results to
-// docs/guides/scaling.md. It fails if an operation grows faster than n log n.
+// Command scaling measures Stave clusters of increasing size and prints the results. A complete run
+// with the default settings also writes them to docs/guides/scaling.md. It fails if an operation
+// grows faster than n log n.
 package main
 
 import (
@@ -71,7 +72,8 @@ func powers(from, to int) (out []int) {
 func run(ctx context.Context) error {
 	program := flag.String("stave", "bin/stave", "path of the stave binary")
 	out := flag.String("out", "docs/guides/scaling.md",
-		"Markdown file in which to update the results section; if empty, only print the results")
+		"Markdown file in which to update the results section; ignored if it is empty, if the run is incomplete,\n"+
+			"or if -duration, -partitions, -series or -smoke is set")
 	dir := flag.String("dir", os.TempDir(),
 		"data directory for the servers; must be on a real disk to include the cost of fsync")
 	duration := flag.Duration("duration", 2*time.Second, "duration of each throughput measurement")
@@ -80,6 +82,11 @@ func run(ctx context.Context) error {
 	timeout := flag.Duration("timeout", 11*time.Minute, "time after which the remaining measurements fail")
 	smoke := flag.Bool("smoke", false, "run a small smoke test")
 	flag.Parse()
+	flag.Visit(func(set *flag.Flag) {
+		if !slices.Contains([]string{"stave", "out", "dir", "timeout"}, set.Name) {
+			*out = ""
+		}
+	})
 	path, err := filepath.Abs(*program) // servers run in their own working directories
 	if err != nil {
 		return err
@@ -89,11 +96,10 @@ func run(ctx context.Context) error {
 		Settle: 3 * time.Second, SnapshotWait: 17 * time.Second, // nodes check for snapshots every 10 to 15 s
 	}
 	if *smoke {
-		o.Duration, o.Settle, *largest, *out = 200*time.Millisecond, 0, 1000, ""
+		o.Duration, o.Settle, *largest = 200*time.Millisecond, 0, 1000
 	}
-	var document []byte
 	if *out != "" { // fail early, before the measurements
-		if document, err = os.ReadFile(*out); err != nil {
+		if _, err := os.Stat(*out); err != nil {
 			return err
 		}
 	}
@@ -101,7 +107,7 @@ func run(ctx context.Context) error {
 	defer cancel()
 	begin, all := time.Now(), plans(o, *largest)
 	var errs []error
-	// The first series takes longest, so measure it last, and save the results after every size.
+	// The first series takes longest, so measure it last.
 	for _, p := range slices.Backward(all) {
 		if !strings.Contains(p.Title, *only) {
 			continue
@@ -109,10 +115,6 @@ func run(ctx context.Context) error {
 		for _, size := range p.sizes {
 			fmt.Fprintf(os.Stderr, "%4.0f s  %s: %s\n", time.Since(begin).Seconds(), p.Title, report.Number(size))
 			p.Points = append(p.Points, p.measure(ctx, size))
-			if *out != "" {
-				text := report.Insert(string(document), preamble(o, begin)+sections(all))
-				errs = append(errs, os.WriteFile(*out, []byte(text), 0o644))
-			}
 		}
 		if *smoke { // the measurements are too short to judge their growth
 			for _, point := range p.Points {
@@ -122,8 +124,27 @@ func run(ctx context.Context) error {
 			errs = append(errs, p.Err())
 		}
 	}
-	fmt.Print(sections(all))
+	head := preamble(o, begin)
+	fmt.Print(head + sections(all))
+	if *out != "" {
+		errs = append(errs, publish(*out, head, all))
+	}
 	return errors.Join(errs...)
+}
+
+// publish replaces the results section of a document, unless a measurement failed. An interruption
+// or a timeout makes the remaining measurements fail.
+func publish(path, preamble string, all []*plan) error {
+	for _, p := range all {
+		if slices.ContainsFunc(p.Points, func(point scaling.Point) bool { return point.Err != nil }) {
+			return errors.New("the run is incomplete, so its results were not published")
+		}
+	}
+	document, err := os.ReadFile(path)
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(path, []byte(report.Insert(string(document), preamble+sections(all))), 0o644)
 }
 
 func preamble(o scaling.Options, begin time.Time) string {
