@@ -2,8 +2,10 @@ package report
 
 import (
 	"bufio"
+	"context"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"runtime"
 	"strings"
@@ -43,6 +45,16 @@ func Describe(dir string) Machine {
 		m.FileSystem = v
 	}
 	return m
+}
+
+// Commit identifies the commit that is checked out in the working directory. It has the suffix
+// "-dirty" if a tracked file is modified, and is "unknown" outside a repository.
+func Commit(ctx context.Context) string {
+	out, err := exec.CommandContext(ctx, "git", "describe", "--always", "--dirty").Output()
+	if err != nil {
+		return "unknown"
+	}
+	return strings.TrimSpace(string(out))
 }
 
 // field returns the value of the first "name : value" line in a /proc file.

@@ -6,6 +6,7 @@ import (
 	"flag"
 	"io"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -168,6 +169,21 @@ func TestInsert(t *testing.T) {
 	want := "# Results\n\nBy hand.\n\n" + BeginMark + "\n\ntwo\n\n" + EndMark + "\n\nAfter.\n"
 	if second != want {
 		t.Error(cmp.Diff(want, second))
+	}
+}
+
+func TestCommit_MarksModifiedFiles(t *testing.T) {
+	t.Chdir(t.TempDir())
+	const script = "git init && touch f && git add f && git -c user.name=n -c user.email=n@example.com commit -m m"
+	if out, err := exec.Command("sh", "-c", script).CombinedOutput(); err != nil {
+		t.Skipf("create a repository: %v: %s", err, out)
+	}
+	clean := Commit(t.Context())
+	if err := os.WriteFile("f", []byte("modified"), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	if got := Commit(t.Context()); got != clean+"-dirty" {
+		t.Errorf("Commit() = %q, want %q", got, clean+"-dirty")
 	}
 }
 

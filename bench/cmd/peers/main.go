@@ -225,7 +225,7 @@ func (o *options) describe(ctx context.Context) *report.Results {
 	}
 	run := report.Run{
 		Begin: time.Now(), Reps: o.Reps, Window: o.Scale.Window.String(), JVMWarmup: o.Scale.JVMWarmup.String(),
-		Commit: find(`^([0-9a-f]+)\n$`, "git", "rev-parse", "--short", "HEAD"),
+		Commit: report.Commit(ctx),
 	}
 	r := &report.Results{Machine: report.Describe(o.Dir), Run: run}
 	if slices.Contains(o.Systems, cluster.Etcd) {

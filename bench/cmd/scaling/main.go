@@ -105,7 +105,7 @@ func run(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, *timeout)
 	defer cancel()
-	begin, all := time.Now(), plans(o, *largest)
+	begin, commit, all := time.Now(), report.Commit(ctx), plans(o, *largest)
 	var errs []error
 	// The first series takes longest, so measure it last.
 	for _, p := range slices.Backward(all) {
@@ -124,7 +124,7 @@ func run(ctx context.Context) error {
 			errs = append(errs, p.Err())
 		}
 	}
-	head := preamble(o, begin)
+	head := preamble(o, begin, commit)
 	fmt.Print(head + sections(all))
 	if *out != "" {
 		errs = append(errs, publish(*out, head, all))
@@ -147,9 +147,9 @@ func publish(path, preamble string, all []*plan) error {
 	return os.WriteFile(path, []byte(report.Insert(string(document), preamble+sections(all))), 0o644)
 }
 
-func preamble(o scaling.Options, begin time.Time) string {
+func preamble(o scaling.Options, begin time.Time, commit string) string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "Measured %s in %s, %s per throughput measurement, with %d callers.\n\n",
+	fmt.Fprintf(&b, "Measured at commit %s on %s in %s, %s per throughput measurement, with %d callers.\n\n", commit,
 		begin.UTC().Format("2006-01-02 15:04 MST"), time.Since(begin).Round(time.Second), o.Duration, scaling.Callers)
 	report.MarkdownTable(&b, report.Describe(o.Dir).Lines())
 	return b.String()
