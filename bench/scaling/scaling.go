@@ -46,8 +46,8 @@ type Options struct {
 	// Settle is how long a cluster is idle before its memory is measured. A second is added for
 	// each million partitions, because releasing memory takes a garbage collection.
 	Settle time.Duration
-	// SnapshotWait is the minimum time between loading a large state and restarting the cluster.
-	// It allows each node to take the snapshot that is due.
+	// SnapshotWait is the minimum time between loading a large state and the idle period. It allows
+	// each node to start the snapshot that is due.
 	SnapshotWait time.Duration
 }
 

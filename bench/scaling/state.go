@@ -46,6 +46,9 @@ const (
 	// A state with fewer than snapshotRows partitions is too small to trigger a snapshot.
 	snapshotRows = 50_000
 	pollInterval = 5 * time.Millisecond
+
+	quietPeriod, quietCPU = 500 * time.Millisecond, 50 * time.Millisecond
+	quietTimeout          = 30 * time.Second
 )
 
 // Partitions measures a cluster that has one table with n placed partitions.
@@ -81,8 +84,8 @@ func (o Options) Partitions(ctx context.Context, voters, n int) Point {
 		})
 	}
 	return o.measure(ctx, n, cluster.Shape{Voters: voters},
-		prepare, fill, resident(busyMemory), settle, resident(idleMemory), get(1, n), rescale, list, save,
-		restart, settle, resident(freshMemory), failover, drop)
+		prepare, fill, resident(busyMemory), awaitSnapshot, settle, resident(idleMemory), get(1, n), rescale, list,
+		save, restart, settle, resident(freshMemory), failover, drop)
 }
 
 // Tables measures a cluster that has n tables with perTable placed partitions each.
@@ -103,8 +106,8 @@ func (o Options) Tables(ctx context.Context, voters, n int) Point {
 		})
 	}
 	return o.measure(ctx, n, cluster.Shape{Voters: voters},
-		prepare, fill, resident(busyMemory), settle, resident(idleMemory), get(n, perTable), rescale, list, save,
-		restart, settle, resident(freshMemory), failover)
+		prepare, fill, resident(busyMemory), awaitSnapshot, settle, resident(idleMemory), get(n, perTable), rescale,
+		list, save, restart, settle, resident(freshMemory), failover)
 }
 
 // prepare creates the database and the tablet servers, whose leases outlast the measurement.
@@ -156,6 +159,37 @@ func (b *testbed) createPartitions(ctx context.Context, table, from, to int) err
 func (b *testbed) load(ctx context.Context, workers, n int, f func(context.Context, int) error) error {
 	err := b.timed(loadTime, 1, func(int) error { return load.Each(ctx, workers, n, f) })
 	b.loaded = time.Now()
+	return err
+}
+
+// awaitSnapshot lets each node take the snapshot that is due after the load. Otherwise, the snapshot
+// would count as idle memory, or the restart would replay the log instead of loading the snapshot.
+func awaitSnapshot(ctx context.Context, b *testbed) error {
+	if b.partitions < snapshotRows {
+		return nil
+	}
+	if err := load.Sleep(ctx, b.o.SnapshotWait-time.Since(b.loaded)); err != nil {
+		return err
+	}
+	return awaitQuiet(ctx, b.CPUTime) // a large snapshot is still being written
+}
+
+// awaitQuiet waits until no node uses more than quietCPU in a quietPeriod, but at most for
+// quietTimeout.
+func awaitQuiet(ctx context.Context, cpuTime func() ([]time.Duration, error)) error {
+	before, err := cpuTime()
+	for busy, end := true, time.Now().Add(quietTimeout); busy && err == nil && time.Now().Before(end); {
+		if err := load.Sleep(ctx, quietPeriod); err != nil {
+			return fmt.Errorf("wait for the nodes to become idle: %w", err)
+		}
+		var after []time.Duration
+		after, err = cpuTime()
+		busy = false
+		for i := range after {
+			busy = busy || after[i]-before[i] > quietCPU
+		}
+		before = after
+	}
 	return err
 }
 
@@ -218,11 +252,6 @@ func expect[M any](want int, s grpc.ServerStreamingClient[M], err error, rows fu
 // restart restarts all nodes at once, and measures the time until all of them serve linearizable
 // reads. It then verifies that every partition exists and is placed.
 func restart(ctx context.Context, b *testbed) error {
-	if b.partitions >= snapshotRows {
-		if err := load.Sleep(ctx, b.o.SnapshotWait-time.Since(b.loaded)); err != nil {
-			return err
-		}
-	}
 	b.Stop()
 	if err := b.timed(restartTime, 1, func(int) error { return b.Run(ctx) }); err != nil {
 		return err

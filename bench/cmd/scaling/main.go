@@ -79,7 +79,7 @@ func run(ctx context.Context) error {
 	duration := flag.Duration("duration", 2*time.Second, "duration of each throughput measurement")
 	largest := flag.Int("partitions", 10_000_000, "largest number of partitions; the default needs 12 GB of memory")
 	only := flag.String("series", "", "only measure the series whose titles contain this string")
-	timeout := flag.Duration("timeout", 11*time.Minute, "time after which the remaining measurements fail")
+	timeout := flag.Duration("timeout", 15*time.Minute, "time after which the remaining measurements fail")
 	smoke := flag.Bool("smoke", false, "run a small smoke test")
 	flag.Parse()
 	flag.Visit(func(set *flag.Flag) {
