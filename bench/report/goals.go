@@ -12,6 +12,8 @@ type row struct {
 	peers string
 	// listener reports whether the row compares Stave's ZooKeeper listener with ZooKeeper.
 	listener bool
+	// topology, if not empty, selects that client topology instead of each system's better one.
+	topology string
 	// floor reports whether the values are divided by the result of the floor workload.
 	floor bool
 	// readme reports whether the README also has the row.
@@ -110,7 +112,12 @@ var rows = []row{
 	{label: "Embedded: writes/s, 256 callers", workload: EmbeddedWrite, size: 256, metric: Rate},
 	{label: "Embedded: linearizable reads/s, 256 callers", workload: EmbeddedRead, size: 256, metric: Rate},
 	{label: "ZooKeeper client: writes/s, 1 caller", workload: Write, size: 1, metric: Rate, listener: true},
+	{
+		label: "ZooKeeper client: writes/s, 1 caller on a follower", workload: Write, size: 1, metric: Rate,
+		listener: true, topology: Spread,
+	},
 	{label: "ZooKeeper client: writes/s, 256 callers", workload: Write, size: 256, metric: Rate, listener: true},
+	{label: "ZooKeeper client: writes/s, 1,024 callers", workload: Write, size: 1024, metric: Rate, listener: true},
 	{label: "ZooKeeper client: sync and get/s, 1 caller", workload: Read, size: 1, metric: Rate, listener: true},
 	{label: "ZooKeeper client: sync and get/s, 256 callers", workload: Read, size: 256, metric: Rate, listener: true},
 	{label: "ZooKeeper client: gets/s, 256 callers", workload: StaleRead, size: 256, metric: Rate, listener: true},
@@ -152,6 +159,9 @@ func (r *Results) line(row row) line {
 	}
 	for i, system := range systems {
 		s, _ := r.best(workloads[i], row.size, system, row.metric)
+		if row.topology != "" {
+			s = r.find(Key{workloads[i], row.size, system, row.topology}, row.metric)
+		}
 		if values := s.Values; row.floor {
 			s.Values = nil
 			for _, v := range values {

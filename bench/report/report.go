@@ -72,6 +72,16 @@ const (
 	NoSystem  = "machine"
 )
 
+// The client topologies of the peers and of Stave's ZooKeeper listener. Stave's own client knows all
+// endpoints and finds the leader by itself.
+const (
+	// OnLeader is one client that is connected to the leader only.
+	OnLeader = "leader"
+	// Spread is several clients that know all endpoints. The first ZooKeeper session is connected
+	// to a follower.
+	Spread = "spread"
+)
+
 // Key identifies a measurement.
 type Key struct {
 	Workload string `json:"workload"`
@@ -189,15 +199,18 @@ func advantage(metric string, a, b float64) float64 {
 	return b / a
 }
 
-// median returns the median of a metric of a measurement, or 0 if it is missing.
-func (r *Results) median(k Key, metric string) float64 {
+// find returns the series of a metric of a measurement, or the zero value if it is missing.
+func (r *Results) find(k Key, metric string) Series {
 	for _, s := range r.Series {
 		if s.Key == k && s.Metric == metric {
-			return s.Median()
+			return s
 		}
 	}
-	return 0
+	return Series{}
 }
+
+// median returns the median of a metric of a measurement, or 0 if it is missing.
+func (r *Results) median(k Key, metric string) float64 { return r.find(k, metric).Median() }
 
 // Save writes the results as JSON, with one line per series. It replaces the file atomically.
 func (r *Results) Save(path string) error {

@@ -24,6 +24,10 @@ func sample() *Results {
 	for _, s := range []Series{
 		series(Floor, 0, NoSystem, "", P50, 0.5),
 		series(Write, 1, stave, "", P50, 1, 1.5, 2),
+		series(Write, 1, listener, OnLeader, Rate, 1000),
+		series(Write, 1, listener, Spread, Rate, 500),
+		series(Write, 1, zooKeeper, OnLeader, Rate, 2000),
+		series(Write, 1, zooKeeper, Spread, Rate, 1250),
 		series(Write, 256, stave, "", Rate, 30_000, 10_000),
 		series(Write, 256, stave, "", Rate, 20_000),
 		series(Write, 256, etcd, "leader", Rate, 1000),
@@ -64,6 +68,8 @@ func TestResults_Table(t *testing.T) {
 		{"Time without writes after `kill -9` of the leader, ms", "50.0", "1,000", "25.0", "0.50×", "≤ 100: met"},
 		{"Memory of an idle node, MB", "51.0", "-", "-", "", "≤ 50: **missed**"},
 		{"Rescale of 1,000 partitions, ms", "1.00", "rejected", "-", "", ""},
+		{"ZooKeeper client: writes/s, 1 caller", "1,000", "-", "2,000", "0.50×", ""},
+		{"ZooKeeper client: writes/s, 1 caller on a follower", "500", "-", "1,250", "0.40×", ""},
 		{"The same as a multiple of the floor", "3.00 (2.00–4.00)", "-", "-", "", ""},
 	} {
 		var got []string

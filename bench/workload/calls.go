@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/bench/load"
+	"github.com/stavedb/stave/bench/report"
 	"github.com/stavedb/stave/bench/target"
 )
 
@@ -81,7 +82,7 @@ func (t *trial) warmUp(ctx context.Context, d time.Duration) (err error) {
 func calls(op operation, unbatched bool) func(context.Context, *trial) error {
 	return func(ctx context.Context, t *trial) (err error) {
 		sessions := make([]target.Session, 1)
-		if t.key.Topology == spread {
+		if t.key.Topology == report.Spread {
 			sessions, err = t.openSpread(ctx, (t.key.Size+callersPerClient-1)/callersPerClient)
 		} else {
 			o := t.direct()

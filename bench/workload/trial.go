@@ -74,15 +74,8 @@ func (t *trial) start(ctx context.Context, tuning cluster.Tuning) (err error) {
 	return err
 }
 
-// The client topologies of the peers. Stave always has one client, which knows all endpoints and
-// finds the leader by itself.
-const (
-	// onLeader is one client that is connected to the leader only.
-	onLeader = "leader"
-	// spread is one client per callersPerClient callers. Each client knows all endpoints.
-	spread           = "spread"
-	callersPerClient = 64
-)
+// callersPerClient is the number of callers that share a client in the report.Spread topology.
+const callersPerClient = 64
 
 // open opens a session that lasts until the trial has finished.
 func (t *trial) open(ctx context.Context, o target.Options) (target.Session, error) {

@@ -93,7 +93,7 @@ var (
 )
 
 // listenerSizes are the default sizes at which the ZooKeeper listener is measured.
-var listenerSizes = []int{1, 256}
+var listenerSizes = []int{1, 256, 1024}
 
 // All lists the workloads in the order in which they run.
 var All = []Workload{
@@ -253,7 +253,7 @@ func (r *Runner) keys(w Workload) []report.Key {
 			}
 			topologies := []string{""}
 			if w.topologies && system != cluster.Stave {
-				topologies = []string{onLeader, spread}
+				topologies = []string{report.OnLeader, report.Spread}
 			}
 			for _, topology := range topologies {
 				out = append(out, report.Key{Workload: w.Name, Size: size, System: string(system), Topology: topology})
