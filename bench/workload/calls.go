@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/bench/load"
-	"github.com/stavedb/stave/bench/report"
 	"github.com/stavedb/stave/bench/target"
 )
 
@@ -80,15 +79,8 @@ func (t *trial) warmUp(ctx context.Context, d time.Duration) (err error) {
 
 // calls returns a workload that measures the throughput of op.
 func calls(op operation, unbatched bool) func(context.Context, *trial) error {
-	return func(ctx context.Context, t *trial) (err error) {
-		sessions := make([]target.Session, 1)
-		if t.key.Topology == report.Spread {
-			sessions, err = t.openSpread(ctx, (t.key.Size+callersPerClient-1)/callersPerClient)
-		} else {
-			o := t.direct()
-			o.Unbatched = unbatched
-			sessions[0], err = t.open(ctx, o)
-		}
+	return func(ctx context.Context, t *trial) error {
+		sessions, err := t.openTopology(ctx, unbatched)
 		if err != nil {
 			return err
 		}

@@ -12,34 +12,35 @@ import (
 	"github.com/stavedb/stave/bench/target"
 )
 
-// rescaleEvery is the interval between the rescales that compete with partition creation.
-const rescaleEvery = 100 * time.Millisecond
+// rescalePause is the pause between the rescales that compete with partition creation.
+const rescalePause = 100 * time.Millisecond
 
 // createDuringRescales measures partition creation while another client rescales the table.
 func createDuringRescales(ctx context.Context, t *trial) error {
-	table := fmt.Sprintf("t%d_%d", t.key.Size, t.rep)
-	creator, err := t.open(ctx, t.direct())
-	if err != nil {
-		return err
-	}
+	table := fmt.Sprintf("t%d_%d%s", t.key.Size, t.rep, t.key.Topology)
 	rescaler, err := t.open(ctx, t.direct())
 	if err != nil {
 		return err
 	}
-	if err := creator.CreateTable(ctx, table); err != nil {
+	if err := rescaler.CreateTable(ctx, table); err != nil {
+		return err
+	}
+	// A ZooKeeper session on a follower is only certain to see the table if it is opened afterward.
+	creators, err := t.openTopology(ctx, false)
+	if err != nil {
 		return err
 	}
 	life, stop := context.WithCancel(ctx)
 	rescaled := make(chan error, 1)
 	go func() {
 		var err error
-		for n := 0; err == nil && load.Sleep(life, rescaleEvery) == nil; n++ {
+		for n := 0; err == nil && load.Sleep(life, rescalePause) == nil; n++ {
 			err = rescaler.Rescale(ctx, table, int32(5+n%64))
 		}
 		rescaled <- err
 	}()
 	err = t.measure(ctx, t.key.Size, 1, func(ctx context.Context, caller, n int) error {
-		return creator.CreatePartition(ctx, table, fmt.Sprintf("c%d_%d", caller, n))
+		return creators[caller%len(creators)].CreatePartition(ctx, table, fmt.Sprintf("c%d_%d", caller, n))
 	})
 	stop()
 	return errors.Join(err, <-rescaled)

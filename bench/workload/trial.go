@@ -126,6 +126,17 @@ func (t *trial) openSpread(ctx context.Context, n int) ([]target.Session, error)
 	})
 }
 
+// openTopology opens the sessions that the callers share in the trial's client topology.
+func (t *trial) openTopology(ctx context.Context, unbatched bool) ([]target.Session, error) {
+	if t.key.Topology == report.Spread {
+		return t.openSpread(ctx, (t.key.Size+callersPerClient-1)/callersPerClient)
+	}
+	o := t.direct()
+	o.Unbatched = unbatched
+	s, err := t.open(ctx, o)
+	return []target.Session{s}, err
+}
+
 func (t *trial) add(metric string, values ...float64) {
 	t.results = append(t.results, report.Series{Key: t.key, Metric: metric, Values: values})
 }

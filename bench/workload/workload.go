@@ -129,7 +129,7 @@ var All = []Workload{
 	},
 	{
 		Name: report.Create, Summary: "partition creation during rescales", stage: growing, systems: servers,
-		sizes: []int{256}, run: createDuringRescales,
+		sizes: []int{256}, topologies: true, run: createDuringRescales,
 	},
 	{
 		Name: report.Kill, Summary: "time without writes after kill -9 of the leader", stage: alone,
