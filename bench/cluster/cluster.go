@@ -202,10 +202,15 @@ func (c *Cluster) Close() error {
 }
 
 // Resident returns the resident memory of every node in bytes.
-func (c *Cluster) Resident() ([]int64, error) {
+func (c *Cluster) Resident() ([]int64, error) { return c.memory("VmRSS") }
+
+// PeakResident returns the highest resident memory of every node since it was started, in bytes.
+func (c *Cluster) PeakResident() ([]int64, error) { return c.memory("VmHWM") }
+
+func (c *Cluster) memory(field string) ([]int64, error) {
 	var out []int64
 	for _, n := range c.nodes {
-		b, err := n.proc.resident()
+		b, err := n.proc.memory(field)
 		if err != nil {
 			return nil, err
 		}

@@ -4,6 +4,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"syscall"
 	"testing"
 	"time"
 )
@@ -37,6 +38,29 @@ func TestProcess(t *testing.T) {
 	if got := tail(filepath.Join(dir, "log2"), 1); got != "two" {
 		t.Errorf("last line is %q, want two", got)
 	}
+}
+
+// The peak includes memory that has been released.
+func TestCluster_PeakResident(t *testing.T) {
+	const size = 64 << 20
+	b, err := syscall.Mmap(-1, 0, size, syscall.PROT_WRITE, syscall.MAP_ANON|syscall.MAP_PRIVATE|syscall.MAP_POPULATE)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := syscall.Munmap(b); err != nil {
+		t.Fatal(err)
+	}
+	c := thisProcess()
+	now, err := c.Resident()
+	peak, errPeak := c.PeakResident()
+	if err != nil || errPeak != nil || peak[0] < now[0]+size/2 {
+		t.Errorf("Resident() = %d, %v and PeakResident() = %d, %v after releasing %d bytes", now, err, peak, errPeak, size)
+	}
+}
+
+// thisProcess returns a cluster whose only node is the test's own process.
+func thisProcess() *Cluster {
+	return &Cluster{nodes: []*node{{proc: &process{cmd: &exec.Cmd{Process: &os.Process{Pid: os.Getpid()}}}}}}
 }
 
 // newSystem accepts every Kind and nothing else.

@@ -69,20 +69,20 @@ func (p *process) stop() {
 	}
 }
 
-// resident returns the resident memory of a process in bytes.
-func (p *process) resident() (int64, error) {
+// memory returns a size from the status file of a process, such as VmRSS, in bytes.
+func (p *process) memory(field string) (int64, error) {
 	f, err := os.Open(fmt.Sprintf("/proc/%d/status", p.cmd.Process.Pid))
 	if err != nil {
 		return 0, fmt.Errorf("read process memory: %w", err)
 	}
 	defer f.Close() //nolint:errcheck // read-only
 	for s := bufio.NewScanner(f); s.Scan(); {
-		if rest, ok := strings.CutPrefix(s.Text(), "VmRSS:"); ok {
+		if rest, ok := strings.CutPrefix(s.Text(), field+":"); ok {
 			kb, err := strconv.ParseInt(strings.TrimSuffix(strings.TrimSpace(rest), " kB"), 10, 64)
 			return kb << 10, err
 		}
 	}
-	return 0, errors.New("read process memory: no VmRSS line")
+	return 0, fmt.Errorf("read process memory: no %s line", field)
 }
 
 // ticksPerSecond is USER_HZ, the fixed unit of the times in /proc.

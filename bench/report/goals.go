@@ -98,8 +98,9 @@ var rows = []row{
 	{label: "Memory of an idle node, MB", workload: Idle, metric: Resident, goal: goal{id: "memory-idle", limit: 50}},
 	{
 		label: "Memory after loading a million partitions, MB", workload: Million, size: million, metric: Resident,
-		goal: goal{id: "memory-million", limit: 500},
+		readme: true, goal: goal{id: "memory-million", limit: 500},
 	},
+	{label: "Peak memory with a million partitions, MB", workload: Million, size: million, metric: Peak},
 	{
 		label: "Memory after a restart with a million partitions, MB", workload: Million, size: million,
 		metric: Restarted, readme: true,

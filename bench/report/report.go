@@ -54,6 +54,7 @@ const (
 	RoundTrip = "ms round trip"
 	Restart   = "ms restart"
 	Resident  = "MB"
+	Peak      = "MB peak"
 	Restarted = "MB restarted"
 )
 

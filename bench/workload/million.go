@@ -24,7 +24,12 @@ func (t *trial) addMemory(ctx context.Context, metric string) error {
 	if err := load.Sleep(ctx, t.Scale.Settle); err != nil {
 		return err
 	}
-	nodes, err := t.cluster.Resident()
+	return t.addBytes(metric, t.cluster.Resident)
+}
+
+// addBytes records a size of each node in megabytes.
+func (t *trial) addBytes(metric string, read func() ([]int64, error)) error {
+	nodes, err := read()
 	for _, b := range nodes {
 		t.add(metric, float64(b)/1e6)
 	}
@@ -51,6 +56,7 @@ func million(ctx context.Context, t *trial) error {
 	for range t.Reps {
 		errs = append(errs, t.withSession(ctx, func(s target.Session) error { return t.duringSnapshots(ctx, s) }))
 	}
+	errs = append(errs, t.addBytes(report.Peak, t.cluster.PeakResident))
 	for range t.Reps {
 		if err := t.restart(ctx); err != nil {
 			return errors.Join(append(errs, fmt.Errorf("restart: %w", err))...)
