@@ -15,15 +15,16 @@ import (
 // These constants set the timing of the failover workloads. Writes start at a fixed rate without
 // waiting for earlier writes, so that hanging calls do not hide the recovery.
 const (
-	writeEvery   = 5 * time.Millisecond
+	// writeEvery is the interval between two writes of one client, and thus the resolution.
+	writeEvery   = 15 * time.Millisecond
 	writeTimeout = 2 * time.Second
-	// steadyWrites is the number of acknowledged writes required before a fault is injected, and
-	// again afterward to show that the system has recovered.
-	steadyWrites    = 100
+	// steadyWrites is the number of acknowledged writes that each client needs before a fault is
+	// injected, and again afterward to show that it has recovered.
+	steadyWrites    = 33
 	failoverTimeout = 45 * time.Second
 )
 
-// acks records acknowledged writes in the order of their acknowledgment.
+// acks records the acknowledged writes of one client in the order of their acknowledgment.
 type acks struct {
 	mu   sync.Mutex
 	list []ack
@@ -59,6 +60,28 @@ func (a *acks) gap(t time.Time) (longest time.Duration) {
 		if a.list[i].at.After(t) {
 			longest = max(longest, a.list[i].at.Sub(a.list[i-1].at))
 		}
+	}
+	return longest
+}
+
+// clientAcks has one element per client. The clients are evaluated separately, so that one that has
+// recovered does not hide the outage of another.
+type clientAcks []acks
+
+// steadySince reports whether every client has steadyWrites acknowledged writes that started after t.
+func (c clientAcks) steadySince(t time.Time) bool {
+	for i := range c {
+		if c[i].startedAfter(t) < steadyWrites {
+			return false
+		}
+	}
+	return true
+}
+
+// gap returns the longest gap of any client.
+func (c clientAcks) gap(t time.Time) (longest time.Duration) {
+	for i := range c {
+		longest = max(longest, c[i].gap(t))
 	}
 	return longest
 }
@@ -99,7 +122,7 @@ func (t *trial) failovers(ctx context.Context, rounds int, f fault) error {
 }
 
 // failover injects a fault while one client per server is writing, and records the longest gap
-// between acknowledgments.
+// between two acknowledgments to the same client.
 func (t *trial) failover(ctx context.Context, f fault) (err error) {
 	var writer sync.WaitGroup
 	defer writer.Wait()
@@ -111,22 +134,22 @@ func (t *trial) failover(ctx context.Context, f fault) (err error) {
 	if err != nil {
 		return err
 	}
-	var a acks
+	a, interval := make(clientAcks, len(sessions)), writeEvery/time.Duration(len(sessions))
 	writer.Go(func() {
 		// Failed writes are expected, and the loop stops only when ctx is done.
-		_, _ = load.Paced(ctx, writeEvery, func(int) bool { return true }, func(ctx context.Context, _, n int) error {
+		_, _ = load.Paced(ctx, interval, func(int) bool { return true }, func(ctx context.Context, _, n int) error {
 			ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 			defer cancel()
-			started := time.Now()
-			err := put(ctx, sessions[n%len(sessions)], pick(0, n))
+			client, started := n%len(sessions), time.Now()
+			err := put(ctx, sessions[client], pick(0, n))
 			if err == nil {
-				a.add(started)
+				a[client].add(started)
 			}
 			return err
 		})
 	})
 	awaitWrites := func(when string) error {
-		for since := time.Now(); a.startedAfter(since) < steadyWrites; {
+		for since := time.Now(); !a.steadySince(since); {
 			if err := load.Sleep(ctx, 20*time.Millisecond); err != nil {
 				return fmt.Errorf("no steady writes %s the fault: %w", when, err)
 			}

@@ -35,6 +35,34 @@ func TestAcks(t *testing.T) {
 	})
 }
 
+// An outage lasts until the last client has recovered.
+func TestClientAcks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := make(clientAcks, 3)
+		write := func(times int, clients ...int) {
+			for range times {
+				time.Sleep(writeEvery)
+				for _, i := range clients {
+					c[i].add(time.Now())
+				}
+			}
+		}
+		write(1, 0, 1, 2)
+		failed := time.Now()
+		write(steadyWrites, 0, 2)
+		if c.steadySince(failed) {
+			t.Error("writes are steady although one client has not recovered")
+		}
+		write(steadyWrites, 0, 1, 2)
+		if !c.steadySince(failed) {
+			t.Error("writes are not steady although all clients have recovered")
+		}
+		if got, want := c.gap(failed), (steadyWrites+1)*writeEvery; got != want {
+			t.Errorf("gap is %s, want %s", got, want)
+		}
+	})
+}
+
 // The countdown completes when the last watcher has seen the change.
 func TestCountdown(t *testing.T) {
 	var c countdown
