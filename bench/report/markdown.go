@@ -55,11 +55,27 @@ func (r *Results) documents(dir string) (map[string]string, error) {
 	path := filepath.Join(dir, "..", "README.md")
 	readme, err := os.ReadFile(path)
 	if err == nil && strings.Contains(string(readme), BeginMark) {
-		files[path] = Insert(string(readme), markdownTable(r.summary()))
+		files[path] = Insert(string(readme), markdownTable(r.summary())+r.caveats())
 	} else if err != nil && !os.IsNotExist(err) {
 		return nil, err
 	}
 	return files, nil
+}
+
+// cheapSync is the duration in milliseconds below which a sync is much faster than on a typical disk.
+const cheapSync = 0.5
+
+// caveats returns the notes below the README's table.
+func (r *Results) caveats() string {
+	var b strings.Builder
+	if ms := r.median(Key{Workload: Floor, System: NoSystem}, Sync); ms > 0 && ms < cheapSync {
+		fmt.Fprintf(&b, "\nSyncs are very cheap on this machine (%s ms for `fdatasync`), so expect slower writes on "+
+			"most disks.\n", formatValue(ms))
+	}
+	if strings.Contains(markdownTable(r.summary()), failureMark) {
+		b.WriteString("\n" + failureMark + " A repetition had an error, which the full results describe.\n")
+	}
+	return b.String()
 }
 
 func markdownTable(lines [][]string) string {

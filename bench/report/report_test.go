@@ -65,7 +65,7 @@ func TestResults_Table(t *testing.T) {
 		},
 		{"Writes/s, 1,024 callers", "60,000", "5,000", "10,000", "6.00×", "6×: met"},
 		{"Linearizable reads/s, 256 callers", "90,000", "1,000", "-", "90.0×", "8×: not measured"},
-		{"Time without writes after `kill -9` of the leader, ms", "50.0", "1,000", "25.0", "0.50×", "≤ 100: met"},
+		{"Time without writes after `kill -9` of the leader, ms", "50.0", "1,000†", "25.0", "0.50×", "≤ 100: met"},
 		{"Memory of an idle node, MB", "51.0", "-", "-", "", "≤ 50: **missed**"},
 		{"Rescale of 1,000 partitions, ms", "1.00", "rejected", "-", "", ""},
 		{"ZooKeeper client: writes/s, 1 caller", "1,000", "-", "2,000", "0.50×", ""},
@@ -79,6 +79,24 @@ func TestResults_Table(t *testing.T) {
 		if diff := cmp.Diff(want, got); diff != "" {
 			t.Errorf("row differs (-want +got):\n%s", diff)
 		}
+	}
+}
+
+// The README marks results with errors, and calls syncs cheap only if they are.
+func TestResults_Caveats(t *testing.T) {
+	r := sample()
+	r.Add(series(Floor, 0, NoSystem, "", Sync, 0.076))
+	got := markdownTable(r.summary()) + r.caveats()
+	for _, want := range []string{"| 50.0 | 1,000† | 25.0 |", "\n† A repetition", "0.076 ms"} {
+		if !strings.Contains(got, want) {
+			t.Errorf("the README lacks %q:\n%s", want, got)
+		}
+	}
+	r = sample()
+	r.Failures = nil
+	r.Add(series(Floor, 0, NoSystem, "", Sync, 2))
+	if got := r.caveats(); got != "" {
+		t.Errorf("caveats() with slow syncs and no errors = %q, want none", got)
 	}
 }
 

@@ -28,6 +28,16 @@ func (s Series) withRange() string {
 	return fmt.Sprintf("%s (%s–%s)", s.short(), formatValue(slices.Min(s.Values)), formatValue(slices.Max(s.Values)))
 }
 
+// failureMark follows a result if one of its repetitions had an error.
+const failureMark = "†"
+
+func (r *Results) mark(s Series) string {
+	if slices.ContainsFunc(r.Failures, func(f Failure) bool { return f.affects(s) }) {
+		return failureMark
+	}
+	return ""
+}
+
 // cpu formats the CPU time per operation for a throughput measurement.
 func (r *Results) cpu(rate Series) string {
 	servers, client := r.median(rate.Key, ServerCPU), r.median(rate.Key, ClientCPU)
@@ -70,7 +80,7 @@ func (r *Results) table() [][]string {
 	for _, l := range r.lines() {
 		cells := []string{l.label}
 		for _, s := range l.cells {
-			cell := s.withRange()
+			cell := s.withRange() + r.mark(s)
 			if cpu := r.cpu(s); cpu != "" {
 				cell += "<br><sub>" + cpu + "</sub>"
 			}
@@ -86,7 +96,11 @@ func (r *Results) summary() [][]string {
 	out := [][]string{r.header()}
 	for _, l := range r.lines() {
 		if l.readme && l.cells[0].measured() {
-			out = append(out, []string{l.label, l.cells[0].short(), l.cells[1].short(), l.cells[2].short()})
+			cells := []string{l.label}
+			for _, s := range l.cells {
+				cells = append(cells, s.short()+r.mark(s))
+			}
+			out = append(out, cells)
 		}
 	}
 	return out

@@ -17,8 +17,8 @@ import (
 const floorFileBytes = 4 << 20
 
 // floor measures the minimum latency of a replicated durable write on this machine: a round trip
-// from the client to the leader, one from the leader to a follower, and one fsync. It also measures
-// the parts. The file is written in advance, so that a sync does not have to update metadata.
+// from the client to the leader, one from the leader to a follower, and one fdatasync. It also
+// measures the parts. The file is written in advance, so that a sync does not have to update metadata.
 func floor(ctx context.Context, t *trial) error {
 	f, err := os.CreateTemp(t.Dir, "bench-floor-")
 	if err != nil {

@@ -97,7 +97,7 @@ var listenerSizes = []int{1, 256, 1024}
 
 // All lists the workloads in the order in which they run.
 var All = []Workload{
-	{Name: report.Floor, Summary: "one fsync and two loopback round trips", systems: noSystem, run: floor},
+	{Name: report.Floor, Summary: "one fdatasync and two loopback round trips", systems: noSystem, run: floor},
 	{
 		Name: report.Write, Summary: "durable writes with the default client", systems: everySystem,
 		sizes: []int{1, 16, 256, 1024}, topologies: true, run: calls(put, false),
