@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -37,6 +38,33 @@ func TestProcess(t *testing.T) {
 	<-q.done
 	if got := tail(filepath.Join(dir, "log2"), 1); got != "two" {
 		t.Errorf("last line is %q, want two", got)
+	}
+}
+
+// A server does not outlive a benchmark that is killed.
+func TestProcess_ExitsWithParent(t *testing.T) {
+	const dirVar = "STAVE_BENCH_TEST_DIR"
+	if dir := os.Getenv(dirVar); dir != "" {
+		if _, err := startProcess(dir, "log", []string{"sleep", "30"}); err != nil {
+			t.Fatal(err)
+		}
+		syscall.Kill(os.Getpid(), syscall.SIGKILL)
+	}
+	// The server inherits the write end of the pipe, so a read returns when the server has exited.
+	r, w, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Close()
+	parent := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$")
+	parent.Env, parent.ExtraFiles = append(os.Environ(), dirVar+"="+t.TempDir()), []*os.File{w}
+	if out, err := parent.CombinedOutput(); err == nil || parent.ProcessState.ExitCode() != -1 {
+		t.Fatalf("the parent was not killed: %v: %s", err, out)
+	}
+	w.Close()
+	r.SetReadDeadline(time.Now().Add(10 * time.Second))
+	if _, err := io.ReadAll(r); err != nil {
+		t.Errorf("the server is still running: %v", err)
 	}
 }
 

@@ -2,11 +2,14 @@ package cluster
 
 import (
 	"bufio"
+	"context"
 	"errors"
 	"fmt"
 	"os"
 	"os/exec"
+	"os/signal"
 	"path/filepath"
+	"runtime"
 	"strconv"
 	"strings"
 	"syscall"
@@ -16,6 +19,16 @@ import (
 // stopTimeout is how long a process may take to stop before it is killed.
 const stopTimeout = 15 * time.Second
 
+// SignalContext returns a context that is canceled by the signals after which a benchmark must stop
+// its servers and remove their data.
+func SignalContext() (context.Context, context.CancelFunc) {
+	signals := []os.Signal{os.Interrupt, syscall.SIGTERM}
+	if !signal.Ignored(syscall.SIGHUP) { // handling the signal would defeat nohup
+		signals = append(signals, syscall.SIGHUP)
+	}
+	return signal.NotifyContext(context.Background(), signals...)
+}
+
 // process is a server process.
 type process struct {
 	cmd  *exec.Cmd
@@ -23,7 +36,8 @@ type process struct {
 }
 
 // startProcess starts a binary and appends its output to a file. The process gets its own process
-// group, so that Ctrl-C reaches only the benchmark, which then stops its servers cleanly.
+// group, so that Ctrl-C reaches only the benchmark, which then stops its servers cleanly. If the
+// benchmark crashes or is killed, the kernel kills the process.
 func startProcess(dir, logName string, args []string) (*process, error) {
 	log, err := os.OpenFile(filepath.Join(dir, logName), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	if err != nil {
@@ -32,15 +46,24 @@ func startProcess(dir, logName string, args []string) (*process, error) {
 	defer log.Close() //nolint:errcheck // the process has its own handle
 	cmd := exec.Command(args[0], args[1:]...)
 	cmd.Dir, cmd.Stdout, cmd.Stderr = dir, log, log
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	if err := cmd.Start(); err != nil {
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
+	p := &process{cmd: cmd, done: make(chan struct{})}
+	started := make(chan error)
+	go func() {
+		// Linux sends Pdeathsig when the thread that started the process exits. The lock keeps
+		// another goroutine from terminating this thread.
+		runtime.LockOSThread()
+		defer runtime.UnlockOSThread()
+		defer close(p.done)
+		err := cmd.Start()
+		started <- err
+		if err == nil {
+			_ = cmd.Wait() // the exit status is irrelevant, because the process is stopped or killed
+		}
+	}()
+	if err := <-started; err != nil {
 		return nil, fmt.Errorf("start %s: %w", args[0], err)
 	}
-	p := &process{cmd: cmd, done: make(chan struct{})}
-	go func() {
-		_ = cmd.Wait() // the exit status is irrelevant, because the process is stopped or killed
-		close(p.done)
-	}()
 	return p, nil
 }
 

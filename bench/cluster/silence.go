@@ -19,6 +19,9 @@ const ownNamespace = "/proc/self/ns/net"
 
 // Isolated returns a command that runs this program again in a new network namespace, where it can
 // call Silence. Without root, the command also gets a new user namespace.
+//
+// The command receives SIGTERM when the thread that started it exits, so the caller must lock its
+// goroutine to the thread until the command has exited.
 func Isolated(ctx context.Context, args []string) (*exec.Cmd, error) {
 	host, err := os.Readlink(ownNamespace)
 	if err != nil {
@@ -34,7 +37,7 @@ func Isolated(ctx context.Context, args []string) (*exec.Cmd, error) {
 	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
 	// Distributions install nft and ip outside the PATH of ordinary users.
 	cmd.Env = append(cmd.Environ(), hostNamespaceVar+"="+host, "PATH="+os.Getenv("PATH")+":/usr/sbin:/sbin")
-	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET, Pdeathsig: syscall.SIGTERM}
 	if uid := os.Geteuid(); uid != 0 {
 		cmd.SysProcAttr.Cloneflags |= syscall.CLONE_NEWUSER
 		cmd.SysProcAttr.UidMappings = []syscall.SysProcIDMap{{HostID: uid, Size: 1}}

@@ -10,14 +10,13 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"os/signal"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"runtime/debug"
 	"slices"
 	"strconv"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/stavedb/stave/bench/cluster"
@@ -39,7 +38,7 @@ type options struct {
 }
 
 func main() {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	ctx, stop := cluster.SignalContext()
 	err := run(ctx, os.Args[1:])
 	stop()
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok && err == error(exit) {
@@ -151,6 +150,8 @@ func run(ctx context.Context, args []string) error {
 		return err
 	}
 	if slices.ContainsFunc(o.Workloads, named(report.Silent)) && !cluster.IsIsolated() {
+		runtime.LockOSThread()
+		defer runtime.UnlockOSThread()
 		cmd, err := cluster.Isolated(ctx, args)
 		if err == nil {
 			err = cmd.Start()
