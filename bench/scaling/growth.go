@@ -14,6 +14,9 @@ import (
 type Column struct {
 	Name string
 	Kind Kind
+	// Constant reports whether the cost must be nearly independent of the size. Other costs may grow
+	// as n log n.
+	Constant bool
 }
 
 // Kind relates a measurement to the cost of the operation.
@@ -47,10 +50,13 @@ const (
 	fitPoints = 3
 	// tolerance is added to the exponent of n log n, to allow for noise and for CPU caches.
 	tolerance = 0.1
+	// constantLimit is the highest exponent of a nearly constant cost. It allows a factor of 6 over
+	// sizes that differ by a factor of 100, because calls of less than a millisecond are noisy.
+	constantLimit = 0.4
 )
 
-// fit describes a cost that grows as n^exponent. The limit is the exponent of n log n over the same
-// sizes, plus the tolerance.
+// fit describes a cost that grows as n^exponent. The limit is constantLimit, or the exponent of
+// n log n over the same sizes plus the tolerance.
 type fit struct{ exponent, limit float64 }
 
 // growth fits a column by least squares on a log-log scale. It returns false if the column lacks a
@@ -68,6 +74,9 @@ func (s *Series) growth(c Column) (fit, bool) {
 		sizes, reference = append(sizes, size), append(reference, size+math.Log(size))
 		costs = append(costs, float64(c.Kind)*math.Log(p.Values[c]))
 	}
+	if c.Constant {
+		return fit{slope(sizes, costs), constantLimit}, true
+	}
 	return fit{slope(sizes, costs), slope(sizes, reference) + tolerance}, true
 }
 
@@ -81,7 +90,7 @@ func slope(x, y []float64) float64 {
 	return (n*sumXY - sumX*sumY) / (n*sumXX - sumX*sumX)
 }
 
-// Err reports the points that failed, and the operations that grow faster than n log n.
+// Err reports the points that failed, and the operations that grow faster than their limit.
 func (s *Series) Err() error {
 	var errs []error
 	for _, p := range s.Points {
@@ -92,7 +101,7 @@ func (s *Series) Err() error {
 	}
 	for _, c := range s.Columns {
 		if f, ok := s.growth(c); ok && f.exponent > f.limit {
-			errs = append(errs, fmt.Errorf("%q grows faster than n log n: its exponent is %.2f, limit %.2f",
+			errs = append(errs, fmt.Errorf("%q grows too fast: its exponent is %.2f, limit %.2f",
 				c.Name, f.exponent, f.limit))
 		}
 	}
@@ -107,9 +116,9 @@ func (s *Series) Markdown() string {
 	}
 	fitted := len(s.Points) >= fitPoints
 	if fitted {
-		head = append(head, "growth exponent")
+		head = append(head, "growth exponent", "limit")
 	}
-	lines, limit := [][]string{head}, 0.0
+	lines := [][]string{head}
 	for _, c := range s.Columns {
 		line := []string{c.Name}
 		for _, p := range s.Points {
@@ -117,9 +126,9 @@ func (s *Series) Markdown() string {
 			line = append(line, format(v, ok))
 		}
 		if f, ok := s.growth(c); ok {
-			line, limit = append(line, strconv.FormatFloat(f.exponent, 'f', 2, 64)), f.limit
+			line = append(line, strconv.FormatFloat(f.exponent, 'f', 2, 64), strconv.FormatFloat(f.limit, 'f', 2, 64))
 		} else if fitted {
-			line = append(line, "-")
+			line = append(line, "-", "-")
 		}
 		lines = append(lines, line)
 	}
@@ -129,7 +138,7 @@ func (s *Series) Markdown() string {
 	if err := s.Err(); err != nil {
 		fmt.Fprintf(&b, "\nProblems:\n\n- %s\n", strings.ReplaceAll(err.Error(), "\n", "\n- "))
 	} else if fitted {
-		fmt.Fprintf(&b, "\nNothing grows faster than n log n: no exponent exceeds %.2f.\n", limit)
+		b.WriteString("\nNothing grows faster than its limit.\n")
 	}
 	return b.String()
 }

@@ -16,7 +16,11 @@ import (
 type callColumns struct{ rate, leader, other Column }
 
 func columnsOf(call string) callColumns {
-	return callColumns{Column{call + "s/s", Rate}, Column{"leader µs/" + call, Cost}, Column{"other µs/" + call, Cost}}
+	return callColumns{
+		rate:   Column{Name: call + "s/s", Kind: Rate},
+		leader: Column{Name: "leader µs/" + call, Kind: Cost},
+		other:  Column{Name: "other µs/" + call, Kind: Cost},
+	}
 }
 
 var (
@@ -27,7 +31,7 @@ var (
 		writes.rate, writes.leader, writes.other, reads.rate, reads.leader, reads.other,
 		staleReads.rate, staleReads.other, emptyMemory,
 	}
-	emptyMemory = Column{"MB empty", Cost}
+	emptyMemory = Column{Name: "MB empty", Kind: Cost}
 )
 
 // Nodes measures an empty cluster of the given shape. The point's size is the number of nodes.

@@ -17,18 +17,18 @@ import (
 
 // The columns of Partitions and Tables.
 var (
-	loadTime     = Column{"load ms", Cost}
-	getRate      = Column{"get/s", Rate}
-	createTime   = Column{"create ms", Cost}
-	rescaleTime  = Column{"rescale ms", Cost}
-	listTime     = Column{"list ms", Cost}
-	saveTime     = Column{"save ms", Cost}
-	restartTime  = Column{"restart ms", Cost}
-	failoverTime = Column{"failover ms", Cost}
-	dropTime     = Column{"drop ms", Cost}
-	busyMemory   = Column{"MB loading", Cost}
-	idleMemory   = Column{"MB idle", Cost}
-	freshMemory  = Column{"MB restarted", Cost}
+	loadTime     = Column{Name: "load ms", Kind: Cost}
+	getRate      = Column{Name: "get/s", Kind: Rate, Constant: true}
+	createTime   = Column{Name: "create ms", Kind: Cost, Constant: true}
+	rescaleTime  = Column{Name: "rescale ms", Kind: Cost, Constant: true}
+	listTime     = Column{Name: "list ms", Kind: Cost}
+	saveTime     = Column{Name: "save ms", Kind: Cost}
+	restartTime  = Column{Name: "restart ms", Kind: Cost}
+	failoverTime = Column{Name: "failover ms", Kind: Cost}
+	dropTime     = Column{Name: "drop ms", Kind: Cost}
+	busyMemory   = Column{Name: "MB loading", Kind: Cost}
+	idleMemory   = Column{Name: "MB idle", Kind: Cost}
+	freshMemory  = Column{Name: "MB restarted", Kind: Cost}
 
 	// PartitionColumns and TableColumns are the columns that Partitions and Tables measure.
 	PartitionColumns = []Column{

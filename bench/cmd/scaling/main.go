@@ -1,6 +1,6 @@
 // Command scaling measures Stave clusters of increasing size and prints the results. A complete run
 // with the default settings also writes them to docs/guides/scaling.md. It fails if an operation
-// grows faster than n log n.
+// grows faster than its limit.
 package main
 
 import (
