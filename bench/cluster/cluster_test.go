@@ -24,9 +24,6 @@ func TestProcess(t *testing.T) {
 	if !p.running() {
 		t.Error("the process exited on its own")
 	}
-	if cpu, err := p.cpuTime(); err != nil || cpu > time.Minute {
-		t.Errorf("cpuTime() of a sleeping process = %s, %v; want at most a minute", cpu, err)
-	}
 	p.stop()
 	if p.running() {
 		t.Error("the process is still running after stop")
@@ -65,6 +62,26 @@ func TestProcess_ExitsWithParent(t *testing.T) {
 	r.SetReadDeadline(time.Now().Add(10 * time.Second))
 	if _, err := io.ReadAll(r); err != nil {
 		t.Errorf("the server is still running: %v", err)
+	}
+}
+
+// The CPU time agrees with getrusage, within the resolution of /proc.
+func TestCluster_CPUTime(t *testing.T) {
+	used := func() time.Duration {
+		var u syscall.Rusage
+		if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
+			t.Fatal(err)
+		}
+		return time.Duration(u.Utime.Nano() + u.Stime.Nano())
+	}
+	const tick = time.Second / ticksPerSecond
+	before := used()
+	for before < 20*tick {
+		before = used()
+	}
+	got, err := thisProcess().CPUTime()
+	if after := used(); err != nil || got[0] < before-3*tick || got[0] > after+tick {
+		t.Errorf("CPUTime() = %s, %v; want between %s and %s", got, err, before, after)
 	}
 }
 
