@@ -239,7 +239,7 @@ bench-zookeeper: ## compare the ZooKeeper listener with ZooKeeper (4 minutes; ne
 	cd test/interop && $(GO) run ./cmd/bench-zookeeper $(ZOOKEEPERFLAGS)
 
 bench-smoke: bench-programs ## check that the benchmark tools still work (2 minutes)
-	cd bench && $(GO) test ./cluster ./load ./report ./workload
+	cd bench && $(GO) test ./cluster ./cmd/... ./load ./report ./scaling ./workload
 	bin/peers -smoke -reps 1 -systems stave,etcd,stave-zookeeper
 	bin/scaling -smoke -stave bin/stave
 	bin/watchers -watchers 20 -idle 100 -duration 1s -rounds 1 -parts one,all,filtered,rounds,idle,stopped

@@ -28,7 +28,7 @@ var missed = map[string]string{
 	"watch-1000": "Each delivery is a separate write and read on its own connection. The kernel, gRPC and " +
 		"the Go scheduler take 70% of the CPU time. A bare gRPC fan-out without Raft or event " +
 		"decoding reached about 58,000/s, which is roughly the goal.",
-	"restart": "Loading the snapshot takes each node about three seconds of CPU time, about half of it " +
-		"in go-msgpack, and three nodes share the cores. A hand-written partition encoding " +
-		"restarted in 2.2 s, but was rejected so that all snapshot rows use go-msgpack.",
+	"restart": "Each node decodes the snapshot, builds its indexes and checks every invariant, in about " +
+		"equal shares, and three nodes share the cores. Storing partitions column by column halved " +
+		"the CPU time.",
 }
