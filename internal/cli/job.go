@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -16,12 +17,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// job is a command together with the processes that it starts. The command runs in a new process
-// group, so the job can be signaled and awaited as a unit. Its methods are not safe for concurrent use.
+// job is a command together with the processes that it starts. The command leads a new process group, so the
+// job can be signaled and awaited as a unit. Its methods are not safe for concurrent use.
 type job struct {
 	pid int
 	// groups holds the job's process groups. Programs such as timeout(1) create additional ones.
-	// While the command runs, the list includes its PID, because it may start a group at any time.
 	groups   []int
 	watchdog *watchdog
 
@@ -42,22 +42,16 @@ type job struct {
 // startJob starts cmd. If this process dies before calling job.close, the watchdog kills the job.
 // The watchdog may be nil.
 func startJob(cmd *exec.Cmd, w *watchdog) (*job, error) {
-	// The watchdog must know the group before the command runs, because this process may die at any
-	// time. A placeholder process therefore creates the group, and the command joins it.
-	var groups []int
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	if placeholder, err := startShell("read -r line", &syscall.SysProcAttr{Setpgid: true}); err == nil {
-		defer placeholder.dismiss()
-		cmd.SysProcAttr.Pgid = placeholder.cmd.Process.Pid
-		groups = append(groups, cmd.SysProcAttr.Pgid)
-		w.watch(groups)
+	if w != nil {
+		cmd.Env = append(cmd.Environ(), w.marker)
 	}
 	if err := cmd.Start(); err != nil {
 		w.dismiss()
 		return nil, err
 	}
 	j := &job{
-		pid: cmd.Process.Pid, groups: append(groups, cmd.Process.Pid), watchdog: w,
+		pid: cmd.Process.Pid, groups: []int{cmd.Process.Pid}, watchdog: w,
 		stopped: make(chan syscall.Signal, 1), exited: make(chan struct{}),
 	}
 	w.watch(j.groups)
@@ -105,9 +99,8 @@ func (j *job) offerTerminal() {
 	}
 	signal.Ignore(syscall.SIGTTIN, syscall.SIGTTOU) // this process must keep running in the background
 	foreground, err := unix.IoctlGetInt(int(tty.Fd()), unix.TIOCGPGRP)
-	group, groupErr := syscall.Getpgid(j.pid)
-	if err != nil || groupErr != nil || foreground != syscall.Getpgrp() ||
-		unix.IoctlSetPointerInt(int(tty.Fd()), unix.TIOCSPGRP, group) != nil {
+	if err != nil || foreground != syscall.Getpgrp() ||
+		unix.IoctlSetPointerInt(int(tty.Fd()), unix.TIOCSPGRP, j.pid) != nil {
 		_ = tty.Close() //nolint:errcheck // nothing was written
 		return
 	}
@@ -123,28 +116,28 @@ func (j *job) signal(s syscall.Signal) {
 }
 
 // scan updates the job's process groups, and reports whether any of its processes is running.
-func (j *job) scan() bool {
-	alive := true
+func (j *job) scan() (running bool) {
+	if groups, ok := descendantGroups(j.groups); ok {
+		if !slices.Equal(groups, j.groups) {
+			j.groups = groups
+			j.watchdog.watch(groups)
+		}
+		running = len(groups) > 0
+	} else {
+		running = !errors.Is(syscall.Kill(-j.pid, 0), syscall.ESRCH)
+	}
 	select {
 	case <-j.exited:
-		alive = false
+		return running
 	default:
+		return true
 	}
-	groups := descendantGroups(j.groups)
-	if alive && !slices.Contains(groups, j.pid) {
-		groups = append(groups, j.pid)
-	}
-	if !slices.Equal(groups, j.groups) {
-		j.groups = groups
-		j.watchdog.watch(groups)
-	}
-	return len(groups) > 0
 }
 
-// descendantGroups returns the given process groups that still have a running process. If the system
-// has a Linux /proc, it adds the groups of their descendants. It excludes descendants in other
-// sessions, because they are daemons.
-func descendantGroups(groups []int) (found []int) {
+// descendantGroups returns the given process groups that still have a running process, plus the
+// groups of their descendants. It excludes processes in other sessions, because they are daemons.
+// The ok result is false if the system has no Linux /proc.
+func descendantGroups(groups []int) (found []int, ok bool) {
 	type process struct {
 		state                  string
 		parent, group, session int
@@ -184,7 +177,7 @@ func descendantGroups(groups []int) (found []int) {
 		}
 	}
 	slices.Sort(found)
-	return found
+	return found, ok
 }
 
 // jobPollInterval is how often a job that is terminating is checked for remaining processes.
@@ -225,23 +218,27 @@ func (j *job) close() {
 type watchdog struct {
 	cmd  *exec.Cmd
 	pipe io.WriteCloser
+	// The job runs for a moment before its group can be reported. If this process dies in that time,
+	// the watchdog looks for the environment variable in the marker field instead, which needs Linux.
+	marker string
 }
+
+// watchdogScript reads lines of kill(1) operands, and uses the last line. Its argument is the marker.
+const watchdogScript = `trap '' HUP INT QUIT TERM
+targets=unknown
+while read -r line; do targets=$line; done
+if [ "$targets" = unknown ]; then
+	targets=$(grep -lsF "$1" /proc/[0-9]*/environ | sed 's|/proc/\([0-9]*\)/environ|-\1 \1|')
+fi
+for target in $targets; do kill -s KILL -- "$target"; done`
 
 // startWatchdog starts a watchdog. The watchdog is a shell in a separate session, so it does not
 // receive signals that are sent to this process's group or name.
 func startWatchdog() (*watchdog, error) {
-	return startShell(`trap '' HUP INT QUIT TERM; groups=; while read -r line; do groups=$line; done; `+
-		`for group in $groups; do kill -s KILL -- "-$group"; done`, &syscall.SysProcAttr{Setsid: true})
-}
-
-// startShell starts a script whose standard input is closed when this process dies.
-func startShell(script string, attr *syscall.SysProcAttr) (*watchdog, error) {
-	cmd := exec.Command(
-		"/bin/sh",
-		"-c",
-		script,
-	) //nolint:gosec,noctx // the script is constant, and must outlive this process
-	cmd.SysProcAttr = attr
+	marker := "STAVE_LOCK_JOB=" + rand.Text()
+	//nolint:gosec,noctx // the script is constant, and the process must outlive this one
+	cmd := exec.Command("/bin/sh", "-c", watchdogScript, "stave-watchdog", marker)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	pipe, err := cmd.StdinPipe()
 	if err != nil {
 		return nil, err
@@ -249,15 +246,19 @@ func startShell(script string, attr *syscall.SysProcAttr) (*watchdog, error) {
 	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
-	return &watchdog{cmd, pipe}, nil
+	return &watchdog{cmd, pipe, marker}, nil
 }
 
 // watch replaces the groups that the watchdog kills.
 func (w *watchdog) watch(groups []int) {
-	if w != nil {
-		//nolint:errcheck // the write fails only if the watchdog was killed
-		_, _ = fmt.Fprintln(w.pipe, strings.Trim(fmt.Sprint(groups), "[]"))
+	if w == nil {
+		return
 	}
+	var line []byte
+	for _, group := range groups {
+		line = fmt.Appendf(line, "-%d ", group)
+	}
+	_, _ = w.pipe.Write(append(line, '\n')) //nolint:errcheck // the write fails only if the watchdog was killed
 }
 
 func (w *watchdog) dismiss() {

@@ -52,6 +52,9 @@ func TestLock_JobExitsWithWrapper(t *testing.T) {
 				t.Skip("the test runs under nohup")
 			}
 			wrapper, out := startWrapper(t, r, s.String(), "50ms", `(trap '' HUP INT QUIT TERM; echo; exec sleep 300); true`)
+			if runtime.GOOS != "linux" {
+				r.must(t, "session", "list") // give the wrapper time to report the job to its watchdog
+			}
 			if err := wrapper.Process.Signal(s); err != nil {
 				t.Fatal(err)
 			}
@@ -65,6 +68,9 @@ func TestLock_JobExitsWithWrapper(t *testing.T) {
 // The wrapper dies as early as possible: the job's first action is to kill it.
 func TestLock_WrapperKilledAtStart(t *testing.T) {
 	t.Parallel()
+	if runtime.GOOS != "linux" {
+		t.Skip("the watchdog needs /proc to find a job that has just started")
+	}
 	r, _ := newDev(t, 1)
 	for i := range 10 {
 		_, out := startWrapper(t, r, strconv.Itoa(i), "1s", `echo; kill -s KILL $PPID; exec sleep 300`)
@@ -72,6 +78,13 @@ func TestLock_WrapperKilledAtStart(t *testing.T) {
 			t.Fatalf("the job is still running: %v", err)
 		}
 	}
+}
+
+// Scripts rely on leading their process group, for example in "kill -- -$$".
+func TestLock_CommandLeadsItsGroup(t *testing.T) {
+	t.Parallel()
+	r, _ := newDev(t, 1)
+	r.must(t, "lock", "k", "--", "sh", "-c", `kill -s 0 -- -$$`)
 }
 
 // A grandchild process exits slowly. The next holder of the lock must see the grandchild's last
