@@ -35,6 +35,7 @@ func Verify(r io.Reader, maxLevel catalog.FeatureLevel) (Header, error) {
 // Read reads a snapshot to the end of the input. It verifies the version, the feature level, all
 // checksums and counts, the state hash and all catalog invariants. It returns a *CorruptError, a
 // *LevelError, or an error that wraps the reader's error. Memory use is proportional to the input.
+// The time is proportional to the number of rows and buckets, which can be much larger.
 func Read(r io.Reader, maxLevel catalog.FeatureLevel) (*Snapshot, error) {
 	in := newInput(r)
 	h, err := in.head()

@@ -24,6 +24,19 @@ type Options struct {
 	// current revision. After that, a bookmark is delivered whenever this many revisions have
 	// passed without a delivery and no event is pending.
 	BookmarkEvery catalog.Revision
+	// Pacer is optional.
+	Pacer Pacer
+}
+
+// Pacer limits the CPU time that many subscriptions use at once. Its methods are called by Next and
+// TryNext, on the caller's goroutine.
+type Pacer interface {
+	// Filtering is called before the filter is applied to an event with the given number of changes.
+	// It may block. If it returns an error, Next or TryNext returns that error, and the subscription
+	// is not affected.
+	Filtering(changes int) error
+	// Idle is called before Next waits for an event.
+	Idle()
 }
 
 // Hello describes the history at the time a subscription started.
@@ -56,6 +69,7 @@ type Subscription struct {
 	h        *History
 	hello    Hello
 	filter   filter
+	pacer    Pacer
 	want     catalog.Incarnation // requested incarnation, or zero for any
 	replaced uint64              // the value of view.replaced when the subscription started
 	before   bool
@@ -87,7 +101,7 @@ func (h *History) Subscribe(o Options) (*Subscription, error) {
 	v := h.view.Load()
 	s := &Subscription{
 		h: h, filter: f, before: o.Before, every: o.BookmarkEvery, want: o.Incarnation.V, replaced: v.replaced,
-		marked: o.From, done: make(chan struct{}), hello: Hello{
+		pacer: o.Pacer, marked: o.From, done: make(chan struct{}), hello: Hello{
 			Incarnation: v.incarnation, Oldest: v.floor + 1, Current: v.current,
 		},
 	}
@@ -106,8 +120,9 @@ func (h *History) Subscribe(o Options) (*Subscription, error) {
 // Hello describes the history at the time the subscription started.
 func (s *Subscription) Hello() Hello { return s.hello }
 
-// Next blocks until the next matching batch is available or ctx is done. A context error does not
-// affect the subscription. Any other error is terminal, and later calls return it again.
+// Next blocks until the next matching batch is available or ctx is done. An error from the context or
+// the Pacer does not affect the subscription. Any other error is terminal, and later calls return it
+// again.
 func (s *Subscription) Next(ctx context.Context) (Batch, error) {
 	for {
 		if err := ctx.Err(); err != nil && s.failure == nil {
@@ -120,6 +135,9 @@ func (s *Subscription) Next(ctx context.Context) (Batch, error) {
 		if b, ok, err := s.TryNext(); ok || err != nil {
 			return b, err
 		}
+		if s.pacer != nil {
+			s.pacer.Idle()
+		}
 		select {
 		case <-g.ch:
 		case <-s.h.signal:
@@ -130,7 +148,7 @@ func (s *Subscription) Next(ctx context.Context) (Batch, error) {
 	}
 }
 
-// TryNext is like Next, but does not block. It returns ok=false if no batch is available.
+// TryNext is like Next, but does not wait for an event. It returns ok=false if no batch is available.
 func (s *Subscription) TryNext() (b Batch, ok bool, err error) {
 	if s.failure != nil {
 		return Batch{}, false, s.failure
@@ -142,6 +160,11 @@ func (s *Subscription) TryNext() (b Batch, ok bool, err error) {
 	records := v.after(s.Last())
 	for i, r := range records {
 		s.allow.Store(min(s.allow.Load(), v.lag(records[i:])+s.h.cfg.MaxPending))
+		if s.pacer != nil && !s.filter.all() {
+			if err := s.pacer.Filtering(len(r.full.event.Changes)); err != nil {
+				return Batch{}, false, err
+			}
+		}
 		ev, entry := r.selected(&s.filter, s.before)
 		s.last.Store(uint64(r.rev))
 		if ev != nil {

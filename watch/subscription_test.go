@@ -406,3 +406,36 @@ func within(t testing.TB, d time.Duration, what string, f func()) {
 		t.Fatalf("%s did not finish within %v", what, d)
 	}
 }
+
+type countingPacer struct {
+	budget int
+	idle   func()
+}
+
+var errPaced = errors.New("paced")
+
+func (p *countingPacer) Filtering(changes int) error {
+	if p.budget < changes {
+		return errPaced
+	}
+	p.budget -= changes
+	return nil
+}
+
+func (p *countingPacer) Idle() { p.idle() }
+
+// A pacer sees the events that do not match, and can interrupt the search without losing any.
+func TestSubscription_Pacer(t *testing.T) {
+	h := watch.New(watch.Config{})
+	put(h, 0, 5)
+	ctx, cancel := context.WithCancel(t.Context())
+	p := &countingPacer{budget: 3, idle: cancel}
+	s := subscribe(t, h, watch.Options{Filter: watch.Filter{Databases: []string{"none"}}, Pacer: p})
+	if _, err := s.Next(ctx); !errors.Is(err, errPaced) || s.Last() != 3 {
+		t.Fatalf("Next() = %v at revision %d, want the pacer's error at revision 3", err, s.Last())
+	}
+	p.budget = 2
+	if _, err := s.Next(ctx); !errors.Is(err, context.Canceled) || s.Last() != 5 {
+		t.Errorf("Next() = %v at revision %d, want to become idle at revision 5", err, s.Last())
+	}
+}

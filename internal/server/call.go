@@ -43,8 +43,10 @@ type call struct {
 	anonymous bool
 	// The started flag is set once the call has changed the state or has sent a message.
 	started bool
-	// The scanning flag is set while the call holds a slot; see startScan.
+	// The scanning flag is set while the call holds a slot; see startScan. The work field counts the
+	// work since the call took the slot or was last idle.
 	scanning bool
+	work     int
 
 	// The fields below are for gRPC calls.
 	info grpc.MethodInfo

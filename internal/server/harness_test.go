@@ -172,7 +172,7 @@ func (s *testNode) closeAll() {
 	if used := s.srv.budgets.memory.Used() + s.srv.budgets.connections.Used(); used != 0 {
 		s.t.Errorf("%s: budget usage after Close = %d, want 0", s.id, used)
 	}
-	if n := len(s.srv.scans); n != 0 {
+	if n := s.srv.scans.held(); n != 0 {
 		s.t.Errorf("%s: %d scan slots are held after Close, want 0", s.id, n)
 	}
 	if err := s.node.Close(); err != nil {

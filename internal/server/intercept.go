@@ -105,6 +105,7 @@ func (s *Server) unary(
 ) (res any, err error) {
 	start := time.Now()
 	c := callOf(ctx)
+	defer c.stopScan()
 	defer func() {
 		if p := recover(); p != nil {
 			res, err = nil, s.panicked(info.FullMethod, p)
@@ -230,7 +231,7 @@ func (p *authorizedStream) SendMsg(m any) error {
 	if err := p.s.checkStillAuthorized(p.c); err != nil {
 		return err
 	}
-	scanning := p.c.scanning
+	scanning := p.c.scanning && !p.many // after a response, a shared stream waits for requests
 	err := p.send(m)
 	if err == nil && scanning { // the handler's objects stay charged while it waits for a slot
 		err = p.c.startScan(p.Context())

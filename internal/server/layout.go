@@ -38,20 +38,24 @@ func getLayout(v view, r *pb.GetLayoutRequest) (*pb.GetLayoutResponse, error) {
 	if t.Importing() {
 		return nil, reject(catalog.ErrTableImporting, "table %s cannot be routed to until its import has finished", t.Path)
 	}
-	out := &pb.GetLayoutResponse{Header: v.header, Table: withoutHistory(t)}
-	leaders := map[catalog.ServerID]bool{}
-	addLeaders(leaders, t.Placement)
 	partitions := requestedPartitions(v.State, t, r)
 	if err := checkBuckets(t, partitions); err != nil {
 		return nil, err
 	}
 	var size int64
+	rows := t.Placement.Len()
 	for _, p := range partitions {
-		size += partitionBytes(p)
+		size, rows = size+partitionBytes(p), rows+1+p.Placement.Len()
 	}
 	if err := v.call.chargeResponse(size); err != nil {
 		return nil, err
 	}
+	if err := v.paceRead(rows); err != nil {
+		return nil, err
+	}
+	out := &pb.GetLayoutResponse{Header: v.header, Table: withoutHistory(t)}
+	leaders := map[catalog.ServerID]bool{}
+	addLeaders(leaders, t.Placement)
 	for _, p := range partitions {
 		out.Partitions = append(out.Partitions, wire.PartitionToProto(t, p))
 		addLeaders(leaders, p.Placement)

@@ -82,6 +82,9 @@ func getPartition(v view, r *pb.GetPartitionRequest) (*pb.PartitionResponse, err
 	if err != nil {
 		return nil, err
 	}
+	if err := v.paceRead(p.Placement.Len()); err != nil {
+		return nil, err
+	}
 	return &pb.PartitionResponse{Header: v.header, Table: withoutHistory(t), Partition: wire.PartitionToProto(t, p)}, nil
 }
 
@@ -160,6 +163,9 @@ func (s *service) ListPartitions(
 		return out.Send(msg)
 	}}
 	for p := range v.Partitions(t.ID, r.GetFrom()) {
+		if err := v.call.pace(out.Context(), 1); err != nil {
+			return err
+		}
 		if matchesSpec(t, p, filter) && !list.add(p.Name, partitionRow(r, t, p)) {
 			break
 		}

@@ -18,6 +18,8 @@ type view struct {
 	header *pb.ResponseHeader
 	// The call field identifies the call that is charged for a large response.
 	call *call
+	// The ctx field limits how long a read waits for a slot; see paceRead.
+	ctx context.Context //nolint:containedctx // a view does not outlive its call
 }
 
 // read returns a state with the requested consistency.
@@ -87,6 +89,7 @@ func serveRead[R readRequest, A any](
 	if err != nil {
 		return none, err
 	}
+	v.ctx = ctx
 	return from(v, r)
 }
 

@@ -141,7 +141,7 @@ func (r *readStream) run(ctx context.Context, batch []queuedRead) error {
 		return r.failBatch(batch, r.s.clientError(err))
 	}
 	r.s.node.CountReads(len(batch))
-	v := view{State: st, call: r.call}
+	v := view{State: st, call: r.call, ctx: ctx}
 	header := r.s.header(st)
 	if slices.ContainsFunc(batch, func(q queuedRead) bool { return q.want.Level == wire.Stale }) {
 		header.AgeMs = r.s.age()

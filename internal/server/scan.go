@@ -5,29 +5,55 @@ import (
 	"context"
 	"runtime"
 
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 )
 
-// A scan is a stream that converts a state, or a large event, to messages. Each message takes
-// milliseconds of CPU time. The Go scheduler has no priorities, so a burst of a thousand runnable
-// scans would delay Raft's goroutines for long enough to cause an election. A scan therefore runs
-// only while it holds one of a few slots. It gives up its slot during every send, so scans take
-// turns and a slow reader does not delay the others. Nothing else may block while it holds a slot.
+// A scan is a call that visits or converts many rows, which takes milliseconds of CPU time. The Go
+// scheduler has no priorities, so a burst of a thousand runnable scans would delay Raft's goroutines
+// for long enough to cause an election. A scan therefore runs only while it holds one of a few
+// slots. It gives up its slot during every send and after every turn of work, so scans take turns
+// and a slow reader does not delay the others. It must not wait for anything else with a slot.
 
-// newScanSlots returns the semaphore for scans. It has at least two slots, so that one scan that
-// finds few rows to send does not block all others.
-func newScanSlots() chan struct{} { return make(chan struct{}, max(2, runtime.GOMAXPROCS(0))) }
+// scanSlots holds one semaphore per kind of call. Tablet servers need feeds to keep their leases,
+// and routing needs reads, so neither waits behind lists and watches.
+type scanSlots struct{ feeds, reads, streams chan struct{} }
+
+func newScanSlots() scanSlots {
+	n := max(2, runtime.GOMAXPROCS(0))
+	return scanSlots{make(chan struct{}, n), make(chan struct{}, n), make(chan struct{}, n)}
+}
+
+func (c *call) slots() chan struct{} {
+	switch {
+	case c.method == pb.Placement_Feed_FullMethodName:
+		return c.server.scans.feeds
+	case c.info.IsServerStream && !c.info.IsClientStream:
+		return c.server.scans.streams
+	}
+	return c.server.scans.reads
+}
+
+// Work is measured in visited rows, which take about 100 ns each.
+const (
+	// convertWork is the work of converting and encoding one row or bucket.
+	convertWork = 16
+	// freeWork is the work that a call may do without a slot, and turnWork is the length of a turn.
+	freeWork, turnWork = 2048, 32_768
+)
 
 // startScan waits for a slot. The slot is released by stopScan, or when the handler returns. Only
-// the call's handler may use these two methods.
+// the call's handler may use the methods in this file.
 func (c *call) startScan(ctx context.Context) error {
+	c.stopScan()
+	slots := c.slots()
 	select {
-	case c.server.scans <- struct{}{}:
+	case slots <- struct{}{}:
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	c.scanning = true
-	if len(c.server.scans) == cap(c.server.scans) {
+	c.scanning, c.work = true, 0
+	if len(slots) == cap(slots) {
 		// Scans that wake each other stay in the scheduler's local queues, which take precedence over
 		// the global queue, where goroutines woken by the network wait. Move behind those.
 		runtime.Gosched()
@@ -39,8 +65,25 @@ func (c *call) startScan(ctx context.Context) error {
 func (c *call) stopScan() {
 	if c.scanning {
 		c.scanning = false
-		<-c.server.scans
+		<-c.slots()
 	}
+}
+
+// pace records work that a stream is about to do. It waits for a slot once the stream has used up
+// its free work or its turn.
+func (c *call) pace(ctx context.Context, work int) error {
+	if c.work += work; c.work < freeWork || c.scanning && c.work < turnWork {
+		return nil
+	}
+	return c.startScan(ctx)
+}
+
+// paceRead waits for a slot if a response is about to convert many rows or buckets.
+func (v view) paceRead(rows int) error {
+	if convertWork*rows < freeWork || v.call.scanning {
+		return nil
+	}
+	return v.call.startScan(v.ctx)
 }
 
 // scan runs f as a scan of the stream in ctx.
@@ -53,18 +96,31 @@ func scan(ctx context.Context, f func() error) error {
 	return f()
 }
 
-// largeEvent is the number of rows and buckets at which encoding an event counts as a scan.
-const largeEvent = 128
+// watchPacer makes a watch a scan while it is catching up. It implements watch.Pacer.
+type watchPacer struct {
+	call *call
+	ctx  context.Context //nolint:containedctx // the context of the watch's stream
+}
 
-func isLarge(ev *catalog.Event) bool {
+// Filtering implements watch.Pacer.
+func (p watchPacer) Filtering(changes int) error { return p.call.pace(p.ctx, changes) }
+
+// Idle implements watch.Pacer.
+func (p watchPacer) Idle() {
+	p.call.stopScan()
+	p.call.work = 0
+}
+
+// encodingWork returns the work of converting and encoding an event.
+func encodingWork(ev *catalog.Event) int {
 	n := len(ev.Changes)
-	for i := 0; i < len(ev.Changes) && n < largeEvent; i++ {
-		switch row := cmp.Or(ev.Changes[i].After, ev.Changes[i].Before).(type) {
+	for _, c := range ev.Changes {
+		switch row := cmp.Or(c.After, c.Before).(type) {
 		case *catalog.Partition:
 			n += row.Placement.Len()
 		case *catalog.Table:
 			n += row.Placement.Len()
 		}
 	}
-	return n >= largeEvent
+	return convertWork * n
 }

@@ -5,81 +5,156 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"google.golang.org/grpc"
+
 	pb "github.com/stavedb/stave/api/stave/v1"
 )
 
-// Scans wait for a slot, but other calls do not.
+func (s scanSlots) held() int { return len(s.feeds) + len(s.reads) + len(s.streams) }
+
+// wantSlot checks that none of the calls completes while all slots are taken, and that one slot is
+// enough for all of them.
+func wantSlot(t *testing.T, slots chan struct{}, calls map[string]func() error) {
+	t.Helper()
+	for range cap(slots) {
+		slots <- struct{}{}
+	}
+	done := make(chan string, len(calls))
+	for name, call := range calls {
+		go func() {
+			if err := call(); err != nil {
+				t.Errorf("%s: %v", name, err)
+			}
+			done <- name
+		}()
+	}
+	if synctest.Wait(); len(done) > 0 {
+		name := <-done
+		t.Errorf("%s completed without a slot", name)
+		done <- name
+	}
+	<-slots
+	for range calls {
+		<-done
+	}
+	for range cap(slots) - 1 {
+		<-slots
+	}
+}
+
+// receiveAfter skips n messages of a stream and receives the next one.
+func receiveAfter[M any](n int) func(grpc.ServerStreamingClient[M], error) error {
+	return func(stream grpc.ServerStreamingClient[M], err error) error {
+		for i := 0; i <= n && err == nil; i++ {
+			_, err = stream.Recv()
+		}
+		return err
+	}
+}
+
+func (s *testNode) createPartitions(n int) (names []string) {
+	s.t.Helper()
+	for i := range n {
+		names = append(names, strconv.Itoa(i))
+	}
+	r := &pb.CreatePartitionsRequest{Table: "shop.orders", Partitions: dts(names...)}
+	must(s.catalog.CreatePartitions(s.ctx(), r))(s.t)
+	return names
+}
+
 func TestScan_WaitsForSlot(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTestNode(t, nil)
-		s.put("k")
 		s.ordersTable(1)
-		private := must(s.watch.Watch(s.ctx(), &pb.WatchRequest{BeforeValues: true}))(t)
-		must(private.Recv())(t)
-		for range cap(s.srv.scans) {
-			s.srv.scans <- struct{}{}
+		from := s.put("k")
+		names := s.createPartitions(freeWork)
+		watch := func(r *pb.WatchRequest) func() error {
+			return func() error { return receiveAfter[pb.WatchResponse](1)(s.watch.Watch(s.ctx(), r)) }
 		}
-		shared := newMuxClient(s.ctx(), t, s.watch)
-		shared.start(1, &pb.WatchRequest{})
-		var names []string
-		for i := range largeEvent {
-			names = append(names, strconv.Itoa(i))
-		}
-		must(
-			s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{Table: "shop.orders", Partitions: dts(names...)}),
-		)(
-			t,
-		)
-		shared.event(1)
+		wantSlot(t, s.srv.scans.streams, map[string]func() error{
+			"list":             func() error { return receiveAfter[pb.ListResponse](0)(s.kv.List(s.ctx(), &pb.ListRequest{})) },
+			"snapshot":         watch(&pb.WatchRequest{Snapshot: true}),
+			"private encoding": watch(&pb.WatchRequest{FromRevision: &from, BeforeValues: true}),
+			"filter":           watch(&pb.WatchRequest{FromRevision: &from, Filter: &pb.WatchFilter{KeyPrefix: "none"}}),
+		})
+		wantSlot(t, s.srv.scans.reads, map[string]func() error{"layout": func() error {
+			_, err := s.catalog.GetLayout(s.ctx(), &pb.GetLayoutRequest{Table: "shop.orders", Names: names})
+			return err
+		}})
+	})
+}
 
-		list := must(s.kv.List(s.ctx(), &pb.ListRequest{}))(t)
-		snapshot := must(s.watch.Watch(s.ctx(), &pb.WatchRequest{Snapshot: true}))(t)
-		must(snapshot.Recv())(t) // the hello message
-		scans := map[string]func() error{
-			"list":     func() error { _, err := list.Recv(); return err },
-			"snapshot": func() error { _, err := snapshot.Recv(); return err },
-			"large event": func() error {
-				for {
-					if r, err := private.Recv(); err != nil || r.GetBatch() != nil {
-						return err
-					}
-				}
-			},
+// Feeds, reads and watches that keep up do not wait behind lists.
+func TestScan_OtherCallsDoNotWait(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := newTestNode(t, nil)
+		s.ordersTable(1)
+		names := s.createPartitions(freeWork)
+		slots := s.srv.scans.streams
+		for range cap(slots) {
+			slots <- struct{}{}
 		}
-		done := make(chan string, len(scans))
-		for name, receive := range scans {
-			go func() {
-				if err := receive(); err != nil {
-					t.Errorf("%s: %v", name, err)
-				}
-				done <- name
-			}()
+		c := newMuxClient(s.ctx(), t, s.watch)
+		c.start(1, &pb.WatchRequest{BeforeValues: true, Filter: &pb.WatchFilter{KeyPrefix: "k"}})
+		for range 2 * freeWork / convertWork {
+			s.put("k")
+			c.event(1)
+			synctest.Wait()
 		}
-		if synctest.Wait(); len(done) > 0 {
-			t.Fatalf("the %s was sent without a slot", <-done)
-		}
-		<-s.srv.scans
-		for range scans {
-			<-done
-		}
-		for range cap(s.srv.scans) - 1 {
-			<-s.srv.scans
+		must(s.catalog.GetLayout(s.ctx(), &pb.GetLayoutRequest{Table: "shop.orders", Names: names}))(t)
+		server := must(s.placement.RegisterServer(s.ctx(), &pb.RegisterServerRequest{
+			DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 10_000,
+		}))(t).GetServer()
+		must(must(s.placement.Feed(s.ctx(), &pb.FeedRequest{Incarnation: server.GetIncarnation()}))(t).Recv())(t)
+		for range cap(slots) {
+			<-slots
 		}
 	})
 }
 
-// A stream holds no slot while it waits for its reader or for events, or after it has failed.
+// A call holds no slot while it waits for its reader, for events or for requests, or after it has
+// failed.
 func TestScan_ReleasesSlot(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newTestNode(t, nil)
+		s.ordersTable(1)
 		s.fill(10)
-		unread := s.dialFixed()
+		unread, none := s.dialFixed(), &pb.WatchFilter{KeyPrefix: "none"}
 		must(pb.NewKVClient(unread).List(s.ctx(), &pb.ListRequest{}))(t)
 		must(pb.NewWatchClient(unread).Watch(s.ctx(), &pb.WatchRequest{Snapshot: true}))(t)
-		must(s.watch.Watch(s.ctx(), &pb.WatchRequest{Snapshot: true, Filter: &pb.WatchFilter{KeyPrefix: "none"}}))(t)
+		must(must(s.watch.Watch(s.ctx(), &pb.WatchRequest{Snapshot: true, Filter: none}))(t).Recv())(t)
 		must(s.catalog.ListTables(s.ctx(), &pb.ListTablesRequest{Database: "missing"}))(t)
-		if synctest.Wait(); len(s.srv.scans) > 0 {
-			t.Errorf("%d slots are held, want none", len(s.srv.scans))
+		layout := &pb.GetLayoutRequest{Table: "shop.orders", Names: s.createPartitions(freeWork)}
+		reads := must(s.cluster.Reads(s.ctx()))(t)
+		if err := reads.Send(&pb.ReadsRequest{Reads: []*pb.Read{{Read: &pb.Read_Layout{Layout: layout}}}}); err != nil {
+			t.Fatal(err)
 		}
+		must(reads.Recv())(t)
+		if synctest.Wait(); s.srv.scans.held() > 0 {
+			t.Errorf("%d slots are held, want none", s.srv.scans.held())
+		}
+	})
+}
+
+// A scan that sends nothing gives up its slot after each turn.
+func TestScan_TakesTurns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &Server{scans: scanSlots{reads: make(chan struct{}, 1)}}
+		long, short := &call{server: s}, &call{server: s}
+		if err := long.pace(t.Context(), freeWork); err != nil {
+			t.Fatal(err)
+		}
+		served := make(chan error, 1)
+		go func() {
+			served <- short.startScan(t.Context())
+			short.stopScan()
+		}()
+		synctest.Wait()
+		for _, tt := range []struct{ work, served int }{{turnWork - 1, 0}, {1, 1}} {
+			if err := long.pace(t.Context(), tt.work); err != nil || len(served) != tt.served {
+				t.Errorf("pace(%d) = %v, and %d other scans ran; want %d", tt.work, err, len(served), tt.served)
+			}
+		}
+		long.stopScan()
 	})
 }

@@ -39,7 +39,7 @@ type Server struct {
 	methods map[string]grpc.MethodInfo // keyed by full method name
 	hosted  map[string]bool            // the methods registered by Config.RegisterServices
 	spools  chan struct{}              // semaphore for snapshot transfers
-	scans   chan struct{}              // see call.startScan
+	scans   scanSlots
 
 	hostedCalls       atomic.Int64 // number of in-flight calls to the methods registered by Config.RegisterServices
 	serving, draining atomic.Bool

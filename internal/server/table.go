@@ -36,6 +36,9 @@ func getTable(v view, r *pb.GetTableRequest) (*pb.TableResponse, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := v.paceRead(t.Placement.Len()); err != nil {
+		return nil, err
+	}
 	return &pb.TableResponse{
 		Header: v.header, Table: wire.TableToProto(t), LegacyPartitions: uint32(v.LegacyPartitions(t.ID)),
 	}, nil

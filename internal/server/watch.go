@@ -31,6 +31,7 @@ func (s *service) Watch(r *pb.WatchRequest, out grpc.ServerStreamingServer[pb.Wa
 	}
 	w := &watcher{
 		s: s.Server, requested: filter, before: r.GetBeforeValues(), until: r.UntilRevision, grouped: r.GetGrouped(),
+		pacer: watchPacer{callOf(out.Context()), out.Context()},
 	}
 	w.heartbeats = len(metadata.ValueFromIncomingContext(out.Context(), remoteHeader)) > 0 // set by the HTTP gateway
 	return s.follow(out, &w.sender, func() error { return w.start(out.Context(), r) }, w.run)
@@ -39,7 +40,8 @@ func (s *service) Watch(r *pb.WatchRequest, out grpc.ServerStreamingServer[pb.Wa
 // watcher serves one watch stream.
 type watcher struct {
 	sender
-	s *Server
+	s     *Server
+	pacer watchPacer
 	// The requested field holds the client's filter. The filter field holds a copy that is
 	// restricted to the objects that the caller may see.
 	requested, filter watchFilter
@@ -109,7 +111,7 @@ func (w *watcher) subscribe(o watch.Options) error {
 	if err := w.filter.restrict(callerPermissions(w.out.Context())); err != nil {
 		return err
 	}
-	o.Filter = w.filter.history
+	o.Filter, o.Pacer = w.filter.history, w.pacer
 	o.Before = true // otherwise an update would look like a creation
 	o.BookmarkEvery = watch.DefaultBookmarkEvery
 	if w.until != nil {
@@ -224,21 +226,19 @@ func (w *watcher) sendEvent(b watch.Batch) (bool, error) {
 		return false, nil
 	case b.Entry != nil && ev == b.Event && !w.before:
 		return true, w.addBlock(ev, b.Entry.Encoded(func() []byte { return w.s.encodeEvent(ev) }), false)
-	case isLarge(ev):
-		return true, scan(w.out.Context(), func() error { return w.addPrivate(ev) })
 	}
-	return true, w.addPrivate(ev)
-}
-
-// addPrivate encodes an event for this watch alone.
-func (w *watcher) addPrivate(ev *catalog.Event) error {
+	if err := w.pace(encodingWork(ev)); err != nil {
+		return false, err
+	}
 	for block := range w.s.fragments(ev, w.before) {
 		if err := w.addBlock(ev, block, true); err != nil {
-			return err
+			return false, err
 		}
 	}
-	return nil
+	return true, nil
 }
+
+func (w *watcher) pace(work int) error { return w.pacer.call.pace(w.pacer.ctx, work) }
 
 func (w *watcher) addBlock(ev *catalog.Event, block []byte, private bool) error {
 	if len(block) == 0 {
@@ -313,6 +313,9 @@ func (w *watcher) sendSnapshot() error {
 		return t
 	}
 	for o := range st.Rows() {
+		if err := w.pace(1); err != nil {
+			return err
+		}
 		if !w.filter.matchesRow(o, st) {
 			continue
 		}

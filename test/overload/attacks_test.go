@@ -12,6 +12,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"google.golang.org/grpc"
@@ -90,7 +91,9 @@ func attacks() []attack {
 			unread(pb.Catalog_GetLayout_FullMethodName, &pb.GetLayoutRequest{Table: "data.t", Names: partitionNames()}),
 		},
 		{"unread-watch", reader, 20, 1000, m, unread(pb.Watch_Watch_FullMethodName, &pb.WatchRequest{BeforeValues: true})},
-		{"unread-watches", reader, 1, 100, m, unreadWatches},
+		{"unread-watches", reader, 0.5, 50, m, manyWatches(&pb.WatchRequest{Snapshot: true})},
+		{"replay", reader, 0.2, 2, 10 * s, manyWatches(&pb.WatchRequest{FromRevision: new(uint64(1)), BeforeValues: true})},
+		{"layouts", reader, 0.1, 1, m, burstOfLayouts},
 		{"unread-snapshot", reader, 5, 500, 2 * m, unread(pb.Watch_Watch_FullMethodName, &pb.WatchRequest{Snapshot: true})},
 		{"unread-export", reader, 5, 500, 2 * m, unread(pb.Catalog_Export_FullMethodName, &pb.ExportRequest{})},
 		{"unread-feed", tablet, 2, 200, 2 * m, unreadFeed},
@@ -242,27 +245,40 @@ func unread(method string, req proto.Message) attempt {
 	}
 }
 
-// unreadWatches starts many watches on one stream, grants them unlimited credit, and never reads
+// manyWatches starts a burst of watches on one stream, grants them unlimited credit, and never reads
 // the stream.
-func unreadWatches(ctx context.Context, a *attacker, i int) error {
-	stream, err := pb.NewWatchClient(a.conn(i)).Watches(ctx)
-	if err != nil {
-		return err
-	}
-	start := &pb.WatchRequest{BeforeValues: true, Snapshot: i%2 == 0}
-	for id := uint64(0); id < 1024; {
-		r := &pb.WatchesRequest{}
-		for ; len(r.Controls) < 128; id++ {
-			r.Controls = append(r.Controls, &pb.WatchControl{Id: id, Start: start, Credit: math.MaxUint32})
+func manyWatches(start *pb.WatchRequest) attempt {
+	return func(ctx context.Context, a *attacker, i int) error {
+		stream, err := pb.NewWatchClient(a.conn(i)).Watches(ctx)
+		if err != nil {
+			return err
 		}
-		stream.Send(r) // the next Recv reports the error
+		for id := uint64(0); id < 1024; {
+			r := &pb.WatchesRequest{}
+			for ; len(r.Controls) < 128; id++ {
+				r.Controls = append(r.Controls, &pb.WatchControl{Id: id, Start: start, Credit: math.MaxUint32})
+			}
+			stream.Send(r) // the next Recv reports the error
+		}
+		if header, _ := stream.Header(); header == nil {
+			_, err := stream.Recv()
+			return err
+		}
+		<-ctx.Done()
+		return held
 	}
-	if header, _ := stream.Header(); header == nil {
-		_, err := stream.Recv()
-		return err
+}
+
+// burstOfLayouts requests the layout of a large partition many times at once.
+func burstOfLayouts(ctx context.Context, a *attacker, _ int) error {
+	get := call(pb.Catalog_GetLayout_FullMethodName, &pb.GetLayoutRequest{Table: "data.t", Names: partitionNames()[:1]})
+	errs := make([]error, 1000)
+	var calls sync.WaitGroup
+	for i := range errs {
+		calls.Go(func() { errs[i] = get(ctx, a, i) })
 	}
-	<-ctx.Done()
-	return held
+	calls.Wait()
+	return cmp.Or(errs...)
 }
 
 func unreadFeed(ctx context.Context, a *attacker, i int) error {
