@@ -92,7 +92,7 @@ func TestLock_CommandLeadsItsGroup(t *testing.T) {
 func TestLock_WaitsForProcessGroup(t *testing.T) {
 	t.Parallel()
 	r, _ := newDev(t, 1)
-	const slow = `(trap 'sleep 0.5; touch finished; exit' TERM; touch started; echo; while :; do sleep 0.05; done)`
+	const slow = `(trap 'sleep 0.5; touch finished; exit' TERM; echo; touch started; while :; do sleep 0.05; done)`
 	for name, script := range map[string]string{
 		"signaled": slow + "; true",
 		"exited":   slow + " & until test -e started; do sleep 0.01; done",
