@@ -224,13 +224,13 @@ type watchdog struct {
 }
 
 // watchdogScript reads lines of kill(1) operands, and uses the last line. Its argument is the marker.
+// It searches twice, because a process has no readable environment while it executes a new program.
 const watchdogScript = `trap '' HUP INT QUIT TERM
-targets=unknown
+marker=$1 targets=unknown
+stop() { for target; do kill -s KILL -- "$target"; done; }
+marked() { grep -lsF "$marker" /proc/[0-9]*/environ | sed 's|/proc/\([0-9]*\)/environ|-\1 \1|'; }
 while read -r line; do targets=$line; done
-if [ "$targets" = unknown ]; then
-	targets=$(grep -lsF "$1" /proc/[0-9]*/environ | sed 's|/proc/\([0-9]*\)/environ|-\1 \1|')
-fi
-for target in $targets; do kill -s KILL -- "$target"; done`
+if [ "$targets" = unknown ]; then stop $(marked); sleep 1; stop $(marked); else stop $targets; fi`
 
 // startWatchdog starts a watchdog. The watchdog is a shell in a separate session, so it does not
 // receive signals that are sent to this process's group or name.
