@@ -19,11 +19,22 @@ func (n *Node) snapshotPolicy() consensus.SnapshotPolicy {
 	if policy.Threshold > 0 {
 		policy.Weigh = fsm.CountCommands
 	} else {
-		policy.Work = func() (total, threshold uint64) { return n.fsm.Work(), snapshotThreshold(n.fsm.State().Usage()) }
+		policy.Work = func() (total, threshold uint64) { return n.fsm.Work(), postponedThreshold(n.fsm.State()) }
 	}
 	return policy
 }
 
 func snapshotThreshold(u catalog.Usage) uint64 {
 	return uint64(max(minSnapshotWork, (u.Data+u.Clients)/bytesPerWork))
+}
+
+// postponedThreshold postpones a snapshot until a tablet server failover has finished. The snapshot
+// would soon be out of date, and would compete with the failover and with writes for CPU time. The
+// delay is limited to the work of one failover, which writes each row at most twice.
+func postponedThreshold(st *catalog.State) uint64 {
+	threshold := snapshotThreshold(st.Usage())
+	if counts := st.Counts(); st.FailingOver() {
+		threshold += 2 * uint64(counts.Tables+counts.Partitions)
+	}
+	return threshold
 }
