@@ -155,10 +155,7 @@ func TestAccess_Restore(t *testing.T) {
 			if closed {
 				h.must(Grant{"cid", right(Operator, AllDatabases)})
 			}
-			from := old.last.Restorable()
-			id := h.must(BeginRestore{Revision: from.Revision(), Hash: from.Hash(), Parts: 1}).Revision
-			h.must(h.onePart(id, from))
-			h.must(CommitRestore{Restore: id, Incarnation: Incarnation{9, 9}})
+			h.restoreWith(CommitRestore{Incarnation: Incarnation{9, 9}}, old.last)
 			var got []string
 			for p := range h.last.Principals() {
 				got = append(got, p.Name)

@@ -309,6 +309,9 @@ func (k Kind) String() string {
 	return "Kind" + strconv.Itoa(int(k))
 }
 
+// group returns the first kind of the block that k belongs to.
+func (k Kind) group() Kind { return k &^ 0xf }
+
 // Known reports whether this binary supports the kind.
 func (k Kind) Known() bool { return commands[k].apply != nil }
 

@@ -487,3 +487,32 @@ func TestRestore_NoticesDisksLostSinceTheSnapshot(t *testing.T) {
 	}
 	h.wantLeader(ref, NoServer)
 }
+
+// The restored placements are computed when the restore starts, so they must not change until it
+// is committed.
+func TestRestore_PausesPlacementChanges(t *testing.T) {
+	h, ref := replicated(t, 3, StorageSynced)
+	backup := h.last
+	h.must(h.restarted(2))
+	lease := Lease{ID: 2, Incarnation: h.incarnation(2)}
+	client := ClientID(h.firstID(RegisterClient{}))
+	commit := h.sendRestore(CommitRestore{Incarnation: Incarnation{Number: h.last.Incarnation().Number + 1}}, backup)
+	table, _ := h.last.TableByID(ref.Table)
+	for _, cmd := range []Command{
+		h.wiped(1), h.logOf(ref, 1, 5), DropTable{Table: table.Path}, AllocateIDs{Counter: "c", Count: 1},
+		Reassign{Moves: []Move{{Bucket: ref, To: []ServerID{1}}}},
+	} {
+		tx := h.last.Begin()
+		res, event := tx.Apply(h.rev+1, Envelope{Client: client, Sequence: 1}, cmd)
+		c, _ := tx.View().Client(client)
+		if _, stored := c.Result(1); res.Code != ErrBusy || event != nil || stored {
+			t.Errorf("%s: %v, event %v, stored %v; want BUSY, which can be retried", cmd.Kind(), res.Err(), event, stored)
+		}
+	}
+	h.must(PutKV{Key: "k"})
+	renewed := h.must(RenewLeases{Leases: []Lease{lease}}).Revision
+	h.commitRestore(commit)
+	if v, _ := h.last.Server(2); v.RenewRevision != renewed {
+		t.Errorf("renewal revision = %d, want %d: the server may have written data since then", v.RenewRevision, renewed)
+	}
+}

@@ -12,10 +12,6 @@ import (
 type Restore struct {
 	// ID is the revision of the BeginRestore command that started the restore.
 	ID Revision
-	// Revision, Hash and Parts are copied from the BeginRestore command.
-	Revision Revision
-	Hash     uint64
-	Parts    uint32
 	// Received is the number of parts received so far, and Rows is the number of rows added to
 	// State.
 	Received uint32
@@ -25,9 +21,6 @@ type Restore struct {
 	// State holds the rows received so far. It has not been verified yet.
 	State *State `codec:"-"`
 }
-
-// maxRestoreParts is the maximum number of parts in a restore. Each part fits in one log entry.
-const maxRestoreParts = 1 << 16
 
 // Restore returns the restore in progress, or nil.
 func (s *State) Restore() *Restore { return s.restore }
@@ -86,22 +79,40 @@ func (s *State) RestoreParts(maxBytes int) ([]RestorePart, error) {
 // BeginRestore starts building a new state alongside the current state. It cancels any restore in
 // progress. Result.Revision identifies the new restore, which stays in progress until
 // CommitRestore, AbortRestore or the next Raft term.
-type BeginRestore struct {
-	// Revision is the revision of the snapshot. Hash is the hash of the state that
-	// [State.Restorable] returns for the snapshot.
-	Revision Revision
-	Hash     uint64
-	// Parts is the number of RestorePart commands that follow.
-	Parts uint32
+//
+// Until then, commands that change databases, tables, tablet servers or counters fail with ErrBusy,
+// so that the input of [State.PrepareRestore] stays current. Leases are still renewed.
+type BeginRestore struct{}
+
+func (tx *Txn) beginRestore(BeginRestore) (Result, *Error) {
+	tx.s.restore = &Restore{ID: tx.rev, State: NewState()}
+	return Result{Changed: true}, nil
 }
 
-func (tx *Txn) beginRestore(c BeginRestore) (Result, *Error) {
-	if c.Parts == 0 || c.Parts > maxRestoreParts {
-		return Result{}, rejectLimit(ErrTooLarge, maxRestoreParts, uint64(c.Parts), "restore has %d parts, want 1 to %d",
-			c.Parts, maxRestoreParts)
+// checkNotRestoring returns ErrBusy if commands of a kind must wait for a restore.
+func (s *State) checkNotRestoring(k Kind) *Error {
+	group := k.group()
+	if s.restore != nil &&
+		(group == KindCreateDatabase || group == KindRegisterServer && k != KindRenewLeases || k == KindAllocateIDs) {
+		return reject(ErrBusy, "%s must wait for the restore that started at revision %d; retry later", k, s.restore.ID)
 	}
-	tx.s.restore = &Restore{ID: tx.rev, Revision: c.Revision, Hash: c.Hash, Parts: c.Parts, State: NewState()}
-	return Result{Changed: true}, nil
+	return nil
+}
+
+// PrepareRestore returns the rows that replace s when a snapshot is restored as the given
+// incarnation. The restore must already be in progress in s, and the snapshot must have passed
+// [State.Check]. IDs, revisions and epochs skip ahead; see RestoreGap.
+//
+// The work is proportional to the size of both states. Only the leader does it, and not as part of
+// a command.
+func (s *State) PrepareRestore(snapshot *State, to Incarnation) *State {
+	tx := snapshot.Restorable().Begin()
+	b := bumpBetween(snapshot.Incarnation(), to)
+	tx.rev = max(s.revision+1, snapshot.revision+Revision(b.ids))
+	tx.s.revision = tx.rev
+	tx.bumpCounters(s, b)
+	tx.restorePlacements(s, b)
+	return tx.Publish()
 }
 
 // The restoring method returns the restore in progress. It returns an error unless that restore has
@@ -129,9 +140,9 @@ func (tx *Txn) restorePart(c RestorePart) (Result, *Error) {
 	if e != nil {
 		return Result{}, e
 	}
-	if c.Number != r.Received+1 || c.Number > r.Parts {
+	if c.Number != r.Received+1 {
 		return Result{}, conflict(uint64(r.Received),
-			"restore part %d of %d is out of order: the last part received was %d", c.Number, r.Parts, r.Received)
+			"restore part %d is out of order: the last part received was %d", c.Number, r.Received)
 	}
 	next := *r
 	next.Received, next.Pieces = c.Number, append(slices.Clip(r.Pieces), c.Data)
@@ -177,13 +188,17 @@ func (tx *Txn) abortRestore(c AbortRestore) (Result, *Error) {
 type CommitRestore struct {
 	Restore     Revision
 	Incarnation Incarnation
+	// Revision and Hash describe the result of [State.PrepareRestore], which was sent in Parts parts.
+	Revision Revision
+	Hash     uint64
+	Parts    uint32
 	// If Grace is set, it replaces the computed grace periods. It must not exceed ClientTTL.
 	Grace Opt[Millis]
 }
 
 // commitRestore makes the restored rows current and starts a new incarnation. The cluster keeps its
 // ID, feature level, members, member settings, term, clocks and client ID range. All sessions and
-// leases are revoked (see Grace). IDs, revisions and epochs skip ahead (see RestoreGap).
+// leases are revoked (see Grace).
 func (tx *Txn) commitRestore(c CommitRestore) (Result, *Error) {
 	r, e := tx.restoring(c.Restore)
 	if e != nil {
@@ -191,8 +206,8 @@ func (tx *Txn) commitRestore(c CommitRestore) (Result, *Error) {
 	}
 	now, from := &tx.s.cluster, &r.State.cluster
 	switch number := max(now.Incarnation.Number, from.Incarnation.Number); {
-	case r.Received != r.Parts:
-		return Result{}, conflict(uint64(r.Received), "received only %d of %d parts", r.Received, r.Parts)
+	case r.Received != c.Parts:
+		return Result{}, conflict(uint64(r.Received), "received only %d of %d parts", r.Received, c.Parts)
 	case c.Incarnation.Number <= number:
 		return Result{}, conflict(number, "incarnation number %d must be higher than %d", c.Incarnation.Number, number)
 	case c.Grace.V < 0 || c.Grace.V > ClientTTL:
@@ -201,23 +216,18 @@ func (tx *Txn) commitRestore(c CommitRestore) (Result, *Error) {
 	case from.Level > now.Level:
 		return Result{}, reject(ErrUnsupportedCommandVersion,
 			"the snapshot has feature level %d, the cluster is at %d", from.Level, now.Level)
-	case r.State.Hash() != r.Hash:
-		return Result{}, reject(ErrCorruptMessage, "the restored rows have hash %016x, want %016x", r.State.Hash(), r.Hash)
-	}
-	if err := r.State.checkLoaded(); err != nil {
-		return Result{}, reject(ErrCorruptMessage, "the restored state is inconsistent: %s", err)
+	case r.State.Hash() != c.Hash:
+		return Result{}, reject(ErrCorruptMessage, "the restored rows have hash %016x, want %016x", r.State.Hash(), c.Hash)
 	}
 	n := r.State.Begin()
-	b := bumpBetween(from.Incarnation, c.Incarnation)
-	n.rev = max(tx.rev, r.Revision+Revision(b.ids))
+	n.rev = max(tx.rev, c.Revision)
 	n.s.revision = n.rev
 	for _, m := range tx.s.members.all {
 		row := *m
 		row.Revision = n.rev
 		n.putMember(nil, &row)
 	}
-	n.bumpCounters(&tx.s, b)
-	n.restorePlacements(&tx.s, b)
+	n.keepRenewals(&tx.s)
 	n.keepPrincipals(&tx.s)
 	cl := &n.s.cluster
 	cl.ID, cl.Incarnation, cl.Level, cl.MemberSettings = now.ID, c.Incarnation, now.Level, now.MemberSettings

@@ -36,7 +36,7 @@ func (tx *Txn) restorePlacements(replaced *State, b restoreBump) {
 		if servers.registered(v.ID) { // settling the buckets completes the removal of an abandoned server
 			row := *v
 			row.Live, row.ShuttingDown, row.Failover = false, false, Failover{}
-			row.RenewTime, row.Revision = replaced.cluster.Lease, tx.rev
+			row.Revision = tx.rev
 			if v.RenewRevision <= v.Failover.Registered { // the incarnation has not served
 				row.Failover.Served, row.RenewRevision = v.Failover.Served, 0
 			}
@@ -48,6 +48,19 @@ func (tx *Txn) restorePlacements(replaced *State, b restoreBump) {
 		r.table(t)
 	}
 	r.moves()
+}
+
+// keepRenewals updates the restored servers with the renewals since restorePlacements.
+func (tx *Txn) keepRenewals(replaced *State) {
+	for v := range tx.Publish().Servers() {
+		row := *v
+		row.RenewTime = replaced.cluster.Lease
+		now, ok := replaced.servers.get(v.ID)
+		if ok && now.Incarnation == v.Incarnation && now.RenewRevision > now.Failover.Registered && v.RenewRevision == 0 {
+			row.Failover.Served, row.RenewRevision = 0, now.RenewRevision
+		}
+		tx.putServer(v, &row, true)
+	}
 }
 
 // highestEpoch returns the maximum of Cluster.EpochFloor and all leader epochs and bucket epochs.

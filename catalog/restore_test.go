@@ -32,9 +32,21 @@ func (h *history) onePart(restore Revision, s *State) RestorePart {
 
 func (h *history) restoreWith(commit CommitRestore, backup *State) {
 	h.t.Helper()
-	from := backup.Restorable()
-	commit.Restore = h.must(BeginRestore{Revision: from.Revision(), Hash: from.Hash(), Parts: 1}).Revision
+	h.commitRestore(h.sendRestore(commit, backup))
+}
+
+// sendRestore applies all commands of a restore but the last one, which it returns.
+func (h *history) sendRestore(commit CommitRestore, backup *State) CommitRestore {
+	h.t.Helper()
+	commit.Restore = h.must(BeginRestore{}).Revision
+	from := h.last.PrepareRestore(backup, commit.Incarnation)
+	commit.Revision, commit.Hash, commit.Parts = from.Revision(), from.Hash(), 1
 	h.must(h.onePart(commit.Restore, from))
+	return commit
+}
+
+func (h *history) commitRestore(commit CommitRestore) {
+	h.t.Helper()
 	res, _ := h.tx.Apply(h.rev+1, h.env, commit) // checkStep does not apply across incarnations
 	h.rev, h.last = res.Revision, h.tx.Publish()
 	if err := h.last.Check(); err != nil || res.Code != Done {

@@ -84,7 +84,9 @@ func (tx *Txn) Apply(rev Revision, env Envelope, cmd Command) (res Result, event
 	}
 	res.trim()
 	res = tx.stamp(res)
-	if client != nil && tx.s.clients.has(client.ID) { // the command may have removed the client's own record
+	// A command that was busy is retried with the same sequence number. Another command may have
+	// removed its client's own record.
+	if client != nil && res.Code != ErrBusy && tx.s.clients.has(client.ID) {
 		tx.record(client, env.Sequence, res)
 	}
 	switch {
@@ -128,6 +130,9 @@ func (tx *Txn) fenced(env Envelope) *Error {
 // execute runs one command. If it returns an error, nothing was changed.
 func (tx *Txn) execute(cmd Command) (Result, *Error) {
 	if err := tx.s.Allows(cmd); err != nil {
+		return Result{}, err
+	}
+	if err := tx.s.checkNotRestoring(cmd.Kind()); err != nil {
 		return Result{}, err
 	}
 	spec := &commands[cmd.Kind()]

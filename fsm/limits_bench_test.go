@@ -199,8 +199,10 @@ func benchPlaced(b *testing.B, buckets int32, step int) {
 	bench(b, "-new-directory", expired, replaced)
 
 	id := s.Revision() + 1
-	restoring := mustApply(b, s, catalog.BeginRestore{Revision: s.Revision(), Hash: s.Hash(), Parts: 1}, onePart(b, id, s))
-	bench(b, "", restoring, catalog.CommitRestore{Restore: id, Incarnation: catalog.Incarnation{Number: 1}})
+	commit := catalog.CommitRestore{Restore: id, Incarnation: catalog.Incarnation{Number: 1}, Parts: 1}
+	next := s.PrepareRestore(s, commit.Incarnation)
+	commit.Revision, commit.Hash = next.Revision(), next.Hash()
+	bench(b, "", mustApply(b, s, catalog.BeginRestore{}, onePart(b, id, next)), commit)
 }
 
 // benchTables fills the quota with small tables whose replicas have not been assigned.

@@ -132,7 +132,7 @@ func samples(tb testing.TB, s *catalog.State, kind catalog.Kind) (out []sample) 
 	}
 	empty := catalog.NewState()
 	restore := s.Revision() + 1
-	begin := catalog.BeginRestore{Parts: 1, Hash: empty.Hash()}
+	begin := catalog.BeginRestore{}
 	part := onePart(tb, restore, empty)
 	member := catalog.AnnounceMember{NodeID: "n1", Level: catalog.CurrentLevel}
 	attach := catalog.AttachSession{PasswordHash: make([]byte, catalog.SessionHashBytes), TTL: catalog.MinClientTTL}
@@ -151,7 +151,7 @@ func samples(tb testing.TB, s *catalog.State, kind catalog.Kind) (out []sample) 
 		member,
 		catalog.ForgetMember{NodeID: "n1"},
 		begin, part,
-		catalog.CommitRestore{Restore: restore, Incarnation: catalog.Incarnation{Number: 1}},
+		catalog.CommitRestore{Restore: restore, Incarnation: catalog.Incarnation{Number: 1}, Parts: 1, Hash: empty.Hash()},
 		catalog.AbortRestore{Restore: restore},
 		catalog.RenewLeases{
 			Leases: []catalog.Lease{{ID: 1, Incarnation: server.Incarnation}}, Clients: []catalog.ClientID{client.ID},

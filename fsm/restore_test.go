@@ -9,20 +9,24 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// restoreOf returns the commands that restore a state. The restore has no grace period. The parts
-// are small, so some rows span several parts. The id argument is the revision of the first command.
-func restoreOf(st *catalog.State, id catalog.Revision, inc catalog.Incarnation) []catalog.Command {
-	st = st.Restorable()
+// restoreOf returns the commands that replace the state named "now". The restore has no grace
+// period. The parts are small, so some rows span several parts.
+func restoreOf(st, now *catalog.State, inc catalog.Incarnation) []catalog.Command {
+	id := now.Revision() + 1
+	st = now.PrepareRestore(st, inc)
 	parts, err := st.RestoreParts(100)
 	if err != nil {
 		panic(err)
 	}
-	out := []catalog.Command{catalog.BeginRestore{Revision: st.Revision(), Hash: st.Hash(), Parts: uint32(len(parts))}}
+	out := []catalog.Command{catalog.BeginRestore{}}
 	for _, part := range parts {
 		part.Restore = id
 		out = append(out, part)
 	}
-	return append(out, catalog.CommitRestore{Restore: id, Incarnation: inc, Grace: catalog.Some[catalog.Millis](0)})
+	return append(out, catalog.CommitRestore{
+		Restore: id, Incarnation: inc, Grace: catalog.Some[catalog.Millis](0),
+		Revision: st.Revision(), Hash: st.Hash(), Parts: uint32(len(parts)),
+	})
 }
 
 // The restoring function returns an FSM that has rows and a term. It also returns a state to
@@ -52,7 +56,7 @@ func TestRestoreCommands(t *testing.T) {
 	var rec recorder
 	fd, src := restoring(t, Config{Publisher: &rec})
 	inc := catalog.Incarnation{Number: 100, Random: 1}
-	cmds := restoreOf(src, fd.f.State().Revision()+1, inc)
+	cmds := restoreOf(src, fd.f.State(), inc)
 	was, hash := fd.f.State().Cluster(), fd.f.State().Hash()
 	for _, c := range cmds[:len(cmds)-1] {
 		fd.do(c)
@@ -129,7 +133,7 @@ func TestRestoreCommands_ServerIncarnations(t *testing.T) {
 	register()
 	snapshot := fd.f.State()
 	register()
-	for _, c := range restoreOf(snapshot, fd.f.State().Revision()+1, catalog.Incarnation{Number: 100}) {
+	for _, c := range restoreOf(snapshot, fd.f.State(), catalog.Incarnation{Number: 100}) {
 		fd.do(c)
 	}
 	register()
@@ -144,7 +148,7 @@ func TestRestoreCommands_CoordinatorEpoch(t *testing.T) {
 	fd := &feed{t: t, f: New(Config{})}
 	fd.do(catalog.ActivateIncarnation{ClusterID: "own", Incarnation: catalog.Incarnation{Number: 7}, Level: 1})
 	fd.do(catalog.NewTerm{Term: 1, Leader: "m1"})
-	for _, c := range restoreOf(src.f.State(), fd.f.State().Revision()+1, catalog.Incarnation{Number: 100}) {
+	for _, c := range restoreOf(src.f.State(), fd.f.State(), catalog.Incarnation{Number: 100}) {
 		fd.do(c)
 	}
 	for v := range src.f.State().Servers() {
@@ -176,7 +180,7 @@ func TestRestoreCommands_CoordinatorEpoch(t *testing.T) {
 // starts from such a snapshot reaches the same final state.
 func TestRestoreCommands_Snapshot(t *testing.T) {
 	fd, src := restoring(t, Config{})
-	cmds := restoreOf(src, fd.f.State().Revision()+1, catalog.Incarnation{Number: 100})
+	cmds := restoreOf(src, fd.f.State(), catalog.Incarnation{Number: 100})
 	var files [][]byte
 	var logs []*raft.Log
 	for _, c := range cmds {
@@ -231,14 +235,15 @@ func TestRestoreCommands_Rejections(t *testing.T) {
 		}, catalog.ErrVersionConflict},
 		{"incarnation", func(c []catalog.Command) []catalog.Command {
 			last, _ := c[len(c)-1].(catalog.CommitRestore)
-			c[len(c)-1] = catalog.CommitRestore{Restore: last.Restore, Incarnation: catalog.Incarnation{Number: 7}}
+			last.Incarnation.Number = 7
+			c[len(c)-1] = last
 			return c
 		}, catalog.ErrVersionConflict},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			fd, src := restoring(t, Config{})
 			var last catalog.Result
-			for _, c := range tt.change(restoreOf(src, fd.f.State().Revision()+1, inc)) {
+			for _, c := range tt.change(restoreOf(src, fd.f.State(), inc)) {
 				res, _ := fd.f.Apply(fd.log(catalog.Envelope{}, c)).([]catalog.Result)
 				last = res[0]
 			}

@@ -38,10 +38,10 @@ func WithGracePeriod(d time.Duration) RestoreOption {
 // one at a time.
 //
 // Restore reads and verifies the whole snapshot before it proposes anything. Every node then builds
-// the restored state alongside the current one, while reads and writes continue. The last entry
-// activates the restored state as a new incarnation; see catalog.CommitRestore. Clients and
-// watchers of the old incarnation receive RESTORED. After any error other than ErrOutcomeUnknown,
-// the state is unchanged.
+// the restored state alongside the current one. Reads and writes of keys and znodes continue, and
+// other writes fail with ErrBusy; see catalog.BeginRestore. The last entry activates the restored
+// state as a new incarnation. Clients and watchers of the old incarnation receive RESTORED. After
+// any error other than ErrOutcomeUnknown, the state is unchanged.
 //
 // A restore revokes all sessions and tablet server leases. New session keys and registrations fail
 // with catalog.ErrGracePeriod until the old ones are guaranteed to have expired; see
@@ -66,26 +66,45 @@ func (n *Node) Restore(ctx context.Context, r io.Reader, opts ...RestoreOption) 
 	if err := n.awaitFeatureLevel(ctx, snap.State.Cluster().Level); err != nil {
 		return catalog.Incarnation{}, err
 	}
-	st := snap.State.Restorable()
-	parts, err := st.RestoreParts(partBytes)
-	if err != nil {
-		return catalog.Incarnation{}, err
-	}
 	l, err := n.requireLeader() // check again: an earlier restore may have started a new incarnation
 	if err != nil {
 		return catalog.Incarnation{}, err
 	}
-	res, err := n.proposeFenced(ctx, l, catalog.BeginRestore{
-		Revision: st.Revision(), Hash: st.Hash(), Parts: uint32(len(parts)),
-	})
+	res, err := n.proposeFenced(ctx, l, catalog.BeginRestore{})
 	if err != nil {
 		return catalog.Incarnation{}, notRestored(err)
 	}
-	if err := n.proposeParts(ctx, l, res.Revision, parts); err != nil {
+	commit, err := n.sendRestore(ctx, l, res.Revision, snap.State)
+	if err != nil {
 		n.abortRestore(l, res.Revision)
 		return catalog.Incarnation{}, notRestored(err)
 	}
-	return n.commitRestore(l, res.Revision, st.Incarnation(), opts)
+	for _, o := range opts {
+		o(&commit)
+	}
+	return n.commitRestore(l, commit)
+}
+
+// sendRestore replicates the rows of the restore with the given ID, and returns the command that
+// activates them.
+func (n *Node) sendRestore(
+	ctx context.Context, l *leadership, id catalog.Revision, snapshot *catalog.State,
+) (catalog.CommitRestore, error) {
+	now := n.fsm.State()
+	from := snapshot.Incarnation()
+	if now.Incarnation().Number > from.Number {
+		from = now.Incarnation()
+	}
+	_, wall := l.clock.now() // use the voters' median time, because it determines how far the ID counters skip ahead
+	inc := nextIncarnation(from, wall)
+	st := now.PrepareRestore(snapshot, inc)
+	parts, err := st.RestoreParts(partBytes)
+	if err != nil {
+		return catalog.CommitRestore{}, err
+	}
+	return catalog.CommitRestore{
+		Restore: id, Incarnation: inc, Revision: st.Revision(), Hash: st.Hash(), Parts: uint32(len(parts)),
+	}, n.proposeParts(ctx, l, id, parts)
 }
 
 // awaitFeatureLevel waits until the cluster has reached a snapshot's feature level, because
@@ -141,32 +160,28 @@ func notRestored(err error) error {
 	return err
 }
 
-// abortRestore makes every node discard the partially restored state. If the abort fails, the next
-// restore or the next leader discards that state.
+// abortRestore makes every node discard the partially restored state. If the abort fails,
+// abandonedRestore or the next leader discards that state.
 func (n *Node) abortRestore(l *leadership, id catalog.Revision) {
 	ctx, cancel := context.WithTimeout(n.replica.Context(), abortTimeout)
 	defer cancel()
 	if _, err := n.proposeFenced(ctx, l, catalog.AbortRestore{Restore: id}); err != nil {
-		n.log.Warn("failed to abort restore; the next leader will abort it", "error", err)
+		n.log.Warn("failed to abort restore; retrying in the background", "error", err)
 	}
 }
 
+// abandonedRestore aborts a restore that no call is working on, because it blocks other writes.
+func (n *Node) abandonedRestore(st *catalog.State, _ catalog.Clocks) (catalog.Command, bool) {
+	if r := st.Restore(); r != nil && len(n.restoring) == 0 {
+		return catalog.AbortRestore{Restore: r.ID}, false
+	}
+	return nil, false
+}
+
 // commitRestore activates the restored state and continues leadership in the new incarnation. It
-// waits for the outcome even if the caller's context is canceled. The wait takes at most a few
-// seconds.
-func (n *Node) commitRestore(
-	l *leadership, id catalog.Revision, from catalog.Incarnation, opts []RestoreOption,
-) (catalog.Incarnation, error) {
-	now := n.fsm.State().Incarnation()
-	if now.Number > from.Number {
-		from = now
-	}
-	_, wall := l.clock.now() // use the voters' median time, because it determines how far the ID counters skip ahead
-	inc := nextIncarnation(from, wall)
-	commit := catalog.CommitRestore{Restore: id, Incarnation: inc}
-	for _, o := range opts {
-		o(&commit)
-	}
+// waits for the outcome even if the caller's context is canceled.
+func (n *Node) commitRestore(l *leadership, commit catalog.CommitRestore) (catalog.Incarnation, error) {
+	id, inc := commit.Restore, commit.Incarnation
 	res, err := n.proposeFenced(n.replica.Context(), l, commit)
 	if err != nil {
 		if !errors.Is(err, ErrOutcomeUnknown) {

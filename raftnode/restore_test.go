@@ -226,7 +226,7 @@ func TestNode_RestoreLeaderLost(t *testing.T) {
 				// Entries that were in flight when the leader was partitioned may be committed.
 				// Those entries may include all parts of the restore.
 				r := l.fsm.State().Restore()
-				if err == nil || errors.Is(err, ErrOutcomeUnknown) && (r == nil || r.Received < r.Parts) {
+				if err == nil || errors.Is(err, ErrOutcomeUnknown) && (r == nil || r.State.Counts().Keys < parts) {
 					t.Errorf("Restore() = %v with progress %+v, want an error, and an unknown outcome only after the last part", err,
 						r)
 				}

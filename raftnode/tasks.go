@@ -43,6 +43,7 @@ func (n *Node) leaderTasks() []leaderTask {
 		{"forget", recordSweep, n.whenDue(forgetDropped)},
 		{"reclaim", taskInterval, n.whenDue(reclaimDropped)},
 		{"rebalance", taskInterval, n.whenDue(stepRebalance)},
+		{"abort_restore", taskInterval, n.whenDue(n.abandonedRestore)},
 		{"forget_member", taskInterval, n.whenDue(n.forgetRemoved)},
 		{"level", taskInterval, n.whenDue(n.raiseFeatureLevel)},
 		{"checksum", taskInterval, n.whenDue(n.writeMarker)},
@@ -57,6 +58,9 @@ func (n *Node) runTask(ctx context.Context, l *leadership, t leaderTask) {
 		err := t.run(ctx, l)
 		if ctx.Err() != nil {
 			return
+		}
+		if errors.Is(err, ErrBusy) { // the command waits for a restore
+			err = nil
 		}
 		if err == nil {
 			wait = t.every
