@@ -264,7 +264,9 @@ func restart(ctx context.Context, b *testbed) error {
 }
 
 func (b *testbed) counts(ctx context.Context) (*pb.StateCounts, error) {
-	res, err := pb.NewClusterClient(b.c).Status(ctx, &pb.StatusRequest{})
+	res, err := pb.NewClusterClient(b.c).Status(ctx, &pb.StatusRequest{
+		Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE},
+	})
 	return res.GetCounts(), err
 }
 
