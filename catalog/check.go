@@ -22,13 +22,9 @@ func (s *State) Check() error {
 // replicas, which it would only build a second time.
 func (s *State) checkLoaded() error {
 	c := checker{s: s, valid: map[*Placement]bool{}}
-	c.cluster()
-	c.tables()
-	c.partitionSets()
-	c.partitions()
-	c.rows()
-	c.stored()
-	c.znodes()
+	for _, kind := range rowKinds[ObjectCluster:] {
+		kind.check(&c)
+	}
 	if want := c.hash; want != s.hash {
 		c.failf("I11: rolling hash is %016x, but a scan computed %016x", s.hash, want)
 	}
@@ -198,7 +194,6 @@ func (c *checker) partitionSets() {
 				c.failf("I10: table %d has a cached count of %d partitions at epoch %d, but a scan found %d", id, k, e, epochs[e])
 			}
 		}
-		c.past(id, set)
 		if n != len(epochs) {
 			c.failf("I10: table %d has a cached count of %d epochs with partitions, but a scan found %d", id, n, len(epochs))
 		}
@@ -209,6 +204,12 @@ func (c *checker) partitionSets() {
 	}
 	if n := s.partIDs.len(); n != named {
 		c.failf("I10: %d partition IDs for %d partition names", n, named)
+	}
+}
+
+func (c *checker) pastPartitions() {
+	for id, set := range c.s.parts.all {
+		c.past(id, set)
 	}
 }
 
@@ -231,6 +232,7 @@ func (c *checker) past(id TableID, set *partitionSet) {
 
 func (c *checker) partitions() {
 	s := c.s
+	c.partitionSets()
 	for id, p := range s.partIDs.all {
 		c.partition(id, p)
 	}

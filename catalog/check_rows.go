@@ -62,26 +62,33 @@ func (b *Bucket) problem() string {
 	return ""
 }
 
-// rows checks the hashes and keys of the rows that no other check covers.
-func (c *checker) rows() {
-	s := c.s
-	for n, d := range s.databases.all {
+func (c *checker) databases() {
+	for n, d := range c.s.databases.all {
 		scan(c, n, d)
 		c.key(ObjectDatabase, n, d.Name)
 	}
-	for id, v := range s.servers.all {
+}
+
+func (c *checker) tabletServers() {
+	for id, v := range c.s.servers.all {
 		scan(c, id, v)
 		c.key(ObjectServer, id, v.ID)
-		if n, _ := s.failing.get(id); n != v.Failover.Passes || n > leaderPass {
+		if n, _ := c.s.failing.get(id); n != v.Failover.Passes || n > leaderPass {
 			c.failf("I10: server %d has %d failover passes left, but is indexed with %d", id, v.Failover.Passes, n)
 		}
 	}
-	for id, m := range s.members.all {
+}
+
+func (c *checker) members() {
+	for id, m := range c.s.members.all {
 		scan(c, id, m)
 		c.key(ObjectMember, id, m.NodeID)
 	}
+}
+
+func (c *checker) keyValues() {
 	held := map[ClientID][]string{}
-	for k, v := range s.kv.all {
+	for k, v := range c.s.kv.all {
 		scan(c, k, v)
 		c.key(ObjectKeyValue, k, v.Key)
 		if v.Session != 0 {
@@ -89,19 +96,20 @@ func (c *checker) rows() {
 		}
 	}
 	c.sessions(held)
-	for n, v := range s.counters.all {
+}
+
+func (c *checker) counters() {
+	for n, v := range c.s.counters.all {
 		scan(c, n, v)
 		c.key(ObjectCounter, n, v.Name)
 	}
-	if s.rebal != nil {
-		scan(c, s.rebal.ID, s.rebal)
-		c.plan(s.rebal)
+}
+
+func (c *checker) rebalance() {
+	if r := c.s.rebal; r != nil {
+		scan(c, r.ID, r)
+		c.plan(r)
 	}
-	c.imports()
-	c.dropped()
-	c.movedAway()
-	c.clients()
-	c.principals()
 }
 
 // key checks that a row is indexed under its own key.
@@ -126,6 +134,7 @@ func (c *checker) imports() {
 
 func (c *checker) dropped() {
 	s := c.s
+	c.movedAway()
 	for id, d := range s.droppedTables.all {
 		scan(c, d.Path, d)
 		if d.Partition.Set || d.Bucket.Set || d.Table != id {

@@ -39,10 +39,15 @@ type Client struct {
 	TTL Millis
 	// Owner is the principal that registered the client. It is empty if authentication is disabled.
 	Owner string
+	// Account is the Envelope.Account that the client's results, keys and znodes count toward.
+	Account string
 	// PasswordHash is only set for a ZooKeeper session. Parts holds the data of an incomplete
-	// write, which the session has sent in WriteZnodesPart commands.
+	// write, which the session has sent in WriteZnodesPart commands. Reserved is the
+	// WriteZnodesPart.Reserve of that write.
 	PasswordHash []byte
-	Parts        [][]byte
+	Parts        [][]byte `hash:"-"`
+	Reserved     uint32
+	partsHash    uint64 // cached, because every renewal hashes the record
 	// results holds the stored results for sequence numbers above the watermark.
 	results tree[uint64, *storedResult]
 	gen     uint64 // generation of the owning transaction, which may modify the record in place
@@ -165,7 +170,7 @@ func (tx *Txn) forget(c *Client, upTo uint64) {
 			return
 		}
 		tx.s.hash -= r.hash
-		tx.charge(c, -resultSize(&r.Result))
+		tx.addWork(tx.s.usage.addResult(tx.s.gen, c, &r.Result, -1))
 		c.results.delete(tx.s.gen, seq)
 	}
 }
@@ -175,14 +180,14 @@ func (tx *Txn) record(c *Client, seq uint64, r Result) {
 	stored := &storedResult{Result: r}
 	stored.hash = tx.hash.result(c.ID, seq, &stored.Result)
 	tx.s.hash += stored.hash
-	tx.charge(c, resultSize(&stored.Result))
+	tx.s.usage.addResult(tx.s.gen, c, &stored.Result, 1)
 	c.results.set(tx.s.gen, seq, stored)
 }
 
 // RegisterClient creates a client record and returns its ID in Result.IDs.
 //
 // If there are already MaxClients records, 1% of them are evicted first. Eviction starts with the
-// principal that has the most clients, and removes that principal's least recently active clients.
+// account that has the most clients, and removes that account's least recently active clients.
 // ZooKeeper sessions and clients that own session keys are never evicted.
 type RegisterClient struct {
 	Name string
@@ -199,7 +204,7 @@ func (tx *Txn) registerClient(c RegisterClient) (Result, *Error) {
 	if tx.s.clients.len()-tx.s.znodes.sessions.len() >= MaxClients {
 		tx.evictClients(MaxClients / 100)
 	}
-	id := tx.addClient(&Client{Name: c.Name, TTL: c.TTL, Owner: tx.actor})
+	id := tx.addClient(&Client{Name: c.Name, TTL: c.TTL, Owner: tx.actor, Account: tx.account})
 	return Result{Changed: true, IDs: []IDRange{{uint64(id), 1}}}, nil
 }
 
@@ -220,6 +225,7 @@ func (tx *Txn) addClient(c *Client) ClientID {
 
 func (tx *Txn) putClient(c *Client) {
 	c.gen = tx.s.gen
+	c.setParts(c.Parts, c.Reserved)
 	account(tx, nil, c)
 	tx.s.clients.set(tx.s.gen, c.ID, c)
 	if c.ZooKeeper() {
@@ -227,8 +233,8 @@ func (tx *Txn) putClient(c *Client) {
 	}
 }
 
-// evictClients removes n clients. It starts with the principal that has the most clients and
-// removes that principal's least recently active clients, so that one principal cannot displace the
+// evictClients removes n clients. It starts with the account that has the most clients and
+// removes that account's least recently active clients, so that one account cannot displace the
 // others. Evicting in batches avoids a full scan for every registration. Sessions that own keys are
 // kept; MaxSessions guarantees that there are enough other clients to evict.
 func (tx *Txn) evictClients(n int) {
@@ -236,13 +242,14 @@ func (tx *Txn) evictClients(n int) {
 	for _, c := range tx.s.clients.all {
 		if !tx.s.sessions.has(c.ID) && !c.ZooKeeper() {
 			all = append(all, c)
-			count[c.Owner]++
+			count[c.Account]++
 		}
 	}
 	slices.SortFunc(all, func(a, b *Client) int {
-		return cmp.Or(cmp.Compare(count[b.Owner], count[a.Owner]), cmp.Compare(a.ActiveRevision, b.ActiveRevision),
+		return cmp.Or(cmp.Compare(count[b.Account], count[a.Account]), cmp.Compare(a.ActiveRevision, b.ActiveRevision),
 			cmp.Compare(a.ID, b.ID))
 	})
+	tx.addWork(int64(tx.s.clients.len()) * 256)
 	for _, c := range all[:n] {
 		tx.deleteClient(c)
 	}
@@ -270,7 +277,7 @@ type ClientActivity struct {
 }
 
 // ExpireClients removes clients and their session keys. It skips a client that has been active
-// since the given revision, or whose TTL has not elapsed.
+// since the given revision, or whose TTL has not elapsed. It stops after one step of work.
 type ExpireClients struct{ Clients []ClientActivity }
 
 func (tx *Txn) expireClients(c ExpireClients) (Result, *Error) {
@@ -280,8 +287,10 @@ func (tx *Txn) expireClients(c ExpireClients) (Result, *Error) {
 		if !ok || row.ActiveRevision != a.ActiveRevision || tx.s.cluster.Lease-row.ActiveTime < row.TTL {
 			continue
 		}
-		tx.deleteClient(row)
 		r.Changed = true
+		if tx.deleteClient(row); tx.stepDone() {
+			break
+		}
 	}
 	return r, nil
 }
@@ -290,7 +299,7 @@ func (tx *Txn) expireClients(c ExpireClients) (Result, *Error) {
 // znodes.
 func (tx *Txn) deleteClient(c *Client) {
 	if c.ZooKeeper() {
-		tx.closeZooKeeperSession(c.ID)
+		tx.closeZooKeeperSession(c)
 	}
 	keys, _ := tx.s.sessions.get(c.ID)
 	for _, k := range keys {
@@ -299,7 +308,7 @@ func (tx *Txn) deleteClient(c *Client) {
 	}
 	for _, r := range c.results.all {
 		tx.s.hash -= r.hash
-		tx.charge(c, -resultSize(&r.Result))
+		tx.addWork(tx.s.usage.addResult(tx.s.gen, c, &r.Result, -1))
 	}
 	account(tx, c, nil)
 	tx.s.clients.delete(tx.s.gen, c.ID)
@@ -316,6 +325,7 @@ type CancelWrite struct {
 }
 
 func (tx *Txn) cancelWrite(c CancelWrite) (Result, *Error) {
+	tx.discardParts()
 	if c.Rejection.Code != Done {
 		return Result{}, &c.Rejection
 	}
@@ -323,18 +333,12 @@ func (tx *Txn) cancelWrite(c CancelWrite) (Result, *Error) {
 }
 
 // ExpiredClients returns the clients that have been inactive for their TTL, up to the given limit.
-// It stops early once the total number of keys and znodes that those clients own reaches
-// maxSessionKeys, so that one command can delete them all.
 func (s *State) ExpiredClients(now Millis, limit int) (due []ClientActivity) {
-	held := 0
 	for c := range s.Clients() {
 		if now-c.ActiveTime >= c.TTL {
 			due = append(due, ClientActivity{ID: c.ID, ActiveRevision: c.ActiveRevision})
-			keys, _ := s.sessions.get(c.ID)
-			ephemerals, _ := s.znodes.sessions.get(c.ID)
-			held += len(keys) + ephemerals
 		}
-		if len(due) >= limit || held >= maxSessionKeys {
+		if len(due) >= limit {
 			break
 		}
 	}

@@ -123,6 +123,9 @@ type Envelope struct {
 	Lease, Wall Millis
 	// Actor is the principal that sent the command. It may be empty.
 	Actor string
+	// Account identifies whose share of the cluster's resources the command uses, such as the host
+	// of an anonymous client. If it is empty, the actor is the account.
+	Account string
 }
 
 // Fence identifies one leader's term within one incarnation.
@@ -321,6 +324,16 @@ func (k Kind) Known() bool { return commands[k].apply != nil }
 func IsPublic(cmd Command) bool {
 	spec, ok := commandsByType[reflect.TypeOf(cmd)]
 	return ok && spec.flags&public != 0
+}
+
+// IsControl reports whether cmd manages the cluster, its tablet servers or its permissions. The
+// leader gives such commands priority.
+func IsControl(cmd Command) bool {
+	if _, ok := commandsByType[reflect.TypeOf(cmd)]; !ok {
+		return false
+	}
+	group := cmd.Kind().group()
+	return group == KindNewTerm || group == KindRegisterServer || group == KindGrant
 }
 
 // Kinds returns all known kinds in ascending order. The caller owns the slice.

@@ -59,5 +59,5 @@
 //	I18  The ISR of a new bucket has at least the minimum size, on servers that are live,
 //	     not draining and not tagged. No replica is on a permanent-offline server.
 //	I19  A znode has a valid path, and its parent exists. An ephemeral znode has no
-//	     children, and its ZooKeeper session exists.
+//	     children, and its ZooKeeper session exists or was closed.
 package catalog

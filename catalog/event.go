@@ -22,44 +22,24 @@ const (
 	ObjectPrincipal
 	ObjectPast
 	ObjectZnode
+	objectKinds
 )
-
-// objects holds the name and constructor of each row kind.
-var objects = [...]struct {
-	name string
-	make func() Object
-}{
-	0:                   {"none", func() Object { return nil }},
-	ObjectCluster:       {"cluster", func() Object { return new(Cluster) }},
-	ObjectDatabase:      {"database", func() Object { return new(Database) }},
-	ObjectTable:         {"table", func() Object { return new(Table) }},
-	ObjectPartition:     {"partition", func() Object { return new(Partition) }},
-	ObjectServer:        {"server", func() Object { return new(Server) }},
-	ObjectMember:        {"member", func() Object { return new(Member) }},
-	ObjectKeyValue:      {"kv", func() Object { return new(KeyValue) }},
-	ObjectCounter:       {"counter", func() Object { return new(Counter) }},
-	ObjectDropped:       {"dropped", func() Object { return new(DroppedObject) }},
-	ObjectRebalance:     {"rebalance", func() Object { return new(Rebalance) }},
-	ObjectImport:        {"import", func() Object { return new(Import) }},
-	ObjectClient:        {"client", func() Object { return new(Client) }},
-	ObjectRemoteStorage: {"stored", func() Object { return new(RemoteStorage) }},
-	ObjectPrincipal:     {"principal", func() Object { return new(Principal) }},
-	ObjectPast:          {"past", func() Object { return new(PastPartition) }},
-	ObjectZnode:         {"znode", func() Object { return new(Znode) }},
-}
 
 // String returns the name used in JSON.
 func (k ObjectKind) String() string {
-	if int(k) < len(objects) {
-		return objects[k].name
+	switch {
+	case k == 0:
+		return "none"
+	case k < objectKinds:
+		return rowKinds[k].name
 	}
 	return "object"
 }
 
 // NewObject returns a pointer to an empty row of the given kind, or nil if the kind is unknown.
 func NewObject(k ObjectKind) Object {
-	if int(k) < len(objects) {
-		return objects[k].make()
+	if 0 < k && k < objectKinds {
+		return rowKinds[k].make()
 	}
 	return nil
 }

@@ -26,8 +26,8 @@ func (h *hashed) share() *uint64 { return &h.hash }
 // hasher computes hashes. The zero value is ready to use.
 type hasher struct{}
 
-// row returns the hash of a row. It uses the cached data hash of a znode, so the caller must update
-// that first.
+// row returns the hash of a row. It uses the cached hashes of a znode's data and ACL and of a
+// client's parts, so the caller must update those first.
 func (*hasher) row(o Object) uint64 {
 	var cached uint64
 	switch r := o.(type) {
@@ -36,7 +36,9 @@ func (*hasher) row(o Object) uint64 {
 	case *Partition:
 		return r.digest()
 	case *Znode:
-		cached = r.dataHash
+		return r.digest()
+	case *Client:
+		cached = r.partsHash
 	}
 	return codec.Hash(o, uint64(o.Object()), cached)
 }
@@ -55,11 +57,35 @@ func (p *Partition) digest() uint64 {
 		uint64(ObjectPartition), uint64(p.ID), uint64(p.Table), xxhash.Sum64String(p.Name), uint64(p.Buckets), flags,
 		uint64(p.Epoch), uint64(p.CreateTime), uint64(p.CreateRevision), uint64(p.Revision), p.Placement.hash(),
 	}
-	var buf [8 * len(fields)]byte
-	for i, n := range fields {
-		binary.LittleEndian.PutUint64(buf[8*i:], n)
+	return hashNumbers(fields[:])
+}
+
+// digest returns the hash of a znode. It avoids reflection, because one command can write a hundred
+// thousand znodes.
+func (z *Znode) digest() uint64 {
+	var flags, acl uint64
+	if z.NullData {
+		flags |= 1
 	}
-	return xxhash.Sum64(buf[:])
+	if z.Container {
+		flags |= 2
+	}
+	if z.access != nil {
+		acl = z.access.hash
+	}
+	return hashNumbers([]uint64{
+		uint64(ObjectZnode), xxhash.Sum64String(z.Path), z.dataHash, flags, acl, uint64(z.Czxid), uint64(z.Mzxid),
+		uint64(z.Pzxid), uint64(z.CreateTime), uint64(z.UpdateTime), uint64(z.EmptyTime), uint64(z.Version),
+		uint64(z.ACLVersion), uint64(z.Sequence), uint64(z.Children), uint64(z.Owner), uint64(z.TTL),
+	})
+}
+
+func hashNumbers(numbers []uint64) uint64 {
+	buf := make([]byte, 0, 8*20)
+	for _, n := range numbers {
+		buf = binary.LittleEndian.AppendUint64(buf, n)
+	}
+	return xxhash.Sum64(buf)
 }
 
 // hash returns the hash of a placement, or 0 if p is nil.

@@ -14,6 +14,9 @@ var unhashed = map[string]string{
 	"Client.results":          "hashed individually, see Result",
 	"Result.Message":          "wording depends on the build",
 	"RemoteStorage.Snapshots": "hashed by bucket",
+	"Client.partsHash":        "the cached hash of Parts",
+	"Znode.access":            "derived from ACL",
+	"Znode.key":               "derived from Path",
 	"Znode.dataHash":          "the cached hash of Data",
 }
 
@@ -40,11 +43,14 @@ func TestHash_EveryField(t *testing.T) {
 			t.Errorf("%s: visited %d fields, want at least 3 and the original hash afterward", name, n)
 		}
 	}
-	for k := ObjectCluster; int(k) < len(objects); k++ {
+	for k := ObjectCluster; k < objectKinds; k++ {
 		row := NewObject(k)
 		check(reflect.TypeOf(row).Elem().Name(), row, func() uint64 {
 			if r, ok := row.(*Znode); ok {
-				r.dataHash = xxhash.Sum64(r.Data)
+				r.dataHash, r.access = xxhash.Sum64(r.Data), newZnodeAccess(r.ACL)
+			}
+			if r, ok := row.(*Client); ok {
+				r.setParts(r.Parts, r.Reserved)
 			}
 			return h.row(row)
 		})

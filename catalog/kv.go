@@ -1,6 +1,9 @@
 package catalog
 
-import "strings"
+import (
+	"cmp"
+	"strings"
+)
 
 // Limits of the key-value store.
 const (
@@ -76,7 +79,7 @@ func (tx *Txn) writeKV(old *KeyValue, key string, value []byte, session ClientID
 // keys. During a grace period it rejects every session key, because any of them may be a lock.
 func (tx *Txn) checkSessions(ops []OpKV) *Error {
 	more := map[ClientID]int{}
-	sessions := tx.s.sessions.len()
+	var sessions int64 // that get their first key
 	for _, o := range ops {
 		if o.Delete || o.Session == 0 {
 			continue
@@ -98,9 +101,9 @@ func (tx *Txn) checkSessions(ops []OpKV) *Error {
 		} else if n > 1 {
 			continue
 		}
-		if sessions++; sessions > MaxSessions {
-			return rejectLimit(ErrTooLarge, MaxSessions, uint64(sessions),
-				"%d sessions would have keys, at most %d are allowed", sessions, MaxSessions)
+		sessions++
+		if err := tx.s.checkShare(ErrTooLarge, sessionPool, tx.s.accountOf(o.Session), sessions); err != nil {
+			return err
 		}
 	}
 	return nil
@@ -124,15 +127,32 @@ func (s *State) SessionError(id ClientID, at Revision) error {
 	return SessionExpired(id)
 }
 
-// growth returns how many bytes an operation adds to the usage, given the key's old row or nil.
-func (o OpKV) growth(old *KeyValue) (bytes int64) {
-	if old != nil {
-		bytes -= sizeOf(old)
+// checkKeyQuota checks that writes to distinct keys fit in the quota. Only session keys may use the
+// reserve.
+func (s *State) checkKeyQuota(ops []OpKV) *Error {
+	var bytes, ordinary int64
+	var session ClientID
+	count := func(size int64, owner ClientID) {
+		if bytes += size; owner == 0 {
+			ordinary += size
+		}
 	}
-	if !o.Delete {
-		bytes += keyValueSize(o.Key, o.Value)
+	for _, o := range ops {
+		if old, ok := s.kv.get(o.Key); ok {
+			count(-sizeOf(old), old.Session)
+		}
+		if !o.Delete {
+			count(pairSize(o.Key, o.Value), o.Session)
+			session = max(session, o.Session)
+		}
 	}
-	return bytes
+	switch {
+	case ordinary > 0 && bytes > s.room(): // even if a session key that used the reserve is replaced
+		return s.clusterFull(ordinary)
+	case session == 0:
+		return nil
+	}
+	return s.orReserve(s.checkQuota("", bytes), lockReserve, s.accountOf(session), bytes)
 }
 
 // PutKV writes a value. Result.Version is the new version of the key.
@@ -144,9 +164,10 @@ type PutKV struct {
 	ExpectedVersion Opt[uint64]
 	// Session, if not 0, attaches the key to a client, so that the key is deleted when the client
 	// expires or is closed. The command fails with ErrSessionExpired if the client does not exist.
-	// It fails with ErrTooLarge if more than MaxSessions sessions would own keys, or if the session
-	// would own more than 128 keys. After a restore, it fails with ErrGracePeriod until all earlier
-	// sessions are certain to have expired.
+	// It fails with ErrTooLarge if the client's account would exceed its share of MaxSessions, or if
+	// the session would own more than 128 keys. After a restore, it fails with ErrGracePeriod until
+	// all earlier sessions are certain to have expired. When the quota is full, session keys can use
+	// a reserve.
 	Session ClientID
 }
 
@@ -161,10 +182,8 @@ func (tx *Txn) putKV(c PutKV) (Result, *Error) {
 	if err := expectVersion(c.Key, old, c.ExpectedVersion); err != nil {
 		return Result{}, err
 	}
-	if err := tx.checkSessions([]OpKV{{Key: c.Key, Session: c.Session}}); err != nil {
-		return Result{}, err
-	}
-	if err := tx.s.checkQuota("", OpKV{Key: c.Key, Value: c.Value}.growth(old)); err != nil {
+	ops := []OpKV{{Key: c.Key, Value: c.Value, Session: c.Session}}
+	if err := cmp.Or(tx.checkSessions(ops), tx.s.checkKeyQuota(ops)); err != nil {
 		return Result{}, err
 	}
 	return Result{Changed: true, Version: tx.writeKV(old, c.Key, c.Value, c.Session)}, nil
@@ -272,15 +291,7 @@ func (tx *Txn) txnKV(c TxnKV) (Result, *Error) {
 			return Result{}, err
 		}
 	}
-	if err := tx.checkSessions(c.Ops); err != nil {
-		return Result{}, err
-	}
-	var bytes int64
-	for _, o := range c.Ops {
-		old, _ := tx.s.kv.get(o.Key)
-		bytes += o.growth(old)
-	}
-	if err := tx.s.checkQuota("", bytes); err != nil {
+	if err := cmp.Or(tx.checkSessions(c.Ops), tx.s.checkKeyQuota(c.Ops)); err != nil {
 		return Result{}, err
 	}
 	var r Result

@@ -1,5 +1,7 @@
 package catalog
 
+import "cmp"
+
 // Limits restrict what commands can create. A zero field means that the limit is inherited.
 type Limits struct {
 	// Buckets is the maximum bucket count of a partition or an unpartitioned table.
@@ -11,6 +13,9 @@ type Limits struct {
 	// Bytes is the storage quota of the cluster or of one database; see [State.Quota]. A command
 	// must fit in both the cluster's quota and its database's quota.
 	Bytes uint64
+	// ZnodeBytes is the part of the cluster's quota that is set aside for znodes; see
+	// [State.ZnodeQuota]. It cannot be set for a database.
+	ZnodeBytes uint64
 }
 
 // DefaultLimits apply when neither the cluster nor the database sets a limit. MaxLimits are the
@@ -44,6 +49,9 @@ func mergeLimits(base, over Limits) Limits {
 	if over.Bytes != 0 {
 		base.Bytes = over.Bytes
 	}
+	if over.ZnodeBytes != 0 {
+		base.ZnodeBytes = over.ZnodeBytes
+	}
 	return base
 }
 
@@ -58,7 +66,14 @@ func (tx *Txn) setLimits(c SetLimits) (Result, *Error) {
 	if err := checkLimits(c.Limits); err != nil {
 		return Result{}, err
 	}
+	if n, quota := c.Limits.ZnodeBytes, cmp.Or(c.Limits.Bytes, uint64(tx.s.Quota()), MaxLimits.Bytes); n >= quota {
+		return Result{}, rejectLimit(ErrInvalidArgument, quota, n,
+			"znode quota of %d bytes must be below the cluster's quota of %d", n, quota)
+	}
 	if c.Database != "" {
+		if c.Limits.ZnodeBytes != 0 {
+			return Result{}, reject(ErrInvalidArgument, "a znode quota cannot be set for database %s", c.Database)
+		}
 		d, ok := tx.s.databases.get(c.Database)
 		if !ok {
 			return Result{}, reject(ErrDatabaseNotExist, "database %s does not exist", c.Database)

@@ -8,7 +8,7 @@ import (
 
 // Rows returns an iterator over every row of the state, in an order that a Loader
 // accepts: the cluster's row first, a table before its partitions, partitions
-// before past partitions, and clients before znodes.
+// before past partitions, and clients before keys and znodes.
 func (s *State) Rows() iter.Seq[Object] {
 	return func(yield func(Object) bool) {
 		cl := s.cluster
@@ -17,6 +17,7 @@ func (s *State) Rows() iter.Seq[Object] {
 			s.tableRows(yield) &&
 			rowsOf(&s.servers, yield) &&
 			rowsOf(&s.members, yield) &&
+			rowsOf(&s.clients, yield) &&
 			rowsOf(&s.kv, yield) &&
 			rowsOf(&s.counters, yield) &&
 			rowsOf(&s.droppedTables, yield) &&
@@ -24,7 +25,6 @@ func (s *State) Rows() iter.Seq[Object] {
 			rowsOf(&s.droppedBuckets, yield) &&
 			(s.rebal == nil || yield(s.rebal)) &&
 			rowsOf(&s.imports, yield) &&
-			rowsOf(&s.clients, yield) &&
 			rowsOf(&s.stored, yield) &&
 			rowsOf(&s.principals, yield) &&
 			rowsOf(&s.znodes.byDepth, yield)
@@ -80,51 +80,8 @@ func (l *Loader) Built() *State { return l.tx.Publish() }
 // Add adds a row. Rows must be added in the order of [State.Rows]. A duplicate row is detected by
 // Finish, because the rolling hash then covers more rows than the state has.
 func (l *Loader) Add(o Object) {
-	b := l.tx
-	b.changes = b.changes[:0]
-	switch r := o.(type) {
-	case *Cluster:
-		b.s.cluster = *r
-	case *Database:
-		b.putDatabase(nil, r)
-	case *Table:
-		b.putTable(nil, r)
-	case *Partition:
-		b.putPartition(nil, r)
-	case *PastPartition:
-		set := b.partitions(r.Table)
-		// Delete any existing entry first. Otherwise, putPast would treat a duplicate row as an
-		// update, and Check would not detect the duplicate.
-		set.past.delete(b.s.gen, r.Name)
-		b.putPast(set, *r)
-	case *Server:
-		b.putServer(nil, r, true)
-	case *Member:
-		b.putMember(nil, r)
-	case *KeyValue:
-		b.putKeyValue(nil, r)
-	case *Counter:
-		b.putCounter(nil, r)
-	case *Import:
-		b.putImport(nil, r)
-	case *DroppedObject:
-		b.putDropped(nil, r)
-	case *RemoteStorage:
-		b.s.hash += b.hash.stored(r)
-		b.charge(r, storedSize(r))
-		b.s.stored.set(b.s.gen, r.key(), r)
-	case *Principal:
-		account(b, nil, r)
-		b.s.principals.set(b.s.gen, r.Name, r)
-	case *Rebalance:
-		account(b, nil, r)
-		b.s.rebal = r
-	case *Client:
-		b.putClient(r)
-	case *Znode:
-		r.setData(r.Data, r.NullData)
-		b.putZnode(nil, r)
-	}
+	l.tx.changes = l.tx.changes[:0]
+	rowKinds[o.Object()].load(l.tx, o)
 }
 
 // AddResult adds a stored result to a client that has already been added.

@@ -2,7 +2,6 @@ package catalog
 
 import (
 	"cmp"
-	"errors"
 	"iter"
 	"maps"
 	"math"
@@ -19,8 +18,10 @@ type Usage struct {
 	// Dropped is the part of Data that is used by the records of dropped tables, partitions and
 	// replicas.
 	Dropped int64
-	// Clients is the size of the client records and their stored results. They have a separate
-	// budget, so that they cannot exhaust the quota, and so that clients can still delete data when
+	// Znodes is the part of Data that is used by znodes; see [State.ZnodeQuota].
+	Znodes int64
+	// Clients is the size of the client records and their stored results. They have separate
+	// budgets, so that they cannot exhaust the quota, and so that clients can still delete data when
 	// the quota is exhausted.
 	Clients int64
 }
@@ -30,7 +31,8 @@ type Usage struct {
 type usage struct {
 	Usage
 	databases tree[string, int64] // Usage.Data for each database; zero values are omitted
-	owners    tree[string, int64] // Usage.Clients for each principal; zero values are omitted
+	pools     [pools]poolUsage
+	garbage   int64 // the part of Usage.Znodes that is used by empty containers
 }
 
 // Usage returns the size of the state.
@@ -82,17 +84,96 @@ func (s *State) Quota() int64 {
 	return int64(min(quota, math.MaxInt64))
 }
 
+// room returns how many bytes the rows other than znodes may grow. It is negative if the quota is
+// exceeded.
+func (s *State) room() int64 {
+	quota := s.Quota()
+	if quota == 0 {
+		return math.MaxInt64
+	}
+	return quota - s.QuotaUsed()
+}
+
+// QuotaUsed returns Usage.Data, plus the unused part of any quota that is set aside for znodes.
+func (s *State) QuotaUsed() int64 {
+	if s.cluster.Limits.ZnodeBytes == 0 {
+		return s.usage.Data
+	}
+	return s.usage.Data + max(0, s.fixedZnodeQuota(s.Quota())-s.usage.Znodes)
+}
+
+// Znodes and other rows can each use at least 1/minTenantFraction of the quota.
+const minTenantFraction = 16
+
+func (s *State) fixedZnodeQuota(quota int64) int64 {
+	n := int64(s.cluster.Limits.ZnodeBytes)
+	if quota > 0 {
+		return min(n, quota-quota/minTenantFraction)
+	}
+	return n
+}
+
+// ZnodeQuota returns the limit on Usage.Znodes. Zero means no limit.
+//
+// If the cluster's Limits.ZnodeBytes is set, that part of [State.Quota] is set aside for znodes.
+// Otherwise, znodes may use three quarters of what the other rows leave free, and at least a
+// sixteenth of the quota.
+func (s *State) ZnodeQuota() int64 {
+	quota := s.Quota()
+	if fixed := s.fixedZnodeQuota(quota); fixed > 0 || quota == 0 {
+		return fixed
+	}
+	return max((quota-s.usage.Data+s.usage.Znodes)/4*3, quota/minTenantFraction, 1)
+}
+
+// classify adds a row of the given size to the totals that depend on its content if sign is 1, and
+// removes it if sign is -1. The row's session, if it has one, must be in state s.
+func (u *usage) classify(s *State, o Object, size, sign int64) {
+	switch r := o.(type) {
+	case *Client:
+		u.pools[r.resultPool(0)].add(s.gen, r.Account, sign*(size-r.bulkSize()))
+		u.pools[bulkPool].add(s.gen, r.Account, sign*r.bulkSize())
+		if r.ZooKeeper() {
+			u.pools[zooKeeperSessionPool].add(s.gen, r.Account, sign)
+		}
+	case *Server:
+		u.pools[serverReserve].add(s.gen, r.Owner, sign*size)
+	case *KeyValue:
+		if r.Session != 0 {
+			u.pools[lockReserve].add(s.gen, s.accountOf(r.Session), sign*size)
+		}
+	case *Znode:
+		if r.Owner != 0 {
+			u.pools[ephemeralReserve].add(s.gen, s.accountOf(r.Owner), sign*size)
+		} else if r.emptyContainer() {
+			u.garbage += sign * size
+		}
+	}
+}
+
+// addResult adds a stored result of client c to the totals if sign is 1, and removes it if sign is
+// -1. It returns the size of the result.
+func (u *usage) addResult(gen uint64, c *Client, r *Result, sign int64) int64 {
+	size := resultSize(r)
+	u.Clients += sign * size
+	u.pools[c.resultPool(size)].add(gen, c.Account, sign*size)
+	return size
+}
+
 // add adds a byte count, which may be negative, to the usage totals that the given row counts
 // toward. The row belongs to state s.
 func (u *usage) add(s *State, o Object, bytes int64) {
 	if bytes == 0 {
 		return
 	}
-	switch r := o.(type) {
+	switch o.(type) {
+	case *Cluster, *Member:
+		return
 	case *Client:
 		u.Clients += bytes
-		addTo(&u.owners, s.gen, r.Owner, bytes)
 		return
+	case *Znode:
+		u.Znodes += bytes
 	case *DroppedObject:
 		u.Dropped += bytes
 	}
@@ -102,7 +183,7 @@ func (u *usage) add(s *State, o Object, bytes int64) {
 	}
 }
 
-func addTo(t *tree[string, int64], gen uint64, key string, bytes int64) {
+func addTo[K cmp.Ordered](t *tree[K, int64], gen uint64, key K, bytes int64) {
 	if n, _ := t.get(key); n+bytes == 0 {
 		t.delete(gen, key)
 	} else {
@@ -149,10 +230,32 @@ func (s *State) checkQuota(database string, bytes int64) *Error {
 	if bytes <= 0 {
 		return nil
 	}
-	if quota := s.Quota(); quota > 0 && bytes > quota-s.usage.Data {
-		return noSpace("the cluster", quota, s.usage.Data, bytes)
+	if bytes > s.room() {
+		return s.clusterFull(bytes)
 	}
 	return s.checkDatabaseQuota(database, bytes)
+}
+
+func (s *State) clusterFull(bytes int64) *Error {
+	return noSpace("the cluster", s.Quota(), s.QuotaUsed(), bytes)
+}
+
+func (s *State) checkZnodeQuota(bytes int64) *Error {
+	if quota := s.ZnodeQuota(); bytes > 0 && quota > 0 && bytes > quota-s.usage.Znodes {
+		return noSpace("the znode tree", quota, s.usage.Znodes, bytes)
+	}
+	return nil
+}
+
+// orReserve returns the result of a quota check, unless the bytes fit in the account's share of a
+// reserve.
+func (s *State) orReserve(err *Error, reserve pool, account string, bytes int64) *Error {
+	if err != nil {
+		if _, ok := s.share(reserve, account, bytes); ok {
+			return nil
+		}
+	}
+	return err
 }
 
 func (s *State) checkDatabaseQuota(database string, bytes int64) *Error {
@@ -178,7 +281,8 @@ func (tx *Txn) applyMeasured(cmd Command) (Result, *Error) {
 	tx.grown = grown
 	res, err := commands[cmd.Kind()].apply(tx, cmd)
 	tx.grown = nil
-	err = cmp.Or(err, before.checkQuota("", tx.s.usage.Data-before.usage.Data))
+	znodes := tx.s.usage.Znodes - before.usage.Znodes
+	err = cmp.Or(err, before.checkZnodeQuota(znodes), before.checkQuota("", tx.s.usage.Data-before.usage.Data-znodes))
 	for _, database := range slices.Sorted(maps.Keys(grown)) {
 		was, _ := before.usage.databases.get(database)
 		now, _ := tx.s.usage.databases.get(database)
@@ -191,69 +295,31 @@ func (tx *Txn) applyMeasured(cmd Command) (Result, *Error) {
 	return res, nil
 }
 
-// minClientBudget is the minimum budget for Usage.Clients. The actual budget is the larger of this
-// value and a quarter of the quota.
-const minClientBudget = 16 << 20
-
-func (s *State) clientBudget() int64 { return max(s.Quota()/4, minClientBudget) }
-
-// checkClientBudget returns ErrNoSpace if adding bytes to Usage.Clients would exceed its budget.
-func (s *State) checkClientBudget(bytes int64) *Error {
-	if budget, size := s.clientBudget(), s.usage.Clients+bytes; size > budget && s.Quota() > 0 {
-		return rejectLimit(ErrNoSpace, uint64(budget), uint64(size),
-			"client records and their results would use %d bytes, limit %d; retry later or raise the quota", size, budget)
-	}
-	return nil
-}
-
-// checkResultBudget returns ErrBusy if a client must acknowledge its results before another result
-// can be stored. A principal may not use more bytes than are still free in the budget, so some
-// space always remains for other principals (Choudhury and Hahne, "Dynamic queue length thresholds
-// for shared-memory packet switches", 1998). A client's oldest outstanding sequence number is
-// always admitted, so every client makes progress.
-func (s *State) checkResultBudget(c *Client, sequence uint64) *Error {
-	if sequence == c.Watermark+1 || s.usage.Clients < minClientBudget/2 || s.Quota() == 0 {
-		return nil
-	}
-	free := max(0, s.clientBudget()-s.usage.Clients)
-	if used, _ := s.usage.owners.get(c.Owner); used >= free {
-		err := rejectLimit(ErrBusy, uint64(free), uint64(used),
-			"the clients of principal %q hold %d bytes of unacknowledged results, limit %d; "+
-				"acknowledge results or close unused clients", c.Owner, used, free)
-		err.Current = c.Watermark + 1
-		return err
-	}
-	return nil
-}
-
-// AwaitsAck reports whether err is the ErrBusy that is returned to a client with too many
-// unacknowledged results. The command is accepted once all earlier sequence numbers are
-// acknowledged. Error.Current is the oldest unacknowledged sequence number.
-func AwaitsAck(err error) bool {
-	var e *Error
-	return errors.As(err, &e) && e.Code == ErrBusy && e.Current != 0
-}
-
 // usage compares the incrementally maintained usage with the result of a full scan.
 func (c *checker) usage() {
 	var want usage
 	for o := range c.s.Rows() {
 		size := sizeOf(o)
-		switch r := o.(type) {
-		case *RemoteStorage:
-			size = storedSize(r)
-		case *Client:
+		want.add(c.s, o, size)
+		want.classify(c.s, o, size, 1)
+		if r, ok := o.(*Client); ok {
 			for _, result := range r.results.all {
-				size += resultSize(&result.Result)
+				want.addResult(c.s.gen, r, &result.Result, 1)
+			}
+			if c.s.sessions.has(r.ID) {
+				want.pools[sessionPool].add(c.s.gen, r.Account, 1)
 			}
 		}
-		want.add(c.s, o, size)
 	}
 	got := &c.s.usage
-	equal := func(a, b *tree[string, int64]) bool { return maps.Equal(maps.Collect(a.all), maps.Collect(b.all)) }
-	if got.Usage != want.Usage || !equal(&got.databases, &want.databases) || !equal(&got.owners, &want.owners) {
+	equal := got.Usage == want.Usage && got.garbage == want.garbage &&
+		maps.Equal(maps.Collect(got.databases.all), maps.Collect(want.databases.all))
+	for p := range pools {
+		equal = equal && got.pools[p].equal(&want.pools[p])
+	}
+	if !equal {
 		c.failf("I11: rolling usage is %+v, but a scan computed %+v (the difference may be in the per-database or "+
-			"per-principal usage)",
+			"per-account usage)",
 			got.Usage, want.Usage)
 	}
 }

@@ -31,7 +31,6 @@ func TestQuota_AtTheLimit(t *testing.T) {
 		RescaleTable{Table: "shop.orders", Buckets: 8},
 		CreatePartitions{Table: "shop.orders", Specs: dt("c")},
 		ImportBatch{Import: ImportID{Revision: 1}, Databases: []Database{{Name: "imported"}}},
-		RegisterServer{ID: 9, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000},
 		CommitSnapshots{Server: state.Leader, Incarnation: h.incarnation(state.Leader), Snapshots: []SnapshotCommit{
 			{Bucket: bucket, Snapshot: BucketSnapshot{ID: 1, Location: "s3://x"}},
 		}},
@@ -49,6 +48,7 @@ func TestQuota_AtTheLimit(t *testing.T) {
 		AllocateIDs{Counter: "old", Count: 1},
 		CreatePartitions{Table: "shop.orders", Specs: dt("a"), IfNotExists: true},
 		RegisterClient{},
+		RegisterServer{ID: 9, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000},
 		RenewLeases{Leases: []Lease{{ID: 1, Incarnation: known.Incarnation}}},
 		RegisterServer{ID: 1, DirectoryID: known.DirectoryID, Listeners: []string{"a-longer-host-name:1"}, TTL: 10_000},
 		Grant{Principal: "ann", Permission: Permission{Operator, AllDatabases}},
@@ -132,7 +132,7 @@ func TestQuota_UnacknowledgedResults(t *testing.T) {
 			}
 		}
 	}
-	if used := tx.View().Usage().Clients; last.Code != ErrBusy || used > minClientBudget*6/10 {
+	if used := tx.View().Usage().Clients; last.Code != ErrBusy || used > minClientBytes*85/100 {
 		t.Errorf("results use %d bytes and the last write returned %v, want ErrBusy within the budget", used, last.Err())
 	}
 	for env := register("other"); env.Sequence < ClientWindow; {

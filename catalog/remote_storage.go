@@ -92,10 +92,11 @@ func (s *State) editStored(t TableID, p Opt[PartitionID]) (old, edited *RemoteSt
 // differ between the old row and r.
 func (tx *Txn) putStored(old, r *RemoteStorage, buckets ...BucketID) {
 	tx.s.hash += tx.hash.row(r)
-	bytes := sizeOf(r)
+	bytes := storedListsSize(r)
+	tx.addWork(bytes)
 	if old != nil {
 		tx.s.hash -= tx.hash.row(old)
-		bytes -= sizeOf(old)
+		bytes -= storedListsSize(old)
 	}
 	for _, i := range buckets {
 		tx.s.hash += tx.hash.snapshots(r, i)
@@ -113,7 +114,9 @@ func (tx *Txn) putStored(old, r *RemoteStorage, buckets ...BucketID) {
 func (tx *Txn) deleteStored(t TableID, p Opt[PartitionID]) {
 	if r, ok := tx.s.RemoteStorage(t, p); ok {
 		tx.s.hash -= tx.hash.stored(r)
-		tx.charge(r, -storedSize(r))
+		size := sizeOf(r)
+		tx.charge(r, -size)
+		tx.addWork(size)
 		tx.s.stored.delete(tx.s.gen, r.key())
 	}
 }

@@ -42,6 +42,9 @@ func (s *State) Restorable() *State {
 	for _, c := range s.clients.all {
 		tx.deleteClient(c)
 	}
+	for path, ok := tx.s.orphan(); ok; path, ok = tx.s.orphan() {
+		tx.removeZnode(path)
+	}
 	for _, m := range s.members.all {
 		tx.deleteMember(m)
 	}
@@ -162,11 +165,15 @@ func (tx *Txn) restorePart(c RestorePart) (Result, *Error) {
 		}
 		next.Pieces = nil
 	}
-	if size, quota := l.tx.s.usage.Data, tx.s.Quota(); quota > 0 && size > quota {
+	// Tablet servers and some znodes may exceed the quota, so a backup of a full cluster contains them.
+	u, quota := &l.tx.s.usage, tx.s.Quota()
+	excess := min(u.pools[serverReserve].total, reserveFor(quota)) + min(u.Znodes, quota/minTenantFraction)
+	if size := u.Data; quota > 0 && size-excess > quota {
 		return Result{}, rejectLimit(ErrNoSpace, uint64(quota), uint64(size),
 			"the snapshot needs at least %d bytes, but the cluster's quota is %d; raise the quota first", size, quota)
 	}
 	next.State = l.tx.Publish()
+	tx.addWork(l.tx.work)
 	tx.s.restore = &next
 	return Result{Changed: true}, nil
 }

@@ -44,20 +44,22 @@ type row[T any] interface {
 // account updates the state hash and the usage when row v replaces the old row. Either row may be
 // nil.
 func account[T any, P row[T]](tx *Txn, old, v P) {
-	var bytes int64
+	var size, oldSize int64
 	if v != nil {
-		bytes += sizeOf(v)
+		size = sizeOf(v)
 		h := tx.hash.row(v)
 		*v.share() = h
 		tx.s.hash += h
+		tx.s.usage.classify(&tx.s, v, size, 1)
 	}
 	if old != nil {
+		oldSize = sizeOf(old)
 		tx.s.hash -= *old.share()
-		size := sizeOf(old)
-		bytes -= size
-		tx.replaced += size
+		tx.s.usage.classify(&tx.s, old, oldSize, -1)
 	}
-	tx.charge(cmp.Or(v, old), bytes)
+	tx.replaced += oldSize
+	tx.work += size + oldSize
+	tx.charge(cmp.Or(v, old), size-oldSize)
 }
 
 // replace updates the state hash and the usage, and records a change for watchers.
@@ -274,6 +276,7 @@ func (tx *Txn) moveKey(old, v *KeyValue) {
 		keys, _ := tx.s.sessions.get(from)
 		if len(keys) == 1 {
 			tx.s.sessions.delete(tx.s.gen, from)
+			tx.s.usage.pools[sessionPool].add(tx.s.gen, tx.s.accountOf(from), -1)
 		} else {
 			i, _ := slices.BinarySearch(keys, old.Key)
 			tx.s.sessions.set(tx.s.gen, from, slices.Concat(keys[:i], keys[i+1:]))
@@ -281,6 +284,9 @@ func (tx *Txn) moveKey(old, v *KeyValue) {
 	}
 	if to != 0 {
 		keys, _ := tx.s.sessions.get(to)
+		if len(keys) == 0 {
+			tx.s.usage.pools[sessionPool].add(tx.s.gen, tx.s.accountOf(to), 1)
+		}
 		i, _ := slices.BinarySearch(keys, v.Key)
 		tx.s.sessions.set(tx.s.gen, to, slices.Concat(keys[:i], []string{v.Key}, keys[i:]))
 	}

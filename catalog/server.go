@@ -144,7 +144,7 @@ func (tx *Txn) registerServer(c RegisterServer) (Result, *Error) {
 		v.Tag, v.Failover = old.Tag, old.Failover
 		growth -= max(sizeOf(old), ordinaryServerBytes)
 	}
-	if err := tx.s.checkQuota("", growth); err != nil {
+	if err := tx.s.orReserve(tx.s.checkQuota("", growth), serverReserve, v.Owner, growth); err != nil {
 		return Result{}, err
 	}
 	f := &v.Failover

@@ -117,15 +117,16 @@ func TestSession_Limits(t *testing.T) {
 // enough that there is always another client to evict.
 func TestSession_MaxSessions(t *testing.T) {
 	tx := NewState().Begin()
-	rev := Revision(0)
+	rev, account := Revision(0), "greedy"
 	apply := func(cmd Command) Result {
 		rev++
-		r, _ := tx.Apply(rev, Envelope{}, cmd)
+		r, _ := tx.Apply(rev, Envelope{Account: account}, cmd)
 		return r
 	}
-	for id := range ClientID(MaxSessions) {
+	const share = MaxSessions * 4 / 5
+	for id := range ClientID(share) {
 		apply(RegisterClient{})
-		if r := apply(PutKV{Key: utoa(uint64(id)), Session: id + 1}); r.Code != Done {
+		if r := apply(PutKV{Key: utoa(uint64(id)), Value: make([]byte, 1000), Session: id + 1}); r.Code != Done {
 			t.Fatal(r.Err())
 		}
 	}
@@ -135,22 +136,27 @@ func TestSession_MaxSessions(t *testing.T) {
 		}
 	}
 	newest := tx.View().cluster.NextClient - 1
-	if r := apply(PutKV{Key: "one more", Session: newest}); r.Code != ErrTooLarge || r.Limit != MaxSessions {
-		t.Errorf("write beyond the session limit returned %+v, want ErrTooLarge", r)
+	if r := apply(PutKV{Key: "one more", Session: newest}); r.Code != ErrTooLarge || r.Limit != share {
+		t.Errorf("write beyond the account's share returned %+v, want ErrTooLarge", r)
+	}
+	account = "other"
+	apply(RegisterClient{})
+	if r := apply(PutKV{Key: "one more", Session: newest + 1}); r.Code != Done {
+		t.Errorf("another account got no session: %v", r.Err())
 	}
 	s := tx.Publish()
-	if n := s.Counts(); n.Keys != MaxSessions || n.Clients > MaxClients {
+	if n := s.Counts(); n.Keys != share+1 || n.Clients > MaxClients {
 		t.Errorf("got %d keys and %d clients, want %d keys and at most %d clients", n.Keys, n.Clients,
-			MaxSessions, MaxClients)
+			share+1, MaxClients)
 	}
 	if err := s.Check(); err != nil {
 		t.Error(err)
 	}
-	// All sessions reach their TTL at the same time, but each command expires only a limited number
-	// of them.
-	due := s.ExpiredClients(2*ClientTTL, MaxClients)
-	if len(due) != maxSessionKeys {
-		t.Errorf("%d sessions expired in one command, want %d sessions with one key each", len(due), maxSessionKeys)
+	// All sessions reach their TTL at the same time, but a command stops after one step.
+	expire := ExpireClients{Clients: s.ExpiredClients(2*ClientTTL, MaxClients)}
+	tx.Apply(rev+1, Envelope{Lease: 2 * ClientTTL}, expire)
+	if left := tx.View().Counts().Clients; tx.Work() > stepBytes+2000 || left == 0 || left == len(expire.Clients) {
+		t.Errorf("%d of %d clients remain after %d units of work", left, len(expire.Clients), tx.Work())
 	}
 }
 

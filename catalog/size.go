@@ -1,9 +1,12 @@
 package catalog
 
+// The quotas, the watch history, the znode event backlog and the work of a command are all measured
+// with the sizes in this file.
+//
 // The size of a row is an estimate of the heap memory that the row occupies, including its index
 // entries. The size depends only on the row's content, so that all nodes agree on it. The constants
-// were measured on a 64-bit platform; see BenchmarkSize. They determine which commands are
-// rejected, so they are part of feature level 1 and must not change.
+// were measured on a 64-bit platform, and TestSize compares them with the heap. They determine which
+// commands are rejected, so they are part of feature level 1 and must not change.
 const (
 	stringBytes = 16
 	sliceBytes  = 24
@@ -13,59 +16,126 @@ const (
 	bucketBytes  = 100
 	replicaBytes = 6
 	offsetBytes  = 8
-	// znodeResultBytes is the size of a ZnodeResult, excluding its path.
+	// These are the sizes of a stored result and of a ZnodeResult, excluding their lists and strings.
+	resultBytes      = 216
 	znodeResultBytes = 96
+	// eventBytes includes the event's record in the watch history.
+	eventBytes      = 320
+	changeBytes     = 40
+	znodeEventBytes = 56
 )
 
-// sizeOf returns the size of a row. The cluster row and member rows are not counted.
-func sizeOf(o Object) int64 {
-	n := 0
-	switch r := o.(type) {
-	case *Database:
-		n = 240 + len(r.Name) + len(r.Comment) + propertiesSize(r.Properties)
-	case *Table:
-		return tableSize(r) + r.Placement.size()
-	case *Partition:
-		return partitionSize(r.Name) + r.Placement.size()
-	case *PastPartition:
-		n = 56 + len(r.Name)
-	case *Server:
-		n = 296 + len(r.DirectoryID) + len(r.Rack) + len(r.Owner) + stringsSize(r.Listeners)
-	case *KeyValue:
-		return keyValueSize(r.Key, r.Value)
-	case *Counter:
-		n = 104 + len(r.Name)
-	case *Import:
-		n = 176 + 8*len(r.Tables)
-	case *DroppedObject:
-		n = 176 + len(r.Path) + len(r.Name) + 8*len(r.Pending)
-	case *Client:
-		return int64(208+len(r.Name)+len(r.Owner)+len(r.PasswordHash)) + partsSize(r.Parts)
-	case *Znode:
-		n = 224 + len(r.Path) + len(r.Data)
-		if r.Owner != 0 || r.TTL != 0 || r.Container {
-			n += 48 + len(r.Path) // the entry in a secondary index
+// sizeOf returns the size of a row. A client's stored results are separate; see resultSize.
+func sizeOf(o Object) int64 { return rowKinds[o.Object()].size(o) }
+
+// Size returns an estimate of the memory, in bytes, that the event retains while all later events
+// are also retained. It is the same on every node.
+func (e *Event) Size() int64 {
+	n := int64(eventBytes + len(e.Actor))
+	for _, c := range e.Changes {
+		// Each version of a row is shared with the state or with the row's next change, so only one
+		// of the two versions needs to be counted.
+		var size int64
+		if c.Before != nil {
+			size = sizeOf(c.Before)
 		}
-		for _, entry := range r.ACL {
-			n += 40 + len(entry.Identity.Scheme) + len(entry.Identity.ID)
+		if c.After != nil {
+			size = max(size, sizeOf(c.After))
 		}
-	case *RemoteStorage: // snapshots are counted separately by snapshotsSize
-		n = 176 + offsetBytes*len(r.Offsets) + sliceBytes*len(r.Snapshots)
-	case *Principal:
-		n = 144 + len(r.Name) + 80*len(r.Tokens)
-		for _, right := range r.Permissions {
-			n += 8 + stringBytes + len(right.Database)
+		n += changeBytes + size
+	}
+	var seen map[*ZnodeAccess]bool
+	for _, z := range e.Znodes {
+		n += int64(znodeEventBytes + len(z.Path))
+		if z.Access != nil && !seen[z.Access] {
+			if seen == nil {
+				seen = map[*ZnodeAccess]bool{}
+			}
+			seen[z.Access] = true
+			n += z.Access.size()
 		}
-	case *Rebalance:
-		n = 96 + len(r.ID)
-		for i := range r.Moves {
-			n += 96 + 4*(len(r.Moves[i].From)+len(r.Moves[i].To))
-		}
+	}
+	return n
+}
+
+func clusterSize(r *Cluster) int64 { return int64(256 + len(r.ID) + len(r.Leader)) }
+
+func memberSize(r *Member) int64 {
+	return int64(192 + len(r.NodeID) + len(r.DirectoryID) + len(r.RaftAddr) + len(r.APIAddr) + len(r.HTTPAddr) +
+		len(r.Build))
+}
+
+func databaseSize(r *Database) int64 {
+	return int64(240 + len(r.Name) + len(r.Comment) + propertiesSize(r.Properties))
+}
+
+func serverSize(r *Server) int64 {
+	return int64(296 + len(r.DirectoryID) + len(r.Rack) + len(r.Owner) + stringsSize(r.Listeners))
+}
+
+func keyValueSize(r *KeyValue) int64          { return pairSize(r.Key, r.Value) }
+func pairSize(key string, value []byte) int64 { return int64(152 + len(key) + len(value)) }
+func counterSize(r *Counter) int64            { return int64(104 + len(r.Name)) }
+func importSize(r *Import) int64              { return int64(176 + 8*len(r.Tables)) }
+func pastSize(r *PastPartition) int64         { return int64(56 + len(r.Name)) }
+func placedTableSize(r *Table) int64          { return tableSize(r) + r.Placement.size() }
+func placedPartitionSize(r *Partition) int64  { return partitionSize(r.Name) + r.Placement.size() }
+
+func droppedSize(r *DroppedObject) int64 {
+	return int64(176 + len(r.Path) + len(r.Name) + 8*len(r.Pending))
+}
+
+func clientSize(r *Client) int64 {
+	return int64(240+len(r.Name)+len(r.Owner)+len(r.Account)+len(r.PasswordHash)) + r.bulkSize()
+}
+
+// bulkSize returns the size of a session's incomplete write, including the parts that are still to
+// come.
+func (c *Client) bulkSize() int64 { return max(int64(c.Reserved), partsSize(c.Parts)) }
+
+func znodeSize(r *Znode) int64 {
+	n := 240 + len(r.Path) + len(r.Data)
+	if r.Owner != 0 || r.TTL != 0 || r.Container {
+		n += 48 + len(r.Path) // the entry in a secondary index
+	}
+	return int64(n) + r.aclSize()
+}
+
+// aclSize returns the size of a znode's ACL in both of its forms.
+func (z *Znode) aclSize() int64 {
+	if z.access == nil {
+		return 0
+	}
+	return z.access.listSize + z.access.size()
+}
+
+func aclListSize(acl []ZnodeACL) (n int64) {
+	for _, entry := range acl {
+		n += int64(40 + len(entry.Identity.Scheme) + len(entry.Identity.ID))
+	}
+	return n
+}
+
+func (a *ZnodeAccess) size() int64 { return int64(80 + 24*len(a.identities) + 40*len(a.networks)) }
+
+func principalSize(r *Principal) int64 {
+	n := 144 + len(r.Name)
+	for _, t := range r.Tokens {
+		n += 48 + len(t.Hash)
+	}
+	for _, p := range r.Permissions {
+		n += 8 + stringBytes + len(p.Database)
 	}
 	return int64(n)
 }
 
-func keyValueSize(key string, value []byte) int64 { return int64(152 + len(key) + len(value)) }
+func rebalanceSize(r *Rebalance) int64 {
+	n := 96 + len(r.ID)
+	for i := range r.Moves {
+		n += 96 + 4*(len(r.Moves[i].From)+len(r.Moves[i].To))
+	}
+	return int64(n)
+}
 
 // partitionSize returns the size of a partition row, excluding its placement.
 func partitionSize(name string) int64 { return int64(232 + len(name)) }
@@ -74,7 +144,12 @@ func placementSize(buckets int, replicas uint64) int64 {
 	return bucketBytes*int64(buckets) + replicaBytes*int64(replicas)
 }
 
-func (p *Placement) size() int64 { return placementSize(p.Len(), uint64(p.ReplicaCount())) }
+func (p *Placement) size() int64 {
+	if p == nil {
+		return 0
+	}
+	return max(placementSize(p.Len(), uint64(p.ReplicaCount())), int64(len(p.data)))
+}
 
 // tableSize returns the size of a table row, excluding its placement.
 func tableSize(t *Table) int64 {
@@ -103,24 +178,28 @@ func snapshotsSize(r *RemoteStorage, bucket BucketID) (n int64) {
 	return n
 }
 
-// storedSize returns the size of a RemoteStorage row, including its snapshots.
+// storedListsSize returns the size of a RemoteStorage row, excluding its snapshots.
+func storedListsSize(r *RemoteStorage) int64 {
+	return int64(176 + offsetBytes*len(r.Offsets) + sliceBytes*len(r.Snapshots))
+}
+
 func storedSize(r *RemoteStorage) int64 {
-	n := sizeOf(r)
+	n := storedListsSize(r)
 	for i := range r.Snapshots {
 		n += snapshotsSize(r, BucketID(i))
 	}
 	return n
 }
 
-// resultSize returns the size of a stored result. The message counts as a fixed amount, because
+// resultSize returns the size of a stored result. The message counts as its maximum size, because
 // different builds may word it differently.
 func resultSize(r *Result) int64 {
-	n := 216 + 16*len(r.IDs) + 4*len(r.Buckets)
+	n := resultBytes + 16*len(r.IDs) + 4*len(r.Buckets) + len(r.Reason)
 	for i := range r.Znodes {
 		n += znodeResultBytes + len(r.Znodes[i].Path)
 	}
 	if r.Code != Done {
-		n += maxMessage / 3
+		n += maxMessage
 	}
 	return int64(n)
 }

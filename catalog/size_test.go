@@ -2,103 +2,198 @@ package catalog
 
 import (
 	"fmt"
+	"reflect"
 	"runtime"
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/stavedb/stave/internal/codec"
 )
 
 func liveHeap() int64 {
 	runtime.GC()
+	runtime.GC() // the first cycle only moves pooled buffers to their victim caches
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
 	return int64(m.HeapAlloc)
 }
 
-// BenchmarkSize reports the ratio of live heap to accounted bytes for each kind of row. It fails if
-// the two differ by more than a factor of 1.5. Placed partitions may use less, because buckets are
-// counted at their unpacked size. Each string is allocated separately, as by a decoder.
-func BenchmarkSize(b *testing.B) {
-	const rows = 4000
-	name := func(i int) string { return fmt.Sprintf("name-%08d", i*7919%rows) }
-	table := func(i int) *Table {
-		t := &Table{ID: TableID(i), Path: "db." + name(i), History: make([]LayoutEntry, 1), Schemas: []Schema{
-			{Columns: make([]Column, 8)},
-		}}
-		for k := range t.Schemas[0].Columns {
-			t.Schemas[0].Columns[k] = Column{Name: name(k), Type: DataType(strings.Clone("STRING"))}
+// decodedCopy returns a copy of a value that is allocated as it would be after a restart.
+func decodedCopy[T any](t *testing.T, v T) T {
+	t.Helper()
+	out := reflect.New(reflect.TypeOf(v).Elem()).Interface()
+	data, err := codec.Marshal(v)
+	if err == nil {
+		err = codec.Unmarshal(data, out)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return out.(T)
+}
+
+// An inflation makes one field of a value large.
+type inflation struct {
+	name  string
+	apply func(reflect.Value)
+}
+
+// inflations returns one inflation for each string, list and placement that type t contains. A list
+// is also inflated with copies of each inflation of its element.
+func inflations(t reflect.Type, name string) (out []inflation) {
+	const long, many = 4000, 200
+	add := func(suffix string, apply func(reflect.Value)) { out = append(out, inflation{name + suffix, apply}) }
+	switch {
+	case t == reflect.TypeFor[*Placement]():
+		big := []ServerID{1 << 30, 1<<30 + 1, 1<<30 + 2, 1<<30 + 3, 1<<30 + 4}
+		recovering := Bucket{BucketState{Leader: NoServer, Suspect: big, LeaderEpoch: 1 << 30}, big}
+		for _, id := range big {
+			recovering.Logs = append(recovering.Logs, LogEnd{id, 1 << 30, 1 << 60})
 		}
-		return t
-	}
-	partition := func(buckets int32) func(int) Object {
-		return func(i int) Object {
-			replicas := new(assignment).assign([]candidate{{ID: 1}, {ID: 2}, {ID: 3}}, 0, buckets, 3, 0, 0)
-			return &Partition{
-				ID: PartitionID(i), Name: name(i), Placement: new(Txn).newPlacement(new(Placement), new(Table), replicas, replicas),
-			}
+		for suffix, b := range map[string]Bucket{"": {Replicas: []ServerID{1}}, "/recovering": recovering} {
+			add(suffix, func(v reflect.Value) { v.Set(reflect.ValueOf(NewPlacement(slices.Repeat([]Bucket{b}, many)))) })
 		}
-	}
-	kinds := map[string]func(*Loader, int){
-		"result": func(l *Loader, i int) { _ = l.AddResult(1, uint64(i), Result{IDs: make([]IDRange, 1)}) },
-		"rejection": func(l *Loader, i int) {
-			_ = l.AddResult(1, uint64(i), Result{Code: ErrBusy, Message: strings.Repeat("x", 60)})
-		},
-	}
-	for kind, row := range map[string]func(int) Object{
-		"database":    func(i int) Object { return &Database{Name: name(i), Properties: []Property{{name(1), name(2)}}} },
-		"table":       func(i int) Object { return table(i) },
-		"unplaced":    func(i int) Object { return &Partition{ID: PartitionID(i), Name: name(i)} },
-		"1 bucket":    partition(1),
-		"64 buckets":  partition(64),
-		"past":        func(i int) Object { return &PastPartition{Name: name(i)} },
-		"small value": func(i int) Object { return &KeyValue{Key: name(i), Value: make([]byte, 8)} },
-		"large value": func(i int) Object { return &KeyValue{Key: name(i), Value: make([]byte, 5000)} },
-		"session key": func(i int) Object { return &KeyValue{Key: name(i), Session: ClientID(i + 1)} },
-		"offsets":     func(i int) Object { return &RemoteStorage{Table: TableID(i), Offsets: make([]LogOffset, 64)} },
-		"large buckets": func(i int) Object { // the worst case: an incomplete ISR and long varints
-			replicas := []ServerID{1 << 30, 1<<30 + 1, 1<<30 + 2}
-			s := BucketState{Leader: replicas[0], LeaderEpoch: 100_000, BucketEpoch: 100_000, ISR: replicas[:2]}
-			return &Partition{
-				ID: PartitionID(i), Name: name(i), Placement: NewPlacement(slices.Repeat([]Bucket{{s, replicas}}, 64)),
-			}
-		},
-		"znode":     func(i int) Object { return &Znode{Path: "/" + name(i), Data: make([]byte, 8)} },
-		"ephemeral": func(i int) Object { return &Znode{Path: "/" + name(i), Owner: 1} },
-		"counter":   func(i int) Object { return &Counter{Name: name(i)} },
-		"server": func(i int) Object {
-			return &Server{ID: ServerID(i), DirectoryID: name(i), Listeners: []string{name(i)}}
-		},
-		"client": func(i int) Object { return &Client{ID: ClientID(i + 2), Name: name(i)} },
-		"import": func(i int) Object { return &Import{ID: ImportID{Revision: Revision(i)}} },
-		"dropped": func(i int) Object {
-			return &DroppedObject{Table: TableID(i), Path: name(i), Pending: make([]PendingDeletion, 3)}
-		},
-		"snapshots": func(i int) Object {
-			return &RemoteStorage{Table: TableID(i), Snapshots: [][]BucketSnapshot{{{Location: name(1)}, {Location: name(2)}}}}
-		},
-		"principal": func(i int) Object {
-			return &Principal{
-				Name: name(i), Permissions: []Permission{{Reader, name(i)}}, Tokens: []Token{{Hash: make([]byte, 32)}},
-			}
-		},
-	} {
-		kinds[kind] = func(l *Loader, i int) { l.Add(row(i)) }
-	}
-	for kind, add := range kinds {
-		b.Run(kind, func(b *testing.B) {
-			for b.Loop() {
-				l := NewLoader()
-				l.Add(&Client{ID: 1})
-				before := liveHeap()
-				for i := range rows {
-					add(l, i)
-				}
-				heap, usage := liveHeap()-before, l.Built().Usage()
-				ratio := float64(heap) / float64(usage.Data+usage.Clients)
-				if b.ReportMetric(ratio, "heap/byte"); ratio > 1.5 || ratio < 1/1.5 && !strings.Contains(kind, "bucket") {
-					b.Fatalf("heap size of %d bytes is not within a factor of 1.5 of usage %+v", heap, usage)
+	case t.Kind() == reflect.String && strings.HasSuffix(name, ".Message"):
+		add("", func(v reflect.Value) { v.SetString(strings.Repeat("x", maxMessage)) })
+	case t.Kind() == reflect.String:
+		add("", func(v reflect.Value) { v.SetString(strings.Repeat("x", long)) })
+	case t.Kind() == reflect.Slice && t.Elem().Kind() == reflect.Uint8:
+		add("", func(v reflect.Value) { v.Set(reflect.MakeSlice(t, long, long)) })
+	case t.Kind() == reflect.Slice:
+		add("", func(v reflect.Value) { v.Set(reflect.MakeSlice(t, many, many)) })
+		for _, inner := range inflations(t.Elem(), "[]") {
+			add(inner.name, func(v reflect.Value) {
+				v.Set(reflect.MakeSlice(t, 2, 2))
+				inner.apply(v.Index(0))
+				inner.apply(v.Index(1))
+			})
+		}
+	case t.Kind() == reflect.Struct:
+		for i := range t.NumField() {
+			if f := t.Field(i); f.IsExported() {
+				for _, inner := range inflations(f.Type, "."+f.Name) {
+					add(inner.name, func(v reflect.Value) { inner.apply(v.Field(i)) })
 				}
 			}
+		}
+	case t.Kind() == reflect.Pointer || t.Kind() == reflect.Map || t.Kind() == reflect.Interface:
+		panic("cannot inflate " + name)
+	}
+	return out
+}
+
+// variants calls f with the plain form of a struct, and with each of its inflations. The function
+// that f receives returns the i-th distinct instance.
+func variants[T any](t *testing.T, zero T, f func(name string, n int, instance func(i int) T)) {
+	typ := reflect.TypeOf(zero).Elem()
+	for k, in := range append([]inflation{{typ.Name(), func(reflect.Value) {}}}, inflations(typ, typ.Name())...) {
+		n := 40
+		if k == 0 {
+			n = 2000 // enough for the indexes to count
+		}
+		f(in.name, n, func(i int) T {
+			v := reflect.New(typ)
+			in.apply(v.Elem())
+			for _, key := range []string{"ID", "Table", "Key", "Path", "Name", "NodeID"} {
+				switch field := v.Elem().FieldByName(key); {
+				case key == "Table" && (typ.Name() == "Partition" || typ.Name() == "PastPartition"):
+				case field.Kind() == reflect.String:
+					field.SetString(fmt.Sprintf("/%08d%s", i*7919%n, field.String()))
+				case field.Kind() == reflect.Struct: // an ImportID
+					field.FieldByName("Revision").SetUint(uint64(i))
+				case field.CanUint():
+					field.SetUint(uint64(i + 1))
+				case field.CanInt():
+					field.SetInt(int64(i + 1))
+				}
+			}
+			return decodedCopy(t, v.Interface().(T))
 		})
 	}
+}
+
+// compareWithHeap fails if the value that the build function returns retains more than 1.5 times its
+// accounted size. A node's memory is planned with that factor.
+func compareWithHeap(t *testing.T, name string, build func() (value any, accounted int64)) {
+	t.Helper()
+	const slack = 16 << 10 // for a State and its empty indexes
+	var heap, accounted int64
+	for range 3 { // the goroutines of earlier tests may still allocate
+		before := liveHeap()
+		value, size := build()
+		heap, accounted = liveHeap()-before, size
+		if runtime.KeepAlive(value); heap <= accounted*3/2+slack {
+			return
+		}
+	}
+	t.Errorf("%s retains %d bytes, but is accounted as %d", name, heap, accounted)
+}
+
+func TestSize_CoversEveryFieldOfEveryRow(t *testing.T) {
+	for k := ObjectCluster; k < objectKinds; k++ {
+		if rowKinds[k].size == nil {
+			t.Fatalf("row kind %d is missing from rowKinds", k)
+		}
+		variants(t, NewObject(k), func(name string, n int, row func(int) Object) {
+			compareWithHeap(t, name, func() (any, int64) {
+				l, size := NewLoader(), int64(0)
+				for i := range n {
+					o := row(i)
+					l.Add(o)
+					size += sizeOf(o)
+				}
+				return l.Built(), size
+			})
+			if k == ObjectZnode { // znodes have their own events
+				return
+			}
+			compareWithHeap(t, "a history of changes to "+name, func() (any, int64) {
+				events, size, last := make([]*Event, n), int64(0), Object(nil)
+				for i := range events {
+					var next Object
+					if i%3 != 2 { // create, update and delete
+						next = row(i)
+					}
+					events[i], last = &Event{Changes: []Change{{last, next}}}, next
+					size += events[i].Size()
+				}
+				return events, size
+			})
+		})
+	}
+}
+
+func TestSize_CoversEveryFieldOfAResult(t *testing.T) {
+	variants(t, new(Result), func(name string, n int, result func(int) *Result) {
+		compareWithHeap(t, name, func() (any, int64) {
+			l := NewLoader()
+			l.Add(&Client{ID: 1})
+			for i := range n {
+				r := result(i)
+				if r.Message != "" {
+					r.Code = ErrKeyNotExist
+				}
+				if err := l.AddResult(1, uint64(i), *r); err != nil {
+					t.Fatal(err)
+				}
+			}
+			return l.Built(), l.Built().Usage().Clients
+		})
+	})
+}
+
+func TestSize_CoversZnodeEvents(t *testing.T) {
+	variants(t, new(Znode), func(name string, n int, znode func(int) *Znode) {
+		compareWithHeap(t, "the events of "+name, func() (any, int64) {
+			tx := NewState().Begin()
+			for i := range n {
+				z := znode(i)
+				tx.loadZnode(z)
+				tx.notify(ZnodeDeleted, z)
+			}
+			e := &Event{Znodes: tx.znodeEvents, Actor: strings.Repeat("x", 100_000)}
+			return e, e.Size()
+		})
+	})
 }

@@ -1,5 +1,7 @@
 package catalog
 
+import "cmp"
+
 // Txn applies commands to a private copy of a state. A Txn is not safe for concurrent use, and two
 // transactions on the same state must not be used concurrently. The states that a Txn publishes are
 // immutable.
@@ -8,8 +10,8 @@ package catalog
 type Txn struct {
 	s   State
 	rev Revision // revision of the command being applied
-	// actor is the principal that sent the command.
-	actor string
+	// These are the principal that sent the command, and its account.
+	actor, account string
 	// client is the record of the client that sent the command, or nil. The transaction owns this
 	// copy and may modify it in place.
 	client *Client
@@ -27,6 +29,7 @@ type Txn struct {
 	// outside of applyMeasured.
 	grown    map[string]bool
 	replaced int64 // see Replaced
+	work     int64 // see Work
 	// pool caches the servers that can be assigned replicas. It is invalidated when a server record
 	// is written.
 	pool      serverPool
@@ -55,6 +58,20 @@ func (tx *Txn) Publish() *State {
 // Publish. They no longer count toward the quota, but events keep them in memory.
 func (tx *Txn) Replaced() int64 { return tx.replaced }
 
+// Work returns a measure of the time that the last command took, which is the same on every node.
+// It is the size in bytes of the rows that the command wrote or deleted, even if it was rolled back,
+// plus an allowance for long reads.
+func (tx *Txn) Work() int64 { return tx.work }
+
+// addWork records work that writes no row. One unit stands for about 5 ns.
+func (tx *Txn) addWork(n int64) { tx.work += n }
+
+// stepBytes is the work of one step of a long job. A step takes about 20 ms at most.
+const stepBytes = 4 << 20
+
+// stepDone reports whether the command must leave the rest of its job to later commands.
+func (tx *Txn) stepDone() bool { return tx.work >= stepBytes }
+
 // View returns the transaction's working state. It is valid until the next call to Apply, and must
 // not be shared with other goroutines.
 func (tx *Txn) View() *State { return &tx.s }
@@ -63,7 +80,7 @@ func (tx *Txn) View() *State { return &tx.s }
 // result is deterministic. The event is nil if no watched row changed. The command and its slices
 // become part of the state, and must not be modified afterward.
 func (tx *Txn) Apply(rev Revision, env Envelope, cmd Command) (res Result, event *Event) {
-	tx.rev, tx.actor = rev, env.Actor
+	tx.rev, tx.actor, tx.account, tx.work = rev, env.Actor, cmp.Or(env.Account, env.Actor), 0
 	tx.changes, tx.znodeEvents = nil, nil
 	tx.s.revision = rev
 	c := &tx.s.cluster
@@ -84,8 +101,8 @@ func (tx *Txn) Apply(rev Revision, env Envelope, cmd Command) (res Result, event
 	}
 	res.trim()
 	res = tx.stamp(res)
-	// A command that was busy is retried with the same sequence number. Another command may have
-	// removed its client's own record.
+	// After ErrBusy, the command is retried with the same sequence number. The client's record is
+	// missing if the command removed it.
 	if client != nil && res.Code != ErrBusy && tx.s.clients.has(client.ID) {
 		tx.record(client, env.Sequence, res)
 	}

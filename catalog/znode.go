@@ -3,6 +3,7 @@ package catalog
 import (
 	"encoding/binary"
 	"iter"
+	"maps"
 	"strings"
 
 	"github.com/cespare/xxhash/v2"
@@ -17,9 +18,6 @@ const (
 	MaxZnodeDataBytes = 8 << 20
 	// MaxZnodeOps is the maximum number of operations in one WriteZnodes command.
 	MaxZnodeOps = 65_536
-	// MaxEphemerals is the maximum number of ephemeral znodes per session. One command must be able
-	// to delete them all.
-	MaxEphemerals = 100_000
 	// MaxZnodeTTL is the longest TTL that ZooKeeper can represent, about 35 years.
 	MaxZnodeTTL Millis = 1<<40 - 1
 )
@@ -37,7 +35,7 @@ func (s *State) ZxidAt(rev Revision) Zxid { return Zxid(rev) + s.cluster.ZxidOff
 type Znode struct {
 	Path string
 	// Data is the znode's content. NullData is true if the content is null rather than empty.
-	Data     []byte `hash:"-"`
+	Data     []byte
 	NullData bool
 	// Container is true for a container znode, which expires after its last child has been deleted.
 	Container bool
@@ -61,6 +59,8 @@ type Znode struct {
 	TTL Millis
 	// dataHash caches the hash of Data, so that adding a child does not read the parent's data.
 	dataHash uint64
+	access   *ZnodeAccess // derived from ACL
+	key      string       // the znodeKey of Path, or empty until the znode is stored
 	hashed
 }
 
@@ -86,6 +86,11 @@ func (z *Znode) Stat() ZnodeStat {
 
 // Name returns the last element of the path.
 func (z *Znode) Name() string { return z.Path[strings.LastIndexByte(z.Path, '/')+1:] }
+
+// Access returns the znode's ACL in the form that is used to check permissions.
+func (z *Znode) Access() *ZnodeAccess { return z.access }
+
+func (z *Znode) emptyContainer() bool { return z.Container && z.Children == 0 && z.EmptyTime > 0 }
 
 func (z *Znode) setData(data []byte, null bool) {
 	z.Data, z.NullData, z.dataHash = data, null && len(data) == 0, xxhash.Sum64(data)
@@ -143,8 +148,7 @@ func (tx *Txn) createSystemZnodes() {
 		return
 	}
 	for _, z := range systemZnodes() {
-		z.setData(nil, false)
-		tx.putZnode(nil, &z)
+		tx.loadZnode(&z)
 	}
 }
 
@@ -153,9 +157,10 @@ type znodeTree struct {
 	// byDepth holds all znodes, keyed by znodeKey. In this order, siblings are adjacent and come
 	// after their parent.
 	byDepth tree[string, *Znode]
-	// sessions maps each ZooKeeper session to the number of ephemeral znodes that it owns. It
-	// includes sessions that own none.
-	sessions tree[ClientID, int]
+	// sessions maps each ZooKeeper session to the size of its ephemeral znodes. It includes sessions
+	// that own none. The orphans index is the same for closed sessions whose znodes have not all
+	// been deleted yet.
+	sessions, orphans tree[ClientID, int64]
 	// ephemerals is keyed by owner and path.
 	ephemerals tree[string, struct{}]
 	// The containers index lists empty containers, ordered by the time at which they became empty.
@@ -195,7 +200,7 @@ func (t *znodeTree) index(z *Znode) (*tree[string, struct{}], string) {
 		return &t.ephemerals, numberedKey(uint64(z.Owner), z.Path)
 	case z.TTL > 0:
 		return &t.timed, numberedKey(uint64(z.UpdateTime+z.TTL), z.Path)
-	case z.Container && z.EmptyTime > 0:
+	case z.emptyContainer():
 		return &t.containers, numberedKey(uint64(z.EmptyTime), z.Path)
 	}
 	return nil, ""
@@ -212,25 +217,37 @@ func (tx *Txn) putZnode(old, z *Znode) {
 		index.set(gen, key, struct{}{})
 	}
 	if z == nil {
-		t.byDepth.delete(gen, znodeKey(old.Path))
-		t.countEphemeral(gen, old.Owner, -1)
+		t.byDepth.delete(gen, old.key)
 	} else {
-		key := znodeKey(z.Path)
-		z.Path = key[depthBytes:] // the row and its key share memory
-		t.byDepth.set(gen, key, z)
-		if old == nil {
-			t.countEphemeral(gen, z.Owner, 1)
+		if z.key == "" {
+			z.key = znodeKey(z.Path)
+			z.Path = z.key[depthBytes:] // the row and its key share memory
 		}
+		t.byDepth.set(gen, z.key, z)
 	}
+	t.countEphemeral(gen, old, -1)
+	t.countEphemeral(gen, z, 1)
 	account(tx, old, z)
-	if old != nil && z != nil && old.Mzxid == z.Mzxid {
-		tx.replaced -= int64(len(old.Data)) // the new row shares the data
+	if old != nil && z != nil { // what the two rows share is neither copied nor released
+		var shared int64
+		if z.Version == old.Version && len(z.Data) == len(old.Data) {
+			shared += int64(len(z.Data))
+		}
+		if z.ACLVersion == old.ACLVersion {
+			shared += min(z.aclSize(), old.aclSize())
+		}
+		tx.replaced, tx.work = tx.replaced-shared, tx.work-2*shared
 	}
 }
 
-func (t *znodeTree) countEphemeral(gen uint64, owner ClientID, delta int) {
-	if n, ok := t.sessions.get(owner); ok {
-		t.sessions.set(gen, owner, n+delta)
+func (t *znodeTree) countEphemeral(gen uint64, z *Znode, sign int64) {
+	if z == nil || z.Owner == 0 {
+		return
+	}
+	if n, ok := t.sessions.get(z.Owner); ok {
+		t.sessions.set(gen, z.Owner, n+sign*sizeOf(z))
+	} else {
+		addTo(&t.orphans, gen, z.Owner, sign*sizeOf(z))
 	}
 }
 
@@ -319,21 +336,21 @@ const (
 // ZnodeEvent is a change that the ZooKeeper listener must act on.
 type ZnodeEvent struct {
 	Type ZnodeEventType
-	// Path and ACL are the affected znode's path and ACL. They are not set for SessionDetached.
-	Path string
-	ACL  []ZnodeACL
+	// Path and Access are the affected znode's path and ACL. They are not set for SessionDetached.
+	Path   string
+	Access *ZnodeAccess
 	// Session is only set for SessionDetached.
 	Session ClientID
 }
 
 func (tx *Txn) notify(t ZnodeEventType, z *Znode) {
-	tx.znodeEvents = append(tx.znodeEvents, ZnodeEvent{Type: t, Path: z.Path, ACL: z.ACL})
+	tx.znodeEvents = append(tx.znodeEvents, ZnodeEvent{Type: t, Path: z.Path, Access: z.access})
 }
 
 // znodes checks the znode tree and its indexes.
 func (c *checker) znodes() {
 	t := &c.s.znodes
-	indexed, children, owned := 0, map[string]int32{}, map[ClientID]int{}
+	indexed, children, owned := 0, map[string]int32{}, map[ClientID]int64{}
 	for key, z := range t.byDepth.all {
 		scan(c, z.Path, z)
 		c.key(ObjectZnode, key, znodeKey(z.Path))
@@ -349,8 +366,8 @@ func (c *checker) znodes() {
 			children[parent]++
 		}
 		if z.Owner != 0 {
-			if owned[z.Owner]++; z.Children > 0 || !t.sessions.has(z.Owner) {
-				c.failf("I19: ephemeral znode %s has children, or its session %d does not exist", z.Path, z.Owner)
+			if owned[z.Owner] += sizeOf(z); z.Children > 0 || z.Owner >= c.s.cluster.NextClient {
+				c.failf("I19: ephemeral znode %s has children, or its session %d never existed", z.Path, z.Owner)
 			}
 		}
 	}
@@ -368,7 +385,11 @@ func (c *checker) znodes() {
 	}
 	for id, n := range t.sessions.all {
 		if session, ok := c.s.clients.get(id); !ok || !session.ZooKeeper() || n != owned[id] {
-			c.failf("I19: session %d is not a ZooKeeper session, or does not own %d ephemeral znodes", id, n)
+			c.failf("I19: session %d is not a ZooKeeper session, or does not own %d bytes of znodes", id, n)
 		}
+		delete(owned, id)
+	}
+	if !maps.Equal(owned, maps.Collect(t.orphans.all)) {
+		c.failf("I10: %d closed sessions are indexed as owning znodes, but a scan found %v", t.orphans.len(), owned)
 	}
 }

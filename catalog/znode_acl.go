@@ -1,9 +1,13 @@
 package catalog
 
 import (
+	"bytes"
+	"crypto/sha256"
 	"net/netip"
 	"slices"
 	"strings"
+
+	"github.com/stavedb/stave/internal/codec"
 )
 
 // Limits of znode access control. They limit the cost of checking one operation.
@@ -57,26 +61,110 @@ type ZnodeACL struct {
 	Identity    ZnodeIdentity
 }
 
-// ZnodeAllows reports whether an ACL grants any of the given permissions to any of the given
-// identities. A nil ACL allows everything.
-func ZnodeAllows(acl []ZnodeACL, permissions ZnodePermissions, identities []ZnodeIdentity) bool {
-	for _, entry := range acl {
-		if entry.Permissions&permissions != 0 &&
-			(entry.Identity == Anyone || slices.ContainsFunc(identities, entry.Identity.matches)) {
-			return true
-		}
-	}
-	return len(acl) == 0
+// identityKey stands for an identity. It is a cryptographic hash, so that nobody can find another
+// identity with the same key.
+type identityKey [20]byte
+
+func (i ZnodeIdentity) key() identityKey {
+	sum := sha256.Sum256(append(append(append(make([]byte, 0, 128), i.Scheme...), 0), i.ID...))
+	return identityKey(sum[:])
 }
 
-// The matches method reports whether the ACL identity i applies to the given client identity.
-func (i ZnodeIdentity) matches(client ZnodeIdentity) bool {
-	if i.Scheme != SchemeIP || client.Scheme != SchemeIP {
-		return i == client
-	}
-	addr, err := netip.ParseAddr(client.ID)
-	return err == nil && parseNetwork(i.ID).Contains(addr)
+func (k identityKey) compare(o identityKey) int { return bytes.Compare(k[:], o[:]) }
+
+// ZnodeAccess is an ACL in a form whose size and cost do not depend on the length of its IDs. It is
+// immutable. A nil ZnodeAccess allows everything.
+type ZnodeAccess struct {
+	anyone     ZnodePermissions
+	identities []identityGrant // sorted by key
+	networks   []networkGrant
+	// These are the hash and the size of the original list.
+	hash     uint64
+	listSize int64
 }
+
+type identityGrant struct {
+	key         identityKey
+	permissions ZnodePermissions
+}
+
+type networkGrant struct {
+	network     netip.Prefix
+	permissions ZnodePermissions
+}
+
+func newZnodeAccess(acl []ZnodeACL) *ZnodeAccess {
+	if len(acl) == 0 {
+		return nil
+	}
+	a := &ZnodeAccess{hash: codec.Hash(&acl), listSize: aclListSize(acl)}
+	for _, entry := range acl {
+		switch {
+		case entry.Identity == Anyone:
+			a.anyone |= entry.Permissions
+		case entry.Identity.Scheme == SchemeIP:
+			a.networks = append(a.networks, networkGrant{parseNetwork(entry.Identity.ID), entry.Permissions})
+		default:
+			a.identities = append(a.identities, identityGrant{entry.Identity.key(), entry.Permissions})
+		}
+	}
+	slices.SortFunc(a.identities, func(x, y identityGrant) int { return x.key.compare(y.key) })
+	return a
+}
+
+// Allows reports whether the ACL grants any of the given permissions to the caller.
+func (a *ZnodeAccess) Allows(permissions ZnodePermissions, caller *ZnodeCaller) bool {
+	return a == nil || a.granted(caller)&permissions != 0
+}
+
+func (a *ZnodeAccess) granted(caller *ZnodeCaller) ZnodePermissions {
+	granted, keys := a.anyone, caller.keys
+	for _, g := range a.identities { // merge the two sorted lists
+		for len(keys) > 0 && keys[0].compare(g.key) < 0 {
+			keys = keys[1:]
+		}
+		if len(keys) > 0 && keys[0] == g.key {
+			granted |= g.permissions
+		}
+	}
+	for _, g := range a.networks {
+		if g.network.Contains(caller.addr) {
+			granted |= g.permissions
+		}
+	}
+	return granted
+}
+
+// ZnodeAllows reports whether an ACL that is not stored in a znode grants any of the given
+// permissions to any of the given identities. An empty ACL allows everything.
+func ZnodeAllows(acl []ZnodeACL, permissions ZnodePermissions, identities []ZnodeIdentity) bool {
+	return newZnodeAccess(acl).Allows(permissions, NewZnodeCaller(identities))
+}
+
+// ZnodeCaller holds the identities of a ZooKeeper client. It is immutable.
+type ZnodeCaller struct {
+	identities []ZnodeIdentity
+	keys       []identityKey // sorted
+	addr       netip.Addr
+}
+
+// NewZnodeCaller returns the caller that has the given identities, which must not be modified
+// afterward. A client has one address, so only the last SchemeIP identity is used.
+func NewZnodeCaller(identities []ZnodeIdentity) *ZnodeCaller {
+	c := &ZnodeCaller{identities: identities}
+	for _, id := range identities {
+		if id.Scheme == SchemeIP {
+			c.addr, _ = netip.ParseAddr(id.ID) //nolint:errcheck // no network contains an invalid address
+		} else {
+			c.keys = append(c.keys, id.key())
+		}
+	}
+	slices.SortFunc(c.keys, identityKey.compare)
+	return c
+}
+
+// Identities returns the caller's identities, which must not be modified.
+func (c *ZnodeCaller) Identities() []ZnodeIdentity { return c.identities }
 
 // parseNetwork parses an IP address or prefix. If s is invalid, it returns the zero prefix, which
 // contains no address.
@@ -130,8 +218,61 @@ func resolveACL(requested []ZnodeACL, identities []ZnodeIdentity) ([]ZnodeACL, b
 			return nil, false
 		}
 	}
-	if len(acl) == 1 && acl[0] == (ZnodeACL{ZnodeAll, Anyone}) {
-		return nil, true // most znodes have this ACL, and nil takes no memory
-	}
 	return acl, len(acl) > 0
+}
+
+// isOpen reports whether an ACL is the one that is stored as nil. Most znodes have it.
+func isOpen(acl []ZnodeACL) bool { return len(acl) == 1 && acl[0] == ZnodeACL{ZnodeAll, Anyone} }
+
+// maxExpandedACLs limits the size of the distinct ACLs in one command, after SchemeAuth has been
+// replaced. Without a limit, a short request could expand to gigabytes.
+const maxExpandedACLs = 2 * MaxZnodeDataBytes
+
+// aclCache resolves and evaluates each ACL only once per command.
+type aclCache struct {
+	identities []ZnodeIdentity
+	caller     *ZnodeCaller // nil until it is needed
+	granted    map[*ZnodeAccess]ZnodePermissions
+	resolved   map[uint64]resolvedACL // keyed by the hash of the requested ACL
+	size       int64                  // of all resolved ACLs
+}
+
+type resolvedACL struct {
+	requested, list []ZnodeACL
+	access          *ZnodeAccess
+}
+
+func (c *aclCache) allows(a *ZnodeAccess, permissions ZnodePermissions) bool {
+	if a == nil {
+		return true
+	}
+	if c.caller == nil {
+		c.caller, c.granted = NewZnodeCaller(c.identities), map[*ZnodeAccess]ZnodePermissions{}
+	}
+	granted, ok := c.granted[a]
+	if !ok {
+		granted = a.granted(c.caller)
+		c.granted[a] = granted
+	}
+	return granted&permissions != 0
+}
+
+// resolve is like resolveACL.
+func (c *aclCache) resolve(requested []ZnodeACL) (r resolvedACL, ok bool) {
+	if isOpen(requested) {
+		return r, true
+	}
+	key := codec.Hash(&requested)
+	if r, ok = c.resolved[key]; ok && slices.Equal(r.requested, requested) {
+		return r, true
+	}
+	list, ok := resolveACL(requested, c.identities)
+	if c.size += aclListSize(list); !ok || c.size > maxExpandedACLs || isOpen(list) {
+		return resolvedACL{}, isOpen(list)
+	}
+	if c.resolved == nil {
+		c.resolved = map[uint64]resolvedACL{}
+	}
+	c.resolved[key] = resolvedACL{requested, list, newZnodeAccess(list)}
+	return c.resolved[key], true
 }

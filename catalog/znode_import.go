@@ -136,8 +136,8 @@ func (tx *Txn) importZnode(in *ImportedZnode) *Error {
 		Path: in.Path, Czxid: in.Czxid, Mzxid: in.Mzxid, Pzxid: in.Pzxid, CreateTime: in.CreateTime,
 		UpdateTime: in.UpdateTime, Version: in.Version, ACLVersion: in.ACLVersion, Sequence: in.Sequence,
 	}
-	if !slices.Equal(in.ACL, []ZnodeACL{{ZnodeAll, Anyone}}) {
-		z.ACL = in.ACL
+	if !isOpen(in.ACL) {
+		z.ACL, z.access = in.ACL, newZnodeAccess(in.ACL)
 	}
 	z.setData(in.Data, in.NullData)
 	old, exists := tx.s.Znode(z.Path)
@@ -159,9 +159,6 @@ func (tx *Txn) importZnode(in *ImportedZnode) *Error {
 		}
 	}
 	tx.putZnode(old, z)
-	if len(z.Data) > len(old.Data) {
-		tx.replaced += int64(len(old.Data)) // putZnode assumes that rows with the same Mzxid share their data
-	}
 	return nil
 }
 

@@ -143,7 +143,7 @@ func TestImportZnodes_Rejections(t *testing.T) {
 	}
 	h.mustReject(ErrInvalidArgument, ImportZnodes{Zxid: maxImportedID + 1}, "zxid")
 	h.mustReject(ErrTooLarge, importOf(make([]row, MaxImportZnodes+1)...), "limit 4096")
-	h.must(SetLimits{Limits: Limits{Bytes: uint64(h.last.Usage().Data) + 1000}})
+	h.must(SetLimits{Limits: Limits{ZnodeBytes: uint64(h.last.Usage().Data) + 1000}})
 	h.mustReject(ErrNoSpace, importOf(importedZnode("/a", func(z *row) { z.Data, z.Czxid = make([]byte, 1000), 1<<50 })))
 	if h.last.cluster.ZxidOffset != zxid {
 		t.Error("a rejected import changed the zxid offset")

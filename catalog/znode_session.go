@@ -2,7 +2,7 @@ package catalog
 
 import (
 	"bytes"
-	"slices"
+	"cmp"
 )
 
 // A ZooKeeper session is a client record that has a password. It expires and stores results like
@@ -17,6 +17,8 @@ const (
 	MaxZooKeeperSessions = 20_000
 	// SessionHashBytes is the length of the hash of a session password.
 	SessionHashBytes = 32
+	// maxAccountBytes is enough for any identity and a prefix.
+	maxAccountBytes = 2 * MaxZnodeIdentityBytes
 )
 
 // ZooKeeper reports whether the client is a ZooKeeper session.
@@ -38,6 +40,9 @@ type AttachSession struct {
 	TTL Millis
 	// Name is a human-readable description of the connection.
 	Name string
+	// Account is the Client.Account of a new session. If the account has used up its share of
+	// MaxZooKeeperSessions, the command fails with ErrTooLarge.
+	Account string
 }
 
 func (tx *Txn) attachSession(c AttachSession) (Result, *Error) {
@@ -49,12 +54,15 @@ func (tx *Txn) attachSession(c AttachSession) (Result, *Error) {
 			len(c.PasswordHash), SessionHashBytes)
 	}
 	if c.ID == 0 {
-		if n := tx.s.znodes.sessions.len(); n >= MaxZooKeeperSessions {
-			return Result{}, rejectLimit(ErrTooLarge, MaxZooKeeperSessions, uint64(n+1),
-				"the cluster has reached its limit of %d ZooKeeper sessions", MaxZooKeeperSessions)
+		account := cmp.Or(c.Account, ZooKeeperActor)
+		if err := cmp.Or(checkString("account", account, maxAccountBytes),
+			tx.s.checkShare(ErrTooLarge, zooKeeperSessionPool, account, 1)); err != nil {
+			return Result{}, err
 		}
 		tx.createSystemZnodes()
-		id := tx.addClient(&Client{Name: c.Name, TTL: c.TTL, Owner: ZooKeeperActor, PasswordHash: c.PasswordHash})
+		id := tx.addClient(&Client{
+			Name: c.Name, TTL: c.TTL, Owner: ZooKeeperActor, Account: account, PasswordHash: c.PasswordHash,
+		})
 		return Result{Changed: true, IDs: []IDRange{{uint64(id), 1}}, Version: 1}, nil
 	}
 	session, ok := tx.s.clients.get(c.ID)
@@ -63,7 +71,10 @@ func (tx *Txn) attachSession(c AttachSession) (Result, *Error) {
 	}
 	executed := session.Watermark + uint64(session.results.len())
 	session = tx.touch(session, Envelope{Ack: executed + ClientWindow})
-	tx.updateClient(session, func(row *Client) { row.Name, row.TTL, row.Parts = c.Name, c.TTL, nil })
+	tx.updateClient(session, func(row *Client) {
+		row.Name, row.TTL = c.Name, c.TTL
+		row.setParts(nil, 0)
+	})
 	if owned, _ := tx.s.znodes.sessions.get(c.ID); owned > 0 {
 		tx.s.cluster.SessionGrace.granted(c.TTL)
 	}
@@ -88,11 +99,37 @@ func (tx *Txn) checkZooKeeperSession() *Error {
 	return nil
 }
 
-// closeZooKeeperSession deletes the ephemeral znodes of a session.
-func (tx *Txn) closeZooKeeperSession(id ClientID) {
-	tx.znodeEvents = append(tx.znodeEvents, ZnodeEvent{Type: SessionDetached, Session: id})
-	for _, path := range slices.Collect(tx.s.Ephemerals(id, "")) {
+// closeZooKeeperSession deletes the ephemeral znodes of a session that is about to be removed. If
+// they take more than one step, the rest become orphans, which ExpireZnodes deletes.
+func (tx *Txn) closeZooKeeperSession(c *Client) {
+	t, gen := &tx.s.znodes, tx.s.gen
+	tx.znodeEvents = append(tx.znodeEvents, ZnodeEvent{Type: SessionDetached, Session: c.ID})
+	// Earlier work of the command does not count, so that a small session is always closed atomically.
+	for start := tx.work; tx.work-start < stepBytes; {
+		path, ok := tx.s.firstEphemeral(c.ID)
+		if !ok {
+			break
+		}
 		tx.removeZnode(path)
 	}
-	tx.s.znodes.sessions.delete(tx.s.gen, id)
+	left, _ := t.sessions.get(c.ID)
+	t.sessions.delete(gen, c.ID)
+	addTo(&t.orphans, gen, c.ID, left)
+	tx.s.usage.pools[ephemeralReserve].add(gen, c.Account, -left)
+	tx.s.usage.pools[ephemeralReserve].add(gen, "", left)
+}
+
+func (s *State) firstEphemeral(session ClientID) (path string, ok bool) {
+	for path := range s.Ephemerals(session, "") {
+		return path, true
+	}
+	return "", false
+}
+
+// orphan returns an ephemeral znode whose session was closed, if there is one.
+func (s *State) orphan() (path string, ok bool) {
+	if id, _, ok := s.znodes.orphans.first(); ok {
+		return s.firstEphemeral(id)
+	}
+	return "", false
 }

@@ -212,7 +212,7 @@ func TestWriteZnodes_Quota(t *testing.T) {
 	h := newHistory(t)
 	s := h.attach(0)
 	s.must(createOp("/a", ModePersistent), setOp("/a", 1000))
-	h.must(SetLimits{Limits: Limits{Bytes: uint64(h.last.Usage().Data + 300)}})
+	h.must(SetLimits{Limits: Limits{ZnodeBytes: uint64(h.last.Usage().Data + 300)}})
 	for _, ops := range [][]ZnodeOp{
 		{setOp("/a", 1301)}, {createOp("/b", ModePersistent), createOp("/c", ModePersistent)},
 	} {
@@ -221,25 +221,6 @@ func TestWriteZnodes_Quota(t *testing.T) {
 		}
 	}
 	s.must(setOp("/a", 0), createOp("/b", ModePersistent), createOp("/c", ModePersistent))
-}
-
-// Unacknowledged results and the parts of incomplete writes never exceed the client budget.
-func TestWriteZnodes_ClientBudget(t *testing.T) {
-	check := ZnodeOp{Type: CheckZnode, Path: "/", Version: AnyVersion}
-	for _, cmd := range []Command{
-		WriteZnodes{Ops: slices.Repeat([]ZnodeOp{check}, 20_000)}, WriteZnodesPart{Data: make([]byte, 2<<20)},
-	} {
-		h := newHistory(t)
-		h.must(SetLimits{Limits: Limits{Bytes: 1 << 20}})
-		var res Result
-		for range 10 {
-			res, _ = h.attach(0).try(cmd)
-		}
-		if used := h.last.Usage().Clients; res.Code != ErrNoSpace || used > minClientBudget+4096 {
-			t.Errorf("%s: error = %v with %d bytes used, want NO_SPACE within the budget", cmd.Kind(), res.Err(), used)
-		}
-		h.attach(0).must(createOp("/small", ModePersistent))
-	}
 }
 
 func TestWriteZnodesPart_ExecutesOnlyCompleteWrites(t *testing.T) {

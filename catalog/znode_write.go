@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-
-	"github.com/stavedb/stave/internal/codec"
 )
 
 // ZnodeCode is a ZooKeeper error code. Zero means success.
@@ -102,16 +100,49 @@ type ZnodeResult struct {
 // If all operations succeed, Result.Znodes has one element for each operation. If an operation
 // fails, nothing is changed. Result.Row is then the 1-based position of the failed operation, and
 // Result.Znodes holds only its error code. Result.Code is Done in both cases.
+//
+// The command fails with ErrBusy, and must be retried, if it has to wait for other sessions' large
+// results to be acknowledged, or for empty containers to be deleted.
 type WriteZnodes struct {
 	// Identities lists the caller's identities, for use in ACL checks.
 	Identities []ZnodeIdentity
 	Ops        []ZnodeOp
 }
 
+// resultSize returns the size of the command's result if it succeeds.
+func (c WriteZnodes) resultSize() int64 {
+	n := resultBytes + znodeResultBytes*len(c.Ops)
+	for i := range c.Ops {
+		if c.Ops[i].Type == CreateZnode {
+			n += len(c.Ops[i].Path) + sequenceDigits
+		}
+	}
+	return int64(n)
+}
+
+const (
+	sequenceDigits = 10  // length of a sequence suffix
+	znodeOpWork    = 128 // for finding a znode and checking its ACL
+)
+
 func (tx *Txn) writeZnodes(c WriteZnodes) (Result, *Error) {
+	if err := tx.checkZooKeeperSession(); err != nil {
+		return Result{}, err
+	}
+	tx.discardParts()
+	if err := tx.s.checkBulk(tx.client.Account, c.resultSize()); err != nil {
+		return Result{}, err
+	}
+	return tx.applyZnodeOps(c)
+}
+
+// applyZnodeOps executes a write for whose result there is room.
+func (tx *Txn) applyZnodeOps(c WriteZnodes) (Result, *Error) {
 	if err := tx.checkZnodeWrite(c); err != nil {
 		return Result{}, err
 	}
+	acls := &aclCache{identities: c.Identities}
+	defer func() { tx.addWork(znodeOpWork*int64(len(c.Ops)) + acls.size) }()
 	var before *State
 	if len(c.Ops) > 1 { // a single operation is validated before it writes, and needs no rollback
 		before = new(tx.s)
@@ -119,10 +150,13 @@ func (tx *Txn) writeZnodes(c WriteZnodes) (Result, *Error) {
 	}
 	results := make([]ZnodeResult, len(c.Ops))
 	for i := range c.Ops {
-		z, code := tx.applyZnodeOp(&c.Ops[i], c.Identities)
+		z, code := tx.applyZnodeOp(&c.Ops[i], acls)
 		if code != 0 {
 			if before != nil {
 				tx.s, tx.znodeEvents = *before, nil
+			}
+			if code == ZnodeQuotaExceeded && tx.s.hasExcessGarbage() {
+				return Result{}, reject(ErrBusy, "the znode quota is full until empty containers have been deleted")
 			}
 			return Result{Row: uint64(i + 1), Znodes: []ZnodeResult{{Code: code}}}, nil
 		}
@@ -138,9 +172,6 @@ func (tx *Txn) writeZnodes(c WriteZnodes) (Result, *Error) {
 
 // checkZnodeWrite runs the checks that apply to the command as a whole.
 func (tx *Txn) checkZnodeWrite(c WriteZnodes) *Error {
-	if err := tx.checkZooKeeperSession(); err != nil {
-		return err
-	}
 	if len(c.Ops) > MaxZnodeOps {
 		return rejectLimit(ErrTooLarge, MaxZnodeOps, uint64(len(c.Ops)), "%d znode operations, limit %d",
 			len(c.Ops), MaxZnodeOps)
@@ -150,40 +181,29 @@ func (tx *Txn) checkZnodeWrite(c WriteZnodes) *Error {
 			len(c.Identities), MaxZnodeIdentities)
 	}
 	if slices.ContainsFunc(c.Ops, func(op ZnodeOp) bool { return op.Mode.Ephemeral() }) {
-		if err := tx.s.cluster.SessionGrace.check(tx.s.cluster.Lease, "ephemeral znodes"); err != nil {
-			return err
-		}
+		return tx.s.cluster.SessionGrace.check(tx.s.cluster.Lease, "ephemeral znodes")
 	}
-	// Small results are exempt from the client budget, so that a client can still delete znodes
-	// when the budget is used up.
-	var bytes int64
-	for i := range c.Ops {
-		bytes += int64(znodeResultBytes + len(c.Ops[i].Path))
-	}
-	if bytes <= 1<<10 {
-		return nil
-	}
-	return tx.s.checkClientBudget(bytes)
+	return nil
 }
 
 // applyZnodeOp returns the znode that the operation wrote, if any. It changes nothing if it returns a
 // nonzero code. The order of the checks determines the code, and is the same as in ZooKeeper.
-func (tx *Txn) applyZnodeOp(op *ZnodeOp, ids []ZnodeIdentity) (*Znode, ZnodeCode) {
+func (tx *Txn) applyZnodeOp(op *ZnodeOp, acls *aclCache) (*Znode, ZnodeCode) {
 	switch {
 	case len(op.Data) > MaxZnodeDataBytes:
 		return nil, ZnodeBadArguments
 	case op.Type == CreateZnode:
-		return tx.createZnode(op, ids)
+		return tx.createZnode(op, acls)
 	case op.Type == DeleteZnode:
-		return nil, tx.deleteZnode(op, ids)
+		return nil, tx.deleteZnode(op, acls)
 	case !ValidZnodePath(op.Path):
 		return nil, ZnodeBadArguments
 	case op.Type == SetZnodeData:
-		return tx.setZnodeData(op, ids)
+		return tx.setZnodeData(op, acls)
 	case op.Type == SetZnodeACL:
-		return tx.setZnodeACL(op, ids)
+		return tx.setZnodeACL(op, acls)
 	case op.Type == CheckZnode:
-		z, code := tx.s.AccessZnode(op.Path, ZnodeRead, ids)
+		z, code := tx.accessZnode(op.Path, ZnodeRead, acls)
 		if code == 0 && !op.expects(z.Version) {
 			code = ZnodeBadVersion
 		}
@@ -197,14 +217,25 @@ func (op *ZnodeOp) expects(version int32) bool {
 }
 
 // AccessZnode looks up a znode and checks its ACL. It returns ZnodeNoNode if the znode does not
-// exist. It returns ZnodeNoAuth unless the ACL grants one of the given permissions to one of the
-// given identities.
-func (s *State) AccessZnode(path string, permissions ZnodePermissions, ids []ZnodeIdentity) (*Znode, ZnodeCode) {
+// exist. It returns ZnodeNoAuth unless the ACL grants one of the given permissions to the caller.
+func (s *State) AccessZnode(path string, permissions ZnodePermissions, caller *ZnodeCaller) (*Znode, ZnodeCode) {
 	z, ok := s.Znode(path)
 	switch {
 	case !ok:
 		return nil, ZnodeNoNode
-	case !ZnodeAllows(z.ACL, permissions, ids):
+	case !z.access.Allows(permissions, caller):
+		return nil, ZnodeNoAuth
+	}
+	return z, 0
+}
+
+// accessZnode is like AccessZnode, for the caller of a command.
+func (tx *Txn) accessZnode(path string, permissions ZnodePermissions, acls *aclCache) (*Znode, ZnodeCode) {
+	z, ok := tx.s.Znode(path)
+	switch {
+	case !ok:
+		return nil, ZnodeNoNode
+	case !acls.allows(z.access, permissions):
 		return nil, ZnodeNoAuth
 	}
 	return z, 0
@@ -217,23 +248,23 @@ func parentPath(path string) (string, bool) {
 	return path[:max(i, min(len(path), 1))], i >= 0 && !strings.Contains(path, "\x00")
 }
 
-func (tx *Txn) createZnode(op *ZnodeOp, ids []ZnodeIdentity) (*Znode, ZnodeCode) {
+func (tx *Txn) createZnode(op *ZnodeOp, acls *aclCache) (*Znode, ZnodeCode) {
 	above, ok := parentPath(op.Path)
 	if !ok || !op.Mode.validWith(op.TTL) {
 		return nil, ZnodeBadArguments
 	}
-	acl, ok := resolveACL(op.ACL, ids)
+	acl, ok := acls.resolve(op.ACL)
 	if !ok {
 		return nil, ZnodeInvalidACL
 	}
-	parent, code := tx.s.AccessZnode(above, ZnodeCreate, ids)
+	parent, code := tx.accessZnode(above, ZnodeCreate, acls)
 	if code != 0 {
 		return nil, code
 	}
 	zxid, now := tx.s.Zxid(), tx.s.cluster.Wall
 	z := &Znode{
-		Path: op.Path, ACL: acl, Czxid: zxid, Mzxid: zxid, Pzxid: zxid, CreateTime: now, UpdateTime: now,
-		Container: op.Mode == ModeContainer, TTL: op.TTL,
+		Path: op.Path, ACL: acl.list, Czxid: zxid, Mzxid: zxid, Pzxid: zxid, CreateTime: now, UpdateTime: now,
+		Container: op.Mode == ModeContainer, TTL: op.TTL, access: acl.access,
 	}
 	z.setData(op.Data, op.NullData)
 	if op.Mode.sequential() {
@@ -259,7 +290,6 @@ func (tx *Txn) createZnode(op *ZnodeOp, ids []ZnodeIdentity) (*Znode, ZnodeCode)
 
 func (tx *Txn) checkNewZnode(z, parent *Znode) ZnodeCode {
 	_, exists := tx.s.Znode(z.Path)
-	owned, _ := tx.s.znodes.sessions.get(z.Owner)
 	switch {
 	case !ValidZnodePath(z.Path):
 		return ZnodeBadArguments
@@ -267,18 +297,27 @@ func (tx *Txn) checkNewZnode(z, parent *Znode) ZnodeCode {
 		return ZnodeNodeExists
 	case parent.Owner != 0:
 		return ZnodeNoChildrenForEphemerals
-	case owned >= MaxEphemerals || tx.s.checkQuota("", sizeOf(z)) != nil:
+	case !tx.s.znodeFits(z, sizeOf(z)):
 		return ZnodeQuotaExceeded
 	}
 	return 0
 }
 
-func (tx *Txn) deleteZnode(op *ZnodeOp, ids []ZnodeIdentity) ZnodeCode {
+// znodeFits reports whether writing z may add the given number of bytes to the tree.
+func (s *State) znodeFits(z *Znode, bytes int64) bool {
+	if quota := s.ZnodeQuota(); bytes <= 0 || quota == 0 || bytes <= quota-s.usage.Znodes {
+		return true
+	}
+	_, ok := s.share(ephemeralReserve, s.accountOf(z.Owner), bytes)
+	return ok && z.Owner != 0
+}
+
+func (tx *Txn) deleteZnode(op *ZnodeOp, acls *aclCache) ZnodeCode {
 	above, ok := parentPath(op.Path)
 	if !ok || IsSystemZnode(op.Path) {
 		return ZnodeBadArguments
 	}
-	parent, code := tx.s.AccessZnode(above, ZnodeDelete, ids)
+	parent, code := tx.accessZnode(above, ZnodeDelete, acls)
 	if code != 0 {
 		return code
 	}
@@ -316,8 +355,8 @@ func (tx *Txn) unlinkZnode(z, parent *Znode) {
 	tx.notify(ZnodeChildrenChanged, &p)
 }
 
-func (tx *Txn) setZnodeData(op *ZnodeOp, ids []ZnodeIdentity) (*Znode, ZnodeCode) {
-	old, code := tx.s.AccessZnode(op.Path, ZnodeWrite, ids)
+func (tx *Txn) setZnodeData(op *ZnodeOp, acls *aclCache) (*Znode, ZnodeCode) {
+	old, code := tx.accessZnode(op.Path, ZnodeWrite, acls)
 	if code != 0 {
 		return nil, code
 	}
@@ -331,17 +370,17 @@ func (tx *Txn) setZnodeData(op *ZnodeOp, ids []ZnodeIdentity) (*Znode, ZnodeCode
 	return &z, 0
 }
 
-func (tx *Txn) setZnodeACL(op *ZnodeOp, ids []ZnodeIdentity) (*Znode, ZnodeCode) {
-	acl, ok := resolveACL(op.ACL, ids)
+func (tx *Txn) setZnodeACL(op *ZnodeOp, acls *aclCache) (*Znode, ZnodeCode) {
+	acl, ok := acls.resolve(op.ACL)
 	if !ok {
 		return nil, ZnodeInvalidACL
 	}
-	old, code := tx.s.AccessZnode(op.Path, ZnodeAdmin, ids)
+	old, code := tx.accessZnode(op.Path, ZnodeAdmin, acls)
 	if code != 0 {
 		return nil, code
 	}
 	z := *old
-	z.ACL, z.ACLVersion = acl, old.ACLVersion+1
+	z.ACL, z.access, z.ACLVersion = acl.list, acl.access, old.ACLVersion+1
 	return &z, tx.updateZnode(old, &z, op.expects(old.ACLVersion))
 }
 
@@ -350,104 +389,9 @@ func (tx *Txn) updateZnode(old, z *Znode, versionMatches bool) ZnodeCode {
 	if !versionMatches {
 		return ZnodeBadVersion
 	}
-	if tx.s.checkQuota("", sizeOf(z)-sizeOf(old)) != nil {
+	if !tx.s.znodeFits(z, sizeOf(z)-sizeOf(old)) {
 		return ZnodeQuotaExceeded
 	}
 	tx.putZnode(old, z)
 	return 0
-}
-
-const (
-	// znodePartBytes is the size of the parts that WriteZnodes.Split returns.
-	znodePartBytes = 512 << 10
-	// maxZnodeParts is the maximum number of parts in one write. The parts can hold twice
-	// MaxZnodeDataBytes, because an operation takes space even if it has no data.
-	maxZnodeParts = 2 * MaxZnodeDataBytes / znodePartBytes
-)
-
-// WriteZnodesPart carries one part of a large WriteZnodes command. A command is split into parts if
-// it does not fit in a single log entry. The parts are buffered in the session's record. The last
-// part executes the command and returns its result. If a part is rejected, all later parts are
-// rejected too.
-type WriteZnodesPart struct {
-	// Number is the position of the part, starting at 0.
-	Number uint32
-	Last   bool
-	Data   []byte
-}
-
-// Split encodes the command as parts, which must be submitted in order. It fails if a string is not
-// valid UTF-8.
-func (c WriteZnodes) Split() (parts []WriteZnodesPart, err error) {
-	data, err := codec.Marshal(&c)
-	if err != nil {
-		return nil, fmt.Errorf("encode znode operations: %w", err)
-	}
-	for chunk := range slices.Chunk(data, znodePartBytes) {
-		parts = append(parts, WriteZnodesPart{Number: uint32(len(parts)), Data: chunk})
-	}
-	parts[len(parts)-1].Last = true
-	return parts, nil
-}
-
-func (tx *Txn) writeZnodesPart(c WriteZnodesPart) (Result, *Error) {
-	if err := tx.checkZooKeeperSession(); err != nil {
-		return Result{}, err
-	}
-	parts := tx.client.Parts
-	tx.updateClient(tx.client, func(row *Client) { row.Parts = nil })
-	if c.Number == 0 {
-		parts = nil
-	}
-	if int(c.Number) != len(parts) || c.Number >= maxZnodeParts {
-		return Result{}, reject(ErrNoSpace, "part %d of a znode write follows %d accepted parts, limit %d",
-			c.Number, len(parts), maxZnodeParts)
-	}
-	parts = append(slices.Clip(parts), c.Data)
-	if !c.Last {
-		if err := tx.s.checkClientBudget(partsSize(parts)); err != nil {
-			return Result{}, err
-		}
-		tx.updateClient(tx.client, func(row *Client) { row.Parts = parts })
-		return Result{}, nil
-	}
-	var whole WriteZnodes
-	if codec.Unmarshal(slices.Concat(parts...), &whole) != nil {
-		return Result{}, reject(ErrCorruptMessage, "cannot decode the %d parts of a znode write", len(parts))
-	}
-	return tx.writeZnodes(whole)
-}
-
-// expireStep is the maximum number of znodes that one ExpireZnodes command deletes.
-const expireStep = 1024
-
-// ExpireZnodes deletes up to 1,024 expired znodes that have no children. A TTL znode expires when
-// its TTL has elapsed. A container expires when it has been empty for ContainerRetention.
-type ExpireZnodes struct{ ContainerRetention Millis }
-
-func (tx *Txn) expireZnodes(c ExpireZnodes) (Result, *Error) {
-	paths := tx.s.ExpiredZnodes(tx.s.cluster.Clocks, c.ContainerRetention)
-	for _, path := range paths {
-		tx.removeZnode(path)
-	}
-	return Result{Changed: len(paths) > 0}, nil
-}
-
-// ExpiredZnodes returns the paths that ExpireZnodes would delete at the given time. Nothing expires while
-// age-based deletion is suspended; see AgeHold.
-func (s *State) ExpiredZnodes(now Clocks, containerRetention Millis) (paths []string) {
-	collect := func(index *tree[string, struct{}], until Millis) {
-		end := numberedKey(uint64(max(until+1, 0)), "")
-		for key := range index.all {
-			if key >= end || len(paths) == expireStep {
-				return
-			}
-			paths = append(paths, key[numberBytes:])
-		}
-	}
-	if now.Held() == 0 {
-		collect(&s.znodes.timed, now.Wall)
-		collect(&s.znodes.containers, now.Wall-containerRetention)
-	}
-	return paths
 }

@@ -8,9 +8,10 @@
 //	| 01     | u16 BE | kind u8, version u8, envelope, body | u32 BE  |
 //	+--------+--------+-------------------------------------+---------+
 //
-// The CRC covers all preceding bytes. The envelope is a sequence of varints followed by the actor, and
-// the body is canonical MessagePack. Each command has exactly one valid encoding. The version is the
-// [catalog.RequiredLevel] of the command, and different versions of a command can share a log.
+// The CRC covers all preceding bytes. The envelope is a sequence of varints followed by the actor and
+// the account, and the body is canonical MessagePack. Each command has exactly one valid encoding.
+// The version is the [catalog.RequiredLevel] of the command, and different versions of a command can
+// share a log.
 //
 // Apply, ApplyBatch, Snapshot and Restore must only be called by hashicorp/raft. All other methods
 // are safe for concurrent use.

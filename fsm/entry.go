@@ -100,7 +100,7 @@ func AppendCommand(buf []byte, env catalog.Envelope, cmd catalog.Command) ([]byt
 		buf = make([]byte, 0, envelopeBytes)
 	}
 	data, err := codec.Append(appendEnvelope(append(buf, byte(cmd.Kind()), byte(level)), &env), cmd)
-	if !utf8.ValidString(env.Actor) {
+	if !utf8.ValidString(env.Actor) || !utf8.ValidString(env.Account) {
 		err = errActorEncoding
 	}
 	if err != nil {

@@ -14,8 +14,8 @@ import (
 // replica decodes it for every command, and reflection would double the time to decode a small
 // command. Changing its fields requires a new entry format.
 
-// envelopeNumbers is the number of varints that precede the bytes of the actor.
-const envelopeNumbers = 9
+// envelopeNumbers is the number of varints that precede the bytes of the actor and the account.
+const envelopeNumbers = 10
 
 func appendEnvelope(buf []byte, env *catalog.Envelope) []byte {
 	var fenced uint64
@@ -25,14 +25,14 @@ func appendEnvelope(buf []byte, env *catalog.Envelope) []byte {
 	}
 	for _, n := range [envelopeNumbers]uint64{
 		uint64(env.Client), env.Sequence, env.Ack, fenced, fence.Incarnation, uint64(fence.Coordinator),
-		uint64(env.Lease), uint64(env.Wall), uint64(len(env.Actor)),
+		uint64(env.Lease), uint64(env.Wall), uint64(len(env.Actor)), uint64(len(env.Account)),
 	} {
 		buf = binary.AppendUvarint(buf, n)
 	}
-	return append(buf, env.Actor...)
+	return append(append(buf, env.Actor...), env.Account...)
 }
 
-var errActorEncoding = errors.New("actor is not valid UTF-8")
+var errActorEncoding = errors.New("actor or account is not valid UTF-8")
 
 // decodeEnvelope decodes the envelope at the start of data into env, and returns the remaining bytes.
 func decodeEnvelope(data []byte, env *catalog.Envelope) (rest []byte, err error) {
@@ -45,16 +45,16 @@ func decodeEnvelope(data []byte, env *catalog.Envelope) (rest []byte, err error)
 		}
 		rest = rest[size:]
 	}
-	if n[8] > uint64(len(rest)) {
+	if n[8] > uint64(len(rest)) || n[9] > uint64(len(rest))-n[8] {
 		return nil, io.ErrUnexpectedEOF
 	}
-	actor, rest := rest[:n[8]], rest[n[8]:]
-	if !utf8.Valid(actor) {
+	actor, account, rest := rest[:n[8]], rest[n[8]:][:n[9]], rest[n[8]+n[9]:]
+	if !utf8.Valid(actor) || !utf8.Valid(account) {
 		return nil, errActorEncoding
 	}
 	*env = catalog.Envelope{
 		Client: catalog.ClientID(n[0]), Sequence: n[1], Ack: n[2],
-		Lease: catalog.Millis(n[6]), Wall: catalog.Millis(n[7]), Actor: string(actor),
+		Lease: catalog.Millis(n[6]), Wall: catalog.Millis(n[7]), Actor: string(actor), Account: string(account),
 	}
 	if n[3] != 0 {
 		env.Fence = catalog.Some(catalog.Fence{Incarnation: n[4], Coordinator: catalog.CoordinatorEpoch(n[5])})

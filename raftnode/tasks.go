@@ -117,10 +117,10 @@ func (n *Node) whenDue(
 	}
 }
 
-// expireZnodes deletes the TTL znodes and empty containers that have expired.
+// expireZnodes deletes the znodes that have expired.
 func (n *Node) expireZnodes(st *catalog.State, now catalog.Clocks) (catalog.Command, bool) {
 	retention := catalog.Millis(n.cfg.ContainerRetention.Milliseconds())
-	if len(st.ExpiredZnodes(now, retention)) == 0 {
+	if _, ok := st.ExpiredZnode(now, retention); !ok {
 		return nil, false
 	}
 	return catalog.ExpireZnodes{ContainerRetention: retention}, true

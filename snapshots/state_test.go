@@ -96,8 +96,8 @@ func richState(t testing.TB) *catalog.State {
 	cl, rows := richRows()
 	c := testfill.New[catalog.Client](20, false)
 	c.ID, c.Watermark = 7, 3
-	rows = slices.Concat([]catalog.Object{&cl}, rows, silentRows(), []catalog.Object{
-		&catalog.PastPartition{Name: "2020", Buckets: 5}, &catalog.PastPartition{Name: "unknown"}, c,
+	rows = slices.Concat([]catalog.Object{&cl, c}, rows, silentRows(), []catalog.Object{
+		&catalog.PastPartition{Name: "2020", Buckets: 5}, &catalog.PastPartition{Name: "unknown"},
 		&catalog.Znode{Path: "/", Children: 1, Sequence: 3, NullData: true, Pzxid: 4000},
 		&catalog.Znode{Path: "/lock", Data: []byte("ann"), Owner: 7, Czxid: 4000, Mzxid: 4001, ACL: []catalog.ZnodeACL{
 			{Permissions: catalog.ZnodeRead, Identity: catalog.Anyone},

@@ -345,7 +345,7 @@ func (m *model) cut(t *rapid.T, f *follower, err *watch.SlowError) {
 func (m *model) behind(t *rapid.T, err *watch.SlowError) {
 	var bytes int64
 	for _, ev := range m.src.after(err.Last) {
-		bytes += watch.EventSize(ev) + 1000
+		bytes += ev.Size() + 1000
 	}
 	if bytes <= m.cfg.MaxPending {
 		t.Fatalf("subscription lags by at most %d bytes, within the limit of %d, but failed: %v", bytes,

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"unsafe"
 
 	"github.com/stavedb/stave/catalog"
 )
@@ -50,9 +51,9 @@ type record struct {
 }
 
 func newRecord(h *History, ev *catalog.Event, paths map[catalog.TableID]string) *record {
-	r := &record{rev: ev.Revision, h: h, paths: paths, size: eventSize(ev)}
+	r := &record{rev: ev.Revision, h: h, paths: paths, size: ev.Size()}
 	for _, path := range paths {
-		r.size += int64(stringBytes + len(path))
+		r.size += int64(unsafe.Sizeof(path)) + int64(len(path))
 	}
 	r.full.event, r.full.rec = ev, r
 	return r
@@ -96,7 +97,7 @@ func (r *record) entry(before bool) *Entry {
 			ev.Changes[i] = plainChange(c)
 		}
 		r.plain = &Entry{event: &ev, rec: r}
-		r.grow(int64(len(ev.Changes))*changeBytes + rowBytes)
+		r.grow(int64(uintptr(len(ev.Changes))*unsafe.Sizeof(catalog.Change{}) + unsafe.Sizeof(ev) + unsafe.Sizeof(Entry{})))
 	})
 	return r.plain
 }

@@ -356,7 +356,7 @@ func TestHistory_Tail(t *testing.T) {
 	h := watch.New(watch.Config{})
 	put(h, 0, 50)
 	h.Publish(60, nil)
-	size := watch.EventSize(keyEvent(1, 10))
+	size := keyEvent(1, 10).Size()
 	for _, tc := range []struct {
 		name                 string
 		events, bytes        int

@@ -106,13 +106,9 @@ func (c *conn) reserve(n int64, priority admission.Priority) error {
 // op failed with. If the failure was not caused by a limit, exceededLimit returns nil.
 func exceededLimit(op *catalog.ZnodeOp, code catalog.ZnodeCode, st *catalog.State) error {
 	switch {
-	case code == catalog.ZnodeQuotaExceeded && op.Mode.Ephemeral():
-		return fmt.Errorf("either the session has reached its limit of %d ephemeral znodes, "+
-			"or the cluster has reached its quota of %d bytes",
-			catalog.MaxEphemerals, st.Quota())
 	case code == catalog.ZnodeQuotaExceeded:
-		return fmt.Errorf("the cluster uses %d bytes of its quota of %d: delete data or raise the quota",
-			st.Usage().Data, st.Quota())
+		return fmt.Errorf("znodes use %d bytes of their quota of %d: delete data or raise the quota",
+			st.Usage().Znodes, st.ZnodeQuota())
 	case len(op.Data) > catalog.MaxZnodeDataBytes:
 		return fmt.Errorf("the data has %d bytes, limit %d", len(op.Data), catalog.MaxZnodeDataBytes)
 	case len(op.Path) > catalog.MaxZnodePathBytes:

@@ -98,13 +98,13 @@ func (c *conn) encodeRead(e *encoder, st *catalog.State, r *request) catalog.Zno
 		if r.op == opExists && strings.Contains(r.path, "\x00") {
 			return catalog.ZnodeBadArguments
 		}
-		z, code := st.AccessZnode(r.path, catalog.ZnodeRead, ids)
+		z, code := st.AccessZnode(r.path, catalog.ZnodeRead, catalog.NewZnodeCaller(ids))
 		if code == 0 {
 			e.znode(st, r.op, z)
 		}
 		return code
 	case opGetACL:
-		z, code := st.AccessZnode(r.path, catalog.ZnodeRead|catalog.ZnodeAdmin, ids)
+		z, code := st.AccessZnode(r.path, catalog.ZnodeRead|catalog.ZnodeAdmin, catalog.NewZnodeCaller(ids))
 		if code == 0 {
 			e.acl(z.ACL, catalog.ZnodeAllows(z.ACL, catalog.ZnodeAdmin, ids))
 			e.stat(z.Stat())
@@ -157,7 +157,7 @@ func (e *encoder) multiRead(st *catalog.State, reads []readOp, ids []catalog.Zno
 		if !e.fits(0) {
 			return
 		}
-		if z, code := st.AccessZnode(part.path, catalog.ZnodeRead, ids); code != 0 {
+		if z, code := st.AccessZnode(part.path, catalog.ZnodeRead, catalog.NewZnodeCaller(ids)); code != 0 {
 			e.failedPart(code)
 		} else {
 			e.partHeader(part.op, 0)

@@ -122,7 +122,7 @@ func (t *watchTable) trigger(e catalog.ZnodeEvent) {
 	var frame []byte
 	t.events++
 	send := func(c *conn) {
-		if c.lastEvent != t.events && catalog.ZnodeAllows(e.ACL, catalog.ZnodeRead, *c.identities.Load()) {
+		if c.lastEvent != t.events && e.Access.Allows(catalog.ZnodeRead, catalog.NewZnodeCaller(*c.identities.Load())) {
 			if frame == nil {
 				frame = encodeEvent(e.Type, e.Path)
 			}

@@ -1,0 +1,80 @@
+package catalog
+
+// rowKind describes one kind of row.
+type rowKind struct {
+	name string
+	make func() Object
+	// The size function returns the memory that a row retains; see size.go.
+	size func(Object) int64
+	// The load function adds a row from a snapshot to a state.
+	load func(*Txn, Object)
+	// The check function verifies all rows of the kind, and their indexes.
+	check func(*checker)
+}
+
+// rowKinds is indexed by ObjectKind. It does not change after init.
+var rowKinds [objectKinds]rowKind
+
+// defineRow adds row type T to rowKinds.
+func defineRow[T any, P interface {
+	*T
+	Object
+}](name string, size func(P) int64, load func(*Txn, P), check func(*checker),
+) {
+	rowKinds[P(nil).Object()] = rowKind{
+		name: name, check: check,
+		make: func() Object { return P(new(T)) },
+		size: func(o Object) int64 { return size(o.(P)) }, //nolint:errcheck // the kind determines the type
+		load: func(tx *Txn, o Object) { load(tx, o.(P)) }, //nolint:errcheck // as above
+	}
+}
+
+// loadWith adapts a function that replaces a row to the load function of a rowKind.
+func loadWith[T any](put func(tx *Txn, old, row *T)) func(*Txn, *T) {
+	return func(tx *Txn, row *T) { put(tx, nil, row) }
+}
+
+// The table cannot be built in a variable initializer, because its functions refer to it.
+func init() {
+	defineRow("cluster", clusterSize, func(tx *Txn, r *Cluster) { tx.s.cluster = *r }, (*checker).cluster)
+	defineRow("database", databaseSize, loadWith((*Txn).putDatabase), (*checker).databases)
+	defineRow("table", placedTableSize, loadWith((*Txn).putTable), (*checker).tables)
+	defineRow("partition", placedPartitionSize, loadWith((*Txn).putPartition), (*checker).partitions)
+	defineRow("server", serverSize, func(tx *Txn, r *Server) { tx.putServer(nil, r, true) }, (*checker).tabletServers)
+	defineRow("member", memberSize, loadWith((*Txn).putMember), (*checker).members)
+	defineRow("kv", keyValueSize, loadWith((*Txn).putKeyValue), (*checker).keyValues)
+	defineRow("counter", counterSize, loadWith((*Txn).putCounter), (*checker).counters)
+	defineRow("dropped", droppedSize, loadWith((*Txn).putDropped), (*checker).dropped)
+	defineRow("rebalance", rebalanceSize, (*Txn).putRebalance, (*checker).rebalance)
+	defineRow("import", importSize, loadWith((*Txn).putImport), (*checker).imports)
+	defineRow("client", clientSize, (*Txn).putClient, (*checker).clients)
+	defineRow("stored", storedSize, (*Txn).loadStored, (*checker).stored)
+	defineRow("principal", principalSize, (*Txn).loadPrincipal, (*checker).principals)
+	defineRow("past", pastSize, (*Txn).loadPast, (*checker).pastPartitions)
+	defineRow("znode", znodeSize, (*Txn).loadZnode, (*checker).znodes)
+}
+
+func (tx *Txn) loadStored(r *RemoteStorage) {
+	tx.s.hash += tx.hash.stored(r)
+	tx.charge(r, sizeOf(r))
+	tx.s.stored.set(tx.s.gen, r.key(), r)
+}
+
+func (tx *Txn) loadPrincipal(r *Principal) {
+	account(tx, nil, r)
+	tx.s.principals.set(tx.s.gen, r.Name, r)
+}
+
+func (tx *Txn) loadPast(r *PastPartition) {
+	set := tx.partitions(r.Table)
+	// Delete any existing entry first. Otherwise, putPast would treat a duplicate row as an update,
+	// and Check would not detect the duplicate.
+	set.past.delete(tx.s.gen, r.Name)
+	tx.putPast(set, *r)
+}
+
+func (tx *Txn) loadZnode(r *Znode) {
+	r.setData(r.Data, r.NullData)
+	r.access, r.key = newZnodeAccess(r.ACL), ""
+	tx.putZnode(nil, r)
+}

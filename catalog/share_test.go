@@ -1,0 +1,324 @@
+package catalog
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// bulkState applies many commands without the checks that a history runs after each one.
+type bulkState struct {
+	t *testing.T
+	*Txn
+	next map[ClientID]uint64
+}
+
+func newBulkState(t *testing.T, quota uint64) *bulkState {
+	b := &bulkState{t: t, Txn: NewState().Begin(), next: map[ClientID]uint64{}}
+	b.do("", SetLimits{Limits: Limits{Bytes: quota}})
+	t.Cleanup(func() {
+		if err := b.Publish().Check(); err != nil {
+			t.Error(err)
+		}
+	})
+	return b
+}
+
+func (b *bulkState) do(account string, cmd Command) Result {
+	res, _ := b.Apply(b.s.revision+1, Envelope{Account: account, Wall: 1}, cmd)
+	return res
+}
+
+func (b *bulkState) client(account string) ClientID {
+	return ClientID(b.do(account, RegisterClient{}).IDs[0].First)
+}
+
+func attachAs(account string) AttachSession {
+	return AttachSession{PasswordHash: passwordHash, TTL: ClientTTL, Account: account}
+}
+
+func (b *bulkState) session(account string) ClientID {
+	return ClientID(b.do("", attachAs(account)).IDs[0].First)
+}
+
+// send applies the next command of a ZooKeeper session, and acknowledges the earlier ones.
+func (b *bulkState) send(id ClientID, cmd Command) Result {
+	env := Envelope{Client: id, Sequence: b.next[id] + 1, Ack: b.next[id], Actor: ZooKeeperActor}
+	res, _ := b.Apply(b.s.revision+1, env, cmd)
+	if res.Code != ErrBusy {
+		b.next[id]++
+	}
+	return res
+}
+
+func (b *bulkState) write(id ClientID, ops ...ZnodeOp) ZnodeCode {
+	b.t.Helper()
+	res := b.send(id, WriteZnodes{Ops: ops})
+	if res.Code != Done {
+		b.t.Fatal(res.Err())
+	}
+	return res.Znodes[0].Code
+}
+
+// exhaust writes ever smaller values until not even an empty one fits.
+func exhaust(write func(name string, value []byte) bool) {
+	for i, size := 0, 256<<10; size > 0; i++ {
+		if !write(fmt.Sprint(i), make([]byte, size-1)) {
+			size /= 2
+		}
+	}
+}
+
+func (b *bulkState) fillZnodes(id ClientID, parent string, mode CreateMode) {
+	b.write(id, createOp(parent, ModePersistent))
+	exhaust(func(name string, value []byte) bool {
+		op := createOp(parent+"/"+name, mode)
+		op.Data = value
+		return b.write(id, op) == 0
+	})
+}
+
+func (b *bulkState) fillKeys(prefix string, session ClientID) {
+	exhaust(func(name string, value []byte) bool {
+		return b.do("", PutKV{Key: prefix + name, Value: value, Session: session}).Code == Done
+	})
+}
+
+func TestQuota_NobodyTakesTheRoomOfLeases(t *testing.T) {
+	hogs := map[string]func(*bulkState){
+		"znodes":       func(b *bulkState) { b.fillZnodes(b.session("hog"), "/p", ModePersistent) },
+		"ephemerals":   func(b *bulkState) { b.fillZnodes(b.session("hog"), "/e", ModeEphemeral) },
+		"keys":         func(b *bulkState) { b.fillKeys("k/", 0) },
+		"session keys": func(b *bulkState) { b.fillKeys("s/", b.client("hog")) },
+	}
+	for _, order := range [][]string{
+		{"znodes"}, {"ephemerals"}, {"keys"}, {"session keys"},
+		{"znodes", "ephemerals", "keys", "session keys"}, {"keys", "session keys", "znodes", "ephemerals"},
+	} {
+		t.Run(strings.Join(order, ","), func(t *testing.T) {
+			const quota = 8 << 20
+			b := newBulkState(t, quota)
+			for _, name := range order {
+				hogs[name](b)
+			}
+			for _, cmd := range []Command{leaseFor(1_000), PutKV{Key: "lock", Session: b.client("other")}} {
+				if res := b.do("other", cmd); res.Code != Done {
+					t.Errorf("%s: %v", cmd.Kind(), res.Err())
+				}
+			}
+			if code := b.write(b.session("other"), createOp("/lock", ModeEphemeral)); code != 0 {
+				t.Errorf("an ephemeral znode got the code %d", code)
+			}
+			typed := !slices.Contains(order, "keys") && !slices.Contains(order, "session keys")
+			if res := b.do("other", PutKV{Key: "k", Value: make([]byte, 100<<10)}); typed != (res.Code == Done) {
+				t.Errorf("an ordinary key got the error %v", res.Err())
+			}
+			if used := b.s.usage.Data; used > quota+quota/16+2*minReserveBytes {
+				t.Errorf("the state has %d bytes, which exceeds the quota and the reserves", used)
+			}
+		})
+	}
+}
+
+// A key that was written with a session must not become an ordinary key in the reserve.
+func TestQuota_ReserveCannotBeLaundered(t *testing.T) {
+	b := newBulkState(t, 1<<20)
+	b.fillKeys("k/", 0)
+	put := PutKV{Key: "lock", Value: make([]byte, 1000), Session: b.client("hog")}
+	if res := b.do("hog", put); res.Code != Done {
+		t.Fatal(res.Err())
+	}
+	for _, cmd := range []Command{
+		PutKV{Key: put.Key, Value: put.Value},
+		TxnKV{Ops: []OpKV{{Key: put.Key, Delete: true}, {Key: "copy", Value: put.Value}}},
+		TxnKV{Ops: []OpKV{{Key: "other lock", Session: put.Session}, {Key: "ordinary"}}},
+	} {
+		if res := b.do("hog", cmd); res.Code != ErrNoSpace {
+			t.Errorf("%+.20v: %v, want NO_SPACE", cmd, res.Err())
+		}
+	}
+}
+
+func TestQuota_FixedZnodeQuotaIsSetAside(t *testing.T) {
+	b := newBulkState(t, 4<<20)
+	b.do("", SetLimits{Limits: Limits{ZnodeBytes: 3 << 20}})
+	b.fillKeys("k/", 0)
+	b.fillZnodes(b.session("zk"), "/a", ModePersistent)
+	if u := b.s.Usage(); u.Znodes < 3<<20-1000 || u.Znodes > 3<<20 || u.Data > 4<<20 {
+		t.Errorf("usage = %+v, want 3 MiB of znodes in 4 MiB", u)
+	}
+	if c, z := b.s.LargestConsumer(), b.s.LargestZnodes(); c.Name != "znodes" || z.Name != `subtree "/a"` {
+		t.Errorf("the largest consumers are %v and %v", c, z)
+	}
+	for _, bad := range []SetLimits{{Limits: Limits{ZnodeBytes: 4 << 20}}, {"db", Limits{ZnodeBytes: 1}}} {
+		if res := b.do("", bad); res.Code != ErrInvalidArgument {
+			t.Errorf("%+v: %v, want INVALID_ARGUMENT", bad, res.Err())
+		}
+	}
+}
+
+func TestLargestConsumer_NamesKeyPrefix(t *testing.T) {
+	b := newBulkState(t, 1<<20)
+	for _, key := range []string{"a", "/jobs/1", "/jobs/2", "/jobs/3", "b/1", "b/2", "c"} {
+		b.do("", PutKV{Key: key})
+	}
+	if got, want := b.s.LargestConsumer().Name, `keys with the prefix "/jobs/"`; got != want {
+		t.Errorf("largest consumer = %s, want %s", got, want)
+	}
+}
+
+func TestAttachSession_HostGetsOnlyItsShare(t *testing.T) {
+	b := newBulkState(t, 160<<20)
+	opened := 0
+	for opened < MaxZooKeeperSessions && b.do("", attachAs("hog")).Code == Done {
+		opened++
+	}
+	if want := MaxZooKeeperSessions * 4 / 5; opened != want {
+		t.Errorf("one host opened %d sessions, want %d", opened, want)
+	}
+	for i := range 1000 {
+		b.session(fmt.Sprint("host", i%3))
+	}
+	resume := attachAs("hog")
+	if resume.ID = 1; b.do("", resume).Code != Done {
+		t.Error("a host at its limit cannot resume a session")
+	}
+	if got := b.s.Shortages(); len(got) != 1 || !strings.Contains(got[0], "16000 of them by hog") {
+		t.Errorf("shortages = %q, want one that names the host", got)
+	}
+}
+
+// Twenty hosts send the parts of large writes in turns. They must wait instead of failing, must not
+// block each other, and must stay near the budget.
+func TestWriteZnodesPart_LargeWritesTakeTurns(t *testing.T) {
+	b := newBulkState(t, 128<<20)
+	pending := make([][]WriteZnodesPart, 20)
+	for i := range pending {
+		b.session(fmt.Sprint("host", i))
+		op := createOp(fmt.Sprint("/", i), ModePersistent)
+		op.Data = make([]byte, 4_000_000)
+		pending[i], _ = WriteZnodes{Ops: []ZnodeOp{op}}.Split()
+	}
+	for progress := true; progress; {
+		progress = false
+		for i, parts := range pending {
+			if len(parts) == 0 {
+				continue
+			}
+			if res := b.send(ClientID(i+1), parts[0]); res.Code == Done && res.Row == 0 {
+				pending[i], progress = parts[1:], true
+			} else if res.Code != ErrBusy {
+				t.Fatalf("part %d of host %d: %+v", parts[0].Number, i, res)
+			}
+			if used := b.s.usage.Clients; used > minClientBytes+5<<20 {
+				t.Fatalf("client records use %d bytes", used)
+			}
+		}
+	}
+	if root, _ := b.s.Znode("/"); root.Children != 21 {
+		t.Errorf("%d of 20 writes completed", root.Children-1)
+	}
+}
+
+func TestWriteZnodes_UnacknowledgedResultsLeaveRoom(t *testing.T) {
+	checks := WriteZnodes{Ops: slices.Repeat([]ZnodeOp{{Type: CheckZnode, Path: "/", Version: AnyVersion}}, 20_000)}
+	for _, cmd := range []Command{checks, WriteZnodesPart{Reserve: 2 << 20, Data: []byte{1}}} {
+		b := newBulkState(t, 1<<20)
+		var res Result
+		for range 10 {
+			res = b.send(b.session("hog"), cmd)
+		}
+		if used := b.s.usage.Clients; res.Code != ErrBusy || used > minClientBytes {
+			t.Errorf("%s: %v with %d bytes used, want BUSY within the budget", cmd.Kind(), res.Err(), used)
+		}
+		b.write(b.session("hog"), createOp("/small", ModePersistent))
+		b.write(b.session("other"), checks.Ops...)
+		for id := range ClientID(12) {
+			b.send(id+1, CancelWrite{})
+		}
+		if used := b.s.usage.pools[bulkPool].total; used != 0 {
+			t.Errorf("%s: %d bytes are held after all sessions have acknowledged", cmd.Kind(), used)
+		}
+	}
+}
+
+// Locks on distinct paths leave empty containers behind.
+func TestExpireZnodes_GarbageNeverFillsTheQuota(t *testing.T) {
+	b := newBulkState(t, 1<<20)
+	id, expire := b.session("app"), ExpireZnodes{ContainerRetention: 86_400_000}
+	const cycles = 20_000
+	for i := range cycles {
+		path := fmt.Sprintf("/%06d", i)
+		lock := WriteZnodes{Ops: []ZnodeOp{
+			createOp(path, ModeContainer), createOp(path+"/lock", ModeEphemeral), deleteOp(path + "/lock"),
+		}}
+		res := b.send(id, lock)
+		if res.Code == ErrBusy {
+			b.do("", expire)
+			res = b.send(id, lock)
+		}
+		if res.Code != Done || res.Row != 0 {
+			t.Fatalf("lock %d: %+v", i, res)
+		}
+	}
+	b.do("", expire)
+	_, oldest := b.s.Znode("/000000")
+	_, recent := b.s.Znode(fmt.Sprintf("/%06d", cycles-1000))
+	if oldest || !recent {
+		t.Errorf("oldest container kept: %t, recent container kept: %t; want only the recent one", oldest, recent)
+	}
+}
+
+func TestZooKeeperSession_LargeSessionClosesInSteps(t *testing.T) {
+	b := newBulkState(t, 64<<20)
+	id := b.session("app")
+	b.write(id, slices.Repeat([]ZnodeOp{createOp("/e", ModeEphemeralSequential)}, 20_000)...)
+	b.do("", UnregisterClient{ID: id})
+	closed := b.Publish()
+	if n := closed.Counts(); n.Ephemerals == 0 || n.Ephemerals == 20_000 || n.ZooKeeperSessions != 0 {
+		t.Errorf("after the first step: %+v", n)
+	}
+	for _, s := range []*State{closed, closed.Restorable()} {
+		l := NewLoader()
+		for row := range s.Rows() {
+			l.Add(decodedCopy(t, row))
+		}
+		if _, err := l.Finish(s.revision); err != nil {
+			t.Error(err)
+		}
+	}
+	if n := closed.Restorable().Counts().Ephemerals; n != 0 {
+		t.Errorf("a restore would keep %d ephemeral znodes", n)
+	}
+	for b.do("", ExpireZnodes{}).Changed {
+		if b.Work() > stepBytes+1000 {
+			t.Fatalf("a step did %d units of work", b.Work())
+		}
+	}
+	if n := b.s.Counts().Ephemerals; n != 0 {
+		t.Errorf("%d ephemeral znodes remain", n)
+	}
+}
+
+func TestWriteZnodes_ACLWorkDoesNotGrowWithOperations(t *testing.T) {
+	var ids []ZnodeIdentity
+	for i := range 30 {
+		ids = append(ids, ZnodeIdentity{SchemeDigest, fmt.Sprintf("%01000d:x", i)})
+	}
+	auth := func(p ZnodePermissions) ZnodeACL { return ZnodeACL{p, ZnodeIdentity{Scheme: SchemeAuth}} }
+	b := newBulkState(t, 64<<20)
+	id := b.session("app")
+	same, distinct := WriteZnodes{Identities: ids}, WriteZnodes{Identities: ids}
+	for i := range ZnodePermissions(2000) {
+		same.Ops = append(same.Ops, createOp("/a", ModePersistent, auth(ZnodeAll)), deleteOp("/a"))
+		distinct.Ops = append(distinct.Ops, createOp("/a", ModePersistent, auth(i<<5)), deleteOp("/a"))
+	}
+	if res := b.send(id, distinct); res.Znodes[0].Code != ZnodeInvalidACL {
+		t.Errorf("a write that expands to 60 MB returned %+v, want ZnodeInvalidACL", res.Znodes[0])
+	}
+	res, event := b.Apply(b.s.revision+1, Envelope{Client: id, Sequence: 2, Ack: 1, Actor: ZooKeeperActor}, same)
+	if res.Row != 0 || event.Size() > 100*int64(len(event.Znodes)) {
+		t.Errorf("operation %d failed, or %d events retain %d bytes", res.Row, len(event.Znodes), event.Size())
+	}
+}

@@ -1,0 +1,48 @@
+package catalog
+
+import "encoding/binary"
+
+// ExpireZnodes deletes expired znodes that have no children, for one step of work:
+//
+//   - the remaining ephemeral znodes of closed sessions
+//   - TTL znodes whose TTL has elapsed
+//   - containers that have been empty for ContainerRetention
+//   - other empty containers, oldest first, while they use more space than is free in the znode quota
+//
+// TTLs and the retention do not apply while age-based deletion is suspended; see AgeHold.
+type ExpireZnodes struct{ ContainerRetention Millis }
+
+func (tx *Txn) expireZnodes(c ExpireZnodes) (res Result, _ *Error) {
+	for !tx.stepDone() {
+		path, ok := tx.s.ExpiredZnode(tx.s.cluster.Clocks, c.ContainerRetention)
+		if !ok {
+			break
+		}
+		tx.removeZnode(path)
+		res.Changed = true
+	}
+	return res, nil
+}
+
+// ExpiredZnode returns the first znode that ExpireZnodes would delete at the given time, if any.
+func (s *State) ExpiredZnode(now Clocks, containerRetention Millis) (path string, ok bool) {
+	if path, ok := s.orphan(); ok {
+		return path, true
+	}
+	due := func(key string, until Millis) bool {
+		return now.Held() == 0 && Millis(binary.BigEndian.Uint64([]byte(key[:numberBytes]))) <= until
+	}
+	if key, _, ok := s.znodes.timed.first(); ok && due(key, now.Wall) {
+		return key[numberBytes:], true
+	}
+	if key, _, ok := s.znodes.containers.first(); ok && (due(key, now.Wall-containerRetention) || s.hasExcessGarbage()) {
+		return key[numberBytes:], true
+	}
+	return "", false
+}
+
+// hasExcessGarbage reports whether empty containers use more space than is free in the znode quota.
+func (s *State) hasExcessGarbage() bool {
+	quota := s.ZnodeQuota()
+	return quota > 0 && s.usage.garbage > max(0, quota-s.usage.Znodes)
+}
