@@ -30,8 +30,8 @@ func (fd *feed) log(env catalog.Envelope, cmd catalog.Command) *raft.Log {
 
 func (fd *feed) do(cmd catalog.Command) *catalog.Result {
 	fd.t.Helper()
-	list, _ := fd.f.Apply(fd.log(catalog.Envelope{Wall: 1_700_000_000_000, Lease: catalog.Millis(fd.index)},
-		cmd)).([]catalog.Result)
+	list := results(fd.f.Apply(fd.log(catalog.Envelope{Wall: 1_700_000_000_000, Lease: catalog.Millis(fd.index)},
+		cmd)))
 	if len(list) != 1 {
 		fd.t.Fatalf("%s returned %d results, want 1", cmd.Kind(), len(list))
 	}
@@ -101,7 +101,7 @@ func BenchmarkApply(b *testing.B) {
 		from := cpuTime(b)
 		for _, logs := range batches {
 			out := fd.f.ApplyBatch(logs)
-			if res, _ := out[0].([]catalog.Result); res[0].Code != catalog.Done {
+			if res := results(out[0]); res[0].Code != catalog.Done {
 				b.Fatal(res[0].Err())
 			}
 		}
@@ -250,7 +250,7 @@ func BenchmarkRescale(b *testing.B) {
 		if i%64 == 0 { // keeps the table's history short
 			fd.f.state.Store(legacy)
 		}
-		if res, _ := fd.f.Apply(e).([]catalog.Result); !res[0].Changed {
+		if res := results(fd.f.Apply(e)); !res[0].Changed {
 			b.Fatal(res[0].Err())
 		}
 	}

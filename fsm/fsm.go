@@ -6,6 +6,7 @@ import (
 	"runtime/debug"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -143,9 +144,22 @@ func (f *FSM) Close() {
 // Apply calls ApplyBatch with one entry.
 func (f *FSM) Apply(l *raft.Log) any { return f.ApplyBatch([]*raft.Log{l})[0] }
 
+// MaxEntryWork limits the time that one entry takes to apply. Once its commands have done this much
+// work (see catalog.Txn.Work), the remaining commands are skipped and get no revision, and the
+// leader proposes them again. The leader cannot enforce this limit, because it learns the cost of a
+// command only after the command is in the log.
+const MaxEntryWork = 8 << 20
+
+// Response is the outcome of a command entry. It has one element for each command that was
+// executed, and there is at least one; see MaxEntryWork.
+type Response struct {
+	Results []catalog.Result
+	// Durations holds the time that each command took on this node.
+	Durations []time.Duration
+}
+
 // ApplyBatch applies a batch of entries and publishes the resulting state. The response to a
-// command entry is a []catalog.Result with one result per command. The response to any other entry
-// is nil.
+// command entry is a *Response. The response to any other entry is nil.
 //
 // If the FSM stops, ApplyBatch does not return. The FSM also stops if it receives an entry that it
 // has already applied.
@@ -213,19 +227,28 @@ func (f *FSM) run(logs []*raft.Log) (r *batchRun) {
 				r.cause = err
 				return r
 			}
-			results := make([]catalog.Result, len(list))
-			for k := range list {
-				r.apply(&list[k], &results[k])
-				if r.tx.Replaced() > maxReplaced {
-					f.publishState(r, f.Index())
-					r.partial = true
-				}
-			}
-			r.responses[i] = results
+			r.responses[i] = f.runEntry(r, list)
 		}
 		r.done++
 	}
 	return r
+}
+
+func (f *FSM) runEntry(r *batchRun, list []Submission) *Response {
+	out := &Response{make([]catalog.Result, len(list)), make([]time.Duration, len(list))}
+	start, elapsed, work, k := time.Now(), time.Duration(0), int64(0), 0
+	for ; k < len(list) && work < MaxEntryWork; k++ {
+		r.apply(&list[k], &out.Results[k])
+		work += r.tx.Work()
+		if r.tx.Replaced() > maxReplaced {
+			f.publishState(r, f.Index())
+			r.partial = true
+		}
+		out.Durations[k] = time.Since(start) - elapsed
+		elapsed += out.Durations[k]
+	}
+	out.Results, out.Durations = out.Results[:k], out.Durations[:k]
+	return out
 }
 
 // decode returns the commands of an entry. It returns an error if this FSM cannot apply one of

@@ -380,9 +380,7 @@ func TestFSM_NoAliasing(t *testing.T) {
 		clear(l.Data)
 	}
 	for _, o := range out {
-		if res, ok := o.([]catalog.Result); ok {
-			clear(res)
-		}
+		clear(results(o))
 	}
 	if err := f.State().Check(); err != nil {
 		t.Error(err)
@@ -425,4 +423,12 @@ func TestFSM_PublishesLargeBatchInParts(t *testing.T) {
 		t.Errorf("got %d events in %d parts and index %d, want all events in 2 parts and index %d", len(rec.events),
 			len(rec.revs), fd.f.Index(), fd.index)
 	}
+}
+
+// results returns the results in the response to an entry, or nil if it is not a command entry.
+func results(response any) []catalog.Result {
+	if r, ok := response.(*Response); ok {
+		return r.Results
+	}
+	return nil
 }

@@ -76,7 +76,7 @@ func TestRaft_SnapshotRestart(t *testing.T) {
 			if err := future.Error(); err != nil {
 				t.Fatal(err)
 			}
-			res, _ := future.Response().([]catalog.Result)
+			res := results(future.Response())
 			if id, ok := res[0].FirstID(); !ok || id != uint64(i) {
 				t.Fatalf("command #%d returned ID %d, want sequential IDs", i, id)
 			}

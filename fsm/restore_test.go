@@ -244,8 +244,7 @@ func TestRestoreCommands_Rejections(t *testing.T) {
 			fd, src := restoring(t, Config{})
 			var last catalog.Result
 			for _, c := range tt.change(restoreOf(src, fd.f.State(), inc)) {
-				res, _ := fd.f.Apply(fd.log(catalog.Envelope{}, c)).([]catalog.Result)
-				last = res[0]
+				last = results(fd.f.Apply(fd.log(catalog.Envelope{}, c)))[0]
 			}
 			_, there := fd.f.State().KeyValue("before")
 			if last.Code != tt.want || !there || fd.f.State().Incarnation().Number != 7 {

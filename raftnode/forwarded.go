@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/fsm"
 )
 
 // A command without a client sequence number cannot simply be forwarded again after a leader
@@ -78,7 +79,10 @@ func (t *forwardTracker) applied(logs []*raft.Log, responses []any, term uint64)
 		return
 	}
 	for i, l := range logs {
-		results, _ := responses[i].([]catalog.Result)
+		var results []catalog.Result
+		if r, ok := responses[i].(*fsm.Response); ok {
+			results = r.Results
+		}
 		for rest := l.Extensions; len(rest) > 0; {
 			var tag forwardTag
 			size, err := binary.Decode(rest, binary.BigEndian, &tag)
@@ -164,7 +168,7 @@ func (n *Node) attemptUnsequenced(
 		for i, res := range r.results {
 			switch {
 			case !r.known || !isUnknown(out[i]):
-			case res.Revision != 0 && res.Code != catalog.ErrFenced: // see enqueue
+			case res.Revision != 0 && res.Code != catalog.ErrFenced: // see Node.encode
 				out[i] = Outcome{res, res.Err()}
 			default:
 				out[i].Err = n.notLeader()

@@ -151,7 +151,9 @@ func nextIncarnation(prev catalog.Incarnation, wall catalog.Millis) catalog.Inca
 // proposeUnfenced proposes a command on behalf of a leader that is not serving yet. The clocks do
 // not advance until the leader starts serving.
 func (n *Node) proposeUnfenced(ctx context.Context, cmd catalog.Command) (catalog.Result, error) {
-	o := n.submitLocal(ctx, n.newLeadership(ctx, 0), []Submission{{Command: cmd}})[0]
+	l := n.newLeadership(ctx, 0)
+	defer l.packer.close()
+	o := n.submitLocal(ctx, l, []Submission{{Command: cmd}})[0]
 	return o.Result, o.Err
 }
 

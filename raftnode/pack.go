@@ -4,7 +4,9 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
+	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -19,139 +21,216 @@ import (
 // each entry would contain fewer commands, and the per-entry cost would limit throughput.
 const maxEntriesInFlight = 2
 
-// packer batches the concurrently pending commands of one term into log entries. A caller adds all
-// of its commands and then calls the propose method. When an entry completes, the packer proposes
-// the next one.
+// forwardedBytes is charged to Config.MaxInFlight for each forwarded call. It keeps the waiting
+// calls below the limit of the peer connection, which also carries renewals and reads.
+const forwardedBytes = 8 << 10
+
+// packer batches the concurrently pending commands of one term into log entries, in the order that
+// its scheduler chooses. When an entry completes, the packer proposes the next one.
 type packer struct {
 	n  *Node
-	mu sync.Mutex // guards the fields below
+	mu sync.Mutex // guards the fields below, and all calls and queues
 	// The closed flag is set once the term has ended. No further commands are accepted.
-	closed   bool
-	inFlight int
-	// The waiting slice contains the entries that have not been proposed yet. The last entry still
-	// accepts commands.
-	waiting []*proposal
+	closed bool
+	// The proposing flag is set while a goroutine runs proposeLocked.
+	proposing bool
+	inFlight  int
+	sched     scheduler
+	wake      *time.Timer // calls propose when the scheduler's pause ends, or is nil
 }
 
-// proposal is one log entry and the outcome of its commands.
-type proposal struct {
-	entry fsm.Entry
-	tags  []byte // encoded forwardTags
-	// The reserved map contains the part of Config.MaxInFlight that each principal has reserved for
-	// its commands in this entry.
-	reserved map[admission.Principal]*admission.Reservation
-	done     chan struct{} // closed once the fields below are set
-	// If err is nil, the results field contains one result per command. Otherwise, err applies to
-	// all commands.
+// call is the commands of one submission, which are executed in order.
+type call struct {
+	queue    *queue
+	commands []encodedCommand
+	request  uint64 // for forwardTag, or 0
+	reserved int64  // the part of Config.MaxInFlight that the call holds
+	queued   time.Time
+	// The results field has one element for each command that was executed. Once done is closed,
+	// the fields do not change, and err applies to all other commands.
 	results []catalog.Result
 	err     error
+	done    chan struct{}
 }
 
-// commandRef identifies a command by its proposal and its index within that proposal.
-type commandRef struct {
-	proposal *proposal
-	index    int
+type encodedCommand struct {
+	data  []byte
+	index int // position in the submission
 }
 
-// add appends an encoded command to the next entry. If it returns an error, the command will not
-// enter the log.
-func (p *packer) add(command []byte, tag forwardTag, owner admission.Principal) (commandRef, error) {
+// segment is the next n commands of a call. A call has only one segment in flight, because the
+// state machine may skip the end of an entry; see fsm.MaxEntryWork.
+type segment struct {
+	*call
+	n       int
+	charged time.Duration // the estimate that was charged to the queue
+}
+
+// add queues the commands of a call that fit in its share of Config.MaxInFlight, and removes the
+// others from the call. If it returns an error, the removed commands will not enter the log.
+func (p *packer) add(c *call, key queueKey, overhead int64) (err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed {
-		return commandRef{}, consensus.ErrNotLeader
+		c.commands = nil
+		return consensus.ErrNotLeader
 	}
-	// Charge the command to the last entry's reservation, even if the command does not fit in that
-	// entry. This avoids creating one reservation per command.
-	var reserved *admission.Reservation
-	if len(p.waiting) > 0 {
-		reserved = p.waiting[len(p.waiting)-1].reserved[owner]
-	}
-	var err error
-	first := reserved == nil
-	if first {
-		reserved, err = p.n.inFlight.Reserve(owner, int64(len(command)), admission.High, nil)
-	} else {
-		err = reserved.Grow(int64(len(command)), admission.High)
-	}
-	if e, full := errors.AsType[*admission.Error](err); full {
-		return commandRef{}, &catalog.Error{
-			Code: catalog.ErrBusy, Limit: uint64(e.Limit), Size: uint64(e.Used + e.Need),
-			Message: fmt.Sprintf("this principal has %d bytes of commands waiting to be replicated, "+
-				"which exceeds its current share of %d; retry later", e.Used+e.Need, e.Limit),
+	c.queued = time.Now()
+	c.queue = p.sched.queue(key, c.queued, p.n.inFlight)
+	for i, cmd := range c.commands {
+		size := int64(len(cmd.data)) + overhead
+		if e, full := errors.AsType[*admission.Error](c.queue.reserved.Grow(size, admission.High)); full {
+			c.commands, p.sched.overloaded = c.commands[:i], c.queued
+			err = &catalog.Error{
+				Code: catalog.ErrBusy, Limit: uint64(e.Limit), Size: uint64(e.Used + e.Need),
+				Message: fmt.Sprintf("this principal has %d bytes of commands waiting to be replicated, "+
+					"which exceeds its current share of %d; retry later", e.Used+e.Need, e.Limit),
+			}
+			break
 		}
+		c.reserved, overhead = c.reserved+size, 0
 	}
-	if len(p.waiting) == 0 || !p.waiting[len(p.waiting)-1].entry.Add(command) {
-		b := &proposal{done: make(chan struct{}), reserved: map[admission.Principal]*admission.Reservation{}}
-		b.entry.Add(command)
-		p.waiting = append(p.waiting, b)
+	if len(c.commands) > 0 {
+		c.results = make([]catalog.Result, 0, len(c.commands))
+		p.sched.push(c)
+		p.proposeLocked()
 	}
-	b := p.waiting[len(p.waiting)-1]
-	if first {
-		b.reserved[owner] = reserved
-	}
-	if tag.Request != 0 {
-		tag.InEntry = uint32(b.entry.Len() - 1)
-		b.tags, _ = binary.Append(b.tags, binary.BigEndian, tag) //nolint:errcheck // the type has a fixed size
-	}
-	return commandRef{b, b.entry.Len() - 1}, nil
+	return err
 }
 
-// ownerOf returns the principal that is charged for an in-flight command. The principal is
-// privileged, and may use the reserved capacity, if the command is internal (such as a lease
-// renewal) or comes from an operator or a tablet server.
-func (n *Node) ownerOf(env catalog.Envelope, cmd catalog.Command) admission.Principal {
-	p, _ := n.fsm.State().Principal(env.Actor)
-	return admission.Principal{
-		Name: env.Actor, Privileged: p.Allows(catalog.Tablet, catalog.AllDatabases) || checkPublic(env, cmd) != nil,
+// proposeLocked passes entries to the replica as long as fewer than maxEntriesInFlight are in
+// flight. It releases the lock while it waits for the replica, which can take seconds if the disk
+// hangs. Only one goroutine proposes at a time, so that entries reach the log in order.
+func (p *packer) proposeLocked() {
+	if p.proposing {
+		return
 	}
-}
-
-// propose passes waiting entries to the replica as long as fewer than maxEntriesInFlight are in
-// flight. It holds mu throughout, so that entries reach the log in order.
-func (p *packer) propose() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	for len(p.waiting) > 0 && p.inFlight < maxEntriesInFlight {
-		b := p.waiting[0]
-		p.waiting = p.waiting[1:]
-		err := p.n.replica.ProposeLog(raft.Log{Data: b.entry.Seal(), Extensions: b.tags}, func(response any, err error) {
-			p.n.finish(b, response, err)
-			p.mu.Lock()
-			p.inFlight--
-			p.mu.Unlock()
-			p.propose()
-		})
-		if err != nil {
-			p.n.finish(b, nil, err)
-			continue
+	p.proposing = true
+	defer func() { p.proposing = false }()
+	for !p.closed && p.inFlight < maxEntriesInFlight {
+		var entry fsm.Entry
+		b, pause := p.sched.next(&entry, time.Now())
+		if len(b.segments) == 0 {
+			if pause > 0 && p.wake == nil {
+				p.wake = time.AfterFunc(pause, p.resume)
+			}
+			return
 		}
 		p.inFlight++
+		tags := b.tags()
+		p.mu.Unlock()
+		err := p.n.replica.ProposeLog(raft.Log{Data: entry.Seal(), Extensions: tags}, func(response any, err error) {
+			p.mu.Lock()
+			defer p.mu.Unlock()
+			p.complete(b, response, err)
+			p.proposeLocked()
+		})
+		p.mu.Lock()
+		if err != nil {
+			p.complete(b, nil, err)
+		}
+	}
+}
+
+func (p *packer) resume() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.wake = nil
+	p.proposeLocked()
+}
+
+// tags returns the encoded forwardTags of an entry.
+func (b *batch) tags() (tags []byte) {
+	inEntry := 0
+	for _, s := range b.segments {
+		for i := 0; i < s.n && s.request != 0; i++ {
+			tags, _ = binary.Append(tags, binary.BigEndian, forwardTag{ //nolint:errcheck // the type has a fixed size
+				Request: s.request, InRequest: uint32(s.commands[len(s.results)+i].index), InEntry: uint32(inEntry + i),
+			})
+		}
+		inEntry += s.n
+	}
+	return tags
+}
+
+var errNoResult = errors.New("the state machine returned no result")
+
+// complete records the outcome of an entry. Calls that have more commands are queued again.
+func (p *packer) complete(b batch, response any, err error) {
+	p.inFlight--
+	r, ok := response.(*fsm.Response)
+	if !ok {
+		r = new(fsm.Response)
+		if err == nil { // the state machine had already applied another entry at that index
+			err = fmt.Errorf("%w: %w", consensus.ErrOutcomeUnknown, errNoResult)
+		}
+	}
+	p.sched.measured(b, r.Durations, time.Now())
+	results := r.Results
+	for _, s := range b.segments {
+		n := min(s.n, len(results))
+		if s.err == nil { // otherwise the call was abandoned, and its caller is reading the results
+			s.results = append(s.results, results[:n]...)
+		}
+		results = results[n:]
+	}
+	for _, s := range slices.Backward(b.segments) {
+		switch {
+		case s.err != nil || err != nil || len(s.results) == len(s.commands):
+			s.finish(err)
+		case p.closed:
+			s.finish(consensus.ErrNotLeader)
+		default:
+			p.sched.pushFront(s.call)
+		}
+	}
+}
+
+// finish releases a call that is neither queued nor in flight, and wakes its caller.
+func (c *call) finish(err error) {
+	if c.queue.reserved.Shrink(c.reserved); c.err == nil {
+		c.err = err
+		close(c.done)
+	}
+}
+
+// abandon ends a call with an error, and returns false if it has ended already. Commands that are
+// not in flight are never proposed.
+func (p *packer) abandon(c *call, err error) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	select {
+	case <-c.done:
+		return false
+	default:
+		c.err = err
+		close(c.done)
+		return true
 	}
 }
 
 // close rejects all waiting and future commands.
 func (p *packer) close() {
 	p.mu.Lock()
-	rejected := p.waiting
-	p.closed, p.waiting = true, nil
-	p.mu.Unlock()
-	for _, b := range rejected {
-		p.n.finish(b, nil, consensus.ErrNotLeader)
+	defer p.mu.Unlock()
+	if p.closed = true; p.wake != nil {
+		p.wake.Stop()
+	}
+	for _, q := range p.sched.queues {
+		for q.calls.Len() > 0 {
+			q.pop().finish(consensus.ErrNotLeader)
+		}
+		q.reserved.Release()
 	}
 }
 
-// finish reports an entry's outcome to the callers waiting for it.
-func (n *Node) finish(b *proposal, response any, err error) {
-	if b.results, _ = response.([]catalog.Result); err == nil && b.results == nil {
-		// The state machine had already applied another entry at that index.
-		err = fmt.Errorf("%w: %w", consensus.ErrOutcomeUnknown, errNoResult)
+// health returns an issue if commands were delayed or rejected within the last minute.
+func (p *packer) health() []HealthIssue {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.sched.overloaded.IsZero() || time.Since(p.sched.overloaded) > time.Minute {
+		return nil
 	}
-	b.err = err
-	for _, r := range b.reserved {
-		r.Release()
-	}
-	close(b.done)
+	return []HealthIssue{{Code: "OVERLOADED", Message: fmt.Sprintf(
+		"writes arrive faster than they can be applied; the commands of %s took the most time", p.sched.largest())}}
 }
-
-var errNoResult = errors.New("the state machine returned no result")

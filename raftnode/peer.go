@@ -107,7 +107,7 @@ func (n *Node) executeForwarded(ctx context.Context, m forwardMessage) []Outcome
 		}
 		list = append(list, one...)
 	}
-	out := n.submitTagged(ctx, l, list, m.Request)
+	out := n.submitTagged(ctx, l, list, m.Request, forwardedBytes)
 	for i, o := range out {
 		// Check whether the command was rejected because of the fence that this leader attached.
 		if m.Request != 0 && !list[i].Envelope.Fence.Set && o.Result.Code == catalog.ErrFenced &&

@@ -12,7 +12,7 @@ import (
 )
 
 // Submit makes a single attempt to execute a command, forwarding it to the leader if necessary. The
-// caller sets the client, sequence number, ack, fence and actor in env. The leader sets the clocks.
+// caller sets the client, sequence number, ack, fence, actor and account in env. The leader sets the clocks.
 //
 // If the command is rejected, Submit returns the result and a *catalog.Error. ErrNotLeader, ErrBusy
 // and ErrUnavailable mean that the command never entered the log. ErrOutcomeUnknown means that the
@@ -41,7 +41,8 @@ type Outcome struct {
 // SubmitAll submits commands in order as a batch. The commands share log writes and, if this node
 // is a follower, they also share messages to the leader. If a command cannot be proposed because of
 // ErrNotLeader, ErrBusy, ErrUnavailable or ErrOutcomeUnknown, the commands after it are not
-// proposed and fail with the same error.
+// proposed and fail with the same error. The whole batch counts toward the account of its first
+// command; see catalog.Envelope.Account.
 func (n *Node) SubmitAll(ctx context.Context, list []Submission) []Outcome {
 	rejected := func(s Submission) bool { return checkPublic(s.Envelope, s.Command) != nil }
 	if !slices.ContainsFunc(list, rejected) {
@@ -77,30 +78,39 @@ func (n *Node) submitAll(ctx context.Context, list []Submission) []Outcome {
 // submitLocal proposes commands on this node, which must be the leader, and waits for their
 // outcomes. Concurrent callers share log entries.
 func (n *Node) submitLocal(ctx context.Context, l *leadership, list []Submission) []Outcome {
-	return n.submitTagged(ctx, l, list, 0)
+	return n.submitTagged(ctx, l, list, 0, 0)
 }
 
 // submitTagged is like submitLocal, but for a forwarded request. If the request ID is not 0, it
-// tags the commands in the log.
-func (n *Node) submitTagged(ctx context.Context, l *leadership, list []Submission, request uint64) []Outcome {
+// tags the commands in the log. The overhead is added to the size of the commands.
+func (n *Node) submitTagged(
+	ctx context.Context, l *leadership, list []Submission, request uint64, overhead int64,
+) []Outcome {
 	out := make([]Outcome, len(list))
-	waiting := make([]commandRef, len(list))
-	for i := range list {
-		var err error
-		if waiting[i], err = n.enqueue(l, list[i].Envelope, list[i].Command, forwardTag{
-			Request: request, InRequest: uint32(i),
-		}); err != nil {
-			out[i].Err = err
-			if EndsBatch(err) {
-				copy(out[i:], failAll(len(list)-i, err))
-				break
-			}
+	c := &call{request: request, commands: make([]encodedCommand, 0, len(list)), done: make(chan struct{})}
+	for i, s := range list {
+		var data []byte
+		if data, out[i].Err = n.encode(l, s.Envelope, s.Command, request); out[i].Err == nil {
+			c.commands = append(c.commands, encodedCommand{data, i})
 		}
 	}
-	l.packer.propose()
-	for i, p := range waiting {
-		if p.proposal != nil {
-			out[i] = n.wait(ctx, l, p)
+	valid := c.commands
+	if len(valid) == 0 {
+		return out
+	}
+	if err := l.packer.add(c, n.queueOf(list[valid[0].index:]), overhead); err != nil {
+		first := valid[len(c.commands)].index
+		copy(out[first:], failAll(len(list)-first, n.callError(err)))
+	}
+	if len(c.commands) == 0 {
+		return out
+	}
+	err := n.wait(ctx, l, c)
+	for i, cmd := range c.commands {
+		if i < len(c.results) {
+			out[cmd.index] = Outcome{c.results[i], c.results[i].Err()}
+		} else {
+			out[cmd.index].Err = err
 		}
 	}
 	return out
@@ -121,60 +131,54 @@ func EndsBatch(err error) bool {
 		errors.Is(err, ErrUnavailable)
 }
 
-// enqueue adds a command to the next log entry. The caller must call l.packer.propose after
-// enqueuing its last command. Proposing earlier would put the first command in an entry by itself
-// and make the others wait for that entry.
-func (n *Node) enqueue(l *leadership, env catalog.Envelope, cmd catalog.Command, tag forwardTag) (commandRef, error) {
+// encode returns a command as it enters the log. The request is as in submitTagged.
+func (n *Node) encode(l *leadership, env catalog.Envelope, cmd catalog.Command, request uint64) ([]byte, error) {
 	env = l.envelope(env)
 	if err := n.admitCommand(env, cmd); err != nil {
 		var rejection *catalog.Error
 		if env.Client == 0 || !errors.As(err, &rejection) {
-			return commandRef{}, err
+			return nil, err
 		}
 		// An earlier copy of the command may already be in the log. If that copy was executed,
 		// CancelWrite returns its result.
 		cmd = catalog.CancelWrite{Rejection: *rejection}
 	}
-	if tag.Request != 0 && !env.Fence.Set {
+	if request != 0 && !env.Fence.Set {
 		// The follower resends the command once a later term has started, so this copy must not
 		// take effect after that point.
 		env.Fence = catalog.Some(l.fence)
 	}
-	data, err := fsm.AppendCommand(nil, env, cmd)
-	if err != nil {
-		return commandRef{}, err
-	}
-	p, err := l.packer.add(data, tag, n.ownerOf(env, cmd))
-	if err != nil {
-		return commandRef{}, n.callError(err)
-	}
-	return p, nil
+	return fsm.AppendCommand(nil, env, cmd)
 }
 
 // outcomeTimeout is how long Node.wait waits for a command's outcome after the term has ended.
 const outcomeTimeout = time.Second
 
-// wait returns a command's outcome. It returns ErrOutcomeUnknown if ctx is done first. It also
-// returns ErrOutcomeUnknown if this node loses leadership and hashicorp/raft does not report an
-// outcome within outcomeTimeout, for example because the disk is hung. The caller can then retry on
-// the next leader.
-func (n *Node) wait(ctx context.Context, l *leadership, p commandRef) Outcome {
+// wait waits until a call has ended, and returns the error for its commands that have no result. It
+// returns ErrOutcomeUnknown if ctx is done first. It also returns ErrOutcomeUnknown if this node
+// loses leadership and hashicorp/raft does not report an outcome within outcomeTimeout, for example
+// because the disk is hung. The caller can then retry on the next leader.
+func (n *Node) wait(ctx context.Context, l *leadership, c *call) error {
 	var late <-chan time.Time
 	ended := l.ended
 	for {
+		var cause error
 		select {
-		case <-p.proposal.done:
-			if p.proposal.err != nil {
-				return Outcome{Err: n.callError(p.proposal.err)}
+		case <-c.done:
+			if c.err == nil {
+				return nil
 			}
-			res := p.proposal.results[p.index]
-			return Outcome{res, res.Err()}
+			return n.callError(c.err)
 		case <-ended:
 			ended, late = nil, time.After(outcomeTimeout)
+			continue
 		case <-late:
-			return Outcome{Err: outcomeUnknown("propose", errors.New("the node is no longer the leader"))}
+			cause = errors.New("the node is no longer the leader")
 		case <-ctx.Done():
-			return Outcome{Err: outcomeUnknown("propose", context.Cause(ctx))}
+			cause = context.Cause(ctx)
+		}
+		if err := outcomeUnknown("propose", cause); l.packer.abandon(c, err) {
+			return err
 		}
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"math"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -146,26 +147,17 @@ func TestNode_Busy(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, func(cfg *Config) { cfg.MaxInFlight = 2 << 20 })
 		l := c.leader()
-		lead := l.leading()
 		c.isolate(l.cfg.ID)
-		var busy error
-		taken := 0
-		for i := range 10 {
-			_, err := l.enqueue(lead, catalog.Envelope{}, catalog.PutKV{
-				Key: fmt.Sprint(i), Value: bytes.Repeat([]byte("x"), 500_000),
-			}, forwardTag{})
-			if err != nil {
-				busy = err
-				break
+		put := Submission{Command: catalog.PutKV{Key: "k", Value: bytes.Repeat([]byte("x"), 500_000)}}
+		for i, o := range l.SubmitAll(c.timeout(time.Millisecond), slices.Repeat([]Submission{put}, 10)) {
+			if errors.Is(o.Err, ErrBusy) != (i >= 2) {
+				t.Errorf("command %d of 500,000 bytes returned %v, want ErrBusy after 2 commands", i, o.Err)
 			}
-			taken++
-		}
-		if !errors.Is(busy, ErrBusy) || taken != 2 {
-			t.Errorf("leader accepted %d commands of 500,000 bytes and then returned %v, want 2 and ErrBusy", taken, busy)
 		}
 		for actor, cmd := range map[string]catalog.Command{"other": catalog.PutKV{Key: "k"}, "": catalog.RenewLeases{}} {
-			if _, err := l.enqueue(lead, catalog.Envelope{Actor: actor}, cmd, forwardTag{}); err != nil {
-				t.Errorf("enqueue of %T from %q failed: %v", cmd, actor, err)
+			list := []Submission{{Envelope: catalog.Envelope{Actor: actor}, Command: cmd}}
+			if err := l.submitAll(c.timeout(time.Millisecond), list)[0].Err; !errors.Is(err, ErrOutcomeUnknown) {
+				t.Errorf("%T from %q returned %v, want it to be accepted", cmd, actor, err)
 			}
 		}
 		c.net.HealAll()

@@ -43,7 +43,7 @@ type MemberStatus struct {
 // HealthIssue describes a problem to the operator, as a Code and a Message. The code is either the
 // name of an error code, such as NO_SPACE or DISK_STALLED, or one of STOPPED, REMOVED, NO_LEADER,
 // TASK_FAILED, FOLLOWER_STALLED, COMMIT_STALLED, DUPLICATE_CLUSTER, CERTIFICATE, SNAPSHOT_DAMAGED,
-// SNAPSHOT_FAILED, QUOTA_LOW, MEMORY_TOO_SMALL and TOO_MANY_CLIENTS.
+// SNAPSHOT_FAILED, QUOTA_LOW, MEMORY_TOO_SMALL, OVERLOADED and TOO_MANY_CLIENTS.
 type HealthIssue = consensus.Condition
 
 // Status returns the node's status. It never blocks on a disk or a peer.
@@ -87,6 +87,7 @@ func (n *Node) health() []HealthIssue {
 		if what := l.clock.offsetWarning(); what != "" {
 			out = append(out, HealthIssue{Code: catalog.ErrClockJump.String(), Message: what})
 		}
+		out = append(out, l.packer.health()...)
 	}
 	if n.cfg.TLS != nil {
 		if p := n.cfg.TLS.Problem(n.cfg.APIAddr, n.cfg.HTTPAddr); p != "" {

@@ -106,7 +106,7 @@ func (b *commandStream) receive() (out []queuedCommand, size int, err error) {
 			ref, item.err = wire.StreamRef(m, c)
 		}
 		if item.err == nil {
-			item.sub.Envelope = envelope(ref, b.call.name)
+			item.sub.Envelope = b.call.envelope(ref)
 			item.sub.Command, item.err = wire.CommandOf(item.req)
 		}
 		out = append(out, item)

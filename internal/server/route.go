@@ -63,7 +63,7 @@ func (s *service) authorizeCreate(ctx context.Context, table string, id *uint64)
 func (s *service) createAndReread(
 	ctx context.Context, cmd catalog.CreatePartitions, missingAt catalog.Revision, reread func(view) error,
 ) (rejection, err error) {
-	res, rejection := s.propose(ctx, envelope(wire.Ref{}, callOf(ctx).name), cmd)
+	res, rejection := s.propose(ctx, callOf(ctx).envelope(wire.Ref{}), cmd)
 	if rejection != nil && api.RetryOf(rejection) != api.RetryNone {
 		return nil, rejection
 	}

@@ -30,15 +30,19 @@ func (s *Server) write(ctx context.Context, req wire.Request) (proto.Message, er
 	if err != nil {
 		return nil, err
 	}
-	w, err := s.submit(ctx, envelope(ref, callOf(ctx).name), cmd)
+	w, err := s.submit(ctx, callOf(ctx).envelope(ref), cmd)
 	if err != nil {
 		return nil, err
 	}
 	return w.response(req), nil
 }
 
-func envelope(r wire.Ref, caller string) catalog.Envelope {
-	return catalog.Envelope{Client: r.Client, Sequence: r.Sequence, Ack: r.Ack, Actor: caller}
+func (c *caller) envelope(r wire.Ref) catalog.Envelope {
+	env := catalog.Envelope{Client: r.Client, Sequence: r.Sequence, Ack: r.Ack, Actor: c.name}
+	if c.name == "" {
+		env.Account = c.account()
+	}
+	return env
 }
 
 // submit submits a command once, and then reads a state that includes the command.

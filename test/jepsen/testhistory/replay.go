@@ -67,7 +67,11 @@ func replay(logs []*raft.Log, readChecks []stateCheck) (*Replay, error) {
 		if err != nil {
 			return nil, fmt.Errorf("entry %d: %w", l.Index, err)
 		}
+		var work int64
 		for _, s := range list {
+			if work >= fsm.MaxEntryWork {
+				break
+			}
 			for len(readChecks) > 0 && readChecks[0].at <= tx.View().Revision() {
 				readChecks[0].do(tx.View())
 				readChecks = readChecks[1:]
@@ -85,7 +89,7 @@ func replay(logs []*raft.Log, readChecks []stateCheck) (*Replay, error) {
 			}
 			executed[key] = true
 			r.execute(&e, tx, env, cmd)
-			e.Hash = tx.View().Hash()
+			e.Hash, work = tx.View().Hash(), work+tx.Work()
 			r.Entries = append(r.Entries, e)
 		}
 		if i%2000 == 0 {

@@ -1,0 +1,240 @@
+package raftnode
+
+import (
+	"cmp"
+	"container/list"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/fsm"
+	"github.com/stavedb/stave/internal/admission"
+)
+
+const (
+	// entryTime is how long an entry with several commands should take to apply. Nothing overtakes
+	// an entry, so this limits how long other commands wait.
+	entryTime = 20 * time.Millisecond
+	// byteTime is charged for replicating and decoding one byte.
+	byteTime = 10 * time.Nanosecond
+	// A queue is slow if its commands take longer than slowCommand each.
+	slowCommand = entryTime / 4
+	// controlCredit is how much time a queue of control commands can use before it loses its
+	// priority.
+	controlCredit = time.Second
+	// An account competes with others for activeTime after it has submitted a command. Its queue is
+	// forgotten after idleTime.
+	activeTime, idleTime = time.Second, time.Minute
+	// A call that has waited for overloadDelay shows that the leader is overloaded.
+	overloadDelay = time.Second
+)
+
+// scheduler shares the state machine's time among accounts. It charges each queue for the time that
+// its commands took on the leader, and serves the queue that has used the least (Goyal, Vin and
+// Cheng, "Start-time fair queueing", 1996). It is not part of the replicated state.
+type scheduler struct {
+	queues map[queueKey]*queue
+	ready  []*queue // the queues that have calls, and some that no longer do
+	// The virtual field is the highest queue.used at which a queue was chosen. A queue that was idle
+	// continues from there, so that it cannot save up time.
+	virtual time.Duration
+	// Slow queues have one entry in flight at a time. While accounts compete, slow queues also pause
+	// for as long as that entry took, so that followers and readers keep up.
+	slowInFlight bool
+	pausedUntil  time.Time
+	// The last field is the queue of the client that was last active. The competed field is when a
+	// different client was last active.
+	last     *queue
+	competed time.Time
+	// These are the times of the last overload and of the last removal of idle queues.
+	overloaded, swept time.Time
+}
+
+// queueKey identifies a queue. Control commands have their own, so that they do not wait for the
+// account's other commands. So does each kind of command that Stave proposes by itself.
+type queueKey struct {
+	admission.Principal
+	control bool
+	task    catalog.Kind
+}
+
+type queue struct {
+	queueKey
+	calls    list.List // of *call
+	listed   bool      // in scheduler.ready
+	reserved *admission.Reservation
+	active   time.Time
+	// The used field is the queue's virtual time, and total is the time that was charged to it.
+	used, total time.Duration
+	// The estimate field is the apply time of a recent command.
+	estimate time.Duration
+}
+
+func (q *queue) front() *call { return q.calls.Front().Value.(*call) }           //nolint:errcheck // see queue.calls
+func (q *queue) pop() *call   { return q.calls.Remove(q.calls.Front()).(*call) } //nolint:errcheck // as above
+func (q *queue) slow() bool   { return q.task == 0 && q.estimate > slowCommand }
+
+// queueOf returns the queue for the commands of one call. A queue is privileged, and may use the
+// reserved part of Config.MaxInFlight, if it belongs to Stave, an operator or a tablet server.
+func (n *Node) queueOf(list []Submission) queueKey {
+	env, cmd := list[0].Envelope, list[0].Command
+	account := cmp.Or(env.Account, env.Actor)
+	if account == "" && env.Fence.Set || !catalog.IsPublic(cmd) {
+		return queueKey{admission.Principal{Name: "Stave", Privileged: true}, true, cmd.Kind()}
+	}
+	p, _ := n.fsm.State().Principal(env.Actor)
+	return queueKey{
+		Principal: admission.Principal{Name: account, Privileged: p.Allows(catalog.Tablet, catalog.AllDatabases)},
+		control:   !slices.ContainsFunc(list, func(s Submission) bool { return !catalog.IsControl(s.Command) }),
+	}
+}
+
+// queue returns the queue with the given key, and marks it as active.
+func (s *scheduler) queue(key queueKey, now time.Time, inFlight *admission.Budget) *queue {
+	if now.Sub(s.swept) > idleTime {
+		s.swept = now
+		maps.DeleteFunc(s.queues, func(_ queueKey, q *queue) bool {
+			idle := q.calls.Len() == 0 && now.Sub(q.active) > idleTime
+			if idle {
+				q.reserved.Release()
+			}
+			return idle
+		})
+	}
+	q := s.queues[key]
+	if q == nil {
+		if s.queues == nil {
+			s.queues = map[queueKey]*queue{}
+		}
+		q = &queue{queueKey: key, reserved: inFlight.Open(key.Principal, nil), used: s.virtual - controlCredit}
+		s.queues[key] = q
+	}
+	if key.task == 0 {
+		if s.last != nil && s.last.Name != key.Name {
+			s.competed = s.last.active
+		}
+		s.last = q
+	}
+	q.active = now
+	return q
+}
+
+func (s *scheduler) push(c *call) {
+	c.queue.calls.PushBack(c)
+	s.list(c.queue)
+}
+
+func (s *scheduler) pushFront(c *call) {
+	c.queue.calls.PushFront(c)
+	s.list(c.queue)
+}
+
+func (s *scheduler) list(q *queue) {
+	if q.listed {
+		return
+	}
+	floor := s.virtual
+	if q.control {
+		floor -= controlCredit
+	}
+	q.used, q.listed, s.ready = max(q.used, floor), true, append(s.ready, q)
+}
+
+// batch is the content of one entry.
+type batch struct {
+	segments []segment
+	estimate time.Duration
+	slow     bool // contains a command of a slow queue
+}
+
+// next fills an entry. If the only waiting queues are paused, it returns an empty batch and the
+// time until they continue.
+func (s *scheduler) next(entry *fsm.Entry, now time.Time) (b batch, pause time.Duration) {
+	slices.SortStableFunc(s.ready, func(x, y *queue) int { return cmp.Compare(x.used, y.used) })
+	for _, q := range s.ready {
+		if q.slow() && (s.slowInFlight || now.Before(s.pausedUntil)) {
+			pause = s.pausedUntil.Sub(now)
+			continue
+		}
+		used, before := q.used, len(b.segments)
+		if s.take(q, &b, entry, now); len(b.segments) > before {
+			if before == 0 {
+				s.virtual = max(s.virtual, used)
+			}
+			if q.slow() {
+				b.slow, s.slowInFlight = true, true
+			}
+		}
+	}
+	s.ready = slices.DeleteFunc(s.ready, func(q *queue) bool {
+		q.listed = q.calls.Len() > 0
+		return !q.listed
+	})
+	return b, pause
+}
+
+// take adds a queue's next commands to an entry, up to an equal share of entryTime.
+func (s *scheduler) take(q *queue, b *batch, entry *fsm.Entry, now time.Time) {
+	limit := b.estimate + entryTime/time.Duration(len(s.ready))
+	for q.calls.Len() > 0 {
+		c := q.front()
+		if c.err != nil { // abandoned
+			q.pop().finish(nil)
+			continue
+		}
+		seg := segment{call: c}
+		for _, cmd := range c.commands[len(c.results):] {
+			cost := q.estimate + byteTime*time.Duration(len(cmd.data))
+			// A slow command gets its own entry, because no result is reported until the whole entry
+			// has been applied.
+			if b.estimate >= limit || entry.Len() > 0 && b.estimate+cost > entryTime || !entry.Add(cmd.data) {
+				break
+			}
+			seg.n, seg.charged, b.estimate = seg.n+1, seg.charged+cost, b.estimate+cost
+		}
+		if seg.n == 0 {
+			return
+		}
+		if now.Sub(c.queued) > overloadDelay {
+			s.overloaded = now
+		}
+		q.pop()
+		q.used, q.active, b.segments = q.used+seg.charged, now, append(b.segments, seg)
+	}
+}
+
+// measured replaces the estimates that were charged for an entry with the durations of the commands
+// that were executed.
+func (s *scheduler) measured(b batch, durations []time.Duration, now time.Time) {
+	var total, sum time.Duration
+	count := 0
+	for i, seg := range b.segments {
+		q, cost := seg.queue, time.Duration(0)
+		for k, d := range durations[:min(seg.n, len(durations))] {
+			cost += d + byteTime*time.Duration(len(seg.commands[len(seg.results)+k].data))
+			total, sum, count = total+d, sum+d, count+1
+		}
+		durations = durations[min(seg.n, len(durations)):]
+		q.used, q.total = q.used+cost-seg.charged, q.total+cost
+		if count > 0 && (i+1 == len(b.segments) || b.segments[i+1].queue != q) {
+			// The estimate falls slowly, so that one cheap command does not admit many slow ones.
+			q.estimate, sum, count = max(sum/time.Duration(count), q.estimate/4), 0, 0
+		}
+	}
+	s.slowInFlight = s.slowInFlight && !b.slow
+	if total > slowCommand && now.Sub(s.competed) < activeTime {
+		s.pausedUntil = now.Add(min(total, activeTime))
+	}
+}
+
+// largest returns the name of the account that was charged the most time.
+func (s *scheduler) largest() string {
+	var most queue
+	for _, q := range s.queues {
+		if q.total >= most.total {
+			most.Name, most.total = q.Name, q.total
+		}
+	}
+	return cmp.Or(most.Name, "the embedding application")
+}

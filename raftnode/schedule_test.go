@@ -1,0 +1,152 @@
+package raftnode
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/fsm"
+)
+
+const slowTime = 100 * time.Millisecond
+
+// slowKeys makes every node take slowTime for each write of a key named "slow".
+func slowKeys(cfg *Config) {
+	cfg.apply = func(machine func([]*raft.Log) []any, logs []*raft.Log) []any {
+		responses := machine(logs)
+		for i, response := range responses {
+			r, ok := response.(*fsm.Response)
+			if !ok {
+				continue
+			}
+			list, _ := new(fsm.Decoder).Decode(logs[i].Data)
+			for k := range r.Results {
+				if put, ok := list[k].Command.(catalog.PutKV); ok && put.Key == "slow" {
+					time.Sleep(slowTime)
+					r.Durations[k] += slowTime
+				}
+			}
+		}
+		return responses
+	}
+}
+
+// However many slow commands are queued, and wherever they were submitted, other accounts and the
+// control commands of the same account wait for at most about one of them.
+func TestScheduler_SlowAccountsDoNotDelayOthers(t *testing.T) {
+	for _, hogs := range []int{1, 8} {
+		t.Run(fmt.Sprint(hogs), func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				c := newCluster(t, 3, slowKeys)
+				nodes := append(c.followers(), c.leader())
+				ctx, stop := context.WithCancel(t.Context())
+				var flood sync.WaitGroup
+				done := make([]int, hogs)
+				for h := range hogs {
+					slow := Submission{Envelope: catalog.Envelope{Account: fmt.Sprint("hog", h)}, Command: catalog.PutKV{Key: "slow"}}
+					nodes[0].SubmitAll(ctx, []Submission{slow}) // fsm.MaxEntryWork covers the first burst
+					flood.Go(func() {
+						for ctx.Err() == nil {
+							for _, o := range nodes[2-h%3].SubmitAll(ctx, slices.Repeat([]Submission{slow}, 12)) {
+								if o.Err == nil {
+									done[h]++
+								}
+							}
+						}
+					})
+				}
+				for i := range 300 {
+					env, cmd := catalog.Envelope{Account: "app"}, catalog.Command(catalog.PutKV{Key: "k"})
+					if i%2 == 0 {
+						env.Account, cmd = "hog0", catalog.SetLimits{}
+					}
+					start := time.Now()
+					if _, err := nodes[i%3].Submit(ctx, env, cmd); err != nil || time.Since(start) > slowTime*5/4 {
+						t.Fatalf("%s of %s took %v: %v", cmd.Kind(), env.Account, time.Since(start), err)
+					}
+					time.Sleep(100 * time.Millisecond)
+				}
+				if !slices.ContainsFunc(nodes[2].Status().Health, func(h HealthIssue) bool {
+					return h.Code == "OVERLOADED" && strings.Contains(h.Message, "hog")
+				}) {
+					t.Errorf("health = %v, want OVERLOADED with the account", nodes[2].Status().Health)
+				}
+				stop()
+				flood.Wait()
+				if least := slices.Min(done); least < 12 || slices.Max(done) > least+12 {
+					t.Errorf("the slow accounts completed %v commands, want equal shares", done)
+				}
+			})
+		})
+	}
+}
+
+// An account that has the cluster to itself is never paused.
+func TestScheduler_LoneAccountIsNotDelayed(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 3, slowKeys)
+		l, start := c.leader(), time.Now()
+		for range 50 {
+			if _, err := l.Submit(t.Context(), catalog.Envelope{}, catalog.PutKV{Key: "slow"}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if took := time.Since(start); took > 55*slowTime {
+			t.Errorf("50 commands of %v took %v", slowTime, took)
+		}
+	})
+}
+
+// Commands that the state machine skips are proposed again, and run once and in order.
+func TestPacker_ExpensiveEntryIsContinued(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		var longest int
+		c := newCluster(t, 3, func(cfg *Config) {
+			if cfg.ID == "n1" {
+				cfg.apply = func(machine func([]*raft.Log) []any, logs []*raft.Log) []any {
+					responses := machine(logs)
+					for _, response := range responses {
+						if r, ok := response.(*fsm.Response); ok {
+							longest = max(longest, len(r.Results))
+						}
+					}
+					return responses
+				}
+			}
+		})
+		c.propose(c.leader(), catalog.CreateDatabase{Name: "db"})
+		table := catalog.CreateTable{Table: "db.t"}
+		for i := range 16 {
+			table.Columns = append(table.Columns, catalog.NewColumn{
+				Name: fmt.Sprint("c", i), Type: "INT", Comment: strings.Repeat("x", 4000),
+			})
+		}
+		c.propose(c.leader(), table)
+		var list []Submission
+		for i := range 200 { // each small command rewrites the large row
+			list = append(list, Submission{Command: catalog.AlterTable{
+				Table: "db.t", Set: []catalog.Property{{Key: "k", Value: fmt.Sprint(i)}},
+			}}, Submission{Command: catalog.AllocateIDs{Counter: "c", Count: 1}})
+		}
+		next := uint64(0)
+		for _, n := range []*Node{c.leader(), c.followers()[0]} {
+			for i, o := range n.SubmitAll(t.Context(), list) {
+				if id, _ := o.Result.FirstID(); o.Err != nil || i%2 == 1 && id != next {
+					t.Fatalf("command %d returned ID %d and %v, want %d", i, id, o.Err, next)
+				}
+				next += uint64(i % 2)
+			}
+		}
+		c.converge()
+		if c.stop("n1"); longest == 0 || longest > len(list)/2 {
+			t.Errorf("one entry executed %d of %d commands", longest, len(list))
+		}
+	})
+}
