@@ -20,6 +20,9 @@ func stateHealth(st *catalog.State) (out []HealthIssue) {
 	}
 	add(catalog.ErrClockJump.String(), clockJumpWarning(st))
 	add("TOO_MANY_CLIENTS", clientLimitWarning(st))
+	for _, shortage := range st.Shortages() {
+		add("TOO_MANY_CLIENTS", shortage)
+	}
 	add(catalog.ErrTableImporting.String(), unfinishedImports(st))
 	return out
 }

@@ -36,12 +36,14 @@ type Node struct {
 	taskErrors  taskErrors
 	nextChanges atomic.Pointer[[]string] // result of the leader's last member poll
 	inFlight    *admission.Budget        // total size of the commands that have not completed
-	restoring   chan struct{}            // semaphore held during a restore
-	appends     appends
-	unregister  func()        // set by Open to a function that unregisters the metrics
-	started     atomic.Bool   // true if the start has been logged but the stop has not
-	reads       atomic.Uint64 // reads served since the node started
-	activity    activity
+	// These fields cache the results of the scans for quotaHealth.
+	largestConsumer, largestZnodes consumerCache
+	restoring                      chan struct{} // semaphore held during a restore
+	appends                        appends
+	unregister                     func()        // set by Open to a function that unregisters the metrics
+	started                        atomic.Bool   // true if the start has been logged but the stop has not
+	reads                          atomic.Uint64 // reads served since the node started
+	activity                       activity
 }
 
 // Open starts a node. If the directory is new, Open blocks until the node has bootstrapped or

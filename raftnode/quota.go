@@ -2,6 +2,8 @@ package raftnode
 
 import (
 	"fmt"
+	"sync"
+	"time"
 
 	"github.com/stavedb/stave/catalog"
 )
@@ -19,7 +21,7 @@ const (
 	// memoryPerQuota is the number of bytes of memory required per byte of quota. It combines three
 	// factors:
 	//
-	//   - Client records add 25%.
+	//   - Client records, ZooKeeper sessions and the reserves add about a third.
 	//   - Two states are in memory during a restore or snapshot installation.
 	//   - The heap may be 1.5 times the accounted size.
 	memoryPerQuota = 4
@@ -55,12 +57,34 @@ func (n *Node) ReplacedBytes() int64 { return n.fsm.Replaced() }
 // nearlyFull reports whether at least 90% of the quota is used.
 func nearlyFull(used, quota int64) bool { return quota > 0 && used >= quota-quota/10 }
 
+// consumerCache holds the result of a scan for the largest consumer of a quota.
+type consumerCache struct {
+	mu      sync.Mutex // guards the fields below
+	scanned time.Time
+	largest catalog.Consumer
+}
+
+// describe returns the largest consumer, and scans for it at most every ten seconds.
+func (c *consumerCache) describe(scan func() catalog.Consumer) string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if time.Since(c.scanned) > 10*time.Second {
+		c.largest, c.scanned = scan(), time.Now()
+	}
+	return fmt.Sprintf("the largest consumer is %s with %d bytes", c.largest.Name, c.largest.Size)
+}
+
 // quotaHealth returns the health issues related to the quota.
 func (n *Node) quotaHealth(st *catalog.State) (out []HealthIssue) {
-	if used, quota := st.Usage().Data, st.Quota(); nearlyFull(used, quota) {
+	if used, quota := st.QuotaUsed(), st.Quota(); nearlyFull(used, quota) {
 		out = append(out, HealthIssue{Code: "QUOTA_LOW", Message: fmt.Sprintf(
-			"the cluster is using %d of its %d quota bytes; writes that would exceed the quota fail with NO_SPACE", used,
-			quota)})
+			"the cluster is using %d of its %d quota bytes; writes that would exceed the quota fail with NO_SPACE; %s",
+			used, quota, n.largestConsumer.describe(st.LargestConsumer))})
+	}
+	if used, quota := st.Usage().Znodes, st.ZnodeQuota(); nearlyFull(used, quota) {
+		out = append(out, HealthIssue{Code: "QUOTA_LOW", Message: fmt.Sprintf(
+			"znodes are using %d of their %d quota bytes; writes that would exceed the quota fail with QuotaExceeded; %s",
+			used, quota, n.largestZnodes.describe(st.LargestZnodes))})
 	}
 	if n.tooSmallFor(st.Quota()) {
 		out = append(out, HealthIssue{Code: "MEMORY_TOO_SMALL", Message: fmt.Sprintf(

@@ -84,7 +84,8 @@ func (a *app) showStatus(r *pb.StatusResponse, err error) error {
 		facts.add("tablet servers", fmt.Sprintf("%d of %d expired", n.GetExpiredServers(), n.GetServers()))
 	}
 	if n.GetZnodes() > 0 {
-		facts.add("zookeeper", fmt.Sprintf("%d znodes, %d sessions", n.GetZnodes(), n.GetZookeeperSessions()))
+		facts.add("zookeeper", fmt.Sprintf("%d znodes, %d sessions, %s", n.GetZnodes(), n.GetZookeeperSessions(),
+			usageText(r.GetZnodeUsage())))
 	}
 	facts.add("usage", usageText(r.GetUsage()))
 	for _, u := range r.GetDatabaseUsage()[:min(len(r.GetDatabaseUsage()), 10)] {
@@ -238,8 +239,9 @@ func (a *app) clusterLimits() *cobra.Command {
 			"are not specified are left unchanged.",
 		Example: "  stave cluster limits --partitions 1000000 --database shop",
 	}, func(ctx context.Context, s *connection, _ []string) error {
-		if r.Limits.Buckets == 0 && r.Limits.Partitions == 0 && r.Limits.Replicas == 0 && r.Limits.Bytes == 0 {
-			return usagef("nothing to change: set --buckets, --partitions, --replicas or --quota-bytes to a positive value")
+		if proto.Size(r.Limits) == 0 {
+			return usagef("nothing to change: set --buckets, --partitions, --replicas, --quota-bytes or " +
+				"--znode-quota-bytes to a positive value")
 		}
 		return a.showResult(s.cluster.SetLimits(ctx, &r))
 	})
@@ -248,6 +250,8 @@ func (a *app) clusterLimits() *cobra.Command {
 	c.Flags().Uint32Var(&r.Limits.Replicas, "replicas", 0, "maximum number of replicas that one command can create")
 	c.Flags().Uint64Var(&r.Limits.Bytes, "quota-bytes", 0,
 		"maximum size in bytes of the cluster state, or of the database")
+	c.Flags().Uint64Var(&r.Limits.ZnodeBytes, "znode-quota-bytes", 0,
+		"part of the cluster's quota, in bytes, that is set aside for znodes")
 	c.Flags().StringVar(&r.Database, "database", "", "apply the limits to this database only")
 	return c
 }

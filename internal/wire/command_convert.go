@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"cmp"
 	"fmt"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
@@ -185,9 +186,7 @@ func RequestFromCommand(cmd catalog.Command) (Request, error) {
 func requestFrom(cmd catalog.Command) Request {
 	switch c := cmd.(type) {
 	case catalog.SetLimits:
-		l := &pb.Limits{
-			Buckets: c.Limits.Buckets, Partitions: c.Limits.Partitions, Replicas: c.Limits.Replicas, Bytes: c.Limits.Bytes,
-		}
+		l := cmp.Or(limitsToProto(c.Limits), &pb.Limits{})
 		return &pb.SetLimitsRequest{Database: c.Database, Limits: l}
 	case catalog.SetMemberSettings:
 		return &pb.SetMemberSettingsRequest{Voters: optTo[uint32](c.Voters), RemoveAfterMs: optTo[int64](c.RemoveAfter)}

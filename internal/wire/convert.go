@@ -131,12 +131,15 @@ func limitsToProto(l catalog.Limits) *pb.Limits {
 	if l == (catalog.Limits{}) {
 		return nil
 	}
-	return &pb.Limits{Buckets: l.Buckets, Partitions: l.Partitions, Replicas: l.Replicas, Bytes: l.Bytes}
+	return &pb.Limits{
+		Buckets: l.Buckets, Partitions: l.Partitions, Replicas: l.Replicas, Bytes: l.Bytes, ZnodeBytes: l.ZnodeBytes,
+	}
 }
 
 func limitsFromProto(p *pb.Limits) catalog.Limits {
 	return catalog.Limits{
 		Buckets: p.GetBuckets(), Partitions: p.GetPartitions(), Replicas: p.GetReplicas(), Bytes: p.GetBytes(),
+		ZnodeBytes: p.GetZnodeBytes(),
 	}
 }
 

@@ -487,7 +487,9 @@ type StatusResponse struct {
 	DatabaseUsage []*Usage `protobuf:"bytes,12,rep,name=database_usage,json=databaseUsage,proto3" json:"database_usage,omitempty"`
 	// majority is true if the responding node reached the leader and a majority of the voters. If it
 	// is false, the response may be out of date. The field is present only if query_members is true.
-	Majority      *bool `protobuf:"varint,13,opt,name=majority,proto3,oneof" json:"majority,omitempty"`
+	Majority *bool `protobuf:"varint,13,opt,name=majority,proto3,oneof" json:"majority,omitempty"`
+	// znode_usage is the size and the quota of the znodes. They also count toward usage.
+	ZnodeUsage    *Usage `protobuf:"bytes,14,opt,name=znode_usage,json=znodeUsage,proto3" json:"znode_usage,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -611,6 +613,13 @@ func (x *StatusResponse) GetMajority() bool {
 		return *x.Majority
 	}
 	return false
+}
+
+func (x *StatusResponse) GetZnodeUsage() *Usage {
+	if x != nil {
+		return x.ZnodeUsage
+	}
+	return nil
 }
 
 // Usage is the accounted size of the cluster state or of one database. It is identical on all
@@ -1824,7 +1833,7 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x18under_replicated_buckets\x18\v \x01(\x04R\x16underReplicatedBuckets\x121\n" +
 	"\x15below_min_isr_buckets\x18\f \x01(\x04R\x12belowMinIsrBuckets\x12'\n" +
 	"\x0fexpired_servers\x18\r \x01(\x04R\x0eexpiredServers\x120\n" +
-	"\x14failing_over_servers\x18\x0e \x01(\x04R\x12failingOverServers\"\xcc\x04\n" +
+	"\x14failing_over_servers\x18\x0e \x01(\x04R\x12failingOverServers\"\xfe\x04\n" +
 	"\x0eStatusResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x120\n" +
@@ -1841,7 +1850,9 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	" \x03(\tR\x0eplannedActions\x12%\n" +
 	"\x05usage\x18\v \x01(\v2\x0f.stave.v1.UsageR\x05usage\x126\n" +
 	"\x0edatabase_usage\x18\f \x03(\v2\x0f.stave.v1.UsageR\rdatabaseUsage\x12\x1f\n" +
-	"\bmajority\x18\r \x01(\bH\x01R\bmajority\x88\x01\x01B\n" +
+	"\bmajority\x18\r \x01(\bH\x01R\bmajority\x88\x01\x01\x120\n" +
+	"\vznode_usage\x18\x0e \x01(\v2\x0f.stave.v1.UsageR\n" +
+	"znodeUsageB\n" +
 	"\n" +
 	"\b_changedB\v\n" +
 	"\t_majority\"c\n" +
@@ -2008,56 +2019,57 @@ var file_stave_v1_cluster_proto_depIdxs = []int32{
 	2,  // 8: stave.v1.StatusResponse.conditions:type_name -> stave.v1.Condition
 	6,  // 9: stave.v1.StatusResponse.usage:type_name -> stave.v1.Usage
 	6,  // 10: stave.v1.StatusResponse.database_usage:type_name -> stave.v1.Usage
-	2,  // 11: stave.v1.MemberActivity.conditions:type_name -> stave.v1.Condition
-	29, // 12: stave.v1.ActivityResponse.header:type_name -> stave.v1.ResponseHeader
-	8,  // 13: stave.v1.ActivityResponse.members:type_name -> stave.v1.MemberActivity
-	29, // 14: stave.v1.DiagnosticsResponse.header:type_name -> stave.v1.ResponseHeader
-	11, // 15: stave.v1.DiagnosticsResponse.files:type_name -> stave.v1.DiagnosticFile
-	29, // 16: stave.v1.RegisterClientResponse.header:type_name -> stave.v1.ResponseHeader
-	29, // 17: stave.v1.RenewClientResponse.header:type_name -> stave.v1.ResponseHeader
-	29, // 18: stave.v1.UnregisterClientResponse.header:type_name -> stave.v1.ResponseHeader
-	27, // 19: stave.v1.SnapshotSaveRequest.consistency:type_name -> stave.v1.Consistency
-	29, // 20: stave.v1.SnapshotChunk.header:type_name -> stave.v1.ResponseHeader
-	29, // 21: stave.v1.SnapshotRestoreResponse.header:type_name -> stave.v1.ResponseHeader
-	1,  // 22: stave.v1.Cluster.Status:input_type -> stave.v1.StatusRequest
-	7,  // 23: stave.v1.Cluster.Activity:input_type -> stave.v1.ActivityRequest
-	10, // 24: stave.v1.Cluster.Diagnostics:input_type -> stave.v1.DiagnosticsRequest
-	13, // 25: stave.v1.Cluster.RegisterClient:input_type -> stave.v1.RegisterClientRequest
-	15, // 26: stave.v1.Cluster.RenewClient:input_type -> stave.v1.RenewClientRequest
-	17, // 27: stave.v1.Cluster.UnregisterClient:input_type -> stave.v1.UnregisterClientRequest
-	31, // 28: stave.v1.Cluster.CancelWrite:input_type -> stave.v1.CancelWriteRequest
-	19, // 29: stave.v1.Cluster.AddMember:input_type -> stave.v1.AddMemberRequest
-	20, // 30: stave.v1.Cluster.PromoteMember:input_type -> stave.v1.PromoteMemberRequest
-	21, // 31: stave.v1.Cluster.RemoveMember:input_type -> stave.v1.RemoveMemberRequest
-	22, // 32: stave.v1.Cluster.TransferLeadership:input_type -> stave.v1.TransferLeadershipRequest
-	32, // 33: stave.v1.Cluster.SetLimits:input_type -> stave.v1.SetLimitsRequest
-	33, // 34: stave.v1.Cluster.SetMemberSettings:input_type -> stave.v1.SetMemberSettingsRequest
-	23, // 35: stave.v1.Cluster.SnapshotSave:input_type -> stave.v1.SnapshotSaveRequest
-	25, // 36: stave.v1.Cluster.SnapshotRestore:input_type -> stave.v1.SnapshotRestoreRequest
-	34, // 37: stave.v1.Cluster.Commands:input_type -> stave.v1.CommandsRequest
-	35, // 38: stave.v1.Cluster.Reads:input_type -> stave.v1.ReadsRequest
-	5,  // 39: stave.v1.Cluster.Status:output_type -> stave.v1.StatusResponse
-	9,  // 40: stave.v1.Cluster.Activity:output_type -> stave.v1.ActivityResponse
-	12, // 41: stave.v1.Cluster.Diagnostics:output_type -> stave.v1.DiagnosticsResponse
-	14, // 42: stave.v1.Cluster.RegisterClient:output_type -> stave.v1.RegisterClientResponse
-	16, // 43: stave.v1.Cluster.RenewClient:output_type -> stave.v1.RenewClientResponse
-	18, // 44: stave.v1.Cluster.UnregisterClient:output_type -> stave.v1.UnregisterClientResponse
-	36, // 45: stave.v1.Cluster.CancelWrite:output_type -> stave.v1.WriteResponse
-	5,  // 46: stave.v1.Cluster.AddMember:output_type -> stave.v1.StatusResponse
-	5,  // 47: stave.v1.Cluster.PromoteMember:output_type -> stave.v1.StatusResponse
-	5,  // 48: stave.v1.Cluster.RemoveMember:output_type -> stave.v1.StatusResponse
-	5,  // 49: stave.v1.Cluster.TransferLeadership:output_type -> stave.v1.StatusResponse
-	36, // 50: stave.v1.Cluster.SetLimits:output_type -> stave.v1.WriteResponse
-	36, // 51: stave.v1.Cluster.SetMemberSettings:output_type -> stave.v1.WriteResponse
-	24, // 52: stave.v1.Cluster.SnapshotSave:output_type -> stave.v1.SnapshotChunk
-	26, // 53: stave.v1.Cluster.SnapshotRestore:output_type -> stave.v1.SnapshotRestoreResponse
-	37, // 54: stave.v1.Cluster.Commands:output_type -> stave.v1.CommandsResponse
-	38, // 55: stave.v1.Cluster.Reads:output_type -> stave.v1.ReadsResponse
-	39, // [39:56] is the sub-list for method output_type
-	22, // [22:39] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	6,  // 11: stave.v1.StatusResponse.znode_usage:type_name -> stave.v1.Usage
+	2,  // 12: stave.v1.MemberActivity.conditions:type_name -> stave.v1.Condition
+	29, // 13: stave.v1.ActivityResponse.header:type_name -> stave.v1.ResponseHeader
+	8,  // 14: stave.v1.ActivityResponse.members:type_name -> stave.v1.MemberActivity
+	29, // 15: stave.v1.DiagnosticsResponse.header:type_name -> stave.v1.ResponseHeader
+	11, // 16: stave.v1.DiagnosticsResponse.files:type_name -> stave.v1.DiagnosticFile
+	29, // 17: stave.v1.RegisterClientResponse.header:type_name -> stave.v1.ResponseHeader
+	29, // 18: stave.v1.RenewClientResponse.header:type_name -> stave.v1.ResponseHeader
+	29, // 19: stave.v1.UnregisterClientResponse.header:type_name -> stave.v1.ResponseHeader
+	27, // 20: stave.v1.SnapshotSaveRequest.consistency:type_name -> stave.v1.Consistency
+	29, // 21: stave.v1.SnapshotChunk.header:type_name -> stave.v1.ResponseHeader
+	29, // 22: stave.v1.SnapshotRestoreResponse.header:type_name -> stave.v1.ResponseHeader
+	1,  // 23: stave.v1.Cluster.Status:input_type -> stave.v1.StatusRequest
+	7,  // 24: stave.v1.Cluster.Activity:input_type -> stave.v1.ActivityRequest
+	10, // 25: stave.v1.Cluster.Diagnostics:input_type -> stave.v1.DiagnosticsRequest
+	13, // 26: stave.v1.Cluster.RegisterClient:input_type -> stave.v1.RegisterClientRequest
+	15, // 27: stave.v1.Cluster.RenewClient:input_type -> stave.v1.RenewClientRequest
+	17, // 28: stave.v1.Cluster.UnregisterClient:input_type -> stave.v1.UnregisterClientRequest
+	31, // 29: stave.v1.Cluster.CancelWrite:input_type -> stave.v1.CancelWriteRequest
+	19, // 30: stave.v1.Cluster.AddMember:input_type -> stave.v1.AddMemberRequest
+	20, // 31: stave.v1.Cluster.PromoteMember:input_type -> stave.v1.PromoteMemberRequest
+	21, // 32: stave.v1.Cluster.RemoveMember:input_type -> stave.v1.RemoveMemberRequest
+	22, // 33: stave.v1.Cluster.TransferLeadership:input_type -> stave.v1.TransferLeadershipRequest
+	32, // 34: stave.v1.Cluster.SetLimits:input_type -> stave.v1.SetLimitsRequest
+	33, // 35: stave.v1.Cluster.SetMemberSettings:input_type -> stave.v1.SetMemberSettingsRequest
+	23, // 36: stave.v1.Cluster.SnapshotSave:input_type -> stave.v1.SnapshotSaveRequest
+	25, // 37: stave.v1.Cluster.SnapshotRestore:input_type -> stave.v1.SnapshotRestoreRequest
+	34, // 38: stave.v1.Cluster.Commands:input_type -> stave.v1.CommandsRequest
+	35, // 39: stave.v1.Cluster.Reads:input_type -> stave.v1.ReadsRequest
+	5,  // 40: stave.v1.Cluster.Status:output_type -> stave.v1.StatusResponse
+	9,  // 41: stave.v1.Cluster.Activity:output_type -> stave.v1.ActivityResponse
+	12, // 42: stave.v1.Cluster.Diagnostics:output_type -> stave.v1.DiagnosticsResponse
+	14, // 43: stave.v1.Cluster.RegisterClient:output_type -> stave.v1.RegisterClientResponse
+	16, // 44: stave.v1.Cluster.RenewClient:output_type -> stave.v1.RenewClientResponse
+	18, // 45: stave.v1.Cluster.UnregisterClient:output_type -> stave.v1.UnregisterClientResponse
+	36, // 46: stave.v1.Cluster.CancelWrite:output_type -> stave.v1.WriteResponse
+	5,  // 47: stave.v1.Cluster.AddMember:output_type -> stave.v1.StatusResponse
+	5,  // 48: stave.v1.Cluster.PromoteMember:output_type -> stave.v1.StatusResponse
+	5,  // 49: stave.v1.Cluster.RemoveMember:output_type -> stave.v1.StatusResponse
+	5,  // 50: stave.v1.Cluster.TransferLeadership:output_type -> stave.v1.StatusResponse
+	36, // 51: stave.v1.Cluster.SetLimits:output_type -> stave.v1.WriteResponse
+	36, // 52: stave.v1.Cluster.SetMemberSettings:output_type -> stave.v1.WriteResponse
+	24, // 53: stave.v1.Cluster.SnapshotSave:output_type -> stave.v1.SnapshotChunk
+	26, // 54: stave.v1.Cluster.SnapshotRestore:output_type -> stave.v1.SnapshotRestoreResponse
+	37, // 55: stave.v1.Cluster.Commands:output_type -> stave.v1.CommandsResponse
+	38, // 56: stave.v1.Cluster.Reads:output_type -> stave.v1.ReadsResponse
+	40, // [40:57] is the sub-list for method output_type
+	23, // [23:40] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_cluster_proto_init() }

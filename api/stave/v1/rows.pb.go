@@ -328,7 +328,10 @@ type Limits struct {
 	Replicas uint32 `protobuf:"varint,3,opt,name=replicas,proto3" json:"replicas,omitempty"`
 	// The bytes field is the storage quota of the cluster or of one database. A command must fit in
 	// both the cluster's quota and its database's quota.
-	Bytes         uint64 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Bytes uint64 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// znode_bytes is the part of the cluster's quota that is set aside for znodes. If it was never
+	// set, znodes may use three quarters of what other data leaves free.
+	ZnodeBytes    uint64 `protobuf:"varint,5,opt,name=znode_bytes,json=znodeBytes,proto3" json:"znode_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -387,6 +390,13 @@ func (x *Limits) GetReplicas() uint32 {
 func (x *Limits) GetBytes() uint64 {
 	if x != nil {
 		return x.Bytes
+	}
+	return 0
+}
+
+func (x *Limits) GetZnodeBytes() uint64 {
+	if x != nil {
+		return x.ZnodeBytes
 	}
 	return 0
 }
@@ -1064,7 +1074,7 @@ type BucketState struct {
 	LeaderEpoch      int32  `protobuf:"varint,3,opt,name=leader_epoch,json=leaderEpoch,proto3" json:"leader_epoch,omitempty"`
 	BucketEpoch      int32  `protobuf:"varint,4,opt,name=bucket_epoch,json=bucketEpoch,proto3" json:"bucket_epoch,omitempty"`
 	CoordinatorEpoch int64  `protobuf:"varint,5,opt,name=coordinator_epoch,json=coordinatorEpoch,proto3" json:"coordinator_epoch,omitempty"`
-	// ready is false if the bucket's data was abandoned, until the bucket has a live replica.
+	// ready is false if all of the bucket's replicas were abandoned, until it has a live one.
 	Ready bool `protobuf:"varint,6,opt,name=ready,proto3" json:"ready,omitempty"`
 	// isr is empty while the bucket has no leader.
 	Isr     []int32 `protobuf:"varint,7,rep,packed,name=isr,proto3" json:"isr,omitempty"`
@@ -3055,14 +3065,16 @@ var File_stave_v1_rows_proto protoreflect.FileDescriptor
 
 const file_stave_v1_rows_proto_rawDesc = "" +
 	"\n" +
-	"\x13stave/v1/rows.proto\x12\bstave.v1\x1a\x15stave/v1/header.proto\"t\n" +
+	"\x13stave/v1/rows.proto\x12\bstave.v1\x1a\x15stave/v1/header.proto\"\x95\x01\n" +
 	"\x06Limits\x12\x18\n" +
 	"\abuckets\x18\x01 \x01(\rR\abuckets\x12\x1e\n" +
 	"\n" +
 	"partitions\x18\x02 \x01(\rR\n" +
 	"partitions\x12\x1a\n" +
 	"\breplicas\x18\x03 \x01(\rR\breplicas\x12\x14\n" +
-	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\"P\n" +
+	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\x12\x1f\n" +
+	"\vznode_bytes\x18\x05 \x01(\x04R\n" +
+	"znodeBytes\"P\n" +
 	"\x0eMemberSettings\x12\x16\n" +
 	"\x06voters\x18\x01 \x01(\rR\x06voters\x12&\n" +
 	"\x0fremove_after_ms\x18\x02 \x01(\x03R\rremoveAfterMs\"\xb7\x06\n" +
