@@ -45,7 +45,7 @@ func init() {
 	defineRow("kv", keyValueSize, loadWith((*Txn).putKeyValue), (*checker).keyValues)
 	defineRow("counter", counterSize, loadWith((*Txn).putCounter), (*checker).counters)
 	defineRow("dropped", droppedSize, loadWith((*Txn).putDropped), (*checker).dropped)
-	defineRow("rebalance", rebalanceSize, (*Txn).putRebalance, (*checker).rebalance)
+	defineRow("rebalance", rebalanceSize, (*Txn).loadRebalance, (*checker).rebalance)
 	defineRow("import", importSize, loadWith((*Txn).putImport), (*checker).imports)
 	defineRow("client", clientSize, (*Txn).putClient, (*checker).clients)
 	defineRow("stored", storedSize, (*Txn).loadStored, (*checker).stored)
@@ -58,6 +58,11 @@ func (tx *Txn) loadStored(r *RemoteStorage) {
 	tx.s.hash += tx.hash.stored(r)
 	tx.charge(r, sizeOf(r))
 	tx.s.stored.set(tx.s.gen, r.key(), r)
+}
+
+func (tx *Txn) loadRebalance(r *Rebalance) {
+	account(tx, nil, r)
+	tx.s.rebal = r
 }
 
 func (tx *Txn) loadPrincipal(r *Principal) {

@@ -131,7 +131,7 @@ func (c *Client) resultPool(size int64) pool {
 // can be stored. A client's oldest outstanding sequence number is always admitted, so every client
 // makes progress.
 func (s *State) checkResultBudget(c *Client, sequence uint64) *Error {
-	if sequence == c.Watermark+1 {
+	if sequence == c.Watermark+1 || s.usage.Clients < minClientBytes/2 {
 		return nil
 	}
 	err := s.checkShare(ErrBusy, c.resultPool(0), c.Account, resultBytes)

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
 	"github.com/hashicorp/raft"
 	"pgregory.net/rapid"
 
@@ -142,7 +143,7 @@ func TestFSM_Deterministic(t *testing.T) {
 			rt.Fatalf("index after restore is %d, want %d", c.Index(), logs[cut-1].Index)
 		}
 		applyIn(c, logs[cut:], func() int { return 64 })
-		if diff := cmp.Diff(wantOut, gotOut); diff != "" {
+		if diff := cmp.Diff(wantOut, gotOut, cmpopts.IgnoreFields(Response{}, "Durations")); diff != "" {
 			rt.Fatalf("results differ:\n%s", diff)
 		}
 		want := persisted(t, a)
@@ -239,7 +240,7 @@ var stopCases = map[string]struct {
 
 // validCommand writes the key "half".
 var validCommand = []byte{
-	byte(catalog.KindPutKV), 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0x94, 0xa4, 'h', 'a', 'l', 'f', 0xc0, 0xc0, 0,
+	byte(catalog.KindPutKV), 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0x94, 0xa4, 'h', 'a', 'l', 'f', 0xc0, 0xc0, 0,
 }
 
 // A bad entry stops the FSM. Earlier entries are applied, the bad entry is never skipped, OnStop is

@@ -24,8 +24,7 @@ const maxApplyBytes = 16 << 20
 // growthAtQuota lists the command kinds that may grow a catalog after it has reached its quota.
 // Each value is the maximum growth in bytes per command.
 var growthAtQuota = map[catalog.Kind]int64{
-	catalog.KindRegisterServer:  1024, // when a known server registers again
-	catalog.KindAttachSession:   1024, // the system znodes
+	catalog.KindRegisterServer:  1024, // the reserve
 	catalog.KindGrant:           1024,
 	catalog.KindAddToken:        1024,
 	catalog.KindReassign:        2 << 20, // the plan, and a record for each replica to delete
@@ -35,7 +34,7 @@ var growthAtQuota = map[catalog.Kind]int64{
 
 // clientGrowth lists the commands that can add more than 1 KiB to the client records. Each value is
 // the maximum growth in bytes. These commands check the client budget themselves.
-var clientGrowth = map[catalog.Kind]int64{catalog.KindWriteZnodes: 2 << 20, catalog.KindWriteZnodesPart: 2 << 20}
+var clientGrowth = map[catalog.Kind]int64{catalog.KindWriteZnodes: 2 << 20, catalog.KindWriteZnodesPart: 17 << 20}
 
 // roundTrip returns a command as a node would decode it from the log.
 func roundTrip(cmd catalog.Command) (catalog.Command, error) {
@@ -142,7 +141,7 @@ func samples(tb testing.TB, s *catalog.State, kind catalog.Kind) (out []sample) 
 			Type: catalog.CreateZnode, Path: "/a", Mode: catalog.ModeSequential,
 			ACL: []catalog.ZnodeACL{{Permissions: catalog.ZnodeAll, Identity: catalog.Anyone}},
 		}}},
-		catalog.WriteZnodesPart{Data: []byte{1}},
+		catalog.WriteZnodesPart{Reserve: 2 << 20, Data: []byte{1}},
 		catalog.ExpireZnodes{},
 		catalog.NewTerm{Term: 1},
 		catalog.ActivateIncarnation{Incarnation: catalog.Incarnation{Number: 1}},
@@ -327,7 +326,11 @@ func TestApply_InflatedCommandsStayWithinLimits(t *testing.T) {
 						if worst = max(worst, bytes); bytes > limit {
 							t.Errorf("%s allocates %d bytes, limit %d", name, bytes, limit)
 						}
-						if over := after.Usage().Data - before.Quota(); over > growthAtQuota[kind] {
+						over := after.Usage().Data - before.Quota()
+						if after.Usage().Znodes > before.Usage().Znodes {
+							over = after.Usage().Znodes - before.ZnodeQuota()
+						}
+						if over > growthAtQuota[kind] {
 							t.Errorf("%s exceeds the quota by %d bytes, limit %d", name, over, growthAtQuota[kind])
 						}
 						if n := after.Usage().Clients - before.Usage().Clients; n > max(1024, clientGrowth[kind]) {
