@@ -17,6 +17,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"time"
 )
 
 // Priority determines how much of a budget a principal may use. The principal's usage is limited to
@@ -68,6 +69,17 @@ type Budget struct {
 	used     int64
 	accounts map[Principal]*account
 	queues   map[queueKey]*list.List // each list is non-empty and holds *waiter values in arrival order
+	shortage shortage
+}
+
+// shortage describes the most recent time that a budget was exhausted.
+type shortage struct {
+	at time.Time
+	// The largest field names the account that had the highest usage at the time in the measured
+	// field.
+	largest  string
+	used     int64
+	measured time.Time
 }
 
 type account struct {
@@ -103,6 +115,46 @@ func (b *Budget) Used() int64 {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.used
+}
+
+// Exhausted reports whether a reservation is waiting, or was rejected or delayed within the last
+// minute. If so, it returns the name and the usage of the principal that used the most at that
+// time. A reservation that could never fit does not count.
+func (b *Budget) Exhausted() (largest string, used int64, ok bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for key := range b.queues {
+		b.recordShortageLocked(key.account)
+	}
+	if s := b.shortage; !s.at.IsZero() && time.Since(s.at) <= time.Minute {
+		return s.largest, s.used, true
+	}
+	return "", 0, false
+}
+
+// ReportExhausted makes Exhausted report a consumer that has exhausted a separate limit on the same
+// resource.
+func (b *Budget) ReportExhausted(consumer string, used int64) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.shortage = shortage{at: time.Now(), largest: consumer, used: used}
+}
+
+// recordShortageLocked records that an account did not get what it requested. It scans all accounts
+// at most once per second, because clients can cause rejections at any rate.
+func (b *Budget) recordShortageLocked(starved *account) {
+	s := &b.shortage
+	if s.at = time.Now(); s.at.Sub(s.measured) >= time.Second {
+		s.measured, s.used = s.at, -1
+		for _, a := range b.accounts {
+			if a.used > s.used {
+				s.largest, s.used = a.Name, a.used
+			}
+		}
+	}
+	if starved.used > s.used {
+		s.largest, s.used = starved.Name, starved.used
+	}
 }
 
 // Reservation is a part of a budget. After Release, all of its methods have no effect.
@@ -264,6 +316,7 @@ func (r *Reservation) growLocked(n int64, priority Priority) ([]*Reservation, *E
 	if most := b.limit(a, 0, priority); r.n+n > most {
 		return nil, &Error{Principal: a.Name, Used: r.n, Need: n, Limit: most, Permanent: true}
 	}
+	b.recordShortageLocked(a)
 	err := &Error{Principal: a.Name, Used: a.used, Need: n, Limit: limit}
 	if a.used+n <= limit {
 		return nil, err
@@ -286,7 +339,9 @@ func (b *Budget) wakeLocked() {
 	if len(b.queues) == 0 {
 		return
 	}
+	now := time.Now()
 	for key, queue := range b.queues {
+		b.shortage.at = now
 		for a := key.account; queue.Len() > 0; {
 			w := queue.Front().Value.(*waiter)
 			if !w.r.released && a.used+w.n > b.limit(a, b.used-a.used, key.priority) {

@@ -226,3 +226,33 @@ func TestListener_ReplacesOldestPendingConnection(t *testing.T) {
 		}
 	})
 }
+
+func TestBudget_ExhaustedNamesLargestAccount(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := NewBudget(960)
+		want := func(when, want string) {
+			t.Helper()
+			if got := fmt.Sprintln(b.Exhausted()); got != want+"\n" {
+				t.Errorf("%s: Exhausted() = %q, want %q", when, got, want)
+			}
+		}
+		held, _ := b.Reserve(ann, 560, Normal, nil)
+		r := b.Open(bob, nil)
+		_ = r.Grow(1000, Normal)
+		want("after a request that can never fit", " 0 false")
+		_ = r.Grow(300, Normal)
+		want("after a rejection", "ann 560 true")
+		time.Sleep(2 * time.Minute)
+		want("long after the rejection", " 0 false")
+
+		go r.Wait(t.Context(), 300, Normal)
+		time.Sleep(2 * time.Minute)
+		want("during a wait", "ann 560 true")
+		time.Sleep(2 * time.Minute)
+		held.Release()
+		time.Sleep(time.Minute)
+		want("after the wait", "ann 560 true")
+		time.Sleep(time.Second)
+		want("long after the wait", " 0 false")
+	})
+}

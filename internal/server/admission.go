@@ -6,9 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"sync/atomic"
+	"strings"
 	"syscall"
-	"time"
 
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
@@ -56,13 +55,6 @@ type budgets struct {
 	memory, connections *admission.Budget
 	// perConnection lists the charges for one connection.
 	perConnection []admission.Charge
-	// rejected records the most recent overload rejection of an authenticated principal.
-	rejected atomic.Pointer[rejection]
-}
-
-type rejection struct {
-	at        time.Time
-	principal string
 }
 
 func newBudgets(memory int64) *budgets {
@@ -157,7 +149,7 @@ func (s *Server) admitConnection(conn *admission.Conn, p admission.Principal) er
 	if !errors.As(err, &e) || s.budgets.perConnection[failed].Budget == s.budgets.memory {
 		return s.overloaded(err)
 	}
-	s.recordRejection("connections", e.Principal)
+	s.metrics.rejected("connections")()
 	return busy(int(e.Limit),
 		"%s has %d connections to node %s, and its current limit is %d: share connections, or retry later", e.Principal,
 		e.Used, s.id, e.Limit)
@@ -180,29 +172,28 @@ func (s *Server) overloaded(err error) error {
 			"the call needs about %d bytes of memory on node %s, above the limit of %d: send or request less at a time",
 			size, s.id, e.Limit)
 	}
-	s.recordRejection("memory", e.Principal)
+	s.metrics.rejected("memory")()
 	return &catalog.Error{Code: catalog.ErrBusy, Limit: uint64(e.Limit), Size: uint64(size), Message: fmt.Sprintf(
 		"calls of %s need %d bytes of memory on node %s, above its current share of %d: retry later", e.Principal,
 		size, s.id, e.Limit)}
 }
 
-func (s *Server) recordRejection(resource, principal string) {
-	s.metrics.rejected(resource)()
-	s.budgets.rejected.Store(&rejection{time.Now(), principal})
-}
-
-// overloadCondition returns the OVERLOADED condition if a call was rejected within the last minute,
-// and nil otherwise.
+// overloadCondition returns the OVERLOADED condition if a client of any port was rejected or delayed
+// within the last minute, and nil otherwise.
 func (s *Server) overloadCondition() *pb.Condition {
-	r := s.budgets.rejected.Load()
-	if r == nil || time.Since(r.at) > time.Minute {
+	var found []string
+	if largest, used, ok := s.budgets.memory.Exhausted(); ok {
+		found = append(found, fmt.Sprintf("%s used the most request memory when it ran short: %.1f of %d MiB",
+			largest, float64(used)/(1<<20), s.budgets.memory.Capacity()>>20))
+	}
+	if largest, used, ok := s.budgets.connections.Exhausted(); ok {
+		found = append(found, fmt.Sprintf("%s had the most connections when they ran short: %d of %d",
+			largest, used, s.budgets.connections.Capacity()))
+	}
+	if found == nil {
 		return nil
 	}
-	return &pb.Condition{
-		Code: "OVERLOADED",
-		Message: fmt.Sprintf("%s exceeded its share of memory or connections; calls use %d of %d MiB",
-			r.principal, s.budgets.memory.Used()>>20, s.budgets.memory.Capacity()>>20),
-	}
+	return &pb.Condition{Code: "OVERLOADED", Message: strings.Join(found, "; ")}
 }
 
 // charge adds n bytes to the call's reservation, or returns BUSY or TOO_LARGE.
