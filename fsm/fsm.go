@@ -14,7 +14,7 @@ import (
 )
 
 // Publisher receives the events of applied commands. The watch history implements it. Its methods
-// are called from the apply goroutine and must not block.
+// are called from the apply goroutine, so any time that they wait delays all commands.
 type Publisher interface {
 	// Publish delivers the events of a batch, in order, after the state at rev has been published.
 	// The list may be empty, and a very large batch is delivered in parts. The publisher owns the

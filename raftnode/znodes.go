@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/watch"
@@ -25,6 +26,7 @@ func (p publisher) Publish(rev catalog.Revision, events []*catalog.Event) {
 		e.Znodes = nil
 		return len(e.Changes) == 0
 	}))
+	p.n.znodes.awaitRoom()
 }
 
 // Reset implements fsm.Publisher.
@@ -33,8 +35,12 @@ func (p publisher) Reset(inc catalog.Incarnation, rev catalog.Revision, events [
 	p.History.Reset(inc, rev, events)
 }
 
-// maxZnodeBacklog limits the estimated size, in bytes, of the undelivered events in a ZnodeFeed.
-const maxZnodeBacklog = 64 << 20
+const (
+	// maxZnodeBacklog limits the size, in bytes, of the undelivered events in a ZnodeFeed.
+	maxZnodeBacklog = 32 << 20
+	// maxZnodeWait is how long a full ZnodeFeed delays the state machine before it fails.
+	maxZnodeWait = time.Second
+)
 
 var (
 	errSnapshotInstalled = errors.New("the node installed a snapshot, which skipped znode events")
@@ -52,7 +58,9 @@ type ZnodeFeed struct {
 	// state was delivered.
 	state  *catalog.State
 	events [][]catalog.ZnodeEvent
-	size   int
+	size   int64
+	// drained, if not nil, is closed when the events are delivered or discarded.
+	drained chan struct{}
 	// The "following" flag is set while events are being collected. Start sets the flag, and an
 	// error clears it until the next Start.
 	following bool
@@ -66,7 +74,8 @@ func (n *Node) ZnodeFeed() *ZnodeFeed { return &n.znodes }
 func (f *ZnodeFeed) Start() *catalog.State {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.following, f.events, f.size, f.err = true, nil, 0, nil
+	f.drain()
+	f.following, f.err = true, nil
 	return f.state
 }
 
@@ -83,8 +92,7 @@ func (f *ZnodeFeed) Next(ctx context.Context) (st *catalog.State, events [][]cat
 	if ctx.Err() != nil {
 		f.fail(context.Cause(ctx))
 	}
-	events, f.events, f.size = f.events, nil, 0
-	return f.state, events, f.err
+	return f.state, f.drain(), f.err
 }
 
 func (f *ZnodeFeed) publish(st *catalog.State, events []*catalog.Event) {
@@ -97,15 +105,29 @@ func (f *ZnodeFeed) publish(st *catalog.State, events []*catalog.Event) {
 		if !f.following || len(event.Znodes) == 0 {
 			continue
 		}
-		f.events = append(f.events, event.Znodes)
-		for _, e := range event.Znodes {
-			f.size += 64 + len(e.Path)
-		}
-	}
-	if f.size > maxZnodeBacklog {
-		f.fail(errZnodeBacklog)
+		f.events, f.size = append(f.events, event.Znodes), f.size+event.Size()
 	}
 	f.advance(st)
+}
+
+// awaitRoom waits for the reader if the backlog is full. Failing at once would let a burst of writes
+// from one client disconnect all ZooKeeper clients.
+func (f *ZnodeFeed) awaitRoom() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.size <= maxZnodeBacklog {
+		return
+	}
+	drained := make(chan struct{})
+	f.drained = drained
+	f.mu.Unlock()
+	select {
+	case <-drained:
+	case <-time.After(maxZnodeWait):
+	}
+	if f.mu.Lock(); f.size > maxZnodeBacklog {
+		f.fail(errZnodeBacklog)
+	}
 }
 
 func (f *ZnodeFeed) reset(st *catalog.State) {
@@ -115,7 +137,19 @@ func (f *ZnodeFeed) reset(st *catalog.State) {
 	f.advance(st)
 }
 
-func (f *ZnodeFeed) fail(err error) { f.following, f.events, f.size, f.err = false, nil, 0, err }
+func (f *ZnodeFeed) fail(err error) {
+	f.drain()
+	f.following, f.err = false, err
+}
+
+// drain removes and returns the undelivered events.
+func (f *ZnodeFeed) drain() (events [][]catalog.ZnodeEvent) {
+	if f.drained != nil {
+		close(f.drained)
+	}
+	events, f.events, f.size, f.drained = f.events, nil, 0, nil
+	return events
+}
 
 func (f *ZnodeFeed) advance(st *catalog.State) {
 	f.state = st
