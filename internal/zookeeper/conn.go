@@ -30,9 +30,6 @@ const (
 	// connection can also have a batch of the same size in flight, so 2*maxQueued must be less than
 	// catalog.ClientWindow.
 	maxQueued = 256
-	// stallTimeout is how long the server waits for more bytes of a large request after it has
-	// reserved memory for the request.
-	stallTimeout = 10 * time.Second
 )
 
 // conn is a client connection. After the handshake, it has four goroutines: readRequests, execute,
@@ -47,34 +44,49 @@ type conn struct {
 	ctx    context.Context //nolint:containedctx // canceled with the reason when the connection is closed
 	close  context.CancelCauseFunc
 
-	// These fields are set by the handshake.
+	// These fields are set by the handshake. The subject is that of the verified client certificate,
+	// if there is one.
+	subject string
+	account *account
 	session catalog.ClientID
 	lease   *lease
 	// The memory field is the reservation for requests and queued frames. The watchMemory field is
 	// the reservation for watches.
 	memory, watchMemory *admission.Reservation
 
-	// identities holds the connection's authenticated identities. When the client authenticates,
-	// the slice is replaced rather than modified.
-	identities atomic.Pointer[[]catalog.ZnodeIdentity]
+	// caller holds the connection's authenticated identities.
+	caller atomic.Pointer[catalog.ZnodeCaller]
 	// closing is true after the client has requested to close its session. While the flag is true,
 	// deleting the session does not close the connection, so the response can still be sent.
 	closing atomic.Bool
-	// pending is the number of requests that have been read but have no response yet.
-	pending atomic.Int32
+	// paused is true while the server is not reading the client's requests; see conn.keepAlive.
+	paused atomic.Bool
+	// overdrawn is true if conn.charge has exceeded the account's share.
+	overdrawn atomic.Bool
+	// pending is the number of requests that have been read but have no response yet. The responded
+	// channel is signaled when it decreases.
+	pending   atomic.Int32
+	responded chan struct{}
 	// These fields count the frames received and sent.
 	received, sent atomic.Int64
-	// synced is the number of requests that had been received when the latest sync started. Only
-	// the execute goroutine uses it.
-	synced   int64
-	requests chan *request
-	out      *outbox
-	writes   writeQueue
+	// socketWrites is incremented before and after each write to the socket.
+	socketWrites atomic.Uint64
+	requests     chan *request
+	out          *outbox
 
-	// watched holds the paths that the connection watches. lastEvent is the sequence number of the
-	// last event that was queued for the connection. Both fields are guarded by watchTable.mu.
-	watched   map[string]struct{}
-	lastEvent uint64
+	// Only the execute goroutine uses these fields. The synced field is the number of requests that
+	// had been received when the latest sync started. The watchCredit field is the number of
+	// additional watches that watchMemory covers. The busy field is the time used since the last
+	// call to conn.yield that waited for a turn.
+	busy        time.Duration
+	synced      int64
+	watchCredit int
+	writes      writeQueue
+
+	// watched holds the connection's watches. The delivery field collects its events during
+	// watchTable.trigger. Both fields are guarded by watchTable.mu.
+	watched  compactSet[watchKey]
+	delivery *delivery
 }
 
 // serve handles a connection until it is closed.
@@ -92,8 +104,8 @@ func (c *conn) run() error {
 	if err != nil {
 		return err
 	}
-	if text, ok := c.server.fourLetterWord(string(first[:])); ok {
-		return c.sendLast([]byte(text))
+	if word := string(first[:]); isFourLetterWord(word) {
+		return c.serveWord(word)
 	}
 	size := binary.BigEndian.Uint32(first[:])
 	if size > maxConnectBytes {
@@ -111,11 +123,10 @@ func (c *conn) run() error {
 		return err
 	}
 	defer c.release()
-	c.requests, c.watched, c.out = make(chan *request, maxQueued), map[string]struct{}{}, newOutbox()
+	c.requests, c.responded, c.out = make(chan *request, maxQueued), make(chan struct{}, 1), newOutbox()
 	if err := c.attach(connect); err != nil {
 		return err
 	}
-	defer c.detach()
 
 	var tasks sync.WaitGroup
 	for _, task := range []func() error{c.readRequests, c.execute, c.writeFrames} {
@@ -127,6 +138,8 @@ func (c *conn) run() error {
 	}
 	c.close(c.keepAlive())
 	tasks.Wait()
+	c.detach()
+	c.abandonWrites()
 	return nil
 }
 
@@ -146,11 +159,12 @@ func (c *conn) open() (first [lengthBytes]byte, err error) {
 			return first, err
 		}
 		if chains := secure.ConnectionState().VerifiedChains; len(chains) > 0 {
-			ids = append(ids, catalog.ZnodeIdentity{Scheme: catalog.SchemeX509, ID: chains[0][0].Subject.String()})
+			c.subject = chains[0][0].Subject.String()
+			ids = append(ids, catalog.ZnodeIdentity{Scheme: catalog.SchemeX509, ID: c.subject})
 		}
 		c.stream = secure
 	}
-	c.identities.Store(&ids)
+	c.caller.Store(catalog.NewZnodeCaller(ids))
 	c.in = bufio.NewReader(c.stream)
 	_, err = io.ReadFull(c.in, first[:])
 	return first, err
@@ -196,8 +210,8 @@ func (c *conn) closeWrite() bool {
 // readRequests reads and queues the client's requests. It responds to pings directly, so that a
 // client stays connected while its other requests wait for a leader.
 func (c *conn) readRequests() error {
-	for {
-		r, err := c.readRequest()
+	for writes := 0; ; {
+		r, err := c.readRequest(writes)
 		if err != nil {
 			return err
 		}
@@ -206,24 +220,44 @@ func (c *conn) readRequests() error {
 		r.number = c.received.Add(1)
 		c.server.stats.received.Add(1)
 		if r.op == opPing {
-			// Omit the zxid from the response. A ping response can overtake a request that restores
-			// watches, so the client may not have received all events up to the current zxid.
-			c.notify(newResponse(xidPing, 0, 0).frame())
+			c.out.ping()
 			continue
 		}
+		if writes++; !r.isWrite() {
+			writes = 0
+		}
 		c.pending.Add(1)
-		select {
-		case c.requests <- r:
-		case <-c.ctx.Done():
-			return nil
+		if err := c.enqueue(r); err != nil {
+			return err
 		}
 		if r.op == opCloseSession {
+			c.pause()
 			return nil // stop reading, so that an EOF cannot cancel the closeSession request
 		}
 	}
 }
 
-func (c *conn) readRequest() (*request, error) {
+// pause records that the server has stopped reading requests, until resume is called.
+func (c *conn) pause() (resume func()) {
+	c.paused.Store(true)
+	c.lease.touch()
+	return func() { c.paused.Store(false) }
+}
+
+func (c *conn) enqueue(r *request) error {
+	if len(c.requests) == cap(c.requests) {
+		defer c.pause()()
+	}
+	select {
+	case c.requests <- r:
+		return nil
+	case <-c.ctx.Done():
+		return context.Cause(c.ctx)
+	}
+}
+
+// readRequest reads the next request. See reserveRequest for the writes argument.
+func (c *conn) readRequest(writes int) (*request, error) {
 	head, err := c.in.Peek(lengthBytes + requestHeaderBytes)
 	if err != nil {
 		return nil, err
@@ -240,13 +274,13 @@ func (c *conn) readRequest() (*request, error) {
 		r.rejected = catalog.ZnodeBadArguments
 		c.server.rejected("limit", c, fmt.Errorf("the request has %d bytes, limit %d", size, maxRequestBytes))
 	default:
-		if err = c.reserveRequest(size); err == nil {
+		if err = c.reserveRequest(op, size, writes); err == nil {
 			return c.readBody(size)
-		} else if c.ctx.Err() != nil {
+		} else if !errors.As(err, new(*admission.Error)) {
 			return nil, err
 		}
-		r.rejected = catalog.ZnodeQuotaExceeded
-		c.server.rejected("overloaded", c, err)
+		r.rejected = catalog.ZnodeBadArguments
+		c.server.rejected("limit", c, explainMemory(err))
 	}
 	_, err = io.CopyN(io.Discard, c.in, lengthBytes+size)
 	return r, err
@@ -255,8 +289,26 @@ func (c *conn) readRequest() (*request, error) {
 // readBody reads and decodes a request frame. The caller must have reserved memory for the frame.
 func (c *conn) readBody(size int64) (*request, error) {
 	frame := make([]byte, lengthBytes+size)
+	if err := c.readFrame(frame); err != nil {
+		return nil, err
+	}
+	var r *request
+	if size > heavyBytes {
+		defer c.pause()()
+	}
+	if err := c.compute(size > heavyBytes, func() { r = decodeRequest(frame[lengthBytes:]) }); err != nil {
+		return nil, err
+	}
+	r.reserved = requestBytes(size)
+	if r.rejected != 0 && len(r.writes)+len(r.reads) == catalog.MaxZnodeOps {
+		c.server.rejected("limit", c, fmt.Errorf("the multi has more than %d operations", catalog.MaxZnodeOps))
+	}
+	return r, nil
+}
+
+func (c *conn) readFrame(frame []byte) error {
 	var stalled *time.Timer
-	if size > smallRequest {
+	if len(frame) > lengthBytes+smallRequest {
 		stalled = time.AfterFunc(stallTimeout, func() {
 			c.close(errors.New("the client stopped in the middle of a request"))
 		})
@@ -264,18 +316,13 @@ func (c *conn) readBody(size int64) (*request, error) {
 	}
 	for chunk := range slices.Chunk(frame, 64<<10) {
 		if _, err := io.ReadFull(c.in, chunk); err != nil {
-			return nil, err
+			return err
 		}
 		if stalled != nil {
 			stalled.Reset(stallTimeout)
 		}
 	}
-	r := decodeRequest(frame[lengthBytes:])
-	r.reserved = requestBytes(size)
-	if r.rejected != 0 && len(r.writes)+len(r.reads) == catalog.MaxZnodeOps {
-		c.server.rejected("limit", c, fmt.Errorf("the multi has more than %d operations", catalog.MaxZnodeOps))
-	}
-	return r, nil
+	return nil
 }
 
 // execute runs the requests in order. It returns nil after it has queued the connection's final
@@ -295,11 +342,14 @@ func (c *conn) execute() error {
 				return nil
 			}
 		}
-		err := c.out.awaitRoom(c.ctx)
+		err := c.awaitRoom()
 		if err == nil && r.isWrite() {
 			r, err = c.writeBatch(r)
 		} else if err == nil {
-			r, err = nil, c.executeOne(r)
+			start := time.Now()
+			if r, err = nil, c.executeOne(r); err == nil {
+				err = c.yield(time.Since(start))
+			}
 		}
 		if err != nil {
 			return err
@@ -311,12 +361,20 @@ func (c *conn) execute() error {
 // executeOne runs a request that is not a write.
 func (c *conn) executeOne(r *request) error {
 	switch {
+	case r.rejected != 0 && r.op.restoresWatches():
+		// Clients ignore an error in this response, so they would miss events.
+		err := fmt.Errorf("the watches cannot be restored: the request failed with code %d", r.rejected)
+		c.server.rejected("watches", c, err)
+		return err
 	case r.rejected != 0:
+	case r.op.restoresWatches():
+		if err := c.restoreWatches(r); err != nil {
+			return err
+		}
 	case r.op == opCloseSession:
 		return c.closeSession(r)
 	case r.op == opAuth, r.op == opSASL:
-		c.authenticate(r)
-		return nil
+		return c.compute(r.size > heavyBytes, func() { c.authenticate(r) })
 	case r.op == opSync && r.number > c.synced:
 		if err := c.sync(); err != nil {
 			return err
@@ -325,60 +383,23 @@ func (c *conn) executeOne(r *request) error {
 	return c.read(r)
 }
 
-// respond queues the response to a request, and releases the request's memory.
+// respond queues the response to a request. The response takes over the request's memory.
 func (c *conn) respond(r *request, frame []byte) {
-	c.memory.Force(frameBytes(frame))
-	c.memory.Shrink(r.reserved)
+	response := item{data: frame, frames: 1}
+	if more := response.bytes() - r.reserved; more > 0 {
+		c.charge(more)
+	} else {
+		c.memory.Shrink(-more)
+	}
 	c.pending.Add(-1)
-	c.out.add(frame, false)
+	signal(c.responded)
+	c.out.resume(response)
 	c.server.stats.observe(r)
 }
 
-var errSlowClient = errors.New("the client is not reading its watch events")
-
-// notify queues a frame that is not subject to request backpressure, such as a watch event or a
-// ping response. It closes the connection if too many such frames are queued.
-func (c *conn) notify(frame []byte) {
-	c.memory.Force(frameBytes(frame))
-	if !c.out.add(frame, true) {
-		c.close(errSlowClient)
-	}
-}
-
-// writeFrames sends the queued frames. It pauses whenever the session has not been renewed recently
-// enough; see lease.awaitSendable.
-func (c *conn) writeFrames() error {
-	w := bufio.NewWriter(leasedWriter{c})
-	var frames [][]byte
-	for last := false; !last; {
-		var err error
-		if frames, last, err = c.out.take(c.ctx, frames); err != nil {
-			return err
-		}
-		var size int64
-		for _, frame := range frames {
-			_, _ = w.Write(frame) //nolint:errcheck // Flush returns the error
-			size += frameBytes(frame)
-		}
-		if err := w.Flush(); err != nil {
-			return err
-		}
-		c.memory.Shrink(size)
-		c.sent.Add(int64(len(frames)))
-		c.server.stats.sent.Add(int64(len(frames)))
-	}
-	if c.closeWrite() && !c.closing.Load() { // wait until readRequests sees the end of the input
-		_ = sleep(c.ctx, lingerTimeout) //nolint:errcheck // the connection is closed in either case
-	}
-	return io.EOF
-}
-
-type leasedWriter struct{ c *conn }
-
-// Write implements io.Writer.
-func (w leasedWriter) Write(p []byte) (int, error) {
-	if err := w.c.lease.awaitSendable(w.c.ctx); err != nil {
-		return 0, err
-	}
-	return w.c.stream.Write(p)
+// notify queues encoded frames that are not responses to queued requests.
+func (c *conn) notify(data []byte, frames int) {
+	i := item{data: data, frames: frames}
+	c.memory.Force(i.bytes())
+	c.out.add(i)
 }

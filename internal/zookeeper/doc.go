@@ -23,6 +23,17 @@
 // between a read and the registration of its watch. If the node has skipped events, the server
 // closes all connections. The clients then reconnect and restore their watches.
 //
+// Long work happens outside the lock, at a position in the connection's output that was fixed under
+// the lock. A connection with many events gets a reference to a shared batch, which its writer
+// encodes. A request that visits many znodes reserves the position of its response.
+//
+// # Overload
+//
+// The protocol has no way to request a retry, so overload delays a client instead of failing its
+// requests: the server stops reading from the socket. Memory, CPU-heavy work and batches of writes
+// are shared fairly among accounts. If a delay lasts too long, or a watch or an event cannot be
+// kept, the server closes the connection, which every client recovers from.
+//
 // # Session expiry
 //
 // A client assumes that its session is alive until it has received nothing for two thirds of the
@@ -38,5 +49,6 @@
 //
 // A client thus stops relying on its session before any other client can observe that the session
 // has expired. The guarantee does not hold if a process is paused or a message is delayed for more
-// than half a second. Package test/model checks these rules.
+// than half a second. Package test/model checks these rules. They also hold while the server has
+// stopped reading, when it renews the session and sends ping responses without waiting for pings.
 package zookeeper

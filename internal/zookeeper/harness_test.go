@@ -11,6 +11,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/stavedb/stave"
+	"github.com/stavedb/stave/internal/memnet"
 	"github.com/stavedb/stave/stavetest"
 	zk "github.com/stavedb/stave/test/testzk"
 )
@@ -20,21 +21,30 @@ const timeout = 12 * time.Second
 // cluster is an in-memory cluster in which every node serves the ZooKeeper protocol.
 type cluster struct {
 	*stavetest.Cluster
-	t *testing.T
+	t       *testing.T
+	network *memnet.Network
 }
 
 // inCluster starts a cluster of the given size and runs the test against it in virtual time.
 func inCluster(t *testing.T, size int, test func(*cluster), configure ...func(*stave.Config)) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		listen := func(c *stave.Config) { c.ZooKeeper.Addr = c.ID + ":2181" }
-		test(&cluster{stavetest.NewCluster(t, size, append(configure, listen)...), t})
+		c := &cluster{t: t}
+		c.Cluster = stavetest.NewCluster(t, size, append(configure, func(cfg *stave.Config) {
+			cfg.ZooKeeper.Addr, c.network = cfg.ID+":2181", cfg.Network.(*memnet.Host).Network()
+		})...)
+		test(c)
 	})
 }
 
 func (c *cluster) dial(node string) net.Conn {
 	c.t.Helper()
-	conn, err := c.Dial(c.t.Context(), node+":2181")
+	return c.dialFrom("dialer", node)
+}
+
+func (c *cluster) dialFrom(host, node string) net.Conn {
+	c.t.Helper()
+	conn, err := c.network.Host(host).Dial(c.t.Context(), node+":2181")
 	if err != nil {
 		c.t.Fatal(err)
 	}

@@ -94,6 +94,9 @@ type encoder struct {
 	// The need field is 0 while the frame fits within the limit. Once the limit is exceeded, the
 	// frame is incomplete, and the field is a lower bound for the size of the complete frame.
 	need int
+	// If measuring is true, the encoder only counts buffers and strings, in the skipped field.
+	measuring bool
+	skipped   int
 }
 
 const lengthBytes = 4
@@ -102,10 +105,12 @@ func newEncoder() *encoder {
 	return &encoder{out: make([]byte, lengthBytes, 128), limit: math.MaxInt32}
 }
 
+func (e *encoder) size() int { return len(e.out) + e.skipped }
+
 // fits reports whether n more bytes can be appended.
 func (e *encoder) fits(n int) bool {
-	if e.need == 0 && len(e.out)+n > e.limit {
-		e.need = len(e.out) + n
+	if e.need == 0 && e.size()+n > e.limit {
+		e.need = e.size() + n
 	}
 	return e.need == 0
 }
@@ -122,19 +127,23 @@ func (e *encoder) int32(v int32) { e.out = binary.BigEndian.AppendUint32(e.out, 
 func (e *encoder) int64(v int64) { e.out = binary.BigEndian.AppendUint64(e.out, uint64(v)) }
 
 func (e *encoder) buffer(data []byte, null bool) {
-	switch {
-	case null:
+	if null {
 		e.int32(-1)
-	case e.fits(lengthBytes + len(data)):
-		e.int32(int32(len(data)))
-		e.out = append(e.out, data...)
+	} else {
+		appendSized(e, data)
 	}
 }
 
-func (e *encoder) string(s string) {
-	if e.fits(lengthBytes + len(s)) {
-		e.int32(int32(len(s)))
-		e.out = append(e.out, s...)
+func (e *encoder) string(s string) { appendSized(e, s) }
+
+func appendSized[T string | []byte](e *encoder, data T) {
+	switch {
+	case !e.fits(lengthBytes + len(data)):
+	case e.measuring:
+		e.skipped += lengthBytes + len(data)
+	default:
+		e.int32(int32(len(data)))
+		e.out = append(e.out, data...)
 	}
 }
 

@@ -10,10 +10,10 @@ import (
 	"github.com/stavedb/stave/internal/admission"
 )
 
-// Each client host has three accounts in the node's memory budget: one for its connections, one for
-// its watches, and one for its requests and responses. Exhausting one account does not affect the
+// Each account is three principals in the node's memory budget: one for its connections, one for
+// its watches, and one for its requests and responses. Exhausting one of them does not affect the
 // others. In addition, every connection can always execute one small request at a time. Large
-// requests therefore cannot stall a host's other sessions or keep them from reconnecting.
+// requests therefore cannot stall an account's other sessions or keep them from reconnecting.
 
 const (
 	// connectionBytes is the memory charged for each connection. It covers four goroutines, the
@@ -23,81 +23,221 @@ const (
 	// connectionBytes covers.
 	smallRequest  = 4 << 10
 	smallResponse = 16 << 10
-	// maxMemoryWait limits how long a large request or response waits for memory before it fails.
-	maxMemoryWait = 10 * time.Second
+	// Work is heavy, and needs a turn at the gate, if it covers more than heavyItems znodes, watches
+	// or events, or a request of more than heavyBytes.
+	heavyItems = 1024
+	heavyBytes = 256 << 10
+	// stallTimeout is how long a client may hold memory that others need without sending or reading,
+	// and how long a watch waits for memory.
+	stallTimeout = 10 * time.Second
 )
 
 // requestBytes estimates the memory used by a request of the given size, from its arrival until its
 // response is queued. The estimate covers the frame, the decoded request and the encoded command.
 func requestBytes(size int64) int64 { return 512 + 4*size }
 
-// admit charges the connection to the client's host. If admit returns nil, the caller must call the
+// patience is how long the server keeps a connection that it delays without any progress.
+func (c *conn) patience() time.Duration { return max(c.lease.timeout, time.Minute) }
+
+var errEvicted = errors.New("the client used more than its share of memory, which another client needed")
+
+// admit charges the connection to its account. If admit returns nil, the caller must call the
 // release method when the connection is closed.
 func (c *conn) admit() error {
-	limits := c.server.cfg.Limits
-	account := func(of string) admission.Principal {
-		return admission.Principal{Name: catalog.ZooKeeperActor + " " + of + " " + c.host()}
-	}
-	failed, err := c.raw.Admit(account("connections"), []admission.Charge{
+	limits, name := c.server.cfg.Limits, accountName(c.subject, c.host())
+	failed, err := c.raw.Admit(admission.Principal{Name: name + " connections"}, []admission.Charge{
 		{Budget: limits.Memory, N: connectionBytes}, {Budget: limits.Connections, N: 1},
 	})
 	if e, ok := errors.AsType[*admission.Error](err); ok && failed == 1 {
-		err = fmt.Errorf("the client's host has %d connections, limit %d: raise the open file limit of this node",
-			e.Used, e.Limit)
+		err = fmt.Errorf("%s has %d connections, limit %d: raise the open file limit of this node", name, e.Used, e.Limit)
 	}
 	if err != nil {
-		c.server.rejected("overloaded", c, explainMemory("connections", err))
+		c.server.rejected("overloaded", c, explainMemory(err))
 		return err
 	}
-	c.memory = limits.Memory.Open(account("requests"), c.raw.Abort)
-	c.watchMemory = limits.Memory.Open(account("watches"), c.raw.Abort)
+	c.account = c.server.openAccount(name)
+	c.memory, c.watchMemory = c.openReservation("requests"), c.openReservation("watches")
 	return nil
+}
+
+func (c *conn) openReservation(purpose string) *admission.Reservation {
+	p := admission.Principal{Name: c.account.name + " " + purpose}
+	return c.server.cfg.Limits.Memory.Open(p, func() { c.close(errEvicted) })
 }
 
 func (c *conn) release() {
 	c.memory.Release()
 	c.watchMemory.Release()
+	c.server.closeAccount(c.account)
 }
 
 // explainMemory rewrites an error from the memory budget so that the message includes units and a
 // suggested fix.
-func explainMemory(what string, err error) error {
+func explainMemory(err error) error {
 	if e, ok := errors.AsType[*admission.Error](err); ok {
-		return fmt.Errorf("the host's %s use %d bytes of memory and need %d more, but their current limit is %d: "+
-			"use more nodes, or give the node more memory", what, e.Used, e.Need, e.Limit)
+		return fmt.Errorf("%s use %d bytes of memory and need %d more, but their current limit is %d: "+
+			"use more nodes, or give the node more memory", e.Principal, e.Used, e.Need, e.Limit)
 	}
 	return err
 }
 
-// reserveRequest reserves the memory for a request. For a small request, the reservation never
-// fails, but it may wait until the connection's earlier requests have completed.
-func (c *conn) reserveRequest(size int64) error {
-	if size > smallRequest {
-		return c.reserve(requestBytes(size), admission.Normal)
+// charge accounts for a small amount of memory that cannot wait. If it exceeds the account's share,
+// the connection stops working ahead of its client; see awaitRoom.
+func (c *conn) charge(n int64) {
+	if c.memory.Grow(n, admission.Low) != nil {
+		c.memory.Force(n)
+		c.overdrawn.Store(true)
 	}
-	for c.pending.Load() > 0 {
-		if c.memory.Grow(requestBytes(size), admission.Normal) == nil {
-			return nil
+}
+
+// awaitRoom blocks until the client has read enough for the connection to produce more output.
+func (c *conn) awaitRoom() error {
+	if c.overdrawn.Swap(false) {
+		return c.out.awaitRoom(c.ctx, 0)
+	}
+	return c.out.awaitRoom(c.ctx, maxBacklog)
+}
+
+// reserveRequest waits for the memory for a request. A small request waits at most until the
+// connection's earlier requests have completed. The writes argument is the number of consecutive
+// writes that directly precede the request.
+func (c *conn) reserveRequest(op opcode, size int64, writes int) error {
+	n := requestBytes(size)
+	if size <= smallRequest {
+		for c.pending.Load() > 0 {
+			if c.memory.Grow(n, admission.Low) == nil {
+				return nil
+			}
+			if err := c.awaitResponse(); err != nil {
+				return err
+			}
 		}
-		if err := sleep(c.ctx, retryInterval); err != nil {
+		c.charge(n)
+		return nil
+	}
+	// An earlier read may need memory for its response. It could wait forever if this request took
+	// that memory and then queued behind it.
+	for int(c.pending.Load()) > writes {
+		if err := c.awaitResponse(); err != nil {
 			return err
 		}
 	}
-	c.memory.Force(requestBytes(size))
+	priority := admission.Normal
+	if op.restoresWatches() {
+		priority = admission.High
+	}
+	if c.memory.Grow(n, priority) == nil {
+		return nil
+	}
+	defer c.pause()()
+	return c.reserve(n, priority)
+}
+
+// awaitResponse pauses reading until a response has been queued.
+func (c *conn) awaitResponse() error {
+	defer c.pause()()
+	select {
+	case <-c.responded:
+		return nil
+	case <-c.ctx.Done():
+		return context.Cause(c.ctx)
+	}
+}
+
+// reserveResponse waits for the memory for a response of about the given size, and returns the
+// size that is covered. If the response can never fit, it rejects the request.
+func (c *conn) reserveResponse(r *request, size int) (limit int, err error) {
+	// Release the memory from the previous attempt first. If connections held memory while waiting
+	// for more, they could deadlock.
+	c.memory.Shrink(r.reserved - requestBytes(r.size))
+	r.reserved = requestBytes(r.size)
+	if size <= smallResponse {
+		return smallResponse, nil
+	}
+	most := maxResponseBytes
+	for size <= most {
+		limit = min(size+size/8, most) // the response may grow in the meantime
+		err = c.reserve(int64(limit), admission.High)
+		e, ok := errors.AsType[*admission.Error](err)
+		if !ok {
+			r.reserved += int64(limit)
+			return limit, err
+		}
+		most = int(e.Limit)
+	}
+	c.server.rejected("response_size", c, fmt.Errorf("the response has at least %d bytes, limit %d", size, most))
+	r.rejected = codeMarshallingError
+	return smallResponse, nil
+}
+
+// reserve waits for n bytes of request memory. It returns an *admission.Error if they can never be
+// available. After any other error, the connection must be closed.
+func (c *conn) reserve(n int64, priority admission.Priority) error {
+	if c.memory.Grow(n, priority) == nil {
+		return nil
+	}
+	// The connection's other requests must not count toward the decision that n can never fit.
+	alone := c.openReservation("requests")
+	defer alone.Release()
+	ctx, cancel := context.WithTimeout(c.ctx, c.patience())
+	defer cancel()
+	err := alone.Wait(ctx, n, priority)
+	if err == nil {
+		c.memory.Force(n)
+	} else if e, ok := errors.AsType[*admission.Error](err); !ok || !e.Permanent {
+		return c.gaveUp("overloaded", err)
+	}
+	return err
+}
+
+// reserveWatches ensures that the connection has memory for n more watches. After an error, the
+// connection must be closed, because most clients would not notice that a watch is missing.
+func (c *conn) reserveWatches(n int, priority admission.Priority) error {
+	if n <= c.watchCredit {
+		return nil
+	}
+	if bytes := int64(n-c.watchCredit) * watchBytes; c.watchMemory.Grow(bytes, priority) != nil {
+		ctx, cancel := context.WithTimeout(c.ctx, stallTimeout)
+		defer cancel()
+		if err := c.watchMemory.Wait(ctx, bytes, priority); err != nil {
+			if e, ok := errors.AsType[*admission.Error](err); ok && e.Permanent {
+				c.server.cfg.Limits.Memory.ReportExhausted(e.Principal, e.Used)
+			}
+			return c.gaveUp("watches", err)
+		}
+	}
+	c.watchCredit = n
 	return nil
 }
 
-// reserve reserves n bytes of memory, and waits a limited time if they are not available. It polls
-// instead of queuing, because a large request at the head of a queue would block all smaller
-// requests.
-func (c *conn) reserve(n int64, priority admission.Priority) error {
-	for deadline := time.Now().Add(min(c.lease.timeout/3, maxMemoryWait)); ; {
-		err := c.memory.Grow(n, priority)
-		if e, ok := errors.AsType[*admission.Error](err); !ok || e.Permanent || time.Now().After(deadline) {
-			return explainMemory("requests and responses", err)
-		}
-		if sleep(c.ctx, retryInterval) != nil {
-			return context.Cause(c.ctx)
+// gaveUp reports a failed wait for memory, and returns the reason for closing the connection.
+func (c *conn) gaveUp(reason string, err error) error {
+	if c.ctx.Err() != nil {
+		return context.Cause(c.ctx)
+	}
+	err = explainMemory(err)
+	c.server.rejected(reason, c, err)
+	return err
+}
+
+var errNotReading = errors.New("the client stopped reading while the node was short of memory")
+
+// closeStalledReaders runs until the server is closed. While memory is short, it closes the
+// connections that are blocked in the same write for stallTimeout. Otherwise, their responses could
+// keep other clients waiting for a whole session timeout.
+func (s *Server) closeStalledReaders() {
+	var blocked map[*conn]uint64
+	for sleep(s.ctx, stallTimeout) == nil {
+		_, _, short := s.cfg.Limits.Memory.Exhausted()
+		before := blocked
+		blocked = map[*conn]uint64{}
+		for _, c := range s.connections() {
+			if n := c.socketWrites.Load(); n%2 == 1 && short && before[c] == n {
+				s.rejected("overloaded", c, errNotReading)
+				c.close(errNotReading)
+			} else if n%2 == 1 {
+				blocked[c] = n
+			}
 		}
 	}
 }
@@ -107,7 +247,7 @@ func (c *conn) reserve(n int64, priority admission.Priority) error {
 func exceededLimit(op *catalog.ZnodeOp, code catalog.ZnodeCode, st *catalog.State) error {
 	switch {
 	case code == catalog.ZnodeQuotaExceeded:
-		return fmt.Errorf("znodes use %d bytes of their quota of %d: delete data or raise the quota",
+		return fmt.Errorf("znodes use %d bytes of their quota of %d: delete znodes or raise the quota",
 			st.Usage().Znodes, st.ZnodeQuota())
 	case len(op.Data) > catalog.MaxZnodeDataBytes:
 		return fmt.Errorf("the data has %d bytes, limit %d", len(op.Data), catalog.MaxZnodeDataBytes)

@@ -1,6 +1,7 @@
 package zookeeper
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"os"
@@ -15,6 +16,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/admission"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -62,7 +64,7 @@ func newStats(s *Server) (*stats, error) {
 		duration, st.rejections,
 		gauge("stave_zookeeper_connections", "ZooKeeper sessions that are connected to this node.",
 			func() int { return len(s.connections()) }),
-		gauge("stave_zookeeper_watches", "Paths that are watched on this node, counted once per connection.", s.watches.len),
+		gauge("stave_zookeeper_watches", "Watches on this node.", s.watches.len),
 		gauge("stave_zookeeper_sessions", "ZooKeeper sessions in the cluster.",
 			func() int { return s.node.State().Counts().ZooKeeperSessions }),
 		gauge("stave_zookeeper_znodes", "Znodes in the cluster.", func() int { return s.node.State().Counts().Znodes }),
@@ -108,41 +110,60 @@ func (s *Server) rejected(reason string, c *conn, err error) {
 	}
 }
 
-// connections returns the connections that have a session, sorted by session ID.
-func (s *Server) connections() (out []*conn) {
+// connections returns the connections that have a session.
+func (s *Server) connections() []*conn {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	for _, id := range slices.Sorted(maps.Keys(s.sessions)) {
-		out = append(out, s.sessions[id])
-	}
-	return out
+	return slices.AppendSeq(make([]*conn, 0, len(s.sessions)), maps.Values(s.sessions))
 }
 
-// fourLetterWord returns the output of a four-letter administrative command. It returns false if
-// the four bytes are a frame length rather than a command. The output uses ZooKeeper's format,
-// because monitoring tools parse it.
-func (s *Server) fourLetterWord(word string) (string, bool) {
-	if strings.ContainsFunc(word, func(r rune) bool { return r < 'a' || r > 'z' }) {
-		return "", false
+// isFourLetterWord reports whether the first four bytes of a connection are an administrative
+// command rather than a frame length.
+func isFourLetterWord(word string) bool {
+	return !strings.ContainsFunc(word, func(r rune) bool { return r < 'a' || r > 'z' })
+}
+
+// serveWord responds to a four-letter command.
+func (c *conn) serveWord(word string) error {
+	if word != "stat" {
+		return c.sendLast([]byte(c.server.fourLetterWord(word)))
 	}
+	// The output has a line for each connection, so it costs as much as a large response.
+	if err := c.admit(); err != nil {
+		return err
+	}
+	defer c.release()
+	var text []byte
+	if err := c.compute(true, func() { text = []byte(c.server.fourLetterWord(word)) }); err != nil {
+		return err
+	}
+	if err := c.memory.Grow(int64(max(0, len(text)-smallResponse)), admission.High); err != nil {
+		return c.gaveUp("overloaded", err)
+	}
+	return c.sendLast(text)
+}
+
+// fourLetterWord returns the output of a four-letter command. The output uses ZooKeeper's format,
+// because monitoring tools parse it.
+func (s *Server) fourLetterWord(word string) string {
 	status, st := s.node.Status(), s.currentView().state
 	switch {
 	case word == "ruok":
-		return "imok", true
+		return "imok"
 	case word == "envi":
 		host, _ := os.Hostname() //nolint:errcheck // the name is left empty
 		return fmt.Sprintf("Environment:\nzookeeper.version=%s\nstave.version=%s\nhost.name=%s\nos.name=%s\nos.arch=%s\n",
-			versionLine(), raftnode.ReadBuild().Version, host, runtime.GOOS, runtime.GOARCH), true
+			versionLine(), raftnode.ReadBuild().Version, host, runtime.GOOS, runtime.GOARCH)
 	case !slices.Contains([]string{"isro", "srvr", "stat", "mntr"}, word):
-		return word + " is not supported; use ruok, isro, envi, srvr, stat or mntr.\n", true
+		return word + " is not supported; use ruok, isro, envi, srvr, stat or mntr.\n"
 	case word == "isro" && s.serving(st, status):
-		return "rw", true
+		return "rw"
 	case word == "isro":
-		return "null", true
+		return "null"
 	case !s.serving(st, status):
-		return "This ZooKeeper instance is not currently serving requests\n", true
+		return "This ZooKeeper instance is not currently serving requests\n"
 	}
-	return s.report(word, st, status), true
+	return s.report(word, st, status)
 }
 
 // serving reports whether a client could open a session now.
@@ -201,7 +222,7 @@ func (s *Server) report(word string, st *catalog.State, status raftnode.Status) 
 			{"watch_count", s.watches.len()},
 			{"ephemerals_count", counts.Ephemerals},
 			{"global_sessions", counts.ZooKeeperSessions},
-			{"approximate_data_size", st.Usage().Data},
+			{"approximate_data_size", st.Usage().Znodes},
 		} {
 			fmt.Fprintf(&b, "zk_%s\t%v\n", v.name, v.value)
 		}
@@ -210,6 +231,7 @@ func (s *Server) report(word string, st *catalog.State, status raftnode.Status) 
 	fmt.Fprintf(&b, "Zookeeper version: %s\n", versionLine())
 	if word == "stat" {
 		b.WriteString("Clients:\n")
+		slices.SortFunc(conns, func(x, y *conn) int { return cmp.Compare(x.session, y.session) })
 		for _, c := range conns {
 			fmt.Fprintf(&b, " /%s[1](queued=%d,recved=%d,sent=%d)\n", c.raw.RemoteAddr(), len(c.requests),
 				c.received.Load(), c.sent.Load())

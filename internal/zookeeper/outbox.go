@@ -1,34 +1,57 @@
 package zookeeper
 
 import (
+	"bufio"
 	"context"
+	"io"
+	"slices"
 	"sync"
 )
 
-const (
-	// maxBacklog limits the total size of a connection's queued frames. Above this limit, the
-	// connection stops executing requests until the queue drains.
-	maxBacklog = 256 << 10
-	// maxEventBacklog limits the total size of a connection's queued events. Above this limit, the
-	// connection is closed. The limit is large enough for all events of the largest multi request.
-	maxEventBacklog = 4 * maxRequestBytes
-)
+// maxBacklog limits the total size of a connection's queued frames. Above this limit, the
+// connection stops executing requests until the queue drains.
+const maxBacklog = 256 << 10
 
-// frameBytes returns the memory that a queued frame uses.
-func frameBytes(frame []byte) int64 { return int64(32 + cap(frame)) }
+// item is an element of an outbox. It holds either encoded frames, or events that the writer must
+// encode.
+type item struct {
+	data   []byte
+	frames int // the number of frames in data
+	events *delivery
+}
 
-// outbox is the queue of a connection's outgoing frames. Adding a frame never blocks.
+// bytes returns the memory that is charged to the connection for the item. An eventStore accounts
+// for unencoded events.
+func (i item) bytes() int64 {
+	if i.events != nil {
+		return 0
+	}
+	return int64(48 + cap(i.data))
+}
+
+// output is what a writer takes from an outbox.
+type output struct {
+	items []item
+	// pings is the number of ping responses. Counting them takes no memory, so a client that sends
+	// pings without reading needs no limit.
+	pings int
+	// last is true if no more output will follow.
+	last bool
+}
+
+// outbox is the queue of a connection's outgoing frames. Adding to it never blocks.
 type outbox struct {
 	// The added channel wakes a goroutine that is blocked in outbox.take. The taken channel wakes a
 	// goroutine that is blocked in outbox.awaitRoom.
 	added, taken chan struct{}
 
 	mu     sync.Mutex // guards the fields below
-	frames [][]byte
-	// The size field is the memory used by all queued frames. The events field is the part of that
-	// memory used by events.
-	size, events int64
-	finished     bool
+	queued output
+	size   int64 // the sum of item.bytes
+	// If holding is true, the items from index held onward must wait for a response that belongs
+	// before them.
+	holding bool
+	held    int
 }
 
 func newOutbox() *outbox {
@@ -42,39 +65,72 @@ func signal(c chan struct{}) {
 	}
 }
 
-// add queues a frame. It does nothing after finish has been called. It returns false if too many
-// events are queued.
-func (o *outbox) add(frame []byte, event bool) bool {
+// add queues an item. It returns false, and does nothing, after finish has been called.
+func (o *outbox) add(i item) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if event {
-		o.events += frameBytes(frame)
-	}
-	if !o.finished && o.events <= maxEventBacklog {
-		o.frames, o.size = append(o.frames, frame), o.size+frameBytes(frame)
+	if !o.queued.last {
+		o.queued.items, o.size = append(o.queued.items, i), o.size+i.bytes()
 		signal(o.added)
 	}
-	return o.events <= maxEventBacklog
+	return !o.queued.last
+}
+
+// ping queues a ping response.
+func (o *outbox) ping() {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if !o.queued.last {
+		o.queued.pings++
+		signal(o.added)
+	}
+}
+
+// hold reserves the current position for a response. Items that are added afterward are not sent
+// until resume is called.
+func (o *outbox) hold() {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.holding, o.held = true, len(o.queued.items)
+}
+
+// resume queues the responses at the position that hold reserved, or at the end if there is none.
+func (o *outbox) resume(responses ...item) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if !o.holding {
+		o.held = len(o.queued.items)
+	}
+	o.holding, o.queued.items = false, slices.Insert(o.queued.items, o.held, responses...)
+	for _, i := range responses {
+		o.size += i.bytes()
+	}
+	signal(o.added)
 }
 
 // finish marks the end of the output.
 func (o *outbox) finish() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.finished = true
+	o.queued.last = true
 	signal(o.added)
 }
 
 func (o *outbox) isFinished() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return o.finished
+	return o.queued.last
 }
 
-// take waits for frames and removes all of them from the queue. The boolean result is true if no
-// more frames will follow. To reuse memory, the caller passes the slice from the previous call as
-// the spare argument.
-func (o *outbox) take(ctx context.Context, spare [][]byte) (frames [][]byte, last bool, err error) {
+func (o *outbox) backlog() int64 {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.size
+}
+
+// take waits for output and removes it from the queue. To reuse memory, the caller passes the items
+// from the previous call as the spare argument.
+func (o *outbox) take(ctx context.Context, spare []item) (output, error) {
 	if clear(spare); cap(spare) > maxQueued {
 		spare = nil
 	}
@@ -85,30 +141,108 @@ func (o *outbox) take(ctx context.Context, spare [][]byte) (frames [][]byte, las
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if ctx.Err() != nil { // the socket may still be open, but events may have been skipped
-		return nil, false, context.Cause(ctx)
+		return output{}, context.Cause(ctx)
 	}
-	if o.events > maxEventBacklog { // a frame was dropped, so nothing more may be sent
-		return nil, false, errSlowClient
+	out := o.queued
+	o.queued.items, o.queued.pings = spare[:0], 0
+	if o.holding {
+		o.queued.items = append(o.queued.items, out.items[o.held:]...)
+		out.items, o.held = slices.Delete(out.items, o.held, len(out.items)), 0
 	}
-	frames, o.frames, o.size, o.events = o.frames, spare[:0], 0, 0
+	for _, i := range out.items {
+		o.size -= i.bytes()
+	}
 	signal(o.taken)
-	return frames, o.finished, nil
+	return out, nil
 }
 
-// awaitRoom blocks while the queued frames exceed maxBacklog, which happens if the client is not
+// discard finishes the outbox, and returns the items that were never taken.
+func (o *outbox) discard() (items []item) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	items, o.queued = o.queued.items, output{last: true}
+	return items
+}
+
+// awaitRoom blocks while the queued frames exceed the limit, which happens if the client is not
 // reading its responses.
-func (o *outbox) awaitRoom(ctx context.Context) error {
-	for {
-		o.mu.Lock()
-		full := o.size > maxBacklog
-		o.mu.Unlock()
-		if !full {
-			return nil
-		}
+func (o *outbox) awaitRoom(ctx context.Context, limit int64) error {
+	for o.backlog() > limit {
 		select {
 		case <-o.taken:
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
 	}
+	return nil
+}
+
+// writeFrames sends the queued output. It pauses whenever the session has not been renewed recently
+// enough; see lease.awaitSendable.
+func (c *conn) writeFrames() (err error) {
+	w := bufio.NewWriter(leasedWriter{c})
+	// A ping response has no zxid. It can overtake a request that restores watches, so the client
+	// may not have received all events up to the current zxid.
+	ping := newResponse(xidPing, 0, 0).frame()
+	for out := (output{}); !out.last; {
+		if out, err = c.out.take(c.ctx, out.items); err != nil {
+			return err
+		}
+		if err := c.write(w, out, ping); err != nil {
+			c.server.events.release(out.items...)
+			return err
+		}
+	}
+	if c.closeWrite() && !c.closing.Load() { // wait until readRequests sees the end of the input
+		_ = sleep(c.ctx, lingerTimeout) //nolint:errcheck // the connection is closed in either case
+	}
+	return io.EOF
+}
+
+func (c *conn) write(w *bufio.Writer, out output, ping []byte) error {
+	frames, size := out.pings, int64(0)
+	for _, i := range out.items {
+		if i.events != nil {
+			n, err := c.writeEvents(w, i.events)
+			if err != nil {
+				return err
+			}
+			c.server.events.release(i)
+			frames += n
+		}
+		_, _ = w.Write(i.data) //nolint:errcheck // Flush returns the error
+		frames, size = frames+i.frames, size+i.bytes()
+	}
+	for range out.pings {
+		_, _ = w.Write(ping) //nolint:errcheck // Flush returns the error
+	}
+	if err := w.Flush(); err != nil {
+		return err
+	}
+	c.memory.Shrink(size)
+	c.sent.Add(int64(frames))
+	c.server.stats.sent.Add(int64(frames))
+	return nil
+}
+
+type leasedWriter struct{ c *conn }
+
+// Write implements io.Writer. It writes in chunks, so that a slow client shows progress.
+func (w leasedWriter) Write(p []byte) (total int, err error) {
+	c := w.c
+	for chunk := range slices.Chunk(p, maxBacklog) {
+		if err := c.lease.awaitSendable(c.ctx); err != nil {
+			return total, err
+		}
+		c.socketWrites.Add(1)
+		n, err := c.stream.Write(chunk)
+		c.socketWrites.Add(1)
+		if total += n; err != nil {
+			return total, err
+		}
+		if c.paused.Load() {
+			c.lease.touch() // see conn.keepAlive
+		}
+	}
+	return total, nil
 }

@@ -3,6 +3,7 @@ package zookeeper
 import (
 	"context"
 	"errors"
+	"slices"
 	"testing"
 )
 
@@ -13,9 +14,35 @@ func TestOutbox_SendsNothingAfterClose(t *testing.T) {
 	cancel(errNotServing)
 	for range 50 { // repeat, because select chooses randomly among ready cases
 		o := newOutbox()
-		o.add([]byte{1}, false)
-		if frames, _, err := o.take(ctx, nil); !errors.Is(err, errNotServing) {
-			t.Fatalf("take() = %d frames, error %v; want error %v", len(frames), err, errNotServing)
+		o.add(item{data: []byte{1}, frames: 1})
+		if out, err := o.take(ctx, nil); !errors.Is(err, errNotServing) {
+			t.Fatalf("take() = %d frames, error %v; want error %v", len(out.items), err, errNotServing)
 		}
+	}
+}
+
+// A response that is computed outside the view's lock precedes the events that follow its state.
+func TestOutbox_HoldsPositionOfResponse(t *testing.T) {
+	o := newOutbox()
+	want := func(want ...byte) {
+		t.Helper()
+		var got []byte
+		out, _ := o.take(t.Context(), nil)
+		for _, i := range out.items {
+			got = append(got, i.data...)
+		}
+		if !slices.Equal(got, want) {
+			t.Errorf("took %v, want %v", got, want)
+		}
+	}
+	o.add(item{data: []byte{1}})
+	o.hold()
+	o.add(item{data: []byte{3}})
+	want(1)
+	o.add(item{data: []byte{4}})
+	o.resume(item{data: []byte{2}})
+	o.resume(item{data: []byte{5}})
+	if want(2, 3, 4, 5); o.backlog() != 0 {
+		t.Errorf("an empty outbox has a backlog of %d bytes", o.backlog())
 	}
 }

@@ -112,6 +112,9 @@ type restoredWatches struct {
 // isWrite reports whether the request becomes a catalog.WriteZnodes command.
 func (r *request) isWrite() bool { return r.rejected == 0 && (len(r.writes) > 0 || r.op == opMulti) }
 
+// restoresWatches reports whether the opcode is one of the versions of setWatches.
+func (op opcode) restoresWatches() bool { return op == opSetWatches || op == opSetWatches2 }
+
 // decodeRequest decodes a request. The frame must not include its length prefix. The result shares
 // memory with the frame.
 func decodeRequest(frame []byte) *request {
@@ -248,8 +251,8 @@ func (e *encoder) endOfParts() {
 // encodeWrite returns the response to a write or multi.
 func encodeWrite(r *request, zxid catalog.Zxid, res catalog.Result) []byte {
 	switch {
-	case res.Code != catalog.Done: // the session was valid, so the command exceeded a limit
-		return newResponse(r.xid, zxid, catalog.ZnodeQuotaExceeded).frame()
+	case res.Code != catalog.Done: // the session was valid, so the command exceeded a fixed limit
+		return newResponse(r.xid, zxid, catalog.ZnodeBadArguments).frame()
 	case r.op != opMulti:
 		e := newResponse(r.xid, zxid, res.Znodes[0].Code)
 		if res.Row == 0 {
@@ -288,14 +291,21 @@ func (e *encoder) written(t opcode, res *catalog.ZnodeResult) {
 	}
 }
 
-// encodeEvent returns the frame of a watch event.
-func encodeEvent(t catalog.ZnodeEventType, path string) []byte {
+// eventHeaderBytes is the size of an event frame without its path.
+const eventHeaderBytes = 32
+
+// appendEvent appends the frame of a watch event.
+func appendEvent(out []byte, t catalog.ZnodeEventType, path string) []byte {
 	const stateConnected = 3
-	e := newResponse(xidEvent, -1, 0)
+	e := encoder{out: out}
+	e.int32(int32(eventHeaderBytes - lengthBytes + len(path)))
+	e.int32(xidEvent)
+	e.int64(-1) // the zxid
+	e.int32(0)  // the error code
 	e.int32(int32(t))
 	e.int32(stateConnected)
-	e.string(path)
-	return e.frame()
+	e.int32(int32(len(path)))
+	return append(e.out, path...)
 }
 
 // connectRequest is the first frame of a connection.

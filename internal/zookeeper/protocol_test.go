@@ -38,7 +38,7 @@ func FuzzRequest(f *testing.F) {
 		}
 		if !r.isWrite() {
 			c := &conn{}
-			c.identities.Store(&ids)
+			c.caller.Store(catalog.NewZnodeCaller(ids))
 			c.encodeRead(newResponse(r.xid, 0, 0), st, r)
 			_, _ = withIdentity(ids, r)
 			return

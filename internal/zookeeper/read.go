@@ -2,116 +2,201 @@ package zookeeper
 
 import (
 	"cmp"
-	"errors"
-	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/admission"
 )
 
-var errWatchMemory = errors.New("the host's watches have used up their share of memory: give the node more memory")
-
-// read responds to a request that does not go through the Raft log. If the response turns out to be
-// large, this method releases the view's lock, reserves memory for the response, and tries again.
+// read responds to a request that does not go through the Raft log. The first attempt does little
+// work and has only room for a small response. If that is not enough, read reserves memory and
+// tries again.
 func (c *conn) read(r *request) error {
-	for limit := smallResponse; ; {
-		need := 0
-		if err := c.server.withView(func(st *catalog.State) { need = c.tryRead(st, r, limit) }); err != nil || need == 0 {
+	need, err := c.readLocked(r, 0, smallResponse)
+	for err == nil && need > 0 {
+		if need, err = c.measure(r); err != nil {
 			return err
 		}
-		// Release the memory from the previous attempt first. If connections held memory while
-		// waiting for more, they could deadlock.
-		held := int64(limit - smallResponse)
-		c.memory.Shrink(held)
-		r.reserved -= held
-		more := min(max(need+smallResponse, 2*limit), maxResponseBytes) - smallResponse
-		limit = smallResponse
-		err := fmt.Errorf("the response has at least %d bytes, limit %d", need, maxResponseBytes)
-		if need <= maxResponseBytes {
-			err = c.reserve(int64(more), admission.High)
+		var limit int
+		if limit, err = c.reserveResponse(r, need); err != nil {
+			return err
 		}
-		if err == nil {
-			limit, r.reserved = limit+more, r.reserved+int64(more)
-		} else if c.ctx.Err() == nil {
-			c.server.rejected("response_size", c, err)
-			r.rejected = catalog.ZnodeQuotaExceeded
+		if r.scans() {
+			need, err = c.scan(r, need, limit)
 		} else {
-			return err
+			need, err = c.readLocked(r, min(need, limit), limit)
 		}
 	}
+	return err
 }
 
-// tryRead queues the response, sets any requested watch, and returns 0. If the response would
-// exceed the limit, tryRead has no effect and returns a lower bound for the size of the response.
-func (c *conn) tryRead(st *catalog.State, r *request, limit int) (need int) {
-	e, code := newResponse(r.xid, st.Zxid(), 0), r.rejected
-	e.limit = limit
-	if code == 0 {
-		code = c.encodeRead(e, st, r)
+// scans reports whether the request can visit any number of znodes.
+func (r *request) scans() bool {
+	return r.rejected == 0 && slices.Contains([]opcode{
+		opGetChildren, opGetChildren2, opGetAllChildrenNumber, opMultiRead, opGetEphemerals,
+	}, r.op)
+}
+
+// newReadResponse returns an encoder for a response of about the expected size.
+func newReadResponse(r *request, st *catalog.State, expected, limit int) *encoder {
+	e := newResponse(r.xid, st.Zxid(), 0)
+	if e.limit = limit; expected > 0 {
+		e.out = slices.Grow(e.out, expected+128) // a Stat may follow
 	}
-	if e.need > 0 {
-		return e.need
+	return e
+}
+
+// readLocked queues the response, updates the watches, and returns 0. If the response would exceed
+// the limit or take long to compute, readLocked has no effect and returns a lower bound for the
+// size of the response.
+func (c *conn) readLocked(r *request, expected, limit int) (need int, err error) {
+	if err := c.reserveWatch(r); err != nil {
+		return 0, err
 	}
-	if r.rejected == 0 && (code == 0 || r.op == opExists && code == catalog.ZnodeNoNode) {
-		code = cmp.Or(c.updateWatches(st, r), code)
-	}
+	err = c.server.withView(func(st *catalog.State) {
+		if r.rejected == 0 && r.op == opGetAllChildrenNumber && hasLargeSubtree(st, r.path) {
+			need = 1
+			return
+		}
+		e, code := newReadResponse(r, st, expected, limit), r.rejected
+		if code == 0 {
+			code = c.encodeRead(e, st, r)
+		}
+		if need = e.need; need > 0 {
+			return
+		}
+		if r.rejected == 0 && (code == 0 || r.op == opExists && code == catalog.ZnodeNoNode) {
+			code = cmp.Or(c.updateWatches(r), code)
+		}
+		c.respondToRead(r, st, e, code)
+	})
+	return need, err
+}
+
+func (c *conn) respondToRead(r *request, st *catalog.State, e *encoder, code catalog.ZnodeCode) {
 	if code != 0 {
 		e = newResponse(r.xid, st.Zxid(), code)
 	}
 	c.respond(r, e.frame())
+}
+
+// hasLargeSubtree reports whether it takes long to count the descendants of a path.
+func hasLargeSubtree(st *catalog.State, path string) bool {
+	if path == "/" { // the state has a count of all znodes
+		return false
+	}
+	work := 0
+	for z := range st.ZnodeSubtree(path, "") {
+		if work += 1 + len(z.Path)/128; work > heavyItems {
+			return true
+		}
+	}
+	return false
+}
+
+// measure returns the current size of a response, or a lower bound if it exceeds maxResponseBytes.
+func (c *conn) measure(r *request) (size int, err error) {
+	if r.op == opGetAllChildrenNumber {
+		return 0, nil
+	}
+	err = c.compute(r.scans(), func() {
+		if st := c.server.currentView().state; st != nil {
+			e := newReadResponse(r, st, 0, maxResponseBytes)
+			e.measuring = true
+			c.encodeRead(e, st, r)
+			size = max(e.size(), e.need)
+		}
+	})
+	return size, err
+}
+
+// scan is like readLocked, but for a request that takes long. It holds the view's lock only to set
+// the watch and to reserve the response's position among the events.
+//
+// If the response has outgrown the limit since it was measured, the watch stays. The client ignores
+// an event that precedes the response, and the next attempt sets the watch again.
+func (c *conn) scan(r *request, expected, limit int) (need int, err error) {
+	if err := c.reserveWatch(r); err != nil {
+		return 0, err
+	}
+	var st *catalog.State
+	var viewErr error
+	err = c.compute(true, func() {
+		if viewErr = c.server.withView(func(view *catalog.State) {
+			st = view
+			if _, code := st.AccessZnode(r.path, catalog.ZnodeRead, c.caller.Load()); code == 0 {
+				c.updateWatches(r)
+			}
+			c.out.hold()
+		}); viewErr != nil {
+			return
+		}
+		e := newReadResponse(r, st, expected, limit)
+		if code := c.encodeRead(e, st, r); e.need == 0 {
+			c.respondToRead(r, st, e, code)
+		} else {
+			need = e.need
+			c.out.resume()
+		}
+	})
+	return need, cmp.Or(err, viewErr)
+}
+
+// addedWatch returns the type of the watch that the request sets if it succeeds, or 0.
+func (r *request) addedWatch() watchTypes {
+	switch {
+	case r.rejected != 0:
+	case r.op == opAddWatch:
+		return r.watches
+	case r.watch && (r.op == opExists || r.op == opGetData):
+		return watchData
+	case r.watch:
+		return watchChildren
+	}
 	return 0
 }
 
-// updateWatches adds, checks, removes or restores the connection's watches, as specified by the
-// request.
-func (c *conn) updateWatches(st *catalog.State, r *request) catalog.ZnodeCode {
-	table, added := &c.server.watches, true
-	switch {
-	case r.op == opCheckWatches, r.op == opRemoveWatches:
-		if !table.check(c, r.path, r.watches, r.op == opRemoveWatches) {
-			return codeNoWatcher
-		}
-	case r.op == opAddWatch:
-		added = table.add(c, r.path, r.watches)
-	case r.restore != nil:
-		if added = c.restoreWatches(st, r.restore); !added {
-			c.close(errWatchMemory) // clients ignore an error in this response, so they would miss events
-		}
-	case r.watch && (r.op == opExists || r.op == opGetData):
-		added = table.add(c, r.path, watchData)
-	case r.watch:
-		added = table.add(c, r.path, watchChildren)
+func (c *conn) reserveWatch(r *request) error {
+	if r.addedWatch() == 0 {
+		return nil
 	}
-	if !added {
-		c.server.rejected("watches", c, errWatchMemory)
-		return catalog.ZnodeQuotaExceeded
+	return c.reserveWatches(1, admission.Low)
+}
+
+// updateWatches adds, checks or removes the connection's watches, as specified by the request.
+func (c *conn) updateWatches(r *request) catalog.ZnodeCode {
+	if typ := r.addedWatch(); typ != 0 {
+		c.server.watches.add(c, r.path, typ)
+	} else if (r.op == opCheckWatches || r.op == opRemoveWatches) &&
+		!c.server.watches.check(c, r.path, r.watches, r.op == opRemoveWatches) {
+		return codeNoWatcher
 	}
 	return 0
 }
 
 // encodeRead appends the body of the response, or returns an error code.
 func (c *conn) encodeRead(e *encoder, st *catalog.State, r *request) catalog.ZnodeCode {
-	ids := *c.identities.Load()
+	caller := c.caller.Load()
 	switch r.op {
 	case opExists, opGetData, opGetChildren, opGetChildren2, opGetAllChildrenNumber:
 		if r.op == opExists && strings.Contains(r.path, "\x00") {
 			return catalog.ZnodeBadArguments
 		}
-		z, code := st.AccessZnode(r.path, catalog.ZnodeRead, catalog.NewZnodeCaller(ids))
+		z, code := st.AccessZnode(r.path, catalog.ZnodeRead, caller)
 		if code == 0 {
 			e.znode(st, r.op, z)
 		}
 		return code
 	case opGetACL:
-		z, code := st.AccessZnode(r.path, catalog.ZnodeRead|catalog.ZnodeAdmin, catalog.NewZnodeCaller(ids))
+		z, code := st.AccessZnode(r.path, catalog.ZnodeRead|catalog.ZnodeAdmin, caller)
 		if code == 0 {
-			e.acl(z.ACL, catalog.ZnodeAllows(z.ACL, catalog.ZnodeAdmin, ids))
+			e.acl(z.ACL, z.Access().Allows(catalog.ZnodeAdmin, caller))
 			e.stat(z.Stat())
 		}
 		return code
 	case opMultiRead:
-		e.multiRead(st, r.reads, ids)
+		e.multiRead(st, r.reads, caller)
 	case opGetEphemerals:
 		prefix := r.path
 		if trimmed := strings.TrimSpace(prefix); trimmed == "" || trimmed == "/" {
@@ -123,7 +208,7 @@ func (c *conn) encodeRead(e *encoder, st *catalog.State, r *request) catalog.Zno
 	case opAddWatch:
 		e.int32(0)
 	case opWhoAmI:
-		e.identities(ids)
+		e.identities(caller.Identities())
 	default: // the response has no body
 	}
 	return 0
@@ -152,12 +237,12 @@ func (e *encoder) znode(st *catalog.State, op opcode, z *catalog.Znode) {
 }
 
 // multiRead encodes the results of a multiRead request. Each part succeeds or fails independently.
-func (e *encoder) multiRead(st *catalog.State, reads []readOp, ids []catalog.ZnodeIdentity) {
+func (e *encoder) multiRead(st *catalog.State, reads []readOp, caller *catalog.ZnodeCaller) {
 	for _, part := range reads {
 		if !e.fits(0) {
 			return
 		}
-		if z, code := st.AccessZnode(part.path, catalog.ZnodeRead, catalog.NewZnodeCaller(ids)); code != 0 {
+		if z, code := st.AccessZnode(part.path, catalog.ZnodeRead, caller); code != 0 {
 			e.failedPart(code)
 		} else {
 			e.partHeader(part.op, 0)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"log/slog"
 	"net"
+	"runtime"
 	"sync"
 	"time"
 
@@ -46,10 +47,12 @@ type Server struct {
 	node    *raftnode.Node
 	log     *slog.Logger
 	stats   *stats
-	watches watchTable
-	// The submissions channel passes writes to the submitter goroutines. It is unbuffered, so that
-	// no submission from a closed connection remains queued.
-	submissions chan submission
+	watches *watchTable
+	events  eventStore
+	gate    gate
+
+	accountsMu sync.Mutex
+	accounts   map[string]*account // the accounts that have connections
 
 	ctx   context.Context //nolint:containedctx // canceled by Close
 	stop  context.CancelFunc
@@ -69,7 +72,8 @@ func Start(l net.Listener, cfg Config, failed func(error)) (*Server, error) {
 	s := &Server{
 		cfg: cfg, node: cfg.Node, log: cfg.Logger.With("component", "zookeeper", "node", cfg.Node.Status().ID),
 		view: newView(nil), sessions: map[catalog.ClientID]*conn{},
-		submissions: make(chan submission), watches: watchTable{paths: map[string]map[*conn]watchTypes{}},
+		accounts: map[string]*account{}, watches: newWatchTable(), events: eventStore{limit: maxRetainedEvents},
+		gate: gate{free: max(1, runtime.GOMAXPROCS(0)/2)},
 	}
 	var err error
 	if s.stats, err = newStats(s); err != nil {
@@ -77,9 +81,7 @@ func Start(l net.Listener, cfg Config, failed func(error)) (*Server, error) {
 	}
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	s.tasks.Go(s.followChanges)
-	for range submitters {
-		s.tasks.Go(s.submitBatches)
-	}
+	s.tasks.Go(s.closeStalledReaders)
 	s.tasks.Go(func() {
 		<-s.ctx.Done()
 		_ = l.Close() //nolint:errcheck // the listener may have failed

@@ -55,7 +55,7 @@ func (c *conn) attach(r connectRequest) error {
 	defer cancel()
 	res, err := s.node.Propose(ctx, catalog.AttachSession{
 		ID: r.session, PasswordHash: hash[:], TTL: catalog.Millis((r.timeout + expirySlack).Milliseconds()),
-		Name: "zookeeper " + c.raw.RemoteAddr().String(),
+		Name: "zookeeper " + c.raw.RemoteAddr().String(), Account: c.account.name,
 	})
 	switch {
 	case res.Code == catalog.ErrSessionExpired:
@@ -75,7 +75,7 @@ func (c *conn) attach(r connectRequest) error {
 	if err := c.raw.SetDeadline(time.Time{}); err != nil {
 		return err
 	}
-	c.notify(encodeConnected(r))
+	c.notify(encodeConnected(r), 1)
 	return c.register()
 }
 
@@ -103,6 +103,7 @@ func (c *conn) register() error {
 // detach removes a closed connection and its watches from the server. The session stays alive.
 func (c *conn) detach() {
 	s := c.server
+	s.events.release(c.out.discard()...)
 	s.watches.removeAll(c)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -116,19 +117,23 @@ func (c *conn) detach() {
 func (c *conn) closeSession(r *request) error {
 	c.closing.Store(true)
 	for {
-		res, err := c.server.node.Submit(c.ctx, c.envelope(0), catalog.UnregisterClient{ID: c.session})
-		if catalog.ClientGone(err) { // an earlier attempt succeeded
-			err = nil
-		}
-		if err == nil {
-			if _, err := c.server.awaitRevision(c.ctx, res.Revision); err != nil {
-				return err
-			}
+		_, err := c.server.node.Submit(c.ctx, c.envelope(0), catalog.UnregisterClient{ID: c.session})
+		if err == nil || catalog.ClientGone(err) { // in the second case, an earlier attempt succeeded
 			break
 		}
 		if err := c.backOff(err); err != nil {
 			return err
 		}
+	}
+	// If the session has many ephemeral znodes, later commands delete them in steps.
+	if _, err := c.server.await(c.ctx, func(st *catalog.State) bool {
+		for range st.Ephemerals(c.session, "") {
+			return false
+		}
+		_, open := st.Client(c.session)
+		return !open
+	}); err != nil {
+		return err
 	}
 	c.lease.extend(time.Now()) // allow the response, since the client no longer relies on the session
 	defer c.out.finish()
@@ -153,14 +158,17 @@ func (c *conn) sync() error {
 
 // authenticate handles an auth or SASL request. Like ZooKeeper, it closes the connection after a failure.
 func (c *conn) authenticate(r *request) {
-	ids, err := withIdentity(*c.identities.Load(), r)
+	old := c.caller.Load().Identities()
+	ids, err := withIdentity(old, r)
 	if err != nil {
 		c.server.rejected("authentication", c, err)
 		c.respond(r, newResponse(r.xid, 0, codeAuthFailed).frame())
 		c.out.finish()
 		return
 	}
-	c.identities.Store(&ids)
+	if len(ids) > len(old) {
+		c.caller.Store(catalog.NewZnodeCaller(ids))
+	}
 	c.respond(r, newResponse(r.xid, 0, 0).frame())
 }
 
@@ -241,11 +249,24 @@ func (l *lease) awaitSendable(ctx context.Context) error {
 	return nil
 }
 
-var errNotRenewed = errors.New("the session was not renewed within its timeout")
+var (
+	errNotRenewed = errors.New("the session was not renewed within its timeout")
+	errNoProgress = errors.New("the client's requests were delayed for too long without progress")
+)
 
 // keepAlive renews the session whenever the client has sent requests. It returns when the
 // connection must be closed.
+//
+// While the server has paused reading, the client's pings are stuck in the socket. keepAlive then
+// queues a ping response after each renewal, and sending it triggers the next renewal. The cycle
+// stops if the client does not read. It is limited in time, because the socket of a frozen client
+// still accepts a small amount of data.
 func (c *conn) keepAlive() error {
+	var (
+		paused     bool
+		completed  int64
+		progressed time.Time
+	)
 	for {
 		start := c.lease.started()
 		ctx, cancel := context.WithDeadlineCause(c.ctx, start.Add(c.lease.timeout), errNotRenewed)
@@ -254,6 +275,17 @@ func (c *conn) keepAlive() error {
 		if err != nil {
 			return err
 		}
+		if n := c.received.Load() - int64(c.pending.Load()); n != completed || !paused {
+			completed, progressed = n, time.Now()
+		}
+		if paused = c.paused.Load(); !paused {
+			continue
+		}
+		if time.Since(progressed) > c.patience() {
+			c.server.rejected("overloaded", c, errNoProgress)
+			return errNoProgress
+		}
+		c.out.ping()
 	}
 }
 

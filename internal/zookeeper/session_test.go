@@ -12,7 +12,6 @@ import (
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/memnet"
 	"github.com/stavedb/stave/raftnode"
 	zk "github.com/stavedb/stave/test/testzk"
 )
@@ -251,12 +250,11 @@ func TestRestore_AwaitedBeforeSessions(t *testing.T) {
 
 // Queued sync requests share one round trip to the leader, but a later request gets its own.
 func TestSync_SharedByQueuedRequests(t *testing.T) {
-	var network *memnet.Network
 	inCluster(t, 3, func(c *cluster) {
 		const delay, syncs = 20 * time.Millisecond, 100
 		leader, follower := c.Leader(), c.Followers()[0]
 		z, w := c.connect(follower), c.connect(leader)
-		network.Delay(leader, follower, delay)
+		c.network.Delay(leader, follower, delay)
 		start := time.Now()
 		z.send(slices.Repeat([]zk.Request{zk.Sync()}, syncs)...)
 		for range syncs {
@@ -267,5 +265,5 @@ func TestSync_SharedByQueuedRequests(t *testing.T) {
 		}
 		w.must(create("/new"))
 		z.must(zk.Sync(), zk.Exists("/new", false))
-	}, func(cfg *stave.Config) { network = cfg.Network.(*memnet.Host).Network() })
+	})
 }

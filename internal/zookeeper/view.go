@@ -67,13 +67,15 @@ func (s *Server) publish(st *catalog.State, events [][]catalog.ZnodeEvent) {
 	for _, command := range events {
 		for _, e := range command {
 			if e.Type != catalog.SessionDetached {
-				s.watches.trigger(e)
-			} else if c := s.sessions[e.Session]; c != nil && !c.closing.Load() {
+				continue
+			}
+			if c := s.sessions[e.Session]; c != nil && !c.closing.Load() {
 				delete(s.sessions, e.Session)
 				c.close(errDetached)
 			}
 		}
 	}
+	s.deliver(s.watches.trigger(events))
 	close(s.view.replaced)
 	s.view = newView(st)
 }
@@ -108,6 +110,15 @@ func (s *Server) withView(f func(*catalog.State)) error {
 	}
 	f(s.view.state)
 	return nil
+}
+
+// computeWithView is like Server.withView, but waits for a turn at the gate if f is heavy.
+func (c *conn) computeWithView(heavy bool, f func(*catalog.State)) error {
+	var viewErr error
+	if err := c.compute(heavy, func() { viewErr = c.server.withView(f) }); err != nil {
+		return err
+	}
+	return viewErr
 }
 
 // await waits until the state of the current view satisfies the condition, and returns that state.

@@ -1,13 +1,19 @@
 package zookeeper
 
 import (
+	"cmp"
+	"hash/maphash"
+	"iter"
+	"maps"
+	"runtime"
+	"strings"
 	"sync"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/admission"
 )
 
-// watchTypes is the set of watch types that one connection has on one path. The types are
+// watchTypes is a set of watch types. A connection's watches of different types on one path are
 // independent of each other, as in ZooKeeper 3.9.
 type watchTypes uint8
 
@@ -34,131 +40,293 @@ func triggeredBy(t catalog.ZnodeEventType) watchTypes {
 	}
 }
 
-// watchBytes is the fixed memory overhead for each path that a connection watches. The connection
-// is charged this overhead plus the length of the path.
-const watchBytes = 320
+// each returns an iterator over the individual types in the set.
+func (t watchTypes) each(yield func(watchTypes) bool) {
+	for ; t != 0 && yield(t&-t); t &= t - 1 {
+	}
+}
+
+// watchBytes is the memory charged for a watch, whatever the length of its path.
+const watchBytes = 224
+
+// watchKey identifies a path and a watch type. It is a 128-bit hash with a secret seed, so
+// collisions do not occur in practice, and the table does not need to store paths.
+type watchKey [2]uint64
+
+// compactSet is a set that returns memory as it shrinks, which a Go map never does.
+type compactSet[K comparable] struct {
+	all  map[K]struct{}
+	peak int
+}
+
+func (s *compactSet[K]) add(k K) {
+	if s.all == nil {
+		s.all = map[K]struct{}{}
+	}
+	s.all[k] = struct{}{}
+	s.peak = max(s.peak, len(s.all))
+}
+
+func (s *compactSet[K]) remove(k K) {
+	if delete(s.all, k); s.peak > 8 && len(s.all) < s.peak/2 {
+		smaller := make(map[K]struct{}, len(s.all))
+		maps.Copy(smaller, s.all)
+		s.all, s.peak = smaller, len(smaller)
+	}
+}
+
+// watchers is the set of connections that have one watch. Exactly one of its fields is set. Most
+// watches belong to a single connection, for which a map would triple the size.
+type watchers struct {
+	one  *conn
+	many *compactSet[*conn]
+}
+
+func (w watchers) each(yield func(*conn) bool) {
+	if w.many == nil {
+		yield(w.one)
+		return
+	}
+	maps.Keys(w.many.all)(yield)
+}
 
 // watchTable holds the watches of all connections.
 type watchTable struct {
-	mu sync.Mutex // guards the fields below, as well as conn.watched and conn.lastEvent
-	// paths has an entry for every watched path.
-	paths map[string]map[*conn]watchTypes
-	// count is the number of (path, connection) pairs.
-	count int
-	// events is the number of events that have been triggered.
-	events uint64
+	seeds [2]maphash.Seed
+
+	mu     sync.Mutex // guards the fields below, as well as conn.watched and conn.delivery
+	groups map[watchKey]watchers
+	// counts holds the number of watches of each type, indexed by the type.
+	counts [watchRecursive + 1]int
 }
 
-// add registers watches of the given types for c on the path. It returns false if the connection's
-// memory budget is exhausted.
-func (t *watchTable) add(c *conn, path string, types watchTypes) bool {
+func newWatchTable() *watchTable {
+	return &watchTable{seeds: [2]maphash.Seed{maphash.MakeSeed(), maphash.MakeSeed()}, groups: map[watchKey]watchers{}}
+}
+
+// withType returns the key for another watch type, which is stored in the lowest bits.
+func (k watchKey) withType(t watchTypes) watchKey {
+	return watchKey{k[0]&^uint64(watchAny) | uint64(t), k[1]}
+}
+
+func (k watchKey) watchType() watchTypes { return watchTypes(k[0]) & watchAny }
+
+func (t *watchTable) hash(prefix watchKey, rest string) (k watchKey) {
+	for i, seed := range t.seeds {
+		k[i] = maphash.Comparable(seed, [2]uint64{prefix[i], maphash.String(seed, rest)})
+	}
+	return k
+}
+
+// recursiveKeys returns an iterator over the keys of the recursive watches that cover a path, from
+// the root down to the path itself. Each key is derived from the previous one, because hashing
+// every ancestor's path would take quadratic time.
+func (t *watchTable) recursiveKeys(path string) iter.Seq[watchKey] {
+	return func(yield func(watchKey) bool) {
+		var k watchKey
+		for rest, n := path, min(1, len(path)); ; {
+			k, rest = t.hash(k, rest[:n]), rest[n:]
+			if !yield(k.withType(watchRecursive)) || rest == "" {
+				return
+			}
+			if n = 1 + strings.IndexByte(rest[1:], '/'); n == 0 {
+				n = len(rest)
+			}
+		}
+	}
+}
+
+// key returns the key of a watch of a single type.
+func (t *watchTable) key(path string, typ watchTypes) (k watchKey) {
+	if typ != watchRecursive || len(path) > catalog.MaxZnodePathBytes { // no event has a longer path
+		return t.hash(k, path).withType(typ)
+	}
+	for k = range t.recursiveKeys(path) {
+	}
+	return k
+}
+
+// add registers a watch of a single type. The caller must have reserved its memory; see
+// conn.reserveWatches.
+func (t *watchTable) add(c *conn, path string, typ watchTypes) {
+	k := t.key(path, typ)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	old := t.paths[path][c]
-	if old == 0 && c.watchMemory.Grow(int64(watchBytes+len(path)), admission.Low) != nil {
-		return false
+	if _, ok := c.watched.all[k]; ok {
+		return
 	}
-	t.set(c, path, old|types)
-	return true
+	c.watched.add(k)
+	c.watchCredit--
+	t.counts[typ]++
+	switch w, ok := t.groups[k]; {
+	case !ok:
+		t.groups[k] = watchers{one: c}
+	case w.many == nil:
+		t.groups[k] = watchers{many: &compactSet[*conn]{all: map[*conn]struct{}{w.one: {}, c: {}}}}
+	default:
+		w.many.add(c)
+	}
 }
 
 // check reports whether c has any of the given watch types on the path. If remove is true, it also
 // removes those watches.
-func (t *watchTable) check(c *conn, path string, types watchTypes, remove bool) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	old := t.paths[path][c]
-	if remove && old&types != 0 {
-		t.set(c, path, old&^types)
+func (t *watchTable) check(c *conn, path string, types watchTypes, remove bool) (found bool) {
+	for typ := range types.each {
+		k := t.key(path, typ)
+		t.mu.Lock()
+		_, ok := c.watched.all[k]
+		if found = found || ok; ok && remove {
+			c.watched.remove(k)
+			t.leaveLocked(c, k)
+			c.watchMemory.Shrink(watchBytes)
+		}
+		t.mu.Unlock()
 	}
-	return old&types != 0
+	return found
 }
 
+// removeAll removes the watches of a closed connection. It does not hold the lock for long.
 func (t *watchTable) removeAll(c *conn) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for path := range c.watched {
-		t.set(c, path, 0)
+	keys, n := c.watched.all, 0
+	c.watched = compactSet[watchKey]{}
+	for k := range keys {
+		t.leaveLocked(c, k)
+		if n++; n%heavyItems == 0 {
+			t.mu.Unlock()
+			runtime.Gosched()
+			t.mu.Lock()
+		}
 	}
 }
 
-func (t *watchTable) len() int {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.count
-}
-
-// set replaces the watches that c has on a path. The old and the new set of watches must not both
-// be empty.
-func (t *watchTable) set(c *conn, path string, types watchTypes) {
-	watchers := t.paths[path]
-	old := watchers[c]
-	if types == 0 {
-		if delete(watchers, c); len(watchers) == 0 {
-			delete(t.paths, path)
-		}
-		delete(c.watched, path)
-		c.watchMemory.Shrink(int64(watchBytes + len(path)))
-		t.count--
-		return
-	}
-	if watchers == nil {
-		watchers = map[*conn]watchTypes{}
-		t.paths[path] = watchers
-	}
-	watchers[c] = types
-	if old == 0 {
-		c.watched[path] = struct{}{}
-		t.count++
-	}
-}
-
-// trigger queues an event for each connection that has a matching watch and is allowed to read the
-// znode. It removes the one-shot watches that matched. A connection receives the event only once,
-// even if several of its watches match.
-func (t *watchTable) trigger(e catalog.ZnodeEvent) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	var frame []byte
-	t.events++
-	send := func(c *conn) {
-		if c.lastEvent != t.events && e.Access.Allows(catalog.ZnodeRead, catalog.NewZnodeCaller(*c.identities.Load())) {
-			if frame == nil {
-				frame = encodeEvent(e.Type, e.Path)
-			}
-			c.lastEvent = t.events
-			c.notify(frame)
-		}
-	}
-	triggered := triggeredBy(e.Type)
-	for c, types := range t.paths[e.Path] {
-		if types&triggered != 0 {
-			t.set(c, e.Path, types&^(triggered&watchOneShot))
-			send(c)
-		}
-	}
-	if len(t.paths) == 0 || triggered&watchRecursive == 0 {
-		return
-	}
-	for path, ok := catalog.ZnodeParent(e.Path); ok; path, ok = catalog.ZnodeParent(path) {
-		for c, types := range t.paths[path] {
-			if types&watchRecursive != 0 {
-				send(c)
+// leaveLocked removes c from the watchers of a key, if it is one of them.
+func (t *watchTable) leaveLocked(c *conn, k watchKey) {
+	w := t.groups[k]
+	if w.one == c {
+		delete(t.groups, k)
+		t.counts[k.watchType()]--
+	} else if w.many != nil {
+		before := len(w.many.all)
+		w.many.remove(c)
+		if t.counts[k.watchType()] -= before - len(w.many.all); len(w.many.all) == 1 {
+			for last := range w.many.all {
+				t.groups[k] = watchers{one: last}
 			}
 		}
 	}
 }
 
-// restoreWatches sets the watches that a client had on its previous connection. If the znode of a
-// one-shot watch has changed in the meantime, the watch is triggered instead. restoreWatches
-// returns false if the memory budget is exhausted.
-//
-// As in ZooKeeper, the triggered events are not filtered by ACLs, because some clients authenticate
-// only after restoring their watches.
-func (c *conn) restoreWatches(st *catalog.State, w *restoredWatches) bool {
+func (t *watchTable) len() (n int) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, count := range t.counts {
+		n += count
+	}
+	return n
+}
+
+// match lists the events of a batch that trigger one watch.
+type match struct {
+	key     watchKey
+	indexes []int32
+	bytes   int // the encoded size of the events
+}
+
+// trigger returns a delivery for each connection that has a watch that matches the events, which
+// are grouped by command. It removes the one-shot watches that matched. It visits each event once,
+// and each matching watch once.
+func (t *watchTable) trigger(commands [][]catalog.ZnodeEvent) (deliveries []*delivery) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if len(t.groups) == 0 {
+		return nil
+	}
+	events, matches := t.matchLocked(commands)
+	if len(matches) == 0 {
+		return nil
+	}
+	b := &batch{events: events}
+	for _, m := range matches {
+		b.size += int64(4 * cap(m.indexes))
+		oneShot := m.key.watchType()&watchOneShot != 0
+		for c := range t.groups[m.key].each {
+			if c.delivery == nil {
+				c.delivery = &delivery{batch: b, caller: c.caller.Load(), conn: c}
+				deliveries = append(deliveries, c.delivery)
+			}
+			d := c.delivery
+			d.lists, d.count, d.bytes = append(d.lists, m.indexes), d.count+len(m.indexes), d.bytes+m.bytes
+			if oneShot {
+				c.watched.remove(m.key)
+				c.watchMemory.Shrink(watchBytes)
+				t.counts[m.key.watchType()]--
+			}
+		}
+		if oneShot {
+			delete(t.groups, m.key)
+		}
+	}
+	for _, d := range deliveries {
+		d.conn.delivery = nil
+	}
+	return deliveries
+}
+
+// matchLocked returns the events that trigger a watch, and the watches that they trigger.
+func (t *watchTable) matchLocked(commands [][]catalog.ZnodeEvent) (events []catalog.ZnodeEvent, matches []match) {
+	positions := map[watchKey]int{} // indexes into matches
+	try := func(k watchKey, e *catalog.ZnodeEvent) bool {
+		if _, ok := t.groups[k]; !ok {
+			return false
+		}
+		i, ok := positions[k]
+		if !ok {
+			i, positions[k], matches = len(matches), len(matches), append(matches, match{key: k})
+		} else if k.watchType()&watchOneShot != 0 {
+			return false
+		}
+		m := &matches[i]
+		m.indexes, m.bytes = append(m.indexes, int32(len(events))), m.bytes+eventHeaderBytes+len(e.Path)
+		return true
+	}
+	for _, command := range commands {
+		for i := range command {
+			e, matched := &command[i], false
+			if e.Type == catalog.SessionDetached {
+				continue
+			}
+			exact := t.hash(watchKey{}, e.Path)
+			for typ := range triggeredBy(e.Type).each {
+				switch {
+				case t.counts[typ] == 0:
+				case typ != watchRecursive:
+					matched = try(exact.withType(typ), e) || matched
+				default:
+					for k := range t.recursiveKeys(e.Path) {
+						matched = try(k, e) || matched
+					}
+				}
+			}
+			if matched {
+				events = append(events, *e)
+			}
+		}
+	}
+	return events, matches
+}
+
+// maxRestoreBytes limits the total length of the paths that are restored in one step.
+const maxRestoreBytes = 128 << 10
+
+// restoreWatches sets the watches that a client had on its previous connection. It works in steps,
+// so that it never holds the view's lock for long.
+func (c *conn) restoreWatches(r *request) error {
+	w := r.restore
 	for _, group := range []struct {
 		paths  []string
-		types  watchTypes
+		typ    watchTypes
 		absent bool
 	}{
 		{w.data, watchData, false},
@@ -167,16 +335,47 @@ func (c *conn) restoreWatches(st *catalog.State, w *restoredWatches) bool {
 		{w.persistent, watchPersistent, false},
 		{w.recursive, watchRecursive, false},
 	} {
-		for _, path := range group.paths {
-			z, _ := st.Znode(path)
-			if event := missedEvent(z, group.types, group.absent, w.seen); event != 0 {
-				c.notify(encodeEvent(event, path))
-			} else if !c.server.watches.add(c, path, group.types) {
-				return false
+		for paths := group.paths; len(paths) > 0; {
+			n := 0
+			for bytes := 0; n < min(len(paths), heavyItems) && bytes < maxRestoreBytes; n++ {
+				bytes += len(paths[n])
 			}
+			// Restoring has priority over new watches, because the client cannot work without it.
+			if err := cmp.Or(c.awaitRoom(), c.reserveWatches(n, admission.Normal)); err != nil {
+				return err
+			}
+			if err := c.computeWithView(r.size > smallRequest, func(st *catalog.State) {
+				c.restore(st, paths[:n], group.typ, group.absent, w.seen)
+			}); err != nil {
+				return err
+			}
+			paths = paths[n:]
 		}
 	}
-	return true
+	c.watchMemory.Shrink(int64(c.watchCredit) * watchBytes)
+	c.watchCredit = 0
+	return nil
+}
+
+// restore sets watches of one type. If the znode of a one-shot watch has changed since the given
+// zxid, the watch is triggered instead.
+//
+// As in ZooKeeper, the triggered events are not filtered by ACLs, because some clients authenticate
+// only after restoring their watches.
+func (c *conn) restore(st *catalog.State, paths []string, typ watchTypes, absent bool, seen catalog.Zxid) {
+	var missed []byte
+	frames := 0
+	for _, path := range paths {
+		z, _ := st.Znode(path)
+		if event := missedEvent(z, typ, absent, seen); event != 0 {
+			missed, frames = appendEvent(missed, event, path), frames+1
+		} else {
+			c.server.watches.add(c, path, typ)
+		}
+	}
+	if frames > 0 {
+		c.notify(missed, frames)
+	}
 }
 
 // missedEvent returns the event that a one-shot watch has missed since the given zxid, or 0 if

@@ -1,6 +1,8 @@
 package zookeeper
 
 import (
+	"cmp"
+	"context"
 	"errors"
 	"slices"
 	"time"
@@ -21,6 +23,11 @@ const (
 	// empty command to delete them.
 	maxStored        = 16
 	acknowledgeDelay = time.Second
+	// Above maxStoredBriefly results, the connection deletes them at once, because other sessions may
+	// be waiting for the space.
+	maxStoredBriefly = 4096
+	// maxBusyPause is the longest delay before a command that the cluster had no room for is retried.
+	maxBusyPause = 500 * time.Millisecond
 )
 
 // writeQueue holds a connection's commands that have no result yet. Only conn.execute uses it.
@@ -31,6 +38,9 @@ type writeQueue struct {
 	// The acknowledge channel fires when it is time to delete the stored results. It is nil if no
 	// deletion is scheduled.
 	acknowledge <-chan time.Time
+	// stored is the number of operation results that no command has acknowledged yet. A result with a
+	// long path counts as several.
+	stored int
 }
 
 type command struct {
@@ -55,7 +65,10 @@ func (c *conn) writeBatch(r *request) (following *request, err error) {
 			r = nil
 		}
 	}
-	return r, c.flushWrites()
+	if err := c.flushWrites(); err != nil || c.writes.stored <= maxStoredBriefly {
+		return r, err
+	}
+	return r, c.acknowledge()
 }
 
 func (c *conn) enqueueWrite(r *request) error {
@@ -70,14 +83,15 @@ func (c *conn) enqueueWrite(r *request) error {
 			return err
 		}
 	}
-	q, write := &c.writes, catalog.WriteZnodes{Identities: *c.identities.Load(), Ops: r.writes}
+	q, write := &c.writes, catalog.WriteZnodes{Identities: c.caller.Load().Identities(), Ops: r.writes}
 	if r.size <= maxUnsplitBytes {
 		q.commands = append(q.commands, command{write, r.size, r})
 		return nil
 	}
-	parts, err := write.Split()
-	if err != nil {
-		return err
+	var parts []catalog.WriteZnodesPart
+	var splitErr error
+	if err := c.compute(true, func() { parts, splitErr = write.Split() }); err != nil || splitErr != nil {
+		return cmp.Or(err, splitErr)
 	}
 	for _, part := range parts {
 		q.commands = append(q.commands, command{Command: part, size: int64(len(part.Data))})
@@ -92,24 +106,46 @@ func (c *conn) acknowledge() error {
 	return c.flushWrites()
 }
 
+// abandonWrites tries to delete the parts and large results that a closed connection leaves behind.
+// They would otherwise take shared space until the session is resumed or expires. If the session has
+// been resumed already, the command's sequence number is too low for it to have any effect.
+func (c *conn) abandonWrites() {
+	q, cause := &c.writes, context.Cause(c.ctx)
+	large := q.stored > maxStored || slices.ContainsFunc(q.commands, func(cmd command) bool {
+		_, part := cmd.Command.(catalog.WriteZnodesPart)
+		return part || cmd.request != nil && len(cmd.request.writes) > maxStored
+	})
+	// Every command renews its session, which must not delay an ordinary expiry.
+	if !large || errors.Is(cause, errNotRenewed) || errors.Is(cause, errDetached) {
+		return
+	}
+	q.next, q.commands = q.next+uint64(len(q.commands)), nil
+	ctx, cancel := context.WithTimeout(c.server.ctx, stallTimeout)
+	defer cancel()
+	_, _ = c.server.node.Submit(ctx, c.envelope(0), catalog.CancelWrite{}) //nolint:errcheck // expiry also deletes them
+}
+
 // envelope returns the envelope of the queued command with index i.
 func (c *conn) envelope(i int) catalog.Envelope {
 	return catalog.Envelope{
 		Client: c.session, Sequence: c.writes.next + uint64(i), Ack: c.writes.next - 1, Actor: catalog.ZooKeeperActor,
+		Account: c.account.name,
 	}
 }
 
 // flushWrites submits the queued commands until all have been executed, and queues the responses.
 func (c *conn) flushWrites() error {
+	// While the cluster is busy, the window limits how many commands are sent in vain.
+	window, pause := len(c.writes.commands), retryInterval
 	for q := &c.writes; len(q.commands) > 0; {
 		var list []raftnode.Submission
 		var size int64
-		for len(list) < len(q.commands) && size < maxBatchBytes {
+		for len(list) < min(window, len(q.commands)) && size < maxBatchBytes {
 			cmd := q.commands[len(list)]
 			list = append(list, raftnode.Submission{Envelope: c.envelope(len(list)), Command: cmd.Command})
 			size += cmd.size
 		}
-		outcomes, err := c.server.submit(c.ctx, list, size)
+		outcomes, err := c.account.submitter.submit(c.ctx, list, size)
 		if err != nil {
 			return err
 		}
@@ -122,8 +158,17 @@ func (c *conn) flushWrites() error {
 			return err
 		}
 		done, err := c.completeWrites(st)
-		if err == nil && done < len(outcomes) {
+		switch {
+		case err != nil:
+		case done >= len(outcomes):
+			window, pause = min(2*window, len(q.commands)), retryInterval
+		case !errors.Is(outcomes[done].Err, catalog.ErrBusy):
 			err = c.backOff(outcomes[done].Err)
+		case done > 0: // the next attempt acknowledges these results, which may make room
+			window, pause = done, retryInterval
+		default:
+			err = sleep(c.ctx, pause)
+			window, pause = 1, min(2*pause, maxBusyPause)
 		}
 		if err != nil {
 			return err
@@ -141,7 +186,10 @@ func (c *conn) completeWrites(st *catalog.State) (done int, err error) {
 	if !ok {
 		return 0, errDetached
 	}
-	q, stored := &c.writes, 0
+	q := &c.writes
+	if session.Watermark+1 >= q.next {
+		q.stored = 0
+	}
 	for ; done < len(q.commands); done++ {
 		res, ok := session.Result(q.next)
 		if !ok {
@@ -157,11 +205,14 @@ func (c *conn) completeWrites(st *catalog.State) (done int, err error) {
 			}
 			c.respond(r, encodeWrite(r, st.ZxidAt(res.Revision), res))
 		}
-		q.next, stored = q.next+1, stored+len(res.Znodes)
+		for i := range res.Znodes {
+			q.stored += 1 + len(res.Znodes[i].Path)/128
+		}
+		q.next++
 	}
 	clear(q.commands[:done])
 	q.commands, q.acknowledge = q.commands[done:], nil
-	if stored > maxStored {
+	if q.stored > maxStored {
 		q.acknowledge = time.After(acknowledgeDelay)
 	}
 	return done, nil

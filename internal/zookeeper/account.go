@@ -1,0 +1,49 @@
+package zookeeper
+
+import (
+	"net/netip"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+// account is the unit of fairness. Its connections have one share of the node's memory and CPU
+// time, and of the cluster's sessions and apply time.
+type account struct {
+	name string
+	// users is the number of connections. It is guarded by Server.accountsMu.
+	users     int
+	submitter submitter
+	turns     turns
+}
+
+// accountName returns the account of a client: the subject of its verified certificate if it has
+// one, and otherwise its host. An IPv6 host can choose any address in its /64 network.
+func accountName(subject, host string) string {
+	if subject != "" {
+		host = subject
+	} else if addr, err := netip.ParseAddr(host); err == nil && addr.Unmap().Is6() {
+		host = netip.PrefixFrom(addr, 64).Masked().String()
+	}
+	return catalog.ZooKeeperActor + " " + host
+}
+
+// openAccount returns the account with the given name. The caller must call closeAccount.
+func (s *Server) openAccount(name string) *account {
+	s.accountsMu.Lock()
+	defer s.accountsMu.Unlock()
+	a := s.accounts[name]
+	if a == nil {
+		a = &account{name: name, submitter: newSubmitter(s.node)}
+		s.accounts[name] = a
+	}
+	a.users++
+	return a
+}
+
+func (s *Server) closeAccount(a *account) {
+	s.accountsMu.Lock()
+	defer s.accountsMu.Unlock()
+	if a.users--; a.users == 0 {
+		delete(s.accounts, a.name)
+	}
+}

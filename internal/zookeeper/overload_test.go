@@ -1,0 +1,261 @@
+package zookeeper_test
+
+import (
+	"fmt"
+	"io"
+	"net"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stavedb/stave"
+	"github.com/stavedb/stave/catalog"
+	zk "github.com/stavedb/stave/test/testzk"
+)
+
+// exhaustMemory leaves the default host no memory for large requests and responses for about the
+// given time. It sends maximum-size writes slowly, but fast enough for the server to wait for them.
+func (c *cluster) exhaustMemory(d time.Duration) {
+	conn := c.startRequests("n1", 1)[0]
+	go func() {
+		for end := time.Now().Add(d); time.Now().Before(end) && c.t.Context().Err() == nil; {
+			_, _ = conn.Write(make([]byte, 64<<10))
+			select {
+			case <-time.After(5 * time.Second):
+			case <-c.t.Context().Done():
+			}
+		}
+		_ = conn.Close()
+	}()
+	// This request waits for the first one, and later requests queue behind it.
+	c.startRequests("n1", 1)
+}
+
+// frozen opens a session that sends the requests, and then neither sends nor reads anything.
+func (c *cluster) frozen(host string, timeout time.Duration, requests ...zk.Request) net.Conn {
+	conn := c.dialFrom(host, "n1")
+	out := zk.Encode(zk.Encode(int32(0), int64(0), int32(timeout.Milliseconds()), int64(0), make([]byte, 16)))
+	for i, r := range requests {
+		out = append(append(out, zk.Encode(int32(8+len(r.Body)), int32(i+1), r.Op)...), r.Body...)
+	}
+	go conn.Write(out)
+	time.Sleep(100 * time.Millisecond)
+	return conn
+}
+
+func (c *cluster) wantOverloaded(consumer string) {
+	c.t.Helper()
+	status := httptest.NewRecorder()
+	c.Server("n1").Handler().ServeHTTP(status, httptest.NewRequest("GET", "http://localhost/v1/cluster", nil))
+	if text := status.Body.String(); !strings.Contains(text, "OVERLOADED") ||
+		!strings.Contains(text, catalog.ZooKeeperActor+" "+consumer) {
+		c.t.Errorf("status = %s, want the OVERLOADED condition for %s", text, consumer)
+	}
+}
+
+func repeat(n int, r ...zk.Request) []zk.Request { return slices.Repeat(r, n) }
+
+func paths(prefix string, n int) (out []string) {
+	for i := range n {
+		out = append(out, fmt.Sprintf("%s%06d", prefix, i))
+	}
+	return out
+}
+
+// Requests wait for memory for longer than the session timeout, and then succeed on the same
+// connection.
+func TestOverload_DelaysRequests(t *testing.T) {
+	largeRead := zk.MultiRead(repeat(15, zk.GetData("/large", false))...)
+	watches := zk.Watches{Exists: append(paths("/"+strings.Repeat("w", 4000), 1000), "/watched")}
+	for name, requests := range map[string][]zk.Request{
+		"write":      {zk.SetData("/large", make([]byte, 8<<10), zk.Any)},
+		"response":   {largeRead},
+		"full queue": append([]zk.Request{largeRead}, repeat(600, zk.Exists("/", false))...),
+		"setWatches": {zk.SetWatches(0, watches)},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inCluster(t, 1, func(c *cluster) {
+				z := c.connect("n1")
+				z.must(zk.Create("/large", make([]byte, 1<<20), zk.Persistent))
+				c.exhaustMemory(2 * timeout)
+				start := time.Now()
+				z.send(requests...)
+				for range requests {
+					equal(c.t, "code", z.receive().Code, int32(0))
+				}
+				equal(c.t, "the requests outlasted the session timeout", time.Since(start) > timeout, true)
+				c.wantOverloaded("dialer requests")
+				if z.must(create("/watched")); name == "setWatches" {
+					z.wantEvents(event(zk.Created, "/watched"))
+				}
+			}, smallMemory)
+		})
+	}
+}
+
+// The server keeps a session alive while it does not read its pings, but not forever.
+func TestOverload_FrozenClientExpires(t *testing.T) {
+	lock, read := zk.Create("/lock", nil, zk.Ephemeral), zk.GetData("/large", false)
+	for name, tc := range map[string]struct {
+		requests []zk.Request
+		within   time.Duration
+	}{
+		"not reading":      {repeat(600, read), timeout + 5*time.Second},
+		"waits for memory": {[]zk.Request{set("/large", strings.Repeat("x", 8<<10))}, time.Minute + timeout + 5*time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inCluster(t, 1, func(c *cluster) {
+				z := c.connect("n1")
+				z.must(zk.Create("/large", make([]byte, 10<<10), zk.Persistent))
+				c.exhaustMemory(time.Hour)
+				c.frozen("dialer", timeout, append([]zk.Request{lock}, tc.requests...)...)
+				z.must(zk.Exists("/lock", false))
+				time.Sleep(tc.within)
+				z.want(zk.NoNode, zk.Exists("/lock", false))
+			}, smallMemory)
+		})
+	}
+}
+
+// A client that does not read its responses cannot keep the memory that other hosts wait for.
+func TestOverload_UnreadResponsesAreDropped(t *testing.T) {
+	inCluster(t, 1, func(c *cluster) {
+		z := c.connect("n1")
+		z.must(zk.Create("/large", make([]byte, 1<<20), zk.Persistent))
+		read := zk.MultiRead(repeat(25, zk.GetData("/large", false))...)
+		c.frozen("hog", 10*time.Minute, read)
+		z.must(read)
+	}, smallMemory)
+}
+
+// The writes exceed both the node's memory and the cluster's space for incomplete writes.
+func TestOverload_ConcurrentLargeWritesSucceed(t *testing.T) {
+	inCluster(t, 1, func(c *cluster) {
+		c.connect("n1").must(create("/a"))
+		write, codes := zk.SetData("/a", make([]byte, 4<<20), zk.Any), make(chan string)
+		const hosts = 10
+		for i := range hosts {
+			z := c.attach(c.dialFrom(fmt.Sprint("host", i), "n1"), zk.Session{Timeout: timeout})
+			go func() {
+				f, err := z.Do(write)
+				codes <- fmt.Sprint(f.Code, err)
+			}()
+		}
+		for range hosts {
+			equal(c.t, "code and error", <-codes, "0 <nil>")
+		}
+	}, func(c *stave.Config) { c.MemoryBytes, c.QuotaBytes = 512<<20, 32<<20 })
+}
+
+// Two clients of one host restore more watches than they could have set on this node. A watch that
+// does not fit closes its connection, which releases the connection's watches.
+func TestOverload_RestoringWatchesHasPriority(t *testing.T) {
+	inCluster(t, 1, func(c *cluster) {
+		watched := paths("/"+strings.Repeat("w", 93), 75_000)
+		restore := func() *client {
+			z := c.connect("n1")
+			for chunk := range slices.Chunk(watched, 5000) {
+				z.must(zk.SetWatches(0, zk.Watches{Exists: chunk}))
+			}
+			return z
+		}
+		first, second := restore(), restore()
+		if f, err := first.Do(zk.Exists("/new", true)); err == nil {
+			c.t.Errorf("a watch above the limit got code %d, want a closed connection", f.Code)
+		}
+		c.wantOverloaded("dialer watches")
+		second.want(zk.NoNode, zk.Exists("/new", true))
+		second.must(create(watched[len(watched)-1]))
+		second.wantEvents(event(zk.Created, watched[len(watched)-1]))
+	}, smallMemory)
+}
+
+// Clients ignore an error in the response to setWatches.
+func TestOverload_FailedSetWatchesClosesConnection(t *testing.T) {
+	inCluster(t, 1, func(c *cluster) {
+		for name, r := range map[string]zk.Request{
+			"malformed":   zk.Raw(101, int64(0), int32(5)),
+			"oversized":   {Op: 105, Body: make([]byte, 9<<20)},
+			"over budget": zk.SetWatches(0, zk.Watches{Exists: paths("/", 180_000)}),
+		} {
+			if f, err := c.connect("n1").Do(r); err == nil {
+				c.t.Errorf("%s: code = %d, want a closed connection", name, f.Code)
+			}
+		}
+	}, smallMemory)
+}
+
+// Events that many clients do not read are stored once, and take no memory from other clients.
+func TestOverload_SlowWatchersDoNotAffectOthers(t *testing.T) {
+	inCluster(t, 1, func(c *cluster) {
+		var slow net.Conn
+		for range 50 {
+			slow = c.frozen("slow", time.Minute, zk.AddWatch("/", true))
+		}
+		z, path := c.connect("n1"), "/"+strings.Repeat("p", 8000)
+		z.must(create(path), zk.AddWatch(path, false))
+		const multis, ops = 10, 30
+		z.must(repeat(multis, zk.Multi(repeat(ops, set(path, ""))...))...)
+		equal(c.t, "events", len(z.Events), multis*ops)
+		if out := c.word("n1", "mntr"); !strings.Contains(out, "zk_num_alive_connections\t51\n") {
+			c.t.Errorf("mntr = %q, want 51 connections", out)
+		}
+		if _, err := io.CopyN(io.Discard, slow, int64(multis*ops*len(path))); err != nil {
+			c.t.Errorf("read the delayed events: %v", err)
+		}
+	}, smallMemory)
+}
+
+// A connection that closes in the middle of a large write leaves nothing behind.
+func TestOverload_AbandonedPartsAreDeleted(t *testing.T) {
+	inCluster(t, 3, func(c *cluster) {
+		leader, follower := c.Leader(), c.Followers()[0]
+		z := c.attach(c.dial(follower), zk.Session{Timeout: time.Minute})
+		c.network.Delay(leader, follower, 20*time.Millisecond)
+		stored := func() int64 { return c.Server(leader).Node().State().Usage().Clients }
+		z.send(zk.SetData("/", make([]byte, 4<<20), zk.Any))
+		for stored() < 1<<20 {
+			time.Sleep(time.Millisecond)
+		}
+		z.Close()
+		if time.Sleep(time.Second); stored() > 16<<10 {
+			c.t.Errorf("the session still stores %d bytes", stored())
+		}
+		c.attach(c.dial(leader), z.Session).must(zk.SetData("/", nil, 0))
+	})
+}
+
+// Responses and events that are computed outside the view's lock are complete and in order.
+func TestOverload_LargeTree(t *testing.T) {
+	inCluster(t, 1, func(c *cluster) {
+		owner, z := c.connect("n1"), c.connect("n1")
+		owner.must(create("/p"))
+		children := paths("/p/"+strings.Repeat("c", 50), 10_000)
+		var creates []zk.Request
+		for _, path := range children {
+			creates = append(creates, zk.Create(path, nil, zk.Ephemeral))
+		}
+		owner.must(zk.Multi(creates...))
+		var names []string
+		var count int32
+		owner.want(0, zk.Raw(103, "/"), &names)
+		equal(c.t, "ephemerals", slices.Equal(names, children), true)
+		z.want(0, zk.Raw(104, "/p"), &count)
+		z.want(0, zk.GetChildren("/p", true), &names, new(zk.Stat))
+		equal(c.t, "descendants and children", []int{int(count), len(names)}, []int{len(children), len(children)})
+
+		// The response to closeSession waits until every step of the deletion is complete.
+		z.must(zk.AddWatch("/", true), zk.AddWatch("/p", true))
+		owner.must(zk.CloseSession())
+		z.want(0, zk.Raw(104, "/p"), &count)
+		equal(c.t, "descendants after closing", count, int32(0))
+		var want []zk.Event
+		for _, path := range children {
+			want = append(want, event(zk.Deleted, path))
+		}
+		want = slices.Insert(want, 1, event(zk.ChildrenChanged, "/p"))
+		equal(c.t, "events are in order", slices.Equal(z.Events, want), true)
+	})
+}
