@@ -215,7 +215,7 @@ func (c *conn) readRequests() error {
 		if err != nil {
 			return err
 		}
-		r.received = time.Now()
+		r.received, r.followed = time.Now(), c.in.Buffered() > 0
 		c.lease.touch()
 		r.number = c.received.Add(1)
 		c.server.stats.received.Add(1)
@@ -347,9 +347,10 @@ func (c *conn) execute() error {
 			r, err = c.writeBatch(r)
 		} else if err == nil {
 			start := time.Now()
-			if r, err = nil, c.executeOne(r); err == nil {
-				err = c.yield(time.Since(start))
+			if err = c.executeOne(r); err == nil {
+				err = c.yield(r, time.Since(start))
 			}
+			r = nil
 		}
 		if err != nil {
 			return err

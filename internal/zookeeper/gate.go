@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"container/list"
 	"context"
+	"runtime"
 	"slices"
 	"sync"
 	"time"
@@ -48,6 +49,9 @@ func (g *gate) do(ctx context.Context, t *turns, work func()) error {
 		start := time.Now()
 		work()
 		took = time.Since(start)
+		// Keep the turn until other runnable goroutines have run. Otherwise, short turns would never
+		// overlap, and the gate would not hold back the work that follows them.
+		runtime.Gosched()
 	case <-ctx.Done():
 		err = context.Cause(ctx)
 	}
@@ -104,8 +108,8 @@ const quantum = 250 * time.Microsecond
 // yield records the time that a request took. A long pipeline of light requests is heavy as a
 // whole, so the connection waits for a turn after each quantum. A client that waits for each
 // response never does.
-func (c *conn) yield(took time.Duration) error {
-	if c.busy += took; c.busy < quantum || len(c.requests) == 0 {
+func (c *conn) yield(r *request, took time.Duration) error {
+	if c.busy += took; c.busy < quantum || !r.followed && len(c.requests) == 0 {
 		return nil
 	}
 	c.busy = 0

@@ -55,6 +55,12 @@ func (c *cluster) wantOverloaded(consumer string) {
 	}
 }
 
+func skipIfShort(t *testing.T) {
+	if testing.Short() {
+		t.Skip("too slow with the race detector")
+	}
+}
+
 func repeat(n int, r ...zk.Request) []zk.Request { return slices.Repeat(r, n) }
 
 func paths(prefix string, n int) (out []string) {
@@ -132,6 +138,7 @@ func TestOverload_UnreadResponsesAreDropped(t *testing.T) {
 
 // The writes exceed both the node's memory and the cluster's space for incomplete writes.
 func TestOverload_ConcurrentLargeWritesSucceed(t *testing.T) {
+	skipIfShort(t)
 	inCluster(t, 1, func(c *cluster) {
 		c.connect("n1").must(create("/a"))
 		write, codes := zk.SetData("/a", make([]byte, 4<<20), zk.Any), make(chan string)
@@ -152,6 +159,7 @@ func TestOverload_ConcurrentLargeWritesSucceed(t *testing.T) {
 // Two clients of one host restore more watches than they could have set on this node. A watch that
 // does not fit closes its connection, which releases the connection's watches.
 func TestOverload_RestoringWatchesHasPriority(t *testing.T) {
+	skipIfShort(t)
 	inCluster(t, 1, func(c *cluster) {
 		watched := paths("/"+strings.Repeat("w", 93), 75_000)
 		restore := func() *client {
@@ -174,6 +182,7 @@ func TestOverload_RestoringWatchesHasPriority(t *testing.T) {
 
 // Clients ignore an error in the response to setWatches.
 func TestOverload_FailedSetWatchesClosesConnection(t *testing.T) {
+	skipIfShort(t)
 	inCluster(t, 1, func(c *cluster) {
 		for name, r := range map[string]zk.Request{
 			"malformed":   zk.Raw(101, int64(0), int32(5)),

@@ -75,6 +75,7 @@ type request struct {
 	rejected catalog.ZnodeCode
 	received time.Time
 	number   int64 // position among the connection's requests, starting at 1
+	followed bool  // the next request had already arrived when this one was read
 	// size is the length of the frame, and reserved is the memory that was reserved for the request.
 	size, reserved int64
 
