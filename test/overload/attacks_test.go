@@ -24,6 +24,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/test/testwire"
 )
 
@@ -47,6 +48,7 @@ type attacker struct {
 	*principal
 	tally
 	target       *node
+	host         host // for the ZooKeeper port
 	conns        [4]*grpc.ClientConn
 	http1, http2 *http.Transport
 	lease        catalog.Lease // set only if the attacker has the tablet role
@@ -71,6 +73,7 @@ func attacks() []attack {
 	const s, m = time.Second, time.Minute
 	return []attack{
 		{"partitions", catalog.Permission{Role: catalog.Writer, Database: "wide"}, 0.2, 2, m, createPartitions},
+		{"tables", catalog.Permission{Role: catalog.Admin, Database: "wide"}, 2, 1, m, churnTable()},
 		{"anonymous", none, 20, 64, 10 * s, call(pb.Catalog_CreatePartitions_FullMethodName, nestedStruct())},
 		{"nested", none, 10, 64, 10 * s, call(pb.Catalog_CreatePartitions_FullMethodName, nestedStruct())},
 		{"results", reader, 0.5, 2, m, cancelWrites},
@@ -172,6 +175,27 @@ func createPartitions(ctx context.Context, a *attacker, i int) error {
 		}
 		return testwire.Command(req)
 	})
+}
+
+// churnTable creates and drops a table with 200 columns of 3.8 KB types.
+func churnTable() attempt {
+	var fields []string
+	for i := range 36 {
+		fields = append(fields, fmt.Sprintf("f%098d INT", i))
+	}
+	create := catalog.CreateTable{Table: "wide.churn"}
+	for i := range 200 {
+		create.Columns = append(create.Columns, catalog.NewColumn{
+			Name: fmt.Sprint("c", i), Type: catalog.DataType("ROW<" + strings.Join(fields, ", ") + ">"),
+		})
+	}
+	req, _ := wire.RequestFromCommand(create)
+	return func(ctx context.Context, a *attacker, i int) error {
+		if err := call(pb.Catalog_CreateTable_FullMethodName, req)(ctx, a, i); err != nil {
+			return err
+		}
+		return call(pb.Catalog_DropTable_FullMethodName, &pb.DropTableRequest{Table: create.Table})(ctx, a, i)
+	}
 }
 
 // cancelWrites registers a client and leaves a full window of results unacknowledged.

@@ -29,8 +29,8 @@ import (
 const nodeBytes = 1 << 30
 
 type node struct {
-	id, api, http string
-	pid           int
+	id, api, http, zooKeeper string
+	pid                      int
 }
 
 // cluster is a cluster of three stave processes. Its methods fail the test on error.
@@ -65,11 +65,12 @@ func startCluster(t *testing.T) *cluster {
 	if err := c.issue.CA(); err != nil {
 		t.Fatal(err)
 	}
-	addrs := testport.Addrs(t, 9)
+	addrs := testport.Addrs(t, 12)
 	for i := range 3 {
-		n := &node{id: fmt.Sprint("n", i+1), api: addrs[3+i], http: addrs[6+i]}
+		n := &node{id: fmt.Sprint("n", i+1), api: addrs[3+i], http: addrs[6+i], zooKeeper: addrs[9+i]}
 		cmd := exec.Command(binary, "server", "--id", n.id, "--data-dir", filepath.Join(dir, n.id), "--pprof",
 			"--raft-addr", addrs[i], "--api-addr", n.api, "--http-addr", n.http,
+			"--zookeeper-addr", n.zooKeeper, "--zookeeper-plaintext",
 			"--certs-dir", must(c.issue.Node(n.id, []string{"127.0.0.1"}))(t),
 			"--initial-cluster", fmt.Sprintf("n1=%s,n2=%s,n3=%s", addrs[0], addrs[1], addrs[2]))
 		cmd.Env = []string{fmt.Sprint("GOMEMLIMIT=", nodeBytes*8/10)} // the limit that the binary would derive from a cgroup
@@ -168,6 +169,17 @@ func (c *cluster) watchMemory(ctx context.Context, n *node, abort func()) {
 		} else if peak > next {
 			next = peak + 256<<20
 			c.saveProfile(n, "heap", fmt.Sprintf("heap-%dMiB", peak>>20), victimTimeout)
+		}
+	}
+}
+
+// checkMemory fails the test if a node has exited or has used too much memory.
+func (c *cluster) checkMemory() {
+	for _, n := range c.nodes {
+		peak := peakBytes(n.pid)
+		c.t.Logf("node %s: peak RSS %d MiB, CPU time %v", n.id, peak>>20, cpuTime(n.pid))
+		if peak == 0 || peak > nodeBytes {
+			c.t.Errorf("%s exited or exceeded %d MiB", n.id, nodeBytes>>20)
 		}
 	}
 }

@@ -36,7 +36,7 @@ var (
 )
 
 const (
-	maxP99           = time.Second
+	maxP99           = 500 * time.Millisecond
 	victimTimeout    = 5 * time.Second
 	leaseTTL         = 10 * time.Second
 	blobs, blobBytes = 128, 256 << 10
@@ -50,10 +50,14 @@ type run struct {
 	victims map[string]*tally
 }
 
-func TestOverload(t *testing.T) {
+func skipUnlessRequested(t *testing.T) {
 	if *duration == 0 || runtime.GOOS != "linux" {
 		t.Skip("needs -duration and Linux")
 	}
+}
+
+func TestOverload(t *testing.T) {
+	skipUnlessRequested(t)
 	selected := selectAttacks(t)
 	r := &run{cluster: startCluster(t), victims: map[string]*tally{}}
 	leader, before := r.leader()
@@ -88,16 +92,13 @@ func TestOverload(t *testing.T) {
 		t.Logf("victim %-16s p50 %v, p99 %v, max %v; %v", name, v.percentile(50), v.percentile(99), v.percentile(100), v)
 		if err := v.err(); err != nil {
 			t.Errorf("%s failed: %v", name, err)
-		} else if p99 := v.percentile(99); p99 >= maxP99 && (name == "put" || name == "get") {
+		} else if p99 := v.percentile(99); p99 >= maxP99 && slices.Contains([]string{"put", "get", "zk-set", "zk-get"}, name) {
 			t.Errorf("%s: p99 is %v, want less than %v", name, p99, maxP99)
 		}
 	}
-	for _, n := range r.nodes {
-		peak := peakBytes(n.pid)
-		t.Logf("node %s: peak RSS %d MiB, CPU time %v", n.id, peak>>20, cpuTime(n.pid))
-		if peak == 0 || peak > nodeBytes {
-			t.Errorf("%s exited or exceeded %d MiB", n.id, nodeBytes>>20)
-		}
+	r.checkMemory()
+	for _, c := range must(pb.NewClusterClient(r.admin).Status(t.Context(), &pb.StatusRequest{}))(t).GetConditions() {
+		t.Logf("condition %s: %s", c.GetCode(), c.GetMessage())
 	}
 	_, after := r.leader()
 	t.Logf("Raft term: %d before the attacks, %d after", before, after)
@@ -107,7 +108,7 @@ func TestOverload(t *testing.T) {
 }
 
 func selectAttacks(t *testing.T) (selected []attack) {
-	all := attacks()
+	all := append(attacks(), zooKeeperAttacks()...)
 	if *only == "" {
 		return all
 	}
@@ -128,9 +129,10 @@ func partitionNames() []string { return strings.Split("abcdefghijklmnop", "") }
 func (r *run) prepare(selected []attack) (attackers []*attacker) {
 	t, ctx := r.t, r.t.Context()
 	own := r.addVictims()
+	r.addZooKeeperVictims()
 	r.addTablet(r.principal("spare", everywhere(catalog.Tablet)), 2, &tally{})
 	for i, at := range selected {
-		a := &attacker{principal: r.principal(at.name, at.permission), target: r.target}
+		a := &attacker{principal: r.principal(at.name, at.permission), target: r.target, host: host(i + 1)}
 		if at.name == "anonymous" {
 			a.principal = r.anonymous()
 		}
