@@ -10,7 +10,7 @@ export TMPDIR := $(shell tools/tmpdir.sh)
 ON_DISK := TMPDIR=/var/tmp
 
 PKGS     ?= ./...
-# Duration of each fuzz target, duration of torture and overload, and the random seed.
+# Duration of each fuzz target, duration of torture, overload and slow-commands, and the random seed.
 FUZZTIME ?= 10s
 DURATION ?= 5m
 SEED     ?= 1
@@ -26,7 +26,7 @@ MODULES := $(patsubst %/go.mod,%,$(wildcard bench/go.mod test/e2e/go.mod test/in
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help build test race race-short chaos jepsen jepsen-short scripts simulate simulate-nodes simulate-rows torture torture-short soak overload mutants model faults fuzz golden bench bench-peers bench-report bench-scaling bench-leases bench-failover bench-watchers bench-zookeeper bench-smoke lint fmt vet python tiering alerts backup console interop interop-short buckets parallel check nightly cross dist package examples generate demo demo-fluss demo-flink day clean
+.PHONY: help build test race race-short chaos jepsen jepsen-short scripts simulate simulate-nodes simulate-rows torture torture-short soak overload slow-commands mutants model faults fuzz golden bench bench-peers bench-report bench-scaling bench-leases bench-failover bench-watchers bench-zookeeper bench-smoke lint fmt vet python tiering alerts backup console interop interop-short buckets parallel check nightly cross dist package examples generate demo demo-fluss demo-flink day clean
 
 ##@ Develop
 
@@ -84,7 +84,7 @@ clean: ## remove build output and the test cache
 check: test lint vet build race-short parallel ## run everything that CI runs
 
 # These targets are slow and rarely broken by a change that passes check.
-nightly: cross vet-modules simulate alerts bench-smoke package race model mutants torture overload buckets openapi ## run the checks that are too slow for CI (hours)
+nightly: cross vet-modules simulate alerts bench-smoke package race model mutants torture overload slow-commands buckets openapi ## run the checks that are too slow for CI (hours)
 
 test: ## run all tests in the main module (3 to 4 minutes on two cores)
 	$(GO) test $(PKGS)
@@ -194,6 +194,9 @@ OVERLOADFLAGS ?=
 overload: ## overload three 1 GiB nodes for DURATION (Linux); saves logs and profiles in bin/_artifacts
 	@mkdir -p bin
 	$(ON_DISK) $(GO) test -count=1 -timeout 0 -v -artifacts -outputdir $(CURDIR)/bin ./test/overload -duration $(DURATION) $(OVERLOADFLAGS)
+
+slow-commands: ## replay the slowest known commands at full size, and search for slower ones for DURATION
+	GOMAXPROCS=1 $(GO) test -count=1 -timeout 0 -v ./test/costfuzz -run TestSearch -duration $(DURATION) -seed $(SEED)
 
 mutants: ## check that the test suite detects every mutant in testdata/mutants
 	$(GO) test -count=1 -timeout 0 ./test/jepsen -run TestMutants -v -mutants

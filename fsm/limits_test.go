@@ -302,8 +302,8 @@ func inflateField(base catalog.Command, field, limit int) catalog.Command {
 }
 
 // Building and encoding lists of a million elements would take most of a minute, so this test
-// scales down both the lists and the allocation limit for rejecting them. BenchmarkWorstApply
-// checks the full size.
+// scales down both the lists and the allocation limit for rejecting them. Package costfuzz
+// measures commands at full size.
 func TestApply_InflatedCommandsStayWithinLimits(t *testing.T) {
 	const scale = 16
 	s := populated(t)

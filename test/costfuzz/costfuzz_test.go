@@ -1,0 +1,100 @@
+package costfuzz
+
+import (
+	"cmp"
+	"flag"
+	"math"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+var (
+	duration = flag.Duration("duration", 0, "replay the corpus at full size, and then search for this long")
+	seed     = flag.Uint64("seed", 1, "random seed of the search")
+	corpus   = flag.String("corpus", "testdata/corpus.txt", "cases to start from")
+)
+
+// readCorpus returns cases that are separated by blank lines. Each starts with a comment.
+func readCorpus(t *testing.T) (names []string, programs []program) {
+	t.Helper()
+	data, err := os.ReadFile(*corpus)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for text := range strings.SplitSeq(string(data), "\n\n") {
+		name, _, _ := strings.Cut(strings.TrimPrefix(text, "# "), "\n")
+		if p, err := parse(text); err != nil {
+			t.Fatalf("%s: %v", name, err)
+		} else if len(p) > 0 {
+			names, programs = append(names, name), append(programs, p)
+		}
+	}
+	return names, programs
+}
+
+func TestGenerators_CoverEveryKind(t *testing.T) {
+	for _, kind := range catalog.Kinds() {
+		if generators[kind] == nil {
+			t.Errorf("%s has no generator", kind)
+		}
+	}
+}
+
+// CPU times are too noisy for every test run, so this test only checks that the cases still run,
+// and what they do to a small state.
+func TestCorpus_Scaled(t *testing.T) {
+	const maxAllocated = 64 << 20
+	r := newRunner(true)
+	names, programs := readCorpus(t)
+	for i, p := range programs {
+		state, _ := r.build(p[:len(p)-1], math.MaxInt64)
+		tx := state.Begin()
+		costs := r.execute(tx, p[len(p)-1], 0)
+		if len(costs) == 0 {
+			t.Errorf("%s: no command was generated", names[i])
+		}
+		for _, c := range costs {
+			if c.allocated > maxAllocated {
+				t.Errorf("%s: allocates %d bytes, limit %d", names[i], c.allocated, maxAllocated)
+			}
+		}
+		if err := tx.Publish().Check(); err != nil {
+			t.Errorf("%s: %v", names[i], err)
+		}
+	}
+}
+
+func TestSearch(t *testing.T) {
+	if *duration == 0 {
+		t.Skip("run with -duration, or make slow-commands")
+	}
+	s := newSearch(*seed)
+	names, programs := readCorpus(t)
+	for i, p := range programs {
+		state, setup := s.build(p[:len(p)-1], math.MaxInt64)
+		last := p[len(p)-1]
+		t.Logf("%s: %s", names[i], objectives[0].worst(last.kind, s.try(state, setup, last)))
+	}
+	t.Logf("searching with seed %d", *seed)
+	for start := time.Now(); time.Since(start) < *duration; {
+		s.next()
+	}
+	t.Logf("measured %d cases in %s of CPU time; the worst follow", s.cases, processCPU().Round(time.Second))
+	slices.SortFunc(s.elites, func(a, b *elite) int {
+		return cmp.Or(cmp.Compare(a.objective, b.objective), cmp.Compare(b.rating(), a.rating()))
+	})
+	for _, e := range s.elites {
+		report, o := t.Logf, objectives[e.objective]
+		if e.rating() > o.limit {
+			report = t.Errorf
+		}
+		if e.rating() > 0.2 {
+			report("\n# %s rated %.2f after %s: %s\n%s", o.name, e.rating(), e.found.Round(time.Second), e.cost, e.program)
+		}
+	}
+}

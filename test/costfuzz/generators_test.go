@@ -1,0 +1,333 @@
+package costfuzz
+
+import (
+	"cmp"
+	"encoding/binary"
+	"fmt"
+	"iter"
+	"slices"
+	"strings"
+
+	"github.com/stavedb/stave/api"
+	. "github.com/stavedb/stave/catalog" //nolint:revive,staticcheck // nearly every line names a catalog type
+)
+
+// generators builds a command of each kind, or nil if the state offers no target. Parameters are
+// independent, and range up to the default limits. A command that only the leader proposes is built
+// as the leader builds it. The parameter "variant" selects among unrelated forms of a command.
+var generators = map[Kind]func(g *gen) Command{
+	KindNewTerm: func(g *gen) Command { return NewTerm{Term: g.s.Cluster().Term + 1} },
+	KindActivateIncarnation: func(g *gen) Command {
+		return ActivateIncarnation{Incarnation: Incarnation{Number: g.s.Incarnation().Number + 1}}
+	},
+	KindSetLimits: func(g *gen) Command {
+		return SetLimits{Database: g.database(), Limits: Limits{Bytes: uint64(g.n("quotaKiB", 1, 1<<18)) << 10}}
+	},
+	KindSetFeatureLevel:   func(*gen) Command { return SetFeatureLevel{Level: CurrentLevel} },
+	KindChecksum:          func(*gen) Command { return Checksum{} },
+	KindAnnounceMember:    func(g *gen) Command { return AnnounceMember{NodeID: g.member(), Level: CurrentLevel} },
+	KindForgetMember:      func(g *gen) Command { return ForgetMember{NodeID: g.member()} },
+	KindSetMemberSettings: func(*gen) Command { return SetMemberSettings{Voters: Some[uint32](3)} },
+	KindBeginRestore:      func(*gen) Command { return BeginRestore{} },
+	KindRestorePart:       restore,
+	KindCommitRestore:     restore,
+	KindAbortRestore: func(g *gen) Command {
+		return AbortRestore{Restore: cmp.Or(g.s.Restore(), &Restore{}).ID}
+	},
+
+	KindCreateDatabase: func(g *gen) Command { return CreateDatabase{Name: g.name(200), Properties: g.properties()} },
+	KindAlterDatabase:  func(g *gen) Command { return AlterDatabase{Name: g.database(), Set: g.properties()} },
+	KindDropDatabase:   func(g *gen) Command { return DropDatabase{Name: g.database(), Cascade: g.n("variant", 0, 1) == 1} },
+	KindCreateTable:    func(g *gen) Command { return g.newTable() },
+	KindAlterTable: func(g *gen) Command {
+		if g.n("variant", 0, 1) == 1 {
+			return AlterTable{Table: g.table().Path, AddColumns: g.columns(g.count(2047))}
+		}
+		return AlterTable{Table: g.table().Path, Set: g.properties(), Comment: Some(g.name(4096))}
+	},
+	KindRescaleTable: func(g *gen) Command {
+		return RescaleTable{Table: g.table().Path, Buckets: int32(g.n("buckets", 2, 4096) - g.repetition%2)}
+	},
+	KindDropTable: func(g *gen) Command { return DropTable{Table: g.table().Path} },
+	KindCreatePartitions: func(g *gen) Command {
+		t := g.table()
+		c := CreatePartitions{Table: t.Path, Specs: list(g, g.count(16_384), func(int) (spec PartitionSpec) {
+			for _, key := range t.PartitionKeys {
+				value := g.name(199) + strings.Repeat("X", g.n("uppercase", 0, 1))
+				spec, g.room = append(spec, Property{Key: key, Value: value}), g.room-len(key)
+			}
+			return spec
+		})}
+		if n := g.n("assigned", 0, 16); n > 0 {
+			ids := each(g, g.servers(n), func(v *Server) ServerID { return v.ID })
+			c.Assignment = slices.Repeat([][]ServerID{ids}, int(t.Buckets))
+		}
+		return c
+	},
+	KindDropPartitions: func(g *gen) Command {
+		t := g.table()
+		return DropPartitions{Table: t.Path, IDs: each(g, g.partitions(t, g.count(16_384)), func(p *Partition) PartitionID {
+			return p.ID
+		})}
+	},
+	KindImportBatch: importBatch,
+
+	KindRegisterServer: func(g *gen) Command {
+		id := g.at("server", 1<<20)
+		c := RegisterServer{
+			ID: ServerID(id), DirectoryID: fmt.Sprint(g.n("directory", 0, 1)), TTL: MaxServerTTL, Clean: g.on("clean"),
+			Storage: Storage(g.n("storage", 0, 3)), Listeners: []string{g.pad("listenerBytes", 256, "h:1")},
+		}
+		if racks := g.n("racks", 0, 1<<18); racks > 0 && g.on("skewed") {
+			c.Rack = g.pad("rackBytes", 256, fmt.Sprint(min(id, racks-1)))
+		} else if racks > 0 {
+			c.Rack = g.pad("rackBytes", 256, fmt.Sprint(id%racks))
+		}
+		return c
+	},
+	KindRenewLeases: func(g *gen) Command {
+		return RenewLeases{
+			Leases: each(
+				g,
+				g.servers(g.count(20_000)),
+				func(v *Server) Lease { return Lease{ID: v.ID, Incarnation: v.Incarnation} },
+			),
+			Clients: each(g, take(g, "client", g.s.Clients(), 0, g.size("clients", 1, 20_000)), func(c *Client) ClientID {
+				return c.ID
+			}),
+		}
+	},
+	KindExpireServers: func(g *gen) Command {
+		return ExpireServers{Servers: g.s.ExpiredServers(g.wait(MaxServerTTL).Lease, g.count(20_000))}
+	},
+	KindUnregisterServer: func(g *gen) Command { return UnregisterServer{ID: g.server().ID, Abandon: true} },
+	KindTagServer: func(g *gen) Command {
+		ids := each(g, g.servers(g.count(1024)), func(v *Server) ServerID { return v.ID })
+		return TagServer{IDs: ids, Tag: ServerTag(g.n("tag", 1, 2)), Remove: g.on("remove")}
+	},
+	KindAssignPending: func(g *gen) Command {
+		if g.n("variant", 0, 1) == 1 { // a client
+			return AssignPending{}
+		}
+		return AssignPending{MaxReplicas: 65_536}
+	},
+	KindAdjustISR: func(g *gen) Command {
+		v := g.server()
+		led := g.buckets(MaxBucketChanges, func(b bucket) bool { return b.Leader == v.ID })
+		return AdjustISR{Server: v.ID, Incarnation: v.Incarnation, Changes: each(g, led, func(b bucket) ISRChange {
+			c := ISRChange{Bucket: b.ref, LeaderEpoch: b.LeaderEpoch, BucketEpoch: b.BucketEpoch, ISR: []ServerID{v.ID}}
+			c.Coordinator = b.CoordinatorEpoch
+			for _, id := range b.Replicas {
+				if other, ok := g.s.Server(id); ok && other.Live && id != v.ID && len(c.ISR) < g.n("isr", 1, 256) {
+					if c.ISR = append(c.ISR, id); !slices.Contains(b.ISR, id) {
+						c.Added = append(c.Added, Lease{ID: id, Incarnation: other.Incarnation})
+					}
+				}
+			}
+			return c
+		})}
+	},
+	KindElectLeaders: func(g *gen) Command {
+		c := ElectLeaders{Reason: ElectionReason(g.n("variant", 0, 4))}
+		found := g.buckets(MaxBucketChanges, func(b bucket) bool { return !g.on("displaced") || b.Leader != b.Replicas[0] })
+		c.Buckets = each(g, found, func(b bucket) BucketRef { return b.ref })
+		if c.Reason == ElectControlledShutdown || c.Reason == ElectReplica {
+			c.Server, c.Buckets = Some(g.server().ID), c.Buckets[:min(1, len(found))]
+		}
+		return c
+	},
+	KindReportLogs: func(g *gen) Command {
+		v := g.server()
+		waiting := g.buckets(MaxBucketChanges, func(b bucket) bool { return b.Leader == NoServer })
+		return ReportLogs{Server: v.ID, Incarnation: v.Incarnation, Logs: each(g, waiting, func(b bucket) LogReport {
+			return LogReport{
+				Bucket: b.ref, LeaderEpoch: b.LeaderEpoch, AssignmentEpoch: BucketEpoch(g.n("moved", 0, 1)), Replicas: b.Replicas,
+			}
+		})}
+	},
+	KindReassign: func(g *gen) Command { return Reassign{Moves: g.moves()} },
+	KindStartRebalance: func(g *gen) Command {
+		return StartRebalance{ID: g.name(256), Moves: g.moves(), InFlight: uint32(g.n("inFlight", 0, MaxInFlight))}
+	},
+	KindStepRebalance:   func(g *gen) Command { return StepRebalance{ID: cmp.Or(g.s.Rebalance(), &Rebalance{}).ID} },
+	KindCancelRebalance: func(*gen) Command { return CancelRebalance{} },
+	KindStepFailover:    func(*gen) Command { return StepFailover{} },
+	KindAckDeletion: func(g *gen) Command {
+		v := g.server()
+		records := []iter.Seq[*DroppedObject]{g.s.DroppedPartitions(0), g.s.DroppedTables(), g.s.DroppedBuckets()}
+		found := take(g, "record", records[g.n("records", 0, 2)], 1<<20, g.count(4096))
+		return AckDeletion{
+			Server:      v.ID,
+			Incarnation: v.Incarnation,
+			Objects: each(g, found, func(d *DroppedObject) DeletionAck {
+				return DeletionAck{Table: d.Table, Partition: d.Partition, Bucket: d.Bucket, Failed: g.on("failed")}
+			}),
+		}
+	},
+	KindPurgeDropped: func(g *gen) Command {
+		before := Millis(g.n("variant", 0, 1)) * g.wait(1).Wall
+		return PurgeDropped{Max: 4096, Before: before}
+	},
+
+	KindRegisterClient:   func(g *gen) Command { return RegisterClient{Name: g.text("nameBytes", 256)} },
+	KindUnregisterClient: func(g *gen) Command { return UnregisterClient{ID: g.client().ID} },
+	KindExpireClients: func(g *gen) Command {
+		return ExpireClients{Clients: g.s.ExpiredClients(g.wait(ClientTTL).Lease, g.count(1000))}
+	},
+	KindCancelWrite: func(g *gen) Command {
+		g.session = g.client().ID
+		return CancelWrite{}
+	},
+
+	KindPutKV: func(g *gen) Command {
+		op := g.keyOp()
+		return PutKV{Key: op.Key, Value: op.Value, Session: op.Session}
+	},
+	KindDeleteKV: func(g *gen) Command {
+		key := g.key()
+		return DeleteKV{Key: key[:min(len(key), g.n("prefixBytes", 1, MaxKeyBytes))], Prefix: true}
+	},
+	KindTxnKV:       func(g *gen) Command { return TxnKV{Ops: list(g, g.count(128), func(int) OpKV { return g.keyOp() })} },
+	KindAllocateIDs: func(g *gen) Command { return AllocateIDs{Counter: g.name(256), Count: 1} },
+
+	KindCommitSnapshots: func(g *gen) Command {
+		v := g.server()
+		led := g.buckets(MaxBucketChanges, func(b bucket) bool { return b.Leader == v.ID })
+		return CommitSnapshots{
+			Server:      v.ID,
+			Incarnation: v.Incarnation,
+			Snapshots: each(g, led, func(b bucket) SnapshotCommit {
+				snapshot := BucketSnapshot{ID: SnapshotID(g.s.Revision()), Location: g.text("locationBytes", 512)}
+				return SnapshotCommit{Bucket: b.ref, LeaderEpoch: b.LeaderEpoch, Snapshot: snapshot}
+			}),
+		}
+	},
+	KindCommitLakeSnapshot: func(g *gen) Command {
+		t := g.table()
+		offsets := list(g, min(int(t.Buckets), g.n("perRow", 1, 4096)), func(i int) BucketOffset {
+			return BucketOffset{Bucket: BucketID(i), Offset: 1}
+		})
+		c := CommitLakeSnapshot{Table: t.Path, ID: SnapshotID(g.s.Revision())}
+		c.Offsets = each(g, g.partitions(t, g.count(100_000)), func(p *Partition) LakeOffsets {
+			g.room -= 3 * len(offsets)
+			return LakeOffsets{Partition: Some(p.ID), Buckets: offsets}
+		})
+		slices.SortFunc(c.Offsets, func(a, b LakeOffsets) int { return cmp.Compare(a.Partition.V, b.Partition.V) })
+		return c
+	},
+
+	KindGrant: func(g *gen) Command {
+		if !g.s.AuthorizationEnabled() || g.on("operator") {
+			return Grant{Principal: g.principal(), Permission: Permission{Role: Operator, Database: AllDatabases}}
+		}
+		return Grant{Principal: g.principal(), Permission: Permission{Role: Reader, Database: g.name(200)}}
+	},
+	KindRevoke: func(g *gen) Command { return Revoke{Principal: g.principal()} },
+	KindAddToken: func(g *gen) Command {
+		hash := binary.BigEndian.AppendUint64(make([]byte, TokenHashBytes-8), uint64(g.s.Revision()))
+		return AddToken{Principal: g.principal(), Hash: hash, TTL: MaxTokenTTL}
+	},
+
+	KindAttachSession: func(g *gen) Command {
+		c := newSession
+		if g.on("existing") {
+			c.ID = g.client().ID
+		}
+		return c
+	},
+	KindWriteZnodes: func(g *gen) Command { return g.znodeWrite() },
+	KindWriteZnodesPart: func(g *gen) Command {
+		g.room = 2 * MaxZnodeDataBytes
+		parts, _ := g.znodeWrite().Split()
+		for _, part := range parts[:len(parts)-1] {
+			g.before = append(g.before, part)
+		}
+		return parts[len(parts)-1]
+	},
+	KindExpireZnodes: func(g *gen) Command {
+		g.wait(2)
+		return ExpireZnodes{ContainerRetention: 1}
+	},
+	KindImportZnodes: func(g *gen) Command {
+		parents := g.znodes()
+		return ImportZnodes{Znodes: list(g, g.count(MaxImportZnodes), func(i int) ImportedZnode {
+			z := ImportedZnode{ACL: g.acl(), Data: []byte(g.text("dataBytes", 1<<19))}
+			z.Path = strings.TrimSuffix(parents[i%len(parents)], "/") + "/" + g.name(MaxZnodePathBytes)
+			return z
+		})}
+	},
+}
+
+func (g *gen) member() string { return fmt.Sprint("n", g.at("member", 15)) }
+
+func (g *gen) keyOp() OpKV {
+	op := OpKV{Key: g.key(), Value: []byte(g.text("valueBytes", MaxValueBytes))}
+	if g.on("session") {
+		op.Session = g.client().ID
+	}
+	return op
+}
+
+// restore replaces the state with a snapshot of itself.
+func restore(g *gen) Command {
+	id, next := g.s.Revision()+1, Incarnation{Number: g.s.Incarnation().Number + 1}
+	prepared := g.s.PrepareRestore(g.s, next)
+	parts, _ := prepared.RestoreParts(256 << 10)
+	g.before = []Command{BeginRestore{}}
+	for _, part := range parts {
+		part.Restore = id
+		g.before = append(g.before, part)
+	}
+	return CommitRestore{
+		Restore: id, Incarnation: next, Revision: prepared.Revision(), Hash: prepared.Hash(), Parts: uint32(len(parts)),
+		Grace: Some[Millis](0),
+	}
+}
+
+func importBatch(g *gen) Command {
+	c := ImportBatch{Import: ImportID{Revision: Revision(1 + g.at("import", 1<<20))}, Last: g.on("last")}
+	next := g.s.Cluster()
+	n := g.count(MaxImportRows)
+	if n > 1 {
+		g.room = min(g.room, api.MaxImportBytes)
+	}
+	switch g.n("variant", 0, 4) {
+	case 0:
+		c.Tables = list(g, n, func(i int) ImportTable {
+			spec := g.newTable()
+			t := Table{
+				ID: next.NextTable + TableID(i), Path: spec.Table, PrimaryKey: spec.PrimaryKey, PartitionKeys: spec.PartitionKeys,
+				Buckets: spec.Buckets.V, History: []LayoutEntry{{Buckets: spec.Buckets.V}}, NextColumn: ColumnID(len(spec.Columns)),
+				Properties: append(spec.Properties, Property{Key: PropReplication, Value: fmt.Sprint(spec.ReplicationFactor)}),
+			}
+			var columns []Column
+			for id, column := range spec.Columns {
+				columns = append(columns, Column{ID: ColumnID(id), Name: column.Name, Type: column.Type})
+			}
+			t.Schemas = list(g, g.size("schemas", 1, 4096), func(i int) Schema {
+				g.room -= 8 * len(columns)
+				return Schema{ID: SchemaID(i + 1), Columns: columns}
+			})
+			return ImportTable{Table: t, Finished: g.on("finished")}
+		})
+	case 1:
+		t := g.table()
+		c.Partitions = list(g, n, func(i int) ImportPartition {
+			name := strings.Repeat("x$", max(0, len(t.PartitionKeys)-1))
+			g.room -= len(name)
+			return ImportPartition{
+				Table:   t.ID,
+				ID:      next.NextPartition + PartitionID(i),
+				Name:    name + g.name(200),
+				Buckets: t.Buckets,
+			}
+		})
+	case 2:
+		c.KeyValues = list(g, n, func(int) ImportKeyValue { return ImportKeyValue{Key: g.name(MaxKeyBytes), Version: 1} })
+	case 3:
+		c.Databases = list(g, n, func(int) Database { return Database{Name: g.name(200)} })
+	case 4:
+		c.IDCounters = list(g, n, func(int) ImportCounter { return ImportCounter{Name: g.name(256), Next: 1} })
+	}
+	return c
+}
