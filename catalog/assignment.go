@@ -13,26 +13,43 @@ type candidate struct {
 
 // alternateRacks orders servers round-robin by rack, with the racks sorted by name.
 func alternateRacks(servers []candidate) (order []candidate, racks int) {
-	byRack := map[string][]candidate{}
-	var names []string
+	var lists [][]candidate
+	index := map[string]int{}
 	for _, s := range servers {
-		if _, ok := byRack[s.Rack]; !ok {
-			names = append(names, s.Rack)
+		i, ok := index[s.Rack]
+		if !ok {
+			i, index[s.Rack], lists = len(lists), len(lists), append(lists, nil)
 		}
-		byRack[s.Rack] = append(byRack[s.Rack], s)
+		lists[i] = append(lists[i], s)
 	}
-	slices.SortFunc(names, strings.Compare)
-	for _, n := range names {
-		slices.SortFunc(byRack[n], func(a, b candidate) int { return int(a.ID) - int(b.ID) })
+	slices.SortFunc(lists, func(a, b []candidate) int { return strings.Compare(a[0].Rack, b[0].Rack) })
+	for _, list := range lists {
+		slices.SortFunc(list, func(a, b candidate) int { return int(a.ID) - int(b.ID) })
 	}
-	for i := 0; len(order) < len(servers); i++ {
-		for _, n := range names {
-			if i < len(byRack[n]) {
-				order = append(order, byRack[n][i])
+	order = make([]candidate, 0, len(servers))
+	for i := 0; len(lists) > 0; i++ {
+		for _, list := range lists {
+			order = append(order, list[i])
+		}
+		lists = slices.DeleteFunc(lists, func(list []candidate) bool { return len(list) == i+1 })
+	}
+	return order, len(index)
+}
+
+// nextRack returns the index of the first server whose rack is not among the used ones. It starts at
+// index i and wraps around. The servers must be ordered by alternateRacks.
+//
+// Each round of that order lists a subset of the previous round's racks. The search can therefore
+// return to the first round as soon as it has passed a whole round, however large the used racks are.
+func nextRack(order []candidate, i int, used []string) (int, bool) {
+	for _, from := range [...]int{i, 0} {
+		for j := from; j < min(len(order), from+2*len(used)+1); j++ {
+			if !slices.Contains(used, order[j].Rack) {
+				return j, true
 			}
 		}
 	}
-	return order, len(names)
+	return 0, false
 }
 
 // follower returns the index of the server that hosts a bucket's j-th follower, given the index of
@@ -71,7 +88,7 @@ func (a *assignment) assign(order []candidate, racks int, buckets, replication i
 			for j := range r - 1 {
 				flat = append(flat, order[follower(first, shift, j, n)].ID)
 			}
-		} else {
+		} else if r > 1 {
 			flat = appendRackFollowers(flat, from, order, racks, first, shift, r)
 		}
 		out[b] = flat[from:len(flat):len(flat)]
@@ -84,15 +101,13 @@ func (a *assignment) assign(order []candidate, racks int, buckets, replication i
 func appendRackFollowers(flat []ServerID, from int, order []candidate, racks, first, shift, r int) []ServerID {
 	n := len(order)
 	used := append(make([]string, 0, 8), order[first].Rack) // stays on the stack for typical replication factors
-	for k := 0; len(flat)-from < r; k++ {
-		c := order[follower(first, shift*racks, k, n)]
-		seen := slices.Contains(used, c.Rack)
-		if seen && len(used) < racks || slices.Contains(flat[from:], c.ID) {
-			continue
+	for i := follower(first, shift*racks, 0, n); len(flat)-from < r; i = (i + 1) % n {
+		if len(used) < racks {
+			i, _ = nextRack(order, i, used)
+			used = append(used, order[i].Rack)
 		}
-		flat = append(flat, c.ID)
-		if !seen {
-			used = append(used, c.Rack)
+		if !slices.Contains(flat[from:], order[i].ID) {
+			flat = append(flat, order[i].ID)
 		}
 	}
 	return flat
@@ -105,7 +120,11 @@ type placer struct {
 	replicas uint64 // number of replicas that the command has created so far
 }
 
-func (tx *Txn) placer(limits Limits) placer { return placer{tx: tx, limits: limits} }
+// placer charges for the server pool even if it is cached, because nodes batch commands differently.
+func (tx *Txn) placer(limits Limits) placer {
+	tx.addWork(readRowWork * int64(tx.s.servers.len()))
+	return placer{tx: tx, limits: limits}
+}
 
 // serverPool is like State.serverPool, but caches the result in the transaction.
 func (tx *Txn) serverPool() *serverPool {

@@ -24,6 +24,10 @@ type serverPool struct {
 	// assigned replicas only if there are not enough live servers.
 	offline []candidate
 	shared  bool
+	// The offline servers are divided into those that are expected back and those that are gone, as of
+	// the command with the given revision.
+	recent, gone []candidate
+	dividedAt    Revision
 }
 
 func (s *State) serverPool() serverPool {
@@ -74,22 +78,28 @@ func (p *serverPool) shortage(t *Table, registered int) *Error {
 // table or partition ID.
 func (tx *Txn) addOffline(lists [][]ServerID, replication int, id uint64) (replicas, isr [][]ServerID) {
 	pool := tx.serverPool()
-	// A server that has been down for a long time is the last resort, regardless of its rack.
-	var recent, gone []candidate
-	for _, c := range pool.offline {
-		if tx.s.gone(c.ID, tx.s.cluster.Lease) {
-			gone = append(gone, c)
-		} else {
-			recent = append(recent, c)
+	if pool.dividedAt != tx.rev {
+		var recent, gone []candidate
+		for _, c := range pool.offline {
+			if tx.s.gone(c.ID, tx.s.cluster.Lease) {
+				gone = append(gone, c)
+			} else {
+				recent = append(recent, c)
+			}
 		}
+		pool.recent, _ = alternateRacks(recent)
+		pool.gone, _ = alternateRacks(gone)
+		pool.dividedAt = tx.rev
+		tx.addWork(readRowWork * int64(len(pool.offline)))
 	}
 	live := len(pool.live)
 	chosen := append(make([]candidate, 0, replication), pool.live...)
 	flat := make([]ServerID, 0, len(lists)*replication)
 	replicas, isr = make([][]ServerID, len(lists)), make([][]ServerID, len(lists))
 	for b, list := range lists {
-		chosen = chooseOffline(chosen[:live], recent, replication, id+uint64(b))
-		chosen = chooseOffline(chosen, gone, replication, id+uint64(b))
+		chosen = chooseOffline(chosen[:live], pool.recent, replication, id+uint64(b))
+		// A server that has been down for a long time is the last resort, regardless of its rack.
+		chosen = chooseOffline(chosen, pool.gone, replication, id+uint64(b))
 		from := len(flat)
 		flat = append(flat, list...)
 		for _, c := range chosen[live:] {
@@ -103,13 +113,22 @@ func (tx *Txn) addOffline(lists [][]ServerID, replication int, id uint64) (repli
 // chooseOffline appends servers to a list until the list has n elements or no server is left. It
 // scans the servers round-robin from the given index, in two passes. The first pass takes only
 // servers whose racks are not yet represented in the list. The second pass takes any server.
+//
+// The servers must be ordered by alternateRacks.
 func chooseOffline(chosen, servers []candidate, n int, start uint64) []candidate {
-	for _, newRack := range []bool{true, false} {
-		for i := 0; i < len(servers) && len(chosen) < n; i++ {
-			c := servers[(start+uint64(i))%uint64(len(servers))]
-			if !slices.ContainsFunc(chosen, func(o candidate) bool { return o.ID == c.ID || newRack && o.Rack == c.Rack }) {
-				chosen = append(chosen, c)
-			}
+	if len(servers) == 0 {
+		return chosen
+	}
+	first, used := int(start%uint64(len(servers))), make([]string, 0, maxReplication)
+	for _, c := range chosen {
+		used = append(used, c.Rack)
+	}
+	for i, ok := nextRack(servers, first, used); ok && len(chosen) < n; i, ok = nextRack(servers, i, used) {
+		chosen, used = append(chosen, servers[i]), append(used, servers[i].Rack)
+	}
+	for i := 0; i < len(servers) && len(chosen) < n; i++ {
+		if c := servers[(first+i)%len(servers)]; !slices.Contains(chosen, c) {
+			chosen = append(chosen, c)
 		}
 	}
 	return chosen

@@ -295,7 +295,7 @@ func (w *disks) step(storage Storage, backup **State) {
 		}
 		w.must(w.crashed(id))
 	case n < 14:
-		if w.expire(id); w.last.checkCopiesKnown(id) == nil && w.last.soleCopies(id) == 0 && w.loseRows(id, true) {
+		if w.expire(id); w.last.Begin().checkCopiesKnown(id) == nil && w.last.soleCopies(id) == 0 && w.loseRows(id, true) {
 			w.must(w.wiped(id))
 		}
 	case n < 15:

@@ -278,10 +278,11 @@ func importedSchemas(t *Table) ([]Schema, *Error) {
 // checkVersions checks that each schema version starts with the columns of the previous version, so
 // that every version contains the key columns. It makes key columns NOT NULL in all versions.
 func checkVersions(t *Table) *Error {
+	primary := setOf(t.PrimaryKey)
 	for i := 1; i < len(t.Schemas); i++ {
 		was, is := t.Schemas[i-1].Columns, t.Schemas[i].Columns
 		for j, c := range was {
-			if j < len(is) && slices.Contains(t.PrimaryKey, c.Name) {
+			if j < len(is) && primary[c.Name] {
 				is[j].Type = is[j].Type.notNull()
 			}
 			if j >= len(is) || is[j].ID != c.ID || is[j].Name != c.Name || is[j].Type != c.Type {

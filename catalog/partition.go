@@ -30,19 +30,44 @@ type Partition struct {
 	hashed
 }
 
-// maxSpecs is the maximum number of partitions in one CreatePartitions.
+// maxSpecs is the maximum number of partitions in one CreatePartitions or DropPartitions.
 const maxSpecs = 16_384
 
 // partitionName validates a spec against the table's partition keys, and joins the spec's values in
 // key order. If create is true, it also rejects values that start with the reserved prefix, and
 // values that are not in the canonical form that routing produces.
 func partitionName(t *Table, spec PartitionSpec, create bool) (string, *Error) {
+	return (&namer{t: t, create: create}).name(spec)
+}
+
+// A namer computes partitionName for many specs.
+type namer struct {
+	t      *Table
+	create bool
+	// The columns are indexed once the lookups have cost as much as the index does.
+	lookups int
+	columns map[string]*Column
+}
+
+func (m *namer) column(name string) *Column {
+	list := m.t.Schema().Columns
+	if m.lookups++; m.lookups < 16 {
+		return &list[columnIndex(list, name)]
+	}
+	if m.columns == nil {
+		m.columns = columnsByName(list)
+	}
+	return m.columns[name]
+}
+
+func (m *namer) name(spec PartitionSpec) (string, *Error) {
+	t := m.t
 	if len(spec) != len(t.PartitionKeys) {
 		return "", reject(ErrPartitionSpecInvalid, "partition spec %s has %d keys, table %s has %d partition keys [%s]",
 			specString(spec), len(spec), t.Path, len(t.PartitionKeys), strings.Join(t.PartitionKeys, ", "))
 	}
 	if len(spec) == 1 && spec[0].Key == t.PartitionKeys[0] {
-		return spec[0].Value, t.checkPartitionValue(spec[0].Key, spec[0].Value, create)
+		return spec[0].Value, m.checkValue(spec[0].Key, spec[0].Value)
 	}
 	sorted := spec
 	if byKey := func(a, b Property) int { return strings.Compare(a.Key, b.Key) }; !slices.IsSortedFunc(spec, byKey) {
@@ -56,7 +81,7 @@ func partitionName(t *Table, spec PartitionSpec, create bool) (string, *Error) {
 			return "", reject(ErrPartitionSpecInvalid,
 				"partition spec %s does not contain partition key '%s' of table %s", specString(spec), key, t.Path)
 		}
-		if err := t.checkPartitionValue(key, value, create); err != nil {
+		if err := m.checkValue(key, value); err != nil {
 			return "", err
 		}
 		if i > 0 {
@@ -67,19 +92,18 @@ func partitionName(t *Table, spec PartitionSpec, create bool) (string, *Error) {
 	return name.String(), nil
 }
 
-// checkPartitionValue checks the value of one partition key. A new partition's value must be in
+// checkValue checks the value of one partition key. A new partition's value must be in
 // canonical form, because routing finds partitions by name. For example, no row would be routed to
 // a partition "07" of an INT column, or to a partition "TRUE" of a BOOLEAN column.
-func (t *Table) checkPartitionValue(key, value string, create bool) *Error {
-	if err := checkPartitionValue(value, create); err != nil || !create {
+func (m *namer) checkValue(key, value string) *Error {
+	if err := checkPartitionValue(value, m.create); err != nil || !m.create {
 		return err
 	}
 	lower := strings.ToLower(value)
 	if lower == value && value[0] != '0' && value[0] != '-' {
 		return nil // the value is canonical for every type, so the column is not needed
 	}
-	columns := t.Schema().Columns
-	typ, want := columns[columnIndex(columns, key)].Type, value
+	typ, want := m.column(key).Type, value
 	switch typ.Root() {
 	case TinyIntType, SmallIntType, IntType, BigIntType:
 		if n, err := strconv.ParseInt(value, 10, 64); err == nil {
@@ -226,8 +250,10 @@ func (tx *Txn) planPartitions(t *Table, c CreatePartitions) ([]planned, *Error) 
 	}
 	place := tx.placer(limits)
 	have, fresh, bytes := tx.s.PartitionCount(t.ID), 0, int64(0)
+	names := namer{t: t, create: true}
+	tx.addWork(int64(16 * len(t.Schema().Columns))) // for finding the key columns
 	for _, spec := range c.Specs {
-		name, err := partitionName(t, spec, true)
+		name, err := names.name(spec)
 		if err != nil {
 			return nil, err
 		}

@@ -367,7 +367,7 @@ func TestMinISR_Property(t *testing.T) {
 		"4 exceeds",
 		"factor 3",
 	)
-	h.mustReject(ErrInvalidConfig, plainTable("d.a", 1, replication(3), Property{PropMinISR, "0"}), "1..128")
+	h.mustReject(ErrInvalidConfig, plainTable("d.a", 1, replication(3), Property{PropMinISR, "0"}), "1..16")
 	h.must(plainTable("d.all", 1, replication(3), Property{PropMinISR, "3"}))
 	h.expire(0)
 	h.wantHealth("without one server", UnhealthyBuckets{UnderReplicated: 2, BelowMinISR: 1}, 1)
@@ -499,7 +499,9 @@ func TestRestore_PausesPlacementChanges(t *testing.T) {
 	commit := h.sendRestore(CommitRestore{Incarnation: Incarnation{Number: h.last.Incarnation().Number + 1}}, backup)
 	table, _ := h.last.TableByID(ref.Table)
 	for _, cmd := range []Command{
-		h.wiped(1), h.logOf(ref, 1, 5), DropTable{Table: table.Path}, AllocateIDs{Counter: "c", Count: 1},
+		h.wiped(1), h.logOf(ref, 1, 5),
+		DropTable{Table: table.Path},
+		AllocateIDs{Counter: "c", Count: 1},
 		Reassign{Moves: []Move{{Bucket: ref, To: []ServerID{1}}}},
 	} {
 		tx := h.last.Begin()

@@ -90,6 +90,8 @@ const (
 	minServerTTL Millis = 1_000
 	MaxServerTTL Millis = 600_000
 	maxListeners        = 16
+	// maxServers limits the number of records. Assignments and failover steps examine all of them.
+	maxServers = 20_000
 	// ordinaryServerBytes is a record size that is exempt from the quota when a known server
 	// registers again. The record may grow up to this size even if the quota is exhausted.
 	ordinaryServerBytes = 1024
@@ -131,7 +133,11 @@ func (tx *Txn) registerServer(c RegisterServer) (Result, *Error) {
 		return Result{}, err
 	}
 	old, _ := tx.s.servers.get(c.ID)
-	if err := tx.s.checkStorage(c, old); err != nil {
+	if n := tx.s.servers.len(); old == nil && n >= maxServers {
+		return Result{}, rejectLimit(ErrTooLarge, maxServers, uint64(n+1),
+			"the cluster has reached its limit of %d tablet servers; unregister those that are gone", maxServers)
+	}
+	if err := tx.checkStorage(c, old); err != nil {
 		return Result{}, err
 	}
 	v := &Server{
@@ -169,7 +175,8 @@ func (tx *Txn) registerServer(c RegisterServer) (Result, *Error) {
 
 // checkStorage rejects a registration whose storage could endanger data. The old argument is the
 // server's current record, or nil.
-func (s *State) checkStorage(c RegisterServer, old *Server) *Error {
+func (tx *Txn) checkStorage(c RegisterServer, old *Server) *Error {
+	s := &tx.s
 	cl, shared, hosts := &s.cluster, c.Storage == StorageShared, s.hostedBy(c.ID).replicas > 0
 	if shared != s.sharedStorage() && (s.servers.len() > 1 || s.servers.len() == 1 && (old == nil || hosts)) {
 		names := map[bool]string{false: "local", true: "shared"}
@@ -192,7 +199,7 @@ func (s *State) checkStorage(c RegisterServer, old *Server) *Error {
 		return reject(ErrServerIDInUse, "tablet server %d is registered with directory ID %s for another %d ms",
 			c.ID, old.DirectoryID, left)
 	}
-	if err := s.checkCopiesKnown(c.ID); err != nil {
+	if err := tx.checkCopiesKnown(c.ID); err != nil {
 		return err
 	}
 	if n := s.soleCopies(c.ID); n > 0 {
@@ -284,7 +291,7 @@ func (tx *Txn) unregisterServer(c UnregisterServer) (Result, *Error) {
 		}
 		return Result{}, err
 	}
-	if err := tx.s.checkCopiesKnown(c.ID); err != nil {
+	if err := tx.checkCopiesKnown(c.ID); err != nil {
 		return Result{}, err
 	}
 	lost, row := tx.s.soleCopies(c.ID), *v
@@ -305,11 +312,13 @@ func (s *State) soleCopies(id ServerID) int {
 
 // checkCopiesKnown returns an error if soleCopies may be too low for the given server, because
 // some buckets still list another server whose data is gone.
-func (s *State) checkCopiesKnown(id ServerID) *Error {
+func (tx *Txn) checkCopiesKnown(id ServerID) *Error {
+	s := &tx.s
 	if s.sharedStorage() || s.hostedBy(id).replicas == 0 {
 		return nil
 	}
 	for other := range s.failing.all {
+		tx.addWork(readRowWork)
 		v, _ := s.servers.get(other)
 		if other != id && max(v.Failover.Wiped, v.Failover.Abandoned) > 0 {
 			err := reject(ErrGracePeriod,

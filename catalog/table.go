@@ -100,5 +100,6 @@ func (tx *Txn) mutablePartitioned(t *Table) *Error {
 	if !t.Partitioned() {
 		return reject(ErrTableNotPartitioned, "table %s is not partitioned", t.Path)
 	}
+	tx.addWork(int64(stringsSize(t.PartitionKeys))) // an error message may list the keys
 	return mutable(t)
 }

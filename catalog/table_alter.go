@@ -42,6 +42,7 @@ func (tx *Txn) alterTable(c AlterTable) (Result, *Error) {
 		return Result{}, reject(ErrInvalidAlterTable,
 			"'%s' of table %s is not a property; rescale the table to change its bucket count", propBucketNum, t.Path)
 	}
+	tx.addWork(tableSize(t)) // the whole table is validated again, even if the command is then rejected
 	n := *t
 	if err := n.addColumns(c.AddColumns); err != nil {
 		return Result{}, err
@@ -79,6 +80,10 @@ func (tx *Txn) alterTable(c AlterTable) (Result, *Error) {
 	return Result{Changed: true, IDs: []IDRange{{uint64(n.ID), 1}}, Count: n.Buckets, Epoch: uint64(n.Epoch)}, nil
 }
 
+// maxTableBytes limits the size of a table row, which grows by a copy of all columns with each schema
+// version. A row is written as a whole, so even a failover step takes time proportional to its size.
+const maxTableBytes = 16 << 20
+
 // addColumns creates the next schema version.
 func (t *Table) addColumns(add []NewColumn) *Error {
 	if len(add) == 0 {
@@ -87,21 +92,28 @@ func (t *Table) addColumns(add []NewColumn) *Error {
 	if err := checkColumnCount(len(t.Schema().Columns) + len(add)); err != nil {
 		return err
 	}
+	have := columnsByName(t.Schema().Columns)
 	for _, c := range add {
-		if columnIndex(t.Schema().Columns, c.Name) >= 0 {
+		if have[c.Name] != nil {
 			return reject(ErrInvalidAlterTable, "column %s already exists in table %s", c.Name, t.Path)
-		}
-		if typ, err := ParseDataType(string(c.Type)); err == nil && !typ.Nullable() {
-			return reject(ErrInvalidAlterTable, "column %s: an added column must be nullable, but is %s", c.Name, typ)
 		}
 	}
 	columns, err := newColumns(t.Schema().Columns, t.NextColumn, add)
 	if err != nil {
 		return err
 	}
+	for _, c := range columns[len(have):] {
+		if !c.Type.Nullable() {
+			return reject(ErrInvalidAlterTable, "column %s: an added column must be nullable, but is %s", c.Name, c.Type)
+		}
+	}
 	next := t.Schema().ID + 1
 	t.Schemas = append(slices.Clip(slices.Clone(t.Schemas)), Schema{ID: next, Columns: columns})
 	t.NextColumn += ColumnID(len(add))
+	if size := tableSize(t); size > maxTableBytes {
+		return rejectLimit(ErrTooLarge, maxTableBytes, uint64(size),
+			"table %s would take %d bytes with %d schema versions, limit %d", t.Path, size, next, maxTableBytes)
+	}
 	return nil
 }
 

@@ -27,7 +27,7 @@ type CreateTable struct {
 	Properties       []Property // keys with prefix "table."
 	CustomProperties []Property
 	IfNotExists      bool
-	// ReplicationFactor is the number of replicas of each bucket, from 1 to 128. It is stored as
+	// ReplicationFactor is the number of replicas of each bucket, from 1 to 16. It is stored as
 	// the property PropReplication. If ReplicationFactor is zero, the property's value is used, or
 	// 1 if the property is not set. If both are set and they differ, the command fails with
 	// ErrInvalidConfig.
@@ -188,25 +188,48 @@ func columnIndex(columns []Column, name string) int {
 	return slices.IndexFunc(columns, func(c Column) bool { return c.Name == name })
 }
 
+// columnsByName indexes columns. Searching the list for each key would take quadratic time.
+func columnsByName(columns []Column) map[string]*Column {
+	out := make(map[string]*Column, len(columns))
+	for i := range columns {
+		out[columns[i].Name] = &columns[i]
+	}
+	return out
+}
+
+func setOf(keys []string) map[string]bool {
+	out := make(map[string]bool, len(keys))
+	for _, k := range keys {
+		out[k] = true
+	}
+	return out
+}
+
 // resolveKeys checks the primary, partition and bucket keys against the columns. It also makes
 // primary key columns NOT NULL and sets the default bucket key.
 func resolveKeys(t *Table) *Error {
-	columns := t.Schemas[0].Columns
+	columns, primary, partition := columnsByName(t.Schemas[0].Columns), map[string]bool{}, map[string]bool{}
 	for _, k := range []struct {
 		name string
 		keys []string
-	}{{"primary key", t.PrimaryKey}, {"partition key", t.PartitionKeys}, {"bucket key", t.BucketKeys}} {
-		for i, key := range k.keys {
-			if columnIndex(columns, key) < 0 {
+		seen map[string]bool
+	}{
+		{"primary key", t.PrimaryKey, primary},
+		{"partition key", t.PartitionKeys, partition},
+		{"bucket key", t.BucketKeys, map[string]bool{}},
+	} {
+		for _, key := range k.keys {
+			if columns[key] == nil {
 				return reject(ErrInvalidTable, "%s '%s' does not exist in the schema", k.name, key)
 			}
-			if slices.Contains(k.keys[:i], key) {
+			if k.seen[key] {
 				return reject(ErrInvalidTable, "duplicate %s '%s'", k.name, key)
 			}
+			k.seen[key] = true
 		}
 	}
 	for _, k := range t.BucketKeys {
-		if slices.Contains(t.PartitionKeys, k) {
+		if partition[k] {
 			return reject(ErrInvalidTable, "bucket key '%s' is a partition key", k)
 		}
 	}
@@ -214,11 +237,10 @@ func resolveKeys(t *Table) *Error {
 		return nil
 	}
 	for _, k := range t.PrimaryKey {
-		i := columnIndex(columns, k)
-		columns[i].Type = columns[i].Type.notNull()
+		columns[k].Type = columns[k].Type.notNull()
 	}
 	for _, k := range t.PartitionKeys {
-		if !slices.Contains(t.PrimaryKey, k) {
+		if !primary[k] {
 			return reject(ErrInvalidTable,
 				"partition key '%s' is not in the primary key [%s]", k, strings.Join(t.PrimaryKey, ", "))
 		}
@@ -232,7 +254,7 @@ func resolveKeys(t *Table) *Error {
 		t.BucketKeys = physical
 	}
 	for _, k := range t.BucketKeys {
-		if !slices.Contains(t.PrimaryKey, k) {
+		if !primary[k] {
 			return reject(ErrInvalidTable, "bucket key '%s' is not in the primary key [%s]", k, strings.Join(t.PrimaryKey, ", "))
 		}
 	}
@@ -242,8 +264,9 @@ func resolveKeys(t *Table) *Error {
 // physicalPrimaryKey returns the primary key columns that are not partition keys, in a new slice.
 func (t *Table) physicalPrimaryKey() []string {
 	var out []string
+	partition := setOf(t.PartitionKeys)
 	for _, k := range t.PrimaryKey {
-		if !slices.Contains(t.PartitionKeys, k) {
+		if !partition[k] {
 			out = append(out, k)
 		}
 	}
@@ -310,7 +333,9 @@ func validateTable(t *Table, limits Limits) *Error {
 	return nil
 }
 
-const maxReplication = 128
+// maxReplication is the maximum number of replicas of a bucket. The rules for elections and moves
+// take time quadratic in this number.
+const maxReplication = 16
 
 func tooManyBuckets(count int32, limits Limits) *Error {
 	return rejectLimit(ErrBucketMaxNum, uint64(limits.Buckets), uint64(count),
@@ -324,17 +349,17 @@ var partitionKeyRoots = []TypeRoot{
 }
 
 func validateKeyTypes(t *Table) *Error {
-	columns := t.Schema().Columns
+	columns := columnsByName(t.Schema().Columns)
 	nested := []TypeRoot{ArrayType, MapType, RowType}
 	for _, k := range slices.Concat(t.BucketKeys, t.PrimaryKey) {
-		typ := columns[columnIndex(columns, k)].Type
+		typ := columns[k].Type
 		if slices.Contains(nested, typ.Root()) {
 			return reject(ErrInvalidTable,
 				"bucket or primary key column '%s' has type %s; ARRAY, MAP and ROW are not supported", k, typ)
 		}
 	}
 	for _, k := range t.PartitionKeys {
-		typ := columns[columnIndex(columns, k)].Type
+		typ := columns[k].Type
 		if !slices.Contains(partitionKeyRoots, typ.Root()) {
 			return reject(ErrInvalidTable, "partition key column '%s' has type %s, which is not supported", k, typ)
 		}

@@ -307,14 +307,13 @@ func validateStatistics(t *Table) *Error {
 	if !ok || strings.TrimSpace(list) == "*" {
 		return nil
 	}
-	columns := t.Schema().Columns
+	columns := columnsByName(t.Schema().Columns)
 	for name := range strings.SplitSeq(list, ",") {
 		name = strings.TrimSpace(name)
-		i := columnIndex(columns, name)
-		if i < 0 {
+		if columns[name] == nil {
 			return reject(ErrInvalidConfig, "'%s': column '%s' does not exist; want column names or *", propStatistics, name)
 		}
-		if typ := columns[i].Type; !slices.Contains(statisticsRoots, typ.Root()) {
+		if typ := columns[name].Type; !slices.Contains(statisticsRoots, typ.Root()) {
 			return reject(ErrInvalidConfig,
 				"'%s': column '%s' has type %s, which does not support statistics", propStatistics, name, typ)
 		}
@@ -378,7 +377,11 @@ func validateLakeKey(t *Table) *Error {
 		return reject(ErrInvalidConfig,
 			"'%s' iceberg requires a bucket key with one column, got [%s]", PropLakeFormat, strings.Join(keys, ", "))
 	}
-	inPrimaryKey := func(a, b string) int { return slices.Index(t.PrimaryKey, a) - slices.Index(t.PrimaryKey, b) }
+	position := make(map[string]int, len(t.PrimaryKey))
+	for i, k := range t.PrimaryKey {
+		position[k] = i
+	}
+	inPrimaryKey := func(a, b string) int { return position[a] - position[b] }
 	if format == "hudi" && !slices.IsSortedFunc(keys, inPrimaryKey) {
 		return reject(ErrInvalidConfig,
 			"'%s' hudi hashes columns in primary key order; reorder the bucket key [%s] to match [%s]",
@@ -386,9 +389,9 @@ func validateLakeKey(t *Table) *Error {
 	}
 	indexed := strings.EqualFold(t.property(propLogFormat), "indexed") ||
 		len(t.PrimaryKey) > 0 && strings.EqualFold(t.property(propKVFormat), "indexed")
-	columns := t.Schema().Columns
+	columns := columnsByName(t.Schema().Columns)
 	for _, k := range keys {
-		switch typ := columns[columnIndex(columns, k)].Type; {
+		switch typ := columns[k].Type; {
 		case slices.Contains(lakeKeyless[format], typ.Root()):
 			return reject(ErrInvalidConfig,
 				"'%s' %s does not support bucket key column '%s' of type %s; use another column, "+
