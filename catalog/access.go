@@ -253,7 +253,7 @@ func (tx *Txn) revoke(c Revoke) (Result, *Error) {
 	if len(p.Permissions) == len(old.Permissions) && len(p.Tokens) == len(old.Tokens) {
 		return Result{}, nil
 	}
-	if old.operates() && !p.operates() && tx.s.operators() == 1 {
+	if old.operates() && !p.operates() && !tx.hasOtherOperator(old) {
 		return Result{}, reject(ErrInvalidArgument,
 			"%s is the last operator; grant the operator role to another principal first",
 			c.Principal).because(ReasonOperatorRequired)
@@ -270,16 +270,18 @@ func withoutTokens(list []Token, gone func(Token) bool) []Token {
 	return slices.DeleteFunc(slices.Clone(list), gone)
 }
 
-func (p *Principal) operates() bool { return p.Allows(Operator, AllDatabases) }
+func (p *Principal) operates() bool {
+	_, ok := slices.BinarySearchFunc(p.Permissions, Permission{Operator, AllDatabases}, Permission.compare)
+	return ok
+}
 
-// operators counts the principals that have the Operator role.
-func (s *State) operators() (n int) {
-	for _, p := range s.principals.all {
-		if p.operates() {
-			n++
+func (tx *Txn) hasOtherOperator(than *Principal) bool {
+	for _, p := range tx.s.principals.all {
+		if tx.addWork(readRowWork); p != than && p.operates() {
+			return true
 		}
 	}
-	return n
+	return false
 }
 
 // AddToken adds a token to a principal. The principal must already have a permission. The token's

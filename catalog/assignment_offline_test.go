@@ -58,7 +58,7 @@ func TestOfflineReplicas_EveryCreation(t *testing.T) {
 			h.servers(0, 1, 2)
 			takeOffline(h)
 
-			if !h.last.Assignable() {
+			if !h.last.Assignable().Set {
 				t.Error("Assignable() = false for the pending buckets, want true")
 			}
 			h.must(AssignPending{})
@@ -102,7 +102,7 @@ func TestOfflineReplicas_PendingWaitsForMinISR(t *testing.T) {
 	h.create("d.t", "a")
 	h.servers(0, 1, 2)
 	h.expire(1, 2)
-	if h.last.Assignable() {
+	if h.last.Assignable().Set {
 		t.Error("Assignable() = true with one live server, want false")
 	}
 	h.unchanged(AssignPending{})

@@ -1,52 +1,80 @@
 package catalog
 
-// AssignPending assigns replicas to tables and partitions that have none, lowest IDs first.
-type AssignPending struct{ MaxReplicas uint32 }
+// AssignPending assigns replicas to tables and partitions that have none, lowest IDs first. It stops
+// after one step, or before it would exceed MaxReplicas. Result.More is then true.
+type AssignPending struct {
+	MaxReplicas uint32
+	// From, if set, is the first table to examine; see [State.Assignable].
+	From Opt[TableID]
+}
 
-// assignPending places unassigned tables, then partitions, until it reaches the replica limit. It
-// skips an object if there are too few live servers for it, if it would exceed a quota, or if it is
-// being dropped or imported. Such an object therefore does not block the others.
+// assignPending places unassigned tables, and then partitions. It skips an object if there are too
+// few live servers for it, if it would exceed a quota, or if it is being dropped or imported. Such an
+// object therefore does not block the others.
 func (tx *Txn) assignPending(c AssignPending) (Result, *Error) {
 	if tx.s.servers.len() == 0 {
 		return Result{}, nil
 	}
 	limits := tx.s.Limits("")
-	limits.Replicas = min(limits.Replicas, DefaultLimits.Replicas)
 	if c.MaxReplicas > 0 {
 		limits.Replicas = min(limits.Replicas, c.MaxReplicas)
 	}
 	a := assigner{tx: tx, place: tx.placer(limits)}
-	for _, t := range tx.pendingTables(limits.Replicas) {
-		p := a.next(uint64(t.ID), t, t.Buckets)
-		if p == nil {
-			continue
-		}
-		n := *t
-		n.Placement, n.Revision = p, tx.rev
-		tx.putTable(t, &n)
+	from := c.From.V
+	if !c.From.Set || !tx.s.unplacedSets.has(from) {
+		visitPending(&a, &tx.s.unplacedTables, from, a.table)
+		from = 0
 	}
-	tx.assignPartitions(&a, int(limits.Replicas))
-	return Result{Changed: a.place.replicas > 0}, nil
+	visitPending(&a, &tx.s.unplacedSets, from, a.partitions)
+	return Result{Changed: a.place.replicas > 0, More: a.full}, nil
 }
 
-func (tx *Txn) assignPartitions(a *assigner, limit int) {
-	for _, p := range tx.pendingPartitions(limit) {
-		if a.full {
-			return
+// visitPending visits the IDs of an index in order, until the command is full. Unlike with an
+// iterator, the visit may remove them from the index.
+func visitPending[ID ~uint64](a *assigner, index *tree[ID, struct{}], from ID, visit func(ID)) {
+	for found := true; found && !a.full; from++ {
+		found = false
+		index.ascend(from, func(id ID, _ struct{}) bool {
+			from, found = id, true
+			return false
+		})
+		if a.full = found && a.tx.stepDone(); found && !a.full {
+			a.tx.addWork(2 * readRowWork)
+			visit(from)
 		}
-		t, _ := tx.s.tableIDs.get(p.Table)
+	}
+}
+
+func (a *assigner) table(id TableID) {
+	t, _ := a.tx.s.tableIDs.get(id)
+	if !a.tx.s.placeable(t, a.tx.serverPool()) {
+		return
+	}
+	if p := a.next(uint64(id), t, t.Buckets); p != nil {
+		n := *t
+		n.Placement, n.Revision = p, a.tx.rev
+		a.tx.putTable(t, &n)
+	}
+}
+
+func (a *assigner) partitions(table TableID) {
+	tx := a.tx
+	t, _ := tx.s.tableIDs.get(table)
+	if !tx.s.placeable(t, tx.serverPool()) {
+		return
+	}
+	visitPending(a, &tx.partitions(table).unplaced, 0, func(id PartitionID) {
+		p, _ := tx.s.partIDs.get(id)
 		count, err := EffectiveCount(t, p)
 		if err != nil {
-			continue
+			return
 		}
-		placement := a.next(uint64(p.ID), t, count)
-		if placement == nil {
-			continue
+		if placement := a.next(uint64(id), t, count); placement != nil {
+			n := *p
+			n.Placement, n.Revision = placement, tx.rev
+			tx.putPartition(p, &n)
 		}
-		n := *p
-		n.Placement, n.Revision = placement, tx.rev
-		tx.putPartition(p, &n)
-	}
+	})
 }
 
 // assigner tracks the replica limit of one AssignPending.
@@ -62,7 +90,7 @@ type assigner struct {
 // command then places nothing else. Without this exception, the object would never be placed.
 func (a *assigner) next(id uint64, t *Table, buckets int32) *Placement {
 	need := uint64(buckets) * uint64(t.Replication)
-	if a.full || need > uint64(a.tx.s.Limits(t.Database()).Replicas) || !a.tx.s.fits(t, buckets) {
+	if need > uint64(a.tx.s.Limits(t.Database()).Replicas) || !a.tx.s.fits(t, buckets) {
 		return nil
 	}
 	switch bound := uint64(a.place.limits.Replicas); {
@@ -85,20 +113,6 @@ func (a *assigner) next(id uint64, t *Table, buckets int32) *Placement {
 	return p
 }
 
-func (tx *Txn) pendingTables(limit uint32) []*Table {
-	var out []*Table
-	pool := tx.serverPool()
-	for id := range tx.s.unplacedTables.all {
-		if t, _ := tx.s.tableIDs.get(id); tx.s.placeable(t, pool) {
-			out = append(out, t)
-		}
-		if len(out) >= int(limit) {
-			break
-		}
-	}
-	return out
-}
-
 // placeable reports whether replicas can be assigned for a table. The table must not be dropped or
 // being imported, the pool must have enough servers for the table's replication factor, and the
 // table's next placement must fit in the quota.
@@ -107,8 +121,10 @@ func (s *State) placeable(t *Table, pool *serverPool) bool {
 	if set, ok := s.parts.get(t.ID); ok {
 		if id, _, ok := set.unplaced.first(); ok {
 			p, _ := s.partIDs.get(id)
-			buckets, _ = EffectiveCount(t, p) //nolint:errcheck // assignPartitions skips a partition without a count
+			buckets, _ = EffectiveCount(t, p) //nolint:errcheck // the assigner skips a partition without a count
 		}
+	} else if uint64(buckets)*uint64(t.Replication) > uint64(s.Limits(t.Database()).Replicas) {
+		return false
 	}
 	return !t.Importing() && !t.Dropped && pool.covers(t) && s.fits(t, buckets)
 }
@@ -117,39 +133,19 @@ func (s *State) fits(t *Table, buckets int32) bool {
 	return s.checkQuota(t.Database(), placementSize(int(buckets), uint64(buckets)*uint64(t.Replication))) == nil
 }
 
-// pendingPartitions returns unassigned partitions, up to the given limit. It skips the tables that
-// cannot be placed, because their partitions could otherwise fill the result on every call.
-func (tx *Txn) pendingPartitions(limit int) []*Partition {
-	var out []*Partition
-	pool := tx.serverPool()
-	for id := range tx.s.unplacedSets.all {
-		if t, _ := tx.s.tableIDs.get(id); !tx.s.placeable(t, pool) {
-			continue
-		}
-		set, _ := tx.s.parts.get(id)
-		for id := range set.unplaced.all {
-			p, _ := tx.s.partIDs.get(id)
-			if out = append(out, p); len(out) >= limit {
-				return out
-			}
-		}
-	}
-	return out
-}
-
-// Assignable reports whether there are enough tablet servers to place at least one unassigned table
-// or partition.
-func (s *State) Assignable() bool {
+// Assignable returns the first table for which AssignPending can place the table itself or a
+// partition, if any. It may scan all unassigned tables, so that the command does not have to.
+func (s *State) Assignable() Opt[TableID] {
 	if s.unplacedTables.len()+s.unplacedSets.len() == 0 {
-		return false
+		return Opt[TableID]{}
 	}
 	pool := s.serverPool()
 	for _, list := range []*tree[TableID, struct{}]{&s.unplacedTables, &s.unplacedSets} {
 		for id := range list.all {
 			if t, _ := s.tableIDs.get(id); s.placeable(t, &pool) {
-				return true
+				return Some(id)
 			}
 		}
 	}
-	return false
+	return Opt[TableID]{}
 }

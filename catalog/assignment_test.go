@@ -121,7 +121,7 @@ func TestAssignPending(t *testing.T) {
 	}})
 	big := ordersTable("shop.big", 1)
 	h.must(big)
-	fill(h, "shop.big", maxInlineDrop+1)
+	fill(h, "shop.big", 20_000)
 	h.must(DropTable{Table: "shop.big"})
 	h.servers(7)
 	placed := func(name string) bool { return h.partition("shop.orders", name).Placement != nil }
@@ -139,7 +139,7 @@ func TestAssignPending(t *testing.T) {
 		t.Error("partition c has no placement, want it to be placed")
 	}
 	h.unchanged(AssignPending{})
-	if h.last.Assignable() {
+	if h.last.Assignable().Set {
 		t.Error("Assignable() = true although nothing can be placed, so the leader would propose AssignPending forever")
 	}
 	if h.table("shop.five").Placement != nil || h.partition("shop.imp", "l").Placement != nil {
@@ -151,7 +151,7 @@ func TestAssignPending(t *testing.T) {
 		t.Errorf("unexpected placement of the legacy partition: %+v", p)
 	}
 	h.servers(1, 2, 3, 4)
-	if !h.last.Assignable() {
+	if !h.last.Assignable().Set {
 		t.Error("Assignable() = false although an object can be placed, so the leader would not propose AssignPending")
 	}
 	h.must(AssignPending{})

@@ -167,7 +167,7 @@ func (c *checker) plan(r *Rebalance) {
 			c.failf("I12: move of %s from %v to %v changes nothing", m.Bucket, m.From, m.To)
 		}
 		_, replicas, ok := c.s.Bucket(m.Bucket)
-		if r.Status != RebalanceRunning || !ok {
+		if r.Status != RebalanceRunning || !ok || m.Bucket.Compare(r.Rollback.V.Next) < 0 {
 			continue
 		}
 		if !slices.Equal(replicas, m.From) && !m.inProgress(replicas) && !slices.Equal(replicas, m.To) {
@@ -184,7 +184,7 @@ func (c *checker) movedAway() {
 		scan(c, ref, d)
 		c.key(ObjectDropped, k, ref.key())
 		_, replicas, ok := s.Bucket(ref)
-		if !d.Bucket.Set || !ok || len(d.Pending) == 0 {
+		if !d.Bucket.Set || !ok && !s.purging.has(d.Table) || len(d.Pending) == 0 {
 			c.failf("I13: invalid deletion record for %s (bucket exists: %v, pending servers: %v)", ref, ok, d.Pending)
 		}
 		for _, p := range d.Pending {
@@ -298,7 +298,7 @@ func (c *checker) principals() {
 			}
 		}
 	}
-	if s.AuthorizationEnabled() && s.operators() == 0 {
+	if s.AuthorizationEnabled() && !slices.ContainsFunc(slices.Collect(s.Principals()), (*Principal).operates) {
 		c.failf("I16: none of the %d principals is an operator", s.principals.len())
 	}
 }

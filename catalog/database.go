@@ -89,7 +89,9 @@ func (tx *Txn) alterDatabase(c AlterDatabase) (Result, *Error) {
 	return Result{Changed: true}, nil
 }
 
-// DropDatabase removes a database. If Cascade is true, it also drops the database's tables.
+// DropDatabase removes a database. If Cascade is true, it also drops the database's tables. It fails
+// with ErrTooLarge if they are too large to drop at once, which takes thousands of typical tables.
+// Drop them with DropTable first.
 type DropDatabase struct {
 	Name     string
 	Cascade  bool
@@ -104,13 +106,22 @@ func (tx *Txn) dropDatabase(c DropDatabase) (Result, *Error) {
 		}
 		return Result{}, reject(ErrDatabaseNotExist, "database %s does not exist", c.Name)
 	}
-	tables := slices.Collect(tx.s.Tables(c.Name))
-	if len(tables) > 0 && !c.Cascade {
-		return Result{}, reject(ErrDatabaseNotEmpty, "database %s has %d tables", c.Name, len(tables))
+	var tables []*Table
+	count := ""
+	for t := range tx.s.Tables(c.Name) {
+		if tx.addWork(readRowWork); tx.stepDone() {
+			count = "more than " // these tables already exceed maxAtomicWork
+			break
+		}
+		tables = append(tables, t)
 	}
-	budget := dropBudget{maxInlineDrop, maxInlineReplicas}
-	for _, t := range tables {
-		tx.removeTable(t, &budget)
+	if len(tables) > 0 && !c.Cascade {
+		return Result{}, reject(ErrDatabaseNotEmpty, "database %s has %s%d tables", c.Name, count, len(tables))
+	}
+	if err := tx.atomically(len(tables), "tables", func(i int) { tx.removeTable(tables[i]) }); err != nil {
+		return Result{}, rejectLimit(ErrTooLarge, err.Limit, err.Size,
+			"database %s has %s%d tables, but one command can only drop %d of them; drop the tables first",
+			c.Name, count, err.Size, err.Limit)
 	}
 	tx.deleteDatabase(d)
 	return Result{Changed: true}, nil

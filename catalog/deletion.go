@@ -1,11 +1,14 @@
 package catalog
 
 import (
+	"iter"
 	"slices"
 	"strings"
 )
 
-// AckDeletion reports that a server deleted, or failed to delete, its replicas.
+// AckDeletion reports that a server deleted, or failed to delete, its replicas. It fails with
+// ErrTooLarge if the drop records list too many servers to be updated at once. Error.Limit is then
+// the number of leading objects that one command can take.
 type AckDeletion struct {
 	Server      ServerID
 	Incarnation ServerIncarnation
@@ -21,9 +24,6 @@ type DeletionAck struct {
 	Failed    bool
 }
 
-// ackDeletion removes the server from the pending list of each drop record that it acknowledges. If
-// the server reports a failed deletion, it stays in the list until it has reported maxDeletionTries
-// failures.
 func (tx *Txn) ackDeletion(c AckDeletion) (Result, *Error) {
 	if n := len(c.Objects); n < 1 || n > MaxBucketChanges*16 {
 		return Result{}, rejectLimit(ErrInvalidArgument, MaxBucketChanges*16, uint64(n),
@@ -32,25 +32,29 @@ func (tx *Txn) ackDeletion(c AckDeletion) (Result, *Error) {
 	if err := tx.checkCaller(c.Server, c.Incarnation); err != nil {
 		return Result{}, err
 	}
-	var r Result
-	for _, o := range c.Objects {
-		d, ok := tx.s.droppedRecord(o)
-		if !ok || d.Table != o.Table {
-			continue
-		}
-		i := slices.IndexFunc(d.Pending, func(p PendingDeletion) bool { return p.Server == c.Server })
-		if i < 0 {
-			continue
-		}
-		n := *d
-		n.Pending, n.Revision = slices.Clone(d.Pending), tx.rev
-		if n.Pending[i].Attempts++; !o.Failed || n.Pending[i].Attempts >= maxDeletionTries {
-			n.Pending = slices.Delete(n.Pending, i, i+1)
-		}
-		tx.putPending(d, &n)
-		r.Changed = true
+	err := tx.atomically(len(c.Objects), "deletions", func(i int) { tx.acknowledge(c.Server, c.Objects[i]) })
+	return Result{Changed: len(tx.changes) > 0}, err
+}
+
+// acknowledge removes a server from the pending list of a drop record. If the server reports a
+// failed deletion, it stays in the list until it has reported maxDeletionTries failures.
+func (tx *Txn) acknowledge(server ServerID, o DeletionAck) {
+	d, ok := tx.s.droppedRecord(o)
+	if !ok || d.Table != o.Table {
+		return
 	}
-	return r, nil
+	i, ok := slices.BinarySearchFunc(d.Pending, server, func(p PendingDeletion, id ServerID) int {
+		return int(p.Server) - int(id)
+	})
+	if !ok {
+		return
+	}
+	n := *d
+	n.Pending, n.Revision = slices.Clone(d.Pending), tx.rev
+	if n.Pending[i].Attempts++; !o.Failed || n.Pending[i].Attempts >= maxDeletionTries {
+		n.Pending = slices.Delete(n.Pending, i, i+1)
+	}
+	tx.putPending(d, &n)
 }
 
 func (s *State) droppedRecord(o DeletionAck) (*DroppedObject, bool) {
@@ -146,35 +150,44 @@ func (tx *Txn) dropPending(old *DroppedObject, gone func(ServerID) bool) {
 	tx.putPending(old, &n)
 }
 
-// movedRecords returns the drop records for replicas that were moved to other servers. The key
-// prefix selects a table or partition.
-func (s *State) movedRecords(prefix string) (out []*DroppedObject) {
-	s.droppedBuckets.ascend(prefix, func(k string, d *DroppedObject) bool {
-		if strings.HasPrefix(k, prefix) {
-			out = append(out, d)
-			return true
-		}
-		return false
-	})
-	return out
+// movedRecords returns an iterator over the drop records for replicas that were moved to other
+// servers. The key prefix selects a table or partition.
+func (s *State) movedRecords(prefix string) iter.Seq[*DroppedObject] {
+	return func(yield func(*DroppedObject) bool) {
+		s.droppedBuckets.ascend(prefix, func(k string, d *DroppedObject) bool {
+			return strings.HasPrefix(k, prefix) && yield(d)
+		})
+	}
 }
 
-// absorb is called when a whole table or partition is dropped. It deletes the drop records of the
-// object's individual buckets. Each server that still has a pending deletion in those records is
-// added to the holders set.
-func (tx *Txn) absorb(holders map[ServerID]bool, prefix string) {
-	for _, d := range tx.s.movedRecords(prefix) {
-		for _, p := range d.Pending {
-			holders[p.Server] = true
+// absorb is called when a partition or an unpartitioned table is removed. It deletes the drop
+// records of the object's individual buckets. Each server that still has a pending deletion in those
+// records is added to the holders set, unless the set is nil.
+func (tx *Txn) absorb(holders map[ServerID]bool, t TableID, p Opt[PartitionID]) {
+	if tx.s.droppedBuckets.len() == 0 {
+		return
+	}
+	for _, d := range slices.Collect(tx.s.movedRecords(string(objectKey(t, p)))) {
+		if holders != nil {
+			tx.addPending(holders, d)
 		}
 		tx.deleteDropped(d)
 	}
 }
 
 // serverForgotten removes an unregistered server from the records of moved replicas, because that
-// server will never delete its replicas.
+// server will never delete its replicas. It stops after one step. The remaining records wait for
+// PurgeDropped, like those of tables and partitions.
 func (tx *Txn) serverForgotten(id ServerID) {
-	for _, d := range tx.s.movedRecords("") {
+	var records []*DroppedObject
+	for d := range tx.s.DroppedBuckets() {
+		if tx.stepDone() {
+			break
+		}
+		tx.addWork(sizeOf(d))
+		records = append(records, d)
+	}
+	for _, d := range records {
 		tx.dropPending(d, func(s ServerID) bool { return s == id })
 	}
 }

@@ -46,9 +46,10 @@
 //	I10  Counters and secondary indexes agree with a full scan.
 //	I11  The rolling hash and usage agree with a full scan.
 //	I12  The moves of a rebalance are sorted and have distinct buckets. While it runs, a
-//	     bucket has its old replicas, its new replicas, or both.
-//	I13  The record of a moved replica refers to an existing bucket, and lists only servers
-//	     that are not its replicas. The last acknowledged deletion removes the record.
+//	     bucket has its old replicas, its new replicas, or both, until it is rolled back.
+//	I13  The record of a moved replica refers to an existing bucket, whose table may be
+//	     dropped. It lists only servers that are not its replicas. The last acknowledged
+//	     deletion removes the record.
 //	I14  A RemoteStorage row belongs to an existing table or partition and has the same
 //	     bucket count. Snapshot IDs increase.
 //	I15  Bucket counts of dropped partitions are kept only while their table has a

@@ -1,6 +1,10 @@
 package catalog
 
-import "slices"
+import (
+	"iter"
+	"math"
+	"slices"
+)
 
 // DroppedObject is the record of a dropped table or partition. The record is kept until a retention
 // period has passed and all replicas are deleted.
@@ -30,17 +34,8 @@ type PendingDeletion struct {
 	Attempts uint8
 }
 
-// These constants limit how much one command removes. A table that exceeds them is marked as
-// dropped and then purged in several steps, which keeps events small.
-const (
-	maxInlineDrop     = 4096   // number of partitions
-	maxInlineReplicas = 65_536 // number of bucket replicas in those partitions
-)
-
-// dropBudget tracks how many more partitions and replicas a command may remove.
-type dropBudget struct{ partitions, replicas int }
-
-// DropTable removes a table and its partitions.
+// DropTable removes a table and its partitions. A large table is only marked as dropped, and the
+// leader then purges it in steps.
 type DropTable struct {
 	Table    string
 	TableID  Opt[TableID]
@@ -55,88 +50,116 @@ func (tx *Txn) dropTable(c DropTable) (Result, *Error) {
 		}
 		return Result{}, err
 	}
-	tx.removeTable(t, &dropBudget{maxInlineDrop, maxInlineReplicas})
+	tx.removeTable(t)
 	return Result{Changed: true, IDs: []IDRange{{uint64(t.ID), 1}}}, nil
 }
 
-// removeTable removes a table if its partitions fit in the budget. Otherwise, it marks the table as
-// dropped.
-func (tx *Txn) removeTable(t *Table, budget *dropBudget) {
-	count := tx.s.PartitionCount(t.ID)
+// removeTable removes a table if the rest of the step is enough for its partitions. Otherwise, it
+// marks the table as dropped.
+func (tx *Txn) removeTable(t *Table) {
 	if t.Importing() {
 		tx.leaveImport(t)
 	}
-	tx.recordDrop(t)
-	left := *budget
-	if count > left.partitions || tx.take(t.ID, &left) < count {
+	holders, size := tx.survey(t)
+	tx.putDropped(nil, &DroppedObject{
+		Table: t.ID, Path: t.Path, Buckets: t.Buckets, Epoch: t.Epoch, DropTime: tx.s.cluster.Wall, Revision: tx.rev,
+		Pending: pendingOf(holders),
+	})
+	if tx.s.PartitionCount(t.ID) > 0 && tx.work+size > stepBytes {
 		n := *t
 		n.Dropped, n.Import, n.Revision, n.UpdateTime = true, ImportID{}, tx.rev, tx.s.cluster.Wall
 		tx.putTable(t, &n)
 		return
 	}
-	*budget = left
-	tx.removePartitions(t.ID, count)
-	tx.deleteTable(t)
+	tx.purgeTable(t, math.MaxInt, math.MaxInt64)
 }
 
-// take counts how many of a table's partitions, in name order, fit in the budget. It deducts them
-// from the budget and returns the count. If the budget is still unused, at least one partition
-// always fits.
-func (tx *Txn) take(id TableID, budget *dropBudget) int {
-	n, fresh := 0, budget.replicas == maxInlineReplicas
-	for p := range tx.s.Partitions(id, "") {
-		replicas := p.Placement.ReplicaCount()
-		if budget.partitions == 0 || replicas > budget.replicas && (n > 0 || !fresh) {
+// survey returns the servers that must delete replicas of a table, and the size of the rows that
+// depend on the table. It does not count far beyond one step.
+//
+// If the table is too large to scan, survey returns all servers. A server that has no replica of the
+// table acknowledges the deletion like any other.
+func (tx *Txn) survey(t *Table) (holders map[ServerID]bool, size int64) {
+	holders = map[ServerID]bool{}
+	tx.addHolders(holders, t.Placement)
+	complete := true
+	// The visit function counts a row, and reports whether to continue. Once the table is known to be
+	// large, the only reason to continue is that later rows may add servers.
+	visit := func(row Object, moreServers bool) bool {
+		size += sizeOf(row)
+		tx.addWork(readRowWork)
+		if size > stepBytes && !moreServers {
+			return false
+		}
+		complete = complete && !(moreServers && t.Partitioned() && tx.stepDone())
+		return complete
+	}
+	if set, ok := tx.s.parts.get(t.ID); ok {
+		for _, p := range set.byName.all {
+			tx.addHolders(holders, p.Placement)
+			if !visit(p, set.unplaced.len() < set.byName.len() && len(holders) < tx.s.servers.len()) {
+				break
+			}
+		}
+	}
+	for d := range tx.s.movedRecords(tablePrefix(t.ID)) {
+		tx.addPending(holders, d)
+		if !visit(d, len(holders) < tx.s.servers.len()) {
 			break
 		}
-		n++
-		budget.partitions--
-		budget.replicas = max(0, budget.replicas-replicas)
 	}
-	return n
+	for r := range tx.s.RemoteStorageOf(t.ID) {
+		if tx.addWork(int64(len(r.Snapshots))); !visit(r, false) {
+			break
+		}
+	}
+	if !complete {
+		for id := range tx.s.servers.all {
+			holders[id] = true
+		}
+		tx.addWork(readRowWork * int64(len(holders)))
+	}
+	return holders, size
 }
 
-// removePartitions removes the first n partitions of a table, in name order.
-func (tx *Txn) removePartitions(id TableID, n int) {
-	victims := make([]*Partition, 0, n)
-	for p := range tx.s.Partitions(id, "") {
-		if len(victims) == n {
-			break
+// purgeTable removes partitions of a dropped table in name order, until it has removed the given
+// number or the command has done the given work. It removes the table with its last partition, and
+// returns the number of partitions that it removed.
+func (tx *Txn) purgeTable(t *Table, count int, work int64) (n int) {
+	for ; tx.s.PartitionCount(t.ID) > 0; n++ {
+		if n == count || tx.work >= work {
+			return n
 		}
-		victims = append(victims, p)
-	}
-	for _, p := range victims {
+		set, _ := tx.s.parts.get(t.ID)
+		_, p, _ := set.byName.first()
+		tx.absorb(nil, t.ID, Some(p.ID))
 		tx.deletePartition(p)
 	}
-}
-
-// recordDrop writes the drop record of a table, which lists every server that has a replica of the
-// table. To make dropping a large table fast, the scan for replicas is skipped if nothing is
-// placed, and it stops once all servers are listed.
-func (tx *Txn) recordDrop(t *Table) {
-	d := &DroppedObject{
-		Table: t.ID, Path: t.Path, Buckets: t.Buckets, Epoch: t.Epoch, DropTime: tx.s.cluster.Wall, Revision: tx.rev,
-	}
-	holders := map[ServerID]bool{}
-	tx.addHolders(holders, t.Placement)
-	if set, ok := tx.s.parts.get(t.ID); ok && set.unplaced.len() < set.byName.len() {
-		registered := tx.s.servers.len()
-		set.byName.all(func(_ string, p *Partition) bool {
-			tx.addHolders(holders, p.Placement)
-			return len(holders) < registered
-		})
-	}
-	tx.absorb(holders, tablePrefix(t.ID))
-	d.Pending = pendingOf(holders)
-	tx.putDropped(nil, d)
+	tx.absorb(nil, t.ID, Opt[PartitionID]{})
+	tx.deleteTable(t)
+	return n
 }
 
 // addHolders adds the servers that host a replica to the set. It skips unregistered servers, which
 // cannot delete their replicas.
 func (tx *Txn) addHolders(holders map[ServerID]bool, p *Placement) {
+	if len(holders) == tx.s.servers.len() {
+		return
+	}
+	tx.addWork(readReplicaWork * int64(p.ReplicaCount()))
 	for s := range p.servers {
 		if !holders[s] && tx.s.servers.has(s) {
 			holders[s] = true
+		}
+	}
+}
+
+// addPending is like addHolders, for the servers that have yet to delete a moved replica.
+func (tx *Txn) addPending(holders map[ServerID]bool, d *DroppedObject) {
+	tx.addWork(readReplicaWork * int64(len(d.Pending)))
+	for _, p := range d.Pending {
+		if !holders[p.Server] && tx.s.servers.has(p.Server) {
+			holders[p.Server] = true
 		}
 	}
 }
@@ -151,7 +174,8 @@ func pendingOf(holders map[ServerID]bool) []PendingDeletion {
 }
 
 // DropPartitions atomically removes partitions. If both Specs and IDs are given, IDs[i] must be the
-// current ID of Specs[i].
+// current ID of Specs[i]. It fails with ErrTooLarge if the partitions are too large to drop at once.
+// Error.Limit is then the number of leading partitions that one command can drop.
 type DropPartitions struct {
 	Table    string
 	TableID  Opt[TableID]
@@ -179,10 +203,12 @@ func (tx *Txn) dropPartitions(c DropPartitions) (Result, *Error) {
 		return Result{}, reject(ErrPartitionSpecInvalid,
 			"partition '%s' of table %s cannot be dropped while '%s' is true", HistoricalPartition, t.Path, PropHistorical)
 	}
-	for _, p := range victims {
-		tx.dropPartition(t, p)
-		r.addID(uint64(p.ID))
+	if err := tx.atomically(len(victims), "partitions", func(i int) {
+		tx.dropPartition(t, victims[i])
+		r.addID(uint64(victims[i].ID))
 		r.Changed = true
+	}); err != nil {
+		return Result{}, err
 	}
 	return r, nil
 }
@@ -191,9 +217,9 @@ func (tx *Txn) dropPartitions(c DropPartitions) (Result, *Error) {
 // duplicates.
 func (tx *Txn) findPartitions(t *Table, c DropPartitions) ([]*Partition, *Error) {
 	n := max(len(c.Specs), len(c.IDs))
-	if n == 0 || n > maxInlineDrop {
-		return nil, rejectLimit(ErrInvalidArgument, maxInlineDrop, uint64(n),
-			"request drops %d partitions, want 1..%d", n, maxInlineDrop)
+	if n == 0 || n > maxSpecs {
+		return nil, rejectLimit(ErrInvalidArgument, maxSpecs, uint64(n),
+			"request drops %d partitions, want 1..%d", n, maxSpecs)
 	}
 	if len(c.Specs) > 0 && len(c.IDs) > 0 && len(c.Specs) != len(c.IDs) {
 		return nil, reject(ErrInvalidArgument, "request has %d partition IDs for %d specs", len(c.IDs), len(c.Specs))
@@ -246,10 +272,11 @@ func (tx *Txn) findPartition(t *Table, c DropPartitions, i int) (*Partition, *Er
 
 // dropPartition removes one partition and keeps a record of the drop.
 func (tx *Txn) dropPartition(t *Table, p *Partition) {
+	tx.addWork(16 * readRowWork)     // the rows are small, but they are in many indexes
 	count, _ := EffectiveCount(t, p) //nolint:errcheck // a partition without a count is recorded with 0
 	holders := map[ServerID]bool{}
 	tx.addHolders(holders, p.Placement)
-	tx.absorb(holders, string(objectKey(t.ID, Some(p.ID))))
+	tx.absorb(holders, t.ID, Some(p.ID))
 	tx.deletePartition(p)
 	tx.recordPast(p, count)
 	tx.putDropped(nil, &DroppedObject{
@@ -258,88 +285,107 @@ func (tx *Txn) dropPartition(t *Table, p *Partition) {
 	})
 }
 
-// PurgeDropped removes up to Max partitions of dropped tables. It also removes drop records that
-// are no longer needed. A record is only removed if its DropTime is either earlier than the Before
-// field or in the future.
+// PurgeDropped removes partitions of dropped tables, starting with the oldest table. It then removes
+// drop records that are no longer needed. It stops after one step, or after Max rows. A record is
+// only removed if its DropTime is either earlier than the Before field or in the future.
 type PurgeDropped struct {
 	Max    uint32
 	Before Millis
+	// From, if set, is the first drop record to examine; see [State.Forgettable].
+	From Opt[DropRef]
 }
 
-// purgeDropped removes partitions, starting with the oldest dropped table. It removes at most Max
-// partitions and at most maxInlineReplicas replicas. It then removes expired drop records.
+// DropRef identifies a drop record.
+type DropRef struct {
+	Table     TableID
+	Partition Opt[PartitionID]
+	Bucket    Opt[BucketID]
+}
+
 func (tx *Txn) purgeDropped(c PurgeDropped) (Result, *Error) {
 	var r Result
-	left := dropBudget{int(min(c.Max, 1<<16)), maxInlineReplicas}
-	for left.partitions > 0 {
-		id, _, ok := tx.s.purging.first()
-		if !ok {
+	left := int(min(c.Max, math.MaxInt32))
+	for left > 0 && tx.s.Purging() && !tx.stepDone() {
+		id, _, _ := tx.s.purging.first()
+		t, _ := tx.s.tableIDs.get(id)
+		left -= tx.purgeTable(t, left, stepBytes)
+		r.Changed = true
+	}
+	if c.Before <= 0 || tx.s.Purging() {
+		return r, nil
+	}
+	var expired []*DroppedObject
+	forgettable := tx.s.forgettable(c.Before)
+	for d := range tx.s.dropRecords(c.From) {
+		if len(expired) == left || tx.stepDone() {
 			break
 		}
-		n := tx.take(id, &left)
-		tx.removePartitions(id, n)
-		r.Changed = r.Changed || n > 0
-		if tx.s.PartitionCount(id) > 0 {
-			return r, nil // the budget is used up
+		if tx.addWork(sizeOf(d)); forgettable(d) {
+			expired = append(expired, d)
 		}
-		t, _ := tx.s.tableIDs.get(id)
-		tx.deleteTable(t)
-		r.Changed = true
 	}
-	for _, d := range tx.s.expiredRecords(c.Before, left.partitions) {
+	for _, d := range expired {
 		tx.deleteDropped(d)
-		r.Changed = true
 	}
-	return r, nil
+	return Result{Changed: r.Changed || len(expired) > 0}, nil
 }
 
-// expiredRecords returns drop records that are no longer needed, up to the given limit. It returns
-// none if the cutoff time is 0.
-func (s *State) expiredRecords(before Millis, limit int) []*DroppedObject {
-	if before <= 0 {
-		return nil
+// dropRecords returns an iterator over the drop records of partitions, then tables, and then moved
+// replicas. It starts at the given record, if any.
+func (s *State) dropRecords(start Opt[DropRef]) iter.Seq[*DroppedObject] {
+	return func(yield func(*DroppedObject) bool) {
+		from, more := start.V, true
+		visit := func(d *DroppedObject) bool {
+			more = yield(d)
+			return more
+		}
+		if !start.Set || from.Partition.Set && !from.Bucket.Set {
+			s.droppedParts.ascend(from.Partition.V, func(_ PartitionID, d *DroppedObject) bool { return visit(d) })
+			from = DropRef{}
+		}
+		if more && !from.Bucket.Set {
+			s.droppedTables.ascend(from.Table, func(_ TableID, d *DroppedObject) bool { return visit(d) })
+			from = DropRef{}
+		}
+		if more {
+			key := BucketRef{from.Table, from.Partition, from.Bucket.V}.key()
+			s.droppedBuckets.ascend(key, func(_ string, d *DroppedObject) bool { return visit(d) })
+		}
 	}
-	var out []*DroppedObject
-	take := func(d *DroppedObject) bool {
-		if len(out) == limit {
+}
+
+// forgettable returns a function that reports whether a drop record is old enough and no longer
+// needed. A record is needed while a registered server has replicas to delete, while its table has
+// partitions, and while a running import could otherwise reuse its ID.
+func (s *State) forgettable(before Millis) func(*DroppedObject) bool {
+	baseTable, basePartition := TableID(math.MaxUint64), PartitionID(math.MaxUint64)
+	for _, i := range s.imports.all {
+		baseTable, basePartition = min(baseTable, i.BaseTable), min(basePartition, i.BasePartition)
+	}
+	return func(d *DroppedObject) bool {
+		// A record with a future timestamp was written while the clock was wrong.
+		if d.DropTime >= before && d.DropTime <= s.cluster.Wall ||
+			slices.ContainsFunc(d.Pending, func(p PendingDeletion) bool { return s.servers.has(p.Server) }) {
 			return false
 		}
-		// A record with a future timestamp was written while the clock was wrong.
-		if (d.DropTime < before || d.DropTime > s.cluster.Wall) && !s.stillNeeded(d) {
-			out = append(out, d)
+		if d.Partition.Set {
+			return d.Bucket.Set || d.Table < baseTable && d.Partition.V < basePartition
 		}
-		return true
+		return d.Bucket.Set || d.Table < baseTable && !s.tableIDs.has(d.Table)
 	}
-	s.droppedParts.all(func(_ PartitionID, d *DroppedObject) bool { return take(d) })
-	s.droppedTables.all(func(_ TableID, d *DroppedObject) bool { return take(d) })
-	return out
-}
-
-// stillNeeded reports whether a drop record must be kept. That is the case if a registered server
-// still has replicas to delete, if the table still has partitions, or if a running import could
-// otherwise reuse the ID.
-func (s *State) stillNeeded(d *DroppedObject) bool {
-	for _, p := range d.Pending {
-		if s.servers.has(p.Server) {
-			return true
-		}
-	}
-	if !d.Partition.Set && s.tableIDs.has(d.Table) {
-		return true
-	}
-	for _, i := range s.imports.all {
-		if d.Table >= i.BaseTable || d.Partition.Set && d.Partition.V >= i.BasePartition {
-			return true
-		}
-	}
-	return false
 }
 
 // Purging reports whether any dropped table still has partitions for PurgeDropped to remove.
 func (s *State) Purging() bool { return s.purging.len() > 0 }
 
-// Forgettable reports whether a PurgeDropped command with the given cutoff time would delete a drop
-// record. It may scan all drop records.
-func (s *State) Forgettable(before Millis) bool {
-	return len(s.expiredRecords(before, 1)) > 0
+// Forgettable returns the first drop record that a PurgeDropped command with the given cutoff time
+// can delete, if any. It may scan all drop records, so that the command does not have to.
+func (s *State) Forgettable(before Millis) Opt[DropRef] {
+	forgettable := s.forgettable(before)
+	for d := range s.dropRecords(Opt[DropRef]{}) {
+		if before > 0 && forgettable(d) {
+			return Some(DropRef{d.Table, d.Partition, d.Bucket})
+		}
+	}
+	return Opt[DropRef]{}
 }

@@ -59,7 +59,7 @@ func TestDrop_Wide(t *testing.T) {
 		before := h.last.PartitionCount(was.ID)
 		_, ev := h.try(PurgeDropped{Max: 4096})
 		steps++
-		if n := before - h.last.PartitionCount(was.ID); n < 1 || n*64*3 > maxInlineReplicas || len(ev.Changes) > n+1 {
+		if n := before - h.last.PartitionCount(was.ID); n < 1 || (n-1)*64*bucketBytes > stepBytes || len(ev.Changes) > n+1 {
 			t.Fatalf("step %d purged %d partitions with %d changes, want a nonempty step within the limits",
 				steps, n, len(ev.Changes))
 		}
@@ -94,7 +94,7 @@ func TestDrop_Wide(t *testing.T) {
 		t.Errorf("servers %v still have pending deletions", left)
 	}
 	h.env.Wall = 10
-	if !h.last.Forgettable(h.env.Wall) {
+	if !h.last.Forgettable(h.env.Wall).Set {
 		t.Error("Forgettable() = false for the drop record, want true")
 	}
 	h.must(PurgeDropped{Max: 10, Before: h.env.Wall})
@@ -103,7 +103,7 @@ func TestDrop_Wide(t *testing.T) {
 	}
 }
 
-// When a database is dropped, the limit on removed replicas applies to all of its tables combined.
+// When a database is dropped, the limit of one step applies to all of its tables combined.
 func TestDropDatabase_Wide(t *testing.T) {
 	h := newHistory(t)
 	for i := range ServerID(3) {
@@ -111,7 +111,7 @@ func TestDropDatabase_Wide(t *testing.T) {
 	}
 	h.must(CreateDatabase{Name: "d"})
 	for _, name := range []string{"d.a", "d.b", "d.c"} {
-		c := ordersTable(name, 1000)
+		c := ordersTable(name, 1500)
 		c.Properties = []Property{replication(3)}
 		h.must(c)
 		for _, values := range [][]string{{"1", "2", "3", "4", "5"}, {"6", "7", "8", "9", "10"}} {
@@ -185,19 +185,19 @@ func TestDrop_StuckRecord(t *testing.T) {
 		}})
 	}
 	h.env.Wall += 10
-	if !h.last.Forgettable(h.env.Wall) || h.last.Forgettable(0) {
+	if !h.last.Forgettable(h.env.Wall).Set || h.last.Forgettable(0).Set {
 		t.Error("the older record blocked the purge of the newer record")
 	}
 	h.must(PurgeDropped{Max: 10, Before: h.env.Wall})
 	if _, ok := h.last.droppedParts.get(parts[0]); !ok {
 		t.Error("a record with a pending deletion was purged")
 	}
-	if _, ok := h.last.droppedParts.get(parts[1]); ok || h.last.Forgettable(h.env.Wall) {
+	if _, ok := h.last.droppedParts.get(parts[1]); ok || h.last.Forgettable(h.env.Wall).Set {
 		t.Error("a record without pending deletions was not purged")
 	}
 	h.must(DropTable{Table: "d.t"})
 	h.must(UnregisterServer{ID: stuck})
-	if !h.last.Forgettable(h.env.Wall) {
+	if !h.last.Forgettable(h.env.Wall).Set {
 		t.Error("an unregistered server still has a pending deletion")
 	}
 }

@@ -24,7 +24,7 @@ func TestDrop_LargeTable(t *testing.T) {
 	h := newHistory(t)
 	h.servers(1, 2)
 	was := h.orders(2)
-	fill(h, "shop.orders", maxInlineDrop+100)
+	fill(h, "shop.orders", 10_000)
 	h.must(DropTable{Table: "shop.orders"})
 	if _, ok := h.last.Table("shop.orders"); ok {
 		t.Fatal("the dropped table is still found by name")
@@ -72,7 +72,7 @@ func TestDrop_LargeTable(t *testing.T) {
 func TestDrop_SmallTable(t *testing.T) {
 	h := newHistory(t)
 	h.orders(1)
-	fill(h, "shop.orders", maxInlineDrop)
+	fill(h, "shop.orders", 4096)
 	h.must(DropTable{Table: "shop.orders"})
 	if c := h.last.Counts(); c.Tables+c.Partitions+c.Unassigned != 0 {
 		t.Errorf("rows remain that should have been removed: %+v", c)
@@ -85,17 +85,16 @@ func TestDrop_SmallTable(t *testing.T) {
 	}
 }
 
-// When a database is dropped, the limit on removed partitions applies to all of its tables
-// combined.
+// When a database is dropped, the limit of one step applies to all of its tables combined.
 func TestDropDatabase_Large(t *testing.T) {
 	h := newHistory(t)
 	h.must(CreateDatabase{Name: "shop"})
 	for _, n := range []string{"a", "b", "c"} {
 		h.must(ordersTable("shop."+n, 1))
-		fill(h, "shop."+n, 2_000)
+		fill(h, "shop."+n, 5_000)
 	}
 	h.must(DropDatabase{Name: "shop", Cascade: true})
-	if c := h.last.Counts(); c.Tables != 0 || c.Databases != 0 || c.Partitions != 2_000 {
+	if c := h.last.Counts(); c.Tables != 0 || c.Databases != 0 || c.Partitions != 5_000 {
 		t.Errorf("unexpected row counts: %+v", c)
 	}
 	h.must(CreateDatabase{Name: "shop"})

@@ -121,7 +121,7 @@ func TestElection_NewBucket(t *testing.T) {
 	h.must(CreatePartitions{Table: "d.t", Specs: dt("q"), Assignment: [][]ServerID{{2}}})
 	h.tx.moveBuckets([]Move{{Bucket: partitionRef(h, "q", 0)}}, func(*elector, *Move, Bucket) Bucket {
 		return Bucket{BucketState{Leader: NoServer, MinISR: 2}, ids(0, 1)}
-	})
+	}, stepBytes)
 	h.last = h.tx.Publish()
 	h.must(RegisterServer{ID: 1, DirectoryID: dirOf(1), Listeners: []string{"h:1"}, TTL: 10_000})
 	h.wantBucket(partitionRef(h, "q", 0), 1, 1, ids(1), ids(0, 1))

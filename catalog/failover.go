@@ -51,6 +51,8 @@ const (
 	failoverStepWork = 12_288
 	findRowWork      = 4
 	writeRowWork     = 16
+	// settleWork is the work, in the units of [Txn.Work], of settling one replica.
+	settleWork = 16
 )
 
 // StepFailover continues to update the buckets of a server that has expired, registered, started to
@@ -103,6 +105,7 @@ func (tx *Txn) runPass(id ServerID, work int) int {
 			break
 		}
 		ref, p, since := tx.s.placed(at)
+		tx.addWork(readRowWork + readReplicaWork*int64(p.Len()))
 		if work -= findRowWork + p.Len(); p == nil || f.Passes == leaderPass && !p.needsLeader(id) {
 			continue
 		}
@@ -153,6 +156,7 @@ func (tx *Txn) settleObject(ref BucketRef) {
 
 // The settled method returns a placement with all buckets settled, or p if none changes.
 func (tx *Txn) settled(e *elector, p *Placement, since Revision) *Placement {
+	tx.addWork(settleWork * int64(p.ReplicaCount()))
 	edits := tx.touched[:0]
 	var space [stackServers]ServerID
 	for i := range p.Len() {

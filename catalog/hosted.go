@@ -140,6 +140,7 @@ func (tx *Txn) rehost(id objectID, old, p *Placement) {
 		}
 		return
 	}
+	tx.addWork(indexReplicaWork * int64(old.ReplicaCount()+p.ReplicaCount()))
 	for i := range old.Len() {
 		b := old.unpack(i, before[:0])
 		for _, server := range b.Replicas {

@@ -39,7 +39,8 @@ type ImportBatch struct {
 	Import ImportID
 	// Skip is the number of rows that precede this batch in the export.
 	Skip uint64
-	// Last marks the final batch, which completes the import and makes its tables usable.
+	// Last marks the final batch, which completes the import and makes its tables usable. If
+	// Result.More is true, some tables remain, and the batch must be sent again.
 	Last       bool
 	Counters   Opt[ImportCounters]
 	Databases  []Database
@@ -102,9 +103,9 @@ func (tx *Txn) importBatch(c ImportBatch) (Result, *Error) {
 	if c.Import == (ImportID{}) {
 		return Result{}, reject(ErrInvalidArgument, "import ID is empty")
 	}
-	im := importer{tx: tx, c: c}
+	im := importer{tx: tx, c: c, finished: map[TableID]bool{}}
 	err := im.run()
-	return Result{Changed: len(tx.changes) > 0}, err
+	return Result{Changed: len(tx.changes) > 0, More: err == nil && c.Last && len(im.row.Tables) > 0}, err
 }
 
 type importer struct {
@@ -114,6 +115,8 @@ type importer struct {
 	old *Import
 	// position is the 1-based number of the current row in the batch.
 	position uint64
+	// These tables were finished by the batch, and must be removed from the record.
+	finished map[TableID]bool
 }
 
 func (im *importer) run() *Error {
@@ -122,6 +125,7 @@ func (im *importer) run() *Error {
 	if im.old != nil {
 		*im.row = *im.old
 		im.row.Tables = slices.Clone(im.old.Tables)
+		im.tx.addWork(int64(len(im.row.Tables)))
 	}
 	steps := []func() *Error{im.databases, im.tables, im.partitions, im.keyValues, im.idCounters}
 	for _, step := range steps {
@@ -201,7 +205,7 @@ func (im *importer) table(row ImportTable) *Error {
 	im.tx.s.cluster.NextTable = max(im.tx.s.cluster.NextTable, n.ID+1)
 	im.row.Tables = append(im.row.Tables, n.ID)
 	if row.Finished {
-		return im.finishTable(n)
+		im.finishTable(n.ID)
 	}
 	return nil
 }
@@ -254,35 +258,29 @@ func (im *importer) sameTable(have, t *Table, finished bool) *Error {
 			"table %s already exists with ID %d and differs from the import in its %s", t.Path, have.ID, field)
 	}
 	if finished && have.Import == im.c.Import {
-		return im.finishTable(have)
+		im.finishTable(have.ID)
 	}
 	return nil
 }
 
 // finishTable completes the import of one table and makes it usable.
-func (im *importer) finishTable(t *Table) *Error {
-	cur, ok := im.tx.s.tableIDs.get(t.ID)
-	if !ok || !cur.Importing() {
-		return nil
+func (im *importer) finishTable(id TableID) {
+	im.finished[id] = true
+	if t, ok := im.tx.s.tableIDs.get(id); ok && t.Importing() {
+		n := *t
+		n.Import, n.Revision = ImportID{}, im.tx.rev // UpdateTime keeps the source's value
+		im.tx.putTable(t, &n)
 	}
-	n := *cur
-	n.Import, n.Revision = ImportID{}, im.tx.rev // UpdateTime keeps the source's value
-	im.tx.putTable(cur, &n)
-	im.row.Tables = slices.DeleteFunc(im.row.Tables, func(id TableID) bool { return id == t.ID })
-	return nil
 }
 
-// finish updates the import record, or deletes it after the last batch.
+// finish updates the import record, or deletes it once the last batch has finished all tables.
 func (im *importer) finish() *Error {
 	n := len(im.c.Databases) + len(im.c.Tables) + len(im.c.Partitions) + len(im.c.KeyValues) + len(im.c.IDCounters)
-	if im.c.Last {
-		for _, id := range slices.Clone(im.row.Tables) {
-			if t, ok := im.tx.s.tableIDs.get(id); ok {
-				if err := im.finishTable(t); err != nil {
-					return err
-				}
-			}
-		}
+	for i := 0; im.c.Last && i < len(im.row.Tables) && (i == 0 || !im.tx.stepDone()); i++ {
+		im.finishTable(im.row.Tables[i])
+	}
+	im.row.Tables = slices.DeleteFunc(im.row.Tables, func(id TableID) bool { return im.finished[id] })
+	if im.c.Last && len(im.row.Tables) == 0 {
 		if im.old != nil {
 			im.tx.deleteImport(im.old)
 		}

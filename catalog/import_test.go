@@ -379,7 +379,7 @@ func TestImport_DropWhileImporting(t *testing.T) {
 	h.must(DropTable{Table: "shop.orders"})
 	h.mustReject(ErrTableAlreadyExist, b, "ID 5", "was dropped")
 	h.env.Wall += 1_000_000
-	if !h.last.Forgettable(h.env.Wall) {
+	if !h.last.Forgettable(h.env.Wall).Set {
 		t.Error("the drop record was kept for an import that has no tables left")
 	}
 	h.must(PurgeDropped{Max: 100, Before: h.env.Wall})

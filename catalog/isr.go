@@ -24,8 +24,8 @@ type ISRChange struct {
 }
 
 // AdjustISR changes the in-sync replicas of buckets and advances the running rebalance. Each change
-// is accepted or rejected separately; see Result.Buckets. During a failover, changes to many large
-// partitions may get ErrBusy, and must be sent again.
+// is accepted or rejected separately; see Result.Buckets. If the changes span many large partitions,
+// the later ones get ErrBusy, and must be sent again.
 type AdjustISR struct {
 	Server      ServerID
 	Incarnation ServerIncarnation

@@ -81,13 +81,17 @@ type Expiry struct {
 }
 
 // ExpireServers marks servers as not live and runs the first step of their failover. It skips a
-// server that has renewed since the given revision, or whose TTL has not elapsed.
+// server that has renewed since the given revision, or whose TTL has not elapsed. It also skips the
+// servers that do not fit in one step.
 type ExpireServers struct{ Servers []Expiry }
 
 func (tx *Txn) expireServers(c ExpireServers) (Result, *Error) {
 	var r Result
 	var gone []ServerID
 	for _, e := range c.Servers {
+		if tx.stepDone() {
+			break
+		}
 		old, ok := tx.s.servers.get(e.ID)
 		if !ok || !old.Live || old.Incarnation != e.Incarnation || old.RenewRevision != e.RenewRevision ||
 			tx.s.cluster.Lease-old.RenewTime < old.TTL {

@@ -127,18 +127,20 @@ func (s *State) Bucket(ref BucketRef) (BucketState, []ServerID, bool) {
 type bucketEdits struct {
 	tx      *Txn
 	buckets map[BucketRef]Bucket
-	settled map[objectID]bool
-	work    int // spent on settling rows; see failoverStepWork
+	// The rows field holds the rows that were read, and is true for those that have edits.
+	rows     map[objectID]bool
+	settling int   // replicas examined while settling rows; see failoverStepWork
+	writing  int64 // work that write will do, for the old and the new rows
 }
 
 // editBuckets starts collecting edits. The command must not be rejected afterward, because reading
 // a bucket can write its row.
 func (tx *Txn) editBuckets() *bucketEdits {
-	return &bucketEdits{tx: tx, buckets: map[BucketRef]Bucket{}, settled: map[objectID]bool{}}
+	return &bucketEdits{tx: tx, buckets: map[BucketRef]Bucket{}, rows: map[objectID]bool{}}
 }
 
-// bucket returns a settled bucket, with the edits applied. The code is ErrBusy if the command has
-// already settled as many buckets as a failover step would.
+// bucket returns a settled bucket, with the edits applied. The code is ErrBusy if the bucket is in
+// another row than the earlier ones, and those are already a step's worth of work.
 func (e *bucketEdits) bucket(ref BucketRef) (Bucket, Code) {
 	if b, ok := e.buckets[ref]; ok {
 		return b, Done
@@ -147,14 +149,16 @@ func (e *bucketEdits) bucket(ref BucketRef) (Bucket, Code) {
 	if !ok {
 		return Bucket{}, ErrUnknownTableOrBucket
 	}
-	if id := objectOf(ref); e.tx.s.FailingOver() && !e.settled[id] {
-		if e.work > failoverStepWork {
-			return Bucket{}, ErrBusy
-		}
-		e.settled[id], e.work = true, e.work+p.ReplicaCount()
+	edited, read := e.rows[objectOf(ref)]
+	if !edited && e.tx.work+e.writing >= stepBytes || !read && e.settling > failoverStepWork {
+		return Bucket{}, ErrBusy
+	}
+	if !read && e.tx.s.FailingOver() {
+		e.settling += p.ReplicaCount()
 		e.tx.settleObject(ref)
 		p, _ = e.tx.s.bucket(ref)
 	}
+	e.rows[objectOf(ref)] = edited
 	return p.Bucket(int(ref.Bucket)), Done
 }
 
@@ -162,6 +166,15 @@ func (e *bucketEdits) bucket(ref BucketRef) (Bucket, Code) {
 func (e *bucketEdits) set(ref BucketRef, b Bucket) {
 	e.tx.s.stamp(&b)
 	e.buckets[ref] = b
+	if id := objectOf(ref); !e.rows[id] {
+		e.rows[id] = true
+		if p, ok := e.tx.s.partIDs.get(ref.Partition.V); ok && ref.Partition.Set {
+			e.writing += 2 * sizeOf(p)
+		} else {
+			t, _ := e.tx.s.tableIDs.get(ref.Table)
+			e.writing += 2 * sizeOf(t)
+		}
+	}
 }
 
 // stamp completes a change to a settled bucket. A draining server is only in the ISR while it leads.

@@ -102,9 +102,9 @@ func TestQuota_PerDatabase(t *testing.T) {
 	h.create("other.orders", "a")
 	h.servers(1)
 	h.must(AssignPending{MaxReplicas: 4})
-	if h.partition("other.orders", "a").Placement == nil || h.last.Counts().Unassigned != 4 || h.last.Assignable() {
+	if h.partition("other.orders", "a").Placement == nil || h.last.Counts().Unassigned != 4 || h.last.Assignable().Set {
 		t.Errorf("got %d unassigned partitions and Assignable() = %t, want 4 and false, with the other database placed",
-			h.last.Counts().Unassigned, h.last.Assignable())
+			h.last.Counts().Unassigned, h.last.Assignable().Set)
 	}
 	h.must(DropPartitions{Table: "shop.orders", Specs: dt("a", "b", "c")})
 	// drop records also count toward the quota

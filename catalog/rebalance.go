@@ -1,6 +1,9 @@
 package catalog
 
-import "slices"
+import (
+	"math"
+	"slices"
+)
 
 // Rebalance is the running or most recent rebalance. Its progress is derived from the replicas of
 // its buckets; see [State.Phase]. The row is only written when the rebalance starts and finishes,
@@ -17,7 +20,18 @@ type Rebalance struct {
 	InFlight  uint32
 	StartTime Millis
 	Revision  Revision
+	// Rollback is set while a running rebalance rolls back its moves, if that takes several steps.
+	Rollback Opt[Rollback]
 	hashed
+}
+
+// Rollback is the progress of a rebalance that was canceled or has failed.
+type Rollback struct {
+	// Status is the status that the rebalance will finish with.
+	Status RebalanceStatus
+	// Next is the first bucket that is still to be rolled back. The earlier buckets may have any
+	// replicas, as in a finished rebalance.
+	Next BucketRef
 }
 
 // RebalanceStatus is the status of a rebalance.
@@ -199,7 +213,8 @@ func idList(ids []ServerID) string {
 
 // StepRebalance starts pending moves, up to the InFlight limit, and finishes the rebalance when no
 // moves remain. AdjustISR does the same whenever it completes a move. StepRebalance is needed for
-// moves that become unblocked when a server comes back or is lost.
+// moves that become unblocked when a server comes back or is lost, and for moves that were
+// too much work for an earlier command. Result.More is true if the next step is already due.
 type StepRebalance struct{ ID string }
 
 func (tx *Txn) stepRebalance(c StepRebalance) (Result, *Error) {
@@ -207,11 +222,13 @@ func (tx *Txn) stepRebalance(c StepRebalance) (Result, *Error) {
 	if r == nil || r.ID != c.ID {
 		return Result{}, reject(ErrNoRebalanceInProgress, "rebalance %q is not running", c.ID)
 	}
-	return Result{Changed: tx.stepPlan(r)}, nil
+	changed := tx.stepPlan(r)
+	return Result{Changed: changed, More: tx.work > maxAtomicWork && tx.s.running() != nil}, nil
 }
 
 // CancelRebalance cancels the running rebalance. An empty ID matches any rebalance. Completed moves
-// are kept, and moves in flight are rolled back.
+// are kept, and moves in flight are rolled back. Result.More is true if the rebalance keeps running
+// until later steps have rolled back the rest.
 type CancelRebalance struct{ ID string }
 
 func (tx *Txn) cancelRebalance(c CancelRebalance) (Result, *Error) {
@@ -223,13 +240,14 @@ func (tx *Txn) cancelRebalance(c CancelRebalance) (Result, *Error) {
 		return Result{}, reject(ErrNoRebalanceInProgress,
 			"rebalance %q is not running; the running rebalance is %s", c.ID, r.ID)
 	}
-	return Result{Changed: true, Count: int32(tx.endPlan(r, RebalanceCanceled))}, nil
+	n := tx.endPlan(r, RebalanceCanceled)
+	return Result{Changed: true, Count: int32(n), More: tx.s.running() != nil}, nil
 }
 
 // Reassign immediately starts moving the replicas of buckets. It adds the moves to the running
 // rebalance, or starts a new rebalance. If any move is invalid, no move is started. Move.From must
 // be empty or equal the bucket's current replicas. Result.Count is the number of buckets that
-// change.
+// change. If the moves span many large partitions, the leader starts the later ones in steps.
 type Reassign struct{ Moves []Move }
 
 func (tx *Txn) reassign(c Reassign) (Result, *Error) {
@@ -237,6 +255,7 @@ func (tx *Txn) reassign(c Reassign) (Result, *Error) {
 	if err != nil || len(moves) == 0 {
 		return Result{}, err
 	}
+	tx.addWork(movesWork(moves))
 	for _, m := range moves {
 		if o := tx.s.obstacle(m, tx.s.cluster.Lease); o.final || tx.s.awaitsRestore(m.Bucket) {
 			return Result{}, reject(ErrRebalanceFailure, "%s cannot be moved: %s", m.Bucket, o.why)
@@ -254,7 +273,7 @@ func (tx *Txn) reassign(c Reassign) (Result, *Error) {
 		r.Moves = moves
 	}
 	tx.putRebalance(r)
-	tx.moveBuckets(moves, (*elector).afterStart)
+	tx.moveBuckets(moves, (*elector).afterStart, maxAtomicWork)
 	tx.stepPlan(r)
 	return Result{Changed: true, Count: int32(len(moves))}, nil
 }
@@ -262,6 +281,10 @@ func (tx *Txn) reassign(c Reassign) (Result, *Error) {
 // The joined method returns a copy of the running rebalance that also contains the given moves. A
 // new move replaces a completed move of the same bucket.
 func (tx *Txn) joined(old *Rebalance, moves []Move) (*Rebalance, *Error) {
+	if old.Rollback.Set {
+		return nil, reject(ErrRebalanceFailure, "rebalance %s is rolling back its moves; wait for it", old.ID)
+	}
+	tx.addWork(sizeOf(old))
 	r := *old
 	r.Revision = tx.rev
 	r.Moves = slices.Clone(old.Moves)
@@ -296,7 +319,7 @@ func (tx *Txn) finishMoves(refs []BucketRef) {
 	var done []Move
 	for _, ref := range refs {
 		m, ok := r.find(ref)
-		if !ok {
+		if !ok || ref.Compare(r.Rollback.V.Next) < 0 {
 			continue
 		}
 		_, replicas, _ := tx.s.Bucket(ref)
@@ -305,25 +328,31 @@ func (tx *Txn) finishMoves(refs []BucketRef) {
 		}
 	}
 	if len(done) > 0 {
-		tx.moveBuckets(done, (*elector).afterStart)
+		// The command has just written these rows, so it can afford to write them all again.
+		tx.moveBuckets(done, (*elector).afterStart, math.MaxInt64)
 		tx.stepPlan(r)
 	}
 }
 
 // moveBuckets changes the replicas of the buckets in a sorted list of moves. It writes each table
-// or partition row only once, even if several of its buckets change.
-func (tx *Txn) moveBuckets(moves []Move, f func(*elector, *Move, Bucket) Bucket) {
+// or partition row only once, even if several of its buckets change. It stops after the row with
+// which the command exceeds the given work, and returns the remaining moves.
+func (tx *Txn) moveBuckets(moves []Move, f func(*elector, *Move, Bucket) Bucket, work int64) []Move {
 	for len(moves) > 0 {
 		n := 1
 		for n < len(moves) && moves[n].Bucket.sameObject(moves[0].Bucket) {
 			n++
 		}
 		tx.moveObject(moves[:n], f)
-		moves = moves[n:]
+		if moves = moves[n:]; tx.work > work {
+			break
+		}
 	}
+	return moves
 }
 
 func (tx *Txn) moveObject(moves []Move, f func(*elector, *Move, Bucket) Bucket) {
+	tx.addWork(2 * movesWork(moves))
 	tx.settleObject(moves[0].Bucket)
 	p, _ := tx.s.bucket(moves[0].Bucket)
 	e := tx.s.elector(moves[0].Bucket.Table)
@@ -352,9 +381,17 @@ func (tx *Txn) moveObject(moves []Move, f func(*elector, *Move, Bucket) Bucket) 
 // stepPlan starts and completes the moves that are ready. It finishes the rebalance if no remaining
 // move can complete. It reports whether anything changed.
 func (tx *Txn) stepPlan(r *Rebalance) bool {
+	if tx.work > maxAtomicWork { // the leader will propose StepRebalance
+		return false
+	}
+	if r.Rollback.Set {
+		tx.endPlan(r, r.Rollback.V.Status)
+		return true
+	}
+	tx.addWork(movesWork(r.Moves))
 	next := tx.s.planStep(r, tx.s.cluster.Lease)
-	tx.moveBuckets(next.due, (*elector).afterStart)
-	if next.left == 0 && len(next.due) > 0 { // moves that copy no data have already completed
+	tx.moveBuckets(next.due, (*elector).afterStart, maxAtomicWork)
+	if next.left == 0 && len(next.due) > 0 && tx.work <= maxAtomicWork { // moves that copy no data have already completed
 		next = tx.s.planStep(r, tx.s.cluster.Lease)
 	}
 	if next.left+len(next.due) > 0 {
@@ -369,17 +406,24 @@ func (tx *Txn) stepPlan(r *Rebalance) bool {
 }
 
 // endPlan finishes a rebalance. It rolls back the moves in flight, marks the completed moves as
-// done, and returns the number of moves that it rolled back.
+// done, and returns the number of moves that were in flight. If they are too much work for one
+// command, it only records how far it got.
 func (tx *Txn) endPlan(r *Rebalance, status RebalanceStatus) int {
+	tx.addWork(movesWork(r.Moves))
 	var back []Move
 	for _, m := range r.Moves {
-		if tx.s.Phase(m) == MoveCopying {
+		if m.Bucket.Compare(r.Rollback.V.Next) >= 0 && tx.s.Phase(m) == MoveCopying {
 			back = append(back, m)
 		}
 	}
-	tx.moveBuckets(back, (*elector).rolledBack)
 	n := *r
-	n.Status, n.Revision = status, tx.rev
+	n.Revision = tx.rev
+	if rest := tx.moveBuckets(back, (*elector).rolledBack, maxAtomicWork); len(rest) > 0 {
+		n.Rollback = Some(Rollback{status, rest[0].Bucket})
+		tx.putRebalance(&n)
+		return len(back)
+	}
+	n.Status, n.Rollback = status, Opt[Rollback]{}
 	n.Moves = slices.Clone(r.Moves)
 	for i := range n.Moves {
 		n.Moves[i].Done = tx.s.Phase(n.Moves[i]) == MoveDone
@@ -464,5 +508,5 @@ func (s *State) RebalanceDue(now Millis) (id string, due bool) {
 		return "", false
 	}
 	next := s.planStep(r, max(now, s.cluster.Lease))
-	return r.ID, len(next.due) > 0 || next.left == 0
+	return r.ID, r.Rollback.Set || len(next.due) > 0 || next.left == 0
 }

@@ -41,6 +41,15 @@ func (s *State) Phase(m Move) MovePhase {
 	return MoveCopying
 }
 
+// movesWork returns the work of examining moves, which compares their lists with each other.
+func movesWork(moves []Move) (work int64) {
+	for i := range moves {
+		n := int64(len(moves[i].From) + len(moves[i].To))
+		work += 2*readRowWork + n*n
+	}
+	return work
+}
+
 // grows reports whether the move adds replicas without removing any.
 func (m *Move) grows() bool { return len(m.added()) > 0 && len(m.removed()) == 0 }
 
@@ -269,23 +278,27 @@ func (s *State) sourceObstacle(b *BucketState, now Millis) obstacle {
 // move only if the move has not started yet.
 func (s *State) targetObstacle(id ServerID, added, starting bool, now Millis) obstacle {
 	v, ok := s.servers.get(id)
-	name := "tablet server " + itoa(int64(id)) + ", a new replica, is "
+	role := ", a new replica, is "
 	if !added {
-		name, starting = "tablet server "+itoa(int64(id))+", which is needed for the minimum ISR, is ", false
+		role, starting = ", which is needed for the minimum ISR, is ", false
 	}
+	var o obstacle
 	switch {
 	case !ok:
-		return obstacle{name + "no longer registered", true}
+		o = obstacle{"no longer registered", true}
 	case s.gone(id, now):
-		return obstacle{name + "gone", true}
+		o = obstacle{"gone", true}
 	case starting && v.Tag == PermanentOffline:
-		return obstacle{name + "tagged permanent-offline", true}
+		o = obstacle{"tagged permanent-offline", true}
 	case !v.Live:
-		return obstacle{name + "down", false}
+		o = obstacle{"down", false}
 	case v.ShuttingDown:
-		return obstacle{name + "draining", false}
+		o = obstacle{"draining", false}
 	case starting && v.Tag != NoTag:
-		return obstacle{name + "tagged " + v.Tag.String(), false}
+		o = obstacle{"tagged " + v.Tag.String(), false}
+	default:
+		return o
 	}
-	return obstacle{}
+	o.why = "tablet server " + itoa(int64(id)) + role + o.why
+	return o
 }

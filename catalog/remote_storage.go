@@ -230,7 +230,8 @@ func (tx *Txn) commitSnapshot(server ServerID, c *SnapshotCommit, edits snapshot
 // CommitLakeSnapshot atomically records a table's latest lake snapshot and the log offsets that the
 // snapshot covers. Buckets that are not listed keep their previous offsets. The command fails with
 // ErrVersionConflict if ID is not higher than the latest snapshot ID, or if the Expected field is
-// set to a different ID. Error.Current is then the latest snapshot ID.
+// set to a different ID. Error.Current is then the latest snapshot ID. It fails with ErrTooLarge if
+// the listed partitions have more than about a million buckets in total, or number more than 30,000.
 type CommitLakeSnapshot struct {
 	Table   string
 	TableID Opt[TableID]
@@ -276,6 +277,7 @@ func (tx *Txn) commitLakeSnapshot(c CommitLakeSnapshot) (Result, *Error) {
 		return Result{}, conflict(uint64(newest),
 			"lake snapshot ID %d of table %s must be higher than the latest, %d", c.ID, t.Path, newest)
 	}
+	tx.addWork(readRowWork * int64(len(c.Offsets)))
 	counts, err := tx.s.checkLakeOffsets(t, c.Offsets)
 	if err != nil {
 		return Result{}, err
@@ -283,8 +285,10 @@ func (tx *Txn) commitLakeSnapshot(c CommitLakeSnapshot) (Result, *Error) {
 	if err := tx.s.checkOffsetQuota(t, c.Offsets, counts); err != nil {
 		return Result{}, err
 	}
-	for i := range c.Offsets {
+	if err := tx.atomically(len(c.Offsets), "partitions", func(i int) {
 		tx.putLakeOffsets(t, &c.Offsets[i], counts[i])
+	}); err != nil {
+		return Result{}, err
 	}
 	old, n := tx.s.editStored(t.ID, Opt[PartitionID]{})
 	n.Lake = LakeSnapshot{ID: c.ID, CommitTime: tx.s.cluster.Wall, Revision: tx.rev}

@@ -114,8 +114,8 @@ func reclaimDropped(st *catalog.State, now catalog.Clocks) (catalog.Command, boo
 	for d := range st.DatabaseUsages() {
 		needed = needed || d.Quota > 0 && d.Used > d.Quota/2
 	}
-	if !needed || !st.Forgettable(now.Wall) {
+	if !needed {
 		return nil, false
 	}
-	return catalog.PurgeDropped{Max: purgeStep, Before: now.Wall}, true
+	return forgetBefore(st, now.Wall)
 }

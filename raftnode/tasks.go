@@ -17,7 +17,6 @@ const (
 	clientStep   = 1000
 	maxBackoff   = 30 * time.Second
 	purgeStep    = 4096
-	assignStep   = 65_536
 	// dropRetention is how long the record of a dropped object is retained. recordSweep is how
 	// often those records are checked.
 	dropRetention = 7 * 24 * time.Hour
@@ -95,7 +94,8 @@ func (e *taskErrors) all() (out []string) {
 
 // whenDue builds a leader task from a callback. The callback receives the current state and the
 // clock values that the next command will record. It returns the command to propose, or nil. If its
-// "again" result is true, the callback is called again immediately.
+// "again" result is true, or the command made progress and has more to do, the callback is called
+// again immediately.
 func (n *Node) whenDue(
 	due func(*catalog.State, catalog.Clocks) (cmd catalog.Command, again bool),
 ) func(context.Context, *leadership) error {
@@ -106,11 +106,11 @@ func (n *Node) whenDue(
 			if cmd == nil {
 				return nil
 			}
-			_, err := n.proposeFenced(ctx, l, cmd)
+			res, err := n.proposeFenced(ctx, l, cmd)
 			if errors.Is(err, catalog.ErrNoRebalanceInProgress) { // the rebalance was canceled in the meantime
 				return nil
 			}
-			if err != nil || !again {
+			if err != nil || !again && !(res.Changed && res.More) {
 				return err
 			}
 		}
@@ -129,10 +129,11 @@ func (n *Node) expireZnodes(st *catalog.State, now catalog.Clocks) (catalog.Comm
 // assignPending places the tables and partitions that were created while no tablet server was
 // available.
 func assignPending(st *catalog.State, _ catalog.Clocks) (catalog.Command, bool) {
-	if !st.Assignable() {
+	from := st.Assignable()
+	if !from.Set {
 		return nil, false
 	}
-	return catalog.AssignPending{MaxReplicas: assignStep}, false
+	return catalog.AssignPending{From: from}, false
 }
 
 // stepRebalance advances the running rebalance plan when servers have joined or left, or when the
@@ -156,10 +157,19 @@ func purgeDropped(st *catalog.State, _ catalog.Clocks) (catalog.Command, bool) {
 // forgetDropped removes the records of dropped objects after dropRetention.
 func forgetDropped(st *catalog.State, now catalog.Clocks) (catalog.Command, bool) {
 	before := now.Wall - catalog.Millis(dropRetention/time.Millisecond)
-	if now.Held() > 0 || !st.Forgettable(before) {
+	if now.Held() > 0 {
 		return nil, false
 	}
-	return catalog.PurgeDropped{Max: purgeStep, Before: before}, true
+	return forgetBefore(st, before)
+}
+
+// forgetBefore removes the records of objects that were dropped before the given time.
+func forgetBefore(st *catalog.State, before catalog.Millis) (catalog.Command, bool) {
+	from := st.Forgettable(before)
+	if !from.Set {
+		return nil, false
+	}
+	return catalog.PurgeDropped{Max: purgeStep, Before: before, From: from}, true
 }
 
 // forgetRemoved deletes a member record left behind by an interrupted removal. The record would

@@ -28,6 +28,9 @@ var same = cmp.Options{
 	cmpopts.IgnoreFields(catalog.Event{}, "Znodes"),
 	// The progress of a failover is internal, and changes without an event.
 	cmpopts.IgnoreFields(catalog.Server{}, "Failover"),
+	// So are the positions at which the leader continues other jobs.
+	cmpopts.IgnoreFields(catalog.Rebalance{}, "Rollback"),
+	cmpopts.IgnoreFields(catalog.AssignPending{}, "From"),
 }
 
 // filler sets every exported field of a value, so that tests detect any field that a conversion

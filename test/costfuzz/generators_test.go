@@ -109,7 +109,7 @@ var generators = map[Kind]func(g *gen) Command{
 		if g.n("variant", 0, 1) == 1 { // a client
 			return AssignPending{}
 		}
-		return AssignPending{MaxReplicas: 65_536}
+		return AssignPending{From: g.s.Assignable()}
 	},
 	KindAdjustISR: func(g *gen) Command {
 		v := g.server()
@@ -166,7 +166,7 @@ var generators = map[Kind]func(g *gen) Command{
 	},
 	KindPurgeDropped: func(g *gen) Command {
 		before := Millis(g.n("variant", 0, 1)) * g.wait(1).Wall
-		return PurgeDropped{Max: 4096, Before: before}
+		return PurgeDropped{Max: 4096, Before: before, From: g.s.Forgettable(before)}
 	},
 
 	KindRegisterClient:   func(g *gen) Command { return RegisterClient{Name: g.text("nameBytes", 256)} },
