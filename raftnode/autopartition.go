@@ -122,6 +122,19 @@ func commandsOf(t *catalog.Table, steps autopartition.Steps) (list []autoCommand
 	return list
 }
 
+// split divides a drop that was rejected as too large. It returns nil for any other rejection.
+func (c autoCommand) split(rejection *catalog.Error) (parts []autoCommand) {
+	drop, ok := c.cmd.(catalog.DropPartitions)
+	if !ok || rejection.Code != catalog.ErrTooLarge || rejection.Limit >= uint64(len(drop.IDs)) {
+		return nil
+	}
+	for ids := range slices.Chunk(drop.IDs, max(1, int(rejection.Limit))) {
+		drop.IDs = ids
+		parts = append(parts, autoCommand{c.table, drop})
+	}
+	return parts
+}
+
 // proposeAll proposes the commands in order, in batches. A rejected command does not stop the
 // others, but any other error aborts the run.
 func (a *autoPartitions) proposeAll(ctx context.Context, l *leadership, list []autoCommand) error {
@@ -137,7 +150,11 @@ func (a *autoPartitions) proposeAll(ctx context.Context, l *leadership, list []a
 			case !isFinal(o.Err), errors.Is(o.Err, catalog.ErrFenced):
 				return o.Err
 			case errors.As(o.Err, &rejection):
-				a.recordFailure(window[i].table, rejection)
+				if parts := window[i].split(rejection); parts == nil {
+					a.recordFailure(window[i].table, rejection)
+				} else if err := a.proposeAll(ctx, l, parts); err != nil {
+					return err
+				}
 			}
 		}
 	}

@@ -296,3 +296,27 @@ func TestNode_AutoPartition_Limits(t *testing.T) {
 		}
 	})
 }
+
+func TestNode_AutoPartition_SplitsLargeDrop(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 1, nil)
+		n := c.leader()
+		c.registerTablet(1, catalog.MaxServerTTL)
+		c.propose(n, catalog.CreateDatabase{Name: "d"})
+		wide := timeTable("d.wide", "YEAR", 0, -1)
+		wide.Buckets = catalog.Some[int32](4096)
+		c.propose(n, wide)
+		for year := 1950; year < 1990; year++ {
+			specs := []catalog.PartitionSpec{{{Key: "dt", Value: fmt.Sprint(year)}}}
+			c.propose(n, catalog.CreatePartitions{Table: wide.Table, Specs: specs})
+		}
+		c.propose(
+			n,
+			catalog.AlterTable{Table: wide.Table, Set: []catalog.Property{{Key: catalog.PropAutoRetention, Value: "1"}}},
+		)
+		time.Sleep(3 * time.Second)
+		if left := n.fsm.State().Counts().Partitions; left > 0 {
+			t.Errorf("%d expired partitions remain; health: %v", left, n.Status().Health)
+		}
+	})
+}

@@ -2,6 +2,7 @@ package tablet
 
 import (
 	"context"
+	"errors"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/feed"
@@ -127,9 +128,9 @@ func (s *Server) runDeletion(id Deletion, d *deletion, idle []chan struct{}) {
 // acknowledge reports completed deletions to the cluster until ctx is done. If a deletion remains
 // unacknowledged, the cluster requests it again after the server's next registration.
 func (s *Server) acknowledge(ctx context.Context, reg *registration) {
-	for failures := 0; ctx.Err() == nil; {
+	for failures, limit := 0, maxAcks; ctx.Err() == nil; {
 		s.mu.RLock()
-		n := min(len(reg.deleted), maxAcks)
+		n := min(len(reg.deleted), limit)
 		acks := reg.deleted[:n:n]
 		s.mu.RUnlock()
 		if n == 0 {
@@ -142,6 +143,10 @@ func (s *Server) acknowledge(ctx context.Context, reg *registration) {
 		_, err := s.client.Do(ctx, catalog.AckDeletion{
 			Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Objects: acks,
 		})
+		if errors.Is(err, catalog.ErrTooLarge) && n > 1 {
+			limit = n / 2
+			continue
+		}
 		if err != nil {
 			if sleep(ctx, backoff(failures)) {
 				s.cfg.Logger.Warn("acknowledging deletions failed, retrying", "error", err)

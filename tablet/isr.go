@@ -174,7 +174,9 @@ func (s *Server) changeISRs(ctx context.Context, reg *registration, changes []ca
 		for i, code := range r.Buckets {
 			c := &batch[i]
 			id := feed.TableBucket(c.Bucket)
-			if code != catalog.Done {
+			if code == catalog.ErrBusy {
+				s.pending.add(id)
+			} else if code != catalog.Done {
 				s.cfg.Logger.Warn("ISR change was rejected", "bucket", id.String(), "isr", c.ISR,
 					"leader_epoch", c.LeaderEpoch, "bucket_epoch", c.BucketEpoch, "code", code.String())
 				s.pending.add(id)

@@ -1,7 +1,9 @@
 package cli
 
 import (
+	"cmp"
 	"context"
+	"sync"
 
 	"github.com/spf13/cobra"
 
@@ -99,6 +101,11 @@ func (a *app) databaseDrop() *cobra.Command {
 	}, func(ctx context.Context, s *connection, args []string) error {
 		r.Name = args[0]
 		w, err := s.catalog.DropDatabase(ctx, &r)
+		if isCode(err, catalog.ErrTooLarge) {
+			if err = s.dropTables(ctx, r.Name); err == nil {
+				w, err = s.catalog.DropDatabase(ctx, &r)
+			}
+		}
 		if isCode(err, catalog.ErrDatabaseNotEmpty) {
 			err = advise(err, "use --cascade to drop its tables as well")
 		}
@@ -107,4 +114,24 @@ func (a *app) databaseDrop() *cobra.Command {
 	c.Flags().BoolVar(&r.Cascade, "cascade", false, "also drop all tables in the database")
 	c.Flags().BoolVar(&r.IfExists, "if-exists", false, "do not fail if the database does not exist")
 	return c
+}
+
+// dropTables drops the tables of a database that is too large to drop with one command.
+func (s *connection) dropTables(ctx context.Context, database string) error {
+	req := &pb.ListTablesRequest{Database: database}
+	list, err := collect[pb.ListTablesResponse](ctx, s, pb.Catalog_ListTables_FullMethodName, req)
+	if err != nil {
+		return err
+	}
+	var wg sync.WaitGroup
+	errs := make([]error, 64) // concurrent commands share log entries
+	for worker := range errs {
+		wg.Go(func() {
+			for i := worker; i < len(list.GetTables()) && errs[worker] == nil; i += len(errs) {
+				errs[worker] = s.DropTable(ctx, list.GetTables()[i].GetPath())
+			}
+		})
+	}
+	wg.Wait()
+	return cmp.Or(errs...)
 }

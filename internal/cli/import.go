@@ -57,6 +57,9 @@ func (a *app) sendImport(ctx context.Context, s *connection, f *importFile) (imp
 	var sum importSummary
 	for _, b := range f.batches() {
 		r, err := a.sendBatch(ctx, s, b.req)
+		for err == nil && r.GetResult().GetMore() { // the last batch finishes many tables in steps
+			r, err = a.sendBatch(ctx, s, &pb.ImportRequest{Import: b.req.GetImport(), Last: true})
+		}
 		if err != nil {
 			err = apiError(err)
 			switch code := exitCode(err); {

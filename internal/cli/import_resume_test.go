@@ -169,3 +169,28 @@ func TestImport_PartialIsUnknown(t *testing.T) {
 		}
 	}
 }
+
+// These tables are too much work for one command, both to finish their import and to drop them.
+func TestImport_ThenDropLargeDatabase(t *testing.T) {
+	t.Parallel()
+	r, _ := newDev(t, 1)
+	const tables = 300
+	rows := []string{`{"database":{"name":"shop"}}`}
+	for id := range tables {
+		rows = append(rows, fmt.Sprintf(`{"table":{"table":{"table_id":%d,"path":"shop.t%[1]d","bucket_count":1,`+
+			`"layout_epoch":0,"schemas":[{"id":1,"columns":[{"id":0,"name":"id","type":"INT"}]}],"next_column_id":1,`+
+			`"history":[{"bucket_count":1}],"custom_properties":{`+
+			`"a":%[2]q,"b":%[2]q,"c":%[2]q,"d":%[2]q,"e":%[2]q,"f":%[2]q,"g":%[2]q,"h":%[2]q}}}}`,
+			id, strings.Repeat("v", 4096)))
+	}
+	path := filepath.Join(t.TempDir(), "large.jsonl")
+	if err := os.WriteFile(path, []byte(exportFile(rows...)), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	r.must(t, "import", path)
+	r.must(t, "table", "alter", fmt.Sprint("shop.t", tables-1), "--comment", "no longer being imported")
+	r.must(t, "database", "drop", "shop", "--cascade")
+	if left := counts(t, r); left.Tables+left.Databases > 0 {
+		t.Errorf("counts after the drop = %+v, want no tables or databases", left)
+	}
+}

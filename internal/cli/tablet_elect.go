@@ -136,15 +136,20 @@ func (s *connection) allBuckets(ctx context.Context, args []string) ([]assignedB
 }
 
 // elect moves the leadership of each bucket to its preferred leader. It sends the buckets in
-// batches of up to catalog.MaxBucketChanges.
+// batches of up to catalog.MaxBucketChanges, and starts the next batch at the first deferred bucket.
 func (s *connection) elect(ctx context.Context, refs []*pb.BucketRef) (codes []int32, err error) {
-	for some := range slices.Chunk(refs, catalog.MaxBucketChanges) {
+	for len(codes) < len(refs) {
+		some := refs[len(codes):min(len(refs), len(codes)+catalog.MaxBucketChanges)]
 		req := &pb.ElectLeadersRequest{Reason: pb.ElectionReason_ELECTION_REASON_PREFERRED, Buckets: some}
 		r, err := s.placement.ElectLeaders(ctx, req)
 		if err != nil {
 			return nil, err
 		}
-		codes = append(codes, r.GetResult().GetBucketCodes()...)
+		done := r.GetResult().GetBucketCodes()
+		if i := slices.Index(done, int32(catalog.ErrBusy)); i > 0 {
+			done = done[:i]
+		}
+		codes = append(codes, done...)
 	}
 	return codes, nil
 }
