@@ -60,7 +60,8 @@ type CatalogClient interface {
 	// (unless if_exists is set), VERSION_CONFLICT.
 	AlterDatabase(ctx context.Context, in *AlterDatabaseRequest, opts ...grpc.CallOption) (*DatabaseResponse, error)
 	// DropDatabase drops a database. If cascade is set, it also drops the database's tables. Errors:
-	// DATABASE_NOT_EXIST (unless if_exists is set), DATABASE_NOT_EMPTY.
+	// DATABASE_NOT_EXIST (unless if_exists is set), DATABASE_NOT_EMPTY, TOO_LARGE (the tables are too
+	// large to drop at once; drop them first).
 	DropDatabase(ctx context.Context, in *DropDatabaseRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// GetDatabase reads one database. Errors: DATABASE_NOT_EXIST.
 	GetDatabase(ctx context.Context, in *GetDatabaseRequest, opts ...grpc.CallOption) (*DatabaseResponse, error)
@@ -72,7 +73,7 @@ type CatalogClient interface {
 	CreateTable(ctx context.Context, in *CreateTableRequest, opts ...grpc.CallOption) (*TableResponse, error)
 	// AlterTable adds columns, or sets and resets properties. Errors:
 	// TABLE_NOT_EXIST, INVALID_ALTER_TABLE_EXCEPTION, INVALID_CONFIG_EXCEPTION,
-	// VERSION_CONFLICT, TABLE_IMPORTING.
+	// VERSION_CONFLICT, TABLE_IMPORTING, TOO_LARGE (the schema versions would exceed 16 MiB).
 	AlterTable(ctx context.Context, in *AlterTableRequest, opts ...grpc.CallOption) (*TableResponse, error)
 	// RescaleTable sets the bucket count for new partitions and increments the layout epoch. Existing
 	// partitions keep their bucket counts. A request for the current count succeeds and has no
@@ -96,7 +97,8 @@ type CatalogClient interface {
 	// TABLE_IMPORTING.
 	CreatePartitions(ctx context.Context, in *CreatePartitionsRequest, opts ...grpc.CallOption) (*PartitionsResponse, error)
 	// DropPartitions atomically drops partitions. Errors: TABLE_NOT_EXIST, PARTITION_NOT_EXISTS
-	// (unless if_exists is set).
+	// (unless if_exists is set), TOO_LARGE (the error's limit is the number of leading partitions
+	// that one request can drop).
 	DropPartitions(ctx context.Context, in *DropPartitionsRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// GetPartition reads one partition by name, spec or ID. Errors: TABLE_NOT_EXIST,
 	// PARTITION_NOT_EXISTS.
@@ -125,7 +127,8 @@ type CatalogClient interface {
 	// Export streams the catalog at a single revision, in the order that Import requires.
 	Export(ctx context.Context, in *ExportRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ExportResponse], error)
 	// Import atomically adds a batch of exported rows. Rows that already exist with identical content
-	// are skipped, so an interrupted import can be retried. Errors: TOO_LARGE (the batch has more
+	// are skipped, so an interrupted import can be retried. If result.more is true for the last batch,
+	// send it again to finish the remaining tables. Errors: TOO_LARGE (the batch has more
 	// than one row and exceeds 128 KiB), and any error from creating the objects in the batch.
 	Import(ctx context.Context, in *ImportRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 }
@@ -393,7 +396,8 @@ type CatalogServer interface {
 	// (unless if_exists is set), VERSION_CONFLICT.
 	AlterDatabase(context.Context, *AlterDatabaseRequest) (*DatabaseResponse, error)
 	// DropDatabase drops a database. If cascade is set, it also drops the database's tables. Errors:
-	// DATABASE_NOT_EXIST (unless if_exists is set), DATABASE_NOT_EMPTY.
+	// DATABASE_NOT_EXIST (unless if_exists is set), DATABASE_NOT_EMPTY, TOO_LARGE (the tables are too
+	// large to drop at once; drop them first).
 	DropDatabase(context.Context, *DropDatabaseRequest) (*WriteResponse, error)
 	// GetDatabase reads one database. Errors: DATABASE_NOT_EXIST.
 	GetDatabase(context.Context, *GetDatabaseRequest) (*DatabaseResponse, error)
@@ -405,7 +409,7 @@ type CatalogServer interface {
 	CreateTable(context.Context, *CreateTableRequest) (*TableResponse, error)
 	// AlterTable adds columns, or sets and resets properties. Errors:
 	// TABLE_NOT_EXIST, INVALID_ALTER_TABLE_EXCEPTION, INVALID_CONFIG_EXCEPTION,
-	// VERSION_CONFLICT, TABLE_IMPORTING.
+	// VERSION_CONFLICT, TABLE_IMPORTING, TOO_LARGE (the schema versions would exceed 16 MiB).
 	AlterTable(context.Context, *AlterTableRequest) (*TableResponse, error)
 	// RescaleTable sets the bucket count for new partitions and increments the layout epoch. Existing
 	// partitions keep their bucket counts. A request for the current count succeeds and has no
@@ -429,7 +433,8 @@ type CatalogServer interface {
 	// TABLE_IMPORTING.
 	CreatePartitions(context.Context, *CreatePartitionsRequest) (*PartitionsResponse, error)
 	// DropPartitions atomically drops partitions. Errors: TABLE_NOT_EXIST, PARTITION_NOT_EXISTS
-	// (unless if_exists is set).
+	// (unless if_exists is set), TOO_LARGE (the error's limit is the number of leading partitions
+	// that one request can drop).
 	DropPartitions(context.Context, *DropPartitionsRequest) (*WriteResponse, error)
 	// GetPartition reads one partition by name, spec or ID. Errors: TABLE_NOT_EXIST,
 	// PARTITION_NOT_EXISTS.
@@ -458,7 +463,8 @@ type CatalogServer interface {
 	// Export streams the catalog at a single revision, in the order that Import requires.
 	Export(*ExportRequest, grpc.ServerStreamingServer[ExportResponse]) error
 	// Import atomically adds a batch of exported rows. Rows that already exist with identical content
-	// are skipped, so an interrupted import can be retried. Errors: TOO_LARGE (the batch has more
+	// are skipped, so an interrupted import can be retried. If result.more is true for the last batch,
+	// send it again to finish the remaining tables. Errors: TOO_LARGE (the batch has more
 	// than one row and exceeds 128 KiB), and any error from creating the objects in the batch.
 	Import(context.Context, *ImportRequest) (*WriteResponse, error)
 	mustEmbedUnimplementedCatalogServer()

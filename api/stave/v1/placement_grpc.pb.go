@@ -51,7 +51,7 @@ type PlacementClient interface {
 	// previous ones. After a restore, the call fails with GRACE_PERIOD until all earlier leases are
 	// guaranteed to have expired. Errors: SERVER_ID_IN_USE (the server ID is registered with a
 	// different directory ID, and that registration either has a valid lease or holds the only copy
-	// of a bucket), INVALID_ARGUMENT.
+	// of a bucket), INVALID_ARGUMENT, TOO_LARGE (20,000 servers are registered).
 	RegisterServer(ctx context.Context, in *RegisterServerRequest, opts ...grpc.CallOption) (*ServerResponse, error)
 	// KeepAlive renews the leases of tablet servers. The response lists the leases that could not be
 	// renewed because the registration was deleted, has expired or has a different incarnation. Those
@@ -72,7 +72,8 @@ type PlacementClient interface {
 	ListBuckets(ctx context.Context, in *ListBucketsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListBucketsResponse], error)
 	// AssignPending assigns servers to the tables and partitions that were created while no servers
 	// were available. It starts with the lowest IDs, and skips any table or partition for which there
-	// are too few servers. result.changed is false if nothing was assigned.
+	// are too few servers. result.changed is false if nothing was assigned, and result.more is true
+	// if the leader continues in the background.
 	AssignPending(ctx context.Context, in *AssignPendingRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// TagServers atomically sets or removes a tag on servers. A permanent-offline server is not
 	// assigned new replicas. A temporary-offline server is assigned new replicas only if there are
@@ -80,7 +81,8 @@ type PlacementClient interface {
 	// SEVER_TAG_NOT_EXIST_EXCEPTION.
 	TagServers(ctx context.Context, in *TagServersRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// AdjustISR changes the in-sync replicas of buckets at the request of their leader. Each change
-	// is accepted or rejected individually, as reported in result.bucket_codes. Errors:
+	// is accepted or rejected individually, as reported in result.bucket_codes. A change that gets
+	// BUSY must be sent again. Errors:
 	// SESSION_EXPIRED or FENCED (the calling server has no valid lease, or has registered again).
 	AdjustISR(ctx context.Context, in *AdjustISRRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// ReportLogs reports the calling server's logs of buckets that have suspects and no leader. The
@@ -88,7 +90,8 @@ type PlacementClient interface {
 	// or rejected individually, as reported in result.bucket_codes. Errors: as for AdjustISR.
 	ReportLogs(ctx context.Context, in *ReportLogsRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// ElectLeaders elects leaders for buckets, or moves all leadership off a server that is shutting
-	// down. result.bucket_codes has a code for each requested bucket. For a shutdown,
+	// down. result.bucket_codes has a code for each requested bucket; after BUSY, request the
+	// bucket again. For a shutdown,
 	// result.bucket_count is the number of buckets that the server still leads, and result.more is
 	// true if the handover continues in the background. Errors: INELIGIBLE_REPLICA_EXCEPTION (a named
 	// replica cannot be elected).
@@ -112,11 +115,13 @@ type PlacementClient interface {
 	// GetRebalance returns the running plan or the most recent one, if any.
 	GetRebalance(ctx context.Context, in *GetRebalanceRequest, opts ...grpc.CallOption) (*RebalanceResponse, error)
 	// CancelRebalance cancels the running plan. Completed moves are kept, and unfinished moves are
-	// rolled back. Errors: NO_REBALANCE_IN_PROGRESS_EXCEPTION.
+	// rolled back, in the background if they span many large partitions. Errors:
+	// NO_REBALANCE_IN_PROGRESS_EXCEPTION.
 	CancelRebalance(ctx context.Context, in *CancelRebalanceRequest, opts ...grpc.CallOption) (*RebalanceResponse, error)
 	// AckDeletions reports which replicas a server has deleted or failed to delete. The replicas
 	// belong to dropped tables, dropped partitions or moved buckets. Errors: SESSION_EXPIRED or
-	// FENCED (the calling server has no valid lease, or has registered again).
+	// FENCED (the calling server has no valid lease, or has registered again), TOO_LARGE (send fewer
+	// objects).
 	AckDeletions(ctx context.Context, in *AckDeletionsRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// Feed streams the state of a tablet server's buckets to that server. It starts with a snapshot,
 	// unless it can resume from the server's position, and then sends every change. The server
@@ -353,7 +358,7 @@ type PlacementServer interface {
 	// previous ones. After a restore, the call fails with GRACE_PERIOD until all earlier leases are
 	// guaranteed to have expired. Errors: SERVER_ID_IN_USE (the server ID is registered with a
 	// different directory ID, and that registration either has a valid lease or holds the only copy
-	// of a bucket), INVALID_ARGUMENT.
+	// of a bucket), INVALID_ARGUMENT, TOO_LARGE (20,000 servers are registered).
 	RegisterServer(context.Context, *RegisterServerRequest) (*ServerResponse, error)
 	// KeepAlive renews the leases of tablet servers. The response lists the leases that could not be
 	// renewed because the registration was deleted, has expired or has a different incarnation. Those
@@ -374,7 +379,8 @@ type PlacementServer interface {
 	ListBuckets(*ListBucketsRequest, grpc.ServerStreamingServer[ListBucketsResponse]) error
 	// AssignPending assigns servers to the tables and partitions that were created while no servers
 	// were available. It starts with the lowest IDs, and skips any table or partition for which there
-	// are too few servers. result.changed is false if nothing was assigned.
+	// are too few servers. result.changed is false if nothing was assigned, and result.more is true
+	// if the leader continues in the background.
 	AssignPending(context.Context, *AssignPendingRequest) (*WriteResponse, error)
 	// TagServers atomically sets or removes a tag on servers. A permanent-offline server is not
 	// assigned new replicas. A temporary-offline server is assigned new replicas only if there are
@@ -382,7 +388,8 @@ type PlacementServer interface {
 	// SEVER_TAG_NOT_EXIST_EXCEPTION.
 	TagServers(context.Context, *TagServersRequest) (*WriteResponse, error)
 	// AdjustISR changes the in-sync replicas of buckets at the request of their leader. Each change
-	// is accepted or rejected individually, as reported in result.bucket_codes. Errors:
+	// is accepted or rejected individually, as reported in result.bucket_codes. A change that gets
+	// BUSY must be sent again. Errors:
 	// SESSION_EXPIRED or FENCED (the calling server has no valid lease, or has registered again).
 	AdjustISR(context.Context, *AdjustISRRequest) (*WriteResponse, error)
 	// ReportLogs reports the calling server's logs of buckets that have suspects and no leader. The
@@ -390,7 +397,8 @@ type PlacementServer interface {
 	// or rejected individually, as reported in result.bucket_codes. Errors: as for AdjustISR.
 	ReportLogs(context.Context, *ReportLogsRequest) (*WriteResponse, error)
 	// ElectLeaders elects leaders for buckets, or moves all leadership off a server that is shutting
-	// down. result.bucket_codes has a code for each requested bucket. For a shutdown,
+	// down. result.bucket_codes has a code for each requested bucket; after BUSY, request the
+	// bucket again. For a shutdown,
 	// result.bucket_count is the number of buckets that the server still leads, and result.more is
 	// true if the handover continues in the background. Errors: INELIGIBLE_REPLICA_EXCEPTION (a named
 	// replica cannot be elected).
@@ -414,11 +422,13 @@ type PlacementServer interface {
 	// GetRebalance returns the running plan or the most recent one, if any.
 	GetRebalance(context.Context, *GetRebalanceRequest) (*RebalanceResponse, error)
 	// CancelRebalance cancels the running plan. Completed moves are kept, and unfinished moves are
-	// rolled back. Errors: NO_REBALANCE_IN_PROGRESS_EXCEPTION.
+	// rolled back, in the background if they span many large partitions. Errors:
+	// NO_REBALANCE_IN_PROGRESS_EXCEPTION.
 	CancelRebalance(context.Context, *CancelRebalanceRequest) (*RebalanceResponse, error)
 	// AckDeletions reports which replicas a server has deleted or failed to delete. The replicas
 	// belong to dropped tables, dropped partitions or moved buckets. Errors: SESSION_EXPIRED or
-	// FENCED (the calling server has no valid lease, or has registered again).
+	// FENCED (the calling server has no valid lease, or has registered again), TOO_LARGE (send fewer
+	// objects).
 	AckDeletions(context.Context, *AckDeletionsRequest) (*WriteResponse, error)
 	// Feed streams the state of a tablet server's buckets to that server. It starts with a snapshot,
 	// unless it can resume from the server's position, and then sends every change. The server

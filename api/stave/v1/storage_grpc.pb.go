@@ -53,7 +53,8 @@ type StorageClient interface {
 	// (snapshot_id is not greater than the latest ID, or expected_id differs from the latest ID; the
 	// error includes the latest ID), PARTITION_NOT_EXISTS, UNKNOWN_TABLE_OR_BUCKET_EXCEPTION,
 	// INVALID_ARGUMENT, TABLE_IMPORTING, TOO_LARGE (the request exceeds 1 MiB, which is about 100,000
-	// buckets; split it into several snapshots).
+	// buckets, or it lists over 30,000 partitions, or they have over a million buckets in total; split
+	// it into several snapshots).
 	CommitLakeSnapshot(ctx context.Context, in *CommitLakeSnapshotRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// GetLakeSnapshot streams the latest lake snapshot of a table at a single revision. It includes
 	// the offsets of all partitions that have data in the lake. Errors: TABLE_NOT_EXIST,
@@ -155,7 +156,8 @@ type StorageServer interface {
 	// (snapshot_id is not greater than the latest ID, or expected_id differs from the latest ID; the
 	// error includes the latest ID), PARTITION_NOT_EXISTS, UNKNOWN_TABLE_OR_BUCKET_EXCEPTION,
 	// INVALID_ARGUMENT, TABLE_IMPORTING, TOO_LARGE (the request exceeds 1 MiB, which is about 100,000
-	// buckets; split it into several snapshots).
+	// buckets, or it lists over 30,000 partitions, or they have over a million buckets in total; split
+	// it into several snapshots).
 	CommitLakeSnapshot(context.Context, *CommitLakeSnapshotRequest) (*WriteResponse, error)
 	// GetLakeSnapshot streams the latest lake snapshot of a table at a single revision. It includes
 	// the offsets of all partitions that have data in the lake. Errors: TABLE_NOT_EXIST,
