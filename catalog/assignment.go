@@ -39,11 +39,11 @@ func alternateRacks(servers []candidate) (order []candidate, racks int) {
 // nextRack returns the index of the first server whose rack is not among the used ones. It starts at
 // index i and wraps around. The servers must be ordered by alternateRacks.
 //
-// Each round of that order lists a subset of the previous round's racks. The search can therefore
-// return to the first round as soon as it has passed a whole round, however large the used racks are.
+// Each round of that order lists a subset of the previous round's racks. Once a used rack repeats,
+// no later round has an unused one, so the search returns to the first round.
 func nextRack(order []candidate, i int, used []string) (int, bool) {
 	for _, from := range [...]int{i, 0} {
-		for j := from; j < min(len(order), from+2*len(used)+1); j++ {
+		for j := from; j < min(len(order), from+len(used)+1); j++ {
 			if !slices.Contains(used, order[j].Rack) {
 				return j, true
 			}

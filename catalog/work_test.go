@@ -52,7 +52,7 @@ func TestDropDatabase_TooLarge(t *testing.T) {
 // uses, and by one that only has a moved replica.
 func TestDropTable_TooLargeToScan(t *testing.T) {
 	h := placed(t, 16, "16", 4096)
-	h.quickly(17, func(i int) Command { return CreatePartitions{Table: "d.t", Specs: dt(fmt.Sprint("p", i))} })
+	h.quickly(20, func(i int) Command { return CreatePartitions{Table: "d.t", Specs: dt(fmt.Sprint("p", i))} })
 	h.servers(16, 17)
 	h.must(CreatePartitions{Table: "d.t", Specs: dt("z"), Assignment: slices.Repeat([][]ServerID{{16}}, 4096)})
 	h.tx.movedAway(partitionRef(h, "z", 0), ids(17))
