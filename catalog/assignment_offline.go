@@ -119,7 +119,7 @@ func chooseOffline(chosen, servers []candidate, n int, start uint64) []candidate
 	if len(servers) == 0 {
 		return chosen
 	}
-	first, used := int(start%uint64(len(servers))), make([]string, 0, maxReplication)
+	first, used := int(start%uint64(len(servers))), make([]string, 0, stackServers)
 	for _, c := range chosen {
 		used = append(used, c.Rack)
 	}

@@ -223,7 +223,7 @@ func TestReassign_Rejections(t *testing.T) {
 			{Bucket: BucketRef{Table: ref.Table, Partition: ref.Partition, Bucket: -1}, To: ids(2)},
 		}, ErrUnknownTableOrBucket, "bucket -1"},
 		{"from", []Move{{Bucket: ref, From: ids(1, 0), To: ids(2)}}, ErrVersionConflict, "has replicas [0 1], not [1 0]"},
-		{"no replicas", move(), ErrInvalidReplicationFactor, "would have 0 replicas, want 1..16"},
+		{"no replicas", move(), ErrInvalidReplicationFactor, "would have 0 replicas, want 1..128"},
 		{"many replicas", move(make([]ServerID, 129)...), ErrInvalidReplicationFactor, "129"},
 		{"unknown", move(0, 9), ErrServerNotExist, "tablet server 9"},
 		{"twice", move(2, 2), ErrInvalidArgument, "server 2 is listed twice"},

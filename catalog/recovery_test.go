@@ -367,7 +367,7 @@ func TestMinISR_Property(t *testing.T) {
 		"4 exceeds",
 		"factor 3",
 	)
-	h.mustReject(ErrInvalidConfig, plainTable("d.a", 1, replication(3), Property{PropMinISR, "0"}), "1..16")
+	h.mustReject(ErrInvalidConfig, plainTable("d.a", 1, replication(3), Property{PropMinISR, "0"}), "1..128")
 	h.must(plainTable("d.all", 1, replication(3), Property{PropMinISR, "3"}))
 	h.expire(0)
 	h.wantHealth("without one server", UnhealthyBuckets{UnderReplicated: 2, BelowMinISR: 1}, 1)

@@ -27,7 +27,7 @@ type CreateTable struct {
 	Properties       []Property // keys with prefix "table."
 	CustomProperties []Property
 	IfNotExists      bool
-	// ReplicationFactor is the number of replicas of each bucket, from 1 to 16. It is stored as
+	// ReplicationFactor is the number of replicas of each bucket, from 1 to 128. It is stored as
 	// the property PropReplication. If ReplicationFactor is zero, the property's value is used, or
 	// 1 if the property is not set. If both are set and they differ, the command fails with
 	// ErrInvalidConfig.
@@ -335,7 +335,7 @@ func validateTable(t *Table, limits Limits) *Error {
 
 // maxReplication is the maximum number of replicas of a bucket. The rules for elections and moves
 // take time quadratic in this number.
-const maxReplication = 16
+const maxReplication = 128
 
 func tooManyBuckets(count int32, limits Limits) *Error {
 	return rejectLimit(ErrBucketMaxNum, uint64(limits.Buckets), uint64(count),

@@ -348,5 +348,5 @@ func TestCreateTable_ReplicationFactorField(t *testing.T) {
 	h.mustReject(ErrInvalidConfig, create("d.t", 3, replication(2)), "replication factor 3 conflicts",
 		"'table.replication.factor' = '2'")
 	h.mustReject(ErrInvalidConfig, create("d.t", -1), "greater than 0")
-	h.mustReject(ErrInvalidConfig, create("d.t", 129), "limit of 16")
+	h.mustReject(ErrInvalidConfig, create("d.t", 129), "limit of 128")
 }

@@ -58,7 +58,7 @@ var generators = map[Kind]func(g *gen) Command{
 			}
 			return spec
 		})}
-		if n := g.n("assigned", 0, 16); n > 0 {
+		if n := g.n("assigned", 0, 128); n > 0 {
 			ids := each(g, g.servers(n), func(v *Server) ServerID { return v.ID })
 			c.Assignment = slices.Repeat([][]ServerID{ids}, int(t.Buckets))
 		}

@@ -221,11 +221,11 @@ func (g *gen) buckets(limit int, want func(bucket) bool) (out []bucket) {
 
 // moves keeps some of each bucket's replicas, in reverse order, and adds others.
 func (g *gen) moves() []catalog.Move {
-	servers, keep, add := g.servers(256), g.n("keep", 0, 16), g.n("add", 0, 16)
+	servers, keep, add := g.servers(256), g.n("keep", 0, 128), g.n("add", 0, 128)
 	return each(g, g.buckets(catalog.MaxMoves, nil), func(b bucket) catalog.Move {
 		to := slices.Clone(b.Replicas[:min(keep, len(b.Replicas))])
 		slices.Reverse(to)
-		want := min(max(len(to)+add, 1), 16)
+		want := min(max(len(to)+add, 1), 128)
 		for _, v := range servers {
 			if len(to) < want && !slices.Contains(b.Replicas, v.ID) {
 				to = append(to, v.ID)
@@ -262,7 +262,7 @@ func (g *gen) newTable() catalog.CreateTable {
 	}
 	c := catalog.CreateTable{
 		Table: g.database() + "." + g.name(200), Columns: g.columns(max(g.size("columns", 1, 2048), primary, partition)),
-		Buckets: catalog.Some(int32(g.n("buckets", 1, 4096))), ReplicationFactor: int32(g.n("replication", 1, 16)),
+		Buckets: catalog.Some(int32(g.n("buckets", 1, 4096))), ReplicationFactor: int32(g.n("replication", 1, 128)),
 		CustomProperties: g.properties(),
 	}
 	var keys []string

@@ -585,7 +585,7 @@ type CreateTableRequest struct {
 	Properties       map[string]string `protobuf:"bytes,9,rep,name=properties,proto3" json:"properties,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	CustomProperties map[string]string `protobuf:"bytes,10,rep,name=custom_properties,json=customProperties,proto3" json:"custom_properties,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	IfNotExists      bool              `protobuf:"varint,11,opt,name=if_not_exists,json=ifNotExists,proto3" json:"if_not_exists,omitempty"`
-	// replication_factor is the number of replicas of each bucket, from 1 to 16. It is stored as the
+	// replication_factor is the number of replicas of each bucket, from 1 to 128. It is stored as the
 	// property "table.replication.factor". If this field is 0, the property's value is used, or 1 if
 	// the property is not set. If both are set and they differ, the request fails with
 	// INVALID_CONFIG_EXCEPTION.
