@@ -93,8 +93,12 @@ func TestQuota_NobodyTakesTheRoomOfLeases(t *testing.T) {
 		"session keys": func(b *bulkState) { b.fillKeys("s/", b.client("hog")) },
 	}
 	for _, order := range [][]string{
-		{"znodes"}, {"ephemerals"}, {"keys"}, {"session keys"},
-		{"znodes", "ephemerals", "keys", "session keys"}, {"keys", "session keys", "znodes", "ephemerals"},
+		{"znodes"},
+		{"ephemerals"},
+		{"keys"},
+		{"session keys"},
+		{"znodes", "ephemerals", "keys", "session keys"},
+		{"keys", "session keys", "znodes", "ephemerals"},
 	} {
 		t.Run(strings.Join(order, ","), func(t *testing.T) {
 			const quota = 8 << 20

@@ -234,6 +234,9 @@ func (f *FSM) run(logs []*raft.Log) (r *batchRun) {
 	return r
 }
 
+// runEntry applies the commands of one entry.
+//
+//nolint:forbidigo // the clock only measures durations, which never reach the state
 func (f *FSM) runEntry(r *batchRun, list []Submission) *Response {
 	out := &Response{make([]catalog.Result, len(list)), make([]time.Duration, len(list))}
 	start, elapsed, work, k := time.Now(), time.Duration(0), int64(0), 0

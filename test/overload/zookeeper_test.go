@@ -92,7 +92,8 @@ func checkLongACL() attempt {
 	for i := range 127 {
 		acl = append(acl, testzk.ACL{Permissions: 1, Scheme: "digest", ID: fmt.Sprintf("%0990d:%028d", 0, i)})
 	}
-	create := testzk.Create("/acl", nil, testzk.Ephemeral, append(acl, testzk.ACL{Permissions: 1, Scheme: "world", ID: "anyone"})...)
+	acl = append(acl, testzk.ACL{Permissions: 1, Scheme: "world", ID: "anyone"})
+	create := testzk.Create("/acl", nil, testzk.Ephemeral, acl...)
 	checks := testzk.Multi(slices.Repeat([]testzk.Request{testzk.Check("/acl", testzk.Any)}, 65_536)...)
 	return func(ctx context.Context, a *attacker, _ int) error {
 		return a.session(ctx, append(longIdentities(), create, checks, checks, checks)...)
