@@ -4,13 +4,11 @@ package raftnode
 
 import (
 	"context"
-	"errors"
 	"os"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/fsm"
-	"github.com/stavedb/stave/internal/admission"
 )
 
 // nextTasks returns the task that writes this build's marker command as soon as the cluster's
@@ -27,16 +25,12 @@ func (n *Node) proposeMarker(ctx context.Context, l *leadership) error {
 		if err != nil {
 			return err
 		}
-		p, err := l.packer.add(data, forwardTag{}, admission.Principal{Privileged: true})
-		if err != nil {
+		// Only the state machine rejects the command, so it enters the log.
+		c := &call{commands: []encodedCommand{{data: data}}, done: make(chan struct{})}
+		if err := l.packer.add(c, n.queueOf([]Submission{l.fenced(m)}), 0); err != nil {
 			return err
 		}
-		l.packer.propose()
-		err = n.wait(ctx, l, p).Err
-		if errors.Is(err, catalog.ErrUnsupportedCommandVersion) {
-			return nil // the command was rejected only by the state machine, so it is in the log
-		}
-		return err
+		return n.wait(ctx, l, c)
 	}
 	if n.fsm.State().Allows(m) != nil {
 		return nil
