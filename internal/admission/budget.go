@@ -15,6 +15,7 @@ import (
 	"container/list"
 	"context"
 	"fmt"
+	"net/netip"
 	"slices"
 	"sync"
 	"time"
@@ -42,6 +43,15 @@ type Principal struct {
 	// If Privileged is true, the principal can also use the last eighth of the capacity. Its
 	// reservations are evicted only to make room for other privileged principals.
 	Privileged bool
+}
+
+// HostName returns the name under which an anonymous client's usage is counted. An IPv6 host can
+// choose any address in its /64 network, so those addresses share a name.
+func HostName(host string) string {
+	if addr, err := netip.ParseAddr(host); err == nil && addr.Unmap().Is6() {
+		return netip.PrefixFrom(addr, 64).Masked().String()
+	}
+	return host
 }
 
 // Error reports that a reservation does not fit. All amounts are in the unit of the budget.

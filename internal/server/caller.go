@@ -40,7 +40,7 @@ func (c *caller) account() string {
 	if c.name != "" {
 		return c.name
 	}
-	return hostOf(c.remote)
+	return admission.HostName(hostOf(c.remote))
 }
 
 // callerOf returns the caller and the connection of a gRPC call.

@@ -42,3 +42,10 @@ func TestUsage_OnlyOfReadableDatabases(t *testing.T) {
 		}
 	})
 }
+
+func TestCaller_IPv6NetworkIsOneAccount(t *testing.T) {
+	account := func(remote string) string { return (&caller{remote: remote}).account() }
+	if a, b, c := account("[2001:db8::1]:1"), account("[2001:db8::2]:2"), account("[2001:db8:1::1]:1"); a != b || a == c {
+		t.Errorf("accounts = %s, %s and %s, want only the first two to be equal", a, b, c)
+	}
+}

@@ -1,9 +1,10 @@
 package zookeeper
 
 import (
-	"net/netip"
+	"cmp"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/admission"
 )
 
 // account is the unit of fairness. Its connections have one share of the node's memory and CPU
@@ -17,14 +18,9 @@ type account struct {
 }
 
 // accountName returns the account of a client: the subject of its verified certificate if it has
-// one, and otherwise its host. An IPv6 host can choose any address in its /64 network.
+// one, and otherwise its host.
 func accountName(subject, host string) string {
-	if subject != "" {
-		host = subject
-	} else if addr, err := netip.ParseAddr(host); err == nil && addr.Unmap().Is6() {
-		host = netip.PrefixFrom(addr, 64).Masked().String()
-	}
-	return catalog.ZooKeeperActor + " " + host
+	return catalog.ZooKeeperActor + " " + cmp.Or(subject, admission.HostName(host))
 }
 
 // openAccount returns the account with the given name. The caller must call closeAccount.
