@@ -403,3 +403,15 @@ func TestNode_Restore_OneInMemory(t *testing.T) {
 		<-n.restoring
 	})
 }
+
+// A restore blocks changes to tables, so it must not outlive a call that failed to abort it.
+func TestRestore_AbandonedRestoreIsAborted(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 1, nil)
+		l := c.leader()
+		if _, err := l.proposeFenced(t.Context(), l.leading(), catalog.BeginRestore{}); err != nil {
+			t.Fatal(err)
+		}
+		c.propose(l, catalog.CreateDatabase{Name: "d"})
+	})
+}

@@ -223,8 +223,9 @@ func (s *scheduler) measured(b batch, durations []time.Duration, now time.Time) 
 		}
 	}
 	s.slowInFlight = s.slowInFlight && !b.slow
-	if total > slowCommand && now.Sub(s.competed) < activeTime {
-		s.pausedUntil = now.Add(min(total, activeTime))
+	until := now.Add(min(total, activeTime))
+	if total > slowCommand && now.Sub(s.competed) < activeTime && until.After(s.pausedUntil) {
+		s.pausedUntil = until
 	}
 }
 

@@ -62,6 +62,7 @@ func TestScheduler_SlowAccountsDoNotDelayOthers(t *testing.T) {
 						}
 					})
 				}
+				began := time.Now()
 				for i := range 300 {
 					env, cmd := catalog.Envelope{Account: "app"}, catalog.Command(catalog.PutKV{Key: "k"})
 					if i%2 == 0 {
@@ -80,6 +81,13 @@ func TestScheduler_SlowAccountsDoNotDelayOthers(t *testing.T) {
 				}
 				stop()
 				flood.Wait()
+				var busy time.Duration
+				for _, n := range done {
+					busy += time.Duration(n) * slowTime
+				}
+				if elapsed := time.Since(began); busy > elapsed*11/20 {
+					t.Errorf("slow commands took %v of %v, want about half at most", busy, elapsed)
+				}
 				if least := slices.Min(done); least < 12 || slices.Max(done) > least+12 {
 					t.Errorf("the slow accounts completed %v commands, want equal shares", done)
 				}
@@ -147,6 +155,24 @@ func TestPacker_ExpensiveEntryIsContinued(t *testing.T) {
 		c.converge()
 		if c.stop("n1"); longest == 0 || longest > len(list)/2 {
 			t.Errorf("one entry executed %d of %d commands", longest, len(list))
+		}
+	})
+}
+
+func TestPacker_CallThatTimesOutInTheQueueIsDropped(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 3, slowKeys)
+		l, slow := c.leader(), catalog.PutKV{Key: "slow"}
+		env := catalog.Envelope{Account: "hog"}
+		l.Submit(t.Context(), env, slow) // from now on, the account has one entry in flight at a time
+		var first sync.WaitGroup
+		first.Go(func() { l.Submit(t.Context(), env, slow) })
+		time.Sleep(slowTime / 4)
+		_, err := l.Submit(c.timeout(slowTime/4), env, catalog.PutKV{Key: "late"})
+		first.Wait()
+		l.Submit(t.Context(), env, slow)
+		if _, ok := l.State().KeyValue("late"); ok || err == nil {
+			t.Errorf("the call returned %v, and its key exists: %t", err, ok)
 		}
 	})
 }

@@ -118,7 +118,7 @@ func (s *search) best(priority func(*elite) float64) *elite {
 }
 
 // next explores the neighborhood of one elite. Large states are slow to build, so it tries many
-// commands on each, and allows larger states as the search goes on.
+// commands on each, and allows larger states as the search continues.
 func (s *search) next() {
 	parent := s.best(func(e *elite) float64 { return math.Sqrt(min(e.rating(), 1)) / (e.spent.Seconds() + 0.05) })
 	start, setup := processCPU(), slices.Clone(parent.program[:len(parent.program)-1])
