@@ -108,7 +108,7 @@ func (c collector) values() []metricValue {
 		},
 		{
 			"stave_raft_quota_used_bytes", "Size of the state that counts toward the quota.",
-			float64(n.fsm.State().Usage().Data),
+			float64(n.fsm.State().QuotaUsed()),
 		},
 		{"stave_catalog_znode_bytes", "Size of the znodes.", float64(n.fsm.State().Usage().Znodes)},
 		{"stave_catalog_znode_quota_bytes", "Current quota of the znodes.", float64(n.fsm.State().ZnodeQuota())},
