@@ -81,12 +81,14 @@ func (e *elector) settle(b Bucket, since Revision) (Bucket, bool) {
 		return e.start(b)
 	}
 	was, restart := b, false
-	for _, id := range b.Replicas {
-		if st := e.standing(id, since); st > draining || st == draining && id != b.Leader {
-			restart = restart || st == abandoned && b.holds(id)
-			b.demote(id, st)
+	b.demote(b.Replicas, func(id ServerID) standing {
+		st := e.standing(id, since)
+		if st == draining && id == was.Leader {
+			return serving
 		}
-	}
+		restart = restart || st == abandoned && was.holds(id)
+		return st
+	})
 	if e.shared {
 		b.MinISR, b.ISR = 1, filter(b.Replicas, func(id ServerID) bool { return e.alive(id) || id == b.Leader })
 	} else if restart && b.holders() == 0 {
@@ -125,26 +127,60 @@ func (e *elector) start(b Bucket) (Bucket, bool) {
 	return b, true
 }
 
-// demote lowers the status of a replica to what its server's standing allows.
-func (s *BucketState) demote(id ServerID, st standing) {
-	if s.Leader == id {
-		s.Leader = NoServer
-	}
-	s.Standby = without(s.Standby, id)
-	if i := s.reported(id); i >= 0 {
-		s.Logs = slices.Concat(s.Logs[:i], s.Logs[i+1:])
-	}
-	switch {
-	case st >= wiped:
-		s.ISR, s.Eligible, s.Suspect = without(s.ISR, id), without(s.Eligible, id), without(s.Suspect, id)
-	case st >= crashed && s.holds(id):
-		s.ISR, s.Eligible, s.Suspect = without(s.ISR, id), without(s.Eligible, id), with(s.Suspect, id)
-		if st == damaged {
-			s.Recovery = max(s.Recovery, RecoverAll)
+// demote lowers the status of the given replicas to what their standing allows. It ignores those that
+// are serving. The lists may be shared with other buckets, so it copies them once.
+func (s *BucketState) demote(ids []ServerID, standingOf func(ServerID) standing) {
+	copied := false
+	for _, id := range ids {
+		st := standingOf(id)
+		if st == serving {
+			continue
 		}
-	case slices.Contains(s.ISR, id):
-		s.ISR, s.Eligible = without(s.ISR, id), with(s.Eligible, id)
+		if !copied {
+			s.ISR, s.Eligible, s.Suspect = slices.Clone(s.ISR), slices.Clone(s.Eligible), slices.Clone(s.Suspect)
+			s.Logs, copied = slices.Clone(s.Logs), true
+		}
+		if s.Leader == id {
+			s.Leader = NoServer
+		}
+		s.Standby = without(s.Standby, id)
+		if i := s.reported(id); i >= 0 {
+			s.Logs = slices.Delete(s.Logs, i, i+1)
+		}
+		switch {
+		case st >= wiped:
+			_ = cut(&s.ISR, id) || cut(&s.Eligible, id) || cut(&s.Suspect, id)
+		case st >= crashed:
+			if cut(&s.ISR, id) || cut(&s.Eligible, id) {
+				s.Suspect = append(s.Suspect, id)
+			}
+			if st == damaged && slices.Contains(s.Suspect, id) {
+				s.Recovery = max(s.Recovery, RecoverAll)
+			}
+		case cut(&s.ISR, id):
+			s.Eligible = append(s.Eligible, id)
+		}
 	}
+}
+
+// standingIf returns a function that gives a standing to the servers for which f is true. All others
+// are serving.
+func standingIf(st standing, f func(ServerID) bool) func(ServerID) standing {
+	return func(id ServerID) standing {
+		if f(id) {
+			return st
+		}
+		return serving
+	}
+}
+
+// cut deletes an ID in place, and reports whether the list had it.
+func cut(ids *[]ServerID, id ServerID) bool {
+	i := slices.Index(*ids, id)
+	if i >= 0 {
+		*ids = slices.Delete(*ids, i, i+1)
+	}
+	return i >= 0
 }
 
 // normalize restores the invariants of a bucket after its ISR or leader has changed. Once the ISR
@@ -187,7 +223,7 @@ func (e *elector) replaceLeader(b Bucket) (Bucket, bool) {
 		if e.alive(b.Leader) {
 			return b, false
 		}
-		b.demote(b.Leader, draining)
+		b.demote([]ServerID{b.Leader}, func(ServerID) standing { return draining })
 	}
 	if leader, standby, ok := electLeader(b.Replicas, b.ISR, b.Standby, e.standby, e.alive); ok {
 		b.Leader, b.Standby = leader, standby
@@ -257,7 +293,10 @@ func filter(ids []ServerID, f func(ServerID) bool) []ServerID {
 }
 
 func without(ids []ServerID, id ServerID) []ServerID {
-	return filter(ids, func(other ServerID) bool { return other != id })
+	if i := slices.Index(ids, id); i >= 0 {
+		return slices.Concat(ids[:i], ids[i+1:])
+	}
+	return ids
 }
 
 func with(ids []ServerID, id ServerID) []ServerID {

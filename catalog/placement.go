@@ -179,11 +179,7 @@ func (e *bucketEdits) set(ref BucketRef, b Bucket) {
 
 // stamp completes a change to a settled bucket. A draining server is only in the ISR while it leads.
 func (s *State) stamp(b *Bucket) {
-	for _, id := range b.ISR {
-		if id != b.Leader && !s.alive(id) {
-			b.demote(id, draining)
-		}
-	}
+	b.demote(b.ISR, standingIf(draining, func(id ServerID) bool { return id != b.Leader && !s.alive(id) }))
 	if b.normalize(); s.sharedStorage() {
 		b.clearRecovery()
 	}

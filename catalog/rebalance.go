@@ -57,7 +57,8 @@ type Move struct {
 
 // Limits of a rebalance.
 const (
-	// MaxMoves is the maximum number of moves in one rebalance.
+	// MaxMoves is the maximum number of moves in one rebalance. Every step examines all moves, so
+	// fewer fit if buckets have more than 14 replicas. Error.Limit then says how many.
 	MaxMoves = 4096
 	// DefaultInFlight and MaxInFlight are the default and maximum number of moves that copy data
 	// concurrently.
@@ -107,6 +108,12 @@ func (tx *Txn) startRebalance(c StartRebalance) (Result, *Error) {
 	}
 	r := &Rebalance{
 		ID: c.ID, Status: RebalanceRunning, Moves: moves, InFlight: inFlight, StartTime: tx.s.cluster.Wall, Revision: tx.rev,
+	}
+	if err := tx.s.checkPlanSize(r); err != nil {
+		return Result{}, err
+	}
+	if err := tx.checkTargets(moves); err != nil {
+		return Result{}, err
 	}
 	tx.putRebalance(r)
 	tx.stepPlan(r)
@@ -163,7 +170,36 @@ func (tx *Txn) checkMoves(in []Move, lax bool) ([]Move, *Error) {
 	return out, nil
 }
 
-// checkMove validates one move and returns the replicas of its bucket.
+// checkPlanSize checks that one command can examine all moves of a rebalance, and that the moves do
+// not grow a table or partition beyond what a command could have created. A failover step always
+// completes a whole row. The moves must be sorted.
+func (s *State) checkPlanSize(r *Rebalance) *Error {
+	var work int64
+	var growth int
+	for i, m := range r.Moves {
+		if work += movesWork(r.Moves[i : i+1]); i == MaxMoves || work > stepBytes {
+			return rejectLimit(ErrTooLarge, uint64(i), uint64(len(r.Moves)),
+				"rebalance %s would have %d moves, limit %d for buckets of this size", r.ID, len(r.Moves), i)
+		}
+		p, ok := s.bucket(m.Bucket)
+		if !ok {
+			continue
+		}
+		growth += max(0, len(m.To)-len(p.Bucket(int(m.Bucket.Bucket)).Replicas))
+		if i+1 < len(r.Moves) && r.Moves[i+1].Bucket.sameObject(m.Bucket) {
+			continue
+		}
+		t, _ := s.tableIDs.get(m.Bucket.Table)
+		if n, limit := uint64(p.ReplicaCount()+growth), uint64(s.Limits(t.Database()).Replicas); growth > 0 && n > limit {
+			return rejectLimit(ErrTooLarge, limit, n,
+				"the table or partition of %s would have %d bucket replicas, limit %d", s.bucketName(m.Bucket), n, limit)
+		}
+		growth = 0
+	}
+	return nil
+}
+
+// checkMove validates one move, except for its target servers, and returns the replicas of its bucket.
 func (tx *Txn) checkMove(m Move, lax bool) ([]ServerID, *Error) {
 	_, replicas, ok := tx.s.Bucket(m.Bucket)
 	if !ok {
@@ -180,20 +216,29 @@ func (tx *Txn) checkMove(m Move, lax bool) ([]ServerID, *Error) {
 		return nil, rejectLimit(ErrInvalidReplicationFactor, maxReplication, uint64(n),
 			"%s would have %d replicas, want 1..%d", m.Bucket, n, maxReplication)
 	}
-	for i, id := range m.To {
-		v, ok := tx.s.servers.get(id)
-		switch {
-		case slices.Contains(m.To[:i], id):
-			return nil, reject(ErrInvalidArgument, "tablet server %d is listed twice for %s", id, m.Bucket)
-		case slices.Contains(replicas, id): // an existing replica may stay even if its server is not registered
-		case !ok:
-			return nil, reject(ErrServerNotExist, "tablet server %d, a new replica of %s, is not registered", id, m.Bucket)
-		case !v.assignable():
-			return nil, reject(ErrIneligibleReplica,
-				"tablet server %d, a new replica of %s, is not live, is draining or has a tag", id, m.Bucket)
+	return replicas, nil
+}
+
+// checkTargets validates the servers that moves name. It is slower than the other checks, so it
+// follows checkPlanSize.
+func (tx *Txn) checkTargets(moves []Move) *Error {
+	tx.addWork(movesWork(moves))
+	for _, m := range moves {
+		for i, id := range m.To {
+			v, ok := tx.s.servers.get(id)
+			switch {
+			case slices.Contains(m.To[:i], id):
+				return reject(ErrInvalidArgument, "tablet server %d is listed twice for %s", id, m.Bucket)
+			case slices.Contains(m.From, id): // an existing replica may stay even if its server is not registered
+			case !ok:
+				return reject(ErrServerNotExist, "tablet server %d, a new replica of %s, is not registered", id, m.Bucket)
+			case !v.assignable():
+				return reject(ErrIneligibleReplica,
+					"tablet server %d, a new replica of %s, is not live, is draining or has a tag", id, m.Bucket)
+			}
 		}
 	}
-	return replicas, nil
+	return nil
 }
 
 // idList formats IDs as "[1 2 3]". It truncates a list that is too long to be valid.
@@ -255,22 +300,25 @@ func (tx *Txn) reassign(c Reassign) (Result, *Error) {
 	if err != nil || len(moves) == 0 {
 		return Result{}, err
 	}
-	tx.addWork(movesWork(moves))
-	for _, m := range moves {
-		if o := tx.s.obstacle(m, tx.s.cluster.Lease); o.final || tx.s.awaitsRestore(m.Bucket) {
-			return Result{}, reject(ErrRebalanceFailure, "%s cannot be moved: %s", m.Bucket, o.why)
-		}
-	}
 	r := &Rebalance{
-		ID: "reassign-" + utoa(uint64(tx.rev)), Status: RebalanceRunning, InFlight: MaxInFlight,
+		ID: "reassign-" + utoa(uint64(tx.rev)), Status: RebalanceRunning, Moves: moves, InFlight: MaxInFlight,
 		StartTime: tx.s.cluster.Wall, Revision: tx.rev,
 	}
 	if old := tx.s.running(); old != nil {
 		if r, err = tx.joined(old, moves); err != nil {
 			return Result{}, err
 		}
-	} else {
-		r.Moves = moves
+	}
+	if err := tx.s.checkPlanSize(r); err != nil {
+		return Result{}, err
+	}
+	if err := tx.checkTargets(moves); err != nil {
+		return Result{}, err
+	}
+	for _, m := range moves {
+		if o := tx.s.obstacle(m, tx.s.cluster.Lease); o.final || tx.s.awaitsRestore(m.Bucket) {
+			return Result{}, reject(ErrRebalanceFailure, "%s cannot be moved: %s", m.Bucket, o.why)
+		}
 	}
 	tx.putRebalance(r)
 	tx.moveBuckets(moves, (*elector).afterStart, maxAtomicWork)
@@ -301,10 +349,6 @@ func (tx *Txn) joined(old *Rebalance, moves []Move) (*Rebalance, *Error) {
 		default:
 			r.Moves[i] = m
 		}
-	}
-	if n := len(r.Moves); n > MaxMoves {
-		return nil, rejectLimit(ErrTooLarge, MaxMoves, uint64(n),
-			"rebalance %s would have %d moves, limit %d", old.ID, n, MaxMoves)
 	}
 	return &r, nil
 }

@@ -44,11 +44,13 @@ func (s *State) Phase(m Move) MovePhase {
 // movesWork returns the work of examining moves, which compares their lists with each other.
 func movesWork(moves []Move) (work int64) {
 	for i := range moves {
-		n := int64(len(moves[i].From) + len(moves[i].To))
-		work += 2*readRowWork + n*n
+		work += moveWork(len(moves[i].From) + len(moves[i].To))
 	}
 	return work
 }
+
+// moveWork returns the work of examining a move whose two lists have the given total length.
+func moveWork(replicas int) int64 { return 2*readRowWork + int64(replicas*replicas) }
 
 // grows reports whether the move adds replicas without removing any.
 func (m *Move) grows() bool { return len(m.added()) > 0 && len(m.removed()) == 0 }
@@ -85,11 +87,7 @@ func (m *Move) union() []ServerID { return slices.Concat(m.To, m.removed()) }
 func (e *elector) withReplicas(b Bucket, to []ServerID, minISR int32) (Bucket, bool) {
 	next := b
 	next.Replicas, next.MinISR = to, minISR
-	for _, id := range b.Replicas {
-		if !slices.Contains(to, id) {
-			next.demote(id, wiped)
-		}
-	}
+	next.demote(b.Replicas, standingIf(wiped, func(id ServerID) bool { return !slices.Contains(to, id) }))
 	// While there are suspects, any replica may have the only copy of a record.
 	needed := next.holders() < b.holders() || len(b.Suspect) > 0 && !allIn(b.Replicas, to)
 	if !e.shared && needed && len(next.ISR)+len(next.Eligible) < int(next.MinISR) {

@@ -97,6 +97,7 @@ type planner struct {
 	racks   int           // number of racks, or 0 if some server has no rack
 	changed int
 	limit   int
+	work    int64 // of examining the changed buckets
 	more    bool
 	scans   int // remaining number of scans over all servers
 }
@@ -176,11 +177,12 @@ func (p *planner) open(b *planBucket) bool {
 	if b.to != nil {
 		return true
 	}
-	if p.changed == p.limit {
+	work := moveWork(2 * len(b.from))
+	if p.changed == p.limit || p.work+work > stepBytes { // see checkPlanSize
 		p.more = true
 		return false
 	}
-	p.changed++
+	p.changed, p.work = p.changed+1, p.work+work
 	b.to = slices.Clone(b.from)
 	return true
 }

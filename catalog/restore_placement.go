@@ -122,9 +122,7 @@ func (r *placementRestorer) placement(from *State, table TableID, p *Placement, 
 	q := new(Placement)
 	q.pack(p.Len(), func(i int) Bucket {
 		b := p.Bucket(i)
-		for _, id := range b.Replicas {
-			b.demote(id, absent)
-		}
+		b.demote(b.Replicas, func(ServerID) standing { return absent })
 		b.Yield, b.CoordinatorEpoch = false, cl.Coordinator
 		if from == r.current {
 			b.LeaderEpoch = max(b.LeaderEpoch, LeaderEpoch(cl.EpochFloor))

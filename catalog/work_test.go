@@ -42,6 +42,36 @@ func TestDropPartitions_TooLargeNamesWhatFits(t *testing.T) {
 	h.must(drop)
 }
 
+func TestRebalance_ManyReplicasFitFewerMoves(t *testing.T) {
+	h := placed(t, maxReplication, fmt.Sprint(maxReplication), 256)
+	h.must(CreatePartitions{Table: "d.t", Specs: dt("a")})
+	h.servers(maxReplication)
+	var moves []Move
+	for i := range 256 {
+		ref := partitionRef(h, "a", i)
+		_, from, _ := h.last.Bucket(ref)
+		moves = append(moves, Move{Bucket: ref, From: from, To: append(slices.Clone(from[1:]), maxReplication)})
+	}
+	fit := h.mustReject(ErrTooLarge, StartRebalance{ID: "r", Moves: moves}, "256 moves").Limit
+	plan, err := h.last.PlanRebalance(0)
+	if err != nil || len(plan.Moves) != int(fit) || !plan.More {
+		t.Fatalf("got the error %v, want a partial plan of %d moves", err, fit)
+	}
+	h.must(Reassign{Moves: moves[:fit]})
+	h.mustReject(ErrTooLarge, Reassign{Moves: moves[fit : fit+1]}, "for buckets of this size")
+}
+
+func TestReassign_CannotGrowPartitionBeyondReplicaLimit(t *testing.T) {
+	h := placed(t, 3, "1", 4)
+	h.must(CreatePartitions{Table: "d.t", Specs: dt("a")})
+	h.must(SetLimits{Limits: Limits{Replicas: 7}})
+	grow := func(i int) Reassign {
+		return Reassign{Moves: []Move{{Bucket: partitionRef(h, "a", i), To: ids(0, 1, 2)}}}
+	}
+	h.must(grow(0))
+	h.mustReject(ErrTooLarge, grow(1), "8 bucket replicas, limit 7")
+}
+
 func TestDropDatabase_TooLarge(t *testing.T) {
 	h := placed(t, 1, "1", 1)
 	h.quickly(40, func(i int) Command { return plainTable(fmt.Sprint("d.x", i), 4096) })

@@ -14,7 +14,7 @@ import (
 )
 
 var (
-	duration = flag.Duration("duration", 0, "replay the corpus at full size, and then search for this long")
+	duration = flag.Duration("duration", 0, "replay the corpus at full size, and then search for this much CPU time")
 	seed     = flag.Uint64("seed", 1, "random seed of the search")
 	corpus   = flag.String("corpus", "testdata/corpus.txt", "cases to start from")
 )
@@ -81,8 +81,15 @@ func TestSearch(t *testing.T) {
 		t.Logf("%s: %s", names[i], objectives[0].worst(last.kind, s.try(state, setup, last)))
 	}
 	t.Logf("searching with seed %d", *seed)
-	for start := time.Now(); time.Since(start) < *duration; {
+	reported := map[niche]float64{}
+	for start := processCPU(); processCPU()-start < *duration; {
 		s.next()
+		for _, e := range s.elites {
+			if e.rating() > max(objectives[e.objective].limit, 1.2*reported[e.niche]) {
+				reported[e.niche] = e.rating()
+				t.Logf("found:\n%s", e)
+			}
+		}
 	}
 	t.Logf("measured %d cases in %s of CPU time; the worst follow", s.cases, processCPU().Round(time.Second))
 	slices.SortFunc(s.elites, func(a, b *elite) int {
@@ -94,7 +101,7 @@ func TestSearch(t *testing.T) {
 			report = t.Errorf
 		}
 		if e.rating() > 0.2 {
-			report("\n# %s rated %.2f after %s: %s\n%s", o.name, e.rating(), e.found.Round(time.Second), e.cost, e.program)
+			report("\n%s", e)
 		}
 	}
 }

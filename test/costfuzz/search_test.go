@@ -2,6 +2,7 @@ package costfuzz
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"math"
 	"math/rand/v2"
@@ -45,6 +46,12 @@ type elite struct {
 	cost    cost
 	found   time.Duration // CPU time since the start of the process
 	spent   time.Duration // on mutations of this niche
+}
+
+// String returns the case in the format of the corpus.
+func (e *elite) String() string {
+	return fmt.Sprintf("# %s rated %.2f after %s: %s\n%s",
+		objectives[e.objective].name, e.rating(), e.found.Round(time.Second), e.cost, e.program)
 }
 
 func (e *elite) last() step { return e.program[len(e.program)-1] }
