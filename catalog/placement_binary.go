@@ -344,7 +344,7 @@ func (p *Placement) UnmarshalBinary(data []byte) error {
 	return nil
 }
 
-// validator checks packed buckets. On an invalid value, it sets the failed field and returns 0.
+// validator reads packed values. On an invalid value, it sets the failed field and returns 0.
 type validator struct {
 	data   []byte
 	at     int

@@ -234,6 +234,7 @@ type aclCache struct {
 	caller     *ZnodeCaller // nil until it is needed
 	granted    map[*ZnodeAccess]ZnodePermissions
 	resolved   map[uint64]resolvedACL // keyed by the hash of the requested ACL
+	latest     uint64                 // the key that was last found in resolved
 	size       int64                  // of all resolved ACLs
 }
 
@@ -262,8 +263,12 @@ func (c *aclCache) resolve(requested []ZnodeACL) (r resolvedACL, ok bool) {
 	if isOpen(requested) {
 		return r, true
 	}
+	if r, ok = c.resolved[c.latest]; ok && slices.Equal(r.requested, requested) {
+		return r, true
+	}
 	key := codec.Hash(&requested)
 	if r, ok = c.resolved[key]; ok && slices.Equal(r.requested, requested) {
+		c.latest = key
 		return r, true
 	}
 	list, ok := resolveACL(requested, c.identities)

@@ -1,8 +1,11 @@
 package catalog
 
 import (
+	"encoding/binary"
 	"fmt"
+	"math"
 	"slices"
+	"unicode/utf8"
 
 	"github.com/stavedb/stave/internal/codec"
 )
@@ -30,7 +33,7 @@ type WriteZnodesPart struct {
 // Split encodes the command as parts, which must be submitted in order. It fails if a string is not
 // valid UTF-8.
 func (c WriteZnodes) Split() (parts []WriteZnodesPart, err error) {
-	data, err := codec.Marshal(&c)
+	data, err := c.pack()
 	if err != nil {
 		return nil, fmt.Errorf("encode znode operations: %w", err)
 	}
@@ -40,6 +43,87 @@ func (c WriteZnodes) Split() (parts []WriteZnodesPart, err error) {
 	}
 	parts[0].Reserve = uint32(max(partsSize(chunks), c.resultSize()))
 	return parts, nil
+}
+
+// Flags of a packed operation.
+const (
+	opNullData = 1 << iota
+	opOwnACL   // an ACL follows the operation
+	opSameACL  // the operation has the latest ACL that was packed
+)
+
+// pack returns the identities in MessagePack, followed by the operations as varints and bytes.
+// Decoding 65,536 operations through reflection would take longer than executing them.
+func (c *WriteZnodes) pack() ([]byte, error) {
+	buf, err := codec.Marshal(&c.Identities)
+	buf = binary.AppendVarint(buf, int64(len(c.Ops)))
+	var acl []ZnodeACL
+	for i := 0; i < len(c.Ops) && err == nil; i++ {
+		op, flags := &c.Ops[i], int64(0)
+		if !utf8.ValidString(op.Path) {
+			return nil, fmt.Errorf("the path of operation %d is not valid UTF-8", i)
+		}
+		if op.NullData {
+			flags |= opNullData
+		}
+		if len(op.ACL) > 0 && slices.Equal(op.ACL, acl) {
+			flags |= opSameACL
+		} else if len(op.ACL) > 0 {
+			flags |= opOwnACL
+		}
+		for _, n := range [...]int64{flags, int64(op.Type), int64(op.Version), int64(op.Mode), int64(op.TTL)} {
+			buf = binary.AppendVarint(buf, n)
+		}
+		buf = append(binary.AppendVarint(buf, int64(len(op.Path))), op.Path...)
+		buf = append(binary.AppendVarint(buf, int64(len(op.Data))), op.Data...)
+		if flags&opOwnACL != 0 {
+			acl = op.ACL
+			buf, err = codec.Append(buf, &acl)
+		}
+	}
+	return buf, err
+}
+
+// unpack decodes the output of pack, and reports whether it is valid. The result shares no memory
+// with data.
+func (c *WriteZnodes) unpack(data []byte) bool {
+	v := validator{data: data}
+	v.decode(&c.Identities)
+	c.Ops = make([]ZnodeOp, v.number(0, int64(min(len(data), MaxZnodeOps))))
+	var acl []ZnodeACL
+	for i := 0; i < len(c.Ops) && !v.failed; i++ {
+		op, flags := &c.Ops[i], v.number(0, opSameACL|opNullData)
+		op.Type = ZnodeOpType(v.number(0, math.MaxUint8))
+		op.Version = int32(v.number(math.MinInt32, math.MaxInt32))
+		op.Mode = CreateMode(v.number(math.MinInt32, math.MaxInt32))
+		op.TTL, op.NullData = Millis(v.number(math.MinInt64, math.MaxInt64)), flags&opNullData != 0
+		op.Path, op.Data = string(v.bytes()), append([]byte(nil), v.bytes()...)
+		v.failed = v.failed || !utf8.ValidString(op.Path)
+		if flags&opOwnACL != 0 {
+			acl = nil
+			v.decode(&acl)
+		}
+		if flags&(opOwnACL|opSameACL) != 0 {
+			op.ACL = acl
+		}
+	}
+	return !v.failed && v.at == len(data)
+}
+
+// The bytes method reads a length and that many bytes.
+func (v *validator) bytes() []byte {
+	n := int(v.number(0, math.MaxInt32))
+	if v.failed = v.failed || n > len(v.data)-v.at; v.failed {
+		return nil
+	}
+	v.at += n
+	return v.data[v.at-n : v.at]
+}
+
+// decode reads a MessagePack value.
+func (v *validator) decode(into any) {
+	rest, err := codec.Decode(v.data[v.at:], into)
+	v.at, v.failed = len(v.data)-len(rest), v.failed || err != nil
 }
 
 // maxReserve is enough for the data and the results of the largest request.
@@ -73,7 +157,7 @@ func (tx *Txn) writeZnodesPart(c WriteZnodesPart) (Result, *Error) {
 	}
 	var whole WriteZnodes
 	data := slices.Concat(parts...)
-	if tx.addWork(int64(len(data))); codec.Unmarshal(data, &whole) != nil {
+	if tx.addWork(int64(len(data))); !whole.unpack(data) {
 		return Result{}, reject(ErrCorruptMessage, "cannot decode the %d parts of a znode write", len(parts))
 	}
 	res, err := tx.applyZnodeOps(whole)

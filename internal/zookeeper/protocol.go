@@ -1,6 +1,7 @@
 package zookeeper
 
 import (
+	"slices"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
@@ -202,6 +203,7 @@ func (r *request) decodeWrite(d *decoder, t opcode) {
 // decodeMulti decodes the parts of a multi or multiRead request. Each part has a header, and a
 // final header marks the end of the list.
 func (r *request) decodeMulti(d *decoder) {
+	const minWriteBytes = 17 // a header, an empty path and a version
 	for !d.failed {
 		t, done, _ := opcode(d.int32()), d.bool(), d.int32()
 		switch {
@@ -211,6 +213,9 @@ func (r *request) decodeMulti(d *decoder) {
 			r.rejected = catalog.ZnodeBadArguments
 			return
 		case r.op == opMulti && t != opSetACL:
+			if n := len(r.writes); n == cap(r.writes) { // append would copy a large multi five times
+				r.writes = slices.Grow(r.writes, min(3*n, catalog.MaxZnodeOps-n, len(d.in)/minWriteBytes))
+			}
 			r.decodeWrite(d, t)
 		case r.op == opMultiRead && (t == opGetData || t == opGetChildren):
 			r.reads = append(r.reads, readOp{op: t, path: d.string()})
