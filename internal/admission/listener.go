@@ -44,6 +44,7 @@ func (l *Listener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
+	limitUnsent(raw)
 	for oldest, wait := l.oldestIfFull(); oldest != nil; oldest, wait = l.oldestIfFull() {
 		select {
 		case <-l.room:

@@ -1,0 +1,25 @@
+package admission
+
+import (
+	"net"
+
+	"golang.org/x/sys/unix"
+)
+
+// maxUnsentBytes is how much data a socket queues beyond what the peer has room for.
+const maxUnsentBytes = 64 << 10
+
+// limitUnsent keeps a peer that does not read from filling a send buffer of several megabytes,
+// which counts toward a container's memory limit. Unlike a small buffer, the option does not limit
+// the data in flight on a long link.
+func limitUnsent(c net.Conn) {
+	tcp, ok := c.(*net.TCPConn)
+	if !ok {
+		return
+	}
+	if raw, err := tcp.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) { //nolint:errcheck // the connection also works without the option
+			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, maxUnsentBytes) //nolint:errcheck // as above
+		})
+	}
+}
