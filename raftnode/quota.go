@@ -61,15 +61,17 @@ func nearlyFull(used, quota int64) bool { return quota > 0 && used >= quota-quot
 type consumerCache struct {
 	mu      sync.Mutex // guards the fields below
 	scanned time.Time
+	used    int64 // of the quota at that time
 	largest catalog.Consumer
 }
 
-// describe returns the largest consumer, and scans for it at most every ten seconds.
-func (c *consumerCache) describe(scan func() catalog.Consumer) string {
+// describe returns the largest consumer. It scans again after ten seconds, or if the usage has
+// changed by a sixteenth.
+func (c *consumerCache) describe(used int64, scan func() catalog.Consumer) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if time.Since(c.scanned) > 10*time.Second {
-		c.largest, c.scanned = scan(), time.Now()
+	if time.Since(c.scanned) > 10*time.Second || max(used-c.used, c.used-used) > used/16 {
+		c.largest, c.scanned, c.used = scan(), time.Now(), used
 	}
 	return fmt.Sprintf("the largest consumer is %s with %d bytes", c.largest.Name, c.largest.Size)
 }
@@ -79,12 +81,12 @@ func (n *Node) quotaHealth(st *catalog.State) (out []HealthIssue) {
 	if used, quota := st.QuotaUsed(), st.Quota(); nearlyFull(used, quota) {
 		out = append(out, HealthIssue{Code: "QUOTA_LOW", Message: fmt.Sprintf(
 			"the cluster is using %d of its %d quota bytes; writes that would exceed the quota fail with NO_SPACE; %s",
-			used, quota, n.largestConsumer.describe(st.LargestConsumer))})
+			used, quota, n.largestConsumer.describe(used, st.LargestConsumer))})
 	}
 	if used, quota := st.Usage().Znodes, st.ZnodeQuota(); nearlyFull(used, quota) {
 		out = append(out, HealthIssue{Code: "QUOTA_LOW", Message: fmt.Sprintf(
 			"znodes are using %d of their %d quota bytes; writes that would exceed the quota fail with QuotaExceeded; %s",
-			used, quota, n.largestZnodes.describe(st.LargestZnodes))})
+			used, quota, n.largestZnodes.describe(used, st.LargestZnodes))})
 	}
 	if n.tooSmallFor(st.Quota()) {
 		out = append(out, HealthIssue{Code: "MEMORY_TOO_SMALL", Message: fmt.Sprintf(

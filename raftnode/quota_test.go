@@ -158,3 +158,24 @@ func TestNode_Quota_AutoPartitionBacksOff(t *testing.T) {
 		}
 	})
 }
+
+func TestNode_Quota_NamesCurrentConsumer(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 1, func(cfg *Config) { cfg.QuotaBytes = 1 << 20 })
+		l := c.leader()
+		time.Sleep(2 * time.Second)
+		fill := func(prefix string, n int) {
+			for i := range n {
+				c.propose(l, catalog.PutKV{Key: fmt.Sprint(prefix, i), Value: make([]byte, 50_000)})
+			}
+		}
+		fill("old/", 20)
+		before := fmt.Sprint(l.Status().Health)
+		c.propose(l, catalog.DeleteKV{Key: "old/", Prefix: true})
+		fill("new/", 10)
+		c.propose(l, catalog.SetLimits{Limits: catalog.Limits{Bytes: 1 << 19}})
+		if after := fmt.Sprint(l.Status().Health); !strings.Contains(before, "old/") || !strings.Contains(after, "new/") {
+			t.Errorf("the health was %s and then %s, want them to name old/ and new/", before, after)
+		}
+	})
+}

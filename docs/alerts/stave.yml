@@ -50,6 +50,11 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "cluster {{ $labels.cluster_id }} is using more than 80% of its quota; delete data or add memory"}
+      - alert: StaveZnodeQuotaLow
+        expr: max by (cluster_id) (stave_catalog_znode_bytes) > 0.8 * max by (cluster_id) (stave_catalog_znode_quota_bytes > 0)
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "the znodes of cluster {{ $labels.cluster_id }} are using more than 80% of their quota; stave health names the largest subtree"}
       - alert: StaveCertificateExpiring
         expr: min by (cluster_id, node) (stave_tls_certificate_end_timestamp_seconds) - time() < 14 * 86400
         labels: {severity: warning}

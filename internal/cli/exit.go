@@ -112,7 +112,7 @@ func exitCode(err error) int {
 	case catalog.ErrOutcomeUnknown:
 		return exitOutcomeUnknown
 	case catalog.ErrUnavailable, catalog.ErrNotLeader, catalog.ErrBusy, catalog.ErrNetwork, catalog.ErrRequestTimeOut,
-		catalog.ErrDiskStalled, catalog.ErrNoSpace:
+		catalog.ErrDiskStalled:
 		return exitUnavailable
 	default:
 		return exitFailure

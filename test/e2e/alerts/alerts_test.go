@@ -58,7 +58,7 @@ func healthy(s series, now time.Duration) (float64, bool) {
 		return 1, true
 	case "stave_raft_leading":
 		return map[bool]float64{true: 1}[s.node == "n1"], true
-	case "stave_raft_quota_bytes":
+	case "stave_raft_quota_bytes", "stave_catalog_znode_quota_bytes":
 		return 100, true
 	case "stave_raft_term":
 		return 2, true
@@ -88,6 +88,7 @@ func all() (out []series) {
 		"stave_catalog_leaderless_buckets": {""}, "stave_catalog_under_replicated_buckets": {""},
 		"stave_catalog_below_min_isr_buckets": {""}, "stave_catalog_expired_servers": {""},
 		"stave_raft_quota_bytes": {""}, "stave_raft_quota_used_bytes": {""},
+		"stave_catalog_znode_quota_bytes": {""}, "stave_catalog_znode_bytes": {""},
 		"stave_raft_append_duration_seconds_bucket": {"0.1", "1", "+Inf"}, "stave_server_requests_total": {"OK", "BUSY"},
 	}
 	for _, metric := range slices.Sorted(maps.Keys(variants)) {
@@ -290,6 +291,11 @@ func TestAlerts(t *testing.T) {
 		{
 			"the quota is nearly used up",
 			only("stave_raft_quota_used_bytes", func(series, time.Duration, float64) float64 { return 85 }), "StaveQuotaLow c1",
+		},
+		{
+			"the znode quota is nearly used up",
+			only("stave_catalog_znode_bytes", func(series, time.Duration, float64) float64 { return 85 }),
+			"StaveZnodeQuotaLow c1",
 		},
 		{
 			"tables without replicas",
