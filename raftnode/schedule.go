@@ -43,6 +43,10 @@ type scheduler struct {
 	// for as long as that entry took, so that followers and readers keep up.
 	slowInFlight bool
 	pausedUntil  time.Time
+	// The displaced field is a queue whose command did not fit in the last entry, although that entry
+	// was mostly empty. It goes first in the next one. Otherwise, it would wait until a trickle of
+	// cheap commands has used as much time as it has.
+	displaced *queue
 	// The last field is the queue of the client that was last active. The competed field is when a
 	// different client was last active.
 	last     *queue
@@ -152,6 +156,10 @@ type batch struct {
 // time until they continue.
 func (s *scheduler) next(entry *fsm.Entry, now time.Time) (b batch, pause time.Duration) {
 	slices.SortStableFunc(s.ready, func(x, y *queue) int { return cmp.Compare(x.used, y.used) })
+	if i := slices.Index(s.ready, s.displaced); i > 0 {
+		s.ready = slices.Insert(slices.Delete(s.ready, i, i+1), 0, s.displaced)
+	}
+	s.displaced = nil
 	for _, q := range s.ready {
 		if q.slow() && (s.slowInFlight || now.Before(s.pausedUntil)) {
 			pause = s.pausedUntil.Sub(now)
@@ -165,6 +173,8 @@ func (s *scheduler) next(entry *fsm.Entry, now time.Time) (b batch, pause time.D
 			if q.slow() {
 				b.slow, s.slowInFlight = true, true
 			}
+		} else if s.displaced == nil && q.estimate > slowCommand && q.calls.Len() > 0 && b.estimate < entryTime/2 {
+			s.displaced = q
 		}
 	}
 	s.ready = slices.DeleteFunc(s.ready, func(q *queue) bool {

@@ -176,3 +176,42 @@ func TestPacker_CallThatTimesOutInTheQueueIsDropped(t *testing.T) {
 		}
 	})
 }
+
+// keepWriting starts a write of the key at every interval, until the returned function is called.
+func keepWriting(t *testing.T, n *Node, account, key string, interval time.Duration) (stop func()) {
+	ctx, cancel := context.WithCancel(t.Context())
+	var all sync.WaitGroup
+	all.Go(func() {
+		for ; ctx.Err() == nil; time.Sleep(interval) {
+			all.Go(func() { n.Submit(ctx, catalog.Envelope{Account: account}, catalog.PutKV{Key: key}) })
+		}
+	})
+	return func() {
+		cancel()
+		all.Wait()
+	}
+}
+
+// wantSlowWritesServed checks that an account gets a good part of the time for its slow commands.
+func wantSlowWritesServed(t *testing.T, c *cluster, n *Node) {
+	t.Helper()
+	for i := range 5 {
+		_, err := n.Submit(c.timeout(20*slowTime), catalog.Envelope{Account: "app"}, catalog.PutKV{Key: "slow"})
+		if err != nil {
+			t.Fatalf("slow command %d: %v", i, err)
+		}
+	}
+}
+
+// A slow command needs its own entry. It must get one although a cheap command is always waiting.
+func TestScheduler_CheapCommandsDoNotStarveSlowOnes(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 3, slowKeys)
+		l := c.leader()
+		for _, f := range c.followers() {
+			c.net.Delay(l.cfg.ID, f.cfg.ID, 5*time.Millisecond)
+		}
+		defer keepWriting(t, l, "other", "k", 700*time.Microsecond)()
+		wantSlowWritesServed(t, c, l)
+	})
+}
