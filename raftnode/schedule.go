@@ -218,7 +218,7 @@ func (s *scheduler) take(q *queue, b *batch, entry *fsm.Entry, now time.Time) {
 // that were executed.
 func (s *scheduler) measured(b batch, durations []time.Duration, now time.Time) {
 	var total, sum time.Duration
-	count := 0
+	count, slow := 0, b.slow
 	for i, seg := range b.segments {
 		q, cost := seg.queue, time.Duration(0)
 		for k, d := range durations[:min(seg.n, len(durations))] {
@@ -230,11 +230,12 @@ func (s *scheduler) measured(b batch, durations []time.Duration, now time.Time) 
 		if count > 0 && (i+1 == len(b.segments) || b.segments[i+1].queue != q) {
 			// The estimate falls slowly, so that one cheap command does not admit many slow ones.
 			q.estimate, sum, count = max(sum/time.Duration(count), q.estimate/4), 0, 0
+			slow = slow || q.slow()
 		}
 	}
 	s.slowInFlight = s.slowInFlight && !b.slow
 	until := now.Add(min(total, activeTime))
-	if total > slowCommand && now.Sub(s.competed) < activeTime && until.After(s.pausedUntil) {
+	if slow && total > slowCommand && now.Sub(s.competed) < activeTime && until.After(s.pausedUntil) {
 		s.pausedUntil = until
 	}
 }

@@ -15,9 +15,10 @@ import (
 	"github.com/stavedb/stave/fsm"
 )
 
-const slowTime = 100 * time.Millisecond
+const slowTime, mediumTime = 100 * time.Millisecond, 2 * time.Millisecond
 
-// slowKeys makes every node take slowTime for each write of a key named "slow".
+// slowKeys makes every node take slowTime for each write of a key named "slow", and mediumTime for
+// a key named "medium".
 func slowKeys(cfg *Config) {
 	cfg.apply = func(machine func([]*raft.Log) []any, logs []*raft.Log) []any {
 		responses := machine(logs)
@@ -31,6 +32,9 @@ func slowKeys(cfg *Config) {
 				if put, ok := list[k].Command.(catalog.PutKV); ok && put.Key == "slow" {
 					time.Sleep(slowTime)
 					r.Durations[k] += slowTime
+				} else if ok && put.Key == "medium" {
+					time.Sleep(mediumTime)
+					r.Durations[k] += mediumTime
 				}
 			}
 		}
@@ -212,6 +216,17 @@ func TestScheduler_CheapCommandsDoNotStarveSlowOnes(t *testing.T) {
 			c.net.Delay(l.cfg.ID, f.cfg.ID, 5*time.Millisecond)
 		}
 		defer keepWriting(t, l, "other", "k", 700*time.Microsecond)()
+		wantSlowWritesServed(t, c, l)
+	})
+}
+
+// Full entries of commands that are not slow must not renew the pause of the slow queues forever.
+func TestScheduler_BacklogDoesNotPauseSlowAccountsForever(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 3, slowKeys)
+		l := c.leader()
+		defer keepWriting(t, l, "hog", "medium", mediumTime)()
+		defer keepWriting(t, l, "other", "k", 100*time.Millisecond)()
 		wantSlowWritesServed(t, c, l)
 	})
 }
