@@ -58,7 +58,7 @@ func (c *conn) writeBatch(r *request) (following *request, err error) {
 		if err := c.enqueueWrite(r); err != nil {
 			return nil, err
 		}
-		size += r.size
+		size += c.commandSize(r)
 		select {
 		case r = <-c.requests:
 		default:
@@ -69,6 +69,16 @@ func (c *conn) writeBatch(r *request) (following *request, err error) {
 		return r, err
 	}
 	return r, c.acknowledge()
+}
+
+// commandSize returns the approximate size of a write in the log, where it includes the identities of
+// the connection.
+func (c *conn) commandSize(r *request) int64 {
+	size := r.size
+	for _, id := range c.caller.Load().Identities() {
+		size += int64(len(id.Scheme) + len(id.ID))
+	}
+	return size
 }
 
 func (c *conn) enqueueWrite(r *request) error {
@@ -85,7 +95,7 @@ func (c *conn) enqueueWrite(r *request) error {
 	}
 	q, write := &c.writes, catalog.WriteZnodes{Identities: c.caller.Load().Identities(), Ops: r.writes}
 	if r.size <= maxUnsplitBytes {
-		q.commands = append(q.commands, command{write, r.size, r})
+		q.commands = append(q.commands, command{write, c.commandSize(r), r})
 		return nil
 	}
 	var parts []catalog.WriteZnodesPart
