@@ -236,6 +236,24 @@ func TestOverload_AbandonedPartsAreDeleted(t *testing.T) {
 	})
 }
 
+// A result that takes the space for large writes is deleted even if its session stays idle. Otherwise,
+// the large writes of the same host could wait for it forever.
+func TestOverload_IdleSessionReleasesLargeResult(t *testing.T) {
+	inCluster(t, 1, func(c *cluster) {
+		z := c.connect("n1")
+		stored := func() int64 { return c.Server("n1").Node().State().Usage().Clients }
+		before := stored()
+		var creates []zk.Request
+		for _, path := range paths("/"+strings.Repeat("p", 120), 16) {
+			creates = append(creates, create(path))
+		}
+		z.must(zk.Multi(creates...))
+		if time.Sleep(timeout); stored()-before > 2<<10 {
+			c.t.Errorf("the session still stores %d bytes of results", stored()-before)
+		}
+	})
+}
+
 // Responses and events that are computed outside the view's lock are complete and in order.
 func TestOverload_LargeTree(t *testing.T) {
 	inCluster(t, 1, func(c *cluster) {

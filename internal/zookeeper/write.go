@@ -23,6 +23,9 @@ const (
 	// empty command to delete them.
 	maxStored        = 16
 	acknowledgeDelay = time.Second
+	// storedPathBytes of paths count as one more result. It must be low enough that maxStored results
+	// never take the catalog's space for large writes, because an idle session keeps them.
+	storedPathBytes = 96
 	// Above maxStoredBriefly results, the connection deletes them at once, because other sessions may
 	// be waiting for the space.
 	maxStoredBriefly = 4096
@@ -215,9 +218,11 @@ func (c *conn) completeWrites(st *catalog.State) (done int, err error) {
 			}
 			c.respond(r, encodeWrite(r, st.ZxidAt(res.Revision), res))
 		}
+		paths := 0
 		for i := range res.Znodes {
-			q.stored += 1 + len(res.Znodes[i].Path)/128
+			paths += len(res.Znodes[i].Path)
 		}
+		q.stored += len(res.Znodes) + paths/storedPathBytes
 		q.next++
 	}
 	clear(q.commands[:done])
