@@ -79,11 +79,18 @@ func (s *State) free(p pool) int64 {
 	case p == ephemeralReserve: // rows use a reserve only to the extent that their quota is exceeded
 		return reserve - min(total, max(0, s.usage.Znodes-s.ZnodeQuota()))
 	case p >= serverReserve:
-		return reserve - min(total, max(0, -s.room()))
+		return reserve - min(total, max(0, max(0, -s.room())-s.excessOfOthers(p, quota)))
 	case quota == 0:
 		return int64(MaxLimits.Bytes)
 	}
 	return max(quota/clientFraction, minClientBytes) - total
+}
+
+// excessOfOthers returns by how much the rows outside a reserve may be exceeding the quota.
+func (s *State) excessOfOthers(p pool, quota int64) int64 {
+	of := func(p pool) int64 { return min(s.usage.pools[p].total, reserveFor(quota)) }
+	znodes := min(s.usage.Znodes, quota/minTenantFraction+of(ephemeralReserve))
+	return znodes + of(serverReserve) + of(lockReserve) - of(p)
 }
 
 // share returns how much of a pool an account holds, and whether it may take n more.

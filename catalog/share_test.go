@@ -125,6 +125,20 @@ func TestQuota_NobodyTakesTheRoomOfLeases(t *testing.T) {
 	}
 }
 
+// Znodes may exceed a full quota by more than a reserve. That must not count as use of the reserve
+// for locks, however many session keys are within the quota.
+func TestQuota_ZnodesDoNotUseUpTheLockReserve(t *testing.T) {
+	b := newBulkState(t, 32<<20)
+	for i := 0; b.s.usage.pools[lockReserve].total < 2<<20; i++ {
+		b.do("app", PutKV{Key: fmt.Sprint("s/", i), Value: make([]byte, 8<<10), Session: b.client("app")})
+	}
+	b.fillKeys("k/", 0)
+	b.fillZnodes(b.session("hog"), "/p", ModePersistent)
+	if res := b.do("other", PutKV{Key: "lock", Session: b.client("other")}); res.Code != Done {
+		t.Error(res.Err())
+	}
+}
+
 // A key that was written with a session must not become an ordinary key in the reserve.
 func TestQuota_ReserveCannotBeLaundered(t *testing.T) {
 	b := newBulkState(t, 1<<20)
