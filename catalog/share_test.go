@@ -99,6 +99,7 @@ func TestQuota_NobodyTakesTheRoomOfLeases(t *testing.T) {
 		{"session keys"},
 		{"znodes", "ephemerals", "keys", "session keys"},
 		{"keys", "session keys", "znodes", "ephemerals"},
+		{"ephemerals", "keys"},
 	} {
 		t.Run(strings.Join(order, ","), func(t *testing.T) {
 			const quota = 8 << 20

@@ -303,13 +303,24 @@ func (tx *Txn) checkNewZnode(z, parent *Znode) ZnodeCode {
 	return 0
 }
 
+// An account holds little if it has at most 1/smallHolderFraction of a reserve.
+const smallHolderFraction = 64
+
 // znodeFits reports whether writing z may add the given number of bytes to the tree.
 func (s *State) znodeFits(z *Znode, bytes int64) bool {
 	if quota := s.ZnodeQuota(); bytes <= 0 || quota == 0 || bytes <= quota-s.usage.Znodes {
 		return true
 	}
-	_, ok := s.share(ephemeralReserve, s.accountOf(z.Owner), bytes)
-	return ok && z.Owner != 0
+	if z.Owner == 0 {
+		return false
+	}
+	held, ok := s.share(ephemeralReserve, s.accountOf(z.Owner), bytes)
+	// The znode quota shrinks as other rows grow, which looks like use of the reserve. An account that
+	// holds little is therefore only limited by the largest size of the whole state.
+	quota := s.Quota()
+	reserve := reserveFor(quota)
+	return ok || quota > 0 && s.cluster.Limits.ZnodeBytes == 0 && held+bytes <= reserve/smallHolderFraction &&
+		s.usage.Data+bytes <= quota+quota/minTenantFraction+3*reserve
 }
 
 func (tx *Txn) deleteZnode(op *ZnodeOp, acls *aclCache) ZnodeCode {
