@@ -138,6 +138,7 @@ func (u *usage) classify(s *State, o Object, size, sign int64) {
 		}
 	case *Server:
 		u.pools[serverReserve].add(s.gen, r.Owner, sign*size)
+		u.pools[serverCountPool].add(s.gen, r.Owner, sign)
 	case *KeyValue:
 		if r.Session != 0 {
 			u.pools[lockReserve].add(s.gen, s.accountOf(r.Session), sign*size)

@@ -25,6 +25,9 @@ const (
 	// These pools count the clients that own keys, and the ZooKeeper sessions.
 	sessionPool
 	zooKeeperSessionPool
+	// serverCountPool counts the tablet servers. It has no shares, because one principal usually owns
+	// all of them.
+	serverCountPool
 	// These pools hold the bytes of the rows that can use a reserve when their quota is full: tablet
 	// servers, session keys and ephemeral znodes.
 	serverReserve
@@ -39,6 +42,7 @@ var poolNames = [serverReserve]string{
 	bulkPool:             "bytes for large ZooKeeper writes",
 	sessionPool:          "sessions with keys",
 	zooKeeperSessionPool: "ZooKeeper sessions",
+	serverCountPool:      "tablet server records",
 }
 
 // poolUsage is the usage of one pool.
@@ -76,6 +80,8 @@ func (s *State) free(p pool) int64 {
 		return MaxSessions - total
 	case p == zooKeeperSessionPool:
 		return MaxZooKeeperSessions - total
+	case p == serverCountPool:
+		return maxServers - total
 	case p == ephemeralReserve: // rows use a reserve only to the extent that their quota is exceeded
 		return reserve - min(total, max(0, s.usage.Znodes-s.ZnodeQuota()))
 	case p >= serverReserve:
@@ -166,8 +172,8 @@ func AwaitsAck(err error) bool {
 	return errors.As(err, &e) && e.Code == ErrBusy && e.Current != 0
 }
 
-// Shortages describes each limit on sessions or stored results of which more than three quarters
-// are in use. A description names the account that uses the most.
+// Shortages describes each limit on sessions, stored results or tablet servers of which more than
+// three quarters are in use. A description names the account that uses the most.
 func (s *State) Shortages() (out []string) {
 	for p, what := range poolNames {
 		u, free := &s.usage.pools[p], s.free(pool(p))

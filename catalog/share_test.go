@@ -208,6 +208,20 @@ func TestAttachSession_HostGetsOnlyItsShare(t *testing.T) {
 	}
 }
 
+func TestShortages_ReportTabletServerLimit(t *testing.T) {
+	b := newBulkState(t, 160<<20)
+	for id := range ServerID(maxServers) {
+		cmd := leaseFor(1_000)
+		cmd.ID, cmd.DirectoryID = id, fmt.Sprint("d", id)
+		if res, _ := b.Apply(b.s.revision+1, Envelope{Actor: "hog"}, cmd); res.Code != Done {
+			t.Fatal(res.Err())
+		}
+	}
+	if got := b.s.Shortages(); len(got) != 1 || !strings.Contains(got[0], "20000 of them by hog") {
+		t.Errorf("shortages = %q, want one that names the principal", got)
+	}
+}
+
 // Twenty hosts send the parts of large writes in turns. They must wait instead of failing, must not
 // block each other, and must stay near the budget.
 func TestWriteZnodesPart_LargeWritesTakeTurns(t *testing.T) {
