@@ -3,18 +3,26 @@ package catalog
 import (
 	"slices"
 	"strings"
+	"unique"
 )
 
 // candidate is a tablet server that can be assigned replicas.
 type candidate struct {
 	ID   ServerID
-	Rack string
+	Rack rack
 }
+
+// rack is the name of a rack. It is interned, because placing 128 replicas compares names 8,000 times.
+type rack = unique.Handle[string]
+
+func newCandidate(id ServerID, rack string) candidate { return candidate{id, unique.Make(rack)} }
+
+func (c candidate) hasNoRack() bool { return c.Rack.Value() == "" }
 
 // alternateRacks orders servers round-robin by rack, with the racks sorted by name.
 func alternateRacks(servers []candidate) (order []candidate, racks int) {
 	var lists [][]candidate
-	index := map[string]int{}
+	index := map[rack]int{}
 	for _, s := range servers {
 		i, ok := index[s.Rack]
 		if !ok {
@@ -22,7 +30,7 @@ func alternateRacks(servers []candidate) (order []candidate, racks int) {
 		}
 		lists[i] = append(lists[i], s)
 	}
-	slices.SortFunc(lists, func(a, b []candidate) int { return strings.Compare(a[0].Rack, b[0].Rack) })
+	slices.SortFunc(lists, func(a, b []candidate) int { return strings.Compare(a[0].Rack.Value(), b[0].Rack.Value()) })
 	for _, list := range lists {
 		slices.SortFunc(list, func(a, b candidate) int { return int(a.ID) - int(b.ID) })
 	}
@@ -41,7 +49,7 @@ func alternateRacks(servers []candidate) (order []candidate, racks int) {
 //
 // Each round of that order lists a subset of the previous round's racks. Once a used rack repeats,
 // no later round has an unused one, so the search returns to the first round.
-func nextRack(order []candidate, i int, used []string) (int, bool) {
+func nextRack(order []candidate, i int, used []rack) (int, bool) {
 	for _, from := range [...]int{i, 0} {
 		for j := from; j < min(len(order), from+len(used)+1); j++ {
 			if !slices.Contains(used, order[j].Rack) {
@@ -100,7 +108,7 @@ func (a *assignment) assign(order []candidate, racks int, buckets, replication i
 // replica of the bucket, unless every rack has a replica.
 func appendRackFollowers(flat []ServerID, from int, order []candidate, racks, first, shift, r int) []ServerID {
 	n := len(order)
-	used := append(make([]string, 0, 8), order[first].Rack) // stays on the stack for typical replication factors
+	used := append(make([]rack, 0, 8), order[first].Rack) // stays on the stack for typical replication factors
 	for i := follower(first, shift*racks, 0, n); len(flat)-from < r; i = (i + 1) % n {
 		if len(used) < racks {
 			i, _ = nextRack(order, i, used)

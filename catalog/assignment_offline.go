@@ -35,12 +35,12 @@ func (s *State) serverPool() serverPool {
 	for _, v := range s.servers.all {
 		switch {
 		case v.assignable():
-			p.live = append(p.live, candidate{v.ID, v.Rack})
+			p.live = append(p.live, newCandidate(v.ID, v.Rack))
 		case v.Tag != PermanentOffline:
-			p.offline = append(p.offline, candidate{v.ID, v.Rack})
+			p.offline = append(p.offline, newCandidate(v.ID, v.Rack))
 		}
 	}
-	if len(p.live) > 0 && !slices.ContainsFunc(p.live, func(c candidate) bool { return c.Rack == "" }) {
+	if len(p.live) > 0 && !slices.ContainsFunc(p.live, candidate.hasNoRack) {
 		p.live, p.racks = alternateRacks(p.live)
 	}
 	return p
@@ -119,7 +119,7 @@ func chooseOffline(chosen, servers []candidate, n int, start uint64) []candidate
 	if len(servers) == 0 {
 		return chosen
 	}
-	first, used := int(start%uint64(len(servers))), make([]string, 0, stackServers)
+	first, used := int(start%uint64(len(servers))), make([]rack, 0, stackServers)
 	for _, c := range chosen {
 		used = append(used, c.Rack)
 	}

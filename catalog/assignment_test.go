@@ -10,7 +10,7 @@ import (
 func candidates(ids ...ServerID) []candidate {
 	out := make([]candidate, len(ids))
 	for i, id := range ids {
-		out[i].ID = id
+		out[i] = newCandidate(id, "")
 	}
 	return out
 }
@@ -28,7 +28,7 @@ func assignAll(servers []candidate, buckets, replication int32, start, shift int
 			"Replication factor: %d larger than available tablet servers: %d.", replication, len(servers))
 	}
 	order, racks := servers, 0
-	if !slices.ContainsFunc(servers, func(c candidate) bool { return c.Rack == "" }) {
+	if !slices.ContainsFunc(servers, candidate.hasNoRack) {
 		order, racks = alternateRacks(servers)
 	}
 	return new(assignment).assign(order, racks, buckets, replication, start, shift), nil
@@ -47,13 +47,16 @@ func TestAssignment_WithoutRacks(t *testing.T) {
 
 // The replicas of every bucket are on different racks. Racks are ignored if any server has no rack.
 func TestAssignment_RackAware(t *testing.T) {
-	servers := []candidate{{0, "rack1"}, {1, "rack3"}, {2, "rack3"}, {3, "rack2"}, {4, "rack2"}, {5, "rack1"}}
+	var servers []candidate
+	for id, rack := range []string{"rack1", "rack3", "rack3", "rack2", "rack2", "rack1"} {
+		servers = append(servers, newCandidate(ServerID(id), rack))
+	}
 	got, err := assignAll(servers, 7, 3, 0, 0)
 	want := [][]ServerID{{0, 3, 1}, {3, 1, 5}, {1, 5, 4}, {5, 4, 2}, {4, 2, 0}, {2, 0, 3}, {0, 4, 2}}
 	if d := cmp.Diff(want, got); d != "" || err != nil {
 		t.Errorf("%v\n%s", err, d)
 	}
-	servers[3].Rack = ""
+	servers[3] = newCandidate(3, "")
 	got, _ = assignAll(servers, 7, 3, 0, 0)
 	plain, _ := assignAll(candidates(0, 1, 2, 3, 4, 5), 7, 3, 0, 0)
 	if d := cmp.Diff(plain, got); d != "" {

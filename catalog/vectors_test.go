@@ -136,9 +136,9 @@ type assignmentRow struct {
 func (r assignmentRow) candidates() []candidate {
 	out := make([]candidate, len(r.Servers))
 	for i, id := range r.Servers {
-		out[i].ID = id
+		out[i] = newCandidate(id, "")
 		if r.Racks != nil {
-			out[i].Rack = r.Racks[i]
+			out[i] = newCandidate(out[i].ID, r.Racks[i])
 		}
 	}
 	return out

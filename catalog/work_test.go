@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"testing"
+	"unique"
 )
 
 // quickly applies commands without the checks of history.try, which scan the whole state.
@@ -210,13 +211,13 @@ func TestNextRack_AgreesWithScan(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	for range 5000 {
 		var servers []candidate
-		var used []string
-		for _, rack := range []string{"a", "b", "c", "d", "e"} {
+		var used []rack
+		for _, name := range []string{"a", "b", "c", "d", "e"} {
 			for range r.IntN(1 << r.IntN(6)) {
-				servers = append(servers, candidate{ServerID(len(servers)), rack})
+				servers = append(servers, newCandidate(ServerID(len(servers)), name))
 			}
 			if r.IntN(3) > 0 {
-				used = append(used, rack)
+				used = append(used, unique.Make(name))
 			}
 		}
 		order, _ := alternateRacks(servers)
