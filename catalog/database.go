@@ -72,6 +72,7 @@ func (tx *Txn) alterDatabase(c AlterDatabase) (Result, *Error) {
 		return Result{}, conflict(uint64(d.Revision),
 			"database %s is at revision %d, expected %d", c.Name, d.Revision, c.ExpectedRevision.V)
 	}
+	tx.addWork(sizeOf(d)) // its properties are compared, even if nothing changes
 	props, err := alterProperties(d.Properties, c.Set, c.Reset)
 	if err != nil {
 		return Result{}, err

@@ -96,7 +96,9 @@ func (tx *Txn) survey(t *Table) (holders map[ServerID]bool, size int64) {
 	}
 	if set, ok := tx.s.parts.get(t.ID); ok {
 		for _, p := range set.byName.all {
-			tx.addHolders(holders, p.Placement)
+			if tx.addHolders(holders, p.Placement); len(holders) < tx.s.servers.len() {
+				tx.addWork(readBucketWork * int64(p.Placement.Len()))
+			}
 			if !visit(p, set.unplaced.len() < set.byName.len() && len(holders) < tx.s.servers.len()) {
 				break
 			}
@@ -117,8 +119,8 @@ func (tx *Txn) survey(t *Table) (holders map[ServerID]bool, size int64) {
 		for id := range tx.s.servers.all {
 			holders[id] = true
 		}
-		tx.addWork(readRowWork * int64(len(holders)))
 	}
+	tx.addWork(readRowWork * int64(len(holders)))
 	return holders, size
 }
 

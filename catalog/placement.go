@@ -159,7 +159,9 @@ func (e *bucketEdits) bucket(ref BucketRef) (Bucket, Code) {
 		p, _ = e.tx.s.bucket(ref)
 	}
 	e.rows[objectOf(ref)] = edited
-	return p.Bucket(int(ref.Bucket)), Done
+	b := p.Bucket(int(ref.Bucket))
+	e.tx.addWork(readReplicaWork * int64(len(b.Replicas)))
+	return b, Done
 }
 
 // set records the new value of a bucket, and increments its bucket epoch.

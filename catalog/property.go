@@ -22,28 +22,16 @@ func PropertyValue(list []Property, key string) (string, bool) {
 }
 
 // setProperty returns a sorted copy of list with p added or replaced.
-func setProperty(list []Property, p Property) []Property {
-	i, found := findProperty(list, p.Key)
-	out := slices.Clone(list)
-	if found {
-		out[i] = p
-		return out
-	}
-	return slices.Insert(out, i, p)
-}
+func setProperty(list []Property, p Property) []Property { return putProperty(slices.Clone(list), p) }
 
-// resetProperty returns a list from which the key has been removed. It does not modify the original
-// list.
-func resetProperty(list []Property, key string) []Property {
-	i, found := findProperty(list, key)
-	if !found {
+// putProperty is like setProperty, but modifies the list.
+func putProperty(list []Property, p Property) []Property {
+	i, found := findProperty(list, p.Key)
+	if found {
+		list[i] = p
 		return list
 	}
-	out := slices.Delete(slices.Clone(list), i, i+1)
-	if len(out) == 0 {
-		return nil
-	}
-	return out
+	return slices.Insert(list, i, p)
 }
 
 // alterProperties sets the properties in the set argument, removes the keys in the reset argument,
@@ -58,17 +46,20 @@ func alterProperties(list, set []Property, reset []string) ([]Property, *Error) 
 	if err != nil {
 		return nil, err
 	}
+	list = slices.Clone(list)
 	for _, p := range set {
-		list = setProperty(list, p)
+		list = putProperty(list, p)
 	}
 	for _, k := range reset {
-		list = resetProperty(list, k)
+		if i, found := findProperty(list, k); found {
+			list = slices.Delete(list, i, i+1)
+		}
 	}
 	if len(list) > maxProperties {
 		return nil, rejectLimit(ErrTooLarge, maxProperties, uint64(len(list)), "%d properties exceed the limit of %d",
 			len(list), maxProperties)
 	}
-	return list, nil
+	return append([]Property(nil), list...), nil // without spare capacity, and nil if it is empty
 }
 
 // sortedProperties validates a property list and returns a copy sorted by key.

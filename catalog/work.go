@@ -3,9 +3,10 @@ package catalog
 const (
 	// maxAtomicWork limits the work of a command that the leader cannot continue in later steps.
 	maxAtomicWork = 2 * stepBytes
-	// readRowWork is the work of examining a row without writing it, and readReplicaWork is the work
-	// of unpacking one replica of its placement.
+	// readRowWork is the work of examining a row without writing it. The next two are the work of
+	// unpacking one bucket and one replica of its placement.
 	readRowWork     = 64
+	readBucketWork  = 8
 	readReplicaWork = 4
 	// indexReplicaWork is the work of adding a replica to its server's index, or removing it.
 	indexReplicaWork = 12
