@@ -278,11 +278,12 @@ func TestWriteZnodes_UnacknowledgedResultsLeaveRoom(t *testing.T) {
 
 // Locks on distinct paths leave empty containers behind.
 func TestExpireZnodes_GarbageNeverFillsTheQuota(t *testing.T) {
-	b := newBulkState(t, 1<<20)
+	b := newBulkState(t, 64<<20)
 	id, expire := b.session("app"), ExpireZnodes{ContainerRetention: 86_400_000}
 	const cycles = 20_000
+	name := func(i int) string { return fmt.Sprintf("/%02000d", i) } // in total, twice the quota
 	for i := range cycles {
-		path := fmt.Sprintf("/%06d", i)
+		path := name(i)
 		lock := WriteZnodes{Ops: []ZnodeOp{
 			createOp(path, ModeContainer), createOp(path+"/lock", ModeEphemeral), deleteOp(path + "/lock"),
 		}}
@@ -296,8 +297,8 @@ func TestExpireZnodes_GarbageNeverFillsTheQuota(t *testing.T) {
 		}
 	}
 	b.do("", expire)
-	_, oldest := b.s.Znode("/000000")
-	_, recent := b.s.Znode(fmt.Sprintf("/%06d", cycles-1000))
+	_, oldest := b.s.Znode(name(0))
+	_, recent := b.s.Znode(name(cycles - 1000))
 	if oldest || !recent {
 		t.Errorf("oldest container kept: %t, recent container kept: %t; want only the recent one", oldest, recent)
 	}
@@ -354,4 +355,25 @@ func TestWriteZnodes_ACLWorkDoesNotGrowWithOperations(t *testing.T) {
 	if res.Row != 0 || event.Size() > 100*int64(len(event.Znodes)) {
 		t.Errorf("operation %d failed, or %d events retain %d bytes", res.Row, len(event.Znodes), event.Size())
 	}
+}
+
+// Empty containers may use half of the free space. They must make room for a write that needs more
+// than the other half.
+func TestExpireZnodes_GarbageMakesRoomForLargeWrite(t *testing.T) {
+	b := newBulkState(t, 4<<20)
+	id, expire := b.session("app"), ExpireZnodes{ContainerRetention: 86_400_000}
+	for i := range 5000 {
+		path := fmt.Sprintf("/%06d", i)
+		b.write(id, createOp(path, ModeContainer), createOp(path+"/lock", ModeEphemeral), deleteOp(path+"/lock"))
+	}
+	op := createOp("/large", ModePersistent)
+	op.Data = make([]byte, 2<<20)
+	for range 10 {
+		b.do("", expire)
+		if res := b.send(id, WriteZnodes{Ops: []ZnodeOp{op}}); res.Code == Done && res.Row == 0 {
+			return
+		}
+	}
+	t.Errorf("2 MiB do not fit in a quota of %d bytes, of which %d are in use and not garbage",
+		b.s.ZnodeQuota(), b.s.usage.Znodes-b.s.usage.garbage)
 }

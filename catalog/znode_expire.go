@@ -7,7 +7,7 @@ import "encoding/binary"
 //   - the remaining ephemeral znodes of closed sessions
 //   - TTL znodes whose TTL has elapsed
 //   - containers that have been empty for ContainerRetention
-//   - other empty containers, oldest first, while they use more space than is free in the znode quota
+//   - other empty containers, oldest first, while the znode quota is short of space
 //
 // TTLs and the retention do not apply while age-based deletion is suspended; see AgeHold.
 type ExpireZnodes struct{ ContainerRetention Millis }
@@ -41,8 +41,10 @@ func (s *State) ExpiredZnode(now Clocks, containerRetention Millis) (path string
 	return "", false
 }
 
-// hasExcessGarbage reports whether empty containers use more space than is free in the znode quota.
+// hasExcessGarbage reports whether empty containers use more space than is free in the znode quota,
+// or space that the largest write could need.
 func (s *State) hasExcessGarbage() bool {
 	quota := s.ZnodeQuota()
-	return quota > 0 && s.usage.garbage > max(0, quota-s.usage.Znodes)
+	free := quota - s.usage.Znodes
+	return quota > 0 && s.usage.garbage > 0 && free < max(s.usage.garbage, min(maxReserve, quota-quota/8))
 }
