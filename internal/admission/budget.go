@@ -37,6 +37,9 @@ const (
 // 1/reserveFraction of the capacity is reserved for privileged principals.
 const reserveFraction = 8
 
+// starvedAfter is how long a request waits for others to finish before it evicts their reservations.
+const starvedAfter = 15 * time.Second
+
 // Principal is the owner of reservations.
 type Principal struct {
 	Name string
@@ -247,10 +250,14 @@ func (r *Reservation) Wait(ctx context.Context, n int64, priority Priority) erro
 	b.mu.Unlock()
 	evictAll(victims)
 
-	select {
-	case <-w.granted:
-		return nil
-	case <-ctx.Done():
+	for ctx.Err() == nil {
+		select {
+		case <-w.granted:
+			return nil
+		case <-ctx.Done():
+		case <-time.After(starvedAfter):
+			evictAll(b.victimsFor(key, queued))
+		}
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -368,13 +375,30 @@ func (b *Budget) wakeLocked() {
 }
 
 // victimsLocked selects reservations to evict if the starved account cannot get even half of an
-// equal share. It selects them from the account with the highest usage, starting with the largest
-// reservation, until that account is down to an equal share.
+// equal share.
 func (b *Budget) victimsLocked(starved *account, n int64) []*Reservation {
 	share := (b.capacity - b.capacity/reserveFraction) / int64(len(b.accounts))
 	if starved.used+n > share/2 {
 		return nil
 	}
+	return b.trimLargestLocked(starved, share)
+}
+
+// victimsFor selects reservations to evict for a waiter that has starved. Connections and watches are
+// never released by themselves, so a large request could otherwise wait forever. No account is
+// reduced below what the waiter's account would have.
+func (b *Budget) victimsFor(key queueKey, queued *list.Element) []*Reservation {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if queue := b.queues[key]; queue == nil || queue.Front() != queued {
+		return nil
+	}
+	return b.trimLargestLocked(key.account, key.account.used+queued.Value.(*waiter).n)
+}
+
+// trimLargestLocked selects reservations of the account with the highest usage, starting with the
+// largest one, until that account is down to the given share.
+func (b *Budget) trimLargestLocked(starved *account, share int64) []*Reservation {
 	var largest *account
 	for _, a := range b.accounts {
 		if a.evicted > 0 {
@@ -383,6 +407,9 @@ func (b *Budget) victimsLocked(starved *account, n int64) []*Reservation {
 		if (starved.Privileged || !a.Privileged) && (largest == nil || a.used > largest.used) {
 			largest = a
 		}
+	}
+	if largest == nil {
+		return nil
 	}
 	var candidates []*Reservation
 	for r := range largest.reservations {
