@@ -20,6 +20,8 @@ const (
 	byteTime = 10 * time.Nanosecond
 	// A queue is slow if its commands take longer than slowCommand each.
 	slowCommand = entryTime / 4
+	// While accounts compete, slow queues pause for pauseFactor times as long as their last entry took.
+	pauseFactor = 3
 	// controlCredit is how much time a queue of control commands can use before it loses its
 	// priority.
 	controlCredit = time.Second
@@ -40,7 +42,7 @@ type scheduler struct {
 	// continues from there, so that it cannot save up time.
 	virtual time.Duration
 	// Slow queues have one entry in flight at a time. While accounts compete, slow queues also pause
-	// for as long as that entry took, so that followers and readers keep up.
+	// after it, so that followers and readers keep up.
 	slowInFlight bool
 	pausedUntil  time.Time
 	// The displaced field is a queue whose command did not fit in the last entry, although that entry
@@ -69,7 +71,7 @@ type queue struct {
 	listed   bool      // in scheduler.ready
 	reserved *admission.Reservation
 	active   time.Time
-	// The used field is the queue's virtual time, and total is the time that was charged to it.
+	// The used field is the queue's virtual time, and total is the time that was recently charged to it.
 	used, total time.Duration
 	// The estimate field is the apply time of a recent command.
 	estimate time.Duration
@@ -84,6 +86,9 @@ func (q *queue) slow() bool   { return q.task == 0 && q.estimate > slowCommand }
 func (n *Node) queueOf(list []Submission) queueKey {
 	env, cmd := list[0].Envelope, list[0].Command
 	account := cmp.Or(env.Account, env.Actor)
+	if attach, ok := cmd.(catalog.AttachSession); ok { // a connect must not wait for the account's writes
+		account = attach.Account + " connections"
+	}
 	if account == "" && env.Fence.Set || !catalog.IsPublic(cmd) {
 		return queueKey{admission.Principal{Name: "Stave", Privileged: true}, true, cmd.Kind()}
 	}
@@ -100,7 +105,7 @@ func (s *scheduler) queue(key queueKey, now time.Time, inFlight *admission.Budge
 		s.swept = now
 		maps.DeleteFunc(s.queues, func(_ queueKey, q *queue) bool {
 			idle := q.calls.Len() == 0 && now.Sub(q.active) > idleTime
-			if idle {
+			if q.total /= 4; idle {
 				q.reserved.Release()
 			}
 			return idle
@@ -234,7 +239,7 @@ func (s *scheduler) measured(b batch, durations []time.Duration, now time.Time) 
 		}
 	}
 	s.slowInFlight = s.slowInFlight && !b.slow
-	until := now.Add(min(total, activeTime))
+	until := now.Add(min(pauseFactor*total, activeTime))
 	if slow && total > slowCommand && now.Sub(s.competed) < activeTime && until.After(s.pausedUntil) {
 		s.pausedUntil = until
 	}
