@@ -117,5 +117,14 @@ func (h *hasher) snapshots(r *RemoteStorage, bucket BucketID) uint64 {
 // result returns the hash of a client's stored result. It excludes the message, because two builds
 // may word a rejection differently or quote a name differently.
 func (h *hasher) result(id ClientID, seq uint64, r *Result) uint64 {
-	return codec.Hash(r, uint64(id), seq)
+	var znodes uint64
+	for i := range r.Znodes { // without reflection, because a multi has up to 65,536 results
+		z, s := &r.Znodes[i], &r.Znodes[i].Stat
+		znodes = hashNumbers([]uint64{
+			znodes, uint64(z.Code), xxhash.Sum64String(z.Path), uint64(s.Czxid), uint64(s.Mzxid), uint64(s.Pzxid),
+			uint64(s.CreateTime), uint64(s.UpdateTime), uint64(s.Version), uint64(s.ChildVersion), uint64(s.ACLVersion),
+			uint64(s.DataLength), uint64(s.Children), uint64(s.Owner),
+		})
+	}
+	return codec.Hash(r, uint64(id), seq, znodes)
 }

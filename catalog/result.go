@@ -39,7 +39,7 @@ type Result struct {
 	// Znodes holds the results of a WriteZnodes command. They can be large, so they are not sent to
 	// a follower that forwarded the command. The follower must read them from its own state with
 	// [Client.Result].
-	Znodes []ZnodeResult
+	Znodes []ZnodeResult `hash:"-"`
 }
 
 // IDRange is a range of Count consecutive IDs starting at First.

@@ -45,9 +45,13 @@ func (e *Event) Size() int64 {
 		n += changeBytes + size
 	}
 	var seen map[*ZnodeAccess]bool
+	var last *ZnodeAccess
 	for _, z := range e.Znodes {
 		n += int64(znodeEventBytes + len(z.Path))
-		if z.Access != nil && !seen[z.Access] {
+		if z.Access == nil || z.Access == last {
+			continue
+		}
+		if last = z.Access; !seen[z.Access] {
 			if seen == nil {
 				seen = map[*ZnodeAccess]bool{}
 			}

@@ -58,7 +58,7 @@ func (t *tree[K, V]) add(gen uint64, k K, v V) {
 }
 
 func (t *tree[K, V]) delete(gen uint64, k K) {
-	if t.has(k) {
+	if t.m != nil && t.gen == gen || t.has(k) { // a tree is not copied for a missing key
 		t.own(gen).Delete(k)
 	}
 }

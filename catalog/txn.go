@@ -21,6 +21,7 @@ type Txn struct {
 	event   *smallEvent
 	// znodeEvents lists the znode events of the command being applied.
 	znodeEvents []ZnodeEvent
+	parent      *Znode // the parent that the command being applied wrote last; see countChild
 	hash        hasher
 	touched     []bucketEdit // scratch space for the buckets that a command changed in one row
 	assigned    assignment   // scratch space for new placements
@@ -81,7 +82,7 @@ func (tx *Txn) View() *State { return &tx.s }
 // become part of the state, and must not be modified afterward.
 func (tx *Txn) Apply(rev Revision, env Envelope, cmd Command) (res Result, event *Event) {
 	tx.rev, tx.actor, tx.account, tx.work = rev, env.Actor, cmp.Or(env.Account, env.Actor), 0
-	tx.changes, tx.znodeEvents = nil, nil
+	tx.changes, tx.znodeEvents, tx.parent = nil, nil, nil
 	tx.s.revision = rev
 	c := &tx.s.cluster
 	c.Clocks = c.After(env)

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"iter"
 	"maps"
+	"slices"
 	"strings"
 
 	"github.com/cespare/xxhash/v2"
@@ -173,22 +174,20 @@ const depthBytes = 2
 // znodeKey returns a key that orders znodes by depth and then by path.
 func znodeKey(path string) string {
 	if path == "/" {
-		return depthKey(0, path)
+		return "\x00\x00/"
 	}
 	return depthKey(strings.Count(path, "/"), path)
 }
 
 func depthKey(depth int, path string) string {
-	return string([]byte{byte(depth >> 8), byte(depth)}) + path
+	return string(append(binary.BigEndian.AppendUint16(make([]byte, 0, 128), uint16(depth)), path...))
 }
 
 const numberBytes = 8
 
 // numberedKey returns a key that orders paths by a number and then by path.
 func numberedKey(n uint64, path string) string {
-	var b [numberBytes]byte
-	binary.BigEndian.PutUint64(b[:], n)
-	return string(b[:]) + path
+	return string(append(binary.BigEndian.AppendUint64(make([]byte, 0, 128), n), path...))
 }
 
 // index returns the secondary index that z belongs in, and z's key in that index. It returns nil if
@@ -344,6 +343,9 @@ type ZnodeEvent struct {
 }
 
 func (tx *Txn) notify(t ZnodeEventType, z *Znode) {
+	if n := len(tx.znodeEvents); n == cap(tx.znodeEvents) { // append would copy a long list five times
+		tx.znodeEvents = slices.Grow(tx.znodeEvents, max(2, n))
+	}
 	tx.znodeEvents = append(tx.znodeEvents, ZnodeEvent{Type: t, Path: z.Path, Access: z.access})
 }
 

@@ -281,11 +281,31 @@ func (tx *Txn) createZnode(op *ZnodeOp, acls *aclCache) (*Znode, ZnodeCode) {
 	}
 	tx.putZnode(nil, z)
 	tx.notify(ZnodeCreated, z)
-	p := *parent
-	p.Children, p.Sequence, p.Pzxid, p.EmptyTime = p.Children+1, p.Sequence+1, zxid, 0
-	tx.putZnode(parent, &p)
-	tx.notify(ZnodeChildrenChanged, &p)
+	tx.countChild(parent, 1)
 	return z, 0
+}
+
+// countChild records that a child was created if n is 1, or deleted if n is -1.
+func (tx *Txn) countChild(parent *Znode, n int32) {
+	// A large command usually changes one parent many times. Nothing else has seen the command's own
+	// copy, so it can be changed in place, unless an index depends on its children.
+	p := parent
+	if parent != tx.parent || parent.Container || parent.TTL > 0 {
+		p = new(*parent)
+	}
+	p.Children, p.Sequence, p.Pzxid, p.EmptyTime = p.Children+n, p.Sequence+max(n, 0), tx.s.Zxid(), 0
+	if p.Container && p.Children == 0 {
+		p.EmptyTime = max(tx.s.cluster.Wall, 1)
+	}
+	if p != parent {
+		tx.putZnode(parent, p)
+	} else {
+		hash := tx.hash.row(p)
+		tx.s.hash, *p.share() = tx.s.hash-*p.share()+hash, hash
+		tx.addWork(znodeOpWork)
+	}
+	tx.parent = p
+	tx.notify(ZnodeChildrenChanged, p)
 }
 
 func (tx *Txn) checkNewZnode(z, parent *Znode) ZnodeCode {
@@ -357,13 +377,7 @@ func (tx *Txn) removeZnode(path string) {
 func (tx *Txn) unlinkZnode(z, parent *Znode) {
 	tx.putZnode(z, nil)
 	tx.notify(ZnodeDeleted, z)
-	p := *parent
-	p.Children, p.Pzxid = p.Children-1, tx.s.Zxid()
-	if p.Container && p.Children == 0 {
-		p.EmptyTime = max(tx.s.cluster.Wall, 1)
-	}
-	tx.putZnode(parent, &p)
-	tx.notify(ZnodeChildrenChanged, &p)
+	tx.countChild(parent, -1)
 }
 
 func (tx *Txn) setZnodeData(op *ZnodeOp, acls *aclCache) (*Znode, ZnodeCode) {

@@ -38,6 +38,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"sync"
 
 	msgpack "github.com/hashicorp/go-msgpack/v2/codec"
@@ -91,6 +92,7 @@ func (c *coder) encode(v any) error {
 	if err := c.enc.Encode(v); err != nil {
 		return err
 	}
+	c.out = slices.Grow(c.out, len(c.raw))
 	return c.normalize(s, c.raw)
 }
 

@@ -1,6 +1,7 @@
 package zookeeper
 
 import (
+	"bytes"
 	"encoding/binary"
 	"iter"
 	"math"
@@ -17,6 +18,9 @@ import (
 type decoder struct {
 	in     []byte
 	failed bool
+	// These are the latest ACL and its encoding. The operations of a multi usually repeat one ACL.
+	lastACL      []catalog.ZnodeACL
+	lastACLBytes []byte
 }
 
 func (d *decoder) take(n int) []byte {
@@ -79,12 +83,19 @@ func vector[T any](d *decoder, element func() T) (out []T) {
 }
 
 func (d *decoder) acl() []catalog.ZnodeACL {
-	return vector(d, func() catalog.ZnodeACL {
+	if len(d.lastACLBytes) > 0 && bytes.HasPrefix(d.in, d.lastACLBytes) {
+		d.take(len(d.lastACLBytes))
+		return d.lastACL
+	}
+	start := d.in
+	d.lastACL = vector(d, func() catalog.ZnodeACL {
 		return catalog.ZnodeACL{
 			Permissions: catalog.ZnodePermissions(d.int32()),
 			Identity:    catalog.ZnodeIdentity{Scheme: d.string(), ID: d.string()},
 		}
 	})
+	d.lastACLBytes = start[:len(start)-len(d.in)]
+	return d.lastACL
 }
 
 // encoder builds one frame, up to a size limit.
