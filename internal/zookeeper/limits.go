@@ -92,10 +92,17 @@ func (c *conn) charge(n int64) {
 
 // awaitRoom blocks until the client has read enough for the connection to produce more output.
 func (c *conn) awaitRoom() error {
+	limit := int64(maxBacklog)
 	if c.overdrawn.Swap(false) {
-		return c.out.awaitRoom(c.ctx, 0)
+		limit = 0
 	}
-	return c.out.awaitRoom(c.ctx, maxBacklog)
+	// A client that does not read must not keep the space of its stored results.
+	if c.writes.acknowledge != nil && c.out.backlog() > limit {
+		if err := c.acknowledge(); err != nil {
+			return err
+		}
+	}
+	return c.out.awaitRoom(c.ctx, limit)
 }
 
 // reserveRequest waits for the memory for a request. A small request waits at most until the

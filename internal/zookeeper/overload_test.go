@@ -286,3 +286,46 @@ func TestOverload_LargeTree(t *testing.T) {
 		equal(c.t, "events are in order", slices.Equal(z.Events, want), true)
 	})
 }
+
+// A host's connections and watches never end by themselves, so they must leave room for a large write
+// of another host, or be evicted.
+func TestOverload_IdleHostDoesNotBlockLargeWrites(t *testing.T) {
+	skipIfShort(t)
+	inCluster(t, 1, func(c *cluster) {
+		z, write := c.connect("n1"), zk.SetData("/", make([]byte, 2<<20), zk.Any)
+		z.must(write)
+		var hog *client
+		for range 400 {
+			hog = c.attach(c.dialFrom("hog", "n1"), zk.Session{Timeout: 10 * time.Minute})
+		}
+		for chunk := range slices.Chunk(paths("/", 90_000), 5000) {
+			hog.must(zk.SetWatches(0, zk.Watches{Exists: chunk}))
+		}
+		z.must(write)
+	}, smallMemory)
+}
+
+// A client takes the zxid of each response as the point from which it restores its watches next
+// time. That point must not advance while some of its watches are still to be restored.
+func TestOverload_RestoringWatchesDoesNotAdvanceZxid(t *testing.T) {
+	inCluster(t, 1, func(c *cluster) {
+		z := c.connect("n1")
+		seen := z.want(0, create("/a")).Zxid
+		z.must(create("/b"))
+		equal(c.t, "zxid", z.want(0, zk.SetWatches(seen, zk.Watches{Data: []string{"/a"}})).Zxid, seen)
+	})
+}
+
+func TestOverload_ClientThatDoesNotReadReleasesResults(t *testing.T) {
+	inCluster(t, 1, func(c *cluster) {
+		z := c.connect("n1")
+		z.must(zk.SetData("/", make([]byte, 1<<20), zk.Any))
+		stored := func() int64 { return c.Server("n1").Node().State().Usage().Clients }
+		before := stored()
+		checks := zk.Multi(slices.Repeat([]zk.Request{zk.Check("/", zk.Any)}, 1000)...)
+		go z.Send(append([]zk.Request{checks}, slices.Repeat([]zk.Request{zk.GetData("/", false)}, 50)...)...)
+		if time.Sleep(3 * time.Second); stored()-before > 2<<10 {
+			c.t.Errorf("the session still stores %d bytes of results", stored()-before)
+		}
+	})
+}

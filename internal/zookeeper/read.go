@@ -40,7 +40,13 @@ func (r *request) scans() bool {
 
 // newReadResponse returns an encoder for a response of about the expected size.
 func newReadResponse(r *request, st *catalog.State, expected, limit int) *encoder {
-	e := newResponse(r.xid, st.Zxid(), 0)
+	zxid := st.Zxid()
+	if r.op.restoresWatches() && r.rejected == 0 {
+		// More requests may follow. If the connection closes before them, the client must restore the
+		// remaining watches from the same point, or it would miss their events.
+		zxid = r.restore.seen
+	}
+	e := newResponse(r.xid, zxid, 0)
 	if e.limit = limit; expected > 0 {
 		e.out = slices.Grow(e.out, expected+128) // a Stat may follow
 	}

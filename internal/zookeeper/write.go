@@ -126,7 +126,7 @@ func (c *conn) abandonWrites() {
 	q, cause := &c.writes, context.Cause(c.ctx)
 	large := q.stored > maxStored || slices.ContainsFunc(q.commands, func(cmd command) bool {
 		_, part := cmd.Command.(catalog.WriteZnodesPart)
-		return part || cmd.request != nil && len(cmd.request.writes) > maxStored
+		return part || cmd.request != nil && (len(cmd.request.writes) > maxStored || cmd.size > maxStored*storedPathBytes)
 	})
 	// Every command renews its session, which must not delay an ordinary expiry.
 	if !large || errors.Is(cause, errNotRenewed) || errors.Is(cause, errDetached) {
