@@ -163,7 +163,7 @@ jepsen-short: build chaos ## run three partition scripts in network namespaces, 
 scripts: chaos ## run all fault scripts in virtual time
 	bin/stave-chaos run testdata/scripts --net sim --seed $(SEED) --report $(REPORTS)/scripts
 
-SIMULATE = $(GO) test -count=1 -timeout 0 ./test/simulation -v -seed $(SEED) -seeds $(SEEDS) -keep $(REPORTS)
+SIMULATE = $(GO) test -count=1 -timeout 0 ./internal/testing/simulation -v -seed $(SEED) -seeds $(SEEDS) -keep $(REPORTS)
 
 simulate: simulate-nodes simulate-rows ## run SEEDS random simulations of each kind, or only those for SEED
 
@@ -202,7 +202,7 @@ mutants: ## check that the test suite detects every mutant in testdata/mutants
 	$(GO) test -count=1 -timeout 0 ./test/jepsen -run TestMutants -v -mutants
 
 model: ## model-check consensus and replication with large bounds (4 minutes on one core)
-	$(GO) test -count=1 -timeout 30m ./test/model -v -full
+	$(GO) test -count=1 -timeout 30m ./internal/testing/model -v -full
 
 day: ## run the operational procedures end to end (1 minute; one step needs root)
 	bash testdata/day.sh

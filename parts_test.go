@@ -15,8 +15,8 @@ import (
 	"google.golang.org/grpc"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/internal/testing/testport"
 	"github.com/stavedb/stave/raftnode"
-	"github.com/stavedb/stave/test/testport"
 )
 
 // promotions counts the calls that make a node a voter.

@@ -10,7 +10,7 @@ import (
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/memnet"
-	zk "github.com/stavedb/stave/test/testzk"
+	zk "github.com/stavedb/stave/internal/testing/testzk"
 )
 
 func TestZooKeeperConfig_Validate(t *testing.T) {

@@ -9,7 +9,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/test/testwire"
+	"github.com/stavedb/stave/internal/testing/testwire"
 )
 
 // A write that has no client sequence number also fails with OUTCOME_UNKNOWN if its response is

@@ -19,7 +19,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/test/testfill"
+	"github.com/stavedb/stave/internal/testing/testfill"
 )
 
 var update = flag.Bool("update", false, "rewrite the golden files")

@@ -13,8 +13,8 @@ import (
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/fsm"
+	"github.com/stavedb/stave/internal/testing/testinflate"
 	"github.com/stavedb/stave/internal/wire"
-	"github.com/stavedb/stave/test/testinflate"
 )
 
 // maxApplyBytes limits the memory that applying one command may allocate, starting from the state

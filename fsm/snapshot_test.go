@@ -10,8 +10,8 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testfill"
 	"github.com/stavedb/stave/snapshots"
-	"github.com/stavedb/stave/test/testfill"
 	"github.com/stavedb/stave/watch"
 )
 

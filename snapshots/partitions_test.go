@@ -10,7 +10,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/test/testfill"
+	"github.com/stavedb/stave/internal/testing/testfill"
 )
 
 // recode writes partitions as rows and decodes them again. It also returns the number of blocks.

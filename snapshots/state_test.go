@@ -7,7 +7,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/codec"
-	"github.com/stavedb/stave/test/testfill"
+	"github.com/stavedb/stave/internal/testing/testfill"
 )
 
 // richRows returns rows of every kind that together satisfy every invariant.

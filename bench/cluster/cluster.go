@@ -13,7 +13,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/stavedb/stave/test/testport"
+	"github.com/stavedb/stave/internal/testing/testport"
 )
 
 // Shape specifies the number of nodes in a cluster.

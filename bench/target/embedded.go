@@ -15,7 +15,7 @@ import (
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/bench/cluster"
-	"github.com/stavedb/stave/test/testport"
+	"github.com/stavedb/stave/internal/testing/testport"
 )
 
 // embeddedMembers is the size of an embedded cluster.

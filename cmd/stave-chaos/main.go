@@ -8,7 +8,7 @@ package main
 import (
 	"os"
 
-	"github.com/stavedb/stave/test/jepsen/chaos"
+	"github.com/stavedb/stave/internal/testing/chaos"
 )
 
 func main() { os.Exit(chaos.Main()) }

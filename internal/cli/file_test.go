@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/stavedb/stave/test/jepsen/testcluster"
+	"github.com/stavedb/stave/internal/testing/testcluster"
 )
 
 // writeFile replaces only regular files. It writes directly to a pipe, follows a symbolic link, and

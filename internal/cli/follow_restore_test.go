@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/stavedb/stave/test/testport"
+	"github.com/stavedb/stave/internal/testing/testport"
 )
 
 // After a loss of quorum, a new cluster starts at the old addresses. Running commands fail with

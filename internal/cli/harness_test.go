@@ -14,7 +14,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/stavedb/stave/test/testport"
+	"github.com/stavedb/stave/internal/testing/testport"
 )
 
 // syncBuffer is a buffer that a running command writes and a test reads.

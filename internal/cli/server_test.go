@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/stavedb/stave/test/testport"
+	"github.com/stavedb/stave/internal/testing/testport"
 )
 
 // oneNode returns the command line for a single-node cluster in dir. The id argument may differ

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stavedb/stave/test/testport"
+	"github.com/stavedb/stave/internal/testing/testport"
 )
 
 // probe requests a path on a node's HTTP port and returns the status and body. The status is 0 if

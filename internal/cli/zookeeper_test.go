@@ -12,7 +12,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/internal/cli/znodecopy"
-	"github.com/stavedb/stave/test/testport"
+	"github.com/stavedb/stave/internal/testing/testport"
 )
 
 // newZooKeeperDev starts a node with a ZooKeeper listener, and returns the address of that listener.

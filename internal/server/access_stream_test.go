@@ -8,7 +8,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/test/testwire"
+	"github.com/stavedb/stave/internal/testing/testwire"
 )
 
 // A watch includes only objects that its caller may read. It is canceled when a permission is

@@ -16,8 +16,8 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testwire"
 	"github.com/stavedb/stave/raftnode"
-	"github.com/stavedb/stave/test/testwire"
 )
 
 // The requirements map must have an entry for every server method, and for every command and read

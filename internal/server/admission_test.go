@@ -27,7 +27,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/admission"
-	"github.com/stavedb/stave/test/testwire"
+	"github.com/stavedb/stave/internal/testing/testwire"
 )
 
 const testBudget = 16 << 20

@@ -13,7 +13,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/test/testwire"
+	"github.com/stavedb/stave/internal/testing/testwire"
 )
 
 // Denied calls and operator calls are audited. Each record contains only the principal, address,

@@ -17,8 +17,8 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testinflate"
 	"github.com/stavedb/stave/internal/wire"
-	"github.com/stavedb/stave/test/testinflate"
 )
 
 var inflateBytes = flag.Int("inflate", 32<<10, "size of inflated requests; the limit of a message is 4194304")

@@ -23,7 +23,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/memnet"
-	"github.com/stavedb/stave/test/testwire"
+	"github.com/stavedb/stave/internal/testing/testwire"
 )
 
 // raw is an already encoded message that is sent unchanged.

@@ -19,8 +19,8 @@ import (
 
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testinflate"
 	"github.com/stavedb/stave/internal/wire"
-	"github.com/stavedb/stave/test/testinflate"
 )
 
 var (

@@ -7,8 +7,8 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testwire"
 	"github.com/stavedb/stave/internal/wire"
-	"github.com/stavedb/stave/test/testwire"
 )
 
 // A session can be renewed, closed or given keys only by an operator or by the principal that

@@ -12,8 +12,8 @@ import (
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/internal/memnet"
+	zk "github.com/stavedb/stave/internal/testing/testzk"
 	"github.com/stavedb/stave/stavetest"
-	zk "github.com/stavedb/stave/test/testzk"
 )
 
 const timeout = 12 * time.Second

@@ -12,7 +12,7 @@ import (
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog"
-	zk "github.com/stavedb/stave/test/testzk"
+	zk "github.com/stavedb/stave/internal/testing/testzk"
 )
 
 // exhaustMemory leaves the default host no memory for large requests and responses for about the

@@ -12,8 +12,8 @@ import (
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog"
+	zk "github.com/stavedb/stave/internal/testing/testzk"
 	"github.com/stavedb/stave/raftnode"
-	zk "github.com/stavedb/stave/test/testzk"
 )
 
 // The leader fails while a client pipelines writes and reads through another node.

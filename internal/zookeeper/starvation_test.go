@@ -12,7 +12,7 @@ import (
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog"
-	zk "github.com/stavedb/stave/test/testzk"
+	zk "github.com/stavedb/stave/internal/testing/testzk"
 )
 
 func smallMemory(c *stave.Config) { c.MemoryBytes = 256 << 20 }

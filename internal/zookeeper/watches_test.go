@@ -8,7 +8,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	staveclient "github.com/stavedb/stave/client"
-	zk "github.com/stavedb/stave/test/testzk"
+	zk "github.com/stavedb/stave/internal/testing/testzk"
 )
 
 func TestWatches_OneShot(t *testing.T) {

@@ -13,10 +13,10 @@ import (
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/client"
-	"github.com/stavedb/stave/test/jepsen/chaos"
-	"github.com/stavedb/stave/test/jepsen/testcluster"
-	"github.com/stavedb/stave/test/jepsen/testhistory"
-	"github.com/stavedb/stave/test/jepsen/testscript"
+	"github.com/stavedb/stave/internal/testing/chaos"
+	"github.com/stavedb/stave/internal/testing/testcluster"
+	"github.com/stavedb/stave/internal/testing/testhistory"
+	"github.com/stavedb/stave/internal/testing/testscript"
 )
 
 const scriptsDir = "../../testdata/scripts"

@@ -12,7 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/stavedb/stave/internal/consensus/raftlog"
-	"github.com/stavedb/stave/test/jepsen/testcluster"
+	"github.com/stavedb/stave/internal/testing/testcluster"
 )
 
 // ownDisks skips the test if nodes cannot be given their own file systems.

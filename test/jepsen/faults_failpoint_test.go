@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/internal/failpoint"
-	"github.com/stavedb/stave/test/jepsen/testcluster"
+	"github.com/stavedb/stave/internal/testing/testcluster"
 )
 
 // small configures nodes to take snapshots, remove snapshots and compact their logs frequently.

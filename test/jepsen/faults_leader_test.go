@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stavedb/stave/test/jepsen/testcluster"
+	"github.com/stavedb/stave/internal/testing/testcluster"
 )
 
 // A killed leader is replaced without losing an acknowledged write. TLS does not slow down the

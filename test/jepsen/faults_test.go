@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/client"
-	"github.com/stavedb/stave/test/jepsen/chaos"
-	"github.com/stavedb/stave/test/jepsen/testcluster"
+	"github.com/stavedb/stave/internal/testing/chaos"
+	"github.com/stavedb/stave/internal/testing/testcluster"
 )
 
 // ownDefaults configures a test cluster with the production defaults of a node.

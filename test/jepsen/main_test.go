@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stavedb/stave/test/jepsen/chaos"
+	"github.com/stavedb/stave/internal/testing/chaos"
 )
 
 // TestMain doubles as the main function of the workers, nodes and tablet servers that tests start.

@@ -153,7 +153,7 @@ func TestMutants(t *testing.T) {
 				return
 			}
 			if m.simulate != "" {
-				out, err := exec.Command("go", "test", "-overlay", overlay, "-timeout", "0", "../../test/simulation",
+				out, err := exec.Command("go", "test", "-overlay", overlay, "-timeout", "0", "../../internal/testing/simulation",
 					"-run", "TestSimulate$",
 					"-first", "-seeds", "1000", "-only", m.simulate, "-keep", dir).CombinedOutput()
 				found := seedLine.FindString(string(out))

@@ -16,8 +16,8 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testport"
 	"github.com/stavedb/stave/routing"
-	"github.com/stavedb/stave/test/testport"
 )
 
 // sharded is a cluster of three examples/sharded processes.

@@ -24,8 +24,8 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testwire"
 	"github.com/stavedb/stave/internal/wire"
-	"github.com/stavedb/stave/test/testwire"
 )
 
 // attack describes one kind of abusive load. An attack starts attempts at a fixed rate, limits the

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stavedb/stave/test/testzk"
+	"github.com/stavedb/stave/internal/testing/testzk"
 )
 
 // zooKeeperAttacks returns the attacks on the ZooKeeper port. A continuous attack repeats

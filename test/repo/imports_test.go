@@ -73,8 +73,9 @@ var allowedImports = map[string][]string{
 }
 
 // The free variable lists the directory trees that may import any package. These trees contain the
-// binary, the examples and test-only code.
-var free = []string{"cmd/", "examples/", "internal/cli/", "test/"}
+// binary, the examples and the test harness. The test tree is not listed, because other modules could
+// import it. It may contain only test files.
+var free = []string{"cmd/", "examples/", "internal/cli/", "internal/testing/"}
 
 // banned lists the forbidden imports of each package that has to be deterministic. A ban also
 // covers the subpackages of an import.
@@ -228,6 +229,7 @@ func TestImports_FindsViolations(t *testing.T) {
 		"fsm/fsm.go":            `package fsm; import ("os"; "github.com/stavedb/stave/catalog"; "github.com/stavedb/stave/internal/server")`,
 		"common/common.go":      `package common; import "github.com/stavedb/stave/catalog"`,
 		"internal/cli/main.go":  `package main; import "github.com/stavedb/stave/fsm"`,
+		"internal/testing/a.go": `package testkit; import "github.com/stavedb/stave/raftnode"`,
 		"test/kit/a.go":         `package testkit; import "github.com/stavedb/stave/raftnode"`,
 		"internal/new/a.go":     `package new`,
 		"watch/testdata/a.go":   `package broken; import "github.com/stavedb/stave/fsm"`,
@@ -254,6 +256,7 @@ func TestImports_FindsViolations(t *testing.T) {
 		"common: package has no row in the table of imports_test.go",
 		"fsm/fsm.go: must not import github.com/stavedb/stave/internal/server",
 		"internal/new: package has no row in the table of imports_test.go",
+		"test/kit: package has no row in the table of imports_test.go",
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("problems (-want +got):\n%s", diff)

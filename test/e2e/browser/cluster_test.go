@@ -16,7 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stavedb/stave/test/testport"
+	"github.com/stavedb/stave/internal/testing/testport"
 )
 
 var program = flag.String("stave", "../../../bin/stave", "path of the stave binary")

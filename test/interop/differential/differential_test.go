@@ -12,10 +12,10 @@ import (
 	"testing"
 	"time"
 
+	zk "github.com/stavedb/stave/internal/testing/testzk"
 	"github.com/stavedb/stave/test/interop/internal/ensemble"
 	"github.com/stavedb/stave/test/interop/internal/process"
 	"github.com/stavedb/stave/test/interop/internal/summary"
-	zk "github.com/stavedb/stave/test/testzk"
 )
 
 var (

@@ -3,7 +3,7 @@ package differential
 import (
 	"math/rand/v2"
 
-	zk "github.com/stavedb/stave/test/testzk"
+	zk "github.com/stavedb/stave/internal/testing/testzk"
 )
 
 // generator generates random requests within a small subtree, so that the requests often conflict.

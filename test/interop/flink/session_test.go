@@ -13,9 +13,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stavedb/stave/internal/testing/testport"
 	"github.com/stavedb/stave/test/interop/internal/flinkjob"
 	"github.com/stavedb/stave/test/interop/internal/process"
-	"github.com/stavedb/stave/test/testport"
 )
 
 // sessionConfig is Flink's config.yaml. It sets the memory sizes that Flink's scripts would

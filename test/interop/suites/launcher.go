@@ -15,9 +15,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/stavedb/stave/internal/testing/testport"
 	"github.com/stavedb/stave/test/interop/internal/ensemble"
 	"github.com/stavedb/stave/test/interop/internal/process"
-	"github.com/stavedb/stave/test/testport"
 )
 
 // startTimeout limits the wait for a server to serve requests.

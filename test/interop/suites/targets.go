@@ -14,9 +14,9 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/internal/testing/testport"
 	"github.com/stavedb/stave/test/interop/internal/ensemble"
 	"github.com/stavedb/stave/test/interop/internal/process"
-	"github.com/stavedb/stave/test/testport"
 )
 
 // staveTarget returns a target that translates ZooKeeper's settings to the flags of one Stave node.

@@ -15,8 +15,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/stavedb/stave/internal/testing/testport"
 	"github.com/stavedb/stave/test/interop/internal/process"
-	"github.com/stavedb/stave/test/testport"
 )
 
 // System identifies a server implementation.

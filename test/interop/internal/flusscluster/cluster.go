@@ -18,10 +18,10 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/stavedb/stave/internal/testing/testport"
 	"github.com/stavedb/stave/test/interop/internal/checkout"
 	"github.com/stavedb/stave/test/interop/internal/maven"
 	"github.com/stavedb/stave/test/interop/internal/process"
-	"github.com/stavedb/stave/test/testport"
 )
 
 const (

@@ -1,0 +1,205 @@
+package model
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"path/filepath"
+	"reflect"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+)
+
+var (
+	full   = flag.Bool("full", false, "use the larger bounds of 'make model'")
+	update = flag.Bool("update", false, "update the golden files")
+)
+
+// Directories are replaced and later come back. Nodes that restarted with an old state contact
+// those directories.
+func TestVoters(t *testing.T) {
+	check(t, voterRules.system, []bounds{
+		{terms: 2, entries: 4}, {terms: 2, entries: 5, delays: 1}, {terms: 3, entries: 5},
+	}, map[string]property{
+		"RequiresDirectory":   splitBrain,
+		"CountsDirectories":   lostWrite,
+		"ChangesOneVoter":     splitBrain,
+		"VotesForAnyone":      neverElected,
+		"KeepsLeader":         neverElected,
+		"SyncsConfigurations": neverElected,
+		"WithholdsRemoval":    neverElected,
+	})
+}
+
+// A leader sends entries while it is still syncing them, and crashes.
+func TestDisk(t *testing.T) {
+	check(t, diskRules.system, []bounds{
+		{terms: 2, entries: 3, crashes: 1}, {terms: 2, entries: 4, crashes: 2}, {terms: 3, entries: 4, crashes: 1},
+	}, map[string]property{
+		"AppliesSynced":   lostApplied,
+		"AnnouncesSynced": lostApplied,
+		"AppliesCompared": lostApplied,
+		"RejectsBlank":    lostApplied,
+	})
+}
+
+// Linearizable reads are confirmed by the terms of the voters.
+func TestReads(t *testing.T) {
+	check(t, readRules.system, []bounds{{terms: 2, entries: 2}, {terms: 2, entries: 4}, {terms: 3, entries: 3}},
+		map[string]property{
+			"WaitsForOpening":    staleRead,
+			"ConfirmsAfterIndex": staleRead,
+			"RequiresExactTerm":  staleRead,
+			"ChecksItself":       staleRead,
+		})
+}
+
+// A follower receives snapshots and delayed or repeated messages, and must recover.
+func TestInstall(t *testing.T) {
+	check(t, installRules.system, []bounds{{terms: 2, entries: 3}, {terms: 3, entries: 4}}, map[string]property{
+		"SkipsCovered":        lostEntries,
+		"SkipsPresent":        lostEntries,
+		"CutsAtSnapshot":      neverFollows,
+		"ReplacesDeleted":     neverFollows,
+		"ClearsMismatchedLog": neverFollows,
+	})
+}
+
+// The leader fails during a multi-part restore.
+func TestRestore(t *testing.T) {
+	check(t, restoreRules.system, []bounds{{entries: 4}, {entries: 8}}, map[string]property{
+		"SwapsInLogOrder":   neverCommitted,
+		"IdentifiesRestore": mixedStates,
+		"ChecksParts":       mixedStates,
+		"KeepsStaged":       divergedState,
+	})
+}
+
+// The writes of a ZooKeeper session are lost, repeated and reordered, and the session moves to a
+// new connection.
+func TestOrder(t *testing.T) {
+	check(t, orderRules.system, []bounds{{entries: 4}}, map[string]property{
+		"RequiresNextSequence": outOfOrder,
+		"SkipsDuplicates":      outOfOrder,
+		"FencesConnection":     outOfOrder,
+	})
+}
+
+// A node keeps the connection of a ZooKeeper client open while renewals are slow or lost.
+func TestExpiry(t *testing.T) {
+	check(t, expiryRules.system, []bounds{{entries: 2}, {entries: 10}}, map[string]property{
+		"HoldsOutput":          hiddenExpiry,
+		"CountsFromSubmission": hiddenExpiry,
+		"AddsSlack":            hiddenExpiry,
+	})
+}
+
+// check explores a model with all guards on, and expects every property to hold. It then turns off
+// one guard at a time, and expects a violation of the property listed for that guard. The guards
+// are the fields of R. The counterexamples are compared with golden files. Without the -full flag,
+// only the first of the given bounds is used.
+func check[R any, S comparable](
+	t *testing.T, build func(R, bounds) system[S], within []bounds, want map[string]property,
+) {
+	for i, b := range within {
+		if i == 0 || *full {
+			checkHolds(t, fmt.Sprintf("%+v", b), build(allGuards[R](), b))
+		}
+	}
+	checkGuards(t, func(rules R, guard string) (system[S], property) { return build(rules, within[0]), want[guard] })
+}
+
+// allGuards returns the rules in which every guard is on.
+func allGuards[R any]() R {
+	var all R
+	guards := reflect.ValueOf(&all).Elem()
+	for i := range guards.NumField() {
+		guards.Field(i).SetBool(true)
+	}
+	return all
+}
+
+// checkHolds expects every property of a system to hold.
+func checkHolds[S comparable](t *testing.T, name string, sys system[S]) {
+	begin := time.Now()
+	o := explore(sys)
+	elapsed := time.Since(begin).Round(time.Millisecond)
+	t.Logf("all guards on, %s: %d states, depth %d, %s", name, o.states, o.depth, elapsed)
+	if o.broken != intact {
+		t.Errorf("a property is violated with all guards on: %s:\n%s", o.broken, strings.Join(o.trace, "\n"))
+	}
+}
+
+// checkGuards turns off one guard at a time. The build function returns the system without that
+// guard, and the property that it must violate.
+func checkGuards[R any, S comparable](t *testing.T, build func(rules R, guard string) (system[S], property)) {
+	all := allGuards[R]()
+	guards := reflect.ValueOf(&all).Elem()
+	table, err := os.ReadFile("../../../docs/internals/model.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var found strings.Builder
+	for i := range guards.NumField() {
+		name := guards.Type().Field(i).Name
+		guards.Field(i).SetBool(false)
+		sys, want := build(all, name)
+		o := exploreUntil(sys, want)
+		guards.Field(i).SetBool(true)
+		if o.broken != want || o.broken == intact {
+			t.Errorf("without guard %s: violated property = %q, want %q", name, o.broken, want)
+		}
+		row := fmt.Sprintf(`(?m)^\| %s \|.*\| %d \|$`, name, len(o.trace))
+		if !regexp.MustCompile(row).Match(table) {
+			t.Errorf("docs/internals/model.md has no row for %s with %d steps", name, len(o.trace))
+		}
+		printOutcome(&found, "Without "+name, sys.setup, o)
+	}
+	t.Logf("\n%s", &found)
+	compare(t, found.String())
+}
+
+func printOutcome(w *strings.Builder, title, setup string, o outcome) {
+	fmt.Fprintf(w, "%s, %s (%d steps, %d states):\n", title, o.broken, len(o.trace), o.states)
+	if setup != "" {
+		fmt.Fprintf(w, "  [%s]\n", setup)
+	}
+	for _, step := range o.trace {
+		fmt.Fprintf(w, "  %s\n", step)
+	}
+}
+
+// exploreUntil explores until the wanted property is violated, ignoring other violations.
+func exploreUntil[S comparable](sys system[S], want property) outcome {
+	broken := sys.broken
+	sys.broken = func(s S) property {
+		if p := broken(s); p == want {
+			return p
+		}
+		return intact
+	}
+	if sys.stuck != want {
+		sys.recovered = nil
+	}
+	return explore(sys)
+}
+
+// compare checks the counterexamples against the golden file of the test.
+func compare(t *testing.T, got string) {
+	t.Helper()
+	file := filepath.Join("testdata", strings.TrimPrefix(t.Name(), "Test")+".txt")
+	if *update {
+		if err := os.WriteFile(file, []byte(got), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	want, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got != string(want) {
+		t.Errorf("counterexamples differ from %s; read them, then run with -update", file)
+	}
+}

@@ -1,0 +1,110 @@
+package testhistory
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/testing/testcluster"
+)
+
+const lockTTL = 4 * time.Second
+
+// locks acquires contended locks and writes while holding them. No caller may acquire a lock before
+// the previous holder's SafeUntil time. The fencing tokens of accepted writes must never decrease.
+func (c *caller) locks(ctx context.Context) {
+	for c.next(ctx) {
+		s, err := c.c.OpenSession(ctx, lockTTL)
+		if err != nil {
+			continue
+		}
+		for s.Err() == nil && c.next(ctx) {
+			name := fmt.Sprint("l", c.r.IntN(2))
+			l, err := s.Lock(ctx, c.l.scope+name)
+			if err != nil {
+				break
+			}
+			c.l.locks.acquired(name, c.id, s, l.Token())
+			for range 1 + c.r.IntN(4) {
+				op := c.write("", catalog.TxnKV{
+					Compares: []catalog.CompareKV{l.Guard()}, Ops: []catalog.OpKV{
+						{Key: c.l.key("locked/" + name), Value: strconv.AppendUint(nil, uint64(l.Token()), 10)},
+					},
+				})
+				if op.Outcome == Acked && op.Result.Code == catalog.Done {
+					c.l.locks.accepted(name, op.Result.Revision, l.Token())
+				}
+				testcluster.Sleep(ctx, time.Duration(c.r.IntN(100))*time.Millisecond)
+			}
+			c.l.locks.released(name, c.id)
+			_ = l.Unlock(ctx) //nolint:errcheck // after an error the lock is released when the session expires
+		}
+		_ = s.Close() //nolint:errcheck // after an error the session expires
+	}
+}
+
+// lockLedger tracks the locks held by all callers of a load.
+type lockLedger struct {
+	h       *History
+	mu      sync.Mutex
+	holders map[string]map[int]*client.Session // the callers that believe they hold a lock
+	tokens  map[string]catalog.Revision        // the last token granted
+	writes  map[string][]lockedWrite
+}
+
+type lockedWrite struct{ revision, token catalog.Revision }
+
+func newLockLedger(h *History) *lockLedger {
+	return &lockLedger{
+		h: h, holders: map[string]map[int]*client.Session{}, tokens: map[string]catalog.Revision{},
+		writes: map[string][]lockedWrite{},
+	}
+}
+
+// acquired records the caller as a holder of the lock. It does nothing if the caller was suspended
+// for so long that it may already have lost the lock.
+func (l *lockLedger) acquired(name string, caller int, s *client.Session, token catalog.Revision) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if time.Until(s.SafeUntil()) < 0 {
+		return
+	}
+	for other, o := range l.holders[name] {
+		if left := time.Until(o.SafeUntil()); o.Err() == nil && left > 0 {
+			l.h.Violation("caller %d acquired lock %s while caller %d still held it, with %s left until SafeUntil",
+				caller, name, other, left)
+		}
+	}
+	if last := l.tokens[name]; token <= last {
+		l.h.Violation("caller %d acquired lock %s with token %d, want a token greater than the previous token %d",
+			caller, name, token, last)
+	}
+	if l.holders[name] == nil {
+		l.holders[name] = map[int]*client.Session{}
+	}
+	l.tokens[name], l.holders[name][caller] = token, s
+}
+
+func (l *lockLedger) released(name string, caller int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	delete(l.holders[name], caller)
+}
+
+// accepted records a write that took effect at a revision. Responses can arrive in any order.
+func (l *lockLedger) accepted(name string, at, token catalog.Revision) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, w := range l.writes[name] {
+		if w.revision < at && w.token > token || w.revision > at && w.token < token {
+			l.h.Violation("lock %s: tokens out of order: revision %d accepted token %d, but revision %d accepted token %d",
+				name, at, token,
+				w.revision, w.token)
+		}
+	}
+	l.writes[name] = append(l.writes[name], lockedWrite{at, token})
+}
