@@ -14,6 +14,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/routing"
+	"github.com/stavedb/stave/internal/testing/testlayout"
 )
 
 var noRef wire.Ref
@@ -345,7 +346,7 @@ func guardOfState(t *testing.T, f *fake) *routing.Guard {
 	f.mu.Lock()
 	st := f.state
 	f.mu.Unlock()
-	l, err := routing.LayoutOf(st, orders)
+	l, err := testlayout.Of(st, orders)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/routing"
+	"github.com/stavedb/stave/internal/testing/testlayout"
 )
 
 // The only endpoint initially responds that the cluster is not ready. The client retries with
@@ -247,7 +248,7 @@ func (f *fake) guardOf(id catalog.ServerID) *routing.Guard {
 	f.mu.Lock()
 	st := f.state
 	f.mu.Unlock()
-	l, err := routing.LayoutOf(st, orders)
+	l, err := testlayout.Of(st, orders)
 	if err != nil {
 		f.t.Fatal(err)
 	}

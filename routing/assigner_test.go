@@ -121,7 +121,7 @@ func TestLayout_RouteAny(t *testing.T) {
 	w.must(catalog.CreateTable{
 		Table: "d.log", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}}, Buckets: catalog.Some[int32](3),
 	})
-	l, err := LayoutOf(w.b.Publish(), "d.log")
+	l, err := layoutOf(w.b.Publish(), "d.log")
 	if err != nil {
 		t.Fatal(err)
 	}

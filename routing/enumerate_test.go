@@ -141,7 +141,7 @@ func TestLayout_CheckLakeCount(t *testing.T) {
 		Table: "d.t2", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
 		PartitionKeys: []string{"dt"},
 	})
-	keyless, err := LayoutOf(w.b.Publish(), "d.t2")
+	keyless, err := layoutOf(w.b.Publish(), "d.t2")
 	if err != nil {
 		t.Fatal(err)
 	}

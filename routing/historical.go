@@ -30,7 +30,7 @@ type HistoricalRoute struct {
 }
 
 // PastCount returns the bucket count of a dropped partition. The "kept" argument is the count
-// recorded in the catalog (see catalog.State.PastCount), or 0 if there is none. If no count was
+// recorded in the catalog, or 0 if there is none. If no count was
 // recorded and the table has never been rescaled (layout epoch 0), PastCount returns the table's
 // count. If no count was recorded for a rescaled table, it returns ErrPastCount.
 func PastCount(t *catalog.Table, partition string, kept int32) (int32, error) {

@@ -134,16 +134,6 @@ func NewCompleteLayout(
 	return l, nil
 }
 
-// LayoutOf returns the complete layout of the table at path in st.
-func LayoutOf(st *catalog.State, path string) (*Layout, error) {
-	t, ok := st.Table(path)
-	if !ok {
-		return nil, &catalog.Error{Code: catalog.ErrTableNotExist, Message: "table " + path + " does not exist"}
-	}
-	partitions, servers := slices.Collect(st.Partitions(t.ID, "")), slices.Collect(st.Servers())
-	return NewCompleteLayout(st.Incarnation(), st.Revision(), t, partitions, servers)
-}
-
 // leadersOf returns the leader of each bucket. It includes the leader's listeners, so that derived
 // layouts do not need the server records.
 func leadersOf(p *catalog.Placement, listeners map[catalog.ServerID][]string) []Leader {

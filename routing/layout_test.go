@@ -49,7 +49,7 @@ func (w *testCatalog) create(name string) {
 
 func (w *testCatalog) layout() *Layout {
 	w.t.Helper()
-	l, err := LayoutOf(w.b.Publish(), "d.t")
+	l, err := layoutOf(w.b.Publish(), "d.t")
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -391,7 +391,7 @@ func benchLayout(t testing.TB, partition string) *Layout {
 		PrimaryKey: []string{"a", "b", "c", "dt"}, PartitionKeys: []string{"dt"}, Buckets: catalog.Some[int32](16),
 	})
 	w.must(catalog.CreatePartitions{Table: "d.u", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "20261130"}}}})
-	l, err := LayoutOf(w.b.Publish(), "d.u")
+	l, err := layoutOf(w.b.Publish(), "d.u")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -416,4 +416,14 @@ func BenchmarkLayoutRoute_ThreeColumns(b *testing.B) {
 			b.Fatal(err)
 		}
 	}
+}
+
+// layoutOf returns the complete layout of the table at path in st.
+func layoutOf(st *catalog.State, path string) (*Layout, error) {
+	t, ok := st.Table(path)
+	if !ok {
+		return nil, &catalog.Error{Code: catalog.ErrTableNotExist, Message: "table " + path + " does not exist"}
+	}
+	partitions, servers := slices.Collect(st.Partitions(t.ID, "")), slices.Collect(st.Servers())
+	return NewCompleteLayout(st.Incarnation(), st.Revision(), t, partitions, servers)
 }

@@ -213,7 +213,7 @@ func TestNextRound_NoPartitions(t *testing.T) {
 	flat.Table, flat.PartitionKeys = "d.flat", nil
 	read := func(last Round) (Round, []BucketOffset) {
 		t.Helper()
-		l, err := LayoutOf(w.b.Publish(), flat.Table)
+		l, err := layoutOf(w.b.Publish(), flat.Table)
 		if err != nil {
 			t.Fatal(err)
 		}

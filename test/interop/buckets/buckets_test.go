@@ -12,6 +12,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/test/interop/internal/summary"
+	"github.com/stavedb/stave/internal/testing/testlayout"
 )
 
 var (
@@ -180,7 +181,7 @@ func create(t *table) (*routing.Layout, error) {
 			return nil, result.Err()
 		}
 	}
-	return routing.LayoutOf(tx.View(), "d.t")
+	return testlayout.Of(tx.View(), "d.t")
 }
 
 // encoder returns a function that computes a row's bucket with the low-level encoder, which
