@@ -26,7 +26,7 @@ const metadataCode = "code"
 //
 // A nil error becomes OK, and an error that has no code becomes UNKNOWN_SERVER_ERROR. A context
 // error becomes the corresponding gRPC status, which has no details. A *routing.StaleError from a
-// routing.Guard is decoded by the receiver as a *StaleMetadataError that contains the current
+// tablet server is decoded by the receiver as a *StaleMetadataError that contains the current
 // layout.
 func StatusFromError(err error) *status.Status {
 	if err == nil {
@@ -123,7 +123,7 @@ func ErrorToProto(err error) *pb.Error {
 // larger than 8 KiB.
 const maxErrorBytes = 2 << 10
 
-// freshLayout extracts the current layout from a routing.Guard's error.
+// freshLayout extracts the current layout from a tablet server's error.
 func freshLayout(e *routing.StaleError) Layout {
 	l := Layout{
 		Incarnation: e.Incarnation, Revision: e.Revision, TableID: e.Bucket.Table, Table: e.Table, Partition: e.Partition,

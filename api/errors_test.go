@@ -165,7 +165,7 @@ func TestErrors_Typed(t *testing.T) {
 	}
 }
 
-// When a stale route error from a routing.Guard is decoded, it contains the current layout of the
+// When a stale route error from a tablet server is decoded, it contains the current layout of the
 // partition or unpartitioned table.
 func TestErrors_StaleRoute(t *testing.T) {
 	for _, id := range []catalog.PartitionID{7, routing.NoPartition} {

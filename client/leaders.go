@@ -112,7 +112,7 @@ func queryGroups(
 			}
 			switch {
 			case e == nil || errors.Is(e, catalog.ErrPartitionNotExists): // the partition was dropped after the layout was read
-			case routing.React(api.CodeOf(e)).Retry:
+			case react(api.CodeOf(e)).Retry:
 				left[b.Bucket], cause = true, e
 			default:
 				return nil, nil, fmt.Errorf("%s: %w", b.Bucket, e)

@@ -24,9 +24,9 @@ const (
 
 // RouterOptions configures a Router. Zero values select the defaults.
 type RouterOptions struct {
-	// Assign determines how rows are distributed across buckets if the table has no bucket key. The
-	// default is routing.Sticky.
-	Assign routing.AssignMode
+	// RoundRobin sends each row of a table without a bucket key to the next bucket. By default, such
+	// rows go to the same bucket until NewBatch is called.
+	RoundRobin bool
 	// Partitions is the maximum number of cached partitions. When the limit is exceeded, the whole
 	// cache is cleared. The default is 100,000 and the maximum is 16,777,216.
 	Partitions int
@@ -60,10 +60,6 @@ func (o RouterOptions) validate() error {
 	check("partitions", o.Partitions, maxRouterPartitions)
 	check("pending", o.Pending, maxRouterPartitions)
 	check("attempts", o.Attempts, maxRouterAttempts)
-	if o.Assign > routing.RoundRobin {
-		errs = append(errs, fmt.Errorf("assign is %d, want %d (sticky) or %d (round robin)", o.Assign, routing.Sticky,
-			routing.RoundRobin))
-	}
 	return errors.Join(errs...)
 }
 
@@ -127,7 +123,7 @@ func (c *Client) OpenRouterWith(ctx context.Context, table string, o RouterOptio
 		return nil, fmt.Errorf("router of %s: %w", table, err)
 	}
 	r := &Router{c: c, path: table, o: o, scratch: sync.Pool{New: func() any { return &routing.Scratch{} }}}
-	r.layout.assign, r.layout.limit = routing.NewAssigners(o.Assign, rand.Uint64()), o.Partitions
+	r.layout.assign, r.layout.limit = newAssigners(o.RoundRobin, rand.Uint64()), o.Partitions
 	r.find = newFinder(r)
 	if _, err := r.Layout(ctx); err != nil {
 		_ = r.Close()
@@ -191,7 +187,7 @@ func (r *Router) routeIn(
 	ctx context.Context, l *routing.Layout, row []routing.Value, opts []RouteOption,
 ) (routing.Route, error) {
 	s := r.scratch.Get().(*routing.Scratch)
-	out, err := l.RouteAny(row, s, r.layout.assign)
+	out, err := l.RouteAny(row, s, r.layout.assign.Bucket)
 	r.scratch.Put(s)
 	if err != nil && lookupHelps(err) {
 		return r.resolve(ctx, row, opts)
@@ -214,7 +210,7 @@ func (r *Router) resolve(ctx context.Context, row []routing.Value, opts []RouteO
 	}
 	var s routing.Scratch
 	for range r.o.Attempts {
-		out, err := l.RouteAny(row, &s, r.layout.assign)
+		out, err := l.RouteAny(row, &s, r.layout.assign.Bucket)
 		if err == nil || !lookupHelps(err) {
 			return out, err
 		}
@@ -229,7 +225,7 @@ func (r *Router) resolve(ctx context.Context, row []routing.Value, opts []RouteO
 		}
 		// The partition was just refreshed, so this result is final.
 		if errors.Is(err, catalog.ErrStaleMetadata) && l.Table().ID == table.ID {
-			return l.RouteAny(row, &s, r.layout.assign)
+			return l.RouteAny(row, &s, r.layout.assign.Bucket)
 		}
 	}
 	return routing.Route{}, &catalog.Error{
@@ -270,7 +266,7 @@ func (r *Router) RouteAll(
 	var s routing.Scratch
 	for i, row := range rows {
 		var missing *routing.UnknownPartitionError
-		if routes[i], err = l.RouteAny(row, &s, r.layout.assign); errors.As(err, &missing) {
+		if routes[i], err = l.RouteAny(row, &s, r.layout.assign.Bucket); errors.As(err, &missing) {
 			if unknown[missing.Name] == nil {
 				names = append(names, missing.Name)
 			}
@@ -293,7 +289,7 @@ func (r *Router) RouteAll(
 					case l.Table().ID != table: // the table was recreated, so the row may belong to another partition
 						routes[i], errs[i] = r.Route(ctx, rows[i], opts...)
 					default:
-						routes[i], errs[i] = l.RouteAny(rows[i], &s, r.layout.assign)
+						routes[i], errs[i] = l.RouteAny(rows[i], &s, r.layout.assign.Bucket)
 					}
 				}
 			})
@@ -306,9 +302,9 @@ func (r *Router) RouteAll(
 	return routes, errs
 }
 
-// NewBatch tells the router that the caller's batch for a route is full. In sticky mode, the router
-// then switches to another bucket of the route's partition, if there is one. NewBatch has no effect
-// on a table that has a bucket key.
+// NewBatch tells the router that the caller's batch for a route is full. The router then switches
+// to another bucket of the route's partition, if there is one. NewBatch has no effect with
+// RouterOptions.RoundRobin, or on a table that has a bucket key.
 func (r *Router) NewBatch(full routing.Route) {
 	if full.In != nil {
 		r.layout.assign.NewBatch(full.In, full.Bucket)

@@ -37,7 +37,7 @@ var errLeaderChanged = errors.New("the server no longer leads the bucket")
 //
 // By default, Do never repeats a request that may have been executed:
 //
-//   - If the server rejected the request with a transient code (see routing.React), or the
+//   - If the server rejected the request with a transient code, or the
 //     connection could not be established (a *net.OpError from dialing), Do retries. If the
 //     callback knows for another reason that nothing was sent, it can return
 //     catalog.ErrLeaderNotAvailable.
@@ -157,7 +157,7 @@ func (r *Router) nextRoute(
 ) (routing.Route, error) {
 	next, err := r.Retry(ctx, sent, attempt, cause)
 	code := api.CodeOf(err)
-	if what := routing.React(code); !what.DropPartition && !what.DropTable {
+	if what := react(code); !what.DropPartition && !what.DropTable {
 		return next, err
 	}
 	if attempt >= r.o.Attempts {
@@ -168,7 +168,7 @@ func (r *Router) nextRoute(
 	if routeErr != nil {
 		return routing.Route{}, routeErr
 	}
-	if same := routing.CheckReroute(sent, next); same != nil {
+	if same := checkReroute(sent, next); same != nil {
 		if code == catalog.ErrStaleMetadata { // a partition's bucket count never changes, so waiting does not help
 			return routing.Route{}, fmt.Errorf("%w: %w", same, err)
 		}

@@ -15,7 +15,7 @@ import (
 const maxRetryPause = time.Second
 
 // Retry handles the failure of a request that was sent with the given route, according to the rules
-// in routing.React. The attempt argument is the number of attempts so far, starting at 1. The cause
+// in docs/guides/routing.md. The attempt argument is the number of attempts so far, starting at 1. The cause
 // must wrap a catalog.Code, or the request is not retried. If the server did not respond, wrap
 // catalog.ErrNetwork so that the router looks for a new leader.
 //
@@ -43,7 +43,7 @@ func (r *Router) Retry(ctx context.Context, sent routing.Route, attempt int, cau
 		)
 	}
 	code := api.CodeOf(cause)
-	what := routing.React(code)
+	what := react(code)
 	switch {
 	case what.DropTable:
 		r.layout.forget(sent.Incarnation, sent.Table)
@@ -72,7 +72,7 @@ func (r *Router) Retry(ctx context.Context, sent routing.Route, attempt int, cau
 		}
 		l, err := r.find.get(ctx, lookupKey{name: sent.Name()}, true)
 		if err == nil {
-			err = routing.AfterRefresh(sent, l, attempt, r.o.Attempts)
+			err = afterRefresh(sent, l, attempt, r.o.Attempts)
 		}
 		if errors.Is(err, catalog.ErrPartitionNotExists) {
 			r.layout.dropPartition(sent)

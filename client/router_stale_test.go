@@ -12,6 +12,7 @@ import (
 
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/guard"
 	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/internal/testing/testlayout"
@@ -82,7 +83,7 @@ func TestRouter_FailFastAndRetry(t *testing.T) {
 			t.Errorf("Retry took %s to fail, want no delay", time.Since(start))
 		}
 		out := mustRoute(t, r, row)
-		if out.Count != 2 || routing.CheckReroute(sent, out) != nil {
+		if out.Count != 2 || checkReroute(sent, out) != nil {
 			t.Errorf("route after the refresh = %+v, want the actual bucket count 2", out)
 		}
 		n := f.traffic()
@@ -340,8 +341,8 @@ func serve(
 	return routing.Route{}, fmt.Errorf("no route was accepted after 4 rejections: %w", err)
 }
 
-// guardOfState returns a routing.Guard for a server that leads every bucket in the current state.
-func guardOfState(t *testing.T, f *fake) *routing.Guard {
+// guardOfState returns a guard for a server that leads every bucket in the current state.
+func guardOfState(t *testing.T, f *fake) *guard.Guard {
 	t.Helper()
 	f.mu.Lock()
 	st := f.state
@@ -350,14 +351,14 @@ func guardOfState(t *testing.T, f *fake) *routing.Guard {
 	if err != nil {
 		t.Fatal(err)
 	}
-	u := routing.GuardUpdate{
+	u := guard.Update{
 		Incarnation: st.Incarnation(), Revision: st.Revision(), Reset: true, Epochs: map[catalog.TableID]catalog.Epoch{
 			l.Table().ID: l.Table().Epoch,
 		},
 	}
 	for _, p := range l.Known() {
 		for b := range p.Count {
-			u.Activations = append(u.Activations, routing.Activation{
+			u.Activations = append(u.Activations, guard.Activation{
 				Bucket: routing.TableBucket{Table: l.Table().ID, Partition: p.ID, Bucket: b}, Count: p.Count, Leading: true,
 			})
 		}
@@ -365,7 +366,7 @@ func guardOfState(t *testing.T, f *fake) *routing.Guard {
 	for p := range st.PastPartitions(l.Table().ID) {
 		u.Past = append(u.Past, p)
 	}
-	g := routing.NewGuard()
+	g := guard.New()
 	if err := g.Apply(u); err != nil {
 		t.Fatal(err)
 	}

@@ -288,10 +288,10 @@ func TestOpenRouter_Errors(t *testing.T) {
 		f := newFake(t, 1).keyed(2)
 		c := f.client()
 		_, err := c.OpenRouterWith(t.Context(), orders, RouterOptions{
-			Partitions: -1, Pending: maxRouterPartitions + 1, Attempts: -5, Assign: 9,
+			Partitions: -1, Pending: maxRouterPartitions + 1, Attempts: -5,
 		})
 		want := "router of shop.orders: partitions is -1, want 1 to 16777216\npending is 16777217, want 1 to 16777216\n" +
-			"attempts is -5, want 1 to 1000\nassign is 9, want 0 (sticky) or 1 (round robin)"
+			"attempts is -5, want 1 to 1000"
 		if err == nil || err.Error() != want {
 			t.Errorf("error = %v, want it to list every invalid option", err)
 		}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/guard"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/internal/testing/testlayout"
 )
@@ -243,7 +244,7 @@ func (l bucketLog) write(f *fake, at catalog.ServerID, req routing.Request, sequ
 }
 
 // guardOf returns the current guard of one server.
-func (f *fake) guardOf(id catalog.ServerID) *routing.Guard {
+func (f *fake) guardOf(id catalog.ServerID) *guard.Guard {
 	f.t.Helper()
 	f.mu.Lock()
 	st := f.state
@@ -252,17 +253,17 @@ func (f *fake) guardOf(id catalog.ServerID) *routing.Guard {
 	if err != nil {
 		f.t.Fatal(err)
 	}
-	u := routing.GuardUpdate{Reset: true, Epochs: map[catalog.TableID]catalog.Epoch{l.Table().ID: l.Table().Epoch}}
+	u := guard.Update{Reset: true, Epochs: map[catalog.TableID]catalog.Epoch{l.Table().ID: l.Table().Epoch}}
 	for _, p := range l.Known() {
 		for b := range p.Count {
 			leader, _ := p.Leader(b)
-			u.Activations = append(u.Activations, routing.Activation{
+			u.Activations = append(u.Activations, guard.Activation{
 				Bucket: routing.TableBucket{Table: l.Table().ID, Partition: p.ID, Bucket: b}, Count: p.Count,
 				Leading: leader.Server == id && leader.LeaderEpoch >= 0, LeaderEpoch: leader.LeaderEpoch,
 			})
 		}
 	}
-	g := routing.NewGuard()
+	g := guard.New()
 	if err := g.Apply(u); err != nil {
 		f.t.Fatal(err)
 	}

@@ -131,3 +131,38 @@ func CheckBucket(bucket, count int32) error {
 	}
 	return nil
 }
+
+// StaleError reports that a request was routed with a stale bucket count. It contains the current
+// count and epoch, and wraps catalog.ErrStaleMetadata.
+type StaleError struct {
+	Incarnation catalog.Incarnation
+	Revision    catalog.Revision
+	Bucket      TableBucket
+	// Table is the table path and Partition is the partition name. They are empty if unknown.
+	Table, Partition string
+	// Sent is the bucket count that the request contained. Count is the partition's actual count,
+	// and Epoch is the table's layout epoch.
+	Sent, Count int32
+	Epoch       catalog.Epoch
+}
+
+// Error implements the error interface.
+func (e *StaleError) Error() string {
+	if e.Sent == 0 {
+		return fmt.Sprintf("STALE_METADATA: %s was routed without a bucket count, but the count is %d (layout epoch %d)",
+			e.Bucket, e.Count, e.Epoch)
+	}
+	return fmt.Sprintf("STALE_METADATA: %s was routed with %d buckets, but the count is %d (layout epoch %d)", e.Bucket,
+		e.Sent, e.Count, e.Epoch)
+}
+
+// Unwrap returns catalog.ErrStaleMetadata.
+func (e *StaleError) Unwrap() error { return catalog.ErrStaleMetadata }
+
+// Errors that client.Router returns when a request must not be retried.
+var (
+	// ErrSameRoute is returned when a retry would use a route that was already rejected.
+	ErrSameRoute = errors.New("routing: new route is the same as the rejected route")
+	// ErrAttempts is returned when a request has used up its attempts.
+	ErrAttempts = errors.New("routing: attempt limit reached")
+)

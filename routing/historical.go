@@ -72,32 +72,3 @@ func (l *Layout) Historical(row []Value, count int32, s *Scratch) (HistoricalRou
 	}
 	return HistoricalRoute{Route: l.route(p, past.Bucket%p.Count), Past: past}, nil
 }
-
-// CheckHistorical validates a lookup in a dropped partition that was sent to a bucket of the
-// historical partition. It first applies Check to r, and then returns one of these codes:
-//
-//	ErrStaleMetadata          the dropped partition's bucket count is wrong or missing
-//	ErrUnknownTableOrBucket   the feed has not yet reported the dropped partition
-//	Done                      the lookup may be executed
-//
-// While the table's layout epoch is 0, all of its partitions have had the same count. The guard
-// then also accepts requests without a count and requests for partitions that it does not know.
-func (g *Guard) CheckHistorical(r Request, past PastBucket) catalog.Code {
-	g.mu.RLock()
-	defer g.mu.RUnlock()
-	var c guardCursor
-	if code := c.check(&g.guardState, &r); code != catalog.Done {
-		return code
-	}
-	known := g.past[pastKey{r.Bucket.Table, past.Partition}]
-	switch {
-	case past.Count == 0 && c.uncounted:
-		return catalog.Done
-	case past.Count == 0, CheckBucket(past.Bucket, past.Count) != nil, past.Bucket%c.found.count != r.Bucket.Bucket,
-		known != 0 && known != past.Count:
-		return catalog.ErrStaleMetadata
-	case known == 0 && !c.uncounted:
-		return catalog.ErrUnknownTableOrBucket
-	}
-	return catalog.Done
-}

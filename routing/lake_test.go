@@ -92,3 +92,10 @@ func TestLakeValue_AllPaths(t *testing.T) {
 		}
 	}
 }
+
+// historicalNeeds are the properties that a table needs for a historical partition.
+var historicalNeeds = []catalog.Property{
+	{Key: catalog.PropAutoEnabled, Value: "true"}, {Key: catalog.PropLakeEnabled, Value: "true"}, {
+		Key: catalog.PropLakeFormat, Value: "paimon",
+	},
+}

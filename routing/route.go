@@ -110,6 +110,23 @@ func (l *Layout) Route(row []Value, s *Scratch) (Route, error) {
 	return l.route(p, b), nil
 }
 
+// RouteAny is like Route, but also supports tables without a bucket key. For those tables, it calls
+// assign to choose a bucket in the range [0, p.Count).
+func (l *Layout) RouteAny(row []Value, s *Scratch, assign func(p *LayoutPartition) (int32, error)) (Route, error) {
+	if l.keys.bucket != nil {
+		return l.Route(row, s)
+	}
+	p, err := l.find(row, s)
+	if err != nil {
+		return Route{}, err
+	}
+	b, err := assign(p)
+	if err != nil {
+		return Route{}, err
+	}
+	return l.route(p, b), nil
+}
+
 // RouteShort is an allocation-free fast path for Route. It requires a bucket key that has the Fluss
 // format and is at most a few dozen bytes long. The table must be either unpartitioned or
 // partitioned by one string column, and the row's partition must be in the layout. On success,
@@ -266,4 +283,11 @@ func (f Format) function(key []byte) (string, int32) {
 	default:
 		return "mix(murmur3_42(key))", mixInt(murmur42(key))
 	}
+}
+
+// Request identifies one bucket in a client request. Count is the bucket count that the client used
+// to compute the bucket ID, or 0 if the client did not send one.
+type Request struct {
+	Bucket TableBucket
+	Count  int32
 }

@@ -62,8 +62,9 @@ func (s *Server) CheckEpoch(req routing.Request) (catalog.LeaderEpoch, error) {
 }
 
 // CheckHistorical is like Check, but validates a lookup in a dropped partition. Such a lookup is
-// routed to the table's historical partition. CheckHistorical can also return the errors of
-// routing.Guard.CheckHistorical.
+// routed to the table's historical partition. CheckHistorical also returns
+// catalog.ErrStaleMetadata if the dropped partition's bucket count is wrong, and
+// catalog.ErrUnknownTableOrBucket until the server has learned of the drop.
 func (s *Server) CheckHistorical(req routing.Request, past routing.PastBucket) error {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -84,12 +85,12 @@ func (s *Server) check(req routing.Request) (catalog.LeaderEpoch, error) {
 	if !s.leaseValid() {
 		return 0, ErrLeaseExpired
 	}
-	guard := s.mu.reg.guard
-	if code := guard.Check(req); code != catalog.Done {
+	g := s.mu.reg.guard
+	if code := g.Check(req); code != catalog.Done {
 		if err := guardErrors[code]; err != nil {
 			return 0, err
 		}
-		return 0, guard.CheckWhole([]routing.Request{req})
+		return 0, g.CheckWhole([]routing.Request{req})
 	}
 	b := s.mu.buckets[req.Bucket]
 	if b == nil || !b.serving() {

@@ -11,6 +11,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/feed"
+	"github.com/stavedb/stave/internal/guard"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/stavetest"
 	"github.com/stavedb/stave/tablet"
@@ -69,7 +70,7 @@ func TestFeed_DecodesSteps(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		guard := routing.NewGuard()
+		g := guard.New()
 		next := func() feed.Step {
 			t.Helper()
 			for {
@@ -77,7 +78,7 @@ func TestFeed_DecodesSteps(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				if err := guard.Apply(step.GuardUpdate(0)); err != nil {
+				if err := g.Apply(step.GuardUpdate(0)); err != nil {
 					t.Fatal(err)
 				}
 				if !step.Empty() {
@@ -127,7 +128,7 @@ func TestFeed_DecodesSteps(t *testing.T) {
 		}
 		served := 0
 		for b := range int32(2000) {
-			if guard.Check(routing.Request{
+			if g.Check(routing.Request{
 				Bucket: routing.TableBucket{Table: moved.Table, Partition: routing.NoPartition, Bucket: b}, Count: 2000,
 			}) == catalog.Done {
 				served++

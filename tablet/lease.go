@@ -11,8 +11,8 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/guard"
 	"github.com/stavedb/stave/internal/wire"
-	"github.com/stavedb/stave/routing"
 )
 
 const (
@@ -28,7 +28,7 @@ const (
 // change.
 type registration struct {
 	lease catalog.Lease
-	guard *routing.Guard
+	guard *guard.Guard
 	// deadline is the earliest time at which the lease may expire. It is zero until the first feed
 	// update arrives.
 	deadline time.Time
@@ -229,7 +229,7 @@ func (s *Server) awaitPredecessor(ctx context.Context, lastErr *error) error {
 // stops. It returns the error that caused it to stop.
 func (s *Server) serve(lease catalog.Lease, first renewal) error {
 	reg := &registration{
-		lease: lease, guard: routing.NewGuard(), unconfirmed: []renewal{first}, lastFeed: time.Now(),
+		lease: lease, guard: guard.New(), unconfirmed: []renewal{first}, lastFeed: time.Now(),
 		wakeExpiry: make(chan struct{}, 1), wakeAck: make(chan struct{}, 1),
 	}
 	s.mu.Lock()

@@ -2,17 +2,18 @@ package feed
 
 import (
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/guard"
 	"github.com/stavedb/stave/routing"
 )
 
-// GuardUpdate converts the step to an update for the server's routing.Guard.
+// GuardUpdate converts the step to an update for the server's guard.
 //
 // The update reports a table or partition as dropped only if a deletion covers all of its buckets.
 // A bucket that was moved to another server does not count as a drop, because its partition still
 // exists and this server may host other buckets of that partition. Such a bucket is listed in
 // Removed, or omitted from the snapshot.
-func (s *Step) GuardUpdate(server catalog.ServerID) routing.GuardUpdate {
-	u := routing.GuardUpdate{
+func (s *Step) GuardUpdate(server catalog.ServerID) guard.Update {
+	u := guard.Update{
 		Incarnation: s.Incarnation, Revision: s.Revision, Reset: s.Snapshot,
 		Epochs: make(map[catalog.TableID]catalog.Epoch, len(s.Epochs)), Past: s.Past,
 	}
@@ -26,7 +27,7 @@ func (s *Step) GuardUpdate(server catalog.ServerID) routing.GuardUpdate {
 		}
 	}
 	for _, a := range s.Activations {
-		u.Activations = append(u.Activations, routing.Activation{
+		u.Activations = append(u.Activations, guard.Activation{
 			Bucket: TableBucket(a.Bucket), Table: a.Table, Partition: a.Partition, Count: a.Count,
 			Leading: a.State.Leader == server, LeaderEpoch: a.State.LeaderEpoch,
 			BucketEpoch: a.State.BucketEpoch, ISR: a.State.ISR,

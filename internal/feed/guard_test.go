@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/guard"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -32,7 +33,7 @@ func TestStep_GuardUpdate_MatchesCatalog(t *testing.T) {
 func randomGuard(t *testing.T, r *rand.Rand, seen map[catalog.Code]int) {
 	const server = 1
 	tx := catalog.NewState().Begin()
-	f, g := New(server), routing.NewGuard()
+	f, g := New(server), guard.New()
 	var rev catalog.Revision
 	had := map[catalog.BucketRef]int32{} // bucket count for each bucket that the server has ever hosted
 	tell := func(s Step) {

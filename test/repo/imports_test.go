@@ -35,7 +35,8 @@ var allowedImports = map[string][]string{
 	"internal/autopartition": {"catalog"},
 	"snapshots":              {"catalog", "internal/codec"},
 	"watch":                  {"catalog"},
-	"internal/feed":          {"catalog", "routing"},
+	"internal/feed":          {"catalog", "routing", "internal/guard"},
+	"internal/guard":         {"catalog", "routing"},
 	"fsm":                    {"catalog", "snapshots", "watch", "internal/codec"},
 	"raftnode": {
 		"internal/autopartition", "catalog", "certs", "fsm", "snapshots", "watch", "internal/admission",
@@ -59,6 +60,7 @@ var allowedImports = map[string][]string{
 	},
 	"tablet": {
 		"api", "api/stave/v1", "internal/wire", "catalog", "client", "internal/codec", "internal/feed", "routing",
+		"internal/guard",
 	},
 	"internal/backup": {},
 	"internal/codec":  {},

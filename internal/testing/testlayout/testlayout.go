@@ -2,6 +2,8 @@
 package testlayout
 
 import (
+	"encoding/json"
+	"os"
 	"slices"
 	"testing"
 
@@ -106,4 +108,18 @@ func (c *Catalog) Route(a int32, dt string) routing.Route {
 		c.t.Fatal(err)
 	}
 	return r
+}
+
+// Vectors returns the rows of a file of conformance vectors, and checks their number.
+func Vectors[R any](t testing.TB, path string, want int) []R {
+	t.Helper()
+	data, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var file struct{ Rows []R }
+	if err := json.Unmarshal(data, &file); err != nil || len(file.Rows) != want {
+		t.Fatalf("%s has %d rows, want %d (error: %v)", path, len(file.Rows), want, err)
+	}
+	return file.Rows
 }

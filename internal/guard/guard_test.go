@@ -1,4 +1,4 @@
-package routing
+package guard
 
 import (
 	"errors"
@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/routing"
 )
 
 // testGuard wraps a Guard, and fails the test if Apply returns an error.
@@ -15,26 +16,26 @@ type testGuard struct {
 	t testing.TB
 }
 
-func newTestGuard(t testing.TB) testGuard { return testGuard{NewGuard(), t} }
+func newTestGuard(t testing.TB) testGuard { return testGuard{New(), t} }
 
-func (g testGuard) Apply(u GuardUpdate) {
+func (g testGuard) Apply(u Update) {
 	g.t.Helper()
 	if err := g.Guard.Apply(u); err != nil {
 		g.t.Fatal(err)
 	}
 }
 
-func bucketOf(p catalog.PartitionID, b int32) TableBucket {
-	return TableBucket{Table: 1, Partition: p, Bucket: b}
+func bucketOf(p catalog.PartitionID, b int32) routing.TableBucket {
+	return routing.TableBucket{Table: 1, Partition: p, Bucket: b}
 }
 
-func active(b TableBucket, count int32, le catalog.LeaderEpoch, be catalog.BucketEpoch) []Activation {
+func active(b routing.TableBucket, count int32, le catalog.LeaderEpoch, be catalog.BucketEpoch) []Activation {
 	return []Activation{{Bucket: b, Count: count, Leading: true, LeaderEpoch: le, BucketEpoch: be}}
 }
 
-func (g testGuard) check(what string, b TableBucket, count int32, want catalog.Code) {
+func (g testGuard) check(what string, b routing.TableBucket, count int32, want catalog.Code) {
 	g.t.Helper()
-	if got := g.Check(Request{b, count}); got != want {
+	if got := g.Check(routing.Request{Bucket: b, Count: count}); got != want {
 		g.t.Errorf("%s: code = %v, want %v", what, got, want)
 	}
 }
@@ -43,20 +44,20 @@ func (g testGuard) check(what string, b TableBucket, count int32, want catalog.C
 // distinguishes the two cases.
 func TestGuard_DelayedActivation(t *testing.T) {
 	g := newTestGuard(t)
-	b, c, d := bucketOf(7, 0), bucketOf(8, 0), TableBucket{Table: 2, Partition: NoPartition}
+	b, c, d := bucketOf(7, 0), bucketOf(8, 0), routing.TableBucket{Table: 2, Partition: routing.NoPartition}
 	late := slices.Concat(active(b, 2, 3, 4), active(c, 2, 0, 0), active(d, 2, 0, 0))
-	g.Apply(GuardUpdate{Activations: late})
+	g.Apply(Update{Activations: late})
 	g.check("there", b, 2, catalog.Done)
-	g.Apply(GuardUpdate{
-		Removed: []TableBucket{b}, DroppedTables: []catalog.TableID{2},
+	g.Apply(Update{
+		Removed: []routing.TableBucket{b}, DroppedTables: []catalog.TableID{2},
 		DroppedPartitions: map[catalog.TableID][]catalog.PartitionID{1: {8}},
 	})
 	for _, what := range []string{"gone", "late activation", "after a snapshot"} {
 		if what == "late activation" {
-			g.Apply(GuardUpdate{Activations: late, Epochs: map[catalog.TableID]catalog.Epoch{2: 0}})
+			g.Apply(Update{Activations: late, Epochs: map[catalog.TableID]catalog.Epoch{2: 0}})
 		}
 		if what == "after a snapshot" {
-			g.Apply(GuardUpdate{Reset: true, Activations: late[1:]})
+			g.Apply(Update{Reset: true, Activations: late[1:]})
 		}
 		g.check(what+", removed", b, 2, catalog.ErrUnknownTableOrBucket)
 		g.check(what+", partition dropped", c, 2, catalog.ErrPartitionNotExists)
@@ -71,14 +72,14 @@ func TestGuard_DelayedActivation(t *testing.T) {
 func TestGuard_Removed_Returns(t *testing.T) {
 	g := newTestGuard(t)
 	b := bucketOf(7, 0)
-	g.Apply(GuardUpdate{Revision: 5, Activations: active(b, 2, 3, 4)})
-	g.Apply(GuardUpdate{Revision: 6, Removed: []TableBucket{b}})
-	g.Apply(GuardUpdate{Revision: 6, Activations: active(b, 2, 3, 4)})
+	g.Apply(Update{Revision: 5, Activations: active(b, 2, 3, 4)})
+	g.Apply(Update{Revision: 6, Removed: []routing.TableBucket{b}})
+	g.Apply(Update{Revision: 6, Activations: active(b, 2, 3, 4)})
 	g.check("the same step", b, 2, catalog.ErrUnknownTableOrBucket)
-	g.Apply(GuardUpdate{Revision: 7, Activations: active(b, 2, 3, 4)})
+	g.Apply(Update{Revision: 7, Activations: active(b, 2, 3, 4)})
 	g.check("a later step", b, 2, catalog.Done)
-	g.Apply(GuardUpdate{Removed: []TableBucket{b}})
-	g.Apply(GuardUpdate{Activations: active(b, 2, 3, 5)})
+	g.Apply(Update{Removed: []routing.TableBucket{b}})
+	g.Apply(Update{Activations: active(b, 2, 3, 5)})
 	g.check("a newer state", b, 2, catalog.Done)
 }
 
@@ -92,7 +93,7 @@ func TestGuard_DroppedIDsAreLimited(t *testing.T) {
 		return map[catalog.TableID][]catalog.PartitionID{1: list}
 	}
 	for i := range 4 {
-		u := GuardUpdate{DroppedPartitions: ids(i * droppedLimit)}
+		u := Update{DroppedPartitions: ids(i * droppedLimit)}
 		for _, id := range u.DroppedPartitions[1] {
 			u.DroppedTables = append(u.DroppedTables, catalog.TableID(id)+2)
 		}
@@ -115,8 +116,8 @@ func TestGuard_DroppedIDsAreLimited(t *testing.T) {
 func TestGuard_ImpossibleCount(t *testing.T) {
 	for _, reset := range []bool{false, true} {
 		g := newTestGuard(t)
-		g.Apply(GuardUpdate{Activations: active(bucketOf(7, 0), 2, 1, 0)})
-		u := GuardUpdate{
+		g.Apply(Update{Activations: active(bucketOf(7, 0), 2, 1, 0)})
+		u := Update{
 			Reset: reset, Activations: slices.Concat(active(bucketOf(7, 1), 4, 9, 0), active(bucketOf(8, 0), 4, 0, 0)),
 		}
 		var wrong *CountError
@@ -134,15 +135,15 @@ func TestGuard_ImpossibleCount(t *testing.T) {
 	g := newTestGuard(t)
 	for _, n := range []int32{0, -1} {
 		var wrong *CountError
-		err := g.Guard.Apply(GuardUpdate{Activations: active(bucketOf(7, 0), n, 0, 0)})
-		if !errors.As(err, &wrong) || !errors.Is(err, ErrBucketCount) || wrong.Given != n || wrong.Known != 0 {
+		err := g.Guard.Apply(Update{Activations: active(bucketOf(7, 0), n, 0, 0)})
+		if !errors.As(err, &wrong) || !errors.Is(err, routing.ErrBucketCount) || wrong.Given != n || wrong.Known != 0 {
 			t.Errorf("Apply() with count %d = %v, want a CountError", n, err)
 		}
 		if _, known := g.Count(1, 7); known {
 			t.Errorf("the guard recorded a partition with invalid count %d, want the partition to be ignored", n)
 		}
 	}
-	if err := g.Guard.Apply(GuardUpdate{Activations: active(bucketOf(7, 2), 2, 0, 0)}); !errors.Is(err, ErrBucketRange) {
+	if err := g.Guard.Apply(Update{Activations: active(bucketOf(7, 2), 2, 0, 0)}); !errors.Is(err, routing.ErrBucketRange) {
 		t.Errorf("Apply() with an out-of-range bucket = %v, want ErrBucketRange", err)
 	}
 	g.check("activation without a count is ignored", bucketOf(7, 0), 0, catalog.ErrUnknownTableOrBucket)
@@ -155,17 +156,17 @@ func TestGuard_BucketEpoch(t *testing.T) {
 	b := bucketOf(7, 0)
 	a := active(b, 2, 3, 4)
 	a[0].ISR = []catalog.ServerID{1, 2}
-	g.Apply(GuardUpdate{Activations: a})
+	g.Apply(Update{Activations: a})
 	old := active(b, 2, 3, 3)
 	old[0].Leading = false
-	g.Apply(GuardUpdate{Activations: old})
+	g.Apply(Update{Activations: old})
 	g.check("lower bucket epoch", b, 2, catalog.Done)
 	if r, ok := g.Replica(b); !ok || r.BucketEpoch != 4 || len(r.ISR) != 2 || r.LeaderEpoch != 3 {
 		t.Errorf("Replica() = %+v, %v; want leader epoch 3, bucket epoch 4 and 2 ISR members", r, ok)
 	}
 	next := active(b, 2, 4, 0)
 	next[0].Leading = false
-	g.Apply(GuardUpdate{Activations: next})
+	g.Apply(Update{Activations: next})
 	g.check("higher leader epoch", b, 2, catalog.ErrNotLeaderOrFollower)
 }
 
@@ -174,21 +175,21 @@ func TestGuard_StepOrder(t *testing.T) {
 	g := newTestGuard(t)
 	one, two := catalog.Incarnation{Number: 1}, catalog.Incarnation{Number: 2}
 	b := bucketOf(7, 0)
-	g.Apply(GuardUpdate{Incarnation: one, Revision: 9, Reset: true, Activations: active(b, 2, 0, 0)})
-	g.Apply(GuardUpdate{
+	g.Apply(Update{Incarnation: one, Revision: 9, Reset: true, Activations: active(b, 2, 0, 0)})
+	g.Apply(Update{
 		Incarnation: one, Revision: 9, DroppedPartitions: map[catalog.TableID][]catalog.PartitionID{1: {7}},
 	})
-	for _, u := range []GuardUpdate{
+	for _, u := range []Update{
 		{Incarnation: one, Revision: 8}, {Incarnation: one, Revision: 8, Reset: true}, {Incarnation: two, Revision: 10},
 	} {
-		if err := g.Guard.Apply(u); !errors.Is(err, ErrGuardOrder) {
+		if err := g.Guard.Apply(u); !errors.Is(err, ErrOrder) {
 			t.Errorf("%+v: %v", u, err)
 		}
 	}
-	g.Apply(GuardUpdate{Incarnation: two, Revision: 3, Reset: true, Activations: active(b, 5, 0, 0)})
+	g.Apply(Update{Incarnation: two, Revision: 3, Reset: true, Activations: active(b, 5, 0, 0)})
 	g.check("another history", b, 5, catalog.Done)
-	if err := g.Guard.Apply(GuardUpdate{Incarnation: one, Revision: 99, Reset: true}); !errors.Is(err, ErrGuardOrder) {
-		t.Errorf("Apply() from an old incarnation = %v, want ErrGuardOrder", err)
+	if err := g.Guard.Apply(Update{Incarnation: one, Revision: 99, Reset: true}); !errors.Is(err, ErrOrder) {
+		t.Errorf("Apply() from an old incarnation = %v, want ErrOrder", err)
 	}
 }
 
@@ -199,15 +200,15 @@ func TestGuard_RejectionsAreConsistent(t *testing.T) {
 	a := active(bucketOf(7, 0), 2, 0, 0)
 	a[0].Table, a[0].Partition = "d.t", "p"
 	inc := catalog.Incarnation{Number: 4}
-	g.Apply(GuardUpdate{
+	g.Apply(Update{
 		Incarnation: inc, Revision: 12, Reset: true, Activations: a, Epochs: map[catalog.TableID]catalog.Epoch{1: 3},
 	})
-	r := g.CheckEach([]Request{{bucketOf(7, 0), 3}, {bucketOf(7, 0), 2}})
-	g.Apply(GuardUpdate{Revision: 13, DroppedTables: []catalog.TableID{1}})
-	want := StaleError{
+	r := g.CheckEach([]routing.Request{{Bucket: bucketOf(7, 0), Count: 3}, {Bucket: bucketOf(7, 0), Count: 2}})
+	g.Apply(Update{Revision: 13, DroppedTables: []catalog.TableID{1}})
+	want := routing.StaleError{
 		Incarnation: inc, Revision: 12, Bucket: bucketOf(7, 0), Table: "d.t", Partition: "p", Sent: 3, Count: 2, Epoch: 3,
 	}
-	var stale *StaleError
+	var stale *routing.StaleError
 	if r == nil || !errors.As(r.Err(0), &stale) || *stale != want || r.Err(1) != nil {
 		t.Errorf("CheckEach() = %+v with stale error %+v, want only the first bucket to be stale", r, stale)
 	}
@@ -216,12 +217,12 @@ func TestGuard_RejectionsAreConsistent(t *testing.T) {
 // Requests without counts are accepted until the first rescale, and rejected from then on.
 func TestGuard_RequestWithoutCount(t *testing.T) {
 	g := newTestGuard(t)
-	g.Apply(GuardUpdate{Epochs: map[catalog.TableID]catalog.Epoch{1: 0}, Activations: active(bucketOf(7, 0), 2, 0, 0)})
+	g.Apply(Update{Epochs: map[catalog.TableID]catalog.Epoch{1: 0}, Activations: active(bucketOf(7, 0), 2, 0, 0)})
 	g.check("before", bucketOf(7, 0), 0, catalog.Done)
-	g.Apply(GuardUpdate{Epochs: map[catalog.TableID]catalog.Epoch{1: 1}})
+	g.Apply(Update{Epochs: map[catalog.TableID]catalog.Epoch{1: 1}})
 	g.check("after", bucketOf(7, 0), 0, catalog.ErrStaleMetadata)
 	g.check("with a count", bucketOf(7, 0), 2, catalog.Done)
-	g.Apply(GuardUpdate{
+	g.Apply(Update{
 		Reset: true, Epochs: map[catalog.TableID]catalog.Epoch{1: 0}, Activations: active(bucketOf(7, 0), 2, 0, 0),
 	})
 	g.check("a snapshot does not lower the epoch", bucketOf(7, 0), 0, catalog.ErrStaleMetadata)
@@ -230,12 +231,12 @@ func TestGuard_RequestWithoutCount(t *testing.T) {
 // Each table in a request is checked against its own epoch.
 func TestGuard_EpochPerTable(t *testing.T) {
 	g := newTestGuard(t)
-	other := TableBucket{Table: 2, Partition: 8}
-	g.Apply(GuardUpdate{
+	other := routing.TableBucket{Table: 2, Partition: 8}
+	g.Apply(Update{
 		Epochs:      map[catalog.TableID]catalog.Epoch{1: 0, 2: 1},
 		Activations: slices.Concat(active(bucketOf(7, 0), 2, 0, 0), active(other, 2, 0, 0)),
 	})
-	r := g.CheckEach([]Request{{bucketOf(7, 0), 0}, {other, 0}, {bucketOf(7, 0), 0}})
+	r := g.CheckEach([]routing.Request{{Bucket: bucketOf(7, 0), Count: 0}, {Bucket: other, Count: 0}, {Bucket: bucketOf(7, 0), Count: 0}})
 	if r == nil || !slices.Equal(r.Codes, []catalog.Code{catalog.Done, catalog.ErrStaleMetadata, catalog.Done}) {
 		t.Errorf("%+v", r)
 	}
@@ -245,12 +246,12 @@ func TestGuard_EpochPerTable(t *testing.T) {
 // against its own table's count.
 func TestGuard_CheckEach_TablesWithoutPartitions(t *testing.T) {
 	g := newTestGuard(t)
-	one, two := TableBucket{Table: 1, Partition: NoPartition}, TableBucket{Table: 2, Partition: NoPartition, Bucket: 2}
-	g.Apply(GuardUpdate{Activations: slices.Concat(active(one, 2, 0, 0), active(two, 3, 0, 0))})
-	if r := g.CheckEach([]Request{{one, 2}, {two, 3}, {one, 2}}); r != nil {
+	one, two := routing.TableBucket{Table: 1, Partition: routing.NoPartition}, routing.TableBucket{Table: 2, Partition: routing.NoPartition, Bucket: 2}
+	g.Apply(Update{Activations: slices.Concat(active(one, 2, 0, 0), active(two, 3, 0, 0))})
+	if r := g.CheckEach([]routing.Request{{Bucket: one, Count: 2}, {Bucket: two, Count: 3}, {Bucket: one, Count: 2}}); r != nil {
 		t.Errorf("CheckEach() rejected valid requests: %v", r.Codes)
 	}
-	r := g.CheckEach([]Request{{one, 2}, {two, 2}, {one, 3}})
+	r := g.CheckEach([]routing.Request{{Bucket: one, Count: 2}, {Bucket: two, Count: 2}, {Bucket: one, Count: 3}})
 	if r == nil || !slices.Equal(r.Codes, []catalog.Code{
 		catalog.Done, catalog.ErrStaleMetadata, catalog.ErrStaleMetadata,
 	}) {
@@ -261,23 +262,23 @@ func TestGuard_CheckEach_TablesWithoutPartitions(t *testing.T) {
 // CheckWhole returns the first rejection, at any position in the request.
 func TestGuard_CheckWhole(t *testing.T) {
 	g := newTestGuard(t)
-	g.Apply(GuardUpdate{Activations: slices.Concat(active(bucketOf(7, 0), 2, 0, 0), active(bucketOf(7, 1), 2, 0, 0))})
-	good, stale, absent := Request{bucketOf(7, 0), 2}, Request{bucketOf(7, 1), 3}, Request{bucketOf(9, 0), 2}
-	if err := g.CheckWhole([]Request{good, good, good}); err != nil {
+	g.Apply(Update{Activations: slices.Concat(active(bucketOf(7, 0), 2, 0, 0), active(bucketOf(7, 1), 2, 0, 0))})
+	good, stale, absent := routing.Request{Bucket: bucketOf(7, 0), Count: 2}, routing.Request{Bucket: bucketOf(7, 1), Count: 3}, routing.Request{Bucket: bucketOf(9, 0), Count: 2}
+	if err := g.CheckWhole([]routing.Request{good, good, good}); err != nil {
 		t.Errorf("CheckWhole() of valid requests = %v, want nil", err)
 	}
 	if err := g.CheckWhole(nil); err != nil {
 		t.Errorf("CheckWhole(nil) = %v, want nil", err)
 	}
 	for i := range 3 {
-		list := []Request{good, good, good}
+		list := []routing.Request{good, good, good}
 		list[i] = stale
-		var e *StaleError
+		var e *routing.StaleError
 		if err := g.CheckWhole(list); !errors.As(err, &e) || e.Bucket != stale.Bucket || e.Sent != 3 || e.Count != 2 {
 			t.Errorf("CheckWhole() with a stale request at index %d = %v, want a StaleError", i, err)
 		}
 	}
-	if err := g.CheckWhole([]Request{good, absent, stale}); !errors.Is(err, catalog.ErrUnknownTableOrBucket) {
+	if err := g.CheckWhole([]routing.Request{good, absent, stale}); !errors.Is(err, catalog.ErrUnknownTableOrBucket) {
 		t.Errorf("CheckWhole() with two invalid requests = %v, want the first rejection", err)
 	}
 }
@@ -286,13 +287,13 @@ func TestGuard_CheckWhole(t *testing.T) {
 // ever delete that epoch.
 func TestGuard_EpochOfDroppedTable(t *testing.T) {
 	g := newTestGuard(t)
-	g.Apply(GuardUpdate{Epochs: map[catalog.TableID]catalog.Epoch{1: 0, 2: 0}})
-	g.Apply(GuardUpdate{DroppedTables: []catalog.TableID{1}})
+	g.Apply(Update{Epochs: map[catalog.TableID]catalog.Epoch{1: 0, 2: 0}})
+	g.Apply(Update{DroppedTables: []catalog.TableID{1}})
 	if n := len(g.tables); n != 1 {
 		t.Errorf("guard has %d table epochs after one of two tables was dropped, want 1", n)
 	}
-	g.Apply(GuardUpdate{Epochs: map[catalog.TableID]catalog.Epoch{1: 0, 2: 1}})
-	g.Apply(GuardUpdate{Reset: true, Epochs: map[catalog.TableID]catalog.Epoch{1: 0, 2: 1}})
+	g.Apply(Update{Epochs: map[catalog.TableID]catalog.Epoch{1: 0, 2: 1}})
+	g.Apply(Update{Reset: true, Epochs: map[catalog.TableID]catalog.Epoch{1: 0, 2: 1}})
 	if two, known := g.tables[2]; len(g.tables) != 1 || !known || two.epoch != 1 {
 		t.Errorf("guard has %d table epochs and table 2 is at epoch %d, want only table 2 at epoch 1",
 			len(g.tables), two.epoch)
@@ -302,14 +303,14 @@ func TestGuard_EpochOfDroppedTable(t *testing.T) {
 // Requests without a count are rejected until the epoch of their table is known.
 func TestGuard_UnknownEpoch(t *testing.T) {
 	g := newTestGuard(t)
-	g.Apply(GuardUpdate{Activations: active(bucketOf(7, 0), 2, 0, 0)})
+	g.Apply(Update{Activations: active(bucketOf(7, 0), 2, 0, 0)})
 	g.check("epoch unknown", bucketOf(7, 0), 0, catalog.ErrStaleMetadata)
-	if got := g.CheckHistorical(Request{bucketOf(7, 0), 2}, PastBucket{}); got != catalog.ErrStaleMetadata {
+	if got := g.CheckHistorical(routing.Request{Bucket: bucketOf(7, 0), Count: 2}, routing.PastBucket{}); got != catalog.ErrStaleMetadata {
 		t.Errorf("CheckHistorical() with an unknown epoch = %v, want STALE_METADATA", got)
 	}
-	g.Apply(GuardUpdate{Epochs: map[catalog.TableID]catalog.Epoch{1: 0}})
+	g.Apply(Update{Epochs: map[catalog.TableID]catalog.Epoch{1: 0}})
 	g.check("told", bucketOf(7, 0), 0, catalog.Done)
-	if got := g.CheckHistorical(Request{bucketOf(7, 0), 2}, PastBucket{}); got != catalog.Done {
+	if got := g.CheckHistorical(routing.Request{Bucket: bucketOf(7, 0), Count: 2}, routing.PastBucket{}); got != catalog.Done {
 		t.Errorf("CheckHistorical() with a known epoch = %v, want Done", got)
 	}
 }
@@ -321,7 +322,7 @@ func TestGuard_WithoutBucketKey(t *testing.T) {
 	g := newTestGuard(t)
 	here := slices.Concat(active(bucketOf(7, 0), 2, 0, 0), active(bucketOf(7, 1), 2, 0, 0))
 	here[1].Leading = false
-	g.Apply(GuardUpdate{
+	g.Apply(Update{
 		Activations: here, Epochs: map[catalog.TableID]catalog.Epoch{1: 0}, Keyless: map[catalog.TableID]bool{1: true},
 	})
 	for _, epoch := range []catalog.Epoch{1, 2} {
@@ -330,7 +331,7 @@ func TestGuard_WithoutBucketKey(t *testing.T) {
 			g.check("led elsewhere", bucketOf(7, 1), count, catalog.ErrNotLeaderOrFollower)
 			g.check("no such bucket", bucketOf(7, 2), count, catalog.ErrUnknownTableOrBucket)
 		}
-		g.Apply(GuardUpdate{
+		g.Apply(Update{
 			Reset: epoch == 2, Activations: here, Epochs: map[catalog.TableID]catalog.Epoch{1: epoch},
 			Keyless: map[catalog.TableID]bool{1: true},
 		})
@@ -344,10 +345,10 @@ func TestGuard_ManyActivations(t *testing.T) {
 		list = append(list, active(bucketOf(catalog.PartitionID(i), 0), 1, 0, 0)...)
 	}
 	one := newTestGuard(t)
-	one.Apply(GuardUpdate{Activations: list})
+	one.Apply(Update{Activations: list})
 	each := newTestGuard(t)
 	for _, a := range list {
-		each.Apply(GuardUpdate{Activations: []Activation{a}})
+		each.Apply(Update{Activations: []Activation{a}})
 	}
 	for _, g := range []testGuard{one, each} {
 		g.check("last", bucketOf(2999, 0), 1, catalog.Done)
@@ -360,8 +361,8 @@ func TestGuard_ManyActivations(t *testing.T) {
 // Checking a request whose buckets are all accepted does not allocate.
 func TestGuard_CheckEach_NoAllocations(t *testing.T) {
 	g := newTestGuard(t)
-	g.Apply(GuardUpdate{Activations: slices.Concat(active(bucketOf(7, 0), 2, 0, 0), active(bucketOf(8, 0), 2, 0, 0))})
-	list := []Request{{bucketOf(7, 0), 2}, {bucketOf(8, 0), 2}}
+	g.Apply(Update{Activations: slices.Concat(active(bucketOf(7, 0), 2, 0, 0), active(bucketOf(8, 0), 2, 0, 0))})
+	list := []routing.Request{{Bucket: bucketOf(7, 0), Count: 2}, {Bucket: bucketOf(8, 0), Count: 2}}
 	if n := testing.AllocsPerRun(100, func() { g.CheckEach(list); g.Check(list[0]) }); n != 0 {
 		t.Errorf("got %v allocations, want 0", n)
 	}
@@ -370,11 +371,11 @@ func TestGuard_CheckEach_NoAllocations(t *testing.T) {
 // Updates are atomic: concurrent checks never miss a bucket while a snapshot replaces all of them.
 func TestGuard_Concurrent(t *testing.T) {
 	g := newTestGuard(t)
-	list := []Request{{bucketOf(7, 0), 2}, {bucketOf(7, 1), 2}}
+	list := []routing.Request{{Bucket: bucketOf(7, 0), Count: 2}, {Bucket: bucketOf(7, 1), Count: 2}}
 	both := func(epoch catalog.LeaderEpoch) []Activation {
 		return slices.Concat(active(list[0].Bucket, 2, epoch, 0), active(list[1].Bucket, 2, epoch, 0))
 	}
-	g.Apply(GuardUpdate{Activations: both(0)})
+	g.Apply(Update{Activations: both(0)})
 	var checks sync.WaitGroup
 	for range 4 {
 		checks.Go(func() {
@@ -387,7 +388,7 @@ func TestGuard_Concurrent(t *testing.T) {
 		})
 	}
 	for epoch := range catalog.LeaderEpoch(500) {
-		g.Apply(GuardUpdate{Reset: true, Activations: both(epoch + 1)})
+		g.Apply(Update{Reset: true, Activations: both(epoch + 1)})
 	}
 	checks.Wait()
 }

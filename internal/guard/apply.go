@@ -1,4 +1,4 @@
-package routing
+package guard
 
 import (
 	"cmp"
@@ -7,6 +7,7 @@ import (
 	"maps"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/routing"
 )
 
 // Apply applies an update: first epochs and activations, then removals, then drops.
@@ -21,22 +22,22 @@ import (
 // Apply blocks checks while it runs. This takes tens of milliseconds for a snapshot of 100,000
 // replicas, and microseconds for an incremental update.
 //
-// If the update is out of order, Apply returns ErrGuardOrder and changes nothing. Activations with
+// If the update is out of order, Apply returns ErrOrder and changes nothing. Activations with
 // an invalid bucket count are skipped and the rest of the update is applied; the returned error
 // then joins one *CountError for each of them.
-func (g *Guard) Apply(u GuardUpdate) error {
+func (g *Guard) Apply(u Update) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	other := !u.Incarnation.IsZero() && u.Incarnation != g.incarnation
 	switch {
 	case other && !u.Reset && !g.incarnation.IsZero():
-		return fmt.Errorf("%w: incarnation %s after %s without a snapshot", ErrGuardOrder, u.Incarnation, g.incarnation)
+		return fmt.Errorf("%w: incarnation %s after %s without a snapshot", ErrOrder, u.Incarnation, g.incarnation)
 	case other && u.Incarnation.Compare(g.incarnation) < 0:
-		return fmt.Errorf("%w: incarnation %s after %s", ErrGuardOrder, u.Incarnation, g.incarnation)
+		return fmt.Errorf("%w: incarnation %s after %s", ErrOrder, u.Incarnation, g.incarnation)
 	case !other && u.Revision != 0 && u.Revision < g.revision:
-		return fmt.Errorf("%w: revision %d after %d", ErrGuardOrder, u.Revision, g.revision)
+		return fmt.Errorf("%w: revision %d after %d", ErrOrder, u.Revision, g.revision)
 	case other && !g.incarnation.IsZero():
-		g.guardState = NewGuard().guardState // IDs are only meaningful within an incarnation
+		g.guardState = New().guardState // IDs are only meaningful within an incarnation
 	}
 	g.revision = max(u.Revision, g.revision)
 	if !u.Incarnation.IsZero() {
@@ -74,7 +75,7 @@ func (g *Guard) Apply(u GuardUpdate) error {
 // the update.
 func (s *guardState) activate(a *Activation, rev catalog.Revision, before map[guardKey]*guardPartition) error {
 	k := guardKey{a.Bucket.Table, a.Bucket.Partition}
-	if s.droppedTables.has(k.table) || k.partition != NoPartition && s.droppedPartitions.has(k.partition) {
+	if s.droppedTables.has(k.table) || k.partition != routing.NoPartition && s.droppedPartitions.has(k.partition) {
 		return nil
 	}
 	p := s.partitions[k]
@@ -88,7 +89,7 @@ func (s *guardState) activate(a *Activation, rev catalog.Revision, before map[gu
 	case a.Count < 1:
 		return &CountError{Bucket: a.Bucket, Given: a.Count}
 	}
-	if err := CheckBucket(a.Bucket.Bucket, a.Count); err != nil {
+	if err := routing.CheckBucket(a.Bucket.Bucket, a.Count); err != nil {
 		return fmt.Errorf("activation of %s: %w", a.Bucket, err)
 	}
 	if p == nil {

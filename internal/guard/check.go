@@ -1,17 +1,9 @@
-package routing
+package guard
 
 import (
-	"fmt"
-
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/routing"
 )
-
-// Request identifies one bucket in a client request. Count is the bucket count that the client used
-// to compute the bucket ID, or 0 if the client did not send one.
-type Request struct {
-	Bucket TableBucket
-	Count  int32
-}
 
 // Check validates a request for one bucket and returns the first code that applies:
 //
@@ -24,7 +16,7 @@ type Request struct {
 //
 // A request without a count is only accepted if the table's layout epoch is known to be 0. Check
 // does not allocate.
-func (g *Guard) Check(r Request) catalog.Code {
+func (g *Guard) Check(r routing.Request) catalog.Code {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
 	var c guardCursor
@@ -41,7 +33,7 @@ type guardCursor struct {
 	initialized bool
 }
 
-func (c *guardCursor) check(s *guardState, r *Request) catalog.Code {
+func (c *guardCursor) check(s *guardState, r *routing.Request) catalog.Code {
 	if k := (guardKey{r.Bucket.Table, r.Bucket.Partition}); !c.initialized || c.key != k {
 		if !c.initialized || c.key.table != k.table {
 			t, known := s.tables[k.table]
@@ -71,7 +63,7 @@ func (s *guardState) absent(k guardKey) catalog.Code {
 	switch {
 	case s.droppedTables.has(k.table):
 		return catalog.ErrTableNotExist
-	case k.partition != NoPartition && s.droppedPartitions.has(k.partition):
+	case k.partition != routing.NoPartition && s.droppedPartitions.has(k.partition):
 		return catalog.ErrPartitionNotExists
 	default:
 		return catalog.ErrUnknownTableOrBucket
@@ -93,7 +85,7 @@ func (r *Rejections) Err(i int) error { return r.errs[i] }
 // CheckEach checks each bucket of a request independently, so that the accepted buckets can be
 // executed even if others are rejected. If all buckets are accepted, it returns nil and does not
 // allocate.
-func (g *Guard) CheckEach(list []Request) *Rejections {
+func (g *Guard) CheckEach(list []routing.Request) *Rejections {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
 	s := &g.guardState
@@ -114,7 +106,7 @@ func (g *Guard) CheckEach(list []Request) *Rejections {
 // CheckWhole checks a request that succeeds or fails as a whole. Examples are a request for a
 // single bucket, and a request with one bucket count for all its buckets. It returns the first
 // rejection as a *StaleError or a *catalog.Error.
-func (g *Guard) CheckWhole(list []Request) error {
+func (g *Guard) CheckWhole(list []routing.Request) error {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
 	s := &g.guardState
@@ -127,40 +119,13 @@ func (g *Guard) CheckWhole(list []Request) error {
 	return nil
 }
 
-// StaleError reports that a request was routed with a stale bucket count. It contains the current
-// count and epoch, and wraps catalog.ErrStaleMetadata.
-type StaleError struct {
-	Incarnation catalog.Incarnation
-	Revision    catalog.Revision
-	Bucket      TableBucket
-	// Table is the table path and Partition is the partition name. They are empty if unknown.
-	Table, Partition string
-	// Sent is the bucket count that the request contained. Count is the partition's actual count,
-	// and Epoch is the table's layout epoch.
-	Sent, Count int32
-	Epoch       catalog.Epoch
-}
-
-// Error implements the error interface.
-func (e *StaleError) Error() string {
-	if e.Sent == 0 {
-		return fmt.Sprintf("STALE_METADATA: %s was routed without a bucket count, but the count is %d (layout epoch %d)",
-			e.Bucket, e.Count, e.Epoch)
-	}
-	return fmt.Sprintf("STALE_METADATA: %s was routed with %d buckets, but the count is %d (layout epoch %d)", e.Bucket,
-		e.Sent, e.Count, e.Epoch)
-}
-
-// Unwrap returns catalog.ErrStaleMetadata.
-func (e *StaleError) Unwrap() error { return catalog.ErrStaleMetadata }
-
-func (s *guardState) rejection(r *Request, c catalog.Code) error {
+func (s *guardState) rejection(r *routing.Request, c catalog.Code) error {
 	id := r.Bucket.Table
 	switch c {
 	case catalog.Done:
 		return nil
 	case catalog.ErrStaleMetadata:
-		e := &StaleError{
+		e := &routing.StaleError{
 			Incarnation: s.incarnation, Revision: s.revision, Bucket: r.Bucket, Sent: r.Count, Epoch: s.tables[id].epoch,
 		}
 		if p := s.partitions[guardKey{id, r.Bucket.Partition}]; p != nil {
@@ -174,4 +139,33 @@ func (s *guardState) rejection(r *Request, c catalog.Code) error {
 	default:
 		return &catalog.Error{Code: c, Message: r.Bucket.String() + " is not on this server"}
 	}
+}
+
+// CheckHistorical validates a lookup in a dropped partition that was sent to a bucket of the
+// historical partition. It first applies Check to r, and then returns one of these codes:
+//
+//	ErrStaleMetadata          the dropped partition's bucket count is wrong or missing
+//	ErrUnknownTableOrBucket   the feed has not yet reported the dropped partition
+//	Done                      the lookup may be executed
+//
+// While the table's layout epoch is 0, all of its partitions have had the same count. The guard
+// then also accepts requests without a count and requests for partitions that it does not know.
+func (g *Guard) CheckHistorical(r routing.Request, past routing.PastBucket) catalog.Code {
+	g.mu.RLock()
+	defer g.mu.RUnlock()
+	var c guardCursor
+	if code := c.check(&g.guardState, &r); code != catalog.Done {
+		return code
+	}
+	known := g.past[pastKey{r.Bucket.Table, past.Partition}]
+	switch {
+	case past.Count == 0 && c.uncounted:
+		return catalog.Done
+	case past.Count == 0, routing.CheckBucket(past.Bucket, past.Count) != nil, past.Bucket%c.found.count != r.Bucket.Bucket,
+		known != 0 && known != past.Count:
+		return catalog.ErrStaleMetadata
+	case known == 0 && !c.uncounted:
+		return catalog.ErrUnknownTableOrBucket
+	}
+	return catalog.Done
 }

@@ -1,4 +1,4 @@
-package routing
+package client
 
 import (
 	"errors"
@@ -6,21 +6,30 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/routing"
+	"github.com/stavedb/stave/internal/testing/testlayout"
 )
 
 // ledBy returns a partition in which only the listed buckets have a leader.
-func ledBy(id catalog.PartitionID, count int32, led ...int32) *LayoutPartition {
-	p := &LayoutPartition{ID: id, Count: count, leaders: make([]Leader, count)}
-	for i := range p.leaders {
-		p.leaders[i].Server = catalog.NoServer
+func ledBy(t *testing.T, id catalog.PartitionID, count int32, led ...int32) *routing.LayoutPartition {
+	buckets := make([]catalog.Bucket, count)
+	for i := range buckets {
+		buckets[i].Replicas, buckets[i].Leader = []catalog.ServerID{1}, catalog.NoServer
 		if slices.Contains(led, int32(i)) {
-			p.leaders[i].Server = 1
+			buckets[i].Leader, buckets[i].ISR = 1, []catalog.ServerID{1}
 		}
 	}
+	l, err := routing.NewLayout(catalog.Incarnation{}, 1, testlayout.New(t).Layout().Table(), []*catalog.Partition{
+		{ID: id, Name: "p", Buckets: count, Placement: catalog.NewPlacement(buckets)},
+	}, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	p, _ := l.PartitionByID(id)
 	return p
 }
 
-func mustAssign(t *testing.T, a *Assigners, p *LayoutPartition) int32 {
+func mustAssign(t *testing.T, a *assigners, p *routing.LayoutPartition) int32 {
 	t.Helper()
 	b, err := a.Bucket(p)
 	if err != nil || b < 0 || b >= p.Count {
@@ -30,7 +39,7 @@ func mustAssign(t *testing.T, a *Assigners, p *LayoutPartition) int32 {
 }
 
 func TestAssigners_RoundRobinUsesBucketsWithLeaders(t *testing.T) {
-	a, p := NewAssigners(RoundRobin, 7), ledBy(5, 4, 0, 2, 3)
+	a, p := newAssigners(true, 7), ledBy(t, 5, 4, 0, 2, 3)
 	var got []int32
 	for range 6 {
 		got = append(got, mustAssign(t, a, p))
@@ -43,7 +52,7 @@ func TestAssigners_RoundRobinUsesBucketsWithLeaders(t *testing.T) {
 
 // Sticky mode switches buckets once per batch, even if several callers report the same full batch.
 func TestAssigners_StickySwitchesOncePerBatch(t *testing.T) {
-	a, p := NewAssigners(Sticky, 7), ledBy(5, 4, 0, 2, 3)
+	a, p := newAssigners(false, 7), ledBy(t, 5, 4, 0, 2, 3)
 	for range 20 {
 		first := mustAssign(t, a, p)
 		for range 5 {
@@ -60,7 +69,7 @@ func TestAssigners_StickySwitchesOncePerBatch(t *testing.T) {
 				second, b)
 		}
 	}
-	one := ledBy(6, 4, 2)
+	one := ledBy(t, 6, 4, 2)
 	a.NewBatch(one, mustAssign(t, a, one))
 	if b := mustAssign(t, a, one); b != 2 {
 		t.Errorf("Bucket() = %d, want 2, which is the only bucket with a leader", b)
@@ -69,16 +78,16 @@ func TestAssigners_StickySwitchesOncePerBatch(t *testing.T) {
 
 // A refreshed partition and a different partition each get fresh state.
 func TestAssigners_ResetOnRefresh(t *testing.T) {
-	a := NewAssigners(Sticky, 3)
-	old := ledBy(5, 4, 3)
+	a := newAssigners(false, 3)
+	old := ledBy(t, 5, 4, 3)
 	if b := mustAssign(t, a, old); b != 3 {
 		t.Errorf("bucket = %d, want 3", b)
 	}
-	again := ledBy(5, 4, 1)
+	again := ledBy(t, 5, 4, 1)
 	if b := mustAssign(t, a, again); b != 1 {
 		t.Errorf("Bucket() = %d after a refresh, want a bucket chosen from the new metadata", b)
 	}
-	if b := mustAssign(t, a, ledBy(6, 2, 0)); b != 0 {
+	if b := mustAssign(t, a, ledBy(t, 6, 2, 0)); b != 0 {
 		t.Errorf("bucket for another partition = %d, want 0", b)
 	}
 	if n := len(a.mu.byID); n != 2 {
@@ -88,17 +97,17 @@ func TestAssigners_ResetOnRefresh(t *testing.T) {
 	if n := len(a.mu.byID); n != 1 {
 		t.Errorf("got %d assigners, want 1", n)
 	}
-	mustAssign(t, a, ledBy(7, 3)) // no bucket has a leader
-	if _, err := a.Bucket(&LayoutPartition{Err: catalog.ErrStaleMetadata}); !errors.Is(err, catalog.ErrStaleMetadata) {
+	mustAssign(t, a, ledBy(t, 7, 3)) // no bucket has a leader
+	if _, err := a.Bucket(&routing.LayoutPartition{Err: catalog.ErrStaleMetadata}); !errors.Is(err, catalog.ErrStaleMetadata) {
 		t.Errorf("Bucket() with an unknown bucket count: error = %v, want STALE_METADATA", err)
 	}
 }
 
 // The number of tracked partitions stays within the limit.
 func TestAssigners_Bounded(t *testing.T) {
-	a := NewAssigners(RoundRobin, 1)
+	a := newAssigners(true, 1)
 	for id := range catalog.PartitionID(assignerLimit + 10) {
-		mustAssign(t, a, &LayoutPartition{ID: id, Count: 1})
+		mustAssign(t, a, &routing.LayoutPartition{ID: id, Count: 1})
 	}
 	if n := len(a.mu.byID); n > assignerLimit {
 		t.Errorf("got %d assigners, want at most assignerLimit", n)
@@ -108,27 +117,27 @@ func TestAssigners_Bounded(t *testing.T) {
 // The bucket key determines a row's bucket. If the table has no bucket key, the assigner chooses
 // the bucket.
 func TestLayout_RouteAny(t *testing.T) {
-	w := newTestCatalog(t)
-	w.create("p")
-	a := NewAssigners(RoundRobin, 1)
-	keyed := w.layout()
-	want := w.route(3, "p")
+	w := testlayout.New(t)
+	w.Create("p")
+	a := newAssigners(true, 1)
+	keyed := w.Layout()
+	want := w.Route(3, "p")
 	for range 5 {
-		if r, err := keyed.RouteAny(row(3, "p"), &Scratch{}, a); err != nil || r.Bucket != want.Bucket {
+		if r, err := keyed.RouteAny(testlayout.Row(3, "p"), &routing.Scratch{}, a.Bucket); err != nil || r.Bucket != want.Bucket {
 			t.Errorf("%+v, %v", r, err)
 		}
 	}
-	w.must(catalog.CreateTable{
+	w.Must(catalog.CreateTable{
 		Table: "d.log", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}}, Buckets: catalog.Some[int32](3),
 	})
-	l, err := layoutOf(w.b.Publish(), "d.log")
+	l, err := testlayout.Of(w.State(), "d.log")
 	if err != nil {
 		t.Fatal(err)
 	}
 	seen := map[int32]bool{}
 	for range 3 {
-		r, err := l.RouteAny([]Value{Int(1)}, &Scratch{}, a)
-		if err != nil || r.Count != 3 || r.Partition != NoPartition {
+		r, err := l.RouteAny([]routing.Value{routing.Int(1)}, &routing.Scratch{}, a.Bucket)
+		if err != nil || r.Count != 3 || r.Partition != routing.NoPartition {
 			t.Fatalf("%+v, %v", r, err)
 		}
 		seen[r.Bucket] = true

@@ -1,4 +1,6 @@
-package routing
+// Package guard validates the bucket and the bucket count of requests to a tablet server. It does
+// not check the lease; package tablet does that.
+package guard
 
 import (
 	"errors"
@@ -6,12 +8,13 @@ import (
 	"sync"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/routing"
 )
 
 // Activation notifies a tablet server of the state of one of its replicas. It includes the bucket
 // count, so that a leader can validate requests as soon as it is activated.
 type Activation struct {
-	Bucket TableBucket
+	Bucket routing.TableBucket
 	// Table is the table path and Partition is the partition name. They are only used in errors and
 	// may be empty.
 	Table, Partition string
@@ -23,8 +26,8 @@ type Activation struct {
 	ISR []catalog.ServerID
 }
 
-// GuardUpdate is one update from the replica feed.
-type GuardUpdate struct {
+// Update is one update from the replica feed.
+type Update struct {
 	// Incarnation and Revision identify the catalog state after the update. If they are zero, the
 	// guard does not check the order of updates.
 	Incarnation catalog.Incarnation
@@ -35,7 +38,7 @@ type GuardUpdate struct {
 	// bucket, so the guard does not check bucket counts for them.
 	Keyless     map[catalog.TableID]bool
 	Activations []Activation
-	Removed     []TableBucket
+	Removed     []routing.TableBucket
 	// DroppedTables and DroppedPartitions list permanently dropped objects. Their IDs are never
 	// reused.
 	DroppedTables     []catalog.TableID
@@ -46,15 +49,15 @@ type GuardUpdate struct {
 	Past []catalog.PastPartition
 }
 
-// ErrGuardOrder is returned for an update that is older than the previous one, or that changes the
+// ErrOrder is returned for an update that is older than the previous one, or that changes the
 // incarnation without setting Reset.
-var ErrGuardOrder = errors.New("routing: update out of order")
+var ErrOrder = errors.New("guard: update out of order")
 
 // CountError reports an activation with an invalid bucket count. A count is invalid if it is less
 // than 1, or if it differs from the partition's known count, which never changes. The error
 // indicates a bug in the replica feed. It wraps ErrBucketCount.
 type CountError struct {
-	Bucket TableBucket
+	Bucket routing.TableBucket
 	// Given is the count in the activation. Known is the partition's known count, or 0 if there is
 	// none.
 	Given, Known int32
@@ -62,12 +65,12 @@ type CountError struct {
 
 // Error implements the error interface.
 func (e *CountError) Error() string {
-	return fmt.Sprintf("%v: activation of %s specifies %d buckets, but the known count is %d", ErrBucketCount,
+	return fmt.Sprintf("%v: activation of %s specifies %d buckets, but the known count is %d", routing.ErrBucketCount,
 		e.Bucket, e.Given, e.Known)
 }
 
 // Unwrap returns ErrBucketCount.
-func (e *CountError) Unwrap() error { return ErrBucketCount }
+func (e *CountError) Unwrap() error { return routing.ErrBucketCount }
 
 // Guard rejects misrouted requests. A tablet server consults the guard before executing each
 // request, and keeps the guard up to date with activations and table epochs from the replica feed.
@@ -144,8 +147,8 @@ type guardBucket struct {
 	isr         []catalog.ServerID
 }
 
-// NewGuard returns an empty guard, which rejects every request.
-func NewGuard() *Guard {
+// New returns an empty guard, which rejects every request.
+func New() *Guard {
 	g := &Guard{}
 	g.reset()
 	return g
@@ -170,7 +173,7 @@ func (g *Guard) Count(table catalog.TableID, partition catalog.PartitionID) (int
 
 // Replica returns the latest activation of a bucket, and reports whether this server hosts the
 // bucket.
-func (g *Guard) Replica(b TableBucket) (Activation, bool) {
+func (g *Guard) Replica(b routing.TableBucket) (Activation, bool) {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
 	p := g.partitions[guardKey{b.Table, b.Partition}]

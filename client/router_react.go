@@ -1,27 +1,19 @@
-package routing
+package client
 
 import (
-	"errors"
 	"fmt"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/routing"
 )
 
-// Errors returned when a request must not be retried.
-var (
-	// ErrSameRoute is returned when a retry would use a route that was already rejected.
-	ErrSameRoute = errors.New("routing: new route is the same as the rejected route")
-	// ErrAttempts is returned when a request has used up its attempts.
-	ErrAttempts = errors.New("routing: attempt limit reached")
-)
-
-// Reaction describes how a client should handle the response code for one bucket.
-type Reaction struct {
+// reaction describes how a client should handle the response code for one bucket.
+type reaction struct {
 	// If Fail is true, the error is returned to the caller immediately. The rows must be rerouted
 	// before they are resent.
 	Fail bool
 	// If Retry is true, the same request is resent. If Refresh is also true, the request is resent
-	// only if AfterRefresh allows it.
+	// only if afterRefresh allows it.
 	Retry bool
 	// If Refresh is true, the partition's layout is reloaded before the retry.
 	Refresh bool
@@ -30,7 +22,7 @@ type Reaction struct {
 	DropPartition, DropTable bool
 }
 
-// React returns the reaction to a response code:
+// react returns the reaction to a response code:
 //
 //	Done                                           none
 //	STALE_METADATA, PARTITION_NOT_EXISTS           Fail, DropPartition
@@ -42,73 +34,73 @@ type Reaction struct {
 //
 // A request with a stale route is never retried, because its rows may belong to different buckets
 // under the partition's actual count.
-func React(c catalog.Code) Reaction {
+func react(c catalog.Code) reaction {
 	switch c {
 	case catalog.Done:
-		return Reaction{}
+		return reaction{}
 	case catalog.ErrStaleMetadata, catalog.ErrPartitionNotExists:
-		return Reaction{Fail: true, DropPartition: true}
+		return reaction{Fail: true, DropPartition: true}
 	case catalog.ErrTableNotExist:
-		return Reaction{Fail: true, DropTable: true}
+		return reaction{Fail: true, DropTable: true}
 	case catalog.ErrNetwork, catalog.ErrNotLeaderOrFollower, catalog.ErrUnknownTableOrBucket,
 		catalog.ErrLeaderNotAvailable:
-		return Reaction{Refresh: true, Retry: true}
+		return reaction{Refresh: true, Retry: true}
 	case catalog.ErrCorruptMessage, catalog.ErrSchemaNotExist, catalog.ErrLogStorage, catalog.ErrKVStorage,
 		catalog.ErrCorruptRecord, catalog.ErrRequestTimeOut, catalog.ErrStorage,
 		catalog.ErrNotEnoughReplicasAfterAppend, catalog.ErrNotEnoughReplicas, catalog.ErrDiskWriteLocked,
 		catalog.ErrStorageBackpressure, catalog.ErrHistoricalPartitionThrottled:
-		return Reaction{Retry: true}
+		return reaction{Retry: true}
 	default:
-		return Reaction{Fail: true}
+		return reaction{Fail: true}
 	}
 }
 
-// AfterRefresh decides whether a request may be retried on its original route after the layout has
+// afterRefresh decides whether a request may be retried on its original route after the layout has
 // been refreshed, and returns nil if it may. The attempt parameter is the number of attempts so
 // far, starting at 1. The limit parameter is the maximum number of attempts, and must be at least
 // 1.
 //
 // If a route was computed with a bucket count that is too large, it can refer to a nonexistent
 // bucket. Servers cannot distinguish this from a bucket that has not been created yet, so the
-// client must compare counts after every refresh. AfterRefresh returns:
+// client must compare counts after every refresh. afterRefresh returns:
 //
 //   - catalog.ErrTableNotExist if the table was replaced.
 //   - catalog.ErrPartitionNotExists if the partition was dropped.
 //   - catalog.ErrStaleMetadata if the partition's bucket count is unknown.
 //   - A *StaleError if the partition's count differs from the route's count.
 //   - ErrAttempts if the attempt limit was reached.
-func AfterRefresh(pinned Route, fresh *Layout, attempt, limit int) error {
+func afterRefresh(pinned routing.Route, fresh *routing.Layout, attempt, limit int) error {
 	b := pinned.TableBucket()
-	if fresh.incarnation != pinned.Incarnation || fresh.table.ID != pinned.Table {
+	if fresh.Incarnation() != pinned.Incarnation || fresh.Table().ID != pinned.Table {
 		return &catalog.Error{
-			Code: catalog.ErrTableNotExist, Message: b.String() + " no longer belongs to table " + fresh.table.Path,
+			Code: catalog.ErrTableNotExist, Message: b.String() + " no longer belongs to table " + fresh.Table().Path,
 		}
 	}
 	p, ok := fresh.PartitionByID(pinned.Partition)
 	switch {
 	case !ok:
 		return &catalog.Error{
-			Code: catalog.ErrPartitionNotExists, Message: b.String() + " no longer belongs to table " + fresh.table.Path,
+			Code: catalog.ErrPartitionNotExists, Message: b.String() + " no longer belongs to table " + fresh.Table().Path,
 		}
 	case p.Err != nil:
 		return p.Err
 	case p.Count != pinned.Count:
-		return &StaleError{
-			Incarnation: fresh.incarnation, Revision: p.Revision, Bucket: b, Table: fresh.table.Path, Partition: p.Name,
-			Sent: pinned.Count, Count: p.Count, Epoch: fresh.table.Epoch,
+		return &routing.StaleError{
+			Incarnation: fresh.Incarnation(), Revision: p.Revision, Bucket: b, Table: fresh.Table().Path, Partition: p.Name,
+			Sent: pinned.Count, Count: p.Count, Epoch: fresh.Table().Epoch,
 		}
 	case attempt >= limit:
-		return fmt.Errorf("%w: %s after %d attempts", ErrAttempts, b, attempt)
+		return fmt.Errorf("%w: %s after %d attempts", routing.ErrAttempts, b, attempt)
 	}
 	return nil
 }
 
-// CheckReroute returns ErrSameRoute if the next route has the same partition and bucket count as
+// checkReroute returns ErrSameRoute if the next route has the same partition and bucket count as
 // the stale route. Such a route yields the same bucket and would be rejected again.
-func CheckReroute(stale, next Route) error {
+func checkReroute(stale, next routing.Route) error {
 	if stale.Incarnation == next.Incarnation && stale.Table == next.Table && stale.Partition == next.Partition &&
 		stale.Count == next.Count {
-		return fmt.Errorf("%w: %s with %d buckets", ErrSameRoute, next.TableBucket(), next.Count)
+		return fmt.Errorf("%w: %s with %d buckets", routing.ErrSameRoute, next.TableBucket(), next.Count)
 	}
 	return nil
 }
