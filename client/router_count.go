@@ -7,16 +7,17 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/routing"
+	"github.com/stavedb/stave/routing/sink"
 )
 
-// CountSource returns a routing.CountSource that reads the cluster's metadata. Its Create method
+// CountSource returns a sink.CountSource that reads the cluster's metadata. Its Create method
 // creates a missing partition, and returns the partition's ID and bucket count from the same
 // layout.
 //
 // The source is tied to the table that the router currently has cached. If that table is dropped
 // and recreated, every call fails with catalog.ErrTableNotExist, and the caller must create a new
-// routing.Channels.
-func (r *Router) CountSource() routing.CountSource {
+// sink.Channels.
+func (r *Router) CountSource() sink.CountSource {
 	s := countSource{r: r}
 	if l := r.layout.current.Load(); l != nil {
 		s.table = catalog.Some(l.Table().ID)
@@ -29,21 +30,21 @@ type countSource struct {
 	table catalog.Opt[catalog.TableID]
 }
 
-// Lookup implements routing.CountSource. It neither creates the partition nor waits for it to be
+// Lookup implements sink.CountSource. It neither creates the partition nor waits for it to be
 // created.
-func (s countSource) Lookup(ctx context.Context, partition string) (routing.PartitionCount, error) {
+func (s countSource) Lookup(ctx context.Context, partition string) (sink.PartitionCount, error) {
 	l, err := s.read(ctx, partition, false)
 	if err != nil {
-		return routing.PartitionCount{}, err
+		return sink.PartitionCount{}, err
 	}
-	out := routing.PartitionCount{Default: l.Table().Buckets}
+	out := sink.PartitionCount{Default: l.Table().Buckets}
 	if p, ok := l.Partition(partition); ok {
 		out.Exists, out.Partition, err = true, bucketsOf(p), p.Err
 	}
 	return out, err
 }
 
-// Create implements routing.CountSource.
+// Create implements sink.CountSource.
 func (s countSource) Create(ctx context.Context, partition string) (routing.PartitionBuckets, error) {
 	l, err := s.read(ctx, partition, true)
 	if err != nil {

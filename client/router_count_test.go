@@ -6,16 +6,16 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/routing"
+	"github.com/stavedb/stave/routing/sink"
 )
 
-func channelsOf(t *testing.T, r *Router, n int32, strict bool) *routing.Channels {
+func channelsOf(t *testing.T, r *Router, n int32, strict bool) *sink.Channels {
 	t.Helper()
 	l, err := r.Layout(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	c, err := routing.NewChannels(routing.ChannelConfig{
+	c, err := sink.NewChannels(sink.ChannelConfig{
 		Keys: l.Keys(), Channels: n, Source: r.CountSource(), Strict: strict,
 	})
 	if err != nil {
@@ -78,7 +78,7 @@ func TestRouter_ChannelsFollow(t *testing.T) {
 		f.must(createDTs("p1"))
 		r := openRouter(t, f.client(), RouterOptions{})
 		c := channelsOf(t, r, 4, false)
-		all := func(c *routing.Channels) (out [40]int32) {
+		all := func(c *sink.Channels) (out [40]int32) {
 			for i := range out {
 				var err error
 				if out[i], err = c.Channel(t.Context(), rowOf(int32(i+1), "p1")); err != nil {
@@ -110,7 +110,7 @@ func TestRouter_ChannelsOfReplacedTable(t *testing.T) {
 		strict, loose := channelsOf(t, r, 4, true), channelsOf(t, r, 4, false)
 		f.must(catalog.DropTable{Table: orders}, other)
 		n := f.traffic()
-		for _, c := range []*routing.Channels{strict, loose} {
+		for _, c := range []*sink.Channels{strict, loose} {
 			_, err := c.Channel(t.Context(), rowOf(1, "2026-12-01"))
 			wantCode(t, "replaced", err, catalog.ErrTableNotExist)
 		}
@@ -128,7 +128,7 @@ func TestRouter_ChannelsMetadataUnavailable(t *testing.T) {
 		r := openRouter(t, f.client(WithTimeout(time.Second)), RouterOptions{})
 		c := channelsOf(t, r, 4, false)
 		f.hook(func(*fakeNode, any) error { return errDown }, nil)
-		if _, err := c.Channel(t.Context(), rowOf(1, "p1")); !errors.Is(err, routing.ErrCountUnknown) ||
+		if _, err := c.Channel(t.Context(), rowOf(1, "p1")); !errors.Is(err, sink.ErrCountUnknown) ||
 			!errors.Is(err, catalog.ErrUnavailable) {
 			t.Errorf("%v", err)
 		}

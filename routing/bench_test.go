@@ -71,14 +71,3 @@ func BenchmarkPartitionNamer(b *testing.B) {
 		}
 	}
 }
-
-func BenchmarkShuffle_Channel(b *testing.B) {
-	s := mustShuffle(b, 5)
-	ref := NamedPartition("2024-09-10$07")
-	b.ReportAllocs()
-	for b.Loop() {
-		if _, err := s.Channel(ref, 3, 6); err != nil {
-			b.Fatal(err)
-		}
-	}
-}

@@ -40,7 +40,7 @@ var (
 	ErrLakeValue = errors.New("routing: the lake might use a different bucket")
 )
 
-// Errors returned when mapping a key to a bucket or a bucket to a channel.
+// Errors returned when mapping a key to a bucket.
 var (
 	// ErrEmptyKey is returned for an empty key if the format does not allow one.
 	ErrEmptyKey = errors.New("routing: empty bucket key")
@@ -50,22 +50,6 @@ var (
 	ErrBucketCount = errors.New("routing: invalid bucket count")
 	// ErrBucketRange is returned for a bucket ID outside its partition's range [0, count).
 	ErrBucketRange = errors.New("routing: bucket out of range")
-	// ErrParallelism is returned when the number of channels or readers is less than 1, or a
-	// subtask index is out of range.
-	ErrParallelism = errors.New("routing: invalid parallelism")
-)
-
-// Errors returned when restoring checkpoint fragments.
-var (
-	// ErrRestoreState is returned when the fragments cannot belong to one checkpoint of the current table.
-	ErrRestoreState = errors.New("routing: invalid restored state")
-	// ErrConflictingOffsets is returned when two fragments claim different offsets for one bucket.
-	ErrConflictingOffsets = errors.New("routing: conflicting checkpoint offsets")
-	// ErrDataInconsistency is returned when a bucket's log ends before the offset that was recorded
-	// in the checkpoint.
-	ErrDataInconsistency = errors.New("routing: data inconsistency")
-	// ErrMissingOffset is returned when the current log end offset of an owned bucket is unknown.
-	ErrMissingOffset = errors.New("routing: missing current offset")
 )
 
 // ColumnError describes a column that an encoder rejected. It wraps a sentinel error such as

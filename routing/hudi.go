@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/javahash"
 )
 
 // Hudi's placeholders for a null and an empty string in a record key.
@@ -28,7 +29,7 @@ func (e *KeyEncoder) appendHudi(dst []byte, row []Value) ([]byte, error) {
 		case v.IsNull() && c.notNull && !c.nullObject():
 			return dst, e.reject(i, v)
 		case v.IsNull() && single:
-			element = JavaStringHash(hudiNull)
+			element = javahash.String(hudiNull)
 		case v.IsNull(): // a null element counts as 0
 		case v.kind != c.value || v.violation(c) != "":
 			return dst, e.reject(i, v)
@@ -36,10 +37,10 @@ func (e *KeyEncoder) appendHudi(dst []byte, row []Value) ([]byte, error) {
 			if reason := hudiReserved(v.s); reason != "" && !single {
 				return dst, e.columnError(i, ErrReservedValue, reason)
 			}
-			element = JavaStringHash(v.s)
+			element = javahash.String(v.s)
 		default:
 			var buf [64]byte
-			element = javaHashASCII(appendJavaText(buf[:0], c, v))
+			element = javahash.ASCII(appendJavaText(buf[:0], c, v))
 		}
 		h = 31*h + uint32(element)
 	}

@@ -74,14 +74,13 @@ func TestLakeValue_AllPaths(t *testing.T) {
 		Properties: append([]catalog.Property{{Key: catalog.PropHistorical, Value: "true"}}, historicalNeeds...),
 	})
 	w.create("p")
-	l, channels := w.layout(), newChannels(t, &catalogSource{w: w}, 3, false)
+	l := w.layout()
 	for millis, want := range map[int32]error{1000: nil, 1001: ErrLakeValue} {
 		row, errs := []Value{TimeOfDay(millis), String("p")}, map[string]error{}
 		_, errs["Route"] = l.Route(row, &Scratch{})
 		_, errs["RouteAny"] = l.RouteAny(row, &Scratch{}, nil)
 		_, errs["Explain"] = l.Explain(row)
 		_, errs["Historical"] = l.Historical(row, 4, &Scratch{})
-		_, errs["Channel"] = channels.Channel(t.Context(), row)
 		for path, err := range errs {
 			if !errors.Is(err, want) {
 				t.Errorf("%s(%#v) returned %v, want %v", path, row, err, want)

@@ -44,14 +44,6 @@ type PartitionBuckets struct {
 	Count int32
 }
 
-// Ref returns the PartitionRef that identifies p to a Shuffle.
-func (p PartitionBuckets) Ref() PartitionRef {
-	if p.ID == NoPartition {
-		return PartitionRef{}
-	}
-	return NamedPartition(p.Name)
-}
-
 // Buckets yields every bucket of the given partitions, in partition order and then by bucket ID.
 // Always enumerate a table's buckets this way, because existing partitions may not have the table's
 // default bucket count.
@@ -65,23 +57,4 @@ func Buckets(tableID catalog.TableID, partitions []PartitionBuckets) iter.Seq2[P
 			}
 		}
 	}
-}
-
-// SplitOwner returns the reader for a bucket, in the range [0, readers). The buckets of a partition
-// are assigned to consecutive readers, starting at an index derived from the partition ID, or at 0
-// for NoPartition. It returns ErrBucketRange if bucket is negative, and ErrParallelism if readers
-// is less than 1.
-func SplitOwner(partitionID catalog.PartitionID, bucket, readers int32) (int32, error) {
-	if readers < 1 {
-		return 0, fmt.Errorf("%w: reader count is %d, must be at least 1", ErrParallelism, readers)
-	}
-	if bucket < 0 {
-		return 0, fmt.Errorf("%w: bucket %d is negative", ErrBucketRange, bucket)
-	}
-	var start int32
-	if partitionID != NoPartition {
-		folded := uint32(partitionID) ^ uint32(partitionID>>32)
-		start = int32((folded*31)&0x7fffffff) % readers
-	}
-	return int32((int64(start) + int64(bucket)) % int64(readers)), nil
 }

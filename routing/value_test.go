@@ -5,7 +5,6 @@ import (
 	"math/big"
 	"testing"
 	"time"
-	"unicode/utf16"
 
 	"pgregory.net/rapid"
 
@@ -94,20 +93,6 @@ func TestAppendISODateTime_Forms(t *testing.T) {
 			t.Errorf("timestamp with %d ms and %d ns was formatted as %s, want %s", tt.millis, tt.nanos, got, tt.want)
 		}
 	}
-}
-
-// The string hash runs over UTF-16 code units, as Java's does.
-func TestJavaStringHash_AgainstUTF16(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		s := rapid.String().Draw(t, "text")
-		var want int32
-		for _, unit := range utf16.Encode([]rune(s)) {
-			want = 31*want + int32(unit)
-		}
-		if got := JavaStringHash(s); got != want {
-			t.Fatalf("JavaStringHash(%q) = %d, want %d", s, got, want)
-		}
-	})
 }
 
 // NaN has the same key whether it comes from a Go program, a JSON row or a Java program. Java's

@@ -11,11 +11,9 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/parquet-go/parquet-go"
-
 	"github.com/stavedb/stave/catalog"
 	pb "github.com/stavedb/stave/examples/bucketkv/v1"
-	"github.com/stavedb/stave/routing"
+	"github.com/stavedb/stave/routing/sink"
 )
 
 // lake is a directory of Parquet files. Each snapshot adds these files:
@@ -42,7 +40,7 @@ type row struct {
 // snapshot identifies a lake snapshot of a table. An ID of 0 means that there is no snapshot.
 type snapshot struct {
 	ID    catalog.SnapshotID
-	Round routing.Round
+	Round sink.Round
 }
 
 const (
@@ -107,7 +105,7 @@ func (l *lake) stage(t catalog.TableID, id catalog.SnapshotID) (string, error) {
 }
 
 // commit commits a staged snapshot, making it the newest.
-func (l *lake) commit(dir string, r routing.Round) error {
+func (l *lake) commit(dir string, r sink.Round) error {
 	raw, err := json.Marshal(r)
 	if err != nil {
 		return err

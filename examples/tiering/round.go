@@ -11,6 +11,7 @@ import (
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/examples/bucketkv/kv"
 	"github.com/stavedb/stave/routing"
+	"github.com/stavedb/stave/routing/sink"
 )
 
 // service copies a table to a lake. The lake is the source of truth for how much has been copied.
@@ -37,7 +38,7 @@ func (s *service) round(ctx context.Context) (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	next, ended, err := l.NextRound(last.Round)
+	next, ended, err := sink.NextRound(l, last.Round)
 	if err != nil {
 		return 0, err
 	}
@@ -76,7 +77,7 @@ type copied struct {
 
 // copy writes the new rows of each bucket to a separate file and advances the offsets. It returns
 // an error only if writing to the lake fails.
-func (s *service) copy(ctx context.Context, l *routing.Layout, next *routing.Round, dir string) (copied, error) {
+func (s *service) copy(ctx context.Context, l *routing.Layout, next *sink.Round, dir string) (copied, error) {
 	var done copied
 	for i := range next.Offsets {
 		o := &next.Offsets[i]

@@ -11,7 +11,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/autopartition"
 	"github.com/stavedb/stave/internal/wire"
-	"github.com/stavedb/stave/routing"
+	"github.com/stavedb/stave/routing/sink"
 )
 
 // RoutePartition implements pb.CatalogServer.
@@ -127,13 +127,13 @@ func checkCreatable(v view, t *catalog.Table, spec catalog.PartitionSpec) error 
 // channelOf returns the channel of a bucket. The count argument is the bucket count of the
 // partition or unpartitioned table.
 func channelOf(channels int32, t *catalog.Table, partition string, bucket, count int32) (int32, error) {
-	shuffle, err := routing.NewShuffle(channels)
+	shuffle, err := sink.NewShuffle(channels)
 	if err != nil {
 		return 0, err
 	}
-	var ref routing.PartitionRef
+	var ref sink.PartitionRef
 	if t.Partitioned() {
-		ref = routing.NamedPartition(partition)
+		ref = sink.NamedPartition(partition)
 	}
 	return shuffle.Channel(ref, bucket, count)
 }

@@ -43,12 +43,14 @@ var allowedImports = map[string][]string{
 		"internal/consensus", "internal/codec", "internal/consensus/raftlog", "internal/consensus/raftnet",
 		"internal/configerr",
 	},
-	"routing":      {"catalog"},
+	"routing":           {"catalog", "internal/javahash"},
+	"routing/sink":      {"catalog", "routing", "internal/javahash"},
+	"internal/javahash": {},
 	"api":          {"catalog", "routing", "api/stave/v1"},
 	"api/stave/v1": {},
 	"internal/server": {
 		"api", "api/stave/v1", "internal/wire", "internal/autopartition", "catalog", "certs", "internal/feed", "raftnode",
-		"watch", "routing", "internal/server/console", "internal/admission",
+		"watch", "routing", "routing/sink", "internal/server/console", "internal/admission",
 	},
 	"internal/zookeeper":      {"catalog", "raftnode", "internal/admission"},
 	"internal/wire":           {"api", "api/stave/v1", "catalog"},
@@ -56,7 +58,7 @@ var allowedImports = map[string][]string{
 	"internal/admission":      {},
 	"internal/server/console": {},
 	"client": {
-		"api", "api/stave/v1", "internal/wire", "catalog", "certs", "routing", "internal/autopartition",
+		"api", "api/stave/v1", "internal/wire", "catalog", "certs", "routing", "routing/sink", "internal/autopartition",
 	},
 	"tablet": {
 		"api", "api/stave/v1", "internal/wire", "catalog", "client", "internal/codec", "internal/feed", "routing",

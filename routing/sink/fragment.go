@@ -1,4 +1,4 @@
-package routing
+package sink
 
 import (
 	"encoding/binary"
@@ -6,6 +6,7 @@ import (
 	"math"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/routing"
 )
 
 const (
@@ -36,7 +37,7 @@ func AppendFragment(dst []byte, f *Fragment) ([]byte, error) {
 				o.Bucket, f.TableID)
 		}
 		switch id := o.Bucket.Partition; {
-		case id == NoPartition:
+		case id == routing.NoPartition:
 			dst = append(dst, 0)
 		case id > math.MaxInt64:
 			return dst[:start], fmt.Errorf("%w: partition ID %d exceeds 63 bits", ErrRestoreState, id)
@@ -83,7 +84,7 @@ func DecodeFragment(data []byte) (*Fragment, error) {
 }
 
 func (f *Fragment) decodeEntry(o *BucketOffset, data []byte) ([]byte, error) {
-	o.Bucket = TableBucket{Table: f.TableID, Partition: NoPartition}
+	o.Bucket = routing.TableBucket{Table: f.TableID, Partition: routing.NoPartition}
 	size := fragmentMinEntry
 	if len(data) > 0 && data[0] == 1 {
 		size = fragmentMaxEntry

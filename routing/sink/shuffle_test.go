@@ -1,4 +1,4 @@
-package routing
+package sink
 
 import (
 	"math"
@@ -9,6 +9,9 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/javahash"
+	"github.com/stavedb/stave/routing"
+	"github.com/stavedb/stave/internal/testing/testlayout"
 )
 
 func mustShuffle(t testing.TB, channels int32) Shuffle {
@@ -32,7 +35,7 @@ func TestShuffle_Channel_Vectors(t *testing.T) {
 		Want      []int32 `json:"channel_by_bucket"`
 	}
 	smallest := 0
-	for _, r := range readVectors[row](t, "flink_channels.json", 180).Rows {
+	for _, r := range testlayout.Vectors[row](t, "../../testdata/vectors/flink_channels.json", 180) {
 		var ref PartitionRef
 		want := r.Want
 		if r.Partition != nil {
@@ -97,8 +100,8 @@ func TestShuffle_Channel_Formula(t *testing.T) {
 // Every hash, including math.MinInt32, yields a channel in the range 0..channels-1.
 func TestShuffle_Channel_NeverNegative(t *testing.T) {
 	for _, name := range []string{"GydZG_", "polygenelubricants", "DESIGNING WORKHOUSES"} {
-		if h := JavaStringHash(name); h != math.MinInt32 {
-			t.Fatalf("JavaStringHash(%q) = %d, want math.MinInt32", name, h)
+		if h := javahash.String(name); h != math.MinInt32 {
+			t.Fatalf("javahash.String(%q) = %d, want math.MinInt32", name, h)
 		}
 	}
 	rapid.Check(t, func(t *rapid.T) {
@@ -130,15 +133,15 @@ type rescaleRow struct {
 // also recovers the bucket. If they use a count that was captured before a rescale, each key gets
 // the same wrong channel as in Fluss.
 func TestShuffle_RescaleVectors(t *testing.T) {
-	e, err := NewKeyEncoder(FormatFluss, []catalog.Column{{Name: "id", Type: "INT"}})
+	e, err := routing.NewKeyEncoder(routing.FormatFluss, []catalog.Column{{Name: "id", Type: "INT"}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, r := range readVectors[rescaleRow](t, "rescale_channels.json", 4).Rows {
+	for _, r := range testlayout.Vectors[rescaleRow](t, "../../testdata/vectors/rescale_channels.json", 4) {
 		s := mustShuffle(t, r.Parallelism)
 		ref := NamedPartition(r.Partition)
 		place := func(id, count int32) (bucket, channel int32) {
-			bucket, _, err := e.Bucket(nil, []Value{Int(id)}, count)
+			bucket, _, err := e.Bucket(nil, []routing.Value{routing.Int(id)}, count)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -195,15 +198,26 @@ func TestShuffle_Errors(t *testing.T) {
 	s := mustShuffle(t, 4)
 	for _, bucket := range []int32{-1, 2, math.MaxInt32, math.MinInt32} {
 		_, err := s.Channel(NamedPartition("p1"), bucket, 2)
-		wantError(t, err, ErrBucketRange)
+		wantError(t, err, routing.ErrBucketRange)
 	}
 	_, err = s.Channel(PartitionRef{}, 0, 0)
-	wantError(t, err, ErrBucketCount)
+	wantError(t, err, routing.ErrBucketCount)
 	for _, subtask := range []int32{-1, 4} {
 		_, err := s.Owns(subtask, PartitionRef{}, 0, 1)
 		wantError(t, err, ErrParallelism)
 	}
 	if s.Combines(PartitionRef{}, 3) || (Shuffle{}).Combines(NamedPartition("a"), 3) {
 		t.Error("Combines() = true without a partition or without channels, want false")
+	}
+}
+
+func BenchmarkShuffle_Channel(b *testing.B) {
+	s := mustShuffle(b, 5)
+	ref := NamedPartition("2024-09-10$07")
+	b.ReportAllocs()
+	for b.Loop() {
+		if _, err := s.Channel(ref, 3, 6); err != nil {
+			b.Fatal(err)
+		}
 	}
 }

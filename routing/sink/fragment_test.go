@@ -1,4 +1,4 @@
-package routing
+package sink
 
 import (
 	"bytes"
@@ -6,13 +6,15 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/stavedb/stave/routing"
 )
 
 // The encoding of a fragment never changes, because checkpoints contain it.
 func TestFragment_Bytes(t *testing.T) {
 	f := &Fragment{Version: FragmentV2, TableID: 7, Offsets: []BucketOffset{
-		{TableBucket{Table: 7, Partition: NoPartition, Bucket: 3}, 10},
-		{TableBucket{Table: 7, Partition: 258, Bucket: 1}, math.MaxInt64},
+		{routing.TableBucket{Table: 7, Partition: routing.NoPartition, Bucket: 3}, 10},
+		{routing.TableBucket{Table: 7, Partition: 258, Bucket: 1}, math.MaxInt64},
 	}}
 	want := mustHex(t, "00000002"+"0000000000000007"+"00000002"+
 		"00"+"00000003"+"000000000000000a"+
@@ -38,9 +40,9 @@ func TestFragment_Bytes(t *testing.T) {
 func TestAppendFragment_Errors(t *testing.T) {
 	for name, f := range map[string]*Fragment{
 		"version": {Version: FragmentV1, TableID: 7},
-		"table":   {Version: FragmentV2, TableID: 7, Offsets: []BucketOffset{{TableBucket{Table: 8}, 1}}},
+		"table":   {Version: FragmentV2, TableID: 7, Offsets: []BucketOffset{{routing.TableBucket{Table: 8}, 1}}},
 		"partition": {
-			Version: FragmentV2, TableID: 7, Offsets: []BucketOffset{{TableBucket{Table: 7, Partition: 1 << 63}, 1}},
+			Version: FragmentV2, TableID: 7, Offsets: []BucketOffset{{routing.TableBucket{Table: 7, Partition: 1 << 63}, 1}},
 		},
 	} {
 		got, err := AppendFragment([]byte("x"), f)

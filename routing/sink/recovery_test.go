@@ -1,7 +1,6 @@
-package routing
+package sink
 
 import (
-	stdcmp "cmp"
 	"errors"
 	"testing"
 
@@ -9,17 +8,18 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/routing"
 )
 
 const recoveryTable = 7
 
 // recoveryLive returns partitions from before and after a rescale from 2 to 4 buckets.
-func recoveryLive() []PartitionBuckets {
-	return []PartitionBuckets{{ID: 0, Name: "p1", Count: 2}, {ID: 1, Name: "p2", Count: 4}}
+func recoveryLive() []routing.PartitionBuckets {
+	return []routing.PartitionBuckets{{ID: 0, Name: "p1", Count: 2}, {ID: 1, Name: "p2", Count: 4}}
 }
 
-func recoveryBucket(partition catalog.PartitionID, bucket int32) TableBucket {
-	return TableBucket{Table: recoveryTable, Partition: partition, Bucket: bucket}
+func recoveryBucket(partition catalog.PartitionID, bucket int32) routing.TableBucket {
+	return routing.TableBucket{Table: recoveryTable, Partition: partition, Bucket: bucket}
 }
 
 func fragmentV2(offsets ...BucketOffset) *Fragment {
@@ -30,12 +30,12 @@ func fragmentV2(offsets ...BucketOffset) *Fragment {
 func TestMergeFragments(t *testing.T) {
 	b0, b1 := recoveryBucket(0, 0), recoveryBucket(1, 3)
 	gone := recoveryBucket(9, 0)
-	other := TableBucket{Table: 8, Bucket: 0}
+	other := routing.TableBucket{Table: 8, Bucket: 0}
 	legacy := &Fragment{Version: FragmentV1, Offsets: []BucketOffset{{b0, 10}}}
 	tests := []struct {
 		name      string
 		fragments []*Fragment
-		want      map[TableBucket]int64
+		want      map[routing.TableBucket]int64
 		legacy    bool
 		err       error
 	}{
@@ -47,29 +47,29 @@ func TestMergeFragments(t *testing.T) {
 		}, nil, false, ErrConflictingOffsets},
 		{"equal", []*Fragment{
 			fragmentV2(BucketOffset{b0, 10}), fragmentV2(BucketOffset{b0, 10}),
-		}, map[TableBucket]int64{b0: 10}, false, nil},
-		{"disjoint", []*Fragment{fragmentV2(BucketOffset{b0, 10}), fragmentV2(BucketOffset{b1, 5})}, map[TableBucket]int64{
+		}, map[routing.TableBucket]int64{b0: 10}, false, nil},
+		{"disjoint", []*Fragment{fragmentV2(BucketOffset{b0, 10}), fragmentV2(BucketOffset{b1, 5})}, map[routing.TableBucket]int64{
 			b0: 10, b1: 5,
 		}, false, nil},
-		{"empty fragment", []*Fragment{fragmentV2()}, map[TableBucket]int64{}, false, nil},
+		{"empty fragment", []*Fragment{fragmentV2()}, map[routing.TableBucket]int64{}, false, nil},
 		{"no fragments", []*Fragment{}, nil, false, ErrRestoreState},
 		{"nil list", nil, nil, false, ErrRestoreState},
 		{"nil fragment", []*Fragment{fragmentV2(), nil}, nil, false, ErrRestoreState},
 		{"mixed versions", []*Fragment{fragmentV2(), legacy}, nil, false, ErrRestoreState},
 		{"mixed versions, old first", []*Fragment{legacy, fragmentV2()}, nil, false, ErrRestoreState},
 		{"unknown version", []*Fragment{{Version: 3, TableID: recoveryTable}}, nil, false, ErrRestoreState},
-		{"only old ones", []*Fragment{legacy}, map[TableBucket]int64{b0: 10}, true, nil},
+		{"only old ones", []*Fragment{legacy}, map[routing.TableBucket]int64{b0: 10}, true, nil},
 		{"other table", []*Fragment{{Version: FragmentV2, TableID: 8}}, nil, false, ErrRestoreState},
 		{"bucket of other table", []*Fragment{fragmentV2(BucketOffset{other, 1})}, nil, false, ErrRestoreState},
 		{"negative offset", []*Fragment{fragmentV2(BucketOffset{b0, -1})}, nil, false, ErrRestoreState},
 		{"partition gone", []*Fragment{
 			fragmentV2(BucketOffset{gone, 1}), fragmentV2(BucketOffset{gone, 2}),
-		}, map[TableBucket]int64{}, false, nil},
+		}, map[routing.TableBucket]int64{}, false, nil},
 		{
 			"bucket beyond the count",
 			[]*Fragment{fragmentV2(BucketOffset{recoveryBucket(0, 2), 1})},
 			nil,
-			false, ErrBucketRange,
+			false, routing.ErrBucketRange,
 		},
 	}
 	for _, tt := range tests {
@@ -91,33 +91,33 @@ func TestPlanRecovery(t *testing.T) {
 	b := recoveryBucket(0, 0)
 	tests := []struct {
 		name      string
-		baselines map[TableBucket]int64
-		current   map[TableBucket]int64
+		baselines map[routing.TableBucket]int64
+		current   map[routing.TableBucket]int64
 		want      RecoveryPlan
 		err       error
 	}{
-		{"undo", map[TableBucket]int64{b: 5}, map[TableBucket]int64{b: 9}, RecoveryPlan{
+		{"undo", map[routing.TableBucket]int64{b: 5}, map[routing.TableBucket]int64{b: 9}, RecoveryPlan{
 			Undo: []UndoRange{{b, 5, 9}}, Baselines: []BucketOffset{{b, 5}},
 		}, nil},
-		{"unchanged is kept", map[TableBucket]int64{b: 5}, map[TableBucket]int64{b: 5}, RecoveryPlan{
+		{"unchanged is kept", map[routing.TableBucket]int64{b: 5}, map[routing.TableBucket]int64{b: 5}, RecoveryPlan{
 			Baselines: []BucketOffset{{b, 5}},
 		}, nil},
-		{"absent is 0", nil, map[TableBucket]int64{b: 3}, RecoveryPlan{Undo: []UndoRange{{b, 0, 3}}}, nil},
-		{"nothing written", nil, map[TableBucket]int64{b: 0}, RecoveryPlan{}, nil},
-		{"inconsistent", map[TableBucket]int64{b: 12}, map[TableBucket]int64{b: 10}, RecoveryPlan{}, ErrDataInconsistency},
-		{"missing", map[TableBucket]int64{b: 12}, nil, RecoveryPlan{}, ErrMissingOffset},
+		{"absent is 0", nil, map[routing.TableBucket]int64{b: 3}, RecoveryPlan{Undo: []UndoRange{{b, 0, 3}}}, nil},
+		{"nothing written", nil, map[routing.TableBucket]int64{b: 0}, RecoveryPlan{}, nil},
+		{"inconsistent", map[routing.TableBucket]int64{b: 12}, map[routing.TableBucket]int64{b: 10}, RecoveryPlan{}, ErrDataInconsistency},
+		{"missing", map[routing.TableBucket]int64{b: 12}, nil, RecoveryPlan{}, ErrMissingOffset},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			got, err := PlanRecovery([]TableBucket{b}, Restored{Baselines: tt.baselines}, tt.current)
+			got, err := PlanRecovery([]routing.TableBucket{b}, Restored{Baselines: tt.baselines}, tt.current)
 			wantError(t, err, tt.err)
 			if diff := cmp.Diff(tt.want, got); diff != "" {
 				t.Errorf("(-want +got):\n%s", diff)
 			}
 		})
 	}
-	_, err := PlanRecovery([]TableBucket{b}, Restored{Baselines: map[TableBucket]int64{b: 12}},
-		map[TableBucket]int64{b: 10})
+	_, err := PlanRecovery([]routing.TableBucket{b}, Restored{Baselines: map[routing.TableBucket]int64{b: 12}},
+		map[routing.TableBucket]int64{b: 10})
 	const want = "Data inconsistency for table 7 partition 0 bucket 0: checkpoint offset 12 is beyond current offset 10."
 	if err == nil || err.Error() != want {
 		t.Errorf("error = %v, want %s", err, want)
@@ -130,15 +130,15 @@ func TestPlanRecovery(t *testing.T) {
 func TestMergeFragments_ConflictIsNotRepaired(t *testing.T) {
 	s := mustShuffle(t, 4)
 	ref := NamedPartition("20260901")
-	live := []PartitionBuckets{{ID: 3, Name: "20260901", Count: 6}}
-	e, err := NewKeyEncoder(FormatFluss, []catalog.Column{{Name: "id", Type: "INT"}})
+	live := []routing.PartitionBuckets{{ID: 3, Name: "20260901", Count: 6}}
+	e, err := routing.NewKeyEncoder(routing.FormatFluss, []catalog.Column{{Name: "id", Type: "INT"}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	next := make(map[TableBucket]int64)
-	states := make([]map[TableBucket]int64, s.Channels())
+	next := make(map[routing.TableBucket]int64)
+	states := make([]map[routing.TableBucket]int64, s.Channels())
 	for id := range int32(40) {
-		stale, _, err := e.Bucket(nil, []Value{Int(id)}, 4)
+		stale, _, err := e.Bucket(nil, []routing.Value{routing.Int(id)}, 4)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -146,14 +146,14 @@ func TestMergeFragments_ConflictIsNotRepaired(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		bucket, _, err := e.Bucket(nil, []Value{Int(id)}, 6)
+		bucket, _, err := e.Bucket(nil, []routing.Value{routing.Int(id)}, 6)
 		if err != nil {
 			t.Fatal(err)
 		}
 		at := recoveryBucket(3, bucket)
 		next[at]++
 		if states[channel] == nil {
-			states[channel] = make(map[TableBucket]int64)
+			states[channel] = make(map[routing.TableBucket]int64)
 		}
 		states[channel][at] = next[at]
 	}
@@ -183,14 +183,14 @@ func TestMergeFragments_ConflictIsNotRepaired(t *testing.T) {
 func TestOwnedBuckets_Partition(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := Shuffle{channels: rapid.Int32Range(1, 12).Draw(t, "channels")}
-		live := make([]PartitionBuckets, rapid.IntRange(0, 4).Draw(t, "partitions"))
+		live := make([]routing.PartitionBuckets, rapid.IntRange(0, 4).Draw(t, "partitions"))
 		for i := range live {
-			live[i] = PartitionBuckets{
+			live[i] = routing.PartitionBuckets{
 				ID: catalog.PartitionID(i), Name: rapid.StringMatching(`[a-zA-Z0-9_-]{1,12}`).Draw(t, "name"),
 				Count: rapid.Int32Range(1, 20).Draw(t, "count"),
 			}
 		}
-		owner := make(map[TableBucket]int32)
+		owner := make(map[routing.TableBucket]int32)
 		for subtask := range s.Channels() {
 			owned, err := OwnedBuckets(s, subtask, recoveryTable, live)
 			if err != nil {
@@ -204,9 +204,9 @@ func TestOwnedBuckets_Partition(t *testing.T) {
 			}
 		}
 		total := 0
-		for p, b := range Buckets(recoveryTable, live) {
+		for p, b := range routing.Buckets(recoveryTable, live) {
 			total++
-			writer, err := s.Channel(p.Ref(), b.Bucket, p.Count)
+			writer, err := s.Channel(refOf(p), b.Bucket, p.Count)
 			if err != nil || owner[b] != writer {
 				t.Fatalf("%s is written by subtask %d but owned by subtask %d (error %v)", b, writer, owner[b], err)
 			}
@@ -219,22 +219,22 @@ func TestOwnedBuckets_Partition(t *testing.T) {
 
 // A rescaled table with one partition of 2 buckets and one of 4 has 6 buckets in total.
 func TestBuckets_OwnCount(t *testing.T) {
-	var got []TableBucket
-	for _, b := range Buckets(recoveryTable, recoveryLive()) {
+	var got []routing.TableBucket
+	for _, b := range routing.Buckets(recoveryTable, recoveryLive()) {
 		got = append(got, b)
 	}
-	want := []TableBucket{
+	want := []routing.TableBucket{
 		recoveryBucket(0, 0), recoveryBucket(0, 1),
 		recoveryBucket(1, 0), recoveryBucket(1, 1), recoveryBucket(1, 2), recoveryBucket(1, 3),
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
-	for range Buckets(recoveryTable, recoveryLive()) {
+	for range routing.Buckets(recoveryTable, recoveryLive()) {
 		break // the iterator must support early termination
 	}
-	_, err := OwnedBuckets(mustShuffle(t, 2), 0, recoveryTable, []PartitionBuckets{{ID: 1}})
-	wantError(t, err, ErrBucketCount)
+	_, err := OwnedBuckets(mustShuffle(t, 2), 0, recoveryTable, []routing.PartitionBuckets{{ID: 1}})
+	wantError(t, err, routing.ErrBucketCount)
 }
 
 // The buckets of a partition go to consecutive readers, starting at a reader that depends on the partition ID.
@@ -247,7 +247,7 @@ func TestSplitOwner(t *testing.T) {
 	}{
 		{"partition 7 with 4", 7, 4, []int32{1, 2, 3, 0}},
 		{"partition 8 with 2", 8, 2, []int32{0, 1}},
-		{"no partition", NoPartition, 6, []int32{0, 1, 2, 3, 0, 1}},
+		{"no partition", routing.NoPartition, 6, []int32{0, 1, 2, 3, 0, 1}},
 		{"id above 32 bits", 1<<32 + 7, 2, []int32{2, 3}},
 	}
 	for _, tt := range tests {
@@ -267,36 +267,15 @@ func TestSplitOwner(t *testing.T) {
 	_, err := SplitOwner(1, 0, 0)
 	wantError(t, err, ErrParallelism)
 	_, err = SplitOwner(1, -1, 4)
-	wantError(t, err, ErrBucketRange)
-}
-
-// Buckets sort by table ID, partition ID and bucket ID. The test also checks their String form.
-func TestTableBucket_CompareAndString(t *testing.T) {
-	sorted := []TableBucket{
-		{Table: 1, Partition: NoPartition, Bucket: 5},
-		{Table: 1, Partition: 0, Bucket: 4},
-		{Table: 1, Partition: 2, Bucket: 0},
-		{Table: 1, Partition: 2, Bucket: 1},
-		{Table: 2, Partition: 0},
-	}
-	for i, a := range sorted {
-		for j, b := range sorted {
-			if got := a.Compare(b); got != stdcmp.Compare(i, j) {
-				t.Errorf("Compare(%s, %s) = %d, which is the wrong order", a, b, got)
-			}
-		}
-	}
-	if got := sorted[0].String(); got != "table 1 bucket 5" {
-		t.Errorf("%q", got)
-	}
+	wantError(t, err, routing.ErrBucketRange)
 }
 
 // For an unpartitioned table, the channel depends only on the bucket ID, and checkpoint fragments
 // are merged as usual.
 func TestOwnedBuckets_NoPartition(t *testing.T) {
-	live := []PartitionBuckets{{ID: NoPartition, Count: 5}}
+	live := []routing.PartitionBuckets{{ID: routing.NoPartition, Count: 5}}
 	owned, err := OwnedBuckets(mustShuffle(t, 2), 1, recoveryTable, live)
-	want := []TableBucket{recoveryBucket(NoPartition, 1), recoveryBucket(NoPartition, 3)}
+	want := []routing.TableBucket{recoveryBucket(routing.NoPartition, 1), recoveryBucket(routing.NoPartition, 3)}
 	if diff := cmp.Diff(want, owned); err != nil || diff != "" {
 		t.Errorf("error = %v; result (-want +got):\n%s", err, diff)
 	}

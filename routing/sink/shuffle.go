@@ -1,6 +1,13 @@
-package routing
+package sink
 
-import "fmt"
+import (
+	"fmt"
+	"math"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/javahash"
+	"github.com/stavedb/stave/routing"
+)
 
 // PartitionRef identifies a partition to a Shuffle by the hash of its name. Compute it once per
 // partition. The zero value represents an unpartitioned table.
@@ -12,7 +19,7 @@ type PartitionRef struct {
 // NamedPartition returns the PartitionRef for a partition name such as "2024$01". The result is
 // never the zero PartitionRef, even for an empty name.
 func NamedPartition(name string) PartitionRef {
-	return PartitionRef{named: true, hash: JavaStringHash(name)}
+	return PartitionRef{named: true, hash: javahash.String(name)}
 }
 
 // Shuffle distributes buckets across a fixed number of parallel writers, called channels or
@@ -54,7 +61,7 @@ func (s Shuffle) Channel(p PartitionRef, bucket, count int32) (int32, error) {
 	if s.channels < 1 {
 		return 0, fmt.Errorf("%w: the shuffle has no channels", ErrParallelism)
 	}
-	if err := CheckBucket(bucket, count); err != nil {
+	if err := routing.CheckBucket(bucket, count); err != nil {
 		return 0, err
 	}
 	if !s.Combines(p, count) {
@@ -73,4 +80,43 @@ func (s Shuffle) Owns(subtask int32, p PartitionRef, bucket, count int32) (bool,
 	}
 	channel, err := s.Channel(p, bucket, count)
 	return err == nil && channel == subtask, err
+}
+
+// magnitude returns the absolute value of h, or 0 for math.MinInt32. Fluss uses Math.abs, which
+// returns a negative number in that case.
+func magnitude(h int32) int32 {
+	if h == math.MinInt32 {
+		return 0
+	}
+	if h < 0 {
+		return -h
+	}
+	return h
+}
+
+// SplitOwner returns the reader for a bucket, in the range [0, readers). The buckets of a partition
+// are assigned to consecutive readers, starting at an index derived from the partition ID, or at 0
+// for NoPartition. It returns ErrBucketRange if bucket is negative, and ErrParallelism if readers
+// is less than 1.
+func SplitOwner(partitionID catalog.PartitionID, bucket, readers int32) (int32, error) {
+	if readers < 1 {
+		return 0, fmt.Errorf("%w: reader count is %d, must be at least 1", ErrParallelism, readers)
+	}
+	if bucket < 0 {
+		return 0, fmt.Errorf("%w: bucket %d is negative", routing.ErrBucketRange, bucket)
+	}
+	var start int32
+	if partitionID != routing.NoPartition {
+		folded := uint32(partitionID) ^ uint32(partitionID>>32)
+		start = int32((folded*31)&0x7fffffff) % readers
+	}
+	return int32((int64(start) + int64(bucket)) % int64(readers)), nil
+}
+
+// refOf returns the PartitionRef that identifies p to a Shuffle.
+func refOf(p routing.PartitionBuckets) PartitionRef {
+	if p.ID == routing.NoPartition {
+		return PartitionRef{}
+	}
+	return NamedPartition(p.Name)
 }

@@ -1,4 +1,4 @@
-package routing
+package sink
 
 import (
 	"context"
@@ -12,19 +12,21 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/routing"
+	"github.com/stavedb/stave/internal/testing/testlayout"
 )
 
 // sumJob is a job with several writers. It writes to a table whose merge engine sums the rows, so a
 // duplicate write changes the sum. After a failure, the job undoes the rows written since its last
 // checkpoint and continues from that checkpoint.
 type sumJob struct {
-	w      *testCatalog
+	w      *testlayout.Catalog
 	counts CountSource // provides the bucket counts to the job's writers
-	logs   map[TableBucket][]sumChange
-	sums   map[TableBucket]map[int32]int
+	logs   map[routing.TableBucket][]sumChange
+	sums   map[routing.TableBucket]map[int32]int
 
 	channels *Channels
-	states   []map[TableBucket]int64 // the next offset of each bucket, indexed by writer
+	states   []map[routing.TableBucket]int64 // the next offset of each bucket, indexed by writer
 	written  int                     // number of input rows written so far
 	// The job's last checkpoint is nil until the first checkpoint is taken.
 	checkpoint   []*Fragment
@@ -40,16 +42,16 @@ type sumChange struct {
 var errCrashed = errors.New("crashed while undoing")
 
 func newSumJob(t testing.TB, buckets int32) *sumJob {
-	w := newTestCatalog(t)
-	w.must(catalog.DropTable{Table: "d.t"})
-	w.must(createTable(buckets, catalog.Property{Key: "table.merge-engine", Value: "aggregation"}))
+	w := testlayout.New(t)
+	w.Must(catalog.DropTable{Table: "d.t"})
+	w.Must(testlayout.CreateTable(buckets, catalog.Property{Key: "table.merge-engine", Value: "aggregation"}))
 	return &sumJob{
-		w: w, counts: &catalogSource{w: w}, logs: map[TableBucket][]sumChange{}, sums: map[TableBucket]map[int32]int{},
+		w: w, counts: &catalogSource{w: w}, logs: map[routing.TableBucket][]sumChange{}, sums: map[routing.TableBucket]map[int32]int{},
 	}
 }
 
 // set writes a row to the log of its bucket.
-func (j *sumJob) set(b TableBucket, key int32, value int) {
+func (j *sumJob) set(b routing.TableBucket, key int32, value int) {
 	if j.sums[b] == nil {
 		j.sums[b] = map[int32]int{}
 	}
@@ -58,11 +60,11 @@ func (j *sumJob) set(b TableBucket, key int32, value int) {
 }
 
 // The ends method returns the log end offset of every bucket.
-func (j *sumJob) ends() (map[TableBucket]int64, []PartitionBuckets, error) {
-	l := j.w.layout()
+func (j *sumJob) ends() (map[routing.TableBucket]int64, []routing.PartitionBuckets, error) {
+	l := j.w.Layout()
 	live, err := l.Enumerate()
-	ends := map[TableBucket]int64{}
-	for _, b := range Buckets(l.Table().ID, live) {
+	ends := map[routing.TableBucket]int64{}
+	for _, b := range routing.Buckets(l.Table().ID, live) {
 		ends[b] = int64(len(j.logs[b]))
 	}
 	return ends, live, err
@@ -75,7 +77,7 @@ func (j *sumJob) start(writers int32, undo int) error {
 	if err != nil {
 		return err
 	}
-	table := j.w.layout().Table().ID
+	table := j.w.Layout().Table().ID
 	fragments := j.checkpoint
 	if fragments == nil {
 		first, err := j.beginning(table, ends)
@@ -92,7 +94,7 @@ func (j *sumJob) start(writers int32, undo int) error {
 	if err != nil {
 		return err
 	}
-	j.states, j.written = make([]map[TableBucket]int64, writers), j.checkpointed
+	j.states, j.written = make([]map[routing.TableBucket]int64, writers), j.checkpointed
 	for writer := range writers {
 		owned, err := OwnedBuckets(shuffle, writer, table, live)
 		if err != nil {
@@ -102,7 +104,7 @@ func (j *sumJob) start(writers int32, undo int) error {
 		if err != nil {
 			return err
 		}
-		j.states[writer] = map[TableBucket]int64{}
+		j.states[writer] = map[routing.TableBucket]int64{}
 		for _, o := range plan.Baselines {
 			j.states[writer][o.Bucket] = o.Offset
 		}
@@ -112,13 +114,13 @@ func (j *sumJob) start(writers int32, undo int) error {
 			}
 		}
 	}
-	j.channels, err = NewChannels(ChannelConfig{Keys: j.w.layout().Keys(), Channels: writers, Source: j.counts})
+	j.channels, err = NewChannels(ChannelConfig{Keys: j.w.Layout().Keys(), Channels: writers, Source: j.counts})
 	return err
 }
 
 // The beginning method returns the end offsets that the buckets had when the job first started. It
 // stores the offsets with a put-if-absent, so that a restarted job reads the original offsets.
-func (j *sumJob) beginning(table catalog.TableID, ends map[TableBucket]int64) (*Fragment, error) {
+func (j *sumJob) beginning(table catalog.TableID, ends map[routing.TableBucket]int64) (*Fragment, error) {
 	const key = "producers/sum"
 	f := &Fragment{Version: FragmentV2, TableID: table}
 	for b, end := range ends {
@@ -128,11 +130,11 @@ func (j *sumJob) beginning(table catalog.TableID, ends map[TableBucket]int64) (*
 	if err != nil {
 		return nil, err
 	}
-	r := j.w.do(catalog.PutKV{Key: key, Value: raw, ExpectedVersion: catalog.Some[uint64](0)})
-	if r.Err() != nil && !errors.Is(r.Err(), catalog.ErrVersionConflict) {
-		return nil, r.Err()
+	err = j.w.Do(catalog.PutKV{Key: key, Value: raw, ExpectedVersion: catalog.Some[uint64](0)})
+	if err != nil && !errors.Is(err, catalog.ErrVersionConflict) {
+		return nil, err
 	}
-	kept, _ := j.w.b.Publish().KeyValue(key)
+	kept, _ := j.w.State().KeyValue(key)
 	return DecodeFragment(kept.Value)
 }
 
@@ -164,11 +166,11 @@ func (j *sumJob) input(i int) (dt string, key int32, add int) {
 func (j *sumJob) write(n int) error {
 	for range n {
 		dt, key, add := j.input(j.written)
-		writer, err := j.channels.Channel(context.Background(), row(key, dt))
+		writer, err := j.channels.Channel(context.Background(), testlayout.Row(key, dt))
 		if err != nil {
 			return err
 		}
-		r := j.w.route(key, dt)
+		r := j.w.Route(key, dt)
 		b := r.TableBucket()
 		j.set(b, key, j.sums[b][key]+add)
 		j.states[writer][b] = int64(len(j.logs[b]))
@@ -181,8 +183,8 @@ func (j *sumJob) write(n int) error {
 func (j *sumJob) save() error {
 	j.checkpoint, j.checkpointed = nil, j.written
 	for _, state := range j.states {
-		f := &Fragment{Version: FragmentV2, TableID: j.w.layout().Table().ID}
-		for _, b := range slices.SortedFunc(maps.Keys(state), TableBucket.Compare) {
+		f := &Fragment{Version: FragmentV2, TableID: j.w.Layout().Table().ID}
+		for _, b := range slices.SortedFunc(maps.Keys(state), routing.TableBucket.Compare) {
 			f.Offsets = append(f.Offsets, BucketOffset{b, state[b]})
 		}
 		raw, err := AppendFragment(nil, f)
@@ -206,7 +208,7 @@ func (j *sumJob) diff(before map[string]int) string {
 		dt, key, add := j.input(i)
 		want[fmt.Sprint(dt, "/", key)] += add
 	}
-	l := j.w.layout()
+	l := j.w.Layout()
 	for b, sums := range j.sums {
 		p, _ := l.PartitionByID(b.Partition)
 		for key, sum := range sums {
@@ -247,14 +249,14 @@ func TestAggregation_RestartAfterRescale(t *testing.T) {
 		for _, frozen := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%d to %d by %d frozen=%t", tt.from, tt.to, tt.writers, frozen), func(t *testing.T) {
 				j := newSumJob(t, tt.from)
-				j.w.create("old")
+				j.w.Create("old")
 				var want error
 				if frozen {
 					j.counts, want = frozenCount{j.counts, tt.from}, ErrConflictingOffsets
 				}
 				must(t, j.start(tt.writers, 0))
-				j.w.must(catalog.RescaleTable{Table: "d.t", Buckets: tt.to})
-				j.w.create("new")
+				j.w.Must(catalog.RescaleTable{Table: "d.t", Buckets: tt.to})
+				j.w.Create("new")
 				must(t, j.write(60), j.save(), j.write(30))
 				if !wantError(t, j.start(tt.writers, 1000), want) || frozen {
 					return
@@ -273,12 +275,12 @@ func TestAggregation_RestartAfterRescale(t *testing.T) {
 // are emptied.
 func TestUndo_NoCheckpoint(t *testing.T) {
 	j := newSumJob(t, 4)
-	j.w.create("old")
-	r := j.w.route(3, "old")
+	j.w.Create("old")
+	r := j.w.Route(3, "old")
 	j.set(r.TableBucket(), 3, 1000)
 	must(t, j.start(4, 0))
-	j.w.must(catalog.RescaleTable{Table: "d.t", Buckets: 6})
-	j.w.create("new")
+	j.w.Must(catalog.RescaleTable{Table: "d.t", Buckets: 6})
+	j.w.Create("new")
 	must(t, j.write(40), j.start(3, 1000))
 	before := map[string]int{"old/3": 1000}
 	if diff := j.diff(before); diff != "" || j.written != 0 {
@@ -295,9 +297,9 @@ func TestUndo_NoCheckpoint(t *testing.T) {
 func TestUndo_SecondFailure(t *testing.T) {
 	for undone := 0; ; undone++ {
 		j := newSumJob(t, 3)
-		j.w.create("old")
-		j.w.must(catalog.RescaleTable{Table: "d.t", Buckets: 4})
-		j.w.create("new")
+		j.w.Create("old")
+		j.w.Must(catalog.RescaleTable{Table: "d.t", Buckets: 4})
+		j.w.Create("new")
 		must(t, j.start(2, 0), j.write(20), j.save(), j.write(20))
 		err := j.start(2, undone)
 		if err == nil {
@@ -319,9 +321,9 @@ func TestUndo_SecondFailure(t *testing.T) {
 func TestUndo_Histories(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		j := newSumJob(t, 3)
-		j.w.create("old")
-		j.w.must(catalog.RescaleTable{Table: "d.t", Buckets: 4})
-		j.w.create("new")
+		j.w.Create("old")
+		j.w.Must(catalog.RescaleTable{Table: "d.t", Buckets: 4})
+		j.w.Create("new")
 		running := false
 		start := func(rt *rapid.T) {
 			err := j.start(rapid.Int32Range(1, 5).Draw(rt, "writers"), rapid.IntRange(0, 20).Draw(rt, "undo"))

@@ -1,4 +1,4 @@
-package routing
+package sink
 
 import (
 	"context"
@@ -6,17 +6,18 @@ import (
 	"fmt"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/routing"
 )
 
 // ErrCountUnknown is returned when the bucket count of a row's partition cannot be determined.
 // Routing never falls back to the table's default count.
-var ErrCountUnknown = errors.New("routing: unknown bucket count")
+var ErrCountUnknown = errors.New("sink: unknown bucket count")
 
 // PartitionCount is the result of looking up the bucket count of a partition.
 type PartitionCount struct {
 	// Exists is true if the partition exists. Otherwise, the Partition field is not set.
 	Exists    bool
-	Partition PartitionBuckets
+	Partition routing.PartitionBuckets
 	// Default is the bucket count for newly created partitions.
 	Default int32
 }
@@ -30,12 +31,12 @@ type CountSource interface {
 	Lookup(ctx context.Context, partition string) (PartitionCount, error)
 	// Create creates a partition if it does not exist, and returns the partition with its actual
 	// bucket count. Channels calls Create only in strict mode.
-	Create(ctx context.Context, partition string) (PartitionBuckets, error)
+	Create(ctx context.Context, partition string) (routing.PartitionBuckets, error)
 }
 
 // ChannelConfig configures Channels.
 type ChannelConfig struct {
-	Keys     *TableKeys
+	Keys     *routing.TableKeys
 	Channels int32
 	Source   CountSource
 	// Attempts is the maximum number of Source lookups for one row. The default is 3.
@@ -64,7 +65,7 @@ type Channels struct {
 
 // knownChannel is the cache entry for an existing partition.
 type knownChannel struct {
-	partition PartitionBuckets
+	partition routing.PartitionBuckets
 	ref       PartitionRef
 }
 
@@ -75,8 +76,8 @@ func NewChannels(cfg ChannelConfig) (*Channels, error) {
 	if err != nil {
 		return nil, err
 	}
-	if cfg.Keys.bucket == nil {
-		return nil, ErrNoBucketKey
+	if cfg.Keys.BucketKey() == nil {
+		return nil, routing.ErrNoBucketKey
 	}
 	if cfg.Attempts < 1 {
 		cfg.Attempts = 3
@@ -97,9 +98,9 @@ func NewChannels(cfg ChannelConfig) (*Channels, error) {
 //
 // An invalid row causes the same errors as in Layout.Route. Channel does not allocate if the
 // partition is cached.
-func (c *Channels) Channel(ctx context.Context, row []Value) (int32, error) {
+func (c *Channels) Channel(ctx context.Context, row []routing.Value) (int32, error) {
 	c.name = c.name[:0]
-	if n := c.cfg.Keys.partition; n != nil {
+	if n := c.cfg.Keys.Partition(); n != nil {
 		var err error
 		if c.name, err = n.Append(c.name, row); err != nil {
 			return 0, err
@@ -112,7 +113,7 @@ func (c *Channels) Channel(ctx context.Context, row []Value) (int32, error) {
 			return 0, err
 		}
 	}
-	bucket, key, err := c.cfg.Keys.bucket.Bucket(c.key[:0], row, k.partition.Count)
+	bucket, key, err := c.cfg.Keys.BucketKey().Bucket(c.key[:0], row, k.partition.Count)
 	if c.key = key; err != nil {
 		return 0, err
 	}
@@ -127,14 +128,14 @@ func (c *Channels) find(ctx context.Context, name string) (knownChannel, error) 
 		}
 		p, exists, err := c.lookup(ctx, name)
 		if err == nil && p.Count < 1 {
-			err = &BucketCountError{Count: p.Count}
+			err = &routing.BucketCountError{Count: p.Count}
 		}
 		if last = err; err != nil {
 			continue
 		}
 		p.Name = name
 		k := knownChannel{partition: p}
-		if c.cfg.Keys.partition != nil {
+		if c.cfg.Keys.Partition() != nil {
 			k.ref = NamedPartition(name)
 		}
 		if exists {
@@ -146,18 +147,18 @@ func (c *Channels) find(ctx context.Context, name string) (knownChannel, error) 
 		c.cfg.Attempts, last)
 }
 
-func (c *Channels) lookup(ctx context.Context, name string) (PartitionBuckets, bool, error) {
+func (c *Channels) lookup(ctx context.Context, name string) (routing.PartitionBuckets, bool, error) {
 	a, err := c.cfg.Source.Lookup(ctx, name)
 	switch {
 	case err != nil:
-		return PartitionBuckets{}, false, err
+		return routing.PartitionBuckets{}, false, err
 	case a.Exists:
 		return a.Partition, true, nil
-	case c.cfg.Strict && c.cfg.Keys.partition != nil:
+	case c.cfg.Strict && c.cfg.Keys.Partition() != nil:
 		p, err := c.cfg.Source.Create(ctx, name)
 		return p, true, err
 	default:
-		return PartitionBuckets{Count: a.Default}, false, nil
+		return routing.PartitionBuckets{Count: a.Default}, false, nil
 	}
 }
 

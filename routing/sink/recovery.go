@@ -1,9 +1,10 @@
-package routing
+package sink
 
 import (
 	"fmt"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/routing"
 )
 
 // Checkpoint fragment versions.
@@ -14,7 +15,7 @@ const (
 
 // BucketOffset is the next offset of a bucket at the time of a checkpoint.
 type BucketOffset struct {
-	Bucket TableBucket
+	Bucket routing.TableBucket
 	Offset int64
 }
 
@@ -31,7 +32,7 @@ type Fragment struct {
 // because neither offset is known to cover the other subtask's rows. ConflictError wraps
 // ErrConflictingOffsets.
 type ConflictError struct {
-	Bucket        TableBucket
+	Bucket        routing.TableBucket
 	First, Second int64
 }
 
@@ -46,7 +47,7 @@ func (e *ConflictError) Unwrap() error { return ErrConflictingOffsets }
 // InconsistencyError reports a bucket whose log ends before its checkpointed offset. Either rows
 // were lost, or the checkpoint belongs to another cluster. It wraps ErrDataInconsistency.
 type InconsistencyError struct {
-	Bucket            TableBucket
+	Bucket            routing.TableBucket
 	Baseline, Current int64
 }
 
@@ -63,7 +64,7 @@ func (e *InconsistencyError) Unwrap() error { return ErrDataInconsistency }
 type Restored struct {
 	// Baselines contains the checkpointed offsets of the buckets in live partitions. Missing
 	// buckets are at offset 0.
-	Baselines map[TableBucket]int64
+	Baselines map[routing.TableBucket]int64
 	// Legacy reports whether the fragments have version 1. Such fragments may omit buckets that
 	// were written to, so the caller should log a warning.
 	Legacy bool
@@ -84,7 +85,7 @@ type Restored struct {
 //   - A version is unknown, or versions are mixed.
 //   - A fragment or bucket belongs to another table, for example because the table was recreated.
 //   - An offset is negative, or a bucket is out of range for its live partition.
-func MergeFragments(tableID catalog.TableID, live []PartitionBuckets, fragments []*Fragment) (Restored, error) {
+func MergeFragments(tableID catalog.TableID, live []routing.PartitionBuckets, fragments []*Fragment) (Restored, error) {
 	if err := checkFragments(tableID, fragments); err != nil {
 		return Restored{}, err
 	}
@@ -92,7 +93,7 @@ func MergeFragments(tableID catalog.TableID, live []PartitionBuckets, fragments 
 	for _, p := range live {
 		counts[p.ID] = p.Count
 	}
-	r := Restored{Baselines: make(map[TableBucket]int64), Legacy: fragments[0].Version == FragmentV1}
+	r := Restored{Baselines: make(map[routing.TableBucket]int64), Legacy: fragments[0].Version == FragmentV1}
 	for _, f := range fragments {
 		for _, o := range f.Offsets {
 			if o.Bucket.Table != tableID {
@@ -106,7 +107,7 @@ func MergeFragments(tableID catalog.TableID, live []PartitionBuckets, fragments 
 			if !ok {
 				continue // the partition was dropped
 			}
-			if err := CheckBucket(o.Bucket.Bucket, count); err != nil {
+			if err := routing.CheckBucket(o.Bucket.Bucket, count); err != nil {
 				return Restored{}, fmt.Errorf("%w: %s: %w", ErrRestoreState, o.Bucket, err)
 			}
 			if first, ok := r.Baselines[o.Bucket]; ok && first != o.Offset {
@@ -142,7 +143,7 @@ func checkFragments(tableID catalog.TableID, fragments []*Fragment) error {
 // UndoRange is the offset range [From, To) of the rows to undo in one bucket. These rows were
 // written after the checkpoint.
 type UndoRange struct {
-	Bucket   TableBucket
+	Bucket   routing.TableBucket
 	From, To int64
 }
 
@@ -158,20 +159,20 @@ type RecoveryPlan struct {
 // OwnedBuckets returns the buckets that the given subtask must recover, ordered by partition and
 // then by bucket ID. These are exactly the buckets that Shuffle s assigns to the subtask. It
 // returns the same errors as Shuffle.Owns.
-func OwnedBuckets(s Shuffle, subtask int32, tableID catalog.TableID, live []PartitionBuckets) ([]TableBucket, error) {
-	var owned []TableBucket
+func OwnedBuckets(s Shuffle, subtask int32, tableID catalog.TableID, live []routing.PartitionBuckets) ([]routing.TableBucket, error) {
+	var owned []routing.TableBucket
 	for _, p := range live {
 		if p.Count < 1 {
-			return nil, fmt.Errorf("partition %d: %w", p.ID, &BucketCountError{Count: p.Count})
+			return nil, fmt.Errorf("partition %d: %w", p.ID, &routing.BucketCountError{Count: p.Count})
 		}
-		ref := p.Ref()
+		ref := refOf(p)
 		for bucket := range p.Count {
 			mine, err := s.Owns(subtask, ref, bucket, p.Count)
 			if err != nil {
 				return nil, err
 			}
 			if mine {
-				owned = append(owned, TableBucket{Table: tableID, Partition: p.ID, Bucket: bucket})
+				owned = append(owned, routing.TableBucket{Table: tableID, Partition: p.ID, Bucket: bucket})
 			}
 		}
 	}
@@ -181,7 +182,7 @@ func OwnedBuckets(s Shuffle, subtask int32, tableID catalog.TableID, live []Part
 // PlanRecovery compares the checkpointed offsets of a subtask's buckets with their current end
 // offsets. It returns ErrMissingOffset if a bucket has no current offset, and an
 // *InconsistencyError if a bucket's log ends before its checkpointed offset.
-func PlanRecovery(owned []TableBucket, r Restored, current map[TableBucket]int64) (RecoveryPlan, error) {
+func PlanRecovery(owned []routing.TableBucket, r Restored, current map[routing.TableBucket]int64) (RecoveryPlan, error) {
 	var plan RecoveryPlan
 	for _, b := range owned {
 		now, ok := current[b]

@@ -1,16 +1,17 @@
-package routing
+package sink
 
 import (
 	"errors"
 	"fmt"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/routing"
 )
 
 // ErrOldLayout is returned when a round is planned with an older layout than the previous round.
 // Such a layout may lack partitions that were already read, and a later round would read those
 // partitions again from the beginning.
-var ErrOldLayout = errors.New("routing: the layout is older than the last round")
+var ErrOldLayout = errors.New("sink: the layout is older than the last round")
 
 // Round is the position of an incremental reader, such as a tiering service, a micro-batch job or a
 // source that discovers partitions. The zero value is the position before the first read.
@@ -40,20 +41,20 @@ type Round struct {
 //     refer to other partitions.
 //   - ErrRestoreState if the previous round has a negative offset, a duplicate bucket or an
 //     out-of-range bucket. For an out-of-range bucket, the error also wraps ErrBucketRange.
-func (l *Layout) NextRound(last Round) (next Round, ended []BucketOffset, err error) {
+func NextRound(l *routing.Layout, last Round) (next Round, ended []BucketOffset, err error) {
 	switch {
-	case !last.Incarnation.IsZero() && last.Incarnation != l.incarnation:
+	case !last.Incarnation.IsZero() && last.Incarnation != l.Incarnation():
 		return Round{}, nil, fmt.Errorf("%w: the last round is from incarnation %s, but the layout is from %s",
-			catalog.ErrRestored, last.Incarnation, l.incarnation)
-	case last.Revision > l.revision:
+			catalog.ErrRestored, last.Incarnation, l.Incarnation())
+	case last.Revision > l.Revision():
 		return Round{}, nil, fmt.Errorf("%w: the last round is at revision %d, but the layout is at %d", ErrOldLayout,
-			last.Revision, l.revision)
+			last.Revision, l.Revision())
 	}
 	partitions, err := l.Enumerate()
 	if err != nil {
 		return Round{}, nil, err
 	}
-	reached := make(map[TableBucket]int64, len(last.Offsets))
+	reached := make(map[routing.TableBucket]int64, len(last.Offsets))
 	for _, o := range last.Offsets {
 		if _, twice := reached[o.Bucket]; twice || o.Offset < 0 {
 			return Round{}, nil, fmt.Errorf("%w: offset %d of %s is negative or a duplicate",
@@ -61,8 +62,8 @@ func (l *Layout) NextRound(last Round) (next Round, ended []BucketOffset, err er
 		}
 		reached[o.Bucket] = o.Offset
 	}
-	next = Round{Incarnation: l.incarnation, Revision: l.revision}
-	for _, b := range Buckets(l.table.ID, partitions) {
+	next = Round{Incarnation: l.Incarnation(), Revision: l.Revision()}
+	for _, b := range routing.Buckets(l.Table().ID, partitions) {
 		next.Offsets = append(next.Offsets, BucketOffset{Bucket: b, Offset: reached[b]})
 		delete(reached, b)
 	}
@@ -70,8 +71,8 @@ func (l *Layout) NextRound(last Round) (next Round, ended []BucketOffset, err er
 		if _, left := reached[o.Bucket]; !left {
 			continue
 		}
-		if p, live := l.PartitionByID(o.Bucket.Partition); live && o.Bucket.Table == l.table.ID {
-			return Round{}, nil, fmt.Errorf("%w: %s: %w", ErrRestoreState, o.Bucket, CheckBucket(o.Bucket.Bucket, p.Count))
+		if p, live := l.PartitionByID(o.Bucket.Partition); live && o.Bucket.Table == l.Table().ID {
+			return Round{}, nil, fmt.Errorf("%w: %s: %w", ErrRestoreState, o.Bucket, routing.CheckBucket(o.Bucket.Bucket, p.Count))
 		}
 		ended = append(ended, o)
 	}

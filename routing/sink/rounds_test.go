@@ -1,4 +1,4 @@
-package routing
+package sink
 
 import (
 	"slices"
@@ -7,16 +7,18 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/routing"
+	"github.com/stavedb/stave/internal/testing/testlayout"
 )
 
 // Rounds never use the table's default bucket count. Partition p1 has two buckets in every round,
 // and partitions created after a rescale have four.
 func TestNextRound_OwnCountInEveryRound(t *testing.T) {
-	w := newTestCatalog(t)
-	w.create("p1")
+	w := testlayout.New(t)
+	w.Create("p1")
 	var last Round
 	for round, want := range []int{2, 6, 6} {
-		next, ended, err := w.layout().NextRound(last)
+		next, ended, err := NextRound(w.Layout(), last)
 		if err != nil || len(next.Offsets) != want || ended != nil {
 			t.Fatalf("round %d: NextRound() = %+v, %v, %v; want %d buckets", round, next, ended, err, want)
 		}
@@ -28,8 +30,8 @@ func TestNextRound_OwnCountInEveryRound(t *testing.T) {
 		}
 		last = next
 		if round == 0 {
-			w.must(catalog.RescaleTable{Table: "d.t", Buckets: 4})
-			w.create("p2")
+			w.Must(catalog.RescaleTable{Table: "d.t", Buckets: 4})
+			w.Create("p2")
 		}
 	}
 }
@@ -37,10 +39,10 @@ func TestNextRound_OwnCountInEveryRound(t *testing.T) {
 // NextRound returns a typed error if it cannot resume from the last round.
 func TestNextRound_Errors(t *testing.T) {
 	w := twoAndFour(t)
-	old := w.layout()
-	w.create("p3")
-	l := w.layout()
-	last, _, err := l.NextRound(Round{})
+	old := w.Layout()
+	w.Create("p3")
+	l := w.Layout()
+	last, _, err := NextRound(l, Round{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -52,11 +54,11 @@ func TestNextRound_Errors(t *testing.T) {
 	beyond.Bucket = 2
 	tests := []struct {
 		name   string
-		layout *Layout
+		layout *routing.Layout
 		last   Round
 		want   error
 	}{
-		{"partial layout", w.partial("p1", "p2"), last, ErrPartialLayout},
+		{"partial layout", l.Without(b.Partition), last, routing.ErrPartialLayout},
 		{"older layout", old, last, ErrOldLayout},
 		{
 			"restored cluster", l,
@@ -65,11 +67,11 @@ func TestNextRound_Errors(t *testing.T) {
 		},
 		{"negative offset", l, with(BucketOffset{b, -1}), ErrRestoreState},
 		{"a bucket twice", l, with(BucketOffset{b, 1}, BucketOffset{b, 2}), ErrRestoreState},
-		{"a bucket of another count", l, with(BucketOffset{beyond, 1}), ErrBucketRange},
+		{"a bucket of another count", l, with(BucketOffset{beyond, 1}), routing.ErrBucketRange},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			next, ended, err := tt.layout.NextRound(tt.last)
+			next, ended, err := NextRound(tt.layout, tt.last)
 			if wantError(t, err, tt.want); next.Offsets != nil || ended != nil {
 				t.Errorf("NextRound() returned next = %v and ended = %v with an error, want neither", next, ended)
 			}
@@ -83,25 +85,15 @@ type tableLog [][]int
 // The readers type models a table that is read in rounds. It keeps a log for each partition name,
 // and starts a new log whenever the partition is created.
 type readers struct {
-	w       *testCatalog
+	w       *testlayout.Catalog
 	buckets int32
 	live    map[string]tableLog
 	last    Round
 }
 
 func (m *readers) do(t *rapid.T, c catalog.Command) {
-	if r := m.w.do(c); r.Err() != nil {
-		t.Fatalf("%s: %v", c.Kind(), r.Err())
-	}
-}
-
-// createTable returns the command that creates the test table.
-func createTable(buckets int32, properties ...catalog.Property) catalog.CreateTable {
-	return catalog.CreateTable{
-		Table: "d.t", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
-		PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"},
-		Buckets:    catalog.Some(buckets),
-		Properties: properties,
+	if err := m.w.Do(c); err != nil {
+		t.Fatalf("%s: %v", c.Kind(), err)
 	}
 }
 
@@ -128,7 +120,7 @@ func (m *readers) rescale(t *rapid.T) {
 
 func (m *readers) recreateTable(t *rapid.T) {
 	m.do(t, catalog.DropTable{Table: "d.t"})
-	m.do(t, createTable(m.buckets))
+	m.do(t, testlayout.CreateTable(m.buckets))
 	clear(m.live)
 }
 
@@ -143,8 +135,8 @@ func (m *readers) write(t *rapid.T) {
 
 // read runs one round, which reads either some or all of the rows in each bucket.
 func (m *readers) read(t *rapid.T, all bool) {
-	l := m.w.layout()
-	next, ended, err := l.NextRound(m.last)
+	l := m.w.Layout()
+	next, ended, err := NextRound(l, m.last)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -183,7 +175,7 @@ func (m *readers) read(t *rapid.T, all bool) {
 // rescales, drops and recreations between rounds.
 func TestNextRound_Histories(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
-		m := readers{w: newTestCatalog(t), buckets: 2, live: map[string]tableLog{}}
+		m := readers{w: testlayout.New(t), buckets: 2, live: map[string]tableLog{}}
 		rt.Repeat(map[string]func(*rapid.T){
 			"toggle":   m.toggle,
 			"toggle 2": m.toggle,
@@ -208,29 +200,29 @@ func TestNextRound_Histories(t *testing.T) {
 // For an unpartitioned table, a round continues at the last offsets, or starts at 0 if the table
 // was recreated.
 func TestNextRound_NoPartitions(t *testing.T) {
-	w := newTestCatalog(t)
-	flat := createTable(3)
+	w := testlayout.New(t)
+	flat := testlayout.CreateTable(3)
 	flat.Table, flat.PartitionKeys = "d.flat", nil
 	read := func(last Round) (Round, []BucketOffset) {
 		t.Helper()
-		l, err := layoutOf(w.b.Publish(), flat.Table)
+		l, err := testlayout.Of(w.State(), flat.Table)
 		if err != nil {
 			t.Fatal(err)
 		}
-		next, ended, err := l.NextRound(last)
+		next, ended, err := NextRound(l, last)
 		if err != nil || len(next.Offsets) != 3 {
 			t.Fatalf("NextRound() = %+v, %v; want 3 buckets", next, err)
 		}
 		return next, ended
 	}
-	w.must(flat)
+	w.Must(flat)
 	last, _ := read(Round{})
 	last.Offsets[1].Offset = 5
 	if next, ended := read(last); next.Offsets[1] != last.Offsets[1] || ended != nil {
 		t.Errorf("next = %+v, ended = %v; want the previous offsets and no ended buckets", next, ended)
 	}
-	w.must(catalog.DropTable{Table: flat.Table})
-	w.must(flat)
+	w.Must(catalog.DropTable{Table: flat.Table})
+	w.Must(flat)
 	if next, ended := read(last); next.Offsets[1].Offset != 0 || !slices.Equal(ended, last.Offsets) {
 		t.Errorf("after recreating the table: next = %+v, ended = %v; want offset 0 and all old buckets ended", next, ended)
 	}

@@ -1,0 +1,20 @@
+package sink
+
+import "errors"
+
+// ErrParallelism is returned when the number of channels or readers is less than 1, or a
+// subtask index is out of range.
+var ErrParallelism = errors.New("sink: invalid parallelism")
+
+// Errors returned when restoring checkpoint fragments.
+var (
+	// ErrRestoreState is returned when the fragments cannot belong to one checkpoint of the current table.
+	ErrRestoreState = errors.New("sink: invalid restored state")
+	// ErrConflictingOffsets is returned when two fragments claim different offsets for one bucket.
+	ErrConflictingOffsets = errors.New("sink: conflicting checkpoint offsets")
+	// ErrDataInconsistency is returned when a bucket's log ends before the offset that was recorded
+	// in the checkpoint.
+	ErrDataInconsistency = errors.New("sink: data inconsistency")
+	// ErrMissingOffset is returned when the current log end offset of an owned bucket is unknown.
+	ErrMissingOffset = errors.New("sink: missing current offset")
+)
