@@ -44,7 +44,7 @@ func TestCompleteLayout_ListsAllBuckets(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			list, err := l.Enumerate()
+			list, err := l.Partitions()
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -55,7 +55,7 @@ func TestCompleteLayout_ListsAllBuckets(t *testing.T) {
 			if diff := cmp.Diff(want, got); diff != "" {
 				t.Errorf("%s (-want +got):\n%s", table, diff)
 			}
-			for _, p := range l.Known() {
+			for _, p := range list {
 				for b := range p.Count {
 					if lead, ok := p.Leader(b); !ok || lead.Server != 3 || len(lead.Listeners) != 1 {
 						t.Errorf("table %s, partition %s: Leader(%d) = %+v, want server 3 with one listener", table, p.Name, b, lead)

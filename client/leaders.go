@@ -48,17 +48,17 @@ func (c *Client) QueryLeaders(ctx context.Context, table string, query LeaderQue
 				Code: catalog.ErrTableNotExist, Message: fmt.Sprintf("table %s with ID %d was replaced", table, id),
 			}
 		}
-		list, err := l.Enumerate()
+		list, err := l.TableBuckets()
 		if err != nil {
 			return err
 		}
 		groups := map[catalog.ServerID]*leaderGroup{}
-		for p, b := range routing.Buckets(id, list) {
+		for _, b := range list {
 			if left != nil && !left[b] {
 				continue
 			}
-			in, _ := l.PartitionByID(p.ID)
-			leader, ok := in.Leader(b.Bucket)
+			p, _ := l.PartitionByID(b.Partition)
+			leader, ok := p.Leader(b.Bucket)
 			if !ok {
 				leader.Server = catalog.NoServer
 			}

@@ -319,7 +319,7 @@ func listOnce[M any, P message[M]](
 
 // CompleteLayout returns a layout that contains all partitions of a table, with their bucket counts
 // and leaders. Use it for operations that cover every bucket, such as scans, split planning,
-// statistics, tiering and recovery; see routing.Layout.Enumerate and routing.Layout.TableBuckets.
+// statistics, tiering and recovery; see routing.Layout.Partitions and routing.Layout.TableBuckets.
 //
 // The partitions are read at one revision, but server addresses may be newer. CompleteLayout
 // returns catalog.ErrTableNotExist if the table does not exist, and can also return the errors of

@@ -151,6 +151,24 @@ func (r *Router) Layout(ctx context.Context) (*routing.Layout, error) {
 	return r.find.get(ctx, lookupKey{}, false)
 }
 
+// EnsurePartition creates a partition if it does not exist, and returns a layout that contains it.
+// The empty name refers to the whole of an unpartitioned table. It always queries the cluster,
+// because the cached partition may have been dropped. If the table no longer has the given ID,
+// EnsurePartition creates nothing and returns catalog.ErrTableNotExist. It can also return the
+// errors of Route.
+func (r *Router) EnsurePartition(ctx context.Context, table catalog.TableID, name string) (*routing.Layout, error) {
+	ctx, cancel := r.c.withDefaultTimeout(ctx)
+	defer cancel()
+	l, err := r.find.get(ctx, lookupKey{name, true, catalog.Some(table)}, true)
+	if err == nil && l.Table().ID != table {
+		return nil, &catalog.Error{
+			Code:    catalog.ErrTableNotExist,
+			Message: fmt.Sprintf("table %s with ID %d was dropped and recreated with ID %d", r.path, table, l.Table().ID),
+		}
+	}
+	return l, err
+}
+
 // Route returns the route for a row. If the partition is cached, Route performs no I/O and does not
 // allocate. Otherwise it blocks while it looks up the partition, and creates the partition if
 // CreatePartition is set. The partition ID and bucket count always come from the same layout.
@@ -236,11 +254,7 @@ func (r *Router) resolve(ctx context.Context, row []routing.Value, opts []RouteO
 
 // partitionOf returns a row's partition name, or "" for an unpartitioned table.
 func partitionOf(l *routing.Layout, row []routing.Value) (string, error) {
-	n := l.Keys().Partition()
-	if n == nil {
-		return "", nil
-	}
-	name, err := n.Append(nil, row)
+	name, err := l.Keys().AppendPartition(nil, row)
 	return string(name), err
 }
 

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"fmt"
 	"math/rand/v2"
 	"sync"
 
@@ -42,13 +43,13 @@ func newAssigners(roundRobin bool, seed uint64) *assigners {
 }
 
 // Bucket returns the bucket for the next row of partition p, in the range [0, p.Count). It returns
-// p.Err if that is set, and a *BucketCountError if the partition has no buckets.
+// p.Err if that is set, and an error if the partition has no buckets.
 func (a *assigners) Bucket(p *routing.LayoutPartition) (int32, error) {
 	if p.Err != nil {
 		return 0, p.Err
 	}
 	if p.Count < 1 {
-		return 0, &routing.BucketCountError{Count: p.Count}
+		return 0, fmt.Errorf("partition %d has %d buckets, want at least 1", p.ID, p.Count)
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()

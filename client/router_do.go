@@ -112,14 +112,11 @@ func encodeOrderKey(keys *routing.TableKeys, row []routing.Value) (string, error
 	if encoder == nil {
 		return "", nil
 	}
-	var key []byte
-	if n := keys.Partition(); n != nil {
-		var err error
-		if key, err = n.Append(nil, row); err != nil {
-			return "", err
-		}
+	key, err := keys.AppendPartition(nil, row)
+	if err != nil {
+		return "", err
 	}
-	key, err := encoder.Append(append(key, 0), row)
+	key, err = encoder.Append(append(key, 0), row)
 	return string(key), err
 }
 

@@ -187,9 +187,8 @@ func TestRouter_ShareTooLarge(t *testing.T) {
 		var wg sync.WaitGroup
 		for _, name := range names {
 			wg.Go(func() {
-				if c, err := r.CountSource().Lookup(t.Context(), name); (err == nil) != utf8.ValidString(name) ||
-					c.Exists != (err == nil) {
-					t.Errorf("%q: %+v, %v", name, c, err)
+				if _, err := r.find.get(t.Context(), lookupKey{name: name}, true); (err == nil) != utf8.ValidString(name) {
+					t.Errorf("%q: %v", name, err)
 				}
 			})
 		}

@@ -46,10 +46,8 @@ var (
 	ErrEmptyKey = errors.New("routing: empty bucket key")
 	// ErrKeyLength is returned when a Hudi key is not exactly four bytes.
 	ErrKeyLength = errors.New("routing: wrong bucket key length")
-	// ErrBucketCount is returned for a bucket count below one.
-	ErrBucketCount = errors.New("routing: invalid bucket count")
-	// ErrBucketRange is returned for a bucket ID outside its partition's range [0, count).
-	ErrBucketRange = errors.New("routing: bucket out of range")
+	// errBucketCount is returned for a bucket count below one.
+	errBucketCount = errors.New("routing: invalid bucket count")
 )
 
 // ColumnError describes a column that an encoder rejected. It wraps a sentinel error such as
@@ -78,43 +76,6 @@ func (e *ColumnError) Error() string {
 
 // Unwrap returns the sentinel error.
 func (e *ColumnError) Unwrap() error { return e.Err }
-
-// BucketCountError reports a bucket count below 1. It wraps ErrBucketCount.
-type BucketCountError struct{ Count int32 }
-
-// Error implements the error interface.
-func (e *BucketCountError) Error() string {
-	return fmt.Sprintf("%v: %d is not in 1..2147483647", ErrBucketCount, e.Count)
-}
-
-// Unwrap returns ErrBucketCount.
-func (e *BucketCountError) Unwrap() error { return ErrBucketCount }
-
-// BucketRangeError reports a bucket ID that is out of range for its partition. It wraps
-// ErrBucketRange.
-type BucketRangeError struct{ Bucket, Count int32 }
-
-// Error implements the error interface.
-func (e *BucketRangeError) Error() string {
-	return fmt.Sprintf("%v: bucket %d is not in 0..%d", ErrBucketRange, e.Bucket, e.Count-1)
-}
-
-// Unwrap returns ErrBucketRange.
-func (e *BucketRangeError) Unwrap() error { return ErrBucketRange }
-
-// CheckBucket verifies that bucket is in the range [0, count). It returns a *BucketCountError if
-// count is less than 1, and a *BucketRangeError if bucket is out of range. Use it to validate
-// bucket IDs from external sources, such as lake splits and checkpoints, which may have been
-// computed with a different count.
-func CheckBucket(bucket, count int32) error {
-	if count < 1 {
-		return &BucketCountError{Count: count}
-	}
-	if bucket < 0 || bucket >= count {
-		return &BucketRangeError{Bucket: bucket, Count: count}
-	}
-	return nil
-}
 
 // StaleError reports that a request was routed with a stale bucket count. It contains the current
 // count and epoch, and wraps catalog.ErrStaleMetadata.
@@ -150,3 +111,7 @@ var (
 	// ErrAttempts is returned when a request has used up its attempts.
 	ErrAttempts = errors.New("routing: attempt limit reached")
 )
+
+func bucketCountError(count int32) error {
+	return fmt.Errorf("%w: %d is not in 1..2147483647", errBucketCount, count)
+}

@@ -71,7 +71,7 @@ func (f Format) Bucket(key []byte, count int32) (int32, error) {
 		return 0, fmt.Errorf("%w: %s", ErrFormat, f)
 	}
 	if count < 1 {
-		return 0, &BucketCountError{Count: count}
+		return 0, bucketCountError(count)
 	}
 	switch f {
 	case FormatPaimon:

@@ -3,6 +3,7 @@ package routing
 import (
 	"encoding/json"
 	"errors"
+	"fmt"
 	"math"
 	"strings"
 	"testing"
@@ -79,8 +80,8 @@ func TestFormat_Bucket_Vectors(t *testing.T) {
 		{"Assigned key must not be empty", ErrEmptyKey},
 		{"bucketKey must not be null or empty", ErrEmptyKey},
 		{"bucketKey must be exactly 4 bytes", ErrKeyLength},
-		{"/ by zero", ErrBucketCount},
-		{"numBuckets must be positive", ErrBucketCount},
+		{"/ by zero", errBucketCount},
+		{"numBuckets must be positive", errBucketCount},
 	}
 	for _, e := range file.EdgeCases {
 		f, err := parseFormat(e.Fn)
@@ -114,9 +115,8 @@ func TestFormat_Bucket_Count(t *testing.T) {
 	for f := FormatFluss; f <= FormatLance; f++ {
 		for _, n := range []int32{0, -1, -7, math.MinInt32} {
 			_, err := f.Bucket([]byte{1, 2, 3, 4}, n)
-			var count *BucketCountError
-			if !errors.As(err, &count) || count.Count != n {
-				t.Errorf("format %s, count %d: error = %v, want a BucketCountError with the count", f, n, err)
+			if !errors.Is(err, errBucketCount) || !strings.Contains(err.Error(), fmt.Sprintf(": %d ", n)) {
+				t.Errorf("format %s, count %d: error = %v, want errBucketCount with the count", f, n, err)
 			}
 		}
 	}

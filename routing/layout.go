@@ -211,6 +211,26 @@ func (l *Layout) Partitions() ([]*LayoutPartition, error) {
 	return l.Known(), nil
 }
 
+// TableBuckets returns all buckets of the table, ordered by partition ID and bucket ID. It never
+// returns a partial list: it returns ErrPartialLayout if the layout is incomplete, and
+// catalog.ErrStaleMetadata if the bucket count of any partition is unknown.
+func (l *Layout) TableBuckets() ([]TableBucket, error) {
+	list, err := l.Partitions()
+	if err != nil {
+		return nil, err
+	}
+	var out []TableBucket
+	for _, p := range list {
+		if p.Err != nil {
+			return nil, p.Err
+		}
+		for b := range p.Count {
+			out = append(out, TableBucket{Table: l.table.ID, Partition: p.ID, Bucket: b})
+		}
+	}
+	return out, nil
+}
+
 // Leader returns the bucket's leader as of p.Revision, and reports whether the bucket had one.
 func (p *LayoutPartition) Leader(bucket int32) (Leader, bool) {
 	if bucket < 0 || int(bucket) >= len(p.leaders) || p.leaders[bucket].Server == catalog.NoServer {

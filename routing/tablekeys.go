@@ -112,5 +112,12 @@ func (k *TableKeys) BucketKey() *KeyEncoder { return k.bucket }
 // PrimaryKey returns the encoder for the physical primary key, or nil for a log table.
 func (k *TableKeys) PrimaryKey() *KeyEncoder { return k.primary }
 
-// Partition returns the partition namer, or nil for an unpartitioned table.
-func (k *TableKeys) Partition() *PartitionNamer { return k.partition }
+// AppendPartition appends the name of a row's partition to dst. The name consists of the partition
+// values joined by "$", and is empty for an unpartitioned table. For an invalid row, AppendPartition
+// returns dst with its original length, and an error that wraps ErrRow.
+func (k *TableKeys) AppendPartition(dst []byte, row []Value) ([]byte, error) {
+	if k.partition == nil {
+		return dst, nil
+	}
+	return k.partition.Append(dst, row)
+}

@@ -122,12 +122,12 @@ func TestTableKeys_FullRows(t *testing.T) {
 				}
 			}
 			if tt.part == "" {
-				if k.Partition() != nil {
+				if k.partition != nil {
 					t.Error("table has an unexpected partition namer")
 				}
 				return
 			}
-			if name, err := k.Partition().Name(row); err != nil || name != tt.part {
+			if name, err := k.partition.Name(row); err != nil || name != tt.part {
 				t.Errorf("unexpected partition name %q or error %v", name, err)
 			}
 		})

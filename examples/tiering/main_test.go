@@ -17,8 +17,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/parquet-go/parquet-go"
-
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
@@ -201,8 +199,8 @@ func TestTiering_KilledAtEveryStep(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, count := range map[string]int32{"p1": 3, "p2": 3} {
-		if got, err := l.BucketCount(name); err != nil || got != count {
-			t.Errorf("BucketCount(%s) = %d, %v; want %d", name, got, err, count)
+		if p, ok := l.Partition(name); !ok || p.Count != count {
+			t.Errorf("partition %s = %+v, want %d buckets", name, p, count)
 		}
 	}
 	known, _, err := c.LakeSnapshot(t.Context(), "shop.orders")

@@ -89,8 +89,8 @@ func (s *guardState) activate(a *Activation, rev catalog.Revision, before map[gu
 	case a.Count < 1:
 		return &CountError{Bucket: a.Bucket, Given: a.Count}
 	}
-	if err := routing.CheckBucket(a.Bucket.Bucket, a.Count); err != nil {
-		return fmt.Errorf("activation of %s: %w", a.Bucket, err)
+	if a.Bucket.Bucket < 0 || a.Bucket.Bucket >= a.Count {
+		return fmt.Errorf("activation of %s: the bucket is not in 0..%d", a.Bucket, a.Count-1)
 	}
 	if p == nil {
 		p = &guardPartition{count: a.Count, buckets: make([]guardBucket, a.Count)}

@@ -70,39 +70,6 @@ func (s *guardState) absent(k guardKey) catalog.Code {
 	}
 }
 
-// Rejections contains the per-bucket results of a request. It is only created if at least one
-// bucket was rejected. All results are based on the same guard state.
-type Rejections struct {
-	// Codes has one code per bucket, in request order. The request may be executed for the buckets
-	// whose code is Done.
-	Codes []catalog.Code
-	errs  []error
-}
-
-// Err returns the error for the i'th bucket of the request: nil, a *StaleError or a *catalog.Error.
-func (r *Rejections) Err(i int) error { return r.errs[i] }
-
-// CheckEach checks each bucket of a request independently, so that the accepted buckets can be
-// executed even if others are rejected. If all buckets are accepted, it returns nil and does not
-// allocate.
-func (g *Guard) CheckEach(list []routing.Request) *Rejections {
-	g.mu.RLock()
-	defer g.mu.RUnlock()
-	s := &g.guardState
-	var c guardCursor
-	for i := range list {
-		if c.check(s, &list[i]) != catalog.Done {
-			out := &Rejections{Codes: make([]catalog.Code, len(list)), errs: make([]error, len(list))}
-			for j := range list {
-				out.Codes[j] = c.check(s, &list[j])
-				out.errs[j] = s.rejection(&list[j], out.Codes[j])
-			}
-			return out
-		}
-	}
-	return nil
-}
-
 // CheckWhole checks a request that succeeds or fails as a whole. Examples are a request for a
 // single bucket, and a request with one bucket count for all its buckets. It returns the first
 // rejection as a *StaleError or a *catalog.Error.
@@ -161,7 +128,7 @@ func (g *Guard) CheckHistorical(r routing.Request, past routing.PastBucket) cata
 	switch {
 	case past.Count == 0 && c.uncounted:
 		return catalog.Done
-	case past.Count == 0, routing.CheckBucket(past.Bucket, past.Count) != nil, past.Bucket%c.found.count != r.Bucket.Bucket,
+	case past.Bucket < 0, past.Bucket >= past.Count, past.Bucket%c.found.count != r.Bucket.Bucket,
 		known != 0 && known != past.Count:
 		return catalog.ErrStaleMetadata
 	case known == 0 && !c.uncounted:

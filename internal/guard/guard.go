@@ -55,7 +55,7 @@ var ErrOrder = errors.New("guard: update out of order")
 
 // CountError reports an activation with an invalid bucket count. A count is invalid if it is less
 // than 1, or if it differs from the partition's known count, which never changes. The error
-// indicates a bug in the replica feed. It wraps ErrBucketCount.
+// indicates a bug in the replica feed.
 type CountError struct {
 	Bucket routing.TableBucket
 	// Given is the count in the activation. Known is the partition's known count, or 0 if there is
@@ -65,12 +65,8 @@ type CountError struct {
 
 // Error implements the error interface.
 func (e *CountError) Error() string {
-	return fmt.Sprintf("%v: activation of %s specifies %d buckets, but the known count is %d", routing.ErrBucketCount,
-		e.Bucket, e.Given, e.Known)
+	return fmt.Sprintf("activation of %s specifies %d buckets, but the known count is %d", e.Bucket, e.Given, e.Known)
 }
-
-// Unwrap returns ErrBucketCount.
-func (e *CountError) Unwrap() error { return routing.ErrBucketCount }
 
 // Guard rejects misrouted requests. A tablet server consults the guard before executing each
 // request, and keeps the guard up to date with activations and table epochs from the replica feed.
@@ -157,18 +153,6 @@ func New() *Guard {
 // reset forgets all replicas.
 func (s *guardState) reset() {
 	s.tables, s.partitions, s.past = map[catalog.TableID]guardTable{}, map[guardKey]*guardPartition{}, map[pastKey]int32{}
-}
-
-// Count returns a partition's bucket count. The count is only known if this server has, or
-// previously had, a replica in that partition.
-func (g *Guard) Count(table catalog.TableID, partition catalog.PartitionID) (int32, bool) {
-	g.mu.RLock()
-	defer g.mu.RUnlock()
-	p := g.partitions[guardKey{table, partition}]
-	if p == nil {
-		return 0, false
-	}
-	return p.count, true
 }
 
 // Replica returns the latest activation of a bucket, and reports whether this server hosts the

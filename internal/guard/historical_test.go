@@ -132,9 +132,8 @@ func TestHistorical_CountNotRecorded(t *testing.T) {
 		catalog.ErrPartitionNotExists) {
 		t.Errorf("Historical() for the historical partition itself: error = %v, want PARTITION_NOT_EXISTS", err)
 	}
-	var count *routing.BucketCountError
-	if _, err := w.Layout().Historical(testlayout.Row(1, "2020"), 0, &routing.Scratch{}); !errors.As(err, &count) {
-		t.Errorf("Historical() with bucket count 0: error = %v, want a *BucketCountError", err)
+	if _, err := w.Layout().Historical(testlayout.Row(1, "2020"), 0, &routing.Scratch{}); err == nil {
+		t.Error("Historical() accepted bucket count 0")
 	}
 
 	g := newTestGuard(t)

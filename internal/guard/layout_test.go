@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"slices"
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
@@ -160,12 +159,6 @@ func TestGuard_Order(t *testing.T) {
 	check("an epoch never decreases", routing.Request{Bucket: b(0), Count: 0}, catalog.ErrStaleMetadata)
 	g.Apply(Update{Activations: []Activation{{Bucket: b(0), Count: 2, LeaderEpoch: 2}}})
 	check("an older leader epoch changes nothing", routing.Request{Bucket: b(0), Count: 2}, catalog.Done)
-	r := g.CheckEach([]routing.Request{{Bucket: b(0), Count: 2}, {Bucket: b(0), Count: 4}, {Bucket: b(1), Count: 2}})
-	if r == nil || !slices.Equal(r.Codes, []catalog.Code{
-		catalog.Done, catalog.ErrStaleMetadata, catalog.ErrNotLeaderOrFollower,
-	}) {
-		t.Errorf("CheckEach() = %+v, want a separate code for each bucket", r)
-	}
 	var stale *routing.StaleError
 	if err := g.CheckWhole([]routing.Request{{Bucket: b(0), Count: 2}, {Bucket: b(0), Count: 4}}); !errors.As(err, &stale) || stale.Count != 2 ||
 		stale.Sent != 4 || stale.Epoch != 1 {
@@ -209,7 +202,7 @@ func BenchmarkGuard100(b *testing.B) {
 	}
 	b.ReportAllocs()
 	for b.Loop() {
-		if g.CheckEach(list) != nil {
+		if g.CheckWhole(list) != nil {
 			b.Fatal("rejected")
 		}
 	}

@@ -197,10 +197,12 @@ func (r *rowRouter) route(text string, channels int32, explain bool) (*pb.RowRou
 	out := &pb.RowRoute{BucketCount: r.table.Buckets, LayoutEpoch: uint64(r.table.Epoch)}
 	placement := r.table.Placement
 	var p *catalog.Partition
-	if names := r.layout.Keys().Partition(); names != nil {
-		if out.Partition, err = names.Name(row); err != nil {
+	if r.table.Partitioned() {
+		name, err := r.layout.Keys().AppendPartition(nil, row)
+		if err != nil {
 			return nil, err
 		}
+		out.Partition = string(name)
 		var ok bool
 		if p, ok = r.Partition(r.table.ID, out.Partition); !ok {
 			return nil, &routing.UnknownPartitionError{Table: r.table.Path, Name: out.Partition}

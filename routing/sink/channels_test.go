@@ -6,44 +6,39 @@ import (
 	"fmt"
 	"testing"
 
+	"pgregory.net/rapid"
+
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/internal/testing/testlayout"
 )
 
-// catalogSource is a CountSource backed by a test catalog. Tests can make its first few lookups
+// catalogSource is a Source backed by a test catalog. Tests can make its first few lookups
 // fail.
 type catalogSource struct {
 	w              *testlayout.Catalog
 	failures       int
-	calls, creates int
+	calls int
 }
 
 var errDown = errors.New("metadata is down")
 
-func (s *catalogSource) Lookup(_ context.Context, name string) (PartitionCount, error) {
+func (s *catalogSource) Layout(context.Context) (*routing.Layout, error) { return s.w.Layout(), nil }
+
+func (s *catalogSource) EnsurePartition(_ context.Context, _ catalog.TableID, name string) (*routing.Layout, error) {
 	if s.calls++; s.failures > 0 {
 		s.failures--
-		return PartitionCount{}, errDown
+		return nil, errDown
 	}
-	l := s.w.Layout()
-	out := PartitionCount{Default: l.Table().Buckets}
-	if p, ok := l.Partition(name); ok {
-		out.Exists, out.Partition = true, routing.PartitionBuckets{ID: p.ID, Name: p.Name, Count: p.Count}
+	if _, ok := s.w.Layout().Partition(name); !ok {
+		s.w.Create(name)
 	}
-	return out, nil
+	return s.w.Layout(), nil
 }
 
-func (s *catalogSource) Create(ctx context.Context, name string) (routing.PartitionBuckets, error) {
-	s.creates++
-	s.w.Create(name)
-	a, err := s.Lookup(ctx, name)
-	return a.Partition, err
-}
-
-func newChannels(t *testing.T, s *catalogSource, channels int32, strict bool) *Channels {
+func newChannels(t *testing.T, s *catalogSource, channels int32) *Channels {
 	t.Helper()
-	c, err := NewChannels(ChannelConfig{Keys: s.w.Layout().Keys(), Channels: channels, Source: s, Strict: strict})
+	c, err := NewChannels(t.Context(), s, channels)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -55,7 +50,7 @@ func channelsOf(t *testing.T, c *Channels, dt string) (out [40]int32) {
 	t.Helper()
 	for i := range out {
 		var err error
-		if out[i], err = c.Channel(t.Context(), testlayout.Row(int32(i+1), dt)); err != nil {
+		if out[i], _, err = c.Channel(t.Context(), testlayout.Row(int32(i+1), dt)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -84,7 +79,7 @@ func TestChannels_OwnCount(t *testing.T) {
 		w.Must(catalog.RescaleTable{Table: "d.t", Buckets: tt.from})
 		w.Create("20260901")
 		src := &catalogSource{w: w}
-		c := newChannels(t, src, tt.channels, false)
+		c := newChannels(t, src, tt.channels)
 		w.Must(catalog.RescaleTable{Table: "d.t", Buckets: tt.to})
 		w.Create("20260902")
 		for _, dt := range []string{"20260901", "20260902"} {
@@ -95,104 +90,21 @@ func TestChannels_OwnCount(t *testing.T) {
 	}
 }
 
-// Rows of a missing partition are distributed using the table's current bucket count. That count is
-// not cached.
-func TestChannels_MissingPartitionIsNotCached(t *testing.T) {
-	w := testlayout.New(t)
-	w.Must(catalog.RescaleTable{Table: "d.t", Buckets: 4})
-	src := &catalogSource{w: w}
-	c := newChannels(t, src, 4, false)
-	w.Must(catalog.RescaleTable{Table: "d.t", Buckets: 6})
-	early := channelsOf(t, c, "p")
-	if src.creates != 0 || len(c.known) != 0 {
-		t.Errorf("%d partitions were created and %d cached, want none", src.creates, len(c.known))
-	}
-	w.Create("p")
-	if got := channelsOf(t, c, "p"); got != early || got != owners(t, w, 4, "p") {
-		t.Errorf("channels after creation = %v, want the bucket owners, unchanged from %v", got, early)
-	}
-	channelsOf(t, c, "q")
-	w.Must(catalog.RescaleTable{Table: "d.t", Buckets: 7})
-	w.Create("q")
-	if got := channelsOf(t, c, "q"); got != owners(t, w, 4, "q") {
-		t.Errorf("with a rescale before the creation: channels = %v, want the bucket owners", got)
-	}
-}
-
-// In strict mode, even the first row goes to the permanent owner of its bucket, regardless of later
-// rescales.
-func TestChannels_StrictCreatesPartition(t *testing.T) {
-	w := testlayout.New(t)
-	src := &catalogSource{w: w}
-	c := newChannels(t, src, 4, true)
-	w.Must(catalog.RescaleTable{Table: "d.t", Buckets: 6})
-	early := channelsOf(t, c, "p")
-	w.Must(catalog.RescaleTable{Table: "d.t", Buckets: 7})
-	if got := channelsOf(t, c, "p"); got != early || got != owners(t, w, 4, "p") || src.creates != 1 {
-		t.Errorf("channels were %v and then %v after %d creations, want the same channels and 1 creation",
-			early, got, src.creates)
-	}
-}
-
-// A failed lookup is retried up to Attempts times and then returns an error. Channels never falls
-// back to the table's count.
-func TestChannels_RetriesFailedLookup(t *testing.T) {
-	w := testlayout.New(t)
-	w.Create("p")
-	src := &catalogSource{w: w, failures: 2}
-	c := newChannels(t, src, 4, false)
-	if _, err := c.Channel(t.Context(), testlayout.Row(1, "p")); err != nil || src.calls != 3 {
-		t.Errorf("Channel() made %d lookups, want 3 (error: %v)", src.calls, err)
-	}
-	src.failures, src.calls = 3, 0
-	if _, err := c.Channel(t.Context(), testlayout.Row(1, "q")); !errors.Is(err, ErrCountUnknown) ||
-		!errors.Is(err, errDown) || src.calls != 3 {
-		t.Errorf("Channel() made %d lookups, want 3 (error: %v)", src.calls, err)
-	}
-	ctx, cancel := context.WithCancel(t.Context())
-	cancel()
-	if _, err := c.Channel(ctx, testlayout.Row(1, "q")); !errors.Is(err, ErrCountUnknown) || !errors.Is(err, context.Canceled) {
-		t.Errorf("with a canceled context: error = %v, want ErrCountUnknown and context.Canceled", err)
-	}
-}
-
-// An invalid bucket count is handled like a failed lookup.
-func TestChannels_InvalidCount(t *testing.T) {
-	c, err := NewChannels(ChannelConfig{Keys: testlayout.New(t).layout().Keys(), Channels: 4, Source: noCount{}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := c.Channel(t.Context(), testlayout.Row(1, "p")); !errors.Is(err, ErrCountUnknown) || !errors.Is(err, routing.ErrBucketCount) {
-		t.Errorf("%v", err)
-	}
-}
-
-// noCount is a CountSource whose partitions have no buckets.
-type noCount struct{}
-
-func (noCount) Lookup(_ context.Context, name string) (PartitionCount, error) {
-	return PartitionCount{Exists: true, Partition: routing.PartitionBuckets{ID: 1, Name: name}}, nil
-}
-
-func (noCount) Create(context.Context, string) (routing.PartitionBuckets, error) {
-	return routing.PartitionBuckets{}, errDown
-}
-
 // A million rows of one partition cause one lookup, and later rows allocate nothing.
 func TestChannels_CachesLookup(t *testing.T) {
 	w := testlayout.New(t)
 	w.Create("p")
 	src := &catalogSource{w: w}
-	c := newChannels(t, src, 4, false)
+	c := newChannels(t, src, 4)
 	values := testlayout.Row(1, "p")
 	for i := range 1_000_000 {
 		values[0] = routing.Int(int32(i))
-		if _, err := c.Channel(t.Context(), values); err != nil {
+		if _, _, err := c.Channel(t.Context(), values); err != nil {
 			t.Fatal(err)
 		}
 	}
 	ctx := t.Context()
-	if n := testing.AllocsPerRun(100, func() { _, _ = c.Channel(ctx, values) }); src.calls != 1 || n != 0 {
+	if n := testing.AllocsPerRun(100, func() { _, _, _ = c.Channel(ctx, values) }); src.calls != 1 || n != 0 {
 		t.Errorf("got %d lookups and %v allocations, want 1 and 0", src.calls, n)
 	}
 }
@@ -202,10 +114,8 @@ func TestChannels_CachesLookup(t *testing.T) {
 func TestChannels_Bounded(t *testing.T) {
 	w := testlayout.New(t)
 	src := &catalogSource{w: w}
-	c, err := NewChannels(ChannelConfig{Keys: w.Layout().Keys(), Channels: 4, Source: src, MaxPartitions: 3})
-	if err != nil {
-		t.Fatal(err)
-	}
+	c := newChannels(t, src, 4)
+	c.limit = 3
 	for i := range 10 {
 		dt := fmt.Sprint("p", i)
 		w.Create(dt)
@@ -229,7 +139,7 @@ func TestChannels_Follow(t *testing.T) {
 	first := w.Must(catalog.CreatePartitions{Table: "d.t", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "p"}}}})
 	w.Create("q")
 	src := &catalogSource{w: w}
-	c := newChannels(t, src, 4, false)
+	c := newChannels(t, src, 4)
 	channelsOf(t, c, "p")
 	channelsOf(t, c, "q")
 	w.Must(catalog.RescaleTable{Table: "d.t", Buckets: 7})
@@ -272,13 +182,6 @@ func TestChannels_Follow(t *testing.T) {
 	}
 }
 
-// NewChannels rejects a configuration without channels, and a table without a bucket key.
-func TestNewChannels_InvalidConfig(t *testing.T) {
-	if _, err := NewChannels(ChannelConfig{Keys: testlayout.New(t).layout().Keys()}); !errors.Is(err, ErrParallelism) {
-		t.Errorf("NewChannels() without channels: error = %v, want ErrParallelism", err)
-	}
-}
-
 // Like every function that maps a row to a bucket, Channel rejects a value that the lake might put
 // in another bucket.
 func TestChannels_LakeValue(t *testing.T) {
@@ -287,9 +190,82 @@ func TestChannels_LakeValue(t *testing.T) {
 	table := testlayout.CreateTable(4, catalog.Property{Key: catalog.PropLakeFormat, Value: "paimon"})
 	table.Columns[0].Type = "TIME(0)"
 	w.Must(table)
-	c := newChannels(t, &catalogSource{w: w}, 3, false)
+	c := newChannels(t, &catalogSource{w: w}, 3)
 	for millis, want := range map[int32]error{1000: nil, 1001: routing.ErrLakeValue} {
-		_, err := c.Channel(t.Context(), []routing.Value{routing.TimeOfDay(millis), routing.String("p")})
+		_, _, err := c.Channel(t.Context(), []routing.Value{routing.TimeOfDay(millis), routing.String("p")})
 		wantError(t, err, want)
 	}
+}
+
+// Even the first row of a missing partition goes to the permanent owner of its bucket, regardless of
+// later rescales.
+func TestChannels_CreatesPartition(t *testing.T) {
+	w := testlayout.New(t)
+	c := newChannels(t, &catalogSource{w: w}, 4)
+	w.Must(catalog.RescaleTable{Table: "d.t", Buckets: 6})
+	early := channelsOf(t, c, "p")
+	w.Must(catalog.RescaleTable{Table: "d.t", Buckets: 7})
+	if got := channelsOf(t, c, "p"); got != early || got != owners(t, w, 4, "p") {
+		t.Errorf("channels were %v and then %v, want the bucket owners both times", early, got)
+	}
+}
+
+// Several subtasks distribute rows, and none of them calls Follow. Whatever happens to the table,
+// all requests for a bucket go to one channel, and all requests for a key in a partition to one
+// bucket.
+func TestChannels_OneWriterPerBucket(t *testing.T) {
+	rapid.Check(t, func(rt *rapid.T) {
+		w := testlayout.New(t)
+		subtasks := []*Channels{newChannels(t, &catalogSource{w: w}, 4), newChannels(t, &catalogSource{w: w}, 4)}
+		writers, buckets := map[routing.TableBucket]int32{}, map[[2]int64]int32{}
+		name := rapid.SampledFrom([]string{"p", "q"})
+		rt.Repeat(map[string]func(*rapid.T){
+			"rescale": func(rt *rapid.T) {
+				w.Must(catalog.RescaleTable{Table: "d.t", Buckets: rapid.Int32Range(1, 9).Draw(rt, "buckets")})
+			},
+			"drop": func(rt *rapid.T) {
+				w.Do(catalog.DropPartitions{Table: "d.t", Specs: partitionSpecs(name.Draw(rt, "partition"))})
+			},
+			"forget": func(rt *rapid.T) { subtasks[0].Forget(name.Draw(rt, "partition")) },
+			"write": func(rt *rapid.T) {
+				c, dt := subtasks[rapid.IntRange(0, 1).Draw(rt, "subtask")], name.Draw(rt, "partition")
+				for key := range int32(20) {
+					channel, req, err := c.Channel(t.Context(), testlayout.Row(key, dt))
+					if err != nil {
+						rt.Fatal(err)
+					}
+					row := [2]int64{int64(req.Bucket.Partition), int64(key)}
+					if other, ok := writers[req.Bucket]; ok && other != channel {
+						rt.Fatalf("%s is written by channels %d and %d", req.Bucket, other, channel)
+					}
+					if other, ok := buckets[row]; ok && other != req.Bucket.Bucket {
+						rt.Fatalf("key %d is in %s and in bucket %d", key, req.Bucket, other)
+					}
+					writers[req.Bucket], buckets[row] = channel, req.Bucket.Bucket
+				}
+			},
+		})
+	})
+}
+
+// If the lookup fails, Channels neither falls back to the table's count nor caches the failure.
+func TestChannels_FailedLookup(t *testing.T) {
+	c := newChannels(t, &catalogSource{w: testlayout.New(t), failures: 1}, 4)
+	for _, want := range []error{errDown, nil} {
+		_, _, err := c.Channel(t.Context(), testlayout.Row(1, "p"))
+		wantError(t, err, want)
+	}
+}
+
+// NewChannels rejects a job without channels, and a table without a bucket key.
+func TestNewChannels_Errors(t *testing.T) {
+	w := testlayout.New(t)
+	_, err := NewChannels(t.Context(), &catalogSource{w: w}, 0)
+	wantError(t, err, ErrParallelism)
+	keyless := testlayout.CreateTable(2)
+	keyless.PrimaryKey, keyless.BucketKeys = nil, nil
+	w.Must(catalog.DropTable{Table: "d.t"})
+	w.Must(keyless)
+	_, err = NewChannels(t.Context(), &catalogSource{w: w}, 1)
+	wantError(t, err, routing.ErrNoBucketKey)
 }

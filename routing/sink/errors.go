@@ -1,6 +1,12 @@
 package sink
 
-import "errors"
+import (
+	"errors"
+	"fmt"
+)
+
+// ErrBucketRange is returned for a bucket ID outside its partition's range [0, count).
+var ErrBucketRange = errors.New("sink: bucket out of range")
 
 // ErrParallelism is returned when the number of channels or readers is less than 1, or a
 // subtask index is out of range.
@@ -18,3 +24,12 @@ var (
 	// ErrMissingOffset is returned when the current log end offset of an owned bucket is unknown.
 	ErrMissingOffset = errors.New("sink: missing current offset")
 )
+
+// checkBucket validates a bucket ID from an external source, such as a lake split or a checkpoint,
+// which may have been computed with a different count.
+func checkBucket(bucket, count int32) error {
+	if bucket < 0 || bucket >= count {
+		return fmt.Errorf("%w: bucket %d is not in 0..%d", ErrBucketRange, bucket, count-1)
+	}
+	return nil
+}

@@ -10,25 +10,23 @@ import (
 )
 
 const (
+	fragmentVersion  = 2                    // version 1 is a Fluss format that could omit written buckets
 	fragmentHeader   = 4 + 8 + 4            // version, table ID, number of entries
 	fragmentMinEntry = 1 + 4 + 8            // flag, bucket, offset
 	fragmentMaxEntry = 8 + fragmentMinEntry // size of an entry that has a partition ID
 )
 
-// AppendFragment appends the encoding of a version 2 fragment to dst. All integers are big-endian:
+// AppendFragment appends the encoding of a fragment to dst. All integers are big-endian:
 //
 //	int32 version = 2 | int64 table ID | int32 n | n entries
 //	entry: byte has partition (0, 1) | [int64 partition ID] | int32 bucket | int64 offset
 //
-// Entries do not include a table ID. AppendFragment returns ErrRestoreState if the version is not
-// 2, an entry belongs to another table, or a partition ID exceeds 63 bits. The encoding is stored
+// Entries do not include a table ID. AppendFragment returns ErrRestoreState if an entry
+// belongs to another table, or a partition ID exceeds 63 bits. The encoding is stored
 // in checkpoints and must never change.
 func AppendFragment(dst []byte, f *Fragment) ([]byte, error) {
-	if f.Version != FragmentV2 {
-		return dst, fmt.Errorf("%w: fragments of version %d cannot be written", ErrRestoreState, f.Version)
-	}
 	start := len(dst)
-	dst = binary.BigEndian.AppendUint32(dst, uint32(f.Version))
+	dst = binary.BigEndian.AppendUint32(dst, fragmentVersion)
 	dst = binary.BigEndian.AppendUint64(dst, uint64(f.TableID))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(f.Offsets)))
 	for _, o := range f.Offsets {
@@ -58,14 +56,12 @@ func DecodeFragment(data []byte) (*Fragment, error) {
 	if len(data) < fragmentHeader {
 		return nil, fmt.Errorf("%w: fragment of %d bytes is too short", ErrRestoreState, len(data))
 	}
-	f := &Fragment{
-		Version: int32(binary.BigEndian.Uint32(data)),
-		TableID: catalog.TableID(binary.BigEndian.Uint64(data[4:])),
-	}
+	version := int32(binary.BigEndian.Uint32(data))
+	f := &Fragment{TableID: catalog.TableID(binary.BigEndian.Uint64(data[4:]))}
 	n := int64(int32(binary.BigEndian.Uint32(data[12:])))
 	data = data[fragmentHeader:]
-	if f.Version != FragmentV2 {
-		return nil, fmt.Errorf("%w: unknown fragment version %d", ErrRestoreState, f.Version)
+	if version != fragmentVersion {
+		return nil, fmt.Errorf("%w: unknown fragment version %d", ErrRestoreState, version)
 	}
 	if n < 0 || n*fragmentMinEntry > int64(len(data)) || n*fragmentMaxEntry < int64(len(data)) {
 		return nil, fmt.Errorf("%w: entry count %d does not match the length of %d bytes", ErrRestoreState, n, len(data))

@@ -12,7 +12,7 @@ import (
 
 // The encoding of a fragment never changes, because checkpoints contain it.
 func TestFragment_Bytes(t *testing.T) {
-	f := &Fragment{Version: FragmentV2, TableID: 7, Offsets: []BucketOffset{
+	f := &Fragment{TableID: 7, Offsets: []BucketOffset{
 		{routing.TableBucket{Table: 7, Partition: routing.NoPartition, Bucket: 3}, 10},
 		{routing.TableBucket{Table: 7, Partition: 258, Bucket: 1}, math.MaxInt64},
 	}}
@@ -34,15 +34,18 @@ func TestFragment_Bytes(t *testing.T) {
 	}
 	_, err = DecodeFragment(append(bytes.Clone(want), 0))
 	wantError(t, err, ErrRestoreState)
+	for _, want[3] = range []byte{1, 3} { // other versions
+		_, err = DecodeFragment(want)
+		wantError(t, err, ErrRestoreState)
+	}
 }
 
 // AppendFragment rejects fragments that DecodeFragment could not read.
 func TestAppendFragment_Errors(t *testing.T) {
 	for name, f := range map[string]*Fragment{
-		"version": {Version: FragmentV1, TableID: 7},
-		"table":   {Version: FragmentV2, TableID: 7, Offsets: []BucketOffset{{routing.TableBucket{Table: 8}, 1}}},
+		"table":   {TableID: 7, Offsets: []BucketOffset{{routing.TableBucket{Table: 8}, 1}}},
 		"partition": {
-			Version: FragmentV2, TableID: 7, Offsets: []BucketOffset{{routing.TableBucket{Table: 7, Partition: 1 << 63}, 1}},
+			TableID: 7, Offsets: []BucketOffset{{routing.TableBucket{Table: 7, Partition: 1 << 63}, 1}},
 		},
 	} {
 		got, err := AppendFragment([]byte("x"), f)

@@ -9,14 +9,15 @@ import (
 
 // CheckLakeBucket verifies that a bucket ID read from a lake is in range for its partition. An
 // out-of-range ID means that the split was written with a different bucket count, so its rows would
-// be merged with those of the wrong bucket. CheckLakeBucket returns the errors of BucketCount, or a
-// wrapped *BucketRangeError.
+// be merged with those of the wrong bucket. CheckLakeBucket returns ErrBucketRange for such an ID, a
+// *routing.UnknownPartitionError if the partition is not in the layout, and catalog.ErrStaleMetadata
+// if its bucket count is unknown.
 func CheckLakeBucket(l *routing.Layout, partition string, bucket int32) error {
-	count, err := l.BucketCount(partition)
+	p, err := partitionOf(l, partition)
 	if err != nil {
 		return err
 	}
-	if err := routing.CheckBucket(bucket, count); err != nil {
+	if err := checkBucket(bucket, p.Count); err != nil {
 		return fmt.Errorf("lake bucket of table %s partition '%s': %w", l.Table().Path, partition, err)
 	}
 	return nil
@@ -37,17 +38,17 @@ var ErrLakeCount = errors.New("sink: lake bucket count mismatch")
 // files, if any.
 //
 // CheckLakeWriter returns ErrLakeCount if any of these counts differs from the partition's count.
-// It may also return an error from BucketCount. It always returns nil for a table that has no
+// It looks up the partition as CheckLakeBucket does. It always returns nil for a table that has no
 // bucket key.
 func CheckLakeWriter(l *routing.Layout, partition string, writer int32, files []int32) error {
 	if l.Keys().BucketKey() == nil {
 		return nil
 	}
-	own, err := l.BucketCount(partition)
+	p, err := partitionOf(l, partition)
 	if err != nil {
 		return err
 	}
-	if writer != own {
+	if own := p.Count; writer != own {
 		return fmt.Errorf("%w: table %s partition '%s' has %d buckets, but the writer uses %d; "+
 			"create the writer with the partition's count", ErrLakeCount, l.Table().Path, partition, own, writer)
 	}
@@ -64,7 +65,7 @@ func CheckLakeWriter(l *routing.Layout, partition string, writer int32, files []
 // Readers call CheckLakeCount for each split, because CheckLakeBucket cannot detect a count that is
 // too small. Writers must call CheckLakeWriter instead.
 //
-// CheckLakeCount returns ErrLakeCount on a mismatch, or an error from BucketCount. It always
+// CheckLakeCount returns ErrLakeCount on a mismatch, or an error as in CheckLakeBucket. It always
 // returns nil for a table that has no bucket key, because the lake records no count for such a
 // table.
 func CheckLakeCount(l *routing.Layout, partition string, count int32) error {
@@ -73,10 +74,11 @@ func CheckLakeCount(l *routing.Layout, partition string, count int32) error {
 	}
 	own := l.Table().Buckets
 	if partition != "" {
-		var err error
-		if own, err = l.BucketCount(partition); err != nil {
+		p, err := partitionOf(l, partition)
+		if err != nil {
 			return err
 		}
+		own = p.Count
 	}
 	if count != own {
 		return fmt.Errorf("%w: table %s partition '%s' has %d buckets in the lake and %d in the catalog", ErrLakeCount,

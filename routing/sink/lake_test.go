@@ -9,30 +9,27 @@ import (
 	"github.com/stavedb/stave/internal/testing/testlayout"
 )
 
-// BucketCount returns the partition's own count. An unknown partition and an out-of-range lake
+// Buckets are checked against the partition's own count. An unknown partition and an out-of-range lake
 // bucket cause errors.
 func TestCheckLakeBucket(t *testing.T) {
 	w := twoAndFour(t)
 	l := w.Layout()
 	for name, want := range map[string]int32{"p1": 2, "p2": 4} {
-		if n, err := l.BucketCount(name); err != nil || n != want {
-			t.Errorf("%s: %d, %v", name, n, err)
-		}
 		if err := CheckLakeBucket(l, name, want-1); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
-		if err := CheckLakeBucket(l, name, want); !errors.Is(err, routing.ErrBucketRange) {
+		if err := CheckLakeBucket(l, name, want); !errors.Is(err, ErrBucketRange) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	if err := CheckLakeBucket(l, "p1", 3); !errors.Is(err, routing.ErrBucketRange) {
+	if err := CheckLakeBucket(l, "p1", 3); !errors.Is(err, ErrBucketRange) {
 		t.Errorf("CheckLakeBucket(p1, 3) = %v, want ErrBucketRange", err)
 	}
-	if err := CheckLakeBucket(l, "p1", -1); !errors.Is(err, routing.ErrBucketRange) {
+	if err := CheckLakeBucket(l, "p1", -1); !errors.Is(err, ErrBucketRange) {
 		t.Errorf("CheckLakeBucket(p1, -1) = %v, want ErrBucketRange", err)
 	}
 	for _, name := range []string{"p3", ""} {
-		if _, err := l.BucketCount(name); !errors.Is(err, catalog.ErrPartitionNotExists) {
+		if err := CheckLakeBucket(l, name, 0); !errors.Is(err, catalog.ErrPartitionNotExists) {
 			t.Errorf("%q: %v", name, err)
 		}
 	}
@@ -46,11 +43,11 @@ func TestCheckLakeBucket(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := broken.BucketCount("p1"); !errors.Is(err, catalog.ErrStaleMetadata) {
-		t.Errorf("BucketCount() with an unknown count: error = %v, want STALE_METADATA", err)
+	if err := CheckLakeBucket(broken, "p1", 0); !errors.Is(err, catalog.ErrStaleMetadata) {
+		t.Errorf("CheckLakeBucket() with an unknown count: error = %v, want STALE_METADATA", err)
 	}
-	if _, err := broken.Enumerate(); !errors.Is(err, catalog.ErrStaleMetadata) {
-		t.Errorf("Enumerate() with an unknown count: error = %v, want STALE_METADATA", err)
+	if _, err := broken.TableBuckets(); !errors.Is(err, catalog.ErrStaleMetadata) {
+		t.Errorf("TableBuckets() with an unknown count: error = %v, want STALE_METADATA", err)
 	}
 	whole := *tab
 	whole.PartitionKeys, whole.Buckets = nil, 7
@@ -58,8 +55,8 @@ func TestCheckLakeBucket(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if n, err := flat.BucketCount(""); err != nil || n != 7 {
-		t.Errorf("BucketCount() of an unpartitioned table = %d, %v; want 7", n, err)
+	if last, beyond := CheckLakeBucket(flat, "", 6), CheckLakeBucket(flat, "", 7); last != nil || beyond == nil {
+		t.Errorf("buckets 6 and 7 of an unpartitioned table with 7 buckets: errors = %v and %v", last, beyond)
 	}
 }
 

@@ -1,16 +1,11 @@
 package sink
 
 import (
+	"cmp"
 	"fmt"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/routing"
-)
-
-// Checkpoint fragment versions.
-const (
-	FragmentV1 int32 = 1 // legacy format without a table ID
-	FragmentV2 int32 = 2
 )
 
 // BucketOffset is the next offset of a bucket at the time of a checkpoint.
@@ -22,8 +17,7 @@ type BucketOffset struct {
 // Fragment is one subtask's part of a checkpoint. It lists the next offset of each bucket that the
 // subtask has written to. Unlisted buckets are at offset 0.
 type Fragment struct {
-	Version int32
-	TableID catalog.TableID // FragmentV2 only
+	TableID catalog.TableID
 	Offsets []BucketOffset
 }
 
@@ -60,66 +54,57 @@ func (e *InconsistencyError) Error() string {
 // Unwrap returns ErrDataInconsistency.
 func (e *InconsistencyError) Unwrap() error { return ErrDataInconsistency }
 
-// Restored is the merged state of one checkpoint.
-type Restored struct {
-	// Baselines contains the checkpointed offsets of the buckets in live partitions. Missing
-	// buckets are at offset 0.
-	Baselines map[routing.TableBucket]int64
-	// Legacy reports whether the fragments have version 1. Such fragments may omit buckets that
-	// were written to, so the caller should log a warning.
-	Legacy bool
-}
-
 // MergeFragments merges the fragments of one checkpoint. Every subtask must pass the fragments of
-// all subtasks. live lists the table's current partitions. Entries for dropped partitions are
-// ignored, even if they conflict.
+// all subtasks. l must be a complete, current layout. The result contains the checkpointed offsets of
+// the buckets in l; missing buckets are at offset 0. Entries for dropped partitions are ignored, even
+// if they conflict.
 //
 // A job that fails before its first checkpoint passes a single fragment that contains the end
 // offsets of all buckets when the job first started. The job must store this fragment so that a
 // restart cannot overwrite it, for example with a catalog.PutKV that requires the key to be absent.
 //
-// MergeFragments returns a *ConflictError if a bucket has two different offsets. It returns
-// ErrRestoreState if:
+// MergeFragments returns a *ConflictError if a bucket has two different offsets, and
+// routing.ErrPartialLayout if l is incomplete. It returns ErrRestoreState if:
 //
 //   - There are no fragments, or one of them is nil.
-//   - A version is unknown, or versions are mixed.
 //   - A fragment or bucket belongs to another table, for example because the table was recreated.
 //   - An offset is negative, or a bucket is out of range for its live partition.
-func MergeFragments(tableID catalog.TableID, live []routing.PartitionBuckets, fragments []*Fragment) (Restored, error) {
+func MergeFragments(l *routing.Layout, fragments []*Fragment) (map[routing.TableBucket]int64, error) {
+	tableID := l.Table().ID
 	if err := checkFragments(tableID, fragments); err != nil {
-		return Restored{}, err
+		return nil, err
 	}
-	counts := make(map[catalog.PartitionID]int32, len(live))
-	for _, p := range live {
-		counts[p.ID] = p.Count
+	// A partition that is missing from the layout would be mistaken for a dropped one.
+	if _, err := l.Partitions(); err != nil {
+		return nil, err
 	}
-	r := Restored{Baselines: make(map[routing.TableBucket]int64), Legacy: fragments[0].Version == FragmentV1}
+	baselines := map[routing.TableBucket]int64{}
 	for _, f := range fragments {
 		for _, o := range f.Offsets {
 			if o.Bucket.Table != tableID {
-				return Restored{}, fmt.Errorf("%w: %s does not belong to table %d; the table was re-created", ErrRestoreState,
+				return nil, fmt.Errorf("%w: %s does not belong to table %d; the table was re-created", ErrRestoreState,
 					o.Bucket, tableID)
 			}
 			if o.Offset < 0 {
-				return Restored{}, fmt.Errorf("%w: negative offset %d of %s", ErrRestoreState, o.Offset, o.Bucket)
+				return nil, fmt.Errorf("%w: negative offset %d of %s", ErrRestoreState, o.Offset, o.Bucket)
 			}
-			count, ok := counts[o.Bucket.Partition]
+			p, ok := l.PartitionByID(o.Bucket.Partition)
 			if !ok {
 				continue // the partition was dropped
 			}
-			if err := routing.CheckBucket(o.Bucket.Bucket, count); err != nil {
-				return Restored{}, fmt.Errorf("%w: %s: %w", ErrRestoreState, o.Bucket, err)
+			if err := cmp.Or(p.Err, checkBucket(o.Bucket.Bucket, p.Count)); err != nil {
+				return nil, fmt.Errorf("%w: %s: %w", ErrRestoreState, o.Bucket, err)
 			}
-			if first, ok := r.Baselines[o.Bucket]; ok && first != o.Offset {
-				return Restored{}, &ConflictError{Bucket: o.Bucket, First: first, Second: o.Offset}
+			if first, ok := baselines[o.Bucket]; ok && first != o.Offset {
+				return nil, &ConflictError{Bucket: o.Bucket, First: first, Second: o.Offset}
 			}
-			r.Baselines[o.Bucket] = o.Offset
+			baselines[o.Bucket] = o.Offset
 		}
 	}
-	return r, nil
+	return baselines, nil
 }
 
-// checkFragments validates the number, versions and table IDs of fragments.
+// checkFragments validates the number and table IDs of fragments.
 func checkFragments(tableID catalog.TableID, fragments []*Fragment) error {
 	if len(fragments) == 0 {
 		return fmt.Errorf("%w: the checkpoint has no fragment", ErrRestoreState)
@@ -128,12 +113,7 @@ func checkFragments(tableID catalog.TableID, fragments []*Fragment) error {
 		switch {
 		case f == nil:
 			return fmt.Errorf("%w: fragment %d is missing", ErrRestoreState, i)
-		case f.Version != FragmentV1 && f.Version != FragmentV2:
-			return fmt.Errorf("%w: fragment %d has unknown version %d", ErrRestoreState, i, f.Version)
-		case f.Version != fragments[0].Version:
-			return fmt.Errorf("%w: fragments of versions %d and %d are mixed", ErrRestoreState,
-				fragments[0].Version, f.Version)
-		case f.Version == FragmentV2 && f.TableID != tableID:
+		case f.TableID != tableID:
 			return fmt.Errorf("%w: fragment %d belongs to table %d, not %d", ErrRestoreState, i, f.TableID, tableID)
 		}
 	}
@@ -158,22 +138,21 @@ type RecoveryPlan struct {
 
 // OwnedBuckets returns the buckets that the given subtask must recover, ordered by partition and
 // then by bucket ID. These are exactly the buckets that Shuffle s assigns to the subtask. It
-// returns the same errors as Shuffle.Owns.
-func OwnedBuckets(s Shuffle, subtask int32, tableID catalog.TableID, live []routing.PartitionBuckets) ([]routing.TableBucket, error) {
+// returns the errors of routing.Layout.TableBuckets and Shuffle.Owns.
+func OwnedBuckets(l *routing.Layout, s Shuffle, subtask int32) ([]routing.TableBucket, error) {
+	all, err := l.TableBuckets()
+	if err != nil {
+		return nil, err
+	}
 	var owned []routing.TableBucket
-	for _, p := range live {
-		if p.Count < 1 {
-			return nil, fmt.Errorf("partition %d: %w", p.ID, &routing.BucketCountError{Count: p.Count})
+	for _, b := range all {
+		p, _ := l.PartitionByID(b.Partition)
+		mine, err := s.Owns(subtask, refOf(p), b.Bucket, p.Count)
+		if err != nil {
+			return nil, err
 		}
-		ref := refOf(p)
-		for bucket := range p.Count {
-			mine, err := s.Owns(subtask, ref, bucket, p.Count)
-			if err != nil {
-				return nil, err
-			}
-			if mine {
-				owned = append(owned, routing.TableBucket{Table: tableID, Partition: p.ID, Bucket: bucket})
-			}
+		if mine {
+			owned = append(owned, b)
 		}
 	}
 	return owned, nil
@@ -182,14 +161,14 @@ func OwnedBuckets(s Shuffle, subtask int32, tableID catalog.TableID, live []rout
 // PlanRecovery compares the checkpointed offsets of a subtask's buckets with their current end
 // offsets. It returns ErrMissingOffset if a bucket has no current offset, and an
 // *InconsistencyError if a bucket's log ends before its checkpointed offset.
-func PlanRecovery(owned []routing.TableBucket, r Restored, current map[routing.TableBucket]int64) (RecoveryPlan, error) {
+func PlanRecovery(owned []routing.TableBucket, baselines, current map[routing.TableBucket]int64) (RecoveryPlan, error) {
 	var plan RecoveryPlan
 	for _, b := range owned {
 		now, ok := current[b]
 		if !ok {
 			return RecoveryPlan{}, fmt.Errorf("%w: %s", ErrMissingOffset, b)
 		}
-		baseline := r.Baselines[b]
+		baseline := baselines[b]
 		if baseline > now {
 			return RecoveryPlan{}, &InconsistencyError{Bucket: b, Baseline: baseline, Current: now}
 		}

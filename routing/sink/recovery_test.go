@@ -2,6 +2,7 @@ package sink
 
 import (
 	"errors"
+	"strconv"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -9,13 +10,40 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/routing"
+	"github.com/stavedb/stave/internal/testing/testlayout"
 )
 
 const recoveryTable = 7
 
-// recoveryLive returns partitions from before and after a rescale from 2 to 4 buckets.
-func recoveryLive() []routing.PartitionBuckets {
-	return []routing.PartitionBuckets{{ID: 0, Name: "p1", Count: 2}, {ID: 1, Name: "p2", Count: 4}}
+// layoutWith returns a complete layout of recoveryTable. Without partitions, the table is not
+// partitioned and has 5 buckets.
+func layoutWith(t testing.TB, partitions ...*catalog.Partition) *routing.Layout {
+	t.Helper()
+	table := *testlayout.New(t).Layout().Table()
+	table.ID, table.Buckets = recoveryTable, 5
+	if partitions == nil {
+		table.PartitionKeys = nil
+	}
+	l, err := routing.NewCompleteLayout(catalog.Incarnation{}, 1, &table, partitions, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return l
+}
+
+// recoveryLive returns a layout with partitions from before and after a rescale from 2 to 4 buckets.
+func recoveryLive(t testing.TB) *routing.Layout {
+	return layoutWith(t, &catalog.Partition{ID: 0, Name: "p1", Buckets: 2},
+		&catalog.Partition{ID: 1, Name: "p2", Buckets: 4})
+}
+
+// Recovery with an incomplete layout would skip the missing partitions, or undo all of their rows.
+func TestRecovery_PartialLayout(t *testing.T) {
+	l := recoveryLive(t).Without(1)
+	_, err := MergeFragments(l, []*Fragment{fragmentV2(BucketOffset{recoveryBucket(1, 3), 5})})
+	wantError(t, err, routing.ErrPartialLayout)
+	_, err = OwnedBuckets(l, mustShuffle(t, 2), 0)
+	wantError(t, err, routing.ErrPartialLayout)
 }
 
 func recoveryBucket(partition catalog.PartitionID, bucket int32) routing.TableBucket {
@@ -23,7 +51,7 @@ func recoveryBucket(partition catalog.PartitionID, bucket int32) routing.TableBu
 }
 
 func fragmentV2(offsets ...BucketOffset) *Fragment {
-	return &Fragment{Version: FragmentV2, TableID: recoveryTable, Offsets: offsets}
+	return &Fragment{TableID: recoveryTable, Offsets: offsets}
 }
 
 // Valid combinations of fragments are merged, and invalid ones are rejected.
@@ -31,54 +59,48 @@ func TestMergeFragments(t *testing.T) {
 	b0, b1 := recoveryBucket(0, 0), recoveryBucket(1, 3)
 	gone := recoveryBucket(9, 0)
 	other := routing.TableBucket{Table: 8, Bucket: 0}
-	legacy := &Fragment{Version: FragmentV1, Offsets: []BucketOffset{{b0, 10}}}
 	tests := []struct {
 		name      string
 		fragments []*Fragment
 		want      map[routing.TableBucket]int64
-		legacy    bool
 		err       error
 	}{
 		{"conflict", []*Fragment{
 			fragmentV2(BucketOffset{b0, 10}), fragmentV2(BucketOffset{b0, 20}),
-		}, nil, false, ErrConflictingOffsets},
+		}, nil, ErrConflictingOffsets},
 		{"conflict within one", []*Fragment{
 			fragmentV2(BucketOffset{b0, 10}, BucketOffset{b0, 11}),
-		}, nil, false, ErrConflictingOffsets},
+		}, nil, ErrConflictingOffsets},
 		{"equal", []*Fragment{
 			fragmentV2(BucketOffset{b0, 10}), fragmentV2(BucketOffset{b0, 10}),
-		}, map[routing.TableBucket]int64{b0: 10}, false, nil},
+		}, map[routing.TableBucket]int64{b0: 10}, nil},
 		{"disjoint", []*Fragment{fragmentV2(BucketOffset{b0, 10}), fragmentV2(BucketOffset{b1, 5})}, map[routing.TableBucket]int64{
 			b0: 10, b1: 5,
-		}, false, nil},
-		{"empty fragment", []*Fragment{fragmentV2()}, map[routing.TableBucket]int64{}, false, nil},
-		{"no fragments", []*Fragment{}, nil, false, ErrRestoreState},
-		{"nil list", nil, nil, false, ErrRestoreState},
-		{"nil fragment", []*Fragment{fragmentV2(), nil}, nil, false, ErrRestoreState},
-		{"mixed versions", []*Fragment{fragmentV2(), legacy}, nil, false, ErrRestoreState},
-		{"mixed versions, old first", []*Fragment{legacy, fragmentV2()}, nil, false, ErrRestoreState},
-		{"unknown version", []*Fragment{{Version: 3, TableID: recoveryTable}}, nil, false, ErrRestoreState},
-		{"only old ones", []*Fragment{legacy}, map[routing.TableBucket]int64{b0: 10}, true, nil},
-		{"other table", []*Fragment{{Version: FragmentV2, TableID: 8}}, nil, false, ErrRestoreState},
-		{"bucket of other table", []*Fragment{fragmentV2(BucketOffset{other, 1})}, nil, false, ErrRestoreState},
-		{"negative offset", []*Fragment{fragmentV2(BucketOffset{b0, -1})}, nil, false, ErrRestoreState},
+		}, nil},
+		{"empty fragment", []*Fragment{fragmentV2()}, map[routing.TableBucket]int64{}, nil},
+		{"no fragments", []*Fragment{}, nil, ErrRestoreState},
+		{"nil list", nil, nil, ErrRestoreState},
+		{"nil fragment", []*Fragment{fragmentV2(), nil}, nil, ErrRestoreState},
+		{"other table", []*Fragment{{TableID: 8}}, nil, ErrRestoreState},
+		{"bucket of other table", []*Fragment{fragmentV2(BucketOffset{other, 1})}, nil, ErrRestoreState},
+		{"negative offset", []*Fragment{fragmentV2(BucketOffset{b0, -1})}, nil, ErrRestoreState},
 		{"partition gone", []*Fragment{
 			fragmentV2(BucketOffset{gone, 1}), fragmentV2(BucketOffset{gone, 2}),
-		}, map[routing.TableBucket]int64{}, false, nil},
+		}, map[routing.TableBucket]int64{}, nil},
 		{
 			"bucket beyond the count",
 			[]*Fragment{fragmentV2(BucketOffset{recoveryBucket(0, 2), 1})},
 			nil,
-			false, routing.ErrBucketRange,
+			ErrBucketRange,
 		},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			got, err := MergeFragments(recoveryTable, recoveryLive(), tt.fragments)
+			got, err := MergeFragments(recoveryLive(t), tt.fragments)
 			if !wantError(t, err, tt.err) || err != nil {
 				return
 			}
-			if diff := cmp.Diff(Restored{Baselines: tt.want, Legacy: tt.legacy}, got); diff != "" {
+			if diff := cmp.Diff(tt.want, got); diff != "" {
 				t.Errorf("(-want +got):\n%s", diff)
 			}
 		})
@@ -109,14 +131,14 @@ func TestPlanRecovery(t *testing.T) {
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			got, err := PlanRecovery([]routing.TableBucket{b}, Restored{Baselines: tt.baselines}, tt.current)
+			got, err := PlanRecovery([]routing.TableBucket{b}, tt.baselines, tt.current)
 			wantError(t, err, tt.err)
 			if diff := cmp.Diff(tt.want, got); diff != "" {
 				t.Errorf("(-want +got):\n%s", diff)
 			}
 		})
 	}
-	_, err := PlanRecovery([]routing.TableBucket{b}, Restored{Baselines: map[routing.TableBucket]int64{b: 12}},
+	_, err := PlanRecovery([]routing.TableBucket{b}, map[routing.TableBucket]int64{b: 12},
 		map[routing.TableBucket]int64{b: 10})
 	const want = "Data inconsistency for table 7 partition 0 bucket 0: checkpoint offset 12 is beyond current offset 10."
 	if err == nil || err.Error() != want {
@@ -130,7 +152,7 @@ func TestPlanRecovery(t *testing.T) {
 func TestMergeFragments_ConflictIsNotRepaired(t *testing.T) {
 	s := mustShuffle(t, 4)
 	ref := NamedPartition("20260901")
-	live := []routing.PartitionBuckets{{ID: 3, Name: "20260901", Count: 6}}
+	live := layoutWith(t, &catalog.Partition{ID: 3, Name: "20260901", Buckets: 6})
 	e, err := routing.NewKeyEncoder(routing.FormatFluss, []catalog.Column{{Name: "id", Type: "INT"}})
 	if err != nil {
 		t.Fatal(err)
@@ -166,7 +188,7 @@ func TestMergeFragments_ConflictIsNotRepaired(t *testing.T) {
 			}
 		}
 	}
-	_, err = MergeFragments(recoveryTable, live, fragments)
+	_, err = MergeFragments(live, fragments)
 	var conflict *ConflictError
 	if !errors.As(err, &conflict) || !errors.Is(err, ErrConflictingOffsets) {
 		t.Fatalf("MergeFragments() error = %v, want a *ConflictError", err)
@@ -180,19 +202,20 @@ func TestMergeFragments_ConflictIsNotRepaired(t *testing.T) {
 
 // Every bucket of every partition is owned by exactly one subtask. That subtask is the channel that
 // receives the bucket's rows. Ownership is computed with the partition's own bucket count.
-func TestOwnedBuckets_Partition(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
+func TestOwnedBuckets_Partition(test *testing.T) {
+	rapid.Check(test, func(t *rapid.T) {
 		s := Shuffle{channels: rapid.Int32Range(1, 12).Draw(t, "channels")}
-		live := make([]routing.PartitionBuckets, rapid.IntRange(0, 4).Draw(t, "partitions"))
-		for i := range live {
-			live[i] = routing.PartitionBuckets{
-				ID: catalog.PartitionID(i), Name: rapid.StringMatching(`[a-zA-Z0-9_-]{1,12}`).Draw(t, "name"),
-				Count: rapid.Int32Range(1, 20).Draw(t, "count"),
+		partitions := make([]*catalog.Partition, rapid.IntRange(0, 4).Draw(t, "partitions"))
+		for i := range partitions {
+			partitions[i] = &catalog.Partition{
+				ID: catalog.PartitionID(i), Name: rapid.StringMatching(`[a-zA-Z0-9_-]{1,12}`).Draw(t, "name") + strconv.Itoa(i),
+				Buckets: rapid.Int32Range(1, 20).Draw(t, "count"),
 			}
 		}
+		live := layoutWith(test, partitions...)
 		owner := make(map[routing.TableBucket]int32)
 		for subtask := range s.Channels() {
-			owned, err := OwnedBuckets(s, subtask, recoveryTable, live)
+			owned, err := OwnedBuckets(live, s, subtask)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -204,37 +227,20 @@ func TestOwnedBuckets_Partition(t *testing.T) {
 			}
 		}
 		total := 0
-		for p, b := range routing.Buckets(recoveryTable, live) {
-			total++
-			writer, err := s.Channel(refOf(p), b.Bucket, p.Count)
-			if err != nil || owner[b] != writer {
-				t.Fatalf("%s is written by subtask %d but owned by subtask %d (error %v)", b, writer, owner[b], err)
+		for _, p := range partitions {
+			for bucket := range p.Buckets {
+				total++
+				b := recoveryBucket(p.ID, bucket)
+				writer, err := s.Channel(NamedPartition(p.Name), bucket, p.Buckets)
+				if err != nil || owner[b] != writer {
+					t.Fatalf("%s is written by subtask %d but owned by subtask %d (error %v)", b, writer, owner[b], err)
+				}
 			}
 		}
 		if total != len(owner) {
 			t.Fatalf("table has %d buckets, but %d have an owner", total, len(owner))
 		}
 	})
-}
-
-// A rescaled table with one partition of 2 buckets and one of 4 has 6 buckets in total.
-func TestBuckets_OwnCount(t *testing.T) {
-	var got []routing.TableBucket
-	for _, b := range routing.Buckets(recoveryTable, recoveryLive()) {
-		got = append(got, b)
-	}
-	want := []routing.TableBucket{
-		recoveryBucket(0, 0), recoveryBucket(0, 1),
-		recoveryBucket(1, 0), recoveryBucket(1, 1), recoveryBucket(1, 2), recoveryBucket(1, 3),
-	}
-	if diff := cmp.Diff(want, got); diff != "" {
-		t.Errorf("(-want +got):\n%s", diff)
-	}
-	for range routing.Buckets(recoveryTable, recoveryLive()) {
-		break // the iterator must support early termination
-	}
-	_, err := OwnedBuckets(mustShuffle(t, 2), 0, recoveryTable, []routing.PartitionBuckets{{ID: 1}})
-	wantError(t, err, routing.ErrBucketCount)
 }
 
 // The buckets of a partition go to consecutive readers, starting at a reader that depends on the partition ID.
@@ -267,22 +273,22 @@ func TestSplitOwner(t *testing.T) {
 	_, err := SplitOwner(1, 0, 0)
 	wantError(t, err, ErrParallelism)
 	_, err = SplitOwner(1, -1, 4)
-	wantError(t, err, routing.ErrBucketRange)
+	wantError(t, err, ErrBucketRange)
 }
 
 // For an unpartitioned table, the channel depends only on the bucket ID, and checkpoint fragments
 // are merged as usual.
 func TestOwnedBuckets_NoPartition(t *testing.T) {
-	live := []routing.PartitionBuckets{{ID: routing.NoPartition, Count: 5}}
-	owned, err := OwnedBuckets(mustShuffle(t, 2), 1, recoveryTable, live)
+	live := layoutWith(t)
+	owned, err := OwnedBuckets(live, mustShuffle(t, 2), 1)
 	want := []routing.TableBucket{recoveryBucket(routing.NoPartition, 1), recoveryBucket(routing.NoPartition, 3)}
 	if diff := cmp.Diff(want, owned); err != nil || diff != "" {
 		t.Errorf("error = %v; result (-want +got):\n%s", err, diff)
 	}
-	r, err := MergeFragments(recoveryTable, live, []*Fragment{fragmentV2(BucketOffset{want[0], 3})})
-	if err != nil || r.Baselines[want[0]] != 3 {
+	r, err := MergeFragments(live, []*Fragment{fragmentV2(BucketOffset{want[0], 3})})
+	if err != nil || r[want[0]] != 3 {
 		t.Errorf("%v, %v", r, err)
 	}
-	_, err = OwnedBuckets(mustShuffle(t, 2), 2, recoveryTable, live)
+	_, err = OwnedBuckets(live, mustShuffle(t, 2), 2)
 	wantError(t, err, ErrParallelism)
 }

@@ -34,23 +34,23 @@ type Round struct {
 //   - The buckets of dropped partitions are returned separately in the ended result, with their
 //     final offsets and in the same order as in the previous round.
 //
-// In addition to the errors of Enumerate, NextRound returns:
+// In addition to the errors of routing.Layout.TableBuckets, NextRound returns:
 //
 //   - ErrOldLayout if the layout is older than the previous round.
 //   - catalog.ErrRestored if the previous round is from another incarnation, in which its IDs may
-//     refer to other partitions.
+//     refer to other partitions, or has offsets but no incarnation.
 //   - ErrRestoreState if the previous round has a negative offset, a duplicate bucket or an
 //     out-of-range bucket. For an out-of-range bucket, the error also wraps ErrBucketRange.
 func NextRound(l *routing.Layout, last Round) (next Round, ended []BucketOffset, err error) {
 	switch {
-	case !last.Incarnation.IsZero() && last.Incarnation != l.Incarnation():
+	case (len(last.Offsets) > 0 || !last.Incarnation.IsZero()) && last.Incarnation != l.Incarnation():
 		return Round{}, nil, fmt.Errorf("%w: the last round is from incarnation %s, but the layout is from %s",
 			catalog.ErrRestored, last.Incarnation, l.Incarnation())
 	case last.Revision > l.Revision():
 		return Round{}, nil, fmt.Errorf("%w: the last round is at revision %d, but the layout is at %d", ErrOldLayout,
 			last.Revision, l.Revision())
 	}
-	partitions, err := l.Enumerate()
+	buckets, err := l.TableBuckets()
 	if err != nil {
 		return Round{}, nil, err
 	}
@@ -63,7 +63,7 @@ func NextRound(l *routing.Layout, last Round) (next Round, ended []BucketOffset,
 		reached[o.Bucket] = o.Offset
 	}
 	next = Round{Incarnation: l.Incarnation(), Revision: l.Revision()}
-	for _, b := range routing.Buckets(l.Table().ID, partitions) {
+	for _, b := range buckets {
 		next.Offsets = append(next.Offsets, BucketOffset{Bucket: b, Offset: reached[b]})
 		delete(reached, b)
 	}
@@ -72,7 +72,7 @@ func NextRound(l *routing.Layout, last Round) (next Round, ended []BucketOffset,
 			continue
 		}
 		if p, live := l.PartitionByID(o.Bucket.Partition); live && o.Bucket.Table == l.Table().ID {
-			return Round{}, nil, fmt.Errorf("%w: %s: %w", ErrRestoreState, o.Bucket, routing.CheckBucket(o.Bucket.Bucket, p.Count))
+			return Round{}, nil, fmt.Errorf("%w: %s: %w", ErrRestoreState, o.Bucket, checkBucket(o.Bucket.Bucket, p.Count))
 		}
 		ended = append(ended, o)
 	}

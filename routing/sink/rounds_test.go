@@ -65,9 +65,10 @@ func TestNextRound_Errors(t *testing.T) {
 			Round{Incarnation: catalog.Incarnation{Number: 9}, Offsets: last.Offsets},
 			catalog.ErrRestored,
 		},
+		{"offsets without an incarnation", l, Round{Offsets: last.Offsets}, catalog.ErrRestored},
 		{"negative offset", l, with(BucketOffset{b, -1}), ErrRestoreState},
 		{"a bucket twice", l, with(BucketOffset{b, 1}, BucketOffset{b, 2}), ErrRestoreState},
-		{"a bucket of another count", l, with(BucketOffset{beyond, 1}), routing.ErrBucketRange},
+		{"a bucket of another count", l, with(BucketOffset{beyond, 1}), ErrBucketRange},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {

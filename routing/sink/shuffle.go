@@ -56,12 +56,12 @@ func (s Shuffle) Combines(p PartitionRef, count int32) bool {
 // not the table's current default. They differ after a rescale, and using the default would let two
 // writers share a bucket.
 //
-// Channel returns the errors of CheckBucket, or ErrParallelism if s is the zero value.
+// Channel returns ErrBucketRange, or ErrParallelism if s is the zero value.
 func (s Shuffle) Channel(p PartitionRef, bucket, count int32) (int32, error) {
 	if s.channels < 1 {
 		return 0, fmt.Errorf("%w: the shuffle has no channels", ErrParallelism)
 	}
-	if err := routing.CheckBucket(bucket, count); err != nil {
+	if err := checkBucket(bucket, count); err != nil {
 		return 0, err
 	}
 	if !s.Combines(p, count) {
@@ -103,7 +103,7 @@ func SplitOwner(partitionID catalog.PartitionID, bucket, readers int32) (int32, 
 		return 0, fmt.Errorf("%w: reader count is %d, must be at least 1", ErrParallelism, readers)
 	}
 	if bucket < 0 {
-		return 0, fmt.Errorf("%w: bucket %d is negative", routing.ErrBucketRange, bucket)
+		return 0, fmt.Errorf("%w: bucket %d is negative", ErrBucketRange, bucket)
 	}
 	var start int32
 	if partitionID != routing.NoPartition {
@@ -114,7 +114,7 @@ func SplitOwner(partitionID catalog.PartitionID, bucket, readers int32) (int32, 
 }
 
 // refOf returns the PartitionRef that identifies p to a Shuffle.
-func refOf(p routing.PartitionBuckets) PartitionRef {
+func refOf(p *routing.LayoutPartition) PartitionRef {
 	if p.ID == routing.NoPartition {
 		return PartitionRef{}
 	}

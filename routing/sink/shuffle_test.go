@@ -198,10 +198,10 @@ func TestShuffle_Errors(t *testing.T) {
 	s := mustShuffle(t, 4)
 	for _, bucket := range []int32{-1, 2, math.MaxInt32, math.MinInt32} {
 		_, err := s.Channel(NamedPartition("p1"), bucket, 2)
-		wantError(t, err, routing.ErrBucketRange)
+		wantError(t, err, ErrBucketRange)
 	}
 	_, err = s.Channel(PartitionRef{}, 0, 0)
-	wantError(t, err, routing.ErrBucketCount)
+	wantError(t, err, ErrBucketRange)
 	for _, subtask := range []int32{-1, 4} {
 		_, err := s.Owns(subtask, PartitionRef{}, 0, 1)
 		wantError(t, err, ErrParallelism)

@@ -21,7 +21,7 @@ import (
 // checkpoint and continues from that checkpoint.
 type sumJob struct {
 	w      *testlayout.Catalog
-	counts CountSource // provides the bucket counts to the job's writers
+	counts Source // provides the bucket counts to the job's writers
 	logs   map[routing.TableBucket][]sumChange
 	sums   map[routing.TableBucket]map[int32]int
 
@@ -60,14 +60,14 @@ func (j *sumJob) set(b routing.TableBucket, key int32, value int) {
 }
 
 // The ends method returns the log end offset of every bucket.
-func (j *sumJob) ends() (map[routing.TableBucket]int64, []routing.PartitionBuckets, error) {
+func (j *sumJob) ends() (map[routing.TableBucket]int64, *routing.Layout, error) {
 	l := j.w.Layout()
-	live, err := l.Enumerate()
+	buckets, err := l.TableBuckets()
 	ends := map[routing.TableBucket]int64{}
-	for _, b := range routing.Buckets(l.Table().ID, live) {
+	for _, b := range buckets {
 		ends[b] = int64(len(j.logs[b]))
 	}
-	return ends, live, err
+	return ends, l, err
 }
 
 // start starts the job with the given number of writers. The undo argument is the number of rows
@@ -86,7 +86,7 @@ func (j *sumJob) start(writers int32, undo int) error {
 		}
 		fragments = []*Fragment{first}
 	}
-	restored, err := MergeFragments(table, live, fragments)
+	restored, err := MergeFragments(live, fragments)
 	if err != nil {
 		return err
 	}
@@ -96,7 +96,7 @@ func (j *sumJob) start(writers int32, undo int) error {
 	}
 	j.states, j.written = make([]map[routing.TableBucket]int64, writers), j.checkpointed
 	for writer := range writers {
-		owned, err := OwnedBuckets(shuffle, writer, table, live)
+		owned, err := OwnedBuckets(live, shuffle, writer)
 		if err != nil {
 			return err
 		}
@@ -114,7 +114,7 @@ func (j *sumJob) start(writers int32, undo int) error {
 			}
 		}
 	}
-	j.channels, err = NewChannels(ChannelConfig{Keys: j.w.Layout().Keys(), Channels: writers, Source: j.counts})
+	j.channels, err = NewChannels(context.Background(), j.counts, writers)
 	return err
 }
 
@@ -122,7 +122,7 @@ func (j *sumJob) start(writers int32, undo int) error {
 // stores the offsets with a put-if-absent, so that a restarted job reads the original offsets.
 func (j *sumJob) beginning(table catalog.TableID, ends map[routing.TableBucket]int64) (*Fragment, error) {
 	const key = "producers/sum"
-	f := &Fragment{Version: FragmentV2, TableID: table}
+	f := &Fragment{TableID: table}
 	for b, end := range ends {
 		f.Offsets = append(f.Offsets, BucketOffset{b, end})
 	}
@@ -166,7 +166,7 @@ func (j *sumJob) input(i int) (dt string, key int32, add int) {
 func (j *sumJob) write(n int) error {
 	for range n {
 		dt, key, add := j.input(j.written)
-		writer, err := j.channels.Channel(context.Background(), testlayout.Row(key, dt))
+		writer, _, err := j.channels.Channel(context.Background(), testlayout.Row(key, dt))
 		if err != nil {
 			return err
 		}
@@ -183,7 +183,7 @@ func (j *sumJob) write(n int) error {
 func (j *sumJob) save() error {
 	j.checkpoint, j.checkpointed = nil, j.written
 	for _, state := range j.states {
-		f := &Fragment{Version: FragmentV2, TableID: j.w.Layout().Table().ID}
+		f := &Fragment{TableID: j.w.Layout().Table().ID}
 		for _, b := range slices.SortedFunc(maps.Keys(state), routing.TableBucket.Compare) {
 			f.Offsets = append(f.Offsets, BucketOffset{b, state[b]})
 		}
@@ -230,14 +230,18 @@ func must(t testing.TB, errs ...error) {
 // frozenCount returns the same bucket count for all partitions. It simulates a job that only reads
 // the table's count when the job is created.
 type frozenCount struct {
-	CountSource
+	Source
 	count int32
 }
 
-func (s frozenCount) Lookup(ctx context.Context, name string) (PartitionCount, error) {
-	a, err := s.CountSource.Lookup(ctx, name)
-	a.Partition.Count, a.Default = s.count, s.count
-	return a, err
+func (s frozenCount) EnsurePartition(ctx context.Context, id catalog.TableID, name string) (*routing.Layout, error) {
+	l, err := s.Source.EnsurePartition(ctx, id, name)
+	if err != nil {
+		return nil, err
+	}
+	p, _ := l.Partition(name)
+	frozen := &catalog.Partition{ID: p.ID, Name: name, Buckets: s.count}
+	return routing.NewLayout(l.Incarnation(), l.Revision(), l.Table(), []*catalog.Partition{frozen}, nil)
 }
 
 // A job writes to a rescaled table that uses the aggregation merge engine, and is then restarted.

@@ -58,7 +58,7 @@ var allowedImports = map[string][]string{
 	"internal/admission":      {},
 	"internal/server/console": {},
 	"client": {
-		"api", "api/stave/v1", "internal/wire", "catalog", "certs", "routing", "routing/sink", "internal/autopartition",
+		"api", "api/stave/v1", "internal/wire", "catalog", "certs", "routing", "internal/autopartition",
 	},
 	"tablet": {
 		"api", "api/stave/v1", "internal/wire", "catalog", "client", "internal/codec", "internal/feed", "routing",

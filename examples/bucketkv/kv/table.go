@@ -91,14 +91,11 @@ func (t *Table) PutLater(ctx context.Context, row []routing.Value, value []byte)
 
 // rowName returns a string that identifies a row by its partition and key.
 func (t *Table) rowName(row []routing.Value) (string, error) {
-	var name []byte
-	if n := t.keys.Partition(); n != nil {
-		var err error
-		if name, err = n.Append(nil, row); err != nil {
-			return "", err
-		}
+	name, err := t.keys.AppendPartition(nil, row)
+	if err != nil {
+		return "", err
 	}
-	name, err := t.keys.PrimaryKey().Append(append(name, 0), row)
+	name, err = t.keys.PrimaryKey().Append(append(name, 0), row)
 	return string(name), err
 }
 

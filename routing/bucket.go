@@ -3,7 +3,6 @@ package routing
 import (
 	"cmp"
 	"fmt"
-	"iter"
 	"math"
 
 	"github.com/stavedb/stave/catalog"
@@ -34,27 +33,4 @@ func (b TableBucket) String() string {
 func (b TableBucket) Compare(o TableBucket) int {
 	return cmp.Or(
 		cmp.Compare(b.Table, o.Table), cmp.Compare(int64(b.Partition), int64(o.Partition)), cmp.Compare(b.Bucket, o.Bucket))
-}
-
-// PartitionBuckets is a partition together with its own bucket count. The count is fixed when the
-// partition is created.
-type PartitionBuckets struct {
-	ID    catalog.PartitionID // NoPartition for an unpartitioned table
-	Name  string
-	Count int32
-}
-
-// Buckets yields every bucket of the given partitions, in partition order and then by bucket ID.
-// Always enumerate a table's buckets this way, because existing partitions may not have the table's
-// default bucket count.
-func Buckets(tableID catalog.TableID, partitions []PartitionBuckets) iter.Seq2[PartitionBuckets, TableBucket] {
-	return func(yield func(PartitionBuckets, TableBucket) bool) {
-		for _, p := range partitions {
-			for b := range p.Count {
-				if !yield(p, TableBucket{Table: tableID, Partition: p.ID, Bucket: b}) {
-					return
-				}
-			}
-		}
-	}
 }
