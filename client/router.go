@@ -110,8 +110,7 @@ type Router struct {
 
 // OpenRouter reads a table's metadata and returns a router for it. It returns
 // catalog.ErrTableNotExist if the table does not exist, and catalog.ErrTableImporting if it is
-// being imported. It can also return the errors of routing.NewTableKeys. Closing the client also
-// closes the router.
+// being imported. Closing the client also closes the router.
 func (c *Client) OpenRouter(ctx context.Context, table string) (*Router, error) {
 	return c.OpenRouterWith(ctx, table, RouterOptions{})
 }

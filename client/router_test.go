@@ -263,10 +263,10 @@ func TestRouter_BadRows(t *testing.T) {
 			row  []routing.Value
 			want error
 		}{
-			{rowOf(1, "p")[:1], routing.ErrArity},
-			{[]routing.Value{routing.Int(1), routing.Null()}, routing.ErrNullKey},
-			{[]routing.Value{routing.Int(1), routing.Int(1)}, routing.ErrValueKind},
-			{rowOf(1, "a b"), routing.ErrPartitionValue},
+			{rowOf(1, "p")[:1], routing.ErrRow},
+			{[]routing.Value{routing.Int(1), routing.Null()}, routing.ErrRow},
+			{[]routing.Value{routing.Int(1), routing.Int(1)}, routing.ErrRow},
+			{rowOf(1, "a b"), routing.ErrRow},
 		} {
 			if _, err := r.Route(t.Context(), tc.row, CreatePartition()); !errors.Is(err, tc.want) {
 				t.Errorf("Route(%v) error = %v, want %v", tc.row, err, tc.want)

@@ -56,7 +56,7 @@ func BenchmarkKeyEncoder_DecimalAndTimestamp(b *testing.B) {
 }
 
 func BenchmarkPartitionNamer(b *testing.B) {
-	n, err := NewPartitionNamer([]catalog.Column{
+	n, err := namerOf([]catalog.Column{
 		{Name: "dt", Type: mustType(b, "DATE")}, {Name: "hour", Type: mustType(b, "INT")},
 	})
 	if err != nil {

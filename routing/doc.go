@@ -1,12 +1,12 @@
-// Package routing maps a row to its partition, bucket and writer. It performs no I/O, reads no
+// Package routing maps a row to its partition and bucket. It performs no I/O, reads no
 // clock and starts no goroutines. Encoders, layouts and routes are immutable and safe for
-// concurrent use. The stateful types (Guard, Assigners and Channels) document their own concurrency
-// rules.
+// concurrent use. Most applications use it through client.Router. Package sink assigns
+// buckets to parallel writers.
 //
 // # How a row is routed
 //
-//	row ([]Value) --PartitionNamer--> "2024$01" --the partition's own bucket count--+
-//	row ([]Value) --KeyEncoder.Bucket(row, count)-----------------------------------+--> bucket --Shuffle--> channel
+//	row ([]Value) --AppendPartition--> "2024$01" --the partition's own bucket count--+
+//	row ([]Value) --KeyEncoder.Bucket(row, count)------------------------------------+--> bucket
 //
 // TableKeys selects the encoders for a table. Routing always uses the bucket count of the row's
 // partition, because a partition keeps the count it was created with even if the table's default

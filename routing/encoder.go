@@ -43,8 +43,8 @@ type keyColumn struct {
 // NewKeyEncoder returns an encoder for rows that consist of exactly the key columns, in bucket key
 // order rather than table column order.
 //
-// It returns ErrKeyColumns if key is empty, or if an Iceberg key has more than one column. It
-// returns a *ColumnError wrapping ErrUnsupportedType for the following column types:
+// It returns an error if key is empty, or if an Iceberg key has more than one column. It
+// returns a *ColumnError for the following column types:
 //
 //   - All formats: nested types.
 //   - Iceberg: BOOLEAN, TINYINT, SMALLINT and TIMESTAMP_LTZ.
@@ -61,10 +61,10 @@ func NewKeyEncoder(f Format, key []catalog.Column) (*KeyEncoder, error) {
 // newKeyEncoder returns an encoder that reads key column i from row[src[i]].
 func newKeyEncoder(f Format, key []catalog.Column, src []int, width rowWidth) (*KeyEncoder, error) {
 	if int(f) >= len(formatNames) {
-		return nil, fmt.Errorf("%w: %s", ErrFormat, f)
+		return nil, fmt.Errorf("%w: %s", errFormat, f)
 	}
 	if len(key) == 0 {
-		return nil, fmt.Errorf("%w: a %s key needs at least one column", ErrKeyColumns, f)
+		return nil, fmt.Errorf("%w: a %s key needs at least one column", errKeyColumns, f)
 	}
 	if f == FormatIceberg && len(key) != 1 {
 		names := make([]string, len(key))
@@ -72,14 +72,14 @@ func newKeyEncoder(f Format, key []catalog.Column, src []int, width rowWidth) (*
 			names[i] = c.Name
 		}
 		return nil, fmt.Errorf("%w: an iceberg key must have exactly one column, got %d: %s",
-			ErrKeyColumns, len(key), strings.Join(names, ", "))
+			errKeyColumns, len(key), strings.Join(names, ", "))
 	}
 	e := &KeyEncoder{format: f, cols: make([]keyColumn, len(key)), width: width}
 	e.fixed = paimonNullBytes(len(key)) + paimonSlot*len(key)
 	for i, c := range key {
 		if !f.supports(c.Type.Root()) {
 			return nil, &ColumnError{
-				Format: f.String(), Column: c.Name, Position: i, Type: c.Type, Err: ErrUnsupportedType,
+				Format: f.String(), Column: c.Name, Position: i, Type: c.Type, Err: errUnsupportedType,
 				Reason: f.unsupportedReason(c.Type.Root()),
 			}
 		}
@@ -135,9 +135,6 @@ func (f Format) unsupportedReason(k catalog.TypeRoot) string {
 	}
 }
 
-// Format returns the format of the encoded keys. Use Bucket to map a row to a bucket.
-func (e *KeyEncoder) Format() Format { return e.format }
-
 // Columns returns the key columns in key order. The caller owns the slice.
 func (e *KeyEncoder) Columns() []catalog.Column {
 	cols := make([]catalog.Column, len(e.cols))
@@ -151,12 +148,11 @@ func (e *KeyEncoder) Columns() []catalog.Column {
 // dst, and does not modify row. If dst has enough capacity, a successful call does not allocate. On
 // error, dst is returned with its original length.
 //
-// Append returns ErrArity if row has the wrong number of values. For an invalid value, it returns a
-// *ColumnError that wraps ErrValueKind, ErrValueRange, ErrReservedValue (Hudi only) or ErrNullKey.
+// Append returns ErrRow if row has the wrong number of values, and a *ColumnError for an invalid value.
 // Paimon and Hudi reject nulls only in NOT NULL columns; the other formats always reject them.
 func (e *KeyEncoder) Append(dst []byte, row []Value) ([]byte, error) {
 	if !e.width.fits(row) {
-		return dst, fmt.Errorf("%w: %d values for %d columns", ErrArity, len(row), e.width.least)
+		return dst, fmt.Errorf("%w: %d values for %d columns", errArity, len(row), e.width.least)
 	}
 	switch e.format {
 	case FormatPaimon:
@@ -175,7 +171,7 @@ func (e *KeyEncoder) Append(dst []byte, row []Value) ([]byte, error) {
 // Format.Bucket.
 //
 // Bucket also rejects a row that the lake and Fluss might assign to different buckets. The error
-// names the column, and wraps ErrLakeValue, ErrNullKey or ErrUnsupportedType. All routing functions
+// names the column, and wraps ErrLakeValue if the column type and nullability are valid. All routing functions
 // use this method to compute buckets for lake formats. Calling Append and Format.Bucket directly
 // skips this check and yields the bucket that Fluss computes.
 func (e *KeyEncoder) Bucket(dst []byte, row []Value, count int32) (int32, []byte, error) {
@@ -189,7 +185,7 @@ func (e *KeyEncoder) Bucket(dst []byte, row []Value, count int32) (int32, []byte
 			return 0, dst[:start], err
 		}
 		if len(dst) == start { // only an Iceberg key can be empty
-			return 0, dst, e.columnError(0, ErrEmptyKey, "Fluss cannot bucket an empty value; replace it with a default value")
+			return 0, dst, e.columnError(0, errEmptyKey, "Fluss cannot bucket an empty value; replace it with a default value")
 		}
 	}
 	bucket, err := e.format.Bucket(dst[start:], count)
@@ -206,12 +202,12 @@ func rejectValue(format string, i int, c *keyColumn, v *Value) error {
 	err := &ColumnError{Format: format, Column: c.Name, Position: i, Type: c.Type}
 	switch {
 	case v.IsNull():
-		err.Err, err.Reason = ErrNullKey, "replace it with a default value"
+		err.Err, err.Reason = errNullKey, "replace it with a default value"
 	case v.kind != c.value:
-		err.Err = ErrValueKind
+		err.Err = errValueKind
 		err.Reason = "a value of kind " + v.kind.String() + " was given"
 	default:
-		err.Err = ErrValueRange
+		err.Err = errValueRange
 		err.Reason = v.violation(c)
 	}
 	return err

@@ -99,11 +99,11 @@ func TestKeyEncoder_Vectors(t *testing.T) {
 			switch {
 			case want == nil: // Iceberg does not support keys with several columns
 				_, err := NewKeyEncoder(f, cols)
-				wantError(t, err, ErrKeyColumns)
+				wantError(t, err, errKeyColumns)
 				continue
 			case f == FormatHudi && deviates:
 				_, err := NewKeyEncoder(f, cols)
-				if wantError(t, err, ErrUnsupportedType) {
+				if wantError(t, err, errUnsupportedType) {
 					rejected++
 				}
 				continue
@@ -136,7 +136,7 @@ func checkEncoded(t *testing.T, counts []int32, f Format, cols []catalog.Column,
 	// the vector is {"err": ...}, because Iceberg has no bucket for an empty key
 	if json.Unmarshal(want.B, &buckets) != nil {
 		_, err := f.Bucket(key, counts[0])
-		wantError(t, err, ErrEmptyKey)
+		wantError(t, err, errEmptyKey)
 		return
 	}
 	got := make([]int32, len(counts))
@@ -160,12 +160,12 @@ func checkRejection(t *testing.T, f Format, err error, exception string) {
 	var want error
 	switch {
 	case strings.Contains(exception, "Null value is not allowed"), strings.HasPrefix(exception, "NullPointerException"):
-		want = ErrNullKey
+		want = errNullKey
 	case strings.Contains(exception, "Unsupported"):
-		want = ErrUnsupportedType
+		want = errUnsupportedType
 	case strings.Contains(exception, "',', which is Hudi's"),
 		strings.Contains(exception, "reserved record-key placeholder"):
-		want = ErrReservedValue
+		want = errReservedValue
 	default:
 		t.Errorf("unrecognized Fluss exception %q", exception)
 		return
@@ -197,8 +197,8 @@ func TestKeyEncoder_NullInNotNull(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if b, _, err := e.Bucket(nil, []Value{Null()}, 4); !errors.Is(err, ErrNullKey) {
-				t.Errorf("format %s, type %s: Bucket() = %d, %v; want %v", f, typ, b, err, ErrNullKey)
+			if b, _, err := e.Bucket(nil, []Value{Null()}, 4); !errors.Is(err, errNullKey) {
+				t.Errorf("format %s, type %s: Bucket() = %d, %v; want %v", f, typ, b, err, errNullKey)
 			}
 		}
 	}
@@ -214,27 +214,27 @@ func TestNewKeyEncoder_Errors(t *testing.T) {
 		want   error
 		text   string
 	}{
-		{"no column", FormatFluss, nil, ErrKeyColumns, "at least one column"},
+		{"no column", FormatFluss, nil, errKeyColumns, "at least one column"},
 		{
 			"iceberg two columns", FormatIceberg,
 			[]catalog.Column{col("INT"), col("INT")},
-			ErrKeyColumns,
+			errKeyColumns,
 			"exactly one column, got 2: k, k",
 		},
-		{"array", FormatFluss, []catalog.Column{col("ARRAY<INT>")}, ErrUnsupportedType, "nested"},
-		{"map", FormatPaimon, []catalog.Column{col("MAP<INT, INT>")}, ErrUnsupportedType, "nested"},
-		{"row", FormatLance, []catalog.Column{col("ROW<a INT>")}, ErrUnsupportedType, "nested"},
-		{"no type", FormatFluss, []catalog.Column{{Name: "k"}}, ErrUnsupportedType, "no type"},
-		{"bad kind", FormatFluss, []catalog.Column{{Name: "k", Type: "nonsense"}}, ErrUnsupportedType, "no type"},
+		{"array", FormatFluss, []catalog.Column{col("ARRAY<INT>")}, errUnsupportedType, "nested"},
+		{"map", FormatPaimon, []catalog.Column{col("MAP<INT, INT>")}, errUnsupportedType, "nested"},
+		{"row", FormatLance, []catalog.Column{col("ROW<a INT>")}, errUnsupportedType, "nested"},
+		{"no type", FormatFluss, []catalog.Column{{Name: "k"}}, errUnsupportedType, "no type"},
+		{"bad kind", FormatFluss, []catalog.Column{{Name: "k", Type: "nonsense"}}, errUnsupportedType, "no type"},
 		{
 			"iceberg boolean", FormatIceberg,
 			[]catalog.Column{col("BOOLEAN")},
-			ErrUnsupportedType,
+			errUnsupportedType,
 			`"k" in position 0 with type BOOLEAN`,
 		},
-		{"hudi float", FormatHudi, []catalog.Column{col("FLOAT")}, ErrUnsupportedType, "JVM"},
-		{"hudi double", FormatHudi, []catalog.Column{col("INT"), col("DOUBLE")}, ErrUnsupportedType, "position 1"},
-		{"unknown format", Format(77), []catalog.Column{col("INT")}, ErrFormat, "format(77)"},
+		{"hudi float", FormatHudi, []catalog.Column{col("FLOAT")}, errUnsupportedType, "JVM"},
+		{"hudi double", FormatHudi, []catalog.Column{col("INT"), col("DOUBLE")}, errUnsupportedType, "position 1"},
+		{"unknown format", Format(77), []catalog.Column{col("INT")}, errFormat, "format(77)"},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -255,16 +255,16 @@ func TestKeyEncoder_Append_BadValues(t *testing.T) {
 		value Value
 		want  error
 	}{
-		{"int in bigint", "BIGINT", Int(1), ErrValueKind},
-		{"text in bytes", "STRING", Bytes([]byte("x")), ErrValueKind},
-		{"invalid UTF-8", "STRING", String("a\xff"), ErrValueRange},
-		{"surrogate half", "CHAR(3)", String("\xed\xa0\x80"), ErrValueRange},
-		{"time before midnight", "TIME", TimeOfDay(-1), ErrValueRange},
-		{"time of 24 h", "TIME(3)", TimeOfDay(86_400_000), ErrValueRange},
-		{"nanos", "TIMESTAMP(9)", Timestamp(0, 1_000_000), ErrValueRange},
-		{"negative nanos", "TIMESTAMP(9)", Timestamp(0, -1), ErrValueRange},
-		{"decimal", "DECIMAL(5, 2)", Decimal(100_000), ErrValueRange},
-		{"wide decimal", "DECIMAL(20, 0)", mustDecimal(t, "-100000000000000000000"), ErrValueRange},
+		{"int in bigint", "BIGINT", Int(1), errValueKind},
+		{"text in bytes", "STRING", Bytes([]byte("x")), errValueKind},
+		{"invalid UTF-8", "STRING", String("a\xff"), errValueRange},
+		{"surrogate half", "CHAR(3)", String("\xed\xa0\x80"), errValueRange},
+		{"time before midnight", "TIME", TimeOfDay(-1), errValueRange},
+		{"time of 24 h", "TIME(3)", TimeOfDay(86_400_000), errValueRange},
+		{"nanos", "TIMESTAMP(9)", Timestamp(0, 1_000_000), errValueRange},
+		{"negative nanos", "TIMESTAMP(9)", Timestamp(0, -1), errValueRange},
+		{"decimal", "DECIMAL(5, 2)", Decimal(100_000), errValueRange},
+		{"wide decimal", "DECIMAL(20, 0)", mustDecimal(t, "-100000000000000000000"), errValueRange},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -306,7 +306,7 @@ func TestKeyEncoder_Append_Arity(t *testing.T) {
 	}
 	for _, row := range [][]Value{nil, {}, {Int(1), Int(2)}} {
 		_, err := e.Append(nil, row)
-		wantError(t, err, ErrArity)
+		wantError(t, err, errArity)
 	}
 }
 
@@ -318,14 +318,7 @@ func TestKeyEncoder_Columns(t *testing.T) {
 		t.Fatal(err)
 	}
 	e.Columns()[0].Name = "scribbled"
-	if diff := cmp.Diff(want, e.Columns()); diff != "" || e.Format() != FormatPaimon {
-		t.Errorf("Format() = %s, want paimon; Columns() (-want +got):\n%s", e.Format(), diff)
-	}
-	n, err := NewPartitionNamer(want)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if diff := cmp.Diff(want, n.Columns()); diff != "" {
-		t.Errorf("PartitionNamer.Columns() (-want +got):\n%s", diff)
+	if diff := cmp.Diff(want, e.Columns()); diff != "" || e.format != FormatPaimon {
+		t.Errorf("Format() = %s, want paimon; Columns() (-want +got):\n%s", e.format, diff)
 	}
 }

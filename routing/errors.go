@@ -7,51 +7,62 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Errors returned when creating a KeyEncoder, PartitionNamer or TableKeys.
+// Errors returned when creating an encoder.
 var (
-	// ErrUnsupportedType is returned when a column's type is not supported in keys of the chosen
+	// errUnsupportedType is returned when a column's type is not supported in keys of the chosen
 	// format, or is not supported in partition names.
-	ErrUnsupportedType = errors.New("routing: unsupported key type")
-	// ErrKeyColumns is returned when the number or names of the key columns are invalid for the
+	errUnsupportedType = errors.New("routing: unsupported key type")
+	// errKeyColumns is returned when the number or names of the key columns are invalid for the
 	// format or the table.
-	ErrKeyColumns = errors.New("routing: invalid key columns")
-	// ErrFormat is returned for an unknown lake format or key-value format version.
-	ErrFormat = errors.New("routing: unknown format")
+	errKeyColumns = errors.New("routing: invalid key columns")
+	// errFormat is returned for an unknown lake format or key-value format version.
+	errFormat = errors.New("routing: unknown format")
 )
+
+// ErrRow is wrapped by every error that rejects a row because of its content: it has the wrong number
+// of values, or a key value is null, has the wrong type or is out of range. Retrying does not help.
+// If one column is at fault, the error is a *ColumnError.
+var ErrRow = errors.New("routing: invalid row")
+
+// rowViolation is a reason for ErrRow.
+type rowViolation string
+
+func (v rowViolation) Error() string { return string(v) }
+func (rowViolation) Unwrap() error   { return ErrRow }
 
 // Errors returned when encoding a row.
 var (
-	// ErrArity is returned when a row does not have the number of values that the encoder expects.
-	ErrArity = errors.New("routing: wrong number of values")
-	// ErrNullKey is returned for a null in a key column or partition column that must not be null.
-	ErrNullKey = errors.New("routing: null in a key column")
-	// ErrValueKind is returned when a value's kind does not match its column's type.
-	ErrValueKind = errors.New("routing: value does not match the column type")
-	// ErrValueRange is returned when a value is out of range for its column's type.
-	ErrValueRange = errors.New("routing: value out of range")
-	// ErrPartitionValue is returned when the value of a partition column is not allowed in a
+	// errArity is returned when a row does not have the number of values that the encoder expects.
+	errArity error = rowViolation("routing: wrong number of values")
+	// errNullKey is returned for a null in a key column or partition column that must not be null.
+	errNullKey error = rowViolation("routing: null in a key column")
+	// errValueKind is returned when a value's kind does not match its column's type.
+	errValueKind error = rowViolation("routing: value does not match the column type")
+	// errValueRange is returned when a value is out of range for its column's type.
+	errValueRange error = rowViolation("routing: value out of range")
+	// errPartitionValue is returned when the value of a partition column is not allowed in a
 	// partition name.
-	ErrPartitionValue = errors.New("routing: invalid partition value")
-	// ErrReservedValue is returned when a string in a composite Hudi key contains a comma, or
+	errPartitionValue error = rowViolation("routing: invalid partition value")
+	// errReservedValue is returned when a string in a composite Hudi key contains a comma, or
 	// equals Hudi's placeholder for a null or an empty string.
-	ErrReservedValue = errors.New("routing: reserved value in a key column")
+	errReservedValue error = rowViolation("routing: reserved value in a key column")
 	// ErrLakeValue is returned for a value that the table's lake format and Fluss might assign to
 	// different buckets. These values are listed in docs/reference/hashing.md.
-	ErrLakeValue = errors.New("routing: the lake might use a different bucket")
+	ErrLakeValue error = rowViolation("routing: the lake might use a different bucket")
 )
 
 // Errors returned when mapping a key to a bucket.
 var (
-	// ErrEmptyKey is returned for an empty key if the format does not allow one.
-	ErrEmptyKey = errors.New("routing: empty bucket key")
-	// ErrKeyLength is returned when a Hudi key is not exactly four bytes.
-	ErrKeyLength = errors.New("routing: wrong bucket key length")
+	// errEmptyKey is returned for an empty key if the format does not allow one.
+	errEmptyKey error = rowViolation("routing: empty bucket key")
+	// errKeyLength is returned when a Hudi key is not exactly four bytes.
+	errKeyLength = errors.New("routing: wrong bucket key length")
 	// errBucketCount is returned for a bucket count below one.
 	errBucketCount = errors.New("routing: invalid bucket count")
 )
 
-// ColumnError describes a column that an encoder rejected. It wraps a sentinel error such as
-// ErrUnsupportedType, ErrNullKey, ErrValueKind, ErrValueRange, ErrReservedValue or ErrLakeValue.
+// ColumnError describes a column that an encoder rejected. It wraps ErrRow if a value was
+// rejected, rather than the column's type.
 type ColumnError struct {
 	Format   string // the key format, or "partition"
 	Column   string // name of the column

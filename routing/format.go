@@ -35,7 +35,7 @@ func (f Format) String() string {
 }
 
 // parseFormat parses the value of table.datalake.format, ignoring case. The empty string means
-// FormatFluss. It returns ErrFormat for an unknown value.
+// FormatFluss. It returns errFormat for an unknown value.
 func parseFormat(s string) (Format, error) {
 	if s == "" {
 		return FormatFluss, nil
@@ -43,7 +43,7 @@ func parseFormat(s string) (Format, error) {
 	if i := slices.Index(formatNames[:], strings.ToLower(s)); i >= 0 {
 		return Format(i), nil
 	}
-	return 0, fmt.Errorf("%w: lake format %q is not one of %s", ErrFormat, s, strings.Join(formatNames[:], ", "))
+	return 0, fmt.Errorf("%w: lake format %q is not one of %s", errFormat, s, strings.Join(formatNames[:], ", "))
 }
 
 // Bucket returns the bucket of key in the range [0, count). The key must be encoded in format f.
@@ -54,21 +54,21 @@ func parseFormat(s string) (Format, error) {
 //	hudi           (big-endian int32(key) & 0x7fffffff) mod count        key must be 4 bytes
 //
 // count must be the bucket count of the row's partition, not the table's default. Invalid arguments
-// cause ErrEmptyKey, ErrKeyLength, ErrFormat or a *BucketCountError. A successful call does not
+// cause an error. A successful call does not
 // allocate. To route a row, use KeyEncoder.Bucket, which also checks that the lake uses this bucket.
 func (f Format) Bucket(key []byte, count int32) (int32, error) {
 	switch f {
 	case FormatFluss, FormatLance, FormatIceberg:
 		if len(key) == 0 {
-			return 0, fmt.Errorf("%w: %s needs at least one byte", ErrEmptyKey, f)
+			return 0, fmt.Errorf("%w: %s needs at least one byte", errEmptyKey, f)
 		}
 	case FormatHudi:
 		if len(key) != 4 {
-			return 0, fmt.Errorf("%w: hudi needs exactly 4 bytes, not %d", ErrKeyLength, len(key))
+			return 0, fmt.Errorf("%w: hudi needs exactly 4 bytes, not %d", errKeyLength, len(key))
 		}
 	case FormatPaimon:
 	default:
-		return 0, fmt.Errorf("%w: %s", ErrFormat, f)
+		return 0, fmt.Errorf("%w: %s", errFormat, f)
 	}
 	if count < 1 {
 		return 0, bucketCountError(count)
@@ -106,10 +106,10 @@ func bucketKeyFormat(lake Format) Format {
 // Hudi's format is a hash and loses information, so it is never used for primary keys. Version 1
 // uses the lake's format. Version 2 uses the lake's format only if the table has the default bucket
 // key. Otherwise, it uses Fluss's compacted format, so that the encoded bucket key is a prefix of
-// the encoded primary key. For any other version, primaryKeyFormat returns ErrFormat.
+// the encoded primary key. For any other version, primaryKeyFormat returns errFormat.
 func primaryKeyFormat(lake Format, version string, defaultBucketKey bool) (Format, error) {
 	if version != "" && version != "1" && version != "2" {
-		return 0, fmt.Errorf("%w: key-value format version %s is not supported; use 1 or 2", ErrFormat, version)
+		return 0, fmt.Errorf("%w: key-value format version %s is not supported; use 1 or 2", errFormat, version)
 	}
 	if lake == FormatHudi || version == "2" && !defaultBucketKey {
 		return FormatFluss, nil
@@ -117,9 +117,9 @@ func primaryKeyFormat(lake Format, version string, defaultBucketKey bool) (Forma
 	return bucketKeyFormat(lake), nil
 }
 
-// PhysicalPrimaryKey returns the primary key without the partition keys, in primary key order. Only these columns
+// physicalPrimaryKey returns the primary key without the partition keys, in primary key order. Only these columns
 // are encoded, because all rows of a partition have the same partition keys.
-func PhysicalPrimaryKey(primaryKey, partitionKeys []string) []string {
+func physicalPrimaryKey(primaryKey, partitionKeys []string) []string {
 	var physical []string
 	for _, name := range primaryKey {
 		if !slices.Contains(partitionKeys, name) {

@@ -84,7 +84,7 @@ func FuzzKeyEncoder(f *testing.F) {
 			}
 			fuzzEncode(t, e, row, count)
 		}
-		n, err := NewPartitionNamer(cols)
+		n, err := namerOf(cols)
 		if err != nil {
 			return
 		}
@@ -111,11 +111,11 @@ func fuzzEncode(t *testing.T, e *KeyEncoder, row []Value, count int32) {
 	behind, errBehind := e.Append(append(dirty[:0], prefix...), row)
 	if (err == nil) != (errBehind == nil) || !bytes.HasPrefix(behind, prefix) ||
 		!bytes.Equal(behind[len(prefix):], plain) {
-		t.Errorf("format %s, row %#v: got %x, %v with an empty buffer, but %x, %v after a prefix", e.Format(), row, plain,
+		t.Errorf("format %s, row %#v: got %x, %v with an empty buffer, but %x, %v after a prefix", e.format, row, plain,
 			err, behind, errBehind)
 	}
 	bucket, _, err := e.Bucket(nil, row, count)
 	if err == nil && (bucket < 0 || bucket >= count) {
-		t.Errorf("format %s, row %#v, count %d: bucket %d is out of range", e.Format(), row, count, bucket)
+		t.Errorf("format %s, row %#v, count %d: bucket %d is out of range", e.format, row, count, bucket)
 	}
 }

@@ -77,9 +77,9 @@ func TestFormat_Bucket_Vectors(t *testing.T) {
 		text string
 		want error
 	}{
-		{"Assigned key must not be empty", ErrEmptyKey},
-		{"bucketKey must not be null or empty", ErrEmptyKey},
-		{"bucketKey must be exactly 4 bytes", ErrKeyLength},
+		{"Assigned key must not be empty", errEmptyKey},
+		{"bucketKey must not be null or empty", errEmptyKey},
+		{"bucketKey must be exactly 4 bytes", errKeyLength},
 		{"/ by zero", errBucketCount},
 		{"numBuckets must be positive", errBucketCount},
 	}
@@ -121,7 +121,7 @@ func TestFormat_Bucket_Count(t *testing.T) {
 		}
 	}
 	_, err := Format(9).Bucket([]byte{1}, 1)
-	wantError(t, err, ErrFormat)
+	wantError(t, err, errFormat)
 }
 
 // The expected buckets are taken from the Fluss tests.

@@ -35,7 +35,7 @@ func (e *KeyEncoder) appendHudi(dst []byte, row []Value) ([]byte, error) {
 			return dst, e.reject(i, v)
 		case v.kind == catalog.StringType:
 			if reason := hudiReserved(v.s); reason != "" && !single {
-				return dst, e.columnError(i, ErrReservedValue, reason)
+				return dst, e.columnError(i, errReservedValue, reason)
 			}
 			element = javahash.String(v.s)
 		default:

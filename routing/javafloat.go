@@ -20,7 +20,7 @@ import (
 //     counts as a digit if the exponent estimate was one too high and rounding up would reach it
 //     ("1.0E-323").
 //
-// Newer JDKs print the shortest form, so Fluss clients that run on them compute different names for
+// newer JDKs print the shortest form, so Fluss clients that run on them compute different names for
 // a few partitions.
 
 // appendJavaFloat appends Float.toString(v).

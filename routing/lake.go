@@ -32,9 +32,9 @@ func (e *KeyEncoder) checkLakeTypes() error {
 	for i := range e.cols {
 		switch c := &e.cols[i]; {
 		case e.format == FormatIceberg && (c.kind == catalog.FloatType || c.kind == catalog.DoubleType):
-			return e.columnError(i, ErrUnsupportedType, "iceberg cannot bucket floating-point numbers; use DECIMAL")
+			return e.columnError(i, errUnsupportedType, "iceberg cannot bucket floating-point numbers; use DECIMAL")
 		case e.format == FormatHudi && (c.kind == catalog.TimestampType || c.kind == catalog.TimestampLTZType):
-			return e.columnError(i, ErrUnsupportedType,
+			return e.columnError(i, errUnsupportedType,
 				"hudi converts timestamps to different strings than Fluss does; use BIGINT")
 		}
 	}
@@ -59,7 +59,7 @@ func (e *KeyEncoder) checkLake(row []Value) error {
 	}
 	for i := range e.recordKey {
 		if c := &e.recordKey[i]; strings.Contains(row[c.src].s, ",") {
-			return &RowError{
+			return &rowError{
 				Column: c.Name, Type: c.Type, Text: strconv.Quote(row[c.src].s), Err: ErrLakeValue,
 				Want: "hudi extracts the bucket key from a comma-separated primary key; remove or escape the comma",
 			}

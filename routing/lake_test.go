@@ -18,7 +18,7 @@ func TestKeyEncoder_Bucket_LakeValues(t *testing.T) {
 	}{
 		{FormatPaimon, "TIMESTAMP(4)", Null(), Timestamp(0, 0), ErrLakeValue},
 		{FormatPaimon, "DECIMAL(19,0)", Null(), Decimal(0), ErrLakeValue},
-		{FormatPaimon, "DECIMAL(19,0) NOT NULL", Null(), Decimal(0), ErrNullKey},
+		{FormatPaimon, "DECIMAL(19,0) NOT NULL", Null(), Decimal(0), errNullKey},
 		{FormatPaimon, "TIME(0)", TimeOfDay(1500), TimeOfDay(1000), ErrLakeValue},
 		{FormatPaimon, "TIMESTAMP(0)", Timestamp(-1, 0), Timestamp(-1000, 0), ErrLakeValue},
 		{FormatPaimon, "TIMESTAMP_LTZ(6)", TimestampLTZ(0, 1), TimestampLTZ(0, 1000), ErrLakeValue},
@@ -28,7 +28,7 @@ func TestKeyEncoder_Bucket_LakeValues(t *testing.T) {
 		{FormatIceberg, "TIMESTAMP(9)", Timestamp(-1, 1), Timestamp(0, 1), ErrLakeValue},
 		{FormatIceberg, "TIMESTAMP(3)", Timestamp(1, 1000), Timestamp(1, 0), ErrLakeValue},
 		{FormatIceberg, "DATE", Date(2_932_897), Date(2_932_896), ErrLakeValue},
-		{FormatIceberg, "STRING", String(""), String(" "), ErrEmptyKey},
+		{FormatIceberg, "STRING", String(""), String(" "), errEmptyKey},
 		{FormatHudi, "INT", Null(), Int(0), ErrLakeValue},
 		{FormatHudi, "STRING", String("a:b,c"), String("a:b"), ErrLakeValue},
 		{FormatHudi, "STRING", String(""), String(" "), ErrLakeValue},
@@ -54,7 +54,7 @@ func TestKeyEncoder_Bucket_LakeValues(t *testing.T) {
 func TestRoute_HudiRecordKey(t *testing.T) {
 	table := ordersTable()
 	table.PartitionKeys, table.BucketKeys, table.Properties = nil, []string{"a"}, properties(FormatHudi, "2")
-	k, err := NewTableKeys(table)
+	k, err := newTableKeys(table)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -81,8 +81,8 @@ func (l Leader) Addr() string {
 // marked incomplete. servers contains the records of the bucket leaders. The layout retains the
 // records, which must not be modified afterward.
 //
-// NewLayout returns catalog.ErrTableImporting if the table is being imported, or an error from
-// NewTableKeys.
+// NewLayout returns catalog.ErrTableImporting if the table is being imported, or another error if the
+// table's keys cannot be encoded.
 func NewLayout(
 	inc catalog.Incarnation, rev catalog.Revision, t *catalog.Table, partitions []*catalog.Partition,
 	servers []*catalog.Server,
@@ -94,7 +94,7 @@ func NewLayout(
 	}
 	l := &Layout{incarnation: inc, revision: rev, table: t, parts: &partitionSet{}}
 	var err error
-	if l.keys, err = NewTableKeys(t); err != nil {
+	if l.keys, err = newTableKeys(t); err != nil {
 		return nil, fmt.Errorf("table %s: %w", t.Path, err)
 	}
 	listeners := make(map[catalog.ServerID][]string, len(servers))
@@ -159,9 +159,6 @@ func (l *Layout) Table() *catalog.Table { return l.table }
 
 // Keys returns the encoders of the table's keys.
 func (l *Layout) Keys() *TableKeys { return l.keys }
-
-// Complete reports whether the layout has every partition the table had at Revision, and no others.
-func (l *Layout) Complete() bool { return l.complete }
 
 // Len returns the number of partitions in the layout, or 1 for an unpartitioned table.
 func (l *Layout) Len() int {

@@ -122,9 +122,9 @@ func (e *partitionEdit) raise(name string, f partitionFloor, now catalog.Revisio
 	}
 }
 
-// Newer reports whether l is newer than o. It compares incarnations, then table IDs, then
+// newer reports whether l is newer than o. It compares incarnations, then table IDs, then
 // revisions. The result is only meaningful if both layouts have the same table path.
-func (l *Layout) Newer(o *Layout) bool {
+func (l *Layout) newer(o *Layout) bool {
 	if o == nil {
 		return true
 	}
@@ -150,7 +150,7 @@ func (l *Layout) Newer(o *Layout) bool {
 // The cost is proportional to the size of o. If o is complete, it also depends on the size of l.
 func (l *Layout) With(o *Layout) *Layout {
 	if l.incarnation != o.incarnation || l.table.ID != o.table.ID || l.whole != nil || o.whole != nil {
-		if o.Newer(l) {
+		if o.newer(l) {
 			return o
 		}
 		return l

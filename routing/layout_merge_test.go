@@ -68,7 +68,7 @@ func TestLayout_With_AnyOrder(t *testing.T) {
 			held = held.With(l)
 		}
 		if got := names(held); got != "b/2 c/2 a/5 " || held.Table().Buckets != 7 ||
-			held.Revision() != w.rev || held.Complete() {
+			held.Revision() != w.rev || held.complete {
 			t.Errorf("unexpected merged layout: partitions %q, revision %d, default bucket count %d", got, held.Revision(),
 				held.Table().Buckets)
 		}
@@ -138,7 +138,7 @@ func TestLayout_Without_LateResponse(t *testing.T) {
 	w.create("b")
 	held := w.layout()
 	doubt := held.Without(p.ID)
-	if doubt.Complete() || names(doubt.With(old)) != "b/2 " {
+	if doubt.complete || names(doubt.With(old)) != "b/2 " {
 		t.Errorf("a delayed response re-added a removed partition: partitions = %q", names(doubt.With(old)))
 	}
 	if got := names(doubt.With(w.partial("a"))); got != "a/2 b/2 " {

@@ -14,33 +14,22 @@ import (
 
 const partitionSeparator = '$' // separates the values in a partition name
 
-// PartitionNamer computes a partition name from the partition columns of a row. It is immutable and
+// partitionNamer computes a partition name from the partition columns of a row. It is immutable and
 // safe for concurrent use.
-type PartitionNamer struct {
+type partitionNamer struct {
 	cols  []keyColumn
 	width rowWidth
 }
 
-// NewPartitionNamer returns a namer for rows that consist of exactly the partition columns, in
-// partition key order. It returns ErrKeyColumns if keys is empty, and a *ColumnError wrapping
-// ErrUnsupportedType for a DECIMAL or nested column.
-func NewPartitionNamer(keys []catalog.Column) (*PartitionNamer, error) {
-	src := make([]int, len(keys))
-	for i := range src {
-		src[i] = i
-	}
-	return newPartitionNamer(keys, src, rowWidth{len(keys), len(keys)})
-}
-
-func newPartitionNamer(keys []catalog.Column, src []int, width rowWidth) (*PartitionNamer, error) {
+func newPartitionNamer(keys []catalog.Column, src []int, width rowWidth) (*partitionNamer, error) {
 	if len(keys) == 0 {
-		return nil, fmt.Errorf("%w: a partition name needs at least one column", ErrKeyColumns)
+		return nil, fmt.Errorf("%w: a partition name needs at least one column", errKeyColumns)
 	}
-	n := &PartitionNamer{cols: make([]keyColumn, len(keys)), width: width}
+	n := &partitionNamer{cols: make([]keyColumn, len(keys)), width: width}
 	for i, c := range keys {
 		if !partitionSupports(c.Type.Root()) {
 			return nil, &ColumnError{
-				Format: "partition", Column: c.Name, Position: i, Type: c.Type, Err: ErrUnsupportedType,
+				Format: "partition", Column: c.Name, Position: i, Type: c.Type, Err: errUnsupportedType,
 			}
 		}
 		n.cols[i] = compileColumn(c, src[i])
@@ -52,24 +41,15 @@ func partitionSupports(k catalog.TypeRoot) bool {
 	return k != catalog.InvalidType && k != catalog.DecimalType && k < catalog.ArrayType
 }
 
-// Columns returns the partition columns in key order. The caller owns the slice.
-func (n *PartitionNamer) Columns() []catalog.Column {
-	cols := make([]catalog.Column, len(n.cols))
-	for i := range n.cols {
-		cols[i] = n.cols[i].Column
-	}
-	return cols
-}
-
 // Append appends the row's partition name to dst. The name consists of the partition values joined
 // by "$". Each value must pass catalog.CheckPartitionValue, which guarantees that different
 // partition specs have different names. On error, dst is returned with its original length.
 //
-// Append returns ErrArity if row has the wrong number of values. For an invalid value, it returns a
-// *ColumnError that wraps ErrNullKey, ErrValueKind, ErrValueRange or ErrPartitionValue.
-func (n *PartitionNamer) Append(dst []byte, row []Value) ([]byte, error) {
+// Append returns errArity if row has the wrong number of values. For an invalid value, it returns a
+// *ColumnError that wraps errNullKey, errValueKind, errValueRange or errPartitionValue.
+func (n *partitionNamer) Append(dst []byte, row []Value) ([]byte, error) {
 	if !n.width.fits(row) {
-		return dst, fmt.Errorf("%w: %d values for %d columns", ErrArity, len(row), n.width.least)
+		return dst, fmt.Errorf("%w: %d values for %d columns", errArity, len(row), n.width.least)
 	}
 	start := len(dst)
 	for i := range n.cols {
@@ -85,7 +65,7 @@ func (n *PartitionNamer) Append(dst []byte, row []Value) ([]byte, error) {
 		dst = appendPartitionValue(dst, c.kind, v)
 		if !catalog.IsIdentifier(dst[from:]) {
 			return dst[:start], &ColumnError{
-				Format: "partition", Column: c.Name, Position: i, Type: c.Type, Err: ErrPartitionValue,
+				Format: "partition", Column: c.Name, Position: i, Type: c.Type, Err: errPartitionValue,
 				Reason: partitionValueViolation(string(dst[from:])),
 			}
 		}
@@ -101,16 +81,6 @@ func partitionValueViolation(v string) string {
 		return rejection.Message
 	}
 	return ""
-}
-
-// Name is like Append, but returns the name as a string.
-func (n *PartitionNamer) Name(row []Value) (string, error) {
-	var buf [64]byte
-	name, err := n.Append(buf[:0], row)
-	if err != nil {
-		return "", err
-	}
-	return string(name), nil
 }
 
 // appendPartitionValue appends the string form of one partition column:

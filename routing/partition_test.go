@@ -35,7 +35,7 @@ func TestPartitionValue_Vectors(t *testing.T) {
 		if rejected := catalog.CheckPartitionValue(text, true) != nil; rejected != (r.Invalid != nil || r.Reserved) {
 			t.Errorf("creating partition %q: rejected = %v, want the opposite", text, rejected)
 		}
-		n, err := NewPartitionNamer([]catalog.Column{c})
+		n, err := namerOf([]catalog.Column{c})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -73,18 +73,18 @@ func TestPartitionValue_Literals(t *testing.T) {
 			}
 		})
 	}
-	n, err := NewPartitionNamer([]catalog.Column{{Name: "k", Type: "BYTES"}})
+	n, err := namerOf([]catalog.Column{{Name: "k", Type: "BYTES"}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	_, err = n.Name([]Value{Bytes(nil)})
-	wantError(t, err, ErrPartitionValue)
+	wantError(t, err, errPartitionValue)
 }
 
 // Values are joined in key order. Nulls and values of the wrong kind are rejected. A value that
 // contains the separator is also rejected, because (a$b, c) and (a, b$c) would have the same name.
 func TestPartitionNamer_Append(t *testing.T) {
-	n, err := NewPartitionNamer([]catalog.Column{
+	n, err := namerOf([]catalog.Column{
 		{Name: "region", Type: "STRING"}, {Name: "hour", Type: "INT"},
 	})
 	if err != nil {
@@ -98,12 +98,12 @@ func TestPartitionNamer_Append(t *testing.T) {
 	}{
 		{"two keys", []Value{String("us-east"), Int(7)}, "us-east$7", nil},
 		{"reserved", []Value{String("__historical__"), Int(-7)}, "__historical__$-7", nil},
-		{"null", []Value{String("a"), Null()}, "", ErrNullKey},
-		{"kind", []Value{String("a"), BigInt(1)}, "", ErrValueKind},
-		{"separator", []Value{String("a$b"), Int(1)}, "", ErrPartitionValue},
-		{"dots", []Value{String(".."), Int(1)}, "", ErrPartitionValue},
-		{"long", []Value{String(strings.Repeat("a", 201)), Int(1)}, "", ErrPartitionValue},
-		{"arity", []Value{String("a")}, "", ErrArity},
+		{"null", []Value{String("a"), Null()}, "", errNullKey},
+		{"kind", []Value{String("a"), BigInt(1)}, "", errValueKind},
+		{"separator", []Value{String("a$b"), Int(1)}, "", errPartitionValue},
+		{"dots", []Value{String(".."), Int(1)}, "", errPartitionValue},
+		{"long", []Value{String(strings.Repeat("a", 201)), Int(1)}, "", errPartitionValue},
+		{"arity", []Value{String("a")}, "", errArity},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -113,16 +113,16 @@ func TestPartitionNamer_Append(t *testing.T) {
 			}
 		})
 	}
-	_, err = NewPartitionNamer([]catalog.Column{{Name: "d", Type: "DECIMAL(5,0)"}})
-	wantError(t, err, ErrUnsupportedType)
-	_, err = NewPartitionNamer(nil)
-	wantError(t, err, ErrKeyColumns)
+	_, err = namerOf([]catalog.Column{{Name: "d", Type: "DECIMAL(5,0)"}})
+	wantError(t, err, errUnsupportedType)
+	_, err = namerOf(nil)
+	wantError(t, err, errKeyColumns)
 }
 
 // partitionValue returns the string form of one partition column. The result is not necessarily a
 // valid partition value.
 func partitionValue(c catalog.Column, v Value) (string, error) {
-	n, err := NewPartitionNamer([]catalog.Column{c})
+	n, err := namerOf([]catalog.Column{c})
 	if err != nil {
 		return "", err
 	}
@@ -141,11 +141,11 @@ func TestPartitionValue_Errors(t *testing.T) {
 		value Value
 		want  error
 	}{
-		{"decimal", "DECIMAL(5, 2)", Decimal(1), ErrUnsupportedType},
-		{"array", "ARRAY<INT>", Null(), ErrUnsupportedType},
-		{"null", "DATE", Null(), ErrNullKey},
-		{"kind", "DATE", Int(1), ErrValueKind},
-		{"range", "TIME", TimeOfDay(-1), ErrValueRange},
+		{"decimal", "DECIMAL(5, 2)", Decimal(1), errUnsupportedType},
+		{"array", "ARRAY<INT>", Null(), errUnsupportedType},
+		{"null", "DATE", Null(), errNullKey},
+		{"kind", "DATE", Int(1), errValueKind},
+		{"range", "TIME", TimeOfDay(-1), errValueRange},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -155,4 +155,25 @@ func TestPartitionValue_Errors(t *testing.T) {
 			}
 		})
 	}
+}
+
+// namerOf returns a namer for rows that consist of exactly the partition columns, in
+// partition key order. It returns errKeyColumns if keys is empty, and a *ColumnError wrapping
+// errUnsupportedType for a DECIMAL or nested column.
+func namerOf(keys []catalog.Column) (*partitionNamer, error) {
+	src := make([]int, len(keys))
+	for i := range src {
+		src[i] = i
+	}
+	return newPartitionNamer(keys, src, rowWidth{len(keys), len(keys)})
+}
+
+// Name is like Append, but returns the name as a string.
+func (n *partitionNamer) Name(row []Value) (string, error) {
+	var buf [64]byte
+	name, err := n.Append(buf[:0], row)
+	if err != nil {
+		return "", err
+	}
+	return string(name), nil
 }

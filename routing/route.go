@@ -94,7 +94,7 @@ type Scratch struct{ name, key []byte }
 // Route computes the partition of a full row, and then the row's bucket using that partition's
 // bucket count. It returns:
 //
-//   - The errors of KeyEncoder.Bucket and PartitionNamer.Append if the row is invalid.
+//   - ErrRow if the row is invalid.
 //   - An *UnknownPartitionError if the partition is not in the layout.
 //   - ErrNoBucketKey if the table has no bucket key.
 //   - catalog.ErrStaleMetadata if the partition's bucket count is unknown.

@@ -18,12 +18,9 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// ErrRow is returned when the input is not a single JSON object that maps column names to values.
-var ErrRow = errors.New("routing: invalid row")
-
-// RowError describes an invalid column value in a row. It wraps ErrValueKind, ErrValueRange or
+// rowError describes an invalid column value in a row. It wraps errValueKind, errValueRange or
 // ErrLakeValue.
-type RowError struct {
+type rowError struct {
 	Column string
 	Type   catalog.DataType
 	// Text is the value as written in the row. Want describes the expected value.
@@ -32,12 +29,12 @@ type RowError struct {
 }
 
 // Error implements the error interface.
-func (e *RowError) Error() string {
+func (e *rowError) Error() string {
 	return fmt.Sprintf("%v: column %q of type %s is %s: %s", e.Err, e.Column, e.Type, e.Text, e.Want)
 }
 
 // Unwrap returns the sentinel error.
-func (e *RowError) Unwrap() error { return e.Err }
+func (e *rowError) Unwrap() error { return e.Err }
 
 // RowFromJSON converts a JSON object that maps column names to values into a row in the order of
 // columns. Numbers are parsed exactly, without an intermediate float. Missing columns become null,
@@ -54,10 +51,10 @@ func (e *RowError) Unwrap() error { return e.Err }
 //	TIMESTAMP            "2024-01-05T03:25:45.123456", or with a space instead of the T
 //	TIMESTAMP_LTZ        "2024-01-05T03:25:45Z", or with another UTC offset
 //
-// RowFromJSON returns a *RowError for an invalid value. It returns ErrRow if data is not a single
-// object, has an unknown or duplicate column, or fails CheckJSONText.
+// RowFromJSON returns ErrRow if data is not a single object, has an unknown or duplicate column or
+// an invalid value, or is not valid Unicode.
 func RowFromJSON(columns []catalog.Column, data []byte) ([]Value, error) {
-	if err := CheckJSONText(data); err != nil {
+	if err := checkJSONText(data); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrRow, err)
 	}
 	d := json.NewDecoder(bytes.NewReader(data))
@@ -96,10 +93,10 @@ func RowFromJSON(columns []catalog.Column, data []byte) ([]Value, error) {
 	return row, nil
 }
 
-// CheckJSONText rejects JSON that contains invalid UTF-8 or an escaped unpaired surrogate, such as
+// checkJSONText rejects JSON that contains invalid UTF-8 or an escaped unpaired surrogate, such as
 // "\ud800x". encoding/json silently replaces these with U+FFFD. Java decodes them differently and
 // would compute a different key.
-func CheckJSONText(data []byte) error {
+func checkJSONText(data []byte) error {
 	if !utf8.Valid(data) {
 		return errors.New("invalid UTF-8")
 	}
@@ -156,9 +153,9 @@ func valueFromJSON(c *catalog.Column, raw json.RawMessage) (Value, error) {
 		if want = v.violation(&k); want == "" {
 			return v, nil
 		}
-		sentinel = ErrValueRange
+		sentinel = errValueRange
 	}
-	return Value{}, &RowError{Column: c.Name, Type: c.Type, Text: string(raw), Want: want, Err: sentinel}
+	return Value{}, &rowError{Column: c.Name, Type: c.Type, Text: string(raw), Want: want, Err: sentinel}
 }
 
 // value converts the cell. On failure, it returns a description of the expected value and a
@@ -169,7 +166,7 @@ func (j jsonCell) value(c *keyColumn) (Value, string, error) {
 		if !j.quoted && (j.text == "true" || j.text == "false") {
 			return Boolean(j.text == "true"), "", nil
 		}
-		return Value{}, "expected true or false", ErrValueKind
+		return Value{}, "expected true or false", errValueKind
 	case catalog.TinyIntType, catalog.SmallIntType, catalog.IntType, catalog.BigIntType:
 		return j.whole(c.kind)
 	case catalog.FloatType, catalog.DoubleType:
@@ -182,14 +179,14 @@ func (j jsonCell) value(c *keyColumn) (Value, string, error) {
 		if j.quoted {
 			return String(j.text), "", nil
 		}
-		return Value{}, "expected a string", ErrValueKind
+		return Value{}, "expected a string", errValueKind
 	case catalog.BinaryType, catalog.BytesType:
 		if b, err := base64.StdEncoding.DecodeString(j.text); err == nil && j.quoted {
 			return Bytes(b), "", nil
 		}
-		return Value{}, "expected a string in standard base64", ErrValueKind
+		return Value{}, "expected a string in standard base64", errValueKind
 	default:
-		return Value{}, "the column has no type", ErrUnsupportedType
+		return Value{}, "the column has no type", errUnsupportedType
 	}
 }
 
@@ -200,10 +197,10 @@ func (j jsonCell) whole(k catalog.TypeRoot) (Value, string, error) {
 	n, err := strconv.ParseInt(j.text, 10, bits)
 	switch {
 	case j.quoted && k != catalog.BigIntType, err != nil && !errors.Is(err, strconv.ErrRange):
-		return Value{}, "expected an integer without a fraction or exponent", ErrValueKind
+		return Value{}, "expected an integer without a fraction or exponent", errValueKind
 	case err != nil:
 		limit := int64(1)<<(bits-1) - 1
-		return Value{}, fmt.Sprintf("expected a number in %d..%d", -limit-1, limit), ErrValueRange
+		return Value{}, fmt.Sprintf("expected a number in %d..%d", -limit-1, limit), errValueRange
 	}
 	return Value{kind: k, i: n}, "", nil
 }
@@ -217,9 +214,9 @@ func (j jsonCell) float(k catalog.TypeRoot) (Value, string, error) {
 	f, err := strconv.ParseFloat(j.text, bits)
 	switch {
 	case j.quoted != special, err != nil && !errors.Is(err, strconv.ErrRange):
-		return Value{}, `expected a number, "NaN", "Infinity" or "-Infinity"`, ErrValueKind
+		return Value{}, `expected a number, "NaN", "Infinity" or "-Infinity"`, errValueKind
 	case err != nil:
-		return Value{}, fmt.Sprintf("expected a number that fits in %d bits", bits), ErrValueRange
+		return Value{}, fmt.Sprintf("expected a number that fits in %d bits", bits), errValueRange
 	case k == catalog.FloatType:
 		return Float(float32(f)), "", nil
 	}
@@ -231,26 +228,26 @@ func (j jsonCell) decimal(c *keyColumn) (Value, string, error) {
 	digits := strings.TrimPrefix(whole, "-")
 	notDigit := func(r rune) bool { return r < '0' || r > '9' }
 	if digits == "" || strings.ContainsFunc(digits+frac, notDigit) || strings.HasSuffix(j.text, ".") {
-		return Value{}, "expected a decimal number without an exponent", ErrValueKind
+		return Value{}, "expected a decimal number without an exponent", errValueKind
 	}
 	if kept := strings.TrimRight(frac, "0"); len(kept) > c.scale {
-		return Value{}, fmt.Sprintf("expected at most %d digits after the decimal point", c.scale), ErrValueRange
+		return Value{}, fmt.Sprintf("expected at most %d digits after the decimal point", c.scale), errValueRange
 	}
 	frac = (frac + strings.Repeat("0", c.scale))[:c.scale]
 	tooLong := fmt.Sprintf("expected at most %d digits", c.precision)
 	if digits = strings.TrimLeft(digits+frac, "0"); len(digits) > c.precision {
-		return Value{}, tooLong, ErrValueRange
+		return Value{}, tooLong, errValueRange
 	}
 	n, ok := new(big.Int).SetString("0"+digits, 10)
 	if !ok {
-		return Value{}, tooLong, ErrValueRange
+		return Value{}, tooLong, errValueRange
 	}
 	if whole[0] == '-' {
 		n.Neg(n)
 	}
 	v, err := BigDecimal(n)
 	if err != nil {
-		return Value{}, tooLong, ErrValueRange
+		return Value{}, tooLong, errValueRange
 	}
 	return v, "", nil
 }
@@ -270,7 +267,7 @@ func (j jsonCell) time(c *keyColumn) (Value, string, error) {
 		at, err = time.Parse(layouts[i], j.text)
 	}
 	if err != nil {
-		return Value{}, fmt.Sprintf("expected a string in the format %q", layouts[0]), ErrValueKind
+		return Value{}, fmt.Sprintf("expected a string in the format %q", layouts[0]), errValueKind
 	}
 	precision := c.precision
 	if c.kind == catalog.TimeType {
@@ -278,7 +275,7 @@ func (j jsonCell) time(c *keyColumn) (Value, string, error) {
 	}
 	nano := at.Nanosecond()
 	if unit := int(pow10[9-precision]); c.kind != catalog.DateType && nano%unit != 0 {
-		return Value{}, fmt.Sprintf("expected at most %d digits of fractional seconds", precision), ErrValueRange
+		return Value{}, fmt.Sprintf("expected at most %d digits of fractional seconds", precision), errValueRange
 	}
 	millis := at.UnixMilli()
 	switch c.kind {

@@ -17,19 +17,19 @@ import (
 type TableKeys struct {
 	primary   *KeyEncoder
 	bucket    *KeyEncoder
-	partition *PartitionNamer
+	partition *partitionNamer
 }
 
-// NewTableKeys creates the encoders for a table. It returns ErrKeyColumns if a key has an unknown
-// or duplicate column, ErrFormat if the table's format is unknown, or a *ColumnError as described
-// for NewKeyEncoder and NewPartitionNamer. It also returns a *ColumnError for a bucket key type that
+// newTableKeys creates the encoders for a table. It returns errKeyColumns if a key has an unknown
+// or duplicate column, errFormat if the table's format is unknown, or a *ColumnError as described
+// for NewKeyEncoder and newPartitionNamer. It also returns a *ColumnError for a bucket key type that
 // the lake cannot bucket.
-func NewTableKeys(t *catalog.Table) (*TableKeys, error) {
+func newTableKeys(t *catalog.Table) (*TableKeys, error) {
 	lake, err := parseFormat(t.LakeFormat())
 	if err != nil {
 		return nil, err
 	}
-	physical := PhysicalPrimaryKey(t.PrimaryKey, t.PartitionKeys)
+	physical := physicalPrimaryKey(t.PrimaryKey, t.PartitionKeys)
 	bucketKeys := t.BucketKeys
 	if len(bucketKeys) == 0 {
 		bucketKeys = physical
@@ -54,7 +54,7 @@ func NewTableKeys(t *catalog.Table) (*TableKeys, error) {
 			return nil, err
 		}
 		if len(physical) == 0 {
-			return nil, fmt.Errorf("%w: the primary key has only partition keys", ErrKeyColumns)
+			return nil, fmt.Errorf("%w: the primary key has only partition keys", errKeyColumns)
 		}
 		if k.primary, err = encoderOf(columns, "primary key", format, physical); err != nil {
 			return nil, err
@@ -95,10 +95,10 @@ func pick(columns []catalog.Column, what string, names []string) ([]catalog.Colu
 	for i, name := range names {
 		at := slices.IndexFunc(columns, func(c catalog.Column) bool { return c.Name == name })
 		if at < 0 {
-			return nil, nil, fmt.Errorf("%w: the %s has an unknown column: %s", ErrKeyColumns, what, strconv.Quote(name))
+			return nil, nil, fmt.Errorf("%w: the %s has an unknown column: %s", errKeyColumns, what, strconv.Quote(name))
 		}
 		if slices.Contains(names[:i], name) {
-			return nil, nil, fmt.Errorf("%w: the %s has a duplicate column: %s", ErrKeyColumns, what, strconv.Quote(name))
+			return nil, nil, fmt.Errorf("%w: the %s has a duplicate column: %s", errKeyColumns, what, strconv.Quote(name))
 		}
 		cols[i], src[i] = columns[at], at
 	}

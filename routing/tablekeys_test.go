@@ -27,8 +27,8 @@ func TestPrimaryKeyFormat(t *testing.T) {
 		{"version 1", FormatIceberg, "1", false, FormatIceberg, nil},
 		{"version 2, default bucket key", FormatPaimon, "2", true, FormatPaimon, nil},
 		{"version 2, own bucket key", FormatPaimon, "2", false, FormatFluss, nil},
-		{"version 3", FormatPaimon, "3", true, 0, ErrFormat},
-		{"version -1 of hudi", FormatHudi, "-1", true, 0, ErrFormat},
+		{"version 3", FormatPaimon, "3", true, 0, errFormat},
+		{"version -1 of hudi", FormatHudi, "-1", true, 0, errFormat},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -52,7 +52,7 @@ func TestParseFormat(t *testing.T) {
 		}
 	}
 	_, err := parseFormat("delta")
-	wantError(t, err, ErrFormat)
+	wantError(t, err, errFormat)
 }
 
 func ordersTable() *catalog.Table {
@@ -101,7 +101,7 @@ func TestTableKeys_FullRows(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			table := ordersTable()
 			tt.change(table)
-			k, err := NewTableKeys(table)
+			k, err := newTableKeys(table)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -144,27 +144,27 @@ func TestNewTableKeys_Errors(t *testing.T) {
 	}{
 		{"unknown column", func(s *catalog.Table) {
 			s.BucketKeys = []string{"x"}
-		}, ErrKeyColumns, `the bucket key has an unknown column: "x"`},
+		}, errKeyColumns, `the bucket key has an unknown column: "x"`},
 		{"column twice", func(s *catalog.Table) {
 			s.BucketKeys = []string{"a", "a"}
-		}, ErrKeyColumns, `duplicate column: "a"`},
+		}, errKeyColumns, `duplicate column: "a"`},
 		{"unknown partition column", func(s *catalog.Table) {
 			s.PartitionKeys = []string{"y"}
-		}, ErrKeyColumns, `partition key has an unknown column: "y"`},
+		}, errKeyColumns, `partition key has an unknown column: "y"`},
 		{"only partition keys", func(s *catalog.Table) {
 			s.PrimaryKey, s.BucketKeys = []string{"dt"}, []string{"a"}
-		}, ErrKeyColumns, "only partition keys"},
+		}, errKeyColumns, "only partition keys"},
 		{"iceberg with two", func(s *catalog.Table) {
 			s.Properties = properties(FormatIceberg, "2")
-		}, ErrKeyColumns, "bucket key: "},
-		{"version", func(s *catalog.Table) { s.Properties = properties(FormatFluss, "9") }, ErrFormat, "version 9"},
-		{"nested", func(s *catalog.Table) { s.Schema().Columns[2].Type = "ARRAY<INT>" }, ErrUnsupportedType, "ARRAY"},
+		}, errKeyColumns, "bucket key: "},
+		{"version", func(s *catalog.Table) { s.Properties = properties(FormatFluss, "9") }, errFormat, "version 9"},
+		{"nested", func(s *catalog.Table) { s.Schema().Columns[2].Type = "ARRAY<INT>" }, errUnsupportedType, "ARRAY"},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			table := ordersTable()
 			tt.change(table)
-			_, err := NewTableKeys(table)
+			_, err := newTableKeys(table)
 			if wantError(t, err, tt.want) && !strings.Contains(err.Error(), tt.says) {
 				t.Errorf("error %q does not contain %q", err, tt.says)
 			}
@@ -191,7 +191,7 @@ func TestTableKeys_BucketsByPartitionCount(t *testing.T) {
 	for _, tt := range tests {
 		table := ordersTable()
 		table.Properties, table.BucketKeys = properties(tt.lake, "2"), []string{"a"}
-		k, err := NewTableKeys(table)
+		k, err := newTableKeys(table)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -241,7 +241,7 @@ func TestTableKeys_AcceptedTables(t *testing.T) {
 					plain, _ := tx.View().Table("d.t")
 					tiered := *plain
 					tiered.Properties = append([]catalog.Property{{Key: catalog.PropLakeFormat, Value: lake}}, plain.Properties...)
-					_, err := NewTableKeys(&tiered)
+					_, err := newTableKeys(&tiered)
 					c.Table, c.Properties = "d.u", append(c.Properties, catalog.Property{Key: catalog.PropLakeFormat, Value: lake})
 					if r, _ := tx.Apply(3, catalog.Envelope{Wall: 1}, c); (r.Err() == nil) != (err == nil) {
 						t.Errorf("%s, %s, kv format version %s, keys %v: the catalog returned %v, but routing returned %v", lake, typ,

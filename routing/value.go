@@ -93,14 +93,14 @@ func Decimal(unscaled int64) Value {
 	return Value{kind: catalog.DecimalType, i: unscaled, x: unscaled >> 63}
 }
 
-// BigDecimal returns a DECIMAL with the given unscaled value. It returns ErrValueRange if the value
+// BigDecimal returns a DECIMAL with the given unscaled value. It returns ErrRow if the value
 // exceeds the maximum precision of 38 digits.
 func BigDecimal(unscaled *big.Int) (Value, error) {
 	if unscaled == nil {
-		return Value{}, fmt.Errorf("%w: nil unscaled decimal", ErrNullKey)
+		return Value{}, fmt.Errorf("%w: nil unscaled decimal", errNullKey)
 	}
 	if unscaled.BitLen() > 127 {
-		return Value{}, fmt.Errorf("%w: unscaled decimal has %d bits, the limit is 127", ErrValueRange, unscaled.BitLen())
+		return Value{}, fmt.Errorf("%w: unscaled decimal has %d bits, the limit is 127", errValueRange, unscaled.BitLen())
 	}
 	var raw [16]byte
 	unscaled.FillBytes(raw[:]) // the absolute value
@@ -109,7 +109,7 @@ func BigDecimal(unscaled *big.Int) (Value, error) {
 		d = d.neg()
 	}
 	if !d.fits(maxDecimalPrecision) {
-		return Value{}, fmt.Errorf("%w: unscaled decimal exceeds %d digits", ErrValueRange, maxDecimalPrecision)
+		return Value{}, fmt.Errorf("%w: unscaled decimal exceeds %d digits", errValueRange, maxDecimalPrecision)
 	}
 	return Value{kind: catalog.DecimalType, i: int64(d.lo), x: d.hi}, nil
 }

@@ -60,10 +60,10 @@ func TestBigDecimal_Errors(t *testing.T) {
 		limit, new(big.Int).Neg(limit), new(big.Int).Lsh(big.NewInt(1), 127), new(big.Int).Lsh(big.NewInt(-1), 4000),
 	} {
 		_, err := BigDecimal(n)
-		wantError(t, err, ErrValueRange)
+		wantError(t, err, errValueRange)
 	}
 	_, err := BigDecimal(nil)
-	wantError(t, err, ErrNullKey)
+	wantError(t, err, errNullKey)
 	small, err := BigDecimal(big.NewInt(math.MinInt64))
 	if err != nil || !small.Equal(Decimal(math.MinInt64)) {
 		t.Errorf("%#v, %v", small, err)

@@ -139,7 +139,9 @@ func (t *Table) Lookup(ctx context.Context, row []routing.Value) ([]*pb.Row, rou
 		return nil, routing.Route{}, err
 	}
 	table := l.Table()
-	primary := routing.PhysicalPrimaryKey(table.PrimaryKey, table.PartitionKeys)
+	primary := slices.DeleteFunc(slices.Clone(table.PrimaryKey), func(column string) bool {
+		return slices.Contains(table.PartitionKeys, column)
+	})
 	if n := len(table.BucketKeys); n > len(primary) || !slices.Equal(table.BucketKeys, primary[:n]) ||
 		table.LakeFormat() != "" {
 		return nil, routing.Route{}, &catalog.Error{
