@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/internal/testing/testlayout"
+	"github.com/stavedb/stave/routing"
 )
 
 // ledBy returns a partition in which only the listed buckets have a leader.

@@ -283,7 +283,7 @@ func (f *finder) create(list []missing) (struct{}, error) {
 type routerLayout struct {
 	current atomic.Pointer[routing.Layout]    // nil if nothing is cached; read without mu
 	keys    atomic.Pointer[routing.TableKeys] // table keys from the most recent layout, kept even after eviction
-	assign  *assigners                // per-partition state, evicted along with the cached partition
+	assign  *assigners                        // per-partition state, evicted along with the cached partition
 	limit   int                               // maximum number of cached partitions
 
 	mu          sync.Mutex          // guards the fields below, and serializes updates to r.current

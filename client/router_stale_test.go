@@ -13,9 +13,9 @@ import (
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/guard"
+	"github.com/stavedb/stave/internal/testing/testlayout"
 	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/routing"
-	"github.com/stavedb/stave/internal/testing/testlayout"
 )
 
 var noRef wire.Ref

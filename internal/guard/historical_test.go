@@ -5,8 +5,8 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/internal/testing/testlayout"
+	"github.com/stavedb/stave/routing"
 )
 
 // historicalNeeds are the properties that a table needs for a historical partition.

@@ -7,8 +7,8 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/internal/testing/testlayout"
+	"github.com/stavedb/stave/routing"
 )
 
 // A smaller bucket count only applies to new partitions. Rows of an old partition stay in their
@@ -134,7 +134,9 @@ func TestRoutes_OnePermanentBucket(t *testing.T) {
 // bucket count is correct. Requests without a count are only accepted if the epoch is known to be
 // 0.
 func TestGuard_Order(t *testing.T) {
-	b := func(bucket int32) routing.TableBucket { return routing.TableBucket{Table: 1, Partition: 7, Bucket: bucket} }
+	b := func(bucket int32) routing.TableBucket {
+		return routing.TableBucket{Table: 1, Partition: 7, Bucket: bucket}
+	}
 	g := newTestGuard(t)
 	check := func(what string, r routing.Request, want catalog.Code) {
 		t.Helper()

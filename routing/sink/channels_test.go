@@ -9,16 +9,16 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/internal/testing/testlayout"
+	"github.com/stavedb/stave/routing"
 )
 
 // catalogSource is a Source backed by a test catalog. Tests can make its first few lookups
 // fail.
 type catalogSource struct {
-	w              *testlayout.Catalog
-	failures       int
-	calls int
+	w        *testlayout.Catalog
+	failures int
+	calls    int
 }
 
 var errDown = errors.New("metadata is down")

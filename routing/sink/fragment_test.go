@@ -43,7 +43,7 @@ func TestFragment_Bytes(t *testing.T) {
 // AppendFragment rejects fragments that DecodeFragment could not read.
 func TestAppendFragment_Errors(t *testing.T) {
 	for name, f := range map[string]*Fragment{
-		"table":   {TableID: 7, Offsets: []BucketOffset{{routing.TableBucket{Table: 8}, 1}}},
+		"table": {TableID: 7, Offsets: []BucketOffset{{routing.TableBucket{Table: 8}, 1}}},
 		"partition": {
 			TableID: 7, Offsets: []BucketOffset{{routing.TableBucket{Table: 7, Partition: 1 << 63}, 1}},
 		},

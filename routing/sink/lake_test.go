@@ -5,8 +5,8 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/internal/testing/testlayout"
+	"github.com/stavedb/stave/routing"
 )
 
 // Buckets are checked against the partition's own count. An unknown partition and an out-of-range lake

@@ -9,8 +9,8 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/internal/testing/testlayout"
+	"github.com/stavedb/stave/routing"
 )
 
 const recoveryTable = 7

@@ -7,8 +7,8 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/internal/testing/testlayout"
+	"github.com/stavedb/stave/routing"
 )
 
 // Rounds never use the table's default bucket count. Partition p1 has two buckets in every round,

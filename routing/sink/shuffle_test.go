@@ -10,8 +10,8 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/javahash"
-	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/internal/testing/testlayout"
+	"github.com/stavedb/stave/routing"
 )
 
 func mustShuffle(t testing.TB, channels int32) Shuffle {

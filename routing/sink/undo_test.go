@@ -12,8 +12,8 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/internal/testing/testlayout"
+	"github.com/stavedb/stave/routing"
 )
 
 // sumJob is a job with several writers. It writes to a table whose merge engine sums the rows, so a
@@ -27,7 +27,7 @@ type sumJob struct {
 
 	channels *Channels
 	states   []map[routing.TableBucket]int64 // the next offset of each bucket, indexed by writer
-	written  int                     // number of input rows written so far
+	written  int                             // number of input rows written so far
 	// The job's last checkpoint is nil until the first checkpoint is taken.
 	checkpoint   []*Fragment
 	checkpointed int

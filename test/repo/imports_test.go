@@ -46,8 +46,8 @@ var allowedImports = map[string][]string{
 	"routing":           {"catalog", "internal/javahash"},
 	"routing/sink":      {"catalog", "routing", "internal/javahash"},
 	"internal/javahash": {},
-	"api":          {"catalog", "routing", "api/stave/v1"},
-	"api/stave/v1": {},
+	"api":               {"catalog", "routing", "api/stave/v1"},
+	"api/stave/v1":      {},
 	"internal/server": {
 		"api", "api/stave/v1", "internal/wire", "internal/autopartition", "catalog", "certs", "internal/feed", "raftnode",
 		"watch", "routing", "routing/sink", "internal/server/console", "internal/admission",

@@ -10,9 +10,9 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testlayout"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/test/interop/internal/summary"
-	"github.com/stavedb/stave/internal/testing/testlayout"
 )
 
 var (
