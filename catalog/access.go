@@ -203,7 +203,7 @@ func checkPermission(principal string, r Permission) *Error {
 		return reject(ErrInvalidArgument,
 			"role %s is cluster-wide: database is %q, want '%s'", r.Role, r.Database, AllDatabases)
 	}
-	return checkDatabaseName(r.Database)
+	return asError(CheckDatabaseName(r.Database))
 }
 
 func checkPrincipal(name string) *Error {

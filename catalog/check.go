@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+
+	"github.com/stavedb/stave/catalog/internal/rowhash"
 )
 
 // Check scans the whole state and verifies the invariants listed in the package documentation. It
@@ -74,7 +76,7 @@ func (c *checker) cluster() {
 func scan[K, T any, P row[T]](c *checker, key K, v P) {
 	scanned := c.hasher.row(v)
 	c.hash += scanned
-	if cached := *v.share(); cached != scanned {
+	if cached := *rowhash.Of(v); cached != scanned {
 		c.failf("I11: row hash of %s %v is %016x, but a scan computed %016x", v.Object(), key, cached, scanned)
 	}
 }

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/stavedb/stave/catalog/internal/rowhash"
 )
 
 // corruptibleState returns a valid state with rows that exercise every invariant, and a transaction
@@ -157,10 +159,10 @@ func TestCheck_ReportsViolatedInvariant(t *testing.T) {
 			c, _ := tx.s.clients.get(1)
 			tx.touch(c, Envelope{})
 			c, _ = tx.s.clients.get(1)
-			tx.s.hash -= c.hash
+			tx.s.hash -= *rowhash.Of(c)
 			c.Watermark = 1
-			c.hash = tx.hash.row(c)
-			tx.s.hash += c.hash
+			*rowhash.Of(c) = tx.hash.row(c)
+			tx.s.hash += *rowhash.Of(c)
 		}},
 		"I11 sum": {"I11", func(tx *Txn) { tx.s.hash++ }},
 		"I11 row": {"I11", func(tx *Txn) {

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"iter"
 	"slices"
+
+	"github.com/stavedb/stave/catalog/internal/rowhash"
 )
 
 // These constants are the limits for clients and sessions.
@@ -144,14 +146,14 @@ func (tx *Txn) touch(c *Client, env Envelope) *Client {
 		c = &own
 		tx.s.clients.set(tx.s.gen, c.ID, c)
 	}
-	tx.s.hash -= c.hash
+	tx.s.hash -= *rowhash.Of(c)
 	c.ActiveTime, c.ActiveRevision = tx.s.cluster.Lease, tx.rev
 	if env.Ack > c.Watermark {
 		tx.forget(c, env.Ack)
 		c.Watermark = env.Ack
 	}
-	c.hash = tx.hash.row(c)
-	tx.s.hash += c.hash
+	*rowhash.Of(c) = tx.hash.row(c)
+	tx.s.hash += *rowhash.Of(c)
 	return c
 }
 

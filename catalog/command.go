@@ -306,10 +306,69 @@ func (ImportZnodes) Kind() Kind        { return KindImportZnodes }
 
 // String returns the name of the command type, such as "RescaleTable".
 func (k Kind) String() string {
-	if k.Known() {
-		return commands[k].typ.Name()
+	if name := kindNames[k]; name != "" {
+		return name
 	}
 	return "Kind" + strconv.Itoa(int(k))
+}
+
+var kindNames = [256]string{
+	KindNewTerm:             "NewTerm",
+	KindActivateIncarnation: "ActivateIncarnation",
+	KindSetLimits:           "SetLimits",
+	KindSetFeatureLevel:     "SetFeatureLevel",
+	KindChecksum:            "Checksum",
+	KindAnnounceMember:      "AnnounceMember",
+	KindForgetMember:        "ForgetMember",
+	KindBeginRestore:        "BeginRestore",
+	KindRestorePart:         "RestorePart",
+	KindCommitRestore:       "CommitRestore",
+	KindAbortRestore:        "AbortRestore",
+	KindSetMemberSettings:   "SetMemberSettings",
+	KindCreateDatabase:      "CreateDatabase",
+	KindAlterDatabase:       "AlterDatabase",
+	KindDropDatabase:        "DropDatabase",
+	KindCreateTable:         "CreateTable",
+	KindAlterTable:          "AlterTable",
+	KindRescaleTable:        "RescaleTable",
+	KindDropTable:           "DropTable",
+	KindCreatePartitions:    "CreatePartitions",
+	KindDropPartitions:      "DropPartitions",
+	KindImportBatch:         "ImportBatch",
+	KindRegisterServer:      "RegisterServer",
+	KindRenewLeases:         "RenewLeases",
+	KindExpireServers:       "ExpireServers",
+	KindUnregisterServer:    "UnregisterServer",
+	KindTagServer:           "TagServer",
+	KindAssignPending:       "AssignPending",
+	KindAdjustISR:           "AdjustISR",
+	KindElectLeaders:        "ElectLeaders",
+	KindReassign:            "Reassign",
+	KindStartRebalance:      "StartRebalance",
+	KindStepRebalance:       "StepRebalance",
+	KindCancelRebalance:     "CancelRebalance",
+	KindAckDeletion:         "AckDeletion",
+	KindPurgeDropped:        "PurgeDropped",
+	KindStepFailover:        "StepFailover",
+	KindReportLogs:          "ReportLogs",
+	KindRegisterClient:      "RegisterClient",
+	KindExpireClients:       "ExpireClients",
+	KindUnregisterClient:    "UnregisterClient",
+	KindCancelWrite:         "CancelWrite",
+	KindPutKV:               "PutKV",
+	KindDeleteKV:            "DeleteKV",
+	KindTxnKV:               "TxnKV",
+	KindAllocateIDs:         "AllocateIDs",
+	KindCommitSnapshots:     "CommitSnapshots",
+	KindCommitLakeSnapshot:  "CommitLakeSnapshot",
+	KindGrant:               "Grant",
+	KindRevoke:              "Revoke",
+	KindAddToken:            "AddToken",
+	KindAttachSession:       "AttachSession",
+	KindWriteZnodes:         "WriteZnodes",
+	KindWriteZnodesPart:     "WriteZnodesPart",
+	KindExpireZnodes:        "ExpireZnodes",
+	KindImportZnodes:        "ImportZnodes",
 }
 
 // group returns the first kind of the block that k belongs to.

@@ -23,7 +23,7 @@ type CreateDatabase struct {
 }
 
 func (tx *Txn) createDatabase(c CreateDatabase) (Result, *Error) {
-	if err := checkDatabaseName(c.Name); err != nil {
+	if err := asError(CheckDatabaseName(c.Name)); err != nil {
 		return Result{}, err
 	}
 	if tx.s.databases.has(c.Name) {

@@ -114,3 +114,9 @@ func exists(c Code, id uint64, format string, args ...any) *Error {
 func conflict(current uint64, format string, args ...any) *Error {
 	return &Error{Code: ErrVersionConflict, Message: fmt.Sprintf(format, args...), Current: current}
 }
+
+// asError converts the result of a check that returns either nil or an *Error.
+func asError(err error) *Error {
+	e, _ := errors.AsType[*Error](err)
+	return e
+}

@@ -22,23 +22,39 @@ const (
 	ObjectPrincipal
 	ObjectPast
 	ObjectZnode
-	objectKinds
 )
 
 // String returns the name used in JSON.
 func (k ObjectKind) String() string {
-	switch {
-	case k == 0:
-		return "none"
-	case k < objectKinds:
-		return rowKinds[k].name
+	if int(k) < len(objectNames) {
+		return objectNames[k]
 	}
 	return "object"
 }
 
+var objectNames = [...]string{
+	0:                   "none",
+	ObjectCluster:       "cluster",
+	ObjectDatabase:      "database",
+	ObjectTable:         "table",
+	ObjectPartition:     "partition",
+	ObjectServer:        "server",
+	ObjectMember:        "member",
+	ObjectKeyValue:      "kv",
+	ObjectCounter:       "counter",
+	ObjectDropped:       "dropped",
+	ObjectRebalance:     "rebalance",
+	ObjectImport:        "import",
+	ObjectClient:        "client",
+	ObjectRemoteStorage: "stored",
+	ObjectPrincipal:     "principal",
+	ObjectPast:          "past",
+	ObjectZnode:         "znode",
+}
+
 // NewObject returns a pointer to an empty row of the given kind, or nil if the kind is unknown.
 func NewObject(k ObjectKind) Object {
-	if 0 < k && k < objectKinds {
+	if 0 < k && int(k) < len(rowKinds) {
 		return rowKinds[k].make()
 	}
 	return nil

@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 	"unicode/utf8"
+
+	"github.com/stavedb/stave/catalog/internal/ident"
 )
 
 // FuzzParseDataType checks that no input causes a panic and that the canonical form parses to
@@ -43,10 +45,10 @@ func FuzzSplitPath(f *testing.F) {
 		f.Add(s)
 	}
 	f.Fuzz(func(t *testing.T, in string) {
-		d, n, err := splitPath(in)
+		d, n, err := SplitPath(in)
 		if err != nil {
-			if err.Code != ErrInvalidDatabase && err.Code != ErrInvalidTable {
-				t.Errorf("path %q was rejected with unexpected code %v", in, err.Code)
+			if asError(err).Code != ErrInvalidDatabase && asError(err).Code != ErrInvalidTable {
+				t.Errorf("path %q was rejected with unexpected code %v", in, asError(err).Code)
 			}
 			return
 		}
@@ -73,7 +75,7 @@ func FuzzTimeFormat(f *testing.F) {
 				t.Fatalf("format %q passed validation but cannot be scanned: %v", format, err)
 			}
 			a, b := formatTokens(tokens, [5]int{2023, 1, 2, 3, 4}), formatTokens(tokens, [5]int{2024, 1, 2, 3, 4})
-			if invalidIdentifier(a) != "" || len(a) != len(b) || a >= b {
+			if ident.Invalid(a) != "" || len(a) != len(b) || a >= b {
 				t.Errorf("format %q produced %q and %q, want valid values of equal length in ascending order", format, a, b)
 			}
 		}
@@ -93,8 +95,8 @@ func FuzzPartitionName(f *testing.F) {
 		}
 		name, err := partitionName(table, spec, create)
 		if err != nil {
-			if err.Code != ErrPartitionSpecInvalid {
-				t.Errorf("values %q and %q were rejected with code %v, want ErrPartitionSpecInvalid", a, b, err.Code)
+			if asError(err).Code != ErrPartitionSpecInvalid {
+				t.Errorf("values %q and %q were rejected with code %v, want ErrPartitionSpecInvalid", a, b, asError(err).Code)
 			}
 			return
 		}

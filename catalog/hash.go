@@ -5,6 +5,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
+	"github.com/stavedb/stave/catalog/internal/rowhash"
 	"github.com/stavedb/stave/internal/codec"
 )
 
@@ -19,9 +20,7 @@ func (s *State) Hash() uint64 {
 }
 
 // hashed is embedded in a row to cache its hash.
-type hashed struct{ hash uint64 }
-
-func (h *hashed) share() *uint64 { return &h.hash }
+type hashed = rowhash.Cache
 
 // hasher computes hashes. The zero value is ready to use.
 type hasher struct{}
@@ -71,7 +70,7 @@ func (z *Znode) digest() uint64 {
 		flags |= 2
 	}
 	if z.access != nil {
-		acl = z.access.hash
+		acl = z.access.Hash()
 	}
 	return hashNumbers([]uint64{
 		uint64(ObjectZnode), xxhash.Sum64String(z.Path), z.dataHash, flags, acl, uint64(z.Czxid), uint64(z.Mzxid),
@@ -93,7 +92,7 @@ func (p *Placement) hash() uint64 {
 	if p == nil {
 		return 0
 	}
-	return xxhash.Sum64String(p.data)
+	return xxhash.Sum64String(p.Packed())
 }
 
 // The stored method returns the hash of a RemoteStorage row, including its snapshots.

@@ -43,7 +43,7 @@ func TestHash_EveryField(t *testing.T) {
 			t.Errorf("%s: visited %d fields, want at least 3 and the original hash afterward", name, n)
 		}
 	}
-	for k := ObjectCluster; k < objectKinds; k++ {
+	for k := ObjectCluster; int(k) < len(rowKinds); k++ {
 		row := NewObject(k)
 		check(reflect.TypeOf(row).Elem().Name(), row, func() uint64 {
 			if r, ok := row.(*Znode); ok {

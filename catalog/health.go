@@ -39,7 +39,7 @@ func (s *State) BucketHealth(ref BucketRef) (health BucketHealth, cause string) 
 	return b.health(t.Replication), ""
 }
 
-// health classifies a bucket that has a leader.
+// health classifies a bucket that has a leader, in a table with the given replication factor.
 func (b *Bucket) health(replication int32) BucketHealth {
 	switch {
 	case len(b.ISR) < int(b.MinISR):
@@ -50,7 +50,7 @@ func (b *Bucket) health(replication int32) BucketHealth {
 	return BucketHealthy
 }
 
-// health classifies a bucket as it is stored.
+// health is like [Bucket.Health], but is faster and also classifies a bucket without a leader.
 func (p *Placement) health(bucket int, replication int32) BucketHealth {
 	packed := p.packed(bucket)
 	flags, rest := packed[0], packed[1:]

@@ -128,7 +128,7 @@ func (tx *Txn) rehost(id objectID, old, p *Placement) {
 	var before, after [stackServers]ServerID
 	if old.Len() == p.Len() && p.sameReplicas(old) {
 		for i := range p.Len() {
-			if old.packed(i) == p.packed(i) {
+			if old.SameBucket(p, i) {
 				continue
 			}
 			was, b := old.unpack(i, before[:0]), p.unpack(i, after[:0])
@@ -165,7 +165,7 @@ func (tx *Txn) rehost(id objectID, old, p *Placement) {
 func (p *Placement) sameReplicas(q *Placement) bool {
 	var a, b [stackServers]ServerID
 	for i := range p.Len() {
-		if p.packed(i) != q.packed(i) && !slices.Equal(p.unpack(i, a[:0]).Replicas, q.unpack(i, b[:0]).Replicas) {
+		if !p.SameBucket(q, i) && !slices.Equal(p.unpack(i, a[:0]).Replicas, q.unpack(i, b[:0]).Replicas) {
 			return false
 		}
 	}

@@ -1,6 +1,10 @@
 package catalog
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/stavedb/stave/catalog/internal/rowhash"
+)
 
 // ImportID identifies an import by the incarnation and revision of its source.
 type ImportID struct {
@@ -144,7 +148,7 @@ func (im *importer) databases() *Error {
 	for i := range im.c.Databases {
 		im.position++
 		d := im.c.Databases[i]
-		if err := checkDatabaseName(d.Name); err != nil {
+		if err := asError(CheckDatabaseName(d.Name)); err != nil {
 			return err
 		}
 		props, err := sortedProperties("properties", d.Properties)
@@ -165,7 +169,7 @@ func (im *importer) databases() *Error {
 		if err := checkLimits(d.Limits); err != nil {
 			return err
 		}
-		d.CreateRevision, d.Revision, d.hash = im.tx.rev, im.tx.rev, 0
+		d.CreateRevision, d.Revision, *rowhash.Of(&d) = im.tx.rev, im.tx.rev, 0
 		im.tx.putDatabase(nil, &d)
 	}
 	return nil
@@ -184,7 +188,8 @@ func (im *importer) tables() *Error {
 // table creates an imported table, or skips it if it already exists.
 func (im *importer) table(row ImportTable) *Error {
 	t := row.Table
-	database, _, err := splitPath(t.Path)
+	database, _, invalid := SplitPath(t.Path)
+	err := asError(invalid)
 	if err != nil {
 		return err
 	}

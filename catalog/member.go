@@ -1,5 +1,7 @@
 package catalog
 
+import "github.com/stavedb/stave/catalog/internal/rowhash"
+
 // Member is the information that a node most recently announced about itself.
 type Member struct {
 	// NodeID is the configured name of the node.
@@ -71,7 +73,7 @@ func (tx *Txn) announceMember(c AnnounceMember) (Result, *Error) {
 	}
 	old, ok := tx.s.members.get(c.NodeID)
 	if ok {
-		m.Revision, m.hash = old.Revision, old.hash
+		m.Revision, *rowhash.Of(m) = old.Revision, *rowhash.Of(old)
 		if *m == *old {
 			return Result{}, nil
 		}

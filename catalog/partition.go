@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/stavedb/stave/catalog/internal/ident"
 )
 
 // Partition is one partition of a table. It is immutable, so changing its placement creates a new
@@ -33,24 +35,24 @@ type Partition struct {
 // maxSpecs is the maximum number of partitions in one CreatePartitions or DropPartitions.
 const maxSpecs = 16_384
 
-// partitionName validates a spec against the table's partition keys, and joins the spec's values in
-// key order. If create is true, it also rejects values that start with the reserved prefix, and
-// values that are not in the canonical form that routing produces.
 func partitionName(t *Table, spec PartitionSpec, create bool) (string, *Error) {
-	return (&namer{t: t, create: create}).name(spec)
+	name, err := (&Namer{Table: t, Create: create}).Name(spec)
+	return name, asError(err)
 }
 
-// A namer computes partitionName for many specs.
-type namer struct {
-	t      *Table
-	create bool
+// A Namer converts partition specs to names. It is not safe for concurrent use.
+type Namer struct {
+	Table *Table
+	// If Create is true, Name also rejects values that start with the reserved prefix, and values that
+	// are not in the canonical form that routing produces.
+	Create bool
 	// The columns are indexed once the lookups have cost as much as the index does.
 	lookups int
 	columns map[string]*Column
 }
 
-func (m *namer) column(name string) *Column {
-	list := m.t.Schema().Columns
+func (m *Namer) column(name string) *Column {
+	list := m.Table.Schema().Columns
 	if m.lookups++; m.lookups < 16 {
 		return &list[columnIndex(list, name)]
 	}
@@ -60,8 +62,10 @@ func (m *namer) column(name string) *Column {
 	return m.columns[name]
 }
 
-func (m *namer) name(spec PartitionSpec) (string, *Error) {
-	t := m.t
+// Name validates a spec against the table's partition keys, and joins its values in key order. The
+// error is an *Error with code ErrPartitionSpecInvalid.
+func (m *Namer) Name(spec PartitionSpec) (string, error) {
+	t := m.Table
 	if len(spec) != len(t.PartitionKeys) {
 		return "", reject(ErrPartitionSpecInvalid, "partition spec %s has %d keys, table %s has %d partition keys [%s]",
 			specString(spec), len(spec), t.Path, len(t.PartitionKeys), strings.Join(t.PartitionKeys, ", "))
@@ -95,8 +99,8 @@ func (m *namer) name(spec PartitionSpec) (string, *Error) {
 // checkValue checks the value of one partition key. A new partition's value must be in
 // canonical form, because routing finds partitions by name. For example, no row would be routed to
 // a partition "07" of an INT column, or to a partition "TRUE" of a BOOLEAN column.
-func (m *namer) checkValue(key, value string) *Error {
-	if err := checkPartitionValue(value, m.create); err != nil || !m.create {
+func (m *Namer) checkValue(key, value string) error {
+	if err := CheckPartitionValue(value, m.Create); err != nil || !m.Create {
 		return err
 	}
 	lower := strings.ToLower(value)
@@ -124,18 +128,11 @@ func (m *namer) checkValue(key, value string) *Error {
 // partition value. If create is set, it also rejects the prefix "__", which is reserved for
 // internal partitions.
 func CheckPartitionValue(v string, create bool) error {
-	if err := checkPartitionValue(v, create); err != nil {
-		return err
+	invalid := ident.Invalid
+	if create {
+		invalid = ident.InvalidNew
 	}
-	return nil
-}
-
-func checkPartitionValue(v string, create bool) *Error {
-	why := invalidIdentifier(v)
-	if why == "" && create && strings.HasPrefix(v, reservedPrefix) {
-		why = reservedReason
-	}
-	if why != "" {
+	if why := invalid(v); why != "" {
 		return reject(ErrPartitionSpecInvalid, "partition value %s is invalid: %s", v, why)
 	}
 	return nil
@@ -156,11 +153,7 @@ func PartitionName(t *Table, spec PartitionSpec, create bool) (string, error) {
 	if !t.Partitioned() {
 		return "", reject(ErrTableNotPartitioned, "table %s is not partitioned", t.Path)
 	}
-	name, err := partitionName(t, spec, create)
-	if err != nil {
-		return "", err
-	}
-	return name, nil
+	return (&Namer{Table: t, Create: create}).Name(spec)
 }
 
 // Spec returns a partition's keys and values, in partition key order.
@@ -250,10 +243,11 @@ func (tx *Txn) planPartitions(t *Table, c CreatePartitions) ([]planned, *Error) 
 	}
 	place := tx.placer(limits)
 	have, fresh, bytes := tx.s.PartitionCount(t.ID), 0, int64(0)
-	names := namer{t: t, create: true}
+	names := Namer{Table: t, Create: true}
 	tx.addWork(int64(16 * len(t.Schema().Columns))) // for finding the key columns
 	for _, spec := range c.Specs {
-		name, err := names.name(spec)
+		name, invalid := names.Name(spec)
+		err := asError(invalid)
 		if err != nil {
 			return nil, err
 		}

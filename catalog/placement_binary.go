@@ -63,7 +63,7 @@ func NewPlacement(buckets []Bucket) *Placement {
 	return p
 }
 
-// pack initializes p with n buckets.
+// pack initializes p with n buckets. It must not be called on a placement that is in use.
 func (p *Placement) pack(n int, bucket func(i int) Bucket) {
 	buf, replicas := newPacked(slices.Grow(make([]byte, 0, stackBytes), n*usualBucketBytes), n), 0
 	for i := range n {
@@ -177,6 +177,12 @@ func (p *Placement) HostsAny(server ServerID) bool {
 
 // Equal reports whether two placements have the same buckets. Either may be nil.
 func (p *Placement) Equal(q *Placement) bool { return p == q || p != nil && q != nil && *p == *q }
+
+// SameBucket reports whether bucket i is equal in both placements, without unpacking it.
+func (p *Placement) SameBucket(q *Placement, i int) bool { return p.packed(i) == q.packed(i) }
+
+// Packed returns the in-memory form of the buckets, for hashing and accounting.
+func (p *Placement) Packed() string { return p.data }
 
 // servers is an iterator over the replicas of all buckets. p may be nil.
 func (p *Placement) servers(yield func(ServerID) bool) {

@@ -53,8 +53,8 @@ func (tx *Txn) rescaleTable(c RescaleTable) (Result, *Error) {
 		return Result{}, conflict(uint64(t.Epoch),
 			"table %s is at layout epoch %d, expected %d", t.Path, t.Epoch, c.ExpectedEpoch.V)
 	}
-	if err := t.checkRescale(c.Buckets, tx.s.Limits(t.Database())); err != nil {
-		return Result{}, err
+	if err := t.CheckRescale(c.Buckets, tx.s.Limits(t.Database()).Buckets); err != nil {
+		return Result{}, asError(err)
 	}
 	if t.PropagatesRescale() && !c.Propagated && c.Buckets != t.Buckets {
 		return Result{}, reject(ErrInvalidAlterTable,
@@ -83,13 +83,6 @@ func (tx *Txn) rescaleTable(c RescaleTable) (Result, *Error) {
 // limit argument is the maximum bucket count. The error is an *Error with code
 // ErrInvalidAlterTable, ErrTableImporting, ErrBucketMaxNum or ErrInvalidConfig.
 func (t *Table) CheckRescale(buckets int32, limit uint32) error {
-	if err := t.checkRescale(buckets, Limits{Buckets: limit}); err != nil {
-		return err
-	}
-	return nil
-}
-
-func (t *Table) checkRescale(buckets int32, limits Limits) *Error {
 	if !t.Partitioned() {
 		return reject(ErrInvalidAlterTable, "table %s is not partitioned: its bucket count is fixed at creation", t.Path)
 	}
@@ -99,8 +92,8 @@ func (t *Table) checkRescale(buckets int32, limits Limits) *Error {
 	if buckets < 1 {
 		return reject(ErrInvalidAlterTable, "bucket count %d must be at least 1", buckets)
 	}
-	if uint32(buckets) > limits.Buckets {
-		return tooManyBuckets(buckets, limits)
+	if uint32(buckets) > limit {
+		return tooManyBuckets(buckets, Limits{Buckets: limit})
 	}
 	if t.lakeFixesCount() {
 		return reject(ErrInvalidAlterTable,

@@ -2,7 +2,6 @@ package catalog
 
 // rowKind describes one kind of row.
 type rowKind struct {
-	name string
 	make func() Object
 	// The size function returns the memory that a row retains; see size.go.
 	size func(Object) int64
@@ -13,19 +12,19 @@ type rowKind struct {
 }
 
 // rowKinds is indexed by ObjectKind. It does not change after init.
-var rowKinds [objectKinds]rowKind
+var rowKinds [ObjectZnode + 1]rowKind
 
 // defineRow adds row type T to rowKinds.
 func defineRow[T any, P interface {
 	*T
 	Object
-}](name string, size func(P) int64, load func(*Txn, P), check func(*checker),
+}](size func(P) int64, load func(*Txn, P), check func(*checker),
 ) {
 	rowKinds[P(nil).Object()] = rowKind{
-		name: name, check: check,
-		make: func() Object { return P(new(T)) },
-		size: func(o Object) int64 { return size(o.(P)) }, //nolint:errcheck // the kind determines the type
-		load: func(tx *Txn, o Object) { load(tx, o.(P)) }, //nolint:errcheck // as above
+		check: check,
+		make:  func() Object { return P(new(T)) },
+		size:  func(o Object) int64 { return size(o.(P)) }, //nolint:errcheck // the kind determines the type
+		load:  func(tx *Txn, o Object) { load(tx, o.(P)) }, //nolint:errcheck // as above
 	}
 }
 
@@ -36,22 +35,22 @@ func loadWith[T any](put func(tx *Txn, old, row *T)) func(*Txn, *T) {
 
 // The table cannot be built in a variable initializer, because its functions refer to it.
 func init() {
-	defineRow("cluster", clusterSize, func(tx *Txn, r *Cluster) { tx.s.cluster = *r }, (*checker).cluster)
-	defineRow("database", databaseSize, loadWith((*Txn).putDatabase), (*checker).databases)
-	defineRow("table", placedTableSize, loadWith((*Txn).putTable), (*checker).tables)
-	defineRow("partition", placedPartitionSize, loadWith((*Txn).putPartition), (*checker).partitions)
-	defineRow("server", serverSize, func(tx *Txn, r *Server) { tx.putServer(nil, r, true) }, (*checker).tabletServers)
-	defineRow("member", memberSize, loadWith((*Txn).putMember), (*checker).members)
-	defineRow("kv", keyValueSize, loadWith((*Txn).putKeyValue), (*checker).keyValues)
-	defineRow("counter", counterSize, loadWith((*Txn).putCounter), (*checker).counters)
-	defineRow("dropped", droppedSize, loadWith((*Txn).putDropped), (*checker).dropped)
-	defineRow("rebalance", rebalanceSize, (*Txn).loadRebalance, (*checker).rebalance)
-	defineRow("import", importSize, loadWith((*Txn).putImport), (*checker).imports)
-	defineRow("client", clientSize, (*Txn).putClient, (*checker).clients)
-	defineRow("stored", storedSize, (*Txn).loadStored, (*checker).stored)
-	defineRow("principal", principalSize, (*Txn).loadPrincipal, (*checker).principals)
-	defineRow("past", pastSize, (*Txn).loadPast, (*checker).pastPartitions)
-	defineRow("znode", znodeSize, (*Txn).loadZnode, (*checker).znodes)
+	defineRow(clusterSize, func(tx *Txn, r *Cluster) { tx.s.cluster = *r }, (*checker).cluster)
+	defineRow(databaseSize, loadWith((*Txn).putDatabase), (*checker).databases)
+	defineRow(placedTableSize, loadWith((*Txn).putTable), (*checker).tables)
+	defineRow(placedPartitionSize, loadWith((*Txn).putPartition), (*checker).partitions)
+	defineRow(serverSize, func(tx *Txn, r *Server) { tx.putServer(nil, r, true) }, (*checker).tabletServers)
+	defineRow(memberSize, loadWith((*Txn).putMember), (*checker).members)
+	defineRow(keyValueSize, loadWith((*Txn).putKeyValue), (*checker).keyValues)
+	defineRow(counterSize, loadWith((*Txn).putCounter), (*checker).counters)
+	defineRow(droppedSize, loadWith((*Txn).putDropped), (*checker).dropped)
+	defineRow(rebalanceSize, (*Txn).loadRebalance, (*checker).rebalance)
+	defineRow(importSize, loadWith((*Txn).putImport), (*checker).imports)
+	defineRow(clientSize, (*Txn).putClient, (*checker).clients)
+	defineRow(storedSize, (*Txn).loadStored, (*checker).stored)
+	defineRow(principalSize, (*Txn).loadPrincipal, (*checker).principals)
+	defineRow(pastSize, (*Txn).loadPast, (*checker).pastPartitions)
+	defineRow(znodeSize, (*Txn).loadZnode, (*checker).znodes)
 }
 
 func (tx *Txn) loadStored(r *RemoteStorage) {

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"slices"
 	"strconv"
+
+	"github.com/stavedb/stave/catalog/internal/rowhash"
 )
 
 // All rows except clients and RemoteStorage are written through the functions in this file. They
@@ -38,7 +40,7 @@ func (tx *Txn) clusterRow() *Cluster {
 type row[T any] interface {
 	*T
 	Object
-	share() *uint64
+	rowhash.Row
 }
 
 // account updates the state hash and the usage when row v replaces the old row. Either row may be
@@ -48,13 +50,13 @@ func account[T any, P row[T]](tx *Txn, old, v P) {
 	if v != nil {
 		size = sizeOf(v)
 		h := tx.hash.row(v)
-		*v.share() = h
+		*rowhash.Of(v) = h
 		tx.s.hash += h
 		tx.s.usage.classify(&tx.s, v, size, 1)
 	}
 	if old != nil {
 		oldSize = sizeOf(old)
-		tx.s.hash -= *old.share()
+		tx.s.hash -= *rowhash.Of(old)
 		tx.s.usage.classify(&tx.s, old, oldSize, -1)
 	}
 	tx.replaced += oldSize

@@ -56,7 +56,7 @@ func (e *Event) Size() int64 {
 				seen = map[*ZnodeAccess]bool{}
 			}
 			seen[z.Access] = true
-			n += z.Access.size()
+			n += z.Access.Size()
 		}
 	}
 	return n
@@ -110,17 +110,16 @@ func (z *Znode) aclSize() int64 {
 	if z.access == nil {
 		return 0
 	}
-	return z.access.listSize + z.access.size()
+	return z.access.ListSize() + z.access.Size()
 }
 
+// aclListSize returns the size of an ACL in bytes.
 func aclListSize(acl []ZnodeACL) (n int64) {
 	for _, entry := range acl {
 		n += int64(40 + len(entry.Identity.Scheme) + len(entry.Identity.ID))
 	}
 	return n
 }
-
-func (a *ZnodeAccess) size() int64 { return int64(80 + 24*len(a.identities) + 40*len(a.networks)) }
 
 func principalSize(r *Principal) int64 {
 	n := 144 + len(r.Name)
@@ -152,7 +151,7 @@ func (p *Placement) size() int64 {
 	if p == nil {
 		return 0
 	}
-	return max(placementSize(p.Len(), uint64(p.ReplicaCount())), int64(len(p.data)))
+	return max(placementSize(p.Len(), uint64(p.ReplicaCount())), int64(len(p.Packed())))
 }
 
 // tableSize returns the size of a table row, excluding its placement.

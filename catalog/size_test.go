@@ -131,7 +131,7 @@ func compareWithHeap(t *testing.T, name string, build func() (value any, account
 }
 
 func TestSize_CoversEveryFieldOfEveryRow(t *testing.T) {
-	for k := ObjectCluster; k < objectKinds; k++ {
+	for k := ObjectCluster; int(k) < len(rowKinds); k++ {
 		if rowKinds[k].size == nil {
 			t.Fatalf("row kind %d is missing from rowKinds", k)
 		}

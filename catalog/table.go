@@ -76,8 +76,8 @@ func (t *Table) Importing() bool { return t.Import != ImportID{} }
 func (tx *Txn) findTable(path string, id Opt[TableID]) (*Table, *Error) {
 	t, ok := tx.s.tables.get(path)
 	if !ok {
-		if _, _, err := splitPath(path); err != nil {
-			return nil, err
+		if _, _, err := SplitPath(path); err != nil {
+			return nil, asError(err)
 		}
 		return nil, reject(ErrTableNotExist, "table %s does not exist", path)
 	}

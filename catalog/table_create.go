@@ -35,7 +35,8 @@ type CreateTable struct {
 }
 
 func (tx *Txn) createTable(c CreateTable) (Result, *Error) {
-	database, _, err := splitPath(c.Table)
+	database, _, invalid := SplitPath(c.Table)
+	err := asError(invalid)
 	if err != nil {
 		return Result{}, err
 	}
@@ -378,7 +379,7 @@ func validateAutoPartition(t *Table) *Error {
 	unit := t.AutoUnit()
 	format := t.property(PropAutoFormat)
 	if format != "" {
-		if err := validateTimeFormat(unit, format); err != nil {
+		if _, err := NewTimePattern(unit, format); err != nil {
 			return reject(ErrInvalidTable, "property '%s': %s", PropAutoFormat, err)
 		}
 	}
@@ -421,7 +422,7 @@ func (t *Table) AutoKey() string {
 
 // AutoUnit returns the time unit of automatic partitions. It defaults to UnitDay.
 func (t *Table) AutoUnit() TimeUnit {
-	u, ok := parseTimeUnit(t.property(PropAutoUnit))
+	u, ok := ParseTimeUnit(t.property(PropAutoUnit))
 	if !ok {
 		return UnitDay
 	}

@@ -178,13 +178,16 @@ func checkTableProperties(props []Property) *Error {
 	return nil
 }
 
+// Property returns the value of a table property, or "" if it is not set.
 func (t *Table) property(key string) string {
 	v, _ := PropertyValue(t.Properties, key)
 	return v
 }
 
+// BoolProperty reports whether a table property is "true", ignoring case.
 func (t *Table) propertyOn(key string) bool { return strings.EqualFold(t.property(key), "true") }
 
+// IntProperty returns the value of an integer property, or def if it is not set.
 func (t *Table) propertyInt(key string, def int) int {
 	v, ok := PropertyValue(t.Properties, key)
 	if !ok {

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/stavedb/stave/catalog/internal/ident"
 )
 
 // TimeUnit is the time span of an automatic partition.
@@ -24,8 +26,8 @@ var unitNames = [...]string{"YEAR", "QUARTER", "MONTH", "DAY", "HOUR"}
 // String returns the unit as written in table properties.
 func (u TimeUnit) String() string { return unitNames[u] }
 
-// parseTimeUnit parses a unit, ignoring case.
-func parseTimeUnit(s string) (TimeUnit, bool) {
+// ParseTimeUnit parses a unit, ignoring case.
+func ParseTimeUnit(s string) (TimeUnit, bool) {
 	for i, n := range unitNames {
 		if strings.EqualFold(s, n) {
 			return TimeUnit(i), true
@@ -137,8 +139,8 @@ func quotedLiteral(format string, at int) (text string, n int, err error) {
 // validateTimeFormat checks that a format contains exactly the fields of the time unit, in order
 // and with fixed widths. It also checks that the format yields valid partition values.
 func validateTimeFormat(unit TimeUnit, format string) error {
-	if len(format) > maxNameBytes {
-		return fmt.Errorf("time format has %d bytes, limit %d", len(format), maxNameBytes)
+	if len(format) > maxFormatBytes {
+		return fmt.Errorf("time format has %d bytes, limit %d", len(format), maxFormatBytes)
 	}
 	tokens, err := scanTimeFormat(format)
 	if err != nil {
@@ -160,7 +162,7 @@ func validateTimeFormat(unit TimeUnit, format string) error {
 			format, fieldList(want), unit, fieldList(found))
 	}
 	value := formatTokens(tokens, [...]int{2024, 4, 11, 11, 11})
-	if why := invalidObjectName(value); why != "" {
+	if why := ident.InvalidNew(value); why != "" {
 		return fmt.Errorf("time format '%s' produces invalid partition values such as '%s': %s", format, value, why)
 	}
 	return nil
@@ -301,3 +303,5 @@ func daysIn(year, month int) int {
 	}
 	return time.Date(year, time.Month(month)+1, 0, 0, 0, 0, 0, time.UTC).Day()
 }
+
+const maxFormatBytes = 256

@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/stavedb/stave/catalog/internal/ident"
 )
 
 // vectors reads a file of results that were recorded from Fluss.
@@ -78,10 +80,10 @@ func TestVectors_Identifiers(t *testing.T) {
 		if r.Detect != nil {
 			want = *r.Detect
 		}
-		if got := invalidIdentifier(name); got != want {
-			t.Errorf("invalidIdentifier(%q) = %q, want %q", name, got, want)
+		if got := ident.Invalid(name); got != want {
+			t.Errorf("ident.Invalid(%q) = %q, want %q", name, got, want)
 		}
-		if got := strings.HasPrefix(name, reservedPrefix); got != r.Reserved {
+		if got := strings.HasPrefix(name, ident.ReservedPrefix); got != r.Reserved {
 			t.Errorf("identifier %q: reserved = %v, want %v", name, got, r.Reserved)
 		}
 	}
@@ -212,11 +214,11 @@ func TestVectors_RackAlternation(t *testing.T) {
 // reason.
 func TestVectors_TimeFormats(t *testing.T) {
 	for _, r := range vectors[struct{ Unit, Fmt, Result string }](t, "auto_partition_formats") {
-		unit, ok := parseTimeUnit(strings.ToLower(r.Unit))
+		unit, ok := ParseTimeUnit(strings.ToLower(r.Unit))
 		if !ok {
 			t.Fatalf("unknown time unit %s", r.Unit)
 		}
-		err := validateTimeFormat(unit, r.Fmt)
+		_, err := NewTimePattern(unit, r.Fmt)
 		if (err == nil) != (r.Result == "ok") {
 			t.Errorf("unit %s, format %q: error = %v, want result %s", r.Unit, r.Fmt, err, r.Result)
 			continue

@@ -20,7 +20,7 @@ const (
 	// MaxZnodeOps is the maximum number of operations in one WriteZnodes command.
 	MaxZnodeOps = 65_536
 	// MaxZnodeTTL is the longest TTL that ZooKeeper can represent, about 35 years.
-	MaxZnodeTTL Millis = 1<<40 - 1
+	MaxZnodeTTL = 1<<40 - 1
 )
 
 // Zxid is a ZooKeeper transaction ID. It is the revision of a command plus Cluster.ZxidOffset.
@@ -68,20 +68,20 @@ type Znode struct {
 // ZnodeStat is the metadata of a znode as ZooKeeper reports it.
 type ZnodeStat struct {
 	Czxid, Mzxid, Pzxid    Zxid
-	CreateTime, UpdateTime Millis
+	CreateTime, UpdateTime int64 // Unix times in milliseconds
 	// ChildVersion counts the creations and deletions of children.
 	Version, ChildVersion, ACLVersion int32
 	DataLength, Children              int32
-	Owner                             ClientID
+	Owner                             uint64 // the session of an ephemeral znode, or 0
 }
 
 // Stat returns the metadata of the znode.
 func (z *Znode) Stat() ZnodeStat {
 	deletions := z.Sequence - z.Children
 	return ZnodeStat{
-		Czxid: z.Czxid, Mzxid: z.Mzxid, Pzxid: z.Pzxid, CreateTime: z.CreateTime, UpdateTime: z.UpdateTime,
+		Czxid: z.Czxid, Mzxid: z.Mzxid, Pzxid: z.Pzxid, CreateTime: int64(z.CreateTime), UpdateTime: int64(z.UpdateTime),
 		Version: z.Version, ChildVersion: z.Sequence + deletions, ACLVersion: z.ACLVersion,
-		DataLength: int32(len(z.Data)), Children: z.Children, Owner: z.Owner,
+		DataLength: int32(len(z.Data)), Children: z.Children, Owner: uint64(z.Owner),
 	}
 }
 
@@ -339,7 +339,7 @@ type ZnodeEvent struct {
 	Path   string
 	Access *ZnodeAccess
 	// Session is only set for SessionDetached.
-	Session ClientID
+	Session uint64
 }
 
 func (tx *Txn) notify(t ZnodeEventType, z *Znode) {

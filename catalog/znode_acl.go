@@ -93,6 +93,7 @@ type networkGrant struct {
 	permissions ZnodePermissions
 }
 
+// newZnodeAccess converts an ACL. It returns nil if the ACL is empty.
 func newZnodeAccess(acl []ZnodeACL) *ZnodeAccess {
 	if len(acl) == 0 {
 		return nil
@@ -117,6 +118,7 @@ func (a *ZnodeAccess) Allows(permissions ZnodePermissions, caller *ZnodeCaller) 
 	return a == nil || a.granted(caller)&permissions != 0
 }
 
+// Granted returns the permissions that the ACL grants to the caller.
 func (a *ZnodeAccess) granted(caller *ZnodeCaller) ZnodePermissions {
 	granted, keys := a.anyone, caller.keys
 	for _, g := range a.identities { // merge the two sorted lists
@@ -281,3 +283,12 @@ func (c *aclCache) resolve(requested []ZnodeACL) (r resolvedACL, ok bool) {
 	c.resolved[key] = resolvedACL{requested, list, newZnodeAccess(list)}
 	return c.resolved[key], true
 }
+
+// Hash returns the hash of the original list.
+func (a *ZnodeAccess) Hash() uint64 { return a.hash }
+
+// ListSize returns the size of the original list in bytes.
+func (a *ZnodeAccess) ListSize() int64 { return a.listSize }
+
+// Size returns the size of a itself in bytes.
+func (a *ZnodeAccess) Size() int64 { return int64(80 + 24*len(a.identities) + 40*len(a.networks)) }

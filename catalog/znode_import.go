@@ -47,13 +47,6 @@ type ImportedZnode struct {
 
 // Validate checks everything that does not depend on the state. It returns nil or an *Error.
 func (z *ImportedZnode) Validate() error {
-	if err := z.validate(); err != nil {
-		return err
-	}
-	return nil
-}
-
-func (z *ImportedZnode) validate() *Error {
 	switch size := uint64(z.Offset) + uint64(len(z.Data)); {
 	case !ValidZnodePath(z.Path):
 		return reject(ErrInvalidArgument, "znode path %.128q is invalid, or longer than %d bytes", z.Path, MaxZnodePathBytes)
@@ -99,7 +92,7 @@ func (tx *Txn) importZnodes(c ImportZnodes) (Result, *Error) {
 	tx.createSystemZnodes()
 	for i := range c.Znodes {
 		z := &c.Znodes[i]
-		err := z.validate()
+		err := asError(z.Validate())
 		if err == nil {
 			err = tx.importZnode(z)
 		}

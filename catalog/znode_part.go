@@ -71,7 +71,7 @@ func (c *WriteZnodes) pack() ([]byte, error) {
 		} else if len(op.ACL) > 0 {
 			flags |= opOwnACL
 		}
-		for _, n := range [...]int64{flags, int64(op.Type), int64(op.Version), int64(op.Mode), int64(op.TTL)} {
+		for _, n := range [...]int64{flags, int64(op.Type), int64(op.Version), int64(op.Mode), op.TTL} {
 			buf = binary.AppendVarint(buf, n)
 		}
 		buf = append(binary.AppendVarint(buf, int64(len(op.Path))), op.Path...)
@@ -87,7 +87,7 @@ func (c *WriteZnodes) pack() ([]byte, error) {
 // unpack decodes the output of pack, and reports whether it is valid. The result shares no memory
 // with data.
 func (c *WriteZnodes) unpack(data []byte) bool {
-	v := validator{data: data}
+	v := opReader{data: data}
 	v.decode(&c.Identities)
 	c.Ops = make([]ZnodeOp, v.number(0, int64(min(len(data), MaxZnodeOps))))
 	var acl []ZnodeACL
@@ -96,7 +96,7 @@ func (c *WriteZnodes) unpack(data []byte) bool {
 		op.Type = ZnodeOpType(v.number(0, math.MaxUint8))
 		op.Version = int32(v.number(math.MinInt32, math.MaxInt32))
 		op.Mode = CreateMode(v.number(math.MinInt32, math.MaxInt32))
-		op.TTL, op.NullData = Millis(v.number(math.MinInt64, math.MaxInt64)), flags&opNullData != 0
+		op.TTL, op.NullData = v.number(math.MinInt64, math.MaxInt64), flags&opNullData != 0
 		op.Path, op.Data = string(v.bytes()), append([]byte(nil), v.bytes()...)
 		v.failed = v.failed || !utf8.ValidString(op.Path)
 		if flags&opOwnACL != 0 {
@@ -111,7 +111,7 @@ func (c *WriteZnodes) unpack(data []byte) bool {
 }
 
 // The bytes method reads a length and that many bytes.
-func (v *validator) bytes() []byte {
+func (v *opReader) bytes() []byte {
 	n := int(v.number(0, math.MaxInt32))
 	if v.failed = v.failed || n > len(v.data)-v.at; v.failed {
 		return nil
@@ -121,7 +121,7 @@ func (v *validator) bytes() []byte {
 }
 
 // decode reads a MessagePack value.
-func (v *validator) decode(into any) {
+func (v *opReader) decode(into any) {
 	rest, err := codec.Decode(v.data[v.at:], into)
 	v.at, v.failed = len(v.data)-len(rest), v.failed || err != nil
 }
@@ -184,4 +184,20 @@ func (tx *Txn) discardParts() {
 	if tx.client != nil && len(tx.client.Parts) > 0 {
 		tx.keepParts(nil, 0)
 	}
+}
+
+// opReader reads packed operations. On an invalid value, it sets the failed field and returns 0.
+type opReader struct {
+	data   []byte
+	at     int
+	failed bool
+}
+
+func (v *opReader) number(low, high int64) int64 {
+	n, size := binary.Varint(v.data[v.at:])
+	if v.failed = v.failed || size <= 0 || n < low || n > high; v.failed {
+		return 0
+	}
+	v.at += size
+	return n
 }

@@ -78,7 +78,7 @@ func (tx *Txn) attachSession(c AttachSession) (Result, *Error) {
 	if owned, _ := tx.s.znodes.sessions.get(c.ID); owned > 0 {
 		tx.s.cluster.SessionGrace.granted(c.TTL)
 	}
-	tx.znodeEvents = append(tx.znodeEvents, ZnodeEvent{Type: SessionDetached, Session: c.ID})
+	tx.znodeEvents = append(tx.znodeEvents, ZnodeEvent{Type: SessionDetached, Session: uint64(c.ID)})
 	return Result{Changed: true, IDs: []IDRange{{uint64(c.ID), 1}}, Version: session.Watermark + 1}, nil
 }
 
@@ -103,7 +103,7 @@ func (tx *Txn) checkZooKeeperSession() *Error {
 // they take more than one step, the rest become orphans, which ExpireZnodes deletes.
 func (tx *Txn) closeZooKeeperSession(c *Client) {
 	t, gen := &tx.s.znodes, tx.s.gen
-	tx.znodeEvents = append(tx.znodeEvents, ZnodeEvent{Type: SessionDetached, Session: c.ID})
+	tx.znodeEvents = append(tx.znodeEvents, ZnodeEvent{Type: SessionDetached, Session: uint64(c.ID)})
 	// Earlier work of the command does not count, so that a small session is always closed atomically.
 	for start := tx.work; tx.work-start < stepBytes; {
 		path, ok := tx.s.firstEphemeral(c.ID)

@@ -311,7 +311,7 @@ func TestZooKeeperSession_ExpiryDeletesEphemerals(t *testing.T) {
 	h.env.Lease = 10_000
 	_, event := h.try(ExpireClients{Clients: h.last.ExpiredClients(h.env.Lease, 10)})
 	want := []ZnodeEvent{
-		{Type: SessionDetached, Session: s.id}, {Type: ZnodeDeleted, Path: "/a/e"}, {Type: ZnodeChildrenChanged, Path: "/a"},
+		{Type: SessionDetached, Session: uint64(s.id)}, {Type: ZnodeDeleted, Path: "/a/e"}, {Type: ZnodeChildrenChanged, Path: "/a"},
 	}
 	if diff := cmp.Diff(want, event.Znodes); diff != "" || len(event.Changes) > 0 {
 		t.Errorf("the event has %d changes, want 0; its znode events (-want +got):\n%s", len(event.Changes), diff)

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/stavedb/stave/catalog/internal/rowhash"
 )
 
 // ZnodeCode is a ZooKeeper error code. Zero means success.
@@ -58,7 +60,7 @@ func (m CreateMode) sequential() bool {
 
 // validWith reports whether m is a known mode and ttl is valid for it. The TTL modes require a TTL,
 // and the other modes must not have one.
-func (m CreateMode) validWith(ttl Millis) bool {
+func (m CreateMode) validWith(ttl int64) bool {
 	if m == ModeTTL || m == ModeSequentialTTL {
 		return 0 < ttl && ttl <= MaxZnodeTTL
 	}
@@ -82,7 +84,7 @@ type ZnodeOp struct {
 	Version int32
 	// Mode and TTL are used by CreateZnode.
 	Mode CreateMode
-	TTL  Millis
+	TTL  int64 // in milliseconds
 }
 
 // ZnodeResult is the outcome of one ZnodeOp.
@@ -264,7 +266,7 @@ func (tx *Txn) createZnode(op *ZnodeOp, acls *aclCache) (*Znode, ZnodeCode) {
 	zxid, now := tx.s.Zxid(), tx.s.cluster.Wall
 	z := &Znode{
 		Path: op.Path, ACL: acl.list, Czxid: zxid, Mzxid: zxid, Pzxid: zxid, CreateTime: now, UpdateTime: now,
-		Container: op.Mode == ModeContainer, TTL: op.TTL, access: acl.access,
+		Container: op.Mode == ModeContainer, TTL: Millis(op.TTL), access: acl.access,
 	}
 	z.setData(op.Data, op.NullData)
 	if op.Mode.sequential() {
@@ -301,7 +303,7 @@ func (tx *Txn) countChild(parent *Znode, n int32) {
 		tx.putZnode(parent, p)
 	} else {
 		hash := tx.hash.row(p)
-		tx.s.hash, *p.share() = tx.s.hash-*p.share()+hash, hash
+		tx.s.hash, *rowhash.Of(p) = tx.s.hash-*rowhash.Of(p)+hash, hash
 		tx.addWork(znodeOpWork)
 	}
 	tx.parent = p

@@ -182,7 +182,7 @@ func (r *request) decodeWrite(d *decoder, t opcode) {
 		op.Data, op.NullData = d.buffer()
 		op.ACL, op.Mode = d.acl(), catalog.CreateMode(d.int32())
 		if t == opCreateTTL {
-			op.TTL = catalog.Millis(d.int64())
+			op.TTL = d.int64()
 		}
 	case opDelete:
 		op.Type, op.Version = catalog.DeleteZnode, d.int32()

@@ -69,8 +69,8 @@ func (s *Server) publish(st *catalog.State, events [][]catalog.ZnodeEvent) {
 			if e.Type != catalog.SessionDetached {
 				continue
 			}
-			if c := s.sessions[e.Session]; c != nil && !c.closing.Load() {
-				delete(s.sessions, e.Session)
+			if c := s.sessions[catalog.ClientID(e.Session)]; c != nil && !c.closing.Load() {
+				delete(s.sessions, catalog.ClientID(e.Session))
 				c.close(errDetached)
 			}
 		}

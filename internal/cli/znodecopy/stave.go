@@ -24,9 +24,9 @@ func znodeFromProto(p *pb.Znode) *znode {
 		expires: p.GetMode() == pb.ZnodeMode_ZNODE_MODE_CONTAINER || p.GetMode() == pb.ZnodeMode_ZNODE_MODE_TTL,
 		stat: catalog.ZnodeStat{
 			Czxid: catalog.Zxid(s.GetCzxid()), Mzxid: catalog.Zxid(s.GetMzxid()), Pzxid: catalog.Zxid(s.GetPzxid()),
-			CreateTime: catalog.Millis(s.GetCreateTimeMs()), UpdateTime: catalog.Millis(s.GetUpdateTimeMs()),
+			CreateTime: s.GetCreateTimeMs(), UpdateTime: s.GetUpdateTimeMs(),
 			Version: s.GetVersion(), ChildVersion: s.GetChildVersion(), ACLVersion: s.GetAclVersion(),
-			DataLength: s.GetDataLength(), Children: s.GetChildren(), Owner: catalog.ClientID(s.GetEphemeralOwner()),
+			DataLength: s.GetDataLength(), Children: s.GetChildren(), Owner: s.GetEphemeralOwner(),
 		},
 	}
 	if z.data == nil && !p.GetNullData() {
@@ -81,7 +81,7 @@ func (j *job) imported(z *znode) catalog.ImportedZnode {
 	parent, _ := catalog.ZnodeParent(z.path)
 	return catalog.ImportedZnode{
 		Path: z.path, Data: z.data, NullData: z.data == nil, ACL: z.acl, Czxid: z.stat.Czxid, Mzxid: z.stat.Mzxid,
-		Pzxid: z.stat.Pzxid, CreateTime: z.stat.CreateTime, UpdateTime: z.stat.UpdateTime, Version: z.stat.Version,
+		Pzxid: z.stat.Pzxid, CreateTime: catalog.Millis(z.stat.CreateTime), UpdateTime: catalog.Millis(z.stat.UpdateTime), Version: z.stat.Version,
 		ACLVersion: z.stat.ACLVersion, Sequence: z.sequence(), NewChild: parent == "/" || j.source.byPath[parent] == nil,
 	}
 }

@@ -88,9 +88,9 @@ func explain(operation, path string, err error) error {
 func statOf(s *zk.Stat) catalog.ZnodeStat {
 	return catalog.ZnodeStat{
 		Czxid: catalog.Zxid(s.Czxid), Mzxid: catalog.Zxid(s.Mzxid), Pzxid: catalog.Zxid(s.Pzxid),
-		CreateTime: catalog.Millis(s.Ctime), UpdateTime: catalog.Millis(s.Mtime), Version: s.Version,
+		CreateTime: s.Ctime, UpdateTime: s.Mtime, Version: s.Version,
 		ChildVersion: s.Cversion, ACLVersion: s.Aversion, DataLength: s.DataLength, Children: s.NumChildren,
-		Owner: catalog.ClientID(s.EphemeralOwner),
+		Owner: uint64(s.EphemeralOwner),
 	}
 }
 
