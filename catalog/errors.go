@@ -74,12 +74,6 @@ const (
 	ReasonNodeCertRequired Reason = "NODE_CERT_REQUIRED"
 )
 
-// The because method sets the Reason field of a newly created error and returns the error.
-func (e *Error) because(r Reason) *Error {
-	e.Reason = r
-	return e
-}
-
 // Error returns "CODE: message".
 func (e *Error) Error() string { return e.Code.String() + ": " + e.Message }
 
@@ -102,21 +96,4 @@ func reject(c Code, format string, args ...any) *Error {
 
 func rejectLimit(c Code, limit, size uint64, format string, args ...any) *Error {
 	return &Error{Code: c, Message: fmt.Sprintf(format, args...), Limit: limit, Size: size}
-}
-
-// This helper returns the error for an attempt to create an object that already exists. The error
-// includes the object's ID, so that a caller who loses a creation race does not need a second
-// request to get the ID.
-func exists(c Code, id uint64, format string, args ...any) *Error {
-	return &Error{Code: c, Message: fmt.Sprintf(format, args...), Current: id}
-}
-
-func conflict(current uint64, format string, args ...any) *Error {
-	return &Error{Code: ErrVersionConflict, Message: fmt.Sprintf(format, args...), Current: current}
-}
-
-// asError converts the result of a check that returns either nil or an *Error.
-func asError(err error) *Error {
-	e, _ := errors.AsType[*Error](err)
-	return e
 }

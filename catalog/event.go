@@ -1,6 +1,8 @@
 //nolint:revive // the Object methods are documented on the interface
 package catalog
 
+import "github.com/stavedb/stave/catalog/znode"
+
 // ObjectKind identifies the type of a row.
 type ObjectKind uint8
 
@@ -52,14 +54,6 @@ var objectNames = [...]string{
 	ObjectZnode:         "znode",
 }
 
-// NewObject returns a pointer to an empty row of the given kind, or nil if the kind is unknown.
-func NewObject(k ObjectKind) Object {
-	if 0 < k && int(k) < len(rowKinds) {
-		return rowKinds[k].make()
-	}
-	return nil
-}
-
 // Object is a pointer to one of this package's row types. Rows are immutable.
 type Object interface {
 	Object() ObjectKind
@@ -76,11 +70,9 @@ func (*Counter) Object() ObjectKind       { return ObjectCounter }
 func (*DroppedObject) Object() ObjectKind { return ObjectDropped }
 func (*Rebalance) Object() ObjectKind     { return ObjectRebalance }
 func (*Import) Object() ObjectKind        { return ObjectImport }
-func (*Client) Object() ObjectKind        { return ObjectClient }
 func (*RemoteStorage) Object() ObjectKind { return ObjectRemoteStorage }
 func (*Principal) Object() ObjectKind     { return ObjectPrincipal }
 func (*PastPartition) Object() ObjectKind { return ObjectPast }
-func (*Znode) Object() ObjectKind         { return ObjectZnode }
 
 // Change holds one row before and after a command. Before is nil if the row was created, and After
 // is nil if the row was deleted.
@@ -104,5 +96,5 @@ type Event struct {
 	// Changes lists the changed rows, except for znodes.
 	Changes []Change `codec:"-"`
 	// Znodes lists the znode events in order. They are not part of the watch history.
-	Znodes []ZnodeEvent `codec:"-"`
+	Znodes []znode.Event `codec:"-"`
 }

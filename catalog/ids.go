@@ -68,17 +68,6 @@ type Incarnation struct {
 	Random uint64
 }
 
-// firstClient returns the first client ID for a cluster that starts with this incarnation. The ID
-// has 52 random bits, so that JavaScript numbers can represent client IDs exactly.
-func (i Incarnation) firstClient() ClientID { return ClientID(1 + i.Random>>12) }
-
-// serverAt returns the server incarnation for a tablet server that registers at the given revision.
-// The revision alone is not unique enough: a new cluster repeats the old cluster's revisions, so it
-// would renew leases that the old cluster granted.
-func (i Incarnation) serverAt(rev Revision) ServerIncarnation {
-	return ServerIncarnation(i.Number*idsPerMilli + uint64(rev))
-}
-
 // IsZero reports whether i is the zero value, which precedes the first incarnation.
 func (i Incarnation) IsZero() bool { return i == Incarnation{} }
 

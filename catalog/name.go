@@ -2,18 +2,8 @@ package catalog
 
 import (
 	"strings"
-	"unicode/utf8"
 
 	"github.com/stavedb/stave/catalog/internal/ident"
-)
-
-const (
-	maxNameBytes = 256
-	maxComment   = 4096
-	// maxProperties is the maximum number of properties of one object.
-	maxProperties = 256
-	// maxPropertyBytes is the maximum size of a property value.
-	maxPropertyBytes = 4096
 )
 
 // IsIdentifier reports whether name is valid as a database name, table name or partition value: 1
@@ -61,13 +51,3 @@ func (t *Table) Name() string {
 
 // Database returns the name of the table's database.
 func (t *Table) Database() string { return databaseOf(t.Path) }
-
-func checkString(field, v string, limit int) *Error {
-	if len(v) > limit {
-		return rejectLimit(ErrTooLarge, uint64(limit), uint64(len(v)), "%s has %d bytes, limit %d", field, len(v), limit)
-	}
-	if !utf8.ValidString(v) {
-		return reject(ErrInvalidArgument, "%s %q is not valid UTF-8", field, v)
-	}
-	return nil
-}

@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/stavedb/stave/catalog/datatype"
 	"github.com/stavedb/stave/catalog/internal/ident"
 )
 
@@ -30,14 +31,6 @@ type Partition struct {
 	// Placement is nil until replicas are assigned.
 	Placement *Placement `hash:"-"`
 	hashed
-}
-
-// maxSpecs is the maximum number of partitions in one CreatePartitions or DropPartitions.
-const maxSpecs = 16_384
-
-func partitionName(t *Table, spec PartitionSpec, create bool) (string, *Error) {
-	name, err := (&Namer{Table: t, Create: create}).Name(spec)
-	return name, asError(err)
 }
 
 // A Namer converts partition specs to names. It is not safe for concurrent use.
@@ -109,11 +102,11 @@ func (m *Namer) checkValue(key, value string) error {
 	}
 	typ, want := m.column(key).Type, value
 	switch typ.Root() {
-	case TinyIntType, SmallIntType, IntType, BigIntType:
+	case datatype.TinyInt, datatype.SmallInt, datatype.Int, datatype.BigInt:
 		if n, err := strconv.ParseInt(value, 10, 64); err == nil {
 			want = itoa(n)
 		}
-	case BooleanType, BinaryType, BytesType:
+	case datatype.Boolean, datatype.Binary, datatype.Bytes:
 		want = lower
 	default:
 	}
@@ -168,18 +161,6 @@ func (t *Table) Spec(p *Partition) PartitionSpec {
 	return spec
 }
 
-// qualifiedName formats a partition name as "k1=v1/k2=v2".
-func qualifiedName(keys []string, name string) string {
-	values := strings.Split(name, "$")
-	parts := make([]string, 0, len(keys))
-	for i, k := range keys {
-		if i < len(values) {
-			parts = append(parts, k+"="+values[i])
-		}
-	}
-	return strings.Join(parts, "/")
-}
-
 // PartitionSpec assigns a value to each partition key, in any order.
 type PartitionSpec []Property
 
@@ -198,146 +179,4 @@ type CreatePartitions struct {
 	Assignment [][]ServerID
 	// Automatic is true if the leader's auto-partitioning task proposed the command.
 	Automatic bool
-}
-
-func (tx *Txn) createPartitions(c CreatePartitions) (Result, *Error) {
-	t, err := tx.findTable(c.Table, c.TableID)
-	if err != nil {
-		return Result{}, err
-	}
-	if err := tx.mutablePartitioned(t); err != nil {
-		return Result{}, err
-	}
-	if n := len(c.Specs); n < 1 || n > maxSpecs {
-		return Result{}, rejectLimit(ErrInvalidArgument, maxSpecs, uint64(n),
-			"request creates %d partitions, want 1..%d", n, maxSpecs)
-	}
-	plan, err := tx.planPartitions(t, c)
-	if err != nil {
-		return Result{}, err
-	}
-	r := tx.createPlanned(t, plan, c.Assignment)
-	clear(plan)
-	return r, nil
-}
-
-// keptPlan is the maximum capacity at which a transaction keeps its scratch slice of planned
-// partitions for reuse.
-const keptPlan = 1024
-
-// The planned type describes one spec of a CreatePartitions command. It holds either the existing
-// partition or the name of the partition to create.
-type planned struct {
-	existing *Partition
-	name     string
-}
-
-// planPartitions validates a CreatePartitions command. It does not modify the state or build
-// placements, so a rejection is cheap.
-func (tx *Txn) planPartitions(t *Table, c CreatePartitions) ([]planned, *Error) {
-	limits := tx.s.Limits(t.Database())
-	plan := tx.plan[:0]
-	var seen map[string]bool
-	if len(c.Specs) > 1 {
-		seen = make(map[string]bool, len(c.Specs))
-	}
-	place := tx.placer(limits)
-	have, fresh, bytes := tx.s.PartitionCount(t.ID), 0, int64(0)
-	names := Namer{Table: t, Create: true}
-	tx.addWork(int64(16 * len(t.Schema().Columns))) // for finding the key columns
-	for _, spec := range c.Specs {
-		name, invalid := names.Name(spec)
-		err := asError(invalid)
-		if err != nil {
-			return nil, err
-		}
-		if p, ok := tx.s.Partition(t.ID, name); ok {
-			if !c.IfNotExists {
-				return nil, exists(ErrPartitionAlreadyExists, uint64(p.ID), "partition '%s' already exists for table %s with ID %d",
-					qualifiedName(t.PartitionKeys, name), t.Path, p.ID)
-			}
-			plan = append(plan, planned{existing: p})
-			continue
-		}
-		if seen != nil {
-			if seen[name] {
-				return nil, reject(ErrInvalidArgument, "duplicate partition '%s'", qualifiedName(t.PartitionKeys, name))
-			}
-			seen[name] = true
-		}
-		if err := checkPartitionLimits(t, have+fresh+1, limits); err != nil {
-			return nil, err
-		}
-		var placed int64
-		if len(c.Assignment) > 0 {
-			placed, err = place.reserveSupplied(t, c.Assignment)
-		} else {
-			placed, err = place.reserve(t, t.Buckets)
-		}
-		if err != nil {
-			return nil, err
-		}
-		bytes += partitionSize(name) + placed
-		if err := tx.s.checkQuota(t.Database(), bytes); err != nil {
-			return nil, err
-		}
-		fresh++
-		plan = append(plan, planned{name: name})
-	}
-	if cap(plan) <= keptPlan {
-		tx.plan = plan
-	}
-	return plan, nil
-}
-
-// checkPartitionLimits returns an error if n exceeds the partition limit, or if the table's bucket
-// count exceeds the bucket limit.
-func checkPartitionLimits(t *Table, n int, limits Limits) *Error {
-	if uint64(n) > uint64(limits.Partitions) {
-		return rejectLimit(ErrPartitionMaxNum, uint64(limits.Partitions), uint64(n),
-			"table %s would exceed its limit of %d partitions", t.Path, limits.Partitions)
-	}
-	if uint32(t.Buckets) > limits.Buckets {
-		return tooManyBuckets(t.Buckets, limits)
-	}
-	return nil
-}
-
-// newPartition returns the row for the next new partition. The assignment argument may be empty.
-func (tx *Txn) newPartition(t *Table, name string, assignment [][]ServerID) *Partition {
-	made := &struct { // allocate the row and its placement together, because most partitions are placed immediately
-		row       Partition
-		placement Placement
-	}{row: Partition{
-		ID: tx.s.cluster.NextPartition, Table: t.ID, Name: name, Buckets: t.Buckets, Epoch: t.Epoch,
-		CreateTime: tx.s.cluster.Wall, CreateRevision: tx.rev, Revision: tx.rev,
-	}}
-	row := &made.row
-	place := placer{tx: tx}
-	if len(assignment) > 0 {
-		row.Placement = place.buildSupplied(&made.placement, t, assignment)
-	} else {
-		row.Placement = place.build(&made.placement, uint64(row.ID), t, t.Buckets)
-	}
-	return row
-}
-
-// createPlanned writes the partitions that planPartitions validated.
-func (tx *Txn) createPlanned(t *Table, plan []planned, assignment [][]ServerID) Result {
-	var r Result
-	for _, p := range plan {
-		if p.existing != nil {
-			r.addID(uint64(p.existing.ID))
-			// An unknown bucket count is reported as 0.
-			r.Count, _ = EffectiveCount(t, p.existing) //nolint:errcheck // the count is 0 on error
-			r.Epoch = uint64(p.existing.Epoch)
-			continue
-		}
-		row := tx.newPartition(t, p.name, assignment)
-		tx.s.cluster.NextPartition++
-		tx.putPartition(nil, row)
-		r.addID(uint64(row.ID))
-		r.Count, r.Epoch, r.Changed = row.Buckets, uint64(row.Epoch), true
-	}
-	return r
 }

@@ -59,12 +59,12 @@ var errInvalidPlacement = errors.New("invalid placement")
 // NewPlacement returns a placement that contains a copy of the given buckets.
 func NewPlacement(buckets []Bucket) *Placement {
 	p := new(Placement)
-	p.pack(len(buckets), func(i int) Bucket { return buckets[i] })
+	p.Pack(len(buckets), func(i int) Bucket { return buckets[i] })
 	return p
 }
 
-// pack initializes p with n buckets. It must not be called on a placement that is in use.
-func (p *Placement) pack(n int, bucket func(i int) Bucket) {
+// Pack initializes p with n buckets. It must not be called on a placement that is in use.
+func (p *Placement) Pack(n int, bucket func(i int) Bucket) {
 	buf, replicas := newPacked(slices.Grow(make([]byte, 0, stackBytes), n*usualBucketBytes), n), 0
 	for i := range n {
 		b := bucket(i)
@@ -87,28 +87,28 @@ func startPacked(buf []byte, i int) []byte {
 	return buf
 }
 
-// bucketEdit is the new value of one bucket of a placement.
-type bucketEdit struct {
-	id BucketID
+// BucketEdit is the new value of one bucket of a placement.
+type BucketEdit struct {
+	ID BucketID
 	Bucket
 }
 
-// with returns a copy of p in which some buckets are replaced. It sorts the edits in place. If a
+// With returns a copy of p in which some buckets are replaced. It sorts the edits in place. If a
 // bucket has several edits, the last one applies.
-func (p *Placement) with(edits []bucketEdit) *Placement {
-	slices.SortStableFunc(edits, func(a, b bucketEdit) int { return cmp.Compare(a.id, b.id) })
+func (p *Placement) With(edits []BucketEdit) *Placement {
+	slices.SortStableFunc(edits, func(a, b BucketEdit) int { return cmp.Compare(a.ID, b.ID) })
 	q := *p
 	buf := newPacked(slices.Grow(make([]byte, 0, stackBytes), len(p.data)+len(p.data)/4), p.Len())
 	var space [stackServers]ServerID
 	for i := range p.Len() {
-		if buf = startPacked(buf, i); len(edits) == 0 || int(edits[0].id) != i {
+		if buf = startPacked(buf, i); len(edits) == 0 || int(edits[0].ID) != i {
 			buf = append(buf, p.packed(i)...)
 			continue
 		}
-		for len(edits) > 1 && edits[1].id == edits[0].id {
+		for len(edits) > 1 && edits[1].ID == edits[0].ID {
 			edits = edits[1:]
 		}
-		q.replicas += int32(len(edits[0].Replicas) - len(p.unpack(i, space[:0]).Replicas))
+		q.replicas += int32(len(edits[0].Replicas) - len(p.Unpack(i, space[:0]).Replicas))
 		buf, edits = edits[0].appendBinary(buf), edits[1:]
 	}
 	q.data = string(buf)
@@ -135,7 +135,7 @@ func (p *Placement) ReplicaCount() int {
 // each other. Like Leader and Hosts, Bucket panics unless 0 <= i < Len().
 func (p *Placement) Bucket(i int) Bucket {
 	// Each listed server adds at least one byte to minBucketBytes, so this capacity is enough.
-	return p.unpack(i, make([]ServerID, 0, len(p.packed(i))-minBucketBytes))
+	return p.Unpack(i, make([]ServerID, 0, len(p.packed(i))-minBucketBytes))
 }
 
 // Buckets returns an iterator over the IDs and copies of the buckets. p may be nil.
@@ -157,7 +157,7 @@ func (p *Placement) Leader(i int) (ServerID, LeaderEpoch) {
 // Hosts reports whether the server has a replica of bucket i.
 func (p *Placement) Hosts(i int, server ServerID) bool {
 	var space [stackServers]ServerID
-	return slices.Contains(p.unpack(i, space[:0]).Replicas, server)
+	return slices.Contains(p.Unpack(i, space[:0]).Replicas, server)
 }
 
 // HostsAny reports whether the server has a replica of any bucket. p may be nil.
@@ -167,7 +167,7 @@ func (p *Placement) HostsAny(server ServerID) bool {
 	if p == nil || !strings.Contains(p.data, string(binary.AppendVarint(id[:0], int64(server)))) {
 		return false
 	}
-	for id := range p.servers {
+	for id := range p.Servers {
 		if id == server {
 			return true
 		}
@@ -184,11 +184,11 @@ func (p *Placement) SameBucket(q *Placement, i int) bool { return p.packed(i) ==
 // Packed returns the in-memory form of the buckets, for hashing and accounting.
 func (p *Placement) Packed() string { return p.data }
 
-// servers is an iterator over the replicas of all buckets. p may be nil.
-func (p *Placement) servers(yield func(ServerID) bool) {
+// Servers is an iterator over the replicas of all buckets. p may be nil.
+func (p *Placement) Servers(yield func(ServerID) bool) {
 	var space [stackServers]ServerID
 	for i := range p.Len() {
-		for _, id := range p.unpack(i, space[:0]).Replicas {
+		for _, id := range p.Unpack(i, space[:0]).Replicas {
 			if !yield(id) {
 				return
 			}
@@ -216,9 +216,9 @@ func (p *Placement) offset(i int) int {
 	return int(binary.LittleEndian.Uint32([]byte(p.data[indexBytes*(i-1) : indexBytes*i])))
 }
 
-// unpack returns bucket i. Its server lists are stored in space, which must be empty, if they fit
+// Unpack returns bucket i. Its server lists are stored in space, which must be empty, if they fit
 // its capacity.
-func (p *Placement) unpack(i int, space []ServerID) (b Bucket) {
+func (p *Placement) Unpack(i int, space []ServerID) (b Bucket) {
 	r := p.packed(i)
 	flags := r[0]
 	r = r[1:]
@@ -421,3 +421,5 @@ func (v *validator) number(low, high int64) int64 {
 	v.at += size
 	return n
 }
+
+func majority(replicas int) int { return replicas/2 + 1 }

@@ -8,10 +8,6 @@ type LayoutEntry struct {
 	UpdateTime Millis
 }
 
-// maxHistory is the length at which a layout history is pruned. Pruning removes the epochs that
-// have no partitions.
-const maxHistory = 1024
-
 // EffectiveCount returns the bucket count of partition p, which must belong to table t. A partition
 // normally has its own count. A legacy partition uses t.LegacyCount, or t.Buckets if the table was
 // never rescaled. In any other case, EffectiveCount returns an error with code ErrStaleMetadata
@@ -44,41 +40,6 @@ type RescaleTable struct {
 	Propagated bool
 }
 
-func (tx *Txn) rescaleTable(c RescaleTable) (Result, *Error) {
-	t, err := tx.findTable(c.Table, c.TableID)
-	if err != nil {
-		return Result{}, err
-	}
-	if c.ExpectedEpoch.Set && c.ExpectedEpoch.V != t.Epoch {
-		return Result{}, conflict(uint64(t.Epoch),
-			"table %s is at layout epoch %d, expected %d", t.Path, t.Epoch, c.ExpectedEpoch.V)
-	}
-	if err := t.CheckRescale(c.Buckets, tx.s.Limits(t.Database()).Buckets); err != nil {
-		return Result{}, asError(err)
-	}
-	if t.PropagatesRescale() && !c.Propagated && c.Buckets != t.Buckets {
-		return Result{}, reject(ErrInvalidAlterTable,
-			"table %s is tiered to paimon: rescale the lake table first, then retry with propagated set",
-			t.Path).because(ReasonLakeNotRescaled)
-	}
-	r := Result{IDs: []IDRange{{uint64(t.ID), 1}}, Count: c.Buckets, Epoch: uint64(t.Epoch)}
-	if c.Buckets == t.Buckets {
-		return r, nil
-	}
-	n := *t
-	if t.Epoch == 0 && !t.LegacyCount.Set {
-		n.LegacyCount = Some(t.Buckets)
-	}
-	n.Epoch++
-	n.Buckets, n.Revision, n.UpdateTime = c.Buckets, tx.rev, tx.s.cluster.Wall
-	n.History = tx.appendHistory(t, LayoutEntry{
-		Epoch: n.Epoch, Buckets: n.Buckets, Revision: tx.rev, UpdateTime: n.UpdateTime,
-	})
-	tx.putTable(t, &n)
-	r.Epoch, r.Changed = uint64(n.Epoch), true
-	return r, nil
-}
-
 // CheckRescale returns an error if the table cannot be rescaled to the given bucket count. The
 // limit argument is the maximum bucket count. The error is an *Error with code
 // ErrInvalidAlterTable, ErrTableImporting, ErrBucketMaxNum or ErrInvalidConfig.
@@ -95,39 +56,23 @@ func (t *Table) CheckRescale(buckets int32, limit uint32) error {
 	if uint32(buckets) > limit {
 		return tooManyBuckets(buckets, Limits{Buckets: limit})
 	}
-	if t.lakeFixesCount() {
+	if t.LakeFixesCount() {
 		return reject(ErrInvalidAlterTable,
 			"table %s is tiered to %s, which requires a fixed bucket count", t.Path, t.LakeFormat())
 	}
 	return nil
 }
 
-// lakeFixesCount reports whether the table is tiered to a lake format that does not support
+// LakeFixesCount reports whether the table is tiered to a lake format that does not support
 // changing the bucket count.
-func (t *Table) lakeFixesCount() bool {
+func (t *Table) LakeFixesCount() bool {
 	format := t.LakeFormat()
-	return t.lakeEnabled() && (format == "iceberg" || format == "hudi" || format == "lance")
+	return t.LakeEnabled() && (format == "iceberg" || format == "hudi" || format == "lance")
 }
 
 // PropagatesRescale reports whether the lake table must be rescaled first; see
 // RescaleTable.Propagated. It returns false for a Paimon table that has no bucket key. Such a table
 // has the bucket option -1, and setting a count would change its bucket mode.
 func (t *Table) PropagatesRescale() bool {
-	return t.lakeEnabled() && t.LakeFormat() == "paimon" && len(t.BucketKeys) > 0
-}
-
-// appendHistory returns the layout history with e appended. If the history already has maxHistory
-// entries, it first removes the epochs that have no partitions.
-func (tx *Txn) appendHistory(t *Table, e LayoutEntry) []LayoutEntry {
-	h := make([]LayoutEntry, 0, len(t.History)+1)
-	if len(t.History) < maxHistory {
-		return append(append(h, t.History...), e)
-	}
-	set, _ := tx.s.parts.get(t.ID)
-	for _, old := range t.History {
-		if set != nil && set.perEpoch.has(old.Epoch) {
-			h = append(h, old)
-		}
-	}
-	return append(h, e)
+	return t.LakeEnabled() && t.LakeFormat() == "paimon" && len(t.BucketKeys) > 0
 }

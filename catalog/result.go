@@ -1,9 +1,6 @@
 package catalog
 
-import (
-	"slices"
-	"strings"
-)
+import "github.com/stavedb/stave/catalog/znode"
 
 // Result is the outcome of a command. It is immutable and identical on every node. If a registered
 // client sent the command, the result is stored until that client acknowledges it.
@@ -38,8 +35,8 @@ type Result struct {
 	Row    uint64
 	// Znodes holds the results of a WriteZnodes command. They can be large, so they are not sent to
 	// a follower that forwarded the command. The follower must read them from its own state with
-	// [Client.Result].
-	Znodes []ZnodeResult `hash:"-"`
+	// [state.Client.Result].
+	Znodes []znode.Result `hash:"-"`
 }
 
 // IDRange is a range of Count consecutive IDs starting at First.
@@ -61,42 +58,6 @@ func (r *Result) FirstID() (uint64, bool) {
 		return 0, false
 	}
 	return r.IDs[0].First, true
-}
-
-func (r *Result) addID(id uint64) {
-	if n := len(r.IDs); n > 0 && r.IDs[n-1].First+r.IDs[n-1].Count == id {
-		r.IDs[n-1].Count++
-		return
-	}
-	r.IDs = append(r.IDs, IDRange{id, 1})
-}
-
-// maxRanges and maxMessage keep an encoded result within 1 KiB.
-const (
-	maxRanges  = 40
-	maxMessage = 400
-)
-
-// trim truncates the IDs and the message, so that a stored result does not exceed 1 KiB.
-func (r *Result) trim() {
-	if len(r.IDs) > maxRanges {
-		r.IDs, r.More = slices.Clone(r.IDs[:maxRanges]), true // a subslice would keep the whole array in memory
-	}
-	// The message may quote a rejected name that is not valid UTF-8, which could not be encoded.
-	r.Message = strings.ToValidUTF8(r.Message, "\uFFFD")
-	if len(r.Message) > maxMessage {
-		r.Message = truncate(r.Message, maxMessage)
-	}
-}
-
-// truncate cuts s at a character boundary and appends "...", so that the result has at most n
-// bytes.
-func truncate(s string, n int) string {
-	n -= len("...")
-	for n > 0 && s[n]&0xC0 == 0x80 {
-		n--
-	}
-	return s[:n] + "..."
 }
 
 // Result converts the error to a command result. It is the inverse of [Result.Err].

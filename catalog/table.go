@@ -1,10 +1,12 @@
 package catalog
 
+import "github.com/stavedb/stave/catalog/datatype"
+
 // Column is one column of a schema version.
 type Column struct {
 	ID      ColumnID
 	Name    string
-	Type    DataType
+	Type    datatype.Type
 	Comment string
 }
 
@@ -71,35 +73,10 @@ func (t *Table) Schema() *Schema { return &t.Schemas[len(t.Schemas)-1] }
 // Importing reports whether an import is still creating the table.
 func (t *Table) Importing() bool { return t.Import != ImportID{} }
 
-// findTable looks up a table by path. If id is set, a table with a different ID is treated as
-// missing.
-func (tx *Txn) findTable(path string, id Opt[TableID]) (*Table, *Error) {
-	t, ok := tx.s.tables.get(path)
-	if !ok {
-		if _, _, err := SplitPath(path); err != nil {
-			return nil, asError(err)
-		}
-		return nil, reject(ErrTableNotExist, "table %s does not exist", path)
-	}
-	if id.Set && id.V != t.ID {
-		return nil, reject(ErrTableNotExist, "table %s with ID %d does not exist; the current ID is %d", path, id.V, t.ID)
-	}
-	return t, nil
-}
-
 func mutable(t *Table) *Error {
 	if t.Importing() {
 		return reject(ErrTableImporting,
 			"table %s is being imported; if the import was interrupted, run it again or drop the table", t.Path)
 	}
 	return nil
-}
-
-// mutablePartitioned rejects a table that is not partitioned or is being imported.
-func (tx *Txn) mutablePartitioned(t *Table) *Error {
-	if !t.Partitioned() {
-		return reject(ErrTableNotPartitioned, "table %s is not partitioned", t.Path)
-	}
-	tx.addWork(int64(stringsSize(t.PartitionKeys))) // an error message may list the keys
-	return mutable(t)
 }

@@ -2,15 +2,15 @@ package catalog
 
 import (
 	"slices"
-	"strconv"
-	"strings"
+
+	"github.com/stavedb/stave/catalog/datatype"
 )
 
 // NewColumn describes a column to create. Its ID is assigned automatically. Type is any string that
-// [ParseDataType] accepts, such as "INT" or "decimal(10, 2) not null".
+// [datatype.Parse] accepts, such as "INT" or "decimal(10, 2) not null".
 type NewColumn struct {
 	Name    string
-	Type    DataType
+	Type    datatype.Type
 	Comment string
 }
 
@@ -34,157 +34,6 @@ type CreateTable struct {
 	ReplicationFactor int32
 }
 
-func (tx *Txn) createTable(c CreateTable) (Result, *Error) {
-	database, _, invalid := SplitPath(c.Table)
-	err := asError(invalid)
-	if err != nil {
-		return Result{}, err
-	}
-	if !tx.s.databases.has(database) {
-		return Result{}, reject(ErrDatabaseNotExist, "database %s does not exist", database)
-	}
-	if t, ok := tx.s.tables.get(c.Table); ok {
-		if c.IfNotExists {
-			return Result{IDs: []IDRange{{uint64(t.ID), 1}}, Count: t.Buckets, Epoch: uint64(t.Epoch)}, nil
-		}
-		return Result{}, exists(ErrTableAlreadyExist, uint64(t.ID), "table %s already exists with ID %d", c.Table, t.ID)
-	}
-	limits := tx.s.Limits(database)
-	t, err := newTable(c, limits)
-	if err != nil {
-		return Result{}, err
-	}
-	cl := &tx.s.cluster
-	t.ID = cl.NextTable
-	t.CreateTime, t.UpdateTime, t.CreateRevision, t.Revision = cl.Wall, cl.Wall, tx.rev, tx.rev
-	t.History = []LayoutEntry{{Epoch: 0, Buckets: t.Buckets, Revision: tx.rev, UpdateTime: cl.Wall}}
-	if !t.Partitioned() {
-		p := tx.placer(limits)
-		bytes, err := p.reserve(t, t.Buckets)
-		if err != nil {
-			return Result{}, err
-		}
-		// applyMeasured would reject the table too, but only after its placement is built.
-		if err := tx.s.checkQuota(database, tableSize(t)+bytes); err != nil {
-			return Result{}, err
-		}
-		t.Placement = p.build(new(Placement), uint64(t.ID), t, t.Buckets)
-	}
-	historical, err := tx.historicalRow(t)
-	if err != nil {
-		return Result{}, err
-	}
-	cl.NextTable++
-	tx.putTable(nil, t)
-	tx.createHistorical(historical)
-	return Result{Changed: true, IDs: []IDRange{{uint64(t.ID), 1}}, Count: t.Buckets}, nil
-}
-
-// maxColumns is the maximum number of columns in a table.
-const maxColumns = 2048
-
-var reservedColumns = []string{
-	"__offset", "__timestamp", "__bucket", "_change_type", "_log_offset", "_commit_timestamp",
-}
-
-// newTable builds the row of a new table and runs all checks that do not depend on other rows. The
-// caller sets the ID, times and placement.
-func newTable(c CreateTable, limits Limits) (*Table, *Error) {
-	t := &Table{Path: c.Table, Comment: c.Comment, Buckets: c.Buckets.Or(1)}
-	if err := checkString("comment", c.Comment, maxComment); err != nil {
-		return nil, err
-	}
-	columns, err := newColumns(nil, 0, c.Columns)
-	if err != nil {
-		return nil, err
-	}
-	t.Schemas = []Schema{{ID: 1, Columns: columns}}
-	t.NextColumn = ColumnID(len(columns))
-	t.PrimaryKey, t.PartitionKeys, t.BucketKeys = slices.Clone(c.PrimaryKey), slices.Clone(c.PartitionKeys),
-		slices.Clone(c.BucketKeys)
-	if err := resolveKeys(t); err != nil {
-		return nil, err
-	}
-	if t.Properties, err = sortedProperties("properties", c.Properties); err != nil {
-		return nil, err
-	}
-	if t.CustomProperties, err = sortedProperties("custom properties", c.CustomProperties); err != nil {
-		return nil, err
-	}
-	if err := t.setReplication(c.ReplicationFactor); err != nil {
-		return nil, err
-	}
-	fillDefaults(t)
-	return t, validateTable(t, limits)
-}
-
-// setReplication stores a nonzero replication factor as the property that Fluss reads.
-func (t *Table) setReplication(factor int32) *Error {
-	if factor == 0 {
-		return nil
-	}
-	if v, ok := PropertyValue(t.Properties, PropReplication); ok {
-		if n, err := strconv.Atoi(v); err != nil || n != int(factor) {
-			return reject(ErrInvalidConfig,
-				"replication factor %d conflicts with property '%s' = '%s'; set only one of them", factor, PropReplication, v)
-		}
-	}
-	t.Properties = setProperty(t.Properties, Property{PropReplication, itoa(int64(factor))})
-	return nil
-}
-
-// newColumns appends columns to a schema. It assigns consecutive column IDs, starting with the
-// given ID.
-func newColumns(have []Column, next ColumnID, add []NewColumn) ([]Column, *Error) {
-	if err := checkColumnCount(len(have) + len(add)); err != nil {
-		return nil, err
-	}
-	out := slices.Clone(have)
-	seen := make(map[string]bool, len(have)+len(add))
-	for _, c := range have {
-		seen[c.Name] = true
-	}
-	for _, c := range add {
-		if c.Name == "" {
-			return nil, reject(ErrInvalidTable, "a column name is empty")
-		}
-		if err := checkString("column name", c.Name, maxNameBytes); err != nil {
-			return nil, err
-		}
-		if err := checkString("comment of column "+c.Name, c.Comment, maxComment); err != nil {
-			return nil, err
-		}
-		if name, rest, ok := CutQuotedName(c.Name); ok && rest == "" {
-			return nil, reject(ErrInvalidTable, "column name %s must not be enclosed in backticks; use %q", c.Name, name)
-		}
-		if slices.Contains(reservedColumns, c.Name) {
-			return nil, reject(ErrInvalidTable,
-				"column name %s is reserved; the reserved names are %s", c.Name, strings.Join(reservedColumns, ", "))
-		}
-		typ, err := ParseDataType(string(c.Type))
-		if err != nil {
-			return nil, reject(ErrInvalidTable, "column %s: %s", c.Name, err)
-		}
-		if seen[c.Name] {
-			return nil, reject(ErrInvalidTable, "duplicate column %s", c.Name)
-		}
-		seen[c.Name] = true
-		out = append(out, Column{ID: next, Name: c.Name, Type: typ, Comment: c.Comment})
-		next++
-	}
-	if len(out) == 0 {
-		return nil, reject(ErrInvalidTable, "a table needs at least one column")
-	}
-	return out, nil
-}
-
-func checkColumnCount(n int) *Error {
-	if n > maxColumns {
-		return rejectLimit(ErrTooLarge, maxColumns, uint64(n), "%d columns exceed the limit of %d", n, maxColumns)
-	}
-	return nil
-}
-
 func columnIndex(columns []Column, name string) int {
 	return slices.IndexFunc(columns, func(c Column) bool { return c.Name == name })
 }
@@ -198,233 +47,24 @@ func columnsByName(columns []Column) map[string]*Column {
 	return out
 }
 
-func setOf(keys []string) map[string]bool {
-	out := make(map[string]bool, len(keys))
-	for _, k := range keys {
-		out[k] = true
-	}
-	return out
-}
-
-// resolveKeys checks the primary, partition and bucket keys against the columns. It also makes
-// primary key columns NOT NULL and sets the default bucket key.
-func resolveKeys(t *Table) *Error {
-	columns, primary, partition := columnsByName(t.Schemas[0].Columns), map[string]bool{}, map[string]bool{}
-	for _, k := range []struct {
-		name string
-		keys []string
-		seen map[string]bool
-	}{
-		{"primary key", t.PrimaryKey, primary},
-		{"partition key", t.PartitionKeys, partition},
-		{"bucket key", t.BucketKeys, map[string]bool{}},
-	} {
-		for _, key := range k.keys {
-			if columns[key] == nil {
-				return reject(ErrInvalidTable, "%s '%s' does not exist in the schema", k.name, key)
-			}
-			if k.seen[key] {
-				return reject(ErrInvalidTable, "duplicate %s '%s'", k.name, key)
-			}
-			k.seen[key] = true
-		}
-	}
-	for _, k := range t.BucketKeys {
-		if partition[k] {
-			return reject(ErrInvalidTable, "bucket key '%s' is a partition key", k)
-		}
-	}
-	if len(t.PrimaryKey) == 0 {
-		return nil
-	}
-	for _, k := range t.PrimaryKey {
-		columns[k].Type = columns[k].Type.notNull()
-	}
-	for _, k := range t.PartitionKeys {
-		if !primary[k] {
-			return reject(ErrInvalidTable,
-				"partition key '%s' is not in the primary key [%s]", k, strings.Join(t.PrimaryKey, ", "))
-		}
-	}
-	physical := t.physicalPrimaryKey()
-	if len(physical) == 0 {
-		return reject(ErrInvalidTable,
-			"primary key [%s] must have a column that is not a partition key", strings.Join(t.PrimaryKey, ", "))
-	}
-	if len(t.BucketKeys) == 0 {
-		t.BucketKeys = physical
-	}
-	for _, k := range t.BucketKeys {
-		if !primary[k] {
-			return reject(ErrInvalidTable, "bucket key '%s' is not in the primary key [%s]", k, strings.Join(t.PrimaryKey, ", "))
-		}
-	}
-	return nil
-}
-
-// physicalPrimaryKey returns the primary key columns that are not partition keys, in a new slice.
-func (t *Table) physicalPrimaryKey() []string {
-	var out []string
-	partition := setOf(t.PartitionKeys)
-	for _, k := range t.PrimaryKey {
-		if !partition[k] {
-			out = append(out, k)
-		}
-	}
-	return out
-}
-
-// fillDefaults sets the default values of unset properties.
-func fillDefaults(t *Table) {
-	def := func(key, value string) {
-		if _, ok := PropertyValue(t.Properties, key); !ok {
-			t.Properties = setProperty(t.Properties, Property{key, value})
-		}
-	}
-	def(PropReplication, "1")
-	if len(t.PrimaryKey) > 0 {
-		def(PropKVFormatVersion, "2")
-		def(PropStandby, "true")
-		if t.property(propMergeEngine) != "" {
-			def(propDeleteBehavior, "IGNORE")
-		}
-	}
-	if len(t.PartitionKeys) > 1 && t.AutoPartitioned() {
-		def(PropAutoPrecreate, "0")
-	}
-}
-
-// validateTable validates a table row. It is called when the table is created and each time it is
-// altered.
-func validateTable(t *Table, limits Limits) *Error {
-	if err := checkTableProperties(t.Properties); err != nil {
-		return err
-	}
-	if err := checkCustomProperties(t.CustomProperties); err != nil {
-		return err
-	}
-	if t.Buckets < 1 {
-		return reject(ErrInvalidTable, "bucket count %d must be at least 1", t.Buckets)
-	}
-	if uint32(t.Buckets) > limits.Buckets {
-		return tooManyBuckets(t.Buckets, limits)
-	}
-	replication, err := strconv.ParseInt(t.property(PropReplication), 10, 32)
-	if err != nil || replication < 1 {
-		return reject(ErrInvalidConfig, "'%s' must be greater than 0, but is %s", PropReplication,
-			t.property(PropReplication))
-	}
-	if replication > maxReplication {
-		return rejectLimit(ErrInvalidConfig, maxReplication, uint64(replication), "'%s' %d exceeds the limit of %d",
-			PropReplication, replication, maxReplication)
-	}
-	if n := t.propertyInt(PropMinISR, 0); n > int(replication) {
-		return rejectLimit(ErrInvalidConfig, uint64(replication), uint64(n), "'%s' %d exceeds the replication factor %d",
-			PropMinISR, n, replication)
-	}
-	t.Replication = int32(replication)
-	for _, check := range []func(*Table) *Error{
-		validateKeyTypes, validateFormats, validateMerge, validateTTL, validateStatistics, validateAutoPartition,
-		validateLake, validateLakeKey,
-	} {
-		if err := check(t); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// maxReplication is the maximum number of replicas of a bucket. The rules for elections and moves
-// take time quadratic in this number.
-const maxReplication = 128
-
 func tooManyBuckets(count int32, limits Limits) *Error {
 	return rejectLimit(ErrBucketMaxNum, uint64(limits.Buckets), uint64(count),
 		"bucket count %d exceeds the limit of %d", count, limits.Buckets)
 }
 
-var partitionKeyRoots = []TypeRoot{
-	CharType, StringType, BooleanType, BinaryType, BytesType, TinyIntType, SmallIntType, IntType, DateType,
-	TimeType, BigIntType,
-	FloatType, DoubleType, TimestampType, TimestampLTZType,
-}
-
-func validateKeyTypes(t *Table) *Error {
-	columns := columnsByName(t.Schema().Columns)
-	nested := []TypeRoot{ArrayType, MapType, RowType}
-	for _, k := range slices.Concat(t.BucketKeys, t.PrimaryKey) {
-		typ := columns[k].Type
-		if slices.Contains(nested, typ.Root()) {
-			return reject(ErrInvalidTable,
-				"bucket or primary key column '%s' has type %s; ARRAY, MAP and ROW are not supported", k, typ)
-		}
-	}
-	for _, k := range t.PartitionKeys {
-		typ := columns[k].Type
-		if !slices.Contains(partitionKeyRoots, typ.Root()) {
-			return reject(ErrInvalidTable, "partition key column '%s' has type %s, which is not supported", k, typ)
-		}
-	}
-	return nil
-}
-
-func validateAutoPartition(t *Table) *Error {
-	auto := t.AutoPartitioned()
-	if !t.Partitioned() {
-		if auto {
-			return reject(ErrInvalidConfig, "'%s' is only supported for partitioned tables", PropAutoEnabled)
-		}
-		return nil
-	}
-	unit := t.AutoUnit()
-	format := t.property(PropAutoFormat)
-	if format != "" {
-		if _, err := NewTimePattern(unit, format); err != nil {
-			return reject(ErrInvalidTable, "property '%s': %s", PropAutoFormat, err)
-		}
-	}
-	if !auto {
-		return nil
-	}
-	if n := t.propertyInt(PropAutoPrecreate, 2); n < 0 {
-		return reject(ErrInvalidConfig, "'%s' %d must not be negative", PropAutoPrecreate, n)
-	}
-	key := t.property(PropAutoKey)
-	if len(t.PartitionKeys) > 1 {
-		if key == "" {
-			return reject(ErrInvalidTable,
-				"'%s' must be set for a table with %d partition keys", PropAutoKey, len(t.PartitionKeys))
-		}
-		if n := t.propertyInt(PropAutoPrecreate, 0); n != 0 {
-			return reject(ErrInvalidTable,
-				"'%s' %d must be 0 for a table with %d partition keys", PropAutoPrecreate, n, len(t.PartitionKeys))
-		}
-	}
-	if key != "" && !slices.Contains(t.PartitionKeys, key) {
-		return reject(ErrInvalidTable,
-			"'%s' is '%s', which is not in the partition keys [%s]", PropAutoKey, key, strings.Join(t.PartitionKeys, ", "))
-	}
-	columns := t.Schema().Columns
-	if columns[columnIndex(columns, t.AutoKey())].Type.Root() == DateType && (unit != UnitDay || format != "yyyy-MM-dd") {
-		return reject(ErrInvalidTable,
-			"auto partition key '%s' is a DATE: the unit must be DAY and the format yyyy-MM-dd", t.AutoKey())
-	}
-	return nil
-}
-
 // AutoKey returns the partition key whose values are generated by auto-partitioning.
 func (t *Table) AutoKey() string {
-	if k := t.property(PropAutoKey); k != "" {
+	if k := t.Property(PropAutoKey); k != "" {
 		return k
 	}
 	return t.PartitionKeys[0]
 }
 
 // AutoUnit returns the time unit of automatic partitions. It defaults to UnitDay.
-func (t *Table) AutoUnit() TimeUnit {
-	u, ok := ParseTimeUnit(t.property(PropAutoUnit))
+func (t *Table) AutoUnit() datatype.TimeUnit {
+	u, ok := datatype.ParseTimeUnit(t.Property(PropAutoUnit))
 	if !ok {
-		return UnitDay
+		return datatype.UnitDay
 	}
 	return u
 }

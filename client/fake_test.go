@@ -17,6 +17,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/memnet"
 	"github.com/stavedb/stave/internal/wire"
 )
@@ -31,7 +32,7 @@ type fake struct {
 	mu     sync.Mutex
 	id     string
 	nodes  []*fakeNode
-	state  *catalog.State
+	state  *state.State
 	events []*catalog.Event
 	oldest catalog.Revision // node 0 has compacted up to this revision; other nodes keep all events
 	leader string
@@ -76,7 +77,7 @@ type (
 
 func newFake(t testing.TB, size int) *fake {
 	t.Helper()
-	f := &fake{t: t, net: memnet.New(), id: "c1", leader: "n1", state: catalog.NewState(), changed: make(chan struct{})}
+	f := &fake{t: t, net: memnet.New(), id: "c1", leader: "n1", state: state.New(), changed: make(chan struct{})}
 	f.incarnate(1)
 	for i := range size {
 		id := fmt.Sprintf("n%d", i+1)
@@ -92,12 +93,12 @@ func newFake(t testing.TB, size int) *fake {
 
 // incarnate simulates a restore: it starts a new incarnation that has no registered clients.
 func (f *fake) incarnate(number uint64) {
-	tx := catalog.NewState().Begin()
+	tx := state.New().Begin()
 	rev := f.state.Revision() + 1
-	tx.Apply(rev, catalog.Envelope{}, catalog.ActivateIncarnation{
-		ClusterID: f.id, Incarnation: catalog.Incarnation{Number: number, Random: 7}, Level: catalog.CurrentLevel,
+	tx.Apply(rev, state.Envelope{}, state.ActivateIncarnation{
+		ClusterID: f.id, Incarnation: catalog.Incarnation{Number: number, Random: 7}, Level: state.CurrentLevel,
 	})
-	tx.Apply(rev+1, catalog.Envelope{}, catalog.NewTerm{Term: 1, Leader: "n1"})
+	tx.Apply(rev+1, state.Envelope{}, state.NewTerm{Term: 1, Leader: "n1"})
 	f.state = tx.Publish()
 }
 
@@ -107,27 +108,27 @@ func (f *fake) restore(number uint64) {
 	f.incarnate(number)
 	tx := f.state.Begin()
 	for range 5 { // IDs of the old incarnation are not used again
-		tx.Apply(f.state.Revision()+1, catalog.Envelope{}, catalog.RegisterClient{Name: "gap"})
+		tx.Apply(f.state.Revision()+1, state.Envelope{}, catalog.RegisterClient{Name: "gap"})
 	}
 	s := tx.Publish()
-	var ids []catalog.ClientActivity
+	var ids []state.ClientActivity
 	for c := range s.Clients() {
-		ids = append(ids, catalog.ClientActivity{ID: c.ID, ActiveRevision: c.ActiveRevision})
+		ids = append(ids, state.ClientActivity{ID: c.ID, ActiveRevision: c.ActiveRevision})
 	}
-	tx.Apply(s.Revision()+1, catalog.Envelope{Lease: catalog.ClientTTL * 2}, catalog.ExpireClients{Clients: ids})
+	tx.Apply(s.Revision()+1, state.Envelope{Lease: catalog.ClientTTL * 2}, state.ExpireClients{Clients: ids})
 	f.state, f.events = tx.Publish(), nil
 	f.wake()
 }
 
 // expire deletes every client record. The caller must hold mu.
 func (f *fake) expire() {
-	var ids []catalog.ClientActivity
+	var ids []state.ClientActivity
 	for c := range f.state.Clients() {
-		ids = append(ids, catalog.ClientActivity{ID: c.ID, ActiveRevision: c.ActiveRevision})
+		ids = append(ids, state.ClientActivity{ID: c.ID, ActiveRevision: c.ActiveRevision})
 	}
 	tx := f.state.Begin()
-	tx.Apply(f.state.Revision()+1, catalog.Envelope{Lease: f.state.Cluster().Lease + catalog.ClientTTL*2},
-		catalog.ExpireClients{Clients: ids})
+	tx.Apply(f.state.Revision()+1, state.Envelope{Lease: f.state.Cluster().Lease + catalog.ClientTTL*2},
+		state.ExpireClients{Clients: ids})
 	f.state = tx.Publish()
 }
 
@@ -212,7 +213,7 @@ func (f *fake) header() *pb.ResponseHeader {
 // apply executes one command. The caller must hold mu.
 func (f *fake) apply(ref wire.Ref, cmd catalog.Command) catalog.Result {
 	tx := f.state.Begin()
-	res, ev := tx.Apply(f.state.Revision()+1, catalog.Envelope{
+	res, ev := tx.Apply(f.state.Revision()+1, state.Envelope{
 		Client: ref.Client, Sequence: ref.Sequence, Ack: ref.Ack,
 	}, cmd)
 	f.state = tx.Publish()

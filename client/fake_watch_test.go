@@ -9,6 +9,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/wire"
 )
 
@@ -152,7 +153,7 @@ func (w *fakeWatching) flush() error {
 	return w.s.Send(m)
 }
 
-func (w *fakeWatching) snapshot(st *catalog.State) error {
+func (w *fakeWatching) snapshot(st *state.State) error {
 	var rows []*pb.Object
 	for v := range st.KeyValues("") {
 		o, _ := wire.ObjectToProto(v, nil)

@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -19,13 +20,13 @@ func TestClient_WritesInOrderAboveResultBudget(t *testing.T) {
 			t.Fatal(err)
 		}
 		for full := false; !full; {
-			res, err := n.Submit(t.Context(), catalog.Envelope{}, catalog.RegisterClient{})
+			res, err := n.Submit(t.Context(), state.Envelope{}, catalog.RegisterClient{})
 			if err != nil {
 				t.Fatal(err)
 			}
 			list := make([]raftnode.Submission, catalog.ClientWindow)
 			for i := range list {
-				list[i].Envelope = catalog.Envelope{Client: catalog.ClientID(res.IDs[0].First), Sequence: uint64(i + 1)}
+				list[i].Envelope = state.Envelope{Client: catalog.ClientID(res.IDs[0].First), Sequence: uint64(i + 1)}
 				list[i].Command = catalog.CancelWrite{}
 			}
 			full = catalog.AwaitsAck(n.SubmitAll(t.Context(), list)[len(list)-1].Err)

@@ -98,7 +98,12 @@ func TestAssigners_ResetOnRefresh(t *testing.T) {
 		t.Errorf("got %d assigners, want 1", n)
 	}
 	mustAssign(t, a, ledBy(t, 7, 3)) // no bucket has a leader
-	if _, err := a.Bucket(&routing.LayoutPartition{Err: catalog.ErrStaleMetadata}); !errors.Is(err, catalog.ErrStaleMetadata) {
+	if _, err := a.Bucket(
+		&routing.LayoutPartition{Err: catalog.ErrStaleMetadata},
+	); !errors.Is(
+		err,
+		catalog.ErrStaleMetadata,
+	) {
 		t.Errorf("Bucket() with an unknown bucket count: error = %v, want STALE_METADATA", err)
 	}
 }
@@ -123,7 +128,12 @@ func TestLayout_RouteAny(t *testing.T) {
 	keyed := w.Layout()
 	want := w.Route(3, "p")
 	for range 5 {
-		if r, err := keyed.RouteAny(testlayout.Row(3, "p"), &routing.Scratch{}, a.Bucket); err != nil || r.Bucket != want.Bucket {
+		if r, err := keyed.RouteAny(
+			testlayout.Row(3, "p"),
+			&routing.Scratch{},
+			a.Bucket,
+		); err != nil ||
+			r.Bucket != want.Bucket {
 			t.Errorf("%+v, %v", r, err)
 		}
 	}

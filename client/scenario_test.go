@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/guard"
 	"github.com/stavedb/stave/internal/testing/testlayout"
 	"github.com/stavedb/stave/routing"
@@ -204,7 +205,7 @@ func TestRouter_TabletServersMoved(t *testing.T) {
 // servers.
 func (f *fake) served(n int, buckets int32) *fake {
 	f.t.Helper()
-	f.must(catalog.NewTerm{Term: 2, Leader: "n1"}, catalog.CreateDatabase{Name: "shop"})
+	f.must(state.NewTerm{Term: 2, Leader: "n1"}, catalog.CreateDatabase{Name: "shop"})
 	for id := range n {
 		f.must(registered(catalog.ServerID(id)))
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/snapshots"
 )
 
@@ -22,7 +23,7 @@ type feed struct {
 	index uint64
 }
 
-func (fd *feed) log(env catalog.Envelope, cmd catalog.Command) *raft.Log {
+func (fd *feed) log(env state.Envelope, cmd catalog.Command) *raft.Log {
 	fd.t.Helper()
 	fd.index++
 	return &raft.Log{Index: fd.index, Type: raft.LogCommand, Data: mustEntry(fd.t, env, cmd)}
@@ -30,7 +31,7 @@ func (fd *feed) log(env catalog.Envelope, cmd catalog.Command) *raft.Log {
 
 func (fd *feed) do(cmd catalog.Command) *catalog.Result {
 	fd.t.Helper()
-	list := results(fd.f.Apply(fd.log(catalog.Envelope{Wall: 1_700_000_000_000, Lease: catalog.Millis(fd.index)},
+	list := results(fd.f.Apply(fd.log(state.Envelope{Wall: 1_700_000_000_000, Lease: catalog.Millis(fd.index)},
 		cmd)))
 	if len(list) != 1 {
 		fd.t.Fatalf("%s returned %d results, want 1", cmd.Kind(), len(list))
@@ -51,8 +52,8 @@ func spec(value string) []catalog.PartitionSpec {
 func newShop(t testing.TB, cfg Config, servers int) *feed {
 	t.Helper()
 	fd := &feed{t: t, f: New(cfg)}
-	fd.do(catalog.ActivateIncarnation{ClusterID: "c", Incarnation: catalog.Incarnation{Number: 1, Random: 2}, Level: 1})
-	fd.do(catalog.NewTerm{Term: 1, Leader: "n1"})
+	fd.do(state.ActivateIncarnation{ClusterID: "c", Incarnation: catalog.Incarnation{Number: 1, Random: 2}, Level: 1})
+	fd.do(state.NewTerm{Term: 1, Leader: "n1"})
 	fd.do(catalog.SetLimits{Limits: catalog.Limits{Partitions: 10_000_000}})
 	for i := range servers {
 		fd.do(catalog.RegisterServer{
@@ -88,7 +89,7 @@ func BenchmarkApply(b *testing.B) {
 			logs := make([]*raft.Log, benchBatch)
 			for j := range logs {
 				seq := uint64(i + j + 1)
-				env := catalog.Envelope{
+				env := state.Envelope{
 					Client: 1, Sequence: seq, Ack: max(seq, 32) - 32, Lease: 1000, Wall: 1_700_000_000_000, Actor: "bench",
 				}
 				logs[j] = fd.log(env, catalog.CreatePartitions{
@@ -185,12 +186,12 @@ func BenchmarkMillion(b *testing.B) {
 		})
 		if server, ok := s.Server(0); ok {
 			b.Run(tt.name+"/failover", func(b *testing.B) {
-				expire := catalog.ExpireServers{
-					Servers: []catalog.Expiry{{Incarnation: server.Incarnation, RenewRevision: server.RenewRevision}},
+				expire := state.ExpireServers{
+					Servers: []state.Expiry{{Incarnation: server.Incarnation, RenewRevision: server.RenewRevision}},
 				}
 				b.ReportAllocs()
 				for range b.N {
-					_, event := s.Begin().Apply(s.Revision()+1, catalog.Envelope{Lease: server.RenewTime + server.TTL}, expire)
+					_, event := s.Begin().Apply(s.Revision()+1, state.Envelope{Lease: server.RenewTime + server.TTL}, expire)
 					if event == nil || len(event.Changes) < million {
 						b.Fatal("the failover did not change every partition")
 					}
@@ -203,7 +204,7 @@ func BenchmarkMillion(b *testing.B) {
 		b.Run(tt.name+"/restore", func(b *testing.B) {
 			from := cpuTime(b)
 			for range b.N {
-				if _, err := snapshots.Read(bytes.NewReader(file.Bytes()), catalog.CurrentLevel); err != nil {
+				if _, err := snapshots.Read(bytes.NewReader(file.Bytes()), state.CurrentLevel); err != nil {
 					b.Fatal(err)
 				}
 			}
@@ -217,7 +218,7 @@ func BenchmarkMillion(b *testing.B) {
 func BenchmarkRescale(b *testing.B) {
 	fd := newShop(b, Config{}, 0)
 	s := fd.f.State()
-	l := catalog.NewLoader()
+	l := state.NewLoader()
 	cl := s.Cluster()
 	cl.NextPartition, cl.NextClient = million, 1
 	db, _ := s.Database("shop")
@@ -236,12 +237,12 @@ func BenchmarkRescale(b *testing.B) {
 		b.Fatal(err)
 	}
 	fd.f.state.Store(legacy)
-	data := mustEntry(b, catalog.Envelope{}, catalog.RescaleTable{
+	data := mustEntry(b, state.Envelope{}, catalog.RescaleTable{
 		Table: "shop.orders", TableID: catalog.Some(t.ID), Buckets: 1,
 	})
 	entries := make([]*raft.Log, b.N)
 	for i := range entries {
-		entries[i] = fd.log(catalog.Envelope{}, catalog.RescaleTable{
+		entries[i] = fd.log(state.Envelope{}, catalog.RescaleTable{
 			Table: "shop.orders", TableID: catalog.Some(t.ID), Buckets: int32(5 + i%2),
 		})
 	}

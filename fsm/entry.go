@@ -11,6 +11,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/codec"
 )
 
@@ -35,7 +36,7 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // Submission is a command with its envelope.
 type Submission struct {
-	Envelope catalog.Envelope
+	Envelope state.Envelope
 	Command  catalog.Command
 }
 
@@ -75,7 +76,7 @@ func (e *Entry) Seal() []byte {
 
 // AppendEntry appends a log entry that contains a single command to buf. It returns the same errors
 // as AppendCommand.
-func AppendEntry(buf []byte, env catalog.Envelope, cmd catalog.Command) ([]byte, error) {
+func AppendEntry(buf []byte, env state.Envelope, cmd catalog.Command) ([]byte, error) {
 	c, err := AppendCommand(nil, env, cmd)
 	if err != nil {
 		return buf, err
@@ -91,8 +92,8 @@ func AppendEntry(buf []byte, env catalog.Envelope, cmd catalog.Command) ([]byte,
 // On error, it returns buf unchanged and a *catalog.Error: ErrTooLarge if the command does not fit
 // in an entry, ErrInvalidArgument if it cannot be encoded (for example, if a string is not valid
 // UTF-8), or ErrUnknownCommand if its type is not supported.
-func AppendCommand(buf []byte, env catalog.Envelope, cmd catalog.Command) ([]byte, error) {
-	level, unknown := catalog.RequiredLevel(cmd)
+func AppendCommand(buf []byte, env state.Envelope, cmd catalog.Command) ([]byte, error) {
+	level, unknown := state.RequiredLevel(cmd)
 	if unknown != nil {
 		return buf, unknown
 	}
@@ -141,7 +142,7 @@ func CountCommands(entry []byte) uint64 {
 
 // Decoder decodes entries. The zero value is ready to use. It is not safe for concurrent use.
 type Decoder struct {
-	// MaxLevel is the highest command version to accept. Zero means catalog.CurrentLevel.
+	// MaxLevel is the highest command version to accept. Zero means state.CurrentLevel.
 	MaxLevel catalog.FeatureLevel
 
 	out []Submission
@@ -166,7 +167,7 @@ func (d *Decoder) Decode(data []byte) ([]Submission, error) {
 	data = data[headBytes : len(data)-crcBytes]
 	for i := range d.out {
 		var err error
-		data, err = decodeCommand(data, cmp.Or(d.MaxLevel, catalog.CurrentLevel), &d.out[i])
+		data, err = decodeCommand(data, cmp.Or(d.MaxLevel, state.CurrentLevel), &d.out[i])
 		if errors.Is(err, ErrUnknownKind) {
 			return nil, err
 		} else if err != nil {
@@ -185,13 +186,13 @@ func decodeCommand(data []byte, maxLevel catalog.FeatureLevel, s *Submission) (r
 		return nil, io.ErrUnexpectedEOF
 	}
 	kind, version := catalog.Kind(data[0]), catalog.FeatureLevel(data[1])
-	if !kind.Known() || version > maxLevel {
+	if !state.KnownKind(kind) || version > maxLevel {
 		return nil, &UnknownKindError{Format: formatV1, Kind: kind, Version: data[1]}
 	}
 	if rest, err = decodeEnvelope(data[2:], &s.Envelope); err != nil {
 		return nil, fmt.Errorf("envelope of %s: %w", kind, err)
 	}
-	s.Command, err = catalog.NewCommand(kind, func(cmd any) (err error) {
+	s.Command, err = state.NewCommand(kind, func(cmd any) (err error) {
 		rest, err = codec.Decode(rest, cmd)
 		return err
 	})
@@ -199,7 +200,7 @@ func decodeCommand(data []byte, maxLevel catalog.FeatureLevel, s *Submission) (r
 		return nil, fmt.Errorf("%s: %w", kind, err)
 	}
 	//nolint:errcheck // NewCommand returns a valid type
-	if level, _ := catalog.RequiredLevel(s.Command); level != version {
+	if level, _ := state.RequiredLevel(s.Command); level != version {
 		return nil, fmt.Errorf("%s has version %d, but its fields need version %d", kind, version, level)
 	}
 	return rest, nil

@@ -19,6 +19,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/testing/testfill"
 )
 
@@ -27,7 +28,7 @@ var update = flag.Bool("update", false, "rewrite the golden files")
 // This option makes cmp compare unexported fields too.
 var exact = cmp.Exporter(func(reflect.Type) bool { return true })
 
-func mustEntry(t testing.TB, env catalog.Envelope, cmd catalog.Command) []byte {
+func mustEntry(t testing.TB, env state.Envelope, cmd catalog.Command) []byte {
 	t.Helper()
 	data, err := AppendEntry(nil, env, cmd)
 	if err != nil {
@@ -41,7 +42,7 @@ func packed(t testing.TB, cmds ...catalog.Command) []byte {
 	t.Helper()
 	var e Entry
 	for _, c := range cmds {
-		data, err := AppendCommand(nil, catalog.Envelope{}, c)
+		data, err := AppendCommand(nil, state.Envelope{}, c)
 		if err != nil || !e.Add(data) {
 			t.Fatalf("%s: %v", c.Kind(), err)
 		}
@@ -52,19 +53,19 @@ func packed(t testing.TB, cmds ...catalog.Command) []byte {
 // An entry accepts commands until it reaches its limits. An empty entry accepts any command that
 // can be encoded.
 func TestEntry_Limits(t *testing.T) {
-	small, err := AppendCommand(nil, catalog.Envelope{}, catalog.Checksum{})
+	small, err := AppendCommand(nil, state.Envelope{}, state.Checksum{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	half, err := AppendCommand(nil, catalog.Envelope{}, catalog.PutKV{Key: "k", Value: make([]byte, MaxEntryBytes/2)})
+	half, err := AppendCommand(nil, state.Envelope{}, catalog.PutKV{Key: "k", Value: make([]byte, MaxEntryBytes/2)})
 	if err != nil {
 		t.Fatal(err)
 	}
-	empty, err := AppendCommand(nil, catalog.Envelope{}, catalog.PutKV{Key: "k", Value: make([]byte, 1<<16)})
+	empty, err := AppendCommand(nil, state.Envelope{}, catalog.PutKV{Key: "k", Value: make([]byte, 1<<16)})
 	if err != nil {
 		t.Fatal(err)
 	}
-	whole, err := AppendCommand(nil, catalog.Envelope{}, catalog.PutKV{
+	whole, err := AppendCommand(nil, state.Envelope{}, catalog.PutKV{
 		Key: "k", Value: make([]byte, MaxEntryBytes-frameBytes-len(empty)+1<<16),
 	})
 	if err != nil {
@@ -92,10 +93,10 @@ func TestEntry_Limits(t *testing.T) {
 // Commands of every kind keep all their fields through encoding and decoding. A field that the
 // codec omits would decode as zero.
 func TestEntry_EveryKindEveryField(t *testing.T) {
-	for _, kind := range catalog.Kinds() {
+	for _, kind := range state.Kinds() {
 		t.Run(kind.String(), func(t *testing.T) {
 			check := func(seed uint64, sparse bool) error {
-				env, cmd := *testfill.New[catalog.Envelope](seed, sparse), testfill.Command(kind, seed, sparse)
+				env, cmd := *testfill.New[state.Envelope](seed, sparse), testfill.Command(kind, seed, sparse)
 				data, err := AppendEntry([]byte("before"), env, cmd)
 				if err != nil {
 					return err
@@ -131,8 +132,8 @@ func TestEntry_EveryKindEveryField(t *testing.T) {
 
 // Empty and nil lists have the same encoding.
 func TestEntry_EmptyIsNil(t *testing.T) {
-	a := mustEntry(t, catalog.Envelope{}, catalog.CreatePartitions{Table: "a.b", Specs: []catalog.PartitionSpec{{}}})
-	b := mustEntry(t, catalog.Envelope{}, catalog.CreatePartitions{
+	a := mustEntry(t, state.Envelope{}, catalog.CreatePartitions{Table: "a.b", Specs: []catalog.PartitionSpec{{}}})
+	b := mustEntry(t, state.Envelope{}, catalog.CreatePartitions{
 		Table: "a.b", Specs: []catalog.PartitionSpec{nil}, Assignment: [][]catalog.ServerID{},
 	})
 	if !bytes.Equal(a, b) {
@@ -143,8 +144,8 @@ func TestEntry_EmptyIsNil(t *testing.T) {
 // VerifyEntry and Decode both reject an entry with any flipped bit, or one that is truncated at any
 // byte.
 func TestEntry_DetectsCorruption(t *testing.T) {
-	for _, kind := range catalog.Kinds() {
-		data := mustEntry(t, *testfill.New[catalog.Envelope](1, false), testfill.Command(kind, 1, false))
+	for _, kind := range state.Kinds() {
+		data := mustEntry(t, *testfill.New[state.Envelope](1, false), testfill.Command(kind, 1, false))
 		for i := range data {
 			bad := bytes.Clone(data)
 			bad[i] ^= 1 << (i % 8)
@@ -167,7 +168,7 @@ func seal(data []byte) []byte {
 // Entries from a newer build and corrupt entries produce different errors. A non-canonical entry is
 // rejected even if its checksum is valid.
 func TestDecode_InvalidEntries(t *testing.T) {
-	good := mustEntry(t, catalog.Envelope{}, catalog.SetFeatureLevel{Level: 5})
+	good := mustEntry(t, state.Envelope{}, state.SetFeatureLevel{Level: 5})
 	body := good[:len(good)-crcBytes]
 	with := func(at int, b byte) []byte {
 		out := bytes.Clone(body)
@@ -235,7 +236,7 @@ func TestAppendEntry_InvalidCommands(t *testing.T) {
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			buf, err := AppendEntry([]byte("x"), catalog.Envelope{}, tt.cmd)
+			buf, err := AppendEntry([]byte("x"), state.Envelope{}, tt.cmd)
 			var e *catalog.Error
 			if !errors.As(err, &e) || e.Code != tt.code || string(buf) != "x" {
 				t.Fatalf("AppendEntry = %q, %v, want %v", buf, err, tt.code)
@@ -249,7 +250,7 @@ func TestAppendEntry_InvalidCommands(t *testing.T) {
 
 // VerifyEntry must not allocate, because it runs for every entry sent or applied.
 func TestVerifyEntry_NoAllocation(t *testing.T) {
-	data := mustEntry(t, catalog.Envelope{}, catalog.Checksum{})
+	data := mustEntry(t, state.Envelope{}, state.Checksum{})
 	n := testing.AllocsPerRun(100, func() {
 		if err := VerifyEntry(data); err != nil {
 			t.Fatal(err)
@@ -263,13 +264,13 @@ func TestVerifyEntry_NoAllocation(t *testing.T) {
 // Entries of every released version must remain readable.
 func TestGolden_Entries(t *testing.T) {
 	var text strings.Builder
-	for _, kind := range catalog.Kinds() {
+	for _, kind := range state.Kinds() {
 		for _, sparse := range []bool{false, true} {
-			env, cmd := testfill.New[catalog.Envelope](uint64(kind), sparse), testfill.Command(kind, uint64(kind), sparse)
+			env, cmd := testfill.New[state.Envelope](uint64(kind), sparse), testfill.Command(kind, uint64(kind), sparse)
 			fmt.Fprintf(&text, "%s %s\n", kind, hex.EncodeToString(mustEntry(t, *env, cmd)))
 		}
 	}
-	together := packed(t, catalog.PutKV{Key: "a", Value: []byte{1}}, catalog.Checksum{}, catalog.DeleteKV{Key: "a"})
+	together := packed(t, catalog.PutKV{Key: "a", Value: []byte{1}}, state.Checksum{}, catalog.DeleteKV{Key: "a"})
 	fmt.Fprintf(&text, "PutKV+Checksum+DeleteKV %x\n", together)
 	dir := filepath.Join("..", "testdata", "golden")
 	file := filepath.Join(dir, "entries-v1.txt")
@@ -309,12 +310,12 @@ func TestGolden_Entries(t *testing.T) {
 // FuzzDecode checks that any input is either rejected with a typed error or re-encodes to the same
 // bytes.
 func FuzzDecode(f *testing.F) {
-	for _, kind := range catalog.Kinds() {
-		data := mustEntry(f, *testfill.New[catalog.Envelope](1, false), testfill.Command(kind, uint64(kind), false))
+	for _, kind := range state.Kinds() {
+		data := mustEntry(f, *testfill.New[state.Envelope](1, false), testfill.Command(kind, uint64(kind), false))
 		f.Add(data[:len(data)-crcBytes], true)
 	}
-	f.Add(mustEntry(f, catalog.Envelope{}, catalog.Checksum{}), false)
-	f.Add(packed(f, catalog.PutKV{Key: "a"}, catalog.Checksum{}, catalog.DeleteKV{Key: "a"}), false)
+	f.Add(mustEntry(f, state.Envelope{}, state.Checksum{}), false)
+	f.Add(packed(f, catalog.PutKV{Key: "a"}, state.Checksum{}, catalog.DeleteKV{Key: "a"}), false)
 	f.Fuzz(func(t *testing.T, data []byte, sealed bool) {
 		if sealed {
 			data = seal(data)

@@ -8,6 +8,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // The envelope is part of the entry's framing. It is not encoded with package codec, because every
@@ -17,9 +18,9 @@ import (
 // envelopeNumbers is the number of varints that precede the bytes of the actor and the account.
 const envelopeNumbers = 10
 
-func appendEnvelope(buf []byte, env *catalog.Envelope) []byte {
+func appendEnvelope(buf []byte, env *state.Envelope) []byte {
 	var fenced uint64
-	var fence catalog.Fence
+	var fence state.Fence
 	if env.Fence.Set {
 		fenced, fence = 1, env.Fence.V
 	}
@@ -35,7 +36,7 @@ func appendEnvelope(buf []byte, env *catalog.Envelope) []byte {
 var errActorEncoding = errors.New("actor or account is not valid UTF-8")
 
 // decodeEnvelope decodes the envelope at the start of data into env, and returns the remaining bytes.
-func decodeEnvelope(data []byte, env *catalog.Envelope) (rest []byte, err error) {
+func decodeEnvelope(data []byte, env *state.Envelope) (rest []byte, err error) {
 	var n [envelopeNumbers]uint64
 	rest = data
 	for i := range n {
@@ -52,12 +53,12 @@ func decodeEnvelope(data []byte, env *catalog.Envelope) (rest []byte, err error)
 	if !utf8.Valid(actor) || !utf8.Valid(account) {
 		return nil, errActorEncoding
 	}
-	*env = catalog.Envelope{
+	*env = state.Envelope{
 		Client: catalog.ClientID(n[0]), Sequence: n[1], Ack: n[2],
 		Lease: catalog.Millis(n[6]), Wall: catalog.Millis(n[7]), Actor: string(actor), Account: string(account),
 	}
 	if n[3] != 0 {
-		env.Fence = catalog.Some(catalog.Fence{Incarnation: n[4], Coordinator: catalog.CoordinatorEpoch(n[5])})
+		env.Fence = catalog.Some(state.Fence{Incarnation: n[4], Coordinator: catalog.CoordinatorEpoch(n[5])})
 	}
 	var scratch [envelopeBytes]byte
 	if !bytes.Equal(appendEnvelope(scratch[:0], env), data[:len(data)-len(rest)]) {

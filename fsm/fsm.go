@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // Publisher receives the events of applied commands. The watch history implements it. Its methods
@@ -49,14 +50,14 @@ type Config struct {
 	// published. It must not block.
 	OnChecksum func(rev catalog.Revision, hash uint64)
 	// MaxLevel is the highest feature level that the FSM supports. It defaults to
-	// catalog.CurrentLevel.
+	// state.CurrentLevel.
 	MaxLevel catalog.FeatureLevel
 }
 
 // FSM is the replicated state machine. It implements raft.BatchingFSM.
 type FSM struct {
 	cfg   Config
-	state atomic.Pointer[catalog.State]
+	state atomic.Pointer[state.State]
 	// index is the Raft index of the last entry received. It is updated after the state, so the
 	// state always includes the entry at this index.
 	index    atomic.Uint64
@@ -87,17 +88,17 @@ var _ raft.BatchingFSM = (*FSM)(nil)
 // New returns an FSM with an empty state at index 0.
 func New(cfg Config) *FSM {
 	if cfg.MaxLevel == 0 {
-		cfg.MaxLevel = catalog.CurrentLevel
+		cfg.MaxLevel = state.CurrentLevel
 	}
 	f := &FSM{cfg: cfg, decoder: Decoder{MaxLevel: cfg.MaxLevel}, closed: make(chan struct{})}
-	f.state.Store(catalog.NewState())
+	f.state.Store(state.New())
 	changed := make(chan struct{})
 	f.changed.Store(&changed)
 	return f
 }
 
 // State returns the last published state.
-func (f *FSM) State() *catalog.State { return f.state.Load() }
+func (f *FSM) State() *state.State { return f.state.Load() }
 
 // Replaced returns the total size in bytes of all rows that were replaced or deleted since New.
 func (f *FSM) Replaced() int64 { return f.replaced.Load() }
@@ -202,7 +203,7 @@ const maxReplaced = 32 << 20
 
 // batchRun is the outcome of applying a batch. The done field counts the entries that were applied.
 type batchRun struct {
-	tx        *catalog.Txn
+	tx        *state.Txn
 	responses []any
 	events    []*catalog.Event
 	markers   []marker
@@ -273,9 +274,9 @@ func (f *FSM) decode(entry []byte) ([]Submission, error) {
 func (f *FSM) supports(cmd catalog.Command) error {
 	var level catalog.FeatureLevel
 	switch c := cmd.(type) {
-	case catalog.SetFeatureLevel:
+	case state.SetFeatureLevel:
 		level = c.Level
-	case catalog.ActivateIncarnation:
+	case state.ActivateIncarnation:
 		level = c.Level
 	}
 	if level > f.cfg.MaxLevel {
@@ -328,7 +329,7 @@ func (f *FSM) publishState(r *batchRun, index uint64) {
 }
 
 // adopt replaces the state and index.
-func (f *FSM) adopt(s *catalog.State, index uint64) {
+func (f *FSM) adopt(s *state.State, index uint64) {
 	f.state.Store(s)
 	f.index.Store(index)
 	f.wake()

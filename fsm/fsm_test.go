@@ -18,6 +18,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // recorder is a publisher that records all calls.
@@ -46,8 +47,8 @@ func workload(t testing.TB, n int, seed uint64) []*raft.Log {
 	t.Helper()
 	fd := &feed{t: t}
 	cmds := []catalog.Command{
-		catalog.ActivateIncarnation{ClusterID: "c", Incarnation: catalog.Incarnation{Number: 1, Random: 2}, Level: 1},
-		catalog.NewTerm{Term: 1, Leader: "n1"},
+		state.ActivateIncarnation{ClusterID: "c", Incarnation: catalog.Incarnation{Number: 1, Random: 2}, Level: 1},
+		state.NewTerm{Term: 1, Leader: "n1"},
 		catalog.RegisterClient{Name: "w"},
 		catalog.CreateDatabase{Name: "shop", Properties: []catalog.Property{{Key: "b", Value: "1"}, {Key: "a", Value: "2"}}},
 		catalog.CreateTable{
@@ -57,13 +58,13 @@ func workload(t testing.TB, n int, seed uint64) []*raft.Log {
 	}
 	var logs []*raft.Log
 	for _, c := range cmds {
-		logs = append(logs, fd.log(catalog.Envelope{Wall: 1000}, c))
+		logs = append(logs, fd.log(state.Envelope{Wall: 1000}, c))
 	}
 	rnd := rand.New(rand.NewPCG(seed, 0))
 	seq := uint64(0)
 	for len(logs) < n {
 		x := rnd.Uint64() >> 3
-		env := catalog.Envelope{Wall: catalog.Millis(1000 + len(logs)), Lease: catalog.Millis(len(logs)), Actor: "w"}
+		env := state.Envelope{Wall: catalog.Millis(1000 + len(logs)), Lease: catalog.Millis(len(logs)), Actor: "w"}
 		if x%3 > 0 {
 			seq++
 			env.Client, env.Sequence, env.Ack = 1, seq, max(seq, 5)-5
@@ -81,7 +82,7 @@ func workload(t testing.TB, n int, seed uint64) []*raft.Log {
 		case 5:
 			cmd = catalog.AllocateIDs{Counter: fmt.Sprint("c", x%3), Count: 1 + x%5}
 		case 6:
-			cmd = catalog.Checksum{}
+			cmd = state.Checksum{}
 		case 7:
 			cmd = catalog.RegisterServer{
 				ID: catalog.ServerID(x % 4), DirectoryID: fmt.Sprint(x % 4), Listeners: []string{"h:1"}, TTL: 1000,
@@ -174,15 +175,15 @@ func TestFSM_HashAt(t *testing.T) {
 	var got []catalog.Revision
 	fd := newShop(t, Config{OnChecksum: func(rev catalog.Revision, _ uint64) { got = append(got, rev) }}, 0)
 	marker := fd.f.State().Revision() + 1
-	first := fd.log(catalog.Envelope{}, catalog.Checksum{})
-	batch := []*raft.Log{first, fd.log(catalog.Envelope{}, catalog.PutKV{Key: "k"})}
+	first := fd.log(state.Envelope{}, state.Checksum{})
+	batch := []*raft.Log{first, fd.log(state.Envelope{}, catalog.PutKV{Key: "k"})}
 	before := fd.f.State().Hash()
 	fd.f.ApplyBatch(batch)
 	if h, ok := fd.f.HashAt(marker); !ok || h != before || h == fd.f.State().Hash() {
 		t.Errorf("HashAt(marker) = %016x, %v, want %016x, true", h, ok, before)
 	}
 	for range keptMarkers {
-		fd.do(catalog.Checksum{})
+		fd.do(state.Checksum{})
 	}
 	if _, ok := fd.f.HashAt(marker); ok {
 		t.Errorf("the hash of the first of %d markers was not discarded", keptMarkers+1)
@@ -202,7 +203,7 @@ func TestFSM_PublishesOncePerBatch(t *testing.T) {
 	rec.revs = nil
 	config := &raft.Log{Index: fd.index + 3, Type: raft.LogConfiguration}
 	batch := []*raft.Log{
-		fd.log(catalog.Envelope{}, catalog.PutKV{Key: "a"}), fd.log(catalog.Envelope{}, catalog.PutKV{Key: "b"}), config,
+		fd.log(state.Envelope{}, catalog.PutKV{Key: "a"}), fd.log(state.Envelope{}, catalog.PutKV{Key: "b"}), config,
 	}
 	fd.index++
 	hash, before := fd.f.State().Hash(), fd.f.State().Revision()
@@ -303,7 +304,7 @@ func TestFSM_StopsAtPanic(t *testing.T) {
 		Index: fd.index, Type: raft.LogCommand,
 		Data: packed(t, catalog.PutKV{Key: "half"}, panics, catalog.PutKV{Key: "half"}),
 	}
-	broken := catalog.NewLoader() // Loader.Built does not validate the state
+	broken := state.NewLoader() // Loader.Built does not validate the state
 	broken.Add(&catalog.Table{ID: 1 << 40, Path: panics.Table})
 	ref := New(Config{})
 	ref.state.Store(broken.Built())
@@ -397,7 +398,7 @@ func TestFSM_NoAliasing(t *testing.T) {
 func TestFSM_StatesAreImmutable(t *testing.T) {
 	logs := workload(t, 300, 5)
 	f := New(Config{})
-	states := map[*catalog.State]uint64{}
+	states := map[*state.State]uint64{}
 	for len(logs) > 0 {
 		n := min(7, len(logs))
 		f.ApplyBatch(logs[:n])
@@ -417,7 +418,7 @@ func TestFSM_PublishesLargeBatchInParts(t *testing.T) {
 	rec.revs, rec.events = nil, nil
 	var batch []*raft.Log
 	for range maxReplaced/catalog.MaxValueBytes + 4 {
-		batch = append(batch, fd.log(catalog.Envelope{}, catalog.PutKV{Key: "k", Value: make([]byte, catalog.MaxValueBytes)}))
+		batch = append(batch, fd.log(state.Envelope{}, catalog.PutKV{Key: "k", Value: make([]byte, catalog.MaxValueBytes)}))
 	}
 	fd.f.ApplyBatch(batch)
 	if len(rec.revs) != 2 || len(rec.events) != len(batch) || fd.f.Index() != fd.index {

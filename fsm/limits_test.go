@@ -12,6 +12,8 @@ import (
 
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/testing/testinflate"
 	"github.com/stavedb/stave/internal/wire"
@@ -38,7 +40,7 @@ var clientGrowth = map[catalog.Kind]int64{catalog.KindWriteZnodes: 2 << 20, cata
 
 // roundTrip returns a command as a node would decode it from the log.
 func roundTrip(cmd catalog.Command) (catalog.Command, error) {
-	entry, err := fsm.AppendEntry(nil, catalog.Envelope{}, cmd)
+	entry, err := fsm.AppendEntry(nil, state.Envelope{}, cmd)
 	if err != nil {
 		return nil, err
 	}
@@ -51,23 +53,23 @@ func roundTrip(cmd catalog.Command) (catalog.Command, error) {
 
 // apply applies commands as one batch, and returns the last command's result. The lease clock is
 // late enough for every lease created by testinflate.Setup to expire.
-func apply(s *catalog.State, cmds ...catalog.Command) (_ *catalog.State, res catalog.Result) {
+func apply(s *state.State, cmds ...catalog.Command) (_ *state.State, res catalog.Result) {
 	tx := s.Begin()
 	for _, cmd := range cmds {
-		env := catalog.Envelope{Wall: 1}
+		env := state.Envelope{Wall: 1}
 		if k := cmd.Kind(); k == catalog.KindExpireServers || k == catalog.KindExpireClients {
 			env.Lease = s.Cluster().Lease + catalog.ClientTTL
 		}
 		if k := cmd.Kind(); k == catalog.KindWriteZnodes || k == catalog.KindWriteZnodesPart {
 			env.Client, env.Sequence = s.Cluster().NextClient-1, 1 // the session that the samples function opens
-			env.Actor = catalog.ZooKeeperActor
+			env.Actor = state.ZooKeeperActor
 		}
 		res, _ = tx.Apply(tx.View().Revision()+1, env, cmd)
 	}
 	return tx.Publish(), res
 }
 
-func mustApply(tb testing.TB, s *catalog.State, cmds ...catalog.Command) *catalog.State {
+func mustApply(tb testing.TB, s *state.State, cmds ...catalog.Command) *state.State {
 	tb.Helper()
 	for _, cmd := range cmds {
 		var res catalog.Result
@@ -79,7 +81,7 @@ func mustApply(tb testing.TB, s *catalog.State, cmds ...catalog.Command) *catalo
 }
 
 // withRoom sets the quota to the current usage plus the given number of bytes.
-func withRoom(tb testing.TB, s *catalog.State, room int64) *catalog.State {
+func withRoom(tb testing.TB, s *state.State, room int64) *state.State {
 	tb.Helper()
 	return mustApply(tb, s, catalog.SetLimits{Limits: catalog.Limits{Bytes: uint64(s.Usage().Data + room)}})
 }
@@ -92,14 +94,14 @@ func allocated(f func()) int64 {
 	return int64(after.TotalAlloc - before.TotalAlloc)
 }
 
-func populated(tb testing.TB) *catalog.State {
+func populated(tb testing.TB) *state.State {
 	tb.Helper()
-	s := mustApply(tb, catalog.NewState(), catalog.SetFeatureLevel{Level: catalog.CurrentLevel}, catalog.RegisterClient{})
+	s := mustApply(tb, state.New(), state.SetFeatureLevel{Level: state.CurrentLevel}, catalog.RegisterClient{})
 	return mustApply(tb, s, testinflate.Setup()...)
 }
 
 // onePart returns all rows of a state as a single part of the given restore.
-func onePart(tb testing.TB, restore catalog.Revision, s *catalog.State) catalog.RestorePart {
+func onePart(tb testing.TB, restore catalog.Revision, s *state.State) state.RestorePart {
 	tb.Helper()
 	parts, err := s.RestoreParts(math.MaxInt)
 	if err != nil {
@@ -111,12 +113,12 @@ func onePart(tb testing.TB, restore catalog.Revision, s *catalog.State) catalog.
 
 // A sample is a valid command together with a state in which it has an effect.
 type sample struct {
-	state *catalog.State
+	state *state.State
 	cmd   catalog.Command
 }
 
 // samples returns the samples of a kind. It fails if there are none.
-func samples(tb testing.TB, s *catalog.State, kind catalog.Kind) (out []sample) {
+func samples(tb testing.TB, s *state.State, kind catalog.Kind) (out []sample) {
 	tb.Helper()
 	if kind == catalog.KindReportLogs { // after unclean restarts, all buckets wait for reports
 		s = failedOver(tb, mustApply(tb, s, testinflate.Server(1), testinflate.Server(2), testinflate.Server(3)))
@@ -126,42 +128,42 @@ func samples(tb testing.TB, s *catalog.State, kind catalog.Kind) (out []sample) 
 		return public[slices.IndexFunc(public, func(c catalog.Command) bool { return c.Kind() == k })]
 	}
 	server, _ := s.Server(1)
-	var client *catalog.Client
+	var client *state.Client
 	for client = range s.Clients() {
 	}
-	empty := catalog.NewState()
+	empty := state.New()
 	restore := s.Revision() + 1
-	begin := catalog.BeginRestore{}
+	begin := state.BeginRestore{}
 	part := onePart(tb, restore, empty)
-	member := catalog.AnnounceMember{NodeID: "n1", Level: catalog.CurrentLevel}
-	attach := catalog.AttachSession{PasswordHash: make([]byte, catalog.SessionHashBytes), TTL: catalog.MinClientTTL}
+	member := state.AnnounceMember{NodeID: "n1", Level: state.CurrentLevel}
+	attach := state.AttachSession{PasswordHash: make([]byte, state.SessionHashBytes), TTL: catalog.MinClientTTL}
 	internal := []catalog.Command{
 		attach,
-		catalog.WriteZnodes{Identities: []catalog.ZnodeIdentity{catalog.Anyone}, Ops: []catalog.ZnodeOp{{
-			Type: catalog.CreateZnode, Path: "/a", Mode: catalog.ModeSequential,
-			ACL: []catalog.ZnodeACL{{Permissions: catalog.ZnodeAll, Identity: catalog.Anyone}},
+		state.WriteZnodes{Identities: []znode.Identity{znode.Anyone}, Ops: []znode.Op{{
+			Type: znode.Create, Path: "/a", Mode: znode.ModeSequential,
+			ACL: []znode.ACL{{Permissions: znode.PermAll, Identity: znode.Anyone}},
 		}}},
-		catalog.WriteZnodesPart{Reserve: 2 << 20, Data: []byte{1}},
-		catalog.ExpireZnodes{},
-		catalog.NewTerm{Term: 1},
-		catalog.ActivateIncarnation{Incarnation: catalog.Incarnation{Number: 1}},
-		catalog.SetFeatureLevel{},
-		catalog.Checksum{},
+		state.WriteZnodesPart{Reserve: 2 << 20, Data: []byte{1}},
+		state.ExpireZnodes{},
+		state.NewTerm{Term: 1},
+		state.ActivateIncarnation{Incarnation: catalog.Incarnation{Number: 1}},
+		state.SetFeatureLevel{},
+		state.Checksum{},
 		member,
-		catalog.ForgetMember{NodeID: "n1"},
+		state.ForgetMember{NodeID: "n1"},
 		begin, part,
-		catalog.CommitRestore{Restore: restore, Incarnation: catalog.Incarnation{Number: 1}, Parts: 1, Hash: empty.Hash()},
-		catalog.AbortRestore{Restore: restore},
-		catalog.RenewLeases{
+		state.CommitRestore{Restore: restore, Incarnation: catalog.Incarnation{Number: 1}, Parts: 1, Hash: empty.Hash()},
+		state.AbortRestore{Restore: restore},
+		state.RenewLeases{
 			Leases: []catalog.Lease{{ID: 1, Incarnation: server.Incarnation}}, Clients: []catalog.ClientID{client.ID},
 		},
 		expiry(s, 1),
-		catalog.StepFailover{},
-		catalog.StepRebalance{ID: "plan"},
-		catalog.PurgeDropped{Max: 4096},
+		state.StepFailover{},
+		state.StepRebalance{ID: "plan"},
+		state.PurgeDropped{Max: 4096},
 		catalog.RegisterClient{},
 		catalog.UnregisterClient{ID: client.ID},
-		catalog.ExpireClients{Clients: []catalog.ClientActivity{{ID: client.ID, ActiveRevision: client.ActiveRevision}}},
+		state.ExpireClients{Clients: []state.ClientActivity{{ID: client.ID, ActiveRevision: client.ActiveRevision}}},
 	}
 	long, _ := s.Table(testinflate.LongTable)
 	s = mustApply(tb, s, map[catalog.Kind][]catalog.Command{
@@ -190,24 +192,24 @@ func samples(tb testing.TB, s *catalog.State, kind catalog.Kind) (out []sample) 
 	return out
 }
 
-func expiry(s *catalog.State, ids ...catalog.ServerID) (c catalog.ExpireServers) {
+func expiry(s *state.State, ids ...catalog.ServerID) (c state.ExpireServers) {
 	for _, id := range ids {
 		v, _ := s.Server(id)
-		c.Servers = append(c.Servers, catalog.Expiry{ID: id, Incarnation: v.Incarnation, RenewRevision: v.RenewRevision})
+		c.Servers = append(c.Servers, state.Expiry{ID: id, Incarnation: v.Incarnation, RenewRevision: v.RenewRevision})
 	}
 	return c
 }
 
 // failedOver completes all failovers.
-func failedOver(tb testing.TB, s *catalog.State) *catalog.State {
+func failedOver(tb testing.TB, s *state.State) *state.State {
 	tb.Helper()
 	for s.FailingOver() {
-		s = mustApply(tb, s, catalog.StepFailover{})
+		s = mustApply(tb, s, state.StepFailover{})
 	}
 	return s
 }
 
-func dropPartitions(s *catalog.State, t *catalog.Table, limit int) catalog.DropPartitions {
+func dropPartitions(s *state.State, t *catalog.Table, limit int) catalog.DropPartitions {
 	c := catalog.DropPartitions{Table: t.Path}
 	for p := range s.Partitions(t.ID, "") {
 		c.IDs = append(c.IDs, p.ID)
@@ -307,7 +309,7 @@ func inflateField(base catalog.Command, field, limit int) catalog.Command {
 func TestApply_InflatedCommandsStayWithinLimits(t *testing.T) {
 	const scale = 16
 	s := populated(t)
-	for _, kind := range catalog.Kinds() {
+	for _, kind := range state.Kinds() {
 		t.Run(kind.String(), func(t *testing.T) {
 			var worst int64
 			for _, c := range samples(t, s, kind) {
@@ -316,8 +318,8 @@ func TestApply_InflatedCommandsStayWithinLimits(t *testing.T) {
 					mustApply(t, roomy, c.cmd)
 				}
 				inflated(t, c.cmd, scale, func(name string, cmd catalog.Command) {
-					for _, before := range []*catalog.State{roomy, full} {
-						var after *catalog.State
+					for _, before := range []*state.State{roomy, full} {
+						var after *state.State
 						var res catalog.Result
 						bytes, limit := allocated(func() { after, res = apply(before, cmd) }), int64(maxApplyBytes)
 						if scaled(name) && res.Code != catalog.Done && res.Code != catalog.ErrNoSpace {
@@ -364,7 +366,7 @@ func TestApply_RejectsBatchCheaplyAtQuota(t *testing.T) {
 		}
 		for _, room := range []int64{0, 15 * partitionBytes, 40 * partitionBytes} {
 			before := withRoom(t, s, room)
-			var after *catalog.State
+			var after *state.State
 			var last catalog.Result
 			bytes := allocated(func() { after, last = apply(before, batch...) })
 			if last.Code != catalog.ErrNoSpace || after.Usage().Data > before.Quota() {

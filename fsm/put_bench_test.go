@@ -9,6 +9,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // BenchmarkPut applies one 200-byte put per entry in batches of 64, with and without deduplication.
@@ -26,7 +27,7 @@ func BenchmarkPut(b *testing.B) {
 				for ; i < b.N && len(batches) < 500; i += benchBatch {
 					logs := make([]*raft.Log, benchBatch)
 					for j := range logs {
-						env := catalog.Envelope{Lease: 1000, Wall: 1_700_000_000_000}
+						env := state.Envelope{Lease: 1000, Wall: 1_700_000_000_000}
 						if client != 0 {
 							seq := uint64(i + j + 1)
 							env.Client, env.Sequence, env.Ack = client, seq, max(seq, 32)-32
@@ -46,7 +47,7 @@ func BenchmarkPut(b *testing.B) {
 		})
 	}
 	b.Run("checksum", func(b *testing.B) {
-		entry := mustEntry(b, catalog.Envelope{Client: 1, Sequence: 1}, catalog.PutKV{Key: "k00001", Value: value})
+		entry := mustEntry(b, state.Envelope{Client: 1, Sequence: 1}, catalog.PutKV{Key: "k00001", Value: value})
 		for b.Loop() {
 			if err := VerifyEntry(entry); err != nil {
 				b.Fatal(err)

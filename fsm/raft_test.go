@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // node is a Raft node that can be restarted with the same stores.
@@ -70,7 +71,7 @@ func TestRaft_SnapshotRestart(t *testing.T) {
 		awaitLeader(t, r)
 		var futures []raft.ApplyFuture
 		for range 5000 {
-			futures = append(futures, r.Apply(mustEntry(t, catalog.Envelope{}, catalog.AllocateIDs{Counter: "c", Count: 1}), 0))
+			futures = append(futures, r.Apply(mustEntry(t, state.Envelope{}, catalog.AllocateIDs{Counter: "c", Count: 1}), 0))
 		}
 		for i, future := range futures {
 			if err := future.Error(); err != nil {
@@ -91,7 +92,7 @@ func TestRaft_SnapshotRestart(t *testing.T) {
 		if err := r.Snapshot().Error(); err != nil {
 			t.Fatal(err)
 		}
-		last := r.Apply(mustEntry(t, catalog.Envelope{}, catalog.PutKV{Key: "after"}), 0)
+		last := r.Apply(mustEntry(t, state.Envelope{}, catalog.PutKV{Key: "after"}), 0)
 		if err := last.Error(); err != nil {
 			t.Fatal(err)
 		}
@@ -133,9 +134,9 @@ func TestRaft_StopsAgainAfterRestart(t *testing.T) {
 					t.Fatal(err)
 				}
 				awaitLeader(t, r)
-				r.Apply(mustEntry(t, catalog.Envelope{}, catalog.PutKV{Key: "before"}), 0)
+				r.Apply(mustEntry(t, state.Envelope{}, catalog.PutKV{Key: "before"}), 0)
 				r.Apply(seal([]byte{formatV1, 0, 1, 0x7e, 1, 0x90, 0x90}), 0)
-				r.Apply(mustEntry(t, catalog.Envelope{}, catalog.PutKV{Key: "behind"}), 0)
+				r.Apply(mustEntry(t, state.Envelope{}, catalog.PutKV{Key: "behind"}), 0)
 			}
 			_, err := f.Wait(t.Context(), 1_000_000)
 			stop, ok := f.Err().(*StopError) //nolint:errorlint // Err is documented to return this type

@@ -7,23 +7,24 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // restoreOf returns the commands that replace the state named "now". The restore has no grace
 // period. The parts are small, so some rows span several parts.
-func restoreOf(st, now *catalog.State, inc catalog.Incarnation) []catalog.Command {
+func restoreOf(st, now *state.State, inc catalog.Incarnation) []catalog.Command {
 	id := now.Revision() + 1
 	st = now.PrepareRestore(st, inc)
 	parts, err := st.RestoreParts(100)
 	if err != nil {
 		panic(err)
 	}
-	out := []catalog.Command{catalog.BeginRestore{}}
+	out := []catalog.Command{state.BeginRestore{}}
 	for _, part := range parts {
 		part.Restore = id
 		out = append(out, part)
 	}
-	return append(out, catalog.CommitRestore{
+	return append(out, state.CommitRestore{
 		Restore: id, Incarnation: inc, Grace: catalog.Some[catalog.Millis](0),
 		Revision: st.Revision(), Hash: st.Hash(), Parts: uint32(len(parts)),
 	})
@@ -31,7 +32,7 @@ func restoreOf(st, now *catalog.State, inc catalog.Incarnation) []catalog.Comman
 
 // The restoring function returns an FSM that has rows and a term. It also returns a state to
 // restore into the FSM. That state comes from another cluster and has a higher revision.
-func restoring(t *testing.T, cfg Config) (*feed, *catalog.State) {
+func restoring(t *testing.T, cfg Config) (*feed, *state.State) {
 	t.Helper()
 	src := newShop(t, Config{}, 3)
 	for i := range 30 {
@@ -39,11 +40,11 @@ func restoring(t *testing.T, cfg Config) (*feed, *catalog.State) {
 	}
 	src.do(catalog.AllocateIDs{Counter: "both", Count: 5})
 	fd := &feed{t: t, f: New(cfg)}
-	fd.do(catalog.ActivateIncarnation{ClusterID: "own", Incarnation: catalog.Incarnation{Number: 7}, Level: 1})
-	fd.do(catalog.AnnounceMember{NodeID: "m1", Level: 1})
-	fd.do(catalog.NewTerm{Term: 9, Leader: "m1"})
+	fd.do(state.ActivateIncarnation{ClusterID: "own", Incarnation: catalog.Incarnation{Number: 7}, Level: 1})
+	fd.do(state.AnnounceMember{NodeID: "m1", Level: 1})
+	fd.do(state.NewTerm{Term: 9, Leader: "m1"})
 	fd.do(catalog.SetMemberSettings{Voters: catalog.Some[uint32](3)})
-	fd.do(catalog.AllocateIDs{Counter: "both", Count: 3 * catalog.RestoreGap})
+	fd.do(catalog.AllocateIDs{Counter: "both", Count: 3 * state.RestoreGap})
 	fd.do(catalog.AllocateIDs{Counter: "own", Count: 2})
 	fd.do(catalog.PutKV{Key: "before"})
 	return fd, src.f.State()
@@ -79,8 +80,8 @@ func TestRestoreCommands(t *testing.T) {
 		t.Errorf("cluster after the restore = %+v, was %+v; want a new incarnation with the same ID, leader and settings", c,
 			was)
 	}
-	if c.Held() != catalog.AgeHold {
-		t.Errorf("restored rows are protected from age-based deletion for %d ms, want %d", c.Held(), catalog.AgeHold)
+	if c.Held() != state.AgeHold {
+		t.Errorf("restored rows are protected from age-based deletion for %d ms, want %d", c.Held(), state.AgeHold)
 	}
 	if st.Revision() <= max(before, src.Revision()) || st.Restore() != nil {
 		t.Errorf("revision = %d, want more than both %d and %d; restore in progress = %v, want nil", st.Revision(), before,
@@ -93,11 +94,11 @@ func TestRestoreCommands(t *testing.T) {
 		t.Error("the restore removed the member")
 	}
 	from := src.Cluster()
-	if c.NextTable < from.NextTable+catalog.RestoreGap || c.NextPartition < from.NextPartition+catalog.RestoreGap {
+	if c.NextTable < from.NextTable+state.RestoreGap || c.NextPartition < from.NextPartition+state.RestoreGap {
 		t.Errorf("next table ID = %d, next partition ID = %d, want at least RestoreGap above %d and %d", c.NextTable,
 			c.NextPartition, from.NextTable, from.NextPartition)
 	}
-	for name, want := range map[string]uint64{"both": 3 * catalog.RestoreGap, "own": 2} {
+	for name, want := range map[string]uint64{"both": 3 * state.RestoreGap, "own": 2} {
 		if n, ok := st.Counter(name); !ok || n.Next < want {
 			t.Errorf("counter %s = %+v, want Next to be at least %d", name, n, want)
 		}
@@ -143,11 +144,11 @@ func TestRestoreCommands_ServerIncarnations(t *testing.T) {
 // cluster's coordinator epoch is at least as high as the bucket's coordinator epoch.
 func TestRestoreCommands_CoordinatorEpoch(t *testing.T) {
 	src := newShop(t, Config{}, 3)
-	src.do(catalog.NewTerm{Term: 2, Leader: "n2"})
+	src.do(state.NewTerm{Term: 2, Leader: "n2"})
 	src.do(catalog.CreatePartitions{Table: "shop.orders", Specs: spec("p")})
 	fd := &feed{t: t, f: New(Config{})}
-	fd.do(catalog.ActivateIncarnation{ClusterID: "own", Incarnation: catalog.Incarnation{Number: 7}, Level: 1})
-	fd.do(catalog.NewTerm{Term: 1, Leader: "m1"})
+	fd.do(state.ActivateIncarnation{ClusterID: "own", Incarnation: catalog.Incarnation{Number: 7}, Level: 1})
+	fd.do(state.NewTerm{Term: 1, Leader: "m1"})
 	for _, c := range restoreOf(src.f.State(), fd.f.State(), catalog.Incarnation{Number: 100}) {
 		fd.do(c)
 	}
@@ -185,7 +186,7 @@ func TestRestoreCommands_Snapshot(t *testing.T) {
 	var logs []*raft.Log
 	for _, c := range cmds {
 		files = append(files, persisted(t, fd.f))
-		logs = append(logs, fd.log(catalog.Envelope{}, c))
+		logs = append(logs, fd.log(state.Envelope{}, c))
 		fd.f.Apply(logs[len(logs)-1])
 	}
 	want := persisted(t, fd.f)
@@ -220,21 +221,21 @@ func TestRestoreCommands_Rejections(t *testing.T) {
 			return append(c[:len(c)-2:len(c)-2], c[len(c)-1])
 		}, catalog.ErrVersionConflict},
 		{"a row is missing", func(c []catalog.Command) []catalog.Command {
-			last, _ := c[len(c)-2].(catalog.RestorePart)
+			last, _ := c[len(c)-2].(state.RestorePart)
 			last.Data = nil
 			c[len(c)-2] = last
 			return c
 		}, catalog.ErrCorruptMessage},
 		{"another term", func(c []catalog.Command) []catalog.Command {
-			return append(c[:len(c)-1:len(c)-1], catalog.NewTerm{Term: 10, Leader: "m2"}, c[len(c)-1])
+			return append(c[:len(c)-1:len(c)-1], state.NewTerm{Term: 10, Leader: "m2"}, c[len(c)-1])
 		}, catalog.ErrVersionConflict},
 		{"aborted", func(c []catalog.Command) []catalog.Command {
 			//nolint:errcheck,forcetypeassert // the last command is a CommitRestore
-			id := c[len(c)-1].(catalog.CommitRestore).Restore
-			return append(c[:len(c)-1:len(c)-1], catalog.AbortRestore{Restore: id}, c[len(c)-1])
+			id := c[len(c)-1].(state.CommitRestore).Restore
+			return append(c[:len(c)-1:len(c)-1], state.AbortRestore{Restore: id}, c[len(c)-1])
 		}, catalog.ErrVersionConflict},
 		{"incarnation", func(c []catalog.Command) []catalog.Command {
-			last, _ := c[len(c)-1].(catalog.CommitRestore)
+			last, _ := c[len(c)-1].(state.CommitRestore)
 			last.Incarnation.Number = 7
 			c[len(c)-1] = last
 			return c
@@ -244,7 +245,7 @@ func TestRestoreCommands_Rejections(t *testing.T) {
 			fd, src := restoring(t, Config{})
 			var last catalog.Result
 			for _, c := range tt.change(restoreOf(src, fd.f.State(), inc)) {
-				last = results(fd.f.Apply(fd.log(catalog.Envelope{}, c)))[0]
+				last = results(fd.f.Apply(fd.log(state.Envelope{}, c)))[0]
 			}
 			_, there := fd.f.State().KeyValue("before")
 			if last.Code != tt.want || !there || fd.f.State().Incarnation().Number != 7 {

@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/testing/testfill"
 	"github.com/stavedb/stave/snapshots"
 	"github.com/stavedb/stave/watch"
@@ -126,7 +127,7 @@ func (b *failingSink) Write(p []byte) (int, error) {
 // snapshot's index and revision.
 func TestRestore(t *testing.T) {
 	src := newShop(t, Config{}, 3)
-	src.do(catalog.Checksum{})
+	src.do(state.Checksum{})
 	src.f.Apply(&raft.Log{Index: src.f.Index() + 5, Type: raft.LogConfiguration})
 	file := persisted(t, src.f)
 	tests := []struct {
@@ -174,7 +175,7 @@ func TestRestore(t *testing.T) {
 
 // The log entry of a rescale is a few dozen bytes long, regardless of the number of partitions.
 func TestRescale_EntrySize(t *testing.T) {
-	data := mustEntry(t, *testfill.New[catalog.Envelope](1, false), catalog.RescaleTable{
+	data := mustEntry(t, *testfill.New[state.Envelope](1, false), catalog.RescaleTable{
 		Table: "a_database_with_a_long_name.a_table_with_a_long_name", TableID: catalog.Some[catalog.TableID](1 << 40),
 		Buckets: 4096, ExpectedEpoch: catalog.Some[catalog.Epoch](1 << 40),
 	})

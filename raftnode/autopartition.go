@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/autopartition"
 )
 
@@ -68,7 +69,7 @@ func (a *autoPartitions) run(ctx context.Context, l *leadership) error {
 // The due method returns the commands that are due. If the "all" argument is false, it considers
 // only the tables that changed since the last check. For each table, partitions are dropped before
 // new ones are created. No partition is dropped while deletions are suspended after a clock jump.
-func (a *autoPartitions) due(st *catalog.State, clocks catalog.Clocks, all bool) (list []autoCommand, more bool) {
+func (a *autoPartitions) due(st *state.State, clocks catalog.Clocks, all bool) (list []autoCommand, more bool) {
 	for t := range st.TablesByID() {
 		if !t.AutoPartitioned() || !all && t.Revision <= a.seen {
 			continue
@@ -173,7 +174,7 @@ func (a *autoPartitions) recordFailure(t *catalog.Table, e *catalog.Error) {
 
 // failureSummary returns an error that lists the tables for which automatic partitioning is
 // failing, each with its reason. It returns nil if there are no such tables.
-func (a *autoPartitions) failureSummary(st *catalog.State) error {
+func (a *autoPartitions) failureSummary(st *state.State) error {
 	var errs []string
 	for _, id := range slices.Sorted(maps.Keys(a.failures)) {
 		if t, ok := st.TableByID(id); ok {

@@ -11,6 +11,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/autopartition"
 )
 
@@ -39,7 +40,7 @@ func timeTable(path, unit string, precreate, retention int) catalog.CreateTable 
 
 // createdPartitions returns how many times each partition of a table was created, including
 // partitions that were dropped later. It also returns the names of the existing partitions.
-func createdPartitions(st *catalog.State, t *catalog.Table) (times map[string]int, live []string) {
+func createdPartitions(st *state.State, t *catalog.Table) (times map[string]int, live []string) {
 	times = map[string]int{}
 	for p := range st.Partitions(t.ID, "") {
 		times[p.Name]++
@@ -229,7 +230,7 @@ func TestNode_AutoPartition_Validation(t *testing.T) {
 		c.propose(c.followers()[0], create(hour(100*time.Hour)))
 		reg := c.propose(c.leader(), catalog.RegisterClient{Name: "test"})
 		id, _ := reg.FirstID()
-		env := catalog.Envelope{Client: catalog.ClientID(id), Sequence: 1}
+		env := state.Envelope{Client: catalog.ClientID(id), Sequence: 1}
 		now := create(hour(0))
 		first, err := c.leader().Submit(c.timeout(5*time.Second), env, now)
 		if err != nil {

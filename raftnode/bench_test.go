@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // BenchmarkSubmit puts keys on the leader of a three-node, in-process cluster that uses TCP and
@@ -30,7 +31,7 @@ func BenchmarkSubmit(b *testing.B) {
 				wg.Go(func() {
 					for i := next.Add(1); i <= int64(b.N); i = next.Add(1) {
 						put := catalog.PutKV{Key: fmt.Sprint("k", i%10_000), Value: value}
-						if _, err := l.Submit(b.Context(), catalog.Envelope{}, put); err != nil {
+						if _, err := l.Submit(b.Context(), state.Envelope{}, put); err != nil {
 							b.Errorf("put %d: %v", i, err)
 							return
 						}
@@ -113,7 +114,7 @@ func benchNodes(b *testing.B) (leader, follower *Node) {
 	}
 	for deadline := time.Now().Add(20 * time.Second); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
 		for i, n := range all {
-			if _, err := n.Submit(b.Context(), catalog.Envelope{}, catalog.PutKV{Key: "first"}); err == nil &&
+			if _, err := n.Submit(b.Context(), state.Envelope{}, catalog.PutKV{Key: "first"}); err == nil &&
 				n.Status().Role == "leader" {
 				return n, all[(i+1)%len(all)]
 			} else if err != nil && !errors.Is(err, ErrNotLeader) && !errors.Is(err, ErrUnavailable) {

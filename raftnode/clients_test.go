@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // A client expires if it sends no command for the duration of its TTL. Time without a leader does
@@ -19,7 +20,7 @@ func TestNode_ClientsExpire(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		register := func(ttl catalog.Millis) {
 			t.Helper()
-			if _, err := c.leader().Submit(c.timeout(5*time.Second), catalog.Envelope{},
+			if _, err := c.leader().Submit(c.timeout(5*time.Second), state.Envelope{},
 				catalog.RegisterClient{TTL: ttl}); err != nil {
 				t.Fatal(err)
 			}

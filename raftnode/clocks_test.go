@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // jumpClock is a Clock whose wall time can be changed.
@@ -197,10 +198,10 @@ func TestNode_DropsDelayedAfterOutage(t *testing.T) {
 
 		l := c.leader().leading()
 		synctest.Wait() // now advance both clocks past the delay
-		clock.ahead.Add(int64(catalog.AgeHold) * int64(time.Millisecond))
+		clock.ahead.Add(int64(state.AgeHold) * int64(time.Millisecond))
 		l.clock.setOffset(0)
 		l.clock.mu.Lock()
-		l.clock.lease += time.Duration(catalog.AgeHold) * time.Millisecond
+		l.clock.lease += time.Duration(state.AgeHold) * time.Millisecond
 		l.clock.mu.Unlock()
 		time.Sleep(2 * autoPartitionInterval)
 		if n, h := count(), c.leader().Status().Health; n != 1 || len(h) != 0 {

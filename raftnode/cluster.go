@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/consensus"
 	"github.com/stavedb/stave/snapshots"
 )
@@ -66,7 +67,7 @@ func (n *Node) PromoteMember(ctx context.Context, id string) error {
 	}
 	// The node's disk may have failed since the last entry, so require it to store a new entry
 	// first.
-	if _, err := n.proposeFenced(ctx, l, catalog.Checksum{}); err != nil {
+	if _, err := n.proposeFenced(ctx, l, state.Checksum{}); err != nil {
 		return err
 	}
 	if err := n.caughtUp(ctx, id); err != nil {
@@ -141,7 +142,7 @@ func (n *Node) RemoveMember(ctx context.Context, id string) error {
 			return n.callError(err)
 		}
 	}
-	_, err = n.proposeFenced(ctx, l, catalog.ForgetMember{NodeID: id})
+	_, err = n.proposeFenced(ctx, l, state.ForgetMember{NodeID: id})
 	n.nextChanges.Store(nil) // the cached list of planned changes may still mention the removed member
 	if err != nil && known {
 		return partlyApplied("node %s was removed, but its member record may remain; repeat the removal: %s", id, err)
@@ -170,7 +171,7 @@ func (n *Node) TransferLeadership(ctx context.Context, id string) error {
 // A node that has had no quorum since it restarted has not applied the tail of its log, so Snapshot
 // returns ErrUnavailable. In that case, use ReplayDir, which includes the tail. All other errors
 // come from Read or from writing to w.
-func (n *Node) Snapshot(ctx context.Context, consistency Consistency, w io.Writer) (*catalog.State, error) {
+func (n *Node) Snapshot(ctx context.Context, consistency Consistency, w io.Writer) (*state.State, error) {
 	if from, to := n.replica.Unapplied(); to > 0 && consistency.kind != kindLinearizable {
 		return nil, unavailable(
 			"node %s cannot apply log entries %d to %d, which may be acknowledged writes, until a leader is elected; "+

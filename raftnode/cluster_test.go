@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/memnet"
 )
 
@@ -171,7 +172,7 @@ func (c *cluster) converge() {
 }
 
 func (c *cluster) difference() string {
-	var first *catalog.State
+	var first *state.State
 	for id, n := range c.nodes {
 		st := n.fsm.State()
 		if first == nil {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 const (
@@ -39,7 +40,7 @@ type marker struct {
 }
 
 // writeMarker is the leader task that writes checksum markers.
-func (n *Node) writeMarker(st *catalog.State, _ catalog.Clocks) (catalog.Command, bool) {
+func (n *Node) writeMarker(st *state.State, _ catalog.Clocks) (catalog.Command, bool) {
 	var last marker
 	if m := n.marker.Load(); m != nil {
 		last = *m
@@ -49,7 +50,7 @@ func (n *Node) writeMarker(st *catalog.State, _ catalog.Clocks) (catalog.Command
 		(now <= last.revision+1 || n.cfg.Clock.Monotonic()-last.at < checksumInterval) {
 		return nil, false
 	}
-	return catalog.Checksum{}, false
+	return state.Checksum{}, false
 }
 
 // compareStates compares this node's state with the other members' states at each checksum marker.
@@ -60,7 +61,7 @@ func (n *Node) compareStates() {
 		switch m := n.marker.Load(); {
 		case m == nil:
 			ctx, cancel := context.WithTimeout(n.replica.Context(), announceTimeout)
-			_, _ = n.submitInternal(ctx, catalog.Checksum{}) //nolint:errcheck // retried until a marker is applied
+			_, _ = n.submitInternal(ctx, state.Checksum{}) //nolint:errcheck // retried until a marker is applied
 			cancel()
 		case m.revision != done && n.compareAt(m.revision):
 			done = m.revision

@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/consensus"
 )
@@ -17,7 +18,7 @@ import (
 // The diverging function returns an option that makes the specified node apply a different command
 // than the other nodes.
 func diverging(t *testing.T, bad *atomic.Pointer[string]) func(*Config) {
-	own, err := fsm.AppendEntry(nil, catalog.Envelope{}, catalog.PutKV{Key: "own", Value: []byte("x")})
+	own, err := fsm.AppendEntry(nil, state.Envelope{}, catalog.PutKV{Key: "own", Value: []byte("x")})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -54,7 +55,7 @@ func TestNode_DivergedIsFenced(t *testing.T) {
 				name.Store(&bad.cfg.ID)
 				c.writeRaw(c.leader(), 3)
 				l := c.leader()
-				if _, err := l.proposeFenced(c.timeout(5*time.Second), l.leading(), catalog.Checksum{}); err != nil {
+				if _, err := l.proposeFenced(c.timeout(5*time.Second), l.leading(), state.Checksum{}); err != nil {
 					t.Fatal(err)
 				}
 				time.Sleep(10 * time.Second)
@@ -103,7 +104,7 @@ func TestNode_DivergedIsFenced(t *testing.T) {
 func (c *cluster) writeRaw(n *Node, count int) {
 	c.t.Helper()
 	for range count {
-		if _, err := n.Submit(c.timeout(10*time.Second), catalog.Envelope{},
+		if _, err := n.Submit(c.timeout(10*time.Second), state.Envelope{},
 			catalog.PutKV{Key: "raw", Value: []byte("y")}); err != nil && !errors.Is(err, ErrOutcomeUnknown) {
 			c.t.Fatal(err)
 		}

@@ -15,6 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/configerr"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
@@ -150,7 +151,7 @@ func (c Config) withDefaults() Config {
 	c.MaxInFlight = cmp.Or(c.MaxInFlight, 32<<20)
 	c.ContainerRetention = cmp.Or(c.ContainerRetention, 24*time.Hour)
 	c.QuotaBytes = cmp.Or(c.QuotaBytes, QuotaFor(c.MemoryBytes))
-	c.featureLevel = cmp.Or(c.featureLevel, catalog.CurrentLevel)
+	c.featureLevel = cmp.Or(c.featureLevel, state.CurrentLevel)
 	c.AdvertiseRaft = cmp.Or(c.AdvertiseRaft, c.RaftAddr)
 	if c.Network == nil {
 		c.Network = raftnet.TCP{}

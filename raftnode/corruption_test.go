@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 )
@@ -40,7 +41,7 @@ func snapshotDirs(t *testing.T, cfg Config) []string {
 
 // withSnapshots makes a single node take two snapshots while retaining the log entries after the
 // older one. It then stops the node and returns the node's state.
-func withSnapshots(t *testing.T, c *cluster) *catalog.State {
+func withSnapshots(t *testing.T, c *cluster) *state.State {
 	t.Helper()
 	n := c.leader()
 	for i := range 150 {

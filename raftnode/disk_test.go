@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 )
 
@@ -161,7 +162,7 @@ func TestNode_CloseWhileDiskHangs(t *testing.T) {
 				ended := make(chan error, 20)
 				for i := range cap(ended) {
 					go func() {
-						_, err := n.Submit(c.timeout(time.Minute), catalog.Envelope{}, catalog.CreateDatabase{Name: fmt.Sprint("d", i)})
+						_, err := n.Submit(c.timeout(time.Minute), state.Envelope{}, catalog.CreateDatabase{Name: fmt.Sprint("d", i)})
 						ended <- err
 					}()
 				}

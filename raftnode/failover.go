@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/consensus"
 )
 
@@ -19,7 +20,7 @@ const failoverInterval = 100 * time.Millisecond
 func (n *Node) failOver(ctx context.Context, l *leadership) error {
 	for n.fsm.State().FailingOver() {
 		start := time.Now()
-		if _, err := n.proposeFenced(ctx, l, catalog.StepFailover{}); err != nil {
+		if _, err := n.proposeFenced(ctx, l, state.StepFailover{}); err != nil {
 			return err
 		}
 		if err := consensus.Sleep(ctx, min(time.Since(start), failoverInterval)); err != nil {
@@ -32,7 +33,7 @@ func (n *Node) failOver(ctx context.Context, l *leadership) error {
 // balanceLeaders returns a leader task that gradually returns bucket leadership to the preferred
 // replicas.
 func (n *Node) balanceLeaders() func(context.Context, *leadership) error {
-	var balancer catalog.LeaderBalancer
+	var balancer state.LeaderBalancer
 	return func(ctx context.Context, l *leadership) error {
 		if n.cfg.DisableLeaderBalancing {
 			return nil

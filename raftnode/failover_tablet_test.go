@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/watch"
 )
 
@@ -46,7 +47,7 @@ func failOverInSteps(t *testing.T, killLeader bool) {
 			c.net.Delay(from, to, 40*time.Millisecond) // without latency, the steps take no virtual time
 		}
 	}
-	state := func() *catalog.State { return c.leader().fsm.State() }
+	state := func() *state.State { return c.leader().fsm.State() }
 	c.until("the failover starts", func() bool { return state().FailingOver() })
 	start := state().Revision()
 	if killLeader {

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // A command that is too large for an entry is rejected without affecting the rest of the batch, on
@@ -61,7 +62,7 @@ func TestForward_AutomaticPartitionIsValidated(t *testing.T) {
 		cmd := catalog.CreatePartitions{
 			Table: "d.hours", Automatic: true, Specs: []catalog.PartitionSpec{{{Key: table.PartitionKeys[0], Value: "garbage"}}},
 		}
-		if _, err := f.Submit(c.timeout(time.Second), catalog.Envelope{}, cmd); !isCode(err,
+		if _, err := f.Submit(c.timeout(time.Second), state.Envelope{}, cmd); !isCode(err,
 			catalog.ErrPartitionSpecInvalid) {
 			t.Errorf("forwarded command: err = %v, want PARTITION_SPEC_INVALID", err)
 		}

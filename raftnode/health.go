@@ -9,10 +9,11 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // stateHealth returns the health issues derived from the replicated state. Every node reports them.
-func stateHealth(st *catalog.State) (out []HealthIssue) {
+func stateHealth(st *state.State) (out []HealthIssue) {
 	add := func(code, what string) {
 		if what != "" {
 			out = append(out, HealthIssue{Code: code, Message: what})
@@ -29,9 +30,9 @@ func stateHealth(st *catalog.State) (out []HealthIssue) {
 
 // clockJumpWarning returns a warning if age-based deletion is suspended because of a clock jump, and an
 // empty string otherwise.
-func clockJumpWarning(st *catalog.State) string {
+func clockJumpWarning(st *state.State) string {
 	c := st.Cluster()
-	if !c.ClockJumped() {
+	if !state.ClockJumped(&c) {
 		return ""
 	}
 	held := time.Duration(c.Held()) * time.Millisecond
@@ -39,15 +40,15 @@ func clockJumpWarning(st *catalog.State) string {
 		"age-based deletion is suspended for another %s; "+
 		"if the time is wrong, correct the voters' clocks before then",
 		time.UnixMilli(int64(c.Wall)).UTC().Format(time.RFC3339),
-		time.Duration(catalog.MaxClockStep)*time.Millisecond, held.Round(time.Second))
+		time.Duration(state.MaxClockStep)*time.Millisecond, held.Round(time.Second))
 }
 
 // clientLimitWarning returns a warning if the client records are nearly exhausted, and an empty
 // string otherwise. The warning includes the client name that has the most records.
-func clientLimitWarning(st *catalog.State) string {
+func clientLimitWarning(st *state.State) string {
 	counts := st.Counts()
 	n := counts.Clients - counts.ZooKeeperSessions
-	if n < catalog.MaxClients*9/10 {
+	if n < state.MaxClients*9/10 {
 		return ""
 	}
 	names := map[string]int{}
@@ -59,12 +60,12 @@ func clientLimitWarning(st *catalog.State) string {
 	})
 	return fmt.Sprintf("%d of %d client records are in use, %d of them by clients named %q; "+
 		"at the limit, new clients evict those that have been idle longest; "+
-		"close unused clients or register them with a shorter TTL", n, catalog.MaxClients, names[most], most)
+		"close unused clients or register them with a shorter TTL", n, state.MaxClients, names[most], most)
 }
 
 // unfinishedImports returns a warning that lists the tables whose import is incomplete, or an empty
 // string if there are none.
-func unfinishedImports(st *catalog.State) string {
+func unfinishedImports(st *state.State) string {
 	const named = 3
 	var paths []string
 	count := 0

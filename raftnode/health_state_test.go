@@ -7,17 +7,18 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // Each health issue that is derived from the state describes its cause and a remedy. The issue is
 // cleared once the cause is resolved.
 func TestStateHealth(t *testing.T) {
-	tx := catalog.NewState().Begin()
+	tx := state.New().Begin()
 	rev := catalog.Revision(0)
 	apply := func(cmd catalog.Command) {
 		t.Helper()
 		rev++
-		if r, _ := tx.Apply(rev, catalog.Envelope{Wall: 1}, cmd); r.Err() != nil {
+		if r, _ := tx.Apply(rev, state.Envelope{Wall: 1}, cmd); r.Err() != nil {
 			t.Fatal(r.Err())
 		}
 	}
@@ -36,7 +37,7 @@ func TestStateHealth(t *testing.T) {
 			}
 		}
 	}
-	for range catalog.MaxClients*9/10 - 1 {
+	for range state.MaxClients*9/10 - 1 {
 		apply(catalog.RegisterClient{Name: "loop"})
 	}
 	want("")

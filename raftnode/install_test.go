@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 	"github.com/stavedb/stave/watch"
@@ -34,7 +35,7 @@ func (c *cluster) writeKeys(n *Node, prefix string, count int) {
 func (c *cluster) appendUncommitted(l *Node, count int) {
 	c.t.Helper()
 	for i := range count {
-		entry, err := fsm.AppendEntry(nil, catalog.Envelope{}, catalog.PutKV{Key: fmt.Sprint("doomed", i)})
+		entry, err := fsm.AppendEntry(nil, state.Envelope{}, catalog.PutKV{Key: fmt.Sprint("doomed", i)})
 		if err == nil {
 			err = l.replica.Propose(entry, func(any, error) {})
 		}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 const (
@@ -166,7 +167,7 @@ func (k *keepalives) send(r *renewal) {
 		r.err = ErrClosed
 		return
 	}
-	var renew catalog.RenewLeases
+	var renew state.RenewLeases
 	for _, h := range slices.SortedFunc(maps.Keys(r.holders), holder.compare) {
 		if h.client != 0 {
 			renew.Clients = append(renew.Clients, h.client)
@@ -177,7 +178,7 @@ func (k *keepalives) send(r *renewal) {
 	ctx, cancel := context.WithTimeout(k.n.replica.Context(), renewTimeout)
 	defer cancel()
 	res, err := k.n.submitInternal(ctx, renew)
-	var st *catalog.State
+	var st *state.State
 	if err == nil {
 		if st, err = k.n.Read(ctx, AtLeast(res.Revision)); err != nil {
 			err = partlyApplied("read the result of the renewal at revision %d: %s", res.Revision, err)
@@ -210,12 +211,12 @@ func (h holder) compare(o holder) int {
 // an empty renewal, which records them. The next leader resumes from the recorded clocks. If they
 // were stale, an unresponsive server or client could survive many leader changes, and an hour
 // without writes would look like a clock jump.
-func expire(st *catalog.State, now catalog.Clocks) (cmd catalog.Command, again bool) {
+func expire(st *state.State, now catalog.Clocks) (cmd catalog.Command, again bool) {
 	if due := st.ExpiredServers(now.Lease, maxLeases); len(due) > 0 {
-		return catalog.ExpireServers{Servers: due}, true
+		return state.ExpireServers{Servers: due}, true
 	}
 	if due := st.ExpiredClients(now.Lease, clientStep); len(due) > 0 {
-		return catalog.ExpireClients{Clients: due}, true
+		return state.ExpireClients{Clients: due}, true
 	}
 	was := st.Cluster()
 	lag := now.Lease - was.Lease
@@ -236,5 +237,5 @@ func expire(st *catalog.State, now catalog.Clocks) (cmd catalog.Command, again b
 	if !behind {
 		return nil, false
 	}
-	return catalog.RenewLeases{}, false
+	return state.RenewLeases{}, false
 }

@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // leadership represents one term in which this node serves as leader. It starts when the term's
@@ -14,7 +15,7 @@ import (
 // the new incarnation.
 type leadership struct {
 	term  uint64
-	fence catalog.Fence
+	fence state.Fence
 	clock *termClock
 	ended <-chan struct{} // closed when the term ends
 	// packer batches the commands of this term. Each term has its own packer, so that commands from
@@ -38,7 +39,7 @@ func (n *Node) leading() *leadership {
 }
 
 // envelope returns env stamped with the leader's clocks.
-func (l *leadership) envelope(env catalog.Envelope) catalog.Envelope {
+func (l *leadership) envelope(env state.Envelope) state.Envelope {
 	env.Lease, env.Wall = l.clock.now()
 	return env
 }
@@ -90,7 +91,7 @@ func (n *Node) runTasks(ctx context.Context, l *leadership) (next *leadership) {
 
 // The restored method switches the leadership to the new incarnation after a restore, so that this
 // node remains the leader.
-func (n *Node) restored(l *leadership, fence catalog.Fence) {
+func (n *Node) restored(l *leadership, fence state.Fence) {
 	next := *l
 	next.fence, next.next = fence, make(chan *leadership, 1)
 	n.current.CompareAndSwap(l, &next) // no effect if the term has ended
@@ -107,20 +108,20 @@ func (n *Node) newLeadership(ctx context.Context, term uint64) *leadership {
 }
 
 // currentFence returns the only fence that the current state accepts.
-func (n *Node) currentFence() catalog.Fence {
+func (n *Node) currentFence() state.Fence {
 	c := n.fsm.State().Cluster()
-	return catalog.Fence{Incarnation: c.Incarnation.Number, Coordinator: c.Coordinator}
+	return state.Fence{Incarnation: c.Incarnation.Number, Coordinator: c.Coordinator}
 }
 
 // openTerm commits a NewTerm command. If the cluster has no incarnation yet, it also activates the
 // first one.
 func (n *Node) openTerm(ctx context.Context, term uint64) (*leadership, error) {
-	if _, err := n.proposeUnfenced(ctx, catalog.NewTerm{Term: term, Leader: n.cfg.ID}); err != nil {
+	if _, err := n.proposeUnfenced(ctx, state.NewTerm{Term: term, Leader: n.cfg.ID}); err != nil {
 		return nil, err
 	}
 	if n.fsm.State().Incarnation().IsZero() {
 		first := nextIncarnation(catalog.Incarnation{}, catalog.Millis(n.cfg.Clock.Wall().UnixMilli()))
-		begin := catalog.ActivateIncarnation{ClusterID: n.replica.ClusterID(), Incarnation: first, Level: catalog.FirstLevel}
+		begin := state.ActivateIncarnation{ClusterID: n.replica.ClusterID(), Incarnation: first, Level: catalog.FirstLevel}
 		if _, err := n.proposeUnfenced(ctx, begin); err != nil {
 			return nil, err
 		}
@@ -164,12 +165,12 @@ func (n *Node) proposeFenced(ctx context.Context, l *leadership, cmd catalog.Com
 }
 
 func (l *leadership) fenced(cmd catalog.Command) Submission {
-	return Submission{Envelope: catalog.Envelope{Fence: catalog.Some(l.fence)}, Command: cmd}
+	return Submission{Envelope: state.Envelope{Fence: catalog.Some(l.fence)}, Command: cmd}
 }
 
 // clocksAfter returns the clocks that st will have after the next command in this term.
-func (l *leadership) clocksAfter(st *catalog.State) catalog.Clocks {
-	return st.Cluster().After(l.envelope(catalog.Envelope{}))
+func (l *leadership) clocksAfter(st *state.State) catalog.Clocks {
+	return state.ClocksAfter(st.Cluster().Clocks, l.envelope(state.Envelope{}))
 }
 
 // notLeader returns a *NotLeaderError that identifies the leader, if it is known.

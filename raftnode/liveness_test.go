@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 )
 
@@ -233,7 +234,7 @@ func TestLiveness_InFlightCallsFollowNewLeader(t *testing.T) {
 				for _, f := range followers {
 					run("read", func() error { _, err := f.Read(ctx, Linearizable); return err })
 					run("propose", func() error { _, err := f.Propose(ctx, create("p"+f.cfg.ID)); return err })
-					run("submit", func() error { _, err := f.Submit(ctx, catalog.Envelope{}, create("s"+f.cfg.ID)); return err })
+					run("submit", func() error { _, err := f.Submit(ctx, state.Envelope{}, create("s"+f.cfg.ID)); return err })
 				}
 				time.Sleep(cutAfter)
 				c.isolate(l.cfg.ID)
@@ -323,7 +324,7 @@ func TestLiveness_SubmitRightAfterLeaderCrash(t *testing.T) {
 		time.Sleep(time.Second)
 		c.net.Crash(l.cfg.ID)
 		time.Sleep(time.Millisecond)
-		if _, err := f.Submit(c.timeout(time.Second), catalog.Envelope{}, catalog.PutKV{Key: "k"}); err != nil {
+		if _, err := f.Submit(c.timeout(time.Second), state.Envelope{}, catalog.PutKV{Key: "k"}); err != nil {
 			t.Error(err)
 		}
 	})

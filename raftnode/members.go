@@ -5,7 +5,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 const (
@@ -22,8 +22,8 @@ func (n *Node) HasMember(id string) bool {
 
 // announcement returns the command that records this node's addresses and build in
 // the state.
-func (n *Node) announcement() catalog.AnnounceMember {
-	a := catalog.AnnounceMember{
+func (n *Node) announcement() state.AnnounceMember {
+	a := state.AnnounceMember{
 		NodeID: n.cfg.ID, DirectoryID: n.replica.DirectoryID(), RaftAddr: n.cfg.AdvertiseRaft, APIAddr: n.cfg.APIAddr,
 		HTTPAddr: n.cfg.HTTPAddr,
 		Level:    n.cfg.featureLevel, Build: ReadBuild().Version,
@@ -35,7 +35,7 @@ func (n *Node) announcement() catalog.AnnounceMember {
 }
 
 // The announced method reports whether the state already reflects the given announcement.
-func (n *Node) announced(a catalog.AnnounceMember) bool {
+func (n *Node) announced(a state.AnnounceMember) bool {
 	m, ok := n.fsm.State().Member(a.NodeID)
 	return ok && m.DirectoryID == a.DirectoryID && m.RaftAddr == a.RaftAddr && m.APIAddr == a.APIAddr &&
 		m.HTTPAddr == a.HTTPAddr &&

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/autopartition"
 )
@@ -24,7 +25,7 @@ import (
 // still executed at most once.
 //
 // Internal commands, such as catalog.NewTerm, are rejected with catalog.ErrInvalidArgument.
-func (n *Node) Submit(ctx context.Context, env catalog.Envelope, cmd catalog.Command) (catalog.Result, error) {
+func (n *Node) Submit(ctx context.Context, env state.Envelope, cmd catalog.Command) (catalog.Result, error) {
 	o := n.SubmitAll(ctx, []Submission{{Envelope: env, Command: cmd}})[0]
 	return o.Result, o.Err
 }
@@ -132,7 +133,7 @@ func EndsBatch(err error) bool {
 }
 
 // encode returns a command as it enters the log. The request is as in submitTagged.
-func (n *Node) encode(l *leadership, env catalog.Envelope, cmd catalog.Command, request uint64) ([]byte, error) {
+func (n *Node) encode(l *leadership, env state.Envelope, cmd catalog.Command, request uint64) ([]byte, error) {
 	env = l.envelope(env)
 	if err := n.admitCommand(env, cmd); err != nil {
 		var rejection *catalog.Error
@@ -189,13 +190,13 @@ func (n *Node) wait(ctx context.Context, l *leadership, c *call) error {
 //
 // Partitions created by the autoPartitions task are exempt from the time check, because time has
 // passed since the task planned them.
-func (n *Node) admitCommand(env catalog.Envelope, cmd catalog.Command) error {
+func (n *Node) admitCommand(env state.Envelope, cmd catalog.Command) error {
 	st := n.fsm.State()
 	if err := st.Allows(cmd); err != nil {
 		return err
 	}
 	if c, ok := cmd.(catalog.CreatePartitions); !ok || !c.Automatic || !env.Fence.Set {
-		if err := autopartition.CheckCommand(st, cmd, st.Cluster().After(env).Wall); err != nil {
+		if err := autopartition.CheckCommand(st, cmd, state.ClocksAfter(st.Cluster().Clocks, env).Wall); err != nil {
 			return err
 		}
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm"
 )
 
@@ -34,12 +35,12 @@ func TestNode_RetriesOfOneRescale(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		c.shop(c.leader())
-		res, err := c.leader().Submit(c.timeout(5*time.Second), catalog.Envelope{}, catalog.RegisterClient{Name: "test"})
+		res, err := c.leader().Submit(c.timeout(5*time.Second), state.Envelope{}, catalog.RegisterClient{Name: "test"})
 		if err != nil {
 			t.Fatal(err)
 		}
 		id, _ := res.FirstID()
-		env := catalog.Envelope{Client: catalog.ClientID(id), Sequence: 1}
+		env := state.Envelope{Client: catalog.ClientID(id), Sequence: 1}
 		var first catalog.Result
 		for i := range 10 {
 			if i == 5 {
@@ -123,15 +124,15 @@ func TestNode_UnknownOutcome(t *testing.T) {
 			return packer.inFlight == 0
 		})
 		c.isolate(l.cfg.ID)
-		if _, err := l.Submit(c.timeout(10*time.Millisecond), catalog.Envelope{},
+		if _, err := l.Submit(c.timeout(10*time.Millisecond), state.Envelope{},
 			catalog.CreateDatabase{Name: "a"}); !errors.Is(err, ErrOutcomeUnknown) {
 			t.Errorf("Submit that timed out in flight = %v, want ErrOutcomeUnknown", err)
 		}
-		if _, err := l.Submit(c.timeout(time.Minute), catalog.Envelope{}, catalog.CreateDatabase{Name: "b"}); !errors.Is(err,
+		if _, err := l.Submit(c.timeout(time.Minute), state.Envelope{}, catalog.CreateDatabase{Name: "b"}); !errors.Is(err,
 			ErrOutcomeUnknown) || errors.Is(err, ErrNotLeader) {
 			t.Errorf("Submit that lost its leader = %v, want only ErrOutcomeUnknown", err)
 		}
-		if _, err := l.Submit(c.timeout(time.Second), catalog.Envelope{}, catalog.CreateDatabase{Name: "c"}); !errors.Is(err,
+		if _, err := l.Submit(c.timeout(time.Second), state.Envelope{}, catalog.CreateDatabase{Name: "c"}); !errors.Is(err,
 			ErrNotLeader) && !errors.Is(err, ErrUnavailable) {
 			t.Errorf("Submit that was never proposed = %v, want ErrNotLeader or ErrUnavailable", err)
 		}
@@ -154,14 +155,14 @@ func TestNode_Busy(t *testing.T) {
 				t.Errorf("command %d of 500,000 bytes returned %v, want ErrBusy after 2 commands", i, o.Err)
 			}
 		}
-		for actor, cmd := range map[string]catalog.Command{"other": catalog.PutKV{Key: "k"}, "": catalog.RenewLeases{}} {
-			list := []Submission{{Envelope: catalog.Envelope{Actor: actor}, Command: cmd}}
+		for actor, cmd := range map[string]catalog.Command{"other": catalog.PutKV{Key: "k"}, "": state.RenewLeases{}} {
+			list := []Submission{{Envelope: state.Envelope{Actor: actor}, Command: cmd}}
 			if err := l.submitAll(c.timeout(time.Millisecond), list)[0].Err; !errors.Is(err, ErrOutcomeUnknown) {
 				t.Errorf("%T from %q returned %v, want it to be accepted", cmd, actor, err)
 			}
 		}
 		c.net.HealAll()
-		if _, err := c.leader().Submit(c.timeout(10*time.Second), catalog.Envelope{},
+		if _, err := c.leader().Submit(c.timeout(10*time.Second), state.Envelope{},
 			catalog.CreateDatabase{Name: "b"}); err != nil {
 			t.Errorf("Submit failed after the earlier commands completed: %v", err)
 		}
@@ -278,17 +279,17 @@ func TestNode_Propose_InternalCommands(t *testing.T) {
 		l := c.leader()
 		for _, cmd := range []catalog.Command{
 			nil,
-			catalog.NewTerm{Term: math.MaxUint64, Leader: "n1"},
-			catalog.ActivateIncarnation{Incarnation: catalog.Incarnation{Number: math.MaxUint64}},
-			catalog.SetFeatureLevel{},
-			catalog.Checksum{},
-			catalog.AnnounceMember{NodeID: "n1"},
-			catalog.ForgetMember{NodeID: "n1"},
-			catalog.RenewLeases{},
-			catalog.ExpireServers{},
-			catalog.ExpireClients{},
-			catalog.StepRebalance{},
-			catalog.PurgeDropped{Max: 1, Before: math.MaxInt64},
+			state.NewTerm{Term: math.MaxUint64, Leader: "n1"},
+			state.ActivateIncarnation{Incarnation: catalog.Incarnation{Number: math.MaxUint64}},
+			state.SetFeatureLevel{},
+			state.Checksum{},
+			state.AnnounceMember{NodeID: "n1"},
+			state.ForgetMember{NodeID: "n1"},
+			state.RenewLeases{},
+			state.ExpireServers{},
+			state.ExpireClients{},
+			state.StepRebalance{},
+			state.PurgeDropped{Max: 1, Before: math.MaxInt64},
 		} {
 			if _, err := l.Propose(t.Context(), cmd); !errors.Is(err, catalog.ErrInvalidArgument) {
 				t.Errorf("%T: %v", cmd, err)

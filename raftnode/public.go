@@ -4,12 +4,13 @@ import (
 	"fmt"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // checkPublic returns ErrInvalidArgument if cmd is an internal command, which callers of this
 // package are not allowed to submit. For example, a single forged NewTerm would prevent any later
 // leader from serving.
-func checkPublic(env catalog.Envelope, cmd catalog.Command) error {
+func checkPublic(env state.Envelope, cmd catalog.Command) error {
 	message := ""
 	switch c := cmd.(type) {
 	case catalog.CreatePartitions:
@@ -23,7 +24,7 @@ func checkPublic(env catalog.Envelope, cmd catalog.Command) error {
 		}
 		message = "CancelWrite.Rejection is reserved for the leader"
 	default:
-		if catalog.IsPublic(cmd) {
+		if state.IsPublic(cmd) {
 			return nil
 		}
 		message = fmt.Sprintf("unsupported command type %T: must be a public command from package catalog, passed by value",

@@ -5,38 +5,39 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // The disguised type is an internal command whose Kind method returns the kind of a public command.
-type disguised struct{ catalog.NewTerm }
+type disguised struct{ state.NewTerm }
 
 func (disguised) Kind() catalog.Kind { return catalog.KindPutKV }
 
 func TestNode_RejectsInternalCommands(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
-		term := catalog.NewTerm{Term: 1 << 40, Leader: "n1"}
+		term := state.NewTerm{Term: 1 << 40, Leader: "n1"}
 		for _, n := range []*Node{c.leader(), c.followers()[0]} {
 			for _, cmd := range []catalog.Command{
 				term, &term,
-				struct{ catalog.NewTerm }{term},
+				struct{ state.NewTerm }{term},
 				struct{ catalog.Command }{term},
 				disguised{term},
-				nil, (*catalog.NewTerm)(nil),
-				catalog.ActivateIncarnation{},
-				catalog.SetFeatureLevel{},
-				catalog.Checksum{},
-				catalog.AnnounceMember{},
-				catalog.ForgetMember{},
-				catalog.BeginRestore{},
-				catalog.RestorePart{},
-				catalog.CommitRestore{},
-				catalog.AbortRestore{},
-				catalog.RenewLeases{},
-				catalog.ExpireServers{},
-				catalog.ExpireClients{},
-				catalog.StepRebalance{},
-				catalog.PurgeDropped{},
+				nil, (*state.NewTerm)(nil),
+				state.ActivateIncarnation{},
+				state.SetFeatureLevel{},
+				state.Checksum{},
+				state.AnnounceMember{},
+				state.ForgetMember{},
+				state.BeginRestore{},
+				state.RestorePart{},
+				state.CommitRestore{},
+				state.AbortRestore{},
+				state.RenewLeases{},
+				state.ExpireServers{},
+				state.ExpireClients{},
+				state.StepRebalance{},
+				state.PurgeDropped{},
 				catalog.CancelWrite{Rejection: catalog.Error{Code: catalog.ErrNotLeader}},
 			} {
 				rejected := func(res catalog.Result, err error) {
@@ -47,7 +48,7 @@ func TestNode_RejectsInternalCommands(t *testing.T) {
 					}
 				}
 				ctx, put := c.timeout(5*time.Second), catalog.PutKV{Key: "k"}
-				rejected(n.Submit(ctx, catalog.Envelope{}, cmd))
+				rejected(n.Submit(ctx, state.Envelope{}, cmd))
 				rejected(n.Propose(ctx, cmd))
 				out := n.SubmitAll(ctx, []Submission{{Command: put}, {Command: cmd}, {Command: put}})
 				rejected(out[1].Result, out[1].Err)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 const (
@@ -62,12 +63,12 @@ type consumerCache struct {
 	mu      sync.Mutex // guards the fields below
 	scanned time.Time
 	used    int64 // of the quota at that time
-	largest catalog.Consumer
+	largest state.Consumer
 }
 
 // describe returns the largest consumer. It scans again after ten seconds, or if the usage has
 // changed by a sixteenth.
-func (c *consumerCache) describe(used int64, scan func() catalog.Consumer) string {
+func (c *consumerCache) describe(used int64, scan func() state.Consumer) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if time.Since(c.scanned) > 10*time.Second || max(used-c.used, c.used-used) > used/16 {
@@ -77,7 +78,7 @@ func (c *consumerCache) describe(used int64, scan func() catalog.Consumer) strin
 }
 
 // quotaHealth returns the health issues related to the quota.
-func (n *Node) quotaHealth(st *catalog.State) (out []HealthIssue) {
+func (n *Node) quotaHealth(st *state.State) (out []HealthIssue) {
 	if used, quota := st.QuotaUsed(), st.Quota(); nearlyFull(used, quota) {
 		out = append(out, HealthIssue{Code: "QUOTA_LOW", Message: fmt.Sprintf(
 			"the cluster is using %d of its %d quota bytes; writes that would exceed the quota fail with NO_SPACE; %s",
@@ -107,7 +108,7 @@ func (n *Node) tooSmallFor(quota int64) bool {
 //
 //   - They use at least an eighth of the cluster quota.
 //   - More than half of the cluster quota or of any database quota is used.
-func reclaimDropped(st *catalog.State, now catalog.Clocks) (catalog.Command, bool) {
+func reclaimDropped(st *state.State, now catalog.Clocks) (catalog.Command, bool) {
 	usage, quota := st.Usage(), st.Quota()
 	if usage.Dropped == 0 {
 		return nil, false

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // The cluster quota is the smallest quota of any voter. It is enforced for each command within a
@@ -88,8 +89,8 @@ func TestNode_Quota_AfterInterruptedRemoval(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, nil)
 		l := c.leader()
-		if _, err := l.submitInternal(c.timeout(time.Minute), catalog.AnnounceMember{
-			NodeID: "removed", Level: catalog.CurrentLevel, Quota: 1,
+		if _, err := l.submitInternal(c.timeout(time.Minute), state.AnnounceMember{
+			NodeID: "removed", Level: state.CurrentLevel, Quota: 1,
 		}); err != nil {
 			t.Fatal(err)
 		}
@@ -129,7 +130,7 @@ func TestNode_RejectionIsFinal(t *testing.T) {
 		reg := c.propose(l, catalog.RegisterClient{Name: "c"})
 		id, _ := reg.FirstID()
 		put := func() error {
-			_, err := l.Submit(c.timeout(20*time.Second), catalog.Envelope{Client: catalog.ClientID(id), Sequence: 1},
+			_, err := l.Submit(c.timeout(20*time.Second), state.Envelope{Client: catalog.ClientID(id), Sequence: 1},
 				catalog.PutKV{Key: "k"})
 			return err
 		}

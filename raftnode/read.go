@@ -9,6 +9,7 @@ import (
 	"sync"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // Consistency specifies how fresh the result of a read must be.
@@ -47,7 +48,7 @@ func (c Consistency) In(inc catalog.Incarnation) Consistency {
 
 // State returns the state that this node has applied. The state may be stale, or incorrect if the
 // node is fenced, so use it only to inspect this node.
-func (n *Node) State() *catalog.State { return n.fsm.State() }
+func (n *Node) State() *state.State { return n.fsm.State() }
 
 // Read returns an immutable state with the requested consistency. The caller may retain the state
 // indefinitely.
@@ -58,11 +59,11 @@ func (n *Node) State() *catalog.State { return n.fsm.State() }
 //   - *RestoredError, if the cluster is not in the requested incarnation.
 //   - catalog.ErrDiverged, while the node is fenced.
 //   - ErrClosed, after Close.
-func (n *Node) Read(ctx context.Context, consistency Consistency) (*catalog.State, error) {
+func (n *Node) Read(ctx context.Context, consistency Consistency) (*state.State, error) {
 	if err := cmp.Or(n.Err(), n.excluded()); err != nil {
 		return nil, err
 	}
-	var st *catalog.State
+	var st *state.State
 	var err error
 	switch consistency.kind {
 	case kindStale:
@@ -84,7 +85,7 @@ func (n *Node) Read(ctx context.Context, consistency Consistency) (*catalog.Stat
 	return st, nil
 }
 
-func (n *Node) linearizable(ctx context.Context) (*catalog.State, error) {
+func (n *Node) linearizable(ctx context.Context) (*state.State, error) {
 	for {
 		index, err := n.readRounds.join(ctx)
 		if err == nil {
@@ -116,7 +117,7 @@ func (n *Node) leaderIndex() (uint64, error) {
 }
 
 // await waits until all entries up to the given Raft index have been applied.
-func (n *Node) await(ctx context.Context, index uint64) (*catalog.State, error) {
+func (n *Node) await(ctx context.Context, index uint64) (*state.State, error) {
 	st, err := n.fsm.Wait(ctx, index)
 	if err != nil {
 		return nil, n.notAppliedError(fmt.Sprintf("log index %d has not been applied yet (this node is at index %d)", index,

@@ -13,6 +13,7 @@ import (
 	"github.com/anishathalye/porcupine"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // A partitioned leader does not serve linearizable reads once another leader may have committed
@@ -86,7 +87,7 @@ func TestNode_Read_Confirmed(t *testing.T) {
 	})
 }
 
-func value(st *catalog.State) string {
+func value(st *state.State) string {
 	kv, ok := st.KeyValue("x")
 	if !ok {
 		return ""
@@ -166,7 +167,7 @@ func linearizable(t *testing.T, seed uint64) {
 				if op.write {
 					_, err = n.Propose(opCtx, catalog.PutKV{Key: "x", Value: []byte(op.value)})
 				} else {
-					var st *catalog.State
+					var st *state.State
 					if st, err = n.Read(opCtx, Linearizable); err == nil {
 						one.Output = value(st)
 					}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // A rebalance plan survives any number of leader changes caused by transfers, stops and network
@@ -62,7 +63,7 @@ func TestNode_RebalanceSurvivesLeaderChanges(t *testing.T) {
 }
 
 // syncOne marks the new replicas of one move as in sync.
-func syncOne(t *testing.T, c *cluster, st *catalog.State, inFlight int) bool {
+func syncOne(t *testing.T, c *cluster, st *state.State, inFlight int) bool {
 	t.Helper()
 	var copying []catalog.Move
 	for _, m := range st.Rebalance().Moves {

@@ -3,7 +3,7 @@ package raftnode
 import (
 	"context"
 
-	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/consensus"
 )
@@ -18,7 +18,7 @@ type Replayed = consensus.Replayed
 // ReplayDir does not modify dir. It works on a temporary copy in the scratch directory, and removes
 // the copy even if ctx is canceled. It returns ErrDirInUse if the node is running. It also returns
 // an error if a snapshot or entry cannot be read or applied.
-func ReplayDir(ctx context.Context, dir, scratch string) (*catalog.State, Replayed, error) {
+func ReplayDir(ctx context.Context, dir, scratch string) (*state.State, Replayed, error) {
 	var machine *fsm.FSM
 	machine = fsm.New(fsm.Config{OnStop: func(*fsm.StopError) { machine.Close() }})
 	defer machine.Close()

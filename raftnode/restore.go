@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/snapshots"
 )
 
@@ -22,7 +23,7 @@ const (
 )
 
 // RestoreOption configures Node.Restore.
-type RestoreOption func(*catalog.CommitRestore)
+type RestoreOption func(*state.CommitRestore)
 
 // WithGracePeriod sets the grace period to d, which must be between 0 and one hour. The grace
 // period is the time after the restore during which no locks or leases are granted. This option
@@ -30,7 +31,7 @@ type RestoreOption func(*catalog.CommitRestore)
 // shorter than the TTL of a holder that is still running, a lock or lease can have two holders at
 // the same time.
 func WithGracePeriod(d time.Duration) RestoreOption {
-	return func(c *catalog.CommitRestore) { c.Grace = catalog.Some(catalog.Millis(d.Milliseconds())) }
+	return func(c *state.CommitRestore) { c.Grace = catalog.Some(catalog.Millis(d.Milliseconds())) }
 }
 
 // Restore replaces the state of the entire cluster with a snapshot. It must be called on the
@@ -70,7 +71,7 @@ func (n *Node) Restore(ctx context.Context, r io.Reader, opts ...RestoreOption) 
 	if err != nil {
 		return catalog.Incarnation{}, err
 	}
-	res, err := n.proposeFenced(ctx, l, catalog.BeginRestore{})
+	res, err := n.proposeFenced(ctx, l, state.BeginRestore{})
 	if err != nil {
 		return catalog.Incarnation{}, notRestored(err)
 	}
@@ -88,8 +89,8 @@ func (n *Node) Restore(ctx context.Context, r io.Reader, opts ...RestoreOption) 
 // sendRestore replicates the rows of the restore with the given ID, and returns the command that
 // activates them.
 func (n *Node) sendRestore(
-	ctx context.Context, l *leadership, id catalog.Revision, snapshot *catalog.State,
-) (catalog.CommitRestore, error) {
+	ctx context.Context, l *leadership, id catalog.Revision, snapshot *state.State,
+) (state.CommitRestore, error) {
 	now := n.fsm.State()
 	from := snapshot.Incarnation()
 	if now.Incarnation().Number > from.Number {
@@ -100,9 +101,9 @@ func (n *Node) sendRestore(
 	st := now.PrepareRestore(snapshot, inc)
 	parts, err := st.RestoreParts(partBytes)
 	if err != nil {
-		return catalog.CommitRestore{}, err
+		return state.CommitRestore{}, err
 	}
-	return catalog.CommitRestore{
+	return state.CommitRestore{
 		Restore: id, Incarnation: inc, Revision: st.Revision(), Hash: st.Hash(), Parts: uint32(len(parts)),
 	}, n.proposeParts(ctx, l, id, parts)
 }
@@ -129,7 +130,7 @@ func (n *Node) awaitFeatureLevel(ctx context.Context, level catalog.FeatureLevel
 // proposeParts proposes all parts of a restore and waits until they are applied. It returns the
 // error of the first part that fails.
 func (n *Node) proposeParts(
-	ctx context.Context, l *leadership, id catalog.Revision, parts []catalog.RestorePart,
+	ctx context.Context, l *leadership, id catalog.Revision, parts []state.RestorePart,
 ) error {
 	for done := 0; done < len(parts); {
 		var next []Submission
@@ -165,22 +166,22 @@ func notRestored(err error) error {
 func (n *Node) abortRestore(l *leadership, id catalog.Revision) {
 	ctx, cancel := context.WithTimeout(n.replica.Context(), abortTimeout)
 	defer cancel()
-	if _, err := n.proposeFenced(ctx, l, catalog.AbortRestore{Restore: id}); err != nil {
+	if _, err := n.proposeFenced(ctx, l, state.AbortRestore{Restore: id}); err != nil {
 		n.log.Warn("failed to abort restore; retrying in the background", "error", err)
 	}
 }
 
 // abandonedRestore aborts a restore that no call is working on, because it blocks other writes.
-func (n *Node) abandonedRestore(st *catalog.State, _ catalog.Clocks) (catalog.Command, bool) {
+func (n *Node) abandonedRestore(st *state.State, _ catalog.Clocks) (catalog.Command, bool) {
 	if r := st.Restore(); r != nil && len(n.restoring) == 0 {
-		return catalog.AbortRestore{Restore: r.ID}, false
+		return state.AbortRestore{Restore: r.ID}, false
 	}
 	return nil, false
 }
 
 // commitRestore activates the restored state and continues leadership in the new incarnation. It
 // waits for the outcome even if the caller's context is canceled.
-func (n *Node) commitRestore(l *leadership, commit catalog.CommitRestore) (catalog.Incarnation, error) {
+func (n *Node) commitRestore(l *leadership, commit state.CommitRestore) (catalog.Incarnation, error) {
 	id, inc := commit.Restore, commit.Incarnation
 	res, err := n.proposeFenced(n.replica.Context(), l, commit)
 	if err != nil {
@@ -189,7 +190,7 @@ func (n *Node) commitRestore(l *leadership, commit catalog.CommitRestore) (catal
 		}
 		return catalog.Incarnation{}, err
 	}
-	n.restored(l, catalog.Fence{Incarnation: inc.Number, Coordinator: catalog.CoordinatorEpoch(res.Epoch)})
+	n.restored(l, state.Fence{Incarnation: inc.Number, Coordinator: catalog.CoordinatorEpoch(res.Epoch)})
 	n.log.Info("state restored from a snapshot", "incarnation", inc)
 	return inc, nil
 }

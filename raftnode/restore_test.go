@@ -15,6 +15,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // A restore reaches every node, including a partitioned one. It starts a new incarnation and
@@ -267,7 +268,7 @@ func TestNode_RestoreUnderWrites(t *testing.T) {
 		for w := range 4 {
 			writers.Go(func() {
 				for i := 0; ctx.Err() == nil; i++ {
-					_, err := l.Submit(c.timeout(10*time.Second), catalog.Envelope{}, catalog.PutKV{Key: fmt.Sprint("w", w, "-", i)})
+					_, err := l.Submit(c.timeout(10*time.Second), state.Envelope{}, catalog.PutKV{Key: fmt.Sprint("w", w, "-", i)})
 					if err != nil {
 						t.Errorf("write failed during a restore: %v", err)
 						return
@@ -314,7 +315,7 @@ func TestNode_RestoreIntoNewCluster(t *testing.T) {
 		if got := l.fsm.State().Cluster().Coordinator; got <= epoch {
 			t.Errorf("coordinator epoch %d, want more than %d", got, epoch)
 		}
-		if _, err := l.proposeFenced(t.Context(), l.leading(), catalog.Checksum{}); err != nil {
+		if _, err := l.proposeFenced(t.Context(), l.leading(), state.Checksum{}); err != nil {
 			t.Error(err)
 		}
 	})
@@ -409,7 +410,7 @@ func TestRestore_AbandonedRestoreIsAborted(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, nil)
 		l := c.leader()
-		if _, err := l.proposeFenced(t.Context(), l.leading(), catalog.BeginRestore{}); err != nil {
+		if _, err := l.proposeFenced(t.Context(), l.leading(), state.BeginRestore{}); err != nil {
 			t.Fatal(err)
 		}
 		c.propose(l, catalog.CreateDatabase{Name: "d"})

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/admission"
 )
@@ -86,16 +87,16 @@ func (q *queue) slow() bool   { return q.task == 0 && q.estimate > slowCommand }
 func (n *Node) queueOf(list []Submission) queueKey {
 	env, cmd := list[0].Envelope, list[0].Command
 	account := cmp.Or(env.Account, env.Actor)
-	if attach, ok := cmd.(catalog.AttachSession); ok { // a connect must not wait for the account's writes
+	if attach, ok := cmd.(state.AttachSession); ok { // a connect must not wait for the account's writes
 		account = attach.Account + " connections"
 	}
-	if account == "" && env.Fence.Set || !catalog.IsPublic(cmd) {
+	if account == "" && env.Fence.Set || !state.IsPublic(cmd) {
 		return queueKey{admission.Principal{Name: "Stave", Privileged: true}, true, cmd.Kind()}
 	}
 	p, _ := n.fsm.State().Principal(env.Actor)
 	return queueKey{
 		Principal: admission.Principal{Name: account, Privileged: p.Allows(catalog.Tablet, catalog.AllDatabases)},
-		control:   !slices.ContainsFunc(list, func(s Submission) bool { return !catalog.IsControl(s.Command) }),
+		control:   !slices.ContainsFunc(list, func(s Submission) bool { return !state.IsControl(s.Command) }),
 	}
 }
 

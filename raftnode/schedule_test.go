@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm"
 )
 
@@ -54,7 +55,7 @@ func TestScheduler_SlowAccountsDoNotDelayOthers(t *testing.T) {
 				var flood sync.WaitGroup
 				done := make([]int, hogs)
 				for h := range hogs {
-					slow := Submission{Envelope: catalog.Envelope{Account: fmt.Sprint("hog", h)}, Command: catalog.PutKV{Key: "slow"}}
+					slow := Submission{Envelope: state.Envelope{Account: fmt.Sprint("hog", h)}, Command: catalog.PutKV{Key: "slow"}}
 					nodes[0].SubmitAll(ctx, []Submission{slow}) // fsm.MaxEntryWork covers the first burst
 					flood.Go(func() {
 						for ctx.Err() == nil {
@@ -68,7 +69,7 @@ func TestScheduler_SlowAccountsDoNotDelayOthers(t *testing.T) {
 				}
 				began := time.Now()
 				for i := range 300 {
-					env, cmd := catalog.Envelope{Account: "app"}, catalog.Command(catalog.PutKV{Key: "k"})
+					env, cmd := state.Envelope{Account: "app"}, catalog.Command(catalog.PutKV{Key: "k"})
 					if i%2 == 0 {
 						env.Account, cmd = "hog0", catalog.SetLimits{}
 					}
@@ -106,7 +107,7 @@ func TestScheduler_LoneAccountIsNotDelayed(t *testing.T) {
 		c := newCluster(t, 3, slowKeys)
 		l, start := c.leader(), time.Now()
 		for range 50 {
-			if _, err := l.Submit(t.Context(), catalog.Envelope{}, catalog.PutKV{Key: "slow"}); err != nil {
+			if _, err := l.Submit(t.Context(), state.Envelope{}, catalog.PutKV{Key: "slow"}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -167,7 +168,7 @@ func TestPacker_CallThatTimesOutInTheQueueIsDropped(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, slowKeys)
 		l, slow := c.leader(), catalog.PutKV{Key: "slow"}
-		env := catalog.Envelope{Account: "hog"}
+		env := state.Envelope{Account: "hog"}
 		l.Submit(t.Context(), env, slow) // from now on, the account has one entry in flight at a time
 		var first sync.WaitGroup
 		first.Go(func() { l.Submit(t.Context(), env, slow) })
@@ -187,7 +188,7 @@ func keepWriting(t *testing.T, n *Node, account, key string, interval time.Durat
 	var all sync.WaitGroup
 	all.Go(func() {
 		for ; ctx.Err() == nil; time.Sleep(interval) {
-			all.Go(func() { n.Submit(ctx, catalog.Envelope{Account: account}, catalog.PutKV{Key: key}) })
+			all.Go(func() { n.Submit(ctx, state.Envelope{Account: account}, catalog.PutKV{Key: key}) })
 		}
 	})
 	return func() {
@@ -200,7 +201,7 @@ func keepWriting(t *testing.T, n *Node, account, key string, interval time.Durat
 func wantSlowWritesServed(t *testing.T, c *cluster, n *Node) {
 	t.Helper()
 	for i := range 5 {
-		_, err := n.Submit(c.timeout(20*slowTime), catalog.Envelope{Account: "app"}, catalog.PutKV{Key: "slow"})
+		_, err := n.Submit(c.timeout(20*slowTime), state.Envelope{Account: "app"}, catalog.PutKV{Key: "slow"})
 		if err != nil {
 			t.Fatalf("slow command %d: %v", i, err)
 		}

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // clientSession is the node's own client session (Raft dissertation, section 6.3). Propose uses it
@@ -58,7 +59,7 @@ func (r *registration) ack() uint64 {
 // Internal commands, such as catalog.NewTerm, are rejected with ErrInvalidArgument, because a
 // single incorrect term could prevent every node from serving as leader.
 func (n *Node) Propose(ctx context.Context, cmd catalog.Command) (catalog.Result, error) {
-	if err := checkPublic(catalog.Envelope{}, cmd); err != nil {
+	if err := checkPublic(state.Envelope{}, cmd); err != nil {
 		return catalog.Result{}, err
 	}
 	for {
@@ -108,7 +109,7 @@ func (n *Node) submitWithRetry(
 	ctx context.Context, r *registration, seq uint64, cmd catalog.Command,
 ) (res catalog.Result, sent bool, err error) {
 	for {
-		env := catalog.Envelope{Client: r.id, Sequence: seq, Ack: r.ack()}
+		env := state.Envelope{Client: r.id, Sequence: seq, Ack: r.ack()}
 		res, err = n.Submit(ctx, env, cmd)
 		if err == nil || isFinal(err) || clientGone(err) {
 			return res, sent, err
@@ -161,7 +162,7 @@ func (s *clientSession) register(ctx context.Context) error {
 		return nil
 	}
 	for {
-		res, err := s.n.Submit(ctx, catalog.Envelope{}, catalog.RegisterClient{Name: "node " + s.n.cfg.ID})
+		res, err := s.n.Submit(ctx, state.Envelope{}, catalog.RegisterClient{Name: "node " + s.n.cfg.ID})
 		if err == nil {
 			id, _ := res.FirstID()
 			s.current.CompareAndSwap(nil, &registration{id: catalog.ClientID(id)})

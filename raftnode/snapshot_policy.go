@@ -1,7 +1,7 @@
 package raftnode
 
 import (
-	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/consensus"
 )
@@ -24,14 +24,14 @@ func (n *Node) snapshotPolicy() consensus.SnapshotPolicy {
 	return policy
 }
 
-func snapshotThreshold(u catalog.Usage) uint64 {
+func snapshotThreshold(u state.Usage) uint64 {
 	return uint64(max(minSnapshotWork, (u.Data+u.Clients)/bytesPerWork))
 }
 
 // postponedThreshold postpones a snapshot until a tablet server failover has finished. The snapshot
 // would soon be out of date, and would compete with the failover and with writes for CPU time. The
 // delay is limited to the work of one failover, which writes each row at most twice.
-func postponedThreshold(st *catalog.State) uint64 {
+func postponedThreshold(st *state.State) uint64 {
 	threshold := snapshotThreshold(st.Usage())
 	if counts := st.Counts(); st.FailingOver() {
 		threshold += 2 * uint64(counts.Tables+counts.Partitions)

@@ -7,11 +7,12 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 func TestSnapshotThreshold_GrowsWithState(t *testing.T) {
 	for data, want := range map[int64]uint64{0: minSnapshotWork, 1 << 20: minSnapshotWork, 1 << 30: 1 << 19} {
-		if got := snapshotThreshold(catalog.Usage{Data: data}); got != want {
+		if got := snapshotThreshold(state.Usage{Data: data}); got != want {
 			t.Errorf("threshold for %d bytes = %d, want %d", data, got, want)
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/consensus"
 )
 
@@ -97,7 +98,7 @@ func (e *taskErrors) all() (out []string) {
 // "again" result is true, or the command made progress and has more to do, the callback is called
 // again immediately.
 func (n *Node) whenDue(
-	due func(*catalog.State, catalog.Clocks) (cmd catalog.Command, again bool),
+	due func(*state.State, catalog.Clocks) (cmd catalog.Command, again bool),
 ) func(context.Context, *leadership) error {
 	return func(ctx context.Context, l *leadership) error {
 		for {
@@ -118,17 +119,17 @@ func (n *Node) whenDue(
 }
 
 // expireZnodes deletes the znodes that have expired.
-func (n *Node) expireZnodes(st *catalog.State, now catalog.Clocks) (catalog.Command, bool) {
+func (n *Node) expireZnodes(st *state.State, now catalog.Clocks) (catalog.Command, bool) {
 	retention := catalog.Millis(n.cfg.ContainerRetention.Milliseconds())
 	if _, ok := st.ExpiredZnode(now, retention); !ok {
 		return nil, false
 	}
-	return catalog.ExpireZnodes{ContainerRetention: retention}, true
+	return state.ExpireZnodes{ContainerRetention: retention}, true
 }
 
 // assignPending places the tables and partitions that were created while no tablet server was
 // available.
-func assignPending(st *catalog.State, _ catalog.Clocks) (catalog.Command, bool) {
+func assignPending(st *state.State, _ catalog.Clocks) (catalog.Command, bool) {
 	from := st.Assignable()
 	if !from.Set {
 		return nil, false
@@ -138,24 +139,24 @@ func assignPending(st *catalog.State, _ catalog.Clocks) (catalog.Command, bool) 
 
 // stepRebalance advances the running rebalance plan when servers have joined or left, or when the
 // plan has timed out waiting for a server.
-func stepRebalance(st *catalog.State, now catalog.Clocks) (catalog.Command, bool) {
+func stepRebalance(st *state.State, now catalog.Clocks) (catalog.Command, bool) {
 	id, due := st.RebalanceDue(now.Lease)
 	if !due {
 		return nil, false
 	}
-	return catalog.StepRebalance{ID: id}, false
+	return state.StepRebalance{ID: id}, false
 }
 
 // purgeDropped incrementally removes the partitions of large dropped tables.
-func purgeDropped(st *catalog.State, _ catalog.Clocks) (catalog.Command, bool) {
+func purgeDropped(st *state.State, _ catalog.Clocks) (catalog.Command, bool) {
 	if !st.Purging() {
 		return nil, false
 	}
-	return catalog.PurgeDropped{Max: purgeStep}, true
+	return state.PurgeDropped{Max: purgeStep}, true
 }
 
 // forgetDropped removes the records of dropped objects after dropRetention.
-func forgetDropped(st *catalog.State, now catalog.Clocks) (catalog.Command, bool) {
+func forgetDropped(st *state.State, now catalog.Clocks) (catalog.Command, bool) {
 	before := now.Wall - catalog.Millis(dropRetention/time.Millisecond)
 	if now.Held() > 0 {
 		return nil, false
@@ -164,20 +165,20 @@ func forgetDropped(st *catalog.State, now catalog.Clocks) (catalog.Command, bool
 }
 
 // forgetBefore removes the records of objects that were dropped before the given time.
-func forgetBefore(st *catalog.State, before catalog.Millis) (catalog.Command, bool) {
+func forgetBefore(st *state.State, before catalog.Millis) (catalog.Command, bool) {
 	from := st.Forgettable(before)
 	if !from.Set {
 		return nil, false
 	}
-	return catalog.PurgeDropped{Max: purgeStep, Before: before, From: from}, true
+	return state.PurgeDropped{Max: purgeStep, Before: before, From: from}, true
 }
 
 // forgetRemoved deletes a member record left behind by an interrupted removal. The record would
 // otherwise continue to limit the quota and the feature level.
-func (n *Node) forgetRemoved(st *catalog.State, _ catalog.Clocks) (catalog.Command, bool) {
+func (n *Node) forgetRemoved(st *state.State, _ catalog.Clocks) (catalog.Command, bool) {
 	for m := range st.Members() {
 		if !n.HasMember(m.NodeID) {
-			return catalog.ForgetMember{NodeID: m.NodeID}, false
+			return state.ForgetMember{NodeID: m.NodeID}, false
 		}
 	}
 	return nil, false
@@ -185,7 +186,7 @@ func (n *Node) forgetRemoved(st *catalog.State, _ catalog.Clocks) (catalog.Comma
 
 // raiseFeatureLevel raises the feature level to the highest level that all members support,
 // according to their announcements.
-func (n *Node) raiseFeatureLevel(st *catalog.State, _ catalog.Clocks) (catalog.Command, bool) {
+func (n *Node) raiseFeatureLevel(st *state.State, _ catalog.Clocks) (catalog.Command, bool) {
 	level := n.cfg.featureLevel
 	for _, m := range n.replica.Members() {
 		row, ok := st.Member(m.ID)
@@ -197,5 +198,5 @@ func (n *Node) raiseFeatureLevel(st *catalog.State, _ catalog.Clocks) (catalog.C
 	if level <= st.Cluster().Level {
 		return nil, false
 	}
-	return catalog.SetFeatureLevel{Level: level}, false
+	return state.SetFeatureLevel{Level: level}, false
 }

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/watch"
 )
 
@@ -56,8 +58,8 @@ type ZnodeFeed struct {
 	mu sync.Mutex // guards the fields below
 	// state is the latest state. The events field contains the events that occurred since the last
 	// state was delivered.
-	state  *catalog.State
-	events [][]catalog.ZnodeEvent
+	state  *state.State
+	events [][]znode.Event
 	size   int64
 	// drained, if not nil, is closed when the events are delivered or discarded.
 	drained chan struct{}
@@ -71,7 +73,7 @@ type ZnodeFeed struct {
 func (n *Node) ZnodeFeed() *ZnodeFeed { return &n.znodes }
 
 // Start discards all earlier events and errors, and returns the current state.
-func (f *ZnodeFeed) Start() *catalog.State {
+func (f *ZnodeFeed) Start() *state.State {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.drain()
@@ -82,7 +84,7 @@ func (f *ZnodeFeed) Start() *catalog.State {
 // Next waits for a newer state and returns it. It also returns the znode events that occurred since
 // the previous state, grouped by command. Next fails if ctx is done, or if events were skipped
 // because of a snapshot, a restore or a slow reader. Call Start to continue after an error.
-func (f *ZnodeFeed) Next(ctx context.Context) (st *catalog.State, events [][]catalog.ZnodeEvent, err error) {
+func (f *ZnodeFeed) Next(ctx context.Context) (st *state.State, events [][]znode.Event, err error) {
 	select {
 	case <-f.published:
 	case <-ctx.Done():
@@ -95,7 +97,7 @@ func (f *ZnodeFeed) Next(ctx context.Context) (st *catalog.State, events [][]cat
 	return f.state, f.drain(), f.err
 }
 
-func (f *ZnodeFeed) publish(st *catalog.State, events []*catalog.Event) {
+func (f *ZnodeFeed) publish(st *state.State, events []*catalog.Event) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if old := f.state.Incarnation(); !old.IsZero() && old != st.Incarnation() {
@@ -105,7 +107,7 @@ func (f *ZnodeFeed) publish(st *catalog.State, events []*catalog.Event) {
 		if !f.following || len(event.Znodes) == 0 {
 			continue
 		}
-		f.events, f.size = append(f.events, event.Znodes), f.size+event.Size()
+		f.events, f.size = append(f.events, event.Znodes), f.size+state.EventSize(event)
 	}
 	f.advance(st)
 }
@@ -130,7 +132,7 @@ func (f *ZnodeFeed) awaitRoom() {
 	}
 }
 
-func (f *ZnodeFeed) reset(st *catalog.State) {
+func (f *ZnodeFeed) reset(st *state.State) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.fail(errSnapshotInstalled)
@@ -143,7 +145,7 @@ func (f *ZnodeFeed) fail(err error) {
 }
 
 // drain removes and returns the undelivered events.
-func (f *ZnodeFeed) drain() (events [][]catalog.ZnodeEvent) {
+func (f *ZnodeFeed) drain() (events [][]znode.Event) {
 	if f.drained != nil {
 		close(f.drained)
 	}
@@ -151,7 +153,7 @@ func (f *ZnodeFeed) drain() (events [][]catalog.ZnodeEvent) {
 	return events
 }
 
-func (f *ZnodeFeed) advance(st *catalog.State) {
+func (f *ZnodeFeed) advance(st *state.State) {
 	f.state = st
 	select {
 	case f.published <- struct{}{}:

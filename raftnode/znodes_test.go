@@ -9,15 +9,17 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/catalog/znode"
 )
 
 // A full feed delays the state machine, and fails only if its reader is stuck.
 func TestZnodeFeed_WaitsForReader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := &ZnodeFeed{state: catalog.NewState(), published: make(chan struct{}, 1)}
+		f := &ZnodeFeed{state: state.New(), published: make(chan struct{}, 1)}
 		st := f.Start()
-		event := catalog.ZnodeEvent{Type: catalog.ZnodeCreated, Path: strings.Repeat("x", 16<<10)}
-		burst := []*catalog.Event{{Znodes: slices.Repeat([]catalog.ZnodeEvent{event}, 5000)}}
+		event := znode.Event{Type: znode.Created, Path: strings.Repeat("x", 16<<10)}
+		burst := []*catalog.Event{{Znodes: slices.Repeat([]znode.Event{event}, 5000)}}
 		const bursts = 3
 		go func() {
 			for range bursts + 1 {

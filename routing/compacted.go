@@ -3,7 +3,7 @@ package routing
 import (
 	"encoding/binary"
 
-	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/datatype"
 )
 
 // appendCompacted appends a key in the Fluss and Lance format, which concatenates the columns
@@ -18,19 +18,19 @@ func (e *KeyEncoder) appendCompacted(dst []byte, row []Value) ([]byte, error) {
 			return dst[:start], e.reject(i, v)
 		}
 		switch c.kind {
-		case catalog.BooleanType, catalog.TinyIntType:
+		case datatype.Boolean, datatype.TinyInt:
 			dst = append(dst, byte(v.i))
-		case catalog.SmallIntType:
+		case datatype.SmallInt:
 			dst = binary.LittleEndian.AppendUint16(dst, uint16(v.i))
-		case catalog.IntType, catalog.DateType:
+		case datatype.Int, datatype.Date:
 			dst = binary.AppendUvarint(dst, uint64(uint32(v.i)))
-		case catalog.BigIntType:
+		case datatype.BigInt:
 			dst = binary.AppendUvarint(dst, uint64(v.i))
-		case catalog.FloatType:
+		case datatype.Float:
 			dst = binary.LittleEndian.AppendUint32(dst, uint32(v.i))
-		case catalog.DoubleType:
+		case datatype.Double:
 			dst = binary.LittleEndian.AppendUint64(dst, uint64(v.i))
-		case catalog.BinaryType, catalog.BytesType:
+		case datatype.Binary, datatype.Bytes:
 			dst = binary.AppendUvarint(dst, uint64(len(v.b)))
 			dst = append(dst, v.b...)
 		default: // types that need validation
@@ -46,10 +46,10 @@ func (e *KeyEncoder) appendCompacted(dst []byte, row []Value) ([]byte, error) {
 // appendCompactedValidated appends a value that the caller has already validated.
 func appendCompactedValidated(dst []byte, c *keyColumn, v *Value) []byte {
 	switch c.kind {
-	case catalog.CharType, catalog.StringType:
+	case datatype.Char, datatype.String:
 		dst = binary.AppendUvarint(dst, uint64(len(v.s)))
 		return append(dst, v.s...)
-	case catalog.DecimalType:
+	case datatype.Decimal:
 		if !c.wide {
 			return binary.AppendUvarint(dst, uint64(v.i))
 		}
@@ -57,7 +57,7 @@ func appendCompactedValidated(dst []byte, c *keyColumn, v *Value) []byte {
 		raw := v.int128().minimal(&buf)
 		dst = binary.AppendUvarint(dst, uint64(len(raw)))
 		return append(dst, raw...)
-	case catalog.TimestampType, catalog.TimestampLTZType:
+	case datatype.Timestamp, datatype.TimestampLTZ:
 		dst = binary.AppendUvarint(dst, uint64(v.i))
 		if c.wide {
 			dst = binary.AppendUvarint(dst, uint64(v.x))
@@ -74,12 +74,12 @@ func appendCompactedValidated(dst []byte, c *keyColumn, v *Value) []byte {
 func compactedMaxLen(cols []keyColumn) (n int, text []int) {
 	for i := range cols {
 		switch c := &cols[i]; c.kind {
-		case catalog.CharType, catalog.StringType, catalog.BinaryType, catalog.BytesType:
+		case datatype.Char, datatype.String, datatype.Binary, datatype.Bytes:
 			n += binary.MaxVarintLen32
 			text = append(text, c.src)
-		case catalog.DecimalType:
+		case datatype.Decimal:
 			n += 1 + 16 // room for a length byte and an int128, which is also enough for a varint
-		case catalog.TimestampType, catalog.TimestampLTZType:
+		case datatype.Timestamp, datatype.TimestampLTZ:
 			n += 2 * binary.MaxVarintLen64
 		default:
 			n += binary.MaxVarintLen64

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/datatype"
 )
 
 // KeyEncoder encodes the key columns of a row in a given Format. It is immutable and safe for
@@ -30,10 +31,10 @@ const shortKey = 64
 
 // keyColumn is a column prepared for encoding. The fields used by the inner loops come first.
 type keyColumn struct {
-	kind  catalog.TypeRoot // column type
-	value catalog.TypeRoot // expected Value kind
-	wide  bool             // set for a DECIMAL with more than 18 digits, or a TIMESTAMP with sub-millisecond precision
-	src   int              // index of the value in the row
+	kind  datatype.Root // column type
+	value datatype.Root // expected Value kind
+	wide  bool          // set for a DECIMAL with more than 18 digits, or a TIMESTAMP with sub-millisecond precision
+	src   int           // index of the value in the row
 
 	notNull          bool
 	precision, scale int
@@ -96,37 +97,37 @@ func compileColumn(c catalog.Column, src int) keyColumn {
 	k.value = valueKind(k.kind)
 	k.precision, k.scale = c.Type.Params()
 	switch k.kind {
-	case catalog.DecimalType:
+	case datatype.Decimal:
 		k.wide = k.precision > compactDecimalPrecision
-	case catalog.TimestampType, catalog.TimestampLTZType:
+	case datatype.Timestamp, datatype.TimestampLTZ:
 		k.wide = k.precision > 3
 	default:
 	}
 	return k
 }
 
-func (f Format) supports(k catalog.TypeRoot) bool {
-	if k == catalog.InvalidType || k >= catalog.ArrayType {
+func (f Format) supports(k datatype.Root) bool {
+	if k == datatype.Invalid || k >= datatype.Array {
 		return false
 	}
 	switch f {
 	case FormatIceberg:
-		return k != catalog.BooleanType && k != catalog.TinyIntType && k != catalog.SmallIntType &&
-			k != catalog.TimestampLTZType
+		return k != datatype.Boolean && k != datatype.TinyInt && k != datatype.SmallInt &&
+			k != datatype.TimestampLTZ
 	case FormatHudi:
-		return k != catalog.BinaryType && k != catalog.BytesType && k != catalog.FloatType && k != catalog.DoubleType
+		return k != datatype.Binary && k != datatype.Bytes && k != datatype.Float && k != datatype.Double
 	default:
 		return true
 	}
 }
 
-func (f Format) unsupportedReason(k catalog.TypeRoot) string {
+func (f Format) unsupportedReason(k datatype.Root) string {
 	switch {
-	case k == catalog.InvalidType:
+	case k == datatype.Invalid:
 		return "the column has no type"
-	case k >= catalog.ArrayType:
+	case k >= datatype.Array:
 		return "nested types cannot be keys"
-	case f == FormatHudi && (k == catalog.FloatType || k == catalog.DoubleType):
+	case f == FormatHudi && (k == datatype.Float || k == datatype.Double):
 		return "its string form depends on the JVM version"
 	case f == FormatHudi:
 		return "it has no deterministic string form"

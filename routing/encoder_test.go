@@ -11,6 +11,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/datatype"
 )
 
 // The encoded type is the expected result for one format in a row of key_encoders.json.
@@ -177,7 +178,7 @@ func checkRejection(t *testing.T, f Format, err error, exception string) {
 	}
 	_, named, ok := strings.Cut(exception, "field '")
 	// Stave and Fluss reject different columns of this key
-	float := column.Type.Root() == catalog.FloatType || column.Type.Root() == catalog.DoubleType
+	float := column.Type.Root() == datatype.Float || column.Type.Root() == datatype.Double
 	if ok && !float && !strings.HasPrefix(named, column.Column+"'") {
 		t.Errorf("error reports column %q, but the exception is %q", column.Column, exception)
 	}

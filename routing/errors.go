@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/datatype"
 )
 
 // Errors returned when creating an encoder.
@@ -67,7 +68,7 @@ type ColumnError struct {
 	Format   string // the key format, or "partition"
 	Column   string // name of the column
 	Position int    // zero-based position in the key
-	Type     catalog.DataType
+	Type     datatype.Type
 	Reason   string // the violated constraint, if any
 	Err      error  // the sentinel error
 }

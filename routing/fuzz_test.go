@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/datatype"
 )
 
 // fuzzTypes lists all key column types, with parameters near the thresholds at which the encodings
@@ -30,11 +31,11 @@ func fuzzRow(t *testing.T, data []byte) (cols []catalog.Column, row []Value) {
 		case 0:
 			v = Null()
 		case 1:
-			v.kind = catalog.TypeRoot(data[2]) % (catalog.RowType + 1)
+			v.kind = datatype.Root(data[2]) % (datatype.Row + 1)
 		case 2, 3:
 			v.i, v.x = int64(int16(v.i)), 0 // a value that is in range for most types
 		default:
-			if v.kind == catalog.DecimalType {
+			if v.kind == datatype.Decimal {
 				v.x >>= 8 // a value of up to about 38 digits
 			} else {
 				v.x &= 0xfffff
@@ -42,9 +43,9 @@ func fuzzRow(t *testing.T, data []byte) (cols []catalog.Column, row []Value) {
 		}
 		n := min(int(data[2])%24, len(data)-19)
 		switch v.kind {
-		case catalog.StringType:
+		case datatype.String:
 			v = String(string(data[19 : 19+n]))
-		case catalog.BytesType:
+		case datatype.Bytes:
 			v = Bytes(data[19 : 19+n])
 		default:
 			n = 0

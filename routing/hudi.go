@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/datatype"
 	"github.com/stavedb/stave/internal/javahash"
 )
 
@@ -33,7 +33,7 @@ func (e *KeyEncoder) appendHudi(dst []byte, row []Value) ([]byte, error) {
 		case v.IsNull(): // a null element counts as 0
 		case v.kind != c.value || v.violation(c) != "":
 			return dst, e.reject(i, v)
-		case v.kind == catalog.StringType:
+		case v.kind == datatype.String:
 			if reason := hudiReserved(v.s); reason != "" && !single {
 				return dst, e.columnError(i, errReservedValue, reason)
 			}
@@ -50,7 +50,7 @@ func (e *KeyEncoder) appendHudi(dst []byte, row []Value) ([]byte, error) {
 // nullObject reports whether Fluss accepts a null in this column even if the column is NOT NULL.
 // Fluss computes a bucket for such a null.
 func (c *keyColumn) nullObject() bool {
-	return c.kind == catalog.DecimalType || c.kind == catalog.TimestampType || c.kind == catalog.TimestampLTZType
+	return c.kind == datatype.Decimal || c.kind == datatype.Timestamp || c.kind == datatype.TimestampLTZ
 }
 
 // hudiReserved returns the reason why s is not allowed in a composite key, or "" if it is allowed.
@@ -70,13 +70,13 @@ func hudiReserved(s string) string {
 // and at most 64 bytes long; the longest case is a 38-digit decimal.
 func appendJavaText(dst []byte, c *keyColumn, v *Value) []byte {
 	switch c.kind {
-	case catalog.BooleanType:
+	case datatype.Boolean:
 		return strconv.AppendBool(dst, v.i != 0)
-	case catalog.DecimalType:
+	case datatype.Decimal:
 		return v.int128().appendPlain(dst, c.scale)
-	case catalog.TimestampType:
+	case datatype.Timestamp:
 		return appendISODateTime(dst, v.instant(), false)
-	case catalog.TimestampLTZType:
+	case datatype.TimestampLTZ:
 		return append(appendISODateTime(dst, v.instant(), true), 'Z')
 	default: // integers, DATE as days, TIME as milliseconds
 		return strconv.AppendInt(dst, v.i, 10)

@@ -3,7 +3,7 @@ package routing
 import (
 	"encoding/binary"
 
-	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/datatype"
 )
 
 // appendIceberg writes the bytes that Iceberg's bucket transform hashes. The key has one
@@ -15,18 +15,18 @@ func (e *KeyEncoder) appendIceberg(dst []byte, row []Value) ([]byte, error) {
 		return dst, e.reject(0, v)
 	}
 	switch c.kind {
-	case catalog.IntType, catalog.DateType, catalog.BigIntType, catalog.DoubleType:
+	case datatype.Int, datatype.Date, datatype.BigInt, datatype.Double:
 		return binary.LittleEndian.AppendUint64(dst, uint64(v.i)), nil
-	case catalog.FloatType:
+	case datatype.Float:
 		return binary.LittleEndian.AppendUint32(dst, uint32(v.i)), nil
-	case catalog.TimeType: // microseconds
+	case datatype.Time: // microseconds
 		return binary.LittleEndian.AppendUint64(dst, uint64(v.i*1000)), nil
-	case catalog.TimestampType: // microseconds
+	case datatype.Timestamp: // microseconds
 		return binary.LittleEndian.AppendUint64(dst, uint64(v.i*1000+v.x/1000)), nil
-	case catalog.DecimalType:
+	case datatype.Decimal:
 		var buf [16]byte
 		return append(dst, v.int128().minimal(&buf)...), nil
-	case catalog.BinaryType, catalog.BytesType:
+	case datatype.Binary, datatype.Bytes:
 		return append(dst, v.b...), nil
 	default: // CHAR, STRING
 		return append(dst, v.s...), nil

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/datatype"
 )
 
 // The encoders reproduce the keys that Fluss computes. For a few values, the lake uses a different
@@ -31,9 +32,9 @@ func (f Format) hasLakeBuckets() bool { return f != FormatFluss && f != FormatLa
 func (e *KeyEncoder) checkLakeTypes() error {
 	for i := range e.cols {
 		switch c := &e.cols[i]; {
-		case e.format == FormatIceberg && (c.kind == catalog.FloatType || c.kind == catalog.DoubleType):
+		case e.format == FormatIceberg && (c.kind == datatype.Float || c.kind == datatype.Double):
 			return e.columnError(i, errUnsupportedType, "iceberg cannot bucket floating-point numbers; use DECIMAL")
-		case e.format == FormatHudi && (c.kind == catalog.TimestampType || c.kind == catalog.TimestampLTZType):
+		case e.format == FormatHudi && (c.kind == datatype.Timestamp || c.kind == datatype.TimestampLTZ):
 			return e.columnError(i, errUnsupportedType,
 				"hudi converts timestamps to different strings than Fluss does; use BIGINT")
 		}
@@ -74,7 +75,7 @@ func (e *KeyEncoder) checkLake(row []Value) error {
 func hudiRecordKey(t *catalog.Table, bucketKeys []string) []keyColumn {
 	var out []keyColumn
 	for i, c := range t.Schemas[0].Columns {
-		if valueKind(c.Type.Root()) == catalog.StringType && slices.Contains(t.PrimaryKey, c.Name) &&
+		if valueKind(c.Type.Root()) == datatype.String && slices.Contains(t.PrimaryKey, c.Name) &&
 			!slices.Contains(bucketKeys, c.Name) {
 			out = append(out, compileColumn(c, i))
 		}
@@ -95,23 +96,23 @@ func (f Format) lakeViolation(c *keyColumn, v *Value) string {
 		return ""
 	}
 	switch c.kind {
-	case catalog.CharType, catalog.StringType:
+	case datatype.Char, datatype.String:
 		if f == FormatHudi && (v.s == "" || hudiReserved(v.s) != "") {
 			return "hudi has no reliable bucket for a string that is empty, contains a comma, or is " + hudiNull + " or " +
 				hudiEmpty + "; replace or escape it"
 		}
-	case catalog.BinaryType:
+	case datatype.Binary:
 		if len(v.b) != c.precision {
 			return "the value has " + strconv.Itoa(len(v.b)) + " bytes and would be stored with " +
 				strconv.Itoa(c.precision) + "; pad or truncate it first"
 		}
-	case catalog.DateType:
+	case datatype.Date:
 		if millis := v.i * millisPerDay; f == FormatIceberg && (millis < startOfYear0 || millis >= startOfYear10000) {
 			return "the date may not be preserved; use a year in 0..9999"
 		}
-	case catalog.TimeType:
+	case datatype.Time:
 		return fractionViolation(c, v)
-	case catalog.TimestampType, catalog.TimestampLTZType:
+	case datatype.Timestamp, datatype.TimestampLTZ:
 		return f.timestampViolation(c, v)
 	default: // the formats agree on all values
 	}

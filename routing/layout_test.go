@@ -6,18 +6,20 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/datatype"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // testCatalog is a catalog that tests modify by applying commands.
 type testCatalog struct {
 	t   testing.TB
-	b   *catalog.Txn
+	b   *state.Txn
 	rev catalog.Revision
 }
 
 func newTestCatalog(t testing.TB, properties ...catalog.Property) *testCatalog {
-	w := &testCatalog{t: t, b: catalog.NewState().Begin()}
-	w.do(catalog.ActivateIncarnation{ClusterID: "c", Incarnation: catalog.Incarnation{Number: 1, Random: 1}, Level: 1})
+	w := &testCatalog{t: t, b: state.New().Begin()}
+	w.do(state.ActivateIncarnation{ClusterID: "c", Incarnation: catalog.Incarnation{Number: 1, Random: 1}, Level: 1})
 	w.do(catalog.CreateDatabase{Name: "d"})
 	w.do(catalog.CreateTable{
 		Table: "d.t", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
@@ -30,7 +32,7 @@ func newTestCatalog(t testing.TB, properties ...catalog.Property) *testCatalog {
 
 func (w *testCatalog) do(c catalog.Command) catalog.Result {
 	w.rev++
-	r, _ := w.b.Apply(w.rev, catalog.Envelope{Wall: 1}, c)
+	r, _ := w.b.Apply(w.rev, state.Envelope{Wall: 1}, c)
 	return r
 }
 
@@ -181,7 +183,7 @@ func benchLayout(t testing.TB, partition string) *Layout {
 	w.must(catalog.CreateTable{
 		Table: "d.u", Columns: []catalog.NewColumn{
 			{Name: "a", Type: "INT"}, {Name: "b", Type: "STRING"}, {Name: "c", Type: "BIGINT"}, {
-				Name: "dt", Type: catalog.DataType(partition),
+				Name: "dt", Type: datatype.Type(partition),
 			},
 		},
 		PrimaryKey: []string{"a", "b", "c", "dt"}, PartitionKeys: []string{"dt"}, Buckets: catalog.Some[int32](16),
@@ -196,7 +198,7 @@ func benchLayout(t testing.TB, partition string) *Layout {
 
 func benchRow(l *Layout) []Value {
 	dt := String("20261130")
-	if l.Table().Schema().Columns[3].Type.Root() == catalog.IntType {
+	if l.Table().Schema().Columns[3].Type.Root() == datatype.Int {
 		dt = Int(20261130)
 	}
 	return []Value{Int(123_456), String("customer-0042"), BigInt(1_698_235_273_182), dt}
@@ -215,7 +217,7 @@ func BenchmarkLayoutRoute_ThreeColumns(b *testing.B) {
 }
 
 // layoutOf returns the complete layout of the table at path in st.
-func layoutOf(st *catalog.State, path string) (*Layout, error) {
+func layoutOf(st *state.State, path string) (*Layout, error) {
 	t, ok := st.Table(path)
 	if !ok {
 		return nil, &catalog.Error{Code: catalog.ErrTableNotExist, Message: "table " + path + " does not exist"}

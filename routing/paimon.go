@@ -4,7 +4,7 @@ import (
 	"encoding/binary"
 	"slices"
 
-	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/datatype"
 )
 
 const (
@@ -55,7 +55,7 @@ func setPaimonNull(dst []byte, start, column int) {
 // slot refer to those bytes.
 func appendPaimonReserved(dst []byte, start, slot int, c *keyColumn) []byte {
 	putPaimonSlot(dst[slot:], len(dst)-start, 0)
-	if c.kind == catalog.DecimalType {
+	if c.kind == datatype.Decimal {
 		return appendZeros(dst, paimonDecimal)
 	}
 	return appendZeros(dst, 8)
@@ -71,19 +71,19 @@ func putPaimonSlot(slot []byte, offset int, n uint32) {
 func appendPaimonValue(dst []byte, start, slot int, c *keyColumn, v *Value) []byte {
 	s := dst[slot : slot+paimonSlot]
 	switch c.kind {
-	case catalog.BooleanType, catalog.TinyIntType:
+	case datatype.Boolean, datatype.TinyInt:
 		s[0] = byte(v.i)
-	case catalog.SmallIntType:
+	case datatype.SmallInt:
 		binary.LittleEndian.PutUint16(s, uint16(v.i))
-	case catalog.IntType, catalog.DateType, catalog.TimeType, catalog.FloatType:
+	case datatype.Int, datatype.Date, datatype.Time, datatype.Float:
 		binary.LittleEndian.PutUint32(s, uint32(v.i))
-	case catalog.BigIntType, catalog.DoubleType:
+	case datatype.BigInt, datatype.Double:
 		binary.LittleEndian.PutUint64(s, uint64(v.i))
-	case catalog.CharType, catalog.StringType:
+	case datatype.Char, datatype.String:
 		return appendPaimonData(dst, start, slot, v.s)
-	case catalog.BinaryType, catalog.BytesType:
+	case datatype.Binary, datatype.Bytes:
 		return appendPaimonData(dst, start, slot, v.b)
-	case catalog.DecimalType:
+	case datatype.Decimal:
 		if !c.wide {
 			binary.LittleEndian.PutUint64(s, uint64(v.i))
 			return dst

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/datatype"
 )
 
 const partitionSeparator = '$' // separates the values in a partition name
@@ -37,8 +38,8 @@ func newPartitionNamer(keys []catalog.Column, src []int, width rowWidth) (*parti
 	return n, nil
 }
 
-func partitionSupports(k catalog.TypeRoot) bool {
-	return k != catalog.InvalidType && k != catalog.DecimalType && k < catalog.ArrayType
+func partitionSupports(k datatype.Root) bool {
+	return k != datatype.Invalid && k != datatype.Decimal && k < datatype.Array
 }
 
 // Append appends the row's partition name to dst. The name consists of the partition values joined
@@ -96,27 +97,27 @@ func partitionValueViolation(v string) string {
 //
 // TIMESTAMP uses the year of the era, so an instant before year 1 has the same string form as a
 // later instant.
-func appendPartitionValue(dst []byte, k catalog.TypeRoot, v *Value) []byte {
+func appendPartitionValue(dst []byte, k datatype.Root, v *Value) []byte {
 	switch k {
-	case catalog.CharType, catalog.StringType:
+	case datatype.Char, datatype.String:
 		return append(dst, v.s...)
-	case catalog.BooleanType:
+	case datatype.Boolean:
 		return strconv.AppendBool(dst, v.i != 0)
-	case catalog.BinaryType, catalog.BytesType:
+	case datatype.Binary, datatype.Bytes:
 		return hex.AppendEncode(dst, v.b)
-	case catalog.DateType:
+	case datatype.Date:
 		at := time.Unix(v.i*secondsPerDay, 0).UTC()
 		return appendPartitionDate(dst, at.Year(), at)
-	case catalog.TimeType:
+	case datatype.Time:
 		dst = v.instant().AppendFormat(dst, "15-04-05.000")
 		dst[len(dst)-len(".000")] = '_'
 		return dst
-	case catalog.TimestampType, catalog.TimestampLTZType:
+	case datatype.Timestamp, datatype.TimestampLTZ:
 		return appendPartitionTimestamp(dst, v.instant())
-	case catalog.FloatType:
+	case datatype.Float:
 		f := math.Float32frombits(uint32(v.i))
 		return appendPartitionFloat(dst, float64(f), func(b []byte) []byte { return appendJavaFloat(b, f) })
-	case catalog.DoubleType:
+	case datatype.Double:
 		f := math.Float64frombits(uint64(v.i))
 		return appendPartitionFloat(dst, f, func(b []byte) []byte { return appendJavaDouble(b, f) })
 	default:

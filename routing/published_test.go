@@ -17,6 +17,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/datatype"
 )
 
 var update = flag.Bool("update", false, "rewrite docs/reference/hashing.json")
@@ -106,26 +107,26 @@ func valueJSON(t *testing.T, c *catalog.Column, v Value) json.RawMessage {
 	var out any
 	switch {
 	case v.IsNull():
-	case c.Type.Root() == catalog.BooleanType:
+	case c.Type.Root() == datatype.Boolean:
 		out = v.i != 0
-	case c.Type.Root() == catalog.BigIntType:
+	case c.Type.Root() == datatype.BigInt:
 		out = strconv.FormatInt(v.i, 10)
-	case c.Type.Root() == catalog.FloatType || c.Type.Root() == catalog.DoubleType:
+	case c.Type.Root() == datatype.Float || c.Type.Root() == datatype.Double:
 		out = floatJSON(c, v)
-	case c.Type.Root() == catalog.DecimalType:
+	case c.Type.Root() == datatype.Decimal:
 		_, scale := c.Type.Params()
 		out = string(v.int128().appendPlain(nil, scale))
-	case c.Type.Root() == catalog.DateType:
+	case c.Type.Root() == datatype.Date:
 		out = time.Unix(v.i*86400, 0).UTC().Format("2006-01-02")
-	case c.Type.Root() == catalog.TimeType:
+	case c.Type.Root() == datatype.Time:
 		out = at.Format("15:04:05.999")
-	case c.Type.Root() == catalog.TimestampType:
+	case c.Type.Root() == datatype.Timestamp:
 		out = at.Format("2006-01-02T15:04:05.999999999")
-	case c.Type.Root() == catalog.TimestampLTZType:
+	case c.Type.Root() == datatype.TimestampLTZ:
 		out = at.Format("2006-01-02T15:04:05.999999999Z")
-	case c.Type.Root() == catalog.StringType || c.Type.Root() == catalog.CharType:
+	case c.Type.Root() == datatype.String || c.Type.Root() == datatype.Char:
 		out = v.s
-	case c.Type.Root() == catalog.BytesType || c.Type.Root() == catalog.BinaryType:
+	case c.Type.Root() == datatype.Bytes || c.Type.Root() == datatype.Binary:
 		out = base64.StdEncoding.EncodeToString(v.b)
 	default:
 		out = v.i
@@ -142,7 +143,7 @@ func valueJSON(t *testing.T, c *catalog.Column, v Value) json.RawMessage {
 // -0.0 as an integer.
 func floatJSON(c *catalog.Column, v Value) any {
 	f, bits := math.Float64frombits(uint64(v.i)), 64
-	if c.Type.Root() == catalog.FloatType {
+	if c.Type.Root() == datatype.Float {
 		f, bits = float64(math.Float32frombits(uint32(v.i))), 32
 	}
 	switch {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/datatype"
 )
 
 // Route is the destination of a row. Count is the bucket count from which Bucket was computed.
@@ -150,7 +151,7 @@ func (l *Layout) RouteShort(out *Route, row []Value) bool {
 	if p == nil {
 		n := l.keys.partition
 		c := &n.cols[0]
-		if len(n.cols) != 1 || c.value != catalog.StringType || !n.width.fits(row) || row[c.src].kind != catalog.StringType {
+		if len(n.cols) != 1 || c.value != datatype.String || !n.width.fits(row) || row[c.src].kind != datatype.String {
 			return false
 		}
 		if p = l.parts.recent(row[c.src].s); p == nil {
@@ -205,8 +206,8 @@ func (l *Layout) find(row []Value, s *Scratch) (*LayoutPartition, error) {
 	n := l.keys.partition
 	// If the partition key is a single string column, the value is the partition name. A known name
 	// needs no validation; other names are validated below.
-	if c := &n.cols[0]; len(n.cols) == 1 && c.value == catalog.StringType && n.width.fits(row) &&
-		row[c.src].kind == catalog.StringType {
+	if c := &n.cols[0]; len(n.cols) == 1 && c.value == datatype.String && n.width.fits(row) &&
+		row[c.src].kind == datatype.String {
 		if p := l.parts.byName(row[c.src].s); p != nil {
 			return p, p.Err
 		}

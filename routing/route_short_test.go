@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/datatype"
 )
 
 // keyedLayout returns the layout of a table that uses its leading columns as the bucket key. The
@@ -20,7 +21,7 @@ func keyedLayout(t *testing.T, types []string, partitions []string) *Layout {
 	var columns []catalog.Column
 	for i, typ := range types {
 		name := fmt.Sprint("k", i)
-		columns = append(columns, catalog.Column{ID: catalog.ColumnID(i), Name: name, Type: catalog.DataType(typ)})
+		columns = append(columns, catalog.Column{ID: catalog.ColumnID(i), Name: name, Type: datatype.Type(typ)})
 		tab.BucketKeys = append(tab.BucketKeys, name)
 	}
 	columns = append(columns, catalog.Column{ID: catalog.ColumnID(len(types)), Name: "dt", Type: "STRING NOT NULL"})

@@ -16,13 +16,14 @@ import (
 	"unicode/utf8"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/datatype"
 )
 
 // rowError describes an invalid column value in a row. It wraps errValueKind, errValueRange or
 // ErrLakeValue.
 type rowError struct {
 	Column string
-	Type   catalog.DataType
+	Type   datatype.Type
 	// Text is the value as written in the row. Want describes the expected value.
 	Text, Want string
 	Err        error
@@ -139,7 +140,7 @@ type jsonCell struct {
 
 func valueFromJSON(c *catalog.Column, raw json.RawMessage) (Value, error) {
 	cell := jsonCell{text: string(raw)}
-	if cell.text == "null" || c.Type.Root() >= catalog.ArrayType {
+	if cell.text == "null" || c.Type.Root() >= datatype.Array {
 		return Value{}, nil
 	}
 	if cell.quoted = raw[0] == '"'; cell.quoted {
@@ -162,25 +163,25 @@ func valueFromJSON(c *catalog.Column, raw json.RawMessage) (Value, error) {
 // sentinel error.
 func (j jsonCell) value(c *keyColumn) (Value, string, error) {
 	switch c.kind {
-	case catalog.BooleanType:
+	case datatype.Boolean:
 		if !j.quoted && (j.text == "true" || j.text == "false") {
 			return Boolean(j.text == "true"), "", nil
 		}
 		return Value{}, "expected true or false", errValueKind
-	case catalog.TinyIntType, catalog.SmallIntType, catalog.IntType, catalog.BigIntType:
+	case datatype.TinyInt, datatype.SmallInt, datatype.Int, datatype.BigInt:
 		return j.whole(c.kind)
-	case catalog.FloatType, catalog.DoubleType:
+	case datatype.Float, datatype.Double:
 		return j.float(c.kind)
-	case catalog.DecimalType:
+	case datatype.Decimal:
 		return j.decimal(c)
-	case catalog.DateType, catalog.TimeType, catalog.TimestampType, catalog.TimestampLTZType:
+	case datatype.Date, datatype.Time, datatype.Timestamp, datatype.TimestampLTZ:
 		return j.time(c)
-	case catalog.CharType, catalog.StringType:
+	case datatype.Char, datatype.String:
 		if j.quoted {
 			return String(j.text), "", nil
 		}
 		return Value{}, "expected a string", errValueKind
-	case catalog.BinaryType, catalog.BytesType:
+	case datatype.Binary, datatype.Bytes:
 		if b, err := base64.StdEncoding.DecodeString(j.text); err == nil && j.quoted {
 			return Bytes(b), "", nil
 		}
@@ -190,13 +191,13 @@ func (j jsonCell) value(c *keyColumn) (Value, string, error) {
 	}
 }
 
-func (j jsonCell) whole(k catalog.TypeRoot) (Value, string, error) {
-	bits := map[catalog.TypeRoot]int{
-		catalog.TinyIntType: 8, catalog.SmallIntType: 16, catalog.IntType: 32, catalog.BigIntType: 64,
+func (j jsonCell) whole(k datatype.Root) (Value, string, error) {
+	bits := map[datatype.Root]int{
+		datatype.TinyInt: 8, datatype.SmallInt: 16, datatype.Int: 32, datatype.BigInt: 64,
 	}[k]
 	n, err := strconv.ParseInt(j.text, 10, bits)
 	switch {
-	case j.quoted && k != catalog.BigIntType, err != nil && !errors.Is(err, strconv.ErrRange):
+	case j.quoted && k != datatype.BigInt, err != nil && !errors.Is(err, strconv.ErrRange):
 		return Value{}, "expected an integer without a fraction or exponent", errValueKind
 	case err != nil:
 		limit := int64(1)<<(bits-1) - 1
@@ -205,10 +206,10 @@ func (j jsonCell) whole(k catalog.TypeRoot) (Value, string, error) {
 	return Value{kind: k, i: n}, "", nil
 }
 
-func (j jsonCell) float(k catalog.TypeRoot) (Value, string, error) {
+func (j jsonCell) float(k datatype.Root) (Value, string, error) {
 	special := j.text == "NaN" || j.text == "Infinity" || j.text == "-Infinity"
 	bits := 64
-	if k == catalog.FloatType {
+	if k == datatype.Float {
 		bits = 32
 	}
 	f, err := strconv.ParseFloat(j.text, bits)
@@ -217,7 +218,7 @@ func (j jsonCell) float(k catalog.TypeRoot) (Value, string, error) {
 		return Value{}, `expected a number, "NaN", "Infinity" or "-Infinity"`, errValueKind
 	case err != nil:
 		return Value{}, fmt.Sprintf("expected a number that fits in %d bits", bits), errValueRange
-	case k == catalog.FloatType:
+	case k == datatype.Float:
 		return Float(float32(f)), "", nil
 	}
 	return Double(f), "", nil
@@ -254,10 +255,10 @@ func (j jsonCell) decimal(c *keyColumn) (Value, string, error) {
 
 // timeLayouts lists the accepted formats. time.Parse also accepts fractional seconds in each of
 // them.
-var timeLayouts = map[catalog.TypeRoot][]string{
-	catalog.DateType: {"2006-01-02"}, catalog.TimeType: {"15:04:05"},
-	catalog.TimestampType:    {"2006-01-02T15:04:05", "2006-01-02 15:04:05"},
-	catalog.TimestampLTZType: {"2006-01-02T15:04:05Z07:00", "2006-01-02 15:04:05Z07:00"},
+var timeLayouts = map[datatype.Root][]string{
+	datatype.Date: {"2006-01-02"}, datatype.Time: {"15:04:05"},
+	datatype.Timestamp:    {"2006-01-02T15:04:05", "2006-01-02 15:04:05"},
+	datatype.TimestampLTZ: {"2006-01-02T15:04:05Z07:00", "2006-01-02 15:04:05Z07:00"},
 }
 
 func (j jsonCell) time(c *keyColumn) (Value, string, error) {
@@ -270,20 +271,20 @@ func (j jsonCell) time(c *keyColumn) (Value, string, error) {
 		return Value{}, fmt.Sprintf("expected a string in the format %q", layouts[0]), errValueKind
 	}
 	precision := c.precision
-	if c.kind == catalog.TimeType {
+	if c.kind == datatype.Time {
 		precision = min(precision, 3) // TIME values have millisecond precision
 	}
 	nano := at.Nanosecond()
-	if unit := int(pow10[9-precision]); c.kind != catalog.DateType && nano%unit != 0 {
+	if unit := int(pow10[9-precision]); c.kind != datatype.Date && nano%unit != 0 {
 		return Value{}, fmt.Sprintf("expected at most %d digits of fractional seconds", precision), errValueRange
 	}
 	millis := at.UnixMilli()
 	switch c.kind {
-	case catalog.DateType:
+	case datatype.Date:
 		return Date(int32(millis / millisPerDay)), "", nil
-	case catalog.TimeType:
+	case datatype.Time:
 		return TimeOfDay(int32(at.Sub(at.Truncate(24 * time.Hour)).Milliseconds())), "", nil
-	case catalog.TimestampType:
+	case datatype.Timestamp:
 		return Timestamp(millis, int32(nano%nanosPerMilli)), "", nil
 	default:
 		return TimestampLTZ(millis, int32(nano%nanosPerMilli)), "", nil

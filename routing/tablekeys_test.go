@@ -8,6 +8,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/datatype"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // The lake format, the key-value format version and the bucket key determine the format of the primary key.
@@ -210,7 +212,7 @@ func TestTableKeys_BucketsByPartitionCount(t *testing.T) {
 
 // The catalog accepts a table with a lake format if and only if the table's rows can be routed.
 func TestTableKeys_AcceptedTables(t *testing.T) {
-	types := []catalog.DataType{
+	types := []datatype.Type{
 		"BOOLEAN", "TINYINT", "SMALLINT", "INT", "BIGINT", "FLOAT", "DOUBLE", "DECIMAL(10, 2)", "CHAR(3)", "STRING",
 		"BINARY(3)", "BYTES",
 		"DATE", "TIME(0)", "TIMESTAMP(6)", "TIMESTAMP_LTZ(6)",
@@ -233,9 +235,9 @@ func TestTableKeys_AcceptedTables(t *testing.T) {
 						PrimaryKey: k.primary, BucketKeys: k.bucket,
 						Properties: []catalog.Property{{Key: catalog.PropKVFormatVersion, Value: version}},
 					}
-					tx := catalog.NewState().Begin()
-					tx.Apply(1, catalog.Envelope{Wall: 1}, catalog.CreateDatabase{Name: "d"})
-					if r, _ := tx.Apply(2, catalog.Envelope{Wall: 1}, c); r.Err() != nil {
+					tx := state.New().Begin()
+					tx.Apply(1, state.Envelope{Wall: 1}, catalog.CreateDatabase{Name: "d"})
+					if r, _ := tx.Apply(2, state.Envelope{Wall: 1}, c); r.Err() != nil {
 						t.Fatal(r.Err())
 					}
 					plain, _ := tx.View().Table("d.t")
@@ -243,7 +245,7 @@ func TestTableKeys_AcceptedTables(t *testing.T) {
 					tiered.Properties = append([]catalog.Property{{Key: catalog.PropLakeFormat, Value: lake}}, plain.Properties...)
 					_, err := newTableKeys(&tiered)
 					c.Table, c.Properties = "d.u", append(c.Properties, catalog.Property{Key: catalog.PropLakeFormat, Value: lake})
-					if r, _ := tx.Apply(3, catalog.Envelope{Wall: 1}, c); (r.Err() == nil) != (err == nil) {
+					if r, _ := tx.Apply(3, state.Envelope{Wall: 1}, c); (r.Err() == nil) != (err == nil) {
 						t.Errorf("%s, %s, kv format version %s, keys %v: the catalog returned %v, but routing returned %v", lake, typ,
 							version, k, r.Err(), err)
 					}

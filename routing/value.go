@@ -9,16 +9,16 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/datatype"
 )
 
 // Value is one typed cell of a row. It is a plain struct, so building a row does not box its
 // values. The zero value is null. A Value created from a byte slice aliases that slice, which must
 // not be modified while the Value is in use.
 type Value struct {
-	kind catalog.TypeRoot // the value's type, as returned by Value.Kind
-	i    int64            // an integer, date, time or timestamp (ms); a float's IEEE bits; or a decimal's low half
-	x    int64            // nanoseconds within the millisecond, or the high half of a decimal
+	kind datatype.Root // the value's type, as returned by Value.Kind
+	i    int64         // an integer, date, time or timestamp (ms); a float's IEEE bits; or a decimal's low half
+	x    int64         // nanoseconds within the millisecond, or the high half of a decimal
 	s    string
 	b    []byte
 }
@@ -29,25 +29,25 @@ func Null() Value { return Value{} }
 // Boolean returns a BOOLEAN.
 func Boolean(v bool) Value {
 	if v {
-		return Value{kind: catalog.BooleanType, i: 1}
+		return Value{kind: datatype.Boolean, i: 1}
 	}
-	return Value{kind: catalog.BooleanType}
+	return Value{kind: datatype.Boolean}
 }
 
 // TinyInt returns a TINYINT.
-func TinyInt(v int8) Value { return Value{kind: catalog.TinyIntType, i: int64(v)} }
+func TinyInt(v int8) Value { return Value{kind: datatype.TinyInt, i: int64(v)} }
 
 // SmallInt returns a SMALLINT.
-func SmallInt(v int16) Value { return Value{kind: catalog.SmallIntType, i: int64(v)} }
+func SmallInt(v int16) Value { return Value{kind: datatype.SmallInt, i: int64(v)} }
 
 // Int returns an INT.
-func Int(v int32) Value { return Value{kind: catalog.IntType, i: int64(v)} }
+func Int(v int32) Value { return Value{kind: datatype.Int, i: int64(v)} }
 
 // BigInt returns a BIGINT.
-func BigInt(v int64) Value { return Value{kind: catalog.BigIntType, i: v} }
+func BigInt(v int64) Value { return Value{kind: datatype.BigInt, i: v} }
 
 // Float returns a FLOAT. NaN bit patterns are preserved.
-func Float(v float32) Value { return Value{kind: catalog.FloatType, i: int64(math.Float32bits(v))} }
+func Float(v float32) Value { return Value{kind: datatype.Float, i: int64(math.Float32bits(v))} }
 
 // Double returns a DOUBLE. NaN bit patterns are preserved, except that math.NaN() is converted to
 // Java's Double.NaN.
@@ -56,41 +56,41 @@ func Double(v float64) Value {
 	if b == goNaN {
 		b = javaNaN
 	}
-	return Value{kind: catalog.DoubleType, i: int64(b)}
+	return Value{kind: datatype.Double, i: int64(b)}
 }
 
 const goNaN, javaNaN = 0x7ff8000000000001, 0x7ff8000000000000
 
 // String returns a Value for a CHAR or STRING column. Encoders reject the value if v is not valid
 // UTF-8.
-func String(v string) Value { return Value{kind: catalog.StringType, s: v} }
+func String(v string) Value { return Value{kind: datatype.String, s: v} }
 
 // Bytes returns a Value for a BINARY or BYTES column. The slice is not copied.
-func Bytes(v []byte) Value { return Value{kind: catalog.BytesType, b: v} }
+func Bytes(v []byte) Value { return Value{kind: datatype.Bytes, b: v} }
 
 // Date returns the DATE that is the given number of days after 1970-01-01.
-func Date(days int32) Value { return Value{kind: catalog.DateType, i: int64(days)} }
+func Date(days int32) Value { return Value{kind: datatype.Date, i: int64(days)} }
 
 // TimeOfDay returns the TIME that is millis milliseconds after midnight. The valid range is 0 to
 // 86399999.
-func TimeOfDay(millis int32) Value { return Value{kind: catalog.TimeType, i: int64(millis)} }
+func TimeOfDay(millis int32) Value { return Value{kind: datatype.Time, i: int64(millis)} }
 
 // Timestamp returns a TIMESTAMP without a time zone. millis is the wall-clock time in milliseconds
 // since 1970-01-01T00:00:00, rounded down. nanos is the remainder in nanoseconds, from 0 to 999999.
 func Timestamp(millis int64, nanos int32) Value {
-	return Value{kind: catalog.TimestampType, i: millis, x: int64(nanos)}
+	return Value{kind: datatype.Timestamp, i: millis, x: int64(nanos)}
 }
 
 // TimestampLTZ returns a TIMESTAMP_LTZ. millis is the time in milliseconds since the Unix epoch,
 // rounded down. nanos is the remainder in nanoseconds, from 0 to 999999.
 func TimestampLTZ(millis int64, nanos int32) Value {
-	return Value{kind: catalog.TimestampLTZType, i: millis, x: int64(nanos)}
+	return Value{kind: datatype.TimestampLTZ, i: millis, x: int64(nanos)}
 }
 
 // Decimal returns a DECIMAL with the given unscaled value. For example, Decimal(1420) is 14.20 in a
 // DECIMAL(5, 2) column.
 func Decimal(unscaled int64) Value {
-	return Value{kind: catalog.DecimalType, i: unscaled, x: unscaled >> 63}
+	return Value{kind: datatype.Decimal, i: unscaled, x: unscaled >> 63}
 }
 
 // BigDecimal returns a DECIMAL with the given unscaled value. It returns ErrRow if the value
@@ -111,15 +111,15 @@ func BigDecimal(unscaled *big.Int) (Value, error) {
 	if !d.fits(maxDecimalPrecision) {
 		return Value{}, fmt.Errorf("%w: unscaled decimal exceeds %d digits", errValueRange, maxDecimalPrecision)
 	}
-	return Value{kind: catalog.DecimalType, i: int64(d.lo), x: d.hi}, nil
+	return Value{kind: datatype.Decimal, i: int64(d.lo), x: d.hi}, nil
 }
 
 // Kind returns the root of the value's type. It returns catalog.StringType for both CHAR and
 // STRING, catalog.BytesType for both BINARY and BYTES, and catalog.InvalidType for null.
-func (v Value) Kind() catalog.TypeRoot { return v.kind }
+func (v Value) Kind() datatype.Root { return v.kind }
 
 // IsNull reports whether v is null.
-func (v Value) IsNull() bool { return v.kind == catalog.InvalidType }
+func (v Value) IsNull() bool { return v.kind == datatype.Invalid }
 
 // Equal reports whether v and w have the same kind and the same content. Floating-point values are
 // compared by their bits, so a NaN equals itself.
@@ -131,15 +131,15 @@ func (v Value) Equal(w Value) bool {
 // change.
 func (v Value) GoString() string {
 	switch v.kind {
-	case catalog.InvalidType:
+	case datatype.Invalid:
 		return "NULL"
-	case catalog.StringType:
+	case datatype.String:
 		return "STRING " + strconv.Quote(v.s)
-	case catalog.BytesType:
+	case datatype.Bytes:
 		return fmt.Sprintf("BYTES %x", v.b)
-	case catalog.FloatType:
+	case datatype.Float:
 		return fmt.Sprintf("FLOAT %v", math.Float32frombits(uint32(v.i)))
-	case catalog.DoubleType:
+	case datatype.Double:
 		return fmt.Sprintf("DOUBLE %v", math.Float64frombits(uint64(v.i)))
 	default:
 		return fmt.Sprintf("%s %d:%d", v.kind, v.x, v.i)
@@ -159,12 +159,12 @@ const (
 )
 
 // valueKind returns the Kind that values must have in a column with the given type root.
-func valueKind(root catalog.TypeRoot) catalog.TypeRoot {
+func valueKind(root datatype.Root) datatype.Root {
 	switch root {
-	case catalog.CharType:
-		return catalog.StringType
-	case catalog.BinaryType:
-		return catalog.BytesType
+	case datatype.Char:
+		return datatype.String
+	case datatype.Binary:
+		return datatype.Bytes
 	default:
 		return root
 	}
@@ -175,19 +175,19 @@ func valueKind(root catalog.TypeRoot) catalog.TypeRoot {
 // never routed if Go and Java would interpret it differently.
 func (v *Value) violation(c *keyColumn) string {
 	switch c.kind {
-	case catalog.CharType, catalog.StringType:
+	case datatype.Char, datatype.String:
 		if !utf8.ValidString(v.s) {
 			return "valid UTF-8 is required"
 		}
-	case catalog.TimeType:
+	case datatype.Time:
 		if v.i < 0 || v.i >= millisPerDay {
 			return "milliseconds of day must be in 0..86399999, not " + strconv.FormatInt(v.i, 10)
 		}
-	case catalog.TimestampType, catalog.TimestampLTZType:
+	case datatype.Timestamp, datatype.TimestampLTZ:
 		if v.x < 0 || v.x >= nanosPerMilli {
 			return "nanoseconds of millisecond must be in 0..999999, not " + strconv.FormatInt(v.x, 10)
 		}
-	case catalog.DecimalType:
+	case datatype.Decimal:
 		if !v.int128().fits(c.precision) {
 			return "the unscaled value has more than " + strconv.Itoa(c.precision) + " digits"
 		}

@@ -9,6 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/datatype"
 )
 
 // A decimal's minimal encoding, plain string form and number of digits all match the results from
@@ -98,7 +99,7 @@ func TestAppendISODateTime_Forms(t *testing.T) {
 // NaN has the same key whether it comes from a Go program, a JSON row or a Java program. Java's
 // Double.NaN has the bits 7ff8000000000000, which differ from those of math.NaN.
 func TestValue_NaN(t *testing.T) {
-	for typ, want := range map[catalog.DataType]Value{
+	for typ, want := range map[datatype.Type]Value{
 		"FLOAT": Float(math.Float32frombits(0x7fc00000)), "DOUBLE": Double(math.Float64frombits(0x7ff8000000000000)),
 	} {
 		columns := []catalog.Column{{Name: "k", Type: typ}}
@@ -115,7 +116,7 @@ func TestValue_NaN(t *testing.T) {
 // The zero Value is null, and values of different kinds are never equal.
 func TestValue_Equal(t *testing.T) {
 	var zero Value
-	if !zero.IsNull() || !zero.Equal(Null()) || zero.Equal(Int(0)) || zero.Kind() != catalog.InvalidType {
+	if !zero.IsNull() || !zero.Equal(Null()) || zero.Equal(Int(0)) || zero.Kind() != datatype.Invalid {
 		t.Error("the zero Value is not null")
 	}
 	nan := math.Float64frombits(0x7ff8000000000001)

@@ -11,7 +11,7 @@ import (
 	"strconv"
 	"testing"
 
-	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/datatype"
 )
 
 // vectorFile is a file of conformance vectors, produced by running Fluss.
@@ -47,9 +47,9 @@ func mustHex(t testing.TB, s string) []byte {
 	return b
 }
 
-func mustType(t testing.TB, s string) catalog.DataType {
+func mustType(t testing.TB, s string) datatype.Type {
 	t.Helper()
-	typ, err := catalog.ParseDataType(s)
+	typ, err := datatype.Parse(s)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -87,7 +87,7 @@ func mustBits(t testing.TB, s string) uint64 {
 }
 
 // vectorValue converts a test vector value to a Value of its column's kind.
-func vectorValue(t testing.TB, typ catalog.DataType, raw json.RawMessage) Value {
+func vectorValue(t testing.TB, typ datatype.Type, raw json.RawMessage) Value {
 	t.Helper()
 	if bytes.Equal(raw, []byte("null")) {
 		return Null()
@@ -97,11 +97,11 @@ func vectorValue(t testing.TB, typ catalog.DataType, raw json.RawMessage) Value 
 	var text string
 	var err error
 	switch typ.Root() {
-	case catalog.BooleanType:
+	case datatype.Boolean:
 		return Boolean(string(raw) == "true")
-	case catalog.TinyIntType, catalog.SmallIntType, catalog.IntType, catalog.DateType, catalog.TimeType:
+	case datatype.TinyInt, datatype.SmallInt, datatype.Int, datatype.Date, datatype.Time:
 		err = json.Unmarshal(raw, &num)
-	case catalog.CharType, catalog.StringType:
+	case datatype.Char, datatype.String:
 		err = json.Unmarshal(raw, &text)
 	default:
 		err = json.Unmarshal(raw, &obj)
@@ -110,27 +110,27 @@ func vectorValue(t testing.TB, typ catalog.DataType, raw json.RawMessage) Value 
 		t.Fatalf("%s %s: %v", typ, raw, err)
 	}
 	switch typ.Root() {
-	case catalog.TinyIntType:
+	case datatype.TinyInt:
 		return TinyInt(int8(num))
-	case catalog.SmallIntType:
+	case datatype.SmallInt:
 		return SmallInt(int16(num))
-	case catalog.IntType:
+	case datatype.Int:
 		return Int(int32(num))
-	case catalog.DateType:
+	case datatype.Date:
 		return Date(int32(num))
-	case catalog.TimeType:
+	case datatype.Time:
 		return TimeOfDay(int32(num))
-	case catalog.CharType, catalog.StringType:
+	case datatype.Char, datatype.String:
 		return String(text)
-	case catalog.BigIntType:
+	case datatype.BigInt:
 		return BigInt(mustInt(t, *obj.I64))
-	case catalog.FloatType:
+	case datatype.Float:
 		return Float(math.Float32frombits(uint32(mustBits(t, *obj.F32))))
-	case catalog.DoubleType:
+	case datatype.Double:
 		return Double(math.Float64frombits(mustBits(t, *obj.F64)))
-	case catalog.BinaryType, catalog.BytesType:
+	case datatype.Binary, datatype.Bytes:
 		return Bytes(mustHex(t, *obj.Hex))
-	case catalog.DecimalType:
+	case datatype.Decimal:
 		n, ok := new(big.Int).SetString(*obj.Unscaled, 10)
 		if !ok {
 			t.Fatalf("invalid decimal %s", *obj.Unscaled)
@@ -140,9 +140,9 @@ func vectorValue(t testing.TB, typ catalog.DataType, raw json.RawMessage) Value 
 			t.Fatal(err)
 		}
 		return v
-	case catalog.TimestampType:
+	case datatype.Timestamp:
 		return Timestamp(mustInt(t, *obj.Millis), obj.Nano)
-	case catalog.TimestampLTZType:
+	case datatype.TimestampLTZ:
 		return TimestampLTZ(mustInt(t, *obj.Millis), obj.Nano)
 	default:
 		t.Fatalf("no value for type %s", typ)

@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/codec"
 )
 
@@ -46,7 +47,7 @@ func Read(r io.Reader, maxLevel catalog.FeatureLevel) (*Snapshot, error) {
 		return nil, &LevelError{Have: maxLevel, Need: h.Level, Version: h.Version}
 	}
 	var n RowCounts
-	ld := loading{counts: n.byTag(), loader: catalog.NewLoader()}
+	ld := loading{counts: n.byTag(), loader: state.NewLoader()}
 	if err := ld.readBlocks(in, &h); err != nil {
 		return nil, err
 	}
@@ -70,14 +71,14 @@ func Read(r io.Reader, maxLevel catalog.FeatureLevel) (*Snapshot, error) {
 
 // loading holds the intermediate results while Read adds rows to a catalog.Loader.
 type loading struct {
-	loader  *catalog.Loader
+	loader  *state.Loader
 	counts  [tags]*uint64
 	rows    uint64
 	history []*catalog.Event
 	// The restore field is the restore that was in progress when the snapshot was taken, if any.
 	// The restored field is the loader for that restore's state.
-	restore  *catalog.Restore
-	restored *catalog.Loader
+	restore  *state.Restore
+	restored *state.Loader
 }
 
 // readBlocks loads all blocks and verifies the trailer. Decoding takes about as long as adding rows
@@ -166,8 +167,8 @@ func (l *loading) add(record any) error {
 		e, err := r.decode()
 		l.history = append(l.history, e)
 		return err
-	case *catalog.Restore:
-		l.restore, l.restored = r, catalog.NewLoader()
+	case *state.Restore:
+		l.restore, l.restored = r, state.NewLoader()
 	case *objectRecord:
 		o, err := r.decode()
 		if err != nil {

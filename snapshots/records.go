@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/codec"
 )
 
@@ -28,11 +29,11 @@ func newRecord(tag uint8) any {
 	case tagEvent:
 		return new(eventRecord)
 	case tagRestore:
-		return new(catalog.Restore)
+		return new(state.Restore)
 	case tagRestored:
 		return new(objectRecord)
 	}
-	return catalog.NewObject(catalog.ObjectKind(tag))
+	return state.NewObject(catalog.ObjectKind(tag))
 }
 
 // resultRecord is the stored result of one command from a client.
@@ -60,7 +61,7 @@ func (r objectRecord) decode() (catalog.Object, error) {
 	if r.Kind == 0 && r.Data == nil {
 		return nil, nil
 	}
-	o := catalog.NewObject(r.Kind)
+	o := state.NewObject(r.Kind)
 	if o == nil {
 		return nil, fmt.Errorf("unknown row kind %d", r.Kind)
 	}

@@ -18,6 +18,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/codec"
 	"github.com/stavedb/stave/internal/testing/testfill"
 )
@@ -67,7 +68,7 @@ func TestHistory_EveryKind(t *testing.T) {
 		"no row": {}, "two kinds": {Before: &catalog.Database{}, After: &catalog.Counter{}},
 	} {
 		if err := Write(io.Discard, Content{
-			State: catalog.NewState(), History: []*catalog.Event{{Changes: []catalog.Change{c}}},
+			State: state.New(), History: []*catalog.Event{{Changes: []catalog.Change{c}}},
 		}); err == nil {
 			t.Errorf("Write accepted an invalid change (%s)", name)
 		}
@@ -77,14 +78,14 @@ func TestHistory_EveryKind(t *testing.T) {
 // Reading a snapshot yields the same state, hash and history, and writing it again yields the same
 // bytes.
 func TestRead_RoundTrip(t *testing.T) {
-	states := map[string]*catalog.State{"empty": catalog.NewState(), "rich": richState(t)}
+	states := map[string]*state.State{"empty": state.New(), "rich": richState(t)}
 	for name, s := range states {
 		for _, history := range [][]*catalog.Event{nil, richHistory()} {
 			if name == "empty" && history != nil {
 				continue
 			}
 			data := mustWrite(t, s, history)
-			got, err := Read(iotest.OneByteReader(bytes.NewReader(data)), catalog.CurrentLevel)
+			got, err := Read(iotest.OneByteReader(bytes.NewReader(data)), state.CurrentLevel)
 			if err != nil {
 				t.Fatalf("%s: %v", name, err)
 			}
@@ -113,15 +114,15 @@ func TestRead_DetectsCorruption(t *testing.T) {
 	for i := range data {
 		bad := bytes.Clone(data)
 		bad[i] ^= byte(1 << (i % 8))
-		if _, err := Read(bytes.NewReader(bad), catalog.CurrentLevel); !errors.Is(err, ErrCorrupt) &&
+		if _, err := Read(bytes.NewReader(bad), state.CurrentLevel); !errors.Is(err, ErrCorrupt) &&
 			!errors.Is(err, ErrTruncated) {
 			t.Fatalf("with byte %d of %d corrupted, Read() = %v, want ErrCorrupt or ErrTruncated", i, len(data), err)
 		}
-		if _, err := Read(bytes.NewReader(data[:i]), catalog.CurrentLevel); !errors.Is(err, ErrTruncated) {
+		if _, err := Read(bytes.NewReader(data[:i]), state.CurrentLevel); !errors.Is(err, ErrTruncated) {
 			t.Fatalf("with only %d of %d bytes, Read() = %v, want ErrTruncated", i, len(data), err)
 		}
 	}
-	if _, err := Read(bytes.NewReader(append(data, 0)), catalog.CurrentLevel); !errors.Is(err, ErrCorrupt) {
+	if _, err := Read(bytes.NewReader(append(data, 0)), state.CurrentLevel); !errors.Is(err, ErrCorrupt) {
 		t.Errorf("with a byte after the trailer, Read() = %v, want ErrCorrupt", err)
 	}
 }
@@ -130,13 +131,13 @@ func TestRead_DetectsCorruption(t *testing.T) {
 // corrupt.
 func TestRead_NewerLevel(t *testing.T) {
 	data := mustWrite(t, richState(t), nil)
-	_, err := Read(bytes.NewReader(data), catalog.CurrentLevel-1)
+	_, err := Read(bytes.NewReader(data), state.CurrentLevel-1)
 	var level *LevelError
-	if !errors.As(err, &level) || level.Have != 0 || level.Need != catalog.CurrentLevel || !errors.Is(err, ErrLevel) {
+	if !errors.As(err, &level) || level.Have != 0 || level.Need != state.CurrentLevel || !errors.Is(err, ErrLevel) {
 		t.Errorf("Read at a lower feature level than the snapshot's = %v, want a LevelError", err)
 	}
 	newer := withVersion(data, Version+1)
-	if _, err := Read(bytes.NewReader(newer), catalog.CurrentLevel); !errors.As(err, &level) ||
+	if _, err := Read(bytes.NewReader(newer), state.CurrentLevel); !errors.As(err, &level) ||
 		level.Version != Version+1 {
 		t.Errorf("Read of a newer format version = %v, want a LevelError", err)
 	}
@@ -186,7 +187,7 @@ func (w *limitedWriter) Write(p []byte) (int, error) {
 // Swapped, missing and repeated blocks are detected even though each block is valid. A row longer
 // than blockBytes gets its own block.
 func TestRead_Blocks(t *testing.T) {
-	l := catalog.NewLoader()
+	l := state.NewLoader()
 	for i := range 40 {
 		size := 10_000
 		if i == 20 {
@@ -199,7 +200,7 @@ func TestRead_Blocks(t *testing.T) {
 		t.Fatal(err)
 	}
 	data := mustWrite(t, s, nil)
-	if got, err := Read(bytes.NewReader(data), catalog.CurrentLevel); err != nil || got.State.Hash() != s.Hash() {
+	if got, err := Read(bytes.NewReader(data), state.CurrentLevel); err != nil || got.State.Hash() != s.Hash() {
 		t.Fatalf("cannot read back the intact snapshot: %v", err)
 	}
 	parts := split(data)
@@ -212,7 +213,7 @@ func TestRead_Blocks(t *testing.T) {
 		without := append(append([][]byte(nil), parts[:i]...), parts[i+1:]...)
 		twice := append(append([][]byte(nil), parts[:i+1]...), parts[i:]...)
 		for name, p := range map[string][][]byte{"swapped": swapped, "left out": without, "repeated": twice} {
-			if _, err := Read(bytes.NewReader(bytes.Join(p, nil)), catalog.CurrentLevel); !errors.Is(err, ErrCorrupt) &&
+			if _, err := Read(bytes.NewReader(bytes.Join(p, nil)), state.CurrentLevel); !errors.Is(err, ErrCorrupt) &&
 				!errors.Is(err, ErrTruncated) {
 				t.Errorf("with part %d %s, Read() = %v, want ErrCorrupt or ErrTruncated", i, name, err)
 			}
@@ -263,7 +264,7 @@ func TestGolden(t *testing.T) {
 			old = append(old, b...)
 		}
 	}
-	got, err := Read(bytes.NewReader(old), catalog.CurrentLevel)
+	got, err := Read(bytes.NewReader(old), state.CurrentLevel)
 	if err != nil {
 		t.Fatalf("read golden file: %v", err)
 	}
@@ -275,20 +276,20 @@ func TestGolden(t *testing.T) {
 // FuzzRead checks that Read either rejects an input with a typed error, or returns a snapshot that
 // can be written and read again.
 func FuzzRead(f *testing.F) {
-	f.Add(mustWrite(f, catalog.NewState(), nil), true)
+	f.Add(mustWrite(f, state.New(), nil), true)
 	f.Add(mustWrite(f, richState(f), richHistory()), true)
 	f.Fuzz(func(t *testing.T, data []byte, repair bool) {
 		if repair {
 			data = fixChecksums(data)
 		}
-		s, err := Read(bytes.NewReader(data), catalog.CurrentLevel)
+		s, err := Read(bytes.NewReader(data), state.CurrentLevel)
 		switch {
 		case err == nil:
 			var b bytes.Buffer
 			if err := Write(&b, s.Content); err != nil {
 				t.Fatalf("cannot write the decoded snapshot: %v", err)
 			}
-			again, err := Read(&b, catalog.CurrentLevel)
+			again, err := Read(&b, state.CurrentLevel)
 			if err != nil || again.Header != s.Header {
 				t.Fatalf("the rewritten snapshot is unreadable or has a different header: %v", err)
 			}

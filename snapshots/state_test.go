@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/codec"
 	"github.com/stavedb/stave/internal/testing/testfill"
 )
@@ -13,7 +15,7 @@ import (
 // richRows returns rows of every kind that together satisfy every invariant.
 func richRows() (cl catalog.Cluster, rows []catalog.Object) {
 	cl = *testfill.New[catalog.Cluster](1, false)
-	cl.Level, cl.Coordinator, cl.Clocks = catalog.CurrentLevel, 4, catalog.Clocks{
+	cl.Level, cl.Coordinator, cl.Clocks = state.CurrentLevel, 4, catalog.Clocks{
 		Lease: 10_000, Wall: 1_700_000_000_000, HeldUntil: 20_000,
 	}
 	cl.NextTable, cl.NextPartition, cl.NextClient = 100, 1000, 50
@@ -90,17 +92,17 @@ func placed(buckets int) *catalog.Placement {
 }
 
 // richState returns a state with at least one row of every kind.
-func richState(t testing.TB) *catalog.State {
+func richState(t testing.TB) *state.State {
 	t.Helper()
-	l := catalog.NewLoader()
+	l := state.NewLoader()
 	cl, rows := richRows()
-	c := testfill.New[catalog.Client](20, false)
+	c := testfill.New[state.Client](20, false)
 	c.ID, c.Watermark = 7, 3
 	rows = slices.Concat([]catalog.Object{&cl, c}, rows, silentRows(), []catalog.Object{
 		&catalog.PastPartition{Name: "2020", Buckets: 5}, &catalog.PastPartition{Name: "unknown"},
-		&catalog.Znode{Path: "/", Children: 1, Sequence: 3, NullData: true, Pzxid: 4000},
-		&catalog.Znode{Path: "/lock", Data: []byte("ann"), Owner: 7, Czxid: 4000, Mzxid: 4001, ACL: []catalog.ZnodeACL{
-			{Permissions: catalog.ZnodeRead, Identity: catalog.Anyone},
+		&state.Znode{Path: "/", Children: 1, Sequence: 3, NullData: true, Pzxid: 4000},
+		&state.Znode{Path: "/lock", Data: []byte("ann"), Owner: 7, Czxid: 4000, Mzxid: 4001, ACL: []znode.ACL{
+			{Permissions: znode.PermRead, Identity: znode.Anyone},
 		}},
 	})
 	for _, r := range rows {
@@ -159,7 +161,7 @@ func richHistory() []*catalog.Event {
 	return []*catalog.Event{first, second}
 }
 
-func mustWrite(t testing.TB, s *catalog.State, history []*catalog.Event) []byte {
+func mustWrite(t testing.TB, s *state.State, history []*catalog.Event) []byte {
 	t.Helper()
 	var b bytes.Buffer
 	if err := Write(&b, Content{Index: 41, State: s, History: history}); err != nil {
@@ -172,10 +174,10 @@ func mustWrite(t testing.TB, s *catalog.State, history []*catalog.Event) []byte 
 func TestLoader_DuplicateRow(t *testing.T) {
 	rows := slices.Collect(richState(t).Rows())
 	load := func(again int) error {
-		l := catalog.NewLoader()
+		l := state.NewLoader()
 		for i, row := range rows {
 			for range 1 + map[bool]int{i == again: 1}[true] {
-				o := catalog.NewObject(row.Object())
+				o := state.NewObject(row.Object())
 				if data, err := codec.Marshal(row); err != nil || codec.Unmarshal(data, o) != nil {
 					t.Fatalf("cannot copy %+v", row)
 				}

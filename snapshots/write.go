@@ -9,6 +9,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/codec"
 )
 
@@ -33,7 +34,7 @@ type Content struct {
 	// Index is the Raft index of the last log entry that the state includes. It is 0 if the
 	// snapshot is not used to compact a Raft log.
 	Index uint64
-	State *catalog.State
+	State *state.State
 	// History holds the most recent events up to the state's revision, oldest first.
 	History []*catalog.Event
 }
@@ -68,7 +69,7 @@ func (c *Content) records(yield func(tag uint8, record any) bool) {
 		if !yield(uint8(o.Object()), o) {
 			return
 		}
-		if client, ok := o.(*catalog.Client); ok {
+		if client, ok := o.(*state.Client); ok {
 			for seq, r := range client.Results() {
 				if !yield(tagResult, &resultRecord{client.ID, seq, r}) {
 					return

@@ -9,12 +9,13 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/watch"
 )
 
 // source is a catalog that keeps every event. It stands in for the cluster's log.
 type source struct {
-	state  *catalog.State
+	state  *state.State
 	events []*catalog.Event
 	// paths contains the path of every table that ever existed, taken from the table rows.
 	paths map[catalog.TableID]string
@@ -22,7 +23,7 @@ type source struct {
 }
 
 func newSource() *source {
-	return &source{state: catalog.NewState(), paths: map[catalog.TableID]string{}}
+	return &source{state: state.New(), paths: map[catalog.TableID]string{}}
 }
 
 // apply executes commands as one Raft batch. A nil command skips a revision.
@@ -35,7 +36,7 @@ func (s *source) apply(cmds ...catalog.Command) []*catalog.Event {
 		if c == nil {
 			continue
 		}
-		if _, ev := tx.Apply(rev, catalog.Envelope{Wall: 1000, Actor: "test"}, c); ev != nil {
+		if _, ev := tx.Apply(rev, state.Envelope{Wall: 1000, Actor: "test"}, c); ev != nil {
 			out = append(out, ev)
 		}
 	}

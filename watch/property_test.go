@@ -11,6 +11,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/watch"
 )
 
@@ -102,7 +103,7 @@ func (m *model) publish(t *rapid.T) {
 		for _, f := range m.followers {
 			f.inc = 1
 		}
-		cmds = append(cmds, catalog.ActivateIncarnation{Incarnation: incarnation(1), ClusterID: "c"})
+		cmds = append(cmds, state.ActivateIncarnation{Incarnation: incarnation(1), ClusterID: "c"})
 	}
 	events := m.src.apply(cmds...)
 	if rapid.Bool().Draw(t, "again") { // replay entries, as happens after a snapshot
@@ -151,13 +152,13 @@ func (m *model) restore(t *rapid.T) {
 	}
 	m.inc++
 	if rapid.Bool().Draw(t, "recovery") {
-		events := m.src.apply(catalog.ActivateIncarnation{Incarnation: incarnation(m.inc)})
+		events := m.src.apply(state.ActivateIncarnation{Incarnation: incarnation(m.inc)})
 		m.src.events = nil
 		m.published = m.src.state.Revision()
 		m.h.Publish(m.published, events)
 		return
 	}
-	m.src.apply(nil, nil, catalog.ActivateIncarnation{Incarnation: incarnation(m.inc)})
+	m.src.apply(nil, nil, state.ActivateIncarnation{Incarnation: incarnation(m.inc)})
 	m.src.events = nil
 	m.published = m.src.state.Revision()
 	m.h.Reset(incarnation(m.inc), m.published, nil)
@@ -345,7 +346,7 @@ func (m *model) cut(t *rapid.T, f *follower, err *watch.SlowError) {
 func (m *model) behind(t *rapid.T, err *watch.SlowError) {
 	var bytes int64
 	for _, ev := range m.src.after(err.Last) {
-		bytes += ev.Size() + 1000
+		bytes += state.EventSize(ev) + 1000
 	}
 	if bytes <= m.cfg.MaxPending {
 		t.Fatalf("subscription lags by at most %d bytes, within the limit of %d, but failed: %v", bytes,

@@ -7,6 +7,7 @@ import (
 	"unsafe"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // Entry is an unfiltered event in the history. It is shared by all subscriptions that receive the
@@ -51,7 +52,7 @@ type record struct {
 }
 
 func newRecord(h *History, ev *catalog.Event, paths map[catalog.TableID]string) *record {
-	r := &record{rev: ev.Revision, h: h, paths: paths, size: ev.Size()}
+	r := &record{rev: ev.Revision, h: h, paths: paths, size: state.EventSize(ev)}
 	for _, path := range paths {
 		r.size += int64(unsafe.Sizeof(path)) + int64(len(path))
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/watch"
 )
 
@@ -356,7 +357,7 @@ func TestHistory_Tail(t *testing.T) {
 	h := watch.New(watch.Config{})
 	put(h, 0, 50)
 	h.Publish(60, nil)
-	size := keyEvent(1, 10).Size()
+	size := state.EventSize(keyEvent(1, 10))
 	for _, tc := range []struct {
 		name                 string
 		events, bytes        int

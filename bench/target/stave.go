@@ -8,6 +8,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/bench/load"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/datatype"
 	"github.com/stavedb/stave/client"
 )
 
@@ -155,7 +156,7 @@ func (s staveSession) Import(ctx context.Context, table string, n int) error {
 func importedTable(table string, id catalog.TableID) (catalog.Table, error) {
 	var columns []catalog.Column
 	for i, c := range [][2]string{{"id", "INT"}, {partitionKey, "STRING"}} {
-		t, err := catalog.ParseDataType(c[1])
+		t, err := datatype.Parse(c[1])
 		if err != nil {
 			return catalog.Table{}, err
 		}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 func itoa(n int) string { return strconv.Itoa(n) }
@@ -15,7 +16,7 @@ func itoa(n int) string { return strconv.Itoa(n) }
 // testCatalog is a catalog with one table, d.t, and a manual clock.
 type testCatalog struct {
 	t      testing.TB
-	st     *catalog.State
+	st     *state.State
 	rev    catalog.Revision
 	wall   catalog.Millis
 	forced int
@@ -23,7 +24,7 @@ type testCatalog struct {
 }
 
 func newTestCatalog(t testing.TB, now string) *testCatalog {
-	w := &testCatalog{t: t, st: catalog.NewState()}
+	w := &testCatalog{t: t, st: state.New()}
 	w.now(now)
 	w.must(catalog.CreateDatabase{Name: "d"})
 	return w
@@ -33,7 +34,7 @@ func (w *testCatalog) try(cmd catalog.Command) error {
 	w.t.Helper()
 	w.rev++
 	tx := w.st.Begin()
-	res, _ := tx.Apply(w.rev, catalog.Envelope{Wall: w.wall}, cmd)
+	res, _ := tx.Apply(w.rev, state.Envelope{Wall: w.wall}, cmd)
 	w.st = tx.Publish()
 	if err := w.st.Check(); err != nil {
 		w.t.Fatalf("check after %s: %v", cmd.Kind(), err)

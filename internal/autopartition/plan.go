@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // maxSteps is the maximum number of drops in a plan, and also the maximum number of creations.
@@ -33,7 +34,7 @@ func (s Steps) Empty() bool { return len(s.Drop) == 0 && len(s.Create) == 0 }
 //
 // Plan is deterministic. If More is false and the steps are applied, later plans are empty until
 // the time advances or the table changes.
-func (s *Strategy) Plan(st *catalog.State, t *catalog.Table, wall catalog.Millis) Steps {
+func (s *Strategy) Plan(st *state.State, t *catalog.Table, wall catalog.Millis) Steps {
 	var out Steps
 	if !s.Enabled || t.Dropped || t.Importing() {
 		return out
@@ -50,7 +51,7 @@ func (s *Strategy) Plan(st *catalog.State, t *catalog.Table, wall catalog.Millis
 // planDrops collects the partitions that are older than the earliest retained value. Partitions are
 // sorted by name, and a name starts with the value of the first partition key. If that key is the
 // auto partition key, the scan can therefore stop early.
-func (s *Strategy) planDrops(st *catalog.State, t *catalog.Table, earliest string, out *Steps) {
+func (s *Strategy) planDrops(st *state.State, t *catalog.Table, earliest string, out *Steps) {
 	for p := range st.Partitions(t.ID, "") {
 		if s.KeyIndex == 0 && p.Name >= earliest {
 			break
@@ -87,7 +88,7 @@ func (s *Strategy) creationTime(t *catalog.Table, wall catalog.Millis) catalog.M
 // each iteration finds an existing partition, adds a new one or ends the loop. The cost is
 // therefore bounded by the partition limit, even if num-precreate is huge.
 func (s *Strategy) planCreates(
-	st *catalog.State, t *catalog.Table, at catalog.Millis, earliest string, room int, out *Steps,
+	st *state.State, t *catalog.Table, at catalog.Millis, earliest string, room int, out *Steps,
 ) {
 	previous := ""
 	for k := range s.Precreate {

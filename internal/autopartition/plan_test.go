@@ -10,6 +10,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // check runs the leader's validation for a user-created partition.
@@ -261,7 +262,7 @@ func TestPlan_PartitionLimit(t *testing.T) {
 // format that Java supports is accepted.
 func TestCheckCommand_UnknownZone(t *testing.T) {
 	create := func(zone string) error {
-		return CheckCommand(catalog.NewState(), catalog.CreateTable{
+		return CheckCommand(state.New(), catalog.CreateTable{
 			Table: "d.t", Properties: properties(map[string]string{catalog.PropAutoZone: zone}),
 		}, 0)
 	}
@@ -280,7 +281,7 @@ func TestCheckCommand_UnknownZone(t *testing.T) {
 		t.Errorf("CheckZone() of an empty name = %v, want INVALID_CONFIG", err)
 	}
 	alter := catalog.AlterTable{Table: "d.t", Set: properties(map[string]string{catalog.PropAutoZone: "Mars/Base"})}
-	if err := CheckCommand(catalog.NewState(), alter, 0); !errors.Is(err, catalog.ErrInvalidConfig) {
+	if err := CheckCommand(state.New(), alter, 0); !errors.Is(err, catalog.ErrInvalidConfig) {
 		t.Errorf("altering a table to an unknown zone: error = %v, want INVALID_CONFIG", err)
 	}
 	winter := time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)

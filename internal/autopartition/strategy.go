@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/datatype"
 )
 
 // Strategy describes how a table is partitioned by time. It is immutable and safe for concurrent
@@ -17,7 +18,7 @@ type Strategy struct {
 	// keys.
 	Key      string
 	KeyIndex int
-	Pattern  catalog.TimePattern
+	Pattern  datatype.TimePattern
 	Zone     *time.Location
 	// Precreate is the number of partitions to create in advance, including the current one.
 	// Retention is the number of past partitions to keep; a negative value keeps all of them.
@@ -39,7 +40,7 @@ func NewStrategy(t *catalog.Table) (Strategy, error) {
 		}
 	}
 	format, _ := catalog.PropertyValue(t.Properties, catalog.PropAutoFormat)
-	pattern, err := catalog.NewTimePattern(t.AutoUnit(), format)
+	pattern, err := datatype.NewTimePattern(t.AutoUnit(), format)
 	if err != nil {
 		return Strategy{}, err
 	}
@@ -53,7 +54,7 @@ func NewStrategy(t *catalog.Table) (Strategy, error) {
 			s.Zone = zone
 		}
 	}
-	if pattern.Unit() == catalog.UnitDay && s.Precreate > 1 {
+	if pattern.Unit() == datatype.UnitDay && s.Precreate > 1 {
 		s.Delay = delayOf(t.ID)
 	}
 	return s, nil
@@ -72,9 +73,9 @@ func delayOf(id catalog.TableID) time.Duration {
 
 // maxOffset is the largest period offset that Value uses for each time unit. Each entry is large
 // enough to go beyond the supported range of years.
-var maxOffset = map[catalog.TimeUnit]int{
-	catalog.UnitYear: 20_000, catalog.UnitQuarter: 80_000, catalog.UnitMonth: 240_000, catalog.UnitDay: 7_400_000,
-	catalog.UnitHour: 178_000_000,
+var maxOffset = map[datatype.TimeUnit]int{
+	datatype.UnitYear: 20_000, datatype.UnitQuarter: 80_000, datatype.UnitMonth: 240_000, datatype.UnitDay: 7_400_000,
+	datatype.UnitHour: 178_000_000,
 }
 
 // Value returns the partition value for the period that contains the given wall-clock time, shifted
@@ -86,22 +87,22 @@ func (s *Strategy) Value(wall catalog.Millis, offset int) (string, bool) {
 	offset = min(max(offset, -bound), bound)
 	at := time.UnixMilli(int64(wall)).In(s.Zone)
 	switch unit {
-	case catalog.UnitYear:
-		return s.Pattern.Format(catalog.TimeValue{Year: at.Year() + offset})
-	case catalog.UnitQuarter:
+	case datatype.UnitYear:
+		return s.Pattern.Format(datatype.TimeValue{Year: at.Year() + offset})
+	case datatype.UnitQuarter:
 		year, month := addMonths(at, 3*offset)
-		return s.Pattern.Format(catalog.TimeValue{Year: year, Quarter: (month + 2) / 3})
-	case catalog.UnitMonth:
+		return s.Pattern.Format(datatype.TimeValue{Year: year, Quarter: (month + 2) / 3})
+	case datatype.UnitMonth:
 		year, month := addMonths(at, offset)
-		return s.Pattern.Format(catalog.TimeValue{Year: year, Month: month})
-	case catalog.UnitDay:
+		return s.Pattern.Format(datatype.TimeValue{Year: year, Month: month})
+	case datatype.UnitDay:
 		// Use calendar arithmetic in UTC, so that days without a local midnight are counted too.
 		day := time.Date(at.Year(), at.Month(), at.Day()+offset, 0, 0, 0, 0, time.UTC)
-		return s.Pattern.Format(catalog.TimeValue{Year: day.Year(), Month: int(day.Month()), Day: day.Day()})
-	case catalog.UnitHour:
+		return s.Pattern.Format(datatype.TimeValue{Year: day.Year(), Month: int(day.Month()), Day: day.Day()})
+	case datatype.UnitHour:
 		// Computed in seconds, because a Duration holds at most 292 years.
 		hour := time.Unix(at.Unix()+int64(offset)*3600, 0).In(s.Zone)
-		return s.Pattern.Format(catalog.TimeValue{
+		return s.Pattern.Format(datatype.TimeValue{
 			Year: hour.Year(), Month: int(hour.Month()), Day: hour.Day(), Hour: hour.Hour(),
 		})
 	}

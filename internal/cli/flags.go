@@ -13,6 +13,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/datatype"
 	"github.com/stavedb/stave/internal/wire"
 )
 
@@ -131,7 +132,7 @@ func propertyFlag(f *pflag.FlagSet, to *map[string]string, usage string) {
 func parseSpec(args []string) (map[string]string, error) {
 	out := map[string]string{}
 	for _, arg := range args {
-		if name, rest, ok := catalog.CutQuotedName(arg); ok {
+		if name, rest, ok := datatype.CutQuotedName(arg); ok {
 			arg = name + rest
 		}
 		if err := addPair(out, "partition value", arg); err != nil {
@@ -160,7 +161,7 @@ func columnFlag(f *pflag.FlagSet, to *[]*pb.NewColumn, name, usage string) {
 func cutName(s string, separator func(rune) bool) (name, rest string) {
 	s = strings.TrimSpace(s)
 	if strings.HasPrefix(s, "`") {
-		name, rest, _ = catalog.CutQuotedName(s)
+		name, rest, _ = datatype.CutQuotedName(s)
 		return name, rest
 	}
 	if i := strings.IndexFunc(s, separator); i >= 0 {

@@ -11,6 +11,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/wire"
 )
 
@@ -63,14 +64,14 @@ func (a *app) openImport(path string) (*importFile, error) {
 
 // dryRun applies the file to an empty catalog with the maximum limits.
 func (f *importFile) dryRun() error {
-	tx := catalog.NewState().Begin()
+	tx := state.New().Begin()
 	rev := catalog.Revision(1)
-	tx.Apply(rev, catalog.Envelope{}, catalog.SetLimits{Limits: catalog.MaxLimits})
+	tx.Apply(rev, state.Envelope{}, catalog.SetLimits{Limits: catalog.MaxLimits})
 	for _, l := range f.lines {
 		rev++
 		cmd, _, err := wire.CommandFromRequest(f.request([]importLine{l}))
 		if err == nil {
-			res, _ := tx.Apply(rev, catalog.Envelope{}, cmd)
+			res, _ := tx.Apply(rev, state.Envelope{}, cmd)
 			err = res.Err()
 		}
 		if err != nil {

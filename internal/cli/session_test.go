@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 func TestSessionList_ShowsHoldersAndWaiters(t *testing.T) {
@@ -82,7 +83,7 @@ func TestKVPut_TTL(t *testing.T) {
 func TestKVDelete_PrefixOfManyKeys(t *testing.T) {
 	t.Parallel()
 	r, d := newDev(t, 1)
-	const keys = catalog.MaxPrefixDeletes + 128
+	const keys = state.MaxPrefixDeletes + 128
 	for first := 0; first < keys; first += 128 {
 		var txn catalog.TxnKV
 		for i := range 128 {

@@ -13,6 +13,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/raftnode"
 	"github.com/stavedb/stave/snapshots"
 )
@@ -27,7 +28,7 @@ func (a *app) snapshotCommand() *cobra.Command {
 			"Show the header of a snapshot file without verifying its rows (offline)", snapshots.Inspect),
 		a.snapshotCheck("verify FILE",
 			"Verify the integrity and invariants of a snapshot file (offline)", func(r io.Reader) (snapshots.Header, error) {
-				return snapshots.Verify(r, catalog.CurrentLevel)
+				return snapshots.Verify(r, state.CurrentLevel)
 			}),
 		a.snapshotRestore(),
 		a.snapshotList())

@@ -16,6 +16,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/snapshots"
 )
 
@@ -36,7 +37,7 @@ type restoredToken struct {
 	ID        string `json:"token_id"`
 }
 
-func unexpiredTokens(st *catalog.State) (out []restoredToken) {
+func unexpiredTokens(st *state.State) (out []restoredToken) {
 	for p := range st.Principals() {
 		for _, t := range p.Tokens {
 			if time.Now().UnixMilli() < int64(t.ExpireTime) {
@@ -106,7 +107,7 @@ func (a *app) restoreFile(ctx context.Context, name, path string, yes bool, grac
 	var hasPrincipals bool
 	var tokens []restoredToken
 	source, err := checkSnapshot(path, func(r io.Reader) (snapshots.Header, error) {
-		s, err := snapshots.Read(r, catalog.CurrentLevel)
+		s, err := snapshots.Read(r, state.CurrentLevel)
 		if err != nil {
 			return snapshots.Header{}, err
 		}

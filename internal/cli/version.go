@@ -6,7 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/raftnode"
 	"github.com/stavedb/stave/snapshots"
@@ -29,7 +29,7 @@ func readVersion() buildVersion {
 	return buildVersion{
 		Version: b.Version, Commit: b.Commit, Date: b.Date, Go: runtime.Version(),
 		Platform:     runtime.GOOS + "/" + runtime.GOARCH,
-		FeatureLevel: uint32(catalog.CurrentLevel), SnapshotFormat: snapshots.Version, ExportFormat: wire.ExportFormat,
+		FeatureLevel: uint32(state.CurrentLevel), SnapshotFormat: snapshots.Version, ExportFormat: wire.ExportFormat,
 	}
 }
 

@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/cli/znodecopy"
 )
 
@@ -97,7 +97,7 @@ func parseCopyLocation(name, arg string) (l copyLocation, err error) {
 		return l, usagef("%s must not contain credentials: use --digest-file", name)
 	case l.zookeeper && hosts == "", !l.zookeeper && !strings.HasPrefix(arg, "stave://"):
 		return l, usagef("%s is %q, want zk://HOST:PORT[/PATH] or stave://[HOST:PORT][/PATH]", name, arg)
-	case l.path != "" && (!catalog.ValidZnodePath(l.path) || catalog.IsZooKeeperPath(l.path)):
+	case l.path != "" && (!znode.ValidPath(l.path) || znode.IsZooKeeperPath(l.path)):
 		return l, usagef("%s has the path %q, want a valid znode path outside of /zookeeper", name, l.path)
 	}
 	return l, nil

@@ -8,16 +8,17 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // A server that registers again may have lost its data. Its feed does not name it as a leader while
 // the failover has not reached the buckets that its previous incarnation led.
 func TestFeed_RestartedServerDoesNotLeadUnsettledBuckets(t *testing.T) {
 	const restarted, buckets, objects = 1, 1024, 8
-	tx := catalog.NewState().Begin()
+	tx := state.New().Begin()
 	do := func(c catalog.Command) *catalog.Event {
 		t.Helper()
-		res, ev := tx.Apply(tx.View().Revision()+1, catalog.Envelope{Wall: 1}, c)
+		res, ev := tx.Apply(tx.View().Revision()+1, state.Envelope{Wall: 1}, c)
 		if res.Err() != nil {
 			t.Fatalf("%s: %v", c.Kind(), res.Err())
 		}
@@ -74,7 +75,7 @@ func TestFeed_RestartedServerDoesNotLeadUnsettledBuckets(t *testing.T) {
 			break
 		}
 		ev := do(next)
-		if next, st = (catalog.StepFailover{}), tx.Publish(); ev != nil {
+		if next, st = (state.StepFailover{}), tx.Publish(); ev != nil {
 			step, _ := f.Event(ev, st)
 			resumed.take(t, step)
 		}

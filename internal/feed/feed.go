@@ -23,6 +23,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // Activation is the state of a bucket that has a replica on the server.
@@ -90,7 +91,7 @@ const partRows = 512
 
 // Snapshot yields the server's full state at st, split into parts. Only the first part has
 // Step.Snapshot set. Each part is yielded with a boolean that is true if more parts follow.
-func (f *Feed) Snapshot(st *catalog.State) iter.Seq2[Step, bool] {
+func (f *Feed) Snapshot(st *state.State) iter.Seq2[Step, bool] {
 	return func(yield func(part Step, more bool) bool) {
 		step := Step{Snapshot: true, Incarnation: st.Incarnation(), Revision: st.Revision()}
 		flush := func() bool {
@@ -154,7 +155,7 @@ func (f *Feed) disown(list []Activation) {
 // Event returns the changes in e that affect the server. The boolean result is false if there are
 // no such changes. Event looks up tables in st, which must be a state at or after the event's
 // revision.
-func (f *Feed) Event(e *catalog.Event, st *catalog.State) (Step, bool) {
+func (f *Feed) Event(e *catalog.Event, st *state.State) (Step, bool) {
 	step := Step{Incarnation: st.Incarnation(), Revision: e.Revision}
 	tables := map[catalog.TableID]*catalog.Table{}
 	for _, c := range e.Changes {
@@ -203,7 +204,7 @@ func (f *Feed) tableChange(step *Step, before, after *catalog.Table) {
 
 // partitionChange adds a partition change to the step. When the server gets its first replica of
 // the historical partition, partitionChange also adds all dropped partitions of the table.
-func (f *Feed) partitionChange(step *Step, st *catalog.State, t *catalog.Table, before, after *catalog.Partition) {
+func (f *Feed) partitionChange(step *Step, st *state.State, t *catalog.Table, before, after *catalog.Partition) {
 	var old *catalog.Placement
 	if before != nil {
 		old = before.Placement
@@ -214,7 +215,7 @@ func (f *Feed) partitionChange(step *Step, st *catalog.State, t *catalog.Table, 
 	}
 }
 
-func (f *Feed) dropChange(step *Step, st *catalog.State, before, after *catalog.DroppedObject) {
+func (f *Feed) dropChange(step *Step, st *state.State, before, after *catalog.DroppedObject) {
 	if !f.deletes(before) {
 		f.addDeletion(step, after)
 	}
@@ -226,7 +227,7 @@ func (f *Feed) dropChange(step *Step, st *catalog.State, before, after *catalog.
 	}
 }
 
-func addPast(step *Step, st *catalog.State, id catalog.TableID) {
+func addPast(step *Step, st *state.State, id catalog.TableID) {
 	for p := range st.PastPartitions(id) {
 		step.Past = append(step.Past, p)
 	}
@@ -238,7 +239,7 @@ func addEpoch(step *Step, t *catalog.Table) {
 	}
 }
 
-func (f *Feed) hostsHistorical(st *catalog.State, id catalog.TableID) bool {
+func (f *Feed) hostsHistorical(st *state.State, id catalog.TableID) bool {
 	p, ok := st.Partition(id, catalog.HistoricalPartition)
 	return ok && p.Placement.HostsAny(f.server)
 }

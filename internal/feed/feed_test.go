@@ -9,6 +9,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // serverState is the state that a server accumulates from steps.
@@ -99,7 +100,7 @@ func TestFeed_EqualsSnapshot(t *testing.T) {
 }
 
 func randomFeed(t *testing.T, r *rand.Rand) {
-	tx := catalog.NewState().Begin()
+	tx := state.New().Begin()
 	rev := catalog.Revision(0)
 	lease := catalog.Millis(0)
 	f := New(1)
@@ -108,7 +109,7 @@ func randomFeed(t *testing.T, r *rand.Rand) {
 	do := func(c catalog.Command) {
 		rev++
 		lease += 1000
-		_, ev := tx.Apply(rev, catalog.Envelope{Lease: lease, Wall: 1}, c)
+		_, ev := tx.Apply(rev, state.Envelope{Lease: lease, Wall: 1}, c)
 		st := tx.Publish()
 		if ev != nil {
 			if step, ok := f.Event(ev, st); ok {
@@ -137,7 +138,7 @@ func randomFeed(t *testing.T, r *rand.Rand) {
 	}
 }
 
-func randomCommand(r *rand.Rand, st *catalog.State) catalog.Command {
+func randomCommand(r *rand.Rand, st *state.State) catalog.Command {
 	table := fmt.Sprintf("d.t%d", r.IntN(2))
 	spec := []catalog.PartitionSpec{{{Key: "dt", Value: fmt.Sprint("p", r.IntN(3))}}}
 	id := catalog.ServerID(r.IntN(4))
@@ -206,14 +207,14 @@ func randomCommand(r *rand.Rand, st *catalog.State) catalog.Command {
 		}
 	default:
 		v, _ := st.Server(id)
-		return catalog.ExpireServers{
-			Servers: []catalog.Expiry{{ID: id, Incarnation: v.Incarnation, RenewRevision: v.RenewRevision}},
+		return state.ExpireServers{
+			Servers: []state.Expiry{{ID: id, Incarnation: v.Incarnation, RenewRevision: v.RenewRevision}},
 		}
 	}
 }
 
 // someBucket returns a random bucket that has replicas.
-func someBucket(r *rand.Rand, st *catalog.State) (ref catalog.BucketRef, ok bool) {
+func someBucket(r *rand.Rand, st *state.State) (ref catalog.BucketRef, ok bool) {
 	add := func(t catalog.TableID, p catalog.Opt[catalog.PartitionID], placed *catalog.Placement) {
 		if placed != nil && (!ok || r.IntN(2) == 0) {
 			ref, ok = catalog.BucketRef{Table: t, Partition: p, Bucket: catalog.BucketID(r.IntN(placed.Len()))}, true
@@ -234,12 +235,12 @@ func TestFeed_Resume(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	r := rand.New(rand.NewPCG(seed, 9))
-	tx := catalog.NewState().Begin()
+	tx := state.New().Begin()
 	var events []*catalog.Event
-	var states []*catalog.State
+	var states []*state.State
 	do := func(c catalog.Command) {
 		rev := catalog.Revision(len(states) + 1)
-		_, ev := tx.Apply(rev, catalog.Envelope{Lease: catalog.Millis(rev) * 1000, Wall: 1}, c)
+		_, ev := tx.Apply(rev, state.Envelope{Lease: catalog.Millis(rev) * 1000, Wall: 1}, c)
 		events, states = append(events, ev), append(states, tx.Publish())
 	}
 	for i := range catalog.ServerID(4) {

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/guard"
 	"github.com/stavedb/stave/routing"
 )
@@ -32,7 +33,7 @@ func TestStep_GuardUpdate_MatchesCatalog(t *testing.T) {
 
 func randomGuard(t *testing.T, r *rand.Rand, seen map[catalog.Code]int) {
 	const server = 1
-	tx := catalog.NewState().Begin()
+	tx := state.New().Begin()
 	f, g := New(server), guard.New()
 	var rev catalog.Revision
 	had := map[catalog.BucketRef]int32{} // bucket count for each bucket that the server has ever hosted
@@ -48,7 +49,7 @@ func randomGuard(t *testing.T, r *rand.Rand, seen map[catalog.Code]int) {
 	do := func(c catalog.Command) {
 		t.Helper()
 		rev++
-		_, ev := tx.Apply(rev, catalog.Envelope{Lease: catalog.Millis(rev) * 1000, Wall: 1}, c)
+		_, ev := tx.Apply(rev, state.Envelope{Lease: catalog.Millis(rev) * 1000, Wall: 1}, c)
 		st := tx.Publish()
 		if r.IntN(20) == 0 { // the feed starts over
 			for part := range f.Snapshot(st) {
@@ -86,7 +87,7 @@ func randomGuard(t *testing.T, r *rand.Rand, seen map[catalog.Code]int) {
 
 // isCorrectCode reports whether the given code is a valid response, assuming that the request has
 // the correct bucket count.
-func isCorrectCode(st *catalog.State, ref catalog.BucketRef, server catalog.ServerID, got catalog.Code) bool {
+func isCorrectCode(st *state.State, ref catalog.BucketRef, server catalog.ServerID, got catalog.Code) bool {
 	state, replicas, ok := st.Bucket(ref)
 	switch {
 	case !ok: // a server without a replica is not notified of the drop

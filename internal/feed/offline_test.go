@@ -5,14 +5,15 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // A server is assigned replicas while it is offline. It is later notified of both the assignment
 // and the deletion of those replicas, whether it resumes its feed or starts from a snapshot.
 func TestFeed_ReplicasAssignedWhileOffline(t *testing.T) {
 	const offline = 2
-	tx, f, resumed := catalog.NewState().Begin(), New(offline), newServerState()
-	env := catalog.Envelope{Wall: 1}
+	tx, f, resumed := state.New().Begin(), New(offline), newServerState()
+	env := state.Envelope{Wall: 1}
 	do := func(c catalog.Command) {
 		t.Helper()
 		res, ev := tx.Apply(tx.View().Revision()+1, env, c)
@@ -34,7 +35,7 @@ func TestFeed_ReplicasAssignedWhileOffline(t *testing.T) {
 		register(id)
 	}
 	env.Lease = 5000
-	do(catalog.ExpireServers{Servers: []catalog.Expiry{
+	do(state.ExpireServers{Servers: []state.Expiry{
 		{ID: offline, Incarnation: server(offline).Incarnation, RenewRevision: server(offline).RenewRevision},
 	}})
 	do(catalog.CreateDatabase{Name: "d"})
@@ -79,7 +80,7 @@ func TestFeed_ReplicasAssignedWhileOffline(t *testing.T) {
 	}
 }
 
-func firstPart(f *Feed, st *catalog.State) Step {
+func firstPart(f *Feed, st *state.State) Step {
 	for part := range f.Snapshot(st) {
 		return part
 	}

@@ -248,9 +248,18 @@ func TestGuard_EpochPerTable(t *testing.T) {
 // against its own table's count.
 func TestGuard_CheckWhole_TablesWithoutPartitions(t *testing.T) {
 	g := newTestGuard(t)
-	one, two := routing.TableBucket{Table: 1, Partition: routing.NoPartition}, routing.TableBucket{Table: 2, Partition: routing.NoPartition, Bucket: 2}
+	one, two := routing.TableBucket{
+		Table:     1,
+		Partition: routing.NoPartition,
+	}, routing.TableBucket{
+		Table:     2,
+		Partition: routing.NoPartition,
+		Bucket:    2,
+	}
 	g.Apply(Update{Activations: slices.Concat(active(one, 2, 0, 0), active(two, 3, 0, 0))})
-	if err := g.CheckWhole([]routing.Request{{Bucket: one, Count: 2}, {Bucket: two, Count: 3}, {Bucket: one, Count: 2}}); err != nil {
+	if err := g.CheckWhole(
+		[]routing.Request{{Bucket: one, Count: 2}, {Bucket: two, Count: 3}, {Bucket: one, Count: 2}},
+	); err != nil {
 		t.Errorf("CheckWhole() rejected valid requests: %v", err)
 	}
 	err := g.CheckWhole([]routing.Request{{Bucket: one, Count: 2}, {Bucket: two, Count: 2}})
@@ -263,7 +272,16 @@ func TestGuard_CheckWhole_TablesWithoutPartitions(t *testing.T) {
 func TestGuard_CheckWhole(t *testing.T) {
 	g := newTestGuard(t)
 	g.Apply(Update{Activations: slices.Concat(active(bucketOf(7, 0), 2, 0, 0), active(bucketOf(7, 1), 2, 0, 0))})
-	good, stale, absent := routing.Request{Bucket: bucketOf(7, 0), Count: 2}, routing.Request{Bucket: bucketOf(7, 1), Count: 3}, routing.Request{Bucket: bucketOf(9, 0), Count: 2}
+	good, stale, absent := routing.Request{
+		Bucket: bucketOf(7, 0),
+		Count:  2,
+	}, routing.Request{
+		Bucket: bucketOf(7, 1),
+		Count:  3,
+	}, routing.Request{
+		Bucket: bucketOf(9, 0),
+		Count:  2,
+	}
 	if err := g.CheckWhole([]routing.Request{good, good, good}); err != nil {
 		t.Errorf("CheckWhole() of valid requests = %v, want nil", err)
 	}
@@ -305,12 +323,18 @@ func TestGuard_UnknownEpoch(t *testing.T) {
 	g := newTestGuard(t)
 	g.Apply(Update{Activations: active(bucketOf(7, 0), 2, 0, 0)})
 	g.check("epoch unknown", bucketOf(7, 0), 0, catalog.ErrStaleMetadata)
-	if got := g.CheckHistorical(routing.Request{Bucket: bucketOf(7, 0), Count: 2}, routing.PastBucket{}); got != catalog.ErrStaleMetadata {
+	if got := g.CheckHistorical(
+		routing.Request{Bucket: bucketOf(7, 0), Count: 2},
+		routing.PastBucket{},
+	); got != catalog.ErrStaleMetadata {
 		t.Errorf("CheckHistorical() with an unknown epoch = %v, want STALE_METADATA", got)
 	}
 	g.Apply(Update{Epochs: map[catalog.TableID]catalog.Epoch{1: 0}})
 	g.check("told", bucketOf(7, 0), 0, catalog.Done)
-	if got := g.CheckHistorical(routing.Request{Bucket: bucketOf(7, 0), Count: 2}, routing.PastBucket{}); got != catalog.Done {
+	if got := g.CheckHistorical(
+		routing.Request{Bucket: bucketOf(7, 0), Count: 2},
+		routing.PastBucket{},
+	); got != catalog.Done {
 		t.Errorf("CheckHistorical() with a known epoch = %v, want Done", got)
 	}
 }

@@ -56,7 +56,9 @@ func TestHistorical_UsesDroppedPartitionCount(t *testing.T) {
 	g := newTestGuard(t)
 	u := Update{Epochs: map[catalog.TableID]catalog.Epoch{tab.ID: tab.Epoch}}
 	for b := range hist.Count {
-		u.Activations = append(u.Activations, active(routing.TableBucket{Table: tab.ID, Partition: hist.ID, Bucket: b}, hist.Count, 0, 0)...)
+		u.Activations = append(
+			u.Activations,
+			active(routing.TableBucket{Table: tab.ID, Partition: hist.ID, Bucket: b}, hist.Count, 0, 0)...)
 	}
 	g.Apply(u)
 	for p := range st.PastPartitions(tab.ID) {
@@ -124,12 +126,25 @@ func TestHistorical_CountNotRecorded(t *testing.T) {
 	}
 
 	w := testlayout.New(t, historicalNeeds...)
-	if _, err := w.Layout().Historical(testlayout.Row(1, "2020"), 2, &routing.Scratch{}); !errors.Is(err, catalog.ErrPartitionNotExists) {
+	if _, err := w.Layout().Historical(
+		testlayout.Row(1, "2020"),
+		2,
+		&routing.Scratch{},
+	); !errors.Is(
+		err,
+		catalog.ErrPartitionNotExists,
+	) {
 		t.Errorf("Historical() without a historical partition: error = %v, want PARTITION_NOT_EXISTS", err)
 	}
 	w.Must(catalog.AlterTable{Table: "d.t", Set: []catalog.Property{{Key: catalog.PropHistorical, Value: "true"}}})
-	if _, err := w.Layout().Historical(testlayout.Row(1, catalog.HistoricalPartition), 2, &routing.Scratch{}); !errors.Is(err,
-		catalog.ErrPartitionNotExists) {
+	if _, err := w.Layout().Historical(
+		testlayout.Row(1, catalog.HistoricalPartition),
+		2,
+		&routing.Scratch{},
+	); !errors.Is(
+		err,
+		catalog.ErrPartitionNotExists,
+	) {
 		t.Errorf("Historical() for the historical partition itself: error = %v, want PARTITION_NOT_EXISTS", err)
 	}
 	if _, err := w.Layout().Historical(testlayout.Row(1, "2020"), 0, &routing.Scratch{}); err == nil {
@@ -144,7 +159,10 @@ func TestHistorical_CountNotRecorded(t *testing.T) {
 			t.Errorf("%s at epoch 0: code = %v, want Done", what, got)
 		}
 	}
-	if got := g.CheckHistorical(routing.Request{Bucket: bucketOf(9, 0), Count: 3}, routing.PastBucket{}); got != catalog.ErrUnknownTableOrBucket {
+	if got := g.CheckHistorical(
+		routing.Request{Bucket: bucketOf(9, 0), Count: 3},
+		routing.PastBucket{},
+	); got != catalog.ErrUnknownTableOrBucket {
 		t.Errorf("server without the historical partition: code = %v, want UNKNOWN_TABLE_OR_BUCKET", got)
 	}
 	g.Apply(Update{Epochs: map[catalog.TableID]catalog.Epoch{1: 1}})

@@ -79,7 +79,10 @@ func guardOf(l *routing.Layout) *Guard {
 }
 
 func request(r routing.Route) routing.Request {
-	return routing.Request{Bucket: routing.TableBucket{Table: r.Table, Partition: r.Partition, Bucket: r.Bucket}, Count: r.Count}
+	return routing.Request{
+		Bucket: routing.TableBucket{Table: r.Table, Partition: r.Partition, Bucket: r.Bucket},
+		Count:  r.Count,
+	}
 }
 
 // Routes from layouts of any age are checked against an up-to-date guard. All accepted routes for a
@@ -150,7 +153,11 @@ func TestGuard_Order(t *testing.T) {
 	})
 	check("unknown epoch, no count", routing.Request{Bucket: b(0), Count: 0}, catalog.ErrStaleMetadata)
 	check("unknown epoch, count", routing.Request{Bucket: b(0), Count: 2}, catalog.Done)
-	check("bucket out of range because the count is too large", routing.Request{Bucket: b(2), Count: 4}, catalog.ErrUnknownTableOrBucket)
+	check(
+		"bucket out of range because the count is too large",
+		routing.Request{Bucket: b(2), Count: 4},
+		catalog.ErrUnknownTableOrBucket,
+	)
 	check("not leader before stale", routing.Request{Bucket: b(1), Count: 4}, catalog.ErrNotLeaderOrFollower)
 	check("stale", routing.Request{Bucket: b(0), Count: 4}, catalog.ErrStaleMetadata)
 	g.Apply(Update{Epochs: map[catalog.TableID]catalog.Epoch{1: 0}})
@@ -162,8 +169,11 @@ func TestGuard_Order(t *testing.T) {
 	g.Apply(Update{Activations: []Activation{{Bucket: b(0), Count: 2, LeaderEpoch: 2}}})
 	check("an older leader epoch changes nothing", routing.Request{Bucket: b(0), Count: 2}, catalog.Done)
 	var stale *routing.StaleError
-	if err := g.CheckWhole([]routing.Request{{Bucket: b(0), Count: 2}, {Bucket: b(0), Count: 4}}); !errors.As(err, &stale) || stale.Count != 2 ||
-		stale.Sent != 4 || stale.Epoch != 1 {
+	if err := g.CheckWhole(
+		[]routing.Request{{Bucket: b(0), Count: 2}, {Bucket: b(0), Count: 4}},
+	); !errors.As(err, &stale) || stale.Count != 2 ||
+		stale.Sent != 4 ||
+		stale.Epoch != 1 {
 		t.Errorf("CheckWhole() = %v, want a StaleError for count 4 at epoch 1", err)
 	}
 	g.Apply(Update{DroppedPartitions: map[catalog.TableID][]catalog.PartitionID{1: {7}}})

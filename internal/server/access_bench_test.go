@@ -10,6 +10,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/certs"
 )
 
@@ -67,11 +68,11 @@ func BenchmarkCommands_AccessControl(b *testing.B) {
 func BenchmarkAuthorize(b *testing.B) {
 	node, _ := loopbackNodeWith(b, nil)
 	s := node.srv
-	st := catalog.NewState().Begin()
-	st.Apply(1, catalog.Envelope{}, catalog.Grant{
+	st := state.New().Begin()
+	st.Apply(1, state.Envelope{}, catalog.Grant{
 		Principal: "ann", Permission: catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases},
 	})
-	st.Apply(2, catalog.Envelope{}, catalog.Grant{
+	st.Apply(2, state.Envelope{}, catalog.Grant{
 		Principal: "bob", Permission: catalog.Permission{Role: catalog.Writer, Database: "shop"},
 	})
 	closed := st.Publish()

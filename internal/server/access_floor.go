@@ -6,6 +6,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // accessFloor is the minimum revision at which this server may use its state to authorize clients.
@@ -16,14 +17,14 @@ type accessFloor struct {
 	revision atomic.Pointer[catalog.Revision] // nil until the node has caught up
 }
 
-func (f *accessFloor) reached(st *catalog.State) bool {
+func (f *accessFloor) reached(st *state.State) bool {
 	floor := f.revision.Load()
 	return floor != nil && st.Revision() >= *floor
 }
 
 // record sets the floor to the revision of st, unless the floor is already lower. The caller must
 // have just confirmed that st is the cluster's latest state.
-func (f *accessFloor) record(st *catalog.State) {
+func (f *accessFloor) record(st *state.State) {
 	for {
 		old := f.revision.Load()
 		if old != nil && *old <= st.Revision() || f.revision.CompareAndSwap(old, new(st.Revision())) {

@@ -16,6 +16,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/testing/testwire"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -38,7 +39,7 @@ func TestRequirements_CoverEveryMethod(t *testing.T) {
 		}
 		rows[typ] = sender
 		if n.scope != nil {
-			n.scope(catalog.NewState(), &caller{}, req)
+			n.scope(state.New(), &caller{}, req)
 		}
 	}
 	srv := newTestNode(t, nil).srv

@@ -13,6 +13,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -38,7 +39,7 @@ var (
 
 // permissions returns the caller's permissions in st. It returns an error if the caller cannot be
 // authenticated.
-func (s *Server) permissions(st *catalog.State, c *caller) (*catalog.Principal, error) {
+func (s *Server) permissions(st *state.State, c *caller) (*catalog.Principal, error) {
 	p, ok := st.Principal(c.name)
 	switch {
 	case s.node.TLS() == nil:
@@ -79,7 +80,7 @@ func hasToken(p *catalog.Principal, hash []byte) bool {
 
 // authorizeAt checks whether the caller may send req in state st, and returns the caller's
 // permissions in that state. If req is nil, it only authenticates the caller.
-func (s *Server) authorizeAt(st *catalog.State, c *caller, req any) (*catalog.Principal, error) {
+func (s *Server) authorizeAt(st *state.State, c *caller, req any) (*catalog.Principal, error) {
 	var n requirement
 	if req != nil {
 		var ok bool
@@ -122,7 +123,7 @@ func (s *Server) authorizeAt(st *catalog.State, c *caller, req any) (*catalog.Pr
 
 // checkAwaitRestore returns an error if the cluster is still waiting for a restore and req is not
 // allowed until then. See Config.AwaitRestore.
-func (s *Server) checkAwaitRestore(st *catalog.State, c *caller, req any) error {
+func (s *Server) checkAwaitRestore(st *state.State, c *caller, req any) error {
 	if cl := st.Cluster(); s.isMember(c) || cl.Restored() {
 		return nil
 	}
@@ -224,7 +225,7 @@ func (s *Server) authorize(ctx context.Context, c *call, req any) error {
 
 // latestAccessState returns a state that reflects every grant and revocation so far. If TLS is off,
 // it returns the local state.
-func (s *Server) latestAccessState(ctx context.Context) (st *catalog.State, err error) {
+func (s *Server) latestAccessState(ctx context.Context) (st *state.State, err error) {
 	switch {
 	case s.node.TLS() == nil, s.node.Leads():
 		st = s.node.State()
@@ -241,7 +242,7 @@ func (s *Server) latestAccessState(ctx context.Context) (st *catalog.State, err 
 
 // reauthorize authorizes the request again, this time against the state that is used to build the
 // response.
-func (s *Server) reauthorize(ctx context.Context, st *catalog.State) error {
+func (s *Server) reauthorize(ctx context.Context, st *state.State) error {
 	c := callOf(ctx)
 	if c == nil || c.authorized.Load() == nil {
 		return nil

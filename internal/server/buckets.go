@@ -9,6 +9,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/wire"
 )
 
@@ -52,7 +53,7 @@ func (s *service) ListBuckets(r *pb.ListBucketsRequest, out grpc.ServerStreaming
 }
 
 // selectedTables returns the tables that a request selects, in path order.
-func selectedTables(st *catalog.State, r *pb.ListBucketsRequest) (iter.Seq[*catalog.Table], error) {
+func selectedTables(st *state.State, r *pb.ListBucketsRequest) (iter.Seq[*catalog.Table], error) {
 	switch database, path := r.GetDatabase(), r.GetTable(); {
 	case database != "" && path != "":
 		return nil, reject(catalog.ErrInvalidArgument, "database and table are both set: specify at most one of them")
@@ -72,7 +73,7 @@ func selectedTables(st *catalog.State, r *pb.ListBucketsRequest) (iter.Seq[*cata
 // addBuckets adds the matching buckets of a table to the list. It returns false if the list accepts
 // no more rows.
 func addBuckets(
-	list *chunker[*pb.Bucket], st *catalog.State, t *catalog.Table, filter bucketFilter, from bucketPosition,
+	list *chunker[*pb.Bucket], st *state.State, t *catalog.Table, filter bucketFilter, from bucketPosition,
 ) bool {
 	add := func(p *catalog.Partition, placement *catalog.Placement) bool {
 		if placement == nil {
@@ -113,7 +114,7 @@ func (f bucketFilter) matches(h catalog.BucketHealth) bool {
 
 // matchesAny reports whether a table can have a matching bucket, given its counts of unhealthy
 // buckets.
-func (f bucketFilter) matchesAny(n catalog.UnhealthyBuckets) bool {
+func (f bucketFilter) matchesAny(n state.UnhealthyBuckets) bool {
 	return f == bucketFilter{} || f.leaderless && n.Leaderless > 0 || f.underReplicated && n.UnderReplicated > 0
 }
 

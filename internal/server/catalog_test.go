@@ -11,13 +11,14 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/wire"
 )
 
 // Each write method returns its declared response type. The compiler cannot check this, because
 // write methods have no handlers.
 func TestWrites_ReturnDeclaredType(t *testing.T) {
-	w := writeResult{view: view{State: catalog.NewState()}, result: &pb.Result{}}
+	w := writeResult{view: view{State: state.New()}, result: &pb.Result{}}
 	writes := 0
 	for _, d := range services {
 		methods := must(protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(d.ServiceName)))(t).(protoreflect.ServiceDescriptor).Methods()

@@ -11,6 +11,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -189,7 +190,7 @@ func memberStatus(v view, st raftnode.Status, m raftnode.MemberStatus) *pb.Membe
 
 // RegisterClient implements pb.ClusterServer.
 func (s *service) RegisterClient(ctx context.Context, r *pb.RegisterClientRequest) (*pb.RegisterClientResponse, error) {
-	w, err := s.submit(ctx, catalog.Envelope{Actor: callOf(ctx).name}, catalog.RegisterClient{
+	w, err := s.submit(ctx, state.Envelope{Actor: callOf(ctx).name}, catalog.RegisterClient{
 		Name: r.GetName(), TTL: catalog.Millis(r.GetTtlMs()),
 	})
 	if err != nil {
@@ -213,7 +214,7 @@ func (s *service) RenewClient(ctx context.Context, r *pb.RenewClientRequest) (*p
 func (s *service) UnregisterClient(
 	ctx context.Context, r *pb.UnregisterClientRequest,
 ) (*pb.UnregisterClientResponse, error) {
-	w, err := s.submit(ctx, catalog.Envelope{Actor: callOf(ctx).name}, catalog.UnregisterClient{
+	w, err := s.submit(ctx, state.Envelope{Actor: callOf(ctx).name}, catalog.UnregisterClient{
 		ID: catalog.ClientID(r.GetClientId()),
 	})
 	if err != nil {

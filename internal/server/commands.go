@@ -9,6 +9,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -120,7 +121,7 @@ func (b *commandStream) receive() (out []queuedCommand, size int, err error) {
 
 // authorize checks the caller's rate limit, and checks that the caller is allowed to send req in
 // state st.
-func (b *commandStream) authorize(st *catalog.State, req wire.Request) error {
+func (b *commandStream) authorize(st *state.State, req wire.Request) error {
 	if err := b.s.checkRate(st, &b.call.caller, req); err != nil {
 		return err
 	}

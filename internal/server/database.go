@@ -7,6 +7,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/wire"
 )
 
@@ -25,7 +26,7 @@ func getDatabase(v view, r *pb.GetDatabaseRequest) (*pb.DatabaseResponse, error)
 	return &pb.DatabaseResponse{Header: v.header, Database: wire.DatabaseToProto(d)}, nil
 }
 
-func findDatabase(st *catalog.State, name string) (*catalog.Database, error) {
+func findDatabase(st *state.State, name string) (*catalog.Database, error) {
 	d, ok := st.Database(name)
 	if !ok {
 		return nil, reject(catalog.ErrDatabaseNotExist, "database %s does not exist", name)

@@ -10,6 +10,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/feed"
 	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/raftnode"
@@ -46,7 +47,7 @@ type feeder struct {
 	feed  *feed.Feed
 	lease catalog.Lease
 	// snap, if set, is the state to send as an initial snapshot, before any events.
-	snap *catalog.State
+	snap *state.State
 	// progressInterval is the time between position reports.
 	progressInterval time.Duration
 	// The sent field is the revision of the last feed.Step that was sent.
@@ -206,11 +207,11 @@ func (f *feeder) changesOwnRecord(e *catalog.Event) bool {
 
 // sendStep sends a feed.Step, and splits it into several messages if necessary. The client advances
 // to the step's revision when it receives the last message.
-func (f *feeder) sendStep(st *catalog.State, step feed.Step) error {
+func (f *feeder) sendStep(st *state.State, step feed.Step) error {
 	return f.sendPart(st, step, false)
 }
 
-func (f *feeder) sendPart(st *catalog.State, step feed.Step, more bool) error {
+func (f *feeder) sendPart(st *state.State, step feed.Step, more bool) error {
 	f.sent = step.Revision
 	msg := &pb.FeedResponse{Header: f.s.header(st), Snapshot: step.Snapshot, Revision: uint64(step.Revision)}
 	for _, e := range step.Epochs {

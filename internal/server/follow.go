@@ -7,6 +7,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/watch"
 )
 
@@ -40,7 +41,7 @@ func (s *Server) follow(out grpc.ServerStream, w *sender, start func() error, ru
 const subscribeAttempts = 3
 
 // subscribeToState reads a state and subscribes from its revision, so that no event is missed.
-func (s *Server) subscribeToState(ctx context.Context, subscribe func(watch.Options) error) (*catalog.State, error) {
+func (s *Server) subscribeToState(ctx context.Context, subscribe func(watch.Options) error) (*state.State, error) {
 	var err error
 	for range subscribeAttempts {
 		v, rerr := s.readForStream(ctx, nil)

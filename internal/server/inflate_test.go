@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/testing/testinflate"
 	"github.com/stavedb/stave/internal/wire"
 )
@@ -31,7 +32,7 @@ type rpc struct {
 
 // allRPCs returns every method of every service. Reads come first, because some writes drop the
 // objects that the reads need.
-func allRPCs(t *testing.T, st *catalog.State) (out []rpc) {
+func allRPCs(t *testing.T, st *state.State) (out []rpc) {
 	writes := map[reflect.Type]proto.Message{}
 	for _, r := range testinflate.Requests(st) {
 		writes[reflect.TypeOf(r)] = r

@@ -14,6 +14,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 	"github.com/stavedb/stave/internal/memnet"
@@ -57,7 +58,7 @@ func (s *testNode) diverge(key string) *testNode {
 			Index: l.Index, Term: l.Term, Type: l.Type, Data: l.Data, Extensions: l.Extensions, AppendedAt: l.AppendedAt,
 		}
 		if len(logs) == 0 && bytes.Contains(l.Data, []byte(key)) {
-			l.Data = must(fsm.AppendEntry(nil, catalog.Envelope{}, catalog.PutKV{Key: "other"}))(s.t)
+			l.Data = must(fsm.AppendEntry(nil, state.Envelope{}, catalog.PutKV{Key: "other"}))(s.t)
 			logs = append(logs, l)
 		} else if len(logs) > 0 {
 			logs = append(logs, l)

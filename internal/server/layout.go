@@ -7,6 +7,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/wire"
 )
 
@@ -93,7 +94,7 @@ func checkBuckets(t *catalog.Table, list []*catalog.Partition) error {
 
 // requestedPartitions returns the requested partitions. It omits duplicates and partitions that do
 // not exist. Partitions requested by name come first.
-func requestedPartitions(st *catalog.State, t *catalog.Table, r *pb.GetLayoutRequest) []*catalog.Partition {
+func requestedPartitions(st *state.State, t *catalog.Table, r *pb.GetLayoutRequest) []*catalog.Partition {
 	var out []*catalog.Partition
 	seen := map[catalog.PartitionID]bool{}
 	take := func(p *catalog.Partition, ok bool) {

@@ -10,6 +10,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // Fixed limits on incoming messages. Configurable limits are in Config.
@@ -47,7 +48,7 @@ const maxRates = 10_000
 // second. Requests are counted per principal, or per client address if TLS is off. Unauthenticated
 // requests are not counted, because a caller could otherwise exhaust a principal's limit by
 // claiming that principal's name.
-func (s *Server) checkRate(st *catalog.State, c *caller, req any) error {
+func (s *Server) checkRate(st *state.State, c *caller, req any) error {
 	if s.cfg.MaxRequests == 0 || requirements[reflect.TypeOf(req)].role == unauthenticated {
 		return nil
 	}

@@ -10,6 +10,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/wire"
 )
 
@@ -89,7 +90,7 @@ func getPartition(v view, r *pb.GetPartitionRequest) (*pb.PartitionResponse, err
 }
 
 // findPartition looks up a partition by ID, name or spec, in that order of precedence.
-func findPartition(st *catalog.State, t *catalog.Table, r *pb.GetPartitionRequest) (*catalog.Partition, error) {
+func findPartition(st *state.State, t *catalog.Table, r *pb.GetPartitionRequest) (*catalog.Partition, error) {
 	if !t.Partitioned() {
 		return nil, reject(catalog.ErrTableNotPartitioned, "table %s is not partitioned", t.Path)
 	}
@@ -117,7 +118,7 @@ func findPartition(st *catalog.State, t *catalog.Table, r *pb.GetPartitionReques
 // partitionNamed looks up a partition by its name (2026-11-30$11) or by its spec in command-line
 // form (dt=2026-11-30/hour=11). The forms are unambiguous, because a name cannot contain an equals
 // sign.
-func partitionNamed(st *catalog.State, t *catalog.Table, name string) (*catalog.Partition, bool) {
+func partitionNamed(st *state.State, t *catalog.Table, name string) (*catalog.Partition, bool) {
 	if p, ok := st.Partition(t.ID, name); ok || !strings.Contains(name, "=") {
 		return p, ok
 	}

@@ -5,7 +5,7 @@ import (
 	"context"
 	"slices"
 
-	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // pin describes a state that a stream is sending. The stream keeps the state's rows in memory even
@@ -18,7 +18,7 @@ type pin struct {
 
 // pin records that the stream in ctx is using state st. The record remains until the stream is
 // closed or calls unpin.
-func (s *Server) pin(ctx context.Context, st *catalog.State) {
+func (s *Server) pin(ctx context.Context, st *state.State) {
 	callOf(ctx).pinned.Store(&pin{size: st.Usage().Data, replaced: s.node.ReplacedBytes()})
 }
 

@@ -8,6 +8,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -111,7 +112,7 @@ func (s *service) ListServers(r *pb.ListServersRequest, out grpc.ServerStreaming
 
 // countBuckets counts the buckets of all servers in one scan. The returned function looks up the
 // counts for the given servers.
-func countBuckets(st *catalog.State) func([]*pb.Server) []*pb.BucketCounts {
+func countBuckets(st *state.State) func([]*pb.Server) []*pb.BucketCounts {
 	counts := st.BucketCounts()
 	return func(rows []*pb.Server) []*pb.BucketCounts {
 		var out []*pb.BucketCounts

@@ -8,13 +8,14 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/raftnode"
 )
 
 // view is the state from which a response is read, together with the response header.
 type view struct {
-	*catalog.State
+	*state.State
 	header *pb.ResponseHeader
 	// The call field identifies the call that is charged for a large response.
 	call *call
@@ -48,7 +49,7 @@ func (s *Server) read(ctx context.Context, want *pb.Consistency) (view, error) {
 }
 
 // readState is like Node.Read, but fails if the node has not received any state yet.
-func (s *Server) readState(ctx context.Context, c raftnode.Consistency) (*catalog.State, error) {
+func (s *Server) readState(ctx context.Context, c raftnode.Consistency) (*state.State, error) {
 	st, err := s.node.Read(ctx, c)
 	if err == nil && st.Incarnation().IsZero() {
 		return nil, reject(catalog.ErrUnavailable,
@@ -140,7 +141,7 @@ func level(c wire.Consistency) raftnode.Consistency {
 }
 
 // header returns the response header for st, including the leader if it is known.
-func (s *Server) header(st *catalog.State) *pb.ResponseHeader {
+func (s *Server) header(st *state.State) *pb.ResponseHeader {
 	h := wire.Header(st.Incarnation(), st.Revision())
 	if id := s.node.Leader(); id != "" {
 		h.Leader = &pb.LeaderHint{NodeId: id}
@@ -190,7 +191,7 @@ func tableNotFound(id uint64) error {
 }
 
 // findTable looks up a table by path, by ID, or by both.
-func findTable(st *catalog.State, path string, id *uint64) (*catalog.Table, error) {
+func findTable(st *state.State, path string, id *uint64) (*catalog.Table, error) {
 	if err := checkTable(path, id); err != nil {
 		return nil, err
 	}
@@ -214,7 +215,7 @@ func findTable(st *catalog.State, path string, id *uint64) (*catalog.Table, erro
 
 // readLatest performs a linearizable read. Its timeout is long enough for a leader failover, but
 // short enough that the client can still try another node.
-func (s *Server) readLatest(ctx context.Context) (*catalog.State, error) {
+func (s *Server) readLatest(ctx context.Context) (*state.State, error) {
 	ctx, cancel := context.WithTimeout(ctx, min(4*s.node.ElectionTimeout(), s.cfg.RequestTimeout))
 	defer cancel()
 	ctx, cancel = s.node.UntilIsolated(ctx)

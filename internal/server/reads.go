@@ -11,6 +11,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -107,7 +108,7 @@ func streamConsistency(req readRequest) (c wire.Consistency, err error) {
 // state returns the state that serves a batch. If any read is linearizable, the state includes
 // everything that had been committed when the batch's last read arrived. Like Server.authorize, it
 // checks with the leader before denying a stale read based on this node's local state.
-func (r *readStream) state(ctx context.Context, batch []queuedRead) (*catalog.State, error) {
+func (r *readStream) state(ctx context.Context, batch []queuedRead) (*state.State, error) {
 	if slices.ContainsFunc(batch, func(q queuedRead) bool { return q.err == nil && q.want.Level != wire.Stale }) {
 		return r.s.readLatest(ctx)
 	}
@@ -115,7 +116,7 @@ func (r *readStream) state(ctx context.Context, batch []queuedRead) (*catalog.St
 	if err != nil || r.call.name == "" {
 		return st, err
 	}
-	latest := sync.OnceValues(func() (*catalog.State, error) { return r.s.latestAccessState(ctx) })
+	latest := sync.OnceValues(func() (*state.State, error) { return r.s.latestAccessState(ctx) })
 	for i := range batch {
 		q := &batch[i]
 		if q.err != nil {

@@ -11,13 +11,14 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // requirement is the permission that a request needs. It consists of a role and the scope in which
 // the caller must have that role. If scope is nil, any authenticated caller may send the request.
 type requirement struct {
 	role  catalog.Role
-	scope func(*catalog.State, *caller, any) scope
+	scope func(*state.State, *caller, any) scope
 }
 
 // unauthenticated is the pseudo-role for requests that need neither a certificate nor a token.
@@ -134,13 +135,13 @@ type scope struct {
 	denied error
 }
 
-func allDatabases(*catalog.State, *caller, any) scope { return scope{database: catalog.AllDatabases} }
+func allDatabases(*state.State, *caller, any) scope { return scope{database: catalog.AllDatabases} }
 
-func anyDatabase(*catalog.State, *caller, any) scope { return scope{} }
+func anyDatabase(*state.State, *caller, any) scope { return scope{} }
 
 // importScope returns the scope of an import, which is all databases. Only operators may import
 // database limits.
-func importScope(_ *catalog.State, c *caller, req any) scope {
+func importScope(_ *state.State, c *caller, req any) scope {
 	for _, d := range req.(*pb.ImportRequest).GetDatabases() {
 		if proto.Size(d.GetLimits()) > 0 {
 			return scope{denied: requirement{role: catalog.Operator}.denied(c, catalog.AllDatabases)}
@@ -158,20 +159,20 @@ func scopeOf(database string) scope {
 	return scope{database: database}
 }
 
-func nameScope(_ *catalog.State, _ *caller, req any) scope {
+func nameScope(_ *state.State, _ *caller, req any) scope {
 	return scopeOf(req.(interface{ GetName() string }).GetName())
 }
 
 // databaseScope is the scope of a list request. The request covers either one database or all
 // databases that the caller may see.
-func databaseScope(_ *catalog.State, _ *caller, req any) scope {
+func databaseScope(_ *state.State, _ *caller, req any) scope {
 	return scope{database: req.(interface{ GetDatabase() string }).GetDatabase()}
 }
 
 // tableScope derives the scope from the table path, so that a denial does not reveal whether the
 // table exists. If the request has only a table ID, a table that the caller may not see is reported
 // as not found.
-func tableScope(st *catalog.State, _ *caller, req any) scope {
+func tableScope(st *state.State, _ *caller, req any) scope {
 	if path := req.(interface{ GetTable() string }).GetTable(); path != "" {
 		database, _, _ := strings.Cut(path, ".")
 		return scopeOf(database)
@@ -193,7 +194,7 @@ func tableScope(st *catalog.State, _ *caller, req any) scope {
 }
 
 // bucketScope returns the scope of a bucket list, which may be limited to a table or a database.
-func bucketScope(st *catalog.State, c *caller, req any) scope {
+func bucketScope(st *state.State, c *caller, req any) scope {
 	if req.(*pb.ListBucketsRequest).GetTable() != "" {
 		return tableScope(st, c, req)
 	}
@@ -201,7 +202,7 @@ func bucketScope(st *catalog.State, c *caller, req any) scope {
 }
 
 // filterScope returns the scope that a watch filter selects.
-func filterScope(_ *catalog.State, _ *caller, req any) scope {
+func filterScope(_ *state.State, _ *caller, req any) scope {
 	switch f := req.(*pb.WatchRequest).GetFilter(); {
 	case f.GetDatabase() != "":
 		return scopeOf(f.GetDatabase())
@@ -217,7 +218,7 @@ func filterScope(_ *catalog.State, _ *caller, req any) scope {
 // clientScope rejects an attempt to renew another principal's client. The error is the same as for
 // a missing client. The catalog checks the client's owner for all other commands. It cannot do so
 // for renewals, because renewals from many principals are batched into one command.
-func clientScope(st *catalog.State, c *caller, req any) scope {
+func clientScope(st *state.State, c *caller, req any) scope {
 	id := catalog.ClientID(req.(*pb.RenewClientRequest).GetClientId())
 	if row, ok := st.Client(id); ok && row.Owner != "" && row.Owner != c.name {
 		return scope{denied: catalog.SessionExpired(id)}
@@ -232,7 +233,7 @@ func drainsServer(r *pb.ElectLeadersRequest) bool {
 
 // serverScope requires each tablet server in the request to be either unregistered or registered by
 // the caller.
-func serverScope(st *catalog.State, c *caller, req any) scope {
+func serverScope(st *state.State, c *caller, req any) scope {
 	var ids []int32
 	switch r := req.(type) {
 	case *pb.KeepAliveRequest:

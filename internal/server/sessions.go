@@ -8,6 +8,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // maxClaimValueBytes limits how much of a claim's value is listed, so that a session fits in one message.
@@ -72,7 +73,7 @@ func queueOf(key string) (claimQueue, bool) {
 }
 
 // queueHolders returns the oldest key of each queue. That key holds the lock or has won the election.
-func queueHolders(st *catalog.State) map[claimQueue]*catalog.KeyValue {
+func queueHolders(st *state.State) map[claimQueue]*catalog.KeyValue {
 	holders := map[claimQueue]*catalog.KeyValue{}
 	for _, kind := range claimKinds {
 		for row := range st.KeyValues(kind + "/") {

@@ -13,6 +13,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -80,7 +81,7 @@ func (s *service) SnapshotSave(r *pb.SnapshotSaveRequest, out grpc.ServerStreami
 }
 
 // save writes a snapshot to a file. The snapshot is read at the requested consistency level.
-func (s *service) save(ctx context.Context, want wire.Consistency, f *os.File) (*catalog.State, error) {
+func (s *service) save(ctx context.Context, want wire.Consistency, f *os.File) (*state.State, error) {
 	ctx, cancel := s.withRequestTimeout(ctx)
 	defer cancel()
 	ctx, release := s.node.UntilIsolated(ctx)

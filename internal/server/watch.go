@@ -12,6 +12,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/watch"
 )
@@ -55,7 +56,7 @@ type watcher struct {
 	// The private flag is set if w.group contains bytes that are not shared with other watches.
 	private bool
 	// snap, if set, is the state to send as an initial snapshot, before any events.
-	snap *catalog.State
+	snap *state.State
 	// The from field is the revision at which the watch starts. The reported field is the last
 	// revision sent to the client.
 	from, reported catalog.Revision

@@ -10,6 +10,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/wire"
 )
 
@@ -83,7 +84,7 @@ func encodeFragment(
 // this node's current state. Any revision of the state will do, because a partition's effective
 // bucket count never changes.
 func (s *Server) tablesOf(ev *catalog.Event) func(catalog.TableID) *catalog.Table {
-	var st *catalog.State
+	var st *state.State
 	var written map[catalog.TableID]*catalog.Table
 	return func(id catalog.TableID) *catalog.Table {
 		if written == nil { // scan only once, because a failover can change millions of partitions

@@ -6,6 +6,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/watch"
 )
@@ -89,7 +90,7 @@ func (f *watchFilter) excludes(c catalog.Change) bool {
 }
 
 // matchesRow reports whether the watch includes a row of st.
-func (f *watchFilter) matchesRow(o catalog.Object, st *catalog.State) bool {
+func (f *watchFilter) matchesRow(o catalog.Object, st *state.State) bool {
 	if o.Object() > catalog.ObjectClient || len(f.history.Kinds) > 0 && !slices.Contains(f.history.Kinds, o.Object()) {
 		return false // watches never include row kinds whose value is greater than ObjectClient
 	}

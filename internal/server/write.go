@@ -12,6 +12,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -37,8 +38,8 @@ func (s *Server) write(ctx context.Context, req wire.Request) (proto.Message, er
 	return w.response(req), nil
 }
 
-func (c *caller) envelope(r wire.Ref) catalog.Envelope {
-	env := catalog.Envelope{Client: r.Client, Sequence: r.Sequence, Ack: r.Ack, Actor: c.name}
+func (c *caller) envelope(r wire.Ref) state.Envelope {
+	env := state.Envelope{Client: r.Client, Sequence: r.Sequence, Ack: r.Ack, Actor: c.name}
 	if c.name == "" {
 		env.Account = c.account()
 	}
@@ -46,7 +47,7 @@ func (c *caller) envelope(r wire.Ref) catalog.Envelope {
 }
 
 // submit submits a command once, and then reads a state that includes the command.
-func (s *Server) submit(ctx context.Context, env catalog.Envelope, cmd catalog.Command) (writeResult, error) {
+func (s *Server) submit(ctx context.Context, env state.Envelope, cmd catalog.Command) (writeResult, error) {
 	res, err := s.propose(ctx, env, cmd)
 	if err != nil {
 		return writeResult{}, s.withLayout(ctx, cmd, res, err)
@@ -61,7 +62,7 @@ func (s *Server) submit(ctx context.Context, env catalog.Envelope, cmd catalog.C
 
 // propose submits a command once. If tracing is enabled, the command gets its own span. The span
 // lasts until the outcome is known, regardless of which node is the leader.
-func (s *Server) propose(ctx context.Context, env catalog.Envelope, cmd catalog.Command) (catalog.Result, error) {
+func (s *Server) propose(ctx context.Context, env state.Envelope, cmd catalog.Command) (catalog.Result, error) {
 	if s.cfg.TracerProvider == nil {
 		return s.node.Submit(ctx, env, cmd)
 	}
@@ -108,7 +109,7 @@ func (s *Server) withLayout(ctx context.Context, cmd catalog.Command, res catalo
 }
 
 // tableLayout returns the layout of a whole table rather than of one partition.
-func tableLayout(st *catalog.State, t *catalog.Table) api.Layout {
+func tableLayout(st *state.State, t *catalog.Table) api.Layout {
 	return api.Layout{
 		Incarnation: st.Incarnation(), Revision: st.Revision(), TableID: t.ID, Table: t.Path,
 		Buckets: t.Buckets, Epoch: t.Epoch,

@@ -9,6 +9,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/wire"
 )
 
@@ -23,7 +24,7 @@ func getZnode(v view, r *pb.GetZnodeRequest) (*pb.GetZnodeResponse, error) {
 	if !ok {
 		return nil, znodeNotFound(r.GetPath())
 	}
-	limit := uint32(catalog.MaxZnodeDataBytes)
+	limit := uint32(znode.MaxDataBytes)
 	if r.DataLimit != nil {
 		limit = min(limit, r.GetDataLimit())
 	}
@@ -31,7 +32,7 @@ func getZnode(v view, r *pb.GetZnodeRequest) (*pb.GetZnodeResponse, error) {
 }
 
 func checkZnodePath(field, path string) error {
-	if !catalog.ValidZnodePath(path) {
+	if !znode.ValidPath(path) {
 		return reject(catalog.ErrInvalidArgument, "%s is %.128q, want an absolute znode path such as /a/b", field, path)
 	}
 	return nil
@@ -62,10 +63,10 @@ func (s *service) ListZnodes(r *pb.ListZnodesRequest, out grpc.ServerStreamingSe
 	}}
 	dataLimit := 0
 	if r.GetWithData() {
-		dataLimit = catalog.MaxZnodeDataBytes
+		dataLimit = znode.MaxDataBytes
 	}
 	for z := range v.ZnodeSubtree(path, from) {
-		if parent, _ := catalog.ZnodeParent(z.Path); parent != path && !r.GetRecursive() {
+		if parent, _ := znode.Parent(z.Path); parent != path && !r.GetRecursive() {
 			break
 		}
 		if !list.add(z.Path, wire.ZnodeToProto(z, dataLimit)) {

@@ -12,6 +12,8 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/catalog/znode"
 )
 
 func importRequest(paths ...string) *pb.ImportZnodesRequest {
@@ -93,12 +95,12 @@ func TestZnodes_OnlyVisibleToOperators(t *testing.T) {
 		annZnodes, bobZnodes := pb.NewZnodesClient(s.conn(n, "ann")), pb.NewZnodesClient(s.conn(n, "bob"))
 		start := uint64(n.node.State().Revision())
 		must(annZnodes.ImportZnodes(s.ctx(), importRequest("/secret")))(t)
-		session := must(n.node.Propose(s.ctx(), catalog.AttachSession{
-			PasswordHash: make([]byte, catalog.SessionHashBytes), TTL: catalog.ClientTTL, Name: "secret address",
+		session := must(n.node.Propose(s.ctx(), state.AttachSession{
+			PasswordHash: make([]byte, state.SessionHashBytes), TTL: catalog.ClientTTL, Name: "secret address",
 		}))(t)
-		env := catalog.Envelope{Client: catalog.ClientID(session.IDs[0].First), Sequence: 1, Actor: catalog.ZooKeeperActor}
-		must(n.node.Submit(s.ctx(), env, catalog.WriteZnodes{Ops: []catalog.ZnodeOp{{
-			Type: catalog.CreateZnode, Path: "/secret2", ACL: []catalog.ZnodeACL{{Permissions: 1, Identity: catalog.Anyone}},
+		env := state.Envelope{Client: catalog.ClientID(session.IDs[0].First), Sequence: 1, Actor: state.ZooKeeperActor}
+		must(n.node.Submit(s.ctx(), env, state.WriteZnodes{Ops: []znode.Op{{
+			Type: znode.Create, Path: "/secret2", ACL: []znode.ACL{{Permissions: 1, Identity: znode.Anyone}},
 		}}}))(t)
 		s.ok(ann.createDatabase("shop"))
 

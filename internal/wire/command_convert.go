@@ -6,6 +6,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/znode"
 )
 
 // Every command that clients can send has one case in commandFrom and one in requestFrom.
@@ -166,7 +167,7 @@ func commandFrom(req Request) (catalog.Command, error) {
 	case *pb.AddTokenRequest:
 		return catalog.AddToken{Principal: r.GetPrincipal(), Hash: r.GetHash(), TTL: catalog.Millis(r.GetTtlMs())}, nil
 	case *pb.ImportZnodesRequest:
-		return catalog.ImportZnodes{Zxid: catalog.Zxid(r.GetZxid()), Znodes: each(r.GetZnodes(), importedZnodeFrom)}, nil
+		return catalog.ImportZnodes{Zxid: znode.Zxid(r.GetZxid()), Znodes: each(r.GetZnodes(), importedZnodeFrom)}, nil
 	}
 	return nil, &catalog.Error{Code: catalog.ErrUnknownCommand, Message: fmt.Sprintf("unsupported command type %T", req)}
 }

@@ -11,6 +11,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/datatype"
 )
 
 func createTableFrom(r *pb.CreateTableRequest) catalog.CreateTable {
@@ -24,7 +25,7 @@ func createTableFrom(r *pb.CreateTableRequest) catalog.CreateTable {
 }
 
 func newColumnFrom(c *pb.NewColumn) catalog.NewColumn {
-	return catalog.NewColumn{Name: c.GetName(), Type: catalog.DataType(c.GetType()), Comment: c.GetComment()}
+	return catalog.NewColumn{Name: c.GetName(), Type: datatype.Type(c.GetType()), Comment: c.GetComment()}
 }
 
 func newColumnTo(c catalog.NewColumn) *pb.NewColumn {

@@ -14,6 +14,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/testing/testwire"
 )
 
@@ -138,7 +139,7 @@ func TestCommand_EveryMember(t *testing.T) {
 // A client cannot send commands that only a leader proposes.
 func TestCommand_NotPartOfTheAPI(t *testing.T) {
 	for _, c := range []catalog.Command{
-		nil, catalog.NewTerm{}, catalog.Checksum{}, catalog.ExpireClients{}, &catalog.PutKV{},
+		nil, state.NewTerm{}, state.Checksum{}, state.ExpireClients{}, &catalog.PutKV{},
 	} {
 		if _, err := commandTo(c); !errors.Is(err, catalog.ErrUnknownCommand) ||
 			!strings.Contains(err.Error(), fmt.Sprintf("%T", c)) {
@@ -190,7 +191,7 @@ func TestObject_RoundTrip(t *testing.T) {
 	rowRoundTrip[catalog.DroppedObject](t)
 	rowRoundTrip[catalog.Rebalance](t)
 	rowRoundTrip[catalog.Import](t)
-	rowRoundTrip[catalog.Client](t)
+	rowRoundTrip[state.Client](t)
 }
 
 // A leaderless bucket is still leaderless after a round trip.

@@ -7,6 +7,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // ExportFormat is the version of the export format that this build reads and writes.
@@ -15,7 +16,7 @@ const ExportFormat = 1
 // ExportRows returns the rows of an export of st: first the cluster row, then the data rows in the
 // order that an import requires, and finally the end record. It omits revisions, placements,
 // session keys and import progress, because they are only meaningful in the source cluster.
-func ExportRows(st *catalog.State) iter.Seq[*pb.ExportRow] {
+func ExportRows(st *state.State) iter.Seq[*pb.ExportRow] {
 	return func(yield func(*pb.ExportRow) bool) {
 		c := st.Cluster()
 		if !yield(&pb.ExportRow{Row: &pb.ExportRow_Cluster{Cluster: &pb.ExportCluster{
@@ -34,7 +35,7 @@ func ExportRows(st *catalog.State) iter.Seq[*pb.ExportRow] {
 	}
 }
 
-func dataRows(st *catalog.State) iter.Seq[*pb.ExportRow] {
+func dataRows(st *state.State) iter.Seq[*pb.ExportRow] {
 	return func(yield func(*pb.ExportRow) bool) {
 		for d := range st.Databases() {
 			if !yield(databaseRow(d)) {

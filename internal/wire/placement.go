@@ -3,6 +3,7 @@ package wire
 import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 func isrChangeFrom(c *pb.ISRChange) catalog.ISRChange {
@@ -75,7 +76,7 @@ func PlanToProto(p *catalog.RebalancePlan) *pb.PlanRebalanceResponse {
 // RebalanceToProto copies the rebalance plan from s into the given response, if s has a plan. It
 // includes any problem with each move. While the plan is running, it also includes each move's
 // phase.
-func RebalanceToProto(out *pb.RebalanceResponse, s *catalog.State) *pb.RebalanceResponse {
+func RebalanceToProto(out *pb.RebalanceResponse, s *state.State) *pb.RebalanceResponse {
 	r := s.Rebalance()
 	if r == nil {
 		return out

@@ -5,6 +5,8 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/datatype"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // DatabaseToProto converts a database to its message.
@@ -82,7 +84,7 @@ func schemaFrom(p *pb.Schema) catalog.Schema {
 		ID: catalog.SchemaID(p.GetId()),
 		Columns: each(p.GetColumns(), func(c *pb.Column) catalog.Column {
 			return catalog.Column{
-				ID: catalog.ColumnID(c.GetId()), Name: c.GetName(), Type: catalog.DataType(c.GetType()), Comment: c.GetComment(),
+				ID: catalog.ColumnID(c.GetId()), Name: c.GetName(), Type: datatype.Type(c.GetType()), Comment: c.GetComment(),
 			}
 		}),
 	}
@@ -162,7 +164,7 @@ var bucketHealths = [...]pb.BucketHealth{
 
 // BucketToProto converts a bucket of state s to its message. The bucket belongs to partition p, or
 // to table t if p is nil. Replicas must already be assigned to the bucket.
-func BucketToProto(s *catalog.State, t *catalog.Table, p *catalog.Partition, bucket int) *pb.Bucket {
+func BucketToProto(s *state.State, t *catalog.Table, p *catalog.Partition, bucket int) *pb.Bucket {
 	out, placement := &pb.Bucket{Table: t.Path, TableId: uint64(t.ID), Bucket: int32(bucket)}, t.Placement
 	ref := catalog.BucketRef{Table: t.ID, Bucket: catalog.BucketID(bucket)}
 	if p != nil {
@@ -311,7 +313,7 @@ func ObjectToProto(o catalog.Object, tables func(catalog.TableID) *catalog.Table
 		return &pb.Object{Row: &pb.Object_Rebalance{Rebalance: rebalanceTo(r)}}, nil
 	case *catalog.Import:
 		return &pb.Object{Row: &pb.Object_Import{Import: importRowTo(r)}}, nil
-	case *catalog.Client:
+	case *state.Client:
 		return &pb.Object{Row: &pb.Object_Client{Client: clientTo(r)}}, nil
 	}
 	return nil, fmt.Errorf("unsupported row type %T", o)

@@ -4,6 +4,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // ClusterToProto converts the cluster-wide row.
@@ -160,7 +161,7 @@ func importRowFrom(p *pb.Import) *catalog.Import {
 	}
 }
 
-func clientTo(c *catalog.Client) *pb.RegisteredClient {
+func clientTo(c *state.Client) *pb.RegisteredClient {
 	return &pb.RegisteredClient{
 		ClientId: uint64(c.ID), Watermark: c.Watermark, LastActiveTimeMs: int64(c.ActiveTime),
 		LastActiveRevision: uint64(c.ActiveRevision), Name: c.Name, TtlMs: int64(c.TTL),
@@ -168,8 +169,8 @@ func clientTo(c *catalog.Client) *pb.RegisteredClient {
 	}
 }
 
-func clientFrom(p *pb.RegisteredClient) *catalog.Client {
-	return &catalog.Client{
+func clientFrom(p *pb.RegisteredClient) *state.Client {
+	return &state.Client{
 		ID: catalog.ClientID(p.GetClientId()), Watermark: p.GetWatermark(),
 		ActiveTime:     catalog.Millis(p.GetLastActiveTimeMs()),
 		ActiveRevision: catalog.Revision(p.GetLastActiveRevision()), Name: p.GetName(), TTL: catalog.Millis(p.GetTtlMs()),

@@ -5,14 +5,16 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/catalog/znode"
 )
 
 // ZnodeToProto converts a znode to its message, and truncates the data to dataLimit bytes. The
 // message shares its data with z, so the caller must not modify the data.
-func ZnodeToProto(z *catalog.Znode, dataLimit int) *pb.Znode {
+func ZnodeToProto(z *state.Znode, dataLimit int) *pb.Znode {
 	acl := z.ACL
 	if len(acl) == 0 {
-		acl = []catalog.ZnodeACL{{Permissions: catalog.ZnodeAll, Identity: catalog.Anyone}}
+		acl = []znode.ACL{{Permissions: znode.PermAll, Identity: znode.Anyone}}
 	}
 	s := z.Stat()
 	out := &pb.Znode{
@@ -36,24 +38,24 @@ func ZnodeToProto(z *catalog.Znode, dataLimit int) *pb.Znode {
 }
 
 // ZnodeACLFromProto converts an access control list.
-func ZnodeACLFromProto(acl []*pb.ZnodeACL) []catalog.ZnodeACL {
-	return each(acl, func(p *pb.ZnodeACL) catalog.ZnodeACL {
-		return catalog.ZnodeACL{
-			Permissions: catalog.ZnodePermissions(p.GetPermissions()),
-			Identity:    catalog.ZnodeIdentity{Scheme: p.GetScheme(), ID: p.GetId()},
+func ZnodeACLFromProto(acl []*pb.ZnodeACL) []znode.ACL {
+	return each(acl, func(p *pb.ZnodeACL) znode.ACL {
+		return znode.ACL{
+			Permissions: znode.Permissions(p.GetPermissions()),
+			Identity:    znode.Identity{Scheme: p.GetScheme(), ID: p.GetId()},
 		}
 	})
 }
 
-func znodeACLTo(e catalog.ZnodeACL) *pb.ZnodeACL {
+func znodeACLTo(e znode.ACL) *pb.ZnodeACL {
 	return &pb.ZnodeACL{Scheme: e.Identity.Scheme, Id: e.Identity.ID, Permissions: int32(e.Permissions)}
 }
 
 func importedZnodeFrom(p *pb.ImportedZnode) catalog.ImportedZnode {
 	return catalog.ImportedZnode{
 		Path: p.GetPath(), Data: p.GetData(), Offset: p.GetOffset(), NullData: p.GetNullData(),
-		ACL: ZnodeACLFromProto(p.GetAcl()), Czxid: catalog.Zxid(p.GetCzxid()), Mzxid: catalog.Zxid(p.GetMzxid()),
-		Pzxid: catalog.Zxid(p.GetPzxid()), CreateTime: catalog.Millis(p.GetCreateTimeMs()),
+		ACL: ZnodeACLFromProto(p.GetAcl()), Czxid: znode.Zxid(p.GetCzxid()), Mzxid: znode.Zxid(p.GetMzxid()),
+		Pzxid: znode.Zxid(p.GetPzxid()), CreateTime: catalog.Millis(p.GetCreateTimeMs()),
 		UpdateTime: catalog.Millis(p.GetUpdateTimeMs()), Version: p.GetVersion(), ACLVersion: p.GetAclVersion(),
 		Sequence: p.GetSequence(), NewChild: p.GetNewChild(),
 	}

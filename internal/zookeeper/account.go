@@ -3,7 +3,7 @@ package zookeeper
 import (
 	"cmp"
 
-	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/admission"
 )
 
@@ -20,7 +20,7 @@ type account struct {
 // accountName returns the account of a client: the subject of its verified certificate if it has
 // one, and otherwise its host.
 func accountName(subject, host string) string {
-	return catalog.ZooKeeperActor + " " + cmp.Or(subject, admission.HostName(host))
+	return state.ZooKeeperActor + " " + cmp.Or(subject, admission.HostName(host))
 }
 
 // openAccount returns the account with the given name. The caller must call closeAccount.

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/admission"
 )
 
@@ -55,7 +56,7 @@ type conn struct {
 	memory, watchMemory *admission.Reservation
 
 	// caller holds the connection's authenticated identities.
-	caller atomic.Pointer[catalog.ZnodeCaller]
+	caller atomic.Pointer[znode.Caller]
 	// closing is true after the client has requested to close its session. While the flag is true,
 	// deleting the session does not close the connection, so the response can still be sent.
 	closing atomic.Bool
@@ -149,7 +150,7 @@ func (c *conn) open() (first [lengthBytes]byte, err error) {
 	if err := c.raw.SetDeadline(time.Now().Add(handshakeTimeout)); err != nil {
 		return first, err
 	}
-	ids := []catalog.ZnodeIdentity{{Scheme: catalog.SchemeIP, ID: c.host()}}
+	ids := []znode.Identity{{Scheme: znode.SchemeIP, ID: c.host()}}
 	if config := c.server.cfg.TLS; config != nil {
 		secure := tls.Server(c.raw, config)
 		if err := secure.HandshakeContext(c.ctx); err != nil {
@@ -160,11 +161,11 @@ func (c *conn) open() (first [lengthBytes]byte, err error) {
 		}
 		if chains := secure.ConnectionState().VerifiedChains; len(chains) > 0 {
 			c.subject = chains[0][0].Subject.String()
-			ids = append(ids, catalog.ZnodeIdentity{Scheme: catalog.SchemeX509, ID: c.subject})
+			ids = append(ids, znode.Identity{Scheme: znode.SchemeX509, ID: c.subject})
 		}
 		c.stream = secure
 	}
-	c.caller.Store(catalog.NewZnodeCaller(ids))
+	c.caller.Store(znode.NewCaller(ids))
 	c.in = bufio.NewReader(c.stream)
 	_, err = io.ReadFull(c.in, first[:])
 	return first, err
@@ -271,7 +272,7 @@ func (c *conn) readRequest(writes int) (*request, error) {
 	switch {
 	case op == opPing: // a ping needs no reservation and must never wait for memory
 	case size > maxRequestBytes:
-		r.rejected = catalog.ZnodeBadArguments
+		r.rejected = znode.BadArguments
 		c.server.rejected("limit", c, fmt.Errorf("the request has %d bytes, limit %d", size, maxRequestBytes))
 	default:
 		if err = c.reserveRequest(op, size, writes); err == nil {
@@ -279,7 +280,7 @@ func (c *conn) readRequest(writes int) (*request, error) {
 		} else if !errors.As(err, new(*admission.Error)) {
 			return nil, err
 		}
-		r.rejected = catalog.ZnodeBadArguments
+		r.rejected = znode.BadArguments
 		c.server.rejected("limit", c, explainMemory(err))
 	}
 	_, err = io.CopyN(io.Discard, c.in, lengthBytes+size)
@@ -300,8 +301,8 @@ func (c *conn) readBody(size int64) (*request, error) {
 		return nil, err
 	}
 	r.reserved = requestBytes(size)
-	if r.rejected != 0 && len(r.writes)+len(r.reads) == catalog.MaxZnodeOps {
-		c.server.rejected("limit", c, fmt.Errorf("the multi has more than %d operations", catalog.MaxZnodeOps))
+	if r.rejected != 0 && len(r.writes)+len(r.reads) == znode.MaxOps {
+		c.server.rejected("limit", c, fmt.Errorf("the multi has more than %d operations", znode.MaxOps))
 	}
 	return r, nil
 }

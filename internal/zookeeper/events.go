@@ -9,6 +9,8 @@ import (
 	"sync"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/catalog/znode"
 )
 
 const (
@@ -28,7 +30,7 @@ const (
 
 // batch holds the events of one published state that match a watch. Connections share it.
 type batch struct {
-	events []catalog.ZnodeEvent
+	events []znode.Event
 	// size is the memory that the batch retains. It is complete once the batch is in an eventStore.
 	size int64
 
@@ -47,7 +49,7 @@ type delivery struct {
 	// count and bytes are upper bounds for the number and the encoded size of the events.
 	count, bytes int
 	// caller holds the connection's identities at the time of the events.
-	caller *catalog.ZnodeCaller
+	caller *znode.Caller
 	// conn is nil once the delivery has been released. It is guarded by eventStore.mu.
 	conn *conn
 }
@@ -72,13 +74,13 @@ func (d *delivery) next(out []int32) []int32 {
 	}
 	d.lists = rest
 
-	var access *catalog.ZnodeAccess
+	var access *znode.Access
 	allowed := true
 	for w, word := range window {
 		for ; word != 0; word &= word - 1 {
 			i := first + int32(64*w+bits.TrailingZeros64(word))
 			if a := d.batch.events[i].Access; a != access && a != nil {
-				access, allowed = a, a.Allows(catalog.ZnodeRead, d.caller)
+				access, allowed = a, a.Allows(znode.PermRead, d.caller)
 			}
 			if allowed || d.batch.events[i].Access == nil {
 				out = append(out, i)
@@ -164,7 +166,7 @@ type eventStore struct {
 // which the caller must close.
 func (s *eventStore) retain(deliveries []*delivery) (slow []*conn) {
 	b := deliveries[0].batch
-	b.size += batchBytes + (&catalog.Event{Znodes: b.events}).Size()
+	b.size += batchBytes + state.EventSize((&catalog.Event{Znodes: b.events}))
 	for _, d := range deliveries {
 		b.size += int64(deliveryBytes + sliceBytes*cap(d.lists))
 	}

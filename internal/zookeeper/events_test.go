@@ -9,7 +9,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/admission"
 )
 
@@ -61,11 +61,11 @@ func TestWatchTable_MatchesModel(t *testing.T) {
 				}
 			},
 			"trigger": func(t *rapid.T) {
-				var events []catalog.ZnodeEvent
-				want := map[*conn][]catalog.ZnodeEvent{}
+				var events []znode.Event
+				want := map[*conn][]znode.Event{}
 				for range rapid.IntRange(1, 5).Draw(t, "events") {
-					typ := catalog.ZnodeEventType(rapid.IntRange(1, 4).Draw(t, "type"))
-					e := catalog.ZnodeEvent{Type: typ, Path: path.Draw(t, "path")}
+					typ := znode.EventType(rapid.IntRange(1, 4).Draw(t, "type"))
+					e := znode.Event{Type: typ, Path: path.Draw(t, "path")}
 					events = append(events, e)
 					notified := map[*conn]bool{}
 					for w := range model {
@@ -80,8 +80,8 @@ func TestWatchTable_MatchesModel(t *testing.T) {
 						want[c] = append(want[c], e)
 					}
 				}
-				for _, d := range table.trigger([][]catalog.ZnodeEvent{events}) {
-					var got []catalog.ZnodeEvent
+				for _, d := range table.trigger([][]znode.Event{events}) {
+					var got []znode.Event
 					for _, i := range d.next(nil) {
 						got = append(got, d.batch.events[i])
 					}
@@ -138,10 +138,10 @@ func TestEventStore_DropsOldestBatch(t *testing.T) {
 	for _, c := range conns {
 		table.add(c, "/", watchRecursive)
 	}
-	events := slices.Repeat([]catalog.ZnodeEvent{{Type: catalog.ZnodeCreated, Path: "/" + strings.Repeat("x", 1000)}}, 400)
+	events := slices.Repeat([]znode.Event{{Type: znode.Created, Path: "/" + strings.Repeat("x", 1000)}}, 400)
 	var unread []item
 	for i, want := range [][]*conn{nil, nil, conns[:1]} {
-		deliveries := table.trigger([][]catalog.ZnodeEvent{events})
+		deliveries := table.trigger([][]znode.Event{events})
 		if slow := store.retain(deliveries); !slices.Equal(slow, want) {
 			t.Errorf("batch %d: %d connections must be closed, want %d", i, len(slow), len(want))
 		}

@@ -7,7 +7,7 @@ import (
 	"math"
 	"strings"
 
-	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/znode"
 )
 
 // Jute is ZooKeeper's serialization format. Integers are big-endian. Buffers, strings and vectors start
@@ -19,7 +19,7 @@ type decoder struct {
 	in     []byte
 	failed bool
 	// These are the latest ACL and its encoding. The operations of a multi usually repeat one ACL.
-	lastACL      []catalog.ZnodeACL
+	lastACL      []znode.ACL
 	lastACLBytes []byte
 }
 
@@ -82,16 +82,16 @@ func vector[T any](d *decoder, element func() T) (out []T) {
 	return out
 }
 
-func (d *decoder) acl() []catalog.ZnodeACL {
+func (d *decoder) acl() []znode.ACL {
 	if len(d.lastACLBytes) > 0 && bytes.HasPrefix(d.in, d.lastACLBytes) {
 		d.take(len(d.lastACLBytes))
 		return d.lastACL
 	}
 	start := d.in
-	d.lastACL = vector(d, func() catalog.ZnodeACL {
-		return catalog.ZnodeACL{
-			Permissions: catalog.ZnodePermissions(d.int32()),
-			Identity:    catalog.ZnodeIdentity{Scheme: d.string(), ID: d.string()},
+	d.lastACL = vector(d, func() znode.ACL {
+		return znode.ACL{
+			Permissions: znode.Permissions(d.int32()),
+			Identity:    znode.Identity{Scheme: d.string(), ID: d.string()},
 		}
 	})
 	d.lastACLBytes = start[:len(start)-len(d.in)]
@@ -170,7 +170,7 @@ func (e *encoder) strings(all iter.Seq[string]) {
 	binary.BigEndian.PutUint32(e.out[at:], count)
 }
 
-func (e *encoder) stat(s catalog.ZnodeStat) {
+func (e *encoder) stat(s znode.Stat) {
 	e.int64(int64(s.Czxid))
 	e.int64(int64(s.Mzxid))
 	e.int64(int64(s.CreateTime))

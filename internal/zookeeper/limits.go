@@ -6,7 +6,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/admission"
 )
 
@@ -251,21 +252,21 @@ func (s *Server) closeStalledReaders() {
 
 // exceededLimit returns an error that describes which limit op exceeded, given the error code that
 // op failed with. If the failure was not caused by a limit, exceededLimit returns nil.
-func exceededLimit(op *catalog.ZnodeOp, code catalog.ZnodeCode, st *catalog.State) error {
+func exceededLimit(op *znode.Op, code znode.Code, st *state.State) error {
 	switch {
-	case code == catalog.ZnodeQuotaExceeded:
+	case code == znode.QuotaExceeded:
 		return fmt.Errorf("znodes use %d bytes of their quota of %d: delete znodes or raise the quota",
 			st.Usage().Znodes, st.ZnodeQuota())
-	case len(op.Data) > catalog.MaxZnodeDataBytes:
-		return fmt.Errorf("the data has %d bytes, limit %d", len(op.Data), catalog.MaxZnodeDataBytes)
-	case len(op.Path) > catalog.MaxZnodePathBytes:
-		return fmt.Errorf("the path has %d bytes, limit %d", len(op.Path), catalog.MaxZnodePathBytes)
-	case len(op.ACL) > catalog.MaxZnodeACL:
-		return fmt.Errorf("the ACL has %d entries, limit %d", len(op.ACL), catalog.MaxZnodeACL)
+	case len(op.Data) > znode.MaxDataBytes:
+		return fmt.Errorf("the data has %d bytes, limit %d", len(op.Data), znode.MaxDataBytes)
+	case len(op.Path) > znode.MaxPathBytes:
+		return fmt.Errorf("the path has %d bytes, limit %d", len(op.Path), znode.MaxPathBytes)
+	case len(op.ACL) > znode.MaxACL:
+		return fmt.Errorf("the ACL has %d entries, limit %d", len(op.ACL), znode.MaxACL)
 	}
 	for _, entry := range op.ACL {
-		if n := len(entry.Identity.ID); n > catalog.MaxZnodeIdentityBytes {
-			return fmt.Errorf("an ID in the ACL has %d bytes, limit %d", n, catalog.MaxZnodeIdentityBytes)
+		if n := len(entry.Identity.ID); n > znode.MaxIdentityBytes {
+			return fmt.Errorf("an ID in the ACL has %d bytes, limit %d", n, znode.MaxIdentityBytes)
 		}
 	}
 	return nil

@@ -15,7 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/time/rate"
 
-	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/admission"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -167,7 +167,7 @@ func (s *Server) fourLetterWord(word string) string {
 }
 
 // serving reports whether a client could open a session now.
-func (s *Server) serving(st *catalog.State, status raftnode.Status) bool {
+func (s *Server) serving(st *state.State, status raftnode.Status) bool {
 	return s.acceptsSessions(st) && status.Leader != "" && (status.Leader != status.ID || status.Role == "leader")
 }
 
@@ -196,7 +196,7 @@ func mode(status raftnode.Status) string {
 }
 
 // report returns the output of srvr, stat or mntr.
-func (s *Server) report(word string, st *catalog.State, status raftnode.Status) string {
+func (s *Server) report(word string, st *state.State, status raftnode.Status) string {
 	var b strings.Builder
 	conns, queued, counts := s.connections(), 0, st.Counts()
 	for _, c := range conns {

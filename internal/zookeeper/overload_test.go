@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave"
-	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	zk "github.com/stavedb/stave/internal/testing/testzk"
 )
 
@@ -50,7 +50,7 @@ func (c *cluster) wantOverloaded(consumer string) {
 	status := httptest.NewRecorder()
 	c.Server("n1").Handler().ServeHTTP(status, httptest.NewRequest("GET", "http://localhost/v1/cluster", nil))
 	if text := status.Body.String(); !strings.Contains(text, "OVERLOADED") ||
-		!strings.Contains(text, catalog.ZooKeeperActor+" "+consumer) {
+		!strings.Contains(text, state.ZooKeeperActor+" "+consumer) {
 		c.t.Errorf("status = %s, want the OVERLOADED condition for %s", text, consumer)
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/znode"
 )
 
 // opcode is the type of a request.
@@ -46,11 +47,11 @@ const (
 
 // Error codes, in addition to those in package catalog.
 const (
-	codeRuntimeInconsistency catalog.ZnodeCode = -2
-	codeMarshallingError     catalog.ZnodeCode = -5
-	codeUnimplemented        catalog.ZnodeCode = -6
-	codeAuthFailed           catalog.ZnodeCode = -115
-	codeNoWatcher            catalog.ZnodeCode = -121
+	codeRuntimeInconsistency znode.Code = -2
+	codeMarshallingError     znode.Code = -5
+	codeUnimplemented        znode.Code = -6
+	codeAuthFailed           znode.Code = -115
+	codeNoWatcher            znode.Code = -121
 )
 
 // Reserved xid values. All other xids pair a response with its request.
@@ -61,7 +62,7 @@ const (
 
 const (
 	// maxRequestBytes allows for the maximum znode data size, plus room for the path and the ACL.
-	maxRequestBytes  = catalog.MaxZnodeDataBytes + 64<<10
+	maxRequestBytes  = znode.MaxDataBytes + 64<<10
 	maxResponseBytes = 64 << 20
 	// requestHeaderBytes is the size of the xid and the opcode.
 	requestHeaderBytes = 8
@@ -73,7 +74,7 @@ type request struct {
 	op  opcode
 	// rejected is an error code, or 0 for a valid request. If the code is not 0, the server
 	// responds with it instead of executing the request.
-	rejected catalog.ZnodeCode
+	rejected znode.Code
 	received time.Time
 	number   int64 // position among the connection's requests, starting at 1
 	followed bool  // the next request had already arrived when this one was read
@@ -88,7 +89,7 @@ type request struct {
 	reads []readOp
 	// writes contains the operations of a write or multi request. The types field contains their
 	// opcodes.
-	writes []catalog.ZnodeOp
+	writes []znode.Op
 	types  []opcode
 	// watches is the set of watch types to add, check or remove.
 	watches watchTypes
@@ -107,7 +108,7 @@ type readOp struct {
 // restoredWatches are the watches that a client had on its previous connection.
 type restoredWatches struct {
 	// seen is the last zxid that the client received.
-	seen                                          catalog.Zxid
+	seen                                          znode.Zxid
 	data, exists, children, persistent, recursive []string
 }
 
@@ -142,11 +143,11 @@ func (r *request) decodeBody(d *decoder) {
 	case opAddWatch, opCheckWatches, opRemoveWatches:
 		r.path = d.string()
 		if r.watches = decodeWatchTypes(r.op, d.int32()); r.watches == 0 {
-			r.rejected = catalog.ZnodeBadArguments
+			r.rejected = znode.BadArguments
 		}
 	case opSetWatches, opSetWatches2:
 		paths := func() []string { return vector(d, d.string) }
-		r.restore = &restoredWatches{seen: catalog.Zxid(d.int64()), data: paths(), exists: paths(), children: paths()}
+		r.restore = &restoredWatches{seen: znode.Zxid(d.int64()), data: paths(), exists: paths(), children: paths()}
 		if r.op == opSetWatches2 {
 			r.restore.persistent, r.restore.recursive = paths(), paths()
 		}
@@ -175,25 +176,25 @@ func decodeWatchTypes(op opcode, value int32) watchTypes {
 
 // decodeWrite appends one operation to r.writes.
 func (r *request) decodeWrite(d *decoder, t opcode) {
-	op := catalog.ZnodeOp{Path: d.string()}
+	op := znode.Op{Path: d.string()}
 	switch t {
 	case opCreate, opCreate2, opCreateContainer, opCreateTTL:
-		op.Type = catalog.CreateZnode
+		op.Type = znode.Create
 		op.Data, op.NullData = d.buffer()
-		op.ACL, op.Mode = d.acl(), catalog.CreateMode(d.int32())
+		op.ACL, op.Mode = d.acl(), znode.CreateMode(d.int32())
 		if t == opCreateTTL {
 			op.TTL = d.int64()
 		}
 	case opDelete:
-		op.Type, op.Version = catalog.DeleteZnode, d.int32()
+		op.Type, op.Version = znode.Delete, d.int32()
 	case opSetData:
-		op.Type = catalog.SetZnodeData
+		op.Type = znode.SetData
 		op.Data, op.NullData = d.buffer()
 		op.Version = d.int32()
 	case opSetACL:
-		op.Type, op.ACL, op.Version = catalog.SetZnodeACL, d.acl(), d.int32()
+		op.Type, op.ACL, op.Version = znode.SetACL, d.acl(), d.int32()
 	case opCheck:
-		op.Type, op.Version = catalog.CheckZnode, d.int32()
+		op.Type, op.Version = znode.Check, d.int32()
 	default:
 		d.failed = true
 	}
@@ -209,12 +210,12 @@ func (r *request) decodeMulti(d *decoder) {
 		switch {
 		case done:
 			return
-		case len(r.writes)+len(r.reads) == catalog.MaxZnodeOps:
-			r.rejected = catalog.ZnodeBadArguments
+		case len(r.writes)+len(r.reads) == znode.MaxOps:
+			r.rejected = znode.BadArguments
 			return
 		case r.op == opMulti && t != opSetACL:
 			if n := len(r.writes); n == cap(r.writes) { // append would copy a large multi five times
-				r.writes = slices.Grow(r.writes, min(3*n, catalog.MaxZnodeOps-n, len(d.in)/minWriteBytes))
+				r.writes = slices.Grow(r.writes, min(3*n, znode.MaxOps-n, len(d.in)/minWriteBytes))
 			}
 			r.decodeWrite(d, t)
 		case r.op == opMultiRead && (t == opGetData || t == opGetChildren):
@@ -227,7 +228,7 @@ func (r *request) decodeMulti(d *decoder) {
 }
 
 // newResponse returns an encoder that contains a response header.
-func newResponse(xid int32, zxid catalog.Zxid, code catalog.ZnodeCode) *encoder {
+func newResponse(xid int32, zxid znode.Zxid, code znode.Code) *encoder {
 	e := newEncoder()
 	e.int32(xid)
 	e.int64(int64(zxid))
@@ -236,14 +237,14 @@ func newResponse(xid int32, zxid catalog.Zxid, code catalog.ZnodeCode) *encoder 
 }
 
 // partHeader encodes the header for one part of a multi response.
-func (e *encoder) partHeader(t opcode, code catalog.ZnodeCode) {
+func (e *encoder) partHeader(t opcode, code znode.Code) {
 	e.int32(int32(t))
 	e.bool(false)
 	e.int32(int32(code))
 }
 
 // failedPart encodes the result of a multi part that failed or was rolled back.
-func (e *encoder) failedPart(code catalog.ZnodeCode) {
+func (e *encoder) failedPart(code znode.Code) {
 	e.partHeader(opError, code)
 	e.int32(int32(code))
 }
@@ -255,10 +256,10 @@ func (e *encoder) endOfParts() {
 }
 
 // encodeWrite returns the response to a write or multi.
-func encodeWrite(r *request, zxid catalog.Zxid, res catalog.Result) []byte {
+func encodeWrite(r *request, zxid znode.Zxid, res catalog.Result) []byte {
 	switch {
 	case res.Code != catalog.Done: // the session was valid, so the command exceeded a fixed limit
-		return newResponse(r.xid, zxid, catalog.ZnodeBadArguments).frame()
+		return newResponse(r.xid, zxid, znode.BadArguments).frame()
 	case r.op != opMulti:
 		e := newResponse(r.xid, zxid, res.Znodes[0].Code)
 		if res.Row == 0 {
@@ -288,7 +289,7 @@ func encodeWrite(r *request, zxid catalog.Zxid, res catalog.Result) []byte {
 }
 
 // written encodes the result of a successful operation.
-func (e *encoder) written(t opcode, res *catalog.ZnodeResult) {
+func (e *encoder) written(t opcode, res *znode.Result) {
 	if res.Path != "" {
 		e.string(res.Path)
 	}
@@ -301,7 +302,7 @@ func (e *encoder) written(t opcode, res *catalog.ZnodeResult) {
 const eventHeaderBytes = 32
 
 // appendEvent appends the frame of a watch event.
-func appendEvent(out []byte, t catalog.ZnodeEventType, path string) []byte {
+func appendEvent(out []byte, t znode.EventType, path string) []byte {
 	const stateConnected = 3
 	e := encoder{out: out}
 	e.int32(int32(eventHeaderBytes - lengthBytes + len(path)))

@@ -3,7 +3,8 @@ package zookeeper
 import (
 	"testing"
 
-	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/fsm"
 	zk "github.com/stavedb/stave/internal/testing/testzk"
 )
@@ -21,14 +22,14 @@ func FuzzRequest(f *testing.F) {
 	} {
 		f.Add(append(zk.Encode(int32(1), r.Op), r.Body...))
 	}
-	tx := catalog.NewState().Begin()
-	tx.Apply(1, catalog.Envelope{}, catalog.AttachSession{PasswordHash: make([]byte, catalog.SessionHashBytes), TTL: 1000})
+	tx := state.New().Begin()
+	tx.Apply(1, state.Envelope{}, state.AttachSession{PasswordHash: make([]byte, state.SessionHashBytes), TTL: 1000})
 	setup := decodeRequest(append(zk.Encode(int32(1), int32(1)), zk.Create("/a", nil, zk.Persistent).Body...))
-	tx.Apply(2, catalog.Envelope{Client: 1, Sequence: 1, Actor: catalog.ZooKeeperActor}, catalog.WriteZnodes{
+	tx.Apply(2, state.Envelope{Client: 1, Sequence: 1, Actor: state.ZooKeeperActor}, state.WriteZnodes{
 		Ops: setup.writes,
 	})
 	st := tx.Publish()
-	ids := []catalog.ZnodeIdentity{{Scheme: catalog.SchemeDigest, ID: "a:b"}}
+	ids := []znode.Identity{{Scheme: znode.SchemeDigest, ID: "a:b"}}
 
 	f.Fuzz(func(t *testing.T, frame []byte) {
 		decodeConnect(frame)
@@ -38,12 +39,12 @@ func FuzzRequest(f *testing.F) {
 		}
 		if !r.isWrite() {
 			c := &conn{}
-			c.caller.Store(catalog.NewZnodeCaller(ids))
+			c.caller.Store(znode.NewCaller(ids))
 			c.encodeRead(newResponse(r.xid, 0, 0), st, r)
 			_, _ = withIdentity(ids, r)
 			return
 		}
-		env, write := catalog.Envelope{Client: 1, Sequence: 2, Actor: catalog.ZooKeeperActor}, catalog.WriteZnodes{
+		env, write := state.Envelope{Client: 1, Sequence: 2, Actor: state.ZooKeeperActor}, state.WriteZnodes{
 			Identities: ids, Ops: r.writes,
 		}
 		if _, err := fsm.AppendCommand(nil, env, write); err != nil {

@@ -5,7 +5,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/admission"
 )
 
@@ -39,7 +40,7 @@ func (r *request) scans() bool {
 }
 
 // newReadResponse returns an encoder for a response of about the expected size.
-func newReadResponse(r *request, st *catalog.State, expected, limit int) *encoder {
+func newReadResponse(r *request, st *state.State, expected, limit int) *encoder {
 	zxid := st.Zxid()
 	if r.op.restoresWatches() && r.rejected == 0 {
 		// More requests may follow. If the connection closes before them, the client must restore the
@@ -60,7 +61,7 @@ func (c *conn) readLocked(r *request, expected, limit int) (need int, err error)
 	if err := c.reserveWatch(r); err != nil {
 		return 0, err
 	}
-	err = c.server.withView(func(st *catalog.State) {
+	err = c.server.withView(func(st *state.State) {
 		if r.rejected == 0 && r.op == opGetAllChildrenNumber && hasLargeSubtree(st, r.path) {
 			need = 1
 			return
@@ -72,7 +73,7 @@ func (c *conn) readLocked(r *request, expected, limit int) (need int, err error)
 		if need = e.need; need > 0 {
 			return
 		}
-		if r.rejected == 0 && (code == 0 || r.op == opExists && code == catalog.ZnodeNoNode) {
+		if r.rejected == 0 && (code == 0 || r.op == opExists && code == znode.NoNode) {
 			code = cmp.Or(c.updateWatches(r), code)
 		}
 		c.respondToRead(r, st, e, code)
@@ -80,7 +81,7 @@ func (c *conn) readLocked(r *request, expected, limit int) (need int, err error)
 	return need, err
 }
 
-func (c *conn) respondToRead(r *request, st *catalog.State, e *encoder, code catalog.ZnodeCode) {
+func (c *conn) respondToRead(r *request, st *state.State, e *encoder, code znode.Code) {
 	if code != 0 {
 		e = newResponse(r.xid, st.Zxid(), code)
 	}
@@ -88,7 +89,7 @@ func (c *conn) respondToRead(r *request, st *catalog.State, e *encoder, code cat
 }
 
 // hasLargeSubtree reports whether it takes long to count the descendants of a path.
-func hasLargeSubtree(st *catalog.State, path string) bool {
+func hasLargeSubtree(st *state.State, path string) bool {
 	if path == "/" { // the state has a count of all znodes
 		return false
 	}
@@ -126,12 +127,12 @@ func (c *conn) scan(r *request, expected, limit int) (need int, err error) {
 	if err := c.reserveWatch(r); err != nil {
 		return 0, err
 	}
-	var st *catalog.State
+	var st *state.State
 	var viewErr error
 	err = c.compute(true, func() {
-		if viewErr = c.server.withView(func(view *catalog.State) {
+		if viewErr = c.server.withView(func(view *state.State) {
 			st = view
-			if _, code := st.AccessZnode(r.path, catalog.ZnodeRead, c.caller.Load()); code == 0 {
+			if _, code := st.AccessZnode(r.path, znode.PermRead, c.caller.Load()); code == 0 {
 				c.updateWatches(r)
 			}
 			c.out.hold()
@@ -171,7 +172,7 @@ func (c *conn) reserveWatch(r *request) error {
 }
 
 // updateWatches adds, checks or removes the connection's watches, as specified by the request.
-func (c *conn) updateWatches(r *request) catalog.ZnodeCode {
+func (c *conn) updateWatches(r *request) znode.Code {
 	if typ := r.addedWatch(); typ != 0 {
 		c.server.watches.add(c, r.path, typ)
 	} else if (r.op == opCheckWatches || r.op == opRemoveWatches) &&
@@ -182,22 +183,22 @@ func (c *conn) updateWatches(r *request) catalog.ZnodeCode {
 }
 
 // encodeRead appends the body of the response, or returns an error code.
-func (c *conn) encodeRead(e *encoder, st *catalog.State, r *request) catalog.ZnodeCode {
+func (c *conn) encodeRead(e *encoder, st *state.State, r *request) znode.Code {
 	caller := c.caller.Load()
 	switch r.op {
 	case opExists, opGetData, opGetChildren, opGetChildren2, opGetAllChildrenNumber:
 		if r.op == opExists && strings.Contains(r.path, "\x00") {
-			return catalog.ZnodeBadArguments
+			return znode.BadArguments
 		}
-		z, code := st.AccessZnode(r.path, catalog.ZnodeRead, caller)
+		z, code := st.AccessZnode(r.path, znode.PermRead, caller)
 		if code == 0 {
 			e.znode(st, r.op, z)
 		}
 		return code
 	case opGetACL:
-		z, code := st.AccessZnode(r.path, catalog.ZnodeRead|catalog.ZnodeAdmin, caller)
+		z, code := st.AccessZnode(r.path, znode.PermRead|znode.PermAdmin, caller)
 		if code == 0 {
-			e.acl(z.ACL, z.Access().Allows(catalog.ZnodeAdmin, caller))
+			e.acl(z.ACL, z.Access().Allows(znode.PermAdmin, caller))
 			e.stat(z.Stat())
 		}
 		return code
@@ -221,7 +222,7 @@ func (c *conn) encodeRead(e *encoder, st *catalog.State, r *request) catalog.Zno
 }
 
 // znode encodes the result of reading z.
-func (e *encoder) znode(st *catalog.State, op opcode, z *catalog.Znode) {
+func (e *encoder) znode(st *state.State, op opcode, z *state.Znode) {
 	switch op {
 	case opGetData:
 		e.buffer(z.Data, z.NullData)
@@ -243,12 +244,12 @@ func (e *encoder) znode(st *catalog.State, op opcode, z *catalog.Znode) {
 }
 
 // multiRead encodes the results of a multiRead request. Each part succeeds or fails independently.
-func (e *encoder) multiRead(st *catalog.State, reads []readOp, caller *catalog.ZnodeCaller) {
+func (e *encoder) multiRead(st *state.State, reads []readOp, caller *znode.Caller) {
 	for _, part := range reads {
 		if !e.fits(0) {
 			return
 		}
-		if z, code := st.AccessZnode(part.path, catalog.ZnodeRead, caller); code != 0 {
+		if z, code := st.AccessZnode(part.path, znode.PermRead, caller); code != 0 {
 			e.failedPart(code)
 		} else {
 			e.partHeader(part.op, 0)
@@ -259,14 +260,14 @@ func (e *encoder) multiRead(st *catalog.State, reads []readOp, caller *catalog.Z
 }
 
 // acl encodes an ACL. Only a client with the admin permission receives the password digests.
-func (e *encoder) acl(acl []catalog.ZnodeACL, admin bool) {
+func (e *encoder) acl(acl []znode.ACL, admin bool) {
 	if acl == nil {
-		acl = []catalog.ZnodeACL{{Permissions: catalog.ZnodeAll, Identity: catalog.Anyone}}
+		acl = []znode.ACL{{Permissions: znode.PermAll, Identity: znode.Anyone}}
 	}
 	e.int32(int32(len(acl)))
 	for _, entry := range acl {
 		id := entry.Identity
-		if !admin && id.Scheme == catalog.SchemeDigest {
+		if !admin && id.Scheme == znode.SchemeDigest {
 			id.ID = userName(id) + ":x"
 		}
 		e.int32(int32(entry.Permissions))
@@ -275,7 +276,7 @@ func (e *encoder) acl(acl []catalog.ZnodeACL, admin bool) {
 	}
 }
 
-func (e *encoder) identities(ids []catalog.ZnodeIdentity) {
+func (e *encoder) identities(ids []znode.Identity) {
 	e.int32(int32(len(ids)))
 	for _, id := range ids {
 		e.string(id.Scheme)
@@ -284,8 +285,8 @@ func (e *encoder) identities(ids []catalog.ZnodeIdentity) {
 }
 
 // userName returns the ID of an identity. For a digest identity, it omits the password digest.
-func userName(id catalog.ZnodeIdentity) string {
-	if id.Scheme != catalog.SchemeDigest {
+func userName(id znode.Identity) string {
+	if id.Scheme != znode.SchemeDigest {
 		return id.ID
 	}
 	user, _, _ := strings.Cut(id.ID, ":")

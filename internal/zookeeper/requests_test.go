@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave"
-	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/znode"
 	zk "github.com/stavedb/stave/internal/testing/testzk"
 )
 
@@ -117,7 +117,7 @@ func TestRequests_FailedAuthenticationClosesConnection(t *testing.T) {
 func TestRequests_InvalidRequestKeepsConnection(t *testing.T) {
 	inCluster(t, 1, func(c *cluster) {
 		z := c.connect("n1")
-		tooMany := slices.Repeat([]zk.Request{zk.Check("/", zk.Any)}, catalog.MaxZnodeOps+1)
+		tooMany := slices.Repeat([]zk.Request{zk.Check("/", zk.Any)}, znode.MaxOps+1)
 		cases := []struct {
 			request zk.Request
 			code    int32
@@ -130,7 +130,7 @@ func TestRequests_InvalidRequestKeepsConnection(t *testing.T) {
 			{create("/\xff"), zk.BadArguments},
 			{zk.Raw(106, "/a", int32(9)), zk.BadArguments},
 			{zk.Multi(tooMany...), zk.BadArguments},
-			{zk.SetData("/a", make([]byte, catalog.MaxZnodeDataBytes+1), zk.Any), zk.BadArguments},
+			{zk.SetData("/a", make([]byte, znode.MaxDataBytes+1), zk.Any), zk.BadArguments},
 			{zk.SetData("/a", make([]byte, 9<<20), zk.Any), zk.BadArguments},
 			{zk.Delete("/a", 0), 0},
 			{zk.Exists("/b", false), zk.NoNode},
@@ -150,7 +150,7 @@ func TestRequests_LargeWritesCauseNoElection(t *testing.T) {
 	inCluster(t, 3, func(c *cluster) {
 		leader := c.Server(c.Leader()).Node()
 		term, z := leader.Status().Term, c.connect(c.Followers()[0])
-		large := bytes.Repeat([]byte("0123456789abcdef"), catalog.MaxZnodeDataBytes/16)
+		large := bytes.Repeat([]byte("0123456789abcdef"), znode.MaxDataBytes/16)
 		z.must(zk.Create("/large", large, zk.Persistent), create("/p"))
 		var data []byte
 		if z.want(0, zk.GetData("/large", false), &data, new(zk.Stat)); !bytes.Equal(data, large) {

@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -53,7 +55,7 @@ func (c *conn) attach(r connectRequest) error {
 	c.lease = newLease(r.timeout)
 	ctx, cancel := context.WithTimeout(c.ctx, min(r.timeout, handshakeTimeout))
 	defer cancel()
-	res, err := s.node.Propose(ctx, catalog.AttachSession{
+	res, err := s.node.Propose(ctx, state.AttachSession{
 		ID: r.session, PasswordHash: hash[:], TTL: catalog.Millis((r.timeout + expirySlack).Milliseconds()),
 		Name: "zookeeper " + c.raw.RemoteAddr().String(), Account: c.account.name,
 	})
@@ -80,7 +82,7 @@ func (c *conn) attach(r connectRequest) error {
 }
 
 // acceptsSessions reports whether clients may connect while st is the current state.
-func (s *Server) acceptsSessions(st *catalog.State) bool {
+func (s *Server) acceptsSessions(st *state.State) bool {
 	return st != nil && (!s.cfg.AwaitRestore || new(st.Cluster()).Restored())
 }
 
@@ -126,7 +128,7 @@ func (c *conn) closeSession(r *request) error {
 		}
 	}
 	// If the session has many ephemeral znodes, later commands delete them in steps.
-	if _, err := c.server.await(c.ctx, func(st *catalog.State) bool {
+	if _, err := c.server.await(c.ctx, func(st *state.State) bool {
 		for range st.Ephemerals(c.session, "") {
 			return false
 		}
@@ -167,34 +169,34 @@ func (c *conn) authenticate(r *request) {
 		return
 	}
 	if len(ids) > len(old) {
-		c.caller.Store(catalog.NewZnodeCaller(ids))
+		c.caller.Store(znode.NewCaller(ids))
 	}
 	c.respond(r, newResponse(r.xid, 0, 0).frame())
 }
 
 // withIdentity returns the identities that a connection has after an auth request. It does not
 // modify ids.
-func withIdentity(ids []catalog.ZnodeIdentity, r *request) ([]catalog.ZnodeIdentity, error) {
+func withIdentity(ids []znode.Identity, r *request) ([]znode.Identity, error) {
 	switch {
 	case r.op == opSASL:
 		return nil, errors.New("SASL is not supported: disable it in the client, and use the digest or x509 scheme")
-	case slices.ContainsFunc(ids, func(id catalog.ZnodeIdentity) bool { return id.Scheme == r.scheme }) &&
-		r.scheme != catalog.SchemeDigest:
+	case slices.ContainsFunc(ids, func(id znode.Identity) bool { return id.Scheme == r.scheme }) &&
+		r.scheme != znode.SchemeDigest:
 		return ids, nil // the ip and x509 identities come from the connection
-	case r.scheme != catalog.SchemeDigest:
+	case r.scheme != znode.SchemeDigest:
 		return nil, fmt.Errorf("scheme %.32q is not available: want digest, ip, or x509 with a client certificate", r.scheme)
 	}
 	credentials := strings.ToValidUTF8(string(r.credentials), "\uFFFD")
 	user, _, _ := strings.Cut(credentials, ":")
 	sum := sha1.Sum([]byte(credentials)) //nolint:gosec // see the import
-	id := catalog.ZnodeIdentity{Scheme: r.scheme, ID: user + ":" + base64.StdEncoding.EncodeToString(sum[:])}
+	id := znode.Identity{Scheme: r.scheme, ID: user + ":" + base64.StdEncoding.EncodeToString(sum[:])}
 	switch {
 	case slices.Contains(ids, id):
 		return ids, nil
-	case len(id.ID) > catalog.MaxZnodeIdentityBytes:
-		return nil, fmt.Errorf("the digest identity has %d bytes, limit %d", len(id.ID), catalog.MaxZnodeIdentityBytes)
-	case len(ids) == catalog.MaxZnodeIdentities:
-		return nil, fmt.Errorf("the connection has reached its limit of %d identities", catalog.MaxZnodeIdentities)
+	case len(id.ID) > znode.MaxIdentityBytes:
+		return nil, fmt.Errorf("the digest identity has %d bytes, limit %d", len(id.ID), znode.MaxIdentityBytes)
+	case len(ids) == znode.MaxIdentities:
+		return nil, fmt.Errorf("the connection has reached its limit of %d identities", znode.MaxIdentities)
 	}
 	return append(slices.Clip(ids), id), nil
 }

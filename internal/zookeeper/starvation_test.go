@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave"
-	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/znode"
 	zk "github.com/stavedb/stave/internal/testing/testzk"
 )
 
@@ -27,7 +27,7 @@ func (c *cluster) startRequests(node string, n int) (conns []net.Conn) {
 		c.attach(conns[i], zk.Session{Timeout: 10 * time.Minute})
 	}
 	for _, conn := range conns {
-		if _, err := conn.Write(zk.Encode(int32(catalog.MaxZnodeDataBytes), int32(1), int32(5))); err != nil {
+		if _, err := conn.Write(zk.Encode(int32(znode.MaxDataBytes), int32(1), int32(5))); err != nil {
 			c.t.Fatal(err)
 		}
 	}

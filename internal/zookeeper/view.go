@@ -6,18 +6,20 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/catalog/znode"
 )
 
 // view is the state that requests read. Watch events have been queued for all revisions up to this
 // state, but not for any later revision.
 type view struct {
 	// state is nil while the node is not serving. No sessions are connected during that time.
-	state *catalog.State
+	state *state.State
 	// replaced is closed when the next view is published.
 	replaced chan struct{}
 }
 
-func newView(st *catalog.State) *view { return &view{state: st, replaced: make(chan struct{})} }
+func newView(st *state.State) *view { return &view{state: st, replaced: make(chan struct{})} }
 
 var (
 	errNotServing = errors.New("the node is not serving")
@@ -61,12 +63,12 @@ func (s *Server) follow() error {
 
 // publish queues the watch events for the changes up to state st, and then makes st the current
 // view.
-func (s *Server) publish(st *catalog.State, events [][]catalog.ZnodeEvent) {
+func (s *Server) publish(st *state.State, events [][]znode.Event) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, command := range events {
 		for _, e := range command {
-			if e.Type != catalog.SessionDetached {
+			if e.Type != znode.SessionDetached {
 				continue
 			}
 			if c := s.sessions[catalog.ClientID(e.Session)]; c != nil && !c.closing.Load() {
@@ -102,7 +104,7 @@ func (s *Server) currentView() *view {
 }
 
 // withView calls f with the state of the view. No watch event is queued until f returns.
-func (s *Server) withView(f func(*catalog.State)) error {
+func (s *Server) withView(f func(*state.State)) error {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	if s.view.state == nil {
@@ -113,7 +115,7 @@ func (s *Server) withView(f func(*catalog.State)) error {
 }
 
 // computeWithView is like Server.withView, but waits for a turn at the gate if f is heavy.
-func (c *conn) computeWithView(heavy bool, f func(*catalog.State)) error {
+func (c *conn) computeWithView(heavy bool, f func(*state.State)) error {
 	var viewErr error
 	if err := c.compute(heavy, func() { viewErr = c.server.withView(f) }); err != nil {
 		return err
@@ -122,7 +124,7 @@ func (c *conn) computeWithView(heavy bool, f func(*catalog.State)) error {
 }
 
 // await waits until the state of the current view satisfies the condition, and returns that state.
-func (s *Server) await(ctx context.Context, condition func(*catalog.State) bool) (*catalog.State, error) {
+func (s *Server) await(ctx context.Context, condition func(*state.State) bool) (*state.State, error) {
 	for {
 		v := s.currentView()
 		if v.state != nil && condition(v.state) {
@@ -136,6 +138,6 @@ func (s *Server) await(ctx context.Context, condition func(*catalog.State) bool)
 	}
 }
 
-func (s *Server) awaitRevision(ctx context.Context, rev catalog.Revision) (*catalog.State, error) {
-	return s.await(ctx, func(st *catalog.State) bool { return st.Revision() >= rev })
+func (s *Server) awaitRevision(ctx context.Context, rev catalog.Revision) (*state.State, error) {
+	return s.await(ctx, func(st *state.State) bool { return st.Revision() >= rev })
 }

@@ -9,7 +9,8 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/admission"
 )
 
@@ -29,11 +30,11 @@ const (
 
 // triggeredBy returns the watch types that are triggered by an event of type t. The result applies
 // only to watches on the changed znode, not to watches on its ancestors.
-func triggeredBy(t catalog.ZnodeEventType) watchTypes {
+func triggeredBy(t znode.EventType) watchTypes {
 	switch t {
-	case catalog.ZnodeDeleted:
+	case znode.Deleted:
 		return watchAny
-	case catalog.ZnodeChildrenChanged:
+	case znode.ChildrenChanged:
 		return watchChildren | watchPersistent
 	default:
 		return watchAny &^ watchChildren
@@ -138,7 +139,7 @@ func (t *watchTable) recursiveKeys(path string) iter.Seq[watchKey] {
 
 // key returns the key of a watch of a single type.
 func (t *watchTable) key(path string, typ watchTypes) (k watchKey) {
-	if typ != watchRecursive || len(path) > catalog.MaxZnodePathBytes { // no event has a longer path
+	if typ != watchRecursive || len(path) > znode.MaxPathBytes { // no event has a longer path
 		return t.hash(k, path).withType(typ)
 	}
 	for k = range t.recursiveKeys(path) {
@@ -237,7 +238,7 @@ type match struct {
 // trigger returns a delivery for each connection that has a watch that matches the events, which
 // are grouped by command. It removes the one-shot watches that matched. It visits each event once,
 // and each matching watch once.
-func (t *watchTable) trigger(commands [][]catalog.ZnodeEvent) (deliveries []*delivery) {
+func (t *watchTable) trigger(commands [][]znode.Event) (deliveries []*delivery) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if len(t.groups) == 0 {
@@ -275,9 +276,9 @@ func (t *watchTable) trigger(commands [][]catalog.ZnodeEvent) (deliveries []*del
 }
 
 // matchLocked returns the events that trigger a watch, and the watches that they trigger.
-func (t *watchTable) matchLocked(commands [][]catalog.ZnodeEvent) (events []catalog.ZnodeEvent, matches []match) {
+func (t *watchTable) matchLocked(commands [][]znode.Event) (events []znode.Event, matches []match) {
 	positions := map[watchKey]int{} // indexes into matches
-	try := func(k watchKey, e *catalog.ZnodeEvent) bool {
+	try := func(k watchKey, e *znode.Event) bool {
 		if _, ok := t.groups[k]; !ok {
 			return false
 		}
@@ -294,7 +295,7 @@ func (t *watchTable) matchLocked(commands [][]catalog.ZnodeEvent) (events []cata
 	for _, command := range commands {
 		for i := range command {
 			e, matched := &command[i], false
-			if e.Type == catalog.SessionDetached {
+			if e.Type == znode.SessionDetached {
 				continue
 			}
 			exact := t.hash(watchKey{}, e.Path)
@@ -344,7 +345,7 @@ func (c *conn) restoreWatches(r *request) error {
 			if err := cmp.Or(c.awaitRoom(), c.reserveWatches(n, admission.Normal)); err != nil {
 				return err
 			}
-			if err := c.computeWithView(r.size > smallRequest, func(st *catalog.State) {
+			if err := c.computeWithView(r.size > smallRequest, func(st *state.State) {
 				c.restore(st, paths[:n], group.typ, group.absent, w.seen)
 			}); err != nil {
 				return err
@@ -362,7 +363,7 @@ func (c *conn) restoreWatches(r *request) error {
 //
 // As in ZooKeeper, the triggered events are not filtered by ACLs, because some clients authenticate
 // only after restoring their watches.
-func (c *conn) restore(st *catalog.State, paths []string, typ watchTypes, absent bool, seen catalog.Zxid) {
+func (c *conn) restore(st *state.State, paths []string, typ watchTypes, absent bool, seen znode.Zxid) {
 	var missed []byte
 	frames := 0
 	for _, path := range paths {
@@ -381,17 +382,17 @@ func (c *conn) restore(st *catalog.State, paths []string, typ watchTypes, absent
 // missedEvent returns the event that a one-shot watch has missed since the given zxid, or 0 if
 // there is none. The argument z is the watched znode, or nil if the znode does not exist now. The
 // absent argument is true if the znode did not exist when the watch was set.
-func missedEvent(z *catalog.Znode, t watchTypes, absent bool, seen catalog.Zxid) catalog.ZnodeEventType {
+func missedEvent(z *state.Znode, t watchTypes, absent bool, seen znode.Zxid) znode.EventType {
 	switch {
 	case t&watchOneShot == 0, absent && z == nil:
 	case absent:
-		return catalog.ZnodeCreated
+		return znode.Created
 	case z == nil:
-		return catalog.ZnodeDeleted
+		return znode.Deleted
 	case t == watchData && z.Mzxid > seen:
-		return catalog.ZnodeDataChanged
+		return znode.DataChanged
 	case t == watchChildren && z.Pzxid > seen:
-		return catalog.ZnodeChildrenChanged
+		return znode.ChildrenChanged
 	}
 	return 0
 }

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -85,23 +87,23 @@ func (c *conn) commandSize(r *request) int64 {
 }
 
 func (c *conn) enqueueWrite(r *request) error {
-	if slices.ContainsFunc(r.writes, func(op catalog.ZnodeOp) bool { return op.Mode.Ephemeral() }) {
+	if slices.ContainsFunc(r.writes, func(op znode.Op) bool { return op.Mode.Ephemeral() }) {
 		// During the grace period after a restore, a client from before the restore may still rely
 		// on an ephemeral znode as a lock. ZooKeeper has no error code for this situation, so the
 		// request waits until the grace period ends.
-		if _, err := c.server.await(c.ctx, func(st *catalog.State) bool {
+		if _, err := c.server.await(c.ctx, func(st *state.State) bool {
 			cluster := st.Cluster()
 			return cluster.SessionGrace.Remaining(cluster.Lease) == 0
 		}); err != nil {
 			return err
 		}
 	}
-	q, write := &c.writes, catalog.WriteZnodes{Identities: c.caller.Load().Identities(), Ops: r.writes}
+	q, write := &c.writes, state.WriteZnodes{Identities: c.caller.Load().Identities(), Ops: r.writes}
 	if r.size <= maxUnsplitBytes {
 		q.commands = append(q.commands, command{write, c.commandSize(r), r})
 		return nil
 	}
-	var parts []catalog.WriteZnodesPart
+	var parts []state.WriteZnodesPart
 	var splitErr error
 	if err := c.compute(true, func() { parts, splitErr = write.Split() }); err != nil || splitErr != nil {
 		return cmp.Or(err, splitErr)
@@ -125,7 +127,7 @@ func (c *conn) acknowledge() error {
 func (c *conn) abandonWrites() {
 	q, cause := &c.writes, context.Cause(c.ctx)
 	large := q.stored > maxStored || slices.ContainsFunc(q.commands, func(cmd command) bool {
-		_, part := cmd.Command.(catalog.WriteZnodesPart)
+		_, part := cmd.Command.(state.WriteZnodesPart)
 		return part || cmd.request != nil && (len(cmd.request.writes) > maxStored || cmd.size > maxStored*storedPathBytes)
 	})
 	// Every command renews its session, which must not delay an ordinary expiry.
@@ -139,9 +141,9 @@ func (c *conn) abandonWrites() {
 }
 
 // envelope returns the envelope of the queued command with index i.
-func (c *conn) envelope(i int) catalog.Envelope {
-	return catalog.Envelope{
-		Client: c.session, Sequence: c.writes.next + uint64(i), Ack: c.writes.next - 1, Actor: catalog.ZooKeeperActor,
+func (c *conn) envelope(i int) state.Envelope {
+	return state.Envelope{
+		Client: c.session, Sequence: c.writes.next + uint64(i), Ack: c.writes.next - 1, Actor: state.ZooKeeperActor,
 		Account: c.account.name,
 	}
 }
@@ -194,7 +196,7 @@ func (c *conn) flushWrites() error {
 // completeWrites dequeues the commands whose results are stored in st, and queues their responses.
 // It returns the number of dequeued commands. Results are always read from the state, because the
 // state contains a command's result even if the leader failed before it could respond.
-func (c *conn) completeWrites(st *catalog.State) (done int, err error) {
+func (c *conn) completeWrites(st *state.State) (done int, err error) {
 	session, ok := st.Client(c.session)
 	if !ok {
 		return 0, errDetached

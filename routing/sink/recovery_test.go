@@ -74,9 +74,14 @@ func TestMergeFragments(t *testing.T) {
 		{"equal", []*Fragment{
 			fragmentV2(BucketOffset{b0, 10}), fragmentV2(BucketOffset{b0, 10}),
 		}, map[routing.TableBucket]int64{b0: 10}, nil},
-		{"disjoint", []*Fragment{fragmentV2(BucketOffset{b0, 10}), fragmentV2(BucketOffset{b1, 5})}, map[routing.TableBucket]int64{
-			b0: 10, b1: 5,
-		}, nil},
+		{
+			"disjoint",
+			[]*Fragment{fragmentV2(BucketOffset{b0, 10}), fragmentV2(BucketOffset{b1, 5})},
+			map[routing.TableBucket]int64{
+				b0: 10, b1: 5,
+			},
+			nil,
+		},
 		{"empty fragment", []*Fragment{fragmentV2()}, map[routing.TableBucket]int64{}, nil},
 		{"no fragments", []*Fragment{}, nil, ErrRestoreState},
 		{"nil list", nil, nil, ErrRestoreState},
@@ -126,7 +131,13 @@ func TestPlanRecovery(t *testing.T) {
 		}, nil},
 		{"absent is 0", nil, map[routing.TableBucket]int64{b: 3}, RecoveryPlan{Undo: []UndoRange{{b, 0, 3}}}, nil},
 		{"nothing written", nil, map[routing.TableBucket]int64{b: 0}, RecoveryPlan{}, nil},
-		{"inconsistent", map[routing.TableBucket]int64{b: 12}, map[routing.TableBucket]int64{b: 10}, RecoveryPlan{}, ErrDataInconsistency},
+		{
+			"inconsistent",
+			map[routing.TableBucket]int64{b: 12},
+			map[routing.TableBucket]int64{b: 10},
+			RecoveryPlan{},
+			ErrDataInconsistency,
+		},
 		{"missing", map[routing.TableBucket]int64{b: 12}, nil, RecoveryPlan{}, ErrMissingOffset},
 	}
 	for _, tt := range tests {

@@ -46,7 +46,10 @@ func newSumJob(t testing.TB, buckets int32) *sumJob {
 	w.Must(catalog.DropTable{Table: "d.t"})
 	w.Must(testlayout.CreateTable(buckets, catalog.Property{Key: "table.merge-engine", Value: "aggregation"}))
 	return &sumJob{
-		w: w, counts: &catalogSource{w: w}, logs: map[routing.TableBucket][]sumChange{}, sums: map[routing.TableBucket]map[int32]int{},
+		w:      w,
+		counts: &catalogSource{w: w},
+		logs:   map[routing.TableBucket][]sumChange{},
+		sums:   map[routing.TableBucket]map[int32]int{},
 	}
 }
 

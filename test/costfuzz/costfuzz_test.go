@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 var (
@@ -38,7 +38,7 @@ func readCorpus(t *testing.T) (names []string, programs []program) {
 }
 
 func TestGenerators_CoverEveryKind(t *testing.T) {
-	for _, kind := range catalog.Kinds() {
+	for _, kind := range state.Kinds() {
 		if generators[kind] == nil {
 			t.Errorf("%s has no generator", kind)
 		}

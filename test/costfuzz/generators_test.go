@@ -10,29 +10,31 @@ import (
 
 	"github.com/stavedb/stave/api"
 	. "github.com/stavedb/stave/catalog" //nolint:revive,staticcheck // nearly every line names a catalog type
+	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/catalog/znode"
 )
 
 // generators builds a command of each kind, or nil if the state offers no target. Parameters are
 // independent, and range up to the default limits. A command that only the leader proposes is built
 // as the leader builds it. The parameter "variant" selects among unrelated forms of a command.
 var generators = map[Kind]func(g *gen) Command{
-	KindNewTerm: func(g *gen) Command { return NewTerm{Term: g.s.Cluster().Term + 1} },
+	KindNewTerm: func(g *gen) Command { return state.NewTerm{Term: g.s.Cluster().Term + 1} },
 	KindActivateIncarnation: func(g *gen) Command {
-		return ActivateIncarnation{Incarnation: Incarnation{Number: g.s.Incarnation().Number + 1}}
+		return state.ActivateIncarnation{Incarnation: Incarnation{Number: g.s.Incarnation().Number + 1}}
 	},
 	KindSetLimits: func(g *gen) Command {
 		return SetLimits{Database: g.database(), Limits: Limits{Bytes: uint64(g.n("quotaKiB", 1, 1<<18)) << 10}}
 	},
-	KindSetFeatureLevel:   func(*gen) Command { return SetFeatureLevel{Level: CurrentLevel} },
-	KindChecksum:          func(*gen) Command { return Checksum{} },
-	KindAnnounceMember:    func(g *gen) Command { return AnnounceMember{NodeID: g.member(), Level: CurrentLevel} },
-	KindForgetMember:      func(g *gen) Command { return ForgetMember{NodeID: g.member()} },
+	KindSetFeatureLevel:   func(*gen) Command { return state.SetFeatureLevel{Level: state.CurrentLevel} },
+	KindChecksum:          func(*gen) Command { return state.Checksum{} },
+	KindAnnounceMember:    func(g *gen) Command { return state.AnnounceMember{NodeID: g.member(), Level: state.CurrentLevel} },
+	KindForgetMember:      func(g *gen) Command { return state.ForgetMember{NodeID: g.member()} },
 	KindSetMemberSettings: func(*gen) Command { return SetMemberSettings{Voters: Some[uint32](3)} },
-	KindBeginRestore:      func(*gen) Command { return BeginRestore{} },
+	KindBeginRestore:      func(*gen) Command { return state.BeginRestore{} },
 	KindRestorePart:       restore,
 	KindCommitRestore:     restore,
 	KindAbortRestore: func(g *gen) Command {
-		return AbortRestore{Restore: cmp.Or(g.s.Restore(), &Restore{}).ID}
+		return state.AbortRestore{Restore: cmp.Or(g.s.Restore(), &state.Restore{}).ID}
 	},
 
 	KindCreateDatabase: func(g *gen) Command { return CreateDatabase{Name: g.name(200), Properties: g.properties()} },
@@ -86,19 +88,19 @@ var generators = map[Kind]func(g *gen) Command{
 		return c
 	},
 	KindRenewLeases: func(g *gen) Command {
-		return RenewLeases{
+		return state.RenewLeases{
 			Leases: each(
 				g,
 				g.servers(g.count(20_000)),
 				func(v *Server) Lease { return Lease{ID: v.ID, Incarnation: v.Incarnation} },
 			),
-			Clients: each(g, take(g, "client", g.s.Clients(), 0, g.size("clients", 1, 20_000)), func(c *Client) ClientID {
+			Clients: each(g, take(g, "client", g.s.Clients(), 0, g.size("clients", 1, 20_000)), func(c *state.Client) ClientID {
 				return c.ID
 			}),
 		}
 	},
 	KindExpireServers: func(g *gen) Command {
-		return ExpireServers{Servers: g.s.ExpiredServers(g.wait(MaxServerTTL).Lease, g.count(20_000))}
+		return state.ExpireServers{Servers: g.s.ExpiredServers(g.wait(MaxServerTTL).Lease, g.count(20_000))}
 	},
 	KindUnregisterServer: func(g *gen) Command { return UnregisterServer{ID: g.server().ID, Abandon: true} },
 	KindTagServer: func(g *gen) Command {
@@ -149,9 +151,9 @@ var generators = map[Kind]func(g *gen) Command{
 	KindStartRebalance: func(g *gen) Command {
 		return StartRebalance{ID: g.name(256), Moves: g.moves(), InFlight: uint32(g.n("inFlight", 0, MaxInFlight))}
 	},
-	KindStepRebalance:   func(g *gen) Command { return StepRebalance{ID: cmp.Or(g.s.Rebalance(), &Rebalance{}).ID} },
+	KindStepRebalance:   func(g *gen) Command { return state.StepRebalance{ID: cmp.Or(g.s.Rebalance(), &Rebalance{}).ID} },
 	KindCancelRebalance: func(*gen) Command { return CancelRebalance{} },
-	KindStepFailover:    func(*gen) Command { return StepFailover{} },
+	KindStepFailover:    func(*gen) Command { return state.StepFailover{} },
 	KindAckDeletion: func(g *gen) Command {
 		v := g.server()
 		records := []iter.Seq[*DroppedObject]{g.s.DroppedPartitions(0), g.s.DroppedTables(), g.s.DroppedBuckets()}
@@ -166,13 +168,13 @@ var generators = map[Kind]func(g *gen) Command{
 	},
 	KindPurgeDropped: func(g *gen) Command {
 		before := Millis(g.n("variant", 0, 1)) * g.wait(1).Wall
-		return PurgeDropped{Max: 4096, Before: before, From: g.s.Forgettable(before)}
+		return state.PurgeDropped{Max: 4096, Before: before, From: g.s.Forgettable(before)}
 	},
 
 	KindRegisterClient:   func(g *gen) Command { return RegisterClient{Name: g.text("nameBytes", 256)} },
 	KindUnregisterClient: func(g *gen) Command { return UnregisterClient{ID: g.client().ID} },
 	KindExpireClients: func(g *gen) Command {
-		return ExpireClients{Clients: g.s.ExpiredClients(g.wait(ClientTTL).Lease, g.count(1000))}
+		return state.ExpireClients{Clients: g.s.ExpiredClients(g.wait(ClientTTL).Lease, g.count(1000))}
 	},
 	KindCancelWrite: func(g *gen) Command {
 		g.session = g.client().ID
@@ -237,7 +239,7 @@ var generators = map[Kind]func(g *gen) Command{
 	},
 	KindWriteZnodes: func(g *gen) Command { return g.znodeWrite() },
 	KindWriteZnodesPart: func(g *gen) Command {
-		g.room = 2 * MaxZnodeDataBytes
+		g.room = 2 * znode.MaxDataBytes
 		parts, _ := g.znodeWrite().Split()
 		for _, part := range parts[:len(parts)-1] {
 			g.before = append(g.before, part)
@@ -246,13 +248,13 @@ var generators = map[Kind]func(g *gen) Command{
 	},
 	KindExpireZnodes: func(g *gen) Command {
 		g.wait(2)
-		return ExpireZnodes{ContainerRetention: 1}
+		return state.ExpireZnodes{ContainerRetention: 1}
 	},
 	KindImportZnodes: func(g *gen) Command {
 		parents := g.znodes()
 		return ImportZnodes{Znodes: list(g, g.count(MaxImportZnodes), func(i int) ImportedZnode {
 			z := ImportedZnode{ACL: g.acl(), Data: []byte(g.text("dataBytes", 1<<19))}
-			z.Path = strings.TrimSuffix(parents[i%len(parents)], "/") + "/" + g.name(MaxZnodePathBytes)
+			z.Path = strings.TrimSuffix(parents[i%len(parents)], "/") + "/" + g.name(znode.MaxPathBytes)
 			return z
 		})}
 	},
@@ -273,12 +275,12 @@ func restore(g *gen) Command {
 	id, next := g.s.Revision()+1, Incarnation{Number: g.s.Incarnation().Number + 1}
 	prepared := g.s.PrepareRestore(g.s, next)
 	parts, _ := prepared.RestoreParts(256 << 10)
-	g.before = []Command{BeginRestore{}}
+	g.before = []Command{state.BeginRestore{}}
 	for _, part := range parts {
 		part.Restore = id
 		g.before = append(g.before, part)
 	}
-	return CommitRestore{
+	return state.CommitRestore{
 		Restore: id, Incarnation: next, Revision: prepared.Revision(), Hash: prepared.Hash(), Parts: uint32(len(parts)),
 		Grace: Some[Millis](0),
 	}

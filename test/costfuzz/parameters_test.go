@@ -10,6 +10,9 @@ import (
 	"strings"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/datatype"
+	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/fsm"
 )
 
@@ -18,7 +21,7 @@ import (
 type gen struct {
 	*runner
 	step
-	s          *catalog.State
+	s          *state.State
 	repetition int
 	// room is the number of bytes that lists may still add to the command.
 	room, names int
@@ -29,7 +32,7 @@ type gen struct {
 	wireBytes int // size of the ZooKeeper request
 }
 
-func (r *runner) generator(s step, state *catalog.State, repetition int) *gen {
+func (r *runner) generator(s step, state *state.State, repetition int) *gen {
 	if r.ranges[s.kind] == nil {
 		r.ranges[s.kind] = map[string][2]int{}
 	}
@@ -54,8 +57,8 @@ func (g *gen) commands() ([]catalog.Command, []byte) {
 	return nil, nil
 }
 
-func (g *gen) envelope() catalog.Envelope {
-	env := catalog.Envelope{Lease: g.clocks.Lease, Wall: g.clocks.Wall}
+func (g *gen) envelope() state.Envelope {
+	env := state.Envelope{Lease: g.clocks.Lease, Wall: g.clocks.Wall}
 	if c, ok := g.s.Client(g.session); ok {
 		env.Client, env.Actor, env.Sequence = c.ID, c.Owner, c.Watermark+1
 		for range c.Results() {
@@ -169,7 +172,7 @@ func (g *gen) servers(n int) []*catalog.Server {
 
 func (g *gen) server() *catalog.Server { return append(g.servers(1), &catalog.Server{})[0] }
 
-func (g *gen) client() *catalog.Client { return one(g, "client", g.s.Clients(), g.s.Counts().Clients) }
+func (g *gen) client() *state.Client { return one(g, "client", g.s.Clients(), g.s.Counts().Clients) }
 
 func (g *gen) principal() string {
 	if g.kind == catalog.KindGrant && !g.on("existing") {
@@ -251,7 +254,7 @@ func (g *gen) columns(n int) []catalog.NewColumn {
 			typ = "ROW<" + strings.Repeat("f INT,", fields-1) + "f INT>"
 		}
 		g.room -= len(typ)
-		return catalog.NewColumn{Name: g.name(256), Type: catalog.DataType(typ), Comment: g.text("commentBytes", 4096)}
+		return catalog.NewColumn{Name: g.name(256), Type: datatype.Type(typ), Comment: g.text("commentBytes", 4096)}
 	})
 }
 
@@ -284,8 +287,8 @@ func (g *gen) newTable() catalog.CreateTable {
 
 // znodes returns the paths of the znodes that a command refers to. The root is the last choice.
 func (g *gen) znodes() (paths []string) {
-	rows := where(g.s.Znodes(), func(z *catalog.Znode) bool { return !catalog.IsSystemZnode(z.Path) })
-	for _, z := range take(g, "znode", rows, g.s.Counts().Znodes-3, g.n("znodes", 1, catalog.MaxZnodeOps)) {
+	rows := where(g.s.Znodes(), func(z *state.Znode) bool { return !znode.IsSystem(z.Path) })
+	for _, z := range take(g, "znode", rows, g.s.Counts().Znodes-3, g.n("znodes", 1, znode.MaxOps)) {
 		paths = append(paths, z.Path)
 	}
 	if len(paths) == 0 || g.on("root") {
@@ -294,56 +297,56 @@ func (g *gen) znodes() (paths []string) {
 	return paths
 }
 
-func (g *gen) identity(scheme string, i int) catalog.ZnodeIdentity {
+func (g *gen) identity(scheme string, i int) znode.Identity {
 	id := fmt.Sprintf("2001:db8::%x", i)
-	if scheme != catalog.SchemeIP {
-		id = g.pad("idBytes", catalog.MaxZnodeIdentityBytes, fmt.Sprintf("=:%03d", i))
+	if scheme != znode.SchemeIP {
+		id = g.pad("idBytes", znode.MaxIdentityBytes, fmt.Sprintf("=:%03d", i))
 	}
-	return catalog.ZnodeIdentity{Scheme: scheme, ID: id}
+	return znode.Identity{Scheme: scheme, ID: id}
 }
 
 // acl returns entries for other clients, and one entry that admits the caller.
-func (g *gen) acl() []catalog.ZnodeACL {
-	schemes := []string{catalog.SchemeDigest, catalog.SchemeIP, catalog.SchemeX509}
-	out := list(g, g.n("aclEntries", 0, catalog.MaxZnodeACL-1), func(i int) catalog.ZnodeACL {
-		return catalog.ZnodeACL{Permissions: catalog.ZnodeAll, Identity: g.identity(schemes[g.n("scheme", 0, 2)], 100+i)}
+func (g *gen) acl() []znode.ACL {
+	schemes := []string{znode.SchemeDigest, znode.SchemeIP, znode.SchemeX509}
+	out := list(g, g.n("aclEntries", 0, znode.MaxACL-1), func(i int) znode.ACL {
+		return znode.ACL{Permissions: znode.PermAll, Identity: g.identity(schemes[g.n("scheme", 0, 2)], 100+i)}
 	})
-	caller := catalog.ZnodeACL{Permissions: catalog.ZnodeAll, Identity: catalog.Anyone}
+	caller := znode.ACL{Permissions: znode.PermAll, Identity: znode.Anyone}
 	if g.on("auth") {
-		caller.Identity = catalog.ZnodeIdentity{Scheme: catalog.SchemeAuth}
+		caller.Identity = znode.Identity{Scheme: znode.SchemeAuth}
 	}
-	return slices.Insert(out, max(0, len(out)-g.n("callerFromEnd", 0, catalog.MaxZnodeACL)), caller)
+	return slices.Insert(out, max(0, len(out)-g.n("callerFromEnd", 0, znode.MaxACL)), caller)
 }
 
-var newSession = catalog.AttachSession{PasswordHash: make([]byte, catalog.SessionHashBytes), TTL: catalog.ClientTTL}
+var newSession = state.AttachSession{PasswordHash: make([]byte, state.SessionHashBytes), TTL: catalog.ClientTTL}
 
 // znodeWrite returns a multi as the ZooKeeper listener would, and computes its size on the wire.
-func (g *gen) znodeWrite() (c catalog.WriteZnodes) {
+func (g *gen) znodeWrite() (c state.WriteZnodes) {
 	session := g.client()
 	if g.session, g.wireBytes = session.ID, 0; !session.ZooKeeper() {
 		g.session, g.before = g.s.Cluster().NextClient, []catalog.Command{newSession}
 	}
-	c.Identities = list(g, g.n("identities", 1, catalog.MaxZnodeIdentities), func(i int) catalog.ZnodeIdentity {
-		return g.identity([]string{catalog.SchemeIP, catalog.SchemeDigest}[min(i, 1)], i)
+	c.Identities = list(g, g.n("identities", 1, znode.MaxIdentities), func(i int) znode.Identity {
+		return g.identity([]string{znode.SchemeIP, znode.SchemeDigest}[min(i, 1)], i)
 	})
 	paths, undo := g.znodes(), g.on("undo")
-	var last catalog.ZnodeOp
-	c.Ops = list(g, g.count(catalog.MaxZnodeOps), func(i int) catalog.ZnodeOp {
-		op := catalog.ZnodeOp{
-			Type: catalog.ZnodeOpType(g.n("variant", 1, 5)), Path: paths[i%len(paths)], Version: catalog.AnyVersion,
+	var last znode.Op
+	c.Ops = list(g, g.count(znode.MaxOps), func(i int) znode.Op {
+		op := znode.Op{
+			Type: znode.OpType(g.n("variant", 1, 5)), Path: paths[i%len(paths)], Version: znode.AnyVersion,
 		}
 		switch {
-		case undo && last.Type == catalog.CreateZnode:
-			op.Type, op.Path = catalog.DeleteZnode, last.Path
-		case op.Type == catalog.CreateZnode:
-			op.Path = strings.TrimSuffix(op.Path, "/") + "/" + g.name(catalog.MaxZnodePathBytes-16)
-			if op.Mode = catalog.CreateMode(g.n("mode", 0, 6)); op.Mode >= catalog.ModeTTL {
+		case undo && last.Type == znode.Create:
+			op.Type, op.Path = znode.Delete, last.Path
+		case op.Type == znode.Create:
+			op.Path = strings.TrimSuffix(op.Path, "/") + "/" + g.name(znode.MaxPathBytes-16)
+			if op.Mode = znode.CreateMode(g.n("mode", 0, 6)); op.Mode >= znode.ModeTTL {
 				op.TTL = 1
 			}
-			op.ACL, op.Data = g.acl(), []byte(g.text("dataBytes", catalog.MaxZnodeDataBytes))
-		case op.Type == catalog.SetZnodeData:
-			op.Data = []byte(g.text("dataBytes", catalog.MaxZnodeDataBytes))
-		case op.Type == catalog.SetZnodeACL:
+			op.ACL, op.Data = g.acl(), []byte(g.text("dataBytes", znode.MaxDataBytes))
+		case op.Type == znode.SetData:
+			op.Data = []byte(g.text("dataBytes", znode.MaxDataBytes))
+		case op.Type == znode.SetACL:
 			op.ACL = g.acl()
 		}
 		const header, length, number = 9, 4, 4
@@ -351,7 +354,7 @@ func (g *gen) znodeWrite() (c catalog.WriteZnodes) {
 		for _, entry := range op.ACL {
 			g.wireBytes += number + 2*length + len(entry.Identity.Scheme) + len(entry.Identity.ID)
 		}
-		if last, g.room = op, g.room-len(op.Path); op.Type == catalog.SetZnodeACL || g.wireBytes > catalog.MaxZnodeDataBytes {
+		if last, g.room = op, g.room-len(op.Path); op.Type == znode.SetACL || g.wireBytes > znode.MaxDataBytes {
 			g.room = 0 // a multi cannot set ACLs, and a request cannot be longer
 		}
 		return op

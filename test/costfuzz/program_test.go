@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -51,7 +52,7 @@ func (p program) String() (out string) {
 }
 
 func parse(text string) (p program, err error) {
-	kinds := catalog.Kinds()
+	kinds := state.Kinds()
 	for line := range strings.Lines(text) {
 		words := strings.Fields(line)
 		if len(words) == 0 || words[0] == "#" {
@@ -125,26 +126,26 @@ type runner struct {
 	// ranges holds the parameters that the generators have read so far.
 	ranges map[catalog.Kind]map[string][2]int
 	// built holds the state after each step of the previous setup, which the next one may share.
-	built   []*catalog.State
+	built   []*state.State
 	setup   program
 	decoder fsm.Decoder
 }
 
 func newRunner(scaled bool) *runner {
-	tx := catalog.NewState().Begin()
+	tx := state.New().Begin()
 	for i, cmd := range []catalog.Command{
-		catalog.ActivateIncarnation{ClusterID: "c", Incarnation: catalog.Incarnation{Number: 1}, Level: catalog.CurrentLevel},
+		state.ActivateIncarnation{ClusterID: "c", Incarnation: catalog.Incarnation{Number: 1}, Level: state.CurrentLevel},
 		catalog.SetLimits{Limits: catalog.Limits{Bytes: uint64(raftnode.QuotaFor(1 << 30))}},
 		catalog.CreateDatabase{Name: "db"},
 	} {
-		tx.Apply(catalog.Revision(i+1), catalog.Envelope{Wall: 1}, cmd)
+		tx.Apply(catalog.Revision(i+1), state.Envelope{Wall: 1}, cmd)
 	}
-	return &runner{scaled: scaled, ranges: map[catalog.Kind]map[string][2]int{}, built: []*catalog.State{tx.Publish()}}
+	return &runner{scaled: scaled, ranges: map[catalog.Kind]map[string][2]int{}, built: []*state.State{tx.Publish()}}
 }
 
 // build returns the state that a setup produces. A step is repeated until it has no effect or has
 // used the given time. The returned setup lists what was executed, and so builds the same state.
-func (r *runner) build(setup program, limit time.Duration) (*catalog.State, program) {
+func (r *runner) build(setup program, limit time.Duration) (*state.State, program) {
 	shared := 0
 	for shared < min(len(setup), len(r.setup)) && setup[shared].String() == r.setup[shared].String() {
 		shared++
@@ -170,7 +171,7 @@ func (r *runner) build(setup program, limit time.Duration) (*catalog.State, prog
 }
 
 // execute generates and applies one repetition of a step.
-func (r *runner) execute(tx *catalog.Txn, s step, repetition int) (costs []cost) {
+func (r *runner) execute(tx *state.Txn, s step, repetition int) (costs []cost) {
 	g := r.generator(s, tx.View(), repetition)
 	commands, entry := g.commands()
 	parts := 0 // size of the earlier parts of the current row
@@ -180,7 +181,7 @@ func (r *runner) execute(tx *catalog.Txn, s step, repetition int) (costs []cost)
 		}
 		c := r.apply(tx, entry)
 		c.request, parts = cmp.Or(g.wireBytes, parts+len(entry)), 0
-		if part, ok := cmd.(catalog.RestorePart); ok && part.More {
+		if part, ok := cmd.(state.RestorePart); ok && part.More {
 			parts = c.request
 		}
 		c.changed = c.changed || c.kind == catalog.KindCancelWrite && g.session != 0 // it stores a result
@@ -189,7 +190,7 @@ func (r *runner) execute(tx *catalog.Txn, s step, repetition int) (costs []cost)
 	return costs
 }
 
-func (r *runner) apply(tx *catalog.Txn, entry []byte) cost {
+func (r *runner) apply(tx *state.Txn, entry []byte) cost {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	c := cost{entry: entry, allocated: -allocatedBytes(), cpu: -threadCPU()}
@@ -201,13 +202,13 @@ func (r *runner) apply(tx *catalog.Txn, entry []byte) cost {
 	c.cpu += threadCPU()
 	c.allocated += allocatedBytes()
 	c.kind, c.changed, c.rejected = list[0].Command.Kind(), res.Changed, res.Code != catalog.Done || res.Row > 0
-	c.public, c.work = catalog.IsPublic(list[0].Command), tx.Work()
+	c.public, c.work = state.IsPublic(list[0].Command), tx.Work()
 	return c
 }
 
 // confirm applies the same entries twice more, and keeps each one's lowest cost. A single measurement
 // may include a garbage collection or cold caches.
-func (r *runner) confirm(state *catalog.State, costs []cost) {
+func (r *runner) confirm(state *state.State, costs []cost) {
 	for range 2 {
 		tx := state.Begin()
 		for i, c := range costs {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // An objective rates a cost. A rating above the limit is a finding.
@@ -81,14 +82,14 @@ func newSearch(seed uint64) *search {
 		runner: newRunner(false), rand: rand.New(rand.NewPCG(seed, 0)),
 		niches: map[niche]*elite{}, spent: map[catalog.Kind]time.Duration{},
 	}
-	for _, kind := range catalog.Kinds() {
+	for _, kind := range state.Kinds() {
 		s.try(s.built[0], nil, step{kind: kind})
 	}
 	return s
 }
 
 // try measures a step, and keeps the case in each niche where it is the best.
-func (s *search) try(state *catalog.State, setup program, last step) []cost {
+func (s *search) try(state *state.State, setup program, last step) []cost {
 	s.cases++
 	defer func(start time.Duration) { s.spent[last.kind] += processCPU() - start }(processCPU())
 	costs, confirmed := s.execute(state.Begin(), last, 0), false

@@ -24,6 +24,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/datatype"
 	"github.com/stavedb/stave/internal/testing/testwire"
 	"github.com/stavedb/stave/internal/wire"
 )
@@ -186,7 +187,7 @@ func churnTable() attempt {
 	create := catalog.CreateTable{Table: "wide.churn"}
 	for i := range 200 {
 		create.Columns = append(create.Columns, catalog.NewColumn{
-			Name: fmt.Sprint("c", i), Type: catalog.DataType("ROW<" + strings.Join(fields, ", ") + ">"),
+			Name: fmt.Sprint("c", i), Type: datatype.Type("ROW<" + strings.Join(fields, ", ") + ">"),
 		})
 	}
 	req, _ := wire.RequestFromCommand(create)

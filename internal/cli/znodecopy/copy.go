@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/znode"
 )
 
 // Options are the parameters of a copy.
@@ -65,7 +66,7 @@ type store interface {
 	read(ctx context.Context, root string, content bool, p *progress) (*tree, error)
 	// get returns one znode, or nil if it does not exist. If the content argument is false, the
 	// result may omit the data and ACL.
-	get(ctx context.Context, path string, content bool) (*znode, error)
+	get(ctx context.Context, path string, content bool) (*record, error)
 }
 
 // target is a writable store.
@@ -77,13 +78,13 @@ type target interface {
 	// resumable checks whether an existing target znode (have) could be a partial copy of a source
 	// znode (want). If so, it returns "". Otherwise, it returns the name of the first conflicting
 	// property.
-	resumable(want, have *znode) string
+	resumable(want, have *record) string
 	// write writes everything that is missing from the target, and returns the number of znodes
 	// that it changed.
 	write(ctx context.Context, j *job) (int, error)
 	// difference compares a copied znode (have) with its source znode (want). It returns the name
 	// of the first property that differs, or "" if the copy is complete.
-	difference(j *job, want, have *znode) string
+	difference(j *job, want, have *record) string
 	// losses adds a Loss to r for each property that the verified copy did not preserve.
 	losses(j *job, copied *tree, r *Report)
 }
@@ -95,9 +96,9 @@ type job struct {
 	// already has at the same path. Both are read before anything is written.
 	source, existing *tree
 	// ancestors lists the ancestors of Root that are missing from the target, parents first.
-	ancestors []*znode
+	ancestors []*record
 	// zxid is the highest zxid in the source subtree and its ancestors.
-	zxid catalog.Zxid
+	zxid znode.Zxid
 }
 
 func (j *job) step(name string, total int) *progress {
@@ -190,7 +191,7 @@ func (j *job) readTarget(ctx context.Context, from store, to target) (err error)
 		return rejectf(catalog.ErrZnodeConflict,
 			"the target has unrelated data: znode %s %s; delete it, or copy another subtree", have.path, problem)
 	}
-	for path, ok := catalog.ZnodeParent(j.Root); ok; path, ok = catalog.ZnodeParent(path) {
+	for path, ok := znode.Parent(j.Root); ok; path, ok = znode.Parent(path) {
 		have, err := to.get(ctx, path, false)
 		if err != nil {
 			return fmt.Errorf("read the target: %w", err)

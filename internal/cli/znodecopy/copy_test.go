@@ -14,6 +14,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/znode"
 )
 
 func wantCopy(t *testing.T, from, to *node, path string, exact bool) {
@@ -25,7 +26,7 @@ func wantCopy(t *testing.T, from, to *node, path string, exact bool) {
 
 func TestCopy_PreservesTree(t *testing.T) {
 	inBothDirections(t, func(t *testing.T, run direction, from, to *node, exact bool) {
-		from.fill(catalog.MaxZnodeDataBytes)
+		from.fill(znode.MaxDataBytes)
 		if r := must(run(t.Context(), from, to, options("/")))(t); r.Znodes != 10 || r.Written != 10 {
 			t.Errorf("report = %+v, want 10 znodes, all written", r)
 		}

@@ -9,6 +9,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/wire"
 )
@@ -17,13 +18,13 @@ import (
 // authenticated as a principal that has the operator role.
 type Stave struct{ Client *client.Client }
 
-func znodeFromProto(p *pb.Znode) *znode {
+func znodeFromProto(p *pb.Znode) *record {
 	s := p.GetStat()
-	z := &znode{
+	z := &record{
 		path: p.GetPath(), data: p.GetData(), acl: wire.ZnodeACLFromProto(p.GetAcl()),
 		expires: p.GetMode() == pb.ZnodeMode_ZNODE_MODE_CONTAINER || p.GetMode() == pb.ZnodeMode_ZNODE_MODE_TTL,
-		stat: catalog.ZnodeStat{
-			Czxid: catalog.Zxid(s.GetCzxid()), Mzxid: catalog.Zxid(s.GetMzxid()), Pzxid: catalog.Zxid(s.GetPzxid()),
+		stat: znode.Stat{
+			Czxid: znode.Zxid(s.GetCzxid()), Mzxid: znode.Zxid(s.GetMzxid()), Pzxid: znode.Zxid(s.GetPzxid()),
 			CreateTime: s.GetCreateTimeMs(), UpdateTime: s.GetUpdateTimeMs(),
 			Version: s.GetVersion(), ChildVersion: s.GetChildVersion(), ACLVersion: s.GetAclVersion(),
 			DataLength: s.GetDataLength(), Children: s.GetChildren(), Owner: s.GetEphemeralOwner(),
@@ -35,7 +36,7 @@ func znodeFromProto(p *pb.Znode) *znode {
 	return z
 }
 
-func (s *Stave) get(ctx context.Context, path string, content bool) (*znode, error) {
+func (s *Stave) get(ctx context.Context, path string, content bool) (*record, error) {
 	req := &pb.GetZnodeRequest{Path: path}
 	if !content {
 		req.DataLimit = new(uint32)
@@ -52,7 +53,7 @@ func (s *Stave) get(ctx context.Context, path string, content bool) (*znode, err
 
 func (s *Stave) read(ctx context.Context, root string, content bool, p *progress) (*tree, error) {
 	t := newTree()
-	add := func(z *znode) {
+	add := func(z *record) {
 		t.add(z)
 		p.read(z.path, int(z.stat.Children))
 	}
@@ -77,12 +78,22 @@ func (s *Stave) read(ctx context.Context, root string, content bool, p *progress
 }
 
 // imported converts z to an import row that contains all of the znode's data.
-func (j *job) imported(z *znode) catalog.ImportedZnode {
-	parent, _ := catalog.ZnodeParent(z.path)
+func (j *job) imported(z *record) catalog.ImportedZnode {
+	parent, _ := znode.Parent(z.path)
 	return catalog.ImportedZnode{
-		Path: z.path, Data: z.data, NullData: z.data == nil, ACL: z.acl, Czxid: z.stat.Czxid, Mzxid: z.stat.Mzxid,
-		Pzxid: z.stat.Pzxid, CreateTime: catalog.Millis(z.stat.CreateTime), UpdateTime: catalog.Millis(z.stat.UpdateTime), Version: z.stat.Version,
-		ACLVersion: z.stat.ACLVersion, Sequence: z.sequence(), NewChild: parent == "/" || j.source.byPath[parent] == nil,
+		Path:       z.path,
+		Data:       z.data,
+		NullData:   z.data == nil,
+		ACL:        z.acl,
+		Czxid:      z.stat.Czxid,
+		Mzxid:      z.stat.Mzxid,
+		Pzxid:      z.stat.Pzxid,
+		CreateTime: catalog.Millis(z.stat.CreateTime),
+		UpdateTime: catalog.Millis(z.stat.UpdateTime),
+		Version:    z.stat.Version,
+		ACLVersion: z.stat.ACLVersion,
+		Sequence:   z.sequence(),
+		NewChild:   parent == "/" || j.source.byPath[parent] == nil,
 	}
 }
 
@@ -95,7 +106,7 @@ func (*Stave) prepare(_ context.Context, j *job) error {
 	return nil
 }
 
-func (*Stave) resumable(want, have *znode) string {
+func (*Stave) resumable(want, have *record) string {
 	w, h, root := want.stat, have.stat, have.path == "/"
 	if root && h.Version == 0 && h.ACLVersion == 0 {
 		return ""
@@ -111,7 +122,7 @@ func (*Stave) resumable(want, have *znode) string {
 	)
 }
 
-func (*Stave) difference(_ *job, want, have *znode) string {
+func (*Stave) difference(_ *job, want, have *record) string {
 	w, h := want.stat, have.stat
 	if have.path == "/" && h.Pzxid >= w.Pzxid && h.ChildVersion >= w.ChildVersion {
 		h.Pzxid, h.ChildVersion = w.Pzxid, w.ChildVersion // the root's values also include earlier changes in the target

@@ -5,16 +5,16 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/znode"
 )
 
-// znode is a znode in the source or the target.
-type znode struct {
+// record is a znode in the source or the target.
+type record struct {
 	path string
 	// data is nil if the znode's data is null, which ZooKeeper distinguishes from empty data.
 	data []byte
-	acl  []catalog.ZnodeACL
-	stat catalog.ZnodeStat
+	acl  []znode.ACL
+	stat znode.Stat
 	// The expires field is true for a container or TTL znode. Only Stave reports these modes.
 	expires bool
 }
@@ -22,19 +22,19 @@ type znode struct {
 // sequence returns the znode's sequence counter, which is the number of children that were ever
 // created. ChildVersion counts creations and deletions, so ChildVersion+Children is twice that
 // number. The sum is treated as unsigned because it can overflow int32.
-func (z *znode) sequence() int32 { return int32(uint32(z.stat.ChildVersion+z.stat.Children) / 2) }
+func (z *record) sequence() int32 { return int32(uint32(z.stat.ChildVersion+z.stat.Children) / 2) }
 
-func (z *znode) lastZxid() catalog.Zxid { return max(z.stat.Czxid, z.stat.Mzxid, z.stat.Pzxid) }
+func (z *record) lastZxid() znode.Zxid { return max(z.stat.Czxid, z.stat.Mzxid, z.stat.Pzxid) }
 
-func (z *znode) sameData(other *znode) bool {
+func (z *record) sameData(other *record) bool {
 	return bytes.Equal(z.data, other.data) && (z.data == nil) == (other.data == nil)
 }
 
 // sameACL reports whether both znodes have the same set of ACL entries. It ignores duplicates,
 // because a server removes them when an ACL is set.
-func (z *znode) sameACL(other *znode) bool {
-	within := func(a, b []catalog.ZnodeACL) bool {
-		return !slices.ContainsFunc(a, func(entry catalog.ZnodeACL) bool { return !slices.Contains(b, entry) })
+func (z *record) sameACL(other *record) bool {
+	within := func(a, b []znode.ACL) bool {
+		return !slices.ContainsFunc(a, func(entry znode.ACL) bool { return !slices.Contains(b, entry) })
 	}
 	return within(z.acl, other.acl) && within(other.acl, z.acl)
 }
@@ -42,20 +42,20 @@ func (z *znode) sameACL(other *znode) bool {
 // tree is an in-memory subtree. It never contains /zookeeper or its descendants.
 type tree struct {
 	// list contains the znodes in order of increasing depth.
-	list   []*znode
-	byPath map[string]*znode
+	list   []*record
+	byPath map[string]*record
 	// skipped lists the omitted znodes under /zookeeper, except for the system znodes that every
 	// server has.
 	skipped []string
 }
 
-func newTree() *tree { return &tree{byPath: map[string]*znode{}} }
+func newTree() *tree { return &tree{byPath: map[string]*record{}} }
 
-func (t *tree) add(z *znode) {
+func (t *tree) add(z *record) {
 	switch {
-	case !catalog.IsZooKeeperPath(z.path):
+	case !znode.IsZooKeeperPath(z.path):
 		t.list, t.byPath[z.path] = append(t.list, z), z
-	case !catalog.IsSystemZnode(z.path):
+	case !znode.IsSystem(z.path):
 		t.skipped = append(t.skipped, z.path)
 	}
 }
@@ -100,7 +100,7 @@ func (p *progress) read(path string, children int) {
 	if path == "/" {
 		children--
 	}
-	if !catalog.IsZooKeeperPath(path) {
+	if !znode.IsZooKeeperPath(path) {
 		p.add(1, children)
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/go-zookeeper/zk"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/znode"
 )
 
 const (
@@ -27,7 +28,7 @@ const (
 type ZooKeeper struct {
 	conn *zk.Conn
 	// identities are the digest identities of the session.
-	identities []catalog.ZnodeIdentity
+	identities []znode.Identity
 }
 
 // DialZooKeeper opens a plaintext session and authenticates it. Each credential is a digest
@@ -38,7 +39,7 @@ func DialZooKeeper(ctx context.Context, servers, credentials []string) (*ZooKeep
 		return rejectf(catalog.ErrUnavailable, "connect to ZooKeeper at %s: %s", strings.Join(servers, ","), err)
 	}
 	conn, events, err := zk.Connect(servers, sessionTimeout, zk.WithLogger(log.New(io.Discard, "", 0)),
-		zk.WithMaxConnBufferSize(catalog.MaxZnodeDataBytes+1<<20))
+		zk.WithMaxConnBufferSize(znode.MaxDataBytes+1<<20))
 	if err != nil {
 		return nil, fail(err)
 	}
@@ -53,13 +54,13 @@ func DialZooKeeper(ctx context.Context, servers, credentials []string) (*ZooKeep
 	}
 	k := &ZooKeeper{conn: conn}
 	for _, c := range credentials {
-		if err := conn.AddAuth(catalog.SchemeDigest, []byte(c)); err != nil {
+		if err := conn.AddAuth(znode.SchemeDigest, []byte(c)); err != nil {
 			conn.Close()
 			return nil, fail(err)
 		}
 		user, password, _ := strings.Cut(c, ":")
 		id := zk.DigestACL(zk.PermAll, user, password)[0]
-		k.identities = append(k.identities, catalog.ZnodeIdentity{Scheme: id.Scheme, ID: id.ID})
+		k.identities = append(k.identities, znode.Identity{Scheme: id.Scheme, ID: id.ID})
 	}
 	return k, nil
 }
@@ -85,22 +86,22 @@ func explain(operation, path string, err error) error {
 	return rejectf(catalog.ErrUnavailable, "%s znode %s: %s", operation, path, err)
 }
 
-func statOf(s *zk.Stat) catalog.ZnodeStat {
-	return catalog.ZnodeStat{
-		Czxid: catalog.Zxid(s.Czxid), Mzxid: catalog.Zxid(s.Mzxid), Pzxid: catalog.Zxid(s.Pzxid),
+func statOf(s *zk.Stat) znode.Stat {
+	return znode.Stat{
+		Czxid: znode.Zxid(s.Czxid), Mzxid: znode.Zxid(s.Mzxid), Pzxid: znode.Zxid(s.Pzxid),
 		CreateTime: s.Ctime, UpdateTime: s.Mtime, Version: s.Version,
 		ChildVersion: s.Cversion, ACLVersion: s.Aversion, DataLength: s.DataLength, Children: s.NumChildren,
 		Owner: uint64(s.EphemeralOwner),
 	}
 }
 
-func (k *ZooKeeper) get(_ context.Context, path string, content bool) (*znode, error) {
+func (k *ZooKeeper) get(_ context.Context, path string, content bool) (*record, error) {
 	if !content {
 		exists, stat, err := k.conn.Exists(path)
 		if !exists || err != nil {
 			return nil, explain("read", path, err)
 		}
-		return &znode{path: path, stat: statOf(stat)}, nil
+		return &record{path: path, stat: statOf(stat)}, nil
 	}
 	// Keep the Stat from Get rather than from GetACL, so that the next comparison detects any
 	// change between the two requests.
@@ -115,16 +116,16 @@ func (k *ZooKeeper) get(_ context.Context, path string, content bool) (*znode, e
 	case err != nil:
 		return nil, explain("read", path, err)
 	}
-	z := &znode{path: path, data: data, stat: statOf(stat)}
+	z := &record{path: path, data: data, stat: statOf(stat)}
 	for _, entry := range acl {
 		// ZooKeeper masks password digests unless the client has the admin permission. Copying a
 		// masked ACL would lock out the users that it lists.
-		if entry.Scheme == catalog.SchemeDigest && strings.HasSuffix(entry.ID, ":x") {
+		if entry.Scheme == znode.SchemeDigest && strings.HasSuffix(entry.ID, ":x") {
 			return nil, explain("read the digests in the ACL of", path, zk.ErrNoAuth)
 		}
-		z.acl = append(z.acl, catalog.ZnodeACL{
-			Permissions: catalog.ZnodePermissions(entry.Perms),
-			Identity:    catalog.ZnodeIdentity{Scheme: entry.Scheme, ID: entry.ID},
+		z.acl = append(z.acl, znode.ACL{
+			Permissions: znode.Permissions(entry.Perms),
+			Identity:    znode.Identity{Scheme: entry.Scheme, ID: entry.ID},
 		})
 	}
 	return z, nil
@@ -137,7 +138,7 @@ func (k *ZooKeeper) read(ctx context.Context, root string, content bool, p *prog
 	}
 	t := newTree()
 	for level := []string{root}; len(level) > 0; {
-		found, children := make([]*znode, len(level)), make([][]string, len(level))
+		found, children := make([]*record, len(level)), make([][]string, len(level))
 		if err := forEach(ctx, len(level), func(i int) (err error) {
 			found[i], children[i], err = k.readWithChildren(ctx, level[i], content)
 			if found[i] != nil {
@@ -158,8 +159,8 @@ func (k *ZooKeeper) read(ctx context.Context, root string, content bool, p *prog
 }
 
 // readWithChildren returns a znode and the sorted paths of its children.
-func (k *ZooKeeper) readWithChildren(ctx context.Context, path string, content bool) (*znode, []string, error) {
-	z, err := k.get(ctx, path, content && !catalog.IsZooKeeperPath(path))
+func (k *ZooKeeper) readWithChildren(ctx context.Context, path string, content bool) (*record, []string, error) {
+	z, err := k.get(ctx, path, content && !znode.IsZooKeeperPath(path))
 	if z == nil || z.stat.Children == 0 {
 		return z, nil, err
 	}

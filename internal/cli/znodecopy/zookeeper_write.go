@@ -11,6 +11,7 @@ import (
 	"github.com/go-zookeeper/zk"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/znode"
 )
 
 // ZooKeeper has no request that sets a version or a sequence counter, so the copy repeats writes
@@ -36,7 +37,7 @@ func (k *ZooKeeper) prepare(_ context.Context, j *job) error {
 	if err != nil {
 		return explain("write", probePath, err)
 	}
-	var largest *znode
+	var largest *record
 	for _, z := range slices.Concat(j.ancestors, j.source.list) {
 		if missing := k.missingPermission(z); missing != "" && !superuser {
 			return rejectf(catalog.ErrAuthorization,
@@ -73,7 +74,7 @@ func (k *ZooKeeper) probe(size int) (superuser bool, err error) {
 }
 
 // requestBytes returns the size of the largest request that is needed to write z.
-func requestBytes(z *znode) int {
+func requestBytes(z *record) int {
 	acl := 4
 	for _, entry := range z.acl {
 		acl += 12 + len(entry.Identity.Scheme) + len(entry.Identity.ID)
@@ -88,21 +89,21 @@ func requestBytes(z *znode) int {
 // verify z. It returns the name of the first missing permission, or "" if none is missing. The copy
 // cannot use a temporary ACL instead, because that would change the ACL version and could expose
 // the data.
-func (k *ZooKeeper) missingPermission(z *znode) string {
-	has := func(p catalog.ZnodePermissions) bool { return catalog.ZnodeAllows(z.acl, p, k.identities) }
-	digests := slices.ContainsFunc(z.acl, func(entry catalog.ZnodeACL) bool {
-		return entry.Identity.Scheme == catalog.SchemeDigest
+func (k *ZooKeeper) missingPermission(z *record) string {
+	has := func(p znode.Permissions) bool { return znode.Allows(z.acl, p, k.identities) }
+	digests := slices.ContainsFunc(z.acl, func(entry znode.ACL) bool {
+		return entry.Identity.Scheme == znode.SchemeDigest
 	})
 	return firstFailed(
-		check{"read", has(catalog.ZnodeRead)},
-		check{"write", has(catalog.ZnodeWrite) || z.stat.Version == 0},
-		check{"create", has(catalog.ZnodeCreate) || z.sequence() == 0},
-		check{"delete", has(catalog.ZnodeDelete) || z.sequence() == z.stat.Children},
-		check{"admin", has(catalog.ZnodeAdmin) || z.stat.ACLVersion == 0 && !digests},
+		check{"read", has(znode.PermRead)},
+		check{"write", has(znode.PermWrite) || z.stat.Version == 0},
+		check{"create", has(znode.PermCreate) || z.sequence() == 0},
+		check{"delete", has(znode.PermDelete) || z.sequence() == z.stat.Children},
+		check{"admin", has(znode.PermAdmin) || z.stat.ACLVersion == 0 && !digests},
 	)
 }
 
-func (*ZooKeeper) resumable(want, have *znode) string {
+func (*ZooKeeper) resumable(want, have *record) string {
 	w, h, root := want.stat, have.stat, have.path == "/"
 	raising := string(have.data) == placeholder && h.Version != w.Version
 	return firstFailed(
@@ -113,7 +114,7 @@ func (*ZooKeeper) resumable(want, have *znode) string {
 	)
 }
 
-func (k *ZooKeeper) difference(j *job, want, have *znode) string {
+func (k *ZooKeeper) difference(j *job, want, have *record) string {
 	w, h := want.stat, have.stat
 	return firstFailed(
 		check{"data", want.sameData(have)},
@@ -131,7 +132,7 @@ func (k *ZooKeeper) write(ctx context.Context, j *job) (written int, err error) 
 			return 0, explain("create", z.path, err)
 		}
 	}
-	var pending []*znode
+	var pending []*record
 	for _, z := range j.source.list {
 		if have := j.existing.byPath[z.path]; have == nil || k.difference(j, z, have) != "" {
 			pending = append(pending, z)
@@ -164,15 +165,15 @@ func (k *ZooKeeper) write(ctx context.Context, j *job) (written int, err error) 
 }
 
 // firstLevel returns the longest prefix of list in which all znodes have the same depth.
-func firstLevel(list []*znode) []*znode {
-	depth := func(z *znode) int { return strings.Count(strings.TrimSuffix(z.path, "/"), "/") }
-	if i := slices.IndexFunc(list, func(z *znode) bool { return depth(z) != depth(list[0]) }); i >= 0 {
+func firstLevel(list []*record) []*record {
+	depth := func(z *record) int { return strings.Count(strings.TrimSuffix(z.path, "/"), "/") }
+	if i := slices.IndexFunc(list, func(z *record) bool { return depth(z) != depth(list[0]) }); i >= 0 {
 		return list[:i]
 	}
 	return list
 }
 
-func aclOf(z *znode) (acl []zk.ACL) {
+func aclOf(z *record) (acl []zk.ACL) {
 	for _, e := range z.acl {
 		acl = append(acl, zk.ACL{Perms: int32(e.Permissions), Scheme: e.Identity.Scheme, ID: e.Identity.ID})
 	}
@@ -181,10 +182,10 @@ func aclOf(z *znode) (acl []zk.ACL) {
 
 // writeZnode creates a znode if it is missing. It then sets the data and the ACL, and raises the
 // data and ACL versions.
-func (k *ZooKeeper) writeZnode(ctx context.Context, j *job, want *znode) error {
+func (k *ZooKeeper) writeZnode(ctx context.Context, j *job, want *record) error {
 	have := j.existing.byPath[want.path]
 	if have == nil {
-		have = &znode{data: want.data, acl: want.acl}
+		have = &record{data: want.data, acl: want.acl}
 		if j.goal(want.stat.Version) > 0 {
 			have.data = []byte(placeholder)
 		}
@@ -215,7 +216,7 @@ func (k *ZooKeeper) writeZnode(ctx context.Context, j *job, want *znode) error {
 	return context.Cause(ctx)
 }
 
-func (k *ZooKeeper) raiseSequence(ctx context.Context, j *job, want *znode) error {
+func (k *ZooKeeper) raiseSequence(ctx context.Context, j *job, want *record) error {
 	goal := j.goal(want.sequence())
 	if goal <= want.stat.Children && want.path != "/" { // the root's sequence counter does not count /zookeeper
 		return nil
@@ -250,7 +251,7 @@ func (k *ZooKeeper) replay(ctx context.Context, path string, from, to int32, rai
 
 func (*ZooKeeper) losses(j *job, copied *tree, r *Report) {
 	var modes, lower, higher []string
-	var newest catalog.Zxid
+	var newest znode.Zxid
 	for _, want := range j.source.list {
 		have := copied.byPath[want.path]
 		if newest = max(newest, have.lastZxid()); want.expires {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/testing/testcluster"
 	"github.com/stavedb/stave/internal/testing/testhistory"
 	"github.com/stavedb/stave/raftnode"
@@ -53,7 +54,7 @@ func newCalls(w *world) *calls {
 
 // state checks a node's state hash against the hash that other nodes had at the same incarnation
 // and revision.
-func (c *calls) state(by string, st *catalog.State) {
+func (c *calls) state(by string, st *state.State) {
 	if st.Revision() == 0 {
 		return
 	}
@@ -161,7 +162,7 @@ func (k *caller) propose(p *process, key string, sequenced bool) {
 	if sequenced {
 		res, err = p.node.Propose(ctx, op.Command)
 	} else {
-		res, err = p.node.Submit(ctx, catalog.Envelope{}, op.Command)
+		res, err = p.node.Submit(ctx, state.Envelope{}, op.Command)
 	}
 	op.Result, op.Outcome = res, k.c.outcome(ctx, p, err)
 	op.Return = k.c.w.now()
@@ -243,7 +244,7 @@ func (k *caller) write(key string, cmd catalog.Command) {
 		return
 	}
 	k.seq++
-	env := catalog.Envelope{Client: k.client, Sequence: k.seq, Ack: k.acked}
+	env := state.Envelope{Client: k.client, Sequence: k.seq, Ack: k.acked}
 	op := testhistory.Op{
 		Caller: k.id, Command: cmd, Client: k.client, Sequence: k.seq, Call: k.c.w.now(), Outcome: testhistory.Failed,
 	}
@@ -278,7 +279,7 @@ func (k *caller) register(ctx context.Context) bool {
 	if k.client != 0 {
 		return true
 	}
-	res, err := k.sendTo(ctx, k.reach(), catalog.Envelope{}, catalog.RegisterClient{Name: fmt.Sprintf("caller %d", k.id)})
+	res, err := k.sendTo(ctx, k.reach(), state.Envelope{}, catalog.RegisterClient{Name: fmt.Sprintf("caller %d", k.id)})
 	if err != nil {
 		return false
 	}
@@ -290,7 +291,7 @@ func (k *caller) register(ctx context.Context) bool {
 // send makes one attempt to execute a command. If twice is true, it sends the command to two nodes
 // concurrently and checks that their responses are equal.
 func (k *caller) send(
-	ctx context.Context, env catalog.Envelope, cmd catalog.Command, twice bool,
+	ctx context.Context, env state.Envelope, cmd catalog.Command, twice bool,
 ) (catalog.Result, error) {
 	if !twice {
 		return k.sendTo(ctx, k.reach(), env, cmd)
@@ -322,7 +323,7 @@ func (k *caller) send(
 
 // sendTo makes one attempt to execute a command on the given node.
 func (k *caller) sendTo(
-	ctx context.Context, p *process, env catalog.Envelope, cmd catalog.Command,
+	ctx context.Context, p *process, env state.Envelope, cmd catalog.Command,
 ) (catalog.Result, error) {
 	if p == nil {
 		return catalog.Result{}, raftnode.ErrUnavailable
@@ -358,7 +359,7 @@ func (k *caller) read(key string) uint64 {
 
 // The see function returns the value that a key or znode has in st. The object argument is the name
 // that the history uses for that key or znode.
-func see(st *catalog.State, object string) testhistory.Seen {
+func see(st *state.State, object string) testhistory.Seen {
 	if path, ok := strings.CutPrefix(object, "znode "); ok {
 		return testhistory.SeeZnode(st, path)
 	}
@@ -366,7 +367,7 @@ func see(st *catalog.State, object string) testhistory.Seen {
 }
 
 // lookup returns the version and value of a key in st.
-func lookup(st *catalog.State, key string) testhistory.Seen {
+func lookup(st *state.State, key string) testhistory.Seen {
 	if st == nil {
 		return testhistory.Seen{}
 	}

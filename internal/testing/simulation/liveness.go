@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/testing/testcluster"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -136,7 +137,7 @@ func (s *simulation) serves(ctx context.Context, m *machine, cmd catalog.Command
 		if n == nil {
 			continue
 		}
-		if _, err = n.Submit(ctx, catalog.Envelope{}, cmd); err != nil {
+		if _, err = n.Submit(ctx, state.Envelope{}, cmd); err != nil {
 			continue
 		}
 		if _, err = n.Read(ctx, raftnode.Linearizable); err == nil {

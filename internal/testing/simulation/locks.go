@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/testing/testcluster"
 )
 
@@ -40,7 +41,7 @@ func (c *calls) contendForLock(ctx context.Context) {
 // try makes one attempt to acquire the lock.
 func (l *lockChecker) try(ctx context.Context, k *caller) {
 	if k.client == 0 {
-		res, err := k.sendTo(ctx, k.reach(), catalog.Envelope{}, catalog.RegisterClient{
+		res, err := k.sendTo(ctx, k.reach(), state.Envelope{}, catalog.RegisterClient{
 			TTL: catalog.Millis(lockTTL.Milliseconds()),
 		})
 		if err != nil {
@@ -51,7 +52,7 @@ func (l *lockChecker) try(ctx context.Context, k *caller) {
 	}
 	k.seq++
 	sent := k.c.w.now() // a command with a sequence number also renews its session
-	res, err := k.sendTo(ctx, k.reach(), catalog.Envelope{Client: k.client, Sequence: k.seq, Ack: k.seq - 1},
+	res, err := k.sendTo(ctx, k.reach(), state.Envelope{Client: k.client, Sequence: k.seq, Ack: k.seq - 1},
 		catalog.PutKV{Key: "lock", ExpectedVersion: catalog.Some[uint64](0), Session: k.client})
 	if err == nil {
 		l.granted(k.c, res.Revision, sent+lockTTL)

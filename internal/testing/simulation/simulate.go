@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/testing/testcluster"
 	"github.com/stavedb/stave/internal/testing/testhistory"
 	"github.com/stavedb/stave/raftnode"
@@ -248,7 +249,7 @@ func (s *simulation) readAll(ctx context.Context) {
 // The saw method records a linearizable read that returned st. It adds one read to the history for
 // each object that recent calls accessed. The parameter named last is the number of recent calls to
 // consider.
-func (c *calls) saw(by string, call time.Duration, st *catalog.State, last int) {
+func (c *calls) saw(by string, call time.Duration, st *state.State, last int) {
 	c.state(by, st)
 	now := c.w.now()
 	for _, o := range c.Objects(last) {

@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/memnet"
 	"github.com/stavedb/stave/internal/testing/testcluster"
 	"github.com/stavedb/stave/raftnode"
@@ -270,7 +270,7 @@ func (w *world) heal() error {
 // saved is a snapshot and the state that it contains.
 type saved struct {
 	bytes []byte
-	state *catalog.State
+	state *state.State
 }
 
 // Counts returns how often each kind of event occurred.

@@ -7,6 +7,7 @@ import (
 	"reflect"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // filler assigns pseudorandom values to fields.
@@ -93,7 +94,7 @@ func Fill(ptr any, seed uint64, sparse bool) {
 
 // Command is like New, but returns a command of the given kind. It panics if the kind is unknown.
 func Command(kind catalog.Kind, seed uint64, sparse bool) catalog.Command {
-	cmd, err := catalog.NewCommand(kind, func(ptr any) error {
+	cmd, err := state.NewCommand(kind, func(ptr any) error {
 		Fill(ptr, seed, sparse)
 		return nil
 	})

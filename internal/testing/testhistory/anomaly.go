@@ -10,6 +10,7 @@ import (
 	"github.com/anishathalye/porcupine"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // Anomaly describes an object whose calls are not linearizable.
@@ -109,7 +110,7 @@ func describe(in step, out output) string {
 			request += fmt.Sprintf(" if epoch %d", c.ExpectedEpoch.V)
 		}
 		response = fmt.Sprintf("epoch %d", out.version)
-	case catalog.WriteZnodes:
+	case state.WriteZnodes:
 		request = fmt.Sprintf("write %q in %d operations", registerValue(c), len(c.Ops))
 	}
 	switch {

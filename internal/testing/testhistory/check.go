@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/testing/testcluster"
 	"github.com/stavedb/stave/snapshots"
@@ -177,7 +178,7 @@ func (j *checker) readChecks() []stateCheck {
 		if op.Read == nil {
 			continue
 		}
-		out = append(out, stateCheck{op.Revision, func(s *catalog.State) {
+		out = append(out, stateCheck{op.Revision, func(s *state.State) {
 			if want := expectedRead(s, op); want != *op.Read {
 				j.problem("caller %d read %s at revision %d: got %+v, want %+v from the log", op.Caller,
 					cmp.Or(op.Object, op.Read.Value), op.Revision, *op.Read, want)
@@ -189,7 +190,7 @@ func (j *checker) readChecks() []stateCheck {
 }
 
 // expectedRead returns what a read should have observed in state s.
-func expectedRead(s *catalog.State, op *Op) Seen {
+func expectedRead(s *state.State, op *Op) Seen {
 	switch kind, name, _ := strings.Cut(op.Object, " "); {
 	case kind == "kv":
 		if v, ok := s.KeyValue(name); ok {
@@ -218,7 +219,7 @@ func expectedRead(s *catalog.State, op *Op) Seen {
 }
 
 // bankSum returns the expected total of all accounts, or 0 if they do not exist yet.
-func bankSum(s *catalog.State) uint64 {
+func bankSum(s *state.State) uint64 {
 	if _, open := s.KeyValue(account(0)); open {
 		return accounts * deposit
 	}
@@ -285,8 +286,8 @@ func sameCommand(a, b catalog.Command) bool {
 	if reflect.DeepEqual(a, b) {
 		return true
 	}
-	x, errX := fsm.AppendEntry(nil, catalog.Envelope{}, a)
-	y, errY := fsm.AppendEntry(nil, catalog.Envelope{}, b)
+	x, errX := fsm.AppendEntry(nil, state.Envelope{}, a)
+	y, errY := fsm.AppendEntry(nil, state.Envelope{}, b)
 	return errX == nil && errY == nil && bytes.Equal(x, y)
 }
 
@@ -481,7 +482,7 @@ func inspect(name string) (snapshots.Header, error) {
 		return snapshots.Header{}, err
 	}
 	defer func() { _ = f.Close() }()
-	return snapshots.Verify(f, catalog.CurrentLevel)
+	return snapshots.Verify(f, state.CurrentLevel)
 }
 
 // bank checks the account totals that callers have read. It runs only if there is no reference log,

@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/testing/testcluster"
 )
 
@@ -160,7 +161,7 @@ func (h *History) addLine(l *line) error {
 	return nil
 }
 
-var commandKinds = catalog.Kinds()
+var commandKinds = state.Kinds()
 
 func (o *fileOp) decode() (err error) {
 	if o.Return < o.Call {
@@ -179,6 +180,6 @@ func (o *fileOp) decode() (err error) {
 	if i < 0 {
 		return fmt.Errorf("unknown command kind %q", o.Kind)
 	}
-	o.Command, err = catalog.NewCommand(commandKinds[i], func(ptr any) error { return json.Unmarshal(o.Request, ptr) })
+	o.Command, err = state.NewCommand(commandKinds[i], func(ptr any) error { return json.Unmarshal(o.Request, ptr) })
 	return err
 }

@@ -11,6 +11,8 @@ import (
 	"github.com/anishathalye/porcupine"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/catalog/znode"
 )
 
 // step is the Porcupine input for one call. A call reads one object, writes one object, or restores
@@ -24,7 +26,7 @@ type step struct {
 // output is the Porcupine output of a step.
 type output struct {
 	code    catalog.Code
-	znode   catalog.ZnodeCode
+	znode   znode.Code
 	version uint64 // the new value of Seen.Version
 	count   int32
 	unknown bool // if true, any outcome is possible
@@ -71,7 +73,7 @@ func write(s Seen, cmd catalog.Command, o output) (bool, Seen) {
 			return o.code == catalog.ErrKeyNotExist, s
 		}
 		return o.code == catalog.Done, Seen{}
-	case catalog.WriteZnodes:
+	case state.WriteZnodes:
 		return writeZnode(s, c.Ops, o)
 	case catalog.RescaleTable:
 		if c.ExpectedEpoch.Set && uint64(c.ExpectedEpoch.V) != s.Version {

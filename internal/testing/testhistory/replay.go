@@ -8,6 +8,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm"
 )
 
@@ -28,7 +29,7 @@ type Entry struct {
 // Replay is the result of executing the whole log.
 type Replay struct {
 	Entries  []Entry // indexed by revision, starting at 1
-	Final    *catalog.State
+	Final    *state.State
 	Repeats  int
 	Events   int
 	problems []string
@@ -37,7 +38,7 @@ type Replay struct {
 // stateCheck is a check to run against the state at a revision.
 type stateCheck struct {
 	at catalog.Revision
-	do func(*catalog.State)
+	do func(*state.State)
 }
 
 // errRestored means that the log cannot serve as the reference, because a restore starts a new range
@@ -54,7 +55,7 @@ func replay(logs []*raft.Log, readChecks []stateCheck) (*Replay, error) {
 	r.Entries = append(r.Entries, Entry{})
 	var decoder fsm.Decoder
 	executed := map[[2]uint64]bool{}
-	state := catalog.NewState()
+	state := state.New()
 	tx := state.Begin()
 	for i, l := range logs {
 		if l.Index != uint64(i)+1 {
@@ -114,13 +115,13 @@ func (r *Replay) problem(format string, args ...any) {
 	}
 }
 
-func (r *Replay) execute(e *Entry, tx *catalog.Txn, env catalog.Envelope, cmd catalog.Command) {
+func (r *Replay) execute(e *Entry, tx *state.Txn, env state.Envelope, cmd catalog.Command) {
 	dead := r.leases(tx.View(), env, cmd)
 	expirable := expirableClients(tx.View(), env, cmd)
 	fenced := staleChanges(tx.View(), cmd)
 	var event *catalog.Event
 	e.Result, event = tx.Apply(e.Revision, env, cmd)
-	if x, ok := cmd.(catalog.ExpireClients); ok {
+	if x, ok := cmd.(state.ExpireClients); ok {
 		for _, c := range x.Clients {
 			if _, there := tx.View().Client(c.ID); !there && !expirable[c.ID] {
 				r.problem("revision %d expired client %d before its TTL had elapsed", e.Revision, c.ID)
@@ -150,7 +151,7 @@ func (r *Replay) execute(e *Entry, tx *catalog.Txn, env catalog.Envelope, cmd ca
 }
 
 // liveISRs checks that no ISR of RowTable has an expired server, once the failover is complete.
-func (r *Replay) liveISRs(s *catalog.State) {
+func (r *Replay) liveISRs(s *state.State) {
 	t, ok := s.Table(RowTable)
 	if !ok || t.Placement == nil || s.FailingOver() {
 		return
@@ -171,8 +172,8 @@ func prefixed(o catalog.Object) bool {
 
 // leases returns the servers that an ExpireServers command must not expire, because their leases
 // are still valid according to the entry's lease clock.
-func (r *Replay) leases(s *catalog.State, env catalog.Envelope, cmd catalog.Command) []catalog.ServerID {
-	x, ok := cmd.(catalog.ExpireServers)
+func (r *Replay) leases(s *state.State, env state.Envelope, cmd catalog.Command) []catalog.ServerID {
+	x, ok := cmd.(state.ExpireServers)
 	if !ok {
 		return nil
 	}
@@ -189,9 +190,9 @@ func (r *Replay) leases(s *catalog.State, env catalog.Envelope, cmd catalog.Comm
 // expirableClients reports, for each client in an ExpireClients command, whether the client may be
 // expired. That is the case if the client no longer exists, or if its TTL has elapsed according to
 // the entry's lease clock.
-func expirableClients(s *catalog.State, env catalog.Envelope, cmd catalog.Command) map[catalog.ClientID]bool {
+func expirableClients(s *state.State, env state.Envelope, cmd catalog.Command) map[catalog.ClientID]bool {
 	out := map[catalog.ClientID]bool{}
-	x, _ := cmd.(catalog.ExpireClients)
+	x, _ := cmd.(state.ExpireClients)
 	now := max(s.Cluster().Lease, env.Lease)
 	for _, c := range x.Clients {
 		v, ok := s.Client(c.ID)
@@ -202,7 +203,7 @@ func expirableClients(s *catalog.State, env catalog.Envelope, cmd catalog.Comman
 
 // staleChanges returns the indexes of the stale changes in an AdjustISR command. A change is stale
 // if its epochs differ from the current epochs of its bucket.
-func staleChanges(s *catalog.State, cmd catalog.Command) []int {
+func staleChanges(s *state.State, cmd catalog.Command) []int {
 	c, ok := cmd.(catalog.AdjustISR)
 	if !ok {
 		return nil

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/catalog/znode"
 	zk "github.com/stavedb/stave/internal/testing/testzk"
 )
 
@@ -25,21 +27,21 @@ func (z *znodeClient) registers(ctx context.Context) {
 		if now := fmt.Sprint(registerPrefix, int(z.l.H.now()/registerLife)); now != path {
 			path, last = now, Seen{}
 		}
-		set := func(version int32) catalog.ZnodeOp {
-			return catalog.ZnodeOp{Type: catalog.SetZnodeData, Path: path, Data: []byte(z.unique()), Version: version}
+		set := func(version int32) znode.Op {
+			return znode.Op{Type: znode.SetData, Path: path, Data: []byte(z.unique()), Version: version}
 		}
 		switch version, x := int32(last.Version)-1, z.r.IntN(10); {
 		case x < 4:
 			last = z.readRegister(path)
 		case last.Version == 0:
-			z.writeRegister(catalog.ZnodeOp{Type: catalog.CreateZnode, Path: path, Data: []byte(z.unique())})
+			z.writeRegister(znode.Op{Type: znode.Create, Path: path, Data: []byte(z.unique())})
 			last.Version = 1
 		case x < 6:
 			z.writeRegister(set(zk.Any))
 		case x < 8:
 			z.writeRegister(set(version))
 		default: // if the check fails, the first operation must be rolled back
-			z.writeRegister(set(zk.Any), catalog.ZnodeOp{Type: catalog.CheckZnode, Path: path, Version: version + 1},
+			z.writeRegister(set(zk.Any), znode.Op{Type: znode.Check, Path: path, Version: version + 1},
 				set(zk.Any))
 		}
 	}
@@ -62,13 +64,13 @@ func (z *znodeClient) readRegister(path string) (seen Seen) {
 
 // writeRegister executes operations on one znode. It sends multiple operations as one multi
 // request.
-func (z *znodeClient) writeRegister(ops ...catalog.ZnodeOp) {
+func (z *znodeClient) writeRegister(ops ...znode.Op) {
 	var parts []zk.Request
 	for _, o := range ops {
 		switch o.Type {
-		case catalog.CreateZnode:
+		case znode.Create:
 			parts = append(parts, zk.Create(o.Path, o.Data, zk.Persistent))
-		case catalog.CheckZnode:
+		case znode.Check:
 			parts = append(parts, zk.Check(o.Path, o.Version))
 		default:
 			parts = append(parts, zk.SetData(o.Path, o.Data, o.Version))
@@ -79,18 +81,18 @@ func (z *znodeClient) writeRegister(ops ...catalog.ZnodeOp) {
 		request = zk.Multi(parts...)
 	}
 	op := Op{
-		Caller: z.id, Object: "znode " + ops[0].Path, Command: catalog.WriteZnodes{Ops: ops}, Call: z.l.H.now(),
+		Caller: z.id, Object: "znode " + ops[0].Path, Command: state.WriteZnodes{Ops: ops}, Call: z.l.H.now(),
 		Outcome: Unknown,
 	}
 	if f, ok := z.do(request); ok {
 		var stat zk.Stat
 		if f.Code == 0 && len(ops) > 1 {
 			f.Code, stat = decodeMulti(f.Body)
-		} else if f.Code == 0 && ops[0].Type == catalog.SetZnodeData {
+		} else if f.Code == 0 && ops[0].Type == znode.SetData {
 			zk.Decode(f.Body, &stat)
 		}
-		op.Outcome, op.Result = Acked, catalog.Result{Revision: catalog.Revision(f.Zxid), Znodes: []catalog.ZnodeResult{
-			{Code: catalog.ZnodeCode(f.Code), Stat: catalog.ZnodeStat{Version: stat.Version}},
+		op.Outcome, op.Result = Acked, catalog.Result{Revision: catalog.Revision(f.Zxid), Znodes: []znode.Result{
+			{Code: znode.Code(f.Code), Stat: znode.Stat{Version: stat.Version}},
 		}}
 	}
 	op.Return = z.l.H.now()
@@ -115,7 +117,7 @@ func decodeMulti(body []byte) (code int32, stat zk.Stat) {
 
 // SeeZnode returns the state of a znode in the register model. The returned version is the
 // ZooKeeper version plus one, because version 0 means that the znode does not exist.
-func SeeZnode(s *catalog.State, path string) Seen {
+func SeeZnode(s *state.State, path string) Seen {
 	if z, ok := s.Znode(path); ok {
 		return Seen{Version: uint64(z.Version) + 1, Value: string(z.Data)}
 	}
@@ -124,17 +126,17 @@ func SeeZnode(s *catalog.State, path string) Seen {
 
 // writeZnode applies a list of operations on one znode to the model, and reports whether the model
 // allows the observed output.
-func writeZnode(before Seen, ops []catalog.ZnodeOp, o output) (bool, Seen) {
+func writeZnode(before Seen, ops []znode.Op, o output) (bool, Seen) {
 	s := before
 	for _, op := range ops {
-		switch create := op.Type == catalog.CreateZnode; {
+		switch create := op.Type == znode.Create; {
 		case create && s.Version > 0:
-			return o.znode == catalog.ZnodeNodeExists, before
+			return o.znode == znode.NodeExists, before
 		case !create && s.Version == 0:
-			return o.znode == catalog.ZnodeNoNode, before
+			return o.znode == znode.NoNode, before
 		case !create && op.Version != zk.Any && uint64(op.Version)+1 != s.Version:
-			return o.znode == catalog.ZnodeBadVersion, before
-		case op.Type != catalog.CheckZnode:
+			return o.znode == znode.BadVersion, before
+		case op.Type != znode.Check:
 			s = Seen{Version: s.Version + 1, Value: string(op.Data)}
 		}
 	}
@@ -144,7 +146,7 @@ func writeZnode(before Seen, ops []catalog.ZnodeOp, o output) (bool, Seen) {
 // registerValue returns the unique value that a command from the register workload writes. For any
 // other command, it returns "".
 func registerValue(cmd catalog.Command) string {
-	if c, ok := cmd.(catalog.WriteZnodes); ok && len(c.Ops) > 0 && strings.HasPrefix(c.Ops[0].Path, registerPrefix) {
+	if c, ok := cmd.(state.WriteZnodes); ok && len(c.Ops) > 0 && strings.HasPrefix(c.Ops[0].Path, registerPrefix) {
 		return string(c.Ops[len(c.Ops)-1].Data)
 	}
 	return ""

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/testing/testcluster"
 	zk "github.com/stavedb/stave/internal/testing/testzk"
 )
@@ -289,7 +289,7 @@ func (z *znodeClient) large(ctx context.Context) {
 	if !z.ensure(ctx, path) {
 		return
 	}
-	for size := catalog.MaxZnodeDataBytes; z.next(ctx); testcluster.Sleep(ctx, 2*time.Second) {
+	for size := znode.MaxDataBytes; z.next(ctx); testcluster.Sleep(ctx, 2*time.Second) {
 		if !z.must(zk.Exists(path, false), &before) {
 			continue
 		}

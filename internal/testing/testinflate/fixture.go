@@ -4,6 +4,8 @@ import (
 	"fmt"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/wire"
 )
 
@@ -76,7 +78,7 @@ func specs(values ...string) (out []catalog.PartitionSpec) {
 
 // Requests converts each command in Commands(s) to a request. The requests have no client
 // reference.
-func Requests(s *catalog.State) (out []wire.Request) {
+func Requests(s *state.State) (out []wire.Request) {
 	for _, cmd := range Commands(s) {
 		req, err := wire.RequestFromCommand(cmd)
 		if err != nil {
@@ -94,7 +96,7 @@ func Requests(s *catalog.State) (out []wire.Request) {
 // CancelRebalance must follow StartRebalance, AddToken must follow Grant, and ReportLogs is only
 // valid if all servers have registered again in s. List fields have two elements where that is
 // valid, which Variants can extend into a series.
-func Commands(s *catalog.State) []catalog.Command {
+func Commands(s *state.State) []catalog.Command {
 	type ids = []catalog.ServerID
 	wide, _ := s.Table(WideTable)
 	flat, _ := s.Table(FlatTable)
@@ -145,8 +147,8 @@ func Commands(s *catalog.State) []catalog.Command {
 		}
 	}
 	znode := func(path string) catalog.ImportedZnode {
-		entry := catalog.ZnodeACL{Permissions: catalog.ZnodeAll, Identity: catalog.Anyone}
-		return catalog.ImportedZnode{Path: path, Data: []byte("v"), ACL: []catalog.ZnodeACL{entry, entry}}
+		entry := znode.ACL{Permissions: znode.PermAll, Identity: znode.Anyone}
+		return catalog.ImportedZnode{Path: path, Data: []byte("v"), ACL: []znode.ACL{entry, entry}}
 	}
 	permission := catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases}
 	return []catalog.Command{

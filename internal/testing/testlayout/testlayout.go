@@ -8,11 +8,12 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/routing"
 )
 
 // Of returns the complete layout of the table at path in st.
-func Of(st *catalog.State, path string) (*routing.Layout, error) {
+func Of(st *state.State, path string) (*routing.Layout, error) {
 	t, ok := st.Table(path)
 	if !ok {
 		return nil, &catalog.Error{Code: catalog.ErrTableNotExist, Message: "table " + path + " does not exist"}
@@ -25,14 +26,14 @@ func Of(st *catalog.State, path string) (*routing.Layout, error) {
 // which has 2 buckets, the bucket key a (INT) and the partition key dt (STRING).
 type Catalog struct {
 	t   testing.TB
-	txn *catalog.Txn
+	txn *state.Txn
 	rev catalog.Revision
 }
 
 // New returns a catalog whose table has the given properties.
 func New(t testing.TB, properties ...catalog.Property) *Catalog {
-	c := &Catalog{t: t, txn: catalog.NewState().Begin()}
-	c.Must(catalog.ActivateIncarnation{ClusterID: "c", Incarnation: catalog.Incarnation{Number: 1, Random: 1}, Level: 1})
+	c := &Catalog{t: t, txn: state.New().Begin()}
+	c.Must(state.ActivateIncarnation{ClusterID: "c", Incarnation: catalog.Incarnation{Number: 1, Random: 1}, Level: 1})
 	c.Must(catalog.CreateDatabase{Name: "d"})
 	c.Must(CreateTable(2, properties...))
 	return c
@@ -71,7 +72,7 @@ func (c *Catalog) Must(command catalog.Command) *catalog.Event {
 
 func (c *Catalog) apply(command catalog.Command) (*catalog.Event, error) {
 	c.rev++
-	r, e := c.txn.Apply(c.rev, catalog.Envelope{Wall: 1}, command)
+	r, e := c.txn.Apply(c.rev, state.Envelope{Wall: 1}, command)
 	return e, r.Err()
 }
 
@@ -88,7 +89,7 @@ func (c *Catalog) Drop(dt string) *catalog.Event {
 }
 
 // State returns the current state.
-func (c *Catalog) State() *catalog.State { return c.txn.Publish() }
+func (c *Catalog) State() *state.State { return c.txn.Publish() }
 
 // Layout returns the complete layout of d.t.
 func (c *Catalog) Layout() *routing.Layout {

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/testing/testlayout"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/test/interop/internal/summary"
@@ -175,9 +176,9 @@ func create(t *table) (*routing.Layout, error) {
 			Table: "d.t", Specs: []catalog.PartitionSpec{{{Key: "c0", Value: partitionName}}},
 		})
 	}
-	tx := catalog.NewState().Begin()
+	tx := state.New().Begin()
 	for i, command := range commands {
-		if result, _ := tx.Apply(catalog.Revision(i+1), catalog.Envelope{Wall: 1}, command); result.Err() != nil {
+		if result, _ := tx.Apply(catalog.Revision(i+1), state.Envelope{Wall: 1}, command); result.Err() != nil {
 			return nil, result.Err()
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/datatype"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -21,8 +22,8 @@ type table struct {
 	format      string // "fluss" or a lake format
 	storage     string // the log format
 	count       int32
-	types       []catalog.DataType // the declared types, in which primary key columns may be nullable
-	partitioned bool               // if true, c0 is the partition key, and its value is always partitionName
+	types       []datatype.Type // the declared types, in which primary key columns may be nullable
+	partitioned bool            // if true, c0 is the partition key, and its value is always partitionName
 	primary     []int
 	bucket      []int
 	implicit    bool // if true, the table uses the default bucket key instead of declaring one
@@ -67,7 +68,7 @@ func (g generator) table(format string) *table {
 	}
 	t.bucket = slices.Clone(t.primary[:keys])
 	for _, i := range t.primary[keys:] {
-		t.types[i] = pick[catalog.DataType](g, "STRING", "BIGINT")
+		t.types[i] = pick[datatype.Type](g, "STRING", "BIGINT")
 	}
 	t.primary = t.primary[:keys+g.IntN(len(t.primary)-keys+1)]
 	if t.implicit = len(t.primary) == keys && g.oneIn(2); !t.implicit && g.oneIn(2) {
@@ -82,7 +83,7 @@ func (g generator) table(format string) *table {
 	return t
 }
 
-func (g generator) dataType() catalog.DataType {
+func (g generator) dataType() datatype.Type {
 	precision := 1 + g.IntN(38)
 	text := pick(g, "BOOLEAN", "TINYINT", "SMALLINT", "INT", "BIGINT", "FLOAT", "DOUBLE", "STRING", "STRING", "BYTES",
 		"DATE", fmt.Sprintf("CHAR(%d)", 1+g.IntN(20)), fmt.Sprintf("BINARY(%d)", 1+g.IntN(20)),
@@ -92,7 +93,7 @@ func (g generator) dataType() catalog.DataType {
 	if g.oneIn(4) {
 		text += " NOT NULL"
 	}
-	return catalog.DataType(text)
+	return datatype.Type(text)
 }
 
 // row returns a random row. On average, one row in three has an irregular value, which may be null
@@ -106,7 +107,7 @@ func (g generator) row(t *table) []cell {
 			row[i] = stringCell(partitionName)
 		case irregular && g.oneIn(3):
 			row[i] = null
-		case !slices.Contains(t.bucket, i) && typ.Root() == catalog.StringType:
+		case !slices.Contains(t.bucket, i) && typ.Root() == datatype.String:
 			// Hudi 1.0.2 loops forever if a trailing column outside the bucket key has a colon but no comma.
 			row[i] = stringCell(pick(g, "", "a", "b", "c", "d", "e", "f", "a,b", "a,"+names(t.bucket[:1])[0]+":b"))
 		default:
@@ -116,37 +117,37 @@ func (g generator) row(t *table) []cell {
 	return row
 }
 
-func (g generator) cell(typ catalog.DataType, irregular bool) cell {
+func (g generator) cell(typ datatype.Type, irregular bool) cell {
 	size, _ := typ.Params()
 	number := func(v routing.Value, n int64) cell { return cell{value: v, text: strconv.FormatInt(n, 10)} }
 	switch root := typ.Root(); root {
-	case catalog.BooleanType:
+	case datatype.Boolean:
 		n := g.Int64N(2)
 		return number(routing.Boolean(n == 1), n)
-	case catalog.TinyIntType:
+	case datatype.TinyInt:
 		n := g.integer(8)
 		return number(routing.TinyInt(int8(n)), n)
-	case catalog.SmallIntType:
+	case datatype.SmallInt:
 		n := g.integer(16)
 		return number(routing.SmallInt(int16(n)), n)
-	case catalog.IntType:
+	case datatype.Int:
 		n := g.integer(32)
 		return number(routing.Int(int32(n)), n)
-	case catalog.BigIntType:
+	case datatype.BigInt:
 		n := g.integer(64)
 		return number(routing.BigInt(n), n)
-	case catalog.FloatType: // the constants are -0.0, NaN, another NaN and infinity
+	case datatype.Float: // the constants are -0.0, NaN, another NaN and infinity
 		bits := pick(g, g.Uint32(), uint32(g.integer(32)), pick[uint32](g, 1<<31, 0x7fc00000, 0xffc00123, 0x7f800000))
 		return number(routing.Float(math.Float32frombits(bits)), int64(int32(bits)))
-	case catalog.DoubleType:
+	case datatype.Double:
 		bits := pick(g, g.Uint64(), uint64(g.integer(64)), pick[uint64](g, 1<<63, 0x7ff8<<48, 0xfff8<<48|0x123, 0x7ff0<<48))
 		return number(routing.Double(math.Float64frombits(bits)), int64(bits))
-	case catalog.DecimalType:
+	case datatype.Decimal:
 		return g.decimal(size)
-	case catalog.CharType, catalog.StringType:
+	case datatype.Char, datatype.String:
 		return stringCell(g.text(size, irregular))
-	case catalog.BinaryType, catalog.BytesType:
-		if root == catalog.BytesType || irregular {
+	case datatype.Binary, datatype.Bytes:
+		if root == datatype.Bytes || irregular {
 			size = g.length()
 		}
 		data := make([]byte, size)
@@ -218,7 +219,7 @@ const millisPerDay = 86_400_000
 
 // temporal returns a date, time or timestamp. If irregular is true, the value may be extremely far
 // from 1970, or have more digits than the precision allows.
-func (g generator) temporal(root catalog.TypeRoot, precision int, irregular bool) cell {
+func (g generator) temporal(root datatype.Root, precision int, irregular bool) cell {
 	from, to := startOf(0), startOf(10000)
 	if precision > 6 || g.oneIn(2) {
 		from, to = startOf(1678), startOf(2262)
@@ -234,13 +235,13 @@ func (g generator) temporal(root catalog.TypeRoot, precision int, irregular bool
 	at = at.Add(-time.Duration(at.Nanosecond() % int(math.Pow10(9-pick(g, precision, g.IntN(precision+1))))))
 	millis, nanos := at.UnixMilli(), int32(at.Nanosecond()%1e6)
 	switch root {
-	case catalog.DateType:
+	case datatype.Date:
 		days := int32(millis / millisPerDay)
 		return cell{value: routing.Date(days), text: fmt.Sprint(days), at: time.Unix(int64(days)*86_400, 0).UTC()}
-	case catalog.TimeType:
+	case datatype.Time:
 		millis = (millis%millisPerDay + millisPerDay) % millisPerDay
 		return cell{value: routing.TimeOfDay(int32(millis)), text: fmt.Sprint(millis), at: time.UnixMilli(millis).UTC()}
-	case catalog.TimestampType:
+	case datatype.Timestamp:
 		return cell{value: routing.Timestamp(millis, nanos), text: fmt.Sprint(millis, ":", nanos), at: at}
 	default:
 		return cell{value: routing.TimestampLTZ(millis, nanos), text: fmt.Sprint(millis, ":", nanos), at: at}

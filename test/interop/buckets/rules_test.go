@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/datatype"
 )
 
 // This file restates the rules of docs/reference/hashing.md independently of package routing. Stave
@@ -64,32 +64,32 @@ func (t *table) nullRules(s *ruleSet, column int) {
 		s.add(true, "null")
 	case !t.types[column].Nullable() || slices.Contains(t.primary, column):
 		s.add(true, "null in a NOT NULL column")
-	case root == catalog.DecimalType:
+	case root == datatype.Decimal:
 		s.add(precision > 18, "null in a long DECIMAL")
-	case root == catalog.TimestampType, root == catalog.TimestampLTZType:
+	case root == datatype.Timestamp, root == datatype.TimestampLTZ:
 		s.add(precision > 3, "null in a long timestamp")
 	}
 }
 
-func (t *table) valueRules(s *ruleSet, typ catalog.DataType, c cell) {
+func (t *table) valueRules(s *ruleSet, typ datatype.Type, c cell) {
 	size, _ := typ.Params()
 	iceberg, hudi := t.format == "iceberg", t.format == "hudi"
 	years := func(from, to int) bool { return c.at.Year() >= from && c.at.Year() <= to }
 	digits := func(n int) bool { return c.at.Nanosecond()%int(math.Pow10(9-n)) == 0 }
 	switch typ.Root() {
-	case catalog.CharType, catalog.StringType:
+	case datatype.Char, datatype.String:
 		s.add((iceberg || hudi) && c.data == "", "empty value")
 		s.add(hudi && strings.Contains(c.data, ","), "comma")
 		s.add(hudi && (c.data == "__null__" || c.data == "__empty__"), "placeholder")
-	case catalog.BytesType:
+	case datatype.Bytes:
 		s.add(iceberg && c.data == "", "empty value")
-	case catalog.BinaryType:
+	case datatype.Binary:
 		s.add(len(c.data) != size, "BINARY of another length")
-	case catalog.DateType:
+	case datatype.Date:
 		s.add(iceberg && !years(0, 9999), "date outside 0..9999")
-	case catalog.TimeType:
+	case datatype.Time:
 		s.add(!digits(size), "more digits than the precision")
-	case catalog.TimestampType, catalog.TimestampLTZType:
+	case datatype.Timestamp, datatype.TimestampLTZ:
 		s.add(!digits(size), "more digits than the precision")
 		s.add(size <= 6 && !years(0, 9999), "timestamp outside 0..9999")
 		s.add(size > 6 && !years(1678, 2261), "nanosecond timestamp outside 1678..2261")

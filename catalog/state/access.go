@@ -1,0 +1,247 @@
+package state
+
+import (
+	"bytes"
+	"iter"
+	"slices"
+	"strings"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+func comparePermissions(r catalog.Permission, o catalog.Permission) int {
+	if c := strings.Compare(r.Database, o.Database); c != 0 {
+		return c
+	}
+	return int(r.Role) - int(o.Role)
+}
+
+// AuthorizationEnabled reports whether callers need permissions. Once authorization is enabled, the
+// only way to disable it is to create a new cluster from a snapshot that has no principals.
+func (s *State) AuthorizationEnabled() bool { return s.principals.len() > 0 }
+
+// Principal returns a principal by name.
+func (s *State) Principal(name string) (*catalog.Principal, bool) { return s.principals.get(name) }
+
+// Principals returns an iterator over the principals in name order.
+func (s *State) Principals() iter.Seq[*catalog.Principal] {
+	return s.principals.values
+}
+
+// Limits of the access control list.
+const (
+	maxPrincipals = 10_000
+	// maxPermissions and maxTokens limit the permissions and tokens of one principal.
+	maxPermissions = 1_000
+	maxTokens      = 100
+)
+
+func (tx *Txn) grant(c catalog.Grant) (catalog.Result, *catalog.Error) {
+	if err := checkPermission(c.Principal, c.Permission); err != nil {
+		return catalog.Result{}, err
+	}
+	old, ok := tx.s.principals.get(c.Principal)
+	switch {
+	case !tx.s.AuthorizationEnabled() && c.Permission.Role != catalog.Operator:
+		return catalog.Result{}, because(reject(catalog.ErrInvalidArgument,
+			"the first grant enables authorization, so it must be for the operator role; make %s an operator first",
+			tx.actorOr("yourself")), catalog.ReasonOperatorRequired)
+	case !ok && tx.s.principals.len() >= maxPrincipals:
+		return catalog.Result{}, rejectLimit(catalog.ErrTooLarge, maxPrincipals, maxPrincipals+1,
+			"too many principals, limit %d", maxPrincipals)
+	case !ok:
+		old = &catalog.Principal{}
+	}
+	at, found := slices.BinarySearchFunc(old.Permissions, c.Permission, comparePermissions)
+	if found {
+		return catalog.Result{}, nil
+	}
+	if n := len(old.Permissions); n >= maxPermissions {
+		return catalog.Result{}, rejectLimit(catalog.ErrTooLarge, maxPermissions, uint64(n)+1,
+			"principal %s already has the maximum of %d permissions; grant a role on all databases ('%s') instead",
+			c.Principal, n, catalog.AllDatabases)
+	}
+	p := *old
+	p.Name, p.Revision = c.Principal, tx.rev
+	p.Permissions = slices.Insert(slices.Clone(old.Permissions), at, c.Permission)
+	tx.putPrincipal(&p)
+	return catalog.Result{Changed: true}, nil
+}
+
+// actorOr returns the principal that sent the command, or the given fallback if the sender is
+// unknown.
+func (tx *Txn) actorOr(other string) string {
+	if tx.actor == "" {
+		return other
+	}
+	return tx.actor
+}
+
+func checkPermission(principal string, r catalog.Permission) *catalog.Error {
+	if err := checkPrincipal(principal); err != nil {
+		return err
+	}
+	switch {
+	case r.Role < catalog.Reader || r.Role > catalog.Operator:
+		return reject(catalog.ErrInvalidArgument, "unknown role %s, want reader, writer, admin, tablet or operator", r.Role)
+	case r.Database == catalog.AllDatabases:
+		return nil
+	case r.Role.ClusterWide():
+		return reject(catalog.ErrInvalidArgument,
+			"role %s is cluster-wide: database is %q, want '%s'", r.Role, r.Database, catalog.AllDatabases)
+	}
+	return asError(catalog.CheckDatabaseName(r.Database))
+}
+
+func checkPrincipal(name string) *catalog.Error {
+	if name == "" {
+		return reject(catalog.ErrInvalidArgument, "principal is empty, want a certificate's common name or a name for tokens")
+	}
+	if name == ZooKeeperActor {
+		return reject(catalog.ErrInvalidArgument, "principal %q is reserved for ZooKeeper sessions", name)
+	}
+	return checkString("principal", name, maxNameBytes)
+}
+
+func (tx *Txn) revoke(c catalog.Revoke) (catalog.Result, *catalog.Error) {
+	if err := checkPrincipal(c.Principal); err != nil {
+		return catalog.Result{}, err
+	}
+	old, ok := tx.s.principals.get(c.Principal)
+	if !ok {
+		return catalog.Result{}, nil
+	}
+	p := *old
+	p.Revision = tx.rev
+	switch {
+	case c.Token != "":
+		p.Tokens = withoutTokens(old.Tokens, func(t catalog.Token) bool {
+			return t.ID() == c.Token || t.ExpireTime <= tx.s.cluster.Wall
+		})
+	case c.Permission.Set:
+		if err := checkPermission(c.Principal, c.Permission.V); err != nil {
+			return catalog.Result{}, err
+		}
+		p.Permissions = slices.DeleteFunc(slices.Clone(old.Permissions), func(r catalog.Permission) bool {
+			return r == c.Permission.V
+		})
+	default:
+		p.Permissions = nil
+	}
+	if len(p.Permissions) == len(old.Permissions) && len(p.Tokens) == len(old.Tokens) {
+		return catalog.Result{}, nil
+	}
+	if operates(old) && !operates(&p) && !tx.hasOtherOperator(old) {
+		return catalog.Result{}, because(reject(catalog.ErrInvalidArgument,
+			"%s is the last operator; grant the operator role to another principal first",
+			c.Principal), catalog.ReasonOperatorRequired)
+	}
+	if len(p.Permissions) == 0 {
+		tx.deletePrincipal(old)
+	} else {
+		tx.putPrincipal(&p)
+	}
+	return catalog.Result{Changed: true}, nil
+}
+
+func withoutTokens(list []catalog.Token, gone func(catalog.Token) bool) []catalog.Token {
+	return slices.DeleteFunc(slices.Clone(list), gone)
+}
+
+func operates(p *catalog.Principal) bool {
+	_, ok := slices.BinarySearchFunc(
+		p.Permissions,
+		catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases},
+		comparePermissions,
+	)
+	return ok
+}
+
+func (tx *Txn) hasOtherOperator(than *catalog.Principal) bool {
+	for _, p := range tx.s.principals.all {
+		if tx.addWork(readRowWork); p != than && operates(p) {
+			return true
+		}
+	}
+	return false
+}
+
+func (tx *Txn) addToken(c catalog.AddToken) (catalog.Result, *catalog.Error) {
+	if err := checkPrincipal(c.Principal); err != nil {
+		return catalog.Result{}, err
+	}
+	old, ok := tx.s.principals.get(c.Principal)
+	switch {
+	case len(c.Hash) != catalog.TokenHashBytes:
+		return catalog.Result{}, reject(
+			catalog.ErrInvalidArgument,
+			"token hash has %d bytes, want %d (SHA-256)",
+			len(c.Hash),
+			catalog.TokenHashBytes,
+		)
+	case c.TTL < 1 || c.TTL > catalog.MaxTokenTTL:
+		return catalog.Result{}, reject(
+			catalog.ErrInvalidArgument,
+			"token TTL %d ms is out of range 1..%d ms",
+			c.TTL,
+			catalog.MaxTokenTTL,
+		)
+	case !ok:
+		return catalog.Result{}, because(reject(catalog.ErrInvalidArgument,
+			"principal %s has no permissions; grant it a role before creating a token",
+			c.Principal), catalog.ReasonPermissionRequired)
+	}
+	now := tx.s.cluster.Wall
+	p := *old
+	p.Revision = tx.rev
+	p.Tokens = withoutTokens(old.Tokens, func(t catalog.Token) bool { return t.ExpireTime <= now })
+	at, found := slices.BinarySearchFunc(
+		p.Tokens,
+		c.Hash,
+		func(t catalog.Token, h []byte) int { return bytes.Compare(t.Hash, h) },
+	)
+	if found {
+		return catalog.Result{}, nil
+	}
+	if n := len(p.Tokens); n >= maxTokens {
+		return catalog.Result{}, because(rejectLimit(catalog.ErrTooLarge, maxTokens, uint64(n)+1,
+			"%s already has the maximum of %d tokens: revoke an old token first",
+			c.Principal, n), catalog.ReasonTokenLimit)
+	}
+	p.Tokens = slices.Insert(p.Tokens, at, catalog.Token{Hash: c.Hash, CreateTime: now, ExpireTime: now + c.TTL})
+	tx.putPrincipal(&p)
+	return catalog.Result{Changed: true}, nil
+}
+
+// putPrincipal writes a principal. Changes to principals produce no watch events; authorized
+// callers list them instead.
+func (tx *Txn) putPrincipal(p *catalog.Principal) {
+	old, _ := tx.s.principals.get(p.Name)
+	account(tx, old, p)
+	tx.s.principals.set(tx.s.gen, p.Name, p)
+}
+
+func (tx *Txn) deletePrincipal(p *catalog.Principal) {
+	account(tx, p, nil)
+	tx.s.principals.delete(tx.s.gen, p.Name)
+}
+
+// keepPrincipals copies the current access control list into a restored state, so that a restore
+// does not reinstate a revoked permission. If the cluster currently has no principals, the
+// snapshot's access control list is used instead.
+func (tx *Txn) keepPrincipals(now *State) {
+	if !now.AuthorizationEnabled() {
+		return
+	}
+	var restored []*catalog.Principal
+	for p := range tx.s.Principals() {
+		restored = append(restored, p)
+	}
+	for _, p := range restored {
+		tx.deletePrincipal(p)
+	}
+	for p := range now.Principals() {
+		row := *p
+		tx.putPrincipal(&row)
+	}
+}

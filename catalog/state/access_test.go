@@ -1,0 +1,246 @@
+package state
+
+import (
+	"bytes"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+func tokenHash(b byte) []byte { return bytes.Repeat([]byte{b}, catalog.TokenHashBytes) }
+
+func right(role catalog.Role, db string) catalog.Permission {
+	return catalog.Permission{Role: role, Database: db}
+}
+
+// The first grant must be the Operator role, and the last operator cannot be removed.
+func TestAccess_FirstAndLastOperator(t *testing.T) {
+	h := newHistory(t)
+	h.env.Actor = "ann"
+	if h.last.AuthorizationEnabled() {
+		t.Fatal("authorization is enabled in a new state, want it disabled")
+	}
+	h.mustReject(
+		catalog.ErrInvalidArgument,
+		catalog.Grant{Principal: "bob", Permission: right(catalog.Reader, "shop")},
+		"make ann an operator",
+	)
+	h.mustReject(
+		catalog.ErrInvalidArgument,
+		catalog.AddToken{Principal: "ann", Hash: tokenHash(1), TTL: 1000},
+		"has no permissions",
+	)
+	h.must(catalog.Grant{Principal: "ann", Permission: right(catalog.Operator, catalog.AllDatabases)})
+	if !h.last.AuthorizationEnabled() {
+		t.Fatal("authorization is disabled after the first grant, want it enabled")
+	}
+	h.unchanged(catalog.Grant{Principal: "ann", Permission: right(catalog.Operator, catalog.AllDatabases)})
+	h.must(catalog.Grant{Principal: "ann", Permission: right(catalog.Reader, "shop")})
+	h.mustReject(catalog.ErrInvalidArgument, catalog.Revoke{Principal: "ann"}, "last operator")
+	h.mustReject(
+		catalog.ErrInvalidArgument,
+		catalog.Revoke{Principal: "ann", Permission: catalog.Some(right(catalog.Operator, catalog.AllDatabases))},
+		"last operator",
+	)
+	h.must(catalog.Grant{Principal: "bob", Permission: right(catalog.Operator, catalog.AllDatabases)})
+	h.must(catalog.Revoke{Principal: "ann", Permission: catalog.Some(right(catalog.Operator, catalog.AllDatabases))})
+	h.mustReject(catalog.ErrInvalidArgument, catalog.Revoke{Principal: "bob"}, "last operator")
+	h.must(catalog.Revoke{Principal: "ann"})
+	if _, ok := h.last.Principal("ann"); ok {
+		t.Error("principal ann exists after losing all permissions, want it removed")
+	}
+	h.unchanged(catalog.Revoke{Principal: "ann"})
+	reload(t, h.last)
+}
+
+// Each rejection identifies the invalid value.
+func TestAccess_Rejections(t *testing.T) {
+	h := newHistory(t)
+	h.must(catalog.Grant{Principal: "ann", Permission: right(catalog.Operator, catalog.AllDatabases)})
+	for _, c := range []struct {
+		cmd  catalog.Command
+		code catalog.Code
+		text string
+	}{
+		{catalog.Grant{Principal: "", Permission: right(catalog.Reader, "a")}, catalog.ErrInvalidArgument, "principal is empty"},
+		{catalog.Grant{Principal: strings.Repeat("x", maxNameBytes+1), Permission: right(catalog.Reader, "a")}, catalog.ErrTooLarge, "principal has"},
+		{catalog.Grant{Principal: "bob", Permission: right(0, "a")}, catalog.ErrInvalidArgument, "role none"},
+		{catalog.Grant{Principal: "bob", Permission: right(6, "a")}, catalog.ErrInvalidArgument, "role 6"},
+		{catalog.Grant{Principal: "bob", Permission: right(catalog.Reader, "")}, catalog.ErrInvalidDatabase, ""},
+		{catalog.Grant{Principal: "bob", Permission: right(catalog.Reader, "a.b")}, catalog.ErrInvalidDatabase, "a.b"},
+		{catalog.Grant{Principal: "bob", Permission: right(catalog.Tablet, "a")}, catalog.ErrInvalidArgument, "want '*'"},
+		{catalog.Revoke{Principal: ""}, catalog.ErrInvalidArgument, "principal is empty"},
+		{catalog.Revoke{Principal: "ann", Permission: catalog.Some(right(9, "a"))}, catalog.ErrInvalidArgument, "role 9"},
+		{catalog.AddToken{Principal: "ann", Hash: tokenHash(1)[1:], TTL: 1}, catalog.ErrInvalidArgument, "31 bytes"},
+		{catalog.AddToken{Principal: "ann", Hash: tokenHash(1), TTL: 0}, catalog.ErrInvalidArgument, "TTL 0 ms"},
+		{catalog.AddToken{Principal: "ann", Hash: tokenHash(1), TTL: catalog.MaxTokenTTL + 1}, catalog.ErrInvalidArgument, "out of range 1.."},
+		{catalog.AddToken{Principal: "bob", Hash: tokenHash(1), TTL: 1}, catalog.ErrInvalidArgument, "bob has no permissions"},
+	} {
+		h.mustReject(c.code, c.cmd, c.text)
+	}
+	for i := range maxTokens {
+		h.must(catalog.AddToken{Principal: "ann", Hash: tokenHash(byte(i)), TTL: 1000})
+	}
+	h.mustReject(catalog.ErrTooLarge, catalog.AddToken{Principal: "ann", Hash: tokenHash(200), TTL: 1000}, "revoke")
+}
+
+// Adding a token removes expired tokens. Revoking a principal's last permission removes all of its
+// tokens.
+func TestAccess_Tokens(t *testing.T) {
+	h := newHistory(t)
+	h.must(catalog.Grant{Principal: "ann", Permission: right(catalog.Operator, catalog.AllDatabases)})
+	h.must(catalog.Grant{Principal: "bob", Permission: right(catalog.Reader, "shop")})
+	ids := func() (out []string) {
+		p, _ := h.last.Principal("bob")
+		for _, x := range p.Tokens {
+			out = append(out, x.ID()[:2])
+		}
+		return out
+	}
+	h.must(catalog.AddToken{Principal: "bob", Hash: tokenHash(2), TTL: 1000})
+	h.must(catalog.AddToken{Principal: "bob", Hash: tokenHash(1), TTL: 5000})
+	h.unchanged(catalog.AddToken{Principal: "bob", Hash: tokenHash(1), TTL: 5000})
+	h.env.Wall += 1000
+	if got := ids(); !slices.Equal(got, []string{"01", "02"}) {
+		t.Errorf("token IDs = %v, want [01 02]", got)
+	}
+	h.must(catalog.AddToken{Principal: "bob", Hash: tokenHash(3), TTL: 5000})
+	if got := ids(); !slices.Equal(got, []string{"01", "03"}) {
+		t.Errorf("token IDs after one token expired = %v, want [01 03]", got)
+	}
+	h.must(catalog.Revoke{Principal: "bob", Token: catalog.Token{Hash: tokenHash(1)}.ID()})
+	if got := ids(); !slices.Equal(got, []string{"03"}) {
+		t.Errorf("unexpected tokens after one was revoked: %v", got)
+	}
+	h.must(catalog.Revoke{Principal: "bob", Permission: catalog.Some(right(catalog.Reader, "shop"))})
+	h.must(catalog.Grant{Principal: "bob", Permission: right(catalog.Reader, "shop")})
+	if got := ids(); got != nil {
+		t.Errorf("tokens after a new grant = %v, want none", got)
+	}
+}
+
+// TestPrincipal_Allows covers every role in every scope.
+func TestPrincipal_Allows(t *testing.T) {
+	roles := []catalog.Role{catalog.Reader, catalog.Writer, catalog.Admin, catalog.Tablet, catalog.Operator}
+	for _, c := range []struct {
+		have catalog.Permission
+		// These fields list the roles that are allowed in the granted database, in another
+		// database, and for objects outside any database.
+		own, other, all []catalog.Role
+	}{
+		{right(catalog.Reader, "a"), roles[:1], nil, nil},
+		{right(catalog.Writer, "a"), roles[:2], nil, nil},
+		{right(catalog.Admin, "a"), roles[:3], nil, nil},
+		{right(catalog.Reader, catalog.AllDatabases), roles[:1], roles[:1], roles[:1]},
+		{right(catalog.Admin, catalog.AllDatabases), roles[:3], roles[:3], roles[:3]},
+		{right(catalog.Tablet, catalog.AllDatabases), nil, nil, roles[3:4]},
+		{right(catalog.Operator, catalog.AllDatabases), roles, roles, roles},
+	} {
+		p := &catalog.Principal{Permissions: []catalog.Permission{c.have}}
+		for db, want := range map[string][]catalog.Role{"a": c.own, "b": c.other, catalog.AllDatabases: c.all} {
+			for _, role := range roles {
+				if got := p.Allows(role, db); got != slices.Contains(want, role) {
+					t.Errorf("with permission %s, Allows(%s, %s) = %v, want the opposite", c.have, role, db, got)
+				}
+			}
+		}
+	}
+	if (*catalog.Principal)(nil).Allows(catalog.Reader, "a") {
+		t.Error("Allows(Reader) = true for a nil principal, want false")
+	}
+	wide, narrow := &catalog.Principal{
+		Permissions: []catalog.Permission{right(catalog.Writer, catalog.AllDatabases)},
+	}, &catalog.Principal{
+		Permissions: []catalog.Permission{right(catalog.Reader, "a"), right(catalog.Writer, "b")},
+	}
+	if !wide.Includes(narrow) || narrow.Includes(wide) || !narrow.Includes(nil) {
+		t.Error("Principal.Includes() returned the wrong result")
+	}
+}
+
+// A restore does not bring back a revoked permission. If the cluster has no grants, it adopts the
+// grants in the snapshot.
+func TestAccess_Restore(t *testing.T) {
+	old := newHistory(t)
+	old.must(catalog.Grant{Principal: "ann", Permission: right(catalog.Operator, catalog.AllDatabases)})
+	old.must(catalog.Grant{Principal: "bob", Permission: right(catalog.Admin, catalog.AllDatabases)})
+	for name, closed := range map[string]bool{"with grants": true, "without": false} {
+		t.Run(name, func(t *testing.T) {
+			h := newHistory(t)
+			if closed {
+				h.must(catalog.Grant{Principal: "cid", Permission: right(catalog.Operator, catalog.AllDatabases)})
+			}
+			h.restoreWith(CommitRestore{Incarnation: catalog.Incarnation{Number: 9, Random: 9}}, old.last)
+			var got []string
+			for p := range h.last.Principals() {
+				got = append(got, p.Name)
+			}
+			want := []string{"ann", "bob"}
+			if closed {
+				want = []string{"cid"}
+			}
+			if !slices.Equal(got, want) {
+				t.Errorf("principals = %v, want %v", got, want)
+			}
+		})
+	}
+}
+
+// Tablet server and client records store the principal that registered them.
+func TestOwner(t *testing.T) {
+	h := newHistory(t)
+	h.env.Actor = "ann"
+	h.must(catalog.RegisterServer{ID: 1, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000})
+	id, _ := func() (uint64, bool) { r := h.must(catalog.RegisterClient{}); return r.FirstID() }()
+	s, _ := h.last.Server(1)
+	c, _ := h.last.Client(catalog.ClientID(id))
+	if s.Owner != "ann" || c.Owner != "ann" {
+		t.Errorf("server owner = %q, client owner = %q, want ann for both", s.Owner, c.Owner)
+	}
+}
+
+// FuzzAccess checks that the access list keeps its invariants after any sequence of grants and
+// revocations, and that Allows agrees with the granted permissions.
+func FuzzAccess(f *testing.F) {
+	f.Add([]byte("\x00\x05*\x00\x01a\x01\x05*"), "ann")
+	f.Add([]byte("\x00\x05*\x02\x01a\x04\x01a\x03\x01a"), "b\xffb")
+	f.Fuzz(func(t *testing.T, steps []byte, name string) {
+		tx := New().Begin()
+		rev := catalog.Revision(0)
+		for len(steps) >= 3 && rev < 50 {
+			who := []string{"ann", name}[steps[0]>>1&1]
+			r := right(catalog.Role(steps[1]%8), string(steps[2:3]))
+			var cmd catalog.Command = catalog.Grant{Principal: who, Permission: r}
+			switch steps[0] & 5 {
+			case 1:
+				cmd = catalog.Revoke{Principal: who, Permission: catalog.Some(r)}
+			case 4:
+				cmd = catalog.AddToken{
+					Principal: who,
+					Hash:      bytes.Repeat(steps[1:2], catalog.TokenHashBytes),
+					TTL:       catalog.Millis(steps[2]),
+				}
+			case 5:
+				cmd = catalog.Revoke{
+					Principal: who,
+					Token:     catalog.Token{Hash: bytes.Repeat(steps[1:2], catalog.TokenHashBytes)}.ID(),
+				}
+			}
+			steps = steps[3:]
+			rev++
+			closed := tx.View().AuthorizationEnabled()
+			res, ev := tx.Apply(rev, Envelope{Wall: catalog.Millis(rev) * 10, Actor: name}, cmd)
+			if err := tx.View().Check(); err != nil || ev != nil || closed && !tx.View().AuthorizationEnabled() {
+				t.Fatalf("after %+v: Check() = %v, event = %v, authorization enabled = %v; want a valid state and no event", cmd,
+					err, ev, tx.View().AuthorizationEnabled())
+			}
+			if g, ok := cmd.(catalog.Grant); ok && res.Code == catalog.Done {
+				if p, _ := tx.View().Principal(who); !p.Allows(g.Permission.Role, g.Permission.Database) {
+					t.Fatalf("permission %s was granted to %q, but Allows returned false", g.Permission, who)
+				}
+			}
+		}
+	})
+}

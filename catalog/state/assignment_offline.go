@@ -1,0 +1,139 @@
+package state
+
+import (
+	"slices"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+func majority(replicas int) int { return replicas/2 + 1 }
+
+// minISR returns the minimum ISR of a bucket that has the given number of replicas. It is the value
+// of PropMinISR, or else a majority. Shared storage needs only one server.
+func minISR(t *catalog.Table, replicas int, shared bool) int {
+	if shared {
+		return 1
+	}
+	return min(t.IntProperty(catalog.PropMinISR, majority(replicas)), replicas)
+}
+
+// serverPool holds the tablet servers that may get replicas of new buckets. It excludes servers
+// that are tagged PermanentOffline.
+type serverPool struct {
+	// live lists the assignable servers, in the order that the assign function expects.
+	live []candidate
+	// racks is the number of racks that the live servers span, or 0 if any live server has no rack.
+	racks int
+	// offline lists the expired, draining and TemporaryOffline servers, in ID order. They are
+	// assigned replicas only if there are not enough live servers.
+	offline []candidate
+	shared  bool
+	// The offline servers are divided into those that are expected back and those that are gone, as of
+	// the command with the given revision.
+	recent, gone []candidate
+	dividedAt    catalog.Revision
+}
+
+func (s *State) serverPool() serverPool {
+	p := serverPool{shared: s.sharedStorage()}
+	for _, v := range s.servers.all {
+		switch {
+		case assignable(v):
+			p.live = append(p.live, newCandidate(v.ID, v.Rack))
+		case v.Tag != catalog.PermanentOffline:
+			p.offline = append(p.offline, newCandidate(v.ID, v.Rack))
+		}
+	}
+	if len(p.live) > 0 && !slices.ContainsFunc(p.live, candidate.hasNoRack) {
+		p.live, p.racks = alternateRacks(p.live)
+	}
+	return p
+}
+
+// covers reports whether the pool has enough servers for the buckets of a table.
+func (p *serverPool) covers(t *catalog.Table) bool {
+	n := int(t.Replication)
+	return n <= len(p.live)+len(p.offline) && len(p.live) >= minISR(t, n, p.shared)
+}
+
+// shortage returns the error to report when the pool has too few servers for a table.
+func (p *serverPool) shortage(t *catalog.Table, registered int) *catalog.Error {
+	replication, live, available := t.Replication, len(p.live), len(p.live)+len(p.offline)
+	if int(replication) > available {
+		return rejectLimit(catalog.ErrInvalidReplicationFactor, uint64(available), uint64(replication),
+			"replication factor %d exceeds the %d available tablet servers (%d registered, %d tagged permanent-offline); "+
+				"register %d more, or use a lower replication factor", replication, available, registered, registered-available,
+			int(replication)-available)
+	}
+	offline := make([]catalog.ServerID, len(p.offline))
+	for i, c := range p.offline {
+		offline[i] = c.ID
+	}
+	need := minISR(t, int(replication), p.shared)
+	return rejectLimit(catalog.ErrInvalidReplicationFactor, uint64(live), uint64(need),
+		"replication factor %d requires a minimum ISR of %d tablet servers, but there are %d live of %d registered; "+
+			"start %d more (servers %s are expired, draining or tagged temporary-offline), or unregister those that are gone",
+		replication, need, live, registered, need-live, idList(offline))
+}
+
+// addOffline appends offline servers to each replica list until the list's length equals the
+// replication factor. Each list must already contain all live servers. addOffline returns the
+// extended lists and each bucket's ISR, which consists of the live servers. The id argument is the
+// table or partition ID.
+func (tx *Txn) addOffline(lists [][]catalog.ServerID, replication int, id uint64) (replicas, isr [][]catalog.ServerID) {
+	pool := tx.serverPool()
+	if pool.dividedAt != tx.rev {
+		var recent, gone []candidate
+		for _, c := range pool.offline {
+			if tx.s.gone(c.ID, tx.s.cluster.Lease) {
+				gone = append(gone, c)
+			} else {
+				recent = append(recent, c)
+			}
+		}
+		pool.recent, _ = alternateRacks(recent)
+		pool.gone, _ = alternateRacks(gone)
+		pool.dividedAt = tx.rev
+		tx.addWork(readRowWork * int64(len(pool.offline)))
+	}
+	live := len(pool.live)
+	chosen := append(make([]candidate, 0, replication), pool.live...)
+	flat := make([]catalog.ServerID, 0, len(lists)*replication)
+	replicas, isr = make([][]catalog.ServerID, len(lists)), make([][]catalog.ServerID, len(lists))
+	for b, list := range lists {
+		chosen = chooseOffline(chosen[:live], pool.recent, replication, id+uint64(b))
+		// A server that has been down for a long time is the last resort, regardless of its rack.
+		chosen = chooseOffline(chosen, pool.gone, replication, id+uint64(b))
+		from := len(flat)
+		flat = append(flat, list...)
+		for _, c := range chosen[live:] {
+			flat = append(flat, c.ID)
+		}
+		replicas[b], isr[b] = slices.Clip(flat[from:]), slices.Clip(flat[from:from+live])
+	}
+	return replicas, isr
+}
+
+// chooseOffline appends servers to a list until the list has n elements or no server is left. It
+// scans the servers round-robin from the given index, in two passes. The first pass takes only
+// servers whose racks are not yet represented in the list. The second pass takes any server.
+//
+// The servers must be ordered by alternateRacks.
+func chooseOffline(chosen, servers []candidate, n int, start uint64) []candidate {
+	if len(servers) == 0 {
+		return chosen
+	}
+	first, used := int(start%uint64(len(servers))), make([]rack, 0, stackServers)
+	for _, c := range chosen {
+		used = append(used, c.Rack)
+	}
+	for i, ok := nextRack(servers, first, used); ok && len(chosen) < n; i, ok = nextRack(servers, i, used) {
+		chosen, used = append(chosen, servers[i]), append(used, servers[i].Rack)
+	}
+	for i := 0; i < len(servers) && len(chosen) < n; i++ {
+		if c := servers[(first+i)%len(servers)]; !slices.Contains(chosen, c) {
+			chosen = append(chosen, c)
+		}
+	}
+	return chosen
+}

@@ -1,0 +1,145 @@
+package state
+
+import "github.com/stavedb/stave/catalog"
+
+// assignPending places unassigned tables, and then partitions. It skips an object if there are too
+// few live servers for it, if it would exceed a quota, or if it is being dropped or imported. Such an
+// object therefore does not block the others.
+func (tx *Txn) assignPending(c catalog.AssignPending) (catalog.Result, *catalog.Error) {
+	if tx.s.servers.len() == 0 {
+		return catalog.Result{}, nil
+	}
+	limits := tx.s.Limits("")
+	if c.MaxReplicas > 0 {
+		limits.Replicas = min(limits.Replicas, c.MaxReplicas)
+	}
+	a := assigner{tx: tx, place: tx.placer(limits)}
+	from := c.From.V
+	if !c.From.Set || !tx.s.unplacedSets.has(from) {
+		visitPending(&a, &tx.s.unplacedTables, from, a.table)
+		from = 0
+	}
+	visitPending(&a, &tx.s.unplacedSets, from, a.partitions)
+	return catalog.Result{Changed: a.place.replicas > 0, More: a.full}, nil
+}
+
+// visitPending visits the IDs of an index in order, until the command is full. Unlike with an
+// iterator, the visit may remove them from the index.
+func visitPending[ID ~uint64](a *assigner, index *tree[ID, struct{}], from ID, visit func(ID)) {
+	for found := true; found && !a.full; from++ {
+		found = false
+		index.ascend(from, func(id ID, _ struct{}) bool {
+			from, found = id, true
+			return false
+		})
+		if a.full = found && a.tx.stepDone(); found && !a.full {
+			a.tx.addWork(2 * readRowWork)
+			visit(from)
+		}
+	}
+}
+
+func (a *assigner) table(id catalog.TableID) {
+	t, _ := a.tx.s.tableIDs.get(id)
+	if !a.tx.s.placeable(t, a.tx.serverPool()) {
+		return
+	}
+	if p := a.next(uint64(id), t, t.Buckets); p != nil {
+		n := *t
+		n.Placement, n.Revision = p, a.tx.rev
+		a.tx.putTable(t, &n)
+	}
+}
+
+func (a *assigner) partitions(table catalog.TableID) {
+	tx := a.tx
+	t, _ := tx.s.tableIDs.get(table)
+	if !tx.s.placeable(t, tx.serverPool()) {
+		return
+	}
+	visitPending(a, &tx.partitions(table).unplaced, 0, func(id catalog.PartitionID) {
+		p, _ := tx.s.partIDs.get(id)
+		count, err := catalog.EffectiveCount(t, p)
+		if err != nil {
+			return
+		}
+		if placement := a.next(uint64(id), t, count); placement != nil {
+			n := *p
+			n.Placement, n.Revision = placement, tx.rev
+			tx.putPartition(p, &n)
+		}
+	})
+}
+
+// assigner tracks the replica limit of one AssignPending.
+type assigner struct {
+	tx    *Txn
+	place placer
+	full  bool
+}
+
+// next returns the placement of a table or partition, or nil if this command skips the object. A
+// single object may need more replicas than the command's limit allows, yet be within the
+// database's limit. Such an object is placed only if it is the command's first object, and the
+// command then places nothing else. Without this exception, the object would never be placed.
+func (a *assigner) next(id uint64, t *catalog.Table, buckets int32) *catalog.Placement {
+	need := uint64(buckets) * uint64(t.Replication)
+	if need > uint64(a.tx.s.Limits(t.Database()).Replicas) || !a.tx.s.fits(t, buckets) {
+		return nil
+	}
+	switch bound := uint64(a.place.limits.Replicas); {
+	case need > bound && a.place.replicas == 0:
+		alone := a.tx.placer(catalog.Limits{Replicas: uint32(need)})
+		p, err := alone.place(new(catalog.Placement), id, t, buckets)
+		if err != nil {
+			return nil
+		}
+		a.full, a.place.replicas = true, need
+		return p
+	case a.place.replicas+need > bound:
+		a.full = true
+		return nil
+	}
+	p, err := a.place.place(new(catalog.Placement), id, t, buckets)
+	if err != nil {
+		return nil
+	}
+	return p
+}
+
+// placeable reports whether replicas can be assigned for a table. The table must not be dropped or
+// being imported, the pool must have enough servers for the table's replication factor, and the
+// table's next placement must fit in the quota.
+func (s *State) placeable(t *catalog.Table, pool *serverPool) bool {
+	buckets := t.Buckets
+	if set, ok := s.parts.get(t.ID); ok {
+		if id, _, ok := set.unplaced.first(); ok {
+			p, _ := s.partIDs.get(id)
+			buckets, _ = catalog.EffectiveCount(t, p) //nolint:errcheck // the assigner skips a partition without a count
+		}
+	} else if uint64(buckets)*uint64(t.Replication) > uint64(s.Limits(t.Database()).Replicas) {
+		return false
+	}
+	return !t.Importing() && !t.Dropped && pool.covers(t) && s.fits(t, buckets)
+}
+
+func (s *State) fits(t *catalog.Table, buckets int32) bool {
+	return s.checkQuota(t.Database(), placementSize(int(buckets), uint64(buckets)*uint64(t.Replication))) == nil
+}
+
+// Assignable returns the first table for which AssignPending can place the table itself or a
+// partition, if any. It may scan all unassigned tables, so that the command does not have to.
+func (s *State) Assignable() catalog.Opt[catalog.TableID] {
+	if s.unplacedTables.len()+s.unplacedSets.len() == 0 {
+		return catalog.Opt[catalog.TableID]{}
+	}
+	pool := s.serverPool()
+	for _, list := range []*tree[catalog.TableID, struct{}]{&s.unplacedTables, &s.unplacedSets} {
+		for id := range list.all {
+			if t, _ := s.tableIDs.get(id); s.placeable(t, &pool) {
+				return catalog.Some(id)
+			}
+		}
+	}
+	return catalog.Opt[catalog.TableID]{}
+}

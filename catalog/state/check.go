@@ -1,0 +1,286 @@
+package state
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/rowhash"
+)
+
+// Check scans the whole state and verifies the invariants listed in the package documentation. It
+// returns up to 100 violations as a joined error.
+func (s *State) Check() error {
+	if err := s.checkLoaded(); err != nil {
+		return err
+	}
+	c := checker{s: s}
+	c.hosts()
+	return errors.Join(c.errs...)
+}
+
+// checkLoaded is like Check for a state that was just built from its rows. It skips the index of
+// replicas, which it would only build a second time.
+func (s *State) checkLoaded() error {
+	c := checker{s: s, valid: map[*catalog.Placement]bool{}}
+	for _, kind := range rowKinds[catalog.ObjectCluster:] {
+		kind.check(&c)
+	}
+	if want := c.hash; want != s.hash {
+		c.failf("I11: rolling hash is %016x, but a scan computed %016x", s.hash, want)
+	}
+	if len(c.errs) == 0 { // these checks assume that the other invariants hold
+		c.usage()
+		c.health()
+	}
+	return errors.Join(c.errs...)
+}
+
+type checker struct {
+	s       *State
+	hasher  hasher
+	hash    uint64
+	errs    []error
+	tablesN int
+	// The valid field contains placements that have been checked. Many partitions may share one.
+	valid   map[*catalog.Placement]bool
+	servers [stackServers]catalog.ServerID // scratch space
+}
+
+const (
+	maxViolations = 100
+	maxValid      = 16_384 // limits the size of checker.valid
+)
+
+func (c *checker) failf(format string, args ...any) {
+	if len(c.errs) < maxViolations {
+		c.errs = append(c.errs, fmt.Errorf(format, args...))
+	}
+}
+
+func (c *checker) cluster() {
+	cl := &c.s.cluster
+	if cl.Coordinator < catalog.NoCoordinator {
+		c.failf("I9: coordinator epoch %d is below %d", cl.Coordinator, catalog.NoCoordinator)
+	}
+	if cl.NextClient < 1 {
+		c.failf("I6: client ID counter is 0, want at least 1")
+	}
+	if cl.Lease < 0 || cl.Wall < 0 || cl.Held() > AgeHold {
+		c.failf("I9: clocks are %+v, want no negative values and HeldUntil at most %d ms after Lease", cl.Clocks, AgeHold)
+	}
+}
+
+// scan adds the hash of a row to the total. The key argument identifies the row in error messages.
+func scan[K, T any, P row[T]](c *checker, key K, v P) {
+	scanned := c.hasher.row(v)
+	c.hash += scanned
+	if cached := *rowhash.Of(v); cached != scanned {
+		c.failf("I11: row hash of %s %v is %016x, but a scan computed %016x", v.Object(), key, cached, scanned)
+	}
+}
+
+func (c *checker) tables() {
+	s := c.s
+	for id, t := range s.tableIDs.all {
+		c.table(id, t)
+	}
+	if n := s.tables.len(); n != c.tablesN {
+		c.failf("I10: %d table names for %d tables that are not dropped", n, c.tablesN)
+	}
+	for id := range s.unplacedTables.all {
+		if t, ok := s.tableIDs.get(id); !ok || t.Partitioned() || t.Placement != nil || t.Dropped {
+			c.failf("I10: table %d is wrongly indexed as unassigned", id)
+		}
+	}
+	for id := range s.purging.all {
+		if t, ok := s.tableIDs.get(id); !ok || !t.Dropped {
+			c.failf("I10: table %d is wrongly indexed as dropped", id)
+		}
+	}
+}
+
+func (c *checker) table(id catalog.TableID, t *catalog.Table) {
+	s := c.s
+	scan(c, id, t)
+	if t.ID != id {
+		c.failf("I10: table %s with ID %d is indexed under %d", t.Path, t.ID, id)
+	}
+	if id >= s.cluster.NextTable {
+		c.failf("I6: table %s has ID %d, but the next table ID is %d", t.Path, id, s.cluster.NextTable)
+	}
+	if !t.Dropped {
+		c.tablesN++
+		if n, ok := s.tables.get(t.Path); !ok || n != t {
+			c.failf("I10: table %s is not found by its name", t.Path)
+		}
+		if !s.databases.has(t.Database()) {
+			c.failf("I7: database of table %s does not exist", t.Path)
+		}
+	}
+	if n := len(t.History); n == 0 || t.History[n-1].Epoch != t.Epoch || t.History[n-1].Buckets != t.Buckets {
+		c.failf("I3: layout history of table %s does not end at epoch %d with %d buckets", t.Path, t.Epoch, t.Buckets)
+	}
+	for i := 1; i < len(t.History); i++ {
+		if t.History[i].Epoch <= t.History[i-1].Epoch {
+			c.failf("I3: layout history of table %s goes from epoch %d back to %d", t.Path,
+				t.History[i-1].Epoch, t.History[i].Epoch)
+		}
+	}
+	if t.Dropped && !s.purging.has(id) {
+		c.failf("I10: dropped table %s is missing from the index of dropped tables", t.Path)
+	}
+	if d, ok := s.droppedTables.get(id); ok != t.Dropped || ok && d.Path != t.Path {
+		c.failf("I6: the drop record for ID %d is inconsistent with table %s (table dropped: %v, record exists: %v)", id,
+			t.Path, t.Dropped, ok)
+	}
+	if t.Importing() {
+		if i, ok := s.imports.get(t.Import.String()); !ok || !slices.Contains(i.Tables, id) {
+			c.failf("I10: import %s is creating table %s, but does not list that table", t.Import, t.Path)
+		}
+	}
+	if !t.Partitioned() && t.Epoch != 0 {
+		c.failf("I3: table %s is not partitioned and is at layout epoch %d", t.Path, t.Epoch)
+	}
+	if t.LegacyCount.Set && t.Epoch == 0 {
+		c.failf("I1: table %s at layout epoch 0 has legacy count %d", t.Path, t.LegacyCount.V)
+	}
+	if t.Partitioned() && t.Placement != nil {
+		c.failf("I2: partitioned table %s has its own placement", t.Path)
+	}
+	if !t.Partitioned() && !t.Dropped && t.Placement == nil && !s.unplacedTables.has(id) {
+		c.failf("I10: unassigned table %s is missing from the index of unassigned tables", t.Path)
+	}
+	c.placement(catalog.ObjectTable, uint64(id), t.Placement, int(t.Buckets))
+}
+
+func (c *checker) partitionSets() {
+	s := c.s
+	named, pending, sets := 0, 0, 0
+	for id, set := range s.parts.all {
+		if !s.tableIDs.has(id) {
+			c.failf("I7: table %d has partitions, but does not exist", id)
+		}
+		legacy, unplaced, epochs := 0, 0, map[catalog.Epoch]int{}
+		for name, p := range set.byName.all {
+			named++
+			if q, ok := s.partIDs.get(p.ID); !ok || q != p || p.Name != name || p.Table != id {
+				c.failf("I10: partition '%s' of table %d is not found by its ID %d", name, id, p.ID)
+			}
+			if p.Legacy {
+				legacy++
+			}
+			if p.Placement == nil {
+				unplaced++
+				if !set.unplaced.has(p.ID) {
+					c.failf("I10: unassigned partition %d is missing from the index of unassigned partitions", p.ID)
+				}
+			}
+			epochs[p.Epoch]++
+		}
+		pending += unplaced
+		if unplaced > 0 {
+			sets++
+		}
+		if n := set.unplaced.len(); n != unplaced || s.unplacedSets.has(id) != (unplaced > 0) {
+			c.failf("I10: table %d has %d entries in its index of unassigned partitions, but a scan found %d", id, n, unplaced)
+		}
+		if legacy != set.legacy {
+			c.failf("I10: table %d has a cached count of %d legacy partitions, but a scan found %d", id, set.legacy, legacy)
+		}
+		n := 0
+		for e, k := range set.perEpoch.all {
+			n++
+			if epochs[e] != k {
+				c.failf("I10: table %d has a cached count of %d partitions at epoch %d, but a scan found %d", id, k, e, epochs[e])
+			}
+		}
+		if n != len(epochs) {
+			c.failf("I10: table %d has a cached count of %d epochs with partitions, but a scan found %d", id, n, len(epochs))
+		}
+	}
+	if s.unplacedParts != pending || s.unplacedSets.len() != sets {
+		c.failf("I10: the index has %d unassigned partitions in %d tables, but a scan found %d in %d tables", s.unplacedParts,
+			s.unplacedSets.len(), pending, sets)
+	}
+	if n := s.partIDs.len(); n != named {
+		c.failf("I10: %d partition IDs for %d partition names", n, named)
+	}
+}
+
+func (c *checker) pastPartitions() {
+	for id, set := range c.s.parts.all {
+		c.past(id, set)
+	}
+}
+
+func (c *checker) past(id catalog.TableID, set *partitionSet) {
+	sum := uint64(0)
+	for name, n := range set.past.all {
+		sum += c.hasher.row(&catalog.PastPartition{Table: id, Name: name, Buckets: n})
+		if n < 0 || name == catalog.HistoricalPartition {
+			c.failf("I15: past partition '%s' of table %d has %d buckets", name, id, n)
+		}
+	}
+	if c.hash += sum; sum != set.pastHash {
+		c.failf("I11: the past partitions of table %d have the hash %016x, but a scan computed %016x", id, set.pastHash, sum)
+	}
+	t, ok := c.s.tableIDs.get(id)
+	if ok && !t.Dropped && set.past.len() > 0 && !set.byName.has(catalog.HistoricalPartition) {
+		c.failf("I15: table %d keeps %d past partitions, but has no historical partition", id, set.past.len())
+	}
+}
+
+func (c *checker) partitions() {
+	s := c.s
+	c.partitionSets()
+	for id, p := range s.partIDs.all {
+		c.partition(id, p)
+	}
+}
+
+func (c *checker) partition(id catalog.PartitionID, p *catalog.Partition) {
+	s := c.s
+	scan(c, id, p)
+	if id != p.ID || id >= s.cluster.NextPartition {
+		c.failf("I6: partition '%s' has ID %d and is indexed under %d; the next partition ID is %d", p.Name, p.ID, id,
+			s.cluster.NextPartition)
+	}
+	if (p.Buckets == 0) != p.Legacy || p.Buckets < 0 || p.Legacy && !p.Imported {
+		c.failf("I5: partition %d has %d buckets and legacy mark %v", id, p.Buckets, p.Legacy)
+	}
+	if s.droppedParts.has(id) {
+		c.failf("I6: ID %d of partition '%s' has a drop record", id, p.Name)
+	}
+	t, ok := s.tableIDs.get(p.Table)
+	if !ok {
+		c.failf("I7: table %d of partition %d does not exist", p.Table, id)
+		return
+	}
+	if p.Epoch > t.Epoch {
+		c.failf("I3: partition %d has layout epoch %d, table %s is at %d", id, p.Epoch, t.Path, t.Epoch)
+	}
+	if !p.Imported && !inHistory(t, p) {
+		c.failf("I4: partition %d has (epoch %d, %d buckets), which table %s never had", id, p.Epoch, p.Buckets, t.Path)
+	}
+	if p.Placement == nil {
+		return
+	}
+	count, err := catalog.EffectiveCount(t, p)
+	if err != nil {
+		c.failf("I2: placed partition %d: %w", id, err)
+		return
+	}
+	c.placement(catalog.ObjectPartition, uint64(id), p.Placement, int(count))
+}
+
+// inHistory reports whether the table's layout history contains the partition's epoch and bucket
+// count.
+func inHistory(t *catalog.Table, p *catalog.Partition) bool {
+	i, ok := slices.BinarySearchFunc(t.History, p.Epoch, func(e catalog.LayoutEntry, epoch catalog.Epoch) int {
+		return cmp.Compare(e.Epoch, epoch)
+	})
+	return ok && t.History[i].Buckets == p.Buckets
+}

@@ -1,0 +1,306 @@
+package state
+
+import (
+	"bytes"
+	"slices"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+// placement checks the buckets of one table or partition.
+func (c *checker) placement(kind catalog.ObjectKind, id uint64, p *catalog.Placement, count int) {
+	if p == nil {
+		return
+	}
+	if p.Len() != count {
+		c.failf("I2: %s %d has %d buckets, but its placement has %d", kind, id, count, p.Len())
+		return
+	}
+	if c.valid[p] {
+		return
+	}
+	if len(c.valid) < maxValid {
+		c.valid[p] = true // if p is invalid, the loop below fails the whole check
+	}
+	for i := range count {
+		b := p.Unpack(i, c.servers[:0])
+		replicas := b.Replicas
+		if len(replicas) == 0 {
+			c.failf("I2: bucket %d of %s %d has no replicas", i, kind, id)
+		}
+		if repeated(replicas) {
+			c.failf("I8: bucket %d of %s %d has a server twice in %v", i, kind, id, replicas)
+		}
+		if problem := bucketProblem(&b); problem != "" {
+			c.failf("I8: bucket %d of %s %d %s: %+v", i, kind, id, problem, p.Bucket(i))
+		}
+	}
+}
+
+// bucketProblem describes an inconsistency in the state of a bucket, or returns "".
+func bucketProblem(b *catalog.Bucket) string {
+	holders := b.ISR
+	if replicaHolders(&b.BucketState) > len(b.ISR) {
+		holders = slices.Concat(b.ISR, b.Eligible, b.Suspect)
+	}
+	switch {
+	case !b.Ready && len(holders) > 0:
+		return "is not ready, but has data"
+	case b.Leader != catalog.NoServer && !slices.Contains(b.ISR, b.Leader):
+		return "has a leader that is not in the ISR"
+	case b.Leader == catalog.NoServer && len(b.ISR) > 0:
+		return "has an ISR, but no leader"
+	case !allIn(holders, b.Replicas) || repeated(holders):
+		return "has an in-sync, eligible or suspect server that is not a replica or is listed twice"
+	case b.MinISR < 1 || b.Recovery > catalog.RecoverRestored:
+		return "has an invalid minimum ISR or recovery condition"
+	case len(b.ISR) >= int(b.MinISR) && (len(holders) > len(b.ISR) || b.Recovery != catalog.RecoverQuorum):
+		return "can commit records, but has eligible or suspect replicas"
+	case slices.ContainsFunc(b.Logs, func(l catalog.LogEnd) bool {
+		return b.Leader != catalog.NoServer || !slices.Contains(b.Replicas, l.Server)
+	}):
+		return "has a log report, although it has a leader or the server is not a replica"
+	}
+	return ""
+}
+
+func (c *checker) databases() {
+	for n, d := range c.s.databases.all {
+		scan(c, n, d)
+		c.key(catalog.ObjectDatabase, n, d.Name)
+	}
+}
+
+func (c *checker) tabletServers() {
+	for id, v := range c.s.servers.all {
+		scan(c, id, v)
+		c.key(catalog.ObjectServer, id, v.ID)
+		if n, _ := c.s.failing.get(id); n != v.Failover.Passes || n > leaderPass {
+			c.failf("I10: server %d has %d failover passes left, but is indexed with %d", id, v.Failover.Passes, n)
+		}
+	}
+}
+
+func (c *checker) members() {
+	for id, m := range c.s.members.all {
+		scan(c, id, m)
+		c.key(catalog.ObjectMember, id, m.NodeID)
+	}
+}
+
+func (c *checker) keyValues() {
+	held := map[catalog.ClientID][]string{}
+	for k, v := range c.s.kv.all {
+		scan(c, k, v)
+		c.key(catalog.ObjectKeyValue, k, v.Key)
+		if v.Session != 0 {
+			held[v.Session] = append(held[v.Session], k)
+		}
+	}
+	c.sessions(held)
+}
+
+func (c *checker) counters() {
+	for n, v := range c.s.counters.all {
+		scan(c, n, v)
+		c.key(catalog.ObjectCounter, n, v.Name)
+	}
+}
+
+func (c *checker) rebalance() {
+	if r := c.s.rebal; r != nil {
+		scan(c, r.ID, r)
+		c.plan(r)
+	}
+}
+
+// key checks that a row is indexed under its own key.
+func (c *checker) key(kind catalog.ObjectKind, indexed, own any) {
+	if indexed != own {
+		c.failf("I10: %s %v is indexed under %v", kind, own, indexed)
+	}
+}
+
+func (c *checker) imports() {
+	s := c.s
+	for n, i := range s.imports.all {
+		scan(c, n, i)
+		c.key(catalog.ObjectImport, n, i.ID.String())
+		for _, id := range i.Tables {
+			if t, ok := s.tableIDs.get(id); !ok || t.Import != i.ID {
+				c.failf("I10: import %s lists table %d, but the table does not belong to that import", n, id)
+			}
+		}
+	}
+}
+
+func (c *checker) dropped() {
+	s := c.s
+	c.movedAway()
+	for id, d := range s.droppedTables.all {
+		scan(c, d.Path, d)
+		if d.Partition.Set || d.Bucket.Set || d.Table != id {
+			c.failf("I10: the drop record of table %d is indexed under %d", d.Table, id)
+		}
+		if id >= s.cluster.NextTable {
+			c.failf("I6: dropped table %s had ID %d, but the next table ID is %d", d.Path, id, s.cluster.NextTable)
+		}
+	}
+	for id, d := range s.droppedParts.all {
+		scan(c, d.Name, d)
+		if d.Partition != catalog.Some(id) || d.Bucket.Set {
+			c.failf("I10: the drop record of partition %d is indexed under %d", d.Partition.V, id)
+		}
+		if id >= s.cluster.NextPartition {
+			c.failf("I6: dropped partition '%s' had ID %d, but the next partition ID is %d", d.Name, id, s.cluster.NextPartition)
+		}
+	}
+}
+
+// plan checks the moves of a rebalance. It also checks that each bucket's replicas are consistent
+// with the bucket's move.
+func (c *checker) plan(r *catalog.Rebalance) {
+	for i := range r.Moves {
+		m := &r.Moves[i]
+		if i > 0 && r.Moves[i-1].Bucket.Compare(m.Bucket) >= 0 {
+			c.failf("I12: %s of rebalance %s is not after %s", m.Bucket, r.ID, r.Moves[i-1].Bucket)
+		}
+		if len(m.To) == 0 || len(m.From) == 0 || slices.Equal(m.From, m.To) {
+			c.failf("I12: move of %s from %v to %v changes nothing", m.Bucket, m.From, m.To)
+		}
+		_, replicas, ok := c.s.Bucket(m.Bucket)
+		if r.Status != catalog.RebalanceRunning || !ok || m.Bucket.Compare(r.Rollback.V.Next) < 0 {
+			continue
+		}
+		if !slices.Equal(replicas, m.From) && !moveInProgress(m, replicas) && !slices.Equal(replicas, m.To) {
+			c.failf("I12: %s has replicas %v during its move from %v to %v", m.Bucket, replicas, m.From, m.To)
+		}
+	}
+}
+
+// movedAway checks the records of replicas that are waiting to be deleted.
+func (c *checker) movedAway() {
+	s := c.s
+	for k, d := range s.droppedBuckets.all {
+		ref := droppedBucket(d)
+		scan(c, ref, d)
+		c.key(catalog.ObjectDropped, k, bucketKey(ref))
+		_, replicas, ok := s.Bucket(ref)
+		if !d.Bucket.Set || !ok && !s.purging.has(d.Table) || len(d.Pending) == 0 {
+			c.failf("I13: invalid deletion record for %s (bucket exists: %v, pending servers: %v)", ref, ok, d.Pending)
+		}
+		for _, p := range d.Pending {
+			if slices.Contains(replicas, p.Server) {
+				c.failf("I13: server %d has a pending deletion for %s but is among its replicas %v", p.Server, ref, replicas)
+			}
+		}
+	}
+}
+
+// sessions compares the index of session keys with the given keys, which come from a full scan.
+func (c *checker) sessions(held map[catalog.ClientID][]string) {
+	s := c.s
+	if len(held) != s.sessions.len() || len(held) > MaxSessions {
+		c.failf("I17: %d sessions own keys, %d are indexed, limit %d", len(held), s.sessions.len(), MaxSessions)
+	}
+	for id, keys := range s.sessions.all {
+		if !slices.Equal(keys, held[id]) || len(keys) > maxSessionKeys || !s.clients.has(id) {
+			c.failf("I17: session %d (exists: %t) owns keys %q, but the index has %q", id, s.clients.has(id), held[id], keys)
+		}
+	}
+}
+
+func (c *checker) clients() {
+	s := c.s
+	for id, v := range s.clients.all {
+		scan(c, id, v)
+		if id != v.ID || id == 0 || id >= s.cluster.NextClient {
+			c.failf("I6: client %d is indexed under %d; the next client ID is %d", v.ID, id, s.cluster.NextClient)
+		}
+		if v.TTL < catalog.MinClientTTL || v.TTL > catalog.ClientTTL {
+			c.failf("I6: client %d has a TTL of %d ms, want %d to %d", id, v.TTL, catalog.MinClientTTL, catalog.ClientTTL)
+		}
+		if v.ZooKeeper() != s.znodes.sessions.has(id) {
+			c.failf("I10: client %d is wrongly indexed as a ZooKeeper session, or is missing from that index", id)
+		}
+		for seq, r := range v.results.all {
+			scanned := c.hasher.result(id, seq, &r.Result)
+			if c.hash += scanned; r.hash != scanned {
+				c.failf("I11: hash of result %d of client %d is %016x, but a scan computed %016x", seq, id, r.hash, scanned)
+			}
+			if seq <= v.Watermark || seq-v.Watermark > catalog.ClientWindow {
+				c.failf("I10: client %d has a stored result for sequence %d, which is outside the window above its watermark %d",
+					id, seq, v.Watermark)
+			}
+		}
+	}
+}
+
+// stored checks the RemoteStorage rows of tables and partitions.
+func (c *checker) stored() {
+	s := c.s
+	for k, r := range s.stored.all {
+		c.hash += c.hasher.stored(r)
+		c.key(catalog.ObjectRemoteStorage, k, remoteStorageKey(r))
+		t, ok := s.tableIDs.get(r.Table)
+		if !ok {
+			c.failf("I14: table %d has snapshots, but does not exist", r.Table)
+			continue
+		}
+		count := int32(0) // a partitioned table has no buckets itself
+		if t.Partitioned() == r.Partition.Set {
+			var err *catalog.Error
+			if count, err = s.countOf(t, r.Partition); err != nil {
+				c.failf("I14: snapshots of a partition: %w", err)
+				continue
+			}
+		} else if r.Partition.Set {
+			c.failf("I14: partition %d has snapshots, but table %s is not partitioned", r.Partition.V, t.Path)
+		}
+		if r.Partition.Set && r.Lake != (catalog.LakeSnapshot{}) {
+			c.failf("I14: partition %d has lake snapshot %d, which only a table may have", r.Partition.V, r.Lake.ID)
+		}
+		for _, n := range []int{len(r.Offsets), len(r.Snapshots)} {
+			if n != 0 && n != int(count) {
+				c.failf("I14: offsets or snapshots cover %d buckets, but %s has %d", n, t.Path, count)
+			}
+		}
+		for i, list := range r.Snapshots {
+			for j := range list {
+				if j > 0 && list[j].ID <= list[j-1].ID || j == maxSnapshots {
+					c.failf("I14: snapshot %d of bucket %d of %s is out of order or exceeds the limit (position %d, previous ID %d)",
+						list[j].ID, i, t.Path, j,
+						list[max(0, j-1)].ID)
+				}
+			}
+		}
+	}
+}
+
+// principals checks the access control list.
+func (c *checker) principals() {
+	s := c.s
+	for name, p := range s.principals.all {
+		scan(c, name, p)
+		c.key(catalog.ObjectPrincipal, name, p.Name)
+		if len(p.Permissions) == 0 {
+			c.failf("I16: principal %s has no permissions", name)
+		}
+		for i, r := range p.Permissions {
+			if err := checkPermission(name, r); err != nil {
+				c.failf("I16: permission %s of principal %s: %s", r, name, err.Message)
+			}
+			if i > 0 && comparePermissions(p.Permissions[i-1], r) >= 0 {
+				c.failf("I16: permission %s of principal %s is out of order after %s", r, name, p.Permissions[i-1])
+			}
+		}
+		for i, t := range p.Tokens {
+			if len(t.Hash) != catalog.TokenHashBytes || i > 0 && bytes.Compare(p.Tokens[i-1].Hash, t.Hash) >= 0 {
+				c.failf("I16: token %s of principal %s is out of order, or its hash size %d is wrong", t.ID(), name, len(t.Hash))
+			}
+		}
+	}
+	if s.AuthorizationEnabled() && !slices.ContainsFunc(slices.Collect(s.Principals()), operates) {
+		c.failf("I16: none of the %d principals is an operator", s.principals.len())
+	}
+}

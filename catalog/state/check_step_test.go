@@ -1,0 +1,182 @@
+package state
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+// checkStep verifies the invariants that relate the states before and after a command: I1, I3, I6,
+// I9, I14 and I18. Both states must belong to the same history. It scans both in full.
+func checkStep(before, after *State) error {
+	c := stepChecker{before: before, after: after}
+	c.counters()
+	c.clocks()
+	before.tableIDs.all(func(id catalog.TableID, t *catalog.Table) bool {
+		if n, ok := after.tableIDs.get(id); ok && n != t {
+			c.table(t, n)
+		}
+		return true
+	})
+	before.partIDs.all(func(id catalog.PartitionID, p *catalog.Partition) bool {
+		if q, ok := after.partIDs.get(id); ok && (q != p || p.Legacy) {
+			c.partition(p, q)
+		}
+		return true
+	})
+	c.reused()
+	c.newBuckets()
+	before.stored.all(func(k string, r *catalog.RemoteStorage) bool {
+		if n, ok := after.stored.get(k); ok && n != r {
+			c.stored(r, n)
+		}
+		return true
+	})
+	return errors.Join(c.errs...)
+}
+
+type stepChecker struct {
+	before, after *State
+	errs          []error
+}
+
+func (c *stepChecker) failf(format string, args ...any) {
+	if len(c.errs) < maxViolations {
+		c.errs = append(c.errs, fmt.Errorf(format, args...))
+	}
+}
+
+func (c *stepChecker) counters() {
+	a, b := &c.before.cluster, &c.after.cluster
+	if b.NextTable < a.NextTable || b.NextPartition < a.NextPartition || b.NextClient < a.NextClient {
+		c.failf("I6: a counter decreased: %d %d %d to %d %d %d", a.NextTable, a.NextPartition, a.NextClient, b.NextTable,
+			b.NextPartition, b.NextClient)
+	}
+	c.before.counters.all(func(name string, v *catalog.Counter) bool {
+		if n, ok := c.after.counters.get(name); !ok || n.Next < v.Next {
+			c.failf("I6: counter %s at %d decreased or was removed", name, v.Next)
+		}
+		return true
+	})
+}
+
+func (c *stepChecker) clocks() {
+	a, b := &c.before.cluster, &c.after.cluster
+	if a.Incarnation == b.Incarnation {
+		want := catalog.CoordinatorEpoch(0)
+		if b.Term != a.Term {
+			want = 1
+		}
+		if b.Term < a.Term || b.Coordinator-a.Coordinator != want {
+			c.failf("I9: coordinator epoch went from %d to %d between terms %d and %d", a.Coordinator,
+				b.Coordinator, a.Term, b.Term)
+		}
+	}
+	if c.after.revision < c.before.revision || b.Lease < a.Lease || b.Wall < a.Wall && b.Held() == 0 {
+		c.failf("I9: the revision or a clock decreased: %d %+v to %d %+v", c.before.revision, a.Clocks,
+			c.after.revision, b.Clocks)
+	}
+}
+
+// table compares a table before and after one command.
+func (c *stepChecker) table(t, n *catalog.Table) {
+	switch {
+	case n.Epoch == t.Epoch && n.Buckets == t.Buckets && n.LegacyCount == t.LegacyCount:
+	case n.Epoch == t.Epoch+1 && n.Buckets != t.Buckets:
+		want := t.LegacyCount
+		if t.Epoch == 0 {
+			want = catalog.Some(t.Buckets)
+		}
+		if n.LegacyCount != want {
+			c.failf("I1: the legacy count of table %s went from %v to %v at layout epoch %d, want %v", t.Path, t.LegacyCount,
+				n.LegacyCount, n.Epoch, want)
+		}
+	default:
+		c.failf("I3: table %s went from epoch %d with %d buckets, legacy count %v, to %d with %d, %v",
+			t.Path, t.Epoch, t.Buckets, t.LegacyCount, n.Epoch, n.Buckets, n.LegacyCount)
+	}
+}
+
+func (c *stepChecker) partition(p, q *catalog.Partition) {
+	t, _ := c.before.tableIDs.get(p.Table)
+	u, ok := c.after.tableIDs.get(q.Table)
+	if !ok || t == nil {
+		return // Check already verifies I7
+	}
+	was, err1 := catalog.EffectiveCount(t, p)
+	is, err2 := catalog.EffectiveCount(u, q)
+	if was != is || (err1 == nil) != (err2 == nil) {
+		c.failf("I1: partition %d '%s' went from %d to %d buckets", p.ID, p.Name, was, is)
+	}
+	if q.Table != p.Table || q.Name != p.Name || q.Epoch != p.Epoch || q.Legacy != p.Legacy ||
+		q.CreateRevision != p.CreateRevision {
+		c.failf("I6: ID %d went from partition '%s' of table %d to '%s' of table %d",
+			p.ID, p.Name, p.Table, q.Name, q.Table)
+	}
+}
+
+// newBuckets checks the buckets that were assigned replicas for the first time.
+func (c *stepChecker) newBuckets() {
+	c.after.eachBucket(func(ref catalog.BucketRef, s catalog.BucketState, replicas []catalog.ServerID) {
+		if _, _, ok := c.before.Bucket(ref); ok {
+			return
+		}
+		t, _ := c.after.TableByID(ref.Table)
+		if len(s.ISR) < minISR(t, len(replicas), c.after.sharedStorage()) || s.Leader != s.ISR[0] ||
+			len(s.Standby) > 0 && !slices.Contains(s.ISR, s.Standby[0]) {
+			c.failf("I18: new %s has replicas %v and state %+v", ref, replicas, s)
+		}
+		for _, id := range replicas {
+			v, ok := c.after.Server(id)
+			if !ok || v.Tag == catalog.PermanentOffline || assignable(v) != slices.Contains(s.ISR, id) {
+				c.failf("I18: new %s with ISR %v has a replica on server %+v", ref, s.ISR, v)
+			}
+		}
+	})
+}
+
+// The stored method checks that snapshot IDs never decrease.
+func (c *stepChecker) stored(r, n *catalog.RemoteStorage) {
+	if n.Lake.ID < r.Lake.ID {
+		c.failf("I14: the lake snapshot of table %d decreased from %d to %d", r.Table, r.Lake.ID, n.Lake.ID)
+	}
+	for i := range r.Snapshots {
+		was, had := newestSnapshot(r, i)
+		if is, has := newestSnapshot(n, i); had && (!has || is < was) {
+			c.failf("I14: snapshot %d of bucket %d of table %d was removed without a newer one", was, i, r.Table)
+		}
+	}
+}
+
+// The reused method reports new rows whose IDs had already been allocated. An import is allowed to
+// use any ID that was unallocated when the import started.
+func (c *stepChecker) reused() {
+	table, part := c.before.cluster.NextTable, c.before.cluster.NextPartition
+	c.before.imports.all(func(_ string, i *catalog.Import) bool {
+		table, part = min(table, i.BaseTable), min(part, i.BasePartition)
+		return true
+	})
+	c.after.tableIDs.all(func(id catalog.TableID, t *catalog.Table) bool {
+		if id < table && !c.before.tableIDs.has(id) {
+			c.failf("I6: ID %d of table %s was reused", id, t.Path)
+		}
+		return true
+	})
+	c.after.partIDs.all(func(id catalog.PartitionID, p *catalog.Partition) bool {
+		if id < part && !c.before.partIDs.has(id) {
+			c.failf("I6: ID %d of partition '%s' was reused", id, p.Name)
+		}
+		return true
+	})
+}
+
+// newestSnapshot returns the highest snapshot ID of a bucket, or false if the bucket has no snapshots.
+func newestSnapshot(r *catalog.RemoteStorage, bucket int) (catalog.SnapshotID, bool) {
+	if bucket >= len(r.Snapshots) || len(r.Snapshots[bucket]) == 0 {
+		return 0, false
+	}
+	list := r.Snapshots[bucket]
+	return list[len(list)-1].ID, true
+}

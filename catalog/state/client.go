@@ -1,0 +1,326 @@
+package state
+
+import (
+	"cmp"
+	"iter"
+	"slices"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/rowhash"
+)
+
+// These constants are the limits for clients and sessions.
+const (
+	// MaxClients is the maximum number of client records, excluding ZooKeeper sessions.
+	MaxClients = 10_000
+	// MaxSessions limits the number of clients that own session keys, so that half of MaxClients
+	// remains for other clients. maxSessionKeys limits the number of keys per session, because a
+	// single command must delete all of a session's keys.
+	MaxSessions    = MaxClients / 2
+	maxSessionKeys = maxTxn
+)
+
+// Client is the record of a registered client. It also serves as a session: keys can be attached to
+// it, and are deleted atomically with the record.
+type Client struct {
+	ID catalog.ClientID
+	// Watermark is the sequence number up to which the client has acknowledged all results.
+	Watermark uint64
+	// ActiveTime and ActiveRevision are the lease clock time and the revision of the client's last
+	// command or renewal.
+	ActiveTime     catalog.Millis
+	ActiveRevision catalog.Revision
+	// Name is the name that the client registered with.
+	Name string
+	// TTL is the time, on the lease clock, after which an inactive client expires.
+	TTL catalog.Millis
+	// Owner is the principal that registered the client. It is empty if authentication is disabled.
+	Owner string
+	// Account is the Envelope.Account that the client's results, keys and znodes count toward.
+	Account string
+	// PasswordHash is only set for a ZooKeeper session. Parts holds the data of an incomplete
+	// write, which the session has sent in WriteZnodesPart commands. Reserved is the
+	// WriteZnodesPart.Reserve of that write.
+	PasswordHash []byte
+	Parts        [][]byte `hash:"-"`
+	Reserved     uint32
+	partsHash    uint64 // cached, because every renewal hashes the record
+	// results holds the stored results for sequence numbers above the watermark.
+	results tree[uint64, *storedResult]
+	gen     uint64 // generation of the owning transaction, which may modify the record in place
+	hashed         // the hash excludes the results, which are hashed individually
+}
+
+// storedResult is an immutable result with its cached hash.
+type storedResult struct {
+	catalog.Result
+	hash uint64
+}
+
+// Results returns an iterator over the client's sequences and their stored results, in
+// sequence order.
+func (c *Client) Results() iter.Seq2[uint64, catalog.Result] {
+	return func(yield func(uint64, catalog.Result) bool) {
+		c.results.all(func(seq uint64, r *storedResult) bool { return yield(seq, r.Result) })
+	}
+}
+
+// Result returns the stored result of a sequence number that the client has not acknowledged yet.
+func (c *Client) Result(sequence uint64) (catalog.Result, bool) {
+	r, ok := c.results.get(sequence)
+	if !ok {
+		return catalog.Result{}, false
+	}
+	return r.Result, true
+}
+
+// admit deduplicates a command (Raft dissertation, section 6.3). For a new command, it returns the
+// client record in which to store the result. For a retry, it returns the stored result. Errors
+// from admit are not stored in the client record.
+func (tx *Txn) admit(env Envelope) (client *Client, known *catalog.Result, err *catalog.Error) {
+	if env.Client == 0 {
+		if env.Sequence != 0 || env.Ack != 0 {
+			return nil, nil, reject(catalog.ErrInvalidArgument,
+				"sequence %d and ack %d of client 0 must both be 0", env.Sequence, env.Ack)
+		}
+		return nil, nil, nil
+	}
+	c, ok := tx.ownClient(env.Client)
+	if !ok {
+		return nil, nil, reject(catalog.ErrSessionExpired, "client %d is not registered or has expired", env.Client)
+	}
+	if c.ZooKeeper() && env.Actor != ZooKeeperActor {
+		return nil, nil, reject(
+			catalog.ErrInvalidArgument,
+			"client %d is a ZooKeeper session and cannot be used with this API",
+			env.Client,
+		)
+	}
+	if env.Sequence == 0 {
+		return nil, nil, reject(catalog.ErrInvalidArgument, "sequence number of client %d is 0, want at least 1", env.Client)
+	}
+	c = tx.touch(c, env)
+	if env.Sequence <= c.Watermark {
+		return nil, nil, &catalog.Error{
+			Code: catalog.ErrAlreadyAcknowledged, Current: c.Watermark,
+			Message: "sequence " + utoa(env.Sequence) + " of client " + utoa(uint64(env.Client)) +
+				" is at or below its watermark " + utoa(c.Watermark),
+		}
+	}
+	if r, ok := c.results.get(env.Sequence); ok {
+		return nil, &r.Result, nil
+	}
+	if env.Sequence-c.Watermark > catalog.ClientWindow {
+		return nil, nil, &catalog.Error{
+			Code: catalog.ErrBusy, Limit: catalog.ClientWindow, Size: env.Sequence - c.Watermark,
+			Message: "sequence " + utoa(env.Sequence) + " of client " + utoa(uint64(env.Client)) + " is more than " +
+				utoa(catalog.ClientWindow) + " above its watermark " + utoa(c.Watermark),
+		}
+	}
+	if err := cmp.Or(c.checkOrder(env.Sequence), tx.s.checkResultBudget(c, env.Sequence)); err != nil {
+		return nil, nil, err
+	}
+	return c, nil, nil
+}
+
+// ownClient returns a client record. It returns false if the record does not exist, or if the
+// record belongs to another principal and the sender is not an operator. The ownership check is
+// needed because client IDs are sequential and easy to guess.
+func (tx *Txn) ownClient(id catalog.ClientID) (*Client, bool) {
+	c, ok := tx.s.clients.get(id)
+	if !ok || c.Owner == "" || c.Owner == tx.actor || !tx.s.AuthorizationEnabled() {
+		return c, ok
+	}
+	p, _ := tx.s.principals.get(tx.actor)
+	return c, p.Allows(catalog.Operator, catalog.AllDatabases)
+}
+
+// touch updates a client's activity and watermark. It returns the transaction's own copy of the
+// record.
+func (tx *Txn) touch(c *Client, env Envelope) *Client {
+	if c.gen != tx.s.gen {
+		own := *c
+		own.gen = tx.s.gen
+		c = &own
+		tx.s.clients.set(tx.s.gen, c.ID, c)
+	}
+	tx.s.hash -= *rowhash.Of(c)
+	c.ActiveTime, c.ActiveRevision = tx.s.cluster.Lease, tx.rev
+	if env.Ack > c.Watermark {
+		tx.forget(c, env.Ack)
+		c.Watermark = env.Ack
+	}
+	*rowhash.Of(c) = tx.hash.row(c)
+	tx.s.hash += *rowhash.Of(c)
+	return c
+}
+
+// updateClient modifies a record in place. The record must have been returned by touch.
+func (tx *Txn) updateClient(c *Client, modify func(*Client)) {
+	old := *c
+	modify(c)
+	account(tx, &old, c)
+}
+
+// forget deletes the client's stored results up to the given sequence number.
+func (tx *Txn) forget(c *Client, upTo uint64) {
+	for {
+		seq, r, ok := c.results.first()
+		if !ok || seq > upTo {
+			return
+		}
+		tx.s.hash -= r.hash
+		tx.addWork(tx.s.usage.addResult(tx.s.gen, c, &r.Result, -1))
+		c.results.delete(tx.s.gen, seq)
+	}
+}
+
+// record stores the result of an executed command.
+func (tx *Txn) record(c *Client, seq uint64, r catalog.Result) {
+	stored := &storedResult{Result: r}
+	stored.hash = tx.hash.result(c.ID, seq, &stored.Result)
+	tx.s.hash += stored.hash
+	tx.s.usage.addResult(tx.s.gen, c, &stored.Result, 1)
+	c.results.set(tx.s.gen, seq, stored)
+}
+
+func (tx *Txn) registerClient(c catalog.RegisterClient) (catalog.Result, *catalog.Error) {
+	c.TTL = cmp.Or(c.TTL, catalog.ClientTTL)
+	if err := checkClient(c.Name, c.TTL); err != nil {
+		return catalog.Result{}, err
+	}
+	if tx.s.clients.len()-tx.s.znodes.sessions.len() >= MaxClients {
+		tx.evictClients(MaxClients / 100)
+	}
+	id := tx.addClient(&Client{Name: c.Name, TTL: c.TTL, Owner: tx.actor, Account: tx.account})
+	return catalog.Result{Changed: true, IDs: []catalog.IDRange{{First: uint64(id), Count: 1}}}, nil
+}
+
+func checkClient(name string, ttl catalog.Millis) *catalog.Error {
+	if ttl < catalog.MinClientTTL || ttl > catalog.ClientTTL {
+		return reject(
+			catalog.ErrInvalidArgument,
+			"client TTL %d ms is out of range %d..%d ms",
+			ttl,
+			catalog.MinClientTTL,
+			catalog.ClientTTL,
+		)
+	}
+	return checkString("client name", name, maxNameBytes)
+}
+
+// addClient assigns the next ID to a new record, marks the record as active, and stores it.
+func (tx *Txn) addClient(c *Client) catalog.ClientID {
+	c.ID, c.ActiveTime, c.ActiveRevision = tx.s.cluster.NextClient, tx.s.cluster.Lease, tx.rev
+	tx.s.cluster.NextClient++
+	tx.putClient(c)
+	return c.ID
+}
+
+func (tx *Txn) putClient(c *Client) {
+	c.gen = tx.s.gen
+	c.setParts(c.Parts, c.Reserved)
+	account(tx, nil, c)
+	tx.s.clients.set(tx.s.gen, c.ID, c)
+	if c.ZooKeeper() {
+		tx.s.znodes.sessions.set(tx.s.gen, c.ID, 0)
+	}
+}
+
+// evictClients removes n clients. It starts with the account that has the most clients and
+// removes that account's least recently active clients, so that one account cannot displace the
+// others. Evicting in batches avoids a full scan for every registration. Sessions that own keys are
+// kept; MaxSessions guarantees that there are enough other clients to evict.
+func (tx *Txn) evictClients(n int) {
+	all, count := make([]*Client, 0, tx.s.clients.len()), map[string]int{}
+	for _, c := range tx.s.clients.all {
+		if !tx.s.sessions.has(c.ID) && !c.ZooKeeper() {
+			all = append(all, c)
+			count[c.Account]++
+		}
+	}
+	slices.SortFunc(all, func(a, b *Client) int {
+		return cmp.Or(cmp.Compare(count[b.Account], count[a.Account]), cmp.Compare(a.ActiveRevision, b.ActiveRevision),
+			cmp.Compare(a.ID, b.ID))
+	})
+	tx.addWork(int64(tx.s.clients.len()) * 256)
+	for _, c := range all[:n] {
+		tx.deleteClient(c)
+	}
+}
+
+func (tx *Txn) unregisterClient(c catalog.UnregisterClient) (catalog.Result, *catalog.Error) {
+	row, ok := tx.ownClient(c.ID)
+	switch {
+	case ok:
+		tx.deleteClient(row)
+	case row != nil:
+		return catalog.Result{}, catalog.SessionExpired(c.ID)
+	}
+	return catalog.Result{Changed: ok}, nil
+}
+
+// ClientActivity identifies a client and its last activity as seen by the proposer.
+type ClientActivity struct {
+	ID             catalog.ClientID
+	ActiveRevision catalog.Revision
+}
+
+// ExpireClients removes clients and their session keys. It skips a client that has been active
+// since the given revision, or whose TTL has not elapsed. It stops after one step of work.
+type ExpireClients struct{ Clients []ClientActivity }
+
+func (tx *Txn) expireClients(c ExpireClients) (catalog.Result, *catalog.Error) {
+	var r catalog.Result
+	for _, a := range c.Clients {
+		row, ok := tx.s.clients.get(a.ID)
+		if !ok || row.ActiveRevision != a.ActiveRevision || tx.s.cluster.Lease-row.ActiveTime < row.TTL {
+			continue
+		}
+		r.Changed = true
+		if tx.deleteClient(row); tx.stepDone() {
+			break
+		}
+	}
+	return r, nil
+}
+
+// deleteClient removes a client record, together with the client's session keys and ephemeral
+// znodes.
+func (tx *Txn) deleteClient(c *Client) {
+	if c.ZooKeeper() {
+		tx.closeZooKeeperSession(c)
+	}
+	keys, _ := tx.s.sessions.get(c.ID)
+	for _, k := range keys {
+		v, _ := tx.s.kv.get(k)
+		tx.deleteKeyValue(v)
+	}
+	for _, r := range c.results.all {
+		tx.s.hash -= r.hash
+		tx.addWork(tx.s.usage.addResult(tx.s.gen, c, &r.Result, -1))
+	}
+	account(tx, c, nil)
+	tx.s.clients.delete(tx.s.gen, c.ID)
+}
+
+func (tx *Txn) cancelWrite(c catalog.CancelWrite) (catalog.Result, *catalog.Error) {
+	tx.discardParts()
+	if c.Rejection.Code != catalog.Done {
+		return catalog.Result{}, &c.Rejection
+	}
+	return catalog.Result{}, reject(catalog.ErrCanceled, "the write was canceled before it was executed")
+}
+
+// ExpiredClients returns the clients that have been inactive for their TTL, up to the given limit.
+func (s *State) ExpiredClients(now catalog.Millis, limit int) (due []ClientActivity) {
+	for c := range s.Clients() {
+		if now-c.ActiveTime >= c.TTL {
+			due = append(due, ClientActivity{ID: c.ID, ActiveRevision: c.ActiveRevision})
+		}
+		if len(due) >= limit {
+			break
+		}
+	}
+	return due
+}

@@ -1,0 +1,106 @@
+package state
+
+import "github.com/stavedb/stave/catalog"
+
+// NewTerm starts a leader's term. The leader serves no requests until this command is applied.
+// Repeating the command in the same term has no effect. Result.Epoch is the coordinator epoch.
+type NewTerm struct {
+	Term   uint64
+	Leader string
+}
+
+func (tx *Txn) newTerm(c NewTerm) (catalog.Result, *catalog.Error) {
+	cl := &tx.s.cluster
+	if c.Term <= cl.Term {
+		return catalog.Result{Epoch: uint64(max(cl.Coordinator, 0))}, nil
+	}
+	if err := checkString("leader", c.Leader, maxNameBytes); err != nil {
+		return catalog.Result{}, err
+	}
+	before := tx.clusterRow()
+	cl.Term, cl.Leader = c.Term, c.Leader
+	cl.Coordinator++
+	tx.s.restore = nil // a leader change aborts any restore in progress
+	tx.change(before, tx.clusterRow())
+	return catalog.Result{Changed: true, Epoch: uint64(cl.Coordinator)}, nil
+}
+
+// ActivateIncarnation starts a new incarnation. The cluster's first ActivateIncarnation also sets
+// the cluster ID.
+type ActivateIncarnation struct {
+	ClusterID   string
+	Incarnation catalog.Incarnation
+	// Level is the initial feature level of a new cluster.
+	Level catalog.FeatureLevel
+}
+
+func (tx *Txn) activateIncarnation(c ActivateIncarnation) (catalog.Result, *catalog.Error) {
+	cl := &tx.s.cluster
+	if c.Incarnation == cl.Incarnation && !c.Incarnation.IsZero() {
+		return catalog.Result{}, nil
+	}
+	if c.Incarnation.Number <= cl.Incarnation.Number {
+		return catalog.Result{}, conflict(cl.Incarnation.Number,
+			"incarnation number %d must be higher than the current %d", c.Incarnation.Number, cl.Incarnation.Number)
+	}
+	if cl.ID != "" && c.ClusterID != "" && c.ClusterID != cl.ID {
+		return catalog.Result{}, reject(
+			catalog.ErrInvalidArgument,
+			"cluster ID %q differs from the current %q",
+			c.ClusterID,
+			cl.ID,
+		)
+	}
+	if err := checkString("cluster ID", c.ClusterID, maxNameBytes); err != nil {
+		return catalog.Result{}, err
+	}
+	before := tx.clusterRow()
+	cl.Incarnation = c.Incarnation
+	cl.NextClient = max(cl.NextClient, firstClient(c.Incarnation))
+	if cl.ID == "" {
+		cl.ID = c.ClusterID
+	}
+	cl.Level = max(cl.Level, c.Level)
+	tx.change(before, tx.clusterRow())
+	return catalog.Result{Changed: true}, nil
+}
+
+// Allows returns nil if cmd may enter the log. It returns ErrUnsupportedCommandVersion if the
+// cluster has not reached the [RequiredLevel] of cmd, because a member that runs an older version
+// could not apply the entry and would stop. The level never decreases, so a command that is allowed
+// stays allowed.
+func (s *State) Allows(cmd catalog.Command) *catalog.Error {
+	level, err := RequiredLevel(cmd)
+	if err == nil && level > max(s.cluster.Level, catalog.FirstLevel) {
+		return reject(catalog.ErrUnsupportedCommandVersion,
+			"command %s needs feature level %d, the cluster is at %d; upgrade all members first", cmd.Kind(),
+			level, s.cluster.Level)
+	}
+	return err
+}
+
+// Checksum marks a position in the log at which replicas compare their state hashes.
+type Checksum struct{}
+
+// checksum does not change the state. The FSM records the state hash at this command's revision.
+func (*Txn) checksum(Checksum) (catalog.Result, *catalog.Error) { return catalog.Result{}, nil }
+
+// SetFeatureLevel raises the cluster's feature level. The level never decreases.
+type SetFeatureLevel struct{ Level catalog.FeatureLevel }
+
+func (tx *Txn) setFeatureLevel(c SetFeatureLevel) (catalog.Result, *catalog.Error) {
+	cl := &tx.s.cluster
+	if c.Level <= cl.Level {
+		return catalog.Result{}, nil
+	}
+	for _, m := range tx.s.members.all {
+		if m.Level < c.Level {
+			return catalog.Result{}, reject(catalog.ErrUnsupportedCommandVersion,
+				"member %s announced feature level %d, below %d", m.NodeID, m.Level, c.Level)
+		}
+	}
+	before := tx.clusterRow()
+	cl.Level = c.Level
+	tx.change(before, tx.clusterRow())
+	return catalog.Result{Changed: true}, nil
+}

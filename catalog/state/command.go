@@ -1,0 +1,230 @@
+//nolint:revive // the Kind methods are documented on the interface
+package state
+
+import (
+	"reflect"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/codec"
+)
+
+// Envelope is the metadata that the proposer adds to a command. It is replicated with the command.
+type Envelope struct {
+	// Client and Sequence identify the command for exactly-once execution. If Client is 0, the
+	// command is not deduplicated, and Sequence and Ack must be 0.
+	Client   catalog.ClientID
+	Sequence uint64
+	// Ack is the client's watermark: the client has received the results of all sequence numbers up
+	// to Ack.
+	Ack uint64
+	// Fence, if set, identifies the leader's term in which the command was proposed. If a new term
+	// has started by the time the command is applied, the command is rejected with ErrFenced.
+	Fence catalog.Opt[Fence]
+	// Lease and Wall are the proposer's lease clock and wall clock.
+	Lease, Wall catalog.Millis
+	// Actor is the principal that sent the command. It may be empty.
+	Actor string
+	// Account identifies whose share of the cluster's resources the command uses, such as the host
+	// of an anonymous client. If it is empty, the actor is the account.
+	Account string
+}
+
+// Fence identifies one leader's term within one incarnation.
+type Fence struct {
+	Incarnation uint64
+	Coordinator catalog.CoordinatorEpoch
+}
+
+// commandFlags are the properties of a command kind. The zero value is the safe default: the
+// command is internal, and it is rolled back if it exceeds a quota.
+type commandFlags uint8
+
+const (
+	// The public flag marks commands that clients and embedding applications may submit. All other
+	// commands can only be proposed by a node.
+	public commandFlags = 1 << iota
+	// quotaPrechecked marks commands that call State.checkQuota before they write. Checking first
+	// is faster than a rollback, and rejects a large command before it allocates much memory.
+	quotaPrechecked
+	// quotaExempt marks commands that must succeed even when the quota is exhausted: deletions,
+	// renewals, failovers, and commands sent by operators and nodes.
+	quotaExempt
+)
+
+// commandSpec describes one command kind.
+type commandSpec struct {
+	typ   reflect.Type
+	flags commandFlags
+	// level is the feature level that introduced the kind. Zero means FirstLevel.
+	level  catalog.FeatureLevel
+	apply  func(*Txn, catalog.Command) (catalog.Result, *catalog.Error)
+	create func(fill func(any) error) (catalog.Command, error)
+}
+
+// The command table is indexed by kind and by Go type. It does not change after init.
+var (
+	commands       [256]commandSpec
+	commandsByType = map[reflect.Type]*commandSpec{}
+)
+
+// define adds command type T to the command table.
+func define[T catalog.Command](apply func(*Txn, T) (catalog.Result, *catalog.Error), flags commandFlags) *commandSpec {
+	var zero T
+	spec := &commands[zero.Kind()]
+	*spec = commandSpec{
+		typ:   reflect.TypeFor[T](),
+		flags: flags,
+		apply: func(tx *Txn, cmd catalog.Command) (catalog.Result, *catalog.Error) {
+			return apply(tx, cmd.(T)) //nolint:errcheck // State.Allows has checked the type
+		},
+		create: func(fill func(any) error) (catalog.Command, error) {
+			var cmd T
+			err := fill(&cmd)
+			return cmd, err
+		},
+	}
+	commandsByType[spec.typ] = spec
+	return spec
+}
+
+// The command table cannot be built in a variable initializer, because the apply functions refer to
+// the table.
+func init() {
+	define((*Txn).newTerm, quotaExempt)
+	define((*Txn).activateIncarnation, quotaExempt)
+	define((*Txn).setLimits, public|quotaExempt)
+	define((*Txn).setFeatureLevel, quotaExempt)
+	define((*Txn).checksum, quotaExempt)
+	define((*Txn).announceMember, quotaExempt)
+	define((*Txn).forgetMember, quotaExempt)
+	define((*Txn).beginRestore, quotaExempt)
+	define((*Txn).restorePart, quotaPrechecked)
+	define((*Txn).commitRestore, quotaExempt)
+	define((*Txn).abortRestore, quotaExempt)
+	define((*Txn).setMemberSettings, public|quotaExempt)
+	define((*Txn).createDatabase, public)
+	define((*Txn).alterDatabase, public)
+	define((*Txn).dropDatabase, public|quotaExempt)
+	define((*Txn).createTable, public)
+	define((*Txn).alterTable, public)
+	define((*Txn).rescaleTable, public)
+	define((*Txn).dropTable, public|quotaExempt)
+	define((*Txn).createPartitions, public|quotaPrechecked)
+	define((*Txn).dropPartitions, public|quotaExempt)
+	define((*Txn).importBatch, public)
+	define((*Txn).registerServer, public|quotaPrechecked)
+	define((*Txn).renewLeases, quotaExempt)
+	define((*Txn).expireServers, quotaExempt)
+	define((*Txn).unregisterServer, public|quotaExempt)
+	define((*Txn).tagServer, public|quotaExempt)
+	define((*Txn).assignPending, public|quotaPrechecked)
+	define((*Txn).adjustISR, public|quotaExempt)
+	define((*Txn).electLeaders, public|quotaExempt)
+	define((*Txn).reassign, public|quotaExempt)
+	define((*Txn).startRebalance, public|quotaExempt)
+	define((*Txn).stepRebalance, quotaExempt)
+	define((*Txn).cancelRebalance, public|quotaExempt)
+	define((*Txn).ackDeletion, public|quotaExempt)
+	define((*Txn).purgeDropped, quotaExempt)
+	define((*Txn).stepFailover, quotaExempt)
+	define((*Txn).reportLogs, public|quotaExempt)
+	define((*Txn).registerClient, public|quotaExempt)
+	define((*Txn).expireClients, quotaExempt)
+	define((*Txn).unregisterClient, public|quotaExempt)
+	define((*Txn).cancelWrite, public|quotaExempt)
+	define((*Txn).putKV, public|quotaPrechecked)
+	define((*Txn).deleteKV, public|quotaExempt)
+	define((*Txn).txnKV, public|quotaPrechecked)
+	define((*Txn).allocateIDs, public)
+	define((*Txn).commitSnapshots, public)
+	define((*Txn).commitLakeSnapshot, public)
+	define((*Txn).grant, public|quotaExempt)
+	define((*Txn).revoke, public|quotaExempt)
+	define((*Txn).addToken, public|quotaExempt)
+	define((*Txn).attachSession, public|quotaExempt)
+	define((*Txn).writeZnodes, public|quotaPrechecked)
+	define((*Txn).writeZnodesPart, public|quotaPrechecked)
+	define((*Txn).expireZnodes, quotaExempt)
+	define((*Txn).importZnodes, public)
+}
+
+func (NewTerm) Kind() catalog.Kind             { return catalog.KindNewTerm }
+func (ActivateIncarnation) Kind() catalog.Kind { return catalog.KindActivateIncarnation }
+func (SetFeatureLevel) Kind() catalog.Kind     { return catalog.KindSetFeatureLevel }
+func (Checksum) Kind() catalog.Kind            { return catalog.KindChecksum }
+func (AnnounceMember) Kind() catalog.Kind      { return catalog.KindAnnounceMember }
+func (ForgetMember) Kind() catalog.Kind        { return catalog.KindForgetMember }
+func (BeginRestore) Kind() catalog.Kind        { return catalog.KindBeginRestore }
+func (RestorePart) Kind() catalog.Kind         { return catalog.KindRestorePart }
+func (CommitRestore) Kind() catalog.Kind       { return catalog.KindCommitRestore }
+func (AbortRestore) Kind() catalog.Kind        { return catalog.KindAbortRestore }
+func (RenewLeases) Kind() catalog.Kind         { return catalog.KindRenewLeases }
+func (ExpireServers) Kind() catalog.Kind       { return catalog.KindExpireServers }
+func (StepRebalance) Kind() catalog.Kind       { return catalog.KindStepRebalance }
+func (PurgeDropped) Kind() catalog.Kind        { return catalog.KindPurgeDropped }
+func (StepFailover) Kind() catalog.Kind        { return catalog.KindStepFailover }
+func (ExpireClients) Kind() catalog.Kind       { return catalog.KindExpireClients }
+func (AttachSession) Kind() catalog.Kind       { return catalog.KindAttachSession }
+func (WriteZnodes) Kind() catalog.Kind         { return catalog.KindWriteZnodes }
+func (WriteZnodesPart) Kind() catalog.Kind     { return catalog.KindWriteZnodesPart }
+func (ExpireZnodes) Kind() catalog.Kind        { return catalog.KindExpireZnodes }
+
+// kindGroup returns the first kind of the block that k belongs to.
+func kindGroup(k catalog.Kind) catalog.Kind { return k &^ 0xf }
+
+// KnownKind reports whether this binary supports the kind.
+func KnownKind(k catalog.Kind) bool { return commands[k].apply != nil }
+
+// IsPublic reports whether clients and embedding applications may submit cmd. It returns false for
+// the commands that only a node proposes. It also returns false for any type that is not a command
+// of this package, such as a pointer to a command.
+func IsPublic(cmd catalog.Command) bool {
+	spec, ok := commandsByType[reflect.TypeOf(cmd)]
+	return ok && spec.flags&public != 0
+}
+
+// IsControl reports whether cmd manages the cluster, its tablet servers or its permissions. The
+// leader gives such commands priority.
+func IsControl(cmd catalog.Command) bool {
+	if _, ok := commandsByType[reflect.TypeOf(cmd)]; !ok {
+		return false
+	}
+	group := kindGroup(cmd.Kind())
+	return group == catalog.KindNewTerm || group == catalog.KindRegisterServer || group == catalog.KindGrant
+}
+
+// Kinds returns all known kinds in ascending order. The caller owns the slice.
+func Kinds() (out []catalog.Kind) {
+	for k := range commands {
+		if KnownKind(catalog.Kind(k)) {
+			out = append(out, catalog.Kind(k))
+		}
+	}
+	return out
+}
+
+// NewCommand returns a command of the given kind. It calls the fill function with a pointer to a
+// zero value of the command's type, so that the caller can populate the command. It returns any
+// error from that function, or ErrUnknownCommand if the kind is unknown.
+func NewCommand(kind catalog.Kind, fill func(ptr any) error) (catalog.Command, error) {
+	if !KnownKind(kind) {
+		return nil, reject(catalog.ErrUnknownCommand, "unknown command %s", kind)
+	}
+	return commands[kind].create(fill)
+}
+
+// RequiredLevel returns the feature level that a cluster needs to apply cmd. The command's kind and
+// each of its nonzero fields were introduced at some level, and the result is the highest of those
+// levels. A field that is added to a command after the first release must be tagged with its level,
+// as in `since:"2"`.
+//
+// RequiredLevel returns an error with code ErrUnknownCommand unless cmd is one of this package's
+// commands and is passed by value.
+func RequiredLevel(cmd catalog.Command) (catalog.FeatureLevel, *catalog.Error) {
+	spec, ok := commandsByType[reflect.TypeOf(cmd)]
+	if !ok {
+		return 0, reject(catalog.ErrUnknownCommand,
+			"unsupported command type %T: want a command of package catalog, passed by value", cmd)
+	}
+	return max(spec.level, catalog.FeatureLevel(codec.Version(cmd))), nil
+}

@@ -1,0 +1,97 @@
+package state
+
+import (
+	"slices"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+func (tx *Txn) createDatabase(c catalog.CreateDatabase) (catalog.Result, *catalog.Error) {
+	if err := asError(catalog.CheckDatabaseName(c.Name)); err != nil {
+		return catalog.Result{}, err
+	}
+	if tx.s.databases.has(c.Name) {
+		if c.IfNotExists {
+			return catalog.Result{}, nil
+		}
+		return catalog.Result{}, reject(catalog.ErrDatabaseAlreadyExist, "database %s already exists", c.Name)
+	}
+	if err := checkString("comment", c.Comment, maxComment); err != nil {
+		return catalog.Result{}, err
+	}
+	props, err := sortedProperties("properties", c.Properties)
+	if err != nil {
+		return catalog.Result{}, err
+	}
+	now := tx.s.cluster.Wall
+	tx.putDatabase(nil, &catalog.Database{
+		Name: c.Name, Comment: c.Comment, Properties: props, CreateTime: now, UpdateTime: now,
+		CreateRevision: tx.rev, Revision: tx.rev,
+	})
+	return catalog.Result{Changed: true}, nil
+}
+
+func (tx *Txn) alterDatabase(c catalog.AlterDatabase) (catalog.Result, *catalog.Error) {
+	d, ok := tx.s.databases.get(c.Name)
+	if !ok {
+		if c.IfExists {
+			return catalog.Result{}, nil
+		}
+		return catalog.Result{}, reject(catalog.ErrDatabaseNotExist, "database %s does not exist", c.Name)
+	}
+	if c.ExpectedRevision.Set && c.ExpectedRevision.V != d.Revision {
+		return catalog.Result{}, conflict(uint64(d.Revision),
+			"database %s is at revision %d, expected %d", c.Name, d.Revision, c.ExpectedRevision.V)
+	}
+	tx.addWork(sizeOf(d)) // its properties are compared, even if nothing changes
+	props, err := alterProperties(d.Properties, c.Set, c.Reset)
+	if err != nil {
+		return catalog.Result{}, err
+	}
+	comment := c.Comment.Or(d.Comment)
+	if err := checkString("comment", comment, maxComment); err != nil {
+		return catalog.Result{}, err
+	}
+	if comment == d.Comment && slices.Equal(props, d.Properties) {
+		return catalog.Result{}, nil
+	}
+	n := *d
+	n.Comment, n.Properties, n.UpdateTime, n.Revision = comment, props, tx.s.cluster.Wall, tx.rev
+	tx.putDatabase(d, &n)
+	return catalog.Result{Changed: true}, nil
+}
+
+func (tx *Txn) dropDatabase(c catalog.DropDatabase) (catalog.Result, *catalog.Error) {
+	d, ok := tx.s.databases.get(c.Name)
+	if !ok {
+		if c.IfExists {
+			return catalog.Result{}, nil
+		}
+		return catalog.Result{}, reject(catalog.ErrDatabaseNotExist, "database %s does not exist", c.Name)
+	}
+	var tables []*catalog.Table
+	count := ""
+	for t := range tx.s.Tables(c.Name) {
+		if tx.addWork(readRowWork); tx.stepDone() {
+			count = "more than " // these tables already exceed maxAtomicWork
+			break
+		}
+		tables = append(tables, t)
+	}
+	if len(tables) > 0 && !c.Cascade {
+		return catalog.Result{}, reject(
+			catalog.ErrDatabaseNotEmpty,
+			"database %s has %s%d tables",
+			c.Name,
+			count,
+			len(tables),
+		)
+	}
+	if err := tx.atomically(len(tables), "tables", func(i int) { tx.removeTable(tables[i]) }); err != nil {
+		return catalog.Result{}, rejectLimit(catalog.ErrTooLarge, err.Limit, err.Size,
+			"database %s has %s%d tables, but one command can only drop %d of them; drop the tables first",
+			c.Name, count, err.Size, err.Limit)
+	}
+	tx.deleteDatabase(d)
+	return catalog.Result{Changed: true}, nil
+}

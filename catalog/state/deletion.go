@@ -1,0 +1,185 @@
+package state
+
+import (
+	"iter"
+	"slices"
+	"strings"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+func (tx *Txn) ackDeletion(c catalog.AckDeletion) (catalog.Result, *catalog.Error) {
+	if n := len(c.Objects); n < 1 || n > catalog.MaxBucketChanges*16 {
+		return catalog.Result{}, rejectLimit(catalog.ErrInvalidArgument, catalog.MaxBucketChanges*16, uint64(n),
+			"request has %d deletions, want 1..%d", n, catalog.MaxBucketChanges*16)
+	}
+	if err := tx.checkCaller(c.Server, c.Incarnation); err != nil {
+		return catalog.Result{}, err
+	}
+	err := tx.atomically(len(c.Objects), "deletions", func(i int) { tx.acknowledge(c.Server, c.Objects[i]) })
+	return catalog.Result{Changed: len(tx.changes) > 0}, err
+}
+
+// acknowledge removes a server from the pending list of a drop record. If the server reports a
+// failed deletion, it stays in the list until it has reported maxDeletionTries failures.
+func (tx *Txn) acknowledge(server catalog.ServerID, o catalog.DeletionAck) {
+	d, ok := tx.s.droppedRecord(o)
+	if !ok || d.Table != o.Table {
+		return
+	}
+	i, ok := slices.BinarySearchFunc(d.Pending, server, func(p catalog.PendingDeletion, id catalog.ServerID) int {
+		return int(p.Server) - int(id)
+	})
+	if !ok {
+		return
+	}
+	n := *d
+	n.Pending, n.Revision = slices.Clone(d.Pending), tx.rev
+	if n.Pending[i].Attempts++; !o.Failed || n.Pending[i].Attempts >= maxDeletionTries {
+		n.Pending = slices.Delete(n.Pending, i, i+1)
+	}
+	tx.putPending(d, &n)
+}
+
+func (s *State) droppedRecord(o catalog.DeletionAck) (*catalog.DroppedObject, bool) {
+	switch {
+	case o.Bucket.Set:
+		return s.droppedBuckets.get(bucketKey(catalog.BucketRef{Table: o.Table, Partition: o.Partition, Bucket: o.Bucket.V}))
+	case o.Partition.Set:
+		return s.droppedParts.get(o.Partition.V)
+	}
+	return s.droppedTables.get(o.Table)
+}
+
+// putPending writes a drop record after its list of pending servers has changed. If the record is
+// for a single bucket and the list is now empty, the record is deleted.
+func (tx *Txn) putPending(old, d *catalog.DroppedObject) {
+	if len(d.Pending) > 0 {
+		tx.putDropped(old, d)
+		return
+	}
+	if d.Pending = nil; d.Bucket.Set {
+		tx.deleteDropped(old)
+		return
+	}
+	tx.putDropped(old, d)
+}
+
+// maxDeletionTries is the number of attempts to delete a replica, as in Fluss.
+const maxDeletionTries = 5
+
+// droppedBucket returns the bucket that the drop record refers to. The record's Bucket field must be set.
+func droppedBucket(d *catalog.DroppedObject) catalog.BucketRef {
+	return catalog.BucketRef{Table: d.Table, Partition: d.Partition, Bucket: d.Bucket.V}
+}
+
+// movedAway records that the given servers must delete their replicas of a bucket. It skips
+// unregistered servers, which cannot delete anything.
+func (tx *Txn) movedAway(ref catalog.BucketRef, ids []catalog.ServerID) {
+	ids = filter(ids, tx.s.servers.has)
+	if len(ids) == 0 {
+		return
+	}
+	old, _ := tx.s.droppedBuckets.get(bucketKey(ref))
+	holders := make(map[catalog.ServerID]bool, len(ids))
+	for _, id := range ids {
+		holders[id] = true
+	}
+	var d catalog.DroppedObject
+	if old != nil {
+		d = *old
+		for _, p := range old.Pending {
+			delete(holders, p.Server)
+		}
+	} else {
+		d = tx.movedRecord(ref)
+	}
+	d.Pending = append(pendingOf(holders), d.Pending...)
+	slices.SortFunc(d.Pending, func(a, b catalog.PendingDeletion) int { return int(a.Server) - int(b.Server) })
+	d.DropTime, d.Revision = tx.s.cluster.Wall, tx.rev
+	tx.putDropped(old, &d)
+}
+
+func (tx *Txn) movedRecord(ref catalog.BucketRef) catalog.DroppedObject {
+	t, _ := tx.s.tableIDs.get(ref.Table)
+	d := catalog.DroppedObject{
+		Table:     t.ID,
+		Partition: ref.Partition,
+		Bucket:    catalog.Some(ref.Bucket),
+		Path:      t.Path,
+		Buckets:   t.Buckets,
+		Epoch:     t.Epoch,
+	}
+	if ref.Partition.Set {
+		p, _ := tx.s.partIDs.get(ref.Partition.V)
+		d.Name, d.Epoch = p.Name, p.Epoch
+		d.Buckets, _ = catalog.EffectiveCount(t, p) //nolint:errcheck // a placed partition always has a count
+	}
+	return d
+}
+
+// The regained method cancels the pending deletions of a bucket's replicas on the given servers. It
+// is called when the bucket has been assigned to those servers again.
+func (tx *Txn) regained(ref catalog.BucketRef, ids []catalog.ServerID) {
+	old, ok := tx.s.droppedBuckets.get(bucketKey(ref))
+	if !ok {
+		return
+	}
+	tx.dropPending(old, func(id catalog.ServerID) bool { return slices.Contains(ids, id) })
+}
+
+// dropPending removes the selected servers from a drop record's list of pending deletions.
+func (tx *Txn) dropPending(old *catalog.DroppedObject, gone func(catalog.ServerID) bool) {
+	n := *old
+	n.Pending = slices.DeleteFunc(
+		slices.Clone(old.Pending),
+		func(p catalog.PendingDeletion) bool { return gone(p.Server) },
+	)
+	if len(n.Pending) == len(old.Pending) {
+		return
+	}
+	n.Revision = tx.rev
+	tx.putPending(old, &n)
+}
+
+// movedRecords returns an iterator over the drop records for replicas that were moved to other
+// servers. The key prefix selects a table or partition.
+func (s *State) movedRecords(prefix string) iter.Seq[*catalog.DroppedObject] {
+	return func(yield func(*catalog.DroppedObject) bool) {
+		s.droppedBuckets.ascend(prefix, func(k string, d *catalog.DroppedObject) bool {
+			return strings.HasPrefix(k, prefix) && yield(d)
+		})
+	}
+}
+
+// absorb is called when a partition or an unpartitioned table is removed. It deletes the drop
+// records of the object's individual buckets. Each server that still has a pending deletion in those
+// records is added to the holders set, unless the set is nil.
+func (tx *Txn) absorb(holders map[catalog.ServerID]bool, t catalog.TableID, p catalog.Opt[catalog.PartitionID]) {
+	if tx.s.droppedBuckets.len() == 0 {
+		return
+	}
+	for _, d := range slices.Collect(tx.s.movedRecords(string(objectKey(t, p)))) {
+		if holders != nil {
+			tx.addPending(holders, d)
+		}
+		tx.deleteDropped(d)
+	}
+}
+
+// serverForgotten removes an unregistered server from the records of moved replicas, because that
+// server will never delete its replicas. It stops after one step. The remaining records wait for
+// PurgeDropped, like those of tables and partitions.
+func (tx *Txn) serverForgotten(id catalog.ServerID) {
+	var records []*catalog.DroppedObject
+	for d := range tx.s.DroppedBuckets() {
+		if tx.stepDone() {
+			break
+		}
+		tx.addWork(sizeOf(d))
+		records = append(records, d)
+	}
+	for _, d := range records {
+		tx.dropPending(d, func(s catalog.ServerID) bool { return s == id })
+	}
+}

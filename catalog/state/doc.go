@@ -1,0 +1,49 @@
+// Package state is Stave's state machine: an immutable state, and the rules by which the commands
+// of package catalog change it. It is deterministic. It does no I/O, reads no clock and uses no
+// randomness. A feature's rules are in the file that has the same name as its types in package catalog.
+//
+// One goroutine applies commands through a [Txn]. Any number of goroutines can read the published
+// states without locks:
+//
+//	tx := st.Begin()
+//	cmd := catalog.RescaleTable{Table: "shop.orders", Buckets: 8}
+//	result, event := tx.Apply(revision, envelope, cmd)
+//	st = tx.Publish()
+//
+// This package is not stable: its API may change in any release.
+//
+// # Invariants
+//
+// [State.Check] verifies these with a full scan. Tests verify those that relate two states.
+//
+//	I1   The effective bucket count of a partition never changes.
+//	I2   A placement is absent or has one entry per bucket.
+//	I3   Each rescale that changes the bucket count increments the layout epoch by 1.
+//	I4   A partition's epoch and count are in its table's history, unless it was imported.
+//	I5   A partition has no count of its own if and only if it is a legacy partition.
+//	I6   IDs are below their counters, which never decrease, and are never reused.
+//	I7   A partition's table exists, and a table's database exists.
+//	I8   A bucket's leader is in the ISR, which is empty if there is no leader. In-sync,
+//	     eligible and suspect replicas are disjoint subsets of the distinct replicas. The
+//	     last two exist only while the ISR is smaller than its minimum.
+//	I9   Within an incarnation, the coordinator epoch increases by 1 for each Raft term
+//	     with a leader. The revision and the lease clock never decrease.
+//	I10  Counters and secondary indexes agree with a full scan.
+//	I11  The rolling hash and usage agree with a full scan.
+//	I12  The moves of a rebalance are sorted and have distinct buckets. While it runs, a
+//	     bucket has its old replicas, its new replicas, or both, until it is rolled back.
+//	I13  The record of a moved replica refers to an existing bucket, whose table may be
+//	     dropped. It lists only servers that are not its replicas. The last acknowledged
+//	     deletion removes the record.
+//	I14  A RemoteStorage row belongs to an existing table or partition and has the same
+//	     bucket count. Snapshot IDs increase.
+//	I15  Bucket counts of dropped partitions are kept only while their table has a
+//	     historical partition.
+//	I16  A principal has at least one permission. Its permissions and tokens are sorted
+//	     and distinct. If there are principals, at least one is an operator.
+//	I17  The session of a key exists. Sessions and their keys are within their limits.
+//	I18  The ISR of a new bucket has at least the minimum size, on servers that are live,
+//	     not draining and not tagged. No replica is on a permanent-offline server.
+//	I19  A znode has a valid path, and its parent exists. An ephemeral znode has no
+//	     children, and its ZooKeeper session exists or was closed.
+package state

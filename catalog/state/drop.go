@@ -1,0 +1,356 @@
+package state
+
+import (
+	"iter"
+	"math"
+	"slices"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+func (tx *Txn) dropTable(c catalog.DropTable) (catalog.Result, *catalog.Error) {
+	t, err := tx.findTable(c.Table, c.TableID)
+	if err != nil {
+		if c.IfExists && err.Code == catalog.ErrTableNotExist {
+			return catalog.Result{}, nil
+		}
+		return catalog.Result{}, err
+	}
+	tx.removeTable(t)
+	return catalog.Result{Changed: true, IDs: []catalog.IDRange{{First: uint64(t.ID), Count: 1}}}, nil
+}
+
+// removeTable removes a table if the rest of the step is enough for its partitions. Otherwise, it
+// marks the table as dropped.
+func (tx *Txn) removeTable(t *catalog.Table) {
+	if t.Importing() {
+		tx.leaveImport(t)
+	}
+	holders, size := tx.survey(t)
+	tx.putDropped(nil, &catalog.DroppedObject{
+		Table: t.ID, Path: t.Path, Buckets: t.Buckets, Epoch: t.Epoch, DropTime: tx.s.cluster.Wall, Revision: tx.rev,
+		Pending: pendingOf(holders),
+	})
+	if tx.s.PartitionCount(t.ID) > 0 && tx.work+size > stepBytes {
+		n := *t
+		n.Dropped, n.Import, n.Revision, n.UpdateTime = true, catalog.ImportID{}, tx.rev, tx.s.cluster.Wall
+		tx.putTable(t, &n)
+		return
+	}
+	tx.purgeTable(t, math.MaxInt, math.MaxInt64)
+}
+
+// survey returns the servers that must delete replicas of a table, and the size of the rows that
+// depend on the table. It does not count far beyond one step.
+//
+// If the table is too large to scan, survey returns all servers. A server that has no replica of the
+// table acknowledges the deletion like any other.
+func (tx *Txn) survey(t *catalog.Table) (holders map[catalog.ServerID]bool, size int64) {
+	holders = map[catalog.ServerID]bool{}
+	tx.addHolders(holders, t.Placement)
+	complete := true
+	// The visit function counts a row, and reports whether to continue. Once the table is known to be
+	// large, the only reason to continue is that later rows may add servers.
+	visit := func(row catalog.Object, moreServers bool) bool {
+		size += sizeOf(row)
+		tx.addWork(readRowWork)
+		if size > stepBytes && !moreServers {
+			return false
+		}
+		complete = complete && !(moreServers && t.Partitioned() && tx.stepDone())
+		return complete
+	}
+	if set, ok := tx.s.parts.get(t.ID); ok {
+		for _, p := range set.byName.all {
+			if tx.addHolders(holders, p.Placement); len(holders) < tx.s.servers.len() {
+				tx.addWork(readBucketWork * int64(p.Placement.Len()))
+			}
+			if !visit(p, set.unplaced.len() < set.byName.len() && len(holders) < tx.s.servers.len()) {
+				break
+			}
+		}
+	}
+	for d := range tx.s.movedRecords(tablePrefix(t.ID)) {
+		tx.addPending(holders, d)
+		if !visit(d, len(holders) < tx.s.servers.len()) {
+			break
+		}
+	}
+	for r := range tx.s.RemoteStorageOf(t.ID) {
+		if tx.addWork(int64(len(r.Snapshots))); !visit(r, false) {
+			break
+		}
+	}
+	if !complete {
+		for id := range tx.s.servers.all {
+			holders[id] = true
+		}
+	}
+	tx.addWork(readRowWork * int64(len(holders)))
+	return holders, size
+}
+
+// purgeTable removes partitions of a dropped table in name order, until it has removed the given
+// number or the command has done the given work. It removes the table with its last partition, and
+// returns the number of partitions that it removed.
+func (tx *Txn) purgeTable(t *catalog.Table, count int, work int64) (n int) {
+	for ; tx.s.PartitionCount(t.ID) > 0; n++ {
+		if n == count || tx.work >= work {
+			return n
+		}
+		set, _ := tx.s.parts.get(t.ID)
+		_, p, _ := set.byName.first()
+		tx.absorb(nil, t.ID, catalog.Some(p.ID))
+		tx.deletePartition(p)
+	}
+	tx.absorb(nil, t.ID, catalog.Opt[catalog.PartitionID]{})
+	tx.deleteTable(t)
+	return n
+}
+
+// addHolders adds the servers that host a replica to the set. It skips unregistered servers, which
+// cannot delete their replicas.
+func (tx *Txn) addHolders(holders map[catalog.ServerID]bool, p *catalog.Placement) {
+	if len(holders) == tx.s.servers.len() {
+		return
+	}
+	tx.addWork(readReplicaWork * int64(p.ReplicaCount()))
+	for s := range p.Servers {
+		if !holders[s] && tx.s.servers.has(s) {
+			holders[s] = true
+		}
+	}
+}
+
+// addPending is like addHolders, for the servers that have yet to delete a moved replica.
+func (tx *Txn) addPending(holders map[catalog.ServerID]bool, d *catalog.DroppedObject) {
+	tx.addWork(readReplicaWork * int64(len(d.Pending)))
+	for _, p := range d.Pending {
+		if !holders[p.Server] && tx.s.servers.has(p.Server) {
+			holders[p.Server] = true
+		}
+	}
+}
+
+func pendingOf(holders map[catalog.ServerID]bool) []catalog.PendingDeletion {
+	var out []catalog.PendingDeletion
+	for s := range holders {
+		out = append(out, catalog.PendingDeletion{Server: s})
+	}
+	slices.SortFunc(out, func(a, b catalog.PendingDeletion) int { return int(a.Server) - int(b.Server) })
+	return out
+}
+
+func (tx *Txn) dropPartitions(c catalog.DropPartitions) (catalog.Result, *catalog.Error) {
+	t, err := tx.findTable(c.Table, c.TableID)
+	if err != nil {
+		return catalog.Result{}, err
+	}
+	if err := tx.mutablePartitioned(t); err != nil {
+		return catalog.Result{}, err
+	}
+	victims, err := tx.findPartitions(t, c)
+	if err != nil {
+		return catalog.Result{}, err
+	}
+	var r catalog.Result
+	if t.BoolProperty(catalog.PropHistorical) && slices.ContainsFunc(victims, func(p *catalog.Partition) bool {
+		return p.Name == catalog.HistoricalPartition
+	}) {
+		return catalog.Result{}, reject(
+			catalog.ErrPartitionSpecInvalid,
+			"partition '%s' of table %s cannot be dropped while '%s' is true",
+			catalog.HistoricalPartition,
+			t.Path,
+			catalog.PropHistorical,
+		)
+	}
+	if err := tx.atomically(len(victims), "partitions", func(i int) {
+		tx.dropPartition(t, victims[i])
+		addID(&r, uint64(victims[i].ID))
+		r.Changed = true
+	}); err != nil {
+		return catalog.Result{}, err
+	}
+	return r, nil
+}
+
+// findPartitions returns the partitions that a DropPartitions command refers to, without
+// duplicates.
+func (tx *Txn) findPartitions(t *catalog.Table, c catalog.DropPartitions) ([]*catalog.Partition, *catalog.Error) {
+	n := max(len(c.Specs), len(c.IDs))
+	if n == 0 || n > maxSpecs {
+		return nil, rejectLimit(catalog.ErrInvalidArgument, maxSpecs, uint64(n),
+			"request drops %d partitions, want 1..%d", n, maxSpecs)
+	}
+	if len(c.Specs) > 0 && len(c.IDs) > 0 && len(c.Specs) != len(c.IDs) {
+		return nil, reject(catalog.ErrInvalidArgument, "request has %d partition IDs for %d specs", len(c.IDs), len(c.Specs))
+	}
+	var out []*catalog.Partition
+	seen := make(map[catalog.PartitionID]bool, n)
+	for i := range n {
+		p, err := tx.findPartition(t, c, i)
+		if err != nil {
+			return nil, err
+		}
+		if p != nil && !seen[p.ID] {
+			seen[p.ID] = true
+			out = append(out, p)
+		}
+	}
+	return out, nil
+}
+
+// findPartition returns the i-th partition that the command lists. It returns nil if the partition
+// does not exist and the command allows missing partitions.
+func (tx *Txn) findPartition(t *catalog.Table, c catalog.DropPartitions, i int) (*catalog.Partition, *catalog.Error) {
+	var p *catalog.Partition
+	var what string
+	if len(c.Specs) > 0 {
+		name, err := partitionName(t, c.Specs[i], false)
+		if err != nil {
+			return nil, err
+		}
+		what = qualifiedName(t.PartitionKeys, name)
+		p, _ = tx.s.Partition(t.ID, name)
+	}
+	if len(c.IDs) > 0 {
+		byID, _ := tx.s.partIDs.get(c.IDs[i])
+		if byID != nil && byID.Table != t.ID || len(c.Specs) > 0 && byID != p {
+			byID = nil
+		}
+		p = byID
+		if what == "" {
+			what = utoa(uint64(c.IDs[i]))
+		} else {
+			what += " (ID " + utoa(uint64(c.IDs[i])) + ")"
+		}
+	}
+	if p == nil && !c.IfExists {
+		return nil, reject(catalog.ErrPartitionNotExists, "partition '%s' does not exist for table %s", what, t.Path)
+	}
+	return p, nil
+}
+
+// dropPartition removes one partition and keeps a record of the drop.
+func (tx *Txn) dropPartition(t *catalog.Table, p *catalog.Partition) {
+	tx.addWork(16 * readRowWork)             // the rows are small, but they are in many indexes
+	count, _ := catalog.EffectiveCount(t, p) //nolint:errcheck // a partition without a count is recorded with 0
+	holders := map[catalog.ServerID]bool{}
+	tx.addHolders(holders, p.Placement)
+	tx.absorb(holders, t.ID, catalog.Some(p.ID))
+	tx.deletePartition(p)
+	tx.recordPast(p, count)
+	tx.putDropped(nil, &catalog.DroppedObject{
+		Table: t.ID, Partition: catalog.Some(p.ID), Path: t.Path, Name: p.Name, Buckets: count, Epoch: p.Epoch,
+		DropTime: tx.s.cluster.Wall, Revision: tx.rev, Pending: pendingOf(holders),
+	})
+}
+
+// PurgeDropped removes partitions of dropped tables, starting with the oldest table. It then removes
+// drop records that are no longer needed. It stops after one step, or after Max rows. A record is
+// only removed if its DropTime is either earlier than the Before field or in the future.
+type PurgeDropped struct {
+	Max    uint32
+	Before catalog.Millis
+	// From, if set, is the first drop record to examine; see [State.Forgettable].
+	From catalog.Opt[DropRef]
+}
+
+// DropRef identifies a drop record.
+type DropRef struct {
+	Table     catalog.TableID
+	Partition catalog.Opt[catalog.PartitionID]
+	Bucket    catalog.Opt[catalog.BucketID]
+}
+
+func (tx *Txn) purgeDropped(c PurgeDropped) (catalog.Result, *catalog.Error) {
+	var r catalog.Result
+	left := int(min(c.Max, math.MaxInt32))
+	for left > 0 && tx.s.Purging() && !tx.stepDone() {
+		id, _, _ := tx.s.purging.first()
+		t, _ := tx.s.tableIDs.get(id)
+		left -= tx.purgeTable(t, left, stepBytes)
+		r.Changed = true
+	}
+	if c.Before <= 0 || tx.s.Purging() {
+		return r, nil
+	}
+	var expired []*catalog.DroppedObject
+	forgettable := tx.s.forgettable(c.Before)
+	for d := range tx.s.dropRecords(c.From) {
+		if len(expired) == left || tx.stepDone() {
+			break
+		}
+		if tx.addWork(sizeOf(d)); forgettable(d) {
+			expired = append(expired, d)
+		}
+	}
+	for _, d := range expired {
+		tx.deleteDropped(d)
+	}
+	return catalog.Result{Changed: r.Changed || len(expired) > 0}, nil
+}
+
+// dropRecords returns an iterator over the drop records of partitions, then tables, and then moved
+// replicas. It starts at the given record, if any.
+func (s *State) dropRecords(start catalog.Opt[DropRef]) iter.Seq[*catalog.DroppedObject] {
+	return func(yield func(*catalog.DroppedObject) bool) {
+		from, more := start.V, true
+		visit := func(d *catalog.DroppedObject) bool {
+			more = yield(d)
+			return more
+		}
+		if !start.Set || from.Partition.Set && !from.Bucket.Set {
+			s.droppedParts.ascend(
+				from.Partition.V,
+				func(_ catalog.PartitionID, d *catalog.DroppedObject) bool { return visit(d) },
+			)
+			from = DropRef{}
+		}
+		if more && !from.Bucket.Set {
+			s.droppedTables.ascend(from.Table, func(_ catalog.TableID, d *catalog.DroppedObject) bool { return visit(d) })
+			from = DropRef{}
+		}
+		if more {
+			key := bucketKey(catalog.BucketRef{Table: from.Table, Partition: from.Partition, Bucket: from.Bucket.V})
+			s.droppedBuckets.ascend(key, func(_ string, d *catalog.DroppedObject) bool { return visit(d) })
+		}
+	}
+}
+
+// forgettable returns a function that reports whether a drop record is old enough and no longer
+// needed. A record is needed while a registered server has replicas to delete, while its table has
+// partitions, and while a running import could otherwise reuse its ID.
+func (s *State) forgettable(before catalog.Millis) func(*catalog.DroppedObject) bool {
+	baseTable, basePartition := catalog.TableID(math.MaxUint64), catalog.PartitionID(math.MaxUint64)
+	for _, i := range s.imports.all {
+		baseTable, basePartition = min(baseTable, i.BaseTable), min(basePartition, i.BasePartition)
+	}
+	return func(d *catalog.DroppedObject) bool {
+		// A record with a future timestamp was written while the clock was wrong.
+		if d.DropTime >= before && d.DropTime <= s.cluster.Wall ||
+			slices.ContainsFunc(d.Pending, func(p catalog.PendingDeletion) bool { return s.servers.has(p.Server) }) {
+			return false
+		}
+		if d.Partition.Set {
+			return d.Bucket.Set || d.Table < baseTable && d.Partition.V < basePartition
+		}
+		return d.Bucket.Set || d.Table < baseTable && !s.tableIDs.has(d.Table)
+	}
+}
+
+// Purging reports whether any dropped table still has partitions for PurgeDropped to remove.
+func (s *State) Purging() bool { return s.purging.len() > 0 }
+
+// Forgettable returns the first drop record that a PurgeDropped command with the given cutoff time
+// can delete, if any. It may scan all drop records, so that the command does not have to.
+func (s *State) Forgettable(before catalog.Millis) catalog.Opt[DropRef] {
+	forgettable := s.forgettable(before)
+	for d := range s.dropRecords(catalog.Opt[DropRef]{}) {
+		if before > 0 && forgettable(d) {
+			return catalog.Some(DropRef{d.Table, d.Partition, d.Bucket})
+		}
+	}
+	return catalog.Opt[DropRef]{}
+}

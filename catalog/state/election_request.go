@@ -1,0 +1,177 @@
+package state
+
+import (
+	"slices"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+func (tx *Txn) electLeaders(c catalog.ElectLeaders) (catalog.Result, *catalog.Error) {
+	switch n := len(c.Buckets); {
+	case c.Reason > catalog.ElectBalance:
+		return catalog.Result{}, reject(
+			catalog.ErrInvalidArgument,
+			"unknown election reason %d, want 0..%d",
+			c.Reason,
+			catalog.ElectBalance,
+		)
+	case c.AcceptDataLoss && c.Reason != catalog.ElectReplica:
+		return catalog.Result{}, reject(
+			catalog.ErrInvalidArgument,
+			"data loss can only be accepted when a named replica is elected",
+		)
+	case c.Reason == catalog.ElectControlledShutdown:
+		return tx.shutDownServer(c)
+	case c.Reason == catalog.ElectReplica:
+		return tx.electReplica(c)
+	case c.Server.Set:
+		return catalog.Result{}, reject(catalog.ErrInvalidArgument,
+			"a server can only be specified for a controlled shutdown, or to elect a named replica")
+	case n < 1 || n > catalog.MaxBucketChanges:
+		return catalog.Result{}, rejectLimit(catalog.ErrInvalidArgument, catalog.MaxBucketChanges, uint64(n),
+			"election request has %d buckets, want 1..%d", n, catalog.MaxBucketChanges)
+	}
+	edits := tx.editBuckets()
+	r := catalog.Result{Buckets: make([]catalog.Code, len(c.Buckets))}
+	for i, ref := range c.Buckets {
+		b, code := edits.bucket(ref)
+		switch {
+		case code != catalog.Done:
+			r.Buckets[i] = code
+		case c.Reason == catalog.ElectDefault && b.Leader == catalog.NoServer:
+			r.Buckets[i] = catalog.ErrLeaderNotAvailable
+		case c.Reason == catalog.ElectDefault || b.Leader == b.Replicas[0]:
+		case !slices.Contains(b.ISR, b.Replicas[0]):
+			r.Buckets[i] = catalog.ErrIneligibleReplica
+		case c.Reason == catalog.ElectBalance && tx.s.sharedStorage():
+			b.Yield = true
+			edits.set(ref, b)
+		default:
+			promote(&b.BucketState, b.Replicas[0])
+			b.LeaderEpoch++
+			edits.set(ref, b)
+		}
+	}
+	edits.write()
+	r.Changed = len(tx.changes) > 0
+	return r, nil
+}
+
+// electReplica elects the replica that an operator has named.
+func (tx *Txn) electReplica(c catalog.ElectLeaders) (catalog.Result, *catalog.Error) {
+	if len(c.Buckets) != 1 || !c.Server.Set {
+		return catalog.Result{}, reject(catalog.ErrInvalidArgument,
+			"electing a named replica requires a server and exactly 1 bucket, but the request has %d", len(c.Buckets))
+	}
+	ref, id := c.Buckets[0], c.Server.V
+	b, ok := tx.s.settledBucket(ref)
+	name := tx.s.bucketName(ref)
+	switch {
+	case !ok:
+		return catalog.Result{}, reject(catalog.ErrUnknownTableOrBucket, "%s does not exist or has no replicas yet", name)
+	case !slices.Contains(b.Replicas, id):
+		return catalog.Result{}, reject(catalog.ErrIneligibleReplica,
+			"tablet server %d has no replica of %s; its replicas are %s", id, name, idList(b.Replicas))
+	case b.Leader == id || isComplete(&b.BucketState, id) && tx.s.alive(id):
+	case !tx.s.alive(id):
+		return catalog.Result{}, reject(
+			catalog.ErrIneligibleReplica,
+			"tablet server %d is down or draining; start it first",
+			id,
+		)
+	case b.Leader != catalog.NoServer:
+		return catalog.Result{}, reject(catalog.ErrIneligibleReplica,
+			"tablet server %d is not in sync with server %d, the leader of %s; wait until it has caught up", id, b.Leader, name)
+	case !c.AcceptDataLoss:
+		return catalog.Result{}, because(reject(catalog.ErrIneligibleReplica,
+			"tablet server %d may lack acknowledged rows of %s: %s", id, name, tx.s.leaderlessCause(&b),
+		), catalog.ReasonDataLoss)
+	default:
+		clearRecovery(&b.BucketState)
+	}
+	edits := tx.editBuckets()
+	_, _ = edits.bucket(ref) //nolint:errcheck // it settles the row, and cannot fail for the first bucket
+	if b.Leader != id {
+		promote(&b.BucketState, id)
+		b.LeaderEpoch++
+		edits.set(ref, b)
+	}
+	edits.write()
+	return catalog.Result{Changed: len(tx.changes) > 0, Buckets: []catalog.Code{catalog.Done}}, nil
+}
+
+// shutDownServer starts to move leadership away from a server and to remove the server from the
+// ISRs. The server remains the leader of any bucket that no other server can lead.
+func (tx *Txn) shutDownServer(c catalog.ElectLeaders) (catalog.Result, *catalog.Error) {
+	old, ok := tx.s.servers.get(c.Server.V)
+	if !c.Server.Set || !ok {
+		return catalog.Result{}, reject(catalog.ErrServerNotExist, "tablet server %d is not registered", c.Server.V)
+	}
+	if !old.Live {
+		return catalog.Result{}, noLease(old.ID, old.Incarnation, "has an expired lease")
+	}
+	v := *old
+	if !old.ShuttingDown {
+		v.ShuttingDown, v.Revision = true, tx.rev
+	}
+	restartFailover(&v.Failover)
+	tx.putServer(old, &v, old.ShuttingDown)
+	tx.failOver(v.ID)
+	return catalog.Result{
+		Changed: len(tx.changes) > 0, Count: int32(tx.s.hostedBy(v.ID).leaders), More: tx.s.failing.has(v.ID),
+	}, nil
+}
+
+// LeaderBalancer finds buckets whose leadership should return to the preferred replica. It
+// remembers where it stopped, so that each call does a limited amount of work. The zero value is
+// ready to use. It is not safe for concurrent use.
+type LeaderBalancer struct{ next map[catalog.ServerID]objectID }
+
+const (
+	// balanceDelay is how long a server must have been registered before leadership returns to it.
+	balanceDelay catalog.Millis = 10_000
+	// One call of LeaderBalancer.Next returns about 1/balanceShare of each server's buckets that
+	// are led elsewhere, and at most maxBalanced in total. It examines at most maxBalanceScan rows.
+	balanceShare   = 10
+	maxBalanced    = 4 * catalog.MaxBucketChanges
+	maxBalanceScan = 65_536
+)
+
+// Next returns the next buckets for an ElectBalance election at the given wall clock time. It skips
+// servers that are tagged or have just registered, and returns nothing during a failover.
+func (l *LeaderBalancer) Next(s *State, now catalog.Millis) (out []catalog.BucketRef) {
+	if s.failing.len() > 0 {
+		return nil
+	}
+	next, scan := map[catalog.ServerID]objectID{}, maxBalanceScan
+	for id, v := range s.servers.all {
+		h, age := s.hostedBy(id), now-v.RegisterTime
+		if h.displaced == 0 || !assignable(v) || age >= 0 && age < balanceDelay {
+			continue
+		}
+		want := min(len(out)+(h.displaced+balanceShare-1)/balanceShare, maxBalanced)
+		at, ok := h.objects.next(l.next[id])
+		for ; ok && scan > 0 && len(out) < want; scan-- {
+			ref, p, _ := s.placed(at)
+			for i := 0; i < p.Len() && len(out) < want; i++ {
+				if b := p.Bucket(i); b.Replicas[0] == id && isDisplaced(&b) {
+					ref.Bucket = catalog.BucketID(i)
+					out = append(out, ref)
+				}
+			}
+			if len(out) < want {
+				at, ok = h.objects.next(at + 1)
+			}
+		}
+		if ok {
+			next[id] = at
+		}
+	}
+	l.next = next
+	return out
+}
+
+// isDisplaced reports whether the preferred replica could lead the bucket, but does not.
+func isDisplaced(b *catalog.Bucket) bool {
+	return len(b.Replicas) > 0 && b.Leader != b.Replicas[0] && !b.Yield && slices.Contains(b.ISR, b.Replicas[0])
+}

@@ -1,0 +1,174 @@
+package state
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+const leaderPass = 2
+
+// restartFailover starts the passes again. They continue from the current position, so that a server that
+// fails repeatedly does not keep its last buckets waiting.
+func restartFailover(f *catalog.Failover) { f.Passes, f.Start, f.Wrapped = leaderPass, f.Next, false }
+
+// nextFailover returns the next object to visit. It returns false at the end of a pass.
+func nextFailover(f *catalog.Failover, objects *objectSet) (objectID, bool) {
+	at, ok := objects.next(objectID(f.Next))
+	if !ok && !f.Wrapped {
+		at, ok = objects.next(0)
+		f.Wrapped = true
+	}
+	if !ok || f.Wrapped && at >= objectID(f.Start) {
+		f.Passes, f.Next, f.Wrapped = f.Passes-1, f.Start, false
+		return 0, false
+	}
+	f.Next = uint64(at) + 1
+	return at, true
+}
+
+// The work of a failover step is measured in replicas examined. These constants give the limit per
+// step, which takes about 2 ms, and the cost of finding and of writing a row. A step always
+// completes the row that it has started.
+const (
+	failoverStepWork = 12_288
+	findRowWork      = 4
+	writeRowWork     = 16
+	// settleWork is the work, in the units of [Txn.Work], of settling one replica.
+	settleWork = 16
+)
+
+// StepFailover continues to update the buckets of a server that has expired, registered, started to
+// drain or been abandoned. Servers whose buckets may need leaders take turns, and go first.
+type StepFailover struct{}
+
+func (tx *Txn) stepFailover(StepFailover) (catalog.Result, *catalog.Error) {
+	var due []catalog.ServerID
+	var passes uint8
+	for id, n := range tx.s.failing.all {
+		if n > passes {
+			due, passes = due[:0], n
+		}
+		if n == passes {
+			due = append(due, id)
+		}
+	}
+	if len(due) == 0 {
+		return catalog.Result{}, nil
+	}
+	turn := int(uint64(tx.rev) % uint64(len(due)))
+	tx.failOver(slices.Concat(due[turn:], due[:turn])...)
+	return catalog.Result{Changed: true}, nil
+}
+
+// FailingOver reports whether StepFailover has work to do.
+func (s *State) FailingOver() bool { return s.failing.len() > 0 }
+
+// failOver runs one step of the failover of the given servers.
+func (tx *Txn) failOver(ids ...catalog.ServerID) {
+	work := cmp.Or(tx.stepWork, failoverStepWork)
+	for pass := uint8(leaderPass); pass > 0; pass-- {
+		for _, id := range ids {
+			if n, _ := tx.s.failing.get(id); n == pass && work > 0 {
+				work = tx.runPass(id, work-writeRowWork)
+			}
+		}
+	}
+}
+
+// runPass continues a server's current pass until it ends or the given amount of work is done. It
+// returns the remaining amount.
+func (tx *Txn) runPass(id catalog.ServerID, work int) int {
+	old, _ := tx.s.servers.get(id)
+	v := *old
+	f := &v.Failover
+	for work > 0 {
+		at, ok := nextFailover(f, &tx.s.hostedBy(id).objects)
+		if !ok {
+			break
+		}
+		ref, p, since := tx.s.placed(at)
+		tx.addWork(readRowWork + readReplicaWork*int64(p.Len()))
+		if work -= findRowWork + p.Len(); p == nil || f.Passes == leaderPass && !needsLeader(p, id) {
+			continue
+		}
+		if work -= p.ReplicaCount(); tx.settle(ref, p, since) {
+			work -= writeRowWork
+		}
+	}
+	if f.Passes == 0 && f.Abandoned > f.Registered {
+		tx.serverForgotten(id)
+		tx.deleteServer(old)
+		return work
+	}
+	if f.Passes == 0 {
+		f.Start, f.Next = 0, 0
+	}
+	tx.putServer(old, &v, true)
+	return work
+}
+
+// needsLeader reports whether some bucket has no leader or is led by the given server.
+func needsLeader(p *catalog.Placement, id catalog.ServerID) bool {
+	for i := range p.Len() {
+		if leader, _ := p.Leader(i); leader == id || leader == catalog.NoServer {
+			return true
+		}
+	}
+	return false
+}
+
+// settle updates the placement p of a table or partition that was last written at the given
+// revision. It reports whether the placement changed.
+func (tx *Txn) settle(ref catalog.BucketRef, p *catalog.Placement, since catalog.Revision) bool {
+	e := tx.s.elector(ref.Table)
+	q := tx.settled(&e, p, since)
+	if q != p {
+		tx.setPlacement(ref, q)
+	}
+	return q != p
+}
+
+// settleObject settles the table or partition that contains a bucket. A command must call it before
+// it changes the placement, because the row's new revision marks the whole row as settled.
+func (tx *Txn) settleObject(ref catalog.BucketRef) {
+	if _, p, since := tx.s.placed(objectOf(ref)); p != nil && tx.s.failing.len() > 0 {
+		tx.settle(ref, p, since)
+	}
+}
+
+// The settled method returns a placement with all buckets settled, or p if none changes.
+func (tx *Txn) settled(e *elector, p *catalog.Placement, since catalog.Revision) *catalog.Placement {
+	tx.addWork(settleWork * int64(p.ReplicaCount()))
+	edits := tx.touched[:0]
+	var space [stackServers]catalog.ServerID
+	for i := range p.Len() {
+		if b := p.Unpack(i, space[:0]); e.settled(&b, since) {
+			continue
+		}
+		if b, changed := e.settle(p.Bucket(i), since); changed {
+			b.CoordinatorEpoch = tx.s.cluster.Coordinator
+			edits = append(edits, catalog.BucketEdit{ID: catalog.BucketID(i), Bucket: b})
+		}
+	}
+	if tx.touched = edits; len(edits) == 0 {
+		return p
+	}
+	return p.With(edits)
+}
+
+// settledBucket returns a bucket as a command that changes it would find it.
+func (s *State) settledBucket(ref catalog.BucketRef) (catalog.Bucket, bool) {
+	p, ok := s.bucket(ref)
+	if !ok {
+		return catalog.Bucket{}, false
+	}
+	b := p.Bucket(int(ref.Bucket))
+	if s.failing.len() > 0 {
+		_, _, since := s.placed(objectOf(ref))
+		e := s.elector(ref.Table)
+		b, _ = e.settle(b, since)
+	}
+	return b, true
+}

@@ -1,0 +1,59 @@
+package state
+
+import "github.com/stavedb/stave/catalog"
+
+// MinRecoveryGrace is the minimum default grace period after restoring a snapshot from another
+// cluster. That cluster may have granted locks and leases after the snapshot was taken, and the
+// grace period gives them time to expire.
+const MinRecoveryGrace catalog.Millis = 60_000
+
+func recordGrant(g *catalog.Grace, ttl catalog.Millis) { g.LongestTTL = max(g.LongestTTL, ttl) }
+
+// checkGrace returns an error if the grace period is still active, in which case no lease may be
+// granted.
+func checkGrace(g *catalog.Grace, lease catalog.Millis, what string) *catalog.Error {
+	left := g.Remaining(lease)
+	if left == 0 {
+		return nil
+	}
+	err := reject(
+		catalog.ErrGracePeriod,
+		"%s from before the restore may still be in use; retry in %s",
+		what,
+		duration(left),
+	)
+	err.Current = uint64(left)
+	return err
+}
+
+// graceAfterRestore returns the grace periods that start when the state is replaced by a snapshot.
+// The from argument is the snapshot's cluster row.
+func (s *State) graceAfterRestore(
+	from *catalog.Cluster,
+	override catalog.Opt[catalog.Millis],
+) (sessions, servers catalog.Grace) {
+	var sessionTTL, serverTTL catalog.Millis
+	for id := range s.sessions.all {
+		c, _ := s.clients.get(id)
+		sessionTTL = max(sessionTTL, c.TTL)
+	}
+	for id, owned := range s.znodes.sessions.all {
+		if c, _ := s.clients.get(id); owned > 0 {
+			sessionTTL = max(sessionTTL, c.TTL)
+		}
+	}
+	for v := range s.Servers() {
+		if v.Live {
+			serverTTL = max(serverTTL, v.TTL)
+		}
+	}
+	now := &s.cluster
+	start := func(current, restored catalog.Grace, heldTTL catalog.Millis) catalog.Grace {
+		wait := max(heldTTL, current.Remaining(now.Lease))
+		if from.ID != now.ID { // the snapshot is from another cluster, whose current leases are unknown
+			wait = max(wait, MinRecoveryGrace, restored.LongestTTL, restored.Remaining(from.Lease))
+		}
+		return catalog.Grace{Until: now.Lease + override.Or(wait), LongestTTL: max(current.LongestTTL, restored.LongestTTL)}
+	}
+	return start(now.SessionGrace, from.SessionGrace, sessionTTL), start(now.ServerGrace, from.ServerGrace, serverTTL)
+}

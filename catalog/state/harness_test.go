@@ -1,0 +1,253 @@
+package state
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+// history applies commands one at a time. After each command it verifies that the invariants hold
+// and that a rejection changed nothing. At the end of the test it verifies that no published state
+// was mutated.
+type history struct {
+	t    testing.TB
+	tx   *Txn
+	rev  catalog.Revision
+	env  Envelope
+	last *State
+	kept []keptState
+}
+
+type keptState struct {
+	s    *State
+	hash uint64
+}
+
+func newHistory(t testing.TB) *history {
+	h := &history{t: t, last: New()}
+	h.tx = h.last.Begin()
+	h.env.Wall = 1_000
+	t.Cleanup(func() {
+		for i, k := range h.kept {
+			if err := k.s.Check(); err != nil || k.s.Hash() != k.hash {
+				t.Errorf("published state %d at revision %d was mutated: hash %x, was %x, check %v", i, k.s.Revision(),
+					k.s.Hash(), k.hash, err)
+			}
+		}
+	})
+	return h
+}
+
+// try applies one command and returns its result and event.
+func (h *history) try(cmd catalog.Command) (catalog.Result, *catalog.Event) {
+	h.t.Helper()
+	h.rev++
+	res, ev := h.tx.Apply(h.rev, h.env, cmd)
+	now := h.tx.Publish()
+	if err := errors.Join(now.Check(), checkStep(h.last, now)); err != nil {
+		h.t.Fatalf("invariant violated after %s at revision %d: %v", cmd.Kind(), h.rev, err)
+	}
+	if res.Code != catalog.Done && (ev != nil || res.Changed) {
+		h.t.Fatalf("%s was rejected with %v but changed the state", cmd.Kind(), res.Err())
+	}
+	if len(h.kept) < 200 {
+		h.kept = append(h.kept, keptState{now, now.Hash()})
+	}
+	h.last = now
+	return res, ev
+}
+
+// must applies a command and fails the test unless it succeeds.
+func (h *history) must(cmd catalog.Command) catalog.Result {
+	h.t.Helper()
+	res, _ := h.try(cmd)
+	if err := res.Err(); err != nil {
+		h.t.Fatalf("%s: %v", cmd.Kind(), err)
+	}
+	return res
+}
+
+// mustReject applies a command and checks that it is rejected with the given code and with a
+// message that contains all the given substrings.
+func (h *history) mustReject(code catalog.Code, cmd catalog.Command, texts ...string) catalog.Result {
+	h.t.Helper()
+	hash := h.last.hash
+	res, _ := h.try(cmd)
+	if res.Code != code {
+		h.t.Fatalf("%s: got %v, want %v", cmd.Kind(), res.Err(), code)
+	}
+	for _, s := range texts {
+		if !strings.Contains(res.Message, s) {
+			h.t.Errorf("%s: message %q does not contain %q", cmd.Kind(), res.Message, s)
+		}
+	}
+	if h.env.Client == 0 && h.last.hash != hash {
+		h.t.Errorf("%s was rejected with %v but changed a row", cmd.Kind(), code)
+	}
+	return res
+}
+
+// The unchanged method applies a command and checks that the command succeeds but changes nothing.
+func (h *history) unchanged(cmd catalog.Command) catalog.Result {
+	h.t.Helper()
+	hash := h.last.hash
+	res, ev := h.try(cmd)
+	if res.Code != catalog.Done || res.Changed || ev != nil || h.last.hash != hash {
+		h.t.Errorf("%s: error = %v, changed = %v, event = %v, want success and no change", cmd.Kind(),
+			res.Err(), res.Changed, ev)
+	}
+	return res
+}
+
+func (h *history) table(path string) *catalog.Table {
+	h.t.Helper()
+	t, ok := h.last.Table(path)
+	if !ok {
+		h.t.Fatalf("table %s is missing at revision %d", path, h.rev)
+	}
+	return t
+}
+
+func (h *history) partition(path, name string) *catalog.Partition {
+	h.t.Helper()
+	p, ok := h.last.Partition(h.table(path).ID, name)
+	if !ok {
+		h.t.Fatalf("partition %s of %s is missing at revision %d", name, path, h.rev)
+	}
+	return p
+}
+
+// counts returns the effective bucket count of each partition of a table, by partition name. An
+// unknown count is -1.
+func (h *history) counts(path string) map[string]int32 {
+	h.t.Helper()
+	t, out := h.table(path), map[string]int32{}
+	for p := range h.last.Partitions(t.ID, "") {
+		n, err := catalog.EffectiveCount(t, p)
+		if err != nil {
+			n = -1
+		}
+		out[p.Name] = n
+	}
+	return out
+}
+
+// orders creates the rows that most tests start with: database shop and table shop.orders,
+// partitioned by dt.
+func (h *history) orders(buckets int32) *catalog.Table {
+	h.t.Helper()
+	if _, ok := h.last.Database("shop"); !ok {
+		h.must(catalog.CreateDatabase{Name: "shop"})
+	}
+	h.must(ordersTable("shop.orders", buckets))
+	return h.table("shop.orders")
+}
+
+func ordersTable(path string, buckets int32) catalog.CreateTable {
+	return catalog.CreateTable{
+		Table: path, Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
+		PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, Buckets: catalog.Some(buckets),
+	}
+}
+
+// historicalTable is ordersTable with all properties that historical partitions need.
+func historicalTable(path string, buckets int32, on string) catalog.CreateTable {
+	c := ordersTable(path, buckets)
+	c.Properties = []catalog.Property{
+		{
+			Key:   catalog.PropHistorical,
+			Value: on,
+		},
+		{Key: catalog.PropAutoEnabled, Value: "true"},
+		{Key: catalog.PropLakeEnabled, Value: "true"},
+		{Key: catalog.PropLakeFormat, Value: "paimon"},
+	}
+	return c
+}
+
+func plainTable(path string, buckets int32, props ...catalog.Property) catalog.CreateTable {
+	return catalog.CreateTable{
+		Table: path, Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}}, PrimaryKey: []string{"a"},
+		Buckets: catalog.Some(buckets), Properties: props,
+	}
+}
+
+func dt(values ...string) []catalog.PartitionSpec {
+	out := make([]catalog.PartitionSpec, len(values))
+	for i, v := range values {
+		out[i] = catalog.PartitionSpec{{Key: "dt", Value: v}}
+	}
+	return out
+}
+
+func (h *history) create(path string, values ...string) catalog.Result {
+	h.t.Helper()
+	return h.must(catalog.CreatePartitions{Table: path, Specs: dt(values...)})
+}
+
+func (h *history) servers(ids ...catalog.ServerID) {
+	h.t.Helper()
+	for _, id := range ids {
+		h.must(catalog.RegisterServer{
+			ID: id, DirectoryID: "dir" + itoa(int64(id)), Listeners: []string{"h" + itoa(int64(id)) + ":9123"}, TTL: 10_000,
+		})
+	}
+}
+
+func replication(n int) catalog.Property {
+	return catalog.Property{Key: catalog.PropReplication, Value: itoa(int64(n))}
+}
+
+// incarnation returns the current incarnation of a registered server.
+func (h *history) incarnation(id catalog.ServerID) catalog.ServerIncarnation {
+	h.t.Helper()
+	v, ok := h.last.Server(id)
+	if !ok {
+		h.t.Fatalf("server %d is not registered", id)
+	}
+	return v.Incarnation
+}
+
+func (h *history) firstID(cmd catalog.Command) uint64 {
+	h.t.Helper()
+	res := h.must(cmd)
+	id, ok := res.FirstID()
+	if !ok {
+		h.t.Fatalf("%s returned no ID", cmd.Kind())
+	}
+	return id
+}
+
+// editServer modifies a server record directly, without a command.
+func (h *history) editServer(id catalog.ServerID, change func(*catalog.Server)) {
+	h.t.Helper()
+	v, ok := h.last.Server(id)
+	if !ok {
+		h.t.Fatalf("server %d is missing", id)
+	}
+	n := *v
+	change(&n)
+	h.tx.putServer(v, &n, true)
+	h.last = h.tx.Publish()
+}
+
+// leases returns the current leases of those of the given servers that are registered.
+func (h *history) leases(ids ...catalog.ServerID) (out []catalog.Lease) {
+	for _, id := range ids {
+		if v, ok := h.last.Server(id); ok {
+			out = append(out, catalog.Lease{ID: id, Incarnation: v.Incarnation})
+		}
+	}
+	return out
+}
+
+// restarted returns the registration of a server that returns after a clean shutdown.
+func (h *history) restarted(id catalog.ServerID) catalog.RegisterServer {
+	c := catalog.RegisterServer{ID: id, DirectoryID: dirOf(int(id)), Listeners: []string{"h:1"}, TTL: 10_000, Clean: true}
+	if v, ok := h.last.Server(id); ok {
+		c.DirectoryID, c.Previous, c.Storage = v.DirectoryID, v.Incarnation, v.Storage
+	}
+	return c
+}

@@ -1,0 +1,89 @@
+package state
+
+import (
+	"iter"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+// PastCount returns the bucket count of the partition that was most recently dropped under the
+// given name. It returns false if the count is unknown, or if the table had no historical partition
+// at the time of the drop. It does not allocate.
+func (s *State) PastCount(table catalog.TableID, name string) (int32, bool) {
+	set, ok := s.parts.get(table)
+	if !ok {
+		return 0, false
+	}
+	n, _ := set.past.get(name)
+	return n, n > 0
+}
+
+// PastPartitions returns an iterator over the PastPartition records of a table, in name order.
+func (s *State) PastPartitions(table catalog.TableID) iter.Seq[catalog.PastPartition] {
+	return func(yield func(catalog.PastPartition) bool) {
+		if set, ok := s.parts.get(table); ok {
+			set.past.all(func(name string, n int32) bool {
+				return yield(catalog.PastPartition{Table: table, Name: name, Buckets: n})
+			})
+		}
+	}
+}
+
+// historicalRow returns the row for a new historical partition, or nil if the table does not need
+// one or already has one. It does not modify the state.
+func (tx *Txn) historicalRow(t *catalog.Table) (*catalog.Partition, *catalog.Error) {
+	if !t.BoolProperty(catalog.PropHistorical) {
+		return nil, nil
+	}
+	if _, ok := tx.s.Partition(t.ID, catalog.HistoricalPartition); ok {
+		return nil, nil
+	}
+	limits := tx.s.Limits(t.Database())
+	if err := checkPartitionLimits(t, tx.s.PartitionCount(t.ID)+1, limits); err != nil {
+		return nil, err
+	}
+	place := tx.placer(limits)
+	bytes, err := place.reserve(t, t.Buckets)
+	if err != nil {
+		return nil, err
+	}
+	if err := tx.s.checkQuota(t.Database(), bytes); err != nil {
+		return nil, err
+	}
+	return tx.newPartition(t, catalog.HistoricalPartition, nil), nil
+}
+
+// createHistorical writes the row that historicalRow returned.
+func (tx *Txn) createHistorical(p *catalog.Partition) {
+	if p != nil {
+		tx.s.cluster.NextPartition++
+		tx.putPartition(nil, p)
+	}
+}
+
+// recordPast records the bucket count of a dropped partition if the table has a historical
+// partition. Dropping the historical partition deletes all recorded counts.
+func (tx *Txn) recordPast(p *catalog.Partition, count int32) {
+	set := tx.partitions(p.Table)
+	switch {
+	case p.Name == catalog.HistoricalPartition:
+		tx.s.hash -= set.pastHash
+		tx.charge(p, -set.pastSize)
+		set.past, set.pastHash, set.pastSize = tree[string, int32]{}, 0, 0
+	case set.byName.has(catalog.HistoricalPartition):
+		tx.putPast(set, catalog.PastPartition{Table: p.Table, Name: p.Name, Buckets: count})
+	}
+}
+
+func (tx *Txn) putPast(set *partitionSet, p catalog.PastPartition) {
+	change := tx.hash.row(&p)
+	if old, ok := set.past.get(p.Name); ok {
+		change -= tx.hash.row(&catalog.PastPartition{Table: p.Table, Name: p.Name, Buckets: old})
+	} else {
+		set.pastSize += sizeOf(&p)
+		tx.charge(&p, sizeOf(&p))
+	}
+	set.pastHash += change
+	tx.s.hash += change
+	set.past.set(tx.s.gen, p.Name, p.Buckets)
+}

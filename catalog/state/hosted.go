@@ -1,0 +1,203 @@
+package state
+
+import (
+	"math/bits"
+	"slices"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+// objectID identifies a table or a partition. Tables sort first.
+type objectID uint64
+
+const partitionBit objectID = 1 << 63
+
+func objectOf(ref catalog.BucketRef) objectID {
+	if ref.Partition.Set {
+		return partitionBit | objectID(ref.Partition.V)
+	}
+	return objectID(ref.Table)
+}
+
+// placed returns the first bucket, the placement and the revision of a table or partition. The
+// placement is nil if the object does not exist, or its table was dropped.
+func (s *State) placed(id objectID) (catalog.BucketRef, *catalog.Placement, catalog.Revision) {
+	if id&partitionBit == 0 {
+		if t, ok := s.tableIDs.get(catalog.TableID(id)); ok && !t.Dropped {
+			return catalog.BucketRef{Table: t.ID}, t.Placement, t.Revision
+		}
+	} else if p, ok := s.partIDs.get(catalog.PartitionID(id &^ partitionBit)); ok && !s.purging.has(p.Table) {
+		return catalog.BucketRef{Table: p.Table, Partition: catalog.Some(p.ID)}, p.Placement, p.Revision
+	}
+	return catalog.BucketRef{}, nil, 0
+}
+
+// objectSet is a copy-on-write bitmap of objects. IDs are allocated in sequence, so the word that
+// was last used is kept outside the tree, where it overrides any entry with the same key.
+type objectSet struct {
+	words    tree[objectID, uint64] // keyed by ID / 64
+	key      objectID
+	openWord uint64
+}
+
+// word returns a pointer to the word that contains an object's bit.
+func (s *objectSet) word(gen uint64, id objectID) *uint64 {
+	if id/64 != s.key {
+		if s.openWord == 0 {
+			s.words.delete(gen, s.key)
+		} else {
+			s.words.set(gen, s.key, s.openWord)
+		}
+		s.key = id / 64
+		s.openWord, _ = s.words.get(s.key)
+	}
+	return &s.openWord
+}
+
+// next returns the lowest object in the set that is not below the given one.
+func (s *objectSet) next(from objectID) (id objectID, ok bool) {
+	take := func(key objectID, word uint64) bool {
+		if key == from/64 {
+			word &^= 1<<(from%64) - 1
+		}
+		if first := key*64 + objectID(bits.TrailingZeros64(word)); word != 0 && (!ok || first < id) {
+			id, ok = first, true
+		}
+		return word != 0
+	}
+	if s.key >= from/64 {
+		take(s.key, s.openWord)
+	}
+	s.words.ascend(from/64, func(key objectID, word uint64) bool { return key == s.key || !take(key, word) })
+	return id, ok
+}
+
+// hosted is the index of one server's replicas, which lets a failover ignore all other buckets.
+type hosted struct {
+	gen     uint64
+	objects objectSet
+	hostedCounts
+}
+
+type hostedCounts struct {
+	replicas, leaders int
+	// The sole field counts the buckets of which the server is the only holder, and the displaced
+	// field counts those that it could lead as their preferred replica.
+	sole, displaced int
+}
+
+// count adds a server's replica of a bucket to the counts if sign is 1, and removes it if sign is
+// -1.
+func (c *hostedCounts) count(id catalog.ServerID, b *catalog.Bucket, sign int) {
+	c.replicas += sign
+	if id == b.Leader {
+		c.leaders += sign
+	} else if id == b.Replicas[0] && isDisplaced(b) {
+		c.displaced += sign
+	}
+	if replicaHolders(&b.BucketState) == 1 && holds(&b.BucketState, id) {
+		c.sole += sign
+	}
+}
+
+var nothingHosted hosted
+
+// hostedBy returns the index of a server's replicas. The caller must not modify it.
+func (s *State) hostedBy(id catalog.ServerID) *hosted {
+	if h, ok := s.hosts.get(id); ok {
+		return h
+	}
+	return &nothingHosted
+}
+
+// ownHosted returns a writable index of a server's replicas.
+func (tx *Txn) ownHosted(id catalog.ServerID) *hosted {
+	h := tx.s.hostedBy(id)
+	if h == &nothingHosted || h.gen != tx.s.gen {
+		h = new(*h)
+		h.gen = tx.s.gen
+		tx.s.hosts.set(tx.s.gen, id, h)
+	}
+	return h
+}
+
+// rehost updates the index when the placement of an object is replaced. Either placement may be
+// nil.
+func (tx *Txn) rehost(id objectID, old, p *catalog.Placement) {
+	if old == p {
+		return
+	}
+	var before, after [stackServers]catalog.ServerID
+	if old.Len() == p.Len() && sameReplicas(p, old) {
+		for i := range p.Len() {
+			if old.SameBucket(p, i) {
+				continue
+			}
+			was, b := old.Unpack(i, before[:0]), p.Unpack(i, after[:0])
+			for _, server := range b.Replicas {
+				h := tx.ownHosted(server)
+				h.count(server, &was, -1)
+				h.count(server, &b, 1)
+			}
+		}
+		return
+	}
+	tx.addWork(indexReplicaWork * int64(old.ReplicaCount()+p.ReplicaCount()))
+	for i := range old.Len() {
+		b := old.Unpack(i, before[:0])
+		for _, server := range b.Replicas {
+			h := tx.ownHosted(server)
+			*h.objects.word(tx.s.gen, id) &^= 1 << (id % 64)
+			if h.count(server, &b, -1); h.replicas == 0 {
+				tx.s.hosts.delete(tx.s.gen, server)
+			}
+		}
+	}
+	for i := range p.Len() {
+		b := p.Unpack(i, after[:0])
+		for _, server := range b.Replicas {
+			h := tx.ownHosted(server)
+			*h.objects.word(tx.s.gen, id) |= 1 << (id % 64)
+			h.count(server, &b, 1)
+		}
+	}
+}
+
+// sameReplicas reports whether two placements of equal length have the same replica lists.
+func sameReplicas(p *catalog.Placement, q *catalog.Placement) bool {
+	var a, b [stackServers]catalog.ServerID
+	for i := range p.Len() {
+		if !p.SameBucket(q, i) && !slices.Equal(p.Unpack(i, a[:0]).Replicas, q.Unpack(i, b[:0]).Replicas) {
+			return false
+		}
+	}
+	return true
+}
+
+// hosts compares the index of each server's replicas with a scan.
+func (c *checker) hosts() {
+	s := c.s
+	scanned := New().Begin()
+	for id, t := range s.tableIDs.all {
+		scanned.rehost(objectID(id), nil, t.Placement)
+	}
+	for id, p := range s.partIDs.all {
+		scanned.rehost(partitionBit|objectID(id), nil, p.Placement)
+	}
+	if got, want := s.hosts.len(), scanned.s.hosts.len(); got != want {
+		c.failf("I10: %d servers are indexed as hosting replicas, but a scan found %d", got, want)
+	}
+	for id, want := range scanned.s.hosts.all {
+		got := s.hostedBy(id)
+		if got.hostedCounts != want.hostedCounts {
+			c.failf("I10: server %d has the cached counts %+v, but a scan found %+v", id, got.hostedCounts, want.hostedCounts)
+		}
+		for at, more := objectID(0), true; more; at++ {
+			indexed, ok := got.objects.next(at)
+			if at, more = want.objects.next(at); at != indexed || more != ok {
+				c.failf("I10: the next object of server %d is %#x in the index, but %#x in a scan", id, indexed, at)
+				break
+			}
+		}
+	}
+}

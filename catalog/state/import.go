@@ -1,0 +1,259 @@
+package state
+
+import (
+	"slices"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/rowhash"
+)
+
+// maxImportedID limits the IDs, epochs and versions of imported rows. The cluster's counters
+// continue from the imported values, and the limit keeps them from overflowing.
+const maxImportedID = 1 << 62
+
+// importBatch atomically adds the rows of one batch. It writes each row as soon as the row is
+// validated, because later rows are checked against earlier ones. If a row is rejected,
+// applyMeasured rolls back the earlier writes.
+func (tx *Txn) importBatch(c catalog.ImportBatch) (catalog.Result, *catalog.Error) {
+	rows := len(c.Databases) + len(c.Tables) + len(c.Partitions) + len(c.KeyValues) + len(c.IDCounters)
+	if rows > catalog.MaxImportRows {
+		return catalog.Result{}, rejectLimit(
+			catalog.ErrTooLarge,
+			catalog.MaxImportRows,
+			uint64(rows),
+			"import batch has %d rows, limit %d",
+			rows,
+			catalog.MaxImportRows,
+		)
+	}
+	if c.Import == (catalog.ImportID{}) {
+		return catalog.Result{}, reject(catalog.ErrInvalidArgument, "import ID is empty")
+	}
+	im := importer{tx: tx, c: c, finished: map[catalog.TableID]bool{}}
+	err := im.run()
+	return catalog.Result{Changed: len(tx.changes) > 0, More: err == nil && c.Last && len(im.row.Tables) > 0}, err
+}
+
+type importer struct {
+	tx  *Txn
+	c   catalog.ImportBatch
+	row *catalog.Import // the record of this import
+	old *catalog.Import
+	// position is the 1-based number of the current row in the batch.
+	position uint64
+	// These tables were finished by the batch, and must be removed from the record.
+	finished map[catalog.TableID]bool
+}
+
+func (im *importer) run() *catalog.Error {
+	im.old, _ = im.tx.s.imports.get(im.c.Import.String())
+	im.row = &catalog.Import{
+		ID:            im.c.Import,
+		BaseTable:     im.tx.s.cluster.NextTable,
+		BasePartition: im.tx.s.cluster.NextPartition,
+	}
+	if im.old != nil {
+		*im.row = *im.old
+		im.row.Tables = slices.Clone(im.old.Tables)
+		im.tx.addWork(int64(len(im.row.Tables)))
+	}
+	steps := []func() *catalog.Error{im.databases, im.tables, im.partitions, im.keyValues, im.idCounters}
+	for _, step := range steps {
+		if err := step(); err != nil {
+			err.Row = im.position
+			return err
+		}
+	}
+	if err := im.counters(); err != nil {
+		return err
+	}
+	return im.finish()
+}
+
+func (im *importer) databases() *catalog.Error {
+	for i := range im.c.Databases {
+		im.position++
+		d := im.c.Databases[i]
+		if err := asError(catalog.CheckDatabaseName(d.Name)); err != nil {
+			return err
+		}
+		props, err := sortedProperties("properties", d.Properties)
+		if err != nil {
+			return err
+		}
+		d.Properties = props
+		if have, ok := im.tx.s.databases.get(d.Name); ok {
+			if have.Comment != d.Comment || !slices.Equal(have.Properties, d.Properties) || have.Limits != d.Limits ||
+				have.CreateTime != d.CreateTime {
+				return reject(catalog.ErrDatabaseAlreadyExist, "database %s already exists and differs from the import", d.Name)
+			}
+			continue
+		}
+		if err := checkString("comment", d.Comment, maxComment); err != nil {
+			return err
+		}
+		if err := checkLimits(d.Limits); err != nil {
+			return err
+		}
+		d.CreateRevision, d.Revision, *rowhash.Of(&d) = im.tx.rev, im.tx.rev, 0
+		im.tx.putDatabase(nil, &d)
+	}
+	return nil
+}
+
+func (im *importer) tables() *catalog.Error {
+	for i := range im.c.Tables {
+		im.position++
+		if err := im.table(im.c.Tables[i]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// table creates an imported table, or skips it if it already exists.
+func (im *importer) table(row catalog.ImportTable) *catalog.Error {
+	t := row.Table
+	database, _, invalid := catalog.SplitPath(t.Path)
+	err := asError(invalid)
+	if err != nil {
+		return err
+	}
+	if !im.tx.s.databases.has(database) {
+		return reject(catalog.ErrDatabaseNotExist, "database %s of imported table %s does not exist", database, t.Path)
+	}
+	if have, ok := im.tx.s.tables.get(t.Path); ok {
+		return im.sameTable(have, &t, row.Finished)
+	}
+	if err := im.freeTableID(&t); err != nil {
+		return err
+	}
+	n, err := im.checkTable(&t, im.tx.s.Limits(database))
+	if err != nil {
+		return err
+	}
+	im.tx.putTable(nil, n)
+	im.tx.s.cluster.NextTable = max(im.tx.s.cluster.NextTable, n.ID+1)
+	im.row.Tables = append(im.row.Tables, n.ID)
+	if row.Finished {
+		im.finishTable(n.ID)
+	}
+	return nil
+}
+
+// freeTableID checks that an imported table's ID is unused. It rejects an ID that this cluster has
+// used before, because rows routed with that ID must never reach the imported table.
+func (im *importer) freeTableID(t *catalog.Table) *catalog.Error {
+	if t.ID > maxImportedID {
+		return rejectLimit(catalog.ErrTooLarge, maxImportedID, uint64(t.ID),
+			"ID %d of imported table %s exceeds the limit of %d", t.ID, t.Path, uint64(maxImportedID))
+	}
+	if other, ok := im.tx.s.tableIDs.get(t.ID); ok {
+		return reject(
+			catalog.ErrTableAlreadyExist,
+			"ID %d of imported table %s belongs to table %s",
+			t.ID,
+			t.Path,
+			other.Path,
+		)
+	}
+	if d, ok := im.tx.s.droppedTables.get(t.ID); ok {
+		return reject(catalog.ErrTableAlreadyExist,
+			"ID %d of imported table %s belonged to table %s, which was dropped at revision %d; "+
+				"to get it back, restore an earlier snapshot, which replaces the whole state", t.ID, t.Path, d.Path, d.Revision)
+	}
+	if t.ID < im.row.BaseTable {
+		return reject(
+			catalog.ErrTableAlreadyExist,
+			"ID %d of imported table %s was already used in this cluster",
+			t.ID,
+			t.Path,
+		)
+	}
+	return nil
+}
+
+// checkTable validates an imported table and returns the row to store.
+func (im *importer) checkTable(t *catalog.Table, limits catalog.Limits) (*catalog.Table, *catalog.Error) {
+	n, err := newImportedTable(t, limits)
+	if err != nil {
+		return nil, err
+	}
+	n.ID, n.CreateTime, n.UpdateTime = t.ID, t.CreateTime, t.UpdateTime
+	n.CreateRevision, n.Revision, n.Import = im.tx.rev, im.tx.rev, im.c.Import
+	n.History = slices.Clone(t.History)
+	for i := range n.History {
+		n.History[i].Revision = im.tx.rev
+	}
+	return n, nil
+}
+
+// sameTable accepts a table that an earlier run of this import created, provided that the table
+// still equals the imported row. Revisions and placement are not compared.
+func (im *importer) sameTable(have, t *catalog.Table, finished bool) *catalog.Error {
+	n, err := im.checkTable(t, catalog.MaxLimits)
+	if err != nil {
+		return err
+	}
+	if field := tableDifference(have, n); field != "" {
+		return exists(catalog.ErrTableAlreadyExist, uint64(have.ID),
+			"table %s already exists with ID %d and differs from the import in its %s", t.Path, have.ID, field)
+	}
+	if finished && have.Import == im.c.Import {
+		im.finishTable(have.ID)
+	}
+	return nil
+}
+
+// finishTable completes the import of one table and makes it usable.
+func (im *importer) finishTable(id catalog.TableID) {
+	im.finished[id] = true
+	if t, ok := im.tx.s.tableIDs.get(id); ok && t.Importing() {
+		n := *t
+		n.Import, n.Revision = catalog.ImportID{}, im.tx.rev // UpdateTime keeps the source's value
+		im.tx.putTable(t, &n)
+	}
+}
+
+// finish updates the import record, or deletes it once the last batch has finished all tables.
+func (im *importer) finish() *catalog.Error {
+	n := len(im.c.Databases) + len(im.c.Tables) + len(im.c.Partitions) + len(im.c.KeyValues) + len(im.c.IDCounters)
+	for i := 0; im.c.Last && i < len(im.row.Tables) && (i == 0 || !im.tx.stepDone()); i++ {
+		im.finishTable(im.row.Tables[i])
+	}
+	im.row.Tables = slices.DeleteFunc(im.row.Tables, func(id catalog.TableID) bool { return im.finished[id] })
+	if im.c.Last && len(im.row.Tables) == 0 {
+		if im.old != nil {
+			im.tx.deleteImport(im.old)
+		}
+		return nil
+	}
+	if im.c.Skip > maxImportedID {
+		return rejectLimit(catalog.ErrTooLarge, maxImportedID, im.c.Skip, "%d rows to skip exceed the limit of %d", im.c.Skip,
+			uint64(maxImportedID))
+	}
+	if len(im.tx.changes) == 0 { // every row in the batch already existed
+		return nil
+	}
+	im.row.Rows = max(im.row.Rows, im.c.Skip+uint64(n))
+	im.row.Revision = im.tx.rev
+	im.tx.putImport(im.old, im.row)
+	return nil
+}
+
+// leaveImport removes a dropped table from its import record. If no tables remain, the import is
+// considered abandoned and its record is deleted. A leftover import record would prevent all later
+// drop records from being purged.
+func (tx *Txn) leaveImport(t *catalog.Table) {
+	old, ok := tx.s.imports.get(t.Import.String())
+	if !ok {
+		return
+	}
+	n := *old
+	n.Tables = slices.DeleteFunc(slices.Clone(old.Tables), func(id catalog.TableID) bool { return id == t.ID })
+	if len(n.Tables) == 0 {
+		tx.deleteImport(old)
+		return
+	}
+	tx.putImport(old, &n)
+}

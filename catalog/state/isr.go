@@ -1,0 +1,95 @@
+package state
+
+import (
+	"slices"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+// adjustISR applies an AdjustISR command. It also completes each rebalance move whose new replicas
+// are now in sync, and starts the next moves.
+func (tx *Txn) adjustISR(c catalog.AdjustISR) (catalog.Result, *catalog.Error) {
+	if n := len(c.Changes); n < 1 || n > catalog.MaxBucketChanges {
+		return catalog.Result{}, rejectLimit(catalog.ErrInvalidArgument, catalog.MaxBucketChanges, uint64(n),
+			"request has %d ISR changes, want 1..%d", n, catalog.MaxBucketChanges)
+	}
+	if err := tx.checkCaller(c.Server, c.Incarnation); err != nil {
+		return catalog.Result{}, err
+	}
+	r := catalog.Result{Buckets: make([]catalog.Code, len(c.Changes))}
+	edits := tx.editBuckets()
+	for i := range c.Changes {
+		ch := &c.Changes[i]
+		b, code := edits.bucket(ch.Bucket)
+		if code == catalog.Done {
+			code = tx.checkISR(c.Server, ch, &b)
+		}
+		if r.Buckets[i] = code; code == catalog.Done {
+			changeISR(&b, ch)
+			edits.set(ch.Bucket, b)
+		}
+	}
+	tx.finishMoves(edits.write())
+	r.Changed = len(tx.changes) > 0
+	return r, nil
+}
+
+// changeISR applies a valid change. The replicas that it removes stay eligible if the new ISR is
+// too small to commit anything.
+func changeISR(b *catalog.Bucket, c *catalog.ISRChange) {
+	outside := func(id catalog.ServerID) bool { return !slices.Contains(c.ISR, id) }
+	b.Eligible, b.Suspect = filter(slices.Concat(b.Eligible, b.ISR), outside), filter(b.Suspect, outside)
+	b.ISR, b.Standby, b.Yield = c.ISR, c.Standby, b.Yield && !outside(b.Replicas[0])
+	if normalize(&b.BucketState); c.Resign {
+		promote(&b.BucketState, b.Replicas[0])
+		b.LeaderEpoch++
+	}
+}
+
+// checkISR runs the same checks as Fluss, in the same order, and then checks the incarnations.
+// Unlike Fluss, it accepts changes from a leader that is draining. Otherwise, no replica could join
+// the ISR and take over from that leader.
+func (tx *Txn) checkISR(server catalog.ServerID, c *catalog.ISRChange, b *catalog.Bucket) catalog.Code {
+	switch {
+	case c.LeaderEpoch > b.LeaderEpoch || c.BucketEpoch > b.BucketEpoch || c.Coordinator > tx.s.cluster.Coordinator:
+		return catalog.ErrInvalidCoordinator
+	case c.LeaderEpoch < b.LeaderEpoch:
+		return catalog.ErrFencedLeaderEpoch
+	case c.BucketEpoch < b.BucketEpoch:
+		return catalog.ErrInvalidUpdateVersion
+	case b.Leader != server:
+		return catalog.ErrFencedLeaderEpoch
+	case !slices.Contains(c.ISR, b.Leader) || repeated(c.ISR):
+		return catalog.ErrIneligibleReplica
+	case slices.ContainsFunc(c.ISR, func(id catalog.ServerID) bool { return id != b.Leader && !tx.s.alive(id) }):
+		return catalog.ErrIneligibleReplica
+	case !allIn(c.ISR, b.Replicas) || !allIn(c.Standby, b.Replicas) || slices.Contains(c.Standby, b.Leader) ||
+		repeated(c.Standby):
+		return catalog.ErrFencedLeaderEpoch
+	case len(c.Added) > len(c.ISR) || c.Resign && !(slices.Contains(c.ISR, b.Replicas[0]) && tx.s.alive(b.Replicas[0])):
+		return catalog.ErrIneligibleReplica
+	}
+	for _, id := range c.ISR {
+		if v, _ := tx.s.servers.get(
+			id,
+		); !slices.Contains(b.ISR, id) &&
+			!slices.Contains(c.Added, catalog.Lease{ID: id, Incarnation: v.Incarnation}) {
+			return catalog.ErrIneligibleReplica
+		}
+	}
+	return catalog.Done
+}
+
+func repeated(ids []catalog.ServerID) bool {
+	if len(ids) > 16 { // the scan below is quadratic
+		sorted := slices.Clone(ids)
+		slices.Sort(sorted)
+		return len(slices.Compact(sorted)) < len(ids)
+	}
+	for i, id := range ids {
+		if slices.Contains(ids[:i], id) {
+			return true
+		}
+	}
+	return false
+}

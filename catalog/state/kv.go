@@ -1,0 +1,239 @@
+package state
+
+import (
+	"cmp"
+	"strings"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+// Limits of the key-value store.
+const (
+	// maxTxn limits both the number of comparisons and the number of operations in one TxnKV.
+	maxTxn = 128
+	// MaxPrefixDeletes is the maximum number of keys that one DeleteKV command deletes.
+	MaxPrefixDeletes = 4096
+)
+
+func checkKey(key string) *catalog.Error {
+	if key == "" {
+		return reject(catalog.ErrInvalidArgument, "key is empty, want 1 to %d bytes", catalog.MaxKeyBytes)
+	}
+	return checkString("key", key, catalog.MaxKeyBytes)
+}
+
+func checkValue(v []byte) *catalog.Error {
+	if len(v) > catalog.MaxValueBytes {
+		return rejectLimit(
+			catalog.ErrTooLarge,
+			catalog.MaxValueBytes,
+			uint64(len(v)),
+			"value has %d bytes, limit %d",
+			len(v),
+			catalog.MaxValueBytes,
+		)
+	}
+	return nil
+}
+
+// expectVersion checks the version of a key. Its row is nil if the key does not exist.
+func expectVersion(key string, row *catalog.KeyValue, want catalog.Opt[uint64]) *catalog.Error {
+	var have uint64
+	if row != nil {
+		have = row.Version
+	}
+	if want.Set && want.V != have {
+		return conflict(have, "key %q has version %d, expected %d", key, have, want.V)
+	}
+	return nil
+}
+
+// writeKV replaces the old row of a key, which is nil if the key does not exist.
+func (tx *Txn) writeKV(old *catalog.KeyValue, key string, value []byte, session catalog.ClientID) uint64 {
+	v := &catalog.KeyValue{
+		Key: key, Value: value, Version: 1, CreateRevision: tx.rev, Revision: tx.rev,
+		UpdateTime: tx.s.cluster.Wall, Session: session,
+	}
+	if old != nil {
+		v.Key, v.Version, v.CreateRevision = old.Key, old.Version+1, old.CreateRevision
+	}
+	tx.putKeyValue(old, v)
+	if session != 0 {
+		c, _ := tx.s.clients.get(session)
+		recordGrant(&tx.s.cluster.SessionGrace, c.TTL)
+	}
+	return v.Version
+}
+
+// checkSessions rejects writes for a session that has expired or already owns the maximum number of
+// keys. During a grace period it rejects every session key, because any of them may be a lock.
+func (tx *Txn) checkSessions(ops []catalog.OpKV) *catalog.Error {
+	more := map[catalog.ClientID]int{}
+	var sessions int64 // that get their first key
+	for _, o := range ops {
+		if o.Delete || o.Session == 0 {
+			continue
+		}
+		if _, ok := tx.ownClient(o.Session); !ok {
+			return catalog.SessionExpired(o.Session)
+		}
+		if err := checkGrace(&tx.s.cluster.SessionGrace, tx.s.cluster.Lease, "locks and other session keys"); err != nil {
+			return err
+		}
+		if old, ok := tx.s.kv.get(o.Key); ok && old.Session == o.Session {
+			continue
+		}
+		more[o.Session]++
+		keys, _ := tx.s.sessions.get(o.Session)
+		if n := len(keys) + more[o.Session]; n > maxSessionKeys {
+			return rejectLimit(catalog.ErrTooLarge, maxSessionKeys, uint64(n),
+				"session %d would have %d keys, at most %d are allowed", o.Session, n, maxSessionKeys)
+		} else if n > 1 {
+			continue
+		}
+		sessions++
+		if err := tx.s.checkShare(catalog.ErrTooLarge, sessionPool, tx.s.accountOf(o.Session), sessions); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// SessionError returns the outcome of a session renewal. The revision argument identifies the
+// RenewLeases command that contained the renewal. SessionError returns nil if the session was
+// renewed at that revision or later, and ErrSessionExpired otherwise.
+func (s *State) SessionError(id catalog.ClientID, at catalog.Revision) error {
+	if c, ok := s.clients.get(id); ok && c.ActiveRevision >= at {
+		return nil
+	}
+	return catalog.SessionExpired(id)
+}
+
+// checkKeyQuota checks that writes to distinct keys fit in the quota. Only session keys may use the
+// reserve.
+func (s *State) checkKeyQuota(ops []catalog.OpKV) *catalog.Error {
+	var bytes, ordinary int64
+	var session catalog.ClientID
+	count := func(size int64, owner catalog.ClientID) {
+		if bytes += size; owner == 0 {
+			ordinary += size
+		}
+	}
+	for _, o := range ops {
+		if old, ok := s.kv.get(o.Key); ok {
+			count(-sizeOf(old), old.Session)
+		}
+		if !o.Delete {
+			count(pairSize(o.Key, o.Value), o.Session)
+			session = max(session, o.Session)
+		}
+	}
+	switch {
+	case ordinary > 0 && bytes > s.room(): // even if a session key that used the reserve is replaced
+		return s.clusterFull(ordinary)
+	case session == 0:
+		return nil
+	}
+	return s.orReserve(s.checkQuota("", bytes), lockReserve, s.accountOf(session), bytes)
+}
+
+func (tx *Txn) putKV(c catalog.PutKV) (catalog.Result, *catalog.Error) {
+	if err := checkKey(c.Key); err != nil {
+		return catalog.Result{}, err
+	}
+	if err := checkValue(c.Value); err != nil {
+		return catalog.Result{}, err
+	}
+	old, _ := tx.s.kv.get(c.Key)
+	if err := expectVersion(c.Key, old, c.ExpectedVersion); err != nil {
+		return catalog.Result{}, err
+	}
+	ops := []catalog.OpKV{{Key: c.Key, Value: c.Value, Session: c.Session}}
+	if err := cmp.Or(tx.checkSessions(ops), tx.s.checkKeyQuota(ops)); err != nil {
+		return catalog.Result{}, err
+	}
+	return catalog.Result{Changed: true, Version: tx.writeKV(old, c.Key, c.Value, c.Session)}, nil
+}
+
+func (tx *Txn) deleteKV(c catalog.DeleteKV) (catalog.Result, *catalog.Error) {
+	if err := checkKey(c.Key); err != nil {
+		return catalog.Result{}, err
+	}
+	if c.Prefix {
+		return tx.deletePrefix(c)
+	}
+	v, ok := tx.s.kv.get(c.Key)
+	if err := expectVersion(c.Key, v, c.ExpectedVersion); err != nil {
+		return catalog.Result{}, err
+	}
+	switch {
+	case ok:
+		tx.deleteKeyValue(v)
+		return catalog.Result{Changed: true}, nil
+	case c.IfExists:
+		return catalog.Result{}, nil
+	default:
+		return catalog.Result{}, reject(catalog.ErrKeyNotExist, "key %q does not exist", c.Key)
+	}
+}
+
+func (tx *Txn) deletePrefix(c catalog.DeleteKV) (res catalog.Result, _ *catalog.Error) {
+	if c.ExpectedVersion.Set {
+		return catalog.Result{}, reject(catalog.ErrInvalidArgument, "an expected version cannot be combined with a prefix")
+	}
+	var rows []*catalog.KeyValue
+	for row := range tx.s.KeyValues(c.Key) {
+		if !strings.HasPrefix(row.Key, c.Key) {
+			break
+		}
+		if res.More = len(rows) == MaxPrefixDeletes; res.More {
+			break
+		}
+		rows = append(rows, row)
+	}
+	for _, row := range rows {
+		tx.deleteKeyValue(row)
+	}
+	res.Changed, res.Size = len(rows) > 0, uint64(len(rows))
+	return res, nil
+}
+
+func (tx *Txn) txnKV(c catalog.TxnKV) (catalog.Result, *catalog.Error) {
+	if n := max(len(c.Compares), len(c.Ops)); n > maxTxn {
+		return catalog.Result{}, rejectLimit(catalog.ErrTooLarge, maxTxn, uint64(n),
+			"transaction has %d compares and %d operations, at most %d each are allowed",
+			len(c.Compares), len(c.Ops), maxTxn)
+	}
+	seen := make(map[string]bool, len(c.Ops))
+	for _, o := range c.Ops {
+		if err := checkKey(o.Key); err != nil {
+			return catalog.Result{}, err
+		}
+		if err := checkValue(o.Value); err != nil {
+			return catalog.Result{}, err
+		}
+		if seen[o.Key] {
+			return catalog.Result{}, reject(catalog.ErrInvalidArgument, "key %q is written twice in one transaction", o.Key)
+		}
+		seen[o.Key] = true
+	}
+	for _, p := range c.Compares {
+		row, _ := tx.s.kv.get(p.Key)
+		if err := expectVersion(p.Key, row, catalog.Some(p.Version)); err != nil {
+			return catalog.Result{}, err
+		}
+	}
+	if err := cmp.Or(tx.checkSessions(c.Ops), tx.s.checkKeyQuota(c.Ops)); err != nil {
+		return catalog.Result{}, err
+	}
+	var r catalog.Result
+	for _, o := range c.Ops {
+		if old, ok := tx.s.kv.get(o.Key); !o.Delete {
+			r.Version, r.Changed = tx.writeKV(old, o.Key, o.Value, o.Session), true
+		} else if ok {
+			tx.deleteKeyValue(old)
+			r.Changed = true
+		}
+	}
+	return r, nil
+}

@@ -1,0 +1,127 @@
+package state
+
+import "github.com/stavedb/stave/catalog"
+
+// RenewLeases renews tablet server leases and client sessions at the envelope's lease clock time.
+// It produces no event.
+type RenewLeases struct {
+	Leases  []catalog.Lease
+	Clients []catalog.ClientID
+}
+
+// renewLeases applies a RenewLeases command. It skips servers that have expired or registered
+// again. The lease holder learns about a skipped renewal through RenewalError.
+func (tx *Txn) renewLeases(c RenewLeases) (catalog.Result, *catalog.Error) {
+	var r catalog.Result
+	for _, l := range c.Leases {
+		old, ok := tx.s.servers.get(l.ID)
+		if !ok || !old.Live || old.Incarnation != l.Incarnation {
+			continue
+		}
+		v := *old
+		v.RenewTime, v.RenewRevision = tx.s.cluster.Lease, tx.rev
+		known := tx.poolKnown
+		tx.putServer(old, &v, true)
+		tx.poolKnown = known // a renewal does not change which servers are eligible
+		r.Changed = true
+	}
+	for _, id := range c.Clients {
+		if row, ok := tx.s.clients.get(id); ok {
+			tx.touch(row, Envelope{})
+			r.Changed = true
+		}
+	}
+	return r, nil
+}
+
+// RenewalError returns the outcome of a lease renewal. The revision argument identifies the
+// RenewLeases command that contained the renewal. RenewalError returns nil if the lease was renewed
+// at that revision or later, ErrFenced if the server has registered again, and ErrSessionExpired
+// otherwise.
+func (s *State) RenewalError(l catalog.Lease, at catalog.Revision) error {
+	v, ok := s.servers.get(l.ID)
+	switch {
+	case !ok:
+		return noLease(l.ID, l.Incarnation, "is not registered")
+	case v.Incarnation != l.Incarnation:
+		return replacedBy(v, l.Incarnation)
+	case !v.Live || v.RenewRevision < at:
+		return noLease(l.ID, l.Incarnation, "has an expired lease")
+	}
+	return nil
+}
+
+// replacedBy returns the error for a request from a superseded server incarnation.
+func replacedBy(v *catalog.Server, other catalog.ServerIncarnation) *catalog.Error {
+	return &catalog.Error{
+		Code: catalog.ErrFenced, Current: uint64(v.Incarnation),
+		Message: "tablet server " + itoa(int64(v.ID)) + " has incarnation " + utoa(uint64(v.Incarnation)) + ", not " +
+			utoa(uint64(other)),
+	}
+}
+
+// noLease returns the error for a request from a tablet server that has no lease. The error's
+// Current field is never 0; see ClientGone.
+func noLease(id catalog.ServerID, incarnation catalog.ServerIncarnation, why string) *catalog.Error {
+	return &catalog.Error{
+		Code: catalog.ErrSessionExpired, Current: max(1, uint64(incarnation)),
+		Message: "tablet server " + itoa(int64(id)) + " " + why,
+	}
+}
+
+// Expiry identifies a tablet server and its last renewal as seen by the proposer.
+type Expiry struct {
+	ID            catalog.ServerID
+	Incarnation   catalog.ServerIncarnation
+	RenewRevision catalog.Revision
+}
+
+// ExpireServers marks servers as not live and runs the first step of their failover. It skips a
+// server that has renewed since the given revision, or whose TTL has not elapsed. It also skips the
+// servers that do not fit in one step.
+type ExpireServers struct{ Servers []Expiry }
+
+func (tx *Txn) expireServers(c ExpireServers) (catalog.Result, *catalog.Error) {
+	var r catalog.Result
+	var gone []catalog.ServerID
+	for _, e := range c.Servers {
+		if tx.stepDone() {
+			break
+		}
+		old, ok := tx.s.servers.get(e.ID)
+		if !ok || !old.Live || old.Incarnation != e.Incarnation || old.RenewRevision != e.RenewRevision ||
+			tx.s.cluster.Lease-old.RenewTime < old.TTL {
+			continue
+		}
+		v := *old
+		v.Live, v.ShuttingDown, v.Revision = false, false, tx.rev
+		restartFailover(&v.Failover)
+		tx.putServer(old, &v, false)
+		gone = append(gone, e.ID)
+		addID(&r, uint64(uint32(e.ID)))
+	}
+	tx.failOver(gone...)
+	r.Changed = len(gone) > 0
+	return r, nil
+}
+
+// alive reports whether a server can be a leader or an ISR member.
+func (s *State) alive(id catalog.ServerID) bool {
+	v, ok := s.servers.get(id)
+	return ok && v.Live && !v.ShuttingDown
+}
+
+// ExpiredServers returns tablet servers that are still marked live although their leases have
+// expired at the given lease clock time. The limit argument caps the number of results. Each Expiry
+// records the server's last renewal, so a later renewal invalidates the Expiry.
+func (s *State) ExpiredServers(now catalog.Millis, limit int) (due []Expiry) {
+	for v := range s.Servers() {
+		if v.Live && now-v.RenewTime >= v.TTL {
+			due = append(due, Expiry{ID: v.ID, Incarnation: v.Incarnation, RenewRevision: v.RenewRevision})
+		}
+		if len(due) >= limit {
+			break
+		}
+	}
+	return due
+}

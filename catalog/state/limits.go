@@ -1,0 +1,97 @@
+package state
+
+import (
+	"cmp"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+// Limits returns the effective limits of a database. Each limit comes from the database, the
+// cluster or DefaultLimits, in that order. For an unknown or empty name, it returns the cluster's
+// limits.
+func (s *State) Limits(database string) catalog.Limits {
+	l := mergeLimits(catalog.DefaultLimits, s.cluster.Limits)
+	if d, ok := s.databases.get(database); ok {
+		l = mergeLimits(l, d.Limits)
+	}
+	return l
+}
+
+func mergeLimits(base, over catalog.Limits) catalog.Limits {
+	if over.Buckets != 0 {
+		base.Buckets = over.Buckets
+	}
+	if over.Partitions != 0 {
+		base.Partitions = over.Partitions
+	}
+	if over.Replicas != 0 {
+		base.Replicas = over.Replicas
+	}
+	if over.Bytes != 0 {
+		base.Bytes = over.Bytes
+	}
+	if over.ZnodeBytes != 0 {
+		base.ZnodeBytes = over.ZnodeBytes
+	}
+	return base
+}
+
+func (tx *Txn) setLimits(c catalog.SetLimits) (catalog.Result, *catalog.Error) {
+	if err := checkLimits(c.Limits); err != nil {
+		return catalog.Result{}, err
+	}
+	if n, quota := c.Limits.ZnodeBytes, cmp.Or(c.Limits.Bytes, uint64(tx.s.Quota()), catalog.MaxLimits.Bytes); n >= quota {
+		return catalog.Result{}, rejectLimit(catalog.ErrInvalidArgument, quota, n,
+			"znode quota of %d bytes must be below the cluster's quota of %d", n, quota)
+	}
+	if c.Database != "" {
+		if c.Limits.ZnodeBytes != 0 {
+			return catalog.Result{}, reject(
+				catalog.ErrInvalidArgument,
+				"a znode quota cannot be set for database %s",
+				c.Database,
+			)
+		}
+		d, ok := tx.s.databases.get(c.Database)
+		if !ok {
+			return catalog.Result{}, reject(catalog.ErrDatabaseNotExist, "database %s does not exist", c.Database)
+		}
+		l := mergeLimits(d.Limits, c.Limits)
+		if l == d.Limits {
+			return catalog.Result{}, nil
+		}
+		n := *d
+		n.Limits, n.Revision, n.UpdateTime = l, tx.rev, tx.s.cluster.Wall
+		tx.putDatabase(d, &n)
+		return catalog.Result{Changed: true}, nil
+	}
+	l := mergeLimits(tx.s.cluster.Limits, c.Limits)
+	if l == tx.s.cluster.Limits {
+		return catalog.Result{}, nil
+	}
+	before := tx.clusterRow()
+	tx.s.cluster.Limits = l
+	tx.change(before, tx.clusterRow())
+	return catalog.Result{Changed: true}, nil
+}
+
+func checkLimits(l catalog.Limits) *catalog.Error {
+	if l.Bytes > catalog.MaxLimits.Bytes {
+		return rejectLimit(catalog.ErrTooLarge, catalog.MaxLimits.Bytes, l.Bytes,
+			"quota of %d bytes exceeds the maximum of %d", l.Bytes, catalog.MaxLimits.Bytes)
+	}
+	for _, f := range []struct {
+		name       string
+		value, max uint32
+	}{
+		{"buckets", l.Buckets, catalog.MaxLimits.Buckets},
+		{"partitions", l.Partitions, catalog.MaxLimits.Partitions},
+		{"replicas", l.Replicas, catalog.MaxLimits.Replicas},
+	} {
+		if f.value > f.max {
+			return rejectLimit(catalog.ErrTooLarge, uint64(f.max), uint64(f.value), "%s limit %d exceeds the maximum of %d",
+				f.name, f.value, f.max)
+		}
+	}
+	return nil
+}

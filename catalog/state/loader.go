@@ -1,0 +1,108 @@
+package state
+
+import (
+	"cmp"
+	"fmt"
+	"iter"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+// Rows returns an iterator over every row of the state, in an order that a Loader
+// accepts: the cluster's row first, a table before its partitions, partitions
+// before past partitions, and clients before keys and znodes.
+func (s *State) Rows() iter.Seq[catalog.Object] {
+	return func(yield func(catalog.Object) bool) {
+		cl := s.cluster
+		_ = yield(&cl) &&
+			rowsOf(&s.databases, yield) &&
+			s.tableRows(yield) &&
+			rowsOf(&s.servers, yield) &&
+			rowsOf(&s.members, yield) &&
+			rowsOf(&s.clients, yield) &&
+			rowsOf(&s.kv, yield) &&
+			rowsOf(&s.counters, yield) &&
+			rowsOf(&s.droppedTables, yield) &&
+			rowsOf(&s.droppedParts, yield) &&
+			rowsOf(&s.droppedBuckets, yield) &&
+			(s.rebal == nil || yield(s.rebal)) &&
+			rowsOf(&s.imports, yield) &&
+			rowsOf(&s.stored, yield) &&
+			rowsOf(&s.principals, yield) &&
+			rowsOf(&s.znodes.byDepth, yield)
+	}
+}
+
+// tableRows yields each table, followed by its partitions. It returns false if yield returned
+// false.
+func (s *State) tableRows(yield func(catalog.Object) bool) bool {
+	for _, t := range s.tableIDs.all {
+		if !yield(t) {
+			return false
+		}
+		if set, ok := s.parts.get(t.ID); ok && !rowsOf(&set.byName, yield) {
+			return false
+		}
+		for p := range s.PastPartitions(t.ID) {
+			if !yield(&p) {
+				return false
+			}
+		}
+	}
+	return true
+}
+
+// rowsOf yields the rows of a tree. It returns false if yield returned false.
+func rowsOf[K cmp.Ordered, O catalog.Object](t *tree[K, O], yield func(catalog.Object) bool) bool {
+	for _, o := range t.all {
+		if !yield(o) {
+			return false
+		}
+	}
+	return true
+}
+
+// Loader builds a state from the rows of a snapshot. It takes ownership of the rows, so the caller
+// must not modify them. It is not safe for concurrent use.
+type Loader struct{ tx *Txn }
+
+// NewLoader returns an empty loader.
+func NewLoader() *Loader { return loaderOn(New()) }
+
+// loaderOn returns a loader that adds rows to an existing state.
+func loaderOn(s *State) *Loader { return &Loader{tx: s.Begin()} }
+
+// Restore records that the state being loaded has a restore in progress.
+func (l *Loader) Restore(r *Restore) { l.tx.s.restore = r }
+
+// Built returns a state that contains the rows added so far, for use as Restore.State. The state
+// has not been verified.
+func (l *Loader) Built() *State { return l.tx.Publish() }
+
+// Add adds a row. Rows must be added in the order of [State.Rows]. A duplicate row is detected by
+// Finish, because the rolling hash then covers more rows than the state has.
+func (l *Loader) Add(o catalog.Object) {
+	l.tx.changes = l.tx.changes[:0]
+	rowKinds[o.Object()].load(l.tx, o)
+}
+
+// AddResult adds a stored result to a client that has already been added.
+func (l *Loader) AddResult(id catalog.ClientID, seq uint64, r catalog.Result) error {
+	c, ok := l.tx.s.clients.get(id)
+	if !ok {
+		return fmt.Errorf("stored result refers to unknown client %d", id)
+	}
+	l.tx.record(c, seq, r)
+	return nil
+}
+
+// Finish sets the revision and returns the state, or an error if Check finds a violation.
+func (l *Loader) Finish(rev catalog.Revision) (*State, error) {
+	l.tx.s.revision = rev
+	l.tx.changes = nil
+	s := l.tx.Publish()
+	if err := s.checkLoaded(); err != nil {
+		return nil, fmt.Errorf("check of revision %d: %w", rev, err)
+	}
+	return s, nil
+}

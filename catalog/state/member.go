@@ -1,0 +1,108 @@
+package state
+
+import (
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/rowhash"
+)
+
+// Limits of MemberSettings.
+const (
+	maxVoters                     = 15
+	maxRemoveAfter catalog.Millis = 30 * 86_400_000
+)
+
+// AnnounceMember records the addresses and feature level of a node.
+type AnnounceMember struct {
+	NodeID, DirectoryID         string
+	RaftAddr, APIAddr, HTTPAddr string
+	Level                       catalog.FeatureLevel
+	Build                       string
+	Quota                       uint64
+}
+
+func (tx *Txn) announceMember(c AnnounceMember) (catalog.Result, *catalog.Error) {
+	for _, f := range []struct{ name, value string }{
+		{"node ID", c.NodeID},
+		{"directory ID", c.DirectoryID},
+		{"raft address", c.RaftAddr},
+		{"API address", c.APIAddr},
+		{"HTTP address", c.HTTPAddr},
+		{"build", c.Build},
+	} {
+		if err := checkString(f.name, f.value, maxNameBytes); err != nil {
+			return catalog.Result{}, err
+		}
+	}
+	if c.NodeID == "" {
+		return catalog.Result{}, reject(catalog.ErrInvalidArgument, "node ID is empty")
+	}
+	if c.Level < tx.s.cluster.Level {
+		return catalog.Result{}, reject(catalog.ErrUnsupportedCommandVersion,
+			"member %s supports feature level %d, the cluster is at %d", c.NodeID, c.Level, tx.s.cluster.Level)
+	}
+	m := &catalog.Member{
+		NodeID: c.NodeID, DirectoryID: c.DirectoryID, RaftAddr: c.RaftAddr, APIAddr: c.APIAddr, HTTPAddr: c.HTTPAddr,
+		Level: c.Level, Build: c.Build, Quota: c.Quota,
+	}
+	old, ok := tx.s.members.get(c.NodeID)
+	if ok {
+		m.Revision, *rowhash.Of(m) = old.Revision, *rowhash.Of(old)
+		if *m == *old {
+			return catalog.Result{}, nil
+		}
+	}
+	m.Revision = tx.rev
+	tx.putMember(old, m)
+	return catalog.Result{Changed: true}, nil
+}
+
+// ForgetMember deletes the record of a removed node.
+type ForgetMember struct{ NodeID string }
+
+func (tx *Txn) forgetMember(c ForgetMember) (catalog.Result, *catalog.Error) {
+	m, ok := tx.s.members.get(c.NodeID)
+	if !ok {
+		return catalog.Result{}, nil
+	}
+	tx.deleteMember(m)
+	return catalog.Result{Changed: true}, nil
+}
+
+func (tx *Txn) setMemberSettings(c catalog.SetMemberSettings) (catalog.Result, *catalog.Error) {
+	s := tx.s.cluster.MemberSettings
+	if c.Voters.Set {
+		s.Voters = c.Voters.V
+	}
+	if c.RemoveAfter.Set {
+		s.RemoveAfter = c.RemoveAfter.V
+	}
+	if s.Voters > maxVoters {
+		return catalog.Result{}, rejectLimit(
+			catalog.ErrTooLarge,
+			maxVoters,
+			uint64(s.Voters),
+			"%d voters exceed the maximum of %d",
+			s.Voters,
+			maxVoters,
+		)
+	}
+	if s.RemoveAfter != 0 && (s.RemoveAfter < catalog.MinRemoveAfter || s.RemoveAfter > maxRemoveAfter) {
+		return catalog.Result{}, reject(
+			catalog.ErrInvalidArgument,
+			"invalid removal delay %s: want %s to %s, or 0 for the default of %s",
+			duration(
+				s.RemoveAfter,
+			),
+			duration(catalog.MinRemoveAfter),
+			duration(maxRemoveAfter),
+			duration(catalog.DefaultRemoveAfter),
+		)
+	}
+	if s == tx.s.cluster.MemberSettings {
+		return catalog.Result{}, nil
+	}
+	before := tx.clusterRow()
+	tx.s.cluster.MemberSettings = s
+	tx.change(before, tx.clusterRow())
+	return catalog.Result{Changed: true}, nil
+}

@@ -1,0 +1,548 @@
+package state
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+	"pgregory.net/rapid"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+// TestModel applies random commands in random batches to both the catalog and the model. Clients
+// retry, skip sequence numbers, acknowledge results and expire. After each command the test
+// compares the results and the visible state, and checks the invariants. At the end it verifies
+// that earlier published states are unchanged.
+func TestModel(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		n := rapid.IntRange(1, 300).Draw(t, "commands")
+		r := &modelRun{
+			t: t, m: newModel(), tx: New().Begin(), rnd: rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 0)),
+		}
+		r.last, r.m.leads = r.tx.Publish(), r.leads
+		r.m.soleCopies = func(id catalog.ServerID) int { return r.tx.View().soleCopies(id) }
+		for _, cmd := range modelPrelude() {
+			r.apply(cmd)
+		}
+		for range n {
+			r.envelope()
+			r.apply(r.command())
+		}
+		for _, k := range r.kept {
+			if err := k.s.Check(); err != nil || k.s.Hash() != k.hash {
+				t.Fatalf("published state at revision %d was mutated: hash %x, was %x, check %v", k.s.Revision(),
+					k.s.Hash(), k.hash, err)
+			}
+		}
+		reload(t, r.tx.Publish())
+	})
+}
+
+type modelRun struct {
+	rnd  *rand.Rand
+	t    *rapid.T
+	m    *model
+	tx   *Txn
+	rev  uint64
+	env  Envelope
+	last *State
+	kept []keptState
+}
+
+// modelPrelude returns commands that create rows, so that most random commands
+// have an effect.
+func modelPrelude() []catalog.Command {
+	return []catalog.Command{
+		catalog.CreateDatabase{Name: "a"},
+		catalog.CreateDatabase{Name: "b"},
+		ordersTable("a.t", 4),
+		plainTable("b.t", 3),
+		catalog.RegisterClient{},
+		catalog.RegisterClient{},
+		catalog.ImportBatch{
+			Import: catalog.ImportID{
+				Revision: 1,
+			},
+			Tables: []catalog.ImportTable{exported(2, "a.u", 4)},
+			Partitions: []catalog.ImportPartition{
+				legacyRow(2, 0, "l1"),
+			},
+			Last: true,
+		},
+	}
+}
+
+func one[T any](r *modelRun, from []T) T { return from[r.rnd.IntN(len(from))] }
+
+func (r *modelRun) between(low, high int) int { return low + r.rnd.IntN(high-low+1) }
+
+func (r *modelRun) upTo(low, high uint64) uint64 { return low + r.rnd.Uint64N(high-low+1) }
+
+func (r *modelRun) some(from []string) []string {
+	out := make([]string, r.between(1, 3))
+	for i := range out {
+		out[i] = one(r, from)
+	}
+	return out
+}
+
+// apply executes one command in the catalog and in the model, and compares
+// results and states.
+func (r *modelRun) apply(cmd catalog.Command) {
+	t := r.t
+	r.rev += r.upTo(1, 3)
+	passed := catalog.Millis(one(r, []int{0, 0, 1, 1, 5_000, 5_000, 5_000, 4_000_000}))
+	r.env.Lease += passed
+	r.env.Wall += passed + catalog.Millis(r.between(-5, 20))
+	want := r.m.apply(r.rev, r.env, cmd)
+	res, ev := r.tx.Apply(catalog.Revision(r.rev), r.env, cmd)
+	got := outcome{
+		Code: res.Code, Count: int(res.Count), Epoch: res.Epoch, Version: res.Version, Changed: res.Changed,
+		Rev: uint64(res.Revision), Buckets: res.Buckets,
+	}
+	for _, run := range res.IDs {
+		for i := range run.Count {
+			got.IDs = append(got.IDs, run.First+i)
+		}
+	}
+	if d := cmp.Diff(want, got); d != "" {
+		t.Fatalf("result of %s %+v with envelope %+v differs from the model (error %v)\n-model +catalog\n%s", cmd.Kind(),
+			cmd, r.env, res.Err(), d)
+	}
+	if ev != nil && (len(ev.Changes) == 0 || !res.Changed || uint64(ev.Revision) != r.rev) {
+		t.Fatalf("%s emitted event %+v, which is inconsistent with result %+v", cmd.Kind(), ev, res)
+	}
+	now := r.tx.View()
+	if cmd.Kind() == catalog.KindRegisterServer || cmd.Kind() == catalog.KindExpireServers {
+		r.followElections(now)
+	}
+	err := now.Check()
+	if r.last != nil { // the state before this command was published
+		err = errors.Join(err, checkStep(r.last, now))
+	}
+	if err != nil {
+		t.Fatalf("invariant violated after %s %+v: %v", cmd.Kind(), cmd, err)
+	}
+	if d := cmp.Diff(r.m.dump(), dump(now)); d != "" {
+		t.Fatalf("state after %s %+v: -model +catalog\n%s", cmd.Kind(), cmd, d)
+	}
+	r.last = nil
+	if r.between(0, 3) > 0 {
+		r.last = r.tx.Publish()
+		r.kept = append(r.kept, keptState{r.last, r.last.Hash()})
+	}
+}
+
+// followElections copies table revisions from the catalog into the model. It does so for tables
+// whose bucket leaders changed when a server expired or registered again. The model does not
+// implement elections; other tests cover them.
+func (r *modelRun) followElections(now *State) {
+	for path, t := range r.m.tables {
+		if row, ok := now.Table(path); ok && t.placement != "" && uint64(row.Revision) == r.rev {
+			t.rev = r.rev
+		}
+	}
+}
+
+// envelope picks a random client, sequence number, watermark and fence. The values often represent
+// a retry or a client error.
+func (r *modelRun) envelope() {
+	r.env.Client, r.env.Sequence, r.env.Ack, r.env.Fence = 0, 0, 0, catalog.Opt[Fence]{}
+	if r.between(0, 19) == 0 {
+		r.env.Fence = catalog.Some(Fence{Incarnation: 0, Coordinator: catalog.CoordinatorEpoch(r.between(-1, 2))})
+	}
+	if r.between(0, 1) == 0 {
+		return
+	}
+	r.env.Client = catalog.ClientID(r.upTo(1, r.m.nextClient))
+	var mark uint64
+	if c := r.m.clients[uint64(r.env.Client)]; c != nil {
+		mark = c.watermark
+	}
+	r.env.Sequence = mark +
+		one(r, []uint64{0, 1, 2, 3, 1 + r.upTo(0, 30), 1 + r.upTo(0, 30), 1 + r.upTo(0, 30), 1 + r.upTo(0, 30), 4096, 4097})
+	r.env.Ack = mark + one(r, []uint64{0, 0, 0, 0, 0, 1, 9})
+}
+
+func (r *modelRun) pick(_ string, from ...string) string {
+	return one(r, from)
+}
+
+func (r *modelRun) coin(_ string) bool { return r.rnd.IntN(2) == 0 }
+
+func (r *modelRun) path() string { return r.pick("table", "a.t", "a.u", "b.t") }
+
+// tableID returns no ID, the correct ID or a wrong ID at random.
+func (r *modelRun) tableID(path string) catalog.Opt[catalog.TableID] {
+	t := r.m.tables[path]
+	if t == nil || r.coin("no id") {
+		return catalog.Opt[catalog.TableID]{}
+	}
+	return catalog.Some(catalog.TableID(t.id + one(r, []uint64{0, 0, 0, 1})))
+}
+
+func (r *modelRun) specs() []catalog.PartitionSpec {
+	values := r.some([]string{"1", "2", "3", "4", "5", "6", "7", "8", "1", "2", "3", "$", "__x"})
+	return dt(values...)
+}
+
+func (r *modelRun) command() catalog.Command {
+	switch kind := one(r, modelKinds); kind {
+	case catalog.KindNewTerm:
+		return NewTerm{Term: r.upTo(0, 9)}
+	case catalog.KindSetLimits:
+		c := catalog.SetLimits{Database: r.pick("scope", "", "a", "b")}
+		c.Limits.Buckets = one(r, []uint32{0, 3, 8, 4096, 65_537})
+		c.Limits.Partitions = one(r, []uint32{0, 0, 3, 100})
+		c.Limits.Replicas = one(r, []uint32{0, 0, 10, 65_536})
+		return c
+	case catalog.KindCreateDatabase:
+		return catalog.CreateDatabase{
+			Name:        r.pick("db", "a", "b"),
+			Comment:     r.pick("comment", "", "x"),
+			IfNotExists: r.coin("if"),
+		}
+	case catalog.KindAlterDatabase:
+		c := catalog.AlterDatabase{Name: r.pick("db", "a", "b"), IfExists: r.coin("if")}
+		c.Set, c.Reset, c.Comment = r.alteration()
+		if d := r.m.dbs[c.Name]; d != nil && r.coin("expect") {
+			c.ExpectedRevision = catalog.Some(catalog.Revision(d.rev + r.upTo(0, 1)))
+		}
+		return c
+	case catalog.KindDropDatabase:
+		return catalog.DropDatabase{Name: r.pick("db", "a", "b"), Cascade: r.between(0, 4) == 0, IfExists: r.coin("if")}
+	case catalog.KindCreateTable:
+		c := ordersTable(r.path(), int32(r.between(0, 9)))
+		if r.between(0, 3) == 0 {
+			c = plainTable(c.Table, c.Buckets.V)
+		}
+		c.IfNotExists = r.coin("if")
+		c.Properties = []catalog.Property{replication(one(r, []int{1, 1, 1, 2, 2, 3, 3, 3, 5, 0}))}
+		if f := r.pick("lake", "", "", "paimon", "iceberg"); f != "" {
+			c.Properties = append(
+				c.Properties,
+				catalog.Property{Key: catalog.PropLakeFormat, Value: f},
+				catalog.Property{Key: catalog.PropLakeEnabled, Value: "true"},
+			)
+		}
+		return c
+	case catalog.KindAlterTable:
+		path := r.path()
+		c := catalog.AlterTable{Table: path, TableID: r.tableID(path), IfExists: r.coin("if")}
+		c.Set, c.Reset, c.Comment = r.alteration()
+		if x := r.m.tables[path]; x != nil && r.coin("expect") {
+			c.ExpectedRevision = catalog.Some(catalog.Revision(x.rev + r.upTo(0, 1)))
+		}
+		return c
+	case catalog.KindRescaleTable:
+		path := r.path()
+		c := catalog.RescaleTable{
+			Table: path, TableID: r.tableID(path), Buckets: int32(r.between(-1, 9)), Propagated: r.coin("propagated"),
+		}
+		if x := r.m.tables[path]; x != nil && r.coin("expect") {
+			c.ExpectedEpoch = catalog.Some(catalog.Epoch(max(0, int(x.epoch)+r.between(-1, 1))))
+		}
+		return c
+	case catalog.KindDropTable:
+		path := r.path()
+		return catalog.DropTable{Table: path, TableID: r.tableID(path), IfExists: r.coin("if")}
+	case catalog.KindCreatePartitions:
+		return r.creation()
+	case catalog.KindDropPartitions:
+		path := r.path()
+		c := catalog.DropPartitions{Table: path, TableID: r.tableID(path), Specs: r.specs(), IfExists: r.coin("if")}
+		if r.coin("ids") {
+			for range c.Specs {
+				c.IDs = append(c.IDs, catalog.PartitionID(r.upTo(0, r.m.nextPart+1)))
+			}
+		}
+		return c
+	default:
+		return r.otherCommand(kind)
+	}
+}
+
+func (r *modelRun) alteration() (set []catalog.Property, reset []string, comment catalog.Opt[string]) {
+	if r.coin("set") {
+		set = []catalog.Property{{Key: r.pick("key", "k", "l"), Value: r.pick("value", "1", "2")}}
+	}
+	if r.coin("reset") {
+		reset = []string{r.pick("reset key", "k", "l")}
+	}
+	if r.coin("comment") {
+		comment = catalog.Some(r.pick("comment text", "", "x"))
+	}
+	return set, reset, comment
+}
+
+func (r *modelRun) creation() catalog.CreatePartitions {
+	path := r.path()
+	c := catalog.CreatePartitions{Table: path, TableID: r.tableID(path), Specs: r.specs(), IfNotExists: r.coin("if")}
+	if x := r.m.tables[path]; x != nil && r.between(0, 4) == 0 {
+		for range max(1, x.buckets-r.between(0, 1)) {
+			c.Assignment = append(c.Assignment, slices.Repeat([]catalog.ServerID{catalog.ServerID(r.between(0, 4))}, 1))
+		}
+		if x.rf > 1 {
+			c.Assignment = nil // the model derives the replica count from the replication factor
+		}
+	}
+	return c
+}
+
+var modelKinds = []catalog.Kind{
+	catalog.KindNewTerm,
+	catalog.KindSetLimits,
+	catalog.KindCreateDatabase,
+	catalog.KindCreateDatabase,
+	catalog.KindAlterDatabase,
+	catalog.KindCreateTable,
+	catalog.KindCreateTable,
+	catalog.KindCreateTable,
+	catalog.KindAlterTable,
+	catalog.KindRescaleTable,
+	catalog.KindRescaleTable,
+	catalog.KindRescaleTable,
+	catalog.KindDropTable,
+	catalog.KindCreatePartitions,
+	catalog.KindCreatePartitions,
+	catalog.KindCreatePartitions,
+	catalog.KindCreatePartitions,
+	catalog.KindDropPartitions,
+	catalog.KindImportBatch,
+	catalog.KindImportBatch,
+	catalog.KindRegisterClient,
+	catalog.KindExpireClients,
+	catalog.KindUnregisterClient,
+	catalog.KindRenewLeases,
+	catalog.KindPutKV,
+	catalog.KindPutKV,
+	catalog.KindDeleteKV,
+	catalog.KindTxnKV,
+	catalog.KindAllocateIDs,
+	catalog.KindRegisterServer,
+	catalog.KindRegisterServer,
+	catalog.KindUnregisterServer,
+	catalog.KindAssignPending,
+	catalog.KindPurgeDropped,
+	catalog.KindDropDatabase,
+	catalog.KindCommitSnapshots,
+	catalog.KindCommitSnapshots,
+	catalog.KindCommitSnapshots,
+	catalog.KindCommitLakeSnapshot,
+	catalog.KindCommitLakeSnapshot,
+	catalog.KindGrant,
+	catalog.KindGrant,
+	catalog.KindRevoke,
+	catalog.KindAddToken,
+	catalog.KindRegisterServer,
+	catalog.KindExpireServers,
+	catalog.KindTagServer,
+}
+
+func (r *modelRun) otherCommand(kind catalog.Kind) catalog.Command {
+	key := func() string { return r.pick("kv key", "k1", "k2", "k3") }
+	version := func() uint64 { return r.upTo(0, 3) }
+	session := func() catalog.ClientID { return catalog.ClientID(r.upTo(0, min(r.m.nextClient, 4))) }
+	switch kind {
+	case catalog.KindCommitSnapshots, catalog.KindCommitLakeSnapshot:
+		return r.storageCommand(kind)
+	case catalog.KindImportBatch:
+		return r.importBatch()
+	case catalog.KindRegisterClient:
+		return catalog.RegisterClient{TTL: []catalog.Millis{0, 0, 1000, 60_000, 999, 3_600_001}[r.between(0, 5)]}
+	case catalog.KindExpireClients:
+		var c ExpireClients
+		for _, id := range slices.Sorted(maps.Keys(r.m.clients)) {
+			if r.coin("expire") {
+				c.Clients = append(
+					c.Clients,
+					ClientActivity{catalog.ClientID(id), catalog.Revision(r.m.clients[id].activeAt - r.upTo(0, 1))},
+				)
+			}
+		}
+		return c
+	case catalog.KindUnregisterClient:
+		return catalog.UnregisterClient{ID: catalog.ClientID(r.upTo(1, r.m.nextClient))}
+	case catalog.KindRenewLeases:
+		return RenewLeases{Clients: []catalog.ClientID{session(), session()}}
+	case catalog.KindPutKV:
+		c := catalog.PutKV{Key: key(), Value: []byte(r.pick("value", "", "v")), Session: session()}
+		if r.coin("expect") {
+			c.ExpectedVersion = catalog.Some(version())
+		}
+		return c
+	case catalog.KindDeleteKV:
+		c := catalog.DeleteKV{Key: key(), IfExists: r.coin("if")}
+		if r.coin("expect") {
+			c.ExpectedVersion = catalog.Some(version())
+		}
+		return c
+	case catalog.KindTxnKV:
+		c := catalog.TxnKV{
+			Ops: []catalog.OpKV{{Key: key(), Value: []byte("t")}, {Key: key(), Delete: r.coin("delete"), Session: session()}},
+		}
+		for range r.between(0, 2) {
+			k := key()
+			c.Compares = append(c.Compares, catalog.CompareKV{Key: k, Version: r.m.version(k) + r.upTo(0, 1)})
+		}
+		return c
+	case catalog.KindAllocateIDs:
+		return catalog.AllocateIDs{Counter: r.pick("counter", "x", "y"), Count: r.upTo(0, 5)}
+	case catalog.KindRegisterServer:
+		return catalog.RegisterServer{
+			ID: catalog.ServerID(
+				r.between(0, 4),
+			),
+			DirectoryID: r.pick("dir", "d1", "d1", "d2"),
+			Listeners:   []string{"h:1"},
+			TTL:         10_000,
+		}
+	case catalog.KindExpireServers:
+		e := Expiry{ID: catalog.ServerID(r.between(0, 4))}
+		if v := r.m.servers[int(e.ID)]; v != nil { // the generator does not renew server leases
+			e.Incarnation, e.RenewRevision = catalog.ServerIncarnation(v.incarnation), catalog.Revision(v.incarnation)
+		}
+		return ExpireServers{Servers: []Expiry{e}}
+	case catalog.KindTagServer:
+		return catalog.TagServer{
+			IDs: ids(
+				catalog.ServerID(r.between(0, 4)),
+			),
+			Tag:    one(r, []catalog.ServerTag{catalog.PermanentOffline, catalog.TemporaryOffline}),
+			Remove: r.coin("remove"),
+		}
+	case catalog.KindUnregisterServer:
+		c := catalog.UnregisterServer{ID: catalog.ServerID(r.between(0, 4))}
+		if v, ok := r.m.servers[int(c.ID)]; ok && r.coin("incarnation") {
+			c.Incarnation = catalog.Some(catalog.ServerIncarnation(v.incarnation + uint64(r.between(0, 1))))
+		}
+		return c
+	case catalog.KindGrant, catalog.KindRevoke, catalog.KindAddToken:
+		return r.accessCommand(kind)
+	case catalog.KindAssignPending:
+		return catalog.AssignPending{MaxReplicas: one(r, []uint32{0, 1, 5, 20})}
+	default:
+		return PurgeDropped{Max: 10}
+	}
+}
+
+func (r *modelRun) importBatch() catalog.ImportBatch {
+	c := catalog.ImportBatch{Import: catalog.ImportID{Revision: catalog.Revision(r.between(1, 2))}, Last: r.coin("last")}
+	path := r.path()
+	id := catalog.TableID(r.upTo(0, r.m.nextTable+2))
+	if x := r.m.tables[path]; x != nil && r.coin("same") {
+		id = catalog.TableID(x.id)
+	}
+	if r.coin("with table") {
+		c.Tables = []catalog.ImportTable{exported(id, path, int32(r.between(1, 9)))}
+	}
+	for range r.between(0, 2) {
+		c.Partitions = append(c.Partitions,
+			legacyRow(id, catalog.PartitionID(r.upTo(0, r.m.nextPart+3)), r.pick("name", "l1", "l2", "1")))
+	}
+	return c
+}
+
+// dump lists the visible state in the same order as model.dump.
+func dump(s *State) []string {
+	var out []string
+	c := s.Cluster()
+	out = append(out, fmt.Sprint("cluster ", c.Term, c.Coordinator, c.NextTable, c.NextPartition, c.NextClient, c.Lease,
+		c.Wall, " at ", s.Revision()))
+	for d := range s.Databases() {
+		out = append(out, fmt.Sprintf("db %s %q %v rev %d created %d", d.Name, d.Comment, d.Properties,
+			d.Revision, d.CreateTime))
+	}
+	replicas := func(p *catalog.Placement) (text string) {
+		if p != nil {
+			for _, l := range replicaLists(p) {
+				text += fmt.Sprint(l)
+			}
+		}
+		return text
+	}
+	for t := range s.Tables("") {
+		out = append(out, fmt.Sprintf("table %s %d buckets %d epoch %d legacy %d custom %v %q rev %d %s lake %d, %s", t.Path,
+			t.ID, t.Buckets, t.Epoch,
+			t.LegacyCount.V, t.CustomProperties, t.Comment, t.Revision, replicas(t.Placement), s.LakeSnapshot(t.ID).ID,
+			dumpStored(s, t.ID, catalog.Opt[catalog.PartitionID]{})))
+		for p := range s.Partitions(t.ID, "") {
+			n, err := catalog.EffectiveCount(t, p)
+			out = append(out, fmt.Sprintf("  %s %d count %d %v epoch %d %s %s", p.Name, p.ID, n, err, p.Epoch,
+				replicas(p.Placement),
+				dumpStored(s, t.ID, catalog.Some(p.ID))))
+		}
+	}
+	for v := range s.KeyValues("") {
+		out = append(out, fmt.Sprintf("kv %s %q %d of %d", v.Key, v.Value, v.Version, v.Session))
+	}
+	for v := range s.Counters() {
+		out = append(out, fmt.Sprintf("counter %s %d", v.Name, v.Next))
+	}
+	for v := range s.Servers() {
+		out = append(out, fmt.Sprintf("server %d %s %d", v.ID, v.DirectoryID, v.Incarnation))
+	}
+	for p := range s.Principals() {
+		out = append(out, dumpPrincipal(p))
+	}
+	for v := range s.Clients() {
+		n := 0
+		for range v.Results() {
+			n++
+		}
+		out = append(out, fmt.Sprintf("client %d %d active %d %d results %d", v.ID, v.Watermark, v.ActiveTime,
+			v.ActiveRevision, n))
+	}
+	return out
+}
+
+func properties(m map[string]string) (out []catalog.Property) {
+	for _, k := range slices.Sorted(maps.Keys(m)) {
+		out = append(out, catalog.Property{Key: k, Value: m[k]})
+	}
+	return out
+}
+
+func (m *model) dump() []string {
+	out := []string{
+		fmt.Sprint("cluster ", m.term, m.coordinator, m.nextTable, m.nextPart, m.nextClient, m.lease, m.wall, " at ", m.rev),
+	}
+	for _, n := range slices.Sorted(maps.Keys(m.dbs)) {
+		d := m.dbs[n]
+		out = append(out, fmt.Sprintf("db %s %q %v rev %d created %d", n, d.comment, properties(d.props), d.rev, d.created))
+	}
+	for _, n := range slices.Sorted(maps.Keys(m.tables)) {
+		t := m.tables[n]
+		out = append(out, fmt.Sprintf("table %s %d buckets %d epoch %d legacy %d custom %v %q rev %d %s lake %d, %s", n,
+			t.id, t.buckets, t.epoch, t.legacy,
+			properties(t.custom), t.comment, t.rev, t.placement, t.lakeID, t.stored))
+		for _, v := range slices.Sorted(maps.Keys(t.parts)) {
+			p := t.parts[v]
+			out = append(out, fmt.Sprintf("  %s %d count %d %v epoch %d %s %s", v, p.id, t.effective(p), nil, p.epoch,
+				p.placement, p.stored))
+		}
+	}
+	for _, k := range slices.Sorted(maps.Keys(m.kv)) {
+		out = append(out, fmt.Sprintf("kv %s %q %d of %d", k, m.kv[k].value, m.kv[k].version, m.kv[k].session))
+	}
+	for _, k := range slices.Sorted(maps.Keys(m.counters)) {
+		out = append(out, fmt.Sprintf("counter %s %d", k, m.counters[k]))
+	}
+	for _, id := range slices.Sorted(maps.Keys(m.servers)) {
+		out = append(out, fmt.Sprintf("server %d %s %d", id, m.servers[id].dir, m.servers[id].incarnation))
+	}
+	for _, name := range slices.Sorted(maps.Keys(m.principals)) {
+		out = append(out, m.principals[name].dump(name))
+	}
+	for _, id := range slices.Sorted(maps.Keys(m.clients)) {
+		c := m.clients[id]
+		out = append(out, fmt.Sprintf("client %d %d active %d %d results %d", id, c.watermark, c.active,
+			c.activeAt, len(c.results)))
+	}
+	return out
+}

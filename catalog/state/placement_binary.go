@@ -1,0 +1,5 @@
+package state
+
+const (
+	stackServers = 16
+)

@@ -1,0 +1,85 @@
+package state
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+func findProperty(list []catalog.Property, key string) (int, bool) {
+	return slices.BinarySearchFunc(list, key, func(p catalog.Property, k string) int { return strings.Compare(p.Key, k) })
+}
+
+// setProperty returns a sorted copy of list with p added or replaced.
+func setProperty(list []catalog.Property, p catalog.Property) []catalog.Property {
+	return putProperty(slices.Clone(list), p)
+}
+
+// putProperty is like setProperty, but modifies the list.
+func putProperty(list []catalog.Property, p catalog.Property) []catalog.Property {
+	i, found := findProperty(list, p.Key)
+	if found {
+		list[i] = p
+		return list
+	}
+	return slices.Insert(list, i, p)
+}
+
+// alterProperties sets the properties in the set argument, removes the keys in the reset argument,
+// and then checks the limits. It checks the number of changes first, because the running time is
+// quadratic in that number.
+func alterProperties(list, set []catalog.Property, reset []string) ([]catalog.Property, *catalog.Error) {
+	if n := len(reset); n > maxProperties {
+		return nil, rejectLimit(catalog.ErrTooLarge, maxProperties, uint64(n),
+			"%d properties to reset exceed the limit of %d", n, maxProperties)
+	}
+	set, err := sortedProperties("properties to set", set)
+	if err != nil {
+		return nil, err
+	}
+	list = slices.Clone(list)
+	for _, p := range set {
+		list = putProperty(list, p)
+	}
+	for _, k := range reset {
+		if i, found := findProperty(list, k); found {
+			list = slices.Delete(list, i, i+1)
+		}
+	}
+	if len(list) > maxProperties {
+		return nil, rejectLimit(catalog.ErrTooLarge, maxProperties, uint64(len(list)), "%d properties exceed the limit of %d",
+			len(list), maxProperties)
+	}
+	return append([]catalog.Property(nil), list...), nil // without spare capacity, and nil if it is empty
+}
+
+// sortedProperties validates a property list and returns a copy sorted by key.
+func sortedProperties(field string, in []catalog.Property) ([]catalog.Property, *catalog.Error) {
+	if len(in) > maxProperties {
+		return nil, rejectLimit(catalog.ErrTooLarge, maxProperties, uint64(len(in)), "%d %s exceed the limit of %d", len(in),
+			field, maxProperties)
+	}
+	var out []catalog.Property
+	for _, p := range in {
+		if err := checkProperty(field, p); err != nil {
+			return nil, err
+		}
+		i, found := findProperty(out, p.Key)
+		if found {
+			return nil, reject(catalog.ErrInvalidConfig, "%s: duplicate key %q", field, p.Key)
+		}
+		out = slices.Insert(out, i, p)
+	}
+	return out, nil
+}
+
+func checkProperty(field string, p catalog.Property) *catalog.Error {
+	if p.Key == "" {
+		return reject(catalog.ErrInvalidConfig, "%s: a key is empty", field)
+	}
+	if err := checkString(field+": key", p.Key, maxNameBytes); err != nil {
+		return err
+	}
+	return checkString(field+": value of "+p.Key, p.Value, maxPropertyBytes)
+}

@@ -1,0 +1,278 @@
+package state
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"testing"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+// TestRebalance_Model applies random placement commands and compares the buckets before and after
+// each one. It checks that:
+//
+//   - the invariants hold, and every leader is alive;
+//   - only AdjustISR adds to the complete replicas, and at least one of them remains;
+//   - only rebalance plans change replicas, and a server must delete a replica that is moved away;
+//   - data is abandoned only if all of its copies were on unregistered servers.
+func TestRebalance_Model(t *testing.T) {
+	started, finished := 0, 0
+	for range 30 {
+		seed := rand.Uint64()
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			m := &placementModel{
+				history: placed(t, 6, fmt.Sprint(2+seed%2), 3), r: rand.New(rand.NewPCG(seed, 1)),
+				pendingDeletions: map[catalog.BucketRef]map[catalog.ServerID]bool{},
+			}
+			m.must(plainTable("d.plain", 4, replication(3)))
+			m.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("a", "b", "c")})
+			for range 400 {
+				m.step(m.command())
+			}
+			started, finished = started+m.started, finished+m.finished
+		})
+	}
+	if started < 100 || finished < 50 {
+		t.Errorf("only %d moves started and %d finished; the generator covers too little", started, finished)
+	}
+}
+
+type placementModel struct {
+	*history
+	r                 *rand.Rand
+	pendingDeletions  map[catalog.BucketRef]map[catalog.ServerID]bool // replicas to be deleted
+	started, finished int
+}
+
+func (m *placementModel) some() (list []catalog.BucketRef) {
+	m.last.eachBucket(
+		func(ref catalog.BucketRef, _ catalog.BucketState, _ []catalog.ServerID) { list = append(list, ref) },
+	)
+	return list
+}
+
+func (m *placementModel) server() catalog.ServerID { return catalog.ServerID(m.r.IntN(6)) }
+
+func (m *placementModel) to() (out []catalog.ServerID) {
+	for range 1 + m.r.IntN(3) {
+		if id := m.server(); !slices.Contains(out, id) {
+			out = append(out, id)
+		}
+	}
+	return out
+}
+
+func (m *placementModel) command() catalog.Command {
+	refs := m.some()
+	id := m.server()
+	v, _ := m.last.Server(id)
+	switch m.r.IntN(16) {
+	case 0:
+		return m.restarted(id)
+	case 1:
+		if v == nil {
+			break
+		}
+		if m.r.IntN(3) > 0 {
+			return RenewLeases{Leases: []catalog.Lease{{ID: id, Incarnation: v.Incarnation}}}
+		}
+		m.env.Lease += 10_000
+		return ExpireServers{Servers: []Expiry{{id, v.Incarnation, v.RenewRevision}}}
+	case 2:
+		return catalog.TagServer{IDs: ids(id), Tag: catalog.ServerTag(1 + m.r.IntN(2)), Remove: m.r.IntN(3) > 0}
+	case 3:
+		return catalog.ElectLeaders{Reason: catalog.ElectControlledShutdown, Server: catalog.Some(id)}
+	case 4:
+		return catalog.UnregisterServer{ID: id, Abandon: m.r.IntN(2) == 0}
+	case 5:
+		specs := dt([]string{"a", "b", "c"}[m.r.IntN(3)])
+		if m.r.IntN(4) == 0 {
+			return catalog.DropPartitions{Table: "d.t", Specs: specs, IfExists: true}
+		}
+		return catalog.CreatePartitions{Table: "d.t", Specs: specs, IfNotExists: true}
+	case 6, 7:
+		if p, err := m.last.PlanRebalance(1 + m.r.IntN(6)); err == nil && len(p.Moves) > 0 {
+			return catalog.StartRebalance{ID: fmt.Sprint("r", m.rev), Moves: p.Moves, InFlight: uint32(m.r.IntN(3))}
+		}
+		return catalog.Reassign{Moves: []catalog.Move{{Bucket: refs[m.r.IntN(len(refs))], To: m.to()}}}
+	case 8:
+		moves := []catalog.Move{
+			{Bucket: refs[m.r.IntN(len(refs))], To: m.to()},
+			{Bucket: refs[m.r.IntN(len(refs))], To: m.to()},
+		}
+		return catalog.Reassign{Moves: moves}
+	case 9:
+		if m.r.IntN(3) == 0 {
+			return catalog.CancelRebalance{}
+		}
+	case 10:
+		return m.ack()
+	}
+	if id, due := m.last.RebalanceDue(0); due && m.r.IntN(2) == 0 {
+		return StepRebalance{ID: id}
+	}
+	if r := m.last.running(); r != nil && m.r.IntN(4) > 0 {
+		refs = nil
+		for _, mv := range r.Moves {
+			refs = append(refs, mv.Bucket)
+		}
+	}
+	return m.report(refs[m.r.IntN(len(refs))])
+}
+
+// report returns a valid AdjustISR from the leader of a bucket. The new ISR contains the leader and
+// some other replicas, which need not be live.
+func (m *placementModel) report(ref catalog.BucketRef) catalog.Command {
+	s, replicas, _ := m.last.Bucket(ref)
+	isr := []catalog.ServerID{s.Leader}
+	for _, id := range replicas {
+		if v, ok := m.last.Server(id); id != s.Leader && m.r.IntN(4) > 0 && (ok && v.Live || m.r.IntN(9) == 0) {
+			isr = append(isr, id)
+		}
+	}
+	c := catalog.AdjustISR{Server: s.Leader, Changes: []catalog.ISRChange{
+		{Bucket: ref, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: isr, Added: m.leases(isr...)},
+	}}
+	if v, ok := m.last.Server(s.Leader); ok {
+		c.Incarnation = v.Incarnation
+	}
+	return c
+}
+
+func (m *placementModel) ack() catalog.Command {
+	c := catalog.AckDeletion{Server: m.server()}
+	if v, ok := m.last.Server(c.Server); ok {
+		c.Incarnation = v.Incarnation
+	}
+	for d := range m.last.DroppedBuckets() {
+		c.Objects = append(c.Objects, catalog.DeletionAck{Table: d.Table, Partition: d.Partition, Bucket: d.Bucket})
+	}
+	for d := range m.last.DroppedPartitions(0) {
+		c.Objects = append(c.Objects, catalog.DeletionAck{Table: d.Table, Partition: d.Partition})
+	}
+	return c
+}
+
+func (m *placementModel) step(cmd catalog.Command) {
+	t := m.t
+	t.Helper()
+	before := m.last
+	var copying []catalog.Move
+	if r := before.running(); r != nil {
+		for _, mv := range r.Moves {
+			if before.Phase(mv) == catalog.MoveCopying {
+				copying = append(copying, mv)
+			}
+		}
+	}
+	res, _ := m.try(cmd)
+	fail := func(ref catalog.BucketRef, format string, args ...any) {
+		t.Helper()
+		t.Fatalf("%s after %s %+v (%v): %s", ref, cmd.Kind(), cmd, res.Err(), fmt.Sprintf(format, args...))
+	}
+	now := map[catalog.BucketRef]bool{}
+	m.last.eachBucket(func(ref catalog.BucketRef, _ catalog.BucketState, replicas []catalog.ServerID) {
+		now[ref] = true
+		s, _, _ := m.last.Bucket(ref)
+		if v, ok := m.last.Server(s.Leader); s.Leader != catalog.NoServer && (!ok || !v.Live) {
+			fail(ref, "its leader %d is dead", s.Leader)
+		}
+		old, had, ok := before.Bucket(ref)
+		if !ok {
+			return
+		}
+		m.compare(cmd, old, s, had, replicas, func(format string, args ...any) { fail(ref, format, args...) })
+		m.trackDeletions(ref, had, replicas)
+	})
+	for ref := range m.pendingDeletions {
+		if !now[ref] {
+			delete(m.pendingDeletions, ref)
+		}
+	}
+	m.deleted(cmd, res)
+	for ref, pendingDeletions := range m.pendingDeletions {
+		got := m.toDelete(ref)
+		if len(got) != len(pendingDeletions) || slices.ContainsFunc(got, func(id catalog.ServerID) bool {
+			return !pendingDeletions[id]
+		}) {
+			fail(ref, "servers %v have replicas to delete, want %v", got, pendingDeletions)
+		}
+	}
+	for _, mv := range copying {
+		if m.last.Phase(mv) == catalog.MoveDone {
+			m.finished++
+		}
+	}
+}
+
+// compare checks the state of a bucket against its previous state.
+func (m *placementModel) compare(
+	cmd catalog.Command,
+	old, s catalog.BucketState,
+	had, replicas []catalog.ServerID,
+	fail func(string, ...any),
+) {
+	synced := slices.Concat(old.ISR, old.Eligible)
+	if c, ok := cmd.(catalog.AdjustISR); ok {
+		synced = slices.Concat(synced, c.Changes[0].ISR)
+	}
+	complete := slices.Concat(s.ISR, s.Eligible)
+	kept := filter(complete, func(id catalog.ServerID) bool { return slices.Contains(synced, id) })
+	_, unregistered := cmd.(catalog.UnregisterServer)
+	abandoned := unregistered && !slices.ContainsFunc(synced, m.last.servers.has) ||
+		len(old.Suspect) > 0 && replicaHolders(&old) == len(old.Suspect) // by an earlier command
+	switch {
+	case s.LeaderEpoch < old.LeaderEpoch || s.BucketEpoch < old.BucketEpoch:
+		fail("an epoch decreased: %+v, was %+v", s, old)
+	case s.Leader != old.Leader && old.Ready && s.LeaderEpoch == old.LeaderEpoch:
+		fail("leader changed within an epoch: %+v, was %+v", s, old)
+	case old.Ready && len(kept) == 0 && !abandoned:
+		fail("no complete replica remains: %+v, was %+v", s, old)
+	case old.Ready && len(kept) < len(complete) && !abandoned:
+		fail("a replica became complete without AdjustISR: %+v, was %+v", s, old)
+	case slices.Equal(had, replicas):
+		return
+	}
+	if len(replicas) > len(had) {
+		m.started++
+	}
+	switch cmd.(type) {
+	case catalog.Reassign, catalog.StartRebalance, StepRebalance, catalog.CancelRebalance, catalog.AdjustISR:
+	default:
+		fail("replicas changed unexpectedly from %v to %v", had, replicas)
+	}
+}
+
+// trackDeletions records which servers lost or gained a replica.
+func (m *placementModel) trackDeletions(ref catalog.BucketRef, had, replicas []catalog.ServerID) {
+	for _, id := range had {
+		if !slices.Contains(replicas, id) && m.last.servers.has(id) {
+			if m.pendingDeletions[ref] == nil {
+				m.pendingDeletions[ref] = map[catalog.ServerID]bool{}
+			}
+			m.pendingDeletions[ref][id] = true
+		}
+	}
+	for _, id := range replicas {
+		delete(m.pendingDeletions[ref], id)
+	}
+}
+
+// The deleted method clears a pending deletion if the command acknowledged the deletion or
+// unregistered the server.
+func (m *placementModel) deleted(cmd catalog.Command, res catalog.Result) {
+	if res.Code != catalog.Done {
+		return
+	}
+	switch c := cmd.(type) {
+	case catalog.AckDeletion:
+		for _, o := range c.Objects {
+			delete(m.pendingDeletions[catalog.BucketRef{Table: o.Table, Partition: o.Partition, Bucket: o.Bucket.V}], c.Server)
+		}
+	case catalog.UnregisterServer:
+		for _, pendingDeletions := range m.pendingDeletions {
+			delete(pendingDeletions, c.ID)
+		}
+	}
+}

@@ -1,0 +1,305 @@
+package state
+
+import (
+	"slices"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+// Phase returns the phase of a move. After the rebalance has finished, only MoveDone is meaningful:
+// it means that the bucket's replicas equal Move.To.
+func (s *State) Phase(m catalog.Move) catalog.MovePhase {
+	state, replicas, ok := s.Bucket(m.Bucket)
+	switch {
+	case !ok:
+		return catalog.MoveDropped
+	case slices.Equal(replicas, m.To):
+		if moveGrows(&m) && state.Ready && !allIn(addedReplicas(&m), state.ISR) {
+			return catalog.MoveCopying
+		}
+		return catalog.MoveDone
+	case slices.Equal(replicas, m.From):
+		return catalog.MoveWaiting
+	}
+	return catalog.MoveCopying
+}
+
+// movesWork returns the work of examining moves, which compares their lists with each other.
+func movesWork(moves []catalog.Move) (work int64) {
+	for i := range moves {
+		work += moveWork(len(moves[i].From) + len(moves[i].To))
+	}
+	return work
+}
+
+// moveWork returns the work of examining a move whose two lists have the given total length.
+func moveWork(replicas int) int64 { return 2*readRowWork + int64(replicas*replicas) }
+
+// moveGrows reports whether the move adds replicas without removing any.
+func moveGrows(m *catalog.Move) bool {
+	return len(addedReplicas(m)) > 0 && len(removedReplicas(m)) == 0
+}
+
+func allIn(ids, list []catalog.ServerID) bool {
+	return !slices.ContainsFunc(ids, func(id catalog.ServerID) bool { return !slices.Contains(list, id) })
+}
+
+// moveInProgress reports whether the given replica list equals m.union(), which is the bucket's list
+// while the move copies data.
+func moveInProgress(m *catalog.Move, replicas []catalog.ServerID) bool {
+	n := len(m.To)
+	return len(replicas) >= n && slices.Equal(replicas[:n], m.To) && slices.Equal(replicas[n:], removedReplicas(m))
+}
+
+// addedReplicas returns the servers that gain a replica of the bucket, in the same order as in m.To. The
+// result may alias m.To.
+func addedReplicas(m *catalog.Move) []catalog.ServerID {
+	return filter(m.To, func(id catalog.ServerID) bool { return !slices.Contains(m.From, id) })
+}
+
+// removedReplicas returns the servers that lose their replica, in the same order as in m.From.
+func removedReplicas(m *catalog.Move) []catalog.ServerID {
+	return filter(m.From, func(id catalog.ServerID) bool { return !slices.Contains(m.To, id) })
+}
+
+// unionReplicas returns the replica list that a bucket has while the move copies data. The new replicas
+// come first, so that they are preferred as leaders. The replicas to be removed come last.
+func unionReplicas(m *catalog.Move) []catalog.ServerID {
+	return slices.Concat(m.To, removedReplicas(m))
+}
+
+// withReplicas returns a bucket after its replicas are reduced to the given list. The first live,
+// in-sync replica in the list becomes the leader. It returns false if the bucket would lose its
+// leader, or would lose a holder while fewer than the minimum ISR of complete replicas remain.
+func (e *elector) withReplicas(b catalog.Bucket, to []catalog.ServerID, minISR int32) (catalog.Bucket, bool) {
+	next := b
+	next.Replicas, next.MinISR = to, minISR
+	demote(
+		&next.BucketState,
+		b.Replicas,
+		standingIf(wiped, func(id catalog.ServerID) bool { return !slices.Contains(to, id) }),
+	)
+	// While there are suspects, any replica may have the only copy of a record.
+	needed := replicaHolders(&next.BucketState) < replicaHolders(&b.BucketState) ||
+		len(b.Suspect) > 0 && !allIn(b.Replicas, to)
+	if !e.shared && needed && len(next.ISR)+len(next.Eligible) < int(next.MinISR) {
+		return b, false
+	}
+	if leader, standby, ok := electLeader(to, next.ISR, nil, e.standby, e.alive); ok {
+		next.Leader, next.Standby = leader, standby
+	}
+	next.Yield = false
+	normalize(&next.BucketState)
+	return next, next.Leader != catalog.NoServer || b.Leader == catalog.NoServer
+}
+
+// afterStart returns a bucket after its move has started. The bucket then has both the old and new
+// replicas, or only the new replicas if no data needs to be copied.
+func (e *elector) afterStart(m *catalog.Move, b catalog.Bucket) catalog.Bucket {
+	if !b.Ready { // no replica has data
+		b.Replicas, b.MinISR = m.To, e.minISR(len(m.To))
+		b, _ = e.start(b)
+		return b
+	}
+	if b.Recovery == catalog.RecoverRestored { // a replica that is not a holder would count as a lost directory
+		b.Suspect = slices.Concat(
+			b.Suspect,
+			filter(m.To, func(id catalog.ServerID) bool { return !slices.Contains(b.Replicas, id) }),
+		)
+	}
+	b.Replicas, b.Yield = unionReplicas(m), false
+	if e.shared {
+		b, _ = e.settle(b, e.revision)
+	}
+	if next, ok := e.afterFinish(m, b); ok {
+		return next
+	}
+	if len(b.Replicas) == len(m.To) { // only the order changes, or some replicas are not in sync yet
+		if leader, standby, ok := electLeader(m.To, b.ISR, nil, e.standby, e.alive); ok && leader != b.Leader {
+			b.Leader, b.Standby = leader, standby
+		}
+	}
+	return b
+}
+
+// afterFinish returns a bucket after its move has completed. It returns false if a new replica is
+// not yet in sync. An existing replica that is down delays the move only if too few complete
+// replicas would remain.
+func (e *elector) afterFinish(m *catalog.Move, b catalog.Bucket) (catalog.Bucket, bool) {
+	needed := filter(m.To, func(id catalog.ServerID) bool { return e.alive(id) || !slices.Contains(m.From, id) })
+	if moveGrows(m) { // as in State.Phase
+		needed = addedReplicas(m)
+	}
+	if !allIn(needed, b.ISR) || awaitsRestore(&b.BucketState) {
+		return b, false
+	}
+	return e.withReplicas(b, m.To, e.minISR(len(m.To)))
+}
+
+// rolledBack returns a bucket after its move was canceled. The bucket gets its old replicas back.
+// It also keeps the new holders if it would otherwise lose its leader or too many copies.
+func (e *elector) rolledBack(m *catalog.Move, b catalog.Bucket) catalog.Bucket {
+	if awaitsRestore(&b.BucketState) {
+		return b
+	}
+	minISR := e.minISR(len(m.From))
+	if next, ok := e.withReplicas(b, m.From, minISR); ok {
+		return next
+	}
+	rest := filter(b.Replicas, func(id catalog.ServerID) bool {
+		return !slices.Contains(m.From, id) && (holds(&b.BucketState, id) || len(b.Suspect) > 0)
+	})
+	next, _ := e.withReplicas(b, slices.Concat(m.From, rest), minISR)
+	return next
+}
+
+// goneAfter is how long a rebalance waits for a tablet server after the server's lease has expired.
+// A rebalance does not wait for a server tagged PermanentOffline.
+const goneAfter catalog.Millis = 300_000
+
+// gone reports whether a server is not expected to come back.
+func (s *State) gone(id catalog.ServerID, now catalog.Millis) bool {
+	v, ok := s.servers.get(id)
+	return !ok || !v.Live && (v.Tag == catalog.PermanentOffline || now-v.RenewTime >= v.TTL+goneAfter)
+}
+
+// obstacle is the reason why a move is blocked. The zero value means that the move is not blocked.
+type obstacle struct {
+	why string
+	// If final is true, waiting will not unblock the move.
+	final bool
+}
+
+// MoveProblem describes why a move is blocked or did not complete. It returns "" if there is no
+// problem.
+func (s *State) MoveProblem(m catalog.Move) string {
+	if m.Done || s.Phase(m) == catalog.MoveDone {
+		return ""
+	}
+	o := s.obstacle(m, s.cluster.Lease)
+	if o.why == "" {
+		return ""
+	}
+	return s.bucketName(m.Bucket) + ": " + o.why
+}
+
+// bucketName describes a bucket by table path and partition name instead of IDs.
+func (s *State) bucketName(ref catalog.BucketRef) string {
+	out := "bucket " + itoa(int64(ref.Bucket)) + " of "
+	t, ok := s.tableIDs.get(ref.Table)
+	if !ok {
+		return ref.String()
+	}
+	if p, ok := s.partIDs.get(ref.Partition.V); ok && ref.Partition.Set {
+		out += "partition " + qualifiedName(t.PartitionKeys, p.Name) + " of "
+	}
+	return out + t.Path
+}
+
+// obstacle returns the reason why an unfinished move is blocked. The problem can be with a target
+// server, or with the last server that has the data.
+func (s *State) obstacle(m catalog.Move, now catalog.Millis) obstacle {
+	state, replicas, ok := s.Bucket(m.Bucket)
+	if !ok {
+		return obstacle{}
+	}
+	if awaitsRestore(&state) {
+		return obstacle{why: "it has had no leader since the restore", final: s.sourceObstacle(&state, now).final}
+	}
+	synced := func(id catalog.ServerID) bool { return slices.Contains(state.ISR, id) }
+	needed := addedReplicas(&m)
+	if len(needed) > 0 && state.Ready && s.unreplicated(unionReplicas(&m)) {
+		return obstacle{"its tablet servers do not replicate data", true}
+	}
+	t, _ := s.tableIDs.get(m.Bucket.Table)
+	if slices.ContainsFunc(removedReplicas(&m), func(id catalog.ServerID) bool { return holds(&state, id) }) &&
+		len(
+			needed,
+		)+len(
+			filter(m.To, func(id catalog.ServerID) bool { return isComplete(&state, id) && !slices.Contains(needed, id) }),
+		) <
+			minISR(
+				t,
+				len(m.To),
+				s.sharedStorage(),
+			) {
+		needed = m.To // the remaining replicas must catch up before a holder can be removed
+	}
+	if len(needed) > 0 {
+		if o := s.sourceObstacle(&state, now); o.why != "" {
+			return o
+		}
+	}
+	var out obstacle
+	starting := !moveInProgress(&m, replicas)
+	for _, id := range needed {
+		if synced(id) {
+			continue
+		}
+		if o := s.targetObstacle(id, !slices.Contains(m.From, id), starting, now); o.why != "" && !out.final {
+			out = o
+		}
+	}
+	return out
+}
+
+// unreplicated reports whether one of the given servers cannot copy a bucket.
+func (s *State) unreplicated(ids []catalog.ServerID) bool {
+	return slices.ContainsFunc(ids, func(id catalog.ServerID) bool {
+		v, ok := s.servers.get(id)
+		return ok && v.Storage == catalog.StorageUnreplicated
+	})
+}
+
+// sourceObstacle returns an obstacle if a bucket has no leader to copy data from.
+func (s *State) sourceObstacle(b *catalog.BucketState, now catalog.Millis) obstacle {
+	if b.Leader != catalog.NoServer || !b.Ready || s.sharedStorage() {
+		return obstacle{}
+	}
+	holders := slices.Concat(b.Eligible, b.Suspect)
+	var away catalog.Opt[catalog.ServerID]
+	for _, id := range holders {
+		if !s.gone(id, now) && (!away.Set || !s.alive(id)) {
+			away = catalog.Some(id)
+		}
+	}
+	if away.Set && s.alive(away.V) {
+		return obstacle{why: "it has no leader"}
+	}
+	if away.Set {
+		return obstacle{why: "tablet server " + itoa(int64(away.V)) + ", which has the data, is down"}
+	}
+	return obstacle{
+		why: "no copy is left: all data was on tablet servers " + idList(holders) +
+			", which are gone; restart one of them, or unregister them and abandon the data", final: true,
+	}
+}
+
+// targetObstacle returns an obstacle if a target server cannot receive data. A server tag blocks a
+// move only if the move has not started yet.
+func (s *State) targetObstacle(id catalog.ServerID, added, starting bool, now catalog.Millis) obstacle {
+	v, ok := s.servers.get(id)
+	role := ", a new replica, is "
+	if !added {
+		role, starting = ", which is needed for the minimum ISR, is ", false
+	}
+	var o obstacle
+	switch {
+	case !ok:
+		o = obstacle{"no longer registered", true}
+	case s.gone(id, now):
+		o = obstacle{"gone", true}
+	case starting && v.Tag == catalog.PermanentOffline:
+		o = obstacle{"tagged permanent-offline", true}
+	case !v.Live:
+		o = obstacle{"down", false}
+	case v.ShuttingDown:
+		o = obstacle{"draining", false}
+	case starting && v.Tag != catalog.NoTag:
+		o = obstacle{"tagged " + v.Tag.String(), false}
+	default:
+		return o
+	}
+	o.why = "tablet server " + itoa(int64(id)) + role + o.why
+	return o
+}

@@ -1,0 +1,209 @@
+package state
+
+import (
+	"math"
+	"slices"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+// restorePlacements makes the restored tablet servers and buckets safe to use. The leaders, ISRs
+// and even the replica lists in a snapshot may have changed after it was taken. They are taken from
+// the replaced state if that is a later state of the same cluster. All other buckets recover from
+// the logs that their replicas report.
+//
+// Every server expires, and every bucket loses its leader and gets epochs that were not used
+// before.
+func (tx *Txn) restorePlacements(replaced *State, b restoreBump) {
+	snapshot, cl := tx.Publish(), &tx.s.cluster
+	current := replaced
+	if was := &replaced.cluster; was.ID != cl.ID || was.Incarnation.Compare(cl.Incarnation) < 0 ||
+		snapshot.servers.len() > 0 && snapshot.sharedStorage() != replaced.sharedStorage() {
+		current = New()
+	}
+	cl.Coordinator = max(cl.Coordinator+catalog.CoordinatorEpoch(b.epochs), replaced.cluster.Coordinator+1)
+	room := math.MaxInt32 - snapshot.highestEpoch()
+	by := min(b.epochs, room/2) // a wrong clock must not exhaust the 32-bit epoch range
+	by = min(max(by, replaced.highestEpoch()+1-int64(cl.EpochFloor)), room)
+	cl.EpochFloor += int32(by)
+
+	servers := snapshot
+	if current == replaced {
+		servers = current
+	}
+	for v := range snapshot.Servers() {
+		tx.deleteServer(v)
+	}
+	for v := range servers.Servers() {
+		if servers.registered(v.ID) { // settling the buckets completes the removal of an abandoned server
+			row := *v
+			row.Live, row.ShuttingDown, row.Failover = false, false, catalog.Failover{}
+			row.Revision = tx.rev
+			if v.RenewRevision <= v.Failover.Registered { // the incarnation has not served
+				row.Failover.Served, row.RenewRevision = v.Failover.Served, 0
+			}
+			tx.putServer(nil, &row, true)
+		}
+	}
+	r := placementRestorer{tx: tx, snapshot: snapshot, current: current, by: int32(by)}
+	for t := range snapshot.TablesByID() {
+		r.table(t)
+	}
+	r.moves()
+}
+
+// keepRenewals updates the restored servers with the renewals since restorePlacements.
+func (tx *Txn) keepRenewals(replaced *State) {
+	for v := range tx.Publish().Servers() {
+		row := *v
+		row.RenewTime = replaced.cluster.Lease
+		now, ok := replaced.servers.get(v.ID)
+		if ok && now.Incarnation == v.Incarnation && now.RenewRevision > now.Failover.Registered && v.RenewRevision == 0 {
+			row.Failover.Served, row.RenewRevision = 0, now.RenewRevision
+		}
+		tx.putServer(v, &row, true)
+	}
+}
+
+// highestEpoch returns the maximum of Cluster.EpochFloor and all leader epochs and bucket epochs.
+func (s *State) highestEpoch() int64 {
+	highest := s.cluster.EpochFloor
+	s.eachBucket(func(_ catalog.BucketRef, b catalog.BucketState, _ []catalog.ServerID) {
+		highest = max(highest, int32(b.LeaderEpoch), int32(b.BucketEpoch))
+	})
+	return int64(highest)
+}
+
+// placementRestorer rewrites the placements of a restored state.
+type placementRestorer struct {
+	tx                *Txn
+	snapshot, current *State
+	by                int32 // added to the epochs of the snapshot
+}
+
+// table rewrites a table and its partitions.
+func (r *placementRestorer) table(t *catalog.Table) {
+	restore := func(ref catalog.BucketRef, p *catalog.Placement, since catalog.Revision) {
+		from := r.snapshot
+		if r.kept(ref) {
+			from = r.current
+			_, p, since = from.placed(objectOf(ref))
+		}
+		if p != nil {
+			r.tx.setPlacement(ref, r.placement(from, t.ID, p, since))
+		}
+	}
+	restore(catalog.BucketRef{Table: t.ID}, t.Placement, t.Revision)
+	for p := range r.snapshot.Partitions(t.ID, "") {
+		restore(catalog.BucketRef{Table: t.ID, Partition: catalog.Some(p.ID)}, p.Placement, p.Revision)
+	}
+}
+
+// kept reports whether a bucket's table or partition exists in both states, and keeps its current
+// placement. An import can give the same ID to different objects in two incarnations.
+func (r *placementRestorer) kept(ref catalog.BucketRef) bool {
+	if _, p, _ := r.current.placed(objectOf(ref)); p == nil {
+		return false
+	}
+	if ref.Partition.Set {
+		was, ok := r.snapshot.partIDs.get(ref.Partition.V)
+		now, _ := r.current.partIDs.get(ref.Partition.V)
+		return ok && was.Table == now.Table && was.CreateRevision == now.CreateRevision && was.Buckets == now.Buckets
+	}
+	was, ok := r.snapshot.tableIDs.get(ref.Table)
+	now, _ := r.current.tableIDs.get(ref.Table)
+	return ok && was.CreateRevision == now.CreateRevision && was.Buckets == now.Buckets && !was.Partitioned()
+}
+
+// placement returns the restored form of a placement of the given state.
+func (r *placementRestorer) placement(
+	from *State,
+	table catalog.TableID,
+	p *catalog.Placement,
+	since catalog.Revision,
+) *catalog.Placement {
+	e, cl := from.elector(table), &r.tx.s.cluster
+	if from.FailingOver() {
+		p = r.tx.settled(&e, p, since)
+	}
+	q := new(catalog.Placement)
+	q.Pack(p.Len(), func(i int) catalog.Bucket {
+		b := p.Bucket(i)
+		demote(&b.BucketState, b.Replicas, func(catalog.ServerID) standing { return absent })
+		b.Yield, b.CoordinatorEpoch = false, cl.Coordinator
+		if from == r.current {
+			b.LeaderEpoch = max(b.LeaderEpoch, catalog.LeaderEpoch(cl.EpochFloor))
+			b.BucketEpoch = max(b.BucketEpoch, catalog.BucketEpoch(cl.EpochFloor))
+		} else {
+			b.LeaderEpoch += catalog.LeaderEpoch(r.by)
+			b.BucketEpoch += catalog.BucketEpoch(r.by)
+			if !e.shared {
+				r.distrust(&b)
+			}
+		}
+		if e.shared {
+			clearRecovery(&b.BucketState)
+		}
+		return b
+	})
+	return q
+}
+
+// distrust makes the replicas of a bucket from the snapshot suspects, except for those that count
+// as lost: servers that were abandoned or have another directory by now, and as many others as the
+// bucket had lost holders.
+func (r *placementRestorer) distrust(b *catalog.Bucket) {
+	lost := int(b.MinISR) - replicaHolders(&b.BucketState)
+	if b.Recovery == catalog.RecoverRestored {
+		lost = len(b.Replicas)
+	}
+	suspects := filter(b.Replicas, func(id catalog.ServerID) bool {
+		was, known := r.snapshot.servers.get(id)
+		now, registered := r.tx.s.servers.get(id)
+		// A suspect without a record was adopted after an earlier restore.
+		intact := known && registered && was.DirectoryID == now.DirectoryID || !known && holds(&b.BucketState, id)
+		if !intact && !holds(&b.BucketState, id) {
+			lost--
+		}
+		return intact
+	})
+	suspects = filter(suspects, func(id catalog.ServerID) bool {
+		if holds(&b.BucketState, id) {
+			return true
+		}
+		lost--
+		return lost < 0
+	})
+	if !b.Ready { // the bucket may have restarted on any replica since
+		suspects = b.Replicas
+	}
+	b.Ready, b.Eligible, b.Suspect, b.Recovery = true, nil, suspects, catalog.RecoverRestored
+}
+
+// moves replaces the rebalance and the pending deletions of moved replicas with the current ones.
+// A deletion from the snapshot is never kept, because the replica may have been moved back.
+func (r *placementRestorer) moves() {
+	tx := r.tx
+	for d := range r.snapshot.DroppedBuckets() {
+		tx.deleteDropped(d)
+	}
+	for d := range r.current.DroppedBuckets() {
+		if _, ok := tx.s.bucket(droppedBucket(d)); ok && r.kept(droppedBucket(d)) {
+			tx.putDropped(nil, new(*d))
+		}
+	}
+	from := r.snapshot
+	if r.current.rebal != nil {
+		from = r.current
+	}
+	if from.rebal == nil {
+		return
+	}
+	plan := *from.rebal
+	if plan.Status == catalog.RebalanceRunning {
+		plan.Moves = slices.DeleteFunc(slices.Clone(plan.Moves), func(m catalog.Move) bool {
+			return r.kept(m.Bucket) != (from == r.current)
+		})
+	}
+	tx.putRebalance(&plan)
+}

@@ -1,0 +1,300 @@
+package state
+
+import (
+	"strconv"
+	"strings"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+// sharedStorage reports whether the cluster's tablet servers use shared storage.
+func (s *State) sharedStorage() bool {
+	_, v, ok := s.servers.first()
+	return ok && v.Storage == catalog.StorageShared
+}
+
+// assignable reports whether a server may be the target of a move, or in the ISR of a new bucket.
+func assignable(v *catalog.Server) bool { return v.Live && !v.ShuttingDown && v.Tag == catalog.NoTag }
+
+// Limits of a tablet server registration.
+const (
+	minServerTTL catalog.Millis = 1_000
+	maxListeners                = 16
+	// maxServers limits the number of records. Assignments and failover steps examine all of them.
+	maxServers = 20_000
+	// ordinaryServerBytes is a record size that is exempt from the quota when a known server
+	// registers again. The record may grow up to this size even if the quota is exhausted.
+	ordinaryServerBytes = 1024
+)
+
+func (tx *Txn) registerServer(c catalog.RegisterServer) (catalog.Result, *catalog.Error) {
+	if err := checkServer(c); err != nil {
+		return catalog.Result{}, err
+	}
+	cl := &tx.s.cluster
+	if err := checkGrace(&cl.ServerGrace, cl.Lease, "tablet server leases"); err != nil {
+		return catalog.Result{}, err
+	}
+	old, _ := tx.s.servers.get(c.ID)
+	if n := tx.s.servers.len(); old == nil && n >= maxServers {
+		return catalog.Result{}, rejectLimit(catalog.ErrTooLarge, maxServers, uint64(n+1),
+			"the cluster has reached its limit of %d tablet servers; unregister those that are gone", maxServers)
+	}
+	if err := tx.checkStorage(c, old); err != nil {
+		return catalog.Result{}, err
+	}
+	v := &catalog.Server{
+		ID: c.ID, Incarnation: serverAt(cl.Incarnation, tx.rev), DirectoryID: c.DirectoryID, Listeners: c.Listeners,
+		Rack: c.Rack, TTL: c.TTL, Storage: c.Storage,
+		RenewTime: cl.Lease, RenewRevision: tx.rev, Live: true, RegisterTime: cl.Wall, Owner: tx.actor, Revision: tx.rev,
+	}
+	growth := sizeOf(v)
+	if old != nil {
+		v.Tag, v.Failover = old.Tag, old.Failover
+		growth -= max(sizeOf(old), ordinaryServerBytes)
+	}
+	if err := tx.s.orReserve(tx.s.checkQuota("", growth), serverReserve, v.Owner, growth); err != nil {
+		return catalog.Result{}, err
+	}
+	f := &v.Failover
+	if old != nil && old.RenewRevision > f.Registered {
+		f.Served = old.Incarnation
+	}
+	switch f.Registered = tx.rev; {
+	case old == nil:
+	case old.DirectoryID != c.DirectoryID:
+		f.Wiped = tx.rev
+	case c.Previous < f.Served || !c.Clean && old.Storage != catalog.StorageSynced:
+		f.Damaged = tx.rev
+	case !c.Clean:
+		f.Crashed = tx.rev
+	}
+	restartFailover(f)
+	tx.putServer(old, v, false)
+	recordGrant(&cl.ServerGrace, v.TTL)
+	tx.failOver(v.ID)
+	return catalog.Result{Changed: true, IDs: []catalog.IDRange{{First: uint64(v.Incarnation), Count: 1}}}, nil
+}
+
+// checkStorage rejects a registration whose storage could endanger data. The old argument is the
+// server's current record, or nil.
+func (tx *Txn) checkStorage(c catalog.RegisterServer, old *catalog.Server) *catalog.Error {
+	s := &tx.s
+	cl, shared, hosts := &s.cluster, c.Storage == catalog.StorageShared, s.hostedBy(c.ID).replicas > 0
+	if shared != s.sharedStorage() && (s.servers.len() > 1 || s.servers.len() == 1 && (old == nil || hosts)) {
+		names := map[bool]string{false: "local", true: "shared"}
+		return reject(catalog.ErrInvalidArgument,
+			"tablet server %d has %s storage, but the registered servers have %s storage; "+
+				"unregister them first, or use another cluster", c.ID, names[shared], names[!shared])
+	}
+	// Only a restore lets a cluster inherit directories. Another cluster uses the same table IDs for
+	// different tables.
+	if first := serverAt(cl.Incarnation, 0); c.Previous != 0 && !cl.Restored() &&
+		(c.Previous < first || c.Previous > serverAt(cl.Incarnation, s.revision)) {
+		return reject(catalog.ErrInvalidArgument,
+			"directory %s of tablet server %d belongs to another cluster; "+
+				"restore that cluster's snapshot, or use an empty directory", c.DirectoryID, c.ID)
+	}
+	if old == nil || old.DirectoryID == c.DirectoryID {
+		return nil
+	}
+	if left := old.TTL - (cl.Lease - old.RenewTime); old.Live && left > 0 {
+		return reject(catalog.ErrServerIDInUse, "tablet server %d is registered with directory ID %s for another %d ms",
+			c.ID, old.DirectoryID, left)
+	}
+	if err := tx.checkCopiesKnown(c.ID); err != nil {
+		return err
+	}
+	if n := s.soleCopies(c.ID); n > 0 {
+		return because(rejectLimit(catalog.ErrServerIDInUse, 0, uint64(n),
+			"directory %s of tablet server %d has the only copy of %d buckets: "+
+				"start the server with that directory, or unregister it and abandon the data", old.DirectoryID, c.ID,
+			n), catalog.ReasonAbandonRequired)
+	}
+	return nil
+}
+
+func checkServer(c catalog.RegisterServer) *catalog.Error {
+	switch {
+	case c.ID < 0:
+		return reject(catalog.ErrInvalidArgument, "tablet server ID %d must not be negative", c.ID)
+	case c.TTL < minServerTTL || c.TTL > catalog.MaxServerTTL:
+		return reject(
+			catalog.ErrInvalidArgument,
+			"TTL %d ms is out of range %d..%d ms",
+			c.TTL,
+			minServerTTL,
+			catalog.MaxServerTTL,
+		)
+	case c.Storage > catalog.StorageUnreplicated:
+		return reject(catalog.ErrInvalidArgument, "unknown storage %d, want 0..%d", c.Storage, catalog.StorageUnreplicated)
+	case c.DirectoryID == "":
+		return reject(catalog.ErrInvalidArgument, "directory ID of tablet server %d is empty", c.ID)
+	case len(c.Listeners) < 1 || len(c.Listeners) > maxListeners:
+		return reject(catalog.ErrInvalidArgument,
+			"tablet server %d has %d listeners, want 1..%d", c.ID, len(c.Listeners), maxListeners)
+	}
+	for _, l := range c.Listeners {
+		if err := checkListener(l); err != nil {
+			return err
+		}
+	}
+	if err := checkString("rack", c.Rack, maxNameBytes); err != nil {
+		return err
+	}
+	return checkString("directory ID", c.DirectoryID, maxNameBytes)
+}
+
+// checkListener requires the form "host:port" or "NAME://host:port".
+func checkListener(l string) *catalog.Error {
+	if err := checkString("listener", l, maxNameBytes); err != nil {
+		return err
+	}
+	addr := l
+	if _, rest, ok := strings.Cut(l, "://"); ok {
+		addr = rest
+	}
+	i := strings.LastIndexByte(addr, ':')
+	host, port := addr[:max(i, 0)], addr[i+1:]
+	if strings.Contains(host, ":") && (host[0] != '[' || host[len(host)-1] != ']') {
+		host = "" // an IPv6 address needs brackets
+	}
+	if n, err := strconv.Atoi(port); err != nil || n < 1 || n > 65535 || host == "" || strings.ContainsAny(host, " /") {
+		return reject(
+			catalog.ErrInvalidArgument,
+			"listener %q is not host:port or NAME://host:port with a port in 1..65535",
+			l,
+		)
+	}
+	return nil
+}
+
+func (tx *Txn) unregisterServer(c catalog.UnregisterServer) (catalog.Result, *catalog.Error) {
+	old, ok := tx.s.servers.get(c.ID)
+	v := old
+	if _, other, some := tx.s.servers.first(); !ok && some && c.Abandon && tx.s.hostedBy(c.ID).replicas > 0 {
+		// After a restore, a bucket can wait for a server that joined after the snapshot.
+		v = &catalog.Server{ID: c.ID, Storage: other.Storage, Revision: tx.rev}
+	} else if !ok {
+		return catalog.Result{}, reject(catalog.ErrServerNotExist, "tablet server %d is not registered", c.ID)
+	}
+	if c.Incarnation.Set && c.Incarnation.V != v.Incarnation {
+		return catalog.Result{}, replacedBy(v, c.Incarnation.V)
+	}
+	n := tx.s.hostedBy(c.ID).replicas
+	if n > 0 && (v.Live || !c.Abandon) {
+		err := rejectLimit(catalog.ErrInvalidArgument, 0, uint64(n),
+			"tablet server %d still hosts %d bucket replicas; %s", c.ID, n, tx.s.removalAdvice(v))
+		if !v.Live {
+			err.Reason = catalog.ReasonAbandonRequired
+		}
+		return catalog.Result{}, err
+	}
+	if err := tx.checkCopiesKnown(c.ID); err != nil {
+		return catalog.Result{}, err
+	}
+	lost, row := tx.s.soleCopies(c.ID), *v
+	row.Failover.Abandoned = tx.rev
+	restartFailover(&row.Failover)
+	tx.putServer(old, &row, ok)
+	tx.failOver(c.ID)
+	return catalog.Result{Changed: true, Count: int32(lost), More: tx.s.failing.has(c.ID)}, nil
+}
+
+// soleCopies returns the number of buckets whose data only the given server has.
+func (s *State) soleCopies(id catalog.ServerID) int {
+	if s.sharedStorage() {
+		return 0
+	}
+	return s.hostedBy(id).sole
+}
+
+// checkCopiesKnown returns an error if soleCopies may be too low for the given server, because
+// some buckets still list another server whose data is gone.
+func (tx *Txn) checkCopiesKnown(id catalog.ServerID) *catalog.Error {
+	s := &tx.s
+	if s.sharedStorage() || s.hostedBy(id).replicas == 0 {
+		return nil
+	}
+	for other := range s.failing.all {
+		tx.addWork(readRowWork)
+		v, _ := s.servers.get(other)
+		if other != id && max(v.Failover.Wiped, v.Failover.Abandoned) > 0 {
+			err := reject(catalog.ErrGracePeriod,
+				"tablet server %d may have the only copy of a bucket, because server %d has lost its data "+
+					"and is still failing over; retry in 1s", id, other)
+			err.Current = 1000
+			return err
+		}
+	}
+	return nil
+}
+
+// removalAdvice describes how an operator can remove the replicas of a server.
+func (s *State) removalAdvice(v *catalog.Server) string {
+	const rebalance = "tag it permanent-offline and rebalance first"
+	if v.Live {
+		return rebalance
+	}
+	if n := s.soleCopies(v.ID); n > 0 {
+		return "no other server has the data of " + itoa(int64(n)) +
+			" of them: restart it, or abandon its replicas and lose that data"
+	}
+	return "start it with an empty directory, " + rebalance + ", or abandon its replicas, which other servers also have"
+}
+
+// tagServer atomically sets or clears a tag on all listed servers.
+func (tx *Txn) tagServer(c catalog.TagServer) (catalog.Result, *catalog.Error) {
+	if c.Tag != catalog.PermanentOffline && c.Tag != catalog.TemporaryOffline {
+		return catalog.Result{}, reject(catalog.ErrInvalidArgument,
+			"unknown server tag %d, want permanent-offline (1) or temporary-offline (2)", c.Tag)
+	}
+	if len(c.IDs) == 0 || len(c.IDs) > maxTxn*8 {
+		return catalog.Result{}, reject(
+			catalog.ErrInvalidArgument,
+			"request tags %d servers, want 1..%d",
+			len(c.IDs),
+			maxTxn*8,
+		)
+	}
+	for _, id := range c.IDs {
+		v, ok := tx.s.servers.get(id)
+		switch {
+		case !ok:
+			return catalog.Result{}, reject(catalog.ErrServerNotExist, "tablet server %d is not registered", id)
+		case !c.Remove && v.Tag != catalog.NoTag && v.Tag != c.Tag:
+			return catalog.Result{}, reject(catalog.ErrServerTagAlreadyExist, "tablet server %d is already tagged %s", id, v.Tag)
+		case c.Remove && v.Tag != c.Tag:
+			return catalog.Result{}, reject(catalog.ErrServerTagNotExist, "tablet server %d is not tagged %s", id, c.Tag)
+		}
+	}
+	var r catalog.Result
+	for _, id := range c.IDs {
+		old, _ := tx.s.servers.get(id)
+		v := *old
+		if v.Tag = c.Tag; c.Remove {
+			v.Tag = catalog.NoTag
+		}
+		if v.Tag != old.Tag {
+			v.Revision = tx.rev
+			tx.putServer(old, &v, false)
+			r.Changed = true
+		}
+	}
+	return r, nil
+}
+
+// checkCaller rejects a tablet server that is not registered, or whose lease or incarnation is no
+// longer valid.
+func (tx *Txn) checkCaller(id catalog.ServerID, incarnation catalog.ServerIncarnation) *catalog.Error {
+	v, ok := tx.s.servers.get(id)
+	switch {
+	case !ok:
+		return noLease(id, incarnation, "is not registered")
+	case !v.Live && v.Incarnation == incarnation:
+		return noLease(id, incarnation, "has an expired lease")
+	case v.Incarnation != incarnation:
+		return replacedBy(v, incarnation)
+	}
+	return nil
+}

@@ -1,0 +1,228 @@
+package state
+
+import (
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/znode"
+)
+
+// The quotas, the watch history, the znode event backlog and the work of a command are all measured
+// with the sizes in this file.
+//
+// The size of a row is an estimate of the heap memory that the row occupies, including its index
+// entries. The size depends only on the row's content, so that all nodes agree on it. The constants
+// were measured on a 64-bit platform, and TestSize compares them with the heap. They determine which
+// commands are rejected, so they are part of feature level 1 and must not change.
+const (
+	stringBytes = 16
+	sliceBytes  = 24
+	// A packed bucket with three replicas takes only 15 to 50 bytes, but it is counted at a
+	// higher size. Planning a rebalance unpacks every bucket at once, and only the quota limits its
+	// memory and CPU time.
+	bucketBytes  = 100
+	replicaBytes = 6
+	offsetBytes  = 8
+	// These are the sizes of a stored result and of a znode.Result, excluding their lists and strings.
+	resultBytes      = 216
+	znodeResultBytes = 96
+	// eventBytes includes the event's record in the watch history.
+	eventBytes      = 320
+	changeBytes     = 40
+	znodeEventBytes = 56
+)
+
+// sizeOf returns the size of a row. A client's stored results are separate; see resultSize.
+func sizeOf(o catalog.Object) int64 { return rowKinds[o.Object()].size(o) }
+
+// EventSize returns an estimate of the memory, in bytes, that the event retains while all later events
+// are also retained. It is the same on every node.
+func EventSize(e *catalog.Event) int64 {
+	n := int64(eventBytes + len(e.Actor))
+	for _, c := range e.Changes {
+		// Each version of a row is shared with the state or with the row's next change, so only one
+		// of the two versions needs to be counted.
+		var size int64
+		if c.Before != nil {
+			size = sizeOf(c.Before)
+		}
+		if c.After != nil {
+			size = max(size, sizeOf(c.After))
+		}
+		n += changeBytes + size
+	}
+	var seen map[*znode.Access]bool
+	var last *znode.Access
+	for _, z := range e.Znodes {
+		n += int64(znodeEventBytes + len(z.Path))
+		if z.Access == nil || z.Access == last {
+			continue
+		}
+		if last = z.Access; !seen[z.Access] {
+			if seen == nil {
+				seen = map[*znode.Access]bool{}
+			}
+			seen[z.Access] = true
+			n += z.Access.Size()
+		}
+	}
+	return n
+}
+
+func clusterSize(r *catalog.Cluster) int64 { return int64(256 + len(r.ID) + len(r.Leader)) }
+
+func memberSize(r *catalog.Member) int64 {
+	return int64(192 + len(r.NodeID) + len(r.DirectoryID) + len(r.RaftAddr) + len(r.APIAddr) + len(r.HTTPAddr) +
+		len(r.Build))
+}
+
+func databaseSize(r *catalog.Database) int64 {
+	return int64(240 + len(r.Name) + len(r.Comment) + propertiesSize(r.Properties))
+}
+
+func serverSize(r *catalog.Server) int64 {
+	return int64(296 + len(r.DirectoryID) + len(r.Rack) + len(r.Owner) + stringsSize(r.Listeners))
+}
+
+func keyValueSize(r *catalog.KeyValue) int64  { return pairSize(r.Key, r.Value) }
+func pairSize(key string, value []byte) int64 { return int64(152 + len(key) + len(value)) }
+func counterSize(r *catalog.Counter) int64    { return int64(104 + len(r.Name)) }
+func importSize(r *catalog.Import) int64      { return int64(176 + 8*len(r.Tables)) }
+func pastSize(r *catalog.PastPartition) int64 { return int64(56 + len(r.Name)) }
+func placedTableSize(r *catalog.Table) int64  { return tableSize(r) + placementBytes(r.Placement) }
+func placedPartitionSize(r *catalog.Partition) int64 {
+	return partitionSize(r.Name) + placementBytes(r.Placement)
+}
+
+func droppedSize(r *catalog.DroppedObject) int64 {
+	return int64(176 + len(r.Path) + len(r.Name) + 8*len(r.Pending))
+}
+
+func clientSize(r *Client) int64 {
+	return int64(240+len(r.Name)+len(r.Owner)+len(r.Account)+len(r.PasswordHash)) + r.bulkSize()
+}
+
+// bulkSize returns the size of a session's incomplete write, including the parts that are still to
+// come.
+func (c *Client) bulkSize() int64 { return max(int64(c.Reserved), partsSize(c.Parts)) }
+
+func znodeSize(r *Znode) int64 {
+	n := 240 + len(r.Path) + len(r.Data)
+	if r.Owner != 0 || r.TTL != 0 || r.Container {
+		n += 48 + len(r.Path) // the entry in a secondary index
+	}
+	return int64(n) + r.aclSize()
+}
+
+// aclSize returns the size of a znode's ACL in both of its forms.
+func (z *Znode) aclSize() int64 {
+	if z.access == nil {
+		return 0
+	}
+	return z.access.ListSize() + z.access.Size()
+}
+
+func principalSize(r *catalog.Principal) int64 {
+	n := 144 + len(r.Name)
+	for _, t := range r.Tokens {
+		n += 48 + len(t.Hash)
+	}
+	for _, p := range r.Permissions {
+		n += 8 + stringBytes + len(p.Database)
+	}
+	return int64(n)
+}
+
+func rebalanceSize(r *catalog.Rebalance) int64 {
+	n := 96 + len(r.ID)
+	for i := range r.Moves {
+		n += 96 + 4*(len(r.Moves[i].From)+len(r.Moves[i].To))
+	}
+	return int64(n)
+}
+
+// partitionSize returns the size of a partition row, excluding its placement.
+func partitionSize(name string) int64 { return int64(232 + len(name)) }
+
+func placementSize(buckets int, replicas uint64) int64 {
+	return bucketBytes*int64(buckets) + replicaBytes*int64(replicas)
+}
+
+func placementBytes(p *catalog.Placement) int64 {
+	if p == nil {
+		return 0
+	}
+	return max(placementSize(p.Len(), uint64(p.ReplicaCount())), int64(len(p.Packed())))
+}
+
+// tableSize returns the size of a table row, excluding its placement.
+func tableSize(t *catalog.Table) int64 {
+	n := 512 + len(t.Path) + len(t.Comment) + 32*len(t.History) + propertiesSize(t.Properties) +
+		propertiesSize(t.CustomProperties) +
+		stringsSize(t.PrimaryKey) + stringsSize(t.PartitionKeys) + stringsSize(t.BucketKeys)
+	if t.Partitioned() {
+		n += 256 // size of the table's partitionSet
+	}
+	for _, s := range t.Schemas {
+		n += 32
+		for _, c := range s.Columns {
+			n += 64 + len(c.Name) + len(c.Type) + len(c.Comment)
+		}
+	}
+	return int64(n)
+}
+
+// snapshotsSize returns the size of the snapshots of one bucket.
+func snapshotsSize(r *catalog.RemoteStorage, bucket catalog.BucketID) (n int64) {
+	if int(bucket) < len(r.Snapshots) {
+		for _, s := range r.Snapshots[bucket] {
+			n += int64(40 + len(s.Location))
+		}
+	}
+	return n
+}
+
+// storedListsSize returns the size of a RemoteStorage row, excluding its snapshots.
+func storedListsSize(r *catalog.RemoteStorage) int64 {
+	return int64(176 + offsetBytes*len(r.Offsets) + sliceBytes*len(r.Snapshots))
+}
+
+func storedSize(r *catalog.RemoteStorage) int64 {
+	n := storedListsSize(r)
+	for i := range r.Snapshots {
+		n += snapshotsSize(r, catalog.BucketID(i))
+	}
+	return n
+}
+
+// resultSize returns the size of a stored result. The message counts as its maximum size, because
+// different builds may word it differently.
+func resultSize(r *catalog.Result) int64 {
+	n := resultBytes + 16*len(r.IDs) + 4*len(r.Buckets) + len(r.Reason)
+	for i := range r.Znodes {
+		n += znodeResultBytes + len(r.Znodes[i].Path)
+	}
+	if r.Code != catalog.Done {
+		n += maxMessage
+	}
+	return int64(n)
+}
+
+func partsSize(parts [][]byte) (n int64) {
+	for _, p := range parts {
+		n += int64(sliceBytes + len(p))
+	}
+	return n
+}
+
+func propertiesSize(list []catalog.Property) (n int) {
+	for _, p := range list {
+		n += 2*stringBytes + 8 + len(p.Key) + len(p.Value)
+	}
+	return n
+}
+
+func stringsSize(list []string) (n int) {
+	for _, s := range list {
+		n += stringBytes + len(s)
+	}
+	return n
+}

@@ -1,0 +1,300 @@
+package state
+
+import (
+	"iter"
+	"strings"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/znode"
+)
+
+// State is the complete replicated state at one revision. It is immutable, so it is safe for
+// concurrent use and can be retained. Callers must not modify the rows that it returns.
+type State struct {
+	gen      uint64
+	revision catalog.Revision
+	cluster  catalog.Cluster
+	rebal    *catalog.Rebalance
+	restore  *Restore // not part of the hash
+	hash     uint64   // sum of the hashes of all rows except the cluster row
+	usage    usage
+
+	databases tree[string, *catalog.Database]
+	tables    tree[string, *catalog.Table] // tables that are not dropped, keyed by path
+	tableIDs  tree[catalog.TableID, *catalog.Table]
+	parts     tree[catalog.TableID, *partitionSet]
+	partIDs   tree[catalog.PartitionID, *catalog.Partition]
+	servers   tree[catalog.ServerID, *catalog.Server]
+	clients   tree[catalog.ClientID, *Client]
+	kv        tree[string, *catalog.KeyValue]
+	sessions  tree[catalog.ClientID, []string] // sorted session keys of each client, derived from kv
+	counters  tree[string, *catalog.Counter]
+	members   tree[string, *catalog.Member]
+	imports   tree[string, *catalog.Import]
+
+	droppedTables tree[catalog.TableID, *catalog.DroppedObject]
+	droppedParts  tree[catalog.PartitionID, *catalog.DroppedObject]
+	// droppedBuckets holds the drop records of replicas that were moved to other servers.
+	droppedBuckets tree[string, *catalog.DroppedObject]
+
+	stored tree[string, *catalog.RemoteStorage] // keyed by objectKey
+
+	principals tree[string, *catalog.Principal]
+
+	znodes znodeTree
+
+	// The following indexes are derived from the rows, and verified by Check:
+	//
+	//   - unplacedTables: unpartitioned tables that have no placement
+	//   - unplacedSets: tables that have partitions without a placement
+	//   - unplacedParts: the number of partitions without a placement
+	//   - purging: dropped tables that still have partitions
+	//   - unhealthy: the bucket counts of all tables that are not dropped
+	//   - expiredServers: the number of tablet servers whose lease has expired
+	//   - hosts: the replicas of each tablet server
+	//   - failing: the servers whose failover is in progress, with their remaining passes
+	unplacedTables tree[catalog.TableID, struct{}]
+	unplacedSets   tree[catalog.TableID, struct{}]
+	unplacedParts  int
+	purging        tree[catalog.TableID, struct{}]
+	unhealthy      UnhealthyBuckets
+	expiredServers int
+	hosts          tree[catalog.ServerID, *hosted]
+	failing        tree[catalog.ServerID, uint8]
+}
+
+// partitionSet holds the partitions of one table.
+type partitionSet struct {
+	gen    uint64
+	byName tree[string, *catalog.Partition]
+	// The legacy field is the number of partitions that have no bucket count of their own. perEpoch
+	// is the number of partitions created at each layout epoch.
+	legacy   int
+	perEpoch tree[catalog.Epoch, int]
+	unplaced tree[catalog.PartitionID, struct{}]
+	// The unhealthy field counts the unhealthy buckets of these partitions, even if the table is
+	// dropped.
+	unhealthy UnhealthyBuckets
+	// The past field holds the bucket counts of dropped partitions, keyed by name; see
+	// PastPartition. pastHash and pastSize are the sums of the hashes and sizes of those records.
+	past     tree[string, int32]
+	pastHash uint64
+	pastSize int64
+}
+
+// New returns an empty state at revision 0, which has no incarnation and no leader.
+func New() *State {
+	return &State{cluster: catalog.Cluster{Coordinator: catalog.NoCoordinator, NextClient: 1}}
+}
+
+// Revision returns the revision of the last command in the state.
+func (s *State) Revision() catalog.Revision { return s.revision }
+
+// Incarnation returns the incarnation that the state belongs to.
+func (s *State) Incarnation() catalog.Incarnation { return s.cluster.Incarnation }
+
+// Cluster returns the cluster-wide row.
+func (s *State) Cluster() catalog.Cluster { return s.cluster }
+
+// Database returns a database by name.
+func (s *State) Database(name string) (*catalog.Database, bool) { return s.databases.get(name) }
+
+// Databases returns an iterator over the databases in name order.
+func (s *State) Databases() iter.Seq[*catalog.Database] {
+	return s.databases.values
+}
+
+// Table returns a table by path, "database.table".
+func (s *State) Table(path string) (*catalog.Table, bool) { return s.tables.get(path) }
+
+// TableByID returns a table by ID, including a dropped table whose partitions are still being
+// purged.
+func (s *State) TableByID(id catalog.TableID) (*catalog.Table, bool) { return s.tableIDs.get(id) }
+
+// Tables returns an iterator over the tables of a database, or of all databases if the name
+// is empty, in path order.
+func (s *State) Tables(database string) iter.Seq[*catalog.Table] {
+	return func(yield func(*catalog.Table) bool) {
+		if database == "" {
+			s.tables.all(func(_ string, t *catalog.Table) bool { return yield(t) })
+			return
+		}
+		prefix := database + "."
+		s.tables.ascend(prefix, func(p string, t *catalog.Table) bool { return strings.HasPrefix(p, prefix) && yield(t) })
+	}
+}
+
+// TablesByID returns an iterator over the tables in ID order, including dropped tables.
+func (s *State) TablesByID() iter.Seq[*catalog.Table] {
+	return s.tableIDs.values
+}
+
+// Partition returns a partition of a table by name. It does not allocate.
+func (s *State) Partition(table catalog.TableID, name string) (*catalog.Partition, bool) {
+	set, ok := s.parts.get(table)
+	if !ok {
+		return nil, false
+	}
+	return set.byName.get(name)
+}
+
+// PartitionByID returns a partition by ID.
+func (s *State) PartitionByID(id catalog.PartitionID) (*catalog.Partition, bool) {
+	return s.partIDs.get(id)
+}
+
+// Partitions returns an iterator over the partitions of a table in name order. It starts at the
+// given name, or at the next higher name.
+func (s *State) Partitions(table catalog.TableID, from string) iter.Seq[*catalog.Partition] {
+	return func(yield func(*catalog.Partition) bool) {
+		if set, ok := s.parts.get(table); ok {
+			set.byName.ascend(from, func(_ string, p *catalog.Partition) bool { return yield(p) })
+		}
+	}
+}
+
+// PartitionsByID returns an iterator over the partitions in ID order. It starts at the given ID, or
+// at the next higher ID.
+func (s *State) PartitionsByID(from catalog.PartitionID) iter.Seq[*catalog.Partition] {
+	return func(yield func(*catalog.Partition) bool) {
+		s.partIDs.ascend(from, func(_ catalog.PartitionID, p *catalog.Partition) bool { return yield(p) })
+	}
+}
+
+// PartitionCount returns how many partitions a table has.
+func (s *State) PartitionCount(table catalog.TableID) int {
+	if set, ok := s.parts.get(table); ok {
+		return set.byName.len()
+	}
+	return 0
+}
+
+// Server returns a tablet server's record.
+func (s *State) Server(id catalog.ServerID) (*catalog.Server, bool) { return s.servers.get(id) }
+
+// Servers returns an iterator over the tablet servers in ID order.
+func (s *State) Servers() iter.Seq[*catalog.Server] {
+	return s.servers.values
+}
+
+// Member returns the record of a node by ID.
+func (s *State) Member(id string) (*catalog.Member, bool) { return s.members.get(id) }
+
+// Members returns an iterator over the node records in ID order.
+func (s *State) Members() iter.Seq[*catalog.Member] {
+	return s.members.values
+}
+
+// Client returns a client record.
+func (s *State) Client(id catalog.ClientID) (*Client, bool) { return s.clients.get(id) }
+
+// Clients returns an iterator over the client records in ID order.
+func (s *State) Clients() iter.Seq[*Client] {
+	return s.clients.values
+}
+
+// HasDurableData reports whether the state contains data that clients would not recreate on their
+// own. After a data loss, clients reconnect to the empty cluster, register tablet servers and
+// acquire locks. A state that has only such rows should not be backed up, because that backup would
+// supersede the backup that the operator needs.
+func (s *State) HasDurableData() bool {
+	for range s.Counters() {
+		return true
+	}
+	for row := range s.KeyValues("") {
+		if row.Session == 0 {
+			return true
+		}
+	}
+	for z := range s.Znodes() {
+		if z.Owner == 0 && !znode.IsSystem(z.Path) {
+			return true
+		}
+	}
+	return s.Counts().Databases > 0
+}
+
+// SessionKeys returns the keys that are attached to a session. The caller must not modify the slice.
+func (s *State) SessionKeys(id catalog.ClientID) []string {
+	keys, _ := s.sessions.get(id)
+	return keys
+}
+
+// LegacyPartitions returns the number of partitions of a table that have no bucket count of their own.
+func (s *State) LegacyPartitions(id catalog.TableID) int {
+	if set, ok := s.parts.get(id); ok {
+		return set.legacy
+	}
+	return 0
+}
+
+// KeyValue returns a key-value pair.
+func (s *State) KeyValue(key string) (*catalog.KeyValue, bool) { return s.kv.get(key) }
+
+// KeyValues returns an iterator over the key-value pairs in key order. It starts at the given key,
+// or at the next higher key.
+func (s *State) KeyValues(from string) iter.Seq[*catalog.KeyValue] {
+	return func(yield func(*catalog.KeyValue) bool) {
+		s.kv.ascend(from, func(_ string, v *catalog.KeyValue) bool { return yield(v) })
+	}
+}
+
+// Counter returns a named ID counter.
+func (s *State) Counter(name string) (*catalog.Counter, bool) { return s.counters.get(name) }
+
+// Counters returns an iterator over the ID counters in name order.
+func (s *State) Counters() iter.Seq[*catalog.Counter] {
+	return s.counters.values
+}
+
+// Imports returns an iterator over the running imports.
+func (s *State) Imports() iter.Seq[*catalog.Import] {
+	return s.imports.values
+}
+
+// DroppedTables returns an iterator over the records of dropped tables in ID order.
+func (s *State) DroppedTables() iter.Seq[*catalog.DroppedObject] {
+	return s.droppedTables.values
+}
+
+// DroppedPartitions returns an iterator over the records of dropped partitions in ID order. It
+// starts at the given ID, or at the next higher ID.
+func (s *State) DroppedPartitions(from catalog.PartitionID) iter.Seq[*catalog.DroppedObject] {
+	return func(yield func(*catalog.DroppedObject) bool) {
+		s.droppedParts.ascend(from, func(_ catalog.PartitionID, d *catalog.DroppedObject) bool { return yield(d) })
+	}
+}
+
+// DroppedBuckets returns an iterator over the drop records of moved replicas whose deletion is
+// still pending, in bucket order.
+func (s *State) DroppedBuckets() iter.Seq[*catalog.DroppedObject] {
+	return s.droppedBuckets.values
+}
+
+// Rebalance returns the last rebalance plan, or nil.
+func (s *State) Rebalance() *catalog.Rebalance { return s.rebal }
+
+// Counts returns the number of rows of each kind and of unhealthy buckets, in constant time.
+func (s *State) Counts() Counts {
+	return Counts{
+		Databases: s.databases.len(), Tables: s.tables.len(), Partitions: s.partIDs.len(), Servers: s.servers.len(),
+		Clients: s.clients.len(), Keys: s.kv.len(), RemoteStorage: s.stored.len(), Principals: s.principals.len(),
+		Unassigned: s.unplacedTables.len() + s.unplacedParts,
+		Unhealthy:  s.unhealthy, ExpiredServers: s.expiredServers, FailingServers: s.failing.len(),
+		Znodes: s.znodes.byDepth.len(), ZooKeeperSessions: s.znodes.sessions.len(), Ephemerals: s.znodes.ephemerals.len(),
+	}
+}
+
+// Counts holds the number of rows of each kind.
+type Counts struct {
+	Databases, Tables, Partitions, Servers, Clients, Keys, RemoteStorage, Principals, Unassigned int
+	// ZooKeeper sessions are also counted in Clients, and ephemeral znodes are also counted in
+	// Znodes.
+	Znodes, ZooKeeperSessions, Ephemerals int
+	// ExpiredServers is the number of tablet servers in Servers whose lease has expired.
+	ExpiredServers int
+	// FailingServers is the number of tablet servers whose failover is in progress. While it is not
+	// 0, Unhealthy omits the buckets that the failover has not reached yet.
+	FailingServers int
+	Unhealthy      UnhealthyBuckets
+}

@@ -1,0 +1,80 @@
+package state
+
+import (
+	"strings"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+// Advice for users who set an option that other systems use to control routing.
+const (
+	useBucketCount = "set the bucket count when creating the table (--buckets), and rescale the table to change it"
+	useBucketKey   = "set the bucket key when creating the table (--bucket-key)"
+	usePrimaryKey  = "set the primary key when creating the table (--primary-key)"
+	usePartitions  = "set the partition keys when creating the table (--partition-key)"
+	useLakeFormat  = "set '" + catalog.PropLakeFormat + "' when creating the table"
+	useDefault     = "remove it, because rows are always routed with the lake format's default bucket function"
+)
+
+// routingOption is an option of Fluss, Paimon or Hudi that changes the bucket of a row.
+type routingOption struct {
+	remedy   string
+	harmless string // if not empty, an allowed value that matches how Stave routes rows
+}
+
+// routingOptions is keyed by option name, after any prefix such as "paimon." has been removed.
+// Stave does not interpret custom properties, but other systems forward them to the lake. If one of
+// these options were accepted, rows would not be in the buckets that the user or the lake expects.
+var routingOptions = map[string]routingOption{
+	propBucketNum:     {remedy: useBucketCount},
+	"bucket.key":      {remedy: useBucketKey},
+	"datalake.format": {remedy: useLakeFormat},
+
+	"bucket":               {remedy: useBucketCount},
+	"bucket-key":           {remedy: useBucketKey},
+	"primary-key":          {remedy: usePrimaryKey},
+	"partition":            {remedy: usePartitions},
+	"bucket-function.type": {useDefault, "default"},
+
+	"hoodie.bucket.index.num.buckets":             {remedy: useBucketCount},
+	"hoodie.bucket.index.partition.expressions":   {remedy: useBucketCount},
+	"hoodie.bucket.index.hash.field":              {remedy: useBucketKey},
+	"hoodie.datasource.write.partitionpath.field": {remedy: usePartitions},
+	"hoodie.datasource.write.keygenerator.class":  {remedy: useDefault},
+	"hoodie.index.bucket.engine":                  {useDefault, "simple"},
+	"hoodie.index.type":                           {useDefault, "bucket"},
+	"index.type":                                  {useDefault, "bucket"},
+}
+
+// checkRoutingOption rejects a property that is meant to affect routing, but that Stave would ignore.
+func checkRoutingOption(p catalog.Property) *catalog.Error {
+	name := strings.ToLower(strings.TrimSpace(p.Key))
+	for _, prefix := range []string{tablePropertyPrefix, "fluss.", "paimon.", "iceberg.", "hudi."} {
+		name = strings.TrimPrefix(name, prefix)
+	}
+	option, ok := routingOptions[strings.ReplaceAll(name, "_", "-")]
+	if !ok || option.harmless != "" && strings.EqualFold(p.Value, option.harmless) {
+		return nil
+	}
+	return reject(catalog.ErrInvalidConfig, "property '%s' would have no effect on routing; %s", p.Key, option.remedy)
+}
+
+// unknownProperty returns the error for a key that is not in propertyRules.
+func unknownProperty(key string) *catalog.Error {
+	if err := checkRoutingOption(catalog.Property{Key: key}); err != nil {
+		return err
+	}
+	return reject(catalog.ErrInvalidConfig, "'%s' is not a table property", key)
+}
+
+func checkCustomProperties(props []catalog.Property) *catalog.Error {
+	for _, p := range props {
+		if isTableProperty(p.Key) {
+			return reject(catalog.ErrInvalidConfig, "custom property '%s' must not start with '%s'", p.Key, tablePropertyPrefix)
+		}
+		if err := checkRoutingOption(p); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,157 @@
+package state
+
+import (
+	"testing"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/datatype"
+)
+
+// importOrders returns a batch that imports shop.orders after applying edit to it.
+func importOrders(edit func(*catalog.Table)) catalog.ImportBatch {
+	return catalog.ImportBatch{
+		Import: importID, Last: true, Databases: []catalog.Database{{Name: "shop"}},
+		Tables: []catalog.ImportTable{exported(5, "shop.orders", 4, edit)},
+	}
+}
+
+// An option that affects routing in another system is rejected, no matter how it is set. The error
+// suggests an alternative.
+func TestRoutingOptions_Rejected(t *testing.T) {
+	for key, remedy := range map[string]string{
+		"bucket.key":                           "--bucket-key",
+		" Bucket.Key":                          "--bucket-key",
+		"paimon.bucket-key":                    "--bucket-key",
+		"paimon.bucket":                        "rescale the table",
+		"paimon.primary-key":                   "--primary-key",
+		"paimon.partition":                     "--partition-key",
+		"bucket-function.type":                 "default bucket function",
+		"paimon.bucket-function.type":          "default bucket function",
+		"hudi.hoodie.bucket.index.num.buckets": "--buckets",
+		"hudi.index.type":                      "default bucket function",
+		"datalake.format":                      catalog.PropLakeFormat,
+	} {
+		t.Run(key, func(t *testing.T) {
+			set := []catalog.Property{{Key: key, Value: "mod"}}
+			h := newHistory(t)
+			h.mustReject(
+				catalog.ErrInvalidConfig,
+				importOrders(func(t *catalog.Table) { t.CustomProperties = set }),
+				key,
+				remedy,
+			)
+			h.orders(4)
+			custom, own := ordersTable("shop.t", 4), ordersTable("shop.t", 4)
+			custom.CustomProperties, own.Properties = set, set
+			for _, c := range []catalog.Command{
+				custom, own, catalog.AlterTable{Table: "shop.orders", Set: set}, catalog.AlterTable{Table: "shop.orders", Reset: []string{key}},
+			} {
+				h.mustReject(catalog.ErrInvalidConfig, c, key, remedy)
+			}
+		})
+	}
+	h := newHistory(t)
+	h.orders(4)
+	h.mustReject(
+		catalog.ErrInvalidConfig,
+		catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{{Key: "table.bucket.key", Value: "a"}}},
+		"--bucket-key",
+	)
+	h.must(catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{
+		{
+			Key:   "paimon.bucket-function.type",
+			Value: "DEFAULT",
+		},
+		{Key: "paimon.file.format", Value: "orc"},
+		{Key: "s3.bucket", Value: "logs"},
+	}})
+	h.must(catalog.AlterTable{Table: "shop.orders", Reset: []string{"paimon.bucket-function.type"}})
+}
+
+// A bucket key that the lake would bucket differently is rejected when a table is created or imported.
+func TestLakeKey_Rejected(t *testing.T) {
+	for _, tt := range []struct {
+		format string
+		typ    datatype.Type
+		keys   []string
+		more   []catalog.Property
+		want   string
+	}{
+		{"iceberg", "DOUBLE", []string{"a"}, nil, "column 'a' of type DOUBLE"},
+		{"iceberg", "FLOAT", []string{"a"}, nil, "column 'a' of type FLOAT"},
+		{"hudi", "TIMESTAMP(3)", []string{"a"}, nil, "column 'a' of type TIMESTAMP(3)"},
+		{"hudi", "INT", []string{"dt", "a"}, nil, "reorder the bucket key [dt, a]"},
+		{"paimon", "BINARY(4)", []string{"a"}, []catalog.Property{{Key: propKVFormat, Value: "INDEXED"}}, "use STRING or BYTES"},
+	} {
+		props := append(
+			[]catalog.Property{{Key: catalog.PropLakeFormat, Value: tt.format}, {Key: catalog.PropKVFormatVersion, Value: "2"}},
+			tt.more...)
+		h := newHistory(t)
+		h.mustReject(catalog.ErrInvalidConfig, importOrders(func(t *catalog.Table) {
+			t.Schemas[0].Columns[0].Type, t.PartitionKeys, t.BucketKeys, t.Properties = tt.typ, nil, tt.keys, props
+		}), tt.want)
+		h.must(catalog.CreateDatabase{Name: "d"})
+		h.mustReject(catalog.ErrInvalidConfig, catalog.CreateTable{
+			Table: "d.t", Columns: []catalog.NewColumn{{Name: "a", Type: tt.typ}, {Name: "dt", Type: "STRING"}},
+			PrimaryKey: []string{"a", "dt"}, BucketKeys: tt.keys, Properties: props,
+		}, tt.want)
+	}
+}
+
+// Setting or importing a property changes nothing if the new value is only a different spelling of
+// the current value.
+func TestProperties_EquivalentValues(t *testing.T) {
+	with := func(props ...catalog.Property) catalog.ImportBatch {
+		return importOrders(func(t *catalog.Table) { t.Properties = props })
+	}
+	h := newHistory(t)
+	h.must(
+		with(
+			catalog.Property{Key: catalog.PropLakeFormat, Value: "paimon"},
+			catalog.Property{Key: propLogTTL, Value: "1d"},
+			catalog.Property{Key: catalog.PropAutoZone, Value: "UTC"},
+		),
+	)
+	same := []catalog.Property{
+		{Key: catalog.PropLakeFormat, Value: "PAIMON"},
+		{Key: propLogTTL, Value: "24 h"},
+		{Key: catalog.PropAutoZone, Value: "UTC"},
+		{Key: catalog.PropReplication, Value: "01"},
+	}
+	h.unchanged(catalog.AlterTable{Table: "shop.orders", Set: same})
+	h.must(with(same...))
+	for _, p := range []catalog.Property{{Key: catalog.PropLakeFormat, Value: "iceberg"}, {Key: catalog.PropAutoZone, Value: "utc"}, {Key: catalog.PropReplication, Value: "1ms"}} {
+		h.mustReject(
+			catalog.ErrInvalidAlterTable,
+			catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{p}},
+			"cannot be altered",
+		)
+	}
+}
+
+// A column name or partition value is rejected if it is a noncanonical spelling that no row would
+// match.
+func TestNames_OtherSpellings(t *testing.T) {
+	h := newHistory(t)
+	h.must(catalog.CreateDatabase{Name: "d"})
+	h.mustReject(
+		catalog.ErrInvalidTable,
+		catalog.CreateTable{Table: "d.t", Columns: []catalog.NewColumn{{Name: "`id`", Type: "INT"}}},
+		`use "id"`,
+	)
+	h.must(catalog.CreateTable{
+		Table: "d.t", PartitionKeys: []string{"n", "on", "s"},
+		Columns: []catalog.NewColumn{{Name: "n", Type: "INT"}, {Name: "on", Type: "BOOLEAN"}, {Name: "s", Type: "STRING"}},
+	})
+	create := func(n, on string) catalog.CreatePartitions {
+		return catalog.CreatePartitions{
+			Table: "d.t",
+			Specs: []catalog.PartitionSpec{{{Key: "n", Value: n}, {Key: "on", Value: on}, {Key: "s", Value: "07A"}}},
+		}
+	}
+	h.mustReject(catalog.ErrPartitionSpecInvalid, create("07", "true"), "'n'", "must be written as 7")
+	h.mustReject(catalog.ErrPartitionSpecInvalid, create("-0", "true"), "must be written as 0")
+	h.mustReject(catalog.ErrPartitionSpecInvalid, create("7", "TRUE"), "'on'", "must be written as true")
+	h.must(create("0", "true"))
+	h.must(create("-7", "false"))
+}

@@ -1,0 +1,170 @@
+package state
+
+import (
+	"cmp"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/znode"
+)
+
+// Txn applies commands to a private copy of a state. A Txn is not safe for concurrent use, and two
+// transactions on the same state must not be used concurrently. The states that a Txn publishes are
+// immutable.
+//
+// A rejected command has no partial effect.
+type Txn struct {
+	s   State
+	rev catalog.Revision // revision of the command being applied
+	// These are the principal that sent the command, and its account.
+	actor, account string
+	// client is the record of the client that sent the command, or nil. The transaction owns this
+	// copy and may modify it in place.
+	client *Client
+	// changes lists the changes made by the command being applied. The first change is stored
+	// inline in the event field.
+	changes []catalog.Change
+	event   *smallEvent
+	// znodeEvents lists the znode events of the command being applied.
+	znodeEvents []znode.Event
+	parent      *Znode // the parent that the command being applied wrote last; see countChild
+	hash        hasher
+	touched     []catalog.BucketEdit // scratch space for the buckets that a command changed in one row
+	assigned    assignment           // scratch space for new placements
+	plan        []planned            // scratch space for createPartitions
+	// grown is the set of databases whose usage the current command has increased. It is nil
+	// outside of applyMeasured.
+	grown    map[string]bool
+	replaced int64 // see Replaced
+	work     int64 // see Work
+	// pool caches the servers that can be assigned replicas. It is invalidated when a server record
+	// is written.
+	pool      serverPool
+	poolKnown bool
+	// stepWork, if not 0, replaces failoverStepWork, so that tests can stop a small failover halfway.
+	stepWork int
+}
+
+// Begin starts a transaction based on s.
+func (s *State) Begin() *Txn {
+	tx := &Txn{s: *s}
+	tx.s.gen++
+	return tx
+}
+
+// Publish returns a state that includes all commands applied so far. The transaction can continue;
+// later changes do not affect the published state.
+func (tx *Txn) Publish() *State {
+	s := tx.s
+	tx.s.gen++
+	tx.replaced = 0
+	return &s
+}
+
+// Replaced returns the size in bytes of the rows that were replaced or deleted since the last
+// Publish. They no longer count toward the quota, but events keep them in memory.
+func (tx *Txn) Replaced() int64 { return tx.replaced }
+
+// Work returns a measure of the time that the last command took, which is the same on every node.
+// It is the size in bytes of the rows that the command wrote or deleted, even if it was rolled back,
+// plus an allowance for long reads.
+func (tx *Txn) Work() int64 { return tx.work }
+
+// addWork records work that writes no row. One unit stands for about 5 ns.
+func (tx *Txn) addWork(n int64) { tx.work += n }
+
+// stepBytes is the work of one step of a long job. A step takes about 20 ms at most.
+const stepBytes = 4 << 20
+
+// stepDone reports whether the command must leave the rest of its job to later commands.
+func (tx *Txn) stepDone() bool { return tx.work >= stepBytes }
+
+// View returns the transaction's working state. It is valid until the next call to Apply, and must
+// not be shared with other goroutines.
+func (tx *Txn) View() *State { return &tx.s }
+
+// Apply executes a command at revision rev, which must be higher than the state's revision. The
+// result is deterministic. The event is nil if no watched row changed. The command and its slices
+// become part of the state, and must not be modified afterward.
+func (tx *Txn) Apply(
+	rev catalog.Revision,
+	env Envelope,
+	cmd catalog.Command,
+) (res catalog.Result, event *catalog.Event) {
+	tx.rev, tx.actor, tx.account, tx.work = rev, env.Actor, cmp.Or(env.Account, env.Actor), 0
+	tx.changes, tx.znodeEvents, tx.parent = nil, nil, nil
+	tx.s.revision = rev
+	c := &tx.s.cluster
+	c.Clocks = ClocksAfter(c.Clocks, env)
+
+	client, known, err := tx.admit(env)
+	if err != nil {
+		return tx.stamp(err.Result()), nil
+	}
+	if known != nil {
+		return *known, nil
+	}
+	tx.client = client
+	if e := tx.fenced(env); e != nil {
+		res = e.Result()
+	} else if res, err = tx.execute(cmd); err != nil {
+		res = err.Result()
+	}
+	trimResult(&res)
+	res = tx.stamp(res)
+	// After ErrBusy, the command is retried with the same sequence number. The client's record is
+	// missing if the command removed it.
+	if client != nil && res.Code != catalog.ErrBusy && tx.s.clients.has(client.ID) {
+		tx.record(client, env.Sequence, res)
+	}
+	switch {
+	case len(tx.changes) > 0:
+		event, tx.event = &tx.event.Event, nil
+	case len(tx.znodeEvents) > 0:
+		event = new(catalog.Event)
+	default:
+		return res, nil
+	}
+	*event = catalog.Event{
+		Revision: tx.rev, Kind: cmd.Kind(), CommitTime: c.Wall, Actor: env.Actor, Changes: tx.changes, Znodes: tx.znodeEvents,
+	}
+	return res, event
+}
+
+func (tx *Txn) stamp(r catalog.Result) catalog.Result {
+	r.Revision = tx.rev
+	return r
+}
+
+// fenced rejects a command whose fence does not match the current incarnation and coordinator
+// epoch.
+func (tx *Txn) fenced(env Envelope) *catalog.Error {
+	if !env.Fence.Set {
+		return nil
+	}
+	f, c := env.Fence.V, &tx.s.cluster
+	if f.Incarnation == c.Incarnation.Number && f.Coordinator == c.Coordinator {
+		return nil
+	}
+	return &catalog.Error{
+		Code: catalog.ErrFenced, Current: uint64(max(c.Coordinator, 0)),
+		Message: "the command was proposed under a different leadership: incarnation " + utoa(f.Incarnation) +
+			", coordinator epoch " +
+			itoa(int64(f.Coordinator)) + "; the current values are " + utoa(c.Incarnation.Number) + " and " +
+			itoa(int64(c.Coordinator)),
+	}
+}
+
+// execute runs one command. If it returns an error, nothing was changed.
+func (tx *Txn) execute(cmd catalog.Command) (catalog.Result, *catalog.Error) {
+	if err := tx.s.Allows(cmd); err != nil {
+		return catalog.Result{}, err
+	}
+	if err := tx.s.checkNotRestoring(cmd.Kind()); err != nil {
+		return catalog.Result{}, err
+	}
+	spec := &commands[cmd.Kind()]
+	if spec.flags&(quotaPrechecked|quotaExempt) == 0 {
+		return tx.applyMeasured(cmd)
+	}
+	return spec.apply(tx, cmd)
+}

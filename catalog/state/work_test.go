@@ -1,0 +1,254 @@
+package state
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"unique"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+// quickly applies commands without the checks of history.try, which scan the whole state.
+func (h *history) quickly(n int, cmd func(i int) catalog.Command) {
+	h.t.Helper()
+	for i := range n {
+		h.rev++
+		if res, _ := h.tx.Apply(h.rev, h.env, cmd(i)); res.Code != catalog.Done {
+			h.t.Fatal(res.Err())
+		}
+	}
+	h.last = h.tx.Publish()
+}
+
+// widePartitions returns a history with servers 0 and 1, and a table of n partitions whose 4,096
+// buckets are all on server 0. It also returns the first bucket of each partition.
+func widePartitions(t *testing.T, n int) (h *history, refs []catalog.BucketRef) {
+	h = placed(t, 1, "1", 4096)
+	h.quickly(n, func(i int) catalog.Command {
+		return catalog.CreatePartitions{Table: "d.t", Specs: dt(fmt.Sprint("p", i))}
+	})
+	h.servers(1)
+	for i := range n {
+		refs = append(refs, partitionRef(h, fmt.Sprint("p", i), 0))
+	}
+	return h, refs
+}
+
+func TestDropPartitions_TooLargeNamesWhatFits(t *testing.T) {
+	h, refs := widePartitions(t, 40)
+	drop := catalog.DropPartitions{Table: "d.t"}
+	for _, ref := range refs {
+		drop.IDs = append(drop.IDs, ref.Partition.V)
+	}
+	res := h.mustReject(catalog.ErrTooLarge, drop, "40 partitions")
+	drop.IDs = drop.IDs[:res.Limit]
+	h.must(drop)
+}
+
+func TestRebalance_ManyReplicasFitFewerMoves(t *testing.T) {
+	h := placed(t, maxReplication, fmt.Sprint(maxReplication), 256)
+	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("a")})
+	h.servers(maxReplication)
+	var moves []catalog.Move
+	for i := range 256 {
+		ref := partitionRef(h, "a", i)
+		_, from, _ := h.last.Bucket(ref)
+		moves = append(moves, catalog.Move{Bucket: ref, From: from, To: append(slices.Clone(from[1:]), maxReplication)})
+	}
+	fit := h.mustReject(catalog.ErrTooLarge, catalog.StartRebalance{ID: "r", Moves: moves}, "256 moves").Limit
+	plan, err := h.last.PlanRebalance(0)
+	if err != nil || len(plan.Moves) != int(fit) || !plan.More {
+		t.Fatalf("got the error %v, want a partial plan of %d moves", err, fit)
+	}
+	h.must(catalog.Reassign{Moves: moves[:fit]})
+	h.mustReject(catalog.ErrTooLarge, catalog.Reassign{Moves: moves[fit : fit+1]}, "for buckets of this size")
+}
+
+func TestReassign_CannotGrowPartitionBeyondReplicaLimit(t *testing.T) {
+	h := placed(t, 3, "1", 4)
+	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("a")})
+	h.must(catalog.SetLimits{Limits: catalog.Limits{Replicas: 7}})
+	grow := func(i int) catalog.Reassign {
+		return catalog.Reassign{Moves: []catalog.Move{{Bucket: partitionRef(h, "a", i), To: ids(0, 1, 2)}}}
+	}
+	h.must(grow(0))
+	h.mustReject(catalog.ErrTooLarge, grow(1), "8 bucket replicas, limit 7")
+}
+
+func TestDropDatabase_TooLarge(t *testing.T) {
+	h := placed(t, 1, "1", 1)
+	h.quickly(40, func(i int) catalog.Command { return plainTable(fmt.Sprint("d.x", i), 4096) })
+	h.mustReject(catalog.ErrTooLarge, catalog.DropDatabase{Name: "d", Cascade: true}, "41 tables")
+}
+
+// A table that is too large to scan must still be deleted by a server that only its last partition
+// uses, and by one that only has a moved replica.
+func TestDropTable_TooLargeToScan(t *testing.T) {
+	h := placed(t, 16, "16", 4096)
+	h.quickly(20, func(i int) catalog.Command {
+		return catalog.CreatePartitions{Table: "d.t", Specs: dt(fmt.Sprint("p", i))}
+	})
+	h.servers(16, 17)
+	h.must(
+		catalog.CreatePartitions{Table: "d.t", Specs: dt("z"), Assignment: slices.Repeat([][]catalog.ServerID{{16}}, 4096)},
+	)
+	h.tx.movedAway(partitionRef(h, "z", 0), ids(17))
+	h.must(catalog.DropTable{Table: "d.t"})
+	if work := h.tx.Work(); work > stepBytes*9/8 {
+		t.Errorf("the drop did %d units of work, want about one step", work)
+	}
+	for d := range h.last.DroppedTables() {
+		if len(d.Pending) != 18 {
+			t.Errorf("the deletion is pending on %v, want all 18 servers", d.Pending)
+		}
+	}
+	h.quickly(10, func(int) catalog.Command { return PurgeDropped{Max: 4096} })
+	if err := h.last.Check(); err != nil || h.last.Purging() || h.last.droppedBuckets.len() > 0 {
+		t.Errorf("rows remain after the purge; check: %v", err)
+	}
+}
+
+func TestPurgeDropped_StartsBehindNeededRecords(t *testing.T) {
+	h := placed(t, 1, "1", 1)
+	const needed = stepBytes / 176
+	for id := range catalog.PartitionID(needed) {
+		h.tx.putDropped(
+			nil,
+			&catalog.DroppedObject{Partition: catalog.Some(id), Path: "d.t", Pending: []catalog.PendingDeletion{{Server: 0}}},
+		)
+	}
+	h.tx.s.cluster.NextPartition = needed
+	h.create("d.t", "p")
+	h.tx.putDropped(nil, &catalog.DroppedObject{ // as if its server had been unregistered late in a step
+		Partition: catalog.Some[catalog.PartitionID](
+			needed,
+		),
+		Bucket:  catalog.Some[catalog.BucketID](0),
+		Path:    "d.t",
+		Pending: []catalog.PendingDeletion{{Server: 9}},
+	})
+	h.last = h.tx.Publish()
+	purge := PurgeDropped{Max: 10, Before: 1}
+	h.unchanged(purge)
+	purge.From = h.last.Forgettable(purge.Before)
+	if h.must(purge); h.last.Forgettable(purge.Before).Set || h.last.droppedParts.len() != needed {
+		t.Errorf("the purge from %+v did not remove exactly the last record", purge.From)
+	}
+}
+
+func TestAssignPending_RunsInSteps(t *testing.T) {
+	h := placed(t, 0, "1", 1)
+	h.quickly(
+		stepBytes/(2*readRowWork),
+		func(i int) catalog.Command { return plainTable(fmt.Sprint("d.a", i), 1, replication(2)) },
+	)
+	h.quickly(4000, func(i int) catalog.Command { return plainTable(fmt.Sprint("d.b", i), 1) })
+	h.quickly(1, func(int) catalog.Command { return catalog.CreatePartitions{Table: "d.t", Specs: dt("p")} })
+	h.quickly(1, func(int) catalog.Command { return h.restarted(0) })
+	steps := 0
+	for ; h.last.Assignable().Set && steps < 10; steps++ {
+		h.quickly(1, func(int) catalog.Command { return catalog.AssignPending{From: h.last.Assignable()} })
+	}
+	if n := h.last.Counts().Unassigned; steps != 2 || n != stepBytes/(2*readRowWork) {
+		t.Errorf("%d steps left %d objects unassigned, want 2 steps that leave only the tables with two replicas", steps, n)
+	}
+}
+
+func TestAdjustISR_DefersRowsBeyondOneStep(t *testing.T) {
+	h, refs := widePartitions(t, 7)
+	cmd := catalog.AdjustISR{Incarnation: h.incarnation(0)}
+	for _, ref := range append(refs, catalog.BucketRef{Table: refs[0].Table, Partition: refs[0].Partition, Bucket: 1}) {
+		cmd.Changes = append(cmd.Changes, catalog.ISRChange{Bucket: ref, ISR: ids(0)})
+	}
+	want := append(slices.Repeat([]catalog.Code{catalog.Done}, 5), catalog.ErrBusy, catalog.ErrBusy, catalog.Done)
+	if got := h.must(cmd).Buckets; !slices.Equal(got, want) {
+		t.Errorf("codes = %v, want %v", got, want)
+	}
+}
+
+func TestRebalance_StartsAndRollsBackInSteps(t *testing.T) {
+	h, refs := widePartitions(t, 12)
+	var moves []catalog.Move
+	for _, ref := range refs {
+		moves = append(moves, catalog.Move{Bucket: ref, From: ids(0), To: ids(1)})
+	}
+	copying := func() int {
+		return len(
+			slices.DeleteFunc(slices.Clone(moves), func(m catalog.Move) bool { return h.last.Phase(m) != catalog.MoveCopying }),
+		)
+	}
+	if h.must(catalog.Reassign{Moves: moves}); copying() == len(moves) {
+		t.Error("one command started all moves")
+	}
+	step := StepRebalance{ID: h.last.Rebalance().ID}
+	if h.must(step); copying() != len(moves) {
+		t.Fatalf("%d moves have started, want all %d", copying(), len(moves))
+	}
+	if res := h.must(catalog.CancelRebalance{}); !res.More || int(res.Count) != len(moves) || copying() == 0 {
+		t.Errorf("the cancellation returned %+v, and left %d moves for later steps", res, copying())
+	}
+	h.mustReject(catalog.ErrRebalanceFailure, catalog.Reassign{Moves: moves[:1]}, "rolling back")
+	if _, due := h.last.RebalanceDue(0); !due {
+		t.Error("the rest of the rollback is not due")
+	}
+	if h.must(step); copying() > 0 || h.last.Rebalance().Status != catalog.RebalanceCanceled {
+		t.Errorf("%d moves are in flight and the status is %d, want 0 and canceled", copying(), h.last.Rebalance().Status)
+	}
+}
+
+func TestImport_FinishesTablesInSteps(t *testing.T) {
+	h := newHistory(t)
+	batch := catalog.ImportBatch{Import: importID, Databases: []catalog.Database{{Name: "shop"}}, Last: true}
+	for id := range catalog.TableID(3000) {
+		batch.Tables = append(batch.Tables, exported(id, fmt.Sprint("shop.t", id), 1))
+	}
+	if !h.must(batch).More {
+		t.Fatal("one command finished all tables")
+	}
+	for h.must(catalog.ImportBatch{Import: importID, Last: true}).More {
+	}
+	if h.last.imports.len() > 0 || slices.ContainsFunc(slices.Collect(h.last.Tables("")), (*catalog.Table).Importing) {
+		t.Error("the import is not complete")
+	}
+}
+
+func TestAlterTable_LimitsSchemaHistory(t *testing.T) {
+	h := placed(t, 0, "1", 1)
+	comment := string(make([]byte, maxComment))
+	add := func(i int) catalog.Command {
+		return catalog.AlterTable{
+			Table:      "d.t",
+			AddColumns: []catalog.NewColumn{{Name: fmt.Sprint("c", i), Type: "INT", Comment: comment}},
+		}
+	}
+	h.quickly(89, add)
+	h.mustReject(catalog.ErrTooLarge, add(89), "schema versions")
+	h.must(catalog.AlterTable{Table: "d.t", Comment: catalog.Some("still alterable")})
+}
+
+func TestNextRack_AgreesWithScan(t *testing.T) {
+	r := rand.New(rand.NewPCG(1, 2))
+	for range 5000 {
+		var servers []candidate
+		var used []rack
+		for _, name := range []string{"a", "b", "c", "d", "e"} {
+			for range r.IntN(1 << r.IntN(6)) {
+				servers = append(servers, newCandidate(catalog.ServerID(len(servers)), name))
+			}
+			if r.IntN(3) > 0 {
+				used = append(used, unique.Make(name))
+			}
+		}
+		order, _ := alternateRacks(servers)
+		for i := range order {
+			want := slices.IndexFunc(slices.Concat(order[i:], order[:i]), func(c candidate) bool {
+				return !slices.Contains(used, c.Rack)
+			})
+			if got, ok := nextRack(order, i, used); ok != (want >= 0) || ok && got != (i+want)%len(order) {
+				t.Fatalf("nextRack(%v, %d, %v) = %d, %t, want %d places later", order, i, used, got, ok, want)
+			}
+		}
+	}
+}

@@ -1,0 +1,244 @@
+package state
+
+import (
+	"bytes"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/znode"
+)
+
+const sourceZxid znode.Zxid = 7 << 32
+
+// importedZnode returns an ImportedZnode in which every Stat field has a different value.
+func importedZnode(path string, change ...func(*catalog.ImportedZnode)) catalog.ImportedZnode {
+	z := catalog.ImportedZnode{
+		Path:       path,
+		Data:       []byte("data"),
+		ACL:        []znode.ACL{{Permissions: znode.PermAll, Identity: znode.Anyone}},
+		Czxid:      sourceZxid + 1,
+		Mzxid:      sourceZxid + 2,
+		Pzxid:      sourceZxid + 3,
+		CreateTime: 100,
+		UpdateTime: 200,
+		Version:    5,
+		ACLVersion: 2,
+		Sequence:   40,
+	}
+	for _, f := range change {
+		f(&z)
+	}
+	return z
+}
+
+func importOf(znodes ...catalog.ImportedZnode) catalog.ImportZnodes {
+	return catalog.ImportZnodes{Znodes: znodes}
+}
+
+func (h *history) existingZnode(path string) *Znode {
+	h.t.Helper()
+	z, ok := h.last.Znode(path)
+	if !ok {
+		h.t.Fatalf("znode %s does not exist", path)
+	}
+	return z
+}
+
+func TestImportZnodes_PreservesMetadata(t *testing.T) {
+	h := newHistory(t)
+	secret := []znode.ACL{
+		{Permissions: znode.PermRead, Identity: znode.Identity{Scheme: znode.SchemeDigest, ID: "ann:hash"}},
+	}
+	cmd := importOf(
+		importedZnode("/a", func(z *catalog.ImportedZnode) { z.NewChild = true }),
+		importedZnode("/a/null", func(z *catalog.ImportedZnode) { z.Data, z.NullData, z.ACL = nil, true, secret }),
+		importedZnode("/a/empty", func(z *catalog.ImportedZnode) { z.Data = nil }),
+	)
+	h.must(cmd)
+	h.unchanged(cmd)
+	want := znode.Stat{
+		Czxid: sourceZxid + 1, Mzxid: sourceZxid + 2, Pzxid: sourceZxid + 3, CreateTime: 100, UpdateTime: 200,
+		Version: 5, ChildVersion: 78, ACLVersion: 2, DataLength: 4, Children: 2,
+	}
+	if got := h.existingZnode("/a").Stat(); got != want {
+		t.Errorf("Stat of /a = %+v, want %+v", got, want)
+	}
+	null, empty := h.existingZnode("/a/null"), h.existingZnode("/a/empty")
+	if !null.NullData || !slices.Equal(null.ACL, secret) || empty.NullData {
+		t.Errorf("null data, empty data or the ACL was not preserved: %+v, %+v", null, empty)
+	}
+	if root := h.existingZnode("/"); root.Sequence != 1 || root.Pzxid != sourceZxid+1 {
+		t.Errorf("the root has sequence %d and pzxid %#x, want it to count /a", root.Sequence, root.Pzxid)
+	}
+	h.attach(0).must(createOp("/a/n", znode.ModeSequential))
+	if z := h.existingZnode("/a/n0000000040"); z.Czxid <= sourceZxid+3 {
+		t.Errorf("a new znode has zxid %#x, want more than the imported %#x", z.Czxid, sourceZxid+3)
+	}
+}
+
+func TestImportZnodes_NeverLowersZxid(t *testing.T) {
+	h := newHistory(t)
+	h.must(catalog.ImportZnodes{Zxid: 9 << 32})
+	h.must(importOf(importedZnode("/a")))
+	if got := h.last.Zxid(); got != 9<<32+1 {
+		t.Errorf("zxid = %#x, want %#x", got, 9<<32+1)
+	}
+}
+
+func TestImportZnodes_Root(t *testing.T) {
+	h := newHistory(t)
+	h.must(importOf(importedZnode("/a", func(z *catalog.ImportedZnode) { z.NewChild = true })))
+	root := importedZnode("/", func(z *catalog.ImportedZnode) { z.Sequence, z.Pzxid = 0, 0 })
+	h.must(importOf(root))
+	h.unchanged(importOf(root))
+	z := h.existingZnode("/")
+	if string(z.Data) != "data" || z.Version != 5 || z.Sequence != 1 || z.Pzxid != sourceZxid+1 {
+		t.Errorf("root = %+v, want the imported data and version with its own sequence and pzxid", z)
+	}
+	root.Version = 4
+	h.mustReject(catalog.ErrZnodeConflict, importOf(root), "differs")
+}
+
+func TestImportZnodes_DataInPieces(t *testing.T) {
+	h := newHistory(t)
+	const size = znode.MaxDataBytes / 4
+	data := bytes.Repeat([]byte("0123456"), znode.MaxDataBytes)[:znode.MaxDataBytes+1]
+	piece := func(from, to int) catalog.ImportZnodes {
+		return importOf(
+			importedZnode("/big", func(z *catalog.ImportedZnode) { z.Data, z.Offset = data[from:to], uint32(from) }),
+		)
+	}
+	h.mustReject(catalog.ErrZnodeNotExist, piece(size, 2*size), "offset")
+	h.must(piece(0, size))
+	h.mustReject(catalog.ErrZnodeConflict, piece(2*size, 3*size), "offset")
+	h.must(piece(size, 2*size))
+	h.unchanged(piece(0, size))
+	h.must(piece(size+1, 4*size))
+	h.mustReject(catalog.ErrTooLarge, piece(4*size, 4*size+1), "limit 8388608")
+	if !bytes.Equal(h.existingZnode("/big").Data, data[:znode.MaxDataBytes]) {
+		t.Error("the imported data differs from the concatenation of its pieces")
+	}
+}
+
+// If one znode is rejected, the valid znodes that precede it in the command are not imported
+// either.
+func TestImportZnodes_Rejections(t *testing.T) {
+	type row = catalog.ImportedZnode
+	h := newHistory(t)
+	h.must(importOf(importedZnode("/old")))
+	zxid := h.last.cluster.ZxidOffset
+	for _, c := range []struct {
+		code   catalog.Code
+		text   string
+		path   string
+		change func(*row)
+	}{
+		{catalog.ErrInvalidArgument, "invalid", "/a/", func(*row) {}},
+		{catalog.ErrInvalidArgument, "reserved", "/zookeeper/quota/a", func(*row) {}},
+		{catalog.ErrZnodeNotExist, "parent", "/missing/a", func(*row) {}},
+		{catalog.ErrInvalidArgument, "null data", "/a", func(z *row) { z.NullData = true }},
+		{catalog.ErrInvalidArgument, "zxids", "/a", func(z *row) { z.Czxid = -1 }},
+		{catalog.ErrInvalidArgument, "zxids", "/a", func(z *row) { z.Pzxid = maxImportedID + 1 }},
+		{catalog.ErrInvalidArgument, "times", "/a", func(z *row) { z.UpdateTime = -1 }},
+		{catalog.ErrInvalidArgument, "0 ACL entries", "/a", func(z *row) { z.ACL = nil }},
+		{catalog.ErrInvalidArgument, "129 ACL entries", "/a", func(z *row) { z.ACL = slices.Repeat(z.ACL, znode.MaxACL+1) }},
+		{catalog.ErrInvalidArgument, `"sasl"`, "/a", func(z *row) { z.ACL[0].Identity.Scheme = "sasl" }},
+		{catalog.ErrInvalidArgument, "data offset", "/old", func(z *row) { z.Offset = 4 }},
+		{catalog.ErrZnodeConflict, "differs", "/old", func(z *row) { z.Data = []byte("date") }},
+		{catalog.ErrZnodeConflict, "differs", "/old", func(z *row) { z.Data, z.NullData = nil, true }},
+		{catalog.ErrZnodeConflict, "differs", "/old", func(z *row) { z.Version-- }},
+		{catalog.ErrZnodeConflict, "differs", "/old", func(z *row) { z.ACLVersion-- }},
+		{catalog.ErrZnodeConflict, "differs", "/old", func(z *row) { z.Sequence-- }},
+		{catalog.ErrZnodeConflict, "differs", "/old", func(z *row) { z.Mzxid-- }},
+		{catalog.ErrZnodeConflict, "differs", "/old", func(z *row) { z.ACL[0].Permissions = znode.PermRead }},
+	} {
+		h.mustReject(c.code, catalog.ImportZnodes{Zxid: 2 * sourceZxid, Znodes: []row{
+			importedZnode("/valid"), importedZnode(c.path, c.change),
+		}}, c.text)
+	}
+	h.mustReject(catalog.ErrInvalidArgument, catalog.ImportZnodes{Zxid: maxImportedID + 1}, "zxid")
+	h.mustReject(catalog.ErrTooLarge, importOf(make([]row, catalog.MaxImportZnodes+1)...), "limit 4096")
+	h.must(catalog.SetLimits{Limits: catalog.Limits{ZnodeBytes: uint64(h.last.Usage().Data) + 1000}})
+	h.mustReject(
+		catalog.ErrNoSpace,
+		importOf(importedZnode("/a", func(z *row) { z.Data, z.Czxid = make([]byte, 1000), 1<<50 })),
+	)
+	if h.last.cluster.ZxidOffset != zxid {
+		t.Error("a rejected import changed the zxid offset")
+	}
+}
+
+func TestImportZnodes_RejectedWhileSessionIsOpen(t *testing.T) {
+	h := newHistory(t)
+	id := h.firstID(AttachSession{PasswordHash: make([]byte, SessionHashBytes), TTL: catalog.MinClientTTL})
+	h.mustReject(catalog.ErrZnodeConflict, importOf(importedZnode("/a")), "sessions are open")
+	session, _ := h.last.Client(catalog.ClientID(id))
+	h.env.Lease += catalog.MinClientTTL
+	h.must(ExpireClients{Clients: []ClientActivity{{ID: session.ID, ActiveRevision: session.ActiveRevision}}})
+	h.must(importOf(importedZnode("/a")))
+}
+
+// FuzzImportZnodes checks that no sequence of imports lowers the zxid or a znode's counters. It
+// also checks the catalog invariants through history.try. Every four bytes of input describe one
+// znode.
+func FuzzImportZnodes(f *testing.F) {
+	f.Add([]byte("\x01\x00\x02\x01\x02\x00\x01\x03\x01\x00\x07\x01\x00\x11\x01\x01\x00\x11\x06\x01"))
+	f.Add([]byte("\x05\x00\x00\x03\x06\x00\x00\x03\x07\x00\x00\x01\x04\xff\xff\xff"))
+	paths := []string{"/", "/a", "/a/b", "/a/b/c", "/zookeeper/x", "/container/a", "/ttl/a", "/ttl", "a"}
+	f.Fuzz(func(t *testing.T, script []byte) {
+		h := newHistory(t)
+		s, ttl := h.attach(0), createOp("/ttl", znode.ModeTTL)
+		ttl.TTL = 1000
+		s.must(
+			createOp("/container", znode.ModeContainer),
+			createOp("/container/a", znode.ModePersistent),
+			deleteOp("/container/a"),
+			ttl,
+		)
+		for c := range h.last.Clients() {
+			h.env.Lease += catalog.ClientTTL
+			h.must(ExpireClients{Clients: []ClientActivity{{ID: c.ID, ActiveRevision: c.ActiveRevision}}})
+		}
+		var cmd catalog.ImportZnodes
+		for b := range slices.Chunk(script[:min(len(script), 256)&^3], 4) {
+			n := int8(b[1])
+			cmd.Znodes = append(cmd.Znodes, catalog.ImportedZnode{
+				Path:     paths[int(b[0])%len(paths)],
+				Data:     []byte(strings.Repeat("x", int(b[2]&3))),
+				Offset:   uint32(b[2] >> 2 & 3),
+				NullData: b[2]&16 != 0,
+				ACL:      []znode.ACL{{Permissions: znode.PermAll - znode.Permissions(b[2]>>5), Identity: znode.Anyone}},
+				NewChild: b[3]&2 != 0,
+				Czxid: znode.Zxid(
+					n,
+				) << 56,
+				Pzxid:      znode.Zxid(b[3] >> 4),
+				UpdateTime: catalog.Millis(n),
+				Version:    int32(n),
+				Sequence:   int32(b[3] >> 2),
+			})
+			if b[3]&1 == 0 {
+				continue
+			}
+			before := h.last
+			h.try(cmd)
+			if cmd = (catalog.ImportZnodes{}); h.last.Zxid() <= before.Zxid() {
+				t.Fatalf("the zxid went from %#x to %#x, want an increase", before.Zxid(), h.last.Zxid())
+			}
+			for was := range before.Znodes() {
+				z := h.existingZnode(was.Path)
+				if z.Version < was.Version || z.Sequence < was.Sequence || z.Pzxid < was.Pzxid ||
+					!bytes.HasPrefix(z.Data, was.Data) {
+					t.Fatalf("the znode lost data or one of its counters decreased: was %+v, is now %+v", was, z)
+				}
+			}
+			for z := range h.last.Znodes() {
+				if max(z.Czxid, z.Mzxid, z.Pzxid) > h.last.Zxid() {
+					t.Fatalf("znode %+v has a zxid above the state's zxid %#x", z, h.last.Zxid())
+				}
+			}
+		}
+	})
+}

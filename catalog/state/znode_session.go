@@ -1,0 +1,142 @@
+package state
+
+import (
+	"bytes"
+	"cmp"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/znode"
+)
+
+// A ZooKeeper session is a client record that has a password. It expires and stores results like
+// any other client. Unlike other clients, it is never evicted, and its commands execute strictly in
+// sequence order.
+
+const (
+	// ZooKeeperActor is the owner of all ZooKeeper sessions, and the actor of their commands. No principal
+	// can have this name.
+	ZooKeeperActor = "(zookeeper)"
+	// MaxZooKeeperSessions is the maximum number of ZooKeeper sessions. They do not count toward MaxClients.
+	MaxZooKeeperSessions = 20_000
+	// SessionHashBytes is the length of the hash of a session password.
+	SessionHashBytes = 32
+	// maxAccountBytes is enough for any identity and a prefix.
+	maxAccountBytes = 2 * znode.MaxIdentityBytes
+)
+
+// ZooKeeper reports whether the client is a ZooKeeper session.
+func (c *Client) ZooKeeper() bool { return len(c.PasswordHash) > 0 }
+
+// AttachSession opens a ZooKeeper session, or resumes a session on a new connection. Result.IDs
+// holds the session ID, and Result.Version holds the first sequence number that the connection must
+// use.
+//
+// Commands that are still in flight from an earlier connection fail with ErrAlreadyAcknowledged,
+// provided that a connection never has more than ClientWindow commands in flight. AttachSession
+// fails with ErrSessionExpired if the session does not exist or the password is wrong.
+type AttachSession struct {
+	// ID is the session to resume, or 0 to open a new session.
+	ID catalog.ClientID
+	// PasswordHash is the hash of the session password. It must be SessionHashBytes long.
+	PasswordHash []byte
+	// TTL is the session timeout. It must be between MinClientTTL and ClientTTL.
+	TTL catalog.Millis
+	// Name is a human-readable description of the connection.
+	Name string
+	// Account is the Client.Account of a new session. If the account has used up its share of
+	// MaxZooKeeperSessions, the command fails with ErrTooLarge.
+	Account string
+}
+
+func (tx *Txn) attachSession(c AttachSession) (catalog.Result, *catalog.Error) {
+	if err := checkClient(c.Name, c.TTL); err != nil {
+		return catalog.Result{}, err
+	}
+	if len(c.PasswordHash) != SessionHashBytes {
+		return catalog.Result{}, reject(catalog.ErrInvalidArgument, "password hash has %d bytes, want %d",
+			len(c.PasswordHash), SessionHashBytes)
+	}
+	if c.ID == 0 {
+		account := cmp.Or(c.Account, ZooKeeperActor)
+		if err := cmp.Or(checkString("account", account, maxAccountBytes),
+			tx.s.checkShare(catalog.ErrTooLarge, zooKeeperSessionPool, account, 1)); err != nil {
+			return catalog.Result{}, err
+		}
+		tx.createSystemZnodes()
+		id := tx.addClient(&Client{
+			Name: c.Name, TTL: c.TTL, Owner: ZooKeeperActor, Account: account, PasswordHash: c.PasswordHash,
+		})
+		return catalog.Result{Changed: true, IDs: []catalog.IDRange{{First: uint64(id), Count: 1}}, Version: 1}, nil
+	}
+	session, ok := tx.s.clients.get(c.ID)
+	if !ok || !bytes.Equal(session.PasswordHash, c.PasswordHash) {
+		return catalog.Result{}, catalog.SessionExpired(c.ID)
+	}
+	executed := session.Watermark + uint64(session.results.len())
+	session = tx.touch(session, Envelope{Ack: executed + catalog.ClientWindow})
+	tx.updateClient(session, func(row *Client) {
+		row.Name, row.TTL = c.Name, c.TTL
+		row.setParts(nil, 0)
+	})
+	if owned, _ := tx.s.znodes.sessions.get(c.ID); owned > 0 {
+		recordGrant(&tx.s.cluster.SessionGrace, c.TTL)
+	}
+	tx.znodeEvents = append(tx.znodeEvents, znode.Event{Type: znode.SessionDetached, Session: uint64(c.ID)})
+	return catalog.Result{
+		Changed: true,
+		IDs:     []catalog.IDRange{{First: uint64(c.ID), Count: 1}},
+		Version: session.Watermark + 1,
+	}, nil
+}
+
+// checkOrder returns ErrBusy if c is a ZooKeeper session whose previous command has not been
+// executed. A command therefore never overtakes an earlier command that was lost, and a node can
+// safely resubmit both commands.
+func (c *Client) checkOrder(sequence uint64) *catalog.Error {
+	if next := c.Watermark + uint64(c.results.len()) + 1; c.ZooKeeper() && sequence != next {
+		return reject(catalog.ErrBusy, "sequence %d of session %d is out of order: the next one is %d", sequence, c.ID, next)
+	}
+	return nil
+}
+
+func (tx *Txn) checkZooKeeperSession() *catalog.Error {
+	if tx.client == nil || !tx.client.ZooKeeper() {
+		return reject(catalog.ErrInvalidArgument, "only a ZooKeeper session can write znodes")
+	}
+	return nil
+}
+
+// closeZooKeeperSession deletes the ephemeral znodes of a session that is about to be removed. If
+// they take more than one step, the rest become orphans, which ExpireZnodes deletes.
+func (tx *Txn) closeZooKeeperSession(c *Client) {
+	t, gen := &tx.s.znodes, tx.s.gen
+	tx.znodeEvents = append(tx.znodeEvents, znode.Event{Type: znode.SessionDetached, Session: uint64(c.ID)})
+	// Earlier work of the command does not count, so that a small session is always closed atomically.
+	for start := tx.work; tx.work-start < stepBytes; {
+		path, ok := tx.s.firstEphemeral(c.ID)
+		if !ok {
+			break
+		}
+		tx.removeZnode(path)
+	}
+	left, _ := t.sessions.get(c.ID)
+	t.sessions.delete(gen, c.ID)
+	addTo(&t.orphans, gen, c.ID, left)
+	tx.s.usage.pools[ephemeralReserve].add(gen, c.Account, -left)
+	tx.s.usage.pools[ephemeralReserve].add(gen, "", left)
+}
+
+func (s *State) firstEphemeral(session catalog.ClientID) (path string, ok bool) {
+	for path := range s.Ephemerals(session, "") {
+		return path, true
+	}
+	return "", false
+}
+
+// orphan returns an ephemeral znode whose session was closed, if there is one.
+func (s *State) orphan() (path string, ok bool) {
+	if id, _, ok := s.znodes.orphans.first(); ok {
+		return s.firstEphemeral(id)
+	}
+	return "", false
+}
