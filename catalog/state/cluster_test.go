@@ -46,7 +46,7 @@ func TestMembersAndLevel(t *testing.T) {
 	h.must(ForgetMember{NodeID: "n2"})
 	h.unchanged(ForgetMember{NodeID: "n2"})
 	h.unchanged(Checksum{})
-	h.mustReject(catalog.ErrUnknownCommand, unknownCommand{}, "catalog.unknownCommand")
+	h.mustReject(catalog.ErrUnknownCommand, unknownCommand{}, "state.unknownCommand")
 }
 
 // unknownCommand is a command that no build supports.

@@ -31,7 +31,7 @@ func (e electionState) bucket() catalog.BucketState {
 // TestElection_Vectors compares election results with the results that were recorded from Fluss's
 // election code.
 func TestElection_Vectors(t *testing.T) {
-	data, err := os.ReadFile("../testdata/vectors/leader_election.json")
+	data, err := os.ReadFile("../../testdata/vectors/leader_election.json")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -30,7 +30,7 @@ func vectors[T any](t *testing.T, name string) []T {
 
 func readVectors(t *testing.T, name string, into any) {
 	t.Helper()
-	raw, err := os.ReadFile("../testdata/vectors/" + name + ".json")
+	raw, err := os.ReadFile("../../testdata/vectors/" + name + ".json")
 	if err != nil {
 		t.Fatal(err)
 	}
