@@ -41,7 +41,7 @@ type filter struct {
 func (f Filter) compile() (filter, error) {
 	out := filter{databases: slices.Clone(f.Databases), tables: slices.Clone(f.Tables), ids: slices.Clone(f.TableIDs)}
 	for _, k := range f.Kinds {
-		if k < catalog.ObjectCluster || k > catalog.ObjectClient {
+		if k < catalog.ObjectCluster || k > catalog.ObjectImport {
 			return filter{}, invalid("filter: unknown object kind %d", k)
 		}
 		out.kinds |= 1 << k

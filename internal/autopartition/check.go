@@ -4,7 +4,6 @@ import (
 	"fmt"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/catalog/state"
 )
 
 // CheckCreate validates a user-created partition against the table's schedule. If auto partitioning
@@ -69,7 +68,7 @@ func invalidSpec(format string, args ...any) error {
 // the leader instead of in the state machine. It validates new partitions as CheckCreate does, and
 // rejects table properties with an unknown time zone. It accepts all other commands, including
 // commands for tables that are not in st, and leaves their validation to the catalog.
-func CheckCommand(st *state.State, cmd catalog.Command, wall catalog.Millis) error {
+func CheckCommand(st State, cmd catalog.Command, wall catalog.Millis) error {
 	switch c := cmd.(type) {
 	case catalog.CreateTable:
 		return checkZones(c.Properties)

@@ -1,11 +1,11 @@
 package autopartition
 
 import (
+	"iter"
 	"strings"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/catalog/state"
 )
 
 // maxSteps is the maximum number of drops in a plan, and also the maximum number of creations.
@@ -29,12 +29,21 @@ type Steps struct {
 // Empty reports whether there is nothing to do.
 func (s Steps) Empty() bool { return len(s.Drop) == 0 && len(s.Create) == 0 }
 
+// State is the part of *state.State that this package reads.
+type State interface {
+	Limits(database string) catalog.Limits
+	Table(path string) (*catalog.Table, bool)
+	Partition(table catalog.TableID, name string) (*catalog.Partition, bool)
+	Partitions(table catalog.TableID, from string) iter.Seq[*catalog.Partition]
+	PartitionCount(table catalog.TableID) int
+}
+
 // Plan returns the steps that are due for table t at the given wall-clock time. The plan is empty
 // if the table is not auto partitioned, is dropped, or is being imported.
 //
 // Plan is deterministic. If More is false and the steps are applied, later plans are empty until
 // the time advances or the table changes.
-func (s *Strategy) Plan(st *state.State, t *catalog.Table, wall catalog.Millis) Steps {
+func (s *Strategy) Plan(st State, t *catalog.Table, wall catalog.Millis) Steps {
 	var out Steps
 	if !s.Enabled || t.Dropped || t.Importing() {
 		return out
@@ -51,7 +60,7 @@ func (s *Strategy) Plan(st *state.State, t *catalog.Table, wall catalog.Millis) 
 // planDrops collects the partitions that are older than the earliest retained value. Partitions are
 // sorted by name, and a name starts with the value of the first partition key. If that key is the
 // auto partition key, the scan can therefore stop early.
-func (s *Strategy) planDrops(st *state.State, t *catalog.Table, earliest string, out *Steps) {
+func (s *Strategy) planDrops(st State, t *catalog.Table, earliest string, out *Steps) {
 	for p := range st.Partitions(t.ID, "") {
 		if s.KeyIndex == 0 && p.Name >= earliest {
 			break
@@ -88,7 +97,7 @@ func (s *Strategy) creationTime(t *catalog.Table, wall catalog.Millis) catalog.M
 // each iteration finds an existing partition, adds a new one or ends the loop. The cost is
 // therefore bounded by the partition limit, even if num-precreate is huge.
 func (s *Strategy) planCreates(
-	st *state.State, t *catalog.Table, at catalog.Millis, earliest string, room int, out *Steps,
+	st State, t *catalog.Table, at catalog.Millis, earliest string, room int, out *Steps,
 ) {
 	previous := ""
 	for k := range s.Precreate {

@@ -308,8 +308,6 @@ func rowText(o *pb.Object) string {
 		return fmt.Sprintf("rebalance %s (%s, %d moves)", v.GetId(), rebalanceStatusText(v), len(v.GetMoves()))
 	case *pb.Object_Import:
 		return fmt.Sprintf("import (%d rows)", r.Import.GetRows())
-	case *pb.Object_Client:
-		return fmt.Sprintf("client %d", r.Client.GetClientId())
 	}
 	return "unknown row"
 }

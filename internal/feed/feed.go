@@ -23,7 +23,6 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/catalog/state"
 )
 
 // Activation is the state of a bucket that has a replica on the server.
@@ -89,9 +88,25 @@ func New(server catalog.ServerID) *Feed { return &Feed{server} }
 // split across parts.
 const partRows = 512
 
+// State is the part of *state.State that a feed reads.
+type State interface {
+	Incarnation() catalog.Incarnation
+	Revision() catalog.Revision
+	Server(id catalog.ServerID) (*catalog.Server, bool)
+	TableByID(id catalog.TableID) (*catalog.Table, bool)
+	TablesByID() iter.Seq[*catalog.Table]
+	Partition(table catalog.TableID, name string) (*catalog.Partition, bool)
+	Partitions(table catalog.TableID, from string) iter.Seq[*catalog.Partition]
+	PastCount(table catalog.TableID, name string) (int32, bool)
+	PastPartitions(table catalog.TableID) iter.Seq[catalog.PastPartition]
+	DroppedTables() iter.Seq[*catalog.DroppedObject]
+	DroppedPartitions(from catalog.PartitionID) iter.Seq[*catalog.DroppedObject]
+	DroppedBuckets() iter.Seq[*catalog.DroppedObject]
+}
+
 // Snapshot yields the server's full state at st, split into parts. Only the first part has
 // Step.Snapshot set. Each part is yielded with a boolean that is true if more parts follow.
-func (f *Feed) Snapshot(st *state.State) iter.Seq2[Step, bool] {
+func (f *Feed) Snapshot(st State) iter.Seq2[Step, bool] {
 	return func(yield func(part Step, more bool) bool) {
 		step := Step{Snapshot: true, Incarnation: st.Incarnation(), Revision: st.Revision()}
 		flush := func() bool {
@@ -155,7 +170,7 @@ func (f *Feed) disown(list []Activation) {
 // Event returns the changes in e that affect the server. The boolean result is false if there are
 // no such changes. Event looks up tables in st, which must be a state at or after the event's
 // revision.
-func (f *Feed) Event(e *catalog.Event, st *state.State) (Step, bool) {
+func (f *Feed) Event(e *catalog.Event, st State) (Step, bool) {
 	step := Step{Incarnation: st.Incarnation(), Revision: e.Revision}
 	tables := map[catalog.TableID]*catalog.Table{}
 	for _, c := range e.Changes {
@@ -204,7 +219,7 @@ func (f *Feed) tableChange(step *Step, before, after *catalog.Table) {
 
 // partitionChange adds a partition change to the step. When the server gets its first replica of
 // the historical partition, partitionChange also adds all dropped partitions of the table.
-func (f *Feed) partitionChange(step *Step, st *state.State, t *catalog.Table, before, after *catalog.Partition) {
+func (f *Feed) partitionChange(step *Step, st State, t *catalog.Table, before, after *catalog.Partition) {
 	var old *catalog.Placement
 	if before != nil {
 		old = before.Placement
@@ -215,7 +230,7 @@ func (f *Feed) partitionChange(step *Step, st *state.State, t *catalog.Table, be
 	}
 }
 
-func (f *Feed) dropChange(step *Step, st *state.State, before, after *catalog.DroppedObject) {
+func (f *Feed) dropChange(step *Step, st State, before, after *catalog.DroppedObject) {
 	if !f.deletes(before) {
 		f.addDeletion(step, after)
 	}
@@ -227,7 +242,7 @@ func (f *Feed) dropChange(step *Step, st *state.State, before, after *catalog.Dr
 	}
 }
 
-func addPast(step *Step, st *state.State, id catalog.TableID) {
+func addPast(step *Step, st State, id catalog.TableID) {
 	for p := range st.PastPartitions(id) {
 		step.Past = append(step.Past, p)
 	}
@@ -239,7 +254,7 @@ func addEpoch(step *Step, t *catalog.Table) {
 	}
 }
 
-func (f *Feed) hostsHistorical(st *state.State, id catalog.TableID) bool {
+func (f *Feed) hostsHistorical(st State, id catalog.TableID) bool {
 	p, ok := st.Partition(id, catalog.HistoricalPartition)
 	return ok && p.Placement.HostsAny(f.server)
 }

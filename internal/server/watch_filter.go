@@ -91,8 +91,8 @@ func (f *watchFilter) excludes(c catalog.Change) bool {
 
 // matchesRow reports whether the watch includes a row of st.
 func (f *watchFilter) matchesRow(o catalog.Object, st *state.State) bool {
-	if o.Object() > catalog.ObjectClient || len(f.history.Kinds) > 0 && !slices.Contains(f.history.Kinds, o.Object()) {
-		return false // watches never include row kinds whose value is greater than ObjectClient
+	if o.Object() > catalog.ObjectImport || len(f.history.Kinds) > 0 && !slices.Contains(f.history.Kinds, o.Object()) {
+		return false // watches never include row kinds whose value is greater than ObjectImport
 	}
 	if kv, ok := o.(*catalog.KeyValue); ok && !strings.HasPrefix(kv.Key, f.prefix) {
 		return false

@@ -9,6 +9,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/wire"
 )
@@ -28,7 +29,7 @@ func getZnode(v view, r *pb.GetZnodeRequest) (*pb.GetZnodeResponse, error) {
 	if r.DataLimit != nil {
 		limit = min(limit, r.GetDataLimit())
 	}
-	return &pb.GetZnodeResponse{Header: v.header, Znode: wire.ZnodeToProto(z, int(limit))}, nil
+	return &pb.GetZnodeResponse{Header: v.header, Znode: znodeToProto(z, int(limit))}, nil
 }
 
 func checkZnodePath(field, path string) error {
@@ -69,9 +70,37 @@ func (s *service) ListZnodes(r *pb.ListZnodesRequest, out grpc.ServerStreamingSe
 		if parent, _ := znode.Parent(z.Path); parent != path && !r.GetRecursive() {
 			break
 		}
-		if !list.add(z.Path, wire.ZnodeToProto(z, dataLimit)) {
+		if !list.add(z.Path, znodeToProto(z, dataLimit)) {
 			break
 		}
 	}
 	return list.finish()
+}
+
+// znodeToProto converts a znode to its message, and truncates the data to dataLimit bytes. The
+// message shares its data with z, so the caller must not modify the data.
+func znodeToProto(z *state.Znode, dataLimit int) *pb.Znode {
+	acl := z.ACL
+	if len(acl) == 0 {
+		acl = []znode.ACL{{Permissions: znode.PermAll, Identity: znode.Anyone}}
+	}
+	s := z.Stat()
+	out := &pb.Znode{
+		Path: z.Path, Data: z.Data[:min(len(z.Data), dataLimit)], NullData: z.NullData, Acl: wire.ZnodeACLToProto(acl),
+		Mode: pb.ZnodeMode_ZNODE_MODE_PERSISTENT, TtlMs: int64(z.TTL),
+		Stat: &pb.ZnodeStat{
+			Czxid: int64(s.Czxid), Mzxid: int64(s.Mzxid), Pzxid: int64(s.Pzxid), CreateTimeMs: int64(s.CreateTime),
+			UpdateTimeMs: int64(s.UpdateTime), Version: s.Version, ChildVersion: s.ChildVersion, AclVersion: s.ACLVersion,
+			DataLength: s.DataLength, Children: s.Children, EphemeralOwner: uint64(s.Owner),
+		},
+	}
+	switch {
+	case z.Owner != 0:
+		out.Mode = pb.ZnodeMode_ZNODE_MODE_EPHEMERAL
+	case z.Container:
+		out.Mode = pb.ZnodeMode_ZNODE_MODE_CONTAINER
+	case z.TTL != 0:
+		out.Mode = pb.ZnodeMode_ZNODE_MODE_TTL
+	}
+	return out
 }

@@ -191,7 +191,6 @@ func TestObject_RoundTrip(t *testing.T) {
 	rowRoundTrip[catalog.DroppedObject](t)
 	rowRoundTrip[catalog.Rebalance](t)
 	rowRoundTrip[catalog.Import](t)
-	rowRoundTrip[state.Client](t)
 }
 
 // A leaderless bucket is still leaderless after a round trip.

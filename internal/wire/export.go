@@ -7,16 +7,28 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/catalog/state"
 )
 
 // ExportFormat is the version of the export format that this build reads and writes.
 const ExportFormat = 1
 
+// Exported is the part of *state.State that an export reads.
+type Exported interface {
+	Cluster() catalog.Cluster
+	Revision() catalog.Revision
+	Databases() iter.Seq[*catalog.Database]
+	Tables(database string) iter.Seq[*catalog.Table]
+	Partitions(table catalog.TableID, from string) iter.Seq[*catalog.Partition]
+	PartitionCount(table catalog.TableID) int
+	PastPartitions(table catalog.TableID) iter.Seq[catalog.PastPartition]
+	KeyValues(from string) iter.Seq[*catalog.KeyValue]
+	Counters() iter.Seq[*catalog.Counter]
+}
+
 // ExportRows returns the rows of an export of st: first the cluster row, then the data rows in the
 // order that an import requires, and finally the end record. It omits revisions, placements,
 // session keys and import progress, because they are only meaningful in the source cluster.
-func ExportRows(st *state.State) iter.Seq[*pb.ExportRow] {
+func ExportRows(st Exported) iter.Seq[*pb.ExportRow] {
 	return func(yield func(*pb.ExportRow) bool) {
 		c := st.Cluster()
 		if !yield(&pb.ExportRow{Row: &pb.ExportRow_Cluster{Cluster: &pb.ExportCluster{
@@ -35,7 +47,7 @@ func ExportRows(st *state.State) iter.Seq[*pb.ExportRow] {
 	}
 }
 
-func dataRows(st *state.State) iter.Seq[*pb.ExportRow] {
+func dataRows(st Exported) iter.Seq[*pb.ExportRow] {
 	return func(yield func(*pb.ExportRow) bool) {
 		for d := range st.Databases() {
 			if !yield(databaseRow(d)) {

@@ -11,7 +11,6 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/catalog/state"
 )
 
 // These options compare catalog values. They treat an empty list as nil. They ignore hashes,
@@ -20,11 +19,10 @@ var same = cmp.Options{
 	cmpopts.EquateEmpty(),
 	cmpopts.IgnoreUnexported(
 		catalog.Database{}, catalog.Table{}, catalog.Partition{}, catalog.Server{}, catalog.Member{}, catalog.KeyValue{},
-		catalog.Counter{}, catalog.DroppedObject{}, catalog.Rebalance{}, catalog.Import{}, state.Client{},
+		catalog.Counter{}, catalog.DroppedObject{}, catalog.Rebalance{}, catalog.Import{},
 	),
 	// These fields belong to the ZooKeeper listener, and the API does not expose them.
 	cmpopts.IgnoreFields(catalog.Cluster{}, "ZxidOffset"),
-	cmpopts.IgnoreFields(state.Client{}, "Account", "PasswordHash", "Parts", "Reserved"),
 	cmpopts.IgnoreFields(catalog.Result{}, "Znodes"),
 	cmpopts.IgnoreFields(catalog.Event{}, "Znodes"),
 	// The progress of a failover is internal, and changes without an event.

@@ -3,7 +3,6 @@ package wire
 import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/catalog/state"
 )
 
 func isrChangeFrom(c *pb.ISRChange) catalog.ISRChange {
@@ -73,10 +72,18 @@ func PlanToProto(p *catalog.RebalancePlan) *pb.PlanRebalanceResponse {
 	}
 }
 
+// Placements is the part of *state.State that describes buckets and their moves.
+type Placements interface {
+	BucketHealth(ref catalog.BucketRef) (health catalog.BucketHealth, cause string)
+	Rebalance() *catalog.Rebalance
+	Phase(m catalog.Move) catalog.MovePhase
+	MoveProblem(m catalog.Move) string
+}
+
 // RebalanceToProto copies the rebalance plan from s into the given response, if s has a plan. It
 // includes any problem with each move. While the plan is running, it also includes each move's
 // phase.
-func RebalanceToProto(out *pb.RebalanceResponse, s *state.State) *pb.RebalanceResponse {
+func RebalanceToProto(out *pb.RebalanceResponse, s Placements) *pb.RebalanceResponse {
 	r := s.Rebalance()
 	if r == nil {
 		return out

@@ -135,8 +135,8 @@ func ValidateWatchRequest(r *pb.WatchRequest) error {
 		return invalid("incarnation", api.IncarnationFromProto(r.Incarnation), "it unset when from_revision is unset")
 	}
 	for _, k := range f.GetKinds() {
-		if k < pb.ObjectKind_OBJECT_KIND_CLUSTER || k > pb.ObjectKind_OBJECT_KIND_CLIENT {
-			return invalid("filter.kinds", int32(k), "a known kind (1..12)")
+		if k < pb.ObjectKind_OBJECT_KIND_CLUSTER || k > pb.ObjectKind_OBJECT_KIND_IMPORT {
+			return invalid("filter.kinds", int32(k), "a known kind (1..11)")
 		}
 	}
 	return nil

@@ -6,7 +6,6 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/datatype"
-	"github.com/stavedb/stave/catalog/state"
 )
 
 // DatabaseToProto converts a database to its message.
@@ -164,7 +163,7 @@ var bucketHealths = [...]pb.BucketHealth{
 
 // BucketToProto converts a bucket of state s to its message. The bucket belongs to partition p, or
 // to table t if p is nil. Replicas must already be assigned to the bucket.
-func BucketToProto(s *state.State, t *catalog.Table, p *catalog.Partition, bucket int) *pb.Bucket {
+func BucketToProto(s Placements, t *catalog.Table, p *catalog.Partition, bucket int) *pb.Bucket {
 	out, placement := &pb.Bucket{Table: t.Path, TableId: uint64(t.ID), Bucket: int32(bucket)}, t.Placement
 	ref := catalog.BucketRef{Table: t.ID, Bucket: catalog.BucketID(bucket)}
 	if p != nil {
@@ -313,14 +312,11 @@ func ObjectToProto(o catalog.Object, tables func(catalog.TableID) *catalog.Table
 		return &pb.Object{Row: &pb.Object_Rebalance{Rebalance: rebalanceTo(r)}}, nil
 	case *catalog.Import:
 		return &pb.Object{Row: &pb.Object_Import{Import: importRowTo(r)}}, nil
-	case *state.Client:
-		return &pb.Object{Row: &pb.Object_Client{Client: clientTo(r)}}, nil
 	}
 	return nil, fmt.Errorf("unsupported row type %T", o)
 }
 
-// ObjectFromProto validates and converts a row of any kind. It rejects an unset row. Client rows
-// are returned without their stored results.
+// ObjectFromProto validates and converts a row of any kind. It rejects an unset row.
 func ObjectFromProto(p *pb.Object) (catalog.Object, error) {
 	switch r := p.GetRow().(type) {
 	case *pb.Object_Cluster:
@@ -346,8 +342,6 @@ func ObjectFromProto(p *pb.Object) (catalog.Object, error) {
 		return asObject(rebalanceFrom(r.Rebalance))
 	case *pb.Object_Import:
 		return importRowFrom(r.Import), nil
-	case *pb.Object_Client:
-		return clientFrom(r.Client), nil
 	}
 	return nil, invalid("object.row", "not set", "one of the known rows")
 }

@@ -4,7 +4,6 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/catalog/state"
 )
 
 // ClusterToProto converts the cluster-wide row.
@@ -158,23 +157,6 @@ func importRowFrom(p *pb.Import) *catalog.Import {
 		ID: importIDFromProto(p.GetId()), Rows: p.GetRows(), BaseTable: catalog.TableID(p.GetBaseTableId()),
 		BasePartition: catalog.PartitionID(p.GetBasePartitionId()), Tables: numbers[catalog.TableID](p.GetTableIds()),
 		Revision: catalog.Revision(p.GetModRevision()),
-	}
-}
-
-func clientTo(c *state.Client) *pb.RegisteredClient {
-	return &pb.RegisteredClient{
-		ClientId: uint64(c.ID), Watermark: c.Watermark, LastActiveTimeMs: int64(c.ActiveTime),
-		LastActiveRevision: uint64(c.ActiveRevision), Name: c.Name, TtlMs: int64(c.TTL),
-		Owner: c.Owner,
-	}
-}
-
-func clientFrom(p *pb.RegisteredClient) *state.Client {
-	return &state.Client{
-		ID: catalog.ClientID(p.GetClientId()), Watermark: p.GetWatermark(),
-		ActiveTime:     catalog.Millis(p.GetLastActiveTimeMs()),
-		ActiveRevision: catalog.Revision(p.GetLastActiveRevision()), Name: p.GetName(), TTL: catalog.Millis(p.GetTtlMs()),
-		Owner: p.GetOwner(),
 	}
 }
 

@@ -5,37 +5,11 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
 )
 
-// ZnodeToProto converts a znode to its message, and truncates the data to dataLimit bytes. The
-// message shares its data with z, so the caller must not modify the data.
-func ZnodeToProto(z *state.Znode, dataLimit int) *pb.Znode {
-	acl := z.ACL
-	if len(acl) == 0 {
-		acl = []znode.ACL{{Permissions: znode.PermAll, Identity: znode.Anyone}}
-	}
-	s := z.Stat()
-	out := &pb.Znode{
-		Path: z.Path, Data: z.Data[:min(len(z.Data), dataLimit)], NullData: z.NullData, Acl: each(acl, znodeACLTo),
-		Mode: pb.ZnodeMode_ZNODE_MODE_PERSISTENT, TtlMs: int64(z.TTL),
-		Stat: &pb.ZnodeStat{
-			Czxid: int64(s.Czxid), Mzxid: int64(s.Mzxid), Pzxid: int64(s.Pzxid), CreateTimeMs: int64(s.CreateTime),
-			UpdateTimeMs: int64(s.UpdateTime), Version: s.Version, ChildVersion: s.ChildVersion, AclVersion: s.ACLVersion,
-			DataLength: s.DataLength, Children: s.Children, EphemeralOwner: uint64(s.Owner),
-		},
-	}
-	switch {
-	case z.Owner != 0:
-		out.Mode = pb.ZnodeMode_ZNODE_MODE_EPHEMERAL
-	case z.Container:
-		out.Mode = pb.ZnodeMode_ZNODE_MODE_CONTAINER
-	case z.TTL != 0:
-		out.Mode = pb.ZnodeMode_ZNODE_MODE_TTL
-	}
-	return out
-}
+// ZnodeACLToProto converts an access control list.
+func ZnodeACLToProto(acl []znode.ACL) []*pb.ZnodeACL { return each(acl, znodeACLTo) }
 
 // ZnodeACLFromProto converts an access control list.
 func ZnodeACLFromProto(acl []*pb.ZnodeACL) []znode.ACL {

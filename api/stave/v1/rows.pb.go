@@ -252,7 +252,6 @@ const (
 	ObjectKind_OBJECT_KIND_DROPPED     ObjectKind = 9
 	ObjectKind_OBJECT_KIND_REBALANCE   ObjectKind = 10
 	ObjectKind_OBJECT_KIND_IMPORT      ObjectKind = 11
-	ObjectKind_OBJECT_KIND_CLIENT      ObjectKind = 12
 )
 
 // Enum value maps for ObjectKind.
@@ -270,7 +269,6 @@ var (
 		9:  "OBJECT_KIND_DROPPED",
 		10: "OBJECT_KIND_REBALANCE",
 		11: "OBJECT_KIND_IMPORT",
-		12: "OBJECT_KIND_CLIENT",
 	}
 	ObjectKind_value = map[string]int32{
 		"OBJECT_KIND_UNSPECIFIED": 0,
@@ -285,7 +283,6 @@ var (
 		"OBJECT_KIND_DROPPED":     9,
 		"OBJECT_KIND_REBALANCE":   10,
 		"OBJECT_KIND_IMPORT":      11,
-		"OBJECT_KIND_CLIENT":      12,
 	}
 )
 
@@ -471,8 +468,7 @@ type ClusterState struct {
 	FeatureLevel     uint32  `protobuf:"varint,6,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
 	Limits           *Limits `protobuf:"bytes,7,opt,name=limits,proto3" json:"limits,omitempty"`
 	// lease_clock_ms is the lease clock, which advances only while there is a leader. It determines
-	// when leases and sessions expire. Server.renew_time_ms and RegisteredClient.last_active_time_ms
-	// are measured on this clock.
+	// when leases and sessions expire. Server.renew_time_ms is measured on this clock.
 	LeaseClockMs int64 `protobuf:"varint,8,opt,name=lease_clock_ms,json=leaseClockMs,proto3" json:"lease_clock_ms,omitempty"`
 	// wall_clock_ms is the wall-clock time recorded by the leader, in Unix milliseconds.
 	WallClockMs     int64  `protobuf:"varint,9,opt,name=wall_clock_ms,json=wallClockMs,proto3" json:"wall_clock_ms,omitempty"`
@@ -2712,102 +2708,6 @@ func (x *Import) GetModRevision() uint64 {
 	return 0
 }
 
-// RegisteredClient is the record of a client that was registered for exactly-once writes or for
-// a session.
-type RegisteredClient struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	ClientId uint64                 `protobuf:"varint,1,opt,name=client_id,json=clientId,proto3" json:"client_id,omitempty"`
-	// watermark is the highest sequence up to which the client has acknowledged all results.
-	Watermark          uint64 `protobuf:"varint,2,opt,name=watermark,proto3" json:"watermark,omitempty"`
-	LastActiveTimeMs   int64  `protobuf:"varint,3,opt,name=last_active_time_ms,json=lastActiveTimeMs,proto3" json:"last_active_time_ms,omitempty"`
-	LastActiveRevision uint64 `protobuf:"varint,4,opt,name=last_active_revision,json=lastActiveRevision,proto3" json:"last_active_revision,omitempty"`
-	Name               string `protobuf:"bytes,5,opt,name=name,proto3" json:"name,omitempty"`
-	TtlMs              int64  `protobuf:"varint,6,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
-	// owner is the principal that registered the client, or empty if TLS is off.
-	Owner         string `protobuf:"bytes,7,opt,name=owner,proto3" json:"owner,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *RegisteredClient) Reset() {
-	*x = RegisteredClient{}
-	mi := &file_stave_v1_rows_proto_msgTypes[25]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *RegisteredClient) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*RegisteredClient) ProtoMessage() {}
-
-func (x *RegisteredClient) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[25]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use RegisteredClient.ProtoReflect.Descriptor instead.
-func (*RegisteredClient) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{25}
-}
-
-func (x *RegisteredClient) GetClientId() uint64 {
-	if x != nil {
-		return x.ClientId
-	}
-	return 0
-}
-
-func (x *RegisteredClient) GetWatermark() uint64 {
-	if x != nil {
-		return x.Watermark
-	}
-	return 0
-}
-
-func (x *RegisteredClient) GetLastActiveTimeMs() int64 {
-	if x != nil {
-		return x.LastActiveTimeMs
-	}
-	return 0
-}
-
-func (x *RegisteredClient) GetLastActiveRevision() uint64 {
-	if x != nil {
-		return x.LastActiveRevision
-	}
-	return 0
-}
-
-func (x *RegisteredClient) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *RegisteredClient) GetTtlMs() int64 {
-	if x != nil {
-		return x.TtlMs
-	}
-	return 0
-}
-
-func (x *RegisteredClient) GetOwner() string {
-	if x != nil {
-		return x.Owner
-	}
-	return ""
-}
-
 // Object is one row of the state. Its field numbers match the values of ObjectKind.
 type Object struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2824,7 +2724,6 @@ type Object struct {
 	//	*Object_Dropped
 	//	*Object_Rebalance
 	//	*Object_Import
-	//	*Object_Client
 	Row isObject_Row `protobuf_oneof:"row"`
 	// table_path is the path of a partition's table. It is empty for other rows, and if the table has
 	// since been removed.
@@ -2835,7 +2734,7 @@ type Object struct {
 
 func (x *Object) Reset() {
 	*x = Object{}
-	mi := &file_stave_v1_rows_proto_msgTypes[26]
+	mi := &file_stave_v1_rows_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2847,7 +2746,7 @@ func (x *Object) String() string {
 func (*Object) ProtoMessage() {}
 
 func (x *Object) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[26]
+	mi := &file_stave_v1_rows_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2860,7 +2759,7 @@ func (x *Object) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Object.ProtoReflect.Descriptor instead.
 func (*Object) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{26}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Object) GetRow() isObject_Row {
@@ -2969,15 +2868,6 @@ func (x *Object) GetImport() *Import {
 	return nil
 }
 
-func (x *Object) GetClient() *RegisteredClient {
-	if x != nil {
-		if x, ok := x.Row.(*Object_Client); ok {
-			return x.Client
-		}
-	}
-	return nil
-}
-
 func (x *Object) GetTablePath() string {
 	if x != nil {
 		return x.TablePath
@@ -3033,10 +2923,6 @@ type Object_Import struct {
 	Import *Import `protobuf:"bytes,11,opt,name=import,proto3,oneof"`
 }
 
-type Object_Client struct {
-	Client *RegisteredClient `protobuf:"bytes,12,opt,name=client,proto3,oneof"`
-}
-
 func (*Object_Cluster) isObject_Row() {}
 
 func (*Object_Database) isObject_Row() {}
@@ -3058,8 +2944,6 @@ func (*Object_Dropped) isObject_Row() {}
 func (*Object_Rebalance) isObject_Row() {}
 
 func (*Object_Import) isObject_Row() {}
-
-func (*Object_Client) isObject_Row() {}
 
 var File_stave_v1_rows_proto protoreflect.FileDescriptor
 
@@ -3305,15 +3189,7 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\rbase_table_id\x18\x03 \x01(\x04R\vbaseTableId\x12*\n" +
 	"\x11base_partition_id\x18\x04 \x01(\x04R\x0fbasePartitionId\x12\x1b\n" +
 	"\ttable_ids\x18\x05 \x03(\x04R\btableIds\x12!\n" +
-	"\fmod_revision\x18\x06 \x01(\x04R\vmodRevision\"\xef\x01\n" +
-	"\x10RegisteredClient\x12\x1b\n" +
-	"\tclient_id\x18\x01 \x01(\x04R\bclientId\x12\x1c\n" +
-	"\twatermark\x18\x02 \x01(\x04R\twatermark\x12-\n" +
-	"\x13last_active_time_ms\x18\x03 \x01(\x03R\x10lastActiveTimeMs\x120\n" +
-	"\x14last_active_revision\x18\x04 \x01(\x04R\x12lastActiveRevision\x12\x12\n" +
-	"\x04name\x18\x05 \x01(\tR\x04name\x12\x15\n" +
-	"\x06ttl_ms\x18\x06 \x01(\x03R\x05ttlMs\x12\x14\n" +
-	"\x05owner\x18\a \x01(\tR\x05owner\"\xf8\x04\n" +
+	"\fmod_revision\x18\x06 \x01(\x04R\vmodRevision\"\xc2\x04\n" +
 	"\x06Object\x122\n" +
 	"\acluster\x18\x01 \x01(\v2\x16.stave.v1.ClusterStateH\x00R\acluster\x120\n" +
 	"\bdatabase\x18\x02 \x01(\v2\x12.stave.v1.DatabaseH\x00R\bdatabase\x12'\n" +
@@ -3326,8 +3202,7 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\adropped\x18\t \x01(\v2\x17.stave.v1.DroppedObjectH\x00R\adropped\x123\n" +
 	"\trebalance\x18\n" +
 	" \x01(\v2\x13.stave.v1.RebalanceH\x00R\trebalance\x12*\n" +
-	"\x06import\x18\v \x01(\v2\x10.stave.v1.ImportH\x00R\x06import\x124\n" +
-	"\x06client\x18\f \x01(\v2\x1a.stave.v1.RegisteredClientH\x00R\x06client\x12\x1d\n" +
+	"\x06import\x18\v \x01(\v2\x10.stave.v1.ImportH\x00R\x06import\x12\x1d\n" +
 	"\n" +
 	"table_path\x18\r \x01(\tR\ttablePathB\x05\n" +
 	"\x03row*M\n" +
@@ -3350,7 +3225,7 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\x17REBALANCE_STATUS_FAILED\x10\x02\x12\x1e\n" +
 	"\x1aREBALANCE_STATUS_COMPLETED\x10\x03\x12\x1d\n" +
 	"\x19REBALANCE_STATUS_CANCELED\x10\x04\x12\x1e\n" +
-	"\x1aREBALANCE_STATUS_TIMED_OUT\x10\x05*\xd6\x02\n" +
+	"\x1aREBALANCE_STATUS_TIMED_OUT\x10\x05*\xbe\x02\n" +
 	"\n" +
 	"ObjectKind\x12\x1b\n" +
 	"\x17OBJECT_KIND_UNSPECIFIED\x10\x00\x12\x17\n" +
@@ -3365,8 +3240,7 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\x13OBJECT_KIND_DROPPED\x10\t\x12\x19\n" +
 	"\x15OBJECT_KIND_REBALANCE\x10\n" +
 	"\x12\x16\n" +
-	"\x12OBJECT_KIND_IMPORT\x10\v\x12\x16\n" +
-	"\x12OBJECT_KIND_CLIENT\x10\fB/Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
+	"\x12OBJECT_KIND_IMPORT\x10\vB/Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
 
 var (
 	file_stave_v1_rows_proto_rawDescOnce sync.Once
@@ -3381,67 +3255,66 @@ func file_stave_v1_rows_proto_rawDescGZIP() []byte {
 }
 
 var file_stave_v1_rows_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_stave_v1_rows_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
+var file_stave_v1_rows_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
 var file_stave_v1_rows_proto_goTypes = []any{
-	(Recovery)(0),            // 0: stave.v1.Recovery
-	(ServerStorage)(0),       // 1: stave.v1.ServerStorage
-	(ServerTag)(0),           // 2: stave.v1.ServerTag
-	(RebalanceStatus)(0),     // 3: stave.v1.RebalanceStatus
-	(ObjectKind)(0),          // 4: stave.v1.ObjectKind
-	(*Limits)(nil),           // 5: stave.v1.Limits
-	(*MemberSettings)(nil),   // 6: stave.v1.MemberSettings
-	(*ClusterState)(nil),     // 7: stave.v1.ClusterState
-	(*GracePeriod)(nil),      // 8: stave.v1.GracePeriod
-	(*Database)(nil),         // 9: stave.v1.Database
-	(*Column)(nil),           // 10: stave.v1.Column
-	(*Schema)(nil),           // 11: stave.v1.Schema
-	(*LayoutEntry)(nil),      // 12: stave.v1.LayoutEntry
-	(*ImportID)(nil),         // 13: stave.v1.ImportID
-	(*BucketState)(nil),      // 14: stave.v1.BucketState
-	(*LogEnd)(nil),           // 15: stave.v1.LogEnd
-	(*Assignment)(nil),       // 16: stave.v1.Assignment
-	(*Table)(nil),            // 17: stave.v1.Table
-	(*Partition)(nil),        // 18: stave.v1.Partition
-	(*PastPartition)(nil),    // 19: stave.v1.PastPartition
-	(*Server)(nil),           // 20: stave.v1.Server
-	(*Member)(nil),           // 21: stave.v1.Member
-	(*KeyValue)(nil),         // 22: stave.v1.KeyValue
-	(*Counter)(nil),          // 23: stave.v1.Counter
-	(*PendingDeletion)(nil),  // 24: stave.v1.PendingDeletion
-	(*DroppedObject)(nil),    // 25: stave.v1.DroppedObject
-	(*BucketRef)(nil),        // 26: stave.v1.BucketRef
-	(*Move)(nil),             // 27: stave.v1.Move
-	(*Rebalance)(nil),        // 28: stave.v1.Rebalance
-	(*Import)(nil),           // 29: stave.v1.Import
-	(*RegisteredClient)(nil), // 30: stave.v1.RegisteredClient
-	(*Object)(nil),           // 31: stave.v1.Object
-	nil,                      // 32: stave.v1.Database.PropertiesEntry
-	nil,                      // 33: stave.v1.Table.PropertiesEntry
-	nil,                      // 34: stave.v1.Table.CustomPropertiesEntry
-	nil,                      // 35: stave.v1.Partition.SpecEntry
-	(*Incarnation)(nil),      // 36: stave.v1.Incarnation
+	(Recovery)(0),           // 0: stave.v1.Recovery
+	(ServerStorage)(0),      // 1: stave.v1.ServerStorage
+	(ServerTag)(0),          // 2: stave.v1.ServerTag
+	(RebalanceStatus)(0),    // 3: stave.v1.RebalanceStatus
+	(ObjectKind)(0),         // 4: stave.v1.ObjectKind
+	(*Limits)(nil),          // 5: stave.v1.Limits
+	(*MemberSettings)(nil),  // 6: stave.v1.MemberSettings
+	(*ClusterState)(nil),    // 7: stave.v1.ClusterState
+	(*GracePeriod)(nil),     // 8: stave.v1.GracePeriod
+	(*Database)(nil),        // 9: stave.v1.Database
+	(*Column)(nil),          // 10: stave.v1.Column
+	(*Schema)(nil),          // 11: stave.v1.Schema
+	(*LayoutEntry)(nil),     // 12: stave.v1.LayoutEntry
+	(*ImportID)(nil),        // 13: stave.v1.ImportID
+	(*BucketState)(nil),     // 14: stave.v1.BucketState
+	(*LogEnd)(nil),          // 15: stave.v1.LogEnd
+	(*Assignment)(nil),      // 16: stave.v1.Assignment
+	(*Table)(nil),           // 17: stave.v1.Table
+	(*Partition)(nil),       // 18: stave.v1.Partition
+	(*PastPartition)(nil),   // 19: stave.v1.PastPartition
+	(*Server)(nil),          // 20: stave.v1.Server
+	(*Member)(nil),          // 21: stave.v1.Member
+	(*KeyValue)(nil),        // 22: stave.v1.KeyValue
+	(*Counter)(nil),         // 23: stave.v1.Counter
+	(*PendingDeletion)(nil), // 24: stave.v1.PendingDeletion
+	(*DroppedObject)(nil),   // 25: stave.v1.DroppedObject
+	(*BucketRef)(nil),       // 26: stave.v1.BucketRef
+	(*Move)(nil),            // 27: stave.v1.Move
+	(*Rebalance)(nil),       // 28: stave.v1.Rebalance
+	(*Import)(nil),          // 29: stave.v1.Import
+	(*Object)(nil),          // 30: stave.v1.Object
+	nil,                     // 31: stave.v1.Database.PropertiesEntry
+	nil,                     // 32: stave.v1.Table.PropertiesEntry
+	nil,                     // 33: stave.v1.Table.CustomPropertiesEntry
+	nil,                     // 34: stave.v1.Partition.SpecEntry
+	(*Incarnation)(nil),     // 35: stave.v1.Incarnation
 }
 var file_stave_v1_rows_proto_depIdxs = []int32{
-	36, // 0: stave.v1.ClusterState.incarnation:type_name -> stave.v1.Incarnation
+	35, // 0: stave.v1.ClusterState.incarnation:type_name -> stave.v1.Incarnation
 	5,  // 1: stave.v1.ClusterState.limits:type_name -> stave.v1.Limits
 	6,  // 2: stave.v1.ClusterState.member_settings:type_name -> stave.v1.MemberSettings
 	8,  // 3: stave.v1.ClusterState.session_grace:type_name -> stave.v1.GracePeriod
 	8,  // 4: stave.v1.ClusterState.server_grace:type_name -> stave.v1.GracePeriod
-	32, // 5: stave.v1.Database.properties:type_name -> stave.v1.Database.PropertiesEntry
+	31, // 5: stave.v1.Database.properties:type_name -> stave.v1.Database.PropertiesEntry
 	5,  // 6: stave.v1.Database.limits:type_name -> stave.v1.Limits
 	10, // 7: stave.v1.Schema.columns:type_name -> stave.v1.Column
-	36, // 8: stave.v1.ImportID.incarnation:type_name -> stave.v1.Incarnation
+	35, // 8: stave.v1.ImportID.incarnation:type_name -> stave.v1.Incarnation
 	0,  // 9: stave.v1.BucketState.recovery:type_name -> stave.v1.Recovery
 	15, // 10: stave.v1.BucketState.logs:type_name -> stave.v1.LogEnd
 	14, // 11: stave.v1.Assignment.buckets:type_name -> stave.v1.BucketState
 	11, // 12: stave.v1.Table.schemas:type_name -> stave.v1.Schema
 	12, // 13: stave.v1.Table.history:type_name -> stave.v1.LayoutEntry
-	33, // 14: stave.v1.Table.properties:type_name -> stave.v1.Table.PropertiesEntry
-	34, // 15: stave.v1.Table.custom_properties:type_name -> stave.v1.Table.CustomPropertiesEntry
+	32, // 14: stave.v1.Table.properties:type_name -> stave.v1.Table.PropertiesEntry
+	33, // 15: stave.v1.Table.custom_properties:type_name -> stave.v1.Table.CustomPropertiesEntry
 	13, // 16: stave.v1.Table.import:type_name -> stave.v1.ImportID
 	16, // 17: stave.v1.Table.assignment:type_name -> stave.v1.Assignment
 	16, // 18: stave.v1.Partition.assignment:type_name -> stave.v1.Assignment
-	35, // 19: stave.v1.Partition.spec:type_name -> stave.v1.Partition.SpecEntry
+	34, // 19: stave.v1.Partition.spec:type_name -> stave.v1.Partition.SpecEntry
 	2,  // 20: stave.v1.Server.tag:type_name -> stave.v1.ServerTag
 	1,  // 21: stave.v1.Server.storage:type_name -> stave.v1.ServerStorage
 	24, // 22: stave.v1.DroppedObject.pending:type_name -> stave.v1.PendingDeletion
@@ -3460,12 +3333,11 @@ var file_stave_v1_rows_proto_depIdxs = []int32{
 	25, // 35: stave.v1.Object.dropped:type_name -> stave.v1.DroppedObject
 	28, // 36: stave.v1.Object.rebalance:type_name -> stave.v1.Rebalance
 	29, // 37: stave.v1.Object.import:type_name -> stave.v1.Import
-	30, // 38: stave.v1.Object.client:type_name -> stave.v1.RegisteredClient
-	39, // [39:39] is the sub-list for method output_type
-	39, // [39:39] is the sub-list for method input_type
-	39, // [39:39] is the sub-list for extension type_name
-	39, // [39:39] is the sub-list for extension extendee
-	0,  // [0:39] is the sub-list for field type_name
+	38, // [38:38] is the sub-list for method output_type
+	38, // [38:38] is the sub-list for method input_type
+	38, // [38:38] is the sub-list for extension type_name
+	38, // [38:38] is the sub-list for extension extendee
+	0,  // [0:38] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_rows_proto_init() }
@@ -3480,7 +3352,7 @@ func file_stave_v1_rows_proto_init() {
 	file_stave_v1_rows_proto_msgTypes[17].OneofWrappers = []any{}
 	file_stave_v1_rows_proto_msgTypes[20].OneofWrappers = []any{}
 	file_stave_v1_rows_proto_msgTypes[21].OneofWrappers = []any{}
-	file_stave_v1_rows_proto_msgTypes[26].OneofWrappers = []any{
+	file_stave_v1_rows_proto_msgTypes[25].OneofWrappers = []any{
 		(*Object_Cluster)(nil),
 		(*Object_Database)(nil),
 		(*Object_Table)(nil),
@@ -3492,7 +3364,6 @@ func file_stave_v1_rows_proto_init() {
 		(*Object_Dropped)(nil),
 		(*Object_Rebalance)(nil),
 		(*Object_Import)(nil),
-		(*Object_Client)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -3500,7 +3371,7 @@ func file_stave_v1_rows_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_stave_v1_rows_proto_rawDesc), len(file_stave_v1_rows_proto_rawDesc)),
 			NumEnums:      5,
-			NumMessages:   31,
+			NumMessages:   30,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
