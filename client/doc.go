@@ -12,7 +12,8 @@
 //	res, err := c.Do(ctx, catalog.RescaleTable{Table: "shop.orders", Buckets: 8})
 //
 // Use [Client.OpenRouter] to map rows to buckets, [Client.OpenSession] for locks, [Client.Election]
-// for leader election, and [Client.Watch] to stream changes. Tablet servers use package tablet.
+// for leader election, [Client.OpenCache] and [Client.WatchKeys] to follow keys, and [Client.Watch]
+// to stream all kinds of changes. Tablet servers use package tablet.
 //
 // # Cluster selection
 //

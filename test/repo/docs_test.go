@@ -239,7 +239,7 @@ func TestGoSamples_AreQuoted(t *testing.T) {
 	words := func(s string) string { return strings.Join(strings.Fields(s), " ") }
 	for page, sources := range map[string][]string{
 		"README.md":                  {"example_test.go"},
-		"docs/guides/embedding.md":   {"example_test.go"},
+		"docs/guides/embedding.md":   {"example_test.go", "examples/configstore/main.go"},
 		"docs/guides/replication.md": {"examples/replicated/main.go", "examples/replicated/files.go"},
 	} {
 		for _, e := range examplesOf(t, page) {

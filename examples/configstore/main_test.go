@@ -1,0 +1,77 @@
+package main
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/test/testport"
+)
+
+const runMainEnv = "CONFIGSTORE_RUN_MAIN"
+
+func TestMain(m *testing.M) {
+	if os.Getenv(runMainEnv) != "" {
+		main()
+	}
+	m.Run()
+}
+
+func TestFitsInFiftyLines(t *testing.T) {
+	if n := bytes.Count(must(os.ReadFile("main.go")), []byte("\n")); n > 50 {
+		t.Errorf("main.go has %d lines, want at most 50", n)
+	}
+}
+
+// All processes see the same publisher in their caches, and a new one after the first is killed.
+func TestPublisherIsReplaced(t *testing.T) {
+	var readers sync.WaitGroup
+	defer readers.Wait()
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
+	ca, addrs := certs.Issue{Dir: t.TempDir(), ValidFor: time.Hour}, testport.Addrs(t, 3)
+	if err := ca.CA(); err != nil {
+		t.Fatal(err)
+	}
+
+	reports, processes := make(chan string, 100), map[string]*exec.Cmd{}
+	for _, id := range []string{"n1", "n2", "n3"} {
+		args := []string{id, filepath.Join(ca.Dir, "data-"+id), must(ca.Node(id, []string{"127.0.0.1"}))}
+		cmd := exec.CommandContext(ctx, os.Args[0], append(args, addrs...)...)
+		cmd.Env = append(os.Environ(), runMainEnv+"=1")
+		lines := bufio.NewScanner(must(cmd.StderrPipe()))
+		processes[id] = must(cmd, cmd.Start())
+		readers.Go(func() {
+			for lines.Scan() {
+				t.Log(id, lines.Text())
+				if _, publisher, ok := strings.Cut(lines.Text(), "config/publisher = "); ok {
+					reports <- publisher
+				}
+			}
+			t.Log(id, cmd.Wait())
+		})
+	}
+	for range 2 {
+		seenBy, publisher := map[string]int{}, ""
+		for processes[publisher] == nil || seenBy[publisher] < len(processes) {
+			select {
+			case publisher = <-reports:
+				seenBy[publisher]++
+			case <-ctx.Done():
+				t.Fatalf("the publishers were seen by %v processes, want one that all %d have seen", seenBy, len(processes))
+			}
+		}
+		if err := processes[publisher].Process.Kill(); err != nil {
+			t.Fatal(err)
+		}
+		delete(processes, publisher)
+	}
+}
