@@ -30,14 +30,15 @@ type Leadership struct{ *Claim }
 
 // Campaign blocks until the session becomes the leader, ctx is done or the session expires.
 // Sessions are elected in the order in which they called Campaign. Campaign returns the same errors
-// as Session.Lock.
+// as Session.Lock. The context only limits the wait. Lead until the Context of the returned
+// Leadership is done.
 func (e Election) Campaign(ctx context.Context, s *Session, value []byte) (Leadership, error) {
 	c, err := s.claim(ctx, "election", e.name, value, true)
 	return Leadership{c}, err
 }
 
-// Resign passes leadership to the next session in the queue. If ctx is done first, Resign returns
-// an error and the client finishes resigning in the background.
+// Resign passes leadership to the next session in the queue. Like Lock.Unlock, it returns
+// ErrLockLost if the leadership was lost before the call.
 func (l Leadership) Resign(ctx context.Context) error { return l.release(ctx) }
 
 // Leader returns the current leader.

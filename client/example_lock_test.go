@@ -30,7 +30,7 @@ func ExampleSession_Lock() {
 		log.Fatal(err)
 	}
 	defer lock.Unlock(ctx)
-	_, err = c.Do(ctx, catalog.TxnKV{
+	_, err = c.Do(lock.Context(), catalog.TxnKV{
 		Compares: []catalog.CompareKV{lock.Guard()},
 		Ops:      []catalog.OpKV{{Key: "last-backup", Value: []byte("2026-11-30")}},
 	})
@@ -67,5 +67,5 @@ func ExampleElection() {
 		log.Fatal(err)
 	}
 	defer term.Resign(ctx)
-	<-s.Done() // lead until the session expires, and send term.Token() with each write
+	<-term.Context().Done() // lead under this context, and send term.Token() with each write
 }

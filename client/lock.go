@@ -7,7 +7,6 @@ import (
 	"math"
 	"os"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
@@ -17,45 +16,13 @@ import (
 // would get the client's default timeout.
 const noTimeout = math.MaxInt64 * time.Nanosecond
 
-// Claim represents a lock that a session holds, or an election that a session has won. A claim is
-// valid until it is released or the session expires. A paused or partitioned holder may not notice
-// that its claim has expired, so its writes must be fenced with Token or Guard.
-type Claim struct {
-	s     *Session
-	key   string
-	token catalog.Revision
-	once  sync.Once
-	leave chan struct{} // closed when the claim is released
-	gone  chan struct{} // closed when the key is deleted or the session has expired
-}
-
-// Token returns the claim's fencing token, which is the revision at which the claim was created.
-// Every later holder has a higher token. A resource can exclude previous holders by rejecting
-// tokens below the highest one that it has seen.
-func (c *Claim) Token() catalog.Revision { return c.token }
-
-// Guard returns a comparison that is true while the claim is valid. Add it to the Compares of a
-// catalog.TxnKV, so that the transaction fails with catalog.ErrVersionConflict if the claim was
-// lost.
-func (c *Claim) Guard() catalog.CompareKV { return catalog.CompareKV{Key: c.key, Version: 1} }
-
-// release deletes the claim's key. If ctx is done first, the deletion continues in the background.
-func (c *Claim) release(ctx context.Context) error {
-	c.once.Do(func() { close(c.leave) })
-	select {
-	case <-c.gone:
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
-}
-
 // Lock is a held distributed lock.
 type Lock struct{ *Claim }
 
 // Lock blocks until the session acquires the named lock, ctx is done or the session expires.
 // Sessions acquire the lock in the order in which they called Lock. The lock is not reentrant: a
-// second call on the same session also blocks.
+// second call on the same session also blocks. The context only limits the wait. Use the lock's
+// Context for the work that it protects.
 //
 // Lock returns catalog.ErrSessionExpired if the session expires, or an error from Client.Do. The
 // value of the lock's key describes the holder, and is included in the error if Lock gives up
@@ -89,8 +56,10 @@ func (s *Session) holder() []byte {
 	return fmt.Appendf(nil, "%s on %s, process %d", s.c.cfg.name, host, os.Getpid())
 }
 
-// Unlock releases the lock to the next session in the queue. If ctx is done first, Unlock returns
-// an error and the client finishes releasing the lock in the background.
+// Unlock cancels the lock's Context and releases the lock to the next session in the queue. It
+// returns ErrLockLost if the lock was lost before the call. If ctx is done first, Unlock returns the
+// context's error and the client finishes releasing the lock in the background. Unlock may be called
+// more than once, and with the lock's own Context.
 func (l Lock) Unlock(ctx context.Context) error { return l.release(ctx) }
 
 // queuePrefix returns the key prefix for the queue of a lock or an election.
@@ -139,6 +108,7 @@ func (s *Session) enqueue(ctx context.Context, queue string, value []byte, wait 
 		s: s, key: fmt.Sprintf("%s%d.%d", queue, s.id, s.claims.Add(1)), leave: make(chan struct{}),
 		gone: make(chan struct{}),
 	}
+	c.ctx, c.cancel = context.WithCancelCause(s.held)
 	queued := make(chan error, 1)
 	if !s.c.spawn(func(context.Context) { c.holdKey(value, queued) }) {
 		return nil, s.c.closed()
@@ -148,61 +118,35 @@ func (s *Session) enqueue(ctx context.Context, queue string, value []byte, wait 
 	case <-ctx.Done():
 		err = context.Cause(ctx)
 	}
+	var held Meta
 	if err == nil {
-		err = c.await(ctx, queue, wait)
+		held, err = c.await(ctx, queue, wait)
 	}
 	if err == nil {
+		err = s.refresh(ctx)
+	}
+	if err == nil {
+		c.monitor(held)
 		return c, nil
 	}
+	c.abandon()
 	if errors.Is(err, ErrLocked) { // wait for the key's deletion, so that it cannot fail the next TryLock
-		return nil, errors.Join(err, c.release(ctx))
+		select {
+		case <-c.gone:
+		case <-ctx.Done():
+		}
 	}
-	c.once.Do(func() { close(c.leave) })
 	return nil, err
-}
-
-// holdKey creates the claim's key and deletes it when the claim is released. It retries both writes
-// until they complete or the session expires, even if Lock has returned, because a leftover key
-// would block the queue.
-func (c *Claim) holdKey(value []byte, queued chan<- error) {
-	defer close(c.gone)
-	ctx, cancel := context.WithTimeout(c.s.life, noTimeout)
-	defer cancel()
-	res, err := c.s.c.Do(ctx, catalog.PutKV{
-		Key: c.key, Value: value, ExpectedVersion: catalog.Some[uint64](0), Session: c.s.id,
-	})
-	c.token = res.Revision
-	queued <- err
-	var call *CallError
-	switch {
-	case err == nil:
-	case !errors.Is(err, catalog.ErrOutcomeUnknown) || !errors.As(err, &call):
-		return
-	default: // wait for the outcome of the put first, so that the put cannot take effect after the delete
-		if _, state := c.s.c.Outcome(ctx, call.Client, call.Sequence); state == OutcomeNever {
-			return
-		}
-	}
-	select {
-	case <-c.leave:
-	case <-ctx.Done():
-	}
-	for ctx.Err() == nil {
-		if _, err := c.s.c.Do(ctx, catalog.DeleteKV{Key: c.key, IfExists: true}); err == nil {
-			return
-		}
-		pause(ctx, maxBackoff) // retry rejections too, because a revoked permission may be granted again
-	}
 }
 
 // await waits until the queue has no older claim. Each claim only watches its immediate
 // predecessor, so that a release wakes just one waiter. This is the ZooKeeper lock recipe that
-// avoids the herd effect.
-func (c *Claim) await(ctx context.Context, queue string, wait bool) error {
+// avoids the herd effect. It returns the state in which the claim was first.
+func (c *Claim) await(ctx context.Context, queue string, wait bool) (Meta, error) {
 	for {
 		rows, meta, err := readQueue(ctx, c.s.c, queue)
 		if err != nil {
-			return err
+			return meta, err
 		}
 		var first, before *catalog.KeyValue
 		present := false
@@ -213,21 +157,23 @@ func (c *Claim) await(ctx context.Context, queue string, wait bool) error {
 			if r.CreateRevision < c.token && (before == nil || r.CreateRevision > before.CreateRevision) {
 				before = r
 			}
-			present = present || r.Key == c.key
+			present = present || r.Key == c.key && r.Revision == c.token
 		}
 		switch {
 		case !present:
 			if err := c.s.renew(ctx); err != nil { // the session may have expired without the client noticing
-				return err
+				return meta, err
 			}
-			return &catalog.Error{Code: catalog.ErrKeyNotExist, Message: fmt.Sprintf("queue entry %q was deleted", c.key)}
+			return meta, &catalog.Error{
+				Code: catalog.ErrKeyNotExist, Message: fmt.Sprintf("queue entry %q was deleted or overwritten", c.key),
+			}
 		case before == nil:
-			return nil
+			return meta, nil
 		case !wait:
-			return fmt.Errorf("held by %s: %w", first.Value, ErrLocked)
+			return meta, fmt.Errorf("held by %s: %w", first.Value, ErrLocked)
 		}
 		if err := awaitChange(ctx, c.s.c, before.Key, meta); err != nil {
-			return fmt.Errorf("held by %s: %w", first.Value, err)
+			return meta, fmt.Errorf("held by %s: %w", first.Value, err)
 		}
 	}
 }
@@ -248,8 +194,7 @@ func readQueue(ctx context.Context, c *Client, queue string) (rows []*catalog.Ke
 // after.Revision. It may return spuriously.
 func awaitChange(ctx context.Context, c *Client, prefix string, after Meta) error {
 	w, err := c.Watch(ctx, WatchOptions{
-		From: catalog.Some(after.Revision), Incarnation: after.Incarnation,
-		Filter: WatchFilter{Kinds: []catalog.ObjectKind{catalog.ObjectKeyValue}, KeyPrefix: prefix},
+		From: catalog.Some(after.Revision), Incarnation: after.Incarnation, Filter: keyFilter(prefix),
 	})
 	if err != nil {
 		return err

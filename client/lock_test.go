@@ -58,27 +58,27 @@ func lock(t *testing.T, s *client.Session, name string) client.Lock {
 type lockRound struct {
 	*cluster
 	mu      sync.Mutex
-	holding map[string]*client.Session // sessions that believe they hold the lock
-	tokens  []catalog.Revision         // in the order in which the lock was granted
+	holding map[string]client.Lock // sessions that believe they hold the lock
+	tokens  []catalog.Revision     // in the order in which the lock was granted
 	written int
 }
 
 // got records that a session acquired the lock. It fails the test if another session may still rely
 // on the lock.
-func (r *lockRound) got(host string, s *client.Session, token catalog.Revision) {
+func (r *lockRound) got(host string, l client.Lock) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	now := time.Now()
+	token := l.Token()
 	for other, o := range r.holding {
-		if o.Err() == nil && now.Before(o.SafeUntil()) {
-			r.t.Errorf("%s acquired the lock while %s may still rely on it for %s", host, other, o.SafeUntil().Sub(now))
+		if o.Context().Err() == nil {
+			r.t.Errorf("%s acquired the lock while the context of %s was not canceled", host, other)
 		}
 	}
 	if n := len(r.tokens); n > 0 && token <= r.tokens[n-1] {
 		r.t.Errorf("%s got token %d, want more than the previous token %d", host, token, r.tokens[n-1])
 	}
 	r.tokens = append(r.tokens, token)
-	r.holding[host] = s
+	r.holding[host] = l
 }
 
 func (r *lockRound) gone(host string) {
@@ -101,7 +101,7 @@ func (r *lockRound) contend(ctx context.Context, host string, random *rand.Rand)
 			if err != nil {
 				break
 			}
-			r.got(host, s, l.Token())
+			r.got(host, l)
 			cut := random.IntN(4) == 0
 			if cut {
 				r.partitionHost(host, true)
@@ -115,7 +115,7 @@ func (r *lockRound) contend(ctx context.Context, host string, random *rand.Rand)
 				r.write(cl, l) // the lock may be lost by now
 			}
 			r.gone(host)
-			if err := l.Unlock(ctx); err != nil && ctx.Err() == nil {
+			if err := l.Unlock(ctx); err != nil && ctx.Err() == nil && !errors.Is(err, client.ErrLockLost) {
 				r.t.Errorf("unlock: %v", err)
 			}
 		}
@@ -182,7 +182,7 @@ func TestLock_Contenders(t *testing.T) {
 		kills = 1
 	}
 	synctest.Test(t, func(t *testing.T) {
-		r := &lockRound{cluster: newCluster(t), holding: map[string]*client.Session{}}
+		r := &lockRound{cluster: newCluster(t), holding: map[string]client.Lock{}}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Duration(kills)*40*time.Second)
 		defer cancel()
 		var all sync.WaitGroup
@@ -220,8 +220,10 @@ func TestSession_Outage(t *testing.T) {
 		c := newCluster(t)
 		cl := c.on("holder")
 		s := openSession(t, cl, 3*time.Second)
-		l := lock(t, s, "a")
-		lock(t, s, "b")
+		before := lock(t, s, "a")
+		if _, err := cl.Do(t.Context(), catalog.PutKV{Key: "lock/b", Session: s.ID()}); err != nil {
+			t.Fatal(err)
+		}
 		for _, id := range c.IDs() {
 			for _, other := range c.IDs() {
 				c.net.CutBoth(id, other)
@@ -236,6 +238,10 @@ func TestSession_Outage(t *testing.T) {
 		if s.Err() != nil || !time.Now().Before(s.SafeUntil()) {
 			t.Errorf("30s after an outage: Err() = %v, SafeUntil() = %s; want a renewed session", s.Err(), s.SafeUntil())
 		}
+		if err := context.Cause(before.Context()); !errors.Is(err, client.ErrLockLost) {
+			t.Errorf("after an outage, the lock's context has cause %v, want ErrLockLost", err)
+		}
+		l := lock(t, s, "a") // the lost lock was released without a call to Unlock
 		next := openSession(t, c.client(), 3*time.Second)
 		c.partitionHost("holder", true)
 		start := time.Now()
@@ -245,7 +251,7 @@ func TestSession_Outage(t *testing.T) {
 				taken.Token(), l.Token())
 		}
 		for b := range c.history("lock/") {
-			if b.Event.Changes[0].After == nil && len(b.Event.Changes) != 2 {
+			if b.Revision > l.Token() && b.Event.Changes[0].After == nil && len(b.Event.Changes) != 2 {
 				t.Errorf("the deletion event has %d changes, want both keys deleted in one event", len(b.Event.Changes))
 			}
 		}
@@ -253,7 +259,7 @@ func TestSession_Outage(t *testing.T) {
 			t.Errorf("Err() while the holder is partitioned = %v, want nil", s.Err())
 		}
 		c.partitionHost("holder", false)
-		<-s.Done()
+		time.Sleep(10 * time.Second)
 		if !errors.Is(s.Err(), catalog.ErrSessionExpired) {
 			t.Errorf("session error = %v, want SESSION_EXPIRED", s.Err())
 		}

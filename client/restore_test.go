@@ -98,6 +98,9 @@ func TestRestore_WaitsForHolders(t *testing.T) {
 					t.Errorf("lease %v was granted while lease %v is still valid for %s", lease, oldLease, left)
 				}
 				second := lock(t, s, "job")
+				if first.Context().Err() == nil {
+					t.Error("the lock was granted while the context of its previous holder was not canceled")
+				}
 				if left := time.Until(holder.SafeUntil()); left > 0 || second.Token() <= first.Token() {
 					t.Errorf("token %d was granted while token %d is still valid for %s", second.Token(), first.Token(), left)
 				}
@@ -136,7 +139,10 @@ func TestFollowRestore_RejectsOldHandles(t *testing.T) {
 		if lost, err := c.node("n1").KeepAlive(t.Context(), []catalog.Lease{oldLease}); err != nil || len(lost) != 1 {
 			t.Errorf("renewing the old lease: lost = %v, error = %v; want the lease to be lost", lost, err)
 		}
-		if err := errors.Join(oldLock.Unlock(t.Context()), oldSession.Close()); err != nil {
+		if err := oldLock.Unlock(t.Context()); !errors.Is(err, client.ErrLockLost) {
+			t.Errorf("Unlock() of the old lock: error = %v, want ErrLockLost", err)
+		}
+		if err := oldSession.Close(); err != nil {
 			t.Error(err)
 		}
 		if _, err := cl.Do(t.Context(), catalog.TxnKV{Compares: []catalog.CompareKV{newLock.Guard()}}); err != nil {

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 )
@@ -17,13 +18,15 @@ import (
 //
 // A process only needs one session for any number of locks. Session is safe for concurrent use.
 type Session struct {
-	c      *Client
-	id     catalog.ClientID
-	ttl    time.Duration
-	life   context.Context // canceled when the session is closed or expires
-	end    context.CancelCauseFunc
-	sent   atomic.Pointer[time.Time] // when the last successful renewal was sent
-	claims atomic.Uint64             // number of claims created so far
+	c   *Client
+	id  catalog.ClientID
+	ttl time.Duration
+	// The contexts life and held are canceled when the session is closed or expires. They differ only
+	// in their cause: held is the parent of the claims' contexts, so its cause is ErrLockLost.
+	life, held             context.Context
+	cancelLife, cancelHeld context.CancelCauseFunc
+	sent                   atomic.Pointer[time.Time] // when the last successful renewal was sent
+	claims                 atomic.Uint64             // number of claims created so far
 }
 
 // OpenSession creates a session with the given TTL, which must be between 1 s and 1 h. Call
@@ -45,47 +48,88 @@ func (c *Client) OpenSession(ctx context.Context, ttl time.Duration) (*Session, 
 	}
 	s := &Session{c: c, id: id, ttl: ttl}
 	s.sent.Store(&sent)
-	s.life, s.end = context.WithCancelCause(c.pool.ctx)
+	s.life, s.cancelLife = context.WithCancelCause(c.pool.ctx)
+	s.held, s.cancelHeld = context.WithCancelCause(context.Background())
 	if !c.spawn(func(context.Context) { s.end(s.keepAlive()) }) {
 		return nil, c.closed()
 	}
 	return s, nil
 }
 
+func (s *Session) end(cause error) {
+	s.cancelLife(cause)
+	s.cancelHeld(lockLost(s.Err()))
+}
+
+// keepAlive renews the session until a renewal fails permanently or the session is closed, and
+// returns the reason. It keeps trying while the cluster has no leader, because sessions do not expire
+// during that time.
 func (s *Session) keepAlive() error {
-	return keepAlive(s.life, s.ttl, s.renew, func(sent time.Time, err error) {
-		if err == nil {
-			s.sent.Store(&sent)
+	for sent := *s.sent.Load(); pause(s.life, s.ttl/3-time.Since(sent)); {
+		sent = time.Now()
+		ctx, cancel := context.WithTimeout(s.life, max(time.Until(s.SafeUntil()), s.ttl/3))
+		err := s.renew(ctx)
+		cancel()
+		if err != nil && !transient(err) {
+			return err
 		}
-	})
+	}
+	return s.Err()
+}
+
+// transient reports whether a renewal may succeed later, for example after an election.
+func transient(err error) bool {
+	switch api.RetryOf(err) {
+	case api.RetryBackoff, api.RetryElsewhere, api.RetryRefresh, api.RetrySameSequence:
+		return true
+	default:
+		return false
+	}
 }
 
 func (s *Session) renew(ctx context.Context) error {
+	sent := time.Now()
 	_, err := pb.NewClusterClient(s.c).RenewClient(ctx, &pb.RenewClientRequest{ClientId: uint64(s.id)})
+	for err == nil {
+		if last := s.sent.Load(); last.After(sent) || s.sent.CompareAndSwap(last, &sent) {
+			break
+		}
+	}
 	return err
 }
+
+// refresh renews the session if the last renewal is overdue. Otherwise, a claim that is acquired
+// right after an outage would be lost immediately.
+func (s *Session) refresh(ctx context.Context) error {
+	for time.Until(s.SafeUntil()) < 2*s.margin() {
+		if err := s.renew(ctx); err != nil && (!transient(err) || !pause(ctx, electionPause)) {
+			return err
+		}
+	}
+	return nil
+}
+
+// margin returns how long before SafeUntil the session's claims are canceled. It allows for clock
+// drift, late timers and the time that a holder needs to stop.
+func (s *Session) margin() time.Duration { return s.ttl / 10 }
 
 // ID returns the session's ID. Set it in catalog.PutKV or catalog.OpKV to make the session own the
 // key.
 func (s *Session) ID() catalog.ClientID { return s.id }
 
-// Done returns a channel that is closed when the session is closed, or when the cluster reports
-// that the session has expired. The channel stays open while the cluster is unreachable, so use
-// SafeUntil to detect a possible expiration.
-func (s *Session) Done() <-chan struct{} { return s.life.Done() }
-
-// Err returns nil until the Done channel is closed. After that, it returns the reason, such as
-// ErrClosed or catalog.ErrSessionExpired.
+// Err returns the reason why the session has ended, such as ErrClosed or catalog.ErrSessionExpired.
+// It returns nil otherwise, including while the cluster is unreachable and the session may have
+// expired. To find out whether a lock is still held, use Claim.Context.
 func (s *Session) Err() error { return context.Cause(s.life) }
 
 // SafeUntil returns the earliest time at which another session could acquire this session's locks.
-// This time is one TTL after the last successful renewal was sent, so every renewal extends it. A
-// lock holder that does not fence its writes with a token must stop writing by that time.
+// This time is one TTL after the last successful renewal was sent, so every renewal extends it.
+// The context of each Claim is canceled a tenth of the TTL earlier.
 func (s *Session) SafeUntil() time.Time { return s.sent.Load().Add(s.ttl) }
 
-// Close deletes the session and everything that the session owns. It waits for the cluster to
-// confirm the deletion. The wait is limited by the session's remaining TTL and by the client's
-// timeout. If Close returns an error, the session expires after its TTL instead.
+// Close cancels the session's claims, and deletes the session and everything that it owns. It waits
+// for the cluster to confirm the deletion. The wait is limited by the session's remaining TTL and by
+// the client's timeout. If Close returns an error, the session expires after its TTL instead.
 func (s *Session) Close() error {
 	s.end(ErrClosed)
 	ctx, cancel := context.WithTimeout(context.Background(),

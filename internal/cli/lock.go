@@ -34,7 +34,7 @@ is killed, they are killed too.
 
 If the lock's session cannot be renewed for two thirds of --ttl, for example during a
 network partition, the processes receive SIGTERM. They receive SIGKILL before another client
-can acquire the lock.
+can acquire the lock. If the lock's key is deleted, they are killed as soon as stave notices.
 
 If stave itself is paused, it cannot stop the command in time, so the command's writes must
 be fenced. STAVE_LOCK_TOKEN is a fencing token that increases with each holder.
@@ -233,12 +233,9 @@ func (l *heldLock) supervise(
 		case lost = <-loss:
 		default:
 		}
-		unsafe := l.session.Err() != nil || time.Until(l.session.SafeUntil()) < l.ttl/10
-		if unsafe || !time.Now().Before(deadline) {
+		if cause := context.Cause(l.Context()); cause != nil || !time.Now().Before(deadline) {
 			j.kill()
-			if unsafe && lost == nil {
-				lost = cmp.Or(l.session.Err(), errors.New("its session was about to expire"))
-			}
+			lost = cmp.Or(lost, cause)
 			break
 		}
 	}
@@ -250,8 +247,8 @@ func (l *heldLock) supervise(
 	return lost
 }
 
-// awaitLoss waits until the session is closed or has gone without a renewal for two thirds of its
-// TTL. It returns the reason.
+// awaitLoss waits until the lock is lost or its session has gone without a renewal for two thirds of
+// its TTL, which leaves the job time to exit before the lock is lost. It returns the reason.
 func (l *heldLock) awaitLoss() error {
 	for {
 		left := time.Until(l.session.SafeUntil()) - l.ttl/3
@@ -259,8 +256,8 @@ func (l *heldLock) awaitLoss() error {
 			return errors.New("its session could not be renewed for " + (2 * l.ttl / 3).String())
 		}
 		select {
-		case <-l.session.Done():
-			return l.session.Err()
+		case <-l.Context().Done():
+			return context.Cause(l.Context())
 		case <-time.After(left):
 		}
 	}

@@ -15,7 +15,7 @@ import (
 const lockTTL = 4 * time.Second
 
 // locks acquires contended locks and writes while holding them. No caller may acquire a lock before
-// the previous holder's SafeUntil time. The fencing tokens of accepted writes must never decrease.
+// the previous holder's context is canceled. The fencing tokens of accepted writes must never decrease.
 func (c *caller) locks(ctx context.Context) {
 	for c.next(ctx) {
 		s, err := c.c.OpenSession(ctx, lockTTL)
@@ -28,7 +28,7 @@ func (c *caller) locks(ctx context.Context) {
 			if err != nil {
 				break
 			}
-			c.l.locks.acquired(name, c.id, s, l.Token())
+			c.l.locks.acquired(name, c.id, l)
 			for range 1 + c.r.IntN(4) {
 				op := c.write("", catalog.TxnKV{
 					Compares: []catalog.CompareKV{l.Guard()}, Ops: []catalog.OpKV{
@@ -51,8 +51,8 @@ func (c *caller) locks(ctx context.Context) {
 type lockLedger struct {
 	h       *History
 	mu      sync.Mutex
-	holders map[string]map[int]*client.Session // the callers that believe they hold a lock
-	tokens  map[string]catalog.Revision        // the last token granted
+	holders map[string]map[int]client.Lock // the callers that believe they hold a lock
+	tokens  map[string]catalog.Revision    // the last token granted
 	writes  map[string][]lockedWrite
 }
 
@@ -60,23 +60,23 @@ type lockedWrite struct{ revision, token catalog.Revision }
 
 func newLockLedger(h *History) *lockLedger {
 	return &lockLedger{
-		h: h, holders: map[string]map[int]*client.Session{}, tokens: map[string]catalog.Revision{},
+		h: h, holders: map[string]map[int]client.Lock{}, tokens: map[string]catalog.Revision{},
 		writes: map[string][]lockedWrite{},
 	}
 }
 
 // acquired records the caller as a holder of the lock. It does nothing if the caller was suspended
 // for so long that it may already have lost the lock.
-func (l *lockLedger) acquired(name string, caller int, s *client.Session, token catalog.Revision) {
+func (l *lockLedger) acquired(name string, caller int, lock client.Lock) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if time.Until(s.SafeUntil()) < 0 {
+	if lock.Context().Err() != nil {
 		return
 	}
+	token := lock.Token()
 	for other, o := range l.holders[name] {
-		if left := time.Until(o.SafeUntil()); o.Err() == nil && left > 0 {
-			l.h.Violation("caller %d acquired lock %s while caller %d still held it, with %s left until SafeUntil",
-				caller, name, other, left)
+		if o.Context().Err() == nil {
+			l.h.Violation("caller %d acquired lock %s while caller %d still held it", caller, name, other)
 		}
 	}
 	if last := l.tokens[name]; token <= last {
@@ -84,9 +84,9 @@ func (l *lockLedger) acquired(name string, caller int, s *client.Session, token 
 			caller, name, token, last)
 	}
 	if l.holders[name] == nil {
-		l.holders[name] = map[int]*client.Session{}
+		l.holders[name] = map[int]client.Lock{}
 	}
-	l.tokens[name], l.holders[name][caller] = token, s
+	l.tokens[name], l.holders[name][caller] = token, lock
 }
 
 func (l *lockLedger) released(name string, caller int) {

@@ -1,0 +1,206 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+// ErrLockLost means that a lock or an election's leadership was lost before its holder released it.
+// The returned error also wraps the reason, such as catalog.ErrSessionExpired or ErrClosed.
+var ErrLockLost = errors.New("the lock was lost")
+
+// errReleased is the cause of a claim's context after the holder released the claim.
+var errReleased = fmt.Errorf("the lock was released: %w", context.Canceled)
+
+func lockLost(reason error) error { return fmt.Errorf("%w: %w", ErrLockLost, reason) }
+
+// Claim represents a lock that a session holds, or an election that a session has won. Do the work
+// that the claim protects under its Context, and fence writes with Token or Guard. A Claim is safe
+// for concurrent use.
+type Claim struct {
+	s      *Session
+	key    string
+	token  catalog.Revision
+	ctx    context.Context //nolint:containedctx // the lifetime of the claim
+	cancel context.CancelCauseFunc
+	once   sync.Once
+	leave  chan struct{} // closed when the claim is released
+	gone   chan struct{} // closed when the key is deleted or the session has expired
+	err    error         // why the claim did not last until its key was deleted; valid once gone is closed
+}
+
+// Context returns a context that is canceled when the claim is released or lost. After a loss,
+// context.Cause returns ErrLockLost. The context is independent of the one that was used to acquire
+// the claim.
+//
+// The context is canceled before another session can acquire the claim if the holder releases the
+// claim, closes its session, or cannot renew its session, for example during a partition or a
+// cluster outage. In the last case, the holder has a tenth of the session's TTL to stop. A lost
+// claim stays lost, and the client releases it after that time. Closing the client and restoring
+// the cluster are also safe, unless the operator shortens the restore's grace period.
+//
+// Two cases are not covered, and only Token and Guard protect against them:
+//   - Someone else deletes the claim's key or closes its session. The next session acquires the
+//     claim immediately. The holder learns of this through a watch, normally within milliseconds,
+//     and within the TTL if it is partitioned.
+//   - The process is paused after it has checked the context, its machine is suspended, or a
+//     request that it has already sent is delayed.
+func (c *Claim) Context() context.Context { return claimContext{c.ctx, c} }
+
+// claimContext checks the clock whenever it is used. A process that resumes after a pause could
+// otherwise run before the timer that cancels the context.
+type claimContext struct {
+	context.Context //nolint:containedctx // this type is a context
+	claim           *Claim
+}
+
+// Done implements context.Context.
+func (c claimContext) Done() <-chan struct{} {
+	c.claim.check()
+	return c.Context.Done()
+}
+
+// Err implements context.Context.
+func (c claimContext) Err() error {
+	c.claim.check()
+	return c.Context.Err()
+}
+
+// Token returns the claim's fencing token, which is the revision at which the claim was created.
+// Every later holder has a higher token. A resource can exclude previous holders by rejecting
+// tokens below the highest one that it has seen.
+func (c *Claim) Token() catalog.Revision { return c.token }
+
+// Guard returns a comparison that is true while the claim is valid. Add it to the Compares of a
+// catalog.TxnKV, so that the transaction fails with catalog.ErrVersionConflict if the claim was
+// lost.
+func (c *Claim) Guard() catalog.CompareKV { return catalog.CompareKV{Key: c.key, Version: 1} }
+
+// check returns how long the claim lasts without another renewal, and cancels it if that time is up.
+func (c *Claim) check() time.Duration {
+	left := time.Until(c.s.SafeUntil()) - c.s.margin()
+	if left <= 0 && c.ctx.Err() == nil {
+		c.cancel(lockLost(&catalog.Error{
+			Code:    catalog.ErrUnavailable,
+			Message: fmt.Sprintf("session %d was not renewed for %s of its TTL of %s", c.s.id, c.s.ttl-c.s.margin(), c.s.ttl),
+		}))
+	}
+	return left
+}
+
+// monitor starts the goroutines that detect the loss of a claim that was held in the given state.
+func (c *Claim) monitor(held Meta) {
+	// If the client is closed, the session cancels the claim.
+	c.s.c.spawn(func(context.Context) { c.watchKey(held) })
+	c.s.c.spawn(func(context.Context) {
+		for pause(c.ctx, c.check()) { //nolint:revive // check does the work
+		}
+	})
+}
+
+// watchKey cancels the claim if its key is deleted or overwritten. It also reads the key once per
+// TTL, because the node that serves the watch may be far behind.
+func (c *Claim) watchKey(held Meta) {
+	for c.ctx.Err() == nil {
+		ctx, cancel := context.WithTimeout(c.ctx, c.s.ttl)
+		if err := awaitChange(ctx, c.s.c, c.key, held); err != nil {
+			pause(ctx, maxBackoff)
+		}
+		cancel()
+		if c.ctx.Err() != nil {
+			return
+		}
+		switch row, at, err := c.s.c.KeyValue(c.ctx, c.key); {
+		case errors.Is(err, catalog.ErrKeyNotExist), err == nil && row.Revision != c.token:
+			c.cancel(c.keyLost())
+		case err == nil:
+			held = at
+		default:
+			pause(c.ctx, maxBackoff)
+		}
+	}
+}
+
+func (c *Claim) keyLost() error {
+	return lockLost(&catalog.Error{
+		Code: catalog.ErrKeyNotExist, Message: fmt.Sprintf("key %q was deleted or overwritten", c.key),
+	})
+}
+
+// abandon cancels the claim, and then starts the deletion of its key.
+func (c *Claim) abandon() {
+	c.cancel(errReleased)
+	c.once.Do(func() { close(c.leave) })
+}
+
+// release implements Unlock and Resign.
+func (c *Claim) release(ctx context.Context) error {
+	c.check()
+	c.abandon()
+	if cause := context.Cause(c.ctx); !errors.Is(cause, errReleased) {
+		return cause
+	}
+	if errors.Is(context.Cause(ctx), errReleased) { // the caller passed the claim's own context
+		ctx = context.WithoutCancel(ctx)
+	}
+	ctx, cancel := c.s.c.withDefaultTimeout(ctx)
+	defer cancel()
+	select {
+	case <-c.gone:
+		return c.err
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
+// holdKey creates the claim's key and deletes it when the claim is released or lost. It retries both
+// writes until they complete or the session expires, even if Lock has returned, because a leftover
+// key would block the queue.
+func (c *Claim) holdKey(value []byte, queued chan<- error) {
+	defer close(c.gone)
+	ctx, cancel := context.WithTimeout(c.s.life, noTimeout)
+	defer cancel()
+	res, err := c.s.c.Do(ctx, catalog.PutKV{
+		Key: c.key, Value: value, ExpectedVersion: catalog.Some[uint64](0), Session: c.s.id,
+	})
+	c.token = res.Revision
+	queued <- err
+	var call *CallError
+	switch {
+	case err == nil:
+	case !errors.Is(err, catalog.ErrOutcomeUnknown) || !errors.As(err, &call):
+		return
+	default: // wait for the outcome of the put first, so that the put cannot take effect after the delete
+		if _, state := c.s.c.Outcome(ctx, call.Client, call.Sequence); state == OutcomeNever {
+			return
+		}
+	}
+	<-c.ctx.Done()
+	select {
+	case <-c.leave:
+	case <-ctx.Done():
+	case <-time.After(c.s.margin()): // the holder of a lost claim is still stopping
+	}
+	c.err = c.deleteKey(ctx)
+}
+
+// deleteKey deletes the claim's key. It returns ErrLockLost if the key was already gone.
+func (c *Claim) deleteKey(ctx context.Context) error {
+	for maybeDeleted := false; ctx.Err() == nil; pause(ctx, maxBackoff) {
+		res, err := c.s.c.Do(ctx, catalog.DeleteKV{Key: c.key, IfExists: true})
+		switch {
+		case err != nil: // retry rejections too, because a revoked permission may be granted again
+			maybeDeleted = maybeDeleted || errors.Is(err, catalog.ErrOutcomeUnknown)
+		case res.Changed || maybeDeleted:
+			return nil
+		default:
+			return c.keyLost()
+		}
+	}
+	return lockLost(c.s.Err())
+}
