@@ -20,8 +20,9 @@ import (
 type Meta struct {
 	Incarnation catalog.Incarnation
 	Revision    catalog.Revision
-	// Age is the time since the node's last contact with the leader. It is only set for stale
-	// reads, and is -1 for other reads.
+	// Age is an upper bound for the staleness of the state: the state contains every write that was
+	// acknowledged at least that long before the node served the read. On a healthy node, it varies
+	// between 0 and about 500 ms. It is -1 if the read was not a stale read, or if the age is unknown.
 	Age time.Duration
 }
 
@@ -41,8 +42,8 @@ func Stale() ReadOption {
 	return func(c *readOptions) { c.Level, c.Revision = wire.Stale, 0 }
 }
 
-// MaxAge is like Stale, but skips nodes whose last contact with the leader was more than d ago. The
-// read fails with catalog.ErrUnavailable if no node qualifies.
+// MaxAge is like Stale, but skips nodes whose state may be older than d; see Meta.Age. The read
+// fails with catalog.ErrUnavailable if no node qualifies.
 func MaxAge(d time.Duration) ReadOption {
 	return func(c *readOptions) { c.Level, c.Revision, c.MaxAge = wire.Stale, 0, d }
 }

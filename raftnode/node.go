@@ -26,6 +26,7 @@ type Node struct {
 
 	current     atomic.Pointer[leadership] // see the leading method
 	diverged    atomic.Pointer[divergence] // non-nil if this node is fenced
+	upToDate    atomic.Pointer[time.Time]  // see Age
 	readRounds  readRounds
 	forwarded   forwardTracker
 	session     clientSession
@@ -70,6 +71,7 @@ func Open(ctx context.Context, cfg Config) (_ *Node, err error) {
 	}
 	n.replica.Go(n.keepAnnounced)
 	n.replica.Go(n.watchIsolation)
+	n.replica.Go(n.keepAgeLow)
 	n.replica.Go(n.compareStates)
 	n.replica.Go(n.countActivity)
 	if err := n.registerMetrics(); err != nil {

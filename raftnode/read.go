@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"time"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
@@ -29,7 +30,7 @@ const (
 
 // A Linearizable read observes every write that was acknowledged, on any node, before the read
 // started. It uses the ReadIndex protocol (Raft dissertation, section 6.4). A Stale read observes
-// whatever this node has applied.
+// whatever this node has applied; see Node.Age.
 var (
 	Linearizable = Consistency{kind: kindLinearizable}
 	Stale        = Consistency{kind: kindStale}
@@ -87,9 +88,14 @@ func (n *Node) Read(ctx context.Context, consistency Consistency) (*state.State,
 
 func (n *Node) linearizable(ctx context.Context) (*state.State, error) {
 	for {
+		start := time.Now()
 		index, err := n.readRounds.join(ctx)
 		if err == nil {
-			return n.await(ctx, index)
+			st, err := n.await(ctx, index)
+			if err == nil {
+				n.markUpToDate(start)
+			}
+			return st, err
 		}
 		if !errors.Is(err, ErrNotLeader) {
 			return nil, err

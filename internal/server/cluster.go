@@ -81,12 +81,13 @@ func (s *Server) statusView(ctx context.Context, want *pb.Consistency) (view, er
 	if err != nil || c.Level != wire.Stale {
 		return s.read(ctx, want)
 	}
+	age := s.age(ctx, c.MaxAge)
 	st := s.node.State()
 	if !c.Incarnation.IsZero() && c.Incarnation != st.Incarnation() {
 		return view{}, &api.RestoredError{Incarnation: st.Incarnation()}
 	}
 	v := view{State: st, header: s.header(st)}
-	v.header.AgeMs = s.age()
+	v.header.AgeMs = age
 	return v, s.checkAge(v.header.AgeMs, c.MaxAge)
 }
 

@@ -33,17 +33,19 @@ func (s *Server) read(ctx context.Context, want *pb.Consistency) (view, error) {
 	defer cancel()
 	ctx, release := s.node.UntilIsolated(ctx)
 	defer release()
+	var age *uint64
+	if c.Level == wire.Stale {
+		age = s.age(ctx, c.MaxAge)
+	}
 	st, err := s.readState(ctx, level(c))
 	if err != nil {
 		return view{}, err
 	}
 	s.node.CountReads(1)
 	v := view{State: st, header: s.header(st), call: callOf(ctx)}
-	if c.Level == wire.Stale {
-		v.header.AgeMs = s.age()
-		if err := s.checkAge(v.header.AgeMs, c.MaxAge); err != nil {
-			return v, err
-		}
+	v.header.AgeMs = age
+	if err := s.checkAge(age, c.MaxAge); err != nil {
+		return v, err
 	}
 	return v, s.reauthorize(ctx, st)
 }
@@ -66,10 +68,10 @@ func (s *Server) checkAge(age *uint64, maxAge time.Duration) error {
 		return nil
 	case age == nil:
 		return reject(catalog.ErrUnavailable,
-			"node %s has had no contact with a leader yet, and consistency.max_age_ms is %d", s.id, maxAge.Milliseconds())
+			"node %s has not caught up with a leader yet, and consistency.max_age_ms is %d", s.id, maxAge.Milliseconds())
 	default:
 		return reject(catalog.ErrUnavailable,
-			"node %s last had contact with the leader %d ms ago, and consistency.max_age_ms is %d", s.id, *age,
+			"node %s was last known to be up to date %d ms ago, and consistency.max_age_ms is %d", s.id, *age,
 			maxAge.Milliseconds())
 	}
 }
@@ -161,17 +163,14 @@ func (s *Server) apiAddr(id string) string {
 	return m.APIAddr
 }
 
-// age returns the milliseconds since this node's last contact with the leader, or nil if there has
-// been none.
-func (s *Server) age() *uint64 {
-	st := s.node.Status()
-	switch {
-	case st.Role == "leader":
-		return proto.Uint64(0)
-	case st.LastContact.IsZero():
+// age returns the result of raftnode.Node.Age in milliseconds, or nil if the age is unknown. Call it
+// before reading the state.
+func (s *Server) age(ctx context.Context, limit time.Duration) *uint64 {
+	age, ok := s.node.Age(ctx, limit)
+	if !ok {
 		return nil
 	}
-	return proto.Uint64(uint64(max(0, time.Since(st.LastContact).Milliseconds())))
+	return proto.Uint64(uint64(age.Milliseconds()))
 }
 
 // checkTable returns an error unless a request specifies a valid table path or a table ID.

@@ -133,10 +133,27 @@ func (r *readStream) state(ctx context.Context, batch []queuedRead) (*state.Stat
 	return r.s.node.State(), nil // not st, which has aged if this node waited for the leader
 }
 
+// age returns the age to report for a batch, or nil if the batch has no stale read.
+func (r *readStream) age(ctx context.Context, batch []queuedRead) *uint64 {
+	stale, limit := false, time.Duration(0)
+	for i := range batch {
+		want := &batch[i].want
+		stale = stale || want.Level == wire.Stale
+		if want.MaxAge > 0 && (limit == 0 || want.MaxAge < limit) {
+			limit = want.MaxAge
+		}
+	}
+	if !stale {
+		return nil
+	}
+	return r.s.age(ctx, limit)
+}
+
 // run serves a batch of reads from a single state. An error closes the stream.
 func (r *readStream) run(ctx context.Context, batch []queuedRead) error {
 	r.s.metrics.reads.Add(float64(len(batch)))
 	r.s.metrics.rounds.Inc()
+	age := r.age(ctx, batch)
 	st, err := r.state(ctx, batch)
 	if err != nil {
 		return r.failBatch(batch, r.s.clientError(err))
@@ -144,9 +161,7 @@ func (r *readStream) run(ctx context.Context, batch []queuedRead) error {
 	r.s.node.CountReads(len(batch))
 	v := view{State: st, call: r.call, ctx: ctx}
 	header := r.s.header(st)
-	if slices.ContainsFunc(batch, func(q queuedRead) bool { return q.want.Level == wire.Stale }) {
-		header.AgeMs = r.s.age()
-	}
+	header.AgeMs = age
 	outs, size := make([]*pb.ReadOutcome, 0, len(batch)), 0
 	for i := range batch {
 		out, n := r.execute(v, header.AgeMs, &batch[i])
