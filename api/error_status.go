@@ -80,11 +80,11 @@ func ErrorToProto(err error) *pb.Error {
 	message := err.Error()
 	var (
 		rejection *catalog.Error
-		notLeader *NotLeaderError
+		notLeader *catalog.NotLeaderError
 		stale     *StaleMetadataError
 		route     *routing.StaleError
-		compacted *CompactedError
-		restored  *RestoredError
+		compacted *catalog.CompactedError
+		restored  *catalog.RestoredError
 	)
 	switch {
 	case errors.As(err, &notLeader):
@@ -146,8 +146,8 @@ func messageOf(err, inner error, message string) string {
 	return err.Error()
 }
 
-// ErrorFromStatus converts a gRPC status to an error. The error is a *NotLeaderError,
-// *StaleMetadataError, *CompactedError, *RestoredError or *catalog.Error, each of which unwraps to
+// ErrorFromStatus converts a gRPC status to an error. The error is a *catalog.NotLeaderError,
+// *StaleMetadataError, *catalog.CompactedError, *catalog.RestoredError or *catalog.Error, each of which unwraps to
 // its catalog.Code. If the status did not come from a Stave node, the error is an *RPCError.
 // ErrorFromStatus returns nil for OK.
 func ErrorFromStatus(st *status.Status) error {
@@ -186,13 +186,13 @@ func ErrorFromProto(e *pb.Error) error {
 	}
 	switch {
 	case code == catalog.ErrNotLeader:
-		return &NotLeaderError{Leader: d.GetLeader().GetNodeId(), Addr: d.GetLeader().GetAddress(), Message: e.GetMessage()}
+		return &catalog.NotLeaderError{Leader: d.GetLeader().GetNodeId(), Addr: d.GetLeader().GetAddress(), Message: e.GetMessage()}
 	case code == catalog.ErrStaleMetadata && d.GetLayout() != nil:
 		return &StaleMetadataError{Layout: layoutFromProto(d.GetLayout()), Message: e.GetMessage()}
 	case code == catalog.ErrCompacted && d != nil && d.OldestRevision != nil:
-		return &CompactedError{Oldest: catalog.Revision(d.GetOldestRevision()), Message: e.GetMessage()}
+		return &catalog.CompactedError{Oldest: catalog.Revision(d.GetOldestRevision()), Message: e.GetMessage()}
 	case code == catalog.ErrRestored && d.GetIncarnation() != nil:
-		return &RestoredError{Incarnation: IncarnationFromProto(d.GetIncarnation()), Message: e.GetMessage()}
+		return &catalog.RestoredError{Incarnation: IncarnationFromProto(d.GetIncarnation()), Message: e.GetMessage()}
 	default:
 		return &catalog.Error{
 			Code: code, Message: e.GetMessage(), Limit: d.GetLimit(), Size: d.GetSize(), Current: d.GetCurrent(),

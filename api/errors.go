@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,27 +10,6 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 )
-
-// NotLeaderError is returned when a request that requires the leader is sent to another node. The
-// command was not appended to the log. The error unwraps to catalog.ErrNotLeader.
-type NotLeaderError struct {
-	// Leader and Addr are the node ID and API address of the leader, if known.
-	Leader, Addr string
-	// Message, if not empty, replaces the default description.
-	Message string
-}
-
-// Error returns "NOT_LEADER: " followed by a description.
-func (e *NotLeaderError) Error() string {
-	msg := "this node is not the leader, and no leader is known"
-	if e.Leader != "" {
-		msg = fmt.Sprintf("this node is not the leader; the leader is %s at %s", e.Leader, e.Addr)
-	}
-	return formatError(catalog.ErrNotLeader, e.Message, msg)
-}
-
-// Unwrap returns catalog.ErrNotLeader.
-func (e *NotLeaderError) Unwrap() error { return catalog.ErrNotLeader }
 
 // Layout describes how the rows of a table or partition are distributed over buckets at a given
 // incarnation and revision.
@@ -59,45 +39,12 @@ type StaleMetadataError struct {
 // Error returns "STALE_METADATA: " followed by a description.
 func (e *StaleMetadataError) Error() string {
 	l := &e.Layout
-	return formatError(catalog.ErrStaleMetadata, e.Message,
-		fmt.Sprintf("%s has %d buckets at layout epoch %d", l.Table, l.Buckets, l.Epoch))
+	return catalog.ErrStaleMetadata.String() + ": " +
+		cmp.Or(e.Message, fmt.Sprintf("%s has %d buckets at layout epoch %d", l.Table, l.Buckets, l.Epoch))
 }
 
 // Unwrap returns catalog.ErrStaleMetadata.
 func (e *StaleMetadataError) Unwrap() error { return catalog.ErrStaleMetadata }
-
-// CompactedError is returned when the start revision of a watch has been compacted. It unwraps to
-// catalog.ErrCompacted.
-type CompactedError struct {
-	// Oldest is the lowest revision that a watch can start from.
-	Oldest  catalog.Revision
-	Message string
-}
-
-// Error returns "COMPACTED: " followed by a description.
-func (e *CompactedError) Error() string {
-	return formatError(catalog.ErrCompacted, e.Message,
-		fmt.Sprintf("the history has been compacted up to revision %d", e.Oldest))
-}
-
-// Unwrap returns catalog.ErrCompacted.
-func (e *CompactedError) Unwrap() error { return catalog.ErrCompacted }
-
-// RestoredError is returned when a request refers to an incarnation other than the current one. It
-// unwraps to catalog.ErrRestored.
-type RestoredError struct {
-	// Incarnation is the cluster's current incarnation.
-	Incarnation catalog.Incarnation
-	Message     string
-}
-
-// Error returns "RESTORED: " followed by a description.
-func (e *RestoredError) Error() string {
-	return formatError(catalog.ErrRestored, e.Message, "the cluster's incarnation is now "+e.Incarnation.String())
-}
-
-// Unwrap returns catalog.ErrRestored.
-func (e *RestoredError) Unwrap() error { return catalog.ErrRestored }
 
 // RPCError is an error from the transport, a proxy or the caller's context, rather than from a
 // Stave node. After an RPCError, the outcome of a write is unknown. It unwraps to a catalog.Code
@@ -144,13 +91,6 @@ func (e *RPCError) Code() catalog.Code {
 	default:
 		return catalog.ErrUnknownServerError
 	}
-}
-
-func formatError(c catalog.Code, message, fallback string) string {
-	if message == "" {
-		message = fallback
-	}
-	return c.String() + ": " + message
 }
 
 // CodeOf returns the first catalog.Code in the chain of err. It returns catalog.Done for nil, and

@@ -139,11 +139,11 @@ func TestErrors_Typed(t *testing.T) {
 		err  error
 		code catalog.Code
 	}{
-		{"leader", &NotLeaderError{Leader: "n2", Addr: "h:7401", Message: "m"}, catalog.ErrNotLeader},
-		{"no leader", &NotLeaderError{}, catalog.ErrNotLeader},
+		{"leader", &catalog.NotLeaderError{Leader: "n2", Addr: "h:7401", Message: "m"}, catalog.ErrNotLeader},
+		{"no leader", &catalog.NotLeaderError{}, catalog.ErrNotLeader},
 		{"stale", &StaleMetadataError{Layout: layout, Message: "m"}, catalog.ErrStaleMetadata},
-		{"compacted", &CompactedError{Oldest: 0, Message: "m"}, catalog.ErrCompacted},
-		{"restored", &RestoredError{Incarnation: catalog.Incarnation{Number: 5}}, catalog.ErrRestored},
+		{"compacted", &catalog.CompactedError{Oldest: 0, Message: "m"}, catalog.ErrCompacted},
+		{"restored", &catalog.RestoredError{Incarnation: catalog.Incarnation{Number: 5}}, catalog.ErrRestored},
 		{"conflict", &catalog.Error{
 			Code: catalog.ErrVersionConflict, Message: "m", Current: 1 << 63,
 		}, catalog.ErrVersionConflict},

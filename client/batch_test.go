@@ -72,7 +72,7 @@ func TestDo_OrderPerCaller(t *testing.T) {
 		n := 0
 		f.hook(func(*fakeNode, any) error {
 			if n++; n%9 == 0 {
-				return &api.NotLeaderError{Leader: "n3", Addr: "n3:7401"}
+				return &catalog.NotLeaderError{Leader: "n3", Addr: "n3:7401"}
 			}
 			return nil
 		}, func(*fakeNode, any) bool { return n%5 == 0 })
@@ -136,7 +136,7 @@ func TestDo_RejectedByAllNodes(t *testing.T) {
 			if asked++; asked > 1000 { // a busy loop would otherwise keep virtual time from advancing
 				return nil
 			}
-			return &api.NotLeaderError{}
+			return &catalog.NotLeaderError{}
 		}, nil)
 		_, err := allocate(t.Context(), c)
 		if err == nil || asked > 100 {
@@ -182,7 +182,7 @@ func TestDo_NeverSentBehindUnknown(t *testing.T) {
 				<-hold
 				return api.StatusFromError(catalog.ErrOutcomeUnknown).Err() // closes the stream
 			}
-			return &api.NotLeaderError{}
+			return &catalog.NotLeaderError{}
 		}, nil)
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 		defer cancel()

@@ -216,7 +216,7 @@ func (c *Client) try(ctx context.Context, l *link, attempt func(context.Context,
 
 // learnLeaderFrom records the leader hint in err, if any.
 func (c *Client) learnLeaderFrom(err error) {
-	if other, ok := errors.AsType[*api.NotLeaderError](err); ok {
+	if other, ok := errors.AsType[*catalog.NotLeaderError](err); ok {
 		c.pool.learnLeader(&pb.LeaderHint{NodeId: other.Leader, Address: other.Addr})
 	}
 }

@@ -54,7 +54,7 @@ func New(endpoints []string, opts ...Option) (*Client, error) {
 // such write that has not taken effect never will.
 //
 // A client also closes itself if a different cluster responds at its endpoints, for example after a
-// recovery from quorum loss. Every call and watch then returns an *api.RestoredError. Use
+// recovery from quorum loss. Every call and watch then returns a *catalog.RestoredError. Use
 // WithFollowRestore to switch to the new cluster instead.
 func (c *Client) Close() error {
 	c.once.Do(func() {
@@ -64,7 +64,7 @@ func (c *Client) Close() error {
 	return nil
 }
 
-// closed returns the reason why the client was closed: ErrClosed or an *api.RestoredError.
+// closed returns the reason why the client was closed: ErrClosed or a *catalog.RestoredError.
 func (c *Client) closed() error { return cmp.Or(context.Cause(c.pool.ctx), ErrClosed) }
 
 // cause returns the reason why the client was closed or why ctx is done. It returns nil if the

@@ -206,7 +206,7 @@ func TestWrite_LostResponses(t *testing.T) {
 				i := 0
 				f.hook(func(n *fakeNode, _ any) error {
 					if i++; i%7 == 3 {
-						return &api.NotLeaderError{Leader: "n2", Addr: "n2:7401"}
+						return &catalog.NotLeaderError{Leader: "n2", Addr: "n2:7401"}
 					} else if i%11 == 4 {
 						return &catalog.Error{Code: catalog.ErrOutcomeUnknown, Message: "injected"}
 					}

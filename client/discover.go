@@ -10,6 +10,7 @@ import (
 
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
 )
 
 // If the only node of a cluster restarts with an empty data directory, it bootstraps a new cluster.
@@ -173,7 +174,7 @@ func (p *pool) checkProvisional(q *peer, st *pb.StatusResponse) {
 		return // checkReplaced handles the case where the cluster was lost and recovered
 	}
 	if q.blocksWrites || p.mu.provisional && len(st.GetMembers()) > 1 && st.GetHeader().GetLeader().GetNodeId() != "" {
-		p.stop(&api.RestoredError{
+		p.stop(&catalog.RestoredError{
 			Incarnation: api.IncarnationFromProto(st.GetHeader().GetIncarnation()),
 			Message: fmt.Sprintf(
 				"this client used the one-node cluster %s, but endpoint %s is in cluster %s with %d members: "+

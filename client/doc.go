@@ -25,7 +25,7 @@
 // An endpoint that refuses connections causes no delay. An unresponsive endpoint delays the first
 // call by 100 ms. If only a one-node cluster responds, reads wait 350 ms, and writes wait until the
 // connection attempt times out after about two seconds. The client then keeps querying the other
-// endpoints, and closes with an *api.RestoredError if it finds a larger cluster that has a leader.
+// endpoints, and closes with a *catalog.RestoredError if it finds a larger cluster that has a leader.
 //
 // # Errors
 //

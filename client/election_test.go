@@ -4,8 +4,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
 )
 
 // A call that waits for an election completes soon after the election ends. The backoff must not
@@ -23,7 +23,7 @@ func TestClient_CompletesSoonAfterElection(t *testing.T) {
 				elected := time.Now().Add(without)
 				f.hook(func(*fakeNode, any) error {
 					if time.Now().Before(elected) {
-						return &api.NotLeaderError{}
+						return &catalog.NotLeaderError{}
 					}
 					return nil
 				}, nil)

@@ -96,7 +96,7 @@ func (n *fakeWatch) watch(r *pb.WatchRequest, s fakeWatchStream) error {
 	}
 	f.mu.Unlock()
 	if r.Incarnation != nil && api.IncarnationFromProto(r.Incarnation) != inc {
-		return wireError(&api.RestoredError{Incarnation: inc})
+		return wireError(&catalog.RestoredError{Incarnation: inc})
 	}
 	if err := w.send(&pb.WatchResponse{Message: &pb.WatchResponse_Hello{Hello: &pb.WatchHello{
 		Incarnation: api.IncarnationToProto(inc), OldestRevision: uint64(oldest), CurrentRevision: uint64(st.Revision()),
@@ -108,7 +108,7 @@ func (n *fakeWatch) watch(r *pb.WatchRequest, s fakeWatchStream) error {
 		from = catalog.Revision(r.GetFromRevision())
 	}
 	if from < oldest && !r.GetSnapshot() {
-		return wireError(&api.CompactedError{Oldest: oldest})
+		return wireError(&catalog.CompactedError{Oldest: oldest})
 	}
 	if r.GetSnapshot() && (r.FromRevision == nil || from < oldest) {
 		from = st.Revision()
@@ -178,7 +178,7 @@ func (w *fakeWatching) follow(r *pb.WatchRequest, from catalog.Revision, inc cat
 		events, changed, cur := f.events, f.changed, f.state
 		f.mu.Unlock()
 		if cur.Incarnation() != inc {
-			return wireError(&api.RestoredError{Incarnation: cur.Incarnation()})
+			return wireError(&catalog.RestoredError{Incarnation: cur.Incarnation()})
 		}
 		for _, e := range events {
 			if e.Revision <= from || r.UntilRevision != nil && uint64(e.Revision) > r.GetUntilRevision() {

@@ -202,7 +202,7 @@ func TestPool_ClusterReplaced(t *testing.T) {
 				},
 			} {
 				start := time.Now()
-				var restored *api.RestoredError
+				var restored *catalog.RestoredError
 				if err := call(); !errors.As(err, &restored) || restored.Incarnation.Number != 9 {
 					t.Errorf("%s: error = %v, want RESTORED with the new incarnation", what, err)
 				}
@@ -485,7 +485,7 @@ func TestCallError_LeadersReason(t *testing.T) {
 			if n.id == "n1" {
 				return &catalog.Error{Code: catalog.ErrUnavailable, Message: "node n9 does not respond"}
 			}
-			return &api.NotLeaderError{Leader: "n1"}
+			return &catalog.NotLeaderError{Leader: "n1"}
 		}, nil)
 		for range 5 { // repeat, so that different nodes are tried last
 			_, _, err := c.KeyValue(t.Context(), "k")
@@ -509,7 +509,7 @@ func TestPool_TwoSilentHosts(t *testing.T) {
 		elected := time.Now().Add(time.Second)
 		f.hook(func(*fakeNode, any) error {
 			if time.Now().Before(elected) {
-				return &api.NotLeaderError{}
+				return &catalog.NotLeaderError{}
 			}
 			return nil
 		}, nil)

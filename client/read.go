@@ -49,7 +49,7 @@ func MaxAge(d time.Duration) ReadOption {
 }
 
 // In returns an option that requires the read to be served from incarnation i. If the cluster is in
-// any other incarnation, the read fails with an *api.RestoredError.
+// any other incarnation, the read fails with a *catalog.RestoredError.
 func In(i catalog.Incarnation) ReadOption {
 	return func(c *readOptions) { c.Incarnation = i }
 }

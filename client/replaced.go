@@ -5,7 +5,6 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
 )
 
@@ -30,7 +29,7 @@ func (p *pool) checkReplaced() {
 	}
 	if !p.cfg.follow {
 		p.cfg.logger.Warn("cluster was replaced by another cluster, closing the client", attrs...)
-		p.end(&api.RestoredError{Incarnation: other.incarnation, Message: fmt.Sprintf(
+		p.end(&catalog.RestoredError{Incarnation: other.incarnation, Message: fmt.Sprintf(
 			"cluster %s (incarnation %s) has replaced cluster %s; reconnect if this is expected", other.id,
 			other.incarnation, own)})
 		return

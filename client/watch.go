@@ -35,7 +35,7 @@ type WatchOptions struct {
 	// If Snapshot is true, the watch starts with a consistent snapshot of the state. If From is
 	// also set, a snapshot is delivered only when the watch cannot resume, because every node has
 	// compacted its history or the cluster was restored. If Snapshot is false, the watch fails in
-	// these cases with an *api.CompactedError or an *api.RestoredError.
+	// these cases with a *catalog.CompactedError or a *catalog.RestoredError.
 	Snapshot bool
 	// If Before is true, events include the previous value of each updated row.
 	Before bool
@@ -226,7 +226,7 @@ func (f *watchCursor) afterCompacted(l *link) step {
 // afterRestored restarts the watch from a snapshot of the new incarnation if WatchOptions.Snapshot
 // is set.
 func (f *watchCursor) afterRestored(err error) step {
-	var r *api.RestoredError
+	var r *catalog.RestoredError
 	if errors.As(err, &r) && !f.inc.IsZero() && r.Incarnation.Compare(f.inc) < 0 {
 		return stepElsewhere // the responding node has not learned of the restore yet
 	}

@@ -117,7 +117,7 @@ func (a *assembly) greet(h *pb.WatchHello) error {
 	a.hello, a.inc = true, api.IncarnationFromProto(h.GetIncarnation())
 	f := a.f
 	if f.resume && !f.inc.IsZero() && a.inc != f.inc {
-		return &api.RestoredError{Incarnation: a.inc}
+		return &catalog.RestoredError{Incarnation: a.inc}
 	}
 	if !f.resume && !f.o.Snapshot { // pin the start revision, so that it survives a reconnect
 		f.inc, f.last, f.resume = a.inc, catalog.Revision(h.GetCurrentRevision()), true

@@ -13,7 +13,6 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"pgregory.net/rapid"
 
-	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/wire"
 )
@@ -128,7 +127,7 @@ func TestWatch_Compacted(t *testing.T) {
 			}
 			got, err := collect(t.Context(), w)
 			_ = w.Close()
-			var compacted *api.CompactedError
+			var compacted *catalog.CompactedError
 			if nodes == 1 {
 				if !errors.As(err, &compacted) || compacted.Oldest != 8 || len(got) != 0 {
 					t.Errorf("watch on one node: error = %v, want a CompactedError with oldest revision 8", err)
@@ -175,7 +174,7 @@ func TestWatch_Restored(t *testing.T) {
 			}
 			f.locked(func() { f.restore(9) })
 			b, err := w.Next(t.Context())
-			var restored *api.RestoredError
+			var restored *catalog.RestoredError
 			if !snapshot && (!errors.As(err, &restored) || restored.Incarnation.Number != 9) {
 				t.Errorf("Next() = %+v, %v; want a RestoredError with incarnation 9", b, err)
 			}

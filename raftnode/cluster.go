@@ -114,7 +114,7 @@ func (n *Node) caughtUp(ctx context.Context, id string) error {
 // RemoveMember removes a node from the cluster. If the call fails, repeat it to complete the
 // removal.
 //
-// A leader cannot remove itself. Instead, it transfers leadership and returns a *NotLeaderError
+// A leader cannot remove itself. Instead, it transfers leadership and returns a *catalog.NotLeaderError
 // that identifies the new leader. Repeat the call on the new leader.
 func (n *Node) RemoveMember(ctx context.Context, id string) error {
 	l, err := n.requireLeader()

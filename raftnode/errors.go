@@ -37,7 +37,7 @@ var (
 	// ErrClosed is returned by Err after Close. Methods that require a running node also return it.
 	ErrClosed = consensus.ErrClosed
 	// ErrNotLeader is catalog.ErrNotLeader. It means that this node is not the leader and that the
-	// command never entered the log. NotLeaderError identifies the leader.
+	// command never entered the log. catalog.NotLeaderError identifies the leader.
 	ErrNotLeader = catalog.ErrNotLeader
 	// ErrOutcomeUnknown is catalog.ErrOutcomeUnknown. It means that a command may or may not take
 	// effect.
@@ -48,36 +48,6 @@ var (
 	// ErrBusy is catalog.ErrBusy. It means that a bounded queue is full. Nothing was changed.
 	ErrBusy = catalog.ErrBusy
 )
-
-// NotLeaderError identifies the leader, if the node knows it. It unwraps to ErrNotLeader.
-type NotLeaderError struct {
-	// Leader is the leader's node ID, and APIAddr is its advertised API address. Each is empty if
-	// unknown.
-	Leader, APIAddr string
-}
-
-// Error returns a message that identifies the leader.
-func (e *NotLeaderError) Error() string {
-	if e.Leader == "" {
-		return "NOT_LEADER: no leader is known"
-	}
-	return fmt.Sprintf("NOT_LEADER: the leader is %s", e.Leader)
-}
-
-// Unwrap returns ErrNotLeader.
-func (e *NotLeaderError) Unwrap() error { return ErrNotLeader }
-
-// RestoredError reports that the caller specified an incarnation that has since been replaced by a
-// restore. It unwraps to catalog.ErrRestored.
-type RestoredError struct{ Current catalog.Incarnation }
-
-// Error returns a message that includes the current incarnation.
-func (e *RestoredError) Error() string {
-	return "RESTORED: the cluster's incarnation is " + e.Current.String()
-}
-
-// Unwrap returns catalog.ErrRestored.
-func (e *RestoredError) Unwrap() error { return catalog.ErrRestored }
 
 func unavailable(format string, args ...any) error {
 	return &catalog.Error{Code: catalog.ErrUnavailable, Message: fmt.Sprintf(format, args...)}

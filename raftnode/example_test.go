@@ -49,7 +49,7 @@ func ExampleNode_Restore() {
 	}
 	defer f.Close()
 	incarnation, err := node.Restore(context.Background(), f)
-	var other *raftnode.NotLeaderError
+	var other *catalog.NotLeaderError
 	switch {
 	case errors.As(err, &other) && other.Leader == "":
 		log.Fatal("no leader yet; retry later")

@@ -133,7 +133,7 @@ func (n *Node) openTerm(ctx context.Context, term uint64) (*leadership, error) {
 		}
 	}
 	if n.fsm.State().Cluster().Term != term || ctx.Err() != nil {
-		return nil, &NotLeaderError{}
+		return nil, &catalog.NotLeaderError{}
 	}
 	return n.newLeadership(ctx, term), nil
 }
@@ -173,15 +173,15 @@ func (l *leadership) clocksAfter(st *state.State) catalog.Clocks {
 	return state.ClocksAfter(st.Cluster().Clocks, l.envelope(state.Envelope{}))
 }
 
-// notLeader returns a *NotLeaderError that identifies the leader, if it is known.
+// notLeader returns a *catalog.NotLeaderError that identifies the leader, if it is known.
 func (n *Node) notLeader() error {
 	id := n.Leader()
 	if id == n.cfg.ID {
 		id = ""
 	}
-	e := &NotLeaderError{Leader: id}
+	e := &catalog.NotLeaderError{Leader: id}
 	if m, ok := n.fsm.State().Member(id); ok {
-		e.APIAddr = m.APIAddr
+		e.Addr = m.APIAddr
 	}
 	return e
 }

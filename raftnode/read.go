@@ -41,7 +41,7 @@ var (
 func AtLeast(rev catalog.Revision) Consistency { return Consistency{kind: kindAtLeast, revision: rev} }
 
 // In returns a copy of c that specifies the incarnation to which the revision belongs. If the
-// cluster is in a different incarnation, the read fails with a *RestoredError.
+// cluster is in a different incarnation, the read fails with a *catalog.RestoredError.
 func (c Consistency) In(inc catalog.Incarnation) Consistency {
 	c.inc = catalog.Some(inc)
 	return c
@@ -57,7 +57,7 @@ func (n *Node) State() *state.State { return n.fsm.State() }
 // Read can fail with the following errors:
 //   - ErrUnavailable, if the leader, a quorum or the requested revision is not available before ctx
 //     is done (see UntilIsolated), or if the node was removed from the cluster.
-//   - *RestoredError, if the cluster is not in the requested incarnation.
+//   - *catalog.RestoredError, if the cluster is not in the requested incarnation.
 //   - catalog.ErrDiverged, while the node is fenced.
 //   - ErrClosed, after Close.
 func (n *Node) Read(ctx context.Context, consistency Consistency) (*state.State, error) {
@@ -81,7 +81,7 @@ func (n *Node) Read(ctx context.Context, consistency Consistency) (*state.State,
 		return nil, withCause(ctx, err)
 	}
 	if consistency.inc.Set && consistency.inc.V != st.Incarnation() {
-		return nil, &RestoredError{Current: st.Incarnation()}
+		return nil, &catalog.RestoredError{Incarnation: st.Incarnation()}
 	}
 	return st, nil
 }

@@ -35,7 +35,7 @@ func WithGracePeriod(d time.Duration) RestoreOption {
 }
 
 // Restore replaces the state of the entire cluster with a snapshot. It must be called on the
-// leader; other nodes return a *NotLeaderError that identifies the leader. Concurrent restores run
+// leader; other nodes return a *catalog.NotLeaderError that identifies the leader. Concurrent restores run
 // one at a time.
 //
 // Restore reads and verifies the whole snapshot before it proposes anything. Every node then builds

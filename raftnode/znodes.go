@@ -101,7 +101,7 @@ func (f *ZnodeFeed) publish(st *state.State, events []*catalog.Event) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if old := f.state.Incarnation(); !old.IsZero() && old != st.Incarnation() {
-		f.fail(&RestoredError{Current: st.Incarnation()})
+		f.fail(&catalog.RestoredError{Incarnation: st.Incarnation()})
 	}
 	for _, event := range events {
 		if !f.following || len(event.Znodes) == 0 {

@@ -31,9 +31,9 @@
 //
 // The following errors terminate a subscription. An error from the context passed to Next does not.
 //
-//   - *CompactedError: the events after the subscription's position are no longer retained.
+//   - *catalog.CompactedError: the events after the subscription's position are no longer retained.
 //   - *SlowError: the same, because the reader fell behind.
-//   - *RestoredError: the incarnation changed.
+//   - *catalog.RestoredError: the incarnation changed.
 //   - ErrClosed: the subscription or the history was closed.
 //   - The error passed to History.Interrupt.
 //

@@ -11,23 +11,6 @@ import (
 // history was closed.
 var ErrClosed = errors.New("watch: closed")
 
-// CompactedError is returned when the history no longer contains all events after the requested or
-// current position. To recover, read the current state and subscribe from its revision.
-// CompactedError wraps catalog.ErrCompacted.
-type CompactedError struct {
-	// Oldest is the oldest revision that can still be delivered. Options.From must be at least
-	// Oldest-1.
-	Oldest catalog.Revision
-}
-
-// Error implements the error interface.
-func (e *CompactedError) Error() string {
-	return fmt.Sprintf("%s: the oldest retained revision is %d", catalog.ErrCompacted, e.Oldest)
-}
-
-// Unwrap returns catalog.ErrCompacted.
-func (e *CompactedError) Unwrap() error { return catalog.ErrCompacted }
-
 // SlowError is returned when a reader falls so far behind that its next event is no longer
 // retained. Subscription.Err also returns it when the reader's lag exceeds Config.MaxPending.
 //
@@ -49,18 +32,3 @@ func (e *SlowError) Error() string {
 
 // Unwrap returns catalog.ErrCompacted.
 func (e *SlowError) Unwrap() error { return catalog.ErrCompacted }
-
-// RestoredError is returned when a subscription's incarnation is not the current one, usually
-// because the cluster was restored. It wraps catalog.ErrRestored.
-type RestoredError struct {
-	// Incarnation is the current incarnation.
-	Incarnation catalog.Incarnation
-}
-
-// Error implements the error interface.
-func (e *RestoredError) Error() string {
-	return fmt.Sprintf("%s: the current incarnation is %s", catalog.ErrRestored, e.Incarnation)
-}
-
-// Unwrap returns catalog.ErrRestored.
-func (e *RestoredError) Unwrap() error { return catalog.ErrRestored }

@@ -28,14 +28,14 @@ func TestReset_SnapshotInstallNeverRegresses(t *testing.T) {
 	read := func() {
 		for {
 			b, ok, err := try(sub)
-			var compacted *watch.CompactedError
+			var compacted *catalog.CompactedError
 			switch {
 			case errors.As(err, &compacted):
-				if last+1 >= compacted.Oldest {
+				if last >= compacted.Oldest {
 					t.Fatalf("subscription at revision %d failed although its next event is retained: %v", last, err)
 				}
 				resumed++
-				last = compacted.Oldest - 1 // resume as if the state had been reloaded from that node
+				last = compacted.Oldest // resume as if the state had been reloaded from that node
 				sub = subscribe(t, node, watch.Options{From: last, BookmarkEvery: 1})
 				continue
 			case err != nil:

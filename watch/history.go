@@ -90,8 +90,8 @@ func (h *History) Publish(rev catalog.Revision, events []*catalog.Event) {
 //
 // If the incarnation is unchanged, a subscription continues without gaps, duplicates or
 // regressions, provided that the old history and the tail together contain all events after its
-// position. Otherwise it fails with a *CompactedError. If the incarnation changed, all
-// subscriptions fail with a *RestoredError.
+// position. Otherwise it fails with a *catalog.CompactedError. If the incarnation changed, all
+// subscriptions fail with a *catalog.RestoredError.
 func (h *History) Reset(inc catalog.Incarnation, rev catalog.Revision, events []*catalog.Event) {
 	v := *h.view.Load()
 	floor := rev

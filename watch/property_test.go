@@ -190,17 +190,17 @@ func (m *model) subscribe(t *rapid.T) {
 func (m *model) begin(t *rapid.T, o watch.Options) {
 	sub, err := m.h.Subscribe(o)
 	oldest := m.h.Stats().Oldest
-	var restored *watch.RestoredError
+	var restored *catalog.RestoredError
 	switch {
 	case o.Incarnation.Set && m.inc != 0 && o.Incarnation.V != incarnation(m.inc):
 		if !errors.As(err, &restored) || restored.Incarnation != incarnation(m.inc) || !errors.Is(err, catalog.ErrRestored) {
-			t.Fatalf("subscribing to incarnation %s while in %s: error = %v, want RestoredError", o.Incarnation.V,
+			t.Fatalf("subscribing to incarnation %s while in %s: error = %v, want catalog.RestoredError", o.Incarnation.V,
 				incarnation(m.inc), err)
 		}
 	case o.From+1 < oldest:
-		var compacted *watch.CompactedError
-		if !errors.As(err, &compacted) || compacted.Oldest != oldest || !errors.Is(err, catalog.ErrCompacted) {
-			t.Fatalf("subscribing from revision %d with oldest revision %d: error = %v, want CompactedError",
+		var compacted *catalog.CompactedError
+		if !errors.As(err, &compacted) || compacted.Oldest != oldest-1 || !errors.Is(err, catalog.ErrCompacted) {
+			t.Fatalf("subscribing from revision %d with oldest revision %d: error = %v, want catalog.CompactedError",
 				o.From, oldest, err)
 		}
 	case err != nil:
@@ -268,7 +268,7 @@ func (m *model) step(t *rapid.T, f *follower) bool {
 		}
 	}
 	if f.inc != m.inc {
-		t.Fatalf("subscription for incarnation %d kept delivering in incarnation %d, want a RestoredError", f.inc, m.inc)
+		t.Fatalf("subscription for incarnation %d kept delivering in incarnation %d, want a catalog.RestoredError", f.inc, m.inc)
 	}
 	for _, ev := range m.src.after(f.last) {
 		if ev.Revision > upTo {
@@ -306,8 +306,8 @@ func (m *model) failed(t *rapid.T, f *follower, err error) {
 	m.followers = slices.DeleteFunc(m.followers, func(g *follower) bool { return f == g })
 	var (
 		slow      *watch.SlowError
-		compacted *watch.CompactedError
-		restored  *watch.RestoredError
+		compacted *catalog.CompactedError
+		restored  *catalog.RestoredError
 	)
 	next := f.opts
 	next.From = m.published
@@ -319,7 +319,7 @@ func (m *model) failed(t *rapid.T, f *follower, err error) {
 		}
 		next.Incarnation = catalog.Opt[catalog.Incarnation]{}
 	case errors.As(err, &compacted):
-		if f.last+1 >= compacted.Oldest {
+		if f.last >= compacted.Oldest {
 			t.Fatalf("subscription at revision %d failed although its next event is retained: %v", f.last, err)
 		}
 	case errors.As(err, &slow):

@@ -89,8 +89,8 @@ type Subscription struct {
 
 // Subscribe starts a subscription, which the caller must close. It returns:
 //
-//   - A *CompactedError if the events after o.From are no longer retained.
-//   - A *RestoredError if o.Incarnation is not the current incarnation.
+//   - A *catalog.CompactedError if the events after o.From are no longer retained.
+//   - A *catalog.RestoredError if o.Incarnation is not the current incarnation.
 //   - A *catalog.Error if the filter is invalid.
 //   - ErrClosed, or the error passed to Interrupt.
 func (h *History) Subscribe(o Options) (*Subscription, error) {
@@ -111,7 +111,7 @@ func (h *History) Subscribe(o Options) (*Subscription, error) {
 		return nil, err
 	}
 	if o.From < v.floor {
-		return nil, &CompactedError{Oldest: v.floor + 1}
+		return nil, &catalog.CompactedError{Oldest: v.floor}
 	}
 	h.subscriptions.Add(1)
 	return s, nil
@@ -203,7 +203,7 @@ func (s *Subscription) checkPosition(v *view) error {
 	case last >= v.floor:
 		return nil
 	case last < v.installed:
-		return &CompactedError{Oldest: v.floor + 1}
+		return &catalog.CompactedError{Oldest: v.floor}
 	default:
 		return &SlowError{Last: last, Oldest: v.floor + 1}
 	}
@@ -222,7 +222,7 @@ func (s *Subscription) checkOpen(v *view) error {
 		return err
 	}
 	if v.replaced != s.replaced || !s.want.IsZero() && !v.incarnation.IsZero() && v.incarnation != s.want {
-		return &RestoredError{Incarnation: v.incarnation}
+		return &catalog.RestoredError{Incarnation: v.incarnation}
 	}
 	return nil
 }

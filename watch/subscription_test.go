@@ -75,7 +75,7 @@ func TestSubscribe_From(t *testing.T) {
 		from   catalog.Revision
 		later  catalog.Revision // revisions published after subscribing
 		want   []catalog.Revision
-		oldest catalog.Revision // the expected CompactedError.Oldest
+		oldest catalog.Revision // the oldest retained event
 	}{
 		{name: "oldest", from: 7, later: 10, want: []catalog.Revision{8, 9, 10}},
 		{name: "too old", from: 6, oldest: 8},
@@ -86,9 +86,9 @@ func TestSubscribe_From(t *testing.T) {
 	} {
 		sub, err := h.Subscribe(watch.Options{From: tc.from})
 		if tc.oldest != 0 {
-			var compacted *watch.CompactedError
-			if !errors.As(err, &compacted) || compacted.Oldest != tc.oldest || !errors.Is(err, catalog.ErrCompacted) {
-				t.Errorf("%s: error = %v, want CompactedError with oldest revision %d", tc.name, err, tc.oldest)
+			var compacted *catalog.CompactedError
+			if !errors.As(err, &compacted) || compacted.Oldest != tc.oldest-1 || !errors.Is(err, catalog.ErrCompacted) {
+				t.Errorf("%s: error = %v, want catalog.CompactedError with oldest revision %d", tc.name, err, tc.oldest)
 			}
 			continue
 		}
@@ -114,9 +114,9 @@ func TestSubscribe_UnknownIncarnation(t *testing.T) {
 	if diff := cmp.Diff([]catalog.Revision{41, 42}, revisions(t, same)); diff != "" {
 		t.Errorf("revisions delivered for the matching incarnation (-want +got):\n%s", diff)
 	}
-	var restored *watch.RestoredError
+	var restored *catalog.RestoredError
 	if _, _, err := try(other); !errors.As(err, &restored) || restored.Incarnation != incarnation(1) {
-		t.Errorf("subscription for the other incarnation: error = %v, want RestoredError", err)
+		t.Errorf("subscription for the other incarnation: error = %v, want catalog.RestoredError", err)
 	}
 	if _, err := h.Subscribe(watch.Options{Filter: watch.Filter{Kinds: []catalog.ObjectKind{99}}}); !errors.Is(err,
 		catalog.ErrInvalidArgument) {

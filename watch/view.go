@@ -18,7 +18,7 @@ type view struct {
 	replaced       uint64
 	floor, current catalog.Revision
 	// The installed field is the floor after the most recent snapshot install that left a gap. It
-	// distinguishes a *CompactedError from a *SlowError.
+	// distinguishes a *catalog.CompactedError from a *SlowError.
 	installed catalog.Revision
 	records   []*record
 	total     int64 // bytes of all events ever published

@@ -8,7 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
@@ -95,7 +94,7 @@ func withRecoverHint(err error) error {
 
 // noLeaderKnown reports whether a node rejected a call because it does not know a leader.
 func noLeaderKnown(err error) bool {
-	var notLeader *api.NotLeaderError
+	var notLeader *catalog.NotLeaderError
 	if errors.As(err, &notLeader) && notLeader.Leader == "" {
 		return true
 	}

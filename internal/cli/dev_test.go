@@ -13,7 +13,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/testing/testport"
@@ -225,7 +224,7 @@ func TestExitCode(t *testing.T) {
 		{usagef("wrong"), exitUsage},
 		{fmt.Errorf("flags: %w", usagef("wrong")), exitUsage},
 		{&catalog.Error{Code: catalog.ErrUnavailable}, exitUnavailable},
-		{&api.NotLeaderError{}, exitUnavailable},
+		{&catalog.NotLeaderError{}, exitUnavailable},
 		{&catalog.Error{Code: catalog.ErrBusy}, exitUnavailable},
 		{context.DeadlineExceeded, exitUnavailable},
 		{fmt.Errorf("put: %w: %w", catalog.ErrOutcomeUnknown, context.DeadlineExceeded), exitOutcomeUnknown},

@@ -171,7 +171,7 @@ func (a *app) keepLease(ctx context.Context, s *connection, h heldLease, ttl tim
 		Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE},
 	})
 	if now := api.IncarnationFromProto(st.GetHeader().GetIncarnation()); serr == nil && now != h.incarnation {
-		return &api.RestoredError{
+		return &catalog.RestoredError{
 			Incarnation: now, Message: fmt.Sprintf("the lease of tablet server %d was revoked by a restore", h.lease.ID),
 		}
 	}

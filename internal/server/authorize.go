@@ -15,7 +15,6 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/wire"
-	"github.com/stavedb/stave/raftnode"
 )
 
 // authorization holds a call's most recently authorized request and the caller's permissions. For a
@@ -230,7 +229,7 @@ func (s *Server) latestAccessState(ctx context.Context) (st *state.State, err er
 	case s.node.TLS() == nil, s.node.Leads():
 		st = s.node.State()
 	case s.node.Leader() == "":
-		err = &raftnode.NotLeaderError{}
+		err = &catalog.NotLeaderError{}
 	default:
 		st, err = s.readLatest(ctx)
 	}

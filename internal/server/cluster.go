@@ -8,7 +8,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
@@ -84,7 +83,7 @@ func (s *Server) statusView(ctx context.Context, want *pb.Consistency) (view, er
 	age := s.age(ctx, c.MaxAge)
 	st := s.node.State()
 	if !c.Incarnation.IsZero() && c.Incarnation != st.Incarnation() {
-		return view{}, &api.RestoredError{Incarnation: st.Incarnation()}
+		return view{}, &catalog.RestoredError{Incarnation: st.Incarnation()}
 	}
 	v := view{State: st, header: s.header(st)}
 	v.header.AgeMs = age

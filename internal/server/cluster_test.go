@@ -37,7 +37,7 @@ func TestCluster_WriteAtFollower(t *testing.T) {
 				must(leader.catalog.GetDatabase(leader.ctx(), &pb.GetDatabaseRequest{Name: "db_" + f.id, Consistency: level}))(t)
 			}
 			_, err := f.cluster.RemoveMember(f.ctx(), &pb.RemoveMemberRequest{NodeId: leader.id})
-			hint, ok := wantCode(t, err, catalog.ErrNotLeader).(*api.NotLeaderError)
+			hint, ok := wantCode(t, err, catalog.ErrNotLeader).(*catalog.NotLeaderError)
 			if !ok || hint.Leader != leader.id || hint.Addr != leader.id+":7401" {
 				t.Errorf("%s: leader hint = %+v, want the leader's ID and address", f.id, hint)
 			}

@@ -7,7 +7,6 @@ import (
 
 	"google.golang.org/grpc/status"
 
-	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/raftnode"
 	"github.com/stavedb/stave/watch"
@@ -42,11 +41,8 @@ func (s *Server) clientError(err error) error {
 		return nil
 	}
 	var (
-		notLeader *raftnode.NotLeaderError
-		restored  *raftnode.RestoredError
-		compacted *watch.CompactedError
+		notLeader *catalog.NotLeaderError
 		slow      *watch.SlowError
-		replaced  *watch.RestoredError
 		hidden    *hiddenError
 		code      catalog.Code
 	)
@@ -57,17 +53,11 @@ func (s *Server) clientError(err error) error {
 		return err
 	case errors.As(err, &notLeader):
 		return s.notLeader(notLeader)
-	case errors.As(err, &restored):
-		return &api.RestoredError{Incarnation: restored.Current}
-	case errors.As(err, &replaced):
-		return &api.RestoredError{Incarnation: replaced.Incarnation}
 	case errors.As(err, &slow):
 		// Do not report slow.Last to the client. Revisions up to slow.Last were read from the
 		// history, but may never have been sent.
 		return reject(catalog.ErrBusy,
 			"stream closed because the client is reading too slowly: resume from the last revision received")
-	case errors.As(err, &compacted):
-		return &api.CompactedError{Oldest: lowestStart(compacted.Oldest)}
 	case errors.As(err, &code), isStatusOrContextError(err):
 		return err
 	case errors.Is(err, raftnode.ErrClosed), errors.Is(err, watch.ErrClosed), s.node.Err() != nil:
@@ -91,8 +81,8 @@ func isStatusOrContextError(err error) bool {
 	return errors.As(err, &st) || errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)
 }
 
-func (s *Server) notLeader(e *raftnode.NotLeaderError) error {
-	out := &api.NotLeaderError{Leader: e.Leader, Addr: e.APIAddr}
+func (s *Server) notLeader(e *catalog.NotLeaderError) error {
+	out := new(*e)
 	if out.Leader == "" {
 		if id := s.node.Leader(); id != s.id {
 			out.Leader = id

@@ -72,7 +72,7 @@ func TestMembers_RemoveLeader(t *testing.T) {
 				}
 				return nil
 			}
-			var hint *api.NotLeaderError
+			var hint *catalog.NotLeaderError
 			if errors.As(api.ErrorFromStatus(status.Convert(err)), &hint) {
 				for _, n := range nodes {
 					if n.id == hint.Leader {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
@@ -212,7 +213,7 @@ func (r *readStream) admit(v view, ageMs *uint64, read *queuedRead) error {
 		return err
 	}
 	if want := read.want.Incarnation; !want.IsZero() && want != v.Incarnation() {
-		return &api.RestoredError{Incarnation: v.Incarnation()}
+		return &catalog.RestoredError{Incarnation: v.Incarnation()}
 	}
 	return r.s.checkAge(ageMs, read.want.MaxAge)
 }

@@ -116,7 +116,7 @@ func (s *service) SnapshotRestore(
 	in grpc.ClientStreamingServer[pb.SnapshotRestoreRequest, pb.SnapshotRestoreResponse],
 ) error {
 	if s.node.Leader() != s.id {
-		return &raftnode.NotLeaderError{}
+		return &catalog.NotLeaderError{}
 	}
 	f, free, err := s.spool()
 	if err != nil {

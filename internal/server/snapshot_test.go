@@ -7,7 +7,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 )
@@ -90,7 +89,7 @@ func compactedAndSnapshot(t *testing.T, n *testNode, old *pb.ResponseHeader) {
 	}))(t).Recv()
 	wantCode(t, err, catalog.ErrRestored)
 	_, err = must(n.watch.Watch(n.ctx(), &pb.WatchRequest{FromRevision: &from}))(t).Recv()
-	c, ok := wantCode(t, err, catalog.ErrCompacted).(*api.CompactedError)
+	c, ok := wantCode(t, err, catalog.ErrCompacted).(*catalog.CompactedError)
 	if !ok || uint64(c.Oldest) <= from {
 		t.Fatalf("error = %+v, want a CompactedError with a later oldest revision", c)
 	}

@@ -104,8 +104,8 @@ func FuzzEventFromProto(f *testing.F) {
 // Every gRPC status is converted to an error that can be converted back to a status.
 func FuzzErrorFromStatus(f *testing.F) {
 	for _, err := range []error{
-		&api.NotLeaderError{Leader: "n", Addr: "a"}, &api.StaleMetadataError{Layout: api.Layout{Table: "a.b"}},
-		&api.CompactedError{Oldest: 3}, &api.RestoredError{}, &catalog.Error{Code: catalog.ErrTooLarge, Limit: 1, Size: 2},
+		&catalog.NotLeaderError{Leader: "n", Addr: "a"}, &api.StaleMetadataError{Layout: api.Layout{Table: "a.b"}},
+		&catalog.CompactedError{Oldest: 3}, &catalog.RestoredError{}, &catalog.Error{Code: catalog.ErrTooLarge, Limit: 1, Size: 2},
 	} {
 		seed(f, api.StatusFromError(err).Proto())
 	}

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 )
@@ -28,7 +27,7 @@ func TestWriteJSON(t *testing.T) {
 			}),
 			`{"error":{"code":"TOO_LARGE","message":"m","reason":"TOKEN_LIMIT","current":"1","limit":"2","size":"3","row":"4"}}`,
 		},
-		{ErrorJSON(&api.CompactedError{Message: "m"}), `{"error":{"code":"COMPACTED","message":"m","oldest_revision":"0"}}`},
+		{ErrorJSON(&catalog.CompactedError{Message: "m"}), `{"error":{"code":"COMPACTED","message":"m","oldest_revision":"0"}}`},
 	} {
 		var b bytes.Buffer
 		if err := WriteJSON(&b, tt.value); err != nil || b.String() != tt.want+"\n" {

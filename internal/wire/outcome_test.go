@@ -23,7 +23,7 @@ func TestOutcome_RoundTrip(t *testing.T) {
 	}{
 		{"done", OutcomeToProto(1, &done, nil), done, nil},
 		{"rejected", OutcomeToProto(2, &rejected, nil), rejected, catalog.ErrVersionConflict},
-		{"not leader", OutcomeToProto(3, nil, &api.NotLeaderError{Leader: "n2"}), catalog.Result{}, catalog.ErrNotLeader},
+		{"not leader", OutcomeToProto(3, nil, &catalog.NotLeaderError{Leader: "n2"}), catalog.Result{}, catalog.ErrNotLeader},
 		{"unknown", OutcomeToProto(4, nil, catalog.ErrOutcomeUnknown), catalog.Result{}, catalog.ErrOutcomeUnknown},
 		{"nothing set", &pb.CommandOutcome{}, catalog.Result{}, catalog.ErrOutcomeUnknown},
 	}
