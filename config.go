@@ -3,10 +3,12 @@ package stave
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"log/slog"
 	"maps"
 	"net"
 	"net/http"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -22,7 +24,8 @@ import (
 	"github.com/stavedb/stave/raftnode"
 )
 
-// Config configures a node. Only Dir is required; zero values are defaults.
+// Config configures a node. Only Dir is required; zero values are defaults. Relative paths are
+// resolved once, by Start.
 type Config struct {
 	// Dir holds the node's data, and is created if needed. Only one node can use it at a time.
 	Dir string
@@ -176,6 +179,21 @@ func (c Config) withDefaults() Config {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
 	return c
+}
+
+// resolvePaths makes the paths absolute, so that the program can change its working directory.
+func (c *Config) resolvePaths() error {
+	for _, path := range []*string{&c.Dir, &c.Backup.Dir} {
+		if *path == "" {
+			continue
+		}
+		abs, err := filepath.Abs(*path)
+		if err != nil {
+			return fmt.Errorf("resolve %s: %w", *path, err)
+		}
+		*path = abs
+	}
+	return nil
 }
 
 // field is the name of a Config field, as it appears in error messages.

@@ -77,6 +77,9 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 	newPort := cfg.RaftListener == nil && raftnet.HasZeroPort(cfg.AdvertiseRaft)
 	err := cfg.Validate()
 	if err == nil {
+		err = cfg.resolvePaths()
+	}
+	if err == nil {
 		err = cfg.listen()
 	}
 	var s *Server

@@ -57,13 +57,21 @@ type material struct {
 
 // Open loads credentials from files. If a file is unusable, the error includes its path and the
 // reason. An expired certificate is not an error, because the file can be replaced later.
-// [Credentials.Problem] reports the expiration instead.
+// [Credentials.Problem] reports the expiration instead. Relative paths are resolved once, by Open.
 func Open(f Files) (*Credentials, error) {
-	c := &Credentials{files: f}
 	m, err := read(f)
 	if err != nil {
 		return nil, err
 	}
+	for _, path := range []*string{&f.CA, &f.Cert, &f.Key} {
+		if *path == "" {
+			continue
+		}
+		if *path, err = filepath.Abs(*path); err != nil {
+			return nil, fmt.Errorf("certificates: %w", err)
+		}
+	}
+	c := &Credentials{files: f}
 	c.loaded.Store(m)
 	return c, nil
 }

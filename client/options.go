@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"path/filepath"
 	"time"
 	"unicode/utf8"
 
@@ -150,8 +151,12 @@ func WithToken(text string) Option {
 // expires.
 func WithTokenFile(path string) Option {
 	return func(c *config) error {
-		c.token = &token{file: path}
-		if err := c.token.load(); err != nil {
+		abs, err := filepath.Abs(path) // the program may change its working directory
+		if err == nil {
+			c.token = &token{file: abs}
+			err = c.token.load()
+		}
+		if err != nil {
 			return fmt.Errorf("token file %s: %w", path, err)
 		}
 		return nil

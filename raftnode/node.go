@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"path/filepath"
 	"sync/atomic"
 	"time"
 
@@ -57,6 +58,9 @@ func Open(ctx context.Context, cfg Config) (_ *Node, err error) {
 	}()
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("config: %w", err)
+	}
+	if cfg.Dir, err = filepath.Abs(cfg.Dir); err != nil {
+		return nil, fmt.Errorf("resolve the data directory: %w", err)
 	}
 	if cfg, err = cfg.listen(); err != nil {
 		return nil, err

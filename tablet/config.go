@@ -56,8 +56,8 @@ type Config struct {
 	TTL time.Duration
 	// DrainTimeout limits how long Close tries to transfer leadership. The default is 5 s.
 	DrainTimeout time.Duration
-	// Logger receives messages about lost leases and about errors that cause a retry. The default
-	// is slog.Default().
+	// Logger receives messages about lost leases and about errors that cause a retry. By default
+	// nothing is logged.
 	Logger *slog.Logger
 }
 
@@ -114,6 +114,6 @@ func (c Config) withDefaults() Config {
 	c.TTL = cmp.Or(c.TTL, defaultTTL).Truncate(time.Millisecond)
 	c.MaxLag = cmp.Or(c.MaxLag, c.TTL)
 	c.DrainTimeout = cmp.Or(c.DrainTimeout, defaultDrainTimeout)
-	c.Logger = cmp.Or(c.Logger, slog.Default()).With("tablet_server", c.ID)
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler)).With("tablet_server", c.ID)
 	return c
 }
