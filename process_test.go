@@ -2,6 +2,7 @@ package stave_test
 
 import (
 	"bytes"
+	"errors"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -11,6 +12,8 @@ import (
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/raftnode"
 	"github.com/stavedb/stave/tablet"
 )
 
@@ -50,4 +53,36 @@ func TestStart_IgnoresProcessState(t *testing.T) {
 	if files := must(os.ReadDir(elsewhere))(t); len(files) > 0 || logged.Len() > 0 {
 		t.Errorf("the new working directory has files %v and the default logger received %q, want neither", files, &logged)
 	}
+}
+
+// Calls, long-running or new, report why the node stopped.
+func TestServer_ClientReportsWhyNodeStopped(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, dir := t.Context(), filepath.Join(t.TempDir(), "data")
+		s := must(stave.Start(ctx, stave.Config{Dir: dir}))(t)
+		defer s.Close()
+		c, cfg := s.Client(), tablet.Config{Addr: "h:1", Store: tablet.SharedStore{}}
+		running := must(tablet.Start(ctx, c, cfg))(t)
+		session := must(c.OpenSession(ctx, time.Minute))(t)
+		lock := must(session.Lock(ctx, "a"))(t)
+		cache := must(c.OpenCache(ctx, ""))(t)
+		must(0, os.RemoveAll(dir))(t)
+		<-s.Done()
+		<-running.Done()
+
+		errs := map[string]error{"Server.Err": running.Err(), "Session.Err": session.Err(), "Unlock": lock.Unlock(ctx)}
+		_, errs["tablet.Start"] = tablet.Start(ctx, c, cfg)
+		_, errs["Put"] = c.Put(ctx, "k", nil)
+		_, _, errs["Get"] = c.Get(ctx, "k")
+		_, _, errs["KeyValues"] = c.KeyValues(ctx, "")
+		_, errs["Watch"] = c.Watch(ctx, client.WatchOptions{})
+		_, errs["OpenRouter"] = c.OpenRouter(ctx, "a.b")
+		_, errs["OpenSession"] = c.OpenSession(ctx, time.Minute)
+		_, errs["Cache.Get"] = cache.Get("k")
+		for call, err := range errs {
+			if !errors.Is(err, client.ErrClosed) || !errors.Is(err, raftnode.ErrDirGone) {
+				t.Errorf("%s: error = %v, want ErrClosed and ErrDirGone", call, err)
+			}
+		}
+	})
 }

@@ -282,7 +282,8 @@ func (s *Server) release() error {
 	if s.api != nil {
 		s.api.DrainHosted(ctx) // drain the program's own services first, because they may use the client
 	}
-	errs := []error{s.client.Close()} // close the client before the API, so that it can unregister
+	// Close the client before the API, so that it can unregister.
+	errs := []error{s.client.CloseWithCause(fmt.Errorf("node %s has stopped: %w", s.cfg.ID, s.Err()))}
 	if r := s.cfg.Registerer; r != nil && isClosed(s.opened) {
 		r.Unregister(s.metrics)
 	}
@@ -363,7 +364,8 @@ func (s *Server) ready(ctx context.Context, exceptPeers bool) error {
 // calls, such as member changes and restores, can only be executed by the leader. If the other
 // members have no API port, these calls fail on a follower with catalog.ErrNotLeader.
 //
-// Client always returns the same client. Server.Close closes it.
+// Client always returns the same client. When the node stops, the client is closed, and its calls
+// fail with an error that wraps both client.ErrClosed and the result of Err.
 func (s *Server) Client() *client.Client { return s.client }
 
 func (s *Server) localAddr() string { return cmp.Or(s.cfg.AdvertiseAPI, inProcessAddr) }

@@ -56,9 +56,16 @@ func New(endpoints []string, opts ...Option) (*Client, error) {
 // A client also closes itself if a different cluster responds at its endpoints, for example after a
 // recovery from quorum loss. Every call and watch then returns a *catalog.RestoredError. Use
 // WithFollowRestore to switch to the new cluster instead.
-func (c *Client) Close() error {
+func (c *Client) Close() error { return c.CloseWithCause(nil) }
+
+// CloseWithCause is like Close, but calls fail with an error that wraps both ErrClosed and cause. An
+// embedded node closes its client with the reason why it stopped. Only the first cause is kept.
+func (c *Client) CloseWithCause(cause error) error {
 	c.once.Do(func() {
 		c.unregister()
+		if cause != nil {
+			c.pool.end(fmt.Errorf("%w: %w", ErrClosed, cause))
+		}
 		c.pool.close()
 	})
 	return nil
