@@ -26,7 +26,7 @@ MODULES := $(patsubst %/go.mod,%,$(wildcard bench/go.mod test/e2e/go.mod test/in
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help build test race race-short chaos jepsen jepsen-short scripts simulate simulate-nodes simulate-rows torture torture-short soak overload slow-commands mutants model faults fuzz golden bench bench-peers bench-report bench-scaling bench-leases bench-failover bench-watchers bench-zookeeper bench-smoke lint fmt vet python tiering alerts backup console interop interop-short buckets parallel check nightly cross dist package examples generate demo demo-fluss demo-flink day clean
+.PHONY: help build test race race-short chaos jepsen jepsen-short scripts simulate simulate-nodes simulate-rows torture torture-short soak overload slow-commands mutants model faults fuzz golden bench bench-peers bench-report bench-scaling bench-leases bench-failover bench-watchers bench-zookeeper bench-smoke lint fmt vet portable python tiering alerts backup console interop interop-short buckets parallel check nightly cross dist package examples generate demo demo-fluss demo-flink day clean
 
 ##@ Develop
 
@@ -47,6 +47,12 @@ lint: ## run the linters and check formatting
 
 vet: ## vet the code behind build tags, which lint skips
 	@tools/tags.sh | while read -r tag packages; do echo "$(GO) vet -tags $$tag $$packages"; $(GO) vet -tags $$tag $$packages || exit 1; done
+
+PORTABLE := . ./api/... ./catalog/... ./certs ./client ./routing/... ./s3backup ./stavetest ./tablet
+
+portable: ## check that the packages that applications import compile for Windows and macOS
+	GOOS=windows GOARCH=amd64 CGO_ENABLED=0 $(GO) build -gcflags=all='-N -l' $(PORTABLE)
+	GOOS=darwin GOARCH=arm64 CGO_ENABLED=0 $(GO) build -gcflags=all='-N -l' $(PORTABLE)
 
 vet-modules: ## vet the nested modules
 	@for m in $(MODULES); do (cd $$m && $(GO) vet ./...) || exit 1; done
@@ -81,7 +87,7 @@ clean: ## remove build output and the test cache
 
 ##@ Test
 
-check: test lint vet build race-short parallel ## run everything that CI runs
+check: test lint vet portable build race-short parallel ## run everything that CI runs
 
 # These targets are slow and rarely broken by a change that passes check.
 nightly: cross vet-modules simulate alerts bench-smoke package race model mutants torture overload slow-commands buckets openapi ## run the checks that are too slow for CI (hours)

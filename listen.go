@@ -11,6 +11,7 @@ import (
 
 	"github.com/stavedb/stave/internal/configerr"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
+	"github.com/stavedb/stave/internal/platform"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -71,8 +72,7 @@ func (l tcpListener) Close() error {
 		return err
 	}
 	if raw, err := f.SyscallConn(); err == nil {
-		//nolint:errcheck // only Linux supports shutdown on a listening socket
-		_ = raw.Control(func(fd uintptr) { _ = syscall.Shutdown(int(fd), syscall.SHUT_RDWR) })
+		_ = raw.Control(platform.ShutDown) //nolint:errcheck // best effort
 	}
 	return errors.Join(err, f.Close())
 }

@@ -4,12 +4,12 @@ import (
 	"context"
 	"math"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/codec"
 	"github.com/stavedb/stave/internal/consensus"
+	"github.com/stavedb/stave/internal/platform"
 )
 
 const (
@@ -113,13 +113,10 @@ func (a *activity) add(end catalog.Millis, i Interval) {
 }
 
 func (n *Node) measureDisk() {
-	var fs syscall.Statfs_t
-	if err := syscall.Statfs(n.cfg.Dir, &fs); err != nil {
-		fs = syscall.Statfs_t{}
-	}
+	free, size := platform.DiskSpace(n.cfg.Dir)
 	n.activity.mu.Lock()
 	defer n.activity.mu.Unlock()
-	n.activity.now.DiskFree, n.activity.now.DiskSize = fs.Bavail*uint64(fs.Bsize), fs.Blocks*uint64(fs.Bsize)
+	n.activity.now.DiskFree, n.activity.now.DiskSize = free, size
 }
 
 // Activity returns the activity of this node.

@@ -7,13 +7,13 @@ import (
 	"fmt"
 	"net"
 	"strings"
-	"syscall"
 
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/admission"
+	"github.com/stavedb/stave/internal/platform"
 )
 
 // Every connection and call is charged to its principal in a single memory budget:
@@ -73,13 +73,7 @@ func (s *Server) Limits() admission.Limits {
 
 // fileLimit returns the number of file descriptors that the process may open. Connections may use
 // two thirds of them. The rest are reserved for the log, snapshots and Raft.
-func fileLimit() int64 {
-	var l syscall.Rlimit
-	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &l); err != nil {
-		l.Cur = 1024
-	}
-	return int64(min(l.Cur, 1<<30))
-}
+func fileLimit() int64 { return platform.FileLimit() }
 
 // maxPending returns the maximum number of unauthenticated connections per port.
 func maxPending() int { return int(max(1, min(256, fileLimit()/16))) }

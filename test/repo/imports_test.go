@@ -26,7 +26,7 @@ const module = "github.com/stavedb/stave"
 var allowedImports = map[string][]string{
 	".": {
 		"api/stave/v1", "certs", "client", "raftnode", "internal/backup", "internal/consensus", "internal/consensus/raftnet",
-		"internal/server", "internal/zookeeper", "internal/configerr",
+		"internal/server", "internal/zookeeper", "internal/configerr", "internal/platform",
 	},
 	"stavetest":              {".", "client", "internal/memnet"},
 	"s3backup":               {},
@@ -41,7 +41,7 @@ var allowedImports = map[string][]string{
 	"raftnode": {
 		"internal/autopartition", "catalog", "certs", "fsm", "snapshots", "watch", "internal/admission",
 		"internal/consensus", "internal/codec", "internal/consensus/raftlog", "internal/consensus/raftnet",
-		"internal/configerr",
+		"internal/configerr", "internal/platform",
 	},
 	"routing":           {"catalog", "internal/javahash"},
 	"routing/sink":      {"catalog", "routing", "internal/javahash"},
@@ -50,7 +50,7 @@ var allowedImports = map[string][]string{
 	"api/stave/v1":      {},
 	"internal/server": {
 		"api", "api/stave/v1", "internal/wire", "internal/autopartition", "catalog", "certs", "internal/feed", "raftnode",
-		"watch", "routing", "routing/sink", "internal/server/console", "internal/admission",
+		"watch", "routing", "routing/sink", "internal/server/console", "internal/admission", "internal/platform",
 	},
 	"internal/zookeeper":      {"catalog", "raftnode", "internal/admission"},
 	"internal/wire":           {"api", "api/stave/v1", "catalog"},
@@ -70,7 +70,8 @@ var allowedImports = map[string][]string{
 		"certs", "internal/failpoint", "internal/consensus/raftlog", "internal/consensus/raftnet",
 	},
 	"internal/failpoint":         {},
-	"internal/consensus/raftlog": {"internal/failpoint", "internal/latency"},
+	"internal/consensus/raftlog": {"internal/failpoint", "internal/latency", "internal/platform"},
+	"internal/platform": {},
 	"internal/latency":           {},
 	"internal/consensus/raftnet": {"certs", "internal/latency", "internal/codec"},
 	"internal/memnet":            {"internal/consensus/raftnet"},

@@ -1,10 +1,12 @@
 package raftlog
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
-	"syscall"
+
+	"github.com/stavedb/stave/internal/platform"
 )
 
 // LockedFile is a file or directory that this process has locked.
@@ -14,7 +16,7 @@ type LockedFile struct{ *os.File }
 // may be starting a child process. Until the child calls exec, it shares the descriptor and
 // therefore the lock.
 func (f LockedFile) Close() error {
-	return errors.Join(syscall.Flock(int(f.Fd()), syscall.LOCK_UN), f.File.Close())
+	return errors.Join(platform.Unlock(f.File), f.File.Close())
 }
 
 // Lock opens and locks a file or directory. The lock is held until the returned file is closed.
@@ -24,8 +26,8 @@ func Lock(path string, flag int) (LockedFile, error) {
 	if err != nil {
 		return LockedFile{}, err
 	}
-	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
-		return LockedFile{}, errors.Join(fmt.Errorf("lock %s: %w", path, ErrLocked), f.Close())
+	if ok, err := platform.TryLock(f); !ok {
+		return LockedFile{}, errors.Join(fmt.Errorf("lock %s: %w", path, cmp.Or(err, ErrLocked)), f.Close())
 	}
 	return LockedFile{f}, nil
 }

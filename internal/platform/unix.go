@@ -1,0 +1,47 @@
+//go:build linux || darwin
+
+package platform
+
+import (
+	"errors"
+	"os"
+	"syscall"
+)
+
+// TryLock locks a file or directory exclusively. It returns false and no error if another open file
+// holds the lock.
+func TryLock(f *os.File) (bool, error) {
+	err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
+	if errors.Is(err, syscall.EWOULDBLOCK) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// Unlock releases the lock of TryLock, even if a child process shares the descriptor.
+func Unlock(f *os.File) error { return syscall.Flock(int(f.Fd()), syscall.LOCK_UN) }
+
+// DiskSpace returns the available and total bytes of the file system that contains path, or zeros if
+// they are unknown.
+func DiskSpace(path string) (free, size uint64) {
+	var fs syscall.Statfs_t
+	if err := syscall.Statfs(path, &fs); err != nil {
+		return 0, 0
+	}
+	return fs.Bavail * uint64(fs.Bsize), fs.Blocks * uint64(fs.Bsize)
+}
+
+// FileLimit returns the number of file descriptors that the process may open.
+func FileLimit() int64 {
+	var l syscall.Rlimit
+	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &l); err != nil {
+		return defaultFileLimit
+	}
+	return int64(min(l.Cur, 1<<30))
+}
+
+// ShutDown shuts a socket down, and with it every copy of its descriptor. Only Linux supports this
+// for a listening socket.
+func ShutDown(fd uintptr) {
+	_ = syscall.Shutdown(int(fd), syscall.SHUT_RDWR) //nolint:errcheck // best effort
+}
