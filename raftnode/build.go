@@ -2,6 +2,7 @@ package raftnode
 
 import (
 	"cmp"
+	"log/slog"
 	"runtime/debug"
 )
 
@@ -30,4 +31,22 @@ func ReadBuild() Build {
 		}
 	}
 	return b
+}
+
+// testedModules lists the libraries whose undocumented behavior Stave relies on, with the versions
+// that are tested. An application's go.mod can select other versions.
+var testedModules = map[string]string{
+	"github.com/hashicorp/raft":     "v1.7.3",
+	"github.com/hashicorp/raft-wal": "v0.4.2",
+}
+
+// warnUntested logs a warning for each of testedModules that the binary links in another version.
+func warnUntested(log *slog.Logger, info *debug.BuildInfo) {
+	for _, m := range info.Deps {
+		tested, ok := testedModules[m.Path]
+		if linked := cmp.Or(m.Replace, m); ok && (linked.Path != m.Path || linked.Version != tested) {
+			log.Warn("the application links an untested version of a consensus library; pin it with a replace directive",
+				"module", m.Path, "linked", linked.Path+" "+linked.Version, "tested", tested)
+		}
+	}
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"path/filepath"
+	"runtime/debug"
 	"sync/atomic"
 	"time"
 
@@ -64,6 +65,9 @@ func Open(ctx context.Context, cfg Config) (_ *Node, err error) {
 	}
 	if cfg, err = cfg.listen(); err != nil {
 		return nil, err
+	}
+	if info, ok := debug.ReadBuildInfo(); ok {
+		warnUntested(cfg.Logger, info)
 	}
 	n := newNode(cfg)
 	if cfg.TLS != nil {
