@@ -21,6 +21,7 @@ import (
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/configerr"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
+	"github.com/stavedb/stave/internal/seams"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -128,12 +129,7 @@ type Config struct {
 	// not yet replicated. The default is 32 MiB.
 	MaxInFlight int64
 
-	// Network replaces TCP for all listeners and connections. A node with a Network needs neither
-	// TLS nor Insecure. Clock and Faults are for tests: Clock replaces the system clock, and Faults
-	// injects disk faults.
-	Network raftnode.Network
-	Clock   raftnode.Clock
-	Faults  raftnode.Faults
+	seams seams.Set // set by Start
 }
 
 // port holds pointers to the Config fields for one listener.
@@ -229,7 +225,7 @@ func (c Config) Validate() error {
 	if c.TLS != nil && c.Insecure {
 		fail("%s is set although %s provides certificates: remove one of them", field("Insecure"), field("TLS"))
 	}
-	if i := slices.IndexFunc(c.ports(), port.exposed); i >= 0 && c.TLS == nil && !c.Insecure && c.Network == nil {
+	if i := slices.IndexFunc(c.ports(), port.exposed); i >= 0 && c.TLS == nil && !c.Insecure && c.seams.Network == nil {
 		p := c.ports()[i]
 		fail("%s %s is reachable from other machines, but TLS is not configured: set %s, or %s on a trusted network",
 			field(p.name+"Addr"), *p.addr, field("TLS"), field("Insecure"))
@@ -286,7 +282,7 @@ func (c Config) node() raftnode.Config {
 		HeartbeatTimeout: c.HeartbeatTimeout, SnapshotThreshold: c.SnapshotThreshold, SnapshotInterval: c.SnapshotInterval,
 		MaxInFlight: c.MaxInFlight, MemoryBytes: c.MemoryBytes, QuotaBytes: c.QuotaBytes,
 		ContainerRetention: c.ZooKeeper.ContainerRetention, DisableLeaderBalancing: c.DisableLeaderBalancing,
-		Network: raftNetwork{c.network(), c.RaftListener}, Clock: c.Clock, Faults: c.Faults, Logger: c.Logger,
+		Network: raftNetwork{c.network(), c.RaftListener}, Clock: c.seams.Clock, Faults: c.seams.Faults, Logger: c.Logger,
 	}
 	if c.RaftAddr == "" {
 		n.RaftAddr, n.AdvertiseRaft, n.Network = inProcessHost+":0", "", noNetwork{}
@@ -295,8 +291,8 @@ func (c Config) node() raftnode.Config {
 }
 
 func (c Config) network() raftnode.Network {
-	if c.Network == nil {
+	if c.seams.Network == nil {
 		return tcp{}
 	}
-	return c.Network
+	return c.seams.Network
 }

@@ -23,6 +23,7 @@ import (
 	"github.com/stavedb/stave/internal/configerr"
 	"github.com/stavedb/stave/internal/consensus"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
+	"github.com/stavedb/stave/internal/seams"
 	"github.com/stavedb/stave/internal/server"
 	"github.com/stavedb/stave/internal/zookeeper"
 	"github.com/stavedb/stave/raftnode"
@@ -73,6 +74,7 @@ type Server struct {
 // cluster contacts it as a member during that time, Start fails, because the node has probably lost
 // its data directory.
 func Start(ctx context.Context, cfg Config) (*Server, error) {
+	cfg.seams = seams.From(ctx)
 	cfg = cfg.withDefaults()
 	newPort := cfg.RaftListener == nil && raftnet.HasZeroPort(cfg.AdvertiseRaft)
 	err := cfg.Validate()
@@ -405,7 +407,7 @@ func (s *Server) dial(ctx context.Context, addr string) (net.Conn, error) {
 // If Config.TLS is not set, the handler serves only requests to a loopback address, unless
 // Config.Insecure is set. In either case, it returns status 503 until the node is open.
 func (s *Server) Handler() http.Handler {
-	return s.front.Mounted(s.cfg.Insecure || s.cfg.Network != nil)
+	return s.front.Mounted(s.cfg.Insecure || s.cfg.seams.Network != nil)
 }
 
 // ID returns the ID of the node.

@@ -34,6 +34,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/memnet"
+	"github.com/stavedb/stave/internal/seams"
 	"github.com/stavedb/stave/raftnode"
 	"github.com/stavedb/stave/stavetest"
 )
@@ -52,12 +53,22 @@ func must[T any](v T, err error) func(*testing.T) T {
 	}
 }
 
+// onHost returns a context that makes Start use a host of an in-memory network.
+func onHost(t *testing.T, network *memnet.Network, host string) context.Context {
+	return seams.With(t.Context(), seams.Set{Network: network.Host(host)})
+}
+
 func start(t *testing.T, cfg stave.Config) *stave.Server {
+	t.Helper()
+	return startIn(t.Context(), t, cfg)
+}
+
+func startIn(ctx context.Context, t *testing.T, cfg stave.Config) *stave.Server {
 	t.Helper()
 	if cfg.Dir == "" {
 		cfg.Dir = t.TempDir()
 	}
-	s := must(stave.Start(t.Context(), cfg))(t)
+	s := must(stave.Start(ctx, cfg))(t)
 	t.Cleanup(func() {
 		if err := s.Close(); err != nil {
 			t.Error(err)
@@ -163,10 +174,12 @@ func TestStart_JoinWithTLS(t *testing.T) {
 		network := memnet.New()
 		node, _ := newCA(t)
 		backups := t.TempDir()
+		on := func(id string) context.Context { return onHost(t, network, id) }
+		start := func(t *testing.T, cfg stave.Config) *stave.Server { return startIn(on(cfg.ID), t, cfg) }
 		config := func(id string, join ...string) stave.Config {
 			return stave.Config{
 				ID: id, Dir: t.TempDir(), Join: join, RaftAddr: id + ":1", APIAddr: id + ":2", TLS: node(id),
-				Network: network.Host(id), Backup: stave.BackupConfig{Dir: backups},
+				Backup: stave.BackupConfig{Dir: backups},
 			}
 		}
 		a := start(t, config("a"))
@@ -191,7 +204,7 @@ func TestStart_JoinWithTLS(t *testing.T) {
 		if err := errors.Join(b.Close(), a.Close()); err != nil {
 			t.Fatal(err)
 		}
-		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+		ctx, cancel := context.WithTimeout(on("b"), 2*time.Second)
 		defer cancel()
 		if restarted, err := stave.Start(ctx, bConfig); err != nil || restarted.Close() != nil {
 			t.Errorf("restarting a member while its cluster is down failed: %v", err)
@@ -204,11 +217,11 @@ func TestStart_JoinWithTLS(t *testing.T) {
 			t.Fatal(err)
 		}
 		solo.Join = []string{other.APIAddr()}
-		_, err = stave.Start(t.Context(), solo)
+		_, err = stave.Start(on("solo"), solo)
 		wantError(t, err, "Config.Join leads to cluster")
 
 		cfg := config("c", "nobody:2")
-		_, err = stave.Start(t.Context(), cfg)
+		_, err = stave.Start(on("c"), cfg)
 		wantError(t, err, "Config.Join does not respond", "nobody:2")
 	})
 }

@@ -48,7 +48,7 @@ func (c *Config) validateZooKeeper() error {
 	if z.Plaintext && z.Addr == "" && z.Listener == nil {
 		fail("%s has no effect without %s", field("ZooKeeper.Plaintext"), field("ZooKeeper.Addr"))
 	}
-	if z.port().exposed() && !z.Plaintext && c.TLS == nil && !c.Insecure && c.Network == nil {
+	if z.port().exposed() && !z.Plaintext && c.TLS == nil && !c.Insecure && c.seams.Network == nil {
 		fail("%s %s is reachable from other machines, but TLS is not configured: set %s, or %s on a trusted network",
 			field("ZooKeeper.Addr"), z.Addr, field("TLS"), field("ZooKeeper.Plaintext"))
 	}

@@ -34,8 +34,8 @@ func TestZooKeeper_TLS(t *testing.T) {
 		network := memnet.New()
 		node, user := newCA(t)
 		for _, id := range []string{"secure", "plain"} {
-			start(t, stave.Config{
-				ID: id, TLS: node(id), Network: network.Host(id),
+			startIn(onHost(t, network, id), t, stave.Config{
+				ID: id, TLS: node(id),
 				ZooKeeper: stave.ZooKeeperConfig{Addr: id + ":2181", Plaintext: id == "plain"},
 			})
 		}
@@ -77,8 +77,8 @@ func TestZooKeeper_TLS(t *testing.T) {
 func TestZooKeeper_IsBackedUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		network, backups := memnet.New(), t.TempDir()
-		s := start(t, stave.Config{
-			Network: network.Host("n1"), Backup: stave.BackupConfig{Dir: backups},
+		s := startIn(onHost(t, network, "n1"), t, stave.Config{
+			Backup:    stave.BackupConfig{Dir: backups},
 			ZooKeeper: stave.ZooKeeperConfig{Addr: "n1:2181"},
 		})
 		conn := must(network.Host("client").Dial(t.Context(), s.ZooKeeperAddr()))(t)

@@ -75,8 +75,12 @@ func (c *cluster) start(configure ...func(*stave.Config)) *cluster {
 	c.t.Helper()
 	c.metrics = prometheus.NewRegistry()
 	c.Cluster = stavetest.NewCluster(c.t, 3, append(configure, func(cfg *stave.Config) {
-		c.net, c.dirs, cfg.Registerer = cfg.Network.(*memnet.Host).Network(), append(c.dirs, cfg.Dir), c.metrics
+		c.dirs, cfg.Registerer = append(c.dirs, cfg.Dir), c.metrics
 	})...)
+	var err error
+	if c.net, err = memnet.Of(c.t.Context(), c.Dial, c.Endpoints()[0]); err != nil {
+		c.t.Fatal(err)
+	}
 	return c
 }
 

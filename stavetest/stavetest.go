@@ -23,6 +23,7 @@ import (
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/memnet"
+	"github.com/stavedb/stave/internal/seams"
 )
 
 // timeout is the maximum time to wait for a node to start or for a leader to be elected.
@@ -64,7 +65,7 @@ func NewCluster(t testing.TB, size int, configure ...func(*stave.Config)) *Clust
 	}
 	c.hosts = slices.Clone(c.ids)
 	for _, id := range c.ids {
-		cfg := stave.Config{ID: id, Dir: filepath.Join(dir, id), Peers: peers, APIAddr: id + ":7401", Network: c.net.Host(id)}
+		cfg := stave.Config{ID: id, Dir: filepath.Join(dir, id), Peers: peers, APIAddr: id + ":7401"}
 		if size == 1 { // use port 0; on a fixed port, a new node first waits to be contacted by an existing cluster
 			cfg.Peers, cfg.RaftAddr = nil, id+":0"
 		}
@@ -82,7 +83,7 @@ func (c *Cluster) start(id string) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	s, err := stave.Start(ctx, c.configs[id])
+	s, err := stave.Start(seams.With(ctx, seams.Set{Network: c.net.Host(id)}), c.configs[id])
 	if err != nil {
 		c.t.Fatalf("stavetest: start %s: %v", id, err)
 	}

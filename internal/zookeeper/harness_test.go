@@ -31,8 +31,12 @@ func inCluster(t *testing.T, size int, test func(*cluster), configure ...func(*s
 	synctest.Test(t, func(t *testing.T) {
 		c := &cluster{t: t}
 		c.Cluster = stavetest.NewCluster(t, size, append(configure, func(cfg *stave.Config) {
-			cfg.ZooKeeper.Addr, c.network = cfg.ID+":2181", cfg.Network.(*memnet.Host).Network()
+			cfg.ZooKeeper.Addr = cfg.ID + ":2181"
 		})...)
+		var err error
+		if c.network, err = memnet.Of(t.Context(), c.Dial, c.Endpoints()[0]); err != nil {
+			t.Fatal(err)
+		}
 		test(c)
 	})
 }

@@ -26,9 +26,10 @@ const module = "github.com/stavedb/stave"
 var allowedImports = map[string][]string{
 	".": {
 		"api/stave/v1", "certs", "client", "raftnode", "internal/backup", "internal/consensus", "internal/consensus/raftnet",
-		"internal/server", "internal/zookeeper", "internal/configerr", "internal/platform",
+		"internal/server", "internal/zookeeper", "internal/configerr", "internal/platform", "internal/seams",
 	},
-	"stavetest":              {".", "client", "internal/memnet"},
+	"stavetest":              {".", "client", "internal/memnet", "internal/seams"},
+	"internal/seams":         {"raftnode"},
 	"s3backup":               {},
 	"catalog":                {"internal/codec"},
 	"certs":                  {},
@@ -71,7 +72,7 @@ var allowedImports = map[string][]string{
 	},
 	"internal/failpoint":         {},
 	"internal/consensus/raftlog": {"internal/failpoint", "internal/latency", "internal/platform"},
-	"internal/platform": {},
+	"internal/platform":          {},
 	"internal/latency":           {},
 	"internal/consensus/raftnet": {"certs", "internal/latency", "internal/codec"},
 	"internal/memnet":            {"internal/consensus/raftnet"},

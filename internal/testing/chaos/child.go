@@ -14,6 +14,7 @@ import (
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/internal/cli"
+	"github.com/stavedb/stave/internal/seams"
 	"github.com/stavedb/stave/internal/testing/testcluster"
 	"github.com/stavedb/stave/internal/testing/testreplica"
 	"github.com/stavedb/stave/internal/testing/testtablet"
@@ -23,15 +24,15 @@ import (
 // RunIfChild does the work of a child process and exits, if this process is a worker, a node or a
 // tablet server. Otherwise, it returns. A binary that calls Run or Self must call RunIfChild first.
 func RunIfChild() {
-	seams, inCluster, err := testcluster.NodeSeams()
+	child, inCluster, err := testcluster.NodeSeams()
 	switch {
 	case err != nil:
 	case inCluster && os.Args[1] == testtablet.Subcommand:
-		err = testtablet.Serve(seams.Network.Dial, os.Args[2:])
+		err = testtablet.Serve(child.Network.Dial, os.Args[2:])
 	case inCluster && os.Args[1] == testreplica.Subcommand:
-		err = serveReplica(seams, os.Args[2])
+		err = serveReplica(child, os.Args[2])
 	case inCluster:
-		err = serveWithSeams(seams, os.Args[1:])
+		err = serveWithSeams(child, os.Args[1:])
 	case len(os.Args) == 2 && os.Args[1] == probeArg:
 		err = testcluster.CheckNamespaces()
 	case len(os.Args) == 3 && os.Args[1] == workerArg:
@@ -61,7 +62,7 @@ func Self(_ string, args ...string) *exec.Cmd {
 }
 
 // serveReplica runs a replicating tablet server until it receives SIGTERM or its parent exits.
-func serveReplica(seams testcluster.Seams, config string) error {
+func serveReplica(child testcluster.Seams, config string) error {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
 	var cfg testreplica.Config
@@ -72,17 +73,17 @@ func serveReplica(seams testcluster.Seams, config string) error {
 		_, _ = io.Copy(io.Discard, os.Stdin) //nolint:errcheck // an error also means that the parent is gone
 		stop()
 	}()
-	return testreplica.Serve(ctx, cfg, seams.Network, slog.New(slog.NewTextHandler(os.Stderr, nil)))
+	return testreplica.Serve(ctx, cfg, child.Network, slog.New(slog.NewTextHandler(os.Stderr, nil)))
 }
 
 // serveWithSeams runs "stave server" with the given fault injection hooks.
-func serveWithSeams(seams testcluster.Seams, args []string) error {
+func serveWithSeams(child testcluster.Seams, args []string) error {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
 	var started atomic.Pointer[stave.Server]
 	go func() {
 		//nolint:errcheck // no more commands arrive after the parent has exited
-		_ = seams.ServeControl(os.Stdin, os.Stdout, func() *raftnode.Node {
+		_ = child.ServeControl(os.Stdin, os.Stdout, func() *raftnode.Node {
 			if s := started.Load(); s != nil {
 				return s.Node()
 			}
@@ -91,8 +92,7 @@ func serveWithSeams(seams testcluster.Seams, args []string) error {
 		stop()
 	}()
 	start := func(ctx context.Context, cfg stave.Config) (*stave.Server, error) {
-		cfg.Network, cfg.Faults, cfg.Clock = seams.Network, seams.Disk, seams.Clock
-		s, err := stave.Start(ctx, cfg)
+		s, err := stave.Start(seams.With(ctx, seams.Set{Network: child.Network, Faults: child.Disk, Clock: child.Clock}), cfg)
 		started.Store(s)
 		return s, err
 	}

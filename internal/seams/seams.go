@@ -1,0 +1,29 @@
+// Package seams lets tests replace the network, clock and disk of a node that stave.Start starts. The
+// replacements travel in the context, which keeps them out of the stable API.
+package seams
+
+import (
+	"context"
+
+	"github.com/stavedb/stave/raftnode"
+)
+
+// Set contains the replacements. Nil fields replace nothing.
+type Set struct {
+	// Network replaces TCP for all listeners and connections. A node with a Network needs neither TLS
+	// nor Insecure.
+	Network raftnode.Network
+	Clock   raftnode.Clock
+	Faults  raftnode.Faults
+}
+
+type key struct{}
+
+// With returns a context that makes stave.Start use s.
+func With(ctx context.Context, s Set) context.Context { return context.WithValue(ctx, key{}, s) }
+
+// From returns the Set that was passed to With, or the zero Set.
+func From(ctx context.Context) Set {
+	s, _ := ctx.Value(key{}).(Set)
+	return s
+}
