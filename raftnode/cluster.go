@@ -175,7 +175,7 @@ func (n *Node) Snapshot(ctx context.Context, consistency Consistency, w io.Write
 	if from, to := n.replica.Unapplied(); to > 0 && consistency.kind != kindLinearizable {
 		return nil, unavailable(
 			"node %s cannot apply log entries %d to %d, which may be acknowledged writes, until a leader is elected; "+
-				"if the quorum is permanently lost, stop the node and run 'stave snapshot save FILE --data-dir %s' to include them",
+				"if the quorum is permanently lost, stop the node and save a snapshot from directory %s to include them",
 			n.cfg.ID,
 			from,
 			to,

@@ -26,7 +26,7 @@ type memberView struct {
 // that a replacement voter must join first.
 func nextRemoval(s catalog.MemberSettings, members []memberView) (remove string, next []string) {
 	after := time.Duration(cmp.Or(s.RemoveAfter, catalog.DefaultRemoveAfter)) * time.Millisecond
-	voters, reachable, joins := 0, 0, "run 'stave server --join' on a new machine to add one"
+	voters, reachable, joins := 0, 0, "join a node on a new machine to add one"
 	for _, m := range members {
 		switch {
 		case m.Voter && m.unreachableFor == 0:
@@ -50,7 +50,7 @@ func nextRemoval(s catalog.MemberSettings, members []memberView) (remove string,
 		case s.Voters == 0:
 			what = fmt.Sprintf("will not be removed automatically; "+
 				"run 'stave cluster remove %s' if it is permanently lost, "+
-				"or 'stave cluster settings --voters N' to enable automatic removal", m.ID)
+				"or set the number of voters with 'stave cluster settings' to enable automatic removal", m.ID)
 		case reachable < wanted:
 			what = fmt.Sprintf("will not be removed until %d other voters are reachable (currently %d); %s",
 				wanted, reachable, joins)

@@ -8,10 +8,10 @@ import (
 
 // Advice for users who set an option that other systems use to control routing.
 const (
-	useBucketCount = "set the bucket count when creating the table (--buckets), and rescale the table to change it"
-	useBucketKey   = "set the bucket key when creating the table (--bucket-key)"
-	usePrimaryKey  = "set the primary key when creating the table (--primary-key)"
-	usePartitions  = "set the partition keys when creating the table (--partition-key)"
+	useBucketCount = "set the bucket count when creating the table, and rescale the table to change it"
+	useBucketKey   = "set the bucket key when creating the table"
+	usePrimaryKey  = "set the primary key when creating the table"
+	usePartitions  = "set the partition keys when creating the table"
 	useLakeFormat  = "set '" + catalog.PropLakeFormat + "' when creating the table"
 	useDefault     = "remove it, because rows are always routed with the lake format's default bucket function"
 )

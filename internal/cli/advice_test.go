@@ -62,8 +62,8 @@ func TestAdvice_SnapshotWithoutMajority(t *testing.T) {
 		return strings.Contains(text, cluster) && strings.Contains(text, "NO_LEADER") &&
 			strings.Contains(text, "are not applied because no leader has confirmed them"), text
 	})
-	last.fails(t, exitUnavailable, []string{"cannot apply log entries", "--data-dir " + alone.Dir}, "snapshot", "save",
-		file, "--consistency", "at-least:0", "--timeout", "1s")
+	last.fails(t, exitUnavailable, []string{"cannot apply log entries", alone.Dir, "--data-dir DIR"},
+		"snapshot", "save", file, "--consistency", "at-least:0", "--timeout", "1s")
 	last.fails(t, exitUnavailable, []string{"has no state yet"}, "kv", "list", "--consistency", "stale", "--timeout", "1s")
 	if err := d.nodes[2].Close(); err != nil {
 		t.Fatal(err)

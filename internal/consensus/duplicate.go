@@ -99,7 +99,7 @@ func (r *Replica) duplicateReason(other introduction) string {
 		r.cfg.ID, other.Cluster, other.Node, other.Addr, r.cfg.ID, r.cfg.Dir)
 	if r.dir.identity().bound() {
 		reason += fmt.Sprintf(". Writes accepted here exist only in this directory; "+
-			"save them first with 'stave snapshot save FILE --data-dir %s'", r.cfg.Dir)
+			"save a snapshot from directory %s first", r.cfg.Dir)
 	}
 	return reason
 }
