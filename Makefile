@@ -26,7 +26,7 @@ MODULES := $(patsubst %/go.mod,%,$(wildcard bench/go.mod test/e2e/go.mod test/in
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help build test race race-short chaos jepsen jepsen-short scripts simulate simulate-nodes simulate-rows torture torture-short soak overload slow-commands mutants model faults fuzz golden bench bench-peers bench-report bench-scaling bench-leases bench-failover bench-watchers bench-zookeeper bench-smoke lint fmt vet portable python tiering alerts backup console interop interop-short buckets parallel check nightly cross dist package examples generate demo demo-fluss demo-flink day clean
+.PHONY: help build test race race-short chaos jepsen jepsen-short scripts simulate simulate-nodes simulate-rows torture torture-short soak overload slow-commands mutants model faults fuzz golden bench bench-peers bench-report bench-scaling bench-leases bench-failover bench-watchers bench-zookeeper bench-smoke lint fmt vet portable python tiering alerts backup host console interop interop-short buckets parallel check nightly cross dist package examples generate demo demo-fluss demo-flink day clean
 
 ##@ Develop
 
@@ -133,6 +133,9 @@ alerts: ## test the alerting rules and the Grafana dashboard
 backup: ## test backups against an S3-compatible server
 	cd test/e2e && $(GO) test -race ./s3
 
+host: ## build and run an application that embeds a node and uses memberlist
+	cd test/e2e && $(GO) test -count=1 ./host
+
 console: build ## test the web console in Chromium; saves screenshots in bin/console
 	cd test/e2e && $(GO) test -count=1 ./browser
 
@@ -152,7 +155,7 @@ buckets: ## compare the buckets of a million rows with Fluss, Paimon, Iceberg an
 # torture-short, jepsen-short and day mostly wait, so the other targets run concurrently with them.
 parallel: build chaos
 	@$(MAKE) torture-short jepsen-short day >bin/waiting.log 2>&1 & waiting=$$!; \
-	$(MAKE) SEEDS=30 scripts simulate examples backup python tiering console interop-short; rest=$$?; \
+	$(MAKE) SEEDS=30 scripts simulate examples backup host python tiering console interop-short; rest=$$?; \
 	wait $$waiting || { cat bin/waiting.log; exit 1; }; grep -A1 -E '^(PASS|SKIP)' bin/waiting.log; exit $$rest
 
 ##@ Fault testing
