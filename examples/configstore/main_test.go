@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/certs"
-	"github.com/stavedb/stave/test/testport"
+	"github.com/stavedb/stave/internal/testing/testport"
 )
 
 const runMainEnv = "CONFIGSTORE_RUN_MAIN"
