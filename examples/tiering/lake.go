@@ -11,6 +11,8 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/parquet-go/parquet-go"
+
 	"github.com/stavedb/stave/catalog"
 	pb "github.com/stavedb/stave/examples/bucketkv/v1"
 	"github.com/stavedb/stave/routing/sink"
