@@ -109,6 +109,7 @@ func ErrorToProto(err error) *pb.Error {
 		message = messageOf(err, rejection, rejection.Message)
 		d.Limit, d.Size, d.Current = rejection.Limit, rejection.Size, rejection.Current
 		d.Reason, d.Row = string(rejection.Reason), rejection.Row
+		d.Existing, d.RetryAfterMs = rejection.Existing, int64(rejection.RetryAfter)
 	}
 	message = strings.TrimPrefix(message, code.String()+": ") // the receiver adds the name again
 	// Truncate a long message in the middle. The middle only quotes the request, whereas the end
@@ -196,7 +197,8 @@ func ErrorFromProto(e *pb.Error) error {
 	default:
 		return &catalog.Error{
 			Code: code, Message: e.GetMessage(), Limit: d.GetLimit(), Size: d.GetSize(), Current: d.GetCurrent(),
-			Reason: catalog.Reason(d.GetReason()), Row: d.GetRow(),
+			Reason: catalog.Reason(d.GetReason()), Row: d.GetRow(), Existing: d.GetExisting(),
+			RetryAfter: catalog.Millis(d.GetRetryAfterMs()),
 		}
 	}
 }

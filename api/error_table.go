@@ -174,4 +174,5 @@ var errorRows = [...]ErrorRow{
 	{catalog.ErrGracePeriod, codes.FailedPrecondition, RetryBackoff},
 	{catalog.ErrZnodeNotExist, codes.NotFound, RetryNone},
 	{catalog.ErrZnodeConflict, codes.FailedPrecondition, RetryNone},
+	{catalog.ErrClientExpired, codes.FailedPrecondition, RetrySession},
 }

@@ -10,7 +10,7 @@ const (
 	MinClientTTL Millis = 1_000
 )
 
-// RegisterClient creates a client record and returns its ID in Result.IDs.
+// RegisterClient creates a client record and returns its ID in Result.Client.
 //
 // If there are already MaxClients records, 1% of them are evicted first. Eviction starts with the
 // account that has the most clients, and removes that account's least recently active clients.

@@ -1,7 +1,5 @@
 package catalog
 
-import "time"
-
 // Clocks holds the two replicated clocks of a cluster.
 type Clocks struct {
 	// Lease is the lease clock. It is monotonic and advances only while the cluster has a leader.
@@ -17,5 +15,3 @@ type Clocks struct {
 // Held returns how much longer age-based deletion is suspended, as measured by the lease clock. It
 // returns 0 if deletion is not suspended.
 func (c Clocks) Held() Millis { return max(0, c.HeldUntil-c.Lease) }
-
-func duration(m Millis) time.Duration { return time.Duration(m) * time.Millisecond }

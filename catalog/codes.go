@@ -114,7 +114,7 @@ const (
 	ErrUnsupportedCommandVersion Code = 1011
 	// ErrUnavailable means that no leader or quorum responded in time. Nothing was changed.
 	ErrUnavailable Code = 1012
-	// ErrSessionExpired means that the client or tablet server is unknown or has expired.
+	// ErrSessionExpired means that a session or a tablet server's lease is unknown or has expired.
 	ErrSessionExpired Code = 1013
 	// ErrBusy means that a queue or window is full. Nothing was changed.
 	ErrBusy Code = 1014
@@ -146,6 +146,9 @@ const (
 	// ErrZnodeConflict means that znodes cannot be copied. Either clients are using the source or
 	// the target, or the target already has different znodes.
 	ErrZnodeConflict Code = 1025
+	// ErrClientExpired means that the caller's own client record is unknown or has expired. The
+	// command was not evaluated, and the client must register again.
+	ErrClientExpired Code = 1026
 )
 
 var codeNames = map[Code]string{
@@ -251,6 +254,7 @@ var codeNames = map[Code]string{
 	ErrGracePeriod:                         "GRACE_PERIOD",
 	ErrZnodeNotExist:                       "ZNODE_NOT_EXIST",
 	ErrZnodeConflict:                       "ZNODE_CONFLICT",
+	ErrClientExpired:                       "CLIENT_EXPIRED",
 }
 
 // Codes returns all known codes in ascending order. The caller owns the slice.

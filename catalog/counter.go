@@ -8,7 +8,7 @@ type Counter struct {
 	hashed
 }
 
-// AllocateIDs allocates Count consecutive IDs from a named counter and returns them in Result.IDs.
+// AllocateIDs allocates Count consecutive IDs from a named counter and returns the first in Result.FirstID.
 type AllocateIDs struct {
 	Counter string
 	Count   uint64

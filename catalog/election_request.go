@@ -22,7 +22,7 @@ const (
 // ElectLeaders elects leaders for buckets, or moves all leadership away from a server.
 // Result.Buckets has a code for each listed bucket. It may be ErrBusy, as for [AdjustISR].
 //
-// For a controlled shutdown, Result.Count is the number of buckets that the server still leads, and
+// For a controlled shutdown, Result.LedBuckets is the number of buckets that the server still leads, and
 // Result.More is true if the handover continues in later steps.
 type ElectLeaders struct {
 	Reason  ElectionReason

@@ -1,7 +1,6 @@
 package catalog
 
 import (
-	"errors"
 	"fmt"
 	"strconv"
 )
@@ -25,23 +24,22 @@ func (c Code) Error() string { return c.String() }
 type Error struct {
 	Code Code
 	// Message is a human-readable description. Its wording may change between releases.
-	Message string
-	// Current depends on the code:
-	//
-	//   - ErrVersionConflict: the current epoch or version.
-	//   - ErrTableAlreadyExist, ErrPartitionAlreadyExists: the ID of the existing object.
-	//   - ErrFenced: the epoch or incarnation that superseded the caller's.
-	//   - ErrAlreadyAcknowledged: the client's watermark.
-	//   - ErrSessionExpired: the expired tablet server incarnation or session, or 0 if the caller's
-	//     own client record has expired.
-	//   - ErrGracePeriod: the remaining time in milliseconds.
+	Message string `hash:"-"`
+	// Current is the current value of the version, revision, epoch or sequence number that the
+	// request was checked against. It is set for ErrVersionConflict, ErrFenced and
+	// ErrAlreadyAcknowledged.
 	Current uint64
+	// Existing is the ID of the existing object, for ErrTableAlreadyExist and
+	// ErrPartitionAlreadyExists.
+	Existing uint64
+	// RetryAfter is the time left in the grace period, for ErrGracePeriod.
+	RetryAfter Millis
 	// Limit is the limit that was exceeded, if any, and Size is the value that exceeded it.
 	Limit, Size uint64
 	// Reason identifies the condition if Code alone does not. It is usually empty.
 	Reason Reason
-	// Row is the 1-based position of the row that caused an ImportBatch to be rejected. It is 0 if
-	// no single row caused the rejection. Rows are counted in this order: databases, tables,
+	// Row is the 1-based position of the item that caused the rejection, or 0: a comparison of a
+	// transaction, or a row of an import. Rows are counted in this order: databases, tables,
 	// partitions, key-value pairs, ID counters.
 	Row uint64
 }
@@ -68,6 +66,9 @@ const (
 	// ReasonLakeNotRescaled means that the lake table has not been rescaled. Rescale the lake table
 	// first, and then repeat the command with Propagated set.
 	ReasonLakeNotRescaled Reason = "LAKE_NOT_RESCALED"
+	// ReasonUnacknowledged means that the client has too many unacknowledged results. The command is
+	// accepted once all earlier sequence numbers are acknowledged.
+	ReasonUnacknowledged Reason = "UNACKNOWLEDGED_RESULTS"
 	// ReasonRateLimit means that the caller exceeded the node's request rate limit.
 	ReasonRateLimit Reason = "RATE_LIMIT"
 	// ReasonNodeCertRequired means that the caller must present a node certificate.
@@ -79,16 +80,6 @@ func (e *Error) Error() string { return e.Code.String() + ": " + e.Message }
 
 // Unwrap returns the code.
 func (e *Error) Unwrap() error { return e.Code }
-
-// ClientGone reports whether err means that the caller's client record is unknown or has expired.
-// In that case, the command was not evaluated, and the client must register again.
-// ErrSessionExpired is also returned when a tablet server's lease has expired, or when a command
-// refers to an expired session. Those errors are final results, and ClientGone returns false for
-// them.
-func ClientGone(err error) bool {
-	var e *Error
-	return errors.As(err, &e) && e.Code == ErrSessionExpired && e.Current == 0
-}
 
 func reject(c Code, format string, args ...any) *Error {
 	return &Error{Code: c, Message: fmt.Sprintf(format, args...)}

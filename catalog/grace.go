@@ -29,5 +29,5 @@ func GraceRemaining(err error) (time.Duration, bool) {
 	if !errors.As(err, &e) || e.Code != ErrGracePeriod {
 		return 0, false
 	}
-	return duration(Millis(e.Current)), true
+	return time.Duration(e.RetryAfter) * time.Millisecond, true
 }

@@ -23,12 +23,9 @@ type KeyValue struct {
 	hashed
 }
 
-// SessionExpired returns the error for a command that refers to an expired or closed session. The
-// error's Current field is never 0; see [ClientGone].
+// SessionExpired returns the error for a command that refers to an expired or closed session.
 func SessionExpired(id ClientID) *Error {
-	return &Error{
-		Code: ErrSessionExpired, Current: uint64(id), Message: "session " + utoa(uint64(id)) + " has expired or was closed",
-	}
+	return reject(ErrSessionExpired, "session %d has expired or was closed", id)
 }
 
 // PutKV writes a value. Result.Version is the new version of the key.
@@ -54,7 +51,7 @@ type DeleteKV struct {
 	ExpectedVersion Opt[uint64]
 	IfExists        bool
 	// If Prefix is set, the command deletes the first MaxPrefixDeletes keys that start with Key.
-	// Result.Size is the number of deleted keys, which may be 0. Result.More reports that matching keys
+	// Result.Deleted is the number of deleted keys, which may be 0. Result.More reports that matching keys
 	// remain. ExpectedVersion must not be set.
 	Prefix bool
 }

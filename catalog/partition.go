@@ -165,8 +165,8 @@ func (t *Table) Spec(p *Partition) PartitionSpec {
 type PartitionSpec []Property
 
 // CreatePartitions atomically creates partitions. Each partition gets the bucket count that the
-// table has when the command is applied. Result.IDs follows the order of Specs, and includes
-// existing partitions if IfNotExists is set. Result.Count and Result.Epoch describe the last
+// table has when the command is applied. Result.Partitions follows the order of Specs, and includes
+// existing partitions if IfNotExists is set. Result.BucketCount and Result.LayoutEpoch describe the last
 // partition.
 type CreatePartitions struct {
 	Table       string

@@ -63,7 +63,7 @@ const (
 
 // StartRebalance starts executing a plan. It fails with ErrRebalanceFailure if another rebalance is
 // running, and with ErrVersionConflict if any Move.From differs from the bucket's current replicas.
-// Result.Count is the number of moves.
+// Result.Moves is the number of moves.
 type StartRebalance struct {
 	// ID identifies the rebalance. It must differ from the ID of the previous one.
 	ID    string
@@ -79,6 +79,6 @@ type CancelRebalance struct{ ID string }
 
 // Reassign immediately starts moving the replicas of buckets. It adds the moves to the running
 // rebalance, or starts a new rebalance. If any move is invalid, no move is started. Move.From must
-// be empty or equal the bucket's current replicas. Result.Count is the number of buckets that
+// be empty or equal the bucket's current replicas. Result.Moves is the number of buckets that
 // change. If the moves span many large partitions, the leader starts the later ones in steps.
 type Reassign struct{ Moves []Move }

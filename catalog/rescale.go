@@ -29,7 +29,7 @@ func EffectiveCount(t *Table, p *Partition) (int32, error) {
 
 // RescaleTable atomically sets the bucket count for new partitions of a table and increments the
 // table's layout epoch. Existing partitions keep their counts. If Buckets equals the current count,
-// the command has no effect. Result.Count and Result.Epoch are the new values.
+// the command has no effect. Result.BucketCount and Result.LayoutEpoch are the new values.
 type RescaleTable struct {
 	Table         string
 	TableID       Opt[TableID]

@@ -4,39 +4,64 @@ import "github.com/stavedb/stave/catalog/znode"
 
 // Result is the outcome of a command. It is immutable and identical on every node. If a registered
 // client sent the command, the result is stored until that client acknowledges it.
+//
+// Each field has one meaning, and is zero for the commands that it does not apply to.
 type Result struct {
-	// Code is Done, or the error code if the command was rejected.
-	Code Code
-	// Message describes why the command was rejected.
-	Message string `hash:"-"`
+	// Rejection describes why the command was rejected, in which case only Revision is also set. Its
+	// code is Done if the command succeeded. See [Result.Err].
+	Rejection Error
 	// Revision is the revision at which the command was executed. A retry returns the original
 	// revision.
 	Revision Revision
 	// Changed is false if the command had no effect.
 	Changed bool
-	// IDs holds the IDs that the command allocated or found, as ranges.
-	IDs []IDRange
-	// Count is a bucket count. Epoch is a layout epoch or a coordinator epoch, depending on the
-	// command.
-	Count int32
-	Epoch uint64
-	// Version is the version of the key after the command.
-	Version uint64
-	// Current, Limit and Size are details of a rejection, as in [Error].
-	Current, Limit, Size uint64
-	// More is true if the IDs field was truncated. The caller can read the remaining IDs from the
-	// state. For the meaning of More and Size after a prefix deletion, see DeleteKV.Prefix.
+	// More is true if the command left part of its work for later. The command's documentation says
+	// whether the leader continues it or the caller must repeat it.
 	More bool
+
+	// Table is the ID of the table that was created, altered, rescaled or dropped.
+	Table TableID
+	// Partitions lists the IDs of the partitions that were created, found or dropped. If Truncated is
+	// true, there were too many ranges, and the remaining IDs must be read from the table.
+	Partitions []IDRange
+	Truncated  bool
+	// BucketCount and LayoutEpoch are the layout of the table, or of the last partition in
+	// CreatePartitions.
+	BucketCount int32
+	LayoutEpoch Epoch
+
+	// Version is the new version of the last key that was put.
+	Version uint64
+	// Deleted is the number of keys that were deleted.
+	Deleted int32
+	// FirstID is the first ID that AllocateIDs allocated.
+	FirstID uint64
+
+	// Client is the ID of the client that was registered, or of the attached ZooKeeper session.
+	Client ClientID
+	// ServerIncarnation identifies the registration that RegisterServer created.
+	ServerIncarnation ServerIncarnation
 	// Buckets holds one code for each bucket of an AdjustISR, ElectLeaders, ReportLogs or
 	// CommitSnapshots command, in order.
 	Buckets []Code
-	// Reason and Row are further details of a rejection, as in Error.
-	Reason Reason
-	Row    uint64
-	// Znodes holds the results of a WriteZnodes command. They can be large, so they are not sent to
-	// a follower that forwarded the command. The follower must read them from its own state with
-	// [state.Client.Result].
-	Znodes []znode.Result `hash:"-"`
+	// Moves is the number of bucket moves that were started or canceled.
+	Moves int32
+	// LedBuckets is the number of buckets that a server still leads after a controlled shutdown.
+	LedBuckets int32
+	// LostBuckets is the number of buckets whose only complete replica UnregisterServer abandoned.
+	LostBuckets int32
+
+	// The remaining fields are only set by commands that Stave's nodes send.
+
+	// Coordinator is the coordinator epoch that a new term or a restore started.
+	Coordinator CoordinatorEpoch
+	// NextSequence is the sequence number of an attached ZooKeeper session's next command.
+	NextSequence uint64
+	// Znodes holds the results of a write to znodes. They can be large, so a follower that forwarded
+	// the command must read them from its own state. FailedOp is the 1-based position of the
+	// operation that failed, or 0.
+	Znodes   []znode.Result `hash:"-"`
+	FailedOp int32
 }
 
 // IDRange is a range of Count consecutive IDs starting at First.
@@ -44,25 +69,8 @@ type IDRange struct{ First, Count uint64 }
 
 // Err returns nil if the command succeeded, and an *Error otherwise.
 func (r *Result) Err() error {
-	if r.Code == Done {
+	if r.Rejection.Code == Done {
 		return nil
 	}
-	return &Error{
-		Code: r.Code, Message: r.Message, Current: r.Current, Limit: r.Limit, Size: r.Size, Reason: r.Reason, Row: r.Row,
-	}
-}
-
-// FirstID returns the first ID, or false if the command returned none.
-func (r *Result) FirstID() (uint64, bool) {
-	if len(r.IDs) == 0 {
-		return 0, false
-	}
-	return r.IDs[0].First, true
-}
-
-// Result converts the error to a command result. It is the inverse of [Result.Err].
-func (e *Error) Result() Result {
-	return Result{
-		Code: e.Code, Message: e.Message, Current: e.Current, Limit: e.Limit, Size: e.Size, Reason: e.Reason, Row: e.Row,
-	}
+	return new(r.Rejection)
 }

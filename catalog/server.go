@@ -76,7 +76,7 @@ const (
 	MaxServerTTL Millis = 600_000
 )
 
-// RegisterServer creates or replaces the record of a tablet server. Result.IDs holds the server's
+// RegisterServer creates or replaces the record of a tablet server. Result.ServerIncarnation holds the server's
 // new incarnation.
 //
 // If the directory ID matches the existing record, the record is replaced immediately. A different
@@ -106,7 +106,7 @@ type RegisterServer struct {
 // UnregisterServer deletes the record of a tablet server. It is rejected while the server has
 // replicas, unless the server is down and Abandon is true. Abandoning a server's replicas may leave
 // a bucket without a complete or suspect replica. Such a bucket restarts from the most recent log
-// among its other replicas, which can lose data. Result.Count is the number of such buckets.
+// among its other replicas, which can lose data. Result.LostBuckets is the number of such buckets.
 // Abandoning fails with ErrGracePeriod while the loss of another server's data is being applied.
 //
 // Result.More is true if the record remains until later failover steps have updated all of the

@@ -14,7 +14,7 @@ type NewColumn struct {
 	Comment string
 }
 
-// CreateTable creates a table. Result.IDs holds the table ID, and Result.Count its bucket count.
+// CreateTable creates a table. Result.Table holds the table ID, and Result.BucketCount its bucket count.
 type CreateTable struct {
 	// Table is "database.table".
 	Table            string

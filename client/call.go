@@ -101,7 +101,7 @@ func (a *call) run(ctx context.Context, attempt func(context.Context, *link) err
 		if stop, err := a.handleFailure(s, err); stop {
 			return err
 		}
-		if s == stepLost || s == stepRestored || catalog.AwaitsAck(err) && a.ticket.awaitTurn(ctx, a.c.pool.ctx.Done()) {
+		if s == stepLost || s == stepRestored || awaitsAck(err) && a.ticket.awaitTurn(ctx, a.c.pool.ctx.Done()) {
 			continue
 		}
 		if a.kind == kindIdempotent {

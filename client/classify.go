@@ -50,16 +50,13 @@ func classify(own context.Context, err error) step {
 	switch code {
 	case catalog.Done:
 		return stepDone
-	case catalog.ErrSessionExpired:
-		if !catalog.ClientGone(err) {
-			return stepDone // a tablet server lease or a session in the request has expired
-		}
+	case catalog.ErrClientExpired:
 		return stepLost
 	case catalog.ErrRestored, catalog.ErrAlreadyAcknowledged:
 		return stepRestored
 	// These errors are final. The cluster stores them as the write's result, so a retry with the
 	// same sequence number would return the same error.
-	case catalog.ErrTableImporting, catalog.ErrGracePeriod:
+	case catalog.ErrTableImporting, catalog.ErrGracePeriod, catalog.ErrSessionExpired:
 		return stepDone
 	case catalog.ErrUnknownServerError: // an error without a specific code
 		return stepAmbiguous
@@ -193,4 +190,10 @@ func setFields(to, from protoreflect.Message) {
 		to.Set(fd, v)
 		return true
 	})
+}
+
+// awaitsAck reports whether a write must wait until all earlier ones are acknowledged.
+func awaitsAck(err error) bool {
+	e, ok := errors.AsType[*catalog.Error](err)
+	return ok && e.Reason == catalog.ReasonUnacknowledged
 }

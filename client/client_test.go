@@ -83,7 +83,7 @@ type doer struct {
 
 func allocate(ctx context.Context, c *Client) (uint64, error) {
 	res, err := c.Do(ctx, catalog.AllocateIDs{Counter: "c", Count: 1})
-	id, _ := res.FirstID()
+	id := res.FirstID
 	return id, err
 }
 
@@ -95,7 +95,7 @@ var doers = []doer{
 		if err != nil {
 			return 0, err
 		}
-		return res.GetResult().GetIds()[0].GetFirst(), nil
+		return res.GetResult().GetFirstId(), nil
 	}},
 }
 

@@ -116,7 +116,7 @@ func TestCluster_LeadersKilled(t *testing.T) {
 						t.Errorf("allocate: %v", err)
 						return
 					}
-					id, _ := res.FirstID()
+					id := res.FirstID
 					if _, err := cl.Do(t.Context(), catalog.PutKV{
 						Key: fmt.Sprintf("job/%d/%d", caller, i), ExpectedVersion: catalog.Some[uint64](0),
 					}); err != nil {
@@ -154,7 +154,7 @@ func TestCluster_LeadersKilled(t *testing.T) {
 			}
 		}
 		res, err := cl.Do(t.Context(), catalog.AllocateIDs{Counter: "jobs", Count: 1})
-		if id, _ := res.FirstID(); err != nil || id != callers*each {
+		if id := res.FirstID; err != nil || id != callers*each {
 			t.Errorf("next allocated ID = %d, want %d (error %v)", id, callers*each, err)
 		}
 		checkSeen(t, w, rows, meta.Revision)

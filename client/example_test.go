@@ -118,5 +118,5 @@ func ExampleClient_Rescale() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	fmt.Println(res.Count, "buckets at layout epoch", res.Epoch)
+	fmt.Println(res.BucketCount, "buckets at layout epoch", res.LayoutEpoch)
 }

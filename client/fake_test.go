@@ -373,7 +373,7 @@ func (n *fakeCluster) RegisterClient(
 		}
 	}
 	res := f.apply(wire.Ref{}, catalog.RegisterClient{Name: r.GetName(), TTL: catalog.Millis(r.GetTtlMs())})
-	id, _ := res.FirstID()
+	id := uint64(res.Client)
 	return &pb.RegisterClientResponse{Header: f.header(), ClientId: id}, nil
 }
 
@@ -446,7 +446,7 @@ func (n *fakeCluster) batch(m *pb.CommandsRequest) (*pb.CommandsResponse, error)
 		if f.lose != nil && f.lose(n.fakeNode, req) {
 			return out, errLost
 		}
-		switch res.Code {
+		switch res.Rejection.Code {
 		case catalog.ErrSessionExpired, catalog.ErrAlreadyAcknowledged, catalog.ErrBusy:
 			o.Outcome = &pb.CommandOutcome_Error{Error: api.ErrorToProto(res.Err())}
 		default:

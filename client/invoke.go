@@ -185,9 +185,9 @@ func resultOf(reply proto.Message, err error) catalog.Result {
 	}
 	var rejection *catalog.Error
 	if errors.As(err, &rejection) {
-		return rejection.Result()
+		return catalog.Result{Rejection: *rejection}
 	}
-	return catalog.Result{Code: api.CodeOf(err)}
+	return catalog.Result{Rejection: catalog.Error{Code: api.CodeOf(err)}}
 }
 
 // unaryOf returns the unary method that accepts req, and an empty message of that method's response

@@ -158,7 +158,7 @@ func TestLakeSnapshot_Parts(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			id, _ := r.FirstID()
+			id := r.Partitions[0].First
 			o := catalog.LakeOffsets{Partition: catalog.Some(catalog.PartitionID(id))}
 			for b := range catalog.BucketID(4096) {
 				o.Buckets = append(o.Buckets, catalog.BucketOffset{Bucket: b, Offset: 1 << 30})

@@ -46,7 +46,7 @@ func (s OutcomeState) String() string {
 //
 // Outcome blocks until the outcome is known or ctx is done. Determining the outcome requires a
 // leader. Until the outcome is known, the write may still take effect, even after later writes. An
-// executed write may have been rejected, so check Result.Code.
+// executed write may have been rejected, so check Result.Err.
 func (c *Client) Outcome(ctx context.Context, id catalog.ClientID, seq uint64) (catalog.Result, OutcomeState) {
 	o := c.results.get(writeID{id, seq})
 	if o == nil {

@@ -45,7 +45,7 @@ func TestOutcome_Never(t *testing.T) {
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		late := f.apply(wire.Ref{Client: call.Client, Sequence: call.Sequence}, catalog.PutKV{Key: "k"})
-		if _, there := f.state.KeyValue("k"); there || late.Code == catalog.Done {
+		if _, there := f.state.KeyValue("k"); there || late.Rejection.Code == catalog.Done {
 			t.Errorf("the canceled write was executed later: %+v", late)
 		}
 	})
@@ -100,7 +100,7 @@ func TestOutcome_AfterTimeout(t *testing.T) {
 					t.Errorf("unexpected client state: %s", s)
 				}
 				res, s := c.Outcome(t.Context(), call.Client, call.Sequence)
-				if id, _ := res.FirstID(); s != OutcomeKnown || id != 0 || res.Code != catalog.Done {
+				if id := res.FirstID; s != OutcomeKnown || id != 0 || res.Rejection.Code != catalog.Done {
 					t.Errorf("Outcome() = %s with result %+v, want known and successful", s, res)
 				}
 				if s := c.State(); s.Open != 0 || s.Watermark != 1 || f.counter("c") != 1 {

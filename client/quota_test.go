@@ -26,10 +26,10 @@ func TestClient_WritesInOrderAboveResultBudget(t *testing.T) {
 			}
 			list := make([]raftnode.Submission, catalog.ClientWindow)
 			for i := range list {
-				list[i].Envelope = state.Envelope{Client: catalog.ClientID(res.IDs[0].First), Sequence: uint64(i + 1)}
+				list[i].Envelope = state.Envelope{Client: res.Client, Sequence: uint64(i + 1)}
 				list[i].Command = catalog.CancelWrite{}
 			}
-			full = catalog.AwaitsAck(n.SubmitAll(t.Context(), list)[len(list)-1].Err)
+			full = n.SubmitAll(t.Context(), list)[len(list)-1].Result.Rejection.Reason == catalog.ReasonUnacknowledged
 		}
 		var writers sync.WaitGroup
 		for range 256 {

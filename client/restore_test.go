@@ -59,8 +59,8 @@ func registerTablet(t *testing.T, c *client.Client) catalog.Lease {
 		if err != nil {
 			t.Fatal(err)
 		}
-		incarnation, _ := r.FirstID()
-		return catalog.Lease{ID: 1, Incarnation: catalog.ServerIncarnation(incarnation)}
+		incarnation := r.ServerIncarnation
+		return catalog.Lease{ID: 1, Incarnation: incarnation}
 	}
 }
 

@@ -414,7 +414,7 @@ func TestRescale_SameCountIsNoOp(t *testing.T) {
 				{Table: orders, Buckets: n, Propagate: func(context.Context, *catalog.Table) error { return nil }},
 			} {
 				res, err := c.Rescale(t.Context(), r)
-				if err != nil || res.Changed || res.Count != n || res.Epoch != uint64(epoch) {
+				if err != nil || res.Changed || res.BucketCount != n || res.LayoutEpoch != catalog.Epoch(epoch) {
 					t.Errorf("rescale to the current count %d = %+v, %v; want no change", n, res, err)
 				}
 				f.wantLayout(orders, n, catalog.Epoch(epoch))

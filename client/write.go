@@ -163,6 +163,5 @@ func (c *Client) Delete(ctx context.Context, key string) error {
 // counter never returns an ID twice.
 func (c *Client) AllocateIDs(ctx context.Context, counter string, n uint64) (first uint64, err error) {
 	res, err := c.Do(ctx, catalog.AllocateIDs{Counter: counter, Count: n})
-	first, _ = res.FirstID()
-	return first, err
+	return res.FirstID, err
 }

@@ -102,7 +102,7 @@ func BenchmarkApply(b *testing.B) {
 		from := cpuTime(b)
 		for _, logs := range batches {
 			out := fd.f.ApplyBatch(logs)
-			if res := results(out[0]); res[0].Code != catalog.Done {
+			if res := results(out[0]); res[0].Rejection.Code != catalog.Done {
 				b.Fatal(res[0].Err())
 			}
 		}

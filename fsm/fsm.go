@@ -294,7 +294,7 @@ func (r *batchRun) apply(s *Submission, res *catalog.Result) {
 	if *res, event = r.tx.Apply(rev, s.Envelope, s.Command); event != nil {
 		r.events = append(r.events, event)
 	}
-	if r.kind == catalog.KindChecksum && res.Code == catalog.Done && res.Revision == rev {
+	if r.kind == catalog.KindChecksum && res.Rejection.Code == catalog.Done && res.Revision == rev {
 		r.markers = append(r.markers, marker{rev, r.tx.View().Hash()})
 	}
 }

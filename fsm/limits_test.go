@@ -322,7 +322,7 @@ func TestApply_InflatedCommandsStayWithinLimits(t *testing.T) {
 						var after *state.State
 						var res catalog.Result
 						bytes, limit := allocated(func() { after, res = apply(before, cmd) }), int64(maxApplyBytes)
-						if scaled(name) && res.Code != catalog.Done && res.Code != catalog.ErrNoSpace {
+						if scaled(name) && res.Rejection.Code != catalog.Done && res.Rejection.Code != catalog.ErrNoSpace {
 							limit /= scale
 						}
 						if worst = max(worst, bytes); bytes > limit {
@@ -369,7 +369,7 @@ func TestApply_RejectsBatchCheaplyAtQuota(t *testing.T) {
 			var after *state.State
 			var last catalog.Result
 			bytes := allocated(func() { after, last = apply(before, batch...) })
-			if last.Code != catalog.ErrNoSpace || after.Usage().Data > before.Quota() {
+			if last.Rejection.Code != catalog.ErrNoSpace || after.Usage().Data > before.Quota() {
 				t.Errorf("%s with room for %d bytes: usage %d of %d, last result %v", name, room, after.Usage().Data,
 					before.Quota(), last.Err())
 			}

@@ -78,7 +78,7 @@ func TestRaft_SnapshotRestart(t *testing.T) {
 				t.Fatal(err)
 			}
 			res := results(future.Response())
-			if id, ok := res[0].FirstID(); !ok || id != uint64(i) {
+			if id := res[0].FirstID; res[0].Err() != nil || id != uint64(i) {
 				t.Fatalf("command #%d returned ID %d, want sequential IDs", i, id)
 			}
 		}

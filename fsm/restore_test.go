@@ -125,7 +125,7 @@ func TestRestoreCommands_ServerIncarnations(t *testing.T) {
 	register := func() {
 		t.Helper()
 		res := fd.do(catalog.RegisterServer{ID: 1, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000})
-		id, _ := res.FirstID()
+		id := uint64(res.ServerIncarnation)
 		if used[id] {
 			t.Errorf("the server got incarnation %d, which was used before the restore", id)
 		}
@@ -248,7 +248,7 @@ func TestRestoreCommands_Rejections(t *testing.T) {
 				last = results(fd.f.Apply(fd.log(state.Envelope{}, c)))[0]
 			}
 			_, there := fd.f.State().KeyValue("before")
-			if last.Code != tt.want || !there || fd.f.State().Incarnation().Number != 7 {
+			if last.Rejection.Code != tt.want || !there || fd.f.State().Incarnation().Number != 7 {
 				t.Errorf("CommitRestore returned %v, want %v; old rows exist = %v, want true", last.Err(), tt.want, there)
 			}
 		})

@@ -181,7 +181,7 @@ func TestNode_AutoPartition_StaleCommands(t *testing.T) {
 		if _, live := createdPartitions(st, table); len(live) != 0 {
 			t.Errorf("the new table has partitions %v, want none", live)
 		}
-		id, _ := again.FirstID()
+		id := again.Partitions[0].First
 		if _, ok := st.PartitionByID(catalog.PartitionID(id)); !ok {
 			t.Error("the new partition was dropped instead of the old one")
 		}
@@ -229,8 +229,8 @@ func TestNode_AutoPartition_Validation(t *testing.T) {
 		}
 		c.propose(c.followers()[0], create(hour(100*time.Hour)))
 		reg := c.propose(c.leader(), catalog.RegisterClient{Name: "test"})
-		id, _ := reg.FirstID()
-		env := state.Envelope{Client: catalog.ClientID(id), Sequence: 1}
+		id := reg.Client
+		env := state.Envelope{Client: id, Sequence: 1}
 		now := create(hour(0))
 		first, err := c.leader().Submit(c.timeout(5*time.Second), env, now)
 		if err != nil {
@@ -238,8 +238,8 @@ func TestNode_AutoPartition_Validation(t *testing.T) {
 		}
 		time.Sleep(2 * time.Minute) // two hours of wall-clock time
 		again, err := c.followers()[0].Submit(c.timeout(5*time.Second), env, now)
-		if err != nil || !cmp.Equal(first.IDs, again.IDs) {
-			t.Errorf("retry with the same sequence number = %+v, %v; want IDs %v", again, err, first.IDs)
+		if err != nil || !cmp.Equal(first.Partitions, again.Partitions) {
+			t.Errorf("retry with the same sequence number = %+v, %v; want IDs %v", again, err, first.Partitions)
 		}
 		env.Sequence = 2
 		if _, err := c.leader().Submit(c.timeout(5*time.Second), env, now); !isCode(err, catalog.ErrPartitionSpecInvalid) {

@@ -168,7 +168,7 @@ func (n *Node) attemptUnsequenced(
 		for i, res := range r.results {
 			switch {
 			case !r.known || !isUnknown(out[i]):
-			case res.Revision != 0 && res.Code != catalog.ErrFenced: // see Node.encode
+			case res.Revision != 0 && res.Rejection.Code != catalog.ErrFenced: // see Node.encode
 				out[i] = Outcome{res, res.Err()}
 			default:
 				out[i].Err = n.notLeader()

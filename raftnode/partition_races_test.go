@@ -156,7 +156,7 @@ func race(c *cluster, random *rand.Rand, outcomes map[string]int) map[catalog.Pa
 			mu.Lock()
 			defer mu.Unlock()
 			if create, ok := cmd.(catalog.CreatePartitions); ok && err == nil && create.TableID.Set {
-				id, _ := res.FirstID()
+				id := res.Partitions[0].First
 				wanted[catalog.PartitionID(id)] = create.TableID.V
 			}
 			outcomes[fmt.Sprintf("%s %s", cmd.Kind(), outcomeOf(err))]++

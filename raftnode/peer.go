@@ -64,7 +64,7 @@ func (n *Node) serveForward(ctx context.Context, from consensus.Member, req []by
 	results := make([]catalog.Result, len(outcomes))
 	for i, o := range outcomes {
 		results[i] = o.Result
-		if o.Err != nil && o.Result.Code == catalog.Done {
+		if o.Err != nil && o.Result.Rejection.Code == catalog.Done {
 			results[i] = resultOf(o.Err)
 		}
 		results[i].Znodes = nil // the follower reads znode results from its own state
@@ -83,7 +83,7 @@ func encodeResults(results []catalog.Result) ([]byte, error) {
 		}
 		whole /= 2
 		for i := whole; i < len(results); i++ {
-			results[i] = catalog.Result{Code: catalog.ErrOutcomeUnknown, Message: "the results are too large for one message"}
+			results[i] = catalog.Result{Rejection: catalog.Error{Code: catalog.ErrOutcomeUnknown, Message: "the results are too large for one message"}}
 		}
 	}
 }
@@ -110,7 +110,7 @@ func (n *Node) executeForwarded(ctx context.Context, m forwardMessage) []Outcome
 	out := n.submitTagged(ctx, l, list, m.Request, forwardedBytes)
 	for i, o := range out {
 		// Check whether the command was rejected because of the fence that this leader attached.
-		if m.Request != 0 && !list[i].Envelope.Fence.Set && o.Result.Code == catalog.ErrFenced &&
+		if m.Request != 0 && !list[i].Envelope.Fence.Set && o.Result.Rejection.Code == catalog.ErrFenced &&
 			n.currentFence() != l.fence {
 			out[i] = Outcome{Err: n.notLeader()}
 		}
@@ -122,9 +122,9 @@ func (n *Node) executeForwarded(ctx context.Context, m forwardMessage) []Outcome
 func resultOf(err error) catalog.Result {
 	var e *catalog.Error
 	if !errors.Is(err, ErrOutcomeUnknown) && errors.As(err, &e) {
-		return e.Result()
+		return catalog.Result{Rejection: *e}
 	}
-	return catalog.Result{Code: codeOf(err), Message: err.Error()}
+	return catalog.Result{Rejection: catalog.Error{Code: codeOf(err), Message: err.Error()}}
 }
 
 // codeOf returns the code of err, or ErrUnavailable if it has none.
@@ -214,11 +214,11 @@ func (n *Node) sendForward(ctx context.Context, leader consensus.RemoteLeader, m
 	}
 	out := make([]Outcome, count)
 	for i, res := range results {
-		switch res.Code {
+		switch res.Rejection.Code {
 		case catalog.ErrNotLeader:
 			out[i].Err = n.notLeader()
 		case catalog.ErrOutcomeUnknown:
-			out[i].Err = outcomeUnknown("forwarded command", errors.New(res.Message))
+			out[i].Err = outcomeUnknown("forwarded command", errors.New(res.Rejection.Message))
 		default:
 			out[i] = Outcome{res, res.Err()}
 		}

@@ -16,7 +16,7 @@ func TestEncodeResults_TooLarge(t *testing.T) {
 	results := make([]catalog.Result, maxForwarded)
 	for i := range results {
 		for j := range uint64(40) {
-			results[i].IDs = append(results[i].IDs, catalog.IDRange{First: 1<<40 + 9*j, Count: 1 << 33})
+			results[i].Partitions = append(results[i].Partitions, catalog.IDRange{First: 1<<40 + 9*j, Count: 1 << 33})
 		}
 	}
 	data, err := encodeResults(results)
@@ -28,7 +28,7 @@ func TestEncodeResults_TooLarge(t *testing.T) {
 		t.Fatalf("decoded %d results with error %v, want maxForwarded results", len(got), err)
 	}
 	returned := 0
-	for returned < len(got) && got[returned].Code == catalog.Done && len(got[returned].IDs) == 40 {
+	for returned < len(got) && got[returned].Rejection.Code == catalog.Done && len(got[returned].Partitions) == 40 {
 		returned++
 	}
 	if returned < maxForwarded/4 || returned == maxForwarded {

@@ -39,8 +39,8 @@ func TestNode_RetriesOfOneRescale(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		id, _ := res.FirstID()
-		env := state.Envelope{Client: catalog.ClientID(id), Sequence: 1}
+		id := res.Client
+		env := state.Envelope{Client: id, Sequence: 1}
 		var first catalog.Result
 		for i := range 10 {
 			if i == 5 {
@@ -105,7 +105,7 @@ func TestNode_LostResponses(t *testing.T) {
 		faults.Wait()
 		c.converge()
 		res := c.propose(c.leader(), catalog.AllocateIDs{Counter: "c", Count: 1})
-		if id, _ := res.FirstID(); id != 3*each && id != 3*each+1 {
+		if id := res.FirstID; id != 3*each && id != 3*each+1 {
 			t.Errorf("unexpected next ID %d after %d allocations", id, 3*each)
 		}
 	})

@@ -128,9 +128,9 @@ func TestNode_RejectionIsFinal(t *testing.T) {
 		c := newCluster(t, 1, func(cfg *Config) { cfg.QuotaBytes = 1 << 40 })
 		l := c.leader()
 		reg := c.propose(l, catalog.RegisterClient{Name: "c"})
-		id, _ := reg.FirstID()
+		id := reg.Client
 		put := func() error {
-			_, err := l.Submit(c.timeout(20*time.Second), state.Envelope{Client: catalog.ClientID(id), Sequence: 1},
+			_, err := l.Submit(c.timeout(20*time.Second), state.Envelope{Client: id, Sequence: 1},
 				catalog.PutKV{Key: "k"})
 			return err
 		}

@@ -190,7 +190,7 @@ func (n *Node) commitRestore(l *leadership, commit state.CommitRestore) (catalog
 		}
 		return catalog.Incarnation{}, err
 	}
-	n.restored(l, state.Fence{Incarnation: inc.Number, Coordinator: catalog.CoordinatorEpoch(res.Epoch)})
+	n.restored(l, state.Fence{Incarnation: inc.Number, Coordinator: res.Coordinator})
 	n.log.Info("state restored from a snapshot", "incarnation", inc)
 	return inc, nil
 }

@@ -85,7 +85,7 @@ func (n *Node) Propose(ctx context.Context, cmd catalog.Command) (catalog.Result
 // clientGone reports whether err means that the registration can no longer be used.
 func clientGone(err error) bool {
 	return !errors.Is(err, ErrOutcomeUnknown) &&
-		(catalog.ClientGone(err) || errors.Is(err, catalog.ErrAlreadyAcknowledged))
+		(errors.Is(err, catalog.ErrClientExpired) || errors.Is(err, catalog.ErrAlreadyAcknowledged))
 }
 
 // isFinal reports whether err is a definitive result, which a retry with the same sequence number
@@ -100,7 +100,7 @@ func isFinal(err error) bool {
 		catalog.ErrAlreadyAcknowledged:
 		return false
 	}
-	return !catalog.ClientGone(err)
+	return !errors.Is(err, catalog.ErrClientExpired)
 }
 
 // submitWithRetry submits a command until it gets a definitive result or ctx is done. The boolean
@@ -164,8 +164,8 @@ func (s *clientSession) register(ctx context.Context) error {
 	for {
 		res, err := s.n.Submit(ctx, state.Envelope{}, catalog.RegisterClient{Name: "node " + s.n.cfg.ID})
 		if err == nil {
-			id, _ := res.FirstID()
-			s.current.CompareAndSwap(nil, &registration{id: catalog.ClientID(id)})
+			id := res.Client
+			s.current.CompareAndSwap(nil, &registration{id: id})
 			return nil
 		}
 		if isFinal(err) || errors.Is(err, ErrClosed) {

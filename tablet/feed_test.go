@@ -41,8 +41,8 @@ func TestFeed_DecodesSteps(t *testing.T) {
 		leases := make([]catalog.Lease, 2)
 		for id := range catalog.ServerID(2) {
 			res := do(catalog.RegisterServer{ID: id, DirectoryID: fmt.Sprint("d", id), Listeners: []string{"h:1"}, TTL: 600_000})
-			incarnation, _ := res.FirstID()
-			leases[id] = catalog.Lease{ID: id, Incarnation: catalog.ServerIncarnation(incarnation)}
+			incarnation := res.ServerIncarnation
+			leases[id] = catalog.Lease{ID: id, Incarnation: incarnation}
 		}
 		do(catalog.CreateDatabase{Name: "shop"})
 		do(catalog.CreateTable{

@@ -158,13 +158,13 @@ func (s *Server) register(ctx context.Context, lastErr *error) (catalog.Lease, r
 	if err != nil {
 		return catalog.Lease{}, renewal{}, fmt.Errorf("register: %w", err)
 	}
-	incarnation, ok := r.FirstID()
-	if !ok {
+	incarnation := r.ServerIncarnation
+	if incarnation == 0 {
 		return catalog.Lease{}, renewal{}, &catalog.Error{
 			Code: catalog.ErrUnknownServerError, Message: "the registration returned no incarnation",
 		}
 	}
-	return catalog.Lease{ID: s.cfg.ID, Incarnation: catalog.ServerIncarnation(incarnation)}, renewal{sent, r.Revision}, nil
+	return catalog.Lease{ID: s.cfg.ID, Incarnation: incarnation}, renewal{sent, r.Revision}, nil
 }
 
 // confirmDirectory renews a new lease once, which shows the cluster that the directory has stored

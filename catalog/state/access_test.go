@@ -193,9 +193,9 @@ func TestOwner(t *testing.T) {
 	h := newHistory(t)
 	h.env.Actor = "ann"
 	h.must(catalog.RegisterServer{ID: 1, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000})
-	id, _ := func() (uint64, bool) { r := h.must(catalog.RegisterClient{}); return r.FirstID() }()
+	id := h.must(catalog.RegisterClient{}).Client
 	s, _ := h.last.Server(1)
-	c, _ := h.last.Client(catalog.ClientID(id))
+	c, _ := h.last.Client(id)
 	if s.Owner != "ann" || c.Owner != "ann" {
 		t.Errorf("server owner = %q, client owner = %q, want ann for both", s.Owner, c.Owner)
 	}
@@ -236,7 +236,7 @@ func FuzzAccess(f *testing.F) {
 				t.Fatalf("after %+v: Check() = %v, event = %v, authorization enabled = %v; want a valid state and no event", cmd,
 					err, ev, tx.View().AuthorizationEnabled())
 			}
-			if g, ok := cmd.(catalog.Grant); ok && res.Code == catalog.Done {
+			if g, ok := cmd.(catalog.Grant); ok && res.Rejection.Code == catalog.Done {
 				if p, _ := tx.View().Principal(who); !p.Allows(g.Permission.Role, g.Permission.Database) {
 					t.Fatalf("permission %s was granted to %q, but Allows returned false", g.Permission, who)
 				}

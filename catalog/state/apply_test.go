@@ -33,8 +33,8 @@ func TestApply_RescaleThenCreate(t *testing.T) {
 	do(catalog.CreatePartitions{Table: "shop.orders", Specs: spec("p1")})
 	do(catalog.RescaleTable{Table: "shop.orders", Buckets: 4})
 	do(catalog.CreatePartitions{Table: "shop.orders", Specs: spec("p2")})
-	if r := do(catalog.RescaleTable{Table: "shop.orders", Buckets: 3}); r.Epoch != 2 {
-		t.Errorf("epoch after two rescales = %d, want 2", r.Epoch)
+	if r := do(catalog.RescaleTable{Table: "shop.orders", Buckets: 3}); r.LayoutEpoch != 2 {
+		t.Errorf("epoch after two rescales = %d, want 2", r.LayoutEpoch)
 	}
 	do(catalog.CreatePartitions{Table: "shop.orders", Specs: spec("p3")})
 	s := tx.Publish()

@@ -14,7 +14,7 @@ func BenchmarkApplyCreatePartitions(b *testing.B) {
 	rev := catalog.Revision(0)
 	do := func(c catalog.Command) {
 		rev++
-		if r, _ := s.Apply(rev, Envelope{}, c); r.Code != catalog.Done {
+		if r, _ := s.Apply(rev, Envelope{}, c); r.Rejection.Code != catalog.Done {
 			b.Fatal(r.Err())
 		}
 	}
@@ -39,7 +39,7 @@ func BenchmarkApplyCreatePartitions(b *testing.B) {
 	for i := range cmds {
 		rev++
 		r, _ := s.Apply(rev, Envelope{Client: 1, Sequence: uint64(i + 1), Ack: uint64(max(0, i-64))}, cmds[i])
-		if r.Code != catalog.Done {
+		if r.Rejection.Code != catalog.Done {
 			b.Fatal(r.Err())
 		}
 		if i%64 == 63 {
@@ -60,7 +60,7 @@ func BenchmarkRescale(b *testing.B) {
 			for i := range b.N {
 				batch := s.Begin()
 				r, _ := batch.Apply(s.Revision()+1, Envelope{}, catalog.RescaleTable{Table: "shop.orders", Buckets: int32(5 + i%2)})
-				if r.Epoch != 1 {
+				if r.LayoutEpoch != 1 {
 					b.Fatal(r.Err())
 				}
 			}
@@ -105,7 +105,7 @@ func BenchmarkHash(b *testing.B) {
 		UpdateTime: 1_700_000_000_000,
 	}
 	client := &Client{ID: 1 << 10, Name: "loader", Watermark: 1 << 20, ActiveTime: 1 << 30, ActiveRevision: 1 << 21}
-	result := &catalog.Result{Code: catalog.Done, Revision: 1 << 21}
+	result := &catalog.Result{Revision: 1 << 21}
 	var sum uint64
 	for b.Loop() {
 		kv.Revision++

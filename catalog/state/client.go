@@ -87,7 +87,7 @@ func (tx *Txn) admit(env Envelope) (client *Client, known *catalog.Result, err *
 	}
 	c, ok := tx.ownClient(env.Client)
 	if !ok {
-		return nil, nil, reject(catalog.ErrSessionExpired, "client %d is not registered or has expired", env.Client)
+		return nil, nil, reject(catalog.ErrClientExpired, "client %d is not registered or has expired", env.Client)
 	}
 	if c.ZooKeeper() && env.Actor != ZooKeeperActor {
 		return nil, nil, reject(
@@ -193,7 +193,7 @@ func (tx *Txn) registerClient(c catalog.RegisterClient) (catalog.Result, *catalo
 		tx.evictClients(MaxClients / 100)
 	}
 	id := tx.addClient(&Client{Name: c.Name, TTL: c.TTL, Owner: tx.actor, Account: tx.account})
-	return catalog.Result{Changed: true, IDs: []catalog.IDRange{{First: uint64(id), Count: 1}}}, nil
+	return catalog.Result{Changed: true, Client: id}, nil
 }
 
 func checkClient(name string, ttl catalog.Millis) *catalog.Error {

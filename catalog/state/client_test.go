@@ -1,6 +1,7 @@
 package state
 
 import (
+	"errors"
 	"strings"
 	"testing"
 
@@ -93,8 +94,8 @@ func TestClient_Acknowledged(t *testing.T) {
 	}
 	for _, seq := range []uint64{1, 4} {
 		res := h.as(id, seq, 0).mustReject(catalog.ErrAlreadyAcknowledged, put)
-		if res.Current != 4 {
-			t.Errorf("watermark = %d, want 4", res.Current)
+		if res.Rejection.Current != 4 {
+			t.Errorf("watermark = %d, want 4", res.Rejection.Current)
 		}
 	}
 	// A command whose watermark covers its own sequence number is not executed either.
@@ -115,9 +116,9 @@ func TestClient_Window(t *testing.T) {
 	id := h.client()
 	put := catalog.PutKV{Key: "k"}
 	res := h.as(id, catalog.ClientWindow+1, 0).mustReject(catalog.ErrBusy, put)
-	if res.Limit != catalog.ClientWindow || res.Size != catalog.ClientWindow+1 {
+	if res.Rejection.Limit != catalog.ClientWindow || res.Rejection.Size != catalog.ClientWindow+1 {
 		t.Errorf("rejection has Limit = %d and Size = %d, want the exceeded limit and that limit + 1",
-			res.Limit, res.Size)
+			res.Rejection.Limit, res.Rejection.Size)
 	}
 	h.as(id, catalog.ClientWindow, 0).must(put)
 	h.as(id, catalog.ClientWindow+1, 0).mustReject(catalog.ErrBusy, put)
@@ -222,20 +223,20 @@ func TestClient_EvictionAtLimit(t *testing.T) {
 		return r
 	}
 	for range MaxClients {
-		if r := apply(Envelope{}, catalog.RegisterClient{}); r.Code != catalog.Done {
+		if r := apply(Envelope{}, catalog.RegisterClient{}); r.Rejection.Code != catalog.Done {
 			t.Fatal(r.Err())
 		}
 	}
 	apply(Envelope{Client: 1, Sequence: 1}, catalog.PutKV{Key: "k"})
 	r := apply(Envelope{}, catalog.RegisterClient{})
-	if id, ok := r.FirstID(); !ok || id != MaxClients+1 {
+	if r.Client != MaxClients+1 {
 		t.Fatalf("registration beyond the limit returned %+v, want the next client ID", r)
 	}
 	if n := tx.View().Counts().Clients; n <= MaxClients-MaxClients/100 || n > MaxClients {
 		t.Errorf("unexpected number of clients: %d", n)
 	}
 	for client, want := range map[catalog.ClientID]catalog.Code{1: catalog.Done, 2: catalog.ErrSessionExpired, MaxClients: catalog.Done, MaxClients + 1: catalog.Done} {
-		if r := apply(Envelope{Client: client, Sequence: 2}, catalog.PutKV{Key: "k"}); r.Code != want {
+		if r := apply(Envelope{Client: client, Sequence: 2}, catalog.PutKV{Key: "k"}); r.Rejection.Code != want {
 			t.Errorf("write by client %d returned %v, want %v", client, r.Err(), want)
 		}
 	}
@@ -261,7 +262,7 @@ func TestClient_EvictionPerOwner(t *testing.T) {
 		apply(Envelope{Actor: "eve"}, catalog.RegisterClient{})
 	}
 	for client, want := range map[catalog.ClientID]catalog.Code{1: catalog.Done, 2: catalog.ErrSessionExpired} {
-		if r := apply(Envelope{Client: client, Sequence: 1}, catalog.PutKV{Key: "k"}); r.Code != want {
+		if r := apply(Envelope{Client: client, Sequence: 1}, catalog.PutKV{Key: "k"}); r.Rejection.Code != want {
 			t.Errorf("write by client %d returned %v, want %v", client, r.Err(), want)
 		}
 	}
@@ -271,7 +272,7 @@ func TestClient_EvictionPerOwner(t *testing.T) {
 func TestClient_EvictsItself(t *testing.T) {
 	tx := New().Begin()
 	apply := func(env Envelope) {
-		if r, _ := tx.Apply(tx.View().Revision()+1, env, catalog.RegisterClient{}); r.Code != catalog.Done {
+		if r, _ := tx.Apply(tx.View().Revision()+1, env, catalog.RegisterClient{}); r.Rejection.Code != catalog.Done {
 			t.Fatal(r.Err())
 		}
 	}
@@ -319,13 +320,13 @@ func TestResult_SizeLimit(t *testing.T) {
 		specs = append(specs, dt(utoa(uint64(100+i)))...)
 	}
 	res := h.must(catalog.CreatePartitions{Table: "shop.orders", Specs: specs, IfNotExists: true})
-	if len(res.IDs) != maxRanges || !res.More {
-		t.Errorf("result has %d ID ranges and More = %v, want maxRanges and true", len(res.IDs), res.More)
+	if len(res.Partitions) != maxRanges || !res.Truncated {
+		t.Errorf("result has %d ID ranges and Truncated = %v, want maxRanges and true", len(res.Partitions), res.Truncated)
 	}
 	res = h.mustReject(catalog.ErrInvalidDatabase, catalog.CreateDatabase{Name: strings.Repeat("é", 5000)})
-	if len(res.Message) > maxMessage || !strings.HasSuffix(res.Message, "...") ||
-		strings.ContainsRune(res.Message, '\uFFFD') {
-		t.Errorf("message has %d bytes, want it truncated at a character boundary: %q", len(res.Message), res.Message)
+	if len(res.Rejection.Message) > maxMessage || !strings.HasSuffix(res.Rejection.Message, "...") ||
+		strings.ContainsRune(res.Rejection.Message, '\uFFFD') {
+		t.Errorf("message has %d bytes, want it truncated at a character boundary: %q", len(res.Rejection.Message), res.Rejection.Message)
 	}
 }
 
@@ -338,8 +339,8 @@ func TestFence(t *testing.T) {
 	for _, f := range []Fence{{100, 0}, {100, 2}, {99, 1}, {101, 1}} {
 		h.env.Fence = catalog.Some(f)
 		res := h.mustReject(catalog.ErrFenced, catalog.PutKV{Key: "k"}, "incarnation "+utoa(f.Incarnation))
-		if res.Current != 1 {
-			t.Errorf("current epoch in the rejection = %d, want 1", res.Current)
+		if res.Rejection.Current != 1 {
+			t.Errorf("current epoch in the rejection = %d, want 1", res.Rejection.Current)
 		}
 	}
 	h.env.Fence = catalog.Some(Fence{100, 1})
@@ -355,12 +356,12 @@ func TestNewTerm_Idempotent(t *testing.T) {
 	}
 	for i, term := range []uint64{2, 3, 9, 10} {
 		res := h.must(NewTerm{Term: term, Leader: "n" + utoa(term)})
-		if res.Epoch != uint64(i) || !res.Changed {
+		if res.Coordinator != catalog.CoordinatorEpoch(i) || !res.Changed {
 			t.Errorf("NewTerm(%d) = %+v, want epoch %d", term, res, i)
 		}
 		for _, again := range []uint64{term, term - 1, 0} {
-			if res := h.unchanged(NewTerm{Term: again, Leader: "x"}); res.Epoch != uint64(i) {
-				t.Errorf("repeated NewTerm(%d) returned epoch %d, want %d", again, res.Epoch, i)
+			if res := h.unchanged(NewTerm{Term: again, Leader: "x"}); res.Coordinator != catalog.CoordinatorEpoch(i) {
+				t.Errorf("repeated NewTerm(%d) returned epoch %d, want %d", again, res.Coordinator, i)
 			}
 		}
 	}
@@ -381,7 +382,7 @@ func TestClientGone(t *testing.T) {
 	for _, cmd := range []catalog.Command{ack(0, h.incarnation(0)), ack(7, 1), ack(7, 0), catalog.ElectLeaders{
 		Reason: catalog.ElectControlledShutdown, Server: catalog.Some(catalog.ServerID(0)),
 	}} {
-		if res := h.mustReject(catalog.ErrSessionExpired, cmd); catalog.ClientGone(res.Err()) {
+		if res := h.mustReject(catalog.ErrSessionExpired, cmd); errors.Is(res.Err(), catalog.ErrClientExpired) {
 			t.Errorf("%s %+v wrongly reported an expired client: %+v", cmd.Kind(), cmd, res)
 		}
 	}
@@ -392,8 +393,8 @@ func TestClientGone(t *testing.T) {
 	).mustReject(
 		catalog.ErrSessionExpired,
 		catalog.PutKV{Key: "k"},
-	); !catalog.ClientGone(res.Err()) ||
-		catalog.ClientGone(nil) {
+	); !errors.Is(res.Err(), catalog.ErrClientExpired) ||
+		errors.Is(nil, catalog.ErrClientExpired) {
 		t.Errorf("result does not report the expired client: %+v", res)
 	}
 }

@@ -3,7 +3,7 @@ package state
 import "github.com/stavedb/stave/catalog"
 
 // NewTerm starts a leader's term. The leader serves no requests until this command is applied.
-// Repeating the command in the same term has no effect. Result.Epoch is the coordinator epoch.
+// Repeating the command in the same term has no effect. Result.Coordinator is the coordinator epoch.
 type NewTerm struct {
 	Term   uint64
 	Leader string
@@ -12,7 +12,7 @@ type NewTerm struct {
 func (tx *Txn) newTerm(c NewTerm) (catalog.Result, *catalog.Error) {
 	cl := &tx.s.cluster
 	if c.Term <= cl.Term {
-		return catalog.Result{Epoch: uint64(max(cl.Coordinator, 0))}, nil
+		return catalog.Result{Coordinator: max(cl.Coordinator, 0)}, nil
 	}
 	if err := checkString("leader", c.Leader, maxNameBytes); err != nil {
 		return catalog.Result{}, err
@@ -22,7 +22,7 @@ func (tx *Txn) newTerm(c NewTerm) (catalog.Result, *catalog.Error) {
 	cl.Coordinator++
 	tx.s.restore = nil // a leader change aborts any restore in progress
 	tx.change(before, tx.clusterRow())
-	return catalog.Result{Changed: true, Epoch: uint64(cl.Coordinator)}, nil
+	return catalog.Result{Changed: true, Coordinator: cl.Coordinator}, nil
 }
 
 // ActivateIncarnation starts a new incarnation. The cluster's first ActivateIncarnation also sets

@@ -25,7 +25,7 @@ func TestCommandVersions_Coexist(t *testing.T) {
 		return data
 	}
 	apply := func(f *fsm.FSM, entry []byte) catalog.Code {
-		return f.Apply(&raft.Log{Index: f.Index() + 1, Data: entry}).(*fsm.Response).Results[0].Code
+		return f.Apply(&raft.Log{Index: f.Index() + 1, Data: entry}).(*fsm.Response).Results[0].Rejection.Code
 	}
 	replay := func(level catalog.FeatureLevel, log [][]byte) *fsm.FSM {
 		f := fsm.New(fsm.Config{MaxLevel: level, OnStop: func(e *fsm.StopError) { t.Fatal(e) }})

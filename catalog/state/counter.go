@@ -35,7 +35,7 @@ func (tx *Txn) allocateIDs(c catalog.AllocateIDs) (catalog.Result, *catalog.Erro
 		return catalog.Result{}, rejectLimit(catalog.ErrTooLarge, math.MaxInt64, n.Next,
 			"counter %s is at %d and cannot allocate %d more IDs", c.Counter, n.Next, c.Count)
 	}
-	r := catalog.Result{Changed: true, IDs: []catalog.IDRange{{First: n.Next, Count: c.Count}}}
+	r := catalog.Result{Changed: true, FirstID: n.Next}
 	n.Next += c.Count
 	tx.putCounter(old, n)
 	return r, nil

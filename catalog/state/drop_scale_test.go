@@ -16,7 +16,7 @@ func wideTable(t testing.TB) *State {
 	rev := catalog.Revision(0)
 	do := func(c catalog.Command) {
 		rev++
-		if r, _ := tx.Apply(rev, Envelope{Wall: 1}, c); r.Code != catalog.Done {
+		if r, _ := tx.Apply(rev, Envelope{Wall: 1}, c); r.Rejection.Code != catalog.Done {
 			t.Fatalf("%s: %v", c.Kind(), r.Err())
 		}
 	}
@@ -46,7 +46,7 @@ func TestDrop_Wide(t *testing.T) {
 	h := &history{t: t, tx: s.Begin(), rev: s.Revision(), last: s, env: Envelope{Wall: 1}}
 	was := h.table("shop.orders")
 	res, ev := h.try(catalog.DropTable{Table: "shop.orders"})
-	if res.Code != catalog.Done || len(ev.Changes) != 2 {
+	if res.Rejection.Code != catalog.Done || len(ev.Changes) != 2 {
 		t.Fatalf("drop returned %v with %d changes, want success with 2 changes", res.Err(), len(ev.Changes))
 	}
 	if _, ok := h.last.Table("shop.orders"); ok {

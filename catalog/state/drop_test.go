@@ -122,7 +122,7 @@ func TestDrop_MillionPartitions(t *testing.T) {
 			s.Revision()+1,
 			Envelope{},
 			catalog.DropTable{Table: "shop.orders"},
-		); res.Code != catalog.Done {
+		); res.Rejection.Code != catalog.Done {
 			t.Error(res.Err())
 		}
 	})

@@ -118,7 +118,7 @@ func (tx *Txn) shutDownServer(c catalog.ElectLeaders) (catalog.Result, *catalog.
 	tx.putServer(old, &v, old.ShuttingDown)
 	tx.failOver(v.ID)
 	return catalog.Result{
-		Changed: len(tx.changes) > 0, Count: int32(tx.s.hostedBy(v.ID).leaders), More: tx.s.failing.has(v.ID),
+		Changed: len(tx.changes) > 0, LedBuckets: int32(tx.s.hostedBy(v.ID).leaders), More: tx.s.failing.has(v.ID),
 	}, nil
 }
 

@@ -165,8 +165,8 @@ func TestElection_PrefersStandby(t *testing.T) {
 func TestCoordinatorEpoch_FencesDeposedLeader(t *testing.T) {
 	h := newHistory(t)
 	for i, term := range []uint64{2, 3, 7} {
-		if res := h.must(NewTerm{Term: term, Leader: "n"}); res.Epoch != uint64(i) {
-			t.Fatalf("term %d has coordinator epoch %d, want %d", term, res.Epoch, i)
+		if res := h.must(NewTerm{Term: term, Leader: "n"}); res.Coordinator != catalog.CoordinatorEpoch(i) {
+			t.Fatalf("term %d has coordinator epoch %d, want %d", term, res.Coordinator, i)
 		}
 	}
 	h.must(catalog.CreateDatabase{Name: "d"})

@@ -25,7 +25,7 @@ func rejectLimit(c catalog.Code, limit, size uint64, format string, args ...any)
 // includes the object's ID, so that a caller who loses a creation race does not need a second
 // request to get the ID.
 func exists(c catalog.Code, id uint64, format string, args ...any) *catalog.Error {
-	return &catalog.Error{Code: c, Message: fmt.Sprintf(format, args...), Current: id}
+	return &catalog.Error{Code: c, Message: fmt.Sprintf(format, args...), Existing: id}
 }
 
 func conflict(current uint64, format string, args ...any) *catalog.Error {

@@ -407,12 +407,12 @@ func TestFailover_LastCopyWaitsForEarlierLoss(t *testing.T) {
 				h.expire(0, 1, 2)
 				h.tx.stepWork = 1 // as if the bucket were behind thousands of others
 				h.must(first(h, 1))
-				if res, _ := h.try(second(h, 2)); res.Code != catalog.ErrGracePeriod {
+				if res, _ := h.try(second(h, 2)); res.Rejection.Code != catalog.ErrGracePeriod {
 					t.Fatalf("during the failover, the result is %+v, want GRACE_PERIOD", res)
 				}
 				h.tx.stepWork = 0
 				h.finishFailover()
-				if res, _ := h.try(second(h, 2)); res.Code != catalog.ErrServerIDInUse && res.Count != 1 {
+				if res, _ := h.try(second(h, 2)); res.Rejection.Code != catalog.ErrServerIDInUse && res.BucketCount != 1 {
 					t.Errorf("the last copy was given up, and no loss was reported: %+v", res)
 				}
 			})

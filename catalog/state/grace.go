@@ -22,7 +22,7 @@ func checkGrace(g *catalog.Grace, lease catalog.Millis, what string) *catalog.Er
 		what,
 		duration(left),
 	)
-	err.Current = uint64(left)
+	err.RetryAfter = left
 	return err
 }
 

@@ -49,7 +49,7 @@ func (h *history) try(cmd catalog.Command) (catalog.Result, *catalog.Event) {
 	if err := errors.Join(now.Check(), checkStep(h.last, now)); err != nil {
 		h.t.Fatalf("invariant violated after %s at revision %d: %v", cmd.Kind(), h.rev, err)
 	}
-	if res.Code != catalog.Done && (ev != nil || res.Changed) {
+	if res.Rejection.Code != catalog.Done && (ev != nil || res.Changed) {
 		h.t.Fatalf("%s was rejected with %v but changed the state", cmd.Kind(), res.Err())
 	}
 	if len(h.kept) < 200 {
@@ -75,12 +75,12 @@ func (h *history) mustReject(code catalog.Code, cmd catalog.Command, texts ...st
 	h.t.Helper()
 	hash := h.last.hash
 	res, _ := h.try(cmd)
-	if res.Code != code {
+	if res.Rejection.Code != code {
 		h.t.Fatalf("%s: got %v, want %v", cmd.Kind(), res.Err(), code)
 	}
 	for _, s := range texts {
-		if !strings.Contains(res.Message, s) {
-			h.t.Errorf("%s: message %q does not contain %q", cmd.Kind(), res.Message, s)
+		if !strings.Contains(res.Rejection.Message, s) {
+			h.t.Errorf("%s: message %q does not contain %q", cmd.Kind(), res.Rejection.Message, s)
 		}
 	}
 	if h.env.Client == 0 && h.last.hash != hash {
@@ -94,7 +94,7 @@ func (h *history) unchanged(cmd catalog.Command) catalog.Result {
 	h.t.Helper()
 	hash := h.last.hash
 	res, ev := h.try(cmd)
-	if res.Code != catalog.Done || res.Changed || ev != nil || h.last.hash != hash {
+	if res.Rejection.Code != catalog.Done || res.Changed || ev != nil || h.last.hash != hash {
 		h.t.Errorf("%s: error = %v, changed = %v, event = %v, want success and no change", cmd.Kind(),
 			res.Err(), res.Changed, ev)
 	}
@@ -213,11 +213,7 @@ func (h *history) incarnation(id catalog.ServerID) catalog.ServerIncarnation {
 func (h *history) firstID(cmd catalog.Command) uint64 {
 	h.t.Helper()
 	res := h.must(cmd)
-	id, ok := res.FirstID()
-	if !ok {
-		h.t.Fatalf("%s returned no ID", cmd.Kind())
-	}
-	return id
+	return resultIDs(cmd, &res)[0]
 }
 
 // editServer modifies a server record directly, without a command.
@@ -250,4 +246,29 @@ func (h *history) restarted(id catalog.ServerID) catalog.RegisterServer {
 		c.DirectoryID, c.Previous, c.Storage = v.DirectoryID, v.Incarnation, v.Storage
 	}
 	return c
+}
+
+// resultIDs returns the IDs that a successful command allocated or found.
+func resultIDs(cmd catalog.Command, r *catalog.Result) (ids []uint64) {
+	ranges := r.Partitions
+	switch c := cmd.(type) {
+	case catalog.CreateTable, catalog.RescaleTable:
+		return []uint64{uint64(r.Table)}
+	case catalog.AlterTable, catalog.DropTable:
+		if r.Changed {
+			return []uint64{uint64(r.Table)}
+		}
+	case catalog.RegisterClient, AttachSession:
+		return []uint64{uint64(r.Client)}
+	case catalog.RegisterServer:
+		return []uint64{uint64(r.ServerIncarnation)}
+	case catalog.AllocateIDs:
+		ranges = []catalog.IDRange{{First: r.FirstID, Count: c.Count}}
+	}
+	for _, run := range ranges {
+		for i := range run.Count {
+			ids = append(ids, run.First+i)
+		}
+	}
+	return ids
 }

@@ -96,8 +96,8 @@ func TestImport_Batches(t *testing.T) {
 	h.must(plainTableIn(h, "own"))
 	// Rerunning the import from the start resumes it, because existing rows are skipped.
 	for _, again := range []catalog.ImportBatch{first, second} {
-		if res := h.must(again); len(res.IDs) != 0 {
-			t.Errorf("rerunning the import returned IDs %v, want none", res.IDs)
+		if res := h.must(again); len(res.Partitions) != 0 {
+			t.Errorf("rerunning the import returned IDs %v, want none", res.Partitions)
 		}
 	}
 	h.must(third)

@@ -169,7 +169,7 @@ func (tx *Txn) deleteKV(c catalog.DeleteKV) (catalog.Result, *catalog.Error) {
 	switch {
 	case ok:
 		tx.deleteKeyValue(v)
-		return catalog.Result{Changed: true}, nil
+		return catalog.Result{Changed: true, Deleted: 1}, nil
 	case c.IfExists:
 		return catalog.Result{}, nil
 	default:
@@ -194,7 +194,7 @@ func (tx *Txn) deletePrefix(c catalog.DeleteKV) (res catalog.Result, _ *catalog.
 	for _, row := range rows {
 		tx.deleteKeyValue(row)
 	}
-	res.Changed, res.Size = len(rows) > 0, uint64(len(rows))
+	res.Changed, res.Deleted = len(rows) > 0, int32(len(rows))
 	return res, nil
 }
 

@@ -23,8 +23,8 @@ func TestKV_Versions(t *testing.T) {
 		`key "k" has version 0, expected 1`)
 	put(1, catalog.Some[uint64](0), "a")
 	res := h.mustReject(catalog.ErrVersionConflict, catalog.PutKV{Key: "k", ExpectedVersion: catalog.Some[uint64](0)})
-	if res.Current != 1 {
-		t.Errorf("current version in the rejection = %d, want 1", res.Current)
+	if res.Rejection.Current != 1 {
+		t.Errorf("current version in the rejection = %d, want 1", res.Rejection.Current)
 	}
 	put(2, catalog.Opt[uint64]{}, "a") // writing the same value increments the version
 	put(3, catalog.Some[uint64](2), "b")
@@ -51,9 +51,9 @@ func TestKV_Limits(t *testing.T) {
 		"524289",
 		"524288",
 	)
-	if res.Limit != catalog.MaxValueBytes || res.Size != catalog.MaxValueBytes+1 {
+	if res.Rejection.Limit != catalog.MaxValueBytes || res.Rejection.Size != catalog.MaxValueBytes+1 {
 		t.Errorf("rejection has Limit = %d and Size = %d, want the exceeded limit and that limit + 1",
-			res.Limit, res.Size)
+			res.Rejection.Limit, res.Rejection.Size)
 	}
 	h.mustReject(catalog.ErrTooLarge, catalog.PutKV{Key: strings.Repeat("k", catalog.MaxKeyBytes+1)}, "1025", "1024")
 	h.mustReject(catalog.ErrTooLarge, catalog.TxnKV{Ops: make([]catalog.OpKV, maxTxn+1)}, "129 operations")
@@ -92,8 +92,8 @@ func TestAllocateIDs(t *testing.T) {
 	h := newHistory(t)
 	for _, c := range []struct{ count, first uint64 }{{1, 0}, {10, 1}, {maxAllocate, 11}, {1, 11 + maxAllocate}} {
 		res := h.must(catalog.AllocateIDs{Counter: "n", Count: c.count})
-		if d := cmp.Diff([]catalog.IDRange{{First: c.first, Count: c.count}}, res.IDs); d != "" {
-			t.Error(d)
+		if res.FirstID != c.first {
+			t.Errorf("first ID = %d, want %d", res.FirstID, c.first)
 		}
 	}
 	h.mustReject(catalog.ErrInvalidArgument, catalog.AllocateIDs{Counter: "n"}, "count 0")

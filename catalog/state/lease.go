@@ -64,7 +64,7 @@ func replacedBy(v *catalog.Server, other catalog.ServerIncarnation) *catalog.Err
 // Current field is never 0; see ClientGone.
 func noLease(id catalog.ServerID, incarnation catalog.ServerIncarnation, why string) *catalog.Error {
 	return &catalog.Error{
-		Code: catalog.ErrSessionExpired, Current: max(1, uint64(incarnation)),
+		Code:    catalog.ErrSessionExpired,
 		Message: "tablet server " + itoa(int64(id)) + " " + why,
 	}
 }
@@ -98,7 +98,6 @@ func (tx *Txn) expireServers(c ExpireServers) (catalog.Result, *catalog.Error) {
 		restartFailover(&v.Failover)
 		tx.putServer(old, &v, false)
 		gone = append(gone, e.ID)
-		addID(&r, uint64(uint32(e.ID)))
 	}
 	tx.failOver(gone...)
 	r.Changed = len(gone) > 0

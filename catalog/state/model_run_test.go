@@ -102,13 +102,12 @@ func (r *modelRun) apply(cmd catalog.Command) {
 	want := r.m.apply(r.rev, r.env, cmd)
 	res, ev := r.tx.Apply(catalog.Revision(r.rev), r.env, cmd)
 	got := outcome{
-		Code: res.Code, Count: int(res.Count), Epoch: res.Epoch, Version: res.Version, Changed: res.Changed,
+		Code: res.Rejection.Code, Count: int(res.BucketCount + res.Moves + res.LedBuckets + res.LostBuckets),
+		Epoch: uint64(res.LayoutEpoch) + uint64(res.Coordinator), Version: res.Version, Changed: res.Changed,
 		Rev: uint64(res.Revision), Buckets: res.Buckets,
 	}
-	for _, run := range res.IDs {
-		for i := range run.Count {
-			got.IDs = append(got.IDs, run.First+i)
-		}
+	if res.Err() == nil {
+		got.IDs = resultIDs(cmd, &res)
 	}
 	if d := cmp.Diff(want, got); d != "" {
 		t.Fatalf("result of %s %+v with envelope %+v differs from the model (error %v)\n-model +catalog\n%s", cmd.Kind(),

@@ -161,15 +161,15 @@ func (tx *Txn) createPlanned(t *catalog.Table, plan []planned, assignment [][]ca
 		if p.existing != nil {
 			addID(&r, uint64(p.existing.ID))
 			// An unknown bucket count is reported as 0.
-			r.Count, _ = catalog.EffectiveCount(t, p.existing) //nolint:errcheck // the count is 0 on error
-			r.Epoch = uint64(p.existing.Epoch)
+			r.BucketCount, _ = catalog.EffectiveCount(t, p.existing) //nolint:errcheck // the count is 0 on error
+			r.LayoutEpoch = p.existing.Epoch
 			continue
 		}
 		row := tx.newPartition(t, p.name, assignment)
 		tx.s.cluster.NextPartition++
 		tx.putPartition(nil, row)
 		addID(&r, uint64(row.ID))
-		r.Count, r.Epoch, r.Changed = row.Buckets, uint64(row.Epoch), true
+		r.BucketCount, r.LayoutEpoch, r.Changed = row.Buckets, row.Epoch, true
 	}
 	return r
 }

@@ -40,14 +40,14 @@ func TestPartitions_CreateListDrop(t *testing.T) {
 	h.must(catalog.DropPartitions{Table: "d.t", Specs: age("10")})
 	res := h.mustReject(catalog.ErrPartitionAlreadyExists, catalog.CreatePartitions{Table: "d.t", Specs: age("11")},
 		"partition 'age=11' already exists for table d.t")
-	if first, _ := eleven.FirstID(); res.Current != first {
-		t.Errorf("duplicate creation reports ID %d, want %d", res.Current, first)
+	if first := eleven.Partitions[0].First; res.Rejection.Existing != first {
+		t.Errorf("duplicate creation reports ID %d, want %d", res.Rejection.Existing, first)
 	}
 	h.mustReject(catalog.ErrPartitionNotExists, catalog.DropPartitions{Table: "d.t", Specs: age("13")},
 		"partition 'age=13' does not exist for table d.t")
 	again := h.unchanged(catalog.CreatePartitions{Table: "d.t", Specs: age("11"), IfNotExists: true})
-	if !cmp.Equal(again.IDs, eleven.IDs) || again.Count != 3 {
-		t.Errorf("repeated creation returned %+v, want IDs %v and 3 buckets", again, eleven.IDs)
+	if !cmp.Equal(again.Partitions, eleven.Partitions) || again.BucketCount != 3 {
+		t.Errorf("repeated creation returned %+v, want IDs %v and 3 buckets", again, eleven.Partitions)
 	}
 	h.unchanged(catalog.DropPartitions{Table: "d.t", Specs: age("13"), IfExists: true})
 	if d := cmp.Diff([]string{"11"}, names(h.last, id, "")); d != "" {
@@ -82,7 +82,7 @@ func TestCreatePartitions_Atomic(t *testing.T) {
 	res := h.must(catalog.CreatePartitions{Table: "shop.orders", Specs: dt("a", "b", "c"), IfNotExists: true})
 	if d := cmp.Diff(
 		[]catalog.IDRange{{First: 1, Count: 1}, {First: 0, Count: 1}, {First: 2, Count: 1}},
-		res.IDs,
+		res.Partitions,
 	); d != "" {
 		t.Errorf("IDs in the order of the specs: -want +got\n%s", d)
 	}
@@ -131,7 +131,7 @@ func TestCreatePartitions_PartitionLimit(t *testing.T) {
 	for i := range 20 {
 		if res, _ := h.try(
 			catalog.CreatePartitions{Table: "shop.orders", Specs: dt(itoa(int64(i)))},
-		); res.Code == catalog.Done {
+		); res.Rejection.Code == catalog.Done {
 			ok++
 		}
 	}
@@ -222,7 +222,7 @@ func TestDropPartitions_IDs(t *testing.T) {
 		catalog.DropPartitions{Table: "shop.orders", Specs: dt("a"), IDs: []catalog.PartitionID{7}, IfExists: true},
 	)
 	res := h.must(catalog.DropPartitions{Table: "shop.orders", IDs: []catalog.PartitionID{1, 0, 1}})
-	if d := cmp.Diff([]catalog.IDRange{{First: 1, Count: 1}, {First: 0, Count: 1}}, res.IDs); d != "" {
+	if d := cmp.Diff([]catalog.IDRange{{First: 1, Count: 1}, {First: 0, Count: 1}}, res.Partitions); d != "" {
 		t.Error(d)
 	}
 	h.create("shop.orders", "a")

@@ -14,7 +14,7 @@ func million(t testing.TB) *State {
 	rev := catalog.Revision(0)
 	do := func(c catalog.Command) {
 		rev++
-		if r, _ := tx.Apply(rev, Envelope{Wall: 1}, c); r.Code != catalog.Done {
+		if r, _ := tx.Apply(rev, Envelope{Wall: 1}, c); r.Rejection.Code != catalog.Done {
 			t.Fatalf("%s: %v", c.Kind(), r.Err())
 		}
 	}
@@ -105,7 +105,7 @@ func TestPlacement_Even(t *testing.T) {
 			rev := catalog.Revision(0)
 			do := func(c catalog.Command) {
 				rev++
-				if r, _ := tx.Apply(rev, Envelope{Wall: 1}, c); r.Code != catalog.Done {
+				if r, _ := tx.Apply(rev, Envelope{Wall: 1}, c); r.Rejection.Code != catalog.Done {
 					t.Fatalf("%s: %v", c.Kind(), r.Err())
 				}
 			}

@@ -131,7 +131,7 @@ func TestQuota_UnacknowledgedResults(t *testing.T) {
 	register := func(owner string) Envelope {
 		return Envelope{
 			Actor:  owner,
-			Client: catalog.ClientID(apply(Envelope{Actor: owner}, catalog.RegisterClient{}).IDs[0].First),
+			Client: apply(Envelope{Actor: owner}, catalog.RegisterClient{}).Client,
 		}
 	}
 	apply(Envelope{}, catalog.SetLimits{Limits: catalog.Limits{Bytes: 1 << 20}})
@@ -139,17 +139,17 @@ func TestQuota_UnacknowledgedResults(t *testing.T) {
 	for range 20 {
 		for env := register("greedy"); env.Sequence < catalog.ClientWindow; {
 			env.Sequence++
-			if last = apply(env, catalog.CancelWrite{}); env.Sequence == 1 && last.Code == catalog.ErrBusy {
+			if last = apply(env, catalog.CancelWrite{}); env.Sequence == 1 && last.Rejection.Code == catalog.ErrBusy {
 				t.Fatal("a client's oldest outstanding sequence number was rejected")
 			}
 		}
 	}
-	if used := tx.View().Usage().Clients; last.Code != catalog.ErrBusy || used > minClientBytes*85/100 {
+	if used := tx.View().Usage().Clients; last.Rejection.Code != catalog.ErrBusy || used > minClientBytes*85/100 {
 		t.Errorf("results use %d bytes and the last write returned %v, want ErrBusy within the budget", used, last.Err())
 	}
 	for env := register("other"); env.Sequence < catalog.ClientWindow; {
 		env.Sequence++
-		if res := apply(env, catalog.PutKV{Key: fmt.Sprint(env.Sequence)}); res.Code != catalog.Done {
+		if res := apply(env, catalog.PutKV{Key: fmt.Sprint(env.Sequence)}); res.Rejection.Code != catalog.Done {
 			t.Fatalf("write %d by another principal failed: %v", env.Sequence, res.Err())
 		}
 	}
@@ -167,7 +167,7 @@ func TestQuota_LakeOffsetsAreRejectedBeforeAllocation(t *testing.T) {
 	}
 	commit := catalog.CommitLakeSnapshot{Table: "shop.orders", ID: 1}
 	for i := range 2000 {
-		id := apply(catalog.CreatePartitions{Table: "shop.orders", Specs: dt(fmt.Sprint(i))}).IDs[0].First
+		id := apply(catalog.CreatePartitions{Table: "shop.orders", Specs: dt(fmt.Sprint(i))}).Partitions[0].First
 		commit.Offsets = append(commit.Offsets, catalog.LakeOffsets{
 			Partition: catalog.Some(catalog.PartitionID(id)), Buckets: []catalog.BucketOffset{{Offset: 1}},
 		})
@@ -177,7 +177,7 @@ func TestQuota_LakeOffsetsAreRejectedBeforeAllocation(t *testing.T) {
 	runtime.ReadMemStats(&before)
 	res := apply(commit)
 	runtime.ReadMemStats(&after)
-	if allocated := after.TotalAlloc - before.TotalAlloc; res.Code != catalog.ErrNoSpace || allocated > 8<<20 {
+	if allocated := after.TotalAlloc - before.TotalAlloc; res.Rejection.Code != catalog.ErrNoSpace || allocated > 8<<20 {
 		t.Errorf("the command allocated %d bytes and returned %v, want ErrNoSpace and at most 8 MiB", allocated, res.Err())
 	}
 
@@ -185,7 +185,7 @@ func TestQuota_LakeOffsetsAreRejectedBeforeAllocation(t *testing.T) {
 	apply(commit)
 	apply(catalog.SetLimits{Limits: catalog.Limits{Bytes: 1}})
 	commit.ID++
-	if res := apply(commit); res.Code != catalog.Done {
+	if res := apply(commit); res.Rejection.Code != catalog.Done {
 		t.Errorf("updating existing offsets at the quota failed: %v", res.Err())
 	}
 }

@@ -56,7 +56,7 @@ func (tx *Txn) startRebalance(c catalog.StartRebalance) (catalog.Result, *catalo
 	}
 	tx.putRebalance(r)
 	tx.stepPlan(r)
-	return catalog.Result{Changed: true, Count: int32(len(moves))}, nil
+	return catalog.Result{Changed: true, Moves: int32(len(moves))}, nil
 }
 
 func (tx *Txn) checkPlan(c catalog.StartRebalance) *catalog.Error {
@@ -227,7 +227,7 @@ func (tx *Txn) cancelRebalance(c catalog.CancelRebalance) (catalog.Result, *cata
 			"rebalance %q is not running; the running rebalance is %s", c.ID, r.ID)
 	}
 	n := tx.endPlan(r, catalog.RebalanceCanceled)
-	return catalog.Result{Changed: true, Count: int32(n), More: tx.s.running() != nil}, nil
+	return catalog.Result{Changed: true, Moves: int32(n), More: tx.s.running() != nil}, nil
 }
 
 func (tx *Txn) reassign(c catalog.Reassign) (catalog.Result, *catalog.Error) {
@@ -258,7 +258,7 @@ func (tx *Txn) reassign(c catalog.Reassign) (catalog.Result, *catalog.Error) {
 	tx.putRebalance(r)
 	tx.moveBuckets(moves, (*elector).afterStart, maxAtomicWork)
 	tx.stepPlan(r)
-	return catalog.Result{Changed: true, Count: int32(len(moves))}, nil
+	return catalog.Result{Changed: true, Moves: int32(len(moves))}, nil
 }
 
 // The joined method returns a copy of the running rebalance that also contains the given moves. A

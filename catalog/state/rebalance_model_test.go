@@ -262,7 +262,7 @@ func (m *placementModel) trackDeletions(ref catalog.BucketRef, had, replicas []c
 // The deleted method clears a pending deletion if the command acknowledged the deletion or
 // unregistered the server.
 func (m *placementModel) deleted(cmd catalog.Command, res catalog.Result) {
-	if res.Code != catalog.Done {
+	if res.Rejection.Code != catalog.Done {
 		return
 	}
 	switch c := cmd.(type) {

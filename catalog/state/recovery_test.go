@@ -257,8 +257,8 @@ func TestElectReplica(t *testing.T) {
 		elect(0, false),
 		"may lack",
 		"[1 2]",
-	); res.Reason != catalog.ReasonDataLoss {
-		t.Errorf("reason = %q, want %q", res.Reason, catalog.ReasonDataLoss)
+	); res.Rejection.Reason != catalog.ReasonDataLoss {
+		t.Errorf("reason = %q, want %q", res.Rejection.Reason, catalog.ReasonDataLoss)
 	}
 	h.mustReject(
 		catalog.ErrInvalidArgument,
@@ -437,7 +437,7 @@ func TestAbandon_ServerThatJoinedAfterTheSnapshot(t *testing.T) {
 		moved.Logs[0].AssignmentEpoch, moved.Logs[0].Replicas = 4, ids(0, 1, 3) // 3 joined after the snapshot
 		h.must(moved)
 	}
-	if res, _ := h.try(catalog.UnregisterServer{ID: 3, Abandon: true}); res.Code != catalog.Done {
+	if res, _ := h.try(catalog.UnregisterServer{ID: 3, Abandon: true}); res.Rejection.Code != catalog.Done {
 		_, cause := h.last.BucketHealth(ref)
 		t.Errorf("%s, but abandoning it returns %v", cause, res.Err())
 	}
@@ -550,7 +550,7 @@ func TestRestore_PausesPlacementChanges(t *testing.T) {
 		tx := h.last.Begin()
 		res, event := tx.Apply(h.rev+1, Envelope{Client: client, Sequence: 1}, cmd)
 		c, _ := tx.View().Client(client)
-		if _, stored := c.Result(1); res.Code != catalog.ErrBusy || event != nil || stored {
+		if _, stored := c.Result(1); res.Rejection.Code != catalog.ErrBusy || event != nil || stored {
 			t.Errorf("%s: %v, event %v, stored %v; want BUSY, which can be retried", cmd.Kind(), res.Err(), event, stored)
 		}
 	}

@@ -146,9 +146,9 @@ func TestSnapshots_StaleLeader(t *testing.T) {
 	r := h.mustReject(catalog.ErrTooLarge, catalog.CommitSnapshots{
 		Snapshots: []catalog.SnapshotCommit{{Snapshot: catalog.BucketSnapshot{Location: strings.Repeat("x", 513)}}},
 	}, "513", "512")
-	if r.Limit != 512 || r.Size != 513 {
-		t.Errorf("rejection has Limit = %d and Size = %d, want the exceeded limit and that limit + 1", r.Limit,
-			r.Size)
+	if r.Rejection.Limit != 512 || r.Rejection.Size != 513 {
+		t.Errorf("rejection has Limit = %d and Size = %d, want the exceeded limit and that limit + 1", r.Rejection.Limit,
+			r.Rejection.Size)
 	}
 }
 
@@ -206,8 +206,8 @@ func TestLakeSnapshot_AllOrNothing(t *testing.T) {
 			Table: "shop.orders", ID: 5, Expected: catalog.Some[catalog.SnapshotID](0),
 		},
 	} {
-		if r := h.mustReject(catalog.ErrVersionConflict, c); r.Current != 4 {
-			t.Errorf("rejection of %+v has Current = %d, want 4", c, r.Current)
+		if r := h.mustReject(catalog.ErrVersionConflict, c); r.Rejection.Current != 4 {
+			t.Errorf("rejection of %+v has Current = %d, want 4", c, r.Rejection.Current)
 		}
 	}
 	h.must(catalog.CommitLakeSnapshot{Table: "shop.orders", ID: 5, Expected: catalog.Some[catalog.SnapshotID](4)})

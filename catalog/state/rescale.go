@@ -23,7 +23,7 @@ func (tx *Txn) rescaleTable(c catalog.RescaleTable) (catalog.Result, *catalog.Er
 			"table %s is tiered to paimon: rescale the lake table first, then retry with propagated set",
 			t.Path), catalog.ReasonLakeNotRescaled)
 	}
-	r := catalog.Result{IDs: []catalog.IDRange{{First: uint64(t.ID), Count: 1}}, Count: c.Buckets, Epoch: uint64(t.Epoch)}
+	r := catalog.Result{Table: t.ID, BucketCount: c.Buckets, LayoutEpoch: t.Epoch}
 	if c.Buckets == t.Buckets {
 		return r, nil
 	}
@@ -37,7 +37,7 @@ func (tx *Txn) rescaleTable(c catalog.RescaleTable) (catalog.Result, *catalog.Er
 		Epoch: n.Epoch, Buckets: n.Buckets, Revision: tx.rev, UpdateTime: n.UpdateTime,
 	})
 	tx.putTable(t, &n)
-	r.Epoch, r.Changed = uint64(n.Epoch), true
+	r.LayoutEpoch, r.Changed = n.Epoch, true
 	return r, nil
 }
 

@@ -65,7 +65,7 @@ func TestRescale_SameCountIsNoOp(t *testing.T) {
 	h := newHistory(t)
 	h.orders(4)
 	res := h.unchanged(catalog.RescaleTable{Table: "shop.orders", Buckets: 4})
-	if res.Count != 4 || res.Epoch != 0 {
+	if res.BucketCount != 4 || res.LayoutEpoch != 0 {
 		t.Errorf("result = %+v, want 4 buckets at epoch 0", res)
 	}
 	if got := h.table("shop.orders"); got.LegacyCount.Set || got.Epoch != 0 {
@@ -99,8 +99,8 @@ func TestRescale_Rejections(t *testing.T) {
 		catalog.ErrVersionConflict,
 		catalog.RescaleTable{Table: "shop.orders", Buckets: -5, ExpectedEpoch: catalog.Some[catalog.Epoch](3)},
 	)
-	if res.Current != 0 {
-		t.Errorf("current epoch in the rejection = %d, want 0", res.Current)
+	if res.Rejection.Current != 0 {
+		t.Errorf("current epoch in the rejection = %d, want 0", res.Rejection.Current)
 	}
 	h.must(
 		catalog.RescaleTable{
@@ -114,8 +114,8 @@ func TestRescale_Rejections(t *testing.T) {
 		catalog.ErrVersionConflict,
 		catalog.RescaleTable{Table: "shop.orders", Buckets: 8, ExpectedEpoch: catalog.Some[catalog.Epoch](0)},
 	)
-	if res.Current != 1 {
-		t.Errorf("current epoch in the rejection = %d, want 1", res.Current)
+	if res.Rejection.Current != 1 {
+		t.Errorf("current epoch in the rejection = %d, want 1", res.Rejection.Current)
 	}
 }
 
@@ -269,7 +269,7 @@ func TestRescale_HistoryLimit(t *testing.T) {
 	do := func(c catalog.Command) {
 		t.Helper()
 		rev++
-		if r, _ := tx.Apply(rev, Envelope{}, c); r.Code != catalog.Done {
+		if r, _ := tx.Apply(rev, Envelope{}, c); r.Rejection.Code != catalog.Done {
 			t.Fatalf("%s: %v", c.Kind(), r.Err())
 		}
 	}

@@ -269,5 +269,5 @@ func (tx *Txn) commitRestore(c CommitRestore) (catalog.Result, *catalog.Error) {
 	before := tx.clusterRow()
 	tx.s, tx.rev, tx.poolKnown = n.s, n.rev, false
 	tx.change(before, tx.clusterRow())
-	return catalog.Result{Changed: true, Epoch: uint64(max(cl.Coordinator, 0))}, nil
+	return catalog.Result{Changed: true, Coordinator: max(cl.Coordinator, 0)}, nil
 }

@@ -57,7 +57,7 @@ func (h *history) commitRestore(commit CommitRestore) {
 	h.t.Helper()
 	res, _ := h.tx.Apply(h.rev+1, h.env, commit) // checkStep does not apply across incarnations
 	h.rev, h.last = res.Revision, h.tx.Publish()
-	if err := h.last.Check(); err != nil || res.Code != catalog.Done {
+	if err := h.last.Check(); err != nil || res.Rejection.Code != catalog.Done {
 		h.t.Fatal(err, res.Err())
 	}
 }
@@ -92,7 +92,7 @@ func TestRestore_NumbersIncrease(t *testing.T) {
 		}
 		h.env.Lease += catalog.ClientTTL
 		for range 2 {
-			issued("coordinator epoch", h.must(NewTerm{Term: h.last.cluster.Term + 1}).Epoch, 1)
+			issued("coordinator epoch", uint64(h.must(NewTerm{Term: h.last.cluster.Term + 1}).Coordinator), 1)
 			issued("revision", uint64(h.rev), 1)
 			issued("server incarnation", h.firstID(leaseFor(1_000)), 1)
 			h.must(catalog.AssignPending{MaxReplicas: 10})
@@ -210,7 +210,7 @@ func TestRestore_GracePeriod(t *testing.T) {
 			grantedAfter := func(wait catalog.Millis, cmds ...catalog.Command) {
 				t.Helper()
 				for _, cmd := range cmds {
-					if h.env.Lease = start + wait - 1; wait > 0 && h.mustReject(catalog.ErrGracePeriod, cmd, "1ms").Current != 1 {
+					if h.env.Lease = start + wait - 1; wait > 0 && h.mustReject(catalog.ErrGracePeriod, cmd, "1ms").Rejection.RetryAfter != 1 {
 						t.Errorf("the rejection of %s does not report the remaining grace period", cmd.Kind())
 					}
 				}

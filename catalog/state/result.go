@@ -8,11 +8,11 @@ import (
 )
 
 func addID(r *catalog.Result, id uint64) {
-	if n := len(r.IDs); n > 0 && r.IDs[n-1].First+r.IDs[n-1].Count == id {
-		r.IDs[n-1].Count++
+	if n := len(r.Partitions); n > 0 && r.Partitions[n-1].First+r.Partitions[n-1].Count == id {
+		r.Partitions[n-1].Count++
 		return
 	}
-	r.IDs = append(r.IDs, catalog.IDRange{First: id, Count: 1})
+	r.Partitions = append(r.Partitions, catalog.IDRange{First: id, Count: 1})
 }
 
 // maxRanges and maxMessage keep an encoded result within 1 KiB.
@@ -23,13 +23,13 @@ const (
 
 // trimResult truncates the IDs and the message, so that a stored result does not exceed 1 KiB.
 func trimResult(r *catalog.Result) {
-	if len(r.IDs) > maxRanges {
-		r.IDs, r.More = slices.Clone(r.IDs[:maxRanges]), true // a subslice would keep the whole array in memory
+	if len(r.Partitions) > maxRanges {
+		r.Partitions, r.Truncated = slices.Clone(r.Partitions[:maxRanges]), true // a subslice would keep the whole array in memory
 	}
 	// The message may quote a rejected name that is not valid UTF-8, which could not be encoded.
-	r.Message = strings.ToValidUTF8(r.Message, "\uFFFD")
-	if len(r.Message) > maxMessage {
-		r.Message = truncate(r.Message, maxMessage)
+	r.Rejection.Message = strings.ToValidUTF8(r.Rejection.Message, "\uFFFD")
+	if len(r.Rejection.Message) > maxMessage {
+		r.Rejection.Message = truncate(r.Rejection.Message, maxMessage)
 	}
 }
 

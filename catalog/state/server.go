@@ -73,7 +73,7 @@ func (tx *Txn) registerServer(c catalog.RegisterServer) (catalog.Result, *catalo
 	tx.putServer(old, v, false)
 	recordGrant(&cl.ServerGrace, v.TTL)
 	tx.failOver(v.ID)
-	return catalog.Result{Changed: true, IDs: []catalog.IDRange{{First: uint64(v.Incarnation), Count: 1}}}, nil
+	return catalog.Result{Changed: true, ServerIncarnation: v.Incarnation}, nil
 }
 
 // checkStorage rejects a registration whose storage could endanger data. The old argument is the
@@ -198,7 +198,7 @@ func (tx *Txn) unregisterServer(c catalog.UnregisterServer) (catalog.Result, *ca
 	restartFailover(&row.Failover)
 	tx.putServer(old, &row, ok)
 	tx.failOver(c.ID)
-	return catalog.Result{Changed: true, Count: int32(lost), More: tx.s.failing.has(c.ID)}, nil
+	return catalog.Result{Changed: true, LostBuckets: int32(lost), More: tx.s.failing.has(c.ID)}, nil
 }
 
 // soleCopies returns the number of buckets whose data only the given server has.
@@ -223,7 +223,7 @@ func (tx *Txn) checkCopiesKnown(id catalog.ServerID) *catalog.Error {
 			err := reject(catalog.ErrGracePeriod,
 				"tablet server %d may have the only copy of a bucket, because server %d has lost its data "+
 					"and is still failing over; retry in 1s", id, other)
-			err.Current = 1000
+			err.RetryAfter = 1000
 			return err
 		}
 	}

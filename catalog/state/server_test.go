@@ -17,7 +17,7 @@ func TestRegisterServer(t *testing.T) {
 	}
 	incarnation := func(r catalog.Result) {
 		t.Helper()
-		if got, _ := r.FirstID(); got != uint64(r.Revision) {
+		if got := uint64(r.ServerIncarnation); got != uint64(r.Revision) {
 			t.Errorf("server incarnation = %d, want the revision %d", got, r.Revision)
 		}
 	}

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"errors"
 	"slices"
 	"testing"
 
@@ -96,7 +97,7 @@ func TestSession_Renewal(t *testing.T) {
 	h.env.Lease += catalog.MinClientTTL
 	h.must(ExpireClients{Clients: h.last.ExpiredClients(h.env.Lease, 10)})
 	h.unchanged(RenewLeases{Clients: []catalog.ClientID{id}})
-	if err := h.last.SessionError(id, h.rev); catalog.ClientGone(err) || err == nil {
+	if err := h.last.SessionError(id, h.rev); errors.Is(err, catalog.ErrClientExpired) || err == nil {
 		t.Errorf("renewing an expired session returned %v, "+
 			"want an error that is distinct from the expiry of the calling client", err)
 	}
@@ -139,22 +140,22 @@ func TestSession_MaxSessions(t *testing.T) {
 		apply(catalog.RegisterClient{})
 		if r := apply(
 			catalog.PutKV{Key: utoa(uint64(id)), Value: make([]byte, 1000), Session: id + 1},
-		); r.Code != catalog.Done {
+		); r.Rejection.Code != catalog.Done {
 			t.Fatal(r.Err())
 		}
 	}
 	for range 2 * MaxClients {
-		if r := apply(catalog.RegisterClient{}); r.Code != catalog.Done {
+		if r := apply(catalog.RegisterClient{}); r.Rejection.Code != catalog.Done {
 			t.Fatal(r.Err())
 		}
 	}
 	newest := tx.View().cluster.NextClient - 1
-	if r := apply(catalog.PutKV{Key: "one more", Session: newest}); r.Code != catalog.ErrTooLarge || r.Limit != share {
+	if r := apply(catalog.PutKV{Key: "one more", Session: newest}); r.Rejection.Code != catalog.ErrTooLarge || r.Rejection.Limit != share {
 		t.Errorf("write beyond the account's share returned %+v, want ErrTooLarge", r)
 	}
 	account = "other"
 	apply(catalog.RegisterClient{})
-	if r := apply(catalog.PutKV{Key: "one more", Session: newest + 1}); r.Code != catalog.Done {
+	if r := apply(catalog.PutKV{Key: "one more", Session: newest + 1}); r.Rejection.Code != catalog.Done {
 		t.Errorf("another account got no session: %v", r.Err())
 	}
 	s := tx.Publish()

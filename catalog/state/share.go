@@ -151,7 +151,7 @@ func (s *State) checkResultBudget(c *Client, sequence uint64) *catalog.Error {
 	err := s.checkShare(catalog.ErrBusy, c.resultPool(0), c.Account, resultBytes)
 	if err != nil {
 		err.Message += "; acknowledge results or close unused clients"
-		err.Current = c.Watermark + 1
+		err.Reason = catalog.ReasonUnacknowledged
 	}
 	return err
 }

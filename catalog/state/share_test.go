@@ -34,7 +34,7 @@ func (b *bulkState) do(account string, cmd catalog.Command) catalog.Result {
 }
 
 func (b *bulkState) client(account string) catalog.ClientID {
-	return catalog.ClientID(b.do(account, catalog.RegisterClient{}).IDs[0].First)
+	return b.do(account, catalog.RegisterClient{}).Client
 }
 
 func attachAs(account string) AttachSession {
@@ -42,14 +42,14 @@ func attachAs(account string) AttachSession {
 }
 
 func (b *bulkState) session(account string) catalog.ClientID {
-	return catalog.ClientID(b.do("", attachAs(account)).IDs[0].First)
+	return b.do("", attachAs(account)).Client
 }
 
 // send applies the next command of a ZooKeeper session, and acknowledges the earlier ones.
 func (b *bulkState) send(id catalog.ClientID, cmd catalog.Command) catalog.Result {
 	env := Envelope{Client: id, Sequence: b.next[id] + 1, Ack: b.next[id], Actor: ZooKeeperActor}
 	res, _ := b.Apply(b.s.revision+1, env, cmd)
-	if res.Code != catalog.ErrBusy {
+	if res.Rejection.Code != catalog.ErrBusy {
 		b.next[id]++
 	}
 	return res
@@ -58,7 +58,7 @@ func (b *bulkState) send(id catalog.ClientID, cmd catalog.Command) catalog.Resul
 func (b *bulkState) write(id catalog.ClientID, ops ...znode.Op) znode.Code {
 	b.t.Helper()
 	res := b.send(id, WriteZnodes{Ops: ops})
-	if res.Code != catalog.Done {
+	if res.Rejection.Code != catalog.Done {
 		b.t.Fatal(res.Err())
 	}
 	return res.Znodes[0].Code
@@ -84,7 +84,7 @@ func (b *bulkState) fillZnodes(id catalog.ClientID, parent string, mode znode.Cr
 
 func (b *bulkState) fillKeys(prefix string, session catalog.ClientID) {
 	exhaust(func(name string, value []byte) bool {
-		return b.do("", catalog.PutKV{Key: prefix + name, Value: value, Session: session}).Code == catalog.Done
+		return b.do("", catalog.PutKV{Key: prefix + name, Value: value, Session: session}).Rejection.Code == catalog.Done
 	})
 }
 
@@ -111,7 +111,7 @@ func TestQuota_NobodyTakesTheRoomOfLeases(t *testing.T) {
 				hogs[name](b)
 			}
 			for _, cmd := range []catalog.Command{leaseFor(1_000), catalog.PutKV{Key: "lock", Session: b.client("other")}} {
-				if res := b.do("other", cmd); res.Code != catalog.Done {
+				if res := b.do("other", cmd); res.Rejection.Code != catalog.Done {
 					t.Errorf("%s: %v", cmd.Kind(), res.Err())
 				}
 			}
@@ -119,7 +119,7 @@ func TestQuota_NobodyTakesTheRoomOfLeases(t *testing.T) {
 				t.Errorf("an ephemeral znode got the code %d", code)
 			}
 			typed := !slices.Contains(order, "keys") && !slices.Contains(order, "session keys")
-			if res := b.do("other", catalog.PutKV{Key: "k", Value: make([]byte, 100<<10)}); typed != (res.Code == catalog.Done) {
+			if res := b.do("other", catalog.PutKV{Key: "k", Value: make([]byte, 100<<10)}); typed != (res.Rejection.Code == catalog.Done) {
 				t.Errorf("an ordinary key got the error %v", res.Err())
 			}
 			if used := b.s.usage.Data; used > quota+quota/16+2*minReserveBytes {
@@ -138,7 +138,7 @@ func TestQuota_ZnodesDoNotUseUpTheLockReserve(t *testing.T) {
 	}
 	b.fillKeys("k/", 0)
 	b.fillZnodes(b.session("hog"), "/p", znode.ModePersistent)
-	if res := b.do("other", catalog.PutKV{Key: "lock", Session: b.client("other")}); res.Code != catalog.Done {
+	if res := b.do("other", catalog.PutKV{Key: "lock", Session: b.client("other")}); res.Rejection.Code != catalog.Done {
 		t.Error(res.Err())
 	}
 }
@@ -148,7 +148,7 @@ func TestQuota_ReserveCannotBeLaundered(t *testing.T) {
 	b := newBulkState(t, 1<<20)
 	b.fillKeys("k/", 0)
 	put := catalog.PutKV{Key: "lock", Value: make([]byte, 1000), Session: b.client("hog")}
-	if res := b.do("hog", put); res.Code != catalog.Done {
+	if res := b.do("hog", put); res.Rejection.Code != catalog.Done {
 		t.Fatal(res.Err())
 	}
 	for _, cmd := range []catalog.Command{
@@ -156,7 +156,7 @@ func TestQuota_ReserveCannotBeLaundered(t *testing.T) {
 		catalog.TxnKV{Ops: []catalog.OpKV{{Key: put.Key, Delete: true}, {Key: "copy", Value: put.Value}}},
 		catalog.TxnKV{Ops: []catalog.OpKV{{Key: "other lock", Session: put.Session}, {Key: "ordinary"}}},
 	} {
-		if res := b.do("hog", cmd); res.Code != catalog.ErrNoSpace {
+		if res := b.do("hog", cmd); res.Rejection.Code != catalog.ErrNoSpace {
 			t.Errorf("%+.20v: %v, want NO_SPACE", cmd, res.Err())
 		}
 	}
@@ -174,7 +174,7 @@ func TestQuota_FixedZnodeQuotaIsSetAside(t *testing.T) {
 		t.Errorf("the largest consumers are %v and %v", c, z)
 	}
 	for _, bad := range []catalog.SetLimits{{Limits: catalog.Limits{ZnodeBytes: 4 << 20}}, {Database: "db", Limits: catalog.Limits{ZnodeBytes: 1}}} {
-		if res := b.do("", bad); res.Code != catalog.ErrInvalidArgument {
+		if res := b.do("", bad); res.Rejection.Code != catalog.ErrInvalidArgument {
 			t.Errorf("%+v: %v, want INVALID_ARGUMENT", bad, res.Err())
 		}
 	}
@@ -193,7 +193,7 @@ func TestLargestConsumer_NamesKeyPrefix(t *testing.T) {
 func TestAttachSession_HostGetsOnlyItsShare(t *testing.T) {
 	b := newBulkState(t, 160<<20)
 	opened := 0
-	for opened < MaxZooKeeperSessions && b.do("", attachAs("hog")).Code == catalog.Done {
+	for opened < MaxZooKeeperSessions && b.do("", attachAs("hog")).Rejection.Code == catalog.Done {
 		opened++
 	}
 	if want := MaxZooKeeperSessions * 4 / 5; opened != want {
@@ -203,7 +203,7 @@ func TestAttachSession_HostGetsOnlyItsShare(t *testing.T) {
 		b.session(fmt.Sprint("host", i%3))
 	}
 	resume := attachAs("hog")
-	if resume.ID = 1; b.do("", resume).Code != catalog.Done {
+	if resume.ID = 1; b.do("", resume).Rejection.Code != catalog.Done {
 		t.Error("a host at its limit cannot resume a session")
 	}
 	if got := b.s.Shortages(); len(got) != 1 || !strings.Contains(got[0], "16000 of them by hog") {
@@ -216,7 +216,7 @@ func TestShortages_ReportTabletServerLimit(t *testing.T) {
 	for id := range catalog.ServerID(maxServers) {
 		cmd := leaseFor(1_000)
 		cmd.ID, cmd.DirectoryID = id, fmt.Sprint("d", id)
-		if res, _ := b.Apply(b.s.revision+1, Envelope{Actor: "hog"}, cmd); res.Code != catalog.Done {
+		if res, _ := b.Apply(b.s.revision+1, Envelope{Actor: "hog"}, cmd); res.Rejection.Code != catalog.Done {
 			t.Fatal(res.Err())
 		}
 	}
@@ -242,9 +242,9 @@ func TestWriteZnodesPart_LargeWritesTakeTurns(t *testing.T) {
 			if len(parts) == 0 {
 				continue
 			}
-			if res := b.send(catalog.ClientID(i+1), parts[0]); res.Code == catalog.Done && res.Row == 0 {
+			if res := b.send(catalog.ClientID(i+1), parts[0]); res.Rejection.Code == catalog.Done && res.FailedOp == 0 {
 				pending[i], progress = parts[1:], true
-			} else if res.Code != catalog.ErrBusy {
+			} else if res.Rejection.Code != catalog.ErrBusy {
 				t.Fatalf("part %d of host %d: %+v", parts[0].Number, i, res)
 			}
 			if used := b.s.usage.Clients; used > minClientBytes+5<<20 {
@@ -267,7 +267,7 @@ func TestWriteZnodes_UnacknowledgedResultsLeaveRoom(t *testing.T) {
 		for range 10 {
 			res = b.send(b.session("hog"), cmd)
 		}
-		if used := b.s.usage.Clients; res.Code != catalog.ErrBusy || used > minClientBytes {
+		if used := b.s.usage.Clients; res.Rejection.Code != catalog.ErrBusy || used > minClientBytes {
 			t.Errorf("%s: %v with %d bytes used, want BUSY within the budget", cmd.Kind(), res.Err(), used)
 		}
 		b.write(b.session("hog"), createOp("/small", znode.ModePersistent))
@@ -293,11 +293,11 @@ func TestExpireZnodes_GarbageNeverFillsTheQuota(t *testing.T) {
 			createOp(path, znode.ModeContainer), createOp(path+"/lock", znode.ModeEphemeral), deleteOp(path + "/lock"),
 		}}
 		res := b.send(id, lock)
-		if res.Code == catalog.ErrBusy {
+		if res.Rejection.Code == catalog.ErrBusy {
 			b.do("", expire)
 			res = b.send(id, lock)
 		}
-		if res.Code != catalog.Done || res.Row != 0 {
+		if res.Rejection.Code != catalog.Done || res.FailedOp != 0 {
 			t.Fatalf("lock %d: %+v", i, res)
 		}
 	}
@@ -359,8 +359,8 @@ func TestWriteZnodes_ACLWorkDoesNotGrowWithOperations(t *testing.T) {
 		t.Errorf("a write that expands to 60 MB returned %+v, want ZnodeInvalidACL", res.Znodes[0])
 	}
 	res, event := b.Apply(b.s.revision+1, Envelope{Client: id, Sequence: 2, Ack: 1, Actor: ZooKeeperActor}, same)
-	if res.Row != 0 || EventSize(event) > 100*int64(len(event.Znodes)) {
-		t.Errorf("operation %d failed, or %d events retain %d bytes", res.Row, len(event.Znodes), EventSize(event))
+	if res.FailedOp != 0 || EventSize(event) > 100*int64(len(event.Znodes)) {
+		t.Errorf("operation %d failed, or %d events retain %d bytes", res.FailedOp, len(event.Znodes), EventSize(event))
 	}
 }
 
@@ -377,7 +377,7 @@ func TestExpireZnodes_GarbageMakesRoomForLargeWrite(t *testing.T) {
 	op.Data = make([]byte, 2<<20)
 	for range 10 {
 		b.do("", expire)
-		if res := b.send(id, WriteZnodes{Ops: []znode.Op{op}}); res.Code == catalog.Done && res.Row == 0 {
+		if res := b.send(id, WriteZnodes{Ops: []znode.Op{op}}); res.Rejection.Code == catalog.Done && res.FailedOp == 0 {
 			return
 		}
 	}

@@ -22,7 +22,7 @@ const (
 	replicaBytes = 6
 	offsetBytes  = 8
 	// These are the sizes of a stored result and of a znode.Result, excluding their lists and strings.
-	resultBytes      = 216
+	resultBytes      = 288
 	znodeResultBytes = 96
 	// eventBytes includes the event's record in the watch history.
 	eventBytes      = 320
@@ -196,11 +196,11 @@ func storedSize(r *catalog.RemoteStorage) int64 {
 // resultSize returns the size of a stored result. The message counts as its maximum size, because
 // different builds may word it differently.
 func resultSize(r *catalog.Result) int64 {
-	n := resultBytes + 16*len(r.IDs) + 4*len(r.Buckets) + len(r.Reason)
+	n := resultBytes + 16*len(r.Partitions) + 4*len(r.Buckets) + len(r.Rejection.Reason)
 	for i := range r.Znodes {
 		n += znodeResultBytes + len(r.Znodes[i].Path)
 	}
-	if r.Code != catalog.Done {
+	if r.Rejection.Code != catalog.Done {
 		n += maxMessage
 	}
 	return int64(n)

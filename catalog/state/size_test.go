@@ -178,8 +178,8 @@ func TestSize_CoversEveryFieldOfAResult(t *testing.T) {
 			l.Add(&Client{ID: 1})
 			for i := range n {
 				r := result(i)
-				if r.Message != "" {
-					r.Code = catalog.ErrKeyNotExist
+				if r.Rejection.Message != "" {
+					r.Rejection.Code = catalog.ErrKeyNotExist
 				}
 				if err := l.AddResult(1, uint64(i), *r); err != nil {
 					t.Fatal(err)

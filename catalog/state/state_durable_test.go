@@ -23,7 +23,7 @@ func TestHasDurableData(t *testing.T) {
 	} {
 		tx := New().Begin()
 		for i, cmd := range tt.commands {
-			if res, _ := tx.Apply(catalog.Revision(i+1), Envelope{}, cmd); res.Code != catalog.Done {
+			if res, _ := tx.Apply(catalog.Revision(i+1), Envelope{}, cmd); res.Rejection.Code != catalog.Done {
 				t.Fatalf("%s: %v", name, res.Err())
 			}
 		}

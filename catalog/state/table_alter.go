@@ -68,10 +68,10 @@ func (tx *Txn) alterTable(c catalog.AlterTable) (catalog.Result, *catalog.Error)
 	tx.putTable(t, &n)
 	tx.createHistorical(historical)
 	return catalog.Result{
-		Changed: true,
-		IDs:     []catalog.IDRange{{First: uint64(n.ID), Count: 1}},
-		Count:   n.Buckets,
-		Epoch:   uint64(n.Epoch),
+		Changed:     true,
+		Table:       n.ID,
+		BucketCount: n.Buckets,
+		LayoutEpoch: n.Epoch,
 	}, nil
 }
 

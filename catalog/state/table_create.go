@@ -21,9 +21,9 @@ func (tx *Txn) createTable(c catalog.CreateTable) (catalog.Result, *catalog.Erro
 	if t, ok := tx.s.tables.get(c.Table); ok {
 		if c.IfNotExists {
 			return catalog.Result{
-				IDs:   []catalog.IDRange{{First: uint64(t.ID), Count: 1}},
-				Count: t.Buckets,
-				Epoch: uint64(t.Epoch),
+				Table:       t.ID,
+				BucketCount: t.Buckets,
+				LayoutEpoch: t.Epoch,
 			}, nil
 		}
 		return catalog.Result{}, exists(
@@ -62,7 +62,7 @@ func (tx *Txn) createTable(c catalog.CreateTable) (catalog.Result, *catalog.Erro
 	cl.NextTable++
 	tx.putTable(nil, t)
 	tx.createHistorical(historical)
-	return catalog.Result{Changed: true, IDs: []catalog.IDRange{{First: uint64(t.ID), Count: 1}}, Count: t.Buckets}, nil
+	return catalog.Result{Changed: true, Table: t.ID, BucketCount: t.Buckets}, nil
 }
 
 // maxColumns is the maximum number of columns in a table.

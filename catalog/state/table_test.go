@@ -66,8 +66,8 @@ func TestCreate_InvalidNames(t *testing.T) {
 	h.mustReject(catalog.ErrInvalidTable, catalog.RescaleTable{Table: "d.a.b", Buckets: 1})
 	h.mustReject(catalog.ErrInvalidTable, catalog.AlterTable{Table: "d.*", IfExists: true})
 	res := h.mustReject(catalog.ErrInvalidDatabase, catalog.CreateDatabase{Name: "\xff"})
-	if !utf8.ValidString(res.Message) {
-		t.Errorf("message %q is not valid UTF-8", res.Message)
+	if !utf8.ValidString(res.Rejection.Message) {
+		t.Errorf("message %q is not valid UTF-8", res.Rejection.Message)
 	}
 }
 
@@ -80,9 +80,9 @@ func TestCreateTable_Defaults(t *testing.T) {
 		catalog.CreateTable{Table: "d.t", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}}, PrimaryKey: []string{"a"}},
 	)
 	got := h.table("d.t")
-	if got.Buckets != 1 || got.Replication != 1 || res.Count != 1 {
+	if got.Buckets != 1 || got.Replication != 1 || res.BucketCount != 1 {
 		t.Errorf("buckets = %d, replication factor = %d, result count = %d, want 1 for each", got.Buckets,
-			got.Replication, res.Count)
+			got.Replication, res.BucketCount)
 	}
 	want := []catalog.Property{
 		{Key: catalog.PropKVFormatVersion, Value: "2"},
@@ -104,9 +104,9 @@ func TestCreateTable_BucketLimit(t *testing.T) {
 	h.must(plainTable("d.t30", 30))
 	res := h.mustReject(catalog.ErrBucketMaxNum, plainTable("d.t31", 31),
 		"bucket count 31 exceeds the limit of 30")
-	if res.Limit != 30 || res.Size != 31 {
+	if res.Rejection.Limit != 30 || res.Rejection.Size != 31 {
 		t.Errorf("rejection has Limit = %d and Size = %d, want the exceeded limit and that limit + 1",
-			res.Limit, res.Size)
+			res.Rejection.Limit, res.Rejection.Size)
 	}
 	// Lowering the limit later does not block other changes to the table.
 	h.must(catalog.AlterTable{Table: "d.big", Comment: catalog.Some("x")})
@@ -181,14 +181,14 @@ func TestCreateTable_Duplicate(t *testing.T) {
 	h.must(plainTable("d.a", 1))
 	first := h.must(plainTable("d.t", 3))
 	res := h.mustReject(catalog.ErrTableAlreadyExist, plainTable("d.t", 5), "table d.t already exists")
-	if id, _ := first.FirstID(); res.Current != id {
-		t.Errorf("rejection has ID %d, want %d", res.Current, id)
+	if id := uint64(first.Table); res.Rejection.Existing != id {
+		t.Errorf("rejection has ID %d, want %d", res.Rejection.Existing, id)
 	}
 	again := plainTable("d.t", 5)
 	again.IfNotExists = true
 	got := h.unchanged(again)
-	if !cmp.Equal(got.IDs, first.IDs) || got.Count != 3 {
-		t.Errorf("second creation returned ID %v with %d buckets, want ID %v with 3 buckets", got.IDs, got.Count, first.IDs)
+	if got.Table != first.Table || got.BucketCount != 3 {
+		t.Errorf("second creation returned ID %v with %d buckets, want ID %v with 3 buckets", got.Table, got.BucketCount, first.Table)
 	}
 }
 
@@ -372,8 +372,8 @@ func TestAlterTable_NoLostUpdate(t *testing.T) {
 	res := h.mustReject(catalog.ErrVersionConflict, catalog.AlterTable{
 		Table: "shop.orders", Set: []catalog.Property{{Key: "x", Value: "other"}}, ExpectedRevision: catalog.Some(at),
 	})
-	if want := uint64(h.table("shop.orders").Revision); res.Current != want {
-		t.Errorf("current revision in the rejection = %d, want %d", res.Current, want)
+	if want := uint64(h.table("shop.orders").Revision); res.Rejection.Current != want {
+		t.Errorf("current revision in the rejection = %d, want %d", res.Rejection.Current, want)
 	}
 	d, _ := h.last.Database("shop")
 	h.mustReject(

@@ -98,22 +98,22 @@ func (tx *Txn) Apply(
 
 	client, known, err := tx.admit(env)
 	if err != nil {
-		return tx.stamp(err.Result()), nil
+		return tx.stamp(catalog.Result{Rejection: *err}), nil
 	}
 	if known != nil {
 		return *known, nil
 	}
 	tx.client = client
 	if e := tx.fenced(env); e != nil {
-		res = e.Result()
+		res = catalog.Result{Rejection: *e}
 	} else if res, err = tx.execute(cmd); err != nil {
-		res = err.Result()
+		res = catalog.Result{Rejection: *err}
 	}
 	trimResult(&res)
 	res = tx.stamp(res)
 	// After ErrBusy, the command is retried with the same sequence number. The client's record is
 	// missing if the command removed it.
-	if client != nil && res.Code != catalog.ErrBusy && tx.s.clients.has(client.ID) {
+	if client != nil && res.Rejection.Code != catalog.ErrBusy && tx.s.clients.has(client.ID) {
 		tx.record(client, env.Sequence, res)
 	}
 	switch {

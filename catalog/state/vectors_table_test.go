@@ -107,7 +107,7 @@ func TestVectors_TableValidation(t *testing.T) {
 			}
 			if want != catalog.Done {
 				res := h.mustReject(want, r.command())
-				t.Log(res.Message)
+				t.Log(res.Rejection.Message)
 				return
 			}
 			h.must(r.command())

@@ -15,7 +15,7 @@ func (h *history) quickly(n int, cmd func(i int) catalog.Command) {
 	h.t.Helper()
 	for i := range n {
 		h.rev++
-		if res, _ := h.tx.Apply(h.rev, h.env, cmd(i)); res.Code != catalog.Done {
+		if res, _ := h.tx.Apply(h.rev, h.env, cmd(i)); res.Rejection.Code != catalog.Done {
 			h.t.Fatal(res.Err())
 		}
 	}
@@ -43,7 +43,7 @@ func TestDropPartitions_TooLargeNamesWhatFits(t *testing.T) {
 		drop.IDs = append(drop.IDs, ref.Partition.V)
 	}
 	res := h.mustReject(catalog.ErrTooLarge, drop, "40 partitions")
-	drop.IDs = drop.IDs[:res.Limit]
+	drop.IDs = drop.IDs[:res.Rejection.Limit]
 	h.must(drop)
 }
 
@@ -57,7 +57,7 @@ func TestRebalance_ManyReplicasFitFewerMoves(t *testing.T) {
 		_, from, _ := h.last.Bucket(ref)
 		moves = append(moves, catalog.Move{Bucket: ref, From: from, To: append(slices.Clone(from[1:]), maxReplication)})
 	}
-	fit := h.mustReject(catalog.ErrTooLarge, catalog.StartRebalance{ID: "r", Moves: moves}, "256 moves").Limit
+	fit := h.mustReject(catalog.ErrTooLarge, catalog.StartRebalance{ID: "r", Moves: moves}, "256 moves").Rejection.Limit
 	plan, err := h.last.PlanRebalance(0)
 	if err != nil || len(plan.Moves) != int(fit) || !plan.More {
 		t.Fatalf("got the error %v, want a partial plan of %d moves", err, fit)
@@ -186,7 +186,7 @@ func TestRebalance_StartsAndRollsBackInSteps(t *testing.T) {
 	if h.must(step); copying() != len(moves) {
 		t.Fatalf("%d moves have started, want all %d", copying(), len(moves))
 	}
-	if res := h.must(catalog.CancelRebalance{}); !res.More || int(res.Count) != len(moves) || copying() == 0 {
+	if res := h.must(catalog.CancelRebalance{}); !res.More || int(res.BucketCount) != len(moves) || copying() == 0 {
 		t.Errorf("the cancellation returned %+v, and left %d moves for later steps", res, copying())
 	}
 	h.mustReject(catalog.ErrRebalanceFailure, catalog.Reassign{Moves: moves[:1]}, "rolling back")

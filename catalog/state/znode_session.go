@@ -27,8 +27,8 @@ const (
 // ZooKeeper reports whether the client is a ZooKeeper session.
 func (c *Client) ZooKeeper() bool { return len(c.PasswordHash) > 0 }
 
-// AttachSession opens a ZooKeeper session, or resumes a session on a new connection. Result.IDs
-// holds the session ID, and Result.Version holds the first sequence number that the connection must
+// AttachSession opens a ZooKeeper session, or resumes a session on a new connection. Result.Client
+// holds the session ID, and Result.NextSequence holds the first sequence number that the connection must
 // use.
 //
 // Commands that are still in flight from an earlier connection fail with ErrAlreadyAcknowledged,
@@ -66,7 +66,7 @@ func (tx *Txn) attachSession(c AttachSession) (catalog.Result, *catalog.Error) {
 		id := tx.addClient(&Client{
 			Name: c.Name, TTL: c.TTL, Owner: ZooKeeperActor, Account: account, PasswordHash: c.PasswordHash,
 		})
-		return catalog.Result{Changed: true, IDs: []catalog.IDRange{{First: uint64(id), Count: 1}}, Version: 1}, nil
+		return catalog.Result{Changed: true, Client: id, NextSequence: 1}, nil
 	}
 	session, ok := tx.s.clients.get(c.ID)
 	if !ok || !bytes.Equal(session.PasswordHash, c.PasswordHash) {
@@ -83,9 +83,9 @@ func (tx *Txn) attachSession(c AttachSession) (catalog.Result, *catalog.Error) {
 	}
 	tx.znodeEvents = append(tx.znodeEvents, znode.Event{Type: znode.SessionDetached, Session: uint64(c.ID)})
 	return catalog.Result{
-		Changed: true,
-		IDs:     []catalog.IDRange{{First: uint64(c.ID), Count: 1}},
-		Version: session.Watermark + 1,
+		Changed:      true,
+		Client:       c.ID,
+		NextSequence: session.Watermark + 1,
 	}, nil
 }
 

@@ -30,7 +30,7 @@ type zkSession struct {
 func (h *history) attach(id catalog.ClientID, ids ...znode.Identity) *zkSession {
 	h.t.Helper()
 	res := h.must(AttachSession{ID: id, PasswordHash: passwordHash, TTL: 10_000})
-	return &zkSession{h: h, id: catalog.ClientID(res.IDs[0].First), next: res.Version, ids: ids}
+	return &zkSession{h: h, id: res.Client, next: res.NextSequence, ids: ids}
 }
 
 // The "at" method applies a command under the given sequence number. It does not acknowledge any
@@ -53,7 +53,7 @@ func (s *zkSession) try(cmd catalog.Command) (catalog.Result, *catalog.Event) {
 func (s *zkSession) write(ops ...znode.Op) znode.Code {
 	s.h.t.Helper()
 	res, _ := s.try(WriteZnodes{Identities: s.ids, Ops: ops})
-	if res.Code != catalog.Done {
+	if res.Rejection.Code != catalog.Done {
 		s.h.t.Fatalf("WriteZnodes: %v", res.Err())
 	}
 	return res.Znodes[0].Code
@@ -211,8 +211,8 @@ func TestWriteZnodes_Random(t *testing.T) {
 		for _, ops := range rapid.SliceOfN(rapid.SliceOfN(op, 1, 3), 20, 40).Draw(rt, "multis") {
 			before := slices.Collect(h.last.Znodes())
 			res, event := s.try(WriteZnodes{Ops: ops})
-			if res.Row != 0 && (event != nil || !slices.Equal(before, slices.Collect(h.last.Znodes()))) {
-				rt.Fatalf("operation %d failed, but the write changed the state", res.Row)
+			if res.FailedOp != 0 && (event != nil || !slices.Equal(before, slices.Collect(h.last.Znodes()))) {
+				rt.Fatalf("operation %d failed, but the write changed the state", res.FailedOp)
 			}
 			h.env.Wall++
 			h.must(ExpireZnodes{ContainerRetention: 5})
@@ -257,13 +257,13 @@ func TestWriteZnodesPart_ExecutesOnlyCompleteWrites(t *testing.T) {
 		t.Fatalf("Split returned %d parts and error %v, want 3 parts", len(parts), err)
 	}
 	s.try(parts[0])
-	if res, _ := s.try(parts[2]); res.Code == catalog.Done {
+	if res, _ := s.try(parts[2]); res.Rejection.Code == catalog.Done {
 		t.Error("a write with a missing part was accepted")
 	}
 	s.try(parts[0])
 	s.try(parts[1])
 	s = h.attach(s.id)
-	if res, _ := s.try(parts[2]); res.Code == catalog.Done {
+	if res, _ := s.try(parts[2]); res.Rejection.Code == catalog.Done {
 		t.Error("a write was completed with the parts of the previous connection")
 	}
 	h.wantZnodes()
@@ -282,7 +282,7 @@ func TestZooKeeperSession_ExecutesInOrderOnce(t *testing.T) {
 	create := func(name string) catalog.Command {
 		return WriteZnodes{Ops: []znode.Op{createOp(name, znode.ModeSequential)}}
 	}
-	if res, _ := s.at(2, create("/b")); res.Code != catalog.ErrBusy {
+	if res, _ := s.at(2, create("/b")); res.Rejection.Code != catalog.ErrBusy {
 		t.Errorf("sequence 2 before sequence 1: error = %v, want BUSY", res.Err())
 	}
 	for range 2 {
@@ -291,7 +291,7 @@ func TestZooKeeperSession_ExecutesInOrderOnce(t *testing.T) {
 	}
 	resumed := h.attach(s.id)
 	for _, sequence := range []uint64{3, 2 + catalog.ClientWindow} {
-		if res, _ := s.at(sequence, create("/late")); res.Code != catalog.ErrAlreadyAcknowledged {
+		if res, _ := s.at(sequence, create("/late")); res.Rejection.Code != catalog.ErrAlreadyAcknowledged {
 			t.Errorf("sequence %d of the previous connection: error = %v, want ALREADY_ACKNOWLEDGED", sequence, res.Err())
 		}
 	}

@@ -27,8 +27,8 @@ func validMode(m znode.CreateMode, ttl int64) bool {
 // a ZooKeeper session.
 //
 // If all operations succeed, Result.Znodes has one element for each operation. If an operation
-// fails, nothing is changed. Result.Row is then the 1-based position of the failed operation, and
-// Result.Znodes holds only its error code. Result.Code is Done in both cases.
+// fails, nothing is changed. Result.FailedOp is then the 1-based position of the failed operation, and
+// Result.Znodes holds only its error code. Result.Err is nil in both cases.
 //
 // The command fails with ErrBusy, and must be retried, if it has to wait for other sessions' large
 // results to be acknowledged, or for empty containers to be deleted.
@@ -87,7 +87,7 @@ func (tx *Txn) applyZnodeOps(c WriteZnodes) (catalog.Result, *catalog.Error) {
 			if code == znode.QuotaExceeded && tx.s.hasExcessGarbage() {
 				return catalog.Result{}, reject(catalog.ErrBusy, "the znode quota is full until empty containers have been deleted")
 			}
-			return catalog.Result{Row: uint64(i + 1), Znodes: []znode.Result{{Code: code}}}, nil
+			return catalog.Result{FailedOp: int32(i + 1), Znodes: []znode.Result{{Code: code}}}, nil
 		}
 		if z != nil {
 			results[i].Stat = z.Stat()

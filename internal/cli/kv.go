@@ -153,7 +153,7 @@ deleted atomically. If there are more, they are deleted in several steps, in key
 }
 
 func (a *app) deletePrefix(ctx context.Context, s *connection, r *pb.DeleteRequest) error {
-	for deleted := uint64(0); ; {
+	for deleted := int32(0); ; {
 		w, err := s.kv.Delete(ctx, proto.CloneOf(r))
 		if err != nil {
 			if deleted > 0 {
@@ -161,8 +161,8 @@ func (a *app) deletePrefix(ctx context.Context, s *connection, r *pb.DeleteReque
 			}
 			return err
 		}
-		if deleted += w.GetResult().GetSize(); !w.GetResult().GetMore() {
-			w.Result.Size = deleted
+		if deleted += w.GetResult().GetDeleted(); !w.GetResult().GetMore() {
+			w.Result.Deleted = deleted
 			g := newGrid("DELETED", "REVISION")
 			g.add(deleted, w.GetResult().GetRevision())
 			return a.show(w, g)

@@ -112,14 +112,14 @@ func (a *app) register(ctx context.Context, s *connection, req *pb.RegisterServe
 	if err != nil {
 		return heldLease{}, err
 	}
-	ids := r.GetResult().GetIds()
-	if len(ids) != 1 {
+	incarnation := r.GetResult().GetServerIncarnation()
+	if incarnation == 0 {
 		return heldLease{}, &catalog.Error{
 			Code: catalog.ErrUnknownServerError, Message: "the registration response contains no incarnation",
 		}
 	}
 	h := heldLease{
-		catalog.Lease{ID: catalog.ServerID(req.GetServerId()), Incarnation: catalog.ServerIncarnation(ids[0].GetFirst())},
+		catalog.Lease{ID: catalog.ServerID(req.GetServerId()), Incarnation: catalog.ServerIncarnation(incarnation)},
 		api.IncarnationFromProto(r.GetHeader().GetIncarnation()),
 	}
 	if r.GetServer() == nil {
@@ -241,7 +241,7 @@ if that is rejected because the disk had the only copy of a bucket.`,
 			return err
 		}
 		w, err := s.placement.UnregisterServer(ctx, &r)
-		if n := w.GetResult().GetBucketCount(); n > 0 && !a.json() {
+		if n := w.GetResult().GetLostBuckets(); n > 0 && !a.json() {
 			a.notice("abandoned the data of %d buckets; start tablet server %d with an empty directory, "+
 				"or register another server and run 'stave rebalance apply'", n, r.ServerId)
 		}

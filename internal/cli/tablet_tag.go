@@ -85,7 +85,7 @@ replicas are not moved.`,
 				"do not stop the server until 'stave health' no longer reports FAILOVER")
 		}
 		g := newGrid("SERVER", "STILL LEADS", "INCARNATION", "REVISION")
-		g.add(id, fmt.Sprintf("%d buckets", r.GetResult().GetBucketCount()), incarnationOf(r), r.GetHeader().GetRevision())
+		g.add(id, fmt.Sprintf("%d buckets", r.GetResult().GetLedBuckets()), incarnationOf(r), r.GetHeader().GetRevision())
 		return a.show(r, g)
 	})
 }

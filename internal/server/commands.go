@@ -210,11 +210,11 @@ func executed(o *raftnode.Outcome) bool {
 	if o.Err == nil {
 		return true
 	}
-	switch o.Result.Code {
+	switch o.Result.Rejection.Code {
 	case catalog.Done, catalog.ErrAlreadyAcknowledged, catalog.ErrBusy:
 		return false
 	}
-	return o.Result.Revision != 0 && !catalog.ClientGone(o.Result.Err())
+	return o.Result.Revision != 0 && !errors.Is(o.Result.Err(), catalog.ErrClientExpired)
 }
 
 // headerAt returns a response header for revision rev, which this node may not have applied yet. If

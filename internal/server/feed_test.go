@@ -132,7 +132,7 @@ func TestFeed_PastPartitions(t *testing.T) {
 			return r
 		}
 		registered := do(catalog.RegisterServer{ID: 1, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 60_000})
-		inc, _ := registered.FirstID()
+		inc := uint64(registered.ServerIncarnation)
 		do(catalog.CreateDatabase{Name: "d"})
 		do(catalog.SetLimits{Limits: catalog.Limits{Partitions: 100_000}})
 		do(catalog.CreateTable{

@@ -57,7 +57,7 @@ func (s *Server) submit(ctx context.Context, env state.Envelope, cmd catalog.Com
 		return writeResult{}, fmt.Errorf("%s took effect at revision %d, which this node has not applied yet: %w: %w",
 			cmd.Kind(), res.Revision, catalog.ErrOutcomeUnknown, err)
 	}
-	return writeResult{view: v, result: wire.ResultToProto(&res), ids: res.IDs}, nil
+	return writeResult{view: v, result: wire.ResultToProto(&res), ids: res.Partitions}, nil
 }
 
 // propose submits a command once. If tracing is enabled, the command gets its own span. The span

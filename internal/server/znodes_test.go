@@ -98,7 +98,7 @@ func TestZnodes_OnlyVisibleToOperators(t *testing.T) {
 		session := must(n.node.Propose(s.ctx(), state.AttachSession{
 			PasswordHash: make([]byte, state.SessionHashBytes), TTL: catalog.ClientTTL, Name: "secret address",
 		}))(t)
-		env := state.Envelope{Client: catalog.ClientID(session.IDs[0].First), Sequence: 1, Actor: state.ZooKeeperActor}
+		env := state.Envelope{Client: session.Client, Sequence: 1, Actor: state.ZooKeeperActor}
 		must(n.node.Submit(s.ctx(), env, state.WriteZnodes{Ops: []znode.Op{{
 			Type: znode.Create, Path: "/secret2", ACL: []znode.ACL{{Permissions: 1, Identity: znode.Anyone}},
 		}}}))(t)

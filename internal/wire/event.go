@@ -1,34 +1,52 @@
 package wire
 
 import (
+	"errors"
+
+	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 )
 
 // ResultToProto converts a result to its message.
 func ResultToProto(r *catalog.Result) *pb.Result {
-	return &pb.Result{
-		Code: int32(r.Code), Message: r.Message, Revision: uint64(r.Revision), Changed: r.Changed,
-		Ids:         each(r.IDs, func(i catalog.IDRange) *pb.IDRange { return &pb.IDRange{First: i.First, Count: i.Count} }),
-		BucketCount: r.Count, Epoch: r.Epoch, Version: r.Version, Current: r.Current, Limit: r.Limit,
-		Size: r.Size, More: r.More,
-		BucketCodes: numbers[int32](r.Buckets), Reason: string(r.Reason), Row: r.Row,
+	out := &pb.Result{
+		Revision: uint64(r.Revision), Changed: r.Changed, More: r.More, TableId: uint64(r.Table),
+		PartitionIds: each(r.Partitions, func(i catalog.IDRange) *pb.IDRange {
+			return &pb.IDRange{First: i.First, Count: i.Count}
+		}),
+		Truncated: r.Truncated, BucketCount: r.BucketCount, LayoutEpoch: uint64(r.LayoutEpoch), Version: r.Version,
+		Deleted: r.Deleted, FirstId: r.FirstID, ClientId: uint64(r.Client), ServerIncarnation: uint64(r.ServerIncarnation),
+		BucketCodes: numbers[int32](r.Buckets), Moves: r.Moves, LedBuckets: r.LedBuckets, LostBuckets: r.LostBuckets,
 	}
+	if err := r.Err(); err != nil {
+		out.Rejection = api.ErrorToProto(err)
+	}
+	return out
 }
 
 // ResultFromProto converts a message to a result. Nil becomes the zero result.
 func ResultFromProto(p *pb.Result) catalog.Result {
-	return catalog.Result{
-		Code: catalog.Code(p.GetCode()), Message: p.GetMessage(), Revision: catalog.Revision(p.GetRevision()),
-		Changed: p.GetChanged(),
-		IDs: each(p.GetIds(), func(i *pb.IDRange) catalog.IDRange {
+	r := catalog.Result{
+		Revision: catalog.Revision(p.GetRevision()), Changed: p.GetChanged(), More: p.GetMore(),
+		Partitions: each(p.GetPartitionIds(), func(i *pb.IDRange) catalog.IDRange {
 			return catalog.IDRange{First: i.GetFirst(), Count: i.GetCount()}
 		}),
-		Count: p.GetBucketCount(), Epoch: p.GetEpoch(), Version: p.GetVersion(), Current: p.GetCurrent(),
-		Limit: p.GetLimit(), Size: p.GetSize(),
-		More: p.GetMore(), Buckets: numbers[catalog.Code](p.GetBucketCodes()),
-		Reason: catalog.Reason(p.GetReason()), Row: p.GetRow(),
+		Table: catalog.TableID(p.GetTableId()), Truncated: p.GetTruncated(), BucketCount: p.GetBucketCount(),
+		LayoutEpoch: catalog.Epoch(p.GetLayoutEpoch()), Version: p.GetVersion(), Deleted: p.GetDeleted(),
+		FirstID: p.GetFirstId(), Client: catalog.ClientID(p.GetClientId()),
+		ServerIncarnation: catalog.ServerIncarnation(p.GetServerIncarnation()),
+		Buckets:           numbers[catalog.Code](p.GetBucketCodes()), Moves: p.GetMoves(), LedBuckets: p.GetLedBuckets(),
+		LostBuckets: p.GetLostBuckets(),
 	}
+	if e := p.GetRejection(); e != nil {
+		err := api.ErrorFromProto(e)
+		r.Rejection = catalog.Error{Code: api.CodeOf(err), Message: e.GetMessage()}
+		if detailed, ok := errors.AsType[*catalog.Error](err); ok {
+			r.Rejection = *detailed
+		}
+	}
+	return r
 }
 
 // EventToProto converts an event to a single batch. If the before argument is true, the batch

@@ -23,7 +23,7 @@ var same = cmp.Options{
 	),
 	// These fields belong to the ZooKeeper listener, and the API does not expose them.
 	cmpopts.IgnoreFields(catalog.Cluster{}, "ZxidOffset"),
-	cmpopts.IgnoreFields(catalog.Result{}, "Znodes"),
+	cmpopts.IgnoreFields(catalog.Result{}, "Znodes", "FailedOp", "Coordinator", "NextSequence"),
 	cmpopts.IgnoreFields(catalog.Event{}, "Znodes"),
 	// The progress of a failover is internal, and changes without an event.
 	cmpopts.IgnoreFields(catalog.Server{}, "Failover"),

@@ -76,6 +76,8 @@ type ErrorBody struct {
 	Message        string  `json:"message"`
 	Reason         string  `json:"reason,omitempty"`
 	Current        uint64  `json:"current,omitempty,string"`
+	Existing       uint64  `json:"existing,omitempty,string"`
+	RetryAfter     int64   `json:"retry_after_ms,omitempty,string"`
 	Limit          uint64  `json:"limit,omitempty,string"`
 	Size           uint64  `json:"size,omitempty,string"`
 	Row            uint64  `json:"row,omitempty,string"`
@@ -89,5 +91,6 @@ func ErrorJSON(err error) Error {
 	return Error{ErrorBody{
 		Code: code, Message: strings.TrimPrefix(err.Error(), code+": "), Reason: d.GetReason(),
 		Current: d.GetCurrent(), Limit: d.GetLimit(), Size: d.GetSize(), Row: d.GetRow(), OldestRevision: d.OldestRevision,
+		Existing: d.GetExisting(), RetryAfter: d.GetRetryAfterMs(),
 	}}
 }

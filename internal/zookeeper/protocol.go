@@ -258,27 +258,27 @@ func (e *encoder) endOfParts() {
 // encodeWrite returns the response to a write or multi.
 func encodeWrite(r *request, zxid znode.Zxid, res catalog.Result) []byte {
 	switch {
-	case res.Code != catalog.Done: // the session was valid, so the command exceeded a fixed limit
+	case res.Rejection.Code != catalog.Done: // the session was valid, so the command exceeded a fixed limit
 		return newResponse(r.xid, zxid, znode.BadArguments).frame()
 	case r.op != opMulti:
 		e := newResponse(r.xid, zxid, res.Znodes[0].Code)
-		if res.Row == 0 {
+		if res.FailedOp == 0 {
 			e.written(r.op, &res.Znodes[0])
 		}
 		return e.frame()
 	}
 	e := newResponse(r.xid, zxid, 0)
 	for i, t := range r.types {
-		switch row := uint64(i + 1); {
-		case res.Row == 0:
+		switch row := int32(i + 1); {
+		case res.FailedOp == 0:
 			if t == opCreateContainer || t == opCreateTTL {
 				t = opCreate2
 			}
 			e.partHeader(t, 0)
 			e.written(t, &res.Znodes[i])
-		case row < res.Row:
+		case row < res.FailedOp:
 			e.failedPart(0)
-		case row == res.Row:
+		case row == res.FailedOp:
 			e.failedPart(res.Znodes[0].Code)
 		default:
 			e.failedPart(codeRuntimeInconsistency)

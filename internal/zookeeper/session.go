@@ -60,17 +60,17 @@ func (c *conn) attach(r connectRequest) error {
 		Name: "zookeeper " + c.raw.RemoteAddr().String(), Account: c.account.name,
 	})
 	switch {
-	case res.Code == catalog.ErrSessionExpired:
+	case res.Rejection.Code == catalog.ErrSessionExpired:
 		expired := connectRequest{password: make([]byte, passwordBytes), hasReadOnly: r.hasReadOnly}
 		return errors.Join(err, c.sendLast(encodeConnected(expired)))
-	case res.Code == catalog.ErrTooLarge:
+	case res.Rejection.Code == catalog.ErrTooLarge:
 		s.rejected("sessions", c, err)
 		return err
 	case err != nil:
 		return err
 	}
-	id, _ := res.FirstID()
-	c.session, r.session, c.writes.next = catalog.ClientID(id), catalog.ClientID(id), res.Version
+	id := res.Client
+	c.session, r.session, c.writes.next = id, id, res.NextSequence
 	if _, err := s.awaitRevision(ctx, res.Revision); err != nil {
 		return err
 	}
@@ -120,7 +120,7 @@ func (c *conn) closeSession(r *request) error {
 	c.closing.Store(true)
 	for {
 		_, err := c.server.node.Submit(c.ctx, c.envelope(0), catalog.UnregisterClient{ID: c.session})
-		if err == nil || catalog.ClientGone(err) { // in the second case, an earlier attempt succeeded
+		if err == nil || errors.Is(err, catalog.ErrClientExpired) { // in the second case, an earlier attempt succeeded
 			break
 		}
 		if err := c.backOff(err); err != nil {

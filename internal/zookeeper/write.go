@@ -211,9 +211,9 @@ func (c *conn) completeWrites(st *state.State) (done int, err error) {
 			break
 		}
 		if r := q.commands[done].request; r != nil {
-			if res.Code != catalog.Done {
+			if res.Rejection.Code != catalog.Done {
 				c.server.rejected("limit", c, res.Err())
-			} else if i := int(res.Row) - 1; i >= 0 && i < len(r.writes) {
+			} else if i := int(res.FailedOp) - 1; i >= 0 && i < len(r.writes) {
 				if err := exceededLimit(&r.writes[i], res.Znodes[0].Code, st); err != nil {
 					c.server.rejected("limit", c, err)
 				}
@@ -240,7 +240,7 @@ func (c *conn) completeWrites(st *state.State) (done int, err error) {
 // unknown outcome.
 func (c *conn) backOff(err error) error {
 	switch {
-	case errors.Is(err, catalog.ErrAlreadyAcknowledged), catalog.ClientGone(err), err == nil:
+	case errors.Is(err, catalog.ErrAlreadyAcknowledged), errors.Is(err, catalog.ErrClientExpired), err == nil:
 		return errDetached
 	case raftnode.EndsBatch(err):
 		return sleep(c.ctx, retryInterval)

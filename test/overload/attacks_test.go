@@ -154,7 +154,7 @@ func (a *attacker) commands(ctx context.Context, client uint64, n int, command f
 			return err
 		}
 		for _, o := range res.GetOutcomes() {
-			if code := catalog.Code(o.GetResult().GetCode()); o.GetError() != nil {
+			if code := catalog.Code(o.GetResult().GetRejection().GetDetail().GetCode()); o.GetError() != nil {
 				err = api.ErrorFromProto(o.GetError())
 			} else if err = nil; code != catalog.Done {
 				err = code

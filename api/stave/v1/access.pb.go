@@ -664,7 +664,7 @@ var File_stave_v1_access_proto protoreflect.FileDescriptor
 
 const file_stave_v1_access_proto_rawDesc = "" +
 	"\n" +
-	"\x15stave/v1/access.proto\x12\bstave.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x15stave/v1/header.proto\"L\n" +
+	"\x15stave/v1/access.proto\x12\bstave.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x15stave/v1/header.proto\x1a\x15stave/v1/result.proto\"L\n" +
 	"\n" +
 	"Permission\x12\"\n" +
 	"\x04role\x18\x01 \x01(\x0e2\x0e.stave.v1.RoleR\x04role\x12\x1a\n" +
@@ -790,6 +790,7 @@ func file_stave_v1_access_proto_init() {
 		return
 	}
 	file_stave_v1_header_proto_init()
+	file_stave_v1_result_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

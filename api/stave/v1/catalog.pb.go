@@ -1393,7 +1393,7 @@ type PartitionsResponse struct {
 	Result *Result                `protobuf:"bytes,2,opt,name=result,proto3" json:"result,omitempty"`
 	// The table field omits the table's layout history.
 	Table *Table `protobuf:"bytes,3,opt,name=table,proto3" json:"table,omitempty"`
-	// partitions describes the partitions whose IDs are in result.ids, in request order. The list is
+	// partitions describes the partitions whose IDs are in result.partition_ids, in request order. The list is
 	// limited to 1,024 partitions and 2 MiB. Use GetLayout to read the rest.
 	Partitions    []*Partition `protobuf:"bytes,4,rep,name=partitions,proto3" json:"partitions,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -3656,7 +3656,7 @@ var File_stave_v1_catalog_proto protoreflect.FileDescriptor
 
 const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\n" +
-	"\x16stave/v1/catalog.proto\x12\bstave.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x1cgoogle/protobuf/struct.proto\x1a\x15stave/v1/header.proto\x1a\x13stave/v1/rows.proto\"\xa6\x02\n" +
+	"\x16stave/v1/catalog.proto\x12\bstave.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x1cgoogle/protobuf/struct.proto\x1a\x15stave/v1/header.proto\x1a\x15stave/v1/result.proto\x1a\x13stave/v1/rows.proto\"\xa6\x02\n" +
 	"\x15CreateDatabaseRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -4244,6 +4244,7 @@ func file_stave_v1_catalog_proto_init() {
 		return
 	}
 	file_stave_v1_header_proto_init()
+	file_stave_v1_result_proto_init()
 	file_stave_v1_rows_proto_init()
 	file_stave_v1_catalog_proto_msgTypes[1].OneofWrappers = []any{}
 	file_stave_v1_catalog_proto_msgTypes[8].OneofWrappers = []any{}

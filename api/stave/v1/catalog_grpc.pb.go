@@ -50,7 +50,7 @@ const (
 //
 // In addition to the errors listed for each method, any write can fail with NOT_LEADER, BUSY or
 // UNAVAILABLE, which mean that nothing was changed, or with OUTCOME_UNKNOWN. A write with a client
-// reference can also fail with SESSION_EXPIRED or ALREADY_ACKNOWLEDGED. Any read can fail with
+// reference can also fail with CLIENT_EXPIRED or ALREADY_ACKNOWLEDGED. Any read can fail with
 // UNAVAILABLE or RESTORED.
 type CatalogClient interface {
 	// CreateDatabase creates a database. Errors: DATABASE_ALREADY_EXIST (unless if_not_exists is
@@ -386,7 +386,7 @@ func (c *catalogClient) Import(ctx context.Context, in *ImportRequest, opts ...g
 //
 // In addition to the errors listed for each method, any write can fail with NOT_LEADER, BUSY or
 // UNAVAILABLE, which mean that nothing was changed, or with OUTCOME_UNKNOWN. A write with a client
-// reference can also fail with SESSION_EXPIRED or ALREADY_ACKNOWLEDGED. Any read can fail with
+// reference can also fail with CLIENT_EXPIRED or ALREADY_ACKNOWLEDGED. Any read can fail with
 // UNAVAILABLE or RESTORED.
 type CatalogServer interface {
 	// CreateDatabase creates a database. Errors: DATABASE_ALREADY_EXIST (unless if_not_exists is

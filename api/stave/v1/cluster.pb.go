@@ -1788,7 +1788,7 @@ var File_stave_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x16stave/v1/cluster.proto\x12\bstave.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x17stave/v1/commands.proto\x1a\x15stave/v1/header.proto\x1a\x14stave/v1/reads.proto\x1a\x13stave/v1/rows.proto\"m\n" +
+	"\x16stave/v1/cluster.proto\x12\bstave.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x17stave/v1/commands.proto\x1a\x15stave/v1/header.proto\x1a\x14stave/v1/reads.proto\x1a\x15stave/v1/result.proto\x1a\x13stave/v1/rows.proto\"m\n" +
 	"\rStatusRequest\x127\n" +
 	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\x12#\n" +
 	"\rquery_members\x18\x02 \x01(\bR\fqueryMembers\"9\n" +
@@ -2080,6 +2080,7 @@ func file_stave_v1_cluster_proto_init() {
 	file_stave_v1_commands_proto_init()
 	file_stave_v1_header_proto_init()
 	file_stave_v1_reads_proto_init()
+	file_stave_v1_result_proto_init()
 	file_stave_v1_rows_proto_init()
 	file_stave_v1_cluster_proto_msgTypes[2].OneofWrappers = []any{}
 	file_stave_v1_cluster_proto_msgTypes[4].OneofWrappers = []any{}

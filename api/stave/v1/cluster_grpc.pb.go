@@ -63,13 +63,13 @@ type ClusterClient interface {
 	// it sent the request. Errors: SESSION_EXPIRED (the ID has expired, and its keys were deleted).
 	RenewClient(ctx context.Context, in *RenewClientRequest, opts ...grpc.CallOption) (*RenewClientResponse, error)
 	// UnregisterClient releases a client ID and deletes the keys attached to it. Later writes with
-	// that ID fail with SESSION_EXPIRED and are never executed. It is not an error if the ID has
+	// that ID fail with CLIENT_EXPIRED and are never executed. It is not an error if the ID has
 	// already expired or been released.
 	UnregisterClient(ctx context.Context, in *UnregisterClientRequest, opts ...grpc.CallOption) (*UnregisterClientResponse, error)
 	// CancelWrite resolves a write that was sent but received no response. The client field
 	// identifies the write by client ID and sequence number. If the write was executed, CancelWrite
 	// returns its result. Otherwise, it fails with CANCELLED, and the write will never be executed.
-	// Errors: SESSION_EXPIRED (the client has expired, so the write can no longer be executed, but it
+	// Errors: CLIENT_EXPIRED (the client has expired, so the write can no longer be executed, but it
 	// may have been executed earlier).
 	CancelWrite(ctx context.Context, in *CancelWriteRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// AddMember adds a node as a non-voting member. The call is idempotent. Errors: INVALID_ARGUMENT
@@ -338,13 +338,13 @@ type ClusterServer interface {
 	// it sent the request. Errors: SESSION_EXPIRED (the ID has expired, and its keys were deleted).
 	RenewClient(context.Context, *RenewClientRequest) (*RenewClientResponse, error)
 	// UnregisterClient releases a client ID and deletes the keys attached to it. Later writes with
-	// that ID fail with SESSION_EXPIRED and are never executed. It is not an error if the ID has
+	// that ID fail with CLIENT_EXPIRED and are never executed. It is not an error if the ID has
 	// already expired or been released.
 	UnregisterClient(context.Context, *UnregisterClientRequest) (*UnregisterClientResponse, error)
 	// CancelWrite resolves a write that was sent but received no response. The client field
 	// identifies the write by client ID and sequence number. If the write was executed, CancelWrite
 	// returns its result. Otherwise, it fails with CANCELLED, and the write will never be executed.
-	// Errors: SESSION_EXPIRED (the client has expired, so the write can no longer be executed, but it
+	// Errors: CLIENT_EXPIRED (the client has expired, so the write can no longer be executed, but it
 	// may have been executed earlier).
 	CancelWrite(context.Context, *CancelWriteRequest) (*WriteResponse, error)
 	// AddMember adds a node as a non-voting member. The call is idempotent. Errors: INVALID_ARGUMENT

@@ -137,11 +137,8 @@ type ErrorDetail struct {
 	// limit is the limit that was exceeded, and size is the requested amount.
 	Limit uint64 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
 	Size  uint64 `protobuf:"varint,3,opt,name=size,proto3" json:"size,omitempty"`
-	// The meaning of this field depends on the code. For VERSION_CONFLICT and FENCED, it is the
-	// current epoch or version. For GRACE_PERIOD, it is the remaining time in milliseconds. For
-	// SESSION_EXPIRED, 0 means that the calling client's record no longer exists and the client must
-	// register again. A nonzero value means that a tablet server lease or a session has expired, and
-	// the error is final.
+	// current is the current value of the version, revision, epoch or sequence number that the request
+	// was checked against. It is set for VERSION_CONFLICT, FENCED and ALREADY_ACKNOWLEDGED.
 	Current uint64 `protobuf:"varint,4,opt,name=current,proto3" json:"current,omitempty"`
 	// leader is set for NOT_LEADER if a leader is known.
 	Leader *LeaderHint `protobuf:"bytes,5,opt,name=leader,proto3" json:"leader,omitempty"`
@@ -154,10 +151,14 @@ type ErrorDetail struct {
 	// reason identifies the condition if the code alone does not, for example TOKEN_LIMIT or
 	// ABANDON_REQUIRED. It is usually empty. Clients must tolerate reasons that they do not know.
 	Reason string `protobuf:"bytes,9,opt,name=reason,proto3" json:"reason,omitempty"`
-	// row is the 1-based position of the row that caused an import batch to be rejected. It is 0 if
-	// no single row caused the rejection. Rows are counted in this order: databases, tables,
+	// row is the 1-based position of the item that caused the rejection, or 0: a comparison of a
+	// transaction, or a row of an import. Rows are counted in this order: databases, tables,
 	// partitions, key-value pairs, ID counters.
-	Row           uint64 `protobuf:"varint,10,opt,name=row,proto3" json:"row,omitempty"`
+	Row uint64 `protobuf:"varint,10,opt,name=row,proto3" json:"row,omitempty"`
+	// existing is the ID of the existing object, for TABLE_ALREADY_EXIST and PARTITION_ALREADY_EXISTS.
+	Existing uint64 `protobuf:"varint,11,opt,name=existing,proto3" json:"existing,omitempty"`
+	// retry_after_ms is the time left in the grace period, for GRACE_PERIOD.
+	RetryAfterMs  int64 `protobuf:"varint,12,opt,name=retry_after_ms,json=retryAfterMs,proto3" json:"retry_after_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -262,6 +263,20 @@ func (x *ErrorDetail) GetRow() uint64 {
 	return 0
 }
 
+func (x *ErrorDetail) GetExisting() uint64 {
+	if x != nil {
+		return x.Existing
+	}
+	return 0
+}
+
+func (x *ErrorDetail) GetRetryAfterMs() int64 {
+	if x != nil {
+		return x.RetryAfterMs
+	}
+	return 0
+}
+
 // Error is an error within a stream. It has the same content as the gRPC status of a failed call.
 type Error struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -338,7 +353,7 @@ const file_stave_v1_errors_proto_rawDesc = "" +
 	"\tpartition\x18\x06 \x01(\tR\tpartition\x12!\n" +
 	"\fbucket_count\x18\a \x01(\x05R\vbucketCount\x12!\n" +
 	"\flayout_epoch\x18\b \x01(\x04R\vlayoutEpochB\x0f\n" +
-	"\r_partition_id\"\xe2\x02\n" +
+	"\r_partition_id\"\xa4\x03\n" +
 	"\vErrorDetail\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\x05R\x04code\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\x04R\x05limit\x12\x12\n" +
@@ -350,7 +365,9 @@ const file_stave_v1_errors_proto_rawDesc = "" +
 	"\x06layout\x18\b \x01(\v2\x10.stave.v1.LayoutR\x06layout\x12\x16\n" +
 	"\x06reason\x18\t \x01(\tR\x06reason\x12\x10\n" +
 	"\x03row\x18\n" +
-	" \x01(\x04R\x03rowB\x12\n" +
+	" \x01(\x04R\x03row\x12\x1a\n" +
+	"\bexisting\x18\v \x01(\x04R\bexisting\x12$\n" +
+	"\x0eretry_after_ms\x18\f \x01(\x03R\fretryAfterMsB\x12\n" +
 	"\x10_oldest_revision\"d\n" +
 	"\x05Error\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +

@@ -411,284 +411,6 @@ func (x *ResponseHeader) GetAgeMs() uint64 {
 	return 0
 }
 
-// IDRange is a range of consecutive IDs, given by its first ID and its length.
-type IDRange struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	First         uint64                 `protobuf:"varint,1,opt,name=first,proto3" json:"first,omitempty"`
-	Count         uint64                 `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *IDRange) Reset() {
-	*x = IDRange{}
-	mi := &file_stave_v1_header_proto_msgTypes[5]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *IDRange) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*IDRange) ProtoMessage() {}
-
-func (x *IDRange) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_header_proto_msgTypes[5]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use IDRange.ProtoReflect.Descriptor instead.
-func (*IDRange) Descriptor() ([]byte, []int) {
-	return file_stave_v1_header_proto_rawDescGZIP(), []int{5}
-}
-
-func (x *IDRange) GetFirst() uint64 {
-	if x != nil {
-		return x.First
-	}
-	return 0
-}
-
-func (x *IDRange) GetCount() uint64 {
-	if x != nil {
-		return x.Count
-	}
-	return 0
-}
-
-// Result is the outcome of a command. It is the same on every node. A retry with the same
-// client and sequence gets the same Result.
-type Result struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// code is 0 if the command succeeded, or the error code if it was rejected.
-	Code int32 `protobuf:"varint,1,opt,name=code,proto3" json:"code,omitempty"`
-	// message is the error message.
-	Message string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
-	// revision is the revision at which the command was executed. A retry gets the same revision.
-	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
-	// The changed field is false if the command had no effect.
-	Changed bool `protobuf:"varint,4,opt,name=changed,proto3" json:"changed,omitempty"`
-	// ids are the IDs that the command allocated or found, as an ordered list of ranges.
-	Ids         []*IDRange `protobuf:"bytes,5,rep,name=ids,proto3" json:"ids,omitempty"`
-	BucketCount int32      `protobuf:"varint,6,opt,name=bucket_count,json=bucketCount,proto3" json:"bucket_count,omitempty"`
-	// epoch is a layout epoch or a coordinator epoch, depending on the command.
-	Epoch uint64 `protobuf:"varint,7,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	// version is the version of a key after the command.
-	Version uint64 `protobuf:"varint,8,opt,name=version,proto3" json:"version,omitempty"`
-	// The current, limit and size fields are details of the error, as in ErrorDetail.
-	Current uint64 `protobuf:"varint,9,opt,name=current,proto3" json:"current,omitempty"`
-	Limit   uint64 `protobuf:"varint,10,opt,name=limit,proto3" json:"limit,omitempty"`
-	Size    uint64 `protobuf:"varint,11,opt,name=size,proto3" json:"size,omitempty"`
-	// The more field is true if the list of IDs was truncated. The caller can get the remaining IDs
-	// with a read.
-	More bool `protobuf:"varint,12,opt,name=more,proto3" json:"more,omitempty"`
-	// bucket_codes has one element per bucket of an AdjustISR, ElectLeaders or CommitSnapshots
-	// request, in request order. Each is 0 or an error code.
-	BucketCodes []int32 `protobuf:"varint,13,rep,packed,name=bucket_codes,json=bucketCodes,proto3" json:"bucket_codes,omitempty"`
-	// reason and row are further details of the error, as in ErrorDetail.
-	Reason        string `protobuf:"bytes,14,opt,name=reason,proto3" json:"reason,omitempty"`
-	Row           uint64 `protobuf:"varint,15,opt,name=row,proto3" json:"row,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Result) Reset() {
-	*x = Result{}
-	mi := &file_stave_v1_header_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Result) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Result) ProtoMessage() {}
-
-func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_header_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Result.ProtoReflect.Descriptor instead.
-func (*Result) Descriptor() ([]byte, []int) {
-	return file_stave_v1_header_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *Result) GetCode() int32 {
-	if x != nil {
-		return x.Code
-	}
-	return 0
-}
-
-func (x *Result) GetMessage() string {
-	if x != nil {
-		return x.Message
-	}
-	return ""
-}
-
-func (x *Result) GetRevision() uint64 {
-	if x != nil {
-		return x.Revision
-	}
-	return 0
-}
-
-func (x *Result) GetChanged() bool {
-	if x != nil {
-		return x.Changed
-	}
-	return false
-}
-
-func (x *Result) GetIds() []*IDRange {
-	if x != nil {
-		return x.Ids
-	}
-	return nil
-}
-
-func (x *Result) GetBucketCount() int32 {
-	if x != nil {
-		return x.BucketCount
-	}
-	return 0
-}
-
-func (x *Result) GetEpoch() uint64 {
-	if x != nil {
-		return x.Epoch
-	}
-	return 0
-}
-
-func (x *Result) GetVersion() uint64 {
-	if x != nil {
-		return x.Version
-	}
-	return 0
-}
-
-func (x *Result) GetCurrent() uint64 {
-	if x != nil {
-		return x.Current
-	}
-	return 0
-}
-
-func (x *Result) GetLimit() uint64 {
-	if x != nil {
-		return x.Limit
-	}
-	return 0
-}
-
-func (x *Result) GetSize() uint64 {
-	if x != nil {
-		return x.Size
-	}
-	return 0
-}
-
-func (x *Result) GetMore() bool {
-	if x != nil {
-		return x.More
-	}
-	return false
-}
-
-func (x *Result) GetBucketCodes() []int32 {
-	if x != nil {
-		return x.BucketCodes
-	}
-	return nil
-}
-
-func (x *Result) GetReason() string {
-	if x != nil {
-		return x.Reason
-	}
-	return ""
-}
-
-func (x *Result) GetRow() uint64 {
-	if x != nil {
-		return x.Row
-	}
-	return 0
-}
-
-// WriteResponse is the response to a write that returns no object.
-type WriteResponse struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	// result.code is always 0, because a rejected write fails the call with an error.
-	Result        *Result `protobuf:"bytes,2,opt,name=result,proto3" json:"result,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *WriteResponse) Reset() {
-	*x = WriteResponse{}
-	mi := &file_stave_v1_header_proto_msgTypes[7]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *WriteResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*WriteResponse) ProtoMessage() {}
-
-func (x *WriteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_header_proto_msgTypes[7]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use WriteResponse.ProtoReflect.Descriptor instead.
-func (*WriteResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_header_proto_rawDescGZIP(), []int{7}
-}
-
-func (x *WriteResponse) GetHeader() *ResponseHeader {
-	if x != nil {
-		return x.Header
-	}
-	return nil
-}
-
-func (x *WriteResponse) GetResult() *Result {
-	if x != nil {
-		return x.Result
-	}
-	return nil
-}
-
 var File_stave_v1_header_proto protoreflect.FileDescriptor
 
 const file_stave_v1_header_proto_rawDesc = "" +
@@ -716,30 +438,7 @@ const file_stave_v1_header_proto_rawDesc = "" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12,\n" +
 	"\x06leader\x18\x03 \x01(\v2\x14.stave.v1.LeaderHintR\x06leader\x12\x1a\n" +
 	"\x06age_ms\x18\x04 \x01(\x04H\x00R\x05ageMs\x88\x01\x01B\t\n" +
-	"\a_age_ms\"5\n" +
-	"\aIDRange\x12\x14\n" +
-	"\x05first\x18\x01 \x01(\x04R\x05first\x12\x14\n" +
-	"\x05count\x18\x02 \x01(\x04R\x05count\"\x89\x03\n" +
-	"\x06Result\x12\x12\n" +
-	"\x04code\x18\x01 \x01(\x05R\x04code\x12\x18\n" +
-	"\amessage\x18\x02 \x01(\tR\amessage\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\x12\x18\n" +
-	"\achanged\x18\x04 \x01(\bR\achanged\x12#\n" +
-	"\x03ids\x18\x05 \x03(\v2\x11.stave.v1.IDRangeR\x03ids\x12!\n" +
-	"\fbucket_count\x18\x06 \x01(\x05R\vbucketCount\x12\x14\n" +
-	"\x05epoch\x18\a \x01(\x04R\x05epoch\x12\x18\n" +
-	"\aversion\x18\b \x01(\x04R\aversion\x12\x18\n" +
-	"\acurrent\x18\t \x01(\x04R\acurrent\x12\x14\n" +
-	"\x05limit\x18\n" +
-	" \x01(\x04R\x05limit\x12\x12\n" +
-	"\x04size\x18\v \x01(\x04R\x04size\x12\x12\n" +
-	"\x04more\x18\f \x01(\bR\x04more\x12!\n" +
-	"\fbucket_codes\x18\r \x03(\x05R\vbucketCodes\x12\x16\n" +
-	"\x06reason\x18\x0e \x01(\tR\x06reason\x12\x10\n" +
-	"\x03row\x18\x0f \x01(\x04R\x03row\"k\n" +
-	"\rWriteResponse\x120\n" +
-	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12(\n" +
-	"\x06result\x18\x02 \x01(\v2\x10.stave.v1.ResultR\x06result*\x96\x01\n" +
+	"\a_age_ms*\x96\x01\n" +
 	"\x10ConsistencyLevel\x12!\n" +
 	"\x1dCONSISTENCY_LEVEL_UNSPECIFIED\x10\x00\x12\"\n" +
 	"\x1eCONSISTENCY_LEVEL_LINEARIZABLE\x10\x01\x12\x1e\n" +
@@ -759,7 +458,7 @@ func file_stave_v1_header_proto_rawDescGZIP() []byte {
 }
 
 var file_stave_v1_header_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_stave_v1_header_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_stave_v1_header_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
 var file_stave_v1_header_proto_goTypes = []any{
 	(ConsistencyLevel)(0),  // 0: stave.v1.ConsistencyLevel
 	(*Incarnation)(nil),    // 1: stave.v1.Incarnation
@@ -767,23 +466,17 @@ var file_stave_v1_header_proto_goTypes = []any{
 	(*Consistency)(nil),    // 3: stave.v1.Consistency
 	(*LeaderHint)(nil),     // 4: stave.v1.LeaderHint
 	(*ResponseHeader)(nil), // 5: stave.v1.ResponseHeader
-	(*IDRange)(nil),        // 6: stave.v1.IDRange
-	(*Result)(nil),         // 7: stave.v1.Result
-	(*WriteResponse)(nil),  // 8: stave.v1.WriteResponse
 }
 var file_stave_v1_header_proto_depIdxs = []int32{
 	0, // 0: stave.v1.Consistency.level:type_name -> stave.v1.ConsistencyLevel
 	1, // 1: stave.v1.Consistency.incarnation:type_name -> stave.v1.Incarnation
 	1, // 2: stave.v1.ResponseHeader.incarnation:type_name -> stave.v1.Incarnation
 	4, // 3: stave.v1.ResponseHeader.leader:type_name -> stave.v1.LeaderHint
-	6, // 4: stave.v1.Result.ids:type_name -> stave.v1.IDRange
-	5, // 5: stave.v1.WriteResponse.header:type_name -> stave.v1.ResponseHeader
-	7, // 6: stave.v1.WriteResponse.result:type_name -> stave.v1.Result
-	7, // [7:7] is the sub-list for method output_type
-	7, // [7:7] is the sub-list for method input_type
-	7, // [7:7] is the sub-list for extension type_name
-	7, // [7:7] is the sub-list for extension extendee
-	0, // [0:7] is the sub-list for field type_name
+	4, // [4:4] is the sub-list for method output_type
+	4, // [4:4] is the sub-list for method input_type
+	4, // [4:4] is the sub-list for extension type_name
+	4, // [4:4] is the sub-list for extension extendee
+	0, // [0:4] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_header_proto_init() }
@@ -798,7 +491,7 @@ func file_stave_v1_header_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_stave_v1_header_proto_rawDesc), len(file_stave_v1_header_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   8,
+			NumMessages:   5,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1043,7 +1043,7 @@ var File_stave_v1_kv_proto protoreflect.FileDescriptor
 
 const file_stave_v1_kv_proto_rawDesc = "" +
 	"\n" +
-	"\x11stave/v1/kv.proto\x12\bstave.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x15stave/v1/header.proto\x1a\x13stave/v1/rows.proto\"\xe2\x01\n" +
+	"\x11stave/v1/kv.proto\x12\bstave.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x15stave/v1/header.proto\x1a\x15stave/v1/result.proto\x1a\x13stave/v1/rows.proto\"\xe2\x01\n" +
 	"\n" +
 	"PutRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x10\n" +
@@ -1213,6 +1213,7 @@ func file_stave_v1_kv_proto_init() {
 		return
 	}
 	file_stave_v1_header_proto_init()
+	file_stave_v1_result_proto_init()
 	file_stave_v1_rows_proto_init()
 	file_stave_v1_kv_proto_msgTypes[0].OneofWrappers = []any{}
 	file_stave_v1_kv_proto_msgTypes[3].OneofWrappers = []any{}

@@ -2079,7 +2079,7 @@ type UnregisterServerRequest struct {
 	Incarnation *uint64 `protobuf:"varint,3,opt,name=incarnation,proto3,oneof" json:"incarnation,omitempty"`
 	// If abandon is true and the server is down, the server's replicas are discarded. A bucket loses
 	// data if no other registered server has a complete replica. Such a bucket restarts from its
-	// remaining replicas, or starts empty. result.bucket_count is the number of buckets that lose
+	// remaining replicas, or starts empty. result.lost_buckets is the number of buckets that lose
 	// data.
 	Abandon       bool `protobuf:"varint,4,opt,name=abandon,proto3" json:"abandon,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2741,7 +2741,7 @@ var File_stave_v1_placement_proto protoreflect.FileDescriptor
 
 const file_stave_v1_placement_proto_rawDesc = "" +
 	"\n" +
-	"\x18stave/v1/placement.proto\x12\bstave.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x15stave/v1/header.proto\x1a\x13stave/v1/rows.proto\"\x9e\x01\n" +
+	"\x18stave/v1/placement.proto\x12\bstave.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x15stave/v1/header.proto\x1a\x15stave/v1/result.proto\x1a\x13stave/v1/rows.proto\"\x9e\x01\n" +
 	"\x11TagServersRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1d\n" +
 	"\n" +
@@ -3155,6 +3155,7 @@ func file_stave_v1_placement_proto_init() {
 		return
 	}
 	file_stave_v1_header_proto_init()
+	file_stave_v1_result_proto_init()
 	file_stave_v1_rows_proto_init()
 	file_stave_v1_placement_proto_msgTypes[5].OneofWrappers = []any{}
 	file_stave_v1_placement_proto_msgTypes[14].OneofWrappers = []any{}

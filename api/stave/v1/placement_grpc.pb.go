@@ -45,7 +45,7 @@ const (
 //
 // Placement manages tablet server registrations and assigns buckets to the servers.
 type PlacementClient interface {
-	// RegisterServer creates or replaces the registration of a tablet server. result.ids contains the
+	// RegisterServer creates or replaces the registration of a tablet server. result.server_incarnation is the
 	// server's incarnation. If the directory ID matches the existing registration, the registration
 	// is replaced immediately. The server then gets a new incarnation, which is higher than all
 	// previous ones. After a restore, the call fails with GRACE_PERIOD until all earlier leases are
@@ -92,7 +92,7 @@ type PlacementClient interface {
 	// ElectLeaders elects leaders for buckets, or moves all leadership off a server that is shutting
 	// down. result.bucket_codes has a code for each requested bucket; after BUSY, request the
 	// bucket again. For a shutdown,
-	// result.bucket_count is the number of buckets that the server still leads, and result.more is
+	// result.led_buckets is the number of buckets that the server still leads, and result.more is
 	// true if the handover continues in the background. Errors: INELIGIBLE_REPLICA_EXCEPTION (a named
 	// replica cannot be elected).
 	ElectLeaders(ctx context.Context, in *ElectLeadersRequest, opts ...grpc.CallOption) (*WriteResponse, error)
@@ -352,7 +352,7 @@ type Placement_FeedClient = grpc.ServerStreamingClient[FeedResponse]
 //
 // Placement manages tablet server registrations and assigns buckets to the servers.
 type PlacementServer interface {
-	// RegisterServer creates or replaces the registration of a tablet server. result.ids contains the
+	// RegisterServer creates or replaces the registration of a tablet server. result.server_incarnation is the
 	// server's incarnation. If the directory ID matches the existing registration, the registration
 	// is replaced immediately. The server then gets a new incarnation, which is higher than all
 	// previous ones. After a restore, the call fails with GRACE_PERIOD until all earlier leases are
@@ -399,7 +399,7 @@ type PlacementServer interface {
 	// ElectLeaders elects leaders for buckets, or moves all leadership off a server that is shutting
 	// down. result.bucket_codes has a code for each requested bucket; after BUSY, request the
 	// bucket again. For a shutdown,
-	// result.bucket_count is the number of buckets that the server still leads, and result.more is
+	// result.led_buckets is the number of buckets that the server still leads, and result.more is
 	// true if the handover continues in the background. Errors: INELIGIBLE_REPLICA_EXCEPTION (a named
 	// replica cannot be elected).
 	ElectLeaders(context.Context, *ElectLeadersRequest) (*WriteResponse, error)

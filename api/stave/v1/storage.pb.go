@@ -853,7 +853,7 @@ var File_stave_v1_storage_proto protoreflect.FileDescriptor
 
 const file_stave_v1_storage_proto_rawDesc = "" +
 	"\n" +
-	"\x16stave/v1/storage.proto\x12\bstave.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x15stave/v1/header.proto\x1a\x13stave/v1/rows.proto\"l\n" +
+	"\x16stave/v1/storage.proto\x12\bstave.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x15stave/v1/header.proto\x1a\x15stave/v1/result.proto\x1a\x13stave/v1/rows.proto\"l\n" +
 	"\x0eBucketSnapshot\x12\x1f\n" +
 	"\vsnapshot_id\x18\x01 \x01(\x04R\n" +
 	"snapshotId\x12\x1d\n" +
@@ -1000,6 +1000,7 @@ func file_stave_v1_storage_proto_init() {
 		return
 	}
 	file_stave_v1_header_proto_init()
+	file_stave_v1_result_proto_init()
 	file_stave_v1_rows_proto_init()
 	file_stave_v1_storage_proto_msgTypes[3].OneofWrappers = []any{}
 	file_stave_v1_storage_proto_msgTypes[5].OneofWrappers = []any{}

@@ -862,7 +862,7 @@ var File_stave_v1_znodes_proto protoreflect.FileDescriptor
 
 const file_stave_v1_znodes_proto_rawDesc = "" +
 	"\n" +
-	"\x15stave/v1/znodes.proto\x12\bstave.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x15stave/v1/header.proto\"T\n" +
+	"\x15stave/v1/znodes.proto\x12\bstave.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x15stave/v1/header.proto\x1a\x15stave/v1/result.proto\"T\n" +
 	"\bZnodeACL\x12\x16\n" +
 	"\x06scheme\x18\x01 \x01(\tR\x06scheme\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12 \n" +
@@ -1006,6 +1006,7 @@ func file_stave_v1_znodes_proto_init() {
 		return
 	}
 	file_stave_v1_header_proto_init()
+	file_stave_v1_result_proto_init()
 	file_stave_v1_znodes_proto_msgTypes[3].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -140,7 +140,7 @@ func (f *fleet) startLight(ctx context.Context, c *client.Client, id catalog.Ser
 	if err != nil {
 		return err
 	}
-	incarnation, _ := r.FirstID()
+	incarnation := uint64(r.ServerIncarnation)
 	l.lease = &pb.Lease{ServerId: int32(id), Incarnation: incarnation}
 	f.wg.Go(func() { l.renew(ctx) })
 	f.wg.Go(func() { l.follow(ctx) })

@@ -221,8 +221,8 @@ func (f *fleet) register(ctx context.Context, id catalog.ServerID) *pb.Lease {
 			ID: id, DirectoryID: fmt.Sprint("d", id), Listeners: []string{fmt.Sprintf("10.0.0.1:%d", 1+id)},
 			TTL: catalog.Millis(f.ttl.Milliseconds()),
 		})
-		if incarnation, ok := r.FirstID(); err == nil && ok {
-			return &pb.Lease{ServerId: int32(id), Incarnation: incarnation}
+		if err == nil {
+			return &pb.Lease{ServerId: int32(id), Incarnation: uint64(r.ServerIncarnation)}
 		}
 		if sleep(ctx, 100*time.Millisecond) != nil {
 			return &pb.Lease{}

@@ -264,7 +264,7 @@ func (k *caller) write(key string, cmd catalog.Command) {
 		if errors.Is(err, raftnode.ErrOutcomeUnknown) {
 			op.Outcome = testhistory.Unknown
 		}
-		if catalog.ClientGone(err) {
+		if errors.Is(err, catalog.ErrClientExpired) {
 			k.client = 0
 			break
 		}
@@ -283,9 +283,8 @@ func (k *caller) register(ctx context.Context) bool {
 	if err != nil {
 		return false
 	}
-	id, ok := res.FirstID()
-	k.client, k.seq, k.acked = catalog.ClientID(id), 0, 0
-	return ok
+	k.client, k.seq, k.acked = res.Client, 0, 0
+	return k.client != 0
 }
 
 // send makes one attempt to execute a command. If twice is true, it sends the command to two nodes
@@ -309,7 +308,7 @@ func (k *caller) send(
 			continue
 		}
 		if o := 1 - i; (err[o] == nil || isRejection(err[o])) &&
-			(res[0].Revision != res[1].Revision || res[0].Code != res[1].Code) {
+			(res[0].Revision != res[1].Revision || res[0].Rejection.Code != res[1].Rejection.Code) {
 			k.c.Violation("client %d, sequence %d got two different responses: %+v and %+v", env.Client,
 				env.Sequence, res[0], res[1])
 		}

@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/testing/testhistory"
 )
 
@@ -29,8 +30,8 @@ func (c *calls) ids() []string {
 		if op.Outcome != testhistory.Acked {
 			continue
 		}
-		for _, run := range op.Result.IDs {
-			for id := run.First; id < run.First+run.Count; id++ {
+		if a, ok := op.Command.(catalog.AllocateIDs); ok && op.Result.Changed {
+			for id := op.Result.FirstID; id < op.Result.FirstID+a.Count; id++ {
 				if by, twice := given[id]; twice {
 					return []string{fmt.Sprintf("ID %d was allocated to both caller %d and caller %d", id, by, op.Caller)}
 				}

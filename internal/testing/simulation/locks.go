@@ -47,8 +47,8 @@ func (l *lockChecker) try(ctx context.Context, k *caller) {
 		if err != nil {
 			return
 		}
-		id, _ := res.FirstID()
-		k.client, k.seq = catalog.ClientID(id), 0
+		id := res.Client
+		k.client, k.seq = id, 0
 	}
 	k.seq++
 	sent := k.c.w.now() // a command with a sequence number also renews its session

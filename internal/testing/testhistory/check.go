@@ -239,7 +239,7 @@ func (j *checker) calls() {
 			continue
 		}
 		e := &j.r.Entries[op.Result.Revision]
-		if c, ok := e.Command.(catalog.CancelWrite); ok && c.Rejection.Code == op.Result.Code {
+		if c, ok := e.Command.(catalog.CancelWrite); ok && c.Rejection.Code == op.Result.Rejection.Code {
 			continue // the leader rejected the command
 		}
 		if !sameCommand(e.Command, op.Command) {
@@ -379,12 +379,12 @@ func (j *checker) ids() {
 		if given[c.Counter] == nil {
 			given[c.Counter] = map[uint64]bool{}
 		}
-		for _, run := range op.Result.IDs {
-			for k := range run.Count {
-				if given[c.Counter][run.First+k] {
-					j.problem("ID %d of counter %s was allocated twice", run.First+k, c.Counter)
+		if op.Result.Changed {
+			for k := range c.Count {
+				if given[c.Counter][op.Result.FirstID+k] {
+					j.problem("ID %d of counter %s was allocated twice", op.Result.FirstID+k, c.Counter)
 				}
-				given[c.Counter][run.First+k] = true
+				given[c.Counter][op.Result.FirstID+k] = true
 			}
 		}
 	}

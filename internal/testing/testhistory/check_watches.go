@@ -48,7 +48,7 @@ func (j *checker) watchesWithoutLog() {
 	for i := range j.h.Ops {
 		op := &j.h.Ops[i]
 		if _, ok := op.Command.(catalog.PutKV); ok && strings.HasPrefix(op.Object, "kv ") && op.Outcome == Acked &&
-			op.Result.Code == catalog.Done {
+			op.Result.Rejection.Code == catalog.Done {
 			puts = append(puts, op.Result.Revision)
 		}
 	}

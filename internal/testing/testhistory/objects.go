@@ -36,7 +36,7 @@ func outputOf(res catalog.Result) output {
 	if n := len(res.Znodes); n > 0 {
 		return output{znode: res.Znodes[n-1].Code, version: uint64(res.Znodes[n-1].Stat.Version) + 1}
 	}
-	return output{code: res.Code, version: res.Version, count: res.Count}
+	return output{code: res.Rejection.Code, version: res.Version, count: res.BucketCount}
 }
 
 // objectModel models a key, a znode or a table layout as a versioned register.
@@ -130,7 +130,7 @@ func (j *checker) objects() {
 		res, call, back := op.Result, int64(op.Call), latest(op.Outcome, op.Return)
 		if op.Outcome == Unknown && j.r != nil {
 			at := j.executed(op)
-			if at == 0 || j.r.Entries[at].Result.Code != catalog.Done {
+			if at == 0 || j.r.Entries[at].Result.Rejection.Code != catalog.Done {
 				continue // the call had no effect, and its caller got no result
 			}
 			res, call = j.r.Entries[at].Result, max(call, after[at])
@@ -139,7 +139,7 @@ func (j *checker) objects() {
 		o := outputOf(res)
 		o.unknown = op.Outcome == Unknown && j.r == nil
 		if _, ok := op.Command.(catalog.RescaleTable); ok {
-			o.version = res.Epoch
+			o.version = uint64(res.LayoutEpoch)
 		}
 		in := step{read: op.Read, cmd: op.Command, layout: strings.HasPrefix(op.Object, "layout ")}
 		if in.read != nil && in.layout && *in.read == (Seen{Value: "1"}) {

@@ -91,7 +91,7 @@ func (h *History) newReport(faults map[string]int) *Report {
 			r.Failed++
 		case op.Read != nil:
 			r.Reads++
-		case op.Result.Revision > 0 && op.Result.Code != catalog.Done:
+		case op.Result.Revision > 0 && op.Result.Rejection.Code != catalog.Done:
 			r.Rejected++
 		}
 	}

@@ -35,7 +35,7 @@ func (c *caller) locks(ctx context.Context) {
 						{Key: c.l.key("locked/" + name), Value: strconv.AppendUint(nil, uint64(l.Token()), 10)},
 					},
 				})
-				if op.Outcome == Acked && op.Result.Code == catalog.Done {
+				if op.Outcome == Acked && op.Result.Rejection.Code == catalog.Done {
 					c.l.locks.accepted(name, op.Result.Revision, l.Token())
 				}
 				testcluster.Sleep(ctx, time.Duration(c.r.IntN(100))*time.Millisecond)

@@ -28,8 +28,8 @@ func (c *caller) register(
 			ID: id, DirectoryID: fmt.Sprintf("d%d", id), Listeners: []string{fmt.Sprintf("INTERNAL://server-%d:1", id)},
 			TTL: catalog.Millis(ttl.Milliseconds()),
 		})
-		if inc, ok := op.Result.FirstID(); ok && op.Outcome == Acked {
-			return catalog.ServerIncarnation(inc), true
+		if inc := op.Result.ServerIncarnation; inc != 0 && op.Outcome == Acked {
+			return inc, true
 		}
 		// Resolve the outcome before retrying. Otherwise, this registration could take effect late
 		// and revoke the lease of the next registration.

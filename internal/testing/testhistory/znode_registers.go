@@ -159,7 +159,7 @@ func (j *checker) znodeWrites() {
 	for i := range j.r.Entries {
 		e := &j.r.Entries[i]
 		value := registerValue(e.Command)
-		if value == "" || e.Result.Code != catalog.Done {
+		if value == "" || e.Result.Rejection.Code != catalog.Done {
 			continue
 		}
 		if first := j.values[value]; first == 0 {
