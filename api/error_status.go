@@ -187,7 +187,11 @@ func ErrorFromProto(e *pb.Error) error {
 	}
 	switch {
 	case code == catalog.ErrNotLeader:
-		return &catalog.NotLeaderError{Leader: d.GetLeader().GetNodeId(), Addr: d.GetLeader().GetAddress(), Message: e.GetMessage()}
+		return &catalog.NotLeaderError{
+			Leader:  d.GetLeader().GetNodeId(),
+			Addr:    d.GetLeader().GetAddress(),
+			Message: e.GetMessage(),
+		}
 	case code == catalog.ErrStaleMetadata && d.GetLayout() != nil:
 		return &StaleMetadataError{Layout: layoutFromProto(d.GetLayout()), Message: e.GetMessage()}
 	case code == catalog.ErrCompacted && d != nil && d.OldestRevision != nil:

@@ -5,6 +5,9 @@ const (
 	// MaxKeyBytes and MaxValueBytes are the maximum sizes of a key and a value.
 	MaxKeyBytes   = 1024
 	MaxValueBytes = 512 << 10
+	// MaxTxnKeys limits the cost of a transaction: its operations, plus the keys that its prefixes
+	// match.
+	MaxTxnKeys = 16_384
 )
 
 // KeyValue is a key-value pair.
@@ -56,24 +59,71 @@ type DeleteKV struct {
 	Prefix bool
 }
 
-// CompareKV succeeds if the key has the given version. Version 0 means that the key does not exist.
+// CompareKV is a condition on one key. At least one of its optional fields must be set, and all that
+// are set must hold.
 type CompareKV struct {
-	Key     string
-	Version uint64
+	Key string
+	// Exists requires that the key exists, or that it does not.
+	Exists Opt[bool]
+	// Version is the required version, or 0 if the key must not exist. Versions restart at 1, so
+	// compare Revision to detect that a key was deleted and created again.
+	Version Opt[uint64]
+	// Revision is the required revision of the key's last change, or 0 if the key must not exist.
+	Revision Opt[Revision]
+	// Value is the required value. A key that does not exist has no value, not even an empty one.
+	Value Opt[[]byte]
 }
 
-// OpKV is one write of a TxnKV.
+// OpKV is one write of a TxnKV. It puts Value, unless Delete or DeletePrefix is set.
 type OpKV struct {
-	Key    string
-	Value  []byte
+	Key   string
+	Value []byte
+	// Delete deletes Key if it exists.
 	Delete bool
+	// DeletePrefix deletes all keys that start with Key, except those that the transaction puts.
+	DeletePrefix bool
 	// Session has the same meaning as in PutKV.
 	Session ClientID
 }
 
-// TxnKV atomically executes all operations if all comparisons succeed. Otherwise it fails with
-// ErrVersionConflict and changes nothing.
+// TxnKV executes its operations, and optionally one command on a table, at a single revision. Either
+// all of them take effect or none does. The Result has the fields of that command, and also Version
+// and Deleted.
+//
+// If a comparison fails, the error is ErrVersionConflict, and Error.Row is the comparison's position.
+// The transaction also fails with any error of its command or of PutKV. It fails with
+// ErrInvalidArgument if two operations name the same key, and with ErrTooLarge if it exceeds
+// MaxTxnKeys or 1 MiB.
 type TxnKV struct {
 	Compares []CompareKV
 	Ops      []OpKV
+
+	// At most one of the remaining fields may be set.
+
+	CreateTable        Opt[CreateTable]
+	AlterTable         Opt[AlterTable]
+	RescaleTable       Opt[RescaleTable]
+	DropTable          Opt[DropTable]
+	CreatePartitions   Opt[CreatePartitions]
+	DropPartitions     Opt[DropPartitions]
+	CommitLakeSnapshot Opt[CommitLakeSnapshot]
+}
+
+// Commands returns the table commands that are set.
+func (t *TxnKV) Commands() (list []Command) {
+	list = appendSet(list, &t.CreateTable)
+	list = appendSet(list, &t.AlterTable)
+	list = appendSet(list, &t.RescaleTable)
+	list = appendSet(list, &t.DropTable)
+	list = appendSet(list, &t.CreatePartitions)
+	list = appendSet(list, &t.DropPartitions)
+	list = appendSet(list, &t.CommitLakeSnapshot)
+	return list
+}
+
+func appendSet[T Command](list []Command, o *Opt[T]) []Command {
+	if o.Set {
+		return append(list, o.V)
+	}
+	return list
 }

@@ -20,7 +20,7 @@ type Result struct {
 	More bool
 
 	// Table is the ID of the table that was created, altered, rescaled or dropped.
-	Table TableID
+	Table Opt[TableID]
 	// Partitions lists the IDs of the partitions that were created, found or dropped. If Truncated is
 	// true, there were too many ranges, and the remaining IDs must be read from the table.
 	Partitions []IDRange

@@ -79,7 +79,9 @@ func (c *Claim) Token() catalog.Revision { return c.token }
 // Guard returns a comparison that is true while the claim is valid. Add it to the Compares of a
 // catalog.TxnKV, so that the transaction fails with catalog.ErrVersionConflict if the claim was
 // lost.
-func (c *Claim) Guard() catalog.CompareKV { return catalog.CompareKV{Key: c.key, Version: 1} }
+func (c *Claim) Guard() catalog.CompareKV {
+	return catalog.CompareKV{Key: c.key, Revision: catalog.Some(c.token)}
+}
 
 // check returns how long the claim lasts without another renewal, and cancels it if that time is up.
 func (c *Claim) check() time.Duration {

@@ -83,7 +83,9 @@ func encodeResults(results []catalog.Result) ([]byte, error) {
 		}
 		whole /= 2
 		for i := whole; i < len(results); i++ {
-			results[i] = catalog.Result{Rejection: catalog.Error{Code: catalog.ErrOutcomeUnknown, Message: "the results are too large for one message"}}
+			results[i] = catalog.Result{
+				Rejection: catalog.Error{Code: catalog.ErrOutcomeUnknown, Message: "the results are too large for one message"},
+			}
 		}
 	}
 }

@@ -1,6 +1,9 @@
 package datatype
 
 import (
+	"encoding/json"
+	"errors"
+	"os"
 	"strings"
 	"testing"
 
@@ -120,4 +123,33 @@ func parseTimeValue(unit TimeUnit, format, value string) (TimeValue, error) {
 		return TimeValue{}, err
 	}
 	return p.Parse(value)
+}
+
+// A time format is accepted if and only if Fluss accepts it, and is rejected for the same kind of
+// reason.
+func TestVectors_TimeFormats(t *testing.T) {
+	var file struct {
+		Count int
+		Rows  []struct{ Unit, Fmt, Result string }
+	}
+	raw, err := os.ReadFile("../../testdata/vectors/auto_partition_formats.json")
+	if err := errors.Join(err, json.Unmarshal(raw, &file)); err != nil || file.Count == 0 || len(file.Rows) != file.Count {
+		t.Fatalf("read %d of %d vectors: %v", len(file.Rows), file.Count, err)
+	}
+	for _, r := range file.Rows {
+		unit, ok := ParseTimeUnit(strings.ToLower(r.Unit))
+		if !ok {
+			t.Fatalf("unknown time unit %s", r.Unit)
+		}
+		err := validateTimeFormat(unit, r.Fmt)
+		if (err == nil) != (r.Result == "ok") {
+			t.Errorf("unit %s, format %q: error = %v, want result %s", r.Unit, r.Fmt, err, r.Result)
+			continue
+		}
+		for _, reason := range []string{"must contain fields", "fixed width"} {
+			if err != nil && strings.Contains(r.Result, reason) != strings.Contains(err.Error(), reason) {
+				t.Errorf("unit %s, format %q: error = %v, want result %s", r.Unit, r.Fmt, err, r.Result)
+			}
+		}
+	}
 }

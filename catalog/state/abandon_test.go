@@ -182,8 +182,8 @@ func TestUnregisterServer_Abandon(t *testing.T) {
 		"the data of 2 of them",
 		"abandon",
 	)
-	if res := h.must(catalog.UnregisterServer{ID: 0, Abandon: true}); res.BucketCount != 2 {
-		t.Errorf("abandoned the data of %d buckets, want 2", res.BucketCount)
+	if res := h.must(catalog.UnregisterServer{ID: 0, Abandon: true}); res.LostBuckets != 2 {
+		t.Errorf("abandoned the data of %d buckets, want 2", res.LostBuckets)
 	}
 	h.wantBucket(only, catalog.NoServer, 2, nil, ids(0))
 	h.wantBucket(both, 1, 1, ids(1), ids(0, 1))

@@ -17,7 +17,7 @@ const (
 	// remains for other clients. maxSessionKeys limits the number of keys per session, because a
 	// single command must delete all of a session's keys.
 	MaxSessions    = MaxClients / 2
-	maxSessionKeys = maxTxn
+	maxSessionKeys = 128
 )
 
 // Client is the record of a registered client. It also serves as a session: keys can be attached to

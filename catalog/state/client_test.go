@@ -1,7 +1,6 @@
 package state
 
 import (
-	"errors"
 	"strings"
 	"testing"
 
@@ -172,7 +171,7 @@ func TestClient_TTL(t *testing.T) {
 func TestClient_Expired(t *testing.T) {
 	h := newHistory(t)
 	put := catalog.PutKV{Key: "k"}
-	h.as(1, 1, 0).mustReject(catalog.ErrSessionExpired, put, "client 1")
+	h.as(1, 1, 0).mustReject(catalog.ErrClientExpired, put, "client 1")
 	id := h.client()
 	h.as(id, 1, 0).must(put)
 	c, _ := h.last.Client(id)
@@ -190,7 +189,7 @@ func TestClient_Expired(t *testing.T) {
 		t.Error("ExpireClients did not expire the idle client")
 	}
 	for _, seq := range []uint64{1, 2, 3} {
-		h.as(id, seq, 0).mustReject(catalog.ErrSessionExpired, put)
+		h.as(id, seq, 0).mustReject(catalog.ErrClientExpired, put)
 	}
 	if v, _ := h.last.KeyValue("k"); v.Version != 2 {
 		t.Errorf("key version = %d, want 2", v.Version)
@@ -235,7 +234,7 @@ func TestClient_EvictionAtLimit(t *testing.T) {
 	if n := tx.View().Counts().Clients; n <= MaxClients-MaxClients/100 || n > MaxClients {
 		t.Errorf("unexpected number of clients: %d", n)
 	}
-	for client, want := range map[catalog.ClientID]catalog.Code{1: catalog.Done, 2: catalog.ErrSessionExpired, MaxClients: catalog.Done, MaxClients + 1: catalog.Done} {
+	for client, want := range map[catalog.ClientID]catalog.Code{1: catalog.Done, 2: catalog.ErrClientExpired, MaxClients: catalog.Done, MaxClients + 1: catalog.Done} {
 		if r := apply(Envelope{Client: client, Sequence: 2}, catalog.PutKV{Key: "k"}); r.Rejection.Code != want {
 			t.Errorf("write by client %d returned %v, want %v", client, r.Err(), want)
 		}
@@ -261,7 +260,7 @@ func TestClient_EvictionPerOwner(t *testing.T) {
 	for range MaxClients + 1 {
 		apply(Envelope{Actor: "eve"}, catalog.RegisterClient{})
 	}
-	for client, want := range map[catalog.ClientID]catalog.Code{1: catalog.Done, 2: catalog.ErrSessionExpired} {
+	for client, want := range map[catalog.ClientID]catalog.Code{1: catalog.Done, 2: catalog.ErrClientExpired} {
 		if r := apply(Envelope{Client: client, Sequence: 1}, catalog.PutKV{Key: "k"}); r.Rejection.Code != want {
 			t.Errorf("write by client %d returned %v, want %v", client, r.Err(), want)
 		}
@@ -297,7 +296,7 @@ func TestUnregisterClient(t *testing.T) {
 	h.as(id, 1, 0).must(catalog.PutKV{Key: "k"})
 	h.as(0, 0, 0).must(catalog.UnregisterClient{ID: id})
 	h.unchanged(catalog.UnregisterClient{ID: id})
-	h.as(id, 1, 0).mustReject(catalog.ErrSessionExpired, catalog.PutKV{Key: "k"})
+	h.as(id, 1, 0).mustReject(catalog.ErrClientExpired, catalog.PutKV{Key: "k"})
 	own := h.client()
 	h.as(own, 1, 0).must(catalog.UnregisterClient{ID: own})
 	if n := h.last.Counts().Clients; n != 0 {
@@ -326,7 +325,11 @@ func TestResult_SizeLimit(t *testing.T) {
 	res = h.mustReject(catalog.ErrInvalidDatabase, catalog.CreateDatabase{Name: strings.Repeat("é", 5000)})
 	if len(res.Rejection.Message) > maxMessage || !strings.HasSuffix(res.Rejection.Message, "...") ||
 		strings.ContainsRune(res.Rejection.Message, '\uFFFD') {
-		t.Errorf("message has %d bytes, want it truncated at a character boundary: %q", len(res.Rejection.Message), res.Rejection.Message)
+		t.Errorf(
+			"message has %d bytes, want it truncated at a character boundary: %q",
+			len(res.Rejection.Message),
+			res.Rejection.Message,
+		)
 	}
 }
 
@@ -370,9 +373,8 @@ func TestNewTerm_Idempotent(t *testing.T) {
 	}
 }
 
-// An expired client record and an expired tablet server lease produce the same error code, but
-// ClientGone is true only for the expired client record.
-func TestClientGone(t *testing.T) {
+// An expired client record and an expired tablet server lease produce different errors.
+func TestClientExpired(t *testing.T) {
 	h := placed(t, 1, "1", 1)
 	h.env.Lease = 10_000
 	h.must(ExpireServers{Servers: []Expiry{lease(h, 0)}})
@@ -382,21 +384,9 @@ func TestClientGone(t *testing.T) {
 	for _, cmd := range []catalog.Command{ack(0, h.incarnation(0)), ack(7, 1), ack(7, 0), catalog.ElectLeaders{
 		Reason: catalog.ElectControlledShutdown, Server: catalog.Some(catalog.ServerID(0)),
 	}} {
-		if res := h.mustReject(catalog.ErrSessionExpired, cmd); errors.Is(res.Err(), catalog.ErrClientExpired) {
-			t.Errorf("%s %+v wrongly reported an expired client: %+v", cmd.Kind(), cmd, res)
-		}
+		h.mustReject(catalog.ErrSessionExpired, cmd)
 	}
-	if res := h.as(
-		9,
-		1,
-		0,
-	).mustReject(
-		catalog.ErrSessionExpired,
-		catalog.PutKV{Key: "k"},
-	); !errors.Is(res.Err(), catalog.ErrClientExpired) ||
-		errors.Is(nil, catalog.ErrClientExpired) {
-		t.Errorf("result does not report the expired client: %+v", res)
-	}
+	h.as(9, 1, 0).mustReject(catalog.ErrClientExpired, catalog.PutKV{Key: "k"})
 }
 
 // A command is either executed or canceled, depending on whether the command or its CancelWrite is
@@ -430,7 +420,7 @@ func TestClient_OtherPrincipal(t *testing.T) {
 	h.env.Actor = "alice"
 	id := h.client()
 	h.env.Actor = "dave"
-	h.as(id, 1, 0).mustReject(catalog.ErrSessionExpired, catalog.CancelWrite{})
+	h.as(id, 1, 0).mustReject(catalog.ErrClientExpired, catalog.CancelWrite{})
 	h.as(0, 0, 0).mustReject(catalog.ErrSessionExpired, catalog.PutKV{Key: "k", Session: id})
 	h.mustReject(catalog.ErrSessionExpired, catalog.UnregisterClient{ID: id})
 	h.env.Actor = "alice"

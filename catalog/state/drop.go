@@ -17,7 +17,7 @@ func (tx *Txn) dropTable(c catalog.DropTable) (catalog.Result, *catalog.Error) {
 		return catalog.Result{}, err
 	}
 	tx.removeTable(t)
-	return catalog.Result{Changed: true, Table: t.ID}, nil
+	return catalog.Result{Changed: true, Table: catalog.Some(t.ID)}, nil
 }
 
 // removeTable removes a table if the rest of the step is enough for its partitions. Otherwise, it

@@ -412,7 +412,7 @@ func TestFailover_LastCopyWaitsForEarlierLoss(t *testing.T) {
 				}
 				h.tx.stepWork = 0
 				h.finishFailover()
-				if res, _ := h.try(second(h, 2)); res.Rejection.Code != catalog.ErrServerIDInUse && res.BucketCount != 1 {
+				if res, _ := h.try(second(h, 2)); res.Rejection.Code != catalog.ErrServerIDInUse && res.LostBuckets != 1 {
 					t.Errorf("the last copy was given up, and no loss was reported: %+v", res)
 				}
 			})

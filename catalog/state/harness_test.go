@@ -213,6 +213,9 @@ func (h *history) incarnation(id catalog.ServerID) catalog.ServerIncarnation {
 func (h *history) firstID(cmd catalog.Command) uint64 {
 	h.t.Helper()
 	res := h.must(cmd)
+	if cmd.Kind() == catalog.KindAllocateIDs { // the range can be too long to list
+		return res.FirstID
+	}
 	return resultIDs(cmd, &res)[0]
 }
 
@@ -250,14 +253,11 @@ func (h *history) restarted(id catalog.ServerID) catalog.RegisterServer {
 
 // resultIDs returns the IDs that a successful command allocated or found.
 func resultIDs(cmd catalog.Command, r *catalog.Result) (ids []uint64) {
+	if r.Table.Set {
+		return []uint64{uint64(r.Table.V)}
+	}
 	ranges := r.Partitions
 	switch c := cmd.(type) {
-	case catalog.CreateTable, catalog.RescaleTable:
-		return []uint64{uint64(r.Table)}
-	case catalog.AlterTable, catalog.DropTable:
-		if r.Changed {
-			return []uint64{uint64(r.Table)}
-		}
 	case catalog.RegisterClient, AttachSession:
 		return []uint64{uint64(r.Client)}
 	case catalog.RegisterServer:

@@ -1,19 +1,16 @@
 package state
 
 import (
+	"bytes"
 	"cmp"
+	"slices"
 	"strings"
 
 	"github.com/stavedb/stave/catalog"
 )
 
-// Limits of the key-value store.
-const (
-	// maxTxn limits both the number of comparisons and the number of operations in one TxnKV.
-	maxTxn = 128
-	// MaxPrefixDeletes is the maximum number of keys that one DeleteKV command deletes.
-	MaxPrefixDeletes = 4096
-)
+// MaxPrefixDeletes is the maximum number of keys that one DeleteKV command deletes.
+const MaxPrefixDeletes = 4096
 
 func checkKey(key string) *catalog.Error {
 	if key == "" {
@@ -198,42 +195,127 @@ func (tx *Txn) deletePrefix(c catalog.DeleteKV) (res catalog.Result, _ *catalog.
 	return res, nil
 }
 
+// keyLookupWork is the work of finding a key without writing it.
+const keyLookupWork = 2 * readRowWork
+
 func (tx *Txn) txnKV(c catalog.TxnKV) (catalog.Result, *catalog.Error) {
-	if n := max(len(c.Compares), len(c.Ops)); n > maxTxn {
-		return catalog.Result{}, rejectLimit(catalog.ErrTooLarge, maxTxn, uint64(n),
-			"transaction has %d compares and %d operations, at most %d each are allowed",
-			len(c.Compares), len(c.Ops), maxTxn)
+	commands := c.Commands()
+	if len(commands) > 1 {
+		return catalog.Result{}, reject(catalog.ErrInvalidArgument,
+			"transaction has both %s and %s, want at most one table command", commands[0].Kind(), commands[1].Kind())
 	}
-	seen := make(map[string]bool, len(c.Ops))
-	for _, o := range c.Ops {
-		if err := checkKey(o.Key); err != nil {
-			return catalog.Result{}, err
-		}
-		if err := checkValue(o.Value); err != nil {
-			return catalog.Result{}, err
-		}
-		if seen[o.Key] {
-			return catalog.Result{}, reject(catalog.ErrInvalidArgument, "key %q is written twice in one transaction", o.Key)
-		}
-		seen[o.Key] = true
+	ops, err := tx.expandOps(c.Ops)
+	if err == nil {
+		err = tx.compareKeys(c.Compares)
 	}
-	for _, p := range c.Compares {
-		row, _ := tx.s.kv.get(p.Key)
-		if err := expectVersion(p.Key, row, catalog.Some(p.Version)); err != nil {
-			return catalog.Result{}, err
-		}
-	}
-	if err := cmp.Or(tx.checkSessions(c.Ops), tx.s.checkKeyQuota(c.Ops)); err != nil {
+	if err != nil {
 		return catalog.Result{}, err
 	}
 	var r catalog.Result
-	for _, o := range c.Ops {
+	var before *State
+	if len(commands) > 0 { // it runs first, so that the keys must fit in the space that it leaves
+		before = new(tx.s)
+		tx.s.gen++
+		if r, err = tx.execute(commands[0]); err != nil {
+			return catalog.Result{}, err
+		}
+	}
+	if err := cmp.Or(tx.checkSessions(ops), tx.s.checkKeyQuota(ops)); err != nil {
+		if before != nil {
+			tx.s, tx.changes, tx.event, tx.poolKnown = *before, nil, nil, false
+		}
+		return catalog.Result{}, err
+	}
+	for _, o := range ops {
 		if old, ok := tx.s.kv.get(o.Key); !o.Delete {
 			r.Version, r.Changed = tx.writeKV(old, o.Key, o.Value, o.Session), true
 		} else if ok {
 			tx.deleteKeyValue(old)
-			r.Changed = true
+			r.Deleted, r.Changed = r.Deleted+1, true
 		}
 	}
 	return r, nil
+}
+
+// expandOps validates operations, and returns puts and deletions of distinct keys.
+func (tx *Txn) expandOps(ops []catalog.OpKV) ([]catalog.OpKV, *catalog.Error) {
+	cost := len(ops)
+	if cost > catalog.MaxTxnKeys {
+		return nil, rejectLimit(catalog.ErrTooLarge, catalog.MaxTxnKeys, uint64(cost),
+			"transaction has %d operations, limit %d", cost, catalog.MaxTxnKeys)
+	}
+	defer func() { tx.addWork(keyLookupWork * int64(cost)) }()
+	out, seen := make([]catalog.OpKV, 0, len(ops)), make(map[string]bool, len(ops))
+	var prefixes []string
+	for _, o := range ops {
+		switch err := cmp.Or(checkKey(o.Key), checkValue(o.Value)); {
+		case err != nil:
+			return nil, err
+		case (o.Delete || o.DeletePrefix) && len(o.Value) > 0:
+			return nil, reject(catalog.ErrInvalidArgument, "the deletion of %q has a value, want none", o.Key)
+		case o.DeletePrefix:
+			prefixes = append(prefixes, o.Key)
+		case seen[o.Key]:
+			return nil, reject(catalog.ErrInvalidArgument, "key %q is written twice in one transaction", o.Key)
+		default:
+			out, seen[o.Key] = append(out, o), true
+		}
+	}
+	slices.Sort(prefixes)
+	var last string
+	for _, prefix := range prefixes {
+		if last != "" && strings.HasPrefix(prefix, last) {
+			continue
+		}
+		last = prefix
+		for row := range tx.s.KeyValues(prefix) {
+			if !strings.HasPrefix(row.Key, prefix) {
+				break
+			}
+			if seen[row.Key] {
+				continue
+			}
+			if cost++; cost > catalog.MaxTxnKeys {
+				return nil, rejectLimit(catalog.ErrTooLarge, catalog.MaxTxnKeys, uint64(cost),
+					"transaction exceeds the limit of %d keys with those that start with %q", catalog.MaxTxnKeys, prefix)
+			}
+			out = append(out, catalog.OpKV{Key: row.Key, Delete: true})
+		}
+	}
+	return out, nil
+}
+
+// compareKeys returns the error of the first comparison that is invalid or does not hold.
+func (tx *Txn) compareKeys(compares []catalog.CompareKV) *catalog.Error {
+	tx.addWork(keyLookupWork * int64(len(compares)))
+	for i := range compares {
+		row, _ := tx.s.kv.get(compares[i].Key)
+		if err := cmp.Or(checkKey(compares[i].Key), compareKey(&compares[i], row)); err != nil {
+			err.Row = uint64(i + 1)
+			return err
+		}
+	}
+	return nil
+}
+
+// compareKey evaluates a comparison. The row is nil if the key does not exist.
+func compareKey(c *catalog.CompareKV, row *catalog.KeyValue) *catalog.Error {
+	var revision catalog.Revision
+	if row != nil {
+		revision = row.Revision
+	}
+	switch {
+	case !c.Exists.Set && !c.Version.Set && !c.Revision.Set && !c.Value.Set:
+		return reject(catalog.ErrInvalidArgument,
+			"the comparison of key %q is empty, want its existence, version, revision or value", c.Key)
+	case c.Revision.Set && c.Revision.V != revision:
+		return conflict(uint64(revision), "key %q has revision %d, expected %d", c.Key, revision, c.Revision.V)
+	case row == nil && (c.Exists.Or(false) || c.Value.Set):
+		return conflict(0, "key %q does not exist", c.Key)
+	case row != nil && !c.Exists.Or(true):
+		return conflict(uint64(revision), "key %q exists", c.Key)
+	case c.Value.Set && !bytes.Equal(c.Value.V, row.Value):
+		return conflict(uint64(revision), "key %q does not have the expected value", c.Key)
+	}
+	return expectVersion(c.Key, row, c.Version)
 }

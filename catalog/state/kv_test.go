@@ -56,8 +56,7 @@ func TestKV_Limits(t *testing.T) {
 			res.Rejection.Limit, res.Rejection.Size)
 	}
 	h.mustReject(catalog.ErrTooLarge, catalog.PutKV{Key: strings.Repeat("k", catalog.MaxKeyBytes+1)}, "1025", "1024")
-	h.mustReject(catalog.ErrTooLarge, catalog.TxnKV{Ops: make([]catalog.OpKV, maxTxn+1)}, "129 operations")
-	h.mustReject(catalog.ErrTooLarge, catalog.TxnKV{Compares: make([]catalog.CompareKV, maxTxn+1)}, "129 compares")
+	h.mustReject(catalog.ErrTooLarge, catalog.TxnKV{Ops: make([]catalog.OpKV, catalog.MaxTxnKeys+1)}, "16385 operations")
 }
 
 // A transaction has no effect unless all of its comparisons succeed.
@@ -67,7 +66,13 @@ func TestTxnKV(t *testing.T) {
 	ops := []catalog.OpKV{{Key: "b", Value: []byte("2")}, {Key: "a", Delete: true}, {Key: "absent", Delete: true}}
 	h.mustReject(
 		catalog.ErrVersionConflict,
-		catalog.TxnKV{Compares: []catalog.CompareKV{{Key: "a", Version: 1}, {Key: "b", Version: 1}}, Ops: ops},
+		catalog.TxnKV{
+			Compares: []catalog.CompareKV{
+				{Key: "a", Version: catalog.Some[uint64](1)},
+				{Key: "b", Version: catalog.Some[uint64](1)},
+			},
+			Ops: ops,
+		},
 		`"b"`,
 	)
 	h.mustReject(
@@ -75,7 +80,15 @@ func TestTxnKV(t *testing.T) {
 		catalog.TxnKV{Ops: append(ops, catalog.OpKV{Key: "b"})},
 		`"b" is written twice`,
 	)
-	h.must(catalog.TxnKV{Compares: []catalog.CompareKV{{Key: "a", Version: 1}, {Key: "b", Version: 0}}, Ops: ops})
+	h.must(
+		catalog.TxnKV{
+			Compares: []catalog.CompareKV{
+				{Key: "a", Version: catalog.Some[uint64](1)},
+				{Key: "b", Version: catalog.Some[uint64](0)},
+			},
+			Ops: ops,
+		},
+	)
 	var keys []string
 	for v := range h.last.KeyValues("") {
 		keys = append(keys, v.Key)
@@ -83,7 +96,7 @@ func TestTxnKV(t *testing.T) {
 	if d := cmp.Diff([]string{"b"}, keys); d != "" {
 		t.Error(d)
 	}
-	h.unchanged(catalog.TxnKV{Compares: []catalog.CompareKV{{Key: "a", Version: 0}}})
+	h.unchanged(catalog.TxnKV{Compares: []catalog.CompareKV{{Key: "a", Version: catalog.Some[uint64](0)}}})
 	h.unchanged(catalog.TxnKV{Ops: []catalog.OpKV{{Key: "absent", Delete: true}}})
 }
 

@@ -404,7 +404,7 @@ func (m *model) txn(c catalog.TxnKV) outcome {
 		seen[o.Key] = true
 	}
 	for _, p := range c.Compares {
-		if m.version(p.Key) != p.Version {
+		if m.version(p.Key) != p.Version.V {
 			return no(catalog.ErrVersionConflict)
 		}
 	}

@@ -387,7 +387,7 @@ func (r *modelRun) otherCommand(kind catalog.Kind) catalog.Command {
 		}
 		for range r.between(0, 2) {
 			k := key()
-			c.Compares = append(c.Compares, catalog.CompareKV{Key: k, Version: r.m.version(k) + r.upTo(0, 1)})
+			c.Compares = append(c.Compares, catalog.CompareKV{Key: k, Version: catalog.Some(r.m.version(k) + r.upTo(0, 1))})
 		}
 		return c
 	case catalog.KindAllocateIDs:

@@ -141,7 +141,7 @@ func (m *model) apply(rev uint64, env Envelope, cmd catalog.Command) outcome {
 	}
 	c := m.clients[uint64(env.Client)]
 	if c == nil {
-		return m.at(no(catalog.ErrSessionExpired))
+		return m.at(no(catalog.ErrClientExpired))
 	}
 	if env.Sequence == 0 {
 		return m.at(no(catalog.ErrInvalidArgument))

@@ -195,12 +195,12 @@ func TestDrain_Repeated(t *testing.T) {
 	h.expire(1)
 	h.must(withNewDirectory(1))
 	drain := catalog.ElectLeaders{Reason: catalog.ElectControlledShutdown, Server: catalog.Some(catalog.ServerID(0))}
-	if res := h.must(drain); res.BucketCount != 1 {
-		t.Errorf("after the first drain, the server leads an unexpected number of buckets: %d", res.BucketCount)
+	if res := h.must(drain); res.LedBuckets != 1 {
+		t.Errorf("after the first drain, the server leads an unexpected number of buckets: %d", res.LedBuckets)
 	}
 	h.inSync(ref, 0, 1)
-	if res := h.must(drain); res.BucketCount != 0 {
-		t.Errorf("after the second drain, the server leads an unexpected number of buckets: %d", res.BucketCount)
+	if res := h.must(drain); res.LedBuckets != 0 {
+		t.Errorf("after the second drain, the server leads an unexpected number of buckets: %d", res.LedBuckets)
 	}
 	h.wantBucket(ref, 1, 1, ids(1), ids(0, 1))
 }
@@ -211,8 +211,8 @@ func TestDrain_ControlledShutdown(t *testing.T) {
 	h := placed(t, 2, "2", 2)
 	h.must(catalog.CreatePartitions{Table: "d.t", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "p"}}}})
 	r := h.must(catalog.ElectLeaders{Reason: catalog.ElectControlledShutdown, Server: catalog.Some[catalog.ServerID](0)})
-	if r.BucketCount != 0 {
-		t.Errorf("server 0 still leads %d buckets, want 0", r.BucketCount)
+	if r.LedBuckets != 0 {
+		t.Errorf("server 0 still leads %d buckets, want 0", r.LedBuckets)
 	}
 	for i := range 2 {
 		if s, _, _ := h.last.Bucket(partitionRef(h, "p", i)); s.Leader != 1 || !slices.Equal(s.ISR, []catalog.ServerID{1}) {
@@ -221,8 +221,8 @@ func TestDrain_ControlledShutdown(t *testing.T) {
 	}
 	if r := h.must(
 		catalog.ElectLeaders{Reason: catalog.ElectControlledShutdown, Server: catalog.Some[catalog.ServerID](1)},
-	); r.BucketCount != 2 {
-		t.Errorf("with both servers shutting down, server 1 leads %d buckets, want 2", r.BucketCount)
+	); r.LedBuckets != 2 {
+		t.Errorf("with both servers shutting down, server 1 leads %d buckets, want 2", r.LedBuckets)
 	}
 }
 

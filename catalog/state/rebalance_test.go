@@ -75,7 +75,7 @@ func (h *history) wantBucket(
 func TestReassign_Steps(t *testing.T) {
 	h, ref := oneBucket(t, 5, 0, 1, 2)
 	res, ev := h.try(catalog.Reassign{Moves: []catalog.Move{{Bucket: ref, To: ids(3, 4, 1)}}})
-	if res.Rejection.Code != catalog.Done || res.BucketCount != 1 || ev == nil || len(ev.Changes) != 2 {
+	if res.Rejection.Code != catalog.Done || res.Moves != 1 || ev == nil || len(ev.Changes) != 2 {
 		t.Fatalf("Reassign returned %+v and event %+v, want 1 move and 2 changes", res, ev)
 	}
 	h.wantBucket(ref, 0, 0, ids(0, 1, 2), ids(3, 4, 1, 0, 2))
@@ -369,8 +369,8 @@ func TestRebalance_Cancel(t *testing.T) {
 	h.must(RenewLeases{Leases: []catalog.Lease{{ID: 2, Incarnation: 1}, {ID: 3, Incarnation: 1}}})
 	h.must(ExpireServers{Servers: []Expiry{lease(h, 0), lease(h, 1)}})
 	h.wantBucket(ref(2), 2, 1, ids(2), ids(2, 3, 0, 1))
-	if res := h.must(catalog.CancelRebalance{}); res.BucketCount != 2 {
-		t.Errorf("%d moves were reverted, want 2", res.BucketCount)
+	if res := h.must(catalog.CancelRebalance{}); res.Moves != 2 {
+		t.Errorf("%d moves were reverted, want 2", res.Moves)
 	}
 	h.wantBucket(ref(0), catalog.NoServer, 2, nil, ids(1))
 	h.wantBucket(ref(1), catalog.NoServer, 1, nil, ids(0))

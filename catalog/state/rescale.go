@@ -23,7 +23,7 @@ func (tx *Txn) rescaleTable(c catalog.RescaleTable) (catalog.Result, *catalog.Er
 			"table %s is tiered to paimon: rescale the lake table first, then retry with propagated set",
 			t.Path), catalog.ReasonLakeNotRescaled)
 	}
-	r := catalog.Result{Table: t.ID, BucketCount: c.Buckets, LayoutEpoch: t.Epoch}
+	r := catalog.Result{Table: catalog.Some(t.ID), BucketCount: c.Buckets, LayoutEpoch: t.Epoch}
 	if c.Buckets == t.Buckets {
 		return r, nil
 	}

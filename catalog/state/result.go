@@ -24,7 +24,9 @@ const (
 // trimResult truncates the IDs and the message, so that a stored result does not exceed 1 KiB.
 func trimResult(r *catalog.Result) {
 	if len(r.Partitions) > maxRanges {
-		r.Partitions, r.Truncated = slices.Clone(r.Partitions[:maxRanges]), true // a subslice would keep the whole array in memory
+		r.Partitions, r.Truncated = slices.Clone(
+			r.Partitions[:maxRanges],
+		), true // a subslice would keep the whole array in memory
 	}
 	// The message may quote a rejected name that is not valid UTF-8, which could not be encoded.
 	r.Rejection.Message = strings.ToValidUTF8(r.Rejection.Message, "\uFFFD")

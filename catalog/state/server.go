@@ -244,17 +244,20 @@ func (s *State) removalAdvice(v *catalog.Server) string {
 }
 
 // tagServer atomically sets or clears a tag on all listed servers.
+// maxTagged limits the servers of one TagServer command.
+const maxTagged = 1024
+
 func (tx *Txn) tagServer(c catalog.TagServer) (catalog.Result, *catalog.Error) {
 	if c.Tag != catalog.PermanentOffline && c.Tag != catalog.TemporaryOffline {
 		return catalog.Result{}, reject(catalog.ErrInvalidArgument,
 			"unknown server tag %d, want permanent-offline (1) or temporary-offline (2)", c.Tag)
 	}
-	if len(c.IDs) == 0 || len(c.IDs) > maxTxn*8 {
+	if len(c.IDs) == 0 || len(c.IDs) > maxTagged {
 		return catalog.Result{}, reject(
 			catalog.ErrInvalidArgument,
 			"request tags %d servers, want 1..%d",
 			len(c.IDs),
-			maxTxn*8,
+			maxTagged,
 		)
 	}
 	for _, id := range c.IDs {

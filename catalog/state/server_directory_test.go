@@ -41,8 +41,8 @@ func TestUnregisterServer_AbandonLeavesISR(t *testing.T) {
 	h, ref := oneBucket(t, 3, 0, 1)
 	h.env.Lease += 10_000
 	h.must(ExpireServers{Servers: []Expiry{lease(h, 0), lease(h, 1)}})
-	if res := h.must(catalog.UnregisterServer{ID: 0, Abandon: true}); res.BucketCount != 0 {
-		t.Errorf("abandoned the data of %d buckets, want none because server 1 has it", res.BucketCount)
+	if res := h.must(catalog.UnregisterServer{ID: 0, Abandon: true}); res.LostBuckets != 0 {
+		t.Errorf("abandoned the data of %d buckets, want none because server 1 has it", res.LostBuckets)
 	}
 	h.must(withNewDirectory(0))
 	h.wantWaiting(ref, ids(1), nil)

@@ -150,7 +150,10 @@ func TestSession_MaxSessions(t *testing.T) {
 		}
 	}
 	newest := tx.View().cluster.NextClient - 1
-	if r := apply(catalog.PutKV{Key: "one more", Session: newest}); r.Rejection.Code != catalog.ErrTooLarge || r.Rejection.Limit != share {
+	if r := apply(
+		catalog.PutKV{Key: "one more", Session: newest},
+	); r.Rejection.Code != catalog.ErrTooLarge ||
+		r.Rejection.Limit != share {
 		t.Errorf("write beyond the account's share returned %+v, want ErrTooLarge", r)
 	}
 	account = "other"

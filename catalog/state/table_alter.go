@@ -69,7 +69,7 @@ func (tx *Txn) alterTable(c catalog.AlterTable) (catalog.Result, *catalog.Error)
 	tx.createHistorical(historical)
 	return catalog.Result{
 		Changed:     true,
-		Table:       n.ID,
+		Table:       catalog.Some(n.ID),
 		BucketCount: n.Buckets,
 		LayoutEpoch: n.Epoch,
 	}, nil

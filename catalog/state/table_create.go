@@ -21,7 +21,7 @@ func (tx *Txn) createTable(c catalog.CreateTable) (catalog.Result, *catalog.Erro
 	if t, ok := tx.s.tables.get(c.Table); ok {
 		if c.IfNotExists {
 			return catalog.Result{
-				Table:       t.ID,
+				Table:       catalog.Some(t.ID),
 				BucketCount: t.Buckets,
 				LayoutEpoch: t.Epoch,
 			}, nil
@@ -62,7 +62,7 @@ func (tx *Txn) createTable(c catalog.CreateTable) (catalog.Result, *catalog.Erro
 	cl.NextTable++
 	tx.putTable(nil, t)
 	tx.createHistorical(historical)
-	return catalog.Result{Changed: true, Table: t.ID, BucketCount: t.Buckets}, nil
+	return catalog.Result{Changed: true, Table: catalog.Some(t.ID), BucketCount: t.Buckets}, nil
 }
 
 // maxColumns is the maximum number of columns in a table.

@@ -181,14 +181,19 @@ func TestCreateTable_Duplicate(t *testing.T) {
 	h.must(plainTable("d.a", 1))
 	first := h.must(plainTable("d.t", 3))
 	res := h.mustReject(catalog.ErrTableAlreadyExist, plainTable("d.t", 5), "table d.t already exists")
-	if id := uint64(first.Table); res.Rejection.Existing != id {
+	if id := uint64(first.Table.V); res.Rejection.Existing != id {
 		t.Errorf("rejection has ID %d, want %d", res.Rejection.Existing, id)
 	}
 	again := plainTable("d.t", 5)
 	again.IfNotExists = true
 	got := h.unchanged(again)
 	if got.Table != first.Table || got.BucketCount != 3 {
-		t.Errorf("second creation returned ID %v with %d buckets, want ID %v with 3 buckets", got.Table, got.BucketCount, first.Table)
+		t.Errorf(
+			"second creation returned ID %v with %d buckets, want ID %v with 3 buckets",
+			got.Table,
+			got.BucketCount,
+			first.Table,
+		)
 	}
 }
 

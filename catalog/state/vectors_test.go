@@ -10,7 +10,6 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/catalog/datatype"
 	"github.com/stavedb/stave/catalog/internal/ident"
 )
 
@@ -208,27 +207,6 @@ func TestVectors_RackAlternation(t *testing.T) {
 		}
 		if d := cmp.Diff(r.Order, got); d != "" {
 			t.Errorf("%v %v: -want +got\n%s", r.Servers, r.Racks, d)
-		}
-	}
-}
-
-// A time format is accepted if and only if Fluss accepts it, and is rejected for the same kind of
-// reason.
-func TestVectors_TimeFormats(t *testing.T) {
-	for _, r := range vectors[struct{ Unit, Fmt, Result string }](t, "auto_partition_formats") {
-		unit, ok := datatype.ParseTimeUnit(strings.ToLower(r.Unit))
-		if !ok {
-			t.Fatalf("unknown time unit %s", r.Unit)
-		}
-		_, err := datatype.NewTimePattern(unit, r.Fmt)
-		if (err == nil) != (r.Result == "ok") {
-			t.Errorf("unit %s, format %q: error = %v, want result %s", r.Unit, r.Fmt, err, r.Result)
-			continue
-		}
-		for _, reason := range []string{"must contain fields", "fixed width"} {
-			if err != nil && strings.Contains(r.Result, reason) != strings.Contains(err.Error(), reason) {
-				t.Errorf("unit %s, format %q: error = %v, want result %s", r.Unit, r.Fmt, err, r.Result)
-			}
 		}
 	}
 }

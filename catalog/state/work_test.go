@@ -186,7 +186,7 @@ func TestRebalance_StartsAndRollsBackInSteps(t *testing.T) {
 	if h.must(step); copying() != len(moves) {
 		t.Fatalf("%d moves have started, want all %d", copying(), len(moves))
 	}
-	if res := h.must(catalog.CancelRebalance{}); !res.More || int(res.BucketCount) != len(moves) || copying() == 0 {
+	if res := h.must(catalog.CancelRebalance{}); !res.More || int(res.Moves) != len(moves) || copying() == 0 {
 		t.Errorf("the cancellation returned %+v, and left %d moves for later steps", res, copying())
 	}
 	h.mustReject(catalog.ErrRebalanceFailure, catalog.Reassign{Moves: moves[:1]}, "rolling back")

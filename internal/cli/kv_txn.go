@@ -1,67 +1,113 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"strconv"
 	"strings"
 	"unicode/utf8"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 )
 
 func (a *app) kvTxn() *cobra.Command {
-	var conditions, puts, deletes []string
+	var flags txnFlags
 	c := a.subcommand(&cobra.Command{
 		Use: "txn", Short: "Write and delete several keys atomically",
-		Long: `Write and delete several keys atomically. If a key given with --if-version has another
-version, the command fails with VERSION_CONFLICT and changes nothing. Each flag can be
-repeated, for up to 128 conditions and 128 changes.`,
+		Long: `Write and delete several keys atomically. If a condition does not hold, the command fails
+with VERSION_CONFLICT and changes nothing. Each flag can be repeated. A transaction is
+limited to 1 MiB and 16,384 keys.
+
+'stave partition create' and 'stave table rescale' take the same flags, and then run as part
+of the transaction.`,
 		Example: `  stave kv txn --if-version config/mode=1 --put config/mode=done --delete config/pending
   stave lock job -- sh -c 'stave kv txn --if-version "$STAVE_LOCK_KEY=1" --put job/result=ok'`,
 	}, func(ctx context.Context, s *connection, _ []string) error {
-		r, err := parseTxn(conditions, puts, deletes)
-		if err != nil {
-			return err
+		if !flags.given() {
+			return usagef("at least one condition, --put, --delete or --delete-prefix is required")
 		}
-		return a.showResult(s.kv.Txn(ctx, r))
+		return a.runTxn(ctx, s, &flags, &pb.TxnRequest{})
 	})
-	c.Flags().StringArrayVar(&conditions, "if-version", nil,
-		"condition as KEY=VERSION (version 0 means that the key must not exist)")
-	c.Flags().StringArrayVar(&puts, "put", nil, "key to write as KEY=VALUE; the key ends at the first '='")
-	c.Flags().StringArrayVar(&deletes, "delete", nil, "key to delete, if it exists")
+	flags.register(c.Flags())
 	return c
 }
 
-func parseTxn(conditions, puts, deletes []string) (*pb.TxnRequest, error) {
-	r := &pb.TxnRequest{}
-	var keys []string
-	for _, arg := range conditions {
-		i := strings.LastIndexByte(arg, '=')
-		version, err := strconv.ParseUint(arg[i+1:], 10, 64)
-		if i < 1 || err != nil {
-			return nil, usagef("invalid --if-version %q: expected KEY=VERSION with a non-negative integer", arg)
+// txnFlags holds the conditions and writes of a transaction.
+type txnFlags struct{ versions, revisions, values, puts, deletes, prefixes []string }
+
+func (t *txnFlags) register(f *pflag.FlagSet) {
+	f.StringArrayVar(&t.versions, "if-version", nil,
+		"condition as `KEY=VERSION` (version 0 means that the key must not exist)")
+	f.StringArrayVar(&t.revisions, "if-revision", nil,
+		"condition as `KEY=REVISION` of the key's last change, which also detects a recreated key")
+	f.StringArrayVar(&t.values, "if-value", nil, "condition as `KEY=VALUE`; the key ends at the first '='")
+	f.StringArrayVar(&t.puts, "put", nil, "key to write atomically, as `KEY=VALUE`; the key ends at the first '='")
+	f.StringArrayVar(&t.deletes, "delete", nil, "`KEY` to delete atomically, if it exists")
+	f.StringArrayVar(&t.prefixes, "delete-prefix", nil, "`PREFIX` of the keys to delete atomically")
+}
+
+func (t *txnFlags) given() bool {
+	return len(t.versions)+len(t.revisions)+len(t.values)+len(t.puts)+len(t.deletes)+len(t.prefixes) > 0
+}
+
+// runTxn adds the flags to a transaction, and executes it.
+func (a *app) runTxn(ctx context.Context, s *connection, t *txnFlags, r *pb.TxnRequest) error {
+	for _, arg := range t.versions {
+		key, n, err := cutNumber("--if-version", "VERSION", arg)
+		if err != nil {
+			return err
 		}
-		r.Compares, keys = append(r.Compares, &pb.TxnCompare{Key: arg[:i], Version: version}), append(keys, arg[:i])
+		r.Compares = append(r.Compares, &pb.TxnCompare{Key: key, Version: &n})
 	}
-	for _, arg := range puts {
+	for _, arg := range t.revisions {
+		key, n, err := cutNumber("--if-revision", "REVISION", arg)
+		if err != nil {
+			return err
+		}
+		r.Compares = append(r.Compares, &pb.TxnCompare{Key: key, ModRevision: &n})
+	}
+	for _, arg := range t.values {
 		key, value, ok := strings.Cut(arg, "=")
 		if !ok {
-			return nil, usagef("invalid --put %q: expected KEY=VALUE", arg)
+			return usagef("invalid --if-value %q: expected KEY=VALUE", arg)
 		}
-		r.Ops, keys = append(r.Ops, &pb.TxnOp{Key: key, Value: []byte(value)}), append(keys, key)
+		r.Compares = append(r.Compares, &pb.TxnCompare{Key: key, Value: []byte(value)})
 	}
-	for _, key := range deletes {
-		r.Ops, keys = append(r.Ops, &pb.TxnOp{Key: key, Delete: true}), append(keys, key)
+	for _, arg := range t.puts {
+		key, value, ok := strings.Cut(arg, "=")
+		if !ok {
+			return usagef("invalid --put %q: expected KEY=VALUE", arg)
+		}
+		r.Ops = append(r.Ops, &pb.TxnOp{Key: key, Value: []byte(value)})
 	}
-	if len(keys) == 0 {
-		return nil, usagef("at least one --put, --delete or --if-version is required")
+	for _, key := range t.deletes {
+		r.Ops = append(r.Ops, &pb.TxnOp{Key: key, Delete: true})
 	}
-	for _, key := range keys {
-		if !utf8.ValidString(key) {
-			return nil, usagef("key %q is not valid UTF-8", key)
+	for _, key := range t.prefixes {
+		r.Ops = append(r.Ops, &pb.TxnOp{Key: key, DeletePrefix: true})
+	}
+	if err := cmp.Or(checkTxnKeys(r.GetCompares()), checkTxnKeys(r.GetOps())); err != nil {
+		return err
+	}
+	return a.showResult(s.kv.Txn(ctx, r))
+}
+
+func cutNumber(flag, what, arg string) (key string, n uint64, err error) {
+	i := strings.LastIndexByte(arg, '=')
+	if n, err = strconv.ParseUint(arg[i+1:], 10, 64); i < 1 || err != nil {
+		return "", 0, usagef("invalid %s %q: expected KEY=%s with a non-negative integer", flag, arg, what)
+	}
+	return arg[:i], n, nil
+}
+
+func checkTxnKeys[T interface{ GetKey() string }](list []T) error {
+	for _, item := range list {
+		if !utf8.ValidString(item.GetKey()) {
+			return usagef("key %q is not valid UTF-8", item.GetKey())
 		}
 	}
-	return r, nil
+	return nil
 }

@@ -64,7 +64,7 @@ func (l *lockedCommand) awaitHeld() (token uint64, guard catalog.CompareKV, pid 
 		words := strings.Fields(string(b))
 		token, _ = strconv.ParseUint(words[0], 10, 64)
 		pid, _ = strconv.Atoi(words[2])
-		guard = catalog.CompareKV{Key: words[1], Version: 1}
+		guard = catalog.CompareKV{Key: words[1], Version: catalog.Some[uint64](1)}
 		return true, ""
 	})
 	return token, guard, pid

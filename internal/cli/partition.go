@@ -48,11 +48,13 @@ func (a *app) showPartitions(v any, t *pb.Table, list ...*pb.Partition) error {
 
 func (a *app) partitionCreate() *cobra.Command {
 	var r pb.CreatePartitionsRequest
+	var txn txnFlags
 	var more []string
 	c := a.subcommand(&cobra.Command{
 		Use: "create DB.T KEY=VALUE ...", Short: "Create a partition with the table's current bucket count",
 		Long: `Create a partition with the table's current bucket count. The bucket count of a partition
-never changes. Use --and to create several partitions atomically.`,
+never changes. Use --and to create several partitions atomically. The flags of 'stave kv
+txn' add conditions and writes to the same atomic step.`,
 		Example: `  stave partition create shop.orders dt=2026-11-30
   stave partition create shop.clicks dt=2026-11-30 hour=11 --and dt=2026-11-30,hour=12`,
 	}, func(ctx context.Context, s *connection, args []string) (err error) {
@@ -60,6 +62,9 @@ never changes. Use --and to create several partitions atomically.`,
 			return err
 		}
 		r.Table = args[0]
+		if txn.given() {
+			return a.runTxn(ctx, s, &txn, &pb.TxnRequest{CreatePartitions: &r})
+		}
 		created, err := s.catalog.CreatePartitions(ctx, &r)
 		if len(created.GetPartitions()) == 0 {
 			return a.showResult(created, err)
@@ -69,6 +74,7 @@ never changes. Use --and to create several partitions atomically.`,
 	c.Flags().StringArrayVar(&more, "and", nil,
 		"additional partition to create atomically, as `KEY=VALUE,...` (can be repeated)")
 	c.Flags().BoolVar(&r.IfNotExists, "if-not-exists", false, "do not fail if the partition already exists")
+	txn.register(c.Flags())
 	return c
 }
 

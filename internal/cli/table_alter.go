@@ -52,11 +52,13 @@ func (a *app) tableAlter() *cobra.Command {
 func (a *app) tableRescale() *cobra.Command {
 	var r pb.RescaleTableRequest
 	var buckets *int32
+	var txn txnFlags
 	c := a.subcommand(&cobra.Command{
 		Use: "rescale DB.T --buckets N", Short: "Change the bucket count for new partitions",
 		Long: `Atomically set the bucket count for new partitions and increment the layout epoch. Existing
 partitions keep their bucket count. Legacy partitions keep the count that the table had
-before its first rescale. Rescaling to the current count has no effect.
+before its first rescale. Rescaling to the current count has no effect. The flags of
+'stave kv txn' add conditions and writes to the same atomic step.
 
 If the table has a bucket key and is tiered to Paimon, rescale the lake table first. Then
 pass --no-propagate to confirm that this is done or not needed. Tables that are tiered to
@@ -67,6 +69,9 @@ Iceberg, Hudi or Lance cannot be rescaled.`,
 			return usagef("--buckets is required")
 		}
 		r.Table, r.Buckets = args[0], *buckets
+		if txn.given() {
+			return a.runTxn(ctx, s, &txn, &pb.TxnRequest{RescaleTable: &r})
+		}
 		return a.showTable(s.catalog.RescaleTable(ctx, &r))
 	})
 	f := c.Flags()
@@ -74,6 +79,7 @@ Iceberg, Hudi or Lance cannot be rescaled.`,
 	optional(f, f.Uint64Var, &r.ExpectedEpoch, "expect-epoch", 0, "fail unless the table is at this layout epoch")
 	f.BoolVar(&r.Propagated, "no-propagate", false,
 		"confirm that the lake table is already rescaled or does not need to be")
+	txn.register(f)
 	return c
 }
 

@@ -152,6 +152,30 @@ func TestAccess_Import(t *testing.T) {
 	})
 }
 
+// A transaction does not lend its permission to the command in it.
+func TestAccess_Transaction(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := newTLSCluster(t, 1)
+		ann, bob := s.at(s.nodes[0], "ann"), s.at(s.nodes[0], "bob")
+		s.ok(ann.grant("ann operator"), ann.grant("bob writer"))
+		for want, requests := range map[catalog.Code][]*pb.TxnRequest{
+			catalog.ErrAuthorization: {
+				{CreateTable: &pb.CreateTableRequest{Table: "a.t"}},
+				{AlterTable: &pb.AlterTableRequest{Table: "a.t"}},
+				{RescaleTable: &pb.RescaleTableRequest{Table: "a.t"}},
+				{DropTable: &pb.DropTableRequest{Table: "a.t"}},
+			},
+			catalog.ErrTableNotExist:   {{CommitLakeSnapshot: &pb.CommitLakeSnapshotRequest{Table: "a.t", SnapshotId: 1}}},
+			catalog.ErrInvalidArgument: {{DropPartitions: &pb.DropPartitionsRequest{Table: "a.t", Client: &pb.ClientRef{}}}},
+		} {
+			for _, r := range requests {
+				_, err := bob.kv.Txn(s.ctx(), r)
+				wantCode(t, err, want)
+			}
+		}
+	})
+}
+
 // A call that carries a token acts as the token's principal until the token expires. A caller that
 // has neither a token nor a certificate can only send probes.
 func TestAccess_Tokens(t *testing.T) {

@@ -78,6 +78,9 @@ func subjects(req any) (out []slog.Attr) {
 			out = append(out, slog.String(key, value[:min(len(value), maxSubject)]))
 		}
 	}
+	for _, nested := range wire.Nested(req) {
+		out = append(out, subjects(nested)...)
+	}
 	switch r := req.(type) {
 	case *pb.CreateDatabaseRequest, *pb.AlterDatabaseRequest, *pb.DropDatabaseRequest, *pb.GetDatabaseRequest:
 		add("database", r.(interface{ GetName() string }).GetName())

@@ -90,6 +90,11 @@ func (s *Server) authorizeAt(st *state.State, c *caller, req any) (*catalog.Prin
 	if n.role == unauthenticated {
 		return denyAll, nil
 	}
+	for _, nested := range wire.Nested(req) {
+		if _, err := s.authorizeAt(st, c, nested); err != nil {
+			return nil, err
+		}
+	}
 	if s.cfg.AwaitRestore {
 		if err := s.checkAwaitRestore(st, c, req); err != nil {
 			return nil, err

@@ -196,10 +196,10 @@ func (s *service) RegisterClient(ctx context.Context, r *pb.RegisterClientReques
 	if err != nil {
 		return nil, err
 	}
-	if len(w.ids) == 0 {
+	if w.result.GetClientId() == 0 {
 		return nil, reject(catalog.ErrUnknownServerError, "client registration returned no client ID")
 	}
-	return &pb.RegisterClientResponse{Header: w.header, ClientId: w.ids[0].First}, nil
+	return &pb.RegisterClientResponse{Header: w.header, ClientId: w.result.GetClientId()}, nil
 }
 
 // RenewClient implements pb.ClusterServer. It is idempotent, so it needs no sequence number.

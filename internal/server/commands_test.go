@@ -86,7 +86,9 @@ func TestCommands_OrderAndOutcomes(t *testing.T) {
 						last = r.GetRevision()
 					}
 				}
-				if c := catalog.Code(got[1].GetResult().GetRejection().GetDetail().GetCode()); c != catalog.ErrDatabaseAlreadyExist {
+				if c := catalog.Code(
+					got[1].GetResult().GetRejection().GetDetail().GetCode(),
+				); c != catalog.ErrDatabaseAlreadyExist {
 					t.Errorf("outcome of the duplicate CreateDatabase = %v, want ErrDatabaseAlreadyExist", got[1])
 				}
 				if c := catalog.Code(got[2].GetError().GetDetail().GetCode()); c != catalog.ErrInvalidArgument {

@@ -120,6 +120,14 @@ func TestHTTP(t *testing.T) {
 		{"GET", "/v1/tables/shop.t/partitions/dt%3Dy", "", 404, "no partition dt=y"},
 		{"GET", "/v1/tables/shop.t/partitions/day=x", "", 404, "no partition day=x"},
 		{"GET", "/v1/tables/shop.t/layout?names=dt=x", "", 200, `"name":"x"`},
+		{
+			"POST", "/v1/kv:txn", `{"compares":[{"key":"k","value":""}],"rescale_table":{"table":"shop.t","buckets":2}}`,
+			409, `"row":"1"`,
+		},
+		{
+			"POST", "/v1/kv:txn", `{"compares":[{"key":"k","mod_revision":0}],"ops":[{"key":"k","delete_prefix":true}],` +
+				`"create_partitions":{"table":"shop.t","partitions":[{"dt":"x"}],"if_not_exists":true}}`, 200, `"bucket_count":8`,
+		},
 		{"PUT", "/v1/kv/greeting", `{"text":"hello"}`, 200, `"version":"1"`},
 		{"GET", "/v1/kv/greeting", "", 200, `"value":"aGVsbG8="`},
 		{"GET", "/v1/kv/greeting?text=true", "", 200, `"text":"hello"`},

@@ -33,9 +33,9 @@ func (w writeResult) createdPartitions(r *pb.CreatePartitionsRequest) *pb.Partit
 	out.Table = withoutHistory(t)
 	w.call.started = true
 	size := 0
-	for _, run := range w.ids {
-		for i := uint64(0); i < run.Count && len(out.Partitions) < maxResponsePartitions; i++ {
-			p, ok := w.PartitionByID(catalog.PartitionID(run.First + i))
+	for _, run := range w.result.GetPartitionIds() {
+		for i := uint64(0); i < run.GetCount() && len(out.Partitions) < maxResponsePartitions; i++ {
+			p, ok := w.PartitionByID(catalog.PartitionID(run.GetFirst() + i))
 			if !ok || p.Table != t.ID {
 				continue
 			}

@@ -14,8 +14,8 @@ import (
 // If the result or the request has a table ID, the lookup checks that ID, so that it does not
 // return a newer table that reuses the path.
 func (w writeResult) writtenTable(path string, id *uint64) *pb.Table {
-	if len(w.ids) > 0 {
-		id = &w.ids[0].First
+	if w.result.TableId != nil {
+		id = w.result.TableId
 	}
 	t, err := findTable(w.State, path, id)
 	if err != nil {

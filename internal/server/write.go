@@ -21,7 +21,6 @@ import (
 type writeResult struct {
 	view
 	result *pb.Result
-	ids    []catalog.IDRange
 }
 
 // write submits the command of a unary call once and builds the response. A rejected command is
@@ -57,7 +56,7 @@ func (s *Server) submit(ctx context.Context, env state.Envelope, cmd catalog.Com
 		return writeResult{}, fmt.Errorf("%s took effect at revision %d, which this node has not applied yet: %w: %w",
 			cmd.Kind(), res.Revision, catalog.ErrOutcomeUnknown, err)
 	}
-	return writeResult{view: v, result: wire.ResultToProto(&res), ids: res.Partitions}, nil
+	return writeResult{view: v, result: wire.ResultToProto(&res)}, nil
 }
 
 // propose submits a command once. If tracing is enabled, the command gets its own span. The span

@@ -47,7 +47,7 @@ func commandFrom(req Request) (catalog.Command, error) {
 			Prefix: r.GetPrefix(),
 		}, nil
 	case *pb.TxnRequest:
-		return catalog.TxnKV{Compares: each(r.GetCompares(), compareFrom), Ops: each(r.GetOps(), opFrom)}, nil
+		return txnFrom(r)
 	case *pb.AllocateIDsRequest:
 		return catalog.AllocateIDs{Counter: r.GetCounter(), Count: r.GetCount()}, nil
 	case *pb.CreateDatabaseRequest:
@@ -203,7 +203,7 @@ func requestFrom(cmd catalog.Command) Request {
 			Key: c.Key, ExpectedVersion: optTo[uint64](c.ExpectedVersion), IfExists: c.IfExists, Prefix: c.Prefix,
 		}
 	case catalog.TxnKV:
-		return &pb.TxnRequest{Compares: each(c.Compares, compareTo), Ops: each(c.Ops, opTo)}
+		return txnTo(&c)
 	case catalog.AllocateIDs:
 		return &pb.AllocateIDsRequest{Counter: c.Counter, Count: c.Count}
 	case catalog.CreateDatabase:

@@ -91,24 +91,6 @@ func replicasTo(r []catalog.ServerID) *pb.BucketReplicas {
 	return &pb.BucketReplicas{Servers: numbers[int32](r)}
 }
 
-func compareFrom(c *pb.TxnCompare) catalog.CompareKV {
-	return catalog.CompareKV{Key: c.GetKey(), Version: c.GetVersion()}
-}
-
-func compareTo(c catalog.CompareKV) *pb.TxnCompare {
-	return &pb.TxnCompare{Key: c.Key, Version: c.Version}
-}
-
-func opFrom(o *pb.TxnOp) catalog.OpKV {
-	return catalog.OpKV{
-		Key: o.GetKey(), Value: o.GetValue(), Delete: o.GetDelete(), Session: catalog.ClientID(o.GetSession()),
-	}
-}
-
-func opTo(o catalog.OpKV) *pb.TxnOp {
-	return &pb.TxnOp{Key: o.Key, Value: slices.Clone(o.Value), Delete: o.Delete, Session: uint64(o.Session)}
-}
-
 // permissionFrom converts a permission. An unknown role becomes 0xff, which the catalog rejects.
 func permissionFrom(p *pb.Permission) catalog.Permission {
 	role := p.GetRole()

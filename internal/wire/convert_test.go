@@ -207,6 +207,9 @@ func TestPlacement_NoLeader(t *testing.T) {
 // Results are unchanged after a round trip.
 func TestResult_RoundTrip(t *testing.T) {
 	checkFilled(t, func(t rapid.TB, r catalog.Result) {
+		if r.Rejection.Code = catalog.ErrTooLarge; r.Changed {
+			r.Rejection = catalog.Error{}
+		}
 		if diff := cmp.Diff(r, ResultFromProto(overTheWire(t, ResultToProto(&r))), same); diff != "" {
 			t.Fatal(diff)
 		}

@@ -11,7 +11,7 @@ import (
 // ResultToProto converts a result to its message.
 func ResultToProto(r *catalog.Result) *pb.Result {
 	out := &pb.Result{
-		Revision: uint64(r.Revision), Changed: r.Changed, More: r.More, TableId: uint64(r.Table),
+		Revision: uint64(r.Revision), Changed: r.Changed, More: r.More, TableId: optTo[uint64](r.Table),
 		PartitionIds: each(r.Partitions, func(i catalog.IDRange) *pb.IDRange {
 			return &pb.IDRange{First: i.First, Count: i.Count}
 		}),
@@ -32,12 +32,15 @@ func ResultFromProto(p *pb.Result) catalog.Result {
 		Partitions: each(p.GetPartitionIds(), func(i *pb.IDRange) catalog.IDRange {
 			return catalog.IDRange{First: i.GetFirst(), Count: i.GetCount()}
 		}),
-		Table: catalog.TableID(p.GetTableId()), Truncated: p.GetTruncated(), BucketCount: p.GetBucketCount(),
+		Truncated: p.GetTruncated(), BucketCount: p.GetBucketCount(),
 		LayoutEpoch: catalog.Epoch(p.GetLayoutEpoch()), Version: p.GetVersion(), Deleted: p.GetDeleted(),
 		FirstID: p.GetFirstId(), Client: catalog.ClientID(p.GetClientId()),
 		ServerIncarnation: catalog.ServerIncarnation(p.GetServerIncarnation()),
 		Buckets:           numbers[catalog.Code](p.GetBucketCodes()), Moves: p.GetMoves(), LedBuckets: p.GetLedBuckets(),
 		LostBuckets: p.GetLostBuckets(),
+	}
+	if p != nil {
+		r.Table = optFrom[catalog.TableID](p.TableId)
 	}
 	if e := p.GetRejection(); e != nil {
 		err := api.ErrorFromProto(e)

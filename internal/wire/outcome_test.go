@@ -14,7 +14,10 @@ import (
 // The outcome of a command is the same in a batch stream as in a unary call.
 func TestOutcome_RoundTrip(t *testing.T) {
 	done := catalog.Result{Revision: 4, Changed: true, BucketCount: 8, LayoutEpoch: 1}
-	rejected := catalog.Result{Revision: 5, Rejection: catalog.Error{Code: catalog.ErrVersionConflict, Message: "m", Current: 3}}
+	rejected := catalog.Result{
+		Revision:  5,
+		Rejection: catalog.Error{Code: catalog.ErrVersionConflict, Message: "m", Current: 3},
+	}
 	tests := []struct {
 		name string
 		give *pb.CommandOutcome

@@ -189,7 +189,7 @@ var generators = map[Kind]func(g *gen) Command{
 		key := g.key()
 		return DeleteKV{Key: key[:min(len(key), g.n("prefixBytes", 1, MaxKeyBytes))], Prefix: true}
 	},
-	KindTxnKV:       func(g *gen) Command { return TxnKV{Ops: list(g, g.count(128), func(int) OpKV { return g.keyOp() })} },
+	KindTxnKV:       (*gen).txn,
 	KindAllocateIDs: func(g *gen) Command { return AllocateIDs{Counter: g.name(256), Count: 1} },
 
 	KindCommitSnapshots: func(g *gen) Command {
@@ -268,6 +268,23 @@ func (g *gen) keyOp() OpKV {
 		op.Session = g.client().ID
 	}
 	return op
+}
+
+// txn has no table command, because that would cost what it costs alone.
+func (g *gen) txn() Command {
+	var txn TxnKV
+	switch n := g.count(MaxTxnKeys); g.n("variant", 0, 3) {
+	case 0:
+		txn.Ops = list(g, n, func(int) OpKV { return g.keyOp() })
+	case 1:
+		prefix := g.name(MaxKeyBytes - 8)
+		txn.Ops = list(g, n, func(i int) OpKV { return OpKV{Key: fmt.Sprint("p", prefix, i)} })
+	case 2:
+		txn.Ops = []OpKV{{Key: "p", DeletePrefix: true}}
+	default:
+		txn.Compares = list(g, 4*n, func(i int) CompareKV { return CompareKV{Key: fmt.Sprint(i), Exists: Some(false)} })
+	}
+	return txn
 }
 
 // restore replaces the state with a snapshot of itself.

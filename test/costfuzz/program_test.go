@@ -201,7 +201,8 @@ func (r *runner) apply(tx *state.Txn, entry []byte) cost {
 	res, _ := tx.Apply(tx.View().Revision()+1, list[0].Envelope, list[0].Command)
 	c.cpu += threadCPU()
 	c.allocated += allocatedBytes()
-	c.kind, c.changed, c.rejected = list[0].Command.Kind(), res.Changed, res.Rejection.Code != catalog.Done || res.FailedOp > 0
+	c.kind, c.changed, c.rejected = list[0].Command.Kind(), res.Changed, res.Rejection.Code != catalog.Done ||
+		res.FailedOp > 0
 	c.public, c.work = state.IsPublic(list[0].Command), tx.Work()
 	return c
 }

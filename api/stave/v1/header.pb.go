@@ -213,8 +213,8 @@ type Consistency struct {
 	// incarnation is the expected cluster incarnation. If it is set and differs from the current
 	// incarnation, the read fails with RESTORED.
 	Incarnation *Incarnation `protobuf:"bytes,3,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
-	// max_age_ms, if not 0, is the maximum staleness of a STALE read. If the node's last contact with
-	// the leader is older than this, the read fails with UNAVAILABLE. Another node may be more up to
+	// max_age_ms, if not 0, is the maximum staleness of a STALE read. If the age of the node's state
+	// (ResponseHeader.age_ms) is higher, the read fails with UNAVAILABLE. Another node may be more up to
 	// date.
 	MaxAgeMs      uint64 `protobuf:"varint,4,opt,name=max_age_ms,json=maxAgeMs,proto3" json:"max_age_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -346,8 +346,9 @@ type ResponseHeader struct {
 	Revision    uint64       `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
 	// leader is unset if the responding node does not know the leader.
 	Leader *LeaderHint `protobuf:"bytes,3,opt,name=leader,proto3" json:"leader,omitempty"`
-	// age_ms is the time in milliseconds since the node's last contact with the leader. It is set for
-	// stale reads, unless the node has not had contact with a leader yet.
+	// age_ms is an upper bound for the age of the state: the response reflects every write that was
+	// acknowledged at least this many milliseconds earlier. It is set for stale reads, unless the node
+	// has not caught up with a leader since it started.
 	AgeMs         *uint64 `protobuf:"varint,4,opt,name=age_ms,json=ageMs,proto3,oneof" json:"age_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -461,12 +461,20 @@ func (x *ListResponse) GetNext() string {
 	return ""
 }
 
-// TxnCompare succeeds if the key has the given version. Version 0 means that the key must not
-// exist.
+// TxnCompare is a condition on one key. At least one of its optional fields must be set, and all
+// that are set must hold.
 type TxnCompare struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Key           string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
-	Version       uint64                 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Key   string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// version is the required version, or 0 if the key must not exist. Versions restart at 1, so
+	// compare mod_revision to detect that a key was deleted and created again.
+	Version *uint64 `protobuf:"varint,2,opt,name=version,proto3,oneof" json:"version,omitempty"`
+	// mod_revision is the required revision of the last change, or 0 if the key must not exist.
+	ModRevision *uint64 `protobuf:"varint,3,opt,name=mod_revision,json=modRevision,proto3,oneof" json:"mod_revision,omitempty"`
+	// value is the required value. A key that does not exist has no value, not even an empty one.
+	Value []byte `protobuf:"bytes,4,opt,name=value,proto3,oneof" json:"value,omitempty"`
+	// The exists field requires that the key exists, or that it does not.
+	Exists        *bool `protobuf:"varint,5,opt,name=exists,proto3,oneof" json:"exists,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -509,20 +517,43 @@ func (x *TxnCompare) GetKey() string {
 }
 
 func (x *TxnCompare) GetVersion() uint64 {
-	if x != nil {
-		return x.Version
+	if x != nil && x.Version != nil {
+		return *x.Version
 	}
 	return 0
 }
 
-// TxnOp writes or deletes one key.
+func (x *TxnCompare) GetModRevision() uint64 {
+	if x != nil && x.ModRevision != nil {
+		return *x.ModRevision
+	}
+	return 0
+}
+
+func (x *TxnCompare) GetValue() []byte {
+	if x != nil {
+		return x.Value
+	}
+	return nil
+}
+
+func (x *TxnCompare) GetExists() bool {
+	if x != nil && x.Exists != nil {
+		return *x.Exists
+	}
+	return false
+}
+
+// TxnOp puts a value, unless delete or delete_prefix is set.
 type TxnOp struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Key    string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	Value  []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
 	Delete bool                   `protobuf:"varint,3,opt,name=delete,proto3" json:"delete,omitempty"`
 	// session has the same meaning as in PutRequest.
-	Session       uint64 `protobuf:"varint,4,opt,name=session,proto3" json:"session,omitempty"`
+	Session uint64 `protobuf:"varint,4,opt,name=session,proto3" json:"session,omitempty"`
+	// delete_prefix deletes all keys that start with key, except those that the transaction puts.
+	DeletePrefix  bool `protobuf:"varint,5,opt,name=delete_prefix,json=deletePrefix,proto3" json:"delete_prefix,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -585,14 +616,31 @@ func (x *TxnOp) GetSession() uint64 {
 	return 0
 }
 
-// TxnRequest contains comparisons and the operations to execute atomically if they succeed.
+func (x *TxnOp) GetDeletePrefix() bool {
+	if x != nil {
+		return x.DeletePrefix
+	}
+	return false
+}
+
+// TxnRequest contains comparisons and the writes to execute atomically if they succeed. It is limited
+// to 1 MiB, and to 16,384 operations and keys that its prefixes match.
 type TxnRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Client        *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
-	Compares      []*TxnCompare          `protobuf:"bytes,2,rep,name=compares,proto3" json:"compares,omitempty"`
-	Ops           []*TxnOp               `protobuf:"bytes,3,rep,name=ops,proto3" json:"ops,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Client   *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
+	Compares []*TxnCompare          `protobuf:"bytes,2,rep,name=compares,proto3" json:"compares,omitempty"`
+	Ops      []*TxnOp               `protobuf:"bytes,3,rep,name=ops,proto3" json:"ops,omitempty"`
+	// At most one of the remaining fields may be set. The caller needs its permission as well, and its
+	// client field must not be set.
+	CreateTable        *CreateTableRequest        `protobuf:"bytes,4,opt,name=create_table,json=createTable,proto3" json:"create_table,omitempty"`
+	AlterTable         *AlterTableRequest         `protobuf:"bytes,5,opt,name=alter_table,json=alterTable,proto3" json:"alter_table,omitempty"`
+	RescaleTable       *RescaleTableRequest       `protobuf:"bytes,6,opt,name=rescale_table,json=rescaleTable,proto3" json:"rescale_table,omitempty"`
+	DropTable          *DropTableRequest          `protobuf:"bytes,7,opt,name=drop_table,json=dropTable,proto3" json:"drop_table,omitempty"`
+	CreatePartitions   *CreatePartitionsRequest   `protobuf:"bytes,8,opt,name=create_partitions,json=createPartitions,proto3" json:"create_partitions,omitempty"`
+	DropPartitions     *DropPartitionsRequest     `protobuf:"bytes,9,opt,name=drop_partitions,json=dropPartitions,proto3" json:"drop_partitions,omitempty"`
+	CommitLakeSnapshot *CommitLakeSnapshotRequest `protobuf:"bytes,10,opt,name=commit_lake_snapshot,json=commitLakeSnapshot,proto3" json:"commit_lake_snapshot,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *TxnRequest) Reset() {
@@ -642,6 +690,55 @@ func (x *TxnRequest) GetCompares() []*TxnCompare {
 func (x *TxnRequest) GetOps() []*TxnOp {
 	if x != nil {
 		return x.Ops
+	}
+	return nil
+}
+
+func (x *TxnRequest) GetCreateTable() *CreateTableRequest {
+	if x != nil {
+		return x.CreateTable
+	}
+	return nil
+}
+
+func (x *TxnRequest) GetAlterTable() *AlterTableRequest {
+	if x != nil {
+		return x.AlterTable
+	}
+	return nil
+}
+
+func (x *TxnRequest) GetRescaleTable() *RescaleTableRequest {
+	if x != nil {
+		return x.RescaleTable
+	}
+	return nil
+}
+
+func (x *TxnRequest) GetDropTable() *DropTableRequest {
+	if x != nil {
+		return x.DropTable
+	}
+	return nil
+}
+
+func (x *TxnRequest) GetCreatePartitions() *CreatePartitionsRequest {
+	if x != nil {
+		return x.CreatePartitions
+	}
+	return nil
+}
+
+func (x *TxnRequest) GetDropPartitions() *DropPartitionsRequest {
+	if x != nil {
+		return x.DropPartitions
+	}
+	return nil
+}
+
+func (x *TxnRequest) GetCommitLakeSnapshot() *CommitLakeSnapshotRequest {
+	if x != nil {
+		return x.CommitLakeSnapshot
 	}
 	return nil
 }
@@ -1043,7 +1140,7 @@ var File_stave_v1_kv_proto protoreflect.FileDescriptor
 
 const file_stave_v1_kv_proto_rawDesc = "" +
 	"\n" +
-	"\x11stave/v1/kv.proto\x12\bstave.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x15stave/v1/header.proto\x1a\x15stave/v1/result.proto\x1a\x13stave/v1/rows.proto\"\xe2\x01\n" +
+	"\x11stave/v1/kv.proto\x12\bstave.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x16stave/v1/catalog.proto\x1a\x15stave/v1/header.proto\x1a\x15stave/v1/result.proto\x1a\x13stave/v1/rows.proto\x1a\x16stave/v1/storage.proto\"\xe2\x01\n" +
 	"\n" +
 	"PutRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x10\n" +
@@ -1080,21 +1177,40 @@ const file_stave_v1_kv_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x121\n" +
 	"\n" +
 	"key_values\x18\x02 \x03(\v2\x12.stave.v1.KeyValueR\tkeyValues\x12\x12\n" +
-	"\x04next\x18\x03 \x01(\tR\x04next\"8\n" +
+	"\x04next\x18\x03 \x01(\tR\x04next\"\xcf\x01\n" +
 	"\n" +
 	"TxnCompare\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x12\x18\n" +
-	"\aversion\x18\x02 \x01(\x04R\aversion\"a\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x1d\n" +
+	"\aversion\x18\x02 \x01(\x04H\x00R\aversion\x88\x01\x01\x12&\n" +
+	"\fmod_revision\x18\x03 \x01(\x04H\x01R\vmodRevision\x88\x01\x01\x12\x19\n" +
+	"\x05value\x18\x04 \x01(\fH\x02R\x05value\x88\x01\x01\x12\x1b\n" +
+	"\x06exists\x18\x05 \x01(\bH\x03R\x06exists\x88\x01\x01B\n" +
+	"\n" +
+	"\b_versionB\x0f\n" +
+	"\r_mod_revisionB\b\n" +
+	"\x06_valueB\t\n" +
+	"\a_exists\"\x86\x01\n" +
 	"\x05TxnOp\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x16\n" +
 	"\x06delete\x18\x03 \x01(\bR\x06delete\x12\x18\n" +
-	"\asession\x18\x04 \x01(\x04R\asession\"\x8e\x01\n" +
+	"\asession\x18\x04 \x01(\x04R\asession\x12#\n" +
+	"\rdelete_prefix\x18\x05 \x01(\bR\fdeletePrefix\"\xfd\x04\n" +
 	"\n" +
 	"TxnRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x120\n" +
 	"\bcompares\x18\x02 \x03(\v2\x14.stave.v1.TxnCompareR\bcompares\x12!\n" +
-	"\x03ops\x18\x03 \x03(\v2\x0f.stave.v1.TxnOpR\x03ops\"q\n" +
+	"\x03ops\x18\x03 \x03(\v2\x0f.stave.v1.TxnOpR\x03ops\x12?\n" +
+	"\fcreate_table\x18\x04 \x01(\v2\x1c.stave.v1.CreateTableRequestR\vcreateTable\x12<\n" +
+	"\valter_table\x18\x05 \x01(\v2\x1b.stave.v1.AlterTableRequestR\n" +
+	"alterTable\x12B\n" +
+	"\rrescale_table\x18\x06 \x01(\v2\x1d.stave.v1.RescaleTableRequestR\frescaleTable\x129\n" +
+	"\n" +
+	"drop_table\x18\a \x01(\v2\x1a.stave.v1.DropTableRequestR\tdropTable\x12N\n" +
+	"\x11create_partitions\x18\b \x01(\v2!.stave.v1.CreatePartitionsRequestR\x10createPartitions\x12H\n" +
+	"\x0fdrop_partitions\x18\t \x01(\v2\x1f.stave.v1.DropPartitionsRequestR\x0edropPartitions\x12U\n" +
+	"\x14commit_lake_snapshot\x18\n" +
+	" \x01(\v2#.stave.v1.CommitLakeSnapshotRequestR\x12commitLakeSnapshot\"q\n" +
 	"\x12AllocateIDsRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x18\n" +
 	"\acounter\x18\x02 \x01(\tR\acounter\x12\x14\n" +
@@ -1149,25 +1265,32 @@ func file_stave_v1_kv_proto_rawDescGZIP() []byte {
 
 var file_stave_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
 var file_stave_v1_kv_proto_goTypes = []any{
-	(*PutRequest)(nil),           // 0: stave.v1.PutRequest
-	(*GetRequest)(nil),           // 1: stave.v1.GetRequest
-	(*GetResponse)(nil),          // 2: stave.v1.GetResponse
-	(*DeleteRequest)(nil),        // 3: stave.v1.DeleteRequest
-	(*ListRequest)(nil),          // 4: stave.v1.ListRequest
-	(*ListResponse)(nil),         // 5: stave.v1.ListResponse
-	(*TxnCompare)(nil),           // 6: stave.v1.TxnCompare
-	(*TxnOp)(nil),                // 7: stave.v1.TxnOp
-	(*TxnRequest)(nil),           // 8: stave.v1.TxnRequest
-	(*AllocateIDsRequest)(nil),   // 9: stave.v1.AllocateIDsRequest
-	(*ListSessionsRequest)(nil),  // 10: stave.v1.ListSessionsRequest
-	(*ListSessionsResponse)(nil), // 11: stave.v1.ListSessionsResponse
-	(*Session)(nil),              // 12: stave.v1.Session
-	(*Claim)(nil),                // 13: stave.v1.Claim
-	(*ClientRef)(nil),            // 14: stave.v1.ClientRef
-	(*Consistency)(nil),          // 15: stave.v1.Consistency
-	(*ResponseHeader)(nil),       // 16: stave.v1.ResponseHeader
-	(*KeyValue)(nil),             // 17: stave.v1.KeyValue
-	(*WriteResponse)(nil),        // 18: stave.v1.WriteResponse
+	(*PutRequest)(nil),                // 0: stave.v1.PutRequest
+	(*GetRequest)(nil),                // 1: stave.v1.GetRequest
+	(*GetResponse)(nil),               // 2: stave.v1.GetResponse
+	(*DeleteRequest)(nil),             // 3: stave.v1.DeleteRequest
+	(*ListRequest)(nil),               // 4: stave.v1.ListRequest
+	(*ListResponse)(nil),              // 5: stave.v1.ListResponse
+	(*TxnCompare)(nil),                // 6: stave.v1.TxnCompare
+	(*TxnOp)(nil),                     // 7: stave.v1.TxnOp
+	(*TxnRequest)(nil),                // 8: stave.v1.TxnRequest
+	(*AllocateIDsRequest)(nil),        // 9: stave.v1.AllocateIDsRequest
+	(*ListSessionsRequest)(nil),       // 10: stave.v1.ListSessionsRequest
+	(*ListSessionsResponse)(nil),      // 11: stave.v1.ListSessionsResponse
+	(*Session)(nil),                   // 12: stave.v1.Session
+	(*Claim)(nil),                     // 13: stave.v1.Claim
+	(*ClientRef)(nil),                 // 14: stave.v1.ClientRef
+	(*Consistency)(nil),               // 15: stave.v1.Consistency
+	(*ResponseHeader)(nil),            // 16: stave.v1.ResponseHeader
+	(*KeyValue)(nil),                  // 17: stave.v1.KeyValue
+	(*CreateTableRequest)(nil),        // 18: stave.v1.CreateTableRequest
+	(*AlterTableRequest)(nil),         // 19: stave.v1.AlterTableRequest
+	(*RescaleTableRequest)(nil),       // 20: stave.v1.RescaleTableRequest
+	(*DropTableRequest)(nil),          // 21: stave.v1.DropTableRequest
+	(*CreatePartitionsRequest)(nil),   // 22: stave.v1.CreatePartitionsRequest
+	(*DropPartitionsRequest)(nil),     // 23: stave.v1.DropPartitionsRequest
+	(*CommitLakeSnapshotRequest)(nil), // 24: stave.v1.CommitLakeSnapshotRequest
+	(*WriteResponse)(nil),             // 25: stave.v1.WriteResponse
 }
 var file_stave_v1_kv_proto_depIdxs = []int32{
 	14, // 0: stave.v1.PutRequest.client:type_name -> stave.v1.ClientRef
@@ -1181,30 +1304,37 @@ var file_stave_v1_kv_proto_depIdxs = []int32{
 	14, // 8: stave.v1.TxnRequest.client:type_name -> stave.v1.ClientRef
 	6,  // 9: stave.v1.TxnRequest.compares:type_name -> stave.v1.TxnCompare
 	7,  // 10: stave.v1.TxnRequest.ops:type_name -> stave.v1.TxnOp
-	14, // 11: stave.v1.AllocateIDsRequest.client:type_name -> stave.v1.ClientRef
-	15, // 12: stave.v1.ListSessionsRequest.consistency:type_name -> stave.v1.Consistency
-	16, // 13: stave.v1.ListSessionsResponse.header:type_name -> stave.v1.ResponseHeader
-	12, // 14: stave.v1.ListSessionsResponse.sessions:type_name -> stave.v1.Session
-	13, // 15: stave.v1.Session.claims:type_name -> stave.v1.Claim
-	0,  // 16: stave.v1.KV.Put:input_type -> stave.v1.PutRequest
-	1,  // 17: stave.v1.KV.Get:input_type -> stave.v1.GetRequest
-	3,  // 18: stave.v1.KV.Delete:input_type -> stave.v1.DeleteRequest
-	4,  // 19: stave.v1.KV.List:input_type -> stave.v1.ListRequest
-	8,  // 20: stave.v1.KV.Txn:input_type -> stave.v1.TxnRequest
-	9,  // 21: stave.v1.KV.AllocateIDs:input_type -> stave.v1.AllocateIDsRequest
-	10, // 22: stave.v1.KV.ListSessions:input_type -> stave.v1.ListSessionsRequest
-	18, // 23: stave.v1.KV.Put:output_type -> stave.v1.WriteResponse
-	2,  // 24: stave.v1.KV.Get:output_type -> stave.v1.GetResponse
-	18, // 25: stave.v1.KV.Delete:output_type -> stave.v1.WriteResponse
-	5,  // 26: stave.v1.KV.List:output_type -> stave.v1.ListResponse
-	18, // 27: stave.v1.KV.Txn:output_type -> stave.v1.WriteResponse
-	18, // 28: stave.v1.KV.AllocateIDs:output_type -> stave.v1.WriteResponse
-	11, // 29: stave.v1.KV.ListSessions:output_type -> stave.v1.ListSessionsResponse
-	23, // [23:30] is the sub-list for method output_type
-	16, // [16:23] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	18, // 11: stave.v1.TxnRequest.create_table:type_name -> stave.v1.CreateTableRequest
+	19, // 12: stave.v1.TxnRequest.alter_table:type_name -> stave.v1.AlterTableRequest
+	20, // 13: stave.v1.TxnRequest.rescale_table:type_name -> stave.v1.RescaleTableRequest
+	21, // 14: stave.v1.TxnRequest.drop_table:type_name -> stave.v1.DropTableRequest
+	22, // 15: stave.v1.TxnRequest.create_partitions:type_name -> stave.v1.CreatePartitionsRequest
+	23, // 16: stave.v1.TxnRequest.drop_partitions:type_name -> stave.v1.DropPartitionsRequest
+	24, // 17: stave.v1.TxnRequest.commit_lake_snapshot:type_name -> stave.v1.CommitLakeSnapshotRequest
+	14, // 18: stave.v1.AllocateIDsRequest.client:type_name -> stave.v1.ClientRef
+	15, // 19: stave.v1.ListSessionsRequest.consistency:type_name -> stave.v1.Consistency
+	16, // 20: stave.v1.ListSessionsResponse.header:type_name -> stave.v1.ResponseHeader
+	12, // 21: stave.v1.ListSessionsResponse.sessions:type_name -> stave.v1.Session
+	13, // 22: stave.v1.Session.claims:type_name -> stave.v1.Claim
+	0,  // 23: stave.v1.KV.Put:input_type -> stave.v1.PutRequest
+	1,  // 24: stave.v1.KV.Get:input_type -> stave.v1.GetRequest
+	3,  // 25: stave.v1.KV.Delete:input_type -> stave.v1.DeleteRequest
+	4,  // 26: stave.v1.KV.List:input_type -> stave.v1.ListRequest
+	8,  // 27: stave.v1.KV.Txn:input_type -> stave.v1.TxnRequest
+	9,  // 28: stave.v1.KV.AllocateIDs:input_type -> stave.v1.AllocateIDsRequest
+	10, // 29: stave.v1.KV.ListSessions:input_type -> stave.v1.ListSessionsRequest
+	25, // 30: stave.v1.KV.Put:output_type -> stave.v1.WriteResponse
+	2,  // 31: stave.v1.KV.Get:output_type -> stave.v1.GetResponse
+	25, // 32: stave.v1.KV.Delete:output_type -> stave.v1.WriteResponse
+	5,  // 33: stave.v1.KV.List:output_type -> stave.v1.ListResponse
+	25, // 34: stave.v1.KV.Txn:output_type -> stave.v1.WriteResponse
+	25, // 35: stave.v1.KV.AllocateIDs:output_type -> stave.v1.WriteResponse
+	11, // 36: stave.v1.KV.ListSessions:output_type -> stave.v1.ListSessionsResponse
+	30, // [30:37] is the sub-list for method output_type
+	23, // [23:30] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_kv_proto_init() }
@@ -1212,11 +1342,14 @@ func file_stave_v1_kv_proto_init() {
 	if File_stave_v1_kv_proto != nil {
 		return
 	}
+	file_stave_v1_catalog_proto_init()
 	file_stave_v1_header_proto_init()
 	file_stave_v1_result_proto_init()
 	file_stave_v1_rows_proto_init()
+	file_stave_v1_storage_proto_init()
 	file_stave_v1_kv_proto_msgTypes[0].OneofWrappers = []any{}
 	file_stave_v1_kv_proto_msgTypes[3].OneofWrappers = []any{}
+	file_stave_v1_kv_proto_msgTypes[6].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -46,8 +46,9 @@ type KVClient interface {
 	Delete(ctx context.Context, in *DeleteRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// List streams keys in byte order at a single revision.
 	List(ctx context.Context, in *ListRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListResponse], error)
-	// Txn atomically executes all operations if all comparisons succeed, and none otherwise. Errors:
-	// VERSION_CONFLICT, TOO_LARGE.
+	// Txn atomically executes all operations, and optionally one command on a table, if all
+	// comparisons succeed. Errors: VERSION_CONFLICT (row is the position of the comparison), TOO_LARGE,
+	// and those of the command.
 	Txn(ctx context.Context, in *TxnRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// AllocateIDs allocates IDs from a named counter. An ID is never returned twice, even after a
 	// restore (see docs/guides/restore.md for the limits of this guarantee). Errors:
@@ -172,8 +173,9 @@ type KVServer interface {
 	Delete(context.Context, *DeleteRequest) (*WriteResponse, error)
 	// List streams keys in byte order at a single revision.
 	List(*ListRequest, grpc.ServerStreamingServer[ListResponse]) error
-	// Txn atomically executes all operations if all comparisons succeed, and none otherwise. Errors:
-	// VERSION_CONFLICT, TOO_LARGE.
+	// Txn atomically executes all operations, and optionally one command on a table, if all
+	// comparisons succeed. Errors: VERSION_CONFLICT (row is the position of the comparison), TOO_LARGE,
+	// and those of the command.
 	Txn(context.Context, *TxnRequest) (*WriteResponse, error)
 	// AllocateIDs allocates IDs from a named counter. An ID is never returned twice, even after a
 	// restore (see docs/guides/restore.md for the limits of this guarantee). Errors:

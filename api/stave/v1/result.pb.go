@@ -87,7 +87,7 @@ type Result struct {
 	// The more field is true if the command left part of its work for later.
 	More bool `protobuf:"varint,4,opt,name=more,proto3" json:"more,omitempty"`
 	// table_id identifies the table that was created, altered, rescaled or dropped.
-	TableId uint64 `protobuf:"varint,5,opt,name=table_id,json=tableId,proto3" json:"table_id,omitempty"`
+	TableId *uint64 `protobuf:"varint,5,opt,name=table_id,json=tableId,proto3,oneof" json:"table_id,omitempty"`
 	// partition_ids lists the partitions that were created, found or dropped. If the truncated field
 	// is true, there were too many ranges, and the remaining IDs must be read from the table.
 	PartitionIds []*IDRange `protobuf:"bytes,6,rep,name=partition_ids,json=partitionIds,proto3" json:"partition_ids,omitempty"`
@@ -177,8 +177,8 @@ func (x *Result) GetMore() bool {
 }
 
 func (x *Result) GetTableId() uint64 {
-	if x != nil {
-		return x.TableId
+	if x != nil && x.TableId != nil {
+		return *x.TableId
 	}
 	return 0
 }
@@ -335,13 +335,13 @@ const file_stave_v1_result_proto_rawDesc = "" +
 	"\x15stave/v1/result.proto\x12\bstave.v1\x1a\x15stave/v1/errors.proto\x1a\x15stave/v1/header.proto\"5\n" +
 	"\aIDRange\x12\x14\n" +
 	"\x05first\x18\x01 \x01(\x04R\x05first\x12\x14\n" +
-	"\x05count\x18\x02 \x01(\x04R\x05count\"\xe3\x04\n" +
+	"\x05count\x18\x02 \x01(\x04R\x05count\"\xf5\x04\n" +
 	"\x06Result\x122\n" +
 	"\trejection\x18\x01 \x01(\v2\x0f.stave.v1.ErrorH\x00R\trejection\x88\x01\x01\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x18\n" +
 	"\achanged\x18\x03 \x01(\bR\achanged\x12\x12\n" +
-	"\x04more\x18\x04 \x01(\bR\x04more\x12\x19\n" +
-	"\btable_id\x18\x05 \x01(\x04R\atableId\x126\n" +
+	"\x04more\x18\x04 \x01(\bR\x04more\x12\x1e\n" +
+	"\btable_id\x18\x05 \x01(\x04H\x01R\atableId\x88\x01\x01\x126\n" +
 	"\rpartition_ids\x18\x06 \x03(\v2\x11.stave.v1.IDRangeR\fpartitionIds\x12\x1c\n" +
 	"\ttruncated\x18\a \x01(\bR\ttruncated\x12!\n" +
 	"\fbucket_count\x18\b \x01(\x05R\vbucketCount\x12!\n" +
@@ -358,7 +358,8 @@ const file_stave_v1_result_proto_rawDesc = "" +
 	"ledBuckets\x12!\n" +
 	"\flost_buckets\x18\x12 \x01(\x05R\vlostBucketsB\f\n" +
 	"\n" +
-	"_rejection\"k\n" +
+	"_rejectionB\v\n" +
+	"\t_table_id\"k\n" +
 	"\rWriteResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12(\n" +
 	"\x06result\x18\x02 \x01(\v2\x10.stave.v1.ResultR\x06resultB/Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"

@@ -264,7 +264,10 @@ func (c *caller) bank(ctx context.Context) {
 		n := 1 + c.r.IntN(have)
 		testcluster.Sleep(ctx, time.Duration(c.r.IntN(40))*time.Millisecond) // let other callers write in between
 		c.write("", catalog.TxnKV{
-			Compares: []catalog.CompareKV{{Key: from.Key, Version: from.Version}, {Key: to.Key, Version: to.Version}},
+			Compares: []catalog.CompareKV{
+				{Key: from.Key, Version: catalog.Some(from.Version)},
+				{Key: to.Key, Version: catalog.Some(to.Version)},
+			},
 			Ops: []catalog.OpKV{
 				{Key: from.Key, Value: []byte(strconv.Itoa(have - n))}, {Key: to.Key, Value: []byte(strconv.Itoa(other + n))},
 			},

@@ -1,0 +1,128 @@
+package state
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+func (h *history) keyNames() (keys []string) {
+	for row := range h.last.KeyValues("") {
+		keys = append(keys, row.Key)
+	}
+	return keys
+}
+
+func TestTxn_Comparisons(t *testing.T) {
+	h := newHistory(t)
+	first := h.must(catalog.PutKV{Key: "k", Value: []byte("v")}).Revision
+	h.must(catalog.DeleteKV{Key: "k"})
+	second := h.must(catalog.PutKV{Key: "k", Value: []byte("v")}).Revision
+	h.must(catalog.PutKV{Key: "empty"})
+	yes, no, none := catalog.Some(true), catalog.Some(false), catalog.Some[[]byte](nil)
+	holds := []catalog.CompareKV{
+		{Key: "k", Revision: catalog.Some(second), Version: catalog.Some[uint64](1), Value: catalog.Some([]byte("v"))},
+		{Key: "k", Exists: yes},
+		{Key: "empty", Value: none},
+		{Key: "absent", Exists: no, Revision: catalog.Some[catalog.Revision](0)},
+	}
+	h.unchanged(catalog.TxnKV{Compares: holds})
+	for _, c := range []catalog.CompareKV{
+		{Key: "k", Revision: catalog.Some(first), Version: catalog.Some[uint64](1)},
+		{Key: "k", Revision: catalog.Some(second), Version: catalog.Some[uint64](2)},
+		{Key: "k", Revision: catalog.Some[catalog.Revision](0)},
+		{Key: "k", Value: catalog.Some([]byte("w"))},
+		{Key: "k", Value: none},
+		{Key: "k", Exists: no},
+		{Key: "absent", Exists: yes},
+		{Key: "absent", Value: none},
+	} {
+		txn := catalog.TxnKV{Compares: append(slices.Clone(holds), c), Ops: []catalog.OpKV{{Key: "new"}}}
+		if r := h.mustReject(catalog.ErrVersionConflict, txn, c.Key); r.Rejection.Row != 5 {
+			t.Errorf("%+v: the failed comparison is number %d, want 5", c, r.Rejection.Row)
+		}
+	}
+	h.mustReject(catalog.ErrInvalidArgument, catalog.TxnKV{Compares: []catalog.CompareKV{{Key: "k"}}}, "is empty")
+}
+
+func TestTxn_DeletePrefix(t *testing.T) {
+	h := newHistory(t)
+	h.must(catalog.TxnKV{Ops: []catalog.OpKV{{Key: "a"}, {Key: "a/1"}, {Key: "a/2"}, {Key: "a/b/1"}, {Key: "b"}}})
+	r := h.must(catalog.TxnKV{Ops: []catalog.OpKV{
+		{Key: "a/2"},
+		{Key: "a/b", DeletePrefix: true},
+		{Key: "a/", DeletePrefix: true},
+		{Key: "a/", DeletePrefix: true},
+		{Key: "a/1", Delete: true},
+		{Key: "a/3"},
+	}})
+	if got, want := h.keyNames(), []string{"a", "a/2", "a/3", "b"}; !slices.Equal(got, want) || r.Deleted != 2 {
+		t.Errorf("keys are %v after %d deletions, want %v after 2", got, r.Deleted, want)
+	}
+	h.mustReject(catalog.ErrInvalidArgument, catalog.TxnKV{Ops: []catalog.OpKV{{DeletePrefix: true}}}, "key is empty")
+	h.mustReject(catalog.ErrInvalidArgument,
+		catalog.TxnKV{Ops: []catalog.OpKV{{Key: "a", Delete: true, Value: []byte("v")}}}, "has a value")
+}
+
+// A prefix with too many keys is rejected as a whole.
+func TestTxn_LargestTransaction(t *testing.T) {
+	h := newHistory(t)
+	var txn catalog.TxnKV
+	for i := range catalog.MaxTxnKeys {
+		txn.Ops = append(txn.Ops, catalog.OpKV{Key: fmt.Sprint("p/", i)})
+	}
+	h.must(txn)
+	all := catalog.TxnKV{Ops: []catalog.OpKV{{Key: "p/", DeletePrefix: true}}}
+	h.mustReject(catalog.ErrTooLarge, all, "16384", `"p/"`)
+	h.must(catalog.DeleteKV{Key: "p/0"})
+	if r := h.must(all); r.Deleted != catalog.MaxTxnKeys-1 {
+		t.Errorf("deleted %d keys, want %d", r.Deleted, catalog.MaxTxnKeys-1)
+	}
+}
+
+// Whichever part of a transaction fails, the other parts have no effect. The harness checks that a
+// rejected command leaves the state as it was.
+func TestTxn_TableCommandIsAtomicWithKeys(t *testing.T) {
+	h := newHistory(t)
+	h.must(catalog.CreateDatabase{Name: "shop"})
+	h.must(catalog.SetLimits{Limits: catalog.Limits{Bytes: 1 << 20}})
+	h.must(catalog.PutKV{Key: "filler", Value: make([]byte, catalog.MaxValueBytes)})
+	const table = "shop.orders"
+	for i, txn := range []catalog.TxnKV{
+		{CreateTable: catalog.Some(catalog.CreateTable{
+			Table: table, PartitionKeys: []string{"dt"}, Buckets: catalog.Some[int32](2),
+			Columns: []catalog.NewColumn{{Name: "id", Type: "INT"}, {Name: "dt", Type: "STRING"}},
+		})},
+		{AlterTable: catalog.Some(catalog.AlterTable{Table: table, Comment: catalog.Some("c")})},
+		{RescaleTable: catalog.Some(catalog.RescaleTable{Table: table, Buckets: 4})},
+		{CreatePartitions: catalog.Some(catalog.CreatePartitions{Table: table, Specs: dt("1")})},
+		{CommitLakeSnapshot: catalog.Some(catalog.CommitLakeSnapshot{Table: table, ID: 1})},
+		{DropPartitions: catalog.Some(catalog.DropPartitions{Table: table, Specs: dt("1")})},
+		{DropTable: catalog.Some(catalog.DropTable{Table: table})},
+	} {
+		key, failing := fmt.Sprint("step", i), txn
+		failing.Compares = []catalog.CompareKV{{Key: key, Exists: catalog.Some(true)}}
+		h.mustReject(catalog.ErrVersionConflict, failing)
+		failing.Compares, failing.Ops = nil, []catalog.OpKV{{Key: key, Session: 99}}
+		h.mustReject(catalog.ErrSessionExpired, failing)
+		failing.Ops = []catalog.OpKV{{Key: key, Value: make([]byte, catalog.MaxValueBytes)}}
+		h.mustReject(catalog.ErrNoSpace, failing)
+
+		txn.Ops = []catalog.OpKV{{Key: key}}
+		r := h.must(txn)
+		if row, ok := h.last.KeyValue(key); !ok || row.Revision != r.Revision || r.Version != 1 {
+			t.Errorf("%s: the key is %+v after %+v", txn.Commands()[0].Kind(), row, r)
+		}
+		if txn.CreatePartitions.Set && (r.BucketCount != 4 || r.LayoutEpoch != 1 || len(r.Partitions) != 1) {
+			t.Errorf("result = %+v, want one partition with 4 buckets at epoch 1", r)
+		}
+	}
+	rescale := catalog.TxnKV{
+		Ops: []catalog.OpKV{{Key: "late"}}, RescaleTable: catalog.Some(catalog.RescaleTable{Table: table, Buckets: 8}),
+	}
+	h.mustReject(catalog.ErrTableNotExist, rescale)
+	rescale.DropTable.Set = true
+	h.mustReject(catalog.ErrInvalidArgument, rescale, "RescaleTable and DropTable")
+}
