@@ -200,22 +200,6 @@ func (c *call) await(ctx context.Context, n int64, priority admission.Priority) 
 	return c.overloaded(c.memory.Wait(ctx, n, priority))
 }
 
-// chargeResponse charges n bytes for a response that is being built. The bytes are released by
-// releaseResponse or when the call finishes. Only the sending goroutine may call chargeResponse.
-func (c *call) chargeResponse(n int64) error {
-	err := c.charge(n, c.responsePriority())
-	if err == nil {
-		c.building += n
-	}
-	return err
-}
-
-// releaseResponse releases everything that chargeResponse has charged.
-func (c *call) releaseResponse() {
-	c.memory.Shrink(c.building)
-	c.building = 0
-}
-
 // responsePriority returns the admission priority for the call's response. The priority is high if
 // the call has already had an effect or has sent part of its response.
 func (c *call) responsePriority() admission.Priority {

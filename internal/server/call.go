@@ -67,14 +67,6 @@ type call struct {
 	sub atomic.Pointer[watch.Subscription]
 }
 
-type callKey struct{}
-
-// callOf returns the call stored in ctx, or nil.
-func callOf(ctx context.Context) *call {
-	c, _ := ctx.Value(callKey{}).(*call)
-	return c
-}
-
 func (c *call) unary() bool { return !c.info.IsClientStream && !c.info.IsServerStream }
 
 // hold keeps the call's memory charged until release is called. It returns false if the stream is
@@ -91,17 +83,6 @@ func (c *call) hold() bool {
 func (c *call) release() {
 	if c.holders.Add(-1) == 0 {
 		c.memory.Release()
-	}
-}
-
-// abort terminates a stream and reports the given error to the client. It returns false if the
-// stream was already aborted.
-func (c *call) abort(why error) bool {
-	select {
-	case c.aborted <- why:
-		return true
-	default:
-		return false
 	}
 }
 
@@ -201,14 +182,6 @@ func (s *Server) tapHosted(ctx context.Context, c *call) (context.Context, error
 	}
 	context.AfterFunc(ctx, func() { s.hostedCalls.Add(-1) })
 	return context.WithValue(ctx, callKey{}, c), nil
-}
-
-// Principal returns the name of the caller of a gRPC call. It returns "" if TLS is off.
-func Principal(ctx context.Context) string {
-	if c := callOf(ctx); c != nil {
-		return c.name
-	}
-	return ""
 }
 
 // headerSize returns the memory that the headers of a request use.

@@ -16,12 +16,6 @@ import (
 	"github.com/stavedb/stave/internal/admission"
 )
 
-// frame is an encoded message, split into buffers. The buffers must not be modified, because any
-// number of blocked streams may share them.
-type frame mem.BufferSlice
-
-func (f frame) size() int { return mem.BufferSlice(f).Len() }
-
 // encode marshals m. It does not use gRPC's buffer pool, because the pool returns a 1 MiB buffer
 // for any message larger than 32 KiB.
 func encode(m any) (frame, error) {
@@ -237,23 +231,6 @@ func unmarshal(b []byte, into proto.Message) error {
 	return nil
 }
 
-// batch is a message on a shared stream. Its items may come from different callers, so an item that
-// is invalid or exceeds the budget fails without affecting the others.
-type batch struct {
-	message proto.Message
-	// items is the name of the repeated field that holds the batch's items, and limit is the
-	// maximum number of items.
-	items protoreflect.Name
-	limit int
-
-	// The failed map holds the error for each item that could not be decoded, keyed by item index.
-	// Such an item has only its numeric fields set.
-	failed map[int]error
-	// The charged field is the memory charged for the items. It must be released after the
-	// responses for those items have been sent.
-	charged int64
-}
-
 // decodeBatch is like decode, but for a batch. An error closes the stream.
 func (c *call) decodeBatch(ctx context.Context, b []byte, into *batch) error {
 	m := into.message.ProtoReflect()
@@ -341,4 +318,20 @@ func (c *call) receive(ctx context.Context, recv func(any) error, m any) (int64,
 		return c.decode(raw, m, admission.Normal)
 	}
 	return 0, fmt.Errorf("unsupported message type %T", m)
+}
+
+// decodeResponse decodes a response from the gRPC server, and charges the HTTP call for the message
+// and its JSON form.
+func (c *call) decodeResponse(raw undecoded, into any) error {
+	m, ok := into.(proto.Message)
+	if !ok {
+		return fmt.Errorf("unsupported message type %T", into)
+	}
+	if len(raw) > smallResponse {
+		if err := c.chargeResponse(2 * measure(m.ProtoReflect().Descriptor(), raw).bytes); err != nil {
+			return err
+		}
+	}
+	c.started = true
+	return proto.Unmarshal(raw, m)
 }

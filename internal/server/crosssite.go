@@ -92,11 +92,3 @@ func (s *Server) isAllowedHost(name string) bool {
 	}
 	return known
 }
-
-// hostOf returns addr without its port and trailing dot, if any.
-func hostOf(addr string) string {
-	if host, _, err := net.SplitHostPort(addr); err == nil {
-		addr = host
-	}
-	return strings.TrimSuffix(strings.Trim(addr, "[]"), ".")
-}

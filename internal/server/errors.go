@@ -4,7 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
+	"runtime/debug"
 
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/stavedb/stave/catalog"
@@ -102,4 +105,30 @@ func withReason(r catalog.Reason, err error) error {
 		e.Reason = r
 	}
 	return err
+}
+
+// The recovering method runs a handler and converts any panic to an error, so that the node keeps
+// running.
+func (s *Server) recovering(method string, handler func() error) (err error) {
+	defer func() {
+		if p := recover(); p != nil {
+			err = s.panicked(method, p)
+		}
+	}()
+	return handler()
+}
+
+// status converts err to the gRPC status error that is returned to the client.
+func (s *Server) status(err error) error {
+	if err == nil {
+		return nil
+	}
+	return api.StatusFromError(s.clientError(err)).Err()
+}
+
+// The panicked method logs a handler panic and returns the error for the client.
+func (s *Server) panicked(method string, p any) error {
+	s.cfg.Logger.LogAttrs(context.Background(), slog.LevelError, "handler panicked",
+		slog.String("method", method), slog.String("panic", fmt.Sprint(p)), slog.String("stack", string(debug.Stack())))
+	return status.Error(codes.Internal, "internal error in "+method+"; see the node's log for details")
 }

@@ -2,7 +2,6 @@ package server
 
 import (
 	"context"
-	"fmt"
 	"io"
 	"net/http"
 	"strings"
@@ -136,22 +135,6 @@ func gatewayUnary(
 // gatewayWindow is the gateway's flow control window. It limits how much stream data the gateway
 // can buffer before the HTTP call is charged for that data.
 const gatewayWindow = 64 << 10
-
-// decodeResponse decodes a response from the gRPC server, and charges the HTTP call for the message
-// and its JSON form.
-func (c *call) decodeResponse(raw undecoded, into any) error {
-	m, ok := into.(proto.Message)
-	if !ok {
-		return fmt.Errorf("unsupported message type %T", into)
-	}
-	if len(raw) > smallResponse {
-		if err := c.chargeResponse(2 * measure(m.ProtoReflect().Descriptor(), raw).bytes); err != nil {
-			return err
-		}
-	}
-	c.started = true
-	return proto.Unmarshal(raw, m)
-}
 
 // chargedStream is a gateway stream that charges received messages to its HTTP call.
 type chargedStream struct {

@@ -2,20 +2,14 @@ package server
 
 import (
 	"context"
-	"fmt"
-	"log/slog"
-	"runtime/debug"
 	"slices"
 	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/internal/admission"
 	"github.com/stavedb/stave/internal/wire"
 )
@@ -263,9 +257,6 @@ func (p *authorizedStream) await(size int) error {
 	return p.c.await(p.Context(), queuedCost(size), admission.High)
 }
 
-// sharedFrame is a frame whose memory belongs to the watch history.
-type sharedFrame frame
-
 // charge encodes a response and charges the call for it. If no memory is available for a large,
 // unshared response, charge fails instead of waiting. Waiting would keep the response in memory
 // without charging for it.
@@ -299,35 +290,4 @@ func (p *authorizedStream) charge(m any) (frame, error) {
 		}
 	}
 	return f, err
-}
-
-// The recovering method runs a handler and converts any panic to an error, so that the node keeps
-// running.
-func (s *Server) recovering(method string, handler func() error) (err error) {
-	defer func() {
-		if p := recover(); p != nil {
-			err = s.panicked(method, p)
-		}
-	}()
-	return handler()
-}
-
-// status converts err to the gRPC status error that is returned to the client.
-func (s *Server) status(err error) error {
-	if err == nil {
-		return nil
-	}
-	return api.StatusFromError(s.clientError(err)).Err()
-}
-
-// The panicked method logs a handler panic and returns the error for the client.
-func (s *Server) panicked(method string, p any) error {
-	s.cfg.Logger.LogAttrs(context.Background(), slog.LevelError, "handler panicked",
-		slog.String("method", method), slog.String("panic", fmt.Sprint(p)), slog.String("stack", string(debug.Stack())))
-	return status.Error(codes.Internal, "internal error in "+method+"; see the node's log for details")
-}
-
-// withRequestTimeout applies Config.RequestTimeout to an operation within a stream.
-func (s *Server) withRequestTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
-	return context.WithTimeout(ctx, s.cfg.RequestTimeout)
 }

@@ -221,3 +221,8 @@ func (s *Server) readLatest(ctx context.Context) (*state.State, error) {
 	defer cancel()
 	return s.node.Read(ctx, raftnode.Linearizable)
 }
+
+// withRequestTimeout applies Config.RequestTimeout to an operation within a stream.
+func (s *Server) withRequestTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(ctx, s.cfg.RequestTimeout)
+}
