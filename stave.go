@@ -23,6 +23,8 @@ import (
 	"github.com/stavedb/stave/internal/configerr"
 	"github.com/stavedb/stave/internal/consensus"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
+	"github.com/stavedb/stave/internal/gateway"
+	"github.com/stavedb/stave/internal/rpc"
 	"github.com/stavedb/stave/internal/seams"
 	"github.com/stavedb/stave/internal/server"
 	"github.com/stavedb/stave/internal/zookeeper"
@@ -42,17 +44,17 @@ const (
 // Server is a running node. All methods are safe for concurrent use.
 type Server struct {
 	cfg     Config // the configuration after applying defaults and opening listeners
-	front   *server.Front
+	front   *gateway.Front
 	client  *client.Client
 	metrics *prometheus.Registry
 	recent  recentLog
 
 	// The waiting field contains the reason why the node is not open yet.
-	waiting atomic.Pointer[server.Waiting]
+	waiting atomic.Pointer[gateway.Waiting]
 	// The opened channel is closed once the node and api fields are set.
 	opened    chan struct{}
 	node      *raftnode.Node
-	api       *server.Server
+	api       *rpc.Server
 	zookeeper *zookeeper.Server // nil if the ZooKeeper listener is disabled
 
 	ctx   context.Context //nolint:containedctx // canceled with the reason why the server stops
@@ -125,8 +127,8 @@ func newServer(cfg Config) (_ *Server, err error) {
 	s := &Server{cfg: cfg, metrics: prometheus.NewRegistry(), opened: make(chan struct{}), done: make(chan struct{})}
 	s.ctx, s.stop = context.WithCancelCause(context.Background())
 	s.cfg.Logger = slog.New(slog.NewMultiHandler(cfg.Logger.Handler(), slog.NewTextHandler(&s.recent, nil)))
-	s.waiting.Store(&server.Waiting{Reason: "it is opening its data directory"})
-	s.front = server.NewFront(func() server.Waiting { return *s.waiting.Load() }, cfg.TLS)
+	s.waiting.Store(&gateway.Waiting{Reason: "it is opening its data directory"})
+	s.front = gateway.NewFront(func() gateway.Waiting { return *s.waiting.Load() }, cfg.TLS)
 	s.client, err = client.New([]string{s.localAddr()}, client.WithDialer(s.dial), client.WithName("node "+cfg.ID),
 		client.WithLogger(cfg.Logger))
 	if err == nil && cfg.APIListener != nil {
@@ -188,7 +190,7 @@ func (s *Server) open(cfg raftnode.Config) (err error) {
 	}
 	enter := sync.OnceFunc(func() { s.tasks.Go(func() { join.enter(s.ctx, s.cfg.AdvertiseRaft) }) })
 	cfg.OnWait = func(what string, peers bool) {
-		s.waiting.Store(&server.Waiting{Reason: "it is waiting for " + what, Peers: peers})
+		s.waiting.Store(&gateway.Waiting{Reason: "it is waiting for " + what, Peers: peers})
 		if !peers && join != nil {
 			enter()
 		}
@@ -207,14 +209,15 @@ func (s *Server) open(cfg raftnode.Config) (err error) {
 	// Use a separate registry, because Config.Registerer usually has these collectors already.
 	process := prometheus.NewRegistry()
 	process.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	s.api, err = server.New(server.Config{
-		Node: s.node, Logger: s.cfg.Logger, SpoolDir: s.cfg.Dir, Front: s.front, Registerer: s.metrics,
-		Gatherer:       prometheus.Gatherers{s.metrics, process},
-		TracerProvider: s.cfg.TracerProvider, PProf: s.cfg.PProf, AuditLog: s.cfg.AuditLog, Conditions: s.startBackups(),
-		RecentLog: s.recent.String,
-		HTTPHosts: s.cfg.HTTPHosts, AwaitRestore: s.cfg.AwaitRestore, MaxRequests: s.cfg.MaxRequests,
-		RegisterServices: s.cfg.RegisterServices,
-	})
+	gatherer := prometheus.Gatherers{s.metrics, process}
+	s.api, err = rpc.New(rpc.Config{RegisterServices: s.cfg.RegisterServices, Config: server.Config{
+		Node: s.node, Logger: s.cfg.Logger, SpoolDir: s.cfg.Dir, Registerer: s.metrics, Gatherer: gatherer,
+		TracerProvider: s.cfg.TracerProvider, AuditLog: s.cfg.AuditLog, Conditions: s.startBackups(),
+		RecentLog: s.recent.String, AwaitRestore: s.cfg.AwaitRestore, MaxRequests: s.cfg.MaxRequests,
+	}})
+	if err == nil {
+		err = s.front.Open(s.api, gateway.Config{Gatherer: gatherer, PProf: s.cfg.PProf, HTTPHosts: s.cfg.HTTPHosts})
+	}
 	if err == nil {
 		err = s.startZooKeeper()
 	}
@@ -228,7 +231,7 @@ func (s *Server) open(cfg raftnode.Config) (err error) {
 	}
 	close(s.opened)
 	if l := s.cfg.APIListener; l != nil {
-		s.serve("API", func() error { return s.api.Serve(l, nil) })
+		s.serve("API", func() error { return s.api.Serve(l) })
 	}
 	if join != nil && !s.cfg.NonVoter {
 		s.tasks.Go(func() { join.vote(s.ctx, func(ctx context.Context) error { return s.ready(ctx, false) }) })
@@ -246,7 +249,7 @@ func (s *Server) findCluster(join *joiner) (cluster string, addrs map[string]str
 		cluster, addrs, _ = join.members(ctx) //nolint:errcheck // a member starts even if the cluster does not respond
 		return cluster, addrs, nil
 	}
-	s.waiting.Store(&server.Waiting{
+	s.waiting.Store(&gateway.Waiting{
 		Reason: "it is waiting for a response from the cluster to join at " + strings.Join(s.cfg.Join, ", "),
 	})
 	if cluster, addrs, err = join.members(s.ctx); err != nil {
@@ -289,11 +292,11 @@ func (s *Server) release() error {
 	if r := s.cfg.Registerer; r != nil && isClosed(s.opened) {
 		r.Unregister(s.metrics)
 	}
-	closeAPI := s.front.Close
+	err := s.front.Close(ctx)
 	if s.api != nil {
-		closeAPI = s.api.Close
+		err = errors.Join(err, s.api.Close(ctx))
 	}
-	if err := closeAPI(ctx); !errors.Is(err, context.DeadlineExceeded) { // calls are canceled after closeTimeout
+	if !errors.Is(err, context.DeadlineExceeded) { // calls are canceled after closeTimeout
 		errs = append(errs, err)
 	}
 	if s.node != nil {
@@ -353,7 +356,7 @@ func (s *Server) ready(ctx context.Context, exceptPeers bool) error {
 	w := s.waiting.Load()
 	peers, err := w.Peers, fmt.Errorf("node %s is not open yet: %s", s.cfg.ID, w.Reason)
 	if isClosed(s.opened) {
-		peers, err = s.api.Ready(ctx)
+		peers, err = s.api.Handlers().Ready(ctx)
 	}
 	if peers && exceptPeers {
 		return nil

@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"fmt"
@@ -12,6 +12,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
 // BenchmarkCommands_AccessControl is like BenchmarkCommands, but uses TLS. It runs once before the
@@ -34,9 +36,9 @@ func BenchmarkCommands_AccessControl(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	node, _ := loopbackNodeWith(b, creds["n1"])
+	node, _ := testserver.LoopbackNodeWith(b, creds["n1"])
 	dial := func(name string) *grpc.ClientConn {
-		conn, err := grpc.NewClient(node.addr, grpc.WithTransportCredentials(credentials.NewTLS(creds[name].Client())))
+		conn, err := grpc.NewClient(node.Addr, grpc.WithTransportCredentials(credentials.NewTLS(creds[name].Client())))
 		if err != nil {
 			b.Fatal(err)
 		}
@@ -66,8 +68,8 @@ func BenchmarkCommands_AccessControl(b *testing.B) {
 
 // BenchmarkAuthorize measures the permission check for one command on a stream.
 func BenchmarkAuthorize(b *testing.B) {
-	node, _ := loopbackNodeWith(b, nil)
-	s := node.srv
+	node, _ := testserver.LoopbackNodeWith(b, nil)
+	s := node.Srv.Handlers
 	st := state.New().Begin()
 	st.Apply(1, state.Envelope{}, catalog.Grant{
 		Principal: "ann", Permission: catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases},
@@ -76,11 +78,11 @@ func BenchmarkAuthorize(b *testing.B) {
 		Principal: "bob", Permission: catalog.Permission{Role: catalog.Writer, Database: "shop"},
 	})
 	closed := st.Publish()
-	s.floor.record(closed)
+	s.RecordFloor(closed)
 	req := &pb.CreatePartitionsRequest{Table: "shop.orders"}
 	b.ReportAllocs()
 	for b.Loop() {
-		if _, err := s.authorizeAt(closed, &caller{name: "bob"}, req); err != nil {
+		if _, err := s.AuthorizeAt(closed, &server.Caller{Name: "bob"}, req); err != nil {
 			b.Fatal(err)
 		}
 	}

@@ -50,7 +50,7 @@ func (s *Server) findAccessFloor() {
 	}
 }
 
-var errUndetermined = reject(catalog.ErrUnavailable,
+var errUndetermined = Reject(catalog.ErrUnavailable,
 	"this node cannot check permissions because it has not caught up with a leader since it started: "+
 		"use another node, or this node's certificate")
 

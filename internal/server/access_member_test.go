@@ -1,30 +1,31 @@
-package server
+package server_test
 
 import (
 	"testing"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
 func TestAccess_RemovedMember(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTLSCluster(t, 3)
-		nodes := s.sorted()
-		id := nodes[2].srv.id
-		ann, atLeader, atFollower := s.at(nodes[0], "ann"), s.at(nodes[0], id), s.at(nodes[1], id)
-		s.ok(ann.grant("ann operator"), atLeader.createDatabase("a"), atFollower.createDatabase("b"))
-		must(ann.cluster.RemoveMember(s.ctx(), &pb.RemoveMemberRequest{NodeId: id}))(t)
+		s := testserver.NewTLSCluster(t, 3)
+		nodes := s.Sorted()
+		id := nodes[2].Srv.ID
+		ann, atLeader, atFollower := s.At(nodes[0], "ann"), s.At(nodes[0], id), s.At(nodes[1], id)
+		s.OK(ann.Grant("ann operator"), atLeader.CreateDatabase("a"), atFollower.CreateDatabase("b"))
+		must(ann.Cluster.RemoveMember(s.Ctx(), &pb.RemoveMemberRequest{NodeId: id}))(t)
 		join := &pb.AddMemberRequest{NodeId: id, RaftAddress: id + ":7001"}
-		for _, removed := range []*principal{atLeader, atFollower} {
-			wantCode(t, removed.grant("eve operator"), catalog.ErrAuthorization)
-			_, err := removed.cluster.AddMember(s.ctx(), join)
+		for _, removed := range []*testserver.Principal{atLeader, atFollower} {
+			wantCode(t, removed.Grant("eve operator"), catalog.ErrAuthorization)
+			_, err := removed.Cluster.AddMember(s.Ctx(), join)
 			wantCode(t, err, catalog.ErrAuthorization)
 		}
 		// These are the calls that a joining node makes. They succeed once an operator has added
 		// the node.
-		must(atLeader.cluster.Status(s.ctx(), &pb.StatusRequest{}))(t)
-		must(ann.cluster.AddMember(s.ctx(), join))(t)
-		must(atLeader.cluster.AddMember(s.ctx(), join))(t)
+		must(atLeader.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t)
+		must(ann.Cluster.AddMember(s.Ctx(), join))(t)
+		must(atLeader.Cluster.AddMember(s.Ctx(), join))(t)
 	})
 }

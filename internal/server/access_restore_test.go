@@ -1,33 +1,35 @@
-package server
+package server_test
 
 import (
 	"testing"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
 // Until a new cluster is restored, it accepts no writes or grants, and only a caller that has a
 // node certificate may upload a snapshot. Afterward, the permissions in the snapshot apply.
 func TestAccess_AwaitRestore(t *testing.T) {
-	old := newTLSCluster(t, 1)
-	alice := old.at(old.nodes[0], "alice")
-	old.ok(alice.grant("alice operator"), alice.createDatabase("shop"))
-	backup := (&testNode{t: t, cluster: alice.cluster}).save()
+	old := testserver.NewTLSCluster(t, 1)
+	alice := old.At(old.Nodes[0], "alice")
+	old.OK(alice.Grant("alice operator"), alice.CreateDatabase("shop"))
+	backup := saveSnapshot(&testserver.Node{T: t, Cluster: alice.Cluster})
 
-	s := newTLSCluster(t, 1)
-	waitTracker := s.serve(Config{Node: s.nodes[0].node, AwaitRestore: true})
-	mallory, node := s.at(waitTracker, "mallory"), s.at(waitTracker, "n1")
-	wantCode(t, mallory.grant("mallory operator"), catalog.ErrUnavailable)
-	wantCode(t, mallory.createDatabase("early"), catalog.ErrUnavailable)
-	_, err := (&testNode{t: t, cluster: mallory.cluster}).restore(backup, true)
+	s := testserver.NewTLSCluster(t, 1)
+	waitTracker := s.Serve(server.Config{Node: s.Nodes[0].Node, AwaitRestore: true})
+	mallory, node := s.At(waitTracker, "mallory"), s.At(waitTracker, "n1")
+	wantCode(t, mallory.Grant("mallory operator"), catalog.ErrUnavailable)
+	wantCode(t, mallory.CreateDatabase("early"), catalog.ErrUnavailable)
+	_, err := restoreSnapshot(&testserver.Node{T: t, Cluster: mallory.Cluster}, backup, true)
 	wantCode(t, err, catalog.ErrAuthorization)
-	must(mallory.cluster.Status(s.ctx(), &pb.StatusRequest{}))(t)
-	if n := s.nodes[0].node.State().Counts(); n.Databases+n.Principals > 0 {
+	must(mallory.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t)
+	if n := s.Nodes[0].Node.State().Counts(); n.Databases+n.Principals > 0 {
 		t.Fatalf("counts before the restore = %+v, want no databases or principals", n)
 	}
-	_, err = (&testNode{t: t, cluster: node.cluster}).restore(backup, true)
-	s.ok(err)
-	wantCode(t, mallory.createDatabase("late"), catalog.ErrAuthorization)
-	s.ok(s.at(waitTracker, "alice").createDatabase("late"))
+	_, err = restoreSnapshot(&testserver.Node{T: t, Cluster: node.Cluster}, backup, true)
+	s.OK(err)
+	wantCode(t, mallory.CreateDatabase("late"), catalog.ErrAuthorization)
+	s.OK(s.At(waitTracker, "alice").CreateDatabase("late"))
 }

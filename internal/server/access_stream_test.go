@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"slices"
@@ -8,6 +8,8 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/testing/testserver"
 	"github.com/stavedb/stave/internal/testing/testwire"
 )
 
@@ -15,12 +17,12 @@ import (
 // revoked, even if no event follows.
 func TestAccess_Watch(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTLSCluster(t, 1)
-		ann, bob := s.at(s.nodes[0], "ann"), s.at(s.nodes[0], "bob")
-		s.ok(ann.grant("ann operator"), ann.grant("bob reader shop"), ann.grant("bob reader lake"),
-			ann.createDatabase("secret"), ann.createDatabase("shop"))
+		s := testserver.NewTLSCluster(t, 1)
+		ann, bob := s.At(s.Nodes[0], "ann"), s.At(s.Nodes[0], "bob")
+		s.OK(ann.Grant("ann operator"), ann.Grant("bob reader shop"), ann.Grant("bob reader lake"),
+			ann.CreateDatabase("secret"), ann.CreateDatabase("shop"))
 		for _, busy := range []bool{false, true} {
-			w := must(bob.watch.Watch(s.ctx(), &pb.WatchRequest{Snapshot: true}))(t)
+			w := must(bob.Watch.Watch(s.Ctx(), &pb.WatchRequest{Snapshot: true}))(t)
 			seen := func(want string) {
 				t.Helper()
 				for {
@@ -35,13 +37,13 @@ func TestAccess_Watch(t *testing.T) {
 				}
 			}
 			seen(`name:"shop"`)
-			s.ok(ann.createTable("secret.t"), ann.createTable("shop.t"))
+			s.OK(ann.CreateTable("secret.t"), ann.CreateTable("shop.t"))
 			seen(`path:"shop.t"`)
-			only := must(bob.watch.Watch(s.ctx(), &pb.WatchRequest{Filter: &pb.WatchFilter{Database: "shop"}}))(t)
+			only := must(bob.Watch.Watch(s.Ctx(), &pb.WatchRequest{Filter: &pb.WatchFilter{Database: "shop"}}))(t)
 			must(only.Recv())(t)
-			s.ok(ann.revoke("bob reader lake"))
+			s.OK(ann.Revoke("bob reader lake"))
 			if busy {
-				s.ok(ann.createTable("shop.u"))
+				s.OK(ann.CreateTable("shop.u"))
 			}
 			var err error
 			for start := time.Now(); err == nil; _, err = w.Recv() {
@@ -50,30 +52,30 @@ func TestAccess_Watch(t *testing.T) {
 				}
 			}
 			wantCode(t, err, catalog.ErrAuthorization)
-			s.ok(func() error {
-				_, err := ann.catalog.DropTable(s.ctx(), &pb.DropTableRequest{Table: "shop.t"})
+			s.OK(func() error {
+				_, err := ann.Catalog.DropTable(s.Ctx(), &pb.DropTableRequest{Table: "shop.t"})
 				return err
 			}())
 			//nolint:revive // the loop only waits
 			for m := must(only.Recv())(t); !strings.Contains(m.String(), "DropTable"); m = must(only.Recv())(t) {
 			}
-			s.ok(ann.revoke("bob reader shop"))
+			s.OK(ann.Revoke("bob reader shop"))
 			if _, err = only.Recv(); err == nil {
 				_, err = only.Recv()
 			}
 			wantCode(t, err, catalog.ErrAuthorization)
-			_, _ = ann.catalog.DropTable(s.ctx(), &pb.DropTableRequest{Table: "shop.u", IfExists: true})
-			_, _ = ann.catalog.DropTable(s.ctx(), &pb.DropTableRequest{Table: "secret.t"})
-			s.ok(ann.grant("bob reader shop"), ann.grant("bob reader lake"))
+			_, _ = ann.Catalog.DropTable(s.Ctx(), &pb.DropTableRequest{Table: "shop.u", IfExists: true})
+			_, _ = ann.Catalog.DropTable(s.Ctx(), &pb.DropTableRequest{Table: "secret.t"})
+			s.OK(ann.Grant("bob reader shop"), ann.Grant("bob reader lake"))
 		}
 		wantCode(t, func() error {
-			w := must(bob.watch.Watch(s.ctx(), &pb.WatchRequest{Filter: &pb.WatchFilter{Table: "secret.t"}}))(t)
+			w := must(bob.Watch.Watch(s.Ctx(), &pb.WatchRequest{Filter: &pb.WatchFilter{Table: "secret.t"}}))(t)
 			_, err := w.Recv()
 			return err
 		}(), catalog.ErrAuthorization)
-		s.ok(ann.grant("tab tablet"))
+		s.OK(ann.Grant("tab tablet"))
 		wantCode(t, func() error {
-			w := must(s.at(s.nodes[0], "tab").watch.Watch(s.ctx(), &pb.WatchRequest{}))(t)
+			w := must(s.At(s.Nodes[0], "tab").Watch.Watch(s.Ctx(), &pb.WatchRequest{}))(t)
 			_, err := w.Recv()
 			return err
 		}(), catalog.ErrAuthorization)
@@ -84,17 +86,17 @@ func TestAccess_Watch(t *testing.T) {
 // applied the revocation yet.
 func TestAccess_WatchBehindRevocation(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTLSCluster(t, 3)
-		nodes := s.sorted()
-		ann, bob := s.at(nodes[0], "ann"), s.at(nodes[1], "bob")
-		s.ok(ann.grant("ann operator"), ann.grant("bob reader shop"), ann.grant("bob reader secret"),
-			ann.createDatabase("shop"), ann.createDatabase("secret"))
-		bob.databases()
-		s.net.Delay(nodes[0].srv.id, nodes[1].srv.id, 100*time.Millisecond)
-		s.ok(ann.revoke("bob reader secret"))
-		w := must(bob.watch.Watch(s.ctx(), &pb.WatchRequest{}))(t)
+		s := testserver.NewTLSCluster(t, 3)
+		nodes := s.Sorted()
+		ann, bob := s.At(nodes[0], "ann"), s.At(nodes[1], "bob")
+		s.OK(ann.Grant("ann operator"), ann.Grant("bob reader shop"), ann.Grant("bob reader secret"),
+			ann.CreateDatabase("shop"), ann.CreateDatabase("secret"))
+		bob.Databases()
+		s.Net.Delay(nodes[0].Srv.ID, nodes[1].Srv.ID, 100*time.Millisecond)
+		s.OK(ann.Revoke("bob reader secret"))
+		w := must(bob.Watch.Watch(s.Ctx(), &pb.WatchRequest{}))(t)
 		must(w.Recv())(t)
-		s.ok(ann.createTable("secret.t"), ann.createTable("shop.t"))
+		s.OK(ann.CreateTable("secret.t"), ann.CreateTable("shop.t"))
 		for {
 			m, err := w.Recv()
 			if err != nil {
@@ -114,18 +116,18 @@ func TestAccess_WatchBehindRevocation(t *testing.T) {
 // principal's client record to write.
 func TestAccess_Streams(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTLSCluster(t, 1)
-		ann, bob := s.at(s.nodes[0], "ann"), s.at(s.nodes[0], "bob")
-		s.ok(ann.grant("ann operator"), ann.grant("bob admin shop"))
-		client := func(p *principal) uint64 {
-			return must(p.cluster.RegisterClient(s.ctx(), &pb.RegisterClientRequest{}))(t).GetClientId()
+		s := testserver.NewTLSCluster(t, 1)
+		ann, bob := s.At(s.Nodes[0], "ann"), s.At(s.Nodes[0], "bob")
+		s.OK(ann.Grant("ann operator"), ann.Grant("bob admin shop"))
+		client := func(p *testserver.Principal) uint64 {
+			return must(p.Cluster.RegisterClient(s.Ctx(), &pb.RegisterClientRequest{}))(t).GetClientId()
 		}
 		create := func(seq uint64, db string) *pb.SequencedCommand {
 			return &pb.SequencedCommand{Sequence: seq, Command: testwire.Command(&pb.CreateDatabaseRequest{Name: db})}
 		}
 		codes := func(id uint64, cmds ...*pb.SequencedCommand) (out []catalog.Code) {
-			c := must(bob.cluster.Commands(s.ctx()))(t)
-			s.ok(c.Send(&pb.CommandsRequest{ClientId: id, Commands: cmds}))
+			c := must(bob.Cluster.Commands(s.Ctx()))(t)
+			s.OK(c.Send(&pb.CommandsRequest{ClientId: id, Commands: cmds}))
 			for _, o := range must(c.Recv())(t).GetOutcomes() {
 				out = append(out, catalog.Code(o.GetError().GetDetail().GetCode()))
 			}
@@ -139,12 +141,12 @@ func TestAccess_Streams(t *testing.T) {
 		if got := codes(theirs, create(1, "shop")); !slices.Equal(got, []catalog.Code{catalog.ErrSessionExpired}) {
 			t.Errorf("outcomes with ann's client record = %v, want ErrSessionExpired", got)
 		}
-		_, err := bob.catalog.DropDatabase(s.ctx(), &pb.DropDatabaseRequest{
+		_, err := bob.Catalog.DropDatabase(s.Ctx(), &pb.DropDatabaseRequest{
 			Name: "shop", Client: &pb.ClientRef{ClientId: theirs, Sequence: 1},
 		})
 		wantCode(t, err, catalog.ErrSessionExpired)
-		r := must(bob.cluster.Reads(s.ctx()))(t)
-		s.ok(r.Send(&pb.ReadsRequest{Reads: []*pb.Read{
+		r := must(bob.Cluster.Reads(s.Ctx()))(t)
+		s.OK(r.Send(&pb.ReadsRequest{Reads: []*pb.Read{
 			{Read: &pb.Read_Database{Database: &pb.GetDatabaseRequest{Name: "shop"}}}, {
 				Read: &pb.Read_Get{Get: &pb.GetRequest{Key: "k"}},
 			},
@@ -160,12 +162,12 @@ func TestAccess_Streams(t *testing.T) {
 // executed after the caller's permission is revoked.
 func TestAccess_QueuedCommands(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTLSCluster(t, 1)
-		ann, bob := s.at(s.nodes[0], "ann"), s.at(s.nodes[0], "bob")
-		s.ok(ann.grant("ann operator"), ann.grant("bob admin shop"))
-		c := must(bob.cluster.Commands(s.ctx()))(t)
+		s := testserver.NewTLSCluster(t, 1)
+		ann, bob := s.At(s.Nodes[0], "ann"), s.At(s.Nodes[0], "bob")
+		s.OK(ann.Grant("ann operator"), ann.Grant("bob admin shop"))
+		c := must(bob.Cluster.Commands(s.Ctx()))(t)
 		m := &pb.CommandsRequest{}
-		for range messageCommands - 1 { // the responses to these commands fill the flow control window
+		for range server.MessageCommands - 1 { // the responses to these commands fill the flow control window
 			m.Commands = append(m.Commands, &pb.SequencedCommand{
 				Command: testwire.Command(&pb.DropTableRequest{Table: "shop." + strings.Repeat("t", 150)}),
 			})
@@ -173,11 +175,11 @@ func TestAccess_QueuedCommands(t *testing.T) {
 		m.Commands = append(m.Commands, &pb.SequencedCommand{
 			Command: testwire.Command(&pb.CreateDatabaseRequest{Name: "shop"}),
 		})
-		s.ok(c.Send(m))
+		s.OK(c.Send(m))
 		time.Sleep(time.Second)
-		s.ok(ann.revoke("bob admin shop"))
+		s.OK(ann.Revoke("bob admin shop"))
 		var last *pb.CommandOutcome
-		for n := 0; n < messageCommands; {
+		for n := 0; n < server.MessageCommands; {
 			out := must(c.Recv())(t).GetOutcomes()
 			n += len(out)
 			last = out[len(out)-1]

@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"context"
@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
@@ -17,6 +18,8 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/testing/testserver"
 	"github.com/stavedb/stave/internal/testing/testwire"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -29,7 +32,7 @@ func TestRequirements_CoverEveryMethod(t *testing.T) {
 		mt := must(protoregistry.GlobalTypes.FindMessageByName(m.FullName()))(t)
 		req := mt.New().Interface()
 		typ := reflect.TypeOf(req)
-		n, ok := requirements[typ]
+		n, ok := server.Requirements[typ]
 		if !ok {
 			t.Errorf("%s: %s has no entry in requirements", sender, m.FullName())
 			return
@@ -38,12 +41,9 @@ func TestRequirements_CoverEveryMethod(t *testing.T) {
 			t.Errorf("%s and %s share a request type, so they cannot have separate entries in requirements", sender, other)
 		}
 		rows[typ] = sender
-		if n.scope != nil {
-			n.scope(state.New(), &caller{}, req)
-		}
+		n.ComputeScope(state.New(), req)
 	}
-	srv := newTestNode(t, nil).srv
-	for name := range srv.grpc.GetServiceInfo() {
+	for _, name := range testserver.NewNode(t, nil).ServiceNames() {
 		methods := must(protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(name)))(t).(protoreflect.ServiceDescriptor).Methods()
 		for i := range methods.Len() {
 			// the other methods take the same message
@@ -58,7 +58,7 @@ func TestRequirements_CoverEveryMethod(t *testing.T) {
 			want(fields.Get(i).Message(), "stream: "+string(fields.Get(i).Name()))
 		}
 	}
-	for typ := range requirements {
+	for typ := range server.Requirements {
 		if rows[typ] == "" {
 			t.Errorf("requirements has an entry for %s, but no method accepts that type", typ)
 		}
@@ -69,31 +69,31 @@ func TestRequirements_CoverEveryMethod(t *testing.T) {
 // do only what its permissions allow, and learns nothing about other objects.
 func TestAccess(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTLSCluster(t, 1)
-		n := s.nodes[0]
-		ann, bob := s.at(n, "ann"), s.at(n, "bob")
-		s.ok(bob.createDatabase("shop"), bob.createDatabase("secret"), bob.createTable("shop.t"), bob.createTable("secret.t"))
-		if err := wantCode(t, ann.grant("bob reader shop"), catalog.ErrInvalidArgument); !strings.Contains(err.Error(),
+		s := testserver.NewTLSCluster(t, 1)
+		n := s.Nodes[0]
+		ann, bob := s.At(n, "ann"), s.At(n, "bob")
+		s.OK(bob.CreateDatabase("shop"), bob.CreateDatabase("secret"), bob.CreateTable("shop.t"), bob.CreateTable("secret.t"))
+		if err := wantCode(t, ann.Grant("bob reader shop"), catalog.ErrInvalidArgument); !strings.Contains(err.Error(),
 			"make ann an operator") {
 			t.Errorf("the first grant returned %v, want advice to make ann an operator", err)
 		}
-		s.ok(ann.grant("ann operator"), ann.grant("bob reader shop"), ann.grant("bob writer lake"))
-		if got := bob.databases(); !slices.Equal(got, []string{"shop", "shop.t"}) {
+		s.OK(ann.Grant("ann operator"), ann.Grant("bob reader shop"), ann.Grant("bob writer lake"))
+		if got := bob.Databases(); !slices.Equal(got, []string{"shop", "shop.t"}) {
 			t.Errorf("objects visible to bob = %v, want [shop shop.t]", got)
 		}
 		id := func(table string) *uint64 {
-			return &must(ann.catalog.GetTable(s.ctx(), &pb.GetTableRequest{Table: table}))(t).GetTable().TableId
+			return &must(ann.Catalog.GetTable(s.Ctx(), &pb.GetTableRequest{Table: table}))(t).GetTable().TableId
 		}
-		read := func(p *principal, r *pb.GetTableRequest) error {
-			_, err := p.catalog.GetTable(s.ctx(), r)
+		read := func(p *testserver.Principal, r *pb.GetTableRequest) error {
+			_, err := p.Catalog.GetTable(s.Ctx(), r)
 			return err
 		}
-		s.ok(read(bob, &pb.GetTableRequest{Table: "shop.t"}), read(bob, &pb.GetTableRequest{TableId: id("shop.t")}))
-		wantCode(t, bob.createTable("shop.u"), catalog.ErrAuthorization)
-		wantCode(t, bob.grant("bob operator"), catalog.ErrAuthorization)
+		s.OK(read(bob, &pb.GetTableRequest{Table: "shop.t"}), read(bob, &pb.GetTableRequest{TableId: id("shop.t")}))
+		wantCode(t, bob.CreateTable("shop.u"), catalog.ErrAuthorization)
+		wantCode(t, bob.Grant("bob operator"), catalog.ErrAuthorization)
 		there, missing := id("secret.t"), uint64(77)
-		cid := s.at(n, "cid") // has no permissions
-		for _, p := range []*principal{bob, cid} {
+		cid := s.At(n, "cid") // has no permissions
+		for _, p := range []*testserver.Principal{bob, cid} {
 			for _, pair := range [][2]*pb.GetTableRequest{
 				{{Table: "secret.t"}, {Table: "secret.x"}},
 				{{TableId: there}, {TableId: &missing}},
@@ -105,29 +105,29 @@ func TestAccess(t *testing.T) {
 				}
 			}
 		}
-		if hidden := slices.ContainsFunc(s.log.lines(t), func(l map[string]string) bool {
+		if hidden := slices.ContainsFunc(s.Log.Lines(t), func(l map[string]string) bool {
 			return l["principal"] == "bob" && strings.HasSuffix(l["method"], "GetTable") && l["table"] == "" &&
 				l["code"] == "AUTHORIZATION_EXCEPTION"
 		}); !hidden {
 			t.Error("the audit log does not record bob's lookup of a hidden table by ID")
 		}
-		_, err := cid.cluster.RegisterClient(s.ctx(), &pb.RegisterClientRequest{})
+		_, err := cid.Cluster.RegisterClient(s.Ctx(), &pb.RegisterClientRequest{})
 		wantCode(t, err, catalog.ErrAuthorization)
-		if _, err := cid.cluster.Status(s.ctx(), &pb.StatusRequest{}); err != nil {
+		if _, err := cid.Cluster.Status(s.Ctx(), &pb.StatusRequest{}); err != nil {
 			t.Errorf("Status failed for a caller without permissions: %v", err)
 		}
 		wantCode(t, func() error {
-			l, err := cid.catalog.ListDatabases(s.ctx(), &pb.ListDatabasesRequest{})
-			s.ok(err)
+			l, err := cid.Catalog.ListDatabases(s.Ctx(), &pb.ListDatabasesRequest{})
+			s.OK(err)
 			_, err = l.Recv()
 			return err
 		}(), catalog.ErrAuthorization)
 		wantCode(t, func() error {
-			_, err := bob.kv.Get(s.ctx(), &pb.GetRequest{Key: "k"})
+			_, err := bob.KV.Get(s.Ctx(), &pb.GetRequest{Key: "k"})
 			return err
 		}(), catalog.ErrAuthorization)
-		s.ok(s.at(n, "n1").createDatabase("by-node"), ann.createDatabase("lake"))
-		rows := all(t, must(bob.access.ListPrincipals(s.ctx(), &pb.ListPrincipalsRequest{}))(t), nil)[0].GetPrincipals()
+		s.OK(s.At(n, "n1").CreateDatabase("by-node"), ann.CreateDatabase("lake"))
+		rows := all(t, must(bob.Access.ListPrincipals(s.Ctx(), &pb.ListPrincipalsRequest{}))(t), nil)[0].GetPrincipals()
 		if len(rows) != 1 || rows[0].GetName() != "bob" || len(rows[0].GetPermissions()) != 2 {
 			t.Errorf("principals visible to bob = %v, want only bob with 2 permissions", rows)
 		}
@@ -137,17 +137,17 @@ func TestAccess(t *testing.T) {
 // An import that sets database limits requires the operator role.
 func TestAccess_Import(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTLSCluster(t, 1)
-		ann, bob := s.at(s.nodes[0], "ann"), s.at(s.nodes[0], "bob")
-		s.ok(ann.grant("ann operator"), ann.grant("bob admin"))
-		load := func(p *principal, name string, l *pb.Limits) error {
-			_, err := p.catalog.Import(s.ctx(), &pb.ImportRequest{
+		s := testserver.NewTLSCluster(t, 1)
+		ann, bob := s.At(s.Nodes[0], "ann"), s.At(s.Nodes[0], "bob")
+		s.OK(ann.Grant("ann operator"), ann.Grant("bob admin"))
+		load := func(p *testserver.Principal, name string, l *pb.Limits) error {
+			_, err := p.Catalog.Import(s.Ctx(), &pb.ImportRequest{
 				Import: &pb.ImportID{Revision: 1}, Databases: []*pb.Database{{Name: name, Limits: l}},
 			})
 			return err
 		}
 		limits := &pb.Limits{Buckets: catalog.MaxLimits.Buckets}
-		s.ok(load(bob, "a", nil), load(ann, "b", limits))
+		s.OK(load(bob, "a", nil), load(ann, "b", limits))
 		wantCode(t, load(bob, "c", limits), catalog.ErrAuthorization)
 	})
 }
@@ -155,9 +155,9 @@ func TestAccess_Import(t *testing.T) {
 // A transaction does not lend its permission to the command in it.
 func TestAccess_Transaction(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTLSCluster(t, 1)
-		ann, bob := s.at(s.nodes[0], "ann"), s.at(s.nodes[0], "bob")
-		s.ok(ann.grant("ann operator"), ann.grant("bob writer"))
+		s := testserver.NewTLSCluster(t, 1)
+		ann, bob := s.At(s.Nodes[0], "ann"), s.At(s.Nodes[0], "bob")
+		s.OK(ann.Grant("ann operator"), ann.Grant("bob writer"))
 		for want, requests := range map[catalog.Code][]*pb.TxnRequest{
 			catalog.ErrAuthorization: {
 				{CreateTable: &pb.CreateTableRequest{Table: "a.t"}},
@@ -169,7 +169,7 @@ func TestAccess_Transaction(t *testing.T) {
 			catalog.ErrInvalidArgument: {{DropPartitions: &pb.DropPartitionsRequest{Table: "a.t", Client: &pb.ClientRef{}}}},
 		} {
 			for _, r := range requests {
-				_, err := bob.kv.Txn(s.ctx(), r)
+				_, err := bob.KV.Txn(s.Ctx(), r)
 				wantCode(t, err, want)
 			}
 		}
@@ -180,44 +180,44 @@ func TestAccess_Transaction(t *testing.T) {
 // has neither a token nor a certificate can only send probes.
 func TestAccess_Tokens(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTLSCluster(t, 3)
-		nodes := s.sorted()
-		ann := s.at(nodes[0], "ann")
-		s.ok(ann.grant("ann operator"), ann.grant("bob admin shop"))
+		s := testserver.NewTLSCluster(t, 3)
+		nodes := s.Sorted()
+		ann := s.At(nodes[0], "ann")
+		s.OK(ann.Grant("ann operator"), ann.Grant("bob admin shop"))
 		text, hash := api.NewToken("bob")
 		add := func() {
 			t.Helper()
-			must(ann.access.AddToken(s.ctx(), &pb.AddTokenRequest{Principal: "bob", Hash: hash, TtlMs: 60_000}))(t)
+			must(ann.Access.AddToken(s.Ctx(), &pb.AddTokenRequest{Principal: "bob", Hash: hash, TtlMs: 60_000}))(t)
 		}
 		add()
 		with := func(ctx context.Context, text string) context.Context {
 			return metadata.AppendToOutgoingContext(ctx, "authorization", text)
 		}
-		status := func(p *principal, text string) error {
-			_, err := p.cluster.Status(with(s.ctx(), text), &pb.StatusRequest{})
+		status := func(p *testserver.Principal, text string) error {
+			_, err := p.Cluster.Status(with(s.Ctx(), text), &pb.StatusRequest{})
 			return err
 		}
 		for _, n := range nodes { // every node accepts the token immediately
-			anonymous := s.at(n, "")
-			s.ok(status(anonymous, "Bearer "+text))
-			_, err := anonymous.cluster.Status(s.ctx(), &pb.StatusRequest{})
+			anonymous := s.At(n, "")
+			s.OK(status(anonymous, "Bearer "+text))
+			_, err := anonymous.Cluster.Status(s.Ctx(), &pb.StatusRequest{})
 			wantCode(t, err, catalog.ErrAuthenticate)
 			for _, wrong := range []string{text, "Basic " + text, "Bearer " + text[:len(text)-1], "Bearer x", func() string {
 				o, _ := api.NewToken("bob")
 				return "Bearer " + o
 			}()} {
 				wantCode(t, status(anonymous, wrong), catalog.ErrAuthenticate)
-				wantCode(t, status(s.at(n, "ann"), wrong), catalog.ErrAuthenticate) // the call fails even with a certificate
+				wantCode(t, status(s.At(n, "ann"), wrong), catalog.ErrAuthenticate) // the call fails even with a certificate
 			}
 		}
-		anonymous := s.at(nodes[0], "")
-		r, err := anonymous.catalog.CreateDatabase(with(s.ctx(), "Bearer "+text),
+		anonymous := s.At(nodes[0], "")
+		r, err := anonymous.Catalog.CreateDatabase(with(s.Ctx(), "Bearer "+text),
 			&pb.CreateDatabaseRequest{Name: "shop"})
-		s.ok(err)
-		_, err = anonymous.catalog.CreateDatabase(with(s.ctx(), "Bearer "+text),
+		s.OK(err)
+		_, err = anonymous.Catalog.CreateDatabase(with(s.Ctx(), "Bearer "+text),
 			&pb.CreateDatabaseRequest{Name: "other"})
 		wantCode(t, err, catalog.ErrAuthorization)
-		w := must(ann.watch.Watch(s.ctx(), &pb.WatchRequest{FromRevision: proto.Uint64(r.GetResult().GetRevision() - 1)}))(t)
+		w := must(ann.Watch.Watch(s.Ctx(), &pb.WatchRequest{FromRevision: proto.Uint64(r.GetResult().GetRevision() - 1)}))(t)
 		for {
 			if b := must(w.Recv())(t).GetBatch(); b != nil {
 				if b.GetActor() != "bob" {
@@ -226,15 +226,15 @@ func TestAccess_Tokens(t *testing.T) {
 				break
 			}
 		}
-		idle := must(anonymous.cluster.Commands(with(t.Context(), "Bearer "+text)))(t)
-		s.ok(idle.Send(&pb.CommandsRequest{}))
+		idle := must(anonymous.Cluster.Commands(with(t.Context(), "Bearer "+text)))(t)
+		s.OK(idle.Send(&pb.CommandsRequest{}))
 		time.Sleep(time.Minute)
 		wantCode(t, status(anonymous, "Bearer "+text), catalog.ErrAuthenticate)
 		_, err = idle.Recv()
 		wantCode(t, err, catalog.ErrAuthenticate)
 		_, hash = api.NewToken("bob")
 		add()
-		p := all(t, must(ann.access.ListPrincipals(s.ctx(), &pb.ListPrincipalsRequest{From: "bob"}))(t),
+		p := all(t, must(ann.Access.ListPrincipals(s.Ctx(), &pb.ListPrincipalsRequest{From: "bob"}))(t),
 			nil)[0].GetPrincipals()[0]
 		if len(p.GetTokens()) != 1 || strings.Contains(p.String(), string(hash)) {
 			t.Errorf("principal bob = %v, want one token without its hash", p)
@@ -246,21 +246,21 @@ func TestAccess_Tokens(t *testing.T) {
 // caller's writes.
 func TestAccess_Followers(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTLSCluster(t, 3)
-		nodes := s.sorted()
-		ann := s.at(nodes[0], "ann")
-		s.ok(ann.grant("ann operator"), ann.createDatabase("shop"))
+		s := testserver.NewTLSCluster(t, 3)
+		nodes := s.Sorted()
+		ann := s.At(nodes[0], "ann")
+		s.OK(ann.Grant("ann operator"), ann.CreateDatabase("shop"))
 		for _, n := range nodes {
-			bob := s.at(n, "bob")
+			bob := s.At(n, "bob")
 			for range 20 {
-				wantCode(t, bob.createTable("shop.t"), catalog.ErrAuthorization)
-				s.ok(ann.grant("bob admin shop"), bob.createTable("shop.t"))
-				s.ok(func() error {
-					_, err := bob.catalog.DropTable(s.ctx(), &pb.DropTableRequest{Table: "shop.t"})
+				wantCode(t, bob.CreateTable("shop.t"), catalog.ErrAuthorization)
+				s.OK(ann.Grant("bob admin shop"), bob.CreateTable("shop.t"))
+				s.OK(func() error {
+					_, err := bob.Catalog.DropTable(s.Ctx(), &pb.DropTableRequest{Table: "shop.t"})
 					return err
 				}())
-				s.ok(ann.revoke("bob admin shop"))
-				_, err := bob.catalog.GetDatabase(s.ctx(), &pb.GetDatabaseRequest{Name: "shop"})
+				s.OK(ann.Revoke("bob admin shop"))
+				_, err := bob.Catalog.GetDatabase(s.Ctx(), &pb.GetDatabaseRequest{Name: "shop"})
 				wantCode(t, err, catalog.ErrAuthorization)
 			}
 		}
@@ -272,24 +272,24 @@ func TestAccess_Followers(t *testing.T) {
 // accept the call.
 func TestAccess_GrantUnknown(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTLSCluster(t, 3)
-		nodes := s.sorted()
-		ann, away := s.at(nodes[0], "ann"), nodes[1]
-		s.ok(ann.grant("ann operator"), ann.createDatabase("shop"))
-		bob, anonymous := s.at(away, "bob"), s.at(away, "")
-		wantCode(t, bob.createDatabase("shop"), catalog.ErrAuthorization)
-		s.net.CutBoth(away.srv.id, nodes[0].srv.id)
-		s.net.CutBoth(away.srv.id, nodes[2].srv.id)
+		s := testserver.NewTLSCluster(t, 3)
+		nodes := s.Sorted()
+		ann, away := s.At(nodes[0], "ann"), nodes[1]
+		s.OK(ann.Grant("ann operator"), ann.CreateDatabase("shop"))
+		bob, anonymous := s.At(away, "bob"), s.At(away, "")
+		wantCode(t, bob.CreateDatabase("shop"), catalog.ErrAuthorization)
+		s.Net.CutBoth(away.Srv.ID, nodes[0].Srv.ID)
+		s.Net.CutBoth(away.Srv.ID, nodes[2].Srv.ID)
 		text, hash := api.NewToken("bob")
-		s.ok(ann.grant("bob reader shop"))
-		must(ann.access.AddToken(s.ctx(), &pb.AddTokenRequest{Principal: "bob", Hash: hash, TtlMs: 600_000}))(t)
+		s.OK(ann.Grant("bob reader shop"))
+		must(ann.Access.AddToken(s.Ctx(), &pb.AddTokenRequest{Principal: "bob", Hash: hash, TtlMs: 600_000}))(t)
 		for range 5 {
-			_, err := bob.catalog.GetDatabase(s.ctx(), &pb.GetDatabaseRequest{Name: "shop"})
+			_, err := bob.Catalog.GetDatabase(s.Ctx(), &pb.GetDatabaseRequest{Name: "shop"})
 			if err := wantCode(t, err, catalog.ErrUnavailable); !strings.Contains(err.Error(),
 				"bob needs the permission 'reader shop'") {
 				t.Error(err)
 			}
-			_, err = anonymous.cluster.Status(metadata.AppendToOutgoingContext(s.ctx(), "authorization", "Bearer "+text),
+			_, err = anonymous.Cluster.Status(metadata.AppendToOutgoingContext(s.Ctx(), "authorization", "Bearer "+text),
 				&pb.StatusRequest{})
 			wantCode(t, err, catalog.ErrUnavailable)
 			time.Sleep(time.Second)
@@ -301,40 +301,40 @@ func TestAccess_GrantUnknown(t *testing.T) {
 // disabled, whether or not it knows a leader.
 func TestAccess_Restarted(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTLSCluster(t, 3)
-		nodes := s.sorted()
-		s.ok(s.at(nodes[0], "ann").grant("ann operator"))
-		id := nodes[2].srv.id
-		s.ok(nodes[2].node.Close())
+		s := testserver.NewTLSCluster(t, 3)
+		nodes := s.Sorted()
+		s.OK(s.At(nodes[0], "ann").Grant("ann operator"))
+		id := nodes[2].Srv.ID
+		s.OK(nodes[2].Node.Close())
 		others := func(f func(a, b string)) {
-			for other := range s.cfgs {
+			for other := range s.Cfgs {
 				if other != id {
 					f(id, other)
 				}
 			}
 		}
-		others(s.net.CutBoth)
-		n := must(raftnode.Open(s.ctx(), s.cfgs[id]))(t)
+		others(s.Net.CutBoth)
+		n := must(raftnode.Open(s.Ctx(), s.Cfgs[id]))(t)
 		t.Cleanup(func() { _ = n.Close() })
 		if n.State().AuthorizationEnabled() {
 			t.Fatal("the restarted node applied the grant too early, so the test is inconclusive")
 		}
-		bob := s.at(s.serve(Config{Node: n}), "bob")
-		_, err := bob.cluster.Diagnostics(s.ctx(), &pb.DiagnosticsRequest{})
+		bob := s.At(s.Serve(server.Config{Node: n}), "bob")
+		_, err := bob.Cluster.Diagnostics(s.Ctx(), &pb.DiagnosticsRequest{})
 		wantCode(t, err, catalog.ErrUnavailable)
 		const calls = 200
 		ended := make(chan error, 2*calls)
 		for i := range calls {
 			if i == calls/2 {
-				s.net.HealAll()
+				s.Net.HealAll()
 				others(func(a, b string) {
-					s.net.Delay(a, b, 50*time.Millisecond)
-					s.net.Delay(b, a, 50*time.Millisecond)
+					s.Net.Delay(a, b, 50*time.Millisecond)
+					s.Net.Delay(b, a, 50*time.Millisecond)
 				})
 			}
-			go func() { ended <- bob.grant("bob operator") }()
+			go func() { ended <- bob.Grant("bob operator") }()
 			go func() {
-				c := must(bob.cluster.Commands(s.ctx()))(t)
+				c := must(bob.Cluster.Commands(s.Ctx()))(t)
 				_ = c.Send(&pb.CommandsRequest{
 					Commands: []*pb.SequencedCommand{{Command: testwire.Command(&pb.CreateDatabaseRequest{Name: "shop"})}},
 				})
@@ -365,30 +365,30 @@ func TestAccess_Restarted(t *testing.T) {
 // messages of other nodes, which can contain table names.
 func TestAccess_RestartedConditions(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTLSCluster(t, 3)
-		nodes := s.sorted()
-		ann := s.at(nodes[0], "ann")
-		s.ok(ann.grant("ann operator"), ann.createDatabase("shop"))
+		s := testserver.NewTLSCluster(t, 3)
+		nodes := s.Sorted()
+		ann := s.At(nodes[0], "ann")
+		s.OK(ann.Grant("ann operator"), ann.CreateDatabase("shop"))
 		table := catalog.Table{
 			Path: "shop.secret", NextColumn: 1, Buckets: 1, Schemas: []catalog.Schema{
 				{ID: 1, Columns: []catalog.Column{{Name: "a", Type: "INT"}}},
 			},
 			History: []catalog.LayoutEntry{{Buckets: 1}}, Replication: 1,
 		}
-		must(nodes[0].node.Propose(s.ctx(), catalog.ImportBatch{
+		must(nodes[0].Node.Propose(s.Ctx(), catalog.ImportBatch{
 			Import: catalog.ImportID{Revision: 1}, Tables: []catalog.ImportTable{{Table: table}},
 		}))(t)
-		id := nodes[2].srv.id
-		s.ok(nodes[2].node.Close())
-		s.net.CutBoth(id, nodes[0].srv.id)
-		n := must(raftnode.Open(s.ctx(), s.cfgs[id]))(t)
+		id := nodes[2].Srv.ID
+		s.OK(nodes[2].Node.Close())
+		s.Net.CutBoth(id, nodes[0].Srv.ID)
+		n := must(raftnode.Open(s.Ctx(), s.Cfgs[id]))(t)
 		t.Cleanup(func() { _ = n.Close() })
-		restarted := s.serve(Config{Node: n})
+		restarted := s.Serve(server.Config{Node: n})
 		time.Sleep(time.Second) // let it connect to the other nodes
-		for name, may := range map[string]bool{"bob": false, nodes[1].srv.id: true} {
-			p := s.at(restarted, name)
-			status := must(p.cluster.Status(s.ctx(), &pb.StatusRequest{QueryMembers: true}))(t).String()
-			activity := must(p.cluster.Activity(s.ctx(), &pb.ActivityRequest{}))(t).String()
+		for name, may := range map[string]bool{"bob": false, nodes[1].Srv.ID: true} {
+			p := s.At(restarted, name)
+			status := must(p.Cluster.Status(s.Ctx(), &pb.StatusRequest{QueryMembers: true}))(t).String()
+			activity := must(p.Cluster.Activity(s.Ctx(), &pb.ActivityRequest{}))(t).String()
 			if strings.Contains(status, "shop.secret") != may || strings.Contains(activity, "shop.secret") != may {
 				t.Errorf("caller %s: table name visibility is wrong; status = %s, activity = %s", name, status, activity)
 			}
@@ -399,38 +399,38 @@ func TestAccess_RestartedConditions(t *testing.T) {
 // A tablet server can be changed only by an operator or by the principal that registered it.
 func TestAccess_Tablets(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTLSCluster(t, 1)
-		ann, one, two := s.at(s.nodes[0], "ann"), s.at(s.nodes[0], "one"), s.at(s.nodes[0], "two")
+		s := testserver.NewTLSCluster(t, 1)
+		ann, one, two := s.At(s.Nodes[0], "ann"), s.At(s.Nodes[0], "one"), s.At(s.Nodes[0], "two")
 		incarnation := uint64(0)
-		register := func(p *principal, id int32) error {
-			r, err := p.servers.RegisterServer(s.ctx(), &pb.RegisterServerRequest{
+		register := func(p *testserver.Principal, id int32) error {
+			r, err := p.Servers.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
 				ServerId: id, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 60_000,
 			})
 			incarnation = r.GetServer().GetIncarnation()
 			return err
 		}
-		s.ok(ann.grant("ann operator"), ann.grant("one tablet"), ann.grant("two tablet"), register(one, 1),
+		s.OK(ann.Grant("ann operator"), ann.Grant("one tablet"), ann.Grant("two tablet"), register(one, 1),
 			register(two, 2), register(one, 1))
 		lease := &pb.Lease{ServerId: 1, Incarnation: incarnation}
-		for name, call := range map[string]func(*principal) error{
-			"register": func(p *principal) error { return register(p, 1) },
-			"keep alive": func(p *principal) error {
-				_, err := p.servers.KeepAlive(s.ctx(), &pb.KeepAliveRequest{Leases: []*pb.Lease{lease}})
+		for name, call := range map[string]func(*testserver.Principal) error{
+			"register": func(p *testserver.Principal) error { return register(p, 1) },
+			"keep alive": func(p *testserver.Principal) error {
+				_, err := p.Servers.KeepAlive(s.Ctx(), &pb.KeepAliveRequest{Leases: []*pb.Lease{lease}})
 				return err
 			},
-			"feed": func(p *principal) error {
-				f := must(p.servers.Feed(s.ctx(), &pb.FeedRequest{ServerId: 1, Incarnation: lease.Incarnation}))(t)
+			"feed": func(p *testserver.Principal) error {
+				f := must(p.Servers.Feed(s.Ctx(), &pb.FeedRequest{ServerId: 1, Incarnation: lease.Incarnation}))(t)
 				_, err := f.Recv()
 				return err
 			},
-			"report logs": func(p *principal) error {
-				_, err := p.servers.ReportLogs(s.ctx(), &pb.ReportLogsRequest{
+			"report logs": func(p *testserver.Principal) error {
+				_, err := p.Servers.ReportLogs(s.Ctx(), &pb.ReportLogsRequest{
 					ServerId: 1, Incarnation: lease.Incarnation, Logs: []*pb.LogReport{{Bucket: &pb.BucketRef{}}},
 				})
 				return err
 			},
-			"shutdown": func(p *principal) error {
-				_, err := p.servers.ElectLeaders(s.ctx(), &pb.ElectLeadersRequest{
+			"shutdown": func(p *testserver.Principal) error {
+				_, err := p.Servers.ElectLeaders(s.Ctx(), &pb.ElectLeadersRequest{
 					ServerId: proto.Int32(1), Reason: pb.ElectionReason_ELECTION_REASON_CONTROLLED_SHUTDOWN,
 				})
 				return err
@@ -438,14 +438,14 @@ func TestAccess_Tablets(t *testing.T) {
 		} {
 			wantCode(t, call(two), catalog.ErrAuthorization)
 			if name != "register" { // registering again would invalidate the lease
-				s.ok(call(one), call(ann))
+				s.OK(call(one), call(ann))
 			}
 		}
-		_, err := one.servers.ElectLeaders(s.ctx(), &pb.ElectLeadersRequest{
+		_, err := one.Servers.ElectLeaders(s.Ctx(), &pb.ElectLeadersRequest{
 			Reason: pb.ElectionReason_ELECTION_REASON_PREFERRED,
 		})
 		wantCode(t, err, catalog.ErrAuthorization)
-		if l := all(t, must(two.servers.ListServers(s.ctx(), &pb.ListServersRequest{}))(t),
+		if l := all(t, must(two.Servers.ListServers(s.Ctx(), &pb.ListServersRequest{}))(t),
 			nil); len(l[0].GetServers()) != 2 || l[0].GetServers()[0].GetOwner() != "one" {
 			t.Errorf("servers = %v, want 2 servers with the first owned by principal one", l)
 		}
@@ -456,12 +456,12 @@ func TestAccess_Tablets(t *testing.T) {
 // all other requests are allowed.
 func TestAccess_WithoutCertificates(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		n := newTestNode(t, nil)
-		access := pb.NewAccessClient(n.conn)
+		n := testserver.NewNode(t, nil)
+		access := pb.NewAccessClient(n.Conn)
 		grant := &pb.GrantRequest{Principal: "ann", Permission: &pb.Permission{Role: pb.Role_ROLE_OPERATOR, Database: "*"}}
-		_, err := access.Grant(n.ctx(), grant)
+		_, err := access.Grant(n.Ctx(), grant)
 		wantCode(t, err, catalog.ErrSecurityDisabled)
-		c := must(n.cluster.Commands(n.ctx()))(t)
+		c := must(n.Cluster.Commands(n.Ctx()))(t)
 		if err := c.Send(&pb.CommandsRequest{
 			Commands: []*pb.SequencedCommand{{Command: testwire.Command(grant)}},
 		}); err != nil {
@@ -472,8 +472,66 @@ func TestAccess_WithoutCertificates(t *testing.T) {
 		) != catalog.ErrSecurityDisabled {
 			t.Errorf("outcome on a command stream = %v, want ErrSecurityDisabled", o)
 		}
-		if n.node.State().AuthorizationEnabled() {
+		if n.Node.State().AuthorizationEnabled() {
 			t.Error("access control is enforced even though TLS is off")
 		}
+	})
+}
+
+// A principal cannot exceed its request rate limit through any API. A caller also cannot exhaust
+// another principal's limit, even by sending an invalid token in that principal's name.
+func TestLimits_RequestRate(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := testserver.NewTLSCluster(t, 1)
+		srv := s.Nodes[0].Srv
+		srv.Handlers.SetMaxRequests(10)
+		ann, bob, anonymous := s.At(s.Nodes[0], "ann"), s.At(s.Nodes[0], "bob"), s.At(s.Nodes[0], "")
+		list := func(p *testserver.Principal) error {
+			l, err := p.Catalog.ListDatabases(s.Ctx(), &pb.ListDatabasesRequest{})
+			if err == nil {
+				_, err = l.Recv()
+			}
+			return err
+		}
+		get := func(p *testserver.Principal) error {
+			_, err := p.KV.Get(s.Ctx(), &pb.GetRequest{Key: "k"})
+			if api.CodeOf(api.ErrorFromStatus(status.Convert(err))) == catalog.ErrKeyNotExist {
+				return nil
+			}
+			return err
+		}
+		for range 5 {
+			s.OK(list(ann), get(ann))
+		}
+		wantCode(t, get(ann), catalog.ErrBusy)
+		wantCode(t, list(ann), catalog.ErrBusy)
+		_, err := ann.Cluster.Status(s.Ctx(), &pb.StatusRequest{})
+		s.OK(err)
+		commands, reads := must(ann.Cluster.Commands(s.Ctx()))(t), must(ann.Cluster.Reads(s.Ctx()))(t)
+		time.Sleep(time.Second)
+		m, r := &pb.CommandsRequest{}, &pb.ReadsRequest{}
+		for range 8 {
+			m.Commands = append(m.Commands, &pb.SequencedCommand{Command: testwire.Command(&pb.PutRequest{Key: "k"})})
+			r.Reads = append(r.Reads, &pb.Read{Read: &pb.Read_Get{Get: &pb.GetRequest{Key: "k"}}})
+		}
+		s.OK(commands.Send(m))
+		busy := 0
+		for _, o := range must(commands.Recv())(t).GetOutcomes() {
+			busy += strings.Count(o.GetError().GetMessage(), "requests per second")
+		}
+		s.OK(reads.Send(r))
+		for _, o := range must(reads.Recv())(t).GetOutcomes() {
+			busy += strings.Count(o.GetError().GetMessage(), "requests per second")
+		}
+		if busy != 6 {
+			t.Errorf("%d of 16 commands and reads were rejected, want 6", busy)
+		}
+		forged, _ := api.NewToken("bob")
+		for range 20 {
+			_, err := anonymous.KV.Get(metadata.AppendToOutgoingContext(s.Ctx(), "authorization", "Bearer "+forged),
+				&pb.GetRequest{Key: "k"})
+			wantCode(t, err, catalog.ErrAuthenticate)
+		}
+		s.OK(get(bob))
 	})
 }

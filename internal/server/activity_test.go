@@ -1,10 +1,11 @@
-package server
+package server_test
 
 import (
 	"testing"
 	"time"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/internal/testing/testserver"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -12,17 +13,17 @@ import (
 // writes do not count as reads.
 func TestCluster_Activity(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		leader, followers := leaderOf(t, newCluster(t, 3, nil))
+		leader, followers := testserver.LeaderOf(t, testserver.NewCluster(t, 3, nil))
 		time.Sleep(2 * raftnode.ActivityInterval)
 		f := followers[0]
 		for range 3 {
-			must(f.kv.Put(f.ctx(), &pb.PutRequest{Key: "k", Value: []byte("v")}))(t)
+			must(f.KV.Put(f.Ctx(), &pb.PutRequest{Key: "k", Value: []byte("v")}))(t)
 		}
 		for range 5 {
-			must(f.kv.Get(f.ctx(), &pb.GetRequest{Key: "k"}))(t)
+			must(f.KV.Get(f.Ctx(), &pb.GetRequest{Key: "k"}))(t)
 		}
 		time.Sleep(2 * raftnode.ActivityInterval)
-		r := must(leader.cluster.Activity(leader.ctx(), &pb.ActivityRequest{}))(t)
+		r := must(leader.Cluster.Activity(leader.Ctx(), &pb.ActivityRequest{}))(t)
 		if r.GetIntervalMs() != 10_000 || len(r.GetMembers()) != 3 {
 			t.Errorf("activity = %v, want 3 members and an interval of 10 s", r)
 		}
@@ -33,7 +34,7 @@ func TestCluster_Activity(t *testing.T) {
 				}
 				return n
 			}
-			reads := map[bool]uint32{true: 5}[m.GetNodeId() == f.id]
+			reads := map[bool]uint32{true: 5}[m.GetNodeId() == f.ID]
 			if !m.GetReachable() || sum(m.GetWrites()) != 3 || sum(m.GetReads()) != reads || sum(m.GetElections()) != 0 ||
 				m.GetDiskSize() < m.GetDiskFree() {
 				t.Errorf("want 3 writes and %d reads in the member's activity, got %v", reads, m)

@@ -13,9 +13,9 @@ import (
 	"github.com/stavedb/stave/internal/wire"
 )
 
-// audit writes an audit record for a request that was denied, that requires the Operator role, or
+// Audit writes an audit record for a request that was denied, that requires the Operator role, or
 // that can lose data. The request may be a call, or a single command or read on a stream.
-func (s *Server) audit(c *call, req any, err error) {
+func (s *Server) Audit(c *Call, req any, err error) {
 	if s.cfg.AuditLog == nil {
 		return
 	}
@@ -30,7 +30,7 @@ func (s *Server) audit(c *call, req any, err error) {
 	if !rejected && !c.operatorOnly && !audited(req) {
 		return
 	}
-	name := c.name
+	name := c.Name
 	if code == catalog.ErrAuthenticate {
 		name = "" // the name is not authenticated
 	}
@@ -39,8 +39,8 @@ func (s *Server) audit(c *call, req any, err error) {
 		return
 	}
 	r := slog.NewRecord(time.Now(), slog.LevelInfo, "", 0)
-	r.AddAttrs(slog.String("node", s.id), slog.String("principal", c.name), slog.String("remote", c.remote),
-		slog.String("method", c.method[:min(len(c.method), maxSubject)]))
+	r.AddAttrs(slog.String("node", s.id), slog.String("principal", c.Name), slog.String("remote", c.Remote),
+		slog.String("method", c.Method[:min(len(c.Method), maxSubject)]))
 	r.AddAttrs(subjects(req)...)
 	r.AddAttrs(slog.String("code", code.String()))
 	ferr := s.cfg.AuditLog.Handle(context.Background(), r)

@@ -1,9 +1,7 @@
-package server
+package server_test
 
 import (
 	"errors"
-	"net/http"
-	"net/http/httptest"
 	"path"
 	"slices"
 	"strings"
@@ -13,6 +11,8 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/testing/testserver"
 	"github.com/stavedb/stave/internal/testing/testwire"
 )
 
@@ -20,21 +20,21 @@ import (
 // method, objects and outcome. A failure to write the log is reported as a condition.
 func TestAudit(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTLSCluster(t, 1)
-		ann, bob := s.at(s.nodes[0], "ann"), s.at(s.nodes[0], "bob")
-		s.ok(ann.createDatabase("shop"), ann.grant("ann operator"))
-		_, _ = bob.kv.Put(s.ctx(), &pb.PutRequest{Key: "password", Value: []byte("1234")})
-		_ = bob.createTable("shop.t")
-		_, _ = s.at(s.nodes[0], "").cluster.Status(s.ctx(), &pb.StatusRequest{})
-		c := must(bob.cluster.Commands(s.ctx()))(t)
-		s.ok(c.Send(&pb.CommandsRequest{
+		s := testserver.NewTLSCluster(t, 1)
+		ann, bob := s.At(s.Nodes[0], "ann"), s.At(s.Nodes[0], "bob")
+		s.OK(ann.CreateDatabase("shop"), ann.Grant("ann operator"))
+		_, _ = bob.KV.Put(s.Ctx(), &pb.PutRequest{Key: "password", Value: []byte("1234")})
+		_ = bob.CreateTable("shop.t")
+		_, _ = s.At(s.Nodes[0], "").Cluster.Status(s.Ctx(), &pb.StatusRequest{})
+		c := must(bob.Cluster.Commands(s.Ctx()))(t)
+		s.OK(c.Send(&pb.CommandsRequest{
 			Commands: []*pb.SequencedCommand{{Command: testwire.Command(&pb.DropDatabaseRequest{Name: "shop"})}},
 		}))
 		must(c.Recv())(t)
-		save := must(ann.cluster.SnapshotSave(s.ctx(), &pb.SnapshotSaveRequest{}))(t)
+		save := must(ann.Cluster.SnapshotSave(s.Ctx(), &pb.SnapshotSaveRequest{}))(t)
 		all(t, save, nil)
 		var got []string
-		for _, l := range s.log.lines(t) {
+		for _, l := range s.Log.Lines(t) {
 			if l["node"] != "n1" || l["remote"] == "" || l["time"] == "" {
 				t.Errorf("audit record %v lacks the node, remote address or time", l)
 			}
@@ -55,41 +55,39 @@ func TestAudit(t *testing.T) {
 		if !slices.Equal(got, want) {
 			t.Errorf("lines\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
 		}
-		for _, denied := range []*principal{s.at(s.nodes[0], ""), bob} {
+		for _, denied := range []*testserver.Principal{s.At(s.Nodes[0], ""), bob} {
 			time.Sleep(time.Second)
 			for range 100 {
-				_, _ = denied.kv.Get(s.ctx(), &pb.GetRequest{Key: "password"})
+				_, _ = denied.KV.Get(s.Ctx(), &pb.GetRequest{Key: "password"})
 			}
 			// The test may run for more than a second, which allows extra records.
-			if n := len(s.log.lines(t)); n < maxAuditedRejections || n > 2*maxAuditedRejections {
+			if n := len(s.Log.Lines(t)); n < server.MaxAuditedRejections || n > 2*server.MaxAuditedRejections {
 				t.Errorf("got %d audit records for 100 rejections, want them rate-limited", n)
 			}
 		}
 		time.Sleep(time.Second)
-		srv := s.nodes[0].srv
-		srv.cfg.MaxRequests, srv.requests = 1, newRateLimiter(1)
+		srv := s.Nodes[0].Srv
+		srv.Handlers.SetMaxRequests(1)
 		for range 100 {
-			_ = bob.grant("bob operator")
+			_ = bob.Grant("bob operator")
 		}
-		if n := len(s.log.lines(t)); n > 2*maxAuditedRejections {
+		if n := len(s.Log.Lines(t)); n > 2*server.MaxAuditedRejections {
 			t.Errorf("unexpected number of audit records for 100 rate-limited calls: %d", n)
 		}
-		srv.cfg.MaxRequests = 0
+		srv.Handlers.SetMaxRequests(0)
 		text, hash := api.NewToken("ann")
-		must(ann.access.AddToken(s.ctx(), &pb.AddTokenRequest{Principal: "ann", Hash: hash, TtlMs: 60_000}))(t)
-		s.log.lines(t)
-		profile := httptest.NewRequest(http.MethodGet, "/debug/pprof/heap", nil)
-		profile.Header.Set("Authorization", "Bearer "+text)
-		srv.authenticated(srv.requireOperator(http.NotFoundHandler())).ServeHTTP(httptest.NewRecorder(), profile)
-		if l := s.log.lines(t); len(l) != 1 || l[0]["principal"] != "ann" || l[0]["method"] != "GET /debug/pprof/heap" ||
+		must(ann.Access.AddToken(s.Ctx(), &pb.AddTokenRequest{Principal: "ann", Hash: hash, TtlMs: 60_000}))(t)
+		s.Log.Lines(t)
+		s.Get(s.Nodes[0], "", text, "/debug/pprof/heap")
+		if l := s.Log.Lines(t); len(l) != 1 || l[0]["principal"] != "ann" || l[0]["method"] != "GET /debug/pprof/heap" ||
 			l[0]["code"] != "OK" {
 			t.Errorf("audit records for a profile request = %v, want one successful call by ann", l)
 		}
-		conditions := func(p *principal) string {
-			return conditionsText(must(p.cluster.Status(s.ctx(), &pb.StatusRequest{}))(t).GetConditions())
+		conditions := func(p *testserver.Principal) string {
+			return testserver.ConditionsText(must(p.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t).GetConditions())
 		}
-		s.log.fail = errors.New("disk full")
-		s.ok(ann.grant("bob reader shop"))
+		s.Log.Fail = errors.New("disk full")
+		s.OK(ann.Grant("bob reader shop"))
 		if got := conditions(ann); !strings.Contains(got, "AUDIT_LOG: cannot write the audit log") ||
 			!strings.Contains(got, "disk full") {
 			t.Errorf("unexpected conditions: %q", got)
@@ -104,18 +102,18 @@ func TestAudit(t *testing.T) {
 			},
 			History: []catalog.LayoutEntry{{Buckets: 1}}, Replication: 1,
 		}
-		must(s.nodes[0].node.Propose(s.ctx(), catalog.ImportBatch{
+		must(s.Nodes[0].Node.Propose(s.Ctx(), catalog.ImportBatch{
 			Import: catalog.ImportID{Revision: 1}, Tables: []catalog.ImportTable{{Table: table}},
 		}))(t)
-		for _, p := range []*principal{ann, bob} {
-			members := must(p.cluster.Activity(s.ctx(), &pb.ActivityRequest{}))(t).GetMembers()
+		for _, p := range []*testserver.Principal{ann, bob} {
+			members := must(p.Cluster.Activity(s.Ctx(), &pb.ActivityRequest{}))(t).GetMembers()
 			if got := members[0].GetConditions(); len(got) != 1 ||
 				strings.Contains(got[0].GetMessage(), "secret") != (p == ann) {
 				t.Errorf("member conditions = %q, want one condition whose details are visible only to ann", got)
 			}
 		}
-		s.log.fail = nil
-		s.ok(ann.revoke("bob reader shop"))
+		s.Log.Fail = nil
+		s.OK(ann.Revoke("bob reader shop"))
 		if got := conditions(ann); strings.Contains(got, "AUDIT_LOG") {
 			t.Errorf("unexpected conditions: %q", got)
 		}
@@ -126,26 +124,26 @@ func TestAudit(t *testing.T) {
 // operator may elect, even if the caller owns the server. A routine shutdown is not audited.
 func TestAudit_DataLoss(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTLSCluster(t, 1)
-		ann, owner := s.at(s.nodes[0], "ann"), s.at(s.nodes[0], "owner")
-		s.ok(ann.grant("ann operator"), ann.grant("owner tablet"), ann.createDatabase("d"))
+		s := testserver.NewTLSCluster(t, 1)
+		ann, owner := s.At(s.Nodes[0], "ann"), s.At(s.Nodes[0], "owner")
+		s.OK(ann.Grant("ann operator"), ann.Grant("owner tablet"), ann.CreateDatabase("d"))
 		register := func(id int32, ttl int64) {
-			must(owner.servers.RegisterServer(s.ctx(), &pb.RegisterServerRequest{
+			must(owner.Servers.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
 				ServerId: id, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: ttl,
 			}))(t)
 		}
 		register(1, 600_000)
 		register(2, 10_000)
-		must(s.nodes[0].node.Propose(s.ctx(), catalog.CreateTable{
+		must(s.Nodes[0].Node.Propose(s.Ctx(), catalog.CreateTable{
 			Table: "d.t", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}}, Buckets: catalog.Some[int32](1),
 			ReplicationFactor: 2,
 		}))(t)
 		time.Sleep(30 * time.Second) // virtual time: the lease of server 2 expires
 		register(1, 600_000)         // server 1 becomes a suspect
-		s.log.lines(t)
+		s.Log.Lines(t)
 
-		elect := func(p *principal, acceptLoss bool) error {
-			_, err := p.servers.ElectLeaders(s.ctx(), &pb.ElectLeadersRequest{
+		elect := func(p *testserver.Principal, acceptLoss bool) error {
+			_, err := p.Servers.ElectLeaders(s.Ctx(), &pb.ElectLeadersRequest{
 				Reason: pb.ElectionReason_ELECTION_REASON_REPLICA, ServerId: new(int32(1)), Buckets: []*pb.BucketRef{{}},
 				AcceptDataLoss: acceptLoss,
 			})
@@ -153,16 +151,16 @@ func TestAudit_DataLoss(t *testing.T) {
 		}
 		wantCode(t, elect(owner, true), catalog.ErrAuthorization)
 		wantCode(t, elect(ann, false), catalog.ErrIneligibleReplica)
-		s.ok(elect(ann, true))
-		must(owner.servers.UnregisterServer(s.ctx(), &pb.UnregisterServerRequest{ServerId: 2, Abandon: true}))(t)
+		s.OK(elect(ann, true))
+		must(owner.Servers.UnregisterServer(s.Ctx(), &pb.UnregisterServerRequest{ServerId: 2, Abandon: true}))(t)
 		register(3, 600_000)
-		must(owner.servers.ElectLeaders(s.ctx(), &pb.ElectLeadersRequest{
+		must(owner.Servers.ElectLeaders(s.Ctx(), &pb.ElectLeadersRequest{
 			Reason: pb.ElectionReason_ELECTION_REASON_CONTROLLED_SHUTDOWN, ServerId: new(int32(3)),
 		}))(t)
-		must(owner.servers.UnregisterServer(s.ctx(), &pb.UnregisterServerRequest{ServerId: 3}))(t)
+		must(owner.Servers.UnregisterServer(s.Ctx(), &pb.UnregisterServerRequest{ServerId: 3}))(t)
 
 		var got []string
-		for _, l := range s.log.lines(t) {
+		for _, l := range s.Log.Lines(t) {
 			text := l["principal"] + " " + path.Base(l["method"]) + " " + l["code"]
 			for _, key := range []string{"server", "bucket", "accept_data_loss", "abandon"} {
 				if value, ok := l[key]; ok {
@@ -182,13 +180,4 @@ func TestAudit_DataLoss(t *testing.T) {
 			t.Errorf("lines\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
 		}
 	})
-}
-
-// conditionsText formats conditions as "CODE: message", one per line.
-func conditionsText(conditions []*pb.Condition) string {
-	var lines []string
-	for _, c := range conditions {
-		lines = append(lines, c.GetCode()+": "+c.GetMessage())
-	}
-	return strings.Join(lines, "\n")
 }

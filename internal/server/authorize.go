@@ -38,16 +38,16 @@ var (
 
 // permissions returns the caller's permissions in st. It returns an error if the caller cannot be
 // authenticated.
-func (s *Server) permissions(st *state.State, c *caller) (*catalog.Principal, error) {
-	p, ok := st.Principal(c.name)
+func (s *Server) permissions(st *state.State, c *Caller) (*catalog.Principal, error) {
+	p, ok := st.Principal(c.Name)
 	switch {
 	case s.node.TLS() == nil:
 		return allowAll, nil
-	case c.token != nil && (!ok || !hasToken(p, c.token)):
-		return nil, reject(catalog.ErrAuthenticate,
+	case c.Token != nil && (!ok || !hasToken(p, c.Token)):
+		return nil, Reject(catalog.ErrAuthenticate,
 			"token is unknown, revoked or expired: an operator can create a new one with 'stave access token'")
-	case c.name == "":
-		return nil, reject(catalog.ErrAuthenticate,
+	case c.Name == "":
+		return nil, Reject(catalog.ErrAuthenticate,
 			"authentication required: present a token or a client certificate with a common name")
 	case s.isMember(c):
 		return allowAll, nil
@@ -61,10 +61,16 @@ func (s *Server) permissions(st *state.State, c *caller) (*catalog.Principal, er
 	return p, nil
 }
 
+// Authenticate returns the caller's permissions in this node's current state, or an error if the
+// caller cannot be authenticated. Unlike Authorize, it never blocks.
+func (s *Server) Authenticate(c *Caller) (*catalog.Principal, error) {
+	return s.permissions(s.node.State(), c)
+}
+
 // isMember reports whether the caller has the certificate of a current member or of this node. This
 // node's certificate is accepted separately because the node may not know any members yet.
-func (s *Server) isMember(c *caller) bool {
-	return slices.Contains(c.nodes, s.id) || slices.ContainsFunc(c.nodes, s.node.HasMember)
+func (s *Server) isMember(c *Caller) bool {
+	return slices.Contains(c.Nodes, s.id) || slices.ContainsFunc(c.Nodes, s.node.HasMember)
 }
 
 // hasToken reports whether one of a principal's unexpired tokens has the given hash.
@@ -79,12 +85,12 @@ func hasToken(p *catalog.Principal, hash []byte) bool {
 
 // authorizeAt checks whether the caller may send req in state st, and returns the caller's
 // permissions in that state. If req is nil, it only authenticates the caller.
-func (s *Server) authorizeAt(st *state.State, c *caller, req any) (*catalog.Principal, error) {
+func (s *Server) authorizeAt(st *state.State, c *Caller, req any) (*catalog.Principal, error) {
 	var n requirement
 	if req != nil {
 		var ok bool
 		if n, ok = requirements[reflect.TypeOf(req)]; !ok {
-			return nil, reject(catalog.ErrAuthorization, "permission denied: no permission is defined for %T", req)
+			return nil, Reject(catalog.ErrAuthorization, "permission denied: no permission is defined for %T", req)
 		}
 	}
 	if n.role == unauthenticated {
@@ -127,7 +133,7 @@ func (s *Server) authorizeAt(st *state.State, c *caller, req any) (*catalog.Prin
 
 // checkAwaitRestore returns an error if the cluster is still waiting for a restore and req is not
 // allowed until then. See Config.AwaitRestore.
-func (s *Server) checkAwaitRestore(st *state.State, c *caller, req any) error {
+func (s *Server) checkAwaitRestore(st *state.State, c *Caller, req any) error {
 	if cl := st.Cluster(); s.isMember(c) || cl.Restored() {
 		return nil
 	}
@@ -138,10 +144,10 @@ func (s *Server) checkAwaitRestore(st *state.State, c *caller, req any) error {
 		if s.node.TLS() == nil {
 			return nil
 		}
-		return withReason(catalog.ReasonNodeCertRequired, reject(catalog.ErrAuthorization,
+		return withReason(catalog.ReasonNodeCertRequired, Reject(catalog.ErrAuthorization,
 			"this cluster is new and only accepts a snapshot from a caller with a node certificate"))
 	}
-	return reject(catalog.ErrUnavailable,
+	return Reject(catalog.ErrUnavailable,
 		"this cluster is new and is waiting for a snapshot to be restored: see 'stave snapshot restore'")
 }
 
@@ -151,26 +157,26 @@ type hiddenError struct{ error }
 // Unwrap returns the error that the client receives.
 func (e *hiddenError) Unwrap() error { return e.error }
 
-func (n requirement) denied(c *caller, database string) error {
-	if len(c.nodes) > 0 {
-		return reject(catalog.ErrAuthorization,
+func (n requirement) denied(c *Caller, database string) error {
+	if len(c.Nodes) > 0 {
+		return Reject(catalog.ErrAuthorization,
 			"node %s is not a member of the cluster: an operator can add it with 'stave cluster add %[1]s=HOST:PORT'",
-			c.nodes[0])
+			c.Nodes[0])
 	}
 	if database == "" {
-		return reject(catalog.ErrAuthorization,
+		return Reject(catalog.ErrAuthorization,
 			"permission denied: %s has no permissions; an operator can grant one with 'stave access grant %s ROLE DATABASE'",
-			c.name, c.name)
+			c.Name, c.Name)
 	}
 	r := catalog.Permission{Role: n.role, Database: database}
 	if database == catalog.AllDatabases && !r.Role.ClusterWide() {
-		return reject(catalog.ErrAuthorization,
+		return Reject(catalog.ErrAuthorization,
 			"permission denied: %s needs the %s role on all databases; an operator can grant it with 'stave access grant %s %s'",
-			c.name, r.Role, c.name, shellQuoted(r))
+			c.Name, r.Role, c.Name, shellQuoted(r))
 	}
-	return reject(catalog.ErrAuthorization,
+	return Reject(catalog.ErrAuthorization,
 		"permission denied: %s needs the permission '%s'; an operator can grant it with 'stave access grant %s %s'",
-		c.name, r, c.name, r)
+		c.Name, r, c.Name, r)
 }
 
 // shellQuoted formats a permission for use as shell arguments.
@@ -186,7 +192,7 @@ func (s *Server) checkSecurityEnabled(req any) error {
 	}
 	switch req.(type) {
 	case *pb.GrantRequest, *pb.RevokeRequest, *pb.AddTokenRequest, *pb.ListPrincipalsRequest:
-		return reject(catalog.ErrSecurityDisabled,
+		return Reject(catalog.ErrSecurityDisabled,
 			"this cluster has no certificates, so callers are not authenticated and have all permissions")
 	}
 	return nil
@@ -197,24 +203,24 @@ func (s *Server) unconfirmed(denial error) error {
 	if errors.Is(denial, catalog.ErrUnavailable) {
 		return denial
 	}
-	return reject(catalog.ErrUnavailable,
+	return Reject(catalog.ErrUnavailable,
 		"%s; this node cannot reach the leader to check whether that has changed", s.clientError(denial))
 }
 
-// authorize checks a request against this node's state and stores the authorization in the call.
+// Authorize checks a request against this node's state and stores the authorization in the call.
 //
 // Only the leader is known to have the latest state. A follower therefore reads the latest state in
 // two cases. Before it denies a request, it checks whether the permission was just granted. Before
 // it forwards a write, it checks whether the permission was just revoked. A node that has just
 // started does not even know whether access control is enabled. If the node cannot read the latest
 // state, it returns an error that sends the client to another node.
-func (s *Server) authorize(ctx context.Context, c *call, req any) error {
-	p, err := s.authorizeAt(s.node.State(), &c.caller, req)
-	if _, write := req.(wire.Request); c.name != "" && (err != nil || write) {
+func (s *Server) Authorize(ctx context.Context, c *Call, req any) error {
+	p, err := s.authorizeAt(s.node.State(), &c.Caller, req)
+	if _, write := req.(wire.Request); c.Name != "" && (err != nil || write) {
 		newest, nerr := s.latestAccessState(ctx)
 		switch {
 		case nerr == nil:
-			p, err = s.authorizeAt(newest, &c.caller, req)
+			p, err = s.authorizeAt(newest, &c.Caller, req)
 		case err == nil:
 			err = nerr
 		default:
@@ -224,6 +230,36 @@ func (s *Server) authorize(ctx context.Context, c *call, req any) error {
 	if err == nil {
 		c.authorized.Store(&authorization{req, p})
 	}
+	return err
+}
+
+// AuthorizeMessage checks the rate limit and the permissions for a message that arrived on a
+// stream. If many is true, the client can send further messages.
+func (s *Server) AuthorizeMessage(ctx context.Context, c *Call, m any, many bool) error {
+	if !many { // on a client stream, each item is counted when it is processed
+		if err := s.checkRate(s.node.State(), &c.Caller, m); err != nil {
+			return err
+		}
+	}
+	err := s.Authorize(ctx, c, m)
+	if err == nil && many {
+		c.authorized.Store(&authorization{nil, c.authorized.Load().principal})
+	}
+	return err
+}
+
+// RequireOperator checks that an authenticated call has the Operator role, and audits the call.
+func (s *Server) RequireOperator(ctx context.Context) error {
+	c := CallOf(ctx)
+	var err error
+	switch perms := CallerPermissions(ctx); {
+	case perms == undetermined:
+		return errUndetermined
+	case !perms.Allows(catalog.Operator, catalog.AllDatabases):
+		err = requirement{role: catalog.Operator}.denied(&c.Caller, catalog.AllDatabases)
+	}
+	c.operatorOnly = true
+	s.Audit(c, nil, err)
 	return err
 }
 
@@ -247,21 +283,21 @@ func (s *Server) latestAccessState(ctx context.Context) (st *state.State, err er
 // reauthorize authorizes the request again, this time against the state that is used to build the
 // response.
 func (s *Server) reauthorize(ctx context.Context, st *state.State) error {
-	c := callOf(ctx)
+	c := CallOf(ctx)
 	if c == nil || c.authorized.Load() == nil {
 		return nil
 	}
 	req := c.authorized.Load().req
-	p, err := s.authorizeAt(st, &c.caller, req)
+	p, err := s.authorizeAt(st, &c.Caller, req)
 	if err == nil {
 		c.authorized.Store(&authorization{req, p})
 	}
 	return err
 }
 
-// callerPermissions returns the caller's permissions, for use in filtering the response.
-func callerPermissions(ctx context.Context) *catalog.Principal {
-	if c := callOf(ctx); c != nil {
+// CallerPermissions returns the caller's permissions, for use in filtering the response.
+func CallerPermissions(ctx context.Context) *catalog.Principal {
+	if c := CallOf(ctx); c != nil {
 		if p := c.authorized.Load(); p != nil {
 			return p.principal
 		}
@@ -269,22 +305,22 @@ func callerPermissions(ctx context.Context) *catalog.Principal {
 	return denyAll
 }
 
-// checkStillAuthorized returns an error if the permissions that a stream depends on have been
+// CheckStillAuthorized returns an error if the permissions that a stream depends on have been
 // revoked.
-func (s *Server) checkStillAuthorized(c *call) error {
+func (s *Server) CheckStillAuthorized(c *Call) error {
 	was := c.authorized.Load()
 	if was == nil || s.node.TLS() == nil {
 		return nil
 	}
-	now, err := s.authorizeAt(s.node.State(), &c.caller, was.req)
+	now, err := s.authorizeAt(s.node.State(), &c.Caller, was.req)
 	if err != nil || now == was.principal {
 		return err
 	}
 	if r, ok := was.req.(*pb.WatchRequest); ok && r.GetFilter().GetDatabase() == "" && r.GetFilter().GetTable() == "" &&
 		!now.Includes(was.principal) {
-		return reject(catalog.ErrAuthorization,
+		return Reject(catalog.ErrAuthorization,
 			"watch canceled: a permission of %s was revoked; start a new watch to continue with the remaining permissions",
-			c.name)
+			c.Name)
 	}
 	return nil
 }
@@ -300,7 +336,7 @@ func (s *service) ListPrincipals(
 	list := chunker[*pb.Principal]{limit: r.GetLimit(), send: func(rows []*pb.Principal, next string) error {
 		return out.Send(&pb.ListPrincipalsResponse{Header: v.header, Principals: rows, Next: next})
 	}}
-	all, own := callerPermissions(out.Context()).Allows(catalog.Operator, catalog.AllDatabases), callOf(out.Context()).name
+	all, own := CallerPermissions(out.Context()).Allows(catalog.Operator, catalog.AllDatabases), CallOf(out.Context()).Name
 	for p := range v.Principals() {
 		if p.Name >= r.GetFrom() && (all || p.Name == own) && !list.add(p.Name, wire.PrincipalToProto(p)) {
 			break

@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"errors"
@@ -9,12 +9,13 @@ import (
 	"google.golang.org/grpc"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
 // BenchmarkUnary measures one call to a single-node cluster over the loopback interface. The node's
 // log is on a real disk.
 func BenchmarkUnary(b *testing.B) {
-	_, conn := loopbackNode(b)
+	_, conn := testserver.LoopbackNode(b)
 	kv := pb.NewKVClient(conn)
 	if _, err := kv.Put(b.Context(), &pb.PutRequest{Key: "k", Value: make([]byte, 100)}); err != nil {
 		b.Fatal(err)
@@ -73,7 +74,7 @@ func one(b *testing.B, kv pb.KVClient, name string) {
 // BenchmarkCommands measures a command stream with 1,024 puts in flight. Commands that arrive
 // during a batch are submitted with the next one.
 func BenchmarkCommands(b *testing.B) {
-	_, conn := loopbackNode(b)
+	_, conn := testserver.LoopbackNode(b)
 	benchCommands(b, conn)
 }
 
@@ -124,7 +125,7 @@ func benchCommands(b *testing.B, conn *grpc.ClientConn) {
 // BenchmarkList reads 100,000 partitions from one state, and decodes the messages.
 func BenchmarkList(b *testing.B) {
 	const rows, perCommand = 100_000, 1000
-	_, conn := loopbackNode(b)
+	_, conn := testserver.LoopbackNode(b)
 	c := pb.NewCatalogClient(conn)
 	count := int32(4)
 	_, err := c.CreateDatabase(b.Context(), &pb.CreateDatabaseRequest{Name: "shop"})
@@ -139,7 +140,7 @@ func BenchmarkList(b *testing.B) {
 		for j := range perCommand {
 			names = append(names, fmt.Sprintf("p%07d", i+j))
 		}
-		_, err = c.CreatePartitions(b.Context(), &pb.CreatePartitionsRequest{Table: "shop.orders", Partitions: dts(names...)})
+		_, err = c.CreatePartitions(b.Context(), &pb.CreatePartitionsRequest{Table: "shop.orders", Partitions: testserver.Dts(names...)})
 	}
 	if err != nil {
 		b.Fatal(err)

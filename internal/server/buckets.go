@@ -20,7 +20,7 @@ func (s *service) ListBuckets(r *pb.ListBucketsRequest, out grpc.ServerStreaming
 		return err
 	}
 	if from.table != "" && r.GetTable() != "" && from.table != r.GetTable() {
-		return reject(catalog.ErrInvalidArgument, "from is %.64q, must be a position in table %.64q", r.GetFrom(),
+		return Reject(catalog.ErrInvalidArgument, "from is %.64q, must be a position in table %.64q", r.GetFrom(),
 			r.GetTable())
 	}
 	v, err := s.readForList(out.Context(), r.GetConsistency())
@@ -34,7 +34,7 @@ func (s *service) ListBuckets(r *pb.ListBucketsRequest, out grpc.ServerStreaming
 	list := chunker[*pb.Bucket]{limit: r.GetLimit(), send: func(rows []*pb.Bucket, next string) error {
 		return out.Send(&pb.ListBucketsResponse{Header: v.header, Buckets: rows, Next: next})
 	}}
-	perms := callerPermissions(out.Context())
+	perms := CallerPermissions(out.Context())
 	filter := bucketFilter{leaderless: r.GetLeaderless(), underReplicated: r.GetUnderReplicated()}
 	for t := range tables {
 		if t.Path < from.table || !perms.Allows(catalog.Reader, t.Database()) {
@@ -56,7 +56,7 @@ func (s *service) ListBuckets(r *pb.ListBucketsRequest, out grpc.ServerStreaming
 func selectedTables(st *state.State, r *pb.ListBucketsRequest) (iter.Seq[*catalog.Table], error) {
 	switch database, path := r.GetDatabase(), r.GetTable(); {
 	case database != "" && path != "":
-		return nil, reject(catalog.ErrInvalidArgument, "database and table are both set: specify at most one of them")
+		return nil, Reject(catalog.ErrInvalidArgument, "database and table are both set: specify at most one of them")
 	case path != "":
 		t, err := findTable(st, path, nil)
 		return func(yield func(*catalog.Table) bool) { yield(t) }, err
@@ -139,7 +139,7 @@ func (p bucketPosition) within(t *catalog.Table) (bucketPosition, error) {
 	case p.partition == "-": // the CLI prints this for an empty cell
 		return bucketPosition{table: p.table, bucket: p.bucket}, nil
 	}
-	return p, reject(catalog.ErrInvalidArgument, "from names partition %.64q, but table %s is not partitioned: use %s//%d",
+	return p, Reject(catalog.ErrInvalidArgument, "from names partition %.64q, but table %s is not partitioned: use %s//%d",
 		p.partition, t.Path, t.Path, p.bucket)
 }
 
@@ -150,13 +150,13 @@ func parseBucketPosition(text string) (bucketPosition, error) {
 	first, last := strings.IndexByte(text, '/'), strings.LastIndexByte(text, '/')
 	bucket, err := strconv.Atoi(text[last+1:])
 	if first == last || err != nil || bucket < 0 || !strings.Contains(text[:first], ".") {
-		return bucketPosition{}, reject(catalog.ErrInvalidArgument,
+		return bucketPosition{}, Reject(catalog.ErrInvalidArgument,
 			"from is %.64q, must have the form DATABASE.TABLE/PARTITION/BUCKET", text)
 	}
 	p := bucketPosition{table: text[:first], partition: text[first+1 : last], bucket: bucket}
 	for value := range strings.SplitSeq(p.partition, "$") {
 		if p.partition != "" && !catalog.IsIdentifier(value) {
-			return p, reject(catalog.ErrInvalidArgument,
+			return p, Reject(catalog.ErrInvalidArgument,
 				"from names partition %.64q, must be a partition name: its values without their keys, joined by '$'", p.partition)
 		}
 	}

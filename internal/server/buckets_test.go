@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"fmt"
@@ -8,15 +8,16 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
-// buckets lists the selected buckets in pages of the given size, and returns their names.
-func (p *principal) buckets(r *pb.ListBucketsRequest, limit uint64) string {
-	p.t.Helper()
+// bucketsOf lists the selected buckets in pages of the given size, and returns their names.
+func bucketsOf(p *testserver.Principal, r *pb.ListBucketsRequest, limit uint64) string {
+	p.T.Helper()
 	var out []string
 	for r.Limit, r.From = limit, ""; ; {
-		stream, err := p.servers.ListBuckets(p.ctx(), r)
-		for _, m := range all(p.t, stream, err) {
+		stream, err := p.Servers.ListBuckets(p.Ctx(), r)
+		for _, m := range all(p.T, stream, err) {
 			for _, b := range m.GetBuckets() {
 				out = append(out, fmt.Sprintf("%s/%s/%d", b.GetTable(), b.GetPartition(), b.GetBucket()))
 			}
@@ -31,18 +32,18 @@ func (p *principal) buckets(r *pb.ListBucketsRequest, limit uint64) string {
 // An expired tablet server shows in the status and the bucket list, but the node stays ready.
 func TestListBuckets(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTLSCluster(t, 1)
-		n := s.nodes[0]
-		ann, bob := s.at(n, "ann"), s.at(n, "bob")
-		s.ok(ann.grant("ann operator"), ann.createDatabase("a"), ann.createDatabase("b"), ann.grant("bob reader b"))
+		s := testserver.NewTLSCluster(t, 1)
+		n := s.Nodes[0]
+		ann, bob := s.At(n, "ann"), s.At(n, "bob")
+		s.OK(ann.Grant("ann operator"), ann.CreateDatabase("a"), ann.CreateDatabase("b"), ann.Grant("bob reader b"))
 		for id, ttl := range []int64{600_000, 10_000} {
-			must(ann.servers.RegisterServer(s.ctx(), &pb.RegisterServerRequest{
+			must(ann.Servers.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
 				ServerId: int32(id), DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: ttl,
 			}))(t)
 		}
 		create := func(path, replication string, partitionKeys ...string) {
 			buckets := int32(2)
-			must(ann.catalog.CreateTable(s.ctx(), &pb.CreateTableRequest{
+			must(ann.Catalog.CreateTable(s.Ctx(), &pb.CreateTableRequest{
 				Table: path, Columns: []*pb.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
 				PartitionKeys: partitionKeys, Buckets: &buckets, Properties: map[string]string{
 					catalog.PropReplication: replication,
@@ -51,18 +52,18 @@ func TestListBuckets(t *testing.T) {
 		}
 		create("a.one", "1", "dt")
 		create("b.two", "2")
-		must(ann.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{Table: "a.one", Partitions: dts("x", "y")}))(t)
+		must(ann.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{Table: "a.one", Partitions: testserver.Dts("x", "y")}))(t)
 		time.Sleep(30 * time.Second) // virtual time: the lease of server 1 expires
 
-		counts := must(ann.cluster.Status(s.ctx(), &pb.StatusRequest{}))(t).GetCounts()
+		counts := must(ann.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t).GetCounts()
 		if counts.LeaderlessBuckets != 2 || counts.UnderReplicatedBuckets != 2 || counts.BelowMinIsrBuckets != 2 ||
 			counts.ExpiredServers != 1 {
 			t.Errorf("counts = %v, want 2 buckets with each problem and 1 expired server", counts)
 		}
-		s.ok(n.srv.ready(s.ctx()))
+		s.OK(n.Srv.Ready(s.Ctx()))
 		const leaderless, two = "a.one/x/1 a.one/y/0", "b.two//0 b.two//1"
 		for _, c := range []struct {
-			caller *principal
+			caller *testserver.Principal
 			req    *pb.ListBucketsRequest
 			want   string
 		}{
@@ -76,7 +77,7 @@ func TestListBuckets(t *testing.T) {
 			{bob, &pb.ListBucketsRequest{Table: "b.two"}, two},
 		} {
 			for _, limit := range []uint64{0, 1, 3} {
-				if got := c.caller.buckets(c.req, limit); got != c.want {
+				if got := bucketsOf(c.caller, c.req, limit); got != c.want {
 					t.Errorf("request {%v} returned %q, want %q", c.req, got, c.want)
 				}
 			}
@@ -89,7 +90,7 @@ func TestListBuckets(t *testing.T) {
 			{From: "b.two/x/1"}: catalog.ErrInvalidArgument, {From: "two//1"}: catalog.ErrInvalidArgument,
 			{Table: "b.two", From: "b.typo//1"}: catalog.ErrInvalidArgument,
 		} {
-			_, err := must(bob.servers.ListBuckets(s.ctx(), req))(t).Recv()
+			_, err := must(bob.Servers.ListBuckets(s.Ctx(), req))(t).Recv()
 			wantCode(t, err, code)
 		}
 	})

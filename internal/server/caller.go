@@ -4,63 +4,97 @@ import (
 	"context"
 	"net"
 	"strings"
+	"sync/atomic"
 
 	"github.com/stavedb/stave/internal/admission"
+	"github.com/stavedb/stave/watch"
 )
 
-// caller identifies the sender of a call by its certificate or token. The token has not been
+// Caller identifies the sender of a call by its certificate or token. The token has not been
 // validated yet, because its validity depends on the catalog state.
-type caller struct {
-	// name is the principal name. It is the common name of a verified certificate, or the name in
+type Caller struct {
+	// Name is the principal name. It is the common name of a verified certificate, or the name in
 	// the token. It is empty if the call has neither a certificate nor a token.
-	name string
-	// nodes are the node IDs in the certificate.
-	nodes []string
-	// token is the hash of the token's secret. It is nil if the call has no token, and empty if the
-	// token is malformed.
-	token []byte
-	// remote is the address that the call came from.
-	remote string
+	Name string
+	// Nodes are the node IDs in the certificate.
+	Nodes []string
+	// Token is the hash of the token's secret. It is nil if the call has no token, and empty if the
+	// Token is malformed.
+	Token []byte
+	// Remote is the address that the call came from.
+	Remote string
+	// HTTP is true if the call came through the HTTP gateway.
+	HTTP bool
 }
 
-// account returns the name under which the caller's resource usage is counted. If TLS is off, each
+// Account returns the name under which the caller's resource usage is counted. If TLS is off, each
 // remote host counts as a separate principal.
-func (c *caller) account() string {
-	if c.name != "" {
-		return c.name
+func (c *Caller) Account() string {
+	if c.Name != "" {
+		return c.Name
 	}
-	return admission.HostName(hostOf(c.remote))
+	return admission.HostName(HostOf(c.Remote))
 }
 
-// hostOf returns addr without its port and trailing dot, if any.
-func hostOf(addr string) string {
+// HostOf returns addr without its port and trailing dot, if any.
+func HostOf(addr string) string {
 	if host, _, err := net.SplitHostPort(addr); err == nil {
 		addr = host
 	}
 	return strings.TrimSuffix(strings.Trim(addr, "[]"), ".")
 }
 
+// Call is the state of one gRPC or HTTP call that the handlers share with the transport.
+type Call struct {
+	Caller
+	// Method is the full gRPC method name, or the HTTP method and path.
+	Method string
+	Meter  Meter
+	// Aborted carries at most one reason to terminate the call; see Abort.
+	Aborted chan error
+
+	// operatorOnly is set if the call requires the Operator role regardless of the request's
+	// contents.
+	operatorOnly bool
+	authorized   atomic.Pointer[authorization]
+	writing      atomic.Bool
+	sub          atomic.Pointer[watch.Subscription]
+	// responseBytes is the memory that ChargeResponse has charged.
+	responseBytes int64
+}
+
+// Writing reports whether a write on the stream has been submitted but has no response yet.
+func (c *Call) Writing() bool { return c.writing.Load() }
+
+// Subscription returns the subscription of a watch or feed, and nil for other calls.
+func (c *Call) Subscription() *watch.Subscription { return c.sub.Load() }
+
 type callKey struct{}
 
-// callOf returns the call stored in ctx, or nil.
-func callOf(ctx context.Context) *call {
-	c, _ := ctx.Value(callKey{}).(*call)
+// WithCall returns a context that carries c. The context of every handler must carry a call.
+func WithCall(ctx context.Context, c *Call) context.Context {
+	return context.WithValue(ctx, callKey{}, c)
+}
+
+// CallOf returns the call stored in ctx, or nil.
+func CallOf(ctx context.Context) *Call {
+	c, _ := ctx.Value(callKey{}).(*Call)
 	return c
 }
 
 // Principal returns the name of the caller of a gRPC call. It returns "" if TLS is off.
 func Principal(ctx context.Context) string {
-	if c := callOf(ctx); c != nil {
-		return c.name
+	if c := CallOf(ctx); c != nil {
+		return c.Name
 	}
 	return ""
 }
 
-// abort terminates a stream and reports the given error to the client. It returns false if the
+// Abort terminates a stream and reports the given error to the client. It returns false if the
 // stream was already aborted.
-func (c *call) abort(why error) bool {
+func (c *Call) Abort(why error) bool {
 	select {
-	case c.aborted <- why:
+	case c.Aborted <- why:
 		return true
 	default:
 		return false

@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"fmt"
@@ -11,16 +11,16 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/testing/testserver"
 	"github.com/stavedb/stave/internal/wire"
 )
 
 // Each write method returns its declared response type. The compiler cannot check this, because
 // write methods have no handlers.
 func TestWrites_ReturnDeclaredType(t *testing.T) {
-	w := writeResult{view: view{State: state.New()}, result: &pb.Result{}}
 	writes := 0
-	for _, d := range services {
+	for _, d := range server.Services {
 		methods := must(protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(d.ServiceName)))(t).(protoreflect.ServiceDescriptor).Methods()
 		for i := range methods.Len() {
 			m := methods.Get(i)
@@ -29,7 +29,7 @@ func TestWrites_ReturnDeclaredType(t *testing.T) {
 				continue
 			}
 			writes++
-			if got := w.response(req).ProtoReflect().Descriptor(); got != m.Output() {
+			if got := server.EmptyResponse(req).ProtoReflect().Descriptor(); got != m.Output() {
 				t.Errorf("%s returns a %s, want %s", m.FullName(), got.Name(), m.Output().Name())
 			}
 		}
@@ -42,30 +42,30 @@ func TestWrites_ReturnDeclaredType(t *testing.T) {
 // Every write response contains the object as of the write's revision or later.
 func TestCatalog_WritesReturnObject(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTestNode(t, nil)
-		db := must(s.catalog.CreateDatabase(s.ctx(), &pb.CreateDatabaseRequest{Name: "shop", Comment: "c"}))(t)
+		s := testserver.NewNode(t, nil)
+		db := must(s.Catalog.CreateDatabase(s.Ctx(), &pb.CreateDatabaseRequest{Name: "shop", Comment: "c"}))(t)
 		if db.GetDatabase().GetComment() != "c" || !db.GetResult().GetChanged() ||
 			db.GetHeader().GetRevision() < db.GetResult().GetRevision() {
 			t.Errorf("CreateDatabase() = %v, want the new database as of the write's revision", db)
 		}
 		comment := "d"
-		alt := must(s.catalog.AlterDatabase(s.ctx(), &pb.AlterDatabaseRequest{Name: "shop", Comment: &comment}))(t)
+		alt := must(s.Catalog.AlterDatabase(s.Ctx(), &pb.AlterDatabaseRequest{Name: "shop", Comment: &comment}))(t)
 		if alt.GetDatabase().GetComment() != "d" {
 			t.Errorf("AlterDatabase() = %v, want the new comment", alt)
 		}
-		table := s.ordersTable(4)
+		table := s.OrdersTable(4)
 		if table.GetPath() != "shop.orders" || table.GetBucketCount() != 4 {
 			t.Errorf("created table = %v, want shop.orders with 4 buckets", table)
 		}
-		before := must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{
-			Table: "shop.orders", Partitions: dts("a", "b"),
+		before := must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
+			Table: "shop.orders", Partitions: testserver.Dts("a", "b"),
 		}))(t)
-		res := must(s.catalog.RescaleTable(s.ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: 8}))(t)
+		res := must(s.Catalog.RescaleTable(s.Ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: 8}))(t)
 		if res.GetTable().GetBucketCount() != 8 || res.GetTable().GetLayoutEpoch() != 1 {
 			t.Errorf("unexpected message after the rescale: %v", res)
 		}
-		after := must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{
-			Table: "shop.orders", Partitions: dts("c"),
+		after := must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
+			Table: "shop.orders", Partitions: testserver.Dts("c"),
 		}))(t)
 		var got []string
 		for _, p := range append(before.GetPartitions(), after.GetPartitions()...) {
@@ -74,10 +74,10 @@ func TestCatalog_WritesReturnObject(t *testing.T) {
 		if d := cmp.Diff([]string{"a=4@0", "b=4@0", "c=8@1"}, got); d != "" {
 			t.Error(d)
 		}
-		must(s.catalog.DropPartitions(s.ctx(), &pb.DropPartitionsRequest{Table: "shop.orders", Partitions: dts("a")}))(t)
-		must(s.catalog.DropTable(s.ctx(), &pb.DropTableRequest{Table: "shop.orders"}))(t)
-		must(s.catalog.DropDatabase(s.ctx(), &pb.DropDatabaseRequest{Name: "shop"}))(t)
-		_, err := s.catalog.GetDatabase(s.ctx(), &pb.GetDatabaseRequest{Name: "shop"})
+		must(s.Catalog.DropPartitions(s.Ctx(), &pb.DropPartitionsRequest{Table: "shop.orders", Partitions: testserver.Dts("a")}))(t)
+		must(s.Catalog.DropTable(s.Ctx(), &pb.DropTableRequest{Table: "shop.orders"}))(t)
+		must(s.Catalog.DropDatabase(s.Ctx(), &pb.DropDatabaseRequest{Name: "shop"}))(t)
+		_, err := s.Catalog.GetDatabase(s.Ctx(), &pb.GetDatabaseRequest{Name: "shop"})
 		wantCode(t, err, catalog.ErrDatabaseNotExist)
 	})
 }
@@ -86,12 +86,12 @@ func TestCatalog_WritesReturnObject(t *testing.T) {
 // effect only once.
 func TestCatalog_RetriedSequence(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTestNode(t, nil)
-		s.ordersTable(4)
-		id := must(s.cluster.RegisterClient(s.ctx(), &pb.RegisterClientRequest{Name: "test"}))(t).GetClientId()
+		s := testserver.NewNode(t, nil)
+		s.OrdersTable(4)
+		id := must(s.Cluster.RegisterClient(s.Ctx(), &pb.RegisterClientRequest{Name: "test"}))(t).GetClientId()
 		var first *pb.TableResponse
 		for i := range 10 {
-			r := must(s.catalog.RescaleTable(s.ctx(), &pb.RescaleTableRequest{
+			r := must(s.Catalog.RescaleTable(s.Ctx(), &pb.RescaleTableRequest{
 				Client: &pb.ClientRef{ClientId: id, Sequence: 1}, Table: "shop.orders", Buckets: 8,
 			}))(t)
 			if i == 0 {

@@ -63,7 +63,7 @@ func firstID(from string, bits int) (int64, error) {
 	}
 	id, err := strconv.ParseInt(from, 10, bits)
 	if err != nil || id < 0 {
-		return 0, reject(catalog.ErrInvalidArgument, "from is %.64q, must be a non-negative integer ID", from)
+		return 0, Reject(catalog.ErrInvalidArgument, "from is %.64q, must be a non-negative integer ID", from)
 	}
 	return id, nil
 }

@@ -64,7 +64,7 @@ func reachesMajority(r *pb.StatusResponse) bool {
 // codes.
 func (s *Server) redactConditions(ctx context.Context, node string, conditions []*pb.Condition) []*pb.Condition {
 	empty := node == s.id && s.node.State().Revision() == 0 // an empty state has nothing to reveal
-	if empty || callerPermissions(ctx).Allows(catalog.Reader, catalog.AllDatabases) {
+	if empty || CallerPermissions(ctx).Allows(catalog.Reader, catalog.AllDatabases) {
 		return conditions
 	}
 	out := make([]*pb.Condition, len(conditions))
@@ -149,13 +149,10 @@ func (s *Server) clusterStatus(ctx context.Context, v view) *pb.StatusResponse {
 			FailingOverServers: uint64(n.FailingServers),
 		},
 	}
-	if callerPermissions(ctx).Allows(catalog.Operator, catalog.AllDatabases) {
+	if CallerPermissions(ctx).Allows(catalog.Operator, catalog.AllDatabases) {
 		out.Counts.Znodes, out.Counts.ZookeeperSessions = uint64(n.Znodes), uint64(n.ZooKeeperSessions)
 	}
 	out.Conditions = conditionsToProto(st.Health)
-	if overloaded := s.overloadCondition(); overloaded != nil {
-		out.Conditions = append(out.Conditions, overloaded)
-	}
 	if err := s.auditErr.Load(); err != nil {
 		out.Conditions = append(out.Conditions, &pb.Condition{
 			Code: "AUDIT_LOG", Message: "cannot write the audit log, records are being lost: " + (*err).Error(),
@@ -190,14 +187,14 @@ func memberStatus(v view, st raftnode.Status, m raftnode.MemberStatus) *pb.Membe
 
 // RegisterClient implements pb.ClusterServer.
 func (s *service) RegisterClient(ctx context.Context, r *pb.RegisterClientRequest) (*pb.RegisterClientResponse, error) {
-	w, err := s.submit(ctx, state.Envelope{Actor: callOf(ctx).name}, catalog.RegisterClient{
+	w, err := s.submit(ctx, state.Envelope{Actor: CallOf(ctx).Name}, catalog.RegisterClient{
 		Name: r.GetName(), TTL: catalog.Millis(r.GetTtlMs()),
 	})
 	if err != nil {
 		return nil, err
 	}
 	if w.result.GetClientId() == 0 {
-		return nil, reject(catalog.ErrUnknownServerError, "client registration returned no client ID")
+		return nil, Reject(catalog.ErrUnknownServerError, "client registration returned no client ID")
 	}
 	return &pb.RegisterClientResponse{Header: w.header, ClientId: w.result.GetClientId()}, nil
 }
@@ -214,7 +211,7 @@ func (s *service) RenewClient(ctx context.Context, r *pb.RenewClientRequest) (*p
 func (s *service) UnregisterClient(
 	ctx context.Context, r *pb.UnregisterClientRequest,
 ) (*pb.UnregisterClientResponse, error) {
-	w, err := s.submit(ctx, state.Envelope{Actor: callOf(ctx).name}, catalog.UnregisterClient{
+	w, err := s.submit(ctx, state.Envelope{Actor: CallOf(ctx).Name}, catalog.UnregisterClient{
 		ID: catalog.ClientID(r.GetClientId()),
 	})
 	if err != nil {

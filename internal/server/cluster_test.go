@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"strings"
@@ -11,21 +11,23 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
 // A follower forwards a write to the leader. The follower's response is read from a state that
 // includes the write, and contains the leader's address.
 func TestCluster_WriteAtFollower(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		leader, followers := leaderOf(t, newCluster(t, 3, nil))
+		leader, followers := testserver.LeaderOf(t, testserver.NewCluster(t, 3, nil))
 		for _, f := range followers {
-			r := must(f.catalog.CreateDatabase(f.ctx(), &pb.CreateDatabaseRequest{Name: "db_" + f.id}))(t)
-			if r.GetDatabase().GetName() != "db_"+f.id {
-				t.Errorf("the response from %s does not contain the database: %v", f.id, r)
+			r := must(f.Catalog.CreateDatabase(f.Ctx(), &pb.CreateDatabaseRequest{Name: "db_" + f.ID}))(t)
+			if r.GetDatabase().GetName() != "db_"+f.ID {
+				t.Errorf("the response from %s does not contain the database: %v", f.ID, r)
 			}
-			if got, want := r.GetHeader().GetLeader(), leader.id+":7401"; got.GetAddress() != want ||
-				got.GetNodeId() != leader.id {
-				t.Errorf("%s: leader hint is %v, want %s", f.id, got, want)
+			if got, want := r.GetHeader().GetLeader(), leader.ID+":7401"; got.GetAddress() != want ||
+				got.GetNodeId() != leader.ID {
+				t.Errorf("%s: leader hint is %v, want %s", f.ID, got, want)
 			}
 			for _, level := range []*pb.Consistency{
 				nil,
@@ -34,12 +36,12 @@ func TestCluster_WriteAtFollower(t *testing.T) {
 					Incarnation: r.GetHeader().GetIncarnation(),
 				},
 			} {
-				must(leader.catalog.GetDatabase(leader.ctx(), &pb.GetDatabaseRequest{Name: "db_" + f.id, Consistency: level}))(t)
+				must(leader.Catalog.GetDatabase(leader.Ctx(), &pb.GetDatabaseRequest{Name: "db_" + f.ID, Consistency: level}))(t)
 			}
-			_, err := f.cluster.RemoveMember(f.ctx(), &pb.RemoveMemberRequest{NodeId: leader.id})
+			_, err := f.Cluster.RemoveMember(f.Ctx(), &pb.RemoveMemberRequest{NodeId: leader.ID})
 			hint, ok := wantCode(t, err, catalog.ErrNotLeader).(*catalog.NotLeaderError)
-			if !ok || hint.Leader != leader.id || hint.Addr != leader.id+":7401" {
-				t.Errorf("%s: leader hint = %+v, want the leader's ID and address", f.id, hint)
+			if !ok || hint.Leader != leader.ID || hint.Addr != leader.ID+":7401" {
+				t.Errorf("%s: leader hint = %+v, want the leader's ID and address", f.ID, hint)
 			}
 		}
 	})
@@ -47,27 +49,27 @@ func TestCluster_WriteAtFollower(t *testing.T) {
 
 func TestCluster_Status(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		leader, followers := leaderOf(t, newCluster(t, 3, nil))
+		leader, followers := testserver.LeaderOf(t, testserver.NewCluster(t, 3, nil))
 		f := followers[0]
-		f.await(5*time.Second, "status", func() error {
-			_, err := f.cluster.Status(f.ctx(), &pb.StatusRequest{
+		f.Await(5*time.Second, "status", func() error {
+			_, err := f.Cluster.Status(f.Ctx(), &pb.StatusRequest{
 				Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE},
 			})
 			return err
 		})
-		st := must(f.cluster.Status(f.ctx(), &pb.StatusRequest{}))(t)
-		if len(st.GetMembers()) != 3 || st.GetNodeId() != f.id || st.GetHeader().AgeMs == nil {
+		st := must(f.Cluster.Status(f.Ctx(), &pb.StatusRequest{}))(t)
+		if len(st.GetMembers()) != 3 || st.GetNodeId() != f.ID || st.GetHeader().AgeMs == nil {
 			t.Errorf("unexpected status: %v", st)
 		}
 		for _, m := range st.GetMembers() {
-			if m.GetLeader() != (m.GetMember().GetNodeId() == leader.id) || m.GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER {
+			if m.GetLeader() != (m.GetMember().GetNodeId() == leader.ID) || m.GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER {
 				t.Errorf("member = %v, want a voter with the correct leader flag", m)
 			}
 		}
-		must(leader.cluster.TransferLeadership(f.ctx(), &pb.TransferLeadershipRequest{NodeId: f.id}))(t)
-		f.await(10*time.Second, "leadership", func() error {
-			if r := f.node.Status().Role; r != "leader" {
-				return reject(catalog.ErrUnavailable, "%s", r)
+		must(leader.Cluster.TransferLeadership(f.Ctx(), &pb.TransferLeadershipRequest{NodeId: f.ID}))(t)
+		f.Await(10*time.Second, "leadership", func() error {
+			if r := f.Node.Status().Role; r != "leader" {
+				return server.Reject(catalog.ErrUnavailable, "%s", r)
 			}
 			return nil
 		})
@@ -76,7 +78,7 @@ func TestCluster_Status(t *testing.T) {
 
 func TestCluster_InvalidRequests(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTestNode(t, nil)
+		s := testserver.NewNode(t, nil)
 		other := &pb.Incarnation{Number: 1, Random: 2}
 		for _, tt := range []struct {
 			name string
@@ -84,67 +86,67 @@ func TestCluster_InvalidRequests(t *testing.T) {
 			call func() error
 		}{
 			{"sequence without a client", catalog.ErrInvalidArgument, func() error {
-				_, err := s.kv.Put(s.ctx(), &pb.PutRequest{Key: "k", Client: &pb.ClientRef{Sequence: 1}})
+				_, err := s.KV.Put(s.Ctx(), &pb.PutRequest{Key: "k", Client: &pb.ClientRef{Sequence: 1}})
 				return err
 			}},
 			{"unknown client", catalog.ErrSessionExpired, func() error {
-				_, err := s.kv.Put(s.ctx(), &pb.PutRequest{Key: "k", Client: &pb.ClientRef{ClientId: 99, Sequence: 1}})
+				_, err := s.KV.Put(s.Ctx(), &pb.PutRequest{Key: "k", Client: &pb.ClientRef{ClientId: 99, Sequence: 1}})
 				return err
 			}},
 			{"no table", catalog.ErrInvalidArgument, func() error {
-				_, err := s.catalog.GetTable(s.ctx(), &pb.GetTableRequest{})
+				_, err := s.Catalog.GetTable(s.Ctx(), &pb.GetTableRequest{})
 				return err
 			}},
 			{"unknown table", catalog.ErrTableNotExist, func() error {
-				_, err := s.catalog.GetTable(s.ctx(), &pb.GetTableRequest{Table: "a.b"})
+				_, err := s.Catalog.GetTable(s.Ctx(), &pb.GetTableRequest{Table: "a.b"})
 				return err
 			}},
 			{"no key", catalog.ErrInvalidArgument, func() error {
-				_, err := s.kv.Get(s.ctx(), &pb.GetRequest{})
+				_, err := s.KV.Get(s.Ctx(), &pb.GetRequest{})
 				return err
 			}},
 			{"unknown key", catalog.ErrKeyNotExist, func() error {
-				_, err := s.kv.Get(s.ctx(), &pb.GetRequest{Key: "k"})
+				_, err := s.KV.Get(s.Ctx(), &pb.GetRequest{Key: "k"})
 				return err
 			}},
 			{"unknown level", catalog.ErrInvalidArgument, func() error {
-				_, err := s.kv.Get(s.ctx(), &pb.GetRequest{Key: "k", Consistency: &pb.Consistency{Level: 9}})
+				_, err := s.KV.Get(s.Ctx(), &pb.GetRequest{Key: "k", Consistency: &pb.Consistency{Level: 9}})
 				return err
 			}},
 			{"another incarnation", catalog.ErrRestored, func() error {
-				_, err := s.kv.Get(s.ctx(), &pb.GetRequest{Key: "k", Consistency: &pb.Consistency{Incarnation: other}})
+				_, err := s.KV.Get(s.Ctx(), &pb.GetRequest{Key: "k", Consistency: &pb.Consistency{Incarnation: other}})
 				return err
 			}},
 			{"no leases", catalog.ErrInvalidArgument, func() error {
-				_, err := s.placement.KeepAlive(s.ctx(), &pb.KeepAliveRequest{})
+				_, err := s.Placement.KeepAlive(s.Ctx(), &pb.KeepAliveRequest{})
 				return err
 			}},
 			{"unknown server", catalog.ErrServerNotExist, func() error {
-				_, err := s.placement.GetServer(s.ctx(), &pb.GetServerRequest{ServerId: 4})
+				_, err := s.Placement.GetServer(s.Ctx(), &pb.GetServerRequest{ServerId: 4})
 				return err
 			}},
 			{"only member", catalog.ErrInvalidArgument, func() error {
-				_, err := s.cluster.RemoveMember(s.ctx(), &pb.RemoveMemberRequest{NodeId: s.id})
+				_, err := s.Cluster.RemoveMember(s.Ctx(), &pb.RemoveMemberRequest{NodeId: s.ID})
 				return err
 			}},
 			{"no limits", catalog.ErrInvalidArgument, func() error {
-				_, err := s.cluster.SetLimits(s.ctx(), &pb.SetLimitsRequest{})
+				_, err := s.Cluster.SetLimits(s.Ctx(), &pb.SetLimitsRequest{})
 				return err
 			}},
 			{"layout of too many partitions", catalog.ErrTooLarge, func() error {
-				_, err := s.catalog.GetLayout(s.ctx(), &pb.GetLayoutRequest{Table: "a.b", Names: make([]string, maxLayout+1)})
+				_, err := s.Catalog.GetLayout(s.Ctx(), &pb.GetLayoutRequest{Table: "a.b", Names: make([]string, server.MaxLayout+1)})
 				return err
 			}},
 			{"future revision", catalog.ErrUnavailable, func() error {
 				level := &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, MinRevision: 1 << 40}
-				_, err := s.kv.Get(t.Context(), &pb.GetRequest{Key: "k", Consistency: level})
+				_, err := s.KV.Get(t.Context(), &pb.GetRequest{Key: "k", Consistency: level})
 				return err
 			}},
 		} {
 			t.Log(tt.name)
-			before := must(s.cluster.Status(s.ctx(), &pb.StatusRequest{}))(t).GetCounts()
+			before := must(s.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t).GetCounts()
 			wantCode(t, tt.call(), tt.code)
-			if after := must(s.cluster.Status(s.ctx(), &pb.StatusRequest{}))(t).GetCounts(); after.String() != before.String() {
+			if after := must(s.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t).GetCounts(); after.String() != before.String() {
 				t.Errorf("rejected request %s changed the counts from %v to %v", tt.name, before, after)
 			}
 		}
@@ -154,9 +156,9 @@ func TestCluster_InvalidRequests(t *testing.T) {
 // A blocked read fails shortly before its deadline and reports the node's current revision.
 func TestRead_FailsBeforeDeadline(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTestNode(t, nil)
+		s := testserver.NewNode(t, nil)
 		level := &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, MinRevision: 1 << 40}
-		_, err := s.kv.Get(timeout(t, 5*time.Second), &pb.GetRequest{Key: "k", Consistency: level})
+		_, err := s.KV.Get(timeout(t, 5*time.Second), &pb.GetRequest{Key: "k", Consistency: level})
 		wantCode(t, err, catalog.ErrUnavailable)
 		if !strings.Contains(err.Error(), "revision 1099511627776 has not been applied yet (this node is at revision ") {
 			t.Errorf("the error does not report the awaited revision: %v", err)
@@ -167,39 +169,39 @@ func TestRead_FailsBeforeDeadline(t *testing.T) {
 // A read that would be invalid in every state is rejected immediately, without waiting for a state.
 func TestRead_ValidatesBeforeWaiting(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTestNode(t, nil)
+		s := testserver.NewNode(t, nil)
 		level := &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, MinRevision: 1 << 40}
 		for name, call := range map[string]func() error{
 			"key": func() error {
-				_, err := s.kv.Get(s.ctx(), &pb.GetRequest{Consistency: level})
+				_, err := s.KV.Get(s.Ctx(), &pb.GetRequest{Consistency: level})
 				return err
 			},
 			"database": func() error {
-				_, err := s.catalog.GetDatabase(s.ctx(), &pb.GetDatabaseRequest{Name: "a b", Consistency: level})
+				_, err := s.Catalog.GetDatabase(s.Ctx(), &pb.GetDatabaseRequest{Name: "a b", Consistency: level})
 				return err
 			},
 			"table": func() error {
-				_, err := s.catalog.GetTable(s.ctx(), &pb.GetTableRequest{Table: "shop", Consistency: level})
+				_, err := s.Catalog.GetTable(s.Ctx(), &pb.GetTableRequest{Table: "shop", Consistency: level})
 				return err
 			},
 			"partition": func() error {
-				_, err := s.catalog.GetPartition(s.ctx(), &pb.GetPartitionRequest{Table: "a.b", Consistency: level})
+				_, err := s.Catalog.GetPartition(s.Ctx(), &pb.GetPartitionRequest{Table: "a.b", Consistency: level})
 				return err
 			},
 			"table of a partition": func() error {
-				_, err := s.catalog.GetPartition(s.ctx(), &pb.GetPartitionRequest{Name: "x", Consistency: level})
+				_, err := s.Catalog.GetPartition(s.Ctx(), &pb.GetPartitionRequest{Name: "x", Consistency: level})
 				return err
 			},
 			"layout": func() error {
-				_, err := s.catalog.GetLayout(s.ctx(), &pb.GetLayoutRequest{Table: "shop.a.b", Consistency: level})
+				_, err := s.Catalog.GetLayout(s.Ctx(), &pb.GetLayoutRequest{Table: "shop.a.b", Consistency: level})
 				return err
 			},
 			"tables of a database": func() error {
-				_, err := must(s.catalog.ListTables(s.ctx(), &pb.ListTablesRequest{Database: "a b", Consistency: level}))(t).Recv()
+				_, err := must(s.Catalog.ListTables(s.Ctx(), &pb.ListTablesRequest{Database: "a b", Consistency: level}))(t).Recv()
 				return err
 			},
 			"partitions of a table": func() error {
-				_, err := must(s.catalog.ListPartitions(s.ctx(), &pb.ListPartitionsRequest{Consistency: level}))(t).Recv()
+				_, err := must(s.Catalog.ListPartitions(s.Ctx(), &pb.ListPartitionsRequest{Consistency: level}))(t).Recv()
 				return err
 			},
 		} {
@@ -215,18 +217,18 @@ func TestRead_ValidatesBeforeWaiting(t *testing.T) {
 
 func TestHealth(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTestNode(t, nil)
-		h := healthpb.NewHealthClient(s.conn)
+		s := testserver.NewNode(t, nil)
+		h := healthpb.NewHealthClient(s.Conn)
 		for _, name := range []string{"", "stave.v1.Catalog"} {
-			if r := must(h.Check(s.ctx(),
+			if r := must(h.Check(s.Ctx(),
 				&healthpb.HealthCheckRequest{Service: name}))(t); r.GetStatus() != healthpb.HealthCheckResponse_SERVING {
 				t.Errorf("%q: %v", name, r)
 			}
 		}
-		if _, err := h.Check(s.ctx(), &healthpb.HealthCheckRequest{Service: "x"}); err == nil {
+		if _, err := h.Check(s.Ctx(), &healthpb.HealthCheckRequest{Service: "x"}); err == nil {
 			t.Error("the health check for an unknown service succeeded, want an error")
 		}
-		w := must(h.Watch(s.ctx(), &healthpb.HealthCheckRequest{}))(t)
+		w := must(h.Watch(s.Ctx(), &healthpb.HealthCheckRequest{}))(t)
 		if r := must(w.Recv())(t); r.GetStatus() != healthpb.HealthCheckResponse_SERVING {
 			t.Errorf("unexpected health watch response: %v", r)
 		}

@@ -45,7 +45,7 @@ type queuedCommand struct {
 type commandStream struct {
 	grpc.BidiStreamingServer[pb.CommandsRequest, pb.CommandsResponse]
 	s    *Server
-	call *call
+	call *Call
 	// client is the client ID in the first message. Only the receive method uses it.
 	client catalog.Opt[uint64]
 }
@@ -53,7 +53,7 @@ type commandStream struct {
 // Commands implements pb.ClusterServer.
 func (s *service) Commands(stream grpc.BidiStreamingServer[pb.CommandsRequest, pb.CommandsResponse]) error {
 	ctx := stream.Context()
-	b := &commandStream{BidiStreamingServer: stream, s: s.Server, call: callOf(ctx)}
+	b := &commandStream{BidiStreamingServer: stream, s: s.Server, call: CallOf(ctx)}
 	in := receive(ctx, s.Server, queueBytes, b.receive)
 	ctx, cancel := beforeDeadline(ctx)
 	defer cancel()
@@ -88,12 +88,12 @@ func batchSize(list []queuedCommand) int {
 // individually. A message that violates the stream protocol closes the stream.
 func (b *commandStream) receive() (out []queuedCommand, size int, err error) {
 	m := &pb.CommandsRequest{}
-	in := batch{message: m, items: "commands", limit: messageCommands}
+	in := Batch{Message: m, Items: "commands", Limit: messageCommands}
 	if err := b.RecvMsg(&in); err != nil {
 		return nil, 0, err
 	}
 	if b.client.Set && m.GetClientId() != b.client.V {
-		return nil, 0, reject(catalog.ErrInvalidArgument,
+		return nil, 0, Reject(catalog.ErrInvalidArgument,
 			"client_id is %d, but must be %d in every message of this stream", m.GetClientId(), b.client.V)
 	}
 	b.client = catalog.Some(m.GetClientId())
@@ -103,7 +103,7 @@ func (b *commandStream) receive() (out []queuedCommand, size int, err error) {
 			sequence: c.GetSequence(), size: max(proto.Size(c), minCommandBytes), req: wire.RequestOf(c.GetCommand()),
 		}
 		var ref wire.Ref
-		if item.err = in.failed[i]; item.err == nil {
+		if item.err = in.Failed[i]; item.err == nil {
 			ref, item.err = wire.StreamRef(m, c)
 		}
 		if item.err == nil {
@@ -114,7 +114,7 @@ func (b *commandStream) receive() (out []queuedCommand, size int, err error) {
 		size += item.size
 	}
 	if len(out) > 0 {
-		out[len(out)-1].charged = in.charged
+		out[len(out)-1].charged = in.Charged
 	}
 	return out, size, nil
 }
@@ -122,10 +122,10 @@ func (b *commandStream) receive() (out []queuedCommand, size int, err error) {
 // authorize checks the caller's rate limit, and checks that the caller is allowed to send req in
 // state st.
 func (b *commandStream) authorize(st *state.State, req wire.Request) error {
-	if err := b.s.checkRate(st, &b.call.caller, req); err != nil {
+	if err := b.s.checkRate(st, &b.call.Caller, req); err != nil {
 		return err
 	}
-	_, err := b.s.authorizeAt(st, &b.call.caller, req)
+	_, err := b.s.authorizeAt(st, &b.call.Caller, req)
 	return err
 }
 
@@ -160,7 +160,7 @@ func (b *commandStream) run(ctx context.Context, list []queuedCommand) error {
 	}
 	b.call.writing.Store(false)
 	for i := range list {
-		b.call.memory.Shrink(list[i].charged)
+		b.call.Meter.Release(list[i].charged)
 	}
 	return end
 }
@@ -195,7 +195,7 @@ func (b *commandStream) buildResponse(
 			if result != nil {
 				why = result.Err()
 			}
-			b.s.audit(b.call, c.req, why)
+			b.s.Audit(b.call, c.req, why)
 		}
 		msg.Outcomes[i] = wire.OutcomeToProto(c.sequence, result, err)
 	}

@@ -1,12 +1,10 @@
-package server
+package server_test
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
@@ -15,6 +13,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testserver"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -42,9 +41,9 @@ func outcomes(t *testing.T, s pb.Cluster_CommandsClient, n int) []*pb.CommandOut
 // command does not close the stream, and a retry gets the same result.
 func TestCommands_OrderAndOutcomes(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		nodes := newCluster(t, 3, nil)
+		nodes := testserver.NewCluster(t, 3, nil)
 		for i, s := range nodes {
-			id := must(s.cluster.RegisterClient(s.ctx(), &pb.RegisterClientRequest{}))(t).GetClientId()
+			id := must(s.Cluster.RegisterClient(s.Ctx(), &pb.RegisterClientRequest{}))(t).GetClientId()
 			list := []*pb.SequencedCommand{
 				{Sequence: 1, Command: &pb.Command{
 					Command: &pb.Command_CreateDatabase{CreateDatabase: &pb.CreateDatabaseRequest{Name: fmt.Sprintf("db%d", i)}},
@@ -59,7 +58,7 @@ func TestCommands_OrderAndOutcomes(t *testing.T) {
 			}
 			var first []*pb.CommandOutcome
 			for try := range 2 {
-				stream := must(s.cluster.Commands(s.ctx()))(t)
+				stream := must(s.Cluster.Commands(s.Ctx()))(t)
 				for from := 0; from < len(list); from += 100 {
 					if err := stream.Send(&pb.CommandsRequest{
 						ClientId: id, Commands: list[from:min(from+100, len(list))],
@@ -108,8 +107,8 @@ func TestCommands_OrderAndOutcomes(t *testing.T) {
 // executed.
 func TestCommands_NoLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		leader, followers := leaderOf(t, newCluster(t, 3, func(c *Config) { c.RequestTimeout = 2 * time.Second }))
-		stream := must(leader.cluster.Commands(leader.ctx()))(t)
+		leader, followers := testserver.LeaderOf(t, testserver.NewCluster(t, 3, func(c *testserver.Config) { c.RequestTimeout = 2 * time.Second }))
+		stream := must(leader.Cluster.Commands(leader.Ctx()))(t)
 		if err := stream.Send(&pb.CommandsRequest{Commands: []*pb.SequencedCommand{putCommand(7, "a")}}); err != nil {
 			t.Fatal(err)
 		}
@@ -117,7 +116,7 @@ func TestCommands_NoLeader(t *testing.T) {
 			t.Errorf("outcome of the put = %v, want sequence 7 and version 1", o)
 		}
 		for _, f := range followers {
-			if err := f.node.Close(); err != nil {
+			if err := f.Node.Close(); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -140,13 +139,13 @@ func TestCommands_NoLeader(t *testing.T) {
 
 func TestCommands_InvalidMessages(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTestNode(t, nil)
+		s := testserver.NewNode(t, nil)
 		for name, msgs := range map[string][]*pb.CommandsRequest{
 			"another client":    {{ClientId: 1}, {ClientId: 2}},
 			"without a client":  {{Ack: 0}, {ClientId: 1}},
 			"client given late": {{}, {ClientId: 3, Ack: 1}},
 		} {
-			stream := must(s.cluster.Commands(s.ctx()))(t)
+			stream := must(s.Cluster.Commands(s.Ctx()))(t)
 			for _, m := range msgs {
 				if err := stream.Send(m); err != nil {
 					break // the stream is already closed
@@ -156,7 +155,7 @@ func TestCommands_InvalidMessages(t *testing.T) {
 			_, err := stream.Recv()
 			wantCode(t, err, catalog.ErrInvalidArgument)
 		}
-		stream := must(s.cluster.Commands(s.ctx()))(t)
+		stream := must(s.Cluster.Commands(s.Ctx()))(t)
 		if err := stream.Send(&pb.CommandsRequest{
 			ClientId: 999, Commands: []*pb.SequencedCommand{putCommand(0, "a"), putCommand(1, "a")},
 		}); err != nil {
@@ -167,79 +166,6 @@ func TestCommands_InvalidMessages(t *testing.T) {
 			if c := catalog.Code(got[i].GetError().GetDetail().GetCode()); c != want {
 				t.Errorf("outcome %d = %v, want %s", i, got[i], want)
 			}
-		}
-	})
-}
-
-// Commands are submitted in batches that are small enough for a follower to forward.
-func TestCommands_Batch(t *testing.T) {
-	for _, tt := range []struct {
-		name  string
-		sizes []int
-		want  []int
-	}{
-		{"small", []int{1, 2, 3}, []int{3}},
-		{"one large", []int{batchBytes * 2}, []int{1}},
-		{"large first", []int{batchBytes + 1, 1, 1}, []int{1, 2}},
-		{"large last", []int{1, 1, batchBytes}, []int{2, 1}},
-		{"many", make([]int, 1025), []int{1024, 1}},
-	} {
-		var list []queuedCommand
-		for _, n := range tt.sizes {
-			list = append(list, queuedCommand{size: max(n, minCommandBytes)})
-		}
-		var got []int
-		for len(list) > 0 {
-			n := batchSize(list)
-			got, list = append(got, n), list[n:]
-		}
-		if d := cmp.Diff(tt.want, got); d != "" {
-			t.Errorf("%s: %s", tt.name, d)
-		}
-	}
-}
-
-// A requestQueue returns items in arrival order, and stops receiving while too many are queued.
-func TestRequestQueue(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		ctx, cancel := context.WithCancel(context.WithValue(t.Context(), callKey{}, &call{}))
-		s, received := &Server{}, 0
-		in := receive(ctx, s, 10, func() ([]int, int, error) {
-			received++
-			return []int{received}, 4, nil
-		})
-		next := 1
-		for _, most := range []int{4, 5, 5} { // three items exceed the limit of 10, plus one item in flight
-			synctest.Wait()
-			if received > next+most-1 {
-				t.Errorf("the queue had received %d items when item %d was taken, which is more than its limit allows", received,
-					next)
-			}
-			for _, n := range must(in.take(nil))(t) {
-				if n != next {
-					t.Fatalf("got %d, want %d", n, next)
-				}
-				next++
-			}
-		}
-		cancel()
-		s.group.Wait()
-		for err := error(nil); err == nil; {
-			_, err = in.take(nil)
-		}
-		if !errors.Is(in.end, context.Canceled) {
-			t.Errorf("the queue was closed with %v, want context.Canceled", in.end)
-		}
-	})
-}
-
-// A panic in the receive function closes the stream without crashing the node.
-func TestReceive_Panic(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		ctx := context.WithValue(t.Context(), callKey{}, &call{method: "m"})
-		in := receive(ctx, newTestNode(t, nil).srv, 1, func() ([]int, int, error) { panic("fault") })
-		if list, err := in.take(nil); len(list) != 0 || err == nil {
-			t.Errorf("take() = %v, %v, want no items and an error", list, err)
 		}
 	})
 }

@@ -4,13 +4,11 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net/http"
 	"os"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"go.opentelemetry.io/otel/trace"
-	"google.golang.org/grpc"
 
 	"github.com/stavedb/stave/raftnode"
 )
@@ -22,24 +20,14 @@ type Config struct {
 	Node *raftnode.Node
 	// Logger receives handler panics and listener failures. By default, nothing is logged.
 	Logger *slog.Logger
-	// Registerer registers the server's metrics, and Gatherer provides the contents of /metrics. By
-	// default, no metrics are registered and /metrics is not served.
+	// Registerer registers the server's metrics, and Gatherer provides the metrics for
+	// Cluster.Diagnostics. By default, there are none.
 	Registerer prometheus.Registerer
 	Gatherer   prometheus.Gatherer
 	// TracerProvider records a span for each call, and a child span for the call's Raft proposal.
 	// The spans are part of the caller's trace. Tracing adds about 5% to the cost of a small call.
 	// By default it is disabled and has no overhead.
 	TracerProvider trace.TracerProvider
-	// PProf, if set, serves /debug/pprof/. Profiles expose process memory, so they require the
-	// Operator role. If TLS is off, anyone can read them.
-	PProf http.Handler
-	// RegisterServices, if set, registers the gRPC services of the embedding application. The
-	// server authenticates the callers of those services and charges the callers for their
-	// connections, but applies no other checks or limits.
-	RegisterServices func(grpc.ServiceRegistrar)
-	// Front, if set, is an HTTP server that is already serving health probes. The Server takes
-	// ownership of the Front and closes it.
-	Front *Front
 	// AuditLog, if set, receives a record for each call that was denied and each call that requires
 	// the Operator role. A record contains the principal, address, method, object names and
 	// outcome, but no values. At most ten rejections per second are recorded for each principal. If
@@ -52,11 +40,6 @@ type Config struct {
 	// SpoolDir stores snapshots while they are being sent or received. It needs enough space for a
 	// whole snapshot. The default is os.TempDir().
 	SpoolDir string
-
-	// HTTPHosts lists additional host names that are accepted in the Host header when TLS is off.
-	// Three kinds of host are always accepted: the addresses that nodes advertise, IP addresses,
-	// and names that contain no dot. Other names are rejected to prevent DNS rebinding attacks.
-	HTTPHosts []string
 
 	// RequestTimeout is the timeout for unary calls that have no deadline, and for the initial
 	// reads of a stream. The default is 30 seconds.
@@ -71,16 +54,10 @@ type Config struct {
 	// Excess requests fail with BUSY, and clients retry them after a delay. The default is 0, which
 	// means no limit, because a principal may be one person or a thousand processes.
 	MaxRequests int
-	// RequestBytes is the total memory available to connections, requests and responses. Principals
-	// share it, and calls that exceed a principal's share fail with BUSY. The default is
-	// Node.RequestBytes.
-	RequestBytes int64
 	// MaxSnapshot is the maximum size in bytes of a snapshot uploaded for a restore. The default is
 	// 16 GiB.
 	MaxSnapshot int64
 }
-
-const minRequestBytes = 1 << 20
 
 func (c Config) withDefaults() Config {
 	if c.Logger == nil {
@@ -92,9 +69,6 @@ func (c Config) withDefaults() Config {
 	}
 	if c.RequestTimeout == 0 {
 		c.RequestTimeout = 30 * time.Second
-	}
-	if c.RequestBytes == 0 && c.Node != nil {
-		c.RequestBytes = c.Node.RequestBytes()
 	}
 	if c.MaxSnapshot == 0 {
 		c.MaxSnapshot = 16 << 30
@@ -115,9 +89,6 @@ func (c Config) Validate() error {
 	}
 	if d.MaxRequests < 0 {
 		fail("MaxRequests is %d, must not be negative", d.MaxRequests)
-	}
-	if c.RequestBytes != 0 && c.RequestBytes < minRequestBytes {
-		fail("RequestBytes is %d, must be at least %d", c.RequestBytes, minRequestBytes)
 	}
 	if d.MaxSnapshot < 1 {
 		fail("MaxSnapshot is %d, must be at least 1 byte", d.MaxSnapshot)

@@ -29,7 +29,7 @@ func getDatabase(v view, r *pb.GetDatabaseRequest) (*pb.DatabaseResponse, error)
 func findDatabase(st *state.State, name string) (*catalog.Database, error) {
 	d, ok := st.Database(name)
 	if !ok {
-		return nil, reject(catalog.ErrDatabaseNotExist, "database %s does not exist", name)
+		return nil, Reject(catalog.ErrDatabaseNotExist, "database %s does not exist", name)
 	}
 	return d, nil
 }
@@ -45,7 +45,7 @@ func (s *service) ListDatabases(
 	list := chunker[*pb.Database]{limit: r.GetLimit(), send: func(rows []*pb.Database, next string) error {
 		return out.Send(&pb.ListDatabasesResponse{Header: v.header, Databases: rows, Next: next})
 	}}
-	perms := callerPermissions(out.Context())
+	perms := CallerPermissions(out.Context())
 	for d := range v.Databases() {
 		if d.Name >= r.GetFrom() && perms.Allows(catalog.Reader, d.Name) && !list.add(d.Name, wire.DatabaseToProto(d)) {
 			break

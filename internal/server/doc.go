@@ -1,8 +1,7 @@
-// Package server serves the gRPC and HTTP APIs of a raftnode.Node.
-//
-//	s, err := server.New(server.Config{Node: node, Logger: log})
-//	go s.Serve(apiListener, httpListener)
-//	s.Close(ctx)
+// Package server implements the handlers of the API on top of a raftnode.Node, and decides which
+// caller may send which request. It has no listeners: package rpc serves it over gRPC, and package
+// gateway over HTTP. Handlers report the memory and CPU time that they use to the Meter of their
+// Call.
 //
 // # Guarantees
 //
@@ -10,19 +9,6 @@
 // later, never earlier. Lists, layouts, exports and snapshots are each read from a single state,
 // and every chunk carries that state's incarnation and revision. A request that cannot be executed
 // fails with a code and a message, and changes nothing. No request can crash the node.
-//
-// # HTTP
-//
-// HTTP requests are forwarded to the gRPC server over an in-memory connection, so limits, metrics
-// and logging apply equally to both protocols. Over HTTP, streams are newline-delimited JSON. A
-// Front serves health probes until the node is open.
-//
-// # Admission
-//
-// Every connection and call is authenticated and then charged to its principal in a single memory
-// budget. admission.go lists what is charged and when. conn.go tracks HTTP/2 frames, codec.go
-// charges a message before it is decoded, and pinned.go limits the old states that slow streams
-// keep in memory.
 //
 // # Watches
 //

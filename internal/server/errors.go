@@ -10,32 +10,33 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/raftnode"
 	"github.com/stavedb/stave/watch"
 )
 
-// reject returns an error that rejects a request with the given code.
-func reject(code catalog.Code, format string, args ...any) error {
+// Reject returns an error that rejects a request with the given code.
+func Reject(code catalog.Code, format string, args ...any) error {
 	return &catalog.Error{Code: code, Message: fmt.Sprintf(format, args...)}
 }
 
-// tooLarge returns a TOO_LARGE error for a request whose size exceeds limit.
-func tooLarge(limit, size int, format string, args ...any) error {
+// TooLarge returns a TOO_LARGE error for a request whose size exceeds limit.
+func TooLarge(limit, size int, format string, args ...any) error {
 	return &catalog.Error{
 		Code: catalog.ErrTooLarge, Limit: uint64(limit), Size: uint64(size), Message: fmt.Sprintf(format, args...),
 	}
 }
 
-// busy returns a BUSY error for a request that would exceed the given limit.
-func busy(limit int, format string, args ...any) error {
+// Busy returns a BUSY error for a request that would exceed the given limit.
+func Busy(limit int, format string, args ...any) error {
 	return &catalog.Error{
 		Code: catalog.ErrBusy, Limit: uint64(limit), Size: uint64(limit) + 1, Message: fmt.Sprintf(format, args...),
 	}
 }
 
-// closingError returns the error that terminates streams when the server shuts down.
-func closingError() error { return reject(catalog.ErrUnavailable, "node is shutting down") }
+// ClosingError returns the error that terminates streams when the server shuts down.
+func ClosingError() error { return Reject(catalog.ErrUnavailable, "node is shutting down") }
 
 // clientError converts an error from the node or the watch history to the form that clients see. It
 // adds the error code and, for a NotLeaderError, the leader's address.
@@ -59,12 +60,12 @@ func (s *Server) clientError(err error) error {
 	case errors.As(err, &slow):
 		// Do not report slow.Last to the client. Revisions up to slow.Last were read from the
 		// history, but may never have been sent.
-		return reject(catalog.ErrBusy,
+		return Reject(catalog.ErrBusy,
 			"stream closed because the client is reading too slowly: resume from the last revision received")
 	case errors.As(err, &code), isStatusOrContextError(err):
 		return err
 	case errors.Is(err, raftnode.ErrClosed), errors.Is(err, watch.ErrClosed), s.node.Err() != nil:
-		return reject(catalog.ErrUnavailable, "node has stopped: %s", err)
+		return Reject(catalog.ErrUnavailable, "node has stopped: %s", err)
 	}
 	return err
 }
@@ -98,7 +99,7 @@ func (s *Server) notLeader(e *catalog.NotLeaderError) error {
 }
 
 // withReason sets the Reason field of an error and returns the error. The error must be newly
-// created by the reject or busy function.
+// created by Reject or Busy.
 func withReason(r catalog.Reason, err error) error {
 	var e *catalog.Error
 	if errors.As(err, &e) {
@@ -107,27 +108,27 @@ func withReason(r catalog.Reason, err error) error {
 	return err
 }
 
-// The recovering method runs a handler and converts any panic to an error, so that the node keeps
+// Recovering runs a handler and converts any panic to an error, so that the node keeps
 // running.
-func (s *Server) recovering(method string, handler func() error) (err error) {
+func (s *Server) Recovering(method string, handler func() error) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
-			err = s.panicked(method, p)
+			err = s.Panicked(method, p)
 		}
 	}()
 	return handler()
 }
 
-// status converts err to the gRPC status error that is returned to the client.
-func (s *Server) status(err error) error {
+// StatusError converts err to the gRPC status error that is returned to the client.
+func (s *Server) StatusError(err error) error {
 	if err == nil {
 		return nil
 	}
 	return api.StatusFromError(s.clientError(err)).Err()
 }
 
-// The panicked method logs a handler panic and returns the error for the client.
-func (s *Server) panicked(method string, p any) error {
+// Panicked logs a handler panic and returns the error for the client.
+func (s *Server) Panicked(method string, p any) error {
 	s.cfg.Logger.LogAttrs(context.Background(), slog.LevelError, "handler panicked",
 		slog.String("method", method), slog.String("panic", fmt.Sprint(p)), slog.String("stack", string(debug.Stack())))
 	return status.Error(codes.Internal, "internal error in "+method+"; see the node's log for details")

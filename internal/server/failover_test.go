@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"fmt"
@@ -10,6 +10,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testserver"
 	"github.com/stavedb/stave/internal/wire"
 )
 
@@ -20,24 +21,24 @@ const (
 )
 
 // registerTablet registers a tablet server as if after an unclean shutdown.
-func (s *testNode) registerTablet(id int32) *pb.Server {
-	s.t.Helper()
-	return must(s.placement.RegisterServer(s.ctx(), &pb.RegisterServerRequest{
+func registerTablet(s *testserver.Node, id int32) *pb.Server {
+	s.T.Helper()
+	return must(s.Placement.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
 		ServerId: id, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 600_000,
-	}))(s.t).GetServer()
+	}))(s.T).GetServer()
 }
 
 // newFailoverNode opens a node with the tablet servers 0 to 2, and failoverBuckets buckets. The
 // leader only proposes failover steps when virtual time advances.
-func newFailoverNode(t *testing.T) *testNode {
+func newFailoverNode(t *testing.T) *testserver.Node {
 	t.Helper()
-	s := newTestNode(t, nil)
+	s := testserver.NewNode(t, nil)
 	for id := range int32(3) {
-		s.registerTablet(id)
+		registerTablet(s, id)
 	}
-	must(s.node.Propose(s.ctx(), catalog.CreateDatabase{Name: "d"}))(t)
+	must(s.Node.Propose(s.Ctx(), catalog.CreateDatabase{Name: "d"}))(t)
 	for i := range failoverTables {
-		must(s.node.Propose(s.ctx(), catalog.CreateTable{
+		must(s.Node.Propose(s.Ctx(), catalog.CreateTable{
 			Table: fmt.Sprint("d.t", i), Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}},
 			Buckets: catalog.Some[int32](failoverTableBuckets), ReplicationFactor: 3,
 		}))(t)
@@ -52,8 +53,8 @@ func TestFeed_RestartedServerDoesNotLeadUnsettledBuckets(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				s := newFailoverNode(t)
-				v := s.registerTablet(1)
-				stream := must(s.placement.Feed(s.ctx(), &pb.FeedRequest{
+				v := registerTablet(s, 1)
+				stream := must(s.Placement.Feed(s.Ctx(), &pb.FeedRequest{
 					ServerId: 1, Incarnation: v.GetIncarnation(), FromRevision: from,
 				}))(t)
 				led, hidden := map[catalog.BucketRef]bool{}, 0
@@ -86,9 +87,9 @@ func TestFeed_RestartedServerDoesNotLeadUnsettledBuckets(t *testing.T) {
 func TestListBuckets_DuringFailover(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newFailoverNode(t)
-		s.registerTablet(1)
+		registerTablet(s, 1)
 		list := func(r *pb.ListBucketsRequest) (out []*pb.Bucket) {
-			stream, err := s.placement.ListBuckets(s.ctx(), r)
+			stream, err := s.Placement.ListBuckets(s.Ctx(), r)
 			for _, m := range all(t, stream, err) {
 				out = append(out, m.GetBuckets()...)
 			}
@@ -122,7 +123,7 @@ func TestListBuckets_DuringFailover(t *testing.T) {
 				t.Errorf("request {%v} returned %d buckets, want %d", r, got, want)
 			}
 		}
-		counts := func() *pb.StateCounts { return must(s.cluster.Status(s.ctx(), &pb.StatusRequest{}))(t).GetCounts() }
+		counts := func() *pb.StateCounts { return must(s.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t).GetCounts() }
 		if n := counts(); n.GetFailingOverServers() != 1 {
 			t.Errorf("counts during the failover = %v, want 1 failing server", n)
 		}

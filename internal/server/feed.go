@@ -104,7 +104,7 @@ func (f *feeder) run(ctx context.Context) error {
 		}
 		f.snap = nil // allow the state to be garbage collected
 	}
-	unpin(ctx)
+	CallOf(ctx).Meter.Pin(nil)
 	for {
 		if err := f.forward(ctx); err != nil {
 			return err
@@ -168,7 +168,7 @@ func (f *feeder) sendBatch(ctx context.Context, b watch.Batch) error {
 		}
 		return nil
 	}
-	if encodingWork(b.Event) < freeWork {
+	if encodingWork(b.Event) < FreeWork {
 		return send()
 	}
 	return scan(ctx, send) // a failover step wakes all feeds at once
@@ -179,11 +179,11 @@ func (f *feeder) sendBatch(ctx context.Context, b watch.Batch) error {
 const snapshotPartBytes = 1 << 20
 
 func (f *feeder) sendSnapshot(ctx context.Context) error {
-	c := callOf(ctx)
-	if err := c.chargeResponse(snapshotPartBytes); err != nil {
+	c := CallOf(ctx)
+	if err := c.ChargeResponse(snapshotPartBytes); err != nil {
 		return err
 	}
-	defer c.releaseResponse()
+	defer c.ReleaseResponse()
 	for part, more := range f.feed.Snapshot(f.snap) {
 		if err := f.sendPart(f.snap, part, more); err != nil {
 			return err

@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"fmt"
@@ -12,6 +12,8 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/memnet"
+	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/testing/testserver"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -33,11 +35,11 @@ func nextStep(t *testing.T, stream grpc.ServerStreamingClient[pb.FeedResponse]) 
 // the replicas to delete. The feed is closed when the server's incarnation is replaced.
 func TestFeed(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTestNode(t, nil)
+		s := testserver.NewNode(t, nil)
 		ctx := timeout(t, time.Minute)
 		register := func() uint64 {
 			t.Helper()
-			r, err := s.placement.RegisterServer(ctx, &pb.RegisterServerRequest{
+			r, err := s.Placement.RegisterServer(ctx, &pb.RegisterServerRequest{
 				ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 60_000,
 			})
 			if err != nil {
@@ -52,16 +54,16 @@ func TestFeed(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		must(s.catalog.CreateDatabase(ctx, &pb.CreateDatabaseRequest{Name: "d"}))
+		must(s.Catalog.CreateDatabase(ctx, &pb.CreateDatabaseRequest{Name: "d"}))
 		two := int32(2)
-		must(s.catalog.CreateTable(ctx, &pb.CreateTableRequest{
+		must(s.Catalog.CreateTable(ctx, &pb.CreateTableRequest{
 			Table: "d.t", Columns: []*pb.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
 			PartitionKeys: []string{"dt"}, Buckets: &two,
 		}))
-		spec := dts("p1")
-		must(s.catalog.CreatePartitions(ctx, &pb.CreatePartitionsRequest{Table: "d.t", Partitions: spec}))
+		spec := testserver.Dts("p1")
+		must(s.Catalog.CreatePartitions(ctx, &pb.CreatePartitionsRequest{Table: "d.t", Partitions: spec}))
 
-		stream, err := s.placement.Feed(ctx, &pb.FeedRequest{ServerId: 1, Incarnation: inc})
+		stream, err := s.Placement.Feed(ctx, &pb.FeedRequest{ServerId: 1, Incarnation: inc})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -71,17 +73,17 @@ func TestFeed(t *testing.T) {
 			m.GetActivations()[0].GetState().GetLeader() != 1 {
 			t.Fatalf("first message = %v, want a snapshot with 1 epoch and 2 activations", m)
 		}
-		must(s.catalog.RescaleTable(ctx, &pb.RescaleTableRequest{Table: "d.t", Buckets: 3}))
+		must(s.Catalog.RescaleTable(ctx, &pb.RescaleTableRequest{Table: "d.t", Buckets: 3}))
 		if m = nextStep(t, stream); len(m.GetEpochs()) != 1 || m.GetEpochs()[0].GetLayoutEpoch() != 1 ||
 			len(m.GetActivations()) != 0 {
 			t.Fatalf("unexpected message after the rescale: %v", m)
 		}
 		resume := m.GetRevision()
-		must(s.catalog.DropPartitions(ctx, &pb.DropPartitionsRequest{Table: "d.t", Partitions: spec}))
+		must(s.Catalog.DropPartitions(ctx, &pb.DropPartitionsRequest{Table: "d.t", Partitions: spec}))
 		if m = nextStep(t, stream); len(m.GetDeletions()) != 1 || m.GetDeletions()[0].PartitionId == nil {
 			t.Fatalf("message after the drop = %v, want one partition deletion", m)
 		}
-		again, err := s.placement.Feed(ctx, &pb.FeedRequest{
+		again, err := s.Placement.Feed(ctx, &pb.FeedRequest{
 			ServerId: 1, Incarnation: inc, FromRevision: &resume, ClusterIncarnation: m.GetHeader().GetIncarnation(),
 		})
 		if err != nil {
@@ -93,7 +95,7 @@ func TestFeed(t *testing.T) {
 		ack := &pb.AckDeletionsRequest{ServerId: 1, Incarnation: inc, Objects: []*pb.DeletionAck{
 			{TableId: m.GetDeletions()[0].GetTableId(), PartitionId: m.GetDeletions()[0].PartitionId},
 		}}
-		must(s.placement.AckDeletions(ctx, ack))
+		must(s.Placement.AckDeletions(ctx, ack))
 
 		register()
 		for err == nil {
@@ -102,14 +104,14 @@ func TestFeed(t *testing.T) {
 		if got := api.ErrorFromStatus(status.Convert(err)); api.CodeOf(got) != catalog.ErrFenced {
 			t.Errorf("the feed of a replaced incarnation failed with unexpected error %v", got)
 		}
-		old, err := s.placement.Feed(ctx, &pb.FeedRequest{ServerId: 1, Incarnation: inc})
+		old, err := s.Placement.Feed(ctx, &pb.FeedRequest{ServerId: 1, Incarnation: inc})
 		if err == nil {
 			_, err = old.Recv()
 		}
 		if api.CodeOf(api.ErrorFromStatus(status.Convert(err))) != catalog.ErrFenced {
 			t.Errorf("opening a feed with a replaced incarnation returned %v, want ErrFenced", err)
 		}
-		if _, err := s.placement.AckDeletions(ctx,
+		if _, err := s.Placement.AckDeletions(ctx,
 			ack); api.CodeOf(api.ErrorFromStatus(status.Convert(err))) != catalog.ErrFenced {
 			t.Errorf("AckDeletions with a replaced incarnation returned %v, want ErrFenced", err)
 		}
@@ -121,11 +123,11 @@ func TestFeed(t *testing.T) {
 // drop. A GetLayout response includes the dropped partitions that the request named.
 func TestFeed_PastPartitions(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTestNode(t, nil)
+		s := testserver.NewNode(t, nil)
 		ctx := timeout(t, time.Minute)
 		do := func(c catalog.Command) catalog.Result {
 			t.Helper()
-			r, err := s.node.Propose(ctx, c)
+			r, err := s.Node.Propose(ctx, c)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -160,9 +162,9 @@ func TestFeed_PastPartitions(t *testing.T) {
 				do(catalog.DropPartitions{Table: "d.t", Specs: specs})
 			}
 		}
-		const many = pastChunk + 10
+		const many = server.PastChunk + 10
 		drop(0, many)
-		stream, err := s.placement.Feed(ctx, &pb.FeedRequest{ServerId: 1, Incarnation: inc})
+		stream, err := s.Placement.Feed(ctx, &pb.FeedRequest{ServerId: 1, Incarnation: inc})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -171,7 +173,7 @@ func TestFeed_PastPartitions(t *testing.T) {
 			t.Helper()
 			for len(counts) < n {
 				m, err := stream.Recv()
-				if err != nil || len(m.GetPastPartitions()) > pastChunk {
+				if err != nil || len(m.GetPastPartitions()) > server.PastChunk {
 					t.Fatalf("got a message with %d past partitions and error %v, want at most pastChunk",
 						len(m.GetPastPartitions()), err)
 				}
@@ -189,7 +191,7 @@ func TestFeed_PastPartitions(t *testing.T) {
 			t.Errorf("the first past partition has %d buckets and partition %s has %d, want 1 and 3",
 				counts[day(0)], last, counts[last])
 		}
-		l, err := s.catalog.GetLayout(ctx, &pb.GetLayoutRequest{
+		l, err := s.Catalog.GetLayout(ctx, &pb.GetLayoutRequest{
 			Table: "d.t", Names: []string{last, "never", catalog.HistoricalPartition},
 		})
 		if err != nil || len(l.GetPastPartitions()) != 1 || l.GetPastPartitions()[0].GetName() != last ||
@@ -203,23 +205,23 @@ func TestFeed_PastPartitions(t *testing.T) {
 // A feed is closed with BUSY if the tablet server does not read it.
 func TestFeed_SlowReader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTestNode(t, nil)
+		s := testserver.NewNode(t, nil)
 		ctx := timeout(t, time.Minute)
-		inc := must(s.placement.RegisterServer(ctx, &pb.RegisterServerRequest{
+		inc := must(s.Placement.RegisterServer(ctx, &pb.RegisterServerRequest{
 			ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 600_000,
 		}))(t).GetServer().GetIncarnation()
-		stream := must(s.placement.Feed(ctx, &pb.FeedRequest{ServerId: 1, Incarnation: inc}))(t)
+		stream := must(s.Placement.Feed(ctx, &pb.FeedRequest{ServerId: 1, Incarnation: inc}))(t)
 		nextStep(t, stream)
-		must(s.catalog.CreateDatabase(ctx, &pb.CreateDatabaseRequest{Name: "d"}))(t)
+		must(s.Catalog.CreateDatabase(ctx, &pb.CreateDatabaseRequest{Name: "d"}))(t)
 		many := int32(4096) // enough activations to fill the stream's flow control window
 		for i := range 40 {
-			must(s.catalog.CreateTable(ctx, &pb.CreateTableRequest{
+			must(s.Catalog.CreateTable(ctx, &pb.CreateTableRequest{
 				Table: fmt.Sprintf("d.t%d", i), Columns: []*pb.NewColumn{{Name: "a", Type: "INT"}}, Buckets: &many,
 			}))(t)
 		}
 		value := make([]byte, 100<<10)
 		for i := range 150 {
-			must(s.kv.Put(ctx, &pb.PutRequest{Key: fmt.Sprintf("k%d", i), Value: value}))(t)
+			must(s.KV.Put(ctx, &pb.PutRequest{Key: fmt.Sprintf("k%d", i), Value: value}))(t)
 		}
 		time.Sleep(5 * time.Second)
 		var err error
@@ -235,16 +237,16 @@ func TestFeed_SlowReader(t *testing.T) {
 func TestFeed_ReplacedDuringStart(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		net := memnet.New()
-		leader, followers := leaderOf(t, newClusterOn(t, net, 3, nil))
+		leader, followers := testserver.LeaderOf(t, testserver.NewClusterOn(t, net, 3, nil))
 		register := func() uint64 {
 			r := &pb.RegisterServerRequest{ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 60_000}
-			return must(leader.placement.RegisterServer(leader.ctx(), r))(t).GetServer().GetIncarnation()
+			return must(leader.Placement.RegisterServer(leader.Ctx(), r))(t).GetServer().GetIncarnation()
 		}
 		old, at := register(), followers[0]
-		must(at.node.Read(at.ctx(), raftnode.Linearizable))(t)
+		must(at.Node.Read(at.Ctx(), raftnode.Linearizable))(t)
 		const read = 20 * time.Millisecond // latency of a read on the follower
-		net.Delay(at.id, leader.id, read)
-		stream := must(at.placement.Feed(at.ctx(), &pb.FeedRequest{ServerId: 1, Incarnation: old}))(t)
+		net.Delay(at.ID, leader.ID, read)
+		stream := must(at.Placement.Feed(at.Ctx(), &pb.FeedRequest{ServerId: 1, Incarnation: old}))(t)
 		time.Sleep(read + read/2)
 		register()
 		wantStreamError(t, stream, catalog.ErrFenced)

@@ -30,9 +30,9 @@ func (s *Server) follow(out grpc.ServerStream, w *sender, start func() error, ru
 	defer w.sub.Close()
 	s.metrics.watches.Inc()
 	defer s.metrics.watches.Dec()
-	c := callOf(out.Context())
+	c := CallOf(out.Context())
 	c.sub.Store(w.sub)
-	defer context.AfterFunc(s.closing, func() { c.abort(closingError()) })()
+	defer context.AfterFunc(s.closing, func() { c.Abort(ClosingError()) })()
 	return run(out.Context())
 }
 

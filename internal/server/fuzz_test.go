@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"context"
@@ -6,14 +6,12 @@ import (
 	"io"
 	"math"
 	"math/rand/v2"
-	"net"
 	"strings"
 	"testing"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -21,8 +19,7 @@ import (
 
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/certs"
-	"github.com/stavedb/stave/internal/memnet"
+	"github.com/stavedb/stave/internal/testing/testserver"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -43,60 +40,6 @@ func methods(tb testing.TB) []protoreflect.MethodDescriptor {
 	return out
 }
 
-// loopback is a node on a TCP socket.
-type loopback struct {
-	*raftnode.Node
-	srv  *Server
-	addr string
-}
-
-// loopbackNode serves one node on a TCP socket.
-func loopbackNode(tb testing.TB) (*raftnode.Node, *grpc.ClientConn) {
-	tb.Helper()
-	n, conn := loopbackNodeWith(tb, nil)
-	return n.Node, conn
-}
-
-// loopbackNodeWith serves a node that uses the given certificates. The returned connection has no
-// certificate.
-func loopbackNodeWith(tb testing.TB, own *certs.Credentials) (loopback, *grpc.ClientConn) {
-	tb.Helper()
-	n, err := raftnode.Open(timeout(tb, time.Minute), raftnode.Config{
-		ID: "n1", Dir: tb.TempDir(), RaftAddr: "n1:0", InitialCluster: map[string]string{"n1": "n1:0"},
-		Network: memnet.New().Host("n1"), TLS: own,
-	})
-	if err != nil {
-		tb.Fatal(err)
-	}
-	tb.Cleanup(func() { _ = n.Close() }) //nolint:errcheck // the test is over
-	srv, err := New(Config{Node: n, RequestTimeout: 5 * time.Second, SpoolDir: tb.TempDir()})
-	if err != nil {
-		tb.Fatal(err)
-	}
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		tb.Fatal(err)
-	}
-	go func() { _ = srv.Serve(l, nil) }() //nolint:errcheck // returns when the server closes
-	tb.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-		defer cancel()
-		_ = srv.Close(ctx) //nolint:errcheck // the test is over
-	})
-	conn, err := grpc.NewClient(l.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
-	if err != nil {
-		tb.Fatal(err)
-	}
-	tb.Cleanup(func() { _ = conn.Close() }) //nolint:errcheck // the test is over
-	for n.Ready(timeout(tb, 20*time.Second)) != nil {
-		if tb.Context().Err() != nil {
-			tb.Fatal("the node did not become ready")
-		}
-		time.Sleep(10 * time.Millisecond)
-	}
-	return loopback{n, srv, l.Addr().String()}, conn
-}
-
 // FuzzHandlers sends random messages to all methods of a running node. It checks that no handler
 // panics, that every error has a Stave error code, and that the node keeps working.
 func FuzzHandlers(f *testing.F) {
@@ -109,7 +52,7 @@ func FuzzHandlers(f *testing.F) {
 			f.Add(uint8(i), seed, []byte(nil))
 		}
 	}
-	n, conn := loopbackNode(f)
+	n, conn := testserver.LoopbackNode(f)
 	f.Fuzz(func(t *testing.T, method uint8, seed uint64, data []byte) {
 		m := list[int(method)%len(list)]
 		req := randomMessage(t, m.Input(), rand.New(rand.NewPCG(seed, 1)), 4)

@@ -66,7 +66,7 @@ type healthService struct {
 }
 
 func known(service string) bool {
-	return service == "" || slices.ContainsFunc(services, func(d *grpc.ServiceDesc) bool {
+	return service == "" || slices.ContainsFunc(Services, func(d *grpc.ServiceDesc) bool {
 		return d.ServiceName == service
 	})
 }
@@ -114,7 +114,7 @@ func (h *healthService) Watch(
 		case <-out.Context().Done():
 			return out.Context().Err()
 		case <-h.s.closing.Done():
-			return closingError()
+			return ClosingError()
 		}
 	}
 }

@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"bytes"
@@ -18,20 +18,21 @@ import (
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 	"github.com/stavedb/stave/internal/memnet"
+	"github.com/stavedb/stave/internal/testing/testserver"
 	"github.com/stavedb/stave/raftnode"
 )
 
 // openStreams opens a watch and a tablet server feed on a node.
-func (s *testNode) openStreams(
-	lease *pb.Lease,
+func openStreams(
+	s *testserver.Node, lease *pb.Lease,
 ) (grpc.ServerStreamingClient[pb.WatchResponse], grpc.ServerStreamingClient[pb.FeedResponse]) {
-	s.t.Helper()
-	w := must(s.watch.Watch(s.ctx(), &pb.WatchRequest{}))(s.t)
-	must(w.Recv())(s.t)
-	f := must(s.placement.Feed(s.ctx(), &pb.FeedRequest{
+	s.T.Helper()
+	w := must(s.Watch.Watch(s.Ctx(), &pb.WatchRequest{}))(s.T)
+	must(w.Recv())(s.T)
+	f := must(s.Placement.Feed(s.Ctx(), &pb.FeedRequest{
 		ServerId: lease.GetServerId(), Incarnation: lease.GetIncarnation(),
-	}))(s.t)
-	must(f.Recv())(s.t)
+	}))(s.T)
+	must(f.Recv())(s.T)
 	return w, f
 }
 
@@ -48,17 +49,17 @@ func wantStreamError[M any](t *testing.T, s grpc.ServerStreamingClient[M], code 
 
 // diverge reopens the node with a modified log, in which the put of the given key is replaced by a
 // different command. The node's state then differs from the other nodes' state.
-func (s *testNode) diverge(key string) *testNode {
-	s.t.Helper()
-	s.close()
-	stores := must(raftlog.Open(raftlog.Config{Dir: filepath.Join(s.cfg.Dir, "raft"), Verify: fsm.VerifyEntry}))(s.t)
+func diverge(s *testserver.Node, key string) *testserver.Node {
+	s.T.Helper()
+	s.Close()
+	stores := must(raftlog.Open(raftlog.Config{Dir: filepath.Join(s.Cfg.Dir, "raft"), Verify: fsm.VerifyEntry}))(s.T)
 	var logs []*raft.Log // the replaced entry and all later ones
 	err := stores.Scan(0, func(l *raft.Log) error {
 		l = &raft.Log{
 			Index: l.Index, Term: l.Term, Type: l.Type, Data: l.Data, Extensions: l.Extensions, AppendedAt: l.AppendedAt,
 		}
 		if len(logs) == 0 && bytes.Contains(l.Data, []byte(key)) {
-			l.Data = must(fsm.AppendEntry(nil, state.Envelope{}, catalog.PutKV{Key: "other"}))(s.t)
+			l.Data = must(fsm.AppendEntry(nil, state.Envelope{}, catalog.PutKV{Key: "other"}))(s.T)
 			logs = append(logs, l)
 		} else if len(logs) > 0 {
 			logs = append(logs, l)
@@ -66,60 +67,60 @@ func (s *testNode) diverge(key string) *testNode {
 		return nil
 	})
 	if err != nil || len(logs) == 0 {
-		s.t.Fatalf("%s is not in the log of %s: %v", key, s.id, err)
+		s.T.Fatalf("%s is not in the log of %s: %v", key, s.ID, err)
 	}
 	log := stores
 	if err := errors.Join(log.DeleteRange(logs[0].Index, logs[len(logs)-1].Index), log.StoreLogs(logs),
 		stores.Close()); err != nil {
-		s.t.Fatal(err)
+		s.T.Fatal(err)
 	}
-	return serveNode(s.t, s.id, must(raftnode.Open(s.ctx(), s.cfg))(s.t), nil)
+	return testserver.ServeNode(s.T, s.ID, must(raftnode.Open(s.Ctx(), s.Cfg))(s.T), nil)
 }
 
 // A node that is partitioned, removed or fenced no longer receives new entries. It closes its
 // watches and feeds and rejects new ones, but still serves Status.
 func TestServer_IsolatedNodeClosesStreams(t *testing.T) {
 	for name, c := range map[string]struct {
-		cut       func(t *testing.T, net *memnet.Network, leader, node *testNode)
+		cut       func(t *testing.T, net *memnet.Network, leader, node *testserver.Node)
 		condition string
 		code      catalog.Code
 		stale     bool // true if stale reads are still served
 	}{
-		"isolated": {func(_ *testing.T, net *memnet.Network, _, node *testNode) {
+		"isolated": {func(_ *testing.T, net *memnet.Network, _, node *testserver.Node) {
 			for _, id := range []string{"n1", "n2", "n3"} {
-				if id != node.id {
-					net.CutBoth(id, node.id)
+				if id != node.ID {
+					net.CutBoth(id, node.ID)
 				}
 			}
 		}, "NO_LEADER", catalog.ErrUnavailable, true},
-		"removed": {func(t *testing.T, _ *memnet.Network, leader, node *testNode) {
-			must(leader.cluster.RemoveMember(leader.ctx(), &pb.RemoveMemberRequest{NodeId: node.id}))(t)
+		"removed": {func(t *testing.T, _ *memnet.Network, leader, node *testserver.Node) {
+			must(leader.Cluster.RemoveMember(leader.Ctx(), &pb.RemoveMemberRequest{NodeId: node.ID}))(t)
 		}, "REMOVED", catalog.ErrUnavailable, false},
-		"fenced": {func(t *testing.T, _ *memnet.Network, leader, _ *testNode) {
+		"fenced": {func(t *testing.T, _ *memnet.Network, leader, _ *testserver.Node) {
 			for range 1000 { // enough entries to trigger a state comparison
-				must(leader.kv.Put(leader.ctx(), &pb.PutRequest{Key: "k"}))(t)
+				must(leader.KV.Put(leader.Ctx(), &pb.PutRequest{Key: "k"}))(t)
 			}
 		}, "DIVERGED", catalog.ErrDiverged, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				net := memnet.New()
-				nodes := newClusterOn(t, net, 3, nil)
-				leader, followers := leaderOf(t, nodes)
+				nodes := testserver.NewClusterOn(t, net, 3, nil)
+				leader, followers := testserver.LeaderOf(t, nodes)
 				node := followers[0]
-				node.await(30*time.Second, "joining", func() error { time.Sleep(time.Second); return nil })
+				node.Await(30*time.Second, "joining", func() error { time.Sleep(time.Second); return nil })
 				if c.code == catalog.ErrDiverged {
 					time.Sleep(5 * time.Second) // wait until the nodes have compared their states
-					must(leader.kv.Put(leader.ctx(), &pb.PutRequest{Key: "differs"}))(t)
+					must(leader.KV.Put(leader.Ctx(), &pb.PutRequest{Key: "differs"}))(t)
 					time.Sleep(time.Second)
-					node = node.diverge("differs")
-					node.await(30*time.Second, "ready", func() error { return node.srv.ready(t.Context()) })
+					node = diverge(node, "differs")
+					node.Await(30*time.Second, "ready", func() error { return node.Srv.Ready(t.Context()) })
 				}
-				r := must(leader.placement.RegisterServer(leader.ctx(), &pb.RegisterServerRequest{
+				r := must(leader.Placement.RegisterServer(leader.Ctx(), &pb.RegisterServerRequest{
 					ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 600_000,
 				}))(t)
 				lease := &pb.Lease{ServerId: 1, Incarnation: r.GetServer().GetIncarnation()}
-				watch, feed := node.openStreams(lease)
+				watch, feed := openStreams(node, lease)
 				c.cut(t, net, leader, node)
 				started := time.Now()
 				wantStreamError(t, watch, c.code)
@@ -127,31 +128,31 @@ func TestServer_IsolatedNodeClosesStreams(t *testing.T) {
 				if took := time.Since(started); took > 5*time.Second {
 					t.Errorf("streams were closed after %s, want at most 5s", took)
 				}
-				again := must(node.watch.Watch(node.ctx(), &pb.WatchRequest{FromRevision: new(uint64)}))(t)
+				again := must(node.Watch.Watch(node.Ctx(), &pb.WatchRequest{FromRevision: new(uint64)}))(t)
 				wantStreamError(t, again, c.code)
 
-				st := must(node.cluster.Status(node.ctx(), &pb.StatusRequest{}))(t)
+				st := must(node.Cluster.Status(node.Ctx(), &pb.StatusRequest{}))(t)
 				if !slices.ContainsFunc(st.GetConditions(), func(got *pb.Condition) bool { return got.GetCode() == c.condition }) {
 					t.Errorf("conditions = %q, want %s", st.GetConditions(), c.condition)
 				}
 				stale := &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE}
-				_, err := node.catalog.GetDatabase(node.ctx(), &pb.GetDatabaseRequest{Name: "none", Consistency: stale})
+				_, err := node.Catalog.GetDatabase(node.Ctx(), &pb.GetDatabaseRequest{Name: "none", Consistency: stale})
 				if c.stale {
 					wantCode(t, err, catalog.ErrDatabaseNotExist)
 				} else {
 					wantCode(t, err, c.code)
 				}
 				stale.MaxAgeMs = 1000
-				_, err = node.catalog.GetDatabase(node.ctx(), &pb.GetDatabaseRequest{Name: "none", Consistency: stale})
+				_, err = node.Catalog.GetDatabase(node.Ctx(), &pb.GetDatabaseRequest{Name: "none", Consistency: stale})
 				wantCode(t, err, c.code)
-				_, err = leader.catalog.GetDatabase(leader.ctx(), &pb.GetDatabaseRequest{Name: "none", Consistency: stale})
+				_, err = leader.Catalog.GetDatabase(leader.Ctx(), &pb.GetDatabaseRequest{Name: "none", Consistency: stale})
 				wantCode(t, err, catalog.ErrDatabaseNotExist)
 
 				net.HealAll()
 				if c.condition == "NO_LEADER" {
-					node.await(30*time.Second, "the node to serve requests again", node.node.Isolated)
+					node.Await(30*time.Second, "the node to serve requests again", node.Node.Isolated)
 					time.Sleep(time.Second)
-					node.openStreams(lease)
+					openStreams(node, lease)
 				}
 			})
 		})
@@ -163,18 +164,18 @@ func TestServer_IsolatedNodeClosesStreams(t *testing.T) {
 func TestServer_ReadWithoutQuorum(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		net := memnet.New()
-		nodes := newClusterOn(t, net, 3, nil)
+		nodes := testserver.NewClusterOn(t, net, 3, nil)
 		for _, a := range nodes {
 			for _, b := range nodes {
 				if a != b {
-					net.CutBoth(a.id, b.id)
+					net.CutBoth(a.ID, b.ID)
 				}
 			}
 		}
 		for _, most := range []time.Duration{5 * time.Second, 10 * time.Millisecond} {
 			for _, n := range nodes {
 				started := time.Now()
-				_, err := n.catalog.GetDatabase(timeout(t, time.Minute), &pb.GetDatabaseRequest{Name: "none"})
+				_, err := n.Catalog.GetDatabase(timeout(t, time.Minute), &pb.GetDatabaseRequest{Name: "none"})
 				if e := wantCode(t, err, catalog.ErrUnavailable); !strings.Contains(e.Error(), "leader") {
 					t.Errorf("the error does not report the reason: %s", e)
 				}

@@ -19,7 +19,7 @@ func (s *service) Get(ctx context.Context, r *pb.GetRequest) (*pb.GetResponse, e
 
 func checkKey(r *pb.GetRequest) error {
 	if r.GetKey() == "" {
-		return reject(catalog.ErrInvalidArgument, "key is empty, must be 1 to %d bytes", catalog.MaxKeyBytes)
+		return Reject(catalog.ErrInvalidArgument, "key is empty, must be 1 to %d bytes", catalog.MaxKeyBytes)
 	}
 	return nil
 }
@@ -27,7 +27,7 @@ func checkKey(r *pb.GetRequest) error {
 func getKey(v view, r *pb.GetRequest) (*pb.GetResponse, error) {
 	row, ok := v.KeyValue(r.GetKey())
 	if !ok {
-		return nil, reject(catalog.ErrKeyNotExist, "key %q does not exist", r.GetKey())
+		return nil, Reject(catalog.ErrKeyNotExist, "key %q does not exist", r.GetKey())
 	}
 	return &pb.GetResponse{Header: v.header, KeyValue: keyValue(row, r.GetText())}, nil
 }

@@ -26,7 +26,7 @@ func (s *service) GetLayout(ctx context.Context, r *pb.GetLayoutRequest) (*pb.Ge
 
 func checkLayout(r *pb.GetLayoutRequest) error {
 	if n := len(r.GetNames()) + len(r.GetPartitionIds()); n > maxLayout {
-		return tooLarge(maxLayout, n, "names and partition_ids together exceed the limit of 4096 entries")
+		return TooLarge(maxLayout, n, "names and partition_ids together exceed the limit of 4096 entries")
 	}
 	return checkTable(r.GetTable(), r.TableId)
 }
@@ -37,7 +37,7 @@ func getLayout(v view, r *pb.GetLayoutRequest) (*pb.GetLayoutResponse, error) {
 		return nil, err
 	}
 	if t.Importing() {
-		return nil, reject(catalog.ErrTableImporting, "table %s cannot be routed to until its import has finished", t.Path)
+		return nil, Reject(catalog.ErrTableImporting, "table %s cannot be routed to until its import has finished", t.Path)
 	}
 	partitions := requestedPartitions(v.State, t, r)
 	if err := checkBuckets(t, partitions); err != nil {
@@ -48,7 +48,7 @@ func getLayout(v view, r *pb.GetLayoutRequest) (*pb.GetLayoutResponse, error) {
 	for _, p := range partitions {
 		size, rows = size+partitionBytes(p), rows+1+p.Placement.Len()
 	}
-	if err := v.call.chargeResponse(size); err != nil {
+	if err := v.call.ChargeResponse(size); err != nil {
 		return nil, err
 	}
 	if err := v.paceRead(rows); err != nil {
@@ -85,7 +85,7 @@ func checkBuckets(t *catalog.Table, list []*catalog.Partition) error {
 		all += uint64(n)
 	}
 	if len(list) > 1 && all > maxLayoutBuckets {
-		return tooLarge(maxLayoutBuckets, int(all),
+		return TooLarge(maxLayoutBuckets, int(all),
 			"the %d partitions have %d buckets in total, above the limit of %d: request fewer partitions", len(list),
 			all, maxLayoutBuckets)
 	}

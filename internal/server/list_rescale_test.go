@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"fmt"
@@ -7,6 +7,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testserver"
 	"github.com/stavedb/stave/internal/wire"
 )
 
@@ -15,11 +16,11 @@ import (
 // which every partition created after epoch 0 has the bucket count of its epoch.
 func TestListPartitions_ConsistentDuringRescale(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTestNode(t, nil)
+		s := testserver.NewNode(t, nil)
 		legacy := []*pb.ImportPartition{
 			{TableId: 5, PartitionId: 20, Name: "l1", Legacy: true}, {TableId: 5, PartitionId: 21, Name: "l2", Legacy: true},
 		}
-		must(s.catalog.Import(s.ctx(), &pb.ImportRequest{
+		must(s.Catalog.Import(s.Ctx(), &pb.ImportRequest{
 			Import: &pb.ImportID{Incarnation: &pb.Incarnation{Number: 7, Random: 9}, Revision: 42}, Last: true,
 			Databases: []*pb.Database{{Name: "shop"}}, Partitions: legacy,
 			Tables: []*pb.ImportTable{{Table: wire.TableToProto(&catalog.Table{
@@ -40,9 +41,9 @@ func TestListPartitions_ConsistentDuringRescale(t *testing.T) {
 			writing.Go(func() {
 				for i := range rounds {
 					n := int32(6 + w*rounds + i) // use a different bucket count for every rescale
-					must(s.catalog.RescaleTable(s.ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: n}))(t)
-					must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{
-						Table: "shop.orders", Partitions: dts(fmt.Sprintf("p%d", n)),
+					must(s.Catalog.RescaleTable(s.Ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: n}))(t)
+					must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
+						Table: "shop.orders", Partitions: testserver.Dts(fmt.Sprintf("p%d", n)),
 					}))(t)
 				}
 			})
@@ -53,7 +54,7 @@ func TestListPartitions_ConsistentDuringRescale(t *testing.T) {
 			epochs[i] = map[uint64]bool{}
 			wg.Go(func() {
 				for {
-					epochs[i][s.listOnce(t)] = true
+					epochs[i][listOnce(s, t)] = true
 					select {
 					case <-done:
 						return
@@ -63,7 +64,7 @@ func TestListPartitions_ConsistentDuringRescale(t *testing.T) {
 			})
 		}
 		wg.Wait()
-		if e := s.listOnce(t); e != writers*rounds {
+		if e := listOnce(s, t); e != writers*rounds {
 			t.Errorf("the last list has epoch %d, want %d", e, writers*rounds)
 		}
 		for i, seen := range epochs {
@@ -75,12 +76,12 @@ func TestListPartitions_ConsistentDuringRescale(t *testing.T) {
 }
 
 // listOnce checks one list and returns its epoch.
-func (s *testNode) listOnce(t *testing.T) uint64 {
+func listOnce(s *testserver.Node, t *testing.T) uint64 {
 	t.Helper()
 	var table *pb.Table
 	counts := map[uint64]int32{} // by epoch
 	legacy := 0
-	stream, err := s.catalog.ListPartitions(s.ctx(), &pb.ListPartitionsRequest{Table: "shop.orders"})
+	stream, err := s.Catalog.ListPartitions(s.Ctx(), &pb.ListPartitionsRequest{Table: "shop.orders"})
 	for _, m := range all(t, stream, err) {
 		if m.GetTable() != nil {
 			table = m.GetTable()

@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"fmt"
@@ -12,6 +12,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testserver"
 	"github.com/stavedb/stave/internal/wire"
 )
 
@@ -19,27 +20,27 @@ import (
 // chunk contains the table.
 func TestCatalog_ListPartitions_OneState(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTestNode(t, nil)
-		s.ordersTable(64)
+		s := testserver.NewNode(t, nil)
+		s.OrdersTable(64)
 		var names []string
 		for i := range 3 {
 			var batch []string
 			for j := range 900 {
 				batch = append(batch, fmt.Sprintf("p%d%03d-%s", i, j, strings.Repeat("x", 60)))
 			}
-			must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{
-				Table: "shop.orders", Partitions: dts(batch...),
+			must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
+				Table: "shop.orders", Partitions: testserver.Dts(batch...),
 			}))(t)
 			names = append(names, batch...)
 		}
-		stream := must(s.catalog.ListPartitions(s.ctx(), &pb.ListPartitionsRequest{Table: "shop.orders"}))(t)
+		stream := must(s.Catalog.ListPartitions(s.Ctx(), &pb.ListPartitionsRequest{Table: "shop.orders"}))(t)
 		first := must(stream.Recv())(t)
 		for i := range 5 {
-			must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{
-				Table: "shop.orders", Partitions: dts(fmt.Sprintf("zz%d", i)),
+			must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
+				Table: "shop.orders", Partitions: testserver.Dts(fmt.Sprintf("zz%d", i)),
 			}))(t)
 		}
-		must(s.catalog.RescaleTable(s.ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: 128}))(t)
+		must(s.Catalog.RescaleTable(s.Ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: 128}))(t)
 		chunks := append([]*pb.ListPartitionsResponse{first}, all(t, stream, nil)...)
 		if len(chunks) < 4 {
 			t.Errorf("got %d chunks, want at least 4", len(chunks))
@@ -67,16 +68,16 @@ func TestCatalog_ListPartitions_OneState(t *testing.T) {
 
 func TestCatalog_Lists(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTestNode(t, nil)
-		empty := all(t, must(s.catalog.ListDatabases(s.ctx(), &pb.ListDatabasesRequest{}))(t), nil)
+		s := testserver.NewNode(t, nil)
+		empty := all(t, must(s.Catalog.ListDatabases(s.Ctx(), &pb.ListDatabasesRequest{}))(t), nil)
 		if len(empty) != 1 || empty[0].GetHeader().GetRevision() == 0 {
 			t.Errorf("empty list = %v, want one message with a header", empty)
 		}
-		s.ordersTable(4)
-		must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{
-			Table: "shop.orders", Partitions: dts("a", "b", "c", "d"),
+		s.OrdersTable(4)
+		must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
+			Table: "shop.orders", Partitions: testserver.Dts("a", "b", "c", "d"),
 		}))(t)
-		tables := all(t, must(s.catalog.ListTables(s.ctx(), &pb.ListTablesRequest{Database: "shop"}))(t), nil)
+		tables := all(t, must(s.Catalog.ListTables(s.Ctx(), &pb.ListTablesRequest{Database: "shop"}))(t), nil)
 		if n := len(tables[0].GetTables()); n != 1 {
 			t.Errorf("got %d tables, want 1", n)
 		}
@@ -93,7 +94,7 @@ func TestCatalog_Lists(t *testing.T) {
 		} {
 			tt.req.Table = "shop.orders"
 			got := ""
-			for _, m := range all(t, must(s.catalog.ListPartitions(s.ctx(), tt.req))(t), nil) {
+			for _, m := range all(t, must(s.Catalog.ListPartitions(s.Ctx(), tt.req))(t), nil) {
 				for _, p := range m.GetPartitions() {
 					got += p.GetName()
 				}
@@ -104,16 +105,16 @@ func TestCatalog_Lists(t *testing.T) {
 		}
 		for _, compact := range []bool{false, true} {
 			req := &pb.ListPartitionsRequest{Table: "shop.orders", Compact: compact}
-			for _, p := range all(t, must(s.catalog.ListPartitions(s.ctx(), req))(t), nil)[0].GetPartitions() {
+			for _, p := range all(t, must(s.Catalog.ListPartitions(s.Ctx(), req))(t), nil)[0].GetPartitions() {
 				if (len(p.GetSpec()) == 0) != compact || (p.BucketCount == nil) != compact || p.GetOwnBucketCount() != 4 {
 					t.Errorf("with compact = %t, the partition has unexpected fields: %v", compact, p)
 				}
 			}
 		}
 		for _, k := range []string{"a/1", "a/2", "b/1"} {
-			must(s.kv.Put(s.ctx(), &pb.PutRequest{Key: k, Value: []byte(k)}))(t)
+			must(s.KV.Put(s.Ctx(), &pb.PutRequest{Key: k, Value: []byte(k)}))(t)
 		}
-		rows := all(t, must(s.kv.List(s.ctx(), &pb.ListRequest{Prefix: "a/", KeysOnly: true}))(t), nil)[0].GetKeyValues()
+		rows := all(t, must(s.KV.List(s.Ctx(), &pb.ListRequest{Prefix: "a/", KeysOnly: true}))(t), nil)[0].GetKeyValues()
 		if len(rows) != 2 || rows[0].GetKey() != "a/1" || len(rows[0].GetValue()) != 0 {
 			t.Errorf("keys = %v, want 2 keys without values, starting at a/1", rows)
 		}
@@ -123,18 +124,18 @@ func TestCatalog_Lists(t *testing.T) {
 // A layout contains the requested partitions that exist, and the servers that lead their buckets.
 func TestCatalog_GetLayout(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTestNode(t, nil)
-		reg := must(s.placement.RegisterServer(s.ctx(), &pb.RegisterServerRequest{
+		s := testserver.NewNode(t, nil)
+		reg := must(s.Placement.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
 			ServerId: 7, DirectoryId: "d7", Listeners: []string{"h7:9123"}, TtlMs: 60_000,
 		}))(t)
 		if !reg.GetServer().GetLive() {
 			t.Fatalf("registration returned %v, want a live server", reg)
 		}
-		s.ordersTable(2)
-		made := must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{
-			Table: "shop.orders", Partitions: dts("a", "b"),
+		s.OrdersTable(2)
+		made := must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
+			Table: "shop.orders", Partitions: testserver.Dts("a", "b"),
 		}))(t)
-		l := must(s.catalog.GetLayout(s.ctx(), &pb.GetLayoutRequest{
+		l := must(s.Catalog.GetLayout(s.Ctx(), &pb.GetLayoutRequest{
 			Table: "shop.orders", Names: []string{"a", "nothing"}, PartitionIds: []uint64{
 				made.GetPartitions()[1].GetPartitionId(), 999,
 			},
@@ -152,13 +153,13 @@ func TestCatalog_GetLayout(t *testing.T) {
 		}{{&pb.Lease{ServerId: 7, Incarnation: inc}, false}, {&pb.Lease{ServerId: 7, Incarnation: inc + 1}, true}, {
 			&pb.Lease{ServerId: 8, Incarnation: inc}, true,
 		}} {
-			ka := must(s.placement.KeepAlive(s.ctx(), &pb.KeepAliveRequest{Leases: []*pb.Lease{tt.lease}}))(t)
+			ka := must(s.Placement.KeepAlive(s.Ctx(), &pb.KeepAliveRequest{Leases: []*pb.Lease{tt.lease}}))(t)
 			if (len(ka.GetLost()) == 1) != tt.lost {
 				t.Errorf("KeepAlive(%v) reported lost leases %v, want lost = %v", tt.lease, ka.GetLost(), tt.lost)
 			}
 		}
-		_, err := s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{
-			Table: "shop.orders", Partitions: dts("c"), Assignment: []*pb.BucketReplicas{{Servers: []int32{7}}},
+		_, err := s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
+			Table: "shop.orders", Partitions: testserver.Dts("c"), Assignment: []*pb.BucketReplicas{{Servers: []int32{7}}},
 		})
 		stale, ok := wantCode(t, err, catalog.ErrStaleMetadata).(*api.StaleMetadataError)
 		if !ok || stale.Layout.Buckets != 2 || stale.Layout.Table != "shop.orders" {
@@ -170,27 +171,27 @@ func TestCatalog_GetLayout(t *testing.T) {
 // A cluster that imports another cluster's export produces an identical export.
 func TestCatalog_ExportImport(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		a := newTestNode(t, nil)
-		a.ordersTable(4)
-		must(a.catalog.CreatePartitions(a.ctx(), &pb.CreatePartitionsRequest{
-			Table: "shop.orders", Partitions: dts("a", "b"),
+		a := testserver.NewNode(t, nil)
+		a.OrdersTable(4)
+		must(a.Catalog.CreatePartitions(a.Ctx(), &pb.CreatePartitionsRequest{
+			Table: "shop.orders", Partitions: testserver.Dts("a", "b"),
 		}))(t)
-		must(a.kv.Put(a.ctx(), &pb.PutRequest{Key: "k", Value: []byte("v")}))(t)
-		must(a.kv.AllocateIDs(a.ctx(), &pb.AllocateIDsRequest{Counter: "n", Count: 5}))(t)
+		must(a.KV.Put(a.Ctx(), &pb.PutRequest{Key: "k", Value: []byte("v")}))(t)
+		must(a.KV.AllocateIDs(a.Ctx(), &pb.AllocateIDsRequest{Counter: "n", Count: 5}))(t)
 		rows := exported(t, a)
-		b := newTestNode(t, nil)
+		b := testserver.NewNode(t, nil)
 		batch := &pb.ImportRequest{}
 		for _, r := range rows {
 			wire.AddToImport(batch, r)
 		}
-		must(b.catalog.Import(b.ctx(), &pb.ImportRequest{
+		must(b.Catalog.Import(b.Ctx(), &pb.ImportRequest{
 			Import: batch.Import, Counters: batch.Counters, Databases: batch.Databases, Tables: batch.Tables,
 		}))(t)
-		_, err := b.catalog.GetLayout(b.ctx(), &pb.GetLayoutRequest{Table: "shop.orders"})
+		_, err := b.Catalog.GetLayout(b.Ctx(), &pb.GetLayoutRequest{Table: "shop.orders"})
 		wantCode(t, err, catalog.ErrTableImporting)
 		batch.Skip, batch.Last = uint64(len(batch.Databases)+len(batch.Tables)), true
 		batch.Databases, batch.Tables = nil, nil
-		must(b.catalog.Import(b.ctx(), batch))(t)
+		must(b.Catalog.Import(b.Ctx(), batch))(t)
 		again := exported(t, b)
 		if d := cmp.Diff(texts(t, rows[1:]), texts(t, again[1:])); d != "" {
 			t.Errorf("the importing cluster's export differs from the original: %s", d)
@@ -198,10 +199,10 @@ func TestCatalog_ExportImport(t *testing.T) {
 	})
 }
 
-func exported(t *testing.T, s *testNode) []*pb.ExportRow {
+func exported(t *testing.T, s *testserver.Node) []*pb.ExportRow {
 	t.Helper()
 	var out []*pb.ExportRow
-	for _, m := range all(t, must(s.catalog.Export(s.ctx(), &pb.ExportRequest{}))(t), nil) {
+	for _, m := range all(t, must(s.Catalog.Export(s.Ctx(), &pb.ExportRequest{}))(t), nil) {
 		out = append(out, m.GetRows()...)
 	}
 	return out
@@ -224,19 +225,19 @@ func texts(t *testing.T, rows []*pb.ExportRow) []string {
 // not distinguish a successful write from a rejected one.
 func TestCreatePartitions_LargeResponse(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTestNode(t, nil)
-		must(s.placement.RegisterServer(s.ctx(), &pb.RegisterServerRequest{
+		s := testserver.NewNode(t, nil)
+		must(s.Placement.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
 			ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 60_000,
 		}))(t)
-		s.ordersTable(4096)
+		s.OrdersTable(4096)
 		r := &pb.CreatePartitionsRequest{Table: "shop.orders", IfNotExists: true}
 		for i := range 100 {
-			one := dts(fmt.Sprint(i))
-			must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{Table: r.Table, Partitions: one}))(t)
+			one := testserver.Dts(fmt.Sprint(i))
+			must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{Table: r.Table, Partitions: one}))(t)
 			r.Partitions = append(r.Partitions, one...)
 		}
-		r.Partitions = append(r.Partitions, dts("new")...)
-		got := must(s.catalog.CreatePartitions(s.ctx(), r, grpc.MaxCallRecvMsgSize(4<<20)))(t)
+		r.Partitions = append(r.Partitions, testserver.Dts("new")...)
+		got := must(s.Catalog.CreatePartitions(s.Ctx(), r, grpc.MaxCallRecvMsgSize(4<<20)))(t)
 		if !got.GetResult().GetChanged() || len(got.GetPartitions()) == 0 {
 			t.Errorf("response has result %v and %d partitions, want a change and at least one partition", got.GetResult(),
 				len(got.GetPartitions()))

@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"errors"
@@ -11,23 +11,24 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
 // A membership change that has no effect returns changed = false, and a member cannot be added
 // again with a different address.
 func TestMembers_NoOpChange(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		leader, followers := leaderOf(t, newCluster(t, 3, nil))
+		leader, followers := testserver.LeaderOf(t, testserver.NewCluster(t, 3, nil))
 		f := followers[0]
 		for name, call := range map[string]func() (*pb.StatusResponse, error){
 			"add": func() (*pb.StatusResponse, error) {
-				return leader.cluster.AddMember(f.ctx(), &pb.AddMemberRequest{NodeId: f.id, RaftAddress: f.id + ":7001"})
+				return leader.Cluster.AddMember(f.Ctx(), &pb.AddMemberRequest{NodeId: f.ID, RaftAddress: f.ID + ":7001"})
 			},
 			"promote": func() (*pb.StatusResponse, error) {
-				return leader.cluster.PromoteMember(f.ctx(), &pb.PromoteMemberRequest{NodeId: f.id})
+				return leader.Cluster.PromoteMember(f.Ctx(), &pb.PromoteMemberRequest{NodeId: f.ID})
 			},
 			"transfer": func() (*pb.StatusResponse, error) {
-				return leader.cluster.TransferLeadership(f.ctx(), &pb.TransferLeadershipRequest{NodeId: leader.id})
+				return leader.Cluster.TransferLeadership(f.Ctx(), &pb.TransferLeadershipRequest{NodeId: leader.ID})
 			},
 		} {
 			r := must(call())(t)
@@ -35,19 +36,19 @@ func TestMembers_NoOpChange(t *testing.T) {
 				t.Errorf("%s: %v", name, r)
 			}
 		}
-		for _, addr := range []string{f.id + ":7002", "h:1"} {
-			_, err := leader.cluster.AddMember(f.ctx(), &pb.AddMemberRequest{NodeId: f.id, RaftAddress: addr})
+		for _, addr := range []string{f.ID + ":7002", "h:1"} {
+			_, err := leader.Cluster.AddMember(f.Ctx(), &pb.AddMemberRequest{NodeId: f.ID, RaftAddress: addr})
 			wantCode(t, err, catalog.ErrInvalidArgument)
-			for _, text := range []string{f.id + " is already a member at " + f.id + ":7001", "not responding at " + addr} {
+			for _, text := range []string{f.ID + " is already a member at " + f.ID + ":7001", "not responding at " + addr} {
 				if !strings.Contains(err.Error(), text) {
 					t.Errorf("with address %s, error %v does not contain %q", addr, err, text)
 				}
 			}
 		}
-		if r := must(leader.cluster.Status(f.ctx(), &pb.StatusRequest{}))(t); r.Changed != nil || len(r.GetMembers()) != 3 {
+		if r := must(leader.Cluster.Status(f.Ctx(), &pb.StatusRequest{}))(t); r.Changed != nil || len(r.GetMembers()) != 3 {
 			t.Errorf("unexpected status: %v", r)
 		}
-		r := must(leader.cluster.TransferLeadership(f.ctx(), &pb.TransferLeadershipRequest{NodeId: f.id}))(t)
+		r := must(leader.Cluster.TransferLeadership(f.Ctx(), &pb.TransferLeadershipRequest{NodeId: f.ID}))(t)
 		if r.Changed == nil || !r.GetChanged() {
 			t.Errorf("leadership transfer returned %v, want changed = true", r)
 		}
@@ -59,13 +60,13 @@ func TestMembers_NoOpChange(t *testing.T) {
 // the leader hints.
 func TestMembers_RemoveLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		nodes := newCluster(t, 3, nil)
-		leader, followers := leaderOf(t, nodes)
-		_, err := leader.cluster.RemoveMember(leader.ctx(), &pb.RemoveMemberRequest{NodeId: leader.id})
+		nodes := testserver.NewCluster(t, 3, nil)
+		leader, followers := testserver.LeaderOf(t, nodes)
+		_, err := leader.Cluster.RemoveMember(leader.Ctx(), &pb.RemoveMemberRequest{NodeId: leader.ID})
 		wantCode(t, err, catalog.ErrNotLeader)
 		requested := leader
-		leader.await(20*time.Second, "removal", func() error {
-			r, err := requested.cluster.RemoveMember(leader.ctx(), &pb.RemoveMemberRequest{NodeId: leader.id})
+		leader.Await(20*time.Second, "removal", func() error {
+			r, err := requested.Cluster.RemoveMember(leader.Ctx(), &pb.RemoveMemberRequest{NodeId: leader.ID})
 			if err == nil {
 				if r.Changed == nil || !r.GetChanged() || len(r.GetMembers()) != 2 {
 					t.Errorf("removal returned %v, want changed = true and 2 members", r)
@@ -75,7 +76,7 @@ func TestMembers_RemoveLeader(t *testing.T) {
 			var hint *catalog.NotLeaderError
 			if errors.As(api.ErrorFromStatus(status.Convert(err)), &hint) {
 				for _, n := range nodes {
-					if n.id == hint.Leader {
+					if n.ID == hint.Leader {
 						requested = n
 					}
 				}
@@ -83,10 +84,10 @@ func TestMembers_RemoveLeader(t *testing.T) {
 			return err
 		})
 		for _, f := range followers {
-			must(f.kv.Put(f.ctx(), &pb.PutRequest{Key: f.id, Value: []byte("v")}))(t)
-			for _, m := range f.node.Status().Members {
-				if m.ID == leader.id {
-					t.Errorf("%s is still a member according to %s", leader.id, f.id)
+			must(f.KV.Put(f.Ctx(), &pb.PutRequest{Key: f.ID, Value: []byte("v")}))(t)
+			for _, m := range f.Node.Status().Members {
+				if m.ID == leader.ID {
+					t.Errorf("%s is still a member according to %s", leader.ID, f.ID)
 				}
 			}
 		}

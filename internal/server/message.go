@@ -6,28 +6,29 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// frame is an encoded message, split into buffers. The buffers must not be modified, because any
+// Frame is an encoded message, split into buffers. The buffers must not be modified, because any
 // number of blocked streams may share them.
-type frame mem.BufferSlice
+type Frame mem.BufferSlice
 
-func (f frame) size() int { return mem.BufferSlice(f).Len() }
+// Size returns the size of the message in bytes.
+func (f Frame) Size() int { return mem.BufferSlice(f).Len() }
 
-// sharedFrame is a frame whose memory belongs to the watch history.
-type sharedFrame frame
+// SharedFrame is a Frame whose memory belongs to the watch history.
+type SharedFrame Frame
 
-// batch is a message on a shared stream. Its items may come from different callers, so an item that
+// Batch is a message on a shared stream. Its items may come from different callers, so an item that
 // is invalid or exceeds the budget fails without affecting the others.
-type batch struct {
-	message proto.Message
-	// items is the name of the repeated field that holds the batch's items, and limit is the
+type Batch struct {
+	Message proto.Message
+	// Items is the name of the repeated field that holds the batch's items, and Limit is the
 	// maximum number of items.
-	items protoreflect.Name
-	limit int
+	Items protoreflect.Name
+	Limit int
 
-	// The failed map holds the error for each item that could not be decoded, keyed by item index.
+	// Failed holds the error for each item that could not be decoded, keyed by item index.
 	// Such an item has only its numeric fields set.
-	failed map[int]error
-	// The charged field is the memory charged for the items. It must be released after the
-	// responses for those items have been sent.
-	charged int64
+	Failed map[int]error
+	// Charged is the memory charged for the items. The handler must release it with Meter.Release
+	// after it has sent the responses for those items.
+	Charged int64
 }

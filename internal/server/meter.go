@@ -5,48 +5,80 @@ import (
 	"context"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 )
+
+// Meter accounts for the memory and CPU time of one call. It is the only way in which handlers
+// take part in admission control. The transport charges for the call itself, its requests and its
+// encoded responses, and releases everything when the call finishes.
+//
+// Release is safe for concurrent use. Only the goroutine that sends the call's responses may use
+// the other methods.
+type Meter interface {
+	// Charge reserves n bytes of memory, or returns BUSY or TOO_LARGE.
+	Charge(n int64) error
+	// Release returns n bytes that were charged.
+	Release(n int64)
+	// Pace records work that the call is about to do. After FreeWork, and then after every
+	// TurnWork, it waits for a turn. Until the next send or Idle, the call must not block.
+	Pace(ctx context.Context, work int) error
+	// Idle ends the call's turn, if it has one.
+	Idle()
+	// Pin records that the call keeps st in memory, in place of any earlier state. Pin(nil) removes
+	// the record. The transport may abort a call that keeps a state for too long.
+	Pin(st *state.State)
+}
 
 // Work is measured in visited rows, which take about 100 ns each.
 const (
 	// convertWork is the work of converting and encoding one row or bucket.
 	convertWork = 16
-	// freeWork is the work that a call may do without a slot, and turnWork is the length of a turn.
-	freeWork, turnWork = 2048, 32_768
+	// FreeWork is the work that a call may do without a turn, and TurnWork is the length of a turn.
+	FreeWork, TurnWork = 2048, 32_768
 )
 
-// paceRead waits for a slot if a response is about to convert many rows or buckets.
+// Estimates of the memory that messages use.
+const (
+	// ItemBytes is the charge for one command or read on a shared stream, including a small
+	// response.
+	ItemBytes = 1 << 10
+	// ValueBytes is the minimum charge for a nested message. It covers both the decoded message and
+	// the catalog struct that it is converted to. An empty message takes only two bytes on the wire.
+	ValueBytes = 256
+	// Copies is the ratio of a request's memory use to its encoded size. It accounts for the
+	// decoded message, the command and the log entry.
+	Copies = 4
+	// ObjectFactor is the ratio between a response's in-memory size, as Go objects, and its encoded
+	// size. It is based on bucket lists, which are the worst case.
+	ObjectFactor = 8
+)
+
+// paceRead waits for a turn if a response is about to convert many rows or buckets.
 func (v view) paceRead(rows int) error {
-	if convertWork*rows < freeWork || v.call.scanning {
+	if convertWork*rows < FreeWork {
 		return nil
 	}
-	return v.call.startScan(v.ctx)
+	return v.call.Meter.Pace(v.ctx, convertWork*rows)
 }
 
-// scan runs f as a scan of the stream in ctx.
+// scan waits for a turn for the stream in ctx, and runs f.
 func scan(ctx context.Context, f func() error) error {
-	c := callOf(ctx)
-	if err := c.startScan(ctx); err != nil {
+	m := CallOf(ctx).Meter
+	if err := m.Pace(ctx, TurnWork); err != nil {
 		return err
 	}
-	defer c.stopScan()
+	defer m.Idle()
 	return f()
 }
 
-// watchPacer makes a watch a scan while it is catching up. It implements watch.Pacer.
+// watchPacer makes a watch take turns while it is catching up. It implements watch.Pacer.
 type watchPacer struct {
-	call *call
-	ctx  context.Context //nolint:containedctx // the context of the watch's stream
+	Meter
+	ctx context.Context //nolint:containedctx // the context of the watch's stream
 }
 
 // Filtering implements watch.Pacer.
-func (p watchPacer) Filtering(changes int) error { return p.call.pace(p.ctx, changes) }
-
-// Idle implements watch.Pacer.
-func (p watchPacer) Idle() {
-	p.call.stopScan()
-	p.call.work = 0
-}
+func (p watchPacer) Filtering(changes int) error { return p.Pace(p.ctx, changes) }
 
 // encodingWork returns the work of converting and encoding an event.
 func encodingWork(ev *catalog.Event) int {
@@ -62,18 +94,18 @@ func encodingWork(ev *catalog.Event) int {
 	return convertWork * n
 }
 
-// chargeResponse charges n bytes for a response that is being built. The bytes are released by
-// releaseResponse or when the call finishes. Only the sending goroutine may call chargeResponse.
-func (c *call) chargeResponse(n int64) error {
-	err := c.charge(n, c.responsePriority())
+// ChargeResponse charges n bytes for a response that is being built. The bytes are released by
+// ReleaseResponse or when the call finishes. Only the sending goroutine may call ChargeResponse.
+func (c *Call) ChargeResponse(n int64) error {
+	err := c.Meter.Charge(n)
 	if err == nil {
-		c.building += n
+		c.responseBytes += n
 	}
 	return err
 }
 
-// releaseResponse releases everything that chargeResponse has charged.
-func (c *call) releaseResponse() {
-	c.memory.Shrink(c.building)
-	c.building = 0
+// ReleaseResponse releases everything that ChargeResponse has charged.
+func (c *Call) ReleaseResponse() {
+	c.Meter.Release(c.responseBytes)
+	c.responseBytes = 0
 }

@@ -11,16 +11,16 @@ import (
 	"github.com/stavedb/stave/internal/wire"
 )
 
-// outcomeUnknown returns the error to report when a write may have entered the log. The error does
+// OutcomeUnknown returns the error to report when a write may have entered the log. The error does
 // not wrap the cause, because the cause's code could wrongly imply that nothing was changed.
-func outcomeUnknown(cause error) error {
-	return reject(catalog.ErrOutcomeUnknown,
+func OutcomeUnknown(cause error) error {
+	return Reject(catalog.ErrOutcomeUnknown,
 		"the write may or may not have been applied: %s", status.Convert(cause).Message())
 }
 
-// writeStatus returns OUTCOME_UNKNOWN for a write that was interrupted by a deadline, a
+// WriteStatus returns OUTCOME_UNKNOWN for a write that was interrupted by a deadline, a
 // cancellation, a closed connection or a panic. It returns other statuses unchanged.
-func writeStatus(req any, err error) error {
+func WriteStatus(req any, err error) error {
 	var rpc *api.RPCError
 	if err == nil || !wire.Mutates(req) || !errors.As(api.ErrorFromStatus(status.Convert(err)), &rpc) {
 		return err
@@ -30,6 +30,6 @@ func writeStatus(req any, err error) error {
 	case codes.InvalidArgument, codes.NotFound, codes.ResourceExhausted, codes.Unimplemented:
 		return err
 	default:
-		return api.StatusFromError(outcomeUnknown(err)).Err()
+		return api.StatusFromError(OutcomeUnknown(err)).Err()
 	}
 }

@@ -31,7 +31,6 @@ func (w writeResult) createdPartitions(r *pb.CreatePartitionsRequest) *pb.Partit
 		return out // the write took effect, but the table has since been dropped
 	}
 	out.Table = withoutHistory(t)
-	w.call.started = true
 	size := 0
 	for _, run := range w.result.GetPartitionIds() {
 		for i := uint64(0); i < run.GetCount() && len(out.Partitions) < maxResponsePartitions; i++ {
@@ -39,7 +38,7 @@ func (w writeResult) createdPartitions(r *pb.CreatePartitionsRequest) *pb.Partit
 			if !ok || p.Table != t.ID {
 				continue
 			}
-			if w.call.chargeResponse(partitionBytes(p)) != nil {
+			if w.call.ChargeResponse(partitionBytes(p)) != nil {
 				return out // the result still lists all IDs
 			}
 			row := wire.PartitionToProto(t, p)
@@ -55,9 +54,9 @@ func (w writeResult) createdPartitions(r *pb.CreatePartitionsRequest) *pb.Partit
 // partitionBytes estimates the memory that a partition's message uses, both as Go objects and in
 // encoded form.
 func partitionBytes(p *catalog.Partition) int64 {
-	n := int64(2*valueBytes + copies*len(p.Name))
+	n := int64(2*ValueBytes + Copies*len(p.Name))
 	if p.Placement != nil {
-		n += valueBytes * int64(p.Placement.Len())
+		n += ValueBytes * int64(p.Placement.Len())
 	}
 	return n
 }
@@ -69,7 +68,7 @@ func (s *service) GetPartition(ctx context.Context, r *pb.GetPartitionRequest) (
 
 func checkPartition(r *pb.GetPartitionRequest) error {
 	if r.PartitionId == nil && r.GetName() == "" && r.Spec == nil {
-		return reject(catalog.ErrInvalidArgument, "one of partition_id, name or spec is required")
+		return Reject(catalog.ErrInvalidArgument, "one of partition_id, name or spec is required")
 	}
 	return checkTable(r.GetTable(), r.TableId)
 }
@@ -92,14 +91,14 @@ func getPartition(v view, r *pb.GetPartitionRequest) (*pb.PartitionResponse, err
 // findPartition looks up a partition by ID, name or spec, in that order of precedence.
 func findPartition(st *state.State, t *catalog.Table, r *pb.GetPartitionRequest) (*catalog.Partition, error) {
 	if !t.Partitioned() {
-		return nil, reject(catalog.ErrTableNotPartitioned, "table %s is not partitioned", t.Path)
+		return nil, Reject(catalog.ErrTableNotPartitioned, "table %s is not partitioned", t.Path)
 	}
 	name := r.GetName()
 	switch {
 	case r.PartitionId != nil:
 		p, ok := st.PartitionByID(catalog.PartitionID(r.GetPartitionId()))
 		if !ok || p.Table != t.ID {
-			return nil, reject(catalog.ErrPartitionNotExists, "table %s has no partition with ID %d", t.Path, r.GetPartitionId())
+			return nil, Reject(catalog.ErrPartitionNotExists, "table %s has no partition with ID %d", t.Path, r.GetPartitionId())
 		}
 		return p, nil
 	case name == "":
@@ -110,7 +109,7 @@ func findPartition(st *state.State, t *catalog.Table, r *pb.GetPartitionRequest)
 	}
 	p, ok := partitionNamed(st, t, name)
 	if !ok {
-		return nil, reject(catalog.ErrPartitionNotExists, "table %s has no partition %s", t.Path, name)
+		return nil, Reject(catalog.ErrPartitionNotExists, "table %s has no partition %s", t.Path, name)
 	}
 	return p, nil
 }
@@ -164,7 +163,7 @@ func (s *service) ListPartitions(
 		return out.Send(msg)
 	}}
 	for p := range v.Partitions(t.ID, r.GetFrom()) {
-		if err := v.call.pace(out.Context(), 1); err != nil {
+		if err := v.call.Meter.Pace(out.Context(), 1); err != nil {
 			return err
 		}
 		if matchesSpec(t, p, filter) && !list.add(p.Name, partitionRow(r, t, p)) {
@@ -192,11 +191,11 @@ func partitionRow(r *pb.ListPartitionsRequest, t *catalog.Table, p *catalog.Part
 // checkFilter checks that the filter uses only partition keys of the table.
 func checkFilter(t *catalog.Table, filter catalog.PartitionSpec) error {
 	if len(filter) > 0 && !t.Partitioned() {
-		return reject(catalog.ErrTableNotPartitioned, "table %s is not partitioned", t.Path)
+		return Reject(catalog.ErrTableNotPartitioned, "table %s is not partitioned", t.Path)
 	}
 	for _, f := range filter {
 		if !slices.Contains(t.PartitionKeys, f.Key) {
-			return reject(catalog.ErrPartitionSpecInvalid, "filter: %q is not a partition key of table %s", f.Key, t.Path)
+			return Reject(catalog.ErrPartitionSpecInvalid, "filter: %q is not a partition key of table %s", f.Key, t.Path)
 		}
 	}
 	return nil

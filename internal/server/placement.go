@@ -19,7 +19,7 @@ const maxLeases = 4096
 // KeepAlive implements pb.PlacementServer. It is idempotent, so it needs no client record.
 func (s *service) KeepAlive(ctx context.Context, r *pb.KeepAliveRequest) (*pb.KeepAliveResponse, error) {
 	if n := len(r.GetLeases()); n < 1 || n > maxLeases {
-		return nil, reject(catalog.ErrInvalidArgument, "leases has %d entries, must have 1 to %d", n, maxLeases)
+		return nil, Reject(catalog.ErrInvalidArgument, "leases has %d entries, must have 1 to %d", n, maxLeases)
 	}
 	lost, err := s.node.KeepAlive(ctx, wire.LeasesFromProto(r.GetLeases()))
 	if err != nil {
@@ -49,13 +49,13 @@ func (s *service) GetRebalance(ctx context.Context, r *pb.GetRebalanceRequest) (
 // cost grows with the number of buckets.
 func (s *service) PlanRebalance(ctx context.Context, r *pb.PlanRebalanceRequest) (*pb.PlanRebalanceResponse, error) {
 	if n := r.GetMaxMoves(); n < 0 || n > catalog.MaxMoves {
-		return nil, reject(catalog.ErrInvalidArgument, "max_moves %d is out of range 0..%d", n, catalog.MaxMoves)
+		return nil, Reject(catalog.ErrInvalidArgument, "max_moves %d is out of range 0..%d", n, catalog.MaxMoves)
 	}
 	select {
 	case s.planning <- struct{}{}:
 		defer func() { <-s.planning }()
 	default:
-		return nil, reject(catalog.ErrBusy, "another rebalance plan is being computed: retry later")
+		return nil, Reject(catalog.ErrBusy, "another rebalance plan is being computed: retry later")
 	}
 	v, err := s.read(ctx, r.GetConsistency())
 	if err != nil {
@@ -78,7 +78,7 @@ func (s *service) GetServer(ctx context.Context, r *pb.GetServerRequest) (*pb.Se
 	}
 	row, ok := v.Server(catalog.ServerID(r.GetServerId()))
 	if !ok {
-		return nil, reject(catalog.ErrServerNotExist, "tablet server %d is not registered", r.GetServerId())
+		return nil, Reject(catalog.ErrServerNotExist, "tablet server %d is not registered", r.GetServerId())
 	}
 	return &pb.ServerResponse{Header: v.header, Server: wire.ServerToProto(row)}, nil
 }

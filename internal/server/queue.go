@@ -26,7 +26,7 @@ func receive[T any](
 	q := &requestQueue[T]{waiting: make(chan []T, 1)}
 	s.group.Go(func() {
 		defer close(q.waiting)
-		q.end = s.recovering(callOf(ctx).method, func() error { return q.fill(ctx, limit, next) })
+		q.end = s.Recovering(CallOf(ctx).Method, func() error { return q.fill(ctx, limit, next) })
 	})
 	return q
 }
@@ -70,6 +70,6 @@ func (q *requestQueue[T]) take(closing <-chan struct{}) ([]T, error) {
 		}
 		return items, nil
 	case <-closing:
-		return nil, closingError()
+		return nil, ClosingError()
 	}
 }

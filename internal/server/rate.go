@@ -21,7 +21,7 @@ const maxRates = 10_000
 // second. Requests are counted per principal, or per client address if TLS is off. Unauthenticated
 // requests are not counted, because a caller could otherwise exhaust a principal's limit by
 // claiming that principal's name.
-func (s *Server) checkRate(st *state.State, c *caller, req any) error {
+func (s *Server) checkRate(st *state.State, c *Caller, req any) error {
 	if s.cfg.MaxRequests == 0 || requirements[reflect.TypeOf(req)].role == unauthenticated {
 		return nil
 	}
@@ -31,12 +31,12 @@ func (s *Server) checkRate(st *state.State, c *caller, req any) error {
 	if _, err := s.permissions(st, c); err != nil {
 		return nil //nolint:nilerr // authorization rejects the caller
 	}
-	name := c.account()
+	name := c.Account()
 	if s.requests.allow(name, time.Now()) {
 		return nil
 	}
-	s.metrics.rejected("principal_requests")()
-	return withReason(catalog.ReasonRateLimit, busy(s.cfg.MaxRequests,
+	s.Rejected("principal_requests")()
+	return withReason(catalog.ReasonRateLimit, Busy(s.cfg.MaxRequests,
 		"%s exceeded the limit of %d requests per second on this node: retry later", name, s.cfg.MaxRequests))
 }
 

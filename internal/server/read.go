@@ -18,8 +18,8 @@ type view struct {
 	*state.State
 	header *pb.ResponseHeader
 	// The call field identifies the call that is charged for a large response.
-	call *call
-	// The ctx field limits how long a read waits for a slot; see paceRead.
+	call *Call
+	// The ctx field limits how long a read waits for a turn; see paceRead.
 	ctx context.Context //nolint:containedctx // a view does not outlive its call
 }
 
@@ -42,7 +42,7 @@ func (s *Server) read(ctx context.Context, want *pb.Consistency) (view, error) {
 		return view{}, err
 	}
 	s.node.CountReads(1)
-	v := view{State: st, header: s.header(st), call: callOf(ctx)}
+	v := view{State: st, header: s.header(st), call: CallOf(ctx)}
 	v.header.AgeMs = age
 	if err := s.checkAge(age, c.MaxAge); err != nil {
 		return v, err
@@ -54,7 +54,7 @@ func (s *Server) read(ctx context.Context, want *pb.Consistency) (view, error) {
 func (s *Server) readState(ctx context.Context, c raftnode.Consistency) (*state.State, error) {
 	st, err := s.node.Read(ctx, c)
 	if err == nil && st.Incarnation().IsZero() {
-		return nil, reject(catalog.ErrUnavailable,
+		return nil, Reject(catalog.ErrUnavailable,
 			"node %s has no state yet: it has not been in contact with a leader since it started", s.id)
 	}
 	return st, err
@@ -67,10 +67,10 @@ func (s *Server) checkAge(age *uint64, maxAge time.Duration) error {
 	case maxAge == 0 || age != nil && *age <= uint64(maxAge.Milliseconds()):
 		return nil
 	case age == nil:
-		return reject(catalog.ErrUnavailable,
+		return Reject(catalog.ErrUnavailable,
 			"node %s has not caught up with a leader yet, and consistency.max_age_ms is %d", s.id, maxAge.Milliseconds())
 	default:
-		return reject(catalog.ErrUnavailable,
+		return Reject(catalog.ErrUnavailable,
 			"node %s was last known to be up to date %d ms ago, and consistency.max_age_ms is %d", s.id, *age,
 			maxAge.Milliseconds())
 	}
@@ -107,24 +107,24 @@ func beforeDeadline(ctx context.Context) (context.Context, context.CancelFunc) {
 }
 
 // readForStream is like Server.read, but is used at the start of a stream. It applies the request
-// timeout, because a stream has no deadline of its own. It also pins the state; see Server.pin.
+// timeout, because a stream has no deadline of its own. It also pins the state; see Meter.Pin.
 func (s *Server) readForStream(ctx context.Context, want *pb.Consistency) (view, error) {
 	ctx, cancel := s.withRequestTimeout(ctx)
 	defer cancel()
 	v, err := s.read(ctx, want)
 	if err == nil {
-		s.pin(ctx, v.State)
+		v.call.Meter.Pin(v.State)
 	}
 	return v, err
 }
 
-// readForList is like readForStream, but also starts a scan; see call.startScan.
+// readForList is like readForStream, but also waits for a turn; see Meter.Pace.
 func (s *Server) readForList(ctx context.Context, want *pb.Consistency) (view, error) {
 	v, err := s.readForStream(ctx, want)
 	if err != nil {
 		return v, err
 	}
-	return v, callOf(ctx).startScan(ctx)
+	return v, v.call.Meter.Pace(ctx, TurnWork)
 }
 
 func level(c wire.Consistency) raftnode.Consistency {
@@ -177,7 +177,7 @@ func (s *Server) age(ctx context.Context, limit time.Duration) *uint64 {
 func checkTable(path string, id *uint64) error {
 	switch {
 	case path == "" && id == nil:
-		return reject(catalog.ErrInvalidArgument, "one of table or table_id is required")
+		return Reject(catalog.ErrInvalidArgument, "one of table or table_id is required")
 	case path == "":
 		return nil
 	}
@@ -186,7 +186,7 @@ func checkTable(path string, id *uint64) error {
 }
 
 func tableNotFound(id uint64) error {
-	return reject(catalog.ErrTableNotExist, "table with ID %d does not exist", id)
+	return Reject(catalog.ErrTableNotExist, "table with ID %d does not exist", id)
 }
 
 // findTable looks up a table by path, by ID, or by both.
@@ -204,9 +204,9 @@ func findTable(st *state.State, path string, id *uint64) (*catalog.Table, error)
 	t, ok := st.Table(path)
 	switch {
 	case !ok:
-		return nil, reject(catalog.ErrTableNotExist, "table %s does not exist", path)
+		return nil, Reject(catalog.ErrTableNotExist, "table %s does not exist", path)
 	case id != nil && uint64(t.ID) != *id:
-		return nil, reject(catalog.ErrTableNotExist,
+		return nil, Reject(catalog.ErrTableNotExist,
 			"table %s with ID %d does not exist; its current ID is %d", path, *id, t.ID)
 	}
 	return t, nil

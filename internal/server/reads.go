@@ -29,7 +29,7 @@ const (
 type readStream struct {
 	grpc.BidiStreamingServer[pb.ReadsRequest, pb.ReadsResponse]
 	s    *Server
-	call *call
+	call *Call
 }
 
 // queuedRead is a read that was received on a stream. If the read was rejected, err is set.
@@ -44,8 +44,7 @@ type queuedRead struct {
 
 // Reads implements pb.ClusterServer.
 func (s *service) Reads(stream grpc.BidiStreamingServer[pb.ReadsRequest, pb.ReadsResponse]) error {
-	r := &readStream{stream, s.Server, callOf(stream.Context())}
-	r.call.started = true // other callers share the stream, so its responses get a higher priority
+	r := &readStream{stream, s.Server, CallOf(stream.Context())}
 	in := receive(stream.Context(), s.Server, queueBytes, r.receive)
 	for {
 		batch, err := in.take(s.closing.Done())
@@ -60,19 +59,19 @@ func (s *service) Reads(stream grpc.BidiStreamingServer[pb.ReadsRequest, pb.Read
 
 func (r *readStream) receive() ([]queuedRead, int, error) {
 	m := &pb.ReadsRequest{}
-	in := batch{message: m, items: "reads", limit: maxReadsPerMessage}
+	in := Batch{Message: m, Items: "reads", Limit: maxReadsPerMessage}
 	if err := r.RecvMsg(&in); err != nil || len(m.GetReads()) == 0 {
 		return nil, 0, err
 	}
 	out := make([]queuedRead, len(m.GetReads()))
 	for i, read := range m.GetReads() {
 		q := &out[i]
-		if q.req, q.err = requestOf(read), in.failed[i]; q.err == nil {
+		if q.req, q.err = requestOf(read), in.Failed[i]; q.err == nil {
 			q.want, q.err = streamConsistency(q.req)
 		}
 	}
-	out[len(out)-1].charged = in.charged
-	return out, int(in.charged), nil
+	out[len(out)-1].charged = in.Charged
+	return out, int(in.Charged), nil
 }
 
 // requestOf returns the request inside r, or nil if none is set.
@@ -96,10 +95,10 @@ func requestOf(r *pb.Read) readRequest {
 // rejected, because it may wait indefinitely and would block the reads behind it.
 func streamConsistency(req readRequest) (c wire.Consistency, err error) {
 	if req == nil {
-		return c, reject(catalog.ErrInvalidArgument, "read is not set, or its type is unknown to this node")
+		return c, Reject(catalog.ErrInvalidArgument, "read is not set, or its type is unknown to this node")
 	}
 	if c, err = wire.ConsistencyFromProto(req.GetConsistency()); err == nil && c.Level == wire.AtLeast {
-		err = reject(catalog.ErrInvalidArgument,
+		err = Reject(catalog.ErrInvalidArgument,
 			"consistency.level is %s, but a read stream supports only linearizable and stale reads",
 			req.GetConsistency().GetLevel())
 	}
@@ -107,14 +106,14 @@ func streamConsistency(req readRequest) (c wire.Consistency, err error) {
 }
 
 // state returns the state that serves a batch. If any read is linearizable, the state includes
-// everything that had been committed when the batch's last read arrived. Like Server.authorize, it
+// everything that had been committed when the batch's last read arrived. Like Server.Authorize, it
 // checks with the leader before denying a stale read based on this node's local state.
 func (r *readStream) state(ctx context.Context, batch []queuedRead) (*state.State, error) {
 	if slices.ContainsFunc(batch, func(q queuedRead) bool { return q.err == nil && q.want.Level != wire.Stale }) {
 		return r.s.readLatest(ctx)
 	}
 	st, err := r.s.readState(ctx, raftnode.Stale)
-	if err != nil || r.call.name == "" {
+	if err != nil || r.call.Name == "" {
 		return st, err
 	}
 	latest := sync.OnceValues(func() (*state.State, error) { return r.s.latestAccessState(ctx) })
@@ -123,7 +122,7 @@ func (r *readStream) state(ctx context.Context, batch []queuedRead) (*state.Stat
 		if q.err != nil {
 			continue
 		}
-		if _, denied := r.s.authorizeAt(st, &r.call.caller, q.req); denied != nil {
+		if _, denied := r.s.authorizeAt(st, &r.call.Caller, q.req); denied != nil {
 			newest, err := latest()
 			if err == nil {
 				return newest, nil
@@ -172,17 +171,17 @@ func (r *readStream) run(ctx context.Context, batch []queuedRead) error {
 			if err := r.Send(&pb.ReadsResponse{Header: header, Outcomes: outs}); err != nil {
 				return err
 			}
-			r.call.releaseResponse()
+			r.call.ReleaseResponse()
 			outs, size = make([]*pb.ReadOutcome, 0, len(batch)-1-i), 0
 		}
 	}
 	for _, read := range batch {
-		r.call.memory.Shrink(read.charged)
+		r.call.Meter.Release(read.charged)
 	}
 	return nil
 }
 
-// execute returns the outcome of a read and the outcome's size. If the fixed itemBytes charge does
+// execute returns the outcome of a read and the outcome's size. If the fixed ItemBytes charge does
 // not cover the outcome, execute charges the call for more memory.
 func (r *readStream) execute(v view, ageMs *uint64, read *queuedRead) (*pb.ReadOutcome, int) {
 	err := read.err
@@ -190,11 +189,11 @@ func (r *readStream) execute(v view, ageMs *uint64, read *queuedRead) (*pb.ReadO
 		err = r.admit(v, ageMs, read)
 	}
 	if err == nil {
-		before := r.call.building // the handler may charge part of the response itself
+		before := r.call.responseBytes // the handler may charge part of the response itself
 		out := r.s.outcome(v, read.req)
 		size := outcomeSize(out)
-		if more := objectFactor*int64(size) - (r.call.building - before); size > itemBytes/2 && more > 0 {
-			err = r.call.chargeResponse(more)
+		if more := ObjectFactor*int64(size) - (r.call.responseBytes - before); size > ItemBytes/2 && more > 0 {
+			err = r.call.ChargeResponse(more)
 		}
 		if err == nil {
 			return out, size
@@ -205,11 +204,11 @@ func (r *readStream) execute(v view, ageMs *uint64, read *queuedRead) (*pb.ReadO
 
 // admit checks that the caller may send a read, and that the view has the requested consistency.
 func (r *readStream) admit(v view, ageMs *uint64, read *queuedRead) error {
-	if err := r.s.checkRate(v.State, &r.call.caller, read.req); err != nil {
+	if err := r.s.checkRate(v.State, &r.call.Caller, read.req); err != nil {
 		return err
 	}
-	if _, err := r.s.authorizeAt(v.State, &r.call.caller, read.req); err != nil {
-		r.s.audit(r.call, read.req, err)
+	if _, err := r.s.authorizeAt(v.State, &r.call.Caller, read.req); err != nil {
+		r.s.Audit(r.call, read.req, err)
 		return err
 	}
 	if want := read.want.Incarnation; !want.IsZero() && want != v.Incarnation() {

@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"errors"
@@ -11,6 +11,8 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
 func getRead(key string) *pb.Read {
@@ -36,15 +38,15 @@ func readOutcomes(t *testing.T, s pb.Cluster_ReadsClient, n int) (out []*pb.Read
 // read does not close the stream, and a batch sees all earlier writes.
 func TestReads_Outcomes(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		nodes := newCluster(t, 3, nil)
+		nodes := testserver.NewCluster(t, 3, nil)
 		buckets := int32(4)
-		must(nodes[0].catalog.CreateDatabase(nodes[0].ctx(), &pb.CreateDatabaseRequest{Name: "shop"}))(t)
-		must(nodes[0].catalog.CreateTable(nodes[0].ctx(), &pb.CreateTableRequest{
+		must(nodes[0].Catalog.CreateDatabase(nodes[0].Ctx(), &pb.CreateDatabaseRequest{Name: "shop"}))(t)
+		must(nodes[0].Catalog.CreateTable(nodes[0].Ctx(), &pb.CreateTableRequest{
 			Table: "shop.orders", Columns: []*pb.NewColumn{{Name: "id", Type: "INT"}, {Name: "dt", Type: "STRING"}},
 			PartitionKeys: []string{"dt"}, BucketKeys: []string{"id"}, Buckets: &buckets,
 		}))(t)
-		must(nodes[0].catalog.CreatePartitions(nodes[0].ctx(), &pb.CreatePartitionsRequest{
-			Table: "shop.orders", Partitions: dts("a"),
+		must(nodes[0].Catalog.CreatePartitions(nodes[0].Ctx(), &pb.CreatePartitionsRequest{
+			Table: "shop.orders", Partitions: testserver.Dts("a"),
 		}))(t)
 		reads := []*pb.Read{
 			getRead("k"),
@@ -63,10 +65,10 @@ func TestReads_Outcomes(t *testing.T) {
 			}},
 		}
 		for i, s := range nodes {
-			stream := must(s.cluster.Reads(s.ctx()))(t)
+			stream := must(s.Cluster.Reads(s.Ctx()))(t)
 			for round := range 5 {
 				value := fmt.Sprintf("%d/%d", i, round)
-				put := must(nodes[round%3].kv.Put(s.ctx(), &pb.PutRequest{Key: "k", Value: []byte(value)}))(t)
+				put := must(nodes[round%3].KV.Put(s.Ctx(), &pb.PutRequest{Key: "k", Value: []byte(value)}))(t)
 				if err := stream.Send(&pb.ReadsRequest{Reads: reads}); err != nil {
 					t.Fatal(err)
 				}
@@ -113,15 +115,15 @@ func TestReads_Outcomes(t *testing.T) {
 // order and come from a single state, even while the values are being changed.
 func TestReads_LargeResponses(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newCluster(t, 1, nil)[0]
+		s := testserver.NewCluster(t, 1, nil)[0]
 		const size, n = 200 << 10, 40
 		var reads []*pb.Read
 		for i := range n {
 			key := fmt.Sprintf("k%02d", i)
-			must(s.kv.Put(s.ctx(), &pb.PutRequest{Key: key, Value: []byte(strings.Repeat("x", size))}))(t)
+			must(s.KV.Put(s.Ctx(), &pb.PutRequest{Key: key, Value: []byte(strings.Repeat("x", size))}))(t)
 			reads = append(reads, getRead(key))
 		}
-		stream := must(s.cluster.Reads(s.ctx()))(t)
+		stream := must(s.Cluster.Reads(s.Ctx()))(t)
 		if err := stream.Send(&pb.ReadsRequest{Reads: reads}); err != nil {
 			t.Fatal(err)
 		}
@@ -134,7 +136,7 @@ func TestReads_LargeResponses(t *testing.T) {
 					row.GetKey(), len(row.GetValue()), headers[i].GetRevision())
 			}
 		}
-		if err := stream.Send(&pb.ReadsRequest{Reads: make([]*pb.Read, maxReadsPerMessage+1)}); err != nil {
+		if err := stream.Send(&pb.ReadsRequest{Reads: make([]*pb.Read, server.MaxReadsPerMessage+1)}); err != nil {
 			t.Fatal(err)
 		}
 		_, err := stream.Recv()
@@ -146,10 +148,10 @@ func TestReads_LargeResponses(t *testing.T) {
 // that the client switches to another node.
 func TestReads_NoLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		leader, followers := leaderOf(t, newCluster(t, 3, nil))
-		stream := must(leader.cluster.Reads(leader.ctx()))(t)
+		leader, followers := testserver.LeaderOf(t, testserver.NewCluster(t, 3, nil))
+		stream := must(leader.Cluster.Reads(leader.Ctx()))(t)
 		for _, f := range followers {
-			if err := f.node.Close(); err != nil {
+			if err := f.Node.Close(); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -181,14 +183,14 @@ func staleRead(key string, maxAgeMs uint64) *pb.Read {
 // linearizable read in the batch is never served from the stale state.
 func TestReads_Stale(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		leader, followers := leaderOf(t, newCluster(t, 3, nil))
+		leader, followers := testserver.LeaderOf(t, testserver.NewCluster(t, 3, nil))
 		s := followers[0]
-		must(s.kv.Put(s.ctx(), &pb.PutRequest{Key: "k", Value: []byte("v")}))(t)
-		if err := errors.Join(leader.node.Close(), followers[1].node.Close()); err != nil {
+		must(s.KV.Put(s.Ctx(), &pb.PutRequest{Key: "k", Value: []byte("v")}))(t)
+		if err := errors.Join(leader.Node.Close(), followers[1].Node.Close()); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(5 * time.Second)
-		stream := must(s.cluster.Reads(s.ctx()))(t)
+		stream := must(s.Cluster.Reads(s.Ctx()))(t)
 		send := func(reads ...*pb.Read) ([]*pb.ReadOutcome, []*pb.ResponseHeader) {
 			if err := stream.Send(&pb.ReadsRequest{Reads: reads}); err != nil {
 				t.Fatal(err)
@@ -214,14 +216,14 @@ func TestReads_Stale(t *testing.T) {
 // A node denies a stale read only after it has confirmed the denial with the leader.
 func TestReads_StaleAfterGrant(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTLSCluster(t, 3)
-		nodes := s.sorted()
-		s.ok(s.at(nodes[0], "ann").grant("ann operator"))
-		i := slices.IndexFunc(nodes, func(n *tlsNode) bool { return n.node.Leads() })
+		s := testserver.NewTLSCluster(t, 3)
+		nodes := s.Sorted()
+		s.OK(s.At(nodes[0], "ann").Grant("ann operator"))
+		i := slices.IndexFunc(nodes, func(n *testserver.TLSNode) bool { return n.Node.Leads() })
 		leader, followers := nodes[i], slices.Concat(nodes[:i], nodes[i+1:])
-		ann, bob := s.at(leader, "ann"), s.at(followers[0], "bob")
-		s.ok(ann.createDatabase("shop"), ann.createDatabase("other"), ann.grant("bob reader other"))
-		stream := must(bob.cluster.Reads(s.ctx()))(t)
+		ann, bob := s.At(leader, "ann"), s.At(followers[0], "bob")
+		s.OK(ann.CreateDatabase("shop"), ann.CreateDatabase("other"), ann.Grant("bob reader other"))
+		stream := must(bob.Cluster.Reads(s.Ctx()))(t)
 		read := func() catalog.Code {
 			if err := stream.Send(&pb.ReadsRequest{Reads: []*pb.Read{{Read: &pb.Read_Database{
 				Database: &pb.GetDatabaseRequest{
@@ -236,15 +238,15 @@ func TestReads_StaleAfterGrant(t *testing.T) {
 		if code := read(); code != catalog.ErrAuthorization {
 			t.Errorf("code before the grant = %s, want ErrAuthorization", code)
 		}
-		s.net.Delay(leader.srv.id, followers[0].srv.id, 50*time.Millisecond)
-		s.ok(ann.grant("bob reader shop"))
+		s.Net.Delay(leader.Srv.ID, followers[0].Srv.ID, 50*time.Millisecond)
+		s.OK(ann.Grant("bob reader shop"))
 		if code := read(); code != catalog.Done {
 			t.Errorf("code after the grant = %s, want success", code)
 		}
-		s.ok(ann.revoke("bob reader shop"))
+		s.OK(ann.Revoke("bob reader shop"))
 		time.Sleep(time.Second)
 		// Close the leader last, so that it cannot hand over its leadership.
-		if err := errors.Join(followers[1].node.Close(), leader.node.Close()); err != nil {
+		if err := errors.Join(followers[1].Node.Close(), leader.Node.Close()); err != nil {
 			t.Fatal(err)
 		}
 		if code := read(); code != catalog.ErrUnavailable {
@@ -257,18 +259,18 @@ func TestReads_StaleAfterGrant(t *testing.T) {
 // not be served from the state that the node had before that attempt.
 func TestReads_StaleAfterUnconfirmedDenial(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTLSCluster(t, 3)
-		nodes := s.sorted()
-		s.ok(s.at(nodes[0], "ann").grant("ann operator"))
-		i := slices.IndexFunc(nodes, func(n *tlsNode) bool { return n.node.Leads() })
+		s := testserver.NewTLSCluster(t, 3)
+		nodes := s.Sorted()
+		s.OK(s.At(nodes[0], "ann").Grant("ann operator"))
+		i := slices.IndexFunc(nodes, func(n *testserver.TLSNode) bool { return n.Node.Leads() })
 		leader, follower := nodes[i], nodes[(i+1)%3]
-		ann := s.at(leader, "ann")
-		s.ok(ann.createDatabase("shop"), ann.grant("bob reader shop"))
-		follower = s.serve(Config{Node: follower.node, RequestTimeout: 190 * time.Millisecond}) // less than a round trip
+		ann := s.At(leader, "ann")
+		s.OK(ann.CreateDatabase("shop"), ann.Grant("bob reader shop"))
+		follower = s.Serve(server.Config{Node: follower.Node, RequestTimeout: 190 * time.Millisecond}) // less than a round trip
 		time.Sleep(time.Second)
-		s.net.Delay(leader.srv.id, follower.srv.id, 100*time.Millisecond)
-		s.net.Delay(follower.srv.id, leader.srv.id, 100*time.Millisecond)
-		stream := must(s.at(follower, "bob").cluster.Reads(s.ctx()))(t)
+		s.Net.Delay(leader.Srv.ID, follower.Srv.ID, 100*time.Millisecond)
+		s.Net.Delay(follower.Srv.ID, leader.Srv.ID, 100*time.Millisecond)
+		stream := must(s.At(follower, "bob").Cluster.Reads(s.Ctx()))(t)
 		read := func(name string) *pb.Read {
 			return &pb.Read{Read: &pb.Read_Database{Database: &pb.GetDatabaseRequest{
 				Name: name, Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE},
@@ -276,12 +278,12 @@ func TestReads_StaleAfterUnconfirmedDenial(t *testing.T) {
 		}
 		write := func() { // keeps the follower's state advancing
 			for range 40 {
-				s.ok(ann.grant("bob reader shop"))
+				s.OK(ann.Grant("bob reader shop"))
 				time.Sleep(10 * time.Millisecond)
 			}
 		}
 		write()
-		before := follower.node.State().Revision()
+		before := follower.Node.State().Revision()
 		if err := stream.Send(&pb.ReadsRequest{Reads: []*pb.Read{read("secret"), read("shop")}}); err != nil {
 			t.Fatal(err)
 		}
@@ -295,4 +297,43 @@ func TestReads_StaleAfterUnconfirmedDenial(t *testing.T) {
 				h.GetRevision(), h.GetAgeMs(), before)
 		}
 	})
+}
+
+// If a client sends large read requests but does not read the responses, the node stops receiving
+// from that client. Otherwise, a single stream could exhaust the node's memory.
+func TestReads_Backpressure(t *testing.T) {
+	_, conn := testserver.LoopbackNode(t)
+	s := must(pb.NewClusterClient(conn).Reads(t.Context()))(t)
+	small := &pb.ReadsRequest{}
+	for range server.MaxReadsPerMessage {
+		small.Reads = append(small.Reads, &pb.Read{Read: &pb.Read_Get{Get: &pb.GetRequest{Key: strings.Repeat("k", 900)}}})
+	}
+	for range 2 { // the responses to these commands fill the flow control window
+		if err := s.Send(small); err != nil {
+			t.Fatal(err)
+		}
+	}
+	large := &pb.ReadsRequest{
+		Reads: []*pb.Read{{Read: &pb.Read_Get{Get: &pb.GetRequest{Key: strings.Repeat("k", 4<<20-100)}}}},
+	}
+	const most = 20
+	sent := make(chan error, most)
+	go func() {
+		for range most {
+			sent <- s.Send(large)
+		}
+	}()
+	for n := range most {
+		select {
+		case err := <-sent:
+			if err != nil {
+				t.Fatal(err)
+			}
+		case <-time.After(2 * time.Second):
+			return // the node has buffered n messages
+		}
+		if n == most-1 {
+			t.Errorf("the node accepted %d messages of 4 MiB without applying backpressure", most)
+		}
+	}
 }

@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"slices"
@@ -7,6 +7,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
 // When a tablet server's buckets are moved, the new server is notified of its replicas before the
@@ -14,7 +15,7 @@ import (
 // acknowledged deletion is not sent again.
 func TestRebalance(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTestNode(t, nil)
+		s := testserver.NewNode(t, nil)
 		ctx := timeout(t, time.Minute)
 		must := func(_ any, err error) {
 			t.Helper()
@@ -24,47 +25,47 @@ func TestRebalance(t *testing.T) {
 		}
 		var incs [3]uint64 // by server
 		for id := int32(1); id <= 2; id++ {
-			reg, err := s.placement.RegisterServer(ctx, &pb.RegisterServerRequest{
+			reg, err := s.Placement.RegisterServer(ctx, &pb.RegisterServerRequest{
 				ServerId: id, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 60_000,
 			})
 			must(reg, err)
 			incs[id] = reg.GetServer().GetIncarnation()
 			if id == 1 { // all buckets are placed on the first server
-				must(s.catalog.CreateDatabase(ctx, &pb.CreateDatabaseRequest{Name: "d"}))
+				must(s.Catalog.CreateDatabase(ctx, &pb.CreateDatabaseRequest{Name: "d"}))
 				two := int32(2)
-				must(s.catalog.CreateTable(ctx, &pb.CreateTableRequest{
+				must(s.Catalog.CreateTable(ctx, &pb.CreateTableRequest{
 					Table: "d.t", Columns: []*pb.NewColumn{{Name: "a", Type: "INT"}}, Buckets: &two,
 				}))
 			}
 		}
-		_, err := s.placement.CancelRebalance(ctx, &pb.CancelRebalanceRequest{})
+		_, err := s.Placement.CancelRebalance(ctx, &pb.CancelRebalanceRequest{})
 		wantCode(t, err, catalog.ErrNoRebalanceInProgress)
-		_, err = s.placement.PlanRebalance(ctx, &pb.PlanRebalanceRequest{MaxMoves: -1})
+		_, err = s.Placement.PlanRebalance(ctx, &pb.PlanRebalanceRequest{MaxMoves: -1})
 		wantCode(t, err, catalog.ErrInvalidArgument)
-		if r, err := s.placement.GetRebalance(ctx, &pb.GetRebalanceRequest{}); err != nil || r.GetRebalance() != nil {
+		if r, err := s.Placement.GetRebalance(ctx, &pb.GetRebalanceRequest{}); err != nil || r.GetRebalance() != nil {
 			t.Fatalf("GetRebalance before the first plan = %v, %v, want no rebalance", r, err)
 		}
-		must(s.placement.TagServers(ctx, &pb.TagServersRequest{
+		must(s.Placement.TagServers(ctx, &pb.TagServersRequest{
 			ServerIds: []int32{1}, Tag: pb.ServerTag_SERVER_TAG_PERMANENT_OFFLINE,
 		}))
-		old, err := s.placement.Feed(ctx, &pb.FeedRequest{ServerId: 1, Incarnation: incs[1]})
+		old, err := s.Placement.Feed(ctx, &pb.FeedRequest{ServerId: 1, Incarnation: incs[1]})
 		must(old, err)
-		fresh, err := s.placement.Feed(ctx, &pb.FeedRequest{ServerId: 2, Incarnation: incs[2]})
+		fresh, err := s.Placement.Feed(ctx, &pb.FeedRequest{ServerId: 2, Incarnation: incs[2]})
 		must(fresh, err)
 		nextStep(t, old)
 		nextStep(t, fresh)
 
-		plan, err := s.placement.PlanRebalance(ctx, &pb.PlanRebalanceRequest{})
+		plan, err := s.Placement.PlanRebalance(ctx, &pb.PlanRebalanceRequest{})
 		if err != nil || len(plan.GetMoves()) != 2 || plan.GetCopies() != 2 {
 			t.Fatalf("PlanRebalance() = %v, %v, want 2 moves and 2 copies", plan, err)
 		}
-		r, err := s.placement.StartRebalance(ctx, &pb.StartRebalanceRequest{Id: "r", Moves: plan.GetMoves(), InFlight: 1})
+		r, err := s.Placement.StartRebalance(ctx, &pb.StartRebalanceRequest{Id: "r", Moves: plan.GetMoves(), InFlight: 1})
 		if err != nil || !slices.Equal(r.GetPhases(), []pb.MovePhase{
 			pb.MovePhase_MOVE_PHASE_COPYING, pb.MovePhase_MOVE_PHASE_WAITING,
 		}) {
 			t.Fatalf("started rebalance = %v, error %v, want one move copying and one waiting", r, err)
 		}
-		_, err = s.placement.PlanRebalance(ctx, &pb.PlanRebalanceRequest{})
+		_, err = s.Placement.PlanRebalance(ctx, &pb.PlanRebalanceRequest{})
 		wantCode(t, err, catalog.ErrRebalanceFailure)
 		// Report the new server as in sync for each replica that it is assigned.
 		synced := map[int32]bool{}
@@ -74,7 +75,7 @@ func TestRebalance(t *testing.T) {
 				if b.GetLeader() != 1 || !slices.Equal(b.GetReplicas(), []int32{2, 1}) || synced[a.GetBucket().GetBucket()] {
 					continue
 				}
-				r, err := s.placement.AdjustISR(ctx,
+				r, err := s.Placement.AdjustISR(ctx,
 					&pb.AdjustISRRequest{ServerId: 1, Incarnation: incs[1], Changes: []*pb.ISRChange{{
 						Bucket: a.GetBucket(), LeaderEpoch: b.GetLeaderEpoch(), BucketEpoch: b.GetBucketEpoch(), Isr: []int32{1, 2},
 						Added: []*pb.Lease{{ServerId: 2, Incarnation: incs[2]}},
@@ -97,22 +98,22 @@ func TestRebalance(t *testing.T) {
 		}
 		again := func() []*pb.Deletion {
 			t.Helper()
-			f, err := s.placement.Feed(ctx, &pb.FeedRequest{ServerId: 1, Incarnation: incs[1]})
+			f, err := s.Placement.Feed(ctx, &pb.FeedRequest{ServerId: 1, Incarnation: incs[1]})
 			must(f, err)
 			return nextStep(t, f).GetDeletions()
 		}
 		if got := again(); len(got) != 2 {
 			t.Errorf("a new feed reports deletions %v, want both", got)
 		}
-		must(s.placement.AckDeletions(ctx, ack))
+		must(s.Placement.AckDeletions(ctx, ack))
 		if got := again(); len(got) != 0 {
 			t.Errorf("acknowledged deletions were sent again: %v", got)
 		}
-		end, err := s.placement.GetRebalance(ctx, &pb.GetRebalanceRequest{})
+		end, err := s.Placement.GetRebalance(ctx, &pb.GetRebalanceRequest{})
 		if err != nil || end.GetRebalance().GetStatus() != pb.RebalanceStatus_REBALANCE_STATUS_COMPLETED ||
 			len(end.GetPhases()) != 0 {
 			t.Errorf("final rebalance = %v, error %v, want it completed with no phases", end, err)
 		}
-		must(s.placement.UnregisterServer(ctx, &pb.UnregisterServerRequest{ServerId: 1}))
+		must(s.Placement.UnregisterServer(ctx, &pb.UnregisterServerRequest{ServerId: 1}))
 	})
 }

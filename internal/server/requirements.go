@@ -18,7 +18,7 @@ import (
 // the caller must have that role. If scope is nil, any authenticated caller may send the request.
 type requirement struct {
 	role  catalog.Role
-	scope func(*state.State, *caller, any) scope
+	scope func(*state.State, *Caller, any) scope
 }
 
 // unauthenticated is the pseudo-role for requests that need neither a certificate nor a token.
@@ -135,13 +135,13 @@ type scope struct {
 	denied error
 }
 
-func allDatabases(*state.State, *caller, any) scope { return scope{database: catalog.AllDatabases} }
+func allDatabases(*state.State, *Caller, any) scope { return scope{database: catalog.AllDatabases} }
 
-func anyDatabase(*state.State, *caller, any) scope { return scope{} }
+func anyDatabase(*state.State, *Caller, any) scope { return scope{} }
 
 // importScope returns the scope of an import, which is all databases. Only operators may import
 // database limits.
-func importScope(_ *state.State, c *caller, req any) scope {
+func importScope(_ *state.State, c *Caller, req any) scope {
 	for _, d := range req.(*pb.ImportRequest).GetDatabases() {
 		if proto.Size(d.GetLimits()) > 0 {
 			return scope{denied: requirement{role: catalog.Operator}.denied(c, catalog.AllDatabases)}
@@ -159,20 +159,20 @@ func scopeOf(database string) scope {
 	return scope{database: database}
 }
 
-func nameScope(_ *state.State, _ *caller, req any) scope {
+func nameScope(_ *state.State, _ *Caller, req any) scope {
 	return scopeOf(req.(interface{ GetName() string }).GetName())
 }
 
 // databaseScope is the scope of a list request. The request covers either one database or all
 // databases that the caller may see.
-func databaseScope(_ *state.State, _ *caller, req any) scope {
+func databaseScope(_ *state.State, _ *Caller, req any) scope {
 	return scope{database: req.(interface{ GetDatabase() string }).GetDatabase()}
 }
 
 // tableScope derives the scope from the table path, so that a denial does not reveal whether the
 // table exists. If the request has only a table ID, a table that the caller may not see is reported
 // as not found.
-func tableScope(st *state.State, _ *caller, req any) scope {
+func tableScope(st *state.State, _ *Caller, req any) scope {
 	if path := req.(interface{ GetTable() string }).GetTable(); path != "" {
 		database, _, _ := strings.Cut(path, ".")
 		return scopeOf(database)
@@ -194,7 +194,7 @@ func tableScope(st *state.State, _ *caller, req any) scope {
 }
 
 // bucketScope returns the scope of a bucket list, which may be limited to a table or a database.
-func bucketScope(st *state.State, c *caller, req any) scope {
+func bucketScope(st *state.State, c *Caller, req any) scope {
 	if req.(*pb.ListBucketsRequest).GetTable() != "" {
 		return tableScope(st, c, req)
 	}
@@ -202,7 +202,7 @@ func bucketScope(st *state.State, c *caller, req any) scope {
 }
 
 // filterScope returns the scope that a watch filter selects.
-func filterScope(_ *state.State, _ *caller, req any) scope {
+func filterScope(_ *state.State, _ *Caller, req any) scope {
 	switch f := req.(*pb.WatchRequest).GetFilter(); {
 	case f.GetDatabase() != "":
 		return scopeOf(f.GetDatabase())
@@ -218,9 +218,9 @@ func filterScope(_ *state.State, _ *caller, req any) scope {
 // clientScope rejects an attempt to renew another principal's client. The error is the same as for
 // a missing client. The catalog checks the client's owner for all other commands. It cannot do so
 // for renewals, because renewals from many principals are batched into one command.
-func clientScope(st *state.State, c *caller, req any) scope {
+func clientScope(st *state.State, c *Caller, req any) scope {
 	id := catalog.ClientID(req.(*pb.RenewClientRequest).GetClientId())
-	if row, ok := st.Client(id); ok && row.Owner != "" && row.Owner != c.name {
+	if row, ok := st.Client(id); ok && row.Owner != "" && row.Owner != c.Name {
 		return scope{denied: catalog.SessionExpired(id)}
 	}
 	return scope{}
@@ -233,7 +233,7 @@ func drainsServer(r *pb.ElectLeadersRequest) bool {
 
 // serverScope requires each tablet server in the request to be either unregistered or registered by
 // the caller.
-func serverScope(st *state.State, c *caller, req any) scope {
+func serverScope(st *state.State, c *Caller, req any) scope {
 	var ids []int32
 	switch r := req.(type) {
 	case *pb.KeepAliveRequest:
@@ -249,11 +249,11 @@ func serverScope(st *state.State, c *caller, req any) scope {
 		ids = append(ids, req.(interface{ GetServerId() int32 }).GetServerId())
 	}
 	for _, id := range ids {
-		if row, ok := st.Server(catalog.ServerID(id)); ok && row.Owner != "" && row.Owner != c.name {
+		if row, ok := st.Server(catalog.ServerID(id)); ok && row.Owner != "" && row.Owner != c.Name {
 			return scope{
-				denied: reject(catalog.ErrAuthorization,
+				denied: Reject(catalog.ErrAuthorization,
 					"permission denied: tablet server %d was not registered by %s; only its owner or an operator can change it", id,
-					c.name),
+					c.Name),
 			}
 		}
 	}

@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"errors"
@@ -7,21 +7,23 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/testing/testserver"
 	"github.com/stavedb/stave/internal/wire"
 )
 
 func TestRequirements_EveryWriteRequiresPermission(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTLSCluster(t, 1)
-		n := s.nodes[0]
-		s.ok(s.at(n, "ann").grant("ann operator"))
-		for typ := range requirements {
+		s := testserver.NewTLSCluster(t, 1)
+		n := s.Nodes[0]
+		s.OK(s.At(n, "ann").Grant("ann operator"))
+		for typ := range server.Requirements {
 			req := reflect.New(typ.Elem()).Interface()
-			if _, write := req.(wire.Request); !write && typ != typeOf[pb.UnregisterClientRequest]() &&
-				typ != typeOf[pb.RenewClientRequest]() {
+			if _, write := req.(wire.Request); !write && typ != reflect.TypeFor[*pb.UnregisterClientRequest]() &&
+				typ != reflect.TypeFor[*pb.RenewClientRequest]() {
 				continue
 			}
-			if _, err := n.srv.authorizeAt(n.node.State(), &caller{name: "bob"}, req); !errors.Is(err,
+			if _, err := n.Srv.Handlers.AuthorizeAt(n.Node.State(), &server.Caller{Name: "bob"}, req); !errors.Is(err,
 				catalog.ErrAuthorization) {
 				t.Errorf("%s without permissions returned %v, want ErrAuthorization", typ, err)
 			}

@@ -53,7 +53,7 @@ func (s *service) Route(ctx context.Context, r *pb.RouteRequest) (*pb.RouteRespo
 
 // authorizeCreate checks that the caller may create partitions in a table.
 func (s *service) authorizeCreate(ctx context.Context, table string, id *uint64) error {
-	return s.authorize(ctx, callOf(ctx), &pb.CreatePartitionsRequest{Table: table, TableId: id})
+	return s.Authorize(ctx, CallOf(ctx), &pb.CreatePartitionsRequest{Table: table, TableId: id})
 }
 
 // createAndReread creates the partitions that were missing at revision missingAt. It then calls the
@@ -63,7 +63,7 @@ func (s *service) authorizeCreate(ctx context.Context, table string, id *uint64)
 func (s *service) createAndReread(
 	ctx context.Context, cmd catalog.CreatePartitions, missingAt catalog.Revision, reread func(view) error,
 ) (rejection, err error) {
-	res, rejection := s.propose(ctx, callOf(ctx).envelope(wire.Ref{}), cmd)
+	res, rejection := s.propose(ctx, CallOf(ctx).envelope(wire.Ref{}), cmd)
 	if rejection != nil && api.RetryOf(rejection) != api.RetryNone {
 		return nil, rejection
 	}
@@ -72,7 +72,7 @@ func (s *service) createAndReread(
 		err = reread(v)
 	}
 	if err != nil && res.Changed {
-		return nil, outcomeUnknown(err)
+		return nil, OutcomeUnknown(err)
 	}
 	return rejection, err
 }
@@ -80,17 +80,17 @@ func (s *service) createAndReread(
 func checkRoute(r *pb.RouteRequest) error {
 	switch n := len(r.GetRows()); {
 	case n == 0:
-		return reject(catalog.ErrInvalidArgument,
+		return Reject(catalog.ErrInvalidArgument,
 			`rows is empty, must have 1 to %d JSON objects of column values, such as {"a":1}`, maxRouteRows)
 	case n > maxRouteRows:
-		return tooLarge(maxRouteRows, n, "rows has %d entries, must have 1 to %d", n, maxRouteRows)
+		return TooLarge(maxRouteRows, n, "rows has %d entries, must have 1 to %d", n, maxRouteRows)
 	}
 	size := 0
 	for _, row := range r.GetRows() {
 		size += len(row)
 	}
 	if size > maxRouteBytes {
-		return tooLarge(maxRouteBytes, size, "rows has %d bytes, above the limit of %d", size, maxRouteBytes)
+		return TooLarge(maxRouteBytes, size, "rows has %d bytes, above the limit of %d", size, maxRouteBytes)
 	}
 	if err := checkChannels(r.GetChannels()); err != nil {
 		return err
@@ -144,7 +144,7 @@ func routeRows(v view, r *pb.RouteRequest) (routedRows, error) {
 		return routedRows{}, err
 	}
 	if router.layout.Keys().BucketKey() == nil {
-		return routedRows{}, reject(catalog.ErrInvalidArgument, "table %s has no bucket key, so a row may be in any bucket; "+
+		return routedRows{}, Reject(catalog.ErrInvalidArgument, "table %s has no bucket key, so a row may be in any bucket; "+
 			"create the table with a bucket key or a primary key to route its rows", t.Path)
 	}
 	out := routedRows{
@@ -156,7 +156,7 @@ func routeRows(v view, r *pb.RouteRequest) (routedRows, error) {
 	for i, text := range r.GetRows() {
 		route, err := router.route(text, r.GetChannels(), r.GetExplain())
 		if unknown := (*routing.UnknownPartitionError)(nil); errors.As(err, &unknown) {
-			err = reject(catalog.ErrPartitionNotExists, "partition '%s' of table %s does not exist", unknown.Name, t.Path)
+			err = Reject(catalog.ErrPartitionNotExists, "partition '%s' of table %s does not exist", unknown.Name, t.Path)
 			if r.GetCreatePartitions() {
 				// One command creates all partitions, so an invalid partition would make all of them fail.
 				if rejectErr := checkCreatable(v, t, specNamed(t, unknown.Name)); rejectErr != nil {
@@ -249,7 +249,7 @@ func (r *rowRouter) explain(p *catalog.Partition, row []routing.Value) (*pb.Rout
 // treated as invalid.
 func noRoute(err error) *pb.RouteOutcome {
 	if api.CodeOf(err) == catalog.ErrUnknownServerError {
-		err = reject(catalog.ErrInvalidArgument, "%s", strings.TrimPrefix(err.Error(), "routing: "))
+		err = Reject(catalog.ErrInvalidArgument, "%s", strings.TrimPrefix(err.Error(), "routing: "))
 	}
 	e := wire.ErrorJSON(err).Error
 	if len(e.Message) > maxRouteMessage { // the message may quote the row

@@ -27,7 +27,7 @@ func (s *service) RoutePartition(ctx context.Context, r *pb.RoutePartitionReques
 	}
 	rejection, err := s.createAndReread(ctx, routed.create, routed.revision, func(v view) (err error) {
 		if routed, err = routePartition(v, r); err == nil && routed.response == nil {
-			return reject(catalog.ErrPartitionNotExists, "the partition of table %s was dropped concurrently",
+			return Reject(catalog.ErrPartitionNotExists, "the partition of table %s was dropped concurrently",
 				routed.create.Table)
 		}
 		return err
@@ -40,7 +40,7 @@ func (s *service) RoutePartition(ctx context.Context, r *pb.RoutePartitionReques
 
 func checkRoutePartition(r *pb.RoutePartitionRequest) error {
 	if r.GetName() != "" && len(r.GetSpec()) > 0 {
-		return reject(catalog.ErrInvalidArgument, "only one of name and spec may be set")
+		return Reject(catalog.ErrInvalidArgument, "only one of name and spec may be set")
 	}
 	if err := checkChannels(r.GetChannels()); err != nil {
 		return err
@@ -50,7 +50,7 @@ func checkRoutePartition(r *pb.RoutePartitionRequest) error {
 
 func checkChannels(channels int32) error {
 	if channels < 0 {
-		return reject(catalog.ErrInvalidArgument, "channels is %d, must be at least 1, or 0 to omit the channels", channels)
+		return Reject(catalog.ErrInvalidArgument, "channels is %d, must be at least 1, or 0 to omit the channels", channels)
 	}
 	return nil
 }
@@ -85,7 +85,7 @@ func routePartition(v view, r *pb.RoutePartitionRequest) (routedPartition, error
 		}
 		out.Partition, out.PartitionId = p.Name, proto.Uint64(uint64(p.ID))
 	} else if t.Partitioned() {
-		return routedPartition{}, reject(catalog.ErrInvalidArgument,
+		return routedPartition{}, Reject(catalog.ErrInvalidArgument,
 			"table %s is partitioned, so one of name or spec is required", t.Path)
 	}
 	if r.GetChannels() > 0 {
@@ -106,7 +106,7 @@ func planCreation(v view, t *catalog.Table, r *pb.RoutePartitionRequest) (routed
 		spec = parseQualifiedName(name)
 	} else if name != "" {
 		if n := strings.Count(name, "$") + 1; n != len(t.PartitionKeys) {
-			return routedPartition{}, reject(catalog.ErrPartitionSpecInvalid,
+			return routedPartition{}, Reject(catalog.ErrPartitionSpecInvalid,
 				"name has %d values separated by '$', but table %s has %d partition keys", n, t.Path, len(t.PartitionKeys))
 		}
 		spec = specNamed(t, name)

@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"fmt"
@@ -9,13 +9,14 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
-// routes returns the route of each row as "partition bucket/count", or its error code.
-func (s *testNode) routes(r *pb.RouteRequest) []string {
-	s.t.Helper()
+// routesOf returns the route of each row as "partition bucket/count", or its error code.
+func routesOf(s *testserver.Node, r *pb.RouteRequest) []string {
+	s.T.Helper()
 	var out []string
-	for _, o := range must(s.catalog.Route(s.ctx(), r))(s.t).GetOutcomes() {
+	for _, o := range must(s.Catalog.Route(s.Ctx(), r))(s.T).GetOutcomes() {
 		if e := o.GetError(); e != nil {
 			out = append(out, e.GetCode())
 			continue
@@ -30,17 +31,17 @@ func (s *testNode) routes(r *pb.RouteRequest) []string {
 // the bucket count of the row's partition, even after a rescale.
 func TestCatalog_Route(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTestNode(t, nil)
-		must(s.placement.RegisterServer(s.ctx(), &pb.RegisterServerRequest{
+		s := testserver.NewNode(t, nil)
+		must(s.Placement.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
 			ServerId: 1, DirectoryId: "d1", Listeners: []string{"t1:9123"}, TtlMs: 600_000,
 		}))(t)
-		s.ordersTable(4)
-		must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{
-			Table: "shop.orders", Partitions: dts("old"),
+		s.OrdersTable(4)
+		must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
+			Table: "shop.orders", Partitions: testserver.Dts("old"),
 		}))(t)
-		must(s.catalog.RescaleTable(s.ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: 7}))(t)
-		must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{
-			Table: "shop.orders", Partitions: dts("new"),
+		must(s.Catalog.RescaleTable(s.Ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: 7}))(t)
+		must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
+			Table: "shop.orders", Partitions: testserver.Dts("new"),
 		}))(t)
 		r := &pb.RouteRequest{Table: "shop.orders", Explain: true, Rows: []string{
 			`{"a":7,"dt":"old"}`, `{"dt":"new","a":7}`, `{"a":7,"dt":"none"}`, `{"a":"x","dt":"old"}`, `{"dt":"old"}`, `{`, ``,
@@ -50,10 +51,10 @@ func TestCatalog_Route(t *testing.T) {
 			"old 2/4", "new 1/7", "PARTITION_NOT_EXISTS", "INVALID_ARGUMENT", "INVALID_ARGUMENT", "INVALID_ARGUMENT",
 			"INVALID_ARGUMENT", "INVALID_ARGUMENT", "old 0/4",
 		}
-		if d := cmp.Diff(want, s.routes(r)); d != "" {
+		if d := cmp.Diff(want, routesOf(s, r)); d != "" {
 			t.Errorf("routes (-want +got):\n%s", d)
 		}
-		for _, o := range must(s.catalog.Route(s.ctx(), r))(t).GetOutcomes() {
+		for _, o := range must(s.Catalog.Route(s.Ctx(), r))(t).GetOutcomes() {
 			v, e := o.GetRoute(), o.GetRoute().GetExplanation()
 			if v != nil && (v.GetLeader().GetServerId() != 1 || v.GetLeader().GetListeners()[0] != "t1:9123" ||
 				v.GetLayoutEpoch() != 1 || v.PartitionId == nil ||
@@ -74,7 +75,7 @@ func TestCatalog_Route(t *testing.T) {
 			},
 			{&pb.RouteRequest{Table: "shop.none", Rows: r.GetRows()}, catalog.ErrTableNotExist, "shop.none"},
 		} {
-			_, err := s.catalog.Route(s.ctx(), tt.r)
+			_, err := s.Catalog.Route(s.Ctx(), tt.r)
 			if err := wantCode(t, err, tt.code); !strings.Contains(err.Error(), tt.want) {
 				t.Errorf("error = %v, want it to contain %q", err, tt.want)
 			}
@@ -86,29 +87,29 @@ func TestCatalog_Route(t *testing.T) {
 // bucket count. If a partition value is invalid or a limit is reached, only the affected rows fail.
 func TestCatalog_Route_CreatePartitions(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTestNode(t, nil)
-		s.ordersTable(4)
-		must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{
-			Table: "shop.orders", Partitions: dts("old"),
+		s := testserver.NewNode(t, nil)
+		s.OrdersTable(4)
+		must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
+			Table: "shop.orders", Partitions: testserver.Dts("old"),
 		}))(t)
-		must(s.catalog.RescaleTable(s.ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: 7}))(t)
-		before := s.node.State().Revision()
+		must(s.Catalog.RescaleTable(s.Ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: 7}))(t)
+		before := s.Node.State().Revision()
 		r := &pb.RouteRequest{Table: "shop.orders", CreatePartitions: true, Rows: []string{
 			`{"a":7,"dt":"new"}`, `{"a":7,"dt":"old"}`, `{"a":7,"dt":"__x"}`, `{"a":7,"dt":"other"}`,
 			`{"a":8,"dt":"new"}`, `{"dt":"unused"}`,
 		}}
 		want := []string{"new 1/7", "old 2/4", "PARTITION_SPEC_INVALID_EXCEPTION", "other 1/7", "new 5/7", "INVALID_ARGUMENT"}
 		for range 2 {
-			if d := cmp.Diff(want, s.routes(r)); d != "" {
+			if d := cmp.Diff(want, routesOf(s, r)); d != "" {
 				t.Errorf("routes (-want +got):\n%s", d)
 			}
-			if n := s.node.State().Revision() - before; n != 1 {
+			if n := s.Node.State().Revision() - before; n != 1 {
 				t.Errorf("routing used %d commands, want 1", n)
 			}
 		}
-		must(s.cluster.SetLimits(s.ctx(), &pb.SetLimitsRequest{Limits: &pb.Limits{Partitions: 3}}))(t)
+		must(s.Cluster.SetLimits(s.Ctx(), &pb.SetLimitsRequest{Limits: &pb.Limits{Partitions: 3}}))(t)
 		r.Rows = []string{`{"a":7,"dt":"fourth"}`, `{"a":7,"dt":"old"}`}
-		if d := cmp.Diff([]string{"PARTITION_MAX_NUM_EXCEPTION", "old 2/4"}, s.routes(r)); d != "" {
+		if d := cmp.Diff([]string{"PARTITION_MAX_NUM_EXCEPTION", "old 2/4"}, routesOf(s, r)); d != "" {
 			t.Errorf("above the limit (-want +got):\n%s", d)
 		}
 	})
@@ -117,73 +118,42 @@ func TestCatalog_Route_CreatePartitions(t *testing.T) {
 // Routing rows requires the Reader role. Creating partitions requires the Writer role.
 func TestCatalog_Route_Permissions(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTLSCluster(t, 1)
-		ann, bob := s.at(s.nodes[0], "ann"), s.at(s.nodes[0], "bob")
-		s.ok(ann.grant("ann operator"), ann.createDatabase("shop"), ann.grant("bob reader shop"))
-		must(ann.catalog.CreateTable(s.ctx(), &pb.CreateTableRequest{
+		s := testserver.NewTLSCluster(t, 1)
+		ann, bob := s.At(s.Nodes[0], "ann"), s.At(s.Nodes[0], "bob")
+		s.OK(ann.Grant("ann operator"), ann.CreateDatabase("shop"), ann.Grant("bob reader shop"))
+		must(ann.Catalog.CreateTable(s.Ctx(), &pb.CreateTableRequest{
 			Table: "shop.orders", Columns: []*pb.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
 			PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"},
 		}))(t)
 		r := &pb.RouteRequest{Table: "shop.orders", Rows: []string{`{"a":7,"dt":"x"}`}}
-		must(bob.catalog.Route(s.ctx(), r))(t)
+		must(bob.Catalog.Route(s.Ctx(), r))(t)
 		r.CreatePartitions = true
-		_, err := bob.catalog.Route(s.ctx(), r)
+		_, err := bob.Catalog.Route(s.Ctx(), r)
 		wantCode(t, err, catalog.ErrAuthorization)
-		_, err = bob.catalog.RoutePartition(s.ctx(), &pb.RoutePartitionRequest{Table: "shop.orders", Name: "x", Create: true})
+		_, err = bob.Catalog.RoutePartition(s.Ctx(), &pb.RoutePartitionRequest{Table: "shop.orders", Name: "x", Create: true})
 		wantCode(t, err, catalog.ErrAuthorization)
-		s.ok(ann.grant("bob writer shop"))
-		if o := must(bob.catalog.Route(s.ctx(), r))(t).GetOutcomes()[0]; o.GetRoute().GetPartition() != "x" {
+		s.OK(ann.Grant("bob writer shop"))
+		if o := must(bob.Catalog.Route(s.Ctx(), r))(t).GetOutcomes()[0]; o.GetRoute().GetPartition() != "x" {
 			t.Errorf("outcome for a writer = %v, want a route to partition x", o)
 		}
 	})
 }
 
-// Over HTTP, rows are plain JSON objects, and numbers keep their full precision.
-func TestHTTP_Route(t *testing.T) {
-	w, _ := newWeb(t)
-	w.do("POST", "/v1/databases", `{"name":"shop"}`)
-	w.do(
-		"POST",
-		"/v1/tables",
-		`{"table":"shop.t","columns":[{"name":"id","type":"BIGINT"},{"name":"x","type":"STRING"}],"primary_key":["id"],"buckets":1000}`,
-	)
-	for _, tt := range []struct{ body, want string }{
-		{`{"rows":[{"id":9007199254740993}],"explain":true}`, `"key":"8180808080808010"`},
-		{`{"rows":[{"id":9007199254740992}],"explain":true}`, `"key":"8080808080808010"`},
-		{`{"rows":[ { "id" : 1, "x" : "a\u00e9" } ]}`, `"outcomes":[{"route":{"partition":"","bucket":`},
-		{`{"rows":[{"id":1,"x":"\ud800"},{"id":1}]}`, `an unpaired surrogate"}},{"route":`},
-		{
-			`{"rows":["{\"id\":1}",null,7]}`,
-			`"outcomes":[{"error":{"code":"INVALID_ARGUMENT","message":"invalid row: expected a JSON object"}},`,
-		},
-		{`{"rows":[{"id":1}],"row":1}`, `unknown field`},
-		{`{"rows":{"id":1}}`, `rows is {\"id\":1}, must be a list of JSON objects`},
-		{"{\"rows\":[{\"id\":1,\"x\":\"\xff\"}]}", `not valid UTF-8`},
-		{`{"rows":null}`, `rows is empty`},
-		{``, `rows is empty`},
-	} {
-		_, text, _ := w.do("POST", "/v1/tables/shop.t:route", tt.body)
-		if text = strings.ReplaceAll(squeeze(text), "}, {", "},{"); !strings.Contains(text, tt.want) {
-			t.Errorf("request %s returned %s, want it to contain %s", tt.body, text, tt.want)
-		}
-	}
-}
-
 // Partition lists can omit assignments, and server lists can include bucket counts.
 func TestLists_AssignmentAndCountOptions(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTestNode(t, nil)
+		s := testserver.NewNode(t, nil)
 		for id := range int32(2) {
-			must(s.placement.RegisterServer(s.ctx(), &pb.RegisterServerRequest{
+			must(s.Placement.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
 				ServerId: id + 1, DirectoryId: "d" + string('1'+id), Listeners: []string{"t:9123"}, TtlMs: 600_000,
 			}))(t)
 		}
-		s.ordersTable(4)
-		must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{
-			Table: "shop.orders", Partitions: dts("a", "b"),
+		s.OrdersTable(4)
+		must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
+			Table: "shop.orders", Partitions: testserver.Dts("a", "b"),
 		}))(t)
 		for _, omit := range []bool{false, true} {
-			stream, err := s.catalog.ListPartitions(s.ctx(), &pb.ListPartitionsRequest{
+			stream, err := s.Catalog.ListPartitions(s.Ctx(), &pb.ListPartitionsRequest{
 				Table: "shop.orders", OmitAssignment: omit,
 			})
 			for _, p := range all(t, stream, err)[0].GetPartitions() {
@@ -194,7 +164,7 @@ func TestLists_AssignmentAndCountOptions(t *testing.T) {
 			}
 		}
 		for _, count := range []bool{false, true} {
-			stream, err := s.placement.ListServers(s.ctx(), &pb.ListServersRequest{BucketCounts: count})
+			stream, err := s.Placement.ListServers(s.Ctx(), &pb.ListServersRequest{BucketCounts: count})
 			sum := uint32(0)
 			for _, l := range all(t, stream, err)[0].GetBucketCounts() {
 				if l.GetLeaders() != l.GetReplicas() {
@@ -212,13 +182,13 @@ func TestLists_AssignmentAndCountOptions(t *testing.T) {
 // A row that the lake would put in another bucket is rejected, and the other rows are still routed.
 func TestCatalog_Route_LakeValue(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTestNode(t, nil)
-		s.ordersTable(4)
-		must(s.catalog.CreateTable(s.ctx(), &pb.CreateTableRequest{
+		s := testserver.NewNode(t, nil)
+		s.OrdersTable(4)
+		must(s.Catalog.CreateTable(s.Ctx(), &pb.CreateTableRequest{
 			Table: "shop.events", Columns: []*pb.NewColumn{{Name: "at", Type: "TIMESTAMP(6)"}}, BucketKeys: []string{"at"},
 			Properties: map[string]string{catalog.PropLakeFormat: "paimon"},
 		}))(t)
-		got := s.routes(&pb.RouteRequest{Table: "shop.events", Rows: []string{`{}`, `{"at":"2026-01-01T00:00:00"}`}})
+		got := routesOf(s, &pb.RouteRequest{Table: "shop.events", Rows: []string{`{}`, `{"at":"2026-01-01T00:00:00"}`}})
 		if d := cmp.Diff([]string{"INVALID_ARGUMENT", " 0/1"}, got); d != "" {
 			t.Errorf("routes (-want +got):\n%s", d)
 		}

@@ -32,8 +32,8 @@ func (s *Server) spool() (f *os.File, free func(), err error) {
 	select {
 	case s.spools <- struct{}{}:
 	default:
-		s.metrics.rejected("snapshots")()
-		return nil, nil, busy(maxSpools,
+		s.Rejected("snapshots")()
+		return nil, nil, Busy(maxSpools,
 			"this node has reached its limit of %d concurrent snapshot transfers: retry later, or use another node", maxSpools)
 	}
 	f, err = os.CreateTemp(s.cfg.SpoolDir, "stave-snapshot-*.tmp")
@@ -54,7 +54,7 @@ func (s *Server) spool() (f *os.File, free func(), err error) {
 
 // spoolError converts a failure of the temporary file to a NO_SPACE error.
 func spoolError(err error) error {
-	return reject(catalog.ErrNoSpace, "temporary snapshot file: %s", err)
+	return Reject(catalog.ErrNoSpace, "temporary snapshot file: %s", err)
 }
 
 // SnapshotSave implements pb.ClusterServer. It writes the whole snapshot to a file before sending
@@ -65,7 +65,7 @@ func (s *service) SnapshotSave(r *pb.SnapshotSaveRequest, out grpc.ServerStreami
 		return err
 	}
 	if want.Level == wire.Stale {
-		return reject(catalog.ErrInvalidArgument,
+		return Reject(catalog.ErrInvalidArgument,
 			"consistency.level is STALE, must be LINEARIZABLE, or AT_LEAST with the oldest acceptable revision")
 	}
 	f, free, err := s.spool()
@@ -134,10 +134,10 @@ func (s *service) SnapshotRestore(
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
 		return spoolError(err)
 	}
-	callOf(in.Context()).writing.Store(true)
+	CallOf(in.Context()).writing.Store(true)
 	inc, err := s.node.Restore(in.Context(), f, opts...)
 	if err != nil {
-		callOf(in.Context()).writing.Store(false) // Restore reports an unknown outcome itself
+		CallOf(in.Context()).writing.Store(false) // Restore reports an unknown outcome itself
 		return restoreError(err)
 	}
 	ctx, cancel := s.withRequestTimeout(in.Context())
@@ -161,17 +161,17 @@ func (s *service) receive(
 	for {
 		m, err := in.Recv()
 		if errors.Is(err, io.EOF) {
-			return nil, reject(catalog.ErrInvalidArgument,
+			return nil, Reject(catalog.ErrInvalidArgument,
 				"snapshot upload was closed after %d bytes without a chunk marked last", size)
 		}
 		if err != nil {
 			return nil, err
 		}
 		if n := len(m.GetData()); n > snapshotChunk {
-			return nil, tooLarge(snapshotChunk, n, "snapshot chunk of %d bytes exceeds the limit of %d", n, snapshotChunk)
+			return nil, TooLarge(snapshotChunk, n, "snapshot chunk of %d bytes exceeds the limit of %d", n, snapshotChunk)
 		}
 		if size += int64(len(m.GetData())); size > s.cfg.MaxSnapshot {
-			return nil, tooLarge(int(s.cfg.MaxSnapshot), int(size), "snapshot exceeds the limit of %d bytes", s.cfg.MaxSnapshot)
+			return nil, TooLarge(int(s.cfg.MaxSnapshot), int(size), "snapshot exceeds the limit of %d bytes", s.cfg.MaxSnapshot)
 		}
 		if _, err := f.Write(m.GetData()); err != nil {
 			return nil, spoolError(err)
@@ -180,7 +180,7 @@ func (s *service) receive(
 			return m, nil
 		}
 		if s.isClosing() {
-			return nil, closingError()
+			return nil, ClosingError()
 		}
 	}
 }
@@ -205,5 +205,5 @@ func restoreError(err error) error {
 	case errors.As(err, &pe):
 		return spoolError(err)
 	}
-	return reject(catalog.ErrCorruptMessage, "%s", err)
+	return Reject(catalog.ErrCorruptMessage, "%s", err)
 }

@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"bytes"
@@ -9,29 +9,32 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/rpc"
+	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
-func (s *testNode) save() []byte {
-	s.t.Helper()
+func saveSnapshot(s *testserver.Node) []byte {
+	s.T.Helper()
 	var out bytes.Buffer
-	chunks := all(s.t, must(s.cluster.SnapshotSave(s.ctx(), &pb.SnapshotSaveRequest{}))(s.t), nil)
+	chunks := all(s.T, must(s.Cluster.SnapshotSave(s.Ctx(), &pb.SnapshotSaveRequest{}))(s.T), nil)
 	for i, c := range chunks {
 		out.Write(c.GetData())
 		if c.GetLast() != (i == len(chunks)-1) || c.GetHeader().GetRevision() == 0 {
-			s.t.Errorf("chunk %d of %d: Last = %v, header = %v; "+
+			s.T.Errorf("chunk %d of %d: Last = %v, header = %v; "+
 				"want a revision in every header, and Last set only in the final chunk",
 				i, len(chunks), c.GetLast(), c.GetHeader())
 		}
 	}
 	if n := chunks[0].GetSize(); n != uint64(out.Len()) {
-		s.t.Errorf("received %d bytes, want the announced size of %d", out.Len(), n)
+		s.T.Errorf("received %d bytes, want the announced size of %d", out.Len(), n)
 	}
 	return out.Bytes()
 }
 
-func (s *testNode) restore(data []byte, last bool) (*pb.SnapshotRestoreResponse, error) {
-	s.t.Helper()
-	stream := must(s.cluster.SnapshotRestore(s.ctx()))(s.t)
+func restoreSnapshot(s *testserver.Node, data []byte, last bool) (*pb.SnapshotRestoreResponse, error) {
+	s.T.Helper()
+	stream := must(s.Cluster.SnapshotRestore(s.Ctx()))(s.T)
 	for off := 0; off < len(data); off += 100 << 10 {
 		end := min(off+100<<10, len(data))
 		if err := stream.Send(&pb.SnapshotRestoreRequest{Data: data[off:end], Last: last && end == len(data)}); err != nil {
@@ -45,23 +48,23 @@ func (s *testNode) restore(data []byte, last bool) (*pb.SnapshotRestoreResponse,
 // with RESTORED, and earlier revisions are compacted.
 func TestSnapshot_SaveAndRestore(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		nodes := newCluster(t, 3, nil)
-		leader, followers := leaderOf(t, nodes)
+		nodes := testserver.NewCluster(t, 3, nil)
+		leader, followers := testserver.LeaderOf(t, nodes)
 		value := make([]byte, 50<<10)
 		for _, k := range []string{"a", "b", "c", "d", "e", "f", "g"} {
-			must(leader.kv.Put(leader.ctx(), &pb.PutRequest{Key: k, Value: value}))(t)
+			must(leader.KV.Put(leader.Ctx(), &pb.PutRequest{Key: k, Value: value}))(t)
 		}
-		old := must(leader.cluster.Status(leader.ctx(), &pb.StatusRequest{}))(t).GetHeader()
-		data := followers[0].save()
-		leader.put("after")
-		_, err := followers[0].restore(data, true)
+		old := must(leader.Cluster.Status(leader.Ctx(), &pb.StatusRequest{}))(t).GetHeader()
+		data := saveSnapshot(followers[0])
+		leader.Put("after")
+		_, err := restoreSnapshot(followers[0], data, true)
 		wantCode(t, err, catalog.ErrNotLeader)
 		var watches []watchStream
 		for _, n := range nodes {
-			w, _ := n.open(&pb.WatchRequest{})
+			w, _ := openWatch(n, &pb.WatchRequest{})
 			watches = append(watches, w)
 		}
-		r := must(leader.restore(data, true))(t)
+		r := must(restoreSnapshot(leader, data, true))(t)
 		if r.GetHeader().GetIncarnation().GetNumber() <= old.GetIncarnation().GetNumber() ||
 			r.GetHeader().GetRevision() <= old.GetRevision() {
 			t.Errorf("header after the restore = %v, want a higher incarnation and revision than %v", r.GetHeader(), old)
@@ -71,9 +74,9 @@ func TestSnapshot_SaveAndRestore(t *testing.T) {
 				_, err = watches[i].Recv()
 			}
 			wantCode(t, err, catalog.ErrRestored)
-			_, err := n.kv.Get(n.ctx(), &pb.GetRequest{Key: "after"})
+			_, err := n.KV.Get(n.Ctx(), &pb.GetRequest{Key: "after"})
 			wantCode(t, err, catalog.ErrKeyNotExist)
-			must(n.kv.Get(n.ctx(), &pb.GetRequest{Key: "g"}))(t)
+			must(n.KV.Get(n.Ctx(), &pb.GetRequest{Key: "g"}))(t)
 			compactedAndSnapshot(t, n, old)
 		}
 	})
@@ -81,24 +84,24 @@ func TestSnapshot_SaveAndRestore(t *testing.T) {
 
 // compactedAndSnapshot starts watches from a revision of an old incarnation. It checks that a plain
 // watch fails with a CompactedError, and that a watch that requests a snapshot receives one.
-func compactedAndSnapshot(t *testing.T, n *testNode, old *pb.ResponseHeader) {
+func compactedAndSnapshot(t *testing.T, n *testserver.Node, old *pb.ResponseHeader) {
 	t.Helper()
 	from := old.GetRevision()
-	_, err := must(n.watch.Watch(n.ctx(), &pb.WatchRequest{
+	_, err := must(n.Watch.Watch(n.Ctx(), &pb.WatchRequest{
 		FromRevision: &from, Incarnation: old.GetIncarnation(), Snapshot: true,
 	}))(t).Recv()
 	wantCode(t, err, catalog.ErrRestored)
-	_, err = must(n.watch.Watch(n.ctx(), &pb.WatchRequest{FromRevision: &from}))(t).Recv()
+	_, err = must(n.Watch.Watch(n.Ctx(), &pb.WatchRequest{FromRevision: &from}))(t).Recv()
 	c, ok := wantCode(t, err, catalog.ErrCompacted).(*catalog.CompactedError)
 	if !ok || uint64(c.Oldest) <= from {
 		t.Fatalf("error = %+v, want a CompactedError with a later oldest revision", c)
 	}
 	oldest := uint64(c.Oldest)
-	_, hello := n.open(&pb.WatchRequest{FromRevision: &oldest})
+	_, hello := openWatch(n, &pb.WatchRequest{FromRevision: &oldest})
 	if hello.GetOldestRevision() != oldest {
 		t.Errorf("oldest start revision is %d in the hello, but %d in the error", hello.GetOldestRevision(), oldest)
 	}
-	w, _ := n.open(&pb.WatchRequest{FromRevision: &from, Snapshot: true})
+	w, _ := openWatch(n, &pb.WatchRequest{FromRevision: &from, Snapshot: true})
 	rows := 0
 	for {
 		m, err := w.Recv()
@@ -122,12 +125,12 @@ func compactedAndSnapshot(t *testing.T, n *testNode, old *pb.ResponseHeader) {
 func TestSnapshot_RestoreRejectsInvalid(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		dir := t.TempDir()
-		s := newTestNode(t, func(c *Config) { c.SpoolDir, c.MaxSnapshot = dir, 1<<20 })
-		s.put("k")
-		data := s.save()
+		s := testserver.NewNode(t, func(c *testserver.Config) { c.SpoolDir, c.MaxSnapshot = dir, 1<<20 })
+		s.Put("k")
+		data := saveSnapshot(s)
 		corrupted := bytes.Clone(data)
 		corrupted[len(corrupted)/2] ^= 1
-		before := must(s.cluster.Status(s.ctx(), &pb.StatusRequest{}))(t).GetHeader().GetIncarnation()
+		before := must(s.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t).GetHeader().GetIncarnation()
 		for _, tt := range []struct {
 			name string
 			data []byte
@@ -141,10 +144,10 @@ func TestSnapshot_RestoreRejectsInvalid(t *testing.T) {
 			{"too large", make([]byte, 1<<20+1), true, catalog.ErrTooLarge},
 		} {
 			t.Log(tt.name)
-			_, err := s.restore(tt.data, tt.last)
+			_, err := restoreSnapshot(s, tt.data, tt.last)
 			wantCode(t, err, tt.code)
 		}
-		after := must(s.cluster.Status(s.ctx(), &pb.StatusRequest{}))(t).GetHeader().GetIncarnation()
+		after := must(s.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t).GetHeader().GetIncarnation()
 		if before.String() != after.String() {
 			t.Errorf("incarnation changed to %v, was %v", after, before)
 		}
@@ -152,7 +155,7 @@ func TestSnapshot_RestoreRejectsInvalid(t *testing.T) {
 			t.Errorf("temporary files were not removed: %v", left)
 		}
 		level := &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE}
-		_, err := must(s.cluster.SnapshotSave(s.ctx(), &pb.SnapshotSaveRequest{Consistency: level}))(t).Recv()
+		_, err := must(s.Cluster.SnapshotSave(s.Ctx(), &pb.SnapshotSaveRequest{Consistency: level}))(t).Recv()
 		wantCode(t, err, catalog.ErrInvalidArgument)
 	})
 }
@@ -163,11 +166,11 @@ func TestSnapshot_RestoreRejectsInvalid(t *testing.T) {
 func TestSnapshot_StalledClients(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		dir := t.TempDir()
-		s := newTestNode(t, func(c *Config) { c.SpoolDir = dir })
+		s := testserver.NewNode(t, func(c *testserver.Config) { c.SpoolDir = dir })
 		for i := range 3 {
-			must(s.kv.Put(s.ctx(), &pb.PutRequest{Key: string(rune('a' + i)), Value: make([]byte, 500<<10)}))(t)
+			must(s.KV.Put(s.Ctx(), &pb.PutRequest{Key: string(rune('a' + i)), Value: make([]byte, 500<<10)}))(t)
 		}
-		conn := s.dialFixed()
+		conn := s.DialFixed()
 		ctx, still := t.Context(), pb.NewClusterClient(conn)
 		for what, start := range map[string]func() error{
 			"save": func() error {
@@ -179,21 +182,21 @@ func TestSnapshot_StalledClients(t *testing.T) {
 			},
 		} {
 			t.Log(what)
-			for range maxSpools {
+			for range server.MaxSpools {
 				if err := start(); err != nil {
 					t.Fatal(err)
 				}
 			}
 			synctest.Wait()
-			_, err := must(s.cluster.SnapshotSave(ctx, &pb.SnapshotSaveRequest{}))(t).Recv()
+			_, err := must(s.Cluster.SnapshotSave(ctx, &pb.SnapshotSaveRequest{}))(t).Recv()
 			wantCode(t, err, catalog.ErrBusy)
-			_, err = s.restore([]byte("x"), true)
+			_, err = restoreSnapshot(s, []byte("x"), true)
 			wantCode(t, err, catalog.ErrBusy)
 			if left := must(os.ReadDir(dir))(t); len(left) != 0 {
 				t.Errorf("files were not unlinked: %v", left)
 			}
-			time.Sleep(stallTimeout + 2*time.Second)
-			s.save()
+			time.Sleep(rpc.StallTimeout + 2*time.Second)
+			saveSnapshot(s)
 		}
 	})
 }

@@ -79,7 +79,7 @@ func (s *service) GetLakeSnapshot(
 	}
 	newest := v.LakeSnapshot(t.ID)
 	if newest.ID == 0 {
-		return reject(catalog.ErrLakeSnapshotNotExist, "table %s has no lake snapshot", t.Path)
+		return Reject(catalog.ErrLakeSnapshotNotExist, "table %s has no lake snapshot", t.Path)
 	}
 	list := chunker[*pb.LakeOffsets]{limit: r.GetLimit(), send: func(rows []*pb.LakeOffsets, next string) error {
 		return out.Send(&pb.GetLakeSnapshotResponse{

@@ -1,28 +1,29 @@
-package server
+package server_test
 
 import (
 	"testing"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
 // Each partition is listed with the bucket count that it was created with, and a lake snapshot is
 // committed atomically.
 func TestStorage_OwnCounts(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTestNode(t, nil)
-		storage := pb.NewStorageClient(s.conn)
-		server := must(s.placement.RegisterServer(s.ctx(), &pb.RegisterServerRequest{
+		s := testserver.NewNode(t, nil)
+		storage := pb.NewStorageClient(s.Conn)
+		server := must(s.Placement.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
 			ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 60_000,
 		}))(t)
-		s.ordersTable(2)
-		p1 := must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{
-			Table: "shop.orders", Partitions: dts("p1"),
+		s.OrdersTable(2)
+		p1 := must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
+			Table: "shop.orders", Partitions: testserver.Dts("p1"),
 		}))(t).GetPartitions()[0]
-		must(s.catalog.RescaleTable(s.ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: 4}))(t)
-		p2 := must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{
-			Table: "shop.orders", Partitions: dts("p2"),
+		must(s.Catalog.RescaleTable(s.Ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: 4}))(t)
+		p2 := must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
+			Table: "shop.orders", Partitions: testserver.Dts("p2"),
 		}))(t).GetPartitions()[0]
 
 		commit := &pb.CommitSnapshotsRequest{ServerId: 1, Incarnation: server.GetServer().GetIncarnation()}
@@ -32,11 +33,11 @@ func TestStorage_OwnCounts(t *testing.T) {
 				Snapshot: &pb.BucketSnapshot{SnapshotId: 7, LogOffset: 70, Location: "seven"},
 			})
 		}
-		codes := must(storage.CommitSnapshots(s.ctx(), commit))(t).GetResult().GetBucketCodes()
+		codes := must(storage.CommitSnapshots(s.Ctx(), commit))(t).GetResult().GetBucketCodes()
 		if len(codes) != 2 || codes[0] != 0 || catalog.Code(codes[1]) != catalog.ErrUnknownTableOrBucket {
 			t.Errorf("bucket codes = %v, want success and ErrUnknownTableOrBucket", codes)
 		}
-		stream, err := storage.ListSnapshots(s.ctx(), &pb.ListSnapshotsRequest{Table: "shop.orders"})
+		stream, err := storage.ListSnapshots(s.Ctx(), &pb.ListSnapshotsRequest{Table: "shop.orders"})
 		list := all(t, stream, err)[0].GetPartitions()
 		if len(list) != 2 || len(list[0].GetBuckets()) != 2 || len(list[1].GetBuckets()) != 4 ||
 			list[1].GetPartition() != "p2" {
@@ -51,16 +52,16 @@ func TestStorage_OwnCounts(t *testing.T) {
 			{PartitionId: &p1.PartitionId, Buckets: []*pb.BucketOffset{{Bucket: 1, LogOffset: 10}}},
 			{PartitionId: &p2.PartitionId, Buckets: []*pb.BucketOffset{{Bucket: 4, LogOffset: 10}}},
 		}}
-		_, err = storage.CommitLakeSnapshot(s.ctx(), lake)
+		_, err = storage.CommitLakeSnapshot(s.Ctx(), lake)
 		wantCode(t, err, catalog.ErrUnknownTableOrBucket)
-		got, err := storage.GetLakeSnapshot(s.ctx(), &pb.GetLakeSnapshotRequest{Table: "shop.orders"})
+		got, err := storage.GetLakeSnapshot(s.Ctx(), &pb.GetLakeSnapshotRequest{Table: "shop.orders"})
 		if err == nil {
 			_, err = got.Recv()
 		}
 		wantCode(t, err, catalog.ErrLakeSnapshotNotExist)
 		lake.Offsets[1].Buckets[0].Bucket = 3
-		must(storage.CommitLakeSnapshot(s.ctx(), lake))(t)
-		got, err = storage.GetLakeSnapshot(s.ctx(), &pb.GetLakeSnapshotRequest{Table: "shop.orders"})
+		must(storage.CommitLakeSnapshot(s.Ctx(), lake))(t)
+		got, err = storage.GetLakeSnapshot(s.Ctx(), &pb.GetLakeSnapshotRequest{Table: "shop.orders"})
 		response := all(t, got, err)[0]
 		if o := response.GetOffsets(); response.GetSnapshotId() != 1 || len(o) != 2 || len(o[0].GetBuckets()) != 2 ||
 			o[1].GetBuckets()[3].GetLogOffset() != 10 {

@@ -64,7 +64,7 @@ func (s *service) ListTables(r *pb.ListTablesRequest, out grpc.ServerStreamingSe
 	list := chunker[*pb.Table]{limit: r.GetLimit(), send: func(rows []*pb.Table, next string) error {
 		return out.Send(&pb.ListTablesResponse{Header: v.header, Tables: rows, Next: next})
 	}}
-	perms := callerPermissions(out.Context())
+	perms := CallerPermissions(out.Context())
 	for t := range v.Tables(r.GetDatabase()) {
 		if t.Path >= r.GetFrom() && perms.Allows(catalog.Reader, t.Database()) && !list.add(t.Path, wire.TableToProto(t)) {
 			break

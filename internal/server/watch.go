@@ -7,7 +7,6 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/mem"
-	"google.golang.org/grpc/metadata"
 
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
@@ -23,18 +22,11 @@ func (s *service) Watch(r *pb.WatchRequest, out grpc.ServerStreamingServer[pb.Wa
 	if err != nil {
 		return err
 	}
-	open := &callOf(out.Context()).conn.watches
-	defer open.Add(-1)
-	if open.Add(1) > maxStreams {
-		s.metrics.rejected("connection_watches")()
-		return busy(maxStreams, "this connection has reached the limit of %d watches: close some, or use another client",
-			maxStreams)
-	}
+	c := CallOf(out.Context())
 	w := &watcher{
 		s: s.Server, requested: filter, before: r.GetBeforeValues(), until: r.UntilRevision, grouped: r.GetGrouped(),
-		pacer: watchPacer{callOf(out.Context()), out.Context()},
+		pacer: watchPacer{c.Meter, out.Context()}, heartbeats: c.HTTP,
 	}
-	w.heartbeats = len(metadata.ValueFromIncomingContext(out.Context(), remoteHeader)) > 0 // set by the HTTP gateway
 	return s.follow(out, &w.sender, func() error { return w.start(out.Context(), r) }, w.run)
 }
 
@@ -51,7 +43,7 @@ type watcher struct {
 	// If grouped is true, the client accepts several responses combined into one message. In that
 	// case, w.group accumulates the combined message, and w.groupSize is its size in bytes.
 	grouped   bool
-	group     frame
+	group     Frame
 	groupSize int
 	// The private flag is set if w.group contains bytes that are not shared with other watches.
 	private bool
@@ -109,7 +101,7 @@ func (w *watcher) start(ctx context.Context, r *pb.WatchRequest) error {
 // revocation. Only revocations after the subscription cancel the watch.
 func (w *watcher) subscribe(o watch.Options) error {
 	w.filter = w.requested
-	if err := w.filter.restrict(callerPermissions(w.out.Context())); err != nil {
+	if err := w.filter.restrict(CallerPermissions(w.out.Context())); err != nil {
 		return err
 	}
 	o.Filter, o.Pacer = w.filter.history, w.pacer
@@ -136,7 +128,7 @@ func (w *watcher) run(ctx context.Context) error {
 			return err
 		}
 	}
-	unpin(ctx)
+	CallOf(ctx).Meter.Pin(nil)
 	if w.until != nil && catalog.Revision(*w.until) <= w.from {
 		return w.sendBookmark(catalog.Revision(*w.until))
 	}
@@ -239,11 +231,11 @@ func (w *watcher) sendEvent(b watch.Batch) (bool, error) {
 	return true, nil
 }
 
-func (w *watcher) pace(work int) error { return w.pacer.call.pace(w.pacer.ctx, work) }
+func (w *watcher) pace(work int) error { return w.pacer.Pace(w.pacer.ctx, work) }
 
 func (w *watcher) addBlock(ev *catalog.Event, block []byte, private bool) error {
 	if len(block) == 0 {
-		return reject(catalog.ErrUnknownServerError,
+		return Reject(catalog.ErrUnknownServerError,
 			"cannot encode the event at revision %d; see the node's log for details", ev.Revision)
 	}
 	for e, err := range elements(block) {
@@ -286,7 +278,7 @@ func (w *watcher) flush() error {
 	if private {
 		return w.send(f)
 	}
-	return w.send(sharedFrame(f))
+	return w.send(SharedFrame(f))
 }
 
 func (w *watcher) sendBookmark(rev catalog.Revision) error {

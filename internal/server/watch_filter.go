@@ -43,7 +43,7 @@ func newWatchFilter(r *pb.WatchRequest) (watchFilter, error) {
 		return f, nil
 	}
 	if f.scoped() || len(f.history.Kinds) > 0 && !slices.Contains(f.history.Kinds, catalog.ObjectKeyValue) {
-		return watchFilter{}, reject(catalog.ErrInvalidArgument,
+		return watchFilter{}, Reject(catalog.ErrInvalidArgument,
 			"filter.key_prefix is %q, but the other filter fields exclude all keys", f.prefix)
 	}
 	f.history.Kinds = []catalog.ObjectKind{catalog.ObjectKeyValue}
@@ -62,7 +62,7 @@ func (f *watchFilter) restrict(p *catalog.Principal) error {
 		}
 	}
 	if !f.scoped() { // an empty filter would match everything
-		return reject(catalog.ErrAuthorization, "permission denied: %s has no read access to any database", p.Name)
+		return Reject(catalog.ErrAuthorization, "permission denied: %s has no read access to any database", p.Name)
 	}
 	return nil
 }

@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"errors"
@@ -15,27 +15,24 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/testing/testserver"
 	"github.com/stavedb/stave/internal/wire"
 )
 
 type watchStream = grpc.ServerStreamingClient[pb.WatchResponse]
 
-func (s *testNode) open(r *pb.WatchRequest) (watchStream, *pb.WatchHello) {
-	s.t.Helper()
-	w := must(s.watch.Watch(s.t.Context(), r))(s.t)
+func openWatch(s *testserver.Node, r *pb.WatchRequest) (watchStream, *pb.WatchHello) {
+	s.T.Helper()
+	w := must(s.Watch.Watch(s.T.Context(), r))(s.T)
 	m, err := w.Recv()
 	if err != nil {
-		s.t.Fatalf("open watch: %v", err)
+		s.T.Fatalf("open watch: %v", err)
 	}
 	if m.GetHello() == nil {
-		s.t.Fatalf("the first message is %v, want a hello", m)
+		s.T.Fatalf("the first message is %v, want a hello", m)
 	}
 	return w, m.GetHello()
-}
-
-func (s *testNode) put(key string) uint64 {
-	s.t.Helper()
-	return must(s.kv.Put(s.ctx(), &pb.PutRequest{Key: key}))(s.t).GetResult().GetRevision()
 }
 
 // keys reads a watch up to its final bookmark, and returns the changed keys and the last revision.
@@ -76,27 +73,27 @@ func keys(t *testing.T, w watchStream) (keys []string, last uint64) {
 // node, from any revision that it has reported.
 func TestWatch_Resume(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		nodes := newCluster(t, 3, nil)
+		nodes := testserver.NewCluster(t, 3, nil)
 		var revs []uint64
 		for i := range 6 {
-			revs = append(revs, nodes[i%3].put(fmt.Sprintf("k%d", i)))
+			revs = append(revs, nodes[i%3].Put(fmt.Sprintf("k%d", i)))
 		}
 		for _, n := range nodes {
 			for from := range 5 {
-				w, _ := n.open(&pb.WatchRequest{FromRevision: &revs[from], UntilRevision: &revs[5]})
+				w, _ := openWatch(n, &pb.WatchRequest{FromRevision: &revs[from], UntilRevision: &revs[5]})
 				got, last := keys(t, w)
 				var want []string
 				for i := from + 1; i < 6; i++ {
 					want = append(want, fmt.Sprintf("k%d", i))
 				}
 				if d := cmp.Diff(want, got); d != "" || last != revs[5] {
-					t.Errorf("watch on %s from revision %d: diff = %s; last revision = %d, want %d", n.id,
+					t.Errorf("watch on %s from revision %d: diff = %s; last revision = %d, want %d", n.ID,
 						revs[from], d, last, revs[5])
 				}
 			}
-			w, _ := n.open(&pb.WatchRequest{FromRevision: &revs[5], UntilRevision: &revs[5]})
+			w, _ := openWatch(n, &pb.WatchRequest{FromRevision: &revs[5], UntilRevision: &revs[5]})
 			if got, last := keys(t, w); len(got) != 0 || last != revs[5] {
-				t.Errorf("%s: got events %v up to revision %d, want none", n.id, got, last)
+				t.Errorf("%s: got events %v up to revision %d, want none", n.ID, got, last)
 			}
 		}
 	})
@@ -106,17 +103,17 @@ func TestWatch_Resume(t *testing.T) {
 // future revision waits for that revision.
 func TestWatch_Starts(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTestNode(t, nil)
-		first := s.put("before")
+		s := testserver.NewNode(t, nil)
+		first := s.Put("before")
 		until := first + 3
-		now, _ := s.open(&pb.WatchRequest{
+		now, _ := openWatch(s, &pb.WatchRequest{
 			UntilRevision: &until, Filter: &pb.WatchFilter{Kinds: []pb.ObjectKind{pb.ObjectKind_OBJECT_KIND_KEY_VALUE}},
 		})
 		future := first + 2
-		later, _ := s.open(&pb.WatchRequest{FromRevision: &future, UntilRevision: &until})
-		whole, _ := s.open(&pb.WatchRequest{Snapshot: true, UntilRevision: &until})
+		later, _ := openWatch(s, &pb.WatchRequest{FromRevision: &future, UntilRevision: &until})
+		whole, _ := openWatch(s, &pb.WatchRequest{Snapshot: true, UntilRevision: &until})
 		for i := range 3 {
-			if got := s.put(fmt.Sprintf("k%d", i)); got != first+uint64(i)+1 {
+			if got := s.Put(fmt.Sprintf("k%d", i)); got != first+uint64(i)+1 {
 				t.Fatalf("put #%d: revision = %d, want %d", i, got, first+uint64(i)+1)
 			}
 		}
@@ -137,14 +134,14 @@ func TestWatch_Starts(t *testing.T) {
 // previous rows.
 func TestWatch_BeforeValuesAndFilters(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTestNode(t, nil)
-		from := s.put("a/1")
-		s.ordersTable(4)
-		s.put("a/1")
-		s.put("b/1")
-		must(s.kv.Delete(s.ctx(), &pb.DeleteRequest{Key: "a/1"}))(t)
-		until := must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{
-			Table: "shop.orders", Partitions: dts("x"),
+		s := testserver.NewNode(t, nil)
+		from := s.Put("a/1")
+		s.OrdersTable(4)
+		s.Put("a/1")
+		s.Put("b/1")
+		must(s.KV.Delete(s.Ctx(), &pb.DeleteRequest{Key: "a/1"}))(t)
+		until := must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
+			Table: "shop.orders", Partitions: testserver.Dts("x"),
 		}))(t).GetResult().GetRevision()
 		for _, tt := range []struct {
 			name   string
@@ -162,7 +159,7 @@ func TestWatch_BeforeValuesAndFilters(t *testing.T) {
 				Database: "shop", Kinds: []pb.ObjectKind{pb.ObjectKind_OBJECT_KIND_DATABASE},
 			}, false, "CREATED database before=false"},
 		} {
-			w, _ := s.open(&pb.WatchRequest{
+			w, _ := openWatch(s, &pb.WatchRequest{
 				FromRevision: &from, UntilRevision: &until, Filter: tt.filter, BeforeValues: tt.before,
 			})
 			var got []string
@@ -175,7 +172,7 @@ func TestWatch_BeforeValuesAndFilters(t *testing.T) {
 				t.Errorf("%s: %s", tt.name, d)
 			}
 		}
-		_, err := must(s.watch.Watch(s.ctx(), &pb.WatchRequest{
+		_, err := must(s.Watch.Watch(s.Ctx(), &pb.WatchRequest{
 			Filter: &pb.WatchFilter{Database: "a", KeyPrefix: "b"},
 		}))(t).Recv()
 		wantCode(t, err, catalog.ErrInvalidArgument)
@@ -205,17 +202,17 @@ func describe(c *pb.Change) string {
 // A large event arrives in fragments that can be reassembled into the whole event.
 func TestWatch_Fragments(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTestNode(t, nil)
-		s.ordersTable(4)
-		from := s.put("k")
+		s := testserver.NewNode(t, nil)
+		s.OrdersTable(4)
+		from := s.Put("k")
 		var names []string
 		for i := range 4000 {
 			names = append(names, fmt.Sprintf("p%04d-%s", i, strings.Repeat("x", 60)))
 		}
-		until := must(s.catalog.CreatePartitions(s.ctx(), &pb.CreatePartitionsRequest{
-			Table: "shop.orders", Partitions: dts(names...),
+		until := must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
+			Table: "shop.orders", Partitions: testserver.Dts(names...),
 		}))(t).GetResult().GetRevision()
-		w, _ := s.open(&pb.WatchRequest{FromRevision: &from, UntilRevision: &until})
+		w, _ := openWatch(s, &pb.WatchRequest{FromRevision: &from, UntilRevision: &until})
 		var whole *pb.EventBatch
 		parts := 0
 		for _, m := range all(t, w, nil) {
@@ -228,7 +225,7 @@ func TestWatch_Fragments(t *testing.T) {
 			} else if _, err := wire.JoinFragments(whole, b); err != nil {
 				t.Fatal(err)
 			}
-			if n := proto.Size(m); n > 2*fragmentBytes {
+			if n := proto.Size(m); n > 2*server.FragmentBytes {
 				t.Errorf("fragment has %d bytes, want at most twice fragmentBytes", n)
 			}
 		}
@@ -243,13 +240,13 @@ func TestWatch_Fragments(t *testing.T) {
 // client can resume from the last revision that it received.
 func TestWatch_SlowReader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTestNode(t, nil)
-		from := s.put("k")
-		w, _ := s.open(&pb.WatchRequest{FromRevision: &from})
+		s := testserver.NewNode(t, nil)
+		from := s.Put("k")
+		w, _ := openWatch(s, &pb.WatchRequest{FromRevision: &from})
 		value := make([]byte, 100<<10)
 		var until uint64
 		for i := range 150 {
-			until = must(s.kv.Put(s.ctx(), &pb.PutRequest{
+			until = must(s.KV.Put(s.Ctx(), &pb.PutRequest{
 				Key: fmt.Sprintf("k%d", i), Value: value,
 			}))(t).GetResult().GetRevision()
 		}
@@ -265,7 +262,7 @@ func TestWatch_SlowReader(t *testing.T) {
 		if err := wantCode(t, err, catalog.ErrBusy); strings.ContainsAny(err.Error(), "0123456789") {
 			t.Errorf("error = %v, want a message that mentions no revision, because earlier events may not have been sent", err)
 		}
-		again, _ := s.open(&pb.WatchRequest{FromRevision: &last, UntilRevision: &until})
+		again, _ := openWatch(s, &pb.WatchRequest{FromRevision: &last, UntilRevision: &until})
 		got, end := keys(t, again)
 		if end != until || uint64(len(got)) != until-last {
 			t.Errorf("watch resumed from revision %d returned %d keys up to revision %d, want %d keys up to revision %d", last,
@@ -277,9 +274,9 @@ func TestWatch_SlowReader(t *testing.T) {
 // Watches are terminated when the server closes.
 func TestServer_Close_TerminatesWatches(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTestNode(t, nil)
-		w, _ := s.open(&pb.WatchRequest{})
-		if err := s.srv.Close(s.ctx()); err != nil {
+		s := testserver.NewNode(t, nil)
+		w, _ := openWatch(s, &pb.WatchRequest{})
+		if err := s.Srv.Close(s.Ctx()); err != nil {
 			t.Errorf("close: %v", err)
 		}
 		var err error
@@ -294,16 +291,16 @@ func TestServer_Close_TerminatesWatches(t *testing.T) {
 // does not change the contents.
 func TestWatch_Grouped(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTestNode(t, nil)
-		from := s.put("k")
+		s := testserver.NewNode(t, nil)
+		from := s.Put("k")
 		var until uint64
 		for i := range 1000 {
-			until = s.put(fmt.Sprintf("k%d", i))
+			until = s.Put(fmt.Sprintf("k%d", i))
 		}
 		var received [2][]*pb.WatchResponse
 		var messages [2]int
 		for i, grouped := range []bool{false, true} {
-			w, _ := s.open(&pb.WatchRequest{FromRevision: &from, UntilRevision: &until, Grouped: grouped})
+			w, _ := openWatch(s, &pb.WatchRequest{FromRevision: &from, UntilRevision: &until, Grouped: grouped})
 			for {
 				m, err := w.Recv()
 				if errors.Is(err, io.EOF) {

@@ -30,17 +30,17 @@ func (s *Server) write(ctx context.Context, req wire.Request) (proto.Message, er
 	if err != nil {
 		return nil, err
 	}
-	w, err := s.submit(ctx, callOf(ctx).envelope(ref), cmd)
+	w, err := s.submit(ctx, CallOf(ctx).envelope(ref), cmd)
 	if err != nil {
 		return nil, err
 	}
 	return w.response(req), nil
 }
 
-func (c *caller) envelope(r wire.Ref) state.Envelope {
-	env := state.Envelope{Client: r.Client, Sequence: r.Sequence, Ack: r.Ack, Actor: c.name}
-	if c.name == "" {
-		env.Account = c.account()
+func (c *Caller) envelope(r wire.Ref) state.Envelope {
+	env := state.Envelope{Client: r.Client, Sequence: r.Sequence, Ack: r.Ack, Actor: c.Name}
+	if c.Name == "" {
+		env.Account = c.Account()
 	}
 	return env
 }
@@ -82,7 +82,7 @@ func (s *Server) readAtLeast(ctx context.Context, rev catalog.Revision) (view, e
 	if err != nil {
 		return view{}, err
 	}
-	return view{State: st, header: s.header(st), call: callOf(ctx)}, nil
+	return view{State: st, header: s.header(st), call: CallOf(ctx)}, nil
 }
 
 // withLayout attaches the current layout to a STALE_METADATA error, which saves the client a second

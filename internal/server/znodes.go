@@ -34,13 +34,13 @@ func getZnode(v view, r *pb.GetZnodeRequest) (*pb.GetZnodeResponse, error) {
 
 func checkZnodePath(field, path string) error {
 	if !znode.ValidPath(path) {
-		return reject(catalog.ErrInvalidArgument, "%s is %.128q, want an absolute znode path such as /a/b", field, path)
+		return Reject(catalog.ErrInvalidArgument, "%s is %.128q, want an absolute znode path such as /a/b", field, path)
 	}
 	return nil
 }
 
 func znodeNotFound(path string) error {
-	return reject(catalog.ErrZnodeNotExist, "znode %.128s does not exist", path)
+	return Reject(catalog.ErrZnodeNotExist, "znode %.128s does not exist", path)
 }
 
 // ListZnodes implements pb.ZnodesServer.
@@ -50,7 +50,7 @@ func (s *service) ListZnodes(r *pb.ListZnodesRequest, out grpc.ServerStreamingSe
 		return err
 	}
 	if prefix := strings.TrimSuffix(path, "/") + "/"; from != "" && !strings.HasPrefix(from, prefix) {
-		return reject(catalog.ErrInvalidArgument, "from is %.128q, want a path that starts with %.128s", from, prefix)
+		return Reject(catalog.ErrInvalidArgument, "from is %.128q, want a path that starts with %.128s", from, prefix)
 	}
 	v, err := s.readForList(out.Context(), r.GetConsistency())
 	if err != nil {

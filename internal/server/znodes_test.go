@@ -1,4 +1,4 @@
-package server
+package server_test
 
 import (
 	"errors"
@@ -14,6 +14,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
 func importRequest(paths ...string) *pb.ImportZnodesRequest {
@@ -30,18 +31,18 @@ func importRequest(paths ...string) *pb.ImportZnodesRequest {
 // level.
 func TestListZnodes_Pages(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTestNode(t, nil)
-		znodes := pb.NewZnodesClient(s.conn)
-		if got := all(t, must(znodes.ListZnodes(s.ctx(), &pb.ListZnodesRequest{}))(t), nil); len(got[0].GetZnodes()) != 0 {
+		s := testserver.NewNode(t, nil)
+		znodes := pb.NewZnodesClient(s.Conn)
+		if got := all(t, must(znodes.ListZnodes(s.Ctx(), &pb.ListZnodesRequest{}))(t), nil); len(got[0].GetZnodes()) != 0 {
 			t.Errorf("znodes in a new cluster = %v, want none", got)
 		}
 		below := []string{"/a/b", "/a/c", "/a/d", "/a/b/x", "/a/b/y", "/a/b/x/1"}
-		must(znodes.ImportZnodes(s.ctx(), importRequest(append([]string{"/a", "/a-", "/a-/b", "/ab"}, below...)...)))(t)
+		must(znodes.ImportZnodes(s.Ctx(), importRequest(append([]string{"/a", "/a-", "/a-/b", "/ab"}, below...)...)))(t)
 		for recursive, want := range map[bool][]string{false: below[:3], true: below} {
 			for limit := range uint64(len(below)) {
 				var got []string
 				for r := (&pb.ListZnodesRequest{Path: "/a", Recursive: recursive, Limit: limit}); ; {
-					page := all(t, must(znodes.ListZnodes(s.ctx(), r))(t), nil)[0]
+					page := all(t, must(znodes.ListZnodes(s.Ctx(), r))(t), nil)[0]
 					for _, z := range page.GetZnodes() {
 						got = append(got, z.GetPath()+string(z.GetData()))
 					}
@@ -55,7 +56,7 @@ func TestListZnodes_Pages(t *testing.T) {
 			}
 		}
 		late := &pb.ListZnodesRequest{Path: "/a", From: "/a/z", Recursive: true, WithData: true, Limit: 1}
-		if z := all(t, must(znodes.ListZnodes(s.ctx(), late))(t), nil)[0].GetZnodes(); len(z) != 1 ||
+		if z := all(t, must(znodes.ListZnodes(s.Ctx(), late))(t), nil)[0].GetZnodes(); len(z) != 1 ||
 			z[0].GetPath() != "/a/b/x" || string(z[0].GetData()) != "secret data" {
 			t.Errorf("list starting after the last child = %v, want /a/b/x with its data", z)
 		}
@@ -64,7 +65,7 @@ func TestListZnodes_Pages(t *testing.T) {
 			{Path: "a"}:               catalog.ErrInvalidArgument,
 			{Path: "/a", From: "/ab"}: catalog.ErrInvalidArgument,
 		} {
-			_, err := must(znodes.ListZnodes(s.ctx(), r))(t).Recv()
+			_, err := must(znodes.ListZnodes(s.Ctx(), r))(t).Recv()
 			wantCode(t, err, code)
 		}
 	})
@@ -72,11 +73,11 @@ func TestListZnodes_Pages(t *testing.T) {
 
 func TestGetZnode_DataLimit(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTestNode(t, nil)
-		znodes := pb.NewZnodesClient(s.conn)
-		must(znodes.ImportZnodes(s.ctx(), importRequest("/a")))(t)
+		s := testserver.NewNode(t, nil)
+		znodes := pb.NewZnodesClient(s.Conn)
+		must(znodes.ImportZnodes(s.Ctx(), importRequest("/a")))(t)
 		for want, limit := range map[string]*uint32{"secret data": nil, "sec": new(uint32(3)), "": new(uint32)} {
-			z := must(znodes.GetZnode(s.ctx(), &pb.GetZnodeRequest{Path: "/a", DataLimit: limit}))(t).GetZnode()
+			z := must(znodes.GetZnode(s.Ctx(), &pb.GetZnodeRequest{Path: "/a", DataLimit: limit}))(t).GetZnode()
 			if string(z.GetData()) != want || z.GetStat().GetDataLength() != 11 {
 				t.Errorf("got %v, want the data %q and a length of 11", z, want)
 			}
@@ -88,52 +89,52 @@ func TestGetZnode_DataLimit(t *testing.T) {
 // appear in that principal's status, watches or exports.
 func TestZnodes_OnlyVisibleToOperators(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := newTLSCluster(t, 1)
-		n := s.nodes[0]
-		ann, bob := s.at(n, "ann"), s.at(n, "bob")
-		s.ok(ann.grant("ann operator"), ann.grant("bob admin"), ann.grant("bob tablet"))
-		annZnodes, bobZnodes := pb.NewZnodesClient(s.conn(n, "ann")), pb.NewZnodesClient(s.conn(n, "bob"))
-		start := uint64(n.node.State().Revision())
-		must(annZnodes.ImportZnodes(s.ctx(), importRequest("/secret")))(t)
-		session := must(n.node.Propose(s.ctx(), state.AttachSession{
+		s := testserver.NewTLSCluster(t, 1)
+		n := s.Nodes[0]
+		ann, bob := s.At(n, "ann"), s.At(n, "bob")
+		s.OK(ann.Grant("ann operator"), ann.Grant("bob admin"), ann.Grant("bob tablet"))
+		annZnodes, bobZnodes := pb.NewZnodesClient(s.Conn(n, "ann")), pb.NewZnodesClient(s.Conn(n, "bob"))
+		start := uint64(n.Node.State().Revision())
+		must(annZnodes.ImportZnodes(s.Ctx(), importRequest("/secret")))(t)
+		session := must(n.Node.Propose(s.Ctx(), state.AttachSession{
 			PasswordHash: make([]byte, state.SessionHashBytes), TTL: catalog.ClientTTL, Name: "secret address",
 		}))(t)
 		env := state.Envelope{Client: session.Client, Sequence: 1, Actor: state.ZooKeeperActor}
-		must(n.node.Submit(s.ctx(), env, state.WriteZnodes{Ops: []znode.Op{{
+		must(n.Node.Submit(s.Ctx(), env, state.WriteZnodes{Ops: []znode.Op{{
 			Type: znode.Create, Path: "/secret2", ACL: []znode.ACL{{Permissions: 1, Identity: znode.Anyone}},
 		}}}))(t)
-		s.ok(ann.createDatabase("shop"))
+		s.OK(ann.CreateDatabase("shop"))
 
 		for _, path := range []string{"/secret", "/missing"} {
-			_, err := bobZnodes.GetZnode(s.ctx(), &pb.GetZnodeRequest{Path: path})
+			_, err := bobZnodes.GetZnode(s.Ctx(), &pb.GetZnodeRequest{Path: path})
 			wantCode(t, err, catalog.ErrAuthorization)
-			_, err = must(bobZnodes.ListZnodes(s.ctx(), &pb.ListZnodesRequest{Path: path}))(t).Recv()
+			_, err = must(bobZnodes.ListZnodes(s.Ctx(), &pb.ListZnodesRequest{Path: path}))(t).Recv()
 			wantCode(t, err, catalog.ErrAuthorization)
-			_, err = bobZnodes.ImportZnodes(s.ctx(), importRequest(path))
+			_, err = bobZnodes.ImportZnodes(s.Ctx(), importRequest(path))
 			wantCode(t, err, catalog.ErrAuthorization)
 		}
-		for p, want := range map[*principal][2]uint64{ann: {6, 1}, bob: {0, 0}} {
-			c := must(p.cluster.Status(s.ctx(), &pb.StatusRequest{QueryMembers: true}))(t).GetCounts()
+		for p, want := range map[*testserver.Principal][2]uint64{ann: {6, 1}, bob: {0, 0}} {
+			c := must(p.Cluster.Status(s.Ctx(), &pb.StatusRequest{QueryMembers: true}))(t).GetCounts()
 			if got := [2]uint64{c.GetZnodes(), c.GetZookeeperSessions()}; got != want {
 				t.Errorf("counts of znodes and sessions = %v, want %v", got, want)
 			}
 		}
-		end := uint64(n.node.State().Revision())
+		end := uint64(n.Node.State().Revision())
 		for name, seen := range map[string]string{
-			"watch":  encoded(t, must(bob.watch.Watch(s.ctx(), &pb.WatchRequest{FromRevision: &start, UntilRevision: &end}))(t)),
-			"export": encoded(t, must(bob.catalog.Export(s.ctx(), &pb.ExportRequest{}))(t)),
+			"watch":  encoded(t, must(bob.Watch.Watch(s.Ctx(), &pb.WatchRequest{FromRevision: &start, UntilRevision: &end}))(t)),
+			"export": encoded(t, must(bob.Catalog.Export(s.Ctx(), &pb.ExportRequest{}))(t)),
 		} {
 			if !strings.Contains(seen, "shop") || strings.Contains(seen, "secret") || strings.Contains(seen, "Znode") {
 				t.Errorf("%s as seen by a reader = %q, want it to mention the database but no znodes", name, seen)
 			}
 		}
 
-		s.log.lines(t)
-		z := must(annZnodes.GetZnode(s.ctx(), &pb.GetZnodeRequest{Path: "/secret"}))(t).GetZnode()
+		s.Log.Lines(t)
+		z := must(annZnodes.GetZnode(s.Ctx(), &pb.GetZnodeRequest{Path: "/secret"}))(t).GetZnode()
 		if z.GetAcl()[0].GetId() != "ann:secret" {
 			t.Errorf("znode as seen by an operator = %v, want it to include the ACL digest", z)
 		}
-		if lines := s.log.lines(t); len(lines) != 1 || lines[0]["znode"] != "/secret" {
+		if lines := s.Log.Lines(t); len(lines) != 1 || lines[0]["znode"] != "/secret" {
 			t.Errorf("audit log = %v, want one record with the path", lines)
 		}
 	})

@@ -27,6 +27,7 @@ var allowedImports = map[string][]string{
 	".": {
 		"api/stave/v1", "certs", "client", "raftnode", "internal/backup", "internal/consensus", "internal/consensus/raftnet",
 		"internal/server", "internal/zookeeper", "internal/configerr", "internal/platform", "internal/seams",
+		"internal/gateway", "internal/rpc",
 	},
 	"stavetest":              {".", "client", "internal/memnet", "internal/seams"},
 	"internal/seams":         {"raftnode"},
@@ -50,14 +51,22 @@ var allowedImports = map[string][]string{
 	"api":               {"catalog", "routing", "api/stave/v1"},
 	"api/stave/v1":      {},
 	"internal/server": {
-		"api", "api/stave/v1", "internal/wire", "internal/autopartition", "catalog", "certs", "internal/feed", "raftnode",
-		"watch", "routing", "routing/sink", "internal/server/console", "internal/admission", "internal/platform",
+		"api", "api/stave/v1", "catalog", "internal/admission", "internal/autopartition", "internal/feed",
+		"catalog/state", "catalog/znode", "internal/wire", "raftnode", "routing", "routing/sink", "watch",
 	},
-	"internal/zookeeper":      {"catalog", "raftnode", "internal/admission"},
-	"internal/wire":           {"api", "api/stave/v1", "catalog"},
-	"internal/configerr":      {},
-	"internal/admission":      {},
-	"internal/server/console": {},
+	"internal/rpc": {
+		"api", "api/stave/v1", "catalog", "certs", "internal/admission", "internal/server", "internal/wire",
+		"catalog/state", "internal/platform", "raftnode",
+	},
+	"internal/gateway": {
+		"api", "api/stave/v1", "catalog", "certs", "internal/admission", "internal/gateway/console", "internal/rpc",
+		"internal/server", "internal/wire", "raftnode",
+	},
+	"internal/zookeeper":       {"catalog", "raftnode", "internal/admission"},
+	"internal/wire":            {"api", "api/stave/v1", "catalog"},
+	"internal/configerr":       {},
+	"internal/admission":       {},
+	"internal/gateway/console": {},
 	"client": {
 		"api", "api/stave/v1", "internal/wire", "catalog", "certs", "routing", "internal/autopartition",
 	},

@@ -16,6 +16,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/stavedb/stave/internal/memnet"
+	"github.com/stavedb/stave/internal/rpc"
 	"github.com/stavedb/stave/internal/server"
 	"github.com/stavedb/stave/internal/zookeeper"
 	"github.com/stavedb/stave/raftnode"
@@ -43,7 +44,7 @@ type simNode struct {
 	cancel context.CancelFunc
 	opened chan struct{} // closed once either the node field or the err field is set
 	node   *raftnode.Node
-	srv    *server.Server
+	srv    *rpc.Server
 	zk     *zookeeper.Server
 	served chan error
 	err    error
@@ -129,7 +130,7 @@ func (s *sim) open(ctx context.Context, id string, n *simNode, clock *Clock) (er
 	if err != nil {
 		return err
 	}
-	if n.srv, err = server.New(server.Config{Node: n.node, SpoolDir: s.cfg.Dir}); err != nil {
+	if n.srv, err = rpc.New(rpc.Config{Config: server.Config{Node: n.node, SpoolDir: s.cfg.Dir}}); err != nil {
 		return errors.Join(err, n.node.Close())
 	}
 	l, err := s.net.Host(id).Listen(s.apiAddr(id))
@@ -137,7 +138,7 @@ func (s *sim) open(ctx context.Context, id string, n *simNode, clock *Clock) (er
 		n.served <- nil
 		return err
 	}
-	go func() { n.served <- n.srv.Serve(l, nil) }()
+	go func() { n.served <- n.srv.Serve(l) }()
 	zk, err := s.net.Host(id).Listen(s.zooKeeperAddr(id))
 	if err != nil {
 		return err

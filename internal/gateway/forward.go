@@ -1,0 +1,218 @@
+package gateway
+
+import (
+	"context"
+	"io"
+	"net/http"
+	"strings"
+
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
+
+	"github.com/stavedb/stave/api"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/rpc"
+	"github.com/stavedb/stave/internal/server"
+)
+
+// acceptsNDJSON reports whether an HTTP call accepts ndjsonType.
+func (c *call) acceptsNDJSON() bool {
+	for _, accept := range c.request.Header.Values("Accept") {
+		for kind := range strings.SplitSeq(accept, ",") {
+			kind, _, _ = strings.Cut(kind, ";")
+			if strings.EqualFold(strings.TrimSpace(kind), ndjsonType) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// checkQuery rejects query parameters that are unknown or that belong in the request body. The
+// gateway would silently ignore them, which could drop the condition of a write.
+func checkQuery(r *http.Request, method string) error {
+	if r.URL.RawQuery == "" {
+		return nil
+	}
+	name := strings.ReplaceAll(strings.TrimPrefix(method, "/"), "/", ".")
+	d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(name))
+	if err != nil {
+		return err
+	}
+	input := d.(protoreflect.MethodDescriptor).Input()
+	for key := range r.URL.Query() {
+		if r.Method != http.MethodGet && r.Method != http.MethodDelete { // the gateway would ignore the parameter
+			return api.StatusFromError(server.Reject(catalog.ErrInvalidArgument,
+				"query parameter %.64q: %s takes its fields in the body", key, r.Method)).Err()
+		}
+		if !hasField(input, key) {
+			return api.StatusFromError(server.Reject(catalog.ErrInvalidArgument,
+				"unknown query parameter %.64q: want one of %s", key, strings.Join(parameters(input, ""), ", "))).Err()
+		}
+	}
+	return nil
+}
+
+// parameters returns the names of the query parameters that correspond to the fields of m.
+func parameters(m protoreflect.MessageDescriptor, prefix string) (out []string) {
+	for i := range m.Fields().Len() {
+		f := m.Fields().Get(i)
+		name := prefix + string(f.Name())
+		switch {
+		case f.IsMap():
+			out = append(out, name+"[KEY]")
+		case f.Message() != nil && !f.IsList():
+			out = append(out, parameters(f.Message(), name+".")...)
+		case f.Message() == nil:
+			out = append(out, name)
+		}
+	}
+	return out
+}
+
+// hasField reports whether path identifies a field of m or of a nested message, by its proto or
+// JSON name. A map field requires a key in brackets.
+func hasField(m protoreflect.MessageDescriptor, path string) bool {
+	path, key, keyed := strings.Cut(path, "[")
+	if keyed && strings.Index(key, "]") != len(key)-1 {
+		return false
+	}
+	for part := range strings.SplitSeq(path, ".") {
+		if m == nil {
+			return false
+		}
+		f := m.Fields().ByName(protoreflect.Name(part))
+		if f == nil {
+			f = m.Fields().ByJSONName(part)
+		}
+		if f == nil || f.IsMap() != keyed {
+			return false
+		}
+		m = f.Message()
+	}
+	return true
+}
+
+// gatewayContext validates the query of a gateway call and overwrites the headers that identify the
+// caller.
+func gatewayContext(ctx context.Context, method string) (context.Context, error) {
+	c := callOf(ctx)
+	if err := checkQuery(c.request, method); err != nil {
+		return nil, err
+	}
+	return c.ForwardCaller(ctx, c.request), nil
+}
+
+// unary is the interceptor for forwarded unary calls.
+func (g *gateway) unary(
+	ctx context.Context, method string, req, reply any, c *grpc.ClientConn, invoke grpc.UnaryInvoker,
+	opts ...grpc.CallOption,
+) error {
+	ctx, err := gatewayContext(ctx, method)
+	if err != nil {
+		return err
+	}
+	var raw rpc.Undecoded
+	if err := invoke(ctx, method, req, &raw, c, opts...); err != nil {
+		return server.WriteStatus(req, err)
+	}
+	return g.handlers.StatusError(callOf(ctx).DecodeResponse(req, raw, reply))
+}
+
+// chargedStream is a gateway stream that charges received messages to its HTTP call.
+type chargedStream struct {
+	grpc.ClientStream
+	g *gateway
+	c *call
+	// If joined is true, the messages are merged into one page. If it is false, each message is
+	// written to the HTTP client before the next one is received.
+	joined bool
+}
+
+// RecvMsg implements grpc.ClientStream.
+func (s *chargedStream) RecvMsg(into any) error {
+	if !s.joined {
+		s.c.ReleaseResponse()
+	}
+	var raw rpc.Undecoded
+	if err := s.ClientStream.RecvMsg(&raw); err != nil {
+		return err
+	}
+	return s.g.handlers.StatusError(s.c.DecodeResponse(nil, raw, into))
+}
+
+// stream is the interceptor for forwarded streams.
+func (g *gateway) stream(
+	ctx context.Context, d *grpc.StreamDesc, c *grpc.ClientConn, method string, open grpc.Streamer,
+	opts ...grpc.CallOption,
+) (grpc.ClientStream, error) {
+	ctx, err := gatewayContext(ctx, method)
+	if err != nil {
+		return nil, err
+	}
+	call := callOf(ctx)
+	if err := call.Charge(rpc.GatewayWindow); err != nil {
+		return nil, g.handlers.StatusError(err)
+	}
+	stream, err := open(ctx, d, c, method, opts...)
+	if err != nil {
+		return nil, err
+	}
+	charged := &chargedStream{ClientStream: stream, g: g, c: call}
+	if call.acceptsNDJSON() {
+		return charged, nil
+	}
+	return &listPage{chargedStream: charged}, nil
+}
+
+// pageBytes is the approximate size of a list page in protobuf encoding. The page is sent as one
+// JSON document, which is about three times as large. A page has at least one row.
+const pageBytes = 1 << 20
+
+// listPage merges the chunks of a list into one message of up to pageBytes. The message's "next"
+// field identifies the start of the next page. Streams that are not lists pass through unchanged.
+type listPage struct {
+	*chargedStream
+	done bool
+}
+
+// RecvMsg implements grpc.ClientStream.
+func (p *listPage) RecvMsg(into any) error {
+	page, ok := into.(proto.Message)
+	if !ok {
+		return p.chargedStream.RecvMsg(into)
+	}
+	next := nextField(page.ProtoReflect().Descriptor())
+	if next == nil {
+		return p.chargedStream.RecvMsg(into)
+	}
+	if p.done {
+		return io.EOF
+	}
+	p.done, p.joined = true, true
+	if err := p.chargedStream.RecvMsg(page); err != nil {
+		return err
+	}
+	m := page.ProtoReflect()
+	for size := proto.Size(page); m.Get(next).String() != "" && size < pageBytes; {
+		chunk := m.New()
+		//nolint:errorlint // gRPC returns io.EOF unwrapped
+		if err := p.chargedStream.RecvMsg(chunk.Interface()); err == io.EOF {
+			return nil // the row limit was reached; "next" identifies the first omitted row
+		} else if err != nil {
+			return err
+		}
+		size += proto.Size(chunk.Interface())
+		m.Clear(next) // Merge would not overwrite this field with an empty value
+		proto.Merge(page, chunk.Interface())
+	}
+	return nil
+}
+
+// nextField returns the descriptor of m's "next" field, or nil if m has no such field. Among
+// streamed messages, only list chunks have this field.
+func nextField(m protoreflect.MessageDescriptor) protoreflect.FieldDescriptor {
+	return m.Fields().ByName("next")
+}

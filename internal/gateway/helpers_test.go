@@ -1,0 +1,15 @@
+package gateway_test
+
+import (
+	"testing"
+
+	"github.com/stavedb/stave/internal/testing/testserver"
+)
+
+// Short names for the helpers that nearly every test uses.
+var (
+	inBubble = testserver.InBubble
+	timeout  = testserver.Timeout
+)
+
+func must[T any](v T, err error) func(*testing.T) T { return testserver.Must(v, err) }

@@ -1,0 +1,88 @@
+package gateway
+
+import (
+	"maps"
+	"net/http"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+
+	"google.golang.org/genproto/googleapis/api/annotations"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
+)
+
+// apiPath is a path template of the HTTP API, such as /v1/tables/{table}:route.
+type apiPath struct {
+	template string
+	pattern  *regexp.Regexp
+	// methods maps each HTTP method of the path to the RPC that serves it.
+	methods map[string]protoreflect.MethodDescriptor
+}
+
+// apiPaths returns all path templates. Templates that end in a custom verb, such as ":route", come
+// first. Otherwise, a template that ends in a parameter would match the verb as part of that
+// parameter.
+var apiPaths = sync.OnceValue(func() (paths []*apiPath) {
+	segments, segment := regexp.MustCompile(`\{[^}]*=\*\*\}`), regexp.MustCompile(`\{[^}]*\}`)
+	byTemplate := map[string]*apiPath{}
+	for file := range func(yield func(protoreflect.FileDescriptor) bool) {
+		protoregistry.GlobalFiles.RangeFilesByPackage("stave.v1", yield)
+	} {
+		for i := range file.Services().Len() {
+			rpcs := file.Services().Get(i).Methods()
+			for j := range rpcs.Len() {
+				method, template := httpRule(rpcs.Get(j))
+				if method == "" {
+					continue
+				}
+				if byTemplate[template] == nil {
+					pattern := segment.ReplaceAllString(segments.ReplaceAllString(template, ".*"), "[^/]+")
+					p := &apiPath{template, regexp.MustCompile("(?s)^" + pattern + "$"), map[string]protoreflect.MethodDescriptor{}}
+					byTemplate[template], paths = p, append(paths, p)
+				}
+				byTemplate[template].methods[method] = rpcs.Get(j)
+			}
+		}
+	}
+	slices.SortFunc(paths, func(a, b *apiPath) int {
+		return strings.Count(b.template, ":") - strings.Count(a.template, ":")
+	})
+	return paths
+})
+
+// httpRule returns the HTTP method and the path template of an RPC, or empty strings if it has none.
+func httpRule(rpc protoreflect.MethodDescriptor) (method, template string) {
+	rule, ok := proto.GetExtension(rpc.Options(), annotations.E_Http).(*annotations.HttpRule)
+	if !ok || rule == nil {
+		return "", ""
+	}
+	m := rule.ProtoReflect()
+	pattern := m.WhichOneof(m.Descriptor().Oneofs().ByName("pattern"))
+	return strings.ToUpper(string(pattern.Name())), m.Get(pattern).String()
+}
+
+// findPath returns the path of the API that matches a request's path, or nil.
+func findPath(path string) *apiPath {
+	for _, p := range apiPaths() {
+		if p.pattern.MatchString(path) {
+			return p
+		}
+	}
+	return nil
+}
+
+// checkMethod responds with 405 and returns false if the request's HTTP method is not supported for
+// its path. If the gateway handled this case, it would omit the Allow header, or treat a custom
+// verb as part of a parameter.
+func checkMethod(w http.ResponseWriter, r *http.Request) bool {
+	p := findPath(r.URL.Path)
+	if p == nil || p.methods[r.Method] != nil {
+		return true
+	}
+	w.Header().Set("Allow", strings.Join(slices.Sorted(maps.Keys(p.methods)), ", "))
+	writeError(w, http.StatusMethodNotAllowed, notServed(r, http.StatusMethodNotAllowed))
+	return false
+}

@@ -1,0 +1,253 @@
+package rpc
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/tap"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/admission"
+	"github.com/stavedb/stave/internal/server"
+)
+
+// Call is the transport's state for one gRPC or HTTP call. It implements server.Meter.
+type Call struct {
+	server.Call
+	server *Server
+	// memory is the call's reservation in the memory budget.
+	memory *admission.Reservation
+	// If anonymous is true, the call is charged to the connection's budget instead of a principal's
+	// budget.
+	anonymous bool
+	// The started flag is set if the call may have changed the state, has sent a message, or is
+	// shared by several callers. Its responses then get a higher priority.
+	started bool
+	// The scanning flag is set while the call holds a slot; see startScan. The work field counts the
+	// work since the call took the slot or was last idle.
+	scanning bool
+	work     int
+
+	// The fields below are for gRPC calls.
+	info grpc.MethodInfo
+	conn *meteredConn
+	// holders is a reference count. The open stream and the running handler each hold one
+	// reference, and dropping the last one releases the call's memory.
+	holders atomic.Int32
+	in      inbound
+	out     outbound
+	// The receives field tracks how long the call has been waiting for the peer to send a message.
+	// The sends field tracks how long the call has been waiting for the peer to read a message.
+	receives, sends waitTracker
+	// The pinned field is non-nil while the stream keeps a catalog state in memory in order to send
+	// it.
+	pinned atomic.Pointer[pin]
+}
+
+func (s *Server) newCall(from server.Caller, method string) *Call {
+	c := &Call{
+		Call: server.Call{Caller: from, Method: method, Aborted: make(chan error, 1)}, server: s, info: s.methods[method],
+	}
+	c.Meter = c
+	return c
+}
+
+// callOf returns the call stored in ctx.
+func callOf(ctx context.Context) *Call { return server.CallOf(ctx).Meter.(*Call) }
+
+func (c *Call) unary() bool { return !c.info.IsClientStream && !c.info.IsServerStream }
+
+// hold keeps the call's memory charged until release is called. It returns false if the stream is
+// already closed.
+func (c *Call) hold() bool {
+	for n := c.holders.Load(); n > 0; n = c.holders.Load() {
+		if c.holders.CompareAndSwap(n, n+1) {
+			return true
+		}
+	}
+	return false
+}
+
+func (c *Call) release() {
+	if c.holders.Add(-1) == 0 {
+		c.memory.Release()
+	}
+}
+
+// pollInterval is how often the server checks the calls in flight. Waits are measured by counting
+// polls instead of reading a clock, so a peer is not penalized for time during which this process
+// was suspended.
+const pollInterval = 500 * time.Millisecond
+
+// waitTracker measures how long a call has been waiting for its peer. It tracks one wait at a time.
+type waitTracker struct {
+	// count is incremented at the start and at the end of each wait, so it is odd during a wait.
+	count atomic.Uint64
+	// The seen field is the value that w.count had at the last poll. The polls field is the number
+	// of consecutive polls that observed the same wait.
+	seen  uint64
+	polls int
+}
+
+// poll returns how long the current wait has lasted. Only pollCalls calls it.
+func (w *waitTracker) poll() time.Duration {
+	now := w.count.Load()
+	if now != w.seen || now%2 == 0 {
+		w.seen, w.polls = now, 0
+	} else {
+		w.polls++
+	}
+	return time.Duration(w.polls) * pollInterval
+}
+
+// calls is the set of open streams.
+type calls struct {
+	mu  sync.Mutex
+	set map[*Call]struct{} // guarded by mu
+}
+
+func (l *calls) add(c *Call) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.set[c] = struct{}{}
+}
+
+func (l *calls) remove(c *Call) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	delete(l.set, c)
+}
+
+func (l *calls) all() []*Call {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return slices.Collect(maps.Keys(l.set))
+}
+
+// tap admits a gRPC call when its headers arrive. It runs on the connection's reading goroutine, and must
+// not block.
+func (s *Server) tap(ctx context.Context, info *tap.Info) (context.Context, error) {
+	from, conn := s.callerOf(ctx, info.Header)
+	c := s.newCall(from, info.FullMethodName)
+	c.conn, c.in.complete = conn, make(chan struct{})
+	if s.hosted[c.Method] {
+		return s.tapHosted(ctx, c)
+	}
+	size, priority := int64(streamBytes), admission.Normal
+	switch {
+	case c.unary():
+		size = callBytes
+	case c.Method == pb.Watch_Watch_FullMethodName, c.Method == pb.Watch_Watches_FullMethodName,
+		c.Method == healthpb.Health_Watch_FullMethodName:
+		priority = admission.Low
+	}
+	if err := s.admit(c, c.conn.socket, c.conn.anonymous, size+headerSize(info.Header), priority); err != nil {
+		err = s.handlers.StatusError(err)
+		if _, own := s.methods[c.Method]; own { // unknown method names would make the metric's cardinality unbounded
+			s.metrics.count(c.Method, err)
+		}
+		return ctx, err
+	}
+	c.conn.open(c)
+	return server.WithCall(ctx, &c.Call), nil
+}
+
+// tapHosted admits a call to a service registered by the embedding application.
+func (s *Server) tapHosted(ctx context.Context, c *Call) (context.Context, error) {
+	p, err := s.principal(&c.Caller)
+	if err == nil {
+		err = s.admitConnection(c.conn.socket, p)
+	}
+	if err != nil {
+		return ctx, s.handlers.StatusError(err)
+	}
+	if s.hostedCalls.Add(1); s.draining.Load() {
+		s.hostedCalls.Add(-1)
+		return ctx, s.handlers.StatusError(server.ClosingError())
+	}
+	context.AfterFunc(ctx, func() { s.hostedCalls.Add(-1) })
+	return server.WithCall(ctx, &c.Call), nil
+}
+
+// headerSize returns the memory that the headers of a request use.
+func headerSize(headers map[string][]string) (n int64) {
+	for name, values := range headers {
+		for _, v := range values {
+			n += int64(64 + len(name) + len(v))
+		}
+	}
+	return n
+}
+
+const (
+	// StallTimeout is how long a send may wait for the peer to read before the server closes the
+	// stream or the HTTP connection. Keepalives cannot detect this case, because a client that has
+	// abandoned a stream still responds to gRPC pings.
+	//
+	// A peer makes progress when it reads a whole message or a quarter of its flow control window
+	// (usually 16 KiB, but 1 MiB for the Go client), whichever is larger. A peer that keeps making
+	// progress is never disconnected, no matter how long the response takes. After a stream is
+	// closed, gRPC buffers the last message or two until the peer reads them or disconnects.
+	StallTimeout = time.Minute
+	// slowTimeout is used instead of StallTimeout for a watch that has already fallen too far
+	// behind.
+	slowTimeout = time.Second
+)
+
+// monitorCalls runs pollCalls periodically until the server closes.
+func (s *Server) monitorCalls() {
+	t := time.NewTicker(pollInterval)
+	defer t.Stop()
+	for {
+		select {
+		case <-s.handlers.Stopping().Done():
+			return
+		case <-t.C:
+			s.pollCalls()
+		}
+	}
+}
+
+// pollCalls aborts streams whose callers have lost their permission or are not making progress.
+func (s *Server) pollCalls() {
+	calls := s.calls.all()
+	s.limitPinned(calls)
+	for _, c := range calls {
+		received, sent := c.receives.poll(), c.sends.poll()
+		if err := s.handlers.CheckStillAuthorized(&c.Call); err != nil {
+			c.Abort(err)
+		} else if err := c.checkStalled(sent); err != nil && c.Abort(err) {
+			s.metrics.abortedStreams.Inc()
+		} else if received >= StallTimeout && c.Method == pb.Cluster_SnapshotRestore_FullMethodName {
+			c.Abort(server.Reject(catalog.ErrRequestTimeOut, "snapshot upload stalled for %.0f s", StallTimeout.Seconds()))
+		}
+	}
+}
+
+// checkStalled returns the error with which to abort the call, or nil if the call may continue. The
+// waited argument is how long the current send has been blocked.
+func (c *Call) checkStalled(waited time.Duration) error {
+	sub := c.Subscription()
+	if sub != nil && waited >= slowTimeout && sub.Err() != nil {
+		return sub.Err()
+	}
+	switch {
+	case waited < StallTimeout:
+		return nil
+	case sub != nil:
+		return server.Reject(catalog.ErrBusy,
+			"stream closed because the client stopped reading for %.0f s: resume from the last revision received",
+			StallTimeout.Seconds())
+	default:
+		return server.Reject(catalog.ErrRequestTimeOut,
+			"stream closed because the client stopped reading for %.0f s: retry, and read the response without pausing",
+			StallTimeout.Seconds())
+	}
+}

@@ -1,0 +1,378 @@
+package rpc
+
+import (
+	"bufio"
+	"context"
+	"encoding/binary"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/net/http2"
+
+	"github.com/stavedb/stave/internal/admission"
+	"github.com/stavedb/stave/internal/server"
+)
+
+// Sizes used in HTTP/2 framing (RFC 9113, section 4.1), and the size of the gRPC message prefix.
+const (
+	frameHeaderBytes = 9
+	maxFrameBytes    = 16 << 10 // gRPC closes a connection that sends a larger frame
+	prefixBytes      = 5
+)
+
+// sharedWait is how long a message on a shared stream may wait for memory. After that time, the
+// stream is closed.
+const sharedWait = 3 * time.Second
+
+// meteredConn wraps a gRPC connection above the TLS layer. It tracks the HTTP/2 frames in both
+// directions, so that each call can be charged for the bytes that gRPC buffers for that call.
+//
+// gRPC has no hook for this accounting. It buffers a whole message on any number of streams before
+// the application sees a byte. It also keeps a response in memory until the peer reads it, even
+// after the handler has returned.
+type meteredConn struct {
+	net.Conn
+	// anonymous is the memory budget for the connection's unauthenticated calls and health checks.
+	anonymous *admission.Budget
+	socket    *admission.Conn // nil for the gateway
+	watches   atomic.Int32    // number of open watches
+
+	// Only gRPC's reading goroutine uses these fields. A single Read never spans two frames.
+	// Therefore, when gRPC calls the tap handler, m.headers is the header of the frame that opened
+	// the call.
+	in      *bufio.Reader
+	unread  int // bytes of the current frame that gRPC has not read yet
+	headers frameHeader
+	// If the current frame is the last frame of a call, m.ended points to that call's inbound
+	// state.
+	ended *inbound
+
+	// These fields need no lock, because only one goroutine writes at a time.
+	writing   [frameHeaderBytes]byte
+	have      int // number of header bytes collected so far
+	unwritten int // payload bytes of the current frame that have not been written yet
+
+	mu    sync.Mutex
+	calls map[uint32]*Call // open streams by ID (guarded by mu, and nil after Close)
+}
+
+func newMeteredConn(c net.Conn, socket *admission.Conn) *meteredConn {
+	return &meteredConn{
+		Conn: c, socket: socket, anonymous: admission.NewBudget(anonymousBytes),
+		in: bufio.NewReaderSize(c, 2*maxFrameBytes), unread: len(http2.ClientPreface), calls: map[uint32]*Call{},
+	}
+}
+
+type frameHeader struct {
+	length int
+	kind   http2.FrameType
+	flags  http2.Flags
+	stream uint32
+}
+
+// parseFrameHeader is used instead of http2.ReadFrameHeader, which needs an io.Reader.
+func parseFrameHeader(b []byte) frameHeader {
+	return frameHeader{
+		length: int(b[0])<<16 | int(b[1])<<8 | int(b[2]), kind: http2.FrameType(b[3]), flags: http2.Flags(b[4]),
+		stream: binary.BigEndian.Uint32(b[5:]) & (1<<31 - 1),
+	}
+}
+
+// endsStream reports whether a DATA or HEADERS frame is the last one in its direction.
+func (h frameHeader) endsStream() bool { return h.flags.Has(http2.FlagDataEndStream) }
+
+// open registers c under the stream ID of the last HEADERS frame. The connection holds a reference
+// to the call until the stream is closed.
+func (m *meteredConn) open(c *Call) {
+	if m.headers.endsStream() {
+		c.in.finish()
+	}
+	c.holders.Store(1)
+	m.mu.Lock()
+	closed := m.calls == nil
+	if !closed {
+		m.calls[m.headers.stream] = c
+	}
+	m.mu.Unlock()
+	if closed {
+		c.release()
+	}
+}
+
+func (m *meteredConn) call(stream uint32) *Call {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.calls[stream]
+}
+
+func (m *meteredConn) closeStream(stream uint32) {
+	m.mu.Lock()
+	c := m.calls[stream]
+	delete(m.calls, stream)
+	m.mu.Unlock()
+	if c != nil {
+		c.release()
+	}
+}
+
+// Read implements net.Conn.
+func (m *meteredConn) Read(p []byte) (int, error) {
+	if m.unread == 0 {
+		if err := m.inspect(); err != nil {
+			return 0, err
+		}
+	}
+	n, err := m.in.Read(p[:min(len(p), m.unread)])
+	m.unread -= n
+	return n, err
+}
+
+// inspect examines the next frame before gRPC reads it.
+func (m *meteredConn) inspect() error {
+	if m.ended != nil { // gRPC has now consumed the last frame, so wake the handler
+		m.ended.finish()
+		m.ended = nil
+	}
+	b, err := m.in.Peek(frameHeaderBytes)
+	if err != nil {
+		return err
+	}
+	h := parseFrameHeader(b)
+	switch {
+	case h.kind == http2.FrameHeaders:
+		m.headers = h
+	case h.kind == http2.FrameRSTStream:
+		m.closeStream(h.stream)
+	case h.kind == http2.FrameData && h.length <= maxFrameBytes:
+		if b, err = m.in.Peek(frameHeaderBytes + h.length); err != nil {
+			return err
+		}
+		if c := m.call(h.stream); c != nil && !c.accept(h, b[frameHeaderBytes:]) {
+			// Discard the frame by changing its stream ID to 2, which is never in use because
+			// clients open only odd-numbered streams. gRPC drops frames for unknown streams, but
+			// still counts them toward the connection's flow control.
+			binary.BigEndian.PutUint32(b[5:], 2)
+		}
+	}
+	m.unread = frameHeaderBytes + h.length
+	return nil
+}
+
+// Write implements net.Conn.
+func (m *meteredConn) Write(p []byte) (int, error) {
+	n, err := m.Conn.Write(p)
+	for p = p[:n]; len(p) > 0; {
+		if m.unwritten > 0 {
+			skip := min(m.unwritten, len(p))
+			m.unwritten, p = m.unwritten-skip, p[skip:]
+			continue
+		}
+		copied := copy(m.writing[m.have:], p)
+		if m.have, p = m.have+copied, p[copied:]; m.have == frameHeaderBytes {
+			h := parseFrameHeader(m.writing[:])
+			m.have, m.unwritten = 0, h.length
+			m.wrote(h)
+		}
+	}
+	return n, err
+}
+
+func (m *meteredConn) wrote(h frameHeader) {
+	switch {
+	case h.kind == http2.FrameRSTStream, h.kind == http2.FrameHeaders && h.endsStream():
+		m.closeStream(h.stream)
+	case h.kind == http2.FrameData:
+		if c := m.call(h.stream); c != nil && !c.unary() {
+			c.memory.Shrink(c.out.written(int64(h.length)))
+		}
+	}
+}
+
+// Close implements net.Conn.
+func (m *meteredConn) Close() error {
+	m.mu.Lock()
+	calls := m.calls
+	m.calls = nil
+	m.mu.Unlock()
+	for _, c := range calls {
+		c.release()
+	}
+	return m.Conn.Close()
+}
+
+// inbound tracks the message boundaries in the DATA frames of a call.
+type inbound struct {
+	// The complete channel is closed when all of the call's messages have been admitted and have
+	// fully arrived.
+	complete chan struct{}
+	// The charged field is the memory charged for messages that gRPC has not delivered yet. The
+	// slack field is the memory charged for unused space in the buffers that hold those messages.
+	charged, slack atomic.Int64
+
+	// Only the connection's reading goroutine uses these fields.
+	finished, rejected bool
+	prefix             [prefixBytes]byte
+	have               int   // number of prefix bytes received so far
+	missing            int64 // bytes of the current message that have not arrived yet
+}
+
+func (in *inbound) finish() {
+	if !in.finished {
+		in.finished = true
+		close(in.complete)
+	}
+}
+
+// The delivered method returns the number of charged bytes to release after gRPC has delivered a
+// message. The result can be less than size, because a compressed message is charged at its
+// compressed size.
+func (in *inbound) delivered(size int) int64 {
+	n := min(int64(size)+prefixBytes, in.charged.Load()) // only this goroutine decreases in.charged
+	in.charged.Add(-n)
+	return n + in.slack.Swap(0)
+}
+
+// accept charges the call for a DATA frame. It returns false if the frame must be discarded.
+func (c *Call) accept(h frameHeader, data []byte) bool {
+	in := &c.in
+	if h.flags.Has(http2.FlagDataPadded) {
+		if len(data) == 0 || int(data[0]) >= len(data) {
+			return true // the padding is invalid, so gRPC will close the connection
+		}
+		data = data[1 : len(data)-int(data[0])]
+	}
+	if in.rejected {
+		return false
+	}
+	err := c.admitMessages(data)
+	if err == nil && in.missing > 0 && len(data) < maxFrameBytes {
+		err = c.chargeSlack(bufferBytes(h.length) - int64(len(data)))
+	}
+	if err != nil {
+		in.rejected = true
+		c.Abort(err)
+	} else if h.endsStream() {
+		c.conn.ended = in
+	}
+	return err == nil
+}
+
+// bufferBytes returns the memory that gRPC uses to hold a frame while the frame's message is
+// incomplete. Frames larger than 1 KiB get a buffer from a pool.
+func bufferBytes(length int) int64 {
+	const overhead = 128
+	switch {
+	case length > 4<<10:
+		return overhead + maxFrameBytes
+	case length > 1<<10:
+		return overhead + 4<<10
+	}
+	return overhead + int64(length)
+}
+
+// chargeSlack charges unused buffer space. Otherwise a message sent in tiny or padded frames could
+// use many times its size.
+func (c *Call) chargeSlack(n int64) error {
+	// Always allow some unused space, because flow control can split even a well-behaved client's
+	// frames.
+	if c.info.IsClientStream && c.in.slack.Load() < 4*maxFrameBytes {
+		c.memory.Force(n)
+	} else if err := c.charge(n, admission.High); err != nil {
+		return err
+	}
+	c.in.slack.Add(n)
+	return nil
+}
+
+// admitMessages charges the messages that start in the payload of a frame.
+func (c *Call) admitMessages(data []byte) error {
+	for in := &c.in; len(data) > 0; {
+		if in.missing > 0 {
+			skip := min(in.missing, int64(len(data)))
+			in.missing, data = in.missing-skip, data[skip:]
+			continue
+		}
+		copied := copy(in.prefix[in.have:], data)
+		if in.have, data = in.have+copied, data[copied:]; in.have < prefixBytes {
+			break
+		}
+		size := int64(binary.BigEndian.Uint32(in.prefix[1:]))
+		if err := c.admitMessage(size); err != nil {
+			return err
+		}
+		in.charged.Add(size + prefixBytes)
+		in.have, in.missing = 0, size
+	}
+	return nil
+}
+
+// admitMessage charges the full size of a message before it arrives. If bytes were charged as they
+// arrived, incomplete messages could fill the budget and deadlock.
+func (c *Call) admitMessage(size int64) error {
+	if size > messageBytes {
+		return server.TooLarge(messageBytes, int(size), "message of %d bytes exceeds the limit of %d", size, messageBytes)
+	}
+	size += prefixBytes
+	if !c.info.IsClientStream {
+		return c.charge(size, admission.Normal)
+	}
+	// Other callers share this stream, so pause the connection instead of failing. Small messages
+	// get a higher priority, so that they do not wait behind the principal's large messages.
+	if size <= maxFrameBytes && c.memory.Grow(size, admission.High) == nil ||
+		c.memory.Grow(size, admission.Normal) == nil {
+		return nil
+	}
+	// Do not pause the connection while another message is incomplete. That message could not
+	// finish, so its memory would never be released.
+	if c.conn.receiving() {
+		return c.charge(size, admission.High)
+	}
+	ctx, cancel := context.WithTimeout(c.server.handlers.Stopping(), sharedWait)
+	defer cancel()
+	return c.await(ctx, size, admission.Normal)
+}
+
+// The receiving method reports whether any admitted message on the connection has only partly
+// arrived. Only the reading goroutine may call it.
+func (m *meteredConn) receiving() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, c := range m.calls {
+		if c.in.missing > 0 && !c.in.rejected {
+			return true
+		}
+	}
+	return false
+}
+
+// outbound tracks the messages of a stream that gRPC has not written yet.
+type outbound struct {
+	mu             sync.Mutex
+	bytes, charged int64 // guarded by mu
+}
+
+// queuedCost returns the charge for a message that has not been written yet.
+func queuedCost(size int) int64 { return int64(size) + prefixBytes + queuedBytes }
+
+// add records a message whose queuedCost has been charged to the call.
+func (o *outbound) add(size int) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.bytes += int64(size) + prefixBytes
+	o.charged += queuedCost(size)
+}
+
+// The written method records that n bytes were written, and returns how much charged memory can now
+// be released.
+func (o *outbound) written(n int64) int64 {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if n = min(n, o.bytes); n == 0 {
+		return 0
+	}
+	part := o.charged * n / o.bytes
+	o.bytes, o.charged = o.bytes-n, o.charged-part
+	return part
+}

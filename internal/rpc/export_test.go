@@ -1,0 +1,61 @@
+package rpc
+
+import (
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/stavedb/stave/internal/admission"
+	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/wire"
+)
+
+const (
+	CallBytes        = callBytes
+	ConnectionBytes  = connectionBytes
+	MaxFrameBytes    = maxFrameBytes
+	MaxStreams       = maxStreams
+	MaxWatchControls = maxWatchControls
+	MessageValues    = messageValues
+	PollInterval     = pollInterval
+	SharedWait       = sharedWait
+	SmallResponse    = smallResponse
+)
+
+var (
+	MaxPending = maxPending
+	Unmarshal  = unmarshal
+)
+
+type Codec = codec
+
+func Measure(m protoreflect.MessageDescriptor, b []byte) (int64, error) {
+	f := measure(m, b)
+	return f.bytes, f.check()
+}
+
+func (s *Server) Calls() []*Call { return s.calls.all() }
+
+func (s *Server) StreamSlots() chan struct{} { return s.scans.streams }
+
+func (s *Server) ReadSlots() chan struct{} { return s.scans.reads }
+
+func (s *Server) ServiceInfo() map[string]grpc.ServiceInfo { return s.grpc.GetServiceInfo() }
+
+func (s *Server) SetMaxConnections(n int64) {
+	s.budgets.perConnection[1].Budget = admission.NewBudget(n)
+}
+
+func (s *Server) Respond(memory *admission.Reservation, req, res any) (any, error) {
+	c := s.newCall(server.Caller{}, "")
+	c.memory, c.started = memory, wire.Mutates(req)
+	return c.respond(req, res)
+}
+
+func (c *Call) CheckStalled(waited time.Duration) error { return c.checkStalled(waited) }
+
+func (c *Call) Watches() *atomic.Int32 { return &c.conn.watches }
+
+func (s *Server) CloseConnections() { s.grpc.Stop() }

@@ -1,0 +1,274 @@
+package rpc
+
+import (
+	"context"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/protobuf/proto"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/internal/admission"
+	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/wire"
+)
+
+// authenticate rejects a call that has neither a certificate nor a valid token. It runs before the
+// call's message is decoded. Server.tap cannot do this check, because tap must not block and
+// checking a new token may require contacting the leader.
+func (s *Server) authenticate(ctx context.Context, c *Call) error {
+	if _, err := s.handlers.Authenticate(&c.Caller); err == nil ||
+		c.Method == healthpb.Health_Watch_FullMethodName || c.Method == healthpb.Health_Check_FullMethodName {
+		return nil
+	}
+	return s.handlers.Authorize(ctx, &c.Call, nil)
+}
+
+// withAdmission returns a copy of a service description. In the copy, each unary method
+// authenticates the caller and charges for the request before the request is decoded. An
+// interceptor cannot do this, because gRPC runs unary interceptors after decoding.
+func (s *Server) withAdmission(d grpc.ServiceDesc) *grpc.ServiceDesc {
+	d.Methods = slices.Clone(d.Methods)
+	for i, m := range d.Methods {
+		d.Methods[i].Handler = func(srv any, ctx context.Context, recv func(any) error, _ grpc.UnaryServerInterceptor) (any, error) {
+			c := callOf(ctx)
+			if !c.hold() {
+				return nil, context.Canceled
+			}
+			defer c.release()
+			return m.Handler(srv, ctx, func(req any) error {
+				err := s.receiveUnary(ctx, c, recv, req)
+				if err != nil {
+					s.handlers.Audit(&c.Call, nil, err)
+					err = s.handlers.StatusError(err)
+					s.metrics.count(c.Method, err)
+				}
+				return err
+			}, s.unary)
+		}
+	}
+	return &d
+}
+
+func (s *Server) receiveUnary(ctx context.Context, c *Call, recv func(any) error, req any) error {
+	if err := s.authenticate(ctx, c); err != nil {
+		return err
+	}
+	select { // wait here, because a blocked recv cannot return our own error
+	case <-c.in.complete:
+	case err := <-c.Aborted:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	_, err := c.receive(ctx, recv, req)
+	return err
+}
+
+// respond encodes the response to a unary call and charges the call for it.
+func (c *Call) respond(req, res any) (any, error) {
+	f, err := encode(res)
+	if err != nil {
+		return nil, err
+	}
+	c.ReleaseResponse()
+	if size := f.Size(); size > smallResponse {
+		if err = c.charge(int64(size), c.responsePriority()); err != nil {
+			return nil, responseError(req, err)
+		}
+	}
+	return f, nil
+}
+
+// responseError returns the error for a response that does not fit in the budget. For a write, the
+// error must not be BUSY, because that code guarantees that the write had no effect.
+func responseError(req any, err error) error {
+	if wire.Mutates(req) {
+		return server.OutcomeUnknown(err)
+	}
+	return err
+}
+
+// unary is the interceptor for unary calls. It encodes the response, converts the error to a
+// status, and records the call in the metrics and the audit log.
+func (s *Server) unary(
+	ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler,
+) (res any, err error) {
+	start := time.Now()
+	c := callOf(ctx)
+	defer c.stopScan()
+	defer func() {
+		if p := recover(); p != nil {
+			res, err = nil, s.handlers.Panicked(info.FullMethod, p)
+		}
+		s.handlers.Audit(&c.Call, req, err)
+		err = server.WriteStatus(req, s.handlers.StatusError(err))
+		s.metrics.observe(info.FullMethod, err, time.Since(start))
+	}()
+	c.started = wire.Mutates(req)
+	if res, err = s.handlers.Unary(ctx, req, handler); err != nil {
+		return nil, err
+	}
+	return c.respond(req, res)
+}
+
+// stream is the interceptor for streaming calls. It authorizes each message, converts the final
+// error to a status and records metrics.
+func (s *Server) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+	if s.hosted[info.FullMethod] {
+		return handler(srv, ss)
+	}
+	c := callOf(ss.Context())
+	if !c.hold() {
+		return context.Canceled
+	}
+	s.calls.add(c)
+	defer s.calls.remove(c)
+	c.started = info.IsClientStream
+	p := &authorizedStream{ServerStream: ss, s: s, c: c, many: info.IsClientStream}
+	// The handler runs in its own goroutine, so that the call can be aborted with a specific error
+	// while the handler is blocked on the peer.
+	ended := make(chan error, 1)
+	s.group.Go(func() {
+		defer c.release()
+		ended <- s.handlers.Recovering(info.FullMethod, func() error {
+			defer c.stopScan()
+			if err := s.authenticate(ss.Context(), c); err != nil {
+				return err
+			}
+			if c.Method == pb.Watch_Watch_FullMethodName {
+				defer c.conn.watches.Add(-1)
+				if c.conn.watches.Add(1) > maxStreams {
+					s.handlers.Rejected("connection_watches")()
+					return server.Busy(maxStreams,
+						"this connection has reached the limit of %d watches: close some, or use another client", maxStreams)
+				}
+			}
+			return handler(srv, p)
+		})
+	})
+	var err error
+	select {
+	case err = <-ended:
+	case err = <-c.Aborted:
+	}
+	s.handlers.Audit(&c.Call, p.first.Load(), err)
+	if err != nil && c.Writing() {
+		err = server.OutcomeUnknown(err)
+	}
+	err = s.handlers.StatusError(err)
+	s.metrics.count(info.FullMethod, err)
+	return err
+}
+
+// authorizedStream authorizes each received message. Before each send, it checks that the caller is
+// still authorized.
+type authorizedStream struct {
+	grpc.ServerStream
+	s    *Server
+	c    *Call
+	many bool // true if the client can send multiple requests
+	// The field named first holds the stream's first request, which is recorded in the audit log.
+	first atomic.Value
+	// The decoded field is the memory charged for the last request. The objects field is the memory
+	// charged for the Go objects of the largest response.
+	decoded, objects int64
+}
+
+// RecvMsg implements grpc.ServerStream.
+func (p *authorizedStream) RecvMsg(m any) error {
+	p.c.memory.Shrink(p.decoded)
+	p.c.receives.count.Add(1)
+	var err error
+	p.decoded, err = p.c.receive(p.Context(), p.ServerStream.RecvMsg, m)
+	p.c.receives.count.Add(1)
+	if err != nil {
+		return err
+	}
+	if b, ok := m.(*server.Batch); ok {
+		m = b.Message
+	}
+	if p.first.Load() == nil {
+		first := m
+		if r, ok := m.(proto.Message); ok && p.many { // the first message may be large, and the log needs only its type
+			first = r.ProtoReflect().New().Interface()
+		}
+		p.first.Store(first)
+	}
+	return p.s.handlers.AuthorizeMessage(p.Context(), &p.c.Call, m, p.many)
+}
+
+// SendMsg implements grpc.ServerStream. It blocks until flow control accepts the message.
+func (p *authorizedStream) SendMsg(m any) error {
+	if err := p.s.handlers.CheckStillAuthorized(&p.c.Call); err != nil {
+		return err
+	}
+	scanning := p.c.scanning && !p.many // after a response, a shared stream waits for requests
+	err := p.send(m)
+	if err == nil && scanning { // the handler's objects stay charged while it waits for a slot
+		err = p.c.startScan(p.Context())
+	}
+	if p.c.Subscription() != nil { // a watch or feed may be idle for a long time
+		p.c.memory.Shrink(p.objects)
+		p.objects = 0
+	}
+	return err
+}
+
+// send charges for a message and sends it. A scan keeps its slot until the message is charged, so the
+// slots also limit the memory that has not been charged yet.
+func (p *authorizedStream) send(m any) error {
+	p.c.sends.count.Add(1)
+	defer p.c.sends.count.Add(1)
+	f, err := p.charge(m)
+	if p.c.stopScan(); err != nil {
+		return err
+	}
+	p.c.started = true
+	p.c.out.add(f.Size())
+	return p.ServerStream.SendMsg(f)
+}
+
+// await waits for the memory that a queued message needs.
+func (p *authorizedStream) await(size int) error {
+	p.c.stopScan()
+	return p.c.await(p.Context(), queuedCost(size), admission.High)
+}
+
+// charge encodes a response and charges the call for it. If no memory is available for a large,
+// unshared response, charge fails instead of waiting. Waiting would keep the response in memory
+// without charging for it.
+func (p *authorizedStream) charge(m any) (server.Frame, error) {
+	if f, ok := m.(server.SharedFrame); ok {
+		return server.Frame(f), p.await(server.Frame(f).Size())
+	}
+	f, err := encode(m)
+	if err != nil {
+		return nil, err
+	}
+	size := f.Size()
+	switch _, encoded := m.(server.Frame); {
+	case p.many: // the charge for the request's items already covers the response
+		p.c.memory.Force(queuedCost(size))
+	case size <= smallResponse:
+		err = p.await(size)
+	case encoded:
+		err = p.c.charge(queuedCost(size), admission.High)
+	default:
+		// The handler keeps the response objects in memory while the send blocks. A list stream
+		// keeps this charge between messages. As a result, a list that runs out of memory usually
+		// fails at its first message.
+		more := max(0, server.ObjectFactor*int64(size)-p.objects)
+		if more > 0 {
+			err = p.c.charge(more, p.c.responsePriority())
+		}
+		if err == nil {
+			p.objects += more
+			p.c.memory.Force(queuedCost(size))
+		}
+	}
+	return f, err
+}

@@ -1,0 +1,41 @@
+package server
+
+import (
+	"google.golang.org/protobuf/proto"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/wire"
+)
+
+const (
+	FragmentBytes        = fragmentBytes
+	MaxAuditedRejections = maxAuditedRejections
+	MaxReadsPerMessage   = maxReadsPerMessage
+	MessageCommands      = messageCommands
+	MaxLayout            = maxLayout
+	PastChunk            = pastChunk
+	MaxSpools            = maxSpools
+)
+
+var Requirements = requirements
+
+func (n requirement) ComputeScope(st *state.State, req any) {
+	if n.scope != nil {
+		n.scope(st, &Caller{}, req)
+	}
+}
+
+func (s *Server) AuthorizeAt(st *state.State, c *Caller, req any) (*catalog.Principal, error) {
+	return s.authorizeAt(st, c, req)
+}
+
+func (s *Server) RecordFloor(st *state.State) { s.floor.record(st) }
+
+func (s *Server) SetMaxRequests(n int) { s.cfg.MaxRequests, s.requests = n, newRateLimiter(n) }
+
+// EmptyResponse returns the response to a write in an empty state.
+func EmptyResponse(req wire.Request) proto.Message {
+	return writeResult{view: view{State: state.New()}, result: &pb.Result{}}.response(req)
+}

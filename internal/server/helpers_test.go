@@ -1,0 +1,23 @@
+package server_test
+
+import (
+	"testing"
+
+	"google.golang.org/grpc"
+
+	"github.com/stavedb/stave/internal/testing/testserver"
+)
+
+// Short names for the helpers that nearly every test uses.
+var (
+	inBubble = testserver.InBubble
+	timeout  = testserver.Timeout
+	wantCode = testserver.WantCode
+)
+
+func must[T any](v T, err error) func(*testing.T) T { return testserver.Must(v, err) }
+
+func all[M any](t *testing.T, s grpc.ServerStreamingClient[M], err error) []*M {
+	t.Helper()
+	return testserver.All(t, s, err)
+}

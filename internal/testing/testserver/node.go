@@ -1,0 +1,356 @@
+package testserver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+	reflectionpb "google.golang.org/grpc/reflection/grpc_reflection_v1"
+	"google.golang.org/grpc/status"
+	"google.golang.org/grpc/test/bufconn"
+	"google.golang.org/protobuf/types/known/structpb"
+
+	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/memnet"
+	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/wire"
+	"github.com/stavedb/stave/raftnode"
+)
+
+// Node bundles a node, its server and an in-memory client connection.
+type Node struct {
+	T        *testing.T
+	ID       string
+	Cfg      raftnode.Config
+	Node     *raftnode.Node
+	Srv      *Server
+	Conn     *grpc.ClientConn
+	Listener *bufconn.Listener
+
+	Catalog   pb.CatalogClient
+	Placement pb.PlacementClient
+	KV        pb.KVClient
+	Watch     pb.WatchClient
+	Cluster   pb.ClusterClient
+	ended     chan error
+	closing   sync.Once
+}
+
+// InBubble runs a test in a synctest bubble (virtual time), in parallel with other tests.
+func InBubble(t *testing.T, f func(t *testing.T)) {
+	t.Helper()
+	t.Parallel()
+	synctest.Test(t, f)
+}
+
+// NewCluster opens a cluster of the given size in this process, and starts a Server for each node.
+func NewCluster(t *testing.T, size int, tune func(*Config)) []*Node {
+	t.Helper()
+	return NewClusterOn(t, memnet.New(), size, tune)
+}
+
+func NewClusterOn(t *testing.T, net *memnet.Network, size int, tune func(*Config)) []*Node {
+	t.Helper()
+	peers := map[string]string{}
+	for i := range size {
+		id := fmt.Sprintf("n%d", i+1)
+		peers[id] = raftAddr(id, size)
+	}
+	dir := t.TempDir()
+	type opened struct {
+		cfg raftnode.Config
+		n   *raftnode.Node
+		err error
+	}
+	ch := make(chan opened, size)
+	for id := range peers {
+		go func() {
+			cfg := raftnode.Config{
+				ID: id, Dir: filepath.Join(dir, id), RaftAddr: peers[id], InitialCluster: peers, Network: net.Host(id),
+				APIAddr: id + ":7401",
+				Logger:  testLog(),
+			}
+			n, err := raftnode.Open(Timeout(t, time.Minute), cfg)
+			ch <- opened{cfg, n, err}
+		}()
+	}
+	var out []*Node
+	for range size {
+		o := <-ch
+		if o.err != nil {
+			t.Fatalf("open %s: %v", o.cfg.ID, o.err)
+		}
+		s := ServeNode(t, o.cfg.ID, o.n, tune)
+		s.Cfg = o.cfg
+		out = append(out, s)
+	}
+	for _, n := range out {
+		n.Await(30*time.Second, "ready", func() error { return n.Srv.Ready(t.Context()) })
+		n.Await(30*time.Second, "announcements", n.announced)
+	}
+	return out
+}
+
+// raftAddr returns the Raft address for a node in a cluster of the given size. A single-node
+// cluster does not use a fixed port, because a node on a fixed port first waits to be contacted by
+// an existing cluster.
+func raftAddr(id string, size int) string {
+	if size == 1 {
+		return id + ":0"
+	}
+	return id + ":7001"
+}
+
+// The announced method returns an error until the node's state has the API address of every member.
+func (s *Node) announced() error {
+	for _, m := range s.Node.Status().Members {
+		if row, ok := s.Node.State().Member(m.ID); !ok || row.APIAddr == "" {
+			return fmt.Errorf("member %s has not advertised its API address", m.ID)
+		}
+	}
+	return nil
+}
+
+func testLog() *slog.Logger {
+	if os.Getenv("STAVE_TEST_LOG") == "" {
+		return nil
+	}
+	return slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug}))
+}
+
+func ServeNode(t *testing.T, id string, n *raftnode.Node, tune func(*Config)) *Node {
+	t.Helper()
+	srv := start(t, server.Config{Node: n}, tune)
+	l := bufconn.Listen(1 << 20)
+	s := &Node{T: t, ID: id, Node: n, Srv: srv, Listener: l, ended: make(chan error, 1)}
+	go func() { s.ended <- srv.API.Serve(l) }()
+	var err error
+	s.Conn, err = grpc.NewClient("passthrough:///"+id,
+		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return l.DialContext(ctx) }),
+		grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(64<<20)))
+	if err != nil {
+		t.Fatalf("create client: %v", err)
+	}
+	s.Catalog, s.Placement, s.KV = pb.NewCatalogClient(s.Conn), pb.NewPlacementClient(s.Conn), pb.NewKVClient(s.Conn)
+	s.Watch, s.Cluster = pb.NewWatchClient(s.Conn), pb.NewClusterClient(s.Conn)
+	t.Cleanup(s.Close)
+	return s
+}
+
+func (s *Node) Close() { s.closing.Do(s.closeAll) }
+
+func (s *Node) closeAll() {
+	if err := s.Conn.Close(); err != nil {
+		s.T.Errorf("close client of %s: %v", s.ID, err)
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+	defer cancel()
+	if err := s.Srv.Close(ctx); err != nil {
+		s.T.Errorf("close server of %s: %v", s.ID, err)
+	}
+	if err := <-s.ended; err != nil {
+		s.T.Errorf("serve %s: %v", s.ID, err)
+	}
+	if used := s.Srv.API.Limits().Memory.Used() + s.Srv.API.Limits().Connections.Used(); used != 0 {
+		s.T.Errorf("%s: budget usage after Close = %d, want 0", s.ID, used)
+	}
+	if n := s.Srv.API.Scans(); n != 0 {
+		s.T.Errorf("%s: %d scan slots are held after Close, want 0", s.ID, n)
+	}
+	if err := s.Node.Close(); err != nil {
+		s.T.Errorf("close node %s: %v", s.ID, err)
+	}
+}
+
+// NewNode opens a single-node cluster.
+func NewNode(t *testing.T, tune func(*Config)) *Node {
+	t.Helper()
+	return NewCluster(t, 1, tune)[0]
+}
+
+func Timeout(t testing.TB, d time.Duration) context.Context {
+	ctx, cancel := context.WithTimeout(t.Context(), d)
+	t.Cleanup(cancel)
+	return ctx
+}
+
+func (s *Node) Ctx() context.Context { return Timeout(s.T, 20*time.Second) }
+
+// Await calls f until it returns no error.
+func (s *Node) Await(d time.Duration, what string, f func() error) {
+	s.T.Helper()
+	deadline := time.Now().Add(d)
+	var err error
+	for time.Now().Before(deadline) {
+		if err = f(); err == nil {
+			return
+		}
+		time.Sleep(10 * time.Millisecond)
+	}
+	s.T.Fatalf("timed out waiting for %s on node %s: %v; status: %+v", what, s.ID, err, s.Node.Status())
+}
+
+// LeaderOf returns the leader of a cluster and its followers.
+func LeaderOf(t *testing.T, nodes []*Node) (leader *Node, followers []*Node) {
+	t.Helper()
+	nodes[0].Await(30*time.Second, "leader", func() error {
+		leader, followers = nil, nil
+		for _, n := range nodes {
+			if n.Node.Status().Role == "leader" {
+				leader = n
+			} else {
+				followers = append(followers, n)
+			}
+		}
+		if leader == nil {
+			return errors.New("none")
+		}
+		return nil
+	})
+	return leader, followers
+}
+
+// Must returns a function that fails the test if err is not nil, and returns v otherwise.
+func Must[T any](v T, err error) func(t *testing.T) T {
+	return func(t *testing.T) T {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+		return v
+	}
+}
+
+// WantCode checks that err has the given code, and returns the error as clients see it.
+func WantCode(t *testing.T, err error, code catalog.Code) error {
+	t.Helper()
+	out := api.ErrorFromStatus(status.Convert(err))
+	if api.CodeOf(out) != code {
+		t.Fatalf("got %v, want %s", err, code)
+	}
+	return out
+}
+
+// OrdersTable creates a database and the partitioned table "shop.orders".
+func (s *Node) OrdersTable(buckets int32) *pb.Table {
+	s.T.Helper()
+	Must(s.Catalog.CreateDatabase(s.Ctx(), &pb.CreateDatabaseRequest{Name: "shop", IfNotExists: true}))(s.T)
+	r := Must(s.Catalog.CreateTable(s.Ctx(), &pb.CreateTableRequest{
+		Table: "shop.orders", Columns: []*pb.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
+		PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"}, Buckets: &buckets,
+	}))(s.T)
+	return r.GetTable()
+}
+
+func Dts(values ...string) []*structpb.Struct {
+	var out []*structpb.Struct
+	for _, v := range values {
+		out = append(out, wire.SpecToProto(catalog.PartitionSpec{{Key: "dt", Value: v}}))
+	}
+	return out
+}
+
+// Fill puts n keys of 100 KB.
+func (s *Node) Fill(n int) {
+	s.T.Helper()
+	for i := range n {
+		Must(s.KV.Put(s.Ctx(), &pb.PutRequest{Key: fmt.Sprintf("k%02d", i), Value: make([]byte, 100_000)}))(s.T)
+	}
+}
+
+func (s *Node) Put(key string) uint64 {
+	s.T.Helper()
+	return Must(s.KV.Put(s.Ctx(), &pb.PutRequest{Key: key}))(s.T).GetResult().GetRevision()
+}
+
+// SlowCluster starts a cluster in which a commit takes 150 ms. It returns the leader and a
+// follower.
+func SlowCluster(t *testing.T) (leader, follower *Node) {
+	t.Helper()
+	network := memnet.New()
+	leader, followers := LeaderOf(t, NewClusterOn(t, network, 3, nil))
+	leader.OrdersTable(2)
+	for _, f := range followers {
+		network.Delay(leader.ID, f.ID, 150*time.Millisecond)
+	}
+	return leader, followers[0]
+}
+
+// Allocated returns how much memory the whole process allocates while f runs.
+func Allocated(f func()) uint64 {
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	f()
+	runtime.ReadMemStats(&after)
+	return after.TotalAlloc - before.TotalAlloc
+}
+
+// ConditionsText formats conditions as "CODE: message", one per line.
+func ConditionsText(conditions []*pb.Condition) string {
+	var lines []string
+	for _, c := range conditions {
+		lines = append(lines, c.GetCode()+": "+c.GetMessage())
+	}
+	return strings.Join(lines, "\n")
+}
+
+// All reads a stream to its end and returns its messages.
+func All[M any](t *testing.T, s grpc.ServerStreamingClient[M], err error) []*M {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+	var out []*M
+	for {
+		m, err := s.Recv()
+		if errors.Is(err, io.EOF) {
+			return out
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		out = append(out, m)
+	}
+}
+
+// ServiceNames returns the gRPC services that the node lists through reflection.
+func (s *Node) ServiceNames() (names []string) {
+	s.T.Helper()
+	ctx, cancel := context.WithCancel(s.Ctx())
+	defer cancel()
+	stream := Must(reflectionpb.NewServerReflectionClient(s.Conn).ServerReflectionInfo(ctx))(s.T)
+	if err := stream.Send(&reflectionpb.ServerReflectionRequest{
+		MessageRequest: &reflectionpb.ServerReflectionRequest_ListServices{},
+	}); err != nil {
+		s.T.Fatal(err)
+	}
+	for _, service := range Must(stream.Recv())(s.T).GetListServicesResponse().GetService() {
+		names = append(names, service.GetName())
+	}
+	return names
+}
+
+// DialFixed connects with fixed flow control windows. With gRPC's dynamic windows, the client could
+// buffer the whole response, and the server would never block.
+func (s *Node) DialFixed() *grpc.ClientConn {
+	s.T.Helper()
+	conn := Must(s.Srv.API.DialGateway(grpc.WithStaticStreamWindowSize(1<<16), grpc.WithStaticConnWindowSize(1<<20)))(s.T)
+	s.T.Cleanup(func() { _ = conn.Close() }) //nolint:errcheck // the test is over
+	return conn
+}

@@ -1,0 +1,284 @@
+package testserver
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/test/bufconn"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/internal/memnet"
+	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/raftnode"
+)
+
+// TLSCluster is a test cluster with TLS enabled.
+type TLSCluster struct {
+	T     *testing.T
+	CA    certs.Issue
+	Nodes []*TLSNode
+	Log   *AuditLines
+	Net   *memnet.Network
+	Cfgs  map[string]raftnode.Config
+}
+
+type TLSNode struct {
+	Node     *raftnode.Node
+	Srv      *Server
+	Listener *bufconn.Listener
+}
+
+// AuditLines is an in-memory audit log.
+type AuditLines struct {
+	mu   sync.Mutex
+	text bytes.Buffer
+	Fail error
+}
+
+func (a *AuditLines) Write(p []byte) (int, error) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.Fail != nil {
+		return 0, a.Fail
+	}
+	return a.text.Write(p)
+}
+
+// Lines returns the audit records that were written since the previous call.
+func (a *AuditLines) Lines(t *testing.T) (out []map[string]string) {
+	t.Helper()
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for line := range strings.Lines(a.text.String()) {
+		var record map[string]any
+		if err := json.Unmarshal([]byte(line), &record); err != nil {
+			t.Fatalf("%q: %v", line, err)
+		}
+		m := map[string]string{}
+		for key, value := range record {
+			m[key] = fmt.Sprint(value)
+		}
+		out = append(out, m)
+	}
+	a.text.Reset()
+	return out
+}
+
+func NewTLSCluster(t *testing.T, size int, tune ...func(*Config)) *TLSCluster {
+	t.Helper()
+	s := &TLSCluster{
+		T: t, CA: certs.Issue{Dir: t.TempDir(), ValidFor: 10_000 * time.Hour}, Log: &AuditLines{}, Net: memnet.New(),
+		Cfgs: map[string]raftnode.Config{},
+	}
+	if err := s.CA.CA(); err != nil {
+		t.Fatal(err)
+	}
+	peers := map[string]string{}
+	ids := []string{"n1", "n2", "n3"}[:size]
+	for _, id := range ids {
+		peers[id] = raftAddr(id, size)
+		Must(s.CA.Node(id, []string{id}))(t)
+	}
+	opened := make(chan *raftnode.Node, size)
+	dir := t.TempDir()
+	for _, id := range ids {
+		own := Must(certs.Open(certs.InDir(filepath.Join(s.CA.Dir, id))))(t)
+		cfg := raftnode.Config{
+			ID: id, Dir: filepath.Join(dir, id), RaftAddr: peers[id], InitialCluster: peers, Network: s.Net.Host(id),
+			APIAddr: id + ":7401", TLS: own, Logger: testLog(),
+		}
+		s.Cfgs[id] = cfg
+		go func() {
+			n, err := raftnode.Open(Timeout(t, time.Minute), cfg)
+			if err != nil {
+				t.Error(err)
+			}
+			opened <- n
+		}()
+	}
+	for range ids {
+		n := <-opened
+		t.Cleanup(func() {
+			if err := n.Close(); err != nil {
+				t.Error(err)
+			}
+		})
+		s.Nodes = append(s.Nodes, s.Serve(server.Config{Node: n, AuditLog: slog.NewJSONHandler(s.Log, nil)}, tune...))
+	}
+	deadline := time.Now().Add(30 * time.Second)
+	for _, n := range s.Nodes {
+		for n.Srv.Ready(t.Context()) != nil {
+			if time.Now().After(deadline) {
+				t.Fatalf("the node did not become ready; status: %+v", n.Node.Status())
+			}
+			time.Sleep(10 * time.Millisecond)
+		}
+	}
+	return s
+}
+
+func (s *TLSCluster) Serve(cfg server.Config, tune ...func(*Config)) *TLSNode {
+	s.T.Helper()
+	srv := start(s.T, cfg, tune...)
+	l := bufconn.Listen(1 << 20)
+	ended := make(chan error, 1)
+	go func() { ended <- srv.API.Serve(l) }()
+	s.T.Cleanup(func() {
+		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+		defer cancel()
+		if err := errors.Join(srv.Close(ctx), <-ended); err != nil {
+			s.T.Error(err)
+		}
+	})
+	return &TLSNode{cfg.Node, srv, l}
+}
+
+// Sorted returns the nodes, starting with the leader.
+func (s *TLSCluster) Sorted() []*TLSNode {
+	out := slices.Clone(s.Nodes)
+	slices.SortFunc(out, func(a, b *TLSNode) int { return strings.Compare(b.Node.Status().Role, a.Node.Status().Role) })
+	if i := slices.IndexFunc(out, func(n *TLSNode) bool { return n.Node.Status().Role == "leader" }); i > 0 {
+		out[0], out[i] = out[i], out[0]
+	}
+	return out
+}
+
+// Principal is a client that is connected to one node as one principal.
+type Principal struct {
+	*TLSCluster
+	Catalog pb.CatalogClient
+	KV      pb.KVClient
+	Servers pb.PlacementClient
+	Watch   pb.WatchClient
+	Cluster pb.ClusterClient
+	Access  pb.AccessClient
+}
+
+// At connects to a node. If name is not empty, the connection presents the client or
+// node certificate that was issued for that name.
+func (s *TLSCluster) At(n *TLSNode, name string, opts ...grpc.DialOption) *Principal {
+	s.T.Helper()
+	conn := s.Conn(n, name, opts...)
+	return &Principal{
+		s, pb.NewCatalogClient(conn), pb.NewKVClient(conn), pb.NewPlacementClient(conn), pb.NewWatchClient(conn),
+		pb.NewClusterClient(conn), pb.NewAccessClient(conn),
+	}
+}
+
+// clientTLS returns a configuration that presents the certificate of name, unless name is empty.
+func (s *TLSCluster) clientTLS(name string) *tls.Config {
+	s.T.Helper()
+	files := certs.InDir(filepath.Join(s.CA.Dir, name))
+	if name == "" {
+		files = certs.Files{CA: filepath.Join(s.CA.Dir, certs.CAFile)}
+	} else if _, err := certs.Open(files); err != nil {
+		Must(s.CA.Client(name))(s.T)
+	}
+	conf := Must(certs.Open(files))(s.T).Client()
+	conf.ServerName = "localhost"
+	return conf
+}
+
+// Get sends an HTTP request with the certificate of name or with a token, and returns the response.
+func (s *TLSCluster) Get(n *TLSNode, name, token, path string) (status int, body string) {
+	s.T.Helper()
+	l := bufconn.Listen(1 << 20)
+	go n.Srv.Front.Serve(l) //nolint:errcheck // returns when the server closes
+	transport := &http.Transport{
+		TLSClientConfig: s.clientTLS(name), DisableKeepAlives: true,
+		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) { return l.DialContext(ctx) },
+	}
+	r := Must(http.NewRequestWithContext(s.Ctx(), http.MethodGet, "https://localhost"+path, nil))(s.T)
+	if token != "" {
+		r.Header.Set("Authorization", "Bearer "+token)
+	}
+	res := Must(transport.RoundTrip(r))(s.T)
+	defer res.Body.Close() //nolint:errcheck // the body is fully read
+	return res.StatusCode, string(Must(io.ReadAll(res.Body))(s.T))
+}
+
+func (s *TLSCluster) Conn(n *TLSNode, name string, opts ...grpc.DialOption) *grpc.ClientConn {
+	s.T.Helper()
+	conn := Must(grpc.NewClient("passthrough:///localhost",
+		append(opts, grpc.WithTransportCredentials(credentials.NewTLS(s.clientTLS(name))),
+			grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+				return n.Listener.DialContext(ctx)
+			}))...))(s.T)
+	s.T.Cleanup(func() { _ = conn.Close() }) //nolint:errcheck // the test is over
+	return conn
+}
+
+func (s *TLSCluster) Ctx() context.Context { return Timeout(s.T, 20*time.Second) }
+
+// Grant grants a permission of the form "NAME ROLE [DATABASE]".
+func (p *Principal) Grant(text string) error {
+	name, r := parsePermission(text)
+	_, err := p.Access.Grant(p.Ctx(), &pb.GrantRequest{Principal: name, Permission: r})
+	return err
+}
+
+func (p *Principal) Revoke(text string) error {
+	name, r := parsePermission(text)
+	_, err := p.Access.Revoke(p.Ctx(), &pb.RevokeRequest{Principal: name, Permission: r})
+	return err
+}
+
+func parsePermission(text string) (string, *pb.Permission) {
+	f := append(strings.Fields(text), catalog.AllDatabases)
+	return f[0], &pb.Permission{Role: pb.Role(pb.Role_value["ROLE_"+strings.ToUpper(f[1])]), Database: f[2]}
+}
+
+func (s *TLSCluster) OK(errs ...error) {
+	s.T.Helper()
+	if err := errors.Join(errs...); err != nil {
+		s.T.Fatal(err)
+	}
+}
+
+func (p *Principal) CreateDatabase(name string) error {
+	_, err := p.Catalog.CreateDatabase(p.Ctx(), &pb.CreateDatabaseRequest{Name: name})
+	return err
+}
+
+func (p *Principal) CreateTable(path string) error {
+	_, err := p.Catalog.CreateTable(p.Ctx(), &pb.CreateTableRequest{
+		Table: path, Columns: []*pb.NewColumn{{Name: "a", Type: "INT"}},
+	})
+	return err
+}
+
+// Databases returns the databases and tables that the caller can see.
+func (p *Principal) Databases() (out []string) {
+	p.T.Helper()
+	ds, err := p.Catalog.ListDatabases(p.Ctx(), &pb.ListDatabasesRequest{})
+	for _, m := range All(p.T, ds, err) {
+		for _, d := range m.GetDatabases() {
+			out = append(out, d.GetName())
+		}
+	}
+	ts, err := p.Catalog.ListTables(p.Ctx(), &pb.ListTablesRequest{})
+	for _, m := range All(p.T, ts, err) {
+		for _, d := range m.GetTables() {
+			out = append(out, d.GetPath())
+		}
+	}
+	return out
+}
