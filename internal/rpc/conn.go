@@ -32,6 +32,15 @@ const sharedWait = 3 * time.Second
 // gRPC has no hook for this accounting. It buffers a whole message on any number of streams before
 // the application sees a byte. It also keeps a response in memory until the peer reads it, even
 // after the handler has returned.
+//
+// The embedding application's go.mod may select a later gRPC version than Stave's. meteredConn
+// depends on the following behavior, which gRPC does not document. The tests in conn_test.go fail
+// if a version differs.
+//
+//   - gRPC calls the tap handler before it reads the frame that follows a call's headers.
+//   - It takes large frame buffers from the server's buffer pool, and needs no more than
+//     frameOverhead for each buffered frame.
+//   - It drops a DATA frame for a stream that was never opened; see discard.
 type meteredConn struct {
 	net.Conn
 	// anonymous is the memory budget for the connection's unauthenticated calls and health checks.
@@ -150,15 +159,25 @@ func (m *meteredConn) inspect() error {
 			return err
 		}
 		if c := m.call(h.stream); c != nil && !c.accept(h, b[frameHeaderBytes:]) {
-			// Discard the frame by changing its stream ID to 2, which is never in use because
-			// clients open only odd-numbered streams. gRPC drops frames for unknown streams, but
-			// still counts them toward the connection's flow control.
-			binary.BigEndian.PutUint32(b[5:], 2)
+			discard(b)
 		}
 	}
 	m.unread = frameHeaderBytes + h.length
 	return nil
 }
+
+// discard makes gRPC drop a DATA frame of a rejected call. It is the only change that meteredConn
+// makes to a connection's bytes.
+//
+// Closing the call is not enough. If the peer does not read, the call's status waits behind its
+// responses, and until then gRPC buffers up to streamWindow bytes that nobody is charged for.
+// Skipping the frame would leak the connection's flow control credit, which only gRPC can return.
+// Closing the connection would fail the client's other calls.
+//
+// discard therefore changes the stream ID to 2, which is never in use because clients open only
+// odd-numbered streams. If a gRPC version treated that as a protocol error, as RFC 9113 asks, the
+// client would lose its connection instead of one call, and memory would still be limited.
+func discard(frame []byte) { binary.BigEndian.PutUint32(frame[5:], 2) }
 
 // Write implements net.Conn.
 func (m *meteredConn) Write(p []byte) (int, error) {
@@ -208,7 +227,7 @@ type inbound struct {
 	// fully arrived.
 	complete chan struct{}
 	// The charged field is the memory charged for messages that gRPC has not delivered yet. The
-	// slack field is the memory charged for unused space in the buffers that hold those messages.
+	// slack field is the memory charged for the padding and the additional frames of those messages.
 	charged, slack atomic.Int64
 
 	// Only the connection's reading goroutine uses these fields.
@@ -229,9 +248,15 @@ func (in *inbound) finish() {
 // message. The result can be less than size, because a compressed message is charged at its
 // compressed size.
 func (in *inbound) delivered(size int) int64 {
-	n := min(int64(size)+prefixBytes, in.charged.Load()) // only this goroutine decreases in.charged
+	charged := in.charged.Load() // only this goroutine decreases in.charged and in.slack
+	if charged == 0 {
+		return 0
+	}
+	n := min(messageCost(int64(size)), charged)
+	slack := in.slack.Load() * n / charged // the rest belongs to the messages that are still buffered
 	in.charged.Add(-n)
-	return n + in.slack.Swap(0)
+	in.slack.Add(-slack)
+	return n + slack
 }
 
 // accept charges the call for a DATA frame. It returns false if the frame must be discarded.
@@ -247,8 +272,9 @@ func (c *Call) accept(h frameHeader, data []byte) bool {
 		return false
 	}
 	err := c.admitMessages(data)
-	if err == nil && in.missing > 0 && len(data) < maxFrameBytes {
-		err = c.chargeSlack(bufferBytes(h.length) - int64(len(data)))
+	split := (in.missing > 0 || in.have > 0) && len(data) < maxFrameBytes
+	if padding := h.length - len(data); err == nil && (split || padding > 0) {
+		err = c.chargeSlack(frameOverhead + int64(padding))
 	}
 	if err != nil {
 		in.rejected = true
@@ -259,23 +285,18 @@ func (c *Call) accept(h frameHeader, data []byte) bool {
 	return err == nil
 }
 
-// bufferBytes returns the memory that gRPC uses to hold a frame while the frame's message is
-// incomplete. Frames larger than 1 KiB get a buffer from a pool.
-func bufferBytes(length int) int64 {
-	const overhead = 128
-	switch {
-	case length > 4<<10:
-		return overhead + maxFrameBytes
-	case length > 1<<10:
-		return overhead + 4<<10
-	}
-	return overhead + int64(length)
-}
+// frameOverhead is the memory that gRPC may use for a buffered frame in addition to the frame's
+// bytes. The server does not pool buffers, so a buffer is no larger than its frame.
+const frameOverhead = 128
 
-// chargeSlack charges unused buffer space. Otherwise a message sent in tiny or padded frames could
-// use many times its size.
+// messageCost returns the charge for a message that gRPC has not delivered yet. It covers the
+// overhead of the message's last frame.
+func messageCost(size int64) int64 { return size + prefixBytes + frameOverhead }
+
+// chargeSlack charges for the overhead of a frame. Otherwise a message sent in tiny or padded frames
+// could use many times its size.
 func (c *Call) chargeSlack(n int64) error {
-	// Always allow some unused space, because flow control can split even a well-behaved client's
+	// Always allow some overhead, because flow control can split even a well-behaved client's
 	// frames.
 	if c.info.IsClientStream && c.in.slack.Load() < 4*maxFrameBytes {
 		c.memory.Force(n)
@@ -302,7 +323,7 @@ func (c *Call) admitMessages(data []byte) error {
 		if err := c.admitMessage(size); err != nil {
 			return err
 		}
-		in.charged.Add(size + prefixBytes)
+		in.charged.Add(messageCost(size))
 		in.have, in.missing = 0, size
 	}
 	return nil
@@ -314,7 +335,7 @@ func (c *Call) admitMessage(size int64) error {
 	if size > messageBytes {
 		return server.TooLarge(messageBytes, int(size), "message of %d bytes exceeds the limit of %d", size, messageBytes)
 	}
-	size += prefixBytes
+	size = messageCost(size)
 	if !c.info.IsClientStream {
 		return c.charge(size, admission.Normal)
 	}

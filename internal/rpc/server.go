@@ -15,7 +15,9 @@ import (
 	"go.opentelemetry.io/otel/propagation"
 	"go.opentelemetry.io/otel/trace"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/experimental"
 	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/mem"
 	"google.golang.org/grpc/reflection"
 	"google.golang.org/grpc/test/bufconn"
 
@@ -185,6 +187,8 @@ func (s *Server) options(tp trace.TracerProvider) []grpc.ServerOption {
 		grpc.StaticStreamWindowSize(streamWindow),
 		grpc.StaticConnWindowSize(connWindow),
 		grpc.ReadBufferSize(0), // meteredConn already buffers reads
+		// A pool would round frames up to sizes that gRPC or the embedding application chooses.
+		experimental.BufferPool(mem.NopBufferPool{}),
 		grpc.MaxRecvMsgSize(messageBytes),
 		grpc.InTapHandle(s.tap),
 		grpc.ChainStreamInterceptor(s.stream),
