@@ -19,6 +19,12 @@ const noTimeout = math.MaxInt64 * time.Nanosecond
 // Lock is a held distributed lock.
 type Lock struct{ *Claim }
 
+// LockOption configures one call to Session.Lock or Session.TryLock.
+type LockOption struct{ purpose string }
+
+// Purpose adds text to the description of the lock's holder, which operators and waiting sessions see.
+func Purpose(text string) LockOption { return LockOption{purpose: text} }
+
 // Lock blocks until the session acquires the named lock, ctx is done or the session expires.
 // Sessions acquire the lock in the order in which they called Lock. The lock is not reentrant: a
 // second call on the same session also blocks. The context only limits the wait. Use the lock's
@@ -30,8 +36,8 @@ type Lock struct{ *Claim }
 //
 // After a restore, Lock waits until earlier holders are guaranteed to have expired before it joins
 // the queue. If ctx is done first, the error also matches catalog.ErrGracePeriod.
-func (s *Session) Lock(ctx context.Context, name string) (Lock, error) {
-	c, err := s.claim(ctx, "lock", name, s.holder(), true)
+func (s *Session) Lock(ctx context.Context, name string, opts ...LockOption) (Lock, error) {
+	c, err := s.claim(ctx, "lock", name, s.holder(opts), true)
 	return Lock{c}, err
 }
 
@@ -40,20 +46,26 @@ var ErrLocked = errors.New("the lock is not free")
 
 // TryLock is like Lock, but does not wait. It returns ErrLocked if the lock has a holder or a waiter, and
 // catalog.ErrGracePeriod if a holder from before a restore may still be running.
-func (s *Session) TryLock(ctx context.Context, name string) (Lock, error) {
+func (s *Session) TryLock(ctx context.Context, name string, opts ...LockOption) (Lock, error) {
 	ctx, cancel := s.c.withDefaultTimeout(ctx)
 	defer cancel()
-	c, err := s.claim(ctx, "lock", name, s.holder(), false)
+	c, err := s.claim(ctx, "lock", name, s.holder(opts), false)
 	return Lock{c}, err
 }
 
 // holder returns a description of this process, which is the value of a lock's key.
-func (s *Session) holder() []byte {
+func (s *Session) holder(opts []LockOption) []byte {
 	host, err := os.Hostname()
 	if err != nil {
 		host = "an unknown host"
 	}
-	return fmt.Appendf(nil, "%s on %s, process %d", s.c.cfg.name, host, os.Getpid())
+	text := fmt.Appendf(nil, "%s on %s, process %d", s.c.cfg.name, host, os.Getpid())
+	for _, o := range opts {
+		if o.purpose != "" {
+			text = fmt.Appendf(text, " (%s)", o.purpose)
+		}
+	}
+	return text
 }
 
 // Unlock cancels the lock's Context and releases the lock to the next session in the queue. It

@@ -8,6 +8,7 @@ import (
 	"iter"
 	"math/rand/v2"
 	"strconv"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -373,12 +374,13 @@ func TestTryLock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		a, b := openSession(t, c.client(), time.Hour), openSession(t, c.client(), time.Hour)
-		held, err := a.TryLock(t.Context(), "job")
+		held, err := a.TryLock(t.Context(), "job", client.Purpose("backup"))
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := b.TryLock(t.Context(), "job"); !errors.Is(err, client.ErrLocked) {
-			t.Errorf("TryLock on a held lock: error = %v, want ErrLocked", err)
+		if _, err := b.TryLock(t.Context(), "job"); !errors.Is(err, client.ErrLocked) ||
+			!strings.Contains(err.Error(), "(backup)") {
+			t.Errorf("TryLock on a held lock: error = %v, want ErrLocked and the holder's purpose", err)
 		}
 		if rows, _, err := c.client().KeyValues(t.Context(), "lock/"); err != nil || len(rows) != 1 {
 			t.Errorf("the queue has %d keys after a failed TryLock (error %v), want only the holder's", len(rows), err)
