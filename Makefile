@@ -26,7 +26,7 @@ MODULES := $(patsubst %/go.mod,%,$(wildcard bench/go.mod test/e2e/go.mod test/in
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help build test race race-short chaos jepsen jepsen-short scripts simulate simulate-nodes simulate-rows torture torture-short soak overload slow-commands mutants model faults fuzz golden bench bench-peers bench-report bench-scaling bench-leases bench-failover bench-watchers bench-zookeeper bench-smoke lint fmt vet portable python tiering alerts backup host console interop interop-short buckets parallel check nightly cross dist package examples generate demo demo-fluss demo-flink day clean
+.PHONY: help build test race race-short chaos jepsen jepsen-short scripts simulate simulate-nodes simulate-rows torture torture-short soak overload slow-commands mutants model faults fuzz golden bench bench-peers bench-report bench-scaling bench-leases bench-failover bench-watchers bench-zookeeper bench-smoke lint fmt vet portable python tiering vitess alerts backup host console interop interop-short buckets parallel check nightly cross dist package examples generate demo demo-fluss demo-flink day clean
 
 ##@ Develop
 
@@ -90,7 +90,7 @@ clean: ## remove build output and the test cache
 check: test lint vet portable build race-short parallel ## run everything that CI runs
 
 # These targets are slow and rarely broken by a change that passes check.
-nightly: cross vet-modules simulate alerts bench-smoke package race model mutants torture overload slow-commands buckets openapi ## run the checks that are too slow for CI (hours)
+nightly: cross vet-modules simulate alerts bench-smoke package race model mutants torture overload slow-commands buckets openapi vitess ## run the checks that are too slow for CI (hours)
 
 test: ## run all tests in the main module (3 to 4 minutes on two cores)
 	$(GO) test $(PKGS)
@@ -123,6 +123,9 @@ python: ## run the Python gRPC example against stave dev and a bucket server
 
 tiering: ## test the Parquet tiering example, killing it after each step
 	cd examples/tiering && $(GO) test -count=1 ./...
+
+vitess: ## run Vitess's conformance suite on embedded nodes and on the ZooKeeper port
+	cd examples/vitess && $(GO) test -count=1 ./...
 
 openapi: build ## run a generated TypeScript client and Schemathesis against stave dev (needs npm and Python)
 	test/openapi/run.sh
