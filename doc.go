@@ -21,4 +21,6 @@
 //   - [github.com/stavedb/stave/certs]: issuing and loading certificates.
 //   - [github.com/stavedb/stave/s3backup]: backups in an object store.
 //   - [github.com/stavedb/stave/raftnode]: the low-level node, without a client or server.
+//
+// This package is stable.
 package stave

@@ -2,4 +2,6 @@
 // generated code in stave/v1. It defines the error codes with their gRPC statuses and retry
 // classes, converts typed errors to and from a gRPC status, and defines request size limits and the
 // format of bearer tokens.
+//
+// This package is stable.
 package api

@@ -15,8 +15,8 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// ErrorDomain is the domain of the google.rpc.ErrorInfo in every Stave error.
-const ErrorDomain = "stave"
+// errorDomain is the domain of the google.rpc.ErrorInfo in every Stave error.
+const errorDomain = "stave"
 
 // metadataCode is the key of the numeric code in ErrorInfo.
 const metadataCode = "code"
@@ -39,7 +39,7 @@ func StatusFromError(err error) *status.Status {
 	code := catalog.Code(e.GetDetail().GetCode())
 	st := status.New(LookupError(code).Status, e.GetMessage())
 	full, derr := st.WithDetails(&errdetails.ErrorInfo{
-		Reason: e.GetName(), Domain: ErrorDomain, Metadata: map[string]string{metadataCode: strconv.Itoa(int(code))},
+		Reason: e.GetName(), Domain: errorDomain, Metadata: map[string]string{metadataCode: strconv.Itoa(int(code))},
 	}, e.GetDetail())
 	if derr != nil { // WithDetails fails only for status OK, and an error never maps to OK.
 		return status.New(codes.Unknown, err.Error())
@@ -160,7 +160,7 @@ func ErrorFromStatus(st *status.Status) error {
 	for _, d := range st.Details() {
 		switch d := d.(type) {
 		case *errdetails.ErrorInfo:
-			if d.GetDomain() == ErrorDomain {
+			if d.GetDomain() == errorDomain {
 				ours = true
 				e.Name = d.GetReason()
 				if n, err := strconv.ParseInt(d.GetMetadata()[metadataCode], 10, 32); err == nil && e.Detail == nil {

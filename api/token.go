@@ -16,8 +16,8 @@ const (
 	maxTokenBytes = 1024
 )
 
-// ErrToken is returned for a malformed token. The error never includes the token.
-var ErrToken = errors.New("malformed token")
+// errToken is returned for a malformed token. The error never includes the token.
+var errToken = errors.New("malformed token")
 
 // NewToken creates a token for a principal. It returns the token string, which clients use to
 // authenticate, and the token's hash. The cluster stores only the hash. See catalog.AddToken.
@@ -33,19 +33,19 @@ func encodeToken(principal string, secret []byte) string {
 	return e.EncodeToString([]byte(principal)) + "." + e.EncodeToString(secret)
 }
 
-// ParseToken returns the principal of a token and the hash of its secret, or ErrToken if the token
+// ParseToken returns the principal of a token and the hash of its secret, or an error if the token
 // is malformed. The token is valid only if the cluster stores that hash for that principal.
 func ParseToken(text string) (principal string, hash []byte, err error) {
 	name, secret, ok := strings.Cut(text, ".")
 	if !ok || len(text) > maxTokenBytes {
-		return "", nil, ErrToken
+		return "", nil, errToken
 	}
 	e := base64.RawURLEncoding.Strict()
 	decodedName, err1 := e.DecodeString(name)
 	decodedSecret, err2 := e.DecodeString(secret)
 	if err1 != nil || err2 != nil || len(decodedName) == 0 || !utf8.Valid(decodedName) ||
 		len(decodedSecret) != secretBytes || encodeToken(string(decodedName), decodedSecret) != text {
-		return "", nil, ErrToken
+		return "", nil, errToken
 	}
 	sum := sha256.Sum256(decodedSecret)
 	return string(decodedName), sum[:], nil

@@ -20,4 +20,6 @@
 //
 // Nodes verify each other by CA and node ID, so their addresses may change. Clients use standard
 // TLS verification, by CA and address.
+//
+// This package is stable.
 package certs

@@ -54,4 +54,6 @@
 // it was executed. A canceled write that was not executed never will be.
 //
 // The design follows the client sessions in section 6.3 of Diego Ongaro's Raft dissertation.
+//
+// This package is stable.
 package client

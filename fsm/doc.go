@@ -19,4 +19,6 @@
 // An entry is never skipped, because replicas would diverge. If an entry has a bad checksum, has a
 // command of an unknown kind or version, or causes a panic, the FSM stops. It publishes the
 // preceding entries, calls OnStop once, and blocks the apply goroutine until Close.
+//
+// This package is unstable: its API may change in any release.
 package fsm

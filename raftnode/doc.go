@@ -27,4 +27,6 @@
 // Package internal/consensus stores the log, elects the leader, and confirms leadership for reads;
 // see docs/internals/consensus.md. This package adds the catalog state machine, exactly-once commands, three
 // read consistency modes, the leader's background tasks, and state comparison between replicas.
+//
+// This package is unstable: its API may change in any release.
 package raftnode

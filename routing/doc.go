@@ -43,4 +43,6 @@
 // Iceberg table specification, and BinaryRow in the Paimon file format documentation.
 // String.hashCode, List.hashCode and the toString formats are defined in the Java API
 // documentation. Undocumented details were derived from the output of Fluss.
+//
+// This package is stable.
 package routing

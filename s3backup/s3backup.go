@@ -3,6 +3,8 @@
 //
 //	store, err := s3backup.Open("s3://backups/stave")
 //	srv, err := stave.Start(ctx, stave.Config{Dir: dir, Backup: stave.BackupConfig{Store: store}})
+//
+// This package is stable.
 package s3backup
 
 import (

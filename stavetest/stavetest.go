@@ -8,6 +8,8 @@
 // The nodes are real, and store their data in a temporary directory. Only the network is simulated, so no
 // port is opened. Inside a [testing/synctest] bubble, elections and lease expiry take no real time; create
 // the cluster inside the bubble.
+//
+// This package is stable.
 package stavetest
 
 import (

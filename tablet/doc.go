@@ -73,4 +73,6 @@
 // the new leader's rows. With a Store, call [Server.CheckEpoch] and store the epoch with each write.
 // The storage must reject a write whose epoch is lower than the highest one seen for the bucket.
 // [Store.Lead] should record each new epoch in the storage.
+//
+// This package is stable.
 package tablet

@@ -50,4 +50,6 @@
 // The history is limited by event count and by size, but always retains the newest event. The size
 // is an estimate of the memory used by the changed rows, which is identical on every node, plus the
 // encodings cached by Entry.Encoded.
+//
+// This package is unstable: its API may change in any release.
 package watch

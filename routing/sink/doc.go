@@ -8,4 +8,6 @@
 //
 // Channel assignments and the encoding of fragments are compatible with Apache Fluss, and must never
 // change.
+//
+// This package is stable.
 package sink

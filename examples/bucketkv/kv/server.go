@@ -7,6 +7,8 @@
 //
 // A production server would also need log compaction, deletes, support for data larger than memory,
 // and its own replicated storage.
+//
+// This package is unstable, because it is an example.
 package kv
 
 import (
