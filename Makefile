@@ -26,7 +26,7 @@ MODULES := $(patsubst %/go.mod,%,$(wildcard bench/go.mod test/e2e/go.mod test/in
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help build test race race-short chaos jepsen jepsen-short scripts simulate simulate-nodes simulate-rows torture torture-short soak overload slow-commands mutants model faults fuzz golden bench bench-peers bench-report bench-scaling bench-leases bench-failover bench-watchers bench-zookeeper bench-smoke lint fmt vet portable python tiering vitess alerts backup host console interop interop-short buckets parallel check nightly cross dist package examples generate demo demo-fluss demo-flink day clean
+.PHONY: help build test race race-short chaos jepsen jepsen-short scripts simulate simulate-nodes simulate-rows torture torture-short soak overload slow-commands mutants model faults fuzz golden api bench bench-peers bench-report bench-scaling bench-leases bench-failover bench-watchers bench-zookeeper bench-smoke lint fmt vet portable python tiering vitess alerts backup host console interop interop-short buckets parallel check nightly cross dist package examples generate demo demo-fluss demo-flink day clean
 
 ##@ Develop
 
@@ -68,6 +68,9 @@ generate: ## regenerate the Go code and the OpenAPI spec from the .proto files
 
 golden: ## update the golden files; review the diff like code
 	tools/golden.sh
+
+api: ## update the baseline of the stable API in testdata/api; review the diff like code
+	$(GO) test -count=1 ./test/repo -run 'TestAPI$$/Baseline' -update-api
 
 demo: build ## demonstrate a rescale on a local cluster, and tiering to a lake
 	bash testdata/demo.sh
