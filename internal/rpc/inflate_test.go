@@ -49,7 +49,11 @@ func TestAdmission_InflatedRequests(t *testing.T) {
 					}
 				}
 				var err error
-				if n := testserver.Allocated(func() { err = callOnce(s, r.Method, data) }); n > budget+4*uint64(min(charged, budget)) {
+				if n := testserver.Allocated(
+					func() { err = callOnce(s, r.Method, data) },
+				); n > budget+4*uint64(
+					min(charged, budget),
+				) {
 					t.Errorf("%s %s: a request of %d bytes allocated %d bytes, which exceeds the budget", r.Method, name, len(data), n)
 				}
 				if st := status.Convert(err); st.Code() == codes.Internal || len(st.Message()) > 4<<10 {

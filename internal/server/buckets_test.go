@@ -52,7 +52,14 @@ func TestListBuckets(t *testing.T) {
 		}
 		create("a.one", "1", "dt")
 		create("b.two", "2")
-		must(ann.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{Table: "a.one", Partitions: testserver.Dts("x", "y")}))(t)
+		must(
+			ann.Catalog.CreatePartitions(
+				s.Ctx(),
+				&pb.CreatePartitionsRequest{Table: "a.one", Partitions: testserver.Dts("x", "y")},
+			),
+		)(
+			t,
+		)
 		time.Sleep(30 * time.Second) // virtual time: the lease of server 1 expires
 
 		counts := must(ann.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t).GetCounts()

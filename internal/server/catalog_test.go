@@ -74,7 +74,11 @@ func TestCatalog_WritesReturnObject(t *testing.T) {
 		if d := cmp.Diff([]string{"a=4@0", "b=4@0", "c=8@1"}, got); d != "" {
 			t.Error(d)
 		}
-		must(s.Catalog.DropPartitions(s.Ctx(), &pb.DropPartitionsRequest{Table: "shop.orders", Partitions: testserver.Dts("a")}))(t)
+		must(
+			s.Catalog.DropPartitions(s.Ctx(), &pb.DropPartitionsRequest{Table: "shop.orders", Partitions: testserver.Dts("a")}),
+		)(
+			t,
+		)
 		must(s.Catalog.DropTable(s.Ctx(), &pb.DropTableRequest{Table: "shop.orders"}))(t)
 		must(s.Catalog.DropDatabase(s.Ctx(), &pb.DropDatabaseRequest{Name: "shop"}))(t)
 		_, err := s.Catalog.GetDatabase(s.Ctx(), &pb.GetDatabaseRequest{Name: "shop"})
