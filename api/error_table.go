@@ -86,35 +86,35 @@ var errorRows = [...]ErrorRow{
 	{catalog.ErrLogStorage, codes.Internal, RetryBackoff},
 	{catalog.ErrKVStorage, codes.Internal, RetryBackoff},
 	{catalog.ErrNotLeaderOrFollower, codes.FailedPrecondition, RetryRefresh},
-	{catalog.ErrRecordTooLarge, codes.InvalidArgument, RetryNone},
+	{13, codes.InvalidArgument, RetryNone}, // RECORD_TOO_LARGE_EXCEPTION
 	{catalog.ErrCorruptRecord, codes.DataLoss, RetryBackoff},
 	{catalog.ErrInvalidTable, codes.InvalidArgument, RetryNone},
 	{catalog.ErrInvalidDatabase, codes.InvalidArgument, RetryNone},
 	{catalog.ErrInvalidReplicationFactor, codes.FailedPrecondition, RetryNone},
-	{catalog.ErrInvalidRequiredAcks, codes.InvalidArgument, RetryNone},
+	{18, codes.InvalidArgument, RetryNone}, // INVALID_REQUIRED_ACKS
 	{catalog.ErrLogOffsetOutOfRange, codes.OutOfRange, RetryNone},
-	{catalog.ErrNonPrimaryKeyTable, codes.FailedPrecondition, RetryNone},
+	{20, codes.FailedPrecondition, RetryNone}, // NON_PRIMARY_KEY_TABLE_EXCEPTION
 	{catalog.ErrUnknownTableOrBucket, codes.NotFound, RetryRefresh},
 	{catalog.ErrInvalidUpdateVersion, codes.FailedPrecondition, RetryNone},
 	{catalog.ErrInvalidCoordinator, codes.FailedPrecondition, RetryNone},
 	{catalog.ErrFencedLeaderEpoch, codes.FailedPrecondition, RetryNone},
 	{catalog.ErrRequestTimeOut, codes.DeadlineExceeded, RetryBackoff},
 	{catalog.ErrStorage, codes.Internal, RetryBackoff},
-	{catalog.ErrOperationNotAttempted, codes.Aborted, RetryNone},
+	{27, codes.Aborted, RetryNone}, // OPERATION_NOT_ATTEMPTED_EXCEPTION
 	{catalog.ErrNotEnoughReplicasAfterAppend, codes.Unavailable, RetryBackoff},
 	{catalog.ErrNotEnoughReplicas, codes.Unavailable, RetryBackoff},
-	{catalog.ErrSecurityToken, codes.Unauthenticated, RetryNone},
-	{catalog.ErrOutOfOrderSequence, codes.FailedPrecondition, RetryNone},
-	{catalog.ErrDuplicateSequence, codes.AlreadyExists, RetryNone},
-	{catalog.ErrUnknownWriterID, codes.NotFound, RetryNone},
-	{catalog.ErrInvalidColumnProjection, codes.InvalidArgument, RetryNone},
-	{catalog.ErrInvalidTargetColumn, codes.InvalidArgument, RetryNone},
+	{30, codes.Unauthenticated, RetryNone},    // SECURITY_TOKEN_EXCEPTION
+	{31, codes.FailedPrecondition, RetryNone}, // OUT_OF_ORDER_SEQUENCE_EXCEPTION
+	{32, codes.AlreadyExists, RetryNone},      // DUPLICATE_SEQUENCE_EXCEPTION
+	{33, codes.NotFound, RetryNone},           // UNKNOWN_WRITER_ID_EXCEPTION
+	{34, codes.InvalidArgument, RetryNone},    // INVALID_COLUMN_PROJECTION
+	{35, codes.InvalidArgument, RetryNone},    // INVALID_TARGET_COLUMN
 	{catalog.ErrPartitionNotExists, codes.NotFound, RetryNone},
 	{catalog.ErrTableNotPartitioned, codes.FailedPrecondition, RetryNone},
-	{catalog.ErrInvalidTimestamp, codes.InvalidArgument, RetryNone},
+	{38, codes.InvalidArgument, RetryNone}, // INVALID_TIMESTAMP_EXCEPTION
 	{catalog.ErrInvalidConfig, codes.InvalidArgument, RetryNone},
-	{catalog.ErrLakeStorageNotConfigured, codes.FailedPrecondition, RetryNone},
-	{catalog.ErrKVSnapshotNotExist, codes.NotFound, RetryNone},
+	{40, codes.FailedPrecondition, RetryNone}, // LAKE_STORAGE_NOT_CONFIGURED_EXCEPTION
+	{41, codes.NotFound, RetryNone},           // KV_SNAPSHOT_NOT_EXIST
 	{catalog.ErrPartitionAlreadyExists, codes.AlreadyExists, RetryNone},
 	{catalog.ErrPartitionSpecInvalid, codes.InvalidArgument, RetryNone},
 	{catalog.ErrLeaderNotAvailable, codes.Unavailable, RetryRefresh},
@@ -123,28 +123,28 @@ var errorRows = [...]ErrorRow{
 	{catalog.ErrSecurityDisabled, codes.FailedPrecondition, RetryNone},
 	{catalog.ErrAuthorization, codes.PermissionDenied, RetryNone},
 	{catalog.ErrBucketMaxNum, codes.FailedPrecondition, RetryNone},
-	{catalog.ErrFencedTieringEpoch, codes.FailedPrecondition, RetryNone},
-	{catalog.ErrRetriableAuthenticate, codes.Unauthenticated, RetryNone},
-	{catalog.ErrInvalidServerRackInfo, codes.InvalidArgument, RetryNone},
+	{50, codes.FailedPrecondition, RetryNone}, // FENCED_TIERING_EPOCH_EXCEPTION
+	{51, codes.Unauthenticated, RetryNone},    // RETRIABLE_AUTHENTICATE_EXCEPTION
+	{52, codes.InvalidArgument, RetryNone},    // INVALID_SERVER_RACK_INFO_EXCEPTION
 	{catalog.ErrLakeSnapshotNotExist, codes.NotFound, RetryNone},
-	{catalog.ErrLakeTableAlreadyExist, codes.AlreadyExists, RetryNone},
+	{54, codes.AlreadyExists, RetryNone}, // LAKE_TABLE_ALREADY_EXIST
 	{catalog.ErrIneligibleReplica, codes.FailedPrecondition, RetryNone},
 	{catalog.ErrInvalidAlterTable, codes.InvalidArgument, RetryNone},
-	{catalog.ErrDeletionDisabled, codes.FailedPrecondition, RetryNone},
+	{57, codes.FailedPrecondition, RetryNone}, // DELETION_DISABLED_EXCEPTION
 	{catalog.ErrServerNotExist, codes.NotFound, RetryNone},
 	{catalog.ErrServerTagAlreadyExist, codes.AlreadyExists, RetryNone},
 	{catalog.ErrServerTagNotExist, codes.NotFound, RetryNone},
 	{catalog.ErrRebalanceFailure, codes.Aborted, RetryNone},
 	{catalog.ErrNoRebalanceInProgress, codes.FailedPrecondition, RetryNone},
-	{catalog.ErrInvalidProducerID, codes.InvalidArgument, RetryNone},
-	{catalog.ErrConfig, codes.InvalidArgument, RetryNone},
-	{catalog.ErrNotCoordinatorLeader, codes.FailedPrecondition, RetryNone},
-	{catalog.ErrScannerExpired, codes.NotFound, RetryNone},
-	{catalog.ErrUnknownScannerID, codes.NotFound, RetryNone},
-	{catalog.ErrInvalidScanRequest, codes.InvalidArgument, RetryNone},
-	{catalog.ErrTooManyScanners, codes.ResourceExhausted, RetryNone},
+	{63, codes.InvalidArgument, RetryNone},    // INVALID_PRODUCER_ID_EXCEPTION
+	{64, codes.InvalidArgument, RetryNone},    // CONFIG_EXCEPTION
+	{65, codes.FailedPrecondition, RetryNone}, // NOT_COORDINATOR_LEADER_EXCEPTION
+	{66, codes.NotFound, RetryNone},           // SCANNER_EXPIRED
+	{67, codes.NotFound, RetryNone},           // UNKNOWN_SCANNER_ID
+	{68, codes.InvalidArgument, RetryNone},    // INVALID_SCAN_REQUEST
+	{69, codes.ResourceExhausted, RetryNone},  // TOO_MANY_SCANNERS
 	{catalog.ErrDiskWriteLocked, codes.Unavailable, RetryBackoff},
-	{catalog.ErrInsufficientKVLeaderReplicaCapacity, codes.ResourceExhausted, RetryNone},
+	{71, codes.ResourceExhausted, RetryNone}, // INSUFFICIENT_KV_LEADER_REPLICA_CAPACITY
 	{catalog.ErrStorageBackpressure, codes.ResourceExhausted, RetryBackoff},
 	{catalog.ErrHistoricalPartitionThrottled, codes.ResourceExhausted, RetryBackoff},
 	{catalog.ErrStaleMetadata, codes.FailedPrecondition, RetryRefresh},

@@ -1,99 +1,15 @@
 //nolint:revive // the Kind methods are documented on the interface
 package catalog
 
-import "strconv"
+import (
+	"strconv"
 
-// Kind identifies a command type in the log. Each group of commands has a block of 16 values. The
-// values are part of the log format: only append new values, and never reuse one.
+	"github.com/stavedb/stave/internal/opcode"
+)
+
+// Kind identifies a command type. To recognize the command of an [Event], compare its kind with that
+// of any value of the type, as in DropTable{}.Kind().
 type Kind uint8
-
-// Cluster commands.
-const (
-	KindNewTerm Kind = 0x10 + iota
-	KindActivateIncarnation
-	KindSetLimits
-	KindSetFeatureLevel
-	KindChecksum
-	KindAnnounceMember
-	KindForgetMember
-	KindBeginRestore
-	KindRestorePart
-	KindCommitRestore
-	KindAbortRestore
-	KindSetMemberSettings
-)
-
-// Database, table and partition commands.
-const (
-	KindCreateDatabase Kind = 0x20 + iota
-	KindAlterDatabase
-	KindDropDatabase
-	KindCreateTable
-	KindAlterTable
-	KindRescaleTable
-	KindDropTable
-	KindCreatePartitions
-	KindDropPartitions
-	KindImportBatch
-)
-
-// Tablet server and placement commands.
-const (
-	KindRegisterServer Kind = 0x30 + iota
-	KindRenewLeases
-	KindExpireServers
-	KindUnregisterServer
-	KindTagServer
-	KindAssignPending
-	KindAdjustISR
-	KindElectLeaders
-	KindReassign
-	KindStartRebalance
-	KindStepRebalance
-	KindCancelRebalance
-	KindAckDeletion
-	KindPurgeDropped
-	KindStepFailover
-	KindReportLogs
-)
-
-// Client commands.
-const (
-	KindRegisterClient Kind = 0x40 + iota
-	KindExpireClients
-	KindUnregisterClient
-	KindCancelWrite
-)
-
-// Key-value and counter commands.
-const (
-	KindPutKV Kind = 0x50 + iota
-	KindDeleteKV
-	KindTxnKV
-	KindAllocateIDs
-)
-
-// Remote storage commands.
-const (
-	KindCommitSnapshots Kind = 0x60 + iota
-	KindCommitLakeSnapshot
-)
-
-// Access control commands.
-const (
-	KindGrant Kind = 0x70 + iota
-	KindRevoke
-	KindAddToken
-)
-
-// Znode commands.
-const (
-	KindAttachSession Kind = 0x80 + iota
-	KindWriteZnodes
-	KindWriteZnodesPart
-	KindExpireZnodes
-	KindImportZnodes
-)
 
 // Command is a change to the state. Every command is a struct type that this package defines, and
 // is passed by value. A command and its slices must not be modified after it is submitted.
@@ -102,42 +18,42 @@ type Command interface {
 	Kind() Kind
 }
 
-func (SetLimits) Kind() Kind          { return KindSetLimits }
-func (SetMemberSettings) Kind() Kind  { return KindSetMemberSettings }
-func (CreateDatabase) Kind() Kind     { return KindCreateDatabase }
-func (AlterDatabase) Kind() Kind      { return KindAlterDatabase }
-func (DropDatabase) Kind() Kind       { return KindDropDatabase }
-func (CreateTable) Kind() Kind        { return KindCreateTable }
-func (AlterTable) Kind() Kind         { return KindAlterTable }
-func (RescaleTable) Kind() Kind       { return KindRescaleTable }
-func (DropTable) Kind() Kind          { return KindDropTable }
-func (CreatePartitions) Kind() Kind   { return KindCreatePartitions }
-func (DropPartitions) Kind() Kind     { return KindDropPartitions }
-func (ImportBatch) Kind() Kind        { return KindImportBatch }
-func (RegisterServer) Kind() Kind     { return KindRegisterServer }
-func (UnregisterServer) Kind() Kind   { return KindUnregisterServer }
-func (TagServer) Kind() Kind          { return KindTagServer }
-func (AssignPending) Kind() Kind      { return KindAssignPending }
-func (AdjustISR) Kind() Kind          { return KindAdjustISR }
-func (ElectLeaders) Kind() Kind       { return KindElectLeaders }
-func (Reassign) Kind() Kind           { return KindReassign }
-func (StartRebalance) Kind() Kind     { return KindStartRebalance }
-func (CancelRebalance) Kind() Kind    { return KindCancelRebalance }
-func (AckDeletion) Kind() Kind        { return KindAckDeletion }
-func (ReportLogs) Kind() Kind         { return KindReportLogs }
-func (RegisterClient) Kind() Kind     { return KindRegisterClient }
-func (UnregisterClient) Kind() Kind   { return KindUnregisterClient }
-func (CancelWrite) Kind() Kind        { return KindCancelWrite }
-func (PutKV) Kind() Kind              { return KindPutKV }
-func (DeleteKV) Kind() Kind           { return KindDeleteKV }
-func (TxnKV) Kind() Kind              { return KindTxnKV }
-func (AllocateIDs) Kind() Kind        { return KindAllocateIDs }
-func (CommitSnapshots) Kind() Kind    { return KindCommitSnapshots }
-func (CommitLakeSnapshot) Kind() Kind { return KindCommitLakeSnapshot }
-func (Grant) Kind() Kind              { return KindGrant }
-func (Revoke) Kind() Kind             { return KindRevoke }
-func (AddToken) Kind() Kind           { return KindAddToken }
-func (ImportZnodes) Kind() Kind       { return KindImportZnodes }
+func (SetLimits) Kind() Kind          { return opcode.SetLimits }
+func (SetMemberSettings) Kind() Kind  { return opcode.SetMemberSettings }
+func (CreateDatabase) Kind() Kind     { return opcode.CreateDatabase }
+func (AlterDatabase) Kind() Kind      { return opcode.AlterDatabase }
+func (DropDatabase) Kind() Kind       { return opcode.DropDatabase }
+func (CreateTable) Kind() Kind        { return opcode.CreateTable }
+func (AlterTable) Kind() Kind         { return opcode.AlterTable }
+func (RescaleTable) Kind() Kind       { return opcode.RescaleTable }
+func (DropTable) Kind() Kind          { return opcode.DropTable }
+func (CreatePartitions) Kind() Kind   { return opcode.CreatePartitions }
+func (DropPartitions) Kind() Kind     { return opcode.DropPartitions }
+func (ImportBatch) Kind() Kind        { return opcode.ImportBatch }
+func (RegisterServer) Kind() Kind     { return opcode.RegisterServer }
+func (UnregisterServer) Kind() Kind   { return opcode.UnregisterServer }
+func (TagServer) Kind() Kind          { return opcode.TagServer }
+func (AssignPending) Kind() Kind      { return opcode.AssignPending }
+func (AdjustISR) Kind() Kind          { return opcode.AdjustISR }
+func (ElectLeaders) Kind() Kind       { return opcode.ElectLeaders }
+func (Reassign) Kind() Kind           { return opcode.Reassign }
+func (StartRebalance) Kind() Kind     { return opcode.StartRebalance }
+func (CancelRebalance) Kind() Kind    { return opcode.CancelRebalance }
+func (AckDeletion) Kind() Kind        { return opcode.AckDeletion }
+func (ReportLogs) Kind() Kind         { return opcode.ReportLogs }
+func (RegisterClient) Kind() Kind     { return opcode.RegisterClient }
+func (UnregisterClient) Kind() Kind   { return opcode.UnregisterClient }
+func (CancelWrite) Kind() Kind        { return opcode.CancelWrite }
+func (PutKV) Kind() Kind              { return opcode.PutKV }
+func (DeleteKV) Kind() Kind           { return opcode.DeleteKV }
+func (Txn) Kind() Kind                { return opcode.Txn }
+func (AllocateIDs) Kind() Kind        { return opcode.AllocateIDs }
+func (CommitSnapshots) Kind() Kind    { return opcode.CommitSnapshots }
+func (CommitLakeSnapshot) Kind() Kind { return opcode.CommitLakeSnapshot }
+func (Grant) Kind() Kind              { return opcode.Grant }
+func (Revoke) Kind() Kind             { return opcode.Revoke }
+func (AddToken) Kind() Kind           { return opcode.AddToken }
+func (ImportZnodes) Kind() Kind       { return opcode.ImportZnodes }
 
 // String returns the name of the command type, such as "RescaleTable".
 func (k Kind) String() string {
@@ -148,60 +64,60 @@ func (k Kind) String() string {
 }
 
 var kindNames = [256]string{
-	KindNewTerm:             "NewTerm",
-	KindActivateIncarnation: "ActivateIncarnation",
-	KindSetLimits:           "SetLimits",
-	KindSetFeatureLevel:     "SetFeatureLevel",
-	KindChecksum:            "Checksum",
-	KindAnnounceMember:      "AnnounceMember",
-	KindForgetMember:        "ForgetMember",
-	KindBeginRestore:        "BeginRestore",
-	KindRestorePart:         "RestorePart",
-	KindCommitRestore:       "CommitRestore",
-	KindAbortRestore:        "AbortRestore",
-	KindSetMemberSettings:   "SetMemberSettings",
-	KindCreateDatabase:      "CreateDatabase",
-	KindAlterDatabase:       "AlterDatabase",
-	KindDropDatabase:        "DropDatabase",
-	KindCreateTable:         "CreateTable",
-	KindAlterTable:          "AlterTable",
-	KindRescaleTable:        "RescaleTable",
-	KindDropTable:           "DropTable",
-	KindCreatePartitions:    "CreatePartitions",
-	KindDropPartitions:      "DropPartitions",
-	KindImportBatch:         "ImportBatch",
-	KindRegisterServer:      "RegisterServer",
-	KindRenewLeases:         "RenewLeases",
-	KindExpireServers:       "ExpireServers",
-	KindUnregisterServer:    "UnregisterServer",
-	KindTagServer:           "TagServer",
-	KindAssignPending:       "AssignPending",
-	KindAdjustISR:           "AdjustISR",
-	KindElectLeaders:        "ElectLeaders",
-	KindReassign:            "Reassign",
-	KindStartRebalance:      "StartRebalance",
-	KindStepRebalance:       "StepRebalance",
-	KindCancelRebalance:     "CancelRebalance",
-	KindAckDeletion:         "AckDeletion",
-	KindPurgeDropped:        "PurgeDropped",
-	KindStepFailover:        "StepFailover",
-	KindReportLogs:          "ReportLogs",
-	KindRegisterClient:      "RegisterClient",
-	KindExpireClients:       "ExpireClients",
-	KindUnregisterClient:    "UnregisterClient",
-	KindCancelWrite:         "CancelWrite",
-	KindPutKV:               "PutKV",
-	KindDeleteKV:            "DeleteKV",
-	KindTxnKV:               "TxnKV",
-	KindAllocateIDs:         "AllocateIDs",
-	KindCommitSnapshots:     "CommitSnapshots",
-	KindCommitLakeSnapshot:  "CommitLakeSnapshot",
-	KindGrant:               "Grant",
-	KindRevoke:              "Revoke",
-	KindAddToken:            "AddToken",
-	KindAttachSession:       "AttachSession",
-	KindWriteZnodes:         "WriteZnodes",
-	KindWriteZnodesPart:     "WriteZnodesPart",
-	KindExpireZnodes:        "ExpireZnodes",
-	KindImportZnodes:        "ImportZnodes",
+	opcode.NewTerm:             "NewTerm",
+	opcode.ActivateIncarnation: "ActivateIncarnation",
+	opcode.SetLimits:           "SetLimits",
+	opcode.SetFeatureLevel:     "SetFeatureLevel",
+	opcode.Checksum:            "Checksum",
+	opcode.AnnounceMember:      "AnnounceMember",
+	opcode.ForgetMember:        "ForgetMember",
+	opcode.BeginRestore:        "BeginRestore",
+	opcode.RestorePart:         "RestorePart",
+	opcode.CommitRestore:       "CommitRestore",
+	opcode.AbortRestore:        "AbortRestore",
+	opcode.SetMemberSettings:   "SetMemberSettings",
+	opcode.CreateDatabase:      "CreateDatabase",
+	opcode.AlterDatabase:       "AlterDatabase",
+	opcode.DropDatabase:        "DropDatabase",
+	opcode.CreateTable:         "CreateTable",
+	opcode.AlterTable:          "AlterTable",
+	opcode.RescaleTable:        "RescaleTable",
+	opcode.DropTable:           "DropTable",
+	opcode.CreatePartitions:    "CreatePartitions",
+	opcode.DropPartitions:      "DropPartitions",
+	opcode.ImportBatch:         "ImportBatch",
+	opcode.RegisterServer:      "RegisterServer",
+	opcode.RenewLeases:         "RenewLeases",
+	opcode.ExpireServers:       "ExpireServers",
+	opcode.UnregisterServer:    "UnregisterServer",
+	opcode.TagServer:           "TagServer",
+	opcode.AssignPending:       "AssignPending",
+	opcode.AdjustISR:           "AdjustISR",
+	opcode.ElectLeaders:        "ElectLeaders",
+	opcode.Reassign:            "Reassign",
+	opcode.StartRebalance:      "StartRebalance",
+	opcode.StepRebalance:       "StepRebalance",
+	opcode.CancelRebalance:     "CancelRebalance",
+	opcode.AckDeletion:         "AckDeletion",
+	opcode.PurgeDropped:        "PurgeDropped",
+	opcode.StepFailover:        "StepFailover",
+	opcode.ReportLogs:          "ReportLogs",
+	opcode.RegisterClient:      "RegisterClient",
+	opcode.ExpireClients:       "ExpireClients",
+	opcode.UnregisterClient:    "UnregisterClient",
+	opcode.CancelWrite:         "CancelWrite",
+	opcode.PutKV:               "PutKV",
+	opcode.DeleteKV:            "DeleteKV",
+	opcode.Txn:                 "Txn",
+	opcode.AllocateIDs:         "AllocateIDs",
+	opcode.CommitSnapshots:     "CommitSnapshots",
+	opcode.CommitLakeSnapshot:  "CommitLakeSnapshot",
+	opcode.Grant:               "Grant",
+	opcode.Revoke:              "Revoke",
+	opcode.AddToken:            "AddToken",
+	opcode.AttachSession:       "AttachSession",
+	opcode.WriteZnodes:         "WriteZnodes",
+	opcode.WriteZnodesPart:     "WriteZnodesPart",
+	opcode.ExpireZnodes:        "ExpireZnodes",
+	opcode.ImportZnodes:        "ImportZnodes",
 }

@@ -5,7 +5,7 @@
 //   - Commands for databases and tables: [CreateDatabase], [AlterDatabase], [DropDatabase],
 //     [CreateTable], [AlterTable], [RescaleTable], [DropTable], [CreatePartitions] and
 //     [DropPartitions].
-//   - Commands for keys and IDs: [PutKV], [DeleteKV], [TxnKV] and [AllocateIDs].
+//   - Commands for keys and IDs: [PutKV], [DeleteKV], [Txn] and [AllocateIDs].
 //   - Commands for tablet servers: [RegisterServer], [UnregisterServer], [AdjustISR], [ReportLogs],
 //     [AckDeletion], [CommitSnapshots] and [CommitLakeSnapshot].
 //   - Command fields: [NewColumn], [Property], [PartitionSpec], and [Some] for optional values.

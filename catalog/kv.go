@@ -59,9 +59,9 @@ type DeleteKV struct {
 	Prefix bool
 }
 
-// CompareKV is a condition on one key. At least one of its optional fields must be set, and all that
+// Compare is a condition on one key. At least one of its optional fields must be set, and all that
 // are set must hold.
-type CompareKV struct {
+type Compare struct {
 	Key string
 	// Exists requires that the key exists, or that it does not.
 	Exists Opt[bool]
@@ -74,8 +74,8 @@ type CompareKV struct {
 	Value Opt[[]byte]
 }
 
-// OpKV is one write of a TxnKV. It puts Value, unless Delete or DeletePrefix is set.
-type OpKV struct {
+// Op is one write of a Txn. It puts Value, unless Delete or DeletePrefix is set.
+type Op struct {
 	Key   string
 	Value []byte
 	// Delete deletes Key if it exists.
@@ -86,7 +86,7 @@ type OpKV struct {
 	Session ClientID
 }
 
-// TxnKV executes its operations, and optionally one command on a table, at a single revision. Either
+// Txn executes its operations, and optionally one command on a table, at a single revision. Either
 // all of them take effect or none does. The Result has the fields of that command, and also Version
 // and Deleted.
 //
@@ -94,9 +94,9 @@ type OpKV struct {
 // The transaction also fails with any error of its command or of PutKV. It fails with
 // ErrInvalidArgument if two operations name the same key, and with ErrTooLarge if it exceeds
 // MaxTxnKeys or 1 MiB.
-type TxnKV struct {
-	Compares []CompareKV
-	Ops      []OpKV
+type Txn struct {
+	Compares []Compare
+	Ops      []Op
 
 	// At most one of the remaining fields may be set.
 
@@ -110,7 +110,7 @@ type TxnKV struct {
 }
 
 // Commands returns the table commands that are set.
-func (t *TxnKV) Commands() (list []Command) {
+func (t *Txn) Commands() (list []Command) {
 	list = appendSet(list, &t.CreateTable)
 	list = appendSet(list, &t.AlterTable)
 	list = appendSet(list, &t.RescaleTable)

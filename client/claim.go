@@ -77,10 +77,10 @@ func (c claimContext) Err() error {
 func (c *Claim) Token() catalog.Revision { return c.token }
 
 // Guard returns a comparison that is true while the claim is valid. Add it to the Compares of a
-// catalog.TxnKV, so that the transaction fails with catalog.ErrVersionConflict if the claim was
+// catalog.Txn, so that the transaction fails with catalog.ErrVersionConflict if the claim was
 // lost.
-func (c *Claim) Guard() catalog.CompareKV {
-	return catalog.CompareKV{Key: c.key, Revision: catalog.Some(c.token)}
+func (c *Claim) Guard() catalog.Compare {
+	return catalog.Compare{Key: c.key, Revision: catalog.Some(c.token)}
 }
 
 // check returns how long the claim lasts without another renewal, and cancels it if that time is up.

@@ -30,9 +30,9 @@ func ExampleSession_Lock() {
 		log.Fatal(err)
 	}
 	defer lock.Unlock(ctx)
-	_, err = c.Do(lock.Context(), catalog.TxnKV{
-		Compares: []catalog.CompareKV{lock.Guard()},
-		Ops:      []catalog.OpKV{{Key: "last-backup", Value: []byte("2026-11-30")}},
+	_, err = c.Do(lock.Context(), catalog.Txn{
+		Compares: []catalog.Compare{lock.Guard()},
+		Ops:      []catalog.Op{{Key: "last-backup", Value: []byte("2026-11-30")}},
 	})
 	if errors.Is(err, catalog.ErrVersionConflict) {
 		fmt.Println("the lock was lost, so nothing was written")

@@ -18,10 +18,10 @@ import (
 // writeKeys executes operations of the form "key=value" and "-key" in one transaction.
 func writeKeys(t *testing.T, c *client.Client, ops ...string) catalog.Revision {
 	t.Helper()
-	var txn catalog.TxnKV
+	var txn catalog.Txn
 	for _, op := range ops {
 		key, value, put := strings.Cut(strings.TrimPrefix(op, "-"), "=")
-		txn.Ops = append(txn.Ops, catalog.OpKV{Key: key, Value: []byte(value), Delete: !put})
+		txn.Ops = append(txn.Ops, catalog.Op{Key: key, Value: []byte(value), Delete: !put})
 	}
 	res, err := c.Do(t.Context(), txn)
 	if err != nil {

@@ -129,8 +129,8 @@ func (r *lockRound) contend(ctx context.Context, host string, random *rand.Rand)
 func (r *lockRound) write(cl *client.Client, l client.Lock) {
 	ctx, cancel := context.WithTimeout(r.t.Context(), 300*time.Millisecond)
 	defer cancel()
-	_, err := cl.Do(ctx, catalog.TxnKV{
-		Compares: []catalog.CompareKV{l.Guard()}, Ops: []catalog.OpKV{
+	_, err := cl.Do(ctx, catalog.Txn{
+		Compares: []catalog.Compare{l.Guard()}, Ops: []catalog.Op{
 			{Key: "resource", Value: []byte(strconv.FormatUint(uint64(l.Token()), 10))},
 		},
 	})
@@ -302,8 +302,8 @@ func TestLock_GivesUp(t *testing.T) {
 		if _, err := c.client().Do(t.Context(), catalog.DeleteKV{Key: second.Guard().Key}); err != nil {
 			t.Error(err)
 		}
-		if _, err := c.client().Do(t.Context(), catalog.TxnKV{
-			Compares: []catalog.CompareKV{second.Guard()},
+		if _, err := c.client().Do(t.Context(), catalog.Txn{
+			Compares: []catalog.Compare{second.Guard()},
 		}); !errors.Is(err, catalog.ErrVersionConflict) {
 			t.Errorf("write guarded by a broken lock: error = %v, want VERSION_CONFLICT", err)
 		}

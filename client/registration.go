@@ -10,6 +10,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/sequence"
 )
 
 // registration is a client ID issued by the cluster, together with the sequence numbers allocated
@@ -21,7 +22,7 @@ type registration struct {
 	gone chan struct{} // closed when the registration is lost
 
 	mu        sync.Mutex // guards the fields below
-	sequences catalog.Sequences
+	sequences sequence.Window
 	moved     chan struct{} // see whenMoved; nil if nothing is waiting
 }
 

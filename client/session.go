@@ -113,7 +113,7 @@ func (s *Session) refresh(ctx context.Context) error {
 // drift, late timers and the time that a holder needs to stop.
 func (s *Session) margin() time.Duration { return s.ttl / 10 }
 
-// ID returns the session's ID. Set it in catalog.PutKV or catalog.OpKV to make the session own the
+// ID returns the session's ID. Set it in catalog.PutKV or catalog.Op to make the session own the
 // key.
 func (s *Session) ID() catalog.ClientID { return s.id }
 

@@ -15,11 +15,11 @@ func TestTxn_LargeWithRescale(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cl := newCluster(t).client()
 		asOrders(t, cl)
-		txn := catalog.TxnKV{RescaleTable: catalog.Some(catalog.RescaleTable{Table: "shop.orders", Buckets: 16})}
+		txn := catalog.Txn{RescaleTable: catalog.Some(catalog.RescaleTable{Table: "shop.orders", Buckets: 16})}
 		for i := range 10_000 {
 			key := fmt.Sprint("owners/", i)
-			txn.Compares = append(txn.Compares, catalog.CompareKV{Key: key, Exists: catalog.Some(false)})
-			txn.Ops = append(txn.Ops, catalog.OpKV{Key: key, Value: []byte("server-1")})
+			txn.Compares = append(txn.Compares, catalog.Compare{Key: key, Exists: catalog.Some(false)})
+			txn.Ops = append(txn.Ops, catalog.Op{Key: key, Value: []byte("server-1")})
 		}
 		res, err := cl.Txn(t.Context(), txn)
 		if err != nil || res.BucketCount != 16 {
@@ -33,7 +33,7 @@ func TestTxn_LargeWithRescale(t *testing.T) {
 		if e, ok := errors.AsType[*catalog.Error](err); !ok || e.Code != catalog.ErrVersionConflict || e.Row != 1 {
 			t.Errorf("repeating the transaction returned %v, want a conflict in the first comparison", err)
 		}
-		res, err = cl.Txn(t.Context(), catalog.TxnKV{Ops: []catalog.OpKV{{Key: "owners/", DeletePrefix: true}}})
+		res, err = cl.Txn(t.Context(), catalog.Txn{Ops: []catalog.Op{{Key: "owners/", DeletePrefix: true}}})
 		if err != nil || res.Deleted != 10_000 {
 			t.Errorf("deleted %d keys: %v", res.Deleted, err)
 		}

@@ -55,9 +55,9 @@ func checkLog(t interface{ Errorf(string, ...any) }, got []Batch, log []*catalog
 // fill creates n events of one to four changes.
 func (f *fake) fill(n int) {
 	for i := range n {
-		cmd := catalog.TxnKV{}
+		cmd := catalog.Txn{}
 		for j := range 1 + i%4 {
-			cmd.Ops = append(cmd.Ops, catalog.OpKV{Key: fmt.Sprintf("k%d-%d", i%7, j), Value: []byte{byte(i)}})
+			cmd.Ops = append(cmd.Ops, catalog.Op{Key: fmt.Sprintf("k%d-%d", i%7, j), Value: []byte{byte(i)}})
 		}
 		f.locked(func() { f.apply(wire.Ref{}, cmd) })
 	}

@@ -155,7 +155,7 @@ func (c *Client) CompareAndSet(ctx context.Context, key string, version uint64, 
 // Txn executes a transaction: writes to keys, and optionally one command on a table, under conditions
 // on keys. If a condition does not hold, it returns catalog.ErrVersionConflict and changes nothing.
 // Retries and other errors are as for [Client.Do].
-func (c *Client) Txn(ctx context.Context, txn catalog.TxnKV) (catalog.Result, error) {
+func (c *Client) Txn(ctx context.Context, txn catalog.Txn) (catalog.Result, error) {
 	return c.Do(ctx, txn)
 }
 

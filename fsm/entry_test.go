@@ -20,6 +20,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/opcode"
 	"github.com/stavedb/stave/internal/testing/testfill"
 )
 
@@ -219,7 +220,7 @@ func TestDecode_InvalidEntries(t *testing.T) {
 
 type foreign struct{}
 
-func (foreign) Kind() catalog.Kind { return catalog.KindPutKV }
+func (foreign) Kind() catalog.Kind { return opcode.PutKV }
 
 // A command that does not fit in an entry is rejected with an error that reports the size and the
 // limit.

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/opcode"
 )
 
 // Publisher receives the events of applied commands. The watch history implements it. Its methods
@@ -294,7 +295,7 @@ func (r *batchRun) apply(s *Submission, res *catalog.Result) {
 	if *res, event = r.tx.Apply(rev, s.Envelope, s.Command); event != nil {
 		r.events = append(r.events, event)
 	}
-	if r.kind == catalog.KindChecksum && res.Rejection.Code == catalog.Done && res.Revision == rev {
+	if r.kind == opcode.Checksum && res.Rejection.Code == catalog.Done && res.Revision == rev {
 		r.markers = append(r.markers, marker{rev, r.tx.View().Hash()})
 	}
 }

@@ -19,6 +19,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/opcode"
 )
 
 // recorder is a publisher that records all calls.
@@ -241,7 +242,7 @@ var stopCases = map[string]struct {
 
 // validCommand writes the key "half".
 var validCommand = []byte{
-	byte(catalog.KindPutKV), 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0x94, 0xa4, 'h', 'a', 'l', 'f', 0xc0, 0xc0, 0,
+	byte(opcode.PutKV), 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0x94, 0xa4, 'h', 'a', 'l', 'f', 0xc0, 0xc0, 0,
 }
 
 // A bad entry stops the FSM. Earlier entries are applied, the bad entry is never skipped, OnStop is
@@ -316,7 +317,7 @@ func TestFSM_StopsAtPanic(t *testing.T) {
 		go f.ApplyBatch(append(logs, bad))
 		_, err := f.Wait(t.Context(), bad.Index)
 		var p *PanicError
-		if !errors.As(err, &p) || len(p.Stack) == 0 || p.Kind != catalog.KindAlterTable {
+		if !errors.As(err, &p) || len(p.Stack) == 0 || p.Kind != opcode.AlterTable {
 			t.Fatalf("Wait = %v, want a panic", err)
 		}
 		if f.Index() != bad.Index-1 || f.State().Hash() != ref.State().Hash() {

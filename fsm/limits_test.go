@@ -15,6 +15,7 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/fsm"
+	"github.com/stavedb/stave/internal/opcode"
 	"github.com/stavedb/stave/internal/testing/testinflate"
 	"github.com/stavedb/stave/internal/wire"
 )
@@ -26,17 +27,17 @@ const maxApplyBytes = 16 << 20
 // growthAtQuota lists the command kinds that may grow a catalog after it has reached its quota.
 // Each value is the maximum growth in bytes per command.
 var growthAtQuota = map[catalog.Kind]int64{
-	catalog.KindRegisterServer:  1024, // the reserve
-	catalog.KindGrant:           1024,
-	catalog.KindAddToken:        1024,
-	catalog.KindReassign:        2 << 20, // the plan, and a record for each replica to delete
-	catalog.KindStartRebalance:  2 << 20,
-	catalog.KindCancelRebalance: 2 << 20,
+	opcode.RegisterServer:  1024, // the reserve
+	opcode.Grant:           1024,
+	opcode.AddToken:        1024,
+	opcode.Reassign:        2 << 20, // the plan, and a record for each replica to delete
+	opcode.StartRebalance:  2 << 20,
+	opcode.CancelRebalance: 2 << 20,
 }
 
 // clientGrowth lists the commands that can add more than 1 KiB to the client records. Each value is
 // the maximum growth in bytes. These commands check the client budget themselves.
-var clientGrowth = map[catalog.Kind]int64{catalog.KindWriteZnodes: 2 << 20, catalog.KindWriteZnodesPart: 17 << 20}
+var clientGrowth = map[catalog.Kind]int64{opcode.WriteZnodes: 2 << 20, opcode.WriteZnodesPart: 17 << 20}
 
 // roundTrip returns a command as a node would decode it from the log.
 func roundTrip(cmd catalog.Command) (catalog.Command, error) {
@@ -57,10 +58,10 @@ func apply(s *state.State, cmds ...catalog.Command) (_ *state.State, res catalog
 	tx := s.Begin()
 	for _, cmd := range cmds {
 		env := state.Envelope{Wall: 1}
-		if k := cmd.Kind(); k == catalog.KindExpireServers || k == catalog.KindExpireClients {
+		if k := cmd.Kind(); k == opcode.ExpireServers || k == opcode.ExpireClients {
 			env.Lease = s.Cluster().Lease + catalog.ClientTTL
 		}
-		if k := cmd.Kind(); k == catalog.KindWriteZnodes || k == catalog.KindWriteZnodesPart {
+		if k := cmd.Kind(); k == opcode.WriteZnodes || k == opcode.WriteZnodesPart {
 			env.Client, env.Sequence = s.Cluster().NextClient-1, 1 // the session that the samples function opens
 			env.Actor = state.ZooKeeperActor
 		}
@@ -120,7 +121,7 @@ type sample struct {
 // samples returns the samples of a kind. It fails if there are none.
 func samples(tb testing.TB, s *state.State, kind catalog.Kind) (out []sample) {
 	tb.Helper()
-	if kind == catalog.KindReportLogs { // after unclean restarts, all buckets wait for reports
+	if kind == opcode.ReportLogs { // after unclean restarts, all buckets wait for reports
 		s = failedOver(tb, mustApply(tb, s, testinflate.Server(1), testinflate.Server(2), testinflate.Server(3)))
 	}
 	public := testinflate.Commands(s)
@@ -167,19 +168,19 @@ func samples(tb testing.TB, s *state.State, kind catalog.Kind) (out []sample) {
 	}
 	long, _ := s.Table(testinflate.LongTable)
 	s = mustApply(tb, s, map[catalog.Kind][]catalog.Command{
-		catalog.KindWriteZnodes:     {attach},
-		catalog.KindWriteZnodesPart: {attach},
-		catalog.KindForgetMember:    {member},
-		catalog.KindRestorePart:     {begin},
-		catalog.KindAbortRestore:    {begin},
-		catalog.KindCommitRestore:   {begin, part},
-		catalog.KindStepFailover:    {expiry(s, 1)},
-		catalog.KindStepRebalance:   {first(catalog.KindStartRebalance)},
-		catalog.KindCancelRebalance: {first(catalog.KindStartRebalance)},
-		catalog.KindAddToken:        {first(catalog.KindGrant)},
-		catalog.KindRevoke:          {first(catalog.KindGrant)},
-		catalog.KindAckDeletion:     {dropPartitions(s, long, 4096)},
-		catalog.KindPurgeDropped:    {testinflate.Partitions(long.Path, 4096, 1), catalog.DropTable{Table: long.Path}},
+		opcode.WriteZnodes:     {attach},
+		opcode.WriteZnodesPart: {attach},
+		opcode.ForgetMember:    {member},
+		opcode.RestorePart:     {begin},
+		opcode.AbortRestore:    {begin},
+		opcode.CommitRestore:   {begin, part},
+		opcode.StepFailover:    {expiry(s, 1)},
+		opcode.StepRebalance:   {first(opcode.StartRebalance)},
+		opcode.CancelRebalance: {first(opcode.StartRebalance)},
+		opcode.AddToken:        {first(opcode.Grant)},
+		opcode.Revoke:          {first(opcode.Grant)},
+		opcode.AckDeletion:     {dropPartitions(s, long, 4096)},
+		opcode.PurgeDropped:    {testinflate.Partitions(long.Path, 4096, 1), catalog.DropTable{Table: long.Path}},
 	}[kind]...)
 	for _, cmd := range slices.Concat(public, internal) {
 		if cmd.Kind() == kind {
@@ -270,7 +271,7 @@ func inflated(tb testing.TB, base catalog.Command, scale int, f func(name string
 			if scaled(name) {
 				limit /= scale
 			}
-			if base.Kind() == catalog.KindImportBatch { // the sample has more than one row
+			if base.Kind() == opcode.ImportBatch { // the sample has more than one row
 				limit /= api.MaxCommandBytes / api.MaxImportBytes
 			}
 			req, ok := build(limit).(wire.Request)
@@ -314,7 +315,7 @@ func TestApply_InflatedCommandsStayWithinLimits(t *testing.T) {
 			var worst int64
 			for _, c := range samples(t, s, kind) {
 				roomy, full := withRoom(t, c.state, 8<<20), withRoom(t, c.state, 0)
-				if kind != catalog.KindCancelWrite {
+				if kind != opcode.CancelWrite {
 					mustApply(t, roomy, c.cmd)
 				}
 				inflated(t, c.cmd, scale, func(name string, cmd catalog.Command) {

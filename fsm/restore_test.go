@@ -8,6 +8,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/opcode"
 )
 
 // restoreOf returns the commands that replace the state named "now". The restore has no grace
@@ -108,7 +109,7 @@ func TestRestoreCommands(t *testing.T) {
 			t.Errorf("server %d has renewal time %d, want the lease clock time %d", v.ID, v.RenewTime, c.Lease)
 		}
 	}
-	if last := rec.events[len(rec.events)-1]; last.Kind != catalog.KindCommitRestore || last.Revision != st.Revision() {
+	if last := rec.events[len(rec.events)-1]; last.Kind != opcode.CommitRestore || last.Revision != st.Revision() {
 		t.Errorf("last event = %+v, want CommitRestore at the current revision", last)
 	}
 	fd.do(catalog.PutKV{Key: "after"})

@@ -221,7 +221,7 @@ func TestNode_AutoPartition_Validation(t *testing.T) {
 				{create("2024013124"), catalog.ErrPartitionSpecInvalid},
 				{create(hour(-time.Hour)), catalog.ErrPartitionSpecInvalid},
 				{forged, catalog.ErrPartitionSpecInvalid},
-				{catalog.TxnKV{CreatePartitions: catalog.Some(forged)}, catalog.ErrPartitionSpecInvalid},
+				{catalog.Txn{CreatePartitions: catalog.Some(forged)}, catalog.ErrPartitionSpecInvalid},
 			} {
 				if _, err := n.Propose(c.timeout(5*time.Second), r.cmd); !isCode(err, r.code) {
 					t.Errorf("%s on node %s: err = %v, want %v", r.cmd.Kind(), n.cfg.ID, err, r.code)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/opcode"
 	"github.com/stavedb/stave/watch"
 )
 
@@ -64,7 +65,7 @@ func failOverInSteps(t *testing.T, killLeader bool) {
 	c.until("the failover completes", func() bool { return !state().FailingOver() })
 	c.converge()
 
-	steps := c.revisionsOf(catalog.KindStepFailover, start)
+	steps := c.revisionsOf(opcode.StepFailover, start)
 	live, _ := state().Server(liveServer)
 	if len(steps) < 3 || live.RenewRevision < steps[0] || live.RenewRevision > slices.Max(steps) {
 		t.Errorf("the steps have revisions %v, want several, before and after the renewal at %d", steps, live.RenewRevision)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/opcode"
 	"github.com/stavedb/stave/watch"
 )
 
@@ -73,7 +74,7 @@ func TestNode_Watch_Isolated(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer again.Close()
-		for b.Event == nil || b.Event.Kind != catalog.KindCreateDatabase {
+		for b.Event == nil || b.Event.Kind != opcode.CreateDatabase {
 			if b, err = again.Next(c.timeout(20 * time.Second)); err != nil {
 				t.Fatal(err)
 			}

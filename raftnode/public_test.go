@@ -6,12 +6,13 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/opcode"
 )
 
 // The disguised type is an internal command whose Kind method returns the kind of a public command.
 type disguised struct{ state.NewTerm }
 
-func (disguised) Kind() catalog.Kind { return catalog.KindPutKV }
+func (disguised) Kind() catalog.Kind { return opcode.PutKV }
 
 func TestNode_RejectsInternalCommands(t *testing.T) {
 	inBubble(t, func(t *testing.T) {

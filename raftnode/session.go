@@ -8,6 +8,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/sequence"
 )
 
 // clientSession is the node's own client session (Raft dissertation, section 6.3). Propose uses it
@@ -25,7 +26,7 @@ type clientSession struct {
 type registration struct {
 	id        catalog.ClientID
 	mu        sync.Mutex // guards the fields below
-	sequences catalog.Sequences
+	sequences sequence.Window
 }
 
 // next returns the next sequence number, or false if too many commands are outstanding.

@@ -9,6 +9,7 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/codec"
+	"github.com/stavedb/stave/internal/opcode"
 	"github.com/stavedb/stave/internal/testing/testfill"
 )
 
@@ -143,11 +144,11 @@ func silentRows() []catalog.Object {
 func richHistory() []*catalog.Event {
 	cl, rows := richRows()
 	first := &catalog.Event{
-		Revision: 4998, Kind: catalog.KindNewTerm, CommitTime: 5, Actor: "ann", Changes: []catalog.Change{
+		Revision: 4998, Kind: opcode.NewTerm, CommitTime: 5, Actor: "ann", Changes: []catalog.Change{
 			{Before: &cl, After: &cl},
 		},
 	}
-	second := &catalog.Event{Revision: 5000, Kind: catalog.KindCreateTable}
+	second := &catalog.Event{Revision: 5000, Kind: opcode.CreateTable}
 	for i, r := range rows {
 		switch i % 3 {
 		case 0:

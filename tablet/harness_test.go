@@ -15,6 +15,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/opcode"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/stavetest"
 	"github.com/stavedb/stave/tablet"
@@ -203,7 +204,7 @@ type conn struct {
 }
 
 func (c *conn) Do(ctx context.Context, cmd catalog.Command) (catalog.Result, error) {
-	if hook := c.beforeISRChange.Load(); hook != nil && cmd.Kind() == catalog.KindAdjustISR {
+	if hook := c.beforeISRChange.Load(); hook != nil && cmd.Kind() == opcode.AdjustISR {
 		(*hook)()
 	}
 	return c.Client.Do(ctx, cmd)

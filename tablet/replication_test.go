@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/opcode"
 	"github.com/stavedb/stave/raftnode"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/stavetest"
@@ -524,7 +525,7 @@ type interrupted struct {
 
 func (c interrupted) Do(ctx context.Context, cmd catalog.Command) (catalog.Result, error) {
 	r, err := c.conn.Do(ctx, cmd)
-	if cmd.Kind() == catalog.KindRegisterServer {
+	if cmd.Kind() == opcode.RegisterServer {
 		c.giveUp()
 		<-ctx.Done()
 		return catalog.Result{}, ctx.Err()

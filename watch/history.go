@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/opcode"
 )
 
 // History retains the recent events of a catalog and serves them to subscribers.
@@ -137,7 +138,7 @@ func (h *History) wantBookmark(at catalog.Revision) {
 
 // The activated function returns the incarnation that ev activates, if any.
 func activated(ev *catalog.Event) (catalog.Incarnation, bool) {
-	if ev.Kind != catalog.KindActivateIncarnation && ev.Kind != catalog.KindCommitRestore {
+	if ev.Kind != opcode.ActivateIncarnation && ev.Kind != opcode.CommitRestore {
 		return catalog.Incarnation{}, false
 	}
 	for _, c := range ev.Changes {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/opcode"
 	"github.com/stavedb/stave/watch"
 )
 
@@ -26,7 +27,7 @@ func put(h *watch.History, from, to catalog.Revision) {
 
 func keyEvent(rev catalog.Revision, size int) *catalog.Event {
 	row := &catalog.KeyValue{Key: "k", Value: make([]byte, size), Version: uint64(rev), Revision: rev}
-	return &catalog.Event{Revision: rev, Kind: catalog.KindPutKV, Changes: []catalog.Change{{After: row}}}
+	return &catalog.Event{Revision: rev, Kind: opcode.PutKV, Changes: []catalog.Change{{After: row}}}
 }
 
 func subscribe(t testing.TB, h *watch.History, o watch.Options) *watch.Subscription {

@@ -6,6 +6,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/codec"
+	"github.com/stavedb/stave/internal/opcode"
 )
 
 // Envelope is the metadata that the proposer adds to a command. It is replicated with the command.
@@ -134,7 +135,7 @@ func init() {
 	define((*Txn).cancelWrite, public|quotaExempt)
 	define((*Txn).putKV, public|quotaPrechecked)
 	define((*Txn).deleteKV, public|quotaExempt)
-	define((*Txn).txnKV, public|quotaPrechecked)
+	define((*Txn).transact, public|quotaPrechecked)
 	define((*Txn).allocateIDs, public)
 	define((*Txn).commitSnapshots, public)
 	define((*Txn).commitLakeSnapshot, public)
@@ -148,26 +149,26 @@ func init() {
 	define((*Txn).importZnodes, public)
 }
 
-func (NewTerm) Kind() catalog.Kind             { return catalog.KindNewTerm }
-func (ActivateIncarnation) Kind() catalog.Kind { return catalog.KindActivateIncarnation }
-func (SetFeatureLevel) Kind() catalog.Kind     { return catalog.KindSetFeatureLevel }
-func (Checksum) Kind() catalog.Kind            { return catalog.KindChecksum }
-func (AnnounceMember) Kind() catalog.Kind      { return catalog.KindAnnounceMember }
-func (ForgetMember) Kind() catalog.Kind        { return catalog.KindForgetMember }
-func (BeginRestore) Kind() catalog.Kind        { return catalog.KindBeginRestore }
-func (RestorePart) Kind() catalog.Kind         { return catalog.KindRestorePart }
-func (CommitRestore) Kind() catalog.Kind       { return catalog.KindCommitRestore }
-func (AbortRestore) Kind() catalog.Kind        { return catalog.KindAbortRestore }
-func (RenewLeases) Kind() catalog.Kind         { return catalog.KindRenewLeases }
-func (ExpireServers) Kind() catalog.Kind       { return catalog.KindExpireServers }
-func (StepRebalance) Kind() catalog.Kind       { return catalog.KindStepRebalance }
-func (PurgeDropped) Kind() catalog.Kind        { return catalog.KindPurgeDropped }
-func (StepFailover) Kind() catalog.Kind        { return catalog.KindStepFailover }
-func (ExpireClients) Kind() catalog.Kind       { return catalog.KindExpireClients }
-func (AttachSession) Kind() catalog.Kind       { return catalog.KindAttachSession }
-func (WriteZnodes) Kind() catalog.Kind         { return catalog.KindWriteZnodes }
-func (WriteZnodesPart) Kind() catalog.Kind     { return catalog.KindWriteZnodesPart }
-func (ExpireZnodes) Kind() catalog.Kind        { return catalog.KindExpireZnodes }
+func (NewTerm) Kind() catalog.Kind             { return opcode.NewTerm }
+func (ActivateIncarnation) Kind() catalog.Kind { return opcode.ActivateIncarnation }
+func (SetFeatureLevel) Kind() catalog.Kind     { return opcode.SetFeatureLevel }
+func (Checksum) Kind() catalog.Kind            { return opcode.Checksum }
+func (AnnounceMember) Kind() catalog.Kind      { return opcode.AnnounceMember }
+func (ForgetMember) Kind() catalog.Kind        { return opcode.ForgetMember }
+func (BeginRestore) Kind() catalog.Kind        { return opcode.BeginRestore }
+func (RestorePart) Kind() catalog.Kind         { return opcode.RestorePart }
+func (CommitRestore) Kind() catalog.Kind       { return opcode.CommitRestore }
+func (AbortRestore) Kind() catalog.Kind        { return opcode.AbortRestore }
+func (RenewLeases) Kind() catalog.Kind         { return opcode.RenewLeases }
+func (ExpireServers) Kind() catalog.Kind       { return opcode.ExpireServers }
+func (StepRebalance) Kind() catalog.Kind       { return opcode.StepRebalance }
+func (PurgeDropped) Kind() catalog.Kind        { return opcode.PurgeDropped }
+func (StepFailover) Kind() catalog.Kind        { return opcode.StepFailover }
+func (ExpireClients) Kind() catalog.Kind       { return opcode.ExpireClients }
+func (AttachSession) Kind() catalog.Kind       { return opcode.AttachSession }
+func (WriteZnodes) Kind() catalog.Kind         { return opcode.WriteZnodes }
+func (WriteZnodesPart) Kind() catalog.Kind     { return opcode.WriteZnodesPart }
+func (ExpireZnodes) Kind() catalog.Kind        { return opcode.ExpireZnodes }
 
 // kindGroup returns the first kind of the block that k belongs to.
 func kindGroup(k catalog.Kind) catalog.Kind { return k &^ 0xf }
@@ -190,7 +191,7 @@ func IsControl(cmd catalog.Command) bool {
 		return false
 	}
 	group := kindGroup(cmd.Kind())
-	return group == catalog.KindNewTerm || group == catalog.KindRegisterServer || group == catalog.KindGrant
+	return group == opcode.NewTerm || group == opcode.RegisterServer || group == opcode.Grant
 }
 
 // Kinds returns all known kinds in ascending order. The caller owns the slice.

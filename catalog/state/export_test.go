@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/opcode"
 )
 
 // PutKVv2 is PutKV as a later release might define it.
@@ -15,8 +16,8 @@ type PutKVv2 struct {
 // UpgradePutKV replaces PutKV with PutKVv2 in the command table until the test ends. The test must
 // not be parallel.
 func UpgradePutKV(t *testing.T) {
-	old := commands[catalog.KindPutKV]
-	t.Cleanup(func() { commands[catalog.KindPutKV] = old })
+	old := commands[opcode.PutKV]
+	t.Cleanup(func() { commands[opcode.PutKV] = old })
 	define(func(tx *Txn, c PutKVv2) (catalog.Result, *catalog.Error) {
 		c.Key += c.Suffix
 		return tx.putKV(c.PutKV)

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/opcode"
 )
 
 // history applies commands one at a time. After each command it verifies that the invariants hold
@@ -213,7 +214,7 @@ func (h *history) incarnation(id catalog.ServerID) catalog.ServerIncarnation {
 func (h *history) firstID(cmd catalog.Command) uint64 {
 	h.t.Helper()
 	res := h.must(cmd)
-	if cmd.Kind() == catalog.KindAllocateIDs { // the range can be too long to list
+	if cmd.Kind() == opcode.AllocateIDs { // the range can be too long to list
 		return res.FirstID
 	}
 	return resultIDs(cmd, &res)[0]

@@ -64,7 +64,7 @@ func (tx *Txn) writeKV(old *catalog.KeyValue, key string, value []byte, session 
 
 // checkSessions rejects writes for a session that has expired or already owns the maximum number of
 // keys. During a grace period it rejects every session key, because any of them may be a lock.
-func (tx *Txn) checkSessions(ops []catalog.OpKV) *catalog.Error {
+func (tx *Txn) checkSessions(ops []catalog.Op) *catalog.Error {
 	more := map[catalog.ClientID]int{}
 	var sessions int64 // that get their first key
 	for _, o := range ops {
@@ -108,7 +108,7 @@ func (s *State) SessionError(id catalog.ClientID, at catalog.Revision) error {
 
 // checkKeyQuota checks that writes to distinct keys fit in the quota. Only session keys may use the
 // reserve.
-func (s *State) checkKeyQuota(ops []catalog.OpKV) *catalog.Error {
+func (s *State) checkKeyQuota(ops []catalog.Op) *catalog.Error {
 	var bytes, ordinary int64
 	var session catalog.ClientID
 	count := func(size int64, owner catalog.ClientID) {
@@ -145,7 +145,7 @@ func (tx *Txn) putKV(c catalog.PutKV) (catalog.Result, *catalog.Error) {
 	if err := expectVersion(c.Key, old, c.ExpectedVersion); err != nil {
 		return catalog.Result{}, err
 	}
-	ops := []catalog.OpKV{{Key: c.Key, Value: c.Value, Session: c.Session}}
+	ops := []catalog.Op{{Key: c.Key, Value: c.Value, Session: c.Session}}
 	if err := cmp.Or(tx.checkSessions(ops), tx.s.checkKeyQuota(ops)); err != nil {
 		return catalog.Result{}, err
 	}
@@ -198,7 +198,7 @@ func (tx *Txn) deletePrefix(c catalog.DeleteKV) (res catalog.Result, _ *catalog.
 // keyLookupWork is the work of finding a key without writing it.
 const keyLookupWork = 2 * readRowWork
 
-func (tx *Txn) txnKV(c catalog.TxnKV) (catalog.Result, *catalog.Error) {
+func (tx *Txn) transact(c catalog.Txn) (catalog.Result, *catalog.Error) {
 	commands := c.Commands()
 	if len(commands) > 1 {
 		return catalog.Result{}, reject(catalog.ErrInvalidArgument,
@@ -238,14 +238,14 @@ func (tx *Txn) txnKV(c catalog.TxnKV) (catalog.Result, *catalog.Error) {
 }
 
 // expandOps validates operations, and returns puts and deletions of distinct keys.
-func (tx *Txn) expandOps(ops []catalog.OpKV) ([]catalog.OpKV, *catalog.Error) {
+func (tx *Txn) expandOps(ops []catalog.Op) ([]catalog.Op, *catalog.Error) {
 	cost := len(ops)
 	if cost > catalog.MaxTxnKeys {
 		return nil, rejectLimit(catalog.ErrTooLarge, catalog.MaxTxnKeys, uint64(cost),
 			"transaction has %d operations, limit %d", cost, catalog.MaxTxnKeys)
 	}
 	defer func() { tx.addWork(keyLookupWork * int64(cost)) }()
-	out, seen := make([]catalog.OpKV, 0, len(ops)), make(map[string]bool, len(ops))
+	out, seen := make([]catalog.Op, 0, len(ops)), make(map[string]bool, len(ops))
 	var prefixes []string
 	for _, o := range ops {
 		switch err := cmp.Or(checkKey(o.Key), checkValue(o.Value)); {
@@ -279,14 +279,14 @@ func (tx *Txn) expandOps(ops []catalog.OpKV) ([]catalog.OpKV, *catalog.Error) {
 				return nil, rejectLimit(catalog.ErrTooLarge, catalog.MaxTxnKeys, uint64(cost),
 					"transaction exceeds the limit of %d keys with those that start with %q", catalog.MaxTxnKeys, prefix)
 			}
-			out = append(out, catalog.OpKV{Key: row.Key, Delete: true})
+			out = append(out, catalog.Op{Key: row.Key, Delete: true})
 		}
 	}
 	return out, nil
 }
 
 // compareKeys returns the error of the first comparison that is invalid or does not hold.
-func (tx *Txn) compareKeys(compares []catalog.CompareKV) *catalog.Error {
+func (tx *Txn) compareKeys(compares []catalog.Compare) *catalog.Error {
 	tx.addWork(keyLookupWork * int64(len(compares)))
 	for i := range compares {
 		row, _ := tx.s.kv.get(compares[i].Key)
@@ -299,7 +299,7 @@ func (tx *Txn) compareKeys(compares []catalog.CompareKV) *catalog.Error {
 }
 
 // compareKey evaluates a comparison. The row is nil if the key does not exist.
-func compareKey(c *catalog.CompareKV, row *catalog.KeyValue) *catalog.Error {
+func compareKey(c *catalog.Compare, row *catalog.KeyValue) *catalog.Error {
 	var revision catalog.Revision
 	if row != nil {
 		revision = row.Revision

@@ -56,18 +56,18 @@ func TestKV_Limits(t *testing.T) {
 			res.Rejection.Limit, res.Rejection.Size)
 	}
 	h.mustReject(catalog.ErrTooLarge, catalog.PutKV{Key: strings.Repeat("k", catalog.MaxKeyBytes+1)}, "1025", "1024")
-	h.mustReject(catalog.ErrTooLarge, catalog.TxnKV{Ops: make([]catalog.OpKV, catalog.MaxTxnKeys+1)}, "16385 operations")
+	h.mustReject(catalog.ErrTooLarge, catalog.Txn{Ops: make([]catalog.Op, catalog.MaxTxnKeys+1)}, "16385 operations")
 }
 
 // A transaction has no effect unless all of its comparisons succeed.
-func TestTxnKV(t *testing.T) {
+func TestTxn(t *testing.T) {
 	h := newHistory(t)
 	h.must(catalog.PutKV{Key: "a", Value: []byte("1")})
-	ops := []catalog.OpKV{{Key: "b", Value: []byte("2")}, {Key: "a", Delete: true}, {Key: "absent", Delete: true}}
+	ops := []catalog.Op{{Key: "b", Value: []byte("2")}, {Key: "a", Delete: true}, {Key: "absent", Delete: true}}
 	h.mustReject(
 		catalog.ErrVersionConflict,
-		catalog.TxnKV{
-			Compares: []catalog.CompareKV{
+		catalog.Txn{
+			Compares: []catalog.Compare{
 				{Key: "a", Version: catalog.Some[uint64](1)},
 				{Key: "b", Version: catalog.Some[uint64](1)},
 			},
@@ -77,12 +77,12 @@ func TestTxnKV(t *testing.T) {
 	)
 	h.mustReject(
 		catalog.ErrInvalidArgument,
-		catalog.TxnKV{Ops: append(ops, catalog.OpKV{Key: "b"})},
+		catalog.Txn{Ops: append(ops, catalog.Op{Key: "b"})},
 		`"b" is written twice`,
 	)
 	h.must(
-		catalog.TxnKV{
-			Compares: []catalog.CompareKV{
+		catalog.Txn{
+			Compares: []catalog.Compare{
 				{Key: "a", Version: catalog.Some[uint64](1)},
 				{Key: "b", Version: catalog.Some[uint64](0)},
 			},
@@ -96,8 +96,8 @@ func TestTxnKV(t *testing.T) {
 	if d := cmp.Diff([]string{"b"}, keys); d != "" {
 		t.Error(d)
 	}
-	h.unchanged(catalog.TxnKV{Compares: []catalog.CompareKV{{Key: "a", Version: catalog.Some[uint64](0)}}})
-	h.unchanged(catalog.TxnKV{Ops: []catalog.OpKV{{Key: "absent", Delete: true}}})
+	h.unchanged(catalog.Txn{Compares: []catalog.Compare{{Key: "a", Version: catalog.Some[uint64](0)}}})
+	h.unchanged(catalog.Txn{Ops: []catalog.Op{{Key: "absent", Delete: true}}})
 }
 
 // Consecutive allocations return consecutive ID ranges, which never overlap or wrap around.

@@ -22,14 +22,14 @@ func TestTxn_Comparisons(t *testing.T) {
 	second := h.must(catalog.PutKV{Key: "k", Value: []byte("v")}).Revision
 	h.must(catalog.PutKV{Key: "empty"})
 	yes, no, none := catalog.Some(true), catalog.Some(false), catalog.Some[[]byte](nil)
-	holds := []catalog.CompareKV{
+	holds := []catalog.Compare{
 		{Key: "k", Revision: catalog.Some(second), Version: catalog.Some[uint64](1), Value: catalog.Some([]byte("v"))},
 		{Key: "k", Exists: yes},
 		{Key: "empty", Value: none},
 		{Key: "absent", Exists: no, Revision: catalog.Some[catalog.Revision](0)},
 	}
-	h.unchanged(catalog.TxnKV{Compares: holds})
-	for _, c := range []catalog.CompareKV{
+	h.unchanged(catalog.Txn{Compares: holds})
+	for _, c := range []catalog.Compare{
 		{Key: "k", Revision: catalog.Some(first), Version: catalog.Some[uint64](1)},
 		{Key: "k", Revision: catalog.Some(second), Version: catalog.Some[uint64](2)},
 		{Key: "k", Revision: catalog.Some[catalog.Revision](0)},
@@ -39,18 +39,18 @@ func TestTxn_Comparisons(t *testing.T) {
 		{Key: "absent", Exists: yes},
 		{Key: "absent", Value: none},
 	} {
-		txn := catalog.TxnKV{Compares: append(slices.Clone(holds), c), Ops: []catalog.OpKV{{Key: "new"}}}
+		txn := catalog.Txn{Compares: append(slices.Clone(holds), c), Ops: []catalog.Op{{Key: "new"}}}
 		if r := h.mustReject(catalog.ErrVersionConflict, txn, c.Key); r.Rejection.Row != 5 {
 			t.Errorf("%+v: the failed comparison is number %d, want 5", c, r.Rejection.Row)
 		}
 	}
-	h.mustReject(catalog.ErrInvalidArgument, catalog.TxnKV{Compares: []catalog.CompareKV{{Key: "k"}}}, "is empty")
+	h.mustReject(catalog.ErrInvalidArgument, catalog.Txn{Compares: []catalog.Compare{{Key: "k"}}}, "is empty")
 }
 
 func TestTxn_DeletePrefix(t *testing.T) {
 	h := newHistory(t)
-	h.must(catalog.TxnKV{Ops: []catalog.OpKV{{Key: "a"}, {Key: "a/1"}, {Key: "a/2"}, {Key: "a/b/1"}, {Key: "b"}}})
-	r := h.must(catalog.TxnKV{Ops: []catalog.OpKV{
+	h.must(catalog.Txn{Ops: []catalog.Op{{Key: "a"}, {Key: "a/1"}, {Key: "a/2"}, {Key: "a/b/1"}, {Key: "b"}}})
+	r := h.must(catalog.Txn{Ops: []catalog.Op{
 		{Key: "a/2"},
 		{Key: "a/b", DeletePrefix: true},
 		{Key: "a/", DeletePrefix: true},
@@ -61,20 +61,20 @@ func TestTxn_DeletePrefix(t *testing.T) {
 	if got, want := h.keyNames(), []string{"a", "a/2", "a/3", "b"}; !slices.Equal(got, want) || r.Deleted != 2 {
 		t.Errorf("keys are %v after %d deletions, want %v after 2", got, r.Deleted, want)
 	}
-	h.mustReject(catalog.ErrInvalidArgument, catalog.TxnKV{Ops: []catalog.OpKV{{DeletePrefix: true}}}, "key is empty")
+	h.mustReject(catalog.ErrInvalidArgument, catalog.Txn{Ops: []catalog.Op{{DeletePrefix: true}}}, "key is empty")
 	h.mustReject(catalog.ErrInvalidArgument,
-		catalog.TxnKV{Ops: []catalog.OpKV{{Key: "a", Delete: true, Value: []byte("v")}}}, "has a value")
+		catalog.Txn{Ops: []catalog.Op{{Key: "a", Delete: true, Value: []byte("v")}}}, "has a value")
 }
 
 // A prefix with too many keys is rejected as a whole.
 func TestTxn_LargestTransaction(t *testing.T) {
 	h := newHistory(t)
-	var txn catalog.TxnKV
+	var txn catalog.Txn
 	for i := range catalog.MaxTxnKeys {
-		txn.Ops = append(txn.Ops, catalog.OpKV{Key: fmt.Sprint("p/", i)})
+		txn.Ops = append(txn.Ops, catalog.Op{Key: fmt.Sprint("p/", i)})
 	}
 	h.must(txn)
-	all := catalog.TxnKV{Ops: []catalog.OpKV{{Key: "p/", DeletePrefix: true}}}
+	all := catalog.Txn{Ops: []catalog.Op{{Key: "p/", DeletePrefix: true}}}
 	h.mustReject(catalog.ErrTooLarge, all, "16384", `"p/"`)
 	h.must(catalog.DeleteKV{Key: "p/0"})
 	if r := h.must(all); r.Deleted != catalog.MaxTxnKeys-1 {
@@ -90,7 +90,7 @@ func TestTxn_TableCommandIsAtomicWithKeys(t *testing.T) {
 	h.must(catalog.SetLimits{Limits: catalog.Limits{Bytes: 1 << 20}})
 	h.must(catalog.PutKV{Key: "filler", Value: make([]byte, catalog.MaxValueBytes)})
 	const table = "shop.orders"
-	for i, txn := range []catalog.TxnKV{
+	for i, txn := range []catalog.Txn{
 		{CreateTable: catalog.Some(catalog.CreateTable{
 			Table: table, PartitionKeys: []string{"dt"}, Buckets: catalog.Some[int32](2),
 			Columns: []catalog.NewColumn{{Name: "id", Type: "INT"}, {Name: "dt", Type: "STRING"}},
@@ -103,14 +103,14 @@ func TestTxn_TableCommandIsAtomicWithKeys(t *testing.T) {
 		{DropTable: catalog.Some(catalog.DropTable{Table: table})},
 	} {
 		key, failing := fmt.Sprint("step", i), txn
-		failing.Compares = []catalog.CompareKV{{Key: key, Exists: catalog.Some(true)}}
+		failing.Compares = []catalog.Compare{{Key: key, Exists: catalog.Some(true)}}
 		h.mustReject(catalog.ErrVersionConflict, failing)
-		failing.Compares, failing.Ops = nil, []catalog.OpKV{{Key: key, Session: 99}}
+		failing.Compares, failing.Ops = nil, []catalog.Op{{Key: key, Session: 99}}
 		h.mustReject(catalog.ErrSessionExpired, failing)
-		failing.Ops = []catalog.OpKV{{Key: key, Value: make([]byte, catalog.MaxValueBytes)}}
+		failing.Ops = []catalog.Op{{Key: key, Value: make([]byte, catalog.MaxValueBytes)}}
 		h.mustReject(catalog.ErrNoSpace, failing)
 
-		txn.Ops = []catalog.OpKV{{Key: key}}
+		txn.Ops = []catalog.Op{{Key: key}}
 		r := h.must(txn)
 		if row, ok := h.last.KeyValue(key); !ok || row.Revision != r.Revision || r.Version != 1 {
 			t.Errorf("%s: the key is %+v after %+v", txn.Commands()[0].Kind(), row, r)
@@ -119,8 +119,8 @@ func TestTxn_TableCommandIsAtomicWithKeys(t *testing.T) {
 			t.Errorf("result = %+v, want one partition with 4 buckets at epoch 1", r)
 		}
 	}
-	rescale := catalog.TxnKV{
-		Ops: []catalog.OpKV{{Key: "late"}}, RescaleTable: catalog.Some(catalog.RescaleTable{Table: table, Buckets: 8}),
+	rescale := catalog.Txn{
+		Ops: []catalog.Op{{Key: "late"}}, RescaleTable: catalog.Some(catalog.RescaleTable{Table: table, Buckets: 8}),
 	}
 	h.mustReject(catalog.ErrTableNotExist, rescale)
 	rescale.DropTable.Set = true

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/opcode"
 )
 
 // modelPrincipal stores the permissions of a principal and the expiry time of each of its tokens.
@@ -102,9 +103,9 @@ func (r *modelRun) accessCommand(kind catalog.Kind) catalog.Command {
 		right.Database = r.pick("db", "a", "b")
 	}
 	switch {
-	case kind == catalog.KindGrant:
+	case kind == opcode.Grant:
 		return catalog.Grant{Principal: who, Permission: right}
-	case kind == catalog.KindAddToken:
+	case kind == opcode.AddToken:
 		return catalog.AddToken{Principal: who, Hash: hash, TTL: one(r, []catalog.Millis{1, 6_000, 5_000_000})}
 	case r.between(0, 3) == 0:
 		return catalog.Revoke{Principal: who, Token: catalog.Token{Hash: hash}.ID()}

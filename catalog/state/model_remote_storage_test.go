@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/opcode"
 )
 
 // modelStored models the RemoteStorage row of a table or partition. Each list is either nil or has
@@ -127,7 +128,7 @@ func (r *modelRun) bucketOf(path string) catalog.BucketRef {
 
 func (r *modelRun) storageCommand(kind catalog.Kind) catalog.Command {
 	path := r.path()
-	if kind == catalog.KindCommitLakeSnapshot {
+	if kind == opcode.CommitLakeSnapshot {
 		c := catalog.CommitLakeSnapshot{Table: path, TableID: r.tableID(path)}
 		if t := r.m.tables[path]; t != nil {
 			c.ID = catalog.SnapshotID(t.lakeID + r.upTo(0, 5))

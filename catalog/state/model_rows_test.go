@@ -327,7 +327,7 @@ func (m *model) runOther(cmd catalog.Command) outcome {
 		had := m.kv[c.Key] != nil
 		delete(m.kv, c.Key)
 		return outcome{Changed: had}
-	case catalog.TxnKV:
+	case catalog.Txn:
 		return m.txn(c)
 	case catalog.AllocateIDs:
 		if c.Count < 1 {
@@ -395,7 +395,7 @@ func (m *model) endClient(id uint64) {
 	maps.DeleteFunc(m.kv, func(_ string, v *modelKV) bool { return v.session == id })
 }
 
-func (m *model) txn(c catalog.TxnKV) outcome {
+func (m *model) txn(c catalog.Txn) outcome {
 	seen := map[string]bool{}
 	for _, o := range c.Ops {
 		if seen[o.Key] {

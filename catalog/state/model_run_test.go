@@ -12,6 +12,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/opcode"
 )
 
 // TestModel applies random commands in random batches to both the catalog and the model. Clients
@@ -117,7 +118,7 @@ func (r *modelRun) apply(cmd catalog.Command) {
 		t.Fatalf("%s emitted event %+v, which is inconsistent with result %+v", cmd.Kind(), ev, res)
 	}
 	now := r.tx.View()
-	if cmd.Kind() == catalog.KindRegisterServer || cmd.Kind() == catalog.KindExpireServers {
+	if cmd.Kind() == opcode.RegisterServer || cmd.Kind() == opcode.ExpireServers {
 		r.followElections(now)
 	}
 	err := now.Check()
@@ -192,30 +193,30 @@ func (r *modelRun) specs() []catalog.PartitionSpec {
 
 func (r *modelRun) command() catalog.Command {
 	switch kind := one(r, modelKinds); kind {
-	case catalog.KindNewTerm:
+	case opcode.NewTerm:
 		return NewTerm{Term: r.upTo(0, 9)}
-	case catalog.KindSetLimits:
+	case opcode.SetLimits:
 		c := catalog.SetLimits{Database: r.pick("scope", "", "a", "b")}
 		c.Limits.Buckets = one(r, []uint32{0, 3, 8, 4096, 65_537})
 		c.Limits.Partitions = one(r, []uint32{0, 0, 3, 100})
 		c.Limits.Replicas = one(r, []uint32{0, 0, 10, 65_536})
 		return c
-	case catalog.KindCreateDatabase:
+	case opcode.CreateDatabase:
 		return catalog.CreateDatabase{
 			Name:        r.pick("db", "a", "b"),
 			Comment:     r.pick("comment", "", "x"),
 			IfNotExists: r.coin("if"),
 		}
-	case catalog.KindAlterDatabase:
+	case opcode.AlterDatabase:
 		c := catalog.AlterDatabase{Name: r.pick("db", "a", "b"), IfExists: r.coin("if")}
 		c.Set, c.Reset, c.Comment = r.alteration()
 		if d := r.m.dbs[c.Name]; d != nil && r.coin("expect") {
 			c.ExpectedRevision = catalog.Some(catalog.Revision(d.rev + r.upTo(0, 1)))
 		}
 		return c
-	case catalog.KindDropDatabase:
+	case opcode.DropDatabase:
 		return catalog.DropDatabase{Name: r.pick("db", "a", "b"), Cascade: r.between(0, 4) == 0, IfExists: r.coin("if")}
-	case catalog.KindCreateTable:
+	case opcode.CreateTable:
 		c := ordersTable(r.path(), int32(r.between(0, 9)))
 		if r.between(0, 3) == 0 {
 			c = plainTable(c.Table, c.Buckets.V)
@@ -230,7 +231,7 @@ func (r *modelRun) command() catalog.Command {
 			)
 		}
 		return c
-	case catalog.KindAlterTable:
+	case opcode.AlterTable:
 		path := r.path()
 		c := catalog.AlterTable{Table: path, TableID: r.tableID(path), IfExists: r.coin("if")}
 		c.Set, c.Reset, c.Comment = r.alteration()
@@ -238,7 +239,7 @@ func (r *modelRun) command() catalog.Command {
 			c.ExpectedRevision = catalog.Some(catalog.Revision(x.rev + r.upTo(0, 1)))
 		}
 		return c
-	case catalog.KindRescaleTable:
+	case opcode.RescaleTable:
 		path := r.path()
 		c := catalog.RescaleTable{
 			Table: path, TableID: r.tableID(path), Buckets: int32(r.between(-1, 9)), Propagated: r.coin("propagated"),
@@ -247,12 +248,12 @@ func (r *modelRun) command() catalog.Command {
 			c.ExpectedEpoch = catalog.Some(catalog.Epoch(max(0, int(x.epoch)+r.between(-1, 1))))
 		}
 		return c
-	case catalog.KindDropTable:
+	case opcode.DropTable:
 		path := r.path()
 		return catalog.DropTable{Table: path, TableID: r.tableID(path), IfExists: r.coin("if")}
-	case catalog.KindCreatePartitions:
+	case opcode.CreatePartitions:
 		return r.creation()
-	case catalog.KindDropPartitions:
+	case opcode.DropPartitions:
 		path := r.path()
 		c := catalog.DropPartitions{Table: path, TableID: r.tableID(path), Specs: r.specs(), IfExists: r.coin("if")}
 		if r.coin("ids") {
@@ -294,53 +295,53 @@ func (r *modelRun) creation() catalog.CreatePartitions {
 }
 
 var modelKinds = []catalog.Kind{
-	catalog.KindNewTerm,
-	catalog.KindSetLimits,
-	catalog.KindCreateDatabase,
-	catalog.KindCreateDatabase,
-	catalog.KindAlterDatabase,
-	catalog.KindCreateTable,
-	catalog.KindCreateTable,
-	catalog.KindCreateTable,
-	catalog.KindAlterTable,
-	catalog.KindRescaleTable,
-	catalog.KindRescaleTable,
-	catalog.KindRescaleTable,
-	catalog.KindDropTable,
-	catalog.KindCreatePartitions,
-	catalog.KindCreatePartitions,
-	catalog.KindCreatePartitions,
-	catalog.KindCreatePartitions,
-	catalog.KindDropPartitions,
-	catalog.KindImportBatch,
-	catalog.KindImportBatch,
-	catalog.KindRegisterClient,
-	catalog.KindExpireClients,
-	catalog.KindUnregisterClient,
-	catalog.KindRenewLeases,
-	catalog.KindPutKV,
-	catalog.KindPutKV,
-	catalog.KindDeleteKV,
-	catalog.KindTxnKV,
-	catalog.KindAllocateIDs,
-	catalog.KindRegisterServer,
-	catalog.KindRegisterServer,
-	catalog.KindUnregisterServer,
-	catalog.KindAssignPending,
-	catalog.KindPurgeDropped,
-	catalog.KindDropDatabase,
-	catalog.KindCommitSnapshots,
-	catalog.KindCommitSnapshots,
-	catalog.KindCommitSnapshots,
-	catalog.KindCommitLakeSnapshot,
-	catalog.KindCommitLakeSnapshot,
-	catalog.KindGrant,
-	catalog.KindGrant,
-	catalog.KindRevoke,
-	catalog.KindAddToken,
-	catalog.KindRegisterServer,
-	catalog.KindExpireServers,
-	catalog.KindTagServer,
+	opcode.NewTerm,
+	opcode.SetLimits,
+	opcode.CreateDatabase,
+	opcode.CreateDatabase,
+	opcode.AlterDatabase,
+	opcode.CreateTable,
+	opcode.CreateTable,
+	opcode.CreateTable,
+	opcode.AlterTable,
+	opcode.RescaleTable,
+	opcode.RescaleTable,
+	opcode.RescaleTable,
+	opcode.DropTable,
+	opcode.CreatePartitions,
+	opcode.CreatePartitions,
+	opcode.CreatePartitions,
+	opcode.CreatePartitions,
+	opcode.DropPartitions,
+	opcode.ImportBatch,
+	opcode.ImportBatch,
+	opcode.RegisterClient,
+	opcode.ExpireClients,
+	opcode.UnregisterClient,
+	opcode.RenewLeases,
+	opcode.PutKV,
+	opcode.PutKV,
+	opcode.DeleteKV,
+	opcode.Txn,
+	opcode.AllocateIDs,
+	opcode.RegisterServer,
+	opcode.RegisterServer,
+	opcode.UnregisterServer,
+	opcode.AssignPending,
+	opcode.PurgeDropped,
+	opcode.DropDatabase,
+	opcode.CommitSnapshots,
+	opcode.CommitSnapshots,
+	opcode.CommitSnapshots,
+	opcode.CommitLakeSnapshot,
+	opcode.CommitLakeSnapshot,
+	opcode.Grant,
+	opcode.Grant,
+	opcode.Revoke,
+	opcode.AddToken,
+	opcode.RegisterServer,
+	opcode.ExpireServers,
+	opcode.TagServer,
 }
 
 func (r *modelRun) otherCommand(kind catalog.Kind) catalog.Command {
@@ -348,13 +349,13 @@ func (r *modelRun) otherCommand(kind catalog.Kind) catalog.Command {
 	version := func() uint64 { return r.upTo(0, 3) }
 	session := func() catalog.ClientID { return catalog.ClientID(r.upTo(0, min(r.m.nextClient, 4))) }
 	switch kind {
-	case catalog.KindCommitSnapshots, catalog.KindCommitLakeSnapshot:
+	case opcode.CommitSnapshots, opcode.CommitLakeSnapshot:
 		return r.storageCommand(kind)
-	case catalog.KindImportBatch:
+	case opcode.ImportBatch:
 		return r.importBatch()
-	case catalog.KindRegisterClient:
+	case opcode.RegisterClient:
 		return catalog.RegisterClient{TTL: []catalog.Millis{0, 0, 1000, 60_000, 999, 3_600_001}[r.between(0, 5)]}
-	case catalog.KindExpireClients:
+	case opcode.ExpireClients:
 		var c ExpireClients
 		for _, id := range slices.Sorted(maps.Keys(r.m.clients)) {
 			if r.coin("expire") {
@@ -365,34 +366,34 @@ func (r *modelRun) otherCommand(kind catalog.Kind) catalog.Command {
 			}
 		}
 		return c
-	case catalog.KindUnregisterClient:
+	case opcode.UnregisterClient:
 		return catalog.UnregisterClient{ID: catalog.ClientID(r.upTo(1, r.m.nextClient))}
-	case catalog.KindRenewLeases:
+	case opcode.RenewLeases:
 		return RenewLeases{Clients: []catalog.ClientID{session(), session()}}
-	case catalog.KindPutKV:
+	case opcode.PutKV:
 		c := catalog.PutKV{Key: key(), Value: []byte(r.pick("value", "", "v")), Session: session()}
 		if r.coin("expect") {
 			c.ExpectedVersion = catalog.Some(version())
 		}
 		return c
-	case catalog.KindDeleteKV:
+	case opcode.DeleteKV:
 		c := catalog.DeleteKV{Key: key(), IfExists: r.coin("if")}
 		if r.coin("expect") {
 			c.ExpectedVersion = catalog.Some(version())
 		}
 		return c
-	case catalog.KindTxnKV:
-		c := catalog.TxnKV{
-			Ops: []catalog.OpKV{{Key: key(), Value: []byte("t")}, {Key: key(), Delete: r.coin("delete"), Session: session()}},
+	case opcode.Txn:
+		c := catalog.Txn{
+			Ops: []catalog.Op{{Key: key(), Value: []byte("t")}, {Key: key(), Delete: r.coin("delete"), Session: session()}},
 		}
 		for range r.between(0, 2) {
 			k := key()
-			c.Compares = append(c.Compares, catalog.CompareKV{Key: k, Version: catalog.Some(r.m.version(k) + r.upTo(0, 1))})
+			c.Compares = append(c.Compares, catalog.Compare{Key: k, Version: catalog.Some(r.m.version(k) + r.upTo(0, 1))})
 		}
 		return c
-	case catalog.KindAllocateIDs:
+	case opcode.AllocateIDs:
 		return catalog.AllocateIDs{Counter: r.pick("counter", "x", "y"), Count: r.upTo(0, 5)}
-	case catalog.KindRegisterServer:
+	case opcode.RegisterServer:
 		return catalog.RegisterServer{
 			ID: catalog.ServerID(
 				r.between(0, 4),
@@ -401,13 +402,13 @@ func (r *modelRun) otherCommand(kind catalog.Kind) catalog.Command {
 			Listeners:   []string{"h:1"},
 			TTL:         10_000,
 		}
-	case catalog.KindExpireServers:
+	case opcode.ExpireServers:
 		e := Expiry{ID: catalog.ServerID(r.between(0, 4))}
 		if v := r.m.servers[int(e.ID)]; v != nil { // the generator does not renew server leases
 			e.Incarnation, e.RenewRevision = catalog.ServerIncarnation(v.incarnation), catalog.Revision(v.incarnation)
 		}
 		return ExpireServers{Servers: []Expiry{e}}
-	case catalog.KindTagServer:
+	case opcode.TagServer:
 		return catalog.TagServer{
 			IDs: ids(
 				catalog.ServerID(r.between(0, 4)),
@@ -415,15 +416,15 @@ func (r *modelRun) otherCommand(kind catalog.Kind) catalog.Command {
 			Tag:    one(r, []catalog.ServerTag{catalog.PermanentOffline, catalog.TemporaryOffline}),
 			Remove: r.coin("remove"),
 		}
-	case catalog.KindUnregisterServer:
+	case opcode.UnregisterServer:
 		c := catalog.UnregisterServer{ID: catalog.ServerID(r.between(0, 4))}
 		if v, ok := r.m.servers[int(c.ID)]; ok && r.coin("incarnation") {
 			c.Incarnation = catalog.Some(catalog.ServerIncarnation(v.incarnation + uint64(r.between(0, 1))))
 		}
 		return c
-	case catalog.KindGrant, catalog.KindRevoke, catalog.KindAddToken:
+	case opcode.Grant, opcode.Revoke, opcode.AddToken:
 		return r.accessCommand(kind)
-	case catalog.KindAssignPending:
+	case opcode.AssignPending:
 		return catalog.AssignPending{MaxReplicas: one(r, []uint32{0, 1, 5, 20})}
 	default:
 		return PurgeDropped{Max: 10}

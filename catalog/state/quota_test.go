@@ -30,7 +30,7 @@ func TestQuota_AtTheLimit(t *testing.T) {
 	for _, cmd := range []catalog.Command{
 		catalog.PutKV{Key: "new"},
 		catalog.PutKV{Key: "k", Value: []byte("123456")},
-		catalog.TxnKV{Ops: []catalog.OpKV{{Key: "k", Delete: true}, {Key: "x"}, {Key: "y"}}},
+		catalog.Txn{Ops: []catalog.Op{{Key: "k", Delete: true}, {Key: "x"}, {Key: "y"}}},
 		catalog.AllocateIDs{Counter: "new", Count: 1},
 		catalog.CreateDatabase{Name: "new"},
 		catalog.AlterDatabase{Name: "shop", Comment: catalog.Some("longer")},
@@ -51,7 +51,7 @@ func TestQuota_AtTheLimit(t *testing.T) {
 	h.must(catalog.SetLimits{Limits: catalog.Limits{Bytes: 1}}) // usage is now far above the quota
 	for _, cmd := range []catalog.Command{
 		catalog.PutKV{Key: "k", Value: []byte("54321")},
-		catalog.TxnKV{Ops: []catalog.OpKV{{Key: "k", Delete: true}, {Key: "x"}}},
+		catalog.Txn{Ops: []catalog.Op{{Key: "k", Delete: true}, {Key: "x"}}},
 		catalog.AllocateIDs{Counter: "old", Count: 1},
 		catalog.CreatePartitions{Table: "shop.orders", Specs: dt("a"), IfNotExists: true},
 		catalog.RegisterClient{},

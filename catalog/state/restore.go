@@ -6,6 +6,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/codec"
+	"github.com/stavedb/stave/internal/opcode"
 )
 
 // Restore is a restore in progress. It holds a new state, which is built alongside the current
@@ -97,7 +98,7 @@ func (tx *Txn) beginRestore(BeginRestore) (catalog.Result, *catalog.Error) {
 func (s *State) checkNotRestoring(k catalog.Kind) *catalog.Error {
 	group := kindGroup(k)
 	if s.restore != nil &&
-		(group == catalog.KindCreateDatabase || group == catalog.KindRegisterServer && k != catalog.KindRenewLeases || k == catalog.KindAllocateIDs) {
+		(group == opcode.CreateDatabase || group == opcode.RegisterServer && k != opcode.RenewLeases || k == opcode.AllocateIDs) {
 		return reject(
 			catalog.ErrBusy,
 			"%s must wait for the restore that started at revision %d; retry later",

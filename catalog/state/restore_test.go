@@ -221,7 +221,7 @@ func TestRestore_GracePeriod(t *testing.T) {
 			put := h.lockFor(catalog.ClientTTL)
 			if tt.servers < tt.sessions {
 				grantedAfter(tt.servers, leaseFor(1_000))
-				grantedAfter(tt.sessions, put, catalog.TxnKV{Ops: []catalog.OpKV{{Key: "k", Session: put.Session}}})
+				grantedAfter(tt.sessions, put, catalog.Txn{Ops: []catalog.Op{{Key: "k", Session: put.Session}}})
 			} else {
 				grantedAfter(tt.sessions, put, leaseFor(1_000))
 			}

@@ -33,8 +33,8 @@ func TestSession_CloseDeletesKeys(t *testing.T) {
 			other := h.client()
 			id := catalog.ClientID(h.firstID(catalog.RegisterClient{TTL: catalog.MinClientTTL}))
 			h.must(catalog.PutKV{Key: "b", Session: id})
-			h.must(catalog.TxnKV{
-				Ops: []catalog.OpKV{
+			h.must(catalog.Txn{
+				Ops: []catalog.Op{
 					{Key: "a", Session: id},
 					{Key: "c", Session: id},
 					{Key: "others", Session: other},
@@ -108,18 +108,18 @@ func TestSession_Renewal(t *testing.T) {
 func TestSession_Limits(t *testing.T) {
 	h := newHistory(t)
 	id := h.client()
-	var ops []catalog.OpKV
+	var ops []catalog.Op
 	for i := range maxSessionKeys {
-		ops = append(ops, catalog.OpKV{Key: "k" + utoa(uint64(i)), Session: id})
+		ops = append(ops, catalog.Op{Key: "k" + utoa(uint64(i)), Session: id})
 	}
-	h.must(catalog.TxnKV{Ops: ops})
-	h.must(catalog.TxnKV{Ops: ops})
+	h.must(catalog.Txn{Ops: ops})
+	h.must(catalog.Txn{Ops: ops})
 	h.must(catalog.PutKV{Key: "k0", Session: id})
 	h.mustReject(catalog.ErrTooLarge, catalog.PutKV{Key: "more", Session: id}, "129 keys", "128")
 	h.must(catalog.DeleteKV{Key: "k0"})
 	h.mustReject(
 		catalog.ErrTooLarge,
-		catalog.TxnKV{Ops: []catalog.OpKV{{Key: "x", Session: id}, {Key: "y", Session: id}}},
+		catalog.Txn{Ops: []catalog.Op{{Key: "x", Session: id}, {Key: "y", Session: id}}},
 		"129 keys",
 	)
 	h.must(catalog.PutKV{Key: "more", Session: id})

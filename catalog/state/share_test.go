@@ -156,8 +156,8 @@ func TestQuota_ReserveCannotBeLaundered(t *testing.T) {
 	}
 	for _, cmd := range []catalog.Command{
 		catalog.PutKV{Key: put.Key, Value: put.Value},
-		catalog.TxnKV{Ops: []catalog.OpKV{{Key: put.Key, Delete: true}, {Key: "copy", Value: put.Value}}},
-		catalog.TxnKV{Ops: []catalog.OpKV{{Key: "other lock", Session: put.Session}, {Key: "ordinary"}}},
+		catalog.Txn{Ops: []catalog.Op{{Key: put.Key, Delete: true}, {Key: "copy", Value: put.Value}}},
+		catalog.Txn{Ops: []catalog.Op{{Key: "other lock", Session: put.Session}, {Key: "ordinary"}}},
 	} {
 		if res := b.do("hog", cmd); res.Rejection.Code != catalog.ErrNoSpace {
 			t.Errorf("%+.20v: %v, want NO_SPACE", cmd, res.Err())

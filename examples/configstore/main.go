@@ -38,8 +38,8 @@ func main() {
 	}()
 	for session := must(c.OpenSession(ctx, 10*time.Second)); ; { // the program exits if the session expires
 		term := must(c.Election("publisher").Campaign(ctx, session, []byte(id)))
-		guard, put := []catalog.CompareKV{term.Guard()}, []catalog.OpKV{{Key: "config/publisher", Value: []byte(id)}}
-		if _, err := c.Do(term.Context(), catalog.TxnKV{Compares: guard, Ops: put}); err == nil {
+		guard, put := []catalog.Compare{term.Guard()}, []catalog.Op{{Key: "config/publisher", Value: []byte(id)}}
+		if _, err := c.Do(term.Context(), catalog.Txn{Compares: guard, Ops: put}); err == nil {
 			<-term.Context().Done() // canceled before the session can expire
 		}
 		log.Print("no longer the publisher: ", term.Resign(ctx))

@@ -124,7 +124,7 @@ func (c *conn) Create(ctx context.Context, file string, contents []byte) (topo.V
 }
 
 func (c *conn) Update(ctx context.Context, file string, contents []byte, v topo.Version) (topo.Version, error) {
-	return c.write(ctx, file, v, catalog.OpKV{Key: c.key(file), Value: contents})
+	return c.write(ctx, file, v, catalog.Op{Key: c.key(file), Value: contents})
 }
 
 func (c *conn) Delete(ctx context.Context, file string, v topo.Version) (err error) {
@@ -132,15 +132,15 @@ func (c *conn) Delete(ctx context.Context, file string, v topo.Version) (err err
 		_, err = c.client.Do(ctx, catalog.DeleteKV{Key: c.key(file)})
 		return topoError(err, file)
 	}
-	_, err = c.write(ctx, file, v, catalog.OpKV{Key: c.key(file), Delete: true})
+	_, err = c.write(ctx, file, v, catalog.Op{Key: c.key(file), Delete: true})
 	return err
 }
 
 // write executes op if the file has version v, or if v is nil.
-func (c *conn) write(ctx context.Context, file string, v topo.Version, op catalog.OpKV) (topo.Version, error) {
-	txn := catalog.TxnKV{Ops: []catalog.OpKV{op}}
+func (c *conn) write(ctx context.Context, file string, v topo.Version, op catalog.Op) (topo.Version, error) {
+	txn := catalog.Txn{Ops: []catalog.Op{op}}
 	if rev, ok := v.(version); ok {
-		txn.Compares = []catalog.CompareKV{{Key: op.Key, Revision: catalog.Some(catalog.Revision(rev))}}
+		txn.Compares = []catalog.Compare{{Key: op.Key, Revision: catalog.Some(catalog.Revision(rev))}}
 	} else if v != nil {
 		return nil, fmt.Errorf("version %v of %s has type %T, want a version from this connection", v, file, v)
 	}

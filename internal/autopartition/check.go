@@ -70,7 +70,7 @@ func invalidSpec(format string, args ...any) error {
 // commands for tables that are not in st, and leaves their validation to the catalog.
 func CheckCommand(st State, cmd catalog.Command, wall catalog.Millis) error {
 	switch c := cmd.(type) {
-	case catalog.TxnKV:
+	case catalog.Txn:
 		for _, nested := range c.Commands() {
 			if err := CheckCommand(st, nested, wall); err != nil {
 				return err

@@ -54,7 +54,7 @@ func startLocked(t *testing.T, r runner, ttl string) *lockedCommand {
 
 // awaitHeld waits until the command is running under the lock. It returns the fencing token, the
 // lock's guard condition and the command's process ID.
-func (l *lockedCommand) awaitHeld() (token uint64, guard catalog.CompareKV, pid int) {
+func (l *lockedCommand) awaitHeld() (token uint64, guard catalog.Compare, pid int) {
 	l.t.Helper()
 	await(l.t, "the lock", func() (bool, string) {
 		b, err := os.ReadFile(filepath.Join(l.dir, "token"))
@@ -64,7 +64,7 @@ func (l *lockedCommand) awaitHeld() (token uint64, guard catalog.CompareKV, pid 
 		words := strings.Fields(string(b))
 		token, _ = strconv.ParseUint(words[0], 10, 64)
 		pid, _ = strconv.Atoi(words[2])
-		guard = catalog.CompareKV{Key: words[1], Version: catalog.Some[uint64](1)}
+		guard = catalog.Compare{Key: words[1], Version: catalog.Some[uint64](1)}
 		return true, ""
 	})
 	return token, guard, pid
@@ -98,8 +98,8 @@ func TestLock_PausedHolder(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	write := func(token uint64, guard catalog.CompareKV) error {
-		_, err := c.Do(t.Context(), catalog.TxnKV{Compares: []catalog.CompareKV{guard}, Ops: []catalog.OpKV{
+	write := func(token uint64, guard catalog.Compare) error {
+		_, err := c.Do(t.Context(), catalog.Txn{Compares: []catalog.Compare{guard}, Ops: []catalog.Op{
 			{Key: "resource", Value: strconv.AppendUint(nil, token, 10)},
 		}})
 		return err

@@ -85,9 +85,9 @@ func TestKVDelete_PrefixOfManyKeys(t *testing.T) {
 	r, d := newDev(t, 1)
 	const keys = state.MaxPrefixDeletes + 128
 	for first := 0; first < keys; first += 128 {
-		var txn catalog.TxnKV
+		var txn catalog.Txn
 		for i := range 128 {
-			txn.Ops = append(txn.Ops, catalog.OpKV{Key: "p/" + strconv.Itoa(first+i)})
+			txn.Ops = append(txn.Ops, catalog.Op{Key: "p/" + strconv.Itoa(first+i)})
 		}
 		if _, err := d.nodes[0].Client().Do(t.Context(), txn); err != nil {
 			t.Fatal(err)

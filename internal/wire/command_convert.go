@@ -202,7 +202,7 @@ func requestFrom(cmd catalog.Command) Request {
 		return &pb.DeleteRequest{
 			Key: c.Key, ExpectedVersion: optTo[uint64](c.ExpectedVersion), IfExists: c.IfExists, Prefix: c.Prefix,
 		}
-	case catalog.TxnKV:
+	case catalog.Txn:
 		return txnTo(&c)
 	case catalog.AllocateIDs:
 		return &pb.AllocateIDsRequest{Counter: c.Counter, Count: c.Count}

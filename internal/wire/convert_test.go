@@ -15,6 +15,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/opcode"
 	"github.com/stavedb/stave/internal/testing/testwire"
 )
 
@@ -61,7 +62,7 @@ func commandTypes(t testing.TB) []reflect.Type {
 		if err != nil {
 			t.Fatalf("%s: %v", member.Name(), err)
 		}
-		if cmd.Kind() != catalog.KindCancelWrite {
+		if cmd.Kind() != opcode.CancelWrite {
 			out = append(out, reflect.TypeOf(cmd))
 		}
 	}
@@ -220,7 +221,7 @@ func TestResult_RoundTrip(t *testing.T) {
 // only information lost is the previous version of each updated row.
 func TestEvent_RoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		e := &catalog.Event{Revision: 9, Kind: catalog.KindDropTable, CommitTime: 7, Actor: "ops"}
+		e := &catalog.Event{Revision: 9, Kind: opcode.DropTable, CommitTime: 7, Actor: "ops"}
 		for range rapid.IntRange(1, 4).Draw(t, "changes") {
 			before, after := filled[catalog.Partition](t), filled[catalog.Partition](t)
 			c := catalog.Change{Before: &before, After: &after}

@@ -13,6 +13,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/opcode"
 )
 
 func seed(f *testing.F, m proto.Message) {
@@ -66,7 +67,7 @@ func FuzzEventFromProto(f *testing.F) {
 		filled[catalog.DroppedObject](nil)
 	for _, o := range []catalog.Object{&table, &part, &server, &plan, &dropped} {
 		for _, c := range []catalog.Change{{After: o}, {Before: o, After: o}} {
-			m, err := EventToProto(&catalog.Event{Revision: 1, Kind: catalog.KindDropTable, Changes: []catalog.Change{c}}, true,
+			m, err := EventToProto(&catalog.Event{Revision: 1, Kind: opcode.DropTable, Changes: []catalog.Change{c}}, true,
 				nil)
 			if err != nil {
 				f.Fatal(err)

@@ -24,7 +24,7 @@ func Nested(req any) (list []Request) {
 }
 
 func txnFrom(r *pb.TxnRequest) (catalog.Command, error) {
-	t := catalog.TxnKV{Compares: each(r.GetCompares(), compareFrom), Ops: each(r.GetOps(), opFrom)}
+	t := catalog.Txn{Compares: each(r.GetCompares(), compareFrom), Ops: each(r.GetOps(), opFrom)}
 	for _, n := range Nested(r) {
 		if n.GetClient() != nil {
 			return nil, invalid("client", "set in a transaction's command", "it only in the transaction")
@@ -53,7 +53,7 @@ func txnFrom(r *pb.TxnRequest) (catalog.Command, error) {
 	return t, nil
 }
 
-func txnTo(t *catalog.TxnKV) *pb.TxnRequest {
+func txnTo(t *catalog.Txn) *pb.TxnRequest {
 	out := &pb.TxnRequest{Compares: each(t.Compares, compareTo), Ops: each(t.Ops, opTo)}
 	for _, cmd := range t.Commands() {
 		switch r := requestFrom(cmd).(type) {
@@ -76,8 +76,8 @@ func txnTo(t *catalog.TxnKV) *pb.TxnRequest {
 	return out
 }
 
-func compareFrom(c *pb.TxnCompare) catalog.CompareKV {
-	out := catalog.CompareKV{
+func compareFrom(c *pb.TxnCompare) catalog.Compare {
+	out := catalog.Compare{
 		Key: c.GetKey(), Version: optFrom[uint64](c.Version), Revision: optFrom[catalog.Revision](c.ModRevision),
 	}
 	if c.Exists != nil {
@@ -89,7 +89,7 @@ func compareFrom(c *pb.TxnCompare) catalog.CompareKV {
 	return out
 }
 
-func compareTo(c catalog.CompareKV) *pb.TxnCompare {
+func compareTo(c catalog.Compare) *pb.TxnCompare {
 	out := &pb.TxnCompare{Key: c.Key, Version: optTo[uint64](c.Version), ModRevision: optTo[uint64](c.Revision)}
 	if c.Exists.Set {
 		out.Exists = new(c.Exists.V)
@@ -100,14 +100,14 @@ func compareTo(c catalog.CompareKV) *pb.TxnCompare {
 	return out
 }
 
-func opFrom(o *pb.TxnOp) catalog.OpKV {
-	return catalog.OpKV{
+func opFrom(o *pb.TxnOp) catalog.Op {
+	return catalog.Op{
 		Key: o.GetKey(), Value: o.GetValue(), Delete: o.GetDelete(), DeletePrefix: o.GetDeletePrefix(),
 		Session: catalog.ClientID(o.GetSession()),
 	}
 }
 
-func opTo(o catalog.OpKV) *pb.TxnOp {
+func opTo(o catalog.Op) *pb.TxnOp {
 	return &pb.TxnOp{
 		Key: o.Key, Value: slices.Clone(o.Value), Delete: o.Delete, DeletePrefix: o.DeletePrefix, Session: uint64(o.Session),
 	}

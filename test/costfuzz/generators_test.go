@@ -12,46 +12,47 @@ import (
 	. "github.com/stavedb/stave/catalog" //nolint:revive,staticcheck // nearly every line names a catalog type
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/opcode"
 )
 
 // generators builds a command of each kind, or nil if the state offers no target. Parameters are
 // independent, and range up to the default limits. A command that only the leader proposes is built
 // as the leader builds it. The parameter "variant" selects among unrelated forms of a command.
 var generators = map[Kind]func(g *gen) Command{
-	KindNewTerm: func(g *gen) Command { return state.NewTerm{Term: g.s.Cluster().Term + 1} },
-	KindActivateIncarnation: func(g *gen) Command {
+	opcode.NewTerm: func(g *gen) Command { return state.NewTerm{Term: g.s.Cluster().Term + 1} },
+	opcode.ActivateIncarnation: func(g *gen) Command {
 		return state.ActivateIncarnation{Incarnation: Incarnation{Number: g.s.Incarnation().Number + 1}}
 	},
-	KindSetLimits: func(g *gen) Command {
+	opcode.SetLimits: func(g *gen) Command {
 		return SetLimits{Database: g.database(), Limits: Limits{Bytes: uint64(g.n("quotaKiB", 1, 1<<18)) << 10}}
 	},
-	KindSetFeatureLevel:   func(*gen) Command { return state.SetFeatureLevel{Level: state.CurrentLevel} },
-	KindChecksum:          func(*gen) Command { return state.Checksum{} },
-	KindAnnounceMember:    func(g *gen) Command { return state.AnnounceMember{NodeID: g.member(), Level: state.CurrentLevel} },
-	KindForgetMember:      func(g *gen) Command { return state.ForgetMember{NodeID: g.member()} },
-	KindSetMemberSettings: func(*gen) Command { return SetMemberSettings{Voters: Some[uint32](3)} },
-	KindBeginRestore:      func(*gen) Command { return state.BeginRestore{} },
-	KindRestorePart:       restore,
-	KindCommitRestore:     restore,
-	KindAbortRestore: func(g *gen) Command {
+	opcode.SetFeatureLevel:   func(*gen) Command { return state.SetFeatureLevel{Level: state.CurrentLevel} },
+	opcode.Checksum:          func(*gen) Command { return state.Checksum{} },
+	opcode.AnnounceMember:    func(g *gen) Command { return state.AnnounceMember{NodeID: g.member(), Level: state.CurrentLevel} },
+	opcode.ForgetMember:      func(g *gen) Command { return state.ForgetMember{NodeID: g.member()} },
+	opcode.SetMemberSettings: func(*gen) Command { return SetMemberSettings{Voters: Some[uint32](3)} },
+	opcode.BeginRestore:      func(*gen) Command { return state.BeginRestore{} },
+	opcode.RestorePart:       restore,
+	opcode.CommitRestore:     restore,
+	opcode.AbortRestore: func(g *gen) Command {
 		return state.AbortRestore{Restore: cmp.Or(g.s.Restore(), &state.Restore{}).ID}
 	},
 
-	KindCreateDatabase: func(g *gen) Command { return CreateDatabase{Name: g.name(200), Properties: g.properties()} },
-	KindAlterDatabase:  func(g *gen) Command { return AlterDatabase{Name: g.database(), Set: g.properties()} },
-	KindDropDatabase:   func(g *gen) Command { return DropDatabase{Name: g.database(), Cascade: g.n("variant", 0, 1) == 1} },
-	KindCreateTable:    func(g *gen) Command { return g.newTable() },
-	KindAlterTable: func(g *gen) Command {
+	opcode.CreateDatabase: func(g *gen) Command { return CreateDatabase{Name: g.name(200), Properties: g.properties()} },
+	opcode.AlterDatabase:  func(g *gen) Command { return AlterDatabase{Name: g.database(), Set: g.properties()} },
+	opcode.DropDatabase:   func(g *gen) Command { return DropDatabase{Name: g.database(), Cascade: g.n("variant", 0, 1) == 1} },
+	opcode.CreateTable:    func(g *gen) Command { return g.newTable() },
+	opcode.AlterTable: func(g *gen) Command {
 		if g.n("variant", 0, 1) == 1 {
 			return AlterTable{Table: g.table().Path, AddColumns: g.columns(g.count(2047))}
 		}
 		return AlterTable{Table: g.table().Path, Set: g.properties(), Comment: Some(g.name(4096))}
 	},
-	KindRescaleTable: func(g *gen) Command {
+	opcode.RescaleTable: func(g *gen) Command {
 		return RescaleTable{Table: g.table().Path, Buckets: int32(g.n("buckets", 2, 4096) - g.repetition%2)}
 	},
-	KindDropTable: func(g *gen) Command { return DropTable{Table: g.table().Path} },
-	KindCreatePartitions: func(g *gen) Command {
+	opcode.DropTable: func(g *gen) Command { return DropTable{Table: g.table().Path} },
+	opcode.CreatePartitions: func(g *gen) Command {
 		t := g.table()
 		c := CreatePartitions{Table: t.Path, Specs: list(g, g.count(16_384), func(int) (spec PartitionSpec) {
 			for _, key := range t.PartitionKeys {
@@ -66,15 +67,15 @@ var generators = map[Kind]func(g *gen) Command{
 		}
 		return c
 	},
-	KindDropPartitions: func(g *gen) Command {
+	opcode.DropPartitions: func(g *gen) Command {
 		t := g.table()
 		return DropPartitions{Table: t.Path, IDs: each(g, g.partitions(t, g.count(16_384)), func(p *Partition) PartitionID {
 			return p.ID
 		})}
 	},
-	KindImportBatch: importBatch,
+	opcode.ImportBatch: importBatch,
 
-	KindRegisterServer: func(g *gen) Command {
+	opcode.RegisterServer: func(g *gen) Command {
 		id := g.at("server", 1<<20)
 		c := RegisterServer{
 			ID: ServerID(id), DirectoryID: fmt.Sprint(g.n("directory", 0, 1)), TTL: MaxServerTTL, Clean: g.on("clean"),
@@ -87,7 +88,7 @@ var generators = map[Kind]func(g *gen) Command{
 		}
 		return c
 	},
-	KindRenewLeases: func(g *gen) Command {
+	opcode.RenewLeases: func(g *gen) Command {
 		return state.RenewLeases{
 			Leases: each(
 				g,
@@ -99,21 +100,21 @@ var generators = map[Kind]func(g *gen) Command{
 			}),
 		}
 	},
-	KindExpireServers: func(g *gen) Command {
+	opcode.ExpireServers: func(g *gen) Command {
 		return state.ExpireServers{Servers: g.s.ExpiredServers(g.wait(MaxServerTTL).Lease, g.count(20_000))}
 	},
-	KindUnregisterServer: func(g *gen) Command { return UnregisterServer{ID: g.server().ID, Abandon: true} },
-	KindTagServer: func(g *gen) Command {
+	opcode.UnregisterServer: func(g *gen) Command { return UnregisterServer{ID: g.server().ID, Abandon: true} },
+	opcode.TagServer: func(g *gen) Command {
 		ids := each(g, g.servers(g.count(1024)), func(v *Server) ServerID { return v.ID })
 		return TagServer{IDs: ids, Tag: ServerTag(g.n("tag", 1, 2)), Remove: g.on("remove")}
 	},
-	KindAssignPending: func(g *gen) Command {
+	opcode.AssignPending: func(g *gen) Command {
 		if g.n("variant", 0, 1) == 1 { // a client
 			return AssignPending{}
 		}
 		return AssignPending{From: g.s.Assignable()}
 	},
-	KindAdjustISR: func(g *gen) Command {
+	opcode.AdjustISR: func(g *gen) Command {
 		v := g.server()
 		led := g.buckets(MaxBucketChanges, func(b bucket) bool { return b.Leader == v.ID })
 		return AdjustISR{Server: v.ID, Incarnation: v.Incarnation, Changes: each(g, led, func(b bucket) ISRChange {
@@ -129,7 +130,7 @@ var generators = map[Kind]func(g *gen) Command{
 			return c
 		})}
 	},
-	KindElectLeaders: func(g *gen) Command {
+	opcode.ElectLeaders: func(g *gen) Command {
 		c := ElectLeaders{Reason: ElectionReason(g.n("variant", 0, 4))}
 		found := g.buckets(MaxBucketChanges, func(b bucket) bool { return !g.on("displaced") || b.Leader != b.Replicas[0] })
 		c.Buckets = each(g, found, func(b bucket) BucketRef { return b.ref })
@@ -138,7 +139,7 @@ var generators = map[Kind]func(g *gen) Command{
 		}
 		return c
 	},
-	KindReportLogs: func(g *gen) Command {
+	opcode.ReportLogs: func(g *gen) Command {
 		v := g.server()
 		waiting := g.buckets(MaxBucketChanges, func(b bucket) bool { return b.Leader == NoServer })
 		return ReportLogs{Server: v.ID, Incarnation: v.Incarnation, Logs: each(g, waiting, func(b bucket) LogReport {
@@ -147,14 +148,14 @@ var generators = map[Kind]func(g *gen) Command{
 			}
 		})}
 	},
-	KindReassign: func(g *gen) Command { return Reassign{Moves: g.moves()} },
-	KindStartRebalance: func(g *gen) Command {
+	opcode.Reassign: func(g *gen) Command { return Reassign{Moves: g.moves()} },
+	opcode.StartRebalance: func(g *gen) Command {
 		return StartRebalance{ID: g.name(256), Moves: g.moves(), InFlight: uint32(g.n("inFlight", 0, MaxInFlight))}
 	},
-	KindStepRebalance:   func(g *gen) Command { return state.StepRebalance{ID: cmp.Or(g.s.Rebalance(), &Rebalance{}).ID} },
-	KindCancelRebalance: func(*gen) Command { return CancelRebalance{} },
-	KindStepFailover:    func(*gen) Command { return state.StepFailover{} },
-	KindAckDeletion: func(g *gen) Command {
+	opcode.StepRebalance:   func(g *gen) Command { return state.StepRebalance{ID: cmp.Or(g.s.Rebalance(), &Rebalance{}).ID} },
+	opcode.CancelRebalance: func(*gen) Command { return CancelRebalance{} },
+	opcode.StepFailover:    func(*gen) Command { return state.StepFailover{} },
+	opcode.AckDeletion: func(g *gen) Command {
 		v := g.server()
 		records := []iter.Seq[*DroppedObject]{g.s.DroppedPartitions(0), g.s.DroppedTables(), g.s.DroppedBuckets()}
 		found := take(g, "record", records[g.n("records", 0, 2)], 1<<20, g.count(4096))
@@ -166,33 +167,33 @@ var generators = map[Kind]func(g *gen) Command{
 			}),
 		}
 	},
-	KindPurgeDropped: func(g *gen) Command {
+	opcode.PurgeDropped: func(g *gen) Command {
 		before := Millis(g.n("variant", 0, 1)) * g.wait(1).Wall
 		return state.PurgeDropped{Max: 4096, Before: before, From: g.s.Forgettable(before)}
 	},
 
-	KindRegisterClient:   func(g *gen) Command { return RegisterClient{Name: g.text("nameBytes", 256)} },
-	KindUnregisterClient: func(g *gen) Command { return UnregisterClient{ID: g.client().ID} },
-	KindExpireClients: func(g *gen) Command {
+	opcode.RegisterClient:   func(g *gen) Command { return RegisterClient{Name: g.text("nameBytes", 256)} },
+	opcode.UnregisterClient: func(g *gen) Command { return UnregisterClient{ID: g.client().ID} },
+	opcode.ExpireClients: func(g *gen) Command {
 		return state.ExpireClients{Clients: g.s.ExpiredClients(g.wait(ClientTTL).Lease, g.count(1000))}
 	},
-	KindCancelWrite: func(g *gen) Command {
+	opcode.CancelWrite: func(g *gen) Command {
 		g.session = g.client().ID
 		return CancelWrite{}
 	},
 
-	KindPutKV: func(g *gen) Command {
+	opcode.PutKV: func(g *gen) Command {
 		op := g.keyOp()
 		return PutKV{Key: op.Key, Value: op.Value, Session: op.Session}
 	},
-	KindDeleteKV: func(g *gen) Command {
+	opcode.DeleteKV: func(g *gen) Command {
 		key := g.key()
 		return DeleteKV{Key: key[:min(len(key), g.n("prefixBytes", 1, MaxKeyBytes))], Prefix: true}
 	},
-	KindTxnKV:       (*gen).txn,
-	KindAllocateIDs: func(g *gen) Command { return AllocateIDs{Counter: g.name(256), Count: 1} },
+	opcode.Txn:         (*gen).txn,
+	opcode.AllocateIDs: func(g *gen) Command { return AllocateIDs{Counter: g.name(256), Count: 1} },
 
-	KindCommitSnapshots: func(g *gen) Command {
+	opcode.CommitSnapshots: func(g *gen) Command {
 		v := g.server()
 		led := g.buckets(MaxBucketChanges, func(b bucket) bool { return b.Leader == v.ID })
 		return CommitSnapshots{
@@ -204,7 +205,7 @@ var generators = map[Kind]func(g *gen) Command{
 			}),
 		}
 	},
-	KindCommitLakeSnapshot: func(g *gen) Command {
+	opcode.CommitLakeSnapshot: func(g *gen) Command {
 		t := g.table()
 		offsets := list(g, min(int(t.Buckets), g.n("perRow", 1, 4096)), func(i int) BucketOffset {
 			return BucketOffset{Bucket: BucketID(i), Offset: 1}
@@ -218,27 +219,27 @@ var generators = map[Kind]func(g *gen) Command{
 		return c
 	},
 
-	KindGrant: func(g *gen) Command {
+	opcode.Grant: func(g *gen) Command {
 		if !g.s.AuthorizationEnabled() || g.on("operator") {
 			return Grant{Principal: g.principal(), Permission: Permission{Role: Operator, Database: AllDatabases}}
 		}
 		return Grant{Principal: g.principal(), Permission: Permission{Role: Reader, Database: g.name(200)}}
 	},
-	KindRevoke: func(g *gen) Command { return Revoke{Principal: g.principal()} },
-	KindAddToken: func(g *gen) Command {
+	opcode.Revoke: func(g *gen) Command { return Revoke{Principal: g.principal()} },
+	opcode.AddToken: func(g *gen) Command {
 		hash := binary.BigEndian.AppendUint64(make([]byte, TokenHashBytes-8), uint64(g.s.Revision()))
 		return AddToken{Principal: g.principal(), Hash: hash, TTL: MaxTokenTTL}
 	},
 
-	KindAttachSession: func(g *gen) Command {
+	opcode.AttachSession: func(g *gen) Command {
 		c := newSession
 		if g.on("existing") {
 			c.ID = g.client().ID
 		}
 		return c
 	},
-	KindWriteZnodes: func(g *gen) Command { return g.znodeWrite() },
-	KindWriteZnodesPart: func(g *gen) Command {
+	opcode.WriteZnodes: func(g *gen) Command { return g.znodeWrite() },
+	opcode.WriteZnodesPart: func(g *gen) Command {
 		g.room = 2 * znode.MaxDataBytes
 		parts, _ := g.znodeWrite().Split()
 		for _, part := range parts[:len(parts)-1] {
@@ -246,11 +247,11 @@ var generators = map[Kind]func(g *gen) Command{
 		}
 		return parts[len(parts)-1]
 	},
-	KindExpireZnodes: func(g *gen) Command {
+	opcode.ExpireZnodes: func(g *gen) Command {
 		g.wait(2)
 		return state.ExpireZnodes{ContainerRetention: 1}
 	},
-	KindImportZnodes: func(g *gen) Command {
+	opcode.ImportZnodes: func(g *gen) Command {
 		parents := g.znodes()
 		return ImportZnodes{Znodes: list(g, g.count(MaxImportZnodes), func(i int) ImportedZnode {
 			z := ImportedZnode{ACL: g.acl(), Data: []byte(g.text("dataBytes", 1<<19))}
@@ -262,8 +263,8 @@ var generators = map[Kind]func(g *gen) Command{
 
 func (g *gen) member() string { return fmt.Sprint("n", g.at("member", 15)) }
 
-func (g *gen) keyOp() OpKV {
-	op := OpKV{Key: g.key(), Value: []byte(g.text("valueBytes", MaxValueBytes))}
+func (g *gen) keyOp() Op {
+	op := Op{Key: g.key(), Value: []byte(g.text("valueBytes", MaxValueBytes))}
 	if g.on("session") {
 		op.Session = g.client().ID
 	}
@@ -272,17 +273,17 @@ func (g *gen) keyOp() OpKV {
 
 // txn has no table command, because that would cost what it costs alone.
 func (g *gen) txn() Command {
-	var txn TxnKV
+	var txn Txn
 	switch n := g.count(MaxTxnKeys); g.n("variant", 0, 3) {
 	case 0:
-		txn.Ops = list(g, n, func(int) OpKV { return g.keyOp() })
+		txn.Ops = list(g, n, func(int) Op { return g.keyOp() })
 	case 1:
 		prefix := g.name(MaxKeyBytes - 8)
-		txn.Ops = list(g, n, func(i int) OpKV { return OpKV{Key: fmt.Sprint("p", prefix, i)} })
+		txn.Ops = list(g, n, func(i int) Op { return Op{Key: fmt.Sprint("p", prefix, i)} })
 	case 2:
-		txn.Ops = []OpKV{{Key: "p", DeletePrefix: true}}
+		txn.Ops = []Op{{Key: "p", DeletePrefix: true}}
 	default:
-		txn.Compares = list(g, 4*n, func(i int) CompareKV { return CompareKV{Key: fmt.Sprint(i), Exists: Some(false)} })
+		txn.Compares = list(g, 4*n, func(i int) Compare { return Compare{Key: fmt.Sprint(i), Exists: Some(false)} })
 	}
 	return txn
 }

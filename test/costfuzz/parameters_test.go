@@ -14,6 +14,7 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/fsm"
+	"github.com/stavedb/stave/internal/opcode"
 )
 
 // gen generates one repetition of a step. Generators select their targets from the state by
@@ -175,7 +176,7 @@ func (g *gen) server() *catalog.Server { return append(g.servers(1), &catalog.Se
 func (g *gen) client() *state.Client { return one(g, "client", g.s.Clients(), g.s.Counts().Clients) }
 
 func (g *gen) principal() string {
-	if g.kind == catalog.KindGrant && !g.on("existing") {
+	if g.kind == opcode.Grant && !g.on("existing") {
 		return g.name(256)
 	}
 	return one(g, "principal", g.s.Principals(), g.s.Counts().Principals).Name
@@ -234,7 +235,7 @@ func (g *gen) moves() []catalog.Move {
 				to = append(to, v.ID)
 			}
 		}
-		if g.room -= len(to); g.kind == catalog.KindReassign {
+		if g.room -= len(to); g.kind == opcode.Reassign {
 			b.Replicas = nil
 		}
 		return catalog.Move{Bucket: b.ref, From: b.Replicas, To: to}

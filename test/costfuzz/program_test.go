@@ -16,6 +16,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm"
+	"github.com/stavedb/stave/internal/opcode"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -184,7 +185,7 @@ func (r *runner) execute(tx *state.Txn, s step, repetition int) (costs []cost) {
 		if part, ok := cmd.(state.RestorePart); ok && part.More {
 			parts = c.request
 		}
-		c.changed = c.changed || c.kind == catalog.KindCancelWrite && g.session != 0 // it stores a result
+		c.changed = c.changed || c.kind == opcode.CancelWrite && g.session != 0 // it stores a result
 		costs = append(costs, c)
 	}
 	return costs

@@ -10,6 +10,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm"
+	"github.com/stavedb/stave/internal/opcode"
 )
 
 // Entry pairs a command in the log with the results of replaying it.
@@ -78,7 +79,7 @@ func replay(logs []*raft.Log, readChecks []stateCheck) (*Replay, error) {
 				readChecks = readChecks[1:]
 			}
 			env, cmd := s.Envelope, s.Command
-			if cmd.Kind() == catalog.KindCommitRestore {
+			if cmd.Kind() == opcode.CommitRestore {
 				return nil, errRestored
 			}
 			e := Entry{

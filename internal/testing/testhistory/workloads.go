@@ -232,9 +232,9 @@ func account(i int) string { return fmt.Sprintf("bank/%d", i) }
 
 // bank transfers money between accounts in transactions. The total must never change.
 func (c *caller) bank(ctx context.Context) {
-	var open catalog.TxnKV
+	var open catalog.Txn
 	for i := range accounts {
-		open.Ops = append(open.Ops, catalog.OpKV{Key: c.l.key(account(i)), Value: []byte(strconv.Itoa(deposit))})
+		open.Ops = append(open.Ops, catalog.Op{Key: c.l.key(account(i)), Value: []byte(strconv.Itoa(deposit))})
 	}
 	if !c.once(ctx, "bank", open) {
 		return
@@ -263,12 +263,12 @@ func (c *caller) bank(ctx context.Context) {
 		}
 		n := 1 + c.r.IntN(have)
 		testcluster.Sleep(ctx, time.Duration(c.r.IntN(40))*time.Millisecond) // let other callers write in between
-		c.write("", catalog.TxnKV{
-			Compares: []catalog.CompareKV{
+		c.write("", catalog.Txn{
+			Compares: []catalog.Compare{
 				{Key: from.Key, Version: catalog.Some(from.Version)},
 				{Key: to.Key, Version: catalog.Some(to.Version)},
 			},
-			Ops: []catalog.OpKV{
+			Ops: []catalog.Op{
 				{Key: from.Key, Value: []byte(strconv.Itoa(have - n))}, {Key: to.Key, Value: []byte(strconv.Itoa(other + n))},
 			},
 		})

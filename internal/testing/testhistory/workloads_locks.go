@@ -30,8 +30,8 @@ func (c *caller) locks(ctx context.Context) {
 			}
 			c.l.locks.acquired(name, c.id, l)
 			for range 1 + c.r.IntN(4) {
-				op := c.write("", catalog.TxnKV{
-					Compares: []catalog.CompareKV{l.Guard()}, Ops: []catalog.OpKV{
+				op := c.write("", catalog.Txn{
+					Compares: []catalog.Compare{l.Guard()}, Ops: []catalog.Op{
 						{Key: c.l.key("locked/" + name), Value: strconv.AppendUint(nil, uint64(l.Token()), 10)},
 					},
 				})

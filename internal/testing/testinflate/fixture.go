@@ -201,9 +201,9 @@ func Commands(s *state.State) []catalog.Command {
 		catalog.CancelWrite{},
 		catalog.PutKV{Key: "new", Value: []byte("v")},
 		catalog.DeleteKV{Key: Key},
-		catalog.TxnKV{
-			Compares: []catalog.CompareKV{{Key: "x", Exists: catalog.Some(false)}, {Key: "y", Exists: catalog.Some(false)}},
-			Ops:      []catalog.OpKV{{Key: "x"}, {Key: "y"}},
+		catalog.Txn{
+			Compares: []catalog.Compare{{Key: "x", Exists: catalog.Some(false)}, {Key: "y", Exists: catalog.Some(false)}},
+			Ops:      []catalog.Op{{Key: "x"}, {Key: "y"}},
 		},
 		catalog.AllocateIDs{Counter: "counter", Count: 1},
 		catalog.CommitSnapshots{Server: leader.ID, Incarnation: leader.Incarnation, Snapshots: []catalog.SnapshotCommit{

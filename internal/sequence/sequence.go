@@ -1,0 +1,50 @@
+// Package sequence numbers the commands of a registered client.
+package sequence
+
+import "github.com/stavedb/stave/catalog"
+
+// Window assigns sequence numbers on the client side, and tracks the watermark up to which all
+// outcomes are known. Each command carries the watermark, so that the cluster can discard older
+// results (Raft dissertation, section 6.3). The zero value is ready for a newly registered client.
+// It is not safe for concurrent use.
+type Window struct {
+	// The field named last is the highest sequence number that Next has returned. The ack field is
+	// the watermark: each command up to it either has a known outcome or was never sent. The
+	// invariant is:
+	//
+	//	ack <= last <= ack + catalog.ClientWindow
+	last, ack uint64
+	// complete[s % catalog.ClientWindow] is valid for s in (ack, last].
+	complete [catalog.ClientWindow]bool
+}
+
+// Next returns the next sequence number. It returns false if catalog.ClientWindow sequence numbers are
+// already outstanding.
+func (s *Window) Next() (seq uint64, ok bool) {
+	if s.last-s.ack == catalog.ClientWindow {
+		return 0, false
+	}
+	s.last++
+	s.complete[s.last%catalog.ClientWindow] = false
+	return s.last, true
+}
+
+// Complete records that a command's outcome is known, or that the command was never sent. It
+// reports whether the watermark advanced.
+func (s *Window) Complete(seq uint64) (moved bool) {
+	if seq <= s.ack || seq > s.last {
+		return false
+	}
+	s.complete[seq%catalog.ClientWindow] = true
+	for s.ack < s.last && s.complete[(s.ack+1)%catalog.ClientWindow] {
+		s.ack++
+		moved = true
+	}
+	return moved
+}
+
+// Ack returns the watermark.
+func (s *Window) Ack() uint64 { return s.ack }
+
+// Open returns the number of sequence numbers above the watermark.
+func (s *Window) Open() uint64 { return s.last - s.ack }
