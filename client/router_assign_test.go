@@ -128,11 +128,7 @@ func TestLayout_RouteAny(t *testing.T) {
 	keyed := w.Layout()
 	want := w.Route(3, "p")
 	for range 5 {
-		if r, err := keyed.RouteAny(
-			testlayout.Row(3, "p"),
-			&routing.Scratch{},
-			a.Bucket,
-		); err != nil ||
+		if r, err := keyed.RouteAny(testlayout.Row(3, "p"), &routing.Scratch{}, a.Bucket); err != nil ||
 			r.Bucket != want.Bucket {
 			t.Errorf("%+v, %v", r, err)
 		}

@@ -38,9 +38,7 @@ func (r *Router) Retry(ctx context.Context, sent routing.Route, attempt int, cau
 	}
 	if code := catalog.Done; !errors.As(cause, &code) {
 		return routing.Route{}, fmt.Errorf(
-			"not retrying an error without a catalog.Code (wrap catalog.ErrNetwork if the server did not respond): %w",
-			cause,
-		)
+			"not retrying an error without a catalog.Code (wrap catalog.ErrNetwork if the server did not respond): %w", cause)
 	}
 	code := api.CodeOf(cause)
 	what := react(code)

@@ -312,10 +312,8 @@ func TestNode_AutoPartition_SplitsLargeDrop(t *testing.T) {
 			specs := []catalog.PartitionSpec{{{Key: "dt", Value: fmt.Sprint(year)}}}
 			c.propose(n, catalog.CreatePartitions{Table: wide.Table, Specs: specs})
 		}
-		c.propose(
-			n,
-			catalog.AlterTable{Table: wide.Table, Set: []catalog.Property{{Key: catalog.PropAutoRetention, Value: "1"}}},
-		)
+		c.propose(n,
+			catalog.AlterTable{Table: wide.Table, Set: []catalog.Property{{Key: catalog.PropAutoRetention, Value: "1"}}})
 		time.Sleep(3 * time.Second)
 		if left := n.fsm.State().Counts().Partitions; left > 0 {
 			t.Errorf("%d expired partitions remain; health: %v", left, n.Status().Health)

@@ -268,11 +268,8 @@ func (m *model) step(t *rapid.T, f *follower) bool {
 		}
 	}
 	if f.inc != m.inc {
-		t.Fatalf(
-			"subscription for incarnation %d kept delivering in incarnation %d, want a catalog.RestoredError",
-			f.inc,
-			m.inc,
-		)
+		t.Fatalf("subscription for incarnation %d kept delivering in incarnation %d, want a catalog.RestoredError", f.inc,
+			m.inc)
 	}
 	for _, ev := range m.src.after(f.last) {
 		if ev.Revision > upTo {

@@ -138,10 +138,8 @@ func TestFilter_PartitionOfDroppedTable(t *testing.T) {
 
 	h.Publish(6, src.apply(
 		catalog.CreatePartitions{Table: "shop.a", Specs: []catalog.PartitionSpec{spec("p1"), spec("p2")}},
-		catalog.DropTable{Table: "shop.a"},
-		createTable("shop.a"),
-		catalog.CreatePartitions{Table: "shop.a", Specs: []catalog.PartitionSpec{spec("p1")}},
-	))
+		catalog.DropTable{Table: "shop.a"}, createTable("shop.a"),
+		catalog.CreatePartitions{Table: "shop.a", Specs: []catalog.PartitionSpec{spec("p1")}}))
 	for name, tc := range map[string]struct {
 		sub  *watch.Subscription
 		want []string

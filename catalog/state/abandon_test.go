@@ -152,11 +152,8 @@ func TestReassign_NoCopyLeft(t *testing.T) {
 	h, ref := oneBucket(t, 2, 0)
 	h.lose(0)
 	h.must(catalog.TagServer{IDs: ids(0), Tag: catalog.PermanentOffline})
-	h.mustReject(
-		catalog.ErrRebalanceFailure,
-		catalog.Reassign{Moves: []catalog.Move{{Bucket: ref, To: ids(1)}}},
-		"no copy is left",
-	)
+	h.mustReject(catalog.ErrRebalanceFailure, catalog.Reassign{Moves: []catalog.Move{{Bucket: ref, To: ids(1)}}},
+		"no copy is left")
 }
 
 // Unregistering an offline server that still has replicas requires Abandon. Buckets whose only copy
@@ -175,13 +172,8 @@ func TestUnregisterServer_Abandon(t *testing.T) {
 	h.mustReject(catalog.ErrInvalidArgument, catalog.UnregisterServer{ID: 0, Abandon: true},
 		"tag it permanent-offline and rebalance first")
 	h.lose(0)
-	h.mustReject(
-		catalog.ErrInvalidArgument,
-		catalog.UnregisterServer{ID: 0},
-		"3 bucket replicas",
-		"the data of 2 of them",
-		"abandon",
-	)
+	h.mustReject(catalog.ErrInvalidArgument, catalog.UnregisterServer{ID: 0}, "3 bucket replicas", "the data of 2 of them",
+		"abandon")
 	if res := h.must(catalog.UnregisterServer{ID: 0, Abandon: true}); res.LostBuckets != 2 {
 		t.Errorf("abandoned the data of %d buckets, want 2", res.LostBuckets)
 	}

@@ -149,11 +149,8 @@ func withoutTokens(list []catalog.Token, gone func(catalog.Token) bool) []catalo
 }
 
 func operates(p *catalog.Principal) bool {
-	_, ok := slices.BinarySearchFunc(
-		p.Permissions,
-		catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases},
-		comparePermissions,
-	)
+	_, ok := slices.BinarySearchFunc(p.Permissions,
+		catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases}, comparePermissions)
 	return ok
 }
 
@@ -173,19 +170,11 @@ func (tx *Txn) addToken(c catalog.AddToken) (catalog.Result, *catalog.Error) {
 	old, ok := tx.s.principals.get(c.Principal)
 	switch {
 	case len(c.Hash) != catalog.TokenHashBytes:
-		return catalog.Result{}, reject(
-			catalog.ErrInvalidArgument,
-			"token hash has %d bytes, want %d (SHA-256)",
-			len(c.Hash),
-			catalog.TokenHashBytes,
-		)
+		return catalog.Result{}, reject(catalog.ErrInvalidArgument, "token hash has %d bytes, want %d (SHA-256)", len(c.Hash),
+			catalog.TokenHashBytes)
 	case c.TTL < 1 || c.TTL > catalog.MaxTokenTTL:
-		return catalog.Result{}, reject(
-			catalog.ErrInvalidArgument,
-			"token TTL %d ms is out of range 1..%d ms",
-			c.TTL,
-			catalog.MaxTokenTTL,
-		)
+		return catalog.Result{}, reject(catalog.ErrInvalidArgument, "token TTL %d ms is out of range 1..%d ms", c.TTL,
+			catalog.MaxTokenTTL)
 	case !ok:
 		return catalog.Result{}, because(reject(catalog.ErrInvalidArgument,
 			"principal %s has no permissions; grant it a role before creating a token",
@@ -195,11 +184,8 @@ func (tx *Txn) addToken(c catalog.AddToken) (catalog.Result, *catalog.Error) {
 	p := *old
 	p.Revision = tx.rev
 	p.Tokens = withoutTokens(old.Tokens, func(t catalog.Token) bool { return t.ExpireTime <= now })
-	at, found := slices.BinarySearchFunc(
-		p.Tokens,
-		c.Hash,
-		func(t catalog.Token, h []byte) int { return bytes.Compare(t.Hash, h) },
-	)
+	at, found := slices.BinarySearchFunc(p.Tokens, c.Hash,
+		func(t catalog.Token, h []byte) int { return bytes.Compare(t.Hash, h) })
 	if found {
 		return catalog.Result{}, nil
 	}

@@ -22,16 +22,10 @@ func TestAccess_FirstAndLastOperator(t *testing.T) {
 	if h.last.AuthorizationEnabled() {
 		t.Fatal("authorization is enabled in a new state, want it disabled")
 	}
-	h.mustReject(
-		catalog.ErrInvalidArgument,
-		catalog.Grant{Principal: "bob", Permission: right(catalog.Reader, "shop")},
-		"make ann an operator",
-	)
-	h.mustReject(
-		catalog.ErrInvalidArgument,
-		catalog.AddToken{Principal: "ann", Hash: tokenHash(1), TTL: 1000},
-		"has no permissions",
-	)
+	h.mustReject(catalog.ErrInvalidArgument, catalog.Grant{Principal: "bob", Permission: right(catalog.Reader, "shop")},
+		"make ann an operator")
+	h.mustReject(catalog.ErrInvalidArgument, catalog.AddToken{Principal: "ann", Hash: tokenHash(1), TTL: 1000},
+		"has no permissions")
 	h.must(catalog.Grant{Principal: "ann", Permission: right(catalog.Operator, catalog.AllDatabases)})
 	if !h.last.AuthorizationEnabled() {
 		t.Fatal("authorization is disabled after the first grant, want it enabled")
@@ -39,11 +33,9 @@ func TestAccess_FirstAndLastOperator(t *testing.T) {
 	h.unchanged(catalog.Grant{Principal: "ann", Permission: right(catalog.Operator, catalog.AllDatabases)})
 	h.must(catalog.Grant{Principal: "ann", Permission: right(catalog.Reader, "shop")})
 	h.mustReject(catalog.ErrInvalidArgument, catalog.Revoke{Principal: "ann"}, "last operator")
-	h.mustReject(
-		catalog.ErrInvalidArgument,
+	h.mustReject(catalog.ErrInvalidArgument,
 		catalog.Revoke{Principal: "ann", Permission: catalog.Some(right(catalog.Operator, catalog.AllDatabases))},
-		"last operator",
-	)
+		"last operator")
 	h.must(catalog.Grant{Principal: "bob", Permission: right(catalog.Operator, catalog.AllDatabases)})
 	h.must(catalog.Revoke{Principal: "ann", Permission: catalog.Some(right(catalog.Operator, catalog.AllDatabases))})
 	h.mustReject(catalog.ErrInvalidArgument, catalog.Revoke{Principal: "bob"}, "last operator")

@@ -159,10 +159,7 @@ func (tx *Txn) serverPool() *serverPool {
 // place computes the placement of the table or partition that has the given ID. It returns nil if
 // no server is registered.
 func (p *placer) place(
-	into *catalog.Placement,
-	id uint64,
-	t *catalog.Table,
-	buckets int32,
+	into *catalog.Placement, id uint64, t *catalog.Table, buckets int32,
 ) (*catalog.Placement, *catalog.Error) {
 	if _, err := p.reserve(t, buckets); err != nil {
 		return nil, err
@@ -222,13 +219,8 @@ func (p *placer) reserveSupplied(t *catalog.Table, replicas [][]catalog.ServerID
 	for i, list := range replicas {
 		total += len(list)
 		if len(list) == 0 || len(list) > maxReplication {
-			return 0, reject(
-				catalog.ErrInvalidReplicationFactor,
-				"bucket %d has %d replicas, want 1..%d",
-				i,
-				len(list),
-				maxReplication,
-			)
+			return 0, reject(catalog.ErrInvalidReplicationFactor, "bucket %d has %d replicas, want 1..%d", i, len(list),
+				maxReplication)
 		}
 		live := 0
 		for j, id := range list {
@@ -258,9 +250,7 @@ func (p *placer) reserveSupplied(t *catalog.Table, replicas [][]catalog.ServerID
 // buildSupplied creates a placement from a supplied assignment. The caller must have validated the
 // assignment with reserveSupplied.
 func (p *placer) buildSupplied(
-	into *catalog.Placement,
-	t *catalog.Table,
-	replicas [][]catalog.ServerID,
+	into *catalog.Placement, t *catalog.Table, replicas [][]catalog.ServerID,
 ) *catalog.Placement {
 	isr := make([][]catalog.ServerID, len(replicas))
 	for i, list := range replicas {

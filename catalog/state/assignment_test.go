@@ -214,19 +214,13 @@ func TestPlacement_Supplied(t *testing.T) {
 		return catalog.CreatePartitions{Table: "shop.orders", Specs: dt("a"), Assignment: lists}
 	}
 	h.mustReject(catalog.ErrStaleMetadata, give([]catalog.ServerID{1}), "1 buckets", "has 2 at layout epoch 0")
-	h.mustReject(
-		catalog.ErrServerNotExist,
-		give([]catalog.ServerID{1}, []catalog.ServerID{3}),
-		"tablet server 3, assigned to bucket 1",
-	)
+	h.mustReject(catalog.ErrServerNotExist, give([]catalog.ServerID{1}, []catalog.ServerID{3}),
+		"tablet server 3, assigned to bucket 1")
 	h.mustReject(catalog.ErrInvalidArgument, give([]catalog.ServerID{1, 1}, []catalog.ServerID{2}), "listed twice")
 	h.mustReject(catalog.ErrInvalidReplicationFactor, give([]catalog.ServerID{1}, nil), "bucket 1 has 0 replicas")
 	h.must(catalog.SetLimits{Limits: catalog.Limits{Replicas: 3}})
-	h.mustReject(
-		catalog.ErrTooLarge,
-		give([]catalog.ServerID{1, 2}, []catalog.ServerID{2, 1}),
-		"4 bucket replicas, limit 3",
-	)
+	h.mustReject(catalog.ErrTooLarge, give([]catalog.ServerID{1, 2}, []catalog.ServerID{2, 1}),
+		"4 bucket replicas, limit 3")
 	h.must(give([]catalog.ServerID{2, 1}, []catalog.ServerID{1}))
 	if d := cmp.Diff([][]catalog.ServerID{{2, 1}, {1}}, replicaLists(h.partition("shop.orders", "a").Placement)); d != "" {
 		t.Error(d)

@@ -90,11 +90,8 @@ func (tx *Txn) admit(env Envelope) (client *Client, known *catalog.Result, err *
 		return nil, nil, reject(catalog.ErrClientExpired, "client %d is not registered or has expired", env.Client)
 	}
 	if c.ZooKeeper() && env.Actor != ZooKeeperActor {
-		return nil, nil, reject(
-			catalog.ErrInvalidArgument,
-			"client %d is a ZooKeeper session and cannot be used with this API",
-			env.Client,
-		)
+		return nil, nil, reject(catalog.ErrInvalidArgument,
+			"client %d is a ZooKeeper session and cannot be used with this API", env.Client)
 	}
 	if env.Sequence == 0 {
 		return nil, nil, reject(catalog.ErrInvalidArgument, "sequence number of client %d is 0, want at least 1", env.Client)
@@ -198,13 +195,8 @@ func (tx *Txn) registerClient(c catalog.RegisterClient) (catalog.Result, *catalo
 
 func checkClient(name string, ttl catalog.Millis) *catalog.Error {
 	if ttl < catalog.MinClientTTL || ttl > catalog.ClientTTL {
-		return reject(
-			catalog.ErrInvalidArgument,
-			"client TTL %d ms is out of range %d..%d ms",
-			ttl,
-			catalog.MinClientTTL,
-			catalog.ClientTTL,
-		)
+		return reject(catalog.ErrInvalidArgument, "client TTL %d ms is out of range %d..%d ms", ttl, catalog.MinClientTTL,
+			catalog.ClientTTL)
 	}
 	return checkString("client name", name, maxNameBytes)
 }

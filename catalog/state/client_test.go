@@ -56,10 +56,8 @@ func TestClient_DuplicateGetsFirstResult(t *testing.T) {
 	h.as(id, 1, 0)
 	first := h.must(catalog.CreatePartitions{Table: "shop.orders", Specs: dt("a")})
 	h.as(id, 2, 0)
-	rejected := h.mustReject(
-		catalog.ErrPartitionAlreadyExists,
-		catalog.CreatePartitions{Table: "shop.orders", Specs: dt("a")},
-	)
+	rejected := h.mustReject(catalog.ErrPartitionAlreadyExists,
+		catalog.CreatePartitions{Table: "shop.orders", Specs: dt("a")})
 	h.as(0, 0, 0).must(catalog.DropTable{Table: "shop.orders"})
 	hash := h.last.hash
 	got, ev := h.as(id, 1, 0).try(catalog.CreatePartitions{Table: "shop.orders", Specs: dt("a")})
@@ -134,13 +132,8 @@ func TestClient_Window(t *testing.T) {
 func TestClient_TTL(t *testing.T) {
 	h := newHistory(t)
 	for _, bad := range []catalog.Millis{-1, 1, catalog.MinClientTTL - 1, catalog.ClientTTL + 1} {
-		h.mustReject(
-			catalog.ErrInvalidArgument,
-			catalog.RegisterClient{TTL: bad},
-			"TTL "+itoa(int64(bad)),
-			itoa(int64(catalog.MinClientTTL)),
-			itoa(int64(catalog.ClientTTL)),
-		)
+		h.mustReject(catalog.ErrInvalidArgument, catalog.RegisterClient{TTL: bad}, "TTL "+itoa(int64(bad)),
+			itoa(int64(catalog.MinClientTTL)), itoa(int64(catalog.ClientTTL)))
 	}
 	long, short := h.client(), catalog.ClientID(h.firstID(catalog.RegisterClient{TTL: catalog.MinClientTTL}))
 	expire := func() ExpireClients {
@@ -325,11 +318,8 @@ func TestResult_SizeLimit(t *testing.T) {
 	res = h.mustReject(catalog.ErrInvalidDatabase, catalog.CreateDatabase{Name: strings.Repeat("é", 5000)})
 	if len(res.Rejection.Message) > maxMessage || !strings.HasSuffix(res.Rejection.Message, "...") ||
 		strings.ContainsRune(res.Rejection.Message, '\uFFFD') {
-		t.Errorf(
-			"message has %d bytes, want it truncated at a character boundary: %q",
-			len(res.Rejection.Message),
-			res.Rejection.Message,
-		)
+		t.Errorf("message has %d bytes, want it truncated at a character boundary: %q", len(res.Rejection.Message),
+			res.Rejection.Message)
 	}
 }
 

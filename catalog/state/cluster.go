@@ -44,12 +44,8 @@ func (tx *Txn) activateIncarnation(c ActivateIncarnation) (catalog.Result, *cata
 			"incarnation number %d must be higher than the current %d", c.Incarnation.Number, cl.Incarnation.Number)
 	}
 	if cl.ID != "" && c.ClusterID != "" && c.ClusterID != cl.ID {
-		return catalog.Result{}, reject(
-			catalog.ErrInvalidArgument,
-			"cluster ID %q differs from the current %q",
-			c.ClusterID,
-			cl.ID,
-		)
+		return catalog.Result{}, reject(catalog.ErrInvalidArgument, "cluster ID %q differs from the current %q", c.ClusterID,
+			cl.ID)
 	}
 	if err := checkString("cluster ID", c.ClusterID, maxNameBytes); err != nil {
 		return catalog.Result{}, err

@@ -13,15 +13,10 @@ func TestActivateIncarnation(t *testing.T) {
 	first := ActivateIncarnation{ClusterID: "c", Incarnation: catalog.Incarnation{Number: 10, Random: 1}, Level: 1}
 	h.must(first)
 	h.unchanged(first)
-	h.mustReject(
-		catalog.ErrVersionConflict,
-		ActivateIncarnation{ClusterID: "c", Incarnation: catalog.Incarnation{Number: 10, Random: 2}},
-	)
-	h.mustReject(
-		catalog.ErrInvalidArgument,
-		ActivateIncarnation{ClusterID: "x", Incarnation: catalog.Incarnation{Number: 11, Random: 2}},
-		"cluster ID",
-	)
+	h.mustReject(catalog.ErrVersionConflict,
+		ActivateIncarnation{ClusterID: "c", Incarnation: catalog.Incarnation{Number: 10, Random: 2}})
+	h.mustReject(catalog.ErrInvalidArgument,
+		ActivateIncarnation{ClusterID: "x", Incarnation: catalog.Incarnation{Number: 11, Random: 2}}, "cluster ID")
 	h.must(ActivateIncarnation{Incarnation: catalog.Incarnation{Number: 11, Random: 2}})
 	if c := h.last.Cluster(); c.ID != "c" || c.Level != 1 {
 		t.Errorf("unexpected cluster row: %+v", c)
@@ -65,16 +60,9 @@ func TestMemberSettings(t *testing.T) {
 	h.unchanged(catalog.SetMemberSettings{})
 	h.unchanged(catalog.SetMemberSettings{Voters: catalog.Some[uint32](3)})
 	h.mustReject(catalog.ErrTooLarge, catalog.SetMemberSettings{Voters: catalog.Some[uint32](16)}, "voters", "16", "15")
-	h.mustReject(
-		catalog.ErrInvalidArgument,
-		catalog.SetMemberSettings{RemoveAfter: catalog.Some[catalog.Millis](9_999)},
-		"9.999s",
-		"10s",
-	)
-	h.mustReject(
-		catalog.ErrInvalidArgument,
-		catalog.SetMemberSettings{RemoveAfter: catalog.Some[catalog.Millis](-1)},
-		"-1ms",
-	)
+	h.mustReject(catalog.ErrInvalidArgument, catalog.SetMemberSettings{RemoveAfter: catalog.Some[catalog.Millis](9_999)},
+		"9.999s", "10s")
+	h.mustReject(catalog.ErrInvalidArgument, catalog.SetMemberSettings{RemoveAfter: catalog.Some[catalog.Millis](-1)},
+		"-1ms")
 	h.must(catalog.SetMemberSettings{Voters: catalog.Some[uint32](0), RemoveAfter: catalog.Some[catalog.Millis](0)})
 }

@@ -17,14 +17,8 @@ func (tx *Txn) allocateIDs(c catalog.AllocateIDs) (catalog.Result, *catalog.Erro
 		return catalog.Result{}, err
 	}
 	if c.Count < 1 || c.Count > maxAllocate {
-		return catalog.Result{}, rejectLimit(
-			catalog.ErrInvalidArgument,
-			maxAllocate,
-			c.Count,
-			"count %d is out of range 1..%d",
-			c.Count,
-			uint64(maxAllocate),
-		)
+		return catalog.Result{}, rejectLimit(catalog.ErrInvalidArgument, maxAllocate, c.Count,
+			"count %d is out of range 1..%d", c.Count, uint64(maxAllocate))
 	}
 	old, _ := tx.s.counters.get(c.Counter)
 	n := &catalog.Counter{Name: c.Counter, Next: tx.s.cluster.CounterFloor, Revision: tx.rev}

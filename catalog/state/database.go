@@ -79,13 +79,8 @@ func (tx *Txn) dropDatabase(c catalog.DropDatabase) (catalog.Result, *catalog.Er
 		tables = append(tables, t)
 	}
 	if len(tables) > 0 && !c.Cascade {
-		return catalog.Result{}, reject(
-			catalog.ErrDatabaseNotEmpty,
-			"database %s has %s%d tables",
-			c.Name,
-			count,
-			len(tables),
-		)
+		return catalog.Result{}, reject(catalog.ErrDatabaseNotEmpty, "database %s has %s%d tables", c.Name, count,
+			len(tables))
 	}
 	if err := tx.atomically(len(tables), "tables", func(i int) { tx.removeTable(tables[i]) }); err != nil {
 		return catalog.Result{}, rejectLimit(catalog.ErrTooLarge, err.Limit, err.Size,

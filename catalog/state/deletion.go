@@ -131,10 +131,8 @@ func (tx *Txn) regained(ref catalog.BucketRef, ids []catalog.ServerID) {
 // dropPending removes the selected servers from a drop record's list of pending deletions.
 func (tx *Txn) dropPending(old *catalog.DroppedObject, gone func(catalog.ServerID) bool) {
 	n := *old
-	n.Pending = slices.DeleteFunc(
-		slices.Clone(old.Pending),
-		func(p catalog.PendingDeletion) bool { return gone(p.Server) },
-	)
+	n.Pending = slices.DeleteFunc(slices.Clone(old.Pending),
+		func(p catalog.PendingDeletion) bool { return gone(p.Server) })
 	if len(n.Pending) == len(old.Pending) {
 		return
 	}

@@ -157,13 +157,9 @@ func (tx *Txn) dropPartitions(c catalog.DropPartitions) (catalog.Result, *catalo
 	if t.BoolProperty(catalog.PropHistorical) && slices.ContainsFunc(victims, func(p *catalog.Partition) bool {
 		return p.Name == catalog.HistoricalPartition
 	}) {
-		return catalog.Result{}, reject(
-			catalog.ErrPartitionSpecInvalid,
-			"partition '%s' of table %s cannot be dropped while '%s' is true",
-			catalog.HistoricalPartition,
-			t.Path,
-			catalog.PropHistorical,
-		)
+		return catalog.Result{}, reject(catalog.ErrPartitionSpecInvalid,
+			"partition '%s' of table %s cannot be dropped while '%s' is true", catalog.HistoricalPartition, t.Path,
+			catalog.PropHistorical)
 	}
 	if err := tx.atomically(len(victims), "partitions", func(i int) {
 		tx.dropPartition(t, victims[i])
@@ -302,10 +298,8 @@ func (s *State) dropRecords(start catalog.Opt[DropRef]) iter.Seq[*catalog.Droppe
 			return more
 		}
 		if !start.Set || from.Partition.Set && !from.Bucket.Set {
-			s.droppedParts.ascend(
-				from.Partition.V,
-				func(_ catalog.PartitionID, d *catalog.DroppedObject) bool { return visit(d) },
-			)
+			s.droppedParts.ascend(from.Partition.V,
+				func(_ catalog.PartitionID, d *catalog.DroppedObject) bool { return visit(d) })
 			from = DropRef{}
 		}
 		if more && !from.Bucket.Set {

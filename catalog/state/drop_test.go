@@ -38,10 +38,7 @@ func TestDrop_LargeTable(t *testing.T) {
 	for d := range h.last.DroppedTables() {
 		record = d
 	}
-	if d := cmp.Diff(
-		[]catalog.PendingDeletion{{Server: 1}, {Server: 2}},
-		record.Pending,
-	); d != "" ||
+	if d := cmp.Diff([]catalog.PendingDeletion{{Server: 1}, {Server: 2}}, record.Pending); d != "" ||
 		record.Buckets != 2 ||
 		record.Path != "shop.orders" {
 		t.Errorf("drop record = %+v, want shop.orders with 2 buckets, pending on servers 1 and 2", record)
@@ -118,11 +115,8 @@ func TestDrop_MillionPartitions(t *testing.T) {
 	}
 	s := millionPartitions(t, true)
 	allocs := testing.AllocsPerRun(1, func() {
-		if res, _ := s.Begin().Apply(
-			s.Revision()+1,
-			Envelope{},
-			catalog.DropTable{Table: "shop.orders"},
-		); res.Rejection.Code != catalog.Done {
+		if res, _ := s.Begin().Apply(s.Revision()+1, Envelope{},
+			catalog.DropTable{Table: "shop.orders"}); res.Rejection.Code != catalog.Done {
 			t.Error(res.Err())
 		}
 	})

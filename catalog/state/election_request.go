@@ -9,17 +9,11 @@ import (
 func (tx *Txn) electLeaders(c catalog.ElectLeaders) (catalog.Result, *catalog.Error) {
 	switch n := len(c.Buckets); {
 	case c.Reason > catalog.ElectBalance:
-		return catalog.Result{}, reject(
-			catalog.ErrInvalidArgument,
-			"unknown election reason %d, want 0..%d",
-			c.Reason,
-			catalog.ElectBalance,
-		)
+		return catalog.Result{}, reject(catalog.ErrInvalidArgument, "unknown election reason %d, want 0..%d", c.Reason,
+			catalog.ElectBalance)
 	case c.AcceptDataLoss && c.Reason != catalog.ElectReplica:
-		return catalog.Result{}, reject(
-			catalog.ErrInvalidArgument,
-			"data loss can only be accepted when a named replica is elected",
-		)
+		return catalog.Result{}, reject(catalog.ErrInvalidArgument,
+			"data loss can only be accepted when a named replica is elected")
 	case c.Reason == catalog.ElectControlledShutdown:
 		return tx.shutDownServer(c)
 	case c.Reason == catalog.ElectReplica:
@@ -74,11 +68,8 @@ func (tx *Txn) electReplica(c catalog.ElectLeaders) (catalog.Result, *catalog.Er
 			"tablet server %d has no replica of %s; its replicas are %s", id, name, idList(b.Replicas))
 	case b.Leader == id || isComplete(&b.BucketState, id) && tx.s.alive(id):
 	case !tx.s.alive(id):
-		return catalog.Result{}, reject(
-			catalog.ErrIneligibleReplica,
-			"tablet server %d is down or draining; start it first",
-			id,
-		)
+		return catalog.Result{}, reject(catalog.ErrIneligibleReplica, "tablet server %d is down or draining; start it first",
+			id)
 	case b.Leader != catalog.NoServer:
 		return catalog.Result{}, reject(catalog.ErrIneligibleReplica,
 			"tablet server %d is not in sync with server %d, the leader of %s; wait until it has caught up", id, b.Leader, name)

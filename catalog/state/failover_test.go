@@ -327,10 +327,8 @@ func (w *disks) step(storage catalog.Storage, backup **State) {
 		}
 	case !serving:
 	case n < 70:
-		isr := filter(
-			replicas,
-			func(id catalog.ServerID) bool { return id == s.Leader || w.last.alive(id) && w.r.IntN(5) > 0 },
-		)
+		isr := filter(replicas,
+			func(id catalog.ServerID) bool { return id == s.Leader || w.last.alive(id) && w.r.IntN(5) > 0 })
 		for _, id := range isr {
 			w.rows[replicaKey{ref, id}] = w.rows[replicaKey{ref, s.Leader}]
 		}
@@ -568,10 +566,8 @@ func runRandomCommands(t *testing.T, seed uint64) {
 				h.try(c)
 			}
 		default:
-			isr := filter(
-				replicas,
-				func(id catalog.ServerID) bool { return id == s.Leader || h.last.alive(id) && r.IntN(5) > 0 },
-			)
+			isr := filter(replicas,
+				func(id catalog.ServerID) bool { return id == s.Leader || h.last.alive(id) && r.IntN(5) > 0 })
 			h.try(catalog.AdjustISR{Server: s.Leader, Incarnation: h.incarnation(s.Leader), Changes: []catalog.ISRChange{{
 				Bucket: ref, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: isr, Added: h.leases(isr...),
 				Resign: r.IntN(9) == 0,

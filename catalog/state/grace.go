@@ -16,12 +16,8 @@ func checkGrace(g *catalog.Grace, lease catalog.Millis, what string) *catalog.Er
 	if left == 0 {
 		return nil
 	}
-	err := reject(
-		catalog.ErrGracePeriod,
-		"%s from before the restore may still be in use; retry in %s",
-		what,
-		duration(left),
-	)
+	err := reject(catalog.ErrGracePeriod,
+		"%s from before the restore may still be in use; retry in %s", what, duration(left))
 	err.RetryAfter = left
 	return err
 }
@@ -29,8 +25,7 @@ func checkGrace(g *catalog.Grace, lease catalog.Millis, what string) *catalog.Er
 // graceAfterRestore returns the grace periods that start when the state is replaced by a snapshot.
 // The from argument is the snapshot's cluster row.
 func (s *State) graceAfterRestore(
-	from *catalog.Cluster,
-	override catalog.Opt[catalog.Millis],
+	from *catalog.Cluster, override catalog.Opt[catalog.Millis],
 ) (sessions, servers catalog.Grace) {
 	var sessionTTL, serverTTL catalog.Millis
 	for id := range s.sessions.all {

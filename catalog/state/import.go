@@ -17,14 +17,8 @@ const maxImportedID = 1 << 62
 func (tx *Txn) importBatch(c catalog.ImportBatch) (catalog.Result, *catalog.Error) {
 	rows := len(c.Databases) + len(c.Tables) + len(c.Partitions) + len(c.KeyValues) + len(c.IDCounters)
 	if rows > catalog.MaxImportRows {
-		return catalog.Result{}, rejectLimit(
-			catalog.ErrTooLarge,
-			catalog.MaxImportRows,
-			uint64(rows),
-			"import batch has %d rows, limit %d",
-			rows,
-			catalog.MaxImportRows,
-		)
+		return catalog.Result{}, rejectLimit(catalog.ErrTooLarge, catalog.MaxImportRows, uint64(rows),
+			"import batch has %d rows, limit %d", rows, catalog.MaxImportRows)
 	}
 	if c.Import == (catalog.ImportID{}) {
 		return catalog.Result{}, reject(catalog.ErrInvalidArgument, "import ID is empty")
@@ -149,13 +143,8 @@ func (im *importer) freeTableID(t *catalog.Table) *catalog.Error {
 			"ID %d of imported table %s exceeds the limit of %d", t.ID, t.Path, uint64(maxImportedID))
 	}
 	if other, ok := im.tx.s.tableIDs.get(t.ID); ok {
-		return reject(
-			catalog.ErrTableAlreadyExist,
-			"ID %d of imported table %s belongs to table %s",
-			t.ID,
-			t.Path,
-			other.Path,
-		)
+		return reject(catalog.ErrTableAlreadyExist, "ID %d of imported table %s belongs to table %s", t.ID, t.Path,
+			other.Path)
 	}
 	if d, ok := im.tx.s.droppedTables.get(t.ID); ok {
 		return reject(catalog.ErrTableAlreadyExist,
@@ -163,12 +152,8 @@ func (im *importer) freeTableID(t *catalog.Table) *catalog.Error {
 				"to get it back, restore an earlier snapshot, which replaces the whole state", t.ID, t.Path, d.Path, d.Revision)
 	}
 	if t.ID < im.row.BaseTable {
-		return reject(
-			catalog.ErrTableAlreadyExist,
-			"ID %d of imported table %s was already used in this cluster",
-			t.ID,
-			t.Path,
-		)
+		return reject(catalog.ErrTableAlreadyExist,
+			"ID %d of imported table %s was already used in this cluster", t.ID, t.Path)
 	}
 	return nil
 }

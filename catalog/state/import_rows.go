@@ -85,12 +85,8 @@ func (im *importer) checkPartition(t *catalog.Table, r *catalog.ImportPartition)
 	}
 	spec := t.Spec(&catalog.Partition{Name: r.Name})
 	if name, err := partitionName(t, spec, false); err != nil || name != r.Name {
-		return reject(
-			catalog.ErrPartitionSpecInvalid,
-			"name '%s' of an imported partition is not valid for table %s",
-			r.Name,
-			t.Path,
-		)
+		return reject(catalog.ErrPartitionSpecInvalid,
+			"name '%s' of an imported partition is not valid for table %s", r.Name, t.Path)
 	}
 	if other, ok := im.tx.s.partIDs.get(r.ID); ok {
 		return reject(catalog.ErrPartitionAlreadyExists,
@@ -186,10 +182,8 @@ func (im *importer) idCounters() *catalog.Error {
 		if ok && old.Next >= r.Next {
 			continue
 		}
-		im.tx.putCounter(
-			old,
-			&catalog.Counter{Name: r.Name, Next: max(r.Next, im.tx.s.cluster.CounterFloor), Revision: im.tx.rev},
-		)
+		im.tx.putCounter(old,
+			&catalog.Counter{Name: r.Name, Next: max(r.Next, im.tx.s.cluster.CounterFloor), Revision: im.tx.rev})
 	}
 	return nil
 }

@@ -431,11 +431,9 @@ func TestImport_UsedIDs(t *testing.T) {
 	h.orders(2)
 	h.create("shop.orders", "a", "b")
 	h.must(catalog.DropPartitions{Table: "shop.orders", Specs: dt("a")})
-	h.mustReject(
-		catalog.ErrTableAlreadyExist,
+	h.mustReject(catalog.ErrTableAlreadyExist,
 		catalog.ImportBatch{Import: importID, Tables: []catalog.ImportTable{exported(0, "shop.x", 4)}},
-		"belongs to table shop.orders",
-	)
+		"belongs to table shop.orders")
 	h.must(catalog.ImportBatch{Import: importID, Tables: []catalog.ImportTable{exported(5, "shop.x", 4)}})
 	h.mustReject(catalog.ErrPartitionAlreadyExists, catalog.ImportBatch{
 		Import: importID, Partitions: []catalog.ImportPartition{legacyRow(5, 0, "l")},

@@ -21,14 +21,8 @@ func checkKey(key string) *catalog.Error {
 
 func checkValue(v []byte) *catalog.Error {
 	if len(v) > catalog.MaxValueBytes {
-		return rejectLimit(
-			catalog.ErrTooLarge,
-			catalog.MaxValueBytes,
-			uint64(len(v)),
-			"value has %d bytes, limit %d",
-			len(v),
-			catalog.MaxValueBytes,
-		)
+		return rejectLimit(catalog.ErrTooLarge, catalog.MaxValueBytes, uint64(len(v)), "value has %d bytes, limit %d", len(v),
+			catalog.MaxValueBytes)
 	}
 	return nil
 }

@@ -45,12 +45,8 @@ func TestKV_Limits(t *testing.T) {
 	h.mustReject(catalog.ErrInvalidArgument, catalog.PutKV{}, "key is empty")
 	h.mustReject(catalog.ErrInvalidArgument, catalog.PutKV{Key: "\xff"}, "UTF-8")
 	h.must(catalog.PutKV{Key: strings.Repeat("k", catalog.MaxKeyBytes), Value: make([]byte, catalog.MaxValueBytes)})
-	res := h.mustReject(
-		catalog.ErrTooLarge,
-		catalog.PutKV{Key: "k", Value: make([]byte, catalog.MaxValueBytes+1)},
-		"524289",
-		"524288",
-	)
+	res := h.mustReject(catalog.ErrTooLarge, catalog.PutKV{Key: "k", Value: make([]byte, catalog.MaxValueBytes+1)},
+		"524289", "524288")
 	if res.Rejection.Limit != catalog.MaxValueBytes || res.Rejection.Size != catalog.MaxValueBytes+1 {
 		t.Errorf("rejection has Limit = %d and Size = %d, want the exceeded limit and that limit + 1",
 			res.Rejection.Limit, res.Rejection.Size)
@@ -110,12 +106,8 @@ func TestAllocateIDs(t *testing.T) {
 		}
 	}
 	h.mustReject(catalog.ErrInvalidArgument, catalog.AllocateIDs{Counter: "n"}, "count 0")
-	h.mustReject(
-		catalog.ErrInvalidArgument,
-		catalog.AllocateIDs{Counter: "n", Count: maxAllocate + 1},
-		"4294967297",
-		"4294967296",
-	)
+	h.mustReject(catalog.ErrInvalidArgument, catalog.AllocateIDs{Counter: "n", Count: maxAllocate + 1}, "4294967297",
+		"4294967296")
 	h.mustReject(catalog.ErrInvalidArgument, catalog.AllocateIDs{Count: 1}, "counter name")
 	h.must(
 		catalog.ImportBatch{Import: importID, Last: true, IDCounters: []catalog.ImportCounter{{Name: "n", Next: 1<<63 - 1}}},

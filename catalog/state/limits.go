@@ -46,11 +46,8 @@ func (tx *Txn) setLimits(c catalog.SetLimits) (catalog.Result, *catalog.Error) {
 	}
 	if c.Database != "" {
 		if c.Limits.ZnodeBytes != 0 {
-			return catalog.Result{}, reject(
-				catalog.ErrInvalidArgument,
-				"a znode quota cannot be set for database %s",
-				c.Database,
-			)
+			return catalog.Result{}, reject(catalog.ErrInvalidArgument, "a znode quota cannot be set for database %s",
+				c.Database)
 		}
 		d, ok := tx.s.databases.get(c.Database)
 		if !ok {

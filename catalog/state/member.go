@@ -77,14 +77,8 @@ func (tx *Txn) setMemberSettings(c catalog.SetMemberSettings) (catalog.Result, *
 		s.RemoveAfter = c.RemoveAfter.V
 	}
 	if s.Voters > maxVoters {
-		return catalog.Result{}, rejectLimit(
-			catalog.ErrTooLarge,
-			maxVoters,
-			uint64(s.Voters),
-			"%d voters exceed the maximum of %d",
-			s.Voters,
-			maxVoters,
-		)
+		return catalog.Result{}, rejectLimit(catalog.ErrTooLarge, maxVoters, uint64(s.Voters),
+			"%d voters exceed the maximum of %d", s.Voters, maxVoters)
 	}
 	if s.RemoveAfter != 0 && (s.RemoveAfter < catalog.MinRemoveAfter || s.RemoveAfter > maxRemoveAfter) {
 		return catalog.Result{}, reject(

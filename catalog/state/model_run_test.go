@@ -224,11 +224,8 @@ func (r *modelRun) command() catalog.Command {
 		c.IfNotExists = r.coin("if")
 		c.Properties = []catalog.Property{replication(one(r, []int{1, 1, 1, 2, 2, 3, 3, 3, 5, 0}))}
 		if f := r.pick("lake", "", "", "paimon", "iceberg"); f != "" {
-			c.Properties = append(
-				c.Properties,
-				catalog.Property{Key: catalog.PropLakeFormat, Value: f},
-				catalog.Property{Key: catalog.PropLakeEnabled, Value: "true"},
-			)
+			c.Properties = append(c.Properties, catalog.Property{Key: catalog.PropLakeFormat, Value: f},
+				catalog.Property{Key: catalog.PropLakeEnabled, Value: "true"})
 		}
 		return c
 	case opcode.AlterTable:
@@ -359,10 +356,8 @@ func (r *modelRun) otherCommand(kind catalog.Kind) catalog.Command {
 		var c ExpireClients
 		for _, id := range slices.Sorted(maps.Keys(r.m.clients)) {
 			if r.coin("expire") {
-				c.Clients = append(
-					c.Clients,
-					ClientActivity{catalog.ClientID(id), catalog.Revision(r.m.clients[id].activeAt - r.upTo(0, 1))},
-				)
+				c.Clients = append(c.Clients,
+					ClientActivity{catalog.ClientID(id), catalog.Revision(r.m.clients[id].activeAt - r.upTo(0, 1))})
 			}
 		}
 		return c

@@ -17,15 +17,8 @@ const (
 
 func checkString(field, v string, limit int) *catalog.Error {
 	if len(v) > limit {
-		return rejectLimit(
-			catalog.ErrTooLarge,
-			uint64(limit),
-			uint64(len(v)),
-			"%s has %d bytes, limit %d",
-			field,
-			len(v),
-			limit,
-		)
+		return rejectLimit(catalog.ErrTooLarge, uint64(limit), uint64(len(v)), "%s has %d bytes, limit %d", field, len(v),
+			limit)
 	}
 	if !utf8.ValidString(v) {
 		return reject(catalog.ErrInvalidArgument, "%s %q is not valid UTF-8", field, v)

@@ -79,14 +79,8 @@ func (tx *Txn) planPartitions(t *catalog.Table, c catalog.CreatePartitions) ([]p
 		}
 		if p, ok := tx.s.Partition(t.ID, name); ok {
 			if !c.IfNotExists {
-				return nil, exists(
-					catalog.ErrPartitionAlreadyExists,
-					uint64(p.ID),
-					"partition '%s' already exists for table %s with ID %d",
-					qualifiedName(t.PartitionKeys, name),
-					t.Path,
-					p.ID,
-				)
+				return nil, exists(catalog.ErrPartitionAlreadyExists, uint64(p.ID),
+					"partition '%s' already exists for table %s with ID %d", qualifiedName(t.PartitionKeys, name), t.Path, p.ID)
 			}
 			plan = append(plan, planned{existing: p})
 			continue

@@ -64,26 +64,19 @@ func TestCreatePartitions_Atomic(t *testing.T) {
 	h := newHistory(t)
 	h.orders(2)
 	h.create("shop.orders", "b")
-	h.mustReject(
-		catalog.ErrPartitionAlreadyExists,
-		catalog.CreatePartitions{Table: "shop.orders", Specs: dt("a", "b", "c")},
-	)
+	h.mustReject(catalog.ErrPartitionAlreadyExists,
+		catalog.CreatePartitions{Table: "shop.orders", Specs: dt("a", "b", "c")})
 	h.mustReject(catalog.ErrPartitionSpecInvalid, catalog.CreatePartitions{Table: "shop.orders", Specs: dt("a", "$")})
-	h.mustReject(
-		catalog.ErrInvalidArgument,
-		catalog.CreatePartitions{Table: "shop.orders", Specs: dt("a", "a")},
-		"duplicate",
-	)
+	h.mustReject(catalog.ErrInvalidArgument, catalog.CreatePartitions{Table: "shop.orders", Specs: dt("a", "a")},
+		"duplicate")
 	h.mustReject(catalog.ErrInvalidArgument, catalog.CreatePartitions{Table: "shop.orders"}, "0 partitions")
 	h.mustReject(catalog.ErrPartitionNotExists, catalog.DropPartitions{Table: "shop.orders", Specs: dt("b", "z")})
 	if next := h.last.Cluster().NextPartition; next != 1 {
 		t.Errorf("rejected creations consumed IDs up to %d", next)
 	}
 	res := h.must(catalog.CreatePartitions{Table: "shop.orders", Specs: dt("a", "b", "c"), IfNotExists: true})
-	if d := cmp.Diff(
-		[]catalog.IDRange{{First: 1, Count: 1}, {First: 0, Count: 1}, {First: 2, Count: 1}},
-		res.Partitions,
-	); d != "" {
+	if d := cmp.Diff([]catalog.IDRange{{First: 1, Count: 1}, {First: 0, Count: 1}, {First: 2, Count: 1}},
+		res.Partitions); d != "" {
 		t.Errorf("IDs in the order of the specs: -want +got\n%s", d)
 	}
 }
@@ -94,27 +87,15 @@ func TestCreatePartitions_InvalidSpecs(t *testing.T) {
 	h.must(catalog.CreateDatabase{Name: "d"})
 	h.must(ageTable("d.t", 1))
 	h.must(plainTable("d.plain", 1))
-	h.mustReject(
-		catalog.ErrPartitionSpecInvalid,
-		catalog.CreatePartitions{Table: "d.t", Specs: age("$10")},
-		"$10",
-		"ASCII alphanumerics",
-	)
-	h.mustReject(
-		catalog.ErrPartitionSpecInvalid,
-		catalog.CreatePartitions{Table: "d.t", Specs: age("__18")},
-		"__18",
-		"reserved",
-	)
-	h.mustReject(
-		catalog.ErrPartitionSpecInvalid,
+	h.mustReject(catalog.ErrPartitionSpecInvalid, catalog.CreatePartitions{Table: "d.t", Specs: age("$10")}, "$10",
+		"ASCII alphanumerics")
+	h.mustReject(catalog.ErrPartitionSpecInvalid, catalog.CreatePartitions{Table: "d.t", Specs: age("__18")}, "__18",
+		"reserved")
+	h.mustReject(catalog.ErrPartitionSpecInvalid,
 		catalog.CreatePartitions{Table: "d.t", Specs: []catalog.PartitionSpec{{{Key: "name", Value: "1"}}}},
-		"does not contain partition key 'age'",
-	)
-	h.mustReject(
-		catalog.ErrPartitionSpecInvalid,
-		catalog.CreatePartitions{Table: "d.t", Specs: []catalog.PartitionSpec{{}}},
-	)
+		"does not contain partition key 'age'")
+	h.mustReject(catalog.ErrPartitionSpecInvalid,
+		catalog.CreatePartitions{Table: "d.t", Specs: []catalog.PartitionSpec{{}}})
 	h.mustReject(catalog.ErrTableNotPartitioned, catalog.CreatePartitions{Table: "d.plain", Specs: age("1")}, "d.plain")
 	h.mustReject(catalog.ErrTableNotPartitioned, catalog.DropPartitions{Table: "d.plain", Specs: age("1")})
 	h.mustReject(catalog.ErrTableNotExist, catalog.CreatePartitions{Table: "d.none", Specs: age("1")}, "d.none")
@@ -138,11 +119,8 @@ func TestCreatePartitions_PartitionLimit(t *testing.T) {
 	if ok != 10 {
 		t.Errorf("%d of 20 creators succeeded, want 10", ok)
 	}
-	h.mustReject(
-		catalog.ErrPartitionMaxNum,
-		catalog.CreatePartitions{Table: "shop.orders", Specs: dt("11")},
-		"limit of 10 partitions",
-	)
+	h.mustReject(catalog.ErrPartitionMaxNum, catalog.CreatePartitions{Table: "shop.orders", Specs: dt("11")},
+		"limit of 10 partitions")
 	h.must(catalog.DropPartitions{Table: "shop.orders", Specs: dt("0")})
 	h.mustReject(catalog.ErrPartitionMaxNum, catalog.CreatePartitions{Table: "shop.orders", Specs: dt("11", "12")})
 	h.create("shop.orders", "11")
@@ -171,10 +149,8 @@ func TestPartitionName_MultipleKeys(t *testing.T) {
 	if got := qualifiedName(h.table("d.t").PartitionKeys, p.Name); got != "pt=2025/hour=11" {
 		t.Errorf("qualifiedName() = %q, want pt=2025/hour=11", got)
 	}
-	if d := cmp.Diff(
-		catalog.PartitionSpec{{Key: "pt", Value: "2025"}, {Key: "hour", Value: "11"}},
-		h.table("d.t").Spec(p),
-	); d != "" {
+	if d := cmp.Diff(catalog.PartitionSpec{{Key: "pt", Value: "2025"}, {Key: "hour", Value: "11"}},
+		h.table("d.t").Spec(p)); d != "" {
 		t.Error(d)
 	}
 	got := names(h.last, h.table("d.t").ID, "2025$")
@@ -189,11 +165,8 @@ func TestPartitionName_TypedValues(t *testing.T) {
 	h.orders(1)
 	h.create("shop.orders", "2024-01-05", "03-25-45_678", "1020304050ff", "5_73", "1_0E10", "NaN", "2025-05-31-03-42-35_",
 		"2025-05-31-03-42-35_4")
-	h.mustReject(
-		catalog.ErrPartitionSpecInvalid,
-		catalog.CreatePartitions{Table: "shop.orders", Specs: dt("")},
-		"empty string",
-	)
+	h.mustReject(catalog.ErrPartitionSpecInvalid, catalog.CreatePartitions{Table: "shop.orders", Specs: dt("")},
+		"empty string")
 }
 
 // A partition is treated as absent if the given ID is not its current ID.
@@ -203,20 +176,12 @@ func TestDropPartitions_IDs(t *testing.T) {
 	h.create("shop.orders", "a", "b")
 	h.must(ordersTable("shop.other", 1))
 	h.create("shop.other", "x")
-	h.mustReject(
-		catalog.ErrPartitionNotExists,
-		catalog.DropPartitions{Table: "shop.orders", Specs: dt("a"), IDs: []catalog.PartitionID{1}},
-		"dt=a",
-		"ID 1",
-	)
-	h.mustReject(
-		catalog.ErrPartitionNotExists,
-		catalog.DropPartitions{Table: "shop.orders", IDs: []catalog.PartitionID{2}},
-	)
-	h.mustReject(
-		catalog.ErrInvalidArgument,
-		catalog.DropPartitions{Table: "shop.orders", Specs: dt("a", "b"), IDs: []catalog.PartitionID{0}},
-	)
+	h.mustReject(catalog.ErrPartitionNotExists,
+		catalog.DropPartitions{Table: "shop.orders", Specs: dt("a"), IDs: []catalog.PartitionID{1}}, "dt=a", "ID 1")
+	h.mustReject(catalog.ErrPartitionNotExists,
+		catalog.DropPartitions{Table: "shop.orders", IDs: []catalog.PartitionID{2}})
+	h.mustReject(catalog.ErrInvalidArgument,
+		catalog.DropPartitions{Table: "shop.orders", Specs: dt("a", "b"), IDs: []catalog.PartitionID{0}})
 	h.mustReject(catalog.ErrInvalidArgument, catalog.DropPartitions{Table: "shop.orders"})
 	h.unchanged(
 		catalog.DropPartitions{Table: "shop.orders", Specs: dt("a"), IDs: []catalog.PartitionID{7}, IfExists: true},
@@ -226,9 +191,7 @@ func TestDropPartitions_IDs(t *testing.T) {
 		t.Error(d)
 	}
 	h.create("shop.orders", "a")
-	h.mustReject(
-		catalog.ErrPartitionNotExists,
-		catalog.DropPartitions{Table: "shop.orders", Specs: dt("a"), IDs: []catalog.PartitionID{0}},
-	)
+	h.mustReject(catalog.ErrPartitionNotExists,
+		catalog.DropPartitions{Table: "shop.orders", Specs: dt("a"), IDs: []catalog.PartitionID{0}})
 	h.must(catalog.DropPartitions{Table: "shop.orders", Specs: dt("a"), IDs: []catalog.PartitionID{3}})
 }

@@ -118,11 +118,8 @@ func (e *bucketEdits) set(ref catalog.BucketRef, b catalog.Bucket) {
 
 // stamp completes a change to a settled bucket. A draining server is only in the ISR while it leads.
 func (s *State) stamp(b *catalog.Bucket) {
-	demote(
-		&b.BucketState,
-		b.ISR,
-		standingIf(draining, func(id catalog.ServerID) bool { return id != b.Leader && !s.alive(id) }),
-	)
+	demote(&b.BucketState, b.ISR,
+		standingIf(draining, func(id catalog.ServerID) bool { return id != b.Leader && !s.alive(id) }))
 	if normalize(&b.BucketState); s.sharedStorage() {
 		clearRecovery(&b.BucketState)
 	}

@@ -229,21 +229,14 @@ func TestDrain_ControlledShutdown(t *testing.T) {
 // A tagged server gets no new replicas. Unknown tags and servers are rejected.
 func TestTagServer(t *testing.T) {
 	h := placed(t, 3, "2", 4)
-	h.mustReject(
-		catalog.ErrServerNotExist,
-		catalog.TagServer{IDs: []catalog.ServerID{0, 100}, Tag: catalog.PermanentOffline},
-		"100",
-	)
+	h.mustReject(catalog.ErrServerNotExist,
+		catalog.TagServer{IDs: []catalog.ServerID{0, 100}, Tag: catalog.PermanentOffline}, "100")
 	h.must(catalog.TagServer{IDs: []catalog.ServerID{0}, Tag: catalog.PermanentOffline})
 	h.unchanged(catalog.TagServer{IDs: []catalog.ServerID{0}, Tag: catalog.PermanentOffline})
-	h.mustReject(
-		catalog.ErrServerTagAlreadyExist,
-		catalog.TagServer{IDs: []catalog.ServerID{0}, Tag: catalog.TemporaryOffline},
-	)
-	h.mustReject(
-		catalog.ErrServerTagNotExist,
-		catalog.TagServer{IDs: []catalog.ServerID{1}, Tag: catalog.PermanentOffline, Remove: true},
-	)
+	h.mustReject(catalog.ErrServerTagAlreadyExist,
+		catalog.TagServer{IDs: []catalog.ServerID{0}, Tag: catalog.TemporaryOffline})
+	h.mustReject(catalog.ErrServerTagNotExist,
+		catalog.TagServer{IDs: []catalog.ServerID{1}, Tag: catalog.PermanentOffline, Remove: true})
 	h.must(catalog.CreatePartitions{Table: "d.t", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "p"}}}})
 	if n := h.last.hostedBy(0).replicas; n != 0 {
 		t.Errorf("a tagged server got %d replicas, want 0", n)

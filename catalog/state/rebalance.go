@@ -17,11 +17,8 @@ func (s *State) running() *catalog.Rebalance {
 
 // findMove returns the move for the given bucket, if the rebalance has one.
 func findMove(r *catalog.Rebalance, ref catalog.BucketRef) (*catalog.Move, bool) {
-	i, ok := slices.BinarySearchFunc(
-		r.Moves,
-		ref,
-		func(m catalog.Move, ref catalog.BucketRef) int { return m.Bucket.Compare(ref) },
-	)
+	i, ok := slices.BinarySearchFunc(r.Moves, ref,
+		func(m catalog.Move, ref catalog.BucketRef) int { return m.Bucket.Compare(ref) })
 	if !ok {
 		return nil, false
 	}
@@ -85,14 +82,8 @@ func (tx *Txn) checkPlan(c catalog.StartRebalance) *catalog.Error {
 // empty Move.From.
 func (tx *Txn) checkMoves(in []catalog.Move, lax bool) ([]catalog.Move, *catalog.Error) {
 	if n := len(in); n < 1 || n > catalog.MaxMoves {
-		return nil, rejectLimit(
-			catalog.ErrInvalidArgument,
-			catalog.MaxMoves,
-			uint64(n),
-			"request has %d moves, want 1..%d",
-			n,
-			catalog.MaxMoves,
-		)
+		return nil, rejectLimit(catalog.ErrInvalidArgument, catalog.MaxMoves, uint64(n), "request has %d moves, want 1..%d",
+			n, catalog.MaxMoves)
 	}
 	out := make([]catalog.Move, 0, len(in))
 	for _, m := range in {
@@ -317,9 +308,7 @@ func (tx *Txn) finishMoves(refs []catalog.BucketRef) {
 // or partition row only once, even if several of its buckets change. It stops after the row with
 // which the command exceeds the given work, and returns the remaining moves.
 func (tx *Txn) moveBuckets(
-	moves []catalog.Move,
-	f func(*elector, *catalog.Move, catalog.Bucket) catalog.Bucket,
-	work int64,
+	moves []catalog.Move, f func(*elector, *catalog.Move, catalog.Bucket) catalog.Bucket, work int64,
 ) []catalog.Move {
 	for len(moves) > 0 {
 		n := 1

@@ -74,11 +74,8 @@ func unionReplicas(m *catalog.Move) []catalog.ServerID {
 func (e *elector) withReplicas(b catalog.Bucket, to []catalog.ServerID, minISR int32) (catalog.Bucket, bool) {
 	next := b
 	next.Replicas, next.MinISR = to, minISR
-	demote(
-		&next.BucketState,
-		b.Replicas,
-		standingIf(wiped, func(id catalog.ServerID) bool { return !slices.Contains(to, id) }),
-	)
+	demote(&next.BucketState, b.Replicas,
+		standingIf(wiped, func(id catalog.ServerID) bool { return !slices.Contains(to, id) }))
 	// While there are suspects, any replica may have the only copy of a record.
 	needed := replicaHolders(&next.BucketState) < replicaHolders(&b.BucketState) ||
 		len(b.Suspect) > 0 && !allIn(b.Replicas, to)
@@ -102,10 +99,8 @@ func (e *elector) afterStart(m *catalog.Move, b catalog.Bucket) catalog.Bucket {
 		return b
 	}
 	if b.Recovery == catalog.RecoverRestored { // a replica that is not a holder would count as a lost directory
-		b.Suspect = slices.Concat(
-			b.Suspect,
-			filter(m.To, func(id catalog.ServerID) bool { return !slices.Contains(b.Replicas, id) }),
-		)
+		b.Suspect = slices.Concat(b.Suspect,
+			filter(m.To, func(id catalog.ServerID) bool { return !slices.Contains(b.Replicas, id) }))
 	}
 	b.Replicas, b.Yield = unionReplicas(m), false
 	if e.shared {
@@ -218,11 +213,7 @@ func (s *State) obstacle(m catalog.Move, now catalog.Millis) obstacle {
 		)+len(
 			filter(m.To, func(id catalog.ServerID) bool { return isComplete(&state, id) && !slices.Contains(needed, id) }),
 		) <
-			minISR(
-				t,
-				len(m.To),
-				s.sharedStorage(),
-			) {
+			minISR(t, len(m.To), s.sharedStorage()) {
 		needed = m.To // the remaining replicas must catch up before a holder can be removed
 	}
 	if len(needed) > 0 {

@@ -250,11 +250,8 @@ func TestReassign_Rejections(t *testing.T) {
 	h.t = t
 	h.unchanged(catalog.Reassign{Moves: move(0, 1)})
 	h.mustReject(catalog.ErrInvalidArgument, catalog.StartRebalance{ID: "r", Moves: move(0, 1)}, "changes nothing")
-	h.mustReject(
-		catalog.ErrVersionConflict,
-		catalog.StartRebalance{ID: "r", Moves: []catalog.Move{{Bucket: ref, To: ids(2)}}},
-		"not []",
-	)
+	h.mustReject(catalog.ErrVersionConflict,
+		catalog.StartRebalance{ID: "r", Moves: []catalog.Move{{Bucket: ref, To: ids(2)}}}, "not []")
 	h.mustReject(catalog.ErrInvalidArgument, catalog.StartRebalance{Moves: move(2)}, "ID is empty")
 	h.mustReject(catalog.ErrInvalidArgument, catalog.StartRebalance{ID: "r", Moves: move(2), InFlight: 1025},
 		"1025 moves in flight exceed the limit of 1024")

@@ -19,13 +19,9 @@ func (tx *Txn) reportLogs(c catalog.ReportLogs) (catalog.Result, *catalog.Error)
 		}
 		if n := len(l.Replicas); l.AssignmentEpoch > 0 &&
 			(n < 1 || n > 2*maxReplication || repeated(l.Replicas) || slices.Min(l.Replicas) < 0) {
-			return catalog.Result{}, reject(
-				catalog.ErrInvalidArgument,
-				"the report of %s lists replicas %s, want 1..%d distinct server IDs",
-				l.Bucket,
-				idList(l.Replicas),
-				2*maxReplication,
-			)
+			return catalog.Result{}, reject(catalog.ErrInvalidArgument,
+				"the report of %s lists replicas %s, want 1..%d distinct server IDs", l.Bucket, idList(l.Replicas),
+				2*maxReplication)
 		}
 	}
 	if err := tx.checkCaller(c.Server, c.Incarnation); err != nil {
@@ -108,10 +104,8 @@ func (e *elector) recovered(b *catalog.Bucket) (catalog.ServerID, bool) {
 		slices.Equal(filter(b.Replicas, e.registered), b.Suspect[:1]) {
 		return only, e.alive(only)
 	}
-	suspect := slices.ContainsFunc(
-		b.Suspect,
-		func(id catalog.ServerID) bool { return reportedLog(&b.BucketState, id) >= 0 },
-	)
+	suspect := slices.ContainsFunc(b.Suspect,
+		func(id catalog.ServerID) bool { return reportedLog(&b.BucketState, id) >= 0 })
 	quorum := b.Recovery == catalog.RecoverQuorum && len(b.Logs) >= int(b.MinISR)
 	if !suspect || !quorum && len(e.unreported(b)) > 0 {
 		return catalog.NoServer, false

@@ -77,10 +77,8 @@ func (h *history) wantWaiting(ref catalog.BucketRef, eligible, suspect []catalog
 func (h *history) restoreInto(backup *State) {
 	h.t.Helper()
 	number := max(h.last.Incarnation().Number, backup.Incarnation().Number) + 1
-	h.restoreWith(
-		CommitRestore{Incarnation: catalog.Incarnation{Number: number}, Grace: catalog.Some[catalog.Millis](0)},
-		backup,
-	)
+	h.restoreWith(CommitRestore{Incarnation: catalog.Incarnation{Number: number}, Grace: catalog.Some[catalog.Millis](0)},
+		backup)
 }
 
 // elsewhere returns a new cluster into which a backup was restored.
@@ -138,13 +136,8 @@ func TestAdjustISR_NamesIncarnations(t *testing.T) {
 		for _, change.Added = range [][]catalog.Lease{caughtUp, nil, h.leases(1)} {
 			res := h.must(catalog.AdjustISR{Server: 0, Incarnation: h.incarnation(0), Changes: []catalog.ISRChange{change}})
 			if res.Buckets[0] != catalog.ErrIneligibleReplica {
-				t.Errorf(
-					"%s: adding server 2 as %v returned %v, want %v",
-					name,
-					change.Added,
-					res.Buckets[0],
-					catalog.ErrIneligibleReplica,
-				)
+				t.Errorf("%s: adding server 2 as %v returned %v, want %v", name, change.Added, res.Buckets[0],
+					catalog.ErrIneligibleReplica)
 			}
 		}
 	}
@@ -224,11 +217,8 @@ func TestReportLogs_Rejections(t *testing.T) {
 		}
 	}
 	h.mustReject(catalog.ErrInvalidArgument, edited(func(l *catalog.LogReport) { l.End = -1 }), "end offset -1")
-	h.mustReject(
-		catalog.ErrInvalidArgument,
-		edited(func(l *catalog.LogReport) { l.AssignmentEpoch, l.Replicas = 1, ids(1, 1) }),
-		"[1 1]",
-	)
+	h.mustReject(catalog.ErrInvalidArgument,
+		edited(func(l *catalog.LogReport) { l.AssignmentEpoch, l.Replicas = 1, ids(1, 1) }), "[1 1]")
 	old := h.logOf(ref, 1, 1)
 	h.must(h.crashed(1))
 	h.mustReject(catalog.ErrFenced, old)
@@ -252,18 +242,12 @@ func TestElectReplica(t *testing.T) {
 	h.mustReject(catalog.ErrIneligibleReplica, elect(3, true), "has no replica", "[0 1 2]")
 	h.expire(1, 2)
 	h.mustReject(catalog.ErrIneligibleReplica, elect(1, true), "down")
-	if res := h.mustReject(
-		catalog.ErrIneligibleReplica,
-		elect(0, false),
-		"may lack",
-		"[1 2]",
-	); res.Rejection.Reason != catalog.ReasonDataLoss {
+	if res := h.mustReject(catalog.ErrIneligibleReplica, elect(0, false), "may lack",
+		"[1 2]"); res.Rejection.Reason != catalog.ReasonDataLoss {
 		t.Errorf("reason = %q, want %q", res.Rejection.Reason, catalog.ReasonDataLoss)
 	}
-	h.mustReject(
-		catalog.ErrInvalidArgument,
-		catalog.ElectLeaders{Reason: catalog.ElectPreferred, Buckets: []catalog.BucketRef{ref}, AcceptDataLoss: true},
-	)
+	h.mustReject(catalog.ErrInvalidArgument,
+		catalog.ElectLeaders{Reason: catalog.ElectPreferred, Buckets: []catalog.BucketRef{ref}, AcceptDataLoss: true})
 	h.mustReject(
 		catalog.ErrInvalidArgument,
 		catalog.ElectLeaders{
@@ -311,11 +295,8 @@ func TestRestore_DistrustsSnapshotISR(t *testing.T) {
 			h.report(ref, id, catalog.LogOffset(i))
 		}
 		h.wantWaiting(ref, nil, ids(0, 1, 2))
-		h.mustReject(
-			catalog.ErrRebalanceFailure,
-			catalog.Reassign{Moves: []catalog.Move{{Bucket: ref, To: ids(0, 2)}}},
-			"since the restore",
-		)
+		h.mustReject(catalog.ErrRebalanceFailure, catalog.Reassign{Moves: []catalog.Move{{Bucket: ref, To: ids(0, 2)}}},
+			"since the restore")
 		h.must(h.restarted(1))
 		if h.report(ref, 1, 8); h.partition("d.t", "p").Placement.Bucket(0).Leader != 1 {
 			t.Errorf("%s: the replica with the longest log does not lead", name)
@@ -397,17 +378,10 @@ func TestRegisterServer_RejectsForeignStorage(t *testing.T) {
 
 func TestMinISR_Property(t *testing.T) {
 	h, _ := replicated(t, 3, catalog.StorageSynced)
-	h.mustReject(
-		catalog.ErrInvalidConfig,
-		plainTable("d.a", 1, replication(3), catalog.Property{Key: catalog.PropMinISR, Value: "4"}),
-		"4 exceeds",
-		"factor 3",
-	)
-	h.mustReject(
-		catalog.ErrInvalidConfig,
-		plainTable("d.a", 1, replication(3), catalog.Property{Key: catalog.PropMinISR, Value: "0"}),
-		"1..128",
-	)
+	h.mustReject(catalog.ErrInvalidConfig,
+		plainTable("d.a", 1, replication(3), catalog.Property{Key: catalog.PropMinISR, Value: "4"}), "4 exceeds", "factor 3")
+	h.mustReject(catalog.ErrInvalidConfig,
+		plainTable("d.a", 1, replication(3), catalog.Property{Key: catalog.PropMinISR, Value: "0"}), "1..128")
 	h.must(plainTable("d.all", 1, replication(3), catalog.Property{Key: catalog.PropMinISR, Value: "3"}))
 	h.expire(0)
 	h.wantHealth("without one server", UnhealthyBuckets{UnderReplicated: 2, BelowMinISR: 1}, 1)
@@ -536,10 +510,8 @@ func TestRestore_PausesPlacementChanges(t *testing.T) {
 	h.must(h.restarted(2))
 	lease := catalog.Lease{ID: 2, Incarnation: h.incarnation(2)}
 	client := catalog.ClientID(h.firstID(catalog.RegisterClient{}))
-	commit := h.sendRestore(
-		CommitRestore{Incarnation: catalog.Incarnation{Number: h.last.Incarnation().Number + 1}},
-		backup,
-	)
+	commit := h.sendRestore(CommitRestore{Incarnation: catalog.Incarnation{Number: h.last.Incarnation().Number + 1}},
+		backup)
 	table, _ := h.last.TableByID(ref.Table)
 	for _, cmd := range []catalog.Command{
 		h.wiped(1), h.logOf(ref, 1, 5),

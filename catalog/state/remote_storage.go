@@ -94,14 +94,8 @@ func (tx *Txn) deleteStored(t catalog.TableID, p catalog.Opt[catalog.PartitionID
 // or rejects each snapshot separately.
 func (tx *Txn) commitSnapshots(c catalog.CommitSnapshots) (catalog.Result, *catalog.Error) {
 	if n := len(c.Snapshots); n < 1 || n > catalog.MaxBucketChanges {
-		return catalog.Result{}, rejectLimit(
-			catalog.ErrInvalidArgument,
-			catalog.MaxBucketChanges,
-			uint64(n),
-			"request has %d snapshots, want 1..%d",
-			n,
-			catalog.MaxBucketChanges,
-		)
+		return catalog.Result{}, rejectLimit(catalog.ErrInvalidArgument, catalog.MaxBucketChanges, uint64(n),
+			"request has %d snapshots, want 1..%d", n, catalog.MaxBucketChanges)
 	}
 	for i := range c.Snapshots {
 		s := &c.Snapshots[i]
@@ -192,11 +186,8 @@ func (tx *Txn) commitLakeSnapshot(c catalog.CommitLakeSnapshot) (catalog.Result,
 	newest := tx.s.LakeSnapshot(t.ID).ID
 	switch {
 	case c.ID == 0:
-		return catalog.Result{}, reject(
-			catalog.ErrInvalidArgument,
-			"lake snapshot ID of table %s is 0, want at least 1",
-			t.Path,
-		)
+		return catalog.Result{}, reject(catalog.ErrInvalidArgument, "lake snapshot ID of table %s is 0, want at least 1",
+			t.Path)
 	case c.Expected.Set && c.Expected.V != newest:
 		return catalog.Result{}, conflict(uint64(newest),
 			"the latest lake snapshot of table %s is %d, expected %d", t.Path, newest, c.Expected.V)
@@ -268,11 +259,8 @@ func (s *State) checkOffsetQuota(t *catalog.Table, offsets []catalog.LakeOffsets
 func (s *State) countOf(t *catalog.Table, id catalog.Opt[catalog.PartitionID]) (int32, *catalog.Error) {
 	switch {
 	case t.Partitioned() && !id.Set:
-		return 0, reject(
-			catalog.ErrInvalidArgument,
-			"table %s is partitioned, but a lake offset specifies no partition",
-			t.Path,
-		)
+		return 0, reject(catalog.ErrInvalidArgument,
+			"table %s is partitioned, but a lake offset specifies no partition", t.Path)
 	case !t.Partitioned() && id.Set:
 		return 0, reject(catalog.ErrInvalidArgument,
 			"table %s is not partitioned, but a lake offset specifies partition %d", t.Path, id.V)

@@ -25,18 +25,13 @@ func historyWithLeaders(t *testing.T) (h *history, p1, p2 *catalog.Partition) {
 // commit returns a CommitSnapshots with one snapshot, sent by the current leader of
 // the bucket.
 func (h *history) commit(
-	p *catalog.Partition,
-	bucket catalog.BucketID,
-	s catalog.BucketSnapshot,
+	p *catalog.Partition, bucket catalog.BucketID, s catalog.BucketSnapshot,
 ) catalog.CommitSnapshots {
 	h.t.Helper()
 	ref := catalog.BucketRef{Table: p.Table, Partition: catalog.Some(p.ID), Bucket: bucket}
 	state, _, _ := h.last.Bucket(ref)
 	c := catalog.CommitSnapshots{
-		Server: max(
-			0,
-			state.Leader,
-		),
+		Server:    max(0, state.Leader),
 		Snapshots: []catalog.SnapshotCommit{{Bucket: ref, LeaderEpoch: state.LeaderEpoch, Snapshot: s}},
 	}
 	c.Incarnation = h.incarnation(c.Server)
@@ -77,12 +72,9 @@ func TestSnapshots_NewestKept(t *testing.T) {
 		t.Errorf("snapshots with a retention of 1 = %v, want only ID 12", got)
 	}
 	for _, v := range []string{"0", "17", "x"} {
-		h.mustReject(
-			catalog.ErrInvalidConfig,
-			catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{{Key: propSnapshots, Value: v}}},
-			propSnapshots,
-			"1..16",
-		)
+		h.mustReject(catalog.ErrInvalidConfig,
+			catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{{Key: propSnapshots, Value: v}}}, propSnapshots,
+			"1..16")
 	}
 }
 
@@ -138,11 +130,8 @@ func TestSnapshots_StaleLeader(t *testing.T) {
 	h.mustReject(catalog.ErrFenced, catalog.CommitSnapshots{Server: now.Leader, Incarnation: 1 << 40, Snapshots: one})
 	h.mustReject(catalog.ErrSessionExpired, catalog.CommitSnapshots{Server: 9, Snapshots: one})
 	h.mustReject(catalog.ErrInvalidArgument, catalog.CommitSnapshots{Server: now.Leader}, "0 snapshots", "1..256")
-	h.mustReject(
-		catalog.ErrInvalidArgument,
-		catalog.CommitSnapshots{Snapshots: []catalog.SnapshotCommit{{Snapshot: catalog.BucketSnapshot{Offset: -1}}}},
-		"-1",
-	)
+	h.mustReject(catalog.ErrInvalidArgument,
+		catalog.CommitSnapshots{Snapshots: []catalog.SnapshotCommit{{Snapshot: catalog.BucketSnapshot{Offset: -1}}}}, "-1")
 	r := h.mustReject(catalog.ErrTooLarge, catalog.CommitSnapshots{
 		Snapshots: []catalog.SnapshotCommit{{Snapshot: catalog.BucketSnapshot{Location: strings.Repeat("x", 513)}}},
 	}, "513", "512")
@@ -155,10 +144,8 @@ func TestSnapshots_StaleLeader(t *testing.T) {
 func offsets(p *catalog.Partition, pairs ...int64) catalog.LakeOffsets {
 	o := catalog.LakeOffsets{Partition: catalog.Some(p.ID)}
 	for i := 0; i < len(pairs); i += 2 {
-		o.Buckets = append(
-			o.Buckets,
-			catalog.BucketOffset{Bucket: catalog.BucketID(pairs[i]), Offset: catalog.LogOffset(pairs[i+1])},
-		)
+		o.Buckets = append(o.Buckets,
+			catalog.BucketOffset{Bucket: catalog.BucketID(pairs[i]), Offset: catalog.LogOffset(pairs[i+1])})
 	}
 	return o
 }
@@ -187,20 +174,15 @@ func TestLakeSnapshot_AllOrNothing(t *testing.T) {
 	h.mustReject(catalog.ErrUnknownTableOrBucket, commit(5, offsets(p1, 1, 20), offsets(p2, 4, 20)),
 		"bucket 4 of partition 1", "4")
 	h.mustReject(catalog.ErrUnknownTableOrBucket, commit(5, offsets(p1, -1, 20)))
-	h.mustReject(
-		catalog.ErrPartitionNotExists,
-		commit(5, offsets(p1, 0, 20), offsets(&catalog.Partition{ID: 77}, 0, 1)),
-		"77",
-	)
+	h.mustReject(catalog.ErrPartitionNotExists, commit(5, offsets(p1, 0, 20), offsets(&catalog.Partition{ID: 77}, 0, 1)),
+		"77")
 	h.mustReject(catalog.ErrInvalidArgument, commit(5, offsets(p1, 0, 20), offsets(p1, 1, 1)), "ascending")
 	h.mustReject(catalog.ErrInvalidArgument, commit(5, offsets(p1, 0, 20, 0, 21)), "ascending")
 	h.mustReject(catalog.ErrInvalidArgument, commit(5, offsets(p1, 0, -1)), "-1")
 	h.mustReject(catalog.ErrInvalidArgument, commit(5, catalog.LakeOffsets{}), "partition")
 	h.mustReject(catalog.ErrInvalidArgument, commit(0))
-	h.mustReject(
-		catalog.ErrTableNotExist,
-		catalog.CommitLakeSnapshot{Table: "shop.orders", TableID: catalog.Some[catalog.TableID](9), ID: 5},
-	)
+	h.mustReject(catalog.ErrTableNotExist,
+		catalog.CommitLakeSnapshot{Table: "shop.orders", TableID: catalog.Some[catalog.TableID](9), ID: 5})
 	for _, c := range []catalog.CommitLakeSnapshot{
 		commit(4), commit(3), {Table: "shop.orders", ID: 5, Expected: catalog.Some[catalog.SnapshotID](3)}, {
 			Table: "shop.orders", ID: 5, Expected: catalog.Some[catalog.SnapshotID](0),

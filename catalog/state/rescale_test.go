@@ -79,26 +79,18 @@ func TestRescale_Rejections(t *testing.T) {
 	h.orders(4)
 	h.must(plainTable("shop.plain", 4))
 	id := h.table("shop.orders").ID
-	h.mustReject(
-		catalog.ErrInvalidAlterTable,
-		catalog.RescaleTable{Table: "shop.plain", Buckets: 8},
-		"shop.plain",
-		"not partitioned",
-	)
+	h.mustReject(catalog.ErrInvalidAlterTable, catalog.RescaleTable{Table: "shop.plain", Buckets: 8}, "shop.plain",
+		"not partitioned")
 	for _, n := range []int32{0, -1, -1 << 31} {
 		h.mustReject(catalog.ErrInvalidAlterTable, catalog.RescaleTable{Table: "shop.orders", Buckets: n},
 			"bucket count "+itoa(int64(n))+" must be at least 1")
 	}
 	h.mustReject(catalog.ErrBucketMaxNum, catalog.RescaleTable{Table: "shop.orders", Buckets: 4097}, "4097", "4096")
 	h.mustReject(catalog.ErrTableNotExist, catalog.RescaleTable{Table: "shop.none", Buckets: 8})
-	h.mustReject(
-		catalog.ErrTableNotExist,
-		catalog.RescaleTable{Table: "shop.orders", TableID: catalog.Some(id + 1), Buckets: 8},
-	)
-	res := h.mustReject(
-		catalog.ErrVersionConflict,
-		catalog.RescaleTable{Table: "shop.orders", Buckets: -5, ExpectedEpoch: catalog.Some[catalog.Epoch](3)},
-	)
+	h.mustReject(catalog.ErrTableNotExist,
+		catalog.RescaleTable{Table: "shop.orders", TableID: catalog.Some(id + 1), Buckets: 8})
+	res := h.mustReject(catalog.ErrVersionConflict,
+		catalog.RescaleTable{Table: "shop.orders", Buckets: -5, ExpectedEpoch: catalog.Some[catalog.Epoch](3)})
 	if res.Rejection.Current != 0 {
 		t.Errorf("current epoch in the rejection = %d, want 0", res.Rejection.Current)
 	}
@@ -110,10 +102,8 @@ func TestRescale_Rejections(t *testing.T) {
 			ExpectedEpoch: catalog.Some[catalog.Epoch](0),
 		},
 	)
-	res = h.mustReject(
-		catalog.ErrVersionConflict,
-		catalog.RescaleTable{Table: "shop.orders", Buckets: 8, ExpectedEpoch: catalog.Some[catalog.Epoch](0)},
-	)
+	res = h.mustReject(catalog.ErrVersionConflict,
+		catalog.RescaleTable{Table: "shop.orders", Buckets: 8, ExpectedEpoch: catalog.Some[catalog.Epoch](0)})
 	if res.Rejection.Current != 1 {
 		t.Errorf("current epoch in the rejection = %d, want 1", res.Rejection.Current)
 	}
@@ -136,11 +126,8 @@ func TestRescale_FixedCountLakeFormats(t *testing.T) {
 		c.Properties = []catalog.Property{{Key: catalog.PropLakeFormat, Value: format}}
 		h.must(c)
 		h.must(catalog.AlterTable{Table: name, Set: on})
-		h.mustReject(
-			catalog.ErrInvalidAlterTable,
-			catalog.RescaleTable{Table: name, Buckets: 4, Propagated: true},
-			"tiered to",
-		)
+		h.mustReject(catalog.ErrInvalidAlterTable, catalog.RescaleTable{Table: name, Buckets: 4, Propagated: true},
+			"tiered to")
 		h.must(catalog.AlterTable{Table: name, Set: off})
 		h.must(catalog.RescaleTable{Table: name, Buckets: 4})
 		h.mustReject(catalog.ErrInvalidAlterTable, catalog.AlterTable{Table: name, Set: on}, "layout epoch 1", "tiered to")
@@ -189,18 +176,11 @@ func TestRescale_Aggregation(t *testing.T) {
 func TestAlter_BucketNum(t *testing.T) {
 	h := newHistory(t)
 	h.orders(4)
-	h.mustReject(
-		catalog.ErrInvalidAlterTable,
-		catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{{Key: "bucket.num", Value: "8"}}},
-		"bucket.num",
-		"rescale the table",
-	)
-	h.mustReject(
-		catalog.ErrInvalidAlterTable,
-		catalog.AlterTable{Table: "shop.orders", Reset: []string{"bucket.num"}},
-		"bucket.num",
-		"rescale the table",
-	)
+	h.mustReject(catalog.ErrInvalidAlterTable,
+		catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{{Key: "bucket.num", Value: "8"}}}, "bucket.num",
+		"rescale the table")
+	h.mustReject(catalog.ErrInvalidAlterTable, catalog.AlterTable{Table: "shop.orders", Reset: []string{"bucket.num"}},
+		"bucket.num", "rescale the table")
 }
 
 // A table that is tiered to Paimon can be rescaled after its lake table has been rescaled.

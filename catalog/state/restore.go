@@ -99,12 +99,8 @@ func (s *State) checkNotRestoring(k catalog.Kind) *catalog.Error {
 	group := kindGroup(k)
 	if s.restore != nil &&
 		(group == opcode.CreateDatabase || group == opcode.RegisterServer && k != opcode.RenewLeases || k == opcode.AllocateIDs) {
-		return reject(
-			catalog.ErrBusy,
-			"%s must wait for the restore that started at revision %d; retry later",
-			k,
-			s.restore.ID,
-		)
+		return reject(catalog.ErrBusy,
+			"%s must wait for the restore that started at revision %d; retry later", k, s.restore.ID)
 	}
 	return nil
 }
@@ -162,12 +158,8 @@ func (tx *Txn) restorePart(c RestorePart) (catalog.Result, *catalog.Error) {
 			row := NewObject(catalog.ObjectKind(data[0]))
 			var err error
 			if data, err = codec.Decode(data[1:], row); err != nil {
-				return catalog.Result{}, reject(
-					catalog.ErrCorruptMessage,
-					"restore part %d: cannot decode row %d",
-					c.Number,
-					next.Rows,
-				)
+				return catalog.Result{}, reject(catalog.ErrCorruptMessage, "restore part %d: cannot decode row %d", c.Number,
+					next.Rows)
 			}
 			if (next.Rows == 0) != (row.Object() == catalog.ObjectCluster) {
 				return catalog.Result{}, reject(catalog.ErrCorruptMessage,
@@ -228,12 +220,8 @@ func (tx *Txn) commitRestore(c CommitRestore) (catalog.Result, *catalog.Error) {
 	case r.Received != c.Parts:
 		return catalog.Result{}, conflict(uint64(r.Received), "received only %d of %d parts", r.Received, c.Parts)
 	case c.Incarnation.Number <= number:
-		return catalog.Result{}, conflict(
-			number,
-			"incarnation number %d must be higher than %d",
-			c.Incarnation.Number,
-			number,
-		)
+		return catalog.Result{}, conflict(number, "incarnation number %d must be higher than %d", c.Incarnation.Number,
+			number)
 	case c.Grace.V < 0 || c.Grace.V > catalog.ClientTTL:
 		return catalog.Result{}, reject(catalog.ErrInvalidArgument,
 			"grace period %s is not between 0 and %s", duration(c.Grace.V), duration(catalog.ClientTTL))
@@ -241,12 +229,8 @@ func (tx *Txn) commitRestore(c CommitRestore) (catalog.Result, *catalog.Error) {
 		return catalog.Result{}, reject(catalog.ErrUnsupportedCommandVersion,
 			"the snapshot has feature level %d, the cluster is at %d", from.Level, now.Level)
 	case r.State.Hash() != c.Hash:
-		return catalog.Result{}, reject(
-			catalog.ErrCorruptMessage,
-			"the restored rows have hash %016x, want %016x",
-			r.State.Hash(),
-			c.Hash,
-		)
+		return catalog.Result{}, reject(catalog.ErrCorruptMessage, "the restored rows have hash %016x, want %016x",
+			r.State.Hash(), c.Hash)
 	}
 	n := r.State.Begin()
 	n.rev = max(tx.rev, c.Revision)

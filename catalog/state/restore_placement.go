@@ -117,10 +117,7 @@ func (r *placementRestorer) kept(ref catalog.BucketRef) bool {
 
 // placement returns the restored form of a placement of the given state.
 func (r *placementRestorer) placement(
-	from *State,
-	table catalog.TableID,
-	p *catalog.Placement,
-	since catalog.Revision,
+	from *State, table catalog.TableID, p *catalog.Placement, since catalog.Revision,
 ) *catalog.Placement {
 	e, cl := from.elector(table), &r.tx.s.cluster
 	if from.FailingOver() {

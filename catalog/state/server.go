@@ -119,13 +119,8 @@ func checkServer(c catalog.RegisterServer) *catalog.Error {
 	case c.ID < 0:
 		return reject(catalog.ErrInvalidArgument, "tablet server ID %d must not be negative", c.ID)
 	case c.TTL < minServerTTL || c.TTL > catalog.MaxServerTTL:
-		return reject(
-			catalog.ErrInvalidArgument,
-			"TTL %d ms is out of range %d..%d ms",
-			c.TTL,
-			minServerTTL,
-			catalog.MaxServerTTL,
-		)
+		return reject(catalog.ErrInvalidArgument, "TTL %d ms is out of range %d..%d ms", c.TTL, minServerTTL,
+			catalog.MaxServerTTL)
 	case c.Storage > catalog.StorageUnreplicated:
 		return reject(catalog.ErrInvalidArgument, "unknown storage %d, want 0..%d", c.Storage, catalog.StorageUnreplicated)
 	case c.DirectoryID == "":
@@ -253,12 +248,8 @@ func (tx *Txn) tagServer(c catalog.TagServer) (catalog.Result, *catalog.Error) {
 			"unknown server tag %d, want permanent-offline (1) or temporary-offline (2)", c.Tag)
 	}
 	if len(c.IDs) == 0 || len(c.IDs) > maxTagged {
-		return catalog.Result{}, reject(
-			catalog.ErrInvalidArgument,
-			"request tags %d servers, want 1..%d",
-			len(c.IDs),
-			maxTagged,
-		)
+		return catalog.Result{}, reject(catalog.ErrInvalidArgument, "request tags %d servers, want 1..%d", len(c.IDs),
+			maxTagged)
 	}
 	for _, id := range c.IDs {
 		v, ok := tx.s.servers.get(id)

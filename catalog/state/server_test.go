@@ -55,11 +55,8 @@ func TestUnregisterServer(t *testing.T) {
 	h.must(plainTable("d.t", 3, replication(2)))
 	h.mustReject(catalog.ErrServerNotExist, catalog.UnregisterServer{ID: 9}, "tablet server 9")
 	was := h.incarnation(1)
-	h.mustReject(
-		catalog.ErrFenced,
-		catalog.UnregisterServer{ID: 1, Incarnation: catalog.Some(was + 1)},
-		"incarnation "+utoa(uint64(was))+", not",
-	)
+	h.mustReject(catalog.ErrFenced, catalog.UnregisterServer{ID: 1, Incarnation: catalog.Some(was + 1)},
+		"incarnation "+utoa(uint64(was))+", not")
 	h.mustReject(catalog.ErrInvalidArgument, catalog.UnregisterServer{ID: 1}, "3 bucket replicas")
 	h.must(catalog.DropTable{Table: "d.t"})
 	h.env.Wall++
@@ -86,16 +83,10 @@ func TestUnregisterServer_FencesOldIncarnations(t *testing.T) {
 	h.env.Lease += 60_000
 	for age := range v.Incarnation + 1 {
 		old := v.Incarnation - age
-		h.mustReject(
-			catalog.ErrFenced,
-			catalog.AdjustISR{Server: 1, Incarnation: old, Changes: []catalog.ISRChange{{}}},
-			"not "+utoa(uint64(old)),
-		)
-		h.mustReject(
-			catalog.ErrFenced,
-			catalog.UnregisterServer{ID: 1, Incarnation: catalog.Some(old)},
-			"not "+utoa(uint64(old)),
-		)
+		h.mustReject(catalog.ErrFenced, catalog.AdjustISR{Server: 1, Incarnation: old, Changes: []catalog.ISRChange{{}}},
+			"not "+utoa(uint64(old)))
+		h.mustReject(catalog.ErrFenced, catalog.UnregisterServer{ID: 1, Incarnation: catalog.Some(old)},
+			"not "+utoa(uint64(old)))
 		h.unchanged(RenewLeases{Leases: []catalog.Lease{{ID: 1, Incarnation: old}}})
 		h.unchanged(ExpireServers{Servers: []Expiry{{1, old, v.RenewRevision}}})
 	}

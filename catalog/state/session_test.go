@@ -117,11 +117,8 @@ func TestSession_Limits(t *testing.T) {
 	h.must(catalog.PutKV{Key: "k0", Session: id})
 	h.mustReject(catalog.ErrTooLarge, catalog.PutKV{Key: "more", Session: id}, "129 keys", "128")
 	h.must(catalog.DeleteKV{Key: "k0"})
-	h.mustReject(
-		catalog.ErrTooLarge,
-		catalog.Txn{Ops: []catalog.Op{{Key: "x", Session: id}, {Key: "y", Session: id}}},
-		"129 keys",
-	)
+	h.mustReject(catalog.ErrTooLarge, catalog.Txn{Ops: []catalog.Op{{Key: "x", Session: id}, {Key: "y", Session: id}}},
+		"129 keys")
 	h.must(catalog.PutKV{Key: "more", Session: id})
 }
 

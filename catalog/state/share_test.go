@@ -119,10 +119,8 @@ func TestQuota_NobodyTakesTheRoomOfLeases(t *testing.T) {
 				t.Errorf("an ephemeral znode got the code %d", code)
 			}
 			typed := !slices.Contains(order, "keys") && !slices.Contains(order, "session keys")
-			if res := b.do(
-				"other",
-				catalog.PutKV{Key: "k", Value: make([]byte, 100<<10)},
-			); typed != (res.Rejection.Code == catalog.Done) {
+			if res := b.do("other",
+				catalog.PutKV{Key: "k", Value: make([]byte, 100<<10)}); typed != (res.Rejection.Code == catalog.Done) {
 				t.Errorf("an ordinary key got the error %v", res.Err())
 			}
 			if used := b.s.usage.Data; used > quota+quota/16+2*minReserveBytes {

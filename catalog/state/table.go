@@ -13,13 +13,8 @@ func (tx *Txn) findTable(path string, id catalog.Opt[catalog.TableID]) (*catalog
 		return nil, reject(catalog.ErrTableNotExist, "table %s does not exist", path)
 	}
 	if id.Set && id.V != t.ID {
-		return nil, reject(
-			catalog.ErrTableNotExist,
-			"table %s with ID %d does not exist; the current ID is %d",
-			path,
-			id.V,
-			t.ID,
-		)
+		return nil, reject(catalog.ErrTableNotExist, "table %s with ID %d does not exist; the current ID is %d", path, id.V,
+			t.ID)
 	}
 	return t, nil
 }

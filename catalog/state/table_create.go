@@ -26,13 +26,8 @@ func (tx *Txn) createTable(c catalog.CreateTable) (catalog.Result, *catalog.Erro
 				LayoutEpoch: t.Epoch,
 			}, nil
 		}
-		return catalog.Result{}, exists(
-			catalog.ErrTableAlreadyExist,
-			uint64(t.ID),
-			"table %s already exists with ID %d",
-			c.Table,
-			t.ID,
-		)
+		return catalog.Result{}, exists(catalog.ErrTableAlreadyExist, uint64(t.ID), "table %s already exists with ID %d",
+			c.Table, t.ID)
 	}
 	limits := tx.s.Limits(database)
 	t, err := newTable(c, limits)
@@ -110,13 +105,9 @@ func setReplication(t *catalog.Table, factor int32) *catalog.Error {
 	}
 	if v, ok := catalog.PropertyValue(t.Properties, catalog.PropReplication); ok {
 		if n, err := strconv.Atoi(v); err != nil || n != int(factor) {
-			return reject(
-				catalog.ErrInvalidConfig,
-				"replication factor %d conflicts with property '%s' = '%s'; set only one of them",
-				factor,
-				catalog.PropReplication,
-				v,
-			)
+			return reject(catalog.ErrInvalidConfig,
+				"replication factor %d conflicts with property '%s' = '%s'; set only one of them", factor, catalog.PropReplication,
+				v)
 		}
 	}
 	t.Properties = setProperty(t.Properties, catalog.Property{Key: catalog.PropReplication, Value: itoa(int64(factor))})
@@ -126,9 +117,7 @@ func setReplication(t *catalog.Table, factor int32) *catalog.Error {
 // newColumns appends columns to a schema. It assigns consecutive column IDs, starting with the
 // given ID.
 func newColumns(
-	have []catalog.Column,
-	next catalog.ColumnID,
-	add []catalog.NewColumn,
+	have []catalog.Column, next catalog.ColumnID, add []catalog.NewColumn,
 ) ([]catalog.Column, *catalog.Error) {
 	if err := checkColumnCount(len(have) + len(add)); err != nil {
 		return nil, err
@@ -250,12 +239,8 @@ func resolveKeys(t *catalog.Table) *catalog.Error {
 	}
 	for _, k := range t.BucketKeys {
 		if !primary[k] {
-			return reject(
-				catalog.ErrInvalidTable,
-				"bucket key '%s' is not in the primary key [%s]",
-				k,
-				strings.Join(t.PrimaryKey, ", "),
-			)
+			return reject(catalog.ErrInvalidTable, "bucket key '%s' is not in the primary key [%s]", k,
+				strings.Join(t.PrimaryKey, ", "))
 		}
 	}
 	return nil
@@ -318,15 +303,8 @@ func validateTable(t *catalog.Table, limits catalog.Limits) *catalog.Error {
 			catalog.PropReplication, replication, maxReplication)
 	}
 	if n := t.IntProperty(catalog.PropMinISR, 0); n > int(replication) {
-		return rejectLimit(
-			catalog.ErrInvalidConfig,
-			uint64(replication),
-			uint64(n),
-			"'%s' %d exceeds the replication factor %d",
-			catalog.PropMinISR,
-			n,
-			replication,
-		)
+		return rejectLimit(catalog.ErrInvalidConfig, uint64(replication), uint64(n),
+			"'%s' %d exceeds the replication factor %d", catalog.PropMinISR, n, replication)
 	}
 	t.Replication = int32(replication)
 	for _, check := range []func(*catalog.Table) *catalog.Error{
@@ -419,13 +397,8 @@ func validateAutoPartition(t *catalog.Table) *catalog.Error {
 		}
 	}
 	if key != "" && !slices.Contains(t.PartitionKeys, key) {
-		return reject(
-			catalog.ErrInvalidTable,
-			"'%s' is '%s', which is not in the partition keys [%s]",
-			catalog.PropAutoKey,
-			key,
-			strings.Join(t.PartitionKeys, ", "),
-		)
+		return reject(catalog.ErrInvalidTable, "'%s' is '%s', which is not in the partition keys [%s]", catalog.PropAutoKey,
+			key, strings.Join(t.PartitionKeys, ", "))
 	}
 	columns := t.Schema().Columns
 	if columns[columnIndex(columns, t.AutoKey())].Type.Root() == datatype.Date &&

@@ -34,12 +34,8 @@ func TestRoutingOptions_Rejected(t *testing.T) {
 		t.Run(key, func(t *testing.T) {
 			set := []catalog.Property{{Key: key, Value: "mod"}}
 			h := newHistory(t)
-			h.mustReject(
-				catalog.ErrInvalidConfig,
-				importOrders(func(t *catalog.Table) { t.CustomProperties = set }),
-				key,
-				remedy,
-			)
+			h.mustReject(catalog.ErrInvalidConfig, importOrders(func(t *catalog.Table) { t.CustomProperties = set }), key,
+				remedy)
 			h.orders(4)
 			custom, own := ordersTable("shop.t", 4), ordersTable("shop.t", 4)
 			custom.CustomProperties, own.Properties = set, set
@@ -52,11 +48,9 @@ func TestRoutingOptions_Rejected(t *testing.T) {
 	}
 	h := newHistory(t)
 	h.orders(4)
-	h.mustReject(
-		catalog.ErrInvalidConfig,
+	h.mustReject(catalog.ErrInvalidConfig,
 		catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{{Key: "table.bucket.key", Value: "a"}}},
-		"--bucket-key",
-	)
+		"--bucket-key")
 	h.must(catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{
 		{
 			Key:   "paimon.bucket-function.type",
@@ -106,11 +100,8 @@ func TestProperties_EquivalentValues(t *testing.T) {
 	}
 	h := newHistory(t)
 	h.must(
-		with(
-			catalog.Property{Key: catalog.PropLakeFormat, Value: "paimon"},
-			catalog.Property{Key: propLogTTL, Value: "1d"},
-			catalog.Property{Key: catalog.PropAutoZone, Value: "UTC"},
-		),
+		with(catalog.Property{Key: catalog.PropLakeFormat, Value: "paimon"}, catalog.Property{Key: propLogTTL, Value: "1d"},
+			catalog.Property{Key: catalog.PropAutoZone, Value: "UTC"}),
 	)
 	same := []catalog.Property{
 		{Key: catalog.PropLakeFormat, Value: "PAIMON"},
@@ -121,11 +112,8 @@ func TestProperties_EquivalentValues(t *testing.T) {
 	h.unchanged(catalog.AlterTable{Table: "shop.orders", Set: same})
 	h.must(with(same...))
 	for _, p := range []catalog.Property{{Key: catalog.PropLakeFormat, Value: "iceberg"}, {Key: catalog.PropAutoZone, Value: "utc"}, {Key: catalog.PropReplication, Value: "1ms"}} {
-		h.mustReject(
-			catalog.ErrInvalidAlterTable,
-			catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{p}},
-			"cannot be altered",
-		)
+		h.mustReject(catalog.ErrInvalidAlterTable, catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{p}},
+			"cannot be altered")
 	}
 }
 

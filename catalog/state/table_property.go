@@ -274,12 +274,8 @@ func validateStatistics(t *catalog.Table) *catalog.Error {
 	for name := range strings.SplitSeq(list, ",") {
 		name = strings.TrimSpace(name)
 		if columns[name] == nil {
-			return reject(
-				catalog.ErrInvalidConfig,
-				"'%s': column '%s' does not exist; want column names or *",
-				propStatistics,
-				name,
-			)
+			return reject(catalog.ErrInvalidConfig, "'%s': column '%s' does not exist; want column names or *", propStatistics,
+				name)
 		}
 		if typ := columns[name].Type; !slices.Contains(statisticsRoots, typ.Root()) {
 			return reject(catalog.ErrInvalidConfig,

@@ -11,11 +11,8 @@ import (
 func TestTableProperties_Conflicts(t *testing.T) {
 	const statistics, image, logFormat, kvFormat = propStatistics, propChangelogImage, propLogFormat, propKVFormat
 	two := ordersTable("d.t", 2)
-	two.Columns = append(
-		two.Columns,
-		catalog.NewColumn{Name: "hour", Type: "STRING"},
-		catalog.NewColumn{Name: "list", Type: "ARRAY<INT>"},
-	)
+	two.Columns = append(two.Columns, catalog.NewColumn{Name: "hour", Type: "STRING"},
+		catalog.NewColumn{Name: "list", Type: "ARRAY<INT>"})
 	two.PrimaryKey, two.PartitionKeys = []string{"a", "dt", "hour"}, []string{"dt", "hour"}
 	log := ordersTable("d.t", 2)
 	log.PrimaryKey = nil
@@ -87,16 +84,9 @@ func TestTableProperties_Conflicts(t *testing.T) {
 	h.must(catalog.CreateDatabase{Name: "d"})
 	h.must(historicalTable("d.t", 2, "true"))
 	for _, key := range []string{catalog.PropAutoEnabled, catalog.PropLakeEnabled} {
-		h.mustReject(
-			catalog.ErrInvalidConfig,
-			catalog.AlterTable{Table: "d.t", Set: []catalog.Property{{Key: key, Value: "false"}}},
-			catalog.PropHistorical,
-			key,
-		)
+		h.mustReject(catalog.ErrInvalidConfig,
+			catalog.AlterTable{Table: "d.t", Set: []catalog.Property{{Key: key, Value: "false"}}}, catalog.PropHistorical, key)
 	}
-	h.mustReject(
-		catalog.ErrInvalidConfig,
-		catalog.AlterTable{Table: "d.t", Set: []catalog.Property{{Key: propLogLocalTTL, Value: "8d"}}},
-		"must be at most",
-	)
+	h.mustReject(catalog.ErrInvalidConfig,
+		catalog.AlterTable{Table: "d.t", Set: []catalog.Property{{Key: propLogLocalTTL, Value: "8d"}}}, "must be at most")
 }

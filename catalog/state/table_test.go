@@ -13,11 +13,8 @@ import (
 func TestCreateDatabase_Duplicate(t *testing.T) {
 	h := newHistory(t)
 	h.must(catalog.CreateDatabase{Name: "d", Comment: "first", Properties: []catalog.Property{{Key: "k", Value: "1"}}})
-	h.mustReject(
-		catalog.ErrDatabaseAlreadyExist,
-		catalog.CreateDatabase{Name: "d", Comment: "second"},
-		"database d already exists",
-	)
+	h.mustReject(catalog.ErrDatabaseAlreadyExist, catalog.CreateDatabase{Name: "d", Comment: "second"},
+		"database d already exists")
 	h.unchanged(catalog.CreateDatabase{Name: "d", Comment: "second", IfNotExists: true})
 	d, _ := h.last.Database("d")
 	if d.Comment != "first" || !cmp.Equal(d.Properties, []catalog.Property{{Key: "k", Value: "1"}}) {
@@ -46,10 +43,8 @@ func TestDatabase_Missing(t *testing.T) {
 	h.must(catalog.CreateDatabase{Name: "fluss"})
 	h.must(catalog.DropDatabase{Name: "fluss"})
 	h.mustReject(catalog.ErrDatabaseNotExist, plainTable("fluss.t", 1), "fluss")
-	h.mustReject(
-		catalog.ErrDatabaseNotExist,
-		catalog.AlterDatabase{Name: "fluss", Set: []catalog.Property{{Key: "k", Value: "v"}}},
-	)
+	h.mustReject(catalog.ErrDatabaseNotExist,
+		catalog.AlterDatabase{Name: "fluss", Set: []catalog.Property{{Key: "k", Value: "v"}}})
 	h.unchanged(catalog.AlterDatabase{Name: "fluss", IfExists: true})
 }
 
@@ -117,13 +112,8 @@ func TestCreateTable_BucketLimit(t *testing.T) {
 	h.mustReject(catalog.ErrBucketMaxNum, plainTable("e.t31", 31))
 	h.unchanged(catalog.SetLimits{Database: "d", Limits: catalog.Limits{Buckets: 40}})
 	h.mustReject(catalog.ErrDatabaseNotExist, catalog.SetLimits{Database: "no", Limits: catalog.Limits{Buckets: 40}})
-	h.mustReject(
-		catalog.ErrTooLarge,
-		catalog.SetLimits{Limits: catalog.Limits{Partitions: 10_000_001}},
-		"partitions",
-		"10000001",
-		"10000000",
-	)
+	h.mustReject(catalog.ErrTooLarge, catalog.SetLimits{Limits: catalog.Limits{Partitions: 10_000_001}}, "partitions",
+		"10000001", "10000000")
 }
 
 // The bucket limit applies to each partition, not to the total across partitions.
@@ -134,11 +124,8 @@ func TestBucketLimit_AppliesPerPartition(t *testing.T) {
 	h.create("shop.orders", "1", "2", "3", "4")
 	h.mustReject(catalog.ErrBucketMaxNum, ordersTable("shop.t40", 40), "bucket count 40 exceeds the limit of 30")
 	h.must(catalog.SetLimits{Limits: catalog.Limits{Buckets: 9}})
-	h.mustReject(
-		catalog.ErrBucketMaxNum,
-		catalog.CreatePartitions{Table: "shop.orders", Specs: dt("5")},
-		"bucket count 10",
-	)
+	h.mustReject(catalog.ErrBucketMaxNum, catalog.CreatePartitions{Table: "shop.orders", Specs: dt("5")},
+		"bucket count 10")
 }
 
 // Creating a table with too many replicas is rejected and changes nothing.
@@ -150,12 +137,8 @@ func TestCreateTable_TooManyReplicas(t *testing.T) {
 		"'table.replication.factor' must be greater than 0")
 	h.mustReject(catalog.ErrInvalidReplicationFactor, plainTable("d.t", 1, replication(5)),
 		"replication factor 5 exceeds the 3 available tablet servers")
-	h.mustReject(
-		catalog.ErrInvalidConfig,
-		plainTable("d.t", 1, catalog.Property{Key: catalog.PropReplication, Value: "x"}),
-		catalog.PropReplication,
-		"x",
-	)
+	h.mustReject(catalog.ErrInvalidConfig,
+		plainTable("d.t", 1, catalog.Property{Key: catalog.PropReplication, Value: "x"}), catalog.PropReplication, "x")
 	if c := h.last.Cluster(); c.NextTable != 0 || h.last.Counts().Tables != 0 {
 		t.Errorf("rejected creations changed the state: next table ID = %d, counts = %+v", c.NextTable, h.last.Counts())
 	}
@@ -188,12 +171,8 @@ func TestCreateTable_Duplicate(t *testing.T) {
 	again.IfNotExists = true
 	got := h.unchanged(again)
 	if got.Table != first.Table || got.BucketCount != 3 {
-		t.Errorf(
-			"second creation returned ID %v with %d buckets, want ID %v with 3 buckets",
-			got.Table,
-			got.BucketCount,
-			first.Table,
-		)
+		t.Errorf("second creation returned ID %v with %d buckets, want ID %v with 3 buckets", got.Table, got.BucketCount,
+			first.Table)
 	}
 }
 
@@ -281,52 +260,34 @@ func TestAlterTable_Properties(t *testing.T) {
 	h.unchanged(
 		catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{{Key: "n", Value: "1"}}, Reset: []string{"n"}},
 	)
-	h.mustReject(
-		catalog.ErrTableNotExist,
-		catalog.AlterTable{Table: "shop.no", Set: []catalog.Property{{Key: "k", Value: "v"}}},
-	)
+	h.mustReject(catalog.ErrTableNotExist,
+		catalog.AlterTable{Table: "shop.no", Set: []catalog.Property{{Key: "k", Value: "v"}}})
 	h.unchanged(catalog.AlterTable{Table: "shop.no", Set: []catalog.Property{{Key: "k", Value: "v"}}, IfExists: true})
 	h.mustReject(catalog.ErrInvalidAlterTable, catalog.AlterTable{
 		Table:      "shop.orders",
 		AddColumns: []catalog.NewColumn{{Name: "x", Type: "INT"}},
 		Set:        []catalog.Property{{Key: "k", Value: "v"}},
 	})
-	h.mustReject(
-		catalog.ErrInvalidAlterTable,
-		catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{replication(3)}},
-		catalog.PropReplication,
-	)
-	h.mustReject(
-		catalog.ErrInvalidAlterTable,
+	h.mustReject(catalog.ErrInvalidAlterTable,
+		catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{replication(3)}}, catalog.PropReplication)
+	h.mustReject(catalog.ErrInvalidAlterTable,
 		catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{{Key: catalog.PropAutoFormat, Value: "yyyy"}}},
-		catalog.PropAutoFormat,
-	)
-	h.mustReject(
-		catalog.ErrInvalidAlterTable,
-		catalog.AlterTable{Table: "shop.orders", Reset: []string{catalog.PropReplication}},
-		catalog.PropReplication,
-	)
-	h.mustReject(
-		catalog.ErrInvalidConfig,
+		catalog.PropAutoFormat)
+	h.mustReject(catalog.ErrInvalidAlterTable,
+		catalog.AlterTable{Table: "shop.orders", Reset: []string{catalog.PropReplication}}, catalog.PropReplication)
+	h.mustReject(catalog.ErrInvalidConfig,
 		catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{{Key: "table.nonsense", Value: "3"}}},
-		"table.nonsense",
-	)
-	h.mustReject(
-		catalog.ErrInvalidConfig,
+		"table.nonsense")
+	h.mustReject(catalog.ErrInvalidConfig,
 		catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{{Key: "k", Value: "1"}, {Key: "k", Value: "2"}}},
-		"duplicate",
-	)
+		"duplicate")
 	many := make([]catalog.Property, maxProperties+1)
 	for i := range many {
 		many[i] = catalog.Property{Key: itoa(int64(i)), Value: ""}
 	}
 	h.mustReject(catalog.ErrTooLarge, catalog.AlterTable{Table: "shop.orders", Set: many}, "257", "256")
-	h.mustReject(
-		catalog.ErrTooLarge,
-		catalog.AlterTable{Table: "shop.orders", Reset: make([]string, maxProperties+1)},
-		"257",
-		"256",
-	)
+	h.mustReject(catalog.ErrTooLarge, catalog.AlterTable{Table: "shop.orders", Reset: make([]string, maxProperties+1)},
+		"257", "256")
 }
 
 // Setting a property to its current value has no effect.
@@ -360,10 +321,8 @@ func TestAlterTable_NoLostUpdate(t *testing.T) {
 			h.must(catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{{Key: k, Value: itoa(int64(i))}}})
 		}
 	}
-	if d := cmp.Diff(
-		[]catalog.Property{{Key: "x", Value: "99"}, {Key: "y", Value: "99"}},
-		h.table("shop.orders").CustomProperties,
-	); d != "" {
+	if d := cmp.Diff([]catalog.Property{{Key: "x", Value: "99"}, {Key: "y", Value: "99"}},
+		h.table("shop.orders").CustomProperties); d != "" {
 		t.Error(d)
 	}
 	at := h.table("shop.orders").Revision
@@ -381,10 +340,8 @@ func TestAlterTable_NoLostUpdate(t *testing.T) {
 		t.Errorf("current revision in the rejection = %d, want %d", res.Rejection.Current, want)
 	}
 	d, _ := h.last.Database("shop")
-	h.mustReject(
-		catalog.ErrVersionConflict,
-		catalog.AlterDatabase{Name: "shop", ExpectedRevision: catalog.Some(d.Revision + 1)},
-	)
+	h.mustReject(catalog.ErrVersionConflict,
+		catalog.AlterDatabase{Name: "shop", ExpectedRevision: catalog.Some(d.Revision + 1)})
 }
 
 // Appending a nullable column creates the next schema version.
@@ -415,12 +372,8 @@ func TestAlterTable_AddColumn(t *testing.T) {
 	h.mustReject(catalog.ErrInvalidAlterTable, catalog.AlterTable{
 		Table: "shop.orders", AddColumns: []catalog.NewColumn{{Name: "z", Type: "INT NOT NULL"}},
 	}, "z", "nullable")
-	h.mustReject(
-		catalog.ErrInvalidTable,
-		catalog.AlterTable{Table: "shop.orders", AddColumns: []catalog.NewColumn{{Name: "z", Type: "NUMBER"}}},
-		"z",
-		"NUMBER",
-	)
+	h.mustReject(catalog.ErrInvalidTable,
+		catalog.AlterTable{Table: "shop.orders", AddColumns: []catalog.NewColumn{{Name: "z", Type: "NUMBER"}}}, "z", "NUMBER")
 	h.mustReject(catalog.ErrInvalidTable, catalog.AlterTable{
 		Table: "shop.orders", AddColumns: []catalog.NewColumn{{Name: "__offset", Type: "INT"}},
 	}, "__offset")

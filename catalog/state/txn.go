@@ -86,9 +86,7 @@ func (tx *Txn) View() *State { return &tx.s }
 // result is deterministic. The event is nil if no watched row changed. The command and its slices
 // become part of the state, and must not be modified afterward.
 func (tx *Txn) Apply(
-	rev catalog.Revision,
-	env Envelope,
-	cmd catalog.Command,
+	rev catalog.Revision, env Envelope, cmd catalog.Command,
 ) (res catalog.Result, event *catalog.Event) {
 	tx.rev, tx.actor, tx.account, tx.work = rev, env.Actor, cmp.Or(env.Account, env.Actor), 0
 	tx.changes, tx.znodeEvents, tx.parent = nil, nil, nil

@@ -114,10 +114,8 @@ func TestPurgeDropped_StartsBehindNeededRecords(t *testing.T) {
 	h := placed(t, 1, "1", 1)
 	const needed = stepBytes / 176
 	for id := range catalog.PartitionID(needed) {
-		h.tx.putDropped(
-			nil,
-			&catalog.DroppedObject{Partition: catalog.Some(id), Path: "d.t", Pending: []catalog.PendingDeletion{{Server: 0}}},
-		)
+		h.tx.putDropped(nil,
+			&catalog.DroppedObject{Partition: catalog.Some(id), Path: "d.t", Pending: []catalog.PendingDeletion{{Server: 0}}})
 	}
 	h.tx.s.cluster.NextPartition = needed
 	h.create("d.t", "p")
@@ -140,10 +138,8 @@ func TestPurgeDropped_StartsBehindNeededRecords(t *testing.T) {
 
 func TestAssignPending_RunsInSteps(t *testing.T) {
 	h := placed(t, 0, "1", 1)
-	h.quickly(
-		stepBytes/(2*readRowWork),
-		func(i int) catalog.Command { return plainTable(fmt.Sprint("d.a", i), 1, replication(2)) },
-	)
+	h.quickly(stepBytes/(2*readRowWork),
+		func(i int) catalog.Command { return plainTable(fmt.Sprint("d.a", i), 1, replication(2)) })
 	h.quickly(4000, func(i int) catalog.Command { return plainTable(fmt.Sprint("d.b", i), 1) })
 	h.quickly(1, func(int) catalog.Command { return catalog.CreatePartitions{Table: "d.t", Specs: dt("p")} })
 	h.quickly(1, func(int) catalog.Command { return h.restarted(0) })

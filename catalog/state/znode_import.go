@@ -35,14 +35,8 @@ func (tx *Txn) importZnodes(c catalog.ImportZnodes) (catalog.Result, *catalog.Er
 func (tx *Txn) checkZnodeImport(c catalog.ImportZnodes) *catalog.Error {
 	switch sessions := tx.s.znodes.sessions.len(); {
 	case len(c.Znodes) > catalog.MaxImportZnodes:
-		return rejectLimit(
-			catalog.ErrTooLarge,
-			catalog.MaxImportZnodes,
-			uint64(len(c.Znodes)),
-			"import of %d znodes, limit %d",
-			len(c.Znodes),
-			catalog.MaxImportZnodes,
-		)
+		return rejectLimit(catalog.ErrTooLarge, catalog.MaxImportZnodes, uint64(len(c.Znodes)),
+			"import of %d znodes, limit %d", len(c.Znodes), catalog.MaxImportZnodes)
 	case c.Zxid < 0 || c.Zxid > maxImportedID:
 		return reject(catalog.ErrInvalidArgument, "zxid is %d, want 0 to %d", c.Zxid, uint64(maxImportedID))
 	case len(c.Znodes) > 1 && slices.ContainsFunc(c.Znodes, func(z catalog.ImportedZnode) bool { return z.Offset > 0 }):

@@ -51,11 +51,9 @@ func TestImportZnodes_PreservesMetadata(t *testing.T) {
 	secret := []znode.ACL{
 		{Permissions: znode.PermRead, Identity: znode.Identity{Scheme: znode.SchemeDigest, ID: "ann:hash"}},
 	}
-	cmd := importOf(
-		importedZnode("/a", func(z *catalog.ImportedZnode) { z.NewChild = true }),
+	cmd := importOf(importedZnode("/a", func(z *catalog.ImportedZnode) { z.NewChild = true }),
 		importedZnode("/a/null", func(z *catalog.ImportedZnode) { z.Data, z.NullData, z.ACL = nil, true, secret }),
-		importedZnode("/a/empty", func(z *catalog.ImportedZnode) { z.Data = nil }),
-	)
+		importedZnode("/a/empty", func(z *catalog.ImportedZnode) { z.Data = nil }))
 	h.must(cmd)
 	h.unchanged(cmd)
 	want := znode.Stat{
@@ -161,10 +159,8 @@ func TestImportZnodes_Rejections(t *testing.T) {
 	h.mustReject(catalog.ErrInvalidArgument, catalog.ImportZnodes{Zxid: maxImportedID + 1}, "zxid")
 	h.mustReject(catalog.ErrTooLarge, importOf(make([]row, catalog.MaxImportZnodes+1)...), "limit 4096")
 	h.must(catalog.SetLimits{Limits: catalog.Limits{ZnodeBytes: uint64(h.last.Usage().Data) + 1000}})
-	h.mustReject(
-		catalog.ErrNoSpace,
-		importOf(importedZnode("/a", func(z *row) { z.Data, z.Czxid = make([]byte, 1000), 1<<50 })),
-	)
+	h.mustReject(catalog.ErrNoSpace,
+		importOf(importedZnode("/a", func(z *row) { z.Data, z.Czxid = make([]byte, 1000), 1<<50 })))
 	if h.last.cluster.ZxidOffset != zxid {
 		t.Error("a rejected import changed the zxid offset")
 	}
@@ -191,12 +187,8 @@ func FuzzImportZnodes(f *testing.F) {
 		h := newHistory(t)
 		s, ttl := h.attach(0), createOp("/ttl", znode.ModeTTL)
 		ttl.TTL = 1000
-		s.must(
-			createOp("/container", znode.ModeContainer),
-			createOp("/container/a", znode.ModePersistent),
-			deleteOp("/container/a"),
-			ttl,
-		)
+		s.must(createOp("/container", znode.ModeContainer), createOp("/container/a", znode.ModePersistent),
+			deleteOp("/container/a"), ttl)
 		for c := range h.last.Clients() {
 			h.env.Lease += catalog.ClientTTL
 			h.must(ExpireClients{Clients: []ClientActivity{{ID: c.ID, ActiveRevision: c.ActiveRevision}}})

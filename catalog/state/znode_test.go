@@ -103,23 +103,14 @@ func TestWriteZnodes_ErrorCodes(t *testing.T) {
 		createOp("/a", znode.ModePersistent),
 		createOp("/a/e", znode.ModeEphemeral),
 		createOp("/ann", znode.ModePersistent, znode.ACL{Permissions: znode.PermAll, Identity: ann}),
-		createOp(
-			"/near",
-			znode.ModePersistent,
-			znode.ACL{Permissions: znode.PermWrite, Identity: znode.Identity{Scheme: znode.SchemeIP, ID: "10.1.0.0/16"}},
-		),
-		createOp(
-			"/far",
-			znode.ModePersistent,
-			znode.ACL{Permissions: znode.PermWrite, Identity: znode.Identity{Scheme: znode.SchemeIP, ID: "10.2.0.0/16"}},
-		),
+		createOp("/near", znode.ModePersistent,
+			znode.ACL{Permissions: znode.PermWrite, Identity: znode.Identity{Scheme: znode.SchemeIP, ID: "10.1.0.0/16"}}),
+		createOp("/far", znode.ModePersistent,
+			znode.ACL{Permissions: znode.PermWrite, Identity: znode.Identity{Scheme: znode.SchemeIP, ID: "10.2.0.0/16"}}),
 	)
 	withACL := func(scheme, id string) znode.Op {
-		return createOp(
-			"/x",
-			znode.ModePersistent,
-			znode.ACL{Permissions: znode.PermRead, Identity: znode.Identity{Scheme: scheme, ID: id}},
-		)
+		return createOp("/x", znode.ModePersistent,
+			znode.ACL{Permissions: znode.PermRead, Identity: znode.Identity{Scheme: scheme, ID: id}})
 	}
 	for name, c := range map[string]struct {
 		op   znode.Op
@@ -171,11 +162,8 @@ func TestWriteZnodes_ErrorCodes(t *testing.T) {
 func TestWriteZnodes_SequenceAndChildVersion(t *testing.T) {
 	h := newHistory(t)
 	s := h.attach(0)
-	s.must(
-		createOp("/q", znode.ModePersistent),
-		createOp("/q/plain", znode.ModePersistent),
-		createOp("/q/n-", znode.ModeSequential),
-	)
+	s.must(createOp("/q", znode.ModePersistent), createOp("/q/plain", znode.ModePersistent),
+		createOp("/q/n-", znode.ModeSequential))
 	s.must(deleteOp("/q/plain"), createOp("/q/", znode.ModeEphemeralSequential))
 	h.wantZnodes("/q", "/q/0000000002", "/q/n-0000000001")
 	q, _ := h.last.Znode("/q")

@@ -111,10 +111,8 @@ func (c *conn) GetVersion(_ context.Context, file string, _ int64) ([]byte, erro
 }
 
 func (c *conn) Create(ctx context.Context, file string, contents []byte) (topo.Version, error) {
-	res, err := c.client.Do(
-		ctx,
-		catalog.PutKV{Key: c.key(file), Value: contents, ExpectedVersion: catalog.Some[uint64](0)},
-	)
+	res, err := c.client.Do(ctx,
+		catalog.PutKV{Key: c.key(file), Value: contents, ExpectedVersion: catalog.Some[uint64](0)})
 	if errors.Is(err, catalog.ErrVersionConflict) {
 		return nil, topo.NewError(topo.NodeExists, file)
 	} else if err != nil {

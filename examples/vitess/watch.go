@@ -16,8 +16,7 @@ type change = topo.WatchDataRecursive
 // watch returns the files that have a prefix, and a sequence of their later changes. The last change
 // has the error that stopped the watch. The caller must either iterate over the changes or call stop.
 func (c *conn) watch(
-	ctx context.Context,
-	prefix string,
+	ctx context.Context, prefix string,
 ) (now []*change, later iter.Seq[*change], stop func(), err error) {
 	ctx, cancel := c.bind(ctx)
 	pull, release := iter.Pull2(c.client.WatchKeys(ctx, prefix))
@@ -28,10 +27,8 @@ func (c *conn) watch(
 			err = ctx.Err()
 		}
 		for _, kv := range event.Put {
-			list = append(
-				list,
-				&change{Path: kv.Key, WatchData: topo.WatchData{Contents: kv.Value, Version: version(kv.Revision)}},
-			)
+			list = append(list,
+				&change{Path: kv.Key, WatchData: topo.WatchData{Contents: kv.Value, Version: version(kv.Revision)}})
 		}
 		for _, key := range event.Deleted {
 			list = append(list, &change{Path: key, WatchData: topo.WatchData{Err: topo.NewError(topo.NoNode, key)}})

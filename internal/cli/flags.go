@@ -94,9 +94,7 @@ func parsePosition(s string) (catalog.Revision, catalog.Incarnation, error) {
 	inc, err := parseIncarnation(history)
 	if err != nil || named && inc.IsZero() {
 		return 0, catalog.Incarnation{}, fmt.Errorf(
-			"invalid incarnation %q: expected NUMBER-RANDOM, as shown by 'stave cluster status'",
-			history,
-		)
+			"invalid incarnation %q: expected NUMBER-RANDOM, as shown by 'stave cluster status'", history)
 	}
 	return catalog.Revision(rev), inc, nil
 }
@@ -271,9 +269,7 @@ func parseIncarnation(s string) (catalog.Incarnation, error) {
 	i := catalog.Incarnation{Number: n, Random: r}
 	if !ok || err1 != nil || err2 != nil || i.String() != s {
 		return catalog.Incarnation{}, fmt.Errorf(
-			"invalid incarnation %q: expected NUMBER-RANDOM, where RANDOM is 16 lowercase hex digits",
-			s,
-		)
+			"invalid incarnation %q: expected NUMBER-RANDOM, where RANDOM is 16 lowercase hex digits", s)
 	}
 	return i, nil
 }

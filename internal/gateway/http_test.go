@@ -329,10 +329,8 @@ func TestHTTP_Streams(t *testing.T) {
 	}
 	code, text, header := w.do("GET",
 		"/v1/watch?snapshot=true&filter.kinds=OBJECT_KIND_DATABASE&until_revision="+status.Header.Revision, "")
-	if lines := strings.Split(
-		strings.TrimSpace(text),
-		"\n",
-	); code != 200 || header.Get("Content-Type") != gateway.NDJSONType ||
+	if lines := strings.Split(strings.TrimSpace(text),
+		"\n"); code != 200 || header.Get("Content-Type") != gateway.NDJSONType ||
 		len(lines) != 3 || !strings.Contains(lines[0], "hello") ||
 		!strings.Contains(lines[2], "bookmark") {
 		t.Errorf("watch returned %d %s, want 3 NDJSON lines from a hello to a bookmark", code, text)

@@ -323,18 +323,14 @@ func TestGuard_UnknownEpoch(t *testing.T) {
 	g := newTestGuard(t)
 	g.Apply(Update{Activations: active(bucketOf(7, 0), 2, 0, 0)})
 	g.check("epoch unknown", bucketOf(7, 0), 0, catalog.ErrStaleMetadata)
-	if got := g.CheckHistorical(
-		routing.Request{Bucket: bucketOf(7, 0), Count: 2},
-		routing.PastBucket{},
-	); got != catalog.ErrStaleMetadata {
+	if got := g.CheckHistorical(routing.Request{Bucket: bucketOf(7, 0), Count: 2},
+		routing.PastBucket{}); got != catalog.ErrStaleMetadata {
 		t.Errorf("CheckHistorical() with an unknown epoch = %v, want STALE_METADATA", got)
 	}
 	g.Apply(Update{Epochs: map[catalog.TableID]catalog.Epoch{1: 0}})
 	g.check("told", bucketOf(7, 0), 0, catalog.Done)
-	if got := g.CheckHistorical(
-		routing.Request{Bucket: bucketOf(7, 0), Count: 2},
-		routing.PastBucket{},
-	); got != catalog.Done {
+	if got := g.CheckHistorical(routing.Request{Bucket: bucketOf(7, 0), Count: 2},
+		routing.PastBucket{}); got != catalog.Done {
 		t.Errorf("CheckHistorical() with a known epoch = %v, want Done", got)
 	}
 }

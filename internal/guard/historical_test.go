@@ -159,10 +159,8 @@ func TestHistorical_CountNotRecorded(t *testing.T) {
 			t.Errorf("%s at epoch 0: code = %v, want Done", what, got)
 		}
 	}
-	if got := g.CheckHistorical(
-		routing.Request{Bucket: bucketOf(9, 0), Count: 3},
-		routing.PastBucket{},
-	); got != catalog.ErrUnknownTableOrBucket {
+	if got := g.CheckHistorical(routing.Request{Bucket: bucketOf(9, 0), Count: 3},
+		routing.PastBucket{}); got != catalog.ErrUnknownTableOrBucket {
 		t.Errorf("server without the historical partition: code = %v, want UNKNOWN_TABLE_OR_BUCKET", got)
 	}
 	g.Apply(Update{Epochs: map[catalog.TableID]catalog.Epoch{1: 1}})

@@ -153,11 +153,8 @@ func TestGuard_Order(t *testing.T) {
 	})
 	check("unknown epoch, no count", routing.Request{Bucket: b(0), Count: 0}, catalog.ErrStaleMetadata)
 	check("unknown epoch, count", routing.Request{Bucket: b(0), Count: 2}, catalog.Done)
-	check(
-		"bucket out of range because the count is too large",
-		routing.Request{Bucket: b(2), Count: 4},
-		catalog.ErrUnknownTableOrBucket,
-	)
+	check("bucket out of range because the count is too large", routing.Request{Bucket: b(2), Count: 4},
+		catalog.ErrUnknownTableOrBucket)
 	check("not leader before stale", routing.Request{Bucket: b(1), Count: 4}, catalog.ErrNotLeaderOrFollower)
 	check("stale", routing.Request{Bucket: b(0), Count: 4}, catalog.ErrStaleMetadata)
 	g.Apply(Update{Epochs: map[catalog.TableID]catalog.Epoch{1: 0}})

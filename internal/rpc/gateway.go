@@ -39,13 +39,8 @@ func (s *Server) NewHTTPCall(r *http.Request) *Call {
 // AdmitHTTP charges the principal of c for the request r and its connection, which may be nil. The
 // caller must call release when it has sent the response.
 func (s *Server) AdmitHTTP(c *Call, r *http.Request, conn *admission.Conn) (release func(), err error) {
-	if err := s.admit(
-		c,
-		conn,
-		nil,
-		streamBytes+int64(len(r.RequestURI))+headerSize(r.Header),
-		admission.Normal,
-	); err != nil {
+	if err := s.admit(c, conn, nil, streamBytes+int64(len(r.RequestURI))+headerSize(r.Header),
+		admission.Normal); err != nil {
 		return nil, err
 	}
 	return c.memory.Release, nil

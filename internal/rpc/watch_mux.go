@@ -182,10 +182,8 @@ func serveWatch(srv any, stream grpc.ServerStream) error {
 	if err := stream.RecvMsg(r); err != nil {
 		return err
 	}
-	return srv.(pb.WatchServer).Watch(
-		r,
-		&grpc.GenericServerStream[pb.WatchRequest, pb.WatchResponse]{ServerStream: stream},
-	)
+	return srv.(pb.WatchServer).Watch(r,
+		&grpc.GenericServerStream[pb.WatchRequest, pb.WatchResponse]{ServerStream: stream})
 }
 
 // close queues the last output of a watch. The cause is nil or a gRPC status error.

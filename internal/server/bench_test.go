@@ -140,10 +140,8 @@ func BenchmarkList(b *testing.B) {
 		for j := range perCommand {
 			names = append(names, fmt.Sprintf("p%07d", i+j))
 		}
-		_, err = c.CreatePartitions(
-			b.Context(),
-			&pb.CreatePartitionsRequest{Table: "shop.orders", Partitions: testserver.Dts(names...)},
-		)
+		_, err = c.CreatePartitions(b.Context(),
+			&pb.CreatePartitionsRequest{Table: "shop.orders", Partitions: testserver.Dts(names...)})
 	}
 	if err != nil {
 		b.Fatal(err)

@@ -53,10 +53,8 @@ func TestListBuckets(t *testing.T) {
 		create("a.one", "1", "dt")
 		create("b.two", "2")
 		must(
-			ann.Catalog.CreatePartitions(
-				s.Ctx(),
-				&pb.CreatePartitionsRequest{Table: "a.one", Partitions: testserver.Dts("x", "y")},
-			),
+			ann.Catalog.CreatePartitions(s.Ctx(),
+				&pb.CreatePartitionsRequest{Table: "a.one", Partitions: testserver.Dts("x", "y")}),
 		)(
 			t,
 		)

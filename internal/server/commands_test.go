@@ -107,10 +107,8 @@ func TestCommands_OrderAndOutcomes(t *testing.T) {
 // executed.
 func TestCommands_NoLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		leader, followers := testserver.LeaderOf(
-			t,
-			testserver.NewCluster(t, 3, func(c *testserver.Config) { c.RequestTimeout = 2 * time.Second }),
-		)
+		leader, followers := testserver.LeaderOf(t,
+			testserver.NewCluster(t, 3, func(c *testserver.Config) { c.RequestTimeout = 2 * time.Second }))
 		stream := must(leader.Cluster.Commands(leader.Ctx()))(t)
 		if err := stream.Send(&pb.CommandsRequest{Commands: []*pb.SequencedCommand{putCommand(7, "a")}}); err != nil {
 			t.Fatal(err)

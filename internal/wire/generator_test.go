@@ -19,8 +19,7 @@ var same = cmp.Options{
 	cmpopts.EquateEmpty(),
 	cmpopts.IgnoreUnexported(
 		catalog.Database{}, catalog.Table{}, catalog.Partition{}, catalog.Server{}, catalog.Member{}, catalog.KeyValue{},
-		catalog.Counter{}, catalog.DroppedObject{}, catalog.Rebalance{}, catalog.Import{},
-	),
+		catalog.Counter{}, catalog.DroppedObject{}, catalog.Rebalance{}, catalog.Import{}),
 	// These fields belong to the ZooKeeper listener, and the API does not expose them.
 	cmpopts.IgnoreFields(catalog.Cluster{}, "ZxidOffset"),
 	cmpopts.IgnoreFields(catalog.Result{}, "Znodes", "FailedOp", "Coordinator", "NextSequence"),

@@ -90,11 +90,8 @@ var generators = map[Kind]func(g *gen) Command{
 	},
 	opcode.RenewLeases: func(g *gen) Command {
 		return state.RenewLeases{
-			Leases: each(
-				g,
-				g.servers(g.count(20_000)),
-				func(v *Server) Lease { return Lease{ID: v.ID, Incarnation: v.Incarnation} },
-			),
+			Leases: each(g, g.servers(g.count(20_000)),
+				func(v *Server) Lease { return Lease{ID: v.ID, Incarnation: v.Incarnation} }),
 			Clients: each(g, take(g, "client", g.s.Clients(), 0, g.size("clients", 1, 20_000)), func(c *state.Client) ClientID {
 				return c.ID
 			}),

@@ -67,11 +67,8 @@ func libraries(t *testing.T) []*goPackage {
 		exports[p.ImportPath] = p.Export
 	}
 	fset := token.NewFileSet()
-	compiled := importer.ForCompiler(
-		fset,
-		"gc",
-		func(path string) (io.ReadCloser, error) { return os.Open(exports[path]) },
-	)
+	compiled := importer.ForCompiler(fset, "gc",
+		func(path string) (io.ReadCloser, error) { return os.Open(exports[path]) })
 	list := slices.DeleteFunc(goList(t, "./..."), func(p *goPackage) bool { return p.Name == "main" || p.GoFiles == nil })
 	for _, p := range list {
 		p.path, _ = relative(p.ImportPath)
@@ -83,12 +80,8 @@ func libraries(t *testing.T) []*goPackage {
 			if strings.HasSuffix(name, "_test.go") {
 				continue
 			}
-			file, err := parser.ParseFile(
-				fset,
-				filepath.Join(p.Dir, name),
-				nil,
-				parser.ParseComments|parser.SkipObjectResolution,
-			)
+			file, err := parser.ParseFile(fset, filepath.Join(p.Dir, name), nil,
+				parser.ParseComments|parser.SkipObjectResolution)
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -111,15 +111,12 @@ func (*Stave) resumable(want, have *record) string {
 	if root && h.Version == 0 && h.ACLVersion == 0 {
 		return ""
 	}
-	return firstFailed(
-		check{"data", bytes.HasPrefix(want.data, have.data) && (want.data == nil) == (have.data == nil)},
+	return firstFailed(check{"data", bytes.HasPrefix(want.data, have.data) && (want.data == nil) == (have.data == nil)},
 		check{"ACL", slices.Equal(want.acl, have.acl)},
 		check{"version", w.Version == h.Version && w.ACLVersion == h.ACLVersion},
 		check{"zxids", w.Czxid == h.Czxid && w.Mzxid == h.Mzxid && (root || w.Pzxid == h.Pzxid)},
 		check{"times", w.CreateTime == h.CreateTime && w.UpdateTime == h.UpdateTime},
-		check{"sequence counter", root || want.sequence() == have.sequence()},
-		check{"mode", !have.expires && h.Owner == 0},
-	)
+		check{"sequence counter", root || want.sequence() == have.sequence()}, check{"mode", !have.expires && h.Owner == 0})
 }
 
 func (*Stave) difference(_ *job, want, have *record) string {

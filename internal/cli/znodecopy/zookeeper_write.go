@@ -94,36 +94,28 @@ func (k *ZooKeeper) missingPermission(z *record) string {
 	digests := slices.ContainsFunc(z.acl, func(entry znode.ACL) bool {
 		return entry.Identity.Scheme == znode.SchemeDigest
 	})
-	return firstFailed(
-		check{"read", has(znode.PermRead)},
-		check{"write", has(znode.PermWrite) || z.stat.Version == 0},
+	return firstFailed(check{"read", has(znode.PermRead)}, check{"write", has(znode.PermWrite) || z.stat.Version == 0},
 		check{"create", has(znode.PermCreate) || z.sequence() == 0},
 		check{"delete", has(znode.PermDelete) || z.sequence() == z.stat.Children},
-		check{"admin", has(znode.PermAdmin) || z.stat.ACLVersion == 0 && !digests},
-	)
+		check{"admin", has(znode.PermAdmin) || z.stat.ACLVersion == 0 && !digests})
 }
 
 func (*ZooKeeper) resumable(want, have *record) string {
 	w, h, root := want.stat, have.stat, have.path == "/"
 	raising := string(have.data) == placeholder && h.Version != w.Version
-	return firstFailed(
-		check{"data", want.sameData(have) || raising || root && h.Version == 0},
+	return firstFailed(check{"data", want.sameData(have) || raising || root && h.Version == 0},
 		check{"ACL", want.sameACL(have) || root && h.ACLVersion == 0},
 		check{"version", uint32(h.Version) <= uint32(w.Version) && uint32(h.ACLVersion) <= uint32(w.ACLVersion)},
-		check{"mode", h.Owner == 0},
-	)
+		check{"mode", h.Owner == 0})
 }
 
 func (k *ZooKeeper) difference(j *job, want, have *record) string {
 	w, h := want.stat, have.stat
-	return firstFailed(
-		check{"data", want.sameData(have)},
-		check{"ACL", want.sameACL(have)},
+	return firstFailed(check{"data", want.sameData(have)}, check{"ACL", want.sameACL(have)},
 		check{"number of children", h.Children == w.Children},
 		check{"version", h.Version >= j.goal(w.Version) && h.ACLVersion >= j.goal(w.ACLVersion)},
 		check{"sequence counter", have.sequence() >= j.goal(want.sequence())},
-		check{"version", k.resumable(want, have) == ""},
-	)
+		check{"version", k.resumable(want, have) == ""})
 }
 
 func (k *ZooKeeper) write(ctx context.Context, j *job) (written int, err error) {
