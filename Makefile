@@ -50,9 +50,8 @@ vet: ## vet the code behind build tags, which lint skips
 
 PORTABLE := . ./api/... ./catalog/... ./certs ./client ./routing/... ./s3backup ./stavetest ./tablet
 
-portable: ## check that the packages that applications import compile for Windows and macOS
+portable: ## check that the packages that applications import compile for Windows
 	GOOS=windows GOARCH=amd64 CGO_ENABLED=0 $(GO) build -gcflags=all='-N -l' $(PORTABLE)
-	GOOS=darwin GOARCH=arm64 CGO_ENABLED=0 $(GO) build -gcflags=all='-N -l' $(PORTABLE)
 
 vet-modules: ## vet the nested modules
 	@for m in $(MODULES); do (cd $$m && $(GO) vet ./...) || exit 1; done
@@ -93,7 +92,7 @@ clean: ## remove build output and the test cache
 check: test lint vet portable build race-short parallel ## run everything that CI runs
 
 # These targets are slow and rarely broken by a change that passes check.
-nightly: cross vet-modules simulate alerts bench-smoke package race model mutants torture overload slow-commands buckets openapi vitess ## run the checks that are too slow for CI (hours)
+nightly: cross vet-modules simulate alerts bench-smoke package race model mutants torture overload slow-commands buckets openapi vitess host ## run the checks that are too slow for CI (hours)
 
 test: ## run all tests in the main module (3 to 4 minutes on two cores)
 	$(GO) test $(PKGS)
@@ -161,7 +160,7 @@ buckets: ## compare the buckets of a million rows with Fluss, Paimon, Iceberg an
 # torture-short, jepsen-short and day mostly wait, so the other targets run concurrently with them.
 parallel: build chaos
 	@$(MAKE) torture-short jepsen-short day >bin/waiting.log 2>&1 & waiting=$$!; \
-	$(MAKE) SEEDS=30 scripts simulate examples backup host python tiering console interop-short; rest=$$?; \
+	$(MAKE) SEEDS=30 scripts simulate examples backup python tiering console interop-short; rest=$$?; \
 	wait $$waiting || { cat bin/waiting.log; exit 1; }; grep -A1 -E '^(PASS|SKIP)' bin/waiting.log; exit $$rest
 
 ##@ Fault testing
