@@ -239,7 +239,7 @@ func (tx *Txn) expandOps(ops []catalog.Op) ([]catalog.Op, *catalog.Error) {
 			"transaction has %d operations, limit %d", cost, catalog.MaxTxnKeys)
 	}
 	defer func() { tx.addWork(keyLookupWork * int64(cost)) }()
-	out, seen := make([]catalog.Op, 0, len(ops)), make(map[string]bool, len(ops))
+	seen := map[string]bool{}
 	var prefixes []string
 	for _, o := range ops {
 		switch err := cmp.Or(checkKey(o.Key), checkValue(o.Value)); {
@@ -252,9 +252,13 @@ func (tx *Txn) expandOps(ops []catalog.Op) ([]catalog.Op, *catalog.Error) {
 		case seen[o.Key]:
 			return nil, reject(catalog.ErrInvalidArgument, "key %q is written twice in one transaction", o.Key)
 		default:
-			out, seen[o.Key] = append(out, o), true
+			seen[o.Key] = true
 		}
 	}
+	if len(prefixes) == 0 {
+		return ops, nil
+	}
+	out := slices.DeleteFunc(slices.Clone(ops), func(o catalog.Op) bool { return o.DeletePrefix })
 	slices.Sort(prefixes)
 	var last string
 	for _, prefix := range prefixes {
