@@ -144,11 +144,21 @@ func Example_shardedServer() {
 	err = errors.Join(err, rescaleErr, write("monday", 7), write("tuesday", 7))
 
 	fmt.Println(err)
+
+	res, err := c.Txn(ctx, catalog.Txn{
+		Compares: []catalog.Compare{{Key: "owners/friday", Exists: catalog.Some(false)}},
+		Ops:      []catalog.Op{{Key: "owners/friday", Value: []byte("writer-1")}},
+		CreatePartitions: catalog.Some(catalog.CreatePartitions{
+			Table: "shop.orders", Specs: []catalog.PartitionSpec{{{Key: "day", Value: "friday"}}},
+		}),
+	})
+	fmt.Println("friday:", res.BucketCount, "buckets", err)
 	// Output:
 	// monday: bucket 2 of 4
 	// monday: bucket 2 of 4
 	// tuesday: bucket 0 of 6
 	// <nil>
+	// friday: 6 buckets <nil>
 }
 
 func TestSurvivesLeaderLoss(t *testing.T) {

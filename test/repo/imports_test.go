@@ -25,66 +25,84 @@ const module = "github.com/stavedb/stave"
 // files. A new package needs a row here. ARCHITECTURE.md explains the table.
 var allowedImports = map[string][]string{
 	".": {
-		"api/stave/v1", "certs", "client", "raftnode", "internal/backup", "internal/consensus", "internal/consensus/raftnet",
-		"internal/server", "internal/zookeeper", "internal/configerr", "internal/platform", "internal/seams",
-		"internal/gateway", "internal/rpc",
+		"api/stave/v1", "certs", "client", "raftnode", "internal/backup", "internal/consensus",
+		"internal/consensus/raftnet", "internal/server", "internal/zookeeper", "internal/configerr", "internal/platform",
+		"internal/seams", "internal/gateway", "internal/rpc",
 	},
-	"stavetest":              {".", "client", "internal/memnet", "internal/seams"},
-	"internal/seams":         {"raftnode"},
-	"s3backup":               {},
-	"catalog":                {"internal/codec"},
-	"certs":                  {},
-	"internal/autopartition": {"catalog"},
-	"snapshots":              {"catalog", "internal/codec"},
-	"watch":                  {"catalog"},
-	"internal/feed":          {"catalog", "routing", "internal/guard"},
-	"internal/guard":         {"catalog", "routing"},
-	"fsm":                    {"catalog", "snapshots", "watch", "internal/codec"},
-	"raftnode": {
-		"internal/autopartition", "catalog", "certs", "fsm", "snapshots", "watch", "internal/admission",
-		"internal/consensus", "internal/codec", "internal/consensus/raftlog", "internal/consensus/raftnet",
-		"internal/configerr", "internal/platform",
+	"api":          {"catalog", "routing", "api/stave/v1"},
+	"api/stave/v1": {},
+	"catalog": {
+		"catalog/datatype", "catalog/internal/ident", "catalog/internal/rowhash", "catalog/znode", "internal/opcode",
 	},
-	"routing":           {"catalog", "internal/javahash"},
-	"routing/sink":      {"catalog", "routing", "internal/javahash"},
-	"internal/javahash": {},
-	"api":               {"catalog", "routing", "api/stave/v1"},
-	"api/stave/v1":      {},
-	"internal/server": {
-		"api", "api/stave/v1", "catalog", "internal/admission", "internal/autopartition", "internal/feed",
-		"catalog/state", "catalog/znode", "internal/wire", "raftnode", "routing", "routing/sink", "watch",
+	"catalog/datatype":         {"catalog/internal/ident"},
+	"catalog/internal/ident":   {},
+	"catalog/internal/rowhash": {},
+	"catalog/state": {
+		"catalog", "catalog/datatype", "catalog/internal/rowhash", "catalog/znode", "internal/codec", "internal/opcode",
 	},
-	"internal/rpc": {
-		"api", "api/stave/v1", "catalog", "certs", "internal/admission", "internal/server", "internal/wire",
-		"catalog/state", "internal/platform", "raftnode",
+	"catalog/znode": {"internal/codec"},
+	"certs":         {},
+	"client": {
+		"api", "api/stave/v1", "internal/wire", "catalog", "certs", "routing", "internal/autopartition",
+		"internal/sequence",
 	},
+	"fsm": {
+		"catalog", "snapshots", "watch", "internal/codec", "catalog/state", "internal/opcode",
+	},
+	"internal/admission":     {},
+	"internal/autopartition": {"catalog", "catalog/datatype"},
+	"internal/backup":        {},
+	"internal/codec":         {},
+	"internal/configerr":     {},
+	"internal/consensus": {
+		"certs", "internal/failpoint", "internal/consensus/raftlog", "internal/consensus/raftnet",
+	},
+	"internal/consensus/raftlog": {
+		"internal/failpoint", "internal/latency", "internal/platform",
+	},
+	"internal/consensus/raftnet": {"certs", "internal/latency", "internal/codec"},
+	"internal/failpoint":         {},
+	"internal/feed":              {"catalog", "routing", "internal/guard"},
 	"internal/gateway": {
 		"api", "api/stave/v1", "catalog", "certs", "internal/admission", "internal/gateway/console", "internal/rpc",
 		"internal/server", "internal/wire", "raftnode",
 	},
-	"internal/zookeeper":       {"catalog", "raftnode", "internal/admission"},
-	"internal/wire":            {"api", "api/stave/v1", "catalog"},
-	"internal/configerr":       {},
-	"internal/admission":       {},
 	"internal/gateway/console": {},
-	"client": {
-		"api", "api/stave/v1", "internal/wire", "catalog", "certs", "routing", "internal/autopartition",
+	"internal/guard":           {"catalog", "routing"},
+	"internal/javahash":        {},
+	"internal/latency":         {},
+	"internal/memnet":          {"internal/consensus/raftnet"},
+	"internal/opcode":          {},
+	"internal/platform":        {},
+	"internal/rpc": {
+		"api", "api/stave/v1", "catalog", "certs", "internal/admission", "internal/server", "internal/wire",
+		"catalog/state", "internal/platform", "raftnode",
 	},
+	"internal/seams":    {"raftnode"},
+	"internal/sequence": {"catalog"},
+	"internal/server": {
+		"api", "api/stave/v1", "catalog", "internal/admission", "internal/autopartition", "internal/feed", "catalog/state",
+		"catalog/znode", "internal/wire", "raftnode", "routing", "routing/sink", "watch",
+	},
+	"internal/wire": {"api", "api/stave/v1", "catalog", "catalog/datatype", "catalog/znode"},
+	"internal/zookeeper": {
+		"catalog", "raftnode", "internal/admission", "catalog/state", "catalog/znode",
+	},
+	"raftnode": {
+		"internal/autopartition", "catalog", "certs", "fsm", "snapshots", "watch", "internal/admission",
+		"internal/consensus", "internal/codec", "internal/consensus/raftlog", "internal/consensus/raftnet",
+		"internal/configerr", "internal/platform", "catalog/state", "catalog/znode", "internal/sequence",
+	},
+	"routing":      {"catalog", "internal/javahash", "catalog/datatype"},
+	"routing/sink": {"catalog", "routing", "internal/javahash"},
+	"s3backup":     {},
+	"snapshots":    {"catalog", "internal/codec", "catalog/state"},
+	"stavetest":    {".", "client", "internal/memnet", "internal/seams"},
 	"tablet": {
 		"api", "api/stave/v1", "internal/wire", "catalog", "client", "internal/codec", "internal/feed", "routing",
 		"internal/guard",
 	},
-	"internal/backup": {},
-	"internal/codec":  {},
-	"internal/consensus": {
-		"certs", "internal/failpoint", "internal/consensus/raftlog", "internal/consensus/raftnet",
-	},
-	"internal/failpoint":         {},
-	"internal/consensus/raftlog": {"internal/failpoint", "internal/latency", "internal/platform"},
-	"internal/platform":          {},
-	"internal/latency":           {},
-	"internal/consensus/raftnet": {"certs", "internal/latency", "internal/codec"},
-	"internal/memnet":            {"internal/consensus/raftnet"},
+	"watch": {"catalog", "catalog/state", "internal/opcode"},
 }
 
 // The free variable lists the directory trees that may import any package. These trees contain the
@@ -92,7 +110,7 @@ var allowedImports = map[string][]string{
 // import it. It may contain only test files.
 var free = []string{"cmd/", "examples/", "internal/cli/", "internal/testing/"}
 
-// banned lists the forbidden imports of each package that has to be deterministic. A ban also
+// banned lists the forbidden imports of each tree that has to be deterministic. A ban also
 // covers the subpackages of an import.
 var banned = map[string][]string{
 	"catalog": {
@@ -227,7 +245,8 @@ func allowed(pkg, imported string) bool {
 	if imported == "net/netip" { // allowed, because it only parses and compares addresses
 		return true
 	}
-	return !slices.ContainsFunc(banned[pkg], func(b string) bool {
+	tree, _, _ := strings.Cut(pkg, "/")
+	return !slices.ContainsFunc(banned[tree], func(b string) bool {
 		return imported == b || strings.HasPrefix(imported, b+"/")
 	})
 }
