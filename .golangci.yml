@@ -88,6 +88,14 @@ linters:
       # hashicorp/raft v1.7.3 still reads and writes this field.
       - linters: [staticcheck]
         text: 'SA1019: .*AppendEntriesRequest\)\.Leader is deprecated'
+      # Package state reaches this field through rowhash.Of.
+      - linters: [unused]
+        path: ^catalog/
+        text: (field|type) hashed is unused
+      # The example is quoted in a guide. Cache.List returns the error that Changes yields.
+      - linters: [errcheck]
+        path: ^examples/configstore/
+        text: cache\.Changes
       # Only the replicated state machine is barred from using clocks and randomness.
       - path-except: ^(catalog|fsm)/
         linters: [forbidigo]

@@ -138,7 +138,7 @@ func testCode(t *testing.T, row api.ErrorRow, d doer) {
 	case row.Code == catalog.ErrTableImporting, row.Code == catalog.ErrGracePeriod:
 	case row.Code == catalog.ErrRestored, row.Code == catalog.ErrAlreadyAcknowledged:
 		wantErr = catalog.ErrOutcomeUnknown
-	case row.Code == catalog.ErrUnknownServerError, row.Code == catalog.ErrSessionExpired:
+	case row.Code == catalog.ErrUnknownServerError, row.Code == catalog.ErrClientExpired:
 		wantErr, wantTries = catalog.Done, 2
 	case row.Retry == api.RetryBackoff, row.Retry == api.RetryElsewhere, row.Retry == api.RetrySameSequence:
 		wantErr, wantTries = catalog.Done, 2
@@ -322,8 +322,8 @@ func TestSession_LostWhileSent(t *testing.T) {
 					_, err := d.do(t.Context(), c)
 					var call *CallError
 					if !errors.As(err, &call) || !errors.Is(err, catalog.ErrOutcomeUnknown) ||
-						errors.Is(err, catalog.ErrSessionExpired) {
-						t.Fatalf("error = %v, want an error that matches OUTCOME_UNKNOWN but not SESSION_EXPIRED", err)
+						errors.Is(err, catalog.ErrClientExpired) {
+						t.Fatalf("error = %v, want an error that matches OUTCOME_UNKNOWN but not CLIENT_EXPIRED", err)
 					}
 					want := map[bool]uint64{false: 1}[restored] // a restore undoes the write
 					if n := f.counter("c"); n != want {

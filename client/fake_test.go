@@ -447,7 +447,7 @@ func (n *fakeCluster) batch(m *pb.CommandsRequest) (*pb.CommandsResponse, error)
 			return out, errLost
 		}
 		switch res.Rejection.Code {
-		case catalog.ErrSessionExpired, catalog.ErrAlreadyAcknowledged, catalog.ErrBusy:
+		case catalog.ErrClientExpired, catalog.ErrAlreadyAcknowledged, catalog.ErrBusy:
 			o.Outcome = &pb.CommandOutcome_Error{Error: api.ErrorToProto(res.Err())}
 		default:
 			o.Outcome = &pb.CommandOutcome_Result{Result: wire.ResultToProto(&res)}

@@ -43,7 +43,7 @@ type Outcome struct {
 // is a follower, they also share messages to the leader. If a command cannot be proposed because of
 // ErrNotLeader, ErrBusy, ErrUnavailable or ErrOutcomeUnknown, the commands after it are not
 // proposed and fail with the same error. The whole batch counts toward the account of its first
-// command; see catalog.Envelope.Account.
+// command; see state.Envelope.Account.
 func (n *Node) SubmitAll(ctx context.Context, list []Submission) []Outcome {
 	rejected := func(s Submission) bool { return checkPublic(s.Envelope, s.Command) != nil }
 	if !slices.ContainsFunc(list, rejected) {

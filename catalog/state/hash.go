@@ -123,7 +123,7 @@ func (h *hasher) result(id catalog.ClientID, seq uint64, r *catalog.Result) uint
 		znodes = hashNumbers([]uint64{
 			znodes, uint64(z.Code), xxhash.Sum64String(z.Path), uint64(s.Czxid), uint64(s.Mzxid), uint64(s.Pzxid),
 			uint64(s.CreateTime), uint64(s.UpdateTime), uint64(s.Version), uint64(s.ChildVersion), uint64(s.ACLVersion),
-			uint64(s.DataLength), uint64(s.Children), uint64(s.Owner),
+			uint64(s.DataLength), uint64(s.Children), s.Owner,
 		})
 	}
 	return codec.Hash(r, uint64(id), seq, znodes)

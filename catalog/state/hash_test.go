@@ -13,14 +13,14 @@ import (
 
 // unhashed lists the fields that are excluded from their row's hash, and gives the reason for each.
 var unhashed = map[string]string{
-	"Client.gen":              "tracks in-memory ownership of the record",
-	"Client.results":          "hashed individually, see Result",
-	"Result.Message":          "wording depends on the build",
-	"RemoteStorage.Snapshots": "hashed by bucket",
-	"Client.partsHash":        "the cached hash of Parts",
-	"Znode.access":            "derived from ACL",
-	"Znode.key":               "derived from Path",
-	"Znode.dataHash":          "the cached hash of Data",
+	"Client.gen":               "tracks in-memory ownership of the record",
+	"Client.results":           "hashed individually, see Result",
+	"Result.Rejection.Message": "wording depends on the build",
+	"RemoteStorage.Snapshots":  "hashed by bucket",
+	"Client.partsHash":         "the cached hash of Parts",
+	"Znode.access":             "derived from ACL",
+	"Znode.key":                "derived from Path",
+	"Znode.dataHash":           "the cached hash of Data",
 }
 
 // Changing any field of any row, including list elements, changes the row's hash. A row and its

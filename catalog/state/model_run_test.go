@@ -45,14 +45,15 @@ func TestModel(t *testing.T) {
 }
 
 type modelRun struct {
-	rnd  *rand.Rand
-	t    *rapid.T
-	m    *model
-	tx   *Txn
-	rev  uint64
-	env  Envelope
-	last *State
-	kept []keptState
+	executed map[catalog.Revision]catalog.Command
+	rnd      *rand.Rand
+	t        *rapid.T
+	m        *model
+	tx       *Txn
+	rev      uint64
+	env      Envelope
+	last     *State
+	kept     []keptState
 }
 
 // modelPrelude returns commands that create rows, so that most random commands
@@ -107,8 +108,11 @@ func (r *modelRun) apply(cmd catalog.Command) {
 		Epoch: uint64(res.LayoutEpoch) + uint64(res.Coordinator), Version: res.Version, Changed: res.Changed,
 		Rev: uint64(res.Revision), Buckets: res.Buckets,
 	}
-	if res.Err() == nil {
-		got.IDs = resultIDs(cmd, &res)
+	if r.executed == nil {
+		r.executed = map[catalog.Revision]catalog.Command{}
+	}
+	if r.executed[catalog.Revision(r.rev)] = cmd; res.Err() == nil { // a duplicate gets an earlier command's result
+		got.IDs = resultIDs(r.executed[res.Revision], &res)
 	}
 	if d := cmp.Diff(want, got); d != "" {
 		t.Fatalf("result of %s %+v with envelope %+v differs from the model (error %v)\n-model +catalog\n%s", cmd.Kind(),

@@ -17,9 +17,10 @@ func (s *State) sharedStorage() bool {
 func assignable(v *catalog.Server) bool { return v.Live && !v.ShuttingDown && v.Tag == catalog.NoTag }
 
 // Limits of a tablet server registration.
+const minServerTTL catalog.Millis = 1_000
+
 const (
-	minServerTTL catalog.Millis = 1_000
-	maxListeners                = 16
+	maxListeners = 16
 	// maxServers limits the number of records. Assignments and failover steps examine all of them.
 	maxServers = 20_000
 	// ordinaryServerBytes is a record size that is exempt from the quota when a known server

@@ -107,7 +107,7 @@ func variants[T any](t *testing.T, zero T, f func(name string, n int, instance f
 				case key == "Table" && (typ.Name() == "Partition" || typ.Name() == "PastPartition"):
 				case field.Kind() == reflect.String:
 					field.SetString(fmt.Sprintf("/%08d%s", i*7919%n, field.String()))
-				case field.Kind() == reflect.Struct: // an ImportID
+				case key == "ID" && field.Kind() == reflect.Struct: // an ImportID
 					field.FieldByName("Revision").SetUint(uint64(i))
 				case field.CanUint():
 					field.SetUint(uint64(i + 1))

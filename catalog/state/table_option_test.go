@@ -19,15 +19,15 @@ func importOrders(edit func(*catalog.Table)) catalog.ImportBatch {
 // suggests an alternative.
 func TestRoutingOptions_Rejected(t *testing.T) {
 	for key, remedy := range map[string]string{
-		"bucket.key":                           "--bucket-key",
-		" Bucket.Key":                          "--bucket-key",
-		"paimon.bucket-key":                    "--bucket-key",
+		"bucket.key":                           "set the bucket key",
+		" Bucket.Key":                          "set the bucket key",
+		"paimon.bucket-key":                    "set the bucket key",
 		"paimon.bucket":                        "rescale the table",
-		"paimon.primary-key":                   "--primary-key",
-		"paimon.partition":                     "--partition-key",
+		"paimon.primary-key":                   "set the primary key",
+		"paimon.partition":                     "set the partition keys",
 		"bucket-function.type":                 "default bucket function",
 		"paimon.bucket-function.type":          "default bucket function",
-		"hudi.hoodie.bucket.index.num.buckets": "--buckets",
+		"hudi.hoodie.bucket.index.num.buckets": "set the bucket count",
 		"hudi.index.type":                      "default bucket function",
 		"datalake.format":                      catalog.PropLakeFormat,
 	} {
@@ -50,7 +50,7 @@ func TestRoutingOptions_Rejected(t *testing.T) {
 	h.orders(4)
 	h.mustReject(catalog.ErrInvalidConfig,
 		catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{{Key: "table.bucket.key", Value: "a"}}},
-		"--bucket-key")
+		"set the bucket key")
 	h.must(catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{
 		{
 			Key:   "paimon.bucket-function.type",

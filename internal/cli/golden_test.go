@@ -72,7 +72,7 @@ var masks = []struct {
 	{regexp.MustCompile(`\b\d{13}-[0-9a-f]{16}\b`), "INCARNATION"},
 	{regexp.MustCompile(`("(?:\w+_ms|(?:\w+_)?revision|\w+_index|quota_bytes|used_bytes)"):"\d+"`), `$1:"0"`},
 	{regexp.MustCompile(`\{"number":"\d+","random":"\d+"\}`), "INCARNATION"},
-	{regexp.MustCompile(`"first":"\d{4,}"`), `"first":"N"`}, // the incarnation of a tablet server
+	{regexp.MustCompile(`"server_incarnation":"\d{4,}"`), `"server_incarnation":"N"`},
 	{regexp.MustCompile(`("incarnation":"|has incarnation )\d+`), "${1}N"},
 	{regexp.MustCompile(`(since revision|, revision) \d+`), "$1 R"},
 	{regexp.MustCompile(`127\.0\.0\.1:\d+`), "HOST:PORT"},

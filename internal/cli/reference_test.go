@@ -84,8 +84,8 @@ With ´-o json´, it is a JSON object, also on standard error:
 
 The code is an API error code such as ´TABLE_NOT_EXIST´, ´USAGE´ for an invalid command line or
 configuration, or ´LOCAL´ for a failure on the local machine. Where they apply, the object also has
-the fields ´reason´, ´current´, ´limit´, ´size´, ´row´ and ´oldest_revision´. Scripts should check
-the code, not the message.
+the fields ´reason´, ´current´, ´existing´, ´retry_after_ms´, ´limit´, ´size´, ´row´ and
+´oldest_revision´. Scripts should check the code, not the message.
 
 ## Exit codes
 

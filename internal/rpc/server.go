@@ -210,7 +210,7 @@ func (s *Server) options(tp trace.TracerProvider) []grpc.ServerOption {
 func (s *Server) Serve(l net.Listener) error {
 	err := s.grpc.Serve(Listen(l, s.handlers.Rejected("pending_connections")))
 	if err == nil || s.handlers.Stopping().Err() != nil {
-		return nil
+		return nil //nolint:nilerr // Close has stopped the server
 	}
 	return fmt.Errorf("serve grpc on %s: %w", l.Addr(), err)
 }

@@ -138,13 +138,13 @@ func TestAccess_Streams(t *testing.T) {
 			t.Errorf("outcomes = %v, want only the second command to be allowed", got)
 		}
 		theirs := client(ann)
-		if got := codes(theirs, create(1, "shop")); !slices.Equal(got, []catalog.Code{catalog.ErrSessionExpired}) {
-			t.Errorf("outcomes with ann's client record = %v, want ErrSessionExpired", got)
+		if got := codes(theirs, create(1, "shop")); !slices.Equal(got, []catalog.Code{catalog.ErrClientExpired}) {
+			t.Errorf("outcomes with ann's client record = %v, want ErrClientExpired", got)
 		}
 		_, err := bob.Catalog.DropDatabase(s.Ctx(), &pb.DropDatabaseRequest{
 			Name: "shop", Client: &pb.ClientRef{ClientId: theirs, Sequence: 1},
 		})
-		wantCode(t, err, catalog.ErrSessionExpired)
+		wantCode(t, err, catalog.ErrClientExpired)
 		r := must(bob.Cluster.Reads(s.Ctx()))(t)
 		s.OK(r.Send(&pb.ReadsRequest{Reads: []*pb.Read{
 			{Read: &pb.Read_Database{Database: &pb.GetDatabaseRequest{Name: "shop"}}}, {

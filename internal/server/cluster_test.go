@@ -89,7 +89,7 @@ func TestCluster_InvalidRequests(t *testing.T) {
 				_, err := s.KV.Put(s.Ctx(), &pb.PutRequest{Key: "k", Client: &pb.ClientRef{Sequence: 1}})
 				return err
 			}},
-			{"unknown client", catalog.ErrSessionExpired, func() error {
+			{"unknown client", catalog.ErrClientExpired, func() error {
 				_, err := s.KV.Put(s.Ctx(), &pb.PutRequest{Key: "k", Client: &pb.ClientRef{ClientId: 99, Sequence: 1}})
 				return err
 			}},

@@ -163,7 +163,7 @@ func TestCommands_InvalidMessages(t *testing.T) {
 			t.Fatal(err)
 		}
 		got := outcomes(t, stream, 2)
-		for i, want := range []catalog.Code{catalog.ErrInvalidArgument, catalog.ErrSessionExpired} {
+		for i, want := range []catalog.Code{catalog.ErrInvalidArgument, catalog.ErrClientExpired} {
 			if c := catalog.Code(got[i].GetError().GetDetail().GetCode()); c != want {
 				t.Errorf("outcome %d = %v, want %s", i, got[i], want)
 			}

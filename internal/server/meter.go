@@ -33,8 +33,10 @@ type Meter interface {
 const (
 	// convertWork is the work of converting and encoding one row or bucket.
 	convertWork = 16
-	// FreeWork is the work that a call may do without a turn, and TurnWork is the length of a turn.
-	FreeWork, TurnWork = 2048, 32_768
+	// FreeWork is the work that a call may do without a turn.
+	FreeWork = 2048
+	// TurnWork is the length of a turn.
+	TurnWork = 32_768
 )
 
 // Estimates of the memory that messages use.

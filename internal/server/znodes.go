@@ -89,9 +89,9 @@ func znodeToProto(z *state.Znode, dataLimit int) *pb.Znode {
 		Path: z.Path, Data: z.Data[:min(len(z.Data), dataLimit)], NullData: z.NullData, Acl: wire.ZnodeACLToProto(acl),
 		Mode: pb.ZnodeMode_ZNODE_MODE_PERSISTENT, TtlMs: int64(z.TTL),
 		Stat: &pb.ZnodeStat{
-			Czxid: int64(s.Czxid), Mzxid: int64(s.Mzxid), Pzxid: int64(s.Pzxid), CreateTimeMs: int64(s.CreateTime),
-			UpdateTimeMs: int64(s.UpdateTime), Version: s.Version, ChildVersion: s.ChildVersion, AclVersion: s.ACLVersion,
-			DataLength: s.DataLength, Children: s.Children, EphemeralOwner: uint64(s.Owner),
+			Czxid: int64(s.Czxid), Mzxid: int64(s.Mzxid), Pzxid: int64(s.Pzxid), CreateTimeMs: s.CreateTime,
+			UpdateTimeMs: s.UpdateTime, Version: s.Version, ChildVersion: s.ChildVersion, AclVersion: s.ACLVersion,
+			DataLength: s.DataLength, Children: s.Children, EphemeralOwner: s.Owner,
 		},
 	}
 	switch {

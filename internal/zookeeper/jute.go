@@ -173,8 +173,8 @@ func (e *encoder) strings(all iter.Seq[string]) {
 func (e *encoder) stat(s znode.Stat) {
 	e.int64(int64(s.Czxid))
 	e.int64(int64(s.Mzxid))
-	e.int64(int64(s.CreateTime))
-	e.int64(int64(s.UpdateTime))
+	e.int64(s.CreateTime)
+	e.int64(s.UpdateTime)
 	e.int32(s.Version)
 	e.int32(s.ChildVersion)
 	e.int32(s.ACLVersion)

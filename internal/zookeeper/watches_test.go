@@ -8,7 +8,6 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	staveclient "github.com/stavedb/stave/client"
-	"github.com/stavedb/stave/internal/opcode"
 	zk "github.com/stavedb/stave/internal/testing/testzk"
 )
 
@@ -122,7 +121,7 @@ func TestWatches_APIOmitsZnodes(t *testing.T) {
 				c.t.Fatal(err)
 			}
 			if b.Event != nil {
-				equal(c.t, "first event", b.Event.Kind, opcode.PutKV)
+				equal(c.t, "first event", b.Event.Kind, catalog.PutKV{}.Kind())
 				return
 			}
 		}

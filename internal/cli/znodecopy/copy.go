@@ -166,7 +166,7 @@ func (j *job) readSource(ctx context.Context, from store) (err error) {
 		if z.stat.Owner != 0 {
 			return rejectf(catalog.ErrZnodeConflict,
 				"the source is in use: ephemeral znode %s belongs to session %#x; stop the clients, and wait until "+
-					"their sessions expire", z.path, uint64(z.stat.Owner))
+					"their sessions expire", z.path, z.stat.Owner)
 		}
 		j.zxid = max(j.zxid, z.lastZxid())
 	}

@@ -19,7 +19,7 @@
 //   - Exactly once: a (client, sequence) pair has one effect and one response, no matter how often
 //     it appears in the log. No ID is allocated twice.
 //   - Leases: a tablet server that renews its lease in time never expires.
-//   - Invariants: catalog.State.Check passes during and after the replay.
+//   - Invariants: state.State.Check passes during and after the replay.
 //   - Availability: clients that reach a majority are not without a successful call for too long.
 //
 // The callers of a [ZnodeLoad] also check session order, monotonic reads, watch order and locks while

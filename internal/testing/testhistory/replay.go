@@ -221,10 +221,12 @@ func staleChanges(s *state.State, cmd catalog.Command) []int {
 
 // sameResult compares the result fields that callers can rely on.
 func sameResult(a, b catalog.Result) bool {
-	return a.Rejection.Code == b.Rejection.Code && a.BucketCount == b.BucketCount && a.LayoutEpoch == b.LayoutEpoch && a.Version == b.Version &&
+	return a.Rejection.Code == b.Rejection.Code && a.BucketCount == b.BucketCount && a.LayoutEpoch == b.LayoutEpoch &&
+		a.Version == b.Version &&
 		slices.Equal(a.Partitions, b.Partitions) && a.Table == b.Table && a.FirstID == b.FirstID &&
 		a.Client == b.Client && a.ServerIncarnation == b.ServerIncarnation && a.Deleted == b.Deleted &&
-		a.LedBuckets == b.LedBuckets && a.Moves == b.Moves &&
+		a.LedBuckets == b.LedBuckets &&
+		a.Moves == b.Moves &&
 		a.Rejection.Existing == b.Rejection.Existing &&
 		slices.Equal(a.Buckets, b.Buckets) &&
 		a.Rejection.Current == b.Rejection.Current

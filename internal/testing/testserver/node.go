@@ -64,6 +64,7 @@ func NewCluster(t *testing.T, size int, tune func(*Config)) []*Node {
 	return NewClusterOn(t, memnet.New(), size, tune)
 }
 
+// NewClusterOn is like NewCluster, on the given network.
 func NewClusterOn(t *testing.T, net *memnet.Network, size int, tune func(*Config)) []*Node {
 	t.Helper()
 	peers := map[string]string{}
@@ -133,6 +134,7 @@ func testLog() *slog.Logger {
 	return slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug}))
 }
 
+// ServeNode starts the API servers of a running node.
 func ServeNode(t *testing.T, id string, n *raftnode.Node, tune func(*Config)) *Node {
 	t.Helper()
 	srv := start(t, server.Config{Node: n}, tune)
@@ -153,6 +155,7 @@ func ServeNode(t *testing.T, id string, n *raftnode.Node, tune func(*Config)) *N
 	return s
 }
 
+// Close stops the node. It is idempotent.
 func (s *Node) Close() { s.closing.Do(s.closeAll) }
 
 func (s *Node) closeAll() {
@@ -184,12 +187,14 @@ func NewNode(t *testing.T, tune func(*Config)) *Node {
 	return NewCluster(t, 1, tune)[0]
 }
 
+// Timeout returns a context that ends after d, or with the test.
 func Timeout(t testing.TB, d time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(t.Context(), d)
 	t.Cleanup(cancel)
 	return ctx
 }
 
+// Ctx returns a context for one call.
 func (s *Node) Ctx() context.Context { return Timeout(s.T, 20*time.Second) }
 
 // Await calls f until it returns no error.
@@ -258,6 +263,7 @@ func (s *Node) OrdersTable(buckets int32) *pb.Table {
 	return r.GetTable()
 }
 
+// Dts returns a spec of the partition key "dt" for each value.
 func Dts(values ...string) []*structpb.Struct {
 	var out []*structpb.Struct
 	for _, v := range values {
@@ -274,6 +280,7 @@ func (s *Node) Fill(n int) {
 	}
 }
 
+// Put writes a key and returns the revision.
 func (s *Node) Put(key string) uint64 {
 	s.T.Helper()
 	return Must(s.KV.Put(s.Ctx(), &pb.PutRequest{Key: key}))(s.T).GetResult().GetRevision()

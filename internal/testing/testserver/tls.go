@@ -40,6 +40,7 @@ type TLSCluster struct {
 	Cfgs  map[string]raftnode.Config
 }
 
+// TLSNode is a member of a TLSCluster.
 type TLSNode struct {
 	Node     *raftnode.Node
 	Srv      *Server
@@ -82,6 +83,7 @@ func (a *AuditLines) Lines(t *testing.T) (out []map[string]string) {
 	return out
 }
 
+// NewTLSCluster starts a cluster with certificates.
 func NewTLSCluster(t *testing.T, size int, tune ...func(*Config)) *TLSCluster {
 	t.Helper()
 	s := &TLSCluster{
@@ -135,6 +137,7 @@ func NewTLSCluster(t *testing.T, size int, tune ...func(*Config)) *TLSCluster {
 	return s
 }
 
+// Serve starts the API servers of a member.
 func (s *TLSCluster) Serve(cfg server.Config, tune ...func(*Config)) *TLSNode {
 	s.T.Helper()
 	srv := start(s.T, cfg, tune...)
@@ -215,6 +218,7 @@ func (s *TLSCluster) Get(n *TLSNode, name, token, path string) (status int, body
 	return res.StatusCode, string(Must(io.ReadAll(res.Body))(s.T))
 }
 
+// Conn connects to a member as the named principal.
 func (s *TLSCluster) Conn(n *TLSNode, name string, opts ...grpc.DialOption) *grpc.ClientConn {
 	s.T.Helper()
 	conn := Must(grpc.NewClient("passthrough:///localhost",
@@ -226,6 +230,7 @@ func (s *TLSCluster) Conn(n *TLSNode, name string, opts ...grpc.DialOption) *grp
 	return conn
 }
 
+// Ctx returns a context for one call.
 func (s *TLSCluster) Ctx() context.Context { return Timeout(s.T, 20*time.Second) }
 
 // Grant grants a permission of the form "NAME ROLE [DATABASE]".
@@ -235,6 +240,7 @@ func (p *Principal) Grant(text string) error {
 	return err
 }
 
+// Revoke removes a permission, written as for Grant.
 func (p *Principal) Revoke(text string) error {
 	name, r := parsePermission(text)
 	_, err := p.Access.Revoke(p.Ctx(), &pb.RevokeRequest{Principal: name, Permission: r})
@@ -246,6 +252,7 @@ func parsePermission(text string) (string, *pb.Permission) {
 	return f[0], &pb.Permission{Role: pb.Role(pb.Role_value["ROLE_"+strings.ToUpper(f[1])]), Database: f[2]}
 }
 
+// OK fails the test if any error is not nil.
 func (s *TLSCluster) OK(errs ...error) {
 	s.T.Helper()
 	if err := errors.Join(errs...); err != nil {
@@ -253,11 +260,13 @@ func (s *TLSCluster) OK(errs ...error) {
 	}
 }
 
+// CreateDatabase creates a database as the principal.
 func (p *Principal) CreateDatabase(name string) error {
 	_, err := p.Catalog.CreateDatabase(p.Ctx(), &pb.CreateDatabaseRequest{Name: name})
 	return err
 }
 
+// CreateTable creates a table as the principal.
 func (p *Principal) CreateTable(path string) error {
 	_, err := p.Catalog.CreateTable(p.Ctx(), &pb.CreateTableRequest{
 		Table: path, Columns: []*pb.NewColumn{{Name: "a", Type: "INT"}},
