@@ -432,7 +432,7 @@ func (m *model) expire(e Expiry) outcome {
 		return outcome{}
 	}
 	v.expired = true
-	return outcome{IDs: []uint64{uint64(e.ID)}, Changed: true}
+	return outcome{Changed: true}
 }
 
 func (m *model) tag(c catalog.TagServer) outcome {
