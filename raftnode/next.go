@@ -7,7 +7,6 @@ import (
 	"os"
 	"time"
 
-	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm"
 )
@@ -20,7 +19,7 @@ func (n *Node) nextTasks() []leaderTask {
 }
 
 func (n *Node) proposeMarker(ctx context.Context, l *leadership) error {
-	m := catalog.NextMarker{Text: n.cfg.ID}
+	m := state.NextMarker{Text: n.cfg.ID}
 	if os.Getenv("STAVE_NEXT_UNGATED") != "" {
 		data, err := fsm.AppendCommand(nil, l.envelope(state.Envelope{}), m)
 		if err != nil {
