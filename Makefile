@@ -89,10 +89,10 @@ clean: ## remove build output and the test cache
 
 ##@ Test
 
-check: test lint vet portable build race-short parallel ## run everything that CI runs
+check: test lint vet build race-short parallel ## run everything that CI runs
 
 # These targets are slow and rarely broken by a change that passes check.
-nightly: cross vet-modules simulate alerts bench-smoke package race model mutants torture overload slow-commands buckets openapi vitess host ## run the checks that are too slow for CI (hours)
+nightly: cross portable vet-modules simulate alerts bench-smoke package race model mutants torture overload slow-commands buckets openapi vitess host ## run the checks that are too slow for CI (hours)
 
 test: ## run all tests in the main module (3 to 4 minutes on two cores)
 	$(GO) test $(PKGS)
