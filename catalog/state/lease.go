@@ -60,8 +60,7 @@ func replacedBy(v *catalog.Server, other catalog.ServerIncarnation) *catalog.Err
 	}
 }
 
-// noLease returns the error for a request from a tablet server that has no lease. The error's
-// Current field is never 0; see ClientGone.
+// noLease returns the error for a request from a tablet server that has no lease.
 func noLease(id catalog.ServerID, incarnation catalog.ServerIncarnation, why string) *catalog.Error {
 	return &catalog.Error{
 		Code:    catalog.ErrSessionExpired,
