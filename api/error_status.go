@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"strconv"
@@ -25,9 +26,7 @@ const metadataCode = "code"
 // pb.ErrorDetail.
 //
 // A nil error becomes OK, and an error that has no code becomes UNKNOWN_SERVER_ERROR. A context
-// error becomes the corresponding gRPC status, which has no details. A *routing.StaleError from a
-// tablet server is decoded by the receiver as a *StaleMetadataError that contains the current
-// layout.
+// error becomes the corresponding gRPC status, which has no details.
 func StatusFromError(err error) *status.Status {
 	if err == nil {
 		return status.New(codes.OK, "")
@@ -81,8 +80,7 @@ func ErrorToProto(err error) *pb.Error {
 	var (
 		rejection *catalog.Error
 		notLeader *catalog.NotLeaderError
-		stale     *StaleMetadataError
-		route     *routing.StaleError
+		stale     *routing.StaleError
 		compacted *catalog.CompactedError
 		restored  *catalog.RestoredError
 	)
@@ -93,11 +91,8 @@ func ErrorToProto(err error) *pb.Error {
 			d.Leader = &pb.LeaderHint{NodeId: notLeader.Leader, Address: notLeader.Addr}
 		}
 	case errors.As(err, &stale):
-		message = messageOf(err, stale, stale.Message)
-		d.Layout = layoutToProto(stale.Layout)
-	case errors.As(err, &route):
-		message = messageOf(err, route, strings.TrimPrefix(route.Error(), code.String()+": "))
-		d.Layout = layoutToProto(freshLayout(route))
+		message = cmp.Or(messageOf(err, stale, stale.Message), message)
+		d.Layout, d.Bucket, d.SentBucketCount = staleLayout(stale), stale.Bucket.Bucket, stale.Sent
 	case errors.As(err, &compacted):
 		message = messageOf(err, compacted, compacted.Message)
 		oldest := uint64(compacted.Oldest)
@@ -124,18 +119,6 @@ func ErrorToProto(err error) *pb.Error {
 // larger than 8 KiB.
 const maxErrorBytes = 2 << 10
 
-// freshLayout extracts the current layout from a tablet server's error.
-func freshLayout(e *routing.StaleError) Layout {
-	l := Layout{
-		Incarnation: e.Incarnation, Revision: e.Revision, TableID: e.Bucket.Table, Table: e.Table, Partition: e.Partition,
-		Buckets: e.Count, Epoch: e.Epoch,
-	}
-	if id := e.Bucket.Partition; id != routing.NoPartition {
-		l.PartitionID = catalog.Some(id)
-	}
-	return l
-}
-
 // messageOf returns the description to send for err. The inner argument is the typed error in err's
 // chain, and message is the Message field of that typed error. If err is the typed error itself,
 // messageOf returns only that message, so that the error code does not appear twice. If err wraps
@@ -148,7 +131,7 @@ func messageOf(err, inner error, message string) string {
 }
 
 // ErrorFromStatus converts a gRPC status to an error. The error is a *catalog.NotLeaderError,
-// *StaleMetadataError, *catalog.CompactedError, *catalog.RestoredError or *catalog.Error, each of which unwraps to
+// *routing.StaleError, *catalog.CompactedError, *catalog.RestoredError or *catalog.Error, each of which unwraps to
 // its catalog.Code. If the status did not come from a Stave node, the error is an *RPCError.
 // ErrorFromStatus returns nil for OK.
 func ErrorFromStatus(st *status.Status) error {
@@ -193,7 +176,7 @@ func ErrorFromProto(e *pb.Error) error {
 			Message: e.GetMessage(),
 		}
 	case code == catalog.ErrStaleMetadata && d.GetLayout() != nil:
-		return &StaleMetadataError{Layout: layoutFromProto(d.GetLayout()), Message: e.GetMessage()}
+		return staleFromProto(d, e.GetMessage())
 	case code == catalog.ErrCompacted && d != nil && d.OldestRevision != nil:
 		return &catalog.CompactedError{Oldest: catalog.Revision(d.GetOldestRevision()), Message: e.GetMessage()}
 	case code == catalog.ErrRestored && d.GetIncarnation() != nil:
@@ -217,28 +200,29 @@ func codeByName(name string) catalog.Code {
 	return catalog.ErrUnknownServerError
 }
 
-func layoutToProto(l Layout) *pb.Layout {
-	p := &pb.Layout{
-		Incarnation: IncarnationToProto(l.Incarnation), Revision: uint64(l.Revision),
-		TableId: uint64(l.TableID), Table: l.Table,
-		Partition: l.Partition, BucketCount: l.Buckets, LayoutEpoch: uint64(l.Epoch),
+func staleLayout(e *routing.StaleError) *pb.Layout {
+	l := &pb.Layout{
+		Incarnation: IncarnationToProto(e.Incarnation), Revision: uint64(e.Revision), TableId: uint64(e.Bucket.Table),
+		Table: e.Table, Partition: e.Partition, BucketCount: e.Count, LayoutEpoch: uint64(e.Epoch),
 	}
-	if l.PartitionID.Set {
-		p.PartitionId = (*uint64)(&l.PartitionID.V)
-	}
-	return p
-}
-
-// layoutFromProto returns the zero Layout if p is nil.
-func layoutFromProto(p *pb.Layout) Layout {
-	l := Layout{
-		Incarnation: IncarnationFromProto(p.GetIncarnation()), Revision: catalog.Revision(p.GetRevision()),
-		TableID: catalog.TableID(p.GetTableId()),
-		Table:   p.GetTable(), Partition: p.GetPartition(), Buckets: p.GetBucketCount(),
-		Epoch: catalog.Epoch(p.GetLayoutEpoch()),
-	}
-	if p != nil && p.PartitionId != nil {
-		l.PartitionID = catalog.Some(catalog.PartitionID(p.GetPartitionId()))
+	if e.Bucket.Partition != routing.NoPartition {
+		l.PartitionId = new(uint64(e.Bucket.Partition))
 	}
 	return l
+}
+
+func staleFromProto(d *pb.ErrorDetail, message string) *routing.StaleError {
+	l := d.GetLayout()
+	e := &routing.StaleError{
+		Incarnation: IncarnationFromProto(l.GetIncarnation()), Revision: catalog.Revision(l.GetRevision()),
+		Bucket: routing.TableBucket{
+			Table: catalog.TableID(l.GetTableId()), Partition: routing.NoPartition, Bucket: d.GetBucket(),
+		},
+		Table: l.GetTable(), Partition: l.GetPartition(), Sent: d.GetSentBucketCount(), Count: l.GetBucketCount(),
+		Epoch: catalog.Epoch(l.GetLayoutEpoch()), Message: message,
+	}
+	if l.PartitionId != nil {
+		e.Bucket.Partition = catalog.PartitionID(l.GetPartitionId())
+	}
+	return e
 }

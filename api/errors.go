@@ -1,50 +1,13 @@
 package api
 
 import (
-	"cmp"
 	"context"
 	"errors"
-	"fmt"
 
 	"google.golang.org/grpc/codes"
 
 	"github.com/stavedb/stave/catalog"
 )
-
-// Layout describes how the rows of a table or partition are distributed over buckets at a given
-// incarnation and revision.
-type Layout struct {
-	Incarnation catalog.Incarnation
-	Revision    catalog.Revision
-	TableID     catalog.TableID
-	// Table is the table path, as "database.table".
-	Table string
-	// PartitionID is unset if the layout describes the whole table.
-	PartitionID catalog.Opt[catalog.PartitionID]
-	Partition   string
-	// Buckets is the effective bucket count.
-	Buckets int32
-	Epoch   catalog.Epoch
-}
-
-// StaleMetadataError is returned when a bucket was computed with an outdated bucket count for the
-// table or partition. It unwraps to catalog.ErrStaleMetadata.
-type StaleMetadataError struct {
-	// Layout is the current layout. Use it to recompute the route instead of retrying the same
-	// bucket.
-	Layout  Layout
-	Message string
-}
-
-// Error returns "STALE_METADATA: " followed by a description.
-func (e *StaleMetadataError) Error() string {
-	l := &e.Layout
-	return catalog.ErrStaleMetadata.String() + ": " +
-		cmp.Or(e.Message, fmt.Sprintf("%s has %d buckets at layout epoch %d", l.Table, l.Buckets, l.Epoch))
-}
-
-// Unwrap returns catalog.ErrStaleMetadata.
-func (e *StaleMetadataError) Unwrap() error { return catalog.ErrStaleMetadata }
 
 // RPCError is an error from the transport, a proxy or the caller's context, rather than from a
 // Stave node. After an RPCError, the outcome of a write is unknown. It unwraps to a catalog.Code

@@ -130,10 +130,6 @@ func TestErrorTable_OutcomeUnknown(t *testing.T) {
 
 // Typed errors keep their fields in a round trip and unwrap to their code.
 func TestErrors_Typed(t *testing.T) {
-	layout := Layout{
-		Incarnation: catalog.Incarnation{Number: 1, Random: 2}, Revision: 3, TableID: 0, Table: "shop.orders",
-		PartitionID: catalog.Some[catalog.PartitionID](0), Partition: "2026", Buckets: 8, Epoch: 1,
-	}
 	tests := []struct {
 		name string
 		err  error
@@ -141,7 +137,7 @@ func TestErrors_Typed(t *testing.T) {
 	}{
 		{"leader", &catalog.NotLeaderError{Leader: "n2", Addr: "h:7401", Message: "m"}, catalog.ErrNotLeader},
 		{"no leader", &catalog.NotLeaderError{}, catalog.ErrNotLeader},
-		{"stale", &StaleMetadataError{Layout: layout, Message: "m"}, catalog.ErrStaleMetadata},
+		{"stale", &routing.StaleError{Table: "shop.orders", Count: 8, Message: "m"}, catalog.ErrStaleMetadata},
 		{"compacted", &catalog.CompactedError{Oldest: 0, Message: "m"}, catalog.ErrCompacted},
 		{"restored", &catalog.RestoredError{Incarnation: catalog.Incarnation{Number: 5}}, catalog.ErrRestored},
 		{"conflict", &catalog.Error{
@@ -175,15 +171,8 @@ func TestErrors_StaleRoute(t *testing.T) {
 			},
 			Table: "d.t", Partition: "p", Sent: 4, Count: 2, Epoch: 6,
 		}
-		want := &StaleMetadataError{
-			Layout: Layout{
-				Incarnation: rejected.Incarnation, Revision: 12, TableID: 3, Table: "d.t", Partition: "p", Buckets: 2, Epoch: 6,
-			},
-			Message: rejected.Bucket.String() + " was routed with 4 buckets, but the count is 2 (layout epoch 6)",
-		}
-		if id != routing.NoPartition {
-			want.Layout.PartitionID = catalog.Some(id)
-		}
+		want := new(*rejected)
+		want.Message = rejected.Bucket.String() + " was routed with 4 buckets, but the count is 2 (layout epoch 6)"
 		if diff := cmp.Diff(error(want), wire(t, rejected)); diff != "" {
 			t.Errorf("(-want +got):\n%s", diff)
 		}

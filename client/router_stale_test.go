@@ -10,7 +10,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/guard"
 	"github.com/stavedb/stave/internal/testing/testlayout"
@@ -77,7 +76,7 @@ func TestRouter_FailFastAndRetry(t *testing.T) {
 		row := rowOf(3, "p1")
 		sent := mustRoute(t, r, row)
 		start := time.Now()
-		_, err := r.Retry(t.Context(), sent, 1, &api.StaleMetadataError{})
+		_, err := r.Retry(t.Context(), sent, 1, &routing.StaleError{})
 		wantCode(t, "stale", err, catalog.ErrStaleMetadata)
 		if time.Since(start) != 0 {
 			t.Errorf("Retry took %s to fail, want no delay", time.Since(start))

@@ -90,7 +90,11 @@ func (e *ColumnError) Error() string {
 func (e *ColumnError) Unwrap() error { return e.Err }
 
 // StaleError reports that a request was routed with a stale bucket count. It contains the current
-// count and epoch, and wraps catalog.ErrStaleMetadata.
+// count and epoch, and wraps catalog.ErrStaleMetadata. Compute the route again instead of retrying the
+// same bucket.
+//
+// CreatePartitions also returns it for an assignment that has a stale number of buckets. Bucket then
+// identifies only the table, Sent is zero, and Count is the count for new partitions.
 type StaleError struct {
 	Incarnation catalog.Incarnation
 	Revision    catalog.Revision
@@ -101,10 +105,15 @@ type StaleError struct {
 	// and Epoch is the table's layout epoch.
 	Sent, Count int32
 	Epoch       catalog.Epoch
+	// Message, if set, replaces the default description.
+	Message string
 }
 
 // Error implements the error interface.
 func (e *StaleError) Error() string {
+	if e.Message != "" {
+		return "STALE_METADATA: " + e.Message
+	}
 	if e.Sent == 0 {
 		return fmt.Sprintf("STALE_METADATA: %s was routed without a bucket count, but the count is %d (layout epoch %d)",
 			e.Bucket, e.Count, e.Epoch)

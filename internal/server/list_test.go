@@ -9,11 +9,11 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/testing/protocmp"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/testing/testserver"
 	"github.com/stavedb/stave/internal/wire"
+	"github.com/stavedb/stave/routing"
 )
 
 // A list with many chunks is read from a single state, regardless of concurrent writes. Only one
@@ -158,12 +158,16 @@ func TestCatalog_GetLayout(t *testing.T) {
 				t.Errorf("KeepAlive(%v) reported lost leases %v, want lost = %v", tt.lease, ka.GetLost(), tt.lost)
 			}
 		}
-		_, err := s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
+		create := &pb.CreatePartitionsRequest{
 			Table: "shop.orders", Partitions: testserver.Dts("c"), Assignment: []*pb.BucketReplicas{{Servers: []int32{7}}},
-		})
-		stale, ok := wantCode(t, err, catalog.ErrStaleMetadata).(*api.StaleMetadataError)
-		if !ok || stale.Layout.Buckets != 2 || stale.Layout.Table != "shop.orders" {
-			t.Errorf("stale metadata error = %+v, want the layout of shop.orders with 2 buckets", stale)
+		}
+		_, alone := s.Catalog.CreatePartitions(s.Ctx(), create)
+		_, nested := s.KV.Txn(s.Ctx(), &pb.TxnRequest{CreatePartitions: create})
+		for _, err := range []error{alone, nested} {
+			stale, ok := wantCode(t, err, catalog.ErrStaleMetadata).(*routing.StaleError)
+			if !ok || stale.Count != 2 || stale.Table != "shop.orders" {
+				t.Errorf("stale metadata error = %+v, want the layout of shop.orders with 2 buckets", stale)
+			}
 		}
 	})
 }

@@ -9,12 +9,12 @@ import (
 	"go.opentelemetry.io/otel/codes"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/raftnode"
+	"github.com/stavedb/stave/routing"
 )
 
 // writeResult holds the result of an executed write, and a view of the state after that write.
@@ -93,6 +93,9 @@ func (s *Server) withLayout(ctx context.Context, cmd catalog.Command, res catalo
 		return err
 	}
 	c, ok := cmd.(catalog.CreatePartitions)
+	if txn, isTxn := cmd.(catalog.Txn); isTxn {
+		c, ok = txn.CreatePartitions.V, txn.CreatePartitions.Set
+	}
 	if !ok {
 		return err
 	}
@@ -104,14 +107,9 @@ func (s *Server) withLayout(ctx context.Context, cmd catalog.Command, res catalo
 	if !found {
 		return err
 	}
-	return &api.StaleMetadataError{Layout: tableLayout(v.State, t), Message: rejectErr.Message}
-}
-
-// tableLayout returns the layout of a whole table rather than of one partition.
-func tableLayout(st *state.State, t *catalog.Table) api.Layout {
-	return api.Layout{
-		Incarnation: st.Incarnation(), Revision: st.Revision(), TableID: t.ID, Table: t.Path,
-		Buckets: t.Buckets, Epoch: t.Epoch,
+	return &routing.StaleError{
+		Incarnation: v.Incarnation(), Revision: v.Revision(), Table: t.Path, Count: t.Buckets, Epoch: t.Epoch,
+		Bucket: routing.TableBucket{Table: t.ID, Partition: routing.NoPartition}, Message: rejectErr.Message,
 	}
 }
 

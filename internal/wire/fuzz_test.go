@@ -14,6 +14,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/opcode"
+	"github.com/stavedb/stave/routing"
 )
 
 func seed(f *testing.F, m proto.Message) {
@@ -105,7 +106,7 @@ func FuzzEventFromProto(f *testing.F) {
 // Every gRPC status is converted to an error that can be converted back to a status.
 func FuzzErrorFromStatus(f *testing.F) {
 	for _, err := range []error{
-		&catalog.NotLeaderError{Leader: "n", Addr: "a"}, &api.StaleMetadataError{Layout: api.Layout{Table: "a.b"}},
+		&catalog.NotLeaderError{Leader: "n", Addr: "a"}, &routing.StaleError{Table: "a.b"},
 		&catalog.CompactedError{Oldest: 3}, &catalog.RestoredError{}, &catalog.Error{Code: catalog.ErrTooLarge, Limit: 1, Size: 2},
 	} {
 		seed(f, api.StatusFromError(err).Proto())

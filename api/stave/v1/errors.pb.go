@@ -158,9 +158,13 @@ type ErrorDetail struct {
 	// existing is the ID of the existing object, for TABLE_ALREADY_EXIST and PARTITION_ALREADY_EXISTS.
 	Existing uint64 `protobuf:"varint,11,opt,name=existing,proto3" json:"existing,omitempty"`
 	// retry_after_ms is the time left in the grace period, for GRACE_PERIOD.
-	RetryAfterMs  int64 `protobuf:"varint,12,opt,name=retry_after_ms,json=retryAfterMs,proto3" json:"retry_after_ms,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	RetryAfterMs int64 `protobuf:"varint,12,opt,name=retry_after_ms,json=retryAfterMs,proto3" json:"retry_after_ms,omitempty"`
+	// bucket and sent_bucket_count identify the route that was rejected with STALE_METADATA. They are 0
+	// if the request was not routed to a bucket.
+	Bucket          int32 `protobuf:"varint,13,opt,name=bucket,proto3" json:"bucket,omitempty"`
+	SentBucketCount int32 `protobuf:"varint,14,opt,name=sent_bucket_count,json=sentBucketCount,proto3" json:"sent_bucket_count,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *ErrorDetail) Reset() {
@@ -277,6 +281,20 @@ func (x *ErrorDetail) GetRetryAfterMs() int64 {
 	return 0
 }
 
+func (x *ErrorDetail) GetBucket() int32 {
+	if x != nil {
+		return x.Bucket
+	}
+	return 0
+}
+
+func (x *ErrorDetail) GetSentBucketCount() int32 {
+	if x != nil {
+		return x.SentBucketCount
+	}
+	return 0
+}
+
 // Error is an error within a stream. It has the same content as the gRPC status of a failed call.
 type Error struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -353,7 +371,7 @@ const file_stave_v1_errors_proto_rawDesc = "" +
 	"\tpartition\x18\x06 \x01(\tR\tpartition\x12!\n" +
 	"\fbucket_count\x18\a \x01(\x05R\vbucketCount\x12!\n" +
 	"\flayout_epoch\x18\b \x01(\x04R\vlayoutEpochB\x0f\n" +
-	"\r_partition_id\"\xa4\x03\n" +
+	"\r_partition_id\"\xe8\x03\n" +
 	"\vErrorDetail\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\x05R\x04code\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\x04R\x05limit\x12\x12\n" +
@@ -367,7 +385,9 @@ const file_stave_v1_errors_proto_rawDesc = "" +
 	"\x03row\x18\n" +
 	" \x01(\x04R\x03row\x12\x1a\n" +
 	"\bexisting\x18\v \x01(\x04R\bexisting\x12$\n" +
-	"\x0eretry_after_ms\x18\f \x01(\x03R\fretryAfterMsB\x12\n" +
+	"\x0eretry_after_ms\x18\f \x01(\x03R\fretryAfterMs\x12\x16\n" +
+	"\x06bucket\x18\r \x01(\x05R\x06bucket\x12*\n" +
+	"\x11sent_bucket_count\x18\x0e \x01(\x05R\x0fsentBucketCountB\x12\n" +
 	"\x10_oldest_revision\"d\n" +
 	"\x05Error\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
