@@ -191,17 +191,25 @@ func (c *Claim) holdKey(value []byte, queued chan<- error) {
 	c.err = c.deleteKey(ctx)
 }
 
-// deleteKey deletes the claim's key. It returns ErrLockLost if the key was already gone.
-func (c *Claim) deleteKey(ctx context.Context) error {
-	for maybeDeleted := false; ctx.Err() == nil; pause(ctx, maxBackoff) {
-		res, err := c.s.c.Do(ctx, catalog.DeleteKV{Key: c.key, IfExists: true})
+// deleteKey deletes the claim's key. It returns ErrLockLost if someone else has deleted or
+// overwritten the key.
+func (c *Claim) deleteKey(ctx context.Context) (lost error) {
+	txn := catalog.Txn{Compares: []catalog.Compare{c.Guard()}, Ops: []catalog.Op{{Key: c.key, Delete: true}}}
+	for ctx.Err() == nil {
+		_, err := c.s.c.Do(ctx, txn)
+		var call *CallError
+		if errors.Is(err, catalog.ErrOutcomeUnknown) && errors.As(err, &call) {
+			if res, state := c.s.c.Outcome(ctx, call.Client, call.Sequence); state == OutcomeKnown {
+				err = res.Err()
+			}
+		}
 		switch {
-		case err != nil: // retry rejections too, because a revoked permission may be granted again
-			maybeDeleted = maybeDeleted || errors.Is(err, catalog.ErrOutcomeUnknown)
-		case res.Changed || maybeDeleted:
-			return nil
-		default:
-			return c.keyLost()
+		case err == nil:
+			return lost
+		case errors.Is(err, catalog.ErrVersionConflict): // an overwritten key would still block the queue
+			lost, txn.Compares = c.keyLost(), nil
+		default: // retry rejections too, because a revoked permission may be granted again
+			pause(ctx, maxBackoff)
 		}
 	}
 	return lockLost(c.s.Err())

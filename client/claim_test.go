@@ -142,3 +142,34 @@ func TestClaim_ShortestTTL(t *testing.T) {
 		}
 	})
 }
+
+// A holder that releases its lock before its watch has reported the loss still gets an error.
+func TestClaim_LostUnnoticed(t *testing.T) {
+	t.Parallel()
+	overwrite := func(h *holder) { h.must(h.client().Put(h.t.Context(), h.term.Guard().Key, nil)) }
+	for name, lose := range map[string]func(*holder){
+		"deleted":     (*holder).deleteKey,
+		"overwritten": overwrite,
+		"recreated":   func(h *holder) { h.deleteKey(); overwrite(h) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			synctest.Test(t, func(t *testing.T) {
+				h := &holder{cluster: newCluster(t)}
+				h.cl = h.on("holder")
+				var err error
+				h.term, err = h.cl.Election("e").Campaign(t.Context(), openSession(t, h.cl, 20*time.Second), nil)
+				h.must(nil, err)
+				h.partitionHost("holder", true)
+				lose(h)
+				time.AfterFunc(time.Second, func() { h.partitionHost("holder", false) })
+				if err := h.term.Resign(t.Context()); !errors.Is(err, client.ErrLockLost) {
+					t.Errorf("Resign() = %v, want ErrLockLost", err)
+				}
+				if _, _, err := h.cl.KeyValue(t.Context(), h.term.Guard().Key); !errors.Is(err, catalog.ErrKeyNotExist) {
+					t.Errorf("KeyValue() = %v, want the key to be deleted", err)
+				}
+			})
+		})
+	}
+}
