@@ -82,7 +82,7 @@ type Op struct {
 	Delete bool
 	// DeletePrefix deletes all keys that start with Key, except those that the transaction puts.
 	DeletePrefix bool
-	// Session has the same meaning as in PutKV.
+	// Session has the same meaning as in PutKV. It must be zero in a deletion.
 	Session ClientID
 }
 

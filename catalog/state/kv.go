@@ -247,6 +247,8 @@ func (tx *Txn) expandOps(ops []catalog.Op) ([]catalog.Op, *catalog.Error) {
 			return nil, err
 		case (o.Delete || o.DeletePrefix) && len(o.Value) > 0:
 			return nil, reject(catalog.ErrInvalidArgument, "the deletion of %q has a value, want none", o.Key)
+		case (o.Delete || o.DeletePrefix) && o.Session != 0:
+			return nil, reject(catalog.ErrInvalidArgument, "the deletion of %q has session %d, want none", o.Key, o.Session)
 		case o.DeletePrefix:
 			prefixes = append(prefixes, o.Key)
 		case seen[o.Key]:

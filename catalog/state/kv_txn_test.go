@@ -64,6 +64,8 @@ func TestTxn_DeletePrefix(t *testing.T) {
 	h.mustReject(catalog.ErrInvalidArgument, catalog.Txn{Ops: []catalog.Op{{DeletePrefix: true}}}, "key is empty")
 	h.mustReject(catalog.ErrInvalidArgument,
 		catalog.Txn{Ops: []catalog.Op{{Key: "a", Delete: true, Value: []byte("v")}}}, "has a value")
+	h.mustReject(catalog.ErrInvalidArgument,
+		catalog.Txn{Ops: []catalog.Op{{Key: "a", DeletePrefix: true, Session: 7}}}, "has session 7")
 }
 
 // A prefix with too many keys is rejected as a whole.

@@ -398,7 +398,7 @@ func (m *model) endClient(id uint64) {
 func (m *model) txn(c catalog.Txn) outcome {
 	seen := map[string]bool{}
 	for _, o := range c.Ops {
-		if seen[o.Key] {
+		if seen[o.Key] || o.Delete && o.Session != 0 {
 			return no(catalog.ErrInvalidArgument)
 		}
 		seen[o.Key] = true
