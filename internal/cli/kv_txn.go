@@ -19,12 +19,12 @@ func (a *app) kvTxn() *cobra.Command {
 		Use: "txn", Short: "Write and delete several keys atomically",
 		Long: `Write and delete several keys atomically. If a condition does not hold, the command fails
 with VERSION_CONFLICT and changes nothing. Each flag can be repeated. A transaction is
-limited to 1 MiB and 16,384 keys.
+limited to 1 MiB and 16,384 keys. In KEY=VALUE, write any other '=' as '\='.
 
 'stave partition create' and 'stave table rescale' take the same flags, and then run as part
 of the transaction.`,
 		Example: `  stave kv txn --if-version config/mode=1 --put config/mode=done --delete config/pending
-  stave lock job -- sh -c 'stave kv txn --if-version "$STAVE_LOCK_KEY=1" --put job/result=ok'`,
+  stave lock job -- sh -c 'stave kv txn --if-revision "$STAVE_LOCK_KEY=$STAVE_LOCK_TOKEN" --put done=1'`,
 	}, func(ctx context.Context, s *connection, _ []string) error {
 		if !flags.given() {
 			return usagef("at least one condition, --put, --delete or --delete-prefix is required")
@@ -43,8 +43,8 @@ func (t *txnFlags) register(f *pflag.FlagSet) {
 		"condition as `KEY=VERSION` (version 0 means that the key must not exist)")
 	f.StringArrayVar(&t.revisions, "if-revision", nil,
 		"condition as `KEY=REVISION` of the key's last change, which also detects a recreated key")
-	f.StringArrayVar(&t.values, "if-value", nil, "condition as `KEY=VALUE`; the key ends at the first '='")
-	f.StringArrayVar(&t.puts, "put", nil, "key to write atomically, as `KEY=VALUE`; the key ends at the first '='")
+	f.StringArrayVar(&t.values, "if-value", nil, "condition as `KEY=VALUE`")
+	f.StringArrayVar(&t.puts, "put", nil, "key to write atomically, as `KEY=VALUE`")
 	f.StringArrayVar(&t.deletes, "delete", nil, "`KEY` to delete atomically, if it exists")
 	f.StringArrayVar(&t.prefixes, "delete-prefix", nil, "`PREFIX` of the keys to delete atomically")
 }
@@ -70,37 +70,75 @@ func (a *app) runTxn(ctx context.Context, s *connection, t *txnFlags, r *pb.TxnR
 		r.Compares = append(r.Compares, &pb.TxnCompare{Key: key, ModRevision: &n})
 	}
 	for _, arg := range t.values {
-		key, value, ok := strings.Cut(arg, "=")
-		if !ok {
-			return usagef("invalid --if-value %q: expected KEY=VALUE", arg)
+		key, value, err := cutPair("--if-value", arg)
+		if err != nil {
+			return err
 		}
 		r.Compares = append(r.Compares, &pb.TxnCompare{Key: key, Value: []byte(value)})
 	}
 	for _, arg := range t.puts {
-		key, value, ok := strings.Cut(arg, "=")
-		if !ok {
-			return usagef("invalid --put %q: expected KEY=VALUE", arg)
+		key, value, err := cutPair("--put", arg)
+		if err != nil {
+			return err
 		}
 		r.Ops = append(r.Ops, &pb.TxnOp{Key: key, Value: []byte(value)})
 	}
 	for _, key := range t.deletes {
-		r.Ops = append(r.Ops, &pb.TxnOp{Key: key, Delete: true})
+		r.Ops = append(r.Ops, &pb.TxnOp{Key: unescapeEquals(key), Delete: true})
 	}
 	for _, key := range t.prefixes {
-		r.Ops = append(r.Ops, &pb.TxnOp{Key: key, DeletePrefix: true})
+		r.Ops = append(r.Ops, &pb.TxnOp{Key: unescapeEquals(key), DeletePrefix: true})
 	}
 	if err := cmp.Or(checkTxnKeys(r.GetCompares()), checkTxnKeys(r.GetOps())); err != nil {
 		return err
 	}
-	return a.showResult(s.kv.Txn(ctx, r))
+	done, err := s.kv.Txn(ctx, r)
+	if err != nil {
+		return err
+	}
+	res := done.GetResult()
+	head, row := []string{"INCARNATION", "REVISION"}, []any{incarnationOf(done), done.GetHeader().GetRevision()}
+	if r.GetCreatePartitions() != nil {
+		var created uint64
+		for _, ids := range res.GetPartitionIds() {
+			created += uint64(ids.GetCount())
+		}
+		head, row = append(head, "PARTITIONS"), append(row, created)
+	}
+	if r.GetCreatePartitions() != nil || r.GetRescaleTable() != nil {
+		head, row = append(head, "BUCKETS", "EPOCH"), append(row, res.GetBucketCount(), res.GetLayoutEpoch())
+	}
+	if len(t.deletes)+len(t.prefixes) > 0 {
+		head, row = append(head, "DELETED"), append(row, res.GetDeleted())
+	}
+	g := newGrid(head...)
+	g.add(row...)
+	return a.show(done, g)
+}
+
+// unescapeEquals lets a key or a value contain the separator.
+func unescapeEquals(s string) string { return strings.ReplaceAll(s, `\=`, "=") }
+
+// cutPair splits KEY=VALUE. It rejects a second separator, because keys such as "done/dt=1" and
+// values such as "a=b" are both common, and a wrong guess would write another key.
+func cutPair(flag, arg string) (key, value string, err error) {
+	masked := strings.ReplaceAll(arg, `\=`, "__")
+	switch strings.Count(masked, "=") {
+	case 0:
+		return "", "", usagef("invalid %s %q: expected KEY=VALUE", flag, arg)
+	case 1:
+		i := strings.IndexByte(masked, '=')
+		return unescapeEquals(arg[:i]), unescapeEquals(arg[i+1:]), nil
+	}
+	return "", "", usagef(`%s %q is ambiguous: write each '=' within the key or the value as '\='`, flag, arg)
 }
 
 func cutNumber(flag, what, arg string) (key string, n uint64, err error) {
 	i := strings.LastIndexByte(arg, '=')
-	if n, err = strconv.ParseUint(arg[i+1:], 10, 64); i < 1 || err != nil {
+	if n, err = strconv.ParseUint(arg[i+1:], 10, 64); i < 1 || arg[i-1] == '\\' || err != nil {
 		return "", 0, usagef("invalid %s %q: expected KEY=%s with a non-negative integer", flag, arg, what)
 	}
-	return arg[:i], n, nil
+	return unescapeEquals(arg[:i]), n, nil
 }
 
 func checkTxnKeys[T interface{ GetKey() string }](list []T) error {

@@ -38,7 +38,7 @@ can acquire the lock. If the lock's key is deleted, they are killed as soon as s
 
 If stave itself is paused, it cannot stop the command in time, so the command's writes must
 be fenced. STAVE_LOCK_TOKEN is a fencing token that increases with each holder.
-STAVE_LOCK_KEY is a key that exists, with version 1, for as long as the lock is held. See
+STAVE_LOCK_KEY is a key whose revision is the token for as long as the lock is held. See
 docs/guides/locks.md.`,
 		Example: `  stave lock jobs/nightly -- ./backup.sh --all
   stave lock jobs/nightly --wait 0 -- ./backup.sh    # exits with 1 if the lock is busy`,
