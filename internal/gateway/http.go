@@ -320,14 +320,23 @@ func bodyError(err error, request any) error {
 	case errors.Is(err, io.ErrUnexpectedEOF):
 		return errors.New("unexpected end of JSON in request body")
 	}
-	fields := m.ProtoReflect().Descriptor().Fields()
-	names := make([]string, fields.Len())
+	return fmt.Errorf("%w; want JSON with the fields %s", err, fieldNames(m.ProtoReflect().Descriptor(), true))
+}
+
+// fieldNames lists the fields of a message, and optionally those of the messages that it contains.
+func fieldNames(m protoreflect.MessageDescriptor, nested bool) string {
+	names := make([]string, m.Fields().Len())
 	for i := range names {
-		if names[i] = fields.Get(i).TextName(); fields.Get(i).Kind() == protoreflect.BytesKind {
+		f := m.Fields().Get(i)
+		switch names[i] = f.TextName(); {
+		case f.Kind() == protoreflect.BytesKind:
 			names[i] += " (base64)"
+		case nested && f.Message() != nil && !f.IsMap() && f.Name() != "client" && 
+			f.Message().FullName().Parent() == m.FullName().Parent():
+			names[i] += " {" + fieldNames(f.Message(), false) + "}"
 		}
 	}
-	return fmt.Errorf("%w; want JSON with the fields %s", err, strings.Join(names, ", "))
+	return strings.Join(names, ", ")
 }
 
 // quoteRows converts each element of the body's "rows" field to a JSON string that contains the

@@ -105,6 +105,8 @@ func TestHTTP(t *testing.T) {
 		{"POST", "/v1/databases", `{"nam":"shop"}`, 400, `want JSON with the fields client, name,`},
 		{"POST", "/v1/databases", `shop`, 400, `want JSON with the fields client, name,`},
 		{"PUT", "/v1/kv/greeting", `{"value":"hello"}`, 400, `value (base64)`},
+		{"POST", "/v1/kv:txn", `{"compares":[{"revision":"1"}]}`, 400, `mod_revision`},
+		{"POST", "/v1/kv:txn", `{"ops":[{"key":"k","value":"hello"}]}`, 400, `ops {key, value (base64),`},
 		{"POST", "/v1/kv/greeting", `{}`, 405, `see /openapi.json`},
 		{"POST", "/v1/databases", `{`, 400, `{"error":{"code":"INVALID_ARGUMENT"`},
 		{
