@@ -91,6 +91,7 @@ type Op struct {
 // and Deleted.
 //
 // If a comparison fails, the error is ErrVersionConflict, and Error.Row is the comparison's position.
+// Error.Current is the key's version if the comparison has a Version, and otherwise its revision.
 // The transaction also fails with any error of its command or of PutKV. It fails with
 // ErrInvalidArgument if two operations name the same key, and with ErrTooLarge if it exceeds
 // MaxTxnKeys or 1 MiB.

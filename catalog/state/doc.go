@@ -46,6 +46,4 @@
 //	     not draining and not tagged. No replica is on a permanent-offline server.
 //	I19  A znode has a valid path, and its parent exists. An ephemeral znode has no
 //	     children, and its ZooKeeper session exists or was closed.
-//
-// This package is unstable: its API may change in any release.
 package state

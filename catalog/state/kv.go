@@ -292,6 +292,11 @@ func (tx *Txn) compareKeys(compares []catalog.Compare) *catalog.Error {
 		row, _ := tx.s.kv.get(compares[i].Key)
 		if err := cmp.Or(checkKey(compares[i].Key), compareKey(&compares[i], row)); err != nil {
 			err.Row = uint64(i + 1)
+			if row != nil && err.Code == catalog.ErrVersionConflict {
+				if err.Current = uint64(row.Revision); compares[i].Version.Set {
+					err.Current = row.Version
+				}
+			}
 			return err
 		}
 	}
@@ -309,13 +314,13 @@ func compareKey(c *catalog.Compare, row *catalog.KeyValue) *catalog.Error {
 		return reject(catalog.ErrInvalidArgument,
 			"the comparison of key %q is empty, want its existence, version, revision or value", c.Key)
 	case c.Revision.Set && c.Revision.V != revision:
-		return conflict(uint64(revision), "key %q has revision %d, expected %d", c.Key, revision, c.Revision.V)
+		return conflict(0, "key %q has revision %d, expected %d", c.Key, revision, c.Revision.V)
 	case row == nil && (c.Exists.Or(false) || c.Value.Set):
 		return conflict(0, "key %q does not exist", c.Key)
 	case row != nil && !c.Exists.Or(true):
-		return conflict(uint64(revision), "key %q exists", c.Key)
+		return conflict(0, "key %q exists", c.Key)
 	case c.Value.Set && !bytes.Equal(c.Value.V, row.Value):
-		return conflict(uint64(revision), "key %q does not have the expected value", c.Key)
+		return conflict(0, "key %q does not have the expected value", c.Key)
 	}
 	return expectVersion(c.Key, row, c.Version)
 }

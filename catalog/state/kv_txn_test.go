@@ -42,6 +42,8 @@ func TestTxn_Comparisons(t *testing.T) {
 		txn := catalog.Txn{Compares: append(slices.Clone(holds), c), Ops: []catalog.Op{{Key: "new"}}}
 		if r := h.mustReject(catalog.ErrVersionConflict, txn, c.Key); r.Rejection.Row != 5 {
 			t.Errorf("%+v: the failed comparison is number %d, want 5", c, r.Rejection.Row)
+		} else if c.Key == "k" && r.Rejection.Current != map[bool]uint64{true: 1, false: uint64(second)}[c.Version.Set] {
+			t.Errorf("%+v: Current = %d, want the version if it was compared, or the revision", c, r.Rejection.Current)
 		}
 	}
 	h.mustReject(catalog.ErrInvalidArgument, catalog.Txn{Compares: []catalog.Compare{{Key: "k"}}}, "is empty")
