@@ -55,7 +55,8 @@ type Config struct {
 	// RaftAddr, APIAddr and HTTPAddr are the host:port addresses to listen on. RaftAddr serves
 	// other nodes, APIAddr serves gRPC clients, and HTTPAddr serves the JSON API, console, probes
 	// and metrics. With port 0, the system chooses a port. An empty address disables the listener,
-	// except that RaftAddr defaults to the node's entry in Peers.
+	// except that RaftAddr defaults to the node's entry in Peers. Membership changes and restores
+	// through a follower need the leader's APIAddr.
 	RaftAddr, APIAddr, HTTPAddr string
 	// RaftListener, APIListener and HTTPListener, if set, are used instead of listening on
 	// RaftAddr, APIAddr and HTTPAddr. The node closes them, even if Start fails.

@@ -15,8 +15,9 @@
 //
 // # Related packages
 //
-//   - [github.com/stavedb/stave/client]: reads, writes, watches, locks, and row routing.
-//   - [github.com/stavedb/stave/tablet]: the lease, leadership and request checks of a server that stores buckets.
+//   - [github.com/stavedb/stave/client]: reads, writes, watches, locks, elections, and row routing.
+//   - [github.com/stavedb/stave/catalog]: the commands, rows and errors that the client uses.
+//   - [github.com/stavedb/stave/tablet]: the lease, replication and request checks of a server that stores buckets.
 //   - [github.com/stavedb/stave/stavetest]: an in-memory cluster for tests.
 //   - [github.com/stavedb/stave/certs]: issuing and loading certificates.
 //   - [github.com/stavedb/stave/s3backup]: backups in an object store.

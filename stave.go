@@ -426,7 +426,8 @@ func (s *Server) APIAddr() string { return s.cfg.AdvertiseAPI }
 func (s *Server) HTTPAddr() string { return s.cfg.AdvertiseHTTP }
 
 // Node returns the low-level node. It returns nil while a new node is waiting to form or join its
-// cluster. The caller must not close the returned node.
+// cluster. The caller must not close the returned node. Unlike the rest of this package, the node's
+// API is not stable.
 func (s *Server) Node() *raftnode.Node {
 	if !isClosed(s.opened) {
 		return nil

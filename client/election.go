@@ -8,7 +8,7 @@ import (
 )
 
 // Election elects one leader at a time from a set of sessions. It is implemented as a lock, and the
-// lock's holder publishes a value that other clients can read.
+// lock's holder publishes a value that other clients can read. Its keys start with "election/NAME/".
 type Election struct {
 	c    *Client
 	name string

@@ -221,6 +221,7 @@ func (k *Cache) List() ([]*catalog.KeyValue, error) {
 
 // Wait waits until the cache contains the write that returned the given revision. The write must
 // have changed a key with the cache's prefix. Otherwise, Wait may block until such a key changes.
+// A restore can discard the write, and Wait does not detect that.
 func (k *Cache) Wait(ctx context.Context, rev catalog.Revision) error {
 	return k.await(ctx, func() bool { return k.revision >= rev })
 }

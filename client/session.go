@@ -31,7 +31,8 @@ type Session struct {
 
 // OpenSession creates a session with the given TTL, which must be between 1 s and 1 h. Call
 // Session.Close to release the session. If the client is closed while the session is still open,
-// the session expires after its TTL.
+// the session expires after its TTL. Like any write, OpenSession fails if the cluster is unavailable
+// until the call's deadline, so a long-running program should retry it.
 func (c *Client) OpenSession(ctx context.Context, ttl time.Duration) (*Session, error) {
 	const low, high = time.Duration(catalog.MinClientTTL) * time.Millisecond, time.Duration(catalog.ClientTTL) * time.Millisecond
 	if ttl < low || ttl > high {

@@ -11,4 +11,4 @@ plugins:
     opt: [paths=source_relative]
   - local: [go, tool, -modfile=tools/go.mod, protoc-gen-grpc-gateway]
     out: .
-    opt: [paths=source_relative]
+    opt: [paths=source_relative, omit_package_doc=true]
