@@ -8,7 +8,6 @@ import (
 	"maps"
 	"net"
 	"net/http"
-	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -21,6 +20,7 @@ import (
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/configerr"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
+	"github.com/stavedb/stave/internal/platform"
 	"github.com/stavedb/stave/internal/seams"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -184,7 +184,7 @@ func (c *Config) resolvePaths() error {
 		if *path == "" {
 			continue
 		}
-		abs, err := filepath.Abs(*path)
+		abs, err := platform.Abs(*path)
 		if err != nil {
 			return fmt.Errorf("resolve %s: %w", *path, err)
 		}

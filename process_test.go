@@ -55,6 +55,34 @@ func TestStart_IgnoresProcessState(t *testing.T) {
 	}
 }
 
+// Relative paths mean what they mean to the operating system, also if the working directory was
+// entered through a link that is later replaced.
+func TestStart_LinkedWorkingDirectory(t *testing.T) {
+	root := t.TempDir()
+	release, current := filepath.Join(root, "releases", "1"), filepath.Join(root, "current")
+	must(0, os.MkdirAll(release, 0o700))(t)
+	must(0, os.Symlink(release, current))(t)
+	t.Chdir(current)
+	synctest.Test(t, func(t *testing.T) {
+		ca := certs.Issue{Dir: "../certs", ValidFor: 1000 * time.Hour, Overwrite: true}
+		must(0, ca.CA())(t)
+		credentials := must(certs.Open(certs.InDir(must(ca.Node("n1", []string{"n1"}))(t))))(t)
+		s := start(t, stave.Config{
+			Dir: "../data", TLS: credentials, Backup: stave.BackupConfig{Dir: "backups"}, SnapshotThreshold: 1,
+		})
+		must(0, os.Remove(current))(t)
+		must(s.Client().Put(t.Context(), "k", nil))(t)
+		time.Sleep(10 * time.Minute)
+		must(credentials.Refresh())(t)
+		must(0, s.Close())(t)
+	})
+	for _, dir := range []string{"../data", "backups"} {
+		if len(must(os.ReadDir(dir))(t)) == 0 {
+			t.Errorf("%s is empty", dir)
+		}
+	}
+}
+
 // Calls, long-running or new, report why the node stopped.
 func TestServer_ClientReportsWhyNodeStopped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

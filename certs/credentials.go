@@ -14,6 +14,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/stavedb/stave/internal/platform"
 )
 
 // File names in a certificate directory.
@@ -67,7 +69,7 @@ func Open(f Files) (*Credentials, error) {
 		if *path == "" {
 			continue
 		}
-		if *path, err = filepath.Abs(*path); err != nil {
+		if *path, err = platform.Abs(*path); err != nil {
 			return nil, fmt.Errorf("certificates: %w", err)
 		}
 	}

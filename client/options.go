@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"path/filepath"
 	"time"
 	"unicode/utf8"
 
@@ -18,6 +17,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/internal/platform"
 )
 
 // Option defaults and limits.
@@ -151,7 +151,7 @@ func WithToken(text string) Option {
 // expires.
 func WithTokenFile(path string) Option {
 	return func(c *config) error {
-		abs, err := filepath.Abs(path) // the program may change its working directory
+		abs, err := platform.Abs(path) // the program may change its working directory
 		if err == nil {
 			c.token = &token{file: abs}
 			err = c.token.load()

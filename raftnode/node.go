@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"path/filepath"
 	"runtime/debug"
 	"sync/atomic"
 	"time"
@@ -14,6 +13,7 @@ import (
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/admission"
 	"github.com/stavedb/stave/internal/consensus"
+	"github.com/stavedb/stave/internal/platform"
 	"github.com/stavedb/stave/watch"
 )
 
@@ -60,7 +60,7 @@ func Open(ctx context.Context, cfg Config) (_ *Node, err error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("config: %w", err)
 	}
-	if cfg.Dir, err = filepath.Abs(cfg.Dir); err != nil {
+	if cfg.Dir, err = platform.Abs(cfg.Dir); err != nil {
 		return nil, fmt.Errorf("resolve the data directory: %w", err)
 	}
 	if cfg, err = cfg.listen(); err != nil {

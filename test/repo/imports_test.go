@@ -41,10 +41,10 @@ var allowedImports = map[string][]string{
 		"catalog", "catalog/datatype", "catalog/internal/rowhash", "catalog/znode", "internal/codec", "internal/opcode",
 	},
 	"catalog/znode": {"internal/codec"},
-	"certs":         {},
+	"certs":         {"internal/platform"},
 	"client": {
 		"api", "api/stave/v1", "internal/wire", "catalog", "certs", "routing", "internal/autopartition",
-		"internal/sequence",
+		"internal/sequence", "internal/platform",
 	},
 	"fsm": {
 		"catalog", "snapshots", "watch", "internal/codec", "catalog/state", "internal/opcode",
