@@ -1,6 +1,7 @@
 package client_test
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -126,5 +127,62 @@ func TestCluster_TokenReplaced(t *testing.T) {
 		exchange()
 		time.Sleep(time.Minute - time.Second)
 		stop()
+	})
+}
+
+// A cache and a waiting lock depend on the permission for keys, and on no other.
+func TestCache_Permissions(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newSecuredCluster(t)
+		alice := c.client(client.WithCertsDir(filepath.Join(c.ca.Dir, "alice")))
+		do := func(cmd catalog.Command) {
+			t.Helper()
+			if _, err := alice.Do(t.Context(), cmd); err != nil {
+				t.Fatal(err)
+			}
+		}
+		keys := catalog.Permission{Role: catalog.Writer, Database: catalog.AllDatabases}
+		shop := catalog.Permission{Role: catalog.Admin, Database: "shop"}
+		token, hash := api.NewToken("bob")
+		do(catalog.Grant{
+			Principal: "alice", Permission: catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases},
+		})
+		do(catalog.CreateDatabase{Name: "shop"})
+		do(catalog.Grant{Principal: "bob", Permission: shop})
+		do(catalog.AddToken{Principal: "bob", Hash: hash, TTL: 3_600_000})
+		bob := c.client(client.WithCertFiles(certs.Files{CA: filepath.Join(c.ca.Dir, certs.CAFile)}), client.WithToken(token))
+		for _, prefix := range []string{"", "k"} {
+			if _, err := bob.OpenCache(t.Context(), prefix); !errors.Is(err, catalog.ErrAuthorization) {
+				t.Errorf("OpenCache(%q) = %v, want AUTHORIZATION", prefix, err)
+			}
+		}
+
+		do(catalog.Grant{Principal: "bob", Permission: keys})
+		caches := []*client.Cache{openCache(t, bob, ""), openCache(t, bob, "k")}
+		held, waiter := lock(t, openSession(t, alice, 10*time.Second), "a"), openSession(t, bob, 10*time.Second)
+		acquired := make(chan error, 1)
+		go func() { _, err := waiter.Lock(t.Context(), "a"); acquired <- err }()
+		time.Sleep(time.Second)
+		do(catalog.Revoke{Principal: "bob", Permission: catalog.Some(shop)})
+		do(catalog.PutKV{Key: "k", Value: []byte("v")})
+		time.Sleep(10 * time.Second)
+		for _, cache := range caches {
+			if v, err := cache.Get("k"); string(v) != "v" {
+				t.Errorf("Get() after an unrelated revocation = %q, %v; want v", v, err)
+			}
+		}
+		if err := errors.Join(held.Unlock(t.Context()), <-acquired); err != nil {
+			t.Errorf("handing over the lock after an unrelated revocation: %v", err)
+		}
+
+		do(catalog.Grant{Principal: "bob", Permission: shop}) // so that the token stays valid
+		do(catalog.Revoke{Principal: "bob", Permission: catalog.Some(keys)})
+		time.Sleep(10 * time.Second)
+		for _, cache := range caches {
+			if _, err := cache.Get("k"); !errors.Is(err, catalog.ErrAuthorization) {
+				t.Errorf("Get() after the revocation = %v, want AUTHORIZATION", err)
+			}
+		}
 	})
 }

@@ -317,7 +317,7 @@ func (s *Server) CheckStillAuthorized(c *Call) error {
 		return err
 	}
 	if r, ok := was.req.(*pb.WatchRequest); ok && r.GetFilter().GetDatabase() == "" && r.GetFilter().GetTable() == "" &&
-		!now.Includes(was.principal) {
+		!selectsOnlyKeys(r.GetFilter()) && !now.Includes(was.principal) {
 		return Reject(catalog.ErrAuthorization,
 			"watch canceled: a permission of %s was revoked; start a new watch to continue with the remaining permissions",
 			c.Name)

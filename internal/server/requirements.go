@@ -2,6 +2,7 @@ package server
 
 import (
 	"reflect"
+	"slices"
 	"strings"
 
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
@@ -209,10 +210,14 @@ func filterScope(_ *state.State, _ *Caller, req any) scope {
 	case f.GetTable() != "":
 		database, _, _ := strings.Cut(f.GetTable(), ".")
 		return scopeOf(database)
-	case f.GetKeyPrefix() != "":
+	case selectsOnlyKeys(f):
 		return scopeOf("")
 	}
 	return scope{}
+}
+
+func selectsOnlyKeys(f *pb.WatchFilter) bool {
+	return f.GetKeyPrefix() != "" || slices.Equal(f.GetKinds(), []pb.ObjectKind{pb.ObjectKind_OBJECT_KIND_KEY_VALUE})
 }
 
 // clientScope rejects an attempt to renew another principal's client. The error is the same as for
