@@ -88,13 +88,14 @@ type Op struct {
 
 // Txn executes its operations, and optionally one command on a table, at a single revision. Either
 // all of them take effect or none does. The Result has the fields of that command, and also Version
-// and Deleted.
+// and Deleted. The command runs first, so it cannot use the space that the deletions free. The Event
+// has the Kind of a Txn, whatever the command.
 //
 // If a comparison fails, the error is ErrVersionConflict, and Error.Row is the comparison's position.
 // Error.Current is the key's version if the comparison has a Version, and otherwise its revision.
 // The transaction also fails with any error of its command or of PutKV. It fails with
 // ErrInvalidArgument if two operations name the same key, and with ErrTooLarge if it exceeds
-// MaxTxnKeys or 1 MiB.
+// MaxTxnKeys or 1 MiB. Fewer keys are allowed if the command itself affects thousands of rows.
 type Txn struct {
 	Compares []Compare
 	Ops      []Op

@@ -61,6 +61,7 @@ func (tx *Txn) writeKV(old *catalog.KeyValue, key string, value []byte, session 
 func (tx *Txn) checkSessions(ops []catalog.Op) *catalog.Error {
 	more := map[catalog.ClientID]int{}
 	var sessions int64 // that get their first key
+	var released map[catalog.ClientID]int
 	for _, o := range ops {
 		if o.Delete || o.Session == 0 {
 			continue
@@ -76,10 +77,13 @@ func (tx *Txn) checkSessions(ops []catalog.Op) *catalog.Error {
 		}
 		more[o.Session]++
 		keys, _ := tx.s.sessions.get(o.Session)
-		if n := len(keys) + more[o.Session]; n > maxSessionKeys {
+		if len(keys)+more[o.Session] > maxSessionKeys && released == nil {
+			released = tx.releasedKeys(ops)
+		}
+		if n := len(keys) + more[o.Session] - released[o.Session]; n > maxSessionKeys {
 			return rejectLimit(catalog.ErrTooLarge, maxSessionKeys, uint64(n),
 				"session %d would have %d keys, at most %d are allowed", o.Session, n, maxSessionKeys)
-		} else if n > 1 {
+		} else if len(keys)+more[o.Session] > 1 {
 			continue
 		}
 		sessions++
@@ -88,6 +92,17 @@ func (tx *Txn) checkSessions(ops []catalog.Op) *catalog.Error {
 		}
 	}
 	return nil
+}
+
+// releasedKeys returns the number of keys that each session loses through the operations.
+func (tx *Txn) releasedKeys(ops []catalog.Op) map[catalog.ClientID]int {
+	released := map[catalog.ClientID]int{}
+	for _, o := range ops {
+		if old, ok := tx.s.kv.get(o.Key); ok && old.Session != o.Session {
+			released[old.Session]++
+		}
+	}
+	return released
 }
 
 // SessionError returns the outcome of a session renewal. The revision argument identifies the
@@ -210,11 +225,16 @@ func (tx *Txn) transact(c catalog.Txn) (catalog.Result, *catalog.Error) {
 	if len(commands) > 0 { // it runs first, so that the keys must fit in the space that it leaves
 		before = new(tx.s)
 		tx.s.gen++
+		keysWork := tx.work
 		if r, err = tx.execute(commands[0]); err != nil {
 			return catalog.Result{}, err
 		}
+		err = checkCombinedWork(commands[0].Kind(), tx.work-keysWork, keysWork, ops)
 	}
-	if err := cmp.Or(tx.checkSessions(ops), tx.s.checkKeyQuota(ops)); err != nil {
+	if err == nil {
+		err = cmp.Or(tx.checkSessions(ops), tx.s.checkKeyQuota(ops))
+	}
+	if err != nil {
 		if before != nil {
 			tx.s, tx.changes, tx.event, tx.poolKnown = *before, nil, nil, false
 		}
@@ -229,6 +249,19 @@ func (tx *Txn) transact(c catalog.Txn) (catalog.Result, *catalog.Error) {
 		}
 	}
 	return r, nil
+}
+
+// checkCombinedWork limits a table command and the keys of its transaction together, because each
+// alone can take as long as a command may. A few keys can accompany any command.
+func checkCombinedWork(kind catalog.Kind, command, keys int64, ops []catalog.Op) *catalog.Error {
+	for _, o := range ops {
+		keys += pairSize(o.Key, o.Value)
+	}
+	if limit := max(maxAtomicWork-command, maxAtomicWork/8); keys > limit {
+		return rejectLimit(catalog.ErrTooLarge, uint64(limit), uint64(keys),
+			"the transaction's keys cost %d bytes of work, but this %s leaves %d; split the work", keys, kind, limit)
+	}
+	return nil
 }
 
 // expandOps validates operations, and returns puts and deletions of distinct keys.

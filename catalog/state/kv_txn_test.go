@@ -130,3 +130,25 @@ func TestTxn_TableCommandIsAtomicWithKeys(t *testing.T) {
 	rescale.DropTable.Set = true
 	h.mustReject(catalog.ErrInvalidArgument, rescale, "RescaleTable and DropTable")
 }
+
+func TestTxn_SharesWorkWithTableCommand(t *testing.T) {
+	h := newHistory(t)
+	h.must(catalog.CreateDatabase{Name: "shop"})
+	h.must(catalog.CreateTable{
+		Table: "shop.t", PartitionKeys: []string{"dt"}, Buckets: catalog.Some[int32](1),
+		Columns: []catalog.NewColumn{{Name: "id", Type: "INT"}, {Name: "dt", Type: "STRING"}},
+	})
+	txn := func(name string, partitions, keys int) catalog.Txn {
+		txn := catalog.Txn{CreatePartitions: catalog.Some(catalog.CreatePartitions{Table: "shop.t"})}
+		for i := range partitions {
+			txn.CreatePartitions.V.Specs = append(txn.CreatePartitions.V.Specs, dt(fmt.Sprint(name, i))...)
+		}
+		for i := range keys {
+			txn.Ops = append(txn.Ops, catalog.Op{Key: fmt.Sprint(name, i)})
+		}
+		return txn
+	}
+	h.mustReject(catalog.ErrTooLarge, txn("a", 16_384, catalog.MaxTxnKeys), "split the work")
+	h.must(txn("b", 16_384, 1000))
+	h.must(txn("c", 1000, catalog.MaxTxnKeys))
+}

@@ -167,7 +167,7 @@ func follow(ctx context.Context, n *raftnode.Node, from catalog.Revision, writer
 		if err != nil {
 			return err
 		}
-		if b.Event == nil || b.Event.Kind != (catalog.DropPartitions{}).Kind() {
+		if b.Event == nil {
 			continue
 		}
 		var gone []string
@@ -176,7 +176,9 @@ func follow(ctx context.Context, n *raftnode.Node, from catalog.Revision, writer
 				gone = append(gone, p.Name)
 			}
 		}
-		printf("watched: %s of %s", b.Event.Kind, strings.Join(gone, ", "))
-		return nil
+		if len(gone) > 0 {
+			printf("watched: %s of %s", b.Event.Kind, strings.Join(gone, ", "))
+			return nil
+		}
 	}
 }

@@ -51,22 +51,8 @@ var generators = map[Kind]func(g *gen) Command{
 	opcode.RescaleTable: func(g *gen) Command {
 		return RescaleTable{Table: g.table().Path, Buckets: int32(g.n("buckets", 2, 4096) - g.repetition%2)}
 	},
-	opcode.DropTable: func(g *gen) Command { return DropTable{Table: g.table().Path} },
-	opcode.CreatePartitions: func(g *gen) Command {
-		t := g.table()
-		c := CreatePartitions{Table: t.Path, Specs: list(g, g.count(16_384), func(int) (spec PartitionSpec) {
-			for _, key := range t.PartitionKeys {
-				value := g.name(199) + strings.Repeat("X", g.n("uppercase", 0, 1))
-				spec, g.room = append(spec, Property{Key: key, Value: value}), g.room-len(key)
-			}
-			return spec
-		})}
-		if n := g.n("assigned", 0, 128); n > 0 {
-			ids := each(g, g.servers(n), func(v *Server) ServerID { return v.ID })
-			c.Assignment = slices.Repeat([][]ServerID{ids}, int(t.Buckets))
-		}
-		return c
-	},
+	opcode.DropTable:        func(g *gen) Command { return DropTable{Table: g.table().Path} },
+	opcode.CreatePartitions: func(g *gen) Command { return g.createPartitions() },
 	opcode.DropPartitions: func(g *gen) Command {
 		t := g.table()
 		return DropPartitions{Table: t.Path, IDs: each(g, g.partitions(t, g.count(16_384)), func(p *Partition) PartitionID {
@@ -268,7 +254,23 @@ func (g *gen) keyOp() Op {
 	return op
 }
 
-// txn has no table command, because that would cost what it costs alone.
+func (g *gen) createPartitions() CreatePartitions {
+	t := g.table()
+	c := CreatePartitions{Table: t.Path, Specs: list(g, g.count(16_384), func(int) (spec PartitionSpec) {
+		for _, key := range t.PartitionKeys {
+			value := g.name(199) + strings.Repeat("X", g.n("uppercase", 0, 1))
+			spec, g.room = append(spec, Property{Key: key, Value: value}), g.room-len(key)
+		}
+		return spec
+	})}
+	if n := g.n("assigned", 0, 128); n > 0 {
+		ids := each(g, g.servers(n), func(v *Server) ServerID { return v.ID })
+		c.Assignment = slices.Repeat([][]ServerID{ids}, int(t.Buckets))
+	}
+	return c
+}
+
+// txn may include CreatePartitions, which is the most expensive table command.
 func (g *gen) txn() Command {
 	var txn Txn
 	switch n := g.count(MaxTxnKeys); g.n("variant", 0, 3) {
@@ -281,6 +283,9 @@ func (g *gen) txn() Command {
 		txn.Ops = []Op{{Key: "p", DeletePrefix: true}}
 	default:
 		txn.Compares = list(g, 4*n, func(i int) Compare { return Compare{Key: fmt.Sprint(i), Exists: Some(false)} })
+	}
+	if g.on("partitions") {
+		txn.CreatePartitions = Some(g.createPartitions())
 	}
 	return txn
 }
