@@ -6,6 +6,7 @@ import (
 	"net"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -66,11 +67,41 @@ func TestMaxAge_FollowerIsFarBehind(t *testing.T) {
 			}
 			_, _, getErr := r.Get(t.Context(), "k", client.MaxAge(time.Second))
 			_, _, listErr := r.KeyValues(t.Context(), "k", client.MaxAge(time.Second))
+			if _, _, err := r.Get(t.Context(), "k", client.MaxAge(0)); !errors.Is(err, catalog.ErrUnavailable) {
+				t.Errorf("Get() with MaxAge(0) = %v, want UNAVAILABLE", err)
+			}
 			if !errors.Is(getErr, catalog.ErrUnavailable) || !errors.Is(listErr, catalog.ErrUnavailable) {
 				t.Errorf("reads with MaxAge returned errors %v and %v, want UNAVAILABLE", getErr, listErr)
 			}
 		}
 		time.Sleep(3 * time.Minute)
 		wantValue("new")
+	})
+}
+
+func TestMaxAge_DoesNotDelayStaleReads(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		follower := c.Followers()[0]
+		cl := c.pinned(follower)
+		writeKeys(t, cl, "k=v")
+		if _, _, err := cl.Get(t.Context(), "k"); err != nil {
+			t.Fatal(err)
+		}
+		for _, id := range c.IDs() {
+			if id != follower {
+				c.net.CutBoth(follower, id)
+			}
+		}
+		time.Sleep(410 * time.Millisecond)
+		var wg sync.WaitGroup
+		defer wg.Wait()
+		wg.Go(func() { _, _, _ = cl.Get(t.Context(), "k", client.MaxAge(400*time.Millisecond)) })
+		time.Sleep(time.Millisecond)
+		start := time.Now()
+		if _, _, err := cl.Get(t.Context(), "k", client.Stale()); err != nil || time.Since(start) > 0 {
+			t.Errorf("a plain stale read took %s (error %v), want it at once", time.Since(start), err)
+		}
 	})
 }

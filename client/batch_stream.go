@@ -153,6 +153,7 @@ func (p *pool) addBatchers(l *link) {
 	}
 	l.reads = &readBatcher{p: p, load: &p.reads, open: reads}
 	l.staleReads = &readBatcher{p: p, load: &p.reads, open: reads}
+	l.maxAgeReads = &readBatcher{p: p, load: &p.reads, open: reads}
 }
 
 // batchedRead converts req to a message for the read stream. It returns nil if req cannot be
@@ -174,10 +175,12 @@ func (c *Client) batchedRead(ctx context.Context, req proto.Message, opts []grpc
 }
 
 // batchedReadAttempt returns the attempt function for a batched read.
-func batchedReadAttempt(m encodedRead, stale bool, reply proto.Message) func(context.Context, *link) error {
+func batchedReadAttempt(m encodedRead, req, reply proto.Message) func(context.Context, *link) error {
 	return func(ctx context.Context, l *link) error {
 		reads := l.reads
-		if stale {
+		if r, ok := req.(reader); ok && r.GetConsistency().GetMaxAgeMs() > 0 { // it may wait for the leader
+			reads = l.maxAgeReads
+		} else if stale(req) {
 			reads = l.staleReads
 		}
 		h, out, err := reads.do(ctx, nil, m, len(m))

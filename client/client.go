@@ -62,10 +62,12 @@ func (c *Client) Close() error { return c.CloseWithCause(nil) }
 // embedded node closes its client with the reason why it stopped. Only the first cause is kept.
 func (c *Client) CloseWithCause(cause error) error {
 	c.once.Do(func() {
-		c.unregister()
+		reason := ErrClosed
 		if cause != nil {
-			c.pool.end(fmt.Errorf("%w: %w", ErrClosed, cause))
+			reason = fmt.Errorf("%w: %w", ErrClosed, cause)
 		}
+		c.unregister(reason)
+		c.pool.end(reason)
 		c.pool.close()
 	})
 	return nil
@@ -84,8 +86,8 @@ func (c *Client) cause(ctx context.Context) error {
 // the registration expires later on its own.
 const unregisterBudget = 500 * time.Millisecond
 
-func (c *Client) unregister() {
-	id := c.session.close()
+func (c *Client) unregister(reason error) {
+	id := c.session.close(reason)
 	if id == 0 {
 		return
 	}

@@ -59,7 +59,7 @@ func (c *Client) invoke(ctx context.Context, method string, req, reply proto.Mes
 	a.readOnly = !wire.Mutates(req)
 	a.reportsUnknown = !a.readOnly && !expiresUnused(req)
 	if m := c.batchedRead(ctx, req, opts); m != nil {
-		return a.run(ctx, batchedReadAttempt(m, stale(req), reply))
+		return a.run(ctx, batchedReadAttempt(m, req, reply))
 	}
 	if err := checkSendable(req); err != nil {
 		return err

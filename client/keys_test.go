@@ -163,3 +163,43 @@ func TestOpenCache_Unreachable(t *testing.T) {
 		}
 	})
 }
+
+func TestTxn_ReplacesSessionKeys(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		cl := newCluster(t).client()
+		s := openSession(t, cl, time.Minute)
+		for round := range 2 {
+			txn := catalog.Txn{Ops: []catalog.Op{{Key: "mine/", DeletePrefix: true}}}
+			for i := range 100 {
+				txn.Ops = append(txn.Ops, catalog.Op{Key: fmt.Sprint("mine/", round, "/", i), Session: s.ID()})
+			}
+			if _, err := cl.Txn(t.Context(), txn); err != nil {
+				t.Errorf("round %d would leave the session 100 keys: %v", round, err)
+			}
+		}
+	})
+}
+
+func TestPut_ReportsWhyNodeIsStopping(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		id := c.Followers()[0]
+		s := c.Server(id)
+		writeKeys(t, s.Client(), "k=v")
+		c.Isolate(id)
+		done := make(chan error)
+		go func() { done <- s.Close() }()
+		time.Sleep(100 * time.Millisecond)
+		_, err := s.Client().Put(t.Context(), "k", nil)
+		if !errors.Is(err, client.ErrClosed) || !errors.Is(err, s.Err()) {
+			t.Errorf("Put() = %v, want it to wrap ErrClosed and %q", err, s.Err())
+		}
+		<-done
+		if _, err := s.Client().Put(t.Context(), "k", nil); !errors.Is(err, s.Err()) {
+			t.Errorf("%v", err)
+		}
+		c.Stop(id)
+	})
+}

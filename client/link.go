@@ -61,10 +61,10 @@ type link struct {
 	calls     atomic.Int64
 	abandoned atomic.Bool
 	// Stale reads have their own batcher, so that they never wait for a leader behind a linearizable
-	// read.
-	commands          *commandBatcher
-	reads, staleReads *readBatcher
-	watches           sharedWatches
+	// read or a read with a maximum age.
+	commands                       *commandBatcher
+	reads, staleReads, maxAgeReads *readBatcher
+	watches                        sharedWatches
 }
 
 // trackedConn records when data last arrived and when the connection was closed.

@@ -217,7 +217,7 @@ func (p *pool) connected(q *peer, l *link, st *pb.StatusResponse, err error) boo
 	}
 	q.blocksWrites = false
 	if err == nil && p.ctx.Err() != nil {
-		err = ErrClosed
+		err = context.Cause(p.ctx)
 	}
 	if err != nil {
 		q.failures++

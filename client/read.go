@@ -43,9 +43,9 @@ func Stale() ReadOption {
 }
 
 // MaxAge is like Stale, but skips nodes whose state may be older than d; see Meta.Age. The read
-// fails with catalog.ErrUnavailable if no node qualifies.
+// fails with catalog.ErrUnavailable if no node qualifies. The minimum for d is 1 ms.
 func MaxAge(d time.Duration) ReadOption {
-	return func(c *readOptions) { c.Level, c.Revision, c.MaxAge = wire.Stale, 0, d }
+	return func(c *readOptions) { c.Level, c.Revision, c.MaxAge = wire.Stale, 0, max(d, time.Millisecond) }
 }
 
 // In returns an option that requires the read to be served from incarnation i. If the cluster is in

@@ -159,7 +159,7 @@ type registrar struct {
 	current *registration
 	pending *pendingRegistration
 	count   uint64 // number of registrations
-	closed  bool
+	closed  error  // why the client was closed
 }
 
 // pendingRegistration is an in-flight registration, shared by all callers that wait for it.
@@ -188,7 +188,7 @@ func (s *registrar) begin(ctx context.Context) (ticket, error) {
 		case <-ctx.Done():
 			return ticket{}, errWindow
 		case <-s.c.pool.ctx.Done():
-			return ticket{}, ErrClosed
+			return ticket{}, s.c.closed()
 		}
 	}
 }
@@ -205,9 +205,9 @@ func (s *registrar) registration(ctx context.Context) (*registration, error) {
 	var last error // last error from an earlier registration attempt that timed out
 	for {
 		s.mu.Lock()
-		if s.closed {
+		if err := s.closed; err != nil {
 			s.mu.Unlock()
-			return nil, ErrClosed
+			return nil, err
 		}
 		if r := s.current; r != nil {
 			s.mu.Unlock()
@@ -289,10 +289,10 @@ func (s *registrar) active() *registration {
 }
 
 // close rejects new writes and returns the client ID to unregister, or 0 if there is none.
-func (s *registrar) close() catalog.ClientID {
+func (s *registrar) close(reason error) catalog.ClientID {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.closed = true
+	s.closed = reason
 	if s.current == nil {
 		return 0
 	}
