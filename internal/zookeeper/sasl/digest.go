@@ -1,0 +1,121 @@
+// Package sasl implements the server side of SASL DIGEST-MD5 (RFC 2831) as ZooKeeper uses it, and
+// reads the users from a JAAS file.
+//
+// RFC 6331 declares the mechanism obsolete. It exists here only because deployed clients use it. It
+// provides authentication, but neither integrity nor confidentiality.
+package sasl
+
+import (
+	"crypto/md5" //nolint:gosec // the mechanism is defined with MD5
+	"crypto/rand"
+	"crypto/subtle"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"regexp"
+	"strings"
+)
+
+const (
+	realm     = "zk-sasl-md5"
+	digestURI = "zookeeper/" + realm
+	// maxResponseBytes is the limit from section 2.1.2 of the RFC.
+	maxResponseBytes = 4095
+)
+
+// Challenge is the nonce of one authentication attempt. It must not be used again.
+type Challenge string
+
+// NewChallenge returns a random challenge.
+func NewChallenge() Challenge { return Challenge(rand.Text()) }
+
+// Token returns the message that the server sends first.
+func (c Challenge) Token() []byte {
+	return fmt.Appendf(nil, `realm="%s",nonce="%s",charset=utf-8,algorithm=md5-sess`, realm, c)
+}
+
+// ErrPassword is the error for a wrong password and for an unknown user.
+var ErrPassword = errors.New("unknown user or wrong password")
+
+// Verify checks a client's response against the users' passwords. It returns the user that the client
+// claims to be, even after an error, and the server's final message.
+func (c Challenge) Verify(response []byte, passwords map[string]string) (user string, token []byte, err error) {
+	d, err := directives(response)
+	if err != nil {
+		return "", nil, err
+	}
+	user = d["username"]
+	if _, ok := d["qop"]; !ok {
+		d["qop"] = "auth"
+	}
+	for _, want := range [][2]string{
+		{"realm", realm}, {"nonce", string(c)}, {"nc", "00000001"}, {"qop", "auth"}, {"digest-uri", digestURI},
+	} {
+		if got := d[want[0]]; got != want[1] {
+			return user, nil, fmt.Errorf("%s is %.64q, want %q", want[0], got, want[1])
+		}
+	}
+	if d["cnonce"] == "" {
+		return user, nil, errors.New("cnonce is missing")
+	}
+	password, known := passwords[user]
+	// The RFC converts each credential to ISO 8859-1 if possible, but most clients send UTF-8.
+	for _, encode := range []func(string) string{func(s string) string { return s }, latin1} {
+		secret := encode(user) + ":" + realm + ":" + encode(password)
+		if subtle.ConstantTimeCompare([]byte(d["response"]), []byte(proof(secret, "AUTHENTICATE", d))) == 1 && known {
+			return user, []byte("rspauth=" + proof(secret, "", d)), nil
+		}
+	}
+	return user, nil, ErrPassword
+}
+
+// proof computes the response value from section 2.1.2.1 of the RFC.
+func proof(secret, method string, d map[string]string) string {
+	hash := func(parts ...string) []byte {
+		sum := md5.Sum([]byte(strings.Join(parts, ":"))) //nolint:gosec // see the import
+		return sum[:]
+	}
+	a1 := []string{string(hash(secret)), d["nonce"], d["cnonce"]}
+	if id, ok := d["authzid"]; ok { // as in ZooKeeper, it does not affect the identity
+		a1 = append(a1, id)
+	}
+	return hex.EncodeToString(hash(hex.EncodeToString(hash(a1...)), d["nonce"], d["nc"], d["cnonce"], d["qop"],
+		hex.EncodeToString(hash(method, d["digest-uri"]))))
+}
+
+// latin1 returns s in ISO 8859-1, or unchanged if it has other characters.
+func latin1(s string) string {
+	var out []byte
+	for _, r := range s {
+		if r > 0xff {
+			return s
+		}
+		out = append(out, byte(r))
+	}
+	return string(out)
+}
+
+var (
+	directive  = regexp.MustCompile(`(?s)^[\s,]*([\w-]+)\s*=\s*(?:"((?:[^"\\]|\\.)*)"|([^\s,"]+))\s*(?:,[\s,]*|$)`)
+	quotedPair = regexp.MustCompile(`(?s)\\(.)`)
+)
+
+// directives parses a list of the form name=value,name="value".
+func directives(message []byte) (map[string]string, error) {
+	if len(message) > maxResponseBytes {
+		return nil, fmt.Errorf("the response has %d bytes, limit %d", len(message), maxResponseBytes)
+	}
+	out := map[string]string{}
+	for rest := string(message); rest != ""; {
+		m := directive.FindStringSubmatch(rest)
+		if m == nil {
+			return nil, fmt.Errorf("the response is malformed at byte %d", len(message)-len(rest))
+		}
+		name := strings.ToLower(m[1])
+		if _, ok := out[name]; ok {
+			return nil, fmt.Errorf("the response has two values for %.64q", name)
+		}
+		out[name], rest = quotedPair.ReplaceAllString(m[2], "$1")+m[3], rest[len(m[0]):]
+	}
+	return out, nil
+}

@@ -1,0 +1,100 @@
+package sasl
+
+import (
+	"errors"
+	"fmt"
+	"regexp"
+	"strconv"
+	"strings"
+)
+
+// ParseJAAS returns the passwords by user name from a JAAS login configuration, whose syntax is that
+// of javax.security.auth.login.Configuration. The users are the options named user_NAME in the section
+// named Server. Errors never quote the text, because it contains passwords.
+func ParseJAAS(text string) (map[string]string, error) {
+	p := &parser{text: text}
+	p.advance()
+	passwords := map[string]string{}
+	for p.err == nil && p.token != "" {
+		section := p.value("a section name")
+		p.expect("{")
+		for p.err == nil && p.token != "}" {
+			p.value("a login module")
+			p.value("a flag such as required")
+			for p.err == nil && p.token != ";" {
+				name := p.value(`an option or ";"`)
+				p.expect("=")
+				line, value := p.line(), p.value("a value")
+				user, ok := strings.CutPrefix(name, "user_")
+				if !ok || section != "Server" {
+					continue
+				}
+				if systemProperty.MatchString(value) {
+					return nil, fmt.Errorf("line %d: the password refers to a Java system property; write its value instead", line)
+				}
+				passwords[user] = value
+			}
+			p.expect(";")
+		}
+		p.expect("}")
+		p.expect(";")
+	}
+	if p.err != nil {
+		return nil, p.err
+	}
+	if len(passwords) == 0 {
+		return nil, errors.New(`no users: want a section such as Server { MODULE required user_NAME="PASSWORD"; };`)
+	}
+	return passwords, nil
+}
+
+var (
+	// jaasToken matches space and comments, and then a token. The token is empty at the end of the text.
+	jaasToken = regexp.MustCompile(
+		`^(?:\s|//.*|/\*(?s:.*?)\*/)*("(?:[^"\\\n]|\\.)*"|'(?:[^'\\\n]|\\.)*'|[^\s{};="'/]+|.|$)`)
+	javaEscape     = regexp.MustCompile(`\\(?:[0-3][0-7]{2}|[0-7]{1,2}|.)`)
+	systemProperty = regexp.MustCompile(`\$\{.*\}`)
+)
+
+type parser struct {
+	text  string
+	end   int // the offset after token
+	token string
+	err   error // the first error
+}
+
+func (p *parser) advance() {
+	m := jaasToken.FindStringSubmatch(p.text[p.end:])
+	p.token, p.end = m[1], p.end+len(m[0])
+}
+
+func (p *parser) line() int { return 1 + strings.Count(p.text[:p.end], "\n") }
+
+// accept consumes the token if ok is true, and otherwise records an error.
+func (p *parser) accept(ok bool, want string) {
+	if ok {
+		p.advance()
+	} else if p.err == nil {
+		p.err = fmt.Errorf("line %d: want %s", p.line(), want)
+	}
+}
+
+func (p *parser) expect(symbol string) { p.accept(p.token == symbol, strconv.Quote(symbol)) }
+
+// value consumes a word or a quoted string.
+func (p *parser) value(want string) string {
+	t := p.token
+	p.accept(len(t) > 1 || t != "" && !strings.Contains(`{};="'/`, t), want)
+	if len(t) < 2 || t[0] != '"' && t[0] != '\'' {
+		return t
+	}
+	return javaEscape.ReplaceAllStringFunc(t[1:len(t)-1], func(escape string) string {
+		if code, err := strconv.ParseUint(escape[1:], 8, 8); err == nil {
+			return string(rune(code))
+		}
+		if i := strings.Index("abfnrtv", escape[1:]); i >= 0 {
+			return "\a\b\f\n\r\t\v"[i : i+1]
+		}
+		return escape[1:]
+	})
+}
