@@ -63,8 +63,14 @@ func fillFlag(f *pflag.FlagSet, flag *pflag.Flag, env func(string) (string, bool
 		return nil
 	}
 	if e, ok := file.entries[flag.Name]; ok {
-		if err := f.Set(flag.Name, e.value); err != nil {
-			return fmt.Errorf("%s: %s", file.at(flag.Name), flagError(err))
+		values := []string{e.value}
+		if e.items != nil && flag.Value.Type() == "stringArray" { // such a flag does not split at commas
+			values = e.items
+		}
+		for _, v := range values {
+			if err := f.Set(flag.Name, v); err != nil {
+				return fmt.Errorf("%s: %s", file.at(flag.Name), flagError(err))
+			}
 		}
 	}
 	return nil
@@ -84,6 +90,7 @@ type configFile struct {
 
 type configEntry struct {
 	spelled, value string
+	items          []string // the elements, if the value is an array
 	line           int
 }
 
@@ -117,6 +124,12 @@ func readConfig(path string) (configFile, error) {
 		}
 		if e.value, err = tomlText(values[key[0]]); err != nil {
 			return c, usagef("%s:%d: %s: %s", path, e.line, e.spelled, err)
+		}
+		if list, ok := values[key[0]].([]any); ok {
+			e.items = make([]string, len(list))
+			for i, item := range list {
+				e.items[i] = fmt.Sprint(item)
+			}
 		}
 		c.entries[name] = e
 		c.order = append(c.order, name)
