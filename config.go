@@ -148,10 +148,10 @@ func (c *Config) ports() []port {
 	}
 }
 
-// listeners returns all ports, including the ZooKeeper port. Config.ports omits that port, because
-// it has no advertised address.
+// listeners returns all ports, including the ZooKeeper ports. Config.ports omits them, because
+// they have no advertised address.
 func (c *Config) listeners() []port {
-	return append(c.ports(), c.ZooKeeper.port())
+	return append(c.ports(), c.ZooKeeper.ports()...)
 }
 
 // withDefaults returns a copy of c with defaults applied. It also fills in the address of each
@@ -180,7 +180,7 @@ func (c Config) withDefaults() Config {
 
 // resolvePaths makes the paths absolute, so that the program can change its working directory.
 func (c *Config) resolvePaths() error {
-	for _, path := range []*string{&c.Dir, &c.Backup.Dir} {
+	for _, path := range []*string{&c.Dir, &c.Backup.Dir, &c.ZooKeeper.JAASFile} {
 		if *path == "" {
 			continue
 		}

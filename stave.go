@@ -52,10 +52,11 @@ type Server struct {
 	// The waiting field contains the reason why the node is not open yet.
 	waiting atomic.Pointer[gateway.Waiting]
 	// The opened channel is closed once the node and api fields are set.
-	opened    chan struct{}
-	node      *raftnode.Node
-	api       *rpc.Server
-	zookeeper *zookeeper.Server // nil if the ZooKeeper listener is disabled
+	opened          chan struct{}
+	node            *raftnode.Node
+	api             *rpc.Server
+	zookeeper       *zookeeper.Server // nil if the ZooKeeper listener is disabled
+	zooKeeperIssues atomic.Pointer[[]raftnode.HealthIssue]
 
 	ctx   context.Context //nolint:containedctx // canceled with the reason why the server stops
 	stop  context.CancelCauseFunc
@@ -134,8 +135,10 @@ func newServer(cfg Config) (_ *Server, err error) {
 	if err == nil && cfg.APIListener != nil {
 		s.cfg.APIListener = rejectUntil(s.opened, cfg.APIListener, &s.tasks)
 	}
-	if l := cfg.ZooKeeper.Listener; err == nil && l != nil {
-		s.cfg.ZooKeeper.Listener = rejectUntil(s.opened, l, &s.tasks)
+	for _, p := range s.cfg.ZooKeeper.ports() {
+		if err == nil && *p.listener != nil {
+			*p.listener = rejectUntil(s.opened, *p.listener, &s.tasks)
+		}
 	}
 	return s, err
 }
@@ -210,9 +213,19 @@ func (s *Server) open(cfg raftnode.Config) (err error) {
 	process := prometheus.NewRegistry()
 	process.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	gatherer := prometheus.Gatherers{s.metrics, process}
+	backupIssues := s.startBackups()
+	conditions := func() (issues []raftnode.HealthIssue) {
+		if backupIssues != nil {
+			issues = backupIssues()
+		}
+		if more := s.zooKeeperIssues.Load(); more != nil {
+			issues = append(issues, *more...)
+		}
+		return issues
+	}
 	s.api, err = rpc.New(rpc.Config{RegisterServices: s.cfg.RegisterServices, Config: server.Config{
 		Node: s.node, Logger: s.cfg.Logger, SpoolDir: s.cfg.Dir, Registerer: s.metrics, Gatherer: gatherer,
-		TracerProvider: s.cfg.TracerProvider, AuditLog: s.cfg.AuditLog, Conditions: s.startBackups(),
+		TracerProvider: s.cfg.TracerProvider, AuditLog: s.cfg.AuditLog, Conditions: conditions,
 		RecentLog: s.recent.String, AwaitRestore: s.cfg.AwaitRestore, MaxRequests: s.cfg.MaxRequests,
 	}})
 	if err == nil {

@@ -3,12 +3,21 @@ package stave
 import (
 	"cmp"
 	"crypto/tls"
+	"encoding/base64"
 	"errors"
+	"maps"
 	"net"
+	"os"
+	"slices"
+	"strings"
 	"time"
 
+	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/configerr"
 	"github.com/stavedb/stave/internal/zookeeper"
+	"github.com/stavedb/stave/internal/zookeeper/sasl"
+	"github.com/stavedb/stave/raftnode"
 )
 
 // ZooKeeperConfig configures the listener that lets ZooKeeper clients use the cluster. These
@@ -24,9 +33,26 @@ type ZooKeeperConfig struct {
 	// and even if Config.TLS is set. Anyone who can connect can then read and change the znodes,
 	// subject to the znodes' ACLs. Plaintext does not affect the other ports.
 	//
-	// If Plaintext is false, the port has the same TLS requirements as the other ports. If
-	// Config.TLS is set, a client then needs a certificate from the cluster's CA.
+	// If Plaintext is false, the port uses TLS if there are credentials.
 	Plaintext bool
+	// TLSAddr and TLSListener are like Addr and Listener, for a second port that always uses TLS. With
+	// both ports, clients can move to TLS one at a time.
+	TLSAddr     string
+	TLSListener net.Listener
+	// TLS holds the credentials of both ports, as returned by certs.OpenServer. The default is
+	// Config.TLS. If the credentials have a CA, every TLS client needs a certificate from it. The ports
+	// accept TLS 1.2 and 1.3, and the files are reloaded when they change.
+	TLS *certs.Credentials
+	// JAASFile is the path of a ZooKeeper server's JAAS file. The users in its Server section can
+	// authenticate with SASL DIGEST-MD5. The file is reloaded when it changes. The mechanism is obsolete,
+	// and should be used with TLS.
+	JAASFile string
+	// RequireAuth closes the connections of clients that have not authenticated with SASL, with a
+	// certificate or as a superuser.
+	RequireAuth bool
+	// Superusers lists the identities to which ACLs do not apply, as "sasl:USER", "x509:SUBJECT" or
+	// "digest:USER:HASH". HASH is the base64 form of the SHA-1 hash of "USER:PASSWORD".
+	Superusers []string
 	// MinSessionTimeout and MaxSessionTimeout limit the session timeout that a client can negotiate. Both must
 	// be between 1 s and 30 min. The defaults are 1 s and 10 min.
 	MinSessionTimeout, MaxSessionTimeout time.Duration
@@ -36,21 +62,67 @@ type ZooKeeperConfig struct {
 	ContainerRetention time.Duration
 }
 
-func (c *ZooKeeperConfig) port() port { return port{"ZooKeeper.", &c.Addr, new(string), &c.Listener} }
+func (c *ZooKeeperConfig) ports() []port {
+	return []port{
+		{"ZooKeeper.", &c.Addr, new(string), &c.Listener}, {"ZooKeeper.TLS", &c.TLSAddr, new(string), &c.TLSListener},
+	}
+}
 
+// validateZooKeeper expects defaults to have been applied, so that each open listener has an address.
 func (c *Config) validateZooKeeper() error {
 	var errs []error
 	fail := func(format string, args ...any) { errs = append(errs, configerr.Errorf(format, args...)) }
 	z := &c.ZooKeeper
-	if _, _, err := net.SplitHostPort(z.Addr); err != nil && z.Addr != "" && z.Listener == nil {
-		fail("%s is %q, want host:port", field("ZooKeeper.Addr"), z.Addr)
+	for _, p := range z.ports() {
+		if _, _, err := net.SplitHostPort(*p.addr); err != nil && *p.addr != "" && *p.listener == nil {
+			fail("%s is %q, want host:port", field(p.name+"Addr"), *p.addr)
+		}
 	}
-	if z.Plaintext && z.Addr == "" && z.Listener == nil {
-		fail("%s has no effect without %s", field("ZooKeeper.Plaintext"), field("ZooKeeper.Addr"))
+	disabled, credentials := z.Addr == "" && z.TLSAddr == "", cmp.Or(z.TLS, c.TLS)
+	usesTLS := credentials != nil && (z.TLSAddr != "" || z.Addr != "" && !z.Plaintext)
+	for _, setting := range []struct {
+		name, needs field
+		unused      bool
+	}{
+		{"Plaintext", "Addr", z.Plaintext && z.Addr == ""},
+		{"TLS", "TLSAddr", z.TLS != nil && !usesTLS},
+		{"JAASFile", "Addr", z.JAASFile != "" && disabled},
+		{"RequireAuth", "Addr", z.RequireAuth && disabled},
+		{"Superusers", "Addr", len(z.Superusers) > 0 && disabled},
+	} {
+		if setting.unused {
+			fail("%s has no effect without %s", "ZooKeeper."+setting.name, "ZooKeeper."+setting.needs)
+		}
 	}
-	if z.port().exposed() && !z.Plaintext && c.TLS == nil && !c.Insecure && c.seams.Network == nil {
+	if z.ports()[0].exposed() && !z.Plaintext && credentials == nil && !c.Insecure && c.seams.Network == nil {
 		fail("%s %s is reachable from other machines, but TLS is not configured: set %s, or %s on a trusted network",
 			field("ZooKeeper.Addr"), z.Addr, field("TLS"), field("ZooKeeper.Plaintext"))
+	}
+	if z.TLSAddr != "" && credentials == nil {
+		fail("%s requires %s or %s", field("ZooKeeper.TLSAddr"), field("ZooKeeper.TLS"), field("TLS"))
+	}
+	schemes := map[string]bool{
+		znode.SchemeDigest: true, znode.SchemeSASL: z.JAASFile != "",
+		znode.SchemeX509: usesTLS && credentials.Files().CA != "",
+	}
+	if z.RequireAuth && !disabled && !schemes[znode.SchemeSASL] && !schemes[znode.SchemeX509] {
+		fail("%s requires %s, or TLS with a CA for clients", field("ZooKeeper.RequireAuth"), field("ZooKeeper.JAASFile"))
+	}
+	for i, id := range z.superusers() {
+		_, hash, _ := strings.Cut(id.ID, ":")
+		sum, err := base64.StdEncoding.DecodeString(hash)
+		switch usable, known := schemes[id.Scheme]; {
+		case !known || id.ID == "" || !id.Valid() || id.Scheme == znode.SchemeDigest && (err != nil || len(sum) != 20):
+			// The entry is not quoted, because it may contain a password by mistake.
+			fail("entry %d of %s is invalid, want sasl:USER, x509:SUBJECT or digest:USER:BASE64(SHA1(USER:PASSWORD))",
+				i+1, field("ZooKeeper.Superusers"))
+		case !usable:
+			fail("%s has %s:%s, but no client can authenticate with that scheme on this node",
+				field("ZooKeeper.Superusers"), id.Scheme, id.ID)
+		}
+	}
+	if _, err := z.readUsers(); err != nil {
+		errs = append(errs, err)
 	}
 	shortest, longest := z.sessionTimeouts()
 	if shortest < zookeeper.MinTimeout || shortest > zookeeper.MaxTimeout {
@@ -67,25 +139,124 @@ func (c *ZooKeeperConfig) sessionTimeouts() (shortest, longest time.Duration) {
 	return shortest, cmp.Or(c.MaxSessionTimeout, max(shortest, 10*time.Minute))
 }
 
-// startZooKeeper starts serving the ZooKeeper port, if there is one. The API server must exist already.
+func (c *ZooKeeperConfig) superusers() (ids []znode.Identity) {
+	for _, entry := range c.Superusers {
+		scheme, id, _ := strings.Cut(entry, ":")
+		ids = append(ids, znode.Identity{Scheme: scheme, ID: id})
+	}
+	return ids
+}
+
+// readUsers returns the passwords in JAASFile, if it is set.
+func (c *ZooKeeperConfig) readUsers() (passwords map[string]string, err error) {
+	if c.JAASFile == "" {
+		return passwords, nil
+	}
+	text, err := os.ReadFile(c.JAASFile)
+	if err == nil {
+		passwords, err = sasl.ParseJAAS(string(text))
+	}
+	if err != nil {
+		return nil, configerr.Errorf("%s %s: %w", field("ZooKeeper.JAASFile"), c.JAASFile, err)
+	}
+	return passwords, nil
+}
+
+// zooKeeperTLS returns the TLS configuration of the ZooKeeper ports. Unlike the other ports, they accept
+// TLS 1.2, because Java clients before ZooKeeper 3.9 offer nothing newer by default.
+func zooKeeperTLS(c *certs.Credentials) *tls.Config {
+	config := c.Server(tls.RequireAndVerifyClientCert)
+	if c.Files().CA == "" {
+		config = c.Server(tls.NoClientCert)
+	}
+	latest := config.GetConfigForClient
+	config.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		t, err := latest(hello)
+		if err == nil {
+			t.MinVersion, t.CipherSuites = tls.VersionTLS12, []uint16{
+				tls.TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256, tls.TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
+				tls.TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384, tls.TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384,
+				tls.TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256, tls.TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
+			}
+		}
+		return t, err
+	}
+	return config
+}
+
+// startZooKeeper starts serving the ZooKeeper ports, if there are any. The API server must exist already.
 func (s *Server) startZooKeeper() (err error) {
-	z := s.cfg.ZooKeeper
-	if z.Listener == nil {
+	z := &s.cfg.ZooKeeper
+	var secure *tls.Config
+	if c := cmp.Or(z.TLS, s.cfg.TLS); c != nil {
+		secure = zooKeeperTLS(c)
+	}
+	ports := []zookeeper.Port{{Listener: z.Listener, TLS: secure}, {Listener: z.TLSListener, TLS: secure}}
+	if z.Plaintext {
+		ports[0].TLS = nil
+	}
+	if ports = slices.DeleteFunc(ports, func(p zookeeper.Port) bool { return p.Listener == nil }); len(ports) == 0 {
 		return nil
 	}
 	cfg := zookeeper.Config{
 		Node: s.node, Limits: s.api.Limits(), AwaitRestore: s.cfg.AwaitRestore, Logger: s.cfg.Logger, Registerer: s.metrics,
+		RequireAuth: z.RequireAuth, Superusers: z.superusers(), Audit: s.api.Handlers().AuditZooKeeper,
 	}
 	cfg.MinTimeout, cfg.MaxTimeout = z.sessionTimeouts()
-	if s.cfg.TLS != nil && !z.Plaintext {
-		cfg.TLS = s.cfg.TLS.Server(tls.RequireAndVerifyClientCert)
+	if cfg.Users, err = z.readUsers(); err != nil {
+		return err
 	}
-	s.zookeeper, err = zookeeper.Start(z.Listener, cfg, func(err error) { s.listenerFailed("ZooKeeper", err) })
-	if err == nil {
-		s.cfg.Logger.Info("serving ZooKeeper clients", "node", s.cfg.ID, "addr", z.Addr, "tls", cfg.TLS != nil)
+	if s.zookeeper, err = zookeeper.Start(ports, cfg, func(err error) { s.listenerFailed("ZooKeeper", err) }); err != nil {
+		return err
 	}
-	return err
+	for _, p := range ports {
+		s.cfg.Logger.Info("serving ZooKeeper clients", "node", s.cfg.ID, "addr", p.Addr().String(), "tls", p.TLS != nil)
+	}
+	if z.JAASFile != "" || z.TLS != nil {
+		s.tasks.Go(func() { s.reloadZooKeeper(cfg.Users) })
+	}
+	return nil
+}
+
+const zooKeeperReloadInterval = 2 * time.Second
+
+// reloadZooKeeper follows the JAAS file and the ports' own certificates until the server is closed.
+func (s *Server) reloadZooKeeper(users map[string]string) {
+	z, log := &s.cfg.ZooKeeper, s.cfg.Logger.With("node", s.cfg.ID)
+	ticker := time.NewTicker(zooKeeperReloadInterval)
+	defer ticker.Stop()
+	for {
+		var issues []raftnode.HealthIssue
+		if latest, err := z.readUsers(); err != nil {
+			issues = append(issues, raftnode.HealthIssue{
+				Code: "JAAS_FILE", Message: "cannot reload the SASL users, still using the previous ones: " + err.Error(),
+			})
+		} else if !maps.Equal(latest, users) {
+			users = latest
+			s.zookeeper.SetUsers(users)
+			log.Info("SASL users reloaded", "users", len(users))
+		}
+		if z.TLS != nil {
+			if changed, _ := z.TLS.Refresh(); changed { //nolint:errcheck // Problem reports the error
+				log.Info("ZooKeeper certificates reloaded", "end", z.TLS.Expiry())
+			}
+			if p := z.TLS.Problem(); p != "" {
+				issues = append(issues, raftnode.HealthIssue{Code: "CERTIFICATE", Message: p})
+			}
+		}
+		if old := s.zooKeeperIssues.Swap(&issues); len(issues) > 0 && (old == nil || len(*old) != len(issues)) {
+			log.Warn("the ZooKeeper port's files need attention", "problems", issues)
+		}
+		select {
+		case <-ticker.C:
+		case <-s.ctx.Done():
+			return
+		}
+	}
 }
 
 // ZooKeeperAddr returns the address of the ZooKeeper port, or "" if there is none.
 func (s *Server) ZooKeeperAddr() string { return s.cfg.ZooKeeper.Addr }
+
+// ZooKeeperTLSAddr returns the address of the second ZooKeeper port, or "" if there is none.
+func (s *Server) ZooKeeperTLSAddr() string { return s.cfg.ZooKeeper.TLSAddr }

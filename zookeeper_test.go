@@ -1,6 +1,7 @@
 package stave_test
 
 import (
+	"cmp"
 	"crypto/tls"
 	"os"
 	"testing"
@@ -22,6 +23,19 @@ func TestZooKeeperConfig_Validate(t *testing.T) {
 	wantError(t, validate(stave.ZooKeeperConfig{ContainerRetention: -1}), "Config.ZooKeeper.ContainerRetention")
 
 	wantError(t, validate(stave.ZooKeeperConfig{Plaintext: true}), "has no effect without Config.ZooKeeper.Addr")
+	const local = "127.0.0.1:2181"
+	for want, z := range map[string]stave.ZooKeeperConfig{
+		"TLSAddr requires":          {TLSAddr: ":2281"},
+		"RequireAuth requires":      {Addr: local, RequireAuth: true},
+		"Superusers has no effect":  {Superusers: []string{"sasl:admin"}},
+		"JAASFile missing.conf":     {Addr: local, JAASFile: "missing.conf"},
+		"sasl:admin, but no client": {Addr: local, Superusers: []string{"sasl:admin"}},
+		"x509:CN=a, but no client":  {Addr: local, Superusers: []string{"x509:CN=a"}},
+		"Superusers is invalid":     {Addr: local, Superusers: []string{"digest:super:password"}},
+		"entry 1 of":                {Addr: local, Superusers: []string{"ip:127.0.0.1"}},
+	} {
+		wantError(t, validate(z), want)
+	}
 	open := stave.ZooKeeperConfig{Addr: ":2181", Plaintext: true}
 	if err := validate(open); err != nil {
 		t.Error(err)
@@ -70,6 +84,61 @@ func TestZooKeeper_TLS(t *testing.T) {
 			}
 		}
 		must(connect("plain", nil))(t)
+	})
+}
+
+// A plaintext port and a TLS port with the certificates of other CAs serve the same sessions.
+func TestZooKeeper_SecondPort(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		network := memnet.New()
+		node, clusterUser := newCA(t)
+		server, outsider := newCA(t)
+		_, user := newCA(t)
+		for _, id := range []string{"mutual", "anonymous"} {
+			files := server(id).Files()
+			if files.CA = ""; id == "mutual" {
+				files.CA = user("ca").Files().CA
+			}
+			z := stave.ZooKeeperConfig{
+				Addr: id + ":2181", Plaintext: true, TLSAddr: id + ":2281", TLS: must(certs.OpenServer(files))(t),
+			}
+			if id == "mutual" {
+				z.Superusers = []string{"x509:CN=admin"}
+			}
+			startIn(onHost(t, network, id), t, stave.Config{ID: id, TLS: node(id), ZooKeeper: z})
+		}
+		roots := outsider("roots").Client().RootCAs
+		connect := func(host string, config *tls.Config, s zk.Session) (*zk.Conn, error) {
+			config.ServerName, config.RootCAs, config.MinVersion = host, roots, tls.VersionTLS10
+			config.MaxVersion, s.Timeout = cmp.Or(config.MaxVersion, tls.VersionTLS12), time.Minute
+			z, err := zk.Connect(tls.Client(must(network.Host("client").Dial(t.Context(), host+":2281"))(t), config), s)
+			if err == nil {
+				t.Cleanup(z.Close)
+			}
+			return z, err
+		}
+		plain := must(zk.Connect(must(network.Host("client").Dial(t.Context(), "mutual:2181"))(t),
+			zk.Session{Timeout: time.Minute}))(t)
+		defer plain.Close()
+		must(plain.Do(zk.Create("/a", nil, zk.Ephemeral, zk.ACL{Permissions: 1, Scheme: "x509", ID: "CN=ann"})))(t)
+		for name, want := range map[string]int32{"ann": 0, "admin": 0, "bob": zk.NoAuth} {
+			z := must(connect("mutual", user(name).Client(), plain.Session))(t)
+			if code := must(z.Do(zk.GetData("/a", false)))(t).Code; code != want {
+				t.Errorf("a read by %s returned code %d, want %d", name, code, want)
+			}
+		}
+		if _, err := connect("mutual", clusterUser("ann").Client(), zk.Session{}); err == nil {
+			t.Error("the port accepted a certificate from the cluster's CA")
+		}
+		must(connect("anonymous", &tls.Config{}, zk.Session{}))(t)
+		for name, config := range map[string]*tls.Config{
+			"TLS 1.1": {MaxVersion: tls.VersionTLS11},
+			"CBC":     {CipherSuites: []uint16{tls.TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA}},
+		} {
+			if _, err := connect("anonymous", config, zk.Session{}); err == nil {
+				t.Errorf("the port accepted %s", name)
+			}
+		}
 	})
 }
 

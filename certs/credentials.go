@@ -42,6 +42,7 @@ func InDir(dir string) Files {
 // files and can be reloaded with Refresh. Credentials is safe for concurrent use.
 type Credentials struct {
 	files      Files
+	serverOnly bool // opened by OpenServer
 	loaded     atomic.Pointer[material]
 	refreshMu  sync.Mutex            // serializes Refresh
 	refreshErr atomic.Pointer[error] // error from the last Refresh, or nil
@@ -60,8 +61,20 @@ type material struct {
 // Open loads credentials from files. If a file is unusable, the error includes its path and the
 // reason. An expired certificate is not an error, because the file can be replaced later.
 // [Credentials.Problem] reports the expiration instead. Relative paths are resolved once, by Open.
-func Open(f Files) (*Credentials, error) {
-	m, err := read(f)
+func Open(f Files) (*Credentials, error) { return open(f, false) }
+
+// OpenServer is like Open, for a port whose certificate is independent of the cluster's CA. The
+// certificate can have any issuer and subject. Files.CA holds the CAs of the port's clients, and may be
+// empty if they have no certificates. Use the result only for stave.ZooKeeperConfig.TLS.
+func OpenServer(f Files) (*Credentials, error) {
+	if f.Cert == "" || f.Key == "" {
+		return nil, fmt.Errorf("certificates: the certificate file is %q and the key file is %q, want both", f.Cert, f.Key)
+	}
+	return open(f, true)
+}
+
+func open(f Files, serverOnly bool) (*Credentials, error) {
+	m, err := read(f, serverOnly)
 	if err != nil {
 		return nil, err
 	}
@@ -73,7 +86,7 @@ func Open(f Files) (*Credentials, error) {
 			return nil, fmt.Errorf("certificates: %w", err)
 		}
 	}
-	c := &Credentials{files: f}
+	c := &Credentials{files: f, serverOnly: serverOnly}
 	c.loaded.Store(m)
 	return c, nil
 }
@@ -85,7 +98,7 @@ func (c *Credentials) Refresh() (changed bool, err error) {
 	c.refreshMu.Lock()
 	defer c.refreshMu.Unlock()
 	old := c.loaded.Load()
-	m, err := read(c.files)
+	m, err := read(c.files, c.serverOnly)
 	if err == nil && !m.valid() && old.valid() {
 		err = fmt.Errorf("certificates: %s is only valid from %s to %s", c.files.Cert, date(m.from), date(m.to))
 	}
@@ -156,10 +169,10 @@ func (c *Credentials) Problem(addresses ...string) string {
 
 func date(t time.Time) string { return t.UTC().Format("2006-01-02 15:04 MST") }
 
-func read(f Files) (*material, error) {
+func read(f Files, serverOnly bool) (*material, error) {
 	m := &material{roots: x509.NewCertPool()}
 	for i, path := range []string{f.CA, f.Cert, f.Key} {
-		if i > 0 && f.Cert == "" && f.Key == "" {
+		if i > 0 && f.Cert == "" && f.Key == "" || serverOnly && path == "" {
 			continue
 		}
 		var err error
@@ -167,7 +180,7 @@ func read(f Files) (*material, error) {
 			return nil, fmt.Errorf("certificates: %w", err)
 		}
 	}
-	if !m.roots.AppendCertsFromPEM(m.pem[0]) {
+	if f.CA != "" && !m.roots.AppendCertsFromPEM(m.pem[0]) {
 		return nil, fmt.Errorf("certificates: %s contains no PEM certificate", f.CA)
 	}
 	if m.pem[1] == nil { // without a certificate, nothing can expire
@@ -179,6 +192,9 @@ func read(f Files) (*material, error) {
 		return nil, fmt.Errorf("certificates: %s with %s: %w", f.Cert, f.Key, err)
 	}
 	leaf := m.cert.Leaf
+	if m.from, m.to = leaf.NotBefore, leaf.NotAfter; serverOnly {
+		return m, nil
+	}
 	if leaf.Subject.CommonName == "" {
 		return nil, fmt.Errorf("certificates: %s has no common name to identify its owner", f.Cert)
 	}
@@ -189,7 +205,6 @@ func read(f Files) (*material, error) {
 	if len(m.nodes) > 0 {
 		usages = append(usages, x509.ExtKeyUsageServerAuth)
 	}
-	m.from, m.to = leaf.NotBefore, leaf.NotAfter
 	for _, usage := range usages {
 		chains, err := m.verify(leaf, m.cert.Certificate[1:], usage)
 		if invalid := (x509.CertificateInvalidError{}); errors.As(err, &invalid) && invalid.Reason == x509.Expired {

@@ -22,7 +22,7 @@ func resolveACL(requested []znode.ACL, identities []znode.Identity) ([]znode.ACL
 			continue
 		case entry.Identity.Scheme == znode.SchemeAuth:
 			for _, id := range identities {
-				if id.Scheme != znode.SchemeIP {
+				if id.Scheme != znode.SchemeIP && id != znode.Superuser {
 					acl = append(acl, znode.ACL{Permissions: entry.Permissions, Identity: id})
 				}
 			}

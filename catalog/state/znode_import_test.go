@@ -142,7 +142,7 @@ func TestImportZnodes_Rejections(t *testing.T) {
 		{catalog.ErrInvalidArgument, "times", "/a", func(z *row) { z.UpdateTime = -1 }},
 		{catalog.ErrInvalidArgument, "0 ACL entries", "/a", func(z *row) { z.ACL = nil }},
 		{catalog.ErrInvalidArgument, "129 ACL entries", "/a", func(z *row) { z.ACL = slices.Repeat(z.ACL, znode.MaxACL+1) }},
-		{catalog.ErrInvalidArgument, `"sasl"`, "/a", func(z *row) { z.ACL[0].Identity.Scheme = "sasl" }},
+		{catalog.ErrInvalidArgument, `"custom"`, "/a", func(z *row) { z.ACL[0].Identity.Scheme = "custom" }},
 		{catalog.ErrInvalidArgument, "data offset", "/old", func(z *row) { z.Offset = 4 }},
 		{catalog.ErrZnodeConflict, "differs", "/old", func(z *row) { z.Data = []byte("date") }},
 		{catalog.ErrZnodeConflict, "differs", "/old", func(z *row) { z.Data, z.NullData = nil, true }},

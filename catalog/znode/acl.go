@@ -37,14 +37,16 @@ const (
 const (
 	// SchemeWorld matches every client. Its only ID is "anyone".
 	SchemeWorld = "world"
-	// SchemeAuth can be used when setting an ACL. It is replaced by the caller's digest and x509
-	// identities.
+	// SchemeAuth can be used when setting an ACL. It is replaced by the caller's digest, sasl and
+	// x509 identities.
 	SchemeAuth = "auth"
 	// SchemeDigest has IDs of the form "user:base64(sha1(user:password))".
 	SchemeDigest = "digest"
 	// SchemeIP identifies clients by IP address. In an ACL, the ID may also be a prefix, such as
 	// "10.0.0.0/8".
 	SchemeIP = "ip"
+	// SchemeSASL identifies clients by the user name with which they authenticated through SASL.
+	SchemeSASL = "sasl"
 	// SchemeX509 identifies clients by their certificate subject, in the format of RFC 2253.
 	SchemeX509 = "x509"
 )
@@ -54,6 +56,9 @@ type Identity struct{ Scheme, ID string }
 
 // Anyone matches every client.
 var Anyone = Identity{SchemeWorld, "anyone"}
+
+// Superuser is an additional identity of a client to which ACLs do not apply. It is not valid in an ACL.
+var Superuser = Identity{Scheme: "super"}
 
 // ACL is one entry of an access control list.
 type ACL struct {
@@ -120,6 +125,9 @@ func (a *Access) Allows(permissions Permissions, caller *Caller) bool {
 
 // Granted returns the permissions that the ACL grants to the caller.
 func (a *Access) Granted(caller *Caller) Permissions {
+	if caller.super {
+		return PermAll
+	}
 	granted, keys := a.anyone, caller.keys
 	for _, g := range a.identities { // merge the two sorted lists
 		for len(keys) > 0 && keys[0].compare(g.key) < 0 {
@@ -148,12 +156,13 @@ type Caller struct {
 	identities []Identity
 	keys       []identityKey // sorted
 	addr       netip.Addr
+	super      bool
 }
 
 // NewCaller returns the caller that has the given identities, which must not be modified
 // afterward. A client has one address, so only the last SchemeIP identity is used.
 func NewCaller(identities []Identity) *Caller {
-	c := &Caller{identities: identities}
+	c := &Caller{identities: identities, super: slices.Contains(identities, Superuser)}
 	for _, id := range identities {
 		if id.Scheme == SchemeIP {
 			c.addr, _ = netip.ParseAddr(id.ID) //nolint:errcheck // no network contains an invalid address
@@ -188,6 +197,9 @@ func (i Identity) Valid() bool {
 		return strings.Count(strings.TrimRight(i.ID, ":"), ":") == 1
 	case SchemeIP:
 		return parseNetwork(i.ID).IsValid()
+	case SchemeSASL: // a user name, or a Kerberos principal of the form name[/host]@realm
+		name, realm, ok := strings.Cut(i.ID, "@")
+		return !ok || strings.Count(name, "/") < 2 && !strings.ContainsAny(realm, "/@")
 	case SchemeX509:
 		return i.ID == "" || strings.Contains(i.ID, "=")
 	}

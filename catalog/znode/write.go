@@ -1,5 +1,10 @@
 package znode
 
+import (
+	"cmp"
+	"strconv"
+)
+
 // Code is a ZooKeeper error code. Zero means success.
 type Code int32
 
@@ -15,6 +20,23 @@ const (
 	InvalidACL              Code = -114
 	QuotaExceeded           Code = -125
 )
+
+// Error codes of a failed authentication, after which the connection is closed.
+const (
+	AuthFailed   Code = -115
+	AuthRequired Code = -124
+)
+
+// String returns the code's name in ZooKeeper's Java client, or its number.
+func (c Code) String() string {
+	names := map[Code]string{
+		0: "OK", BadArguments: "BADARGUMENTS", NoNode: "NONODE", NoAuth: "NOAUTH", BadVersion: "BADVERSION",
+		NoChildrenForEphemerals: "NOCHILDRENFOREPHEMERALS", NodeExists: "NODEEXISTS", NotEmpty: "NOTEMPTY",
+		InvalidACL: "INVALIDACL", AuthFailed: "AUTHFAILED", AuthRequired: "SESSIONCLOSEDREQUIRESASLAUTH",
+		QuotaExceeded: "QUOTAEXCEEDED",
+	}
+	return cmp.Or(names[c], strconv.Itoa(int(c)))
+}
 
 // OpType selects what a Op does.
 type OpType uint8

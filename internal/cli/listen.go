@@ -27,7 +27,9 @@ func inherit(cfg *stave.Config) error {
 		listener   *net.Listener
 	}{{"--api-addr", cfg.APIAddr, &cfg.APIListener}, {"--http-addr", cfg.HTTPAddr, &cfg.HTTPListener}, {
 		"--raft-addr", cfg.RaftAddr, &cfg.RaftListener,
-	}, {"--zookeeper-addr", cfg.ZooKeeper.Addr, &cfg.ZooKeeper.Listener}} {
+	}, {"--zookeeper-addr", cfg.ZooKeeper.Addr, &cfg.ZooKeeper.Listener}, {
+		"--zookeeper-tls-addr", cfg.ZooKeeper.TLSAddr, &cfg.ZooKeeper.TLSListener,
+	}} {
 		number, ok := strings.CutPrefix(p.addr, "fd://")
 		if !ok {
 			continue

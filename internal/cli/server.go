@@ -24,6 +24,7 @@ import (
 type serverFlags struct {
 	node                stave.Config
 	auditLog            string
+	zookeeperCerts      certs.Files
 	pprof               bool
 	cluster             []string
 	logLevel, logFormat string
@@ -123,6 +124,9 @@ var serverFlagNames = map[configerr.Field]string{
 	"MaxRequests": "--max-requests", "Backup.Interval": "--backup-every", "Backup.Retention": "--backup-keep",
 	"QuotaBytes": "--quota-bytes", "HeartbeatTimeout": "--heartbeat-timeout", "SnapshotInterval": "--snapshot-interval",
 	"MaxInFlight": "--max-in-flight", "ZooKeeper.Addr": "--zookeeper-addr", "ZooKeeper.Plaintext": "--zookeeper-plaintext",
+	"ZooKeeper.TLSAddr": "--zookeeper-tls-addr", "ZooKeeper.TLS": "--zookeeper-cert-file",
+	"ZooKeeper.JAASFile": "--zookeeper-jaas-file", "ZooKeeper.RequireAuth": "--zookeeper-require-auth",
+	"ZooKeeper.Superusers":         "--zookeeper-superuser",
 	"ZooKeeper.MinSessionTimeout":  "--zookeeper-min-session-timeout",
 	"ZooKeeper.MaxSessionTimeout":  "--zookeeper-max-session-timeout",
 	"ZooKeeper.ContainerRetention": "--zookeeper-container-retention",
@@ -158,6 +162,13 @@ func (f *serverFlags) define(s *pflag.FlagSet) {
 	f.certs.define(s)
 	f.backup.define(s)
 	defineZooKeeperFlags(s, &r.ZooKeeper)
+	s.StringVar(&r.ZooKeeper.TLSAddr, "zookeeper-tls-addr", "",
+		"HOST:PORT of a second port for ZooKeeper clients, which always uses TLS (default: disabled)")
+	s.StringVar(&f.zookeeperCerts.Cert, "zookeeper-cert-file", "",
+		"certificate that ZooKeeper clients see, from any CA (default: the node's certificate and CA)")
+	s.StringVar(&f.zookeeperCerts.Key, "zookeeper-key-file", "", "private key for --zookeeper-cert-file")
+	s.StringVar(&f.zookeeperCerts.CA, "zookeeper-ca-file", "",
+		"with --zookeeper-cert-file, the CAs of ZooKeeper clients (default: clients need no certificate)")
 	s.BoolVar(&r.Insecure, "insecure", false,
 		"accept remote connections without TLS; anyone who can connect can read, change and delete all data")
 	s.StringSliceVar(&f.cluster, "initial-cluster", nil,
@@ -197,6 +208,12 @@ func defineZooKeeperFlags(s *pflag.FlagSet, c *stave.ZooKeeperConfig) {
 	s.StringVar(&c.Addr, "zookeeper-addr", "", "HOST:PORT to listen on for ZooKeeper clients (default: disabled)")
 	s.BoolVar(&c.Plaintext, "zookeeper-plaintext", false,
 		"accept ZooKeeper clients without TLS, even from other machines; only znode ACLs then restrict access")
+	s.StringVar(&c.JAASFile, "zookeeper-jaas-file", "",
+		"JAAS file whose Server section lists the users for SASL DIGEST-MD5; it is reloaded when it changes")
+	s.BoolVar(&c.RequireAuth, "zookeeper-require-auth", false,
+		"deny ZooKeeper clients that have not authenticated with SASL, with a certificate or as a superuser")
+	s.StringArrayVar(&c.Superusers, "zookeeper-superuser", nil,
+		"identity to which znode ACLs do not apply, as sasl:USER, x509:SUBJECT or digest:USER:HASH (can be repeated)")
 	s.DurationVar(&c.MinSessionTimeout, "zookeeper-min-session-timeout", 0,
 		"shortest session timeout that a ZooKeeper client can negotiate (0 defaults to 1s)")
 	s.DurationVar(&c.MaxSessionTimeout, "zookeeper-max-session-timeout", 0,
@@ -253,6 +270,11 @@ func (f *serverFlags) nodeConfig(a *app) (stave.Config, error) {
 	if err != nil {
 		fail(err)
 		cfg.Insecure = true // avoid a second error about missing certificates
+	}
+	if f.zookeeperCerts != (certs.Files{}) {
+		if cfg.ZooKeeper.TLS, err = certs.OpenServer(f.zookeeperCerts); err != nil {
+			return cfg, usagef("--zookeeper-cert-file, --zookeeper-key-file or --zookeeper-ca-file: %v", err)
+		}
 	}
 	if f.pprof {
 		cfg.PProf = profiles()

@@ -5,11 +5,14 @@ import (
 	"errors"
 	"log/slog"
 	"reflect"
+	"strings"
 	"time"
 
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/wire"
 )
 
@@ -38,11 +41,30 @@ func (s *Server) Audit(c *Call, req any, err error) {
 	if changedNothing && !s.rejections.allow(name, time.Now()) {
 		return
 	}
+	s.record(c.Name, c.Remote, c.Method, subjects(req), code.String())
+}
+
+// AuditZooKeeper writes an audit record for an action of a ZooKeeper client. The subject is a path, or
+// an identity that the client claimed.
+func (s *Server) AuditZooKeeper(principal, remote, action, subject string, code znode.Code) {
+	if s.cfg.AuditLog == nil || code != 0 && !s.rejections.allow(state.ZooKeeperActor, time.Now()) {
+		return
+	}
+	var attrs []slog.Attr
+	if subject = subject[:min(len(subject), maxSubject)]; strings.HasPrefix(subject, "/") {
+		attrs = append(attrs, slog.String("znode", subject))
+	} else if subject != "" {
+		attrs = append(attrs, slog.String("subject", subject))
+	}
+	s.record(principal, remote, "zookeeper/"+action, attrs, code.String())
+}
+
+func (s *Server) record(principal, remote, method string, subjects []slog.Attr, code string) {
 	r := slog.NewRecord(time.Now(), slog.LevelInfo, "", 0)
-	r.AddAttrs(slog.String("node", s.id), slog.String("principal", c.Name), slog.String("remote", c.Remote),
-		slog.String("method", c.Method[:min(len(c.Method), maxSubject)]))
-	r.AddAttrs(subjects(req)...)
-	r.AddAttrs(slog.String("code", code.String()))
+	r.AddAttrs(slog.String("node", s.id), slog.String("principal", principal), slog.String("remote", remote),
+		slog.String("method", method[:min(len(method), maxSubject)]))
+	r.AddAttrs(subjects...)
+	r.AddAttrs(slog.String("code", code))
 	ferr := s.cfg.AuditLog.Handle(context.Background(), r)
 	if ferr == nil {
 		s.auditErr.Store(nil)

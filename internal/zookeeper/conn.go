@@ -17,6 +17,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/admission"
+	"github.com/stavedb/stave/internal/zookeeper/sasl"
 )
 
 const (
@@ -37,6 +38,8 @@ const (
 // writeFrames and keepAlive. The first goroutine that fails closes the connection.
 type conn struct {
 	server *Server
+	// tls is the configuration of the port, or nil if the port does not use TLS.
+	tls *tls.Config
 	// raw is the accepted connection. If TLS is on, the stream field is a TLS connection that wraps
 	// raw. If TLS is off, both fields are the same connection.
 	raw    *admission.Conn
@@ -83,6 +86,9 @@ type conn struct {
 	synced      int64
 	watchCredit int
 	writes      writeQueue
+	// These fields are the state of the SASL exchange. Only the execute goroutine uses them.
+	saslRequests int
+	challenge    sasl.Challenge
 
 	// watched holds the connection's watches. The delivery field collects its events during
 	// watchTable.trigger. Both fields are guarded by watchTable.mu.
@@ -91,8 +97,8 @@ type conn struct {
 }
 
 // serve handles a connection until it is closed.
-func (s *Server) serve(raw *admission.Conn) {
-	c := &conn{server: s, raw: raw, stream: raw}
+func (s *Server) serve(raw *admission.Conn, config *tls.Config) {
+	c := &conn{server: s, tls: config, raw: raw, stream: raw}
 	c.ctx, c.close = context.WithCancelCause(s.ctx)
 	context.AfterFunc(c.ctx, raw.Abort)
 	c.close(c.run())
@@ -124,11 +130,24 @@ func (c *conn) run() error {
 		return err
 	}
 	defer c.release()
+	if c.subject != "" {
+		if err := c.addIdentity(znode.Identity{Scheme: znode.SchemeX509, ID: c.subject}); err != nil {
+			c.server.rejected("authentication", c, err)
+			return err
+		}
+	}
 	c.requests, c.responded, c.out = make(chan *request, maxQueued), make(chan struct{}, 1), newOutbox()
 	if err := c.attach(connect); err != nil {
 		return err
 	}
 
+	if !c.admitted() {
+		defer time.AfterFunc(authTimeout, func() {
+			if !c.admitted() {
+				c.close(errNotAuthenticated)
+			}
+		}).Stop()
+	}
 	var tasks sync.WaitGroup
 	for _, task := range []func() error{c.readRequests, c.execute, c.writeFrames} {
 		tasks.Go(func() {
@@ -150,22 +169,24 @@ func (c *conn) open() (first [lengthBytes]byte, err error) {
 	if err := c.raw.SetDeadline(time.Now().Add(handshakeTimeout)); err != nil {
 		return first, err
 	}
-	ids := []znode.Identity{{Scheme: znode.SchemeIP, ID: c.host()}}
-	if config := c.server.cfg.TLS; config != nil {
-		secure := tls.Server(c.raw, config)
-		if err := secure.HandshakeContext(c.ctx); err != nil {
+	c.caller.Store(znode.NewCaller([]znode.Identity{{Scheme: znode.SchemeIP, ID: c.host()}}))
+	if c.tls != nil {
+		secure := tls.Server(c.raw, c.tls)
+		err := secure.HandshakeContext(c.ctx)
+		if err != nil {
+			err = fmt.Errorf("the TLS handshake failed: %w", err)
+		} else if chains := secure.ConnectionState().VerifiedChains; len(chains) > 0 {
+			c.subject, err = subjectOf(chains[0][0])
+		}
+		if err != nil {
 			if !errors.Is(err, io.EOF) { // ignore port probes, which close without sending anything
-				c.server.rejected("tls", c, fmt.Errorf("the port requires TLS 1.3 and a client certificate: %w", err))
+				c.server.rejected("tls", c, err)
+				c.audit("authenticate", "", znode.AuthFailed)
 			}
 			return first, err
 		}
-		if chains := secure.ConnectionState().VerifiedChains; len(chains) > 0 {
-			c.subject = chains[0][0].Subject.String()
-			ids = append(ids, znode.Identity{Scheme: znode.SchemeX509, ID: c.subject})
-		}
 		c.stream = secure
 	}
-	c.caller.Store(znode.NewCaller(ids))
 	c.in = bufio.NewReader(c.stream)
 	_, err = io.ReadFull(c.in, first[:])
 	return first, err
@@ -220,7 +241,7 @@ func (c *conn) readRequests() error {
 		c.lease.touch()
 		r.number = c.received.Add(1)
 		c.server.stats.received.Add(1)
-		if r.op == opPing {
+		if r.op == opPing && c.admitted() {
 			c.out.ping()
 			continue
 		}
@@ -344,7 +365,9 @@ func (c *conn) execute() error {
 			}
 		}
 		err := c.awaitRoom()
-		if err == nil && r.isWrite() {
+		if err == nil && r.op != opAuth && r.op != opSASL && !c.admitted() {
+			c.deny(r, znode.AuthRequired, "", errNotAuthenticated)
+		} else if err == nil && r.isWrite() {
 			r, err = c.writeBatch(r)
 		} else if err == nil {
 			start := time.Now()
@@ -368,6 +391,12 @@ func (c *conn) executeOne(r *request) error {
 		err := fmt.Errorf("the watches cannot be restored: the request failed with code %d", r.rejected)
 		c.server.rejected("watches", c, err)
 		return err
+	case r.op == opSASL && r.rejected != 0:
+		c.deny(r, znode.AuthFailed, "", errors.New("the SASL request is malformed or too large"))
+		return nil
+	case r.op == opPing: // it was queued behind the authentication
+		c.respond(r, newResponse(xidPing, 0, 0).frame())
+		return nil
 	case r.rejected != 0:
 	case r.op.restoresWatches():
 		if err := c.restoreWatches(r); err != nil {
@@ -375,8 +404,10 @@ func (c *conn) executeOne(r *request) error {
 		}
 	case r.op == opCloseSession:
 		return c.closeSession(r)
-	case r.op == opAuth, r.op == opSASL:
-		return c.compute(r.size > heavyBytes, func() { c.authenticate(r) })
+	case r.op == opAuth:
+		return c.addAuth(r)
+	case r.op == opSASL:
+		return c.continueSASL(r)
 	case r.op == opSync && r.number > c.synced:
 		if err := c.sync(); err != nil {
 			return err

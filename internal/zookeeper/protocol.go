@@ -50,7 +50,6 @@ const (
 	codeRuntimeInconsistency znode.Code = -2
 	codeMarshallingError     znode.Code = -5
 	codeUnimplemented        znode.Code = -6
-	codeAuthFailed           znode.Code = -115
 	codeNoWatcher            znode.Code = -121
 )
 
@@ -94,7 +93,7 @@ type request struct {
 	// watches is the set of watch types to add, check or remove.
 	watches watchTypes
 	restore *restoredWatches
-	// scheme and credentials are the arguments of an auth request.
+	// scheme and credentials are the arguments of an auth request. A SASL request has only credentials.
 	scheme      string
 	credentials []byte
 }
@@ -131,7 +130,9 @@ func decodeRequest(frame []byte) *request {
 
 func (r *request) decodeBody(d *decoder) {
 	switch r.op {
-	case opPing, opCloseSession, opWhoAmI, opSASL:
+	case opPing, opCloseSession, opWhoAmI:
+	case opSASL:
+		r.credentials, _ = d.buffer()
 	case opCreate, opCreate2, opCreateContainer, opCreateTTL, opDelete, opSetData, opSetACL:
 		r.decodeWrite(d, r.op)
 	case opMulti, opMultiRead:

@@ -41,7 +41,7 @@ func FuzzRequest(f *testing.F) {
 			c := &conn{}
 			c.caller.Store(znode.NewCaller(ids))
 			c.encodeRead(newResponse(r.xid, 0, 0), st, r)
-			_, _ = withIdentity(ids, r)
+			digestIdentity(r.credentials)
 			return
 		}
 		env, write := state.Envelope{Client: 1, Sequence: 2, Actor: state.ZooKeeperActor}, state.WriteZnodes{

@@ -103,7 +103,7 @@ func TestRequests_AccessControl(t *testing.T) {
 func TestRequests_FailedAuthenticationClosesConnection(t *testing.T) {
 	inCluster(t, 1, func(c *cluster) {
 		for _, r := range []zk.Request{
-			zk.Auth("kerberos", "ann"), zk.Auth("x509", ""), zk.Auth("digest", strings.Repeat("x", 2000)), zk.Raw(102, "token"),
+			zk.Auth("kerberos", "ann"), zk.Auth("x509", ""), zk.Auth("digest", strings.Repeat("x", 2000)), zk.Auth("sasl", ""),
 		} {
 			z := c.connect("n1")
 			z.want(zk.AuthFailed, r)

@@ -4,15 +4,18 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"hash/maphash"
 	"log/slog"
 	"net"
 	"runtime"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/admission"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -23,15 +26,27 @@ const (
 	MaxTimeout = 30 * time.Minute
 )
 
-// Config configures a Server. All fields except TLS and AwaitRestore are required.
+// Port is a listener for clients. If TLS is set, all connections use it, and the subject of a verified
+// client certificate becomes an x509 identity.
+type Port struct {
+	net.Listener
+	TLS *tls.Config
+}
+
+// Config configures a Server. Users, RequireAuth, Superusers, Audit and AwaitRestore are optional.
 type Config struct {
 	Node *raftnode.Node
 	// Limits contains the node's memory and connection budgets, which the server shares with the
 	// node's other listeners.
 	Limits admission.Limits
-	// If TLS is set, all connections use it. The subject of a verified client certificate becomes
-	// an x509 identity.
-	TLS *tls.Config
+	// Users holds the initial passwords of the SASL users; see Server.SetUsers.
+	Users map[string]string
+	// RequireAuth denies clients that have no sasl or x509 identity and are not a superuser.
+	RequireAuth bool
+	// Superusers lists the identities to which ACLs do not apply.
+	Superusers []znode.Identity
+	// Audit is called for each authentication and each change of an ACL; see conn.audit.
+	Audit func(principal, remote, action, subject string, code znode.Code)
 	// MinTimeout and MaxTimeout limit the session timeout that a client can negotiate.
 	MinTimeout, MaxTimeout time.Duration
 	// AwaitRestore, if true, makes the server reject sessions until a snapshot has been restored
@@ -50,6 +65,8 @@ type Server struct {
 	watches *watchTable
 	events  eventStore
 	gate    gate
+	users   atomic.Pointer[map[string]string]
+	guesses guessLimiter
 
 	accountsMu sync.Mutex
 	accounts   map[string]*account // the accounts that have connections
@@ -65,32 +82,36 @@ type Server struct {
 	sessions map[catalog.ClientID]*conn
 }
 
-// Start starts a server that accepts connections from l until Close is called. If l fails before
-// Close is called, the server passes the error to the callback named failed. The server takes
-// ownership of l and closes it, even if Start fails.
-func Start(l net.Listener, cfg Config, failed func(error)) (*Server, error) {
+// Start starts a server that accepts connections from the ports until Close is called. If a port fails
+// before that, the server passes the error to the callback named failed. The server closes the ports,
+// unless Start fails.
+func Start(ports []Port, cfg Config, failed func(error)) (*Server, error) {
 	s := &Server{
 		cfg: cfg, node: cfg.Node, log: cfg.Logger.With("component", "zookeeper", "node", cfg.Node.Status().ID),
 		view: newView(nil), sessions: map[catalog.ClientID]*conn{},
 		accounts: map[string]*account{}, watches: newWatchTable(), events: eventStore{limit: maxRetainedEvents},
-		gate: gate{free: max(1, runtime.GOMAXPROCS(0)/2)},
+		gate: gate{free: max(1, runtime.GOMAXPROCS(0)/2)}, guesses: guessLimiter{seed: maphash.MakeSeed()},
 	}
+	s.users.Store(&cfg.Users)
 	var err error
 	if s.stats, err = newStats(s); err != nil {
-		return nil, errors.Join(err, l.Close())
+		return nil, err
 	}
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	s.tasks.Go(s.followChanges)
 	s.tasks.Go(s.closeStalledReaders)
-	s.tasks.Go(func() {
-		<-s.ctx.Done()
-		_ = l.Close() //nolint:errcheck // the listener may have failed
-	})
-	s.tasks.Go(func() {
-		if err := s.accept(admission.NewListener(l, cfg.Limits.MaxPending, func() {})); s.ctx.Err() == nil {
-			failed(err)
-		}
-	})
+	for _, p := range ports {
+		s.tasks.Go(func() {
+			<-s.ctx.Done()
+			_ = p.Close() //nolint:errcheck // the listener may have failed
+		})
+		s.tasks.Go(func() {
+			l := admission.NewListener(p.Listener, cfg.Limits.MaxPending, func() {})
+			if err := s.accept(l, p.TLS); s.ctx.Err() == nil {
+				failed(err)
+			}
+		})
+	}
 	return s, nil
 }
 
@@ -101,7 +122,7 @@ func (s *Server) Close() {
 	s.tasks.Wait()
 }
 
-func (s *Server) accept(l net.Listener) error {
+func (s *Server) accept(l net.Listener, config *tls.Config) error {
 	for {
 		nc, err := l.Accept()
 		var temporary interface{ Temporary() bool } // for example, the process has too many open files
@@ -110,7 +131,7 @@ func (s *Server) accept(l net.Listener) error {
 		} else if err != nil {
 			return err
 		}
-		s.tasks.Go(func() { s.serve(nc.(*admission.Conn)) }) //nolint:errcheck // admission.Listener returns this type
+		s.tasks.Go(func() { s.serve(nc.(*admission.Conn), config) }) //nolint:errcheck // the listener returns this type
 	}
 }
 

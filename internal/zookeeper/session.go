@@ -2,20 +2,14 @@ package zookeeper
 
 import (
 	"context"
-	"crypto/rand"
-	"crypto/sha1" //nolint:gosec // the digest scheme is defined with SHA-1
+	"crypto/rand" //nolint:gosec // the digest scheme is defined with SHA-1
 	"crypto/sha256"
-	"encoding/base64"
 	"errors"
-	"fmt"
-	"slices"
-	"strings"
 	"sync"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -156,49 +150,6 @@ func (c *conn) sync() error {
 			return err
 		}
 	}
-}
-
-// authenticate handles an auth or SASL request. Like ZooKeeper, it closes the connection after a failure.
-func (c *conn) authenticate(r *request) {
-	old := c.caller.Load().Identities()
-	ids, err := withIdentity(old, r)
-	if err != nil {
-		c.server.rejected("authentication", c, err)
-		c.respond(r, newResponse(r.xid, 0, codeAuthFailed).frame())
-		c.out.finish()
-		return
-	}
-	if len(ids) > len(old) {
-		c.caller.Store(znode.NewCaller(ids))
-	}
-	c.respond(r, newResponse(r.xid, 0, 0).frame())
-}
-
-// withIdentity returns the identities that a connection has after an auth request. It does not
-// modify ids.
-func withIdentity(ids []znode.Identity, r *request) ([]znode.Identity, error) {
-	switch {
-	case r.op == opSASL:
-		return nil, errors.New("SASL is not supported: disable it in the client, and use the digest or x509 scheme")
-	case slices.ContainsFunc(ids, func(id znode.Identity) bool { return id.Scheme == r.scheme }) &&
-		r.scheme != znode.SchemeDigest:
-		return ids, nil // the ip and x509 identities come from the connection
-	case r.scheme != znode.SchemeDigest:
-		return nil, fmt.Errorf("scheme %.32q is not available: want digest, ip, or x509 with a client certificate", r.scheme)
-	}
-	credentials := strings.ToValidUTF8(string(r.credentials), "\uFFFD")
-	user, _, _ := strings.Cut(credentials, ":")
-	sum := sha1.Sum([]byte(credentials)) //nolint:gosec // see the import
-	id := znode.Identity{Scheme: r.scheme, ID: user + ":" + base64.StdEncoding.EncodeToString(sum[:])}
-	switch {
-	case slices.Contains(ids, id):
-		return ids, nil
-	case len(id.ID) > znode.MaxIdentityBytes:
-		return nil, fmt.Errorf("the digest identity has %d bytes, limit %d", len(id.ID), znode.MaxIdentityBytes)
-	case len(ids) == znode.MaxIdentities:
-		return nil, fmt.Errorf("the connection has reached its limit of %d identities", znode.MaxIdentities)
-	}
-	return append(slices.Clip(ids), id), nil
 }
 
 // lease tracks the period during which the node knows that a session cannot expire; see the package

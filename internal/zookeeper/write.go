@@ -218,6 +218,9 @@ func (c *conn) completeWrites(st *state.State) (done int, err error) {
 					c.server.rejected("limit", c, err)
 				}
 			}
+			if r.op == opSetACL && len(res.Znodes) > 0 {
+				c.audit("setACL", r.writes[0].Path, res.Znodes[0].Code)
+			}
 			c.respond(r, encodeWrite(r, st.ZxidAt(res.Revision), res))
 		}
 		paths := 0

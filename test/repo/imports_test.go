@@ -27,7 +27,7 @@ var allowedImports = map[string][]string{
 	".": {
 		"api/stave/v1", "certs", "client", "raftnode", "internal/backup", "internal/consensus",
 		"internal/consensus/raftnet", "internal/server", "internal/zookeeper", "internal/configerr", "internal/platform",
-		"internal/seams", "internal/gateway", "internal/rpc",
+		"internal/seams", "internal/gateway", "internal/rpc", "catalog/znode", "internal/zookeeper/sasl",
 	},
 	"api":          {"catalog", "routing", "api/stave/v1"},
 	"api/stave/v1": {},
@@ -86,8 +86,9 @@ var allowedImports = map[string][]string{
 	},
 	"internal/wire": {"api", "api/stave/v1", "catalog", "catalog/datatype", "catalog/znode"},
 	"internal/zookeeper": {
-		"catalog", "raftnode", "internal/admission", "catalog/state", "catalog/znode",
+		"catalog", "raftnode", "internal/admission", "catalog/state", "catalog/znode", "internal/zookeeper/sasl",
 	},
+	"internal/zookeeper/sasl": {},
 	"raftnode": {
 		"internal/autopartition", "catalog", "certs", "fsm", "snapshots", "watch", "internal/admission",
 		"internal/consensus", "internal/codec", "internal/consensus/raftlog", "internal/consensus/raftnet",

@@ -31,7 +31,7 @@ func (p *process) serveZooKeeper(log *slog.Logger) error {
 	if err != nil {
 		return err
 	}
-	p.zk, err = zookeeper.Start(l, zookeeper.Config{
+	p.zk, err = zookeeper.Start([]zookeeper.Port{{Listener: l}}, zookeeper.Config{
 		Node: p.node, MinTimeout: zookeeper.MinTimeout, MaxTimeout: zookeeper.MaxTimeout,
 		Limits: admission.Limits{
 			Memory: admission.NewBudget(64 << 20), Connections: admission.NewBudget(256), MaxPending: 64,

@@ -147,10 +147,12 @@ func (s *sim) open(ctx context.Context, id string, n *simNode, clock *Clock) (er
 		Node: n.node, Limits: n.srv.Limits(), MinTimeout: zookeeper.MinTimeout, MaxTimeout: zookeeper.MaxTimeout,
 		Logger: s.cfg.logger(id), Registerer: prometheus.NewRegistry(),
 	}
+	port := zookeeper.Port{Listener: zk}
 	if cert != nil {
-		cfg.TLS = cert.Server(tls.RequireAndVerifyClientCert)
+		port.TLS = cert.Server(tls.RequireAndVerifyClientCert)
 	}
-	n.zk, err = zookeeper.Start(zk, cfg, func(error) {}) // the listener fails only when the node is killed
+	// The listener fails only when the node is killed.
+	n.zk, err = zookeeper.Start([]zookeeper.Port{port}, cfg, func(error) {})
 	return err
 }
 

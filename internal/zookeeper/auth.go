@@ -1,0 +1,234 @@
+package zookeeper
+
+import (
+	"context"
+	"crypto/sha1" //nolint:gosec // the digest scheme is defined with SHA-1
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"hash/maphash"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/admission"
+	"github.com/stavedb/stave/internal/zookeeper/sasl"
+)
+
+const (
+	// authTimeout is how long a connection may stay unauthenticated if authentication is required.
+	authTimeout = time.Minute
+	// A host may fail guessBurst times at once, and then once per guessInterval.
+	guessBurst    = 10
+	guessInterval = time.Second
+)
+
+var (
+	errNotAuthenticated = errors.New("authentication with SASL or a client certificate is required")
+	errUserRemoved      = errors.New("the SASL user was removed")
+	errNoUsers          = errors.New("the client uses SASL, but this node has no JAAS file")
+)
+
+// SetUsers replaces the passwords of the SASL users. It closes the connections of users that no
+// longer exist, but not of those whose password changed. The map must not be modified afterward.
+func (s *Server) SetUsers(passwords map[string]string) {
+	s.users.Store(&passwords)
+	for _, c := range s.connections() {
+		c.closeIfRemoved()
+	}
+}
+
+func (c *conn) closeIfRemoved() {
+	passwords := *c.server.users.Load()
+	for _, id := range c.caller.Load().Identities() {
+		if _, ok := passwords[id.ID]; !ok && id.Scheme == znode.SchemeSASL {
+			c.close(errUserRemoved)
+		}
+	}
+}
+
+// admitted reports whether the connection may send requests other than auth and SASL. A digest
+// identity is not enough, because any password yields one.
+func (c *conn) admitted() bool {
+	return !c.server.cfg.RequireAuth || slices.ContainsFunc(c.caller.Load().Identities(), func(id znode.Identity) bool {
+		return id.Scheme != znode.SchemeIP && id.Scheme != znode.SchemeDigest
+	})
+}
+
+// addIdentity gives the connection an identity, and the superuser's identity if it belongs to one.
+func (c *conn) addIdentity(id znode.Identity) error {
+	ids := c.caller.Load().Identities()
+	if slices.Contains(ids, id) {
+		return nil
+	}
+	ids = append(slices.Clip(ids), id)
+	if slices.Contains(c.server.cfg.Superusers, id) && !slices.Contains(ids, znode.Superuser) {
+		ids = append(ids, znode.Superuser)
+	}
+	switch {
+	case len(id.ID) > znode.MaxIdentityBytes:
+		return fmt.Errorf("the %s identity has %d bytes, limit %d", id.Scheme, len(id.ID), znode.MaxIdentityBytes)
+	case len(ids) > znode.MaxIdentities:
+		return fmt.Errorf("the connection has reached its limit of %d identities", znode.MaxIdentities)
+	}
+	c.caller.Store(znode.NewCaller(ids))
+	if c.server.namesSuperuser(id) && !slices.Contains(c.server.cfg.Superusers, id) {
+		c.audit("authenticate", id.Scheme+":"+userName(id), znode.AuthFailed)
+	} else {
+		c.audit("authenticate", "", 0)
+	}
+	return nil
+}
+
+// namesSuperuser reports whether an identity has a superuser's name, whatever its password.
+func (s *Server) namesSuperuser(id znode.Identity) bool {
+	return slices.ContainsFunc(s.cfg.Superusers, func(super znode.Identity) bool {
+		return super.Scheme == id.Scheme && userName(super) == userName(id)
+	})
+}
+
+// deny sends the connection's final response after a failed authentication. The subject is the
+// identity that the client claimed, if any.
+func (c *conn) deny(r *request, code znode.Code, subject string, err error) {
+	if subject != "" {
+		err = fmt.Errorf("%.128q: %w", subject, err)
+	}
+	c.server.rejected("authentication", c, err)
+	c.audit("authenticate", subject, code)
+	e := newResponse(r.xid, 0, code)
+	if r.op == opSASL { // Java clients read the token before they look at the code
+		e.buffer(nil, true)
+	}
+	c.respond(r, e.frame())
+	c.out.finish()
+}
+
+// audit records an action of the client. The subject is a path, or an identity that was denied.
+func (c *conn) audit(action, subject string, code znode.Code) {
+	if c.server.cfg.Audit == nil {
+		return
+	}
+	var names []string
+	for _, id := range c.caller.Load().Identities() {
+		if id.Scheme != znode.SchemeIP {
+			names = append(names, id.Scheme+":"+userName(id))
+		}
+	}
+	c.server.cfg.Audit(strings.Join(names, " "), c.raw.RemoteAddr().String(), action, subject, code)
+}
+
+// addAuth handles an auth request.
+func (c *conn) addAuth(r *request) error {
+	var subject string
+	var denied error
+	switch {
+	case r.scheme == znode.SchemeDigest:
+		var id znode.Identity
+		if err := c.compute(r.size > heavyBytes, func() { id = digestIdentity(r.credentials) }); err != nil {
+			return err
+		}
+		// ZooKeeper accepts a wrong password as just another identity, but it is still a guess.
+		if c.server.namesSuperuser(id) {
+			if err := c.guess(func() bool { return slices.Contains(c.server.cfg.Superusers, id) }); err != nil {
+				return err
+			}
+		}
+		subject, denied = id.Scheme+":"+userName(id), c.addIdentity(id)
+	case r.scheme == znode.SchemeIP, r.scheme == znode.SchemeX509 && c.subject != "": // they come from the connection
+	default:
+		denied = fmt.Errorf("scheme %.32q is not available: want digest, ip, or x509 with a client certificate", r.scheme)
+	}
+	if denied != nil {
+		c.deny(r, znode.AuthFailed, subject, denied)
+	} else {
+		c.respond(r, newResponse(r.xid, 0, 0).frame())
+	}
+	return nil
+}
+
+func digestIdentity(raw []byte) znode.Identity {
+	credentials := strings.ToValidUTF8(string(raw), "\uFFFD")
+	user, _, _ := strings.Cut(credentials, ":")
+	sum := sha1.Sum([]byte(credentials)) //nolint:gosec // see the import
+	return znode.Identity{Scheme: znode.SchemeDigest, ID: user + ":" + base64.StdEncoding.EncodeToString(sum[:])}
+}
+
+// continueSASL handles one of the two requests of a DIGEST-MD5 exchange.
+func (c *conn) continueSASL(r *request) error {
+	var token []byte
+	var subject string
+	var denied error
+	configured := len(*c.server.users.Load()) > 0
+	switch c.saslRequests++; {
+	case !configured && c.saslRequests == 1:
+		// ZooKeeper responds with success and no token, which a Java client reports as AuthFailed.
+		c.server.rejected("authentication", c, errNoUsers)
+	case !configured: // other clients would repeat the request forever
+		denied = errNoUsers
+	case c.saslRequests == 1 && len(r.credentials) == 0:
+		c.challenge = sasl.NewChallenge()
+		token = c.challenge.Token()
+	case c.saslRequests == 1:
+		denied = errors.New("the SASL mechanism is not DIGEST-MD5, the only one that is supported")
+	case c.saslRequests == 2:
+		id := znode.Identity{Scheme: znode.SchemeSASL}
+		if err := c.guess(func() bool {
+			id.ID, token, denied = c.challenge.Verify(r.credentials, *c.server.users.Load())
+			return denied == nil
+		}); err != nil {
+			return err
+		}
+		if subject = id.Scheme + ":" + id.ID; denied == nil {
+			denied = c.addIdentity(id)
+			c.closeIfRemoved() // SetUsers may have run in between
+		}
+	default:
+		denied = errors.New("the SASL exchange has already completed")
+	}
+	switch {
+	case denied == nil:
+		e := newResponse(r.xid, 0, 0)
+		e.buffer(token, token == nil)
+		c.respond(r, e.frame())
+	case c.server.cfg.RequireAuth:
+		c.deny(r, znode.AuthRequired, subject, denied)
+	default:
+		c.deny(r, znode.AuthFailed, subject, denied)
+	}
+	return nil
+}
+
+// guessLimiter limits the rate at which a host can try passwords. It delays attempts instead of
+// rejecting them, because clients never retry after AuthFailed, and may share a host with an attacker.
+// Hosts are hashed to a fixed number of slots, so that its memory is limited.
+type guessLimiter struct {
+	seed  maphash.Seed
+	mu    sync.Mutex
+	slots [1024]time.Time // when the slot's next attempt may be made
+}
+
+// guess calls verify when it is the turn of the connection's host.
+func (c *conn) guess(verify func() bool) error {
+	return c.server.guesses.try(c.ctx, admission.HostName(c.host()), verify)
+}
+
+// try calls verify when it is the host's turn. The call must be short. Only a failure uses up the turn.
+func (l *guessLimiter) try(ctx context.Context, host string, verify func() bool) error {
+	next := &l.slots[maphash.String(l.seed, host)%uint64(len(l.slots))]
+	for {
+		l.mu.Lock()
+		wait := time.Until(*next)
+		if wait <= 0 && !verify() {
+			*next = time.Now().Add(max(wait, -(guessBurst-1)*guessInterval) + guessInterval)
+		}
+		l.mu.Unlock()
+		if wait <= 0 {
+			return nil
+		}
+		if err := sleep(ctx, wait); err != nil {
+			return err
+		}
+	}
+}
