@@ -116,7 +116,9 @@ type accepted struct {
 	err  error
 }
 
-func rejectUntil(opened <-chan struct{}, inner net.Listener, tasks *sync.WaitGroup) *earlyListener {
+func closeConn(c net.Conn) { _ = c.Close() } //nolint:errcheck // nothing was written
+
+func rejectUntil(opened <-chan struct{}, inner net.Listener, tasks *sync.WaitGroup, reject func(net.Conn)) *earlyListener {
 	first := make(chan accepted, 1)
 	tasks.Go(func() {
 		defer close(first)
@@ -126,7 +128,7 @@ func rejectUntil(opened <-chan struct{}, inner net.Listener, tasks *sync.WaitGro
 				first <- accepted{c, err}
 				return
 			}
-			_ = c.Close() //nolint:errcheck // nothing was written
+			reject(c)
 		}
 	})
 	return &earlyListener{inner, first}

@@ -133,12 +133,10 @@ func newServer(cfg Config) (_ *Server, err error) {
 	s.client, err = client.New([]string{s.localAddr()}, client.WithDialer(s.dial), client.WithName("node "+cfg.ID),
 		client.WithLogger(cfg.Logger))
 	if err == nil && cfg.APIListener != nil {
-		s.cfg.APIListener = rejectUntil(s.opened, cfg.APIListener, &s.tasks)
+		s.cfg.APIListener = rejectUntil(s.opened, cfg.APIListener, &s.tasks, closeConn)
 	}
-	for _, p := range s.cfg.ZooKeeper.ports() {
-		if err == nil && *p.listener != nil {
-			*p.listener = rejectUntil(s.opened, *p.listener, &s.tasks)
-		}
+	if err == nil {
+		s.respondToProbes()
 	}
 	return s, err
 }

@@ -53,6 +53,9 @@ type ZooKeeperConfig struct {
 	// Superusers lists the identities to which ACLs do not apply, as "sasl:USER", "x509:SUBJECT" or
 	// "digest:USER:HASH". HASH is the base64 form of the SHA-1 hash of "USER:PASSWORD".
 	Superusers []string
+	// FourLetterWords enables commands that reveal sessions or paths to anyone who can connect: "cons",
+	// "dump", "wchc" and "wchp". The other commands are always enabled.
+	FourLetterWords []string
 	// MinSessionTimeout and MaxSessionTimeout limit the session timeout that a client can negotiate. Both must
 	// be between 1 s and 30 min. The defaults are 1 s and 10 min.
 	MinSessionTimeout, MaxSessionTimeout time.Duration
@@ -89,6 +92,7 @@ func (c *Config) validateZooKeeper() error {
 		{"JAASFile", "Addr", z.JAASFile != "" && disabled},
 		{"RequireAuth", "Addr", z.RequireAuth && disabled},
 		{"Superusers", "Addr", len(z.Superusers) > 0 && disabled},
+		{"FourLetterWords", "Addr", len(z.FourLetterWords) > 0 && disabled},
 	} {
 		if setting.unused {
 			fail("%s has no effect without %s", "ZooKeeper."+setting.name, "ZooKeeper."+setting.needs)
@@ -119,6 +123,12 @@ func (c *Config) validateZooKeeper() error {
 		case !usable:
 			fail("%s has %s:%s, but no client can authenticate with that scheme on this node",
 				field("ZooKeeper.Superusers"), id.Scheme, id.ID)
+		}
+	}
+	for _, word := range z.FourLetterWords {
+		if words := zookeeper.RestrictedWords(); !slices.Contains(words, word) {
+			fail("%s has %q, want one of %s; the other supported commands are always enabled",
+				field("ZooKeeper.FourLetterWords"), word, strings.Join(words, ", "))
 		}
 	}
 	if _, err := z.readUsers(); err != nil {
@@ -184,23 +194,49 @@ func zooKeeperTLS(c *certs.Credentials) *tls.Config {
 	return config
 }
 
-// startZooKeeper starts serving the ZooKeeper ports, if there are any. The API server must exist already.
-func (s *Server) startZooKeeper() (err error) {
-	z := &s.cfg.ZooKeeper
+// zooKeeperPorts returns the ports in the order of ZooKeeperConfig.ports. A disabled port has no listener.
+func (c *Config) zooKeeperPorts() []zookeeper.Port {
+	z := &c.ZooKeeper
 	var secure *tls.Config
-	if c := cmp.Or(z.TLS, s.cfg.TLS); c != nil {
-		secure = zooKeeperTLS(c)
+	if credentials := cmp.Or(z.TLS, c.TLS); credentials != nil {
+		secure = zooKeeperTLS(credentials)
 	}
 	ports := []zookeeper.Port{{Listener: z.Listener, TLS: secure}, {Listener: z.TLSListener, TLS: secure}}
 	if z.Plaintext {
 		ports[0].TLS = nil
 	}
-	if ports = slices.DeleteFunc(ports, func(p zookeeper.Port) bool { return p.Listener == nil }); len(ports) == 0 {
+	return ports
+}
+
+// respondToProbes handles the connections to the ZooKeeper ports until the node has opened.
+func (s *Server) respondToProbes() {
+	slots := make(chan struct{}, 64)
+	for i, p := range s.cfg.zooKeeperPorts() {
+		if p.Listener == nil {
+			continue
+		}
+		*s.cfg.ZooKeeper.ports()[i].listener = rejectUntil(s.opened, p.Listener, &s.tasks, func(c net.Conn) {
+			select {
+			case slots <- struct{}{}:
+				s.tasks.Go(func() { zookeeper.RespondEarly(c, p.TLS); <-slots })
+			default:
+				closeConn(c)
+			}
+		})
+	}
+}
+
+// startZooKeeper starts serving the ZooKeeper ports, if there are any. The API server must exist already.
+func (s *Server) startZooKeeper() (err error) {
+	z := &s.cfg.ZooKeeper
+	ports := slices.DeleteFunc(s.cfg.zooKeeperPorts(), func(p zookeeper.Port) bool { return p.Listener == nil })
+	if len(ports) == 0 {
 		return nil
 	}
 	cfg := zookeeper.Config{
 		Node: s.node, Limits: s.api.Limits(), AwaitRestore: s.cfg.AwaitRestore, Logger: s.cfg.Logger, Registerer: s.metrics,
 		RequireAuth: z.RequireAuth, Superusers: z.superusers(), Audit: s.api.Handlers().AuditZooKeeper,
+		Words: z.FourLetterWords,
 	}
 	cfg.MinTimeout, cfg.MaxTimeout = z.sessionTimeouts()
 	if cfg.Users, err = z.readUsers(); err != nil {

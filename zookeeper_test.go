@@ -3,6 +3,7 @@ package stave_test
 import (
 	"cmp"
 	"crypto/tls"
+	"io"
 	"os"
 	"testing"
 	"testing/synctest"
@@ -138,6 +139,28 @@ func TestZooKeeper_SecondPort(t *testing.T) {
 			if _, err := connect("anonymous", config, zk.Session{}); err == nil {
 				t.Errorf("the port accepted %s", name)
 			}
+		}
+	})
+}
+
+func TestZooKeeper_RespondsToProbesBeforeClusterForms(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		network := memnet.New()
+		s := must(stave.Start(onHost(t, network, "n1"), stave.Config{
+			ID: "n1", Dir: t.TempDir(), Peers: map[string]string{"n1": "n1:1", "n2": "n2:1", "n3": "n3:1"},
+			ZooKeeper: stave.ZooKeeperConfig{Addr: "n1:2181"},
+		}))(t)
+		defer s.Close()
+		for request, want := range map[string]string{
+			"ruok\n": "imok", "isro": "null", "mntr": "This ZooKeeper instance is not currently serving requests\n",
+			"\x00\x00\x00\x2d": "", "": "",
+		} {
+			conn := must(network.Host("client").Dial(t.Context(), "n1:2181"))(t)
+			must(io.WriteString(conn, request))(t)
+			if got, _ := io.ReadAll(conn); string(got) != want {
+				t.Errorf("the response to %q is %q, want %q", request, got, want)
+			}
+			_ = conn.Close()
 		}
 	})
 }

@@ -27,7 +27,7 @@ const (
 	// eventBytes includes the event's record in the watch history.
 	eventBytes      = 320
 	changeBytes     = 40
-	znodeEventBytes = 56
+	znodeEventBytes = 64
 )
 
 // sizeOf returns the size of a row. A client's stored results are separate; see resultSize.

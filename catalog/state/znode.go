@@ -266,7 +266,7 @@ func (tx *Txn) notify(t znode.EventType, z *Znode) {
 	if n := len(tx.znodeEvents); n == cap(tx.znodeEvents) { // append would copy a long list five times
 		tx.znodeEvents = slices.Grow(tx.znodeEvents, max(2, n))
 	}
-	tx.znodeEvents = append(tx.znodeEvents, znode.Event{Type: t, Path: z.Path, Access: z.access})
+	tx.znodeEvents = append(tx.znodeEvents, znode.Event{Type: t, Path: z.Path, Access: z.access, Zxid: tx.s.Zxid()})
 }
 
 // znodes checks the znode tree and its indexes.

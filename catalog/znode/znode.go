@@ -83,6 +83,8 @@ type Event struct {
 	// Path and Access are the affected znode's path and ACL. They are not set for SessionDetached.
 	Path   string
 	Access *Access
+	// Zxid is the zxid of the command that caused the event. It is not set for SessionDetached.
+	Zxid Zxid
 	// Session is only set for SessionDetached.
 	Session uint64
 }

@@ -164,3 +164,15 @@ func (c *Conn) Close() error {
 	c.mu.Unlock()
 	return c.Conn.Close()
 }
+
+// HasUnsent reports whether the socket holds data that the peer has not acknowledged. It always returns
+// false on systems other than Linux.
+func (c *Conn) HasUnsent() bool { return hasUnsent(c.Conn) }
+
+// DiscardUnsent makes Close reset the connection if HasUnsent is true. Otherwise, the kernel continues
+// to send after Close.
+func (c *Conn) DiscardUnsent() {
+	if tcp, ok := c.Conn.(*net.TCPConn); ok && c.HasUnsent() {
+		_ = tcp.SetLinger(0) //nolint:errcheck // the socket may be closed already
+	}
+}

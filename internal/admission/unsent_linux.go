@@ -24,3 +24,15 @@ func limitUnsent(c net.Conn) {
 		})
 	}
 }
+
+func hasUnsent(c net.Conn) (unsent bool) {
+	if tcp, ok := c.(*net.TCPConn); ok {
+		if raw, err := tcp.SyscallConn(); err == nil {
+			_ = raw.Control(func(fd uintptr) { //nolint:errcheck // a closed socket has no data
+				n, err := unix.IoctlGetInt(int(fd), unix.SIOCOUTQ)
+				unsent = err == nil && n > 0
+			})
+		}
+	}
+	return unsent
+}

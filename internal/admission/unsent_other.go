@@ -5,3 +5,5 @@ package admission
 import "net"
 
 func limitUnsent(net.Conn) {}
+
+func hasUnsent(net.Conn) bool { return false }

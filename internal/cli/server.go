@@ -127,6 +127,7 @@ var serverFlagNames = map[configerr.Field]string{
 	"ZooKeeper.TLSAddr": "--zookeeper-tls-addr", "ZooKeeper.TLS": "--zookeeper-cert-file",
 	"ZooKeeper.JAASFile": "--zookeeper-jaas-file", "ZooKeeper.RequireAuth": "--zookeeper-require-auth",
 	"ZooKeeper.Superusers":         "--zookeeper-superuser",
+	"ZooKeeper.FourLetterWords":    "--zookeeper-four-letter-words",
 	"ZooKeeper.MinSessionTimeout":  "--zookeeper-min-session-timeout",
 	"ZooKeeper.MaxSessionTimeout":  "--zookeeper-max-session-timeout",
 	"ZooKeeper.ContainerRetention": "--zookeeper-container-retention",
@@ -214,6 +215,8 @@ func defineZooKeeperFlags(s *pflag.FlagSet, c *stave.ZooKeeperConfig) {
 		"deny ZooKeeper clients that have not authenticated with SASL, with a certificate or as a superuser")
 	s.StringArrayVar(&c.Superusers, "zookeeper-superuser", nil,
 		"identity to which znode ACLs do not apply, as sasl:USER, x509:SUBJECT or digest:USER:HASH (can be repeated)")
+	s.StringSliceVar(&c.FourLetterWords, "zookeeper-four-letter-words", nil,
+		"commands that reveal sessions or paths to anyone who can connect: cons, dump, wchc or wchp (default: none)")
 	s.DurationVar(&c.MinSessionTimeout, "zookeeper-min-session-timeout", 0,
 		"shortest session timeout that a ZooKeeper client can negotiate (0 defaults to 1s)")
 	s.DurationVar(&c.MaxSessionTimeout, "zookeeper-max-session-timeout", 0,

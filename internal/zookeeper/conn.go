@@ -50,16 +50,19 @@ type conn struct {
 
 	// These fields are set by the handshake. The subject is that of the verified client certificate,
 	// if there is one.
-	subject string
-	account *account
-	session catalog.ClientID
-	lease   *lease
+	subject     string
+	established time.Time
+	account     *account
+	session     catalog.ClientID
+	lease       *lease
 	// The memory field is the reservation for requests and queued frames. The watchMemory field is
 	// the reservation for watches.
 	memory, watchMemory *admission.Reservation
 
 	// caller holds the connection's authenticated identities.
 	caller atomic.Pointer[znode.Caller]
+	// attached is true once the connection has a session.
+	attached atomic.Bool
 	// closing is true after the client has requested to close its session. While the flag is true,
 	// deleting the session does not close the connection, so the response can still be sent.
 	closing atomic.Bool
@@ -98,11 +101,19 @@ type conn struct {
 
 // serve handles a connection until it is closed.
 func (s *Server) serve(raw *admission.Conn, config *tls.Config) {
-	c := &conn{server: s, tls: config, raw: raw, stream: raw}
+	c := &conn{server: s, tls: config, established: time.Now(), raw: raw, stream: raw}
 	c.ctx, c.close = context.WithCancelCause(s.ctx)
-	context.AfterFunc(c.ctx, raw.Abort)
+	abort := func() {
+		// The session may expire while the kernel is still sending.
+		if c.attached.Load() && !errors.Is(context.Cause(c.ctx), io.EOF) {
+			raw.DiscardUnsent()
+		}
+		raw.Abort()
+	}
+	context.AfterFunc(c.ctx, abort)
 	c.close(c.run())
-	_ = raw.Close() //nolint:errcheck // Abort may have closed the socket already
+	abort()
+	_ = raw.Close() //nolint:errcheck // Abort has closed the socket already
 	s.log.Debug("connection closed", "remote", raw.RemoteAddr(), "session", c.session, "reason", context.Cause(c.ctx))
 }
 
@@ -141,6 +152,7 @@ func (c *conn) run() error {
 		return err
 	}
 
+	c.attached.Store(true)
 	if !c.admitted() {
 		defer time.AfterFunc(authTimeout, func() {
 			if !c.admitted() {

@@ -51,4 +51,5 @@
 // has expired. The guarantee does not hold if a process is paused or a message is delayed for more
 // than half a second. Package internal/testing/model checks these rules. They also hold while the server has
 // stopped reading, when it renews the session and sends ping responses without waiting for pings.
+// If the socket still has unsent data when the node must stop sending, the node resets the connection.
 package zookeeper

@@ -109,7 +109,8 @@ func (s *Server) deliver(deliveries []*delivery) {
 		if len(indexes) > 0 {
 			data := make([]byte, 0, d.bytes)
 			for _, i := range indexes {
-				data = appendEvent(data, d.batch.events[i].Type, d.batch.events[i].Path)
+				e := &d.batch.events[i]
+				data = appendEvent(data, e.Type, e.Path, e.Zxid)
 			}
 			c.notify(data, len(indexes))
 		}
@@ -142,7 +143,7 @@ func (c *conn) writeEvents(w *bufio.Writer, d *delivery) (frames int, err error)
 		}
 		for _, i := range indexes {
 			e := &d.batch.events[i]
-			if _, err := w.Write(appendEvent(w.AvailableBuffer(), e.Type, e.Path)); err != nil {
+			if _, err := w.Write(appendEvent(w.AvailableBuffer(), e.Type, e.Path, e.Zxid)); err != nil {
 				return 0, err
 			}
 		}

@@ -204,7 +204,7 @@ func (c *conn) reserveWatches(n int, priority admission.Priority) error {
 	if n <= c.watchCredit {
 		return nil
 	}
-	if bytes := int64(n-c.watchCredit) * watchBytes; c.watchMemory.Grow(bytes, priority) != nil {
+	if bytes := int64(n-c.watchCredit) * c.server.watches.cost; c.watchMemory.Grow(bytes, priority) != nil {
 		ctx, cancel := context.WithTimeout(c.ctx, stallTimeout)
 		defer cancel()
 		if err := c.watchMemory.Wait(ctx, bytes, priority); err != nil {

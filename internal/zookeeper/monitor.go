@@ -1,27 +1,16 @@
 package zookeeper
 
 import (
-	"cmp"
 	"fmt"
 	"maps"
-	"os"
-	"runtime"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/time/rate"
-
-	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/internal/admission"
-	"github.com/stavedb/stave/raftnode"
 )
-
-// version is the ZooKeeper version that the server reports. Clients use it to detect features.
-const version = "3.8.4-stave"
 
 // stats counts the server's traffic, for Prometheus and for ZooKeeper's four-letter commands.
 type stats struct {
@@ -115,131 +104,4 @@ func (s *Server) connections() []*conn {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return slices.AppendSeq(make([]*conn, 0, len(s.sessions)), maps.Values(s.sessions))
-}
-
-// isFourLetterWord reports whether the first four bytes of a connection are an administrative
-// command rather than a frame length.
-func isFourLetterWord(word string) bool {
-	return !strings.ContainsFunc(word, func(r rune) bool { return r < 'a' || r > 'z' })
-}
-
-// serveWord responds to a four-letter command.
-func (c *conn) serveWord(word string) error {
-	if word != "stat" {
-		return c.sendLast([]byte(c.server.fourLetterWord(word)))
-	}
-	// The output has a line for each connection, so it costs as much as a large response.
-	if err := c.admit(); err != nil {
-		return err
-	}
-	defer c.release()
-	var text []byte
-	if err := c.compute(true, func() { text = []byte(c.server.fourLetterWord(word)) }); err != nil {
-		return err
-	}
-	if err := c.memory.Grow(int64(max(0, len(text)-smallResponse)), admission.High); err != nil {
-		return c.gaveUp("overloaded", err)
-	}
-	return c.sendLast(text)
-}
-
-// fourLetterWord returns the output of a four-letter command. The output uses ZooKeeper's format,
-// because monitoring tools parse it.
-func (s *Server) fourLetterWord(word string) string {
-	status, st := s.node.Status(), s.currentView().state
-	switch {
-	case word == "ruok":
-		return "imok"
-	case word == "envi":
-		host, _ := os.Hostname() //nolint:errcheck // the name is left empty
-		return fmt.Sprintf("Environment:\nzookeeper.version=%s\nstave.version=%s\nhost.name=%s\nos.name=%s\nos.arch=%s\n",
-			versionLine(), raftnode.ReadBuild().Version, host, runtime.GOOS, runtime.GOARCH)
-	case !slices.Contains([]string{"isro", "srvr", "stat", "mntr"}, word):
-		return word + " is not supported; use ruok, isro, envi, srvr, stat or mntr.\n"
-	case word == "isro" && s.serving(st, status):
-		return "rw"
-	case word == "isro":
-		return "null"
-	case !s.serving(st, status):
-		return "This ZooKeeper instance is not currently serving requests\n"
-	}
-	return s.report(word, st, status)
-}
-
-// serving reports whether a client could open a session now.
-func (s *Server) serving(st *state.State, status raftnode.Status) bool {
-	return s.acceptsSessions(st) && status.Leader != "" && (status.Leader != status.ID || status.Role == "leader")
-}
-
-// versionLine returns the version and the build time in the format that ZooKeeper's tools parse.
-func versionLine() string {
-	built, err := time.Parse(time.RFC3339, raftnode.ReadBuild().Date)
-	if err != nil {
-		built = time.Unix(0, 0)
-	}
-	return version + ", built on " + built.UTC().Format("01/02/2006 15:04 MST")
-}
-
-// mode returns the node's role in ZooKeeper's terms.
-func mode(status raftnode.Status) string {
-	switch {
-	case len(status.Members) == 1:
-		return "standalone"
-	case status.Role == "leader":
-		return "leader"
-	case slices.ContainsFunc(status.Members, func(m raftnode.MemberStatus) bool {
-		return m.ID == status.ID && m.Suffrage != "voter"
-	}):
-		return "observer"
-	}
-	return "follower"
-}
-
-// report returns the output of srvr, stat or mntr.
-func (s *Server) report(word string, st *state.State, status raftnode.Status) string {
-	var b strings.Builder
-	conns, queued, counts := s.connections(), 0, st.Counts()
-	for _, c := range conns {
-		queued += len(c.requests)
-	}
-	fastest, mean, slowest := s.stats.latency()
-	received, sent := s.stats.received.Load(), s.stats.sent.Load()
-	if word == "mntr" {
-		for _, v := range []struct {
-			name  string
-			value any
-		}{
-			{"version", versionLine()},
-			{"server_state", mode(status)},
-			{"avg_latency", fmt.Sprintf("%.4f", mean)},
-			{"max_latency", slowest},
-			{"min_latency", fastest},
-			{"packets_received", received},
-			{"packets_sent", sent},
-			{"num_alive_connections", len(conns)},
-			{"outstanding_requests", queued},
-			{"znode_count", counts.Znodes},
-			{"watch_count", s.watches.len()},
-			{"ephemerals_count", counts.Ephemerals},
-			{"global_sessions", counts.ZooKeeperSessions},
-			{"approximate_data_size", st.Usage().Znodes},
-		} {
-			fmt.Fprintf(&b, "zk_%s\t%v\n", v.name, v.value)
-		}
-		return b.String()
-	}
-	fmt.Fprintf(&b, "Zookeeper version: %s\n", versionLine())
-	if word == "stat" {
-		b.WriteString("Clients:\n")
-		slices.SortFunc(conns, func(x, y *conn) int { return cmp.Compare(x.session, y.session) })
-		for _, c := range conns {
-			fmt.Fprintf(&b, " /%s[1](queued=%d,recved=%d,sent=%d)\n", c.raw.RemoteAddr(), len(c.requests),
-				c.received.Load(), c.sent.Load())
-		}
-		b.WriteString("\n")
-	}
-	fmt.Fprintf(&b, "Latency min/avg/max: %d/%.4f/%d\nReceived: %d\nSent: %d\nConnections: %d\nOutstanding: %d\n",
-		fastest, mean, slowest, received, sent, len(conns), queued)
-	fmt.Fprintf(&b, "Zxid: 0x%x\nMode: %s\nNode count: %d\n", st.Zxid(), mode(status), counts.Znodes)
-	return b.String()
 }

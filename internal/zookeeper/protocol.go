@@ -303,13 +303,13 @@ func (e *encoder) written(t opcode, res *znode.Result) {
 const eventHeaderBytes = 32
 
 // appendEvent appends the frame of a watch event.
-func appendEvent(out []byte, t znode.EventType, path string) []byte {
+func appendEvent(out []byte, t znode.EventType, path string, zxid znode.Zxid) []byte {
 	const stateConnected = 3
 	e := encoder{out: out}
 	e.int32(int32(eventHeaderBytes - lengthBytes + len(path)))
 	e.int32(xidEvent)
-	e.int64(-1) // the zxid
-	e.int32(0)  // the error code
+	e.int64(int64(zxid))
+	e.int32(0) // the error code
 	e.int32(int32(t))
 	e.int32(stateConnected)
 	e.int32(int32(len(path)))

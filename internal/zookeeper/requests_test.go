@@ -2,6 +2,7 @@ package zookeeper_test
 
 import (
 	"bytes"
+	"fmt"
 	"io"
 	"slices"
 	"strings"
@@ -213,12 +214,59 @@ func TestFourLetterWords(t *testing.T) {
 		contains(follower, "mntr", "zk_watch_count\t1\n", "zk_ephemerals_count\t1\n", "zk_server_state\tfollower\n")
 		contains(follower, "envi", "zookeeper.version=3.8.4")
 		contains(follower, "isro", "rw")
-		contains(follower, "dump", "dump is not supported")
+		contains(follower, "crst", "crst is not supported")
+		contains(follower, "conf", "clientPort=2181\nsecureClientPort=-1\n", "\nmaxSessionTimeout=600000\n")
+		contains(follower, "wchs", "1 connections watching 1 paths\nTotal watches:1\n")
+		for _, word := range []string{"cons", "dump", "wchc", "wchp"} {
+			equal(c.t, word, c.word(follower, word), word+" is not executed because it is not in the whitelist.\n")
+		}
+		contains(follower, "mntr", "zk_peer_state\tfollowing - broadcast\n", "zk_quorum_size\t3\n", "zk_uptime\t")
+		contains(leader, "mntr", "zk_peer_state\tleading - broadcast\n", "zk_synced_followers\t2\n", "zk_learners\t2\n")
 		c.Isolate(follower)
 		time.Sleep(5 * time.Second)
+		contains(leader, "mntr", "zk_synced_followers\t1\n", "zk_quorum_size\t3\n")
 		contains(follower, "ruok", "imok")
 		contains(follower, "isro", "null")
 		contains(follower, "srvr", "not currently serving")
+	})
+}
+
+func TestFourLetterWords_ListSessionsAndWatches(t *testing.T) {
+	inCluster(t, 1, func(c *cluster) {
+		a, b := c.connect("n1"), c.connect("n1")
+		a.must(zk.Create("/a", nil, zk.Ephemeral), zk.GetData("/a", true), zk.GetChildren("/a", true))
+		b.must(zk.AddWatch("/a", true))
+		b.want(zk.NoNode, zk.Exists("/absent", true))
+		ids := strings.NewReplacer("A", fmt.Sprintf("%#x", a.Session.ID), "B", fmt.Sprintf("%#x", b.Session.ID))
+		equal(t, "wchc", c.word("n1", "wchc"), ids.Replace("A\n\t/a\nB\n\t/a\n\t/absent\n\n"))
+		equal(t, "wchp", c.word("n1", "wchp"), ids.Replace("/a\n\tA\n\tB\n/absent\n\tB\n\n"))
+		for word, part := range map[string]string{"dump": "Ephemerals (1):\nA:\n\t/a\n", "cons": ",sid=B,est="} {
+			if out := c.word("n1", word); !strings.Contains(out, ids.Replace(part)) {
+				t.Errorf("%s = %q, want it to contain %q", word, out, ids.Replace(part))
+			}
+		}
+		a.must(create("/absent"), zk.CloseSession())
+		time.Sleep(time.Second)
+		equal(t, "wchp", c.word("n1", "wchp"), ids.Replace("/a\n\tB\n\n"))
+	}, func(c *stave.Config) { c.ZooKeeper.FourLetterWords = []string{"cons", "dump", "wchc", "wchp"} })
+}
+
+func TestWatches_EventsHaveZxid(t *testing.T) {
+	inCluster(t, 1, func(c *cluster) {
+		watcher, writer := c.connect("n1"), c.connect("n1")
+		watcher.must(zk.AddWatch("/", true))
+		var many []zk.Request
+		for i := range 100 {
+			many = append(many, create(fmt.Sprint("/", i)))
+		}
+		for _, parts := range [][]zk.Request{{create("/a")}, {set("/a", "x")}, {zk.Delete("/a", zk.Any)}, many} {
+			want := writer.want(0, zk.Multi(parts...)).Zxid
+			for range parts {
+				if f, err := watcher.Next(); err != nil || f.Zxid != want {
+					t.Fatalf("the event has zxid %d (error %v), want %d", f.Zxid, err, want)
+				}
+			}
+		}
 	})
 }
 

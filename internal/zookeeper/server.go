@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net"
 	"runtime"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -33,7 +34,7 @@ type Port struct {
 	TLS *tls.Config
 }
 
-// Config configures a Server. Users, RequireAuth, Superusers, Audit and AwaitRestore are optional.
+// Config configures a Server. Node, Limits, the timeouts, Logger and Registerer are required.
 type Config struct {
 	Node *raftnode.Node
 	// Limits contains the node's memory and connection budgets, which the server shares with the
@@ -45,6 +46,8 @@ type Config struct {
 	RequireAuth bool
 	// Superusers lists the identities to which ACLs do not apply.
 	Superusers []znode.Identity
+	// Words lists the members of RestrictedWords that are enabled.
+	Words []string
 	// Audit is called for each authentication and each change of an ACL; see conn.audit.
 	Audit func(principal, remote, action, subject string, code znode.Code)
 	// MinTimeout and MaxTimeout limit the session timeout that a client can negotiate.
@@ -58,15 +61,18 @@ type Config struct {
 
 // Server serves the ZooKeeper protocol for one node. It is safe for concurrent use.
 type Server struct {
-	cfg     Config
-	node    *raftnode.Node
-	log     *slog.Logger
-	stats   *stats
-	watches *watchTable
-	events  eventStore
-	gate    gate
-	users   atomic.Pointer[map[string]string]
-	guesses guessLimiter
+	cfg       Config
+	node      *raftnode.Node
+	log       *slog.Logger
+	stats     *stats
+	watches   *watchTable
+	events    eventStore
+	gate      gate
+	users     atomic.Pointer[map[string]string]
+	guesses   guessLimiter
+	ports     []Port
+	started   time.Time
+	followers followerReport
 
 	accountsMu sync.Mutex
 	accounts   map[string]*account // the accounts that have connections
@@ -93,6 +99,9 @@ func Start(ports []Port, cfg Config, failed func(error)) (*Server, error) {
 		gate: gate{free: max(1, runtime.GOMAXPROCS(0)/2)}, guesses: guessLimiter{seed: maphash.MakeSeed()},
 	}
 	s.users.Store(&cfg.Users)
+	if s.ports, s.started = ports, time.Now(); slices.Contains(cfg.Words, "wchc") || slices.Contains(cfg.Words, "wchp") {
+		s.watches.keepPaths()
+	}
 	var err error
 	if s.stats, err = newStats(s); err != nil {
 		return nil, err

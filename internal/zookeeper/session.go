@@ -189,10 +189,15 @@ func (l *lease) extend(start time.Time) {
 	signal(l.extended)
 }
 
+// sendable returns how much longer it is safe to send.
+func (l *lease) sendable() time.Duration {
+	return l.timeout/3 + expirySlack/2 - time.Since(l.started())
+}
+
 // awaitSendable blocks until it is safe to send a frame. Every frame resets the client's connection
 // timeout. Sending is safe only if the client would still time out before the session can expire.
 func (l *lease) awaitSendable(ctx context.Context) error {
-	for time.Since(l.started()) > l.timeout/3+expirySlack/2 {
+	for l.sendable() < 0 {
 		select {
 		case <-l.extended:
 		case <-ctx.Done():
@@ -204,6 +209,7 @@ func (l *lease) awaitSendable(ctx context.Context) error {
 
 var (
 	errNotRenewed = errors.New("the session was not renewed within its timeout")
+	errUnsent     = errors.New("the session was not renewed while the client was still receiving earlier responses")
 	errNoProgress = errors.New("the client's requests were delayed for too long without progress")
 )
 
@@ -223,7 +229,14 @@ func (c *conn) keepAlive() error {
 	for {
 		start := c.lease.started()
 		ctx, cancel := context.WithDeadlineCause(c.ctx, start.Add(c.lease.timeout), errNotRenewed)
+		// Data in the socket would keep resetting the client's timer, like any other data.
+		lapsed := time.AfterFunc(c.lease.sendable(), func() {
+			if c.lease.sendable() <= 0 && c.raw.HasUnsent() {
+				c.close(errUnsent)
+			}
+		})
 		err := c.renew(ctx, start.Add(min(c.lease.timeout/8, maxRenewInterval)))
+		lapsed.Stop()
 		cancel()
 		if err != nil {
 			return err

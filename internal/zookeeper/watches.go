@@ -50,6 +50,10 @@ func (t watchTypes) each(yield func(watchTypes) bool) {
 // watchBytes is the memory charged for a watch, whatever the length of its path.
 const watchBytes = 224
 
+// If paths are kept for the commands wchc and wchp, a watch is charged pathBytes more, and a longer
+// path than maxKeptPath is truncated.
+const pathBytes, maxKeptPath = 352, 256
+
 // watchKey identifies a path and a watch type. It is a 128-bit hash with a secret seed, so
 // collisions do not occur in practice, and the table does not need to store paths.
 type watchKey [2]uint64
@@ -94,15 +98,46 @@ func (w watchers) each(yield func(*conn) bool) {
 // watchTable holds the watches of all connections.
 type watchTable struct {
 	seeds [2]maphash.Seed
+	cost  int64 // the memory charged for a watch
 
 	mu     sync.Mutex // guards the fields below, as well as conn.watched and conn.delivery
 	groups map[watchKey]watchers
+	paths  map[watchKey]string // of the groups; nil unless keepPaths was called
 	// counts holds the number of watches of each type, indexed by the type.
 	counts [watchRecursive + 1]int
 }
 
 func newWatchTable() *watchTable {
-	return &watchTable{seeds: [2]maphash.Seed{maphash.MakeSeed(), maphash.MakeSeed()}, groups: map[watchKey]watchers{}}
+	return &watchTable{
+		seeds: [2]maphash.Seed{maphash.MakeSeed(), maphash.MakeSeed()}, groups: map[watchKey]watchers{}, cost: watchBytes,
+	}
+}
+
+// keepPaths makes the table store the watched paths. It must be called before the first watch is added.
+func (t *watchTable) keepPaths() { t.paths, t.cost = map[watchKey]string{}, watchBytes+pathBytes }
+
+// watchedPaths returns the paths that c watches, in any order and once for each type of watch.
+func (t *watchTable) watchedPaths(c *conn) (paths []string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for k := range c.watched.all {
+		paths = append(paths, t.paths[k])
+	}
+	return paths
+}
+
+// countOf returns the number of watches that c has.
+func (t *watchTable) countOf(c *conn) int {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return len(c.watched.all)
+}
+
+// distinct returns the number of watched paths, counting a path once for each type of watch.
+func (t *watchTable) distinct() int {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return len(t.groups)
 }
 
 // withType returns the key for another watch type, which is stored in the lowest bits.
@@ -162,6 +197,9 @@ func (t *watchTable) add(c *conn, path string, typ watchTypes) {
 	switch w, ok := t.groups[k]; {
 	case !ok:
 		t.groups[k] = watchers{one: c}
+		if t.paths != nil {
+			t.paths[k] = strings.Clone(path[:min(len(path), maxKeptPath)])
+		}
 	case w.many == nil:
 		t.groups[k] = watchers{many: &compactSet[*conn]{all: map[*conn]struct{}{w.one: {}, c: {}}}}
 	default:
@@ -179,7 +217,7 @@ func (t *watchTable) check(c *conn, path string, types watchTypes, remove bool) 
 		if found = found || ok; ok && remove {
 			c.watched.remove(k)
 			t.leaveLocked(c, k)
-			c.watchMemory.Shrink(watchBytes)
+			c.watchMemory.Shrink(t.cost)
 		}
 		t.mu.Unlock()
 	}
@@ -207,6 +245,7 @@ func (t *watchTable) leaveLocked(c *conn, k watchKey) {
 	w := t.groups[k]
 	if w.one == c {
 		delete(t.groups, k)
+		delete(t.paths, k)
 		t.counts[k.watchType()]--
 	} else if w.many != nil {
 		before := len(w.many.all)
@@ -261,12 +300,13 @@ func (t *watchTable) trigger(commands [][]znode.Event) (deliveries []*delivery) 
 			d.lists, d.count, d.bytes = append(d.lists, m.indexes), d.count+len(m.indexes), d.bytes+m.bytes
 			if oneShot {
 				c.watched.remove(m.key)
-				c.watchMemory.Shrink(watchBytes)
+				c.watchMemory.Shrink(t.cost)
 				t.counts[m.key.watchType()]--
 			}
 		}
 		if oneShot {
 			delete(t.groups, m.key)
+			delete(t.paths, m.key)
 		}
 	}
 	for _, d := range deliveries {
@@ -353,7 +393,7 @@ func (c *conn) restoreWatches(r *request) error {
 			paths = paths[n:]
 		}
 	}
-	c.watchMemory.Shrink(int64(c.watchCredit) * watchBytes)
+	c.watchMemory.Shrink(int64(c.watchCredit) * c.server.watches.cost)
 	c.watchCredit = 0
 	return nil
 }
@@ -369,7 +409,7 @@ func (c *conn) restore(st *state.State, paths []string, typ watchTypes, absent b
 	for _, path := range paths {
 		z, _ := st.Znode(path)
 		if event := missedEvent(z, typ, absent, seen); event != 0 {
-			missed, frames = appendEvent(missed, event, path), frames+1
+			missed, frames = appendEvent(missed, event, path, -1), frames+1 // as in ZooKeeper, the zxid is unknown
 		} else {
 			c.server.watches.add(c, path, typ)
 		}

@@ -87,6 +87,7 @@ var allowedImports = map[string][]string{
 	"internal/wire": {"api", "api/stave/v1", "catalog", "catalog/datatype", "catalog/znode"},
 	"internal/zookeeper": {
 		"catalog", "raftnode", "internal/admission", "catalog/state", "catalog/znode", "internal/zookeeper/sasl",
+		"internal/platform",
 	},
 	"internal/zookeeper/sasl": {},
 	"raftnode": {
