@@ -10,7 +10,7 @@
 //	result, event := tx.Apply(revision, envelope, cmd)
 //	st = tx.Publish()
 //
-// This package is not stable: its API may change in any release.
+// This package is unstable: its API may change in any release.
 //
 // # Invariants
 //

@@ -1,4 +1,4 @@
 // Package znode defines the paths, ACLs, operations and events of the ZooKeeper tree.
 //
-// This package is not stable: its API may change in any release.
+// This package is unstable: its API may change in any release.
 package znode
