@@ -118,7 +118,9 @@ type accepted struct {
 
 func closeConn(c net.Conn) { _ = c.Close() } //nolint:errcheck // nothing was written
 
-func rejectUntil(opened <-chan struct{}, inner net.Listener, tasks *sync.WaitGroup, reject func(net.Conn)) *earlyListener {
+func rejectUntil(
+	opened <-chan struct{}, inner net.Listener, tasks *sync.WaitGroup, reject func(net.Conn),
+) *earlyListener {
 	first := make(chan accepted, 1)
 	tasks.Go(func() {
 		defer close(first)

@@ -339,8 +339,8 @@ func TestZooKeeperSession_ExpiryDeletesEphemerals(t *testing.T) {
 			Type:    znode.SessionDetached,
 			Session: uint64(s.id),
 		},
-		{Type: znode.Deleted, Path: "/a/e"},
-		{Type: znode.ChildrenChanged, Path: "/a"},
+		{Type: znode.Deleted, Path: "/a/e", Zxid: h.last.Zxid()},
+		{Type: znode.ChildrenChanged, Path: "/a", Zxid: h.last.Zxid()},
 	}
 	if diff := cmp.Diff(want, event.Znodes); diff != "" || len(event.Changes) > 0 {
 		t.Errorf("the event has %d changes, want 0; its znode events (-want +got):\n%s", len(event.Changes), diff)

@@ -88,6 +88,16 @@ type Op struct {
 	TTL  int64 // in milliseconds
 }
 
+// RepairOp is an Op of an operator. It has no mode, because an operator has no session.
+type RepairOp struct {
+	Type     OpType
+	Path     string
+	Data     []byte
+	NullData bool
+	ACL      []ACL
+	Version  int32
+}
+
 // Result is the outcome of one Op.
 type Result struct {
 	Code Code

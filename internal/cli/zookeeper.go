@@ -15,8 +15,9 @@ import (
 )
 
 func (a *app) zookeeperCommand() *cobra.Command {
-	return commandGroup("zookeeper", "Inspect znodes, and copy them from or to ZooKeeper",
-		a.zookeeperList(), a.zookeeperGet(), a.zookeeperCopy())
+	return commandGroup("zookeeper", "Inspect and repair znodes, and copy them from or to ZooKeeper",
+		a.zookeeperList(), a.zookeeperGet(), a.zookeeperCreate(), a.zookeeperSet(), a.zookeeperSetACL(), a.zookeeperDelete(),
+		a.zookeeperCloseSession(), a.zookeeperCopy())
 }
 
 func (a *app) zookeeperList() *cobra.Command {

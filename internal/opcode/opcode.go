@@ -88,4 +88,5 @@ const (
 	WriteZnodesPart
 	ExpireZnodes
 	ImportZnodes
+	RepairZnodes
 )

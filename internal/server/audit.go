@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"reflect"
 	"strings"
@@ -78,6 +79,9 @@ func audited(req any) bool {
 	if r, ok := req.(*pb.ElectLeadersRequest); ok {
 		return !drainsServer(r)
 	}
+	if r, ok := req.(*pb.UnregisterClientRequest); ok {
+		return r.GetZookeeper()
+	}
 	if r, ok := req.(*pb.UnregisterServerRequest); ok && r.GetAbandon() {
 		return true
 	}
@@ -115,6 +119,17 @@ func subjects(req any) (out []slog.Attr) {
 	}
 	if r, ok := req.(interface{ GetPath() string }); ok {
 		add("znode", r.GetPath())
+	}
+	if r, ok := req.(*pb.RepairZnodesRequest); ok && len(r.GetOps()) > 0 {
+		first, last := r.GetOps()[0], r.GetOps()[len(r.GetOps())-1]
+		add("operation", strings.TrimPrefix(first.GetType().String(), "ZNODE_OP_TYPE_"))
+		if add("znode", first.GetPath()); first != last {
+			add("last_znode", last.GetPath())
+			out = append(out, slog.Int("operations", len(r.GetOps())))
+		}
+	}
+	if r, ok := req.(*pb.UnregisterClientRequest); ok {
+		add("session", fmt.Sprintf("%#x", r.GetClientId()))
 	}
 	if r, ok := req.(interface{ GetPrincipal() string }); ok {
 		add("subject", r.GetPrincipal())

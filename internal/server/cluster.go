@@ -211,9 +211,18 @@ func (s *service) RenewClient(ctx context.Context, r *pb.RenewClientRequest) (*p
 func (s *service) UnregisterClient(
 	ctx context.Context, r *pb.UnregisterClientRequest,
 ) (*pb.UnregisterClientResponse, error) {
-	w, err := s.submit(ctx, state.Envelope{Actor: CallOf(ctx).Name}, catalog.UnregisterClient{
-		ID: catalog.ClientID(r.GetClientId()),
-	})
+	id, st := catalog.ClientID(r.GetClientId()), s.node.State()
+	if r.GetZookeeper() || id >= st.Cluster().NextClient { // this node may not know the client yet
+		v, err := s.node.Read(ctx, raftnode.Linearizable)
+		if err != nil {
+			return nil, err
+		}
+		st = v
+	}
+	if c, ok := st.Client(id); r.GetZookeeper() != (ok && c.ZooKeeper()) {
+		return nil, catalog.SessionExpired(id)
+	}
+	w, err := s.submit(ctx, state.Envelope{Actor: CallOf(ctx).Name}, catalog.UnregisterClient{ID: id})
 	if err != nil {
 		return nil, err
 	}

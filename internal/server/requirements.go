@@ -87,6 +87,7 @@ var requirements = map[reflect.Type]requirement{
 	typeOf[pb.GetZnodeRequest]():     {catalog.Operator, allDatabases},
 	typeOf[pb.ListZnodesRequest]():   {catalog.Operator, allDatabases},
 	typeOf[pb.ImportZnodesRequest](): {catalog.Operator, allDatabases},
+	typeOf[pb.RepairZnodesRequest](): {catalog.Operator, allDatabases},
 
 	typeOf[pb.WatchRequest]():   {catalog.Reader, filterScope},
 	typeOf[pb.WatchesRequest](): {}, // each watch is authorized individually
@@ -98,7 +99,7 @@ var requirements = map[reflect.Type]requirement{
 	// record.
 	typeOf[pb.RegisterClientRequest]():     {catalog.Reader, anyDatabase},
 	typeOf[pb.RenewClientRequest]():        {catalog.Reader, clientScope},
-	typeOf[pb.UnregisterClientRequest]():   {catalog.Reader, anyDatabase},
+	typeOf[pb.UnregisterClientRequest]():   {catalog.Reader, unregisterScope},
 	typeOf[pb.CancelWriteRequest]():        {catalog.Reader, anyDatabase}, // the caller must own the client
 	typeOf[pb.CommandsRequest]():           {},                            // each command is authorized individually
 	typeOf[pb.ReadsRequest]():              {},                            // each read is authorized individually
@@ -229,6 +230,14 @@ func clientScope(st *state.State, c *Caller, req any) scope {
 		return scope{denied: catalog.SessionExpired(id)}
 	}
 	return scope{}
+}
+
+// unregisterScope lets only an operator close a ZooKeeper session.
+func unregisterScope(st *state.State, c *Caller, req any) scope {
+	if req.(*pb.UnregisterClientRequest).GetZookeeper() {
+		return scope{denied: requirement{role: catalog.Operator}.denied(c, catalog.AllDatabases)}
+	}
+	return anyDatabase(st, c, req)
 }
 
 func drainsServer(r *pb.ElectLeadersRequest) bool {

@@ -27,6 +27,10 @@ func importRequest(paths ...string) *pb.ImportZnodesRequest {
 	return r
 }
 
+func deleteRequest(path string) *pb.RepairZnodesRequest {
+	return &pb.RepairZnodesRequest{Ops: []*pb.ZnodeOp{{Type: pb.ZnodeOpType_ZNODE_OP_TYPE_DELETE, Path: path}}}
+}
+
 // Paging returns the same list for every page size, even if a page starts in the middle of a tree
 // level.
 func TestListZnodes_Pages(t *testing.T) {
@@ -112,7 +116,12 @@ func TestZnodes_OnlyVisibleToOperators(t *testing.T) {
 			wantCode(t, err, catalog.ErrAuthorization)
 			_, err = bobZnodes.ImportZnodes(s.Ctx(), importRequest(path))
 			wantCode(t, err, catalog.ErrAuthorization)
+			_, err = bobZnodes.RepairZnodes(s.Ctx(), deleteRequest(path))
+			wantCode(t, err, catalog.ErrAuthorization)
 		}
+		closeSession := &pb.UnregisterClientRequest{ClientId: uint64(session.Client), Zookeeper: true}
+		_, err := bob.Cluster.UnregisterClient(s.Ctx(), closeSession)
+		wantCode(t, err, catalog.ErrAuthorization)
 		for p, want := range map[*testserver.Principal][2]uint64{ann: {6, 1}, bob: {0, 0}} {
 			c := must(p.Cluster.Status(s.Ctx(), &pb.StatusRequest{QueryMembers: true}))(t).GetCounts()
 			if got := [2]uint64{c.GetZnodes(), c.GetZookeeperSessions()}; got != want {
@@ -130,6 +139,12 @@ func TestZnodes_OnlyVisibleToOperators(t *testing.T) {
 		}
 
 		s.Log.Lines(t)
+		must(annZnodes.RepairZnodes(s.Ctx(), deleteRequest("/secret2")))(t)
+		must(ann.Cluster.UnregisterClient(s.Ctx(), closeSession))(t)
+		if lines := s.Log.Lines(t); len(lines) != 2 || lines[0]["operation"] != "DELETE" || lines[0]["znode"] != "/secret2" ||
+			lines[1]["session"] == "" {
+			t.Errorf("audit records = %v, want the deletion and the closed session", lines)
+		}
 		z := must(annZnodes.GetZnode(s.Ctx(), &pb.GetZnodeRequest{Path: "/secret"}))(t).GetZnode()
 		if z.GetAcl()[0].GetId() != "ann:secret" {
 			t.Errorf("znode as seen by an operator = %v, want it to include the ACL digest", z)

@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"math"
 	"slices"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
@@ -42,4 +43,29 @@ func importedZnodeTo(z catalog.ImportedZnode) *pb.ImportedZnode {
 		UpdateTimeMs: int64(z.UpdateTime), Version: z.Version, AclVersion: z.ACLVersion, Sequence: z.Sequence,
 		NewChild: z.NewChild,
 	}
+}
+
+func znodeOpFrom(p *pb.ZnodeOp) znode.RepairOp {
+	op := znode.RepairOp{
+		Path: p.GetPath(), Data: p.GetData(), NullData: p.GetNullData(), ACL: ZnodeACLFromProto(p.GetAcl()),
+		Version: znode.AnyVersion,
+	}
+	if t := p.GetType(); t > 0 && t <= math.MaxUint8 {
+		op.Type = znode.OpType(t)
+	}
+	if p != nil && p.ExpectedVersion != nil {
+		op.Version = p.GetExpectedVersion()
+	}
+	return op
+}
+
+func znodeOpTo(op znode.RepairOp) *pb.ZnodeOp {
+	p := &pb.ZnodeOp{
+		Type: pb.ZnodeOpType(op.Type), Path: op.Path, Data: slices.Clone(op.Data), NullData: op.NullData,
+		Acl: ZnodeACLToProto(op.ACL),
+	}
+	if op.Version != znode.AnyVersion {
+		p.ExpectedVersion = &op.Version
+	}
+	return p
 }

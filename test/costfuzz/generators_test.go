@@ -234,6 +234,15 @@ var generators = map[Kind]func(g *gen) Command{
 		g.wait(2)
 		return state.ExpireZnodes{ContainerRetention: 1}
 	},
+	opcode.RepairZnodes: func(g *gen) Command {
+		c := RepairZnodes{IfExists: g.on("ifExists")}
+		for _, op := range g.znodeWrite().Ops {
+			if len(c.Ops) < MaxImportZnodes {
+				c.Ops = append(c.Ops, znode.RepairOp{Type: op.Type, Path: op.Path, Data: op.Data, ACL: op.ACL, Version: op.Version})
+			}
+		}
+		return c
+	},
 	opcode.ImportZnodes: func(g *gen) Command {
 		parents := g.znodes()
 		return ImportZnodes{Znodes: list(g, g.count(MaxImportZnodes), func(i int) ImportedZnode {

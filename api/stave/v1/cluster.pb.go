@@ -1264,8 +1264,11 @@ func (x *RenewClientResponse) GetHeader() *ResponseHeader {
 
 // UnregisterClientRequest specifies the client to unregister.
 type UnregisterClientRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	ClientId      uint64                 `protobuf:"varint,1,opt,name=client_id,json=clientId,proto3" json:"client_id,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	ClientId uint64                 `protobuf:"varint,1,opt,name=client_id,json=clientId,proto3" json:"client_id,omitempty"`
+	// If zookeeper is true, the call requires the operator role, and fails with SESSION_EXPIRED unless the
+	// client is a ZooKeeper session. If it is false, the call cannot close such a session.
+	Zookeeper     bool `protobuf:"varint,2,opt,name=zookeeper,proto3" json:"zookeeper,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1305,6 +1308,13 @@ func (x *UnregisterClientRequest) GetClientId() uint64 {
 		return x.ClientId
 	}
 	return 0
+}
+
+func (x *UnregisterClientRequest) GetZookeeper() bool {
+	if x != nil {
+		return x.Zookeeper
+	}
+	return false
 }
 
 // UnregisterClientResponse confirms that the client ID is no longer registered.
@@ -1898,9 +1908,10 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x12RenewClientRequest\x12\x1b\n" +
 	"\tclient_id\x18\x01 \x01(\x04R\bclientId\"G\n" +
 	"\x13RenewClientResponse\x120\n" +
-	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\"6\n" +
+	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\"T\n" +
 	"\x17UnregisterClientRequest\x12\x1b\n" +
-	"\tclient_id\x18\x01 \x01(\x04R\bclientId\"L\n" +
+	"\tclient_id\x18\x01 \x01(\x04R\bclientId\x12\x1c\n" +
+	"\tzookeeper\x18\x02 \x01(\bR\tzookeeper\"L\n" +
 	"\x18UnregisterClientResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\"N\n" +
 	"\x10AddMemberRequest\x12\x17\n" +

@@ -61,6 +61,7 @@ type Command struct {
 	//	*Command_Revoke
 	//	*Command_AddToken
 	//	*Command_ImportZnodes
+	//	*Command_RepairZnodes
 	Command       isCommand_Command `protobuf_oneof:"command"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -409,6 +410,15 @@ func (x *Command) GetImportZnodes() *ImportZnodesRequest {
 	return nil
 }
 
+func (x *Command) GetRepairZnodes() *RepairZnodesRequest {
+	if x != nil {
+		if x, ok := x.Command.(*Command_RepairZnodes); ok {
+			return x.RepairZnodes
+		}
+	}
+	return nil
+}
+
 type isCommand_Command interface {
 	isCommand_Command()
 }
@@ -549,6 +559,10 @@ type Command_ImportZnodes struct {
 	ImportZnodes *ImportZnodesRequest `protobuf:"bytes,132,opt,name=import_znodes,json=importZnodes,proto3,oneof"`
 }
 
+type Command_RepairZnodes struct {
+	RepairZnodes *RepairZnodesRequest `protobuf:"bytes,133,opt,name=repair_znodes,json=repairZnodes,proto3,oneof"`
+}
+
 func (*Command_SetLimits) isCommand_Command() {}
 
 func (*Command_SetMemberSettings) isCommand_Command() {}
@@ -616,6 +630,8 @@ func (*Command_Revoke) isCommand_Command() {}
 func (*Command_AddToken) isCommand_Command() {}
 
 func (*Command_ImportZnodes) isCommand_Command() {}
+
+func (*Command_RepairZnodes) isCommand_Command() {}
 
 // SequencedCommand is one command in the Commands stream.
 type SequencedCommand struct {
@@ -1059,7 +1075,7 @@ var File_stave_v1_commands_proto protoreflect.FileDescriptor
 
 const file_stave_v1_commands_proto_rawDesc = "" +
 	"\n" +
-	"\x17stave/v1/commands.proto\x12\bstave.v1\x1a\x15stave/v1/access.proto\x1a\x16stave/v1/catalog.proto\x1a\x15stave/v1/errors.proto\x1a\x15stave/v1/header.proto\x1a\x11stave/v1/kv.proto\x1a\x18stave/v1/placement.proto\x1a\x15stave/v1/result.proto\x1a\x13stave/v1/rows.proto\x1a\x16stave/v1/storage.proto\x1a\x15stave/v1/znodes.proto\"\xf6\x11\n" +
+	"\x17stave/v1/commands.proto\x12\bstave.v1\x1a\x15stave/v1/access.proto\x1a\x16stave/v1/catalog.proto\x1a\x15stave/v1/errors.proto\x1a\x15stave/v1/header.proto\x1a\x11stave/v1/kv.proto\x1a\x18stave/v1/placement.proto\x1a\x15stave/v1/result.proto\x1a\x13stave/v1/rows.proto\x1a\x16stave/v1/storage.proto\x1a\x15stave/v1/znodes.proto\"\xbd\x12\n" +
 	"\aCommand\x12;\n" +
 	"\n" +
 	"set_limits\x18\x12 \x01(\v2\x1a.stave.v1.SetLimitsRequestH\x00R\tsetLimits\x12T\n" +
@@ -1100,7 +1116,8 @@ const file_stave_v1_commands_proto_rawDesc = "" +
 	"\x05grant\x18p \x01(\v2\x16.stave.v1.GrantRequestH\x00R\x05grant\x121\n" +
 	"\x06revoke\x18q \x01(\v2\x17.stave.v1.RevokeRequestH\x00R\x06revoke\x128\n" +
 	"\tadd_token\x18r \x01(\v2\x19.stave.v1.AddTokenRequestH\x00R\baddToken\x12E\n" +
-	"\rimport_znodes\x18\x84\x01 \x01(\v2\x1d.stave.v1.ImportZnodesRequestH\x00R\fimportZnodesB\t\n" +
+	"\rimport_znodes\x18\x84\x01 \x01(\v2\x1d.stave.v1.ImportZnodesRequestH\x00R\fimportZnodes\x12E\n" +
+	"\rrepair_znodes\x18\x85\x01 \x01(\v2\x1d.stave.v1.RepairZnodesRequestH\x00R\frepairZnodesB\t\n" +
 	"\acommand\"[\n" +
 	"\x10SequencedCommand\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12+\n" +
@@ -1183,11 +1200,12 @@ var file_stave_v1_commands_proto_goTypes = []any{
 	(*RevokeRequest)(nil),             // 36: stave.v1.RevokeRequest
 	(*AddTokenRequest)(nil),           // 37: stave.v1.AddTokenRequest
 	(*ImportZnodesRequest)(nil),       // 38: stave.v1.ImportZnodesRequest
-	(*Result)(nil),                    // 39: stave.v1.Result
-	(*Error)(nil),                     // 40: stave.v1.Error
-	(*ResponseHeader)(nil),            // 41: stave.v1.ResponseHeader
-	(*ClientRef)(nil),                 // 42: stave.v1.ClientRef
-	(*Limits)(nil),                    // 43: stave.v1.Limits
+	(*RepairZnodesRequest)(nil),       // 39: stave.v1.RepairZnodesRequest
+	(*Result)(nil),                    // 40: stave.v1.Result
+	(*Error)(nil),                     // 41: stave.v1.Error
+	(*ResponseHeader)(nil),            // 42: stave.v1.ResponseHeader
+	(*ClientRef)(nil),                 // 43: stave.v1.ClientRef
+	(*Limits)(nil),                    // 44: stave.v1.Limits
 }
 var file_stave_v1_commands_proto_depIdxs = []int32{
 	6,  // 0: stave.v1.Command.set_limits:type_name -> stave.v1.SetLimitsRequest
@@ -1224,21 +1242,22 @@ var file_stave_v1_commands_proto_depIdxs = []int32{
 	36, // 31: stave.v1.Command.revoke:type_name -> stave.v1.RevokeRequest
 	37, // 32: stave.v1.Command.add_token:type_name -> stave.v1.AddTokenRequest
 	38, // 33: stave.v1.Command.import_znodes:type_name -> stave.v1.ImportZnodesRequest
-	0,  // 34: stave.v1.SequencedCommand.command:type_name -> stave.v1.Command
-	1,  // 35: stave.v1.CommandsRequest.commands:type_name -> stave.v1.SequencedCommand
-	39, // 36: stave.v1.CommandOutcome.result:type_name -> stave.v1.Result
-	40, // 37: stave.v1.CommandOutcome.error:type_name -> stave.v1.Error
-	41, // 38: stave.v1.CommandsResponse.header:type_name -> stave.v1.ResponseHeader
-	3,  // 39: stave.v1.CommandsResponse.outcomes:type_name -> stave.v1.CommandOutcome
-	42, // 40: stave.v1.CancelWriteRequest.client:type_name -> stave.v1.ClientRef
-	42, // 41: stave.v1.SetLimitsRequest.client:type_name -> stave.v1.ClientRef
-	43, // 42: stave.v1.SetLimitsRequest.limits:type_name -> stave.v1.Limits
-	42, // 43: stave.v1.SetMemberSettingsRequest.client:type_name -> stave.v1.ClientRef
-	44, // [44:44] is the sub-list for method output_type
-	44, // [44:44] is the sub-list for method input_type
-	44, // [44:44] is the sub-list for extension type_name
-	44, // [44:44] is the sub-list for extension extendee
-	0,  // [0:44] is the sub-list for field type_name
+	39, // 34: stave.v1.Command.repair_znodes:type_name -> stave.v1.RepairZnodesRequest
+	0,  // 35: stave.v1.SequencedCommand.command:type_name -> stave.v1.Command
+	1,  // 36: stave.v1.CommandsRequest.commands:type_name -> stave.v1.SequencedCommand
+	40, // 37: stave.v1.CommandOutcome.result:type_name -> stave.v1.Result
+	41, // 38: stave.v1.CommandOutcome.error:type_name -> stave.v1.Error
+	42, // 39: stave.v1.CommandsResponse.header:type_name -> stave.v1.ResponseHeader
+	3,  // 40: stave.v1.CommandsResponse.outcomes:type_name -> stave.v1.CommandOutcome
+	43, // 41: stave.v1.CancelWriteRequest.client:type_name -> stave.v1.ClientRef
+	43, // 42: stave.v1.SetLimitsRequest.client:type_name -> stave.v1.ClientRef
+	44, // 43: stave.v1.SetLimitsRequest.limits:type_name -> stave.v1.Limits
+	43, // 44: stave.v1.SetMemberSettingsRequest.client:type_name -> stave.v1.ClientRef
+	45, // [45:45] is the sub-list for method output_type
+	45, // [45:45] is the sub-list for method input_type
+	45, // [45:45] is the sub-list for extension type_name
+	45, // [45:45] is the sub-list for extension extendee
+	0,  // [0:45] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_commands_proto_init() }
@@ -1291,6 +1310,7 @@ func file_stave_v1_commands_proto_init() {
 		(*Command_Revoke)(nil),
 		(*Command_AddToken)(nil),
 		(*Command_ImportZnodes)(nil),
+		(*Command_RepairZnodes)(nil),
 	}
 	file_stave_v1_commands_proto_msgTypes[3].OneofWrappers = []any{
 		(*CommandOutcome_Result)(nil),

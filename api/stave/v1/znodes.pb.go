@@ -82,10 +82,71 @@ func (ZnodeMode) EnumDescriptor() ([]byte, []int) {
 	return file_stave_v1_znodes_proto_rawDescGZIP(), []int{0}
 }
 
+// ZnodeOpType selects what a ZnodeOp does.
+type ZnodeOpType int32
+
+const (
+	ZnodeOpType_ZNODE_OP_TYPE_UNSPECIFIED ZnodeOpType = 0
+	// Create a persistent znode with the data and the ACL.
+	ZnodeOpType_ZNODE_OP_TYPE_CREATE   ZnodeOpType = 1
+	ZnodeOpType_ZNODE_OP_TYPE_DELETE   ZnodeOpType = 2
+	ZnodeOpType_ZNODE_OP_TYPE_SET_DATA ZnodeOpType = 3
+	ZnodeOpType_ZNODE_OP_TYPE_SET_ACL  ZnodeOpType = 4
+	// Only compare the version.
+	ZnodeOpType_ZNODE_OP_TYPE_CHECK ZnodeOpType = 5
+)
+
+// Enum value maps for ZnodeOpType.
+var (
+	ZnodeOpType_name = map[int32]string{
+		0: "ZNODE_OP_TYPE_UNSPECIFIED",
+		1: "ZNODE_OP_TYPE_CREATE",
+		2: "ZNODE_OP_TYPE_DELETE",
+		3: "ZNODE_OP_TYPE_SET_DATA",
+		4: "ZNODE_OP_TYPE_SET_ACL",
+		5: "ZNODE_OP_TYPE_CHECK",
+	}
+	ZnodeOpType_value = map[string]int32{
+		"ZNODE_OP_TYPE_UNSPECIFIED": 0,
+		"ZNODE_OP_TYPE_CREATE":      1,
+		"ZNODE_OP_TYPE_DELETE":      2,
+		"ZNODE_OP_TYPE_SET_DATA":    3,
+		"ZNODE_OP_TYPE_SET_ACL":     4,
+		"ZNODE_OP_TYPE_CHECK":       5,
+	}
+)
+
+func (x ZnodeOpType) Enum() *ZnodeOpType {
+	p := new(ZnodeOpType)
+	*p = x
+	return p
+}
+
+func (x ZnodeOpType) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (ZnodeOpType) Descriptor() protoreflect.EnumDescriptor {
+	return file_stave_v1_znodes_proto_enumTypes[1].Descriptor()
+}
+
+func (ZnodeOpType) Type() protoreflect.EnumType {
+	return &file_stave_v1_znodes_proto_enumTypes[1]
+}
+
+func (x ZnodeOpType) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use ZnodeOpType.Descriptor instead.
+func (ZnodeOpType) EnumDescriptor() ([]byte, []int) {
+	return file_stave_v1_znodes_proto_rawDescGZIP(), []int{1}
+}
+
 // ZnodeACL is one entry of an access control list.
 type ZnodeACL struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// scheme is world, digest, ip or x509.
+	// scheme is world, digest, ip, sasl or x509.
 	Scheme string `protobuf:"bytes,1,opt,name=scheme,proto3" json:"scheme,omitempty"`
 	Id     string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
 	// permissions is the sum of read (1), write (2), create (4), delete (8) and admin (16).
@@ -858,6 +919,155 @@ func (x *ImportZnodesRequest) GetZxid() int64 {
 	return 0
 }
 
+// ZnodeOp is one operation on a znode.
+type ZnodeOp struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Type     ZnodeOpType            `protobuf:"varint,1,opt,name=type,proto3,enum=stave.v1.ZnodeOpType" json:"type,omitempty"`
+	Path     string                 `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
+	Data     []byte                 `protobuf:"bytes,3,opt,name=data,proto3" json:"data,omitempty"`
+	NullData bool                   `protobuf:"varint,4,opt,name=null_data,json=nullData,proto3" json:"null_data,omitempty"`
+	Acl      []*ZnodeACL            `protobuf:"bytes,5,rep,name=acl,proto3" json:"acl,omitempty"`
+	// expected_version, if set, is compared with the znode's version, or with its ACL version when the
+	// ACL is set.
+	ExpectedVersion *int32 `protobuf:"varint,6,opt,name=expected_version,json=expectedVersion,proto3,oneof" json:"expected_version,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *ZnodeOp) Reset() {
+	*x = ZnodeOp{}
+	mi := &file_stave_v1_znodes_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ZnodeOp) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ZnodeOp) ProtoMessage() {}
+
+func (x *ZnodeOp) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_znodes_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ZnodeOp.ProtoReflect.Descriptor instead.
+func (*ZnodeOp) Descriptor() ([]byte, []int) {
+	return file_stave_v1_znodes_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *ZnodeOp) GetType() ZnodeOpType {
+	if x != nil {
+		return x.Type
+	}
+	return ZnodeOpType_ZNODE_OP_TYPE_UNSPECIFIED
+}
+
+func (x *ZnodeOp) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *ZnodeOp) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
+func (x *ZnodeOp) GetNullData() bool {
+	if x != nil {
+		return x.NullData
+	}
+	return false
+}
+
+func (x *ZnodeOp) GetAcl() []*ZnodeACL {
+	if x != nil {
+		return x.Acl
+	}
+	return nil
+}
+
+func (x *ZnodeOp) GetExpectedVersion() int32 {
+	if x != nil && x.ExpectedVersion != nil {
+		return *x.ExpectedVersion
+	}
+	return 0
+}
+
+// RepairZnodesRequest executes up to 4,096 operations in order.
+type RepairZnodesRequest struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Client *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
+	Ops    []*ZnodeOp             `protobuf:"bytes,2,rep,name=ops,proto3" json:"ops,omitempty"`
+	// if_exists skips each operation, other than a creation, whose znode did not exist before the request.
+	IfExists      bool `protobuf:"varint,3,opt,name=if_exists,json=ifExists,proto3" json:"if_exists,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RepairZnodesRequest) Reset() {
+	*x = RepairZnodesRequest{}
+	mi := &file_stave_v1_znodes_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RepairZnodesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RepairZnodesRequest) ProtoMessage() {}
+
+func (x *RepairZnodesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_znodes_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RepairZnodesRequest.ProtoReflect.Descriptor instead.
+func (*RepairZnodesRequest) Descriptor() ([]byte, []int) {
+	return file_stave_v1_znodes_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *RepairZnodesRequest) GetClient() *ClientRef {
+	if x != nil {
+		return x.Client
+	}
+	return nil
+}
+
+func (x *RepairZnodesRequest) GetOps() []*ZnodeOp {
+	if x != nil {
+		return x.Ops
+	}
+	return nil
+}
+
+func (x *RepairZnodesRequest) GetIfExists() bool {
+	if x != nil {
+		return x.IfExists
+	}
+	return false
+}
+
 var File_stave_v1_znodes_proto protoreflect.FileDescriptor
 
 const file_stave_v1_znodes_proto_rawDesc = "" +
@@ -930,19 +1140,39 @@ const file_stave_v1_znodes_proto_rawDesc = "" +
 	"\x13ImportZnodesRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12/\n" +
 	"\x06znodes\x18\x02 \x03(\v2\x17.stave.v1.ImportedZnodeR\x06znodes\x12\x12\n" +
-	"\x04zxid\x18\x03 \x01(\x03R\x04zxid*\x8a\x01\n" +
+	"\x04zxid\x18\x03 \x01(\x03R\x04zxid\"\xe4\x01\n" +
+	"\aZnodeOp\x12)\n" +
+	"\x04type\x18\x01 \x01(\x0e2\x15.stave.v1.ZnodeOpTypeR\x04type\x12\x12\n" +
+	"\x04path\x18\x02 \x01(\tR\x04path\x12\x12\n" +
+	"\x04data\x18\x03 \x01(\fR\x04data\x12\x1b\n" +
+	"\tnull_data\x18\x04 \x01(\bR\bnullData\x12$\n" +
+	"\x03acl\x18\x05 \x03(\v2\x12.stave.v1.ZnodeACLR\x03acl\x12.\n" +
+	"\x10expected_version\x18\x06 \x01(\x05H\x00R\x0fexpectedVersion\x88\x01\x01B\x13\n" +
+	"\x11_expected_version\"\x84\x01\n" +
+	"\x13RepairZnodesRequest\x12+\n" +
+	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12#\n" +
+	"\x03ops\x18\x02 \x03(\v2\x11.stave.v1.ZnodeOpR\x03ops\x12\x1b\n" +
+	"\tif_exists\x18\x03 \x01(\bR\bifExists*\x8a\x01\n" +
 	"\tZnodeMode\x12\x1a\n" +
 	"\x16ZNODE_MODE_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15ZNODE_MODE_PERSISTENT\x10\x01\x12\x18\n" +
 	"\x14ZNODE_MODE_EPHEMERAL\x10\x02\x12\x18\n" +
 	"\x14ZNODE_MODE_CONTAINER\x10\x03\x12\x12\n" +
-	"\x0eZNODE_MODE_TTL\x10\x042\xa3\x02\n" +
+	"\x0eZNODE_MODE_TTL\x10\x04*\xb0\x01\n" +
+	"\vZnodeOpType\x12\x1d\n" +
+	"\x19ZNODE_OP_TYPE_UNSPECIFIED\x10\x00\x12\x18\n" +
+	"\x14ZNODE_OP_TYPE_CREATE\x10\x01\x12\x18\n" +
+	"\x14ZNODE_OP_TYPE_DELETE\x10\x02\x12\x1a\n" +
+	"\x16ZNODE_OP_TYPE_SET_DATA\x10\x03\x12\x19\n" +
+	"\x15ZNODE_OP_TYPE_SET_ACL\x10\x04\x12\x17\n" +
+	"\x13ZNODE_OP_TYPE_CHECK\x10\x052\x89\x03\n" +
 	"\x06Znodes\x12T\n" +
 	"\bGetZnode\x12\x19.stave.v1.GetZnodeRequest\x1a\x1a.stave.v1.GetZnodeResponse\"\x11\x82\xd3\xe4\x93\x02\v\x12\t/v1/znode\x12]\n" +
 	"\n" +
 	"ListZnodes\x12\x1b.stave.v1.ListZnodesRequest\x1a\x1c.stave.v1.ListZnodesResponse\"\x12\x82\xd3\xe4\x93\x02\f\x12\n" +
 	"/v1/znodes0\x01\x12d\n" +
-	"\fImportZnodes\x12\x1d.stave.v1.ImportZnodesRequest\x1a\x17.stave.v1.WriteResponse\"\x1c\x82\xd3\xe4\x93\x02\x16:\x01*\"\x11/v1/znodes:importB/Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
+	"\fImportZnodes\x12\x1d.stave.v1.ImportZnodesRequest\x1a\x17.stave.v1.WriteResponse\"\x1c\x82\xd3\xe4\x93\x02\x16:\x01*\"\x11/v1/znodes:import\x12d\n" +
+	"\fRepairZnodes\x12\x1d.stave.v1.RepairZnodesRequest\x1a\x17.stave.v1.WriteResponse\"\x1c\x82\xd3\xe4\x93\x02\x16:\x01*\"\x11/v1/znodes:repairB/Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
 
 var (
 	file_stave_v1_znodes_proto_rawDescOnce sync.Once
@@ -956,48 +1186,57 @@ func file_stave_v1_znodes_proto_rawDescGZIP() []byte {
 	return file_stave_v1_znodes_proto_rawDescData
 }
 
-var file_stave_v1_znodes_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_stave_v1_znodes_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_stave_v1_znodes_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_stave_v1_znodes_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_stave_v1_znodes_proto_goTypes = []any{
 	(ZnodeMode)(0),              // 0: stave.v1.ZnodeMode
-	(*ZnodeACL)(nil),            // 1: stave.v1.ZnodeACL
-	(*ZnodeStat)(nil),           // 2: stave.v1.ZnodeStat
-	(*Znode)(nil),               // 3: stave.v1.Znode
-	(*GetZnodeRequest)(nil),     // 4: stave.v1.GetZnodeRequest
-	(*GetZnodeResponse)(nil),    // 5: stave.v1.GetZnodeResponse
-	(*ListZnodesRequest)(nil),   // 6: stave.v1.ListZnodesRequest
-	(*ListZnodesResponse)(nil),  // 7: stave.v1.ListZnodesResponse
-	(*ImportedZnode)(nil),       // 8: stave.v1.ImportedZnode
-	(*ImportZnodesRequest)(nil), // 9: stave.v1.ImportZnodesRequest
-	(*Consistency)(nil),         // 10: stave.v1.Consistency
-	(*ResponseHeader)(nil),      // 11: stave.v1.ResponseHeader
-	(*ClientRef)(nil),           // 12: stave.v1.ClientRef
-	(*WriteResponse)(nil),       // 13: stave.v1.WriteResponse
+	(ZnodeOpType)(0),            // 1: stave.v1.ZnodeOpType
+	(*ZnodeACL)(nil),            // 2: stave.v1.ZnodeACL
+	(*ZnodeStat)(nil),           // 3: stave.v1.ZnodeStat
+	(*Znode)(nil),               // 4: stave.v1.Znode
+	(*GetZnodeRequest)(nil),     // 5: stave.v1.GetZnodeRequest
+	(*GetZnodeResponse)(nil),    // 6: stave.v1.GetZnodeResponse
+	(*ListZnodesRequest)(nil),   // 7: stave.v1.ListZnodesRequest
+	(*ListZnodesResponse)(nil),  // 8: stave.v1.ListZnodesResponse
+	(*ImportedZnode)(nil),       // 9: stave.v1.ImportedZnode
+	(*ImportZnodesRequest)(nil), // 10: stave.v1.ImportZnodesRequest
+	(*ZnodeOp)(nil),             // 11: stave.v1.ZnodeOp
+	(*RepairZnodesRequest)(nil), // 12: stave.v1.RepairZnodesRequest
+	(*Consistency)(nil),         // 13: stave.v1.Consistency
+	(*ResponseHeader)(nil),      // 14: stave.v1.ResponseHeader
+	(*ClientRef)(nil),           // 15: stave.v1.ClientRef
+	(*WriteResponse)(nil),       // 16: stave.v1.WriteResponse
 }
 var file_stave_v1_znodes_proto_depIdxs = []int32{
-	2,  // 0: stave.v1.Znode.stat:type_name -> stave.v1.ZnodeStat
-	1,  // 1: stave.v1.Znode.acl:type_name -> stave.v1.ZnodeACL
+	3,  // 0: stave.v1.Znode.stat:type_name -> stave.v1.ZnodeStat
+	2,  // 1: stave.v1.Znode.acl:type_name -> stave.v1.ZnodeACL
 	0,  // 2: stave.v1.Znode.mode:type_name -> stave.v1.ZnodeMode
-	10, // 3: stave.v1.GetZnodeRequest.consistency:type_name -> stave.v1.Consistency
-	11, // 4: stave.v1.GetZnodeResponse.header:type_name -> stave.v1.ResponseHeader
-	3,  // 5: stave.v1.GetZnodeResponse.znode:type_name -> stave.v1.Znode
-	10, // 6: stave.v1.ListZnodesRequest.consistency:type_name -> stave.v1.Consistency
-	11, // 7: stave.v1.ListZnodesResponse.header:type_name -> stave.v1.ResponseHeader
-	3,  // 8: stave.v1.ListZnodesResponse.znodes:type_name -> stave.v1.Znode
-	1,  // 9: stave.v1.ImportedZnode.acl:type_name -> stave.v1.ZnodeACL
-	12, // 10: stave.v1.ImportZnodesRequest.client:type_name -> stave.v1.ClientRef
-	8,  // 11: stave.v1.ImportZnodesRequest.znodes:type_name -> stave.v1.ImportedZnode
-	4,  // 12: stave.v1.Znodes.GetZnode:input_type -> stave.v1.GetZnodeRequest
-	6,  // 13: stave.v1.Znodes.ListZnodes:input_type -> stave.v1.ListZnodesRequest
-	9,  // 14: stave.v1.Znodes.ImportZnodes:input_type -> stave.v1.ImportZnodesRequest
-	5,  // 15: stave.v1.Znodes.GetZnode:output_type -> stave.v1.GetZnodeResponse
-	7,  // 16: stave.v1.Znodes.ListZnodes:output_type -> stave.v1.ListZnodesResponse
-	13, // 17: stave.v1.Znodes.ImportZnodes:output_type -> stave.v1.WriteResponse
-	15, // [15:18] is the sub-list for method output_type
-	12, // [12:15] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	13, // 3: stave.v1.GetZnodeRequest.consistency:type_name -> stave.v1.Consistency
+	14, // 4: stave.v1.GetZnodeResponse.header:type_name -> stave.v1.ResponseHeader
+	4,  // 5: stave.v1.GetZnodeResponse.znode:type_name -> stave.v1.Znode
+	13, // 6: stave.v1.ListZnodesRequest.consistency:type_name -> stave.v1.Consistency
+	14, // 7: stave.v1.ListZnodesResponse.header:type_name -> stave.v1.ResponseHeader
+	4,  // 8: stave.v1.ListZnodesResponse.znodes:type_name -> stave.v1.Znode
+	2,  // 9: stave.v1.ImportedZnode.acl:type_name -> stave.v1.ZnodeACL
+	15, // 10: stave.v1.ImportZnodesRequest.client:type_name -> stave.v1.ClientRef
+	9,  // 11: stave.v1.ImportZnodesRequest.znodes:type_name -> stave.v1.ImportedZnode
+	1,  // 12: stave.v1.ZnodeOp.type:type_name -> stave.v1.ZnodeOpType
+	2,  // 13: stave.v1.ZnodeOp.acl:type_name -> stave.v1.ZnodeACL
+	15, // 14: stave.v1.RepairZnodesRequest.client:type_name -> stave.v1.ClientRef
+	11, // 15: stave.v1.RepairZnodesRequest.ops:type_name -> stave.v1.ZnodeOp
+	5,  // 16: stave.v1.Znodes.GetZnode:input_type -> stave.v1.GetZnodeRequest
+	7,  // 17: stave.v1.Znodes.ListZnodes:input_type -> stave.v1.ListZnodesRequest
+	10, // 18: stave.v1.Znodes.ImportZnodes:input_type -> stave.v1.ImportZnodesRequest
+	12, // 19: stave.v1.Znodes.RepairZnodes:input_type -> stave.v1.RepairZnodesRequest
+	6,  // 20: stave.v1.Znodes.GetZnode:output_type -> stave.v1.GetZnodeResponse
+	8,  // 21: stave.v1.Znodes.ListZnodes:output_type -> stave.v1.ListZnodesResponse
+	16, // 22: stave.v1.Znodes.ImportZnodes:output_type -> stave.v1.WriteResponse
+	16, // 23: stave.v1.Znodes.RepairZnodes:output_type -> stave.v1.WriteResponse
+	20, // [20:24] is the sub-list for method output_type
+	16, // [16:20] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_znodes_proto_init() }
@@ -1008,13 +1247,14 @@ func file_stave_v1_znodes_proto_init() {
 	file_stave_v1_header_proto_init()
 	file_stave_v1_result_proto_init()
 	file_stave_v1_znodes_proto_msgTypes[3].OneofWrappers = []any{}
+	file_stave_v1_znodes_proto_msgTypes[9].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_stave_v1_znodes_proto_rawDesc), len(file_stave_v1_znodes_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   9,
+			NumEnums:      2,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

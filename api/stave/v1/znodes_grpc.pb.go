@@ -22,13 +22,14 @@ const (
 	Znodes_GetZnode_FullMethodName     = "/stave.v1.Znodes/GetZnode"
 	Znodes_ListZnodes_FullMethodName   = "/stave.v1.Znodes/ListZnodes"
 	Znodes_ImportZnodes_FullMethodName = "/stave.v1.Znodes/ImportZnodes"
+	Znodes_RepairZnodes_FullMethodName = "/stave.v1.Znodes/RepairZnodes"
 )
 
 // ZnodesClient is the client API for Znodes service.
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Znodes inspects and imports the data of the ZooKeeper listener. Every call requires the operator
+// Znodes inspects, repairs and imports the data of the ZooKeeper listener. Every call requires the operator
 // role, and ignores the ACLs of the znodes.
 type ZnodesClient interface {
 	// GetZnode reads one znode. Errors: ZNODE_NOT_EXIST.
@@ -41,6 +42,10 @@ type ZnodesClient interface {
 	// ZNODE_CONFLICT (a ZooKeeper session is open, or a different znode has the same path),
 	// ZNODE_NOT_EXIST (a parent is missing), INVALID_ARGUMENT, TOO_LARGE, NO_SPACE.
 	ImportZnodes(ctx context.Context, in *ImportZnodesRequest, opts ...grpc.CallOption) (*WriteResponse, error)
+	// RepairZnodes atomically changes znodes, and triggers watches. After an error, row is the position
+	// of the operation that failed. Errors: ZNODE_NOT_EXIST, ZNODE_CONFLICT (the znode exists, or has
+	// children), VERSION_CONFLICT, INVALID_ARGUMENT, TOO_LARGE, NO_SPACE.
+	RepairZnodes(ctx context.Context, in *RepairZnodesRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 }
 
 type znodesClient struct {
@@ -90,11 +95,21 @@ func (c *znodesClient) ImportZnodes(ctx context.Context, in *ImportZnodesRequest
 	return out, nil
 }
 
+func (c *znodesClient) RepairZnodes(ctx context.Context, in *RepairZnodesRequest, opts ...grpc.CallOption) (*WriteResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(WriteResponse)
+	err := c.cc.Invoke(ctx, Znodes_RepairZnodes_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // ZnodesServer is the server API for Znodes service.
 // All implementations must embed UnimplementedZnodesServer
 // for forward compatibility.
 //
-// Znodes inspects and imports the data of the ZooKeeper listener. Every call requires the operator
+// Znodes inspects, repairs and imports the data of the ZooKeeper listener. Every call requires the operator
 // role, and ignores the ACLs of the znodes.
 type ZnodesServer interface {
 	// GetZnode reads one znode. Errors: ZNODE_NOT_EXIST.
@@ -107,6 +122,10 @@ type ZnodesServer interface {
 	// ZNODE_CONFLICT (a ZooKeeper session is open, or a different znode has the same path),
 	// ZNODE_NOT_EXIST (a parent is missing), INVALID_ARGUMENT, TOO_LARGE, NO_SPACE.
 	ImportZnodes(context.Context, *ImportZnodesRequest) (*WriteResponse, error)
+	// RepairZnodes atomically changes znodes, and triggers watches. After an error, row is the position
+	// of the operation that failed. Errors: ZNODE_NOT_EXIST, ZNODE_CONFLICT (the znode exists, or has
+	// children), VERSION_CONFLICT, INVALID_ARGUMENT, TOO_LARGE, NO_SPACE.
+	RepairZnodes(context.Context, *RepairZnodesRequest) (*WriteResponse, error)
 	mustEmbedUnimplementedZnodesServer()
 }
 
@@ -125,6 +144,9 @@ func (UnimplementedZnodesServer) ListZnodes(*ListZnodesRequest, grpc.ServerStrea
 }
 func (UnimplementedZnodesServer) ImportZnodes(context.Context, *ImportZnodesRequest) (*WriteResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ImportZnodes not implemented")
+}
+func (UnimplementedZnodesServer) RepairZnodes(context.Context, *RepairZnodesRequest) (*WriteResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RepairZnodes not implemented")
 }
 func (UnimplementedZnodesServer) mustEmbedUnimplementedZnodesServer() {}
 func (UnimplementedZnodesServer) testEmbeddedByValue()                {}
@@ -194,6 +216,24 @@ func _Znodes_ImportZnodes_Handler(srv interface{}, ctx context.Context, dec func
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Znodes_RepairZnodes_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RepairZnodesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ZnodesServer).RepairZnodes(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Znodes_RepairZnodes_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ZnodesServer).RepairZnodes(ctx, req.(*RepairZnodesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Znodes_ServiceDesc is the grpc.ServiceDesc for Znodes service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -208,6 +248,10 @@ var Znodes_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ImportZnodes",
 			Handler:    _Znodes_ImportZnodes_Handler,
+		},
+		{
+			MethodName: "RepairZnodes",
+			Handler:    _Znodes_RepairZnodes_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

@@ -146,7 +146,7 @@ func Commands(s *state.State) []catalog.Command {
 			Table: 1 << 20, ID: catalog.PartitionID(1<<20 + i), Name: fmt.Sprint("p", i), Buckets: 1,
 		}
 	}
-	znode := func(path string) catalog.ImportedZnode {
+	importedZnode := func(path string) catalog.ImportedZnode {
 		entry := znode.ACL{Permissions: znode.PermAll, Identity: znode.Anyone}
 		return catalog.ImportedZnode{Path: path, Data: []byte("v"), ACL: []znode.ACL{entry, entry}}
 	}
@@ -215,6 +215,9 @@ func Commands(s *state.State) []catalog.Command {
 		catalog.Grant{Principal: Principal, Permission: permission},
 		catalog.Revoke{Principal: Principal, Token: "0123456789ab"},
 		catalog.AddToken{Principal: Principal, Hash: make([]byte, catalog.TokenHashBytes), TTL: 1000},
-		catalog.ImportZnodes{Zxid: 1 << 32, Znodes: []catalog.ImportedZnode{znode("/a0"), znode("/a1")}},
+		catalog.ImportZnodes{Zxid: 1 << 32, Znodes: []catalog.ImportedZnode{importedZnode("/a0"), importedZnode("/a1")}},
+		catalog.RepairZnodes{Ops: []znode.RepairOp{{
+			Type: znode.Create, Path: "/repaired", Data: []byte("x"), ACL: []znode.ACL{{Permissions: 1, Identity: znode.Anyone}},
+		}}},
 	}
 }

@@ -1,0 +1,192 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/proto"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/znode"
+)
+
+const (
+	repairHelp = "\n\nThe command requires the operator role, ignores ACLs, triggers watches, and is audited."
+	aclHelp    = "An ACL entry is SCHEME:ID:PERMISSIONS, with any of the letters cdrwa, as in zkCli."
+	// A recursive command sends requests of about repairBatchBytes, and lists a changing subtree up to
+	// repairRounds times.
+	repairBatchBytes = 256 << 10
+	repairRounds     = 10
+)
+
+func parseACL(entries []string) (acl []*pb.ZnodeACL, err error) {
+	for _, entry := range entries {
+		scheme, rest, _ := strings.Cut(entry, ":")
+		i := strings.LastIndexByte(rest, ':')
+		if i < 0 || strings.Trim(rest[i+1:], "cdrwa") != "" {
+			return nil, usagef("invalid ACL entry %q: want SCHEME:ID:PERMISSIONS, such as world:anyone:cdrwa", entry)
+		}
+		e := &pb.ZnodeACL{Scheme: scheme, Id: rest[:i]}
+		for _, letter := range rest[i+1:] {
+			e.Permissions |= 1 << strings.IndexRune("rwcda", letter)
+		}
+		acl = append(acl, e)
+	}
+	return acl, nil
+}
+
+func (a *app) repair(ctx context.Context, s *connection, op *pb.ZnodeOp) error {
+	return a.showResult(pb.NewZnodesClient(s).RepairZnodes(ctx, &pb.RepairZnodesRequest{Ops: []*pb.ZnodeOp{op}}))
+}
+
+func (a *app) zookeeperCreate() *cobra.Command {
+	var entries []string
+	c := a.subcommand(&cobra.Command{
+		Use: "create PATH [DATA]", Short: "Create a persistent znode",
+		Long:    "Create a persistent znode. By default, it gets the ACL of its parent.\n" + aclHelp + repairHelp,
+		Example: "  stave zookeeper create /fluss --acl sasl:fluss:cdrwa",
+	}, func(ctx context.Context, s *connection, args []string) (err error) {
+		op := &pb.ZnodeOp{Type: pb.ZnodeOpType_ZNODE_OP_TYPE_CREATE, Path: args[0], Data: []byte(optionalArg(args[1:]))}
+		if op.Acl, err = parseACL(entries); err != nil {
+			return err
+		}
+		if parent, _ := znode.Parent(args[0]); op.Acl == nil && znode.ValidPath(parent) {
+			r, err := pb.NewZnodesClient(s).GetZnode(ctx, &pb.GetZnodeRequest{Path: parent, DataLimit: new(uint32(0))})
+			if op.Acl = r.GetZnode().GetAcl(); errors.Is(err, catalog.ErrZnodeNotExist) && parent == "/" { // no znode exists yet
+				op.Acl, err = parseACL([]string{"world:anyone:cdrwa"})
+			}
+			if err != nil {
+				return err
+			}
+		}
+		return a.repair(ctx, s, op)
+	})
+	c.Flags().StringArrayVar(&entries, "acl", nil, "ACL `ENTRY` of the new znode (can be repeated)")
+	return c
+}
+
+func (a *app) zookeeperSet() *cobra.Command {
+	op := &pb.ZnodeOp{Type: pb.ZnodeOpType_ZNODE_OP_TYPE_SET_DATA}
+	c := a.subcommand(&cobra.Command{
+		Use: "set PATH DATA", Short: "Replace the data of a znode", Long: "Replace the data of a znode." + repairHelp,
+		Example: "  stave zookeeper set /app/mode maintenance --expect-version 3",
+	}, func(ctx context.Context, s *connection, args []string) error {
+		op.Path, op.Data = args[0], []byte(args[1])
+		return a.repair(ctx, s, op)
+	})
+	f := c.Flags()
+	optional(f, f.Int32Var, &op.ExpectedVersion, "expect-version", 0, "fail unless the znode has this version")
+	return c
+}
+
+func (a *app) zookeeperSetACL() *cobra.Command {
+	var recursive bool
+	c := a.subcommand(&cobra.Command{
+		Use: "set-acl PATH ENTRY ...", Short: "Replace the ACL of a znode or a subtree",
+		Long: "Replace the ACL of a znode. With --recursive, also replace those of its descendants, other\n" +
+			"than /zookeeper. That is not atomic; if it is interrupted, run it again.\n" + aclHelp + repairHelp,
+		Example: `  stave zookeeper set-acl / world:anyone:cdrwa
+  stave zookeeper set-acl /fluss sasl:fluss:cdrwa world:anyone:r --recursive`,
+	}, func(ctx context.Context, s *connection, args []string) (err error) {
+		op := &pb.ZnodeOp{Type: pb.ZnodeOpType_ZNODE_OP_TYPE_SET_ACL, Path: args[0]}
+		if op.Acl, err = parseACL(args[1:]); err != nil {
+			return err
+		}
+		if recursive {
+			return a.repairSubtree(ctx, s, op)
+		}
+		return a.repair(ctx, s, op)
+	})
+	c.Flags().BoolVarP(&recursive, "recursive", "R", false, "also change all descendants")
+	return c
+}
+
+func (a *app) zookeeperDelete() *cobra.Command {
+	var recursive bool
+	op := &pb.ZnodeOp{Type: pb.ZnodeOpType_ZNODE_OP_TYPE_DELETE}
+	c := a.subcommand(&cobra.Command{
+		Use: "delete PATH", Short: "Delete a znode or a subtree",
+		Long: "Delete a znode. With --recursive, first delete its descendants. That is not atomic; if it\n" +
+			"is interrupted, run it again." + repairHelp,
+		Example: "  stave zookeeper delete /old-app --recursive",
+	}, func(ctx context.Context, s *connection, args []string) error {
+		switch op.Path = args[0]; {
+		case !recursive || znode.IsSystem(op.Path): // the server rejects the second case
+			return a.repair(ctx, s, op)
+		case op.ExpectedVersion != nil:
+			return usagef("--expect-version cannot be combined with --recursive")
+		}
+		return a.repairSubtree(ctx, s, op)
+	})
+	f := c.Flags()
+	f.BoolVarP(&recursive, "recursive", "R", false, "also delete all descendants")
+	optional(f, f.Int32Var, &op.ExpectedVersion, "expect-version", 0, "fail unless the znode has this version")
+	return c
+}
+
+// repairSubtree applies an operation to a znode and its descendants. It starts again if a deletion
+// meets a znode that a client has created in the meantime.
+func (a *app) repairSubtree(ctx context.Context, s *connection, root *pb.ZnodeOp) error {
+	for round := 1; ; round++ {
+		list, err := collect[pb.ListZnodesResponse](ctx, s, pb.Znodes_ListZnodes_FullMethodName,
+			&pb.ListZnodesRequest{Path: root.GetPath(), Recursive: true})
+		if err != nil {
+			return err
+		}
+		ops := []*pb.ZnodeOp{root}
+		for _, z := range list.GetZnodes() {
+			if !znode.IsZooKeeperPath(z.GetPath()) || znode.IsZooKeeperPath(root.GetPath()) {
+				ops = append(ops, &pb.ZnodeOp{Type: root.GetType(), Path: z.GetPath(), Acl: root.GetAcl()})
+			}
+		}
+		if root.GetType() == pb.ZnodeOpType_ZNODE_OP_TYPE_DELETE {
+			slices.Reverse(ops) // the list is ordered by depth
+		}
+		done, err := sendRepairs(ctx, s, ops)
+		if err == nil {
+			g := newGrid("ZNODES", "REVISION")
+			g.add(len(ops), done.GetHeader().GetRevision())
+			return a.show(done, g)
+		}
+		if !errors.Is(err, catalog.ErrZnodeConflict) || round == repairRounds {
+			return err
+		}
+	}
+}
+
+func sendRepairs(ctx context.Context, s *connection, ops []*pb.ZnodeOp) (done *pb.WriteResponse, err error) {
+	for len(ops) > 0 && err == nil {
+		n := 0
+		for size := 0; n < min(len(ops), catalog.MaxImportZnodes) && size < repairBatchBytes; n++ {
+			size += proto.Size(ops[n])
+		}
+		done, err = pb.NewZnodesClient(s).RepairZnodes(ctx, &pb.RepairZnodesRequest{Ops: ops[:n], IfExists: true})
+		ops = ops[n:]
+	}
+	return done, err
+}
+
+func (a *app) zookeeperCloseSession() *cobra.Command {
+	return a.subcommand(&cobra.Command{
+		Use: "close-session ID", Short: "Close a ZooKeeper session and delete its ephemeral znodes",
+		Long: `Close a ZooKeeper session and delete its ephemeral znodes. 'stave zookeeper get' shows the
+session of an ephemeral znode. Another client can then take the session's locks at once,
+even if its owner is still running, so stop the owner first if you can.` + repairHelp,
+		Example: "  stave zookeeper close-session 0x2a",
+	}, func(ctx context.Context, s *connection, args []string) error {
+		id, err := strconv.ParseUint(args[0], 0, 64)
+		if err != nil || id == 0 {
+			return usagef("invalid session ID %q: want a number such as 0x2a", args[0])
+		}
+		done, err := s.cluster.UnregisterClient(ctx, &pb.UnregisterClientRequest{ClientId: id, Zookeeper: true})
+		if errors.Is(err, catalog.ErrSessionExpired) {
+			return &catalog.Error{Code: catalog.ErrSessionExpired, Message: "no ZooKeeper session has the ID " + args[0]}
+		}
+		return a.showResult(done, err)
+	})
+}
