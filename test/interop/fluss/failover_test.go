@@ -67,9 +67,16 @@ func (s scenario) deploy(t *testing.T) *deployment {
 	store, err := ensemble.Start(ctx, ensemble.Config{System: s.system, Dir: filepath.Join(dir, "store"), Nodes: 3})
 	must(t, err)
 	t.Cleanup(store.Close)
-	fluss, err := flusscluster.Start(ctx, flusscluster.Config{
+	return deployFluss(t, store, s.interval, flusscluster.Config{
 		Dir: filepath.Join(dir, "fluss"), ZooKeeperAddress: store.ConnectString(), Settings: s.flussSettings,
 	})
+}
+
+// deployFluss starts Fluss and prepares the workloads for the given time between kills.
+func deployFluss(t *testing.T, store *ensemble.Ensemble, interval time.Duration, cfg flusscluster.Config) *deployment {
+	t.Helper()
+	ctx := t.Context()
+	fluss, err := flusscluster.Start(ctx, cfg)
 	must(t, err)
 	t.Cleanup(fluss.Close)
 	admin, err := fluss.StartAdmin(ctx, "ddl")
@@ -80,7 +87,7 @@ func (s scenario) deploy(t *testing.T) *deployment {
 	t.Cleanup(sql.Close)
 
 	// Jobs are shorter than the kill interval, so that kills hit the jobs at different stages.
-	rows := &rowWorkload{sql: sql, rowsPerJob: int(s.interval.Seconds() * 0.6 * rowsPerSecond)}
+	rows := &rowWorkload{sql: sql, rowsPerJob: int(interval.Seconds() * 0.6 * rowsPerSecond)}
 	must(t, rows.createTable(ctx))
 	// Run one job before measuring, because the first job loads most of Flink's classes.
 	must(t, rows.write(ctx, partitions))

@@ -56,6 +56,9 @@ func configureStave(ctx context.Context, cfg Config, nodes []*node) error {
 			"--raft-addr", n.peerAddr, "--api-addr", n.apiAddr, "--http-addr", n.httpAddr,
 			"--initial-cluster", strings.Join(members, ","),
 		}, cfg.StaveFlags...)
+		if cfg.TLSPort {
+			n.command = append(n.command, "--zookeeper-plaintext", "--zookeeper-tls-addr", n.tlsAddr)
+		}
 	}
 	return nil
 }

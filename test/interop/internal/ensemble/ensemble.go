@@ -40,6 +40,9 @@ type Config struct {
 	Nodes int
 	// StaveFlags are additional flags for stave server. ZooKeeper ignores them.
 	StaveFlags []string
+	// TLSPort gives each Stave node a second ZooKeeper port, which uses TLS. StaveFlags must name the
+	// certificate. The first port remains unencrypted. ZooKeeper ignores this field.
+	TLSPort bool
 	// ZooKeeperSettings are additional lines for zoo.cfg, which override the defaults. Stave ignores
 	// them.
 	ZooKeeperSettings []string
@@ -57,6 +60,7 @@ type Ensemble struct {
 type node struct {
 	name, dir                         string
 	addr, peerAddr, apiAddr, httpAddr string
+	tlsAddr                           string
 	command                           []string
 	process                           *process.Process // nil while the node is down
 }
@@ -70,7 +74,7 @@ func Start(ctx context.Context, cfg Config) (_ *Ensemble, err error) {
 	if err := os.MkdirAll(cfg.Dir, 0o755); err != nil {
 		return nil, err
 	}
-	const portsPerNode = 4
+	const portsPerNode = 5
 	count := cmp.Or(cfg.Nodes, 1)
 	ports, err := testport.Reserve(count * portsPerNode)
 	if err != nil {
@@ -86,7 +90,7 @@ func Start(ctx context.Context, cfg Config) (_ *Ensemble, err error) {
 		name, addrs := fmt.Sprintf("n%d", i+1), ports.Addrs[i*portsPerNode:]
 		e.nodes = append(e.nodes, &node{
 			name: name, dir: filepath.Join(cfg.Dir, name),
-			addr: addrs[0], peerAddr: addrs[1], apiAddr: addrs[2], httpAddr: addrs[3],
+			addr: addrs[0], peerAddr: addrs[1], apiAddr: addrs[2], httpAddr: addrs[3], tlsAddr: addrs[4],
 		})
 	}
 	switch cfg.System {
@@ -117,6 +121,15 @@ func (e *Ensemble) Addrs() []string {
 
 // ConnectString returns the addresses of all nodes in the format that ZooKeeper clients accept.
 func (e *Ensemble) ConnectString() string { return strings.Join(e.Addrs(), ",") }
+
+// TLSConnectString is like ConnectString, for the ports that Config.TLSPort enables.
+func (e *Ensemble) TLSConnectString() string {
+	var addrs []string
+	for _, n := range e.nodes {
+		addrs = append(addrs, n.tlsAddr)
+	}
+	return strings.Join(addrs, ",")
+}
 
 // APIAddr returns the gRPC address of node i. The address is meaningful only for a Stave ensemble.
 func (e *Ensemble) APIAddr(i int) string { return e.nodes[i].apiAddr }

@@ -46,6 +46,8 @@ type Config struct {
 	Settings []string
 	// ExtraJars are added to the servers' class path.
 	ExtraJars []string
+	// JVMOptions are additional options for the servers' JVMs.
+	JVMOptions []string
 }
 
 // Cluster is a Fluss cluster. Its servers keep their addresses and data across restarts. Its
@@ -233,6 +235,7 @@ func (c *Cluster) start(i int) (err error) {
 		}
 	}
 	args = append(args, "--configDir", c.cfg.Dir, "-Dbind.listeners=FLUSS://"+c.ports.Addrs[i])
+	args = slices.Concat(c.cfg.JVMOptions, args)
 	c.servers[i], err = process.Start(c.java("384m", c.classPath, args...), c.logFile(i))
 	return err
 }
@@ -253,7 +256,8 @@ func (c *Cluster) stop(ctx context.Context, i int) error {
 
 func (c *Cluster) logFile(i int) string { return filepath.Join(c.cfg.Dir, ServerName(i)+".log") }
 
-// java returns the command that starts a JVM. The first element of args is the main class.
+// java returns the command that starts a JVM. The args are any JVM options, the main class, and its
+// arguments.
 func (c *Cluster) java(heap string, classPath maven.ClassPath, args ...string) *exec.Cmd {
 	options := []string{
 		"-cp", classPath.String(), "-Djava.io.tmpdir=" + filepath.Join(c.cfg.Dir, "tmp"),

@@ -1,0 +1,1 @@
+zookeeper.client.config-path: /etc/fluss/zookeeper-client.properties
