@@ -1,5 +1,5 @@
-// Package sasl implements the server side of SASL DIGEST-MD5 (RFC 2831) as ZooKeeper uses it, and
-// reads the users from a JAAS file.
+// Package sasl implements both sides of SASL DIGEST-MD5 (RFC 2831) as ZooKeeper uses it, and
+// reads the credentials from a JAAS file.
 //
 // RFC 6331 declares the mechanism obsolete. It exists here only because deployed clients use it. It
 // provides authentication, but neither integrity nor confidentiality.
@@ -67,6 +67,33 @@ func (c Challenge) Verify(response []byte, passwords map[string]string) (user st
 		}
 	}
 	return user, nil, ErrPassword
+}
+
+// Login holds the credentials of a client.
+type Login struct{ User, Password string }
+
+// Respond returns the response to a server's challenge. The verify function checks the server's final
+// message, which proves that the server knows the password too.
+func (l *Login) Respond(challenge []byte) (response []byte, verify func(final []byte) error, err error) {
+	offer, err := directives(challenge)
+	if err != nil || offer["nonce"] == "" {
+		return nil, nil, errors.New("the server did not send a DIGEST-MD5 challenge")
+	}
+	d := map[string]string{
+		"nonce": offer["nonce"], "cnonce": rand.Text(), "nc": "00000001", "qop": "auth", "digest-uri": digestURI,
+	}
+	secret := latin1(l.User) + ":" + realm + ":" + latin1(l.Password)
+	quote := strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace
+	response = fmt.Appendf(nil,
+		`charset=utf-8,username="%s",realm="%s",nonce="%s",nc=%s,cnonce="%s",digest-uri="%s",response=%s,qop=auth`,
+		quote(l.User), realm, quote(d["nonce"]), d["nc"], d["cnonce"], digestURI, proof(secret, "AUTHENTICATE", d))
+	return response, func(final []byte) error {
+		got, err := directives(final)
+		if err != nil || subtle.ConstantTimeCompare([]byte(got["rspauth"]), []byte(proof(secret, "", d))) != 1 {
+			return errors.New("the server did not prove that it knows the password")
+		}
+		return nil
+	}, nil
 }
 
 // proof computes the response value from section 2.1.2.1 of the RFC.

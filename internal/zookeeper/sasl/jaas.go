@@ -12,9 +12,34 @@ import (
 // of javax.security.auth.login.Configuration. The users are the options named user_NAME in the section
 // named Server. Errors never quote the text, because it contains passwords.
 func ParseJAAS(text string) (map[string]string, error) {
+	passwords, err := options(text, "Server", func(name string) (string, bool) { return strings.CutPrefix(name, "user_") })
+	if err == nil && len(passwords) == 0 {
+		return nil, errors.New(`no users: want a section such as Server { MODULE required user_NAME="PASSWORD"; };`)
+	}
+	return passwords, err
+}
+
+// ParseClientJAAS is like ParseJAAS, but returns the options username and password of the section named
+// Client.
+func ParseClientJAAS(text string) (*Login, error) {
+	o, err := options(text, "Client", func(name string) (string, bool) {
+		return name, name == "username" || name == "password"
+	})
+	if err != nil {
+		return nil, err
+	}
+	if len(o) != 2 {
+		return nil, errors.New(`no credentials: want a section such as ` +
+			`Client { MODULE required username="NAME" password="PASSWORD"; }; (Kerberos is not supported)`)
+	}
+	return &Login{User: o["username"], Password: o["password"]}, nil
+}
+
+// options returns the options of one section. The key function selects and renames them.
+func options(text, wantSection string, key func(name string) (string, bool)) (map[string]string, error) {
 	p := &parser{text: text}
 	p.advance()
-	passwords := map[string]string{}
+	values := map[string]string{}
 	for p.err == nil && p.token != "" {
 		section := p.value("a section name")
 		p.expect("{")
@@ -25,14 +50,14 @@ func ParseJAAS(text string) (map[string]string, error) {
 				name := p.value(`an option or ";"`)
 				p.expect("=")
 				line, value := p.line(), p.value("a value")
-				user, ok := strings.CutPrefix(name, "user_")
-				if !ok || section != "Server" {
+				name, ok := key(name)
+				if !ok || section != wantSection {
 					continue
 				}
 				if systemProperty.MatchString(value) {
-					return nil, fmt.Errorf("line %d: the password refers to a Java system property; write its value instead", line)
+					return nil, fmt.Errorf("line %d: a credential refers to a Java system property; write its value instead", line)
 				}
-				passwords[user] = value
+				values[name] = value
 			}
 			p.expect(";")
 		}
@@ -42,10 +67,7 @@ func ParseJAAS(text string) (map[string]string, error) {
 	if p.err != nil {
 		return nil, p.err
 	}
-	if len(passwords) == 0 {
-		return nil, errors.New(`no users: want a section such as Server { MODULE required user_NAME="PASSWORD"; };`)
-	}
-	return passwords, nil
+	return values, nil
 }
 
 var (

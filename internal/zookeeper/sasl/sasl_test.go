@@ -109,3 +109,38 @@ func FuzzParse(f *testing.F) {
 		}
 	})
 }
+
+func TestLogin_AuthenticatesBothSides(t *testing.T) {
+	for _, login := range []Login{{"app", "secret"}, {`a"b\c,d`, "pässword"}, {"用户", "密码"}} {
+		challenge := NewChallenge()
+		response, verify, err := login.Respond(challenge.Token())
+		if err != nil {
+			t.Fatal(err)
+		}
+		user, final, err := challenge.Verify(response, map[string]string{login.User: login.Password})
+		if err != nil || user != login.User || verify(final) != nil {
+			t.Errorf("%q: the server returned %q, %v, and the client %v", login.User, user, err, verify(final))
+		}
+		for _, forged := range []string{"", "rspauth=" + strings.Repeat("0", 32), string(response)} {
+			if verify([]byte(forged)) == nil {
+				t.Errorf("the client accepted the final message %q", forged)
+			}
+		}
+	}
+}
+
+func TestParseClientJAAS(t *testing.T) {
+	got, err := ParseClientJAAS(`Client { M required username="app" password="secret"; };
+		KafkaClient { M required username="other" password="${other}"; };`)
+	if err != nil || *got != (Login{"app", "secret"}) {
+		t.Errorf("got %v, %v, want the credentials of the Client section", got, err)
+	}
+	for _, text := range []string{
+		`Client { Krb5LoginModule required useKeyTab=true; };`, `Client { M required password="hunter2"; };`,
+		`Client { M required username="a" password="${hunter2}"; };`, `Client { M required username="a" "hunter2"; };`,
+	} {
+		if _, err := ParseClientJAAS(text); err == nil || strings.Contains(err.Error(), "hunter2") {
+			t.Errorf("%s: error = %v, want one without the password", text, err)
+		}
+	}
+}
