@@ -225,6 +225,7 @@ func (s *Server) open(cfg raftnode.Config) (err error) {
 		Node: s.node, Logger: s.cfg.Logger, SpoolDir: s.cfg.Dir, Registerer: s.metrics, Gatherer: gatherer,
 		TracerProvider: s.cfg.TracerProvider, AuditLog: s.cfg.AuditLog, Conditions: conditions,
 		RecentLog: s.recent.String, AwaitRestore: s.cfg.AwaitRestore, MaxRequests: s.cfg.MaxRequests,
+		ZooKeeperIdentities: s.zooKeeperIdentities,
 	}})
 	if err == nil {
 		err = s.front.Open(s.api, gateway.Config{Gatherer: gatherer, PProf: s.cfg.PProf, HTTPHosts: s.cfg.HTTPHosts})

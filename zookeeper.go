@@ -291,6 +291,19 @@ func (s *Server) reloadZooKeeper(users map[string]string) {
 	}
 }
 
+// zooKeeperIdentities lists what the ZooKeeper ports can authenticate, in the format of the status API.
+func (s *Server) zooKeeperIdentities() (ids []string) {
+	z := &s.cfg.ZooKeeper
+	users, _ := z.readUsers() //nolint:errcheck // reloadZooKeeper reports the error
+	for _, user := range slices.Sorted(maps.Keys(users)) {
+		ids = append(ids, znode.SchemeSASL+":"+user)
+	}
+	if c := cmp.Or(z.TLS, s.cfg.TLS); c != nil && c.Files().CA != "" && (z.TLSAddr != "" || z.Addr != "" && !z.Plaintext) {
+		ids = append(ids, znode.SchemeX509)
+	}
+	return ids
+}
+
 // ZooKeeperAddr returns the address of the ZooKeeper port, or "" if there is none.
 func (s *Server) ZooKeeperAddr() string { return s.cfg.ZooKeeper.Addr }
 

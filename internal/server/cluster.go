@@ -151,6 +151,9 @@ func (s *Server) clusterStatus(ctx context.Context, v view) *pb.StatusResponse {
 	}
 	if CallerPermissions(ctx).Allows(catalog.Operator, catalog.AllDatabases) {
 		out.Counts.Znodes, out.Counts.ZookeeperSessions = uint64(n.Znodes), uint64(n.ZooKeeperSessions)
+		if s.cfg.ZooKeeperIdentities != nil {
+			out.ZookeeperIdentities = s.cfg.ZooKeeperIdentities()
+		}
 	}
 	out.Conditions = conditionsToProto(st.Health)
 	if err := s.auditErr.Load(); err != nil {

@@ -489,9 +489,13 @@ type StatusResponse struct {
 	// is false, the response may be out of date. The field is present only if query_members is true.
 	Majority *bool `protobuf:"varint,13,opt,name=majority,proto3,oneof" json:"majority,omitempty"`
 	// znode_usage is the size and the quota of the znodes. They also count toward usage.
-	ZnodeUsage    *Usage `protobuf:"bytes,14,opt,name=znode_usage,json=znodeUsage,proto3" json:"znode_usage,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	ZnodeUsage *Usage `protobuf:"bytes,14,opt,name=znode_usage,json=znodeUsage,proto3" json:"znode_usage,omitempty"`
+	// zookeeper_identities lists what the ZooKeeper ports of the responding node can authenticate:
+	// "sasl:USER" for each SASL user, and "x509" if they verify client certificates. It is empty
+	// unless the caller is an operator.
+	ZookeeperIdentities []string `protobuf:"bytes,15,rep,name=zookeeper_identities,json=zookeeperIdentities,proto3" json:"zookeeper_identities,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *StatusResponse) Reset() {
@@ -618,6 +622,13 @@ func (x *StatusResponse) GetMajority() bool {
 func (x *StatusResponse) GetZnodeUsage() *Usage {
 	if x != nil {
 		return x.ZnodeUsage
+	}
+	return nil
+}
+
+func (x *StatusResponse) GetZookeeperIdentities() []string {
+	if x != nil {
+		return x.ZookeeperIdentities
 	}
 	return nil
 }
@@ -1843,7 +1854,7 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x18under_replicated_buckets\x18\v \x01(\x04R\x16underReplicatedBuckets\x121\n" +
 	"\x15below_min_isr_buckets\x18\f \x01(\x04R\x12belowMinIsrBuckets\x12'\n" +
 	"\x0fexpired_servers\x18\r \x01(\x04R\x0eexpiredServers\x120\n" +
-	"\x14failing_over_servers\x18\x0e \x01(\x04R\x12failingOverServers\"\xfe\x04\n" +
+	"\x14failing_over_servers\x18\x0e \x01(\x04R\x12failingOverServers\"\xb1\x05\n" +
 	"\x0eStatusResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x120\n" +
@@ -1862,7 +1873,8 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x0edatabase_usage\x18\f \x03(\v2\x0f.stave.v1.UsageR\rdatabaseUsage\x12\x1f\n" +
 	"\bmajority\x18\r \x01(\bH\x01R\bmajority\x88\x01\x01\x120\n" +
 	"\vznode_usage\x18\x0e \x01(\v2\x0f.stave.v1.UsageR\n" +
-	"znodeUsageB\n" +
+	"znodeUsage\x121\n" +
+	"\x14zookeeper_identities\x18\x0f \x03(\tR\x13zookeeperIdentitiesB\n" +
 	"\n" +
 	"\b_changedB\v\n" +
 	"\t_majority\"c\n" +
