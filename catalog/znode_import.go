@@ -65,7 +65,7 @@ func (z *ImportedZnode) Validate() error {
 	for i, entry := range z.ACL {
 		if !entry.Identity.Valid() { // the message omits the ID, which may be a digest
 			return reject(ErrInvalidArgument,
-				"ACL entry %d of znode %.128s has the scheme %.32q, want world, digest, ip or x509 with a valid ID",
+				"ACL entry %d of znode %.128s has the scheme %.32q, want world, digest, ip, sasl or x509 with a valid ID",
 				i+1, z.Path, entry.Identity.Scheme)
 		}
 	}

@@ -3,6 +3,8 @@ package cli
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"fmt"
 	"os"
 	"strings"
@@ -12,11 +14,12 @@ import (
 
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/cli/znodecopy"
+	"github.com/stavedb/stave/internal/zookeeper/sasl"
 )
 
 func (a *app) zookeeperCopy() *cobra.Command {
 	var o znodecopy.Options
-	var digestFile string
+	var files copyCredentialFiles
 	c := &cobra.Command{
 		Use: "copy FROM TO", Short: "Copy znodes from ZooKeeper to Stave, or back",
 		Long: `Copy znodes from ZooKeeper to Stave, or back. One argument is zk://HOST:PORT[,HOST:PORT...]
@@ -32,8 +35,12 @@ A copy into Stave preserves versions, sequence counters, times and zxids. A copy
 ZooKeeper restores versions and sequence counters by replaying up to --max-replay changes
 for each of them, and cannot preserve times and zxids.
 
-The command requires the operator role. It connects to ZooKeeper without TLS. --timeout
-applies to connecting and to each request to Stave.`,
+The command also fails, before it writes anything, if no client of the target can satisfy an
+ACL entry, such as a sasl entry for a user that Stave does not have.
+
+The command requires the operator role. --digest-file, --jaas-file and the --zk-tls flags apply
+to ZooKeeper, and the other certificate flags to Stave. Unusable ZooKeeper addresses are
+skipped. --timeout applies to connecting and to each request to Stave.`,
 		Example: `  stave zookeeper copy zk://zk1:2181,zk2:2181/fluss stave://stave1:7401
   stave zookeeper copy stave:///fluss zk://zk1:2181 --digest-file credentials.txt`,
 		RunE: func(c *cobra.Command, args []string) error {
@@ -44,7 +51,7 @@ applies to connecting and to each request to Stave.`,
 			case o.MaxReplay < 0:
 				return usagef("invalid --max-replay %d: must not be negative", o.MaxReplay)
 			}
-			credentials, err := readDigestFile(digestFile)
+			credentials, err := files.read()
 			if err != nil {
 				return err
 			}
@@ -52,8 +59,15 @@ applies to connecting and to each request to Stave.`,
 			return a.copyZnodes(c.Context(), from, to, credentials, o)
 		},
 	}
-	c.Flags().StringVar(&digestFile, "digest-file", "",
+	c.Flags().StringVar(&files.digest, "digest-file", "",
 		"authenticate to ZooKeeper with the digest credentials in this file, one USER:PASSWORD per line")
+	c.Flags().StringVar(&files.jaas, "jaas-file", "",
+		"authenticate to ZooKeeper with SASL DIGEST-MD5, as the user in the Client section of this JAAS file")
+	c.Flags().StringVar(&files.ca, "zk-tls-ca", "", "connect to ZooKeeper with TLS, and trust the CAs in this PEM file")
+	c.Flags().StringVar(&files.cert, "zk-tls-cert", "", "PEM file with the client certificate for ZooKeeper")
+	c.Flags().StringVar(&files.key, "zk-tls-key", "", "PEM file with the private key of --zk-tls-cert")
+	c.Flags().BoolVar(&o.AllowUnusableACLs, "allow-unusable-acls", false,
+		"copy ACL entries that no client of the target can satisfy, and list them")
 	c.Flags().DurationVar(&o.Settle, "settle", 3*time.Second,
 		"time for which the source must stay unchanged before anything is written")
 	c.Flags().Int32Var(&o.MaxReplay, "max-replay", 1_000_000,
@@ -94,13 +108,53 @@ func parseCopyLocation(name, arg string) (l copyLocation, err error) {
 	}
 	switch {
 	case strings.Contains(hosts, "@"): // the message must not repeat the password
-		return l, usagef("%s must not contain credentials: use --digest-file", name)
+		return l, usagef("%s must not contain credentials: use --digest-file or --jaas-file", name)
 	case l.zookeeper && hosts == "", !l.zookeeper && !strings.HasPrefix(arg, "stave://"):
 		return l, usagef("%s is %q, want zk://HOST:PORT[/PATH] or stave://[HOST:PORT][/PATH]", name, arg)
 	case l.path != "" && (!znode.ValidPath(l.path) || znode.IsZooKeeperPath(l.path)):
 		return l, usagef("%s has the path %q, want a valid znode path outside of /zookeeper", name, l.path)
 	}
 	return l, nil
+}
+
+// copyCredentialFiles holds the flags that secure the connection to ZooKeeper.
+type copyCredentialFiles struct{ digest, jaas, ca, cert, key string }
+
+func (f copyCredentialFiles) read() (c znodecopy.Credentials, err error) {
+	if c.Digests, err = readDigestFile(f.digest); err != nil {
+		return c, err
+	}
+	if f.jaas != "" {
+		text, err := os.ReadFile(f.jaas)
+		if err == nil {
+			c.SASL, err = sasl.ParseClientJAAS(string(text))
+		}
+		if err != nil {
+			return c, usagef("--jaas-file %s: %s", f.jaas, err)
+		}
+	}
+	switch {
+	case (f.cert == "") != (f.key == ""):
+		return c, usagef("--zk-tls-cert and --zk-tls-key must be used together")
+	case f.ca == "" && f.cert != "":
+		return c, usagef("--zk-tls-cert requires --zk-tls-ca")
+	case f.ca == "":
+		return c, nil
+	}
+	c.TLS = &tls.Config{MinVersion: tls.VersionTLS12, RootCAs: x509.NewCertPool()}
+	if bundle, err := os.ReadFile(f.ca); err != nil {
+		return c, usagef("--zk-tls-ca: %s", err)
+	} else if !c.TLS.RootCAs.AppendCertsFromPEM(bundle) {
+		return c, usagef("--zk-tls-ca: %s contains no PEM certificate", f.ca)
+	}
+	if f.cert != "" {
+		pair, err := tls.LoadX509KeyPair(f.cert, f.key)
+		if err != nil {
+			return c, usagef("--zk-tls-cert %s and --zk-tls-key %s: %s", f.cert, f.key, err)
+		}
+		c.TLS.Certificates = []tls.Certificate{pair}
+	}
+	return c, nil
 }
 
 func readDigestFile(name string) (credentials []string, err error) {
@@ -121,7 +175,9 @@ func readDigestFile(name string) (credentials []string, err error) {
 	return credentials, nil
 }
 
-func (a *app) copyZnodes(ctx context.Context, from, to copyLocation, credentials []string, o znodecopy.Options) error {
+func (a *app) copyZnodes(
+	ctx context.Context, from, to copyLocation, credentials znodecopy.Credentials, o znodecopy.Options,
+) error {
 	zookeeperSide, staveSide := from, to
 	if to.zookeeper {
 		zookeeperSide, staveSide = to, from

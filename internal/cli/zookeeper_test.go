@@ -99,4 +99,12 @@ func TestZooKeeper_CopyAndInspect(t *testing.T) {
 	}
 	target.fails(t, exitUnavailable, []string{"connect to ZooKeeper"},
 		"zookeeper", "copy", "zk://"+testport.Addrs(t, 1)[0], "stave://", "--timeout", "100ms")
+	for want, flags := range map[string][]string{
+		"--jaas-file " + digests + ": line": {"--jaas-file", digests},
+		"contains no PEM certificate":       {"--zk-tls-ca", digests},
+		"must be used together":             {"--zk-tls-cert", digests},
+		"requires --zk-tls-ca":              {"--zk-tls-cert", digests, "--zk-tls-key", digests},
+	} {
+		runner{}.fails(t, exitUsage, []string{want}, append(args, flags...)...)
+	}
 }

@@ -28,6 +28,9 @@ type Options struct {
 	// MaxReplay is the highest value to which the copy raises a version or sequence counter in a
 	// ZooKeeper target. Each increment costs one write.
 	MaxReplay int32
+	// AllowUnusableACLs copies ACL entries that no client can satisfy on the target, and lists them in
+	// the report. By default, such an entry fails the copy before anything is written.
+	AllowUnusableACLs bool
 	// Progress is called with the number of znodes that the current step has processed. The total
 	// grows while a tree is being read. Calls are never concurrent. Progress must not be nil.
 	Progress func(step string, done, total int)
@@ -72,6 +75,8 @@ type store interface {
 // target is a writable store.
 type target interface {
 	store
+	// identityChecker returns a function that finds out whether a client of the target can have an identity.
+	identityChecker(ctx context.Context) (func(znode.Identity) (verdict, error), error)
 	// prepare checks that the whole source can be written to the target. It does not modify the
 	// target.
 	prepare(ctx context.Context, j *job) error
@@ -132,11 +137,15 @@ func run(ctx context.Context, from store, to target, j *job) (*Report, error) {
 	if err := j.checkSource(ctx, from, "check source", "nothing was written"); err != nil {
 		return nil, err
 	}
+	r := &Report{Znodes: len(j.source.list)}
+	if err := j.checkACLs(ctx, to, r); err != nil {
+		return nil, err
+	}
 	if err := to.prepare(ctx, j); err != nil {
 		return nil, err
 	}
-	written, err := to.write(ctx, j)
-	if err != nil {
+	var err error
+	if r.Written, err = to.write(ctx, j); err != nil {
 		return nil, fmt.Errorf("the copy did not finish; run it again to continue: %w", err)
 	}
 	copied, err := j.verify(ctx, to)
@@ -146,7 +155,6 @@ func run(ctx context.Context, from store, to target, j *job) (*Report, error) {
 	if err := j.checkSource(ctx, from, "recheck source", "delete the outdated copy from the target"); err != nil {
 		return nil, err
 	}
-	r := &Report{Znodes: len(j.source.list), Written: written}
 	for _, z := range j.source.list {
 		r.Bytes += int64(len(z.data))
 	}

@@ -114,7 +114,7 @@ func TestToZooKeeper_ResumesAfterEveryWrite(t *testing.T) {
 	for attempt := 1; ; attempt++ {
 		writes.Store(0)
 		// List the address twice, so that the client reconnects without pausing.
-		k := must(DialZooKeeper(t.Context(), []string{addr, addr}, []string{credentials}))(t)
+		k := must(DialZooKeeper(t.Context(), []string{addr, addr}, Credentials{Digests: []string{credentials}}))(t)
 		_, err := ToZooKeeper(t.Context(), from.stave, k, options("/"))
 		if k.Close(); err == nil && attempt > 15 {
 			break

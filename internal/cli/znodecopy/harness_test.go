@@ -38,11 +38,13 @@ type node struct {
 	t     *testing.T
 	stave *Stave
 	addr  string
+	// tlsAddr is the address of the second ZooKeeper port, if there is one.
+	tlsAddr string
 }
 
 // newNodes starts two clusters. It starts them concurrently, because each takes two seconds to
-// start.
-func newNodes(t *testing.T) (from, to *node) {
+// start. The configure functions apply to the clusters in order.
+func newNodes(t *testing.T, configure ...func(*stave.ZooKeeperConfig)) (from, to *node) {
 	t.Helper()
 	var servers [2]*stave.Server
 	var errs [2]error
@@ -52,6 +54,9 @@ func newNodes(t *testing.T) (from, to *node) {
 		cfg := stave.Config{
 			Dir: t.TempDir(), RaftAddr: addrs[0], APIAddr: addrs[1], ZooKeeper: stave.ZooKeeperConfig{Addr: addrs[2]},
 			Logger: slog.New(slog.DiscardHandler),
+		}
+		if i < len(configure) {
+			configure[i](&cfg.ZooKeeper)
 		}
 		group.Go(func() { servers[i], errs[i] = stave.Start(t.Context(), cfg) })
 	}
@@ -63,7 +68,7 @@ func newNodes(t *testing.T) (from, to *node) {
 				t.Error(err)
 			}
 		})
-		return &node{t, &Stave{Client: s.Client()}, s.ZooKeeperAddr()}
+		return &node{t, &Stave{Client: s.Client()}, s.ZooKeeperAddr(), s.ZooKeeperTLSAddr()}
 	}
 	return started(0), started(1)
 }
@@ -73,7 +78,7 @@ func (n *node) dial() *ZooKeeper { return dial(n.t, n.addr, credentials) }
 
 func dial(t *testing.T, addr string, credentials ...string) *ZooKeeper {
 	t.Helper()
-	k := must(DialZooKeeper(t.Context(), []string{addr}, credentials))(t)
+	k := must(DialZooKeeper(t.Context(), []string{addr}, Credentials{Digests: credentials}))(t)
 	t.Cleanup(k.Close)
 	return k
 }

@@ -3,9 +3,6 @@ package znodecopy
 import (
 	"context"
 	"errors"
-	"fmt"
-	"io"
-	"log"
 	"slices"
 	"strings"
 	"sync"
@@ -26,43 +23,8 @@ const (
 
 // ZooKeeper is a session with a ZooKeeper ensemble. The ensemble is the source or target of a copy.
 type ZooKeeper struct {
-	conn *zk.Conn
-	// identities are the digest identities of the session.
-	identities []znode.Identity
-}
-
-// DialZooKeeper opens a plaintext session and authenticates it. Each credential is a digest
-// credential of the form "user:password". The context limits only the time to connect. The caller
-// must call Close.
-func DialZooKeeper(ctx context.Context, servers, credentials []string) (*ZooKeeper, error) {
-	fail := func(err error) error {
-		return rejectf(catalog.ErrUnavailable, "connect to ZooKeeper at %s: %s", strings.Join(servers, ","), err)
-	}
-	conn, events, err := zk.Connect(servers, sessionTimeout, zk.WithLogger(log.New(io.Discard, "", 0)),
-		zk.WithMaxConnBufferSize(znode.MaxDataBytes+1<<20))
-	if err != nil {
-		return nil, fail(err)
-	}
-	for conn.State() != zk.StateHasSession {
-		select {
-		case <-events:
-		case <-ctx.Done():
-			conn.Close()
-			return nil, fail(fmt.Errorf("%w; check that the server is running and that this is its client port",
-				context.Cause(ctx)))
-		}
-	}
-	k := &ZooKeeper{conn: conn}
-	for _, c := range credentials {
-		if err := conn.AddAuth(znode.SchemeDigest, []byte(c)); err != nil {
-			conn.Close()
-			return nil, fail(err)
-		}
-		user, password, _ := strings.Cut(c, ":")
-		id := zk.DigestACL(zk.PermAll, user, password)[0]
-		k.identities = append(k.identities, znode.Identity{Scheme: id.Scheme, ID: id.ID})
-	}
-	return k, nil
+	conn   *zk.Conn
+	dialer *dialer
 }
 
 // Close closes the session.
@@ -76,7 +38,7 @@ func explain(operation, path string, err error) error {
 		return nil
 	case errors.Is(err, zk.ErrNoAuth):
 		return rejectf(catalog.ErrAuthorization,
-			"%s znode %s: permission denied; use digest credentials that its ACL accepts, or those of ZooKeeper's superuser",
+			"%s znode %s: permission denied; use credentials that its ACL accepts, or those of ZooKeeper's superuser",
 			operation, path)
 	case errors.Is(err, zk.ErrNoNode), errors.Is(err, zk.ErrNodeExists), errors.Is(err, zk.ErrBadVersion):
 		return rejectf(catalog.ErrZnodeConflict, "%s znode %s: another client has changed it: %s", operation, path, err)

@@ -41,7 +41,7 @@ func (k *ZooKeeper) prepare(_ context.Context, j *job) error {
 	for _, z := range slices.Concat(j.ancestors, j.source.list) {
 		if missing := k.missingPermission(z); missing != "" && !superuser {
 			return rejectf(catalog.ErrAuthorization,
-				"cannot copy znode %s, because its ACL does not give this client the %s permission; use digest credentials "+
+				"cannot copy znode %s, because its ACL does not give this client the %s permission; use credentials "+
 					"that it accepts, or those of ZooKeeper's superuser (nothing was written)", z.path, missing)
 		}
 		if largest == nil || requestBytes(z) > requestBytes(largest) {
@@ -66,11 +66,16 @@ const probePath = "/zookeeper/config"
 func (k *ZooKeeper) probe(size int) (superuser bool, err error) {
 	const overhead = 20 + len(probePath) // the header, two lengths and the version
 	_, err = k.conn.Set(probePath, make([]byte, max(0, size-overhead)), math.MinInt32)
-	if errors.Is(err, zk.ErrBadVersion) || errors.Is(err, zk.ErrNoAuth) || errors.Is(err, zk.ErrNoNode) ||
-		errors.Is(err, zk.ErrBadArguments) {
+	if probeWasRejected(err) {
 		return errors.Is(err, zk.ErrBadVersion), nil
 	}
 	return false, err
+}
+
+// probeWasRejected reports whether err is an expected response to a write to probePath.
+func probeWasRejected(err error) bool {
+	return errors.Is(err, zk.ErrBadVersion) || errors.Is(err, zk.ErrNoAuth) || errors.Is(err, zk.ErrNoNode) ||
+		errors.Is(err, zk.ErrBadArguments)
 }
 
 // requestBytes returns the size of the largest request that is needed to write z.
@@ -90,7 +95,8 @@ func requestBytes(z *record) int {
 // cannot use a temporary ACL instead, because that would change the ACL version and could expose
 // the data.
 func (k *ZooKeeper) missingPermission(z *record) string {
-	has := func(p znode.Permissions) bool { return znode.Allows(z.acl, p, k.identities) }
+	identities := k.dialer.identities()
+	has := func(p znode.Permissions) bool { return znode.Allows(z.acl, p, identities) }
 	digests := slices.ContainsFunc(z.acl, func(entry znode.ACL) bool {
 		return entry.Identity.Scheme == znode.SchemeDigest
 	})

@@ -1,0 +1,117 @@
+package znodecopy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+
+	"github.com/go-zookeeper/zk"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/znode"
+)
+
+// verdict states whether a client of the target can have an identity. The zero value means that it can.
+type verdict struct {
+	// problem explains why no client can have the identity, and what to do about it.
+	problem string
+	// invalid is true if the target cannot even store the identity in an ACL.
+	invalid bool
+	// unknown is true if the target does not reveal whether a client can have the identity.
+	unknown bool
+}
+
+// checkACLs fails if no client of the target can satisfy an ACL entry. One such entry is enough, because
+// the other entries usually grant less, or belong to other applications. It adds the entries that it
+// allows or cannot check to the report.
+func (j *job) checkACLs(ctx context.Context, to target, r *Report) error {
+	check, err := to.identityChecker(ctx)
+	if err != nil {
+		return fmt.Errorf("read the target: %w", err)
+	}
+	verdicts := map[znode.Identity]verdict{znode.Anyone: {}}
+	var unusable, unknown []string
+	for _, z := range slices.Concat(j.ancestors, j.source.list) {
+		for _, entry := range z.acl {
+			id := entry.Identity
+			if id.Scheme == znode.SchemeDigest { // it needs no configuration, and must not be printed
+				continue
+			}
+			v, ok := verdicts[id]
+			if !ok {
+				if v, err = check(id); err != nil {
+					return err
+				}
+				verdicts[id] = v
+			}
+			name, override := fmt.Sprintf("%q", id.Scheme+":"+id.ID), ", or pass --allow-unusable-acls"
+			switch {
+			case v.invalid:
+				override = ""
+				fallthrough
+			case v.problem != "" && !j.AllowUnusableACLs:
+				return rejectf(catalog.ErrInvalidArgument, "cannot copy znode %s with the ACL entry %s: %s, or change the ACL "+
+					"in the source%s (nothing was written)", z.path, name, v.problem, override)
+			case v.problem != "":
+				unusable = append(unusable, z.path+": "+name)
+			case v.unknown:
+				unknown = append(unknown, z.path+": "+name)
+			}
+		}
+	}
+	r.lose("access through these ACL entries, until the target can authenticate their identities", unusable)
+	r.lose("possibly access through these ACL entries: check that clients have the same addresses, users and "+
+		"certificates on the target", unknown)
+	return nil
+}
+
+func (s *Stave) identityChecker(ctx context.Context) (func(znode.Identity) (verdict, error), error) {
+	status, err := pb.NewClusterClient(s.Client).Status(ctx, &pb.StatusRequest{})
+	if err != nil {
+		return nil, withoutCode(err)
+	}
+	available := status.GetZookeeperIdentities()
+	return func(id znode.Identity) (v verdict, _ error) {
+		switch {
+		case !id.Valid():
+			v.invalid = true
+			v.problem = "Stave only supports valid world, digest, ip, sasl and x509 entries; copy another subtree"
+		case id.Scheme == znode.SchemeIP:
+			v.unknown = true
+		case id.Scheme == znode.SchemeX509 && !slices.Contains(available, id.Scheme):
+			v.problem = "Stave does not verify certificates of ZooKeeper clients; give it a TLS port with their CA"
+		case id.Scheme == znode.SchemeSASL && !slices.Contains(available, id.Scheme+":"+id.ID):
+			if v.problem = "Stave has no such SASL user"; strings.Contains(id.ID, "@") {
+				v.problem += " and does not support Kerberos"
+			}
+			v.problem += "; add the user to its --zookeeper-jaas-file"
+		}
+		return v, nil
+	}, nil
+}
+
+// ZooKeeper does not reveal its users or CAs. The only evidence that a scheme works is that this session
+// has authenticated with it.
+func (k *ZooKeeper) identityChecker(context.Context) (func(znode.Identity) (verdict, error), error) {
+	return func(id znode.Identity) (v verdict, _ error) {
+		// Like the write in probe, this one always fails. ZooKeeper validates the ACL first.
+		_, err := k.conn.SetACL(probePath, []zk.ACL{{Perms: zk.PermRead, Scheme: id.Scheme, ID: id.ID}}, math.MinInt32)
+		switch {
+		case errors.Is(err, zk.ErrInvalidACL):
+			v.invalid, v.problem = true, "ZooKeeper rejects it; enable an authentication provider that accepts it"
+		case err != nil && !probeWasRejected(err):
+			return v, explain("set the ACL of", probePath, err)
+		case id.Scheme == znode.SchemeSASL && !k.dialer.hasScheme(id.Scheme):
+			v.problem = "ZooKeeper may have no SASL users; authenticate as one with --jaas-file"
+		case id.Scheme == znode.SchemeX509 && !k.dialer.hasScheme(id.Scheme):
+			v.problem = "ZooKeeper may not verify client certificates; authenticate with --zk-tls-cert"
+		default:
+			v.unknown = !slices.Contains(k.dialer.identities(), id)
+		}
+		return v, nil
+	}, nil
+}

@@ -1,0 +1,212 @@
+package znodecopy
+
+import (
+	"bytes"
+	"crypto/x509/pkix"
+	"encoding/asn1"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"strings"
+	"time"
+
+	"github.com/go-zookeeper/zk"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/znode"
+)
+
+const (
+	opAuth, opSASL, opWhoAmI = 100, 102, 107
+	xidAuth, xidPing         = -4, -2
+	codeUnimplemented        = -6
+	// maxHandshakeBytes limits a frame, because other protocols appear to send a huge length.
+	maxHandshakeBytes = 64 << 10
+	// These are the sizes of a connect response and of the header of other responses.
+	connectBytes, headerBytes = 36, 16
+)
+
+var (
+	errProtocol = errors.New("the response is not in the ZooKeeper protocol")
+	errNoWhoAmI = errors.New("the server does not implement whoAmI")
+)
+
+// authConn authenticates a connection for the client library, which has no SASL. It holds back the
+// connect response until it has finished, so the library cannot send a request in between.
+type authConn struct {
+	net.Conn
+	dialer   *dialer
+	deadline time.Time
+	held     *bytes.Reader // the connect response, or nil before the first Read
+}
+
+func (c *authConn) Read(p []byte) (int, error) {
+	if c.held == nil {
+		response, err := c.handshake()
+		if err != nil {
+			c.dialer.record(err)
+			return 0, err
+		}
+		c.held = bytes.NewReader(appendBuffer(nil, response))
+	}
+	if c.held.Len() > 0 {
+		return c.held.Read(p)
+	}
+	return c.Conn.Read(p)
+}
+
+// handshake reads and returns the connect response, and authenticates the connection.
+func (c *authConn) handshake() ([]byte, error) {
+	if err := c.SetDeadline(c.deadline); err != nil {
+		return nil, err
+	}
+	response, err := c.readFrame(connectBytes)
+	if err != nil {
+		return nil, fmt.Errorf("open a session: %w", err)
+	}
+	if session := binary.BigEndian.Uint64(response[8:]); session != 0 { // otherwise, it has expired
+		ids, err := c.authenticate()
+		if err != nil {
+			return nil, err
+		}
+		c.dialer.mu.Lock()
+		c.dialer.known = ids
+		c.dialer.mu.Unlock()
+	}
+	return response, c.SetDeadline(time.Time{})
+}
+
+// authenticate presents the credentials, and returns the identities of the connection.
+func (c *authConn) authenticate() (ids []znode.Identity, err error) {
+	if login := c.dialer.SASL; login != nil {
+		if err := c.exchangeSASL(); err != nil {
+			return nil, fmt.Errorf("authenticate as SASL user %q: %w", login.User, err)
+		}
+	}
+	for _, credential := range c.dialer.Digests {
+		request := appendBuffer(appendBuffer(make([]byte, 4), []byte(znode.SchemeDigest)), []byte(credential))
+		if _, err := c.call(xidAuth, opAuth, request); err != nil {
+			return nil, fmt.Errorf("authenticate with digest credentials: %w", err)
+		}
+		user, password, _ := strings.Cut(credential, ":")
+		ids = append(ids, znode.Identity{Scheme: znode.SchemeDigest, ID: zk.DigestACL(0, user, password)[0].ID})
+	}
+	if c.dialer.noWhoAmI {
+		return append(ids, c.dialer.presumedIdentities()...), nil
+	}
+	list, err := c.call(1, opWhoAmI, nil)
+	if err != nil {
+		// A server closes the connection after an unknown request, so only the next attempt can succeed.
+		c.dialer.noWhoAmI = errors.Is(err, errNoWhoAmI)
+		return nil, err
+	}
+	for list = list[min(4, len(list)):]; len(list) > 0; {
+		scheme, rest := cutBuffer(list)
+		id, rest := cutBuffer(rest)
+		if list = rest; string(scheme) != znode.SchemeDigest { // whoAmI omits the password digest
+			ids = append(ids, znode.Identity{Scheme: string(scheme), ID: string(id)})
+		}
+	}
+	return ids, nil
+}
+
+// presumedIdentities returns the sasl and x509 identities that a server derives by default.
+func (c Credentials) presumedIdentities() (ids []znode.Identity) {
+	if c.SASL != nil {
+		ids = append(ids, znode.Identity{Scheme: znode.SchemeSASL, ID: c.SASL.User})
+	}
+	if c.TLS != nil && len(c.TLS.Certificates) > 0 && c.TLS.Certificates[0].Leaf != nil {
+		var subject pkix.RDNSequence
+		if _, err := asn1.Unmarshal(c.TLS.Certificates[0].Leaf.RawSubject, &subject); err == nil {
+			ids = append(ids, znode.Identity{Scheme: znode.SchemeX509, ID: subject.String()})
+		}
+	}
+	return ids
+}
+
+func (c *authConn) exchangeSASL() error {
+	send := func(token []byte) ([]byte, error) {
+		body, err := c.call(1, opSASL, appendBuffer(nil, token))
+		token, _ = cutBuffer(body)
+		return token, err
+	}
+	challenge, err := send(nil)
+	if err != nil {
+		return err
+	}
+	response, verify, err := c.dialer.SASL.Respond(challenge)
+	if err != nil {
+		return rejectf(catalog.ErrAuthorization, "%s; check that it has a JAAS file with users", err)
+	}
+	final, err := send(response)
+	if err != nil {
+		return err
+	}
+	if err := verify(final); err != nil {
+		return rejectf(catalog.ErrAuthorization, "%s", err)
+	}
+	return nil
+}
+
+// call sends a request, and returns the body of its response.
+func (c *authConn) call(xid, op int32, body []byte) ([]byte, error) {
+	header := binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(nil, uint32(xid)), uint32(op))
+	if _, err := c.Write(appendBuffer(nil, append(header, body...))); err != nil {
+		return nil, err
+	}
+	for {
+		frame, err := c.readFrame(headerBytes)
+		if err != nil {
+			return nil, err
+		}
+		switch got, code := int32(binary.BigEndian.Uint32(frame)), int32(binary.BigEndian.Uint32(frame[12:])); {
+		case got == xidPing: // Stave sends these while a request is delayed
+		case got != xid:
+			return nil, errProtocol
+		case code == 0:
+			return frame[headerBytes:], nil
+		case op == opWhoAmI && code == codeUnimplemented:
+			return nil, errNoWhoAmI
+		case op == opWhoAmI && code == int32(znode.AuthRequired):
+			return nil, rejectf(catalog.ErrAuthorization,
+				"the server requires authentication; use --jaas-file or --zk-tls-cert")
+		case code == int32(znode.AuthFailed), code == int32(znode.AuthRequired):
+			return nil, rejectf(catalog.ErrAuthorization, "the server rejected the user name or password")
+		default:
+			return nil, fmt.Errorf("request %d failed with code %d", op, code)
+		}
+	}
+}
+
+func (c *authConn) readFrame(minBytes uint32) ([]byte, error) {
+	var size uint32
+	if err := binary.Read(c.Conn, binary.BigEndian, &size); errors.Is(err, io.EOF) {
+		return nil, errors.New("the server closed the connection")
+	} else if err != nil {
+		return nil, err
+	}
+	if size < minBytes || size > maxHandshakeBytes {
+		return nil, errProtocol
+	}
+	frame := make([]byte, size)
+	_, err := io.ReadFull(c.Conn, frame)
+	return frame, err
+}
+
+func appendBuffer(out, data []byte) []byte {
+	return append(binary.BigEndian.AppendUint32(out, uint32(len(data))), data...)
+}
+
+// cutBuffer splits off a buffer with a length prefix. A null or truncated buffer is empty.
+func cutBuffer(in []byte) (data, rest []byte) {
+	if len(in) < 4 {
+		return nil, nil
+	}
+	size, in := max(0, int(int32(binary.BigEndian.Uint32(in)))), in[4:]
+	if size > len(in) {
+		return nil, nil
+	}
+	return in[:size], in[size:]
+}

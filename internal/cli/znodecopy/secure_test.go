@@ -1,0 +1,244 @@
+package znodecopy
+
+import (
+	"context"
+	"crypto/tls"
+	"encoding/binary"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/go-zookeeper/zk"
+
+	"github.com/stavedb/stave"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/internal/testing/testport"
+	"github.com/stavedb/stave/internal/zookeeper/sasl"
+)
+
+var ann = &sasl.Login{User: "ann", Password: "hunter2"}
+
+// secured returns a configuration that requires authentication, and a client's TLS 1.2 configuration
+// with the subject CN=app.
+func secured(t *testing.T) (func(*stave.ZooKeeperConfig), *tls.Config) {
+	issue := certs.Issue{Dir: t.TempDir(), ValidFor: time.Hour}
+	jaas := filepath.Join(issue.Dir, "jaas.conf")
+	must(0, issue.CA())(t)
+	must(0, os.WriteFile(jaas, []byte(`Server { M required user_ann="hunter2" user_root="root"; };`), 0o600))(t)
+	server := certs.InDir(must(issue.Node("server", nil))(t))
+	client := must(certs.Open(certs.InDir(must(issue.Client("app"))(t))))(t).Client()
+	client.MinVersion, client.MaxVersion = tls.VersionTLS12, tls.VersionTLS12
+	return func(z *stave.ZooKeeperConfig) {
+		z.Plaintext, z.TLSAddr, z.TLS = true, testport.Addrs(t, 1)[0], must(certs.OpenServer(server))(t)
+		z.JAASFile, z.RequireAuth, z.Superusers = jaas, true, []string{"sasl:root"}
+	}, client
+}
+
+func tryDial(t *testing.T, timeout time.Duration, c Credentials, addrs ...string) (*ZooKeeper, error) {
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
+	defer cancel()
+	k, err := DialZooKeeper(ctx, addrs, c)
+	if err == nil {
+		t.Cleanup(k.Close)
+	}
+	return k, err
+}
+
+func only(scheme, id string) []zk.ACL { return []zk.ACL{{Perms: zk.PermAll, Scheme: scheme, ID: id}} }
+
+func TestCopy_Secured(t *testing.T) {
+	t.Parallel()
+	configure, client := secured(t)
+	from, to := newNodes(t, configure, configure)
+	both := Credentials{SASL: ann, TLS: client}
+	source := must(tryDial(t, time.Minute, both, from.tlsAddr))(t)
+	for _, root := range []string{"/in", "/out"} {
+		must(source.conn.Create(root, []byte("a"), 0, only("sasl", "ann")))(t)
+		must(source.conn.Create(root+"/cert", []byte("b"), 0, only("x509", "CN=app")))(t)
+	}
+	if r := must(ToStave(t.Context(), source, to.stave, options("/in")))(t); r.Written != 2 {
+		t.Errorf("report = %+v, want 2 written znodes", r)
+	}
+	_, err := ToZooKeeper(t.Context(), from.stave, must(tryDial(t, time.Minute, Credentials{SASL: ann}, to.addr))(t),
+		options("/out"))
+	wantError(t, err, catalog.ErrInvalidArgument, `/out/cert with the ACL entry "x509:CN=app"`)
+	_, err = ToZooKeeper(t.Context(), from.stave, must(tryDial(t, time.Minute, Credentials{TLS: client}, to.tlsAddr))(t),
+		options("/out"))
+	wantError(t, err, catalog.ErrInvalidArgument, `/out with the ACL entry "sasl:ann"`)
+	target := must(tryDial(t, time.Minute, both, to.tlsAddr))(t)
+	if r := must(ToZooKeeper(t.Context(), from.stave, target, options("/out")))(t); r.Written != 2 {
+		t.Errorf("report = %+v, want 2 written znodes", r)
+	}
+	for _, path := range []string{"/in/cert", "/out/cert"} {
+		if data, _, err := target.conn.Get(path); string(data) != "b" {
+			t.Errorf("%s contains %q, %v, want b", path, data, err)
+		}
+	}
+
+	for want, c := range map[string]Credentials{
+		"requires authentication":            {},
+		"rejected the user name or password": {SASL: &sasl.Login{User: "ann", Password: "hunter3"}},
+	} {
+		start := time.Now()
+		_, err := tryDial(t, time.Minute, c, from.addr)
+		if wantError(t, err, catalog.ErrAuthorization, want); time.Since(start) > 30*time.Second {
+			t.Errorf("the failure %q was only reported at the deadline", want)
+		}
+		if strings.Contains(fmt.Sprint(err), "hunter") {
+			t.Errorf("error %q contains the password", err)
+		}
+	}
+	_, stranger := secured(t)
+	_, err = tryDial(t, 2*time.Second, Credentials{TLS: stranger}, from.tlsAddr)
+	wantError(t, err, catalog.ErrUnavailable, "unknown authority")
+
+	// The connection is closed once, at the first request after the handshake.
+	const opExists = 3
+	var dropped atomic.Bool
+	k := must(tryDial(t, time.Minute, Credentials{SASL: ann}, proxy(t, from.addr, func(request []byte) bool {
+		return binary.BigEndian.Uint32(request[4:]) != opExists || dropped.Swap(true)
+	})))(t)
+	if _, _, err := k.conn.Exists("/"); err == nil {
+		t.Fatal("the connection was not closed")
+	}
+	if data, _, err := k.conn.Get("/in"); string(data) != "a" {
+		t.Errorf("after a reconnect, /in contains %q, %v, want a", data, err)
+	}
+}
+
+func TestToStave_RejectsUnusableACLs(t *testing.T) {
+	t.Parallel()
+	configure, _ := secured(t)
+	from, to := newNodes(t, configure, func(z *stave.ZooKeeperConfig) {
+		configure(z)
+		files := z.TLS.Files()
+		files.CA = ""
+		z.TLS = must(certs.OpenServer(files))(t)
+	})
+	k := must(tryDial(t, time.Minute, Credentials{SASL: &sasl.Login{User: "root", Password: "root"}}, from.addr))(t)
+	for i, c := range []struct{ scheme, id, remedy string }{
+		{"sasl", "bob", "--zookeeper-jaas-file"},
+		{"sasl", "kafka/host@EXAMPLE.COM", "Kerberos"},
+		{"x509", "CN=app", "TLS port with their CA"},
+	} {
+		parent := fmt.Sprint("/", i)
+		must(k.conn.Create(parent, nil, 0, append(zk.WorldACL(zk.PermRead), only(c.scheme, c.id)...)))(t)
+		must(k.conn.Create(parent+"/child", nil, 0, only("ip", "10.0.0.0/8")))(t)
+		for _, root := range []string{parent, parent + "/child"} {
+			_, err := ToStave(t.Context(), k, to.stave, options(root))
+			wantError(t, err, catalog.ErrInvalidArgument, fmt.Sprintf(`%s with the ACL entry "%s:%s"`, parent, c.scheme, c.id))
+			wantError(t, err, catalog.ErrInvalidArgument, c.remedy)
+		}
+		if must(to.stave.get(t.Context(), parent, false))(t) != nil {
+			t.Errorf("the rejected copy wrote %s", parent)
+		}
+		o := options(parent)
+		o.AllowUnusableACLs = true
+		got := fmt.Sprint(must(ToStave(t.Context(), k, to.stave, o))(t).NotPreserved)
+		if !strings.Contains(got, c.id) || !strings.Contains(got, "ip:10.0.0.0/8") {
+			t.Errorf("reported losses = %s, want both ACL entries", got)
+		}
+	}
+}
+
+// fakeServer serves each connection with f, and then waits until the client closes it.
+func fakeServer(t *testing.T, f func(net.Conn)) string {
+	l := must(net.Listen("tcp", "127.0.0.1:0"))(t)
+	var group sync.WaitGroup
+	t.Cleanup(func() {
+		l.Close()
+		group.Wait()
+	})
+	group.Go(func() {
+		for c, err := l.Accept(); err == nil; c, err = l.Accept() {
+			group.Go(func() {
+				defer c.Close()
+				_ = c.SetDeadline(time.Now().Add(time.Minute))
+				f(c)
+				_, _ = io.Copy(io.Discard, c)
+			})
+		}
+	})
+	return l.Addr().String()
+}
+
+func sending(data []byte) func(net.Conn) { return func(c net.Conn) { _, _ = c.Write(data) } }
+
+// session is a connect response with a timeout of 30 s and the session ID 1.
+var session = appendBuffer(nil, appendBuffer([]byte{6: 0x75, 0x30, 15: 1}, make([]byte, 16)))
+
+// response returns a response with the xid 1.
+func response(code int32, body []byte) []byte {
+	return appendBuffer(nil, append(binary.BigEndian.AppendUint32([]byte{3: 1, 11: 0}, uint32(code)), body...))
+}
+
+func TestDial_SkipsUnusableAddresses(t *testing.T) {
+	t.Parallel()
+	configure, _ := secured(t)
+	good, withoutUsers := newNodes(t, configure)
+	challenge := response(0, appendBuffer(nil, sasl.NewChallenge().Token()))
+	forged := response(0, appendBuffer(nil, []byte("rspauth=0")))
+	var group sync.WaitGroup
+	defer group.Wait()
+	for name, c := range map[string]struct{ addr, reason string }{
+		"unresolvable":           {"a..b:2181", "no such host"},
+		"malformed":              {"a:b:c", "too many colons"},
+		"refused":                {testport.Addrs(t, 1)[0], "refused"},
+		"silent":                 {fakeServer(t, sending(nil)), "timeout"},
+		"not serving":            {fakeServer(t, func(c net.Conn) { c.Close() }), ""},
+		"HTTP":                   {fakeServer(t, sending([]byte("HTTP/1.1 400 Bad Request\r\n"))), "ZooKeeper protocol"},
+		"partial response":       {fakeServer(t, sending(session[:10])), "timeout"},
+		"silent after a session": {fakeServer(t, sending(session)), "timeout"},
+		"TLS port":               {good.tlsAddr, "whether the port uses TLS"},
+		"no SASL users":          {withoutUsers.addr, "JAAS file with users"},
+		"impostor":               {fakeServer(t, sending(slices.Concat(session, challenge, forged))), "did not prove"},
+	} {
+		group.Go(func() {
+			if k, err := tryDial(t, time.Minute, Credentials{SASL: ann}, c.addr, good.addr); err != nil {
+				t.Errorf("%s: %v", name, err)
+			} else if k.conn.Server() != good.addr {
+				t.Errorf("%s: connected to %s, want %s", name, k.conn.Server(), good.addr)
+			}
+			_, err := tryDial(t, 2*time.Second, Credentials{SASL: ann}, c.addr)
+			if got := fmt.Sprint(err); !strings.Contains(got, c.addr) || !strings.Contains(got, c.reason) {
+				t.Errorf("%s: error = %v, want the address and %q", name, err, c.reason)
+			}
+		})
+	}
+
+	d := &dialer{Credentials: Credentials{SASL: ann}, lookup: func(context.Context, string) ([]string, error) {
+		return []string{"::1", "127.0.0.1"}, nil
+	}}
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	must(d.connect(ctx, []string{strings.Replace(good.addr, "127.0.0.1", "two-addresses", 1)}))(t).Close()
+}
+
+// ZooKeeper before 3.7 closes the connection after whoAmI.
+func TestDial_WithoutWhoAmI(t *testing.T) {
+	t.Parallel()
+	var connections atomic.Int32
+	addr := fakeServer(t, func(c net.Conn) {
+		if sending(session)(c); connections.Add(1) == 1 {
+			sending(response(codeUnimplemented, nil))(c)
+			return
+		}
+		const connectAndCloseBytes = 48 + 12
+		_, _ = io.CopyN(io.Discard, c, connectAndCloseBytes)
+		c.Close()
+	})
+	must(tryDial(t, 20*time.Second, Credentials{}, addr))(t)
+	_, client := secured(t)
+	if got := fmt.Sprint(Credentials{SASL: ann, TLS: client}.presumedIdentities()); got != "[{sasl ann} {x509 CN=app}]" {
+		t.Errorf("identities = %s, want the user and the subject", got)
+	}
+}
