@@ -92,7 +92,7 @@ clean: ## remove build output and the test cache
 check: test lint vet build race-short parallel ## run everything that CI runs
 
 # These targets are slow and rarely broken by a change that passes check.
-nightly: cross portable vet-modules simulate alerts bench-smoke package race model mutants torture overload slow-commands buckets openapi vitess host ## run the checks that are too slow for CI (hours)
+nightly: cross portable vet-modules simulate alerts bench-smoke package race model mutants torture overload slow-commands buckets openapi vitess host backup tiering ## run the checks that are too slow for CI (hours)
 
 test: ## run all tests in the main module (3 to 4 minutes on two cores)
 	$(GO) test $(PKGS)
@@ -107,7 +107,7 @@ race: ## run all tests with the race detector
 
 # The packages with the most concurrency. Their tests exercise nearly all other packages; `make
 # race` covers the rest.
-RACED := . client internal/admission internal/consensus internal/consensus/raftnet raftnode internal/server internal/rpc internal/gateway tablet watch
+RACED := . client internal/admission internal/consensus internal/consensus/raftnet raftnode internal/server internal/rpc tablet watch
 
 race-short: ## run the short tests of the most concurrent packages with the race detector
 	$(GO) test $(RACE) -short -vet=off -timeout 12m $(RACED:%=./%)
@@ -160,7 +160,7 @@ buckets: ## compare the buckets of a million rows with Fluss, Paimon, Iceberg an
 # torture-short, jepsen-short and day mostly wait, so the other targets run concurrently with them.
 parallel: build chaos
 	@$(MAKE) torture-short jepsen-short day >bin/waiting.log 2>&1 & waiting=$$!; \
-	$(MAKE) SEEDS=30 scripts simulate examples backup python tiering console interop-short; rest=$$?; \
+	$(MAKE) SEEDS=30 scripts simulate examples python console interop-short; rest=$$?; \
 	wait $$waiting || { cat bin/waiting.log; exit 1; }; grep -A1 -E '^(PASS|SKIP)' bin/waiting.log; exit $$rest
 
 ##@ Fault testing
