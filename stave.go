@@ -56,6 +56,7 @@ type Server struct {
 	node            *raftnode.Node
 	api             *rpc.Server
 	zookeeper       *zookeeper.Server // nil if the ZooKeeper listener is disabled
+	zooKeeperUsers  atomic.Pointer[map[string]string]
 	zooKeeperIssues atomic.Pointer[[]raftnode.HealthIssue]
 
 	ctx   context.Context //nolint:containedctx // canceled with the reason why the server stops

@@ -242,6 +242,7 @@ func (s *Server) startZooKeeper() (err error) {
 	if cfg.Users, err = z.readUsers(); err != nil {
 		return err
 	}
+	s.zooKeeperUsers.Store(&cfg.Users)
 	if s.zookeeper, err = zookeeper.Start(ports, cfg, func(err error) { s.listenerFailed("ZooKeeper", err) }); err != nil {
 		return err
 	}
@@ -270,6 +271,7 @@ func (s *Server) reloadZooKeeper(users map[string]string) {
 		} else if !maps.Equal(latest, users) {
 			users = latest
 			s.zookeeper.SetUsers(users)
+			s.zooKeeperUsers.Store(&latest)
 			log.Info("SASL users reloaded", "users", len(users))
 		}
 		if z.TLS != nil {
@@ -294,9 +296,10 @@ func (s *Server) reloadZooKeeper(users map[string]string) {
 // zooKeeperIdentities lists what the ZooKeeper ports can authenticate, in the format of the status API.
 func (s *Server) zooKeeperIdentities() (ids []string) {
 	z := &s.cfg.ZooKeeper
-	users, _ := z.readUsers() //nolint:errcheck // reloadZooKeeper reports the error
-	for _, user := range slices.Sorted(maps.Keys(users)) {
-		ids = append(ids, znode.SchemeSASL+":"+user)
+	if users := s.zooKeeperUsers.Load(); users != nil {
+		for _, user := range slices.Sorted(maps.Keys(*users)) {
+			ids = append(ids, znode.SchemeSASL+":"+user)
+		}
 	}
 	if c := cmp.Or(z.TLS, s.cfg.TLS); c != nil && c.Files().CA != "" && (z.TLSAddr != "" || z.Addr != "" && !z.Plaintext) {
 		ids = append(ids, znode.SchemeX509)

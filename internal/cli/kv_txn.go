@@ -101,7 +101,7 @@ func (a *app) runTxn(ctx context.Context, s *connection, t *txnFlags, r *pb.TxnR
 	if r.GetCreatePartitions() != nil {
 		var created uint64
 		for _, ids := range res.GetPartitionIds() {
-			created += uint64(ids.GetCount())
+			created += ids.GetCount()
 		}
 		head, row = append(head, "PARTITIONS"), append(row, created)
 	}

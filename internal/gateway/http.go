@@ -331,7 +331,7 @@ func fieldNames(m protoreflect.MessageDescriptor, nested bool) string {
 		switch names[i] = f.TextName(); {
 		case f.Kind() == protoreflect.BytesKind:
 			names[i] += " (base64)"
-		case nested && f.Message() != nil && !f.IsMap() && f.Name() != "client" && 
+		case nested && f.Message() != nil && !f.IsMap() && f.Name() != "client" &&
 			f.Message().FullName().Parent() == m.FullName().Parent():
 			names[i] += " {" + fieldNames(f.Message(), false) + "}"
 		}

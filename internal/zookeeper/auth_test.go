@@ -124,7 +124,7 @@ func TestSASL_FailuresHaveNullToken(t *testing.T) {
 		} {
 			z.send(r, create("/pipelined"))
 			f := z.receive()
-			equal(t, "response", []any{f.Zxid, f.Code, f.Body}, []any{int64(0), int32(zk.AuthFailed), zk.Encode(int32(-1))})
+			equal(t, "response", []any{f.Zxid, f.Code, f.Body}, []any{int64(0), zk.AuthFailed, zk.Encode(int32(-1))})
 			z.wantLost()
 		}
 		s.connect("n1").want(zk.NoNode, zk.Exists("/pipelined", false))

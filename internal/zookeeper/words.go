@@ -303,7 +303,7 @@ func dump(st *state.State) string {
 	}
 	var l listing
 	l.add(fmt.Sprintf("SessionTracker dump:\nGlobal Sessions(%d):", len(all)), slices.Values(all))
-	fmt.Fprintf(&l, "ephemeral nodes dump:\nSessions with Ephemerals (%d):\n", len(owners))
+	fmt.Fprintf(&l.Builder, "ephemeral nodes dump:\nSessions with Ephemerals (%d):\n", len(owners))
 	for _, id := range owners {
 		if !l.add(fmt.Sprintf("0x%x:", id), st.Ephemerals(id, "")) {
 			break

@@ -20,11 +20,13 @@ func ParseJAAS(text string) (map[string]string, error) {
 }
 
 // ParseClientJAAS is like ParseJAAS, but returns the options username and password of the section named
-// Client.
+// Client, or else ZookeeperClient, as in Fluss's Helm chart.
 func ParseClientJAAS(text string) (*Login, error) {
-	o, err := options(text, "Client", func(name string) (string, bool) {
-		return name, name == "username" || name == "password"
-	})
+	credential := func(name string) (string, bool) { return name, name == "username" || name == "password" }
+	o, err := options(text, "Client", credential)
+	if err == nil && len(o) == 0 {
+		o, err = options(text, "ZookeeperClient", credential)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -144,3 +144,10 @@ func TestParseClientJAAS(t *testing.T) {
 		}
 	}
 }
+
+func TestParseClientJAAS_FlussSection(t *testing.T) {
+	got, err := ParseClientJAAS(`ZookeeperClient { M required username="fluss" password="p"; };`)
+	if err != nil || *got != (Login{User: "fluss", Password: "p"}) {
+		t.Errorf("ParseClientJAAS() = %v, %v; want the user fluss", got, err)
+	}
+}
