@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"encoding/base64"
 	"errors"
+	"fmt"
 	"maps"
 	"net"
 	"os"
@@ -132,7 +133,7 @@ func (c *Config) validateZooKeeper() error {
 		}
 	}
 	if _, err := z.readUsers(); err != nil {
-		errs = append(errs, err)
+		fail("%s %w", field("ZooKeeper.JAASFile"), err)
 	}
 	shortest, longest := z.sessionTimeouts()
 	if shortest < zookeeper.MinTimeout || shortest > zookeeper.MaxTimeout {
@@ -167,7 +168,7 @@ func (c *ZooKeeperConfig) readUsers() (passwords map[string]string, err error) {
 		passwords, err = sasl.ParseJAAS(string(text))
 	}
 	if err != nil {
-		return nil, configerr.Errorf("%s %s: %w", field("ZooKeeper.JAASFile"), c.JAASFile, err)
+		return nil, fmt.Errorf("%s: %w", c.JAASFile, err)
 	}
 	return passwords, nil
 }
