@@ -4,6 +4,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -69,7 +70,7 @@ func TestFillFlags_EveryVariable(t *testing.T) {
 	s, _ := configFlags()
 	values := map[string]string{
 		"string": "v", "bool": "true", "duration": "3s", "uint64": "9", "int64": "9", "float64": "9", "int": "9",
-		"stringSlice": "a=b:1,c=d:1",
+		"stringSlice": "a=b:1,c=d:1", "stringArray": "v",
 	}
 	env := map[string]string{}
 	want := map[string]string{}
@@ -91,6 +92,16 @@ func TestFillFlags_EveryVariable(t *testing.T) {
 		if got := strings.Trim(s.Lookup(name).Value.String(), "[]"); got != v {
 			t.Errorf("%s is %q, want %q", name, got, v)
 		}
+	}
+}
+
+// The elements of an array stay separate, even if they contain commas.
+func TestFillFlags_RepeatableFlag(t *testing.T) {
+	s, f := configFlags()
+	path := writeConfig(t, `zookeeper_superuser = ["x509:O=a,CN=b", "sasl:c"]`)
+	err := fillFlags(s, func(k string) (string, bool) { return path, k == envVar(configFlag) })
+	if got := f.node.ZooKeeper.Superusers; err != nil || !slices.Equal(got, []string{"x509:O=a,CN=b", "sasl:c"}) {
+		t.Errorf("superusers = %q, error = %v; want two", got, err)
 	}
 }
 
