@@ -72,6 +72,15 @@ func (c *ZooKeeperConfig) ports() []port {
 	}
 }
 
+// wantsTLS reports whether a port uses TLS if there are credentials.
+func (c *ZooKeeperConfig) wantsTLS() bool { return c.TLSAddr != "" || c.Addr != "" && !c.Plaintext }
+
+// verifiesZooKeeperClients reports whether a ZooKeeper client can have an x509 identity.
+func (c *Config) verifiesZooKeeperClients() bool {
+	credentials := cmp.Or(c.ZooKeeper.TLS, c.TLS)
+	return credentials != nil && credentials.Files().CA != "" && c.ZooKeeper.wantsTLS()
+}
+
 // validateZooKeeper expects defaults to have been applied, so that each open listener has an address.
 func (c *Config) validateZooKeeper() error {
 	var errs []error
@@ -83,13 +92,12 @@ func (c *Config) validateZooKeeper() error {
 		}
 	}
 	disabled, credentials := z.Addr == "" && z.TLSAddr == "", cmp.Or(z.TLS, c.TLS)
-	usesTLS := credentials != nil && (z.TLSAddr != "" || z.Addr != "" && !z.Plaintext)
 	for _, setting := range []struct {
 		name, needs field
 		unused      bool
 	}{
 		{"Plaintext", "Addr", z.Plaintext && z.Addr == ""},
-		{"TLS", "TLSAddr", z.TLS != nil && !usesTLS},
+		{"TLS", "TLSAddr", z.TLS != nil && !z.wantsTLS()},
 		{"JAASFile", "Addr", z.JAASFile != "" && disabled},
 		{"RequireAuth", "Addr", z.RequireAuth && disabled},
 		{"Superusers", "Addr", len(z.Superusers) > 0 && disabled},
@@ -108,7 +116,7 @@ func (c *Config) validateZooKeeper() error {
 	}
 	schemes := map[string]bool{
 		znode.SchemeDigest: true, znode.SchemeSASL: z.JAASFile != "",
-		znode.SchemeX509: usesTLS && credentials.Files().CA != "",
+		znode.SchemeX509: c.verifiesZooKeeperClients(),
 	}
 	if z.RequireAuth && !disabled && !schemes[znode.SchemeSASL] && !schemes[znode.SchemeX509] {
 		fail("%s requires %s, or TLS with a CA for clients", field("ZooKeeper.RequireAuth"), field("ZooKeeper.JAASFile"))
@@ -296,13 +304,12 @@ func (s *Server) reloadZooKeeper(users map[string]string) {
 
 // zooKeeperIdentities lists what the ZooKeeper ports can authenticate, in the format of the status API.
 func (s *Server) zooKeeperIdentities() (ids []string) {
-	z := &s.cfg.ZooKeeper
 	if users := s.zooKeeperUsers.Load(); users != nil {
 		for _, user := range slices.Sorted(maps.Keys(*users)) {
 			ids = append(ids, znode.SchemeSASL+":"+user)
 		}
 	}
-	if c := cmp.Or(z.TLS, s.cfg.TLS); c != nil && c.Files().CA != "" && (z.TLSAddr != "" || z.Addr != "" && !z.Plaintext) {
+	if s.cfg.verifiesZooKeeperClients() {
 		ids = append(ids, znode.SchemeX509)
 	}
 	return ids

@@ -2,7 +2,7 @@ package zookeeper
 
 import (
 	"context"
-	"crypto/rand" //nolint:gosec // the digest scheme is defined with SHA-1
+	"crypto/rand"
 	"crypto/sha256"
 	"errors"
 	"sync"
