@@ -149,7 +149,7 @@ func (c *Config) ports() []port {
 }
 
 // listeners returns all ports, including the ZooKeeper ports. Config.ports omits them, because
-// they have no advertised address.
+// they are not advertised by default.
 func (c *Config) listeners() []port {
 	return append(c.ports(), c.ZooKeeper.ports()...)
 }
@@ -278,7 +278,7 @@ func (p port) exposed() bool {
 func (c Config) node() raftnode.Config {
 	n := raftnode.Config{
 		ID: c.ID, Dir: c.Dir, RaftAddr: c.RaftAddr, AdvertiseRaft: c.AdvertiseRaft, APIAddr: c.AdvertiseAPI,
-		HTTPAddr:       c.AdvertiseHTTP,
+		HTTPAddr: c.AdvertiseHTTP, ZooKeeperAddr: c.ZooKeeper.Advertise,
 		InitialCluster: c.Peers, TLS: c.TLS, Insecure: c.Insecure,
 		HeartbeatTimeout: c.HeartbeatTimeout, SnapshotThreshold: c.SnapshotThreshold, SnapshotInterval: c.SnapshotInterval,
 		MaxInFlight: c.MaxInFlight, MemoryBytes: c.MemoryBytes, QuotaBytes: c.QuotaBytes,

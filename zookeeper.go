@@ -10,6 +10,7 @@ import (
 	"net"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -30,6 +31,10 @@ type ZooKeeperConfig struct {
 	Addr string
 	// Listener is used instead of Addr. The node closes it, even if Start fails.
 	Listener net.Listener
+	// Advertise is a host:port at which every ZooKeeper client can reach this node. If all members have
+	// one, the cluster publishes them in /zookeeper/config, and Curator clients use them instead of their
+	// connect string. There is no default. It cannot be set if the node has two ZooKeeper ports.
+	Advertise string
 	// Plaintext makes the ZooKeeper port accept unencrypted connections, even from other machines
 	// and even if Config.TLS is set. Anyone who can connect can then read and change the znodes,
 	// subject to the znodes' ACLs. Plaintext does not affect the other ports.
@@ -98,6 +103,7 @@ func (c *Config) validateZooKeeper() error {
 	}{
 		{"Plaintext", "Addr", z.Plaintext && z.Addr == ""},
 		{"TLS", "TLSAddr", z.TLS != nil && !z.wantsTLS()},
+		{"Advertise", "Addr", z.Advertise != "" && disabled},
 		{"JAASFile", "Addr", z.JAASFile != "" && disabled},
 		{"RequireAuth", "Addr", z.RequireAuth && disabled},
 		{"Superusers", "Addr", len(z.Superusers) > 0 && disabled},
@@ -110,6 +116,13 @@ func (c *Config) validateZooKeeper() error {
 	if z.ports()[0].exposed() && !z.Plaintext && credentials == nil && !c.Insecure && c.seams.Network == nil {
 		fail("%s %s is reachable from other machines, but TLS is not configured: set %s, or %s on a trusted network",
 			field("ZooKeeper.Addr"), z.Addr, field("TLS"), field("ZooKeeper.Plaintext"))
+	}
+	if z.Advertise != "" && !validClientAddr(z.Advertise) {
+		fail("%s is %q, want a host name or IP address that clients can reach, and a port", field("ZooKeeper.Advertise"),
+			z.Advertise)
+	} else if z.Advertise != "" && z.Addr != "" && z.TLSAddr != "" {
+		fail("%s cannot be set with both %s and %s, because it would send the clients of one port to the other",
+			field("ZooKeeper.Advertise"), field("ZooKeeper.Addr"), field("ZooKeeper.TLSAddr"))
 	}
 	if z.TLSAddr != "" && credentials == nil {
 		fail("%s requires %s or %s", field("ZooKeeper.TLSAddr"), field("ZooKeeper.TLS"), field("TLS"))
@@ -151,6 +164,17 @@ func (c *Config) validateZooKeeper() error {
 		fail("%s is %s, want %s to %s", field("ZooKeeper.MaxSessionTimeout"), longest, shortest, zookeeper.MaxTimeout)
 	}
 	return errors.Join(errs...)
+}
+
+func validClientAddr(addr string) bool {
+	host, port, _ := net.SplitHostPort(addr) //nolint:errcheck // the host and port are then empty
+	if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 {
+		return false
+	}
+	if ip := net.ParseIP(host); ip != nil {
+		return !ip.IsUnspecified()
+	}
+	return host != "" && strings.Trim(strings.ToLower(host), "abcdefghijklmnopqrstuvwxyz0123456789-_.") == ""
 }
 
 func (c *ZooKeeperConfig) sessionTimeouts() (shortest, longest time.Duration) {

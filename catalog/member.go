@@ -8,6 +8,8 @@ type Member struct {
 	RaftAddr    string
 	APIAddr     string
 	HTTPAddr    string
+	// ZooKeeperAddr is the address that the node advertises to ZooKeeper clients, or empty.
+	ZooKeeperAddr string
 	// Level is the highest feature level that the node's binary supports.
 	Level FeatureLevel
 	// Build is the human-readable version of the binary.

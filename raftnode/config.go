@@ -67,6 +67,8 @@ type Config struct {
 	// APIAddr and HTTPAddr are the advertised addresses of this node's gRPC and HTTP APIs. Clients
 	// use them to discover the nodes of the cluster. Leave them empty if the node has no server.
 	APIAddr, HTTPAddr string
+	// ZooKeeperAddr is the address to publish in /zookeeper/config, or empty.
+	ZooKeeperAddr string
 	// InitialCluster maps the ID of each node that bootstraps the cluster to its Raft address. The
 	// map must be identical on all of those nodes. A node that is not in the map never bootstraps a
 	// cluster, and instead joins the cluster formed by the listed nodes.

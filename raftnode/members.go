@@ -25,8 +25,8 @@ func (n *Node) HasMember(id string) bool {
 func (n *Node) announcement() state.AnnounceMember {
 	a := state.AnnounceMember{
 		NodeID: n.cfg.ID, DirectoryID: n.replica.DirectoryID(), RaftAddr: n.cfg.AdvertiseRaft, APIAddr: n.cfg.APIAddr,
-		HTTPAddr: n.cfg.HTTPAddr,
-		Level:    n.cfg.featureLevel, Build: ReadBuild().Version,
+		HTTPAddr: n.cfg.HTTPAddr, ZooKeeperAddr: n.cfg.ZooKeeperAddr,
+		Level: n.cfg.featureLevel, Build: ReadBuild().Version,
 	}
 	if m, _ := n.replica.Member(n.cfg.ID); m.Voter {
 		a.Quota = uint64(n.cfg.QuotaBytes)
@@ -38,7 +38,7 @@ func (n *Node) announcement() state.AnnounceMember {
 func (n *Node) announced(a state.AnnounceMember) bool {
 	m, ok := n.fsm.State().Member(a.NodeID)
 	return ok && m.DirectoryID == a.DirectoryID && m.RaftAddr == a.RaftAddr && m.APIAddr == a.APIAddr &&
-		m.HTTPAddr == a.HTTPAddr &&
+		m.HTTPAddr == a.HTTPAddr && m.ZooKeeperAddr == a.ZooKeeperAddr &&
 		m.Level == a.Level && m.Build == a.Build && m.Quota == a.Quota
 }
 

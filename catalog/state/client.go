@@ -266,7 +266,7 @@ func (tx *Txn) expireClients(c ExpireClients) (catalog.Result, *catalog.Error) {
 	var r catalog.Result
 	for _, a := range c.Clients {
 		row, ok := tx.s.clients.get(a.ID)
-		if !ok || row.ActiveRevision != a.ActiveRevision || tx.s.cluster.Lease-row.ActiveTime < row.TTL {
+		if !ok || row.ActiveRevision != a.ActiveRevision || tx.s.Remaining(row, tx.s.cluster.Lease) > 0 {
 			continue
 		}
 		r.Changed = true
@@ -304,10 +304,15 @@ func (tx *Txn) cancelWrite(c catalog.CancelWrite) (catalog.Result, *catalog.Erro
 	return catalog.Result{}, reject(catalog.ErrCanceled, "the write was canceled before it was executed")
 }
 
+// Remaining returns how much longer a client may be inactive at the given time on the lease clock.
+func (s *State) Remaining(c *Client, now catalog.Millis) catalog.Millis {
+	return c.ActiveTime + c.TTL - now
+}
+
 // ExpiredClients returns the clients that have been inactive for their TTL, up to the given limit.
 func (s *State) ExpiredClients(now catalog.Millis, limit int) (due []ClientActivity) {
 	for c := range s.Clients() {
-		if now-c.ActiveTime >= c.TTL {
+		if s.Remaining(c, now) <= 0 {
 			due = append(due, ClientActivity{ID: c.ID, ActiveRevision: c.ActiveRevision})
 		}
 		if len(due) >= limit {

@@ -1,8 +1,13 @@
 package state
 
 import (
+	"bytes"
+	"fmt"
+	"net"
+
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/rowhash"
+	"github.com/stavedb/stave/catalog/znode"
 )
 
 // Limits of MemberSettings.
@@ -18,6 +23,7 @@ type AnnounceMember struct {
 	Level                       catalog.FeatureLevel
 	Build                       string
 	Quota                       uint64
+	ZooKeeperAddr               string
 }
 
 func (tx *Txn) announceMember(c AnnounceMember) (catalog.Result, *catalog.Error) {
@@ -27,6 +33,7 @@ func (tx *Txn) announceMember(c AnnounceMember) (catalog.Result, *catalog.Error)
 		{"raft address", c.RaftAddr},
 		{"API address", c.APIAddr},
 		{"HTTP address", c.HTTPAddr},
+		{"ZooKeeper address", c.ZooKeeperAddr},
 		{"build", c.Build},
 	} {
 		if err := checkString(f.name, f.value, maxNameBytes); err != nil {
@@ -42,7 +49,7 @@ func (tx *Txn) announceMember(c AnnounceMember) (catalog.Result, *catalog.Error)
 	}
 	m := &catalog.Member{
 		NodeID: c.NodeID, DirectoryID: c.DirectoryID, RaftAddr: c.RaftAddr, APIAddr: c.APIAddr, HTTPAddr: c.HTTPAddr,
-		Level: c.Level, Build: c.Build, Quota: c.Quota,
+		Level: c.Level, Build: c.Build, Quota: c.Quota, ZooKeeperAddr: c.ZooKeeperAddr,
 	}
 	old, ok := tx.s.members.get(c.NodeID)
 	if ok {
@@ -53,6 +60,7 @@ func (tx *Txn) announceMember(c AnnounceMember) (catalog.Result, *catalog.Error)
 	}
 	m.Revision = tx.rev
 	tx.putMember(old, m)
+	tx.publishMembers()
 	return catalog.Result{Changed: true}, nil
 }
 
@@ -65,7 +73,46 @@ func (tx *Txn) forgetMember(c ForgetMember) (catalog.Result, *catalog.Error) {
 		return catalog.Result{}, nil
 	}
 	tx.deleteMember(m)
+	tx.publishMembers()
 	return catalog.Result{Changed: true}, nil
+}
+
+// publishMembers updates /zookeeper/config after a change of the members. Curator replaces its connect string
+// with that list, so the list is empty unless every member advertises an address.
+func (tx *Txn) publishMembers() {
+	var servers []byte
+	n := 0
+	for _, m := range tx.s.members.all {
+		host, _, err := net.SplitHostPort(m.ZooKeeperAddr)
+		if err != nil {
+			servers = nil
+			break
+		}
+		role := "participant"
+		if n++; m.Quota == 0 {
+			role = "observer"
+		}
+		// Clients require a quorum port and an election port, but do not use them.
+		servers = fmt.Appendf(servers, "server.%d=%s:3888:%s;%s\n", n, net.JoinHostPort(host, "2888"), role, m.ZooKeeperAddr)
+	}
+	if len(servers) > 0 {
+		tx.createSystemZnodes()
+	}
+	old, ok := tx.s.Znode("/zookeeper/config")
+	if !ok {
+		return
+	}
+	if current, _, _ := bytes.Cut(old.Data, []byte("version=")); bytes.Equal(current, servers) {
+		return
+	}
+	if len(servers) > 0 {
+		servers = fmt.Appendf(servers, "version=%x", tx.s.Zxid())
+	}
+	z := *old
+	z.setData(servers, false)
+	z.Version, z.Mzxid, z.UpdateTime = old.Version+1, tx.s.Zxid(), tx.s.cluster.Wall
+	tx.putZnode(old, &z)
+	tx.notify(znode.DataChanged, &z)
 }
 
 func (tx *Txn) setMemberSettings(c catalog.SetMemberSettings) (catalog.Result, *catalog.Error) {

@@ -251,6 +251,7 @@ func (tx *Txn) commitRestore(c CommitRestore) (catalog.Result, *catalog.Error) {
 	cl.Limits.Bytes = now.Limits.Bytes // keep the quota, which depends on the memory of this cluster's nodes
 	cl.HeldUntil = now.Lease + AgeHold // suspend age-based deletion, because the restored rows may be old
 	cl.RestoreHold = cl.HeldUntil
+	n.publishMembers() // the snapshot may list the addresses of another cluster
 	before := tx.clusterRow()
 	tx.s, tx.rev, tx.poolKnown = n.s, n.rev, false
 	tx.change(before, tx.clusterRow())

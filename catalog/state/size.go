@@ -71,7 +71,7 @@ func clusterSize(r *catalog.Cluster) int64 { return int64(256 + len(r.ID) + len(
 
 func memberSize(r *catalog.Member) int64 {
 	return int64(192 + len(r.NodeID) + len(r.DirectoryID) + len(r.RaftAddr) + len(r.APIAddr) + len(r.HTTPAddr) +
-		len(r.Build))
+		len(r.ZooKeeperAddr) + len(r.Build))
 }
 
 func databaseSize(r *catalog.Database) int64 {

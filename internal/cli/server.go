@@ -126,6 +126,7 @@ var serverFlagNames = map[configerr.Field]string{
 	"MaxInFlight": "--max-in-flight", "ZooKeeper.Addr": "--zookeeper-addr", "ZooKeeper.Plaintext": "--zookeeper-plaintext",
 	"ZooKeeper.TLSAddr": "--zookeeper-tls-addr", "ZooKeeper.TLS": "--zookeeper-cert-file",
 	"ZooKeeper.JAASFile": "--zookeeper-jaas-file", "ZooKeeper.RequireAuth": "--zookeeper-require-auth",
+	"ZooKeeper.Advertise":          "--advertise-zookeeper",
 	"ZooKeeper.Superusers":         "--zookeeper-superuser",
 	"ZooKeeper.FourLetterWords":    "--zookeeper-four-letter-words",
 	"ZooKeeper.MinSessionTimeout":  "--zookeeper-min-session-timeout",
@@ -163,6 +164,8 @@ func (f *serverFlags) define(s *pflag.FlagSet) {
 	f.certs.define(s)
 	f.backup.define(s)
 	defineZooKeeperFlags(s, &r.ZooKeeper)
+	s.StringVar(&r.ZooKeeper.Advertise, "advertise-zookeeper", "",
+		"HOST:PORT to publish in /zookeeper/config, which Curator clients follow (default: none)")
 	s.StringVar(&r.ZooKeeper.TLSAddr, "zookeeper-tls-addr", "",
 		"HOST:PORT of a second port for ZooKeeper clients, which always uses TLS (default: disabled)")
 	s.StringVar(&f.zookeeperCerts.Cert, "zookeeper-cert-file", "",

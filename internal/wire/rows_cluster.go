@@ -55,14 +55,15 @@ func MemberToProto(m *catalog.Member) *pb.Member {
 	return &pb.Member{
 		NodeId: m.NodeID, DirectoryId: m.DirectoryID, RaftAddress: m.RaftAddr, ApiAddress: m.APIAddr, HttpAddress: m.HTTPAddr,
 		FeatureLevel: uint32(m.Level), Build: m.Build, QuotaBytes: m.Quota, ModRevision: uint64(m.Revision),
+		ZookeeperAddress: m.ZooKeeperAddr,
 	}
 }
 
 func memberFromProto(p *pb.Member) *catalog.Member {
 	return &catalog.Member{
 		NodeID: p.GetNodeId(), DirectoryID: p.GetDirectoryId(), RaftAddr: p.GetRaftAddress(), APIAddr: p.GetApiAddress(),
-		HTTPAddr: p.GetHttpAddress(),
-		Level:    catalog.FeatureLevel(p.GetFeatureLevel()), Build: p.GetBuild(), Quota: p.GetQuotaBytes(),
+		HTTPAddr: p.GetHttpAddress(), ZooKeeperAddr: p.GetZookeeperAddress(),
+		Level: catalog.FeatureLevel(p.GetFeatureLevel()), Build: p.GetBuild(), Quota: p.GetQuotaBytes(),
 		Revision: catalog.Revision(p.GetModRevision()),
 	}
 }

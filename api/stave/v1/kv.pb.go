@@ -808,12 +808,15 @@ func (x *AllocateIDsRequest) GetCount() uint64 {
 type ListSessionsRequest struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	Consistency *Consistency           `protobuf:"bytes,1,opt,name=consistency,proto3" json:"consistency,omitempty"`
-	// If the "all" field is true, the list includes clients that own no keys.
+	// If the "all" field is true, the list includes clients that own no keys or znodes.
 	All bool `protobuf:"varint,2,opt,name=all,proto3" json:"all,omitempty"`
 	// The list starts at the session ID in the "from" field. "limit" is the maximum number of sessions
 	// to return, or 0 for no limit.
-	From          string `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
-	Limit         uint64 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
+	From  string `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
+	Limit uint64 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
+	// If znode is set, the list only has the ZooKeeper sessions that own an ephemeral znode at or below
+	// this path, and only shows those znodes. It requires the operator role.
+	Znode         string `protobuf:"bytes,5,opt,name=znode,proto3" json:"znode,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -874,6 +877,13 @@ func (x *ListSessionsRequest) GetLimit() uint64 {
 		return x.Limit
 	}
 	return 0
+}
+
+func (x *ListSessionsRequest) GetZnode() string {
+	if x != nil {
+		return x.Znode
+	}
+	return ""
 }
 
 // ListSessionsResponse is one chunk of a list of sessions.
@@ -952,7 +962,9 @@ type Session struct {
 	RemainingMs int64    `protobuf:"varint,5,opt,name=remaining_ms,json=remainingMs,proto3" json:"remaining_ms,omitempty"`
 	Keys        []string `protobuf:"bytes,6,rep,name=keys,proto3" json:"keys,omitempty"`
 	// claims describes the keys that belong to a lock or an election.
-	Claims        []*Claim `protobuf:"bytes,7,rep,name=claims,proto3" json:"claims,omitempty"`
+	Claims []*Claim `protobuf:"bytes,7,rep,name=claims,proto3" json:"claims,omitempty"`
+	// zookeeper is set for a ZooKeeper session. Such sessions are only listed for operators.
+	Zookeeper     *ZooKeeperSession `protobuf:"bytes,8,opt,name=zookeeper,proto3" json:"zookeeper,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1036,6 +1048,112 @@ func (x *Session) GetClaims() []*Claim {
 	return nil
 }
 
+func (x *Session) GetZookeeper() *ZooKeeperSession {
+	if x != nil {
+		return x.Zookeeper
+	}
+	return nil
+}
+
+// ZooKeeperSession describes the session of a ZooKeeper client.
+type ZooKeeperSession struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// address is the client's address when it last connected.
+	Address string `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	// node is the node that the client is connected to. It is empty, like identities and watches, if the
+	// client is disconnected or its node does not respond.
+	Node string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
+	// identities lists the connection's identities as SCHEME:ID, without password hashes, up to 512 bytes.
+	Identities string `protobuf:"bytes,3,opt,name=identities,proto3" json:"identities,omitempty"`
+	Watches    uint64 `protobuf:"varint,4,opt,name=watches,proto3" json:"watches,omitempty"`
+	// ephemerals has the first 16 paths of the session's ephemeral_count znodes.
+	Ephemerals     []string `protobuf:"bytes,5,rep,name=ephemerals,proto3" json:"ephemerals,omitempty"`
+	EphemeralCount uint64   `protobuf:"varint,6,opt,name=ephemeral_count,json=ephemeralCount,proto3" json:"ephemeral_count,omitempty"`
+	// oldest_czxid is the lowest czxid of those znodes. In the usual recipes, the oldest znode holds a lock.
+	OldestCzxid   int64 `protobuf:"varint,7,opt,name=oldest_czxid,json=oldestCzxid,proto3" json:"oldest_czxid,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ZooKeeperSession) Reset() {
+	*x = ZooKeeperSession{}
+	mi := &file_stave_v1_kv_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ZooKeeperSession) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ZooKeeperSession) ProtoMessage() {}
+
+func (x *ZooKeeperSession) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_kv_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ZooKeeperSession.ProtoReflect.Descriptor instead.
+func (*ZooKeeperSession) Descriptor() ([]byte, []int) {
+	return file_stave_v1_kv_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *ZooKeeperSession) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *ZooKeeperSession) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *ZooKeeperSession) GetIdentities() string {
+	if x != nil {
+		return x.Identities
+	}
+	return ""
+}
+
+func (x *ZooKeeperSession) GetWatches() uint64 {
+	if x != nil {
+		return x.Watches
+	}
+	return 0
+}
+
+func (x *ZooKeeperSession) GetEphemerals() []string {
+	if x != nil {
+		return x.Ephemerals
+	}
+	return nil
+}
+
+func (x *ZooKeeperSession) GetEphemeralCount() uint64 {
+	if x != nil {
+		return x.EphemeralCount
+	}
+	return 0
+}
+
+func (x *ZooKeeperSession) GetOldestCzxid() int64 {
+	if x != nil {
+		return x.OldestCzxid
+	}
+	return 0
+}
+
 // Claim is a session's entry in the queue of a lock or an election.
 type Claim struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1059,7 +1177,7 @@ type Claim struct {
 
 func (x *Claim) Reset() {
 	*x = Claim{}
-	mi := &file_stave_v1_kv_proto_msgTypes[13]
+	mi := &file_stave_v1_kv_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1071,7 +1189,7 @@ func (x *Claim) String() string {
 func (*Claim) ProtoMessage() {}
 
 func (x *Claim) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_kv_proto_msgTypes[13]
+	mi := &file_stave_v1_kv_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1084,7 +1202,7 @@ func (x *Claim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Claim.ProtoReflect.Descriptor instead.
 func (*Claim) Descriptor() ([]byte, []int) {
-	return file_stave_v1_kv_proto_rawDescGZIP(), []int{13}
+	return file_stave_v1_kv_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Claim) GetKind() string {
@@ -1214,16 +1332,17 @@ const file_stave_v1_kv_proto_rawDesc = "" +
 	"\x12AllocateIDsRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x18\n" +
 	"\acounter\x18\x02 \x01(\tR\acounter\x12\x14\n" +
-	"\x05count\x18\x03 \x01(\x04R\x05count\"\x8a\x01\n" +
+	"\x05count\x18\x03 \x01(\x04R\x05count\"\xa0\x01\n" +
 	"\x13ListSessionsRequest\x127\n" +
 	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\x12\x10\n" +
 	"\x03all\x18\x02 \x01(\bR\x03all\x12\x12\n" +
 	"\x04from\x18\x03 \x01(\tR\x04from\x12\x14\n" +
-	"\x05limit\x18\x04 \x01(\x04R\x05limit\"\x8b\x01\n" +
+	"\x05limit\x18\x04 \x01(\x04R\x05limit\x12\x14\n" +
+	"\x05znode\x18\x05 \x01(\tR\x05znode\"\x8b\x01\n" +
 	"\x14ListSessionsResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12-\n" +
 	"\bsessions\x18\x02 \x03(\v2\x11.stave.v1.SessionR\bsessions\x12\x12\n" +
-	"\x04next\x18\x03 \x01(\tR\x04next\"\xc9\x01\n" +
+	"\x04next\x18\x03 \x01(\tR\x04next\"\x83\x02\n" +
 	"\aSession\x12\x1d\n" +
 	"\n" +
 	"session_id\x18\x01 \x01(\x04R\tsessionId\x12\x12\n" +
@@ -1232,7 +1351,20 @@ const file_stave_v1_kv_proto_rawDesc = "" +
 	"\x06ttl_ms\x18\x04 \x01(\x03R\x05ttlMs\x12!\n" +
 	"\fremaining_ms\x18\x05 \x01(\x03R\vremainingMs\x12\x12\n" +
 	"\x04keys\x18\x06 \x03(\tR\x04keys\x12'\n" +
-	"\x06claims\x18\a \x03(\v2\x0f.stave.v1.ClaimR\x06claims\"\xa7\x01\n" +
+	"\x06claims\x18\a \x03(\v2\x0f.stave.v1.ClaimR\x06claims\x128\n" +
+	"\tzookeeper\x18\b \x01(\v2\x1a.stave.v1.ZooKeeperSessionR\tzookeeper\"\xe6\x01\n" +
+	"\x10ZooKeeperSession\x12\x18\n" +
+	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
+	"\x04node\x18\x02 \x01(\tR\x04node\x12\x1e\n" +
+	"\n" +
+	"identities\x18\x03 \x01(\tR\n" +
+	"identities\x12\x18\n" +
+	"\awatches\x18\x04 \x01(\x04R\awatches\x12\x1e\n" +
+	"\n" +
+	"ephemerals\x18\x05 \x03(\tR\n" +
+	"ephemerals\x12'\n" +
+	"\x0fephemeral_count\x18\x06 \x01(\x04R\x0eephemeralCount\x12!\n" +
+	"\foldest_czxid\x18\a \x01(\x03R\voldestCzxid\"\xa7\x01\n" +
 	"\x05Claim\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x10\n" +
@@ -1263,7 +1395,7 @@ func file_stave_v1_kv_proto_rawDescGZIP() []byte {
 	return file_stave_v1_kv_proto_rawDescData
 }
 
-var file_stave_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_stave_v1_kv_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_stave_v1_kv_proto_goTypes = []any{
 	(*PutRequest)(nil),                // 0: stave.v1.PutRequest
 	(*GetRequest)(nil),                // 1: stave.v1.GetRequest
@@ -1278,63 +1410,65 @@ var file_stave_v1_kv_proto_goTypes = []any{
 	(*ListSessionsRequest)(nil),       // 10: stave.v1.ListSessionsRequest
 	(*ListSessionsResponse)(nil),      // 11: stave.v1.ListSessionsResponse
 	(*Session)(nil),                   // 12: stave.v1.Session
-	(*Claim)(nil),                     // 13: stave.v1.Claim
-	(*ClientRef)(nil),                 // 14: stave.v1.ClientRef
-	(*Consistency)(nil),               // 15: stave.v1.Consistency
-	(*ResponseHeader)(nil),            // 16: stave.v1.ResponseHeader
-	(*KeyValue)(nil),                  // 17: stave.v1.KeyValue
-	(*CreateTableRequest)(nil),        // 18: stave.v1.CreateTableRequest
-	(*AlterTableRequest)(nil),         // 19: stave.v1.AlterTableRequest
-	(*RescaleTableRequest)(nil),       // 20: stave.v1.RescaleTableRequest
-	(*DropTableRequest)(nil),          // 21: stave.v1.DropTableRequest
-	(*CreatePartitionsRequest)(nil),   // 22: stave.v1.CreatePartitionsRequest
-	(*DropPartitionsRequest)(nil),     // 23: stave.v1.DropPartitionsRequest
-	(*CommitLakeSnapshotRequest)(nil), // 24: stave.v1.CommitLakeSnapshotRequest
-	(*WriteResponse)(nil),             // 25: stave.v1.WriteResponse
+	(*ZooKeeperSession)(nil),          // 13: stave.v1.ZooKeeperSession
+	(*Claim)(nil),                     // 14: stave.v1.Claim
+	(*ClientRef)(nil),                 // 15: stave.v1.ClientRef
+	(*Consistency)(nil),               // 16: stave.v1.Consistency
+	(*ResponseHeader)(nil),            // 17: stave.v1.ResponseHeader
+	(*KeyValue)(nil),                  // 18: stave.v1.KeyValue
+	(*CreateTableRequest)(nil),        // 19: stave.v1.CreateTableRequest
+	(*AlterTableRequest)(nil),         // 20: stave.v1.AlterTableRequest
+	(*RescaleTableRequest)(nil),       // 21: stave.v1.RescaleTableRequest
+	(*DropTableRequest)(nil),          // 22: stave.v1.DropTableRequest
+	(*CreatePartitionsRequest)(nil),   // 23: stave.v1.CreatePartitionsRequest
+	(*DropPartitionsRequest)(nil),     // 24: stave.v1.DropPartitionsRequest
+	(*CommitLakeSnapshotRequest)(nil), // 25: stave.v1.CommitLakeSnapshotRequest
+	(*WriteResponse)(nil),             // 26: stave.v1.WriteResponse
 }
 var file_stave_v1_kv_proto_depIdxs = []int32{
-	14, // 0: stave.v1.PutRequest.client:type_name -> stave.v1.ClientRef
-	15, // 1: stave.v1.GetRequest.consistency:type_name -> stave.v1.Consistency
-	16, // 2: stave.v1.GetResponse.header:type_name -> stave.v1.ResponseHeader
-	17, // 3: stave.v1.GetResponse.key_value:type_name -> stave.v1.KeyValue
-	14, // 4: stave.v1.DeleteRequest.client:type_name -> stave.v1.ClientRef
-	15, // 5: stave.v1.ListRequest.consistency:type_name -> stave.v1.Consistency
-	16, // 6: stave.v1.ListResponse.header:type_name -> stave.v1.ResponseHeader
-	17, // 7: stave.v1.ListResponse.key_values:type_name -> stave.v1.KeyValue
-	14, // 8: stave.v1.TxnRequest.client:type_name -> stave.v1.ClientRef
+	15, // 0: stave.v1.PutRequest.client:type_name -> stave.v1.ClientRef
+	16, // 1: stave.v1.GetRequest.consistency:type_name -> stave.v1.Consistency
+	17, // 2: stave.v1.GetResponse.header:type_name -> stave.v1.ResponseHeader
+	18, // 3: stave.v1.GetResponse.key_value:type_name -> stave.v1.KeyValue
+	15, // 4: stave.v1.DeleteRequest.client:type_name -> stave.v1.ClientRef
+	16, // 5: stave.v1.ListRequest.consistency:type_name -> stave.v1.Consistency
+	17, // 6: stave.v1.ListResponse.header:type_name -> stave.v1.ResponseHeader
+	18, // 7: stave.v1.ListResponse.key_values:type_name -> stave.v1.KeyValue
+	15, // 8: stave.v1.TxnRequest.client:type_name -> stave.v1.ClientRef
 	6,  // 9: stave.v1.TxnRequest.compares:type_name -> stave.v1.TxnCompare
 	7,  // 10: stave.v1.TxnRequest.ops:type_name -> stave.v1.TxnOp
-	18, // 11: stave.v1.TxnRequest.create_table:type_name -> stave.v1.CreateTableRequest
-	19, // 12: stave.v1.TxnRequest.alter_table:type_name -> stave.v1.AlterTableRequest
-	20, // 13: stave.v1.TxnRequest.rescale_table:type_name -> stave.v1.RescaleTableRequest
-	21, // 14: stave.v1.TxnRequest.drop_table:type_name -> stave.v1.DropTableRequest
-	22, // 15: stave.v1.TxnRequest.create_partitions:type_name -> stave.v1.CreatePartitionsRequest
-	23, // 16: stave.v1.TxnRequest.drop_partitions:type_name -> stave.v1.DropPartitionsRequest
-	24, // 17: stave.v1.TxnRequest.commit_lake_snapshot:type_name -> stave.v1.CommitLakeSnapshotRequest
-	14, // 18: stave.v1.AllocateIDsRequest.client:type_name -> stave.v1.ClientRef
-	15, // 19: stave.v1.ListSessionsRequest.consistency:type_name -> stave.v1.Consistency
-	16, // 20: stave.v1.ListSessionsResponse.header:type_name -> stave.v1.ResponseHeader
+	19, // 11: stave.v1.TxnRequest.create_table:type_name -> stave.v1.CreateTableRequest
+	20, // 12: stave.v1.TxnRequest.alter_table:type_name -> stave.v1.AlterTableRequest
+	21, // 13: stave.v1.TxnRequest.rescale_table:type_name -> stave.v1.RescaleTableRequest
+	22, // 14: stave.v1.TxnRequest.drop_table:type_name -> stave.v1.DropTableRequest
+	23, // 15: stave.v1.TxnRequest.create_partitions:type_name -> stave.v1.CreatePartitionsRequest
+	24, // 16: stave.v1.TxnRequest.drop_partitions:type_name -> stave.v1.DropPartitionsRequest
+	25, // 17: stave.v1.TxnRequest.commit_lake_snapshot:type_name -> stave.v1.CommitLakeSnapshotRequest
+	15, // 18: stave.v1.AllocateIDsRequest.client:type_name -> stave.v1.ClientRef
+	16, // 19: stave.v1.ListSessionsRequest.consistency:type_name -> stave.v1.Consistency
+	17, // 20: stave.v1.ListSessionsResponse.header:type_name -> stave.v1.ResponseHeader
 	12, // 21: stave.v1.ListSessionsResponse.sessions:type_name -> stave.v1.Session
-	13, // 22: stave.v1.Session.claims:type_name -> stave.v1.Claim
-	0,  // 23: stave.v1.KV.Put:input_type -> stave.v1.PutRequest
-	1,  // 24: stave.v1.KV.Get:input_type -> stave.v1.GetRequest
-	3,  // 25: stave.v1.KV.Delete:input_type -> stave.v1.DeleteRequest
-	4,  // 26: stave.v1.KV.List:input_type -> stave.v1.ListRequest
-	8,  // 27: stave.v1.KV.Txn:input_type -> stave.v1.TxnRequest
-	9,  // 28: stave.v1.KV.AllocateIDs:input_type -> stave.v1.AllocateIDsRequest
-	10, // 29: stave.v1.KV.ListSessions:input_type -> stave.v1.ListSessionsRequest
-	25, // 30: stave.v1.KV.Put:output_type -> stave.v1.WriteResponse
-	2,  // 31: stave.v1.KV.Get:output_type -> stave.v1.GetResponse
-	25, // 32: stave.v1.KV.Delete:output_type -> stave.v1.WriteResponse
-	5,  // 33: stave.v1.KV.List:output_type -> stave.v1.ListResponse
-	25, // 34: stave.v1.KV.Txn:output_type -> stave.v1.WriteResponse
-	25, // 35: stave.v1.KV.AllocateIDs:output_type -> stave.v1.WriteResponse
-	11, // 36: stave.v1.KV.ListSessions:output_type -> stave.v1.ListSessionsResponse
-	30, // [30:37] is the sub-list for method output_type
-	23, // [23:30] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	14, // 22: stave.v1.Session.claims:type_name -> stave.v1.Claim
+	13, // 23: stave.v1.Session.zookeeper:type_name -> stave.v1.ZooKeeperSession
+	0,  // 24: stave.v1.KV.Put:input_type -> stave.v1.PutRequest
+	1,  // 25: stave.v1.KV.Get:input_type -> stave.v1.GetRequest
+	3,  // 26: stave.v1.KV.Delete:input_type -> stave.v1.DeleteRequest
+	4,  // 27: stave.v1.KV.List:input_type -> stave.v1.ListRequest
+	8,  // 28: stave.v1.KV.Txn:input_type -> stave.v1.TxnRequest
+	9,  // 29: stave.v1.KV.AllocateIDs:input_type -> stave.v1.AllocateIDsRequest
+	10, // 30: stave.v1.KV.ListSessions:input_type -> stave.v1.ListSessionsRequest
+	26, // 31: stave.v1.KV.Put:output_type -> stave.v1.WriteResponse
+	2,  // 32: stave.v1.KV.Get:output_type -> stave.v1.GetResponse
+	26, // 33: stave.v1.KV.Delete:output_type -> stave.v1.WriteResponse
+	5,  // 34: stave.v1.KV.List:output_type -> stave.v1.ListResponse
+	26, // 35: stave.v1.KV.Txn:output_type -> stave.v1.WriteResponse
+	26, // 36: stave.v1.KV.AllocateIDs:output_type -> stave.v1.WriteResponse
+	11, // 37: stave.v1.KV.ListSessions:output_type -> stave.v1.ListSessionsResponse
+	31, // [31:38] is the sub-list for method output_type
+	24, // [24:31] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_kv_proto_init() }
@@ -1356,7 +1490,7 @@ func file_stave_v1_kv_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_stave_v1_kv_proto_rawDesc), len(file_stave_v1_kv_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   14,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1961,9 +1961,11 @@ type Member struct {
 	ModRevision uint64 `protobuf:"varint,8,opt,name=mod_revision,json=modRevision,proto3" json:"mod_revision,omitempty"`
 	// quota_bytes is the largest quota that the node can support, or 0 for a non-voter. The smallest
 	// value among the voters is the cluster's default quota.
-	QuotaBytes    uint64 `protobuf:"varint,9,opt,name=quota_bytes,json=quotaBytes,proto3" json:"quota_bytes,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	QuotaBytes uint64 `protobuf:"varint,9,opt,name=quota_bytes,json=quotaBytes,proto3" json:"quota_bytes,omitempty"`
+	// zookeeper_address is the address that the node advertises to ZooKeeper clients, if any.
+	ZookeeperAddress string `protobuf:"bytes,10,opt,name=zookeeper_address,json=zookeeperAddress,proto3" json:"zookeeper_address,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Member) Reset() {
@@ -2057,6 +2059,13 @@ func (x *Member) GetQuotaBytes() uint64 {
 		return x.QuotaBytes
 	}
 	return 0
+}
+
+func (x *Member) GetZookeeperAddress() string {
+	if x != nil {
+		return x.ZookeeperAddress
+	}
+	return ""
 }
 
 // KeyValue is one key with its value.
@@ -3121,7 +3130,7 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\x10register_time_ms\x18\f \x01(\x03R\x0eregisterTimeMs\x12!\n" +
 	"\fmod_revision\x18\r \x01(\x04R\vmodRevision\x12\x14\n" +
 	"\x05owner\x18\x0e \x01(\tR\x05owner\x121\n" +
-	"\astorage\x18\x0f \x01(\x0e2\x17.stave.v1.ServerStorageR\astorage\"\xaa\x02\n" +
+	"\astorage\x18\x0f \x01(\x0e2\x17.stave.v1.ServerStorageR\astorage\"\xd7\x02\n" +
 	"\x06Member\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12!\n" +
 	"\fdirectory_id\x18\x02 \x01(\tR\vdirectoryId\x12!\n" +
@@ -3133,7 +3142,9 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\x05build\x18\a \x01(\tR\x05build\x12!\n" +
 	"\fmod_revision\x18\b \x01(\x04R\vmodRevision\x12\x1f\n" +
 	"\vquota_bytes\x18\t \x01(\x04R\n" +
-	"quotaBytes\"\xfa\x01\n" +
+	"quotaBytes\x12+\n" +
+	"\x11zookeeper_address\x18\n" +
+	" \x01(\tR\x10zookeeperAddress\"\xfa\x01\n" +
 	"\bKeyValue\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12\x18\n" +
