@@ -19,6 +19,8 @@ import (
 
 // Node is a running cluster node. Its methods are safe for concurrent use.
 type Node struct {
+	findConnection atomic.Pointer[func(catalog.ClientID) (Connection, bool)]
+
 	cfg     Config
 	log     *slog.Logger
 	history *watch.History

@@ -21,12 +21,13 @@ const (
 	methodReport      = 3 // takes the revision of a checksum marker (or 0) and returns a report
 	methodActivity    = 4 // takes an empty request and returns an Activity
 	methodNextChanges = 5 // takes an empty request and returns a list of messages
+	methodConnections = 6 // takes a list of sessions and returns a list of Connections
 )
 
 func (n *Node) handlers() map[uint8]consensus.Handler {
 	return map[uint8]consensus.Handler{
 		methodReadIndex: n.serveReadIndex, methodForward: n.serveForward, methodReport: n.serveReport,
-		methodActivity: n.serveActivity, methodNextChanges: n.serveNextChanges,
+		methodActivity: n.serveActivity, methodNextChanges: n.serveNextChanges, methodConnections: n.serveConnections,
 	}
 }
 

@@ -1,6 +1,10 @@
 package server
 
 import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -9,6 +13,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/raftnode"
 )
 
 // maxClaimValueBytes limits how much of a claim's value is listed, so that a session fits in one message.
@@ -22,38 +27,93 @@ func (s *service) ListSessions(
 	if err != nil {
 		return err
 	}
-	v, err := s.readForList(out.Context(), r.GetConsistency())
+	ctx, path := out.Context(), r.GetZnode()
+	if path != "" {
+		if err := cmp.Or(s.RequireOperator(ctx), checkZnodePath("znode", path)); err != nil {
+			return err
+		}
+	}
+	v, err := s.readForList(ctx, r.GetConsistency())
 	if err != nil {
 		return err
 	}
 	list := chunker[*pb.Session]{limit: r.GetLimit(), send: func(rows []*pb.Session, next string) error {
+		s.addConnections(ctx, rows)
 		return out.Send(&pb.ListSessionsResponse{Header: v.header, Sessions: rows, Next: next})
 	}}
-	holders := queueHolders(v.State)
+	holders, operator := queueHolders(v.State), CallerPermissions(ctx).Allows(catalog.Operator, catalog.AllDatabases)
 	for c := range v.Clients() {
-		keys := v.SessionKeys(c.ID)
-		if c.ID < catalog.ClientID(first) || c.ZooKeeper() || len(keys) == 0 && !r.GetAll() {
+		if c.ID < catalog.ClientID(first) || c.ZooKeeper() && !operator {
 			continue
 		}
 		session := &pb.Session{
-			SessionId: uint64(c.ID), Name: c.Name, Owner: c.Owner, TtlMs: int64(c.TTL), Keys: keys,
-			RemainingMs: int64(max(0, c.ActiveTime+c.TTL-v.Cluster().Lease)),
+			SessionId: uint64(c.ID), Name: c.Name, Owner: c.Owner, TtlMs: int64(c.TTL),
+			RemainingMs: int64(max(0, v.Remaining(c, v.Cluster().Lease))),
 		}
-		for _, key := range keys {
-			if q, ok := queueOf(key); ok {
-				row, _ := v.KeyValue(key)
-				session.Claims = append(session.Claims, &pb.Claim{
-					Kind: q.kind, Name: q.name, Key: key, Token: uint64(row.CreateRevision), Held: holders[q] == row,
-					Value:        strings.ToValidUTF8(string(row.Value[:min(len(row.Value), maxClaimValueBytes)]), "\uFFFD"),
-					UpdateTimeMs: int64(row.UpdateTime),
-				})
-			}
+		if c.ZooKeeper() {
+			session.Zookeeper = zooKeeperSession(v.State, c, cmp.Or(path, "/"))
+		} else if path == "" {
+			session.Keys = v.SessionKeys(c.ID)
+			session.Claims = claims(v.State, session.GetKeys(), holders)
+		}
+		if len(session.GetKeys()) == 0 && session.GetZookeeper().GetEphemeralCount() == 0 && (!r.GetAll() || path != "") {
+			continue
 		}
 		if !list.add(strconv.FormatUint(uint64(c.ID), 10), session) {
 			break
 		}
 	}
 	return list.finish()
+}
+
+const listedEphemerals = 16
+
+// zooKeeperSession describes a session, with its ephemeral znodes at or below root.
+func zooKeeperSession(st *state.State, c *state.Client, root string) *pb.ZooKeeperSession {
+	out := &pb.ZooKeeperSession{Address: strings.TrimPrefix(c.Name, "zookeeper ")}
+	for path := range st.Ephemerals(c.ID, root) {
+		if root != "/" && path != root && path[len(root)] != '/' {
+			continue
+		}
+		if out.EphemeralCount++; len(out.GetEphemerals()) < listedEphemerals {
+			out.Ephemerals = append(out.Ephemerals, path)
+		}
+		if z, _ := st.Znode(path); out.GetEphemeralCount() == 1 || int64(z.Czxid) < out.GetOldestCzxid() {
+			out.OldestCzxid = int64(z.Czxid)
+		}
+	}
+	return out
+}
+
+// addConnections adds what the nodes know about the connections of ZooKeeper sessions.
+func (s *service) addConnections(ctx context.Context, rows []*pb.Session) {
+	sessions := map[catalog.ClientID]*pb.ZooKeeperSession{}
+	for _, row := range rows {
+		if z := row.GetZookeeper(); z != nil {
+			sessions[catalog.ClientID(row.GetSessionId())] = z
+		}
+	}
+	for ids := range slices.Chunk(slices.Collect(maps.Keys(sessions)), raftnode.MaxQueriedSessions) {
+		for _, c := range s.node.QueryConnections(ctx, ids) {
+			if z := sessions[c.Session]; z != nil {
+				z.Node, z.Identities, z.Watches = c.Node, c.Identities, c.Watches
+			}
+		}
+	}
+}
+
+func claims(st *state.State, keys []string, holders map[claimQueue]*catalog.KeyValue) (out []*pb.Claim) {
+	for _, key := range keys {
+		if q, ok := queueOf(key); ok {
+			row, _ := st.KeyValue(key)
+			out = append(out, &pb.Claim{
+				Kind: q.kind, Name: q.name, Key: key, Token: uint64(row.CreateRevision), Held: holders[q] == row,
+				Value:        strings.ToValidUTF8(string(row.Value[:min(len(row.Value), maxClaimValueBytes)]), "\uFFFD"),
+				UpdateTimeMs: int64(row.UpdateTime),
+			})
+		}
+	}
+	return out
 }
 
 // claimQueue identifies a lock or an election. Its keys have the form KIND/NAME/ENTRY; see

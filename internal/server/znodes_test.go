@@ -119,6 +119,14 @@ func TestZnodes_OnlyVisibleToOperators(t *testing.T) {
 			_, err = bobZnodes.RepairZnodes(s.Ctx(), deleteRequest(path))
 			wantCode(t, err, catalog.ErrAuthorization)
 		}
+		_, denied := must(bob.KV.ListSessions(s.Ctx(), &pb.ListSessionsRequest{Znode: "/secret"}))(t).Recv()
+		wantCode(t, denied, catalog.ErrAuthorization)
+		for p, want := range map[*testserver.Principal]bool{ann: true, bob: false} {
+			seen := encoded(t, must(p.KV.ListSessions(s.Ctx(), &pb.ListSessionsRequest{All: true}))(t))
+			if strings.Contains(seen, "secret") != want {
+				t.Errorf("sessions = %q, want the ZooKeeper session: %t", seen, want)
+			}
+		}
 		closeSession := &pb.UnregisterClientRequest{ClientId: uint64(session.Client), Zookeeper: true}
 		_, err := bob.Cluster.UnregisterClient(s.Ctx(), closeSession)
 		wantCode(t, err, catalog.ErrAuthorization)

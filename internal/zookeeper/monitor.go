@@ -4,12 +4,17 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/time/rate"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/raftnode"
 )
 
 // stats counts the server's traffic, for Prometheus and for ZooKeeper's four-letter commands.
@@ -104,4 +109,28 @@ func (s *Server) connections() []*conn {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return slices.AppendSeq(make([]*conn, 0, len(s.sessions)), maps.Values(s.sessions))
+}
+
+// describe returns the connection of a session to this node.
+func (s *Server) describe(id catalog.ClientID) (raftnode.Connection, bool) {
+	s.mu.RLock()
+	c := s.sessions[id]
+	s.mu.RUnlock()
+	if c == nil {
+		return raftnode.Connection{}, false
+	}
+	var names []string
+	for _, id := range c.caller.Load().Identities() {
+		if id.Scheme == znode.SchemeDigest {
+			id.ID, _, _ = strings.Cut(id.ID, ":")
+		}
+		if id.Scheme != znode.SchemeIP {
+			names = append(names, id.Scheme+":"+id.ID)
+		}
+	}
+	all := strings.Join(names, " ")
+	return raftnode.Connection{
+		Session: id, Node: s.id, Identities: strings.ToValidUTF8(all[:min(len(all), 512)], ""),
+		Watches: uint64(s.watches.countOf(c)),
+	}, true
 }

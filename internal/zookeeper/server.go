@@ -63,6 +63,7 @@ type Config struct {
 type Server struct {
 	cfg       Config
 	node      *raftnode.Node
+	id        string
 	log       *slog.Logger
 	stats     *stats
 	watches   *watchTable
@@ -94,7 +95,7 @@ type Server struct {
 func Start(ports []Port, cfg Config, failed func(error)) (*Server, error) {
 	s := &Server{
 		cfg: cfg, node: cfg.Node, log: cfg.Logger.With("component", "zookeeper", "node", cfg.Node.Status().ID),
-		view: newView(nil), sessions: map[catalog.ClientID]*conn{},
+		id: cfg.Node.Status().ID, view: newView(nil), sessions: map[catalog.ClientID]*conn{},
 		accounts: map[string]*account{}, watches: newWatchTable(), events: eventStore{limit: maxRetainedEvents},
 		gate: gate{free: max(1, runtime.GOMAXPROCS(0)/2)}, guesses: guessLimiter{seed: maphash.MakeSeed()},
 	}
@@ -107,6 +108,7 @@ func Start(ports []Port, cfg Config, failed func(error)) (*Server, error) {
 		return nil, err
 	}
 	s.ctx, s.stop = context.WithCancel(context.Background())
+	s.node.SetConnections(s.describe)
 	s.tasks.Go(s.followChanges)
 	s.tasks.Go(s.closeStalledReaders)
 	for _, p := range ports {

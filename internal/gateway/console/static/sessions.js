@@ -10,7 +10,7 @@ const shownKeys = 5;
 
 export function openSessions({ root, signal, argument }) {
   let sessions = null;
-  const search = h('input', { type: 'search', value: argument, placeholder: 'Filter by ID, name or key', 'aria-label': 'Filter sessions by ID, name, owner or key', spellcheck: 'false', oninput: render });
+  const search = h('input', { type: 'search', value: argument, placeholder: 'Filter by ID, name, key or znode', 'aria-label': 'Filter sessions by ID, name, owner or key', spellcheck: 'false', oninput: render });
   const message = h('div');
   const list = h('div');
   root.append(h('div.toolbar', null, h('h1', null, 'Sessions and locks'), search), message, list);
@@ -32,9 +32,9 @@ export function openSessions({ root, signal, argument }) {
   function render() {
     if (!sessions) return;
     const part = search.value.trim().toLowerCase();
-    const matches = (s) => (/^\d+$/.test(part) ? s.session_id === part : [s.name, s.owner, claimants(s), ...s.keys].some((t) => t.toLowerCase().includes(part)));
+    const matches = (s) => (/^\d+$/.test(part) ? s.session_id === part : [s.name, s.owner, claimants(s), ...s.keys, ...(s.zookeeper ? [hex(s), s.zookeeper.identities, ...s.zookeeper.ephemerals] : [])].some((t) => t.toLowerCase().includes(part)));
     const found = sessions.filter(matches);
-    show(list, found.length > 0 ? [locks(found), owners(found)]
+    show(list, found.length > 0 ? [locks(found), owners(found.filter((s) => !s.zookeeper)), zookeeper(found.filter((s) => s.zookeeper))]
       : h('p.empty', null, part ? 'No sessions match the filter.' : ['No session owns a key. Run ', h('code', null, 'stave lock NAME -- COMMAND'), ' to hold a lock.']));
   }
 }
@@ -56,9 +56,24 @@ function locks(sessions) {
 const claimants = (s) => [...new Set(s.claims.map((c) => exactName(c.value)))].filter(Boolean).join('; ');
 
 function owners(sessions) {
-  return h('section', { 'data-key': 'sessions' }, h('h2', null, 'Sessions'),
+  return sessions.length > 0 && h('section', { 'data-key': 'sessions' }, h('h2', null, 'Sessions'),
     table(['#Session', 'Name', 'Claimed by', 'Owner', 'TTL', 'Expires in', 'Keys'], sessions.slice(0, shownRows).map((s) => [s.session_id,
       s.session_id, exactName(s.name) || '–', h('code', null, claimants(s) || '–'), exactName(s.owner) || '–', span(Number(s.ttl_ms)), span(Number(s.remaining_ms)),
       h('span', null, s.keys.slice(0, shownKeys).map((key, i) => [i > 0 && ', ', keyLink(key)]), s.keys.length > shownKeys && ` and ${count(s.keys.length - shownKeys)} more`)])),
+    more(sessions, 'session'));
+}
+
+const hex = (s) => `0x${BigInt(s.session_id).toString(16)}`;
+
+// zookeeper lists ZooKeeper sessions in the order of their oldest ephemeral znode.
+function zookeeper(sessions) {
+  sessions.sort((a, b) => Number(BigInt(a.zookeeper.oldest_czxid) - BigInt(b.zookeeper.oldest_czxid)));
+  return sessions.length > 0 && h('section', { 'data-key': 'zookeeper' }, h('h2', null, 'ZooKeeper sessions'),
+    table(['Session', 'Address', 'Node', 'Identities', 'Expires in', '#Watches', 'Ephemeral znodes'], sessions.slice(0, shownRows).map((s) => {
+      const z = s.zookeeper;
+      const hidden = Number(z.ephemeral_count) - shownKeys;
+      return [s.session_id, hex(s), z.address, z.node || badge('warn', 'disconnected'), exactName(z.identities) || '–', span(Number(s.remaining_ms)), count(Number(z.watches)),
+        h('span', null, h('code', null, z.ephemerals.slice(0, shownKeys).map((path) => exactName(path)).join(', ')), hidden > 0 && ` and ${count(hidden)} more`)];
+    })),
     more(sessions, 'session'));
 }
