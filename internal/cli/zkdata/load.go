@@ -1,0 +1,370 @@
+package zkdata
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/stavedb/stave/catalog/znode"
+)
+
+// Loaded is the result of Load.
+type Loaded struct {
+	Tree *Tree
+	// Dir is the chosen element of Load's argument, and Snapshot is the path of the file that was read.
+	Dir, Snapshot string
+	// Transactions is the number of transactions that were replayed.
+	Transactions int
+	// DigestVerified reports whether the final tree matches a digest that ZooKeeper recorded.
+	DigestVerified bool
+	Warnings       []string
+}
+
+func (l *Loaded) warn(format string, args ...any) {
+	l.Warnings = append(l.Warnings, fmt.Sprintf(format, args...))
+}
+
+// Load builds the tree that a stopped ensemble would have after a restart. Each element of dirs is one
+// server: its dataDir or the version-2 directory in it, "DATADIR,DATALOGDIR", or a single snapshot
+// file. Like an election, Load chooses the server with the highest epoch and then the highest zxid.
+// That server has every acknowledged write if dirs contains a majority of the ensemble.
+//
+// What a killed server leaves behind causes a warning: a partly written last transaction, an empty log,
+// or an incomplete snapshot that an older snapshot and the logs replace. Anything else that could hide
+// an acknowledged write is an error: damage, a gap in the zxids, a directory without logs, a snapshot
+// that is ahead of the logs, a digest mismatch, servers of different ensembles, or files that change.
+//
+// The files do not reveal a server that is running but idle, or the removal of the newest log if the
+// snapshot contains nothing from it.
+func Load(dirs []string) (*Loaded, error) {
+	if len(dirs) == 0 {
+		return nil, errors.New("no ZooKeeper data directory is specified")
+	}
+	var servers []*server
+	for _, dir := range dirs {
+		s, err := listServer(dir)
+		if err != nil {
+			return nil, err
+		}
+		for _, other := range servers {
+			if os.SameFile(s.snapshots[0].info, other.snapshots[0].info) {
+				return nil, fmt.Errorf("%s and %s are the same server", other.name, s.name)
+			}
+		}
+		servers = append(servers, s)
+	}
+	l, err := load(servers)
+	// A running server also explains errors that look like damage, so this check takes precedence.
+	for _, s := range servers {
+		if now, err := listServer(s.name); err != nil || !sameFiles(s.snapshots, now.snapshots) || !sameFiles(s.logs, now.logs) {
+			return nil, fmt.Errorf("the files in %s changed while they were read; stop ZooKeeper first", s.name)
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	return l, nil
+}
+
+func load(servers []*server) (*Loaded, error) {
+	for _, s := range servers {
+		if err := s.readPosition(); err != nil {
+			return nil, err
+		}
+	}
+	chosen := slices.MaxFunc(servers, func(a, b *server) int {
+		return cmp.Or(cmp.Compare(a.epoch, b.epoch), cmp.Compare(a.zxid, b.zxid))
+	})
+	l := &Loaded{Dir: chosen.name}
+	for _, s := range servers {
+		if s != chosen {
+			if err := l.checkSameEnsemble(chosen, s); err != nil {
+				return nil, err
+			}
+		}
+	}
+	if err := l.build(chosen); err != nil {
+		return nil, err
+	}
+	if err := l.Tree.Check(); err != nil {
+		return nil, fmt.Errorf("the data in %s is inconsistent: %w", chosen.name, err)
+	}
+	orphans := 0
+	for owner, paths := range l.Tree.owned {
+		_, known := l.Tree.sessions[owner]
+		if session, _, _ := l.Tree.Mode(&Node{Owner: owner}); session != 0 && !known {
+			orphans += len(paths)
+		}
+	}
+	if orphans > 0 {
+		l.warn("%d ephemeral znodes belong to sessions that do not exist", orphans)
+	}
+	if config := l.Tree.Node(configPath); config != nil && !chosen.backup {
+		if voters := strings.Count(string(config.Data), ":participant"); voters > 0 && len(servers) <= voters/2 {
+			l.warn("only %d of %d servers were read; acknowledged writes can be missing unless a majority is read",
+				len(servers), voters)
+		}
+	}
+	return l, nil
+}
+
+// server describes the files of one server.
+type server struct {
+	name            string
+	backup          bool   // name is a snapshot file
+	snapshots, logs []file // in ascending order; there is at least one snapshot
+
+	// The remaining fields are set by readPosition.
+	epoch   int64
+	zxid    znode.Zxid
+	samples []*Txn // the first and last transaction of the newest log that has any
+}
+
+// file is a snapshot or a log. Its name contains the last zxid before the snapshot started, or the
+// first zxid in the log.
+type file struct {
+	path string
+	zxid znode.Zxid
+	info fs.FileInfo
+}
+
+func sameFiles(a, b []file) bool {
+	return slices.EqualFunc(a, b, func(a, b file) bool {
+		return a.path == b.path && a.info.Size() == b.info.Size() && a.info.ModTime().Equal(b.info.ModTime())
+	})
+}
+
+func listServer(name string) (_ *server, err error) {
+	s := &server{name: name}
+	dataDir, logDir := name, name
+	if info, err := os.Stat(name); err == nil && !info.IsDir() {
+		zxid, _ := zxidInName(info.Name(), "snapshot")
+		s.backup, s.snapshots = true, []file{{name, zxid, info}}
+		return s, nil
+	} else if before, after, ok := strings.Cut(name, ","); ok && err != nil {
+		dataDir, logDir = before, after
+	}
+	if s.snapshots, err = listFiles(dataDir, "snapshot"); err != nil {
+		return nil, err
+	}
+	if s.logs, err = listFiles(logDir, "log"); err != nil {
+		return nil, err
+	}
+	if len(s.snapshots) == 0 {
+		return nil, fmt.Errorf("%s contains no ZooKeeper snapshot", dataDir)
+	}
+	if len(s.logs) == 0 {
+		return nil, fmt.Errorf("%s contains no transaction log; if the server has a dataLogDir, specify DATADIR,DATALOGDIR; "+
+			"to read a snapshot without the writes after it, specify the file", logDir)
+	}
+	return s, nil
+}
+
+func listFiles(dir, prefix string) ([]file, error) {
+	if _, err := os.Stat(filepath.Join(dir, "version-2")); !errors.Is(err, fs.ErrNotExist) {
+		dir = filepath.Join(dir, "version-2")
+	}
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return nil, err
+	}
+	var files []file
+	for _, entry := range entries {
+		if zxid, ok := zxidInName(entry.Name(), prefix); ok {
+			f := file{path: filepath.Join(dir, entry.Name()), zxid: zxid}
+			if f.info, err = os.Stat(f.path); err != nil {
+				return nil, err
+			}
+			files = append(files, f)
+		}
+	}
+	slices.SortStableFunc(files, func(a, b file) int { return cmp.Compare(a.zxid, b.zxid) })
+	return files, nil
+}
+
+// zxidInName parses a name such as snapshot.1f or snapshot.1f.gz.
+func zxidInName(name, prefix string) (znode.Zxid, bool) {
+	rest, ok := strings.CutPrefix(name, prefix+".")
+	zxid, err := strconv.ParseUint(strings.TrimSuffix(strings.TrimSuffix(rest, ".gz"), ".snappy"), 16, 63)
+	if !ok || err != nil {
+		return 0, false
+	}
+	return znode.Zxid(zxid), true
+}
+
+// readPosition finds what the server would propose in an election, without building its tree.
+func (s *server) readPosition() error {
+	for _, log := range slices.Backward(s.logs) {
+		if _, err := readLog(log.path, func(x *Txn) error {
+			s.samples, s.zxid = append(s.samples[:min(len(s.samples), 1)], x), max(s.zxid, x.Zxid)
+			return nil
+		}); err != nil {
+			return err
+		}
+		if len(s.samples) > 0 {
+			break
+		}
+	}
+	newest := s.snapshots[len(s.snapshots)-1]
+	s.zxid = max(s.zxid, newest.zxid)
+	s.epoch = int64(s.zxid >> 32)
+	path := filepath.Join(filepath.Dir(newest.path), "currentEpoch")
+	content, err := os.ReadFile(path)
+	if s.backup || errors.Is(err, fs.ErrNotExist) { // a standalone server has no such file
+		return nil
+	} else if err != nil {
+		return err
+	}
+	epoch, err := strconv.ParseInt(strings.TrimSpace(string(content)), 10, 64)
+	if err != nil {
+		return fmt.Errorf("read %s: %w", path, err)
+	}
+	s.epoch = max(s.epoch, epoch)
+	return nil
+}
+
+// logsFrom returns the logs that can contain the given zxid or a higher one.
+func (s *server) logsFrom(zxid znode.Zxid) []file {
+	logs := s.logs
+	for len(logs) > 1 && logs[1].zxid <= zxid {
+		logs = logs[1:]
+	}
+	return logs
+}
+
+// checkSameEnsemble compares a transaction that both servers have. The files contain no ensemble ID,
+// but within an ensemble a zxid is never assigned twice.
+func (l *Loaded) checkSameEnsemble(chosen, other *server) error {
+	for _, sample := range slices.Backward(other.samples) {
+		logs := chosen.logsFrom(sample.Zxid)
+		if len(logs) == 0 {
+			break
+		}
+		var found *Txn
+		if _, err := readLog(logs[0].path, func(x *Txn) error {
+			if x.Zxid == sample.Zxid {
+				found = x
+			}
+			return nil
+		}); err != nil {
+			return err
+		}
+		if found == nil {
+			continue
+		}
+		if found.Session != sample.Session || found.Time != sample.Time {
+			return fmt.Errorf("%s and %s belong to different ensembles: their transactions with zxid %#x differ",
+				chosen.name, other.name, int64(sample.Zxid))
+		}
+		return nil
+	}
+	l.warn("%s was ignored, and may belong to another ensemble: its latest transactions are not in the logs of %s",
+		other.name, chosen.name)
+	return nil
+}
+
+// readNewestSnapshot skips incomplete snapshots. That loses nothing, because build requires the logs to
+// reach the zxid in the newest name.
+func (l *Loaded) readNewestSnapshot(s *server) (*snapshot, error) {
+	for i := len(s.snapshots) - 1; ; i-- {
+		l.Snapshot = s.snapshots[i].path
+		f, err := os.Open(l.Snapshot)
+		if err != nil {
+			return nil, err
+		}
+		snap, err := decodeSnapshotFile(f)
+		_ = f.Close()
+		if err == nil {
+			snap.tree.Zxid = s.snapshots[i].zxid
+			return snap, nil
+		}
+		if i == 0 || !errors.Is(err, io.ErrUnexpectedEOF) {
+			return nil, fmt.Errorf("read snapshot %s: %w", l.Snapshot, err)
+		}
+		l.warn("snapshot %s is incomplete (%v); an older snapshot and the logs replace it", l.Snapshot, err)
+	}
+}
+
+// build reads the server's snapshot and replays its logs.
+func (l *Loaded) build(s *server) error {
+	snap, err := l.readNewestSnapshot(s)
+	if err != nil {
+		return err
+	}
+	t := snap.tree
+	l.Tree = t
+	if s.backup {
+		return l.checkBackup(snap)
+	}
+	var mismatch error
+	verify := func(path string, digest uint64) {
+		if l.DigestVerified = t.MatchesDigest(digest); l.DigestVerified {
+			mismatch = nil
+		} else if mismatch == nil && t.Zxid >= snap.end {
+			mismatch = fmt.Errorf("digest mismatch at zxid %#x: %s has %#x, but the tree has %#x",
+				int64(t.Zxid), path, digest, t.Digest())
+		}
+	}
+	// A snapshot that is named after the start of an epoch has the digest of an earlier transaction.
+	if snap.digestZxid != 0 && (snap.digestZxid == t.Zxid || snap.digestZxid == snap.end && uint32(t.Zxid) == 0 &&
+		snap.end < t.Zxid) {
+		verify(l.Snapshot, snap.digest)
+	}
+	for _, log := range s.logsFrom(t.Zxid + 1) {
+		warning, err := readLog(log.path, func(x *Txn) error {
+			if x.Zxid <= t.Zxid { // in the snapshot, or logged again while synchronizing with a leader
+				return nil
+			}
+			if newEpoch := x.Zxid>>32 > t.Zxid>>32 && uint32(x.Zxid) == 1; x.Zxid != t.Zxid+1 && !newEpoch {
+				return fmt.Errorf("the transactions between zxids %#x and %#x are missing", int64(t.Zxid), int64(x.Zxid))
+			}
+			t.Apply(x)
+			l.Transactions++
+			l.DigestVerified = l.DigestVerified && len(x.changes) == 0 && x.Type != TxnCloseSession
+			if x.HasDigest {
+				verify(log.path, x.Digest)
+			}
+			if x.Zxid == snap.digestZxid {
+				verify(l.Snapshot, snap.digest)
+			}
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+		if warning != "" {
+			l.warn("%s", warning)
+		}
+	}
+	need := max(snap.end, s.zxid)
+	if uint32(need) == 0 && need>>32 > t.Zxid>>32 && snap.end <= t.Zxid {
+		need = t.Zxid // the start of an epoch is not a transaction
+	}
+	if t.Zxid < need {
+		return fmt.Errorf("the logs of %s end at zxid %#x, but its snapshots have changes up to %#x; "+
+			"a log is missing or truncated", s.name, int64(t.Zxid), int64(need))
+	}
+	return mismatch
+}
+
+// checkBackup verifies a snapshot that has no logs to repair it if it is fuzzy.
+func (l *Loaded) checkBackup(snap *snapshot) error {
+	l.Tree.Zxid = max(l.Tree.Zxid, snap.end)
+	l.warn("%s was read without logs, so later writes are missing", l.Snapshot)
+	if snap.digestZxid == 0 {
+		l.warn("%s has no digest; it can be inconsistent if it was taken during writes", l.Snapshot)
+		return nil
+	}
+	if l.DigestVerified = l.Tree.MatchesDigest(snap.digest); !l.DigestVerified {
+		return fmt.Errorf("digest mismatch at zxid %#x: %s has %#x, but the tree has %#x; a snapshot that was taken "+
+			"during writes needs its logs", int64(snap.digestZxid), l.Snapshot, snap.digest, l.Tree.Digest())
+	}
+	return nil
+}

@@ -1,0 +1,116 @@
+package zkdata
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/adler32"
+	"io"
+	"os"
+)
+
+// A log file is a header, records, and zeros that ZooKeeper allocates in advance. A record is the
+// Adler-32 checksum of a transaction as an int64, the transaction as a buffer, and recordEnd.
+const (
+	logMagic          = 0x5a4b4c47 // "ZKLG"
+	recordHeaderBytes = 12
+	recordEnd         = 0x42
+)
+
+// readLog calls visit for each transaction of a log file. The warning describes an ending that is
+// unusual but that a killed server can leave behind. It is empty otherwise.
+func readLog(path string, visit func(*Txn) error) (warning string, err error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return "", err
+	}
+	defer f.Close()
+	if warning, err = decodeLog(f, visit); err != nil {
+		return "", fmt.Errorf("read log %s: %w", path, err)
+	}
+	if warning != "" {
+		warning = "log " + path + " " + warning
+	}
+	return warning, nil
+}
+
+func decodeLog(file io.ReadSeeker, visit func(*Txn) error) (warning string, err error) {
+	r := bufio.NewReaderSize(file, 1<<16)
+	if _, err := r.Peek(1); err == io.EOF {
+		return "is empty, as if the server was killed while creating it", nil
+	}
+	d := &decoder{r: r}
+	if d.header(logMagic); d.err != nil {
+		return "", d.err
+	}
+	for {
+		start := d.offset
+		sum, b, end := d.int64(), d.buffer(), d.fill(d.scratch[:1])[0]
+		if d.err != nil || len(b) == 0 || end != recordEnd || sum != int64(adler32.Checksum(b)) {
+			if _, err := file.Seek(start, io.SeekStart); err != nil {
+				return "", err
+			}
+			tail, err := io.ReadAll(file)
+			if err == nil {
+				warning, err = checkTail(tail)
+			}
+			if err != nil {
+				return "", fmt.Errorf("offset %d: %w", start, err)
+			}
+			if warning != "" {
+				warning = fmt.Sprintf("ends at offset %d %s", start, warning)
+			}
+			return warning, nil
+		}
+		x, err := DecodeTxn(b)
+		if err == nil {
+			err = visit(x)
+		}
+		if err != nil {
+			return "", fmt.Errorf("offset %d: %w", start, err)
+		}
+	}
+}
+
+// checkTail decides whether the bytes after the last valid record can hide an acknowledged write.
+//
+// ZooKeeper appends into zeros, and acknowledges a record only after it has synced all of it. A killed
+// server therefore leaves at most the beginning of one record, followed by zeros. ZooKeeper itself is
+// more lenient: it takes a zero length or a wrong last byte anywhere for the end of the file.
+func checkTail(tail []byte) (warning string, err error) {
+	if len(tail) == 0 {
+		// A server cuts a file in this way to discard uncommitted transactions, and a large record can
+		// use up the zeros.
+		return "without the usual padding; if the file is a copy, check that it is complete", nil
+	}
+	written := bytes.TrimRight(tail, "\x00")
+	switch {
+	case len(written) == 0:
+		return "", nil
+	case len(tail) < recordHeaderBytes:
+		return "", errTruncatedLog
+	}
+	sum, length := binary.BigEndian.Uint64(tail), int64(binary.BigEndian.Uint32(tail[8:]))
+	last := recordHeaderBytes + length // the position of recordEnd
+	if sum>>32 != 0 || int64(len(written)) > last {
+		return "", errors.New("the record is damaged: its checksum, length or last byte is wrong")
+	}
+	if last >= int64(len(tail)) {
+		return "", errTruncatedLog
+	}
+	// A damaged length can make complete records look like the beginning of a longer one.
+	running := adler32.New()
+	for i := recordHeaderBytes; i < len(written); i++ {
+		if written[i] == recordEnd && uint64(running.Sum32()) == sum {
+			return "", fmt.Errorf("the record is damaged: its length is %d, but it has %d bytes", length, i-recordHeaderBytes)
+		}
+		_, _ = running.Write(written[i : i+1])
+	}
+	return "with a partly written transaction, which this server never acknowledged", nil
+}
+
+// errTruncatedLog is almost always due to an incomplete copy. A server that is killed while a large
+// record extends the file can also cause it, but that cannot be told from the loss of many records.
+var errTruncatedLog = errors.New("the file ends inside a record: it is truncated or damaged")

@@ -1,0 +1,203 @@
+package zkdata
+
+import (
+	"bytes"
+	"encoding/binary"
+	"fmt"
+
+	"github.com/stavedb/stave/catalog/znode"
+)
+
+// Values of Txn.Type.
+const (
+	TxnCreate          int32 = 1
+	TxnDelete          int32 = 2
+	TxnSetData         int32 = 5
+	TxnSetACL          int32 = 7
+	TxnCheck           int32 = 13
+	TxnMulti           int32 = 14
+	TxnCreate2         int32 = 15
+	TxnReconfig        int32 = 16
+	TxnCreateContainer int32 = 19
+	TxnDeleteContainer int32 = 20
+	TxnCreateTTL       int32 = 21
+	TxnCreateSession   int32 = -10
+	TxnCloseSession    int32 = -11
+	TxnError           int32 = -1
+)
+
+const (
+	digestVersion = 2  // the algorithm of Node.Digest
+	digestBytes   = 12 // the version and the value
+)
+
+// Txn is a ZooKeeper transaction. It holds the results of a request, such as final names and versions.
+type Txn struct {
+	Session int64
+	Zxid    znode.Zxid
+	Time    int64 // Unix time in milliseconds
+	Type    int32
+	// Path and Data are set if the transaction is a single operation that has them.
+	Path string
+	Data []byte
+	// Digest is the digest that the leader expected the tree to have after the transaction. HasDigest
+	// is false if there is none, or if it uses an unknown algorithm.
+	Digest    uint64
+	HasDigest bool
+
+	timeoutMs int32 // of a new session
+	changes   []change
+}
+
+// change is the effect of a transaction on one znode.
+type change struct {
+	kind    int32 // TxnCreate, TxnDelete, TxnSetData or TxnSetACL
+	path    string
+	data    []byte
+	acl     []znode.ACL
+	owner   int64
+	version int32 // the new data or ACL version; for TxnCreate, the parent's new Sequence
+}
+
+// DecodeTxn decodes a header, a body and an optional digest, as found in a log record or in a packet
+// from the leader. The result does not refer to b.
+func DecodeTxn(b []byte) (*Txn, error) {
+	r := bytes.NewReader(b)
+	d := &decoder{r: r}
+	x := &Txn{Session: d.int64()}
+	d.int32() // the client's request number
+	x.Zxid, x.Time, x.Type = d.zxid(), d.int64(), d.int32()
+	switch x.Type {
+	case TxnCreateSession:
+		x.timeoutMs = d.int32()
+	case TxnCloseSession:
+		// The list of paths is optional. A list cannot be mistaken for a digest, because two paths do not
+		// fit into its size.
+		if rest := b[d.offset:]; len(rest) > 0 && (len(rest) != digestBytes || binary.BigEndian.Uint32(rest) < 2) {
+			d.each(func() { x.changes = append(x.changes, change{kind: TxnDelete, path: d.path()}) })
+		}
+	case TxnMulti:
+		failed := false
+		d.each(func() {
+			kind, part := d.int32(), decoderOf(d.buffer())
+			// After a failure, the type of a part does not have to match its bytes.
+			if failed = failed || kind == TxnError; !failed {
+				if x.decodeOperation(part, kind); part.err != nil {
+					d.fail("operation of type %d: %v", kind, part.err)
+				}
+			}
+		})
+		if failed {
+			x.changes = nil
+		}
+	default:
+		if x.decodeOperation(d, x.Type); len(x.changes) == 1 {
+			x.Path, x.Data = x.changes[0].path, x.changes[0].data
+		}
+	}
+	if r.Len() > 0 {
+		if version, digest := d.int32(), d.int64(); version == digestVersion {
+			x.Digest, x.HasDigest = uint64(digest), true
+		}
+	}
+	if r.Len() > 0 {
+		d.fail("%d unexpected bytes", r.Len())
+	}
+	if d.err != nil {
+		return nil, fmt.Errorf("decode transaction %#x of type %d: %w", uint64(x.Zxid), x.Type, d.err)
+	}
+	return x, nil
+}
+
+func (x *Txn) decodeOperation(d *decoder, kind int32) {
+	var c change
+	switch kind {
+	case TxnCreate, TxnCreate2, TxnCreateContainer, TxnCreateTTL:
+		c = change{kind: TxnCreate, path: d.path(), data: d.buffer(), acl: d.acl()}
+		if (kind == TxnCreate || kind == TxnCreate2) && d.bool() {
+			c.owner = x.Session
+		}
+		c.version = d.int32()
+		switch kind {
+		case TxnCreateContainer:
+			c.owner = containerOwner
+		case TxnCreateTTL:
+			c.owner = StoredOwner(0, false, d.int64())
+		}
+	case TxnDelete, TxnDeleteContainer:
+		c = change{kind: TxnDelete, path: d.path()}
+	case TxnSetData, TxnReconfig:
+		c = change{kind: TxnSetData, path: d.path(), data: d.buffer(), version: d.int32()}
+	case TxnSetACL:
+		c = change{kind: TxnSetACL, path: d.path(), acl: d.acl(), version: d.int32()}
+	case TxnCheck:
+		d.string()
+		d.int32()
+		return
+	case TxnError:
+		d.int32()
+		return
+	default:
+		d.fail("unknown type %d", kind)
+	}
+	x.changes = append(x.changes, c)
+}
+
+// Apply applies a transaction, at a cost that depends only on the number of znodes that it changes.
+//
+// The caller must apply every transaction after the snapshot's starting zxid, in order. The snapshot
+// may be fuzzy. The tree converges because transactions hold absolute values: a creation resets the
+// znode, whose later changes all follow; a parent's Sequence and Pzxid never decrease; and a znode or
+// parent can only be missing because a later transaction deletes it.
+func (t *Tree) Apply(x *Txn) {
+	for _, c := range x.changes {
+		t.applyChange(x, c)
+	}
+	switch x.Type {
+	case TxnCreateSession:
+		t.PutSession(x.Session, x.timeoutMs)
+	case TxnCloseSession:
+		for path := range t.owned[x.Session] {
+			t.applyChange(x, change{kind: TxnDelete, path: path})
+		}
+		if delete(t.sessions, x.Session); t.OnSession != nil {
+			t.OnSession(x.Session)
+		}
+	}
+	t.Zxid = max(t.Zxid, x.Zxid)
+}
+
+func (t *Tree) applyChange(x *Txn, c change) {
+	parent, hasParent := znode.Parent(c.path)
+	switch {
+	case c.kind == TxnSetData:
+		t.update(c.path, func(n *Node) { n.Data, n.Version, n.Mzxid, n.UpdateTime = c.data, c.version, x.Zxid, x.Time })
+	case c.kind == TxnSetACL:
+		t.update(c.path, func(n *Node) { n.ACL, n.ACLVersion = t.intern(c.acl), c.version })
+	case c.kind == TxnDelete && hasParent:
+		t.update(parent, func(n *Node) { n.Pzxid = max(n.Pzxid, x.Zxid) })
+		if t.nodes[c.path] != nil {
+			t.Put(c.path, nil)
+		}
+	case c.kind == TxnCreate && hasParent && t.nodes[parent] != nil:
+		t.update(parent, func(n *Node) {
+			// ZooKeeper also leaves both fields unchanged once the counter has overflowed.
+			if c.version > n.Sequence {
+				n.Sequence, n.Pzxid = c.version, max(n.Pzxid, x.Zxid)
+			}
+		})
+		t.Put(c.path, &Node{
+			Data: c.data, ACL: t.intern(c.acl), Owner: c.owner,
+			Czxid: x.Zxid, Mzxid: x.Zxid, Pzxid: x.Zxid, CreateTime: x.Time, UpdateTime: x.Time,
+		})
+	}
+}
+
+// update replaces the node at path, if there is one, with an edited copy.
+func (t *Tree) update(path string, edit func(*Node)) {
+	if old := t.nodes[path]; old != nil {
+		n := *old
+		edit(&n)
+		t.Put(path, &n)
+	}
+}
