@@ -64,7 +64,9 @@ type deployment struct {
 func (s scenario) deploy(t *testing.T) *deployment {
 	t.Helper()
 	ctx, dir := t.Context(), t.ArtifactDir()
-	store, err := ensemble.Start(ctx, ensemble.Config{System: s.system, Dir: filepath.Join(dir, "store"), Nodes: 3})
+	store, err := ensemble.Start(ctx, ensemble.Config{
+		System: s.system, Version: ensemble.ZooKeeper38, Dir: filepath.Join(dir, "store"), Nodes: 3,
+	})
 	must(t, err)
 	t.Cleanup(store.Close)
 	return deployFluss(t, store, s.interval, flusscluster.Config{

@@ -62,8 +62,9 @@ func zkCli(t *testing.T, system ensemble.System) (lines []string) {
 	if err := os.WriteFile(noLog, []byte(`<configuration><root level="OFF"/></configuration>`), 0o644); err != nil {
 		t.Fatal(err)
 	}
+	classPath := must(ensemble.ZooKeeperClassPath(ctx, ensemble.ZooKeeper39))(t)
 	cmd := exec.CommandContext(ctx, "java", append(process.SmallJVM("128m"), "-Dlogback.configurationFile="+noLog,
-		"-cp", must(ensemble.ZooKeeperClassPath(ctx))(t).String(), "org.apache.zookeeper.ZooKeeperMain",
+		"-cp", classPath.String(), "org.apache.zookeeper.ZooKeeperMain",
 		"-server", e.ConnectString(), "-waitforconnection")...)
 	cmd.Stdin = strings.NewReader(zkCliScript)
 	out, err := cmd.CombinedOutput()

@@ -74,7 +74,7 @@ func staveArgs(l *launcher, s settings, port string) ([]string, error) {
 // a thousand servers. To shorten their startup, zooKeeperTarget first creates a JVM class data
 // sharing archive in dir.
 func zooKeeperTarget(ctx context.Context, dir string) (target, error) {
-	jars, err := ensemble.ZooKeeperClassPath(ctx)
+	jars, err := ensemble.ZooKeeperClassPath(ctx, ensemble.ZooKeeper38)
 	if err != nil {
 		return nil, err
 	}

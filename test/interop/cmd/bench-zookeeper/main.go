@@ -78,7 +78,7 @@ func compare(ctx context.Context, cfg config, dir string) (err error) {
 		t.rates = map[string][]float64{}
 		if t.ensemble, err = ensemble.Start(ctx, ensemble.Config{
 			System: t.system, Dir: filepath.Join(dir, string(t.system)), Nodes: nodes,
-			JVMOptions: strings.Fields(cfg.jvmOptions),
+			Version: ensemble.ZooKeeper38, JVMOptions: strings.Fields(cfg.jvmOptions),
 		}); err != nil {
 			return err
 		}

@@ -1,6 +1,7 @@
 package ensemble
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -35,9 +36,11 @@ func StaveBinary(ctx context.Context) (string, error) {
 	return path, err
 }
 
-// ZooKeeperClassPath returns the class path of the ZooKeeper server, its client and zkCli.
-func ZooKeeperClassPath(ctx context.Context) (maven.ClassPath, error) {
-	return maven.Resolve(ctx, checkout.Path("test/interop/internal/ensemble/pom.xml"))
+// ZooKeeperClassPath returns the class path of the given release of the ZooKeeper server, its client and
+// zkCli.
+func ZooKeeperClassPath(ctx context.Context, version Version) (maven.ClassPath, error) {
+	return maven.Resolve(ctx, checkout.Path("test/interop/internal/ensemble/pom.xml"),
+		"-Dzookeeper.version="+string(version))
 }
 
 // configureStave sets the command line of each node.
@@ -82,13 +85,16 @@ const logbackConfig = `<configuration>
 
 // configureZooKeeper writes the configuration files of each node and sets its command line.
 func configureZooKeeper(ctx context.Context, cfg Config, nodes []*node) error {
-	classPath, err := ZooKeeperClassPath(ctx)
+	classPath, err := ZooKeeperClassPath(ctx, cmp.Or(cfg.Version, ZooKeeper39))
 	if err != nil {
 		return err
 	}
 	jvm := cfg.JVMOptions
 	if jvm == nil {
 		jvm = process.SmallJVM("256m")
+	}
+	for _, property := range cfg.JVMProperties {
+		jvm = append(slices.Clip(jvm), "-D"+property)
 	}
 	shared := slices.Concat(zooKeeperSettings, cfg.ZooKeeperSettings)
 	if len(nodes) > 1 {
@@ -110,8 +116,9 @@ func configureZooKeeper(ctx context.Context, cfg Config, nodes []*node) error {
 		); err != nil {
 			return err
 		}
-		n.command = slices.Concat([]string{"java"}, jvm, []string{
-			"-Dlogback.configurationFile=" + logback, "-Dzookeeper.extendedTypesEnabled=true",
+		n.command = slices.Concat([]string{
+			"java", "-Dlogback.configurationFile=" + logback, "-Dzookeeper.extendedTypesEnabled=true",
+		}, jvm, []string{
 			"-cp", classPath.String(), "org.apache.zookeeper.server.quorum.QuorumPeerMain", settings,
 		})
 	}

@@ -28,6 +28,15 @@ const (
 	ZooKeeper System = "zookeeper"
 )
 
+// Version is a release of Apache ZooKeeper.
+type Version string
+
+// The releases that the tests use.
+const (
+	ZooKeeper38 Version = "3.8.4"
+	ZooKeeper39 Version = "3.9.4"
+)
+
 // readyTimeout is the timeout for a node to start serving requests, and for a leader to be elected.
 const readyTimeout = 2 * time.Minute
 
@@ -43,11 +52,15 @@ type Config struct {
 	// TLSPort gives each Stave node a second ZooKeeper port, which uses TLS. StaveFlags must name the
 	// certificate. The first port remains unencrypted. ZooKeeper ignores this field.
 	TLSPort bool
+	// Version is the release of ZooKeeper. The default is ZooKeeper39. Stave ignores it.
+	Version Version
 	// ZooKeeperSettings are additional lines for zoo.cfg, which override the defaults. Stave ignores
 	// them.
 	ZooKeeperSettings []string
 	// JVMOptions are the options of ZooKeeper's JVM. The default is process.SmallJVM("256m").
 	JVMOptions []string
+	// JVMProperties are additional system properties for ZooKeeper, as KEY=VALUE.
+	JVMProperties []string
 }
 
 // Ensemble is a set of nodes, numbered from 0. A node keeps its addresses and data across restarts.
@@ -136,6 +149,14 @@ func (e *Ensemble) APIAddr(i int) string { return e.nodes[i].apiAddr }
 
 // HTTPAddr returns the HTTP address of node i. The address is meaningful only for a Stave ensemble.
 func (e *Ensemble) HTTPAddr(i int) string { return e.nodes[i].httpAddr }
+
+// QuorumAddr returns the address on which node i replicates. A ZooKeeper server only listens on it while
+// it is the leader of several nodes.
+func (e *Ensemble) QuorumAddr(i int) string { return e.nodes[i].peerAddr }
+
+// DataDir returns the data directory of node i. ZooKeeper keeps its snapshots and transaction logs in the
+// subdirectory version-2.
+func (e *Ensemble) DataDir(i int) string { return e.nodes[i].dir }
 
 // Leader waits until exactly one running node reports the mode "leader" or "standalone", and
 // returns the index of that node.

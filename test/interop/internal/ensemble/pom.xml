@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- The class path of the ZooKeeper server that Stave is compared with. -->
+<!-- The class path of the ZooKeeper server that Stave is compared with. The caller sets zookeeper.version. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>com.github.stavedb.interop</groupId>
@@ -9,7 +9,7 @@
     <dependency>
       <groupId>org.apache.zookeeper</groupId>
       <artifactId>zookeeper</artifactId>
-      <version>3.8.4</version>
+      <version>${zookeeper.version}</version>
     </dependency>
     <dependency>
       <groupId>io.dropwizard.metrics</groupId>
