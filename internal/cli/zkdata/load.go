@@ -39,10 +39,10 @@ func (l *Loaded) warn(format string, args ...any) {
 // What a killed server leaves behind causes a warning: a partly written last transaction, an empty log,
 // or an incomplete snapshot that an older snapshot and the logs replace. Anything else that could hide
 // an acknowledged write is an error: damage, a gap in the zxids, a directory without logs, a snapshot
-// that is ahead of the logs, a digest mismatch, servers of different ensembles, or files that change.
+// that is ahead of the logs, a mismatch of the last digest, servers of different ensembles, or files that change.
 //
-// The files do not reveal a server that is running but idle, or the removal of the newest log if the
-// snapshot contains nothing from it.
+// The files do not reveal a server that is running but idle, the removal of the newest log if the
+// snapshot contains nothing from it, or, without digests, the loss of the last transactions of an epoch.
 func Load(dirs []string) (*Loaded, error) {
 	if len(dirs) == 0 {
 		return nil, errors.New("no ZooKeeper data directory is specified")
@@ -63,7 +63,7 @@ func Load(dirs []string) (*Loaded, error) {
 	l, err := load(servers)
 	// A running server also explains errors that look like damage, so this check takes precedence.
 	for _, s := range servers {
-		if now, err := listServer(s.name); err != nil || !sameFiles(s.snapshots, now.snapshots) || !sameFiles(s.logs, now.logs) {
+		if s.changed() {
 			return nil, fmt.Errorf("the files in %s changed while they were read; stop ZooKeeper first", s.name)
 		}
 	}
@@ -135,10 +135,13 @@ type file struct {
 	info fs.FileInfo
 }
 
-func sameFiles(a, b []file) bool {
-	return slices.EqualFunc(a, b, func(a, b file) bool {
+// changed reports whether a file was added, removed or written since listServer.
+func (s *server) changed() bool {
+	same := func(a, b file) bool {
 		return a.path == b.path && a.info.Size() == b.info.Size() && a.info.ModTime().Equal(b.info.ModTime())
-	})
+	}
+	now, err := listServer(s.name)
+	return err != nil || !slices.EqualFunc(s.snapshots, now.snapshots, same) || !slices.EqualFunc(s.logs, now.logs, same)
 }
 
 func listServer(name string) (_ *server, err error) {
@@ -303,19 +306,25 @@ func (l *Loaded) build(s *server) error {
 	if s.backup {
 		return l.checkBackup(snap)
 	}
-	var mismatch error
+	// Only the last digest decides. It covers the whole tree, and earlier ones can differ although nothing
+	// is damaged: see Txn.Digest. Also, a snapshot can be fuzzy beyond snap.end, because deletions and
+	// ACL changes do not always leave a zxid in it.
+	var mismatch error // the first one since the last match
+	transient := 0
 	verify := func(path string, digest uint64) {
-		if l.DigestVerified = t.MatchesDigest(digest); l.DigestVerified {
+		if l.DigestVerified = t.MatchesDigest(digest); l.DigestVerified && mismatch != nil {
 			mismatch = nil
-		} else if mismatch == nil && t.Zxid >= snap.end {
-			mismatch = fmt.Errorf("digest mismatch at zxid %#x: %s has %#x, but the tree has %#x",
+			transient++
+		} else if !l.DigestVerified && mismatch == nil && t.Zxid >= snap.end {
+			mismatch = fmt.Errorf("digest mismatch from zxid %#x on: %s has %#x, but the tree has %#x; if ZooKeeper was "+
+				"stopped during writes, start it, connect a client and stop it while it is idle",
 				int64(t.Zxid), path, digest, t.Digest())
 		}
 	}
-	// A snapshot that is named after the start of an epoch has the digest of an earlier transaction.
-	if snap.digestZxid != 0 && (snap.digestZxid == t.Zxid || snap.digestZxid == snap.end && uint32(t.Zxid) == 0 &&
-		snap.end < t.Zxid) {
+	if snap.digestZxid != 0 && snap.digestZxid == t.Zxid {
 		verify(l.Snapshot, snap.digest)
+	} else if snap.digestZxid < t.Zxid { // the snapshot is named after the start of an epoch
+		l.DigestVerified = t.MatchesDigest(snap.digest)
 	}
 	for _, log := range s.logsFrom(t.Zxid + 1) {
 		warning, err := readLog(log.path, func(x *Txn) error {
@@ -343,11 +352,10 @@ func (l *Loaded) build(s *server) error {
 			l.warn("%s", warning)
 		}
 	}
-	need := max(snap.end, s.zxid)
-	if uint32(need) == 0 && need>>32 > t.Zxid>>32 && snap.end <= t.Zxid {
-		need = t.Zxid // the start of an epoch is not a transaction
+	if transient > 0 {
+		l.warn("ZooKeeper's digests differed from the tree %d times, and then matched again", transient)
 	}
-	if t.Zxid < need {
+	if need := max(snap.end, s.zxid); t.Zxid < need {
 		return fmt.Errorf("the logs of %s end at zxid %#x, but its snapshots have changes up to %#x; "+
 			"a log is missing or truncated", s.name, int64(t.Zxid), int64(need))
 	}

@@ -120,7 +120,9 @@ func decodeSnapshotFile(file io.Reader) (*snapshot, error) {
 		seal()
 	}
 	if _, err := r.Peek(1); err == nil {
-		s.end = max(s.end, d.zxid())
+		if last := d.zxid(); uint32(last) != 0 { // the start of an epoch is not a transaction
+			s.end = max(s.end, last)
+		}
 		seal()
 	}
 	if _, err := r.Peek(1); err == nil {

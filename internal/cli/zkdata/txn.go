@@ -41,7 +41,11 @@ type Txn struct {
 	Path string
 	Data []byte
 	// Digest is the digest that the leader expected the tree to have after the transaction. HasDigest
-	// is false if there is none, or if it uses an unknown algorithm.
+	// is false if there is none, as in TxnError, or if it uses an unknown algorithm.
+	//
+	// The leader's prediction can be wrong, and then stays wrong until no write is in flight. That happens
+	// if the root's data and its children change concurrently, or if a container is requested with the
+	// opcode of a plain create. Only a mismatch that persists shows that the trees differ.
 	Digest    uint64
 	HasDigest bool
 
