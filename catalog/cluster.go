@@ -37,6 +37,8 @@ type Cluster struct {
 	// RestoreHold is the value that the latest restore assigned to HeldUntil. It is 0 if there has
 	// been no restore.
 	RestoreHold Millis
+	// Import is the state of the latest import of a ZooKeeper ensemble.
+	Import znode.Import
 }
 
 // Restored reports whether a snapshot was ever restored into this cluster.

@@ -54,6 +54,7 @@ func (Grant) Kind() Kind              { return opcode.Grant }
 func (Revoke) Kind() Kind             { return opcode.Revoke }
 func (AddToken) Kind() Kind           { return opcode.AddToken }
 func (ImportZnodes) Kind() Kind       { return opcode.ImportZnodes }
+func (MirrorZnodes) Kind() Kind       { return opcode.MirrorZnodes }
 func (RepairZnodes) Kind() Kind       { return opcode.RepairZnodes }
 
 // String returns the name of the command type, such as "RescaleTable".
@@ -122,4 +123,5 @@ var kindNames = [256]string{
 	opcode.ExpireZnodes:        "ExpireZnodes",
 	opcode.ImportZnodes:        "ImportZnodes",
 	opcode.RepairZnodes:        "RepairZnodes",
+	opcode.MirrorZnodes:        "MirrorZnodes",
 }

@@ -39,6 +39,36 @@ type ImportedZnode struct {
 	// If NewChild is true, the parent's Sequence is incremented. Leave it false if the parent's
 	// imported Sequence already counts this znode.
 	NewChild bool
+	// At most one of these fields is set. Only MirrorZnodes accepts them.
+	Container bool
+	TTL       Millis
+	Owner     ClientID
+}
+
+// MirrorZnodes is one step of importing a whole ZooKeeper ensemble, with its sessions. From the first step
+// until the last, the ZooKeeper ports close all connections. Each step is atomic.
+//
+// A step fails with ErrVersionConflict if its token is outdated, and with ErrZnodeConflict if the state does
+// not allow it. It fails with ErrTooLarge if its lists have more than MaxImportZnodes elements in total, or
+// if it replaces or deletes more than 16 MiB of data.
+type MirrorZnodes struct {
+	Step znode.ImportStep
+	// Token becomes Import.Token in a StepClaim. In other steps, it must equal Import.Token, which is then
+	// incremented. A delayed step, or a step of an earlier importer, therefore has no effect.
+	Token uint64
+	// Source, if not empty, replaces Import.Source. It has at most 8 KiB.
+	Source string
+	// Zxid is the source's last zxid. All changes after the import get higher zxids.
+	Zxid znode.Zxid
+	// Digest is the value of Import.Digest that a StepStop expects.
+	Digest uint64
+	// Only a StepWrite has lists, which it applies in this order. It adds or updates Sessions, deletes the
+	// childless znodes in Deletes, adds or replaces Znodes, and removes the sessions in Closed. It skips what
+	// is already deleted. A znode with an Offset is appended to the data that its predecessor has written.
+	Sessions []znode.ImportedSession
+	Deletes  []string
+	Znodes   []ImportedZnode
+	Closed   []ClientID
 }
 
 // Validate checks everything that does not depend on the state. It returns nil or an *Error.
@@ -59,6 +89,10 @@ func (z *ImportedZnode) Validate() error {
 	case min(z.CreateTime, z.UpdateTime) < 0:
 		return reject(ErrInvalidArgument, "znode %.128s has the times %d and %d, want at least 0",
 			z.Path, z.CreateTime, z.UpdateTime)
+	case z.TTL < 0 || z.TTL > znode.MaxTTL || z.TTL > 0 && (z.Container || z.Owner != 0) || z.Container && z.Owner != 0 ||
+		z.Path == "/" && (z.TTL > 0 || z.Container || z.Owner != 0):
+		return reject(ErrInvalidArgument, "znode %.128s has TTL %d ms, owner %#x and container flag %t; want at most one "+
+			"of them, none for the root, and a TTL of 0 to %d", z.Path, z.TTL, z.Owner, z.Container, int64(znode.MaxTTL))
 	case len(z.ACL) == 0 || len(z.ACL) > znode.MaxACL:
 		return reject(ErrInvalidArgument, "znode %.128s has %d ACL entries, want 1 to %d", z.Path, len(z.ACL), znode.MaxACL)
 	}

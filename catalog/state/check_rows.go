@@ -214,7 +214,7 @@ func (c *checker) clients() {
 	s := c.s
 	for id, v := range s.clients.all {
 		scan(c, id, v)
-		if id != v.ID || id == 0 || id >= s.cluster.NextClient {
+		if id != v.ID || id == 0 || id >= s.cluster.NextClient && !v.ZooKeeper() {
 			c.failf("I6: client %d is indexed under %d; the next client ID is %d", v.ID, id, s.cluster.NextClient)
 		}
 		if v.TTL < catalog.MinClientTTL || v.TTL > catalog.ClientTTL {

@@ -44,6 +44,10 @@ type Client struct {
 	PasswordHash []byte
 	Parts        [][]byte `hash:"-"`
 	Reserved     uint32
+	// Imported is true while PasswordHash belongs to a password from ZooKeeper. Replacements then holds the
+	// concatenated hashes of the passwords that were offered to the client; see AttachSession.
+	Imported     bool
+	Replacements []byte
 	partsHash    uint64 // cached, because every renewal hashes the record
 	// results holds the stored results for sequence numbers above the watermark.
 	results tree[uint64, *storedResult]
@@ -203,6 +207,9 @@ func checkClient(name string, ttl catalog.Millis) *catalog.Error {
 
 // addClient assigns the next ID to a new record, marks the record as active, and stores it.
 func (tx *Txn) addClient(c *Client) catalog.ClientID {
+	for next := &tx.s.cluster.NextClient; tx.s.clients.has(*next) || tx.s.znodes.orphans.has(*next); {
+		*next++ // an imported session has this ID
+	}
 	c.ID, c.ActiveTime, c.ActiveRevision = tx.s.cluster.NextClient, tx.s.cluster.Lease, tx.rev
 	tx.s.cluster.NextClient++
 	tx.putClient(c)
@@ -244,6 +251,8 @@ func (tx *Txn) evictClients(n int) {
 func (tx *Txn) unregisterClient(c catalog.UnregisterClient) (catalog.Result, *catalog.Error) {
 	row, ok := tx.ownClient(c.ID)
 	switch {
+	case ok && row.ZooKeeper() && tx.s.cluster.Import.Active():
+		return catalog.Result{}, tx.s.checkNotImporting()
 	case ok:
 		tx.deleteClient(row)
 	case row != nil:
@@ -306,7 +315,14 @@ func (tx *Txn) cancelWrite(c catalog.CancelWrite) (catalog.Result, *catalog.Erro
 
 // Remaining returns how much longer a client may be inactive at the given time on the lease clock.
 func (s *State) Remaining(c *Client, now catalog.Millis) catalog.Millis {
-	return c.ActiveTime + c.TTL - now
+	switch im := &s.cluster.Import; {
+	case !c.ZooKeeper():
+		return c.ActiveTime + c.TTL - now
+	case im.Active():
+		return c.TTL
+	default:
+		return max(c.ActiveTime, catalog.Millis(im.FinishTime)) + c.TTL - now
+	}
 }
 
 // ExpiredClients returns the clients that have been inactive for their TTL, up to the given limit.

@@ -147,6 +147,7 @@ func init() {
 	define((*Txn).writeZnodesPart, public|quotaPrechecked)
 	define((*Txn).expireZnodes, quotaExempt)
 	define((*Txn).importZnodes, public)
+	define((*Txn).mirrorZnodes, public)
 	define((*Txn).repairZnodes, public|quotaPrechecked)
 }
 

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/codec"
 	"github.com/stavedb/stave/internal/opcode"
 )
@@ -49,6 +50,10 @@ func (s *State) Restorable() *State {
 	}
 	for _, m := range s.members.all {
 		tx.deleteMember(m)
+	}
+	// Without its sessions, an active import is incomplete. Its times and its token belong to the old state.
+	if tx.s.cluster.Import = (znode.Import{}); s.cluster.Import.Active() {
+		tx.s.cluster.Import = znode.Import{Phase: znode.Mirroring, Source: s.cluster.Import.Source, Digest: tx.s.scanDigest()}
 	}
 	return tx.Publish()
 }

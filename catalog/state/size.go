@@ -67,7 +67,9 @@ func EventSize(e *catalog.Event) int64 {
 	return n
 }
 
-func clusterSize(r *catalog.Cluster) int64 { return int64(256 + len(r.ID) + len(r.Leader)) }
+func clusterSize(r *catalog.Cluster) int64 {
+	return int64(320 + len(r.ID) + len(r.Leader) + len(r.Import.Source))
+}
 
 func memberSize(r *catalog.Member) int64 {
 	return int64(192 + len(r.NodeID) + len(r.DirectoryID) + len(r.RaftAddr) + len(r.APIAddr) + len(r.HTTPAddr) +
@@ -97,7 +99,7 @@ func droppedSize(r *catalog.DroppedObject) int64 {
 }
 
 func clientSize(r *Client) int64 {
-	return int64(240+len(r.Name)+len(r.Owner)+len(r.Account)+len(r.PasswordHash)) + r.bulkSize()
+	return int64(240+len(r.Name)+len(r.Owner)+len(r.Account)+len(r.PasswordHash)+len(r.Replacements)) + r.bulkSize()
 }
 
 // bulkSize returns the size of a session's incomplete write, including the parts that are still to

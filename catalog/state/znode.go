@@ -288,8 +288,8 @@ func (c *checker) znodes() {
 			children[parent]++
 		}
 		if z.Owner != 0 {
-			if owned[z.Owner] += sizeOf(z); z.Children > 0 || z.Owner >= c.s.cluster.NextClient {
-				c.failf("I19: ephemeral znode %s has children, or its session %d never existed", z.Path, z.Owner)
+			if owned[z.Owner] += sizeOf(z); z.Children > 0 {
+				c.failf("I19: ephemeral znode %s has children", z.Path)
 			}
 		}
 	}
@@ -298,6 +298,9 @@ func (c *checker) znodes() {
 			c.failf("I10: znode %s has a count of %d children, but a scan found %d", z.Path, z.Children, children[z.Path])
 		}
 		delete(children, z.Path)
+	}
+	if im := c.s.cluster.Import; im.Active() && im.Digest != c.s.scanDigest() {
+		c.failf("I11: the digest of the import is %#x, but a scan computed %#x", im.Digest, c.s.scanDigest())
 	}
 	if len(children) > 0 {
 		c.failf("I19: %d parent znodes are missing, although their children exist", len(children))

@@ -30,6 +30,9 @@ func (tx *Txn) expireZnodes(c ExpireZnodes) (res catalog.Result, _ *catalog.Erro
 
 // ExpiredZnode returns the first znode that ExpireZnodes would delete at the given time, if any.
 func (s *State) ExpiredZnode(now catalog.Clocks, containerRetention catalog.Millis) (path string, ok bool) {
+	if s.cluster.Import.Active() {
+		return "", false
+	}
 	if path, ok := s.orphan(); ok {
 		return path, true
 	}

@@ -19,6 +19,9 @@ func (tx *Txn) importZnodes(c catalog.ImportZnodes) (catalog.Result, *catalog.Er
 	for i := range c.Znodes {
 		z := &c.Znodes[i]
 		err := asError(z.Validate())
+		if err == nil && (z.Owner != 0 || z.Container || z.TTL != 0) {
+			err = reject(catalog.ErrInvalidArgument, "znode %.128s is not persistent", z.Path)
+		}
 		if err == nil {
 			err = tx.importZnode(z)
 		}
@@ -47,18 +50,27 @@ func (tx *Txn) checkZnodeImport(c catalog.ImportZnodes) *catalog.Error {
 			"cannot import znodes while ZooKeeper sessions are open (%d): stop the clients, and wait until their "+
 				"sessions expire", sessions)
 	}
-	return nil
+	return tx.s.checkNotImporting()
 }
 
-func (tx *Txn) importZnode(in *catalog.ImportedZnode) *catalog.Error {
+// ImportedSize returns the number of bytes that a znode would count toward the quota.
+func ImportedSize(in *catalog.ImportedZnode) int64 { return sizeOf(importedRow(in)) }
+
+func importedRow(in *catalog.ImportedZnode) *Znode {
 	z := &Znode{
 		Path: in.Path, Czxid: in.Czxid, Mzxid: in.Mzxid, Pzxid: in.Pzxid, CreateTime: in.CreateTime,
 		UpdateTime: in.UpdateTime, Version: in.Version, ACLVersion: in.ACLVersion, Sequence: in.Sequence,
+		Container: in.Container, TTL: in.TTL, Owner: in.Owner,
 	}
 	if !isOpen(in.ACL) {
 		z.ACL, z.access = in.ACL, znode.NewAccess(in.ACL)
 	}
 	z.setData(in.Data, in.NullData)
+	return z
+}
+
+func (tx *Txn) importZnode(in *catalog.ImportedZnode) *catalog.Error {
+	z := importedRow(in)
 	old, exists := tx.s.Znode(z.Path)
 	switch {
 	case !exists && in.Offset > 0:

@@ -234,3 +234,119 @@ func FuzzImportZnodes(f *testing.F) {
 		}
 	})
 }
+
+const importedSession catalog.ClientID = 0xfe << 56 // from ZooKeeper server 254
+
+func hashOfPassword(b byte) []byte { return bytes.Repeat([]byte{b}, SessionHashBytes) }
+
+// mirror fills in the current token and digest.
+func (h *history) mirror(step znode.ImportStep, c catalog.MirrorZnodes) catalog.MirrorZnodes {
+	c.Step, c.Token, c.Digest = step, h.last.Cluster().Import.Token, h.last.Cluster().Import.Digest
+	return c
+}
+
+// importing returns a history in the middle of an import that has a session and a znode of every mode.
+func importing(t *testing.T) *history {
+	h := newHistory(t)
+	h.must(catalog.MirrorZnodes{Step: znode.StepClaim, Token: 100})
+	h.must(h.mirror(znode.StepWrite, catalog.MirrorZnodes{
+		Zxid:     sourceZxid + 50,
+		Sessions: []znode.ImportedSession{{ID: uint64(importedSession), TTL: 5000, PasswordHash: hashOfPassword(1)}},
+		Znodes: []catalog.ImportedZnode{
+			importedZnode("/a"),
+			importedZnode("/a/container", func(z *catalog.ImportedZnode) { z.Container = true }),
+			importedZnode("/a/ephemeral", func(z *catalog.ImportedZnode) { z.Owner = importedSession }),
+			importedZnode("/a/orphan", func(z *catalog.ImportedZnode) { z.Owner = importedSession + 1 }),
+			importedZnode("/a/ttl", func(z *catalog.ImportedZnode) { z.TTL = 10 }),
+		},
+	}))
+	return h
+}
+
+func (h *history) finishImport() {
+	h.must(h.mirror(znode.StepStop, catalog.MirrorZnodes{}))
+	h.must(h.mirror(znode.StepFinish, catalog.MirrorZnodes{}))
+}
+
+func TestMirrorZnodes_RejectsWithoutEffect(t *testing.T) {
+	h := importing(t)
+	write := func(c catalog.MirrorZnodes) catalog.MirrorZnodes { return h.mirror(znode.StepWrite, c) }
+	put := func(path string, change ...func(*catalog.ImportedZnode)) catalog.MirrorZnodes {
+		return write(
+			catalog.MirrorZnodes{Deletes: []string{"/a/ttl"}, Znodes: []catalog.ImportedZnode{importedZnode(path, change...)}},
+		)
+	}
+	for _, tt := range []struct {
+		code catalog.Code
+		cmd  catalog.Command
+	}{
+		{catalog.ErrVersionConflict, catalog.MirrorZnodes{Step: znode.StepWrite, Token: 100}},
+		{catalog.ErrZnodeConflict, catalog.MirrorZnodes{Step: znode.StepStop, Token: 101, Digest: 1}},
+		{catalog.ErrZnodeConflict, h.mirror(znode.StepFinish, catalog.MirrorZnodes{})},
+		{catalog.ErrZnodeConflict, h.mirror(znode.StepAbort, catalog.MirrorZnodes{})},
+		{catalog.ErrZnodeConflict, write(catalog.MirrorZnodes{Deletes: []string{"/a"}})},
+		{catalog.ErrInvalidArgument, write(catalog.MirrorZnodes{Deletes: []string{"/zookeeper/quota"}})},
+		{catalog.ErrZnodeNotExist, put("/a/ephemeral/child")},
+		{catalog.ErrZnodeNotExist, put("/b/child")},
+		{catalog.ErrZnodeConflict, put("/a", func(z *catalog.ImportedZnode) { z.Owner = importedSession })},
+		{catalog.ErrZnodeConflict, put("/a", func(z *catalog.ImportedZnode) { z.Offset = 3 })},
+		{catalog.ErrInvalidArgument, put("/b", func(z *catalog.ImportedZnode) { z.TTL, z.Container = 1, true })},
+		// Nothing but the importer changes znodes or sessions, and no client learns that its session is unknown.
+		{catalog.ErrZnodeConflict, AttachSession{ID: 7, TTL: 5000, PasswordHash: hashOfPassword(1)}},
+		{catalog.ErrZnodeConflict, AttachSession{TTL: 5000, PasswordHash: hashOfPassword(1)}},
+		{catalog.ErrZnodeConflict, catalog.UnregisterClient{ID: importedSession}},
+		{catalog.ErrZnodeConflict, catalog.RepairZnodes{}},
+		{catalog.ErrZnodeConflict, importOf(importedZnode("/b"))},
+	} {
+		h.mustReject(tt.code, tt.cmd)
+	}
+	h.finishImport()
+	h.mustReject(catalog.ErrZnodeConflict, catalog.MirrorZnodes{Step: znode.StepClaim})
+	h.mustReject(catalog.ErrVersionConflict, write(catalog.MirrorZnodes{}))
+}
+
+func TestMirrorZnodes_StopsClocksUntilFinished(t *testing.T) {
+	h := importing(t)
+	late := catalog.Clocks{Lease: 1 << 30, Wall: 1 << 50}
+	if path, ok := h.last.ExpiredZnode(late, 0); ok || len(h.last.ExpiredClients(late.Lease, 1)) > 0 {
+		t.Errorf("znode %q or a session expires during the import", path)
+	}
+	if err := h.last.Restorable().Check(); err != nil || h.last.Restorable().Cluster().Import.Phase != znode.Mirroring {
+		t.Errorf("a backup of an import is not a valid, unfinished import: %v", err)
+	}
+	h.env.Lease += 60_000
+	h.finishImport()
+	now := h.last.Cluster().Lease
+	if now < 60_000 || len(h.last.ExpiredClients(now+4999, 1)) != 0 || len(h.last.ExpiredClients(now+5000, 1)) != 1 {
+		t.Errorf("the session does not expire one TTL after the import has finished at %d", now)
+	}
+	h.must(ExpireZnodes{})
+	if got := h.existingZnode("/a"); got.Children != 1 || got.Pzxid <= sourceZxid+50 {
+		t.Errorf("/a = %+v, want only its ephemeral child, and a zxid above the source's", got)
+	}
+}
+
+func TestAttachSession_ReplacesImportedPassword(t *testing.T) {
+	attach := func(password, replacement byte) AttachSession {
+		return AttachSession{
+			ID: importedSession, TTL: 5000, Account: "host", PasswordHash: hashOfPassword(password),
+			Replacement: hashOfPassword(replacement),
+		}
+	}
+	for _, confirm := range []bool{false, true} {
+		h := importing(t)
+		h.finishImport()
+		h.mustReject(catalog.ErrSessionExpired, attach(2, 3))
+		for replacement := range byte(2 * maxReplacements) { // responses are lost, or commands are delayed
+			h.must(attach(1, 2+replacement))
+		}
+		h.mustReject(catalog.ErrSessionExpired, attach(2+maxReplacements, 0))
+		used := attach(3, 99)
+		used.Confirm = confirm
+		h.must(used)
+		for _, outdated := range []byte{1, 2, 4, 99} {
+			h.mustReject(catalog.ErrSessionExpired, attach(outdated, 0))
+		}
+		h.must(attach(3, 0))
+	}
+}

@@ -10,6 +10,9 @@ func (tx *Txn) repairZnodes(c catalog.RepairZnodes) (catalog.Result, *catalog.Er
 		return catalog.Result{}, rejectLimit(catalog.ErrTooLarge, catalog.MaxImportZnodes, uint64(len(c.Ops)),
 			"%d znode operations, limit %d", len(c.Ops), catalog.MaxImportZnodes)
 	}
+	if err := tx.s.checkNotImporting(); err != nil {
+		return catalog.Result{}, err
+	}
 	before := tx.s
 	tx.s.gen++
 	tx.createSystemZnodes()

@@ -3,6 +3,7 @@ package state
 import (
 	"bytes"
 	"cmp"
+	"slices"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
@@ -46,20 +47,39 @@ type AttachSession struct {
 	// Account is the Client.Account of a new session. If the account has used up its share of
 	// MaxZooKeeperSessions, the command fails with ErrTooLarge.
 	Account string
+	// Replacement is the hash of a new password, which is only used if the session is imported: anyone can
+	// compute a password from ZooKeeper. The response that delivers the new password can be lost, so the old
+	// one stays valid until a replacement is presented as PasswordHash.
+	Replacement []byte
+	// If Confirm is true, the command only presents the password, and does not resume the session.
+	Confirm bool
+}
+
+// maxReplacements limits Client.Replacements. Beyond it, a client keeps the password that it presented.
+const maxReplacements = 16
+
+// Offered reports whether hash belongs to a replacement for an imported password.
+func (c *Client) Offered(hash []byte) bool {
+	for offered := range slices.Chunk(c.Replacements, SessionHashBytes) {
+		if bytes.Equal(offered, hash) {
+			return true
+		}
+	}
+	return false
 }
 
 func (tx *Txn) attachSession(c AttachSession) (catalog.Result, *catalog.Error) {
-	if err := checkClient(c.Name, c.TTL); err != nil {
+	if err := cmp.Or(checkClient(c.Name, c.TTL), checkString("account", c.Account, maxAccountBytes),
+		tx.s.checkNotImporting()); err != nil {
 		return catalog.Result{}, err
 	}
 	if len(c.PasswordHash) != SessionHashBytes {
 		return catalog.Result{}, reject(catalog.ErrInvalidArgument, "password hash has %d bytes, want %d",
 			len(c.PasswordHash), SessionHashBytes)
 	}
+	account := cmp.Or(c.Account, ZooKeeperActor)
 	if c.ID == 0 {
-		account := cmp.Or(c.Account, ZooKeeperActor)
-		if err := cmp.Or(checkString("account", account, maxAccountBytes),
-			tx.s.checkShare(catalog.ErrTooLarge, zooKeeperSessionPool, account, 1)); err != nil {
+		if err := tx.s.checkShare(catalog.ErrTooLarge, zooKeeperSessionPool, account, 1); err != nil {
 			return catalog.Result{}, err
 		}
 		tx.createSystemZnodes()
@@ -69,16 +89,36 @@ func (tx *Txn) attachSession(c AttachSession) (catalog.Result, *catalog.Error) {
 		return catalog.Result{Changed: true, Client: id, NextSequence: 1}, nil
 	}
 	session, ok := tx.s.clients.get(c.ID)
-	if !ok || !bytes.Equal(session.PasswordHash, c.PasswordHash) {
+	if !ok || !bytes.Equal(session.PasswordHash, c.PasswordHash) && !session.Offered(c.PasswordHash) {
 		return catalog.Result{}, catalog.SessionExpired(c.ID)
 	}
+	if session.Offered(c.PasswordHash) {
+		session = tx.touch(session, Envelope{})
+		tx.updateClient(session, func(row *Client) {
+			row.PasswordHash, row.Imported, row.Replacements = c.PasswordHash, false, nil
+		})
+	}
+	if c.Confirm {
+		return catalog.Result{Changed: true, Client: c.ID}, nil
+	}
+	owned, _ := tx.s.znodes.sessions.get(c.ID)
 	executed := session.Watermark + uint64(session.results.len())
 	session = tx.touch(session, Envelope{Ack: executed + catalog.ClientWindow})
 	tx.updateClient(session, func(row *Client) {
 		row.Name, row.TTL = c.Name, c.TTL
 		row.setParts(nil, 0)
+		if !row.Imported {
+			return
+		}
+		// The source did not record accounts. The session has no stored results at this point.
+		tx.s.usage.pools[ephemeralReserve].add(tx.s.gen, row.Account, -owned)
+		tx.s.usage.pools[ephemeralReserve].add(tx.s.gen, account, owned)
+		row.Account = account
+		if len(c.Replacement) == SessionHashBytes && len(row.Replacements) < maxReplacements*SessionHashBytes {
+			row.Replacements = slices.Concat(row.Replacements, c.Replacement)
+		}
 	})
-	if owned, _ := tx.s.znodes.sessions.get(c.ID); owned > 0 {
+	if owned > 0 {
 		recordGrant(&tx.s.cluster.SessionGrace, c.TTL)
 	}
 	tx.znodeEvents = append(tx.znodeEvents, znode.Event{Type: znode.SessionDetached, Session: uint64(c.ID)})
@@ -112,7 +152,7 @@ func (tx *Txn) closeZooKeeperSession(c *Client) {
 	t, gen := &tx.s.znodes, tx.s.gen
 	tx.znodeEvents = append(tx.znodeEvents, znode.Event{Type: znode.SessionDetached, Session: uint64(c.ID)})
 	// Earlier work of the command does not count, so that a small session is always closed atomically.
-	for start := tx.work; tx.work-start < stepBytes; {
+	for start := tx.work; tx.work-start < stepBytes && !tx.s.cluster.Import.Active(); {
 		path, ok := tx.s.firstEphemeral(c.ID)
 		if !ok {
 			break

@@ -87,6 +87,9 @@ func (a *app) showStatus(r *pb.StatusResponse, err error) error {
 		facts.add("zookeeper", fmt.Sprintf("%d znodes, %d sessions, %s", n.GetZnodes(), n.GetZookeeperSessions(),
 			usageText(r.GetZnodeUsage())))
 	}
+	if r.GetZookeeperImporting() {
+		facts.add("zookeeper import", "in progress; ZooKeeper clients are not served until the cut-over")
+	}
 	facts.add("usage", usageText(r.GetUsage()))
 	for _, u := range r.GetDatabaseUsage()[:min(len(r.GetDatabaseUsage()), 10)] {
 		facts.add("usage", u.GetDatabase()+": "+usageText(u))

@@ -89,4 +89,5 @@ const (
 	ExpireZnodes
 	ImportZnodes
 	RepairZnodes
+	MirrorZnodes
 )

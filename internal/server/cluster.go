@@ -155,7 +155,7 @@ func (s *Server) clusterStatus(ctx context.Context, v view) *pb.StatusResponse {
 			out.ZookeeperIdentities = s.cfg.ZooKeeperIdentities()
 		}
 	}
-	out.Conditions = conditionsToProto(st.Health)
+	out.Conditions, out.ZookeeperImporting = conditionsToProto(st.Health), v.Cluster().Import.Active()
 	if err := s.auditErr.Load(); err != nil {
 		out.Conditions = append(out.Conditions, &pb.Condition{
 			Code: "AUDIT_LOG", Message: "cannot write the audit log, records are being lost: " + (*err).Error(),

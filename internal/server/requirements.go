@@ -84,10 +84,12 @@ var requirements = map[reflect.Type]requirement{
 	typeOf[pb.ListRequest]():         {catalog.Reader, allDatabases},
 
 	// These requests bypass znode ACLs, and the responses contain password digests.
-	typeOf[pb.GetZnodeRequest]():     {catalog.Operator, allDatabases},
-	typeOf[pb.ListZnodesRequest]():   {catalog.Operator, allDatabases},
-	typeOf[pb.ImportZnodesRequest](): {catalog.Operator, allDatabases},
-	typeOf[pb.RepairZnodesRequest](): {catalog.Operator, allDatabases},
+	typeOf[pb.GetZnodeRequest]():       {catalog.Operator, allDatabases},
+	typeOf[pb.ListZnodesRequest]():     {catalog.Operator, allDatabases},
+	typeOf[pb.ImportZnodesRequest]():   {catalog.Operator, allDatabases},
+	typeOf[pb.MirrorZnodesRequest]():   {catalog.Operator, allDatabases},
+	typeOf[pb.GetZnodeImportRequest](): {catalog.Operator, allDatabases},
+	typeOf[pb.RepairZnodesRequest]():   {catalog.Operator, allDatabases},
 
 	typeOf[pb.WatchRequest]():   {catalog.Reader, filterScope},
 	typeOf[pb.WatchesRequest](): {}, // each watch is authorized individually

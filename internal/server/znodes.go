@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"strings"
+	"time"
 
 	"google.golang.org/grpc"
 
@@ -103,4 +104,21 @@ func znodeToProto(z *state.Znode, dataLimit int) *pb.Znode {
 		out.Mode = pb.ZnodeMode_ZNODE_MODE_TTL
 	}
 	return out
+}
+
+// GetZnodeImport implements pb.ZnodesServer.
+func (s *service) GetZnodeImport(ctx context.Context, r *pb.GetZnodeImportRequest) (*pb.GetZnodeImportResponse, error) {
+	v, err := s.read(ctx, r.GetConsistency())
+	if err != nil {
+		return nil, err
+	}
+	im := v.Cluster().Import
+	out := &pb.GetZnodeImportResponse{
+		Header: v.header, Phase: pb.ImportPhase(im.Phase), Token: im.Token, Source: im.Source, Zxid: int64(im.Zxid),
+		Digest: im.Digest,
+	}
+	if im.Phase == znode.Stopped { // the state's clock only advances with commands
+		out.StoppedMs = max(time.Now().UnixMilli(), int64(v.Cluster().Wall)) - im.StopTime
+	}
+	return out, nil
 }

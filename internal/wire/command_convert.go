@@ -168,6 +168,8 @@ func commandFrom(req Request) (catalog.Command, error) {
 		return catalog.AddToken{Principal: r.GetPrincipal(), Hash: r.GetHash(), TTL: catalog.Millis(r.GetTtlMs())}, nil
 	case *pb.ImportZnodesRequest:
 		return catalog.ImportZnodes{Zxid: znode.Zxid(r.GetZxid()), Znodes: each(r.GetZnodes(), importedZnodeFrom)}, nil
+	case *pb.MirrorZnodesRequest:
+		return mirrorFrom(r), nil
 	case *pb.RepairZnodesRequest:
 		return catalog.RepairZnodes{Ops: each(r.GetOps(), znodeOpFrom), IfExists: r.GetIfExists()}, nil
 	}
@@ -311,6 +313,8 @@ func requestFrom(cmd catalog.Command) Request {
 		return &pb.AddTokenRequest{Principal: c.Principal, Hash: c.Hash, TtlMs: int64(c.TTL)}
 	case catalog.ImportZnodes:
 		return &pb.ImportZnodesRequest{Zxid: int64(c.Zxid), Znodes: each(c.Znodes, importedZnodeTo)}
+	case catalog.MirrorZnodes:
+		return mirrorTo(c)
 	case catalog.RepairZnodes:
 		return &pb.RepairZnodesRequest{Ops: each(c.Ops, znodeOpTo), IfExists: c.IfExists}
 	}

@@ -32,7 +32,8 @@ func importedZnodeFrom(p *pb.ImportedZnode) catalog.ImportedZnode {
 		ACL: ZnodeACLFromProto(p.GetAcl()), Czxid: znode.Zxid(p.GetCzxid()), Mzxid: znode.Zxid(p.GetMzxid()),
 		Pzxid: znode.Zxid(p.GetPzxid()), CreateTime: catalog.Millis(p.GetCreateTimeMs()),
 		UpdateTime: catalog.Millis(p.GetUpdateTimeMs()), Version: p.GetVersion(), ACLVersion: p.GetAclVersion(),
-		Sequence: p.GetSequence(), NewChild: p.GetNewChild(),
+		Sequence: p.GetSequence(), NewChild: p.GetNewChild(), Container: p.GetContainer(),
+		TTL: catalog.Millis(p.GetTtlMs()), Owner: catalog.ClientID(p.GetEphemeralOwner()),
 	}
 }
 
@@ -41,7 +42,7 @@ func importedZnodeTo(z catalog.ImportedZnode) *pb.ImportedZnode {
 		Path: z.Path, Data: slices.Clone(z.Data), Offset: z.Offset, NullData: z.NullData, Acl: each(z.ACL, znodeACLTo),
 		Czxid: int64(z.Czxid), Mzxid: int64(z.Mzxid), Pzxid: int64(z.Pzxid), CreateTimeMs: int64(z.CreateTime),
 		UpdateTimeMs: int64(z.UpdateTime), Version: z.Version, AclVersion: z.ACLVersion, Sequence: z.Sequence,
-		NewChild: z.NewChild,
+		NewChild: z.NewChild, Container: z.Container, TtlMs: int64(z.TTL), EphemeralOwner: uint64(z.Owner),
 	}
 }
 
@@ -68,4 +69,30 @@ func znodeOpTo(op znode.RepairOp) *pb.ZnodeOp {
 		p.ExpectedVersion = &op.Version
 	}
 	return p
+}
+
+func mirrorFrom(r *pb.MirrorZnodesRequest) catalog.MirrorZnodes {
+	c := catalog.MirrorZnodes{
+		Token: r.GetToken(), Source: r.GetSource(), Zxid: znode.Zxid(r.GetZxid()), Digest: r.GetDigest(),
+		Sessions: each(r.GetSessions(), func(s *pb.ImportedSession) znode.ImportedSession {
+			return znode.ImportedSession{ID: s.GetSessionId(), TTL: s.GetTtlMs(), PasswordHash: s.GetPasswordHash()}
+		}),
+		Deletes: r.GetDeletes(), Znodes: each(r.GetZnodes(), importedZnodeFrom),
+		Closed: each(r.GetClosedSessions(), func(id uint64) catalog.ClientID { return catalog.ClientID(id) }),
+	}
+	if step := r.GetStep(); step > 0 && step <= math.MaxUint8 {
+		c.Step = znode.ImportStep(step)
+	}
+	return c
+}
+
+func mirrorTo(c catalog.MirrorZnodes) *pb.MirrorZnodesRequest {
+	return &pb.MirrorZnodesRequest{
+		Step: pb.ImportStep(c.Step), Token: c.Token, Source: c.Source, Zxid: int64(c.Zxid), Digest: c.Digest,
+		Sessions: each(c.Sessions, func(s znode.ImportedSession) *pb.ImportedSession {
+			return &pb.ImportedSession{SessionId: s.ID, TtlMs: s.TTL, PasswordHash: slices.Clone(s.PasswordHash)}
+		}),
+		Deletes: slices.Clone(c.Deletes), Znodes: each(c.Znodes, importedZnodeTo),
+		ClosedSessions: each(c.Closed, func(id catalog.ClientID) uint64 { return uint64(id) }),
+	}
 }

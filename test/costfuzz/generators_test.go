@@ -243,6 +243,29 @@ var generators = map[Kind]func(g *gen) Command{
 		}
 		return c
 	},
+	opcode.MirrorZnodes: func(g *gen) Command {
+		c := MirrorZnodes{Step: znode.StepWrite, Token: uint64(g.s.Revision())}
+		g.before = append(g.before, MirrorZnodes{Step: znode.StepClaim, Token: c.Token})
+		paths := g.znodes()
+		switch n := g.count(MaxImportZnodes); {
+		case g.on("delete"):
+			c.Deletes = paths[max(0, len(paths)-n):]
+		case g.on("sessions"):
+			c.Sessions = list(g, n, func(i int) znode.ImportedSession {
+				return znode.ImportedSession{ID: c.Token<<16 + uint64(i), TTL: 5000, PasswordHash: make([]byte, 32)}
+			})
+		default:
+			replace := g.on("replace")
+			c.Znodes = list(g, n, func(i int) ImportedZnode {
+				z := ImportedZnode{Path: paths[i%len(paths)], ACL: g.acl(), Data: []byte(g.text("dataBytes", 1<<19))}
+				if !replace {
+					z.Path = strings.TrimSuffix(z.Path, "/") + "/" + g.name(znode.MaxPathBytes)
+				}
+				return z
+			})
+		}
+		return c
+	},
 	opcode.ImportZnodes: func(g *gen) Command {
 		parents := g.znodes()
 		return ImportZnodes{Znodes: list(g, g.count(MaxImportZnodes), func(i int) ImportedZnode {

@@ -494,8 +494,10 @@ type StatusResponse struct {
 	// "sasl:USER" for each SASL user, and "x509" if they verify client certificates. It is empty
 	// unless the caller is an operator.
 	ZookeeperIdentities []string `protobuf:"bytes,15,rep,name=zookeeper_identities,json=zookeeperIdentities,proto3" json:"zookeeper_identities,omitempty"`
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
+	// zookeeper_importing is true while an import keeps the ZooKeeper ports from serving.
+	ZookeeperImporting bool `protobuf:"varint,16,opt,name=zookeeper_importing,json=zookeeperImporting,proto3" json:"zookeeper_importing,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *StatusResponse) Reset() {
@@ -631,6 +633,13 @@ func (x *StatusResponse) GetZookeeperIdentities() []string {
 		return x.ZookeeperIdentities
 	}
 	return nil
+}
+
+func (x *StatusResponse) GetZookeeperImporting() bool {
+	if x != nil {
+		return x.ZookeeperImporting
+	}
+	return false
 }
 
 // Usage is the accounted size of the cluster state or of one database. It is identical on all
@@ -1854,7 +1863,7 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x18under_replicated_buckets\x18\v \x01(\x04R\x16underReplicatedBuckets\x121\n" +
 	"\x15below_min_isr_buckets\x18\f \x01(\x04R\x12belowMinIsrBuckets\x12'\n" +
 	"\x0fexpired_servers\x18\r \x01(\x04R\x0eexpiredServers\x120\n" +
-	"\x14failing_over_servers\x18\x0e \x01(\x04R\x12failingOverServers\"\xb1\x05\n" +
+	"\x14failing_over_servers\x18\x0e \x01(\x04R\x12failingOverServers\"\xe2\x05\n" +
 	"\x0eStatusResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x120\n" +
@@ -1874,7 +1883,8 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\bmajority\x18\r \x01(\bH\x01R\bmajority\x88\x01\x01\x120\n" +
 	"\vznode_usage\x18\x0e \x01(\v2\x0f.stave.v1.UsageR\n" +
 	"znodeUsage\x121\n" +
-	"\x14zookeeper_identities\x18\x0f \x03(\tR\x13zookeeperIdentitiesB\n" +
+	"\x14zookeeper_identities\x18\x0f \x03(\tR\x13zookeeperIdentities\x12/\n" +
+	"\x13zookeeper_importing\x18\x10 \x01(\bR\x12zookeeperImportingB\n" +
 	"\n" +
 	"\b_changedB\v\n" +
 	"\t_majority\"c\n" +

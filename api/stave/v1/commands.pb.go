@@ -62,6 +62,7 @@ type Command struct {
 	//	*Command_AddToken
 	//	*Command_ImportZnodes
 	//	*Command_RepairZnodes
+	//	*Command_MirrorZnodes
 	Command       isCommand_Command `protobuf_oneof:"command"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -419,6 +420,15 @@ func (x *Command) GetRepairZnodes() *RepairZnodesRequest {
 	return nil
 }
 
+func (x *Command) GetMirrorZnodes() *MirrorZnodesRequest {
+	if x != nil {
+		if x, ok := x.Command.(*Command_MirrorZnodes); ok {
+			return x.MirrorZnodes
+		}
+	}
+	return nil
+}
+
 type isCommand_Command interface {
 	isCommand_Command()
 }
@@ -563,6 +573,10 @@ type Command_RepairZnodes struct {
 	RepairZnodes *RepairZnodesRequest `protobuf:"bytes,133,opt,name=repair_znodes,json=repairZnodes,proto3,oneof"`
 }
 
+type Command_MirrorZnodes struct {
+	MirrorZnodes *MirrorZnodesRequest `protobuf:"bytes,134,opt,name=mirror_znodes,json=mirrorZnodes,proto3,oneof"`
+}
+
 func (*Command_SetLimits) isCommand_Command() {}
 
 func (*Command_SetMemberSettings) isCommand_Command() {}
@@ -632,6 +646,8 @@ func (*Command_AddToken) isCommand_Command() {}
 func (*Command_ImportZnodes) isCommand_Command() {}
 
 func (*Command_RepairZnodes) isCommand_Command() {}
+
+func (*Command_MirrorZnodes) isCommand_Command() {}
 
 // SequencedCommand is one command in the Commands stream.
 type SequencedCommand struct {
@@ -1075,7 +1091,7 @@ var File_stave_v1_commands_proto protoreflect.FileDescriptor
 
 const file_stave_v1_commands_proto_rawDesc = "" +
 	"\n" +
-	"\x17stave/v1/commands.proto\x12\bstave.v1\x1a\x15stave/v1/access.proto\x1a\x16stave/v1/catalog.proto\x1a\x15stave/v1/errors.proto\x1a\x15stave/v1/header.proto\x1a\x11stave/v1/kv.proto\x1a\x18stave/v1/placement.proto\x1a\x15stave/v1/result.proto\x1a\x13stave/v1/rows.proto\x1a\x16stave/v1/storage.proto\x1a\x15stave/v1/znodes.proto\"\xbd\x12\n" +
+	"\x17stave/v1/commands.proto\x12\bstave.v1\x1a\x15stave/v1/access.proto\x1a\x16stave/v1/catalog.proto\x1a\x15stave/v1/errors.proto\x1a\x15stave/v1/header.proto\x1a\x11stave/v1/kv.proto\x1a\x18stave/v1/placement.proto\x1a\x15stave/v1/result.proto\x1a\x13stave/v1/rows.proto\x1a\x16stave/v1/storage.proto\x1a\x15stave/v1/znodes.proto\"\x84\x13\n" +
 	"\aCommand\x12;\n" +
 	"\n" +
 	"set_limits\x18\x12 \x01(\v2\x1a.stave.v1.SetLimitsRequestH\x00R\tsetLimits\x12T\n" +
@@ -1117,7 +1133,8 @@ const file_stave_v1_commands_proto_rawDesc = "" +
 	"\x06revoke\x18q \x01(\v2\x17.stave.v1.RevokeRequestH\x00R\x06revoke\x128\n" +
 	"\tadd_token\x18r \x01(\v2\x19.stave.v1.AddTokenRequestH\x00R\baddToken\x12E\n" +
 	"\rimport_znodes\x18\x84\x01 \x01(\v2\x1d.stave.v1.ImportZnodesRequestH\x00R\fimportZnodes\x12E\n" +
-	"\rrepair_znodes\x18\x85\x01 \x01(\v2\x1d.stave.v1.RepairZnodesRequestH\x00R\frepairZnodesB\t\n" +
+	"\rrepair_znodes\x18\x85\x01 \x01(\v2\x1d.stave.v1.RepairZnodesRequestH\x00R\frepairZnodes\x12E\n" +
+	"\rmirror_znodes\x18\x86\x01 \x01(\v2\x1d.stave.v1.MirrorZnodesRequestH\x00R\fmirrorZnodesB\t\n" +
 	"\acommand\"[\n" +
 	"\x10SequencedCommand\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12+\n" +
@@ -1201,11 +1218,12 @@ var file_stave_v1_commands_proto_goTypes = []any{
 	(*AddTokenRequest)(nil),           // 37: stave.v1.AddTokenRequest
 	(*ImportZnodesRequest)(nil),       // 38: stave.v1.ImportZnodesRequest
 	(*RepairZnodesRequest)(nil),       // 39: stave.v1.RepairZnodesRequest
-	(*Result)(nil),                    // 40: stave.v1.Result
-	(*Error)(nil),                     // 41: stave.v1.Error
-	(*ResponseHeader)(nil),            // 42: stave.v1.ResponseHeader
-	(*ClientRef)(nil),                 // 43: stave.v1.ClientRef
-	(*Limits)(nil),                    // 44: stave.v1.Limits
+	(*MirrorZnodesRequest)(nil),       // 40: stave.v1.MirrorZnodesRequest
+	(*Result)(nil),                    // 41: stave.v1.Result
+	(*Error)(nil),                     // 42: stave.v1.Error
+	(*ResponseHeader)(nil),            // 43: stave.v1.ResponseHeader
+	(*ClientRef)(nil),                 // 44: stave.v1.ClientRef
+	(*Limits)(nil),                    // 45: stave.v1.Limits
 }
 var file_stave_v1_commands_proto_depIdxs = []int32{
 	6,  // 0: stave.v1.Command.set_limits:type_name -> stave.v1.SetLimitsRequest
@@ -1243,21 +1261,22 @@ var file_stave_v1_commands_proto_depIdxs = []int32{
 	37, // 32: stave.v1.Command.add_token:type_name -> stave.v1.AddTokenRequest
 	38, // 33: stave.v1.Command.import_znodes:type_name -> stave.v1.ImportZnodesRequest
 	39, // 34: stave.v1.Command.repair_znodes:type_name -> stave.v1.RepairZnodesRequest
-	0,  // 35: stave.v1.SequencedCommand.command:type_name -> stave.v1.Command
-	1,  // 36: stave.v1.CommandsRequest.commands:type_name -> stave.v1.SequencedCommand
-	40, // 37: stave.v1.CommandOutcome.result:type_name -> stave.v1.Result
-	41, // 38: stave.v1.CommandOutcome.error:type_name -> stave.v1.Error
-	42, // 39: stave.v1.CommandsResponse.header:type_name -> stave.v1.ResponseHeader
-	3,  // 40: stave.v1.CommandsResponse.outcomes:type_name -> stave.v1.CommandOutcome
-	43, // 41: stave.v1.CancelWriteRequest.client:type_name -> stave.v1.ClientRef
-	43, // 42: stave.v1.SetLimitsRequest.client:type_name -> stave.v1.ClientRef
-	44, // 43: stave.v1.SetLimitsRequest.limits:type_name -> stave.v1.Limits
-	43, // 44: stave.v1.SetMemberSettingsRequest.client:type_name -> stave.v1.ClientRef
-	45, // [45:45] is the sub-list for method output_type
-	45, // [45:45] is the sub-list for method input_type
-	45, // [45:45] is the sub-list for extension type_name
-	45, // [45:45] is the sub-list for extension extendee
-	0,  // [0:45] is the sub-list for field type_name
+	40, // 35: stave.v1.Command.mirror_znodes:type_name -> stave.v1.MirrorZnodesRequest
+	0,  // 36: stave.v1.SequencedCommand.command:type_name -> stave.v1.Command
+	1,  // 37: stave.v1.CommandsRequest.commands:type_name -> stave.v1.SequencedCommand
+	41, // 38: stave.v1.CommandOutcome.result:type_name -> stave.v1.Result
+	42, // 39: stave.v1.CommandOutcome.error:type_name -> stave.v1.Error
+	43, // 40: stave.v1.CommandsResponse.header:type_name -> stave.v1.ResponseHeader
+	3,  // 41: stave.v1.CommandsResponse.outcomes:type_name -> stave.v1.CommandOutcome
+	44, // 42: stave.v1.CancelWriteRequest.client:type_name -> stave.v1.ClientRef
+	44, // 43: stave.v1.SetLimitsRequest.client:type_name -> stave.v1.ClientRef
+	45, // 44: stave.v1.SetLimitsRequest.limits:type_name -> stave.v1.Limits
+	44, // 45: stave.v1.SetMemberSettingsRequest.client:type_name -> stave.v1.ClientRef
+	46, // [46:46] is the sub-list for method output_type
+	46, // [46:46] is the sub-list for method input_type
+	46, // [46:46] is the sub-list for extension type_name
+	46, // [46:46] is the sub-list for extension extendee
+	0,  // [0:46] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_commands_proto_init() }
@@ -1311,6 +1330,7 @@ func file_stave_v1_commands_proto_init() {
 		(*Command_AddToken)(nil),
 		(*Command_ImportZnodes)(nil),
 		(*Command_RepairZnodes)(nil),
+		(*Command_MirrorZnodes)(nil),
 	}
 	file_stave_v1_commands_proto_msgTypes[3].OneofWrappers = []any{
 		(*CommandOutcome_Result)(nil),

@@ -143,6 +143,126 @@ func (ZnodeOpType) EnumDescriptor() ([]byte, []int) {
 	return file_stave_v1_znodes_proto_rawDescGZIP(), []int{1}
 }
 
+// ImportStep selects what a MirrorZnodesRequest does.
+type ImportStep int32
+
+const (
+	ImportStep_IMPORT_STEP_UNSPECIFIED ImportStep = 0
+	// Start an import in a cluster without znodes and sessions, or take over an active one.
+	ImportStep_IMPORT_STEP_CLAIM ImportStep = 1
+	// Change znodes and sessions.
+	ImportStep_IMPORT_STEP_WRITE ImportStep = 2
+	// Verify the digest, and record that the source has stopped.
+	ImportStep_IMPORT_STEP_STOP ImportStep = 3
+	// Serve clients. The previous step must have been a stop.
+	ImportStep_IMPORT_STEP_FINISH ImportStep = 4
+	// End the import after its znodes and sessions have been deleted.
+	ImportStep_IMPORT_STEP_ABORT ImportStep = 5
+)
+
+// Enum value maps for ImportStep.
+var (
+	ImportStep_name = map[int32]string{
+		0: "IMPORT_STEP_UNSPECIFIED",
+		1: "IMPORT_STEP_CLAIM",
+		2: "IMPORT_STEP_WRITE",
+		3: "IMPORT_STEP_STOP",
+		4: "IMPORT_STEP_FINISH",
+		5: "IMPORT_STEP_ABORT",
+	}
+	ImportStep_value = map[string]int32{
+		"IMPORT_STEP_UNSPECIFIED": 0,
+		"IMPORT_STEP_CLAIM":       1,
+		"IMPORT_STEP_WRITE":       2,
+		"IMPORT_STEP_STOP":        3,
+		"IMPORT_STEP_FINISH":      4,
+		"IMPORT_STEP_ABORT":       5,
+	}
+)
+
+func (x ImportStep) Enum() *ImportStep {
+	p := new(ImportStep)
+	*p = x
+	return p
+}
+
+func (x ImportStep) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (ImportStep) Descriptor() protoreflect.EnumDescriptor {
+	return file_stave_v1_znodes_proto_enumTypes[2].Descriptor()
+}
+
+func (ImportStep) Type() protoreflect.EnumType {
+	return &file_stave_v1_znodes_proto_enumTypes[2]
+}
+
+func (x ImportStep) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use ImportStep.Descriptor instead.
+func (ImportStep) EnumDescriptor() ([]byte, []int) {
+	return file_stave_v1_znodes_proto_rawDescGZIP(), []int{2}
+}
+
+// ImportPhase is the progress of an import. It is unspecified if none has started.
+type ImportPhase int32
+
+const (
+	ImportPhase_IMPORT_PHASE_UNSPECIFIED ImportPhase = 0
+	// The znodes follow the source, and may be incomplete.
+	ImportPhase_IMPORT_PHASE_MIRRORING ImportPhase = 1
+	// The source accepts no more writes, and the cluster has all of them.
+	ImportPhase_IMPORT_PHASE_STOPPED ImportPhase = 2
+	// Clients are served.
+	ImportPhase_IMPORT_PHASE_FINISHED ImportPhase = 3
+)
+
+// Enum value maps for ImportPhase.
+var (
+	ImportPhase_name = map[int32]string{
+		0: "IMPORT_PHASE_UNSPECIFIED",
+		1: "IMPORT_PHASE_MIRRORING",
+		2: "IMPORT_PHASE_STOPPED",
+		3: "IMPORT_PHASE_FINISHED",
+	}
+	ImportPhase_value = map[string]int32{
+		"IMPORT_PHASE_UNSPECIFIED": 0,
+		"IMPORT_PHASE_MIRRORING":   1,
+		"IMPORT_PHASE_STOPPED":     2,
+		"IMPORT_PHASE_FINISHED":    3,
+	}
+)
+
+func (x ImportPhase) Enum() *ImportPhase {
+	p := new(ImportPhase)
+	*p = x
+	return p
+}
+
+func (x ImportPhase) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (ImportPhase) Descriptor() protoreflect.EnumDescriptor {
+	return file_stave_v1_znodes_proto_enumTypes[3].Descriptor()
+}
+
+func (ImportPhase) Type() protoreflect.EnumType {
+	return &file_stave_v1_znodes_proto_enumTypes[3]
+}
+
+func (x ImportPhase) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use ImportPhase.Descriptor instead.
+func (ImportPhase) EnumDescriptor() ([]byte, []int) {
+	return file_stave_v1_znodes_proto_rawDescGZIP(), []int{3}
+}
+
 // ZnodeACL is one entry of an access control list.
 type ZnodeACL struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -723,9 +843,13 @@ type ImportedZnode struct {
 	Sequence int32 `protobuf:"varint,13,opt,name=sequence,proto3" json:"sequence,omitempty"`
 	// If new_child is true, the parent's sequence is incremented. Set it unless the parent's imported
 	// sequence already counts this znode.
-	NewChild      bool `protobuf:"varint,14,opt,name=new_child,json=newChild,proto3" json:"new_child,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	NewChild bool `protobuf:"varint,14,opt,name=new_child,json=newChild,proto3" json:"new_child,omitempty"`
+	// At most one of these fields is set. Only MirrorZnodes accepts them.
+	Container      bool   `protobuf:"varint,15,opt,name=container,proto3" json:"container,omitempty"`
+	TtlMs          int64  `protobuf:"varint,16,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	EphemeralOwner uint64 `protobuf:"varint,17,opt,name=ephemeral_owner,json=ephemeralOwner,proto3" json:"ephemeral_owner,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ImportedZnode) Reset() {
@@ -854,6 +978,27 @@ func (x *ImportedZnode) GetNewChild() bool {
 		return x.NewChild
 	}
 	return false
+}
+
+func (x *ImportedZnode) GetContainer() bool {
+	if x != nil {
+		return x.Container
+	}
+	return false
+}
+
+func (x *ImportedZnode) GetTtlMs() int64 {
+	if x != nil {
+		return x.TtlMs
+	}
+	return 0
+}
+
+func (x *ImportedZnode) GetEphemeralOwner() uint64 {
+	if x != nil {
+		return x.EphemeralOwner
+	}
+	return 0
 }
 
 // ImportZnodesRequest adds up to 4,096 znodes. A parent must precede its children.
@@ -1068,6 +1213,330 @@ func (x *RepairZnodesRequest) GetIfExists() bool {
 	return false
 }
 
+// ImportedSession is a session from ZooKeeper.
+type ImportedSession struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	SessionId uint64                 `protobuf:"varint,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
+	TtlMs     int64                  `protobuf:"varint,2,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	// password_hash is the SHA-256 hash of the password, which is replaced at its first use.
+	PasswordHash  []byte `protobuf:"bytes,3,opt,name=password_hash,json=passwordHash,proto3" json:"password_hash,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ImportedSession) Reset() {
+	*x = ImportedSession{}
+	mi := &file_stave_v1_znodes_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ImportedSession) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ImportedSession) ProtoMessage() {}
+
+func (x *ImportedSession) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_znodes_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ImportedSession.ProtoReflect.Descriptor instead.
+func (*ImportedSession) Descriptor() ([]byte, []int) {
+	return file_stave_v1_znodes_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *ImportedSession) GetSessionId() uint64 {
+	if x != nil {
+		return x.SessionId
+	}
+	return 0
+}
+
+func (x *ImportedSession) GetTtlMs() int64 {
+	if x != nil {
+		return x.TtlMs
+	}
+	return 0
+}
+
+func (x *ImportedSession) GetPasswordHash() []byte {
+	if x != nil {
+		return x.PasswordHash
+	}
+	return nil
+}
+
+// MirrorZnodesRequest is one atomic step of an import.
+type MirrorZnodesRequest struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Client *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
+	Step   ImportStep             `protobuf:"varint,2,opt,name=step,proto3,enum=stave.v1.ImportStep" json:"step,omitempty"`
+	// A claim sets the import's token. Every other step must present the token, and increments it.
+	Token uint64 `protobuf:"varint,3,opt,name=token,proto3" json:"token,omitempty"`
+	// source, if not empty, replaces the stored description of the source. It has at most 8 KiB.
+	Source string `protobuf:"bytes,4,opt,name=source,proto3" json:"source,omitempty"`
+	// zxid is the source's last zxid. All changes after the import get higher zxids.
+	Zxid int64 `protobuf:"varint,5,opt,name=zxid,proto3" json:"zxid,omitempty"`
+	// digest is ZooKeeper's digest of the znodes outside /zookeeper, which a stop verifies.
+	Digest uint64 `protobuf:"varint,6,opt,name=digest,proto3" json:"digest,omitempty"`
+	// A write applies these lists in order. Together they have at most 4,096 elements, and replace or delete
+	// at most 16 MiB of data.
+	Sessions       []*ImportedSession `protobuf:"bytes,7,rep,name=sessions,proto3" json:"sessions,omitempty"`
+	Deletes        []string           `protobuf:"bytes,8,rep,name=deletes,proto3" json:"deletes,omitempty"`
+	Znodes         []*ImportedZnode   `protobuf:"bytes,9,rep,name=znodes,proto3" json:"znodes,omitempty"`
+	ClosedSessions []uint64           `protobuf:"varint,10,rep,packed,name=closed_sessions,json=closedSessions,proto3" json:"closed_sessions,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *MirrorZnodesRequest) Reset() {
+	*x = MirrorZnodesRequest{}
+	mi := &file_stave_v1_znodes_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MirrorZnodesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MirrorZnodesRequest) ProtoMessage() {}
+
+func (x *MirrorZnodesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_znodes_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MirrorZnodesRequest.ProtoReflect.Descriptor instead.
+func (*MirrorZnodesRequest) Descriptor() ([]byte, []int) {
+	return file_stave_v1_znodes_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *MirrorZnodesRequest) GetClient() *ClientRef {
+	if x != nil {
+		return x.Client
+	}
+	return nil
+}
+
+func (x *MirrorZnodesRequest) GetStep() ImportStep {
+	if x != nil {
+		return x.Step
+	}
+	return ImportStep_IMPORT_STEP_UNSPECIFIED
+}
+
+func (x *MirrorZnodesRequest) GetToken() uint64 {
+	if x != nil {
+		return x.Token
+	}
+	return 0
+}
+
+func (x *MirrorZnodesRequest) GetSource() string {
+	if x != nil {
+		return x.Source
+	}
+	return ""
+}
+
+func (x *MirrorZnodesRequest) GetZxid() int64 {
+	if x != nil {
+		return x.Zxid
+	}
+	return 0
+}
+
+func (x *MirrorZnodesRequest) GetDigest() uint64 {
+	if x != nil {
+		return x.Digest
+	}
+	return 0
+}
+
+func (x *MirrorZnodesRequest) GetSessions() []*ImportedSession {
+	if x != nil {
+		return x.Sessions
+	}
+	return nil
+}
+
+func (x *MirrorZnodesRequest) GetDeletes() []string {
+	if x != nil {
+		return x.Deletes
+	}
+	return nil
+}
+
+func (x *MirrorZnodesRequest) GetZnodes() []*ImportedZnode {
+	if x != nil {
+		return x.Znodes
+	}
+	return nil
+}
+
+func (x *MirrorZnodesRequest) GetClosedSessions() []uint64 {
+	if x != nil {
+		return x.ClosedSessions
+	}
+	return nil
+}
+
+// GetZnodeImportRequest reads the state of the import.
+type GetZnodeImportRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Consistency   *Consistency           `protobuf:"bytes,1,opt,name=consistency,proto3" json:"consistency,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetZnodeImportRequest) Reset() {
+	*x = GetZnodeImportRequest{}
+	mi := &file_stave_v1_znodes_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetZnodeImportRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetZnodeImportRequest) ProtoMessage() {}
+
+func (x *GetZnodeImportRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_znodes_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetZnodeImportRequest.ProtoReflect.Descriptor instead.
+func (*GetZnodeImportRequest) Descriptor() ([]byte, []int) {
+	return file_stave_v1_znodes_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *GetZnodeImportRequest) GetConsistency() *Consistency {
+	if x != nil {
+		return x.Consistency
+	}
+	return nil
+}
+
+// GetZnodeImportResponse is the state of the import. See MirrorZnodesRequest for the fields.
+type GetZnodeImportResponse struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Phase  ImportPhase            `protobuf:"varint,2,opt,name=phase,proto3,enum=stave.v1.ImportPhase" json:"phase,omitempty"`
+	Token  uint64                 `protobuf:"varint,3,opt,name=token,proto3" json:"token,omitempty"`
+	Source string                 `protobuf:"bytes,4,opt,name=source,proto3" json:"source,omitempty"`
+	Zxid   int64                  `protobuf:"varint,5,opt,name=zxid,proto3" json:"zxid,omitempty"`
+	Digest uint64                 `protobuf:"varint,6,opt,name=digest,proto3" json:"digest,omitempty"`
+	// stopped_ms is how long the phase has been IMPORT_PHASE_STOPPED, on the cluster's wall clock.
+	StoppedMs     int64 `protobuf:"varint,7,opt,name=stopped_ms,json=stoppedMs,proto3" json:"stopped_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetZnodeImportResponse) Reset() {
+	*x = GetZnodeImportResponse{}
+	mi := &file_stave_v1_znodes_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetZnodeImportResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetZnodeImportResponse) ProtoMessage() {}
+
+func (x *GetZnodeImportResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_znodes_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetZnodeImportResponse.ProtoReflect.Descriptor instead.
+func (*GetZnodeImportResponse) Descriptor() ([]byte, []int) {
+	return file_stave_v1_znodes_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *GetZnodeImportResponse) GetHeader() *ResponseHeader {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *GetZnodeImportResponse) GetPhase() ImportPhase {
+	if x != nil {
+		return x.Phase
+	}
+	return ImportPhase_IMPORT_PHASE_UNSPECIFIED
+}
+
+func (x *GetZnodeImportResponse) GetToken() uint64 {
+	if x != nil {
+		return x.Token
+	}
+	return 0
+}
+
+func (x *GetZnodeImportResponse) GetSource() string {
+	if x != nil {
+		return x.Source
+	}
+	return ""
+}
+
+func (x *GetZnodeImportResponse) GetZxid() int64 {
+	if x != nil {
+		return x.Zxid
+	}
+	return 0
+}
+
+func (x *GetZnodeImportResponse) GetDigest() uint64 {
+	if x != nil {
+		return x.Digest
+	}
+	return 0
+}
+
+func (x *GetZnodeImportResponse) GetStoppedMs() int64 {
+	if x != nil {
+		return x.StoppedMs
+	}
+	return 0
+}
+
 var File_stave_v1_znodes_proto protoreflect.FileDescriptor
 
 const file_stave_v1_znodes_proto_rawDesc = "" +
@@ -1119,7 +1588,7 @@ const file_stave_v1_znodes_proto_rawDesc = "" +
 	"\x12ListZnodesResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12'\n" +
 	"\x06znodes\x18\x02 \x03(\v2\x0f.stave.v1.ZnodeR\x06znodes\x12\x12\n" +
-	"\x04next\x18\x03 \x01(\tR\x04next\"\x94\x03\n" +
+	"\x04next\x18\x03 \x01(\tR\x04next\"\xf2\x03\n" +
 	"\rImportedZnode\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04data\x12\x16\n" +
@@ -1136,7 +1605,10 @@ const file_stave_v1_znodes_proto_rawDesc = "" +
 	"\vacl_version\x18\f \x01(\x05R\n" +
 	"aclVersion\x12\x1a\n" +
 	"\bsequence\x18\r \x01(\x05R\bsequence\x12\x1b\n" +
-	"\tnew_child\x18\x0e \x01(\bR\bnewChild\"\x87\x01\n" +
+	"\tnew_child\x18\x0e \x01(\bR\bnewChild\x12\x1c\n" +
+	"\tcontainer\x18\x0f \x01(\bR\tcontainer\x12\x15\n" +
+	"\x06ttl_ms\x18\x10 \x01(\x03R\x05ttlMs\x12'\n" +
+	"\x0fephemeral_owner\x18\x11 \x01(\x04R\x0eephemeralOwner\"\x87\x01\n" +
 	"\x13ImportZnodesRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12/\n" +
 	"\x06znodes\x18\x02 \x03(\v2\x17.stave.v1.ImportedZnodeR\x06znodes\x12\x12\n" +
@@ -1152,7 +1624,35 @@ const file_stave_v1_znodes_proto_rawDesc = "" +
 	"\x13RepairZnodesRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12#\n" +
 	"\x03ops\x18\x02 \x03(\v2\x11.stave.v1.ZnodeOpR\x03ops\x12\x1b\n" +
-	"\tif_exists\x18\x03 \x01(\bR\bifExists*\x8a\x01\n" +
+	"\tif_exists\x18\x03 \x01(\bR\bifExists\"l\n" +
+	"\x0fImportedSession\x12\x1d\n" +
+	"\n" +
+	"session_id\x18\x01 \x01(\x04R\tsessionId\x12\x15\n" +
+	"\x06ttl_ms\x18\x02 \x01(\x03R\x05ttlMs\x12#\n" +
+	"\rpassword_hash\x18\x03 \x01(\fR\fpasswordHash\"\xf1\x02\n" +
+	"\x13MirrorZnodesRequest\x12+\n" +
+	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12(\n" +
+	"\x04step\x18\x02 \x01(\x0e2\x14.stave.v1.ImportStepR\x04step\x12\x14\n" +
+	"\x05token\x18\x03 \x01(\x04R\x05token\x12\x16\n" +
+	"\x06source\x18\x04 \x01(\tR\x06source\x12\x12\n" +
+	"\x04zxid\x18\x05 \x01(\x03R\x04zxid\x12\x16\n" +
+	"\x06digest\x18\x06 \x01(\x04R\x06digest\x125\n" +
+	"\bsessions\x18\a \x03(\v2\x19.stave.v1.ImportedSessionR\bsessions\x12\x18\n" +
+	"\adeletes\x18\b \x03(\tR\adeletes\x12/\n" +
+	"\x06znodes\x18\t \x03(\v2\x17.stave.v1.ImportedZnodeR\x06znodes\x12'\n" +
+	"\x0fclosed_sessions\x18\n" +
+	" \x03(\x04R\x0eclosedSessions\"P\n" +
+	"\x15GetZnodeImportRequest\x127\n" +
+	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\"\xf0\x01\n" +
+	"\x16GetZnodeImportResponse\x120\n" +
+	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12+\n" +
+	"\x05phase\x18\x02 \x01(\x0e2\x15.stave.v1.ImportPhaseR\x05phase\x12\x14\n" +
+	"\x05token\x18\x03 \x01(\x04R\x05token\x12\x16\n" +
+	"\x06source\x18\x04 \x01(\tR\x06source\x12\x12\n" +
+	"\x04zxid\x18\x05 \x01(\x03R\x04zxid\x12\x16\n" +
+	"\x06digest\x18\x06 \x01(\x04R\x06digest\x12\x1d\n" +
+	"\n" +
+	"stopped_ms\x18\a \x01(\x03R\tstoppedMs*\x8a\x01\n" +
 	"\tZnodeMode\x12\x1a\n" +
 	"\x16ZNODE_MODE_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15ZNODE_MODE_PERSISTENT\x10\x01\x12\x18\n" +
@@ -1165,14 +1665,29 @@ const file_stave_v1_znodes_proto_rawDesc = "" +
 	"\x14ZNODE_OP_TYPE_DELETE\x10\x02\x12\x1a\n" +
 	"\x16ZNODE_OP_TYPE_SET_DATA\x10\x03\x12\x19\n" +
 	"\x15ZNODE_OP_TYPE_SET_ACL\x10\x04\x12\x17\n" +
-	"\x13ZNODE_OP_TYPE_CHECK\x10\x052\x89\x03\n" +
+	"\x13ZNODE_OP_TYPE_CHECK\x10\x05*\x9c\x01\n" +
+	"\n" +
+	"ImportStep\x12\x1b\n" +
+	"\x17IMPORT_STEP_UNSPECIFIED\x10\x00\x12\x15\n" +
+	"\x11IMPORT_STEP_CLAIM\x10\x01\x12\x15\n" +
+	"\x11IMPORT_STEP_WRITE\x10\x02\x12\x14\n" +
+	"\x10IMPORT_STEP_STOP\x10\x03\x12\x16\n" +
+	"\x12IMPORT_STEP_FINISH\x10\x04\x12\x15\n" +
+	"\x11IMPORT_STEP_ABORT\x10\x05*|\n" +
+	"\vImportPhase\x12\x1c\n" +
+	"\x18IMPORT_PHASE_UNSPECIFIED\x10\x00\x12\x1a\n" +
+	"\x16IMPORT_PHASE_MIRRORING\x10\x01\x12\x18\n" +
+	"\x14IMPORT_PHASE_STOPPED\x10\x02\x12\x19\n" +
+	"\x15IMPORT_PHASE_FINISHED\x10\x032\xdf\x04\n" +
 	"\x06Znodes\x12T\n" +
 	"\bGetZnode\x12\x19.stave.v1.GetZnodeRequest\x1a\x1a.stave.v1.GetZnodeResponse\"\x11\x82\xd3\xe4\x93\x02\v\x12\t/v1/znode\x12]\n" +
 	"\n" +
 	"ListZnodes\x12\x1b.stave.v1.ListZnodesRequest\x1a\x1c.stave.v1.ListZnodesResponse\"\x12\x82\xd3\xe4\x93\x02\f\x12\n" +
 	"/v1/znodes0\x01\x12d\n" +
 	"\fImportZnodes\x12\x1d.stave.v1.ImportZnodesRequest\x1a\x17.stave.v1.WriteResponse\"\x1c\x82\xd3\xe4\x93\x02\x16:\x01*\"\x11/v1/znodes:import\x12d\n" +
-	"\fRepairZnodes\x12\x1d.stave.v1.RepairZnodesRequest\x1a\x17.stave.v1.WriteResponse\"\x1c\x82\xd3\xe4\x93\x02\x16:\x01*\"\x11/v1/znodes:repairB/Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
+	"\fRepairZnodes\x12\x1d.stave.v1.RepairZnodesRequest\x1a\x17.stave.v1.WriteResponse\"\x1c\x82\xd3\xe4\x93\x02\x16:\x01*\"\x11/v1/znodes:repair\x12d\n" +
+	"\fMirrorZnodes\x12\x1d.stave.v1.MirrorZnodesRequest\x1a\x17.stave.v1.WriteResponse\"\x1c\x82\xd3\xe4\x93\x02\x16:\x01*\"\x11/v1/znodes:mirror\x12n\n" +
+	"\x0eGetZnodeImport\x12\x1f.stave.v1.GetZnodeImportRequest\x1a .stave.v1.GetZnodeImportResponse\"\x19\x82\xd3\xe4\x93\x02\x13\x12\x11/v1/znodes/importB/Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
 
 var (
 	file_stave_v1_znodes_proto_rawDescOnce sync.Once
@@ -1186,57 +1701,74 @@ func file_stave_v1_znodes_proto_rawDescGZIP() []byte {
 	return file_stave_v1_znodes_proto_rawDescData
 }
 
-var file_stave_v1_znodes_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_stave_v1_znodes_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_stave_v1_znodes_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
+var file_stave_v1_znodes_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_stave_v1_znodes_proto_goTypes = []any{
-	(ZnodeMode)(0),              // 0: stave.v1.ZnodeMode
-	(ZnodeOpType)(0),            // 1: stave.v1.ZnodeOpType
-	(*ZnodeACL)(nil),            // 2: stave.v1.ZnodeACL
-	(*ZnodeStat)(nil),           // 3: stave.v1.ZnodeStat
-	(*Znode)(nil),               // 4: stave.v1.Znode
-	(*GetZnodeRequest)(nil),     // 5: stave.v1.GetZnodeRequest
-	(*GetZnodeResponse)(nil),    // 6: stave.v1.GetZnodeResponse
-	(*ListZnodesRequest)(nil),   // 7: stave.v1.ListZnodesRequest
-	(*ListZnodesResponse)(nil),  // 8: stave.v1.ListZnodesResponse
-	(*ImportedZnode)(nil),       // 9: stave.v1.ImportedZnode
-	(*ImportZnodesRequest)(nil), // 10: stave.v1.ImportZnodesRequest
-	(*ZnodeOp)(nil),             // 11: stave.v1.ZnodeOp
-	(*RepairZnodesRequest)(nil), // 12: stave.v1.RepairZnodesRequest
-	(*Consistency)(nil),         // 13: stave.v1.Consistency
-	(*ResponseHeader)(nil),      // 14: stave.v1.ResponseHeader
-	(*ClientRef)(nil),           // 15: stave.v1.ClientRef
-	(*WriteResponse)(nil),       // 16: stave.v1.WriteResponse
+	(ZnodeMode)(0),                 // 0: stave.v1.ZnodeMode
+	(ZnodeOpType)(0),               // 1: stave.v1.ZnodeOpType
+	(ImportStep)(0),                // 2: stave.v1.ImportStep
+	(ImportPhase)(0),               // 3: stave.v1.ImportPhase
+	(*ZnodeACL)(nil),               // 4: stave.v1.ZnodeACL
+	(*ZnodeStat)(nil),              // 5: stave.v1.ZnodeStat
+	(*Znode)(nil),                  // 6: stave.v1.Znode
+	(*GetZnodeRequest)(nil),        // 7: stave.v1.GetZnodeRequest
+	(*GetZnodeResponse)(nil),       // 8: stave.v1.GetZnodeResponse
+	(*ListZnodesRequest)(nil),      // 9: stave.v1.ListZnodesRequest
+	(*ListZnodesResponse)(nil),     // 10: stave.v1.ListZnodesResponse
+	(*ImportedZnode)(nil),          // 11: stave.v1.ImportedZnode
+	(*ImportZnodesRequest)(nil),    // 12: stave.v1.ImportZnodesRequest
+	(*ZnodeOp)(nil),                // 13: stave.v1.ZnodeOp
+	(*RepairZnodesRequest)(nil),    // 14: stave.v1.RepairZnodesRequest
+	(*ImportedSession)(nil),        // 15: stave.v1.ImportedSession
+	(*MirrorZnodesRequest)(nil),    // 16: stave.v1.MirrorZnodesRequest
+	(*GetZnodeImportRequest)(nil),  // 17: stave.v1.GetZnodeImportRequest
+	(*GetZnodeImportResponse)(nil), // 18: stave.v1.GetZnodeImportResponse
+	(*Consistency)(nil),            // 19: stave.v1.Consistency
+	(*ResponseHeader)(nil),         // 20: stave.v1.ResponseHeader
+	(*ClientRef)(nil),              // 21: stave.v1.ClientRef
+	(*WriteResponse)(nil),          // 22: stave.v1.WriteResponse
 }
 var file_stave_v1_znodes_proto_depIdxs = []int32{
-	3,  // 0: stave.v1.Znode.stat:type_name -> stave.v1.ZnodeStat
-	2,  // 1: stave.v1.Znode.acl:type_name -> stave.v1.ZnodeACL
+	5,  // 0: stave.v1.Znode.stat:type_name -> stave.v1.ZnodeStat
+	4,  // 1: stave.v1.Znode.acl:type_name -> stave.v1.ZnodeACL
 	0,  // 2: stave.v1.Znode.mode:type_name -> stave.v1.ZnodeMode
-	13, // 3: stave.v1.GetZnodeRequest.consistency:type_name -> stave.v1.Consistency
-	14, // 4: stave.v1.GetZnodeResponse.header:type_name -> stave.v1.ResponseHeader
-	4,  // 5: stave.v1.GetZnodeResponse.znode:type_name -> stave.v1.Znode
-	13, // 6: stave.v1.ListZnodesRequest.consistency:type_name -> stave.v1.Consistency
-	14, // 7: stave.v1.ListZnodesResponse.header:type_name -> stave.v1.ResponseHeader
-	4,  // 8: stave.v1.ListZnodesResponse.znodes:type_name -> stave.v1.Znode
-	2,  // 9: stave.v1.ImportedZnode.acl:type_name -> stave.v1.ZnodeACL
-	15, // 10: stave.v1.ImportZnodesRequest.client:type_name -> stave.v1.ClientRef
-	9,  // 11: stave.v1.ImportZnodesRequest.znodes:type_name -> stave.v1.ImportedZnode
+	19, // 3: stave.v1.GetZnodeRequest.consistency:type_name -> stave.v1.Consistency
+	20, // 4: stave.v1.GetZnodeResponse.header:type_name -> stave.v1.ResponseHeader
+	6,  // 5: stave.v1.GetZnodeResponse.znode:type_name -> stave.v1.Znode
+	19, // 6: stave.v1.ListZnodesRequest.consistency:type_name -> stave.v1.Consistency
+	20, // 7: stave.v1.ListZnodesResponse.header:type_name -> stave.v1.ResponseHeader
+	6,  // 8: stave.v1.ListZnodesResponse.znodes:type_name -> stave.v1.Znode
+	4,  // 9: stave.v1.ImportedZnode.acl:type_name -> stave.v1.ZnodeACL
+	21, // 10: stave.v1.ImportZnodesRequest.client:type_name -> stave.v1.ClientRef
+	11, // 11: stave.v1.ImportZnodesRequest.znodes:type_name -> stave.v1.ImportedZnode
 	1,  // 12: stave.v1.ZnodeOp.type:type_name -> stave.v1.ZnodeOpType
-	2,  // 13: stave.v1.ZnodeOp.acl:type_name -> stave.v1.ZnodeACL
-	15, // 14: stave.v1.RepairZnodesRequest.client:type_name -> stave.v1.ClientRef
-	11, // 15: stave.v1.RepairZnodesRequest.ops:type_name -> stave.v1.ZnodeOp
-	5,  // 16: stave.v1.Znodes.GetZnode:input_type -> stave.v1.GetZnodeRequest
-	7,  // 17: stave.v1.Znodes.ListZnodes:input_type -> stave.v1.ListZnodesRequest
-	10, // 18: stave.v1.Znodes.ImportZnodes:input_type -> stave.v1.ImportZnodesRequest
-	12, // 19: stave.v1.Znodes.RepairZnodes:input_type -> stave.v1.RepairZnodesRequest
-	6,  // 20: stave.v1.Znodes.GetZnode:output_type -> stave.v1.GetZnodeResponse
-	8,  // 21: stave.v1.Znodes.ListZnodes:output_type -> stave.v1.ListZnodesResponse
-	16, // 22: stave.v1.Znodes.ImportZnodes:output_type -> stave.v1.WriteResponse
-	16, // 23: stave.v1.Znodes.RepairZnodes:output_type -> stave.v1.WriteResponse
-	20, // [20:24] is the sub-list for method output_type
-	16, // [16:20] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	4,  // 13: stave.v1.ZnodeOp.acl:type_name -> stave.v1.ZnodeACL
+	21, // 14: stave.v1.RepairZnodesRequest.client:type_name -> stave.v1.ClientRef
+	13, // 15: stave.v1.RepairZnodesRequest.ops:type_name -> stave.v1.ZnodeOp
+	21, // 16: stave.v1.MirrorZnodesRequest.client:type_name -> stave.v1.ClientRef
+	2,  // 17: stave.v1.MirrorZnodesRequest.step:type_name -> stave.v1.ImportStep
+	15, // 18: stave.v1.MirrorZnodesRequest.sessions:type_name -> stave.v1.ImportedSession
+	11, // 19: stave.v1.MirrorZnodesRequest.znodes:type_name -> stave.v1.ImportedZnode
+	19, // 20: stave.v1.GetZnodeImportRequest.consistency:type_name -> stave.v1.Consistency
+	20, // 21: stave.v1.GetZnodeImportResponse.header:type_name -> stave.v1.ResponseHeader
+	3,  // 22: stave.v1.GetZnodeImportResponse.phase:type_name -> stave.v1.ImportPhase
+	7,  // 23: stave.v1.Znodes.GetZnode:input_type -> stave.v1.GetZnodeRequest
+	9,  // 24: stave.v1.Znodes.ListZnodes:input_type -> stave.v1.ListZnodesRequest
+	12, // 25: stave.v1.Znodes.ImportZnodes:input_type -> stave.v1.ImportZnodesRequest
+	14, // 26: stave.v1.Znodes.RepairZnodes:input_type -> stave.v1.RepairZnodesRequest
+	16, // 27: stave.v1.Znodes.MirrorZnodes:input_type -> stave.v1.MirrorZnodesRequest
+	17, // 28: stave.v1.Znodes.GetZnodeImport:input_type -> stave.v1.GetZnodeImportRequest
+	8,  // 29: stave.v1.Znodes.GetZnode:output_type -> stave.v1.GetZnodeResponse
+	10, // 30: stave.v1.Znodes.ListZnodes:output_type -> stave.v1.ListZnodesResponse
+	22, // 31: stave.v1.Znodes.ImportZnodes:output_type -> stave.v1.WriteResponse
+	22, // 32: stave.v1.Znodes.RepairZnodes:output_type -> stave.v1.WriteResponse
+	22, // 33: stave.v1.Znodes.MirrorZnodes:output_type -> stave.v1.WriteResponse
+	18, // 34: stave.v1.Znodes.GetZnodeImport:output_type -> stave.v1.GetZnodeImportResponse
+	29, // [29:35] is the sub-list for method output_type
+	23, // [23:29] is the sub-list for method input_type
+	23, // [23:23] is the sub-list for extension type_name
+	23, // [23:23] is the sub-list for extension extendee
+	0,  // [0:23] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_znodes_proto_init() }
@@ -1253,8 +1785,8 @@ func file_stave_v1_znodes_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_stave_v1_znodes_proto_rawDesc), len(file_stave_v1_znodes_proto_rawDesc)),
-			NumEnums:      2,
-			NumMessages:   11,
+			NumEnums:      4,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -19,10 +19,12 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Znodes_GetZnode_FullMethodName     = "/stave.v1.Znodes/GetZnode"
-	Znodes_ListZnodes_FullMethodName   = "/stave.v1.Znodes/ListZnodes"
-	Znodes_ImportZnodes_FullMethodName = "/stave.v1.Znodes/ImportZnodes"
-	Znodes_RepairZnodes_FullMethodName = "/stave.v1.Znodes/RepairZnodes"
+	Znodes_GetZnode_FullMethodName       = "/stave.v1.Znodes/GetZnode"
+	Znodes_ListZnodes_FullMethodName     = "/stave.v1.Znodes/ListZnodes"
+	Znodes_ImportZnodes_FullMethodName   = "/stave.v1.Znodes/ImportZnodes"
+	Znodes_RepairZnodes_FullMethodName   = "/stave.v1.Znodes/RepairZnodes"
+	Znodes_MirrorZnodes_FullMethodName   = "/stave.v1.Znodes/MirrorZnodes"
+	Znodes_GetZnodeImport_FullMethodName = "/stave.v1.Znodes/GetZnodeImport"
 )
 
 // ZnodesClient is the client API for Znodes service.
@@ -46,6 +48,12 @@ type ZnodesClient interface {
 	// of the operation that failed. Errors: ZNODE_NOT_EXIST, ZNODE_CONFLICT (the znode exists, or has
 	// children), VERSION_CONFLICT, INVALID_ARGUMENT, TOO_LARGE, NO_SPACE.
 	RepairZnodes(ctx context.Context, in *RepairZnodesRequest, opts ...grpc.CallOption) (*WriteResponse, error)
+	// MirrorZnodes is one step of importing a whole ZooKeeper ensemble with its sessions. From the first step
+	// until the last, the ZooKeeper ports close all connections, and nothing expires. Errors: VERSION_CONFLICT
+	// (the token is outdated), ZNODE_CONFLICT, ZNODE_NOT_EXIST, INVALID_ARGUMENT, TOO_LARGE, NO_SPACE.
+	MirrorZnodes(ctx context.Context, in *MirrorZnodesRequest, opts ...grpc.CallOption) (*WriteResponse, error)
+	// GetZnodeImport reads the state of the latest such import.
+	GetZnodeImport(ctx context.Context, in *GetZnodeImportRequest, opts ...grpc.CallOption) (*GetZnodeImportResponse, error)
 }
 
 type znodesClient struct {
@@ -105,6 +113,26 @@ func (c *znodesClient) RepairZnodes(ctx context.Context, in *RepairZnodesRequest
 	return out, nil
 }
 
+func (c *znodesClient) MirrorZnodes(ctx context.Context, in *MirrorZnodesRequest, opts ...grpc.CallOption) (*WriteResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(WriteResponse)
+	err := c.cc.Invoke(ctx, Znodes_MirrorZnodes_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *znodesClient) GetZnodeImport(ctx context.Context, in *GetZnodeImportRequest, opts ...grpc.CallOption) (*GetZnodeImportResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetZnodeImportResponse)
+	err := c.cc.Invoke(ctx, Znodes_GetZnodeImport_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // ZnodesServer is the server API for Znodes service.
 // All implementations must embed UnimplementedZnodesServer
 // for forward compatibility.
@@ -126,6 +154,12 @@ type ZnodesServer interface {
 	// of the operation that failed. Errors: ZNODE_NOT_EXIST, ZNODE_CONFLICT (the znode exists, or has
 	// children), VERSION_CONFLICT, INVALID_ARGUMENT, TOO_LARGE, NO_SPACE.
 	RepairZnodes(context.Context, *RepairZnodesRequest) (*WriteResponse, error)
+	// MirrorZnodes is one step of importing a whole ZooKeeper ensemble with its sessions. From the first step
+	// until the last, the ZooKeeper ports close all connections, and nothing expires. Errors: VERSION_CONFLICT
+	// (the token is outdated), ZNODE_CONFLICT, ZNODE_NOT_EXIST, INVALID_ARGUMENT, TOO_LARGE, NO_SPACE.
+	MirrorZnodes(context.Context, *MirrorZnodesRequest) (*WriteResponse, error)
+	// GetZnodeImport reads the state of the latest such import.
+	GetZnodeImport(context.Context, *GetZnodeImportRequest) (*GetZnodeImportResponse, error)
 	mustEmbedUnimplementedZnodesServer()
 }
 
@@ -147,6 +181,12 @@ func (UnimplementedZnodesServer) ImportZnodes(context.Context, *ImportZnodesRequ
 }
 func (UnimplementedZnodesServer) RepairZnodes(context.Context, *RepairZnodesRequest) (*WriteResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RepairZnodes not implemented")
+}
+func (UnimplementedZnodesServer) MirrorZnodes(context.Context, *MirrorZnodesRequest) (*WriteResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method MirrorZnodes not implemented")
+}
+func (UnimplementedZnodesServer) GetZnodeImport(context.Context, *GetZnodeImportRequest) (*GetZnodeImportResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetZnodeImport not implemented")
 }
 func (UnimplementedZnodesServer) mustEmbedUnimplementedZnodesServer() {}
 func (UnimplementedZnodesServer) testEmbeddedByValue()                {}
@@ -234,6 +274,42 @@ func _Znodes_RepairZnodes_Handler(srv interface{}, ctx context.Context, dec func
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Znodes_MirrorZnodes_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(MirrorZnodesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ZnodesServer).MirrorZnodes(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Znodes_MirrorZnodes_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ZnodesServer).MirrorZnodes(ctx, req.(*MirrorZnodesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Znodes_GetZnodeImport_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetZnodeImportRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ZnodesServer).GetZnodeImport(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Znodes_GetZnodeImport_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ZnodesServer).GetZnodeImport(ctx, req.(*GetZnodeImportRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Znodes_ServiceDesc is the grpc.ServiceDesc for Znodes service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -252,6 +328,14 @@ var Znodes_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RepairZnodes",
 			Handler:    _Znodes_RepairZnodes_Handler,
+		},
+		{
+			MethodName: "MirrorZnodes",
+			Handler:    _Znodes_MirrorZnodes_Handler,
+		},
+		{
+			MethodName: "GetZnodeImport",
+			Handler:    _Znodes_GetZnodeImport_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

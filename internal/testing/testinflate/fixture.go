@@ -216,6 +216,11 @@ func Commands(s *state.State) []catalog.Command {
 		catalog.Revoke{Principal: Principal, Token: "0123456789ab"},
 		catalog.AddToken{Principal: Principal, Hash: make([]byte, catalog.TokenHashBytes), TTL: 1000},
 		catalog.ImportZnodes{Zxid: 1 << 32, Znodes: []catalog.ImportedZnode{importedZnode("/a0"), importedZnode("/a1")}},
+		catalog.MirrorZnodes{
+			Step: znode.StepWrite, Token: 1, Source: "source", Deletes: []string{"/a1"}, Closed: []catalog.ClientID{8},
+			Sessions: []znode.ImportedSession{{ID: 7, TTL: 5000, PasswordHash: make([]byte, 32)}},
+			Znodes:   []catalog.ImportedZnode{importedZnode("/a0")},
+		},
 		catalog.RepairZnodes{Ops: []znode.RepairOp{{
 			Type: znode.Create, Path: "/repaired", Data: []byte("x"), ACL: []znode.ACL{{Permissions: 1, Identity: znode.Anyone}},
 		}}},

@@ -1,0 +1,213 @@
+package state
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/znode"
+)
+
+const (
+	maxSourceBytes = 8 << 10
+	// maxMirroredBytes limits the existing data that a step must read to update the digest.
+	maxMirroredBytes = 2 * znode.MaxDataBytes
+)
+
+func (s *State) checkNotImporting() *catalog.Error {
+	if s.cluster.Import.Active() {
+		return reject(catalog.ErrZnodeConflict, "ZooKeeper is being imported; finish that with 'stave zookeeper migrate "+
+			"--cut-over' or 'stave zookeeper import', or end it with 'stave zookeeper migrate --abort'")
+	}
+	return nil
+}
+
+// mirrorZnodes writes as it validates. After an error, applyMeasured rolls back.
+func (tx *Txn) mirrorZnodes(c catalog.MirrorZnodes) (catalog.Result, *catalog.Error) {
+	if err := tx.s.checkMirrorStep(c); err != nil {
+		return catalog.Result{}, err
+	}
+	im := &tx.s.cluster.Import
+	if !im.Active() {
+		tx.createSystemZnodes()
+		*im = znode.Import{Digest: tx.s.scanDigest()}
+	}
+	im.Phase, im.Token, im.Source, im.Zxid = znode.Mirroring, c.Token+1, cmp.Or(c.Source, im.Source), max(im.Zxid, c.Zxid)
+	switch c.Step {
+	case znode.StepClaim:
+		im.Token = c.Token
+	case znode.StepWrite:
+		if err := tx.mirrorChanges(c); err != nil {
+			return catalog.Result{}, err
+		}
+	case znode.StepStop:
+		im.Phase, im.StopTime = znode.Stopped, int64(tx.s.cluster.Wall)
+	case znode.StepFinish:
+		im.Phase, im.FinishTime = znode.Finished, int64(tx.s.cluster.Lease)
+	case znode.StepAbort:
+		*im = znode.Import{}
+	}
+	tx.s.cluster.ZxidOffset += max(0, im.Zxid-tx.s.Zxid())
+	return catalog.Result{Changed: true}, nil
+}
+
+func (s *State) checkMirrorStep(c catalog.MirrorZnodes) *catalog.Error {
+	im, items := s.cluster.Import, len(c.Sessions)+len(c.Deletes)+len(c.Znodes)+len(c.Closed)
+	znodes, sessions := max(0, s.znodes.byDepth.len()-len(systemZnodes())), s.znodes.sessions.len()
+	switch {
+	case c.Step < znode.StepClaim || c.Step > znode.StepAbort || c.Step != znode.StepWrite && items > 0:
+		return reject(catalog.ErrInvalidArgument, "step is %d with %d changes, want %d to %d, with changes only in step %d",
+			c.Step, items, znode.StepClaim, znode.StepAbort, znode.StepWrite)
+	case items > catalog.MaxImportZnodes:
+		return rejectLimit(catalog.ErrTooLarge, catalog.MaxImportZnodes, uint64(items), "import of %d changes, limit %d",
+			items, catalog.MaxImportZnodes)
+	case c.Zxid < 0 || c.Zxid > maxImportedID:
+		return reject(catalog.ErrInvalidArgument, "zxid is %d, want 0 to %d", c.Zxid, uint64(maxImportedID))
+	case c.Step != znode.StepClaim && (!im.Active() || c.Token != im.Token):
+		return conflict(0, "the import has ended, or another command has taken it over")
+	case (!im.Active() || c.Step == znode.StepAbort) && znodes+sessions > 0:
+		return reject(catalog.ErrZnodeConflict, "the cluster has %d znodes and %d ZooKeeper sessions, want none: use a new "+
+			"cluster, or stop its clients and run 'stave zookeeper delete --recursive'", znodes, sessions)
+	case c.Step == znode.StepStop && c.Digest != im.Digest:
+		return reject(catalog.ErrZnodeConflict, "the imported znodes have the digest %#x, want %#x", im.Digest, c.Digest)
+	case c.Step == znode.StepFinish && im.Phase != znode.Stopped:
+		return reject(catalog.ErrZnodeConflict, "the import cannot finish before its source has stopped")
+	}
+	return checkString("source", c.Source, maxSourceBytes)
+}
+
+func (tx *Txn) mirrorChanges(c catalog.MirrorZnodes) *catalog.Error {
+	for _, s := range c.Sessions {
+		if err := tx.mirrorSession(s); err != nil {
+			return err
+		}
+	}
+	read := 0
+	existing := func(path string) (*Znode, *catalog.Error) {
+		z, ok := tx.s.Znode(path)
+		if tx.addWork(znodeOpWork); !ok {
+			return nil, nil
+		}
+		if read += len(z.Data); read > maxMirroredBytes {
+			return nil, rejectLimit(catalog.ErrTooLarge, maxMirroredBytes, uint64(read),
+				"the step replaces at least %d bytes of data, limit %d", read, maxMirroredBytes)
+		}
+		tx.s.cluster.Import.Digest -= z.zooKeeperDigest()
+		return z, nil
+	}
+	for _, path := range c.Deletes {
+		if !znode.ValidPath(path) || path == "/" || znode.IsZooKeeperPath(path) {
+			return reject(catalog.ErrInvalidArgument, "znode path %.128q is invalid or reserved", path)
+		}
+		switch z, err := existing(path); {
+		case err != nil:
+			return err
+		case z == nil:
+		case z.Children > 0:
+			return reject(catalog.ErrZnodeConflict, "znode %.128s has %d children; delete them first", path, z.Children)
+		default:
+			tx.putZnode(z, nil)
+			above, _ := znode.Parent(path)
+			parent, _ := tx.s.Znode(above)
+			tx.putMirrored(parent, *parent, parent.Children-1)
+		}
+	}
+	for i := range c.Znodes {
+		in := &c.Znodes[i]
+		if err := asError(in.Validate()); err != nil {
+			return err
+		}
+		old, err := existing(in.Path)
+		if err == nil {
+			err = tx.mirrorZnode(old, in)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	for _, id := range c.Closed {
+		if session, ok := tx.s.clients.get(id); ok && session.ZooKeeper() {
+			tx.deleteClient(session)
+		}
+	}
+	return nil
+}
+
+func (tx *Txn) mirrorSession(s znode.ImportedSession) *catalog.Error {
+	id, ttl := catalog.ClientID(s.ID), catalog.Millis(s.TTL)
+	old, exists := tx.s.clients.get(id)
+	switch err := checkClient("", ttl); {
+	case err != nil:
+		return err
+	case id == 0 || len(s.PasswordHash) != SessionHashBytes:
+		return reject(catalog.ErrInvalidArgument, "session %#x has a password hash of %d bytes, want a nonzero ID and %d",
+			id, len(s.PasswordHash), SessionHashBytes)
+	case exists && !old.ZooKeeper() || tx.s.znodes.orphans.has(id):
+		return reject(catalog.ErrZnodeConflict, "the ID of session %#x belongs to another client", id)
+	case exists:
+		tx.updateClient(tx.touch(old, Envelope{}), func(c *Client) { c.TTL, c.PasswordHash = ttl, s.PasswordHash })
+	case tx.s.znodes.sessions.len() >= MaxZooKeeperSessions:
+		return reject(catalog.ErrNoSpace, "the source has more than %d sessions", MaxZooKeeperSessions)
+	default:
+		tx.putClient(&Client{
+			ID: id, Name: "zookeeper (imported)", TTL: ttl, Owner: ZooKeeperActor, Account: ZooKeeperActor,
+			PasswordHash: s.PasswordHash, Imported: true, ActiveTime: tx.s.cluster.Lease, ActiveRevision: tx.rev,
+		})
+	}
+	recordGrant(&tx.s.cluster.SessionGrace, ttl)
+	return nil
+}
+
+// mirrorZnode adds a znode, or replaces the row named old.
+func (tx *Txn) mirrorZnode(old *Znode, in *catalog.ImportedZnode) *catalog.Error {
+	z := importedRow(in)
+	if in.Offset > 0 {
+		if old == nil || len(old.Data) != int(in.Offset) {
+			return reject(catalog.ErrZnodeConflict, "the data of znode %.128s does not end at offset %d", z.Path, in.Offset)
+		}
+		z.setData(slices.Concat(old.Data, in.Data), false)
+	}
+	if c, ok := tx.s.clients.get(z.Owner); ok && !c.ZooKeeper() || z.Owner != 0 && old != nil && old.Children > 0 {
+		return reject(catalog.ErrZnodeConflict, "ephemeral znode %.128s has children, or its owner %#x is not a ZooKeeper "+
+			"session", z.Path, z.Owner)
+	}
+	im := &tx.s.cluster.Import
+	im.Digest, im.Zxid = im.Digest+z.zooKeeperDigest(), max(im.Zxid, z.Czxid, z.Mzxid, z.Pzxid)
+	if old != nil {
+		tx.putMirrored(old, *z, old.Children)
+		return nil
+	}
+	above, _ := znode.Parent(z.Path)
+	parent, ok := tx.s.Znode(above)
+	if !ok || parent.Owner != 0 {
+		return reject(catalog.ErrZnodeNotExist, "the parent of imported znode %.128s is missing or ephemeral", z.Path)
+	}
+	tx.putMirrored(nil, *z, 0)
+	tx.putMirrored(parent, *parent, parent.Children+1)
+	return nil
+}
+
+// putMirrored stores z with the given number of children. ZooKeeper does not record when a container became
+// empty, so its retention starts now.
+func (tx *Txn) putMirrored(old *Znode, z Znode, children int32) {
+	if z.Children, z.EmptyTime = children, 0; z.Container && children == 0 && z.Sequence > 0 {
+		z.EmptyTime = max(tx.s.cluster.Wall, 1)
+	}
+	tx.putZnode(old, &z)
+}
+
+func (z *Znode) zooKeeperDigest() uint64 {
+	s := z.Stat()
+	s.ChildVersion, s.Owner = z.Sequence, uint64(znode.StoredOwner(int64(z.Owner), z.Container, int64(z.TTL)))
+	return znode.Digest(z.Path, z.Data, s)
+}
+
+// scanDigest computes Import.Digest from the znodes.
+func (s *State) scanDigest() (sum uint64) {
+	for z := range s.Znodes() {
+		if !znode.IsZooKeeperPath(z.Path) {
+			sum += z.zooKeeperDigest()
+		}
+	}
+	return sum
+}
