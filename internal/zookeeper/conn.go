@@ -55,6 +55,8 @@ type conn struct {
 	account     *account
 	session     catalog.ClientID
 	lease       *lease
+	// unconfirmed is the hash of the password that has replaced an imported one, or nil.
+	unconfirmed []byte
 	// The memory field is the reservation for requests and queued frames. The watchMemory field is
 	// the reservation for watches.
 	memory, watchMemory *admission.Reservation
@@ -63,6 +65,7 @@ type conn struct {
 	caller atomic.Pointer[znode.Caller]
 	// attached is true once the connection has a session.
 	attached atomic.Bool
+	pinged   atomic.Bool
 	// closing is true after the client has requested to close its session. While the flag is true,
 	// deleting the session does not close the connection, so the response can still be sent.
 	closing atomic.Bool
@@ -161,7 +164,7 @@ func (c *conn) run() error {
 		}).Stop()
 	}
 	var tasks sync.WaitGroup
-	for _, task := range []func() error{c.readRequests, c.execute, c.writeFrames} {
+	for _, task := range []func() error{c.readRequests, c.execute, c.writeFrames, c.confirmPassword} {
 		tasks.Go(func() {
 			if err := task(); err != nil {
 				c.close(err)
@@ -254,6 +257,7 @@ func (c *conn) readRequests() error {
 		r.number = c.received.Add(1)
 		c.server.stats.received.Add(1)
 		if r.op == opPing && c.admitted() {
+			c.pinged.Store(true)
 			c.out.ping()
 			continue
 		}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -35,22 +36,27 @@ func (c *conn) attach(r connectRequest) error {
 	s := c.server
 	// Wait briefly, because the server may be about to publish a view after starting or after a
 	// restore.
-	soon, stop := context.WithTimeout(c.ctx, 2*resubscribeInterval)
+	wait := 2 * resubscribeInterval
+	if s.node.State().Cluster().Import.Phase == znode.Stopped {
+		wait = 3 * time.Second // the import is about to finish, and the source no longer serves
+	}
+	soon, stop := context.WithTimeout(c.ctx, wait)
 	defer stop()
 	if _, err := s.await(soon, s.acceptsSessions); err != nil {
 		return errNotServing
 	}
 	r.timeout = min(max(r.timeout, s.cfg.MinTimeout), s.cfg.MaxTimeout)
+	fresh := make([]byte, passwordBytes)
+	rand.Read(fresh) //nolint:errcheck // crypto/rand never fails
 	if r.session == 0 {
-		r.password = make([]byte, passwordBytes)
-		rand.Read(r.password) //nolint:errcheck // crypto/rand never fails
+		r.password = fresh
 	}
-	hash := sha256.Sum256(r.password)
+	hash, freshHash := sha256.Sum256(r.password), sha256.Sum256(fresh)
 	c.lease = newLease(r.timeout)
 	ctx, cancel := context.WithTimeout(c.ctx, min(r.timeout, handshakeTimeout))
 	defer cancel()
 	res, err := s.node.Propose(ctx, state.AttachSession{
-		ID: r.session, PasswordHash: hash[:], TTL: catalog.Millis((r.timeout + expirySlack).Milliseconds()),
+		ID: r.session, PasswordHash: hash[:], Replacement: freshHash[:], TTL: SessionTTL(r.timeout),
 		Name: "zookeeper " + c.raw.RemoteAddr().String(), Account: c.account.name,
 	})
 	switch {
@@ -65,8 +71,12 @@ func (c *conn) attach(r connectRequest) error {
 	}
 	id := res.Client
 	c.session, r.session, c.writes.next = id, id, res.NextSequence
-	if _, err := s.awaitRevision(ctx, res.Revision); err != nil {
+	st, err := s.awaitRevision(ctx, res.Revision)
+	if err != nil {
 		return err
+	}
+	if session, ok := st.Client(id); ok && session.Offered(freshHash[:]) {
+		r.password, c.unconfirmed = fresh, freshHash[:]
 	}
 	if err := c.raw.SetDeadline(time.Time{}); err != nil {
 		return err
@@ -75,9 +85,34 @@ func (c *conn) attach(r connectRequest) error {
 	return c.register()
 }
 
+// SessionTTL returns the TTL of a session that has the given timeout.
+func SessionTTL(timeout time.Duration) catalog.Millis {
+	return catalog.Millis((min(max(timeout, MinTimeout), MaxTimeout) + expirySlack).Milliseconds())
+}
+
+// confirmPassword invalidates an imported password once the client has its replacement. Some clients send
+// requests before they have read the connect response, but none of them sends a ping, or waits for a
+// whole timeout.
+func (c *conn) confirmPassword() error {
+	for late := int64(-1); c.unconfirmed != nil && sleep(c.ctx, 100*time.Millisecond) == nil; {
+		if late < 0 && time.Since(c.established) > handshakeTimeout+c.lease.timeout {
+			late = c.received.Load()
+		}
+		if !c.pinged.Load() && (late < 0 || c.received.Load() == late) {
+			continue
+		}
+		if _, err := c.server.node.Propose(c.ctx, state.AttachSession{
+			ID: c.session, PasswordHash: c.unconfirmed, TTL: SessionTTL(c.lease.timeout), Confirm: true,
+		}); err == nil {
+			break
+		}
+	}
+	return nil
+}
+
 // acceptsSessions reports whether clients may connect while st is the current state.
 func (s *Server) acceptsSessions(st *state.State) bool {
-	return st != nil && (!s.cfg.AwaitRestore || new(st.Cluster()).Restored())
+	return st != nil && !st.Cluster().Import.Active() && (!s.cfg.AwaitRestore || new(st.Cluster()).Restored())
 }
 
 // register records c as the current connection of its session. It fails if the session has been
