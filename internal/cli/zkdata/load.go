@@ -80,7 +80,9 @@ func load(servers []*server) (*Loaded, error) {
 		}
 	}
 	chosen := slices.MaxFunc(servers, func(a, b *server) int {
-		return cmp.Or(cmp.Compare(a.epoch, b.epoch), cmp.Compare(a.zxid, b.zxid))
+		// A follower can start a snapshot before it has logged the transaction in its name. If it was
+		// killed then, only a server that has logged the transaction can provide it.
+		return cmp.Or(cmp.Compare(a.epoch, b.epoch), cmp.Compare(a.zxid, b.zxid), cmp.Compare(a.logged, b.logged))
 	})
 	l := &Loaded{Dir: chosen.name}
 	for _, s := range servers {
@@ -123,8 +125,9 @@ type server struct {
 
 	// The remaining fields are set by readPosition.
 	epoch   int64
-	zxid    znode.Zxid
-	samples []*Txn // the first and last transaction of the newest log that has any
+	zxid    znode.Zxid // the highest in a log or in the name of a snapshot
+	logged  znode.Zxid // the highest in a log
+	samples []*Txn     // the first and last transaction of the newest log that has any
 }
 
 // file is a snapshot or a log. Its name contains the last zxid before the snapshot started, or the
@@ -206,7 +209,7 @@ func zxidInName(name, prefix string) (znode.Zxid, bool) {
 func (s *server) readPosition() error {
 	for _, log := range slices.Backward(s.logs) {
 		if _, err := readLog(log.path, func(x *Txn) error {
-			s.samples, s.zxid = append(s.samples[:min(len(s.samples), 1)], x), max(s.zxid, x.Zxid)
+			s.samples, s.logged = append(s.samples[:min(len(s.samples), 1)], x), max(s.logged, x.Zxid)
 			return nil
 		}); err != nil {
 			return err
@@ -216,7 +219,7 @@ func (s *server) readPosition() error {
 		}
 	}
 	newest := s.snapshots[len(s.snapshots)-1]
-	s.zxid = max(s.zxid, newest.zxid)
+	s.zxid = max(s.logged, newest.zxid)
 	s.epoch = int64(s.zxid >> 32)
 	path := filepath.Join(filepath.Dir(newest.path), "currentEpoch")
 	content, err := os.ReadFile(path)

@@ -80,12 +80,12 @@ func decodeLog(file io.ReadSeeker, visit func(*Txn) error) (warning string, err 
 // server therefore leaves at most the beginning of one record, followed by zeros. ZooKeeper itself is
 // more lenient: it takes a zero length or a wrong last byte anywhere for the end of the file.
 func checkTail(tail []byte) (warning string, err error) {
-	if len(tail) == 0 {
+	written := bytes.TrimRight(tail, "\x00")
+	if len(written) == 0 && len(tail) < recordHeaderBytes {
 		// A server cuts a file in this way to discard uncommitted transactions, and a large record can
-		// use up the zeros.
+		// use up the zeros. A few zeros can also be the beginning of a checksum.
 		return "without the usual padding; if the file is a copy, check that it is complete", nil
 	}
-	written := bytes.TrimRight(tail, "\x00")
 	switch {
 	case len(written) == 0:
 		return "", nil

@@ -9,7 +9,6 @@ package zkdata
 import (
 	"encoding/binary"
 	"fmt"
-	"hash/crc32"
 	"iter"
 	"maps"
 	"math"
@@ -46,21 +45,17 @@ type Node struct {
 	// Sequence is the number of children ever created. Clients see a cversion of twice this number
 	// minus the current number of children.
 	Sequence int32
-	// Owner encodes the session or the mode. See Tree.Mode and StoredOwner.
+	// Owner encodes the session or the mode. See Tree.Mode and znode.StoredOwner.
 	Owner int64
 }
 
 // Digest returns the node's term of ZooKeeper's digest, which does not cover the ACL. It is zero for
 // paths below /zookeeper.
 func (n *Node) Digest(path string) uint64 {
-	if strings.HasPrefix(path, "/zookeeper/") {
-		return 0
-	}
-	e := append(make(encoder, 0, len(path)+60), storedPath(path)...)
-	sum := crc32.Update(crc32.ChecksumIEEE(e), crc32.IEEETable, n.Data)
-	e = e[:0].int64(int64(n.Czxid), int64(n.Mzxid), int64(n.Pzxid), n.CreateTime, n.UpdateTime).
-		int32(n.Version, n.Sequence, n.ACLVersion).int64(n.Owner)
-	return uint64(crc32.Update(sum, crc32.IEEETable, e))
+	return znode.Digest(path, n.Data, znode.Stat{
+		Czxid: n.Czxid, Mzxid: n.Mzxid, Pzxid: n.Pzxid, CreateTime: n.CreateTime, UpdateTime: n.UpdateTime,
+		Version: n.Version, ChildVersion: n.Sequence, ACLVersion: n.ACLVersion, Owner: uint64(n.Owner),
+	})
 }
 
 // storedPath returns the form of a path in snapshots and digests, where the root's path is empty.
@@ -189,17 +184,6 @@ func (t *Tree) Mode(n *Node) (session int64, container bool, ttlMs int64) {
 		return 0, false, n.Owner & znode.MaxTTL
 	}
 	return n.Owner, false, 0
-}
-
-// StoredOwner is the inverse of Tree.Mode.
-func StoredOwner(session int64, container bool, ttlMs int64) int64 {
-	switch {
-	case container:
-		return containerOwner
-	case ttlMs != 0:
-		return ttlOwner | ttlMs&znode.MaxTTL
-	}
-	return session
 }
 
 // Digest returns, in constant time, the digest of a ZooKeeper server that has this tree and uses

@@ -126,7 +126,7 @@ func (x *Txn) decodeOperation(d *decoder, kind int32) {
 		case TxnCreateContainer:
 			c.owner = containerOwner
 		case TxnCreateTTL:
-			c.owner = StoredOwner(0, false, d.int64())
+			c.owner = znode.StoredOwner(0, false, d.int64())
 		}
 	case TxnDelete, TxnDeleteContainer:
 		c = change{kind: TxnDelete, path: d.path()}
