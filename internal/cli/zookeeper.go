@@ -15,9 +15,9 @@ import (
 )
 
 func (a *app) zookeeperCommand() *cobra.Command {
-	return commandGroup("zookeeper", "Inspect and repair znodes, and copy them from or to ZooKeeper",
+	return commandGroup("zookeeper", "Inspect and repair znodes, and move them from or to ZooKeeper",
 		a.zookeeperList(), a.zookeeperGet(), a.zookeeperCreate(), a.zookeeperSet(), a.zookeeperSetACL(), a.zookeeperDelete(),
-		a.zookeeperCloseSession(), a.zookeeperCopy())
+		a.zookeeperCloseSession(), a.zookeeperMigrate(), a.zookeeperImport(), a.zookeeperExport(), a.zookeeperCopy())
 }
 
 func (a *app) zookeeperList() *cobra.Command {

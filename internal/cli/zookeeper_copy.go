@@ -11,14 +11,15 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/stavedb/stave/catalog/znode"
-	"github.com/stavedb/stave/internal/cli/znodecopy"
+	"github.com/stavedb/stave/internal/cli/zkmigrate"
 	"github.com/stavedb/stave/internal/zookeeper/sasl"
 )
 
 func (a *app) zookeeperCopy() *cobra.Command {
-	var o znodecopy.Options
+	var o zkmigrate.Options
 	var files copyCredentialFiles
 	c := &cobra.Command{
 		Use: "copy FROM TO", Short: "Copy znodes from ZooKeeper to Stave, or back",
@@ -59,13 +60,7 @@ skipped. --timeout applies to connecting and to each request to Stave.`,
 			return a.copyZnodes(c.Context(), from, to, credentials, o)
 		},
 	}
-	c.Flags().StringVar(&files.digest, "digest-file", "",
-		"authenticate to ZooKeeper with the digest credentials in this file, one USER:PASSWORD per line")
-	c.Flags().StringVar(&files.jaas, "jaas-file", "",
-		"authenticate to ZooKeeper with SASL DIGEST-MD5, as the user in the Client section of this JAAS file")
-	c.Flags().StringVar(&files.ca, "zk-tls-ca", "", "connect to ZooKeeper with TLS, and trust the CAs in this PEM file")
-	c.Flags().StringVar(&files.cert, "zk-tls-cert", "", "PEM file with the client certificate for ZooKeeper")
-	c.Flags().StringVar(&files.key, "zk-tls-key", "", "PEM file with the private key of --zk-tls-cert")
+	files.define(c.Flags())
 	c.Flags().BoolVar(&o.AllowUnusableACLs, "allow-unusable-acls", false,
 		"copy ACL entries that no client of the target can satisfy, and list them")
 	c.Flags().DurationVar(&o.Settle, "settle", 3*time.Second,
@@ -120,7 +115,17 @@ func parseCopyLocation(name, arg string) (l copyLocation, err error) {
 // copyCredentialFiles holds the flags that secure the connection to ZooKeeper.
 type copyCredentialFiles struct{ digest, jaas, ca, cert, key string }
 
-func (f copyCredentialFiles) read() (c znodecopy.Credentials, err error) {
+func (f *copyCredentialFiles) define(flags *pflag.FlagSet) {
+	flags.StringVar(&f.digest, "digest-file", "",
+		"authenticate to ZooKeeper with the digest credentials in this file, one USER:PASSWORD per line")
+	flags.StringVar(&f.jaas, "jaas-file", "",
+		"authenticate to ZooKeeper with SASL DIGEST-MD5, as the user in the Client section of this JAAS file")
+	flags.StringVar(&f.ca, "zk-tls-ca", "", "connect to ZooKeeper with TLS, and trust the CAs in this PEM file")
+	flags.StringVar(&f.cert, "zk-tls-cert", "", "PEM file with the client certificate for ZooKeeper")
+	flags.StringVar(&f.key, "zk-tls-key", "", "PEM file with the private key of --zk-tls-cert")
+}
+
+func (f *copyCredentialFiles) read() (c zkmigrate.Credentials, err error) {
 	if c.Digests, err = readDigestFile(f.digest); err != nil {
 		return c, err
 	}
@@ -176,7 +181,7 @@ func readDigestFile(name string) (credentials []string, err error) {
 }
 
 func (a *app) copyZnodes(
-	ctx context.Context, from, to copyLocation, credentials znodecopy.Credentials, o znodecopy.Options,
+	ctx context.Context, from, to copyLocation, credentials zkmigrate.Credentials, o zkmigrate.Options,
 ) error {
 	zookeeperSide, staveSide := from, to
 	if to.zookeeper {
@@ -188,16 +193,16 @@ func (a *app) copyZnodes(
 	return a.stream(ctx, func(ctx context.Context, s *connection) error {
 		connecting, cancel := a.withTimeout(ctx)
 		defer cancel()
-		zookeeper, err := znodecopy.DialZooKeeper(connecting, zookeeperSide.hosts, credentials)
+		zookeeper, err := zkmigrate.DialZooKeeper(connecting, zookeeperSide.hosts, credentials)
 		if err != nil {
 			return err
 		}
 		defer zookeeper.Close()
-		var report *znodecopy.Report
-		if stave := (&znodecopy.Stave{Client: s.Client}); from.zookeeper {
-			report, err = znodecopy.ToStave(ctx, zookeeper, stave, o)
+		var report *zkmigrate.Report
+		if stave := (&zkmigrate.Stave{Client: s.Client}); from.zookeeper {
+			report, err = zkmigrate.ToStave(ctx, zookeeper, stave, o)
 		} else {
-			report, err = znodecopy.ToZooKeeper(ctx, stave, zookeeper, o)
+			report, err = zkmigrate.ToZooKeeper(ctx, stave, zookeeper, o)
 		}
 		if err != nil {
 			return err
@@ -218,7 +223,7 @@ func (a *app) copyProgress() func(step string, done, total int) {
 	}
 }
 
-func copyFacts(r *znodecopy.Report) *grid {
+func copyFacts(r *zkmigrate.Report) *grid {
 	const shownZnodes = 20
 	g := newGrid()
 	g.add("verified znodes", r.Znodes)

@@ -11,7 +11,7 @@ import (
 	"github.com/go-zookeeper/zk"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
-	"github.com/stavedb/stave/internal/cli/znodecopy"
+	"github.com/stavedb/stave/internal/cli/zkmigrate"
 	"github.com/stavedb/stave/internal/testing/testport"
 )
 
@@ -89,7 +89,7 @@ func TestZooKeeper_CopyAndInspect(t *testing.T) {
 		t.Errorf("--raw printed %d bytes and JSON has %d, want %d", len(raw), len(z.GetData()), len(large))
 	}
 
-	report := decode[znodecopy.Report](t, target.must(t, "zookeeper", "copy", "stave://", "zk://"+backAddr,
+	report := decode[zkmigrate.Report](t, target.must(t, "zookeeper", "copy", "stave://", "zk://"+backAddr,
 		"--settle", "0", "--digest-file", digests, "-o", "json"))
 	if report.Znodes != 5 || len(report.NotPreserved) != 2 {
 		t.Errorf("report = %+v, want 5 znodes, with zxids and times reported as not preserved", report)
@@ -106,5 +106,28 @@ func TestZooKeeper_CopyAndInspect(t *testing.T) {
 		"requires --zk-tls-ca":              {"--zk-tls-cert", digests, "--zk-tls-key", digests},
 	} {
 		runner{}.fails(t, exitUsage, []string{want}, append(args, flags...)...)
+	}
+}
+
+func TestZooKeeper_ImportAndExport(t *testing.T) {
+	t.Parallel()
+	first, _ := newDev(t, 1)
+	second, _ := newDev(t, 1)
+	damaged, exported := t.TempDir(), t.TempDir()
+	if err := os.CopyFS(damaged, os.DirFS("zkdata/testdata/3.9")); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Truncate(filepath.Join(damaged, "log.7"), 100); err != nil {
+		t.Fatal(err)
+	}
+	first.fails(t, exitFailure, []string{"log.7: offset"}, "zookeeper", "import", damaged)
+	first.must(t, "zookeeper", "import", "zkdata/testdata/3.9", "--allow-unusable-acls")
+	first.must(t, "zookeeper", "export", exported, "--with-sessions")
+	first.fails(t, exitFailure, []string{"is not empty"}, "zookeeper", "export", exported, "--with-sessions")
+	files, _ := filepath.Glob(filepath.Join(exported, "version-2", "snapshot.*"))
+	second.must(t, "zookeeper", "import", files[0], "--allow-unusable-acls")
+	want, got := first.must(t, "zookeeper", "ls", "-R"), second.must(t, "zookeeper", "ls", "-R")
+	if got != want || !strings.Contains(got, "ephemeral") || !strings.Contains(got, "container") {
+		t.Errorf("after an export and an import, the znodes are\n%s\nwant\n%s", got, want)
 	}
 }

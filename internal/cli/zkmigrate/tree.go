@@ -1,4 +1,4 @@
-package znodecopy
+package zkmigrate
 
 import (
 	"bytes"

@@ -1,4 +1,4 @@
-package znodecopy
+package zkmigrate
 
 import (
 	"bytes"
@@ -182,15 +182,21 @@ func nextBatch(rows []catalog.ImportedZnode) (batch, rest []catalog.ImportedZnod
 	}
 	size := 0
 	for i, row := range rows {
-		size += rowBytes + len(row.Path) + len(row.Data)
-		for _, entry := range row.ACL {
-			size += aclEntryBytes + len(entry.Identity.ID)
-		}
+		size += rowBytes + rowSize(row)
 		if i > 0 && (size > batchBytes || i == catalog.MaxImportZnodes || row.Offset > 0 || rows[0].Offset > 0) {
 			return rows[:i], rows[i:]
 		}
 	}
 	return rows, nil
+}
+
+// rowSize is an upper bound on the encoded size of a row's other fields.
+func rowSize(row catalog.ImportedZnode) int {
+	size := len(row.Path) + len(row.Data)
+	for _, entry := range row.ACL {
+		size += aclEntryBytes + len(entry.Identity.ID)
+	}
+	return size
 }
 
 func (*Stave) losses(_ *job, _ *tree, r *Report) {

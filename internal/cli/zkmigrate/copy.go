@@ -1,11 +1,4 @@
-// Package znodecopy copies znodes between ZooKeeper and Stave. It is a separate package so that
-// applications that embed Stave do not link a ZooKeeper client.
-//
-// A copy keeps no checkpoint. It starts by reading both the source and the target. It fails if the
-// target has a znode that cannot have come from an earlier attempt at the same copy. It then writes
-// only what is missing, so an interrupted copy can safely be run again. Both trees are held in
-// memory.
-package znodecopy
+package zkmigrate
 
 import (
 	"context"

@@ -1,4 +1,4 @@
-package znodecopy
+package zkmigrate
 
 import (
 	"context"
@@ -74,24 +74,28 @@ func (s *Stave) identityChecker(ctx context.Context) (func(znode.Identity) (verd
 	if err != nil {
 		return nil, withoutCode(err)
 	}
-	available := status.GetZookeeperIdentities()
-	return func(id znode.Identity) (v verdict, _ error) {
-		switch {
-		case !id.Valid():
-			v.invalid = true
-			v.problem = "Stave only supports valid world, digest, ip, sasl and x509 entries; copy another subtree"
-		case id.Scheme == znode.SchemeIP:
-			v.unknown = true
-		case id.Scheme == znode.SchemeX509 && !slices.Contains(available, id.Scheme):
-			v.problem = "Stave does not verify certificates of ZooKeeper clients; give it a TLS port with their CA"
-		case id.Scheme == znode.SchemeSASL && !slices.Contains(available, id.Scheme+":"+id.ID):
-			if v.problem = "Stave has no such SASL user"; strings.Contains(id.ID, "@") {
-				v.problem += " and does not support Kerberos"
-			}
-			v.problem += "; add the user to its --zookeeper-jaas-file"
-		}
-		return v, nil
+	return func(id znode.Identity) (verdict, error) {
+		return staveVerdict(status.GetZookeeperIdentities(), id), nil
 	}, nil
+}
+
+// staveVerdict checks an identity against those that Stave's status lists as available.
+func staveVerdict(available []string, id znode.Identity) (v verdict) {
+	switch {
+	case !id.Valid():
+		v.invalid = true
+		v.problem = "Stave only supports valid world, digest, ip, sasl and x509 entries; copy another subtree"
+	case id.Scheme == znode.SchemeIP:
+		v.unknown = true
+	case id.Scheme == znode.SchemeX509 && !slices.Contains(available, id.Scheme):
+		v.problem = "Stave does not verify certificates of ZooKeeper clients; give it a TLS port with their CA"
+	case id.Scheme == znode.SchemeSASL && !slices.Contains(available, id.Scheme+":"+id.ID):
+		if v.problem = "Stave has no such SASL user"; strings.Contains(id.ID, "@") {
+			v.problem += " and does not support Kerberos"
+		}
+		v.problem += "; add the user to its --zookeeper-jaas-file"
+	}
+	return v
 }
 
 // ZooKeeper does not reveal its users or CAs. The only evidence that a scheme works is that this session

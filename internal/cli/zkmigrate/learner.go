@@ -1,0 +1,253 @@
+package zkmigrate
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"net"
+	"sync"
+	"time"
+
+	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/cli/zkdata"
+)
+
+// Packet types of ZooKeeper's replication protocol, from Leader.java.
+const (
+	packetRequest           = 1
+	packetProposal          = 2
+	packetAck               = 3
+	packetPing              = 5
+	packetSync              = 7
+	packetInform            = 8
+	packetNewLeader         = 10
+	packetFollowerInfo      = 11
+	packetUpToDate          = 12
+	packetTrunc             = 14
+	packetSnap              = 15
+	packetObserverInfo      = 16
+	packetLeaderInfo        = 17
+	packetAckEpoch          = 18
+	packetInformAndActivate = 19
+)
+
+const (
+	learnerProtocol = 0x10000
+	maxPacketBytes  = 128 << 20
+	// silenceLimit is how long a leader may send nothing. It sends two pings per tick.
+	silenceLimit = 30 * time.Second
+)
+
+type packet struct {
+	kind int32
+	zxid znode.Zxid
+	data []byte
+}
+
+// encode concatenates values in ZooKeeper's encoding. A byte slice gets a length prefix.
+func encode(values ...any) (out []byte) {
+	for _, v := range values {
+		if b, ok := v.([]byte); ok {
+			out = appendBuffer(out, b)
+		} else {
+			out, _ = binary.Append(out, binary.BigEndian, v) //nolint:errcheck // the callers pass fixed-size integers
+		}
+	}
+	return out
+}
+
+// readBuffer reads a byte string with a length prefix. A null string is empty.
+func readBuffer(r io.Reader) ([]byte, error) {
+	var size int32
+	if err := binary.Read(r, binary.BigEndian, &size); err != nil {
+		return nil, err
+	}
+	if size < -1 || size > maxPacketBytes {
+		return nil, errProtocol
+	}
+	data := make([]byte, max(size, 0))
+	_, err := io.ReadFull(r, data)
+	return data, err
+}
+
+// link is a learner's connection to the leader. One goroutine reads, and any goroutine can send.
+type link struct {
+	conn net.Conn
+	host string
+	in   *bufio.Reader
+	// epoch is the zxid at which the leader's epoch starts.
+	epoch znode.Zxid
+	close context.CancelFunc
+}
+
+// Read implements io.Reader, with a timeout that measures lack of progress.
+func (l *link) Read(p []byte) (int, error) {
+	if err := l.conn.SetReadDeadline(time.Now().Add(silenceLimit)); err != nil {
+		return 0, err
+	}
+	return l.conn.Read(p)
+}
+
+// joinLeader registers with the leader, which is the only server that listens on its quorum port. The link is
+// closed when ctx is done.
+func joinLeader(ctx context.Context, e ensemble, kind int32, id int64) (*link, error) {
+	var failures []any
+	for _, s := range e.voters {
+		conn, err := (&net.Dialer{Timeout: probeTimeout}).DialContext(ctx, "tcp", s.quorum)
+		if err != nil {
+			failures = append(failures, err)
+			continue
+		}
+		linkCtx, cancel := context.WithCancel(ctx)
+		context.AfterFunc(linkCtx, func() { _ = conn.Close() }) //nolint:errcheck // reads and writes then fail
+		l := &link{conn: conn, close: cancel}
+		l.in = bufio.NewReaderSize(l, 64<<10)
+		l.host, _, _ = net.SplitHostPort(s.quorum) //nolint:errcheck // the address has been dialed
+		// The zxid is 0, because a higher epoch would raise that of the ensemble.
+		var p packet
+		if err = l.send(packet{kind, 0, encode(id, int32(learnerProtocol), int64(0))}); err == nil {
+			p, err = l.receive()
+		}
+		if err == nil && p.kind == packetLeaderInfo {
+			l.epoch = p.zxid &^ math.MaxUint32
+			return l, nil
+		}
+		cancel()
+		failures = append(failures, fmt.Errorf("%s rejected the learner (%w); TLS and SASL between servers are not supported",
+			s.quorum, errors.Join(err, errProtocol)))
+	}
+	return nil, fmt.Errorf("no leader is reachable on ZooKeeper's quorum ports: %q", failures)
+}
+
+func (l *link) send(p packet) error {
+	if err := l.conn.SetWriteDeadline(time.Now().Add(silenceLimit)); err != nil {
+		return err
+	}
+	_, err := l.conn.Write(encode(p.kind, p.zxid, p.data, int32(-1))) // the last field is a null list of identities
+	return err
+}
+
+func (l *link) receive() (p packet, err error) {
+	var header [12]byte
+	if _, err = io.ReadFull(l.in, header[:]); err != nil {
+		return p, err
+	}
+	p.kind, p.zxid = int32(binary.BigEndian.Uint32(header[:])), znode.Zxid(binary.BigEndian.Uint64(header[4:]))
+	if p.data, err = readBuffer(l.in); err != nil {
+		return p, err
+	}
+	if _, err = io.ReadFull(l.in, header[:4]); err == nil && int32(binary.BigEndian.Uint32(header[:])) > 0 {
+		err = errProtocol // only learners send identities
+	}
+	return p, err
+}
+
+// readSnapshot reads the snapshot that follows a packetSnap.
+func (l *link) readSnapshot(zxid znode.Zxid) (*zkdata.Tree, error) {
+	t, err := zkdata.ReadSnapshot(l.in)
+	if err != nil {
+		return nil, err
+	}
+	if signature, err := readBuffer(l.in); err != nil || string(signature) != "BenWasHere" {
+		return nil, fmt.Errorf("read the end of the snapshot: %w", errors.Join(err, errProtocol))
+	}
+	t.Zxid = zxid
+	return t, nil
+}
+
+// The last transaction before a cut-over writes a marker to a znode that is not imported.
+const markerPath, markerPrefix = "/zookeeper/quota", "last transaction before Stave: "
+
+func isMarker(x *zkdata.Txn) bool {
+	return x.Path == markerPath && bytes.HasPrefix(x.Data, []byte(markerPrefix))
+}
+
+// follower is one voter of the fence. It acknowledges proposals up to and including the first marker, whichever
+// command wrote it. A fenced ensemble can commit nothing after that.
+type follower struct {
+	mu      sync.Mutex
+	link    *link // nil until the leader has accepted the follower
+	voting  bool
+	pending []znode.Zxid
+}
+
+// run follows a leader until the connection fails.
+func (f *follower) run(l *link) error {
+	// With a zxid that is ahead of the leader's, the follower is told to truncate, and gets no snapshot. Its epoch
+	// of 0 keeps it from looking newer than the leader.
+	err := l.send(packet{packetAckEpoch, l.epoch | math.MaxUint32, encode(int32(0))})
+	for marked := false; err == nil; {
+		var p packet
+		switch p, err = l.receive(); {
+		case err != nil:
+		case p.kind == packetSnap:
+			_, err = l.readSnapshot(p.zxid)
+		case p.kind == packetNewLeader:
+			err = l.send(packet{kind: packetAck, zxid: p.zxid})
+		case p.kind == packetUpToDate:
+			err = f.update(func() { f.link, f.pending = l, append([]znode.Zxid{l.epoch}, f.pending...) })
+		case p.kind == packetPing:
+			err = l.send(packet{kind: packetPing, zxid: p.zxid})
+		case p.kind == packetProposal && !marked:
+			var x *zkdata.Txn
+			if x, err = zkdata.DecodeTxn(p.data); err == nil {
+				marked, err = isMarker(x), f.update(func() { f.pending = append(f.pending, p.zxid) })
+			}
+		}
+	}
+	return fmt.Errorf("follow ZooKeeper's leader: %w", err)
+}
+
+// update calls change, and then acknowledges the pending proposals if that is allowed.
+func (f *follower) update(change func()) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for change(); f.link != nil && f.voting && len(f.pending) > 0; f.pending = f.pending[1:] {
+		if err := f.link.send(packet{kind: packetAck, zxid: f.pending[0]}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (f *follower) accepted() bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.link != nil
+}
+
+// echoVotes lets a fenced ensemble elect a leader. It connects to one real server as a voter of the fence, and
+// supports whichever candidate that server supports. The real servers alone therefore decide the election. The
+// format is that of QuorumCnxManager and FastLeaderElection.
+func echoVotes(ctx context.Context, as, to server) error {
+	const (
+		protocol  = int64(-65536)
+		looking   = int32(0)
+		voteBytes = 36 // state, candidate, zxid, election round and epoch
+		version   = int32(1)
+	)
+	conn, err := (&net.Dialer{Timeout: probeTimeout}).DialContext(ctx, "tcp", to.election)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	context.AfterFunc(ctx, func() { _ = conn.Close() }) //nolint:errcheck // reads and writes then fail
+	// A vote from an outdated round is not counted, and makes the server repeat its own.
+	outdated := encode(looking, to.id, int64(0), int64(-1), int64(0), version)
+	_, err = conn.Write(encode(protocol, as.id, []byte(as.election), outdated))
+	for echoed := ""; err == nil; {
+		var vote []byte
+		if vote, err = readBuffer(conn); len(vote) >= voteBytes && err == nil && bytes.HasPrefix(vote, encode(looking)) &&
+			string(vote[:voteBytes]) != echoed {
+			echoed = string(vote[:voteBytes])
+			_, err = conn.Write(encode(append(vote[:voteBytes], encode(version)...)))
+		}
+	}
+	return err
+}
