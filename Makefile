@@ -145,7 +145,7 @@ console: build ## test the web console in Chromium; saves screenshots in bin/con
 	cd test/e2e && $(GO) test -count=1 ./browser
 
 # The packages run one at a time, because each of them starts many JVMs.
-interop: ## test with Fluss, Curator, Flink, Paimon and kazoo (needs Java, Maven and Python)
+interop: ## test with Fluss, Kafka, Solr, Patroni and others (needs Java, Maven, Python and PostgreSQL)
 	@mkdir -p bin; export STAVE_INTEROP_SUMMARY=$(CURDIR)/bin/interop.md; \
 	printf '| Check | Stave | ZooKeeper |\n| --- | --- | --- |\n' >"$$STAVE_INTEROP_SUMMARY"; \
 	(cd test/interop && $(GO) test -count=1 -p 1 -timeout 0 -v ./...); status=$$?; \
