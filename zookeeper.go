@@ -60,7 +60,8 @@ type ZooKeeperConfig struct {
 	// "digest:USER:HASH". HASH is the base64 form of the SHA-1 hash of "USER:PASSWORD".
 	Superusers []string
 	// FourLetterWords enables commands that reveal sessions or paths to anyone who can connect: "cons",
-	// "dump", "wchc" and "wchp". The other commands are always enabled.
+	// "dump", "wchc" and "wchp", or "*" for all four. ZooKeeper's other commands may be listed, which has no
+	// effect: those that Stave supports are always enabled.
 	FourLetterWords []string
 	// MinSessionTimeout and MaxSessionTimeout limit the session timeout that a client can negotiate. Both must
 	// be between 1 s and 30 min. The defaults are 1 s and 10 min.
@@ -147,11 +148,8 @@ func (c *Config) validateZooKeeper() error {
 				field("ZooKeeper.Superusers"), id.Scheme, id.ID)
 		}
 	}
-	for _, word := range z.FourLetterWords {
-		if words := zookeeper.RestrictedWords(); !slices.Contains(words, word) {
-			fail("%s has %q, want one of %s; the other supported commands are always enabled",
-				field("ZooKeeper.FourLetterWords"), word, strings.Join(words, ", "))
-		}
+	if _, err := zookeeper.ParseWords(z.FourLetterWords); err != nil {
+		fail("%s %w", field("ZooKeeper.FourLetterWords"), err)
 	}
 	if _, err := z.readUsers(); err != nil {
 		fail("%s %w", field("ZooKeeper.JAASFile"), err)
@@ -269,7 +267,9 @@ func (s *Server) startZooKeeper() (err error) {
 	cfg := zookeeper.Config{
 		Node: s.node, Limits: s.api.Limits(), AwaitRestore: s.cfg.AwaitRestore, Logger: s.cfg.Logger, Registerer: s.metrics,
 		RequireAuth: z.RequireAuth, Superusers: z.superusers(), Audit: s.api.Handlers().AuditZooKeeper,
-		Words: z.FourLetterWords,
+	}
+	if cfg.Words, err = zookeeper.ParseWords(z.FourLetterWords); err != nil {
+		return err
 	}
 	cfg.MinTimeout, cfg.MaxTimeout = z.sessionTimeouts()
 	if cfg.Users, err = z.readUsers(); err != nil {

@@ -219,7 +219,7 @@ func defineZooKeeperFlags(s *pflag.FlagSet, c *stave.ZooKeeperConfig) {
 	s.StringArrayVar(&c.Superusers, "zookeeper-superuser", nil,
 		"identity to which znode ACLs do not apply, as sasl:USER, x509:SUBJECT or digest:USER:HASH (can be repeated)")
 	s.StringSliceVar(&c.FourLetterWords, "zookeeper-four-letter-words", nil,
-		"commands that reveal sessions or paths to anyone who can connect: cons, dump, wchc or wchp (default: none)")
+		"commands that reveal sessions or paths to anyone who can connect: cons, dump, wchc, wchp or * (default: none)")
 	s.DurationVar(&c.MinSessionTimeout, "zookeeper-min-session-timeout", 0,
 		"shortest session timeout that a ZooKeeper client can negotiate (0 defaults to 1s)")
 	s.DurationVar(&c.MaxSessionTimeout, "zookeeper-max-session-timeout", 0,

@@ -209,10 +209,10 @@ func TestFourLetterWords(t *testing.T) {
 				}
 			}
 		}
-		contains(leader, "srvr", "Zookeeper version: 3.8.4-stave, built on ", "\nMode: leader\nNode count: 5\n")
+		contains(leader, "srvr", "Zookeeper version: 3.9.4-stave, built on ", "\nMode: leader\nNode count: 5\n")
 		contains(follower, "stat", "Clients:\n /", "\nConnections: 1\n", "\nMode: follower\n")
 		contains(follower, "mntr", "zk_watch_count\t1\n", "zk_ephemerals_count\t1\n", "zk_server_state\tfollower\n")
-		contains(follower, "envi", "zookeeper.version=3.8.4")
+		contains(follower, "envi", "zookeeper.version=3.9.4")
 		contains(follower, "isro", "rw")
 		contains(follower, "crst", "crst is not supported")
 		contains(follower, "conf", "clientPort=2181\nsecureClientPort=-1\n", "\nmaxSessionTimeout=600000\n")
@@ -249,6 +249,28 @@ func TestFourLetterWords_ListSessionsAndWatches(t *testing.T) {
 		time.Sleep(time.Second)
 		equal(t, "wchp", c.word("n1", "wchp"), ids.Replace("/a\n\tB\n\n"))
 	}, func(c *stave.Config) { c.ZooKeeper.FourLetterWords = []string{"cons", "dump", "wchc", "wchp"} })
+}
+
+func TestFourLetterWords_AcceptZooKeepersWhitelist(t *testing.T) {
+	for whitelist, want := range map[string][]string{
+		"*": {"cons", "dump", "wchc", "wchp"}, "stat, ruok, conf, isro": nil, "srst,mntr, dump ,": {"dump"},
+	} {
+		t.Run(whitelist, func(t *testing.T) {
+			inCluster(t, 1, func(c *cluster) {
+				enabled := slices.DeleteFunc([]string{"cons", "dump", "wchc", "wchp"}, func(word string) bool {
+					return strings.Contains(c.word("n1", word), "not in the whitelist")
+				})
+				if !slices.Equal(enabled, want) {
+					c.t.Errorf("%q enables %q, want %q", whitelist, enabled, want)
+				}
+				equal(c.t, "ruok", c.word("n1", "ruok"), "imok")
+			}, func(c *stave.Config) { c.ZooKeeper.FourLetterWords = strings.Split(whitelist, ",") })
+		})
+	}
+	cfg := stave.Config{ZooKeeper: stave.ZooKeeperConfig{FourLetterWords: []string{"*", "dupm"}}}
+	if err := cfg.Validate(); err == nil || !strings.Contains(err.Error(), `FourLetterWords has ["dupm"]`) {
+		t.Errorf("Validate() = %v, want it to reject the misspelled command", err)
+	}
 }
 
 func TestWatches_EventsHaveZxid(t *testing.T) {

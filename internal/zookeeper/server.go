@@ -46,7 +46,7 @@ type Config struct {
 	RequireAuth bool
 	// Superusers lists the identities to which ACLs do not apply.
 	Superusers []znode.Identity
-	// Words lists the members of RestrictedWords that are enabled.
+	// Words lists the restricted four-letter commands that are enabled; see ParseWords.
 	Words []string
 	// Audit is called for each authentication and each change of an ACL; see conn.audit.
 	Audit func(principal, remote, action, subject string, code znode.Code)

@@ -24,13 +24,39 @@ import (
 )
 
 // version is the ZooKeeper version that the server reports. Clients use it to detect features.
-const version = "3.8.4-stave"
+const version = "3.9.4-stave"
 
 const notServing = "This ZooKeeper instance is not currently serving requests\n"
 
-// RestrictedWords returns the four-letter commands that reveal sessions or paths. They are disabled unless
-// Config.Words lists them.
-func RestrictedWords() []string { return []string{"cons", "dump", "wchc", "wchp"} }
+// ZooKeeper's four-letter commands.
+var (
+	openWords = []string{"conf", "envi", "isro", "mntr", "ruok", "srvr", "stat", "wchs"}
+	// restrictedWords reveal sessions or paths. They are disabled unless Config.Words lists them.
+	restrictedWords  = []string{"cons", "dump", "wchc", "wchp"}
+	unsupportedWords = []string{"crst", "dirs", "gtmk", "hash", "srst", "stmk"}
+)
+
+// ParseWords returns the value of Config.Words for the entries of ZooKeeper's 4lw.commands.whitelist. As in
+// ZooKeeper, "*" stands for all commands, and spaces and empty entries are ignored. An error lists the
+// entries that are not commands of ZooKeeper.
+func ParseWords(entries []string) (words []string, err error) {
+	var unknown []string
+	for _, entry := range entries {
+		switch word := strings.TrimSpace(entry); {
+		case word == "*":
+			words = append(words, restrictedWords...)
+		case slices.Contains(restrictedWords, word):
+			words = append(words, word)
+		case word != "" && !slices.Contains(openWords, word) && !slices.Contains(unsupportedWords, word):
+			unknown = append(unknown, word)
+		}
+	}
+	if len(unknown) > 0 {
+		return nil, fmt.Errorf("has %q, want * or four-letter commands of ZooKeeper, such as %s", unknown,
+			strings.Join(restrictedWords, ", "))
+	}
+	return words, nil
+}
 
 // RespondEarly responds to a probe that arrives before the node has opened, so that a liveness probe
 // passes while a new cluster waits for its members. It closes the connection within a second.
@@ -90,9 +116,9 @@ func (s *Server) fourLetterWord(word string) string {
 			versionLine(), raftnode.ReadBuild().Version, host, runtime.GOOS, runtime.GOARCH)
 	case word == "conf":
 		return s.configuration(status)
-	case slices.Contains(RestrictedWords(), word) && !slices.Contains(s.cfg.Words, word):
+	case slices.Contains(restrictedWords, word) && !slices.Contains(s.cfg.Words, word):
 		return word + " is not executed because it is not in the whitelist.\n"
-	case !slices.Contains(append(RestrictedWords(), "ruok", "isro", "srvr", "stat", "mntr", "wchs"), word):
+	case !slices.Contains(restrictedWords, word) && !slices.Contains(openWords, word):
 		return word + " is not supported; use ruok, isro, envi, conf, srvr, stat, mntr or wchs.\n"
 	case word == "ruok" || !s.serving(st, status):
 		return withoutState(word)
