@@ -18,7 +18,6 @@ import (
 
 	zk "github.com/stavedb/stave/internal/testing/testzk"
 	"github.com/stavedb/stave/test/interop/internal/ensemble"
-	"github.com/stavedb/stave/test/interop/internal/process"
 	"github.com/stavedb/stave/test/interop/internal/summary"
 )
 
@@ -137,7 +136,7 @@ func TestAuthentication_MatchesZooKeeper(t *testing.T) {
 }
 
 func startSecured(t *testing.T, system ensemble.System, mode authMode) (addr string) {
-	cfg := ensemble.Config{System: system, Dir: t.TempDir(), JVMOptions: process.SmallJVM("256m")}
+	cfg := ensemble.Config{System: system, Dir: t.TempDir()}
 	if mode != noSASL {
 		jaas := filepath.Join("testdata", "server-jaas.conf")
 		sum := sha1.Sum([]byte(rootCredentials)) //nolint:gosec // see the import
@@ -150,7 +149,7 @@ func startSecured(t *testing.T, system ensemble.System, mode authMode) (addr str
 			"authProvider.1=org.apache.zookeeper.server.auth.SASLAuthenticationProvider",
 			"superUser=admin", "DigestAuthenticationProvider.superDigest=" + root,
 		}
-		cfg.JVMOptions = append(cfg.JVMOptions, "-Djava.security.auth.login.config="+jaas)
+		cfg.JVMProperties = []string{"java.security.auth.login.config=" + jaas}
 	}
 	if mode == requiredSASL {
 		cfg.StaveFlags = append(cfg.StaveFlags, "--zookeeper-require-auth")

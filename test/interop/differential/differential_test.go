@@ -14,7 +14,6 @@ import (
 
 	zk "github.com/stavedb/stave/internal/testing/testzk"
 	"github.com/stavedb/stave/test/interop/internal/ensemble"
-	"github.com/stavedb/stave/test/interop/internal/process"
 	"github.com/stavedb/stave/test/interop/internal/summary"
 )
 
@@ -31,6 +30,8 @@ type server struct {
 	t     *testing.T
 	addr  string
 	conns [sessions]*zk.Conn
+	// received holds the watch events of each session that have not been compared yet.
+	received [sessions][]zk.Frame
 	// writes contains the zxid of each successful write, in order. The numbers field maps each zxid
 	// back to its position. The two systems assign different zxids, so the test compares positions
 	// instead.
@@ -44,8 +45,7 @@ type server struct {
 func start(t *testing.T, system ensemble.System) *server {
 	e, err := ensemble.Start(t.Context(), ensemble.Config{
 		System: system, Dir: t.TempDir(), ZooKeeperSettings: []string{"forceSync=no"},
-		JVMOptions: append(process.SmallJVM("256m"), "-Dzookeeper.extendedTypesEnabled=true",
-			"-Dznode.container.checkIntervalMs=86400000"),
+		JVMProperties: []string{"znode.container.checkIntervalMs=86400000"},
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -82,10 +82,7 @@ func (s *server) do(i int, requests ...zk.Request) (out []string) {
 		s.t.Fatal(err)
 	}
 	for _, r := range requests {
-		f, err := s.conns[i].Receive()
-		if err != nil {
-			s.t.Fatal(err)
-		}
+		f := s.receive(i)
 		if f.Code == 0 && slices.Contains([]int32{1, 2, 5, 7, 14, 15, 19, 21}, r.Op) {
 			s.numbers[f.Zxid], s.writes = len(s.writes), append(s.writes, f.Zxid)
 		}
@@ -96,6 +93,20 @@ func (s *server) do(i int, requests ...zk.Request) (out []string) {
 		out = append(out, fmt.Sprintf("opcode %d: code %d %s%x", r.Op, f.Code, text, rest))
 	}
 	return out
+}
+
+// receive returns the next response of session i, and saves the events that precede it.
+func (s *server) receive(i int) zk.Frame {
+	for {
+		f, err := s.conns[i].Next()
+		if err != nil {
+			s.t.Fatal(err)
+		}
+		if _, ok := f.Event(); !ok {
+			return f
+		}
+		s.received[i] = append(s.received[i], f)
+	}
 }
 
 // describe decodes and normalizes the parts of a response that are allowed to differ between the
@@ -159,13 +170,14 @@ func (s *server) number(zxid int64) int64 {
 
 // events returns the events that each session has received since the last call.
 func (s *server) events(sorted bool) (out []string) {
-	for i, c := range s.conns {
+	for i := range sessions {
 		s.do(i, zk.Exists("/", false))
 		var list []string
-		for _, e := range c.Events {
-			list = append(list, fmt.Sprintf("session %d: event %d %s", i, e.Type, e.Path))
+		for _, f := range s.received[i] {
+			e, _ := f.Event()
+			list = append(list, fmt.Sprintf("session %d: event %d %s, write %d", i, e.Type, e.Path, s.number(f.Zxid)))
 		}
-		if c.Events = nil; sorted {
+		if s.received[i] = nil; sorted {
 			slices.Sort(list)
 		}
 		out = append(out, list...)
@@ -184,13 +196,18 @@ func (s *server) step(g generator) []string {
 	case 1:
 		s.connect(i, s.conns[i].Session)
 		seen := s.writes[max(0, len(s.writes)-1-g.IntN(20))]
-		return append(s.do(i, zk.SetWatches(seen, g.watches(i))), s.events(false)...)
+		return append(s.do(i, zk.SetWatches(seen, g.watches())), s.events(false)...)
 	case 2: // not pipelined, because ZooKeeper handles auth requests out of order
 		return s.do(i, zk.Auth("digest", pick(g, "ann:a", "bob:b")))
 	}
 	var requests []zk.Request
 	for range 1 + g.IntN(4) {
-		requests = append(requests, g.request(i))
+		r := g.request()
+		requests = append(requests, r)
+		// ZooKeeper checks a write against the old ACL if it has not committed the setACL request yet.
+		if r.Op == zk.SetACL("", 0).Op {
+			break
+		}
 	}
 	return append(s.do(i, requests...), s.events(false)...)
 }

@@ -7,11 +7,6 @@ import (
 )
 
 // generator generates random requests within a small subtree, so that the requests often conflict.
-//
-// ZooKeeper 3.8 keeps only one watch mode per connection and path (ZOOKEEPER-4466), whereas Stave
-// follows 3.9. Each session therefore uses a single mode. Sessions 0 to 3 use one-shot watches, 4
-// and 5 use persistent watches, and 6 and 7 use recursive watches. The generator never sends
-// checkWatches, because ZooKeeper 3.8 also reports the watches of other connections.
 type generator struct {
 	*rand.Rand
 	root string
@@ -59,9 +54,6 @@ func (g generator) write(inMulti bool) zk.Request {
 	switch g.IntN(12) {
 	case 0, 1, 2:
 		mode := pick(g, zk.Persistent, zk.Persistent, zk.Persistent, zk.Ephemeral, zk.Sequential, zk.EphemeralSequential)
-		if inMulti { // inside a multi, ZooKeeper 3.8 responds to create2 as it does to create
-			return zk.Raw(1, g.path(), g.data(), g.acl(), mode)
-		}
 		return zk.Raw(pick[int32](g, 1, 15), g.path(), g.data(), g.acl(), mode)
 	case 3:
 		return zk.Raw(19, g.path(), g.data(), g.acl(), zk.Container)
@@ -78,11 +70,11 @@ func (g generator) write(inMulti bool) zk.Request {
 	return zk.SetData(g.path(), g.data(), g.version())
 }
 
-func (g generator) request(session int) zk.Request {
-	watch := session < 4 && g.IntN(2) == 0
+func (g generator) request() zk.Request {
+	watch := g.IntN(2) == 0
 	path := pick(g, g.path(), g.path(), g.path(), g.root)
 	var parts []zk.Request
-	switch g.IntN(20) {
+	switch g.IntN(22) {
 	case 0, 1:
 		for range g.IntN(4) {
 			parts = append(parts, g.write(true))
@@ -98,21 +90,14 @@ func (g generator) request(session int) zk.Request {
 	case 9:
 		return zk.Raw(pick[int32](g, 6, 9, 103, 104), path)
 	case 10:
-		if session < 4 {
-			return zk.Raw(18, path, 1+g.Int32N(3))
-		}
-		return pick(g, zk.AddWatch(path, session >= 6), zk.Raw(18, path, int32(3)))
+		return zk.AddWatch(path, g.IntN(2) == 0)
+	case 11, 12: // checkWatches or removeWatches, with any watcher type
+		return zk.Raw(pick[int32](g, 17, 18), path, 1+g.Int32N(5))
 	}
 	return g.write(false)
 }
 
-func (g generator) watches(session int) zk.Watches {
+func (g generator) watches() zk.Watches {
 	paths := func() []string { return []string{g.validPath(), g.validPath()} }
-	switch {
-	case session < 4:
-		return zk.Watches{Data: paths(), Exists: paths(), Children: paths()}
-	case session < 6:
-		return zk.Watches{Persistent: paths()}
-	}
-	return zk.Watches{Recursive: paths()}
+	return zk.Watches{Data: paths(), Exists: paths(), Children: paths(), Persistent: paths(), Recursive: paths()}
 }
