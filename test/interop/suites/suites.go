@@ -17,6 +17,7 @@ import (
 	"strings"
 
 	"github.com/stavedb/stave/test/interop/internal/checkout"
+	"github.com/stavedb/stave/test/interop/internal/ensemble"
 	"github.com/stavedb/stave/test/interop/internal/maven"
 	"github.com/stavedb/stave/test/interop/internal/process"
 )
@@ -24,6 +25,9 @@ import (
 // A class is a JUnit class or a Python module. Each class runs in its own process.
 type class struct {
 	suite, name string
+	// embedded is true if the baseline is recorded with the server that the class runs in its own JVM, so
+	// that it has no launches. On Stave, such a class must launch a server.
+	embedded bool
 	// command returns a command that runs the given tests, or all tests if there are none. The
 	// command writes a report in the format of Runner.java, and keeps temporary files in tmp.
 	command func(report, tmp string, tests []string) *exec.Cmd
@@ -36,8 +40,8 @@ func (c class) id() string { return c.suite + "/" + c.name[strings.LastIndex(c.n
 // A suite is one project's test suite. Each suite has a row in the results table.
 type suite struct {
 	name string
-	// load downloads the suite and returns its classes.
-	load func(ctx context.Context, suite string) ([]class, error)
+	// load downloads the suite and returns its classes, prepared to run against the given system.
+	load func(ctx context.Context, suite string, system ensemble.System) ([]class, error)
 }
 
 var suites = []suite{
@@ -56,6 +60,28 @@ var suites = []suite{
 		project: "flink", artifact: "flink-runtime", names: `^((ZooKeeper|ZK).*(Test|ITCase)|LeaderElectionTest)$`,
 	}.load},
 	{"kazoo", loadKazoo},
+	{"zookeeper", junit{
+		project: "zookeeper", artifact: "zookeeper", names: "^(" + strings.Join(zooKeeperClasses, "|") + ")Test$",
+		embedded: true,
+		// ZooKeeper's build also sets this superuser, whose password is "test".
+		options: []string{
+			"-Dzookeeper.forceSync=no",
+			"-Dzookeeper.DigestAuthenticationProvider.superDigest=super:D/InIHSb7yEEbrWz8b9l71RjZJU=",
+		},
+	}.load},
+}
+
+// zooKeeperClasses selects those of ZooKeeper's own tests that use a standalone server through a client.
+// The others test server classes, run an ensemble in their JVM, or test a feature that Stave does not
+// support, such as quotas.
+var zooKeeperClasses = []string{
+	"ACL", "ACLRoot", "AsyncOps", "Auth", "BufferSize", "Check", "Chroot", "ChrootAsync", "ChrootClient", "Client",
+	"ClientRetry", "Create", "CreateTTL", "DisconnectedWatcher", "FourLetterWords",
+	"GetAllChildrenNumber", "GetChildren2", "GetEphemerals", "MultiAsyncTransaction", "MultiOperation", "NullData",
+	"PersistentRecursiveWatcher", "PersistentWatcher", "PersistentWatcherACL", "RemoveWatches", "RemoveWatchesCmd",
+	"SaslAuth", "SaslAuthDesignatedClient", "SaslAuthFail", "SaslAuthFailDesignatedClient",
+	"SaslAuthMissingClientConfig", "SaslAuthRequired.*", "SaslSuperUser", "Session", "SessionInvalidation",
+	"SessionTimeout", "Stat", "SyncCall", "Watcher", "WatcherFunc", "ZKUtil", "ZooKeeper",
 }
 
 func testdata(elem ...string) string {
@@ -69,6 +95,9 @@ type junit struct {
 	names    string // a pattern for the simple names of the test classes
 	uses     string // a pattern that selects test classes by the content of their class files
 	options  []string
+	// embedded is true for ZooKeeper's own tests; see class.embedded. The other suites start their servers
+	// through Curator.
+	embedded bool
 	// library is the name of a Java package that the main jar has relocated under shadedPrefix. It
 	// is empty if there is no such package.
 	library, shadedPrefix string
@@ -95,7 +124,7 @@ func javaOptions() []string {
 	return options
 }
 
-func (j junit) load(ctx context.Context, suite string) ([]class, error) {
+func (j junit) load(ctx context.Context, suite string, system ensemble.System) ([]class, error) {
 	jars, err := maven.Resolve(ctx, testdata(j.project, "pom.xml"))
 	if err != nil {
 		return nil, err
@@ -110,8 +139,14 @@ func (j junit) load(ctx context.Context, suite string) ([]class, error) {
 	if err != nil {
 		return nil, fmt.Errorf("list the classes in %s: %w", jars[i], err)
 	}
-	// Compile puts our replacements for Curator's test servers first on the class path.
-	classPath, err := maven.Compile(ctx, jars, testdata("java"))
+	// Compile puts our replacements for the test servers first on the class path.
+	substitutes := testdata("curator", "java")
+	if j.embedded && system == ensemble.ZooKeeper {
+		substitutes = testdata("zookeeper", "java", "PortAssignment.java")
+	} else if j.embedded {
+		substitutes = testdata("zookeeper", "java")
+	}
+	classPath, err := maven.Compile(ctx, jars, testdata("java"), substitutes)
 	if err != nil {
 		return nil, err
 	}
@@ -122,7 +157,7 @@ func (j junit) load(ctx context.Context, suite string) ([]class, error) {
 	}
 	var classes []class
 	for _, name := range names {
-		classes = append(classes, class{suite, name, func(report, tmp string, tests []string) *exec.Cmd {
+		classes = append(classes, class{suite, name, j.embedded, func(report, tmp string, tests []string) *exec.Cmd {
 			run := []string{"-Djava.io.tmpdir=" + tmp, "-cp", classPath.String(), "Runner", report, name}
 			return exec.Command("java", slices.Concat(javaOptions(), j.options, run, tests)...)
 		}})
@@ -155,10 +190,10 @@ func (j junit) list(jar string) ([]string, error) {
 	return found, nil
 }
 
-// kazooExcluded are the modules that need gevent, eventlet or a Kerberos installation.
-var kazooExcluded = []string{"test_eventlet_handler", "test_gevent_handler", "test_sasl"}
+// kazooExcluded are the modules that need gevent or eventlet.
+var kazooExcluded = []string{"test_eventlet_handler", "test_gevent_handler"}
 
-func loadKazoo(ctx context.Context, suite string) ([]class, error) {
+func loadKazoo(ctx context.Context, suite string, _ ensemble.System) ([]class, error) {
 	venv, err := installKazoo(ctx)
 	if err != nil {
 		return nil, err
@@ -173,7 +208,7 @@ func loadKazoo(ctx context.Context, suite string) ([]class, error) {
 		if slices.Contains(kazooExcluded, name) {
 			continue
 		}
-		classes = append(classes, class{suite, name, func(report, tmp string, tests []string) *exec.Cmd {
+		classes = append(classes, class{suite, name, false, func(report, tmp string, tests []string) *exec.Cmd {
 			args := []string{"-m", "pytest", "-v", "--timeout=120", "-p", "interop_plugin", "-p", "no:cacheprovider"}
 			for _, test := range tests {
 				args = append(args, file+"::"+test)

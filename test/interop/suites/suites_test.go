@@ -15,6 +15,7 @@ import (
 	"text/tabwriter"
 
 	"github.com/stavedb/stave/test/interop/internal/checkout"
+	"github.com/stavedb/stave/test/interop/internal/ensemble"
 	"github.com/stavedb/stave/test/interop/internal/summary"
 )
 
@@ -79,6 +80,8 @@ func (j *job) problems(reasons map[string]string) []string {
 	if j.zooKeeper.Launches > 0 && j.got.Launches == 0 {
 		problems = append(problems, fmt.Sprintf("%s launched no Stave server, but %d ZooKeeper servers",
 			j.id(), j.zooKeeper.Launches))
+	} else if j.embedded && j.got.Launches == 0 {
+		problems = append(problems, j.id()+" launched no Stave server")
 	}
 	for _, test := range j.zooKeeper.with(passed) {
 		name, ok := j.id()+"/"+test, j.got.Tests[test] == passed
@@ -96,6 +99,10 @@ func (j *job) problems(reasons map[string]string) []string {
 // loadJobs returns the selected classes and the baselines of their suites.
 func loadJobs(t *testing.T) ([]*job, map[string]baseline) {
 	suitePattern, classPattern := regexp.MustCompile(*suitesFlag), regexp.MustCompile(*classesFlag)
+	system := ensemble.Stave
+	if *updateFlag {
+		system = ensemble.ZooKeeper
+	}
 	var jobs []*job
 	baselines := map[string]baseline{}
 	for _, s := range suites {
@@ -103,7 +110,7 @@ func loadJobs(t *testing.T) ([]*job, map[string]baseline) {
 		if !suitePattern.MatchString(s.name) || testing.Short() && !short {
 			continue
 		}
-		classes, err := s.load(t.Context(), s.name)
+		classes, err := s.load(t.Context(), s.name, system)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -187,7 +194,9 @@ func updateBaselines(t *testing.T, jobs []*job, baselines map[string]baseline) {
 		baselines[j.suite][j.name] = j.got
 	}
 	for suite, b := range baselines {
-		if !slices.ContainsFunc(slices.Collect(maps.Values(b)), func(r result) bool { return r.Launches > 0 }) {
+		embedded := slices.ContainsFunc(jobs, func(j *job) bool { return j.suite == suite && j.embedded })
+		launched := slices.ContainsFunc(slices.Collect(maps.Values(b)), func(r result) bool { return r.Launches > 0 })
+		if !embedded && !launched {
 			t.Fatalf("no class of %s launched a server; check that the replacement test servers are on its class path", suite)
 		}
 		if err := b.write(suite); err != nil {
@@ -202,7 +211,7 @@ func readDifferences(t *testing.T) map[string]string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	entry := regexp.MustCompile(`^(\S+)\s+((?:out of scope|server internals): .+)\n$`)
+	entry := regexp.MustCompile(`^(\S+)\s+((?:out of scope|server internals|documented): .+)\n$`)
 	reasons := map[string]string{}
 	for line := range strings.Lines(string(content)) {
 		if m := entry.FindStringSubmatch(line); m != nil {

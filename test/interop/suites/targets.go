@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -67,8 +68,34 @@ func staveArgs(l *launcher, s settings, port string) ([]string, error) {
 	if interval := s["-Dznode.container.checkIntervalMs"]; interval != "" {
 		args = append(args, "--zookeeper-container-retention", interval+"ms")
 	}
+	if words := cmp.Or(s["4lw.commands.whitelist"], s["-Dzookeeper.4lw.commands.whitelist"]); words != "" {
+		args = append(args, "--zookeeper-four-letter-words", words)
+	}
+	if digest := s["-Dzookeeper.DigestAuthenticationProvider.superDigest"]; digest != "" {
+		args = append(args, "--zookeeper-superuser", "digest:"+digest)
+	}
+	if user := s["-Dzookeeper.superUser"]; user != "" {
+		args = append(args, "--zookeeper-superuser", "sasl:"+user)
+	}
+	jaas := s["-Djava.security.auth.login.config"]
+	if s["-Dzookeeper.sessionRequireClientSASLAuth"] == "true" {
+		// Unlike ZooKeeper, Stave does not start if it would deny every client, so it needs some user.
+		jaas = cmp.Or(jaas, testdata("zookeeper", "jaas.conf"))
+		args = append(args, "--zookeeper-require-auth")
+	}
+	if jaas != "" { // the file may be empty, or only configure clients
+		content, err := os.ReadFile(jaas)
+		if err != nil {
+			return nil, err
+		}
+		if serverSection.Match(content) {
+			args = append(args, "--zookeeper-jaas-file", jaas)
+		}
+	}
 	return args, nil
 }
+
+var serverSection = regexp.MustCompile(`\bServer\s*\{`)
 
 // zooKeeperTarget returns a target that runs a standalone ZooKeeper server. The suites launch about
 // a thousand servers. To shorten their startup, zooKeeperTarget first creates a JVM class data

@@ -1,13 +1,9 @@
 package org.apache.curator.test;
 
-import static java.nio.charset.StandardCharsets.UTF_8;
-
+import interop.Launcher;
 import java.io.Closeable;
 import java.io.File;
 import java.io.IOException;
-import java.io.InputStream;
-import java.net.HttpURLConnection;
-import java.net.URL;
 
 /**
  * Replaces Curator's class of the same name, which runs ZooKeeper inside the test's JVM. This one
@@ -39,8 +35,7 @@ public class TestingServer implements Closeable {
     }
 
     public TestingServer(int port, File directory, boolean start) throws Exception {
-        this(new InstanceSpec(directory, port < 0 ? Integer.parseInt(call("reserve", "")) : port, 0, 0, true, -1),
-                start);
+        this(new InstanceSpec(directory, port < 0 ? Launcher.reserve() : port, 0, 0, true, -1), start);
     }
 
     public TestingServer(InstanceSpec spec, boolean start) throws Exception {
@@ -72,7 +67,7 @@ public class TestingServer implements Closeable {
     public synchronized void stop() throws IOException {
         // After close, the port may belong to another instance.
         if (started && !closed) {
-            call("stop", "clientPort=" + getPort());
+            Launcher.call("stop", "clientPort=" + getPort());
         }
     }
 
@@ -101,28 +96,7 @@ public class TestingServer implements Closeable {
         try (QuorumConfigBuilder config = new QuorumConfigBuilder(spec)) {
             config.buildConfigProperties(0).forEach((key, value) -> settings.append(key + "=" + value + "\n"));
         }
-        // Tests configure the embedded server through system properties.
-        for (String key : System.getProperties().stringPropertyNames()) {
-            if (key.startsWith("zookeeper.") || key.startsWith("znode.")) {
-                settings.append("-D" + key + "=" + System.getProperty(key) + "\n");
-            }
-        }
-        call(action, settings.toString());
+        Launcher.call(action, settings + Launcher.properties());
         started = true;
-    }
-
-    private static String call(String action, String body) throws IOException {
-        URL url = new URL(System.getenv("INTEROP_LAUNCHER") + "/" + action);
-        HttpURLConnection connection = (HttpURLConnection) url.openConnection();
-        connection.setDoOutput(true);
-        connection.getOutputStream().write(body.getBytes(UTF_8));
-        boolean ok = connection.getResponseCode() == HttpURLConnection.HTTP_OK;
-        try (InputStream in = ok ? connection.getInputStream() : connection.getErrorStream()) {
-            String response = new String(in.readAllBytes(), UTF_8);
-            if (!ok) {
-                throw new IOException(action + " the server: " + response);
-            }
-            return response;
-        }
     }
 }

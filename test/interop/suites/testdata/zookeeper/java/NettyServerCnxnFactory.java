@@ -1,0 +1,4 @@
+package org.apache.zookeeper.server;
+
+/** Replaces ZooKeeper's other listener; see NIOServerCnxnFactory. */
+public class NettyServerCnxnFactory extends NIOServerCnxnFactory { }
