@@ -144,7 +144,9 @@ func TestMutants(t *testing.T) {
 			}
 			started := time.Now()
 			if m.unit != "" {
-				out, err := exec.Command("go", "test", "-failfast", "-overlay", overlay, "../../"+m.unit).CombinedOutput()
+				pkg, tests, _ := strings.Cut(m.unit, " ") // a pattern of tests may follow the package
+				out, err := exec.Command("go", "test", "-failfast", "-overlay", overlay, "-run", tests, "../../"+pkg).
+					CombinedOutput()
 				if err == nil || !failedLine.Match(out) {
 					t.Fatalf("%s\nthe tests of %s did not detect this mutant: %v\n%s", m.why, m.unit, err, out)
 				}
