@@ -328,13 +328,15 @@ func (m *migration) verify(ctx context.Context) error {
 		if m.observed().verified {
 			return nil
 		}
-		// Opening a session is a transaction, so it has a digest even if ZooKeeper is idle.
-		err := m.session(ctx, m.o.ConnectTimeout, func(*zk.Conn) error { return nil })
+		// Closing a session that cannot exist changes nothing, but is a transaction with a digest. It also works
+		// when the client ports are blocked.
+		const unusedSession = int64(-2)
+		if l := m.observed().link; l != nil {
+			request := packet{kind: packetRequest, data: encode(unusedSession, int32(0), zkdata.TxnCloseSession)}
+			_ = l.send(request) //nolint:errcheck // the next round tries again
+		}
 		if err := cmp.Or(m.catchUp(ctx), sleep(ctx, retryInterval)); err != nil {
 			return err
-		}
-		if err != nil { // the client ports may be blocked already
-			break
 		}
 	}
 	if o := m.observed(); o.mismatches > 0 {
