@@ -72,7 +72,7 @@ func parseEndpoint(s string) (endpoint, error) {
 }
 
 const (
-	resolveTimeout = 5 * time.Second
+	resolveTimeout = 2 * time.Minute // each silent name server and search domain costs 5 s
 	resolveEvery   = time.Second
 )
 

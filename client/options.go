@@ -228,11 +228,9 @@ func WithClusterMismatchHandler(f func(error)) Option {
 }
 
 func newConfig(opts []Option) (config, error) {
-	var d net.Dialer
 	c := config{
 		onMismatch: func(error) {},
 		timeout:    DefaultTimeout, name: DefaultName, logger: slog.New(slog.DiscardHandler), batching: true, sessions: true,
-		dial:    func(ctx context.Context, addr string) (net.Conn, error) { return d.DialContext(ctx, "tcp", addr) },
 		resolve: net.DefaultResolver.LookupHost,
 	}
 	var errs []error

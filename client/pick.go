@@ -35,7 +35,7 @@ func (p *pool) acquire(ctx context.Context, leader, readOnly bool, avoid map[str
 		}
 		waited := now.Sub(start)
 		l, wait := p.choose(now, waited, leader, readOnly, avoid)
-		changed, failFast := p.mu.changed, p.cfg.connect > 0 && p.mu.cluster == ""
+		changed, failFast := p.mu.changed, p.cfg.connect > 0 && p.mu.cluster == "" && !p.mu.resolving && !p.names.Resolving()
 		failFast = failFast && !slices.ContainsFunc(p.mu.peers, func(q *peer) bool {
 			return q.candidate != nil && q.candidate.err == nil
 		})

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"net"
 	"slices"
 	"sync"
 	"time"
@@ -14,6 +15,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/dnscache"
 )
 
 // peer is one address and its connection.
@@ -40,6 +42,7 @@ type peer struct {
 type pool struct {
 	cfg       *config
 	endpoints []endpoint
+	names     *dnscache.Cache
 	ctx       context.Context //nolint:containedctx // controls the lifetime of the pool's goroutines
 	stop      context.CancelCauseFunc
 	wg        sync.WaitGroup
@@ -85,7 +88,13 @@ func (p position) compare(o position) int {
 type hint struct{ node, addr string }
 
 func newPool(cfg *config, endpoints []endpoint, m *metrics) *pool {
-	p := &pool{cfg: cfg, endpoints: endpoints}
+	p := &pool{cfg: cfg, endpoints: endpoints, names: dnscache.New(nil, cfg.dial)} // a custom dialer gets names
+	if cfg.dial == nil {
+		p.names = dnscache.New(cfg.resolve, func(ctx context.Context, addr string) (net.Conn, error) {
+			return new(net.Dialer).DialContext(ctx, "tcp", addr)
+		})
+		cfg.dial = p.names.Dial
+	}
 	p.commands.calls, p.commands.batches = m.batched.WithLabelValues("command"), m.batches.WithLabelValues("command")
 	p.reads.calls, p.reads.batches = m.batched.WithLabelValues("read"), m.batches.WithLabelValues("read")
 	p.ctx, p.stop = context.WithCancelCause(context.Background())
@@ -115,6 +124,7 @@ func (p *pool) goLocked(f func()) bool {
 func (p *pool) close() {
 	p.end(ErrClosed)
 	p.wg.Wait()
+	p.names.Close()
 }
 
 // end fails all calls with the given cause and closes all connections. If it is called more than
@@ -145,6 +155,7 @@ func (p *pool) rebuild() {
 	if p.mu.leader.addr != "" {
 		addrs = append(addrs, p.mu.leader.addr)
 	}
+	p.names.Track(addrs) // a failover cannot wait for a lookup
 	var peers []*peer
 	for _, a := range addrs {
 		if slices.ContainsFunc(peers, func(q *peer) bool { return q.addr == a }) {

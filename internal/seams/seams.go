@@ -13,8 +13,10 @@ type Set struct {
 	// Network replaces TCP for all listeners and connections. A node with a Network needs neither TLS
 	// nor Insecure.
 	Network raftnode.Network
-	Clock   raftnode.Clock
-	Faults  raftnode.Faults
+	// LookupHost, if set, resolves names for Network.
+	LookupHost func(context.Context, string) ([]string, error)
+	Clock      raftnode.Clock
+	Faults     raftnode.Faults
 }
 
 type key struct{}
