@@ -1,17 +1,20 @@
 package consensus
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
 	"log/slog"
 	"maps"
+	"net"
 	"os"
 	"path/filepath"
 	"sync"
 
 	"github.com/stavedb/stave/internal/consensus/raftnet"
+	"github.com/stavedb/stave/internal/dnscache"
 )
 
 const addressBookFile = "addresses.json"
@@ -243,3 +246,27 @@ func (r *resolver) Resolve(directory string) (string, bool) {
 
 // Unreachable implements raftnet.Resolver.
 func (r *resolver) Unreachable(directory, addr string) { r.addrs.unreachable(directory, addr) }
+
+// resolvingNetwork dials through a cache of names.
+type resolvingNetwork struct {
+	raftnet.Network
+	names *dnscache.Cache
+}
+
+// Dial implements raftnet.Network.
+func (n resolvingNetwork) Dial(ctx context.Context, addr string) (net.Conn, error) {
+	return n.names.Dial(ctx, addr)
+}
+
+// trackNames keeps the other members' names resolved. Followers first connect to each other in an election, which
+// cannot wait for a lookup. It returns the current problem with those names.
+func (r *Replica) trackNames(members []Member) error {
+	var addrs []string
+	for _, m := range members {
+		if m.ID != r.cfg.ID {
+			addrs = append(addrs, r.Address(m))
+		}
+	}
+	r.names.Track(addrs)
+	return r.names.Problem()
+}

@@ -218,8 +218,7 @@ func (r *Replica) replaceCommands() string {
 			"cluster instead of starting one", r.cfg.ID)
 	}
 	return fmt.Sprintf("run 'stave cluster remove %s', start it with an empty directory, "+
-		"and then run 'stave cluster add %s=%s' and 'stave cluster promote %s'",
-		r.cfg.ID, r.cfg.ID, r.cfg.Advertise, r.cfg.ID)
+		"and then run 'stave cluster add %s=%s'", r.cfg.ID, r.cfg.ID, r.cfg.Advertise)
 }
 
 // bootstrap writes the initial configuration as the first entry of an empty log. Every initial
@@ -295,4 +294,15 @@ func (r *Replica) queryIdentity(ctx context.Context, addr string) (a introductio
 	}
 	a.Peer = unchecked(p)
 	return a, err
+}
+
+// ignoredMembers returns a warning if this node once started a cluster alone, and is now configured as one of
+// several initial members. Those would wait for it forever. Otherwise it returns "".
+func (r *Replica) ignoredMembers() string {
+	if len(r.cfg.InitialCluster) < 2 || len(r.dir.identity().Initial) != 1 || len(r.Members()) != 1 {
+		return ""
+	}
+	return fmt.Sprintf("the initial members %s are ignored, because %s already belongs to a one-node cluster; to keep its "+
+		"data, run 'stave cluster add ID=HOST:PORT' for each other node; to start over, stop this node and empty the directory",
+		strings.Join(slices.Sorted(maps.Keys(r.cfg.InitialCluster)), ", "), r.cfg.Dir)
 }

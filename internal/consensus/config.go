@@ -60,6 +60,8 @@ type Config struct {
 	// Faults is optional. It injects disk faults.
 	Faults  raftlog.Faults
 	Network raftnet.Network
+	// LookupHost, if set, resolves names for Network.
+	LookupHost func(ctx context.Context, host string) ([]string, error)
 	// TLS contains this node's credentials. If it is nil, TLS is disabled.
 	TLS    *certs.Credentials
 	Logger *slog.Logger

@@ -121,6 +121,7 @@ type directory struct {
 	lock raftlog.LockedFile
 
 	saving sync.Mutex // held while the identity is changed and written
+	unsure bool       // true if the last write has failed, so that the file may have either identity
 	id     atomic.Pointer[identity]
 }
 
@@ -209,7 +210,8 @@ func (d *directory) change(f func(*identity)) error {
 	} else if now, err := id.encode(); err != nil || bytes.Equal(old, now) {
 		return err
 	}
-	if err := id.save(d.path); err != nil {
+	err := id.save(d.path)
+	if d.unsure = err != nil; d.unsure {
 		return err
 	}
 	d.id.Store(&id)
@@ -225,17 +227,30 @@ func (d *directory) missing() error {
 	if err != nil {
 		return nil //nolint:nilerr // already closed
 	}
-	for _, name := range []string{
-		lockFile, identityFile, filepath.Join(logDir, raftlog.StableFiles[0]), filepath.Join(snapshotDir, raftSnapshots),
-	} {
+	for _, name := range []string{lockFile, filepath.Join(snapshotDir, raftSnapshots)} {
 		path := filepath.Join(d.path, name)
 		found, err := os.Stat(path)
 		if errors.Is(err, fs.ErrNotExist) || err == nil && name == lockFile && !os.SameFile(own, found) {
-			return fmt.Errorf("%w: %s was removed or replaced while the node was running, so acknowledged writes would be lost",
-				ErrDirGone, path)
+			return changedFile(path)
 		}
 	}
+	before, path := d.id.Load(), filepath.Join(d.path, identityFile)
+	found, err := os.ReadFile(path)
+	want, _ := before.encode() //nolint:errcheck // it has been encoded before
+	if !errors.Is(err, fs.ErrNotExist) && (err != nil || bytes.Equal(found, want)) {
+		return nil //nolint:nilerr // see above
+	}
+	d.saving.Lock() // the replica may be changing the identity itself
+	defer d.saving.Unlock()
+	if d.id.Load() == before && !d.unsure {
+		return changedFile(path)
+	}
 	return nil
+}
+
+func changedFile(path string) error {
+	return fmt.Errorf("%w: %s was removed or replaced while the node was running, so acknowledged writes would be lost",
+		ErrDirGone, path)
 }
 
 // save atomically replaces the identity file and returns once it is durable.

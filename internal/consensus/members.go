@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
 
 // Members returns the latest configuration that this replica knows.
@@ -77,7 +79,7 @@ func (r *Replica) AddMember(ctx context.Context, id, addr string) error {
 	a, queryErr := r.queryIdentity(ctx, addr)
 	return r.changeMember(id, func(i *instance, m Member, known bool) error {
 		switch {
-		case known && r.Address(m) == addr:
+		case known && (raftnet.SameAddr(r.Address(m), addr) || id == r.cfg.ID && a.Directory == m.Directory):
 			return nil
 		case queryErr != nil && known:
 			return invalid("node %s is already a member at %s and is not responding at %s; "+

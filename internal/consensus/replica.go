@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"net"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -17,6 +18,7 @@ import (
 
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
+	"github.com/stavedb/stave/internal/dnscache"
 )
 
 // Replica is one member's copy of the log. Its methods are safe for concurrent use.
@@ -49,6 +51,7 @@ type Replica struct {
 	// checkingCaller is a semaphore with capacity 1. Replica.misdirected holds it while querying
 	// another cluster.
 	checkingCaller chan struct{}
+	names          *dnscache.Cache
 	rival          atomic.Pointer[rival] // nil if none has been seen
 }
 
@@ -59,6 +62,9 @@ func New(cfg Config) *Replica {
 	r.ctx, r.cancel = context.WithCancelCause(context.Background())
 	r.shutdown = sync.OnceValue(r.close)
 	r.terms.r = r
+	r.names = dnscache.New(cfg.LookupHost, func(ctx context.Context, addr string) (net.Conn, error) {
+		return r.cfg.Network.Dial(ctx, addr)
+	})
 	return r
 }
 
@@ -83,7 +89,7 @@ func (r *Replica) open(ctx context.Context) (err error) {
 	r.addrs = openAddressBook(&r.cfg)
 	r.checkingCaller <- struct{}{} // block Replica.misdirected until r.mux is set
 	r.mux, err = raftnet.Listen(raftnet.MuxConfig{
-		Network: r.cfg.Network, TLS: r.cfg.TLS, Listen: r.cfg.Listen, Build: r.cfg.Build,
+		Network: resolvingNetwork{r.cfg.Network, r.names}, TLS: r.cfg.TLS, Listen: r.cfg.Listen, Build: r.cfg.Build,
 		Resolver: (*resolver)(r), Logger: r.log,
 		Self: r.self(),
 		Runs: (*runChecker)(r), OnMisdirected: r.misdirected,
@@ -118,6 +124,9 @@ func (r *Replica) open(ctx context.Context) (err error) {
 	}
 	if err != nil {
 		return err
+	}
+	if ignored := r.ignoredMembers(); ignored != "" {
+		r.log.Warn("the configuration has no effect", "reason", ignored)
 	}
 	r.Go(r.maintain)
 	r.Go(r.watchLeader)
@@ -234,6 +243,7 @@ func (r *Replica) close() error {
 	requests.Wait()
 	errs = append(errs, muxErr)
 	r.wait()
+	r.names.Close()
 	if r.dir != nil {
 		errs = append(errs, r.dir.lock.Close())
 	}
@@ -245,7 +255,7 @@ const maintainInterval = 500 * time.Millisecond
 // maintain periodically contacts other members (see reachability.toGreet). It uses the responses to
 // update the list of unreachable members and to detect whether this replica has been removed.
 func (r *Replica) maintain() {
-	peers := reachability{}
+	peers, dnsFailing := reachability{}, false
 	for r.Sleep(maintainInterval) {
 		i := r.current.Load()
 		if i == nil {
@@ -257,6 +267,13 @@ func (r *Replica) maintain() {
 		}
 		if len(members) == 0 { // this replica has just joined, and its log is empty
 			members = r.addrs.contacts()
+		}
+		if err := r.trackNames(members); (err != nil) != dnsFailing {
+			if dnsFailing = err != nil; dnsFailing {
+				r.log.Warn("DNS is slow or failing; using the last known addresses", "error", err)
+			} else {
+				r.log.Info("DNS has recovered")
+			}
 		}
 		removed := r.greet(peers, peers.toGreet(r, members))
 		if r.Leader() != "" {
@@ -313,7 +330,12 @@ func (r *Replica) greet(peers reachability, members []Member) (removed *string) 
 // watchDirectory stops the replica if its directory is removed or replaced.
 func (r *Replica) watchDirectory() {
 	for r.Sleep(time.Second) {
-		if err := r.dir.missing(); err != nil {
+		r.snaps.checkNewest()
+		err := r.dir.missing()
+		if path := r.stores.ChangedFile(); err == nil && path != "" {
+			err = changedFile(path)
+		}
+		if err != nil {
 			r.Fail(fmt.Errorf("%w. If the directory cannot be restored, %s", err, r.replaceCommands()))
 			return
 		}

@@ -1,6 +1,7 @@
 package consensus
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -113,6 +114,26 @@ func (s *snapshotStore) newest() (index, term uint64) {
 		return f.index, f.term
 	}
 	return 0, 0
+}
+
+// checkNewest calls onBroken if another process has removed or truncated a file of the newest snapshot. The log
+// alone would not be enough to restart.
+func (s *snapshotStore) checkNewest() {
+	f := s.latest.Load()
+	if f == nil {
+		return
+	}
+	meta, err := readMeta(s.pathOf(f.id))
+	for _, name := range []string{metaSum, contentFile} {
+		info, statErr := os.Stat(filepath.Join(s.pathOf(f.id), name))
+		if err = cmp.Or(err, statErr); err == nil && name == contentFile && info.Size() != meta.Size {
+			err = fmt.Errorf("%s has %d bytes, want %d", name, info.Size(), meta.Size)
+		}
+	}
+	// Other file system errors, such as too many open files, say nothing about the snapshot.
+	if err != nil && (errors.Is(err, fs.ErrNotExist) || !errors.As(err, new(*fs.PathError))) && s.latest.Load() == f {
+		s.onBroken(f.id, err)
+	}
 }
 
 // Open implements raft.SnapshotStore. It calls onBroken if the snapshot cannot be read.

@@ -64,7 +64,7 @@ const (
 // Condition is a health problem, with a message for the operator.
 type Condition struct {
 	// Code is DISK_STALLED, NO_SPACE, REMOVED, NO_LEADER, FOLLOWER_STALLED, COMMIT_STALLED,
-	// DUPLICATE_CLUSTER, SNAPSHOT_DAMAGED or SNAPSHOT_FAILED.
+	// DUPLICATE_CLUSTER, DNS, CONFIG, SNAPSHOT_DAMAGED or SNAPSHOT_FAILED.
 	Code, Message string
 }
 
@@ -93,6 +93,12 @@ func (r *Replica) Conditions() []Condition {
 	}
 	if other := r.rival.Load(); other != nil && time.Now().Before(other.until) {
 		out = append(out, other.condition)
+	}
+	if err := r.names.Problem(); err != nil {
+		add("DNS", "%s; the last known addresses are used, so a member that moves is found late", err)
+	}
+	if ignored := r.ignoredMembers(); ignored != "" {
+		add("CONFIG", "%s", ignored)
 	}
 	for _, path := range r.snaps.quarantined() {
 		add("SNAPSHOT_DAMAGED",

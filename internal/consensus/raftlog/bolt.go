@@ -29,8 +29,10 @@ const (
 // that an earlier process created, or a file to which a write has failed. The next write replaces
 // the file instead.
 type boltFile struct {
-	path  string
-	store *raftboltdb.BoltStore // nil before the first write and after a failed one
+	path    string
+	guard   *fileGuard
+	written *guardedFile          // the file as of the last successful write
+	store   *raftboltdb.BoltStore // nil before the first write and after a failed one
 }
 
 // read returns the value without modifying the file. If the file is corrupt, it returns an error
@@ -87,6 +89,10 @@ func (b *boltFile) write(value []byte) (err error) {
 	stored := binary.BigEndian.AppendUint32(bytes.Clone(value), crc32.Checksum(value, castagnoli))
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true)) // the file may have been truncated
 	err = guard(func() error {
+		// bbolt panics with its locks held if another process has changed the file, so replace the file instead.
+		if b.guard.forget(func(path string) bool { return path == b.path }); b.written != nil && b.written.changed() {
+			_ = b.close() //nolint:errcheck // the file is useless
+		}
 		if b.store == nil {
 			return b.create(stored)
 		}
@@ -95,6 +101,7 @@ func (b *boltFile) write(value []byte) (err error) {
 	if err != nil {
 		return fmt.Errorf("write %s: %w", b.path, errors.Join(err, b.close()))
 	}
+	b.written = b.guard.add(b.path, nil, true)
 	return nil
 }
 
@@ -118,6 +125,7 @@ func (b *boltFile) create(stored []byte) (err error) {
 }
 
 func (b *boltFile) close() error {
+	b.guard.forget(func(path string) bool { return path == b.path })
 	if b.store == nil {
 		return nil
 	}

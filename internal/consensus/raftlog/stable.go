@@ -34,6 +34,7 @@ var StableFiles = [2]string{"stable-1.db", "stable-2.db"}
 type stableFile struct {
 	writing sync.Mutex // guards copies
 	copies  [2]boltFile
+	guard   fileGuard // also covers the segments
 
 	mu     sync.Mutex // guards the fields below; never held during I/O
 	state  stableState
@@ -74,7 +75,7 @@ func openStable(dir string, log *slog.Logger) (*stableFile, error) {
 	var corruption error
 	intact := false
 	for i, name := range StableFiles {
-		s.copies[i].path = filepath.Join(dir, name)
+		s.copies[i].path, s.copies[i].guard = filepath.Join(dir, name), &s.guard
 		var st stableState
 		value, err := s.copies[i].read()
 		if err == nil {

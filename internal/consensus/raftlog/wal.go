@@ -32,9 +32,10 @@ func openWAL(c *Config, stable *stableFile) (logFile, error) {
 		return nil, err
 	}
 	dir := filepath.Join(c.Dir, walName)
+	stable.guard.forget(func(path string) bool { return filepath.Dir(path) == dir })
 	list := &segmentList{stable: stable, faults: c.Faults, log: c.Logger}
 	w, err := wal.Open(dir, wal.WithMetaStore(list),
-		wal.WithSegmentFiler(&filer{segment.NewFiler(dir, walfs.New()), list}),
+		wal.WithSegmentFiler(&filer{segment.NewFiler(dir, walfs.New()), list, dir}),
 		// Pass a logger, because raft-wal reports some errors only by logging them.
 		wal.WithSegmentSize(c.segmentBytes), wal.WithLogger(hclog.New(&hclog.LoggerOptions{
 			Name: "raft-wal", Level: hclog.Warn, DisableTime: true,
@@ -187,18 +188,41 @@ func (m *segmentList) Close() error { return nil }
 type filer struct {
 	*segment.Filer
 	list *segmentList
+	dir  string
+}
+
+func (f *filer) opened(info types.SegmentInfo, w types.SegmentWriter, err error) {
+	if err == nil {
+		f.list.stable.guard.add(filepath.Join(f.dir, segment.FileName(info)), w, false)
+	}
 }
 
 // Create implements types.SegmentFiler.
 func (f *filer) Create(info types.SegmentInfo) (types.SegmentWriter, error) {
 	w, err := f.Filer.Create(info)
+	f.opened(info, w, err)
 	return &segmentWriter{w, info, f.list}, err
 }
 
 // RecoverTail implements types.SegmentFiler.
 func (f *filer) RecoverTail(info types.SegmentInfo) (types.SegmentWriter, error) {
 	w, err := f.Filer.RecoverTail(info)
+	f.opened(info, w, err)
 	return &segmentWriter{w, info, f.list}, err
+}
+
+// Open implements types.SegmentFiler.
+func (f *filer) Open(info types.SegmentInfo) (types.SegmentReader, error) {
+	r, err := f.Filer.Open(info)
+	f.opened(info, nil, err)
+	return r, err
+}
+
+// Delete implements types.SegmentFiler.
+func (f *filer) Delete(baseIndex, id uint64) error {
+	name := segment.FileName(types.SegmentInfo{BaseIndex: baseIndex, ID: id})
+	f.list.stable.guard.forget(func(path string) bool { return filepath.Base(path) == name })
+	return f.Filer.Delete(baseIndex, id)
 }
 
 type segmentWriter struct {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"slices"
+	"sync/atomic"
 )
 
 // errQueryDone closes the connection of a completed identity query.
@@ -159,12 +160,15 @@ func (m *Mux) dial(c *conn) error {
 
 // QueryIdentity queries the node at addr. It returns the node's identity and the result of the
 // node's MuxConfig.Identity function. Neither node needs to belong to a cluster. The query fails
-// when ctx is done, or if no response arrives within five seconds.
+// when ctx is done, or if no response arrives within five seconds. If the node rejects the query, as this
+// node does its own, the identity is returned with the error.
 func (m *Mux) QueryIdentity(ctx context.Context, addr string) (Peer, []byte, error) {
 	var w Welcome
+	var responder atomic.Pointer[Peer]
 	m.mu.Lock()
 	c := m.start(&conn{kind: connIdentity}, func(c *conn) (err error) {
 		if w, err = m.greet(c, addr, Hello{From: m.cfg.Self, Build: m.cfg.Build}); err != nil {
+			responder.Store(new(w.Peer))
 			return err
 		}
 		return errQueryDone
@@ -173,6 +177,9 @@ func (m *Mux) QueryIdentity(ctx context.Context, addr string) (Peer, []byte, err
 	defer context.AfterFunc(ctx, func() { c.close(context.Cause(ctx)) })()
 	<-c.ctx.Done()
 	if err := context.Cause(c.ctx); !errors.Is(err, errQueryDone) {
+		if errors.As(err, new(*RejectedError)) && responder.Load() != nil {
+			return *responder.Load(), nil, fmt.Errorf("query identity of %s: %w", addr, err)
+		}
 		return Peer{}, nil, fmt.Errorf("query identity of %s: %w", addr, err)
 	}
 	return w.Peer, w.Identity, nil

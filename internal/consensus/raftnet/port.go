@@ -2,6 +2,7 @@ package raftnet
 
 import (
 	"net"
+	"net/netip"
 	"strings"
 )
 
@@ -16,4 +17,18 @@ func FillPort(addr, bound string) string {
 		return addr
 	}
 	return strings.TrimSuffix(addr, "0") + port
+}
+
+// SameAddr reports whether two "host:port" addresses differ at most in spelling.
+func SameAddr(a, b string) bool { return canonicalAddr(a) == canonicalAddr(b) }
+
+func canonicalAddr(addr string) string {
+	host, port, err := net.SplitHostPort(addr)
+	if err != nil {
+		return addr
+	}
+	if ip, err := netip.ParseAddr(host); err == nil {
+		host = ip.Unmap().String()
+	}
+	return net.JoinHostPort(strings.ToLower(strings.TrimSuffix(host, ".")), strings.TrimLeft(port, "0"))
 }

@@ -1,0 +1,117 @@
+package raftlog
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io/fs"
+	"maps"
+	"os"
+	"slices"
+	"sync"
+
+	"github.com/hashicorp/raft-wal/types"
+)
+
+// fileGuard notices changes that another process makes to the open files. Writes to such a file still succeed,
+// but the stores could not be opened again.
+type fileGuard struct {
+	mu    sync.Mutex
+	files map[string]*guardedFile // by path
+}
+
+type guardedFile struct {
+	path    string
+	info    fs.FileInfo
+	content []byte // nil unless it is kept
+	// For a segment that was opened for writing, sum is the checksum of the entry with the given index. It
+	// reveals an older copy that was written over the file. Only the caller of check uses index and sum.
+	writer types.SegmentWriter
+	index  uint64
+	sum    uint32
+}
+
+// add starts guarding a file. If keep is true, the file is small, and its content must not change. The result is nil
+// if the file cannot be examined.
+func (g *fileGuard) add(path string, writer types.SegmentWriter, keep bool) *guardedFile {
+	f := &guardedFile{path: path, writer: writer}
+	var err error
+	if f.info, err = os.Stat(path); err == nil && keep {
+		f.content, err = os.ReadFile(path)
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if delete(g.files, path); err != nil {
+		return nil
+	} else if g.files == nil {
+		g.files = map[string]*guardedFile{}
+	}
+	g.files[path] = f
+	return f
+}
+
+// forget must be called before the stores themselves remove or replace files.
+func (g *fileGuard) forget(match func(path string) bool) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	maps.DeleteFunc(g.files, func(path string, _ *guardedFile) bool { return match(path) })
+}
+
+// ChangedFile returns the path of a file that another process has removed, replaced, truncated or overwritten, or
+// "" if it finds none. It reads from the disk, and must not be called concurrently.
+func (s *Stores) ChangedFile() string {
+	g := &s.disk.stable.guard
+	g.mu.Lock()
+	files := slices.Collect(maps.Values(g.files))
+	g.mu.Unlock()
+	for _, f := range files {
+		if f.changed() {
+			g.mu.Lock()
+			current := g.files[f.path] == f
+			g.mu.Unlock()
+			if current {
+				return f.path
+			}
+		}
+	}
+	return ""
+}
+
+// changed ignores I/O errors, because writes also report them.
+func (f *guardedFile) changed() bool {
+	now, err := os.Stat(f.path)
+	if err != nil {
+		return errors.Is(err, fs.ErrNotExist)
+	}
+	if !os.SameFile(f.info, now) || now.Size() < f.info.Size() {
+		return true
+	}
+	if f.content != nil {
+		content, err := os.ReadFile(f.path)
+		return err == nil && !bytes.Equal(content, f.content)
+	}
+	if f.writer == nil {
+		return false
+	}
+	if f.index != 0 {
+		var system *fs.PathError
+		if sum, err := f.checksum(f.index); !errors.As(err, &system) && (err != nil || sum != f.sum) {
+			return true
+		}
+	}
+	index := f.writer.LastIndex()
+	if sum, err := f.checksum(index); err == nil {
+		f.index, f.sum = index, sum
+	}
+	return false
+}
+
+func (f *guardedFile) checksum(index uint64) (uint32, error) {
+	entry, err := f.writer.GetLog(index)
+	if err != nil {
+		return 0, fmt.Errorf("read entry %d: %w", index, err)
+	}
+	defer entry.Close() //nolint:errcheck // it only returns the buffer to a pool
+	return crc32.Checksum(entry.Bs, castagnoli), nil
+}
