@@ -12,7 +12,7 @@ import (
 	"github.com/stavedb/stave/snapshots"
 )
 
-// Membership changes must be made on the leader. Other nodes reject them with ErrNotLeader.
+// Membership changes are forwarded to the leader. They fail with ErrNotLeader while there is none.
 
 // requireLeader returns this node's current leadership, or an error if it is not serving as leader.
 func (n *Node) requireLeader() (*leadership, error) {
@@ -32,6 +32,11 @@ func (n *Node) requireLeader() (*leadership, error) {
 // Adding an existing member at the same address has no effect. If a member with this ID exists but
 // has a different data directory, the call fails. Remove that member first.
 func (n *Node) AddMember(ctx context.Context, id, raftAddr string) error {
+	_, err := n.admin(ctx, adminRequest{Op: adminAdd, ID: id, Addr: raftAddr}, nil)
+	return err
+}
+
+func (n *Node) addMember(ctx context.Context, id, raftAddr string) error {
 	if _, err := n.requireLeader(); err != nil {
 		return err
 	}
@@ -58,6 +63,11 @@ const catchUpTimeout = 5 * time.Second
 // PromoteMember waits up to five seconds for these conditions. It returns ErrUnavailable if the
 // node does not respond or has not announced itself, and ErrBusy if the node is still catching up.
 func (n *Node) PromoteMember(ctx context.Context, id string) error {
+	_, err := n.admin(ctx, adminRequest{Op: adminPromote, ID: id}, nil)
+	return err
+}
+
+func (n *Node) promoteMember(ctx context.Context, id string) error {
 	l, err := n.requireLeader()
 	if err != nil {
 		return err
@@ -115,8 +125,13 @@ func (n *Node) caughtUp(ctx context.Context, id string) error {
 // removal.
 //
 // A leader cannot remove itself. Instead, it transfers leadership and returns a *catalog.NotLeaderError
-// that identifies the new leader. Repeat the call on the new leader.
+// that identifies the new leader. Repeat the call.
 func (n *Node) RemoveMember(ctx context.Context, id string) error {
+	_, err := n.admin(ctx, adminRequest{Op: adminRemove, ID: id}, nil)
+	return err
+}
+
+func (n *Node) removeMember(ctx context.Context, id string) error {
 	l, err := n.requireLeader()
 	if err != nil {
 		return err
@@ -130,7 +145,7 @@ func (n *Node) RemoveMember(ctx context.Context, id string) error {
 			Code: catalog.ErrInvalidArgument, Message: "node " + id + " is the only voter; promote another member first",
 		}
 	case known && id == n.cfg.ID:
-		if err := n.TransferLeadership(ctx, ""); err != nil && n.leading() == l {
+		if err := n.transferLeadership(ctx, ""); err != nil && n.leading() == l {
 			return unavailable("cannot remove node %s: it is the leader and the leadership transfer failed: %s", id, err)
 		}
 		return n.notLeader()
@@ -143,7 +158,7 @@ func (n *Node) RemoveMember(ctx context.Context, id string) error {
 		}
 	}
 	_, err = n.proposeFenced(ctx, l, state.ForgetMember{NodeID: id})
-	n.nextChanges.Store(nil) // the cached list of planned changes may still mention the removed member
+	n.outlook.Store(nil) // the cached list of planned changes may still mention the removed member
 	if err != nil && known {
 		return partlyApplied("node %s was removed, but its member record may remain; repeat the removal: %s", id, err)
 	}
@@ -155,6 +170,11 @@ func (n *Node) RemoveMember(ctx context.Context, id string) error {
 // TransferLeadership returns nil, that voter is the leader. The new leader serves requests once it
 // has committed the first command of its term.
 func (n *Node) TransferLeadership(ctx context.Context, id string) error {
+	_, err := n.admin(ctx, adminRequest{Op: adminTransfer, ID: id}, nil)
+	return err
+}
+
+func (n *Node) transferLeadership(ctx context.Context, id string) error {
 	if _, err := n.requireLeader(); err != nil || id == n.cfg.ID {
 		return err
 	}

@@ -2,6 +2,7 @@ package raftnode
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -127,6 +128,9 @@ type Config struct {
 	// directory and before Open contacts the initial members.
 	OnNewDirectory func()
 
+	// LookupHost resolves the host names of peers. It is called in the background, and connections use the
+	// last known addresses. The default is the system's resolver, unless Network is set and receives the names.
+	LookupHost func(ctx context.Context, host string) ([]string, error)
 	// Network, Clock and Faults replace the real implementations, mainly for testing. A custom
 	// Network may secure its own connections, so it requires neither TLS nor Insecure.
 	Network Network
@@ -156,7 +160,9 @@ func (c Config) withDefaults() Config {
 	c.featureLevel = cmp.Or(c.featureLevel, state.CurrentLevel)
 	c.AdvertiseRaft = cmp.Or(c.AdvertiseRaft, c.RaftAddr)
 	if c.Network == nil {
-		c.Network = raftnet.TCP{}
+		if c.Network = (raftnet.TCP{}); c.LookupHost == nil {
+			c.LookupHost = net.DefaultResolver.LookupHost
+		}
 	}
 	if c.Clock == nil {
 		c.Clock = systemClock{origin: time.Now()}
@@ -217,7 +223,7 @@ func (c Config) Validate() error {
 			fail("%s: address of %s %w", field("InitialCluster"), id, err)
 		}
 	}
-	if own, ok := c.InitialCluster[c.ID]; ok && own != d.AdvertiseRaft {
+	if own, ok := c.InitialCluster[c.ID]; ok && !raftnet.SameAddr(own, d.AdvertiseRaft) {
 		fail("%s: address of %s is %s, but the node advertises %s", field("InitialCluster"), c.ID, own, d.AdvertiseRaft)
 	}
 	if v := d.HeartbeatTimeout; v < 10*time.Millisecond || v > time.Minute {

@@ -298,3 +298,52 @@ func TestNode_SnapshotCorruptedWhileRunning(t *testing.T) {
 		}
 	})
 }
+
+// Whatever happens to a file, a node that keeps running must be able to restart.
+func TestNode_NoticesChangedFiles(t *testing.T) {
+	for name, change := range map[string]func(path string, older []byte) error{
+		"removed":     func(path string, _ []byte) error { return os.Remove(path) },
+		"truncated":   func(path string, _ []byte) error { return os.Truncate(path, 0) },
+		"overwritten": func(path string, older []byte) error { return os.WriteFile(path, older, 0o600) },
+		"replaced": func(path string, older []byte) error {
+			return errors.Join(os.WriteFile(path+".new", older, 0o600), os.Rename(path+".new", path))
+		},
+	} {
+		for _, pattern := range []string{
+			"*.json", "raft/*.db", "raft/wal/*", "snapshots/*/*/state.bin", "snapshots/*/*/meta.json", "snapshots/*/*/meta.sum",
+		} {
+			t.Run(name+" "+strings.ReplaceAll(pattern, "/", " "), func(t *testing.T) {
+				inBubble(t, func(t *testing.T) {
+					c := newCluster(t, 1, compacting)
+					n, older := c.leader(), map[string][]byte{}
+					files := func() []string {
+						paths, _ := filepath.Glob(filepath.Join(n.cfg.Dir, pattern))
+						return paths
+					}
+					for _, path := range files() {
+						older[path], _ = os.ReadFile(path)
+					}
+					c.writeKeys(n, "before", 100)
+					time.Sleep(3 * time.Second)
+					if len(files()) == 0 || n.Err() != nil {
+						t.Fatalf("the files are %v, and the node's error is %v", files(), n.Err())
+					}
+					for _, path := range files() {
+						mustDo(t, change(path, older[path]))
+					}
+					time.Sleep(3 * time.Second)
+					if errors.Is(n.Err(), ErrDirGone) {
+						_ = n.Close() // it may fail to write to the changed file
+						delete(c.nodes, n.cfg.ID)
+						return
+					}
+					c.stop(n.cfg.ID)
+					c.start(n.cfg.ID)
+					if keys := c.leader().State().Counts().Keys; keys != 100 {
+						t.Errorf("after a restart, the node has %d keys, want 100", keys)
+					}
+				})
+			})
+		}
+	}
+}

@@ -15,9 +15,11 @@ import (
 
 const (
 	// renewInterval is how long a node collects keepalives before it sends them as a single
-	// command. The interval does not depend on the number of servers, and is much shorter than the
-	// minimum TTL.
+	// command. The interval does not depend on the number of servers. A keepalive waits for at most
+	// 1/renewShare of its TTL, because its holder loses that time twice: it counts from the request, and
+	// learns the result late.
 	renewInterval = 250 * time.Millisecond
+	renewShare    = 20
 	// renewTimeout is the timeout for a renewal command.
 	renewTimeout = 10 * time.Second
 	// expireInterval is how often the leader checks for expired leases.
@@ -116,9 +118,12 @@ type keepalives struct {
 // renewal is a batch of keepalives that are sent as one command.
 type renewal struct {
 	holders map[holder]bool
-	done    chan struct{} // closed once the lost and err fields are set
-	lost    map[holder]error
-	err     error
+	// The timer fires at the time in the due field. The mutex of keepalives guards both.
+	timer *time.Timer
+	due   time.Time
+	done  chan struct{} // closed once the lost and err fields are set
+	lost  map[holder]error
+	err   error
 }
 
 // renew adds holders to the next renewal and waits for the renewal to complete. The returned map
@@ -137,15 +142,27 @@ func (k *keepalives) renew(ctx context.Context, holders []holder) (lost map[hold
 }
 
 func (k *keepalives) join(holders []holder) (*renewal, error) {
+	wait, st := renewInterval, k.n.fsm.State()
+	for _, h := range holders {
+		if c, ok := st.Client(h.client); ok {
+			wait = min(wait, time.Duration(c.TTL)*time.Millisecond/renewShare)
+		} else if s, ok := st.Server(h.lease.ID); ok && h.client == 0 {
+			wait = min(wait, time.Duration(s.TTL)*time.Millisecond/renewShare)
+		}
+	}
+	due := time.Now().Add(wait)
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	r := k.mu.next
 	if r == nil || len(r.holders)+len(holders) > maxLeases {
-		r = &renewal{holders: map[holder]bool{}, done: make(chan struct{})}
+		r = &renewal{holders: map[holder]bool{}, done: make(chan struct{}), timer: time.NewTimer(wait), due: due}
 		if !k.n.replica.Go(func() { k.send(r) }) {
 			return nil, ErrClosed
 		}
 		k.mu.next = r
+	} else if due.Before(r.due) && r.timer.Stop() {
+		r.due = due
+		r.timer.Reset(wait)
 	}
 	for _, h := range holders {
 		r.holders[h] = true
@@ -157,7 +174,12 @@ func (k *keepalives) join(holders []holder) (*renewal, error) {
 // reads the state to find the holders that could not be renewed.
 func (k *keepalives) send(r *renewal) {
 	defer close(r.done)
-	open := k.n.replica.Sleep(renewInterval)
+	open := true
+	select {
+	case <-r.timer.C:
+	case <-k.n.replica.Done():
+		open = false
+	}
 	k.mu.Lock()
 	if k.mu.next == r {
 		k.mu.next = nil

@@ -67,7 +67,7 @@ func (n *Node) lead(ctx context.Context, term uint64) {
 	n.log.Debug("no longer the leader", "term", term)
 	n.current.Store(nil)
 	n.taskErrors.Clear()
-	n.nextChanges.Store(nil)
+	n.outlook.Store(nil)
 }
 
 // runTasks runs the leader tasks until the term ends or a restore starts a new incarnation. After a

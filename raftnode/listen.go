@@ -19,6 +19,7 @@ func (n *Node) RaftAddr() string { return n.cfg.AdvertiseRaft }
 func (c Config) listen() (_ Config, err error) {
 	c.newAddress = c.RaftListener == nil && raftnet.HasZeroPort(c.withDefaults().AdvertiseRaft)
 	network := c.withDefaults().Network
+	c.LookupHost = c.withDefaults().LookupHost
 	if c.RaftListener == nil && raftnet.HasZeroPort(c.RaftAddr) {
 		if c.RaftListener, err = network.Listen(c.RaftAddr); err != nil {
 			return c, fmt.Errorf("listen for peers on %s: %w", c.RaftAddr, err)

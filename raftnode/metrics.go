@@ -56,8 +56,11 @@ func (c collector) values() []metricValue {
 	for _, h := range s.Health {
 		conditions[h.Code]++
 	}
-	offset, ends := math.NaN(), math.NaN()
+	offset, ends, tolerance := math.NaN(), math.NaN(), math.NaN()
 	if l := n.leading(); l != nil {
+		if o := n.outlook.Load(); o != nil {
+			tolerance = float64(o.Tolerance)
+		}
 		offset = l.clock.ahead().Seconds()
 	}
 	if n.cfg.TLS != nil {
@@ -80,6 +83,11 @@ func (c collector) values() []metricValue {
 		{
 			"stave_raft_isolated", "1 if this node is not receiving new writes because it was removed, is fenced, " +
 				"or has had no leader for several election timeouts, 0 otherwise.", flag(n.Isolated() != nil),
+		},
+		{"stave_raft_members", "Number of members, including non-voters.", float64(len(s.Members))},
+		{
+			"stave_raft_failure_tolerance",
+			"Number of further voters that can fail before the quorum is lost. Exported only by the leader.", tolerance,
 		},
 		{
 			"stave_raft_stalled_followers", "Number of followers that are behind this leader and not making progress.",

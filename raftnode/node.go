@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"runtime/debug"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -20,6 +21,8 @@ import (
 // Node is a running cluster node. Its methods are safe for concurrent use.
 type Node struct {
 	findConnection atomic.Pointer[func(catalog.ClientID) (Connection, bool)]
+	conditions     atomic.Pointer[func() []HealthIssue]
+	uploads        sync.Map // of *upload, by ID
 
 	cfg     Config
 	log     *slog.Logger
@@ -28,19 +31,19 @@ type Node struct {
 	fsm     *fsm.FSM
 	replica *consensus.Replica
 
-	current     atomic.Pointer[leadership] // see the leading method
-	diverged    atomic.Pointer[divergence] // non-nil if this node is fenced
-	upToDate    atomic.Pointer[time.Time]  // see Age
-	readRounds  readRounds
-	forwarded   forwardTracker
-	session     clientSession
-	keepalives  keepalives
-	marker      atomic.Pointer[marker] // the last checksum marker applied
-	split       atomic.Pointer[string] // non-nil while no majority of the voters agrees on a state hash
-	isolation   *isolation
-	taskErrors  taskErrors
-	nextChanges atomic.Pointer[[]string] // result of the leader's last member poll
-	inFlight    *admission.Budget        // total size of the commands that have not completed
+	current    atomic.Pointer[leadership] // see the leading method
+	diverged   atomic.Pointer[divergence] // non-nil if this node is fenced
+	upToDate   atomic.Pointer[time.Time]  // see Age
+	readRounds readRounds
+	forwarded  forwardTracker
+	session    clientSession
+	keepalives keepalives
+	marker     atomic.Pointer[marker] // the last checksum marker applied
+	split      atomic.Pointer[string] // non-nil while no majority of the voters agrees on a state hash
+	isolation  *isolation
+	taskErrors taskErrors
+	outlook    atomic.Pointer[outlook] // result of the leader's last member poll
+	inFlight   *admission.Budget       // total size of the commands that have not completed
 	// These fields cache the results of the scans for quotaHealth.
 	largestConsumer, largestZnodes consumerCache
 	restoring                      chan struct{} // semaphore held during a restore
@@ -126,7 +129,7 @@ func newNode(cfg Config) *Node {
 		Timeout:        cfg.HeartbeatTimeout,
 		Snapshots:      n.snapshotPolicy(),
 		Verify:         fsm.VerifyEntry, OnAppend: n.appends.observe, Faults: cfg.Faults,
-		Network: cfg.Network, TLS: cfg.TLS, Logger: cfg.Logger,
+		Network: cfg.Network, LookupHost: cfg.LookupHost, TLS: cfg.TLS, Logger: cfg.Logger,
 	})
 	return n
 }

@@ -20,14 +20,17 @@ const (
 	methodForward     = 2 // takes a forwardMessage and returns one result per command
 	methodReport      = 3 // takes the revision of a checksum marker (or 0) and returns a report
 	methodActivity    = 4 // takes an empty request and returns an Activity
-	methodNextChanges = 5 // takes an empty request and returns a list of messages
+	methodNextChanges = 5 // takes an empty request and returns an outlook
 	methodConnections = 6 // takes a list of sessions and returns a list of Connections
+	methodAdmin       = 7 // takes an adminRequest and returns an adminResponse
+	methodReadUpload  = 8 // takes the ID of an upload and returns its next part
 )
 
 func (n *Node) handlers() map[uint8]consensus.Handler {
 	return map[uint8]consensus.Handler{
 		methodReadIndex: n.serveReadIndex, methodForward: n.serveForward, methodReport: n.serveReport,
 		methodActivity: n.serveActivity, methodNextChanges: n.serveNextChanges, methodConnections: n.serveConnections,
+		methodAdmin: n.serveAdmin, methodReadUpload: n.serveReadUpload,
 	}
 }
 

@@ -126,44 +126,69 @@ func (w *memberWatch) run(ctx context.Context, l *leadership) error {
 	if level := nextFeatureLevel(members); level != "" {
 		next = append(next, level)
 	}
-	w.n.nextChanges.Store(&next)
+	w.n.outlook.Store(&outlook{Next: next, Tolerance: int32(tolerance(members))})
 	if remove == "" {
 		return nil
 	}
 	w.n.log.Warn("removing unreachable member", "member", remove)
-	return w.n.RemoveMember(ctx, remove)
+	return w.n.removeMember(ctx, remove)
+}
+
+// tolerance returns the number of further voters that can fail before the quorum is lost.
+func tolerance(members []memberView) int {
+	voters, reachable := 0, 0
+	for _, m := range members {
+		if m.Voter {
+			if voters++; m.unreachableFor == 0 {
+				reachable++
+			}
+		}
+	}
+	return max(0, reachable-voters/2-1)
+}
+
+// outlook is the result of the leader's latest poll of the members. It is part of peer protocol v1.
+type outlook struct {
+	Next      []string
+	Tolerance int32
 }
 
 // NextChanges returns messages that describe the membership and feature level changes that the
 // leader will make automatically, including anything that blocks those changes. It waits about one
 // second for the leader. It returns nil if no changes are pending or the leader does not respond.
 func (n *Node) NextChanges(ctx context.Context) []string {
-	if n.leading() != nil {
-		if next := n.nextChanges.Load(); next != nil {
-			return *next
-		}
-		return nil
+	o, _ := n.leaderOutlook(ctx)
+	return o.Next
+}
+
+// FailureTolerance returns how many more voters can fail before the cluster loses its quorum, as of the leader's
+// latest poll. It returns false if the leader has not polled yet, or does not respond within about one second.
+func (n *Node) FailureTolerance(ctx context.Context) (int, bool) {
+	o, ok := n.leaderOutlook(ctx)
+	return int(o.Tolerance), ok
+}
+
+func (n *Node) leaderOutlook(ctx context.Context) (o outlook, ok bool) {
+	if own := n.outlook.Load(); own != nil && n.leading() != nil {
+		return *own, true
 	}
 	leader, ok := n.replica.RemoteLeader()
 	if !ok {
-		return nil
+		return o, false
 	}
 	ctx, cancel := context.WithTimeout(ctx, membersTimeout+n.replica.Slack())
 	defer cancel()
 	data, err := leader.Call(ctx, methodNextChanges, nil)
-	if err != nil {
-		return nil
+	if err != nil || codec.Unmarshal(data, &o) != nil {
+		return outlook{}, false
 	}
-	var next []string
-	if codec.Unmarshal(data, &next) != nil {
-		return nil
-	}
-	return next
+	return o, true
 }
 
-func (n *Node) serveNextChanges(ctx context.Context, _ consensus.Member, _ []byte) ([]byte, error) {
-	if n.leading() == nil {
+func (n *Node) serveNextChanges(context.Context, consensus.Member, []byte) ([]byte, error) {
+	o := n.outlook.Load()
+	if o == nil || n.leading() == nil {
 		return nil, n.notLeader()
 	}
-	return codec.Marshal(n.NextChanges(ctx))
+	return codec.Marshal(o)
 }

@@ -137,8 +137,8 @@ func TestNode_LostVoterRemoved(t *testing.T) {
 		})
 		nothing := func() bool { // the leader has polled the members and no change is pending
 			l := c.leader()
-			next := l.nextChanges.Load()
-			return next != nil && len(*next) == 0 && len(l.NextChanges(t.Context())) == 0
+			next := l.outlook.Load()
+			return next != nil && len(next.Next) == 0 && len(l.NextChanges(t.Context())) == 0
 		}
 		c.until("all members are announced", nothing)
 		lost := c.followers()[0].cfg.ID

@@ -34,8 +34,8 @@ func WithGracePeriod(d time.Duration) RestoreOption {
 	return func(c *state.CommitRestore) { c.Grace = catalog.Some(catalog.Millis(d.Milliseconds())) }
 }
 
-// Restore replaces the state of the entire cluster with a snapshot. It must be called on the
-// leader; other nodes return a *catalog.NotLeaderError that identifies the leader. Concurrent restores run
+// Restore replaces the state of the entire cluster with a snapshot. A follower passes it
+// to the leader, and returns a *catalog.NotLeaderError if there is none. Concurrent restores run
 // one at a time.
 //
 // Restore reads and verifies the whole snapshot before it proposes anything. Every node then builds
@@ -48,6 +48,14 @@ func WithGracePeriod(d time.Duration) RestoreOption {
 // with catalog.ErrGracePeriod until the old ones are guaranteed to have expired; see
 // docs/guides/restore.md.
 func (n *Node) Restore(ctx context.Context, r io.Reader, opts ...RestoreOption) (catalog.Incarnation, error) {
+	var commit state.CommitRestore
+	for _, o := range opts {
+		o(&commit)
+	}
+	return n.admin(ctx, adminRequest{Op: adminRestore, Grace: commit.Grace}, r)
+}
+
+func (n *Node) restore(ctx context.Context, r io.Reader, grace catalog.Opt[catalog.Millis]) (catalog.Incarnation, error) {
 	if _, err := n.requireLeader(); err != nil {
 		return catalog.Incarnation{}, err
 	}
@@ -80,9 +88,7 @@ func (n *Node) Restore(ctx context.Context, r io.Reader, opts ...RestoreOption) 
 		n.abortRestore(l, res.Revision)
 		return catalog.Incarnation{}, notRestored(err)
 	}
-	for _, o := range opts {
-		o(&commit)
-	}
+	commit.Grace = grace
 	return n.commitRestore(l, commit)
 }
 

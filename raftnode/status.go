@@ -99,8 +99,15 @@ func (n *Node) health() []HealthIssue {
 	for _, err := range n.taskErrors.all() {
 		out = append(out, HealthIssue{Code: "TASK_FAILED", Message: err})
 	}
+	if more := n.conditions.Load(); more != nil {
+		out = append(out, (*more)()...)
+	}
 	return out
 }
+
+// SetConditions registers a function that returns further health issues of this node, so that the other members
+// see them too. It must not block, and must not call Status.
+func (n *Node) SetConditions(f func() []HealthIssue) { n.conditions.Store(&f) }
 
 // Isolated returns an error if this node might not be receiving new writes. It returns
 // catalog.ErrDiverged while the node is fenced. It returns catalog.ErrUnavailable if the node has

@@ -16,6 +16,11 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} is down or unreachable"}
+      - alert: StaveNoRedundancy
+        expr: max by (cluster_id) (stave_raft_failure_tolerance) == 0 and max by (cluster_id) (stave_raft_members) > 1
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "One more failure would stop all writes. Run 'stave health'."}
       - alert: StaveNodeCannotServe
         expr: max by (cluster_id, node) (stave_raft_isolated) > 0 or max by (cluster_id, node) (stave_raft_gated) > 0
         for: 10s

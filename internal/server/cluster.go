@@ -107,7 +107,7 @@ func (s *Server) queryMembers(ctx context.Context, out *pb.StatusResponse) {
 	for _, m := range out.GetMembers() {
 		id := m.GetMember().GetNodeId()
 		if m.Conditions = conditionsToProto(activity[id].Health); id == out.GetNodeId() {
-			m.Conditions = out.GetConditions() // this list also includes the API server's conditions
+			m.Conditions = out.GetConditions()
 		}
 		a, requested := responses[id]
 		if !requested {
@@ -122,6 +122,19 @@ func (s *Server) queryMembers(ctx context.Context, out *pb.StatusResponse) {
 			m.LastContactMs = proto.Uint64(uint64(a.LastContact.Milliseconds()))
 		}
 	}
+}
+
+// conditions returns the health issues that the node does not detect itself.
+func (s *Server) conditions() (out []raftnode.HealthIssue) {
+	if err := s.auditErr.Load(); err != nil {
+		out = append(out, raftnode.HealthIssue{
+			Code: "AUDIT_LOG", Message: "cannot write the audit log, records are being lost: " + (*err).Error(),
+		})
+	}
+	if s.cfg.Conditions != nil {
+		out = append(out, s.cfg.Conditions()...)
+	}
+	return out
 }
 
 func conditionsToProto(health []raftnode.HealthIssue) (out []*pb.Condition) {
@@ -156,14 +169,6 @@ func (s *Server) clusterStatus(ctx context.Context, v view) *pb.StatusResponse {
 		}
 	}
 	out.Conditions, out.ZookeeperImporting = conditionsToProto(st.Health), v.Cluster().Import.Active()
-	if err := s.auditErr.Load(); err != nil {
-		out.Conditions = append(out.Conditions, &pb.Condition{
-			Code: "AUDIT_LOG", Message: "cannot write the audit log, records are being lost: " + (*err).Error(),
-		})
-	}
-	if s.cfg.Conditions != nil {
-		out.Conditions = append(out.Conditions, conditionsToProto(s.cfg.Conditions())...)
-	}
 	for _, m := range st.Members {
 		out.Members = append(out.Members, memberStatus(v, st, m))
 	}
@@ -234,19 +239,22 @@ func (s *service) UnregisterClient(
 
 // AddMember implements pb.ClusterServer.
 func (s *service) AddMember(ctx context.Context, r *pb.AddMemberRequest) (*pb.StatusResponse, error) {
-	was := s.suffrage(r.GetNodeId())
+	was := s.suffrage(ctx, r.GetNodeId())
 	return s.membershipResponse(ctx, was == "", s.node.AddMember(ctx, r.GetNodeId(), r.GetRaftAddress()))
 }
 
 // PromoteMember implements pb.ClusterServer.
 func (s *service) PromoteMember(ctx context.Context, r *pb.PromoteMemberRequest) (*pb.StatusResponse, error) {
-	was := s.suffrage(r.GetNodeId())
+	was := s.suffrage(ctx, r.GetNodeId())
 	return s.membershipResponse(ctx, was != "voter", s.node.PromoteMember(ctx, r.GetNodeId()))
 }
 
 // suffrage returns the given node's suffrage in the local Raft configuration, or "" if that node is
-// not a member. The leader always has the latest configuration.
-func (s *service) suffrage(id string) string {
+// not a member.
+func (s *service) suffrage(ctx context.Context, id string) string {
+	if leader := s.node.Leader(); leader != s.id && leader != "" {
+		_, _ = s.node.Read(ctx, raftnode.Linearizable) //nolint:errcheck // the change itself reports a failure
+	}
 	for _, m := range s.node.Status().Members {
 		if m.ID == id {
 			return m.Suffrage
@@ -262,7 +270,8 @@ func (s *service) RemoveMember(ctx context.Context, r *pb.RemoveMemberRequest) (
 
 // TransferLeadership implements pb.ClusterServer.
 func (s *service) TransferLeadership(ctx context.Context, r *pb.TransferLeadershipRequest) (*pb.StatusResponse, error) {
-	return s.membershipResponse(ctx, r.GetNodeId() != s.id, s.node.TransferLeadership(ctx, r.GetNodeId()))
+	changed := r.GetNodeId() != s.node.Leader()
+	return s.membershipResponse(ctx, changed, s.node.TransferLeadership(ctx, r.GetNodeId()))
 }
 
 // membershipResponse returns the cluster status after a membership change. The changed argument

@@ -69,6 +69,7 @@ func New(cfg Config) (*Server, error) {
 	s.requests, s.rejections = newRateLimiter(s.cfg.MaxRequests), newRateLimiter(maxAuditedRejections)
 	s.closing, s.close = context.WithCancel(context.Background())
 	s.cfg.Logger = s.cfg.Logger.With("node", s.id)
+	s.node.SetConditions(s.conditions)
 	s.group.Go(s.findAccessFloor)
 	return s, nil
 }

@@ -115,7 +115,7 @@ func (s *service) sendFile(f *os.File, h *pb.ResponseHeader, out grpc.ServerStre
 func (s *service) SnapshotRestore(
 	in grpc.ClientStreamingServer[pb.SnapshotRestoreRequest, pb.SnapshotRestoreResponse],
 ) error {
-	if s.node.Leader() != s.id {
+	if s.node.Leader() == "" {
 		return &catalog.NotLeaderError{}
 	}
 	f, free, err := s.spool()

@@ -60,6 +60,10 @@ func healthy(s series, now time.Duration) (float64, bool) {
 		return map[bool]float64{true: 1}[s.node == "n1"], true
 	case "stave_raft_quota_bytes", "stave_catalog_znode_quota_bytes":
 		return 100, true
+	case "stave_raft_failure_tolerance":
+		return 1, s.node == "n1"
+	case "stave_raft_members":
+		return 3, true
 	case "stave_raft_term":
 		return 2, true
 	case "stave_tls_certificate_end_timestamp_seconds":
@@ -84,6 +88,7 @@ func all() (out []series) {
 		"stave_raft_gated":         {""}, "stave_raft_isolated": {""}, "stave_catalog_unassigned": {""},
 		"stave_tls_certificate_end_timestamp_seconds": {""},
 		"stave_backup_newest_timestamp_seconds":       {""}, "stave_backup_interval_seconds": {""},
+		"stave_raft_failure_tolerance": {""}, "stave_raft_members": {""},
 		"stave_raft_stalled_followers": {""}, "stave_raft_commit_stalled": {""},
 		"stave_catalog_leaderless_buckets": {""}, "stave_catalog_under_replicated_buckets": {""},
 		"stave_catalog_below_min_isr_buckets": {""}, "stave_catalog_expired_servers": {""},
@@ -277,6 +282,11 @@ func TestAlerts(t *testing.T) {
 		{
 			"backups are overdue", only("stave_backup_newest_timestamp_seconds",
 				func(_ series, _ time.Duration, was float64) float64 { return was - 8000 }), "StaveBackupOverdue c1",
+		},
+		{
+			"a replaced member never becomes a voter",
+			only("stave_raft_failure_tolerance", func(series, time.Duration, float64) float64 { return 0 }),
+			"StaveNoRedundancy c1",
 		},
 		{
 			"a follower makes no progress",
