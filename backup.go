@@ -4,7 +4,11 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
+	"io/fs"
+	"os"
+	"syscall"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -69,6 +73,26 @@ func (c BackupConfig) validate() error {
 	return errors.Join(errs...)
 }
 
+// checkDir fails if Dir can never be written. Other errors may be transient, for example on a network file system,
+// and must not keep the node from starting.
+func (c BackupConfig) checkDir() error {
+	if c.Dir == "" {
+		return nil
+	}
+	err := os.MkdirAll(c.Dir, 0o700)
+	if err == nil {
+		var probe *os.File
+		if probe, err = os.CreateTemp(c.Dir, ".probe-*"); err == nil {
+			err = errors.Join(probe.Close(), os.Remove(probe.Name()))
+		}
+	}
+	if errors.Is(err, syscall.EROFS) || errors.Is(err, syscall.ENOTDIR) || errors.Is(err, fs.ErrPermission) {
+		return configerr.Errorf("%s cannot be written: %w; under systemd, add the directory to ReadWritePaths",
+			field("Backup.Dir"), err)
+	}
+	return nil
+}
+
 // startBackups starts periodic backups and returns a function that reports their health conditions.
 // It returns nil if backups are not configured.
 func (s *Server) startBackups() func() []raftnode.HealthIssue {
@@ -96,6 +120,9 @@ func (s *Server) startBackups() func() []raftnode.HealthIssue {
 	return func() []raftnode.HealthIssue {
 		if late := scheduler.Late(); late != "" {
 			return []raftnode.HealthIssue{{Code: "BACKUP_LATE", Message: late}}
+		}
+		if err := scheduler.Failure(); err != nil {
+			return []raftnode.HealthIssue{{Code: "BACKUP_FAILED", Message: fmt.Sprintf("backup to %s: %s", cfg.Store, err)}}
 		}
 		return nil
 	}

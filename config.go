@@ -2,6 +2,7 @@ package stave
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -283,7 +284,8 @@ func (c Config) node() raftnode.Config {
 		HeartbeatTimeout: c.HeartbeatTimeout, SnapshotThreshold: c.SnapshotThreshold, SnapshotInterval: c.SnapshotInterval,
 		MaxInFlight: c.MaxInFlight, MemoryBytes: c.MemoryBytes, QuotaBytes: c.QuotaBytes,
 		ContainerRetention: c.ZooKeeper.ContainerRetention, DisableLeaderBalancing: c.DisableLeaderBalancing,
-		Network: raftNetwork{c.network(), c.RaftListener}, Clock: c.seams.Clock, Faults: c.seams.Faults, Logger: c.Logger,
+		LookupHost: c.lookupHost(),
+		Network:    raftNetwork{c.network(), c.RaftListener}, Clock: c.seams.Clock, Faults: c.seams.Faults, Logger: c.Logger,
 	}
 	if c.RaftAddr == "" {
 		n.RaftAddr, n.AdvertiseRaft, n.Network = inProcessHost+":0", "", noNetwork{}
@@ -296,4 +298,12 @@ func (c Config) network() raftnode.Network {
 		return tcp{}
 	}
 	return c.seams.Network
+}
+
+// lookupHost returns the resolver for the node's network, or nil if that network takes names.
+func (c Config) lookupHost() func(context.Context, string) ([]string, error) {
+	if c.seams.Network == nil {
+		return net.DefaultResolver.LookupHost
+	}
+	return c.seams.LookupHost
 }

@@ -3,14 +3,16 @@ package stave
 import (
 	"context"
 	"log/slog"
+	"slices"
 	"time"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/consensus"
+	"github.com/stavedb/stave/raftnode"
 )
 
-// joiner adds this node to a running cluster, and then makes it a voter.
+// joiner adds this node to a running cluster.
 type joiner struct {
 	cluster pb.ClusterClient
 	id      string
@@ -29,7 +31,7 @@ const (
 // newJoiner returns a joiner that uses the API addresses of the cluster.
 func (s *Server) newJoiner() (*joiner, error) {
 	opts := []client.Option{
-		client.WithName("join " + s.cfg.ID), client.WithoutRegistration(), client.WithDialer(s.cfg.network().Dial),
+		client.WithName("join " + s.cfg.ID), client.WithoutRegistration(), client.WithDialer(s.names.Dial),
 	}
 	if s.cfg.TLS != nil {
 		opts = append(opts, client.WithCertFiles(s.cfg.TLS.Files()))
@@ -65,40 +67,52 @@ func (j *joiner) members(ctx context.Context) (cluster string, addrs map[string]
 // The enter method adds the node to the cluster. It must only be called for a node with a new data
 // directory, so that a removed node does not rejoin automatically.
 func (j *joiner) enter(ctx context.Context, raftAddr string) {
-	j.until(ctx, "join the cluster", "joined the cluster", func() (bool, error) {
+	until(ctx, j.log, "join the cluster", "joined the cluster", func() (bool, error) {
 		_, err := j.cluster.AddMember(ctx, &pb.AddMemberRequest{NodeId: j.id, RaftAddress: raftAddr})
 		return true, err
 	})
 }
 
+// wantsVote reports whether the node is configured as a voter, but is not one yet. That is the case after it has
+// joined, and after it has replaced an initial member whose directory was lost.
+func (s *Server) wantsVote() bool {
+	if _, initial := s.cfg.Peers[s.cfg.ID]; s.cfg.NonVoter || !initial && len(s.cfg.Join) == 0 {
+		return false
+	}
+	return !slices.ContainsFunc(s.node.Status().Members, func(m raftnode.MemberStatus) bool {
+		return m.ID == s.cfg.ID && m.Suffrage == "voter"
+	})
+}
+
 // vote promotes the node to a voter once the node has been continuously ready for the joinSteady
 // period.
-func (j *joiner) vote(ctx context.Context, ready func(context.Context) error) {
+func vote(ctx context.Context, log *slog.Logger, ready, promote func(context.Context) error) {
 	since := time.Now()
-	j.until(ctx, "become a voter", "is a voter", func() (bool, error) {
+	until(ctx, log, "become a voter", "is a voter", func() (bool, error) {
 		if ready(ctx) != nil {
 			since = time.Now()
 		}
 		if time.Since(since) < joinSteady {
 			return false, nil
 		}
-		_, err := j.cluster.PromoteMember(ctx, &pb.PromoteMemberRequest{NodeId: j.id})
-		return true, err
+		ctx, cancel := context.WithTimeout(ctx, client.DefaultTimeout)
+		defer cancel()
+		return true, promote(ctx)
 	})
 }
 
-// The until method calls step repeatedly. It stops when step reports completion or ctx is done. It
+// The until function calls step repeatedly. It stops when step reports completion or ctx is done. It
 // logs each failure and the final success.
-func (j *joiner) until(ctx context.Context, do, did string, step func() (done bool, err error)) {
+func until(ctx context.Context, log *slog.Logger, do, did string, step func() (done bool, err error)) {
 	for {
 		done, err := step()
 		switch {
 		case ctx.Err() != nil:
 			return
 		case err != nil:
-			j.log.Warn("cannot "+do+" yet, trying again", slog.Any("error", err))
+			log.Warn("cannot "+do+" yet, trying again", slog.Any("error", err))
 		case done:
-			j.log.Info(did)
+			log.Info(did)
 			return
 		}
 		if consensus.Sleep(ctx, joinPause) != nil {

@@ -12,44 +12,29 @@ import (
 	"testing/synctest"
 	"time"
 
-	"google.golang.org/grpc"
-
-	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/internal/testing/testport"
 	"github.com/stavedb/stave/raftnode"
 )
-
-// promotions counts the calls that make a node a voter.
-type promotions struct {
-	pb.ClusterClient
-	calls []time.Duration
-	began time.Time
-}
-
-func (p *promotions) PromoteMember(
-	context.Context, *pb.PromoteMemberRequest, ...grpc.CallOption,
-) (*pb.StatusResponse, error) {
-	p.calls = append(p.calls, time.Since(p.began))
-	if len(p.calls) == 1 {
-		return nil, errors.New("no leader")
-	}
-	return &pb.StatusResponse{}, nil
-}
 
 // A node requests promotion once it has been ready for 10 s without interruption, and repeats the
 // request until it is a voter.
 func TestJoiner_Vote(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := &promotions{began: time.Now()}
-		j := &joiner{cluster: p, id: "n4", log: slog.New(slog.DiscardHandler)}
-		j.vote(t.Context(), func(context.Context) error {
-			if d := time.Since(p.began); d < 3*time.Second || d == 8*time.Second {
+		began := time.Now()
+		var calls []time.Duration
+		vote(t.Context(), slog.New(slog.DiscardHandler), func(context.Context) error {
+			if d := time.Since(began); d < 3*time.Second || d == 8*time.Second {
 				return errors.New("behind")
 			}
 			return nil
+		}, func(context.Context) error {
+			if calls = append(calls, time.Since(began)); len(calls) == 1 {
+				return errors.New("no leader")
+			}
+			return nil
 		})
-		if len(p.calls) != 2 || p.calls[0] != 18*time.Second || p.calls[1] != 19*time.Second {
-			t.Errorf("requested promotion after %v, want 18 s and 19 s", p.calls)
+		if !slices.Equal(calls, []time.Duration{18 * time.Second, 19 * time.Second}) {
+			t.Errorf("requested promotion after %v, want 18 s and 19 s", calls)
 		}
 	})
 }

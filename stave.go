@@ -23,6 +23,7 @@ import (
 	"github.com/stavedb/stave/internal/configerr"
 	"github.com/stavedb/stave/internal/consensus"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
+	"github.com/stavedb/stave/internal/dnscache"
 	"github.com/stavedb/stave/internal/gateway"
 	"github.com/stavedb/stave/internal/rpc"
 	"github.com/stavedb/stave/internal/seams"
@@ -48,6 +49,7 @@ type Server struct {
 	client  *client.Client
 	metrics *prometheus.Registry
 	recent  recentLog
+	names   *dnscache.Cache // for the API addresses of other nodes
 
 	// The waiting field contains the reason why the node is not open yet.
 	waiting atomic.Pointer[gateway.Waiting]
@@ -84,6 +86,9 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 	err := cfg.Validate()
 	if err == nil {
 		err = cfg.resolvePaths()
+	}
+	if err == nil {
+		err = cfg.Backup.checkDir()
 	}
 	if err == nil {
 		err = cfg.listen()
@@ -129,6 +134,7 @@ func newServer(cfg Config) (_ *Server, err error) {
 	s := &Server{cfg: cfg, metrics: prometheus.NewRegistry(), opened: make(chan struct{}), done: make(chan struct{})}
 	s.ctx, s.stop = context.WithCancelCause(context.Background())
 	s.cfg.Logger = slog.New(slog.NewMultiHandler(cfg.Logger.Handler(), slog.NewTextHandler(&s.recent, nil)))
+	s.names = dnscache.New(cfg.lookupHost(), cfg.network().Dial)
 	s.waiting.Store(&gateway.Waiting{Reason: "it is opening its data directory"})
 	s.front = gateway.NewFront(func() gateway.Waiting { return *s.waiting.Load() }, cfg.TLS)
 	s.client, err = client.New([]string{s.localAddr()}, client.WithDialer(s.dial), client.WithName("node "+cfg.ID),
@@ -229,7 +235,9 @@ func (s *Server) open(cfg raftnode.Config) (err error) {
 		ZooKeeperIdentities: s.zooKeeperIdentities,
 	}})
 	if err == nil {
-		err = s.front.Open(s.api, gateway.Config{Gatherer: gatherer, PProf: s.cfg.PProf, HTTPHosts: s.cfg.HTTPHosts})
+		err = s.front.Open(s.api, gateway.Config{
+			Gatherer: gatherer, PProf: s.cfg.PProf, HTTPHosts: s.cfg.HTTPHosts, AwaitsVote: s.wantsVote,
+		})
 	}
 	if err == nil {
 		err = s.startZooKeeper()
@@ -246,8 +254,11 @@ func (s *Server) open(cfg raftnode.Config) (err error) {
 	if l := s.cfg.APIListener; l != nil {
 		s.serve("API", func() error { return s.api.Serve(l) })
 	}
-	if join != nil && !s.cfg.NonVoter {
-		s.tasks.Go(func() { join.vote(s.ctx, func(ctx context.Context) error { return s.ready(ctx, false) }) })
+	if s.wantsVote() {
+		s.tasks.Go(func() {
+			vote(s.ctx, s.cfg.Logger, func(ctx context.Context) error { return s.ready(ctx, false) },
+				func(ctx context.Context) error { return s.node.PromoteMember(ctx, s.cfg.ID) })
+		})
 	}
 	return nil
 }
@@ -317,6 +328,7 @@ func (s *Server) release() error {
 	}
 	s.cfg.closeListeners()
 	s.tasks.Wait()
+	s.names.Close()
 	return errors.Join(errs...)
 }
 
@@ -378,9 +390,7 @@ func (s *Server) ready(ctx context.Context, exceptPeers bool) error {
 }
 
 // Client returns the node's client, which connects in process and has the operator role. If other
-// members have an API port, the client also connects to them, using the node's certificate. Some
-// calls, such as member changes and restores, can only be executed by the leader. If the other
-// members have no API port, these calls fail on a follower with catalog.ErrNotLeader.
+// members have an API port, the client also connects to them, using the node's certificate.
 //
 // Client always returns the same client. When the node stops, the client is closed, and its calls
 // fail with an error that wraps both client.ErrClosed and the result of Err.
@@ -401,7 +411,7 @@ func (s *Server) dial(ctx context.Context, addr string) (net.Conn, error) {
 			return nil, s.ready(ctx, false)
 		}
 	}
-	c, err := s.cfg.network().Dial(ctx, addr)
+	c, err := s.names.Dial(ctx, addr)
 	if err != nil || s.cfg.TLS == nil {
 		return c, err
 	}

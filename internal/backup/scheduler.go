@@ -140,6 +140,13 @@ func (s *Scheduler) Newest() time.Time {
 	return s.newest
 }
 
+// Failure returns the error of this node's last attempt to check or create a backup, or nil.
+func (s *Scheduler) Failure() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.err
+}
+
 // Late returns a warning message if the newest backup is more than two intervals old. If backups
 // are on schedule, it returns "".
 func (s *Scheduler) Late() string {

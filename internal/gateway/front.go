@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -171,7 +172,7 @@ func startupHandler(reason func() Waiting) http.Handler {
 		"/readyz": readyHandler(func(context.Context) (bool, error) {
 			err := reason()
 			return err.Peers, errors.New("node is not open yet: " + err.Reason)
-		}),
+		}, nil),
 	}, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		writeError(w, http.StatusServiceUnavailable,
 			server.Reject(catalog.ErrUnavailable, "node is not open yet: %s", reason().Reason))
@@ -183,8 +184,11 @@ func startupHandler(reason func() Waiting) http.Handler {
 //
 // With the query parameter exclude=peers, a node that is only waiting for its peers counts as
 // ready. Without this option, an orchestrator that starts each node only after the previous one is
-// ready would wait forever for a quorum.
-func readyHandler(ready func(context.Context) (peers bool, err error)) http.Handler {
+// ready would wait forever for a quorum. With the parameter verbose, a ready node also reports the failure
+// tolerance.
+func readyHandler(
+	ready func(context.Context) (peers bool, err error), tolerance func(context.Context) (int, bool),
+) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		exclude := r.URL.Query()["exclude"]
 		for _, e := range exclude {
@@ -195,6 +199,12 @@ func readyHandler(ready func(context.Context) (peers bool, err error)) http.Hand
 		}
 		peers, err := ready(r.Context())
 		switch {
+		case err == nil && r.URL.Query().Has("verbose") && tolerance != nil:
+			text := "unknown"
+			if n, ok := tolerance(r.Context()); ok {
+				text = strconv.Itoa(n)
+			}
+			writeText(w, http.StatusOK, "ok\nfailure tolerance: "+text)
 		case err == nil:
 			writeText(w, http.StatusOK, "ok")
 		case peers && len(exclude) > 0:

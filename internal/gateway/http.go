@@ -35,6 +35,8 @@ import (
 
 // Config configures the HTTP API. The zero value is valid.
 type Config struct {
+	// AwaitsVote, if set, reports whether the node is meant to be a voter but is not one yet.
+	AwaitsVote func() bool
 	// Gatherer, if set, provides the contents of /metrics.
 	Gatherer prometheus.Gatherer
 	// PProf, if set, serves /debug/pprof/. Profiles expose process memory, so they require the
@@ -109,7 +111,7 @@ func (g *gateway) routes(mux http.Handler) http.Handler {
 			w.Header().Set("Content-Type", "application/json")
 			_, _ = w.Write(openAPI) //nolint:errcheck // the peer has disconnected
 		}),
-		"/readyz": readyHandler(g.handlers.Ready),
+		"/readyz": readyHandler(g.ready, g.node.FailureTolerance),
 	})
 	for path, h := range public {
 		public[path] = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -400,4 +402,13 @@ func routingError(
 	_ context.Context, _ *runtime.ServeMux, _ runtime.Marshaler, w http.ResponseWriter, r *http.Request, code int,
 ) {
 	writeError(w, code, notServed(r, code))
+}
+
+// ready also fails while the node is waiting to become a voter. An orchestrator would otherwise count on it, and
+// stop another voter.
+func (g *gateway) ready(ctx context.Context) (peers bool, err error) {
+	if peers, err = g.handlers.Ready(ctx); err == nil && g.cfg.AwaitsVote != nil && g.cfg.AwaitsVote() {
+		return false, errors.New("the node is not a voter yet")
+	}
+	return peers, err
 }
