@@ -27,6 +27,8 @@ const (
 
 // app holds the state of one invocation: its input, its output and the global flags.
 type app struct {
+	// flush, if set, is called before the process exits; see detachOutput.
+	flush     func()
 	in        io.Reader
 	out, errs io.Writer
 	env       func(string) (string, bool)
@@ -63,6 +65,11 @@ func (a *app) run(ctx context.Context, args []string) int {
 	texts := &textWriter{w: a.out}
 	root.SetOut(texts)
 	root.SetErr(a.errs)
+	defer func() {
+		if a.flush != nil {
+			a.flush()
+		}
+	}()
 	err := root.ExecuteContext(ctx)
 	var usage *usageError
 	switch {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"strings"
 	"time"
@@ -124,19 +125,22 @@ server's --backup-to flag. Files that are not backups are ignored.`,
 
 // withSnapshot calls the do callback with the local path of a snapshot file. If name is an object
 // store URL, the snapshot is first downloaded to a temporary file.
-func withSnapshot(ctx context.Context, name string, do func(path string) error) error {
+func (a *app) withSnapshot(ctx context.Context, name string, do func(path string) error) error {
 	repo, file, remote, err := openBackupFile(name)
 	if err != nil {
 		return usagef("%s", err)
 	}
-	if !remote {
+	fetch := func(w *os.File) error { return repo.Fetch(ctx, file, w) }
+	if name == "-" {
+		fetch = func(w *os.File) error { _, err := io.Copy(w, a.in); return err }
+	} else if !remote {
 		return do(name)
 	}
 	tmp, err := os.CreateTemp("", "stave-*.snapshot")
 	if err != nil {
 		return local("fetch %s: %w", name, err)
 	}
-	err = errors.Join(repo.Fetch(ctx, file, tmp), tmp.Close())
+	err = errors.Join(fetch(tmp), tmp.Close())
 	if err != nil {
 		err = local("%w", err)
 	} else {

@@ -179,7 +179,7 @@ func (a *app) clusterAdd() *cobra.Command {
 		Use: "add ID=HOST:PORT", Short: "Add a node as a non-voting member",
 		Long: `Add a node as a non-voting member. The node must already be running with an empty data
 directory. HOST:PORT is its Raft address. The node replicates the log, but does not vote
-until it is promoted.`,
+until it is promoted. A node that is listed in its own --initial-cluster promotes itself.`,
 		Example: "  stave cluster add n4=10.0.0.4:7601",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		id, addr, ok := strings.Cut(args[0], "=")
@@ -188,7 +188,8 @@ until it is promoted.`,
 		}
 		r, err := s.cluster.AddMember(ctx, &pb.AddMemberRequest{NodeId: id, RaftAddress: addr})
 		if r.GetChanged() && !a.json() {
-			a.notice("node %s was added as a non-voting member: run 'stave cluster promote %s' once it has caught up", id, id)
+			a.notice("node %s was added as a non-voting member: unless it is listed in its own --initial-cluster, "+
+				"run 'stave cluster promote %s' once it has caught up", id, id)
 		}
 		return a.showChange(fmt.Sprintf("%s is already a member at %s; "+
 			"if its data directory was wiped, run 'stave cluster remove %[1]s' first", id, addr), r, err)

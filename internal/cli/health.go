@@ -17,8 +17,10 @@ import (
 type healthReport struct {
 	Healthy bool `json:"healthy"`
 	// ServedBy is the node whose view the report describes.
-	ServedBy string          `json:"served_by"`
-	Problems []healthProblem `json:"problems"`
+	ServedBy string `json:"served_by"`
+	// FailureTolerance is the number of further voters that can fail before the quorum is lost.
+	FailureTolerance int             `json:"failure_tolerance"`
+	Problems         []healthProblem `json:"problems"`
 }
 
 // healthProblem is one reason why a cluster is unhealthy. Node is empty if the problem concerns
@@ -33,7 +35,8 @@ func (a *app) healthCommand() *cobra.Command {
 	return a.subcommand(&cobra.Command{
 		Use: "health", Short: "Check the nodes, tablet servers and buckets, and list all problems",
 		Long: `Check the nodes, tablet servers and buckets. The cluster is unhealthy if a node is unreachable
-or reports a condition, a tablet server's lease has expired or its failover is in progress, or
+or reports a condition, there are several nodes but one more failure would stop writes,
+a tablet server's lease has expired or its failover is in progress, or
 a bucket is leaderless or under-replicated. If any tablet server is registered, it is also
 unhealthy while buckets are waiting for replicas.
 
@@ -47,15 +50,18 @@ The exit code is 0 if the cluster is healthy, 1 if it is unhealthy, and 3 if no 
 		problems := slices.Concat(nodeProblems(r), dataProblems(r.GetCounts()))
 		if len(problems) == 0 {
 			g := newGrid()
-			g.add(fmt.Sprintf("healthy: %s, %s", countOf(uint64(len(r.GetMembers())), "node"),
-				countOf(r.GetCounts().GetServers(), "tablet server")))
-			return a.show(healthReport{Healthy: true, ServedBy: r.GetNodeId(), Problems: []healthProblem{}}, g)
+			g.add(fmt.Sprintf("healthy: %s, %s; %s", countOf(uint64(len(r.GetMembers())), "node"),
+				countOf(r.GetCounts().GetServers(), "tablet server"), toleranceText(r)))
+			return a.show(healthReport{
+				Healthy: true, ServedBy: r.GetNodeId(), FailureTolerance: failureTolerance(r), Problems: []healthProblem{},
+			}, g)
 		}
 		g := newGrid("PROBLEM", "NODE", "DETAILS")
 		for _, p := range problems {
 			g.add(p.Code, p.Node, p.Message)
 		}
-		if err := a.show(healthReport{ServedBy: r.GetNodeId(), Problems: problems}, g); err != nil {
+		report := healthReport{ServedBy: r.GetNodeId(), FailureTolerance: failureTolerance(r), Problems: problems}
+		if err := a.show(report, g); err != nil {
 			return err
 		}
 		return &reportedError{errors.New("the cluster is unhealthy"), exitFailure}
@@ -91,7 +97,40 @@ func nodeProblems(r *pb.StatusResponse) (out []healthProblem) {
 			add(id, m.GetConditions())
 		}
 	}
+	if voters, _ := countVoters(r); minorityWarning(r) == "" && failureTolerance(r) == 0 && len(r.GetMembers()) > 1 {
+		advice := "bring back or replace the voters that are down"
+		if voters < 3 {
+			advice = "add or promote voters until there are three"
+		}
+		out = append(out, healthProblem{Code: "NO_REDUNDANCY", Message: toleranceText(r) + "; " + advice})
+	}
 	return out
+}
+
+// countVoters returns the number of voters, and of those that respond and can write.
+func countVoters(r *pb.StatusResponse) (voters, working int) {
+	for _, m := range r.GetMembers() {
+		if m.GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER {
+			continue
+		}
+		if voters++; m.GetReachable() && !slices.ContainsFunc(m.GetConditions(), func(c *pb.Condition) bool {
+			return slices.Contains([]string{"DISK_STALLED", "NO_SPACE", "STOPPED"}, c.GetCode())
+		}) {
+			working++
+		}
+	}
+	return voters, working
+}
+
+func failureTolerance(r *pb.StatusResponse) int {
+	voters, working := countVoters(r)
+	return max(0, working-voters/2-1)
+}
+
+func toleranceText(r *pb.StatusResponse) string {
+	voters, working := countVoters(r)
+	return fmt.Sprintf("%d of %s working, tolerates %s", working, countOf(uint64(voters), "voter"),
+		countOf(uint64(failureTolerance(r)), "more failure"))
 }
 
 func dataProblems(n *pb.StateCounts) (out []healthProblem) {

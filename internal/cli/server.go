@@ -9,7 +9,11 @@ import (
 	"net"
 	"net/http"
 	"net/http/pprof"
+	"os"
+	"os/signal"
 	"strings"
+	"syscall"
+	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -17,6 +21,7 @@ import (
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/configerr"
+	"github.com/stavedb/stave/internal/consensus"
 )
 
 // serverFlags holds the flags of 'stave server'. Flags that need no conversion are stored directly
@@ -63,9 +68,13 @@ memory when it is idle. Set GOGC to disable both.`,
 			if err := fillFlags(c.LocalNonPersistentFlags(), a.env); err != nil {
 				return err
 			}
-			if f.logFormat == "json" {
+			if a.detachOutput(f.logFormat != "json"); f.logFormat == "json" {
 				a.errorLog = slog.New(slog.NewJSONHandler(a.errs, nil))
 			}
+			// Log rotation and service managers send SIGHUP to request a reload. The node reloads its files by itself.
+			hangups := make(chan os.Signal, 1)
+			signal.Notify(hangups, syscall.SIGHUP)
+			defer signal.Stop(hangups)
 			cfg, err := f.nodeConfig(a)
 			if err != nil {
 				return err
@@ -91,6 +100,19 @@ func (a *app) runServer(ctx context.Context, cfg stave.Config) error {
 		start = a.start
 	}
 	s, err := start(ctx, cfg)
+	// After a boot, the node's address or its name may appear late. A failed start closes inherited sockets.
+	inherited := cmp.Or(cfg.RaftListener, cfg.APIListener, cfg.HTTPListener, cfg.ZooKeeper.Listener,
+		cfg.ZooKeeper.TLSListener) != nil
+	for since, waited := time.Now(), false; addressMissing(err) && !inherited && time.Since(since) < addressWait; {
+		if !waited {
+			cfg.Logger.Warn("waiting for a listen address to appear", "error", configerr.Rename(err, serverFlagNames),
+				"limit", addressWait)
+		}
+		if waited = true; consensus.Sleep(ctx, 500*time.Millisecond) != nil {
+			return nil
+		}
+		s, err = start(ctx, cfg)
+	}
 	if err != nil {
 		return ignoreInterrupt(ctx, &localError{configerr.Rename(err, serverFlagNames)})
 	}
@@ -100,6 +122,15 @@ func (a *app) runServer(ctx context.Context, cfg stave.Config) error {
 		}
 	}
 	return errors.Join(waitFor(ctx, s), s.Close())
+}
+
+// addressWait is how long a node waits for its listen addresses before it exits.
+const addressWait = 2 * time.Minute
+
+func addressMissing(err error) bool {
+	var op *net.OpError
+	return errors.As(err, &op) && op.Op == "listen" &&
+		(errors.Is(err, syscall.EADDRNOTAVAIL) || errors.As(err, new(*net.DNSError)))
 }
 
 // waitFor blocks until ctx is done or the node stops. If the node stopped, it returns the cause.
@@ -121,7 +152,7 @@ var serverFlagNames = map[configerr.Field]string{
 	"RaftAddr": "--raft-addr", "APIAddr": "--api-addr", "HTTPAddr": "--http-addr",
 	"AdvertiseRaft": "--advertise-raft", "AdvertiseAPI": "--advertise-api", "AdvertiseHTTP": "--advertise-http",
 	"TLS": "--certs-dir (see 'stave cert')", "Insecure": "--insecure",
-	"MaxRequests": "--max-requests", "Backup.Interval": "--backup-every", "Backup.Retention": "--backup-keep",
+	"MaxRequests": "--max-requests", "Backup.Dir": "--backup-to", "Backup.Interval": "--backup-every", "Backup.Retention": "--backup-keep",
 	"QuotaBytes": "--quota-bytes", "HeartbeatTimeout": "--heartbeat-timeout", "SnapshotInterval": "--snapshot-interval",
 	"MaxInFlight": "--max-in-flight", "ZooKeeper.Addr": "--zookeeper-addr", "ZooKeeper.Plaintext": "--zookeeper-plaintext",
 	"ZooKeeper.TLSAddr": "--zookeeper-tls-addr", "ZooKeeper.TLS": "--zookeeper-cert-file",

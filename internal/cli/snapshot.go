@@ -186,7 +186,7 @@ func (a *app) snapshotCheck(use, short string, check func(io.Reader) (snapshots.
 	c.Example = fmt.Sprintf("  stave snapshot %s backup.stave", c.Name())
 	c.RunE = func(c *cobra.Command, args []string) error {
 		var h snapshots.Header
-		if err := withSnapshot(c.Context(), args[0], func(path string) (err error) {
+		if err := a.withSnapshot(c.Context(), args[0], func(path string) (err error) {
 			h, err = checkSnapshot(path, check)
 			return err
 		}); err != nil {

@@ -72,7 +72,8 @@ func (a *app) snapshotRestore() *cobra.Command {
 		Long: `Replace the state of the entire cluster with a snapshot. The restore starts a new
 incarnation, so all watches, cached layouts and registered clients fail with RESTORED. The
 file is verified locally before it is sent, and again by the leader before anything is
-changed. FILE can also be the URL of a backup, such as s3://BUCKET/PREFIX/NAME.
+changed. FILE can also be - for standard input, or the URL of a backup, such as
+s3://BUCKET/PREFIX/NAME.
 
 All sessions and tablet server leases are revoked. No lock or lease is granted during a
 grace period, in which the old ones expire. IDs, revisions and epochs skip ahead, so
@@ -90,7 +91,10 @@ requires --yes if standard input is not a terminal.`,
 				ms := uint32(grace.Milliseconds())
 				graceMs = &ms
 			}
-			return withSnapshot(c.Context(), args[0], func(path string) error {
+			if args[0] == "-" && !yes {
+				return usagef("cannot prompt while the snapshot is read from standard input: confirm with --yes")
+			}
+			return a.withSnapshot(c.Context(), args[0], func(path string) error {
 				return a.restoreFile(c.Context(), args[0], path, yes, graceMs)
 			})
 		},

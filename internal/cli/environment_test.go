@@ -1,0 +1,338 @@
+package cli
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stavedb/stave"
+	"github.com/stavedb/stave/internal/memnet"
+	"github.com/stavedb/stave/internal/seams"
+)
+
+// site is a cluster in virtual time. Node X has the name X.test, and its IP address is the host X.
+type site struct {
+	t       *testing.T
+	network *memnet.Network
+	configs map[string]stave.Config
+	nodes   map[string]*stave.Server
+	// lookupTime is how long DNS takes. If it is negative, lookups fail.
+	lookupTime atomic.Int64
+}
+
+func inSite(t *testing.T, test func(*testing.T, *site)) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := &site{t: t, network: memnet.New(), configs: map[string]stave.Config{}, nodes: map[string]*stave.Server{}}
+		peers := map[string]string{"a": "a.test:7601", "b": "b.test:7601", "c": "c.test:7601"}
+		for id := range peers {
+			s.configs[id] = stave.Config{ID: id, Dir: t.TempDir(), Peers: peers, RaftAddr: id + ":7601", APIAddr: id + ":7401"}
+		}
+		defer func() {
+			for id := range s.nodes {
+				s.stop(id)
+			}
+		}()
+		test(t, s)
+	})
+}
+
+func (s *site) lookup(ctx context.Context, host string) ([]string, error) {
+	took := time.Duration(s.lookupTime.Load())
+	if took < 0 {
+		return nil, &net.DNSError{Name: host, Err: "server misbehaving"}
+	}
+	select {
+	case <-time.After(took):
+	case <-ctx.Done():
+	}
+	return []string{strings.TrimSuffix(strings.ToLower(host), ".test")}, ctx.Err()
+}
+
+func (s *site) start(ids ...string) {
+	s.t.Helper()
+	for _, id := range ids {
+		n, err := stave.Start(seams.With(s.t.Context(), seams.Set{Network: s.network.Host(id), LookupHost: s.lookup}),
+			s.configs[id])
+		if err != nil {
+			s.t.Fatal(err)
+		}
+		s.nodes[id] = n
+	}
+	time.Sleep(3 * time.Second)
+}
+
+func (s *site) stop(id string) {
+	if err := s.nodes[id].Close(); err != nil {
+		s.t.Error(err)
+	}
+	delete(s.nodes, id)
+}
+
+// roles returns the leader and the followers.
+func (s *site) roles() (leader string, followers []string) {
+	for _, id := range slices.Sorted(maps.Keys(s.nodes)) {
+		if s.nodes[id].Node().Leads() {
+			leader = id
+		} else {
+			followers = append(followers, id)
+		}
+	}
+	return leader, followers
+}
+
+// through runs a command that can only reach one node, as through a port-forward. It checks the exit code, and that
+// the output contains the given text.
+func (s *site) through(id, stdin string, code int, text string, args ...string) string {
+	s.t.Helper()
+	var out, errs syncBuffer
+	got := Run(s.t.Context(), Process{
+		Stdin: strings.NewReader(stdin), Stdout: &out, Stderr: &errs, LookupEnv: func(string) (string, bool) { return "", false },
+		Dial: func(ctx context.Context, addr string) (net.Conn, error) {
+			if addr != "forward:1" {
+				return nil, syscall.EHOSTUNREACH
+			}
+			return s.network.Host("operator").Dial(ctx, id+":7401")
+		},
+	}, append(args, "--endpoints", "forward:1"))
+	if all := out.String() + errs.String(); got != code || !strings.Contains(all, text) {
+		s.t.Fatalf("stave %s through %s: exit code %d, want %d and %q in:\n%.2000s", args, id, got, code, text, all)
+	}
+	return out.String()
+}
+
+func TestSite_FailsOverWithoutDNS(t *testing.T) {
+	for name, lookupTime := range map[string]time.Duration{"slow": 5 * time.Second, "silent": time.Hour, "failing": -1} {
+		t.Run(name, func(t *testing.T) {
+			inSite(t, func(t *testing.T, s *site) {
+				s.lookupTime.Store(int64(8 * time.Second)) // the cluster also forms while DNS is slow
+				s.start("a", "b", "c")
+				time.Sleep(10 * time.Second)
+				s.lookupTime.Store(int64(lookupTime))
+				time.Sleep(time.Minute)
+				leader, followers := s.roles()
+				s.through(followers[0], "", exitFailure, "DNS", "health")
+				s.network.Crash(leader)
+				s.network.Reset(followers[0], followers[1])
+				s.stop(leader)
+				start := time.Now()
+				if s.through(followers[0], "", exitOK, "", "kv", "put", "k", "v"); time.Since(start) > 2*time.Second {
+					t.Errorf("the failover took %s", time.Since(start))
+				}
+			})
+		})
+	}
+}
+
+func TestSite_ReplacesMemberThroughFollower(t *testing.T) {
+	inSite(t, func(t *testing.T, s *site) {
+		s.start("a", "b", "c")
+		leader, followers := s.roles()
+		via, lost := followers[0], followers[1]
+		readyz := func(id string) string {
+			w := httptest.NewRecorder()
+			s.nodes[id].Handler().ServeHTTP(w, httptest.NewRequest(http.MethodGet, "http://127.0.0.1/readyz?verbose", nil))
+			return w.Body.String()
+		}
+		s.through(via, "", exitOK, "3 of 3 voters working, tolerates 1 more failure", "health")
+		for _, addr := range []string{strings.ToUpper(leader) + ".TEST:07601", leader + ":7601"} {
+			s.through(via, "", exitOK, "nothing changed", "cluster", "add", leader+"="+addr)
+		}
+		s.stop(lost)
+		s.through(via, "", exitOK, "nothing changed", "cluster", "add", lost+"="+lost+".test.:7601")
+		s.through(via, "", exitOK, "", "cluster", "remove", lost)
+		cfg := s.configs[lost]
+		cfg.Dir = t.TempDir()
+		s.configs[lost] = cfg
+		s.start(lost)
+		s.through(via, "", exitOK, "non_voter", "cluster", "add", lost+"="+lost+".test:7601")
+		time.Sleep(3 * time.Second)
+		s.through(via, "", exitFailure, "NO_REDUNDANCY", "health")
+		if got := readyz(lost) + readyz(via); !strings.Contains(got, "not a voter") || !strings.Contains(got, "tolerance: 0") {
+			t.Errorf("before the promotion, readiness is %q", got)
+		}
+		time.Sleep(15 * time.Second)
+		s.through(via, "", exitOK, "tolerates 1 more failure", "health")
+		if got := readyz(lost); !strings.Contains(got, "tolerance: 1") {
+			t.Errorf("after the promotion, readiness is %q", got)
+		}
+		s.through(via, "", exitOK, "", "cluster", "transfer", lost)
+		s.through(via, "", exitOK, "", "cluster", "remove", lost) // the leader
+		if leader, _ = s.roles(); via == leader {
+			via = slices.DeleteFunc([]string{"a", "b", "c"}, func(id string) bool { return id == lost || id == leader })[0]
+		}
+		s.through(via, "", exitOK, "", "cluster", "remove", via) // the node that forwards the request
+	})
+}
+
+func TestSite_RestoresFromStandardInputThroughFollower(t *testing.T) {
+	inSite(t, func(t *testing.T, s *site) {
+		s.start("a", "b", "c")
+		_, followers := s.roles()
+		via := followers[0]
+		for i := range 12 { // the snapshot needs several messages
+			s.through(via, "", exitOK, "", "kv", "put", fmt.Sprint("k", i), strings.Repeat(fmt.Sprint(i%10), 60_000))
+		}
+		saved := s.through(via, "", exitOK, "", "snapshot", "save", "-")
+		s.through(via, "", exitOK, "", "kv", "put", "k3", "later")
+		s.through(via, saved, exitUsage, "--yes", "snapshot", "restore", "-")
+		s.through(via, saved[:len(saved)/2], exitFailure, "", "snapshot", "restore", "-", "--yes")
+		s.through(via, "", exitOK, "later", "kv", "get", "k3")
+		s.through(via, saved, exitOK, "INCARNATION", "snapshot", "restore", "-", "--yes")
+		s.through(via, "", exitOK, "3333", "kv", "get", "k3")
+	})
+}
+
+func TestSite_ReportsIgnoredInitialCluster(t *testing.T) {
+	inSite(t, func(t *testing.T, s *site) {
+		three := s.configs["a"]
+		alone := three
+		alone.Peers = map[string]string{"a": three.Peers["a"]}
+		s.configs["a"] = alone
+		s.start("a")
+		s.through("a", "", exitOK, "tolerates 0 more failures", "health")
+		s.stop("a")
+		s.configs["a"] = three
+		s.start("a", "b", "c")
+		s.through("a", "", exitFailure, "stave cluster add", "health")
+		for _, id := range []string{"b", "c"} { // follow the advice
+			s.through("a", "", exitOK, "", "cluster", "add", id+"="+three.Peers[id])
+		}
+		time.Sleep(20 * time.Second)
+		s.through("a", "", exitOK, "3 of 3 voters", "health")
+	})
+}
+
+func TestSite_ReportsFailingBackupOfAnyNode(t *testing.T) {
+	inSite(t, func(t *testing.T, s *site) {
+		cfg := s.configs["c"]
+		cfg.Backup.Dir = filepath.Join(t.TempDir(), "backups")
+		s.configs["c"] = cfg
+		s.start("a", "b", "c")
+		if err := errors.Join(os.RemoveAll(cfg.Backup.Dir), os.WriteFile(cfg.Backup.Dir, nil, 0o600)); err != nil {
+			t.Fatal(err)
+		}
+		s.through("a", "", exitOK, "", "kv", "put", "k", "v")
+		time.Sleep(10 * time.Minute)
+		s.through("a", "", exitFailure, "BACKUP_FAILED", "health")
+		s.stop("c")
+		if _, err := stave.Start(t.Context(), stave.Config{Dir: t.TempDir(), Backup: cfg.Backup}); err == nil ||
+			!strings.Contains(err.Error(), "Backup.Dir cannot be written") {
+			t.Errorf("Start returned %v, want an error about the backup directory", err)
+		}
+	})
+}
+
+// The CLI stops a job when a third of the TTL is left.
+func TestSite_RenewsShortestTTLInTime(t *testing.T) {
+	inSite(t, func(t *testing.T, s *site) {
+		s.start("a", "b", "c")
+		leader, followers := s.roles()
+		s.network.Delay(followers[0], leader, 25*time.Millisecond)
+		s.network.Delay(leader, followers[0], 25*time.Millisecond)
+		session, err := s.nodes[followers[0]].Client().OpenSession(t.Context(), time.Second)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer session.Close()
+		for range 1000 {
+			if time.Sleep(10 * time.Millisecond); time.Until(session.SafeUntil()) < 400*time.Millisecond {
+				t.Fatalf("only %s of the TTL are left", time.Until(session.SafeUntil()))
+			}
+		}
+	})
+}
+
+func TestServer_WaitsForItsAddress(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+		defer cancel()
+		network, booted := memnet.New(), time.Now()
+		var errs syncBuffer
+		p := Process{Stdout: io.Discard, Stderr: &errs, LookupEnv: func(k string) (string, bool) { return "100", k == "GOGC" }}
+		p.Start = func(ctx context.Context, cfg stave.Config) (*stave.Server, error) {
+			if time.Since(booted) < 10*time.Second {
+				return nil, fmt.Errorf("listen: %w", &net.OpError{Op: "listen", Err: syscall.EADDRNOTAVAIL})
+			}
+			defer cancel()
+			return stave.Start(seams.With(ctx, seams.Set{Network: network.Host("127.0.0.1")}), cfg)
+		}
+		if code := Run(ctx, p, []string{"server", "--data-dir", t.TempDir()}); code != exitOK ||
+			!strings.Contains(errs.String(), "waiting for a listen address") || time.Since(booted) > time.Minute {
+			t.Errorf("exit code %d after %s: %s", code, time.Since(booted), errs.String())
+		}
+	})
+}
+
+func TestServer_OutlivesItsLogReader(t *testing.T) {
+	t.Parallel()
+	for _, reader := range []string{"exits", "stops reading"} {
+		t.Run(reader, func(t *testing.T) {
+			t.Parallel()
+			read, write, err := os.Pipe()
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer read.Close()
+			if reader == "exits" {
+				read.Close()
+			} else if write.SetWriteDeadline(time.Now().Add(100*time.Millisecond)) == nil {
+				_, _ = write.Write(bytes.Repeat([]byte{'x'}, 4<<20)) // fill the pipe
+			}
+			args := append(oneNode(t, "n1", t.TempDir()), "--log-level", "debug", "--audit-log", "-")
+			node := nodeProcess("", args...)
+			node.Env, node.Stdout, node.Stderr = append(os.Environ(), programEnv+"=1"), write, write
+			if err := errors.Join(node.Start(), write.Close()); err != nil {
+				t.Fatal(err)
+			}
+			defer func() { _ = node.Process.Kill() }()
+			r := runner{endpoints: []string{flagOf(args, "--api-addr")}}
+			await(t, "the server", func() (bool, string) {
+				o := r.run(t.Context(), "cluster", "limits", "--buckets", "9")
+				return o.code == exitOK, o.errs
+			})
+			_ = node.Process.Signal(syscall.SIGHUP)
+			r.must(t, "kv", "put", "k", "v")
+			if err := errors.Join(node.Process.Signal(syscall.SIGTERM), node.Wait()); err != nil {
+				t.Errorf("the node did not stop cleanly: %v", err)
+			}
+		})
+	}
+}
+
+func TestLossyWriter_DropsWholeRecords(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		read, write := io.Pipe()
+		l, record, dropped := &lossyWriter{w: write, note: true}, []byte(strings.Repeat("x", 999)+"\n"), 0
+		start := time.Now()
+		for range 2000 {
+			if _, err := l.Write(record); err != nil {
+				dropped++
+			}
+		}
+		if time.Since(start) != outputPatience || dropped == 0 {
+			t.Errorf("the writes took %s, and %d were dropped", time.Since(start), dropped)
+		}
+		go func() { l.flush(); write.Close() }()
+		all, _ := io.ReadAll(read)
+		if want := strings.Repeat(string(record), 2000-dropped) + fmt.Sprint(dropped, " log records"); !bytes.HasPrefix(all, []byte(want)) {
+			t.Errorf("the output ends with %q", all[len(all)-100:])
+		}
+	})
+}

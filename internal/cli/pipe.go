@@ -1,0 +1,109 @@
+package cli
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/signal"
+	"slices"
+	"sync"
+	"syscall"
+	"time"
+)
+
+const (
+	// maxQueuedOutput limits the output that waits for a slow reader. More is dropped.
+	maxQueuedOutput = 1 << 20
+	// outputPatience is how long a write waits for its reader, so that nothing is queued if the process crashes.
+	outputPatience = 20 * time.Millisecond
+	// outputFlush is how long an exiting process waits for its reader.
+	outputFlush = time.Second
+)
+
+var errOutputFull = errors.New("the reader of the output is not keeping up")
+
+// detachOutput makes a long-running command independent of whatever reads its standard output and standard error.
+// The reader can exit or stop reading, and the command still serves and can be stopped.
+func (a *app) detachOutput(text bool) {
+	if f, ok := a.errs.(*os.File); ok {
+		// By default, Go terminates the process when a write to one of these descriptors fails with EPIPE. Unlike
+		// signal.Ignore, this is not inherited.
+		signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
+		out, errs := &lossyWriter{w: a.out}, &lossyWriter{w: f, note: text}
+		a.out, a.errs, a.flush = out, errs, func() { out.flush(); errs.flush() }
+	}
+}
+
+// lossyWriter is a writer that hardly ever blocks. It keeps writes whole and in order.
+type lossyWriter struct {
+	w    io.Writer
+	note bool // whether to write a line of text about dropped writes
+
+	mu      sync.Mutex
+	queue   []byte
+	dropped int
+	err     error         // from the last write to w
+	drained chan struct{} // nil unless a goroutine is writing the queue
+	stalled bool          // a write has run out of patience since the queue was last empty
+}
+
+// Write implements io.Writer. It fails if b is dropped, or if the last write has failed.
+func (l *lossyWriter) Write(b []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if len(l.queue) > maxQueuedOutput {
+		l.dropped++
+		return 0, errOutputFull
+	}
+	if l.queue = append(l.queue, b...); l.drained == nil {
+		l.drained = make(chan struct{})
+		go l.drain()
+	}
+	if !l.stalled && !l.wait(outputPatience) {
+		l.stalled = l.drained != nil
+	}
+	if l.err != nil {
+		return 0, l.err
+	}
+	return len(b), nil
+}
+
+// wait releases the mutex until the queue is empty, and reports whether that happened in time.
+func (l *lossyWriter) wait(limit time.Duration) bool {
+	drained := l.drained
+	l.mu.Unlock()
+	defer l.mu.Lock()
+	select {
+	case <-drained:
+		return true
+	case <-time.After(limit):
+		return false
+	}
+}
+
+func (l *lossyWriter) drain() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for len(l.queue) > 0 {
+		batch := slices.Clip(l.queue)
+		if l.dropped > 0 && l.note {
+			batch = fmt.Appendf(batch, "%d log records were dropped, because %s\n", l.dropped, errOutputFull)
+		}
+		l.queue, l.dropped = nil, 0
+		l.mu.Unlock()
+		_, err := l.w.Write(batch)
+		l.mu.Lock()
+		l.err = err
+	}
+	close(l.drained)
+	l.drained, l.stalled = nil, false
+}
+
+func (l *lossyWriter) flush() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.drained != nil {
+		l.wait(outputFlush)
+	}
+}
