@@ -183,3 +183,37 @@ func TestZooKeeper_IsBackedUp(t *testing.T) {
 		}
 	})
 }
+
+func TestZooKeeper_ReloadsCertificates(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		network := memnet.New()
+		oldNode, oldUser := newCA(t)
+		newNode, newUser := newCA(t)
+		files := oldNode("n1").Files()
+		s := startIn(onHost(t, network, "n1"), t, stave.Config{
+			ZooKeeper: stave.ZooKeeperConfig{TLSAddr: "n1:0", TLS: must(certs.OpenServer(files))(t)},
+		})
+		connect := func(config *tls.Config) (*zk.Conn, error) {
+			config.ServerName = "n1"
+			conn := must(network.Host("client").Dial(t.Context(), s.ZooKeeperTLSAddr()))(t)
+			return zk.Connect(tls.Client(conn, config), zk.Session{Timeout: time.Minute})
+		}
+		before := must(connect(oldUser("ann").Client()))(t)
+		defer before.Close()
+
+		next := newNode("n1").Files()
+		for to, from := range map[string]string{files.CA: next.CA, files.Cert: next.Cert, files.Key: next.Key} {
+			if err := os.Rename(from, to); err != nil {
+				t.Fatal(err)
+			}
+		}
+		time.Sleep(3 * time.Second)
+		must(connect(newUser("ann").Client()))(t).Close()
+		outdated := oldUser("bob").Client()
+		outdated.RootCAs = newUser("bob").Client().RootCAs
+		if _, err := connect(outdated); err == nil {
+			t.Error("the port accepted a certificate from the replaced CA")
+		}
+		must(before.Do(zk.Sync()))(t)
+	})
+}
