@@ -27,13 +27,16 @@ const (
 	AuthRequired Code = -124
 )
 
+// ConnectionLoss means that the outcome of a request is unknown. It is never sent to a client.
+const ConnectionLoss Code = -4
+
 // String returns the code's name in ZooKeeper's Java client, or its number.
 func (c Code) String() string {
 	names := map[Code]string{
 		0: "OK", BadArguments: "BADARGUMENTS", NoNode: "NONODE", NoAuth: "NOAUTH", BadVersion: "BADVERSION",
 		NoChildrenForEphemerals: "NOCHILDRENFOREPHEMERALS", NodeExists: "NODEEXISTS", NotEmpty: "NOTEMPTY",
 		InvalidACL: "INVALIDACL", AuthFailed: "AUTHFAILED", AuthRequired: "SESSIONCLOSEDREQUIRESASLAUTH",
-		QuotaExceeded: "QUOTAEXCEEDED",
+		QuotaExceeded: "QUOTAEXCEEDED", ConnectionLoss: "CONNECTIONLOSS",
 	}
 	return cmp.Or(names[c], strconv.Itoa(int(c)))
 }

@@ -48,7 +48,8 @@ func (s *Server) Audit(c *Call, req any, err error) {
 // AuditZooKeeper writes an audit record for an action of a ZooKeeper client. The subject is a path, or
 // an identity that the client claimed.
 func (s *Server) AuditZooKeeper(principal, remote, action, subject string, code znode.Code) {
-	if s.cfg.AuditLog == nil || code != 0 && !s.rejections.allow(state.ZooKeeperActor, time.Now()) {
+	failed := code != 0 && code != znode.ConnectionLoss
+	if s.cfg.AuditLog == nil || failed && !s.rejections.allow(state.ZooKeeperActor, time.Now()) {
 		return
 	}
 	var attrs []slog.Attr

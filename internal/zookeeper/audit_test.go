@@ -1,6 +1,9 @@
 package zookeeper_test
 
 import (
+	"fmt"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -17,6 +20,32 @@ func TestAudit_RecordsTenFailuresPerSecond(t *testing.T) {
 			s.as("app")
 			equal(t, "audit records", s.records(), []string{"[sasl:app] authenticate : OK"})
 			time.Sleep(time.Second)
+		}
+	})
+}
+
+func TestAudit_RecordsACLChangeOfClosedConnection(t *testing.T) {
+	inSecured(t, false, func(s *secured) {
+		observer := s.connect("n1")
+		for i := range 20 { // more than the limit for failures
+			path := fmt.Sprint("/", i)
+			observer.must(create(path))
+			z := s.as("app")
+			z.send(zk.SetACL(path, zk.Any, zk.ACL{Permissions: 31, Scheme: "auth"}))
+			z.Close()
+		}
+		time.Sleep(time.Second)
+		records := s.records()
+		for i := range 20 {
+			f, err := observer.Do(zk.GetData(fmt.Sprint("/", i), false))
+			if err != nil {
+				t.Fatal(err)
+			}
+			prefix := fmt.Sprintf("[sasl:app] setACL /%d: ", i)
+			audited := slices.ContainsFunc(records, func(r string) bool { return strings.HasPrefix(r, prefix) })
+			if f.Code == zk.NoAuth && !audited {
+				t.Errorf("the ACL of /%d changed without an audit record", i)
+			}
 		}
 	})
 }

@@ -174,6 +174,7 @@ func (c *conn) run() error {
 	c.close(c.keepAlive())
 	tasks.Wait()
 	c.detach()
+	c.auditAbandoned()
 	c.abandonWrites()
 	return nil
 }

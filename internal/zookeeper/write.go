@@ -121,6 +121,16 @@ func (c *conn) acknowledge() error {
 	return c.flushWrites()
 }
 
+// auditAbandoned audits the ACL changes that a closed connection leaves behind, because they may
+// still take effect.
+func (c *conn) auditAbandoned() {
+	for _, cmd := range c.writes.commands {
+		if r := cmd.request; r != nil && r.op == opSetACL {
+			c.audit("setACL", r.writes[0].Path, znode.ConnectionLoss)
+		}
+	}
+}
+
 // abandonWrites tries to delete the parts and large results that a closed connection leaves behind.
 // They would otherwise take shared space until the session is resumed or expires. If the session has
 // been resumed already, the command's sequence number is too low for it to have any effect.
