@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stavedb/stave/catalog"
 	zk "github.com/stavedb/stave/internal/testing/testzk"
 )
 
@@ -46,6 +47,25 @@ func TestAudit_RecordsACLChangeOfClosedConnection(t *testing.T) {
 			if f.Code == zk.NoAuth && !audited {
 				t.Errorf("the ACL of /%d changed without an audit record", i)
 			}
+		}
+	})
+}
+
+// Any password yields a digest identity, so these identities must neither fill the log nor hide others.
+func TestAudit_LimitsDigestIdentities(t *testing.T) {
+	inSecured(t, true, func(s *secured) {
+		z := s.connect("n1")
+		for i := range 20 {
+			z.must(zk.Auth("digest", fmt.Sprint(i, strings.Repeat("x", 900), ":password")))
+		}
+		equal(t, "records of a client that is not admitted", len(s.records()), 0)
+		z.login(0, "app", "APP")
+		if r := s.records()[0]; len(r) > 600 || !strings.HasPrefix(r, "[sasl:app digest:0x") {
+			t.Errorf("the record is %.40q with %d bytes, want a short one that starts with sasl:app", r, len(r))
+		}
+		listed := s.Server("n1").Node().QueryConnections(t.Context(), []catalog.ClientID{catalog.ClientID(z.Session.ID)})
+		if ids := listed[0].Identities; !strings.HasPrefix(ids, "sasl:app digest:0x") {
+			t.Errorf("the session's identities are %.40q, want sasl:app first", ids)
 		}
 	})
 }

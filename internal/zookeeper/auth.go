@@ -76,7 +76,7 @@ func (c *conn) addIdentity(id znode.Identity) error {
 	c.caller.Store(znode.NewCaller(ids))
 	if c.server.namesSuperuser(id) && !slices.Contains(c.server.cfg.Superusers, id) {
 		c.audit("authenticate", id.Scheme+":"+userName(id), znode.AuthFailed)
-	} else {
+	} else if c.admitted() { // otherwise anyone could fill the log; a later record lists the identity
 		c.audit("authenticate", "", 0)
 	}
 	return nil
@@ -107,16 +107,24 @@ func (c *conn) deny(r *request, code znode.Code, subject string, err error) {
 
 // audit records an action of the client. The subject is a path, or an identity that was denied.
 func (c *conn) audit(action, subject string, code znode.Code) {
-	if c.server.cfg.Audit == nil {
-		return
+	if c.server.cfg.Audit != nil {
+		c.server.cfg.Audit(c.principal(), c.raw.RemoteAddr().String(), action, subject, code)
 	}
-	var names []string
+}
+
+// principal lists the connection's identities in at most 512 bytes. Digest identities come last, because
+// a client can choose their names freely, and must not be able to displace the others.
+func (c *conn) principal() string {
+	var verified, digests []string
 	for _, id := range c.caller.Load().Identities() {
-		if id.Scheme != znode.SchemeIP {
-			names = append(names, id.Scheme+":"+userName(id))
+		if name := id.Scheme + ":" + userName(id); id.Scheme == znode.SchemeDigest {
+			digests = append(digests, name)
+		} else if id.Scheme != znode.SchemeIP {
+			verified = append(verified, name)
 		}
 	}
-	c.server.cfg.Audit(strings.Join(names, " "), c.raw.RemoteAddr().String(), action, subject, code)
+	all := strings.Join(append(verified, digests...), " ")
+	return strings.ToValidUTF8(all[:min(len(all), 512)], "")
 }
 
 // addAuth handles an auth request.

@@ -177,7 +177,7 @@ func TestSuperuser_IgnoresACLs(t *testing.T) {
 		digest.must(zk.Auth("digest", "super:test"))
 		wrong.must(zk.Auth("digest", "super:guess"))
 		equal(t, "audit records", s.records()[1:], []string{
-			"[digest:super super:] authenticate : OK", "[digest:super] authenticate digest:super: AUTHFAILED",
+			"[super: digest:super] authenticate : OK", "[digest:super] authenticate digest:super: AUTHFAILED",
 		})
 		lost := zk.ACL{Permissions: 31, Scheme: "ip", ID: "192.0.2.1"}
 		for _, super := range []*client{s.as("admin"), digest} {

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -13,7 +12,6 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -119,18 +117,7 @@ func (s *Server) describe(id catalog.ClientID) (raftnode.Connection, bool) {
 	if c == nil {
 		return raftnode.Connection{}, false
 	}
-	var names []string
-	for _, id := range c.caller.Load().Identities() {
-		if id.Scheme == znode.SchemeDigest {
-			id.ID, _, _ = strings.Cut(id.ID, ":")
-		}
-		if id.Scheme != znode.SchemeIP {
-			names = append(names, id.Scheme+":"+id.ID)
-		}
-	}
-	all := strings.Join(names, " ")
 	return raftnode.Connection{
-		Session: id, Node: s.id, Identities: strings.ToValidUTF8(all[:min(len(all), 512)], ""),
-		Watches: uint64(s.watches.countOf(c)),
+		Session: id, Node: s.id, Identities: c.principal(), Watches: uint64(s.watches.countOf(c)),
 	}, true
 }
