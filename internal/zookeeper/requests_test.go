@@ -314,3 +314,18 @@ func TestLimits_ClientThatDoesNotRead(t *testing.T) {
 		z.want(zk.MarshallingError, zk.MultiRead(slices.Repeat([]zk.Request{zk.GetData("/large", false)}, 1000)...))
 	}, func(c *stave.Config) { c.MemoryBytes = 256 << 20 })
 }
+
+func TestFourLetterWords_CountWritesInFlight(t *testing.T) {
+	inCluster(t, 3, func(c *cluster) {
+		leader := c.Leader()
+		z := c.connect(leader)
+		for _, id := range c.Followers() {
+			c.network.Delay(leader, id, 100*time.Millisecond)
+		}
+		z.send(create("/a"), create("/b"), create("/c"))
+		time.Sleep(10 * time.Millisecond)
+		if out := c.word(leader, "stat"); !strings.Contains(out, "Outstanding: 3\n") || !strings.Contains(out, "queued=3,") {
+			t.Errorf("stat = %q, want three outstanding requests", out)
+		}
+	})
+}

@@ -170,7 +170,7 @@ func (s *Server) report(word string, st *state.State, status raftnode.Status) st
 	var b strings.Builder
 	conns, queued, counts := s.connections(), 0, st.Counts()
 	for _, c := range conns {
-		queued += len(c.requests)
+		queued += int(c.pending.Load())
 	}
 	fastest, mean, slowest := s.stats.latency()
 	received, sent := s.stats.received.Load(), s.stats.sent.Load()
@@ -282,7 +282,7 @@ func (s *Server) sortedConnections() []*conn {
 func (s *Server) listConnections(sessions bool) string {
 	var b strings.Builder
 	for _, c := range s.sortedConnections() {
-		fmt.Fprintf(&b, " /%s[1](queued=%d,recved=%d,sent=%d", c.raw.RemoteAddr(), len(c.requests), c.received.Load(),
+		fmt.Fprintf(&b, " /%s[1](queued=%d,recved=%d,sent=%d", c.raw.RemoteAddr(), c.pending.Load(), c.received.Load(),
 			c.sent.Load())
 		if sessions {
 			fmt.Fprintf(&b, ",sid=0x%x,est=%d,to=%d", c.session, c.established.UnixMilli(), c.lease.timeout.Milliseconds())
