@@ -220,7 +220,8 @@ func (c *conn) host() string {
 // sendLast writes a single response to a connection that has no session. It then waits for the
 // client to close the connection.
 func (c *conn) sendLast(response []byte) error {
-	if err := c.raw.SetDeadline(time.Now().Add(lingerTimeout)); err != nil {
+	transfer := time.Duration(len(response)>>20) * time.Second // at 1 MiB/s
+	if err := c.raw.SetDeadline(time.Now().Add(transfer + lingerTimeout)); err != nil {
 		return err
 	}
 	if _, err := c.stream.Write(response); err != nil {

@@ -329,3 +329,32 @@ func TestFourLetterWords_CountWritesInFlight(t *testing.T) {
 		}
 	})
 }
+
+func TestFourLetterWords_Truncate(t *testing.T) {
+	inCluster(t, 1, func(c *cluster) {
+		z, long := c.connect("n1"), "/"+strings.Repeat("x", 16_000)
+		z.want(zk.NoNode, zk.Exists(long, true))
+		equal(t, "wchc", c.word("n1", "wchc"), fmt.Sprintf("%#x\n\t%s\n\n", z.Session.ID, long[:256]))
+		equal(t, "wchp", c.word("n1", "wchp"), fmt.Sprintf("%s\n\t%#x\n\n", long[:256], z.Session.ID))
+		for i := range 1100 {
+			z.must(zk.Create(fmt.Sprint(long, i), nil, zk.Ephemeral))
+		}
+		var watches zk.Watches
+		for i := range 66_000 {
+			if watches.Recursive = append(watches.Recursive, fmt.Sprintf("/%0255d", i)); len(watches.Recursive) == 1000 {
+				z.must(zk.SetWatches(0, watches))
+				watches.Recursive = nil
+			}
+		}
+		for _, word := range []string{"dump", "wchc", "wchp"} {
+			conn := c.dial("n1")
+			_, _ = conn.Write([]byte(word))
+			time.Sleep(3 * time.Second) // as long as a slow link would take
+			text, _ := io.ReadAll(conn)
+			out := strings.TrimSpace(string(text))
+			if len(out) < 16<<20 || len(out) > 16<<20+2*len(long) || !strings.HasSuffix(out, "\n(truncated)") {
+				t.Errorf("%s has %d bytes, want 16 MiB and a final (truncated)", word, len(out))
+			}
+		}
+	}, func(c *stave.Config) { c.ZooKeeper.FourLetterWords = []string{"*"} })
+}
