@@ -10,5 +10,6 @@ import "github.com/stavedb/stave/catalog/znode"
 type RepairZnodes struct {
 	Ops []znode.RepairOp
 	// IfExists skips each operation, other than a creation, whose znode did not exist before the command.
+	// System znodes, such as the root, always count as existing.
 	IfExists bool
 }

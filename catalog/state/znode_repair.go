@@ -20,7 +20,7 @@ func (tx *Txn) repairZnodes(c catalog.RepairZnodes) (catalog.Result, *catalog.Er
 	defer func() { tx.addWork(znodeOpWork*int64(len(c.Ops)) + acls.size) }()
 	for i, o := range c.Ops {
 		op := &znode.Op{Type: o.Type, Path: o.Path, Data: o.Data, NullData: o.NullData, ACL: o.ACL, Version: o.Version}
-		if _, ok := before.Znode(op.Path); !ok && c.IfExists && op.Type != znode.Create {
+		if _, ok := before.Znode(op.Path); !ok && c.IfExists && op.Type != znode.Create && !znode.IsSystem(op.Path) {
 			continue
 		}
 		if _, code := tx.applyZnodeOp(op, acls); code != 0 {

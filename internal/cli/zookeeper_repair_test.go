@@ -1,0 +1,61 @@
+package cli
+
+import (
+	"log/slog"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stavedb/stave"
+	"github.com/stavedb/stave/stavetest"
+)
+
+// repairCluster is a node that runs in virtual time.
+type repairCluster struct {
+	*stavetest.Cluster
+	t *testing.T
+	// listed is called after each listing of znodes, before the command receives the end of the list.
+	listed func()
+}
+
+func inRepairCluster(t *testing.T, test func(*repairCluster)) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := &repairCluster{t: t, listed: func() {}}
+		c.Cluster = stavetest.NewCluster(t, 1, func(cfg *stave.Config) { cfg.AuditLog = slog.NewTextHandler(c, nil) })
+		test(c)
+	})
+}
+
+func (c *repairCluster) Write(record []byte) (int, error) {
+	if strings.Contains(string(record), "ListZnodes") {
+		c.listed()
+	}
+	return len(record), nil
+}
+
+func (c *repairCluster) run(code int, line string) string {
+	c.t.Helper()
+	var out syncBuffer
+	a := &app{out: &out, errs: &out, dial: c.Dial, env: func(string) (string, bool) { return "", false }}
+	if got := a.run(c.t.Context(), strings.Fields("zookeeper "+line+" --endpoints "+c.Endpoints()[0])); got != code {
+		c.t.Errorf("%s: exit code %d, want %d: %s", line, got, code, out.String())
+	}
+	return out.String()
+}
+
+func (c *repairCluster) wantSecured(paths ...string) {
+	c.t.Helper()
+	for _, path := range paths {
+		if out := c.run(exitOK, "get "+path); !strings.Contains(out, "sasl:app:r") {
+			c.t.Errorf("znode %s does not have the new ACL:\n%s", path, out)
+		}
+	}
+}
+
+func TestSetACL_RecursiveOnNewCluster(t *testing.T) {
+	inRepairCluster(t, func(c *repairCluster) {
+		c.run(exitOK, "set-acl / sasl:app:r --recursive")
+		c.wantSecured("/")
+	})
+}
