@@ -160,6 +160,28 @@ func (r *replica) retry(ctx context.Context, f func() error) error {
 
 // claim starts the import, or takes it over.
 func (r *replica) claim(ctx context.Context) error {
+	// The first check leaves a running cut-over alone. The second is decisive, because the record can no longer change.
+	return sequence(ctx, r.checkFenceKnown, r.takeToken, r.checkFenceKnown)
+}
+
+// checkFenceKnown fails if another command has recorded a fence since readSource. This command would overwrite the
+// record, without which a fenced ensemble can be neither cut over nor returned to service.
+func (r *replica) checkFenceKnown(ctx context.Context) error {
+	return r.retry(ctx, func() error {
+		im, err := r.stave.importState(ctx)
+		var now replica
+		now.readSource(im)
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		if now.source.Fenced && !r.source.Fenced && im.GetPhase() != pb.ImportPhase_IMPORT_PHASE_FINISHED {
+			return rejectf(catalog.ErrVersionConflict, "another command has started a cut-over in the meantime; if it has "+
+				"failed, run 'stave zookeeper migrate' with --cut-over or --abort")
+		}
+		return err
+	})
+}
+
+func (r *replica) takeToken(ctx context.Context) error {
 	r.writeMu.Lock()
 	defer r.writeMu.Unlock()
 	return r.retry(ctx, func() error {
