@@ -1,6 +1,7 @@
 package zkmigrate
 
 import (
+	"errors"
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
@@ -27,5 +28,17 @@ func TestClaim_KeepsTheRecordOfANewerFence(t *testing.T) {
 		}
 		wantError(t, err, catalog.ErrVersionConflict, "cut-over")
 		must(0, first.flushAndStop(t.Context()))(t)
+	})
+}
+
+func TestFinish_IsNotConfusedWithAnotherCommandsStep(t *testing.T) {
+	inCluster(t, func(t *testing.T, _ *stavetest.Cluster, to *Stave) {
+		first, second := loaded(t, to), loaded(t, to)
+		must(0, sequence(t.Context(), first.claim, first.flushAndStop))(t)
+		second.token = first.token // a command that only has to finish does not claim the import
+		must(0, first.flushAndStop(t.Context()))(t)
+		if s, err := second.serve(t.Context()); !errors.Is(err, errTakenOver) {
+			t.Errorf("serve() = %+v, %v; want an error, because Stave does not serve", s, err)
+		}
 	})
 }

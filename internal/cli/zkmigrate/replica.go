@@ -215,7 +215,15 @@ func (r *replica) step(ctx context.Context, c catalog.MirrorZnodes) error {
 		}
 		// An earlier attempt may have used the token.
 		st, err := r.stave.importState(ctx)
-		if aborted := c.Step == znode.StepAbort && st.GetPhase() == 0; err == nil && st.GetToken() != c.Token+1 && !aborted {
+		done := st.GetToken() == c.Token+1
+		switch c.Step {
+		case znode.StepAbort:
+			done = st.GetPhase() == pb.ImportPhase_IMPORT_PHASE_UNSPECIFIED
+		case znode.StepFinish: // a command that only finishes shares the token with the command that claimed it
+			done = done && st.GetPhase() == pb.ImportPhase_IMPORT_PHASE_FINISHED
+		default:
+		}
+		if err == nil && !done {
 			return errTakenOver
 		}
 		return err
