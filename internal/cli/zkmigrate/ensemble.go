@@ -170,11 +170,12 @@ func (c Credentials) serving(ctx context.Context, addrs []string) bool {
 	})
 }
 
-// running reports whether the process of any voter is reachable. A voter always listens on its election port.
+// running reports whether the process of any voter is reachable. A voter always listens on its election port,
+// but a firewall may only leave the leader's quorum port open.
 func (e ensemble) running(ctx context.Context) bool {
 	var addrs []string
 	for _, s := range e.voters {
-		addrs = append(addrs, s.election)
+		addrs = append(addrs, s.election, s.quorum)
 	}
 	return anyAddr(ctx, addrs, func(net.Conn, string) bool { return true })
 }

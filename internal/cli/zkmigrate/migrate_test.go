@@ -1,10 +1,23 @@
 package zkmigrate
 
 import (
+	"bufio"
+	"context"
+	"encoding/binary"
 	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/cli/zkdata"
+	"github.com/stavedb/stave/internal/testing/testport"
 	"github.com/stavedb/stave/stavetest"
 )
 
@@ -41,4 +54,114 @@ func TestFinish_IsNotConfusedWithAnotherCommandsStep(t *testing.T) {
 			t.Errorf("serve() = %+v, %v; want an error, because Stave does not serve", s, err)
 		}
 	})
+}
+
+// fakeSource is the leader of a three-server ensemble, as an observer and the probes see it.
+type fakeSource struct {
+	t  *testing.T
+	to *Stave
+	// client, quorum and election are the leader's addresses. Only the quorum port is open at first.
+	client, quorum, election, config string
+	stopLeader                       func()
+
+	mu      sync.Mutex
+	epoch   znode.Zxid
+	history []packet
+	renewed int // the number of sessions in the latest response to a ping
+}
+
+func newFakeSource(t *testing.T) *fakeSource {
+	t.Parallel()
+	addrs := testport.Addrs(t, 7)
+	z := &fakeSource{t: t, client: addrs[0], quorum: addrs[1], election: addrs[2], epoch: 1 << 32}
+	for i := 1; i < len(addrs); i += 2 {
+		_, port, _ := net.SplitHostPort(addrs[i+1])
+		z.config += fmt.Sprintf("server.%d=%s:%s:participant\n", i, addrs[i], port)
+	}
+	z.to = &Stave{Client: stavetest.NewCluster(t, 1).Client()}
+	z.stopLeader = z.listen(z.quorum, z.lead)
+	z.openSession()
+	// With this record, and while the client port is closed, the command needs no session.
+	r := newReplica(z.to, t.Logf)
+	r.source = sourceRecord{From: []string{z.client}, Config: z.config, Manual: "this is a test"}
+	must(0, sequence(t.Context(), r.claim, r.flushAll))(t)
+	return z
+}
+
+func (z *fakeSource) listen(addr string, handle func(net.Conn)) (stop func()) {
+	l := must(net.Listen("tcp", addr))(z.t)
+	ctx, cancel := context.WithCancel(z.t.Context())
+	go func() {
+		for conn, err := l.Accept(); err == nil; conn, err = l.Accept() {
+			context.AfterFunc(ctx, func() { conn.Close() })
+			go func() { handle(conn); conn.Close() }()
+		}
+	}()
+	z.t.Cleanup(func() { l.Close() })
+	return func() { l.Close(); cancel() }
+}
+
+func (z *fakeSource) openSession() {
+	z.mu.Lock()
+	defer z.mu.Unlock()
+	zxid := z.epoch + znode.Zxid(len(z.history)) + 1
+	z.history = append(z.history, packet{
+		packetInform, zxid, encode(1<<56+int64(zxid), int32(0), zxid, int64(0), zkdata.TxnCreateSession, int32(30_000)),
+	})
+}
+
+// lead sends new transactions and a ping whenever the observer requests a sync.
+func (z *fakeSource) lead(conn net.Conn) {
+	l, sent := &link{conn: conn, in: bufio.NewReader(conn)}, 0
+	for p, err := l.receive(); err == nil; p, err = l.receive() {
+		var out []packet
+		z.mu.Lock()
+		switch p.kind {
+		case packetObserverInfo:
+			out = []packet{{kind: packetLeaderInfo, zxid: z.epoch}}
+		case packetAckEpoch:
+			out = []packet{{packetNewLeader, z.epoch, []byte(z.config)}, {kind: packetUpToDate}}
+			out, sent = slices.Concat(z.history, out), len(z.history)
+		case packetRequest:
+			if int32(binary.BigEndian.Uint32(p.data[12:])) != zkdata.TxnCloseSession {
+				out, sent = slices.Concat(z.history[sent:], []packet{{kind: packetPing}, {kind: packetSync}}), len(z.history)
+			}
+		case packetPing:
+			z.renewed = len(p.data) / 12
+		}
+		z.mu.Unlock()
+		for _, p := range out {
+			_ = l.send(p)
+		}
+	}
+}
+
+// options returns the options of a cut-over that calls a function at the first line that starts with its key.
+func (z *fakeSource) options(at map[string]func()) MigrateOptions {
+	var mu sync.Mutex
+	return MigrateOptions{
+		From: []string{z.client}, ConnectTimeout: time.Second, CutOver: func(string) error { return nil },
+		ImportOptions: ImportOptions{Log: func(format string, args ...any) {
+			mu.Lock()
+			defer mu.Unlock()
+			z.t.Logf(format, args...)
+			for prefix, f := range at {
+				if strings.HasPrefix(format, prefix) {
+					delete(at, prefix)
+					f()
+				}
+			}
+		}},
+	}
+}
+
+func TestMigrate_WaitsForALeaderWhoseElectionPortIsUnreachable(t *testing.T) {
+	z := newFakeSource(t)
+	var stopped atomic.Bool
+	must(Migrate(t.Context(), z.to, z.options(map[string]func(){"step 2": func() {
+		time.AfterFunc(2*time.Second, func() { stopped.Store(true); z.stopLeader() })
+	}})))(t)
+	if !stopped.Load() {
+		t.Error("Stave serves although ZooKeeper's leader is running")
+	}
 }
