@@ -13,6 +13,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/stavedb/stave/catalog"
 )
 
 // observerID is the server ID with which the mirror joins the ensemble. The fence's voters have the next
@@ -168,6 +170,21 @@ func (c Credentials) serving(ctx context.Context, addrs []string) bool {
 		report, _ := io.ReadAll(io.LimitReader(conn, maxHandshakeBytes)) //nolint:errcheck // a part is enough
 		return bytes.Contains(report, []byte("\nMode: ")) && !bytes.Contains(report, []byte("\nMode: read-only"))
 	})
+}
+
+// checkElectionPorts fails unless a majority of the voters can receive the votes that a fenced ensemble needs.
+func (e ensemble) checkElectionPorts(ctx context.Context) error {
+	var closed []string
+	for _, s := range e.voters {
+		if !anyAddr(ctx, []string{s.election}, func(net.Conn, string) bool { return true }) {
+			closed = append(closed, s.election)
+		}
+	}
+	if 2*len(closed) < len(e.voters) {
+		return nil
+	}
+	return rejectf(catalog.ErrUnavailable, "ZooKeeper's election ports %s are unreachable, so an interrupted cut-over "+
+		"could be neither finished nor aborted; open them, or pass --manual", strings.Join(closed, ","))
 }
 
 // running reports whether the process of any voter is reachable. A voter always listens on its election port,

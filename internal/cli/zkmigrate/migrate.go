@@ -297,12 +297,16 @@ func (m *migration) advertised(ctx context.Context) (addrs []string, err error) 
 	return addrs, err
 }
 
-func (m *migration) confirm(context.Context) error {
+func (m *migration) confirm(ctx context.Context) error {
 	switch {
 	case m.o.CutOver == nil:
 		return nil
 	case m.source.Manual != "":
 		return m.o.CutOver("The command will ask you to block and then stop ZooKeeper, and Stave will serve its clients.")
+	case !m.source.Fenced:
+		if err := m.observed().ensemble.checkElectionPorts(ctx); err != nil {
+			return err
+		}
 	}
 	m.Log("to undo an unfinished cut-over, run: stave zookeeper migrate --from %s --abort", strings.Join(m.o.From, ","))
 	m.Log("to undo it without Stave, stop all ZooKeeper servers, delete their *.dynamic.next files and the servers with "+

@@ -165,3 +165,16 @@ func TestMigrate_WaitsForALeaderWhoseElectionPortIsUnreachable(t *testing.T) {
 		t.Error("Stave serves although ZooKeeper's leader is running")
 	}
 }
+
+func TestConfirm_FenceNeedsAMajorityOfElectionPorts(t *testing.T) {
+	z := newFakeSource(t)
+	m, _, err := loadMigration(t.Context(), z.to, z.options(nil))
+	must(m, err)(t).source.Manual = ""
+	for _, voter := range m.ensemble.voters[:2] {
+		if err := m.confirm(t.Context()); err == nil || !strings.Contains(err.Error(), voter.election) {
+			t.Fatalf("confirm() = %v, want an error that names %s", err, voter.election)
+		}
+		z.listen(voter.election, func(net.Conn) {})
+	}
+	must(0, m.confirm(t.Context()))(t)
+}
