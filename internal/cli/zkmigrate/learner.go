@@ -124,6 +124,15 @@ func joinLeader(ctx context.Context, e ensemble, kind int32, id int64) (*link, e
 	return nil, fmt.Errorf("no leader is reachable on ZooKeeper's quorum ports: %q", failures)
 }
 
+// hasLeader reports whether the ensemble can commit transactions, as far as this host can tell.
+func (e ensemble) hasLeader(ctx context.Context) bool {
+	l, err := joinLeader(ctx, e, packetObserverInfo, observerID)
+	if err == nil {
+		l.close()
+	}
+	return err == nil
+}
+
 func (l *link) send(p packet) error {
 	if err := l.conn.SetWriteDeadline(time.Now().Add(silenceLimit)); err != nil {
 		return err

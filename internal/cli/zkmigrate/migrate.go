@@ -85,11 +85,14 @@ func Migrate(ctx context.Context, to *Stave, o MigrateOptions) (*Summary, error)
 		return nil, rejectf(catalog.ErrZnodeConflict, "a cut-over was interrupted: finish it with --cut-over, or undo it "+
 			"with --abort")
 	case stopped && im.GetStoppedMs() < stopValidity.Milliseconds() && slices.Equal(m.source.From, o.From):
+		if m.source.Manual != "" && m.ensemble.hasLeader(ctx) {
+			break // only an observer notices that ZooKeeper has committed more
+		}
 		m.token = im.GetToken()
 		if err := o.CutOver("Stave has all of ZooKeeper's transactions, and will serve its clients."); err != nil {
 			return nil, err
 		}
-		if m.awaitStopped(ctx, func() bool { return true }) {
+		if m.awaitStopped(ctx, func() bool { return true }) && !m.ensemble.hasLeader(ctx) {
 			return m.serve(ctx)
 		}
 	}

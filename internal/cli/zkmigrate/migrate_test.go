@@ -178,3 +178,15 @@ func TestConfirm_FenceNeedsAMajorityOfElectionPorts(t *testing.T) {
 	}
 	must(0, m.confirm(t.Context()))(t)
 }
+
+func TestMigrate_ResumesWithTransactionsFromAfterTheInterruption(t *testing.T) {
+	z := newFakeSource(t)
+	ctx, kill := context.WithCancel(t.Context())
+	if _, err := Migrate(ctx, z.to, z.options(map[string]func(){"step 2": kill})); err == nil {
+		t.Fatal("the command was not interrupted")
+	}
+	z.openSession() // a client was not blocked
+	if s := must(Migrate(t.Context(), z.to, z.options(map[string]func(){"step 2": z.stopLeader})))(t); s.Sessions != 2 {
+		t.Errorf("Stave serves %d sessions, but ZooKeeper has acknowledged 2", s.Sessions)
+	}
+}
