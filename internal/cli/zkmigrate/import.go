@@ -33,6 +33,9 @@ type Summary struct {
 	Sessions uint64 `json:"sessions"`
 }
 
+// empty reports whether Stave only has the znodes of a new server.
+func (s *Summary) empty() bool { return s.Sessions == 0 && s.Znodes <= uint64(zkdata.NewTree().Len()) }
+
 func (s *Stave) status(ctx context.Context) (*pb.StatusResponse, error) {
 	return pb.NewClusterClient(s.Client).Status(ctx, &pb.StatusRequest{
 		Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE},

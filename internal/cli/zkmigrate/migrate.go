@@ -79,8 +79,17 @@ func Migrate(ctx context.Context, to *Stave, o MigrateOptions) (*Summary, error)
 	o = m.o
 	switch stopped := im.GetPhase() == pb.ImportPhase_IMPORT_PHASE_STOPPED; {
 	case im.GetPhase() == pb.ImportPhase_IMPORT_PHASE_FINISHED && slices.Equal(m.source.From, o.From):
-		m.Log("the migration has finished already; nothing was changed")
-		return to.summary(ctx)
+		switch s, err := to.summary(ctx); {
+		case err != nil:
+			return nil, err
+		case !m.ensemble.hasLeader(ctx):
+			m.Log("the migration has finished already; nothing was changed")
+			return s, nil
+		case !s.empty():
+			return nil, rejectf(catalog.ErrZnodeConflict, "a migration from this ensemble has finished, but ZooKeeper has a "+
+				"leader again, and both can accept writes: stop ZooKeeper, or after a rollback, migrate to an empty cluster")
+		}
+		m.source = sourceRecord{}
 	case o.CutOver == nil && (stopped || m.source.Fenced):
 		return nil, rejectf(catalog.ErrZnodeConflict, "a cut-over was interrupted: finish it with --cut-over, or undo it "+
 			"with --abort")

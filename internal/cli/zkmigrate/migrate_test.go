@@ -190,3 +190,25 @@ func TestMigrate_ResumesWithTransactionsFromAfterTheInterruption(t *testing.T) {
 		t.Errorf("Stave serves %d sessions, but ZooKeeper has acknowledged 2", s.Sessions)
 	}
 }
+
+func TestMigrate_DoesNotCallAServingEnsembleMigrated(t *testing.T) {
+	t.Parallel()
+	for name, empty := range map[string]bool{"Stave is in use": false, "Stave is empty": true} {
+		t.Run(name, func(t *testing.T) {
+			z := newFakeSource(t)
+			if z.mu.Lock(); empty {
+				z.history = nil
+			}
+			z.mu.Unlock()
+			for range 2 {
+				must(Migrate(t.Context(), z.to, z.options(map[string]func(){"step 2": z.stopLeader})))(t)
+			}
+			z.listen(z.quorum, z.lead)                                       // a rollback, or an accidental restart
+			if _, err := Migrate(t.Context(), z.to, z.options(nil)); empty { // a new migration starts with a session
+				wantError(t, err, catalog.ErrUnavailable, "connect to ZooKeeper")
+			} else {
+				wantError(t, err, catalog.ErrZnodeConflict, "has a leader again")
+			}
+		})
+	}
+}
