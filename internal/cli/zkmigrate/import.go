@@ -66,8 +66,12 @@ func Import(ctx context.Context, t *zkdata.Tree, to *Stave, o ImportOptions) (*S
 	}
 	if im.GetPhase() == pb.ImportPhase_IMPORT_PHASE_FINISHED && znode.Zxid(im.GetZxid()) >= t.Zxid &&
 		im.GetDigest() == r.digest() {
-		o.Log("these files have already been imported; nothing was changed")
-		return to.summary(ctx)
+		if s, err := to.summary(ctx); err != nil {
+			return nil, err
+		} else if !s.empty() {
+			o.Log("these files have already been imported; nothing was changed")
+			return s, nil
+		}
 	}
 	r.readSource(im) // keep the record of a fence, in case this command is interrupted
 	if err := r.check(ctx, o); err != nil {

@@ -212,3 +212,16 @@ func TestMigrate_DoesNotCallAServingEnsembleMigrated(t *testing.T) {
 		})
 	}
 }
+
+func TestImport_FillsAClusterThatWasEmptied(t *testing.T) {
+	inCluster(t, func(t *testing.T, c *stavetest.Cluster, to *Stave) {
+		tree := zkdata.NewTree()
+		tree.PutSession(1<<56, 10_000)
+		tree.Put("/held", &zkdata.Node{ACL: openACL, Owner: 1 << 56})
+		for range 2 {
+			must(Import(t.Context(), tree, to, ImportOptions{Log: t.Logf}))(t)
+			wantTree(t, c, tree)
+			time.Sleep(time.Minute) // the session expires
+		}
+	})
+}
