@@ -147,6 +147,7 @@ replaced. If the command is interrupted, run it again. It requires the operator 
 			})
 		},
 	}
+	c.Flags().BoolVar(&o.AllowOlder, "allow-older", false, "replace an unfinished migration that has later writes")
 	a.importOptions(c, &o)
 	return c
 }

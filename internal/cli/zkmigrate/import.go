@@ -19,6 +19,8 @@ import (
 type ImportOptions struct {
 	// AllowUnusableACLs turns an ACL entry that no client of Stave can satisfy into a warning.
 	AllowUnusableACLs bool
+	// AllowOlder lets Import replace an unfinished import that has later transactions.
+	AllowOlder bool
 	// Log prints a line of progress or a warning. It is required, and is called concurrently.
 	Log func(format string, args ...any)
 }
@@ -72,6 +74,11 @@ func Import(ctx context.Context, t *zkdata.Tree, to *Stave, o ImportOptions) (*S
 			o.Log("these files have already been imported; nothing was changed")
 			return s, nil
 		}
+	}
+	if im.GetPhase() != pb.ImportPhase_IMPORT_PHASE_FINISHED && znode.Zxid(im.GetZxid()) > t.Zxid && !o.AllowOlder {
+		return nil, rejectf(catalog.ErrZnodeConflict, "the files end at zxid %#x, but the unfinished import in Stave has "+
+			"reached %#x; pass the directories of more servers, or --allow-older to discard the later writes",
+			t.Zxid, im.GetZxid())
 	}
 	r.readSource(im) // keep the record of a fence, in case this command is interrupted
 	if err := r.check(ctx, o); err != nil {

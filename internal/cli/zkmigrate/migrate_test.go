@@ -225,3 +225,18 @@ func TestImport_FillsAClusterThatWasEmptied(t *testing.T) {
 		}
 	})
 }
+
+func TestImport_RejectsFilesThatAreOlderThanTheMirror(t *testing.T) {
+	inCluster(t, func(t *testing.T, c *stavetest.Cluster, to *Stave) {
+		older, newer, mirror := zkdata.NewTree(), zkdata.NewTree(), newReplica(to, t.Logf)
+		older.Zxid, newer.Zxid = 1<<32+1, 1<<32+2
+		newer.Put("/acknowledged", &zkdata.Node{ACL: openACL, Czxid: newer.Zxid})
+		mirror.replace(newer)
+		must(0, sequence(t.Context(), mirror.claim, mirror.flushAll))(t)
+		_, err := Import(t.Context(), older, to, ImportOptions{Log: t.Logf})
+		wantTree(t, c, newer)
+		wantError(t, err, catalog.ErrZnodeConflict, "0x100000002")
+		must(Import(t.Context(), older, to, ImportOptions{Log: t.Logf, AllowOlder: true}))(t)
+		wantTree(t, c, older)
+	})
+}
