@@ -501,7 +501,11 @@ func (m *migration) fence(ctx context.Context) error {
 
 // stopManually guides the operator through blocking and stopping ZooKeeper.
 func (m *migration) stopManually(ctx context.Context) error {
-	blocked := func() bool { return !m.o.Credentials.serving(ctx, m.o.From) }
+	blocked := func() bool {
+		closed := !m.o.Credentials.serving(ctx, m.o.From)
+		m.locked(func() { m.keepAlive = closed }) // while ZooKeeper serves, the sessions of failed clients must expire
+		return closed
+	}
 	for ctx.Err() == nil {
 		m.locked(func() { m.keepAlive, m.ending = false, false })
 		m.Log("step 1 of 2: block all clients from ZooKeeper, including their open connections, or send them to Stave; "+
@@ -510,7 +514,6 @@ func (m *migration) stopManually(ctx context.Context) error {
 			if err := until(ctx, func() bool { return blocked() || sleep(ctx, retryInterval) != nil }); err != nil {
 				return err
 			}
-			m.locked(func() { m.keepAlive = true })
 			if err := m.catchUp(ctx); err != nil {
 				return err
 			}

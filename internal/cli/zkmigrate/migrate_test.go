@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"slices"
 	"strings"
@@ -239,4 +240,33 @@ func TestImport_RejectsFilesThatAreOlderThanTheMirror(t *testing.T) {
 		must(Import(t.Context(), older, to, ImportOptions{Log: t.Logf, AllowOlder: true}))(t)
 		wantTree(t, c, older)
 	})
+}
+
+func TestMigrate_OnlyRenewsSessionsWhileClientsAreBlocked(t *testing.T) {
+	z := newFakeSource(t)
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	defer cancel()
+	m, _, err := loadMigration(ctx, z.to, z.options(nil))
+	must(m, err)(t)
+	var tasks sync.WaitGroup
+	defer tasks.Wait()
+	defer cancel()
+	tasks.Go(func() { m.observe(ctx) })
+	tasks.Go(func() { _ = m.stopManually(ctx) })
+	renews := func(want int) error {
+		return until(ctx, func() bool {
+			_ = m.catchUp(ctx)
+			z.mu.Lock()
+			defer z.mu.Unlock()
+			return z.renewed == want
+		})
+	}
+	must(0, renews(1))(t)
+	z.listen(z.client, func(conn net.Conn) { // it was only an election
+		_, _ = io.ReadFull(conn, make([]byte, len("srvr")))
+		_, _ = io.WriteString(conn, "Zxid: 0x0\nMode: leader\n")
+	})
+	if renews(0) != nil {
+		t.Error("ZooKeeper serves, but the sessions of failed clients cannot expire")
+	}
 }
