@@ -98,6 +98,8 @@ func load(servers []*server) (*Loaded, error) {
 	if err := l.Tree.Check(); err != nil {
 		return nil, fmt.Errorf("the data in %s is inconsistent: %w", chosen.name, err)
 	}
+	// Clients see the zxid at which an epoch starts even if it has no transaction, and restore their watches with it.
+	l.Tree.Zxid = max(l.Tree.Zxid, znode.Zxid(chosen.epoch<<32))
 	orphans := 0
 	for owner, paths := range l.Tree.owned {
 		_, known := l.Tree.sessions[owner]

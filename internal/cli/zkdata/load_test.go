@@ -266,6 +266,14 @@ func TestLoad_RejectsAFuzzyBackup(t *testing.T) {
 	}
 }
 
+func TestLoad_ContinuesInTheCurrentEpoch(t *testing.T) {
+	f := readFiles("3.9")
+	f["currentEpoch"] = []byte("2")
+	if got := must(Load([]string{f.write(t)})).Tree.Zxid; got != 2<<32 {
+		t.Errorf("the zxid is %#x, want 0x200000000, which the leader's clients have seen", got)
+	}
+}
+
 func TestLoad_ChoosesLikeAnElection(t *testing.T) {
 	server := func(epoch string, transactions int) string {
 		f := readFiles("3.9")

@@ -270,3 +270,16 @@ func TestMigrate_OnlyRenewsSessionsWhileClientsAreBlocked(t *testing.T) {
 		t.Error("ZooKeeper serves, but the sessions of failed clients cannot expire")
 	}
 }
+
+// A leader that has committed nothing yet gives its clients the zxid at which its epoch starts. They restore their
+// watches with that zxid, and would miss a change that has a lower one.
+func TestMigrate_ContinuesAboveTheLeadersEpoch(t *testing.T) {
+	z := newFakeSource(t)
+	z.mu.Lock()
+	z.epoch = 2 << 32
+	z.mu.Unlock()
+	s := must(Migrate(t.Context(), z.to, z.options(map[string]func(){"step 2": z.stopLeader})))(t)
+	if s.Zxid != "0x200000000" {
+		t.Errorf("Stave continues after zxid %s, want 0x200000000", s.Zxid)
+	}
+}

@@ -95,7 +95,7 @@ func (m *migration) follow(l *link, from *znode.Zxid) error {
 			}
 		case packetUpToDate:
 			err = l.send(packet{kind: packetAck, zxid: l.epoch})
-			m.locked(func() { m.link = l })
+			m.locked(func() { m.link, m.epoch = l, l.epoch })
 		case packetSync:
 			m.locked(func() { m.syncsDone++ })
 		case packetPing:

@@ -46,6 +46,8 @@ type replica struct {
 	mu     sync.Mutex // guards the fields below
 	tree   *zkdata.Tree
 	source sourceRecord
+	// epoch is the zxid at which the leader's epoch starts. Clients can have seen it before any transaction.
+	epoch znode.Zxid
 	// These sets have every znode and session that may differ in Stave.
 	dirtyZnodes   map[string]struct{}
 	dirtySessions map[int64]struct{}
@@ -276,7 +278,7 @@ func (r *replica) compare(ctx context.Context) error {
 // changes returns everything that Stave lacks as one step of any size, and assumes that it will be written.
 func (r *replica) changes() (c catalog.MirrorZnodes) {
 	r.locked(func() {
-		c.Step, c.Zxid, c.Digest = znode.StepWrite, r.tree.Zxid, r.digest()
+		c.Step, c.Zxid, c.Digest = znode.StepWrite, max(r.tree.Zxid, r.epoch), r.digest()
 		if source, _ := json.Marshal(r.source); string(source) != r.stored { //nolint:errcheck // it only has strings
 			c.Source = string(source)
 		}
