@@ -202,10 +202,11 @@ func (m *migration) run(parent context.Context) (err error) {
 	}
 	switch {
 	case m.o.CutOver == nil:
-		for !m.o.Once && err == nil {
-			err = cmp.Or(sleep(ctx, reportInterval), m.checkClaim(ctx), m.report(ctx))
+		if m.o.Once {
+			return nil
 		}
-		return err
+		start(func() error { return repeat(ctx, m.checkClaim) }) // a report waits for as long as ZooKeeper is down
+		return repeat(ctx, m.report)
 	case m.source.Manual != "":
 		return sequence(ctx, m.stopManually, m.flushAndStop) // a new leader may have caused another write
 	}
@@ -224,6 +225,16 @@ func (m *migration) run(parent context.Context) (err error) {
 		)
 	}
 	return nil
+}
+
+// repeat calls f after each reportInterval, until it fails or ctx is done.
+func repeat(ctx context.Context, f func(context.Context) error) (err error) {
+	for err == nil {
+		if err = sleep(ctx, reportInterval); err == nil {
+			err = f(ctx)
+		}
+	}
+	return err
 }
 
 func (m *migration) checkTree(ctx context.Context) error { return m.check(ctx, m.o.ImportOptions) }

@@ -283,3 +283,19 @@ func TestMigrate_ContinuesAboveTheLeadersEpoch(t *testing.T) {
 		t.Errorf("Stave continues after zxid %s, want 0x200000000", s.Zxid)
 	}
 }
+
+func TestMigrate_ExitsAfterATakeoverWhileZooKeeperIsDown(t *testing.T) {
+	z := newFakeSource(t)
+	ctx, cancel := context.WithTimeout(t.Context(), 6*reportInterval)
+	defer cancel()
+	o := z.options(map[string]func(){"mirroring": func() {
+		z.stopLeader()
+		if _, err := Abort(ctx, z.to, z.options(nil)); err != nil {
+			t.Error(err)
+		}
+	}})
+	o.CutOver = nil
+	if _, err := Migrate(ctx, z.to, o); !errors.Is(err, errTakenOver) {
+		t.Errorf("the mirror returned %v, want %v", err, errTakenOver)
+	}
+}
