@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"math"
 	"net"
 	"slices"
 	"strconv"
@@ -272,6 +273,9 @@ func (m *migration) survey(ctx context.Context) error {
 		s.Host, _, _ = net.SplitHostPort(c.Server()) //nolint:errcheck // the address has been dialed
 		// No configuration has this version, so the request only reveals whether it would be permitted.
 		_, denied = c.IncrementalReconfig(nil, []string{strconv.Itoa(observerID)}, 1)
+		if errors.Is(denied, zk.ErrBadVersion) { // the same for the marker, which is only written after the fence
+			_, denied = c.Set(markerPath, nil, math.MinInt32)
+		}
 		return explain("read", probePath, err)
 	}); err != nil {
 		return err
@@ -288,7 +292,7 @@ func (m *migration) survey(ctx context.Context) error {
 	case errors.Is(denied, zk.ErrReconfigDisabled):
 		s.Manual = "reconfigEnabled is not set in ZooKeeper"
 	case errors.Is(denied, zk.ErrNoAuth):
-		s.Manual = "the credentials do not permit a reconfiguration; pass those of ZooKeeper's superuser"
+		s.Manual = "the credentials may not write " + probePath + " and " + markerPath + "; pass those of the superuser"
 	case !errors.Is(denied, zk.ErrBadVersion):
 		return explain("reconfigure", probePath, denied)
 	default:

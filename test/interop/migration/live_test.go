@@ -375,3 +375,19 @@ func TestMigrate_RollsBackWithExport(t *testing.T) {
 		t.Errorf("a write after the rollback has zxid %#x, want more than %#x", after.Mzxid, before.Mzxid)
 	}
 }
+
+func TestMigrate_DoesNotFenceWithoutPermissionToWriteTheMarker(t *testing.T) {
+	if testing.Short() {
+		t.Skip("it takes half a minute")
+	}
+	l := startLive(t, ensemble.ZooKeeper39, false)
+	c := connect(t, l.source)
+	must(c.SetACL("/zookeeper/config", zk.WorldACL(zk.PermAll), -1))(t)
+	for _, perms := range []int32{zk.PermAll, zk.PermRead} {
+		must(c.SetACL("/zookeeper/quota", zk.WorldACL(perms), -1))(t)
+		out := must(l.command(nil, "migrate", "--from", strings.Join(l.relays.Addrs(), ","), "--once"))(t)
+		if manual := strings.Contains(out, "manual steps"); manual != (perms == zk.PermRead) {
+			t.Errorf("with the permissions %d for /zookeeper/quota, the command printed:\n%s", perms, out)
+		}
+	}
+}
