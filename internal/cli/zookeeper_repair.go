@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -129,34 +130,56 @@ func (a *app) zookeeperDelete() *cobra.Command {
 	return c
 }
 
-// repairSubtree applies an operation to a znode and its descendants. It starts again if a deletion
-// meets a znode that a client has created in the meantime.
+// repairSubtree applies an operation to a znode and its descendants. Clients may create znodes in the
+// meantime, so it repeats a deletion that meets one, and an ACL change until all descendants have the ACL.
 func (a *app) repairSubtree(ctx context.Context, s *connection, root *pb.ZnodeOp) error {
+	deleting, changed := root.GetType() == pb.ZnodeOpType_ZNODE_OP_TYPE_DELETE, 0
+	var done *pb.WriteResponse
 	for round := 1; ; round++ {
 		list, err := collect[pb.ListZnodesResponse](ctx, s, pb.Znodes_ListZnodes_FullMethodName,
 			&pb.ListZnodesRequest{Path: root.GetPath(), Recursive: true})
 		if err != nil {
 			return err
 		}
-		ops := []*pb.ZnodeOp{root}
+		var ops []*pb.ZnodeOp
+		all := deleting || changed == 0
+		if all {
+			ops = append(ops, root)
+		}
 		for _, z := range list.GetZnodes() {
-			if !znode.IsZooKeeperPath(z.GetPath()) || znode.IsZooKeeperPath(root.GetPath()) {
+			if (!znode.IsZooKeeperPath(z.GetPath()) || znode.IsZooKeeperPath(root.GetPath())) &&
+				(all || !containsACL(z.GetAcl(), root.GetAcl()) || !containsACL(root.GetAcl(), z.GetAcl())) {
 				ops = append(ops, &pb.ZnodeOp{Type: root.GetType(), Path: z.GetPath(), Acl: root.GetAcl()})
 			}
 		}
-		if root.GetType() == pb.ZnodeOpType_ZNODE_OP_TYPE_DELETE {
+		if len(ops) == 0 {
+			break
+		} else if round > repairRounds {
+			return &catalog.Error{Code: catalog.ErrZnodeConflict, Message: fmt.Sprintf(
+				"clients keep creating znodes with another ACL, such as %.128s; stop them and run the command again",
+				ops[0].GetPath())}
+		}
+		if deleting {
 			slices.Reverse(ops) // the list is ordered by depth
 		}
-		done, err := sendRepairs(ctx, s, ops)
-		if err == nil {
-			g := newGrid("ZNODES", "REVISION")
-			g.add(len(ops), done.GetHeader().GetRevision())
-			return a.show(done, g)
-		}
-		if !errors.Is(err, catalog.ErrZnodeConflict) || round == repairRounds {
+		if done, err = sendRepairs(ctx, s, ops); err == nil {
+			if changed += len(ops); deleting {
+				break
+			}
+		} else if !errors.Is(err, catalog.ErrZnodeConflict) || round == repairRounds {
 			return err
 		}
 	}
+	g := newGrid("ZNODES", "REVISION")
+	g.add(changed, done.GetHeader().GetRevision())
+	return a.show(done, g)
+}
+
+// containsACL reports whether acl has all of the entries.
+func containsACL(acl, entries []*pb.ZnodeACL) bool {
+	return !slices.ContainsFunc(entries, func(entry *pb.ZnodeACL) bool {
+		return !slices.ContainsFunc(acl, func(e *pb.ZnodeACL) bool { return proto.Equal(e, entry) })
+	})
 }
 
 func sendRepairs(ctx context.Context, s *connection, ops []*pb.ZnodeOp) (done *pb.WriteResponse, err error) {

@@ -7,6 +7,8 @@ import (
 	"testing/synctest"
 
 	"github.com/stavedb/stave"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/stavetest"
 )
 
@@ -44,6 +46,24 @@ func (c *repairCluster) run(code int, line string) string {
 	return out.String()
 }
 
+func (c *repairCluster) apply(op znode.OpType, path string) {
+	open := []znode.ACL{{Permissions: znode.PermAll, Identity: znode.Anyone}}
+	repair := catalog.RepairZnodes{Ops: []znode.RepairOp{{Type: op, Path: path, ACL: open, Version: -1}}}
+	if _, err := c.Server("n1").Node().Propose(c.t.Context(), repair); err != nil {
+		c.t.Error(err)
+	}
+}
+
+// afterListings makes one call after each of the next listings.
+func (c *repairCluster) afterListings(calls ...func()) {
+	c.listed = func() {
+		if len(calls) > 0 {
+			calls[0]()
+			calls = calls[1:]
+		}
+	}
+}
+
 func (c *repairCluster) wantSecured(paths ...string) {
 	c.t.Helper()
 	for _, path := range paths {
@@ -57,5 +77,37 @@ func TestSetACL_RecursiveOnNewCluster(t *testing.T) {
 	inRepairCluster(t, func(c *repairCluster) {
 		c.run(exitOK, "set-acl / sasl:app:r --recursive")
 		c.wantSecured("/")
+	})
+}
+
+func TestSetACL_RecursiveCoversNewZnodes(t *testing.T) {
+	inRepairCluster(t, func(c *repairCluster) {
+		c.apply(znode.Create, "/a")
+		c.apply(znode.Create, "/a/gone")
+		c.afterListings(
+			func() { c.apply(znode.Create, "/a/b"); c.apply(znode.Delete, "/a/gone") },
+			func() { c.apply(znode.Create, "/a/b/c"); c.apply(znode.Create, "/a/gone") },
+		)
+		c.run(exitOK, "set-acl /a sasl:app:r --recursive")
+		c.wantSecured("/a", "/a/b", "/a/b/c", "/a/gone")
+
+		path := "/a"
+		c.listed = func() { path += "/x"; c.apply(znode.Create, path) }
+		if out := c.run(exitFailure, "set-acl /a sasl:app:r --recursive"); !strings.Contains(out, "keep creating") {
+			t.Errorf("the error is %q, want it to report the new znodes", out)
+		}
+	})
+}
+
+func TestDelete_RecursiveCoversNewZnodes(t *testing.T) {
+	inRepairCluster(t, func(c *repairCluster) {
+		c.apply(znode.Create, "/a")
+		c.apply(znode.Create, "/a/gone")
+		c.afterListings(
+			func() { c.apply(znode.Create, "/a/b"); c.apply(znode.Delete, "/a/gone") },
+			func() { c.apply(znode.Create, "/a/b/c") },
+		)
+		c.run(exitOK, "delete /a --recursive")
+		c.run(exitFailure, "get /a")
 	})
 }
