@@ -81,7 +81,7 @@ func Check(c *testcluster.Cluster, h *History) *Report {
 	if err != nil {
 		j.problem("%v", err)
 	}
-	j.verdict("processes", "no panic, data race, divergence or unexpected exit")
+	j.verdict("processes", "no panic, divergence or unexpected exit")
 	return j.Report
 }
 
@@ -114,9 +114,22 @@ func (h *History) check(faults map[string]int) *checker {
 	}
 	j.verdictOn(j.Watches, "watches", "%d events in %d watches", j.WatchSteps, j.Watches)
 	j.rows()
-	j.Add("clients", "locks, leases, retries and ZooKeeper sessions, checked during the run", h.Errors...)
+	j.clients()
 	j.availability()
 	return j
+}
+
+// clients reports what the callers checked themselves.
+func (j *checker) clients() {
+	j.Workloads = slices.Sorted(slices.Values(j.h.Workloads))
+	switch {
+	case len(j.Workloads) > 0:
+		j.Add("clients", "the checks of the workloads "+strings.Join(j.Workloads, ", "), j.h.Errors...)
+	case j.Calls+len(j.h.Errors) > 0:
+		j.Add("clients", "the checks that callers made during the run", j.h.Errors...)
+	default:
+		j.Skip("clients", "no workload ran")
+	}
 }
 
 func (h *History) newChecker(faults map[string]int) *checker {

@@ -120,6 +120,8 @@ type History struct {
 	Ops     []Op
 	Watches []Watch
 	Samples []Sample
+	// Workloads lists the kinds of workloads that have run.
+	Workloads []string `json:",omitempty"`
 	// Restores lists the cluster restores.
 	Restores []Restored
 	// Errors lists the violations that callers detected directly.

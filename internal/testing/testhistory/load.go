@@ -106,6 +106,11 @@ var KindNames = slices.Concat(slices.Sorted(maps.Keys(kinds)), slices.Sorted(map
 // Run runs n callers of the given workload until ctx is done, and waits for them to return. Up to 8
 // callers share one client.
 func (l *Load) Run(ctx context.Context, kind string, n int) error {
+	l.H.mu.Lock()
+	if !slices.Contains(l.H.Workloads, kind) {
+		l.H.Workloads = append(l.H.Workloads, kind)
+	}
+	l.H.mu.Unlock()
 	if _, ok := znodeKinds[kind]; ok {
 		var wg sync.WaitGroup
 		first := l.addCallers(n)

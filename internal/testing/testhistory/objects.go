@@ -169,7 +169,7 @@ type Restored struct {
 func (h *History) CheckCalls(faults map[string]int) *Report {
 	j := h.newChecker(faults)
 	j.objects()
-	j.Add("clients", "locks, terms and ZooKeeper sessions, checked during the run", h.Errors...)
+	j.clients()
 	j.availability()
 	return j.Report
 }

@@ -1,8 +1,10 @@
 package testhistory
 
 import (
+	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"strings"
 	"time"
 
@@ -37,8 +39,9 @@ type Report struct {
 	Anomalies []Anomaly `json:"-"`
 	// Outage is the longest period in which a client had no successful call even though it could
 	// reach a majority.
-	Outage Interval
-	Faults []Fault
+	Outage    Interval
+	Faults    []Fault
+	Workloads []string
 
 	Calls, Acked, Rejected,
 	Unknown, Failed, Reads int
@@ -180,6 +183,48 @@ func (r *Report) RequireEffects(faults ...string) error {
 		}
 	}
 	return nil
+}
+
+// Properties lists the names that RequireProperties accepts.
+var Properties = strings.Fields("linearizable invariants converged exactly-once watches leases logs hashes " +
+	"session-order rows")
+
+// RequireProperties returns an error unless the run has produced something to check for each named property. A
+// check without operations cannot fail.
+func (r *Report) RequireProperties(names ...string) error {
+	ran := func(kinds ...string) bool {
+		return slices.ContainsFunc(kinds, func(kind string) bool { return slices.Contains(r.Workloads, kind) })
+	}
+	var errs []error
+	for _, name := range names {
+		checker, seen := name, true
+		switch name {
+		case "converged":
+			checker = "convergence"
+		case "exactly-once":
+			seen = r.Calls > 0
+		case "watches":
+			seen = r.WatchSteps+r.Counts["znode-events"] > 0
+			if ran("znode-watch") {
+				checker = "clients"
+			}
+		case "leases":
+			checker, seen = "clients", ran("locks", "servers", "isr") || r.Counts["znode-locked"] > 0
+		case "session-order":
+			checker, seen = "clients", ran("znode-order")
+		case "hashes":
+			seen = r.Hashes > 0
+		case "logs":
+			seen = r.LogEntries+r.Snapshots > 0
+		}
+		i := slices.IndexFunc(r.Verdicts, func(v Verdict) bool { return v.Checker == checker })
+		if i >= 0 && r.Verdicts[i].Status == Skip {
+			errs = append(errs, fmt.Errorf("property %q was not checked: %s", name, r.Verdicts[i].Summary))
+		} else if i < 0 || !seen {
+			errs = append(errs, fmt.Errorf("property %q was not checked: the workloads produced nothing to check", name))
+		}
+	}
+	return errors.Join(errs...)
 }
 
 // String returns a multi-line summary of the counters.

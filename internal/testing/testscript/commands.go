@@ -304,13 +304,6 @@ func (x *run) maxOutage(args []string) (step, error) {
 	}, err
 }
 
-// properties lists the names that the check command accepts. The names only document the purpose of
-// a script, because all checkers always run.
-var properties = []string{
-	"linearizable", "invariants", "converged", "exactly-once", "watches", "leases", "logs", "hashes", "session-order",
-	"rows",
-}
-
 func (x *run) check(args []string) (step, error) {
 	x.checked = true
 	if x.background > 0 {
@@ -322,8 +315,8 @@ func (x *run) check(args []string) (step, error) {
 	}
 	return func() error {
 		x.finish()
-		return x.report.RequireEffects(effects...)
-	}, cmp.Or(allOf("property", words, properties), allOf("fault", effects, testhistory.Effects))
+		return errors.Join(x.report.RequireProperties(words...), x.report.RequireEffects(effects...))
+	}, cmp.Or(allOf("property", words, testhistory.Properties), allOf("fault", effects, testhistory.Effects))
 }
 
 func (x *run) effective(args []string) (step, error) {
