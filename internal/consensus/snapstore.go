@@ -1,6 +1,7 @@
 package consensus
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/json"
 	"errors"
@@ -124,11 +125,10 @@ func (s *snapshotStore) checkNewest() {
 		return
 	}
 	meta, err := readMeta(s.pathOf(f.id))
-	for _, name := range []string{metaSum, contentFile} {
-		info, statErr := os.Stat(filepath.Join(s.pathOf(f.id), name))
-		if err = cmp.Or(err, statErr); err == nil && name == contentFile && info.Size() != meta.Size {
-			err = fmt.Errorf("%s has %d bytes, want %d", name, info.Size(), meta.Size)
-		}
+	sum, sumErr := os.ReadFile(filepath.Join(s.pathOf(f.id), metaSum))
+	content, contentErr := os.Stat(filepath.Join(s.pathOf(f.id), contentFile))
+	if err = cmp.Or(err, sumErr, contentErr); err == nil && (content.Size() != meta.Size || !bytes.Equal(sum, meta.sum())) {
+		err = errors.New("its files do not match each other")
 	}
 	// Other file system errors, such as too many open files, say nothing about the snapshot.
 	if err != nil && (errors.Is(err, fs.ErrNotExist) || !errors.As(err, new(*fs.PathError))) && s.latest.Load() == f {
