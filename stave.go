@@ -232,7 +232,7 @@ func (s *Server) open(cfg raftnode.Config) (err error) {
 		Node: s.node, Logger: s.cfg.Logger, SpoolDir: s.cfg.Dir, Registerer: s.metrics, Gatherer: gatherer,
 		TracerProvider: s.cfg.TracerProvider, AuditLog: s.cfg.AuditLog, Conditions: conditions,
 		RecentLog: s.recent.String, AwaitRestore: s.cfg.AwaitRestore, MaxRequests: s.cfg.MaxRequests,
-		ZooKeeperIdentities: s.zooKeeperIdentities,
+		ZooKeeperIdentities: s.zooKeeperIdentities, ZooKeeper: s.ZooKeeperAddr()+s.ZooKeeperTLSAddr() != "",
 	}})
 	if err == nil {
 		err = s.front.Open(s.api, gateway.Config{

@@ -276,6 +276,11 @@ func (s *Server) startZooKeeper() (err error) {
 		return err
 	}
 	s.zooKeeperUsers.Store(&cfg.Users)
+	for _, id := range cfg.Superusers {
+		if _, known := cfg.Users[id.ID]; id.Scheme == znode.SchemeSASL && !known {
+			s.cfg.Logger.Warn("a ZooKeeper superuser is not in the JAAS file", "node", s.cfg.ID, "user", id.ID)
+		}
+	}
 	if s.zookeeper, err = zookeeper.Start(ports, cfg, func(err error) { s.listenerFailed("ZooKeeper", err) }); err != nil {
 		return err
 	}

@@ -72,9 +72,9 @@ memory when it is idle. Set GOGC to disable both.`,
 				a.errorLog = slog.New(slog.NewJSONHandler(a.errs, nil))
 			}
 			// Log rotation and service managers send SIGHUP to request a reload. The node reloads its files by itself.
-			hangups := make(chan os.Signal, 1)
-			signal.Notify(hangups, syscall.SIGHUP)
-			defer signal.Stop(hangups)
+			if a.flush != nil { // the command runs in a process of its own
+				signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP)
+			}
 			cfg, err := f.nodeConfig(a)
 			if err != nil {
 				return err

@@ -124,7 +124,7 @@ func (a *app) restoreFile(ctx context.Context, name, path string, yes bool, grac
 	question := fmt.Sprintf("Replace the state of the entire cluster with %s (incarnation %s, revision %d: "+
 		"%d databases, %d tables, %d keys)?",
 		name, source.Incarnation, source.Revision, source.Rows.Databases, source.Rows.Tables, source.Rows.Keys)
-	if err := a.confirm(yes, question); err != nil {
+	if err := a.confirm(ctx, yes, question); err != nil {
 		return err
 	}
 	return a.stream(ctx, func(ctx context.Context, s *connection) error {
@@ -158,7 +158,7 @@ func (a *app) restoreFile(ctx context.Context, name, path string, yes bool, grac
 
 // confirm prompts the user to confirm an irreversible change. The prompt is skipped if the user
 // passed --yes.
-func (a *app) confirm(yes bool, question string) error {
+func (a *app) confirm(ctx context.Context, yes bool, question string) error {
 	if yes {
 		return nil
 	}
@@ -168,9 +168,15 @@ func (a *app) confirm(yes bool, question string) error {
 	if _, err := fmt.Fprintf(a.errs, "%s Type yes to continue: ", question); err != nil {
 		return local("write prompt: %w", err)
 	}
-	answer, err := bufio.NewReader(a.in).ReadString('\n')
-	if err != nil && !errors.Is(err, io.EOF) {
-		return local("read confirmation: %w", err)
+	typed := make(chan string, 1)
+	go func() { // a read from a terminal cannot be canceled
+		line, _ := bufio.NewReader(a.in).ReadString('\n') //nolint:errcheck // anything but yes declines
+		typed <- line
+	}()
+	var answer string
+	select {
+	case answer = <-typed:
+	case <-ctx.Done():
 	}
 	if strings.TrimSpace(answer) != "yes" {
 		return local("not confirmed; nothing was changed")

@@ -43,7 +43,7 @@ func (a *app) withImport(
 			return err
 		}
 		g := newGrid()
-		g.add("serving", r.Serving)
+		g.add("import in progress", !r.Serving)
 		g.add("imported zxid", r.Zxid)
 		g.add("imported digest", r.Digest)
 		g.add("znodes", r.Znodes)
@@ -80,7 +80,10 @@ election ports. See docs/guides/zookeeper-migration.md.`,
 				return usagef("--from is required: list the addresses that ZooKeeper's clients use")
 			case cutOver && abort, o.Once && (cutOver || abort):
 				return usagef("--once, --cut-over and --abort cannot be combined")
+			case cutOver && !yes && !a.interactive():
+				return a.confirm(c.Context(), false, "The cut-over takes ZooKeeper out of service.")
 			}
+			o.From[0] = strings.TrimPrefix(o.From[0], "zk://") // as in 'stave zookeeper copy'
 			for _, addr := range o.From {
 				if addr == "" || strings.ContainsAny(addr, "/@ ") {
 					return usagef("--from has an invalid address: want HOST:PORT without a path, because the whole ensemble moves")
@@ -90,7 +93,7 @@ election ports. See docs/guides/zookeeper-migration.md.`,
 				return err
 			}
 			if o.ConnectTimeout = cmp.Or(max(a.timeout, 0), time.Minute); cutOver {
-				o.CutOver = func(description string) error { return a.confirm(yes, description) }
+				o.CutOver = func(description string) error { return a.confirm(c.Context(), yes, description) }
 			}
 			err = a.withImport(c.Context(), func(ctx context.Context, s *zkmigrate.Stave) (*zkmigrate.Summary, error) {
 				if abort {
@@ -193,8 +196,8 @@ func (a *app) exportZnodes(st *state.State, dir string, withSessions bool) error
 	case st.Cluster().Import.Active():
 		return local("an import is in progress, so the znodes may be incomplete")
 	case sessions > 0 && !withSessions:
-		return local("%d ZooKeeper sessions are open, and their later writes would be missing: stop the clients, "+
-			"or pass --with-sessions", sessions)
+		return local("%d ZooKeeper sessions are open, and their later writes would be missing: stop the clients "+
+			"and wait until their sessions have expired, or pass --with-sessions", sessions)
 	}
 	t := zkmigrate.Exported(st)
 	out := struct {

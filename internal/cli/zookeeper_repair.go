@@ -2,8 +2,10 @@ package cli
 
 import (
 	"context"
+	"encoding/base64"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -25,14 +27,22 @@ const (
 	repairRounds     = 10
 )
 
+// aclSeparator matches a comma between two entries. An x509 subject also contains commas.
+var aclSeparator = regexp.MustCompile(`(:[cdrwa]*),([a-z0-9]+:)`)
+
 func parseACL(entries []string) (acl []*pb.ZnodeACL, err error) {
-	for _, entry := range entries {
+	for entry := range strings.Lines(aclSeparator.ReplaceAllString(strings.Join(entries, "\n"), "$1\n$2")) {
+		entry = strings.TrimSuffix(entry, "\n")
 		scheme, rest, _ := strings.Cut(entry, ":")
 		i := strings.LastIndexByte(rest, ':')
 		if i < 0 || strings.Trim(rest[i+1:], "cdrwa") != "" {
 			return nil, usagef("invalid ACL entry %q: want SCHEME:ID:PERMISSIONS, such as world:anyone:cdrwa", entry)
 		}
 		e := &pb.ZnodeACL{Scheme: scheme, Id: rest[:i]}
+		_, hash, _ := strings.Cut(e.GetId(), ":")
+		if sum, err := base64.StdEncoding.DecodeString(hash); scheme == znode.SchemeDigest && (err != nil || len(sum) < 20) {
+			return nil, usagef("invalid digest entry: want digest:USER:BASE64(SHA1(USER:PASSWORD)):PERMISSIONS, not a password")
+		}
 		for _, letter := range rest[i+1:] {
 			e.Permissions |= 1 << strings.IndexRune("rwcda", letter)
 		}

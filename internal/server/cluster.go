@@ -168,6 +168,7 @@ func (s *Server) clusterStatus(ctx context.Context, v view) *pb.StatusResponse {
 			out.ZookeeperIdentities = s.cfg.ZooKeeperIdentities()
 		}
 	}
+	out.ZookeeperListening = s.cfg.ZooKeeper
 	out.Conditions, out.ZookeeperImporting = conditionsToProto(st.Health), v.Cluster().Import.Active()
 	for _, m := range st.Members {
 		out.Members = append(out.Members, memberStatus(v, st, m))

@@ -191,6 +191,7 @@ func (s *Server) report(word string, st *state.State, status raftnode.Status) st
 			{"global_sessions", counts.ZooKeeperSessions},
 			{"approximate_data_size", st.Usage().Znodes},
 			{"uptime", time.Since(s.started).Milliseconds()},
+			{"open_file_descriptor_count", openFiles()},
 			{"max_file_descriptor_count", platform.FileLimit()},
 		}, s.quorumMetrics(status)...) {
 			fmt.Fprintf(&b, "zk_%s\t%v\n", v.name, v.value)
@@ -205,6 +206,15 @@ func (s *Server) report(word string, st *state.State, status raftnode.Status) st
 		fastest, mean, slowest, received, sent, len(conns), queued)
 	fmt.Fprintf(&b, "Zxid: 0x%x\nMode: %s\nNode count: %d\n", st.Zxid(), mode(status), counts.Znodes)
 	return b.String()
+}
+
+// openFiles returns the number of open file descriptors, or 0 if it is unknown.
+func openFiles() int64 {
+	if info, err := os.Stat("/proc/self/fd"); err == nil && info.Size() > 0 { // Linux 6.2 and later
+		return info.Size()
+	}
+	entries, _ := os.ReadDir("/dev/fd") //nolint:errcheck // see above
+	return int64(len(entries))
 }
 
 // metric is a line of mntr, without the prefix zk_.

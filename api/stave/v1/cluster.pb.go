@@ -496,6 +496,8 @@ type StatusResponse struct {
 	ZookeeperIdentities []string `protobuf:"bytes,15,rep,name=zookeeper_identities,json=zookeeperIdentities,proto3" json:"zookeeper_identities,omitempty"`
 	// zookeeper_importing is true while an import keeps the ZooKeeper ports from serving.
 	ZookeeperImporting bool `protobuf:"varint,16,opt,name=zookeeper_importing,json=zookeeperImporting,proto3" json:"zookeeper_importing,omitempty"`
+	// zookeeper_listening is true if the responding node has a ZooKeeper port.
+	ZookeeperListening bool `protobuf:"varint,17,opt,name=zookeeper_listening,json=zookeeperListening,proto3" json:"zookeeper_listening,omitempty"`
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -638,6 +640,13 @@ func (x *StatusResponse) GetZookeeperIdentities() []string {
 func (x *StatusResponse) GetZookeeperImporting() bool {
 	if x != nil {
 		return x.ZookeeperImporting
+	}
+	return false
+}
+
+func (x *StatusResponse) GetZookeeperListening() bool {
+	if x != nil {
+		return x.ZookeeperListening
 	}
 	return false
 }
@@ -1863,7 +1872,7 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x18under_replicated_buckets\x18\v \x01(\x04R\x16underReplicatedBuckets\x121\n" +
 	"\x15below_min_isr_buckets\x18\f \x01(\x04R\x12belowMinIsrBuckets\x12'\n" +
 	"\x0fexpired_servers\x18\r \x01(\x04R\x0eexpiredServers\x120\n" +
-	"\x14failing_over_servers\x18\x0e \x01(\x04R\x12failingOverServers\"\xe2\x05\n" +
+	"\x14failing_over_servers\x18\x0e \x01(\x04R\x12failingOverServers\"\x93\x06\n" +
 	"\x0eStatusResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x120\n" +
@@ -1884,7 +1893,8 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\vznode_usage\x18\x0e \x01(\v2\x0f.stave.v1.UsageR\n" +
 	"znodeUsage\x121\n" +
 	"\x14zookeeper_identities\x18\x0f \x03(\tR\x13zookeeperIdentities\x12/\n" +
-	"\x13zookeeper_importing\x18\x10 \x01(\bR\x12zookeeperImportingB\n" +
+	"\x13zookeeper_importing\x18\x10 \x01(\bR\x12zookeeperImporting\x12/\n" +
+	"\x13zookeeper_listening\x18\x11 \x01(\bR\x12zookeeperListeningB\n" +
 	"\n" +
 	"\b_changedB\v\n" +
 	"\t_majority\"c\n" +

@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -110,14 +111,21 @@ func load(servers []*server) (*Loaded, error) {
 	if orphans > 0 {
 		l.warn("%d ephemeral znodes belong to sessions that do not exist", orphans)
 	}
-	if config := l.Tree.Node(configPath); config != nil && !chosen.backup {
-		if voters := strings.Count(string(config.Data), ":participant"); voters > 0 && len(servers) <= voters/2 {
-			l.warn("only %d of %d servers were read; acknowledged writes can be missing unless a majority is read",
-				len(servers), voters)
-		}
+	voters := 0
+	if config := l.Tree.Node(configPath); config != nil {
+		voters = len(realVoter.FindAll(config.Data, -1))
+	}
+	const unlessMajority = "acknowledged writes can be missing unless a majority is read"
+	if !chosen.backup && len(servers) <= voters/2 {
+		l.warn("only %d of %d servers were read; %s", len(servers), voters, unlessMajority)
+	} else if chosen.replicated && voters == 0 && len(servers) == 1 { // the snapshot is older than the configuration
+		l.warn("only one server of an ensemble was read; %s", unlessMajority)
 	}
 	return l, nil
 }
+
+// realVoter matches the line of a voter, other than those that a migration adds, whose IDs are above a million.
+var realVoter = regexp.MustCompile(`server\.\d{1,6}=\S*:participant`)
 
 // server describes the files of one server.
 type server struct {
@@ -126,10 +134,11 @@ type server struct {
 	snapshots, logs []file // in ascending order; there is at least one snapshot
 
 	// The remaining fields are set by readPosition.
-	epoch   int64
-	zxid    znode.Zxid // the highest in a log or in the name of a snapshot
-	logged  znode.Zxid // the highest in a log
-	samples []*Txn     // the first and last transaction of the newest log that has any
+	replicated bool // the server was part of an ensemble
+	epoch      int64
+	zxid       znode.Zxid // the highest in a log or in the name of a snapshot
+	logged     znode.Zxid // the highest in a log
+	samples    []*Txn     // the first and last transaction of the newest log that has any
 }
 
 // file is a snapshot or a log. Its name contains the last zxid before the snapshot started, or the
@@ -234,7 +243,7 @@ func (s *server) readPosition() error {
 	if err != nil {
 		return fmt.Errorf("read %s: %w", path, err)
 	}
-	s.epoch = max(s.epoch, epoch)
+	s.epoch, s.replicated = max(s.epoch, epoch), true
 	return nil
 }
 

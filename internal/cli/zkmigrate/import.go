@@ -21,6 +21,8 @@ type ImportOptions struct {
 	AllowUnusableACLs bool
 	// AllowOlder lets Import replace an unfinished import that has later transactions.
 	AllowOlder bool
+	// needsPort is true if clients will be left without ZooKeeper.
+	needsPort bool
 	// Log prints a line of progress or a warning. It is required, and is called concurrently.
 	Log func(format string, args ...any)
 }
@@ -139,6 +141,11 @@ func (r *replica) check(ctx context.Context, o ImportOptions) error {
 			}
 		}
 	})
+	if noPort := "Stave has no ZooKeeper port; restart its nodes with --zookeeper-addr"; !status.GetZookeeperListening() {
+		if warnings = append(warnings, noPort); o.needsPort {
+			return rejectf(catalog.ErrInvalidArgument, "%s", noPort)
+		}
+	}
 	addresses := 0
 	for id, path := range examples {
 		v := staveVerdict(status.GetZookeeperIdentities(), id)

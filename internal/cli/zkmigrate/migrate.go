@@ -107,6 +107,9 @@ func Migrate(ctx context.Context, to *Stave, o MigrateOptions) (*Summary, error)
 		}
 	}
 	if err := m.run(ctx); err != nil {
+		if ctx.Err() != nil {
+			err = context.Cause(ctx)
+		}
 		if m.source.Fenced && !errors.Is(err, errTakenOver) {
 			m.Log("ZooKeeper may be out of service: run this command again, or replace --cut-over with --abort")
 		}
@@ -119,7 +122,7 @@ func Migrate(ctx context.Context, to *Stave, o MigrateOptions) (*Summary, error)
 }
 
 func loadMigration(ctx context.Context, to *Stave, o MigrateOptions) (*migration, *pb.GetZnodeImportResponse, error) {
-	o.From = zk.FormatServers(o.From)
+	o.From, o.needsPort = zk.FormatServers(o.From), o.CutOver != nil
 	m := &migration{replica: newReplica(to, o.Log), o: o, writing: ctx}
 	im, err := to.importState(ctx)
 	if err != nil {
@@ -271,10 +274,13 @@ func (m *migration) survey(ctx context.Context) error {
 		config, _, err := c.Get(probePath)
 		s.Config = string(config)
 		s.Host, _, _ = net.SplitHostPort(c.Server()) //nolint:errcheck // the address has been dialed
-		// No configuration has this version, so the request only reveals whether it would be permitted.
+		// These requests have impossible versions, so they only reveal whether they would be permitted. ZooKeeper checks
+		// the version of a reconfiguration before the ACL.
 		_, denied = c.IncrementalReconfig(nil, []string{strconv.Itoa(observerID)}, 1)
-		if errors.Is(denied, zk.ErrBadVersion) { // the same for the marker, which is only written after the fence
-			_, denied = c.Set(markerPath, nil, math.MinInt32)
+		for _, path := range []string{probePath, markerPath} {
+			if errors.Is(denied, zk.ErrBadVersion) {
+				_, denied = c.Set(path, nil, math.MinInt32)
+			}
 		}
 		return explain("read", probePath, err)
 	}); err != nil {
@@ -335,7 +341,7 @@ func (m *migration) confirm(ctx context.Context) error {
 			return err
 		}
 	}
-	m.Log("to undo an unfinished cut-over, run: stave zookeeper migrate --from %s --abort", strings.Join(m.o.From, ","))
+	m.Log("to undo an unfinished cut-over, run this command with --abort instead of --cut-over")
 	m.Log("to undo it without Stave, stop all ZooKeeper servers, delete their *.dynamic.next files and the servers with "+
 		"IDs above %d from their dynamicConfigFile, and start them", observerID)
 	return m.o.CutOver("This takes ZooKeeper out of service, even across restarts, and Stave will serve its clients.")
@@ -415,6 +421,9 @@ func (m *migration) withFence(ctx context.Context, f func(context.Context) error
 }
 
 func (m *migration) vote(parent context.Context, f func(context.Context) error) error {
+	if err := m.checkClaim(parent); err != nil { // even without votes, a quorum would let ZooKeeper serve reads
+		return err
+	}
 	ctx, start, stop := background(parent)
 	defer stop()
 	e := m.observed().ensemble
@@ -601,7 +610,7 @@ func Abort(ctx context.Context, to *Stave, o MigrateOptions) (*Summary, error) {
 	if err := m.claim(ctx); err != nil {
 		return nil, err
 	}
-	if m.source.Fenced {
+	if m.source.Fenced && !o.Manual {
 		if err := m.withFence(ctx, m.unfence); err != nil {
 			return nil, err
 		}

@@ -344,6 +344,16 @@ func TestMigrate_InterruptedCutOver(t *testing.T) {
 	}
 }
 
+func TestMigrate_FallsBackToManualWithoutCredentials(t *testing.T) {
+	if testing.Short() {
+		t.Skip("it takes half a minute")
+	}
+	l := startLive(t, ensemble.ZooKeeper39, false)
+	if out, _ := l.migrate("", nil, "--cut-over", "--yes", "--digest-file", ""); !strings.Contains(out, "step 2 of 2") {
+		t.Errorf("the cut-over was not manual:\n%s", out)
+	}
+}
+
 func TestMigrate_RollsBackWithExport(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it takes a minute")
