@@ -28,6 +28,7 @@ var allowedImports = map[string][]string{
 		"api/stave/v1", "certs", "client", "raftnode", "internal/backup", "internal/consensus",
 		"internal/consensus/raftnet", "internal/server", "internal/zookeeper", "internal/configerr", "internal/platform",
 		"internal/seams", "internal/gateway", "internal/rpc", "catalog/znode", "internal/zookeeper/sasl",
+"internal/dnscache",
 	},
 	"api":          {"catalog", "routing", "api/stave/v1"},
 	"api/stave/v1": {},
@@ -44,7 +45,7 @@ var allowedImports = map[string][]string{
 	"certs":         {"internal/platform"},
 	"client": {
 		"api", "api/stave/v1", "internal/wire", "catalog", "certs", "routing", "internal/autopartition",
-		"internal/sequence", "internal/platform",
+		"internal/sequence", "internal/platform", "internal/dnscache",
 	},
 	"fsm": {
 		"catalog", "snapshots", "watch", "internal/codec", "catalog/state", "internal/opcode",
@@ -55,8 +56,9 @@ var allowedImports = map[string][]string{
 	"internal/codec":         {},
 	"internal/configerr":     {},
 	"internal/consensus": {
-		"certs", "internal/failpoint", "internal/consensus/raftlog", "internal/consensus/raftnet",
+		"certs", "internal/failpoint", "internal/consensus/raftlog", "internal/consensus/raftnet", "internal/dnscache",
 	},
+	"internal/dnscache": {},
 	"internal/consensus/raftlog": {
 		"internal/failpoint", "internal/latency", "internal/platform",
 	},
