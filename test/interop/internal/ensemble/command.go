@@ -59,6 +59,9 @@ func configureStave(ctx context.Context, cfg Config, nodes []*node) error {
 			"--raft-addr", n.peerAddr, "--api-addr", n.apiAddr, "--http-addr", n.httpAddr,
 			"--initial-cluster", strings.Join(members, ","),
 		}, cfg.StaveFlags...)
+		if cfg.Advertise {
+			n.command = append(n.command, "--advertise-zookeeper", n.addr)
+		}
 		if cfg.TLSPort {
 			n.command = append(n.command, "--zookeeper-plaintext", "--zookeeper-tls-addr", n.tlsAddr)
 		}
@@ -101,7 +104,11 @@ func configureZooKeeper(ctx context.Context, cfg Config, nodes []*node) error {
 		for i, n := range nodes {
 			// ZooKeeper has no gRPC listener, so reuse the gRPC port for leader election.
 			_, electionPort, _ := net.SplitHostPort(n.apiAddr)
-			shared = append(shared, fmt.Sprintf("server.%d=%s:%s", i+1, n.peerAddr, electionPort))
+			line := fmt.Sprintf("server.%d=%s:%s", i+1, n.peerAddr, electionPort)
+			if cfg.Advertise {
+				line += ";" + n.addr
+			}
+			shared = append(shared, line)
 		}
 	}
 	for i, n := range nodes {

@@ -52,6 +52,8 @@ type Config struct {
 	// TLSPort gives each Stave node a second ZooKeeper port, which uses TLS. StaveFlags must name the
 	// certificate. The first port remains unencrypted. ZooKeeper ignores this field.
 	TLSPort bool
+	// Advertise lists each node's client address in /zookeeper/config, where Curator looks for servers.
+	Advertise bool
 	// Version is the release of ZooKeeper. The default is ZooKeeper39. Stave ignores it.
 	Version Version
 	// ZooKeeperSettings are additional lines for zoo.cfg, which override the defaults. Stave ignores

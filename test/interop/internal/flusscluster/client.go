@@ -28,8 +28,10 @@ type Client struct {
 //
 //	createDatabase DATABASE    createTable DATABASE TABLE    listDatabases
 //	dropDatabase DATABASE      dropTable DATABASE TABLE      listTables DATABASE
+//	tailTable DATABASE TABLE
 //
-// Its output is logged to NAME.log in the cluster's directory. The caller must call Close.
+// The last returns an empty row for each record, until the client is closed. The client's output is logged to
+// NAME.log in the cluster's directory. The caller must call Close.
 func (c *Cluster) StartAdmin(ctx context.Context, name string) (*Client, error) {
 	return c.startClient(ctx, name, "128m", nil, "AdminClient", c.BootstrapServers())
 }

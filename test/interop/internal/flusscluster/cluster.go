@@ -166,8 +166,10 @@ func (c *Cluster) Close() {
 
 // Session describes the ZooKeeper session of a Fluss server, as reported in the server's log.
 type Session struct {
-	// Addr is the address of the node that the server connected to most recently.
-	Addr string
+	// Addr is the address of the node that the server connected to most recently, and ID is the session
+	// ID of that connection. Connected reports whether the connection is still open.
+	Addr, ID  string
+	Connected bool
 	// Suspended is the number of lost connections, and Lost is the number of expired sessions. Both
 	// are totals across all restarts of the server.
 	Suspended, Lost int
@@ -175,7 +177,7 @@ type Session struct {
 
 // sessionEvent matches log messages of the ZooKeeper client and of Curator.
 var sessionEvent = regexp.MustCompile(
-	`Session establishment complete on server \S*/([\d.]+:\d+)|State change: (SUSPENDED|LOST)`)
+	`Session establishment complete on server \S*/([\d.]+:\d+), session ?id = (\w+)|State change: (SUSPENDED|LOST)`)
 
 // Sessions returns the session of each server. It fails if a server is not running.
 func (c *Cluster) Sessions() (sessions [Servers]Session, err error) {
@@ -196,12 +198,12 @@ func (c *Cluster) Sessions() (sessions [Servers]Session, err error) {
 			}
 			switch match := sessionEvent.FindStringSubmatch(line); {
 			case match == nil:
-			case match[2] == "SUSPENDED":
-				s.Suspended++
-			case match[2] == "LOST":
-				s.Lost++
+			case match[3] == "SUSPENDED":
+				s.Suspended, s.Connected = s.Suspended+1, false
+			case match[3] == "LOST":
+				s.Lost, s.Connected = s.Lost+1, false
 			default:
-				s.Addr = match[1]
+				s.Addr, s.ID, s.Connected = match[1], match[2], true
 			}
 		}
 		if s.Addr == "" {

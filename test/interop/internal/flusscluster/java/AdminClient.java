@@ -1,12 +1,15 @@
 import java.io.BufferedReader;
 import java.io.InputStreamReader;
 import java.nio.charset.StandardCharsets;
+import java.time.Duration;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
 import org.apache.fluss.client.Connection;
 import org.apache.fluss.client.ConnectionFactory;
 import org.apache.fluss.client.FlussConnection;
 import org.apache.fluss.client.admin.Admin;
+import org.apache.fluss.client.table.Table;
+import org.apache.fluss.client.table.scanner.log.LogScanner;
 import org.apache.fluss.cluster.ServerType;
 import org.apache.fluss.config.Configuration;
 import org.apache.fluss.metadata.DatabaseDescriptor;
@@ -34,7 +37,7 @@ public final class AdminClient {
                 if (connection == null) {
                     connection = connect(args[0]);
                 }
-                execute(connection.getAdmin(), line.split(" "));
+                execute(connection, line.split(" "));
                 responses.ok();
             } catch (Exception e) {
                 responses.error(e);
@@ -46,7 +49,8 @@ public final class AdminClient {
         System.exit(0);
     }
 
-    private static void execute(Admin admin, String[] words) throws Exception {
+    private static void execute(Connection connection, String[] words) throws Exception {
+        Admin admin = connection.getAdmin();
         switch (words[0]) {
             case "createDatabase" -> await(admin.createDatabase(words[1], DatabaseDescriptor.EMPTY, false));
             case "dropDatabase" -> await(admin.dropDatabase(words[1], false, false));
@@ -54,8 +58,20 @@ public final class AdminClient {
             case "dropTable" -> await(admin.dropTable(TablePath.of(words[1], words[2]), false));
             case "listDatabases" -> await(admin.listDatabases()).forEach(responses::row);
             case "listTables" -> await(admin.listTables(words[1])).forEach(responses::row);
+            case "tailTable" -> tail(connection.getTable(TablePath.of(words[1], words[2])));
             case "checkServers" -> checkServers(words[1], Integer.parseInt(words[2]));
             default -> throw new IllegalArgumentException("unknown request " + words[0]);
+        }
+    }
+
+    /** Responds with an empty row for each record, as soon as it is committed. It never returns. */
+    private static void tail(Table table) {
+        LogScanner scanner = table.newScan().createLogScanner();
+        for (int bucket = 0; bucket < table.getTableInfo().getNumBuckets(); bucket++) {
+            scanner.subscribeFromBeginning(bucket);
+        }
+        while (true) {
+            scanner.poll(Duration.ofSeconds(1)).forEach(record -> responses.row());
         }
     }
 
