@@ -1,3 +1,3 @@
-// Package migration tests the "stave zookeeper copy" command against real ZooKeeper. It also tests
+// Package migration tests the "stave zookeeper" commands that move data against real ZooKeeper. It also tests
 // ZooKeeper's command-line client against Stave.
 package migration
