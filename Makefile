@@ -26,7 +26,7 @@ MODULES := $(patsubst %/go.mod,%,$(wildcard bench/go.mod test/e2e/go.mod test/in
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help build test race race-short chaos jepsen jepsen-short scripts simulate simulate-nodes simulate-rows torture torture-short soak overload slow-commands mutants model faults fuzz golden api bench bench-peers bench-report bench-scaling bench-leases bench-failover bench-watchers bench-zookeeper bench-smoke lint fmt vet portable python tiering vitess alerts backup host console interop interop-short buckets parallel check nightly cross dist package examples generate demo demo-fluss demo-flink day clean
+.PHONY: help build test race race-short chaos jepsen jepsen-short scripts simulate simulate-nodes simulate-rows torture torture-short soak overload slow-commands mutants model faults fuzz golden api bench bench-peers bench-report bench-scaling bench-leases bench-failover bench-watchers bench-zookeeper bench-migrate bench-smoke lint fmt vet portable python tiering vitess alerts backup host console interop interop-short buckets parallel check nightly cross dist package examples generate demo demo-fluss demo-flink demo-migrate day clean
 
 ##@ Develop
 
@@ -82,6 +82,9 @@ demo-fluss: ## run Fluss and Flink SQL on Stave, and kill Stave's leader (needs 
 
 demo-flink: ## rescale a Paimon table while a Flink job writes to it (needs Java 17 and Maven)
 	@cd test/interop && $(GO) run ./cmd/demo-flink
+
+demo-migrate: ## replace ZooKeeper while Fluss and Curator clients keep running (needs Java 17 and Maven)
+	@cd test/interop && $(GO) run ./cmd/demo-migrate
 
 clean: ## remove build output and the test cache
 	rm -rf bin dist examples/flink/target
@@ -268,6 +271,12 @@ ZOOKEEPERFLAGS ?=
 
 bench-zookeeper: ## compare the ZooKeeper listener with ZooKeeper (4 minutes; needs Java and Maven)
 	cd test/interop && $(GO) run ./cmd/bench-zookeeper $(ZOOKEEPERFLAGS)
+
+# Extra flags for bench-migrate, such as -znodes 1000 -rounds 1.
+MIGRATEFLAGS ?=
+
+bench-migrate: ## measure the pause of a live migration from ZooKeeper (10 minutes; needs Java and Maven)
+	cd test/interop && $(GO) run ./cmd/bench-migrate $(MIGRATEFLAGS)
 
 bench-smoke: bench-programs ## check that the benchmark tools still work (2 minutes)
 	cd bench && $(GO) test ./cluster ./cmd/... ./load ./report ./scaling ./workload
