@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/cli/zkdata"
@@ -79,7 +80,7 @@ func newFakeSource(t *testing.T) *fakeSource {
 		_, port, _ := net.SplitHostPort(addrs[i+1])
 		z.config += fmt.Sprintf("server.%d=%s:%s:participant\n", i, addrs[i], port)
 	}
-	z.to = &Stave{Client: stavetest.NewCluster(t, 1).Client()}
+	z.to = &Stave{Client: stavetest.NewCluster(t, 1, func(c *stave.Config) { c.ZooKeeper.Addr = "n1:2181" }).Client()}
 	z.stopLeader = z.listen(z.quorum, z.lead)
 	z.openSession()
 	// With this record, and while the client port is closed, the command needs no session.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"github.com/stavedb/stave/catalog/znode"
@@ -62,6 +63,9 @@ func (m *migration) follow(l *link, from *znode.Zxid) error {
 	if *from == 0 {
 		fuzzy = zkdata.NewTree()
 	}
+	var heartbeat sync.WaitGroup
+	stopped := make(chan struct{})
+	defer func() { close(stopped); l.close(); heartbeat.Wait() }()
 	err := l.send(packet{packetAckEpoch, *from, encode(int32(-1))}) // this epoch is never counted as a vote
 	for err == nil {
 		var p packet
@@ -82,6 +86,10 @@ func (m *migration) follow(l *link, from *znode.Zxid) error {
 				*from = m.zxid()
 			}
 		case packetNewLeader:
+			if err = l.send(packet{kind: packetAck, zxid: p.zxid}); err != nil {
+				break
+			}
+			heartbeat.Go(func() { l.heartbeat(stopped) })
 			if fuzzy != nil {
 				if err = fuzzy.Check(); err != nil {
 					return fmt.Errorf("%w: %w", errDiverged, err)
@@ -90,9 +98,7 @@ func (m *migration) follow(l *link, from *znode.Zxid) error {
 				m.locked(func() { m.verified, m.mismatches = false, 0 })
 				*from, fuzzy = fuzzy.Zxid, nil
 			}
-			if m.locked(func() { err = m.configure(l, p.data) }); err == nil {
-				err = l.send(packet{kind: packetAck, zxid: p.zxid})
-			}
+			m.locked(func() { err = m.configure(l, p.data) })
 		case packetUpToDate:
 			err = l.send(packet{kind: packetAck, zxid: l.epoch})
 			m.locked(func() { m.link, m.epoch = l, l.epoch })
@@ -103,6 +109,19 @@ func (m *migration) follow(l *link, from *znode.Zxid) error {
 		}
 	}
 	return fmt.Errorf("observe the leader at %s: %w", l.conn.RemoteAddr(), err)
+}
+
+// heartbeat keeps the leader from dropping an observer that is busy with a large tree, and so responds to pings late.
+// The leader ignores the content of this acknowledgment.
+func (l *link) heartbeat(stopped <-chan struct{}) {
+	for ticks := time.Tick(500 * time.Millisecond); ; {
+		select {
+		case <-stopped:
+			return
+		case <-ticks:
+			_ = l.send(packet{kind: packetAck, zxid: l.epoch}) //nolint:errcheck // the reader notices a failure
+		}
+	}
 }
 
 // apply applies a transaction to the fuzzy tree, or to the replica if that is nil.
