@@ -155,7 +155,7 @@ func (p *pool) rebuild() {
 	if p.mu.leader.addr != "" {
 		addrs = append(addrs, p.mu.leader.addr)
 	}
-	p.names.Track(addrs) // a failover cannot wait for a lookup
+	p.names.Track(p.mu.members) // a failover cannot wait for a lookup
 	var peers []*peer
 	for _, a := range addrs {
 		if slices.ContainsFunc(peers, func(q *peer) bool { return q.addr == a }) {

@@ -31,7 +31,7 @@ func TestHealth_DataOutage(t *testing.T) {
 	r, _ := newDev(t, 1)
 	r.must(t, "database", "create", "shop")
 	r.must(t, "table", "create", "shop.one", "--column", "a INT", "--buckets", "2")
-	wantLines(t, r.must(t, "health"), "^healthy: 1 node, 0 tablet servers$") // unassigned buckets are not a problem
+	wantLines(t, r.must(t, "health"), "^healthy: 1 node, 0 tablet servers;") // unassigned buckets are not a problem
 	r.must(t, "tablet", "register", "1", "--listener", "h:1", "--ttl", "5m")
 	r.must(t, "tablet", "register", "2", "--listener", "h:2", "--ttl", "5m")
 	r.must(t, "table", "drop", "shop.one")
@@ -136,7 +136,7 @@ func TestHealth_NetworkPartition(t *testing.T) {
 		`\Awarning NO_MAJORITY: `+alone+" reaches only 1 of 3 voters")
 	await(t, "the majority's view", func() (bool, string) { // a member may miss the query timeout on a loaded machine
 		o := run(c.Endpoints(), "health")
-		return o.code == exitFailure && strings.Contains(o.out, "UNREACHABLE  "+alone) &&
+		return o.code == exitFailure && regexp.MustCompile("UNREACHABLE +"+alone).MatchString(o.out) &&
 			!strings.Contains(o.out, "NO_MAJORITY"), o.out + o.errs
 	})
 	await(t, "the majority's view", func() (bool, string) {
