@@ -70,7 +70,7 @@ func (n *Node) admin(ctx context.Context, r adminRequest, snapshot io.Reader) (c
 		return out.Incarnation, n.notLeader()
 	case out.Result.Rejection.Code == catalog.ErrOutcomeUnknown:
 		return out.Incarnation, outcomeUnknown("on "+leader.ID, errors.New(out.Result.Rejection.Message))
-	case out.Result.Err() == nil && r.Op != adminRestore:
+	case out.Result.Err() == nil && r.Op != adminRestore && (r.Op != adminRemove || r.ID != n.cfg.ID):
 		ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 		defer cancel()
 		_, _ = n.Read(ctx, Linearizable) //nolint:errcheck // best effort, so that this node's status shows the change

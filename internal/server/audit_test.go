@@ -107,9 +107,9 @@ func TestAudit(t *testing.T) {
 		}))(t)
 		for _, p := range []*testserver.Principal{ann, bob} {
 			members := must(p.Cluster.Activity(s.Ctx(), &pb.ActivityRequest{}))(t).GetMembers()
-			if got := members[0].GetConditions(); len(got) != 1 ||
+			if got := members[0].GetConditions(); len(got) != 2 ||
 				strings.Contains(got[0].GetMessage(), "secret") != (p == ann) {
-				t.Errorf("member conditions = %q, want one condition whose details are visible only to ann", got)
+				t.Errorf("member conditions = %q, want two conditions whose details are visible only to ann", got)
 			}
 		}
 		s.Log.Fail = nil

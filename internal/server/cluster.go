@@ -3,6 +3,7 @@ package server
 import (
 	"cmp"
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -266,7 +267,13 @@ func (s *service) suffrage(ctx context.Context, id string) string {
 
 // RemoveMember implements pb.ClusterServer.
 func (s *service) RemoveMember(ctx context.Context, r *pb.RemoveMemberRequest) (*pb.StatusResponse, error) {
-	return s.membershipResponse(ctx, true, s.node.RemoveMember(ctx, r.GetNodeId()))
+	out, err := s.membershipResponse(ctx, true, s.node.RemoveMember(ctx, r.GetNodeId()))
+	if err == nil { // a node does not receive its own removal
+		out.Members = slices.DeleteFunc(out.Members, func(m *pb.MemberStatus) bool {
+			return m.GetMember().GetNodeId() == r.GetNodeId()
+		})
+	}
+	return out, err
 }
 
 // TransferLeadership implements pb.ClusterServer.

@@ -57,14 +57,14 @@ func TestSnapshot_SaveAndRestore(t *testing.T) {
 		old := must(leader.Cluster.Status(leader.Ctx(), &pb.StatusRequest{}))(t).GetHeader()
 		data := saveSnapshot(followers[0])
 		leader.Put("after")
-		_, err := restoreSnapshot(followers[0], data, true)
-		wantCode(t, err, catalog.ErrNotLeader)
+		_, err := restoreSnapshot(followers[0], data[:len(data)/2], true)
+		wantCode(t, err, catalog.ErrCorruptMessage)
 		var watches []watchStream
 		for _, n := range nodes {
 			w, _ := openWatch(n, &pb.WatchRequest{})
 			watches = append(watches, w)
 		}
-		r := must(restoreSnapshot(leader, data, true))(t)
+		r := must(restoreSnapshot(followers[0], data, true))(t)
 		if r.GetHeader().GetIncarnation().GetNumber() <= old.GetIncarnation().GetNumber() ||
 			r.GetHeader().GetRevision() <= old.GetRevision() {
 			t.Errorf("header after the restore = %v, want a higher incarnation and revision than %v", r.GetHeader(), old)
