@@ -128,7 +128,7 @@ start n4 --join "$(endpoints)"
 await shows '^n4 +voter'
 await eval "! shows '^n3 '"
 publish_endpoints
-status | tail -n 4
+status | grep -E '^(NODE|n[0-9]+) '
 
 if [ "$disk" = own ]; then
 	say "filling the disk of n2"

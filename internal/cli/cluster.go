@@ -24,9 +24,10 @@ func (a *app) clusterCommand() *cobra.Command {
 
 func (a *app) clusterStatus() *cobra.Command {
 	return a.subcommand(&cobra.Command{
-		Use: "status", Short: "Show the members, leader, revision and object counts",
+		Use: "status", Short: "Show the health, members, leader, revision and object counts",
 		Long: `Show the cluster status as seen by the responding node. Unlike other reads, this one is
-stale unless --consistency is set, so it also works when there is no leader.
+stale unless --consistency is set, so it also works when there is no leader. The output shows the
+verdict of 'stave health' and any problems, then the members, and then the details.
 
 If the responding node cannot reach the leader and a majority of the voters, the command tries
 the other endpoints. If none of them can either, the output starts with a warning, and the
@@ -59,22 +60,57 @@ func (a *app) showStatus(r *pb.StatusResponse, err error) error {
 	if a.json() {
 		return a.show(r, nil)
 	}
+	var sections []string
+	for _, g := range [][]*grid{statusVerdict(r), {memberGrid(r)}, {statusFacts(r)}} {
+		var b strings.Builder
+		for _, part := range g {
+			if err := part.write(&b); err != nil {
+				return err
+			}
+		}
+		if b.Len() > 0 {
+			sections = append(sections, b.String())
+		}
+	}
+	return a.print(strings.Join(sections, "\n"))
+}
+
+// statusVerdict returns the verdict of 'stave health', followed by the reasons for it.
+func statusVerdict(r *pb.StatusResponse) []*grid {
+	warning, verdict, reasons := newGrid(), newGrid(), newGrid()
+	if text := minorityWarning(r); text != "" {
+		warning.add("warning", "NO_MAJORITY: "+text)
+	}
+	// The response to a membership change does not include which members are reachable.
+	if !slices.ContainsFunc(r.GetMembers(), func(m *pb.MemberStatus) bool { return m.Reachable == nil }) {
+		problems := slices.Concat(nodeProblems(r), dataProblems(r.GetCounts()))
+		if len(problems) == 0 {
+			verdict.add("healthy: " + toleranceText(r))
+		} else {
+			verdict.add("unhealthy: " + toleranceText(r))
+		}
+		for _, p := range problems {
+			switch {
+			case p.Node == "":
+				reasons.add("problem", p.Code+": "+p.Message)
+			case p.Code == "UNREACHABLE": // the other problems of a node are conditions
+				reasons.add("problem", p.Node+": "+p.Code+": "+p.Message)
+			}
+		}
+	}
+	for _, condition := range conditionsOf(r) {
+		reasons.add("condition", condition)
+	}
+	for _, next := range r.GetPlannedActions() {
+		reasons.add("next", next)
+	}
+	return []*grid{warning, verdict, reasons}
+}
+
+// statusFacts returns the contents and settings of the cluster, followed by its internal counters.
+func statusFacts(r *pb.StatusResponse) *grid {
 	h, c, n := r.GetHeader(), r.GetCluster(), r.GetCounts()
 	facts := newGrid()
-	if warning := minorityWarning(r); warning != "" {
-		facts.add("warning", "NO_MAJORITY: "+warning)
-	}
-	facts.add("cluster", c.GetClusterId())
-	facts.add("incarnation", incarnationOf(r))
-	facts.add("revision", h.GetRevision())
-	facts.add("leader", h.GetLeader().GetNodeId())
-	facts.add("term", c.GetTerm())
-	facts.add("coordinator epoch", c.GetCoordinatorEpoch())
-	facts.add("feature level", c.GetFeatureLevel())
-	facts.add("served by", fmt.Sprintf("%s (log applied up to index %d of %d)", r.GetNodeId(), r.GetAppliedIndex(),
-		r.GetCommitIndex()))
-	facts.add("limits", limitsText(c.GetLimits()))
-	facts.add("settings", settingsText(c.GetMemberSettings()))
 	facts.add("counts",
 		fmt.Sprintf("%d databases, %d tables, %d partitions, %d keys, %d tablet servers, %d clients, %d unassigned",
 			n.GetDatabases(), n.GetTables(), n.GetPartitions(), n.GetKeys(), n.GetServers(), n.GetClients(), n.GetUnassigned()))
@@ -94,28 +130,31 @@ func (a *app) showStatus(r *pb.StatusResponse, err error) error {
 	for _, u := range r.GetDatabaseUsage()[:min(len(r.GetDatabaseUsage()), 10)] {
 		facts.add("usage", u.GetDatabase()+": "+usageText(u))
 	}
+	facts.add("limits", limitsText(c.GetLimits()))
+	facts.add("settings", settingsText(c.GetMemberSettings()))
+	facts.add("cluster", c.GetClusterId())
+	facts.add("incarnation", incarnationOf(r))
+	facts.add("revision", h.GetRevision())
+	facts.add("leader", h.GetLeader().GetNodeId())
+	facts.add("term", c.GetTerm())
+	facts.add("coordinator epoch", c.GetCoordinatorEpoch())
+	facts.add("feature level", c.GetFeatureLevel())
+	facts.add("served by", fmt.Sprintf("%s (log applied up to index %d of %d)", r.GetNodeId(), r.GetAppliedIndex(),
+		r.GetCommitIndex()))
 	if h != nil && h.AgeMs != nil {
 		facts.add("age", fmt.Sprintf("%d ms", h.GetAgeMs()))
 	}
-	for _, condition := range conditionsOf(r) {
-		facts.add("condition", condition)
-	}
-	for _, next := range r.GetPlannedActions() {
-		facts.add("next", next)
-	}
-	if err := facts.write(a.out); err != nil {
-		return err
-	}
-	if err := a.print("\n"); err != nil {
-		return err
-	}
+	return facts
+}
+
+func memberGrid(r *pb.StatusResponse) *grid {
 	g := newGrid("NODE", "ROLE", "LEADER", "REACHABLE", "APPLIED", "RAFT", "API", "HTTP", "LEVEL", "BUILD")
 	for _, s := range r.GetMembers() {
 		m := s.GetMember()
 		g.add(m.GetNodeId(), enumText(s.GetRole(), "unknown"), s.GetLeader(), orDash(s.Reachable), orDash(s.AppliedRevision),
 			m.GetRaftAddress(), m.GetApiAddress(), m.GetHttpAddress(), m.GetFeatureLevel(), m.GetBuild())
 	}
-	return g.write(a.out)
+	return g
 }
 
 func usageText(u *pb.Usage) string {
