@@ -42,7 +42,7 @@ func testTable(t *testing.T, c *cluster, p *page) {
 	p.awaitText("main", "shop.orders", "shop.customers")
 	p.screenshot("tables")
 	p.click(`a[href="#/table/shop.orders"]`)
-	p.awaitText(".facts", "10,000", "16 buckets", "dt, hour", "order_id")
+	p.awaitText(".facts", "10,000", "16 buckets", "Total buckets", "dt, hour", "order_id")
 	p.awaitText(".legend", "epoch 0: 4 buckets", "epoch 4: 16 buckets")
 	p.awaitText("main", "Select a bar")
 
@@ -171,6 +171,15 @@ func testEvents(t *testing.T, c *cluster, p *page) {
 	p.typeText("input[inputmode=numeric]", "yesterday")
 	p.pressEnter("input[inputmode=numeric]")
 	p.awaitText("main", "Revision yesterday is not a number")
+
+	// The list includes old events if the revisions after them have none to show, as with lease renewals.
+	c.do("POST", "/v1/databases", object{"name": "quiet"}, nil)
+	for range 250 {
+		put("busy")
+	}
+	evaluate(p, chromedp.Evaluate[bool](`const kind = document.querySelector('select[aria-label=Kind]');
+		kind.value = 'DATABASE'; kind.dispatchEvent(new Event('change'))`))
+	p.awaitText(".events", "database quiet created")
 }
 
 func testLeaderKilled(t *testing.T, c *cluster, p *page, browser context.Context) {

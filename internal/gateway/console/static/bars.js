@@ -6,6 +6,7 @@ import { h } from './element.js';
 import { plural } from './format.js';
 import { healthKnown, problemNames } from './health.js';
 
+const widest = 200; // maximum width of a bar and its gap
 const height = 232; // height of the tallest bar
 const above = 22; // space for epoch labels
 const below = 22; // space for partition names
@@ -256,7 +257,7 @@ export function openBars({ signal, select, hover }) {
     root,
     // show replaces the rows. If the chart was scrolled to the end, it stays there.
     show(next) {
-      if (!rows.length && next.length) step = Math.max(step, Math.min(92, Math.floor(scroller.clientWidth / next.length))); // use wide bars if there are few rows
+      if (!rows.length && next.length) step = Math.max(step, Math.min(widest, Math.floor(scroller.clientWidth / next.length))); // use wide bars if there are few rows
       const atEnd = scroller.scrollLeft + scroller.clientWidth >= rows.length * step - step;
       rows = next;
       extent.style.width = `${rows.length * step}px`;
@@ -274,7 +275,7 @@ export function openBars({ signal, select, hover }) {
     // zoom scales the width of the bars, keeping the middle bar in place.
     zoom(factor) {
       const middle = (scroller.scrollLeft + scroller.clientWidth / 2) / step;
-      step = Math.max(4, Math.min(92, step * factor));
+      step = Math.max(4, Math.min(widest, step * factor));
       extent.style.width = `${rows.length * step}px`;
       scroller.scrollLeft = middle * step - scroller.clientWidth / 2;
       draw();

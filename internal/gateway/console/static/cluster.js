@@ -56,13 +56,13 @@ function charts(activity) {
   const perSecond = (v) => rate((v * 1000) / step);
   const speed = (title, name, add) => {
     const { end, values } = lastHour(activity, name, add);
-    return chart({ title, summary: `${perSecond(values.at(-1))} now`, values, end, step, slots, text: perSecond });
+    return chart({ title, summary: `${perSecond(values.at(-1))} now`, values, end, step, text: perSecond });
   };
   const { end, values } = lastHour(activity, 'elections', false);
   const held = values.reduce((a, b) => a + b, 0);
   return h('section.charts', { 'data-key': 'charts' },
     speed('Writes', 'writes', false), speed('Reads', 'reads', true),
-    chart({ title: 'Elections', summary: held ? `${held} in the last hour` : 'none in the last hour', values, end, step, slots, text: (v) => plural(v, 'election'), bars: true }));
+    chart({ title: 'Elections', summary: `${held || 'none'} in the last ${span(values.length * step)}`, values, end, step, text: (v) => plural(v, 'election'), bars: true }));
 }
 
 function nodes(status, activity) {

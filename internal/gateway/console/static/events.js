@@ -7,11 +7,11 @@ import { serverState } from './health.js';
 
 const kept = 1000; // maximum number of events kept in memory
 const shown = 300; // maximum number of rows in the list
-const before = 200; // number of past revisions to show initially
+const before = 200; // number of past events to look for initially
 
 const kinds = {
   TABLE: 'tables', PARTITION: 'partitions', SERVER: 'tablet servers', DATABASE: 'databases', KEY_VALUE: 'keys', REBALANCE: 'rebalances',
-  MEMBER: 'nodes', CLIENT: 'clients', CLUSTER: 'the cluster',
+  MEMBER: 'nodes', CLUSTER: 'the cluster',
 };
 
 export function openEvents({ root, signal }) {
@@ -71,8 +71,9 @@ export function openEvents({ root, signal }) {
     show(message);
     for (let next = after; !mine.aborted; next = undefined) {
       try {
-        startRevision = next || await recent(mine);
-        const query = { from_revision: startRevision, before_values: true, 'filter.kinds': kind.value && `OBJECT_KIND_${kind.value}` };
+        const selected = { 'filter.kinds': kind.value && `OBJECT_KIND_${kind.value}` };
+        startRevision = next || await recent(selected, mine);
+        const query = { ...selected, from_revision: startRevision, before_values: true };
         for await (const m of follow(query, mine)) {
           show(message);
           if (m.hello) {
@@ -89,17 +90,6 @@ export function openEvents({ root, signal }) {
       }
       await pause(1000, mine);
     }
-  }
-
-  // recent returns a revision shortly before the current one.
-  async function recent(mine) {
-    const first = new AbortController();
-    try {
-      for await (const { hello } of watch({}, AbortSignal.any([mine, first.signal]))) return Math.max(Number(hello.oldest_revision), Number(hello.current_revision) - before);
-    } finally {
-      first.abort();
-    }
-    throw new Error('the watch was closed before its first message');
   }
 
   function add(batch) {
@@ -124,6 +114,35 @@ export function openEvents({ root, signal }) {
       found.length > 0 && h('div', { 'data-key': 'events' }, table(['#Revision', 'Time', 'Principal', 'Command', 'What changed'], found.slice(0, shown).map((e) => [e.revision,
         count(e.revision), moment(e.commit_time_ms), e.actor || h('span.note', null, '–'), e.command, details(e)]))),
       found.length > shown && h('p.note', { 'data-key': 'more' }, `Showing the latest ${count(shown)} of ${plural(found.length, 'change')}. Use the filter to find others.`));
+  }
+}
+
+// recent returns a revision that is followed by enough events to fill the list. Lease renewals use up
+// revisions without being events, so it searches backward through windows of growing size.
+async function recent(query, signal) {
+  const done = new AbortController();
+  const search = AbortSignal.any([signal, done.signal]);
+  try {
+    const { value } = await watch({}, search).next();
+    if (!value) throw new Error('the watch was closed before its first message');
+    const oldest = Number(value.hello.oldest_revision);
+    let from = Number(value.hello.current_revision);
+    let found = 0;
+    for (let size = before; from > oldest; size *= 2) {
+      const until = from;
+      from = Math.max(oldest, until - size);
+      try {
+        for await (const { batch } of watch({ ...query, from_revision: from, until_revision: until }, search)) {
+          if (batch && !batch.more && ++found >= before) return from;
+        }
+      } catch (e) {
+        if (e.code === 'COMPACTED') return until; // the history was trimmed during the search
+        throw e;
+      }
+    }
+    return from;
+  } finally {
+    done.abort();
   }
 }
 

@@ -10,7 +10,7 @@ const shownKeys = 5;
 
 export function openSessions({ root, signal, argument }) {
   let sessions = null;
-  const search = h('input', { type: 'search', value: argument, placeholder: 'Filter sessions', 'aria-label': 'Filter sessions by ID, name, owner or key', spellcheck: 'false', oninput: render });
+  const search = h('input', { type: 'search', value: argument, placeholder: 'ID, name, key or znode', 'aria-label': 'Filter sessions by ID, name, owner or key', spellcheck: 'false', oninput: render });
   const message = h('div');
   const list = h('div');
   root.append(h('div.toolbar', null, h('h1', null, 'Sessions and locks'), search), message, list);

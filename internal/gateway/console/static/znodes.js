@@ -8,6 +8,8 @@ import { bytes, count, exactName, hexDump, moment, plural, readableText, span } 
 const pageSize = 200;
 const shownBytes = 16 * 1024;
 
+const when = (ms) => (ms === '0' ? '–' : moment(ms)); // the root and /zookeeper have no times
+
 export function openZnodes({ root, signal, argument }) {
   const path = `/${argument}`;
   const prefix = argument ? `${path}/` : '/';
@@ -52,7 +54,7 @@ export function openZnodes({ root, signal, argument }) {
       children.length === 0 ? h('p.empty', null, 'No children have this prefix.')
         : table(['Name', 'Mode', '#Children', '#Size', '#Version', 'Modified'], children.map((z) => [z.path,
           link(z.path.slice(1), z.path.slice(prefix.length)), mode(z), count(z.stat.children), bytes(z.stat.data_length),
-          count(z.stat.version), moment(z.stat.update_time_ms)])),
+          count(z.stat.version), when(z.stat.update_time_ms)])),
       next && h('p', null, h('button', { type: 'button', onclick: () => loadChildren(next) }, `Show ${plural(pageSize, 'more znode')}`)));
   }
   load();
@@ -71,7 +73,6 @@ const mode = (z) => (z.mode === 'ZNODE_MODE_TTL' ? `TTL of ${span(Number(z.ttl_m
 
 function facts(z) {
   const s = z.stat;
-  const when = (ms) => (ms === '0' ? '–' : moment(ms)); // the root and /zookeeper have no times
   return h('dl.facts', null,
     fact('Mode', mode(z)), s.ephemeral_owner !== '0' && fact('Session', hex(s.ephemeral_owner)),
     fact('Version', count(s.version)), fact('Children', count(s.children)), fact('Child version', count(s.child_version)),
