@@ -19,6 +19,7 @@ import (
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/internal/configerr"
 	"github.com/stavedb/stave/internal/consensus"
+	"github.com/stavedb/stave/internal/seams"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -54,11 +55,21 @@ base port + 1, HTTP ports at + 101, and Raft ports at + 201. The command prints 
 that starts with "ready:" once a leader is serving requests, and shuts down gracefully
 when interrupted. Without --data-dir, all data is deleted on exit.
 
+If standard input is a terminal, you can type these commands to see how the cluster handles
+failures. If the leader fails, the time until a new leader serves requests is printed.
+
+  stop [NODE]     stop a node as if it had been killed (default: the leader)
+  isolate [NODE]  drop the traffic between a node and the other nodes (default: the leader)
+  restart [NODE]  start a node again (default: all stopped nodes)
+  heal [NODE]     reconnect a node (default: all isolated nodes)
+
 With --zookeeper-addr, the first node serves ZooKeeper clients at that address, and the
 other nodes at the following ports.
 
-With --demo, the command also runs three tablet servers and creates sample tables, one of
-which has been rescaled. The servers lead buckets and renew their leases, but store no rows.`,
+With --demo, the command also runs three tablet servers and creates sample tables in the
+database "demo", one of which has been rescaled. The servers lead buckets and renew their
+leases, but store no rows. The demo also writes keys, holds a lock, and runs a ZooKeeper
+client that creates znodes. By default, its ZooKeeper ports start at the base port + 301.`,
 		Example: `  stave dev --demo
   stave dev --data-dir ./stave-data`,
 		RunE: func(c *cobra.Command, _ []string) error {
@@ -70,7 +81,7 @@ which has been rescaled. The servers lead buckets and renew their leases, but st
 		"path to the data directory (default: a temporary directory that is deleted on exit)")
 	c.Flags().IntVar(&f.basePort, "base-port", 7400, "base port number (0 lets the system choose free ports)")
 	c.Flags().StringVar(&f.logLevel, "log-level", "warn", "log level: debug, info, warn or error")
-	c.Flags().BoolVar(&f.demo, "demo", false, "create sample tables and run tablet servers for them")
+	c.Flags().BoolVar(&f.demo, "demo", false, "create sample data, and run tablet servers and clients")
 	defineZooKeeperFlags(c.Flags(), &f.zookeeper)
 	return c
 }
@@ -80,6 +91,7 @@ func (a *app) runDev(ctx context.Context, f devFlags) (err error) {
 	if err != nil {
 		return err
 	}
+	a.detachOutput(true)
 	log, err := a.newLogger(level, "text")
 	if err != nil {
 		return err
@@ -87,6 +99,12 @@ func (a *app) runDev(ctx context.Context, f devFlags) (err error) {
 	memory, stopTuning := a.tuneMemory()
 	defer stopTuning()
 	f.memory = memory
+	if f.demo && f.zookeeper.Addr == "" {
+		if f.basePort+301+f.nodes > 65535 {
+			return usagef("invalid --base-port %d: must be at most %d with --demo", f.basePort, 65535-301-f.nodes)
+		}
+		f.zookeeper.Addr = f.addr(301)
+	}
 	if f.dir == "" {
 		if f.dir, err = os.MkdirTemp("", "stave-dev-*"); err != nil {
 			return local("create temporary directory: %w", err)
@@ -102,11 +120,11 @@ func (a *app) runDev(ctx context.Context, f devFlags) (err error) {
 		return ignoreInterrupt(ctx, err)
 	}
 	if f.demo {
-		servers, startErr := startDemo(ctx, d.nodes[0].Client(), log)
+		demo, startErr := startDemo(ctx, d, !f.zookeeper.RequireAuth, log)
 		if startErr != nil {
 			return ignoreInterrupt(ctx, startErr)
 		}
-		defer func() { err = errors.Join(err, servers.close()) }()
+		defer func() { err = errors.Join(err, demo.close(d.hasMajority())) }()
 		for _, tip := range demoTips {
 			a.warn("try: %s", tip)
 		}
@@ -118,15 +136,20 @@ func (a *app) runDev(ctx context.Context, f devFlags) (err error) {
 	if f.zookeeper.Addr != "" {
 		a.warn("zookeeper: %s", strings.Join(d.zookeeperAddrs, ","))
 	}
+	if a.interactive() {
+		a.warn("hint: %s", devHint)
+	}
 	if _, err := fmt.Fprintf(a.out, "ready: export STAVE_ENDPOINTS=%s\n", strings.Join(d.endpoints, ",")); err != nil {
 		return local("write output: %w", err)
 	}
-	return d.wait(ctx)
+	return a.controlDev(ctx, d)
 }
 
 // devCluster is a set of nodes within this process.
 type devCluster struct {
-	nodes          []*stave.Server
+	nodes          []*stave.Server // nil for a node that is stopped
+	configs        []stave.Config
+	links          []*devLink
 	endpoints      []string
 	httpAddrs      []string
 	zookeeperAddrs []string
@@ -148,28 +171,52 @@ func openDev(ctx context.Context, f devFlags, log *slog.Logger) (*devCluster, er
 	if err := f.checkDir(); err != nil {
 		return nil, err
 	}
-	configs := f.configs(log)
+	d := &devCluster{nodes: make([]*stave.Server, f.nodes), configs: f.configs(log)}
+	network := newDevNetwork()
+	for range d.configs {
+		d.links = append(d.links, &devLink{network: network})
+	}
 	if f.basePort == 0 && f.addrs == nil { // the nodes need each other's ports
-		for i := range configs {
-			c := &configs[i]
-			l, err := net.Listen("tcp", c.RaftAddr)
+		for i := range d.configs {
+			c := &d.configs[i]
+			l, err := d.links[i].Listen(c.RaftAddr)
 			if err != nil {
 				return nil, local("%w", err)
 			}
 			c.RaftListener, c.Peers[c.ID] = l, l.Addr().String() // all nodes share the map
 		}
 	}
-	d := &devCluster{}
-	for _, c := range configs {
-		s, err := stave.Start(ctx, c)
-		if err != nil {
-			return nil, errors.Join(&localError{configerr.Rename(err, devFlagNames)}, d.close())
+	for i := range d.configs {
+		if err := d.start(ctx, i); err != nil {
+			return nil, errors.Join(err, d.close())
 		}
-		d.nodes, d.endpoints, d.httpAddrs = append(d.nodes, s), append(d.endpoints, s.APIAddr()),
-			append(d.httpAddrs, s.HTTPAddr())
+		s := d.nodes[i]
+		d.endpoints, d.httpAddrs = append(d.endpoints, s.APIAddr()), append(d.httpAddrs, s.HTTPAddr())
 		d.zookeeperAddrs = append(d.zookeeperAddrs, s.ZooKeeperAddr())
 	}
 	return d, nil
+}
+
+// start starts a node, and records its addresses for a restart.
+func (d *devCluster) start(ctx context.Context, i int) error {
+	c := d.configs[i]
+	c.Logger = slog.New(mutingHandler{c.Logger.Handler(), &d.links[i].crashed})
+	// Start does not reject exposed ports on a replaced network, so they must be rejected here.
+	if err := c.Validate(); err != nil {
+		d.links[i].crash() // closes the Raft listener
+		return &localError{configerr.Rename(err, devFlagNames)}
+	}
+	s, err := stave.Start(seams.With(ctx, seams.Set{Network: d.links[i]}), c)
+	if err != nil {
+		return &localError{configerr.Rename(err, devFlagNames)}
+	}
+	next := &d.configs[i]
+	next.RaftListener, next.RaftAddr, next.APIAddr, next.HTTPAddr = nil, s.RaftAddr(), s.APIAddr(), s.HTTPAddr()
+	if strings.HasSuffix(c.ZooKeeper.Addr, ":0") {
+		next.ZooKeeper.Addr = s.ZooKeeperAddr()
+	}
+	d.nodes[i] = s
+	return nil
 }
 
 func (f devFlags) check() error {
@@ -189,13 +236,15 @@ func (f devFlags) nodeAddrs(i int) (api, http, raft string) {
 	if f.addrs != nil {
 		return f.addrs[3*i], f.addrs[3*i+1], f.addrs[3*i+2]
 	}
-	addr := func(offset int) string {
-		if f.basePort == 0 {
-			return net.JoinHostPort(devHost, "0")
-		}
-		return net.JoinHostPort(devHost, fmt.Sprint(f.basePort+offset+i))
+	return f.addr(1 + i), f.addr(101 + i), f.addr(201 + i)
+}
+
+// addr returns the address at an offset from the base port.
+func (f devFlags) addr(offset int) string {
+	if f.basePort == 0 {
+		return net.JoinHostPort(devHost, "0")
 	}
-	return addr(1), addr(101), addr(201)
+	return net.JoinHostPort(devHost, fmt.Sprint(f.basePort+offset))
 }
 
 func (f devFlags) configs(log *slog.Logger) []stave.Config {
@@ -269,6 +318,9 @@ func (d *devCluster) wait(ctx context.Context) error {
 	defer cancel()
 	ends := make(chan error, len(d.nodes))
 	for i, n := range d.nodes {
+		if n == nil {
+			continue
+		}
 		go func() {
 			err := waitFor(ctx, n)
 			if err != nil {
@@ -277,7 +329,12 @@ func (d *devCluster) wait(ctx context.Context) error {
 			ends <- err
 		}()
 	}
-	return <-ends
+	select {
+	case err := <-ends:
+		return err
+	case <-ctx.Done(): // all nodes may be stopped
+		return nil
+	}
 }
 
 // close stops the nodes one at a time, so that a leader can transfer leadership before it stops.

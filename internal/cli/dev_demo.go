@@ -5,7 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"sync"
+	"sync/atomic"
 	"time"
+
+	"github.com/go-zookeeper/zk"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
@@ -13,8 +17,10 @@ import (
 )
 
 const (
-	demoTable   = "shop.orders"
+	demoTable   = "demo.orders"
 	demoServers = 3
+	demoLock    = "demo-compaction"
+	demoTTL     = 10 * time.Second
 )
 
 // demoTips are the commands that "stave dev --demo" suggests.
@@ -23,27 +29,114 @@ var demoTips = []string{
 	"stave route " + demoTable + ` --row '{"id":7,"dt":"2026-01-01"}' --explain`,
 	"stave table rescale " + demoTable + " --buckets 8",
 	"stave tablet list",
+	"stave session list",
 }
 
-// demo is a set of tablet servers that hold leases and lead buckets, but store no rows.
-type demo []*tablet.Server
+// demo is a sample application. Its tablet servers hold leases and lead buckets, but store no rows.
+type demo struct {
+	// The client is not that of a node, so it survives when any node is stopped.
+	client    *client.Client
+	servers   []*tablet.Server
+	zookeeper *zk.Conn
+	stop      context.CancelFunc
+	tasks     sync.WaitGroup
+	muted     atomic.Bool
+}
 
-// startDemo starts the tablet servers, and creates the sample tables unless they exist.
-func startDemo(ctx context.Context, c *client.Client, log *slog.Logger) (d demo, err error) {
+// startDemo starts the tablet servers and clients, and creates the sample data unless it exists.
+func startDemo(ctx context.Context, cluster *devCluster, zookeeper bool, log *slog.Logger) (_ *demo, err error) {
+	d := &demo{}
+	log = slog.New(mutingHandler{log.Handler(), &d.muted})
+	c, err := client.New(cluster.endpoints, client.WithName("demo"), client.WithLogger(log))
+	if err != nil {
+		return nil, err
+	}
+	d.client = c
+	ctx, d.stop = context.WithCancel(ctx)
+	defer func() {
+		if err != nil {
+			err = errors.Join(err, d.close(true))
+		}
+	}()
 	for id := range catalog.ServerID(demoServers) {
 		s, err := tablet.Start(ctx, c, tablet.Config{
-			ID: id, Addr: fmt.Sprintf("tablet-%d.example:9123", id), Rack: fmt.Sprint("rack-", id),
+			ID: id, Addr: fmt.Sprintf("tablet-%d.example:9123", id), Rack: string(rune('a' + id)),
 			Store: tablet.SharedStore{}, DrainTimeout: time.Second, Logger: log,
 		})
 		if err != nil {
-			return nil, errors.Join(fmt.Errorf("start tablet server %d: %w", id, err), d.close())
+			return nil, fmt.Errorf("start tablet server %d: %w", id, err)
 		}
-		d = append(d, s)
+		d.servers = append(d.servers, s)
 	}
 	if err := loadDemo(ctx, c); err != nil {
-		return nil, errors.Join(fmt.Errorf("create the sample tables: %w", err), d.close())
+		return nil, fmt.Errorf("create the sample tables and keys: %w", err)
+	}
+	held := make(chan struct{})
+	d.tasks.Go(func() {
+		for acquired := sync.OnceFunc(func() { close(held) }); ctx.Err() == nil; {
+			if err := holdDemoLock(ctx, c, acquired); err != nil && ctx.Err() == nil {
+				log.Warn("the demo cannot acquire its lock, retrying", "error", err)
+			}
+			select {
+			case <-time.After(time.Second):
+			case <-ctx.Done():
+			}
+		}
+	})
+	select {
+	case <-held:
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	if zookeeper {
+		if err := d.startZooKeeper(cluster.zookeeperAddrs, log); err != nil {
+			return nil, fmt.Errorf("create the sample znodes: %w", err)
+		}
 	}
 	return d, nil
+}
+
+// holdDemoLock holds the sample lock until ctx is done or the lock is lost, as it is in a long outage.
+func holdDemoLock(ctx context.Context, c *client.Client, acquired func()) error {
+	s, err := c.OpenSession(ctx, demoTTL)
+	if err != nil {
+		return err
+	}
+	defer s.Close() //nolint:errcheck // the session expires if it cannot be closed
+	lock, err := s.Lock(ctx, demoLock, client.Purpose("compact "+demoTable))
+	if err != nil {
+		return err
+	}
+	acquired()
+	select {
+	case <-lock.Context().Done():
+	case <-ctx.Done():
+	}
+	return nil
+}
+
+// startZooKeeper registers a worker and watches its configuration, as a typical ZooKeeper application does.
+func (d *demo) startZooKeeper(addrs []string, log *slog.Logger) (err error) {
+	d.zookeeper, _, err = zk.Connect(addrs, demoTTL, zk.WithLogger(slog.NewLogLogger(log.Handler(), slog.LevelDebug)))
+	if err != nil {
+		return err
+	}
+	for _, n := range []struct {
+		path, data string
+		flags      int32
+	}{
+		{"/demo", "", 0},
+		{"/demo/config", `{"batch_size":500}`, 0},
+		{"/demo/workers", "", 0},
+		{"/demo/workers/worker-", "worker-0.example:8080", zk.FlagEphemeralSequential},
+	} {
+		_, err := d.zookeeper.Create(n.path, []byte(n.data), n.flags, zk.WorldACL(zk.PermAll))
+		if err != nil && !errors.Is(err, zk.ErrNodeExists) {
+			return fmt.Errorf("%s: %w", n.path, err)
+		}
+	}
+	_, _, _, err = d.zookeeper.GetW("/demo/config")
+	return err
 }
 
 func loadDemo(ctx context.Context, c *client.Client) error {
@@ -58,9 +151,9 @@ func loadDemo(ctx context.Context, c *client.Client) error {
 		return cmd
 	}
 	for _, cmd := range []catalog.Command{
-		catalog.CreateDatabase{Name: "shop", IfNotExists: true},
+		catalog.CreateDatabase{Name: "demo", IfNotExists: true},
 		catalog.CreateTable{
-			Table: "shop.customers", IfNotExists: true, PrimaryKey: []string{"id"},
+			Table: "demo.customers", IfNotExists: true, PrimaryKey: []string{"id"},
 			Columns: []catalog.NewColumn{{Name: "id", Type: "BIGINT"}, {Name: "name", Type: "STRING"}},
 			Buckets: catalog.Some[int32](3), ReplicationFactor: 2,
 		},
@@ -79,13 +172,35 @@ func loadDemo(ctx context.Context, c *client.Client) error {
 			return err
 		}
 	}
+	for _, kv := range [][2]string{
+		{"demo/config/retention", "30d"},
+		{"demo/config/compaction", `{"target_file_size":"128MB"}`},
+		{"demo/checkpoints/orders", "2026-01-07"},
+	} {
+		if _, err := c.Put(ctx, kv[0], []byte(kv[1])); err != nil {
+			return err
+		}
+	}
 	return nil
 }
 
-func (d demo) close() error {
+// close stops the demo. If graceful is false, it does not wait for a leader, and leaves its leases to expire.
+func (d *demo) close(graceful bool) error {
+	d.stop()
+	if !graceful {
+		d.muted.Store(true)
+		_ = d.client.Close() //nolint:errcheck // it cannot unregister without a leader
+	}
+	if d.zookeeper != nil {
+		d.zookeeper.Close()
+	}
+	d.tasks.Wait()
 	var errs []error
-	for _, s := range d {
+	for _, s := range d.servers {
 		errs = append(errs, s.Close())
 	}
-	return errors.Join(errs...)
+	if !graceful {
+		return nil
+	}
+	return errors.Join(append(errs, d.client.Close())...)
 }

@@ -268,6 +268,13 @@ func TestDev_Demo(t *testing.T) {
 		for _, tip := range demoTips {
 			r.must(t, words(t, strings.TrimPrefix(tip, "stave"))...)
 		}
+		sessions := r.must(t, "session", "list", "-o", "json")
+		for _, want := range []string{demoLock, `"held":true`, "/demo/workers/worker-"} {
+			if !strings.Contains(sessions, want) {
+				t.Errorf("the sessions do not include %s: %s", want, sessions)
+			}
+		}
+		r.must(t, "kv", "get", "demo/config/retention")
 		for day, want := range map[string]int32{"2026-01-04": 4, "2026-01-05": 6} {
 			await(t, "a leader", func() (bool, string) {
 				out := r.must(t, "route", demoTable, "--row", `{"id":1,"dt":"`+day+`"}`, "-o", "json")

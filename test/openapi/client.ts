@@ -15,7 +15,7 @@ function want<T>(what: string, got: T, expected: T): void {
   if (got !== expected) throw new Error(`${what} is ${got}, want ${expected}`);
 }
 
-const params = { path: { table: 'shop.orders' } };
+const params = { path: { table: 'demo.orders' } };
 ok(await stave.POST('/v1/tables/{table}:rescale', { params, body: { buckets: 8 } }));
 ok(await stave.POST('/v1/tables/{table}/partitions', { params, body: { partitions: [{ dt: '2026-12-17' }] } }));
 
@@ -23,7 +23,7 @@ const rows = [{ id: 1, dt: '2026-01-01' }, { id: 1, dt: '2026-12-17' }];
 const routed = ok(await stave.POST('/v1/tables/{table}:route', { params, body: { rows } }));
 want('the bucket counts', routed.outcomes.map((o) => o.route?.bucket_count).join(), '4,8');
 
-const database = ok(await stave.GET('/v1/databases/{name}', { params: { path: { name: 'shop' } } }));
+const database = ok(await stave.GET('/v1/databases/{name}', { params: { path: { name: 'demo' } } }));
 want('the type of a revision', typeof database.header.revision, 'string');
 want('the result of a read', database.result, null);
 

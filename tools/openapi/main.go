@@ -198,7 +198,7 @@ func (g *generator) parameters(m protoreflect.MessageDescriptor, prefix string, 
 }
 
 // examples holds example values for path parameters. "stave dev --demo" creates the example table.
-var examples = object{"table": "shop.orders", "key": "config", "counter": "orders", "server_id": 0}
+var examples = object{"table": "demo.orders", "key": "config", "counter": "orders", "server_id": 0}
 
 // responses describes the responses of a method. A list method returns a single JSON document, or
 // NDJSON if the client accepts it. All other streaming methods always return NDJSON.

@@ -1,0 +1,209 @@
+package cli
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/signal"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/stavedb/stave"
+)
+
+const devHint = "type stop or isolate to fail the leader, then restart or heal (or name a node: stop n2)"
+
+// controlDev runs until ctx is done or a node fails. It executes the commands that are typed at the terminal, which
+// is the only way to reach these controls.
+func (a *app) controlDev(ctx context.Context, d *devCluster) error {
+	if !a.interactive() {
+		return d.wait(ctx)
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	lines := make(chan string)
+	go a.readTerminal(ctx, lines) // not waited for, because a read from a terminal cannot be interrupted
+	for {
+		waiting, stopWaiting := context.WithCancel(ctx)
+		failed := make(chan error, 1)
+		go func() { failed <- d.wait(waiting) }()
+		select {
+		case err := <-failed:
+			stopWaiting()
+			return err
+		case line := <-lines:
+			stopWaiting()
+			if err := <-failed; err != nil {
+				return err
+			}
+			if err := d.execute(ctx, line, a.warn); err != nil && ctx.Err() == nil {
+				a.warn("%v", err)
+			}
+		}
+	}
+}
+
+// readTerminal sends the lines of standard input until ctx is done.
+func (a *app) readTerminal(ctx context.Context, lines chan<- string) {
+	if _, ok := a.in.(*os.File); ok {
+		signal.Ignore(syscall.SIGTTIN) // in a background job, a read then fails instead of stopping the process
+	}
+	for {
+		for s := bufio.NewScanner(a.in); s.Scan(); {
+			select {
+			case lines <- s.Text():
+			case <-ctx.Done():
+				return
+			}
+		}
+		select { // a terminal can be read again after Ctrl-D, or once the job is in the foreground
+		case <-time.After(250 * time.Millisecond):
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// execute runs one terminal command, and reports its effects through say.
+func (d *devCluster) execute(ctx context.Context, line string, say func(string, ...any)) error {
+	words := strings.Fields(line)
+	if len(words) == 0 {
+		return nil
+	}
+	targets, err := d.targets(words)
+	if err != nil {
+		return err
+	}
+	before, start := d.leader(), time.Now()
+	for _, i := range targets {
+		switch words[0] {
+		case "stop":
+			d.links[i].crash()
+			say("%s stopped without a handover, as if it had been killed", devID(i))
+			defer d.release(i) // after the measurement, because closing a node takes time
+		case "isolate":
+			d.links[i].isolate(true)
+			say("%s is isolated from the other nodes; clients can still connect to it", devID(i))
+		case "heal":
+			d.links[i].isolate(false)
+			say("%s is connected to the other nodes again", devID(i))
+		case "restart":
+			if err := d.restart(ctx, i); err != nil {
+				return fmt.Errorf("restart %s: %w", devID(i), err)
+			}
+			say("%s restarted", devID(i))
+		}
+	}
+	if n := len(d.filter(d.connected)); !d.hasMajority() {
+		say("no majority: %d of %d nodes are connected, so writes fail until you type restart or heal", n, len(d.nodes))
+		return nil
+	}
+	after, err := d.awaitLeader(ctx)
+	switch took := time.Since(start).Milliseconds(); {
+	case err != nil:
+		return err
+	case after == before:
+		say("%s is still the leader", after.ID())
+	case words[0] == "stop" || words[0] == "isolate":
+		say("failover took %d ms: %s is the leader, with a console at http://%s/", took, after.ID(), after.HTTPAddr())
+	default:
+		say("%s is the leader", after.ID())
+	}
+	return nil
+}
+
+// targets validates a command, and returns the indexes of the nodes that it applies to.
+func (d *devCluster) targets(words []string) ([]int, error) {
+	leader := d.leader()
+	leads := func(i int) bool { return leader != nil && d.nodes[i] == leader }
+	stopped := func(i int) bool { return d.nodes[i] == nil }
+	isolated := func(i int) bool { return !stopped(i) && d.links[i].isolated.Load() }
+	command, ok := map[string]struct {
+		byDefault func(int) bool
+		none      string
+	}{
+		"stop": {leads, "the leader"}, "isolate": {leads, "the leader"},
+		"restart": {stopped, "stopped"}, "heal": {isolated, "isolated"},
+	}[words[0]]
+	if !ok || len(words) > 2 {
+		return nil, fmt.Errorf("unknown command %q: %s", strings.Join(words, " "), devHint)
+	}
+	if len(words) == 1 {
+		if found := d.filter(command.byDefault); len(found) > 0 {
+			return found, nil
+		}
+		return nil, fmt.Errorf("no node is %s", command.none)
+	}
+	found := d.filter(func(i int) bool { return devID(i) == words[1] })
+	switch {
+	case len(found) == 0:
+		return nil, fmt.Errorf("unknown node %q: must be between n1 and %s", words[1], devID(len(d.nodes)-1))
+	case stopped(found[0]) && words[0] != "restart":
+		return nil, fmt.Errorf("%s is stopped: type restart", words[1])
+	}
+	return found, nil
+}
+
+func (d *devCluster) filter(keep func(i int) bool) (indexes []int) {
+	for i := range d.nodes {
+		if keep(i) {
+			indexes = append(indexes, i)
+		}
+	}
+	return indexes
+}
+
+// connected reports whether a node is running and can reach other nodes, if there are any.
+func (d *devCluster) connected(i int) bool {
+	return d.nodes[i] != nil && !d.links[i].crashed.Load() && (!d.links[i].isolated.Load() || len(d.nodes) == 1)
+}
+
+func (d *devCluster) hasMajority() bool { return len(d.filter(d.connected)) > len(d.nodes)/2 }
+
+// leader returns the connected node that is the leader, or nil.
+func (d *devCluster) leader() *stave.Server {
+	connected := d.filter(d.connected)
+	if at := slices.IndexFunc(connected, func(i int) bool {
+		n := d.nodes[i].Node()
+		return n != nil && n.Leads()
+	}); at >= 0 {
+		return d.nodes[connected[at]]
+	}
+	return nil
+}
+
+// awaitLeader waits until a connected node is the leader and has served a linearizable read.
+func (d *devCluster) awaitLeader(ctx context.Context) (*stave.Server, error) {
+	ctx, cancel := context.WithTimeout(ctx, devReady)
+	defer cancel()
+	for {
+		if s := d.leader(); s != nil && s.Ready(ctx) == nil && s == d.leader() {
+			return s, nil
+		}
+		select {
+		case <-time.After(time.Millisecond):
+		case <-ctx.Done():
+			return nil, errors.New("no leader within " + devReady.String())
+		}
+	}
+}
+
+// release frees the data directory of a node that has crashed.
+func (d *devCluster) release(i int) {
+	_ = d.nodes[i].Close() //nolint:errcheck // the node's sockets are gone, so a graceful shutdown fails
+	d.nodes[i] = nil
+}
+
+// restart starts a node at its previous addresses. If the node is running, restart crashes it first.
+func (d *devCluster) restart(ctx context.Context, i int) error {
+	if d.nodes[i] != nil {
+		d.links[i].crash()
+		d.release(i)
+	}
+	d.links[i] = &devLink{network: d.links[i].network}
+	return d.start(ctx, i)
+}
