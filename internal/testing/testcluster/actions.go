@@ -20,11 +20,12 @@ func (c *Cluster) record(kind, format string, args ...any) {
 		return !c.running[id] || c.paused[id] || c.disks[id] != ""
 	})
 	tabletDown := slices.ContainsFunc(c.Tablets(), func(id string) bool { return !c.running[id] || c.paused[id] })
+	reachable := slices.DeleteFunc(slices.Clone(healthy), func(id string) bool { return c.dns.misdirected(hostName(id)) })
 	c.counts[kind]++
 	c.events = append(c.events, Event{
 		At: time.Since(c.started), Kind: kind, Text: fmt.Sprintf(format, args...),
-		Faulty:     len(faults) > 0 || len(healthy) < len(members) || tabletDown || delayed,
-		NoMajority: !faults.reachMajority(healthy, len(members)/2+1),
+		Faulty:     len(faults) > 0 || len(healthy) < len(members) || tabletDown || delayed || c.dns.faulty(),
+		NoMajority: !faults.reachMajority(reachable, len(members)/2+1),
 	})
 }
 
@@ -245,9 +246,10 @@ func (c *Cluster) ClockJump(by time.Duration, ids ...string) error {
 	return nil
 }
 
-// Heal clears all network and disk faults and resumes paused nodes. It does not restart stopped
+// Heal clears all network, DNS and disk faults and resumes paused nodes. It does not restart stopped
 // nodes, correct clocks or deliver delayed ISR changes.
 func (c *Cluster) Heal() error {
+	c.dns.Heal()
 	errs := []error{c.healLinks()}
 	c.mu.Lock()
 	pausedNow := c.paused

@@ -27,6 +27,7 @@ func (c *Cluster) openArchive(ctx context.Context) error {
 		n, err := raftnode.Open(ctx, raftnode.Config{
 			ID: ArchiveHost, Dir: c.b.dir(ArchiveHost), RaftAddr: c.b.raftAddr(ArchiveHost), InitialCluster: c.initial(),
 			SnapshotThreshold: 1 << 38, Network: c.b.network(ArchiveHost), TLS: cert, Logger: c.cfg.logger(ArchiveHost),
+			LookupHost: c.dns.lookupWithoutFaults,
 		})
 		c.archive = n
 		done <- err

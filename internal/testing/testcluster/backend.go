@@ -46,6 +46,7 @@ const (
 	DiskFaults Feature = "disk faults"
 	ClockJumps Feature = "clock jumps"
 	PowerLoss  Feature = "power loss"
+	DNSFaults  Feature = "DNS faults"
 )
 
 // ErrUnsupported indicates that the backend or the machine does not support an action.
@@ -161,6 +162,7 @@ type backend interface {
 	disk(id string, mode DiskMode) error
 	clock(id string, by time.Duration) error
 	status(ctx context.Context, id string) (Status, error)
+	// raftAddr returns the Raft address that a host advertises.
 	raftAddr(id string) string
 	apiAddr(id string) string
 	zooKeeperAddr(id string) string

@@ -5,6 +5,7 @@ import (
 	"io/fs"
 	"net/netip"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/stavedb/stave/certs"
@@ -20,7 +21,7 @@ func (c Config) issue(nodes []string) error {
 	err := i.CA()
 	for n, id := range nodes {
 		if err == nil {
-			_, err = i.Node(id, []string{id, namespaceIP(n).String()})
+			_, err = i.Node(id, []string{id, hostName(id), namespaceIP(n).String()})
 		}
 	}
 	if err == nil {
@@ -59,6 +60,11 @@ func (c Config) credentials(host string) (*certs.Credentials, error) {
 		return nil, nil
 	}
 	return certs.Open(certs.InDir(c.certsDir(host)))
+}
+
+// peerIP returns the IP address of a node or the archive in the sim and netns backends.
+func (c Config) peerIP(host string) string {
+	return namespaceIP(slices.Index(append(c.NodeIDs(), ArchiveHost), host)).String()
 }
 
 // namespaceIP returns the address of the host with the given index in the netns backend. The

@@ -37,6 +37,7 @@ type Cluster struct {
 	certErr error
 
 	net network
+	dns *DNS
 
 	mu      sync.Mutex
 	joined  []string // spares that are members or are being added
@@ -66,14 +67,14 @@ type Event struct {
 func NewSim(cfg Config) *Cluster {
 	cfg = cfg.withDefaults()
 	c := newCluster(cfg)
-	c.b = newSim(cfg, c.ids, c.spares)
+	c.b = newSim(cfg, c.ids, c.dns)
 	return c
 }
 
 // NewProc creates a cluster with the proxy backend.
 func NewProc(cfg Config) (*Cluster, error) {
 	cfg.Direct = cfg.Direct || len(cfg.Binaries) > 0
-	return newProcCluster(cfg, func(hosts []string) (fabric, error) { return newLoopback(hosts, cfg) })
+	return newProcCluster(cfg, func(hosts []string, _ *DNS) (fabric, error) { return newLoopback(hosts, cfg) })
 }
 
 // NewNetns creates a cluster with the netns backend, which always uses TLS. This process becomes
@@ -83,9 +84,9 @@ func NewNetns(cfg Config) (*Cluster, error) {
 	return newProcCluster(cfg, newNamespaces)
 }
 
-func newProcCluster(cfg Config, connect func(hosts []string) (fabric, error)) (*Cluster, error) {
+func newProcCluster(cfg Config, connect func(hosts []string, dns *DNS) (fabric, error)) (*Cluster, error) {
 	c := newCluster(cfg.withDefaults())
-	f, err := connect(c.servers())
+	f, err := connect(c.servers(), c.dns)
 	if err != nil {
 		return nil, err
 	}
@@ -116,6 +117,10 @@ func newCluster(cfg Config) *Cluster {
 	}
 	for i := range cfg.Spares {
 		c.spares = append(c.spares, nodeID(cfg.Nodes+i))
+	}
+	c.dns = NewDNS(c.count)
+	for _, id := range cfg.NodeIDs() {
+		c.dns.Register(hostName(id), cfg.peerIP(id))
 	}
 	c.certErr = cfg.issue(c.peers())
 	return c

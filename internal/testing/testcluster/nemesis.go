@@ -32,6 +32,31 @@ var nemeses = map[string]func(ctx context.Context, c *Cluster, ids []string) err
 	"flapping":        func(_ context.Context, c *Cluster, ids []string) error { return c.Flap(ids[0], flapPeriod) },
 	"kill":            func(_ context.Context, c *Cluster, ids []string) error { return c.Kill(ids[0]) },
 	"pause":           func(_ context.Context, c *Cluster, ids []string) error { return c.Pause(ids[0]) },
+	// Established connections do not depend on DNS, so these nemeses also make the nodes reconnect.
+	"dns-slow":    killLeaderWith(DNSSlow),
+	"dns-failing": killLeaderWith(DNSFailing),
+	"dns-changing": func(_ context.Context, c *Cluster, ids []string) error {
+		if err := c.Misdirect(ids[0]); err != nil {
+			return err
+		}
+		if err := c.Kill(ids[0]); err != nil {
+			return err
+		}
+		return c.Start(ids[0])
+	},
+}
+
+func killLeaderWith(mode DNSMode) func(context.Context, *Cluster, []string) error {
+	return func(ctx context.Context, c *Cluster, _ []string) error {
+		leader, err := c.AwaitLeader(ctx, "")
+		if err != nil {
+			return err
+		}
+		if err := c.BreakDNS(mode); err != nil {
+			return err
+		}
+		return c.Kill(leader)
+	}
 }
 
 // Nemeses lists the names that Cluster.Nemesis accepts.

@@ -20,31 +20,37 @@ import (
 	"github.com/stavedb/stave/raftnode"
 )
 
-// Unshare prepares a command to run in new network and PID namespaces, in which it can call
+// Unshare prepares a command to run in new network, mount and PID namespaces, in which it can call
 // NewNetns. Without root, the command also gets a new user namespace.
 //
 // The namespaces have no names and no connection to the host's network. When the command exits, the
 // kernel kills all of its descendants and deletes the namespaces with their interfaces and rules.
 func Unshare(cmd *exec.Cmd) error {
+	mounts, err := mountNamespace()
+	if err != nil {
+		return err
+	}
 	if cmd.SysProcAttr == nil {
 		cmd.SysProcAttr = &syscall.SysProcAttr{}
 	}
 	attr := cmd.SysProcAttr
 	attr.Cloneflags = unix.CLONE_NEWNET | unix.CLONE_NEWPID
+	// Unlike with Cloneflags, package syscall then stops mounts from propagating to the host.
+	attr.Unshareflags = unix.CLONE_NEWNS
 	if os.Geteuid() != 0 {
 		attr.Cloneflags |= unix.CLONE_NEWUSER
 		attr.UidMappings = []syscall.SysProcIDMap{{HostID: os.Geteuid(), Size: 1}}
 		attr.GidMappings = []syscall.SysProcIDMap{{HostID: os.Getegid(), Size: 1}}
 	}
 	// Distributions install nft and ip outside the PATH of ordinary users.
-	cmd.Env = append(cmd.Environ(), "PATH="+os.Getenv("PATH")+":/usr/sbin:/sbin")
+	cmd.Env = append(cmd.Environ(), "PATH="+os.Getenv("PATH")+":/usr/sbin:/sbin", parentMountsEnv+"="+mounts)
 	return nil
 }
 
 // CheckNamespaces builds a small network to find out whether this machine supports the netns
 // backend. The process must have been started with Unshare.
 func CheckNamespaces() error {
-	f, err := newNamespaces([]string{"n1"})
+	f, err := newNamespaces([]string{"n1"}, NewDNS(func(string) {}))
 	if err != nil {
 		return err
 	}
@@ -68,11 +74,12 @@ type namespaces struct {
 	// canReset returns an error if the kernel cannot abort another process's connections.
 	canReset func() error
 	delays   *delayLine // nil while no link has a delay
+	stopDNS  []func() error
 }
 
 const ownNamespace = "/proc/thread-self/ns/net"
 
-func newNamespaces(hosts []string) (fabric, error) {
+func newNamespaces(hosts []string, dns *DNS) (fabric, error) {
 	interfaces, err := net.Interfaces()
 	if err != nil {
 		return nil, err
@@ -85,15 +92,18 @@ func newNamespaces(hosts []string) (fabric, error) {
 			return nil, fmt.Errorf("%w; install iproute2 and nftables", err)
 		}
 	}
+	if err := mountResolverFiles(); err != nil {
+		return nil, err
+	}
 	n := &namespaces{files: map[string]*os.File{}, ips: map[string]netip.Addr{}}
 	n.canReset = sync.OnceValue(n.tryReset)
-	if err := n.build(hosts); err != nil {
+	if err := n.build(hosts, dns); err != nil {
 		return nil, errors.Join(err, n.close())
 	}
 	return n, nil
 }
 
-func (n *namespaces) build(hosts []string) (err error) {
+func (n *namespaces) build(hosts []string, dns *DNS) (err error) {
 	if n.files[ClientHost], err = os.Open(ownNamespace); err != nil {
 		return err
 	}
@@ -118,7 +128,21 @@ func (n *namespaces) build(hosts []string) (err error) {
 			return err
 		}
 	}
-	return nil
+	// The name server is on the loopback interface of each host, where link faults do not affect it.
+	for _, host := range hosts {
+		err := n.enter(host, func() error {
+			conn, err := net.ListenPacket("udp4", "127.0.0.1:53")
+			if err == nil {
+				n.stopDNS = append(n.stopDNS, serveDNS(conn, dns))
+			}
+			return err
+		})
+		if err != nil {
+			return fmt.Errorf("start the name server of %s: %w", host, err)
+		}
+	}
+	_, err = n.run(router, exec.Command("ip", "route", "add", "blackhole", deadIP), "")
+	return err
 }
 
 // connect links a host to the router. Segmentation offload is off, so that a rule applies to single
@@ -174,7 +198,10 @@ func (n *namespaces) proxies(string) proxiedNetwork { return proxiedNetwork{} }
 
 func (n *namespaces) addrs(host string) hostAddrs {
 	ip := n.ips[host].String()
-	return hostAddrs{raft: ip + ":7001", api: ip + ":7401", http: ip + ":7501", zooKeeper: ip + ":2181"}
+	return hostAddrs{
+		raft: ip + raftPort, api: ip + ":7401", http: ip + ":7501", zooKeeper: ip + ":2181",
+		advertisedRaft: advertisedRaft(host, ip),
+	}
 }
 
 func (n *namespaces) network(host string) raftnode.Network {
@@ -314,4 +341,11 @@ func (n *namespaces) reset(host string, peers ...string) error {
 
 // close leaves the namespaces to the kernel, which deletes them when this process exits. The
 // archive may still be using one of them.
-func (n *namespaces) close() error { return n.closeDelays() }
+func (n *namespaces) close() error {
+	errs := []error{n.closeDelays()}
+	for _, stop := range n.stopDNS {
+		errs = append(errs, stop())
+	}
+	n.stopDNS = nil
+	return errors.Join(errs...)
+}

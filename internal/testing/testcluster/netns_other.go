@@ -15,4 +15,4 @@ func Unshare(*exec.Cmd) error { return errNotLinux }
 // CheckNamespaces returns an error that wraps ErrUnsupported.
 func CheckNamespaces() error { return errNotLinux }
 
-func newNamespaces([]string) (fabric, error) { return nil, errNotLinux }
+func newNamespaces([]string, *DNS) (fabric, error) { return nil, errNotLinux }

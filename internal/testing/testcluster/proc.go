@@ -41,7 +41,10 @@ type fabric interface {
 }
 
 // hostAddrs contains the addresses that a node listens on.
-type hostAddrs struct{ raft, api, http, zooKeeper string }
+type hostAddrs struct {
+	raft, api, http, zooKeeper string
+	advertisedRaft             string // empty if it equals raft
+}
 
 // proc runs every node as a process.
 type proc struct {
@@ -97,7 +100,9 @@ func newProc(cfg Config, f fabric, ids, spares []string) (*proc, error) {
 	return p, nil
 }
 
-func (p *proc) raftAddr(id string) string      { return p.addrs(id).raft }
+func (p *proc) raftAddr(id string) string {
+	return cmp.Or(p.addrs(id).advertisedRaft, p.addrs(id).raft)
+}
 func (p *proc) apiAddr(id string) string       { return p.addrs(id).api }
 func (p *proc) zooKeeperAddr(id string) string { return p.addrs(id).zooKeeper }
 func (p *proc) dir(id string) string           { return filepath.Join(p.cfg.Dir, id, "data") }
@@ -148,8 +153,8 @@ func (p *proc) start(id string) error {
 		return err
 	}
 	args := []string{
-		"server", "--id", id, "--data-dir", p.dir(id), "--raft-addr", p.raftAddr(id), "--api-addr", p.apiAddr(id),
-		"--http-addr", p.addrs(id).http, "--zookeeper-addr", p.zooKeeperAddr(id),
+		"server", "--id", id, "--data-dir", p.dir(id), "--raft-addr", p.addrs(id).raft, "--api-addr", p.apiAddr(id),
+		"--advertise-raft", p.raftAddr(id), "--http-addr", p.addrs(id).http, "--zookeeper-addr", p.zooKeeperAddr(id),
 		"--initial-cluster", strings.Join(p.initial, ","),
 		"--snapshot-threshold", fmt.Sprint(p.cfg.SnapshotThreshold), "--snapshot-interval", p.cfg.SnapshotInterval.String(),
 		"--certs-dir", p.cfg.certsDir(id),

@@ -37,7 +37,7 @@ func newLoopback(hosts []string, cfg Config) (fabric, error) {
 	}
 	for i, h := range hosts {
 		a := ports.Addrs[4*i:]
-		l.hosts[h] = hostAddrs{a[0], a[1], a[2], a[3]}
+		l.hosts[h] = hostAddrs{raft: a[0], api: a[1], http: a[2], zooKeeper: a[3]}
 	}
 	all := append(slices.Clone(hosts), ClientHost)
 	for _, a := range all {
@@ -79,6 +79,8 @@ func (l *loopback) probe(ctx context.Context, addr string) (net.Conn, error) {
 
 func (l *loopback) supports(f Feature) error {
 	switch {
+	case f == DNSFaults:
+		return unsupported(f, "the nodes have no host names; use the sim or netns backend")
 	case l.direct:
 		return unsupported(f, "the nodes do not connect through proxies; use the netns backend")
 	case f == Rejects, f == RateLimits:

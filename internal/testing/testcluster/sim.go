@@ -26,6 +26,7 @@ import (
 type sim struct {
 	cfg     Config
 	net     *memnet.Network
+	dns     *DNS
 	initial map[string]string
 
 	mu     sync.Mutex
@@ -51,20 +52,23 @@ type simNode struct {
 	disk   *Disk
 }
 
-func newSim(cfg Config, ids, _ []string) *sim {
+func newSim(cfg Config, ids []string, dns *DNS) *sim {
 	s := &sim{
-		cfg: cfg, net: memnet.New(), initial: map[string]string{}, nodes: map[string]*simNode{},
+		cfg: cfg, net: memnet.New(), dns: dns, initial: map[string]string{}, nodes: map[string]*simNode{},
 		frozen: map[string]bool{}, clocks: map[string]*Clock{},
 		tablets: map[string]*simTablet{}, copies: map[string]int{},
 	}
 	for _, id := range ids {
 		s.initial[id] = s.raftAddr(id)
 	}
+	for _, id := range cfg.NodeIDs() {
+		DropToDeadAddress(s.net, id)
+	}
 	return s
 }
 
 func (s *sim) kind() string                      { return Sim }
-func (s *sim) raftAddr(id string) string         { return id + ":7001" }
+func (s *sim) raftAddr(id string) string         { return advertisedRaft(id, s.cfg.peerIP(id)) }
 func (s *sim) apiAddr(id string) string          { return id + ":7401" }
 func (s *sim) zooKeeperAddr(id string) string    { return id + ":2181" }
 func (s *sim) network(h string) raftnode.Network { return s.net.Host(h) }
@@ -123,7 +127,8 @@ func (s *sim) open(ctx context.Context, id string, n *simNode, clock *Clock) (er
 		return err
 	}
 	n.node, err = raftnode.Open(ctx, raftnode.Config{
-		ID: id, Dir: s.dir(id), RaftAddr: s.raftAddr(id), APIAddr: s.apiAddr(id), InitialCluster: s.initial,
+		ID: id, Dir: s.dir(id), RaftAddr: s.cfg.peerIP(id) + raftPort, AdvertiseRaft: s.raftAddr(id),
+		APIAddr: s.apiAddr(id), InitialCluster: s.initial, LookupHost: s.dns.LookupHost,
 		SnapshotThreshold: s.cfg.SnapshotThreshold, SnapshotInterval: s.cfg.SnapshotInterval,
 		Network: s.net.Host(id), TLS: cert, Faults: n.disk, Clock: clock, Logger: s.cfg.logger(id),
 	})

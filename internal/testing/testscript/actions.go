@@ -50,6 +50,7 @@ func (x *run) faultCommands() map[string]command {
 		"one-way":    action("inbound|outbound NODE", x.oneWay),
 		"drop":       action("PERCENT%", x.drop),
 		"throttle":   action("NODES RATE", x.throttle),
+		"dns":        action("slow | failing | changing NODES", x.dns),
 	}
 }
 
@@ -178,6 +179,16 @@ func (x *run) oneWay(args []string) (step, error) {
 		return nil, script.ErrUsage
 	}
 	return x.withNodes(args[1:], each(func(id string) error { return x.c.OneWay(id, args[0] == "inbound") }))
+}
+
+func (x *run) dns(args []string) (step, error) {
+	switch {
+	case len(args) == 1 && (args[0] == "slow" || args[0] == "failing"):
+		return func() error { return x.c.BreakDNS(testcluster.DNSMode(args[0])) }, nil
+	case len(args) > 1 && args[0] == "changing":
+		return x.withNodes(args[1:], each(func(id string) error { return x.c.Misdirect(id) }))
+	}
+	return nil, script.ErrUsage
 }
 
 func (x *run) drop(args []string) (step, error) {

@@ -155,6 +155,18 @@ var faults = []fault{
 	{name: "drop", class: network, share: 1, wide: true, do: func(_ context.Context, t *torturer) error {
 		return t.c.Drop(20, t.r.Uint64())
 	}},
+	{
+		name: "slow DNS", class: network, share: 1, needs: testcluster.DNSFaults,
+		do: func(_ context.Context, t *torturer) error { return t.c.BreakDNS(testcluster.DNSSlow) },
+	},
+	{
+		name: "failing DNS", class: network, share: 1, needs: testcluster.DNSFaults,
+		do: func(_ context.Context, t *torturer) error { return t.c.BreakDNS(testcluster.DNSFailing) },
+	},
+	{
+		name: "changing DNS", class: network, share: 1, needs: testcluster.DNSFaults, nodes: 2,
+		do: func(_ context.Context, t *torturer) error { return t.c.Misdirect(t.victim) },
+	},
 
 	{name: "disk full", class: disk, share: 2, do: func(_ context.Context, t *torturer) error {
 		return t.disk(testcluster.DiskFull, t.victim)
