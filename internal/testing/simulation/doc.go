@@ -6,7 +6,8 @@
 // # Cluster
 //
 // A machine is a data directory and an address. Nodes run on machines and communicate over an
-// in-memory network. Callers use package raftnode directly, without gRPC servers or clients.
+// in-memory network, in which they find each other through a simulated DNS. Callers use package
+// raftnode directly, without gRPC servers or clients.
 // Concurrently, a simulated operator replaces machines by the documented procedure: remove the
 // node, start a node with an empty directory at a new address, then add and promote it. The
 // operator retries each step until the cluster confirms it. The old machine keeps its directory and

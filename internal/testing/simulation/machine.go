@@ -30,7 +30,8 @@ import (
 type machine struct {
 	id      string // node ID
 	name    string // unique host name in the network
-	addr    string
+	addr    string // the advertised address, which contains a DNS name
+	ip      string
 	moves   int // number of address changes
 	images  int // number of directory copies
 	dir     string
@@ -181,6 +182,8 @@ func (w *world) newMachine(id string, initial map[string]string) *machine {
 	}
 	w.net.Delay(m.name, testcluster.ClientHost, w.latency)
 	w.net.Delay(testcluster.ClientHost, m.name, w.latency)
+	w.assignIP(m)
+	testcluster.DropToDeadAddress(w.net, m.name)
 	w.machines = append(w.machines, m)
 	return m
 }
@@ -215,9 +218,9 @@ func (w *world) start(m *machine) {
 		disk: &disk{Disk: testcluster.NewDisk(), takes: w.writeLatency, fsync: &m.fsync},
 	}
 	cfg := raftnode.Config{
-		ID: m.id, Dir: m.dir, RaftAddr: m.addr, APIAddr: m.addr, InitialCluster: initial,
+		ID: m.id, Dir: m.dir, RaftAddr: m.ip + ":7001", AdvertiseRaft: m.addr, APIAddr: m.addr, InitialCluster: initial,
 		SnapshotThreshold: w.threshold, SnapshotInterval: w.snapshotInterval,
-		Network: p.port, Faults: p.disk, Clock: m.clock,
+		Network: p.port, LookupHost: w.dns.LookupHost, Faults: p.disk, Clock: m.clock,
 		Logger: slog.New(slog.NewTextHandler(m.log, &slog.HandlerOptions{Level: w.cfg.LogLevel})),
 	}
 	m.current.Store(p)

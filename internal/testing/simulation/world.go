@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"maps"
 	"math/rand/v2"
+	"net/netip"
 	"slices"
 	"strings"
 	"sync"
@@ -39,6 +40,7 @@ type world struct {
 	cfg     Config
 	r       *rand.Rand
 	net     *memnet.Network
+	dns     *testcluster.DNS
 	started time.Time
 	calls   *calls
 
@@ -59,6 +61,7 @@ type world struct {
 	frozen   map[string]bool
 	events   []testcluster.Event
 	counts   map[string]int
+	lastIP   netip.Addr
 }
 
 func newWorld(cfg Config) *world {
@@ -67,8 +70,13 @@ func newWorld(cfg Config) *world {
 		cfg: cfg, r: r, net: memnet.New(), started: time.Now(), nodes: 3, threshold: 1 << 16, first: map[string]string{},
 		latency:      time.Duration(200+r.IntN(2000)) * time.Microsecond,
 		writeLatency: time.Duration(100+r.IntN(8000)) * time.Microsecond,
-		cuts:         map[[2]string]bool{}, frozen: map[string]bool{}, counts: map[string]int{},
+		cuts:         map[[2]string]bool{}, frozen: map[string]bool{}, counts: map[string]int{}, lastIP: firstIP,
 	}
+	w.dns = testcluster.NewDNS(func(effect string) {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		w.counts[effect]++
+	})
 	if r.IntN(3) == 0 {
 		w.nodes = 5
 	}
@@ -226,8 +234,9 @@ func (w *world) freeze(m *machine, on bool) {
 	}
 }
 
-// connect clears all network faults.
+// connect clears all network and DNS faults.
 func (w *world) connect() {
+	w.dns.Heal()
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.cuts, w.frozen = map[[2]string]bool{}, map[string]bool{}
@@ -315,12 +324,13 @@ func (w *world) known() map[string]string {
 	return w.addresses()
 }
 
-// move gives a stopped machine a new address.
+// move gives a stopped machine a new name and a new IP address.
 func (w *world) move(m *machine) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	m.moves++
 	m.addr = fmt.Sprintf("%s.%d:7001", m.name, m.moves)
+	w.assignIP(m)
 	w.counts["address"]++
 	w.events = append(w.events, testcluster.Event{At: w.now(), Kind: "address", Text: m.name + " moved to " + m.addr})
 }
