@@ -171,6 +171,7 @@ func samples(tb testing.TB, s *state.State, kind catalog.Kind) (out []sample) {
 		opcode.WriteZnodes:     {attach},
 		opcode.WriteZnodesPart: {attach},
 		opcode.ForgetMember:    {member},
+		opcode.MirrorZnodes:    {catalog.MirrorZnodes{Step: znode.StepClaim, Token: 1}},
 		opcode.RestorePart:     {begin},
 		opcode.AbortRestore:    {begin},
 		opcode.CommitRestore:   {begin, part},

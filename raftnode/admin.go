@@ -87,7 +87,11 @@ func (n *Node) awaitRemoval(ctx context.Context) bool {
 	return n.replica.Removed() != ""
 }
 
-func (n *Node) executeAdmin(ctx context.Context, r adminRequest, snapshot io.Reader) (none catalog.Incarnation, _ error) {
+func (n *Node) executeAdmin(
+	ctx context.Context,
+	r adminRequest,
+	snapshot io.Reader,
+) (none catalog.Incarnation, _ error) {
 	switch r.Op {
 	case adminAdd:
 		return none, n.addMember(ctx, r.ID, r.Addr)

@@ -55,7 +55,11 @@ func (n *Node) Restore(ctx context.Context, r io.Reader, opts ...RestoreOption) 
 	return n.admin(ctx, adminRequest{Op: adminRestore, Grace: commit.Grace}, r)
 }
 
-func (n *Node) restore(ctx context.Context, r io.Reader, grace catalog.Opt[catalog.Millis]) (catalog.Incarnation, error) {
+func (n *Node) restore(
+	ctx context.Context,
+	r io.Reader,
+	grace catalog.Opt[catalog.Millis],
+) (catalog.Incarnation, error) {
 	if _, err := n.requireLeader(); err != nil {
 		return catalog.Incarnation{}, err
 	}

@@ -3,7 +3,7 @@ package state
 import (
 	"bytes"
 	"fmt"
-	"net"
+	"strings"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/rowhash"
@@ -83,8 +83,8 @@ func (tx *Txn) publishMembers() {
 	var servers []byte
 	n := 0
 	for _, m := range tx.s.members.all {
-		host, _, err := net.SplitHostPort(m.ZooKeeperAddr)
-		if err != nil {
+		port := strings.LastIndexByte(m.ZooKeeperAddr, ':')
+		if port < 0 {
 			servers = nil
 			break
 		}
@@ -93,7 +93,7 @@ func (tx *Txn) publishMembers() {
 			role = "observer"
 		}
 		// Clients require a quorum port and an election port, but do not use them.
-		servers = fmt.Appendf(servers, "server.%d=%s:3888:%s;%s\n", n, net.JoinHostPort(host, "2888"), role, m.ZooKeeperAddr)
+		servers = fmt.Appendf(servers, "server.%d=%s:2888:3888:%s;%s\n", n, m.ZooKeeperAddr[:port], role, m.ZooKeeperAddr)
 	}
 	if len(servers) > 0 {
 		tx.createSystemZnodes()

@@ -16,8 +16,7 @@ const (
 
 func (s *State) checkNotImporting() *catalog.Error {
 	if s.cluster.Import.Active() {
-		return reject(catalog.ErrZnodeConflict, "ZooKeeper is being imported; finish that with 'stave zookeeper migrate "+
-			"--cut-over' or 'stave zookeeper import', or end it with 'stave zookeeper migrate --abort'")
+		return reject(catalog.ErrZnodeConflict, "ZooKeeper is being imported; finish or abort the migration first")
 	}
 	return nil
 }
@@ -67,7 +66,7 @@ func (s *State) checkMirrorStep(c catalog.MirrorZnodes) *catalog.Error {
 		return conflict(0, "the import has ended, or another command has taken it over")
 	case (!im.Active() || c.Step == znode.StepAbort) && znodes+sessions > 0:
 		return reject(catalog.ErrZnodeConflict, "the cluster has %d znodes and %d ZooKeeper sessions, want none: use a new "+
-			"cluster, or stop its clients and run 'stave zookeeper delete PATH --recursive' for each child of the root", znodes, sessions)
+			"cluster, or stop its clients and recursively delete each child of the root", znodes, sessions)
 	case c.Step == znode.StepStop && c.Digest != im.Digest:
 		return reject(catalog.ErrZnodeConflict, "the imported znodes have the digest %#x, want %#x", im.Digest, c.Digest)
 	case c.Step == znode.StepFinish && im.Phase != znode.Stopped:

@@ -102,7 +102,12 @@ func (s *site) through(id, stdin string, code int, text string, args ...string) 
 	s.t.Helper()
 	var out, errs syncBuffer
 	got := Run(s.t.Context(), Process{
-		Stdin: strings.NewReader(stdin), Stdout: &out, Stderr: &errs, LookupEnv: func(string) (string, bool) { return "", false },
+		Stdin: strings.NewReader(
+			stdin,
+		),
+		Stdout:    &out,
+		Stderr:    &errs,
+		LookupEnv: func(string) (string, bool) { return "", false },
 		Dial: func(ctx context.Context, addr string) (net.Conn, error) {
 			if addr != "forward:1" {
 				return nil, syscall.EHOSTUNREACH
@@ -163,7 +168,12 @@ func TestSite_ReplacesMemberThroughFollower(t *testing.T) {
 		s.through(via, "", exitOK, "non_voter", "cluster", "add", lost+"="+lost+".test:7601")
 		time.Sleep(3 * time.Second)
 		s.through(via, "", exitFailure, "NO_REDUNDANCY", "health")
-		if got := readyz(lost) + readyz(via); !strings.Contains(got, "not a voter") || !strings.Contains(got, "tolerance: 0") {
+		if got := readyz(
+			lost,
+		) + readyz(
+			via,
+		); !strings.Contains(got, "not a voter") ||
+			!strings.Contains(got, "tolerance: 0") {
 			t.Errorf("before the promotion, readiness is %q", got)
 		}
 		time.Sleep(15 * time.Second)
@@ -265,7 +275,11 @@ func TestServer_WaitsForItsAddress(t *testing.T) {
 		defer cancel()
 		network, booted := memnet.New(), time.Now()
 		var errs syncBuffer
-		p := Process{Stdout: io.Discard, Stderr: &errs, LookupEnv: func(k string) (string, bool) { return "100", k == "GOGC" }}
+		p := Process{
+			Stdout:    io.Discard,
+			Stderr:    &errs,
+			LookupEnv: func(k string) (string, bool) { return "100", k == "GOGC" },
+		}
 		p.Start = func(ctx context.Context, cfg stave.Config) (*stave.Server, error) {
 			if time.Since(booted) < 10*time.Second {
 				return nil, fmt.Errorf("listen: %w", &net.OpError{Op: "listen", Err: syscall.EADDRNOTAVAIL})
@@ -331,7 +345,16 @@ func TestLossyWriter_DropsWholeRecords(t *testing.T) {
 		}
 		go func() { l.flush(); write.Close() }()
 		all, _ := io.ReadAll(read)
-		if want := strings.Repeat(string(record), 2000-dropped) + fmt.Sprint(dropped, " log records"); !bytes.HasPrefix(all, []byte(want)) {
+		if want := strings.Repeat(
+			string(record),
+			2000-dropped,
+		) + fmt.Sprint(
+			dropped,
+			" log records",
+		); !bytes.HasPrefix(
+			all,
+			[]byte(want),
+		) {
 			t.Errorf("the output ends with %q", all[len(all)-100:])
 		}
 	})

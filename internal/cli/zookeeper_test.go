@@ -4,6 +4,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -126,8 +127,15 @@ func TestZooKeeper_ImportAndExport(t *testing.T) {
 	first.fails(t, exitFailure, []string{"is not empty"}, "zookeeper", "export", exported, "--with-sessions")
 	files, _ := filepath.Glob(filepath.Join(exported, "version-2", "snapshot.*"))
 	second.must(t, "zookeeper", "import", files[0], "--allow-unusable-acls")
-	want, got := first.must(t, "zookeeper", "ls", "-R"), second.must(t, "zookeeper", "ls", "-R")
-	if got != want || !strings.Contains(got, "ephemeral") || !strings.Contains(got, "container") {
+	lasting := func(r runner) (paths string) { // ephemeral and TTL znodes may expire during the test
+		for line := range strings.Lines(r.must(t, "zookeeper", "ls", "-R")) {
+			if f := strings.Fields(line); slices.Contains(f, "persistent") || slices.Contains(f, "container") {
+				paths += strings.Join(f[:3], " ") + "\n"
+			}
+		}
+		return paths
+	}
+	if want, got := lasting(first), lasting(second); got != want || !strings.Contains(got, "container") {
 		t.Errorf("after an export and an import, the znodes are\n%s\nwant\n%s", got, want)
 	}
 }

@@ -302,7 +302,10 @@ func (r *Replica) ignoredMembers() string {
 	if len(r.cfg.InitialCluster) < 2 || len(r.dir.identity().Initial) != 1 || len(r.Members()) != 1 {
 		return ""
 	}
-	return fmt.Sprintf("the initial members %s are ignored, because %s already belongs to a one-node cluster; to keep its "+
-		"data, run 'stave cluster add ID=HOST:PORT' for each other node; to start over, stop this node and empty the directory",
-		strings.Join(slices.Sorted(maps.Keys(r.cfg.InitialCluster)), ", "), r.cfg.Dir)
+	return fmt.Sprintf(
+		"the initial members %s are ignored, because %s already belongs to a one-node cluster; to keep its "+
+			"data, run 'stave cluster add ID=HOST:PORT' for each other node; to start over, stop this node and empty the directory",
+		strings.Join(slices.Sorted(maps.Keys(r.cfg.InitialCluster)), ", "),
+		r.cfg.Dir,
+	)
 }

@@ -127,7 +127,12 @@ func (s *snapshotStore) checkNewest() {
 	meta, err := readMeta(s.pathOf(f.id))
 	sum, sumErr := os.ReadFile(filepath.Join(s.pathOf(f.id), metaSum))
 	content, contentErr := os.Stat(filepath.Join(s.pathOf(f.id), contentFile))
-	if err = cmp.Or(err, sumErr, contentErr); err == nil && (content.Size() != meta.Size || !bytes.Equal(sum, meta.sum())) {
+	if err = cmp.Or(
+		err,
+		sumErr,
+		contentErr,
+	); err == nil &&
+		(content.Size() != meta.Size || !bytes.Equal(sum, meta.sum())) {
 		err = errors.New("its files do not match each other")
 	}
 	// Other file system errors, such as too many open files, say nothing about the snapshot.

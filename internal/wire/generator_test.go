@@ -21,7 +21,7 @@ var same = cmp.Options{
 		catalog.Database{}, catalog.Table{}, catalog.Partition{}, catalog.Server{}, catalog.Member{}, catalog.KeyValue{},
 		catalog.Counter{}, catalog.DroppedObject{}, catalog.Rebalance{}, catalog.Import{}),
 	// These fields belong to the ZooKeeper listener, and the API does not expose them.
-	cmpopts.IgnoreFields(catalog.Cluster{}, "ZxidOffset"),
+	cmpopts.IgnoreFields(catalog.Cluster{}, "ZxidOffset", "Import"),
 	cmpopts.IgnoreFields(catalog.Result{}, "Znodes", "FailedOp", "Coordinator", "NextSequence"),
 	cmpopts.IgnoreFields(catalog.Event{}, "Znodes"),
 	// The progress of a failover is internal, and changes without an event.

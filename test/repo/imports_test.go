@@ -28,7 +28,7 @@ var allowedImports = map[string][]string{
 		"api/stave/v1", "certs", "client", "raftnode", "internal/backup", "internal/consensus",
 		"internal/consensus/raftnet", "internal/server", "internal/zookeeper", "internal/configerr", "internal/platform",
 		"internal/seams", "internal/gateway", "internal/rpc", "catalog/znode", "internal/zookeeper/sasl",
-"internal/dnscache",
+		"internal/dnscache",
 	},
 	"api":          {"catalog", "routing", "api/stave/v1"},
 	"api/stave/v1": {},

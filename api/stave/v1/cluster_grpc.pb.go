@@ -81,7 +81,7 @@ type ClusterClient interface {
 	PromoteMember(ctx context.Context, in *PromoteMemberRequest, opts ...grpc.CallOption) (*StatusResponse, error)
 	// RemoveMember removes a node from the cluster. The node can rejoin only through AddMember. If
 	// the node is the leader, it transfers leadership instead and responds with NOT_LEADER, and the
-	// caller must retry on the new leader. Errors: INVALID_ARGUMENT (no such member, it is the only
+	// caller must repeat the call. Errors: INVALID_ARGUMENT (no such member, it is the only
 	// voter, or too few reachable voters would remain), UNAVAILABLE.
 	RemoveMember(ctx context.Context, in *RemoveMemberRequest, opts ...grpc.CallOption) (*StatusResponse, error)
 	// TransferLeadership transfers leadership to an up-to-date voter. Errors: INVALID_ARGUMENT,
@@ -100,8 +100,8 @@ type ClusterClient interface {
 	SnapshotSave(ctx context.Context, in *SnapshotSaveRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[SnapshotChunk], error)
 	// SnapshotRestore replaces the cluster state and starts a new incarnation. All watches fail with
 	// RESTORED, as does any request that specifies the old incarnation. The snapshot is verified
-	// before anything is changed. Errors: CORRUPT_MESSAGE, UNSUPPORTED_VERSION, NOT_LEADER (send the
-	// snapshot to the leader).
+	// before anything is changed. Errors: CORRUPT_MESSAGE, UNSUPPORTED_VERSION, NOT_LEADER (there is
+	// no leader; send the snapshot again).
 	SnapshotRestore(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[SnapshotRestoreRequest, SnapshotRestoreResponse], error)
 	// Commands proposes batches of writes and returns one outcome per command, in order. The first
 	// NOT_LEADER, UNAVAILABLE or OUTCOME_UNKNOWN error closes the stream, and no later command is
@@ -356,7 +356,7 @@ type ClusterServer interface {
 	PromoteMember(context.Context, *PromoteMemberRequest) (*StatusResponse, error)
 	// RemoveMember removes a node from the cluster. The node can rejoin only through AddMember. If
 	// the node is the leader, it transfers leadership instead and responds with NOT_LEADER, and the
-	// caller must retry on the new leader. Errors: INVALID_ARGUMENT (no such member, it is the only
+	// caller must repeat the call. Errors: INVALID_ARGUMENT (no such member, it is the only
 	// voter, or too few reachable voters would remain), UNAVAILABLE.
 	RemoveMember(context.Context, *RemoveMemberRequest) (*StatusResponse, error)
 	// TransferLeadership transfers leadership to an up-to-date voter. Errors: INVALID_ARGUMENT,
@@ -375,8 +375,8 @@ type ClusterServer interface {
 	SnapshotSave(*SnapshotSaveRequest, grpc.ServerStreamingServer[SnapshotChunk]) error
 	// SnapshotRestore replaces the cluster state and starts a new incarnation. All watches fail with
 	// RESTORED, as does any request that specifies the old incarnation. The snapshot is verified
-	// before anything is changed. Errors: CORRUPT_MESSAGE, UNSUPPORTED_VERSION, NOT_LEADER (send the
-	// snapshot to the leader).
+	// before anything is changed. Errors: CORRUPT_MESSAGE, UNSUPPORTED_VERSION, NOT_LEADER (there is
+	// no leader; send the snapshot again).
 	SnapshotRestore(grpc.ClientStreamingServer[SnapshotRestoreRequest, SnapshotRestoreResponse]) error
 	// Commands proposes batches of writes and returns one outcome per command, in order. The first
 	// NOT_LEADER, UNAVAILABLE or OUTCOME_UNKNOWN error closes the stream, and no later command is
