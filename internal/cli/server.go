@@ -109,7 +109,7 @@ func (a *app) runServer(ctx context.Context, cfg stave.Config) error {
 				"limit", addressWait)
 		}
 		if waited = true; consensus.Sleep(ctx, 500*time.Millisecond) != nil {
-			return nil
+			break
 		}
 		s, err = start(ctx, cfg)
 	}

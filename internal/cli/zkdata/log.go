@@ -26,7 +26,7 @@ func readLog(path string, visit func(*Txn) error) (warning string, err error) {
 	if err != nil {
 		return "", err
 	}
-	defer f.Close()
+	defer f.Close() //nolint:errcheck // the file is read-only
 	if warning, err = decodeLog(f, visit); err != nil {
 		return "", fmt.Errorf("read log %s: %w", path, err)
 	}

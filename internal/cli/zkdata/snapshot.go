@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"bytes"
 	"compress/gzip"
+	"errors"
 	"fmt"
 	"hash/adler32"
 	"io"
@@ -110,7 +111,7 @@ func decodeSnapshotFile(file io.Reader) (*snapshot, error) {
 
 	// Only their sizes tell the optional parts apart.
 	rest, err := r.Peek(64)
-	if err != nil && err != io.EOF {
+	if err != nil && !errors.Is(err, io.EOF) {
 		d.fail("%w", err)
 	}
 	if len(rest) > 0 && (len(rest) != 8+sealBytes || !bytes.HasSuffix(rest, encoder{}.string("/"))) {

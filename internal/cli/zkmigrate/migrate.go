@@ -431,12 +431,11 @@ func (m *migration) vote(parent context.Context, f func(context.Context) error) 
 	for _, self := range e.activeFence() {
 		for _, voter := range e.voters {
 			start(func() error {
-				for {
+				for ctx.Err() == nil {
 					_ = echoVotes(ctx, self, voter) //nolint:errcheck // a minority may be down
-					if sleep(ctx, 5*retryInterval) != nil {
-						return nil
-					}
+					_ = sleep(ctx, 5*retryInterval) //nolint:errcheck // the loop checks ctx
 				}
+				return nil
 			})
 		}
 		f := new(follower)
