@@ -37,7 +37,10 @@ var growthAtQuota = map[catalog.Kind]int64{
 
 // clientGrowth lists the commands that can add more than 1 KiB to the client records. Each value is
 // the maximum growth in bytes. These commands check the client budget themselves.
-var clientGrowth = map[catalog.Kind]int64{opcode.WriteZnodes: 2 << 20, opcode.WriteZnodesPart: 17 << 20}
+var clientGrowth = map[catalog.Kind]int64{
+	opcode.WriteZnodes: 2 << 20, opcode.WriteZnodesPart: 17 << 20,
+	opcode.MirrorZnodes: catalog.MaxImportZnodes * 320, // it opens sessions, up to state.MaxZooKeeperSessions in total
+}
 
 // roundTrip returns a command as a node would decode it from the log.
 func roundTrip(cmd catalog.Command) (catalog.Command, error) {

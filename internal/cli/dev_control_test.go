@@ -26,7 +26,9 @@ func TestReadme_Commands(t *testing.T) {
 		t.Run(mode, func(t *testing.T) {
 			dev, r := devUp(t, mode, "--base-port", "0")
 			for _, c := range commands {
-				r.must(t, words(t, c[1])...)
+				if !strings.HasPrefix(c[1], "zookeeper migrate") { // test/interop runs it, with a ZooKeeper ensemble
+					r.must(t, words(t, c[1])...)
+				}
 			}
 			if code := dev.end(t); code != exitOK {
 				t.Errorf("stave dev exited with %d: %s", code, dev.errs.String())

@@ -119,7 +119,7 @@ func (c *conn) principal() string {
 	for _, id := range c.caller.Load().Identities() {
 		if name := id.Scheme + ":" + userName(id); id.Scheme == znode.SchemeDigest {
 			digests = append(digests, name)
-		} else if id.Scheme != znode.SchemeIP && id != znode.Superuser {
+		} else if id.Scheme != znode.SchemeIP {
 			verified = append(verified, name)
 		}
 	}

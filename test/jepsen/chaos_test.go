@@ -200,7 +200,10 @@ func TestRun_Verdicts(t *testing.T) {
 		"unsupported step": {
 			"cluster 1\n? reject n1\ncheck", 3, `SKIP .*\n.*s.txt:2: rejected packets: not supported`,
 		},
-		"failed command":       {"cluster 1\nstave kv get x\ncheck", 1, `script: .*s.txt:2: .*exit code 1`},
+		"failed command": {"cluster 1\nstave kv get x\ncheck", 1, `script: .*s.txt:2: .*exit code 1`},
+		"check without operations": {
+			"cluster 3\nisolate leader\ncheck linearizable watches leases", 1, `(?s)"linearizable" was not.*"watches".*"leases"`,
+		},
 		"fault without effect": {"cluster 1\ncheck effective kill", 1, `"kill" did not occur`},
 	} {
 		t.Run(name, func(t *testing.T) {
