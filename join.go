@@ -84,6 +84,20 @@ func (s *Server) wantsVote() bool {
 	})
 }
 
+// keepVote promotes the node whenever it wants a vote. One check at startup is not enough: a node that was removed
+// and added back is still a voter in its own log, and a replacement can be replaying its predecessor's membership.
+func (s *Server) keepVote() {
+	for {
+		if s.wantsVote() {
+			vote(s.ctx, s.cfg.Logger, func(ctx context.Context) error { return s.ready(ctx, false) },
+				func(ctx context.Context) error { return s.node.PromoteMember(ctx, s.cfg.ID) })
+		}
+		if consensus.Sleep(s.ctx, joinSteady/2) != nil {
+			return
+		}
+	}
+}
+
 // vote promotes the node to a voter once the node has been continuously ready for the joinSteady
 // period.
 func vote(ctx context.Context, log *slog.Logger, ready, promote func(context.Context) error) {

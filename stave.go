@@ -254,12 +254,7 @@ func (s *Server) open(cfg raftnode.Config) (err error) {
 	if l := s.cfg.APIListener; l != nil {
 		s.serve("API", func() error { return s.api.Serve(l) })
 	}
-	if s.wantsVote() {
-		s.tasks.Go(func() {
-			vote(s.ctx, s.cfg.Logger, func(ctx context.Context) error { return s.ready(ctx, false) },
-				func(ctx context.Context) error { return s.node.PromoteMember(ctx, s.cfg.ID) })
-		})
-	}
+	s.tasks.Go(s.keepVote)
 	return nil
 }
 

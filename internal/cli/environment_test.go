@@ -190,6 +190,21 @@ func TestSite_ReplacesMemberThroughFollower(t *testing.T) {
 	})
 }
 
+// The node is a voter in its own log when it starts, and only becomes a non-voter later.
+func TestSite_PromotesMemberThatIsAddedBack(t *testing.T) {
+	inSite(t, func(t *testing.T, s *site) {
+		s.start("a", "b", "c")
+		leader, followers := s.roles()
+		back := followers[0]
+		s.stop(back)
+		s.through(leader, "", exitOK, "", "cluster", "remove", back)
+		s.start(back)
+		s.through(leader, "", exitOK, "non_voter", "cluster", "add", back+"="+back+".test:7601")
+		time.Sleep(30 * time.Second)
+		s.through(leader, "", exitOK, "3 of 3 voters", "health")
+	})
+}
+
 func TestSite_RestoresFromStandardInputThroughFollower(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
 		s.start("a", "b", "c")
