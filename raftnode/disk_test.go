@@ -286,3 +286,24 @@ func TestNode_PromoteUnhealthy(t *testing.T) {
 		c.propose(c.leader(), catalog.PutKV{Key: "b"})
 	})
 }
+
+// A voter that responds but cannot write does not help to commit entries.
+func TestNode_FailureToleranceExcludesFullDisk(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c, disks := newFaultyDiskCluster(t)
+		l := c.leader()
+		tolerates := func(want int) {
+			c.until(fmt.Sprint("the failure tolerance is ", want), func() bool {
+				got, ok := l.FailureTolerance(t.Context())
+				return ok && got == want
+			})
+		}
+		tolerates(1)
+		repair := disks[c.followers()[0].cfg.ID].makeFail(syscall.ENOSPC)
+		defer repair()
+		c.propose(l, catalog.CreateDatabase{Name: "shop"})
+		tolerates(0)
+		repair()
+		tolerates(1)
+	})
+}

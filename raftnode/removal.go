@@ -16,6 +16,7 @@ type memberView struct {
 	consensus.Member
 	unreachableFor time.Duration // how long the member has been unreachable, or 0 if it is reachable
 	level          catalog.FeatureLevel
+	diskBlocked    bool
 }
 
 // nextRemoval returns the ID of the voter to remove now, if any. For each unreachable member, it
@@ -108,7 +109,7 @@ func (w *memberWatch) run(ctx context.Context, l *leadership) error {
 		if _, known := w.n.replica.Member(r.ID); !known {
 			continue // the member was removed during the poll
 		}
-		m := memberView{Member: r.Member}
+		m := memberView{Member: r.Member, diskBlocked: r.diskBlocked}
 		if row, ok := st.Member(r.ID); ok {
 			m.level = row.Level
 		}
@@ -136,15 +137,15 @@ func (w *memberWatch) run(ctx context.Context, l *leadership) error {
 
 // tolerance returns the number of further voters that can fail before the quorum is lost.
 func tolerance(members []memberView) int {
-	voters, reachable := 0, 0
+	voters, working := 0, 0
 	for _, m := range members {
 		if m.Voter {
-			if voters++; m.unreachableFor == 0 {
-				reachable++
+			if voters++; m.unreachableFor == 0 && !m.diskBlocked {
+				working++
 			}
 		}
 	}
-	return max(0, reachable-voters/2-1)
+	return max(0, working-voters/2-1)
 }
 
 // outlook is the result of the leader's latest poll of the members. It is part of peer protocol v1.

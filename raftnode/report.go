@@ -33,7 +33,7 @@ type MemberProgress struct {
 }
 
 // report is the response to methodReport. Its encoding/binary layout is part of peer protocol v1
-// and must not change.
+// and must not change. One more byte may follow it, which is 1 if the member's disk is not accepting writes.
 type report struct {
 	MemberProgress
 	Wall catalog.Millis // the member's wall clock
@@ -46,7 +46,8 @@ type report struct {
 type memberReport struct {
 	consensus.Member
 	report
-	behind time.Duration // how far the member's wall clock is behind this node's wall clock
+	behind      time.Duration // how far the member's wall clock is behind this node's wall clock
+	diskBlocked bool
 }
 
 // QueryMembers concurrently queries all members of the latest configuration, including this node.
@@ -68,7 +69,7 @@ func (n *Node) queryReports(ctx context.Context, marker catalog.Revision) []memb
 	out := make([]memberReport, len(members))
 	for i, m := range members {
 		if out[i].Member = m; m.ID == n.cfg.ID {
-			out[i].report = n.report(marker)
+			out[i].report, out[i].diskBlocked = n.report(marker), n.replica.Status().DiskBlocked
 		}
 	}
 	start := n.cfg.Clock.Monotonic()
@@ -77,7 +78,8 @@ func (n *Node) queryReports(ctx context.Context, marker catalog.Revision) []memb
 		if a.Err != nil {
 			continue
 		}
-		if _, err := binary.Decode(a.Data, binary.BigEndian, &r.report); err == nil {
+		if size, err := binary.Decode(a.Data, binary.BigEndian, &r.report); err == nil {
+			r.diskBlocked = len(a.Data) > size && a.Data[size] == 1
 			theirs := time.UnixMilli(int64(r.Wall)).Add((n.cfg.Clock.Monotonic() - start) / 2)
 			r.behind = n.cfg.Clock.Wall().Sub(theirs)
 		}
@@ -104,5 +106,8 @@ func (n *Node) serveReport(_ context.Context, _ consensus.Member, req []byte) ([
 	if len(req) != 8 {
 		return nil, fmt.Errorf("report request is %d bytes, want 8", len(req))
 	}
-	return binary.Append(nil, binary.BigEndian, n.report(catalog.Revision(binary.BigEndian.Uint64(req))))
+	return binary.Append(nil, binary.BigEndian, struct {
+		Report      report
+		DiskBlocked bool
+	}{n.report(catalog.Revision(binary.BigEndian.Uint64(req))), n.replica.Status().DiskBlocked})
 }
