@@ -1,0 +1,45 @@
+package raftlog
+
+import (
+	"errors"
+	"runtime"
+	"sync"
+	"syscall"
+	"testing"
+)
+
+// A false alarm would stop a healthy node.
+func TestStores_OwnChangesAreNotReported(t *testing.T) {
+	f := &faults{}
+	s := mustOpen(t, Config{Dir: t.TempDir(), Faults: f, segmentBytes: 4096})
+	done := make(chan struct{})
+	var checker sync.WaitGroup
+	defer checker.Wait()
+	defer close(done)
+	checker.Go(func() {
+		for {
+			if path := s.ChangedFile(); path != "" {
+				t.Errorf("ChangedFile() = %s, but no other process has changed it", path)
+				return
+			}
+			select {
+			case <-done:
+				return
+			default:
+				runtime.Gosched()
+			}
+		}
+	})
+	for round := range uint64(8) {
+		first := round*200 + 1
+		f.set(nil, times(1, []Op{OpAppend, OpMeta, OpDelete, OpSet}[round%4], syscall.ENOSPC))
+		for i := first; i < first+250; i += 50 {
+			mustStore(t, s, entries(i, i+49, round+1))
+		}
+		if err := errors.Join(s.DeleteRange(first+200, first+249), s.DeleteRange(1, first+150),
+			s.Stable().SetUint64([]byte("CurrentTerm"), round)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	mustClose(t, s)
+}
