@@ -60,7 +60,9 @@ func (n *Node) admin(ctx context.Context, r adminRequest, snapshot io.Reader) (c
 		return catalog.Incarnation{}, nil
 	}
 	var out adminResponse
-	if err != nil {
+	if errors.Is(err, consensus.ErrUnavailable) { // nothing was executed, and callers wait for the next leader
+		return out.Incarnation, n.notLeader()
+	} else if err != nil {
 		return out.Incarnation, n.callError(err)
 	}
 	switch err := codec.Unmarshal(data, &out); {
