@@ -246,3 +246,19 @@ func TestEnsemble_FenceNeedsTheRealMajority(t *testing.T) {
 		}
 	}
 }
+
+func TestAbort_ManualEmptiesStaveWithoutZooKeeper(t *testing.T) {
+	inCluster(t, func(t *testing.T, c *stavetest.Cluster, to *Stave) {
+		tree, interrupted := zkdata.NewTree(), newReplica(to, t.Logf)
+		tree.PutSession(1<<56, 30_000)
+		tree.Put("/held", &zkdata.Node{ACL: openACL, Owner: 1 << 56})
+		interrupted.replace(tree)
+		interrupted.source = sourceRecord{From: []string{"127.0.0.1:1"}, Fenced: true}
+		must(0, sequence(t.Context(), interrupted.claim, interrupted.flushAll))(t)
+		o := MigrateOptions{From: interrupted.source.From, Manual: true, ImportOptions: ImportOptions{Log: t.Logf}}
+		if s := must(Abort(t.Context(), to, o))(t); !s.Serving {
+			t.Error("the import is still in progress")
+		}
+		wantTree(t, c, zkdata.NewTree())
+	})
+}
