@@ -73,6 +73,24 @@ func (c BackupConfig) validate() error {
 	return errors.Join(errs...)
 }
 
+// storePatience is how long starting or closing a node waits for the backup destination.
+const storePatience = 5 * time.Second
+
+// detach starts f. The wait function returns the result of f, or abandons f after storePatience and returns nil,
+// because a system call on a hung mount cannot be canceled.
+func detach(f func() error) (wait func() error) {
+	done := make(chan error, 1)
+	go func() { done <- f() }()
+	return func() error {
+		select {
+		case err := <-done:
+			return err
+		case <-time.After(storePatience):
+			return nil
+		}
+	}
+}
+
 // checkDir fails if Dir can never be written. Other errors may be transient, for example on a network file system,
 // and must not keep the node from starting.
 func (c BackupConfig) checkDir() error {
@@ -116,7 +134,8 @@ func (s *Server) startBackups() func() []raftnode.HealthIssue {
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 			Name: "stave_backup_interval_seconds", Help: "Configured time between two backups.", ConstLabels: labels,
 		}, func() float64 { return scheduler.Interval.Seconds() }))
-	s.tasks.Go(func() { scheduler.Run(s.ctx) })
+	wait := detach(func() error { scheduler.Run(s.ctx); return nil })
+	s.tasks.Go(func() { <-s.ctx.Done(); _ = wait() }) //nolint:errcheck // always nil
 	return func() []raftnode.HealthIssue {
 		if late := scheduler.Late(); late != "" {
 			return []raftnode.HealthIssue{{Code: "BACKUP_LATE", Message: late}}

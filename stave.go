@@ -88,7 +88,7 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 		err = cfg.resolvePaths()
 	}
 	if err == nil {
-		err = cfg.Backup.checkDir()
+		err = detach(cfg.Backup.checkDir)()
 	}
 	if err == nil {
 		err = cfg.listen()

@@ -263,6 +263,28 @@ func TestSite_ReportsFailingBackupOfAnyNode(t *testing.T) {
 	})
 }
 
+// hungStore ignores its context, like a system call on a hung mount.
+type hungStore struct{ stave.BackupStore }
+
+func (hungStore) String() string { return "hung" }
+
+func (hungStore) List(context.Context) (map[string]int64, error) {
+	time.Sleep(time.Hour)
+	return nil, syscall.EIO
+}
+
+func TestSite_StopsWhileBackupHangs(t *testing.T) {
+	inSite(t, func(t *testing.T, s *site) {
+		s.configs["a"] = stave.Config{Dir: t.TempDir(), Backup: stave.BackupConfig{Store: hungStore{}}}
+		s.start("a")
+		start := time.Now()
+		if s.stop("a"); time.Since(start) > 10*time.Second {
+			t.Errorf("Close took %s", time.Since(start))
+		}
+		time.Sleep(time.Hour) // let the abandoned call return
+	})
+}
+
 // The CLI stops a job when a third of the TTL is left.
 func TestSite_RenewsShortestTTLInTime(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
