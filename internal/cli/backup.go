@@ -24,17 +24,22 @@ type backupFlags struct {
 	every, keep time.Duration
 }
 
+const defaultBackupEvery, defaultBackupKeep = time.Hour, 30 * 24 * time.Hour
+
 func (f *backupFlags) define(s *pflag.FlagSet) {
 	s.StringVar(&f.to, "backup-to", "",
 		"directory or s3://BUCKET/PREFIX for periodic backups, which one node writes; must be the same on all nodes")
-	s.DurationVar(&f.every, "backup-every", time.Hour, "interval between backups")
-	s.DurationVar(&f.keep, "backup-keep", 30*24*time.Hour,
+	s.DurationVar(&f.every, "backup-every", defaultBackupEvery, "interval between backups")
+	s.DurationVar(&f.keep, "backup-keep", defaultBackupKeep,
 		"minimum age at which a backup is deleted (0 keeps all)")
 }
 
 // config converts the flags to a stave.BackupConfig.
 func (f *backupFlags) config() (stave.BackupConfig, error) {
 	if f.to == "" {
+		if f.every != defaultBackupEvery || f.keep != defaultBackupKeep {
+			return stave.BackupConfig{}, errors.New("--backup-every and --backup-keep have no effect without --backup-to")
+		}
 		return stave.BackupConfig{}, nil
 	}
 	if f.every <= 0 || f.keep < 0 {
@@ -48,7 +53,11 @@ func (f *backupFlags) config() (stave.BackupConfig, error) {
 	if err != nil {
 		return stave.BackupConfig{}, fmt.Errorf("--backup-to: %w", err)
 	}
-	return stave.BackupConfig{Store: store, Interval: f.every, Retention: cmp.Or(f.keep, -1)}, nil
+	cfg := stave.BackupConfig{Store: store, Interval: f.every, Retention: cmp.Or(f.keep, -1)}
+	if dir, ok := store.(backup.Directory); ok { // the node checks Dir when it starts
+		cfg.Store, cfg.Dir = nil, string(dir)
+	}
+	return cfg, nil
 }
 
 const s3Scheme = "s3://"

@@ -1,10 +1,12 @@
 package cli
 
 import (
+	"context"
 	"encoding/json"
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 )
 
 // A node takes its first backup soon after the first write, and a cluster can be restored from it.
@@ -31,9 +33,19 @@ func TestServer_BackupFlags(t *testing.T) {
 	for _, c := range []struct{ flags, want string }{
 		{"--backup-to /b --backup-every 1s", "--backup-every is 1s, must be at least 1m"},
 		{"--backup-to /b --backup-keep 1m", "--backup-keep is 1m0s, must be at least --backup-every"},
+		{"--backup-every 5m", "no effect without --backup-to"},
 		{"--backup-to ftp://b", "must be a directory or s3://BUCKET/PREFIX"},
 	} {
 		runner{}.fails(t, exitUsage, []string{c.want}, append(oneNode(t, "n1", t.TempDir()), strings.Fields(c.flags)...)...)
+	}
+}
+
+func TestServer_RejectsUnwritableBackupDirectory(t *testing.T) {
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+	defer cancel()
+	o := runner{}.run(ctx, append(oneNode(t, "n1", t.TempDir()), "--backup-to", "/dev/null/backups")...)
+	if o.code != exitFailure || !strings.Contains(o.errs, "--backup-to cannot be written") {
+		t.Errorf("exit code %d: %s", o.code, o.errs)
 	}
 }
 
