@@ -76,10 +76,12 @@ func (j *joiner) enter(ctx context.Context, raftAddr string) {
 // wantsVote reports whether the node is configured as a voter, but is not one yet. That is the case after it has
 // joined, and after it has replaced an initial member whose directory was lost.
 func (s *Server) wantsVote() bool {
-	if _, initial := s.cfg.Peers[s.cfg.ID]; s.cfg.NonVoter || !initial && len(s.cfg.Join) == 0 {
-		return false
-	}
-	return !slices.ContainsFunc(s.node.Status().Members, func(m raftnode.MemberStatus) bool {
+	_, initial := s.cfg.Peers[s.cfg.ID]
+	return !s.cfg.NonVoter && (initial || len(s.cfg.Join) > 0) && !s.isVoter()
+}
+
+func (s *Server) isVoter() bool {
+	return slices.ContainsFunc(s.node.Status().Members, func(m raftnode.MemberStatus) bool {
 		return m.ID == s.cfg.ID && m.Suffrage == "voter"
 	})
 }

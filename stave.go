@@ -213,6 +213,9 @@ func (s *Server) open(cfg raftnode.Config) (err error) {
 	case s.cfg.RaftAddr == "" && len(st.Members) > 1:
 		return configerr.Errorf("data directory %s belongs to a cluster of %d nodes, but the node has no raft port: set %s",
 			s.cfg.Dir, len(st.Members), field("RaftAddr"))
+	case s.cfg.NonVoter && s.isVoter():
+		s.cfg.Logger.Warn("the configuration has no effect", "reason", "the node is configured as a non-voter, but "+
+			"is already a voter; to demote it, run 'stave cluster remove' and 'stave cluster add'")
 	}
 	// Use a separate registry, because Config.Registerer usually has these collectors already.
 	process := prometheus.NewRegistry()

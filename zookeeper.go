@@ -109,6 +109,8 @@ func (c *Config) validateZooKeeper() error {
 		{"RequireAuth", "Addr", z.RequireAuth && disabled},
 		{"Superusers", "Addr", len(z.Superusers) > 0 && disabled},
 		{"FourLetterWords", "Addr", len(z.FourLetterWords) > 0 && disabled},
+		{"MinSessionTimeout", "Addr", z.MinSessionTimeout != 0 && disabled},
+		{"MaxSessionTimeout", "Addr", z.MaxSessionTimeout != 0 && disabled},
 	} {
 		if setting.unused {
 			fail("%s has no effect without %s", "ZooKeeper."+setting.name, "ZooKeeper."+setting.needs)

@@ -29,6 +29,8 @@ func TestZooKeeperConfig_Validate(t *testing.T) {
 		"TLSAddr requires":          {TLSAddr: ":2281"},
 		"RequireAuth requires":      {Addr: local, RequireAuth: true},
 		"Superusers has no effect":  {Superusers: []string{"sasl:admin"}},
+		"MinSessionTimeout has no":  {MinSessionTimeout: time.Minute},
+		"MaxSessionTimeout has no":  {MaxSessionTimeout: time.Minute},
 		"JAASFile missing.conf":     {Addr: local, JAASFile: "missing.conf"},
 		"sasl:admin, but no client": {Addr: local, Superusers: []string{"sasl:admin"}},
 		"x509:CN=a, but no client":  {Addr: local, Superusers: []string{"x509:CN=a"}},

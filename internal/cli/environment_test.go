@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"maps"
 	"net"
 	"net/http"
@@ -220,6 +221,25 @@ func TestSite_RestoresFromStandardInputThroughFollower(t *testing.T) {
 		s.through(via, "", exitOK, "later", "kv", "get", "k3")
 		s.through(via, saved, exitOK, "INCARNATION", "snapshot", "restore", "-", "--yes")
 		s.through(via, "", exitOK, "3333", "kv", "get", "k3")
+	})
+}
+
+func TestSite_ReportsIgnoredNonVoter(t *testing.T) {
+	inSite(t, func(t *testing.T, s *site) {
+		s.start("a", "b", "c")
+		s.stop("c")
+		var log syncBuffer
+		cfg := s.configs["c"]
+		cfg.Peers, cfg.Join, cfg.NonVoter = nil, []string{"a:7401"}, true
+		cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
+		s.configs["c"] = cfg
+		if s.start("c"); !strings.Contains(log.String(), "already a voter") {
+			t.Errorf("the log has no warning:\n%s", log.String())
+		}
+		s.through("a", "", exitOK, "", "cluster", "remove", "c") // follow the advice
+		s.through("a", "", exitOK, "", "cluster", "add", "c=c:7601")
+		time.Sleep(20 * time.Second)
+		s.through("a", "", exitFailure, "2 of 2 voters", "health")
 	})
 }
 
