@@ -159,6 +159,9 @@ func TestSite_ReplacesMemberThroughFollower(t *testing.T) {
 		for _, addr := range []string{strings.ToUpper(leader) + ".TEST:07601", leader + ":7601"} {
 			s.through(via, "", exitOK, "nothing changed", "cluster", "add", leader+"="+addr)
 		}
+		for _, id := range []string{lost, "new"} {
+			s.through(via, "", exitFailure, "found node "+leader, "cluster", "add", id+"="+leader+":7601")
+		}
 		s.stop(lost)
 		s.through(via, "", exitOK, "nothing changed", "cluster", "add", lost+"="+lost+".test.:7601")
 		s.through(via, "", exitOK, "", "cluster", "remove", lost)

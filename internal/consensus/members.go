@@ -81,6 +81,8 @@ func (r *Replica) AddMember(ctx context.Context, id, addr string) error {
 		switch {
 		case known && (raftnet.SameAddr(r.Address(m), addr) || id == r.cfg.ID && a.Directory == m.Directory):
 			return nil
+		case a.Node != id && (queryErr == nil || a.Directory == r.DirectoryID()): // a node rejects its own query
+			return invalid("found node %s at %s, expected node %s", a.Node, addr, id)
 		case queryErr != nil && known:
 			return invalid("node %s is already a member at %s and is not responding at %s; "+
 				"start it there with its data directory, or run 'stave cluster remove %s' first",
@@ -88,8 +90,6 @@ func (r *Replica) AddMember(ctx context.Context, id, addr string) error {
 		case queryErr != nil:
 			return unavailable("node %s is not responding at %s: %s; start the node first, and it will wait to be added", id,
 				addr, queryErr)
-		case a.Node != id:
-			return invalid("found node %s at %s, expected node %s", a.Node, addr, id)
 		case a.Cluster != "" && a.Cluster != r.ClusterID():
 			return invalid("node %s at %s belongs to cluster %s, not to this cluster (%s)", id, addr, a.Cluster, r.ClusterID())
 		case known && m.Directory != a.Directory:
