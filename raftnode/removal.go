@@ -145,7 +145,7 @@ func tolerance(members []memberView) int {
 			}
 		}
 	}
-	return max(0, working-voters/2-1)
+	return consensus.FailureTolerance(voters, working)
 }
 
 // outlook is the result of the leader's latest poll of the members. It is part of peer protocol v1.

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/internal/consensus"
 )
 
 // healthReport is the JSON output of 'stave health'.
@@ -123,8 +124,7 @@ func countVoters(r *pb.StatusResponse) (voters, working int) {
 }
 
 func failureTolerance(r *pb.StatusResponse) int {
-	voters, working := countVoters(r)
-	return max(0, working-voters/2-1)
+	return consensus.FailureTolerance(countVoters(r))
 }
 
 func toleranceText(r *pb.StatusResponse) string {

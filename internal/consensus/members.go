@@ -36,6 +36,9 @@ func Voters(members []Member) []Member {
 	return slices.DeleteFunc(slices.Clone(members), func(m Member) bool { return !m.Voter })
 }
 
+// FailureTolerance returns how many of the working voters can fail before the quorum is lost.
+func FailureTolerance(voters, working int) int { return max(0, working-voters/2-1) }
+
 func find(members []Member, match func(Member) bool) (Member, bool) {
 	i := slices.IndexFunc(members, match)
 	if i < 0 {
