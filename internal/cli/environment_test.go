@@ -356,7 +356,7 @@ func TestServer_WaitsForItsAddress(t *testing.T) {
 
 func TestServer_OutlivesItsLogReader(t *testing.T) {
 	t.Parallel()
-	for _, reader := range []string{"exits", "stops reading"} {
+	for reader, audit := range map[string]string{"exits": "-", "stops reading": "-", "stalls a path": "/dev/stdout"} {
 		t.Run(reader, func(t *testing.T) {
 			t.Parallel()
 			read, write, err := os.Pipe()
@@ -369,7 +369,7 @@ func TestServer_OutlivesItsLogReader(t *testing.T) {
 			} else if write.SetWriteDeadline(time.Now().Add(100*time.Millisecond)) == nil {
 				_, _ = write.Write(bytes.Repeat([]byte{'x'}, 4<<20)) // fill the pipe
 			}
-			args := append(oneNode(t, "n1", t.TempDir()), "--log-level", "debug", "--audit-log", "-")
+			args := append(oneNode(t, "n1", t.TempDir()), "--log-level", "debug", "--audit-log", audit)
 			node := nodeProcess("", args...)
 			node.Env, node.Stdout, node.Stderr = append(os.Environ(), programEnv+"=1"), write, write
 			if err := errors.Join(node.Start(), write.Close()); err != nil {
@@ -387,6 +387,21 @@ func TestServer_OutlivesItsLogReader(t *testing.T) {
 				t.Errorf("the node did not stop cleanly: %v", err)
 			}
 		})
+	}
+}
+
+func TestMigrate_OutlivesItsLogReader(t *testing.T) {
+	t.Parallel()
+	read, write, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer write.Close()
+	read.Close()
+	c := nodeProcess("", "zookeeper", "migrate")
+	c.Env, c.Stderr = append(os.Environ(), programEnv+"=1"), write
+	if err := c.Run(); c.ProcessState.ExitCode() != exitUsage {
+		t.Errorf("the command ended with %v, want exit code %d", err, exitUsage)
 	}
 }
 

@@ -39,8 +39,17 @@ func openAudit(path string, out io.Writer) (slog.Handler, io.Closer, error) {
 	if err != nil {
 		return nil, nil, local("--audit-log: %w", err)
 	}
+	if info, err := f.Stat(); err == nil && info.Mode()&os.ModeNamedPipe != 0 { // for example, /dev/stdout
+		pipe := &lossyWriter{w: f}
+		return auditHandler(pipe), closerFunc(func() error { pipe.flush(); return f.Close() }), nil
+	}
 	return auditHandler(f), f, nil
 }
+
+type closerFunc func() error
+
+// Close implements io.Closer.
+func (f closerFunc) Close() error { return f() }
 
 // auditHandler returns a JSON handler that omits the level and the message, which are the same in
 // all audit records.

@@ -75,6 +75,7 @@ election ports. See docs/guides/zookeeper-migration.md.`,
 		Example: `  stave zookeeper migrate --from zk1:2181,zk2:2181,zk3:2181
   stave zookeeper migrate --from zk1:2181,zk2:2181,zk3:2181 --digest-file super.txt --cut-over`,
 		RunE: func(c *cobra.Command, _ []string) (err error) {
+			a.detachOutput(true) // a progress message must not interrupt a cut-over while ZooKeeper is fenced
 			switch {
 			case len(o.From) == 0:
 				return usagef("--from is required: list the addresses that ZooKeeper's clients use")
