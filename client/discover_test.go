@@ -186,3 +186,48 @@ func TestPool_FollowsFromOneNodeToLargerCluster(t *testing.T) {
 		mustRead(t, c)
 	})
 }
+
+func TestConnectTimeout_ExcludesSlowLookup(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := withKey(newFake(t, 1))
+		c, err := New([]string{"dns:///stave:7401"}, WithDialer(f.net.Host("client").Dial), WithConnectTimeout(time.Second),
+			WithResolver(func(ctx context.Context, _ string) ([]string, error) {
+				time.Sleep(6 * time.Second)
+				return []string{"n1"}, ctx.Err()
+			}))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		mustRead(t, c)
+	})
+}
+
+func TestDefaultDialer_KeepsLastKnownAddress(t *testing.T) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	var silent atomic.Bool
+	addr := strings.Replace(l.Addr().String(), "127.0.0.1", "stave.test", 1)
+	c, err := New([]string{addr}, WithResolver(func(ctx context.Context, _ string) ([]string, error) {
+		if silent.Swap(true) {
+			<-ctx.Done()
+		}
+		return []string{"127.0.0.1"}, ctx.Err()
+	}))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+	defer cancel()
+	for range 2 {
+		conn, err := c.pool.cfg.dial(ctx, addr)
+		if err != nil {
+			t.Fatal(err)
+		}
+		conn.Close()
+	}
+}

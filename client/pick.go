@@ -26,7 +26,7 @@ const (
 // only if no other node is available. If the leader argument is true, it prefers the current Raft
 // leader.
 func (p *pool) acquire(ctx context.Context, leader, readOnly bool, avoid map[string]bool) (*link, error) {
-	start := time.Now()
+	start, limit := time.Now(), p.cfg.connect
 	for now := start; ; now = time.Now() {
 		p.mu.Lock()
 		if p.ctx.Err() != nil {
@@ -35,7 +35,8 @@ func (p *pool) acquire(ctx context.Context, leader, readOnly bool, avoid map[str
 		}
 		waited := now.Sub(start)
 		l, wait := p.choose(now, waited, leader, readOnly, avoid)
-		changed, failFast := p.mu.changed, p.cfg.connect > 0 && p.mu.cluster == "" && !p.mu.resolving && !p.names.Resolving()
+		changed, failFast := p.mu.changed, p.cfg.connect > 0 && p.mu.cluster == ""
+		resolving := failFast && (p.mu.resolving && len(p.mu.resolved) == 0 || p.names.Resolving())
 		failFast = failFast && !slices.ContainsFunc(p.mu.peers, func(q *peer) bool {
 			return q.candidate != nil && q.candidate.err == nil
 		})
@@ -43,7 +44,7 @@ func (p *pool) acquire(ctx context.Context, leader, readOnly bool, avoid map[str
 		if l != nil {
 			return l, nil
 		}
-		if failFast && waited >= p.cfg.connect {
+		if failFast && !resolving && waited >= limit {
 			return nil, p.noNode()
 		}
 		select {
@@ -51,6 +52,9 @@ func (p *pool) acquire(ctx context.Context, leader, readOnly bool, avoid map[str
 		case <-time.After(wait):
 		case <-ctx.Done():
 			return nil, p.noNode()
+		}
+		if resolving { // otherwise a slow lookup would leave no time to connect
+			limit += time.Since(now)
 		}
 	}
 }
