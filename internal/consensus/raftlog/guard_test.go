@@ -2,6 +2,8 @@ package raftlog
 
 import (
 	"errors"
+	"os"
+	"path/filepath"
 	"runtime"
 	"sync"
 	"syscall"
@@ -42,4 +44,15 @@ func TestStores_OwnChangesAreNotReported(t *testing.T) {
 		}
 	}
 	mustClose(t, s)
+}
+
+func TestStores_IgnoresStrayFile(t *testing.T) {
+	dir := t.TempDir()
+	s := mustOpen(t, Config{Dir: dir})
+	if err := os.WriteFile(filepath.Join(dir, walName, "copy.wal"), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	mustStore(t, s, entries(1, 3, 1))
+	mustClose(t, s)
+	mustClose(t, mustOpen(t, Config{Dir: dir}))
 }

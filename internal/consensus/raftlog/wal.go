@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"time"
 
@@ -35,7 +36,7 @@ func openWAL(c *Config, stable *stableFile) (logFile, error) {
 	stable.guard.forget(func(path string) bool { return filepath.Dir(path) == dir })
 	list := &segmentList{stable: stable, faults: c.Faults, log: c.Logger}
 	w, err := wal.Open(dir, wal.WithMetaStore(list),
-		wal.WithSegmentFiler(&filer{segment.NewFiler(dir, walfs.New()), list, dir}),
+		wal.WithSegmentFiler(&filer{segment.NewFiler(dir, segmentFS{walfs.New()}), list, dir}),
 		// Pass a logger, because raft-wal reports some errors only by logging them.
 		wal.WithSegmentSize(c.segmentBytes), wal.WithLogger(hclog.New(&hclog.LoggerOptions{
 			Name: "raft-wal", Level: hclog.Warn, DisableTime: true,
@@ -50,6 +51,17 @@ func openWAL(c *Config, stable *stableFile) (logFile, error) {
 		return nil, err
 	}
 	return w, nil
+}
+
+// segmentFS hides stray files such as "copy.wal", for which raft-wal would report the whole log as corrupt.
+type segmentFS struct{ types.VFS }
+
+var segmentName = regexp.MustCompile(`^\d{20}-[0-9a-f]{16}\.wal$`)
+
+// ListDir implements types.VFS.
+func (s segmentFS) ListDir(dir string) ([]string, error) {
+	names, err := s.VFS.ListDir(dir)
+	return slices.DeleteFunc(names, func(name string) bool { return !segmentName.MatchString(name) }), err
 }
 
 // segmentList implements raft-wal's types.MetaStore on top of the stable file. It validates the
@@ -92,7 +104,7 @@ func (m *segmentList) Load(dir string) (types.PersistentState, error) {
 	m.state.Segments = slices.Clone(m.state.Segments)
 	// raft-wal deletes every file that is not in the list, so reject a list that is out of date. A
 	// segment ID is always added to the list before its file is created.
-	ids, err := segment.NewFiler(dir, walfs.New()).List()
+	ids, err := segment.NewFiler(dir, segmentFS{walfs.New()}).List()
 	if err != nil {
 		return types.PersistentState{}, err
 	}
