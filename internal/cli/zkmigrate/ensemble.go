@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/dnscache"
 )
 
 // observerID is the server ID with which the mirror joins the ensemble. The fence's voters have the next
@@ -133,20 +134,28 @@ func (e ensemble) clientAddrs() (addrs []string) {
 // probeTimeout is how long an address may be silent before it counts as unreachable.
 const probeTimeout = time.Second
 
+// newNames returns the dialer for ZooKeeper's servers. Lookups do not count toward probeTimeout, and their results
+// are kept. Otherwise, slow or failing DNS would make a running ensemble look stopped.
+func newNames(lookup func(context.Context, string) ([]string, error)) *dnscache.Cache {
+	return dnscache.New(lookup, func(ctx context.Context, addr string) (net.Conn, error) {
+		return (&net.Dialer{Timeout: probeTimeout}).DialContext(ctx, "tcp", addr)
+	})
+}
+
 // anyAddr connects to all addresses concurrently, and reports whether test succeeds for one of them.
-func anyAddr(ctx context.Context, addrs []string, test func(net.Conn, string) bool) bool {
+func anyAddr(ctx context.Context, names *dnscache.Cache, addrs []string, test func(net.Conn, string) bool) bool {
 	var found atomic.Bool
 	var probes sync.WaitGroup
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	for _, addr := range addrs {
 		probes.Go(func() {
-			conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
+			conn, err := names.Dial(ctx, addr)
 			if err != nil {
 				return
 			}
 			context.AfterFunc(ctx, func() { _ = conn.Close() }) //nolint:errcheck // the probe has ended
-			if test(conn, addr) {
+			if conn.SetDeadline(time.Now().Add(probeTimeout)) == nil && test(conn, addr) {
 				found.Store(true)
 				cancel()
 			}
@@ -157,8 +166,8 @@ func anyAddr(ctx context.Context, addrs []string, test func(net.Conn, string) bo
 }
 
 // serving reports whether a server accepts sessions at one of the addresses. ZooKeeper always permits srvr.
-func (c Credentials) serving(ctx context.Context, addrs []string) bool {
-	return anyAddr(ctx, addrs, func(conn net.Conn, addr string) bool {
+func (c Credentials) serving(ctx context.Context, names *dnscache.Cache, addrs []string) bool {
+	return anyAddr(ctx, names, addrs, func(conn net.Conn, addr string) bool {
 		if c.TLS != nil {
 			config := c.TLS.Clone()
 			config.ServerName, _, _ = net.SplitHostPort(addr) //nolint:errcheck // the address has been dialed
@@ -173,10 +182,10 @@ func (c Credentials) serving(ctx context.Context, addrs []string) bool {
 }
 
 // checkElectionPorts fails unless a majority of the voters can receive the votes that a fenced ensemble needs.
-func (e ensemble) checkElectionPorts(ctx context.Context) error {
+func (e ensemble) checkElectionPorts(ctx context.Context, names *dnscache.Cache) error {
 	var closed []string
 	for _, s := range e.voters {
-		if !anyAddr(ctx, []string{s.election}, func(net.Conn, string) bool { return true }) {
+		if !anyAddr(ctx, names, []string{s.election}, func(net.Conn, string) bool { return true }) {
 			closed = append(closed, s.election)
 		}
 	}
@@ -189,10 +198,13 @@ func (e ensemble) checkElectionPorts(ctx context.Context) error {
 
 // running reports whether the process of any voter is reachable. A voter always listens on its election port,
 // but a firewall may only leave the leader's quorum port open.
-func (e ensemble) running(ctx context.Context) bool {
-	var addrs []string
+func (e ensemble) running(ctx context.Context, names *dnscache.Cache) bool {
+	return anyAddr(ctx, names, e.voterAddrs(), func(net.Conn, string) bool { return true })
+}
+
+func (e ensemble) voterAddrs() (addrs []string) {
 	for _, s := range e.voters {
 		addrs = append(addrs, s.election, s.quorum)
 	}
-	return anyAddr(ctx, addrs, func(net.Conn, string) bool { return true })
+	return addrs
 }

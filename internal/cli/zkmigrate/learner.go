@@ -15,6 +15,7 @@ import (
 
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/cli/zkdata"
+	"github.com/stavedb/stave/internal/dnscache"
 )
 
 // Packet types of ZooKeeper's replication protocol, from Leader.java.
@@ -95,10 +96,10 @@ func (l *link) Read(p []byte) (int, error) {
 
 // joinLeader registers with the leader, which is the only server that listens on its quorum port. The link is
 // closed when ctx is done.
-func joinLeader(ctx context.Context, e ensemble, kind int32, id int64) (*link, error) {
+func joinLeader(ctx context.Context, names *dnscache.Cache, e ensemble, kind int32, id int64) (*link, error) {
 	var failures []any
 	for _, s := range e.voters {
-		conn, err := (&net.Dialer{Timeout: probeTimeout}).DialContext(ctx, "tcp", s.quorum)
+		conn, err := names.Dial(ctx, s.quorum)
 		if err != nil {
 			failures = append(failures, err)
 			continue
@@ -125,8 +126,8 @@ func joinLeader(ctx context.Context, e ensemble, kind int32, id int64) (*link, e
 }
 
 // hasLeader reports whether the ensemble can commit transactions, as far as this host can tell.
-func (e ensemble) hasLeader(ctx context.Context) bool {
-	l, err := joinLeader(ctx, e, packetObserverInfo, observerID)
+func (e ensemble) hasLeader(ctx context.Context, names *dnscache.Cache) bool {
+	l, err := joinLeader(ctx, names, e, packetObserverInfo, observerID)
 	if err == nil {
 		l.close()
 	}
@@ -233,14 +234,14 @@ func (f *follower) accepted() bool {
 // echoVotes lets a fenced ensemble elect a leader. It connects to one real server as a voter of the fence, and
 // supports whichever candidate that server supports. The real servers alone therefore decide the election. The
 // format is that of QuorumCnxManager and FastLeaderElection.
-func echoVotes(ctx context.Context, as, to server) error {
+func echoVotes(ctx context.Context, names *dnscache.Cache, as, to server) error {
 	const (
 		protocol  = int64(-65536)
 		looking   = int32(0)
 		voteBytes = 36 // state, candidate, zxid, election round and epoch
 		version   = int32(1)
 	)
-	conn, err := (&net.Dialer{Timeout: probeTimeout}).DialContext(ctx, "tcp", to.election)
+	conn, err := names.Dial(ctx, to.election)
 	if err != nil {
 		return err
 	}

@@ -20,6 +20,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/cli/zkdata"
+	"github.com/stavedb/stave/internal/dnscache"
 )
 
 // MigrateOptions configure Migrate and Abort.
@@ -57,6 +58,7 @@ type migration struct {
 	*replica
 	observation
 	o     MigrateOptions
+	names *dnscache.Cache
 	tasks sync.WaitGroup
 	// writing is the context of all writes to Stave. A failed attempt to fence must not cancel one of them.
 	writing context.Context //nolint:containedctx // see above
@@ -76,6 +78,7 @@ func Migrate(ctx context.Context, to *Stave, o MigrateOptions) (*Summary, error)
 	if err != nil {
 		return nil, err
 	}
+	defer m.names.Close()
 	defer m.tasks.Wait()
 	o = m.o
 	switch stopped := im.GetPhase() == pb.ImportPhase_IMPORT_PHASE_STOPPED; {
@@ -83,7 +86,7 @@ func Migrate(ctx context.Context, to *Stave, o MigrateOptions) (*Summary, error)
 		switch s, err := to.summary(ctx); {
 		case err != nil:
 			return nil, err
-		case !m.ensemble.hasLeader(ctx):
+		case !m.ensemble.hasLeader(ctx, m.names):
 			m.Log("the migration has finished already; nothing was changed")
 			return s, nil
 		case !s.empty():
@@ -95,14 +98,14 @@ func Migrate(ctx context.Context, to *Stave, o MigrateOptions) (*Summary, error)
 		return nil, rejectf(catalog.ErrZnodeConflict, "a cut-over was interrupted: finish it with --cut-over, or undo it "+
 			"with --abort")
 	case stopped && im.GetStoppedMs() < stopValidity.Milliseconds() && slices.Equal(m.source.From, o.From):
-		if m.source.Manual != "" && m.ensemble.hasLeader(ctx) {
+		if m.source.Manual != "" && m.ensemble.hasLeader(ctx, m.names) {
 			break // only an observer notices that ZooKeeper has committed more
 		}
 		m.token = im.GetToken()
 		if err := o.CutOver("Stave has all of ZooKeeper's transactions, and will serve its clients."); err != nil {
 			return nil, err
 		}
-		if m.awaitStopped(ctx, func() bool { return true }) && !m.ensemble.hasLeader(ctx) {
+		if m.awaitStopped(ctx, func() bool { return true }) && !m.ensemble.hasLeader(ctx, m.names) {
 			return m.serve(ctx)
 		}
 	}
@@ -123,7 +126,7 @@ func Migrate(ctx context.Context, to *Stave, o MigrateOptions) (*Summary, error)
 
 func loadMigration(ctx context.Context, to *Stave, o MigrateOptions) (*migration, *pb.GetZnodeImportResponse, error) {
 	o.From, o.needsPort = zk.FormatServers(o.From), o.CutOver != nil
-	m := &migration{replica: newReplica(to, o.Log), o: o, writing: ctx}
+	m := &migration{replica: newReplica(to, o.Log), o: o, writing: ctx, names: newNames(net.DefaultResolver.LookupHost)}
 	im, err := to.importState(ctx)
 	if err != nil {
 		return nil, nil, err
@@ -180,6 +183,7 @@ func (m *migration) run(parent context.Context) (err error) {
 			return err
 		}
 	}
+	m.names.Track(slices.Concat(m.o.From, m.ensemble.voterAddrs(), m.ensemble.clientAddrs()))
 	start(func() error { m.observe(ctx); return nil })
 	if !resumed {
 		if err := sequence(ctx, m.catchUp, m.checkTree); err != nil {
@@ -265,7 +269,7 @@ func (m *migration) session(ctx context.Context, timeout time.Duration, f func(*
 // survey reads the ensemble's configuration, and finds out how it can be stopped.
 func (m *migration) survey(ctx context.Context) error {
 	known := m.source.Config != "" && slices.Equal(m.source.From, m.o.From)
-	if known && m.source.Manual != "" && !m.o.Credentials.serving(ctx, m.o.From) {
+	if known && m.source.Manual != "" && !m.o.Credentials.serving(ctx, m.names, m.o.From) {
 		return nil // the operator has blocked the client ports
 	}
 	s := sourceRecord{From: m.o.From}
@@ -337,7 +341,7 @@ func (m *migration) confirm(ctx context.Context) error {
 	case m.source.Manual != "":
 		return m.o.CutOver("The command will ask you to block and then stop ZooKeeper, and Stave will serve its clients.")
 	case !m.source.Fenced:
-		if err := m.observed().ensemble.checkElectionPorts(ctx); err != nil {
+		if err := m.observed().ensemble.checkElectionPorts(ctx, m.names); err != nil {
 			return err
 		}
 	}
@@ -432,8 +436,8 @@ func (m *migration) vote(parent context.Context, f func(context.Context) error) 
 		for _, voter := range e.voters {
 			start(func() error {
 				for ctx.Err() == nil {
-					_ = echoVotes(ctx, self, voter) //nolint:errcheck // a minority may be down
-					_ = sleep(ctx, 5*retryInterval) //nolint:errcheck // the loop checks ctx
+					_ = echoVotes(ctx, m.names, self, voter) //nolint:errcheck // a minority may be down
+					_ = sleep(ctx, 5*retryInterval)          //nolint:errcheck // the loop checks ctx
 				}
 				return nil
 			})
@@ -442,7 +446,7 @@ func (m *migration) vote(parent context.Context, f func(context.Context) error) 
 		followers = append(followers, f)
 		start(func() error {
 			for deadline := time.Now().Add(silenceLimit); ; {
-				l, err := joinLeader(ctx, e, packetFollowerInfo, self.id)
+				l, err := joinLeader(ctx, m.names, e, packetFollowerInfo, self.id)
 				if err == nil {
 					return f.run(l)
 				} else if sleep(ctx, retryInterval) != nil || time.Now().After(deadline) {
@@ -525,7 +529,7 @@ func (m *migration) fence(ctx context.Context) error {
 // stopManually guides the operator through blocking and stopping ZooKeeper.
 func (m *migration) stopManually(ctx context.Context) error {
 	blocked := func() bool {
-		closed := !m.o.Credentials.serving(ctx, m.o.From)
+		closed := !m.o.Credentials.serving(ctx, m.names, m.o.From)
 		m.locked(func() { m.keepAlive = closed }) // while ZooKeeper serves, the sessions of failed clients must expire
 		return closed
 	}
@@ -575,12 +579,12 @@ func (m *migration) awaitStopped(ctx context.Context, unchanged func() bool) boo
 		addrs := slices.Concat(m.o.From, e.clientAddrs())
 		return until(
 			ctx,
-			func() bool { return !m.o.Credentials.serving(ctx, addrs) || sleep(ctx, 4*pollInterval) != nil },
+			func() bool { return !m.o.Credentials.serving(ctx, m.names, addrs) || sleep(ctx, 4*pollInterval) != nil },
 		) == nil
 	}
 	m.Log("step 2 of 2: stop all ZooKeeper servers, and make sure that nothing restarts them")
-	for unchanged() && !m.o.Credentials.serving(ctx, m.o.From) {
-		if !e.running(ctx) {
+	for unchanged() && !m.o.Credentials.serving(ctx, m.names, m.o.From) {
+		if !e.running(ctx, m.names) {
 			return unchanged() && ctx.Err() == nil
 		}
 		if sleep(ctx, retryInterval) != nil {
@@ -596,6 +600,7 @@ func Abort(ctx context.Context, to *Stave, o MigrateOptions) (*Summary, error) {
 	if err != nil {
 		return nil, err
 	}
+	defer m.names.Close()
 	defer m.tasks.Wait()
 	switch im.GetPhase() {
 	case pb.ImportPhase_IMPORT_PHASE_UNSPECIFIED:

@@ -300,3 +300,24 @@ func TestMigrate_ExitsAfterATakeoverWhileZooKeeperIsDown(t *testing.T) {
 		t.Errorf("the mirror returned %v, want %v", err, errTakenOver)
 	}
 }
+
+// A manual cut-over lets Stave serve as soon as no voter is running.
+func TestEnsemble_IsRunningDespiteDNS(t *testing.T) {
+	t.Parallel()
+	l := must(net.Listen("tcp", "127.0.0.1:0"))(t)
+	defer l.Close()
+	var failing atomic.Bool
+	names := newNames(func(ctx context.Context, _ string) ([]string, error) {
+		if failing.Swap(true) {
+			return nil, errors.New("server misbehaving")
+		}
+		return []string{"127.0.0.1"}, sleep(ctx, probeTimeout+100*time.Millisecond)
+	})
+	defer names.Close()
+	addr := strings.Replace(l.Addr().String(), "127.0.0.1", "zk.test", 1)
+	for probe := range 2 {
+		if e := (ensemble{voters: []server{{quorum: addr, election: addr}}}); !e.running(t.Context(), names) {
+			t.Errorf("probe %d found no running voter", probe)
+		}
+	}
+}

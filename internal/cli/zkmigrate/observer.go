@@ -37,7 +37,7 @@ var errDiverged = errors.New("the leader has a different history")
 func (m *migration) observe(ctx context.Context) {
 	var from znode.Zxid
 	for reported := ""; ; {
-		l, err := joinLeader(ctx, m.observed().ensemble, packetObserverInfo, observerID)
+		l, err := joinLeader(ctx, m.names, m.observed().ensemble, packetObserverInfo, observerID)
 		if err == nil {
 			err = m.follow(l, &from)
 			l.close()
