@@ -204,6 +204,10 @@ func TestRun_Verdicts(t *testing.T) {
 		"check without operations": {
 			"cluster 3\nisolate leader\ncheck linearizable watches leases", 1, `(?s)"linearizable" was not.*"watches".*"leases"`,
 		},
+		"check without successful operations": {
+			"cluster 1\nkill all\nwriters 1 for 1s kv locks znode-order\ncheck exactly-once leases session-order", 1,
+			`(?s)"exactly-once" was not.*"leases".*"session-order"`,
+		},
 		"fault without effect": {"cluster 1\ncheck effective kill", 1, `"kill" did not occur`},
 	} {
 		t.Run(name, func(t *testing.T) {

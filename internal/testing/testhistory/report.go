@@ -202,16 +202,16 @@ func (r *Report) RequireProperties(names ...string) error {
 		case "converged":
 			checker = "convergence"
 		case "exactly-once":
-			seen = r.Calls > 0
+			seen = r.Acked > 0
 		case "watches":
 			seen = r.WatchSteps+r.Counts["znode-events"] > 0
 			if ran("znode-watch") {
 				checker = "clients"
 			}
 		case "leases":
-			checker, seen = "clients", ran("locks", "servers", "isr") || r.Counts["znode-locked"] > 0
+			checker, seen = "clients", ran("locks", "servers", "isr") && r.Acked > 0 || r.Counts["znode-locked"] > 0
 		case "session-order":
-			checker, seen = "clients", ran("znode-order")
+			checker, seen = "clients", r.Counts["znode-ordered"] > 0
 		case "hashes":
 			seen = r.Hashes > 0
 		case "logs":

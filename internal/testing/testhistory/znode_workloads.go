@@ -77,6 +77,7 @@ func (z *znodeClient) pipeline(ctx context.Context, parent string, children []st
 	if n < len(children) {
 		z.l.H.effect("znode-unexecuted")
 	}
+	z.l.H.effect("znode-ordered")
 	return children[:n], true
 }
 
