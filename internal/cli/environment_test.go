@@ -88,7 +88,7 @@ func (s *site) stop(id string) {
 // roles returns the leader and the followers.
 func (s *site) roles() (leader string, followers []string) {
 	for _, id := range slices.Sorted(maps.Keys(s.nodes)) {
-		if s.nodes[id].Node().Leads() {
+		if n := s.nodes[id].Node(); n != nil && n.Leads() {
 			leader = id
 		} else {
 			followers = append(followers, id)
@@ -126,11 +126,13 @@ func TestSite_FailsOverWithoutDNS(t *testing.T) {
 	for name, lookupTime := range map[string]time.Duration{"slow": 5 * time.Second, "silent": time.Hour, "failing": -1} {
 		t.Run(name, func(t *testing.T) {
 			inSite(t, func(t *testing.T, s *site) {
-				s.lookupTime.Store(int64(8 * time.Second)) // the cluster also forms while DNS is slow
+				if name == "silent" { // the cluster also forms while DNS is slow
+					s.lookupTime.Store(int64(8 * time.Second))
+				}
 				s.start("a", "b", "c")
 				time.Sleep(10 * time.Second)
 				s.lookupTime.Store(int64(lookupTime))
-				time.Sleep(time.Minute)
+				time.Sleep(25 * time.Second)
 				leader, followers := s.roles()
 				s.through(followers[0], "", exitFailure, "DNS", "health")
 				s.network.Crash(leader)
@@ -269,14 +271,14 @@ func TestSite_ReportsIgnoredInitialCluster(t *testing.T) {
 func TestSite_ReportsFailingBackupOfAnyNode(t *testing.T) {
 	inSite(t, func(t *testing.T, s *site) {
 		cfg := s.configs["c"]
-		cfg.Backup.Dir = filepath.Join(t.TempDir(), "backups")
+		cfg.Backup = stave.BackupConfig{Dir: filepath.Join(t.TempDir(), "backups"), Interval: time.Minute}
 		s.configs["c"] = cfg
 		s.start("a", "b", "c")
 		if err := errors.Join(os.RemoveAll(cfg.Backup.Dir), os.WriteFile(cfg.Backup.Dir, nil, 0o600)); err != nil {
 			t.Fatal(err)
 		}
 		s.through("a", "", exitOK, "", "kv", "put", "k", "v")
-		time.Sleep(10 * time.Minute)
+		time.Sleep(10 * time.Second)
 		s.through("a", "", exitFailure, "BACKUP_FAILED", "health")
 		s.stop("c")
 		if _, err := stave.Start(t.Context(), stave.Config{Dir: t.TempDir(), Backup: cfg.Backup}); err == nil ||
