@@ -34,7 +34,6 @@ type Cache struct {
 	dial   func(ctx context.Context, addr string) (net.Conn, error)
 	ctx    context.Context //nolint:containedctx // canceled by Close
 	stop   context.CancelFunc
-	tasks  sync.WaitGroup
 
 	mu      sync.Mutex
 	hosts   map[string]*host
@@ -63,13 +62,9 @@ func New(
 	return c
 }
 
-// Close cancels the lookups and waits for them.
-func (c *Cache) Close() {
-	c.mu.Lock()
-	c.stop()
-	c.mu.Unlock()
-	c.tasks.Wait()
-}
+// Close cancels the lookups. It does not wait for them, because Go's resolver ignores cancellation while a name
+// server is silent.
+func (c *Cache) Close() { c.stop() }
 
 // split returns the parts of addr, and whether its host must be looked up.
 func (c *Cache) split(addr string) (name, port string, ok bool) {
@@ -92,7 +87,7 @@ func (c *Cache) refresh(name string, maxAge time.Duration) host {
 	}
 	if h.done == nil && time.Since(h.finished) >= maxAge && c.ctx.Err() == nil {
 		h.done, h.started = make(chan struct{}), time.Now()
-		c.tasks.Go(func() {
+		go func() {
 			ctx, cancel := context.WithTimeout(c.ctx, lookupTimeout)
 			defer cancel()
 			addrs, err := c.lookup(ctx, name)
@@ -106,7 +101,7 @@ func (c *Cache) refresh(name string, maxAge time.Duration) host {
 			}
 			close(h.done)
 			h.err, h.took, h.finished, h.done = err, time.Since(h.started), time.Now(), nil
-		})
+		}()
 	}
 	return *h
 }
