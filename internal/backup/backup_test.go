@@ -312,3 +312,20 @@ func TestCaveats(t *testing.T) {
 		}
 	}
 }
+
+type hung struct{ Directory }
+
+func (hung) List(ctx context.Context) (map[string]int64, error) {
+	<-ctx.Done()
+	return nil, ctx.Err()
+}
+
+func TestScheduler_ReportsHungStore(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &Scheduler{Repository: New(hung{}), Interval: time.Hour}
+		go s.Run(t.Context())
+		if time.Sleep(2 * time.Minute); s.Failure() == nil {
+			t.Error("Failure() = nil, but the store has not responded for two minutes")
+		}
+	})
+}

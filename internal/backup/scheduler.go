@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -30,6 +31,8 @@ type Scheduler struct {
 	// there is nothing to back up.
 	Write  func(context.Context, io.Writer) (uint64, error)
 	Logger *slog.Logger
+
+	listing atomic.Pointer[time.Time] // when the List call in flight started, or nil
 
 	firstDue time.Time  // when the first backup is due
 	mu       sync.Mutex // guards the fields below
@@ -73,7 +76,9 @@ const slotsPerInterval = 20
 // the next check.
 func (s *Scheduler) step(ctx context.Context) (next time.Duration, err error) {
 	slot := s.Interval / slotsPerInterval
+	s.listing.Store(new(time.Now()))
 	all, err := s.Repository.List(ctx)
+	s.listing.Store(nil)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) { // the directory does not exist before the first backup
 		return slot, err
 	}
@@ -142,6 +147,9 @@ func (s *Scheduler) Newest() time.Time {
 
 // Failure returns the error of this node's last attempt to check or create a backup, or nil.
 func (s *Scheduler) Failure() error {
+	if since := s.listing.Load(); since != nil && time.Since(*since) > time.Minute {
+		return errors.New("the destination has not responded for more than a minute")
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.err
