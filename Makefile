@@ -230,7 +230,7 @@ bench: ## run the Go benchmarks
 	$(GO) test -run '^$$' -bench . -benchmem $(PKGS)
 	@for m in $(MODULES); do (cd $$m && $(GO) test -run '^$$' -bench . -benchmem ./...) || exit 1; done
 
-# Extra flags for bench-peers, such as -workloads write,read. See bin/peers -help. Only a complete
+# Extra flags for bench-peers, such as -workloads write,slow-write. See bin/peers -help. Only a complete
 # run with the default settings updates the published results; any other run only prints its results.
 PEERFLAGS ?=
 # Extra flags for bench-watchers, such as -parts one,idle.
@@ -238,13 +238,13 @@ WATCHFLAGS ?=
 
 bench-programs:
 	$(GO) build -o bin/stave ./cmd/stave
-	cd bench && $(GO) build -o ../bin/etcd ./etcd && for p in failover leases peers scaling watchers; do $(GO) build -o ../bin/$$p ./cmd/$$p || exit 1; done
+	cd bench && $(GO) build -o ../bin/etcd ./etcd && for p in failover leases peers scaling slowsync watchers; do $(GO) build -o ../bin/$$p ./cmd/$$p || exit 1; done
 
 bin/zookeeper: bench/zookeeper/pom.xml
 	rm -rf $@
 	mvn -B -q -f $< org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies -DoutputDirectory=$(CURDIR)/$@
 
-bench-peers: bench-programs bin/zookeeper ## compare with etcd and ZooKeeper; updates bench/RESULTS.md (25 minutes; needs Java, Maven and nftables)
+bench-peers: bench-programs bin/zookeeper ## compare with etcd and ZooKeeper; updates bench/RESULTS.md (30 minutes; needs Java, Maven and nftables)
 	bin/peers -out bench $(PEERFLAGS)
 
 bench-report: ## regenerate bench/RESULTS.md, its charts and the README's table from bench/results.json
@@ -279,7 +279,7 @@ bench-migrate: ## measure the pause of a live migration from ZooKeeper (10 minut
 	cd test/interop && $(GO) run ./cmd/bench-migrate $(MIGRATEFLAGS)
 
 bench-smoke: bench-programs ## check that the benchmark tools still work (2 minutes)
-	cd bench && $(GO) test ./cluster ./cmd/... ./load ./report ./scaling ./workload
+	cd bench && $(GO) test ./cluster ./cmd/... ./load ./report ./scaling ./slowsync ./workload
 	bin/peers -smoke -reps 1 -systems stave,etcd,stave-zookeeper
 	bin/scaling -smoke -stave bin/stave
 	bin/watchers -watchers 20 -idle 100 -duration 1s -rounds 1 -parts one,all,filtered,rounds,idle,stopped

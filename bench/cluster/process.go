@@ -3,7 +3,6 @@ package cluster
 import (
 	"bufio"
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -14,6 +13,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // stopTimeout is how long a process may take to stop before it is killed.
@@ -108,24 +109,14 @@ func (p *process) memory(field string) (int64, error) {
 	return 0, fmt.Errorf("read process memory: no %s line", field)
 }
 
-// ticksPerSecond is USER_HZ, the fixed unit of the times in /proc.
-const ticksPerSecond = 100
-
 // cpuTime returns the user and system CPU time that a process has used.
 func (p *process) cpuTime() (time.Duration, error) {
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", p.cmd.Process.Pid))
-	if err != nil {
+	clock := int32(^p.cmd.Process.Pid<<3 | 2) // as computed by clock_getcpuclockid(3)
+	var used unix.Timespec
+	if err := unix.ClockGettime(clock, &used); err != nil {
 		return 0, fmt.Errorf("read CPU time: %w", err)
 	}
-	// The command name in parentheses can contain spaces, so parse only what follows it.
-	_, rest, _ := strings.Cut(string(b), ") ")
-	f := strings.Fields(rest)
-	if len(f) < 13 {
-		return 0, fmt.Errorf("read CPU time: %d fields after the command name, want 13", len(f))
-	}
-	user, err := strconv.ParseInt(f[11], 10, 64)
-	system, err2 := strconv.ParseInt(f[12], 10, 64)
-	return time.Duration(user+system) * time.Second / ticksPerSecond, errors.Join(err, err2)
+	return time.Duration(used.Nano()), nil
 }
 
 // tail returns the last lines of a log. They are included in the error message when a cluster fails

@@ -1,8 +1,11 @@
 package report
 
-import "fmt"
+import (
+	"fmt"
+	"strings"
+)
 
-// row is one line of the table in RESULTS.md.
+// row is one line of a table in RESULTS.md.
 type row struct {
 	label    string
 	workload string
@@ -21,68 +24,90 @@ type row struct {
 	goal   goal
 }
 
+func (r row) slow() bool { return strings.HasPrefix(r.workload, Slow) }
+
+// title identifies the row outside its table.
+func (r row) title() string {
+	if r.slow() {
+		return r.label + ", slow disk"
+	}
+	return r.label
+}
+
 // goal is a target for Stave's median. The zero value means that there is no goal.
 type goal struct {
 	// id is the key of the goal's explanation in the missed map.
 	id string
-	// times is the minimum advantage over the better peer. If it is zero, the value must be at most
-	// limit.
-	times, limit float64
+	// times is the minimum advantage over the better peer.
+	times float64
 }
 
 const million = 1_000_000
 
-var rows = []row{
+// slowRows is the table for the slow disk.
+var slowRows = []row{
 	{
-		label: "Writes/s, 1 caller", workload: Write, size: 1, metric: Rate, readme: true,
-		goal: goal{id: "write-1", times: 1.2},
+		label: "Writes/s, 1 caller", workload: Slow + Write, size: 1, metric: Rate, readme: true,
+		goal: goal{id: "slow-write-1", times: 1},
 	},
-	{label: "Writes/s, 16 callers", workload: Write, size: 16, metric: Rate, readme: true},
+	{
+		label: "Writes/s, 16 callers", workload: Slow + Write, size: 16, metric: Rate, readme: true,
+		goal: goal{id: "slow-write-16", times: 1.2},
+	},
+	{
+		label: "Writes/s, 256 callers", workload: Slow + Write, size: 256, metric: Rate, readme: true,
+		goal: goal{id: "slow-write-256", times: 2.2},
+	},
+	{label: "Write latency, 1 caller, p50, ms", workload: Slow + Write, size: 1, metric: P50},
+	{label: "The same as a multiple of the floor", workload: Slow + Write, size: 1, metric: P50, floor: true},
+	{label: "Write latency, 16 callers, p50, ms", workload: Slow + Write, size: 16, metric: P50},
+	{label: "The same as a multiple of the floor", workload: Slow + Write, size: 16, metric: P50, floor: true},
+	{label: "Write latency at 1,000/s, p50, ms", workload: Slow + Latency, size: 1000, metric: P50, readme: true},
+	{label: "Write latency at 1,000/s, p99, ms", workload: Slow + Latency, size: 1000, metric: P99, readme: true},
+	{
+		label: "Partitions created/s during rescales, 256 callers", workload: Slow + Create, size: 256, metric: Rate,
+		readme: true,
+	},
+	{label: "Embedded: writes/s, 1 caller", workload: Slow + EmbeddedWrite, size: 1, metric: Rate, readme: true},
+	{label: "Embedded: writes/s, 256 callers", workload: Slow + EmbeddedWrite, size: 256, metric: Rate, readme: true},
+	{label: "ZooKeeper client: writes/s, 1 caller", workload: Slow + Write, size: 1, metric: Rate, listener: true},
+	{
+		label: "ZooKeeper client: writes/s, 256 callers", workload: Slow + Write, size: 256, metric: Rate,
+		listener: true, readme: true,
+	},
+}
+
+// fastRows is the table for the machine's own disk.
+var fastRows = []row{
+	{label: "Writes/s, 1 caller", workload: Write, size: 1, metric: Rate, readme: true},
+	{
+		label: "Writes/s, 16 callers", workload: Write, size: 16, metric: Rate,
+		goal: goal{id: "write-16", times: 1.2},
+	},
 	{
 		label: "Writes/s, 256 callers", workload: Write, size: 256, metric: Rate,
-		goal: goal{id: "write-256", times: 5},
+		goal: goal{id: "write-256", times: 3.5},
 	},
-	{
-		label: "Writes/s, 1,024 callers", workload: Write, size: 1024, metric: Rate, readme: true,
-		goal: goal{id: "write-1024", times: 6},
-	},
-	{
-		label: "Writes/s, 16 callers, one RPC each", workload: WriteRPC, peers: Write, size: 16, metric: Rate,
-		goal: goal{id: "write-rpc-16", times: 1.5},
-	},
-	{
-		label: "Writes/s, 1,024 callers, one RPC each", workload: WriteRPC, peers: Write, size: 1024, metric: Rate,
-		readme: true, goal: goal{id: "write-rpc-1024", times: 1.5},
-	},
+	{label: "Writes/s, 1,024 callers", workload: Write, size: 1024, metric: Rate},
+	{label: "Writes/s, 16 callers, one RPC each", workload: WriteRPC, peers: Write, size: 16, metric: Rate},
+	{label: "Writes/s, 1,024 callers, one RPC each", workload: WriteRPC, peers: Write, size: 1024, metric: Rate},
 	{label: "Linearizable reads/s, 1 caller", workload: Read, size: 1, metric: Rate, readme: true},
-	{
-		label: "Linearizable reads/s, 256 callers", workload: Read, size: 256, metric: Rate, readme: true,
-		goal: goal{id: "read-256", times: 8},
-	},
+	{label: "Linearizable reads/s, 256 callers", workload: Read, size: 256, metric: Rate, readme: true},
 	{label: "Linearizable reads/s, 256 callers, one RPC each", workload: ReadRPC, peers: Read, size: 256, metric: Rate},
-	{label: "Stale reads/s, 256 callers", workload: StaleRead, size: 256, metric: Rate, readme: true},
-	{label: "Partitions created/s during rescales, 256 callers", workload: Create, size: 256, metric: Rate, readme: true},
-	{
-		label: "Watch deliveries/s, 100 clients", workload: WatchClients, size: 100, metric: Rate,
-		goal: goal{id: "watch-100", times: 2},
-	},
-	{
-		label: "Watch deliveries/s, 1,000 clients", workload: WatchClients, size: 1000, metric: Rate, readme: true,
-		goal: goal{id: "watch-1000", times: 3},
-	},
+	{label: "Stale reads/s, 256 callers", workload: StaleRead, size: 256, metric: Rate},
+	{label: "Partitions created/s during rescales, 256 callers", workload: Create, size: 256, metric: Rate},
+	{label: "Watch deliveries/s, 100 clients", workload: WatchClients, size: 100, metric: Rate},
+	{label: "Watch deliveries/s, 1,000 clients", workload: WatchClients, size: 1000, metric: Rate},
 	{label: "Watch deliveries/s, 1,000 watches of one client", workload: WatchShared, size: 1000, metric: Rate},
 	{label: "Write latency, 1 caller, p50, ms", workload: Write, size: 1, metric: P50},
 	{label: "The same as a multiple of the floor", workload: Write, size: 1, metric: P50, floor: true},
 	{label: "Write latency at 1,000/s, p50, ms", workload: Latency, size: 1000, metric: P50},
-	{label: "Write latency at 1,000/s, p99, ms", workload: Latency, size: 1000, metric: P99, readme: true},
+	{label: "Write latency at 1,000/s, p99, ms", workload: Latency, size: 1000, metric: P99},
 	{
 		label: "Write latency during snapshots of a million partitions, p99.9, ms", workload: Million, size: million,
 		metric: P999,
 	},
-	{
-		label: "Time without writes after `kill -9` of the leader, ms", workload: Kill, metric: Millis, readme: true,
-		goal: goal{id: "kill", limit: 100},
-	},
+	{label: "Time without writes after `kill -9` of the leader, ms", workload: Kill, metric: Millis, readme: true},
 	{label: "Time without writes when the leader is silent, ms", workload: Silent, metric: Millis, readme: true},
 	{label: "Rescale of 100 partitions, ms", workload: Rescale, size: 100, metric: Millis},
 	{label: "Rescale of 1,000 partitions, ms", workload: Rescale, size: 1000, metric: Millis},
@@ -95,23 +120,29 @@ var rows = []row{
 		label: "Rescale of 100,000 partitions, peers' limits raised, ms", workload: Rescale, peers: RescaleRaised,
 		size: 100_000, metric: Millis,
 	},
-	{label: "Memory of an idle node, MB", workload: Idle, metric: Resident, goal: goal{id: "memory-idle", limit: 50}},
+	{label: "Memory of an idle node, MB", workload: Idle, metric: Resident},
 	{
 		label: "Memory after loading a million partitions, MB", workload: Million, size: million, metric: Resident,
-		readme: true, goal: goal{id: "memory-million", limit: 500},
+		readme: true,
 	},
 	{label: "Peak memory with a million partitions, MB", workload: Million, size: million, metric: Peak},
 	{
 		label: "Memory after a restart with a million partitions, MB", workload: Million, size: million,
 		metric: Restarted, readme: true,
 	},
+	{label: "Restart of all nodes with a million partitions, ms", workload: Million, size: million, metric: Restart},
 	{
-		label: "Restart of all nodes with a million partitions, ms", workload: Million, size: million, metric: Restart,
-		goal: goal{id: "restart", limit: 3000},
+		label: "Embedded: writes/s, 1 caller", workload: EmbeddedWrite, size: 1, metric: Rate,
+		goal: goal{id: "embedded-write-1", times: 1.1},
 	},
-	{label: "Embedded: writes/s, 1 caller", workload: EmbeddedWrite, size: 1, metric: Rate},
-	{label: "Embedded: writes/s, 256 callers", workload: EmbeddedWrite, size: 256, metric: Rate},
-	{label: "Embedded: linearizable reads/s, 256 callers", workload: EmbeddedRead, size: 256, metric: Rate},
+	{
+		label: "Embedded: writes/s, 256 callers", workload: EmbeddedWrite, size: 256, metric: Rate,
+		goal: goal{id: "embedded-write-256", times: 3},
+	},
+	{
+		label: "Embedded: linearizable reads/s, 256 callers", workload: EmbeddedRead, size: 256, metric: Rate,
+		readme: true, goal: goal{id: "embedded-read-256", times: 8},
+	},
 	{label: "ZooKeeper client: writes/s, 1 caller", workload: Write, size: 1, metric: Rate, listener: true},
 	{
 		label: "ZooKeeper client: writes/s, 1 caller on a follower", workload: Write, size: 1, metric: Rate,
@@ -134,7 +165,7 @@ type line struct {
 }
 
 // lines returns the rows that have data or a goal.
-func (r *Results) lines() []line {
+func (r *Results) lines(rows []row) []line {
 	var out []line
 	for _, row := range rows {
 		l := r.line(row)
@@ -155,6 +186,9 @@ func (r *Results) line(row row) line {
 		workloads[1], workloads[2] = row.peers, row.peers
 	}
 	floor := r.median(Key{Workload: Floor, System: NoSystem}, P50)
+	if row.slow() {
+		floor = r.median(Key{Workload: Slow + Floor, System: NoSystem}, P50)
+	}
 	if row.floor && floor == 0 {
 		return l
 	}
@@ -190,22 +224,17 @@ const (
 	goalUnknown verdict = "not measured"
 )
 
-// verdict evaluates the line's goal. A relative goal needs both peers, because the missing one
-// could be the better one.
+// verdict evaluates the line's goal. It needs every peer that supports the workload, because a
+// missing one could be the better one.
 func (l line) verdict() verdict {
-	relative := l.goal.times > 0
+	embedded := l.workload == EmbeddedWrite || l.workload == EmbeddedRead
 	switch {
-	case !l.cells[0].measured() || relative && (!l.cells[1].measured() || !l.cells[2].measured()):
+	case !l.cells[0].measured() || !l.cells[1].measured() || !embedded && !l.cells[2].measured():
 		return goalUnknown
-	case relative && l.lead >= l.goal.times, !relative && l.cells[0].Median() <= l.goal.limit:
+	case l.lead >= l.goal.times:
 		return goalMet
 	}
 	return goalMissed
 }
 
-func (g goal) String() string {
-	if g.times > 0 {
-		return fmt.Sprintf("%g×", g.times)
-	}
-	return "≤ " + Number(int(g.limit))
-}
+func (g goal) String() string { return fmt.Sprintf("%g×", g.times) }

@@ -69,8 +69,11 @@ const cheapSync = 0.5
 func (r *Results) caveats() string {
 	var b strings.Builder
 	if ms := r.median(Key{Workload: Floor, System: NoSystem}, Sync); ms > 0 && ms < cheapSync {
-		fmt.Fprintf(&b, "\nSyncs are very cheap on this machine (%s ms for `fdatasync`), so expect slower writes on "+
-			"most disks.\n", formatValue(ms))
+		fmt.Fprintf(&b, "\nThe local disk syncs in %s ms, which is much faster than most disks.\n", formatValue(ms))
+	}
+	if ms := r.median(Key{Workload: Slow + Floor, System: NoSystem}, P50); ms > 0 {
+		fmt.Fprintf(&b, "\nOn the slow disk, the floor for a write (one sync and two round trips) is %s ms.\n",
+			formatValue(ms))
 	}
 	if strings.Contains(markdownTable(r.summary()), failureMark) {
 		b.WriteString("\n" + failureMark + " A repetition had an error, which the full results describe.\n")
@@ -87,15 +90,11 @@ func markdownTable(lines [][]string) string {
 // markdown returns the content of RESULTS.md.
 func (r *Results) markdown() (string, error) {
 	var goals, notes, images []string
-	for _, l := range r.lines() {
+	for _, l := range r.lines(slices.Concat(slowRows, fastRows)) {
 		if l.goal.id == "" || l.verdict() != goalMissed {
 			continue
 		}
-		got := l.cells[0].short()
-		if l.goal.times > 0 {
-			got = l.leadText()
-		}
-		goals = append(goals, fmt.Sprintf("**%s: %s, goal %s.** %s", l.label, got, l.goal,
+		goals = append(goals, fmt.Sprintf("**%s: %s, goal %s.** %s", l.title(), l.leadText(), l.goal,
 			cmp.Or(missed[l.goal.id], "The cause has not been analyzed.")))
 	}
 	for _, s := range r.Series {
@@ -111,8 +110,8 @@ func (r *Results) markdown() (string, error) {
 		images = append(images, fmt.Sprintf("![%s](charts/%s)", c.Title, c.file))
 	}
 	t, err := template.New("RESULTS.md").Funcs(template.FuncMap{
-		"floor": func(metric string) string {
-			if s, ok := r.best(Floor, 0, NoSystem, metric); ok {
+		"floor": func(workload, metric string) string {
+			if s, ok := r.best(workload, 0, NoSystem, metric); ok {
 				return s.withRange()
 			}
 			return ""
@@ -123,8 +122,9 @@ func (r *Results) markdown() (string, error) {
 	}
 	var b strings.Builder
 	err = t.Execute(&b, map[string]any{
-		"Machine": r.Machine, "Run": r.Run, "Table": markdownTable(r.table()), "Missed": goals, "Notes": notes,
-		"Charts": images,
+		"Machine": r.Machine, "Run": r.Run, "Missed": goals, "Notes": notes,
+		"Charts": images, "Delay": slowMillis,
+		"Slow": markdownTable(r.table(slowRows)), "Fast": markdownTable(r.table(fastRows)),
 	})
 	return b.String(), err
 }

@@ -35,6 +35,12 @@ const (
 	Million       = "million"
 )
 
+// Slow is the prefix of the name of a workload that runs on the slow disk.
+const Slow = "slow-"
+
+// Baseline is the suffix of the name of a system that runs another Stave binary for comparison.
+const Baseline = "-baseline"
+
 // Metrics. Higher is better for Rate, and lower is better for the others.
 const (
 	Rate = "ops/s"

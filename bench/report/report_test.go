@@ -42,6 +42,10 @@ func sample() *Results {
 		series(Write, 1024, zooKeeper, "leader", Rate, 10_000),
 		series(Read, 256, stave, "", Rate, 90_000),
 		series(Read, 256, etcd, "leader", Rate, 1000),
+		series(Write, 16, stave, "", Rate, 200),
+		series(Write, 16, etcd, "leader", Rate, 100),
+		series(EmbeddedWrite, 256, stave, "", Rate, 200),
+		series(EmbeddedWrite, 256, etcd, "", Rate, 100),
 		series(Kill, 0, stave, "", Millis, 50),
 		series(Kill, 0, etcd, "", Millis, 1000),
 		series(Kill, 0, zooKeeper, "", Millis, 25),
@@ -57,16 +61,18 @@ func sample() *Results {
 // Stave is compared with the better peer in that peer's better topology, and goals are evaluated on
 // medians.
 func TestResults_Table(t *testing.T) {
-	table := sample().table()
+	table := sample().table(fastRows)
 	for _, want := range [][]string{
 		{
 			"Writes/s, 256 callers", "20,000 (10,000–30,000)", "4,001<br><sub>21.0 + 22.0 µs</sub>", "3,000",
-			"4.99×", "5×: **missed**",
+			"4.99×", "3.5×: met",
 		},
-		{"Writes/s, 1,024 callers", "60,000", "5,000", "10,000", "6.00×", "6×: met"},
-		{"Linearizable reads/s, 256 callers", "90,000", "1,000", "-", "90.0×", "8×: not measured"},
-		{"Time without writes after `kill -9` of the leader, ms", "50.0", "1,000†", "25.0", "0.50×", "≤ 100: met"},
-		{"Memory of an idle node, MB", "51.0", "-", "-", "", "≤ 50: **missed**"},
+		{"Writes/s, 1,024 callers", "60,000", "5,000", "10,000", "6.00×", ""},
+		{"Linearizable reads/s, 256 callers", "90,000", "1,000", "-", "90.0×", ""},
+		{"Writes/s, 16 callers", "200", "100", "-", "2.00×", "1.2×: not measured"},
+		{"Embedded: writes/s, 256 callers", "200", "100", "-", "2.00×", "3×: **missed**"},
+		{"Time without writes after `kill -9` of the leader, ms", "50.0", "1,000†", "25.0", "0.50×", ""},
+		{"Memory of an idle node, MB", "51.0", "-", "-", "", ""},
 		{"Rescale of 1,000 partitions, ms", "1.00", "rejected", "-", "", ""},
 		{"ZooKeeper client: writes/s, 1 caller", "1,000", "-", "2,000", "0.50×", ""},
 		{"ZooKeeper client: writes/s, 1 caller on a follower", "500", "-", "1,250", "0.40×", ""},
@@ -79,6 +85,24 @@ func TestResults_Table(t *testing.T) {
 		if diff := cmp.Diff(want, got); diff != "" {
 			t.Errorf("row differs (-want +got):\n%s", diff)
 		}
+	}
+}
+
+func TestResults_SlowDiskHasItsOwnFloor(t *testing.T) {
+	r := sample()
+	r.Add(series(Slow+Floor, 0, NoSystem, "", P50, 4))
+	r.Add(series(Slow+Write, 1, stave, "", P50, 5))
+	if got, want := markdownTable(r.table(slowRows)), "of the floor | 1.25 |"; !strings.Contains(got, want) {
+		t.Errorf("the table lacks %q:\n%s", want, got)
+	}
+}
+
+func TestResults_GainsArePaired(t *testing.T) {
+	var r Results
+	r.Add(series(Write, 1, stave, "", Rate, 20, 30, 400))
+	r.Add(series(Write, 1, stave+Baseline, "", Rate, 10, 30, 100))
+	if got, want := r.gains(r.Series[:1]), "ops/s 2.00 (1.00–4.00)"; got != want {
+		t.Errorf("gains() = %q, want %q", got, want)
 	}
 }
 
@@ -154,7 +178,7 @@ func TestPublished(t *testing.T) {
 // Every explanation belongs to a goal.
 func TestMissed_IDs(t *testing.T) {
 	for id := range missed {
-		if !slices.ContainsFunc(rows, func(r row) bool { return r.goal.id == id }) {
+		if !slices.ContainsFunc(slices.Concat(slowRows, fastRows), func(r row) bool { return r.goal.id == id }) {
 			t.Errorf("there is no goal with the ID %q", id)
 		}
 	}

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"text/tabwriter"
+
+	"github.com/stavedb/stave/bench/slowsync"
 )
 
 // short formats the median.
@@ -74,10 +76,10 @@ func (r *Results) header() []string {
 	return []string{"", "Stave", strings.TrimSpace("etcd " + r.Etcd), strings.TrimSpace("ZooKeeper " + r.ZooKeeper)}
 }
 
-// table returns the table of RESULTS.md.
-func (r *Results) table() [][]string {
+// table returns a table of RESULTS.md.
+func (r *Results) table(rows []row) [][]string {
 	out := [][]string{append(r.header(), "Lead", "Goal")}
-	for _, l := range r.lines() {
+	for _, l := range r.lines(rows) {
 		cells := []string{l.label}
 		for _, s := range l.cells {
 			cell := s.withRange() + r.mark(s)
@@ -93,9 +95,21 @@ func (r *Results) table() [][]string {
 
 // summary returns the table of the README.
 func (r *Results) summary() [][]string {
-	out := [][]string{r.header()}
-	for _, l := range r.lines() {
+	return slices.Concat([][]string{r.header()},
+		r.section(fmt.Sprintf("Slow disk (%s ms added to each sync)", slowMillis), slowRows),
+		r.section("Local disk (no added delay)", fastRows))
+}
+
+// slowMillis is the delay of the slow disk in milliseconds.
+var slowMillis = fmt.Sprint(float64(slowsync.CloudDisk.Microseconds()) / 1000)
+
+// section returns a heading and the measured README rows, or nothing if there are none.
+func (r *Results) section(heading string, rows []row) (out [][]string) {
+	for _, l := range r.lines(rows) {
 		if l.readme && l.cells[0].measured() {
+			if out == nil {
+				out = [][]string{{"**" + heading + "**", "", "", ""}}
+			}
 			cells := []string{l.label}
 			for _, s := range l.cells {
 				cells = append(cells, s.short()+r.mark(s))
@@ -117,6 +131,26 @@ func Brief(results []Series) string {
 	return strings.Join(parts, ", ")
 }
 
+// gains formats the advantage of each series over its baseline. It compares the repetitions in
+// pairs, which cancels a drift in the machine's speed.
+func (r *Results) gains(series []Series) string {
+	var parts []string
+	for _, s := range series {
+		s.System += Baseline
+		old := r.find(s.Key, s.Metric)
+		minor := slices.Contains([]string{LeaderCPU, ClientCPU, P90, P999, Max}, s.Metric)
+		if minor || !old.measured() || len(old.Values) != len(s.Values) {
+			continue
+		}
+		var ratios Series
+		for i, v := range s.Values {
+			ratios.Values = append(ratios.Values, advantage(s.Metric, v, old.Values[i]))
+		}
+		parts = append(parts, s.Metric+" "+ratios.withRange())
+	}
+	return strings.Join(parts, ", ")
+}
+
 // Print prints the medians of all measurements, followed by the comparisons with the peers.
 func (r *Results) Print(w io.Writer) error {
 	var b strings.Builder
@@ -132,10 +166,15 @@ func (r *Results) Print(w io.Writer) error {
 		fmt.Fprintf(&b, "%s\t%s %s\t%s\n", k, first.withRange(), first.Metric, Brief(byKey[k][1:]))
 	}
 	b.WriteString("\n")
-	for _, l := range r.lines() {
+	for _, k := range keys {
+		if gains := r.gains(byKey[k]); gains != "" {
+			fmt.Fprintf(&b, "%s, times better than the baseline: %s\n", k, gains)
+		}
+	}
+	for _, l := range r.lines(slices.Concat(slowRows, fastRows)) {
 		if l.cells[0].measured() && !l.floor {
-			fmt.Fprintf(&b, "%s\t%s\t%s\t%s\t%s\t%s\n", l.label, l.cells[0].short(), l.cells[1].short(), l.cells[2].short(),
-				l.leadText(), strings.ReplaceAll(l.goalText(), "*", ""))
+			fmt.Fprintf(&b, "%s\t%s\t%s\t%s\t%s\t%s\n", l.title(), l.cells[0].short(), l.cells[1].short(),
+				l.cells[2].short(), l.leadText(), strings.ReplaceAll(l.goalText(), "*", ""))
 		}
 	}
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)

@@ -90,19 +90,19 @@ func (c clientAcks) gap(t time.Time) (longest time.Duration) {
 type fault func(ctx context.Context, leader int) (end func() error, err error)
 
 func killLeader(ctx context.Context, t *trial) error {
-	return t.failovers(ctx, t.Reps*t.Scale.Kills, func(_ context.Context, leader int) (func() error, error) {
+	return t.failovers(ctx, func(_ context.Context, leader int) (func() error, error) {
 		t.cluster.Kill(leader)
 		return func() error { return nil }, nil
 	})
 }
 
 func silenceLeader(ctx context.Context, t *trial) error {
-	return t.failovers(ctx, t.Reps, func(ctx context.Context, leader int) (func() error, error) {
+	return t.failovers(ctx, func(ctx context.Context, leader int) (func() error, error) {
 		return t.cluster.Silence(ctx, leader)
 	})
 }
 
-func (t *trial) failovers(ctx context.Context, rounds int, f fault) error {
+func (t *trial) failovers(ctx context.Context, f fault) error {
 	if err := t.start(ctx, cluster.Tuning{}); err != nil {
 		return err
 	}
@@ -110,7 +110,7 @@ func (t *trial) failovers(ctx context.Context, rounds int, f fault) error {
 		return err
 	}
 	var errs error
-	for round := range rounds {
+	for round := range t.Reps {
 		if err := t.cluster.Run(ctx); err != nil {
 			return errors.Join(errs, err)
 		}

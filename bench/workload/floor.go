@@ -57,7 +57,7 @@ func floor(ctx context.Context, t *trial) error {
 		metric string
 		call   func() error
 	}{{report.Sync, fsync}, {report.RoundTrip, roundTrip}, {report.P50, leader}} {
-		res := load.Run(ctx, load.Options{Callers: 1, Duration: t.Scale.Window / 2},
+		res := load.Run(ctx, load.Options{Callers: 1, Duration: t.Scale.Window / 4},
 			func(context.Context, int, int) error { return part.call() })
 		if res.First != nil {
 			return res.First

@@ -32,11 +32,14 @@ type trial struct {
 	cleanups []func() error
 }
 
-func (t *trial) system() cluster.Kind { return cluster.Kind(t.key.System) }
+func (t *trial) system() cluster.Kind {
+	k, _ := t.resolve(t.key.System)
+	return k
+}
 
 func (t *trial) do(ctx context.Context, w Workload) (err error) {
 	if w.stage != alone && t.key.System != report.NoSystem {
-		if t.cluster, err = t.sharedCluster(ctx, t.system()); err != nil {
+		if t.cluster, err = t.sharedCluster(ctx, t.key.System); err != nil {
 			return err
 		}
 		if t.leader, err = t.cluster.Leader(ctx); err != nil {
@@ -64,9 +67,9 @@ func (t *trial) cleanUp() (err error) {
 
 // start starts a cluster that only this trial uses.
 func (t *trial) start(ctx context.Context, tuning cluster.Tuning) (err error) {
-	programs := t.Programs
+	k, programs := t.resolve(t.key.System)
 	programs.Tuning = tuning
-	if t.cluster, err = cluster.Start(ctx, t.system(), programs, t.Dir, cluster.Three); err != nil {
+	if t.cluster, err = cluster.Start(ctx, k, programs, t.Dir, cluster.Three); err != nil {
 		return err
 	}
 	t.cleanups = append(t.cleanups, t.cluster.Close)

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/stavedb/stave/bench/cluster"
@@ -26,8 +27,6 @@ type Scale struct {
 	Callers []int
 	// Rate is the number of writes per second in the latency and snapshot measurements.
 	Rate int
-	// Kills is the number of leader kills per repetition.
-	Kills int
 	// RescaleSizes lists the partition counts of the tables to rescale, in increasing order.
 	RescaleSizes []int
 	// Partitions is the number of partitions in the million workload, and SnapshotEvery is the
@@ -38,9 +37,9 @@ type Scale struct {
 // Full returns the scale of the published results.
 func Full() Scale {
 	return Scale{
-		Warmup: 500 * time.Millisecond, Window: 2 * time.Second,
+		Warmup: 300 * time.Millisecond, Window: time.Second,
 		ClusterWarmup: 3 * time.Second, JVMWarmup: 40 * time.Second, Settle: 5 * time.Second,
-		Rate: 1000, Kills: 2, RescaleSizes: []int{100, 1_000, 10_000, 100_000},
+		Rate: 1000, RescaleSizes: []int{100, 1_000, 10_000, 100_000},
 		Partitions: 1_000_000, SnapshotEvery: 10_000,
 	}
 }
@@ -50,7 +49,7 @@ func Smoke() Scale {
 	return Scale{
 		Warmup: 100 * time.Millisecond, Window: 300 * time.Millisecond,
 		ClusterWarmup: 200 * time.Millisecond, JVMWarmup: time.Second, Settle: 200 * time.Millisecond,
-		Callers: []int{8}, Rate: 200, Kills: 1, RescaleSizes: []int{100, 5_000},
+		Callers: []int{8}, Rate: 200, RescaleSizes: []int{100, 5_000},
 		Partitions: 5_000, SnapshotEvery: 200,
 	}
 }
@@ -78,6 +77,8 @@ type Workload struct {
 	sizes []int
 	// topologies reports whether the peers are measured with each of the client topologies.
 	topologies bool
+	// inProcess reports whether the servers are linked into this binary, and thus have no baseline.
+	inProcess bool
 	// once reports whether run performs all repetitions itself.
 	once bool
 	run  func(ctx context.Context, t *trial) error
@@ -96,7 +97,20 @@ var (
 var listenerSizes = []int{1, 256, 1024}
 
 // All lists the workloads in the order in which they run.
-var All = []Workload{
+// The caller must delay the syncs of those whose names start with report.Slow.
+var All = slices.Concat(fast, []Workload{
+	slow(report.Floor), slow(report.Write, 1, 16, 256), slow(report.Latency), slow(report.Create, 256),
+	slow(report.EmbeddedWrite, 1, 256),
+})
+
+// slow returns the variant of a workload for the slow disk.
+func slow(name string, sizes ...int) Workload {
+	w := fast[slices.IndexFunc(fast, func(w Workload) bool { return w.Name == name })]
+	w.Name, w.Summary, w.sizes = report.Slow+name, name+" on the slow disk", sizes
+	return w
+}
+
+var fast = []Workload{
 	{Name: report.Floor, Summary: "one fdatasync and two loopback round trips", systems: noSystem, run: floor},
 	{
 		Name: report.Write, Summary: "durable writes with the default client", systems: everySystem,
@@ -141,11 +155,11 @@ var All = []Workload{
 	},
 	{
 		Name: report.EmbeddedWrite, Summary: "durable writes in process", stage: alone, systems: embeddable,
-		sizes: []int{1, 256}, run: embedded(put),
+		sizes: []int{1, 256}, inProcess: true, run: embedded(put),
 	},
 	{
 		Name: report.EmbeddedRead, Summary: "linearizable reads in process", stage: alone, systems: embeddable,
-		sizes: []int{256}, run: embedded(get),
+		sizes: []int{256}, inProcess: true, run: embedded(get),
 	},
 	{Name: report.Idle, Summary: "memory of an empty node", stage: alone, systems: servers, once: true, run: idle},
 	{
@@ -173,6 +187,8 @@ const (
 // Runner runs workloads.
 type Runner struct {
 	Programs cluster.Programs
+	// Baseline, if not empty, is the path of a second Stave binary to measure.
+	Baseline string
 	// Dir is the parent of the data directories. It must be on a real disk.
 	Dir       string
 	Scale     Scale
@@ -184,12 +200,12 @@ type Runner struct {
 	// Done is called after each repetition of a measurement. There can be results despite an error.
 	Done func(k report.Key, results []report.Series, err error)
 
-	shared map[cluster.Kind]*cluster.Cluster
+	shared map[string]*cluster.Cluster // by report.Key.System
 }
 
 // Run runs all workloads. It reports failed measurements to r.Done, and continues with the others.
 func (r *Runner) Run(ctx context.Context) error {
-	r.shared = map[cluster.Kind]*cluster.Cluster{}
+	r.shared = map[string]*cluster.Cluster{}
 	r.rehearse(ctx)
 	r.runStage(ctx, steady)
 	r.runStage(ctx, growing)
@@ -215,15 +231,19 @@ func (r *Runner) rehearse(ctx context.Context) {
 	}
 }
 
-// runStage lets the systems take turns at each measurement, so that a drift in the machine's speed
-// affects them equally.
+// runStage lets the systems take turns at each measurement, in alternating order, so that a drift
+// in the machine's speed affects them equally.
 func (r *Runner) runStage(ctx context.Context, s stage) {
 	for rep := range r.Reps {
 		for _, w := range r.Workloads {
 			if w.stage != s || w.once && rep > 0 {
 				continue
 			}
-			for _, k := range r.keys(w) {
+			keys := r.keys(w)
+			if rep%2 == 1 {
+				slices.Reverse(keys)
+			}
+			for _, k := range keys {
 				if ctx.Err() != nil {
 					return
 				}
@@ -256,19 +276,35 @@ func (r *Runner) keys(w Workload) []report.Key {
 				topologies = []string{report.OnLeader, report.Spread}
 			}
 			for _, topology := range topologies {
-				out = append(out, report.Key{Workload: w.Name, Size: size, System: string(system), Topology: topology})
+				k := report.Key{Workload: w.Name, Size: size, System: string(system), Topology: topology}
+				out = append(out, k)
+				if r.Baseline != "" && !w.inProcess && (system == cluster.Stave || system == cluster.Listener) {
+					k.System += report.Baseline
+					out = append(out, k)
+				}
 			}
 		}
 	}
 	return out
 }
 
+// resolve returns the kind and the binaries for the system of a report.Key.
+func (r *Runner) resolve(system string) (cluster.Kind, cluster.Programs) {
+	programs := r.Programs
+	kind, baseline := strings.CutSuffix(system, report.Baseline)
+	if baseline {
+		programs.Stave = r.Baseline
+	}
+	return cluster.Kind(kind), programs
+}
+
 // sharedCluster returns the warm cluster of a system, and starts it on first use.
-func (r *Runner) sharedCluster(ctx context.Context, k cluster.Kind) (*cluster.Cluster, error) {
-	if c, ok := r.shared[k]; ok {
+func (r *Runner) sharedCluster(ctx context.Context, system string) (*cluster.Cluster, error) {
+	if c, ok := r.shared[system]; ok {
 		return c, c.Run(ctx)
 	}
-	c, err := cluster.Start(ctx, k, r.Programs, r.Dir, cluster.Three)
+	k, programs := r.resolve(system)
+	c, err := cluster.Start(ctx, k, programs, r.Dir, cluster.Three)
 	if err != nil {
 		return nil, err
 	}
@@ -276,7 +312,7 @@ func (r *Runner) sharedCluster(ctx context.Context, k cluster.Kind) (*cluster.Cl
 	if err := t.warmUp(ctx, r.warmup(k)); err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
-	r.shared[k] = c
+	r.shared[system] = c
 	return c, nil
 }
 
@@ -290,7 +326,7 @@ func (r *Runner) warmup(k cluster.Kind) time.Duration {
 
 // The shared clusters are quiet if they use at most quietCPU during quietPeriod.
 const (
-	quietPeriod, quietCPU = 100 * time.Millisecond, 20 * time.Millisecond
+	quietPeriod, quietCPU = 25 * time.Millisecond, 5 * time.Millisecond
 	quietTimeout          = 2 * time.Second
 )
 

@@ -28,8 +28,9 @@ import (
 // setting, it would spend more CPU time on that than a real application does.
 const gcPercent = 400
 
-// pathFlags are the flags that a published run may set. The others change what is measured.
-var pathFlags = []string{"out", "dir", "stave", "etcd", "java", "zookeeper"}
+// publishable lists the flags that a published run may set: paths, and the window, which the
+// results state. The others change what is measured.
+var publishable = []string{"out", "dir", "stave", "etcd", "java", "zookeeper", "duration"}
 
 type options struct {
 	workload.Runner
@@ -94,7 +95,7 @@ func parse(args []string) (*options, error) {
 	o := &options{Runner: workload.Runner{Scale: workload.Full(), Systems: cluster.Kinds, Workloads: workload.All}}
 	var names strings.Builder
 	for _, w := range workload.All {
-		fmt.Fprintf(&names, "\n  %-15s %s", w.Name, w.Summary)
+		fmt.Fprintf(&names, "\n  %-20s %s", w.Name, w.Summary)
 	}
 	f := flag.NewFlagSet("peers", flag.ContinueOnError)
 	f.Func("systems", fmt.Sprint("comma-separated `list` of systems (default: all) ", cluster.Kinds),
@@ -103,7 +104,8 @@ func parse(args []string) (*options, error) {
 		list(&o.Workloads, parseWorkload))
 	f.Func("callers", "comma-separated `list` of caller or watch counts (default: those of each workload)",
 		list(&o.Scale.Callers, parseCount))
-	f.IntVar(&o.Reps, "reps", 3, "repetitions of each measurement")
+	disk := f.String("disk", "", "only run the workloads of the \"fast\" or the \"slow\" disk (default: both)")
+	f.IntVar(&o.Reps, "reps", 5, "repetitions of each measurement")
 	f.DurationVar(&o.Scale.Window, "duration", o.Scale.Window, "duration of each throughput measurement")
 	f.DurationVar(&o.Scale.ClusterWarmup, "warmup", o.Scale.ClusterWarmup, "warm-up of a new Stave or etcd cluster")
 	f.DurationVar(&o.Scale.JVMWarmup, "jvm-warmup", o.Scale.JVMWarmup, "warm-up of a new ZooKeeper cluster")
@@ -114,11 +116,16 @@ func parse(args []string) (*options, error) {
 	})
 	f.StringVar(&o.out, "out", "",
 		"path of the repository's bench `directory`, where results are published (default: only print);\n"+
-			"ignored if the run is incomplete, or if a flag other than -dir or a program's path is set")
+			"ignored if the run is incomplete, or if a flag other than -dir, -duration or a program's path is set")
 	f.StringVar(&o.ProfileDir, "profile", "",
 		"`directory` for CPU profiles of Stave's leader, one follower and the load generator")
 	f.StringVar(&o.Dir, "dir", "/var/tmp", "parent of the data directories; must be on a real disk")
 	f.StringVar(&o.Programs.Stave, "stave", "bin/stave", "path of the stave binary")
+	f.Func("baseline", "`path` of another stave binary, which takes turns with -stave as a server",
+		func(path string) (err error) {
+			o.Baseline, err = filepath.Abs(path)
+			return err
+		})
 	f.StringVar(&o.Programs.Etcd, "etcd", "bin/etcd", "path of the etcd binary")
 	f.StringVar(&o.Programs.Java, "java", "java", "path of the java binary")
 	f.StringVar(&o.Programs.ZooKeeperClasses, "zookeeper", "bin/zookeeper", "`directory` that contains ZooKeeper's jars")
@@ -126,12 +133,19 @@ func parse(args []string) (*options, error) {
 		return nil, err
 	}
 	f.Visit(func(set *flag.Flag) {
-		if !slices.Contains(pathFlags, set.Name) {
+		if !slices.Contains(publishable, set.Name) {
 			o.out = ""
 		}
 	})
 	if o.Reps < 1 || o.Scale.Partitions < 1 || o.Scale.Window < 100*time.Millisecond {
 		return nil, errors.New("-reps and -partitions must be at least 1, and -duration at least 100ms")
+	}
+	switch *disk {
+	case "":
+	case "fast", "slow":
+		o.Workloads = o.onDisk(*disk == "slow")
+	default:
+		return nil, fmt.Errorf("-disk is %q, want fast or slow", *disk)
 	}
 	// Servers run in their own working directories.
 	for _, path := range []*string{&o.Dir, &o.Programs.Stave, &o.Programs.Etcd, &o.Programs.ZooKeeperClasses} {
@@ -144,10 +158,21 @@ func parse(args []string) (*options, error) {
 	return o, nil
 }
 
+// onDisk returns the selected workloads of the slow or the fast disk.
+func (o *options) onDisk(slow bool) []workload.Workload {
+	return slices.DeleteFunc(slices.Clone(o.Workloads), func(w workload.Workload) bool {
+		return strings.HasPrefix(w.Name, report.Slow) != slow
+	})
+}
+
 func run(ctx context.Context, args []string) error {
 	o, err := parse(args)
 	if err != nil {
 		return err
+	}
+	debug.SetGCPercent(gcPercent)
+	if path := os.Getenv(slowResultsVar); path != "" {
+		return o.runSlowChild(ctx, path)
 	}
 	if slices.ContainsFunc(o.Workloads, named(report.Silent)) && !cluster.IsIsolated() {
 		runtime.LockOSThread()
@@ -171,14 +196,14 @@ func run(ctx context.Context, args []string) error {
 			return err
 		}
 	}
-	debug.SetGCPercent(gcPercent)
-	return o.measure(ctx)
+	return o.measure(ctx, args)
 }
 
-// measure runs the workloads, prints the results, and publishes them if the run is complete.
-func (o *options) measure(ctx context.Context) error {
-	r := o.describe(ctx)
-	o.Done = func(k report.Key, results []report.Series, err error) {
+// collect runs the workloads of one disk, and adds their results to r.
+func (o *options) collect(ctx context.Context, r *report.Results, slow bool) error {
+	runner := o.Runner
+	runner.Workloads = o.onDisk(slow)
+	runner.Done = func(k report.Key, results []report.Series, err error) {
 		took := time.Since(r.Run.Begin).Round(time.Second)
 		r.Run.Took = took.String()
 		for _, s := range results {
@@ -189,9 +214,25 @@ func (o *options) measure(ctx context.Context) error {
 			r.Failures = append(r.Failures, report.Failure{Key: k, Error: err.Error()})
 			status += " FAILED: " + err.Error()
 		}
-		fmt.Fprintf(os.Stderr, "%6s %-38s %s\n", took, k, status)
+		fmt.Fprintf(os.Stderr, "%6s %-42s %s\n", took, k, status)
 	}
-	err := errors.Join(o.Run(ctx), r.Print(os.Stdout), o.publish(ctx, r))
+	return runner.Run(ctx)
+}
+
+// measure runs the workloads, prints the results, and publishes them if the run is complete.
+func (o *options) measure(ctx context.Context, args []string) error {
+	r := o.describe(ctx)
+	err := o.collect(ctx, r, false)
+	// The slow disk comes last, because it changes the scheduling priority of this process.
+	if len(o.onDisk(true)) > 0 && ctx.Err() == nil {
+		debug.FreeOSMemory() // otherwise, the runtime does this during the measurements
+		var failed error
+		if r, failed = measureSlow(ctx, args, r); failed != nil {
+			k := report.Key{Workload: report.Slow + "disk", System: report.NoSystem}
+			r.Failures = append(r.Failures, report.Failure{Key: k, Error: failed.Error()})
+		}
+	}
+	err = errors.Join(err, r.Print(os.Stdout), o.publish(ctx, r))
 	for _, f := range r.Failures {
 		err = errors.Join(err, fmt.Errorf("%s: %s", f.Key, f.Error))
 	}

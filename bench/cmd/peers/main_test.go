@@ -14,7 +14,7 @@ func TestParse_PublishesOnlyDefaultSettings(t *testing.T) {
 	for args, want := range map[string]bool{
 		"": true, "-dir /mnt -java /opt/java": true,
 		"-smoke": false, "-callers 8": false, "-reps 1": false, "-systems stave": false, "-workloads write": false,
-		"-profile p": false,
+		"-profile p": false, "-disk slow": false, "-baseline old": false,
 	} {
 		o, err := parse(strings.Fields("-out bench " + args))
 		if err != nil {
