@@ -238,7 +238,7 @@ WATCHFLAGS ?=
 
 bench-programs:
 	$(GO) build -o bin/stave ./cmd/stave
-	cd bench && $(GO) build -o ../bin/etcd ./etcd && for p in failover leases peers scaling slowsync watchers; do $(GO) build -o ../bin/$$p ./cmd/$$p || exit 1; done
+	cd bench && $(GO) build -o ../bin/ ./bareraft ./etcd ./cmd/...
 
 bin/zookeeper: bench/zookeeper/pom.xml
 	rm -rf $@
@@ -281,6 +281,7 @@ bench-migrate: ## measure the pause of a live migration from ZooKeeper (10 minut
 bench-smoke: bench-programs ## check that the benchmark tools still work (2 minutes)
 	cd bench && $(GO) test ./cluster ./cmd/... ./load ./report ./scaling ./slowsync ./workload
 	bin/peers -smoke -reps 1 -systems stave,etcd,stave-zookeeper
+	bin/peers -smoke -reps 1 -systems bare -workloads write -callers 1
 	bin/scaling -smoke -stave bin/stave
 	bin/watchers -watchers 20 -idle 100 -duration 1s -rounds 1 -parts one,all,filtered,rounds,idle,stopped
 	bin/failover -partitions 5000 -ttl 2s

@@ -232,6 +232,30 @@ func (c *Cluster) CPUTime() ([]time.Duration, error) {
 	return out, nil
 }
 
+// CountWakeups returns a function that reports how often the threads of all nodes have slept since
+// this call (their voluntary context switches). Threads that have exited are not counted.
+func (c *Cluster) CountWakeups() func() int64 {
+	read := func() map[string]int64 {
+		out := map[string]int64{}
+		for _, n := range c.nodes {
+			threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/status", n.proc.cmd.Process.Pid)) // a valid pattern
+			for _, path := range threads {
+				if count, err := statusField(path, "voluntary_ctxt_switches"); err == nil {
+					out[path] = count
+				}
+			}
+		}
+		return out
+	}
+	before := read()
+	return func() (sum int64) {
+		for thread, count := range read() {
+			sum += count - before[thread]
+		}
+		return sum
+	}
+}
+
 // Leader waits until exactly one node reports that it is the leader, and returns its index.
 func (c *Cluster) Leader(ctx context.Context) (int, error) {
 	ctx, cancel := context.WithTimeout(ctx, leaderTimeout)

@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"bufio"
 	"context"
 	"fmt"
 	"os"
@@ -95,18 +94,22 @@ func (p *process) stop() {
 
 // memory returns a size from the status file of a process, such as VmRSS, in bytes.
 func (p *process) memory(field string) (int64, error) {
-	f, err := os.Open(fmt.Sprintf("/proc/%d/status", p.cmd.Process.Pid))
+	kb, err := statusField(fmt.Sprintf("/proc/%d/status", p.cmd.Process.Pid), field)
+	return kb << 10, err
+}
+
+// statusField returns a number from the status file of a process or thread.
+func statusField(path, field string) (int64, error) {
+	b, err := os.ReadFile(path)
 	if err != nil {
-		return 0, fmt.Errorf("read process memory: %w", err)
+		return 0, fmt.Errorf("read %s: %w", field, err)
 	}
-	defer f.Close() //nolint:errcheck // read-only
-	for s := bufio.NewScanner(f); s.Scan(); {
-		if rest, ok := strings.CutPrefix(s.Text(), field+":"); ok {
-			kb, err := strconv.ParseInt(strings.TrimSuffix(strings.TrimSpace(rest), " kB"), 10, 64)
-			return kb << 10, err
+	for line := range strings.Lines(string(b)) {
+		if rest, ok := strings.CutPrefix(line, field+":"); ok {
+			return strconv.ParseInt(strings.TrimSuffix(strings.TrimSpace(rest), " kB"), 10, 64)
 		}
 	}
-	return 0, fmt.Errorf("read process memory: no %s line", field)
+	return 0, fmt.Errorf("read %s: no %s line", path, field)
 }
 
 // cpuTime returns the user and system CPU time that a process has used.

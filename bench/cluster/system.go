@@ -25,14 +25,16 @@ const (
 	ZooKeeper Kind = "zookeeper"
 	// Listener is Stave, accessed through its ZooKeeper listener.
 	Listener Kind = "stave-zookeeper"
+	// Bare is hashicorp/raft without a state machine. It only supports writes.
+	Bare Kind = "bare"
 )
 
 // Kinds lists all systems in display order.
-var Kinds = []Kind{Stave, Etcd, ZooKeeper, Listener}
+var Kinds = []Kind{Stave, Etcd, ZooKeeper, Listener, Bare}
 
 // Programs contains the paths of the server binaries, and their settings.
 type Programs struct {
-	Stave, Etcd string
+	Stave, Etcd, Bare string
 	// Java is the java binary, and ZooKeeperClasses is the class path of ZooKeeper.
 	Java, ZooKeeperClasses string
 	Tuning                 Tuning
@@ -80,6 +82,8 @@ func newSystem(k Kind, p Programs) (system, error) {
 	switch k {
 	case Stave, Listener:
 		return staveSystem{program: p.Stave, listener: k == Listener, tuning: p.Tuning}, nil
+	case Bare:
+		return bareSystem{program: p.Bare}, nil
 	case Etcd:
 		return etcdSystem{program: p.Etcd, tuning: p.Tuning}, nil
 	case ZooKeeper:
@@ -124,6 +128,30 @@ func (staveSystem) snapshots() string { return "snapshots/snapshots/*[0-9]/state
 
 func (staveSystem) ready(ctx context.Context, n *node) error {
 	return probe(ctx, "http://"+loopback(n.ports[2])+"/readyz")
+}
+
+type bareSystem struct{ program string }
+
+func (b bareSystem) command(nodes []*node, i int) ([]string, error) {
+	ports := nodes[i].ports
+	args := []string{
+		b.program, "-client-addr", loopback(ports[0]), "-raft-addr", loopback(ports[1]), "-http-addr", loopback(ports[2]),
+	}
+	for _, n := range nodes {
+		args = append(args, loopback(n.ports[1]))
+	}
+	return args, nil
+}
+
+func (bareSystem) leads(ctx context.Context, n *node) bool {
+	leader, err := get(ctx, "http://"+loopback(n.ports[2]))
+	return err == nil && string(leader) == loopback(n.ports[1])
+}
+
+func (bareSystem) snapshots() string { return "" }
+
+func (bareSystem) ready(ctx context.Context, n *node) error {
+	return probe(ctx, "http://"+loopback(n.ports[2]))
 }
 
 type etcdSystem struct {

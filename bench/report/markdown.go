@@ -123,7 +123,7 @@ func (r *Results) markdown() (string, error) {
 	var b strings.Builder
 	err = t.Execute(&b, map[string]any{
 		"Machine": r.Machine, "Run": r.Run, "Missed": goals, "Notes": notes,
-		"Charts": images, "Delay": slowMillis,
+		"Charts": images, "Delay": slowMillis, "Cost": markdownTable(r.costTable()),
 		"Slow": markdownTable(r.table(slowRows)), "Fast": markdownTable(r.table(fastRows)),
 	})
 	return b.String(), err

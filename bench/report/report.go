@@ -48,6 +48,8 @@ const (
 	ServerCPU = "µs servers"
 	LeaderCPU = "µs leader"
 	ClientCPU = "µs client"
+	// Wakeups is the number of voluntary context switches of all nodes per operation.
+	Wakeups = "wakeups"
 
 	P50  = "ms p50"
 	P90  = "ms p90"
@@ -76,6 +78,7 @@ const (
 	etcd      = "etcd"
 	zooKeeper = "zookeeper"
 	listener  = "stave-zookeeper"
+	bare      = "bare"
 	NoSystem  = "machine"
 )
 

@@ -97,6 +97,21 @@ func TestResults_SlowDiskHasItsOwnFloor(t *testing.T) {
 	}
 }
 
+func TestResults_CostTable(t *testing.T) {
+	var r Results
+	for system, cpu := range map[string]float64{stave: 600, bare: 500} {
+		r.Add(series(Write, 1, system, "", Rate, 1000))
+		r.Add(series(Write, 1, system, "", ServerCPU, cpu))
+	}
+	want := [][]string{
+		{"Writes/s", "1,000", "-", "-", "1,000", "1.00", ""},
+		{"Server CPU time per write, µs", "600", "-", "-", "500", "1.20", "≤ 1.15: **missed**"},
+	}
+	if diff := cmp.Diff(want, r.costTable()[1:]); diff != "" {
+		t.Errorf("rows differ (-want +got):\n%s", diff)
+	}
+}
+
 func TestResults_GainsArePaired(t *testing.T) {
 	var r Results
 	r.Add(series(Write, 1, stave, "", Rate, 20, 30, 400))

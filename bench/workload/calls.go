@@ -8,6 +8,7 @@ import (
 	"os"
 	"time"
 
+	"github.com/stavedb/stave/bench/cluster"
 	"github.com/stavedb/stave/bench/load"
 	"github.com/stavedb/stave/bench/target"
 )
@@ -57,6 +58,9 @@ const warmupCallers = 96
 
 // warmUp creates the keys, and then runs a mix of writes and reads through all servers for d.
 func (t *trial) warmUp(ctx context.Context, d time.Duration) (err error) {
+	if t.cluster.Kind == cluster.Bare { // it has no state
+		return nil
+	}
 	ctx, cancel := context.WithTimeout(ctx, d+trialTimeout)
 	defer cancel()
 	w := trial{cluster: t.cluster}

@@ -159,15 +159,24 @@ func (t *trial) addLatencies(res load.Result) error {
 	return nil
 }
 
+// wakeupCallers is the most callers with which wakeups are counted. In a saturated load generator,
+// reading the counters would take a significant part of the window.
+const wakeupCallers = 16
+
 // measure runs op in a closed loop, and records its rate, CPU time and latency. Each call counts as
 // the given number of operations.
 func (t *trial) measure(ctx context.Context, callers, operations int, op load.Op) error {
 	var before, after []time.Duration
 	var errBefore, errAfter, errProfile error
+	var wakeups int64
 	res := load.Run(ctx, load.Options{
 		Callers: callers, Warmup: t.Scale.Warmup, Duration: t.Scale.Window, Timeout: callTimeout,
 		During: func(window context.Context) {
 			stop := t.profile(ctx, t.Scale.Window)
+			if t.cluster != nil && callers*operations <= wakeupCallers {
+				count := t.cluster.CountWakeups()
+				defer func() { wakeups = count() }()
+			}
 			before, errBefore = t.cpuTimes()
 			<-window.Done()
 			after, errAfter = t.cpuTimes()
@@ -194,6 +203,9 @@ func (t *trial) measure(ctx context.Context, callers, operations int, op load.Op
 		t.add(report.LeaderCPU, cost(t.leader))
 	}
 	t.add(report.ClientCPU, cost(own))
+	if wakeups > 0 {
+		t.add(report.Wakeups, float64(wakeups)/float64(res.Completed*operations))
+	}
 	return t.addLatencies(res)
 }
 

@@ -86,6 +86,7 @@ type Workload struct {
 
 var (
 	everySystem = cluster.Kinds
+	stores      = []cluster.Kind{cluster.Stave, cluster.Etcd, cluster.ZooKeeper, cluster.Listener}
 	servers     = []cluster.Kind{cluster.Stave, cluster.Etcd, cluster.ZooKeeper}
 	embeddable  = []cluster.Kind{cluster.Stave, cluster.Etcd}
 	peers       = []cluster.Kind{cluster.Etcd, cluster.ZooKeeper}
@@ -114,14 +115,14 @@ var fast = []Workload{
 	{Name: report.Floor, Summary: "one fdatasync and two loopback round trips", systems: noSystem, run: floor},
 	{
 		Name: report.Write, Summary: "durable writes with the default client", systems: everySystem,
-		sizes: []int{1, 16, 256, 1024}, topologies: true, run: calls(put, false),
+		sizes: []int{1, 16, 256, 1024}, topologies: true, run: write,
 	},
 	{
 		Name: report.WriteRPC, Summary: "durable writes, one RPC each", systems: onlyStave,
 		sizes: []int{1, 16, 256, 1024}, run: calls(put, true),
 	},
 	{
-		Name: report.Read, Summary: "linearizable reads with the default client", systems: everySystem,
+		Name: report.Read, Summary: "linearizable reads with the default client", systems: stores,
 		sizes: []int{1, 256}, topologies: true, run: calls(get, false),
 	},
 	{
@@ -129,7 +130,7 @@ var fast = []Workload{
 		sizes: []int{256}, run: calls(get, true),
 	},
 	{
-		Name: report.StaleRead, Summary: "reads from a server's local state", systems: everySystem,
+		Name: report.StaleRead, Summary: "reads from a server's local state", systems: stores,
 		sizes: []int{256}, topologies: true, run: calls(getStale, false),
 	},
 	{Name: report.Latency, Summary: "write latency at a fixed rate", systems: servers, run: latency},
@@ -268,11 +269,12 @@ func (r *Runner) keys(w Workload) []report.Key {
 	for _, size := range sizes {
 		for _, system := range w.systems {
 			if system != report.NoSystem && !slices.Contains(r.Systems, system) ||
+				system == cluster.Bare && size != 1 ||
 				system == cluster.Listener && defaults && !slices.Contains(listenerSizes, size) {
 				continue
 			}
 			topologies := []string{""}
-			if w.topologies && system != cluster.Stave {
+			if w.topologies && system != cluster.Stave && system != cluster.Bare {
 				topologies = []string{report.OnLeader, report.Spread}
 			}
 			for _, topology := range topologies {

@@ -30,7 +30,7 @@ const gcPercent = 400
 
 // publishable lists the flags that a published run may set: paths, and the window, which the
 // results state. The others change what is measured.
-var publishable = []string{"out", "dir", "stave", "etcd", "java", "zookeeper", "duration"}
+var publishable = []string{"out", "dir", "stave", "etcd", "bare", "java", "zookeeper", "duration"}
 
 type options struct {
 	workload.Runner
@@ -127,6 +127,7 @@ func parse(args []string) (*options, error) {
 			return err
 		})
 	f.StringVar(&o.Programs.Etcd, "etcd", "bin/etcd", "path of the etcd binary")
+	f.StringVar(&o.Programs.Bare, "bare", "bin/bareraft", "path of the bareraft binary")
 	f.StringVar(&o.Programs.Java, "java", "java", "path of the java binary")
 	f.StringVar(&o.Programs.ZooKeeperClasses, "zookeeper", "bin/zookeeper", "`directory` that contains ZooKeeper's jars")
 	if err := f.Parse(args); err != nil {
@@ -148,7 +149,9 @@ func parse(args []string) (*options, error) {
 		return nil, fmt.Errorf("-disk is %q, want fast or slow", *disk)
 	}
 	// Servers run in their own working directories.
-	for _, path := range []*string{&o.Dir, &o.Programs.Stave, &o.Programs.Etcd, &o.Programs.ZooKeeperClasses} {
+	for _, path := range []*string{
+		&o.Dir, &o.Programs.Stave, &o.Programs.Etcd, &o.Programs.Bare, &o.Programs.ZooKeeperClasses,
+	} {
 		var err error
 		if *path, err = filepath.Abs(*path); err != nil {
 			return nil, err
