@@ -8,7 +8,9 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -299,6 +301,19 @@ func (c *Cluster) Logged(text string) bool {
 		b, err := os.ReadFile(filepath.Join(n.dir, "server.log"))
 		return err == nil && strings.Contains(string(b), text)
 	})
+}
+
+// Metrics reads the metrics of a Stave node. The returned function adds up the samples whose lines
+// start with a regular expression.
+func (c *Cluster) Metrics(ctx context.Context, i int) (func(pattern string) float64, error) {
+	b, err := get(ctx, "http://"+c.HTTP(i)+"/metrics")
+	return func(pattern string) (sum float64) {
+		for _, m := range regexp.MustCompile(`(?m)^`+pattern+`.* (\S+)$`).FindAllSubmatch(b, -1) {
+			v, _ := strconv.ParseFloat(string(m[len(m)-1]), 64) // a sample ends with a number
+			sum += v
+		}
+		return sum
+	}, err
 }
 
 // Profile returns a CPU profile of a Stave node. Its duration is d, rounded down to whole seconds

@@ -125,6 +125,7 @@ func (r *Results) markdown() (string, error) {
 		"Machine": r.Machine, "Run": r.Run, "Missed": goals, "Notes": notes,
 		"Charts": images, "Delay": slowMillis, "Cost": markdownTable(r.costTable()),
 		"Slow": markdownTable(r.table(slowRows)), "Fast": markdownTable(r.table(fastRows)),
+		"Routing": markdownTable(r.routingTable()),
 	})
 	return b.String(), err
 }

@@ -33,6 +33,10 @@ const (
 	RescaleRaised = "rescale-raised"
 	Idle          = "idle"
 	Million       = "million"
+	Route         = "route"
+	RouteRescale  = "route-rescale"
+	RouteDo       = "route-do"
+	Rush          = "rush"
 )
 
 // Slow is the prefix of the name of a workload that runs on the slow disk.
@@ -41,9 +45,11 @@ const Slow = "slow-"
 // Baseline is the suffix of the name of a system that runs another Stave binary for comparison.
 const Baseline = "-baseline"
 
-// Metrics. Higher is better for Rate, and lower is better for the others.
+// Metrics. Higher is better for Rate and PerCore, and lower is better for the others.
 const (
 	Rate = "ops/s"
+	// PerCore is the number of operations per second of the load generator's CPU time.
+	PerCore = "ops/s per core"
 	// These are CPU times per operation. ServerCPU is the sum over all nodes, including the leader.
 	ServerCPU = "µs servers"
 	LeaderCPU = "µs leader"
@@ -64,6 +70,11 @@ const (
 	Resident  = "MB"
 	Peak      = "MB peak"
 	Restarted = "MB restarted"
+
+	Commands = "commands"
+	Entries  = "entries"
+	Reads    = "reads"
+	Retries  = "retries"
 )
 
 // Quantiles lists the latency metrics in increasing order.
@@ -203,7 +214,7 @@ func (r *Results) best(workload string, size int, system, metric string) (best S
 
 // advantage returns how many times better the value a is than b.
 func advantage(metric string, a, b float64) float64 {
-	if metric == Rate {
+	if metric == Rate || metric == PerCore {
 		return a / b
 	}
 	return b / a

@@ -24,7 +24,7 @@ func (s Series) short() string {
 
 // withRange formats the median and the range.
 func (s Series) withRange() string {
-	if !s.measured() || len(s.Values) == 1 {
+	if s.Rejected != "" || len(s.Values) < 2 {
 		return s.short()
 	}
 	return fmt.Sprintf("%s (%s–%s)", s.short(), formatValue(slices.Min(s.Values)), formatValue(slices.Max(s.Values)))

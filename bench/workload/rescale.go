@@ -30,20 +30,27 @@ func createDuringRescales(ctx context.Context, t *trial) error {
 	if err != nil {
 		return err
 	}
+	t.keepRescaling(ctx, func(buckets int32) error { return rescaler.Rescale(ctx, table, buckets) })
+	return t.measure(ctx, t.key.Size, 1, func(ctx context.Context, caller, n int) error {
+		return creators[caller%len(creators)].CreatePartition(ctx, table, fmt.Sprintf("c%d_%d", caller, n))
+	})
+}
+
+// keepRescaling calls rescale with changing bucket counts until the trial has finished.
+func (t *trial) keepRescaling(ctx context.Context, rescale func(buckets int32) error) {
 	life, stop := context.WithCancel(ctx)
 	rescaled := make(chan error, 1)
 	go func() {
 		var err error
 		for n := 0; err == nil && load.Sleep(life, rescalePause) == nil; n++ {
-			err = rescaler.Rescale(ctx, table, int32(5+n%64))
+			err = rescale(int32(5 + n%64))
 		}
 		rescaled <- err
 	}()
-	err = t.measure(ctx, t.key.Size, 1, func(ctx context.Context, caller, n int) error {
-		return creators[caller%len(creators)].CreatePartition(ctx, table, fmt.Sprintf("c%d_%d", caller, n))
+	t.cleanups = append(t.cleanups, func() error {
+		stop()
+		return <-rescaled
 	})
-	stop()
-	return errors.Join(err, <-rescaled)
 }
 
 // warmupPartitions is the size of the table that warms up a cluster for rescales. It is within

@@ -101,7 +101,7 @@ var listenerSizes = []int{1, 256, 1024}
 // The caller must delay the syncs of those whose names start with report.Slow.
 var All = slices.Concat(fast, []Workload{
 	slow(report.Floor), slow(report.Write, 1, 16, 256), slow(report.Latency), slow(report.Create, 256),
-	slow(report.EmbeddedWrite, 1, 256),
+	slow(report.EmbeddedWrite, 1, 256), slow(report.RouteRescale), slow(report.Rush, 1000),
 })
 
 // slow returns the variant of a workload for the slow disk.
@@ -161,6 +161,22 @@ var fast = []Workload{
 	{
 		Name: report.EmbeddedRead, Summary: "linearizable reads in process", stage: alone, systems: embeddable,
 		sizes: []int{256}, inProcess: true, run: embedded(get),
+	},
+	{
+		Name: report.Route, Summary: "rows routed with Router.Route", stage: alone, systems: onlyStave,
+		once: true, run: route(viaRoute, false),
+	},
+	{
+		Name: report.RouteRescale, Summary: "rows routed during rescales", stage: alone, systems: onlyStave,
+		once: true, run: route(viaRoute, true),
+	},
+	{
+		Name: report.RouteDo, Summary: "rows routed with Router.Do", stage: alone, systems: onlyStave,
+		once: true, run: route(viaDo, false),
+	},
+	{
+		Name: report.Rush, Summary: "many routers need the same new partition", stage: alone, systems: onlyStave,
+		sizes: []int{1000}, once: true, run: rush,
 	},
 	{Name: report.Idle, Summary: "memory of an empty node", stage: alone, systems: servers, once: true, run: idle},
 	{

@@ -1,0 +1,164 @@
+package workload
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"sync"
+	"sync/atomic"
+
+	"github.com/stavedb/stave/bench/cluster"
+	"github.com/stavedb/stave/bench/report"
+	"github.com/stavedb/stave/bench/target"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/routing"
+	"github.com/stavedb/stave/tablet"
+)
+
+const (
+	routedTable, routedBuckets = "bench.rows", 16
+	// Each call of a routing workload routes routedRows rows to the livePartitions newest partitions.
+	routedRows, livePartitions = 10_000, 8
+)
+
+// startTable starts a cluster with tablet servers, and creates routedTable. It returns a client and
+// the addresses of the tablet servers.
+func (t *trial) startTable(ctx context.Context) (c *client.Client, tablets []string, err error) {
+	if err := t.start(ctx, cluster.Tuning{}); err != nil {
+		return nil, nil, err
+	}
+	for id := range catalog.ServerID(target.Replicas) {
+		addr, err := t.startTablet(ctx, id)
+		if err != nil {
+			return nil, nil, err
+		}
+		tablets = append(tablets, addr)
+	}
+	if c, err = t.newClient(); err != nil {
+		return nil, nil, err
+	}
+	if err := c.CreateDatabase(ctx, "bench"); err != nil {
+		return nil, nil, err
+	}
+	return c, tablets, c.CreateTable(ctx, routedTable, client.TableSpec{
+		Columns:       []catalog.NewColumn{{Name: "id", Type: "BIGINT"}, {Name: "day", Type: "STRING"}},
+		PartitionKeys: []string{"day"}, BucketKeys: []string{"id"},
+		Buckets: routedBuckets, ReplicationFactor: target.Replicas,
+	})
+}
+
+func (t *trial) newClient() (*client.Client, error) {
+	c, err := client.New(t.cluster.Endpoints())
+	if err == nil {
+		t.cleanups = append(t.cleanups, c.Close)
+	}
+	return c, err
+}
+
+// startTablet starts a tablet server that checks requests, but stores nothing.
+func (t *trial) startTablet(ctx context.Context, id catalog.ServerID) (addr string, err error) {
+	c, err := t.newClient()
+	if err != nil {
+		return "", err
+	}
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		return "", err
+	}
+	s, err := tablet.Start(ctx, c, tablet.Config{ID: id, Addr: l.Addr().String(), Store: tablet.SharedStore{}})
+	if err != nil {
+		return "", errors.Join(err, l.Close())
+	}
+	var group sync.WaitGroup
+	group.Go(func() {
+		for conn, err := l.Accept(); err == nil; conn, err = l.Accept() {
+			group.Go(func() { serveChecks(s, conn) })
+		}
+	})
+	t.cleanups = append(t.cleanups, func() error {
+		defer group.Wait()
+		return errors.Join(l.Close(), s.Close())
+	})
+	return l.Addr().String(), nil
+}
+
+// serveChecks reads one request per line, and responds with an error or an empty line.
+func serveChecks(s *tablet.Server, conn net.Conn) {
+	defer conn.Close() //nolint:errcheck // the client has disconnected
+	for in := bufio.NewScanner(conn); in.Scan(); {
+		req, err := routing.ParseRequest(in.Text())
+		if err == nil {
+			err = s.Check(req)
+		}
+		response := ""
+		if err != nil {
+			response = routing.FormatError(err)
+		}
+		fmt.Fprintln(conn, response)
+	}
+}
+
+// routeFunc routes one row, and creates its partition if necessary.
+type routeFunc func(ctx context.Context, r *client.Router, row []routing.Value) error
+
+func viaRoute(ctx context.Context, r *client.Router, row []routing.Value) error {
+	_, err := r.Route(ctx, row, client.CreatePartition())
+	return err
+}
+
+func viaDo(ctx context.Context, r *client.Router, row []routing.Value) error {
+	return r.Do(ctx, row, func(context.Context, routing.Route) error { return nil }, client.CreatePartition())
+}
+
+// route returns a workload in which one goroutine routes rows. A rescale only affects new
+// partitions, so each rescale also replaces one of the live partitions.
+func route(via routeFunc, rescales bool) func(context.Context, *trial) error {
+	return func(ctx context.Context, t *trial) (err error) {
+		admin, _, err := t.startTable(ctx)
+		if err != nil {
+			return err
+		}
+		c, err := t.newClient()
+		if err != nil {
+			return err
+		}
+		r, err := c.OpenRouter(ctx, routedTable)
+		if err != nil {
+			return err
+		}
+		var oldest atomic.Int32
+		if rescales {
+			t.keepRescaling(ctx, func(buckets int32) error {
+				defer oldest.Add(1)
+				_, err := admin.Do(ctx, catalog.RescaleTable{Table: routedTable, Buckets: buckets})
+				return err
+			})
+		}
+		op := func(ctx context.Context, _, n int) error {
+			var rows [livePartitions][2]routing.Value
+			for i := range rows {
+				rows[i][1] = routing.String(target.PartitionName(int(oldest.Load()) + i))
+			}
+			for i := range routedRows {
+				row := rows[i%livePartitions][:]
+				row[0] = routing.BigInt(int64(n*routedRows + i))
+				if err := via(ctx, r, row); err != nil {
+					return err
+				}
+			}
+			return nil
+		}
+		for range t.Reps {
+			err = errors.Join(err, t.measure(ctx, 1, routedRows, op))
+		}
+		for _, s := range t.results {
+			if s.Metric == report.ClientCPU {
+				t.add(report.PerCore, 1e6/s.Median())
+			}
+		}
+		return err
+	}
+}
