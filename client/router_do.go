@@ -112,7 +112,7 @@ func encodeOrderKey(keys *routing.TableKeys, row []routing.Value) (string, error
 	if encoder == nil {
 		return "", nil
 	}
-	key, err := keys.AppendPartition(nil, row)
+	key, err := keys.AppendPartition(make([]byte, 0, 64), row)
 	if err != nil {
 		return "", err
 	}

@@ -37,12 +37,16 @@ type Turn struct {
 	// The behind field counts the queues in which an older turn is ahead of this turn. Guarded by
 	// order.mu.
 	behind int
-	first  chan struct{} // closed when the behind counter reaches 0
+	first  chan struct{} // closed when the behind counter reaches 0; nil if it started at 0
+	// These arrays back keys and the queue of the first key, so that one row needs one allocation.
+	oneKey  [1]string
+	oneTurn [1]*Turn
 }
 
 // Enter appends a new turn to the queue of each key. It does not block.
 func (o *KeyOrder) Enter(keys ...string) *Turn {
-	t := &Turn{order: o, first: make(chan struct{})}
+	t := &Turn{order: o}
+	t.keys = t.oneKey[:0]
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.queues == nil {
@@ -55,12 +59,14 @@ func (o *KeyOrder) Enter(keys ...string) *Turn {
 				continue // duplicate key
 			}
 			t.behind++
+		} else if len(t.keys) == 0 {
+			q = t.oneTurn[:0]
 		}
 		o.queues[k] = append(q, t)
 		t.keys = append(t.keys, k)
 	}
-	if t.behind == 0 {
-		close(t.first)
+	if t.behind > 0 {
+		t.first = make(chan struct{})
 	}
 	return t
 }
@@ -68,6 +74,9 @@ func (o *KeyOrder) Enter(keys ...string) *Turn {
 // Wait blocks until Leave has been called on all older turns for the same keys. If ctx is done
 // first, Wait returns context.Cause(ctx). The caller must call Leave in either case.
 func (t *Turn) Wait(ctx context.Context) error {
+	if t.first == nil {
+		return nil
+	}
 	select {
 	case <-t.first:
 		return nil
