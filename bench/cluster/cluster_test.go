@@ -65,7 +65,7 @@ func TestProcess_ExitsWithParent(t *testing.T) {
 	}
 }
 
-// The CPU time agrees with getrusage, within the resolution of /proc.
+// The CPU time agrees with getrusage, within a few scheduler ticks.
 func TestCluster_CPUTime(t *testing.T) {
 	used := func() time.Duration {
 		var u syscall.Rusage
@@ -74,7 +74,7 @@ func TestCluster_CPUTime(t *testing.T) {
 		}
 		return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 	}
-	const tick = time.Second / ticksPerSecond
+	const tick = 10 * time.Millisecond
 	before := used()
 	for before < 20*tick {
 		before = used()
