@@ -33,17 +33,24 @@ function facts({ header, cluster, counts }) {
 const slots = 360;
 
 // lastHour merges the matching intervals of all members. If the add argument is true, it sums their
-// values. Otherwise, it takes the maximum, which suits counters that are the same on all members.
-function lastHour(activity, name, add) {
+// values. Otherwise, all members count the same events, but a member that was isolated or restarted
+// counts them late. Going back in time, its surplus is therefore carried to earlier intervals.
+export function lastHour(activity, name, add) {
   const members = activity.members.filter((m) => Number(m.end_time_ms) > 0);
   const end = Math.max(...members.map((m) => Number(m.end_time_ms)));
   const values = [];
-  for (const m of members) {
-    const late = Math.round((end - Number(m.end_time_ms)) / activity.interval_ms);
-    m[name].forEach((v, i) => {
-      const at = late + m[name].length - 1 - i; // number of intervals before the end time
-      if (at < slots) values[at] = add ? (values[at] ?? 0) + v : Math.max(values[at] ?? 0, v);
-    });
+  const series = members.map((m) => ({
+    counts: m[name].toReversed(), late: Math.round((end - Number(m.end_time_ms)) / activity.interval_ms), surplus: 0,
+  }));
+  for (let at = 0; at < slots; at++) { // number of intervals before the end time
+    let present = series.filter((s) => s.counts[at - s.late] !== undefined);
+    if (present.length === 0) continue;
+    // A member's first interval is incomplete, so prefer members that were already running.
+    const running = present.filter((s) => at - s.late < s.counts.length - 1);
+    if (!add && running.length > 0) present = running;
+    const counts = present.map((s) => s.counts[at - s.late] + s.surplus);
+    values[at] = add ? counts.reduce((a, b) => a + b) : Math.min(...counts);
+    if (!add) present.forEach((s, i) => { s.surplus = counts[i] - values[at]; });
   }
   return { end, values: Array.from(values, (v) => v ?? 0).reverse() };
 }
