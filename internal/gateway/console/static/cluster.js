@@ -33,9 +33,11 @@ function facts({ header, cluster, counts }) {
 const slots = 360;
 
 // lastHour merges the matching intervals of all members. If the add argument is true, it sums their
-// values. Otherwise, all members count the same events, but a member that was isolated or restarted
-// counts them late. Going back in time, its surplus is therefore carried to earlier intervals.
+// values. Otherwise, all members count the same events, and it takes the maximum, so that a stalled
+// member hides nothing. Elections must be exact, but a member that was isolated or restarted counts
+// them late. Going back in time, its surplus is therefore carried to earlier intervals.
 export function lastHour(activity, name, add) {
+  const exact = name === 'elections';
   const members = activity.members.filter((m) => Number(m.end_time_ms) > 0);
   const end = Math.max(...members.map((m) => Number(m.end_time_ms)));
   const values = [];
@@ -47,10 +49,10 @@ export function lastHour(activity, name, add) {
     if (present.length === 0) continue;
     // A member's first interval is incomplete, so prefer members that were already running.
     const running = present.filter((s) => at - s.late < s.counts.length - 1);
-    if (!add && running.length > 0) present = running;
+    if (exact && running.length > 0) present = running;
     const counts = present.map((s) => s.counts[at - s.late] + s.surplus);
-    values[at] = add ? counts.reduce((a, b) => a + b) : Math.min(...counts);
-    if (!add) present.forEach((s, i) => { s.surplus = counts[i] - values[at]; });
+    values[at] = add ? counts.reduce((a, b) => a + b) : (exact ? Math.min : Math.max)(...counts);
+    if (exact) present.forEach((s, i) => { s.surplus = counts[i] - values[at]; });
   }
   return { end, values: Array.from(values, (v) => v ?? 0).reverse() };
 }
