@@ -38,8 +38,9 @@ func (r row) title() string {
 type goal struct {
 	// id is the key of the goal's explanation in the missed map.
 	id string
-	// times is the minimum advantage over the better peer.
-	times float64
+	// times is the minimum advantage over the better peer. If it is zero, the value must be at most
+	// limit.
+	times, limit float64
 }
 
 const million = 1_000_000
@@ -107,7 +108,10 @@ var fastRows = []row{
 		label: "Write latency during snapshots of a million partitions, p99.9, ms", workload: Million, size: million,
 		metric: P999,
 	},
-	{label: "Time without writes after `kill -9` of the leader, ms", workload: Kill, metric: Millis, readme: true},
+	{
+		label: "Time without writes after `kill -9` of the leader, ms", workload: Kill, metric: Millis, readme: true,
+		goal: goal{id: "kill", limit: 100},
+	},
 	{label: "Time without writes when the leader is silent, ms", workload: Silent, metric: Millis, readme: true},
 	{label: "Rescale of 100 partitions, ms", workload: Rescale, size: 100, metric: Millis},
 	{label: "Rescale of 1,000 partitions, ms", workload: Rescale, size: 1000, metric: Millis},
@@ -120,17 +124,20 @@ var fastRows = []row{
 		label: "Rescale of 100,000 partitions, peers' limits raised, ms", workload: Rescale, peers: RescaleRaised,
 		size: 100_000, metric: Millis,
 	},
-	{label: "Memory of an idle node, MB", workload: Idle, metric: Resident},
+	{label: "Memory of an idle node, MB", workload: Idle, metric: Resident, goal: goal{id: "memory-idle", limit: 50}},
 	{
 		label: "Memory after loading a million partitions, MB", workload: Million, size: million, metric: Resident,
-		readme: true,
+		readme: true, goal: goal{id: "memory-million", limit: 500},
 	},
 	{label: "Peak memory with a million partitions, MB", workload: Million, size: million, metric: Peak},
 	{
 		label: "Memory after a restart with a million partitions, MB", workload: Million, size: million,
 		metric: Restarted, readme: true,
 	},
-	{label: "Restart of all nodes with a million partitions, ms", workload: Million, size: million, metric: Restart},
+	{
+		label: "Restart of all nodes with a million partitions, ms", workload: Million, size: million, metric: Restart,
+		goal: goal{id: "restart", limit: 3000},
+	},
 	{
 		label: "Embedded: writes/s, 1 caller", workload: EmbeddedWrite, size: 1, metric: Rate,
 		goal: goal{id: "embedded-write-1", times: 1.1},
@@ -224,17 +231,22 @@ const (
 	goalUnknown verdict = "not measured"
 )
 
-// verdict evaluates the line's goal. It needs every peer that supports the workload, because a
-// missing one could be the better one.
+// verdict evaluates the line's goal. A relative goal needs every peer that supports the workload,
+// because a missing one could be the better one.
 func (l line) verdict() verdict {
-	embedded := l.workload == EmbeddedWrite || l.workload == EmbeddedRead
+	relative, embedded := l.goal.times > 0, l.workload == EmbeddedWrite || l.workload == EmbeddedRead
 	switch {
-	case !l.cells[0].measured() || !l.cells[1].measured() || !embedded && !l.cells[2].measured():
+	case !l.cells[0].measured() || relative && (!l.cells[1].measured() || !embedded && !l.cells[2].measured()):
 		return goalUnknown
-	case l.lead >= l.goal.times:
+	case relative && l.lead >= l.goal.times, !relative && l.cells[0].Median() <= l.goal.limit:
 		return goalMet
 	}
 	return goalMissed
 }
 
-func (g goal) String() string { return fmt.Sprintf("%g×", g.times) }
+func (g goal) String() string {
+	if g.times > 0 {
+		return fmt.Sprintf("%g×", g.times)
+	}
+	return "≤ " + Number(int(g.limit))
+}
