@@ -18,7 +18,7 @@ func (r *Replica) openStores() error {
 	}
 	stores, err := raftlog.Open(raftlog.Config{
 		Dir: filepath.Join(r.cfg.Dir, logDir), Verify: r.cfg.Verify, Logger: r.log,
-		Faults: r.cfg.Faults, AllowPending: r.raftLeads, OnAppend: r.cfg.OnAppend,
+		Faults: r.cfg.Faults, AllowPending: true, OnAppend: r.cfg.OnAppend,
 		OnFault: func(f *raftlog.Fault) {
 			if f == nil {
 				r.log.Info("disk recovered")
@@ -55,13 +55,6 @@ func (r *Replica) lastIndex() uint64 {
 	last, _ := r.stores.LastIndex() //nolint:errcheck // served from memory; never fails
 	end, _ := r.snaps.newest()
 	return max(last, end)
-}
-
-// raftLeads reports whether hashicorp/raft is in the leader state. The result is exact on the
-// library's main goroutine, because only that goroutine stores entries and changes the state.
-func (r *Replica) raftLeads() bool {
-	i := r.current.Load()
-	return i != nil && i.raft.State() == raft.Leader
 }
 
 // markStarted records in the identity file that the directory contains a log. It does nothing if

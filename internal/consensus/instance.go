@@ -183,6 +183,9 @@ func (i *instance) view() (follower bool, term uint64, leader string) {
 // Synced implements raftnet.Owner.
 func (i *instance) Synced(index uint64) uint64 { return i.r.stores.Synced(index) }
 
+// Unsynced implements raftnet.Owner.
+func (i *instance) Unsynced(index uint64) <-chan struct{} { return i.r.stores.Unsynced(index) }
+
 // Covers implements raftnet.Owner. It reports whether Raft already has all the entries that a
 // snapshot covers. Finding the snapshot in the store would not prove that, because the state
 // machine may have failed to restore it.

@@ -93,9 +93,13 @@ func (m *machine) Apply(l *raft.Log) any { return m.ApplyBatch([]*raft.Log{l})[0
 
 // ApplyBatch implements raft.BatchingFSM. It first waits until the entries are durable on this
 // node, because hashicorp/raft counts the leader toward the quorum as soon as the log store accepts
-// an entry, which may be before the entry is synced.
+// an entry, which may be before the entry is synced. On a leader, it then notifies the followers, so
+// that all nodes apply the entries at the same time.
 func (m *machine) ApplyBatch(logs []*raft.Log) []any {
 	m.r.stores.WaitSynced(logs[len(logs)-1].Index)
+	if i := m.r.current.Load(); i != nil {
+		i.trans.Committed()
+	}
 	weigh := m.r.cfg.Snapshots.Weigh
 	for _, l := range logs {
 		m.bytes.Add(uint64(len(l.Data)))

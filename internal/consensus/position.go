@@ -15,6 +15,7 @@ type position struct {
 	// Last and LastTerm are the index and term of the last entry. LastTerm is 0 if the entry was
 	// deleted; see snapshotLog.GetLog.
 	Last, LastTerm uint64
+	Unsynced       bool // whether the last entry is not on disk yet
 }
 
 // position returns this replica's current position.
@@ -24,6 +25,7 @@ func (i *instance) position() position {
 	p.Follows = p.Follows && !i.r.terms.has(^blocker(0))
 	p.Held = i.r.terms.has(blockerDisk)
 	p.Last = i.raft.LastIndex()
+	p.Unsynced = i.Synced(p.Last) < p.Last
 	p.LastTerm, _ = i.r.termAt(p.Last)
 	return p
 }

@@ -30,6 +30,14 @@ func (r *Replica) Slack() (slack time.Duration) {
 	return slack
 }
 
+// SyncLatency returns the recent duration of a log sync, or 0 if Raft is not running.
+func (r *Replica) SyncLatency() time.Duration {
+	if r.current.Load() == nil {
+		return 0
+	}
+	return r.stores.SyncLatency().Get()
+}
+
 // ElectionTimeout returns how long an election may take, assuming that the other voters' disks are
 // as fast as this replica's.
 func (r *Replica) ElectionTimeout() time.Duration {

@@ -116,7 +116,8 @@ func (r *Replica) transferTarget(ctx context.Context, i *instance, voters []Memb
 			var p position
 			switch {
 			case a.Err != nil || json.Unmarshal(a.Data, &p) != nil:
-			case p.Follows && p.Leader == r.DirectoryID() && p.Last >= i.raft.LastIndex() && p.LastTerm > 0:
+			case p.Follows && p.Leader == r.DirectoryID() && p.Last >= i.raft.LastIndex() && p.LastTerm > 0 &&
+				!p.Unsynced:
 				cancel()
 				return a.Member, nil
 			case !p.Follows && id != "":

@@ -17,12 +17,9 @@ type Config struct {
 	// Logger receives repair notices and raft-wal warnings. If it is nil, nothing is logged.
 	Logger *slog.Logger
 
-	// AllowPending is called on the goroutine that appends commands. If it returns true, the append
-	// may return before the entries are synced. The owner of the stores must then delay every step
-	// that depends on the sync; see Stores.Synced. AllowPending must return true only for entries
-	// that this node created as leader. If the field is nil, every append is synced before it
-	// returns.
-	AllowPending func() bool
+	// AllowPending lets an append of commands return before the entries are synced. The owner of the
+	// stores must then delay every step that depends on the sync; see Stores.Synced.
+	AllowPending bool
 
 	// OnAppend is optional. It is called after each append is synced, and receives the number of
 	// entries and the time taken to write and sync them. That time excludes failed attempts.
@@ -47,8 +44,8 @@ type Config struct {
 
 	// Tests override the next two fields with small values.
 	segmentBytes int // raft-wal's default of 64 MiB preallocates more disk space and is not faster
-	// cacheEntries is the number of recent entries cached in memory. It must be at least
-	// maxPending. The cache must hold the entries needed by a follower that is a few appends
+	// cacheEntries is the number of recent entries cached in memory. It limits the pending
+	// entries. The cache must also hold the entries needed by a follower that is a few appends
 	// behind, because reading those entries from disk would put the follower further behind.
 	cacheEntries int
 }
@@ -86,9 +83,6 @@ type Faults interface {
 func (c Config) withDefaults() Config {
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
-	}
-	if c.AllowPending == nil {
-		c.AllowPending = func() bool { return false }
 	}
 	if c.OnAppend == nil {
 		c.OnAppend = func(int, time.Duration) {}

@@ -64,8 +64,13 @@ func (d *disk) run(j *job) error {
 	if err := d.submit(j); err != nil {
 		return err
 	}
+	return d.await(j.done)
+}
+
+// await waits until the done channel of a job is closed. It returns nil or errClosed.
+func (d *disk) await(done <-chan struct{}) error {
 	select {
-	case <-j.done:
+	case <-done:
 		return nil
 	case <-d.closing:
 		return errClosed

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"runtime"
+	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -22,24 +23,26 @@ const (
 	maxEntryBytes = 32 << 20
 	// maxCacheBytes limits the total size of the cached entries, regardless of their number.
 	maxCacheBytes = 32 << 20
-	// maxPending is the maximum number of entries in a pending append. A larger append waits for
-	// its sync, because it already amortizes the cost, and the commands that arrive during the sync
-	// form the next batch.
-	maxPending = 4
 )
 
-// pendingAppend is an append that has returned to hashicorp/raft but has not been synced yet.
+// pendingAppend is a group of appends that have returned to hashicorp/raft but have not been synced
+// yet. They are written with one sync.
 //
-// A leader must both store and replicate each entry. hashicorp/raft does these sequentially, so a
-// command waits for the leader's sync and then for a follower's sync. To overlap the two syncs
-// (Raft dissertation, section 10.2.1), a small append on the leader returns as soon as the writer
-// goroutine has accepted it. The followers then write in parallel with the leader.
+// hashicorp/raft stores entries on its main goroutine. If that waited for the sync, a leader would
+// start replicating an entry only after its own sync, and a follower would neither apply committed
+// entries nor accept further ones during a sync. So an append of commands returns as soon as the
+// writer goroutine has it in its queue (Raft dissertation, section 10.2.1).
 //
-// At most one append is pending, and every other write waits for it. The owner of the stores must
-// delay every step that depends on the sync; see Stores.Synced.
+// At most two groups are pending: one that is being written, and one that collects the appends that
+// arrive meanwhile. Every other write waits for them. The owner of the stores must delay every step
+// that depends on the sync; see Stores.Synced.
 type pendingAppend struct {
 	first uint64
-	done  <-chan struct{} // closed once the append is synced
+	done  <-chan struct{} // closed once the entries are synced
+	// Stores.mu guards the remaining fields. No entry is added once the started flag is set.
+	sealed  []*raft.Log
+	bytes   int
+	started bool
 }
 
 var (
@@ -147,7 +150,7 @@ func (s *Stores) StoreLogs(logs []*raft.Log) error {
 			bytes += entryBytes(logs[n])
 			n++
 		}
-		if err := s.append(logs[:n]); err != nil {
+		if err := s.append(logs[:n], bytes); err != nil {
 			return exitIfClosed(err)
 		}
 		logs = logs[n:]
@@ -157,15 +160,59 @@ func (s *Stores) StoreLogs(logs []*raft.Log) error {
 
 func entryBytes(l *raft.Log) int { return len(l.Data) + len(l.Extensions) }
 
-// append stores entries with one sync. It waits for the sync unless the append is allowed to return
-// early; see pendingAppend.
-func (s *Stores) append(logs []*raft.Log) error {
+// append stores entries with one sync. It waits for the sync unless the entries may be pending; see
+// pendingAppend.
+func (s *Stores) append(logs []*raft.Log, bytes int) error {
 	sealed := make([]*raft.Log, len(logs))
 	for i, l := range logs {
 		sealed[i] = sealEntry(l)
 	}
+	if !s.mayBePending(logs) {
+		return s.disk.run(s.appendJob(func() []*raft.Log { return sealed }, func() { s.add(logs) }))
+	}
+	for {
+		s.mu.Lock()
+		pending := s.mu.pending
+		if n := len(pending); n > 0 && pending[n-1].accepts(len(logs), bytes, s.cfg.cacheEntries/2) {
+			p := pending[n-1]
+			p.sealed, p.bytes = append(p.sealed, sealed...), p.bytes+bytes
+			s.add(logs)
+			s.mu.Unlock()
+			return nil
+		}
+		if len(pending) < 2 {
+			break
+		}
+		s.mu.Unlock()
+		if err := s.disk.await(pending[0].done); err != nil {
+			return err
+		}
+	}
+	p := &pendingAppend{first: logs[0].Index, sealed: sealed, bytes: bytes}
+	j := s.appendJob(func() []*raft.Log {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		p.started = true
+		return p.sealed
+	}, func() { s.mu.pending = s.mu.pending[1:] })
+	p.done, s.mu.pending = j.done, append(s.mu.pending, p)
+	s.add(logs)
+	s.mu.Unlock()
+	return s.disk.submit(j)
+}
+
+// accepts reports whether more entries can join the group.
+func (p *pendingAppend) accepts(entries, bytes, maxEntries int) bool {
+	return !p.started && p.bytes+bytes <= maxAppendBytes && len(p.sealed)+entries <= maxEntries
+}
+
+// appendJob returns a job that writes the sealed entries that the take function returns. Once they are
+// synced, it calls the finish function with s.mu held.
+func (s *Stores) appendJob(take func() []*raft.Log, finish func()) *job {
+	var sealed []*raft.Log
 	var took time.Duration
 	j := newJob(OpAppend, func(f logFile) error {
+		sealed = take()
 		failpoint.Hit(failpoint.AppendBegin)
 		start := time.Now()
 		if err := f.StoreLogs(sealed); err != nil {
@@ -175,44 +222,26 @@ func (s *Stores) append(logs []*raft.Log) error {
 		failpoint.Hit(failpoint.AppendDone)
 		return nil
 	})
-	pending := s.mayBePending(logs)
 	j.onSuccess = func() {
-		s.synced = logs[len(logs)-1].Index
-		s.cfg.OnAppend(len(logs), took)
-		if !pending {
-			s.add(logs, nil)
-			return
-		}
+		s.synced = sealed[len(sealed)-1].Index
+		s.cfg.OnAppend(len(sealed), took)
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.mu.pending = nil
+		finish()
 	}
-	if pending {
-		s.add(logs, &pendingAppend{first: logs[0].Index, done: j.done})
-		return s.disk.submit(j)
-	}
-	return s.disk.run(j)
+	return j
 }
 
+// mayBePending reports whether an append may return before its sync. A configuration takes effect as
+// soon as it is stored, so it must be on disk by then.
 func (s *Stores) mayBePending(logs []*raft.Log) bool {
-	s.mu.RLock()
-	busy := s.mu.pending != nil
-	s.mu.RUnlock()
-	if busy || len(logs) > maxPending {
-		return false
-	}
-	for _, l := range logs {
-		if l.Type != raft.LogCommand {
-			return false
-		}
-	}
-	return s.cfg.AllowPending()
+	return s.cfg.AllowPending && len(logs) <= s.cfg.cacheEntries/2 && !slices.ContainsFunc(logs, func(l *raft.Log) bool {
+		return l.Type != raft.LogCommand || entryBytes(l) > maxAppendBytes
+	})
 }
 
-// add makes entries visible to readers and evicts the oldest entries from the cache.
-func (s *Stores) add(logs []*raft.Log, pending *pendingAppend) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+// add makes entries visible to readers and evicts the oldest entries from the cache. s.mu must be held.
+func (s *Stores) add(logs []*raft.Log) {
 	if s.mu.last == 0 {
 		s.mu.first = logs[0].Index
 	}
@@ -228,25 +257,27 @@ func (s *Stores) add(logs []*raft.Log, pending *pendingAppend) {
 		}
 	}
 	s.mu.last = logs[len(logs)-1].Index
-	s.mu.pending = pending
 }
 
-// WaitSynced blocks until all stored entries up to the given index are on disk. The index may be
-// beyond the end of the log. WaitSynced is intended for hashicorp/raft goroutines: like every other
-// blocked call, it terminates the calling goroutine on Close.
+// Unsynced returns a channel that is closed once the entries that are stored now, up to the given index,
+// are on disk. It returns nil if they already are. The index may be beyond the end of the log. The
+// channel is never closed if the stores are closed first.
+func (s *Stores) Unsynced(index uint64) <-chan struct{} {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	for _, p := range slices.Backward(s.mu.pending) {
+		if index >= p.first {
+			return p.done
+		}
+	}
+	return nil
+}
+
+// WaitSynced waits for the channel that Unsynced returns. It is intended for hashicorp/raft goroutines:
+// like every other blocked call, it terminates the calling goroutine on Close.
 func (s *Stores) WaitSynced(index uint64) {
-	for {
-		s.mu.RLock()
-		p := s.mu.pending
-		s.mu.RUnlock()
-		if p == nil || index < p.first {
-			return
-		}
-		select {
-		case <-p.done:
-		case <-s.disk.closing:
-			runtime.Goexit()
-		}
+	if done := s.Unsynced(index); done != nil && s.disk.await(done) != nil {
+		runtime.Goexit()
 	}
 }
 
@@ -256,6 +287,11 @@ func (s *Stores) DeleteRange(lo, hi uint64) error { return exitIfClosed(s.delete
 
 // deleteRange hides the entries from readers and then deletes them.
 func (s *Stores) deleteRange(lo, hi uint64) error {
+	if done := s.Unsynced(hi); done != nil { // pending entries can only be read from the cache
+		if err := s.disk.await(done); err != nil {
+			return err
+		}
+	}
 	s.mu.Lock()
 	first, last := s.mu.first, s.mu.last
 	switch {

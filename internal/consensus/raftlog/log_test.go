@@ -17,7 +17,7 @@ func TestLog_CacheDoesNotRetainFutures(t *testing.T) {
 		log     raft.Log
 		results []byte
 	}{log: raft.Log{Index: 1}}
-	s.add([]*raft.Log{&future.log}, nil)
+	s.add([]*raft.Log{&future.log})
 	retained := weak.Make(future)
 	if runtime.GC(); retained.Value() != nil {
 		t.Error("the cache retains the struct that contains the entry")
@@ -35,7 +35,7 @@ func TestLog_RecentEntries(t *testing.T) {
 		for _, l := range logs {
 			l.Data = make([]byte, bytes)
 		}
-		s.add(logs, nil) // add to the cache without writing, because some entries are large
+		s.add(logs) // add to the cache without writing, because some entries are large
 	}
 	want := func(first, last uint64) {
 		t.Helper()

@@ -28,10 +28,13 @@ func awaitSynced(ctx context.Context, s *Stores, index uint64) error {
 	}
 }
 
+// groupEntries is the maximum size of a pending group after openPending.
+const groupEntries = 8
+
 // openPending opens stores that contain ten entries and allow pending appends.
 func openPending(t *testing.T) (*Stores, *faults, Config) {
 	f := &faults{}
-	c := Config{Dir: t.TempDir(), Faults: f, Verify: verifyData, AllowPending: func() bool { return true }}
+	c := Config{Dir: t.TempDir(), Faults: f, Verify: verifyData, AllowPending: true, cacheEntries: 2 * groupEntries}
 	s := mustOpen(t, c)
 	mustStore(t, s, entries(1, 10, 1))
 	if err := awaitSynced(t.Context(), s, math.MaxUint64); err != nil {
@@ -52,8 +55,8 @@ func hang(f *faults) (thaw func()) {
 	return func() { f.set(nil, nil); close(ch) }
 }
 
-// A small append of commands returns before it is on disk. Its entries are readable, but Synced and
-// WaitSynced report that they are not durable. Only one append can be pending at a time.
+// An append of commands returns before it is on disk. Its entries are readable, but Synced and
+// WaitSynced report that they are not durable.
 func TestPending_ReturnsBeforeSync(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, f, c := openPending(t)
@@ -73,15 +76,9 @@ func TestPending_ReturnsBeforeSync(t *testing.T) {
 		if err := awaitSynced(ctx, s, 11); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("waiting for entry 11 during the hung append returned %v, want a timeout", err)
 		}
-		next, _ := goWrite(func() error { return s.StoreLogs(entries(13, 13, 2)) })
-		synctest.Wait()
-		if len(next) != 0 {
-			t.Error("a second append became pending behind the first")
-		}
+		mustStore(t, s, entries(13, 13, 2))
 		thaw()
-		if err := <-next; err != nil {
-			t.Fatal(err)
-		}
+		s.WaitSynced(13)
 		if got := s.Synced(math.MaxUint64); got != math.MaxUint64 {
 			t.Errorf("Synced(MaxUint64) = %d, want MaxUint64 once nothing is pending", got)
 		}
@@ -92,22 +89,26 @@ func TestPending_ReturnsBeforeSync(t *testing.T) {
 	})
 }
 
-// An append is not pending if its entries were not created by this leader, are not commands, or
-// exceed maxPending.
+// An append is not pending if the owner does not allow it, or if its entries are not commands or do
+// not fit in a group.
 func TestPending_IneligibleAppends(t *testing.T) {
-	leads := true
-	many := entries(11, 11+maxPending, 1)
+	many := entries(11, 11+groupEntries, 1)
+	large := []*raft.Log{{Index: 11, Term: 1, Data: make([]byte, maxAppendBytes+1)}}
 	noop := []*raft.Log{{Index: 11, Term: 1, Type: raft.LogNoop}}
 	for _, tt := range []struct {
 		name  string
-		leads bool
+		allow bool
 		logs  []*raft.Log
-	}{{"follower", false, entries(11, 11, 1)}, {"not a command", true, noop}, {"many", true, many}} {
+	}{
+		{"not allowed", false, entries(11, 11, 1)},
+		{"not a command", true, noop},
+		{"many", true, many},
+		{"large", true, large},
+	} {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s, f, _ := openPending(t)
-				leads = tt.leads
-				s.cfg.AllowPending = func() bool { return leads }
+				s.cfg.AllowPending = tt.allow
 				thaw := hang(f)
 				returned, _ := goWrite(func() error { return s.StoreLogs(tt.logs) })
 				synctest.Wait()
@@ -156,8 +157,9 @@ func TestPending_FailsAndRecovers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var r callbacks
 		f := &faults{}
-		s := mustOpen(t, r.hook(Config{Dir: t.TempDir(), Faults: f, AllowPending: func() bool { return true }}))
+		s := mustOpen(t, r.hook(Config{Dir: t.TempDir(), Faults: f, AllowPending: true}))
 		mustStore(t, s, entries(1, 10, 1))
+		s.WaitSynced(10)
 		f.set(nil, times(3, OpAppend, syscall.ENOSPC))
 		mustStore(t, s, entries(11, 11, 1))
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
@@ -183,12 +185,13 @@ func TestPending_FailsAndRecovers(t *testing.T) {
 func TestPending_CloseUnderHang(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &faults{}
-		c := Config{Dir: t.TempDir(), Faults: f, AllowPending: func() bool { return true }}
+		c := Config{Dir: t.TempDir(), Faults: f, AllowPending: true}
 		s, err := Open(c)
 		if err != nil {
 			t.Fatal(err)
 		}
-		mustStore(t, s, entries(1, 10, 1)) // too many entries to be pending
+		mustStore(t, s, entries(1, 10, 1))
+		s.WaitSynced(10)
 		thaw := hang(f)
 		mustStore(t, s, entries(11, 11, 1))
 		cut := copyDir(t, c.Dir)
@@ -209,4 +212,127 @@ func TestPending_CloseUnderHang(t *testing.T) {
 		mustContain(t, s, entries(1, 10, 1))
 		mustClose(t, s)
 	})
+}
+
+// storeTwoGroups makes entries 11 and 12 one pending group, and entries 13 and 14 another. Each call of the
+// returned function lets one append proceed.
+func storeTwoGroups(t *testing.T, s *Stores, f *faults) (step func()) {
+	proceed := make(chan struct{}, 8)
+	t.Cleanup(func() { close(proceed) })
+	f.set(func(op Op) error {
+		if op == OpAppend {
+			<-proceed
+		}
+		return nil
+	}, nil)
+	mustStore(t, s, entries(11, 12, 1))
+	synctest.Wait()
+	s.mu.Lock()
+	s.mu.pending[0].started = true // as if the write, and not the hook before it, were blocked
+	s.mu.Unlock()
+	mustStore(t, s, entries(13, 13, 1))
+	mustStore(t, s, entries(14, 14, 1))
+	return func() {
+		proceed <- struct{}{}
+		synctest.Wait()
+	}
+}
+
+func wantSynced(t *testing.T, s *Stores, want uint64) {
+	t.Helper()
+	_, last := s.bounds()
+	if got := s.Synced(last); got != want || s.Unsynced(want) != nil || want < last && s.Unsynced(want+1) == nil {
+		t.Fatalf("Synced(%d) = %d, want %d and the same from Unsynced", last, got, want)
+	}
+}
+
+// Appends that arrive during a sync share the next one. A third group waits, so that pending entries stay
+// in the cache.
+func TestPending_TwoGroups(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, f, _ := openPending(t)
+		step := storeTwoGroups(t, s, f)
+		second, _ := goWrite(func() error { s.WaitSynced(13); return nil })
+		third, _ := goWrite(func() error { return s.StoreLogs(entries(15, 14+groupEntries, 1)) })
+		synctest.Wait()
+		mustContain(t, s, entries(1, 14, 1))
+		wantSynced(t, s, 10)
+		step()
+		wantSynced(t, s, 12)
+		if len(second) != 0 || len(third) != 1 {
+			t.Error("the first sync must admit the third group, and must not complete the second")
+		}
+		step()
+		wantSynced(t, s, 14)
+		step()
+		wantSynced(t, s, 14+groupEntries)
+	})
+}
+
+// Every other write waits for both groups, whose entries stay readable meanwhile.
+func TestPending_OtherWritesWait(t *testing.T) {
+	for name, tt := range map[string]struct {
+		write func(*Stores) error
+		last  uint64
+	}{
+		"term":         {func(s *Stores) error { return s.Stable().SetUint64([]byte("CurrentTerm"), 2) }, 14},
+		"vote":         {func(s *Stores) error { return s.Stable().Set([]byte(voteCandidate), []byte("n2")) }, 14},
+		"truncate one": {func(s *Stores) error { return s.DeleteRange(14, 14) }, 13},
+		"truncate two": {func(s *Stores) error { return s.DeleteRange(12, 14) }, 11},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s, f, c := openPending(t)
+				step := storeTwoGroups(t, s, f)
+				returned, _ := goWrite(func() error { return tt.write(s) })
+				for range 2 {
+					if synctest.Wait(); len(returned) != 0 {
+						t.Fatal("the write overtook a pending group")
+					}
+					if _, err := s.Get(tt.last); err != nil {
+						t.Fatal(err)
+					}
+					step()
+				}
+				if err := <-returned; err != nil {
+					t.Fatal(err)
+				}
+				next := entries(tt.last+1, tt.last+1, 2)
+				mustStore(t, s, next)
+				wantSynced(t, s, tt.last)
+				step()
+				mustClose(t, s)
+				mustContain(t, mustOpen(t, c), slices.Concat(entries(1, tt.last, 1), next))
+			})
+		})
+	}
+}
+
+// An append does not join a group whose sync has started, even if that sync fails. Both groups are stored
+// once the disk recovers, and neither counts as synced if it does not.
+func TestPending_GroupBehindFailedSync(t *testing.T) {
+	for errno, want := range map[syscall.Errno]uint64{syscall.ENOSPC: 15, syscall.EIO: 10} {
+		synctest.Test(t, func(t *testing.T) {
+			s, f, c := openPending(t)
+			fail := times(2, OpAppend, errno)
+			f.set(nil, func(op Op) error {
+				if op == OpAppend {
+					time.Sleep(time.Second)
+				}
+				return fail(op)
+			})
+			mustStore(t, s, entries(11, 12, 1))
+			time.Sleep(time.Second / 2)
+			for i := uint64(13); i <= 15; i++ { // one append during each attempt
+				mustStore(t, s, entries(i, i, 1))
+				wantSynced(t, s, 10)
+				time.Sleep(time.Second)
+			}
+			time.Sleep(time.Minute)
+			wantSynced(t, s, want)
+			if mustClose(t, s); want == 15 {
+				mustContain(t, mustOpen(t, c), entries(1, 15, 1))
+			}
+		})
+	}
 }

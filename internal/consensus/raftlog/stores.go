@@ -38,8 +38,8 @@ type Stores struct {
 		// The recent field caches the newest entries. Invariant: its final entry is the last entry
 		// of the log.
 		recent  []*raft.Log
-		bytes   int // total size of the cached entries
-		pending *pendingAppend
+		bytes   int              // total size of the cached entries
+		pending []*pendingAppend // oldest first
 	}
 
 	// The synced field is the last synced index. A reopened log must not end before this index.
@@ -64,7 +64,7 @@ func Open(c Config) (_ *Stores, err error) {
 	}
 	d := &disk{
 		cfg: &c, health: &health{cfg: &c, changed: make(chan struct{}, 1)}, readers: make(chan struct{}, maxReaders),
-		jobs: make(chan *job), closing: make(chan struct{}),
+		jobs: make(chan *job, 1), closing: make(chan struct{}),
 	}
 	if d.lock, err = Lock(c.Dir, os.O_RDONLY); err != nil {
 		return nil, err
@@ -139,12 +139,12 @@ func (s *Stores) Scan(from uint64, fn func(*raft.Log) error) error {
 
 // Synced returns the highest index up to which all stored entries are on disk, capped at the given
 // index. It does not block. Until later entries are synced, the owner must not apply them, send a
-// commit index that covers them, or acknowledge them to another leader.
+// commit index that covers them, or acknowledge them to a leader.
 func (s *Stores) Synced(index uint64) uint64 {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	if p := s.mu.pending; p != nil {
-		return min(index, p.first-1)
+	if p := s.mu.pending; len(p) > 0 {
+		return min(index, p[0].first-1)
 	}
 	return index
 }

@@ -73,6 +73,10 @@ func (c *conn) serve(f frame) {
 	c.m.wg.Go(func() {
 		defer cancel()
 		resp, err := work()
+		if f.id == 0 && f.method == methodAppend { // nothing waits for the response to a commit notification
+			c.held.Add(-size)
+			return
+		}
 		if err == nil && len(resp) > MaxPayload {
 			err = fmt.Errorf("response of %d bytes exceeds the limit of %d: %w", len(resp), MaxPayload, errTooLarge)
 		}

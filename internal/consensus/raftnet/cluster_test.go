@@ -19,9 +19,14 @@ import (
 type commands struct {
 	mu  sync.Mutex
 	got []string
+	// The trans field is nil if the node uses the library's transport.
+	trans *Transport
 }
 
 func (c *commands) Apply(l *raft.Log) any {
+	if c.trans != nil {
+		c.trans.Committed()
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.got = append(c.got, string(l.Data))
@@ -130,7 +135,7 @@ func newCluster(t testing.TB, k int, o clusterOptions) *raftCluster {
 		} else {
 			tc := TransportConfig{Mux: n.mux, Owner: o.owner(n), PreVoteDelay: o.preVoteDelay}
 			n.trans = NewTransport(tc)
-			tr = n.trans
+			tr, n.fsm.trans = n.trans, n.trans
 		}
 		conf := raft.DefaultConfig()
 		conf.LocalID, conf.Logger = idOf(id), hclog.NewNullLogger()
@@ -284,6 +289,7 @@ func from(id string) raft.RPCHeader {
 // testOwner is an Owner that delegates to its function fields, if they are set.
 type testOwner struct {
 	synced      func(uint64) uint64
+	unsynced    func(uint64) <-chan struct{}
 	covers      func(index, term uint64) bool
 	snapshotEnd func() uint64
 }
@@ -293,6 +299,13 @@ func (o testOwner) Synced(index uint64) uint64 {
 		return index
 	}
 	return o.synced(index)
+}
+
+func (o testOwner) Unsynced(index uint64) <-chan struct{} {
+	if o.unsynced == nil {
+		return nil
+	}
+	return o.unsynced(index)
 }
 
 func (o testOwner) Covers(index, term uint64) bool { return o.covers != nil && o.covers(index, term) }

@@ -313,3 +313,74 @@ func TestTransport_TimeoutNow_NotTheLeader(t *testing.T) {
 		c.close()
 	})
 }
+
+// A response that acknowledges entry 12 waits until that entry is on disk, even if an earlier message
+// stored it. Other responses do not wait.
+func TestTransport_AcknowledgesOnlySynced(t *testing.T) {
+	appendAfter := func(prev, last uint64) func(sender) error {
+		return func(l sender) error {
+			req := &raft.AppendEntriesRequest{RPCHeader: from("l"), Term: 2, PrevLogEntry: prev, PrevLogTerm: min(prev, 2)}
+			for i := prev + 1; i <= last; i++ {
+				req.Entries = append(req.Entries, &raft.Log{Index: i, Term: 2})
+			}
+			return l.AppendEntries(idOf("n1"), "", req, new(raft.AppendEntriesResponse))
+		}
+	}
+	snapshot := func(l sender) error {
+		return l.InstallSnapshot(idOf("n1"), "", &raft.InstallSnapshotRequest{
+			RPCHeader: from("l"), SnapshotVersion: 1, Term: 2, LastLogIndex: 12, LastLogTerm: 2, Size: 4,
+			Configuration: raft.EncodeConfiguration(raft.Configuration{}),
+		}, new(raft.InstallSnapshotResponse), strings.NewReader("data"))
+	}
+	synctest.Test(t, func(t *testing.T) {
+		synced := make(chan struct{})
+		tr, l, stop := transportPair(t, testOwner{
+			snapshotEnd: func() uint64 { return 10 },
+			covers:      func(_, _ uint64) bool { return true },
+			unsynced: func(index uint64) <-chan struct{} {
+				if index < 12 {
+					return nil
+				}
+				return synced
+			},
+		})
+		defer stop()
+		done, waiting := make(chan error, 8), 0
+		for _, tt := range []struct {
+			name  string
+			send  func(sender) error
+			waits bool
+		}{
+			{"append", appendAfter(11, 12), true},
+			{"duplicate", appendAfter(11, 12), true},
+			{"empty append", appendAfter(12, 12), true},
+			{"append from within the snapshot", appendAfter(3, 12), true},
+			{"covered snapshot", snapshot, true},
+			{"synced entries", appendAfter(10, 11), false},
+			{"heartbeat", appendAfter(0, 0), false},
+		} {
+			go func() { done <- tt.send(l) }()
+			select {
+			case rpc := <-tr.Consumer():
+				rpc.Respond(&raft.AppendEntriesResponse{Success: true}, nil)
+			case <-time.After(time.Second): // the dispatcher responds itself
+			}
+			select {
+			case err := <-done:
+				if tt.waits || err != nil {
+					t.Errorf("%s: returned before the sync with error %v", tt.name, err)
+				}
+			case <-time.After(time.Second):
+				if waiting++; !tt.waits {
+					t.Errorf("%s: waits for a later entry", tt.name)
+				}
+			}
+		}
+		close(synced)
+		for range waiting {
+			if err := <-done; err != nil {
+				t.Error(err)
+			}
+		}
+	})
+}

@@ -31,18 +31,6 @@ const maxRetries = 3
 type followers struct {
 	mu   sync.Mutex
 	byID map[raft.ServerID]*Follower
-	// requests holds the channels that connect NotifyCommit to the pipelines.
-	requests map[raft.ServerID]chan struct{}
-}
-
-// request returns a follower's channel for NotifyCommit. It has a capacity of one.
-func (fs *followers) request(id raft.ServerID) chan struct{} {
-	fs.mu.Lock()
-	defer fs.mu.Unlock()
-	if fs.requests[id] == nil {
-		fs.requests[id] = make(chan struct{}, 1)
-	}
-	return fs.requests[id]
 }
 
 // update calls the callback to modify a follower's state, unless the given term is outdated. It

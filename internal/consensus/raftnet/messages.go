@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"sync"
 	"time"
 
 	"github.com/hashicorp/go-msgpack/v2/codec"
@@ -25,10 +26,44 @@ const (
 
 var handle codec.MsgpackHandle // never modified
 
+// Encoders and decoders are pooled, because creating one costs more than a small message does.
+var (
+	encoders = sync.Pool{New: func() any { return codec.NewEncoderBytes(new([]byte), &handle) }}
+	decoders = sync.Pool{New: func() any { return codec.NewDecoderBytes(nil, &handle) }}
+)
+
+func encode(message any) ([]byte, error) {
+	const overhead = 256 // of a message and of each entry
+	size := overhead
+	if a, ok := message.(*raft.AppendEntriesRequest); ok {
+		for _, e := range a.Entries {
+			size += overhead + len(e.Data) + len(e.Extensions)
+		}
+	}
+	b, enc := make([]byte, 0, size), encoders.Get().(*codec.Encoder) //nolint:errcheck // the only type in the pool
+	defer encoders.Put(enc)
+	enc.ResetBytes(&b)
+	err := enc.Encode(message)
+	return b, err
+}
+
+func decode(b []byte, message any) error {
+	if len(b) == 0 { // the decoder would keep its previous input
+		return io.ErrUnexpectedEOF
+	}
+	dec := decoders.Get().(*codec.Decoder) //nolint:errcheck // the only type in the pool
+	dec.ResetBytes(b)
+	err := dec.Decode(message)
+	if err == nil {
+		decoders.Put(dec)
+	}
+	return err
+}
+
 // post sends a Raft message without waiting for the response.
 func (c *conn) post(ctx context.Context, method uint8, args any) (call, error) {
-	var b []byte
-	if err := codec.NewEncoderBytes(&b, &handle).Encode(args); err != nil {
+	b, err := encode(args)
+	if err != nil {
 		return call{}, err
 	}
 	return c.send(ctx, method, b), nil
@@ -40,7 +75,7 @@ func (k call) read(ctx context.Context, resp any) error {
 	if err != nil {
 		return err
 	}
-	return codec.NewDecoderBytes(b, &handle).Decode(resp)
+	return decode(b, resp)
 }
 
 // roundTrip sends a message and waits for the response. It has no timeout as long as the connection
@@ -93,7 +128,7 @@ func (t *Transport) receive(ctx context.Context, c *conn, method uint8, req []by
 	case methodSnapshotPart:
 		return c.snapshot.take(ctx, req)
 	}
-	err := codec.NewDecoderBytes(req, &handle).Decode(m.rpc.Command)
+	err := decode(req, m.rpc.Command)
 	if err == nil {
 		err = validate(m.rpc.Command)
 	}
@@ -107,6 +142,7 @@ func (t *Transport) receive(ctx context.Context, c *conn, method uint8, req []by
 		c.snapshot = &snapshotBody{c: c, parts: make(chan []byte), gone: ctx.Done()}
 		m.rpc.Reader = io.LimitReader(c.snapshot, is.Size)
 	}
+	acknowledges := acknowledgedBy(m.rpc.Command) // the dispatcher may rewrite the message
 	select {
 	case t.received <- m:
 	case <-t.ctx.Done():
@@ -117,17 +153,47 @@ func (t *Transport) receive(ctx context.Context, c *conn, method uint8, req []by
 			if a.Error != nil {
 				return nil, a.Error
 			}
+			if err := t.awaitSynced(ctx, acknowledges); err != nil {
+				return nil, err
+			}
 			if r, ok := a.Response.(*raft.RequestPreVoteResponse); ok && r.Granted {
 				t.grantingPreVote(r.Term)
 			}
-			var b []byte
-			err := codec.NewEncoderBytes(&b, &handle).Encode(a.Response)
-			return b, err
+			return encode(a.Response)
 		case <-ctx.Done():
 			return nil, context.Cause(ctx)
 		case <-t.ctx.Done():
 			return nil, errClosed
 		}
+	}
+}
+
+// acknowledgedBy returns the last log index that a successful response to a request acknowledges.
+func acknowledgedBy(request any) uint64 {
+	switch r := request.(type) {
+	case *raft.AppendEntriesRequest:
+		return lastIndex(r)
+	case *raft.InstallSnapshotRequest: // the log may stand in for the snapshot; see Owner.Covers
+		return r.LastLogIndex
+	}
+	return 0
+}
+
+// awaitSynced delays a response until the log is on disk up to the given index. Raft responds as soon
+// as the log store has accepted the entries. The store writes entries, terms and votes in order, so
+// the delayed response is the same as one that was sent after the sync and delayed by the network.
+func (t *Transport) awaitSynced(ctx context.Context, index uint64) error {
+	synced := t.cfg.Owner.Unsynced(index)
+	if synced == nil {
+		return nil
+	}
+	select {
+	case <-synced:
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	case <-t.ctx.Done():
+		return errClosed
 	}
 }
 

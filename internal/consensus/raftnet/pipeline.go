@@ -7,6 +7,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+// maxAppendsInFlight limits the appends of one pipeline. It leaves room for the entries that a leader has
+// in flight and for the library's empty appends. Appends of the maximum size must stay below maxHeld.
+const maxAppendsInFlight = 4
+
 // pipeline sends appends to one node without waiting for the responses. It stops at the first
 // unsuccessful response, as the response reader in hashicorp/raft does, so it does not need to
 // deliver responses for later appends. It also notifies the follower of commits; see notifier.
@@ -14,8 +18,10 @@ type pipeline struct {
 	t    *Transport
 	id   raft.ServerID
 	c    *conn            // closed when the pipeline is closed
-	sent chan *appendCall // unbuffered, so that at most two appends are in flight
+	sent chan *appendCall // the appends in flight, except for the one at either end of the channel
 	out  chan raft.AppendFuture
+
+	notifier notifier
 }
 
 // appendCall is an append that has been sent. It implements raft.AppendFuture.
@@ -39,19 +45,21 @@ func (t *Transport) AppendEntriesPipeline(id raft.ServerID, _ raft.ServerAddress
 	if err != nil {
 		return nil, err
 	}
-	p := &pipeline{t: t, id: id, c: c, sent: make(chan *appendCall), out: make(chan raft.AppendFuture, 1)}
+	p := &pipeline{
+		t: t, id: id, c: c, sent: make(chan *appendCall, maxAppendsInFlight-2), out: make(chan raft.AppendFuture, 1),
+		notifier: notifier{t: t, c: c},
+	}
+	p.notifier.timer = time.AfterFunc(notifyAfter, p.notifier.notify)
+	t.pipelines.Store(id, p)
 	go p.receive()
 	return p, nil
 }
 
-// AppendEntries sends one append; see Transport.prepare. It blocks while two appends are in flight.
+// AppendEntries sends one append; see Transport.prepare. It blocks while maxAppendsInFlight are in flight.
 func (p *pipeline) AppendEntries(
 	args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) (raft.AppendFuture, error) {
-	if err := p.t.prepare(p.id, args); err != nil {
-		return nil, err
-	}
-	k, err := p.c.post(p.t.ctx, methodAppend, args)
+	k, err := p.post(args)
 	if err != nil {
 		return nil, err
 	}
@@ -62,6 +70,21 @@ func (p *pipeline) AppendEntries(
 	case <-p.c.ctx.Done():
 		return nil, context.Cause(p.c.ctx)
 	}
+}
+
+func (p *pipeline) post(args *raft.AppendEntriesRequest) (call, error) {
+	if p.c.ctx.Err() != nil { // p.sent may still have room
+		return call{}, context.Cause(p.c.ctx)
+	}
+	p.notifier.mu.Lock()
+	defer p.notifier.mu.Unlock()
+	// A commit since the library built the append was announced only up to the previous append.
+	args.LeaderCommitIndex = max(args.LeaderCommitIndex, p.t.committed(args.Term))
+	if err := p.t.prepare(p.id, args); err != nil {
+		return call{}, err
+	}
+	p.notifier.sent(args)
+	return p.c.post(p.t.ctx, methodAppend, args)
 }
 
 // Consumer returns a channel that delivers the responses in the order of the appends.
@@ -81,15 +104,21 @@ func (p *pipeline) receive() {
 	last := &appendCall{args: new(raft.AppendEntriesRequest), resp: new(raft.AppendEntriesResponse)}
 	defer func() {
 		p.c.close(errClosed)
+		p.t.pipelines.CompareAndDelete(p.id, p)
+		p.notifier.timer.Stop()
 		select {
 		case <-p.out: // make room for the final response (only this goroutine sends on the channel)
 		default:
 		}
 		p.out <- last
 	}()
-	n := notifier{p: p, timer: time.NewTimer(time.Hour), request: p.t.followers.request(p.id)}
-	defer n.timer.Stop()
-	for a := n.nextAppend(); a != nil; a = n.nextAppend() {
+	for {
+		var a *appendCall
+		select {
+		case a = <-p.sent:
+		case <-p.c.ctx.Done():
+			return
+		}
 		a.err = a.read(p.t.ctx, a.resp)
 		p.t.replicated(p.id, a.args.Term, lastIndex(a.args), a.start, a.err == nil && a.resp.Success)
 		if a.err != nil || !a.resp.Success {
@@ -101,6 +130,5 @@ func (p *pipeline) receive() {
 		case <-p.c.ctx.Done():
 			return
 		}
-		n.acknowledged(a)
 	}
 }

@@ -22,12 +22,16 @@ type Raft interface {
 }
 
 // Owner is implemented by the code that started the Raft instance and has access to the instance's
-// log and snapshots. All methods except Synced are called on the dispatcher goroutine. They must
+// log and snapshots. Covers and SnapshotEnd are called on the dispatcher goroutine. All methods must
 // return quickly, and must not close the transport or shut down Raft.
 type Owner interface {
 	// Synced returns the highest index up to which the log is on disk, capped at the given index.
 	// The commit index in an append never exceeds this value. Synced may be called concurrently.
 	Synced(index uint64) uint64
+	// Unsynced returns a channel that is closed once the log is on disk up to the given index, or nil if
+	// it already is. A follower acknowledges entries only after that. Unsynced may be called
+	// concurrently.
+	Unsynced(index uint64) <-chan struct{}
 	// Covers reports whether Raft has applied or logged every entry of the snapshot with the given
 	// last index and term. Such a snapshot is acknowledged without being installed.
 	Covers(index, term uint64) bool
@@ -71,6 +75,7 @@ type Transport struct {
 	reachability reachability
 
 	followers      followers
+	pipelines      sync.Map // maps a raft.ServerID to its open *pipeline
 	preVoteGranted timestamp
 	lastHeartbeat  atomic.Pointer[receivedHeartbeat]
 
@@ -94,7 +99,7 @@ var (
 // transport must close it. No message is delivered to Raft until SetRaft is called.
 func NewTransport(cfg TransportConfig) *Transport {
 	t := &Transport{cfg: cfg, hasRaft: make(chan struct{}, 1), received: make(chan *message), toRaft: make(chan raft.RPC)}
-	t.followers.byID, t.followers.requests = map[raft.ServerID]*Follower{}, map[raft.ServerID]chan struct{}{}
+	t.followers.byID = map[raft.ServerID]*Follower{}
 	t.ctx, t.stop = context.WithCancel(context.Background())
 	f := &dispatcher{t: t, done: make(chan raft.RPCResponse, 1), timer: time.NewTimer(time.Hour)}
 	f.timer.Stop()
