@@ -29,7 +29,7 @@ const (
 	// minCommand is the size of a command's kind and version, which any later format must keep.
 	minCommand = 2
 	// envelopeBytes is enough for the kind, version and envelope of most commands.
-	envelopeBytes = 64
+	envelopeBytes = 128
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -97,10 +97,8 @@ func AppendCommand(buf []byte, env state.Envelope, cmd catalog.Command) ([]byte,
 	if unknown != nil {
 		return buf, unknown
 	}
-	if buf == nil {
-		buf = make([]byte, 0, envelopeBytes)
-	}
-	data, err := codec.Append(appendEnvelope(append(buf, byte(cmd.Kind()), byte(level)), &env), cmd)
+	head := appendEnvelope(append(make([]byte, 0, envelopeBytes), byte(cmd.Kind()), byte(level)), &env)
+	data, err := codec.AppendAfter(buf, head, cmd)
 	if !utf8.ValidString(env.Actor) || !utf8.ValidString(env.Account) {
 		err = errActorEncoding
 	}
@@ -140,12 +138,18 @@ func CountCommands(entry []byte) uint64 {
 	return uint64(binary.BigEndian.Uint16(entry[1:]))
 }
 
-// Decoder decodes entries. The zero value is ready to use. It is not safe for concurrent use.
+// Decoder decodes entries. The zero value is ready to use. It must not be copied after its first use,
+// and is not safe for concurrent use.
 type Decoder struct {
 	// MaxLevel is the highest command version to accept. Zero means state.CurrentLevel.
 	MaxLevel catalog.FeatureLevel
 
 	out []Submission
+	// These fields save allocations. The fill function decodes a command from the rest of the entry, and the
+	// last envelope lends its strings to the next one.
+	rest []byte
+	fill func(cmd any) error
+	last state.Envelope
 }
 
 // Decode verifies an entry and decodes its commands. A valid entry has at least one command. The
@@ -164,44 +168,46 @@ func (d *Decoder) Decode(data []byte) ([]Submission, error) {
 	}
 	clear(d.out) // the caller owns the previous commands
 	d.out = slices.Grow(d.out[:0], count)[:count]
-	data = data[headBytes : len(data)-crcBytes]
+	if d.fill == nil {
+		d.fill = func(cmd any) (err error) {
+			d.rest, err = codec.Decode(d.rest, cmd)
+			return err
+		}
+	}
+	d.rest = data[headBytes : len(data)-crcBytes]
+	defer func() { d.rest = nil }()
 	for i := range d.out {
-		var err error
-		data, err = decodeCommand(data, cmp.Or(d.MaxLevel, state.CurrentLevel), &d.out[i])
-		if errors.Is(err, ErrUnknownKind) {
+		if err := d.decodeCommand(&d.out[i]); errors.Is(err, ErrUnknownKind) {
 			return nil, err
 		} else if err != nil {
 			return nil, fmt.Errorf("%w: command %d of %d: %w", ErrCorruptEntry, i+1, count, err)
 		}
 	}
-	if len(data) > 0 {
-		return nil, fmt.Errorf("%w: %d trailing bytes", ErrCorruptEntry, len(data))
+	if len(d.rest) > 0 {
+		return nil, fmt.Errorf("%w: %d trailing bytes", ErrCorruptEntry, len(d.rest))
 	}
 	return d.out, nil
 }
 
-// decodeCommand decodes the first command of data into s and returns the remaining bytes.
-func decodeCommand(data []byte, maxLevel catalog.FeatureLevel, s *Submission) (rest []byte, err error) {
-	if len(data) < minCommand {
-		return nil, io.ErrUnexpectedEOF
+// decodeCommand decodes the next command into s.
+func (d *Decoder) decodeCommand(s *Submission) (err error) {
+	if len(d.rest) < minCommand {
+		return io.ErrUnexpectedEOF
 	}
-	kind, version := catalog.Kind(data[0]), catalog.FeatureLevel(data[1])
-	if !state.KnownKind(kind) || version > maxLevel {
-		return nil, &UnknownKindError{Format: formatV1, Kind: kind, Version: data[1]}
+	kind, version := catalog.Kind(d.rest[0]), catalog.FeatureLevel(d.rest[1])
+	if !state.KnownKind(kind) || version > cmp.Or(d.MaxLevel, state.CurrentLevel) {
+		return &UnknownKindError{Format: formatV1, Kind: kind, Version: d.rest[1]}
 	}
-	if rest, err = decodeEnvelope(data[2:], &s.Envelope); err != nil {
-		return nil, fmt.Errorf("envelope of %s: %w", kind, err)
+	if d.rest, err = decodeEnvelope(d.rest[2:], &d.last); err != nil {
+		return fmt.Errorf("envelope of %s: %w", kind, err)
 	}
-	s.Command, err = state.NewCommand(kind, func(cmd any) (err error) {
-		rest, err = codec.Decode(rest, cmd)
-		return err
-	})
-	if err != nil {
-		return nil, fmt.Errorf("%s: %w", kind, err)
+	s.Envelope = d.last
+	if s.Command, err = state.NewCommand(kind, d.fill); err != nil {
+		return fmt.Errorf("%s: %w", kind, err)
 	}
 	//nolint:errcheck // NewCommand returns a valid type
 	if level, _ := state.RequiredLevel(s.Command); level != version {
-		return nil, fmt.Errorf("%s has version %d, but its fields need version %d", kind, version, level)
+		return fmt.Errorf("%s has version %d, but its fields need version %d", kind, version, level)
 	}
-	return rest, nil
+	return nil
 }

@@ -55,7 +55,8 @@ func decodeEnvelope(data []byte, env *state.Envelope) (rest []byte, err error) {
 	}
 	*env = state.Envelope{
 		Client: catalog.ClientID(n[0]), Sequence: n[1], Ack: n[2],
-		Lease: catalog.Millis(n[6]), Wall: catalog.Millis(n[7]), Actor: string(actor), Account: string(account),
+		Lease: catalog.Millis(n[6]), Wall: catalog.Millis(n[7]),
+		Actor: reuse(env.Actor, actor), Account: reuse(env.Account, account),
 	}
 	if n[3] != 0 {
 		env.Fence = catalog.Some(state.Fence{Incarnation: n[4], Coordinator: catalog.CoordinatorEpoch(n[5])})
@@ -65,4 +66,12 @@ func decodeEnvelope(data []byte, env *state.Envelope) (rest []byte, err error) {
 		return nil, errors.New("encoding is not canonical")
 	}
 	return rest, nil
+}
+
+// reuse returns b as a string, without allocating if it equals s.
+func reuse(s string, b []byte) string {
+	if s == string(b) {
+		return s
+	}
+	return string(b)
 }

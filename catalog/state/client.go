@@ -165,13 +165,20 @@ func (tx *Txn) updateClient(c *Client, modify func(*Client)) {
 
 // forget deletes the client's stored results up to the given sequence number.
 func (tx *Txn) forget(c *Client, upTo uint64) {
-	for {
-		seq, r, ok := c.results.first()
-		if !ok || seq > upTo {
-			return
+	n := 0
+	for seq, r := range c.results.all {
+		if seq > upTo {
+			break
 		}
-		tx.s.hash -= r.hash
+		tx.s.hash, n = tx.s.hash-r.hash, n+1
 		tx.addWork(tx.s.usage.addResult(tx.s.gen, c, &r.Result, -1))
+	}
+	if n == c.results.len() { // the usual case, which needs no copy of the tree
+		c.results = tree[uint64, *storedResult]{}
+		return
+	}
+	for range n {
+		seq, _, _ := c.results.first()
 		c.results.delete(tx.s.gen, seq)
 	}
 }

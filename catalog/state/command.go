@@ -3,6 +3,7 @@ package state
 
 import (
 	"reflect"
+	"sync"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/codec"
@@ -71,7 +72,7 @@ var (
 // define adds command type T to the command table.
 func define[T catalog.Command](apply func(*Txn, T) (catalog.Result, *catalog.Error), flags commandFlags) *commandSpec {
 	var zero T
-	spec := &commands[zero.Kind()]
+	spec, scratch := &commands[zero.Kind()], sync.Pool{New: func() any { return new(T) }}
 	*spec = commandSpec{
 		typ:   reflect.TypeFor[T](),
 		flags: flags,
@@ -79,9 +80,13 @@ func define[T catalog.Command](apply func(*Txn, T) (catalog.Result, *catalog.Err
 			return apply(tx, cmd.(T)) //nolint:errcheck // State.Allows has checked the type
 		},
 		create: func(fill func(any) error) (catalog.Command, error) {
-			var cmd T
-			err := fill(&cmd)
-			return cmd, err
+			cmd := scratch.Get().(*T) //nolint:errcheck // the pool holds only this type
+			defer func() {
+				*cmd = zero
+				scratch.Put(cmd)
+			}()
+			err := fill(cmd)
+			return *cmd, err
 		},
 	}
 	commandsByType[spec.typ] = spec
@@ -207,8 +212,8 @@ func Kinds() (out []catalog.Kind) {
 }
 
 // NewCommand returns a command of the given kind. It calls the fill function with a pointer to a
-// zero value of the command's type, so that the caller can populate the command. It returns any
-// error from that function, or ErrUnknownCommand if the kind is unknown.
+// zero value of the command's type, so that the caller can populate the command. The function must not
+// retain the pointer. NewCommand returns any error from that function, or ErrUnknownCommand if the kind is unknown.
 func NewCommand(kind catalog.Kind, fill func(ptr any) error) (catalog.Command, error) {
 	if !KnownKind(kind) {
 		return nil, reject(catalog.ErrUnknownCommand, "unknown command %s", kind)

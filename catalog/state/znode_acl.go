@@ -83,7 +83,7 @@ func (c *aclCache) resolve(requested []znode.ACL) (r resolvedACL, ok bool) {
 	if r, ok = c.resolved[c.latest]; ok && slices.Equal(r.requested, requested) {
 		return r, true
 	}
-	key := codec.Hash(&requested)
+	key := codec.Hash(new(requested)) // a copy, so that the argument stays on the stack
 	if r, ok = c.resolved[key]; ok && slices.Equal(r.requested, requested) {
 		c.latest = key
 		return r, true

@@ -197,7 +197,7 @@ func (tx *Txn) createZnode(op *znode.Op, acls *aclCache) (*Znode, znode.Code) {
 	}
 	z.setData(op.Data, op.NullData)
 	if isSequential(op.Mode) {
-		z.Path += fmt.Sprintf("%010d", parent.Sequence)
+		z.Path += string(fmt.Appendf(make([]byte, 0, 16), "%010d", parent.Sequence))
 	}
 	if op.Mode.Ephemeral() {
 		z.Owner = tx.client.ID

@@ -98,9 +98,13 @@ func (c *coder) encode(v any) error {
 
 // Append appends the encoding of v to buf. The argument v may be a value or a pointer to a value.
 // On error, Append returns buf unchanged.
-func Append(buf []byte, v any) ([]byte, error) {
+func Append(buf []byte, v any) ([]byte, error) { return AppendAfter(buf, nil, v) }
+
+// AppendAfter is like [Append], but first appends prefix. It allocates at most once.
+func AppendAfter(buf, prefix []byte, v any) ([]byte, error) {
 	c := acquire()
 	defer c.release()
+	c.out = append(c.out, prefix...)
 	if err := c.encode(v); err != nil {
 		return buf, err
 	}
