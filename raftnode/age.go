@@ -3,6 +3,8 @@ package raftnode
 import (
 	"context"
 	"time"
+
+	"github.com/stavedb/stave/catalog/state"
 )
 
 // Age returns an upper bound for the staleness of every state that is read from this node after the
@@ -22,6 +24,24 @@ func (n *Node) Age(ctx context.Context, limit time.Duration) (time.Duration, boo
 	defer cancel()
 	_, _ = n.linearizable(ctx) //nolint:errcheck // a failure leaves the age as it is
 	return n.age()
+}
+
+// Behind reports whether the node's Age is unknown, or higher than that of a healthy node.
+func (n *Node) Behind() bool {
+	age, ok := n.age()
+	return !ok || age > 2*n.cfg.HeartbeatTimeout
+}
+
+// TryRead is a linearizable read for callers that can use another node. It returns nil if the read fails
+// or takes longer than Config.HeartbeatTimeout, and does so at once if the node has fallen behind.
+func (n *Node) TryRead(ctx context.Context) *state.State {
+	if n.Behind() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, n.cfg.HeartbeatTimeout)
+	defer cancel()
+	st, _ := n.Read(ctx, Linearizable) //nolint:errcheck // the state is nil
+	return st
 }
 
 func (n *Node) age() (time.Duration, bool) {

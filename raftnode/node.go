@@ -36,6 +36,7 @@ type Node struct {
 	upToDate   atomic.Pointer[time.Time]  // see Age
 	readRounds readRounds
 	forwarded  forwardTracker
+	merger     merger
 	session    clientSession
 	keepalives keepalives
 	marker     atomic.Pointer[marker] // the last checksum marker applied

@@ -26,7 +26,7 @@ const maxEntriesInFlight = 2
 const forwardedBytes = 8 << 10
 
 // packer batches the concurrently pending commands of one term into log entries, in the order that
-// its scheduler chooses. When an entry completes, the packer proposes the next one.
+// its scheduler chooses. Its pacer decides when an entry is proposed.
 type packer struct {
 	n  *Node
 	mu sync.Mutex // guards the fields below, and all calls and queues
@@ -36,7 +36,9 @@ type packer struct {
 	proposing bool
 	inFlight  int
 	sched     scheduler
-	wake      *time.Timer // calls propose when the scheduler's pause ends, or is nil
+	pace      pacer
+	wake      *time.Timer // calls resume when a pause of the pacer or the scheduler ends, or is nil
+	wakeAt    time.Time   // zero if the timer is not running
 }
 
 // call is the commands of one submission, which are executed in order.
@@ -91,8 +93,8 @@ func (p *packer) add(c *call, key queueKey, overhead int64) (err error) {
 		c.reserved, overhead = c.reserved+size, 0
 	}
 	if len(c.commands) > 0 {
-		c.results = make([]catalog.Result, 0, len(c.commands))
 		p.sched.push(c)
+		p.pace.arrive(len(c.commands))
 		p.proposeLocked()
 	}
 	return err
@@ -107,22 +109,29 @@ func (p *packer) proposeLocked() {
 	}
 	p.proposing = true
 	defer func() { p.proposing = false }()
-	for !p.closed && p.inFlight < maxEntriesInFlight {
+	for !p.closed && p.inFlight < maxEntriesInFlight && len(p.sched.ready) > 0 {
+		now := time.Now()
+		if delay := p.pace.delay(now, p.inFlight, p.n.replica.SyncLatency()); delay > 0 {
+			p.resumeAt(now.Add(delay))
+			return
+		}
 		var entry fsm.Entry
-		b, pause := p.sched.next(&entry, time.Now())
+		b, pause := p.sched.next(&entry, now)
 		if len(b.segments) == 0 {
-			if pause > 0 && p.wake == nil {
-				p.wake = time.AfterFunc(pause, p.resume)
+			if pause > 0 {
+				p.resumeAt(now.Add(pause))
 			}
 			return
 		}
+		p.pace.propose(now, len(p.sched.ready) > 0)
+		p.resumeAt(time.Time{})
 		p.inFlight++
 		tags := b.tags()
 		p.mu.Unlock()
 		err := p.n.replica.ProposeLog(raft.Log{Data: entry.Seal(), Extensions: tags}, func(response any, err error) {
 			p.mu.Lock()
 			defer p.mu.Unlock()
-			p.complete(b, response, err)
+			p.pace.complete(time.Now(), now, p.complete(b, response, err), p.n.replica.SyncLatency())
 			p.proposeLocked()
 		})
 		p.mu.Lock()
@@ -132,10 +141,24 @@ func (p *packer) proposeLocked() {
 	}
 }
 
+// resumeAt sets the time at which resume is called. The zero time cancels the call.
+func (p *packer) resumeAt(at time.Time) {
+	switch {
+	case at.Equal(p.wakeAt):
+	case at.IsZero():
+		p.wake.Stop()
+	case p.wake == nil:
+		p.wake = time.AfterFunc(time.Until(at), p.resume)
+	default:
+		p.wake.Reset(time.Until(at))
+	}
+	p.wakeAt = at
+}
+
 func (p *packer) resume() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.wake = nil
+	p.wakeAt = time.Time{}
 	p.proposeLocked()
 }
 
@@ -155,8 +178,9 @@ func (b *batch) tags() (tags []byte) {
 
 var errNoResult = errors.New("the state machine returned no result")
 
-// complete records the outcome of an entry. Calls that have more commands are queued again.
-func (p *packer) complete(b batch, response any, err error) {
+// complete records the outcome of an entry. Calls that have more commands are queued again. It
+// returns the number of commands in the calls that have ended.
+func (p *packer) complete(b batch, response any, err error) (ended int) {
 	p.inFlight--
 	r, ok := response.(*fsm.Response)
 	if !ok {
@@ -169,7 +193,11 @@ func (p *packer) complete(b batch, response any, err error) {
 	results := r.Results
 	for _, s := range b.segments {
 		n := min(s.n, len(results))
-		if s.err == nil { // otherwise the call was abandoned, and its caller is reading the results
+		switch {
+		case s.err != nil: // the call was abandoned, and its caller is reading the results
+		case n == len(s.commands):
+			s.results = results[:n:n]
+		default:
 			s.results = append(s.results, results[:n]...)
 		}
 		results = results[n:]
@@ -178,12 +206,15 @@ func (p *packer) complete(b batch, response any, err error) {
 		switch {
 		case s.err != nil || err != nil || len(s.results) == len(s.commands):
 			s.finish(err)
+			ended += len(s.commands)
 		case p.closed:
 			s.finish(consensus.ErrNotLeader)
 		default:
 			p.sched.pushFront(s.call)
+			p.pace.backlog = true
 		}
 	}
+	return ended
 }
 
 // finish releases a call that is neither queued nor in flight, and wakes its caller.
@@ -213,9 +244,8 @@ func (p *packer) abandon(c *call, err error) bool {
 func (p *packer) close() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.closed = true; p.wake != nil {
-		p.wake.Stop()
-	}
+	p.closed = true
+	p.resumeAt(time.Time{})
 	for _, q := range p.sched.queues {
 		for q.calls.Len() > 0 {
 			q.pop().finish(consensus.ErrNotLeader)

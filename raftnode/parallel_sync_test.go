@@ -114,3 +114,36 @@ func TestNode_LeaderStopsBeforeSync(t *testing.T) {
 		c.logsAgree()
 	})
 }
+
+// A follower stores an entry before it is on disk, but neither acknowledges nor applies it until then.
+func TestNode_FollowerAcknowledgesAfterSync(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c, disks := newFaultyDiskCluster(t)
+		l, f := c.leader(), c.followers()
+		c.propose(l, catalog.CreateDatabase{Name: "shop"})
+		c.converge()
+		repair := disks[f[0].cfg.ID].makeHang()
+		defer repair()
+		defer disks[f[1].cfg.ID].makeHang()()
+		done := make(chan error, 1)
+		go func() {
+			_, err := l.Propose(c.timeout(20*time.Second), catalog.CreateDatabase{Name: "ahead"})
+			done <- err
+		}()
+		time.Sleep(time.Second)
+		if got, want := f[1].Status().LastIndex, l.Status().LastIndex; got != want {
+			t.Errorf("the follower's log ends at %d, want %d", got, want)
+		}
+		if len(done) != 0 {
+			t.Error("the command completed although only the leader had it on disk")
+		}
+		repair()
+		if err := <-done; err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(100 * time.Millisecond)
+		if _, ok := f[1].fsm.State().Database("ahead"); ok {
+			t.Error("a follower applied an entry that is not on its disk")
+		}
+	})
+}

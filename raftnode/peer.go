@@ -101,15 +101,19 @@ func (n *Node) executeForwarded(ctx context.Context, m forwardMessage) []Outcome
 	}
 	list := make([]Submission, 0, len(commands))
 	var d fsm.Decoder
-	for _, data := range commands {
+	unknown := map[int]error{} // by position; the other commands may belong to other callers
+	for i, data := range commands {
 		one, err := d.Decode(data)
 		if err == nil && len(one) != 1 {
 			err = fmt.Errorf("%d commands in one entry", len(one))
 		}
 		if err != nil {
-			return failAll(len(commands), &catalog.Error{
-				Code: catalog.ErrUnknownCommand, Message: "forwarded command: " + err.Error(),
-			})
+			err = &catalog.Error{Code: catalog.ErrUnknownCommand, Message: "forwarded command: " + err.Error()}
+			if m.Request != 0 { // the message has one caller, and its tags refer to positions
+				return failAll(len(commands), err)
+			}
+			unknown[i] = err
+			continue
 		}
 		list = append(list, one...)
 	}
@@ -119,6 +123,11 @@ func (n *Node) executeForwarded(ctx context.Context, m forwardMessage) []Outcome
 		if m.Request != 0 && !list[i].Envelope.Fence.Set && o.Result.Rejection.Code == catalog.ErrFenced &&
 			n.currentFence() != l.fence {
 			out[i] = Outcome{Err: n.notLeader()}
+		}
+	}
+	for i := 0; len(out) < len(commands); i++ {
+		if err := unknown[i]; err != nil {
+			out = slices.Insert(out, i, Outcome{Err: err})
 		}
 	}
 	return out
@@ -196,7 +205,7 @@ func (n *Node) executeAtLeader(ctx context.Context, list []Submission, encoded [
 	}
 	if slices.ContainsFunc(list, func(s Submission) bool { return s.Envelope.Client != 0 }) {
 		// These commands have sequence numbers, so the client can safely retry them on any node.
-		return n.sendForward(ctx, leader, forwardMessage{Term: leader.Term, Commands: encoded})
+		return n.forwardMerged(ctx, leader, n.queueOf(list), encoded)
 	}
 	return n.forwardUnsequenced(ctx, list, encoded)
 }

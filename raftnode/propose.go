@@ -128,8 +128,8 @@ func failAll(n int, err error) []Outcome {
 // EndsBatch reports whether a command that fails with err also prevents the commands after it from
 // being proposed; see SubmitAll.
 func EndsBatch(err error) bool {
-	return errors.Is(err, ErrNotLeader) || errors.Is(err, ErrBusy) || errors.Is(err, ErrOutcomeUnknown) ||
-		errors.Is(err, ErrUnavailable)
+	return err != nil && (errors.Is(err, ErrNotLeader) || errors.Is(err, ErrBusy) ||
+		errors.Is(err, ErrOutcomeUnknown) || errors.Is(err, ErrUnavailable))
 }
 
 // encode returns a command as it enters the log. The request is as in submitTagged.

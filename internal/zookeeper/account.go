@@ -12,9 +12,8 @@ import (
 type account struct {
 	name string
 	// users is the number of connections. It is guarded by Server.accountsMu.
-	users     int
-	submitter submitter
-	turns     turns
+	users int
+	turns turns
 }
 
 // accountName returns the account of a client: the subject of its verified certificate if it has
@@ -29,7 +28,7 @@ func (s *Server) openAccount(name string) *account {
 	defer s.accountsMu.Unlock()
 	a := s.accounts[name]
 	if a == nil {
-		a = &account{name: name, submitter: newSubmitter(s.node)}
+		a = &account{name: name}
 		s.accounts[name] = a
 	}
 	a.users++

@@ -170,9 +170,9 @@ func (c *conn) flushWrites() error {
 			list = append(list, raftnode.Submission{Envelope: c.envelope(len(list)), Command: cmd.Command})
 			size += cmd.size
 		}
-		outcomes, err := c.account.submitter.submit(c.ctx, list, size)
-		if err != nil {
-			return err
+		outcomes := c.server.node.SubmitAll(c.ctx, list)
+		if c.ctx.Err() != nil {
+			return context.Cause(c.ctx)
 		}
 		var applied catalog.Revision
 		for _, o := range outcomes {
