@@ -37,11 +37,7 @@ func (s *Server) callerOf(ctx context.Context, headers metadata.MD) (server.Call
 		}
 		return c, info.conn
 	case info.local:
-		c := server.Caller{Nodes: []string{s.id}, Remote: "in-process"}
-		if s.node.TLS() != nil { // use the certificate's name, as other nodes would
-			c.Name = s.node.TLS().Name()
-		}
-		return c, info.conn
+		return s.handlers.LocalCaller(), info.conn
 	case info.tls != nil:
 		return newCaller(info.tls, header(tokenHeader), info.remote), info.conn
 	}

@@ -163,8 +163,26 @@ func methodsOf(s *grpc.Server) map[string]grpc.MethodInfo {
 const memoryBuffer = 256 << 10
 
 // DialLocal returns an in-memory gRPC connection that does not use TLS. Calls on the connection are
-// authenticated as this node.
-func (s *Server) DialLocal(ctx context.Context) (net.Conn, error) { return s.local.DialContext(ctx) }
+// authenticated as this node. The connection also has the methods of server.Direct, which package client
+// uses to bypass it.
+func (s *Server) DialLocal(ctx context.Context) (net.Conn, error) {
+	c, err := s.local.DialContext(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return localConn{c, s.handlers.NewDirect()}, nil
+}
+
+type localConn struct {
+	net.Conn
+	*server.Direct
+}
+
+// Close implements net.Conn.
+func (c localConn) Close() error {
+	c.Direct.Close()
+	return c.Conn.Close()
+}
 
 // Flow control windows limit how many unread bytes a client may send per stream and per connection.
 const (

@@ -248,6 +248,15 @@ func (s *Server) AuthorizeMessage(ctx context.Context, c *Call, m any, many bool
 	return err
 }
 
+// authorizeItem checks the rate limit and the permissions in st for one command or read of a batch.
+func (s *Server) authorizeItem(st *state.State, c *Caller, req any) error {
+	if err := s.checkRate(st, c, req); err != nil {
+		return err
+	}
+	_, err := s.authorizeAt(st, c, req)
+	return err
+}
+
 // RequireOperator checks that an authenticated call has the Operator role, and audits the call.
 func (s *Server) RequireOperator(ctx context.Context) error {
 	c := CallOf(ctx)

@@ -49,7 +49,8 @@ type Call struct {
 	Caller
 	// Method is the full gRPC method name, or the HTTP method and path.
 	Method string
-	Meter  Meter
+	// Meter is nil for the calls of Direct.
+	Meter Meter
 	// Aborted carries at most one reason to terminate the call; see Abort.
 	Aborted chan error
 

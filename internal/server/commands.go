@@ -3,13 +3,13 @@ package server
 import (
 	"context"
 	"errors"
+	"slices"
 
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -24,6 +24,13 @@ const (
 	// minCommandBytes is the minimum size that a command counts as, even if it is smaller. It
 	// limits a batch to 1024 commands.
 	minCommandBytes = batchBytes / 1024
+	// maxStreamBatches limits the unordered batches that a stream has in flight. Each batch after the
+	// first is charged goroutineBytes.
+	maxStreamBatches = 64
+	goroutineBytes   = 32 << 10
+	// maxStreamBytes limits the total size of those batches. A larger backlog must wait on the stream,
+	// where its timeout has not started and its permissions have not been checked yet.
+	maxStreamBytes = 4 * batchBytes
 )
 
 // queuedCommand is a command that was received on a stream. If the command was rejected, err is
@@ -34,20 +41,34 @@ type queuedCommand struct {
 	size     int
 	err      error
 	req      wire.Request
+	// The unordered flag is that of the enclosing message.
+	unordered bool
 	// The charged field is the memory charged for the enclosing message. It is set only on the
 	// message's last command.
 	charged int64
 }
 
-// commandStream serves one Commands stream. Commands that arrive while a batch is in flight are
-// submitted together as the next batch. Only one batch is in flight at a time, which preserves the
-// order of the commands.
+// commandStream serves one Commands stream. Commands that arrive while no batch can start are submitted
+// together as the next batch. Only unordered batches are in flight at the same time.
 type commandStream struct {
 	grpc.BidiStreamingServer[pb.CommandsRequest, pb.CommandsResponse]
 	s    *Server
 	call *Call
 	// client is the client ID in the first message. Only the receive method uses it.
 	client catalog.Opt[uint64]
+	// The running field holds the batches that have no response yet, oldest first.
+	running      []*commandBatch
+	runningBytes int
+}
+
+// commandBatch is a batch in flight.
+type commandBatch struct {
+	unordered bool
+	bytes     int
+	charged   int64         // the memory to release after the response
+	done      chan struct{} // closed once the fields below are set
+	response  *pb.CommandsResponse
+	end       error // closes the stream
 }
 
 // Commands implements pb.ClusterServer.
@@ -57,20 +78,99 @@ func (s *service) Commands(stream grpc.BidiStreamingServer[pb.CommandsRequest, p
 	in := receive(ctx, s.Server, queueBytes, b.receive)
 	ctx, cancel := beforeDeadline(ctx)
 	defer cancel()
-	for {
-		list, err := in.take(s.closing.Done())
-		if len(list) == 0 {
-			return err
-		}
-		for len(list) > 0 {
-			n := batchSize(list)
-			if err := b.run(ctx, list[:n]); err != nil {
-				return err
-			}
-			clear(list[:n]) // drop the references, because these commands are no longer charged
-			list = list[n:]
+	end := b.serve(ctx, in)
+	for len(b.running) > 0 {
+		if err := b.respond(); end == nil {
+			end = err
 		}
 	}
+	return end
+}
+
+// serve starts batches and responds to them until the stream has to be closed.
+func (b *commandStream) serve(ctx context.Context, in *requestQueue[queuedCommand]) error {
+	var list []queuedCommand
+	for {
+		for len(list) > 0 {
+			n := batchSize(list)
+			if !b.start(ctx, list[:n:n]) {
+				break
+			}
+			list = list[n:]
+		}
+		var oldest <-chan struct{}
+		if len(b.running) > 0 {
+			oldest = b.running[0].done
+		}
+		waiting := in.waiting
+		if n := len(b.running); len(list) > 0 || n == maxStreamBatches || n > 0 && !b.running[0].unordered {
+			waiting = nil // the queue merges what arrives meanwhile
+		}
+		select {
+		case <-oldest:
+			if err := b.respond(); err != nil {
+				return err
+			}
+		case next, open := <-waiting:
+			if list = next; !open {
+				return in.end
+			}
+		case <-b.s.closing.Done():
+			return ClosingError()
+		}
+	}
+}
+
+// start executes a batch in the background. It returns false if the batch has to wait for an earlier one.
+func (b *commandStream) start(ctx context.Context, list []queuedCommand) bool {
+	batch := &commandBatch{unordered: !slices.ContainsFunc(list, func(c queuedCommand) bool { return !c.unordered })}
+	for i := range list {
+		batch.bytes += list[i].size
+		batch.charged += list[i].charged
+	}
+	if n := len(b.running); n > 0 {
+		if n == maxStreamBatches || !batch.unordered || !b.running[0].unordered ||
+			b.runningBytes+batch.bytes > maxStreamBytes || b.call.Meter.Charge(goroutineBytes) != nil {
+			return false
+		}
+		batch.charged += goroutineBytes
+	}
+	b.runningBytes += batch.bytes
+	batch.done, b.running = make(chan struct{}), append(b.running, batch)
+	// Set the flag before authorizing, because a permission may be revoked before the batch is
+	// submitted.
+	b.call.writing.Store(true)
+	b.s.group.Go(func() {
+		defer close(batch.done)
+		defer clear(list) // drop the references, because these commands will no longer be charged
+		batch.end = b.s.Recovering(b.call.Method, func() (end error) {
+			batch.response, end = b.execute(ctx, list)
+			return end
+		})
+	})
+	return true
+}
+
+// respond waits for the oldest batch and sends its response. An error closes the stream.
+func (b *commandStream) respond() error {
+	batch := b.running[0]
+	<-batch.done
+	b.running = slices.Delete(b.running, 0, 1)
+	b.runningBytes -= batch.bytes
+	err := batch.end
+	if batch.response != nil {
+		err = b.Send(batch.response)
+	}
+	if err != nil { // any later response would be mistaken for this one
+		for _, later := range b.running {
+			<-later.done
+		}
+		b.running = nil
+		return err
+	}
+	b.call.writing.Store(len(b.running) > 0)
+	b.call.Meter.Release(batch.charged)
+	return batch.end
 }
 
 // batchSize returns the number of leading commands in list that fit in one batch.
@@ -101,6 +201,7 @@ func (b *commandStream) receive() (out []queuedCommand, size int, err error) {
 	for i, c := range m.GetCommands() {
 		item := queuedCommand{
 			sequence: c.GetSequence(), size: max(proto.Size(c), minCommandBytes), req: wire.RequestOf(c.GetCommand()),
+			unordered: m.GetUnordered(),
 		}
 		var ref wire.Ref
 		if item.err = in.Failed[i]; item.err == nil {
@@ -119,23 +220,10 @@ func (b *commandStream) receive() (out []queuedCommand, size int, err error) {
 	return out, size, nil
 }
 
-// authorize checks the caller's rate limit, and checks that the caller is allowed to send req in
-// state st.
-func (b *commandStream) authorize(st *state.State, req wire.Request) error {
-	if err := b.s.checkRate(st, &b.call.Caller, req); err != nil {
-		return err
-	}
-	_, err := b.s.authorizeAt(st, &b.call.Caller, req)
-	return err
-}
-
-// run submits the authorized commands of a batch and sends the response. An error closes the
-// stream. Permissions are checked here rather than on receipt, because a client that does not read
-// its responses can keep commands queued for minutes.
-func (b *commandStream) run(ctx context.Context, list []queuedCommand) error {
-	// Set the flag before authorizing, because a permission may be revoked before the batch is
-	// submitted.
-	b.call.writing.Store(true)
+// execute submits the authorized commands of a batch, and returns what buildResponse returns.
+// Permissions are checked here rather than on receipt, because a client that does not read its
+// responses can keep commands queued for minutes.
+func (b *commandStream) execute(ctx context.Context, list []queuedCommand) (msg *pb.CommandsResponse, end error) {
 	subs := make([]raftnode.Submission, 0, len(list))
 	st, unknown := b.s.latestAccessState(ctx)
 	for i := range list {
@@ -144,7 +232,7 @@ func (b *commandStream) run(ctx context.Context, list []queuedCommand) error {
 			c.err = unknown
 		}
 		if c.err == nil {
-			c.err = b.authorize(st, c.req)
+			c.err = b.s.authorizeItem(st, &b.call.Caller, c.req)
 		}
 		if c.err == nil {
 			subs = append(subs, c.sub)
@@ -154,15 +242,7 @@ func (b *commandStream) run(ctx context.Context, list []queuedCommand) error {
 	outcomes := b.s.node.SubmitAll(bounded, subs)
 	cancel()
 	b.s.metrics.commands.Add(float64(len(list)))
-	msg, end := b.buildResponse(list, outcomes)
-	if err := b.Send(msg); err != nil {
-		return err
-	}
-	b.call.writing.Store(false)
-	for i := range list {
-		b.call.Meter.Release(list[i].charged)
-	}
-	return end
+	return b.buildResponse(list, outcomes)
 }
 
 // buildResponse returns the response to a batch, with outcomes in command order. It also returns

@@ -57,7 +57,7 @@ const (
 
 // paceRead waits for a turn if a response is about to convert many rows or buckets.
 func (v view) paceRead(rows int) error {
-	if convertWork*rows < FreeWork {
+	if convertWork*rows < FreeWork || v.call.Meter == nil {
 		return nil
 	}
 	return v.call.Meter.Pace(v.ctx, convertWork*rows)
@@ -99,6 +99,9 @@ func encodingWork(ev *catalog.Event) int {
 // ChargeResponse charges n bytes for a response that is being built. The bytes are released by
 // ReleaseResponse or when the call finishes. Only the sending goroutine may call ChargeResponse.
 func (c *Call) ChargeResponse(n int64) error {
+	if c.Meter == nil {
+		return nil
+	}
 	err := c.Meter.Charge(n)
 	if err == nil {
 		c.responseBytes += n

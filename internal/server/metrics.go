@@ -19,13 +19,13 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	with := promauto.With(reg)
 	return &metrics{
 		commands: with.NewCounter(prometheus.CounterOpts{
-			Name: "stave_server_stream_commands_total", Help: "Commands received on command streams.",
+			Name: "stave_server_stream_commands_total", Help: "Commands received on command streams or in process.",
 		}),
 		reads: with.NewCounter(prometheus.CounterOpts{
-			Name: "stave_server_stream_reads_total", Help: "Reads received on read streams.",
+			Name: "stave_server_stream_reads_total", Help: "Reads received on read streams or in process.",
 		}),
 		rounds: with.NewCounter(prometheus.CounterOpts{
-			Name: "stave_server_stream_read_batches_total", Help: "Batches of reads served on read streams.",
+			Name: "stave_server_stream_read_batches_total", Help: "Batches of reads served on read streams or in process.",
 		}),
 		watches: with.NewGauge(prometheus.GaugeOpts{
 			Name: "stave_server_watches", Help: "Number of open watches.",

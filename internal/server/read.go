@@ -76,12 +76,9 @@ func (s *Server) checkAge(age *uint64, maxAge time.Duration) error {
 	}
 }
 
-// readRequest is a request that specifies a consistency level.
-type readRequest interface{ GetConsistency() *pb.Consistency }
-
 // serveRead serves a unary read at the requested consistency level. It validates the request before
 // it waits for a suitable state.
-func serveRead[R readRequest, A any](
+func serveRead[R wire.Read, A any](
 	ctx context.Context, s *Server, r R, check func(R) error, from func(view, R) (A, error),
 ) (A, error) {
 	var none A

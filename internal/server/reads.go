@@ -34,7 +34,7 @@ type readStream struct {
 
 // queuedRead is a read that was received on a stream. If the read was rejected, err is set.
 type queuedRead struct {
-	req  readRequest
+	req  wire.Read
 	want wire.Consistency
 	err  error
 	// The charged field is the memory charged for the enclosing message. It is set only on the
@@ -75,7 +75,7 @@ func (r *readStream) receive() ([]queuedRead, int, error) {
 }
 
 // requestOf returns the request inside r, or nil if none is set.
-func requestOf(r *pb.Read) readRequest {
+func requestOf(r *pb.Read) wire.Read {
 	switch q := r.GetRead().(type) {
 	case *pb.Read_Get:
 		return q.Get
@@ -93,7 +93,7 @@ func requestOf(r *pb.Read) readRequest {
 
 // streamConsistency validates and returns the consistency of a read on a stream. An at-least read is
 // rejected, because it may wait indefinitely and would block the reads behind it.
-func streamConsistency(req readRequest) (c wire.Consistency, err error) {
+func streamConsistency(req wire.Read) (c wire.Consistency, err error) {
 	if req == nil {
 		return c, Reject(catalog.ErrInvalidArgument, "read is not set, or its type is unknown to this node")
 	}
@@ -186,7 +186,7 @@ func (r *readStream) run(ctx context.Context, batch []queuedRead) error {
 func (r *readStream) execute(v view, ageMs *uint64, read *queuedRead) (*pb.ReadOutcome, int) {
 	err := read.err
 	if err == nil {
-		err = r.admit(v, ageMs, read)
+		err = r.s.admitRead(v, ageMs, read)
 	}
 	if err == nil {
 		before := r.call.responseBytes // the handler may charge part of the response itself
@@ -202,19 +202,16 @@ func (r *readStream) execute(v view, ageMs *uint64, read *queuedRead) (*pb.ReadO
 	return r.s.errorOutcome(err), outcomeOverhead
 }
 
-// admit checks that the caller may send a read, and that the view has the requested consistency.
-func (r *readStream) admit(v view, ageMs *uint64, read *queuedRead) error {
-	if err := r.s.checkRate(v.State, &r.call.Caller, read.req); err != nil {
-		return err
-	}
-	if _, err := r.s.authorizeAt(v.State, &r.call.Caller, read.req); err != nil {
-		r.s.Audit(r.call, read.req, err)
+// admitRead checks that the caller may send a read, and that the view has the requested consistency.
+func (s *Server) admitRead(v view, ageMs *uint64, read *queuedRead) error {
+	if err := s.authorizeItem(v.State, &v.call.Caller, read.req); err != nil {
+		s.Audit(v.call, read.req, err)
 		return err
 	}
 	if want := read.want.Incarnation; !want.IsZero() && want != v.Incarnation() {
 		return &catalog.RestoredError{Incarnation: v.Incarnation()}
 	}
-	return r.s.checkAge(ageMs, read.want.MaxAge)
+	return s.checkAge(ageMs, read.want.MaxAge)
 }
 
 // failBatch fails every read in a batch with err, and returns err to close the stream.
@@ -239,7 +236,7 @@ func outcomeSize(o *pb.ReadOutcome) int {
 }
 
 // outcome dispatches one read to its handler.
-func (s *Server) outcome(v view, req readRequest) *pb.ReadOutcome {
+func (s *Server) outcome(v view, req wire.Read) *pb.ReadOutcome {
 	out := &pb.ReadOutcome{}
 	var err error
 	switch q := req.(type) {

@@ -10,6 +10,9 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
+// Read is a request that specifies a consistency level.
+type Read interface{ GetConsistency() *pb.Consistency }
+
 // Level is the consistency level of a read.
 type Level uint8
 

@@ -105,9 +105,9 @@ type ClusterClient interface {
 	SnapshotRestore(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[SnapshotRestoreRequest, SnapshotRestoreResponse], error)
 	// Commands proposes batches of writes and returns one outcome per command, in order. The first
 	// NOT_LEADER, UNAVAILABLE or OUTCOME_UNKNOWN error closes the stream, and no later command is
-	// proposed. BUSY and TOO_LARGE do not close the stream, so a later command may be executed even
-	// though an earlier one was not. If a registered client receives no outcome for a command, it
-	// resends the command with the same sequence number.
+	// proposed unless it is unordered. BUSY and TOO_LARGE do not close the stream, so a later command
+	// may be executed even though an earlier one was not. If a registered client receives no outcome
+	// for a command, it resends the command with the same sequence number.
 	Commands(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[CommandsRequest, CommandsResponse], error)
 	// Reads serves batches of linearizable or stale reads and returns one outcome per read, in order.
 	// Reads that arrive while a batch is in progress are served together, at a single revision. If a
@@ -380,9 +380,9 @@ type ClusterServer interface {
 	SnapshotRestore(grpc.ClientStreamingServer[SnapshotRestoreRequest, SnapshotRestoreResponse]) error
 	// Commands proposes batches of writes and returns one outcome per command, in order. The first
 	// NOT_LEADER, UNAVAILABLE or OUTCOME_UNKNOWN error closes the stream, and no later command is
-	// proposed. BUSY and TOO_LARGE do not close the stream, so a later command may be executed even
-	// though an earlier one was not. If a registered client receives no outcome for a command, it
-	// resends the command with the same sequence number.
+	// proposed unless it is unordered. BUSY and TOO_LARGE do not close the stream, so a later command
+	// may be executed even though an earlier one was not. If a registered client receives no outcome
+	// for a command, it resends the command with the same sequence number.
 	Commands(grpc.BidiStreamingServer[CommandsRequest, CommandsResponse]) error
 	// Reads serves batches of linearizable or stale reads and returns one outcome per read, in order.
 	// Reads that arrive while a batch is in progress are served together, at a single revision. If a

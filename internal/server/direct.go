@@ -1,0 +1,180 @@
+package server
+
+import (
+	"bytes"
+	"context"
+	"runtime"
+	"sync/atomic"
+
+	"google.golang.org/protobuf/proto"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/wire"
+	"github.com/stavedb/stave/raftnode"
+)
+
+// Direct serves the commands and point reads of the embedding application on the caller's goroutine,
+// with the checks and handlers of the Commands and Reads streams. It declines whatever is not routine,
+// and the client then uses a stream. Direct calls are not charged to the request budget, because their
+// memory and goroutines belong to the application. Direct is safe for concurrent use.
+type Direct struct {
+	s *Server
+	// These calls stand in for the streams. They have no Meter.
+	commands, reads Call
+	// Linearizable reads wait for the round in the next field, which has not started yet.
+	next atomic.Pointer[directRound]
+	wake chan struct{}
+	stop context.CancelFunc
+	done chan struct{} // closed when runRounds has returned
+}
+
+// directRound is one linearizable read on behalf of several callers.
+type directRound struct {
+	readers atomic.Int32
+	done    chan struct{} // closed once the other fields are set
+	state   *state.State  // nil if the read failed
+	header  *pb.ResponseHeader
+}
+
+// NewDirect returns a Direct. The caller must call Close.
+func (s *Server) NewDirect() *Direct {
+	ctx, stop := context.WithCancel(s.closing)
+	d := &Direct{s: s, wake: make(chan struct{}, 1), stop: stop, done: make(chan struct{})}
+	d.commands.Caller, d.commands.Method = s.LocalCaller(), pb.Cluster_Commands_FullMethodName
+	d.reads.Caller, d.reads.Method = s.LocalCaller(), pb.Cluster_Reads_FullMethodName
+	d.next.Store(&directRound{done: make(chan struct{})})
+	go d.runRounds(ctx)
+	return d
+}
+
+// Close declines all current and future linearizable reads.
+func (d *Direct) Close() {
+	d.stop()
+	<-d.done
+}
+
+// LocalCaller returns the identity of the embedding application, which is that of its node.
+func (s *Server) LocalCaller() Caller {
+	c := Caller{Nodes: []string{s.id}, Remote: "in-process"}
+	if s.node.TLS() != nil { // use the certificate's name, as other nodes would
+		c.Name = s.node.TLS().Name()
+	}
+	return c
+}
+
+// Command makes one attempt to execute a command. It returns nil if it declines the command. The caller
+// owns the outcome, and the node does not retain req.
+func (d *Direct) Command(ctx context.Context, ref wire.Ref, req wire.Request) (out *pb.CommandOutcome) {
+	s := d.s
+	defer func() {
+		if p := recover(); p != nil {
+			out = wire.OutcomeToProto(ref.Sequence, nil, OutcomeUnknown(s.Panicked("a direct command", p)))
+		}
+	}()
+	// An audit record must have the command's outcome, even if the caller has stopped waiting.
+	if s.isClosing() || audited(req) {
+		return nil
+	}
+	cmd, err := wire.CommandOf(req)
+	if err != nil || s.authorizeItem(s.node.State(), &d.commands.Caller, req) != nil {
+		return nil
+	}
+	s.metrics.commands.Inc()
+	var o raftnode.Outcome
+	if o.Result, o.Err = s.node.Submit(ctx, d.commands.envelope(ref), cmd); executed(&o) {
+		s.Audit(&d.commands, req, o.Err)
+		o.Err = nil
+	}
+	return wire.OutcomeToProto(ref.Sequence, &o.Result, s.clientError(o.Err))
+}
+
+// Query serves a member of pb.Read. It returns a nil outcome if it declines the read, which it does after
+// about two heartbeat timeouts at the latest. The caller owns the outcome, but must not modify the header.
+func (d *Direct) Query(ctx context.Context, req wire.Read) (h *pb.ResponseHeader, out *pb.ReadOutcome) {
+	s := d.s
+	defer func() {
+		if recover() != nil { // the stream reports the panic
+			out = nil
+		}
+	}()
+	read := queuedRead{req: req}
+	if read.want, read.err = wire.ConsistencyFromProto(req.GetConsistency()); read.err != nil || s.isClosing() {
+		return nil, nil
+	}
+	v := view{call: &d.reads}
+	if read.want.Level == wire.Linearizable {
+		v.State, h = d.latest(ctx)
+	} else {
+		v.State, h = d.current(ctx, read.want)
+	}
+	if v.State == nil || s.admitRead(v, h.AgeMs, &read) != nil {
+		return nil, nil
+	}
+	s.metrics.reads.Inc()
+	s.node.CountReads(1)
+	// The outcome refers to rows of the state.
+	out = s.outcome(v, req)
+	if kv := out.GetGet().GetKeyValue(); kv != nil {
+		kv.Value = bytes.Clone(kv.GetValue())
+		return h, out
+	}
+	return h, proto.CloneOf(out)
+}
+
+// current returns the node's state if it is recent enough for a read, and otherwise nil.
+func (d *Direct) current(ctx context.Context, want wire.Consistency) (*state.State, *pb.ResponseHeader) {
+	var age *uint64
+	if want.Level == wire.Stale {
+		age = d.s.age(ctx, 0)
+	}
+	st, err := d.s.readState(ctx, raftnode.Stale)
+	if err != nil || st.Revision() < want.Revision || d.s.node.Behind() || d.s.checkAge(age, want.MaxAge) != nil {
+		return nil, nil
+	}
+	h := d.s.header(st)
+	h.AgeMs = age
+	return st, h
+}
+
+// latest returns the result of a round that starts after the call, or nil.
+func (d *Direct) latest(ctx context.Context) (*state.State, *pb.ResponseHeader) {
+	r := d.next.Load()
+	if r.readers.Add(1) == 1 {
+		select {
+		case d.wake <- struct{}{}:
+		default:
+		}
+	}
+	select {
+	case <-r.done:
+		return r.state, r.header
+	case <-ctx.Done():
+		return nil, nil
+	}
+}
+
+// runRounds executes the rounds. Sharing them saves each reader a timer and a header, which would cost more
+// than the rest of the read.
+func (d *Direct) runRounds(ctx context.Context) {
+	defer close(d.done)
+	s := d.s
+	for {
+		select {
+		case <-d.wake:
+		case <-ctx.Done():
+			close(d.next.Load().done)
+			return
+		}
+		r := d.next.Load()
+		for seen := int32(0); seen != r.readers.Load(); runtime.Gosched() { // let the last round's readers join
+			seen = r.readers.Load()
+		}
+		d.next.Store(&directRound{done: make(chan struct{})})
+		s.metrics.rounds.Inc()
+		if r.state = s.node.TryRead(ctx); r.state != nil {
+			r.header = s.header(r.state)
+		}
+		close(r.done)
+	}
+}
