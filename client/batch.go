@@ -18,12 +18,14 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// Limits on the size of a batch and on the number of batches in flight. While maxBatches batches
-// are in flight, new calls are queued and later sent together.
+// Limits on the size of a batch and on the number of batches in flight. While the limit is
+// reached, new calls are queued and later sent together.
 const (
 	maxBatchCalls = 1024
 	maxBatchBytes = 1 << 20
 	maxBatches    = 2
+	// maxPipelined replaces maxBatches for commands, because the leader decides which of them share a sync.
+	maxPipelined = 64
 	// efficientBatch is the number of calls at which the fixed cost of a batch (a round trip, and a
 	// log sync on every node) no longer dominates. Smaller batches are merged, and larger ones are
 	// divided, so that the node executes one batch while the callers process the responses to another.
@@ -38,8 +40,10 @@ type batcher[Q, A any] struct {
 	p    *pool
 	open func(ctx context.Context, reg *registration) (batchStream[Q, A], error)
 	load *batchLoad
-	mu   sync.Mutex
-	cur  *pipeline[Q, A] // guarded by mu
+	// The pipelined flag is set if the node executes a stream's batches concurrently.
+	pipelined bool
+	mu        sync.Mutex
+	cur       *pipeline[Q, A] // guarded by mu
 }
 
 // batchLoad counts a client's batched calls across all nodes. A client has one batchLoad for
@@ -106,6 +110,14 @@ func (n *batcher[Q, A]) do(ctx context.Context, reg *registration, msg Q, size i
 		// for the response to this call.
 		return nil, none, &streamError{err: ctx.Err(), sent: !s.withdraw(k)} // the call may complete concurrently
 	}
+}
+
+// window returns the maximum number of batches in flight.
+func (n *batcher[Q, A]) window() int {
+	if n.pipelined {
+		return maxPipelined
+	}
+	return maxBatches
 }
 
 // push queues a call on the current stream, or on a new one.
@@ -204,7 +216,7 @@ func (s *pipeline[Q, A]) gather() {
 	for last := 0; ; runtime.Gosched() {
 		s.mu.Lock()
 		n := len(s.queue)
-		done := n == last || n >= s.expected || s.batches == maxBatches
+		done := n == last || n >= s.expected || s.batches == s.n.window()
 		s.mu.Unlock()
 		if done {
 			return
@@ -221,7 +233,8 @@ func (s *pipeline[Q, A]) take() (batch []Q, size int, finished bool) {
 	if s.ended || s.retired && len(s.queue)+len(s.open) == 0 {
 		return nil, 0, true
 	}
-	if len(s.queue) == 0 || s.batches == maxBatches || len(s.queue) < min(len(s.open), efficientBatch/2) {
+	if len(s.queue) == 0 || s.batches == s.n.window() ||
+		!s.n.pipelined && len(s.queue) < min(len(s.open), efficientBatch/2) {
 		return nil, 0, false
 	}
 	n, limit := 0, maxBatchCalls

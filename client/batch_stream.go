@@ -14,6 +14,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
 )
 
 // Two kinds of calls are batched: commands passed to Do, and reads of a single object.
@@ -35,9 +36,9 @@ type sequencedCommand struct {
 
 // Field numbers of the messages that are assembled from encoded parts.
 const (
-	fieldClientID, fieldAck, fieldCommands = 1, 2, 3 // pb.CommandsRequest
-	fieldSequence, fieldCommand            = 1, 2    // pb.SequencedCommand
-	fieldReads                             = 1       // pb.ReadsRequest
+	fieldClientID, fieldAck, fieldCommands, fieldUnordered = 1, 2, 3, 4 // pb.CommandsRequest
+	fieldSequence, fieldCommand                            = 1, 2       // pb.SequencedCommand
+	fieldReads                                             = 1          // pb.ReadsRequest
 )
 
 // commandFields and readFields map each member of the oneof in pb.Command and pb.Read to its field
@@ -107,8 +108,9 @@ type commandStream struct {
 }
 
 func (s commandStream) send(list []sequencedCommand, size int) error {
-	b := make([]byte, 0, size+(len(list)+1)*framingBytes)
+	b := make([]byte, 0, size+(len(list)+2)*framingBytes)
 	b = appendVarint(appendVarint(b, fieldClientID, uint64(s.reg.id)), fieldAck, s.reg.watermark())
+	b = appendVarint(b, fieldUnordered, 1) // concurrent calls have no order
 	var scratch [framingBytes]byte
 	for _, c := range list {
 		head := appendLength(appendVarint(scratch[:0], fieldSequence, c.sequence), fieldCommand, len(c.command))
@@ -141,7 +143,7 @@ func (s readStream) receive() (*pb.ResponseHeader, []*pb.ReadOutcome, error) {
 func (p *pool) addBatchers(l *link) {
 	node, codec := pb.NewClusterClient(l.conn), grpc.ForceCodecV2(batchCodec{})
 	l.commands = &commandBatcher{
-		p: p, load: &p.commands,
+		p: p, load: &p.commands, pipelined: true,
 		open: func(ctx context.Context, reg *registration) (batchStream[sequencedCommand, *pb.CommandOutcome], error) {
 			s, err := node.Commands(ctx, codec)
 			return commandStream{s, reg}, err
@@ -157,28 +159,31 @@ func (p *pool) addBatchers(l *link) {
 }
 
 // batchedRead converts req to a message for the read stream. It returns nil if req cannot be
-// batched. That depends on the request's type, size and consistency level, and on whether the call
-// has options, metadata or a sampled trace.
+// batched, which also depends on the request's type, size and consistency level.
 func (c *Client) batchedRead(ctx context.Context, req proto.Message, opts []grpc.CallOption) encodedRead {
-	if r, ok := req.(reader); !ok || !linearizable(r) && !stale(r) || !c.cfg.batching || c.traced(ctx) {
-		return nil
-	}
-	for _, o := range opts {
-		if _, ok := o.(grpc.StaticMethodCallOption); !ok { // generated stubs add this option to every call
-			return nil
-		}
-	}
-	if _, more := metadata.FromOutgoingContext(ctx); more {
+	if r, ok := req.(wire.Read); !ok || !linearizable(r) && !stale(r) || !c.batchable(ctx, opts) {
 		return nil
 	}
 	return encodeMember(readFields, req)
+}
+
+// batchable reports whether a read can do without an RPC of its own, which options, metadata and a sampled
+// trace need.
+func (c *Client) batchable(ctx context.Context, opts []grpc.CallOption) bool {
+	for _, o := range opts {
+		if _, ok := o.(grpc.StaticMethodCallOption); !ok { // generated stubs add this option to every call
+			return false
+		}
+	}
+	_, more := metadata.FromOutgoingContext(ctx)
+	return !more && c.cfg.batching && !c.traced(ctx)
 }
 
 // batchedReadAttempt returns the attempt function for a batched read.
 func batchedReadAttempt(m encodedRead, req, reply proto.Message) func(context.Context, *link) error {
 	return func(ctx context.Context, l *link) error {
 		reads := l.reads
-		if r, ok := req.(reader); ok && r.GetConsistency().GetMaxAgeMs() > 0 { // it may wait for the leader
+		if r, ok := req.(wire.Read); ok && r.GetConsistency().GetMaxAgeMs() > 0 { // it may wait for the leader
 			reads = l.maxAgeReads
 		} else if stale(req) {
 			reads = l.staleReads

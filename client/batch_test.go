@@ -50,7 +50,7 @@ func TestDo_BatchesConcurrentCommands(t *testing.T) {
 		}
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		if len(f.batches) > 2+maxBatches {
+		if len(f.batches) > 2+maxPipelined {
 			t.Errorf("101 commands were sent in %d messages, want fewer", len(f.batches))
 		}
 		var seqs []uint64
@@ -187,10 +187,10 @@ func TestDo_NeverSentBehindUnknown(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 		defer cancel()
 		var wg sync.WaitGroup
-		for i := range maxBatches + 1 {
+		for i := range maxPipelined + 1 {
 			wg.Go(func() {
 				_, err := c.Do(ctx, catalog.PutKV{Key: fmt.Sprint(i)})
-				if sent := i < maxBatches; err == nil || errors.Is(err, catalog.ErrOutcomeUnknown) != sent {
+				if sent := i < maxPipelined; err == nil || errors.Is(err, catalog.ErrOutcomeUnknown) != sent {
 					t.Errorf("put #%d (sent=%t): error = %v, want OUTCOME_UNKNOWN only if it was sent", i, sent, err)
 				}
 			})
@@ -204,7 +204,7 @@ func TestDo_NeverSentBehindUnknown(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		if _, ok := f.state.KeyValue(fmt.Sprint(maxBatches)); ok {
+		if _, ok := f.state.KeyValue(fmt.Sprint(maxPipelined)); ok {
 			t.Error("the unsent command was executed later")
 		}
 	})

@@ -104,13 +104,11 @@ const (
 	kindWrite
 )
 
-type reader interface{ GetConsistency() *pb.Consistency }
-
 func kindOf(req any) callKind {
 	switch req.(type) {
 	case wire.Request:
 		return kindWrite
-	case reader, *pb.RegisterClientRequest, *pb.RenewClientRequest, *pb.UnregisterClientRequest, *pb.KeepAliveRequest,
+	case wire.Read, *pb.RegisterClientRequest, *pb.RenewClientRequest, *pb.UnregisterClientRequest, *pb.KeepAliveRequest,
 		*pb.DiagnosticsRequest, *pb.WatchRequest, *pb.FeedRequest:
 		return kindIdempotent
 	}
@@ -137,13 +135,13 @@ func prefersLeader(req any) bool {
 		return true // these requests change the state
 	case *pb.StatusRequest:
 		return false // each node reports its own status
-	case reader:
+	case wire.Read:
 		return linearizable(r)
 	}
 	return false
 }
 
-func linearizable(r reader) bool {
+func linearizable(r wire.Read) bool {
 	switch r.GetConsistency().GetLevel() {
 	case pb.ConsistencyLevel_CONSISTENCY_LEVEL_UNSPECIFIED, pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE:
 		return true
@@ -153,7 +151,7 @@ func linearizable(r reader) bool {
 }
 
 func stale(req any) bool {
-	r, ok := req.(reader)
+	r, ok := req.(wire.Read)
 	return ok && r.GetConsistency().GetLevel() == pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE
 }
 

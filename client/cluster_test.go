@@ -89,7 +89,7 @@ func (c *cluster) node(id string) *raftnode.Node { return c.Server(id).Node() }
 // client returns a client on the host "client".
 func (c *cluster) client(opts ...client.Option) *client.Client {
 	c.t.Helper()
-	return c.Client(append([]client.Option{client.WithDialer(c.net.Host("client").Dial)}, opts...)...)
+	return c.Client(append([]client.Option{client.WithDialer(c.dialer("client"))}, opts...)...)
 }
 
 // The test kills leaders under load. Every acknowledged command takes effect exactly once, a watch

@@ -54,6 +54,9 @@ func (c *Client) traced(ctx context.Context) bool {
 }
 
 func (c *Client) invoke(ctx context.Context, method string, req, reply proto.Message, opts []grpc.CallOption) error {
+	if done, err := c.readDirect(ctx, req, reply, opts); done {
+		return err
+	}
 	kind := kindOf(req)
 	a := c.newCall(method, kind, kind != kindIdempotent || prefersLeader(req))
 	a.readOnly = !wire.Mutates(req)
@@ -126,8 +129,8 @@ func (c *Client) resolveOutcome(a *call, err error) {
 }
 
 // Do executes a command and returns its result. It retries automatically, and the cluster
-// deduplicates retries, so the command takes effect at most once. Commands that are issued while
-// others are in flight are batched in order.
+// deduplicates retries, so the command takes effect at most once. Concurrent commands are batched,
+// and may be executed in any order.
 //
 // If the cluster rejects the command, the error is a *catalog.Error, and the result contains that
 // error's code. catalog.ErrOutcomeUnknown means that the command may have been executed. Any other
@@ -157,10 +160,12 @@ func (c *Client) Do(ctx context.Context, cmd catalog.Command) (catalog.Result, e
 	var out *pb.CommandOutcome
 	err = a.run(ctx, func(ctx context.Context, l *link) (err error) {
 		k := sequencedCommand{a.ticket.seq, encoded}
-		if _, out, err = l.commands.do(ctx, a.ticket.reg, k, len(encoded)); err != nil {
-			return err
+		if out, err = c.commandDirect(ctx, l, a.ticket, req); out == nil && err == nil {
+			_, out, err = l.commands.do(ctx, a.ticket.reg, k, len(encoded))
 		}
 		switch {
+		case err != nil:
+			return err
 		case out.GetSequence() != k.sequence:
 			return errResponseOrder
 		case out.GetError() != nil:

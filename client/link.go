@@ -53,6 +53,8 @@ type link struct {
 	id   identity
 	conn *grpc.ClientConn
 	raw  *trackedConn
+	// direct is nil unless the node is in this process.
+	direct directNode
 	// token is sent with every call, unless it is empty.
 	token string
 	// The calls field counts the calls in flight. The abandoned flag is set if a call timed out or
@@ -162,6 +164,7 @@ func openLink(ctx context.Context, addr, name string, cfg *config) (*link, *pb.S
 		return nil, nil, &dialError{fmt.Errorf("dial %s: %w", addr, err)}
 	}
 	l := &link{addr: addr, raw: trackConn(c, cfg.tls == nil)}
+	l.direct, _ = c.(directNode)
 	secured := newLinkCredentials(cfg.tls)
 	var used atomic.Bool
 	options := append([]grpc.DialOption{

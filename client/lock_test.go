@@ -22,7 +22,7 @@ import (
 // separately.
 func (c *cluster) on(host string) *client.Client {
 	c.t.Helper()
-	return c.client(client.WithDialer(c.net.Host(host).Dial))
+	return c.client(client.WithDialer(c.dialer(host)))
 }
 
 // partitionHost disconnects a host from all nodes, or reconnects it.

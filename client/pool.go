@@ -10,6 +10,7 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/stavedb/stave/api"
@@ -48,6 +49,8 @@ type pool struct {
 	wg        sync.WaitGroup
 	// Counters for batched commands and batched reads.
 	commands, reads batchLoad
+	// direct is the pooled link to a node in this process, or nil.
+	direct atomic.Pointer[link]
 	// onNewCluster is called before the client switches to another cluster. The pool does not hold
 	// mu during the call.
 	onNewCluster func()
@@ -243,7 +246,9 @@ func (p *pool) connected(q *peer, l *link, st *pb.StatusResponse, err error) boo
 	q.failures, q.err = 0, nil
 	q.link = cmp.Or(p.ready(func(o *link) bool { return o.id == l.id }), l) // two addresses of one node share a link
 	if q.link == l {
-		p.addBatchers(l)
+		if p.addBatchers(l); l.direct != nil {
+			p.direct.Store(l)
+		}
 		p.cfg.logger.Debug("connected", slog.String("addr", q.addr), slog.String("node", l.id.node))
 		p.goLocked(func() { p.monitor(l) })
 	}
@@ -315,6 +320,7 @@ func (p *pool) forget(l *link, cause error) {
 			q.err, q.notBefore = cause, time.Now().Add(backoff(q.failures, maxBackoff))
 		}
 	}
+	p.direct.CompareAndSwap(l, nil)
 	if p.mu.current == l {
 		p.mu.current = nil
 	}

@@ -1,0 +1,60 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"errors"
+
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/wire"
+)
+
+// directNode is a node in this process. If the connection to a node implements it, calls that would be
+// batched are offered to the node first, which saves encoding and gRPC. A nil outcome means that the node
+// has declined the call, which then uses the connection. The caller owns the outcomes.
+type directNode interface {
+	Command(context.Context, wire.Ref, wire.Request) *pb.CommandOutcome
+	Query(context.Context, wire.Read) (*pb.ResponseHeader, *pb.ReadOutcome)
+}
+
+// commandDirect makes one attempt at a command. It returns no outcome and no error if the command must use
+// the connection.
+func (c *Client) commandDirect(ctx context.Context, l *link, t ticket, req wire.Request) (*pb.CommandOutcome, error) {
+	if l.direct == nil {
+		return nil, nil
+	}
+	open, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(c.pool.ctx, cancel)()
+	out := l.direct.Command(open, wire.Ref{Client: t.reg.id, Sequence: t.seq, Ack: t.reg.watermark()}, req)
+	if e := out.GetError(); e != nil && open.Err() != nil && errors.Is(api.ErrorFromProto(e), catalog.ErrOutcomeUnknown) {
+		return nil, &streamError{err: cmp.Or[error](ctx.Err(), errStreamClosed), sent: true}
+	}
+	return out, nil
+}
+
+// readDirect offers a call to the node in this process, whether or not that node is the leader. It
+// reports whether the call is done.
+func (c *Client) readDirect(ctx context.Context, req, reply proto.Message, opts []grpc.CallOption) (bool, error) {
+	l := c.pool.direct.Load()
+	if l == nil || c.pool.ctx.Err() != nil || ctx.Err() != nil || !c.batchable(ctx, opts) {
+		return false, nil
+	}
+	// The request must be one that could be sent. A key that exists has passed that check before.
+	read, _ := req.(wire.Read)
+	if _, get := req.(*pb.GetRequest); !get && encodeMember(readFields, req) == nil {
+		return false, nil
+	}
+	h, out := l.direct.Query(ctx, read)
+	if out == nil {
+		return false, nil
+	}
+	c.metrics.attempts.Inc()
+	err := fill(reply, h, out)
+	return err == nil || classify(ctx, err) == stepDone && encodeMember(readFields, req) != nil, err
+}
