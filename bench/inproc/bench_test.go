@@ -1,5 +1,6 @@
-// Package inproc benchmarks three nodes in one process, over loopback and with synced writes. It
-// shows the performance of an embedded node without gRPC overhead.
+// Package inproc counts what a call costs on three nodes and a client that share one process:
+// allocations, CPU time, thread wakeups, messages between the nodes and log syncs. Unlike rates, these
+// counts change little on a busy machine. The nodes communicate over loopback and sync their writes.
 package inproc
 
 import (
@@ -7,128 +8,198 @@ import (
 	"fmt"
 	"net"
 	"path/filepath"
-	"slices"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
-	"github.com/stavedb/stave/bench/load"
-	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave"
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/consensus/raftlog"
+	"github.com/stavedb/stave/internal/seams"
+	"github.com/stavedb/stave/internal/testing/testzk"
 	"github.com/stavedb/stave/raftnode"
 )
 
-// openNodes opens a cluster and returns its nodes, the leader first.
-func openNodes(b *testing.B) []*raftnode.Node {
+// cluster is three nodes, and the counts of their activity.
+type cluster struct {
+	leader, follower *stave.Server
+	messages, syncs  atomic.Int64
+}
+
+func (*cluster) Before(raftlog.Op) error { return nil }
+
+func (c *cluster) After(raftlog.Op) error {
+	c.syncs.Add(1)
+	return nil
+}
+
+// countingListener counts the reads and writes on its connections. Frames that are sent together count
+// as one message.
+type countingListener struct {
+	net.Listener
+	count *atomic.Int64
+}
+
+func (l countingListener) Accept() (net.Conn, error) {
+	c, err := l.Listener.Accept()
+	return countingConn{c, l.count}, err
+}
+
+type countingConn struct {
+	net.Conn
+	count *atomic.Int64
+}
+
+func (c countingConn) Read(p []byte) (int, error) {
+	defer c.count.Add(1)
+	return c.Conn.Read(p)
+}
+
+func (c countingConn) Write(p []byte) (int, error) {
+	c.count.Add(1)
+	return c.Conn.Write(p)
+}
+
+func check(b *testing.B, err error) {
 	b.Helper()
-	members, listeners := map[string]string{}, map[string]net.Listener{}
-	for i := range 3 {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			b.Fatal(err)
-		}
-		id := fmt.Sprintf("n%d", i+1)
-		members[id], listeners[id] = l.Addr().String(), l
-	}
-	var mu sync.Mutex
-	var nodes []*raftnode.Node
-	dir := b.TempDir()
-	ctx, cancel := context.WithTimeout(b.Context(), time.Minute)
-	defer cancel()
-	var group sync.WaitGroup
-	for id, l := range listeners {
-		group.Go(func() {
-			n, err := raftnode.Open(ctx, raftnode.Config{
-				ID: id, Dir: filepath.Join(dir, id), RaftListener: l, InitialCluster: members,
-			})
-			if err != nil {
-				b.Error(err)
-				return
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			nodes = append(nodes, n)
-		})
-	}
-	group.Wait()
-	b.Cleanup(func() {
-		for _, n := range nodes {
-			if err := n.Close(); err != nil {
-				b.Error(err)
-			}
-		}
-	})
-	if len(nodes) != 3 {
-		b.FailNow()
-	}
-	if _, err := nodes[0].Read(ctx, raftnode.Linearizable); err != nil {
+	if err != nil {
 		b.Fatal(err)
 	}
-	leader := nodes[0].Leader()
-	slices.SortFunc(nodes, func(x, y *raftnode.Node) int {
-		switch {
-		case x.Status().ID == leader:
-			return -1
-		case y.Status().ID == leader:
-			return 1
-		}
-		return 0
-	})
-	return nodes
 }
 
-// calls makes b.N calls from concurrent callers and reports the median latency.
-func calls(b *testing.B, callers int, op func(ctx context.Context, caller int) error) {
-	b.Helper()
-	took := make([][]time.Duration, callers)
+const anyPort = "127.0.0.1:0"
+
+// start starts a cluster whose nodes have the ports in cfg.
+func start(b *testing.B, cfg stave.Config) *cluster {
+	c, listeners := &cluster{}, map[string]net.Listener{}
+	cfg.Peers = map[string]string{}
+	for _, id := range []string{"a", "b", "c"} {
+		l, err := net.Listen("tcp", anyPort)
+		check(b, err)
+		cfg.Peers[id], listeners[id] = l.Addr().String(), countingListener{l, &c.messages}
+	}
+	var servers []*stave.Server
+	for id, l := range listeners {
+		cfg.ID, cfg.Dir, cfg.RaftListener = id, filepath.Join(b.TempDir(), id), l
+		s, err := stave.Start(seams.With(b.Context(), seams.Set{Faults: c}), cfg)
+		check(b, err)
+		b.Cleanup(func() { check(b, s.Close()) })
+		servers = append(servers, s)
+	}
+	for _, s := range servers {
+		if check(b, s.Ready(b.Context())); s.Node().Leads() {
+			c.leader = s
+		} else {
+			c.follower = s
+		}
+	}
+	return c
+}
+
+// counts returns the totals so far, by unit.
+func (c *cluster) counts(b *testing.B) map[string]int64 {
+	var u syscall.Rusage
+	check(b, syscall.Getrusage(syscall.RUSAGE_SELF, &u))
+	return map[string]int64{
+		"cpu-ns/op": u.Utime.Nano() + u.Stime.Nano(), "wakeups/op": u.Nvcsw,
+		"messages/op": c.messages.Load(), "syncs/op": c.syncs.Load(),
+	}
+}
+
+// operation is one call. Every call gets a different n.
+type operation func(ctx context.Context, caller, n int) error
+
+const maxCallers = 256
+
+// run benchmarks op with several numbers of callers.
+func (c *cluster) run(b *testing.B, name string, op operation) {
 	var next atomic.Int64
-	var group sync.WaitGroup
-	b.ResetTimer()
-	for c := range callers {
-		group.Go(func() {
-			for next.Add(1) <= int64(b.N) {
-				begin := time.Now()
-				if err := op(b.Context(), c); err != nil {
-					b.Error(err)
-					return
-				}
-				took[c] = append(took[c], time.Since(begin))
+	for _, callers := range []int{1, 16, maxCallers} {
+		b.Run(fmt.Sprintf("%s/callers=%d", name, callers), func(b *testing.B) {
+			b.ReportAllocs()
+			before, last := c.counts(b), next.Load()+int64(b.N)
+			var group sync.WaitGroup
+			for caller := range callers {
+				group.Go(func() {
+					for n := next.Add(1); n <= last; n = next.Add(1) {
+						ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+						err := op(ctx, caller, int(n))
+						if cancel(); err != nil {
+							b.Error(err)
+							return
+						}
+					}
+				})
+			}
+			group.Wait()
+			for unit, total := range c.counts(b) {
+				b.ReportMetric(float64(total-before[unit])/float64(b.N), unit)
 			}
 		})
 	}
-	group.Wait()
-	b.StopTimer()
-	all := slices.Concat(took...)
-	slices.Sort(all)
-	b.ReportMetric(float64(load.Quantile(all, 0.5).Nanoseconds())/1000, "p50-us")
-	b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "calls/s")
 }
 
-// BenchmarkRead reads linearizably on the leader and on a follower.
-func BenchmarkRead(b *testing.B) {
-	nodes := openNodes(b)
-	for i, role := range []string{"leader", "follower"} {
-		for _, callers := range []int{1, 256} {
-			b.Run(fmt.Sprintf("%s/callers=%d", role, callers), func(b *testing.B) {
-				calls(b, callers, func(ctx context.Context, _ int) error {
-					_, err := nodes[i].Read(ctx, raftnode.Linearizable)
-					return err
-				})
-			})
-		}
+var value = make([]byte, 200)
+
+// runClient benchmarks writes and linearizable reads of 4,096 keys.
+func (c *cluster) runClient(b *testing.B, name string, cl *client.Client) {
+	keys := make([]string, 4096)
+	var group sync.WaitGroup
+	for i := range keys {
+		keys[i] = fmt.Sprint("k", i*61%len(keys))
+		group.Go(func() { _, _ = cl.Put(b.Context(), keys[i], value) }) // the reads report a missing key
 	}
+	group.Wait()
+	c.run(b, name+"/put", func(ctx context.Context, _, n int) error {
+		_, err := cl.Put(ctx, keys[n%len(keys)], value)
+		return err
+	})
+	c.run(b, name+"/get", func(ctx context.Context, _, n int) error {
+		_, _, err := cl.Get(ctx, keys[n%len(keys)])
+		return err
+	})
 }
 
-// BenchmarkPropose writes 200 bytes on the leader.
-func BenchmarkPropose(b *testing.B) {
-	nodes := openNodes(b)
-	value := make([]byte, 200)
-	for _, callers := range []int{1, 256} {
-		b.Run(fmt.Sprintf("callers=%d", callers), func(b *testing.B) {
-			calls(b, callers, func(ctx context.Context, c int) error {
-				_, err := nodes[0].Propose(ctx, catalog.PutKV{Key: fmt.Sprintf("k%d", c), Value: value})
-				return err
-			})
+func BenchmarkEmbedded(b *testing.B) {
+	c := start(b, stave.Config{})
+	c.runClient(b, "leader", c.leader.Client())
+	c.runClient(b, "follower", c.follower.Client())
+	// This is the limit for get: ReadIndex without a client, and without reading a row.
+	c.run(b, "leader/readindex", func(ctx context.Context, _, _ int) error {
+		_, err := c.leader.Node().Read(ctx, raftnode.Linearizable)
+		return err
+	})
+}
+
+func BenchmarkGRPC(b *testing.B) {
+	c := start(b, stave.Config{APIAddr: anyPort})
+	cl, err := client.New([]string{c.leader.APIAddr()})
+	check(b, err)
+	defer cl.Close()
+	c.runClient(b, "leader", cl)
+}
+
+func BenchmarkZooKeeper(b *testing.B) {
+	c := start(b, stave.Config{ZooKeeper: stave.ZooKeeperConfig{Addr: anyPort}})
+	for role, s := range map[string]*stave.Server{"leader": c.leader, "follower": c.follower} {
+		sessions := make([]*testzk.Conn, maxCallers)
+		for i := range sessions {
+			conn, err := net.Dial("tcp", s.ZooKeeperAddr())
+			check(b, err)
+			sessions[i], err = testzk.Connect(conn, testzk.Session{Timeout: 40 * time.Second})
+			check(b, err)
+			b.Cleanup(sessions[i].Close)
+		}
+		const persistentSequential = 2
+		create := testzk.Create("/"+role, value, persistentSequential)
+		c.run(b, role+"/create", func(_ context.Context, caller, _ int) error {
+			f, err := sessions[caller].Do(create)
+			if err == nil && f.Code != 0 {
+				err = fmt.Errorf("create: error %d", f.Code)
+			}
+			return err
 		})
 	}
 }
