@@ -2,11 +2,11 @@ package raftnode
 
 import (
 	"context"
-	"runtime"
 	"sync"
 	"time"
 
 	"github.com/stavedb/stave/internal/consensus"
+	"github.com/stavedb/stave/internal/latency"
 )
 
 // maxMergedBytes limits a message that carries the commands of several callers, so that none of them waits
@@ -79,12 +79,12 @@ func (n *Node) forwardMerged(ctx context.Context, leader consensus.RemoteLeader,
 func (n *Node) sendMerged(ctx context.Context, leader consensus.RemoteLeader, key mergeKey, m *mergedMessage) {
 	defer m.cancel()
 	g := &n.merger
+	latency.Gather(func() int {
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		return len(m.commands)
+	})
 	g.mu.Lock()
-	for seen := 0; seen != len(m.commands); g.mu.Lock() {
-		seen = len(m.commands)
-		g.mu.Unlock()
-		runtime.Gosched()
-	}
 	if g.open[key] == m {
 		delete(g.open, key)
 	}

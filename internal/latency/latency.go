@@ -1,5 +1,5 @@
 // Package latency estimates how long a recurring operation takes, for timeouts that adapt to
-// slow disks and links.
+// slow disks and links. It also limits how long a batch waits for more callers.
 package latency
 
 import (

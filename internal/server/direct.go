@@ -3,13 +3,13 @@ package server
 import (
 	"bytes"
 	"context"
-	"runtime"
 	"sync/atomic"
 
 	"google.golang.org/protobuf/proto"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/latency"
 	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -167,9 +167,7 @@ func (d *Direct) runRounds(ctx context.Context) {
 			return
 		}
 		r := d.next.Load()
-		for seen := int32(0); seen != r.readers.Load(); runtime.Gosched() { // let the last round's readers join
-			seen = r.readers.Load()
-		}
+		latency.Gather(func() int { return int(r.readers.Load()) })
 		d.next.Store(&directRound{done: make(chan struct{})})
 		s.metrics.rounds.Inc()
 		if r.state = s.node.TryRead(ctx); r.state != nil {
