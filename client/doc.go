@@ -40,9 +40,9 @@
 //
 // # Batching
 //
-// Commands that are passed to [Client.Do] while others are in flight to the same node are batched
-// into one message. The same applies to linearizable or stale reads of a single object (a key,
-// database, table, partition or layout), and all reads in a message are served from the same state.
+// Commands that are passed to [Client.Do] at the same time share a message, and may be executed in
+// any order. Linearizable or stale reads of a single object (a key, database, table, partition or
+// layout) also share messages, and all reads in a message are served from the same state.
 // Batching uses no timer, so it never delays a call on an idle connection. [Client.State] and the
 // metrics report the number of batched calls.
 //

@@ -1,6 +1,6 @@
 // Package latency measures how long writes wait, in virtual time. The disks and the network have fixed
 // delays and CPU time is free, so any latency above the floor is time that a write spent in a queue.
-// Run it with -v to print the table in bench/RESULTS.md.
+// Run it with -v to print the mean and the 99th percentile of each load.
 package latency
 
 import (
