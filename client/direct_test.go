@@ -20,6 +20,9 @@ import (
 
 // The tests that do not cut the client's connections also pass if every node is in the client's process.
 func TestDirect(t *testing.T) {
+	if testing.Short() {
+		t.Skip("repeats other tests")
+	}
 	t.Parallel()
 	for _, test := range []func(*testing.T){
 		TestCluster_LeadersKilled, TestCluster_Reads, TestCluster_StaleReadsWithoutLeader, TestCluster_Examples,
