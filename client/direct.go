@@ -43,7 +43,7 @@ func (c *Client) commandDirect(ctx context.Context, l *link, t ticket, req wire.
 func (c *Client) readDirect(ctx context.Context, req, reply proto.Message, opts []grpc.CallOption) (bool, error) {
 	l := c.pool.direct.Load()
 	if l == nil || c.pool.ctx.Err() != nil || ctx.Err() != nil || !c.batchable(ctx, opts) {
-		return false, nil
+		return false, nil //nolint:nilerr // the retry loop reports why a context is done
 	}
 	// The request must be one that could be sent. A key that exists has passed that check before.
 	read, _ := req.(wire.Read)

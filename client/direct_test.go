@@ -116,7 +116,10 @@ func TestEmbedded_MatchesRemoteClient(t *testing.T) {
 		row := func(v any, _ client.Meta, err error) []any { return []any{v, err} }
 		calls := func(cl *client.Client) (out [][]any) {
 			for _, opts := range [][]client.ReadOption{
-				nil, {client.Stale()}, {client.MaxAge(time.Minute)}, {client.AtLeast(1)},
+				nil,
+				{client.Stale()},
+				{client.MaxAge(time.Minute)},
+				{client.AtLeast(1)},
 				{client.In(catalog.Incarnation{Number: 9, Random: 9})},
 			} {
 				for _, name := range []string{"k", "d", "d.t", "x", "", "\xff"} {
