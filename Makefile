@@ -244,7 +244,7 @@ bin/zookeeper: bench/zookeeper/pom.xml
 	rm -rf $@
 	mvn -B -q -f $< org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies -DoutputDirectory=$(CURDIR)/$@
 
-bench-peers: bench-programs bin/zookeeper ## compare with etcd and ZooKeeper; updates bench/RESULTS.md (30 minutes; needs Java, Maven and nftables)
+bench-peers: bench-programs bin/zookeeper ## compare with etcd and ZooKeeper; updates bench/RESULTS.md (35 minutes; needs Java, Maven and nftables)
 	bin/peers -out bench $(PEERFLAGS)
 
 bench-report: ## regenerate bench/RESULTS.md, its charts and the README's table from bench/results.json

@@ -4,8 +4,18 @@ package report
 // keys are the goal IDs in goals.go. RESULTS.md shows an explanation only while its goal is missed.
 // After an edit, run "make bench-report".
 var missed = map[string]string{
-	"write-256": "The four processes share the cores, and no function dominates the profile. Applying each " +
-		"command on three nodes takes 35% of the CPU time (a quarter of that is MessagePack " +
-		"decoding), the client 19%, and the log 8%. Smaller B-tree nodes and prewritten log " +
-		"segments gained less than 10%.",
+	"slow-write-1": "In virtual time, a single write waits only for one sync and two round trips (`go test -v " +
+		"./test/latency`). The rest is CPU time and thread wakeups; see the cost of a single write.",
+	"slow-write-256": "The limit is CPU time, as on the fast disk. In virtual time, 256 callers on the leader " +
+		"wait no longer than one does.",
+	"write-256": "The four processes share the cores, and no function dominates the profile. A write takes " +
+		"0.05 messages between nodes, 0.03 syncs and 56 allocations (`go test -bench . ./inproc` in `bench`), " +
+		"so larger batches would save little. Smaller B-tree nodes and prewritten log segments gained less than 10%.",
+	"embedded-write-1": "A write takes four messages and three syncs, which is the minimum for three nodes. " +
+		"System calls take a quarter of the CPU time, and the three state machines a fifth.",
+	"embedded-write-256": "Decoding and applying each command on three nodes takes 40% of the CPU time. " +
+		"All allocations together take 15%.",
+	"embedded-read-256": "A caller's context, its wakeup and its share of a ReadIndex round take 2.5 µs " +
+		"without any client or row, which already exceeds what the goal allows. A whole read takes 4.4 µs in " +
+		"`bench/inproc`. Why most repetitions here took twice as long is not known.",
 }
