@@ -85,6 +85,7 @@ var allowedImports = map[string][]string{
 	"internal/server": {
 		"api", "api/stave/v1", "catalog", "internal/admission", "internal/autopartition", "internal/feed", "catalog/state",
 		"catalog/znode", "internal/wire", "raftnode", "routing", "routing/sink", "watch",
+		"internal/latency",
 	},
 	"internal/wire": {"api", "api/stave/v1", "catalog", "catalog/datatype", "catalog/znode"},
 	"internal/zookeeper": {
@@ -96,6 +97,7 @@ var allowedImports = map[string][]string{
 		"internal/autopartition", "catalog", "certs", "fsm", "snapshots", "watch", "internal/admission",
 		"internal/consensus", "internal/codec", "internal/consensus/raftlog", "internal/consensus/raftnet",
 		"internal/configerr", "internal/platform", "catalog/state", "catalog/znode", "internal/sequence",
+		"internal/latency",
 	},
 	"routing":      {"catalog", "internal/javahash", "catalog/datatype"},
 	"routing/sink": {"catalog", "routing", "internal/javahash"},
