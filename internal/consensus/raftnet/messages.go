@@ -37,7 +37,9 @@ func encode(message any) ([]byte, error) {
 	size := overhead
 	if a, ok := message.(*raft.AppendEntriesRequest); ok {
 		for _, e := range a.Entries {
-			size += overhead + len(e.Data) + len(e.Extensions)
+			if e != nil {
+				size += overhead + len(e.Data) + len(e.Extensions)
+			}
 		}
 	}
 	b, enc := make([]byte, 0, size), encoders.Get().(*codec.Encoder) //nolint:errcheck // the only type in the pool
