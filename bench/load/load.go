@@ -79,6 +79,9 @@ func Run(ctx context.Context, o Options, op Op) Result {
 	}
 	for caller := range parts {
 		group.Go(func() {
+			// With one parent for all calls, the callers would mostly contend for its mutex.
+			ctx, cancel := context.WithCancel(ctx)
+			defer cancel()
 			var r Result
 			for n, start := 0, time.Now(); ctx.Err() == nil && start.Before(end); n++ {
 				err := call(ctx, o.Timeout, op, caller, n)
