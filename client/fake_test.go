@@ -49,6 +49,8 @@ type fake struct {
 	cutAfter func() int
 	// The late field is the delay that is added to each layout response.
 	late func() time.Duration
+	// overload delays every unary call, including status requests.
+	overload time.Duration
 }
 
 // fakeNode is one node of the fake, at its own address.
@@ -133,7 +135,8 @@ func (f *fake) expire() {
 }
 
 func (f *fake) start(id, addr string) *fakeNode {
-	n := &fakeNode{f: f, id: id, addr: addr, cluster: f.id, srv: grpc.NewServer(), done: make(chan struct{})}
+	n := &fakeNode{f: f, id: id, addr: addr, cluster: f.id, done: make(chan struct{})}
+	n.srv = grpc.NewServer(grpc.UnaryInterceptor(f.delay))
 	host, err := f.net.Host(id).Listen(addr)
 	if err != nil {
 		f.t.Fatalf("listen %s: %v", addr, err)
@@ -147,6 +150,14 @@ func (f *fake) start(id, addr string) *fakeNode {
 		_ = n.srv.Serve(host)
 	}()
 	return n
+}
+
+func (f *fake) delay(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
+	var d time.Duration
+	if f.locked(func() { d = f.overload }); d > 0 && !pause(ctx, d) {
+		return nil, ctx.Err()
+	}
+	return next(ctx, req)
 }
 
 func (n *fakeNode) stop() {

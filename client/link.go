@@ -23,11 +23,17 @@ import (
 
 // Connection timeouts. An unresponsive connection with calls in flight is closed after at most
 // probeEvery + probeTimeout. The cluster replaces a hung leader within one second.
+//
+// An overloaded node may be slower than that, and reconnecting only adds to its load. So helloTimeout
+// doubles each time that it expires, and after a slow response, probes get more time for slowPeriod.
 const (
 	dialTimeout  = 2 * time.Second
 	helloTimeout = 2 * time.Second
 	probeEvery   = 500 * time.Millisecond
 	probeTimeout = time.Second
+
+	maxStatusTimeout = 8 * time.Second
+	slowPeriod       = 30 * time.Second
 
 	maxMessageBytes = 64 << 20
 )
@@ -62,6 +68,10 @@ type link struct {
 	// calls.
 	calls     atomic.Int64
 	abandoned atomic.Bool
+	// The latest probe or identification took statusTook, and finished at statusAt. Once the link is in
+	// the pool, only its monitor uses these fields.
+	statusTook time.Duration
+	statusAt   time.Time
 	// Stale reads have their own batcher, so that they never wait for a leader behind a linearizable
 	// read or a read with a maximum age.
 	commands                       *commandBatcher
@@ -151,8 +161,10 @@ type unauthenticatedError struct{ error }
 func (*unauthenticatedError) Unwrap() error { return catalog.ErrAuthenticate }
 
 // openLink connects to addr and queries the node's identity. It verifies the node's certificate
-// against the name argument, which has the form "host:port".
-func openLink(ctx context.Context, addr, name string, cfg *config) (*link, *pb.StatusResponse, error) {
+// against the name argument, which has the form "host:port". The timeout applies to the query.
+func openLink(
+	ctx context.Context, addr, name string, timeout time.Duration, cfg *config,
+) (*link, *pb.StatusResponse, error) {
 	dctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	c, err := cfg.dial(dctx, addr)
 	cancel()
@@ -188,9 +200,9 @@ func openLink(ctx context.Context, addr, name string, cfg *config) (*link, *pb.S
 		_ = l.raw.Close()
 		return nil, nil, fmt.Errorf("connect %s: %w", addr, err)
 	}
-	hctx, cancel := context.WithTimeout(ctx, helloTimeout)
+	hctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	st, err := l.status(hctx)
+	st, err := l.timedStatus(hctx)
 	if err == nil && (st.GetCluster().GetClusterId() == "" || st.GetNodeId() == "") {
 		err = fmt.Errorf("node %q has not joined a cluster yet", st.GetNodeId())
 	}
@@ -221,6 +233,15 @@ func (l *link) status(ctx context.Context) (*pb.StatusResponse, error) {
 	return pb.NewClusterClient(l.conn).Status(ctx, &pb.StatusRequest{
 		Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE},
 	})
+}
+
+func (l *link) timedStatus(ctx context.Context) (*pb.StatusResponse, error) {
+	start := time.Now()
+	st, err := l.status(ctx)
+	if err == nil {
+		l.statusTook, l.statusAt = time.Since(start), time.Now()
+	}
+	return st, err
 }
 
 // request opens a server-streaming call and sends its request.
@@ -254,12 +275,16 @@ func (l *link) ready() bool {
 	}
 }
 
-// probe requests the node's status. It returns an error if the node sends nothing for probeTimeout.
+// probe requests the node's status. It returns an error if the node sends nothing until the timeout.
 func (l *link) probe(ctx context.Context) (*pb.StatusResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	timeout := probeTimeout
+	if time.Since(l.statusAt) < slowPeriod {
+		timeout = min(max(timeout, 2*l.statusTook), maxStatusTimeout)
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	st, err := l.status(ctx)
-	if status.Code(err) == codes.DeadlineExceeded && l.raw.silence() >= probeTimeout {
+	st, err := l.timedStatus(ctx)
+	if status.Code(err) == codes.DeadlineExceeded && l.raw.silence() >= timeout {
 		return nil, fmt.Errorf("no response from %s for %s", l.addr, l.raw.silence().Round(time.Millisecond))
 	}
 	return st, nil

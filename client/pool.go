@@ -28,6 +28,9 @@ type peer struct {
 	failures   int
 	notBefore  time.Time
 	err        error
+	// took is the duration of the last connection attempt, if the address accepted the connection but the
+	// node could not be identified.
+	took time.Duration
 	// The other field is non-nil if the last connection attempt reached a node of a different
 	// cluster.
 	other *otherCluster
@@ -183,8 +186,9 @@ func (p *pool) rebuild() {
 func (p *pool) connect(q *peer) {
 	name := cmp.Or(p.mu.resolved[q.addr], q.addr)
 	q.since = time.Now()
+	timeout := min(max(helloTimeout, 2*q.took), maxStatusTimeout)
 	q.connecting = p.goLocked(func() {
-		l, st, err := openLink(p.ctx, q.addr, name, p.cfg)
+		l, st, err := openLink(p.ctx, q.addr, name, timeout, p.cfg)
 		if err == nil {
 			err = p.awaitCluster(q, st)
 		}
@@ -210,8 +214,11 @@ func (p *pool) connected(q *peer, l *link, st *pb.StatusResponse, err error) boo
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	reported := q.other != nil
-	q.connecting, q.other, q.candidate = false, nil, nil
+	q.connecting, q.other, q.candidate, q.took = false, nil, nil, 0
 	defer p.signal()
+	if _, ok := errors.AsType[*identifyError](err); ok {
+		q.took = time.Since(q.since)
+	}
 	if l == nil {
 		q.failedAt = time.Now()
 	}

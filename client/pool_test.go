@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"net/http"
 	"slices"
@@ -539,4 +540,35 @@ func TestPool_BlackHole_ShortCalls(t *testing.T) {
 			t.Errorf("%v\n%s", err, c.State())
 		}
 	})
+}
+
+// Nodes that are slower than the initial timeouts still serve calls. Otherwise, clients would keep them
+// overloaded by reconnecting. Once the overload has passed, a hung node is detected as quickly as before.
+func TestPool_OverloadedNodes(t *testing.T) {
+	for _, delay := range []time.Duration{1900 * time.Millisecond, 3 * time.Second, 7 * time.Second} {
+		for _, connected := range []bool{false, true} {
+			t.Run(fmt.Sprintf("%s/connected=%t", delay, connected), func(t *testing.T) {
+				inBubble(t, func(t *testing.T) {
+					f := withKey(newFake(t, 3))
+					c := f.client(WithBatching(false), WithTimeout(30*time.Second))
+					if connected {
+						mustRead(t, c)
+					}
+					f.locked(func() { f.overload = delay })
+					for range 20 {
+						mustRead(t, c)
+					}
+					f.locked(func() { f.overload = 0 })
+					time.Sleep(time.Minute)
+					mustRead(t, c)
+					f.net.CutBoth("client", "n1")
+					start := time.Now()
+					mustRead(t, c)
+					if d := time.Since(start); d > 2*time.Second {
+						t.Errorf("failover took %s, want at most 2s", d)
+					}
+				})
+			})
+		}
+	}
 }
