@@ -11,6 +11,11 @@ const (
 	entryCost = time.Millisecond
 	// fullEntry is the number of commands at which the fixed cost of an entry no longer dominates.
 	fullEntry = 64
+	// Nothing waits if the disk is fast, an entry takes less than fastEntry, and two consecutive entries have
+	// less than fewCommands. An idle process's timers fire up to a millisecond late, which would cost more
+	// than it saves.
+	fastEntry   = 5 * time.Millisecond
+	fewCommands = 8
 	// maxGathering limits the wait for callers, because the estimates stay high after a disk has stalled.
 	maxGathering = 10 * time.Millisecond
 	// After callers have not returned in time, the leader does not wait for them for this many entries.
@@ -31,6 +36,7 @@ const (
 type pacer struct {
 	latency  latency.Estimate // from proposing an entry until it has been applied
 	proposed time.Time        // when the latest entry was proposed
+	size     int              // commands in that entry, unless there is a backlog
 	arrived  int              // commands since then
 	backlog  bool             // whether an entry has left commands behind
 
@@ -49,6 +55,9 @@ func (p *pacer) arrive(commands int) {
 // delay returns how long the waiting commands should still wait. The sync argument is the duration of a
 // log sync.
 func (p *pacer) delay(now time.Time, inFlight int, sync time.Duration) (d time.Duration) {
+	if !p.backlog && sync < entryCost && p.latency.Get() < fastEntry && p.size+p.arrived < fewCommands {
+		return 0
+	}
 	full := p.backlog || p.arrived >= fullEntry
 	if inFlight > 0 {
 		gap := max(p.latency.Get()/2, sync)
@@ -70,6 +79,7 @@ func (p *pacer) propose(now time.Time, backlog bool) {
 	if p.waited && !now.Before(p.deadline) && p.missing > p.responded/4 {
 		p.skip = skipGathering
 	}
+	p.size = p.arrived
 	p.proposed, p.backlog, p.arrived, p.missing, p.waited = now, backlog, 0, 0, false
 }
 
