@@ -177,9 +177,8 @@ func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 	if run.cause != nil {
 		l := logs[run.done]
 		stop = &StopError{Index: l.Index, Cause: run.cause}
-		var p *PanicError
-		if errors.As(run.cause, &p) {
-			// The panic may have left a partial change in the transaction, so reapply the preceding
+		if errors.As(run.cause, new(*PanicError)) || errors.As(run.cause, new(*LevelError)) {
+			// The entry may have left a partial change in the transaction, so reapply the preceding
 			// entries to a new transaction.
 			if !run.partial {
 				run = f.run(logs[:run.done])
@@ -224,19 +223,21 @@ func (f *FSM) run(logs []*raft.Log) (r *batchRun) {
 	}()
 	for i, l := range logs {
 		if l.Type == raft.LogCommand {
-			list, err := f.decode(l.Data)
+			list, err := f.decoder.Decode(l.Data)
 			if err != nil {
 				r.cause = err
 				return r
 			}
-			r.responses[i] = f.runEntry(r, list)
+			if r.responses[i] = f.runEntry(r, list); r.cause != nil {
+				return r
+			}
 		}
 		r.done++
 	}
 	return r
 }
 
-// runEntry applies the commands of one entry.
+// runEntry applies the commands of one entry. It sets r.cause if the FSM must stop.
 //
 //nolint:forbidigo // the clock only measures durations, which never reach the state
 func (f *FSM) runEntry(r *batchRun, list []Submission) *Response {
@@ -244,6 +245,11 @@ func (f *FSM) runEntry(r *batchRun, list []Submission) *Response {
 	start, elapsed, work, k := time.Now(), time.Duration(0), int64(0), 0
 	for ; k < len(list) && work < MaxEntryWork; k++ {
 		r.apply(&list[k], &out.Results[k])
+		// A rejected command must not stop the FSM, because it would prevent a rollback to this build.
+		if err := f.supports(list[k].Command); err != nil && out.Results[k].Err() == nil {
+			r.cause = err
+			return nil
+		}
 		work += r.tx.Work()
 		if r.tx.Replaced() > maxReplaced {
 			f.publishState(r, f.Index())
@@ -254,21 +260,6 @@ func (f *FSM) runEntry(r *batchRun, list []Submission) *Response {
 	}
 	out.Results, out.Durations = out.Results[:k], out.Durations[:k]
 	return out
-}
-
-// decode returns the commands of an entry. It returns an error if this FSM cannot apply one of
-// them.
-func (f *FSM) decode(entry []byte) ([]Submission, error) {
-	list, err := f.decoder.Decode(entry)
-	if err != nil {
-		return nil, err
-	}
-	for i := range list {
-		if err := f.supports(list[i].Command); err != nil {
-			return nil, err
-		}
-	}
-	return list, nil
 }
 
 // supports returns an error if cmd raises the cluster to a feature level above MaxLevel.
