@@ -119,6 +119,10 @@ type Config struct {
 	// gradually to the preferred replicas. Only the current leader's value is used, so set the same
 	// value on all nodes.
 	DisableLeaderBalancing bool
+	// AutoFinalize enables the features of a new version as soon as every member runs it, after which the
+	// previous version no longer starts. By default, an upgrade can be rolled back until an operator runs
+	// "stave cluster finalize". Only the current leader's value is used.
+	AutoFinalize bool
 	// HeartbeatTimeout is how long a follower waits for the leader before starting an election. The
 	// node extends the timeout if disks or network links are slow. The default is 500 ms.
 	HeartbeatTimeout time.Duration
@@ -284,8 +288,8 @@ func (c Config) node() raftnode.Config {
 		HeartbeatTimeout: c.HeartbeatTimeout, SnapshotThreshold: c.SnapshotThreshold, SnapshotInterval: c.SnapshotInterval,
 		MaxInFlight: c.MaxInFlight, MemoryBytes: c.MemoryBytes, QuotaBytes: c.QuotaBytes,
 		ContainerRetention: c.ZooKeeper.ContainerRetention, DisableLeaderBalancing: c.DisableLeaderBalancing,
-		LookupHost: c.lookupHost(),
-		Network:    raftNetwork{c.network(), c.RaftListener}, Clock: c.seams.Clock, Faults: c.seams.Faults, Logger: c.Logger,
+		AutoFinalize: c.AutoFinalize, LookupHost: c.lookupHost(),
+		Network: raftNetwork{c.network(), c.RaftListener}, Clock: c.seams.Clock, Faults: c.seams.Faults, Logger: c.Logger,
 	}
 	if c.RaftAddr == "" {
 		n.RaftAddr, n.AdvertiseRaft, n.Network = inProcessHost+":0", "", noNetwork{}

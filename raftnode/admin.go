@@ -20,6 +20,7 @@ const (
 	adminRemove
 	adminTransfer
 	adminRestore
+	adminFinalize
 )
 
 // adminRequest is the request for methodAdmin. Any node accepts these operations, because an operator can often
@@ -103,6 +104,8 @@ func (n *Node) executeAdmin(
 		return none, n.removeMember(ctx, r.ID)
 	case adminTransfer:
 		return none, n.transferLeadership(ctx, r.ID)
+	case adminFinalize:
+		return none, n.finalizeUpgrade(ctx)
 	case adminRestore:
 		return n.restore(ctx, snapshot, r.Grace)
 	}

@@ -109,6 +109,9 @@ type Config struct {
 	// DisableLeaderBalancing keeps bucket leadership where a failover left it. By default, it returns
 	// gradually to the preferred replicas. Only the leader's value applies.
 	DisableLeaderBalancing bool
+	// AutoFinalize finalizes an upgrade as soon as every member runs the new build, which leaves no time
+	// for a rollback; see Node.FinalizeUpgrade. Only the leader's value applies.
+	AutoFinalize bool
 
 	// MemoryBytes is the amount of memory available to the node, or 0 if unknown. The node reports
 	// MEMORY_TOO_SMALL if this is not enough for the cluster's quota.

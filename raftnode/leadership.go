@@ -121,7 +121,7 @@ func (n *Node) openTerm(ctx context.Context, term uint64) (*leadership, error) {
 	}
 	if n.fsm.State().Incarnation().IsZero() {
 		first := nextIncarnation(catalog.Incarnation{}, catalog.Millis(n.cfg.Clock.Wall().UnixMilli()))
-		begin := state.ActivateIncarnation{ClusterID: n.replica.ClusterID(), Incarnation: first, Level: catalog.FirstLevel}
+		begin := state.ActivateIncarnation{ClusterID: n.replica.ClusterID(), Incarnation: first, Level: n.initialLevel(ctx)}
 		if _, err := n.proposeUnfenced(ctx, begin); err != nil {
 			return nil, err
 		}

@@ -15,7 +15,6 @@ import (
 type memberView struct {
 	consensus.Member
 	unreachableFor time.Duration // how long the member has been unreachable, or 0 if it is reachable
-	level          catalog.FeatureLevel
 	diskBlocked    bool
 }
 
@@ -68,28 +67,6 @@ func nextRemoval(s catalog.MemberSettings, members []memberView) (remove string,
 	return remove, next
 }
 
-// nextFeatureLevel returns a message that explains which member is blocking an increase of the
-// cluster's feature level. It returns an empty string if no member is blocking it.
-func nextFeatureLevel(members []memberView) string {
-	var low, high memberView
-	for i, m := range members {
-		if i == 0 || m.level < low.level {
-			low = m
-		}
-		if m.level > high.level {
-			high = m
-		}
-	}
-	if low.level == high.level {
-		return ""
-	}
-	if low.level == 0 {
-		return fmt.Sprintf("the feature level cannot be raised until %s announces the level it supports", low.ID)
-	}
-	return fmt.Sprintf("the feature level cannot be raised above %d until %s is upgraded (%s supports level %d)",
-		low.level, low.ID, high.ID, high.level)
-}
-
 // memberWatch is the leader task that polls the members.
 type memberWatch struct {
 	n    *Node
@@ -109,10 +86,7 @@ func (w *memberWatch) run(ctx context.Context, l *leadership) error {
 		if _, known := w.n.replica.Member(r.ID); !known {
 			continue // the member was removed during the poll
 		}
-		m := memberView{Member: r.Member, diskBlocked: r.diskBlocked}
-		if row, ok := st.Member(r.ID); ok {
-			m.level = row.Level
-		}
+		m := memberView{Member: r.Member, diskBlocked: r.DiskBlocked}
 		if !r.Reachable {
 			since, known := w.lost[r.Directory]
 			if !known {
@@ -124,8 +98,8 @@ func (w *memberWatch) run(ctx context.Context, l *leadership) error {
 	}
 	w.lost = lost
 	remove, next := nextRemoval(st.Cluster().MemberSettings, members)
-	if level := nextFeatureLevel(members); level != "" {
-		next = append(next, level)
+	if step := nextUpgradeStep(st.Cluster().Level, reports); step != "" {
+		next = append(next, step)
 	}
 	w.n.outlook.Store(&outlook{Next: next, Tolerance: int32(tolerance(members))})
 	if remove == "" {
@@ -154,8 +128,8 @@ type outlook struct {
 	Tolerance int32
 }
 
-// NextChanges returns messages that describe the membership and feature level changes that the
-// leader will make automatically, including anything that blocks those changes. It waits about one
+// NextChanges returns messages that describe the membership changes that the leader will make
+// automatically, anything that blocks those changes, and the next step of an upgrade. It waits about one
 // second for the leader. It returns nil if no changes are pending or the leader does not respond.
 func (n *Node) NextChanges(ctx context.Context) []string {
 	o, _ := n.leaderOutlook(ctx)

@@ -102,31 +102,6 @@ func TestNextRemoval(t *testing.T) {
 	}
 }
 
-// nextFeatureLevel identifies the member that prevents the feature level from being raised.
-func TestNextFeatureLevel(t *testing.T) {
-	at := func(id string, level catalog.FeatureLevel) memberView {
-		return memberView{Member: consensus.Member{ID: id}, level: level}
-	}
-	for _, c := range []struct {
-		members []memberView
-		want    string
-	}{
-		{[]memberView{at("n1", 1), at("n2", 1)}, ""},
-		{
-			[]memberView{at("n1", 2), at("n2", 1), at("n3", 2)},
-			"the feature level cannot be raised above 1 until n2 is upgraded (n1 supports level 2)",
-		},
-		{
-			[]memberView{at("n1", 2), at("n2", 0)},
-			"the feature level cannot be raised until n2 announces the level it supports",
-		},
-	} {
-		if got := nextFeatureLevel(c.members); got != c.want {
-			t.Errorf("nextFeatureLevel(%v) = %q, want %q", c.members, got, c.want)
-		}
-	}
-}
-
 // A voter's machine is lost. Once another node has replaced the voter, the leader removes the lost
 // voter. Every node reports the pending removal in advance.
 func TestNode_LostVoterRemoved(t *testing.T) {

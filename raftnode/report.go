@@ -33,21 +33,23 @@ type MemberProgress struct {
 }
 
 // report is the response to methodReport. Its encoding/binary layout is part of peer protocol v1
-// and must not change. One more byte may follow it, which is 1 if the member's disk is not accepting writes.
+// and must not change. Readers ignore any bytes that follow it.
 type report struct {
 	MemberProgress
 	Wall catalog.Millis // the member's wall clock
 	// HasHash is true if Hash is the state hash immediately after the requested checksum marker.
 	HasHash bool
 	Hash    uint64
+	// DiskBlocked is true if the member's disk is not accepting writes.
+	DiskBlocked bool
+	Level       catalog.FeatureLevel // of the running build
 }
 
 // memberReport pairs a member with its report, which is zero if the member did not respond.
 type memberReport struct {
 	consensus.Member
 	report
-	behind      time.Duration // how far the member's wall clock is behind this node's wall clock
-	diskBlocked bool
+	behind time.Duration // how far the member's wall clock is behind this node's wall clock
 }
 
 // QueryMembers concurrently queries all members of the latest configuration, including this node.
@@ -69,7 +71,7 @@ func (n *Node) queryReports(ctx context.Context, marker catalog.Revision) []memb
 	out := make([]memberReport, len(members))
 	for i, m := range members {
 		if out[i].Member = m; m.ID == n.cfg.ID {
-			out[i].report, out[i].diskBlocked = n.report(marker), n.replica.Status().DiskBlocked
+			out[i].report = n.report(marker)
 		}
 	}
 	start := n.cfg.Clock.Monotonic()
@@ -78,8 +80,7 @@ func (n *Node) queryReports(ctx context.Context, marker catalog.Revision) []memb
 		if a.Err != nil {
 			continue
 		}
-		if size, err := binary.Decode(a.Data, binary.BigEndian, &r.report); err == nil {
-			r.diskBlocked = len(a.Data) > size && a.Data[size] == 1
+		if _, err := binary.Decode(a.Data, binary.BigEndian, &r.report); err == nil {
 			theirs := time.UnixMilli(int64(r.Wall)).Add((n.cfg.Clock.Monotonic() - start) / 2)
 			r.behind = n.cfg.Clock.Wall().Sub(theirs)
 		}
@@ -88,11 +89,13 @@ func (n *Node) queryReports(ctx context.Context, marker catalog.Revision) []memb
 }
 
 func (n *Node) report(marker catalog.Revision) report {
-	r := report{Wall: catalog.Millis(n.cfg.Clock.Wall().UnixMilli())}
+	s := n.replica.Status()
+	r := report{Level: n.cfg.featureLevel, DiskBlocked: s.DiskBlocked}
+	r.Wall = catalog.Millis(n.cfg.Clock.Wall().UnixMilli())
 	r.MemberProgress = MemberProgress{
 		Reachable: true, Index: n.fsm.Index(), Revision: n.fsm.State().Revision(), LastContact: -1,
 	}
-	if s := n.replica.Status(); n.leading() != nil {
+	if n.leading() != nil {
 		r.LastContact = 0
 	} else if !s.LastContact.IsZero() {
 		r.LastContact = max(0, time.Since(s.LastContact))
@@ -106,8 +109,5 @@ func (n *Node) serveReport(_ context.Context, _ consensus.Member, req []byte) ([
 	if len(req) != 8 {
 		return nil, fmt.Errorf("report request is %d bytes, want 8", len(req))
 	}
-	return binary.Append(nil, binary.BigEndian, struct {
-		Report      report
-		DiskBlocked bool
-	}{n.report(catalog.Revision(binary.BigEndian.Uint64(req))), n.replica.Status().DiskBlocked})
+	return binary.Append(nil, binary.BigEndian, n.report(catalog.Revision(binary.BigEndian.Uint64(req))))
 }

@@ -76,8 +76,11 @@ func (n *Node) restore(
 	if err != nil {
 		return catalog.Incarnation{}, fmt.Errorf("snapshot: %w", err)
 	}
-	if err := n.awaitFeatureLevel(ctx, snap.State.Cluster().Level); err != nil {
-		return catalog.Incarnation{}, err
+	// The rows would stop any member that does not support their level.
+	if need, now := snap.State.Cluster().Level, n.fsm.State().Cluster().Level; need > now {
+		return catalog.Incarnation{}, &catalog.Error{Code: catalog.ErrUnsupportedVersion, Message: fmt.Sprintf(
+			"the snapshot requires feature level %d, but the cluster is at level %d; "+
+				"upgrade every member and finalize the upgrade first", need, now)}
 	}
 	l, err := n.requireLeader() // check again: an earlier restore may have started a new incarnation
 	if err != nil {
@@ -116,25 +119,6 @@ func (n *Node) sendRestore(
 	return state.CommitRestore{
 		Restore: id, Incarnation: inc, Revision: st.Revision(), Hash: st.Hash(), Parts: uint32(len(parts)),
 	}, n.proposeParts(ctx, l, id, parts)
-}
-
-// awaitFeatureLevel waits until the cluster has reached a snapshot's feature level, because
-// restoring the snapshot would stop any member that does not support that level. A new cluster
-// raises its feature level about a second after it starts.
-func (n *Node) awaitFeatureLevel(ctx context.Context, level catalog.FeatureLevel) error {
-	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
-	defer cancel()
-	for {
-		now := max(n.fsm.State().Cluster().Level, catalog.FirstLevel)
-		if level <= now {
-			return nil
-		}
-		if n.pause(ctx) != nil {
-			return &catalog.Error{Code: catalog.ErrUnsupportedVersion, Message: fmt.Sprintf(
-				"the snapshot requires feature level %d, but the cluster is at level %d; "+
-					"upgrade every member to a build that supports it", level, now)}
-		}
-	}
 }
 
 // proposeParts proposes all parts of a restore and waits until they are applied. It returns the

@@ -45,7 +45,7 @@ func (n *Node) leaderTasks() []leaderTask {
 		{"rebalance", taskInterval, n.whenDue(stepRebalance)},
 		{"abort_restore", taskInterval, n.whenDue(n.abandonedRestore)},
 		{"forget_member", taskInterval, n.whenDue(n.forgetRemoved)},
-		{"level", taskInterval, n.whenDue(n.raiseFeatureLevel)},
+		{"finalize", taskInterval, n.autoFinalize},
 		{"checksum", taskInterval, n.whenDue(n.writeMarker)},
 		{"auto_partition", taskInterval, newAutoPartitions(n).run},
 		{"members", taskInterval, (&memberWatch{n: n}).run},
@@ -182,21 +182,4 @@ func (n *Node) forgetRemoved(st *state.State, _ catalog.Clocks) (catalog.Command
 		}
 	}
 	return nil, false
-}
-
-// raiseFeatureLevel raises the feature level to the highest level that all members support,
-// according to their announcements.
-func (n *Node) raiseFeatureLevel(st *state.State, _ catalog.Clocks) (catalog.Command, bool) {
-	level := n.cfg.featureLevel
-	for _, m := range n.replica.Members() {
-		row, ok := st.Member(m.ID)
-		if !ok {
-			return nil, false
-		}
-		level = min(level, row.Level)
-	}
-	if level <= st.Cluster().Level {
-		return nil, false
-	}
-	return state.SetFeatureLevel{Level: level}, false
 }

@@ -5,21 +5,23 @@ import (
 	"encoding/binary"
 	"errors"
 	"hash/crc32"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm"
 )
 
-// During a rolling upgrade, the feature level is raised only after the last member runs the new
+// With AutoFinalize, the feature level is raised only after the last member runs the new
 // build. A build that does not support the new level can then neither open an existing directory
 // nor join. The error includes both levels.
 func TestNode_RollingUpgrade(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		level := map[string]catalog.FeatureLevel{"n1": 1, "n2": 1, "n3": 1, "n4": 1}
-		c := newCluster(t, 3, func(cfg *Config) { cfg.featureLevel = level[cfg.ID] })
+		c := newCluster(t, 3, func(cfg *Config) { cfg.featureLevel, cfg.AutoFinalize = level[cfg.ID], true })
 		for i, id := range []string{"n1", "n2", "n3"} {
 			c.propose(c.leader(), catalog.PutKV{Key: id})
 			time.Sleep(5 * time.Second)
@@ -59,28 +61,111 @@ func TestNode_RollingUpgrade(t *testing.T) {
 	})
 }
 
-// A node is down while the feature level is raised, and returns with a build that does not support
-// the new level. The other nodes reject it, and it stops.
+// levelCluster is a cluster whose nodes can be restarted with a build of another feature level.
+type levelCluster struct {
+	*cluster
+	level map[string]catalog.FeatureLevel
+}
+
+func newLevelCluster(t *testing.T, auto bool, n1, n2, n3 catalog.FeatureLevel) levelCluster {
+	level := map[string]catalog.FeatureLevel{"n1": n1, "n2": n2, "n3": n3}
+	c := newCluster(t, 3, func(cfg *Config) { cfg.featureLevel, cfg.AutoFinalize = level[cfg.ID], auto })
+	c.propose(c.leader(), catalog.PutKV{Key: "a"})
+	return levelCluster{c, level}
+}
+
+func (c levelCluster) install(level catalog.FeatureLevel, ids ...string) {
+	for _, id := range ids {
+		c.stop(id)
+		c.level[id] = level
+		c.start(id)
+		c.leader()
+	}
+}
+
+// expect checks the cluster's level and the reminder, after the leader's tasks have had time to run.
+func (c levelCluster) expect(level catalog.FeatureLevel, next string) {
+	c.t.Helper()
+	time.Sleep(5 * time.Second)
+	l := c.leader()
+	got, text := l.State().Cluster().Level, strings.Join(l.NextChanges(c.t.Context()), "\n")
+	if got != level || !strings.Contains(text, next) || next == "" && text != "" {
+		c.t.Fatalf("feature level = %d and next changes = %q, want %d and %q", got, text, level, next)
+	}
+}
+
+func (c levelCluster) finalize() error {
+	c.converge()
+	return c.followers()[0].FinalizeUpgrade(c.timeout(time.Minute))
+}
+
+func TestNode_RollbackUntilFinalized(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newLevelCluster(t, false, 1, 1, 1)
+		c.install(2, "n1", "n2", "n3")
+		c.expect(1, "stave cluster finalize")
+		c.install(1, "n2")
+		if err := c.finalize(); !isCode(err, catalog.ErrUnsupportedVersion) {
+			t.Errorf("FinalizeUpgrade during a rollback = %v, want ErrUnsupportedVersion", err)
+		}
+		c.expect(1, "upgrade n2 first")
+		// If the rollback happens just after the leader's query, the command enters the log and is rejected.
+		l := c.leader()
+		_, err := l.proposeFenced(t.Context(), l.leading(), state.SetFeatureLevel{Level: 2})
+		if !isCode(err, catalog.ErrUnsupportedCommandVersion) {
+			t.Errorf("SetFeatureLevel during a rollback = %v, want ErrUnsupportedCommandVersion", err)
+		}
+		c.install(1, "n1", "n3")
+		mustDo(t, c.finalize())
+		c.expect(1, "")
+		c.install(2, "n1", "n2", "n3")
+		mustDo(t, c.finalize())
+		c.expect(2, "")
+	})
+}
+
+// A member that is down may return with the old build, whatever it has announced.
+func TestNode_FinalizeNeedsEveryMember(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newLevelCluster(t, true, 1, 1, 1)
+		c.install(2, "n3")
+		c.expect(1, "n3 supports feature level 2")
+		c.stop("n3")
+		c.install(2, "n1", "n2")
+		c.expect(1, "n3 is not responding")
+		if err := c.finalize(); !errors.Is(err, ErrUnavailable) {
+			t.Errorf("FinalizeUpgrade = %v, want ErrUnavailable", err)
+		}
+		c.level["n3"] = 1
+		c.start("n3")
+		c.expect(1, "upgrade n3 first")
+	})
+}
+
+func TestNode_InitialFeatureLevel(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		for _, levels := range [][]catalog.FeatureLevel{{3, 3, 3}, {2, 3, 3}, {3, 2, 3}, {3, 3, 1}} {
+			c := newLevelCluster(t, false, levels[0], levels[1], levels[2])
+			c.converge()
+			if got := c.leader().State().Cluster().Level; got != slices.Min(levels) {
+				t.Errorf("members with levels %v started at level %d, want the lowest", levels, got)
+			}
+		}
+	})
+}
+
+// A node fails between the leader's query and the command that raises the level, and returns with a build
+// that does not support the new level. The other nodes reject it, and it stops.
 func TestNode_FeatureLevelRaisedWhileDown(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		level := map[string]catalog.FeatureLevel{"n1": 1, "n2": 1, "n3": 1}
-		c := newCluster(t, 3, func(cfg *Config) { cfg.featureLevel = level[cfg.ID] })
-		c.propose(c.leader(), catalog.PutKV{Key: "a"})
-		upgrade := func(id string, to catalog.FeatureLevel) {
-			c.stop(id)
-			level[id] = to
-			c.start(id)
-		}
-		upgrade("n3", 2)
-		c.until("n3 announced its level", func() bool {
-			m, ok := c.leader().fsm.State().Member("n3")
-			return ok && m.Level == 2
-		})
+		c := newLevelCluster(t, false, 1, 1, 1)
+		c.install(2, "n1", "n2", "n3")
+		c.expect(1, "stave cluster finalize")
 		c.stop("n3")
-		upgrade("n1", 2)
-		upgrade("n2", 2)
-		c.until("the feature level is raised", func() bool { return c.leader().fsm.State().Cluster().Level == 2 })
-		level["n3"] = 1
+		l := c.leader()
+		_, err := l.proposeFenced(t.Context(), l.leading(), state.SetFeatureLevel{Level: 2})
+		mustDo(t, err)
+		c.level["n3"] = 1
 		n := c.start("n3")
 		select {
 		case <-n.Done():
@@ -128,26 +213,24 @@ func TestNode_UnknownEntryStops(t *testing.T) {
 	})
 }
 
-// A new cluster starts at the first feature level. It can immediately restore a snapshot that has a
-// higher level if all members support that level. Otherwise, it rejects the snapshot.
+// A new cluster can immediately restore a snapshot of its build's level. A restore never finalizes an upgrade.
 func TestNode_RestoreHigherFeatureLevel(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		at := func(level catalog.FeatureLevel) *Node {
 			return newCluster(t, 1, func(cfg *Config) { cfg.featureLevel = level }).leader()
 		}
 		old := at(2)
-		for old.fsm.State().Cluster().Level < 2 {
-			time.Sleep(taskInterval)
-		}
 		var saved bytes.Buffer
 		if _, err := old.Snapshot(t.Context(), Linearizable, &saved); err != nil {
 			t.Fatal(err)
 		}
-		n := at(2)
-		if level := n.fsm.State().Cluster().Level; level != 1 {
-			t.Errorf("a new cluster started at feature level %d, want the first level", level)
+		c := newLevelCluster(t, false, 1, 1, 1)
+		c.install(2, "n1", "n2", "n3")
+		_, err := c.leader().Restore(t.Context(), bytes.NewReader(saved.Bytes()))
+		if !isCode(err, catalog.ErrUnsupportedVersion) {
+			t.Errorf("Restore before the upgrade is finalized = %v, want %v", err, catalog.ErrUnsupportedVersion)
 		}
-		if _, err := n.Restore(t.Context(), bytes.NewReader(saved.Bytes())); err != nil {
+		if _, err := at(2).Restore(t.Context(), bytes.NewReader(saved.Bytes())); err != nil {
 			t.Error(err)
 		}
 		if _, err := at(1).Restore(t.Context(), bytes.NewReader(saved.Bytes())); !isCode(err, catalog.ErrUnsupportedVersion) {

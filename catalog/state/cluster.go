@@ -69,8 +69,8 @@ func (s *State) Allows(cmd catalog.Command) *catalog.Error {
 	level, err := RequiredLevel(cmd)
 	if err == nil && level > max(s.cluster.Level, catalog.FirstLevel) {
 		return reject(catalog.ErrUnsupportedCommandVersion,
-			"command %s needs feature level %d, the cluster is at %d; upgrade all members first", cmd.Kind(),
-			level, s.cluster.Level)
+			"command %s needs feature level %d, the cluster is at %d; upgrade all members and finalize first",
+			cmd.Kind(), level, s.cluster.Level)
 	}
 	return err
 }

@@ -1,0 +1,113 @@
+package raftnode
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
+)
+
+// FinalizeUpgrade raises the cluster's feature level to the one that its members support, which enables the
+// commands and formats of their version. This cannot be undone: afterward, a build with a lower level can
+// neither open a data directory nor join. The call has no effect if the cluster is already at that level.
+//
+// Every member must be running, because one that is down may be in the middle of a rollback. The error is
+// ErrUnavailable if a member does not respond, and catalog.ErrUnsupportedVersion if the members support
+// different levels.
+func (n *Node) FinalizeUpgrade(ctx context.Context) error {
+	_, err := n.admin(ctx, adminRequest{Op: adminFinalize}, nil)
+	return err
+}
+
+func (n *Node) finalizeUpgrade(ctx context.Context) error {
+	l, err := n.requireLeader()
+	if err != nil {
+		return err
+	}
+	announcing, cancel := context.WithTimeout(ctx, catchUpTimeout)
+	defer cancel()
+	for {
+		low, high := levelRange(n.queryReports(ctx, 0))
+		switch {
+		case !low.Reachable:
+			return unavailable("cannot finalize the upgrade: node %s is not responding; start or remove it first", low.ID)
+		case low.Level != high.Level:
+			return &catalog.Error{
+				Code: catalog.ErrUnsupportedVersion, Message: "cannot finalize the upgrade: " + mixedLevels(low, high),
+			}
+		case low.Level <= n.fsm.State().Cluster().Level:
+			return nil
+		case announcedLevel(n.fsm.State()) >= low.Level || n.pause(announcing) != nil:
+			_, err := n.proposeFenced(ctx, l, state.SetFeatureLevel{Level: low.Level})
+			n.outlook.Store(nil) // it asks for this call
+			return err
+		}
+	}
+}
+
+// autoFinalize is the leader task for Config.AutoFinalize. NextChanges reports what it is waiting for.
+func (n *Node) autoFinalize(ctx context.Context, l *leadership) error {
+	st := n.fsm.State()
+	level := announcedLevel(st)
+	if !n.cfg.AutoFinalize || level <= st.Cluster().Level {
+		return nil
+	}
+	if low, high := levelRange(n.queryReports(ctx, 0)); low.Level != level || high.Level != level {
+		return nil
+	}
+	_, err := n.proposeFenced(ctx, l, state.SetFeatureLevel{Level: level})
+	return err
+}
+
+// initialLevel returns the feature level of a new cluster, which is the highest that all members support.
+// If one of them does not respond, only the first level is known to be safe.
+func (n *Node) initialLevel(ctx context.Context) catalog.FeatureLevel {
+	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
+	defer cancel()
+	for more := n.cfg.featureLevel > catalog.FirstLevel; more; more = n.pause(ctx) == nil {
+		if low, _ := levelRange(n.queryReports(ctx, 0)); low.Reachable {
+			return low.Level
+		}
+	}
+	return catalog.FirstLevel
+}
+
+// announcedLevel returns the lowest level in the member records, or 0 if there are none.
+func announcedLevel(st *state.State) (level catalog.FeatureLevel) {
+	for m := range st.Members() {
+		level = min(cmp.Or(level, m.Level), m.Level)
+	}
+	return level
+}
+
+// levelRange returns the members with the lowest and the highest level. An unreachable member has level 0.
+func levelRange(reports []memberReport) (low, high memberReport) {
+	if len(reports) == 0 {
+		return low, high
+	}
+	byLevel := func(a, b memberReport) int { return cmp.Compare(a.Level, b.Level) }
+	return slices.MinFunc(reports, byLevel), slices.MaxFunc(reports, byLevel)
+}
+
+func mixedLevels(low, high memberReport) string {
+	return fmt.Sprintf("%s supports feature level %d, but %s only level %d; upgrade %[3]s first",
+		high.ID, high.Level, low.ID, low.Level)
+}
+
+// nextUpgradeStep describes what remains to be done in an upgrade. It returns "" if there is no upgrade.
+func nextUpgradeStep(current catalog.FeatureLevel, reports []memberReport) string {
+	switch low, high := levelRange(reports); {
+	case high.Level <= current:
+		return ""
+	case !low.Reachable:
+		return fmt.Sprintf("the upgrade cannot be finalized yet: %s is not responding", low.ID)
+	case low.Level != high.Level:
+		return "the upgrade cannot be finalized yet: " + mixedLevels(low, high)
+	default:
+		return fmt.Sprintf("the upgrade from feature level %d to %d can still be rolled back; "+
+			"run 'stave cluster finalize' to complete it", current, low.Level)
+	}
+}
