@@ -167,7 +167,7 @@ restart() { # BINARY NODE
 }
 restart "$dir/newer" n1
 restart "$dir/newer" n2
-await shows '^next +the feature level cannot be raised above 1 until n4 is upgraded'
+await shows '^next +the upgrade cannot be finalized yet: .* upgrade n4 first'
 status | grep '^next'
 restart "$stave" n1
 await_writes
@@ -176,6 +176,9 @@ say "upgrading all nodes"
 restart "$dir/newer" n1
 restart "$dir/newer" n4
 stave=$dir/newer
+await shows "run 'stave cluster finalize'"
+shows '^feature level +1'
+cli cluster finalize --yes >/dev/null
 await shows '^feature level +2'
 await_writes
 

@@ -19,7 +19,7 @@ import (
 func (a *app) clusterCommand() *cobra.Command {
 	return commandGroup("cluster", "Manage cluster membership, limits and settings",
 		a.clusterStatus(), a.clusterAdd(), a.clusterPromote(), a.clusterRemove(), a.clusterTransfer(), a.clusterLimits(),
-		a.clusterSettings())
+		a.clusterSettings(), a.clusterFinalize())
 }
 
 func (a *app) clusterStatus() *cobra.Command {
@@ -37,7 +37,8 @@ endpoint. The exit code does not depend on the cluster's health; see 'stave heal
 The responding node queries every member and waits for one second, or for half of what remains
 of --timeout if that is less. REACHABLE shows whether the member responded, and APPLIED shows
 its latest revision. The limits apply to databases that do not set their own. Lines labeled
-"next" describe what the leader will do about unreachable members, or why it will not act.`,
+"next" describe what the leader will do about unreachable members, or why it will not act, and
+the next step of an upgrade.`,
 		Example: "  stave cluster status --consistency linearizable",
 	}, func(ctx context.Context, s *connection, _ []string) error {
 		read := a.readConsistency()
@@ -196,7 +197,7 @@ func conditionsOf(v *pb.StatusResponse) []string {
 // instead.
 func (a *app) showChange(already string, r *pb.StatusResponse, err error) error {
 	if err == nil && r.Changed != nil && !r.GetChanged() && !a.json() {
-		a.notice("nothing changed: node %s", already)
+		a.notice("nothing changed: %s", already)
 	}
 	return a.showStatus(r, err)
 }
@@ -230,7 +231,7 @@ until it is promoted. A node that is listed in its own --initial-cluster promote
 			a.notice("node %s was added as a non-voting member: unless it is listed in its own --initial-cluster, "+
 				"run 'stave cluster promote %s' once it has caught up", id, id)
 		}
-		return a.showChange(fmt.Sprintf("%s is already a member at %s; "+
+		return a.showChange(fmt.Sprintf("node %s is already a member at %s; "+
 			"if its data directory was wiped, run 'stave cluster remove %[1]s' first", id, addr), r, err)
 	})
 }
@@ -241,7 +242,7 @@ func (a *app) clusterPromote() *cobra.Command {
 		Example: "  stave cluster promote n4",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		r, err := s.cluster.PromoteMember(ctx, &pb.PromoteMemberRequest{NodeId: args[0]})
-		return a.showChange(args[0]+" is already a voter", r, err)
+		return a.showChange("node "+args[0]+" is already a voter", r, err)
 	})
 }
 
@@ -252,6 +253,24 @@ func (a *app) clusterRemove() *cobra.Command {
 	}, func(ctx context.Context, s *connection, args []string) error {
 		return a.showStatus(s.cluster.RemoveMember(ctx, &pb.RemoveMemberRequest{NodeId: args[0]}))
 	})
+}
+
+func (a *app) clusterFinalize() *cobra.Command {
+	var yes bool
+	c := a.subcommand(&cobra.Command{
+		Use: "finalize", Short: "Complete an upgrade, after which it cannot be rolled back",
+		Long: `Raise the cluster's feature level, which enables the features of the new version. Every
+member must be running that version. Afterward, versions with a lower level no longer start.`,
+		Example: "  stave cluster finalize --yes",
+		PreRunE: func(c *cobra.Command, _ []string) error {
+			return a.confirm(c.Context(), yes, "A finalized upgrade cannot be rolled back.")
+		},
+	}, func(ctx context.Context, s *connection, _ []string) error {
+		r, err := s.cluster.FinalizeUpgrade(ctx, &pb.FinalizeUpgradeRequest{})
+		return a.showChange(fmt.Sprint("the cluster is already at feature level ", r.GetCluster().GetFeatureLevel()), r, err)
+	})
+	c.Flags().BoolVar(&yes, "yes", false, "do not prompt for confirmation")
+	return c
 }
 
 func (a *app) clusterTransfer() *cobra.Command {
@@ -270,7 +289,7 @@ func (a *app) clusterTransfer() *cobra.Command {
 		if err == nil {
 			r.Changed = done.Changed
 		}
-		return a.showChange(id+" is already the leader", r, err)
+		return a.showChange("node "+id+" is already the leader", r, err)
 	})
 }
 

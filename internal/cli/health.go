@@ -22,6 +22,8 @@ type healthReport struct {
 	// FailureTolerance is the number of further voters that can fail before the quorum is lost.
 	FailureTolerance int             `json:"failure_tolerance"`
 	Problems         []healthProblem `json:"problems"`
+	// PlannedActions do not affect the verdict. They include the reminder to finalize an upgrade.
+	PlannedActions []string `json:"planned_actions"`
 }
 
 // healthProblem is one reason why a cluster is unhealthy. Node is empty if the problem concerns
@@ -39,7 +41,7 @@ func (a *app) healthCommand() *cobra.Command {
 or reports a condition, there are several nodes but one more failure would stop writes,
 a tablet server's lease has expired or its failover is in progress, or
 a bucket is leaderless or under-replicated. If any tablet server is registered, it is also
-unhealthy while buckets are waiting for replicas.
+unhealthy while buckets are waiting for replicas. An upgrade that is not finalized is reported, but is healthy.
 
 The exit code is 0 if the cluster is healthy, 1 if it is unhealthy, and 3 if no node responds.`,
 		Example: "  stave health",
@@ -49,20 +51,31 @@ The exit code is 0 if the cluster is healthy, 1 if it is unhealthy, and 3 if no 
 			return err
 		}
 		problems := slices.Concat(nodeProblems(r), dataProblems(r.GetCounts()))
-		if len(problems) == 0 {
+		report := healthReport{
+			Healthy: len(problems) == 0, ServedBy: r.GetNodeId(), FailureTolerance: failureTolerance(r),
+			Problems: append([]healthProblem{}, problems...), PlannedActions: append([]string{}, r.GetPlannedActions()...),
+		}
+		show := func(g *grid) error {
+			if err := a.show(report, g); err != nil || a.json() {
+				return err
+			}
+			next := newGrid()
+			for _, action := range report.PlannedActions {
+				next.add("next", action)
+			}
+			return next.write(a.out)
+		}
+		if report.Healthy {
 			g := newGrid()
 			g.add(fmt.Sprintf("healthy: %s, %s; %s", countOf(uint64(len(r.GetMembers())), "node"),
 				countOf(r.GetCounts().GetServers(), "tablet server"), toleranceText(r)))
-			return a.show(healthReport{
-				Healthy: true, ServedBy: r.GetNodeId(), FailureTolerance: failureTolerance(r), Problems: []healthProblem{},
-			}, g)
+			return show(g)
 		}
 		g := newGrid("PROBLEM", "NODE", "DETAILS")
 		for _, p := range problems {
 			g.add(p.Code, p.Node, p.Message)
 		}
-		report := healthReport{ServedBy: r.GetNodeId(), FailureTolerance: failureTolerance(r), Problems: problems}
-		if err := a.show(report, g); err != nil {
+		if err := show(g); err != nil {
 			return err
 		}
 		return &reportedError{errors.New("the cluster is unhealthy"), exitFailure}

@@ -282,6 +282,16 @@ func (s *service) TransferLeadership(ctx context.Context, r *pb.TransferLeadersh
 	return s.membershipResponse(ctx, changed, s.node.TransferLeadership(ctx, r.GetNodeId()))
 }
 
+// FinalizeUpgrade implements pb.ClusterServer.
+func (s *service) FinalizeUpgrade(ctx context.Context, _ *pb.FinalizeUpgradeRequest) (*pb.StatusResponse, error) {
+	before, err := s.node.Read(ctx, raftnode.Linearizable)
+	if err != nil {
+		return nil, err
+	}
+	err = s.node.FinalizeUpgrade(ctx)
+	return s.membershipResponse(ctx, s.node.State().Cluster().Level > before.Cluster().Level, err)
+}
+
 // membershipResponse returns the cluster status after a membership change. The changed argument
 // specifies whether the change had an effect. The status is read from the local state, because this
 // node may have lost leadership.

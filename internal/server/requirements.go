@@ -109,6 +109,7 @@ var requirements = map[reflect.Type]requirement{
 	typeOf[pb.PromoteMemberRequest]():      {catalog.Operator, allDatabases},
 	typeOf[pb.RemoveMemberRequest]():       {catalog.Operator, allDatabases},
 	typeOf[pb.TransferLeadershipRequest](): {catalog.Operator, allDatabases},
+	typeOf[pb.FinalizeUpgradeRequest]():    {catalog.Operator, allDatabases},
 	typeOf[pb.SetLimitsRequest]():          {catalog.Operator, allDatabases},
 	typeOf[pb.SetMemberSettingsRequest]():  {catalog.Operator, allDatabases},
 	typeOf[pb.SnapshotSaveRequest]():       {catalog.Operator, allDatabases},

@@ -8,11 +8,12 @@ import (
 	"testing"
 	"time"
 
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 )
 
 // The test runs two builds with different feature levels. The cluster's level rises, and the new
-// commands become available, only when the last node runs the newer build. From then on, the older
+// commands become available, only when the upgrade is finalized. From then on, the older
 // build does not start.
 func TestFaults_RollingUpgrade(t *testing.T) {
 	long(t)
@@ -38,6 +39,8 @@ func TestFaults_RollingUpgrade(t *testing.T) {
 		c.program[id] = next
 		c.open(id)
 	}
+	_, err := pb.NewClusterClient(cl).FinalizeUpgrade(t.Context(), &pb.FinalizeUpgradeRequest{})
+	c.must(err)
 	await(t, "the new command to become available", func() (bool, string) {
 		err := marker()
 		return err == nil, fmt.Sprint(err)

@@ -474,11 +474,12 @@ type StatusResponse struct {
 	Counts       *StateCounts `protobuf:"bytes,7,opt,name=counts,proto3" json:"counts,omitempty"`
 	// conditions are the current problems and warnings of the responding node.
 	Conditions []*Condition `protobuf:"bytes,8,rep,name=conditions,proto3" json:"conditions,omitempty"`
-	// The changed field is only set in response to a membership or leadership change. It is false if
-	// the request had no effect.
+	// The changed field is only set in response to a change of the members, the leader or the feature
+	// level. It is false if the request had no effect.
 	Changed *bool `protobuf:"varint,9,opt,name=changed,proto3,oneof" json:"changed,omitempty"`
 	// planned_actions describes the leader's next action for each unreachable member, or explains why
-	// the leader will not act. It is included if query_members is set.
+	// the leader will not act. It also has the next step of an upgrade that is not finalized.
+	// It is included if query_members is set.
 	PlannedActions []string `protobuf:"bytes,10,rep,name=planned_actions,json=plannedActions,proto3" json:"planned_actions,omitempty"`
 	// usage is the size of the whole state.
 	Usage *Usage `protobuf:"bytes,11,opt,name=usage,proto3" json:"usage,omitempty"`
@@ -1534,6 +1535,43 @@ func (x *RemoveMemberRequest) GetNodeId() string {
 	return ""
 }
 
+// FinalizeUpgradeRequest has no parameters.
+type FinalizeUpgradeRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FinalizeUpgradeRequest) Reset() {
+	*x = FinalizeUpgradeRequest{}
+	mi := &file_stave_v1_cluster_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FinalizeUpgradeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FinalizeUpgradeRequest) ProtoMessage() {}
+
+func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_cluster_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FinalizeUpgradeRequest.ProtoReflect.Descriptor instead.
+func (*FinalizeUpgradeRequest) Descriptor() ([]byte, []int) {
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{21}
+}
+
 // TransferLeadershipRequest specifies the new leader. If node_id is empty, any voter can be chosen.
 type TransferLeadershipRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1544,7 +1582,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[21]
+	mi := &file_stave_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1556,7 +1594,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[21]
+	mi := &file_stave_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1569,7 +1607,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *TransferLeadershipRequest) GetNodeId() string {
@@ -1589,7 +1627,7 @@ type SnapshotSaveRequest struct {
 
 func (x *SnapshotSaveRequest) Reset() {
 	*x = SnapshotSaveRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[22]
+	mi := &file_stave_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1601,7 +1639,7 @@ func (x *SnapshotSaveRequest) String() string {
 func (*SnapshotSaveRequest) ProtoMessage() {}
 
 func (x *SnapshotSaveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[22]
+	mi := &file_stave_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1614,7 +1652,7 @@ func (x *SnapshotSaveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotSaveRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotSaveRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *SnapshotSaveRequest) GetConsistency() *Consistency {
@@ -1638,7 +1676,7 @@ type SnapshotChunk struct {
 
 func (x *SnapshotChunk) Reset() {
 	*x = SnapshotChunk{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[23]
+	mi := &file_stave_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1650,7 +1688,7 @@ func (x *SnapshotChunk) String() string {
 func (*SnapshotChunk) ProtoMessage() {}
 
 func (x *SnapshotChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[23]
+	mi := &file_stave_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1663,7 +1701,7 @@ func (x *SnapshotChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotChunk.ProtoReflect.Descriptor instead.
 func (*SnapshotChunk) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *SnapshotChunk) GetHeader() *ResponseHeader {
@@ -1710,7 +1748,7 @@ type SnapshotRestoreRequest struct {
 
 func (x *SnapshotRestoreRequest) Reset() {
 	*x = SnapshotRestoreRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[24]
+	mi := &file_stave_v1_cluster_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1722,7 +1760,7 @@ func (x *SnapshotRestoreRequest) String() string {
 func (*SnapshotRestoreRequest) ProtoMessage() {}
 
 func (x *SnapshotRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[24]
+	mi := &file_stave_v1_cluster_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1735,7 +1773,7 @@ func (x *SnapshotRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRestoreRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SnapshotRestoreRequest) GetData() []byte {
@@ -1774,7 +1812,7 @@ type SnapshotRestoreResponse struct {
 
 func (x *SnapshotRestoreResponse) Reset() {
 	*x = SnapshotRestoreResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[25]
+	mi := &file_stave_v1_cluster_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1786,7 +1824,7 @@ func (x *SnapshotRestoreResponse) String() string {
 func (*SnapshotRestoreResponse) ProtoMessage() {}
 
 func (x *SnapshotRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[25]
+	mi := &file_stave_v1_cluster_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1799,7 +1837,7 @@ func (x *SnapshotRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRestoreResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{25}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SnapshotRestoreResponse) GetHeader() *ResponseHeader {
@@ -1952,7 +1990,8 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x14PromoteMemberRequest\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\".\n" +
 	"\x13RemoveMemberRequest\x12\x17\n" +
-	"\anode_id\x18\x01 \x01(\tR\x06nodeId\"4\n" +
+	"\anode_id\x18\x01 \x01(\tR\x06nodeId\"\x18\n" +
+	"\x16FinalizeUpgradeRequest\"4\n" +
 	"\x19TransferLeadershipRequest\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\"N\n" +
 	"\x13SnapshotSaveRequest\x127\n" +
@@ -1975,7 +2014,7 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"MemberRole\x12\x1b\n" +
 	"\x17MEMBER_ROLE_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11MEMBER_ROLE_VOTER\x10\x01\x12\x19\n" +
-	"\x15MEMBER_ROLE_NON_VOTER\x10\x022\xd3\r\n" +
+	"\x15MEMBER_ROLE_NON_VOTER\x10\x022\xc3\x0e\n" +
 	"\aCluster\x12P\n" +
 	"\x06Status\x12\x17.stave.v1.StatusRequest\x1a\x18.stave.v1.StatusResponse\"\x13\x82\xd3\xe4\x93\x02\r\x12\v/v1/cluster\x12_\n" +
 	"\bActivity\x12\x19.stave.v1.ActivityRequest\x1a\x1a.stave.v1.ActivityResponse\"\x1c\x82\xd3\xe4\x93\x02\x16\x12\x14/v1/cluster/activity\x12k\n" +
@@ -1987,7 +2026,8 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\tAddMember\x12\x1a.stave.v1.AddMemberRequest\x1a\x18.stave.v1.StatusResponse\"\x1e\x82\xd3\xe4\x93\x02\x18:\x01*\"\x13/v1/cluster/members\x12{\n" +
 	"\rPromoteMember\x12\x1e.stave.v1.PromoteMemberRequest\x1a\x18.stave.v1.StatusResponse\"0\x82\xd3\xe4\x93\x02*:\x01*\"%/v1/cluster/members/{node_id}:promote\x12n\n" +
 	"\fRemoveMember\x12\x1d.stave.v1.RemoveMemberRequest\x1a\x18.stave.v1.StatusResponse\"%\x82\xd3\xe4\x93\x02\x1f*\x1d/v1/cluster/members/{node_id}\x12t\n" +
-	"\x12TransferLeadership\x12#.stave.v1.TransferLeadershipRequest\x1a\x18.stave.v1.StatusResponse\"\x1f\x82\xd3\xe4\x93\x02\x19:\x01*\"\x14/v1/cluster:transfer\x12_\n" +
+	"\x12TransferLeadership\x12#.stave.v1.TransferLeadershipRequest\x1a\x18.stave.v1.StatusResponse\"\x1f\x82\xd3\xe4\x93\x02\x19:\x01*\"\x14/v1/cluster:transfer\x12n\n" +
+	"\x0fFinalizeUpgrade\x12 .stave.v1.FinalizeUpgradeRequest\x1a\x18.stave.v1.StatusResponse\"\x1f\x82\xd3\xe4\x93\x02\x19:\x01*\"\x14/v1/cluster:finalize\x12_\n" +
 	"\tSetLimits\x12\x1a.stave.v1.SetLimitsRequest\x1a\x17.stave.v1.WriteResponse\"\x1d\x82\xd3\xe4\x93\x02\x17:\x01*\x1a\x12/v1/cluster/limits\x12q\n" +
 	"\x11SetMemberSettings\x12\".stave.v1.SetMemberSettingsRequest\x1a\x17.stave.v1.WriteResponse\"\x1f\x82\xd3\xe4\x93\x02\x19:\x01*\x1a\x14/v1/cluster/settings\x12H\n" +
 	"\fSnapshotSave\x12\x1d.stave.v1.SnapshotSaveRequest\x1a\x17.stave.v1.SnapshotChunk0\x01\x12X\n" +
@@ -2008,7 +2048,7 @@ func file_stave_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_stave_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_stave_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
+var file_stave_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
 var file_stave_v1_cluster_proto_goTypes = []any{
 	(MemberRole)(0),                   // 0: stave.v1.MemberRole
 	(*StatusRequest)(nil),             // 1: stave.v1.StatusRequest
@@ -2032,31 +2072,32 @@ var file_stave_v1_cluster_proto_goTypes = []any{
 	(*AddMemberRequest)(nil),          // 19: stave.v1.AddMemberRequest
 	(*PromoteMemberRequest)(nil),      // 20: stave.v1.PromoteMemberRequest
 	(*RemoveMemberRequest)(nil),       // 21: stave.v1.RemoveMemberRequest
-	(*TransferLeadershipRequest)(nil), // 22: stave.v1.TransferLeadershipRequest
-	(*SnapshotSaveRequest)(nil),       // 23: stave.v1.SnapshotSaveRequest
-	(*SnapshotChunk)(nil),             // 24: stave.v1.SnapshotChunk
-	(*SnapshotRestoreRequest)(nil),    // 25: stave.v1.SnapshotRestoreRequest
-	(*SnapshotRestoreResponse)(nil),   // 26: stave.v1.SnapshotRestoreResponse
-	(*Consistency)(nil),               // 27: stave.v1.Consistency
-	(*Member)(nil),                    // 28: stave.v1.Member
-	(*ResponseHeader)(nil),            // 29: stave.v1.ResponseHeader
-	(*ClusterState)(nil),              // 30: stave.v1.ClusterState
-	(*CancelWriteRequest)(nil),        // 31: stave.v1.CancelWriteRequest
-	(*SetLimitsRequest)(nil),          // 32: stave.v1.SetLimitsRequest
-	(*SetMemberSettingsRequest)(nil),  // 33: stave.v1.SetMemberSettingsRequest
-	(*CommandsRequest)(nil),           // 34: stave.v1.CommandsRequest
-	(*ReadsRequest)(nil),              // 35: stave.v1.ReadsRequest
-	(*WriteResponse)(nil),             // 36: stave.v1.WriteResponse
-	(*CommandsResponse)(nil),          // 37: stave.v1.CommandsResponse
-	(*ReadsResponse)(nil),             // 38: stave.v1.ReadsResponse
+	(*FinalizeUpgradeRequest)(nil),    // 22: stave.v1.FinalizeUpgradeRequest
+	(*TransferLeadershipRequest)(nil), // 23: stave.v1.TransferLeadershipRequest
+	(*SnapshotSaveRequest)(nil),       // 24: stave.v1.SnapshotSaveRequest
+	(*SnapshotChunk)(nil),             // 25: stave.v1.SnapshotChunk
+	(*SnapshotRestoreRequest)(nil),    // 26: stave.v1.SnapshotRestoreRequest
+	(*SnapshotRestoreResponse)(nil),   // 27: stave.v1.SnapshotRestoreResponse
+	(*Consistency)(nil),               // 28: stave.v1.Consistency
+	(*Member)(nil),                    // 29: stave.v1.Member
+	(*ResponseHeader)(nil),            // 30: stave.v1.ResponseHeader
+	(*ClusterState)(nil),              // 31: stave.v1.ClusterState
+	(*CancelWriteRequest)(nil),        // 32: stave.v1.CancelWriteRequest
+	(*SetLimitsRequest)(nil),          // 33: stave.v1.SetLimitsRequest
+	(*SetMemberSettingsRequest)(nil),  // 34: stave.v1.SetMemberSettingsRequest
+	(*CommandsRequest)(nil),           // 35: stave.v1.CommandsRequest
+	(*ReadsRequest)(nil),              // 36: stave.v1.ReadsRequest
+	(*WriteResponse)(nil),             // 37: stave.v1.WriteResponse
+	(*CommandsResponse)(nil),          // 38: stave.v1.CommandsResponse
+	(*ReadsResponse)(nil),             // 39: stave.v1.ReadsResponse
 }
 var file_stave_v1_cluster_proto_depIdxs = []int32{
-	27, // 0: stave.v1.StatusRequest.consistency:type_name -> stave.v1.Consistency
-	28, // 1: stave.v1.MemberStatus.member:type_name -> stave.v1.Member
+	28, // 0: stave.v1.StatusRequest.consistency:type_name -> stave.v1.Consistency
+	29, // 1: stave.v1.MemberStatus.member:type_name -> stave.v1.Member
 	0,  // 2: stave.v1.MemberStatus.role:type_name -> stave.v1.MemberRole
 	2,  // 3: stave.v1.MemberStatus.conditions:type_name -> stave.v1.Condition
-	29, // 4: stave.v1.StatusResponse.header:type_name -> stave.v1.ResponseHeader
-	30, // 5: stave.v1.StatusResponse.cluster:type_name -> stave.v1.ClusterState
+	30, // 4: stave.v1.StatusResponse.header:type_name -> stave.v1.ResponseHeader
+	31, // 5: stave.v1.StatusResponse.cluster:type_name -> stave.v1.ClusterState
 	3,  // 6: stave.v1.StatusResponse.members:type_name -> stave.v1.MemberStatus
 	4,  // 7: stave.v1.StatusResponse.counts:type_name -> stave.v1.StateCounts
 	2,  // 8: stave.v1.StatusResponse.conditions:type_name -> stave.v1.Condition
@@ -2064,52 +2105,54 @@ var file_stave_v1_cluster_proto_depIdxs = []int32{
 	6,  // 10: stave.v1.StatusResponse.database_usage:type_name -> stave.v1.Usage
 	6,  // 11: stave.v1.StatusResponse.znode_usage:type_name -> stave.v1.Usage
 	2,  // 12: stave.v1.MemberActivity.conditions:type_name -> stave.v1.Condition
-	29, // 13: stave.v1.ActivityResponse.header:type_name -> stave.v1.ResponseHeader
+	30, // 13: stave.v1.ActivityResponse.header:type_name -> stave.v1.ResponseHeader
 	8,  // 14: stave.v1.ActivityResponse.members:type_name -> stave.v1.MemberActivity
-	29, // 15: stave.v1.DiagnosticsResponse.header:type_name -> stave.v1.ResponseHeader
+	30, // 15: stave.v1.DiagnosticsResponse.header:type_name -> stave.v1.ResponseHeader
 	11, // 16: stave.v1.DiagnosticsResponse.files:type_name -> stave.v1.DiagnosticFile
-	29, // 17: stave.v1.RegisterClientResponse.header:type_name -> stave.v1.ResponseHeader
-	29, // 18: stave.v1.RenewClientResponse.header:type_name -> stave.v1.ResponseHeader
-	29, // 19: stave.v1.UnregisterClientResponse.header:type_name -> stave.v1.ResponseHeader
-	27, // 20: stave.v1.SnapshotSaveRequest.consistency:type_name -> stave.v1.Consistency
-	29, // 21: stave.v1.SnapshotChunk.header:type_name -> stave.v1.ResponseHeader
-	29, // 22: stave.v1.SnapshotRestoreResponse.header:type_name -> stave.v1.ResponseHeader
+	30, // 17: stave.v1.RegisterClientResponse.header:type_name -> stave.v1.ResponseHeader
+	30, // 18: stave.v1.RenewClientResponse.header:type_name -> stave.v1.ResponseHeader
+	30, // 19: stave.v1.UnregisterClientResponse.header:type_name -> stave.v1.ResponseHeader
+	28, // 20: stave.v1.SnapshotSaveRequest.consistency:type_name -> stave.v1.Consistency
+	30, // 21: stave.v1.SnapshotChunk.header:type_name -> stave.v1.ResponseHeader
+	30, // 22: stave.v1.SnapshotRestoreResponse.header:type_name -> stave.v1.ResponseHeader
 	1,  // 23: stave.v1.Cluster.Status:input_type -> stave.v1.StatusRequest
 	7,  // 24: stave.v1.Cluster.Activity:input_type -> stave.v1.ActivityRequest
 	10, // 25: stave.v1.Cluster.Diagnostics:input_type -> stave.v1.DiagnosticsRequest
 	13, // 26: stave.v1.Cluster.RegisterClient:input_type -> stave.v1.RegisterClientRequest
 	15, // 27: stave.v1.Cluster.RenewClient:input_type -> stave.v1.RenewClientRequest
 	17, // 28: stave.v1.Cluster.UnregisterClient:input_type -> stave.v1.UnregisterClientRequest
-	31, // 29: stave.v1.Cluster.CancelWrite:input_type -> stave.v1.CancelWriteRequest
+	32, // 29: stave.v1.Cluster.CancelWrite:input_type -> stave.v1.CancelWriteRequest
 	19, // 30: stave.v1.Cluster.AddMember:input_type -> stave.v1.AddMemberRequest
 	20, // 31: stave.v1.Cluster.PromoteMember:input_type -> stave.v1.PromoteMemberRequest
 	21, // 32: stave.v1.Cluster.RemoveMember:input_type -> stave.v1.RemoveMemberRequest
-	22, // 33: stave.v1.Cluster.TransferLeadership:input_type -> stave.v1.TransferLeadershipRequest
-	32, // 34: stave.v1.Cluster.SetLimits:input_type -> stave.v1.SetLimitsRequest
-	33, // 35: stave.v1.Cluster.SetMemberSettings:input_type -> stave.v1.SetMemberSettingsRequest
-	23, // 36: stave.v1.Cluster.SnapshotSave:input_type -> stave.v1.SnapshotSaveRequest
-	25, // 37: stave.v1.Cluster.SnapshotRestore:input_type -> stave.v1.SnapshotRestoreRequest
-	34, // 38: stave.v1.Cluster.Commands:input_type -> stave.v1.CommandsRequest
-	35, // 39: stave.v1.Cluster.Reads:input_type -> stave.v1.ReadsRequest
-	5,  // 40: stave.v1.Cluster.Status:output_type -> stave.v1.StatusResponse
-	9,  // 41: stave.v1.Cluster.Activity:output_type -> stave.v1.ActivityResponse
-	12, // 42: stave.v1.Cluster.Diagnostics:output_type -> stave.v1.DiagnosticsResponse
-	14, // 43: stave.v1.Cluster.RegisterClient:output_type -> stave.v1.RegisterClientResponse
-	16, // 44: stave.v1.Cluster.RenewClient:output_type -> stave.v1.RenewClientResponse
-	18, // 45: stave.v1.Cluster.UnregisterClient:output_type -> stave.v1.UnregisterClientResponse
-	36, // 46: stave.v1.Cluster.CancelWrite:output_type -> stave.v1.WriteResponse
-	5,  // 47: stave.v1.Cluster.AddMember:output_type -> stave.v1.StatusResponse
-	5,  // 48: stave.v1.Cluster.PromoteMember:output_type -> stave.v1.StatusResponse
-	5,  // 49: stave.v1.Cluster.RemoveMember:output_type -> stave.v1.StatusResponse
-	5,  // 50: stave.v1.Cluster.TransferLeadership:output_type -> stave.v1.StatusResponse
-	36, // 51: stave.v1.Cluster.SetLimits:output_type -> stave.v1.WriteResponse
-	36, // 52: stave.v1.Cluster.SetMemberSettings:output_type -> stave.v1.WriteResponse
-	24, // 53: stave.v1.Cluster.SnapshotSave:output_type -> stave.v1.SnapshotChunk
-	26, // 54: stave.v1.Cluster.SnapshotRestore:output_type -> stave.v1.SnapshotRestoreResponse
-	37, // 55: stave.v1.Cluster.Commands:output_type -> stave.v1.CommandsResponse
-	38, // 56: stave.v1.Cluster.Reads:output_type -> stave.v1.ReadsResponse
-	40, // [40:57] is the sub-list for method output_type
-	23, // [23:40] is the sub-list for method input_type
+	23, // 33: stave.v1.Cluster.TransferLeadership:input_type -> stave.v1.TransferLeadershipRequest
+	22, // 34: stave.v1.Cluster.FinalizeUpgrade:input_type -> stave.v1.FinalizeUpgradeRequest
+	33, // 35: stave.v1.Cluster.SetLimits:input_type -> stave.v1.SetLimitsRequest
+	34, // 36: stave.v1.Cluster.SetMemberSettings:input_type -> stave.v1.SetMemberSettingsRequest
+	24, // 37: stave.v1.Cluster.SnapshotSave:input_type -> stave.v1.SnapshotSaveRequest
+	26, // 38: stave.v1.Cluster.SnapshotRestore:input_type -> stave.v1.SnapshotRestoreRequest
+	35, // 39: stave.v1.Cluster.Commands:input_type -> stave.v1.CommandsRequest
+	36, // 40: stave.v1.Cluster.Reads:input_type -> stave.v1.ReadsRequest
+	5,  // 41: stave.v1.Cluster.Status:output_type -> stave.v1.StatusResponse
+	9,  // 42: stave.v1.Cluster.Activity:output_type -> stave.v1.ActivityResponse
+	12, // 43: stave.v1.Cluster.Diagnostics:output_type -> stave.v1.DiagnosticsResponse
+	14, // 44: stave.v1.Cluster.RegisterClient:output_type -> stave.v1.RegisterClientResponse
+	16, // 45: stave.v1.Cluster.RenewClient:output_type -> stave.v1.RenewClientResponse
+	18, // 46: stave.v1.Cluster.UnregisterClient:output_type -> stave.v1.UnregisterClientResponse
+	37, // 47: stave.v1.Cluster.CancelWrite:output_type -> stave.v1.WriteResponse
+	5,  // 48: stave.v1.Cluster.AddMember:output_type -> stave.v1.StatusResponse
+	5,  // 49: stave.v1.Cluster.PromoteMember:output_type -> stave.v1.StatusResponse
+	5,  // 50: stave.v1.Cluster.RemoveMember:output_type -> stave.v1.StatusResponse
+	5,  // 51: stave.v1.Cluster.TransferLeadership:output_type -> stave.v1.StatusResponse
+	5,  // 52: stave.v1.Cluster.FinalizeUpgrade:output_type -> stave.v1.StatusResponse
+	37, // 53: stave.v1.Cluster.SetLimits:output_type -> stave.v1.WriteResponse
+	37, // 54: stave.v1.Cluster.SetMemberSettings:output_type -> stave.v1.WriteResponse
+	25, // 55: stave.v1.Cluster.SnapshotSave:output_type -> stave.v1.SnapshotChunk
+	27, // 56: stave.v1.Cluster.SnapshotRestore:output_type -> stave.v1.SnapshotRestoreResponse
+	38, // 57: stave.v1.Cluster.Commands:output_type -> stave.v1.CommandsResponse
+	39, // 58: stave.v1.Cluster.Reads:output_type -> stave.v1.ReadsResponse
+	41, // [41:59] is the sub-list for method output_type
+	23, // [23:41] is the sub-list for method input_type
 	23, // [23:23] is the sub-list for extension type_name
 	23, // [23:23] is the sub-list for extension extendee
 	0,  // [0:23] is the sub-list for field type_name
@@ -2127,14 +2170,14 @@ func file_stave_v1_cluster_proto_init() {
 	file_stave_v1_rows_proto_init()
 	file_stave_v1_cluster_proto_msgTypes[2].OneofWrappers = []any{}
 	file_stave_v1_cluster_proto_msgTypes[4].OneofWrappers = []any{}
-	file_stave_v1_cluster_proto_msgTypes[24].OneofWrappers = []any{}
+	file_stave_v1_cluster_proto_msgTypes[25].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_stave_v1_cluster_proto_rawDesc), len(file_stave_v1_cluster_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   26,
+			NumMessages:   27,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

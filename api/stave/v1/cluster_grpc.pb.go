@@ -30,6 +30,7 @@ const (
 	Cluster_PromoteMember_FullMethodName      = "/stave.v1.Cluster/PromoteMember"
 	Cluster_RemoveMember_FullMethodName       = "/stave.v1.Cluster/RemoveMember"
 	Cluster_TransferLeadership_FullMethodName = "/stave.v1.Cluster/TransferLeadership"
+	Cluster_FinalizeUpgrade_FullMethodName    = "/stave.v1.Cluster/FinalizeUpgrade"
 	Cluster_SetLimits_FullMethodName          = "/stave.v1.Cluster/SetLimits"
 	Cluster_SetMemberSettings_FullMethodName  = "/stave.v1.Cluster/SetMemberSettings"
 	Cluster_SnapshotSave_FullMethodName       = "/stave.v1.Cluster/SnapshotSave"
@@ -87,6 +88,10 @@ type ClusterClient interface {
 	// TransferLeadership transfers leadership to an up-to-date voter. Errors: INVALID_ARGUMENT,
 	// UNAVAILABLE.
 	TransferLeadership(ctx context.Context, in *TransferLeadershipRequest, opts ...grpc.CallOption) (*StatusResponse, error)
+	// FinalizeUpgrade raises the feature level to the one that all members support. Afterward, older
+	// versions no longer start. Errors: UNSUPPORTED_VERSION (the members support different levels),
+	// UNAVAILABLE (a member is not responding).
+	FinalizeUpgrade(ctx context.Context, in *FinalizeUpgradeRequest, opts ...grpc.CallOption) (*StatusResponse, error)
 	// SetLimits changes the limits of the cluster or of one database. Errors: DATABASE_NOT_EXIST,
 	// TOO_LARGE (a limit exceeds its maximum).
 	SetLimits(ctx context.Context, in *SetLimitsRequest, opts ...grpc.CallOption) (*WriteResponse, error)
@@ -235,6 +240,16 @@ func (c *clusterClient) TransferLeadership(ctx context.Context, in *TransferLead
 	return out, nil
 }
 
+func (c *clusterClient) FinalizeUpgrade(ctx context.Context, in *FinalizeUpgradeRequest, opts ...grpc.CallOption) (*StatusResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(StatusResponse)
+	err := c.cc.Invoke(ctx, Cluster_FinalizeUpgrade_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *clusterClient) SetLimits(ctx context.Context, in *SetLimitsRequest, opts ...grpc.CallOption) (*WriteResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(WriteResponse)
@@ -362,6 +377,10 @@ type ClusterServer interface {
 	// TransferLeadership transfers leadership to an up-to-date voter. Errors: INVALID_ARGUMENT,
 	// UNAVAILABLE.
 	TransferLeadership(context.Context, *TransferLeadershipRequest) (*StatusResponse, error)
+	// FinalizeUpgrade raises the feature level to the one that all members support. Afterward, older
+	// versions no longer start. Errors: UNSUPPORTED_VERSION (the members support different levels),
+	// UNAVAILABLE (a member is not responding).
+	FinalizeUpgrade(context.Context, *FinalizeUpgradeRequest) (*StatusResponse, error)
 	// SetLimits changes the limits of the cluster or of one database. Errors: DATABASE_NOT_EXIST,
 	// TOO_LARGE (a limit exceeds its maximum).
 	SetLimits(context.Context, *SetLimitsRequest) (*WriteResponse, error)
@@ -432,6 +451,9 @@ func (UnimplementedClusterServer) RemoveMember(context.Context, *RemoveMemberReq
 }
 func (UnimplementedClusterServer) TransferLeadership(context.Context, *TransferLeadershipRequest) (*StatusResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method TransferLeadership not implemented")
+}
+func (UnimplementedClusterServer) FinalizeUpgrade(context.Context, *FinalizeUpgradeRequest) (*StatusResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method FinalizeUpgrade not implemented")
 }
 func (UnimplementedClusterServer) SetLimits(context.Context, *SetLimitsRequest) (*WriteResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method SetLimits not implemented")
@@ -670,6 +692,24 @@ func _Cluster_TransferLeadership_Handler(srv interface{}, ctx context.Context, d
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Cluster_FinalizeUpgrade_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(FinalizeUpgradeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServer).FinalizeUpgrade(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Cluster_FinalizeUpgrade_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServer).FinalizeUpgrade(ctx, req.(*FinalizeUpgradeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Cluster_SetLimits_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(SetLimitsRequest)
 	if err := dec(in); err != nil {
@@ -788,6 +828,10 @@ var Cluster_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "TransferLeadership",
 			Handler:    _Cluster_TransferLeadership_Handler,
+		},
+		{
+			MethodName: "FinalizeUpgrade",
+			Handler:    _Cluster_FinalizeUpgrade_Handler,
 		},
 		{
 			MethodName: "SetLimits",
