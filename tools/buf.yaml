@@ -12,6 +12,3 @@ lint:
     - RPC_RESPONSE_STANDARD_NAME
     - RPC_REQUEST_STANDARD_NAME
     - SERVICE_SUFFIX
-breaking:
-  use:
-    - WIRE_JSON
