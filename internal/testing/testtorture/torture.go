@@ -139,6 +139,9 @@ func (t *torturer) selectFaults() map[string][]string {
 	return omitted
 }
 
+// completeRun is the duration from which a run must include even the rare faults.
+const completeRun = 10 * time.Minute
+
 // requiredEffects returns the faults and effects without which a run of this duration would prove
 // nothing.
 func (t *torturer) requiredEffects() (effects []string) {
@@ -148,17 +151,17 @@ func (t *torturer) requiredEffects() (effects []string) {
 		}
 	}
 	if len(t.c.Tablets()) > 0 {
-		require(10*time.Minute, "", "kill stop pause wipe power-loss move restore leader-change unknown")
-		require(10*time.Minute, testcluster.LinkFaults, "isolate partition late-isr-accepted late-isr-rejected")
+		require(completeRun, "", "kill stop pause wipe power-loss move restore leader-change unknown")
+		require(completeRun, testcluster.LinkFaults, "isolate partition late-isr-accepted late-isr-rejected")
 		return effects
 	}
 	require(2*time.Minute, "",
 		"kill pause leader-change installed duplicate events rejected znode-resumed znode-events znode-locked")
 	require(2*time.Minute, testcluster.LinkFaults, "isolate")
-	require(10*time.Minute, "", "compacted join leave transfer")
-	require(10*time.Minute, testcluster.LinkFaults, "partition cut drop")
-	require(10*time.Minute, testcluster.Resets, "reset")
-	require(10*time.Minute, testcluster.DiskFaults, "disk-full disk-read-only disk-stall disk-frozen enospc stalled")
+	require(completeRun, "", "compacted join leave transfer")
+	require(completeRun, testcluster.LinkFaults, "partition cut drop")
+	require(completeRun, testcluster.Resets, "reset")
+	require(completeRun, testcluster.DiskFaults, "disk-full disk-read-only disk-stall disk-frozen enospc stalled")
 	return effects
 }
 
@@ -195,7 +198,7 @@ func (t *torturer) run(ctx context.Context) (converged, err error) {
 func (t *torturer) injectFaults(ctx context.Context) error {
 	testcluster.Sleep(ctx, time.Second)
 	var errs []error
-	bad := 0
+	bad, unused := 0, slices.Clone(t.faults)
 	for end, round := time.Now().Add(t.Duration), 1; time.Now().Before(end) && ctx.Err() == nil; round++ {
 		t.victim = t.leader(ctx)
 		if t.r.IntN(3) == 0 {
@@ -203,11 +206,16 @@ func (t *torturer) injectFaults(ctx context.Context) error {
 		}
 		before := len(t.c.Events())
 		var names []string
-		chosen := t.pick(round%4 == 0)
+		wide := round%4 == 0
+		chosen := t.pick(wide)
 		if len(t.c.Tablets()) > 0 {
 			chosen = t.addTabletFaults(chosen)
+		} else if len(unused) > 0 && t.Duration >= completeRun && time.Until(end) < t.Duration/2 {
+			// Chance alone can miss a rare fault that requiredEffects lists.
+			chosen, wide = []fault{unused[0]}, wide || unused[0].wide
 		}
 		for _, f := range chosen {
+			unused = slices.DeleteFunc(unused, func(u fault) bool { return u.name == f.name })
 			if err := f.do(ctx, t); err != nil {
 				return errors.Join(append(errs, fmt.Errorf("%s: %w", f.name, err))...)
 			}
@@ -221,7 +229,7 @@ func (t *torturer) injectFaults(ctx context.Context) error {
 		at := time.Since(t.c.StartTime()).Seconds()
 		t.Log("%6.1f s  %s: %s", at, strings.Join(names, " + "), t.actionsSince(before))
 		testcluster.Sleep(ctx, t.Every/2+time.Duration(t.r.Int64N(int64(t.Every))))
-		err := t.heal(ctx, round%4 == 0)
+		err := t.heal(ctx, wide)
 		if err == nil || ctx.Err() != nil {
 			if bad = 0; len(t.Nemeses) > 0 {
 				testcluster.Sleep(ctx, t.Every/2)
