@@ -177,6 +177,11 @@ jepsen-short: build chaos ## run three partition scripts in network namespaces, 
 		--net netns --parallel 3 --quiet --seed $(SEED) --report $(REPORTS)/jepsen-short 2>&1); status=$$?; \
 	if [ $$status = 3 ]; then echo "SKIP  jepsen-short: $$out"; else echo "$$out"; exit $$status; fi
 
+upgrades: build ## upgrade to a build with the next feature level and roll back, during partitions (Linux)
+	$(GO) build -tags stave_next -o bin/next/ ./cmd/stave ./cmd/stave-chaos
+	bin/next/stave-chaos run testdata/scripts/upgrade --binary bin/stave --upgrade-binary bin/next/stave \
+		--parallel 2 --seed $(SEED) --report $(REPORTS)/upgrades
+
 scripts: chaos ## run all fault scripts in virtual time
 	bin/stave-chaos run testdata/scripts --net sim --seed $(SEED) --report $(REPORTS)/scripts
 

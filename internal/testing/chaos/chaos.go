@@ -49,6 +49,7 @@ type app struct {
 
 	net, report string
 	binaries    []string
+	upgrade     string
 	seed        uint64
 	quiet       bool
 }

@@ -44,6 +44,14 @@ func (a *app) newJob(name, repeat string, nodes []string) (*job, error) {
 	if j.Binaries, err = a.resolveBinaries(nodes); err != nil {
 		return nil, usageError("%w", err)
 	}
+	if a.upgrade != "" {
+		if len(a.binaries) == 0 {
+			return nil, usageError("--upgrade-binary needs --binary, the version to upgrade from")
+		}
+		if j.Upgrade, err = executable(a.upgrade); err != nil {
+			return nil, usageError("--upgrade-binary %s: %w", a.upgrade, err)
+		}
+	}
 	j.Run = testreport.Run{Name: name, Repeat: repeat, Setup: j.setup()}
 	return j, nil
 }
@@ -64,11 +72,8 @@ func (a *app) resolveBinaries(nodes []string) (map[string]string, error) {
 		} else if !slices.Contains(nodes, id) {
 			return nil, fmt.Errorf("--binary %s: unknown node %q, want one of %v", value, id, nodes)
 		}
-		path, err := filepath.Abs(path)
-		if err == nil {
-			given[id], err = exec.LookPath(path)
-		}
-		if err != nil {
+		var err error
+		if given[id], err = executable(path); err != nil {
 			return nil, fmt.Errorf("--binary %s: %w", value, err)
 		}
 	}
@@ -80,6 +85,15 @@ func (a *app) resolveBinaries(nodes []string) (map[string]string, error) {
 		}
 	}
 	return out, nil
+}
+
+// executable returns the absolute path of an executable file.
+func executable(path string) (string, error) {
+	path, err := filepath.Abs(path)
+	if err != nil {
+		return "", err
+	}
+	return exec.LookPath(path)
 }
 
 // installedStave returns the path of the default binary, or "" if there is none.
@@ -123,6 +137,7 @@ They use a scratch database and keys with a unique prefix, which are deleted aft
 		},
 	}
 	a.addClusterFlags(cmd)
+	cmd.Flags().StringVar(&a.upgrade, "upgrade-binary", "", "`PATH` of the binary that a script's upgrade command installs")
 	cmd.Flags().IntVar(&parallel, "parallel", 0, "number of scripts to run at a time (default 1, or one per CPU for sim)")
 	remote.addFlags(cmd)
 	return cmd

@@ -35,7 +35,7 @@ func (o *remoteOptions) addFlags(cmd *cobra.Command) {
 func (o *remoteOptions) validate(cmd *cobra.Command, scripts []string) error {
 	remote, excluded, problem := len(o.endpoints) > 0, "certs-dir token-file duration", "--%s needs --endpoints"
 	if remote {
-		excluded, problem = "net binary parallel", "--%s cannot be combined with --endpoints"
+		excluded, problem = "net binary upgrade-binary parallel", "--%s cannot be combined with --endpoints"
 	}
 	for name := range strings.FieldsSeq(excluded) {
 		if cmd.Flags().Changed(name) {

@@ -42,6 +42,7 @@ type job struct {
 	Net      string
 	Seed     uint64
 	Binaries map[string]string
+	Upgrade  string
 	// ReportDir is the directory of the run's report.
 	ReportDir string
 	// File is the path of the script. If it is empty, the job injects random faults.
@@ -122,7 +123,7 @@ func failure(err error) *testhistory.Result {
 }
 
 func (j *job) open(cfg testcluster.Config) (*testcluster.Cluster, error) {
-	cfg.Command, cfg.Binaries = Self, j.Binaries
+	cfg.Command, cfg.Binaries, cfg.UpgradeBinary = Self, j.Binaries, j.Upgrade
 	switch j.Net {
 	case testcluster.Sim:
 		return testcluster.NewSim(cfg), nil

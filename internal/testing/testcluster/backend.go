@@ -86,6 +86,8 @@ type Config struct {
 	// contain every node. Such nodes have no fault injection hooks, so the proxy backend can only
 	// stop, kill and pause them. The netns backend requires this field.
 	Binaries map[string]string
+	// UpgradeBinary is the path of the binary that Cluster.ReplaceBinary installs. It requires Binaries.
+	UpgradeBinary string
 	// Command returns a command that runs a binary with the given arguments on the given host,
 	// which is a node, a tablet server or ClientHost. For a node, the binary must call NodeSeams and
 	// run a server with the returned hooks. The sim backend ignores this field.

@@ -54,6 +54,8 @@ type proc struct {
 	initial []string // an "id=addr" string for each initial node
 	images  map[string]*Image
 	scraper *scraper // nil unless the nodes are unmodified binaries
+	// upgraded maps a node ID to true while the node uses cfg.UpgradeBinary.
+	upgraded sync.Map
 
 	mu         sync.Mutex
 	procs      map[string]*process
@@ -132,6 +134,9 @@ func (p *proc) supports(f Feature) error {
 // through that host's proxies.
 func (p *proc) command(host string, args ...string) *exec.Cmd {
 	if binary := p.cfg.Binaries[host]; binary != "" {
+		if upgraded, _ := p.upgraded.Load(host); upgraded == true {
+			binary = p.cfg.UpgradeBinary
+		}
 		return exec.Command(binary, args...)
 	}
 	network, err := json.Marshal(p.proxies(host))
@@ -280,6 +285,29 @@ func (c *Cluster) AwaitExit(id string, within time.Duration) error {
 	}
 	c.down(id)
 	return x.err
+}
+
+// ReplaceBinary stops a node if it is running, and starts it with Config.UpgradeBinary if upgrade is true, or
+// otherwise with its original binary. Later restarts use the same binary.
+func (c *Cluster) ReplaceBinary(ctx context.Context, id string, upgrade bool) error {
+	p, ok := c.b.(*proc)
+	if !ok || c.cfg.UpgradeBinary == "" {
+		return unsupported("upgrades", "the run has no --upgrade-binary")
+	}
+	binary := c.cfg.Binaries[id]
+	if binary == "" {
+		return fmt.Errorf("cannot replace the binary of %s, which is not a node", id)
+	}
+	if !c.IsDown(id) {
+		if err := c.Stop(ctx, id); err != nil {
+			return err
+		}
+	}
+	if p.upgraded.Store(id, upgrade); upgrade {
+		binary = c.cfg.UpgradeBinary
+	}
+	c.record("binary", "install %s on %s", binary, id)
+	return c.Start(id)
 }
 
 // hasExited reports whether the process of a node is gone. It is always false in the sim backend.

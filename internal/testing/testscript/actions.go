@@ -35,6 +35,8 @@ func (x *run) faultCommands() map[string]command {
 		"reject":     all(each(func(id string) error { return x.c.Reject(id) })),
 		"bridge":     all(each(func(id string) error { return x.c.Bridge(id) })),
 		"add":        all(each(x.add)),
+		"upgrade":    all(each(func(id string) error { return x.c.ReplaceBinary(x.ctx, id, true) })),
+		"rollback":   all(each(func(id string) error { return x.c.ReplaceBinary(x.ctx, id, false) })),
 		"slow": x.timed(positiveDuration, func(id string, d time.Duration) error {
 			return x.c.Slow(id, d)
 		}),
