@@ -69,7 +69,7 @@ var slowRows = []row{
 		label: "Partitions created/s during rescales, 256 callers", workload: Slow + Create, size: 256, metric: Rate,
 		readme: true,
 	},
-	{label: "Embedded: writes/s, 1 caller", workload: Slow + EmbeddedWrite, size: 1, metric: Rate, readme: true},
+	{label: "Embedded: writes/s, 1 caller", workload: Slow + EmbeddedWrite, size: 1, metric: Rate},
 	{label: "Embedded: writes/s, 256 callers", workload: Slow + EmbeddedWrite, size: 256, metric: Rate, readme: true},
 	{label: "ZooKeeper client: writes/s, 1 caller", workload: Slow + Write, size: 1, metric: Rate, listener: true},
 	{
@@ -92,7 +92,7 @@ var fastRows = []row{
 	{label: "Writes/s, 1,024 callers", workload: Write, size: 1024, metric: Rate},
 	{label: "Writes/s, 16 callers, one RPC each", workload: WriteRPC, peers: Write, size: 16, metric: Rate},
 	{label: "Writes/s, 1,024 callers, one RPC each", workload: WriteRPC, peers: Write, size: 1024, metric: Rate},
-	{label: "Linearizable reads/s, 1 caller", workload: Read, size: 1, metric: Rate, readme: true},
+	{label: "Linearizable reads/s, 1 caller", workload: Read, size: 1, metric: Rate},
 	{label: "Linearizable reads/s, 256 callers", workload: Read, size: 256, metric: Rate, readme: true},
 	{label: "Linearizable reads/s, 256 callers, one RPC each", workload: ReadRPC, peers: Read, size: 256, metric: Rate},
 	{label: "Stale reads/s, 256 callers", workload: StaleRead, size: 256, metric: Rate},
@@ -132,7 +132,7 @@ var fastRows = []row{
 	{label: "Peak memory with a million partitions, MB", workload: Million, size: million, metric: Peak},
 	{
 		label: "Memory after a restart with a million partitions, MB", workload: Million, size: million,
-		metric: Restarted, readme: true,
+		metric: Restarted,
 	},
 	{
 		label: "Restart of all nodes with a million partitions, ms", workload: Million, size: million, metric: Restart,

@@ -15,7 +15,8 @@ var missed = map[string]string{
 		"System calls take a quarter of the CPU time, and the three state machines a fifth.",
 	"embedded-write-256": "Decoding and applying each command on three nodes takes 40% of the CPU time. " +
 		"All allocations together take 15%.",
-	"embedded-read-256": "A caller's context, its wakeup and its share of a ReadIndex round take 2.5 µs " +
-		"without any client or row, which already exceeds what the goal allows. A whole read takes 4.4 µs in " +
-		"`bench/inproc`. Why most repetitions here took twice as long is not known.",
+	"embedded-read-256": "The goal allows a third of the present CPU time, but `Client.Get` is only 46% of the " +
+		"profile. The caller's timeout is 20%, and the rest is mostly ReadIndex rounds and the scheduler.",
+	"restart": "The time follows the speed of the machine. A build that had taken 2.4 s on another day took 5.0 " +
+		"and 6.5 s in two runs in which the current one took 6.1 and 6.6 s.",
 }
