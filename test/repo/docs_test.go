@@ -70,7 +70,7 @@ func documentation(t *testing.T) []string {
 func markdownFiles(t *testing.T) []string {
 	t.Helper()
 	return append(documentation(t), "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md", "docs/README.md",
-		"bench/RESULTS.md", "examples/README.md", "testdata/README.md")
+		"SECURITY.md", "bench/RESULTS.md", "examples/README.md", "testdata/README.md")
 }
 
 func readFile(t *testing.T, name string) string {
