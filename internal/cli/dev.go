@@ -36,7 +36,7 @@ const (
 type devFlags struct {
 	nodes, basePort int
 	dir, logLevel   string
-	demo            bool
+	demo, insecure  bool
 	zookeeper       stave.ZooKeeperConfig
 	memory          int64 // memory limit in bytes for all nodes combined
 	// If addrs is not nil, it overrides basePort. It lists the API, HTTP and Raft address of each
@@ -82,6 +82,8 @@ client that creates znodes. By default, its ZooKeeper ports start at the base po
 	c.Flags().IntVar(&f.basePort, "base-port", 7400, "base port number (0 lets the system choose free ports)")
 	c.Flags().StringVar(&f.logLevel, "log-level", "warn", "log level: debug, info, warn or error")
 	c.Flags().BoolVar(&f.demo, "demo", false, "create sample data, and run tablet servers and clients")
+	c.Flags().BoolVar(&f.insecure, "insecure", false,
+		"serve gRPC and HTTP on all interfaces, as a container requires; anyone who can connect has full access")
 	defineZooKeeperFlags(c.Flags(), &f.zookeeper)
 	return c
 }
@@ -201,6 +203,10 @@ func openDev(ctx context.Context, f devFlags, log *slog.Logger) (*devCluster, er
 func (d *devCluster) start(ctx context.Context, i int) error {
 	c := d.configs[i]
 	c.Logger = slog.New(mutingHandler{c.Logger.Handler(), &d.links[i].crashed})
+	if c.Insecure {
+		c.AdvertiseAPI, c.APIAddr = c.APIAddr, ":"+devPort(c.APIAddr)
+		c.AdvertiseHTTP, c.HTTPAddr = c.HTTPAddr, ":"+devPort(c.HTTPAddr)
+	}
 	// Start does not reject exposed ports on a replaced network, so they must be rejected here.
 	if err := c.Validate(); err != nil {
 		d.links[i].crash() // closes the Raft listener
@@ -256,7 +262,7 @@ func (f devFlags) configs(log *slog.Logger) []stave.Config {
 		out[i] = stave.Config{
 			ID: devID(i), Dir: filepath.Join(f.dir, devID(i)), RaftAddr: raft, APIAddr: api, HTTPAddr: http,
 			Peers: cluster, Logger: log, MemoryBytes: f.memory, QuotaBytes: raftnode.QuotaFor(f.memory / int64(f.nodes)),
-			ZooKeeper: f.zookeeper, DisableLeaderBalancing: f.disableLeaderBalancing,
+			ZooKeeper: f.zookeeper, DisableLeaderBalancing: f.disableLeaderBalancing, Insecure: f.insecure,
 		}
 		if host, port, err := net.SplitHostPort(f.zookeeper.Addr); err == nil {
 			if first, err := strconv.Atoi(port); err == nil && first != 0 {

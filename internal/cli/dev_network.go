@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"net"
+	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -14,13 +15,15 @@ import (
 // can be crashed or isolated although all nodes share a process.
 type devNetwork struct {
 	mu      sync.Mutex
-	owners  map[string]*devLink // by listen address
+	owners  map[string]*devLink // by port, because a node may listen on all interfaces
 	sockets map[*devConn]bool
 }
 
 func newDevNetwork() *devNetwork {
 	return &devNetwork{owners: map[string]*devLink{}, sockets: map[*devConn]bool{}}
 }
+
+func devPort(addr string) string { return addr[strings.LastIndex(addr, ":")+1:] }
 
 // devLink connects one run of a node to a devNetwork. It implements raftnode.Network.
 type devLink struct {
@@ -37,7 +40,7 @@ func (l *devLink) Listen(addr string) (net.Listener, error) {
 	}
 	l.network.mu.Lock()
 	defer l.network.mu.Unlock()
-	l.network.owners[inner.Addr().String()], l.listeners = l, append(l.listeners, inner)
+	l.network.owners[devPort(inner.Addr().String())], l.listeners = l, append(l.listeners, inner)
 	closed := make(chan struct{})
 	markClosed := sync.OnceFunc(func() { close(closed) })
 	return &devListener{Listener: inner, link: l, closed: closed, markClosed: markClosed}, nil
@@ -63,7 +66,7 @@ func (l *devLink) track(inner net.Conn, dialed string) (net.Conn, error) {
 		_ = inner.Close() //nolint:errcheck // nothing was written
 		return nil, net.ErrClosed
 	}
-	c := &devConn{Conn: inner, link: l, peer: l.network.owners[dialed]}
+	c := &devConn{Conn: inner, link: l, peer: l.network.owners[devPort(dialed)]}
 	c.cut.Store(c.crossesPartition())
 	l.network.sockets[c] = true
 	return c, nil

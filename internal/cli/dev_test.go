@@ -5,10 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"net/netip"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -134,6 +136,26 @@ func TestDev_Temporary(t *testing.T) {
 	}
 	if left, err := os.ReadDir(tmp); err != nil || len(left) > 0 {
 		t.Errorf("temporary directory after dev exited: entries = %v, error = %v; want it empty", left, err)
+	}
+}
+
+// Only --insecure opens the API to other addresses. The nodes still advertise the loopback address.
+func TestDev_Insecure(t *testing.T) {
+	t.Parallel()
+	if runtime.GOOS != "linux" {
+		t.Skip("127.0.0.2 is a local address only on Linux")
+	}
+	for _, insecure := range []bool{false, true} {
+		b, r := devUp(t, "--nodes", "1", "--base-port", "0", fmt.Sprint("--insecure=", insecure))
+		checkAdvertised(t, r, 1)
+		c, err := net.Dial("tcp", "127.0.0.2:"+devPort(r.endpoints[0]))
+		if err == nil {
+			c.Close()
+		}
+		if (err == nil) != insecure {
+			t.Errorf("with --insecure=%t, connecting to another address returned %v", insecure, err)
+		}
+		b.end(t)
 	}
 }
 
