@@ -297,8 +297,11 @@ bench-smoke: bench-programs ## check that the benchmark tools still work (2 minu
 cross: ## cross-compile for the other supported platforms
 	GOOS=darwin GOARCH=arm64 CGO_ENABLED=0 $(GO) build -gcflags=all='-N -l' ./... # optimizations are off to save time
 
-dist: ## build the release binaries, Debian packages and checksums into dist/
-	tools/dist.sh
+# Platforms for dist, such as linux/amd64. The default is all of them.
+PLATFORMS ?=
 
-package: dist ## test the Debian package and the Kubernetes manifests (root)
-	cd test/e2e && $(GO) test -count=1 -v ./packages
+dist: ## build the binaries, Debian packages, image, chart, SBOM and checksums into dist/
+	tools/dist.sh $(PLATFORMS)
+
+package: dist ## test the release artifacts and the Compose file (root; needs dockerd and Compose)
+	cd test/e2e && $(GO) test -count=1 -timeout 30m -v ./packages
