@@ -37,7 +37,8 @@ licenses() {
 }
 
 binaries=() linux=()
-for target in "${targets[@]}"; do
+# Sorting keeps the image and the SBOM independent of the order of the arguments.
+for target in $(printf '%s\n' "${targets[@]}" | sort -u); do
 	os=${target%/*} arch=${target#*/}
 	for command in stave stave-chaos; do
 		binary=$PWD/dist/$command-$os-$arch
