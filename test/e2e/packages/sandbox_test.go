@@ -4,6 +4,7 @@ package packages
 
 import (
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -11,6 +12,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -22,11 +24,11 @@ const program = "/mnt/stave-linux-" + runtime.GOARCH
 
 // sandbox reruns the calling test as PID 1 in new namespaces. The rerun has its own network and a
 // throwaway overlay of the host's files. Inside the sandbox, the function returns true. Outside the
-// sandbox, it waits for the rerun to finish and returns false.
-func sandbox(t *testing.T) bool {
+// sandbox, it waits for the rerun to finish and returns false. If there is a wrapper, it is the
+// command that executes the rerun.
+func sandbox(t *testing.T, wrapper ...string) bool {
 	t.Helper()
-	const variable = "STAVE_SANDBOX"
-	if dir := os.Getenv(variable); dir != "" {
+	if dir := os.Getenv(sandboxVariable); dir != "" {
 		enter(t, dir)
 		return true
 	}
@@ -37,19 +39,30 @@ func sandbox(t *testing.T) bool {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := exec.Command(self, "-test.run=^"+t.Name()+"$", "-test.v", "-test.timeout=10m")
-	c.Env = append(os.Environ(), variable+"="+t.TempDir())
+	args := slices.Concat(wrapper, []string{self, "-test.run=^" + t.Name() + "$", "-test.v", "-test.timeout=10m"})
+	c := exec.Command(args[0], args[1:]...)
+	c.Env = append(os.Environ(), sandboxVariable+"="+t.TempDir())
 	c.SysProcAttr = &syscall.SysProcAttr{
 		Cloneflags: syscall.CLONE_NEWNS | syscall.CLONE_NEWNET | syscall.CLONE_NEWPID | syscall.CLONE_NEWUTS,
 	}
 	out, err := c.CombinedOutput()
+	if errors.Is(err, syscall.EPERM) {
+		t.Skipf("cannot create namespaces: %v", err)
+	}
 	t.Logf("%s", out)
 	if err != nil {
 		t.Fatal(err)
 	}
+	if strings.Contains(string(out), "--- SKIP: "+t.Name()+" ") {
+		t.SkipNow()
+	}
 	return false
 }
 
+// sandboxVariable names the environment variable that is set only inside the sandbox.
+const sandboxVariable = "STAVE_SANDBOX"
+
+// enter switches to the overlay, in which /mnt is dist/ and /srv is deploy/.
 func enter(t *testing.T, dir string) {
 	t.Helper()
 	built, err := filepath.Abs("../../../dist")
@@ -70,11 +83,15 @@ func enter(t *testing.T, dir string) {
 	}
 	do(syscall.Mount("overlay", root, "overlay", 0, fmt.Sprintf("lowerdir=/,upperdir=%s/upper,workdir=%s/work", dir, dir)))
 	do(syscall.Mount(built, root+"/mnt", "", syscall.MS_BIND, ""))
+	do(syscall.Mount(filepath.Join(built, "../deploy"), root+"/srv", "", syscall.MS_BIND, ""))
 	do(syscall.Mount("/dev", root+"/dev", "", syscall.MS_BIND|syscall.MS_REC, ""))
 	do(syscall.Mount("none", root+"/proc", "proc", 0, ""))
 	do(syscall.Mount("none", root+"/run", "tmpfs", 0, ""))
 	t.Chdir(root)
-	do(syscall.Chroot("."))
+	// A container runtime cannot run in a chroot.
+	do(syscall.PivotRoot(".", "."))
+	do(syscall.Unmount(".", syscall.MNT_DETACH))
+	t.Setenv("TMPDIR", "/tmp")
 	run(t, "ip", "link", "set", "lo", "up")
 }
 
