@@ -253,6 +253,10 @@ const (
 	uriHost   = "node"
 )
 
+// nodeDomain is the suffix of a DNS SAN that identifies a node. It exists for issuers that cannot add a URI, such
+// as Helm. No host has such a name (RFC 6761, section 6.4).
+const nodeDomain = ".node.stave.invalid"
+
 // nodesOf returns the node IDs in a certificate.
 func nodesOf(c *x509.Certificate) ([]string, error) {
 	var out []string
@@ -265,6 +269,15 @@ func nodesOf(c *x509.Certificate) ([]string, error) {
 			return nil, fmt.Errorf("URI %q does not have the form %s://%s/ID", u, uriScheme, uriHost)
 		}
 		out = append(out, id)
+	}
+	for _, name := range c.DNSNames {
+		id, ok := strings.CutSuffix(name, nodeDomain)
+		if ok && !validName.MatchString(id) {
+			return nil, fmt.Errorf("DNS name %q does not have the form ID%s", name, nodeDomain)
+		}
+		if ok && !slices.Contains(out, id) {
+			out = append(out, id)
+		}
 	}
 	return out, nil
 }

@@ -14,9 +14,9 @@
 //	node     n1             stave://node/n1    server and client     the node's addresses
 //	client   alice          none               client                none
 //
-// Raft ports only accept certificates with a node URI. A certificate may list several nodes, for
-// example if all pods of a StatefulSet share one secret. On the API and HTTP ports, the common name
-// identifies the caller.
+// The DNS SAN n1.node.stave.invalid is equivalent to the URI. Raft ports only accept certificates
+// that identify a node, and a certificate may identify several. On the API and HTTP ports, the
+// common name identifies the caller.
 //
 // Nodes verify each other by CA and node ID, so their addresses may change. Clients use standard
 // TLS verification, by CA and address.

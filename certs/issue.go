@@ -16,6 +16,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"strings"
 	"time"
 )
 
@@ -71,6 +72,9 @@ func (i Issue) Node(id string, addresses []string) (dir string, err error) {
 	t.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth}
 	t.DNSNames, t.IPAddresses = []string{"localhost"}, []net.IP{net.IPv4(127, 0, 0, 1), net.IPv6loopback}
 	for _, a := range addresses {
+		if strings.HasSuffix(a, nodeDomain) {
+			return "", fmt.Errorf("address %q: names that end in %s are reserved for node IDs", a, nodeDomain)
+		}
 		if ip := net.ParseIP(a); ip != nil {
 			t.IPAddresses = append(t.IPAddresses, ip)
 		} else if validHost.MatchString(a) && !numericEnd.MatchString(a) {
