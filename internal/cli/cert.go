@@ -91,7 +91,8 @@ func (f *issueFlags) command(c *cobra.Command, days int, run func(certs.Issue, [
 }
 
 func (a *app) certCommand() *cobra.Command {
-	c := commandGroup("cert", "Create TLS certificates for nodes and clients", a.certCA(), a.certNode(), a.certClient())
+	c := commandGroup("cert", "Create TLS certificates for nodes and clients", a.certCA(), a.certNode(), a.certClient(),
+		a.certCopy())
 	c.Long = `Create TLS certificates for nodes and clients. Run these commands on one machine. By
 default, they write to the directory "certs":
 
