@@ -19,7 +19,7 @@ import (
 func (a *app) clusterCommand() *cobra.Command {
 	return commandGroup("cluster", "Manage cluster membership, limits and settings",
 		a.clusterStatus(), a.clusterAdd(), a.clusterPromote(), a.clusterRemove(), a.clusterTransfer(), a.clusterLimits(),
-		a.clusterSettings(), a.clusterFinalize())
+		a.clusterSettings(), a.clusterFinalize(), a.clusterReplace(), a.clusterResize())
 }
 
 func (a *app) clusterStatus() *cobra.Command {

@@ -1,0 +1,223 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+)
+
+const (
+	// memberWait outlasts the five minutes for which Kubernetes may delay the restart of a container.
+	memberWait  = 10 * time.Minute
+	memberPause = 500 * time.Millisecond
+)
+
+// memberCommand completes a command that changes the membership in several steps, and then prints the status.
+func (a *app) memberCommand(c *cobra.Command, do action) *cobra.Command {
+	wait := c.Flags().Duration("wait", memberWait, "maximum time to wait for all steps; --timeout applies to each")
+	c.RunE = func(c *cobra.Command, args []string) error {
+		if *wait <= 0 {
+			return usagef("invalid --wait %s: must be positive", *wait)
+		}
+		ctx, cancel := context.WithTimeout(c.Context(), *wait)
+		defer cancel()
+		return a.stream(ctx, func(ctx context.Context, s *connection) error {
+			if err := do(ctx, s, args); err != nil {
+				return err
+			}
+			return a.showStatus(a.awaitStatus(ctx, s))
+		})
+	}
+	return c
+}
+
+func (a *app) clusterReplace() *cobra.Command {
+	return a.memberCommand(&cobra.Command{
+		Use: "replace ID[=HOST:PORT]", Short: "Readmit a member that has lost its data directory",
+		Long: `Remove an unreachable member, wait until it runs with an empty data directory, and add it
+again in the same role. HOST:PORT is its Raft address, which defaults to the previous one.
+To continue after an interruption, repeat the command with the address.`,
+		Example: "  stave cluster replace n2",
+	}, func(ctx context.Context, s *connection, args []string) error {
+		id, addr, hasAddr := strings.Cut(args[0], "=")
+		if _, err := memberArgs(args); hasAddr && err != nil {
+			return err
+		}
+		r, err := a.awaitStatus(ctx, s)
+		if err != nil {
+			return err
+		}
+		old := memberOf(r, id)
+		switch {
+		case old == nil && !hasAddr:
+			return local("node %s is not a member: to add it, specify its Raft address as %[1]s=HOST:PORT", id)
+		case old.GetReachable() && old.GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER:
+			return local("node %s is a reachable non-voter: to make it a voter, run 'stave cluster promote %[1]s'", id)
+		case old.GetReachable():
+			return local("node %s is reachable and has its data directory: stop it before you replace it", id)
+		}
+		if addr = cmp.Or(addr, old.GetMember().GetRaftAddress()); addr == "" {
+			return local("the Raft address of node %s is unknown: specify it as %[1]s=HOST:PORT", id)
+		}
+		if err := a.removeMember(ctx, s, id); err != nil {
+			return err
+		}
+		if err := a.addMember(ctx, s, id, addr); err != nil || old.GetRole() == pb.MemberRole_MEMBER_ROLE_NON_VOTER {
+			return err
+		}
+		return a.promoteMember(ctx, s, id)
+	})
+}
+
+func (a *app) clusterResize() *cobra.Command {
+	var yes bool
+	c := a.memberCommand(&cobra.Command{
+		Use: "resize ID=HOST:PORT...", Short: "Make the listed nodes the voters, and remove all other members",
+		Long: `Wait for each listed node that is not a member, add it at its Raft address, and promote it.
+Then remove all members that are not listed, including non-voters. It is safe to repeat.`,
+		Example: "  stave cluster resize n1=10.0.0.1:7601 n2=10.0.0.2:7601 n4=10.0.0.4:7601",
+	}, func(ctx context.Context, s *connection, args []string) error {
+		want, err := memberArgs(args)
+		if err != nil {
+			return err
+		}
+		return a.resize(ctx, s, want, yes)
+	})
+	c.Flags().BoolVar(&yes, "yes", false, "do not prompt before members are removed")
+	return c
+}
+
+func (a *app) resize(ctx context.Context, s *connection, want map[string]string, yes bool) error {
+	r, err := a.awaitStatus(ctx, s)
+	if err != nil {
+		return err
+	}
+	var extra []string
+	for _, m := range r.GetMembers() {
+		switch id := m.GetMember().GetNodeId(); {
+		case want[id] != "":
+		case m.GetReachable():
+			extra = append(extra, id)
+		default: // goes first, because the quorum may depend on the others until then
+			extra = slices.Insert(extra, 0, id)
+		}
+	}
+	if len(extra) > 0 {
+		if err := a.confirm(ctx, yes, "Remove "+strings.Join(extra, ", ")+" from the cluster?"); err != nil {
+			return err
+		}
+	}
+	// Additions go first, so that a mistyped ID does not cost the cluster a member.
+	for _, id := range slices.Sorted(maps.Keys(want)) {
+		m := memberOf(r, id)
+		if m == nil {
+			err = a.addMember(ctx, s, id, want[id])
+		}
+		if err == nil && m.GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER {
+			err = a.promoteMember(ctx, s, id)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	for _, id := range extra {
+		if err := a.removeMember(ctx, s, id); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// memberArgs returns the Raft addresses by node ID.
+func memberArgs(args []string) (map[string]string, error) {
+	out := map[string]string{}
+	for _, arg := range args {
+		id, addr, _ := strings.Cut(arg, "=")
+		if _, _, err := net.SplitHostPort(addr); err != nil || id == "" {
+			return nil, usagef("invalid member %q: expected ID=HOST:PORT", arg)
+		}
+		if out[id] != "" {
+			return nil, usagef("invalid member %q: node %s is listed twice", arg, id)
+		}
+		out[id] = addr
+	}
+	return out, nil
+}
+
+func memberOf(r *pb.StatusResponse, id string) *pb.MemberStatus {
+	for _, m := range r.GetMembers() {
+		if m.GetMember().GetNodeId() == id {
+			return m
+		}
+	}
+	return nil
+}
+
+func (a *app) awaitStatus(ctx context.Context, s *connection) (r *pb.StatusResponse, err error) {
+	err = a.retryStep(ctx, "read the members", func(ctx context.Context) (err error) {
+		r, err = s.cluster.Status(ctx, &pb.StatusRequest{Consistency: linearizable(), QueryMembers: true})
+		return err
+	})
+	return r, err
+}
+
+func (a *app) addMember(ctx context.Context, s *connection, id, addr string) error {
+	return a.retryStep(ctx, "add "+id+"="+addr, func(ctx context.Context) error {
+		_, err := s.cluster.AddMember(ctx, &pb.AddMemberRequest{NodeId: id, RaftAddress: addr})
+		return err
+	})
+}
+
+func (a *app) promoteMember(ctx context.Context, s *connection, id string) error {
+	return a.retryStep(ctx, "promote "+id, func(ctx context.Context) error {
+		_, err := s.cluster.PromoteMember(ctx, &pb.PromoteMemberRequest{NodeId: id})
+		return err
+	})
+}
+
+func (a *app) removeMember(ctx context.Context, s *connection, id string) error {
+	return a.retryStep(ctx, "remove "+id, func(ctx context.Context) error {
+		r, err := s.cluster.Status(ctx, &pb.StatusRequest{Consistency: linearizable()})
+		if err == nil && memberOf(r, id) != nil {
+			_, err = s.cluster.RemoveMember(ctx, &pb.RemoveMemberRequest{NodeId: id})
+		}
+		return err
+	})
+}
+
+// retryStep repeats an idempotent step until it succeeds, fails permanently, or ctx is done.
+func (a *app) retryStep(ctx context.Context, what string, step func(context.Context) error) error {
+	var last error
+	for {
+		attempt, cancel := a.withTimeout(ctx)
+		err := step(attempt)
+		cancel()
+		if !slices.ContainsFunc([]error{
+			catalog.ErrUnavailable, catalog.ErrBusy, catalog.ErrOutcomeUnknown, context.DeadlineExceeded,
+		}, func(transient error) bool { return errors.Is(err, transient) }) {
+			return err
+		}
+		if last == nil {
+			a.notice("waiting to %s: %s", what, err)
+		}
+		if last == nil || ctx.Err() == nil {
+			last = err
+		}
+		select {
+		case <-ctx.Done():
+			return fmt.Errorf("%s: %w", what, last)
+		case <-time.After(memberPause):
+		}
+	}
+}

@@ -1,0 +1,61 @@
+package cli
+
+import (
+	"os"
+	"slices"
+	"strings"
+	"testing"
+)
+
+func TestCluster_ResizeAndReplace(t *testing.T) {
+	t.Parallel()
+	first := oneNode(t, "n1", t.TempDir())
+	r, stop := serve(t, first)
+	defer stop()
+	member := func(args []string) string { return flagOf(args, "--id") + "=" + flagOf(args, "--raft-addr") }
+	waiting := func(id string) []string {
+		args := oneNode(t, id, t.TempDir())
+		return append(args[:len(args)-4], "--initial-cluster", member(first), "--log-level", "error")
+	}
+	wantVoters := func(status string, want ...string) {
+		t.Helper()
+		var got []string
+		for line := range strings.Lines(status) {
+			if f := strings.Fields(line); len(f) > 3 && f[1] == "voter" && f[3] == "true" {
+				got = append(got, f[0])
+			}
+		}
+		if slices.Sort(got); !slices.Equal(got, want) {
+			t.Fatalf("the reachable voters are %v, want %v:\n%s", got, want, status)
+		}
+	}
+	second, third := waiting("n2"), waiting("n3")
+	defer runner{}.background(t, second...).end(t)
+	n3 := runner{}.background(t, third...)
+	for range 2 {
+		wantVoters(r.must(t, "cluster", "resize", member(first), member(second), member(third)), "n1", "n2", "n3")
+	}
+
+	r.fails(t, exitUsage, []string{"--yes"}, "cluster", "resize", member(first))
+	r.fails(t, exitUsage, []string{"twice"}, "cluster", "resize", member(first), member(first))
+	r.fails(t, exitUsage, []string{"ID=HOST:PORT"}, "cluster", "replace", "n3=host")
+	r.fails(t, exitUsage, []string{"--wait 0s"}, "cluster", "replace", "n3", "--wait", "0")
+	r.fails(t, exitFailure, []string{"n3 is reachable"}, "cluster", "replace", "n3")
+	r.fails(t, exitFailure, []string{"n9 is not a member"}, "cluster", "replace", "n9")
+	r.fails(t, exitFailure, []string{"expected node xn3"}, "cluster", "resize", "--yes", member(first), "x"+member(third))
+	wantVoters(r.must(t, "cluster", "status"), "n1", "n2", "n3")
+
+	n3.end(t)
+	if err := os.RemoveAll(flagOf(third, "--data-dir")); err != nil {
+		t.Fatal(err)
+	}
+	replace := r.background(t, "cluster", "replace", "n3", "--timeout", "2s")
+	defer replace.end(t)
+	await(t, "the removal", func() (bool, string) {
+		return strings.Contains(replace.errs.String(), "waiting to add "+member(third)), replace.errs.String()
+	})
+	defer runner{}.background(t, third...).end(t)
+	await(t, "the status", func() (bool, string) { return replace.out.String() != "", replace.errs.String() })
+	wantVoters(replace.out.String(), "n1", "n2", "n3")
+	wantVoters(r.must(t, "cluster", "resize", member(first), "--yes"), "n1")
+}
