@@ -44,26 +44,22 @@ file is replaced atomically once the snapshot is complete.
 
 If the cluster has permanently lost its quorum, use --data-dir to save the state from the
 data directory of a stopped node, including its entire log. The directory is not modified;
-a temporary copy is created next to FILE. If several directories are available, choose the
-one whose log has the highest term, and then the highest index.
+a temporary copy is created next to FILE, or in TMPDIR. If several directories are available,
+choose the one whose log has the highest term, and then the highest index.
 
 If the node cannot be stopped, set --endpoints to that node only and use --consistency
 at-least:REV to save the state that it has applied.`,
 		Example: "  stave snapshot save backup.stave\n  stave snapshot save left.stave --data-dir /var/lib/stave",
 		RunE: func(c *cobra.Command, args []string) error {
-			if c.Flags().Changed("data-dir") {
-				if args[0] == "-" {
-					return usagef("--data-dir cannot be used with standard output, " +
-						"because it creates a temporary copy next to the snapshot: specify a file")
-				}
-				return a.saveDirectory(c.Context(), args[0], dir)
-			}
 			write := func(f func(io.Writer) error) error { return writeFile(args[0], f) }
 			if args[0] == "-" {
 				if isTerminal(a.out) {
 					return usagef("cannot write a binary snapshot to a terminal: specify a file or redirect the output")
 				}
 				write = a.writeOut
+			}
+			if c.Flags().Changed("data-dir") {
+				return a.saveDirectory(c.Context(), args[0], dir, write)
 			}
 			var first *pb.SnapshotChunk
 			err := a.stream(c.Context(), func(ctx context.Context, s *connection) error {
@@ -98,9 +94,9 @@ type savedDirectory struct {
 }
 
 // saveDirectory writes the state of a stopped node to a file.
-func (a *app) saveDirectory(ctx context.Context, path, dir string) error {
+func (a *app) saveDirectory(ctx context.Context, path, dir string, write func(func(io.Writer) error) error) error {
 	scratch := filepath.Dir(path)
-	if at, err := os.Stat(path); err == nil && !at.Mode().IsRegular() {
+	if at, err := os.Stat(path); path == "-" || err == nil && !at.Mode().IsRegular() {
 		scratch = "" // path is a pipe or a device, so use the system's temporary directory
 	}
 	st, log, err := raftnode.ReplayDir(ctx, dir, scratch)
@@ -112,7 +108,7 @@ func (a *app) saveDirectory(ctx context.Context, path, dir string) error {
 	case st.Incarnation().IsZero():
 		return local("%s contains no state: the node was never part of a cluster with a leader", dir)
 	}
-	if err := writeFile(path, func(w io.Writer) error {
+	if err := write(func(w io.Writer) error {
 		return snapshots.Write(w, snapshots.Content{State: st.WithoutRestore()})
 	}); err != nil {
 		return err
@@ -124,6 +120,9 @@ func (a *app) saveDirectory(ctx context.Context, path, dir string) error {
 	v := savedDirectory{incarnation(st.Incarnation()), uint64(st.Revision()), log.Term, log.Last, log.Snapshot}
 	g := newGrid("INCARNATION", "REVISION", "LOG TERM", "LOG INDEX", "COMMITTED")
 	g.add(v.Incarnation, v.Revision, v.LogTerm, v.LogIndex, v.CommittedIndex)
+	if path == "-" {
+		return g.write(a.errs)
+	}
 	return a.show(v, g)
 }
 

@@ -83,6 +83,10 @@ func TestSnapshotSave_DataDir(t *testing.T) {
 				t.Errorf("saved snapshot has an inconsistent log position: %+v", saved)
 			}
 			runner{}.must(t, "snapshot", "verify", file)
+			piped := runner{}.run(t.Context(), "snapshot", "save", "-", "--data-dir", dir)
+			if data, err := os.ReadFile(file); piped.out != string(data) || !strings.Contains(piped.errs, "LOG TERM") {
+				t.Errorf("stdout has %d bytes, want the file's %d (%v); stderr: %s", len(piped.out), len(data), err, piped.errs)
+			}
 			ended, end := context.WithCancel(t.Context())
 			end()
 			scratch := t.TempDir()
