@@ -193,7 +193,7 @@ func TestRecordTTL(t *testing.T) {
 	}
 }
 
-// A node accepts the configurations in deploy/.
+// A node accepts the configuration of the Debian package.
 func TestDeploy_Flags(t *testing.T) {
 	s, f := configFlags()
 	if err := s.Parse([]string{"--config", "../../deploy/debian/stave.toml"}); err != nil {
@@ -204,22 +204,5 @@ func TestDeploy_Flags(t *testing.T) {
 	}
 	if _, err := f.nodeConfig(&app{errs: io.Discard}); err != nil {
 		t.Errorf("stave.toml was rejected: %v", err)
-	}
-	manifest, err := os.ReadFile("../../deploy/kubernetes/stave.yaml")
-	if err != nil {
-		t.Fatal(err)
-	}
-	var args []string
-	for line := range strings.Lines(string(manifest)) {
-		if arg, ok := strings.CutPrefix(strings.TrimSpace(line), "- --"); ok {
-			args = append(args, "--"+strings.ReplaceAll(arg, "$(POD_NAME)", "stave-0"))
-		}
-	}
-	if s, f = configFlags(); s.Parse(args) != nil || len(f.cluster) != 3 {
-		t.Errorf("the manifest's flags %q are invalid or do not list 3 members", args)
-	}
-	f.node.Insecure = true // the test has no certificates
-	if _, err := f.nodeConfig(&app{errs: io.Discard}); err != nil {
-		t.Errorf("the manifest's configuration was rejected: %v", err)
 	}
 }

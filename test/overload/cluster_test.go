@@ -25,7 +25,7 @@ import (
 	"github.com/stavedb/stave/internal/testing/testport"
 )
 
-// nodeBytes is the memory limit of a container in deploy/kubernetes.
+// nodeBytes is the memory limit of a container in the Helm chart.
 const nodeBytes = 1 << 30
 
 type node struct {

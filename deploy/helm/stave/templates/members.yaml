@@ -1,0 +1,64 @@
+{{- define "stave.operatorContainer" -}}
+{{ include "stave.smallContainer" . }}
+env:
+  - {name: STAVE_ENDPOINTS, value: "dns:///{{ include "stave.service" . }}:7401"}
+  - {name: STAVE_CERTS_DIR, value: /etc/stave/certs}
+volumeMounts:
+  - {name: certs, mountPath: /etc/stave/certs, readOnly: true}
+{{- end }}
+
+{{- /* A pod that turns on access control and makes the pods of the StatefulSet the voters. */}}
+{{- define "stave.membersPod" -}}
+metadata:
+  labels: {{- include "stave.labels" . | nindent 4 }}
+spec:
+  {{- include "stave.pod" . | nindent 2 }}
+  restartPolicy: OnFailure
+  {{- /* A cluster that has permissions ignores those of a snapshot. */}}
+  {{- if not .Values.awaitRestore }}
+  initContainers:
+    - name: grant
+      args: [access, grant, admin, operator, --timeout=5m]
+      {{- include "stave.operatorContainer" . | nindent 6 }}
+  {{- end }}
+  containers:
+    - name: resize
+      args:
+        - cluster
+        - resize
+        - --yes
+        {{- include "stave.members" (list . .Values.replicas) | splitList "," | toYaml | nindent 8 }}
+      {{- include "stave.operatorContainer" . | nindent 6 }}
+  volumes:
+    - name: certs # only a member's certificate works regardless of permissions, and before a restore
+      secret: {secretName: {{ .Release.Name }}-node-0, defaultMode: 0440}
+{{- end }}
+
+{{- if not .Values.maintenance }}
+{{- /*
+This Job is not a hook, because Helm runs hooks when all pods are ready, and a new pod is not ready until it is a
+member. A Job is immutable, so its name changes with its contents.
+*/}}
+{{- $pod := include "stave.membersPod" . }}
+{{- $suffix := print $pod .Release.Revision | sha256sum | trunc 8 | print "-members-" }}
+apiVersion: batch/v1
+kind: Job
+metadata: {{- include "stave.metadata" (list . $suffix) | nindent 2 }}
+spec:
+  template: {{- $pod | nindent 4 }}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name | dig "spec" "replicas" 0 }}
+{{- if gt (int $running) (int .Values.replicas) }}
+---
+# Removes members before their pods stop, so that the cluster tolerates a failure throughout.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  {{- include "stave.metadata" (list . "-shrink") | nindent 2 }}
+  annotations:
+    helm.sh/hook: pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+spec:
+  activeDeadlineSeconds: 240 # gives up before Helm does
+  template: {{- $pod | nindent 4 }}
+{{- end }}
+{{- end }}

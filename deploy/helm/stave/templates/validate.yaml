@@ -1,0 +1,21 @@
+{{- /* The rules that values.schema.json cannot explain. */}}
+{{- if not (regexMatch "^[a-z][a-z0-9-]{0,39}$" .Release.Name) }}
+  {{- fail (printf "the release name is %q: want a letter and at most 39 letters, digits or hyphens" .Release.Name) }}
+{{- end }}
+{{- if eq (int .Values.replicas) 4 }}
+  {{- fail "replicas is 4: want 3 or 5, because four voters tolerate no more failures than three" }}
+{{- end }}
+{{- with .Values.zookeeper }}
+  {{- if and .enabled (not (or .tls .jaasSecret .allowAnonymous)) }}
+    {{- fail "zookeeper.tls is false: set zookeeper.jaasSecret, or admit anyone with zookeeper.allowAnonymous" }}
+  {{- end }}
+  {{- if and .enabled .tls .allowAnonymous }}
+    {{- fail "zookeeper.allowAnonymous is true: set zookeeper.tls to false, because TLS requires a certificate" }}
+  {{- end }}
+{{- end }}
+{{- if and .Values.tls.issuerRef (ne .Values.tls.source "cert-manager") }}
+  {{- fail (printf "tls.source is %q: want cert-manager, because tls.issuerRef is set" .Values.tls.source) }}
+{{- end }}
+{{- if and .Values.backup.credentialsSecret (not .Values.backup.to) }}
+  {{- fail "backup.to is empty: want s3://BUCKET/PREFIX, because backup.credentialsSecret is set" }}
+{{- end }}

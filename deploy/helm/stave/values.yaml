@@ -1,0 +1,82 @@
+# See docs/guides/kubernetes.md. RELEASE stands for the name of the Helm release.
+
+# The number of voters: 3 or 5. Change it with Helm, not with 'kubectl scale'.
+replicas: 3
+
+image:
+  repository: ghcr.io/stavedb/stave
+  tag: "" # defaults to the chart's appVersion
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# The quota of the state is derived from the memory limit. With 1Gi, it is 122 MiB.
+resources:
+  requests: {cpu: 250m, memory: 1Gi}
+  limits: {memory: 1Gi}
+
+# Kubernetes does not allow changing these after the installation.
+storage:
+  size: 10Gi
+  className: "" # defaults to the cluster's default class
+
+tls:
+  # What creates the Secrets RELEASE-node-0, RELEASE-node-1, ... and RELEASE-client-NAME: helm, cert-manager,
+  # or external (you do). Each has ca.crt, tls.crt and tls.key.
+  source: helm
+  days: 365
+  # For cert-manager, an issuer that serves only this cluster and fills in ca.crt. By default, the chart creates one.
+  issuerRef: {}
+  # The principals that get a certificate, in addition to the operator "admin".
+  clients: []
+clusterDomain: cluster.local
+
+zookeeper:
+  enabled: false # serves port 2181
+  tls: true # clients need a certificate of the cluster's CA; see tls.clients
+  jaasSecret: "" # a Secret whose key jaas.conf lists the SASL users
+  allowAnonymous: false # admits clients with neither a certificate nor a password
+
+backup:
+  to: "" # s3://BUCKET/PREFIX
+  every: 1h
+  keep: 720h
+  credentialsSecret: "" # a Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
+
+# A PodMonitor and the alerting rules, for the Prometheus Operator.
+monitoring:
+  enabled: false
+  rules: true # the rules cover all clusters, so one release per Prometheus needs them
+  labels: {} # the labels by which your Prometheus selects these objects
+
+# Admits only the release's own pods, and the NetworkPolicy peers that are listed here.
+networkPolicy:
+  enabled: false
+  clients: [] # to the gRPC, HTTP and ZooKeeper ports
+  monitoring: [] # to the HTTP port
+
+# Whether an even spread is required, preferred or ignored. Pods share a node or zone if there are too few.
+spread:
+  nodes: required
+  zones: preferred
+affinity: {}
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+serviceAccountName: ""
+podAnnotations: {}
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+
+# Further flags and environment variables of 'stave server'.
+extraArgs: []
+extraEnv: []
+
+# Runs the pods without servers, so that their volumes can be read.
+maintenance: false
+# Keeps a new cluster closed to clients until a snapshot is restored, and uses the snapshot's permissions.
+awaitRestore: false
