@@ -26,7 +26,7 @@ MODULES := $(patsubst %/go.mod,%,$(wildcard bench/go.mod test/e2e/go.mod test/in
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help build test race race-short chaos jepsen jepsen-short scripts simulate simulate-nodes simulate-rows torture torture-short soak overload slow-commands mutants model faults fuzz golden api bench bench-peers bench-report bench-scaling bench-leases bench-failover bench-watchers bench-zookeeper bench-migrate bench-smoke lint fmt vet portable python tiering vitess alerts backup host console interop interop-short buckets parallel check nightly cross dist package examples generate demo demo-fluss demo-flink demo-migrate day clean
+.PHONY: help build test race race-short chaos jepsen jepsen-short scripts simulate simulate-nodes simulate-rows torture torture-short soak overload slow-commands mutants model faults fuzz golden api bench bench-peers bench-report bench-scaling bench-leases bench-failover bench-watchers bench-zookeeper bench-migrate bench-smoke lint fmt vet portable python tiering vitess alerts chart kubernetes backup host console interop interop-short buckets parallel check nightly cross dist package examples generate demo demo-fluss demo-flink demo-migrate day clean
 
 ##@ Develop
 
@@ -92,10 +92,10 @@ clean: ## remove build output and the test cache
 
 ##@ Test
 
-check: test lint vet build race-short parallel ## run everything that CI runs
+check: test lint vet build chart race-short parallel ## run everything that CI runs
 
 # These targets are slow and rarely broken by a change that passes check.
-nightly: cross portable vet-modules simulate alerts bench-smoke package race model mutants torture overload slow-commands buckets openapi vitess host backup tiering ## run the checks that are too slow for CI (hours)
+nightly: cross portable vet-modules simulate alerts bench-smoke package race model mutants torture overload slow-commands buckets openapi vitess host backup tiering kubernetes ## run the checks that are too slow for CI (hours)
 
 test: ## run all tests in the main module (3 to 4 minutes on two cores)
 	$(GO) test $(PKGS)
@@ -137,6 +137,13 @@ openapi: build ## run a generated TypeScript client and Schemathesis against sta
 
 alerts: ## test the alerting rules and the Grafana dashboard
 	cd test/e2e && $(GO) test -count=1 ./alerts
+
+chart: ## validate the rendered Helm chart (needs Helm)
+	helm lint --strict --quiet deploy/helm/stave
+	cd test/e2e && $(GO) test -count=1 -vet=off -gcflags='k8s.io/...=-N -l' ./chart # optimizations are off to save time
+
+kubernetes: ## run the commands of the Kubernetes guide against real pods; see test/e2e/kubernetes/run.sh
+	test/e2e/kubernetes/run.sh
 
 backup: ## test backups against an S3-compatible server
 	cd test/e2e && $(GO) test -race ./s3

@@ -1,0 +1,224 @@
+package kubernetes
+
+import (
+	"flag"
+	"fmt"
+	"regexp"
+	"strconv"
+	"strings"
+	"testing"
+)
+
+func TestRunbooks(t *testing.T) {
+	c := newCluster(t)
+	c.runbook("install")
+	c.sh(`kubectl create -f "$REPOSITORY/test/e2e/kubernetes/testdata/probe.yaml"
+		kubectl wait pod/probe --for condition=Ready --timeout 3m`)
+	for _, step := range []struct {
+		name   string
+		run    func()
+		outage bool // writes may fail
+	}{
+		{"Access", c.access, false},
+		{"Restart", func() { c.runbook("restart") }, false},
+		{"Eviction", c.eviction, false},
+		{"LostVolume", c.lostVolume, false},
+		{"Resize", c.resize, false},
+		{"Renewal", c.renewal, false},
+		{"NewCA", c.newCA, true},
+		{"ZooKeeper", c.zooKeeper, false},
+		{"Restore", c.restore, true},
+		{"QuorumLoss", c.quorumLoss, true},
+		{"Upgrade", c.upgrade, false},
+		{"Reinstall", c.reinstall, true},
+	} {
+		if !t.Run(step.name, func(t *testing.T) {
+			c.T = t
+			step.run()
+			c.checkMembers()
+			c.checkWrites(step.outage)
+		}) {
+			return
+		}
+	}
+	for name := range c.runbooks {
+		if !c.ran[name] && flag.Lookup("test.run").Value.String() == "" {
+			t.Errorf("no step runs the runbook %q", name)
+		}
+	}
+}
+
+func (c *cluster) access() {
+	c.sh("kubectl exec probe -c cli -- /stave access grant admin operator --certs-dir /admin")
+	c.rejected("kubectl exec probe -c cli -- /stave access grant admin operator --certs-dir /certs", "AUTHORIZATION")
+	c.sh("kubectl exec stave-0 -c renew-certs -- /stave cluster status --certs-dir /secrets/stave-1")
+	c.rejected("kubectl exec stave-0 -- /stave cluster status --certs-dir /secrets/stave-1", "no such file")
+}
+
+func evict(pod string) string {
+	return fmt.Sprintf(`echo '{"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "%s"}}' |
+		kubectl create --raw /api/v1/namespaces/$HELM_NAMESPACE/pods/%[1]s/eviction -f -`, pod)
+}
+
+func (c *cluster) eviction() {
+	const uid = "kubectl get pod stave-1 -o jsonpath={.metadata.uid}"
+	before := c.sh(uid)
+	c.sh("kubectl exec stave-0 -- /stave cluster transfer stave-1")
+	c.await(evict("stave-1"))
+	c.rejected(evict("stave-2"), "disruption budget")
+	c.await(uid + " | grep -v " + before)
+}
+
+// loseVolumes gives pods empty volumes, and waits until the cluster has rejected them.
+func (c *cluster) loseVolumes(pods ...string) {
+	c.sh("kubectl delete pvc --wait=false data-" + strings.Join(pods, " data-"))
+	c.sh("kubectl delete pod " + strings.Join(pods, " "))
+	for _, pod := range pods {
+		c.await("kubectl logs " + pod + " | grep 'is a member with directory'")
+	}
+}
+
+func (c *cluster) lostVolume() {
+	c.loseVolumes("stave-2")
+	c.rejected(evict("stave-1"), "disruption budget")
+	c.runbook("replace")
+	c.checkMembers()
+
+	// The first pod is special only in that the chart's Job uses its certificate.
+	c.sh("kubectl exec stave-0 -- /stave cluster transfer stave-0")
+	c.loseVolumes("stave-0")
+	c.sh("kubectl exec stave-1 -- /stave cluster replace stave-0")
+}
+
+// withoutRestart checks that f does not restart the first three pods.
+func (c *cluster) withoutRestart(f func()) {
+	const containers = "kubectl get pod stave-{0,1,2} -o jsonpath='{.items[*].status.containerStatuses[*].containerID}'"
+	before := c.sh(containers)
+	f()
+	if after := c.sh(containers); after != before {
+		c.Errorf("the containers changed from %s to %s", before, after)
+	}
+}
+
+func (c *cluster) resizeTo(replicas int) {
+	c.replicas = replicas
+	c.runbook("resize", fmt.Sprint("REPLICAS=", replicas))
+	c.checkMembers()
+	c.checkWrites(false)
+}
+
+func (c *cluster) resize() {
+	c.withoutRestart(func() {
+		c.resizeTo(5)
+		c.sh("kubectl exec stave-0 -- /stave cluster transfer stave-4")
+		c.resizeTo(3)
+		c.resizeTo(5) // with the volumes of the removed members
+		c.loseVolumes("stave-3")
+		c.sh("kubectl exec stave-0 -- /stave cluster replace stave-3")
+		c.checkMembers()
+		c.sh("helm rollback stave --wait --wait-for-jobs") // shrinks without the hook
+		c.replicas = 3
+	})
+}
+
+// renewal observes the certificates by scraping the pods with the PodMonitor's server name and principal.
+func (c *cluster) renewal() {
+	c.sh("change --set 'tls.clients={app,metrics}'")
+	name := c.sh("helm template stave deploy/helm/stave --set monitoring.enabled=true | awk '/serverName:/ {print $2}'")
+	c.withoutRestart(func() {
+		c.sh("change")
+		for pod := range c.replicas {
+			c.await(fmt.Sprintf(`ip=$(kubectl get pod stave-%d -o jsonpath={.status.podIP})
+				kubectl exec probe -- /stave scrape $ip %s >metrics
+				grep ^stave_raft_leading metrics
+				kubectl get secret stave-node-%[1]d -o yaml | grep -F "tls.crt: $(head -n 1 metrics)"`, pod, name))
+		}
+	})
+}
+
+func (c *cluster) newCA() {
+	const ca = `kubectl get secret stave-node-0 -o jsonpath='{.data.ca\.crt}'`
+	before := c.sh(ca)
+	c.runbook("ca")
+	if c.sh(ca) == before {
+		c.Error("the CA has not changed")
+	}
+}
+
+func (c *cluster) zooKeeper() {
+	const create = "kubectl exec probe -- /stave znode stave-1.stave "
+	c.sh("change --set zookeeper.enabled=true")
+	c.await(create + "tls")
+	c.rejected(create+"plaintext", "zk: ")
+
+	c.runbook("fluss")
+	c.await(create + "plaintext")
+
+	const module = "org.apache.zookeeper.server.auth.DigestLoginModule required"
+	c.sh(`echo 'Server { ` + module + ` user_app="secret"; };' >jaas.conf`)
+	c.runbook("sasl")
+	const login = "kubectl exec probe -- /stave login stave-1.stave app "
+	c.await(login + "secret")
+	c.rejected(login+"wrong", "SASL")
+	c.rejected(create+"plaintext", "-124") // SESSIONCLOSEDREQUIRESASLAUTH
+}
+
+func (c *cluster) restore() {
+	const prefix, options = "s3://backups/stave", "?endpoint=s3:9000&region=us-east-1&insecure=true"
+	c.sh(`printf 'AWS_ACCESS_KEY_ID=backup-key\nAWS_SECRET_ACCESS_KEY=secret\n' >s3.env`)
+	c.runbook("backup", "BACKUPS='"+prefix+options+"'")
+	// The columns are NAME, CLUSTER, TIME, REVISION and SIZE.
+	backup := strings.Fields(c.await("kubectl exec stave-0 -- /stave snapshot list '" + prefix + options +
+		"' | grep -v ^NAME"))
+	c.checkWrites(false)
+	out := c.runbook("restore", "BACKUP='"+prefix+"/"+backup[0]+options+"'")
+	// Revisions skip at least 10^9 ahead.
+	c.backupRevision = c.number(backup[3])
+	c.restoreRevision = c.number(strings.TrimSpace(regexp.MustCompile(`\s\d{10,}\s`).FindString(out)))
+}
+
+func (c *cluster) number(text string) uint64 {
+	c.Helper()
+	n, err := strconv.ParseUint(text, 10, 64)
+	if err != nil {
+		c.Fatal(err)
+	}
+	return n
+}
+
+func (c *cluster) quorumLoss() {
+	// Only the leader is certain to have every acknowledged write.
+	c.sh("kubectl exec stave-0 -- /stave cluster transfer stave-0")
+	c.loseVolumes("stave-1", "stave-2")
+	c.rejected("kubectl exec stave-0 -- /stave kv put key value --timeout 3s", "UNAVAILABLE")
+	c.runbook("salvage")
+	c.runbook("recover")
+	c.access()
+}
+
+func (c *cluster) upgrade() {
+	old := c.checkMembers().Cluster.Level
+	want := func(binaries, cluster int) {
+		c.Helper()
+		s := c.checkMembers()
+		for _, m := range s.Members {
+			if m.Member.Level != binaries || s.Cluster.Level != cluster {
+				c.Fatalf("the status is %+v, want binaries of level %d in a cluster of level %d", s, binaries, cluster)
+			}
+		}
+	}
+	c.runbook("upgrade", "VERSION=2")
+	want(old+1, old)
+	c.runbook("upgrade", "VERSION=1")
+	want(old, old)
+	c.sh("helm rollback stave --wait --wait-for-jobs")
+	want(old+1, old)
+	c.runbook("finalize")
+	want(old+1, old+1)
+}
+
+func (c *cluster) reinstall() {
+	c.sh(`helm get values stave -o yaml >values.yaml
+		helm uninstall stave --wait --cascade foreground
+		helm install stave deploy/helm/stave -f values.yaml --wait --wait-for-jobs`)
+}
