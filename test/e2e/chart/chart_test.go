@@ -238,6 +238,9 @@ func TestInvalidValuesAreExplained(t *testing.T) {
 		"a --set backup.credentialsSecret=s3":                "backup.to s3://",
 		"a --set storage.size=10GB":                          "size 10GB MGT",
 		"a --set zookeeper.enabled=true,zookeeper.tls=false": "zookeeper.tls jaasSecret allowAnonymous",
+
+		"a --set monitoring.enabled=true,networkPolicy.enabled=true": "networkPolicy.monitoring empty",
+
 		"a.b": "release a.b 39",
 	} {
 		out, err := exec.Command("helm", strings.Fields("template "+args+" "+chart)...).CombinedOutput()

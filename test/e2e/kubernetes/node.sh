@@ -44,6 +44,8 @@ outside() {
 		group=${parent%/}/stave-node-$$
 		mkdir "$group" || skip "cannot create the cgroup $group"
 		groups+=("$group")
+		# By default, the whole cluster would get as much of a busy machine as one thread.
+		[ ! -e "$group/cpu.shares" ] || echo 10240 >"$group/cpu.shares"
 		if [ "$name" = cpuset ]; then
 			for file in cpuset.{cpus,mems}; do cat "$parent/$file" >"$group/$file"; done
 		fi

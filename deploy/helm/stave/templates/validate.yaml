@@ -19,3 +19,6 @@
 {{- if and .Values.backup.credentialsSecret (not .Values.backup.to) }}
   {{- fail "backup.to is empty: want s3://BUCKET/PREFIX, because backup.credentialsSecret is set" }}
 {{- end }}
+{{- if and .Values.monitoring.enabled .Values.networkPolicy.enabled (not .Values.networkPolicy.monitoring) }}
+  {{- fail "networkPolicy.monitoring is empty: want a peer that selects Prometheus, because monitoring is enabled" }}
+{{- end }}
