@@ -26,7 +26,7 @@ MODULES := $(patsubst %/go.mod,%,$(wildcard bench/go.mod test/e2e/go.mod test/in
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help build test race race-short chaos jepsen jepsen-short scripts simulate simulate-nodes simulate-rows torture torture-short soak overload slow-commands mutants model faults fuzz golden api bench bench-peers bench-report bench-scaling bench-leases bench-failover bench-watchers bench-zookeeper bench-migrate bench-smoke lint fmt vet portable python tiering vitess alerts chart kubernetes backup host console interop interop-short buckets parallel check nightly cross dist package examples generate demo demo-fluss demo-flink demo-migrate day clean
+.PHONY: help build test race race-short chaos jepsen jepsen-short upgrades scripts simulate simulate-nodes simulate-rows torture torture-short soak overload slow-commands mutants model faults fuzz golden api bench bench-peers bench-report bench-scaling bench-leases bench-failover bench-watchers bench-zookeeper bench-migrate bench-smoke lint fmt vet portable python tiering vitess alerts chart kubernetes backup host console interop interop-short buckets parallel check nightly cross dist package examples generate demo demo-fluss demo-flink demo-migrate day clean
 
 ##@ Develop
 
@@ -95,7 +95,7 @@ clean: ## remove build output and the test cache
 check: test lint vet build chart race-short parallel ## run everything that CI runs
 
 # These targets are slow and rarely broken by a change that passes check.
-nightly: cross portable vet-modules simulate alerts bench-smoke package race model mutants torture overload slow-commands buckets openapi vitess host backup tiering kubernetes ## run the checks that are too slow for CI (hours)
+nightly: cross portable vet-modules simulate alerts bench-smoke package race model mutants upgrades torture overload slow-commands buckets openapi vitess host backup tiering kubernetes ## run the checks that are too slow for CI (hours)
 
 test: ## run all tests in the main module (3 to 4 minutes on two cores)
 	$(GO) test $(PKGS)
