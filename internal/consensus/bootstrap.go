@@ -37,7 +37,7 @@ func (r *Replica) joinOrBootstrap(ctx context.Context) error {
 	}
 	r.log.Info("data directory is new; contacting the initial members", "members",
 		slices.Sorted(maps.Keys(r.cfg.InitialCluster)))
-	last, peers := "", reachability{}
+	last, peers, waited := "", reachability{}, false
 	for {
 		responses, missing, err := r.queryInitialMembers(ctx, peers)
 		if err != nil {
@@ -55,10 +55,12 @@ func (r *Replica) joinOrBootstrap(ctx context.Context) error {
 			return err
 		}
 		if wait == "" {
-			if len(initial) == 1 && initial[r.cfg.ID] == r.DirectoryID() && !r.cfg.NewAddress {
+			if len(initial) == 1 && initial[r.cfg.ID] == r.DirectoryID() && !r.cfg.NewAddress && !waited {
 				if err := r.awaitExistingCluster(ctx); err != nil {
 					return err
 				}
+				waited = true
+				continue // a cluster may have connected in the meantime, in order to add this node
 			}
 			// Until the node receives the log, the address book is its only record of the members.
 			if err := r.addrs.save(nil); err != nil {

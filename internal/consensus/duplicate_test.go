@@ -69,6 +69,26 @@ func TestReplica_WipedFounderDoesNotBootstrap(t *testing.T) {
 	}
 }
 
+// A founder that was removed and wiped joins the cluster that is trying to add it again.
+func TestReplica_ReplacedFounderJoins(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := grownAndWiped(t, "n2", "n3")
+		l := c.leader("n2", "n3")
+		c.write(l, "a", 1)
+		old, _ := l.Member("n1")
+		addr := l.Address(old)
+		if err := l.RemoveMember("n1"); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Minute)
+		opened := c.start("n1", "n1")
+		c.until("n1 is added", func() bool { return l.AddMember(t.Context(), "n1", addr) == nil })
+		opened()
+		c.write(l, "b", 1)
+		c.converged()
+	})
+}
+
 func TestReplica_DuplicateClusterStopsOnContact(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := grownAndWiped(t, "n2", "n3")
