@@ -68,7 +68,7 @@ type link struct {
 	// calls.
 	calls     atomic.Int64
 	abandoned atomic.Bool
-	// The latest probe or identification took statusTook, and finished at statusAt. Once the link is in
+	// A recent probe or identification took statusTook, and finished at statusAt. Once the link is in
 	// the pool, only its monitor uses these fields.
 	statusTook time.Duration
 	statusAt   time.Time
@@ -238,8 +238,9 @@ func (l *link) status(ctx context.Context) (*pb.StatusResponse, error) {
 func (l *link) timedStatus(ctx context.Context) (*pb.StatusResponse, error) {
 	start := time.Now()
 	st, err := l.status(ctx)
-	if err == nil {
-		l.statusTook, l.statusAt = time.Since(start), time.Now()
+	// An overloaded node responds quickly at times, which must not end the slow period.
+	if took := time.Since(start); err == nil && (took > l.statusTook/2 || time.Since(l.statusAt) >= slowPeriod) {
+		l.statusTook, l.statusAt = took, time.Now()
 	}
 	return st, err
 }
