@@ -137,10 +137,10 @@ func (i Issue) sign(name string, t *x509.Certificate) (dir string, err error) {
 	}
 	dir = filepath.Join(i.Dir, name)
 	if old, err := tls.LoadX509KeyPair(filepath.Join(dir, CertFile), filepath.Join(dir, KeyFile)); err == nil &&
-		i.Overwrite && (len(old.Leaf.URIs) > 0) != (len(t.URIs) > 0) {
+		i.Overwrite && isNode(old.Leaf) != isNode(t) {
 		return "", fmt.Errorf("%s already contains the certificate of %s; choose another name", dir, map[bool]string{
 			true: "a node", false: "a client",
-		}[len(old.Leaf.URIs) > 0])
+		}[isNode(old.Leaf)])
 	}
 	if err := i.write(dir, KeyFile, CertFile, key, certPEM(der)); err != nil {
 		return "", err
@@ -150,6 +150,11 @@ func (i Issue) sign(name string, t *x509.Certificate) (dir string, err error) {
 		return "", err
 	}
 	return dir, replace(filepath.Join(dir, CAFile), trusted, 0o644)
+}
+
+func isNode(c *x509.Certificate) bool {
+	nodes, err := nodesOf(c)
+	return len(nodes) > 0 || err != nil
 }
 
 func certPEM(der []byte) []byte {
