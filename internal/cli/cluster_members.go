@@ -47,7 +47,8 @@ func (a *app) clusterReplace() *cobra.Command {
 		Use: "replace ID[=HOST:PORT]", Short: "Readmit a member that has lost its data directory",
 		Long: `Remove an unreachable member, wait until it runs with an empty data directory, and add it
 again in the same role. HOST:PORT is its Raft address, which defaults to the previous one.
-To continue after an interruption, repeat the command with the address.`,
+Start a node whose --initial-cluster lists only itself with --join instead, because it would
+create a second cluster if this command is not running.`,
 		Example: "  stave cluster replace n2",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		id, addr, hasAddr := strings.Cut(args[0], "=")
@@ -73,7 +74,12 @@ To continue after an interruption, repeat the command with the address.`,
 		if err := a.removeMember(ctx, s, id); err != nil {
 			return err
 		}
-		if err := a.addMember(ctx, s, id, addr); err != nil || old.GetRole() == pb.MemberRole_MEMBER_ROLE_NON_VOTER {
+		nonVoter, resume := old.GetRole() == pb.MemberRole_MEMBER_ROLE_NON_VOTER, "replace"
+		if nonVoter {
+			resume = "add"
+		}
+		a.notice("node %s was removed: if this command fails, continue with 'stave cluster %s %[1]s=HOST:PORT'", id, resume)
+		if err := a.addMember(ctx, s, id, addr); err != nil || nonVoter {
 			return err
 		}
 		return a.promoteMember(ctx, s, id)
@@ -85,7 +91,8 @@ func (a *app) clusterResize() *cobra.Command {
 	c := a.memberCommand(&cobra.Command{
 		Use: "resize ID=HOST:PORT...", Short: "Make the listed nodes the voters, and remove all other members",
 		Long: `Wait for each listed node that is not a member, add it at its Raft address, and promote it.
-Then remove all members that are not listed, including non-voters. It is safe to repeat.`,
+Once they all respond, remove the other members, including non-voters. The addresses of existing
+members are ignored. It is safe to repeat.`,
 		Example: "  stave cluster resize n1=10.0.0.1:7601 n2=10.0.0.2:7601 n4=10.0.0.4:7601",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		want, err := memberArgs(args)
@@ -132,6 +139,11 @@ func (a *app) resize(ctx context.Context, s *connection, want map[string]string,
 		}
 	}
 	for _, id := range extra {
+		if memberOf(r, id).GetReachable() { // the cluster must not give up a working member for one that is down
+			if err := a.awaitReachable(ctx, s, want); err != nil {
+				return err
+			}
+		}
 		if err := a.removeMember(ctx, s, id); err != nil {
 			return err
 		}
@@ -170,6 +182,18 @@ func (a *app) awaitStatus(ctx context.Context, s *connection) (r *pb.StatusRespo
 		return err
 	})
 	return r, err
+}
+
+func (a *app) awaitReachable(ctx context.Context, s *connection, members map[string]string) error {
+	return a.retryStep(ctx, "reach the remaining members", func(ctx context.Context) error {
+		r, err := s.cluster.Status(ctx, &pb.StatusRequest{Consistency: linearizable(), QueryMembers: true})
+		for _, id := range slices.Sorted(maps.Keys(members)) {
+			if err == nil && !memberOf(r, id).GetReachable() {
+				err = &catalog.Error{Code: catalog.ErrUnavailable, Message: "node " + id + " is not responding"}
+			}
+		}
+		return err
+	})
 }
 
 func (a *app) addMember(ctx context.Context, s *connection, id, addr string) error {

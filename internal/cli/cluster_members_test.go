@@ -46,6 +46,11 @@ func TestCluster_ResizeAndReplace(t *testing.T) {
 	wantVoters(r.must(t, "cluster", "status"), "n1", "n2", "n3")
 
 	n3.end(t)
+	shrink := r.background(t, "cluster", "resize", "--yes", member(first), member(third))
+	await(t, "the wait for n3", func() (bool, string) {
+		return strings.Contains(shrink.errs.String(), "waiting to reach the remaining members"), shrink.errs.String()
+	})
+	shrink.end(t)
 	if err := os.RemoveAll(flagOf(third, "--data-dir")); err != nil {
 		t.Fatal(err)
 	}
