@@ -15,8 +15,8 @@ import (
 // neither open a data directory nor join. The call has no effect if the cluster is already at that level.
 //
 // Every member must be running, because one that is down may be in the middle of a rollback. The error is
-// ErrUnavailable if a member does not respond, and catalog.ErrUnsupportedVersion if the members support
-// different levels.
+// catalog.ErrInvalidArgument if a member does not respond, and catalog.ErrUnsupportedVersion if the members
+// support different levels.
 func (n *Node) FinalizeUpgrade(ctx context.Context) error {
 	_, err := n.admin(ctx, adminRequest{Op: adminFinalize}, nil)
 	return err
@@ -33,7 +33,8 @@ func (n *Node) finalizeUpgrade(ctx context.Context) error {
 		low, high := levelRange(n.queryReports(ctx, 0))
 		switch {
 		case !low.Reachable:
-			return unavailable("cannot finalize the upgrade: node %s is not responding; start or remove it first", low.ID)
+			return &catalog.Error{Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf(
+				"cannot finalize the upgrade: node %s is not responding; start or remove it first", low.ID)}
 		case low.Level != high.Level:
 			return &catalog.Error{
 				Code: catalog.ErrUnsupportedVersion, Message: "cannot finalize the upgrade: " + mixedLevels(low, high),
@@ -41,9 +42,7 @@ func (n *Node) finalizeUpgrade(ctx context.Context) error {
 		case low.Level <= n.fsm.State().Cluster().Level:
 			return nil
 		case announcedLevel(n.fsm.State()) >= low.Level || n.pause(announcing) != nil:
-			_, err := n.proposeFenced(ctx, l, state.SetFeatureLevel{Level: low.Level})
-			n.outlook.Store(nil) // it asks for this call
-			return err
+			return n.raiseLevel(ctx, l, low.Level)
 		}
 	}
 }
@@ -58,7 +57,15 @@ func (n *Node) autoFinalize(ctx context.Context, l *leadership) error {
 	if low, high := levelRange(n.queryReports(ctx, 0)); low.Level != level || high.Level != level {
 		return nil
 	}
-	_, err := n.proposeFenced(ctx, l, state.SetFeatureLevel{Level: level})
+	return n.raiseLevel(ctx, l, level)
+}
+
+func (n *Node) raiseLevel(ctx context.Context, l *leadership, level catalog.FeatureLevel) error {
+	res, err := n.proposeFenced(ctx, l, state.SetFeatureLevel{Level: level})
+	if res.Changed {
+		n.log.Info("finalized the upgrade", "feature_level", level)
+		n.outlook.Store(nil) // it has the reminder
+	}
 	return err
 }
 
@@ -93,7 +100,7 @@ func levelRange(reports []memberReport) (low, high memberReport) {
 }
 
 func mixedLevels(low, high memberReport) string {
-	return fmt.Sprintf("%s supports feature level %d, but %s only level %d; upgrade %[3]s first",
+	return fmt.Sprintf("%s supports feature level %d, but %s only level %d; upgrade the remaining nodes",
 		high.ID, high.Level, low.ID, low.Level)
 }
 

@@ -108,7 +108,7 @@ func TestNode_RollbackUntilFinalized(t *testing.T) {
 		if err := c.finalize(); !isCode(err, catalog.ErrUnsupportedVersion) {
 			t.Errorf("FinalizeUpgrade during a rollback = %v, want ErrUnsupportedVersion", err)
 		}
-		c.expect(1, "upgrade n2 first")
+		c.expect(1, "n2 only level")
 		// If the rollback happens just after the leader's query, the command enters the log and is rejected.
 		l := c.leader()
 		_, err := l.proposeFenced(t.Context(), l.leading(), state.SetFeatureLevel{Level: 2})
@@ -133,12 +133,12 @@ func TestNode_FinalizeNeedsEveryMember(t *testing.T) {
 		c.stop("n3")
 		c.install(2, "n1", "n2")
 		c.expect(1, "n3 is not responding")
-		if err := c.finalize(); !errors.Is(err, ErrUnavailable) {
-			t.Errorf("FinalizeUpgrade = %v, want ErrUnavailable", err)
+		if err := c.finalize(); !isCode(err, catalog.ErrInvalidArgument) {
+			t.Errorf("FinalizeUpgrade = %v, want ErrInvalidArgument", err)
 		}
 		c.level["n3"] = 1
 		c.start("n3")
-		c.expect(1, "upgrade n3 first")
+		c.expect(1, "n3 only level")
 	})
 }
 

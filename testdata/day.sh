@@ -167,7 +167,7 @@ restart() { # BINARY NODE
 }
 restart "$dir/newer" n1
 restart "$dir/newer" n2
-await shows '^next +the upgrade cannot be finalized yet: .* upgrade n4 first'
+await shows '^next +the upgrade cannot be finalized yet: .* n4 only level'
 status | grep '^next'
 restart "$stave" n1
 await_writes

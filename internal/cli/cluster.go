@@ -267,6 +267,9 @@ member must be running that version. Afterward, versions with a lower level no l
 		},
 	}, func(ctx context.Context, s *connection, _ []string) error {
 		r, err := s.cluster.FinalizeUpgrade(ctx, &pb.FinalizeUpgradeRequest{})
+		if r.GetChanged() && !a.json() {
+			a.notice("the upgrade is finalized: the cluster is at feature level %d", r.GetCluster().GetFeatureLevel())
+		}
 		return a.showChange(fmt.Sprint("the cluster is already at feature level ", r.GetCluster().GetFeatureLevel()), r, err)
 	})
 	c.Flags().BoolVar(&yes, "yes", false, "do not prompt for confirmation")

@@ -90,7 +90,7 @@ type ClusterClient interface {
 	TransferLeadership(ctx context.Context, in *TransferLeadershipRequest, opts ...grpc.CallOption) (*StatusResponse, error)
 	// FinalizeUpgrade raises the feature level to the one that all members support. Afterward, older
 	// versions no longer start. Errors: UNSUPPORTED_VERSION (the members support different levels),
-	// UNAVAILABLE (a member is not responding).
+	// INVALID_ARGUMENT (a member is not responding), UNAVAILABLE.
 	FinalizeUpgrade(ctx context.Context, in *FinalizeUpgradeRequest, opts ...grpc.CallOption) (*StatusResponse, error)
 	// SetLimits changes the limits of the cluster or of one database. Errors: DATABASE_NOT_EXIST,
 	// TOO_LARGE (a limit exceeds its maximum).
@@ -379,7 +379,7 @@ type ClusterServer interface {
 	TransferLeadership(context.Context, *TransferLeadershipRequest) (*StatusResponse, error)
 	// FinalizeUpgrade raises the feature level to the one that all members support. Afterward, older
 	// versions no longer start. Errors: UNSUPPORTED_VERSION (the members support different levels),
-	// UNAVAILABLE (a member is not responding).
+	// INVALID_ARGUMENT (a member is not responding), UNAVAILABLE.
 	FinalizeUpgrade(context.Context, *FinalizeUpgradeRequest) (*StatusResponse, error)
 	// SetLimits changes the limits of the cluster or of one database. Errors: DATABASE_NOT_EXIST,
 	// TOO_LARGE (a limit exceeds its maximum).

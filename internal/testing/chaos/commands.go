@@ -137,7 +137,12 @@ They use a scratch database and keys with a unique prefix, which are deleted aft
 		},
 	}
 	a.addClusterFlags(cmd)
-	cmd.Flags().StringVar(&a.upgrade, "upgrade-binary", "", "`PATH` of the binary that a script's upgrade command installs")
+	cmd.Flags().StringVar(
+		&a.upgrade,
+		"upgrade-binary",
+		"",
+		"`PATH` of the binary that a script's upgrade command installs",
+	)
 	cmd.Flags().IntVar(&parallel, "parallel", 0, "number of scripts to run at a time (default 1, or one per CPU for sim)")
 	remote.addFlags(cmd)
 	return cmd
