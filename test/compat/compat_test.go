@@ -18,10 +18,12 @@ import (
 
 	"github.com/stavedb/stave"
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/cli"
 	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/raftnode"
+	"github.com/stavedb/stave/snapshots"
 )
 
 const releases = "../../testdata/releases"
@@ -80,6 +82,10 @@ func verify(t *testing.T, dir string) {
 	})
 	t.Run("snapshot", func(t *testing.T) {
 		t.Parallel()
+		file := bytes.NewReader(must(os.ReadFile(filepath.Join(dir, snapshotFile))))
+		if got := must(snapshots.Read(file, state.CurrentLevel)).State.Hash(); got != hash {
+			t.Errorf("state hash = %x, want %x", got, hash)
+		}
 		srv := start(t, t.TempDir())
 		run(t, srv, "snapshot", "restore", "--yes", filepath.Join(dir, snapshotFile))
 		expectRows(t, srv, want)
@@ -137,6 +143,10 @@ func expectRows(t *testing.T, srv *stave.Server, want []*pb.ExportRow) {
 	got := slices.Collect(wire.ExportRows(must(srv.Node().Read(t.Context(), raftnode.Linearizable))))
 	if len(got) != len(want)+1 { // the end record
 		t.Fatalf("the node has %d rows, want %d", len(got)-1, len(want))
+	}
+	now, then := got[0].GetCluster().GetCounters(), want[0].GetCluster().GetCounters()
+	if now.GetNextTableId() < then.GetNextTableId() || now.GetNextPartitionId() < then.GetNextPartitionId() {
+		t.Errorf("the next IDs are %v, want at least %v", now, then)
 	}
 	for i := 1; i < len(want); i++ {
 		if c := got[i].GetCounter(); c != nil {

@@ -217,7 +217,12 @@ func (r *recorder) znodes() {
 	r.env.Actor = state.ZooKeeperActor
 	r.env.Client = r.do(session).Client
 	r.do(state.WriteZnodes{Ops: []znode.Op{
-		create("/ephemeral", znode.ModeEphemeral), create("/locks", znode.ModeContainer), create("/locks/a", znode.ModePersistent),
+		create(
+			"/ephemeral",
+			znode.ModeEphemeral,
+		),
+		create("/locks", znode.ModeContainer),
+		create("/locks/a", znode.ModePersistent),
 		{Type: znode.Delete, Path: "/locks/a", Version: znode.AnyVersion},
 	}})
 	for _, part := range must(state.WriteZnodes{Ops: []znode.Op{create("/parts", znode.ModePersistent)}}.Split()) {
@@ -264,8 +269,10 @@ func (r *recorder) drops() {
 	r.do(testinflate.Partitions(testinflate.LongTable, 4096, 8192)) // too many to drop in one step
 	lake := testinflate.Table("db.lake", 2, 1, "p")
 	lake.Properties = append(lake.Properties, []catalog.Property{
-		{Key: catalog.PropHistorical, Value: "true"}, {Key: catalog.PropAutoEnabled, Value: "true"},
-		{Key: catalog.PropLakeEnabled, Value: "true"}, {Key: catalog.PropLakeFormat, Value: "paimon"},
+		{Key: catalog.PropHistorical, Value: "true"},
+		{Key: catalog.PropAutoEnabled, Value: "true"},
+		{Key: catalog.PropLakeEnabled, Value: "true"},
+		{Key: catalog.PropLakeFormat, Value: "paimon"},
 		{Key: "table.auto-partition.num-precreate", Value: "0"}, // so that the rows do not depend on today's date
 	}...)
 	id := r.do(lake).Table.V

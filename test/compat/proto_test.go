@@ -55,7 +55,11 @@ func protoFacts() facts {
 	return f
 }
 
-func (f facts) addTypes(scope string, messages []*descriptorpb.DescriptorProto, enums []*descriptorpb.EnumDescriptorProto) {
+func (f facts) addTypes(
+	scope string,
+	messages []*descriptorpb.DescriptorProto,
+	enums []*descriptorpb.EnumDescriptorProto,
+) {
 	for _, e := range enums {
 		for _, v := range e.GetValue() {
 			f.add("enum", scope+e.GetName(), v.GetName(), v.GetNumber())
