@@ -94,7 +94,11 @@ func (r *Results) markdown() (string, error) {
 		if l.goal.id == "" || l.verdict() != goalMissed {
 			continue
 		}
-		goals = append(goals, fmt.Sprintf("**%s: %s, goal %s.** %s", l.title(), l.leadText(), l.goal,
+		result := l.leadText()
+		if l.goal.times == 0 {
+			result = formatValue(l.cells[0].Median())
+		}
+		goals = append(goals, fmt.Sprintf("**%s: %s, goal %s.** %s", l.title(), result, l.goal,
 			cmp.Or(missed[l.goal.id], "The cause has not been analyzed.")))
 	}
 	for _, s := range r.Series {
