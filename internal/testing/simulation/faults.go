@@ -284,7 +284,7 @@ func (s *simulation) rollBack(ctx context.Context, m *machine) (bool, error) {
 		return false, err
 	}
 	s.w.start(m)
-	if !within(ctx, convergeTimeout, func() bool { return follows(m) }) {
+	if !within(ctx, convergeTimeout, func() bool { return reachesLeader(ctx, m) }) {
 		return false, nil
 	}
 	if err := s.w.kill(m); err != nil {
@@ -300,6 +300,19 @@ func (s *simulation) rollBack(ctx context.Context, m *machine) (bool, error) {
 		}
 	}
 	return true, nil
+}
+
+// reachesLeader reports whether the leader has handled a message of the node on machine m. Only then has it
+// recorded the node's start: a heartbeat can arrive before that.
+func reachesLeader(ctx context.Context, m *machine) bool {
+	n := m.process().ready()
+	if n == nil {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	_, err := n.Read(ctx, raftnode.Linearizable)
+	return err == nil
 }
 
 // follows reports whether the node on machine m knows of a leader.
