@@ -72,9 +72,8 @@ func TestOpen_WipedVoter(t *testing.T) {
 			t.Fatal(err)
 		}
 		_, err := Open(c.timeout(30*time.Second), c.config(id))
-		if !errors.Is(err, ErrForgotten) || !strings.Contains(err.Error(), "cluster remove "+id) ||
-			!strings.Contains(err.Error(), "cluster add "+id) {
-			t.Fatalf("Open with a wiped directory = %v, want ErrForgotten with the commands to replace the node", err)
+		if !errors.Is(err, ErrForgotten) || !strings.Contains(err.Error(), "cluster replace "+id+"=") {
+			t.Fatalf("Open with a wiped directory = %v, want ErrForgotten with the command to replace the node", err)
 		}
 		l := c.leader()
 		if err := l.RemoveMember(c.timeout(10*time.Second), id); err != nil {

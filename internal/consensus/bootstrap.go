@@ -219,8 +219,8 @@ func (r *Replica) replaceCommands() string {
 		return fmt.Sprintf("run 'stave cluster remove %s', and start it with an empty directory so that it joins the "+
 			"cluster instead of starting one", r.cfg.ID)
 	}
-	return fmt.Sprintf("run 'stave cluster remove %s', start it with an empty directory, "+
-		"and then run 'stave cluster add %s=%s'", r.cfg.ID, r.cfg.ID, r.cfg.Advertise)
+	return fmt.Sprintf("run 'stave cluster replace %s=%s', and start this node with an empty directory "+
+		"while that command waits", r.cfg.ID, r.cfg.Advertise)
 }
 
 // bootstrap writes the initial configuration as the first entry of an empty log. Every initial

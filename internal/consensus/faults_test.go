@@ -176,8 +176,8 @@ func TestReplica_OlderCopyRejected(t *testing.T) {
 		r := c.replicas[old]
 		c.until("the replica stops", func() bool { return r.Err() != nil })
 		if err := r.Err(); !strings.Contains(err.Error(), "older copy") ||
-			!strings.Contains(err.Error(), "stave cluster remove") {
-			t.Errorf("Err() = %v, want an error that mentions the older copy and 'stave cluster remove'", err)
+			!strings.Contains(err.Error(), "stave cluster replace") {
+			t.Errorf("Err() = %v, want an error that mentions the older copy and 'stave cluster replace'", err)
 		}
 		// The copy is still rejected after it has been opened many times.
 		c.stop(old)
