@@ -28,7 +28,7 @@ cluster's CA has full access. After that, a principal is limited to its roles:
   operator            full access, including membership, snapshots and permissions
 
 Use '*' as DATABASE for all databases. It also covers keys and exports, which do not belong
-to a database. Node certificates always have full access.`
+to a database. The certificates of members always have full access.`
 	return c
 }
 

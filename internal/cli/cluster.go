@@ -222,10 +222,10 @@ directory. HOST:PORT is its Raft address. The node replicates the log, but does 
 until it is promoted. A node that is listed in its own --initial-cluster promotes itself.`,
 		Example: "  stave cluster add n4=10.0.0.4:7601",
 	}, func(ctx context.Context, s *connection, args []string) error {
-		id, addr, ok := strings.Cut(args[0], "=")
-		if !ok || id == "" || addr == "" {
-			return usagef("invalid member %q: expected ID=HOST:PORT", args[0])
+		if _, err := memberArgs(args); err != nil {
+			return err
 		}
+		id, addr, _ := strings.Cut(args[0], "=")
 		r, err := s.cluster.AddMember(ctx, &pb.AddMemberRequest{NodeId: id, RaftAddress: addr})
 		if r.GetChanged() && !a.json() {
 			a.notice("node %s was added as a non-voting member: unless it is listed in its own --initial-cluster, "+
