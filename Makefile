@@ -26,7 +26,7 @@ MODULES := $(patsubst %/go.mod,%,$(wildcard bench/go.mod test/e2e/go.mod test/in
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help build test race race-short chaos jepsen jepsen-short upgrades scripts simulate simulate-nodes simulate-rows torture torture-short soak overload slow-commands mutants model faults fuzz golden api bench bench-peers bench-report bench-scaling bench-leases bench-failover bench-watchers bench-zookeeper bench-migrate bench-smoke lint fmt vet portable python tiering vitess alerts chart kubernetes backup host console interop interop-short buckets parallel check nightly cross dist package examples generate demo demo-fluss demo-flink demo-migrate day clean
+.PHONY: help build test test-full race race-short chaos jepsen jepsen-short upgrades scripts simulate simulate-nodes simulate-rows torture torture-short soak overload slow-commands mutants model faults fuzz golden api bench bench-peers bench-report bench-scaling bench-leases bench-failover bench-watchers bench-zookeeper bench-migrate bench-smoke lint fmt vet portable python tiering vitess alerts chart kubernetes backup host console interop interop-short buckets parallel check nightly cross dist package examples generate demo demo-fluss demo-flink demo-migrate day clean
 
 ##@ Develop
 
@@ -92,13 +92,25 @@ clean: ## remove build output and the test cache
 
 ##@ Test
 
-check: test lint vet build chart race-short parallel ## run everything that CI runs
+check: test test-full lint vet build chart race-short parallel ## run everything that CI runs
 
 # These targets are slow and rarely broken by a change that passes check.
-nightly: cross portable vet-modules simulate alerts bench-smoke package race model mutants upgrades torture overload slow-commands buckets openapi vitess host backup tiering kubernetes ## run the checks that are too slow for CI (hours)
+NIGHTLY ?= cross portable vet-modules simulate alerts bench-smoke package race model mutants upgrades torture \
+	overload slow-commands buckets openapi vitess host backup tiering kubernetes
 
-test: ## run all tests in the main module (3 to 4 minutes on two cores)
+nightly: ## run the checks that are too slow for CI, and list those that fail (hours)
+	@failed=; for target in $(NIGHTLY); do \
+		start=$$(date +%s); outcome=ok; $(MAKE) $$target || { outcome=FAIL; failed="$$failed $$target"; }; \
+		echo "nightly: $$outcome $$target ($$(($$(date +%s) - start)) s)"; \
+	done; [ -z "$$failed" ] || { echo "nightly: failed:$$failed"; exit 1; }
+
+test: ## run the tests of the main module
 	$(GO) test $(PKGS)
+
+test-full: ## run the exhaustive and slow tests, which test skips or shortens
+	tools/fulltests.sh
+
+race fuzz golden faults mutants model: export STAVE_FULL_TESTS = 1
 
 # In Go 1.26, all timers of a synctest bubble share one race detector context, and two threads that
 # fire timers at once can crash the detector (see go.dev/issue/78156). With -cpu 1, only one thread
@@ -112,8 +124,8 @@ race: ## run all tests with the race detector
 # race` covers the rest.
 RACED := . client internal/admission internal/consensus internal/consensus/raftnet raftnode internal/server internal/rpc tablet watch
 
-race-short: ## run the short tests of the most concurrent packages with the race detector
-	$(GO) test $(RACE) -short -vet=off -timeout 12m $(RACED:%=./%)
+race-short: ## run the quick tests of the most concurrent packages with the race detector
+	$(GO) test $(RACE) -vet=off -timeout 12m $(RACED:%=./%)
 
 fuzz: ## run each fuzz target for FUZZTIME
 	tools/fuzz.sh $(FUZZTIME)
@@ -214,8 +226,9 @@ torture: build ## inject random faults under heavy load for DURATION, with the r
 torture-short: build chaos ## run torture for one minute without the race detector
 	$(ON_DISK) bin/stave-chaos $(RANDOM_FAULTS) --duration 1m
 
-soak: build chaos ## run torture for four hours without the race detector
-	$(ON_DISK) bin/stave-chaos $(RANDOM_FAULTS) --duration 4h
+soak: DURATION = 4h
+soak: build chaos ## run torture without the race detector, for four hours or DURATION
+	$(ON_DISK) bin/stave-chaos $(RANDOM_FAULTS) --duration $(DURATION)
 
 # Extra flags for overload, such as -attacks waiting,pin -follower.
 OVERLOADFLAGS ?=

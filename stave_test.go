@@ -35,6 +35,7 @@ import (
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/memnet"
 	"github.com/stavedb/stave/internal/seams"
+	"github.com/stavedb/stave/internal/testing/testsize"
 	"github.com/stavedb/stave/raftnode"
 	"github.com/stavedb/stave/stavetest"
 )
@@ -170,6 +171,7 @@ func newCA(t *testing.T) (node, user func(name string) *certs.Credentials) {
 }
 
 func TestStart_JoinWithTLS(t *testing.T) {
+	testsize.FullOnly(t)
 	synctest.Test(t, func(t *testing.T) {
 		network := memnet.New()
 		node, _ := newCA(t)

@@ -10,12 +10,14 @@ import (
 	"time"
 
 	"github.com/stavedb/stave"
+	"github.com/stavedb/stave/internal/testing/testsize"
 	zk "github.com/stavedb/stave/internal/testing/testzk"
 )
 
 // Responses that are still in the socket when a session is no longer renewed would keep a slow client
 // connected after the session has expired.
 func TestZooKeeper_DiscardsUnsentData(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	s := start(t, stave.Config{ZooKeeper: stave.ZooKeeperConfig{Addr: "127.0.0.1:0"}})
 	dial := func() net.Conn { return must(new(net.Dialer).DialContext(t.Context(), "tcp", s.ZooKeeperAddr()))(t) }

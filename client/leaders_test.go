@@ -14,6 +14,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/testing/testsize"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -136,9 +137,7 @@ func TestQueryLeaders_PermanentError(t *testing.T) {
 // with too many buckets is rejected with an error that includes its size and the limit. Such a
 // snapshot can be committed in parts.
 func TestLakeSnapshot_Parts(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes long under the race detector")
-	}
+	testsize.FullOnly(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		cl := newCluster(t).client(client.WithTimeout(time.Minute))

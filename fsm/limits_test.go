@@ -17,6 +17,7 @@ import (
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/opcode"
 	"github.com/stavedb/stave/internal/testing/testinflate"
+	"github.com/stavedb/stave/internal/testing/testsize"
 	"github.com/stavedb/stave/internal/wire"
 )
 
@@ -312,6 +313,7 @@ func inflateField(base catalog.Command, field, limit int) catalog.Command {
 // scales down both the lists and the allocation limit for rejecting them. Package costfuzz
 // measures commands at full size.
 func TestApply_InflatedCommandsStayWithinLimits(t *testing.T) {
+	testsize.FullOnly(t)
 	const scale = 16
 	s := populated(t)
 	for _, kind := range state.Kinds() {

@@ -8,14 +8,13 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/testing/testsize"
 )
 
 // A client expires if it sends no command for the duration of its TTL. Time without a leader does
 // not count toward the TTL. A single sweep can expire many clients.
 func TestNode_ClientsExpire(t *testing.T) {
-	if testing.Short() {
-		t.Skip("too slow under the race detector")
-	}
+	testsize.FullOnly(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		register := func(ttl catalog.Millis) {

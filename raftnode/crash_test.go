@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testsize"
 )
 
 func copyDir(t *testing.T, from, to string) {
@@ -61,9 +62,7 @@ func TestNode_KilledAtAnyMoment(t *testing.T) {
 // fails to open, stops, or returns the data that was written. The only exception is corruption in
 // the last raft-wal batch, which is indistinguishable from an interrupted write.
 func TestOpen_FlippedByte(t *testing.T) {
-	if testing.Short() {
-		t.Skip("too slow under the race detector")
-	}
+	testsize.FullOnly(t)
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	inBubble(t, func(t *testing.T) {

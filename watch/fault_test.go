@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testsize"
 	"github.com/stavedb/stave/watch"
 )
 
@@ -146,6 +147,7 @@ func TestSubscription_FallsOutOfHistory(t *testing.T) {
 // Readers never see a gap, a duplicate or a decreasing revision, even with concurrent publishing,
 // trimming, snapshot installs, subscribing and closing.
 func TestHistory_Concurrent(t *testing.T) {
+	testsize.FullOnly(t)
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	h := watch.New(watch.Config{MaxEvents: 700, MaxPending: 1 << 30})

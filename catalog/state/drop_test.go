@@ -6,6 +6,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testsize"
 )
 
 // fill creates n partitions in large batches.
@@ -110,9 +111,7 @@ func TestDropDatabase_Large(t *testing.T) {
 
 // The cost of dropping a table does not depend on its number of partitions.
 func TestDrop_MillionPartitions(t *testing.T) {
-	if testing.Short() {
-		t.Skip("builds a million rows")
-	}
+	testsize.FullOnly(t)
 	s := millionPartitions(t, true)
 	allocs := testing.AllocsPerRun(1, func() {
 		if res, _ := s.Begin().Apply(s.Revision()+1, Envelope{},

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testsize"
 )
 
 // manyPartitions returns a cluster with one table of single-bucket partitions.
@@ -214,6 +215,7 @@ func TestElectBalance_SharedLeaderYieldsFirst(t *testing.T) {
 // TestFailover_Random runs the real commands against simulated disks, with failovers that take many
 // steps. No leader may ever lack an acknowledged row.
 func TestFailover_Random(t *testing.T) {
+	testsize.FullOnly(t)
 	writes := 0
 	for range 40 {
 		seed := rand.Uint64()
@@ -467,7 +469,7 @@ func TestFailover_ISRChangeDoesLimitedWork(t *testing.T) {
 
 // Random commands of every kind must keep the invariants, and leave no bucket unsettled.
 func TestFailover_LeavesNoBucketUnsettled(t *testing.T) {
-	for seed := range uint64(40) {
+	for seed := range testsize.Pick[uint64](4, 40) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { runRandomCommands(t, seed) })
 	}
 }

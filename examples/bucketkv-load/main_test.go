@@ -15,6 +15,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/examples/bucketkv/kv"
+	"github.com/stavedb/stave/internal/testing/testsize"
 )
 
 // process is a running child process.
@@ -107,9 +108,7 @@ func (l *load) acknowledged(t *testing.T, n int, ended <-chan struct{}) {
 // rescaled to bucket counts that are not multiples of each other. Every acknowledged row can be
 // read, no bucket has two concurrent writers, and each key is in one bucket.
 func TestLoad_ServersKilled(t *testing.T) {
-	if testing.Short() {
-		t.Skip("builds binaries and runs them for ten seconds")
-	}
+	testsize.FullOnly(t)
 	bin, dir := t.TempDir(), t.TempDir()
 	build(t, bin, "../../cmd/stave", "../bucketkv")
 	endpoints := startCluster(t, filepath.Join(bin, "stave"), t.TempDir())

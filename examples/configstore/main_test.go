@@ -14,6 +14,7 @@ import (
 
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/testing/testport"
+	"github.com/stavedb/stave/internal/testing/testsize"
 )
 
 const runMainEnv = "CONFIGSTORE_RUN_MAIN"
@@ -33,6 +34,7 @@ func TestFitsInFiftyLines(t *testing.T) {
 
 // All processes see the same publisher in their caches, and a new one after the first is killed.
 func TestPublisherIsReplaced(t *testing.T) {
+	testsize.FullOnly(t)
 	var readers sync.WaitGroup
 	defer readers.Wait()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)

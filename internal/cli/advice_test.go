@@ -10,12 +10,14 @@ import (
 	"github.com/stavedb/stave"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/internal/testing/testport"
+	"github.com/stavedb/stave/internal/testing/testsize"
 )
 
 // Without a quorum, the error from 'snapshot save' suggests a command that works. A node that
 // restarts without its peers cannot apply its log. It still reports its status, but it must not
 // serve an empty state or a state that lacks acknowledged writes.
 func TestAdvice_SnapshotWithoutMajority(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	f := devFlags{nodes: 3, addrs: testport.Addrs(t, 9), dir: t.TempDir()}
 	d, err := openDev(t.Context(), f, slog.New(slog.DiscardHandler))

@@ -14,6 +14,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/internal/testing/testsize"
 )
 
 // withCerts returns a runner that uses the certificates in dir.
@@ -25,6 +26,7 @@ func (r runner) withCerts(dir string) runner {
 // valid certificate gets an error that explains what is missing. The history records the principal
 // of each write, and no header can override that principal.
 func TestServer_Certificates(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	dir := t.TempDir()
 	ours, theirs := filepath.Join(dir, "ours"), filepath.Join(dir, "theirs")

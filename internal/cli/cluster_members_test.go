@@ -5,9 +5,12 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/stavedb/stave/internal/testing/testsize"
 )
 
 func TestCluster_ResizeAndReplace(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	first := oneNode(t, "n1", t.TempDir())
 	r, stop := serve(t, first)

@@ -14,6 +14,8 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/stavedb/stave/internal/testing/testsize"
 )
 
 // readArchive returns the contents of each file in an archive, keyed by the path relative to the
@@ -52,6 +54,7 @@ var debugFiles = map[string]string{
 // An archive contains the files of every reachable node, even if only one endpoint is given. For
 // each unreachable node, it records why the node could not be reached.
 func TestDebug_Collect(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	r, d := newDev(t, 3)
 	await(t, "the addresses of all members", func() (bool, string) {

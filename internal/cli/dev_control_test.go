@@ -8,6 +8,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/stavedb/stave/internal/testing/testsize"
 )
 
 // The README's commands work on the cluster of its quick start, with and without --demo.
@@ -39,6 +41,7 @@ func TestReadme_Commands(t *testing.T) {
 
 // The cluster keeps its data and serves writes after each terminal command that leaves a majority.
 func TestDev_Controls(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	r, d := newDev(t, 3)
 	execute := func(line, want string) {

@@ -18,6 +18,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/testing/testport"
+	"github.com/stavedb/stave/internal/testing/testsize"
 )
 
 // The running type represents a command that runs in the background until it is interrupted.
@@ -260,6 +261,7 @@ func TestExitCode(t *testing.T) {
 
 // The benchmark stops after its duration, counts its operations and deletes its data.
 func TestBench(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	r, _ := newDev(t, 1)
 	results := decode[[]benchResult](t, r.must(t, "bench", "--duration", "200ms", "--clients", "4", "-o", "json"))

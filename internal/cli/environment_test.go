@@ -24,6 +24,7 @@ import (
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/internal/memnet"
 	"github.com/stavedb/stave/internal/seams"
+	"github.com/stavedb/stave/internal/testing/testsize"
 )
 
 // site is a cluster in virtual time. Node X has the name X.test, and its IP address is the host X.
@@ -357,6 +358,7 @@ func TestServer_WaitsForItsAddress(t *testing.T) {
 }
 
 func TestServer_OutlivesItsLogReader(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	for reader, audit := range map[string]string{"exits": "-", "stops reading": "-", "stalls a path": "/dev/stdout"} {
 		t.Run(reader, func(t *testing.T) {

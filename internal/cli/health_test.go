@@ -13,6 +13,7 @@ import (
 	"testing/synctest"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/internal/testing/testsize"
 	"github.com/stavedb/stave/stavetest"
 )
 
@@ -107,6 +108,7 @@ func scrape(t *testing.T, addr string) string {
 // During a network partition, the commands prefer the majority's view, even if the node in the
 // minority responds first.
 func TestHealth_NetworkPartition(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	c := stavetest.NewCluster(t, 3)
 	alone := c.Followers()[0]

@@ -17,6 +17,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/testing/testsize"
 )
 
 // lockedCommand is a running "stave lock" invocation. The command that runs under the lock writes
@@ -91,6 +92,7 @@ func (l *lockedCommand) awaitExit(code int) {
 // While both clients believe that they hold the lock, only writes with the newer token are
 // accepted. When the first holder resumes, it terminates its command.
 func TestLock_PausedHolder(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	r, d := newDev(t, 3)
 	c, err := client.New(d.endpoints)
@@ -138,6 +140,7 @@ func TestLock_PausedHolder(t *testing.T) {
 
 // A partitioned holder terminates its command before another client acquires the lock.
 func TestLock_PartitionedHolder(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	_, d := newDev(t, 1)
 	c, err := client.New(d.endpoints)

@@ -12,7 +12,7 @@ func TestMain(m *testing.M) {
 	if _, program := os.LookupEnv(programEnv); program {
 		os.Exit(Main())
 	}
-	if err := flag.Set("test.parallel", "8"); err != nil { // the tests mostly wait
+	if err := flag.Set("test.parallel", "16"); err != nil { // the tests mostly wait
 		panic(err)
 	}
 	os.Exit(m.Run())

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/testing/testsize"
 )
 
 func TestSessionList_ShowsHoldersAndWaiters(t *testing.T) {
@@ -81,6 +82,7 @@ func TestKVPut_TTL(t *testing.T) {
 }
 
 func TestKVDelete_PrefixOfManyKeys(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	r, d := newDev(t, 1)
 	const keys = state.MaxPrefixDeletes + 128

@@ -5,11 +5,13 @@ import (
 	"testing"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/internal/testing/testsize"
 )
 
 // A tablet server that is permanently lost does not block table creation forever. The commands
 // suggested by the error messages remove the server, whether or not other servers are registered.
 func TestTablet_PermanentlyLost(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	for _, others := range []bool{false, true} {
 		r, _ := newDev(t, 1)

@@ -14,6 +14,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/internal/cli/zkmigrate"
 	"github.com/stavedb/stave/internal/testing/testport"
+	"github.com/stavedb/stave/internal/testing/testsize"
 )
 
 // newZooKeeperDev starts a node with a ZooKeeper listener, and returns the address of that listener.
@@ -38,6 +39,7 @@ func newZooKeeperDev(t *testing.T) (runner, string) {
 }
 
 func TestZooKeeper_CopyAndInspect(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	source, sourceAddr := newZooKeeperDev(t)
 	back, backAddr := newZooKeeperDev(t)

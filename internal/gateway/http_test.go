@@ -21,6 +21,7 @@ import (
 	"github.com/stavedb/stave/internal/gateway"
 	"github.com/stavedb/stave/internal/memnet"
 	"github.com/stavedb/stave/internal/testing/testserver"
+	"github.com/stavedb/stave/internal/testing/testsize"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -246,9 +247,7 @@ func (w web) listed(path, rows, field string) (values []string, next string) {
 // A row that exists throughout the pagination appears in exactly one page, even if other rows are
 // created or dropped concurrently.
 func TestHTTP_Lists(t *testing.T) {
-	if testing.Short() {
-		t.Skip("too slow with the race detector")
-	}
+	testsize.FullOnly(t)
 	w, _ := newWeb(t)
 	post := func(path, body string) {
 		t.Helper()

@@ -22,6 +22,7 @@ import (
 	"github.com/stavedb/stave/internal/gateway"
 	"github.com/stavedb/stave/internal/testing/testinflate"
 	"github.com/stavedb/stave/internal/testing/testserver"
+	"github.com/stavedb/stave/internal/testing/testsize"
 	"github.com/stavedb/stave/internal/wire"
 )
 
@@ -129,6 +130,7 @@ func httpRequest(t *testing.T, rpc protoreflect.MethodDescriptor, message proto.
 
 // Every write has an HTTP mapping. Every mapping is documented, and a call to it matches the document.
 func TestOpenAPI_EveryOperation(t *testing.T) {
+	testsize.FullOnly(t)
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
 		for _, cmd := range testinflate.Setup() {

@@ -14,6 +14,7 @@ import (
 	"github.com/stavedb/stave/internal/memnet"
 	"github.com/stavedb/stave/internal/server"
 	"github.com/stavedb/stave/internal/testing/testserver"
+	"github.com/stavedb/stave/internal/testing/testsize"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -204,6 +205,7 @@ func TestFeed_PastPartitions(t *testing.T) {
 
 // A feed is closed with BUSY if the tablet server does not read it.
 func TestFeed_SlowReader(t *testing.T) {
+	testsize.FullOnly(t)
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
 		ctx := timeout(t, time.Minute)

@@ -20,6 +20,7 @@ import (
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/testing/testserver"
+	"github.com/stavedb/stave/internal/testing/testsize"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -43,12 +44,9 @@ func methods(tb testing.TB) []protoreflect.MethodDescriptor {
 // FuzzHandlers sends random messages to all methods of a running node. It checks that no handler
 // panics, that every error has a Stave error code, and that the node keeps working.
 func FuzzHandlers(f *testing.F) {
-	if testing.Short() {
-		f.Skip("too slow with the race detector")
-	}
 	list := methods(f)
 	for i := range list {
-		for seed := range uint64(20) {
+		for seed := range testsize.Pick[uint64](1, 20) {
 			f.Add(uint8(i), seed, []byte(nil))
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/testing/testserver"
+	"github.com/stavedb/stave/internal/testing/testsize"
 	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/routing"
 )
@@ -228,6 +229,7 @@ func texts(t *testing.T, rows []*pb.ExportRow) []string {
 // The response to a write must fit in gRPC's default limit of 4 MiB. Otherwise, the client could
 // not distinguish a successful write from a rejected one.
 func TestCreatePartitions_LargeResponse(t *testing.T) {
+	testsize.FullOnly(t)
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
 		must(s.Placement.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{

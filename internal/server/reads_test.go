@@ -13,6 +13,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/server"
 	"github.com/stavedb/stave/internal/testing/testserver"
+	"github.com/stavedb/stave/internal/testing/testsize"
 )
 
 func getRead(key string) *pb.Read {
@@ -304,6 +305,7 @@ func TestReads_StaleAfterUnconfirmedDenial(t *testing.T) {
 // If a client sends large read requests but does not read the responses, the node stops receiving
 // from that client. Otherwise, a single stream could exhaust the node's memory.
 func TestReads_Backpressure(t *testing.T) {
+	testsize.FullOnly(t)
 	_, conn := testserver.LoopbackNode(t)
 	s := must(pb.NewClusterClient(conn).Reads(t.Context()))(t)
 	small := &pb.ReadsRequest{}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/testing/testsize"
 	zk "github.com/stavedb/stave/internal/testing/testzk"
 )
 
@@ -56,9 +57,7 @@ func (c *cluster) wantOverloaded(consumer string) {
 }
 
 func skipIfShort(t *testing.T) {
-	if testing.Short() {
-		t.Skip("too slow with the race detector")
-	}
+	testsize.FullOnly(t)
 }
 
 func repeat(n int, r ...zk.Request) []zk.Request { return slices.Repeat(r, n) }

@@ -17,6 +17,7 @@ import (
 	"github.com/stavedb/stave/internal/testing/testcluster"
 	"github.com/stavedb/stave/internal/testing/testhistory"
 	"github.com/stavedb/stave/internal/testing/testscript"
+	"github.com/stavedb/stave/internal/testing/testsize"
 )
 
 const scriptsDir = "../../testdata/scripts"
@@ -218,6 +219,7 @@ func TestRun_Verdicts(t *testing.T) {
 }
 
 func TestRandom_Sim(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	staveChaos(t, []string{"random", "--net=sim", "--duration=15s", "--seed=1"}, 0, "PASS  random")
 }

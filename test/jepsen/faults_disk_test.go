@@ -13,6 +13,7 @@ import (
 
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 	"github.com/stavedb/stave/internal/testing/testcluster"
+	"github.com/stavedb/stave/internal/testing/testsize"
 )
 
 // ownDisks skips the test if nodes cannot be given their own file systems.
@@ -185,6 +186,7 @@ func TestFaults_FailedSync(t *testing.T) {
 
 // A node that was killed while a snapshot was filling its disk can restart.
 func TestFaults_StartOnFullDisk(t *testing.T) {
+	testsize.FullOnly(t)
 	ownDisks(t)
 	cfg := ownDefaults
 	cfg.Nodes, cfg.OwnDisks = 1, 64

@@ -17,6 +17,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/testing/testport"
+	"github.com/stavedb/stave/internal/testing/testsize"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -104,9 +105,7 @@ func (s *sharded) check(via int, day, when string) {
 // The sharded example keeps every acknowledged write through a rescale, a rolling restart, kill -9
 // and a pause. Network partitions are covered by the test in examples/sharded.
 func TestShardedExample(t *testing.T) {
-	if testing.Short() {
-		t.Skip("builds a binary")
-	}
+	testsize.FullOnly(t)
 	t.Parallel()
 	s := &sharded{
 		t: t, binary: filepath.Join(t.TempDir(), "sharded"), dir: t.TempDir(), raft: testport.Addrs(t, 3),

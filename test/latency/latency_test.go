@@ -21,6 +21,7 @@ import (
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 	"github.com/stavedb/stave/internal/memnet"
 	"github.com/stavedb/stave/internal/seams"
+	"github.com/stavedb/stave/internal/testing/testsize"
 	"github.com/stavedb/stave/internal/testing/testzk"
 )
 
@@ -241,6 +242,9 @@ func TestWriteLatency_StaysNearTheFloor(t *testing.T) {
 		for _, through := range []string{"leader", "follower"} {
 			for _, clients := range []string{"one gRPC client", "16 gRPC clients", "ZooKeeper sessions"} {
 				t.Run(fmt.Sprint(roundTrip, "/", through, "/", clients), func(t *testing.T) {
+					if roundTrip > time.Millisecond || through != "leader" || clients != "one gRPC client" {
+						testsize.FullOnly(t)
+					}
 					synctest.Test(t, func(t *testing.T) {
 						network := memnet.New()
 						node, follower := startCluster(t, network, roundTrip)

@@ -20,6 +20,7 @@ import (
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/cli/zkdata"
 	"github.com/stavedb/stave/internal/testing/testport"
+	"github.com/stavedb/stave/internal/testing/testsize"
 	"github.com/stavedb/stave/stavetest"
 )
 
@@ -286,6 +287,7 @@ func TestMigrate_ContinuesAboveTheLeadersEpoch(t *testing.T) {
 }
 
 func TestMigrate_ExitsAfterATakeoverWhileZooKeeperIsDown(t *testing.T) {
+	testsize.FullOnly(t)
 	z := newFakeSource(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 6*reportInterval)
 	defer cancel()

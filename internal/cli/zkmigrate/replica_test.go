@@ -18,6 +18,7 @@ import (
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/cli/zkdata"
 	"github.com/stavedb/stave/internal/memnet"
+	"github.com/stavedb/stave/internal/testing/testsize"
 	"github.com/stavedb/stave/internal/testing/testzk"
 	"github.com/stavedb/stave/stavetest"
 )
@@ -89,6 +90,7 @@ func mutate(r *rand.Rand, t *zkdata.Tree) {
 }
 
 func TestReplica_ConvergesThroughInterruptions(t *testing.T) {
+	testsize.FullOnly(t)
 	inCluster(t, func(t *testing.T, c *stavetest.Cluster, to *Stave) {
 		seed := rand.Uint64()
 		t.Logf("seed %d", seed)
@@ -127,6 +129,7 @@ func TestReplica_ConvergesThroughInterruptions(t *testing.T) {
 }
 
 func TestReplica_ReplacesLargeZnodes(t *testing.T) {
+	testsize.FullOnly(t)
 	inCluster(t, func(t *testing.T, c *stavetest.Cluster, to *Stave) {
 		tree, command := zkdata.NewTree(), newReplica(to, t.Logf)
 		for i := range 40 {

@@ -22,6 +22,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/testing/testport"
+	"github.com/stavedb/stave/internal/testing/testsize"
 	"github.com/stavedb/stave/internal/zookeeper/sasl"
 )
 
@@ -182,6 +183,7 @@ func response(code int32, body []byte) []byte {
 }
 
 func TestDial_SkipsUnusableAddresses(t *testing.T) {
+	testsize.FullOnly(t)
 	t.Parallel()
 	configure, _ := secured(t)
 	good, withoutUsers := newNodes(t, configure)

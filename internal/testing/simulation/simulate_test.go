@@ -24,7 +24,7 @@ import (
 
 var (
 	seed    = flag.Uint64("seed", 1, "first seed")
-	seeds   = flag.Uint64("seeds", 4, "number of consecutive seeds to run")
+	seeds   = flag.Uint64("seeds", 2, "number of consecutive seeds to run")
 	off     = flag.String("off", "", "comma-separated kinds of faults to exclude, such as restore,return")
 	only    = flag.String("only", "", "comma-separated kinds of faults to inject (default: all)")
 	keepDir = flag.String("keep", "", "directory for the histories of failed seeds (default: a temporary directory)")
@@ -71,9 +71,6 @@ type (
 // simulateSeeds runs each seed in its own process, so that a panic or hang does not affect the
 // others. The target is the make target that repeats a seed.
 func simulateSeeds(t *testing.T, target string, run scenario) {
-	if testing.Short() {
-		t.Skip("too slow under the race detector")
-	}
 	if *seeds == 1 {
 		simulate(t, target, run)
 		return
