@@ -5,14 +5,14 @@
 # for it. The command must load stave.test/probe:1, which also serves as the pause image.
 #
 # The cluster has its own namespaces, an in-memory overlay of the root file system, and children of the caller's
-# cgroups. It cannot write to the host's sysctls. If the machine does not allow this, the script prints SKIP.
+# cgroups. It cannot write to the host's sysctls.
 set -Eeuo pipefail
 export PATH=$PATH:/usr/sbin:/sbin
 address=10.244.0.1
 
-skip() {
-	echo "SKIP  kubernetes: $*; to use another cluster, see test/e2e/kubernetes/run.sh"
-	exit 0
+fail() {
+	echo "$*; to use another cluster, see test/e2e/kubernetes/run.sh" >&2
+	exit 1
 }
 
 await() {
@@ -27,14 +27,14 @@ daemon() { "$@" >"/var/log/$1.log" 2>&1 & }
 
 # outside creates the cgroups, and removes them when the namespaces are gone.
 outside() {
-	[ "$(id -u)" = 0 ] || skip "creating a node requires root"
-	[ -d /sys/fs/cgroup/memory ] || skip "creating a node requires cgroup v1"
+	[ "$(id -u)" = 0 ] || fail "creating a node requires root"
+	[ -d /sys/fs/cgroup/memory ] || fail "creating a node requires cgroup v1"
 	for tool in kubeadm kubelet kube-{apiserver,controller-manager,scheduler} kubectl etcd containerd ctr runc \
 		dnsmasq ip unshare /usr/lib/cni/bridge; do
-		command -v "$tool" >/dev/null || skip "$tool is not installed"
+		command -v "$tool" >/dev/null || fail "$tool is not installed"
 	done
 	local unshare=(unshare --mount --net --pid --uts --ipc --cgroup --fork --kill-child)
-	"${unshare[@]}" true || skip "cannot create namespaces"
+	"${unshare[@]}" true || fail "cannot create namespaces"
 	groups=() scratch=$(mktemp -d) child=
 	trap cleanup EXIT
 	while IFS=: read -r _ name path; do
@@ -42,7 +42,7 @@ outside() {
 		parent=/sys/fs/cgroup/${name:-unified}$path
 		[ -d "$parent" ] || continue
 		group=${parent%/}/stave-node-$$
-		mkdir "$group" || skip "cannot create the cgroup $group"
+		mkdir "$group" || fail "cannot create the cgroup $group"
 		groups+=("$group")
 		# By default, the whole cluster would get as much of a busy machine as one thread.
 		[ ! -e "$group/cpu.shares" ] || echo 10240 >"$group/cpu.shares"
@@ -51,7 +51,7 @@ outside() {
 		fi
 	done </proc/self/cgroup
 	(
-		for group in "${groups[@]}"; do echo $BASHPID >"$group/cgroup.procs" || skip "cannot enter $group"; done
+		for group in "${groups[@]}"; do echo $BASHPID >"$group/cgroup.procs" || fail "cannot enter $group"; done
 		STAVE_NODE_DIR=$scratch STAVE_NODE_CGROUPS=${groups[*]} exec "${unshare[@]}" bash "$0" "$@"
 	) &
 	child=$!
@@ -222,7 +222,7 @@ dns() {
 }
 
 [ -n "${STAVE_NODE_DIR:-}" ] && [ $$ = 1 ] || outside "$@"
-trap 'skip "the machine rejected: $BASH_COMMAND"' ERR
+trap 'fail "the machine rejected: $BASH_COMMAND"' ERR
 isolate
 trap - ERR
 control_plane

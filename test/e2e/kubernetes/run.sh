@@ -8,7 +8,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 for tool in helm kubectl; do
-	command -v $tool >/dev/null || { echo "SKIP  kubernetes: $tool is not installed"; exit 0; }
+	command -v $tool >/dev/null || { echo "$tool is not installed" >&2; exit 1; }
 done
 out=$PWD/bin/kubernetes
 mkdir -p "$out"
