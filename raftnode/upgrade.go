@@ -27,11 +27,12 @@ func (n *Node) finalizeUpgrade(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	announcing, cancel := context.WithTimeout(ctx, catchUpTimeout)
+	waiting, cancel := context.WithTimeout(ctx, catchUpTimeout)
 	defer cancel()
 	for {
 		low, high := levelRange(n.queryReports(ctx, 0))
 		switch {
+		case !low.Reachable && n.pause(waiting) == nil: // it may have just restarted
 		case !low.Reachable:
 			return &catalog.Error{Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf(
 				"cannot finalize the upgrade: node %s is not responding; start or remove it first", low.ID)}
@@ -41,7 +42,7 @@ func (n *Node) finalizeUpgrade(ctx context.Context) error {
 			}
 		case low.Level <= n.fsm.State().Cluster().Level:
 			return nil
-		case announcedLevel(n.fsm.State()) >= low.Level || n.pause(announcing) != nil:
+		case announcedLevel(n.fsm.State()) >= low.Level || n.pause(waiting) != nil:
 			return n.raiseLevel(ctx, l, low.Level)
 		}
 	}

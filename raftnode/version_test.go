@@ -142,6 +142,21 @@ func TestNode_FinalizeNeedsEveryMember(t *testing.T) {
 	})
 }
 
+// After a rolling restart, the leader may not have reconnected to the last member yet.
+func TestNode_FinalizeWaitsForRestartedMember(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newLevelCluster(t, false, 1, 1, 1)
+		c.install(2, "n1", "n2", "n3")
+		c.stop("n3")
+		leader, done := c.leader(), make(chan error, 1)
+		go func() { done <- leader.FinalizeUpgrade(t.Context()) }()
+		time.Sleep(2 * time.Second)
+		c.start("n3")
+		mustDo(t, <-done)
+		c.expect(2, "")
+	})
+}
+
 func TestNode_InitialFeatureLevel(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		for _, levels := range [][]catalog.FeatureLevel{{3, 3, 3}, {2, 3, 3}, {3, 2, 3}, {3, 3, 1}} {
