@@ -110,7 +110,7 @@ test: ## run the tests of the main module
 test-full: ## run the exhaustive and slow tests, which test skips or shortens
 	tools/fulltests.sh
 
-race fuzz golden faults mutants model: export STAVE_FULL_TESTS = 1
+race fuzz golden faults mutants: export STAVE_FULL_TESTS = 1
 
 # In Go 1.26, all timers of a synctest bubble share one race detector context, and two threads that
 # fire timers at once can crash the detector (see go.dev/issue/78156). With -cpu 1, only one thread
