@@ -55,13 +55,23 @@ func (n *Node) addMember(ctx context.Context, id, raftAddr string) error {
 // catchUpTimeout is how long a promotion waits for the node to catch up.
 const catchUpTimeout = 5 * time.Second
 
+// withMemberWait limits a wait for another member to limit, and to half of the caller's remaining time. The
+// caller then receives an error that names the member, instead of a timeout.
+func withMemberWait(ctx context.Context, limit time.Duration) (context.Context, context.CancelFunc) {
+	if deadline, ok := ctx.Deadline(); ok {
+		limit = min(limit, time.Until(deadline)/2)
+	}
+	return context.WithTimeout(ctx, limit)
+}
+
 // PromoteMember promotes a non-voter to voter. The node must have announced itself, that is,
 // recorded its addresses and build in the state. It must also have applied everything that the
 // leader had applied at the time of the call. Otherwise, after the next failure, the quorum might
 // have to wait for the node to catch up (Raft dissertation, section 4.2.1).
 //
-// PromoteMember waits up to five seconds for these conditions. It returns ErrUnavailable if the
-// node does not respond or has not announced itself, and ErrBusy if the node is still catching up.
+// PromoteMember waits for these conditions for up to five seconds, or half of the time that ctx allows.
+// It returns ErrUnavailable if the node does not respond or has not announced itself, and ErrBusy if the
+// node is still catching up.
 func (n *Node) PromoteMember(ctx context.Context, id string) error {
 	_, err := n.admin(ctx, adminRequest{Op: adminPromote, ID: id}, nil)
 	return err
@@ -90,7 +100,7 @@ func (n *Node) promoteMember(ctx context.Context, id string) error {
 // applied at the time of the call.
 func (n *Node) caughtUp(ctx context.Context, id string) error {
 	want := n.fsm.Index()
-	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout+n.replica.Slack())
+	ctx, cancel := withMemberWait(ctx, catchUpTimeout+n.replica.Slack())
 	defer cancel()
 	var last MemberProgress
 	for {

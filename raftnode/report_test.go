@@ -56,6 +56,17 @@ func TestNode_QueryMembers(t *testing.T) {
 	})
 }
 
+func TestNode_AddMember_InvalidAddress(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 1, nil)
+		for _, addr := range []string{"", "n4", ":7001", "n4:0", "n4:70000", "0.0.0.0:7001", "[::]:7001"} {
+			if err := c.leader().AddMember(c.timeout(time.Minute), "n4", addr); !isCode(err, catalog.ErrInvalidArgument) {
+				t.Errorf("AddMember at %q = %v, want ErrInvalidArgument", addr, err)
+			}
+		}
+	})
+}
+
 // A node can be promoted immediately after it is added. The promotion waits until the node has
 // opened its directory, caught up, and announced itself.
 func TestNode_PromoteMember_Immediately(t *testing.T) {
@@ -101,6 +112,9 @@ func TestNode_PromoteMember_Behind(t *testing.T) {
 			time.Since(startedAt) > 2*catchUpTimeout {
 			t.Errorf("PromoteMember returned after %s with %v, want a timely ErrBusy that reports the progress",
 				time.Since(startedAt), err)
+		}
+		if err := l.PromoteMember(c.timeout(2*time.Second), "n4"); !isCode(err, catalog.ErrBusy) {
+			t.Errorf("PromoteMember with a short timeout = %v, want ErrBusy", err)
 		}
 		for _, m := range l.Status().Members {
 			if m.ID == "n4" && m.Suffrage != "non-voter" {

@@ -27,7 +27,7 @@ func (n *Node) finalizeUpgrade(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	waiting, cancel := context.WithTimeout(ctx, catchUpTimeout)
+	waiting, cancel := withMemberWait(ctx, catchUpTimeout)
 	defer cancel()
 	for {
 		low, high := levelRange(n.queryReports(ctx, 0))

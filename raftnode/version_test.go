@@ -133,8 +133,10 @@ func TestNode_FinalizeNeedsEveryMember(t *testing.T) {
 		c.stop("n3")
 		c.install(2, "n1", "n2")
 		c.expect(1, "n3 is not responding")
-		if err := c.finalize(); !isCode(err, catalog.ErrInvalidArgument) {
-			t.Errorf("FinalizeUpgrade = %v, want ErrInvalidArgument", err)
+		for _, timeout := range []time.Duration{3 * time.Second, time.Minute} {
+			if err := c.followers()[0].FinalizeUpgrade(c.timeout(timeout)); !isCode(err, catalog.ErrInvalidArgument) {
+				t.Errorf("FinalizeUpgrade with a timeout of %s = %v, want ErrInvalidArgument", timeout, err)
+			}
 		}
 		c.level["n3"] = 1
 		c.start("n3")
