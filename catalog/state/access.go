@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 func comparePermissions(r catalog.Permission, o catalog.Permission) int {
@@ -18,14 +19,16 @@ func comparePermissions(r catalog.Permission, o catalog.Permission) int {
 
 // AuthorizationEnabled reports whether callers need permissions. Once authorization is enabled, the
 // only way to disable it is to create a new cluster from a snapshot that has no principals.
-func (s *State) AuthorizationEnabled() bool { return s.principals.len() > 0 }
+func (s *State) AuthorizationEnabled() bool { return tree.Len(&s.principals) > 0 }
 
 // Principal returns a principal by name.
-func (s *State) Principal(name string) (*catalog.Principal, bool) { return s.principals.get(name) }
+func (s *State) Principal(name string) (*catalog.Principal, bool) {
+	return tree.Get(&s.principals, name)
+}
 
 // Principals returns an iterator over the principals in name order.
 func (s *State) Principals() iter.Seq[*catalog.Principal] {
-	return s.principals.values
+	return tree.Values(&s.principals)
 }
 
 // Limits of the access control list.
@@ -40,13 +43,13 @@ func (tx *Txn) grant(c catalog.Grant) (catalog.Result, *catalog.Error) {
 	if err := checkPermission(c.Principal, c.Permission); err != nil {
 		return catalog.Result{}, err
 	}
-	old, ok := tx.s.principals.get(c.Principal)
+	old, ok := tree.Get(&tx.s.principals, c.Principal)
 	switch {
 	case !tx.s.AuthorizationEnabled() && c.Permission.Role != catalog.Operator:
 		return catalog.Result{}, because(reject(catalog.ErrInvalidArgument,
 			"the first grant enables authorization, so it must be for the operator role; make %s an operator first",
 			tx.actorOr("yourself")), catalog.ReasonOperatorRequired)
-	case !ok && tx.s.principals.len() >= maxPrincipals:
+	case !ok && tree.Len(&tx.s.principals) >= maxPrincipals:
 		return catalog.Result{}, rejectLimit(catalog.ErrTooLarge, maxPrincipals, maxPrincipals+1,
 			"too many principals, limit %d", maxPrincipals)
 	case !ok:
@@ -107,7 +110,7 @@ func (tx *Txn) revoke(c catalog.Revoke) (catalog.Result, *catalog.Error) {
 	if err := checkPrincipal(c.Principal); err != nil {
 		return catalog.Result{}, err
 	}
-	old, ok := tx.s.principals.get(c.Principal)
+	old, ok := tree.Get(&tx.s.principals, c.Principal)
 	if !ok {
 		return catalog.Result{}, nil
 	}
@@ -155,7 +158,7 @@ func operates(p *catalog.Principal) bool {
 }
 
 func (tx *Txn) hasOtherOperator(than *catalog.Principal) bool {
-	for _, p := range tx.s.principals.all {
+	for _, p := range tree.All(&tx.s.principals) {
 		if tx.addWork(readRowWork); p != than && operates(p) {
 			return true
 		}
@@ -167,7 +170,7 @@ func (tx *Txn) addToken(c catalog.AddToken) (catalog.Result, *catalog.Error) {
 	if err := checkPrincipal(c.Principal); err != nil {
 		return catalog.Result{}, err
 	}
-	old, ok := tx.s.principals.get(c.Principal)
+	old, ok := tree.Get(&tx.s.principals, c.Principal)
 	switch {
 	case len(c.Hash) != catalog.TokenHashBytes:
 		return catalog.Result{}, reject(catalog.ErrInvalidArgument, "token hash has %d bytes, want %d (SHA-256)", len(c.Hash),
@@ -202,14 +205,14 @@ func (tx *Txn) addToken(c catalog.AddToken) (catalog.Result, *catalog.Error) {
 // putPrincipal writes a principal. Changes to principals produce no watch events; authorized
 // callers list them instead.
 func (tx *Txn) putPrincipal(p *catalog.Principal) {
-	old, _ := tx.s.principals.get(p.Name)
+	old, _ := tree.Get(&tx.s.principals, p.Name)
 	account(tx, old, p)
-	tx.s.principals.set(tx.s.gen, p.Name, p)
+	tree.Set(&tx.s.principals, tx.s.gen, p.Name, p)
 }
 
 func (tx *Txn) deletePrincipal(p *catalog.Principal) {
 	account(tx, p, nil)
-	tx.s.principals.delete(tx.s.gen, p.Name)
+	tree.Delete(&tx.s.principals, tx.s.gen, p.Name)
 }
 
 // keepPrincipals copies the current access control list into a restored state, so that a restore

@@ -6,6 +6,7 @@ import (
 	"unique"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 // candidate is a tablet server that can be assigned replicas.
@@ -144,7 +145,7 @@ type placer struct {
 
 // placer charges for the server pool even if it is cached, because nodes batch commands differently.
 func (tx *Txn) placer(limits catalog.Limits) placer {
-	tx.addWork(readRowWork * int64(tx.s.servers.len()))
+	tx.addWork(readRowWork * int64(tree.Len(&tx.s.servers)))
 	return placer{tx: tx, limits: limits}
 }
 
@@ -170,11 +171,11 @@ func (p *placer) place(
 // reserve validates a placement without building it, and returns the placement's size in bytes.
 func (p *placer) reserve(t *catalog.Table, buckets int32) (int64, *catalog.Error) {
 	replicas := uint64(buckets) * uint64(t.Replication)
-	if p.tx.s.servers.len() == 0 {
+	if tree.Len(&p.tx.s.servers) == 0 {
 		return 0, p.count(replicas)
 	}
 	if pool := p.tx.serverPool(); !pool.covers(t) {
-		return 0, pool.shortage(t, p.tx.s.servers.len())
+		return 0, pool.shortage(t, tree.Len(&p.tx.s.servers))
 	}
 	// Count the replicas last, so that an object that cannot be placed does not consume the
 	// command's replica limit.
@@ -183,7 +184,7 @@ func (p *placer) reserve(t *catalog.Table, buckets int32) (int64, *catalog.Error
 
 // build creates a placement. The caller must have validated it with placer.reserve.
 func (p *placer) build(into *catalog.Placement, id uint64, t *catalog.Table, buckets int32) *catalog.Placement {
-	if p.tx.s.servers.len() == 0 {
+	if tree.Len(&p.tx.s.servers) == 0 {
 		return nil
 	}
 	pool := p.tx.serverPool()
@@ -224,7 +225,7 @@ func (p *placer) reserveSupplied(t *catalog.Table, replicas [][]catalog.ServerID
 		}
 		live := 0
 		for j, id := range list {
-			v, ok := p.tx.s.servers.get(id)
+			v, ok := tree.Get(&p.tx.s.servers, id)
 			switch {
 			case !ok:
 				return 0, reject(catalog.ErrServerNotExist, "tablet server %d, assigned to bucket %d, is not registered", id, i)
@@ -255,7 +256,7 @@ func (p *placer) buildSupplied(
 	isr := make([][]catalog.ServerID, len(replicas))
 	for i, list := range replicas {
 		isr[i] = filter(list, func(id catalog.ServerID) bool {
-			v, _ := p.tx.s.servers.get(id)
+			v, _ := tree.Get(&p.tx.s.servers, id)
 			return assignable(v)
 		})
 	}

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 func majority(replicas int) int { return replicas/2 + 1 }
@@ -36,7 +37,7 @@ type serverPool struct {
 
 func (s *State) serverPool() serverPool {
 	p := serverPool{shared: s.sharedStorage()}
-	for _, v := range s.servers.all {
+	for _, v := range tree.All(&s.servers) {
 		switch {
 		case assignable(v):
 			p.live = append(p.live, newCandidate(v.ID, v.Rack))

@@ -1,12 +1,15 @@
 package state
 
-import "github.com/stavedb/stave/catalog"
+import (
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
+)
 
 // assignPending places unassigned tables, and then partitions. It skips an object if there are too
 // few live servers for it, if it would exceed a quota, or if it is being dropped or imported. Such an
 // object therefore does not block the others.
 func (tx *Txn) assignPending(c catalog.AssignPending) (catalog.Result, *catalog.Error) {
-	if tx.s.servers.len() == 0 {
+	if tree.Len(&tx.s.servers) == 0 {
 		return catalog.Result{}, nil
 	}
 	limits := tx.s.Limits("")
@@ -15,7 +18,7 @@ func (tx *Txn) assignPending(c catalog.AssignPending) (catalog.Result, *catalog.
 	}
 	a := assigner{tx: tx, place: tx.placer(limits)}
 	from := c.From.V
-	if !c.From.Set || !tx.s.unplacedSets.has(from) {
+	if !c.From.Set || !tree.Has(&tx.s.unplacedSets, from) {
 		visitPending(&a, &tx.s.unplacedTables, from, a.table)
 		from = 0
 	}
@@ -25,10 +28,10 @@ func (tx *Txn) assignPending(c catalog.AssignPending) (catalog.Result, *catalog.
 
 // visitPending visits the IDs of an index in order, until the command is full. Unlike with an
 // iterator, the visit may remove them from the index.
-func visitPending[ID ~uint64](a *assigner, index *tree[ID, struct{}], from ID, visit func(ID)) {
+func visitPending[ID ~uint64](a *assigner, index *tree.Map[ID, struct{}], from ID, visit func(ID)) {
 	for found := true; found && !a.full; from++ {
 		found = false
-		index.ascend(from, func(id ID, _ struct{}) bool {
+		tree.Ascend(index, from, func(id ID, _ struct{}) bool {
 			from, found = id, true
 			return false
 		})
@@ -40,7 +43,7 @@ func visitPending[ID ~uint64](a *assigner, index *tree[ID, struct{}], from ID, v
 }
 
 func (a *assigner) table(id catalog.TableID) {
-	t, _ := a.tx.s.tableIDs.get(id)
+	t, _ := tree.Get(&a.tx.s.tableIDs, id)
 	if !a.tx.s.placeable(t, a.tx.serverPool()) {
 		return
 	}
@@ -53,12 +56,12 @@ func (a *assigner) table(id catalog.TableID) {
 
 func (a *assigner) partitions(table catalog.TableID) {
 	tx := a.tx
-	t, _ := tx.s.tableIDs.get(table)
+	t, _ := tree.Get(&tx.s.tableIDs, table)
 	if !tx.s.placeable(t, tx.serverPool()) {
 		return
 	}
 	visitPending(a, &tx.partitions(table).unplaced, 0, func(id catalog.PartitionID) {
-		p, _ := tx.s.partIDs.get(id)
+		p, _ := tree.Get(&tx.s.partIDs, id)
 		count, err := catalog.EffectiveCount(t, p)
 		if err != nil {
 			return
@@ -112,9 +115,9 @@ func (a *assigner) next(id uint64, t *catalog.Table, buckets int32) *catalog.Pla
 // table's next placement must fit in the quota.
 func (s *State) placeable(t *catalog.Table, pool *serverPool) bool {
 	buckets := t.Buckets
-	if set, ok := s.parts.get(t.ID); ok {
-		if id, _, ok := set.unplaced.first(); ok {
-			p, _ := s.partIDs.get(id)
+	if set, ok := tree.Get(&s.parts, t.ID); ok {
+		if id, _, ok := tree.First(&set.unplaced); ok {
+			p, _ := tree.Get(&s.partIDs, id)
 			buckets, _ = catalog.EffectiveCount(t, p) //nolint:errcheck // the assigner skips a partition without a count
 		}
 	} else if uint64(buckets)*uint64(t.Replication) > uint64(s.Limits(t.Database()).Replicas) {
@@ -130,13 +133,13 @@ func (s *State) fits(t *catalog.Table, buckets int32) bool {
 // Assignable returns the first table for which AssignPending can place the table itself or a
 // partition, if any. It may scan all unassigned tables, so that the command does not have to.
 func (s *State) Assignable() catalog.Opt[catalog.TableID] {
-	if s.unplacedTables.len()+s.unplacedSets.len() == 0 {
+	if tree.Len(&s.unplacedTables)+tree.Len(&s.unplacedSets) == 0 {
 		return catalog.Opt[catalog.TableID]{}
 	}
 	pool := s.serverPool()
-	for _, list := range []*tree[catalog.TableID, struct{}]{&s.unplacedTables, &s.unplacedSets} {
-		for id := range list.all {
-			if t, _ := s.tableIDs.get(id); s.placeable(t, &pool) {
+	for _, list := range []*tree.Map[catalog.TableID, struct{}]{&s.unplacedTables, &s.unplacedSets} {
+		for id := range tree.All(list) {
+			if t, _ := tree.Get(&s.tableIDs, id); s.placeable(t, &pool) {
 				return catalog.Some(id)
 			}
 		}

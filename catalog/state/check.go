@@ -8,6 +8,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/rowhash"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 // Check scans the whole state and verifies the invariants listed in the package documentation. It
@@ -84,19 +85,19 @@ func scan[K, T any, P row[T]](c *checker, key K, v P) {
 
 func (c *checker) tables() {
 	s := c.s
-	for id, t := range s.tableIDs.all {
+	for id, t := range tree.All(&s.tableIDs) {
 		c.table(id, t)
 	}
-	if n := s.tables.len(); n != c.tablesN {
+	if n := tree.Len(&s.tables); n != c.tablesN {
 		c.failf("I10: %d table names for %d tables that are not dropped", n, c.tablesN)
 	}
-	for id := range s.unplacedTables.all {
-		if t, ok := s.tableIDs.get(id); !ok || t.Partitioned() || t.Placement != nil || t.Dropped {
+	for id := range tree.All(&s.unplacedTables) {
+		if t, ok := tree.Get(&s.tableIDs, id); !ok || t.Partitioned() || t.Placement != nil || t.Dropped {
 			c.failf("I10: table %d is wrongly indexed as unassigned", id)
 		}
 	}
-	for id := range s.purging.all {
-		if t, ok := s.tableIDs.get(id); !ok || !t.Dropped {
+	for id := range tree.All(&s.purging) {
+		if t, ok := tree.Get(&s.tableIDs, id); !ok || !t.Dropped {
 			c.failf("I10: table %d is wrongly indexed as dropped", id)
 		}
 	}
@@ -113,10 +114,10 @@ func (c *checker) table(id catalog.TableID, t *catalog.Table) {
 	}
 	if !t.Dropped {
 		c.tablesN++
-		if n, ok := s.tables.get(t.Path); !ok || n != t {
+		if n, ok := tree.Get(&s.tables, t.Path); !ok || n != t {
 			c.failf("I10: table %s is not found by its name", t.Path)
 		}
-		if !s.databases.has(t.Database()) {
+		if !tree.Has(&s.databases, t.Database()) {
 			c.failf("I7: database of table %s does not exist", t.Path)
 		}
 	}
@@ -129,15 +130,15 @@ func (c *checker) table(id catalog.TableID, t *catalog.Table) {
 				t.History[i-1].Epoch, t.History[i].Epoch)
 		}
 	}
-	if t.Dropped && !s.purging.has(id) {
+	if t.Dropped && !tree.Has(&s.purging, id) {
 		c.failf("I10: dropped table %s is missing from the index of dropped tables", t.Path)
 	}
-	if d, ok := s.droppedTables.get(id); ok != t.Dropped || ok && d.Path != t.Path {
+	if d, ok := tree.Get(&s.droppedTables, id); ok != t.Dropped || ok && d.Path != t.Path {
 		c.failf("I6: the drop record for ID %d is inconsistent with table %s (table dropped: %v, record exists: %v)", id,
 			t.Path, t.Dropped, ok)
 	}
 	if t.Importing() {
-		if i, ok := s.imports.get(t.Import.String()); !ok || !slices.Contains(i.Tables, id) {
+		if i, ok := tree.Get(&s.imports, t.Import.String()); !ok || !slices.Contains(i.Tables, id) {
 			c.failf("I10: import %s is creating table %s, but does not list that table", t.Import, t.Path)
 		}
 	}
@@ -150,7 +151,7 @@ func (c *checker) table(id catalog.TableID, t *catalog.Table) {
 	if t.Partitioned() && t.Placement != nil {
 		c.failf("I2: partitioned table %s has its own placement", t.Path)
 	}
-	if !t.Partitioned() && !t.Dropped && t.Placement == nil && !s.unplacedTables.has(id) {
+	if !t.Partitioned() && !t.Dropped && t.Placement == nil && !tree.Has(&s.unplacedTables, id) {
 		c.failf("I10: unassigned table %s is missing from the index of unassigned tables", t.Path)
 	}
 	c.placement(catalog.ObjectTable, uint64(id), t.Placement, int(t.Buckets))
@@ -159,14 +160,14 @@ func (c *checker) table(id catalog.TableID, t *catalog.Table) {
 func (c *checker) partitionSets() {
 	s := c.s
 	named, pending, sets := 0, 0, 0
-	for id, set := range s.parts.all {
-		if !s.tableIDs.has(id) {
+	for id, set := range tree.All(&s.parts) {
+		if !tree.Has(&s.tableIDs, id) {
 			c.failf("I7: table %d has partitions, but does not exist", id)
 		}
 		legacy, unplaced, epochs := 0, 0, map[catalog.Epoch]int{}
-		for name, p := range set.byName.all {
+		for name, p := range tree.All(&set.byName) {
 			named++
-			if q, ok := s.partIDs.get(p.ID); !ok || q != p || p.Name != name || p.Table != id {
+			if q, ok := tree.Get(&s.partIDs, p.ID); !ok || q != p || p.Name != name || p.Table != id {
 				c.failf("I10: partition '%s' of table %d is not found by its ID %d", name, id, p.ID)
 			}
 			if p.Legacy {
@@ -174,7 +175,7 @@ func (c *checker) partitionSets() {
 			}
 			if p.Placement == nil {
 				unplaced++
-				if !set.unplaced.has(p.ID) {
+				if !tree.Has(&set.unplaced, p.ID) {
 					c.failf("I10: unassigned partition %d is missing from the index of unassigned partitions", p.ID)
 				}
 			}
@@ -184,14 +185,14 @@ func (c *checker) partitionSets() {
 		if unplaced > 0 {
 			sets++
 		}
-		if n := set.unplaced.len(); n != unplaced || s.unplacedSets.has(id) != (unplaced > 0) {
+		if n := tree.Len(&set.unplaced); n != unplaced || tree.Has(&s.unplacedSets, id) != (unplaced > 0) {
 			c.failf("I10: table %d has %d entries in its index of unassigned partitions, but a scan found %d", id, n, unplaced)
 		}
 		if legacy != set.legacy {
 			c.failf("I10: table %d has a cached count of %d legacy partitions, but a scan found %d", id, set.legacy, legacy)
 		}
 		n := 0
-		for e, k := range set.perEpoch.all {
+		for e, k := range tree.All(&set.perEpoch) {
 			n++
 			if epochs[e] != k {
 				c.failf("I10: table %d has a cached count of %d partitions at epoch %d, but a scan found %d", id, k, e, epochs[e])
@@ -201,24 +202,24 @@ func (c *checker) partitionSets() {
 			c.failf("I10: table %d has a cached count of %d epochs with partitions, but a scan found %d", id, n, len(epochs))
 		}
 	}
-	if s.unplacedParts != pending || s.unplacedSets.len() != sets {
+	if s.unplacedParts != pending || tree.Len(&s.unplacedSets) != sets {
 		c.failf("I10: the index has %d unassigned partitions in %d tables, but a scan found %d in %d tables", s.unplacedParts,
-			s.unplacedSets.len(), pending, sets)
+			tree.Len(&s.unplacedSets), pending, sets)
 	}
-	if n := s.partIDs.len(); n != named {
+	if n := tree.Len(&s.partIDs); n != named {
 		c.failf("I10: %d partition IDs for %d partition names", n, named)
 	}
 }
 
 func (c *checker) pastPartitions() {
-	for id, set := range c.s.parts.all {
+	for id, set := range tree.All(&c.s.parts) {
 		c.past(id, set)
 	}
 }
 
 func (c *checker) past(id catalog.TableID, set *partitionSet) {
 	sum := uint64(0)
-	for name, n := range set.past.all {
+	for name, n := range tree.All(&set.past) {
 		sum += c.hasher.row(&catalog.PastPartition{Table: id, Name: name, Buckets: n})
 		if n < 0 || name == catalog.HistoricalPartition {
 			c.failf("I15: past partition '%s' of table %d has %d buckets", name, id, n)
@@ -227,16 +228,16 @@ func (c *checker) past(id catalog.TableID, set *partitionSet) {
 	if c.hash += sum; sum != set.pastHash {
 		c.failf("I11: the past partitions of table %d have the hash %016x, but a scan computed %016x", id, set.pastHash, sum)
 	}
-	t, ok := c.s.tableIDs.get(id)
-	if ok && !t.Dropped && set.past.len() > 0 && !set.byName.has(catalog.HistoricalPartition) {
-		c.failf("I15: table %d keeps %d past partitions, but has no historical partition", id, set.past.len())
+	t, ok := tree.Get(&c.s.tableIDs, id)
+	if ok && !t.Dropped && tree.Len(&set.past) > 0 && !tree.Has(&set.byName, catalog.HistoricalPartition) {
+		c.failf("I15: table %d keeps %d past partitions, but has no historical partition", id, tree.Len(&set.past))
 	}
 }
 
 func (c *checker) partitions() {
 	s := c.s
 	c.partitionSets()
-	for id, p := range s.partIDs.all {
+	for id, p := range tree.All(&s.partIDs) {
 		c.partition(id, p)
 	}
 }
@@ -251,10 +252,10 @@ func (c *checker) partition(id catalog.PartitionID, p *catalog.Partition) {
 	if (p.Buckets == 0) != p.Legacy || p.Buckets < 0 || p.Legacy && !p.Imported {
 		c.failf("I5: partition %d has %d buckets and legacy mark %v", id, p.Buckets, p.Legacy)
 	}
-	if s.droppedParts.has(id) {
+	if tree.Has(&s.droppedParts, id) {
 		c.failf("I6: ID %d of partition '%s' has a drop record", id, p.Name)
 	}
-	t, ok := s.tableIDs.get(p.Table)
+	t, ok := tree.Get(&s.tableIDs, p.Table)
 	if !ok {
 		c.failf("I7: table %d of partition %d does not exist", p.Table, id)
 		return

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 // placement checks the buckets of one table or partition.
@@ -65,24 +66,24 @@ func bucketProblem(b *catalog.Bucket) string {
 }
 
 func (c *checker) databases() {
-	for n, d := range c.s.databases.all {
+	for n, d := range tree.All(&c.s.databases) {
 		scan(c, n, d)
 		c.key(catalog.ObjectDatabase, n, d.Name)
 	}
 }
 
 func (c *checker) tabletServers() {
-	for id, v := range c.s.servers.all {
+	for id, v := range tree.All(&c.s.servers) {
 		scan(c, id, v)
 		c.key(catalog.ObjectServer, id, v.ID)
-		if n, _ := c.s.failing.get(id); n != v.Failover.Passes || n > leaderPass {
+		if n, _ := tree.Get(&c.s.failing, id); n != v.Failover.Passes || n > leaderPass {
 			c.failf("I10: server %d has %d failover passes left, but is indexed with %d", id, v.Failover.Passes, n)
 		}
 	}
 }
 
 func (c *checker) members() {
-	for id, m := range c.s.members.all {
+	for id, m := range tree.All(&c.s.members) {
 		scan(c, id, m)
 		c.key(catalog.ObjectMember, id, m.NodeID)
 	}
@@ -90,7 +91,7 @@ func (c *checker) members() {
 
 func (c *checker) keyValues() {
 	held := map[catalog.ClientID][]string{}
-	for k, v := range c.s.kv.all {
+	for k, v := range tree.All(&c.s.kv) {
 		scan(c, k, v)
 		c.key(catalog.ObjectKeyValue, k, v.Key)
 		if v.Session != 0 {
@@ -101,7 +102,7 @@ func (c *checker) keyValues() {
 }
 
 func (c *checker) counters() {
-	for n, v := range c.s.counters.all {
+	for n, v := range tree.All(&c.s.counters) {
 		scan(c, n, v)
 		c.key(catalog.ObjectCounter, n, v.Name)
 	}
@@ -123,11 +124,11 @@ func (c *checker) key(kind catalog.ObjectKind, indexed, own any) {
 
 func (c *checker) imports() {
 	s := c.s
-	for n, i := range s.imports.all {
+	for n, i := range tree.All(&s.imports) {
 		scan(c, n, i)
 		c.key(catalog.ObjectImport, n, i.ID.String())
 		for _, id := range i.Tables {
-			if t, ok := s.tableIDs.get(id); !ok || t.Import != i.ID {
+			if t, ok := tree.Get(&s.tableIDs, id); !ok || t.Import != i.ID {
 				c.failf("I10: import %s lists table %d, but the table does not belong to that import", n, id)
 			}
 		}
@@ -137,7 +138,7 @@ func (c *checker) imports() {
 func (c *checker) dropped() {
 	s := c.s
 	c.movedAway()
-	for id, d := range s.droppedTables.all {
+	for id, d := range tree.All(&s.droppedTables) {
 		scan(c, d.Path, d)
 		if d.Partition.Set || d.Bucket.Set || d.Table != id {
 			c.failf("I10: the drop record of table %d is indexed under %d", d.Table, id)
@@ -146,7 +147,7 @@ func (c *checker) dropped() {
 			c.failf("I6: dropped table %s had ID %d, but the next table ID is %d", d.Path, id, s.cluster.NextTable)
 		}
 	}
-	for id, d := range s.droppedParts.all {
+	for id, d := range tree.All(&s.droppedParts) {
 		scan(c, d.Name, d)
 		if d.Partition != catalog.Some(id) || d.Bucket.Set {
 			c.failf("I10: the drop record of partition %d is indexed under %d", d.Partition.V, id)
@@ -181,12 +182,12 @@ func (c *checker) plan(r *catalog.Rebalance) {
 // movedAway checks the records of replicas that are waiting to be deleted.
 func (c *checker) movedAway() {
 	s := c.s
-	for k, d := range s.droppedBuckets.all {
+	for k, d := range tree.All(&s.droppedBuckets) {
 		ref := droppedBucket(d)
 		scan(c, ref, d)
 		c.key(catalog.ObjectDropped, k, bucketKey(ref))
 		_, replicas, ok := s.Bucket(ref)
-		if !d.Bucket.Set || !ok && !s.purging.has(d.Table) || len(d.Pending) == 0 {
+		if !d.Bucket.Set || !ok && !tree.Has(&s.purging, d.Table) || len(d.Pending) == 0 {
 			c.failf("I13: invalid deletion record for %s (bucket exists: %v, pending servers: %v)", ref, ok, d.Pending)
 		}
 		for _, p := range d.Pending {
@@ -200,19 +201,20 @@ func (c *checker) movedAway() {
 // sessions compares the index of session keys with the given keys, which come from a full scan.
 func (c *checker) sessions(held map[catalog.ClientID][]string) {
 	s := c.s
-	if len(held) != s.sessions.len() || len(held) > MaxSessions {
-		c.failf("I17: %d sessions own keys, %d are indexed, limit %d", len(held), s.sessions.len(), MaxSessions)
+	if len(held) != tree.Len(&s.sessions) || len(held) > MaxSessions {
+		c.failf("I17: %d sessions own keys, %d are indexed, limit %d", len(held), tree.Len(&s.sessions), MaxSessions)
 	}
-	for id, keys := range s.sessions.all {
-		if !slices.Equal(keys, held[id]) || len(keys) > maxSessionKeys || !s.clients.has(id) {
-			c.failf("I17: session %d (exists: %t) owns keys %q, but the index has %q", id, s.clients.has(id), held[id], keys)
+	for id, keys := range tree.All(&s.sessions) {
+		if !slices.Equal(keys, held[id]) || len(keys) > maxSessionKeys || !tree.Has(&s.clients, id) {
+			c.failf("I17: session %d (exists: %t) owns keys %q, but the index has %q",
+				id, tree.Has(&s.clients, id), held[id], keys)
 		}
 	}
 }
 
 func (c *checker) clients() {
 	s := c.s
-	for id, v := range s.clients.all {
+	for id, v := range tree.All(&s.clients) {
 		scan(c, id, v)
 		if id != v.ID || id == 0 || id >= s.cluster.NextClient && !v.ZooKeeper() {
 			c.failf("I6: client %d is indexed under %d; the next client ID is %d", v.ID, id, s.cluster.NextClient)
@@ -220,10 +222,10 @@ func (c *checker) clients() {
 		if v.TTL < catalog.MinClientTTL || v.TTL > catalog.ClientTTL {
 			c.failf("I6: client %d has a TTL of %d ms, want %d to %d", id, v.TTL, catalog.MinClientTTL, catalog.ClientTTL)
 		}
-		if v.ZooKeeper() != s.znodes.sessions.has(id) {
+		if v.ZooKeeper() != tree.Has(&s.znodes.sessions, id) {
 			c.failf("I10: client %d is wrongly indexed as a ZooKeeper session, or is missing from that index", id)
 		}
-		for seq, r := range v.results.all {
+		for seq, r := range tree.All(&v.results) {
 			scanned := c.hasher.result(id, seq, &r.Result)
 			if c.hash += scanned; r.hash != scanned {
 				c.failf("I11: hash of result %d of client %d is %016x, but a scan computed %016x", seq, id, r.hash, scanned)
@@ -239,10 +241,10 @@ func (c *checker) clients() {
 // stored checks the RemoteStorage rows of tables and partitions.
 func (c *checker) stored() {
 	s := c.s
-	for k, r := range s.stored.all {
+	for k, r := range tree.All(&s.stored) {
 		c.hash += c.hasher.stored(r)
 		c.key(catalog.ObjectRemoteStorage, k, remoteStorageKey(r))
-		t, ok := s.tableIDs.get(r.Table)
+		t, ok := tree.Get(&s.tableIDs, r.Table)
 		if !ok {
 			c.failf("I14: table %d has snapshots, but does not exist", r.Table)
 			continue
@@ -280,7 +282,7 @@ func (c *checker) stored() {
 // principals checks the access control list.
 func (c *checker) principals() {
 	s := c.s
-	for name, p := range s.principals.all {
+	for name, p := range tree.All(&s.principals) {
 		scan(c, name, p)
 		c.key(catalog.ObjectPrincipal, name, p.Name)
 		if len(p.Permissions) == 0 {
@@ -301,6 +303,6 @@ func (c *checker) principals() {
 		}
 	}
 	if s.AuthorizationEnabled() && !slices.ContainsFunc(slices.Collect(s.Principals()), operates) {
-		c.failf("I16: none of the %d principals is an operator", s.principals.len())
+		c.failf("I16: none of the %d principals is an operator", tree.Len(&s.principals))
 	}
 }

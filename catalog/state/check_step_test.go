@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 // checkStep verifies the invariants that relate the states before and after a command: I1, I3, I6,
@@ -14,22 +15,22 @@ func checkStep(before, after *State) error {
 	c := stepChecker{before: before, after: after}
 	c.counters()
 	c.clocks()
-	before.tableIDs.all(func(id catalog.TableID, t *catalog.Table) bool {
-		if n, ok := after.tableIDs.get(id); ok && n != t {
+	tree.Scan(&before.tableIDs, func(id catalog.TableID, t *catalog.Table) bool {
+		if n, ok := tree.Get(&after.tableIDs, id); ok && n != t {
 			c.table(t, n)
 		}
 		return true
 	})
-	before.partIDs.all(func(id catalog.PartitionID, p *catalog.Partition) bool {
-		if q, ok := after.partIDs.get(id); ok && (q != p || p.Legacy) {
+	tree.Scan(&before.partIDs, func(id catalog.PartitionID, p *catalog.Partition) bool {
+		if q, ok := tree.Get(&after.partIDs, id); ok && (q != p || p.Legacy) {
 			c.partition(p, q)
 		}
 		return true
 	})
 	c.reused()
 	c.newBuckets()
-	before.stored.all(func(k string, r *catalog.RemoteStorage) bool {
-		if n, ok := after.stored.get(k); ok && n != r {
+	tree.Scan(&before.stored, func(k string, r *catalog.RemoteStorage) bool {
+		if n, ok := tree.Get(&after.stored, k); ok && n != r {
 			c.stored(r, n)
 		}
 		return true
@@ -54,8 +55,8 @@ func (c *stepChecker) counters() {
 		c.failf("I6: a counter decreased: %d %d %d to %d %d %d", a.NextTable, a.NextPartition, a.NextClient, b.NextTable,
 			b.NextPartition, b.NextClient)
 	}
-	c.before.counters.all(func(name string, v *catalog.Counter) bool {
-		if n, ok := c.after.counters.get(name); !ok || n.Next < v.Next {
+	tree.Scan(&c.before.counters, func(name string, v *catalog.Counter) bool {
+		if n, ok := tree.Get(&c.after.counters, name); !ok || n.Next < v.Next {
 			c.failf("I6: counter %s at %d decreased or was removed", name, v.Next)
 		}
 		return true
@@ -100,8 +101,8 @@ func (c *stepChecker) table(t, n *catalog.Table) {
 }
 
 func (c *stepChecker) partition(p, q *catalog.Partition) {
-	t, _ := c.before.tableIDs.get(p.Table)
-	u, ok := c.after.tableIDs.get(q.Table)
+	t, _ := tree.Get(&c.before.tableIDs, p.Table)
+	u, ok := tree.Get(&c.after.tableIDs, q.Table)
 	if !ok || t == nil {
 		return // Check already verifies I7
 	}
@@ -154,18 +155,18 @@ func (c *stepChecker) stored(r, n *catalog.RemoteStorage) {
 // use any ID that was unallocated when the import started.
 func (c *stepChecker) reused() {
 	table, part := c.before.cluster.NextTable, c.before.cluster.NextPartition
-	c.before.imports.all(func(_ string, i *catalog.Import) bool {
+	tree.Scan(&c.before.imports, func(_ string, i *catalog.Import) bool {
 		table, part = min(table, i.BaseTable), min(part, i.BasePartition)
 		return true
 	})
-	c.after.tableIDs.all(func(id catalog.TableID, t *catalog.Table) bool {
-		if id < table && !c.before.tableIDs.has(id) {
+	tree.Scan(&c.after.tableIDs, func(id catalog.TableID, t *catalog.Table) bool {
+		if id < table && !tree.Has(&c.before.tableIDs, id) {
 			c.failf("I6: ID %d of table %s was reused", id, t.Path)
 		}
 		return true
 	})
-	c.after.partIDs.all(func(id catalog.PartitionID, p *catalog.Partition) bool {
-		if id < part && !c.before.partIDs.has(id) {
+	tree.Scan(&c.after.partIDs, func(id catalog.PartitionID, p *catalog.Partition) bool {
+		if id < part && !tree.Has(&c.before.partIDs, id) {
 			c.failf("I6: ID %d of partition '%s' was reused", id, p.Name)
 		}
 		return true

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/rowhash"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 // corruptibleState returns a valid state with rows that exercise every invariant, and a transaction
@@ -109,9 +110,9 @@ func TestCheck_ReportsViolatedInvariant(t *testing.T) {
 		}},
 		"I7 table gone": {"I7", func(tx *Txn) {
 			t, _ := tx.s.Table("shop.legacy")
-			set, _ := tx.s.parts.get(t.ID)
+			set, _ := tree.Get(&tx.s.parts, t.ID)
 			tx.deleteTable(t)
-			tx.s.parts.set(tx.s.gen, t.ID, set)
+			tree.Set(&tx.s.parts, tx.s.gen, t.ID, set)
 		}},
 		"I7 database gone": {"I7", func(tx *Txn) {
 			d, _ := tx.s.Database("shop")
@@ -129,20 +130,20 @@ func TestCheck_ReportsViolatedInvariant(t *testing.T) {
 			editBucket(tx, func(b *catalog.Bucket) { b.Replicas, b.Eligible = with(b.Replicas, 9), ids(9) })
 		}},
 		"I10 hosted objects": {"I10", func(tx *Txn) {
-			id, _, _ := tx.s.hosts.first()
+			id, _, _ := tree.First(&tx.s.hosts)
 			*tx.ownHosted(id).objects.word(tx.s.gen, 640) |= 1
 		}},
 		"I10 hosted counts": {"I10", func(tx *Txn) {
-			id, _, _ := tx.s.hosts.first()
+			id, _, _ := tree.First(&tx.s.hosts)
 			tx.ownHosted(id).leaders++
 		}},
 		"I9 coordinator epoch": {"I9", func(tx *Txn) { tx.s.cluster.Coordinator = -2 }},
 		"I10 name index": {"I10", func(tx *Txn) {
 			t, _ := tx.s.Table("shop.orders")
 			set := tx.partitions(t.ID)
-			p, _ := set.byName.get("p1")
-			set.byName.delete(tx.s.gen, "p1")
-			set.byName.set(tx.s.gen, "p2", p)
+			p, _ := tree.Get(&set.byName, "p1")
+			tree.Delete(&set.byName, tx.s.gen, "p1")
+			tree.Set(&set.byName, tx.s.gen, "p2", p)
 		}},
 		"I10 legacy counter": {"I10", func(tx *Txn) {
 			t, _ := tx.s.Table("shop.legacy")
@@ -150,21 +151,21 @@ func TestCheck_ReportsViolatedInvariant(t *testing.T) {
 		}},
 		"I10 epoch counter": {"I10", func(tx *Txn) {
 			t, _ := tx.s.Table("shop.orders")
-			tx.partitions(t.ID).perEpoch.set(tx.s.gen, 0, 2)
+			tree.Set(&tx.partitions(t.ID).perEpoch, tx.s.gen, 0, 2)
 		}},
 		"I10 unassigned index": {"I10", func(tx *Txn) {
 			t, _ := tx.s.Table("shop.legacy")
-			tx.partitions(t.ID).unplaced.delete(tx.s.gen, 20)
+			tree.Delete(&tx.partitions(t.ID).unplaced, tx.s.gen, 20)
 		}},
 		"I10 key of a row": {"I10", func(tx *Txn) {
-			v, _ := tx.s.kv.get("k")
-			tx.s.kv.delete(tx.s.gen, "k")
-			tx.s.kv.set(tx.s.gen, "kk", v)
+			v, _ := tree.Get(&tx.s.kv, "k")
+			tree.Delete(&tx.s.kv, tx.s.gen, "k")
+			tree.Set(&tx.s.kv, tx.s.gen, "kk", v)
 		}},
 		"I10 client window": {"I10", func(tx *Txn) {
-			c, _ := tx.s.clients.get(1)
+			c, _ := tree.Get(&tx.s.clients, 1)
 			tx.touch(c, Envelope{})
-			c, _ = tx.s.clients.get(1)
+			c, _ = tree.Get(&tx.s.clients, 1)
 			tx.s.hash -= *rowhash.Of(c)
 			c.Watermark = 1
 			*rowhash.Of(c) = tx.hash.row(c)
@@ -172,10 +173,10 @@ func TestCheck_ReportsViolatedInvariant(t *testing.T) {
 		}},
 		"I11 sum": {"I11", func(tx *Txn) { tx.s.hash++ }},
 		"I11 row": {"I11", func(tx *Txn) {
-			v, _ := tx.s.kv.get("k")
+			v, _ := tree.Get(&tx.s.kv, "k")
 			n := *v
 			n.Value = []byte("w")
-			tx.s.kv.set(tx.s.gen, "k", &n)
+			tree.Set(&tx.s.kv, tx.s.gen, "k", &n)
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/rowhash"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 // These constants are the limits for clients and sessions.
@@ -50,7 +51,7 @@ type Client struct {
 	Replacements []byte
 	partsHash    uint64 // cached, because every renewal hashes the record
 	// results holds the stored results for sequence numbers above the watermark.
-	results tree[uint64, *storedResult]
+	results tree.Map[uint64, *storedResult]
 	gen     uint64 // generation of the owning transaction, which may modify the record in place
 	hashed         // the hash excludes the results, which are hashed individually
 }
@@ -65,13 +66,13 @@ type storedResult struct {
 // sequence order.
 func (c *Client) Results() iter.Seq2[uint64, catalog.Result] {
 	return func(yield func(uint64, catalog.Result) bool) {
-		c.results.all(func(seq uint64, r *storedResult) bool { return yield(seq, r.Result) })
+		tree.Scan(&c.results, func(seq uint64, r *storedResult) bool { return yield(seq, r.Result) })
 	}
 }
 
 // Result returns the stored result of a sequence number that the client has not acknowledged yet.
 func (c *Client) Result(sequence uint64) (catalog.Result, bool) {
-	r, ok := c.results.get(sequence)
+	r, ok := tree.Get(&c.results, sequence)
 	if !ok {
 		return catalog.Result{}, false
 	}
@@ -108,7 +109,7 @@ func (tx *Txn) admit(env Envelope) (client *Client, known *catalog.Result, err *
 				" is at or below its watermark " + utoa(c.Watermark),
 		}
 	}
-	if r, ok := c.results.get(env.Sequence); ok {
+	if r, ok := tree.Get(&c.results, env.Sequence); ok {
 		return nil, &r.Result, nil
 	}
 	if env.Sequence-c.Watermark > catalog.ClientWindow {
@@ -128,11 +129,11 @@ func (tx *Txn) admit(env Envelope) (client *Client, known *catalog.Result, err *
 // record belongs to another principal and the sender is not an operator. The ownership check is
 // needed because client IDs are sequential and easy to guess.
 func (tx *Txn) ownClient(id catalog.ClientID) (*Client, bool) {
-	c, ok := tx.s.clients.get(id)
+	c, ok := tree.Get(&tx.s.clients, id)
 	if !ok || c.Owner == "" || c.Owner == tx.actor || !tx.s.AuthorizationEnabled() {
 		return c, ok
 	}
-	p, _ := tx.s.principals.get(tx.actor)
+	p, _ := tree.Get(&tx.s.principals, tx.actor)
 	return c, p.Allows(catalog.Operator, catalog.AllDatabases)
 }
 
@@ -143,7 +144,7 @@ func (tx *Txn) touch(c *Client, env Envelope) *Client {
 		own := *c
 		own.gen = tx.s.gen
 		c = &own
-		tx.s.clients.set(tx.s.gen, c.ID, c)
+		tree.Set(&tx.s.clients, tx.s.gen, c.ID, c)
 	}
 	tx.s.hash -= *rowhash.Of(c)
 	c.ActiveTime, c.ActiveRevision = tx.s.cluster.Lease, tx.rev
@@ -166,20 +167,20 @@ func (tx *Txn) updateClient(c *Client, modify func(*Client)) {
 // forget deletes the client's stored results up to the given sequence number.
 func (tx *Txn) forget(c *Client, upTo uint64) {
 	n := 0
-	for seq, r := range c.results.all {
+	for seq, r := range tree.All(&c.results) {
 		if seq > upTo {
 			break
 		}
 		tx.s.hash, n = tx.s.hash-r.hash, n+1
 		tx.addWork(tx.s.usage.addResult(tx.s.gen, c, &r.Result, -1))
 	}
-	if n == c.results.len() { // the usual case, which needs no copy of the tree
-		c.results = tree[uint64, *storedResult]{}
+	if n == tree.Len(&c.results) { // the usual case, which needs no copy of the tree
+		c.results = tree.Map[uint64, *storedResult]{}
 		return
 	}
 	for range n {
-		seq, _, _ := c.results.first()
-		c.results.delete(tx.s.gen, seq)
+		seq, _, _ := tree.First(&c.results)
+		tree.Delete(&c.results, tx.s.gen, seq)
 	}
 }
 
@@ -189,7 +190,7 @@ func (tx *Txn) record(c *Client, seq uint64, r catalog.Result) {
 	stored.hash = tx.hash.result(c.ID, seq, &stored.Result)
 	tx.s.hash += stored.hash
 	tx.s.usage.addResult(tx.s.gen, c, &stored.Result, 1)
-	c.results.set(tx.s.gen, seq, stored)
+	tree.Set(&c.results, tx.s.gen, seq, stored)
 }
 
 func (tx *Txn) registerClient(c catalog.RegisterClient) (catalog.Result, *catalog.Error) {
@@ -197,7 +198,7 @@ func (tx *Txn) registerClient(c catalog.RegisterClient) (catalog.Result, *catalo
 	if err := checkClient(c.Name, c.TTL); err != nil {
 		return catalog.Result{}, err
 	}
-	if tx.s.clients.len()-tx.s.znodes.sessions.len() >= MaxClients {
+	if tree.Len(&tx.s.clients)-tree.Len(&tx.s.znodes.sessions) >= MaxClients {
 		tx.evictClients(MaxClients / 100)
 	}
 	id := tx.addClient(&Client{Name: c.Name, TTL: c.TTL, Owner: tx.actor, Account: tx.account})
@@ -214,7 +215,7 @@ func checkClient(name string, ttl catalog.Millis) *catalog.Error {
 
 // addClient assigns the next ID to a new record, marks the record as active, and stores it.
 func (tx *Txn) addClient(c *Client) catalog.ClientID {
-	for next := &tx.s.cluster.NextClient; tx.s.clients.has(*next) || tx.s.znodes.orphans.has(*next); {
+	for next := &tx.s.cluster.NextClient; tree.Has(&tx.s.clients, *next) || tree.Has(&tx.s.znodes.orphans, *next); {
 		*next++ // an imported session has this ID
 	}
 	c.ID, c.ActiveTime, c.ActiveRevision = tx.s.cluster.NextClient, tx.s.cluster.Lease, tx.rev
@@ -227,9 +228,9 @@ func (tx *Txn) putClient(c *Client) {
 	c.gen = tx.s.gen
 	c.setParts(c.Parts, c.Reserved)
 	account(tx, nil, c)
-	tx.s.clients.set(tx.s.gen, c.ID, c)
+	tree.Set(&tx.s.clients, tx.s.gen, c.ID, c)
 	if c.ZooKeeper() {
-		tx.s.znodes.sessions.set(tx.s.gen, c.ID, 0)
+		tree.Set(&tx.s.znodes.sessions, tx.s.gen, c.ID, 0)
 	}
 }
 
@@ -238,9 +239,9 @@ func (tx *Txn) putClient(c *Client) {
 // others. Evicting in batches avoids a full scan for every registration. Sessions that own keys are
 // kept; MaxSessions guarantees that there are enough other clients to evict.
 func (tx *Txn) evictClients(n int) {
-	all, count := make([]*Client, 0, tx.s.clients.len()), map[string]int{}
-	for _, c := range tx.s.clients.all {
-		if !tx.s.sessions.has(c.ID) && !c.ZooKeeper() {
+	all, count := make([]*Client, 0, tree.Len(&tx.s.clients)), map[string]int{}
+	for _, c := range tree.All(&tx.s.clients) {
+		if !tree.Has(&tx.s.sessions, c.ID) && !c.ZooKeeper() {
 			all = append(all, c)
 			count[c.Account]++
 		}
@@ -249,7 +250,7 @@ func (tx *Txn) evictClients(n int) {
 		return cmp.Or(cmp.Compare(count[b.Account], count[a.Account]), cmp.Compare(a.ActiveRevision, b.ActiveRevision),
 			cmp.Compare(a.ID, b.ID))
 	})
-	tx.addWork(int64(tx.s.clients.len()) * 256)
+	tx.addWork(int64(tree.Len(&tx.s.clients)) * 256)
 	for _, c := range all[:n] {
 		tx.deleteClient(c)
 	}
@@ -281,7 +282,7 @@ type ExpireClients struct{ Clients []ClientActivity }
 func (tx *Txn) expireClients(c ExpireClients) (catalog.Result, *catalog.Error) {
 	var r catalog.Result
 	for _, a := range c.Clients {
-		row, ok := tx.s.clients.get(a.ID)
+		row, ok := tree.Get(&tx.s.clients, a.ID)
 		if !ok || row.ActiveRevision != a.ActiveRevision || tx.s.Remaining(row, tx.s.cluster.Lease) > 0 {
 			continue
 		}
@@ -299,17 +300,17 @@ func (tx *Txn) deleteClient(c *Client) {
 	if c.ZooKeeper() {
 		tx.closeZooKeeperSession(c)
 	}
-	keys, _ := tx.s.sessions.get(c.ID)
+	keys, _ := tree.Get(&tx.s.sessions, c.ID)
 	for _, k := range keys {
-		v, _ := tx.s.kv.get(k)
+		v, _ := tree.Get(&tx.s.kv, k)
 		tx.deleteKeyValue(v)
 	}
-	for _, r := range c.results.all {
+	for _, r := range tree.All(&c.results) {
 		tx.s.hash -= r.hash
 		tx.addWork(tx.s.usage.addResult(tx.s.gen, c, &r.Result, -1))
 	}
 	account(tx, c, nil)
-	tx.s.clients.delete(tx.s.gen, c.ID)
+	tree.Delete(&tx.s.clients, tx.s.gen, c.ID)
 }
 
 func (tx *Txn) cancelWrite(c catalog.CancelWrite) (catalog.Result, *catalog.Error) {

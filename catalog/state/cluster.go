@@ -1,6 +1,9 @@
 package state
 
-import "github.com/stavedb/stave/catalog"
+import (
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
+)
 
 // NewTerm starts a leader's term. The leader serves no requests until this command is applied.
 // Repeating the command in the same term has no effect. Result.Coordinator is the coordinator epoch.
@@ -89,7 +92,7 @@ func (tx *Txn) setFeatureLevel(c SetFeatureLevel) (catalog.Result, *catalog.Erro
 	if c.Level <= cl.Level {
 		return catalog.Result{}, nil
 	}
-	for _, m := range tx.s.members.all {
+	for _, m := range tree.All(&tx.s.members) {
 		if m.Level < c.Level {
 			return catalog.Result{}, reject(catalog.ErrUnsupportedCommandVersion,
 				"member %s announced feature level %d, below %d", m.NodeID, m.Level, c.Level)

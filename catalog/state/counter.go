@@ -4,6 +4,7 @@ import (
 	"math"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 // maxAllocate is the maximum number of IDs in one AllocateIDs.
@@ -20,7 +21,7 @@ func (tx *Txn) allocateIDs(c catalog.AllocateIDs) (catalog.Result, *catalog.Erro
 		return catalog.Result{}, rejectLimit(catalog.ErrInvalidArgument, maxAllocate, c.Count,
 			"count %d is out of range 1..%d", c.Count, uint64(maxAllocate))
 	}
-	old, _ := tx.s.counters.get(c.Counter)
+	old, _ := tree.Get(&tx.s.counters, c.Counter)
 	n := &catalog.Counter{Name: c.Counter, Next: tx.s.cluster.CounterFloor, Revision: tx.rev}
 	if old != nil {
 		n.Next = old.Next

@@ -4,13 +4,14 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 func (tx *Txn) createDatabase(c catalog.CreateDatabase) (catalog.Result, *catalog.Error) {
 	if err := asError(catalog.CheckDatabaseName(c.Name)); err != nil {
 		return catalog.Result{}, err
 	}
-	if tx.s.databases.has(c.Name) {
+	if tree.Has(&tx.s.databases, c.Name) {
 		if c.IfNotExists {
 			return catalog.Result{}, nil
 		}
@@ -32,7 +33,7 @@ func (tx *Txn) createDatabase(c catalog.CreateDatabase) (catalog.Result, *catalo
 }
 
 func (tx *Txn) alterDatabase(c catalog.AlterDatabase) (catalog.Result, *catalog.Error) {
-	d, ok := tx.s.databases.get(c.Name)
+	d, ok := tree.Get(&tx.s.databases, c.Name)
 	if !ok {
 		if c.IfExists {
 			return catalog.Result{}, nil
@@ -62,7 +63,7 @@ func (tx *Txn) alterDatabase(c catalog.AlterDatabase) (catalog.Result, *catalog.
 }
 
 func (tx *Txn) dropDatabase(c catalog.DropDatabase) (catalog.Result, *catalog.Error) {
-	d, ok := tx.s.databases.get(c.Name)
+	d, ok := tree.Get(&tx.s.databases, c.Name)
 	if !ok {
 		if c.IfExists {
 			return catalog.Result{}, nil

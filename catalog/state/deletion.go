@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 func (tx *Txn) ackDeletion(c catalog.AckDeletion) (catalog.Result, *catalog.Error) {
@@ -44,11 +45,12 @@ func (tx *Txn) acknowledge(server catalog.ServerID, o catalog.DeletionAck) {
 func (s *State) droppedRecord(o catalog.DeletionAck) (*catalog.DroppedObject, bool) {
 	switch {
 	case o.Bucket.Set:
-		return s.droppedBuckets.get(bucketKey(catalog.BucketRef{Table: o.Table, Partition: o.Partition, Bucket: o.Bucket.V}))
+		return tree.Get(&s.droppedBuckets,
+			bucketKey(catalog.BucketRef{Table: o.Table, Partition: o.Partition, Bucket: o.Bucket.V}))
 	case o.Partition.Set:
-		return s.droppedParts.get(o.Partition.V)
+		return tree.Get(&s.droppedParts, o.Partition.V)
 	}
-	return s.droppedTables.get(o.Table)
+	return tree.Get(&s.droppedTables, o.Table)
 }
 
 // putPending writes a drop record after its list of pending servers has changed. If the record is
@@ -76,11 +78,11 @@ func droppedBucket(d *catalog.DroppedObject) catalog.BucketRef {
 // movedAway records that the given servers must delete their replicas of a bucket. It skips
 // unregistered servers, which cannot delete anything.
 func (tx *Txn) movedAway(ref catalog.BucketRef, ids []catalog.ServerID) {
-	ids = filter(ids, tx.s.servers.has)
+	ids = filter(ids, tx.s.hasServer)
 	if len(ids) == 0 {
 		return
 	}
-	old, _ := tx.s.droppedBuckets.get(bucketKey(ref))
+	old, _ := tree.Get(&tx.s.droppedBuckets, bucketKey(ref))
 	holders := make(map[catalog.ServerID]bool, len(ids))
 	for _, id := range ids {
 		holders[id] = true
@@ -101,7 +103,7 @@ func (tx *Txn) movedAway(ref catalog.BucketRef, ids []catalog.ServerID) {
 }
 
 func (tx *Txn) movedRecord(ref catalog.BucketRef) catalog.DroppedObject {
-	t, _ := tx.s.tableIDs.get(ref.Table)
+	t, _ := tree.Get(&tx.s.tableIDs, ref.Table)
 	d := catalog.DroppedObject{
 		Table:     t.ID,
 		Partition: ref.Partition,
@@ -111,7 +113,7 @@ func (tx *Txn) movedRecord(ref catalog.BucketRef) catalog.DroppedObject {
 		Epoch:     t.Epoch,
 	}
 	if ref.Partition.Set {
-		p, _ := tx.s.partIDs.get(ref.Partition.V)
+		p, _ := tree.Get(&tx.s.partIDs, ref.Partition.V)
 		d.Name, d.Epoch = p.Name, p.Epoch
 		d.Buckets, _ = catalog.EffectiveCount(t, p) //nolint:errcheck // a placed partition always has a count
 	}
@@ -121,7 +123,7 @@ func (tx *Txn) movedRecord(ref catalog.BucketRef) catalog.DroppedObject {
 // The regained method cancels the pending deletions of a bucket's replicas on the given servers. It
 // is called when the bucket has been assigned to those servers again.
 func (tx *Txn) regained(ref catalog.BucketRef, ids []catalog.ServerID) {
-	old, ok := tx.s.droppedBuckets.get(bucketKey(ref))
+	old, ok := tree.Get(&tx.s.droppedBuckets, bucketKey(ref))
 	if !ok {
 		return
 	}
@@ -144,7 +146,7 @@ func (tx *Txn) dropPending(old *catalog.DroppedObject, gone func(catalog.ServerI
 // servers. The key prefix selects a table or partition.
 func (s *State) movedRecords(prefix string) iter.Seq[*catalog.DroppedObject] {
 	return func(yield func(*catalog.DroppedObject) bool) {
-		s.droppedBuckets.ascend(prefix, func(k string, d *catalog.DroppedObject) bool {
+		tree.Ascend(&s.droppedBuckets, prefix, func(k string, d *catalog.DroppedObject) bool {
 			return strings.HasPrefix(k, prefix) && yield(d)
 		})
 	}
@@ -154,7 +156,7 @@ func (s *State) movedRecords(prefix string) iter.Seq[*catalog.DroppedObject] {
 // records of the object's individual buckets. Each server that still has a pending deletion in those
 // records is added to the holders set, unless the set is nil.
 func (tx *Txn) absorb(holders map[catalog.ServerID]bool, t catalog.TableID, p catalog.Opt[catalog.PartitionID]) {
-	if tx.s.droppedBuckets.len() == 0 {
+	if tree.Len(&tx.s.droppedBuckets) == 0 {
 		return
 	}
 	for _, d := range slices.Collect(tx.s.movedRecords(string(objectKey(t, p)))) {

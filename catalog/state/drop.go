@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 func (tx *Txn) dropTable(c catalog.DropTable) (catalog.Result, *catalog.Error) {
@@ -60,19 +61,19 @@ func (tx *Txn) survey(t *catalog.Table) (holders map[catalog.ServerID]bool, size
 		complete = complete && !(moreServers && t.Partitioned() && tx.stepDone())
 		return complete
 	}
-	if set, ok := tx.s.parts.get(t.ID); ok {
-		for _, p := range set.byName.all {
-			if tx.addHolders(holders, p.Placement); len(holders) < tx.s.servers.len() {
+	if set, ok := tree.Get(&tx.s.parts, t.ID); ok {
+		for _, p := range tree.All(&set.byName) {
+			if tx.addHolders(holders, p.Placement); len(holders) < tree.Len(&tx.s.servers) {
 				tx.addWork(readBucketWork * int64(p.Placement.Len()))
 			}
-			if !visit(p, set.unplaced.len() < set.byName.len() && len(holders) < tx.s.servers.len()) {
+			if !visit(p, tree.Len(&set.unplaced) < tree.Len(&set.byName) && len(holders) < tree.Len(&tx.s.servers)) {
 				break
 			}
 		}
 	}
 	for d := range tx.s.movedRecords(tablePrefix(t.ID)) {
 		tx.addPending(holders, d)
-		if !visit(d, len(holders) < tx.s.servers.len()) {
+		if !visit(d, len(holders) < tree.Len(&tx.s.servers)) {
 			break
 		}
 	}
@@ -82,7 +83,7 @@ func (tx *Txn) survey(t *catalog.Table) (holders map[catalog.ServerID]bool, size
 		}
 	}
 	if !complete {
-		for id := range tx.s.servers.all {
+		for id := range tree.All(&tx.s.servers) {
 			holders[id] = true
 		}
 	}
@@ -98,8 +99,8 @@ func (tx *Txn) purgeTable(t *catalog.Table, count int, work int64) (n int) {
 		if n == count || tx.work >= work {
 			return n
 		}
-		set, _ := tx.s.parts.get(t.ID)
-		_, p, _ := set.byName.first()
+		set, _ := tree.Get(&tx.s.parts, t.ID)
+		_, p, _ := tree.First(&set.byName)
 		tx.absorb(nil, t.ID, catalog.Some(p.ID))
 		tx.deletePartition(p)
 	}
@@ -111,12 +112,12 @@ func (tx *Txn) purgeTable(t *catalog.Table, count int, work int64) (n int) {
 // addHolders adds the servers that host a replica to the set. It skips unregistered servers, which
 // cannot delete their replicas.
 func (tx *Txn) addHolders(holders map[catalog.ServerID]bool, p *catalog.Placement) {
-	if len(holders) == tx.s.servers.len() {
+	if len(holders) == tree.Len(&tx.s.servers) {
 		return
 	}
 	tx.addWork(readReplicaWork * int64(p.ReplicaCount()))
 	for s := range p.Servers {
-		if !holders[s] && tx.s.servers.has(s) {
+		if !holders[s] && tree.Has(&tx.s.servers, s) {
 			holders[s] = true
 		}
 	}
@@ -126,7 +127,7 @@ func (tx *Txn) addHolders(holders map[catalog.ServerID]bool, p *catalog.Placemen
 func (tx *Txn) addPending(holders map[catalog.ServerID]bool, d *catalog.DroppedObject) {
 	tx.addWork(readReplicaWork * int64(len(d.Pending)))
 	for _, p := range d.Pending {
-		if !holders[p.Server] && tx.s.servers.has(p.Server) {
+		if !holders[p.Server] && tree.Has(&tx.s.servers, p.Server) {
 			holders[p.Server] = true
 		}
 	}
@@ -211,7 +212,7 @@ func (tx *Txn) findPartition(t *catalog.Table, c catalog.DropPartitions, i int) 
 		p, _ = tx.s.Partition(t.ID, name)
 	}
 	if len(c.IDs) > 0 {
-		byID, _ := tx.s.partIDs.get(c.IDs[i])
+		byID, _ := tree.Get(&tx.s.partIDs, c.IDs[i])
 		if byID != nil && byID.Table != t.ID || len(c.Specs) > 0 && byID != p {
 			byID = nil
 		}
@@ -264,8 +265,8 @@ func (tx *Txn) purgeDropped(c PurgeDropped) (catalog.Result, *catalog.Error) {
 	var r catalog.Result
 	left := int(min(c.Max, math.MaxInt32))
 	for left > 0 && tx.s.Purging() && !tx.stepDone() {
-		id, _, _ := tx.s.purging.first()
-		t, _ := tx.s.tableIDs.get(id)
+		id, _, _ := tree.First(&tx.s.purging)
+		t, _ := tree.Get(&tx.s.tableIDs, id)
 		left -= tx.purgeTable(t, left, stepBytes)
 		r.Changed = true
 	}
@@ -298,17 +299,17 @@ func (s *State) dropRecords(start catalog.Opt[DropRef]) iter.Seq[*catalog.Droppe
 			return more
 		}
 		if !start.Set || from.Partition.Set && !from.Bucket.Set {
-			s.droppedParts.ascend(from.Partition.V,
+			tree.Ascend(&s.droppedParts, from.Partition.V,
 				func(_ catalog.PartitionID, d *catalog.DroppedObject) bool { return visit(d) })
 			from = DropRef{}
 		}
 		if more && !from.Bucket.Set {
-			s.droppedTables.ascend(from.Table, func(_ catalog.TableID, d *catalog.DroppedObject) bool { return visit(d) })
+			tree.Ascend(&s.droppedTables, from.Table, func(_ catalog.TableID, d *catalog.DroppedObject) bool { return visit(d) })
 			from = DropRef{}
 		}
 		if more {
 			key := bucketKey(catalog.BucketRef{Table: from.Table, Partition: from.Partition, Bucket: from.Bucket.V})
-			s.droppedBuckets.ascend(key, func(_ string, d *catalog.DroppedObject) bool { return visit(d) })
+			tree.Ascend(&s.droppedBuckets, key, func(_ string, d *catalog.DroppedObject) bool { return visit(d) })
 		}
 	}
 }
@@ -318,24 +319,24 @@ func (s *State) dropRecords(start catalog.Opt[DropRef]) iter.Seq[*catalog.Droppe
 // partitions, and while a running import could otherwise reuse its ID.
 func (s *State) forgettable(before catalog.Millis) func(*catalog.DroppedObject) bool {
 	baseTable, basePartition := catalog.TableID(math.MaxUint64), catalog.PartitionID(math.MaxUint64)
-	for _, i := range s.imports.all {
+	for _, i := range tree.All(&s.imports) {
 		baseTable, basePartition = min(baseTable, i.BaseTable), min(basePartition, i.BasePartition)
 	}
 	return func(d *catalog.DroppedObject) bool {
 		// A record with a future timestamp was written while the clock was wrong.
 		if d.DropTime >= before && d.DropTime <= s.cluster.Wall ||
-			slices.ContainsFunc(d.Pending, func(p catalog.PendingDeletion) bool { return s.servers.has(p.Server) }) {
+			slices.ContainsFunc(d.Pending, func(p catalog.PendingDeletion) bool { return tree.Has(&s.servers, p.Server) }) {
 			return false
 		}
 		if d.Partition.Set {
 			return d.Bucket.Set || d.Table < baseTable && d.Partition.V < basePartition
 		}
-		return d.Bucket.Set || d.Table < baseTable && !s.tableIDs.has(d.Table)
+		return d.Bucket.Set || d.Table < baseTable && !tree.Has(&s.tableIDs, d.Table)
 	}
 }
 
 // Purging reports whether any dropped table still has partitions for PurgeDropped to remove.
-func (s *State) Purging() bool { return s.purging.len() > 0 }
+func (s *State) Purging() bool { return tree.Len(&s.purging) > 0 }
 
 // Forgettable returns the first drop record that a PurgeDropped command with the given cutoff time
 // can delete, if any. It may scan all drop records, so that the command does not have to.

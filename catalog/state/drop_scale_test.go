@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 // wideTable returns a state with 16 servers and a table of 1,000 partitions. Each partition has 64
@@ -141,7 +142,7 @@ func TestDrop_DuringOutage(t *testing.T) {
 	h.must(ExpireServers{Servers: []Expiry{lease(h, int(s.Leader))}})
 	h.must(catalog.DropPartitions{Table: "d.t", Specs: dt("p")})
 	waits := func(id catalog.ServerID) bool {
-		d, ok := h.last.droppedParts.get(part)
+		d, ok := tree.Get(&h.last.droppedParts, part)
 		return ok && slices.ContainsFunc(d.Pending, func(p catalog.PendingDeletion) bool { return p.Server == id })
 	}
 	ack := catalog.AckDeletion{Server: s.Leader, Incarnation: h.incarnation(s.Leader), Objects: []catalog.DeletionAck{
@@ -193,10 +194,10 @@ func TestDrop_StuckRecord(t *testing.T) {
 		t.Error("the older record blocked the purge of the newer record")
 	}
 	h.must(PurgeDropped{Max: 10, Before: h.env.Wall})
-	if _, ok := h.last.droppedParts.get(parts[0]); !ok {
+	if _, ok := tree.Get(&h.last.droppedParts, parts[0]); !ok {
 		t.Error("a record with a pending deletion was purged")
 	}
-	if _, ok := h.last.droppedParts.get(parts[1]); ok || h.last.Forgettable(h.env.Wall).Set {
+	if _, ok := tree.Get(&h.last.droppedParts, parts[1]); ok || h.last.Forgettable(h.env.Wall).Set {
 		t.Error("a record without pending deletions was not purged")
 	}
 	h.must(catalog.DropTable{Table: "d.t"})

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 // This file decides which replicas are complete and which of them leads. The choice among in-sync
@@ -25,7 +26,7 @@ const (
 
 // standing returns the standing of a server in a row that was last written at the given revision.
 func (s *State) standing(id catalog.ServerID, since catalog.Revision) standing {
-	v, ok := s.servers.get(id)
+	v, ok := tree.Get(&s.servers, id)
 	if !ok {
 		return absent
 	}
@@ -57,7 +58,7 @@ type elector struct {
 }
 
 func (s *State) elector(id catalog.TableID) elector {
-	t, _ := s.tableIDs.get(id)
+	t, _ := tree.Get(&s.tableIDs, id)
 	return elector{State: s, table: t, standby: hasStandby(t), shared: s.sharedStorage()}
 }
 

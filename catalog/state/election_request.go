@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 func (tx *Txn) electLeaders(c catalog.ElectLeaders) (catalog.Result, *catalog.Error) {
@@ -94,7 +95,7 @@ func (tx *Txn) electReplica(c catalog.ElectLeaders) (catalog.Result, *catalog.Er
 // shutDownServer starts to move leadership away from a server and to remove the server from the
 // ISRs. The server remains the leader of any bucket that no other server can lead.
 func (tx *Txn) shutDownServer(c catalog.ElectLeaders) (catalog.Result, *catalog.Error) {
-	old, ok := tx.s.servers.get(c.Server.V)
+	old, ok := tree.Get(&tx.s.servers, c.Server.V)
 	if !c.Server.Set || !ok {
 		return catalog.Result{}, reject(catalog.ErrServerNotExist, "tablet server %d is not registered", c.Server.V)
 	}
@@ -109,7 +110,7 @@ func (tx *Txn) shutDownServer(c catalog.ElectLeaders) (catalog.Result, *catalog.
 	tx.putServer(old, &v, old.ShuttingDown)
 	tx.failOver(v.ID)
 	return catalog.Result{
-		Changed: len(tx.changes) > 0, LedBuckets: int32(tx.s.hostedBy(v.ID).leaders), More: tx.s.failing.has(v.ID),
+		Changed: len(tx.changes) > 0, LedBuckets: int32(tx.s.hostedBy(v.ID).leaders), More: tree.Has(&tx.s.failing, v.ID),
 	}, nil
 }
 
@@ -131,11 +132,11 @@ const (
 // Next returns the next buckets for an ElectBalance election at the given wall clock time. It skips
 // servers that are tagged or have just registered, and returns nothing during a failover.
 func (l *LeaderBalancer) Next(s *State, now catalog.Millis) (out []catalog.BucketRef) {
-	if s.failing.len() > 0 {
+	if tree.Len(&s.failing) > 0 {
 		return nil
 	}
 	next, scan := map[catalog.ServerID]objectID{}, maxBalanceScan
-	for id, v := range s.servers.all {
+	for id, v := range tree.All(&s.servers) {
 		h, age := s.hostedBy(id), now-v.RegisterTime
 		if h.displaced == 0 || !assignable(v) || age >= 0 && age < balanceDelay {
 			continue

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 const leaderPass = 2
@@ -46,7 +47,7 @@ type StepFailover struct{}
 func (tx *Txn) stepFailover(StepFailover) (catalog.Result, *catalog.Error) {
 	var due []catalog.ServerID
 	var passes uint8
-	for id, n := range tx.s.failing.all {
+	for id, n := range tree.All(&tx.s.failing) {
 		if n > passes {
 			due, passes = due[:0], n
 		}
@@ -63,14 +64,14 @@ func (tx *Txn) stepFailover(StepFailover) (catalog.Result, *catalog.Error) {
 }
 
 // FailingOver reports whether StepFailover has work to do.
-func (s *State) FailingOver() bool { return s.failing.len() > 0 }
+func (s *State) FailingOver() bool { return tree.Len(&s.failing) > 0 }
 
 // failOver runs one step of the failover of the given servers.
 func (tx *Txn) failOver(ids ...catalog.ServerID) {
 	work := cmp.Or(tx.stepWork, failoverStepWork)
 	for pass := uint8(leaderPass); pass > 0; pass-- {
 		for _, id := range ids {
-			if n, _ := tx.s.failing.get(id); n == pass && work > 0 {
+			if n, _ := tree.Get(&tx.s.failing, id); n == pass && work > 0 {
 				work = tx.runPass(id, work-writeRowWork)
 			}
 		}
@@ -80,7 +81,7 @@ func (tx *Txn) failOver(ids ...catalog.ServerID) {
 // runPass continues a server's current pass until it ends or the given amount of work is done. It
 // returns the remaining amount.
 func (tx *Txn) runPass(id catalog.ServerID, work int) int {
-	old, _ := tx.s.servers.get(id)
+	old, _ := tree.Get(&tx.s.servers, id)
 	v := *old
 	f := &v.Failover
 	for work > 0 {
@@ -133,7 +134,7 @@ func (tx *Txn) settle(ref catalog.BucketRef, p *catalog.Placement, since catalog
 // settleObject settles the table or partition that contains a bucket. A command must call it before
 // it changes the placement, because the row's new revision marks the whole row as settled.
 func (tx *Txn) settleObject(ref catalog.BucketRef) {
-	if _, p, since := tx.s.placed(objectOf(ref)); p != nil && tx.s.failing.len() > 0 {
+	if _, p, since := tx.s.placed(objectOf(ref)); p != nil && tree.Len(&tx.s.failing) > 0 {
 		tx.settle(ref, p, since)
 	}
 }
@@ -165,7 +166,7 @@ func (s *State) settledBucket(ref catalog.BucketRef) (catalog.Bucket, bool) {
 		return catalog.Bucket{}, false
 	}
 	b := p.Bucket(int(ref.Bucket))
-	if s.failing.len() > 0 {
+	if tree.Len(&s.failing) > 0 {
 		_, _, since := s.placed(objectOf(ref))
 		e := s.elector(ref.Table)
 		b, _ = e.settle(b, since)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 	"github.com/stavedb/stave/internal/testing/testsize"
 )
 
@@ -155,7 +156,7 @@ func TestFailover_AbandonsInSteps(t *testing.T) {
 	if n := h.buckets(
 		func(_ catalog.BucketRef, s catalog.BucketState) bool { return holds(&s, 0) },
 	); n > 0 ||
-		h.last.servers.has(0) {
+		tree.Has(&h.last.servers, 0) {
 		t.Errorf("the abandoned server counts in %d buckets, or is still registered", n)
 	}
 }
@@ -498,7 +499,7 @@ func runRandomCommands(t *testing.T, seed uint64) {
 		s, replicas := h.bucket(ref)
 		register := func(c catalog.RegisterServer) { c.Storage = storage; h.try(c) }
 		switch n := r.IntN(100); {
-		case n < 6 && h.last.servers.has(id):
+		case n < 6 && tree.Has(&h.last.servers, id):
 			h.expire(id)
 		case n < 13:
 			register(h.restarted(id))

@@ -1,6 +1,9 @@
 package state
 
-import "github.com/stavedb/stave/catalog"
+import (
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
+)
 
 // MinRecoveryGrace is the minimum default grace period after restoring a snapshot from another
 // cluster. That cluster may have granted locks and leases after the snapshot was taken, and the
@@ -28,12 +31,12 @@ func (s *State) graceAfterRestore(
 	from *catalog.Cluster, override catalog.Opt[catalog.Millis],
 ) (sessions, servers catalog.Grace) {
 	var sessionTTL, serverTTL catalog.Millis
-	for id := range s.sessions.all {
-		c, _ := s.clients.get(id)
+	for id := range tree.All(&s.sessions) {
+		c, _ := tree.Get(&s.clients, id)
 		sessionTTL = max(sessionTTL, c.TTL)
 	}
-	for id, owned := range s.znodes.sessions.all {
-		if c, _ := s.clients.get(id); owned > 0 {
+	for id, owned := range tree.All(&s.znodes.sessions) {
+		if c, _ := tree.Get(&s.clients, id); owned > 0 {
 			sessionTTL = max(sessionTTL, c.TTL)
 		}
 	}

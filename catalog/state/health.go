@@ -1,6 +1,9 @@
 package state
 
-import "github.com/stavedb/stave/catalog"
+import (
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
+)
 
 // BucketHealth classifies a bucket, and describes what it is waiting for if it has no leader. It
 // does not count a failed server, even if the failover has not reached the bucket yet. A bucket
@@ -21,7 +24,7 @@ func (s *State) BucketHealth(ref catalog.BucketRef) (health catalog.BucketHealth
 	if _, epoch := p.Leader(int(ref.Bucket)); epoch != b.LeaderEpoch {
 		return catalog.BucketLeaderless, "it waits for the next steps of a failover"
 	}
-	t, _ := s.tableIDs.get(ref.Table)
+	t, _ := tree.Get(&s.tableIDs, ref.Table)
 	return b.Health(t.Replication), ""
 }
 
@@ -66,7 +69,7 @@ func (s *State) UnhealthyBuckets(t *catalog.Table) UnhealthyBuckets {
 		return UnhealthyBuckets{}
 	}
 	u := countUnhealthy(t.Placement, t.Replication)
-	if set, ok := s.parts.get(t.ID); ok {
+	if set, ok := tree.Get(&s.parts, t.ID); ok {
 		u.add(set.unhealthy, 1)
 	}
 	return u
@@ -89,7 +92,7 @@ func (tx *Txn) recountPartition(set *partitionSet, p *catalog.Partition, sign in
 	if p == nil || p.Placement == nil {
 		return
 	}
-	t, ok := tx.s.tableIDs.get(p.Table)
+	t, ok := tree.Get(&tx.s.tableIDs, p.Table)
 	if !ok {
 		return // the snapshot being loaded is invalid, which Check reports
 	}
@@ -115,12 +118,12 @@ func (tx *Txn) recountServer(old, v *catalog.Server) {
 func (c *checker) health() {
 	s := c.s
 	var total UnhealthyBuckets
-	for id, t := range s.tableIDs.all {
+	for id, t := range tree.All(&s.tableIDs) {
 		var scanned UnhealthyBuckets
 		for p := range s.Partitions(id, "") {
 			scanned.add(countUnhealthy(p.Placement, t.Replication), 1)
 		}
-		if set, ok := s.parts.get(id); ok && set.unhealthy != scanned {
+		if set, ok := tree.Get(&s.parts, id); ok && set.unhealthy != scanned {
 			c.failf("I10: table %d has the cached bucket counts %+v, but a scan found %+v", id, set.unhealthy, scanned)
 		}
 		if !t.Dropped {

@@ -4,25 +4,26 @@ import (
 	"iter"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 // PastCount returns the bucket count of the partition that was most recently dropped under the
 // given name. It returns false if the count is unknown, or if the table had no historical partition
 // at the time of the drop. It does not allocate.
 func (s *State) PastCount(table catalog.TableID, name string) (int32, bool) {
-	set, ok := s.parts.get(table)
+	set, ok := tree.Get(&s.parts, table)
 	if !ok {
 		return 0, false
 	}
-	n, _ := set.past.get(name)
+	n, _ := tree.Get(&set.past, name)
 	return n, n > 0
 }
 
 // PastPartitions returns an iterator over the PastPartition records of a table, in name order.
 func (s *State) PastPartitions(table catalog.TableID) iter.Seq[catalog.PastPartition] {
 	return func(yield func(catalog.PastPartition) bool) {
-		if set, ok := s.parts.get(table); ok {
-			set.past.all(func(name string, n int32) bool {
+		if set, ok := tree.Get(&s.parts, table); ok {
+			tree.Scan(&set.past, func(name string, n int32) bool {
 				return yield(catalog.PastPartition{Table: table, Name: name, Buckets: n})
 			})
 		}
@@ -69,15 +70,15 @@ func (tx *Txn) recordPast(p *catalog.Partition, count int32) {
 	case p.Name == catalog.HistoricalPartition:
 		tx.s.hash -= set.pastHash
 		tx.charge(p, -set.pastSize)
-		set.past, set.pastHash, set.pastSize = tree[string, int32]{}, 0, 0
-	case set.byName.has(catalog.HistoricalPartition):
+		set.past, set.pastHash, set.pastSize = tree.Map[string, int32]{}, 0, 0
+	case tree.Has(&set.byName, catalog.HistoricalPartition):
 		tx.putPast(set, catalog.PastPartition{Table: p.Table, Name: p.Name, Buckets: count})
 	}
 }
 
 func (tx *Txn) putPast(set *partitionSet, p catalog.PastPartition) {
 	change := tx.hash.row(&p)
-	if old, ok := set.past.get(p.Name); ok {
+	if old, ok := tree.Get(&set.past, p.Name); ok {
 		change -= tx.hash.row(&catalog.PastPartition{Table: p.Table, Name: p.Name, Buckets: old})
 	} else {
 		set.pastSize += sizeOf(&p)
@@ -85,5 +86,5 @@ func (tx *Txn) putPast(set *partitionSet, p catalog.PastPartition) {
 	}
 	set.pastHash += change
 	tx.s.hash += change
-	set.past.set(tx.s.gen, p.Name, p.Buckets)
+	tree.Set(&set.past, tx.s.gen, p.Name, p.Buckets)
 }

@@ -6,6 +6,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 // If a table has a historical partition, it records the bucket count of each dropped partition,
@@ -113,9 +114,9 @@ func (h *history) drop(names ...string) {
 
 // pastCounts returns the number of past partitions that a table keeps.
 func (s *State) pastCounts(table catalog.TableID) int {
-	set, ok := s.parts.get(table)
+	set, ok := tree.Get(&s.parts, table)
 	if !ok {
 		return 0
 	}
-	return set.past.len()
+	return tree.Len(&set.past)
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 // objectID identifies a table or a partition. Tables sort first.
@@ -23,10 +24,10 @@ func objectOf(ref catalog.BucketRef) objectID {
 // placement is nil if the object does not exist, or its table was dropped.
 func (s *State) placed(id objectID) (catalog.BucketRef, *catalog.Placement, catalog.Revision) {
 	if id&partitionBit == 0 {
-		if t, ok := s.tableIDs.get(catalog.TableID(id)); ok && !t.Dropped {
+		if t, ok := tree.Get(&s.tableIDs, catalog.TableID(id)); ok && !t.Dropped {
 			return catalog.BucketRef{Table: t.ID}, t.Placement, t.Revision
 		}
-	} else if p, ok := s.partIDs.get(catalog.PartitionID(id &^ partitionBit)); ok && !s.purging.has(p.Table) {
+	} else if p, ok := tree.Get(&s.partIDs, catalog.PartitionID(id&^partitionBit)); ok && !tree.Has(&s.purging, p.Table) {
 		return catalog.BucketRef{Table: p.Table, Partition: catalog.Some(p.ID)}, p.Placement, p.Revision
 	}
 	return catalog.BucketRef{}, nil, 0
@@ -35,7 +36,7 @@ func (s *State) placed(id objectID) (catalog.BucketRef, *catalog.Placement, cata
 // objectSet is a copy-on-write bitmap of objects. IDs are allocated in sequence, so the word that
 // was last used is kept outside the tree, where it overrides any entry with the same key.
 type objectSet struct {
-	words    tree[objectID, uint64] // keyed by ID / 64
+	words    tree.Map[objectID, uint64] // keyed by ID / 64
 	key      objectID
 	openWord uint64
 }
@@ -44,12 +45,12 @@ type objectSet struct {
 func (s *objectSet) word(gen uint64, id objectID) *uint64 {
 	if id/64 != s.key {
 		if s.openWord == 0 {
-			s.words.delete(gen, s.key)
+			tree.Delete(&s.words, gen, s.key)
 		} else {
-			s.words.set(gen, s.key, s.openWord)
+			tree.Set(&s.words, gen, s.key, s.openWord)
 		}
 		s.key = id / 64
-		s.openWord, _ = s.words.get(s.key)
+		s.openWord, _ = tree.Get(&s.words, s.key)
 	}
 	return &s.openWord
 }
@@ -68,7 +69,7 @@ func (s *objectSet) next(from objectID) (id objectID, ok bool) {
 	if s.key >= from/64 {
 		take(s.key, s.openWord)
 	}
-	s.words.ascend(from/64, func(key objectID, word uint64) bool { return key == s.key || !take(key, word) })
+	tree.Ascend(&s.words, from/64, func(key objectID, word uint64) bool { return key == s.key || !take(key, word) })
 	return id, ok
 }
 
@@ -104,7 +105,7 @@ var nothingHosted hosted
 
 // hostedBy returns the index of a server's replicas. The caller must not modify it.
 func (s *State) hostedBy(id catalog.ServerID) *hosted {
-	if h, ok := s.hosts.get(id); ok {
+	if h, ok := tree.Get(&s.hosts, id); ok {
 		return h
 	}
 	return &nothingHosted
@@ -116,7 +117,7 @@ func (tx *Txn) ownHosted(id catalog.ServerID) *hosted {
 	if h == &nothingHosted || h.gen != tx.s.gen {
 		h = new(*h)
 		h.gen = tx.s.gen
-		tx.s.hosts.set(tx.s.gen, id, h)
+		tree.Set(&tx.s.hosts, tx.s.gen, id, h)
 	}
 	return h
 }
@@ -149,7 +150,7 @@ func (tx *Txn) rehost(id objectID, old, p *catalog.Placement) {
 			h := tx.ownHosted(server)
 			*h.objects.word(tx.s.gen, id) &^= 1 << (id % 64)
 			if h.count(server, &b, -1); h.replicas == 0 {
-				tx.s.hosts.delete(tx.s.gen, server)
+				tree.Delete(&tx.s.hosts, tx.s.gen, server)
 			}
 		}
 	}
@@ -178,16 +179,16 @@ func sameReplicas(p *catalog.Placement, q *catalog.Placement) bool {
 func (c *checker) hosts() {
 	s := c.s
 	scanned := New().Begin()
-	for id, t := range s.tableIDs.all {
+	for id, t := range tree.All(&s.tableIDs) {
 		scanned.rehost(objectID(id), nil, t.Placement)
 	}
-	for id, p := range s.partIDs.all {
+	for id, p := range tree.All(&s.partIDs) {
 		scanned.rehost(partitionBit|objectID(id), nil, p.Placement)
 	}
-	if got, want := s.hosts.len(), scanned.s.hosts.len(); got != want {
+	if got, want := tree.Len(&s.hosts), tree.Len(&scanned.s.hosts); got != want {
 		c.failf("I10: %d servers are indexed as hosting replicas, but a scan found %d", got, want)
 	}
-	for id, want := range scanned.s.hosts.all {
+	for id, want := range tree.All(&scanned.s.hosts) {
 		got := s.hostedBy(id)
 		if got.hostedCounts != want.hostedCounts {
 			c.failf("I10: server %d has the cached counts %+v, but a scan found %+v", id, got.hostedCounts, want.hostedCounts)

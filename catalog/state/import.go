@@ -5,6 +5,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/rowhash"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 // maxImportedID limits the IDs, epochs and versions of imported rows. The cluster's counters
@@ -40,7 +41,7 @@ type importer struct {
 }
 
 func (im *importer) run() *catalog.Error {
-	im.old, _ = im.tx.s.imports.get(im.c.Import.String())
+	im.old, _ = tree.Get(&im.tx.s.imports, im.c.Import.String())
 	im.row = &catalog.Import{
 		ID:            im.c.Import,
 		BaseTable:     im.tx.s.cluster.NextTable,
@@ -76,7 +77,7 @@ func (im *importer) databases() *catalog.Error {
 			return err
 		}
 		d.Properties = props
-		if have, ok := im.tx.s.databases.get(d.Name); ok {
+		if have, ok := tree.Get(&im.tx.s.databases, d.Name); ok {
 			if have.Comment != d.Comment || !slices.Equal(have.Properties, d.Properties) || have.Limits != d.Limits ||
 				have.CreateTime != d.CreateTime {
 				return reject(catalog.ErrDatabaseAlreadyExist, "database %s already exists and differs from the import", d.Name)
@@ -113,10 +114,10 @@ func (im *importer) table(row catalog.ImportTable) *catalog.Error {
 	if err != nil {
 		return err
 	}
-	if !im.tx.s.databases.has(database) {
+	if !tree.Has(&im.tx.s.databases, database) {
 		return reject(catalog.ErrDatabaseNotExist, "database %s of imported table %s does not exist", database, t.Path)
 	}
-	if have, ok := im.tx.s.tables.get(t.Path); ok {
+	if have, ok := tree.Get(&im.tx.s.tables, t.Path); ok {
 		return im.sameTable(have, &t, row.Finished)
 	}
 	if err := im.freeTableID(&t); err != nil {
@@ -142,11 +143,11 @@ func (im *importer) freeTableID(t *catalog.Table) *catalog.Error {
 		return rejectLimit(catalog.ErrTooLarge, maxImportedID, uint64(t.ID),
 			"ID %d of imported table %s exceeds the limit of %d", t.ID, t.Path, uint64(maxImportedID))
 	}
-	if other, ok := im.tx.s.tableIDs.get(t.ID); ok {
+	if other, ok := tree.Get(&im.tx.s.tableIDs, t.ID); ok {
 		return reject(catalog.ErrTableAlreadyExist, "ID %d of imported table %s belongs to table %s", t.ID, t.Path,
 			other.Path)
 	}
-	if d, ok := im.tx.s.droppedTables.get(t.ID); ok {
+	if d, ok := tree.Get(&im.tx.s.droppedTables, t.ID); ok {
 		return reject(catalog.ErrTableAlreadyExist,
 			"ID %d of imported table %s belonged to table %s, which was dropped at revision %d; "+
 				"to get it back, restore an earlier snapshot, which replaces the whole state", t.ID, t.Path, d.Path, d.Revision)
@@ -193,7 +194,7 @@ func (im *importer) sameTable(have, t *catalog.Table, finished bool) *catalog.Er
 // finishTable completes the import of one table and makes it usable.
 func (im *importer) finishTable(id catalog.TableID) {
 	im.finished[id] = true
-	if t, ok := im.tx.s.tableIDs.get(id); ok && t.Importing() {
+	if t, ok := tree.Get(&im.tx.s.tableIDs, id); ok && t.Importing() {
 		n := *t
 		n.Import, n.Revision = catalog.ImportID{}, im.tx.rev // UpdateTime keeps the source's value
 		im.tx.putTable(t, &n)
@@ -230,7 +231,7 @@ func (im *importer) finish() *catalog.Error {
 // considered abandoned and its record is deleted. A leftover import record would prevent all later
 // drop records from being purged.
 func (tx *Txn) leaveImport(t *catalog.Table) {
-	old, ok := tx.s.imports.get(t.Import.String())
+	old, ok := tree.Get(&tx.s.imports, t.Import.String())
 	if !ok {
 		return
 	}

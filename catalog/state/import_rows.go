@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 func (im *importer) partitions() *catalog.Error {
@@ -18,7 +19,7 @@ func (im *importer) partitions() *catalog.Error {
 }
 
 func (im *importer) partition(r *catalog.ImportPartition) *catalog.Error {
-	t, ok := im.tx.s.tableIDs.get(r.Table)
+	t, ok := tree.Get(&im.tx.s.tableIDs, r.Table)
 	if !ok || t.Dropped {
 		return reject(catalog.ErrTableNotExist, "table ID %d of imported partition '%s' does not exist", r.Table, r.Name)
 	}
@@ -88,7 +89,7 @@ func (im *importer) checkPartition(t *catalog.Table, r *catalog.ImportPartition)
 		return reject(catalog.ErrPartitionSpecInvalid,
 			"name '%s' of an imported partition is not valid for table %s", r.Name, t.Path)
 	}
-	if other, ok := im.tx.s.partIDs.get(r.ID); ok {
+	if other, ok := tree.Get(&im.tx.s.partIDs, r.ID); ok {
 		return reject(catalog.ErrPartitionAlreadyExists,
 			"ID %d of imported partition '%s' belongs to partition '%s'", r.ID, r.Name, other.Name)
 	}
@@ -96,7 +97,7 @@ func (im *importer) checkPartition(t *catalog.Table, r *catalog.ImportPartition)
 		return rejectLimit(catalog.ErrTooLarge, maxImportedID, uint64(r.ID),
 			"ID %d of imported partition '%s' exceeds the limit of %d", r.ID, r.Name, uint64(maxImportedID))
 	}
-	if d, ok := im.tx.s.droppedParts.get(r.ID); ok {
+	if d, ok := tree.Get(&im.tx.s.droppedParts, r.ID); ok {
 		return reject(catalog.ErrPartitionAlreadyExists,
 			"ID %d of imported partition '%s' belonged to partition '%s', which was dropped at revision %d", r.ID,
 			r.Name, d.Name, d.Revision)
@@ -155,7 +156,7 @@ func (im *importer) keyValues() *catalog.Error {
 			return reject(catalog.ErrInvalidArgument,
 				"version %d of imported key %q is out of range 1..%d", r.Version, r.Key, uint64(maxImportedID))
 		}
-		if have, ok := im.tx.s.kv.get(r.Key); ok {
+		if have, ok := tree.Get(&im.tx.s.kv, r.Key); ok {
 			if have.Version != r.Version || !bytes.Equal(have.Value, r.Value) || have.Session != 0 {
 				return conflict(have.Version, "key %q already exists and differs from the import", r.Key)
 			}
@@ -178,7 +179,7 @@ func (im *importer) idCounters() *catalog.Error {
 		if err := checkString("counter name", r.Name, maxNameBytes); err != nil {
 			return err
 		}
-		old, ok := im.tx.s.counters.get(r.Name)
+		old, ok := tree.Get(&im.tx.s.counters, r.Name)
 		if ok && old.Next >= r.Next {
 			continue
 		}

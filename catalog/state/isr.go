@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 // adjustISR applies an AdjustISR command. It also completes each rebalance move whose new replicas
@@ -70,7 +71,7 @@ func (tx *Txn) checkISR(server catalog.ServerID, c *catalog.ISRChange, b *catalo
 		return catalog.ErrIneligibleReplica
 	}
 	for _, id := range c.ISR {
-		if v, _ := tx.s.servers.get(
+		if v, _ := tree.Get(&tx.s.servers,
 			id,
 		); !slices.Contains(b.ISR, id) &&
 			!slices.Contains(c.Added, catalog.Lease{ID: id, Incarnation: v.Incarnation}) {

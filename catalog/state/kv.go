@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 // MaxPrefixDeletes is the maximum number of keys that one DeleteKV command deletes.
@@ -50,7 +51,7 @@ func (tx *Txn) writeKV(old *catalog.KeyValue, key string, value []byte, session 
 	}
 	tx.putKeyValue(old, v)
 	if session != 0 {
-		c, _ := tx.s.clients.get(session)
+		c, _ := tree.Get(&tx.s.clients, session)
 		recordGrant(&tx.s.cluster.SessionGrace, c.TTL)
 	}
 	return v.Version
@@ -72,11 +73,11 @@ func (tx *Txn) checkSessions(ops []catalog.Op) *catalog.Error {
 		if err := checkGrace(&tx.s.cluster.SessionGrace, tx.s.cluster.Lease, "locks and other session keys"); err != nil {
 			return err
 		}
-		if old, ok := tx.s.kv.get(o.Key); ok && old.Session == o.Session {
+		if old, ok := tree.Get(&tx.s.kv, o.Key); ok && old.Session == o.Session {
 			continue
 		}
 		more[o.Session]++
-		keys, _ := tx.s.sessions.get(o.Session)
+		keys, _ := tree.Get(&tx.s.sessions, o.Session)
 		if len(keys)+more[o.Session] > maxSessionKeys && released == nil {
 			released = tx.releasedKeys(ops)
 		}
@@ -98,7 +99,7 @@ func (tx *Txn) checkSessions(ops []catalog.Op) *catalog.Error {
 func (tx *Txn) releasedKeys(ops []catalog.Op) map[catalog.ClientID]int {
 	released := map[catalog.ClientID]int{}
 	for _, o := range ops {
-		if old, ok := tx.s.kv.get(o.Key); ok && old.Session != o.Session {
+		if old, ok := tree.Get(&tx.s.kv, o.Key); ok && old.Session != o.Session {
 			released[old.Session]++
 		}
 	}
@@ -109,7 +110,7 @@ func (tx *Txn) releasedKeys(ops []catalog.Op) map[catalog.ClientID]int {
 // RenewLeases command that contained the renewal. SessionError returns nil if the session was
 // renewed at that revision or later, and ErrSessionExpired otherwise.
 func (s *State) SessionError(id catalog.ClientID, at catalog.Revision) error {
-	if c, ok := s.clients.get(id); ok && c.ActiveRevision >= at {
+	if c, ok := tree.Get(&s.clients, id); ok && c.ActiveRevision >= at {
 		return nil
 	}
 	return catalog.SessionExpired(id)
@@ -126,7 +127,7 @@ func (s *State) checkKeyQuota(ops []catalog.Op) *catalog.Error {
 		}
 	}
 	for _, o := range ops {
-		if old, ok := s.kv.get(o.Key); ok {
+		if old, ok := tree.Get(&s.kv, o.Key); ok {
 			count(-sizeOf(old), old.Session)
 		}
 		if !o.Delete {
@@ -150,7 +151,7 @@ func (tx *Txn) putKV(c catalog.PutKV) (catalog.Result, *catalog.Error) {
 	if err := checkValue(c.Value); err != nil {
 		return catalog.Result{}, err
 	}
-	old, _ := tx.s.kv.get(c.Key)
+	old, _ := tree.Get(&tx.s.kv, c.Key)
 	if err := expectVersion(c.Key, old, c.ExpectedVersion); err != nil {
 		return catalog.Result{}, err
 	}
@@ -168,7 +169,7 @@ func (tx *Txn) deleteKV(c catalog.DeleteKV) (catalog.Result, *catalog.Error) {
 	if c.Prefix {
 		return tx.deletePrefix(c)
 	}
-	v, ok := tx.s.kv.get(c.Key)
+	v, ok := tree.Get(&tx.s.kv, c.Key)
 	if err := expectVersion(c.Key, v, c.ExpectedVersion); err != nil {
 		return catalog.Result{}, err
 	}
@@ -241,7 +242,7 @@ func (tx *Txn) transact(c catalog.Txn) (catalog.Result, *catalog.Error) {
 		return catalog.Result{}, err
 	}
 	for _, o := range ops {
-		if old, ok := tx.s.kv.get(o.Key); !o.Delete {
+		if old, ok := tree.Get(&tx.s.kv, o.Key); !o.Delete {
 			r.Version, r.Changed = tx.writeKV(old, o.Key, o.Value, o.Session), true
 		} else if ok {
 			tx.deleteKeyValue(old)
@@ -322,7 +323,7 @@ func (tx *Txn) expandOps(ops []catalog.Op) ([]catalog.Op, *catalog.Error) {
 func (tx *Txn) compareKeys(compares []catalog.Compare) *catalog.Error {
 	tx.addWork(keyLookupWork * int64(len(compares)))
 	for i := range compares {
-		row, _ := tx.s.kv.get(compares[i].Key)
+		row, _ := tree.Get(&tx.s.kv, compares[i].Key)
 		if err := cmp.Or(checkKey(compares[i].Key), compareKey(&compares[i], row)); err != nil {
 			err.Row = uint64(i + 1)
 			if row != nil && err.Code == catalog.ErrVersionConflict {

@@ -1,6 +1,9 @@
 package state
 
-import "github.com/stavedb/stave/catalog"
+import (
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
+)
 
 // RenewLeases renews tablet server leases and client sessions at the envelope's lease clock time.
 // It produces no event.
@@ -14,7 +17,7 @@ type RenewLeases struct {
 func (tx *Txn) renewLeases(c RenewLeases) (catalog.Result, *catalog.Error) {
 	var r catalog.Result
 	for _, l := range c.Leases {
-		old, ok := tx.s.servers.get(l.ID)
+		old, ok := tree.Get(&tx.s.servers, l.ID)
 		if !ok || !old.Live || old.Incarnation != l.Incarnation {
 			continue
 		}
@@ -26,7 +29,7 @@ func (tx *Txn) renewLeases(c RenewLeases) (catalog.Result, *catalog.Error) {
 		r.Changed = true
 	}
 	for _, id := range c.Clients {
-		if row, ok := tx.s.clients.get(id); ok {
+		if row, ok := tree.Get(&tx.s.clients, id); ok {
 			tx.touch(row, Envelope{})
 			r.Changed = true
 		}
@@ -39,7 +42,7 @@ func (tx *Txn) renewLeases(c RenewLeases) (catalog.Result, *catalog.Error) {
 // at that revision or later, ErrFenced if the server has registered again, and ErrSessionExpired
 // otherwise.
 func (s *State) RenewalError(l catalog.Lease, at catalog.Revision) error {
-	v, ok := s.servers.get(l.ID)
+	v, ok := tree.Get(&s.servers, l.ID)
 	switch {
 	case !ok:
 		return noLease(l.ID, l.Incarnation, "is not registered")
@@ -87,7 +90,7 @@ func (tx *Txn) expireServers(c ExpireServers) (catalog.Result, *catalog.Error) {
 		if tx.stepDone() {
 			break
 		}
-		old, ok := tx.s.servers.get(e.ID)
+		old, ok := tree.Get(&tx.s.servers, e.ID)
 		if !ok || !old.Live || old.Incarnation != e.Incarnation || old.RenewRevision != e.RenewRevision ||
 			tx.s.cluster.Lease-old.RenewTime < old.TTL {
 			continue
@@ -105,7 +108,7 @@ func (tx *Txn) expireServers(c ExpireServers) (catalog.Result, *catalog.Error) {
 
 // alive reports whether a server can be a leader or an ISR member.
 func (s *State) alive(id catalog.ServerID) bool {
-	v, ok := s.servers.get(id)
+	v, ok := tree.Get(&s.servers, id)
 	return ok && v.Live && !v.ShuttingDown
 }
 

@@ -4,6 +4,7 @@ import (
 	"cmp"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 // Limits returns the effective limits of a database. Each limit comes from the database, the
@@ -11,7 +12,7 @@ import (
 // limits.
 func (s *State) Limits(database string) catalog.Limits {
 	l := mergeLimits(catalog.DefaultLimits, s.cluster.Limits)
-	if d, ok := s.databases.get(database); ok {
+	if d, ok := tree.Get(&s.databases, database); ok {
 		l = mergeLimits(l, d.Limits)
 	}
 	return l
@@ -49,7 +50,7 @@ func (tx *Txn) setLimits(c catalog.SetLimits) (catalog.Result, *catalog.Error) {
 			return catalog.Result{}, reject(catalog.ErrInvalidArgument, "a znode quota cannot be set for database %s",
 				c.Database)
 		}
-		d, ok := tx.s.databases.get(c.Database)
+		d, ok := tree.Get(&tx.s.databases, c.Database)
 		if !ok {
 			return catalog.Result{}, reject(catalog.ErrDatabaseNotExist, "database %s does not exist", c.Database)
 		}

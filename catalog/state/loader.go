@@ -6,6 +6,7 @@ import (
 	"iter"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 // Rows returns an iterator over every row of the state, in an order that a Loader
@@ -36,11 +37,11 @@ func (s *State) Rows() iter.Seq[catalog.Object] {
 // tableRows yields each table, followed by its partitions. It returns false if yield returned
 // false.
 func (s *State) tableRows(yield func(catalog.Object) bool) bool {
-	for _, t := range s.tableIDs.all {
+	for _, t := range tree.All(&s.tableIDs) {
 		if !yield(t) {
 			return false
 		}
-		if set, ok := s.parts.get(t.ID); ok && !rowsOf(&set.byName, yield) {
+		if set, ok := tree.Get(&s.parts, t.ID); ok && !rowsOf(&set.byName, yield) {
 			return false
 		}
 		for p := range s.PastPartitions(t.ID) {
@@ -53,8 +54,8 @@ func (s *State) tableRows(yield func(catalog.Object) bool) bool {
 }
 
 // rowsOf yields the rows of a tree. It returns false if yield returned false.
-func rowsOf[K cmp.Ordered, O catalog.Object](t *tree[K, O], yield func(catalog.Object) bool) bool {
-	for _, o := range t.all {
+func rowsOf[K cmp.Ordered, O catalog.Object](t *tree.Map[K, O], yield func(catalog.Object) bool) bool {
+	for _, o := range tree.All(t) {
 		if !yield(o) {
 			return false
 		}
@@ -88,7 +89,7 @@ func (l *Loader) Add(o catalog.Object) {
 
 // AddResult adds a stored result to a client that has already been added.
 func (l *Loader) AddResult(id catalog.ClientID, seq uint64, r catalog.Result) error {
-	c, ok := l.tx.s.clients.get(id)
+	c, ok := tree.Get(&l.tx.s.clients, id)
 	if !ok {
 		return fmt.Errorf("stored result refers to unknown client %d", id)
 	}

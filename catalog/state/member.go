@@ -7,6 +7,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/rowhash"
+	"github.com/stavedb/stave/catalog/internal/tree"
 	"github.com/stavedb/stave/catalog/znode"
 )
 
@@ -51,7 +52,7 @@ func (tx *Txn) announceMember(c AnnounceMember) (catalog.Result, *catalog.Error)
 		NodeID: c.NodeID, DirectoryID: c.DirectoryID, RaftAddr: c.RaftAddr, APIAddr: c.APIAddr, HTTPAddr: c.HTTPAddr,
 		Level: c.Level, Build: c.Build, Quota: c.Quota, ZooKeeperAddr: c.ZooKeeperAddr,
 	}
-	old, ok := tx.s.members.get(c.NodeID)
+	old, ok := tree.Get(&tx.s.members, c.NodeID)
 	if ok {
 		m.Revision, *rowhash.Of(m) = old.Revision, *rowhash.Of(old)
 		if *m == *old {
@@ -68,7 +69,7 @@ func (tx *Txn) announceMember(c AnnounceMember) (catalog.Result, *catalog.Error)
 type ForgetMember struct{ NodeID string }
 
 func (tx *Txn) forgetMember(c ForgetMember) (catalog.Result, *catalog.Error) {
-	m, ok := tx.s.members.get(c.NodeID)
+	m, ok := tree.Get(&tx.s.members, c.NodeID)
 	if !ok {
 		return catalog.Result{}, nil
 	}
@@ -82,7 +83,7 @@ func (tx *Txn) forgetMember(c ForgetMember) (catalog.Result, *catalog.Error) {
 func (tx *Txn) publishMembers() {
 	var servers []byte
 	n := 0
-	for _, m := range tx.s.members.all {
+	for _, m := range tree.All(&tx.s.members) {
 		port := strings.LastIndexByte(m.ZooKeeperAddr, ':')
 		if port < 0 {
 			servers = nil

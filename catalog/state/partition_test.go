@@ -7,6 +7,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 func ageTable(path string, buckets int32) catalog.CreateTable {
@@ -53,7 +54,7 @@ func TestPartitions_CreateListDrop(t *testing.T) {
 	if d := cmp.Diff([]string{"11"}, names(h.last, id, "")); d != "" {
 		t.Error(d)
 	}
-	d, ok := h.last.droppedParts.get(0)
+	d, ok := tree.Get(&h.last.droppedParts, 0)
 	if !ok || d.Name != "10" || d.Buckets != 3 || d.DropTime != h.env.Wall || len(d.Pending) != 0 {
 		t.Errorf("drop record = %+v (found: %v), want partition 10 with 3 buckets and no pending deletions", d, ok)
 	}

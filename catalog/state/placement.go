@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 // sameObject reports whether the two buckets belong to the same table or partition.
@@ -37,12 +38,12 @@ func tablePrefix(t catalog.TableID) string {
 func (s *State) bucket(ref catalog.BucketRef) (*catalog.Placement, bool) {
 	var p *catalog.Placement
 	if ref.Partition.Set {
-		row, ok := s.partIDs.get(ref.Partition.V)
-		if !ok || row.Table != ref.Table || s.purging.has(ref.Table) {
+		row, ok := tree.Get(&s.partIDs, ref.Partition.V)
+		if !ok || row.Table != ref.Table || tree.Has(&s.purging, ref.Table) {
 			return nil, false
 		}
 		p = row.Placement
-	} else if row, ok := s.tableIDs.get(ref.Table); ok && !row.Dropped {
+	} else if row, ok := tree.Get(&s.tableIDs, ref.Table); ok && !row.Dropped {
 		p = row.Placement
 	}
 	return p, ref.Bucket >= 0 && int(ref.Bucket) < p.Len()
@@ -107,10 +108,10 @@ func (e *bucketEdits) set(ref catalog.BucketRef, b catalog.Bucket) {
 	e.buckets[ref] = b
 	if id := objectOf(ref); !e.rows[id] {
 		e.rows[id] = true
-		if p, ok := e.tx.s.partIDs.get(ref.Partition.V); ok && ref.Partition.Set {
+		if p, ok := tree.Get(&e.tx.s.partIDs, ref.Partition.V); ok && ref.Partition.Set {
 			e.writing += 2 * sizeOf(p)
 		} else {
-			t, _ := e.tx.s.tableIDs.get(ref.Table)
+			t, _ := tree.Get(&e.tx.s.tableIDs, ref.Table)
 			e.writing += 2 * sizeOf(t)
 		}
 	}
@@ -145,13 +146,13 @@ func (e *bucketEdits) write() []catalog.BucketRef {
 // setPlacement replaces the placement of the table or partition that contains the given bucket.
 func (tx *Txn) setPlacement(ref catalog.BucketRef, q *catalog.Placement) {
 	if ref.Partition.Set {
-		old, _ := tx.s.partIDs.get(ref.Partition.V)
+		old, _ := tree.Get(&tx.s.partIDs, ref.Partition.V)
 		n := *old
 		n.Placement, n.Revision = q, tx.rev
 		tx.putPartition(old, &n)
 		return
 	}
-	old, _ := tx.s.tableIDs.get(ref.Table)
+	old, _ := tree.Get(&tx.s.tableIDs, ref.Table)
 	n := *old
 	n.Placement, n.Revision = q, tx.rev
 	tx.putTable(old, &n)
@@ -185,7 +186,7 @@ func (s *State) eachBucket(f func(catalog.BucketRef, catalog.BucketState, []cata
 			f(ref, b.BucketState, b.Replicas)
 		}
 	}
-	for id, t := range s.tableIDs.all {
+	for id, t := range tree.All(&s.tableIDs) {
 		if t.Dropped || t.Importing() {
 			continue
 		}

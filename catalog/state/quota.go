@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 // Usage is the size of a state in bytes. It estimates the heap memory that the rows occupy, and is
@@ -32,7 +33,7 @@ type Usage struct {
 // with the state hash.
 type usage struct {
 	Usage
-	databases tree[string, int64] // Usage.Data for each database; zero values are omitted
+	databases tree.Map[string, int64] // Usage.Data for each database; zero values are omitted
 	pools     [pools]poolUsage
 	garbage   int64 // the part of Usage.Znodes that is used by empty containers
 }
@@ -51,8 +52,8 @@ type DatabaseUsage struct {
 // DatabaseUsages returns an iterator over the usage of each database in name order.
 func (s *State) DatabaseUsages() iter.Seq[DatabaseUsage] {
 	return func(yield func(DatabaseUsage) bool) {
-		s.databases.all(func(name string, d *catalog.Database) bool {
-			used, _ := s.usage.databases.get(name)
+		tree.Scan(&s.databases, func(name string, d *catalog.Database) bool {
+			used, _ := tree.Get(&s.usage.databases, name)
 			return yield(DatabaseUsage{Name: name, Used: used, Quota: int64(d.Limits.Bytes)})
 		})
 	}
@@ -77,7 +78,7 @@ func (s *State) LargestDatabases(include func(name string) bool) (out []Database
 func (s *State) Quota() int64 {
 	quota := s.cluster.Limits.Bytes
 	if quota == 0 {
-		for _, m := range s.members.all {
+		for _, m := range tree.All(&s.members) {
 			if m.Quota > 0 && (quota == 0 || m.Quota < quota) {
 				quota = m.Quota
 			}
@@ -186,11 +187,11 @@ func (u *usage) add(s *State, o catalog.Object, bytes int64) {
 	}
 }
 
-func addTo[K cmp.Ordered](t *tree[K, int64], gen uint64, key K, bytes int64) {
-	if n, _ := t.get(key); n+bytes == 0 {
-		t.delete(gen, key)
+func addTo[K cmp.Ordered](t *tree.Map[K, int64], gen uint64, key K, bytes int64) {
+	if n, _ := tree.Get(t, key); n+bytes == 0 {
+		tree.Delete(t, gen, key)
 	} else {
-		t.set(gen, key, n+bytes)
+		tree.Set(t, gen, key, n+bytes)
 	}
 }
 
@@ -206,11 +207,11 @@ func (s *State) databaseOf(o catalog.Object) string {
 	case *catalog.Table:
 		t = r
 	case *catalog.Partition:
-		t, _ = s.tableIDs.get(r.Table)
+		t, _ = tree.Get(&s.tableIDs, r.Table)
 	case *catalog.PastPartition:
-		t, _ = s.tableIDs.get(r.Table)
+		t, _ = tree.Get(&s.tableIDs, r.Table)
 	case *catalog.RemoteStorage:
-		t, _ = s.tableIDs.get(r.Table)
+		t, _ = tree.Get(&s.tableIDs, r.Table)
 	}
 	if t == nil {
 		return ""
@@ -262,8 +263,8 @@ func (s *State) orReserve(err *catalog.Error, reserve pool, account string, byte
 }
 
 func (s *State) checkDatabaseQuota(database string, bytes int64) *catalog.Error {
-	if d, ok := s.databases.get(database); ok && bytes > 0 && d.Limits.Bytes > 0 {
-		if used, _ := s.usage.databases.get(database); uint64(used+bytes) > d.Limits.Bytes {
+	if d, ok := tree.Get(&s.databases, database); ok && bytes > 0 && d.Limits.Bytes > 0 {
+		if used, _ := tree.Get(&s.usage.databases, database); uint64(used+bytes) > d.Limits.Bytes {
 			return noSpace("database "+database, int64(d.Limits.Bytes), used, bytes)
 		}
 	}
@@ -287,8 +288,8 @@ func (tx *Txn) applyMeasured(cmd catalog.Command) (catalog.Result, *catalog.Erro
 	znodes := tx.s.usage.Znodes - before.usage.Znodes
 	err = cmp.Or(err, before.checkZnodeQuota(znodes), before.checkQuota("", tx.s.usage.Data-before.usage.Data-znodes))
 	for _, database := range slices.Sorted(maps.Keys(grown)) {
-		was, _ := before.usage.databases.get(database)
-		now, _ := tx.s.usage.databases.get(database)
+		was, _ := tree.Get(&before.usage.databases, database)
+		now, _ := tree.Get(&tx.s.usage.databases, database)
 		err = cmp.Or(err, before.checkDatabaseQuota(database, now-was))
 	}
 	if err != nil {
@@ -306,17 +307,17 @@ func (c *checker) usage() {
 		want.add(c.s, o, size)
 		want.classify(c.s, o, size, 1)
 		if r, ok := o.(*Client); ok {
-			for _, result := range r.results.all {
+			for _, result := range tree.All(&r.results) {
 				want.addResult(c.s.gen, r, &result.Result, 1)
 			}
-			if c.s.sessions.has(r.ID) {
+			if tree.Has(&c.s.sessions, r.ID) {
 				want.pools[sessionPool].add(c.s.gen, r.Account, 1)
 			}
 		}
 	}
 	got := &c.s.usage
 	equal := got.Usage == want.Usage && got.garbage == want.garbage &&
-		maps.Equal(maps.Collect(got.databases.all), maps.Collect(want.databases.all))
+		maps.Equal(maps.Collect(tree.All(&got.databases)), maps.Collect(tree.All(&want.databases)))
 	for p := range pools {
 		equal = equal && got.pools[p].equal(&want.pools[p])
 	}

@@ -3,6 +3,8 @@ package state
 import (
 	"fmt"
 	"strings"
+
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 // Consumer is a part of the state, such as `database shop`, and its size in bytes.
@@ -20,12 +22,12 @@ func (c *Consumer) keepLarger(size int64, format, name string) {
 // LargestConsumer returns what uses the largest part of the quota: a database, the keys that are
 // equal up to their first slash, the znodes, the tablet servers or the counters. It scans all keys.
 func (s *State) LargestConsumer() (c Consumer) {
-	for name, size := range s.usage.databases.all {
+	for name, size := range tree.All(&s.usage.databases) {
 		c.keepLarger(size, "database %s", name)
 	}
 	var prefix string
 	var size, keys, counters int64
-	for row := range s.kv.values {
+	for row := range tree.Values(&s.kv) {
 		end := strings.IndexByte(row.Key[1:], '/') + 2 // a leading slash does not count
 		if end == 1 {
 			keys += sizeOf(row)
@@ -37,7 +39,7 @@ func (s *State) LargestConsumer() (c Consumer) {
 		}
 	}
 	c.keepLarger(size, "keys with the prefix %.64q", prefix)
-	for row := range s.counters.values {
+	for row := range tree.Values(&s.counters) {
 		counters += sizeOf(row)
 	}
 	c.keepLarger(keys, "%s", "keys without a slash")

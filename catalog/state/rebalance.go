@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 // running returns the running rebalance, or nil.
@@ -126,7 +127,7 @@ func (s *State) checkPlanSize(r *catalog.Rebalance) *catalog.Error {
 		if i+1 < len(r.Moves) && sameObject(r.Moves[i+1].Bucket, m.Bucket) {
 			continue
 		}
-		t, _ := s.tableIDs.get(m.Bucket.Table)
+		t, _ := tree.Get(&s.tableIDs, m.Bucket.Table)
 		if n, limit := uint64(p.ReplicaCount()+growth), uint64(s.Limits(t.Database()).Replicas); growth > 0 && n > limit {
 			return rejectLimit(catalog.ErrTooLarge, limit, n,
 				"the table or partition of %s would have %d bucket replicas, limit %d", s.bucketName(m.Bucket), n, limit)
@@ -142,7 +143,7 @@ func (tx *Txn) checkMove(m catalog.Move, lax bool) ([]catalog.ServerID, *catalog
 	if !ok {
 		return nil, reject(catalog.ErrUnknownTableOrBucket, "%s does not exist or has no replicas yet", m.Bucket)
 	}
-	if t, _ := tx.s.tableIDs.get(m.Bucket.Table); t.Importing() || t.Dropped {
+	if t, _ := tree.Get(&tx.s.tableIDs, m.Bucket.Table); t.Importing() || t.Dropped {
 		return nil, reject(catalog.ErrTableImporting, "table %s of %s is being imported or dropped", t.Path, m.Bucket)
 	}
 	if (!lax || len(m.From) > 0) && !slices.Equal(replicas, m.From) {
@@ -162,7 +163,7 @@ func (tx *Txn) checkTargets(moves []catalog.Move) *catalog.Error {
 	tx.addWork(movesWork(moves))
 	for _, m := range moves {
 		for i, id := range m.To {
-			v, ok := tx.s.servers.get(id)
+			v, ok := tree.Get(&tx.s.servers, id)
 			switch {
 			case slices.Contains(m.To[:i], id):
 				return reject(catalog.ErrInvalidArgument, "tablet server %d is listed twice for %s", id, m.Bucket)

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 	"github.com/stavedb/stave/internal/testing/testsize"
 )
 
@@ -222,7 +223,7 @@ func (m *placementModel) compare(
 	complete := slices.Concat(s.ISR, s.Eligible)
 	kept := filter(complete, func(id catalog.ServerID) bool { return slices.Contains(synced, id) })
 	_, unregistered := cmd.(catalog.UnregisterServer)
-	abandoned := unregistered && !slices.ContainsFunc(synced, m.last.servers.has) ||
+	abandoned := unregistered && !slices.ContainsFunc(synced, m.last.hasServer) ||
 		len(old.Suspect) > 0 && replicaHolders(&old) == len(old.Suspect) // by an earlier command
 	switch {
 	case s.LeaderEpoch < old.LeaderEpoch || s.BucketEpoch < old.BucketEpoch:
@@ -249,7 +250,7 @@ func (m *placementModel) compare(
 // trackDeletions records which servers lost or gained a replica.
 func (m *placementModel) trackDeletions(ref catalog.BucketRef, had, replicas []catalog.ServerID) {
 	for _, id := range had {
-		if !slices.Contains(replicas, id) && m.last.servers.has(id) {
+		if !slices.Contains(replicas, id) && tree.Has(&m.last.servers, id) {
 			if m.pendingDeletions[ref] == nil {
 				m.pendingDeletions[ref] = map[catalog.ServerID]bool{}
 			}

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 // Phase returns the phase of a move. After the rebalance has finished, only MoveDone is meaningful:
@@ -154,7 +155,7 @@ const goneAfter catalog.Millis = 300_000
 
 // gone reports whether a server is not expected to come back.
 func (s *State) gone(id catalog.ServerID, now catalog.Millis) bool {
-	v, ok := s.servers.get(id)
+	v, ok := tree.Get(&s.servers, id)
 	return !ok || !v.Live && (v.Tag == catalog.PermanentOffline || now-v.RenewTime >= v.TTL+goneAfter)
 }
 
@@ -181,11 +182,11 @@ func (s *State) MoveProblem(m catalog.Move) string {
 // bucketName describes a bucket by table path and partition name instead of IDs.
 func (s *State) bucketName(ref catalog.BucketRef) string {
 	out := "bucket " + itoa(int64(ref.Bucket)) + " of "
-	t, ok := s.tableIDs.get(ref.Table)
+	t, ok := tree.Get(&s.tableIDs, ref.Table)
 	if !ok {
 		return ref.String()
 	}
-	if p, ok := s.partIDs.get(ref.Partition.V); ok && ref.Partition.Set {
+	if p, ok := tree.Get(&s.partIDs, ref.Partition.V); ok && ref.Partition.Set {
 		out += "partition " + qualifiedName(t.PartitionKeys, p.Name) + " of "
 	}
 	return out + t.Path
@@ -206,7 +207,7 @@ func (s *State) obstacle(m catalog.Move, now catalog.Millis) obstacle {
 	if len(needed) > 0 && state.Ready && s.unreplicated(unionReplicas(&m)) {
 		return obstacle{"its tablet servers do not replicate data", true}
 	}
-	t, _ := s.tableIDs.get(m.Bucket.Table)
+	t, _ := tree.Get(&s.tableIDs, m.Bucket.Table)
 	if slices.ContainsFunc(removedReplicas(&m), func(id catalog.ServerID) bool { return holds(&state, id) }) &&
 		len(
 			needed,
@@ -237,7 +238,7 @@ func (s *State) obstacle(m catalog.Move, now catalog.Millis) obstacle {
 // unreplicated reports whether one of the given servers cannot copy a bucket.
 func (s *State) unreplicated(ids []catalog.ServerID) bool {
 	return slices.ContainsFunc(ids, func(id catalog.ServerID) bool {
-		v, ok := s.servers.get(id)
+		v, ok := tree.Get(&s.servers, id)
 		return ok && v.Storage == catalog.StorageUnreplicated
 	})
 }
@@ -269,7 +270,7 @@ func (s *State) sourceObstacle(b *catalog.BucketState, now catalog.Millis) obsta
 // targetObstacle returns an obstacle if a target server cannot receive data. A server tag blocks a
 // move only if the move has not started yet.
 func (s *State) targetObstacle(id catalog.ServerID, added, starting bool, now catalog.Millis) obstacle {
-	v, ok := s.servers.get(id)
+	v, ok := tree.Get(&s.servers, id)
 	role := ", a new replica, is "
 	if !added {
 		role, starting = ", which is needed for the minimum ISR, is ", false

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 // serverLoad tracks the load of one server during planning.
@@ -86,10 +87,10 @@ type planner struct {
 const maxPlanWork = 100_000_000
 
 func newPlanner(s *State, limit int) *planner {
-	p := &planner{servers: make(map[catalog.ServerID]*serverLoad, s.servers.len()), limit: limit}
+	p := &planner{servers: make(map[catalog.ServerID]*serverLoad, tree.Len(&s.servers)), limit: limit}
 	racks := map[string]int{}
 	plain, pinned := false, false
-	for id, v := range s.servers.all {
+	for id, v := range tree.All(&s.servers) {
 		l := &serverLoad{ServerLoad: catalog.ServerLoad{ID: id}, from: v}
 		p.servers[id] = l
 		p.all = append(p.all, l)

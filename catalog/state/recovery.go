@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 func (tx *Txn) reportLogs(c catalog.ReportLogs) (catalog.Result, *catalog.Error) {
@@ -137,7 +138,7 @@ func (s *State) unreported(b *catalog.Bucket) []catalog.ServerID {
 
 // registered reports whether a server has a record that is not about to be deleted.
 func (s *State) registered(id catalog.ServerID) bool {
-	v, ok := s.servers.get(id)
+	v, ok := tree.Get(&s.servers, id)
 	return ok && v.Failover.Abandoned <= v.Failover.Registered
 }
 

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 // Limits of bucket snapshots.
@@ -21,14 +22,16 @@ func snapshotsKept(t *catalog.Table) int { return t.IntProperty(propSnapshots, d
 
 // RemoteStorage returns the remote storage row of a table or of one of its partitions.
 func (s *State) RemoteStorage(t catalog.TableID, p catalog.Opt[catalog.PartitionID]) (*catalog.RemoteStorage, bool) {
-	return s.stored.get(string(objectKey(t, p)))
+	return tree.Get(&s.stored, string(objectKey(t, p)))
 }
 
 // RemoteStorageOf returns an iterator over the remote storage rows of a table. It yields the
 // table's own row first, and then the rows of the table's partitions in ID order.
 func (s *State) RemoteStorageOf(t catalog.TableID) iter.Seq[*catalog.RemoteStorage] {
 	return func(yield func(*catalog.RemoteStorage) bool) {
-		s.stored.ascend(tablePrefix(t), func(_ string, r *catalog.RemoteStorage) bool { return r.Table == t && yield(r) })
+		tree.Ascend(&s.stored, tablePrefix(t), func(_ string, r *catalog.RemoteStorage) bool {
+			return r.Table == t && yield(r)
+		})
 	}
 }
 
@@ -76,7 +79,7 @@ func (tx *Txn) putStored(old, r *catalog.RemoteStorage, buckets ...catalog.Bucke
 		}
 	}
 	tx.charge(r, bytes)
-	tx.s.stored.set(tx.s.gen, remoteStorageKey(r), r)
+	tree.Set(&tx.s.stored, tx.s.gen, remoteStorageKey(r), r)
 }
 
 // deleteStored deletes the RemoteStorage row of a dropped table or partition.
@@ -86,7 +89,7 @@ func (tx *Txn) deleteStored(t catalog.TableID, p catalog.Opt[catalog.PartitionID
 		size := sizeOf(r)
 		tx.charge(r, -size)
 		tx.addWork(size)
-		tx.s.stored.delete(tx.s.gen, remoteStorageKey(r))
+		tree.Delete(&tx.s.stored, tx.s.gen, remoteStorageKey(r))
 	}
 }
 
@@ -169,7 +172,7 @@ func (tx *Txn) commitSnapshot(server catalog.ServerID, c *catalog.SnapshotCommit
 	} else if k > 0 && c.Snapshot.ID <= list[k-1].ID {
 		return catalog.ErrInvalidUpdateVersion
 	}
-	t, _ := tx.s.tableIDs.get(c.Bucket.Table)
+	t, _ := tree.Get(&tx.s.tableIDs, c.Bucket.Table)
 	first := max(0, len(list)+1-snapshotsKept(t))
 	edits[c.Bucket] = append(slices.Clone(list[first:]), c.Snapshot)
 	return catalog.Done
@@ -267,7 +270,7 @@ func (s *State) countOf(t *catalog.Table, id catalog.Opt[catalog.PartitionID]) (
 	case !id.Set:
 		return t.Buckets, nil
 	}
-	p, ok := s.partIDs.get(id.V)
+	p, ok := tree.Get(&s.partIDs, id.V)
 	if !ok || p.Table != t.ID {
 		return 0, reject(catalog.ErrPartitionNotExists, "table %s has no partition with ID %d", t.Path, id.V)
 	}

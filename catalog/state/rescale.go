@@ -1,6 +1,9 @@
 package state
 
-import "github.com/stavedb/stave/catalog"
+import (
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
+)
 
 // maxHistory is the length at which a layout history is pruned. Pruning removes the epochs that
 // have no partitions.
@@ -48,9 +51,9 @@ func (tx *Txn) appendHistory(t *catalog.Table, e catalog.LayoutEntry) []catalog.
 	if len(t.History) < maxHistory {
 		return append(append(h, t.History...), e)
 	}
-	set, _ := tx.s.parts.get(t.ID)
+	set, _ := tree.Get(&tx.s.parts, t.ID)
 	for _, old := range t.History {
-		if set != nil && set.perEpoch.has(old.Epoch) {
+		if set != nil && tree.Has(&set.perEpoch, old.Epoch) {
 			h = append(h, old)
 		}
 	}

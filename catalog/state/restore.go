@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/codec"
 	"github.com/stavedb/stave/internal/opcode"
@@ -42,13 +43,13 @@ func (s *State) WithoutRestore() *State {
 // progress, clients, and the clients' session keys and ephemeral znodes.
 func (s *State) Restorable() *State {
 	tx := s.WithoutRestore().Begin()
-	for _, c := range s.clients.all {
+	for _, c := range tree.All(&s.clients) {
 		tx.deleteClient(c)
 	}
 	for path, ok := tx.s.orphan(); ok; path, ok = tx.s.orphan() {
 		tx.removeZnode(path)
 	}
-	for _, m := range s.members.all {
+	for _, m := range tree.All(&s.members) {
 		tx.deleteMember(m)
 	}
 	// Without its sessions, an active import is incomplete. Its times and its token belong to the old state.
@@ -240,7 +241,7 @@ func (tx *Txn) commitRestore(c CommitRestore) (catalog.Result, *catalog.Error) {
 	n := r.State.Begin()
 	n.rev = max(tx.rev, c.Revision)
 	n.s.revision = n.rev
-	for _, m := range tx.s.members.all {
+	for _, m := range tree.All(&tx.s.members) {
 		row := *m
 		row.Revision = n.rev
 		n.putMember(nil, &row)

@@ -4,6 +4,7 @@ import (
 	"math"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 // A restore skips the IDs, revisions and epochs that may have been issued since the snapshot was
@@ -56,7 +57,7 @@ func (tx *Txn) bumpCounters(replaced *State, b restoreBump) {
 	to.CounterFloor = max(to.CounterFloor+b.counters, was.CounterFloor)
 	raise := func(name string, next uint64) {
 		next = min(max(next, to.CounterFloor), math.MaxInt64)
-		if old, ok := tx.s.counters.get(name); !ok || old.Next < next {
+		if old, ok := tree.Get(&tx.s.counters, name); !ok || old.Next < next {
 			tx.putCounter(old, &catalog.Counter{Name: name, Next: next, Revision: tx.rev})
 		}
 	}

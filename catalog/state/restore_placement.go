@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 // restorePlacements makes the restored tablet servers and buckets safe to use. The leaders, ISRs
@@ -18,7 +19,7 @@ func (tx *Txn) restorePlacements(replaced *State, b restoreBump) {
 	snapshot, cl := tx.Publish(), &tx.s.cluster
 	current := replaced
 	if was := &replaced.cluster; was.ID != cl.ID || was.Incarnation.Compare(cl.Incarnation) < 0 ||
-		snapshot.servers.len() > 0 && snapshot.sharedStorage() != replaced.sharedStorage() {
+		tree.Len(&snapshot.servers) > 0 && snapshot.sharedStorage() != replaced.sharedStorage() {
 		current = New()
 	}
 	cl.Coordinator = max(cl.Coordinator+catalog.CoordinatorEpoch(b.epochs), replaced.cluster.Coordinator+1)
@@ -57,7 +58,7 @@ func (tx *Txn) keepRenewals(replaced *State) {
 	for v := range tx.Publish().Servers() {
 		row := *v
 		row.RenewTime = replaced.cluster.Lease
-		now, ok := replaced.servers.get(v.ID)
+		now, ok := tree.Get(&replaced.servers, v.ID)
 		if ok && now.Incarnation == v.Incarnation && now.RenewRevision > now.Failover.Registered && v.RenewRevision == 0 {
 			row.Failover.Served, row.RenewRevision = 0, now.RenewRevision
 		}
@@ -106,12 +107,12 @@ func (r *placementRestorer) kept(ref catalog.BucketRef) bool {
 		return false
 	}
 	if ref.Partition.Set {
-		was, ok := r.snapshot.partIDs.get(ref.Partition.V)
-		now, _ := r.current.partIDs.get(ref.Partition.V)
+		was, ok := tree.Get(&r.snapshot.partIDs, ref.Partition.V)
+		now, _ := tree.Get(&r.current.partIDs, ref.Partition.V)
 		return ok && was.Table == now.Table && was.CreateRevision == now.CreateRevision && was.Buckets == now.Buckets
 	}
-	was, ok := r.snapshot.tableIDs.get(ref.Table)
-	now, _ := r.current.tableIDs.get(ref.Table)
+	was, ok := tree.Get(&r.snapshot.tableIDs, ref.Table)
+	now, _ := tree.Get(&r.current.tableIDs, ref.Table)
 	return ok && was.CreateRevision == now.CreateRevision && was.Buckets == now.Buckets && !was.Partitioned()
 }
 
@@ -155,8 +156,8 @@ func (r *placementRestorer) distrust(b *catalog.Bucket) {
 		lost = len(b.Replicas)
 	}
 	suspects := filter(b.Replicas, func(id catalog.ServerID) bool {
-		was, known := r.snapshot.servers.get(id)
-		now, registered := r.tx.s.servers.get(id)
+		was, known := tree.Get(&r.snapshot.servers, id)
+		now, registered := tree.Get(&r.tx.s.servers, id)
 		// A suspect without a record was adopted after an earlier restore.
 		intact := known && registered && was.DirectoryID == now.DirectoryID || !known && holds(&b.BucketState, id)
 		if !intact && !holds(&b.BucketState, id) {

@@ -2,6 +2,7 @@ package state
 
 import (
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 	"github.com/stavedb/stave/catalog/znode"
 )
 
@@ -61,7 +62,7 @@ func init() {
 func (tx *Txn) loadStored(r *catalog.RemoteStorage) {
 	tx.s.hash += tx.hash.stored(r)
 	tx.charge(r, sizeOf(r))
-	tx.s.stored.set(tx.s.gen, remoteStorageKey(r), r)
+	tree.Set(&tx.s.stored, tx.s.gen, remoteStorageKey(r), r)
 }
 
 func (tx *Txn) loadRebalance(r *catalog.Rebalance) {
@@ -71,14 +72,14 @@ func (tx *Txn) loadRebalance(r *catalog.Rebalance) {
 
 func (tx *Txn) loadPrincipal(r *catalog.Principal) {
 	account(tx, nil, r)
-	tx.s.principals.set(tx.s.gen, r.Name, r)
+	tree.Set(&tx.s.principals, tx.s.gen, r.Name, r)
 }
 
 func (tx *Txn) loadPast(r *catalog.PastPartition) {
 	set := tx.partitions(r.Table)
 	// Delete any existing entry first. Otherwise, putPast would treat a duplicate row as an update,
 	// and Check would not detect the duplicate.
-	set.past.delete(tx.s.gen, r.Name)
+	tree.Delete(&set.past, tx.s.gen, r.Name)
 	tx.putPast(set, *r)
 }
 

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/rowhash"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 // All rows except clients and RemoteStorage are written through the functions in this file. They
@@ -79,14 +80,14 @@ func replace[T any, P row[T]](tx *Txn, old, v P) {
 }
 
 // put writes a row to a tree that has no secondary indexes.
-func put[K cmp.Ordered, T any, P row[T]](tx *Txn, t *tree[K, P], k K, old, v P) {
+func put[K cmp.Ordered, T any, P row[T]](tx *Txn, t *tree.Map[K, P], k K, old, v P) {
 	replace(tx, old, v)
-	t.set(tx.s.gen, k, v)
+	tree.Set(t, tx.s.gen, k, v)
 }
 
-func remove[K cmp.Ordered, T any, P row[T]](tx *Txn, t *tree[K, P], k K, v P) {
+func remove[K cmp.Ordered, T any, P row[T]](tx *Txn, t *tree.Map[K, P], k K, v P) {
 	replace(tx, v, nil)
-	t.delete(tx.s.gen, k)
+	tree.Delete(t, tx.s.gen, k)
 }
 
 func (tx *Txn) putDatabase(old, d *catalog.Database) { put(tx, &tx.s.databases, d.Name, old, d) }
@@ -103,7 +104,7 @@ func (tx *Txn) putTable(old, t *catalog.Table) {
 	if old != nil {
 		was = old.Placement
 	}
-	if was != nil && was == t.Placement && tx.s.failing.len() > 0 { // the new revision marks it as settled
+	if was != nil && was == t.Placement && tree.Len(&tx.s.failing) > 0 { // the new revision marks it as settled
 		e := tx.s.elector(t.ID)
 		t.Placement = tx.settled(&e, was, old.Revision)
 	}
@@ -111,21 +112,21 @@ func (tx *Txn) putTable(old, t *catalog.Table) {
 	replace(tx, old, t)
 	tx.recountTable(old, t)
 	g := tx.s.gen
-	tx.s.tableIDs.set(g, t.ID, t)
+	tree.Set(&tx.s.tableIDs, g, t.ID, t)
 	if t.Dropped {
-		if cur, ok := tx.s.tables.get(t.Path); ok && cur.ID == t.ID {
-			tx.s.tables.delete(g, t.Path)
+		if cur, ok := tree.Get(&tx.s.tables, t.Path); ok && cur.ID == t.ID {
+			tree.Delete(&tx.s.tables, g, t.Path)
 		}
 	} else {
-		tx.s.tables.set(g, t.Path, t)
+		tree.Set(&tx.s.tables, g, t.Path, t)
 	}
 	if t.Dropped {
-		tx.s.purging.set(g, t.ID, struct{}{})
+		tree.Set(&tx.s.purging, g, t.ID, struct{}{})
 	}
 	if !t.Partitioned() && t.Placement == nil && !t.Dropped {
-		tx.s.unplacedTables.set(g, t.ID, struct{}{})
+		tree.Set(&tx.s.unplacedTables, g, t.ID, struct{}{})
 	} else {
-		tx.s.unplacedTables.delete(g, t.ID)
+		tree.Delete(&tx.s.unplacedTables, g, t.ID)
 	}
 }
 
@@ -135,23 +136,23 @@ func (tx *Txn) deleteTable(t *catalog.Table) {
 	replace(tx, t, nil)
 	tx.recountTable(t, nil)
 	tx.rehost(objectID(t.ID), t.Placement, nil)
-	if set, ok := tx.s.parts.get(t.ID); ok {
+	if set, ok := tree.Get(&tx.s.parts, t.ID); ok {
 		tx.s.hash -= set.pastHash
 		tx.charge(t, -set.pastSize)
 	}
 	tx.deleteStored(t.ID, catalog.Opt[catalog.PartitionID]{})
-	tx.s.tableIDs.delete(g, t.ID)
-	if cur, ok := tx.s.tables.get(t.Path); ok && cur.ID == t.ID {
-		tx.s.tables.delete(g, t.Path)
+	tree.Delete(&tx.s.tableIDs, g, t.ID)
+	if cur, ok := tree.Get(&tx.s.tables, t.Path); ok && cur.ID == t.ID {
+		tree.Delete(&tx.s.tables, g, t.Path)
 	}
-	tx.s.parts.delete(g, t.ID)
-	tx.s.unplacedTables.delete(g, t.ID)
-	tx.s.purging.delete(g, t.ID)
+	tree.Delete(&tx.s.parts, g, t.ID)
+	tree.Delete(&tx.s.unplacedTables, g, t.ID)
+	tree.Delete(&tx.s.purging, g, t.ID)
 }
 
 // partitions returns a writable copy of a table's partition set, which the transaction owns.
 func (tx *Txn) partitions(id catalog.TableID) *partitionSet {
-	set, ok := tx.s.parts.get(id)
+	set, ok := tree.Get(&tx.s.parts, id)
 	if ok && set.gen == tx.s.gen {
 		return set
 	}
@@ -160,7 +161,7 @@ func (tx *Txn) partitions(id catalog.TableID) *partitionSet {
 		*own = *set
 	}
 	own.gen = tx.s.gen
-	tx.s.parts.set(tx.s.gen, id, own)
+	tree.Set(&tx.s.parts, tx.s.gen, id, own)
 	return own
 }
 
@@ -177,17 +178,17 @@ func (tx *Txn) putPartition(old, p *catalog.Partition) {
 		if p.Legacy {
 			set.legacy++
 		}
-		n, _ := set.perEpoch.get(p.Epoch)
-		set.perEpoch.set(g, p.Epoch, n+1)
+		n, _ := tree.Get(&set.perEpoch, p.Epoch)
+		tree.Set(&set.perEpoch, g, p.Epoch, n+1)
 	}
-	set.byName.add(g, p.Name, p)
-	tx.s.partIDs.add(g, p.ID, p)
+	tree.Add(&set.byName, g, p.Name, p)
+	tree.Add(&tx.s.partIDs, g, p.ID, p)
 	switch had := old != nil && old.Placement == nil; {
 	case p.Placement == nil && !had:
-		set.unplaced.set(g, p.ID, struct{}{})
+		tree.Set(&set.unplaced, g, p.ID, struct{}{})
 		tx.s.unplacedParts++
-		if set.unplaced.len() == 1 {
-			tx.s.unplacedSets.set(g, p.Table, struct{}{})
+		if tree.Len(&set.unplaced) == 1 {
+			tree.Set(&tx.s.unplacedSets, g, p.Table, struct{}{})
 		}
 	case p.Placement != nil && had:
 		tx.nowPlaced(set, p)
@@ -196,10 +197,10 @@ func (tx *Txn) putPartition(old, p *catalog.Partition) {
 
 // nowPlaced removes a partition from the index of unassigned partitions.
 func (tx *Txn) nowPlaced(set *partitionSet, p *catalog.Partition) {
-	set.unplaced.delete(tx.s.gen, p.ID)
+	tree.Delete(&set.unplaced, tx.s.gen, p.ID)
 	tx.s.unplacedParts--
-	if set.unplaced.len() == 0 {
-		tx.s.unplacedSets.delete(tx.s.gen, p.Table)
+	if tree.Len(&set.unplaced) == 0 {
+		tree.Delete(&tx.s.unplacedSets, tx.s.gen, p.Table)
 	}
 }
 
@@ -209,16 +210,16 @@ func (tx *Txn) deletePartition(p *catalog.Partition) {
 	set := tx.partitions(p.Table)
 	tx.recountPartition(set, p, -1)
 	tx.rehost(partitionBit|objectID(p.ID), p.Placement, nil)
-	set.byName.delete(g, p.Name)
+	tree.Delete(&set.byName, g, p.Name)
 	if p.Legacy {
 		set.legacy--
 	}
-	if n, _ := set.perEpoch.get(p.Epoch); n > 1 {
-		set.perEpoch.set(g, p.Epoch, n-1)
+	if n, _ := tree.Get(&set.perEpoch, p.Epoch); n > 1 {
+		tree.Set(&set.perEpoch, g, p.Epoch, n-1)
 	} else {
-		set.perEpoch.delete(g, p.Epoch)
+		tree.Delete(&set.perEpoch, g, p.Epoch)
 	}
-	tx.s.partIDs.delete(g, p.ID)
+	tree.Delete(&tx.s.partIDs, g, p.ID)
 	if p.Placement == nil {
 		tx.nowPlaced(set, p)
 	}
@@ -232,11 +233,11 @@ func (tx *Txn) putServer(old, v *catalog.Server, silent bool) {
 		replace(tx, old, v)
 	}
 	tx.recountServer(old, v)
-	tx.s.servers.set(tx.s.gen, v.ID, v)
+	tree.Set(&tx.s.servers, tx.s.gen, v.ID, v)
 	if v.Failover.Passes > 0 {
-		tx.s.failing.set(tx.s.gen, v.ID, v.Failover.Passes)
+		tree.Set(&tx.s.failing, tx.s.gen, v.ID, v.Failover.Passes)
 	} else {
-		tx.s.failing.delete(tx.s.gen, v.ID)
+		tree.Delete(&tx.s.failing, tx.s.gen, v.ID)
 	}
 	tx.poolKnown = false
 }
@@ -244,20 +245,20 @@ func (tx *Txn) putServer(old, v *catalog.Server, silent bool) {
 func (tx *Txn) deleteServer(v *catalog.Server) {
 	replace(tx, v, nil)
 	tx.recountServer(v, nil)
-	tx.s.servers.delete(tx.s.gen, v.ID)
-	tx.s.failing.delete(tx.s.gen, v.ID)
+	tree.Delete(&tx.s.servers, tx.s.gen, v.ID)
+	tree.Delete(&tx.s.failing, tx.s.gen, v.ID)
 	tx.poolKnown = false
 }
 
 func (tx *Txn) putKeyValue(old, v *catalog.KeyValue) {
 	replace(tx, old, v)
-	tx.s.kv.set(tx.s.gen, v.Key, v)
+	tree.Set(&tx.s.kv, tx.s.gen, v.Key, v)
 	tx.moveKey(old, v)
 }
 
 func (tx *Txn) deleteKeyValue(v *catalog.KeyValue) {
 	replace(tx, v, nil)
-	tx.s.kv.delete(tx.s.gen, v.Key)
+	tree.Delete(&tx.s.kv, tx.s.gen, v.Key)
 	tx.moveKey(v, nil)
 }
 
@@ -276,22 +277,22 @@ func (tx *Txn) moveKey(old, v *catalog.KeyValue) {
 		return
 	}
 	if from != 0 {
-		keys, _ := tx.s.sessions.get(from)
+		keys, _ := tree.Get(&tx.s.sessions, from)
 		if len(keys) == 1 {
-			tx.s.sessions.delete(tx.s.gen, from)
+			tree.Delete(&tx.s.sessions, tx.s.gen, from)
 			tx.s.usage.pools[sessionPool].add(tx.s.gen, tx.s.accountOf(from), -1)
 		} else {
 			i, _ := slices.BinarySearch(keys, old.Key)
-			tx.s.sessions.set(tx.s.gen, from, slices.Concat(keys[:i], keys[i+1:]))
+			tree.Set(&tx.s.sessions, tx.s.gen, from, slices.Concat(keys[:i], keys[i+1:]))
 		}
 	}
 	if to != 0 {
-		keys, _ := tx.s.sessions.get(to)
+		keys, _ := tree.Get(&tx.s.sessions, to)
 		if len(keys) == 0 {
 			tx.s.usage.pools[sessionPool].add(tx.s.gen, tx.s.accountOf(to), 1)
 		}
 		i, _ := slices.BinarySearch(keys, v.Key)
-		tx.s.sessions.set(tx.s.gen, to, slices.Concat(keys[:i], []string{v.Key}, keys[i:]))
+		tree.Set(&tx.s.sessions, tx.s.gen, to, slices.Concat(keys[:i], []string{v.Key}, keys[i:]))
 	}
 }
 
@@ -305,11 +306,11 @@ func (tx *Txn) putDropped(old, d *catalog.DroppedObject) {
 	replace(tx, old, d)
 	switch {
 	case d.Bucket.Set:
-		tx.s.droppedBuckets.set(tx.s.gen, bucketKey(droppedBucket(d)), d)
+		tree.Set(&tx.s.droppedBuckets, tx.s.gen, bucketKey(droppedBucket(d)), d)
 	case d.Partition.Set:
-		tx.s.droppedParts.set(tx.s.gen, d.Partition.V, d)
+		tree.Set(&tx.s.droppedParts, tx.s.gen, d.Partition.V, d)
 	default:
-		tx.s.droppedTables.set(tx.s.gen, d.Table, d)
+		tree.Set(&tx.s.droppedTables, tx.s.gen, d.Table, d)
 	}
 }
 
@@ -317,10 +318,10 @@ func (tx *Txn) deleteDropped(d *catalog.DroppedObject) {
 	replace(tx, d, nil)
 	switch {
 	case d.Bucket.Set:
-		tx.s.droppedBuckets.delete(tx.s.gen, bucketKey(droppedBucket(d)))
+		tree.Delete(&tx.s.droppedBuckets, tx.s.gen, bucketKey(droppedBucket(d)))
 	case d.Partition.Set:
-		tx.s.droppedParts.delete(tx.s.gen, d.Partition.V)
+		tree.Delete(&tx.s.droppedParts, tx.s.gen, d.Partition.V)
 	default:
-		tx.s.droppedTables.delete(tx.s.gen, d.Table)
+		tree.Delete(&tx.s.droppedTables, tx.s.gen, d.Table)
 	}
 }

@@ -5,11 +5,12 @@ import (
 	"strings"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 // sharedStorage reports whether the cluster's tablet servers use shared storage.
 func (s *State) sharedStorage() bool {
-	_, v, ok := s.servers.first()
+	_, v, ok := tree.First(&s.servers)
 	return ok && v.Storage == catalog.StorageShared
 }
 
@@ -36,8 +37,8 @@ func (tx *Txn) registerServer(c catalog.RegisterServer) (catalog.Result, *catalo
 	if err := checkGrace(&cl.ServerGrace, cl.Lease, "tablet server leases"); err != nil {
 		return catalog.Result{}, err
 	}
-	old, _ := tx.s.servers.get(c.ID)
-	if n := tx.s.servers.len(); old == nil && n >= maxServers {
+	old, _ := tree.Get(&tx.s.servers, c.ID)
+	if n := tree.Len(&tx.s.servers); old == nil && n >= maxServers {
 		return catalog.Result{}, rejectLimit(catalog.ErrTooLarge, maxServers, uint64(n+1),
 			"the cluster has reached its limit of %d tablet servers; unregister those that are gone", maxServers)
 	}
@@ -82,7 +83,7 @@ func (tx *Txn) registerServer(c catalog.RegisterServer) (catalog.Result, *catalo
 func (tx *Txn) checkStorage(c catalog.RegisterServer, old *catalog.Server) *catalog.Error {
 	s := &tx.s
 	cl, shared, hosts := &s.cluster, c.Storage == catalog.StorageShared, s.hostedBy(c.ID).replicas > 0
-	if shared != s.sharedStorage() && (s.servers.len() > 1 || s.servers.len() == 1 && (old == nil || hosts)) {
+	if shared != s.sharedStorage() && (tree.Len(&s.servers) > 1 || tree.Len(&s.servers) == 1 && (old == nil || hosts)) {
 		names := map[bool]string{false: "local", true: "shared"}
 		return reject(catalog.ErrInvalidArgument,
 			"tablet server %d has %s storage, but the registered servers have %s storage; "+
@@ -166,9 +167,9 @@ func checkListener(l string) *catalog.Error {
 }
 
 func (tx *Txn) unregisterServer(c catalog.UnregisterServer) (catalog.Result, *catalog.Error) {
-	old, ok := tx.s.servers.get(c.ID)
+	old, ok := tree.Get(&tx.s.servers, c.ID)
 	v := old
-	if _, other, some := tx.s.servers.first(); !ok && some && c.Abandon && tx.s.hostedBy(c.ID).replicas > 0 {
+	if _, other, some := tree.First(&tx.s.servers); !ok && some && c.Abandon && tx.s.hostedBy(c.ID).replicas > 0 {
 		// After a restore, a bucket can wait for a server that joined after the snapshot.
 		v = &catalog.Server{ID: c.ID, Storage: other.Storage, Revision: tx.rev}
 	} else if !ok {
@@ -194,7 +195,7 @@ func (tx *Txn) unregisterServer(c catalog.UnregisterServer) (catalog.Result, *ca
 	restartFailover(&row.Failover)
 	tx.putServer(old, &row, ok)
 	tx.failOver(c.ID)
-	return catalog.Result{Changed: true, LostBuckets: int32(lost), More: tx.s.failing.has(c.ID)}, nil
+	return catalog.Result{Changed: true, LostBuckets: int32(lost), More: tree.Has(&tx.s.failing, c.ID)}, nil
 }
 
 // soleCopies returns the number of buckets whose data only the given server has.
@@ -212,9 +213,9 @@ func (tx *Txn) checkCopiesKnown(id catalog.ServerID) *catalog.Error {
 	if s.sharedStorage() || s.hostedBy(id).replicas == 0 {
 		return nil
 	}
-	for other := range s.failing.all {
+	for other := range tree.All(&s.failing) {
 		tx.addWork(readRowWork)
-		v, _ := s.servers.get(other)
+		v, _ := tree.Get(&s.servers, other)
 		if other != id && max(v.Failover.Wiped, v.Failover.Abandoned) > 0 {
 			err := reject(catalog.ErrGracePeriod,
 				"tablet server %d may have the only copy of a bucket, because server %d has lost its data "+
@@ -253,7 +254,7 @@ func (tx *Txn) tagServer(c catalog.TagServer) (catalog.Result, *catalog.Error) {
 			maxTagged)
 	}
 	for _, id := range c.IDs {
-		v, ok := tx.s.servers.get(id)
+		v, ok := tree.Get(&tx.s.servers, id)
 		switch {
 		case !ok:
 			return catalog.Result{}, reject(catalog.ErrServerNotExist, "tablet server %d is not registered", id)
@@ -265,7 +266,7 @@ func (tx *Txn) tagServer(c catalog.TagServer) (catalog.Result, *catalog.Error) {
 	}
 	var r catalog.Result
 	for _, id := range c.IDs {
-		old, _ := tx.s.servers.get(id)
+		old, _ := tree.Get(&tx.s.servers, id)
 		v := *old
 		if v.Tag = c.Tag; c.Remove {
 			v.Tag = catalog.NoTag
@@ -282,7 +283,7 @@ func (tx *Txn) tagServer(c catalog.TagServer) (catalog.Result, *catalog.Error) {
 // checkCaller rejects a tablet server that is not registered, or whose lease or incarnation is no
 // longer valid.
 func (tx *Txn) checkCaller(id catalog.ServerID, incarnation catalog.ServerIncarnation) *catalog.Error {
-	v, ok := tx.s.servers.get(id)
+	v, ok := tree.Get(&tx.s.servers, id)
 	switch {
 	case !ok:
 		return noLease(id, incarnation, "is not registered")

@@ -6,6 +6,7 @@ import (
 	"maps"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 // A pool is a limited resource that accounts share; see Envelope.Account. An account may hold at
@@ -49,7 +50,7 @@ var poolNames = [serverReserve]string{
 // poolUsage is the usage of one pool.
 type poolUsage struct {
 	total    int64
-	accounts tree[string, int64] // zero values are omitted
+	accounts tree.Map[string, int64] // zero values are omitted
 }
 
 func (u *poolUsage) add(gen uint64, account string, n int64) {
@@ -60,7 +61,7 @@ func (u *poolUsage) add(gen uint64, account string, n int64) {
 }
 
 func (u *poolUsage) equal(o *poolUsage) bool {
-	return u.total == o.total && maps.Equal(maps.Collect(u.accounts.all), maps.Collect(o.accounts.all))
+	return u.total == o.total && maps.Equal(maps.Collect(tree.All(&u.accounts)), maps.Collect(tree.All(&o.accounts)))
 }
 
 // These constants give the sizes of the pools that hold bytes, as fractions of the quota with a
@@ -102,7 +103,7 @@ func (s *State) excessOfOthers(p pool, quota int64) int64 {
 
 // share returns how much of a pool an account holds, and whether it may take n more.
 func (s *State) share(p pool, account string, n int64) (held int64, ok bool) {
-	held, _ = s.usage.pools[p].accounts.get(account)
+	held, _ = tree.Get(&s.usage.pools[p].accounts, account)
 	return held, held+n <= shareFactor*(s.free(p)-n)
 }
 
@@ -121,7 +122,7 @@ func (s *State) checkShare(code catalog.Code, p pool, account string, n int64) *
 
 // accountOf returns the account of a client, or "" if the client does not exist.
 func (s *State) accountOf(id catalog.ClientID) string {
-	if c, ok := s.clients.get(id); ok {
+	if c, ok := tree.Get(&s.clients, id); ok {
 		return c.Account
 	}
 	return ""
@@ -175,7 +176,7 @@ func (s *State) Shortages() (out []string) {
 		}
 		var largest string
 		var most int64
-		for account, n := range u.accounts.all {
+		for account, n := range tree.All(&u.accounts) {
 			if n > most {
 				largest, most = account, n
 			}

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 	"github.com/stavedb/stave/catalog/znode"
 )
 
@@ -19,27 +20,27 @@ type State struct {
 	hash     uint64   // sum of the hashes of all rows except the cluster row
 	usage    usage
 
-	databases tree[string, *catalog.Database]
-	tables    tree[string, *catalog.Table] // tables that are not dropped, keyed by path
-	tableIDs  tree[catalog.TableID, *catalog.Table]
-	parts     tree[catalog.TableID, *partitionSet]
-	partIDs   tree[catalog.PartitionID, *catalog.Partition]
-	servers   tree[catalog.ServerID, *catalog.Server]
-	clients   tree[catalog.ClientID, *Client]
-	kv        tree[string, *catalog.KeyValue]
-	sessions  tree[catalog.ClientID, []string] // sorted session keys of each client, derived from kv
-	counters  tree[string, *catalog.Counter]
-	members   tree[string, *catalog.Member]
-	imports   tree[string, *catalog.Import]
+	databases tree.Map[string, *catalog.Database]
+	tables    tree.Map[string, *catalog.Table] // tables that are not dropped, keyed by path
+	tableIDs  tree.Map[catalog.TableID, *catalog.Table]
+	parts     tree.Map[catalog.TableID, *partitionSet]
+	partIDs   tree.Map[catalog.PartitionID, *catalog.Partition]
+	servers   tree.Map[catalog.ServerID, *catalog.Server]
+	clients   tree.Map[catalog.ClientID, *Client]
+	kv        tree.Map[string, *catalog.KeyValue]
+	sessions  tree.Map[catalog.ClientID, []string] // sorted session keys of each client, derived from kv
+	counters  tree.Map[string, *catalog.Counter]
+	members   tree.Map[string, *catalog.Member]
+	imports   tree.Map[string, *catalog.Import]
 
-	droppedTables tree[catalog.TableID, *catalog.DroppedObject]
-	droppedParts  tree[catalog.PartitionID, *catalog.DroppedObject]
+	droppedTables tree.Map[catalog.TableID, *catalog.DroppedObject]
+	droppedParts  tree.Map[catalog.PartitionID, *catalog.DroppedObject]
 	// droppedBuckets holds the drop records of replicas that were moved to other servers.
-	droppedBuckets tree[string, *catalog.DroppedObject]
+	droppedBuckets tree.Map[string, *catalog.DroppedObject]
 
-	stored tree[string, *catalog.RemoteStorage] // keyed by objectKey
+	stored tree.Map[string, *catalog.RemoteStorage] // keyed by objectKey
 
-	principals tree[string, *catalog.Principal]
+	principals tree.Map[string, *catalog.Principal]
 
 	znodes znodeTree
 
@@ -53,31 +54,31 @@ type State struct {
 	//   - expiredServers: the number of tablet servers whose lease has expired
 	//   - hosts: the replicas of each tablet server
 	//   - failing: the servers whose failover is in progress, with their remaining passes
-	unplacedTables tree[catalog.TableID, struct{}]
-	unplacedSets   tree[catalog.TableID, struct{}]
+	unplacedTables tree.Map[catalog.TableID, struct{}]
+	unplacedSets   tree.Map[catalog.TableID, struct{}]
 	unplacedParts  int
-	purging        tree[catalog.TableID, struct{}]
+	purging        tree.Map[catalog.TableID, struct{}]
 	unhealthy      UnhealthyBuckets
 	expiredServers int
-	hosts          tree[catalog.ServerID, *hosted]
-	failing        tree[catalog.ServerID, uint8]
+	hosts          tree.Map[catalog.ServerID, *hosted]
+	failing        tree.Map[catalog.ServerID, uint8]
 }
 
 // partitionSet holds the partitions of one table.
 type partitionSet struct {
 	gen    uint64
-	byName tree[string, *catalog.Partition]
+	byName tree.Map[string, *catalog.Partition]
 	// The legacy field is the number of partitions that have no bucket count of their own. perEpoch
 	// is the number of partitions created at each layout epoch.
 	legacy   int
-	perEpoch tree[catalog.Epoch, int]
-	unplaced tree[catalog.PartitionID, struct{}]
+	perEpoch tree.Map[catalog.Epoch, int]
+	unplaced tree.Map[catalog.PartitionID, struct{}]
 	// The unhealthy field counts the unhealthy buckets of these partitions, even if the table is
 	// dropped.
 	unhealthy UnhealthyBuckets
 	// The past field holds the bucket counts of dropped partitions, keyed by name; see
 	// PastPartition. pastHash and pastSize are the sums of the hashes and sizes of those records.
-	past     tree[string, int32]
+	past     tree.Map[string, int32]
 	pastHash uint64
 	pastSize int64
 }
@@ -97,58 +98,62 @@ func (s *State) Incarnation() catalog.Incarnation { return s.cluster.Incarnation
 func (s *State) Cluster() catalog.Cluster { return s.cluster }
 
 // Database returns a database by name.
-func (s *State) Database(name string) (*catalog.Database, bool) { return s.databases.get(name) }
+func (s *State) Database(name string) (*catalog.Database, bool) { return tree.Get(&s.databases, name) }
 
 // Databases returns an iterator over the databases in name order.
 func (s *State) Databases() iter.Seq[*catalog.Database] {
-	return s.databases.values
+	return tree.Values(&s.databases)
 }
 
 // Table returns a table by path, "database.table".
-func (s *State) Table(path string) (*catalog.Table, bool) { return s.tables.get(path) }
+func (s *State) Table(path string) (*catalog.Table, bool) { return tree.Get(&s.tables, path) }
 
 // TableByID returns a table by ID, including a dropped table whose partitions are still being
 // purged.
-func (s *State) TableByID(id catalog.TableID) (*catalog.Table, bool) { return s.tableIDs.get(id) }
+func (s *State) TableByID(id catalog.TableID) (*catalog.Table, bool) {
+	return tree.Get(&s.tableIDs, id)
+}
 
 // Tables returns an iterator over the tables of a database, or of all databases if the name
 // is empty, in path order.
 func (s *State) Tables(database string) iter.Seq[*catalog.Table] {
 	return func(yield func(*catalog.Table) bool) {
 		if database == "" {
-			s.tables.all(func(_ string, t *catalog.Table) bool { return yield(t) })
+			tree.Scan(&s.tables, func(_ string, t *catalog.Table) bool { return yield(t) })
 			return
 		}
 		prefix := database + "."
-		s.tables.ascend(prefix, func(p string, t *catalog.Table) bool { return strings.HasPrefix(p, prefix) && yield(t) })
+		tree.Ascend(&s.tables, prefix, func(p string, t *catalog.Table) bool {
+			return strings.HasPrefix(p, prefix) && yield(t)
+		})
 	}
 }
 
 // TablesByID returns an iterator over the tables in ID order, including dropped tables.
 func (s *State) TablesByID() iter.Seq[*catalog.Table] {
-	return s.tableIDs.values
+	return tree.Values(&s.tableIDs)
 }
 
 // Partition returns a partition of a table by name. It does not allocate.
 func (s *State) Partition(table catalog.TableID, name string) (*catalog.Partition, bool) {
-	set, ok := s.parts.get(table)
+	set, ok := tree.Get(&s.parts, table)
 	if !ok {
 		return nil, false
 	}
-	return set.byName.get(name)
+	return tree.Get(&set.byName, name)
 }
 
 // PartitionByID returns a partition by ID.
 func (s *State) PartitionByID(id catalog.PartitionID) (*catalog.Partition, bool) {
-	return s.partIDs.get(id)
+	return tree.Get(&s.partIDs, id)
 }
 
 // Partitions returns an iterator over the partitions of a table in name order. It starts at the
 // given name, or at the next higher name.
 func (s *State) Partitions(table catalog.TableID, from string) iter.Seq[*catalog.Partition] {
 	return func(yield func(*catalog.Partition) bool) {
-		if set, ok := s.parts.get(table); ok {
-			set.byName.ascend(from, func(_ string, p *catalog.Partition) bool { return yield(p) })
+		if set, ok := tree.Get(&s.parts, table); ok {
+			tree.Ascend(&set.byName, from, func(_ string, p *catalog.Partition) bool { return yield(p) })
 		}
 	}
 }
@@ -157,40 +162,42 @@ func (s *State) Partitions(table catalog.TableID, from string) iter.Seq[*catalog
 // at the next higher ID.
 func (s *State) PartitionsByID(from catalog.PartitionID) iter.Seq[*catalog.Partition] {
 	return func(yield func(*catalog.Partition) bool) {
-		s.partIDs.ascend(from, func(_ catalog.PartitionID, p *catalog.Partition) bool { return yield(p) })
+		tree.Ascend(&s.partIDs, from, func(_ catalog.PartitionID, p *catalog.Partition) bool { return yield(p) })
 	}
 }
 
 // PartitionCount returns how many partitions a table has.
 func (s *State) PartitionCount(table catalog.TableID) int {
-	if set, ok := s.parts.get(table); ok {
-		return set.byName.len()
+	if set, ok := tree.Get(&s.parts, table); ok {
+		return tree.Len(&set.byName)
 	}
 	return 0
 }
 
 // Server returns a tablet server's record.
-func (s *State) Server(id catalog.ServerID) (*catalog.Server, bool) { return s.servers.get(id) }
+func (s *State) Server(id catalog.ServerID) (*catalog.Server, bool) { return tree.Get(&s.servers, id) }
+
+func (s *State) hasServer(id catalog.ServerID) bool { return tree.Has(&s.servers, id) }
 
 // Servers returns an iterator over the tablet servers in ID order.
 func (s *State) Servers() iter.Seq[*catalog.Server] {
-	return s.servers.values
+	return tree.Values(&s.servers)
 }
 
 // Member returns the record of a node by ID.
-func (s *State) Member(id string) (*catalog.Member, bool) { return s.members.get(id) }
+func (s *State) Member(id string) (*catalog.Member, bool) { return tree.Get(&s.members, id) }
 
 // Members returns an iterator over the node records in ID order.
 func (s *State) Members() iter.Seq[*catalog.Member] {
-	return s.members.values
+	return tree.Values(&s.members)
 }
 
 // Client returns a client record.
-func (s *State) Client(id catalog.ClientID) (*Client, bool) { return s.clients.get(id) }
+func (s *State) Client(id catalog.ClientID) (*Client, bool) { return tree.Get(&s.clients, id) }
 
 // Clients returns an iterator over the client records in ID order.
 func (s *State) Clients() iter.Seq[*Client] {
-	return s.clients.values
+	return tree.Values(&s.clients)
 }
 
 // HasDurableData reports whether the state contains data that clients would not recreate on their
@@ -216,59 +223,59 @@ func (s *State) HasDurableData() bool {
 
 // SessionKeys returns the keys that are attached to a session. The caller must not modify the slice.
 func (s *State) SessionKeys(id catalog.ClientID) []string {
-	keys, _ := s.sessions.get(id)
+	keys, _ := tree.Get(&s.sessions, id)
 	return keys
 }
 
 // LegacyPartitions returns the number of partitions of a table that have no bucket count of their own.
 func (s *State) LegacyPartitions(id catalog.TableID) int {
-	if set, ok := s.parts.get(id); ok {
+	if set, ok := tree.Get(&s.parts, id); ok {
 		return set.legacy
 	}
 	return 0
 }
 
 // KeyValue returns a key-value pair.
-func (s *State) KeyValue(key string) (*catalog.KeyValue, bool) { return s.kv.get(key) }
+func (s *State) KeyValue(key string) (*catalog.KeyValue, bool) { return tree.Get(&s.kv, key) }
 
 // KeyValues returns an iterator over the key-value pairs in key order. It starts at the given key,
 // or at the next higher key.
 func (s *State) KeyValues(from string) iter.Seq[*catalog.KeyValue] {
 	return func(yield func(*catalog.KeyValue) bool) {
-		s.kv.ascend(from, func(_ string, v *catalog.KeyValue) bool { return yield(v) })
+		tree.Ascend(&s.kv, from, func(_ string, v *catalog.KeyValue) bool { return yield(v) })
 	}
 }
 
 // Counter returns a named ID counter.
-func (s *State) Counter(name string) (*catalog.Counter, bool) { return s.counters.get(name) }
+func (s *State) Counter(name string) (*catalog.Counter, bool) { return tree.Get(&s.counters, name) }
 
 // Counters returns an iterator over the ID counters in name order.
 func (s *State) Counters() iter.Seq[*catalog.Counter] {
-	return s.counters.values
+	return tree.Values(&s.counters)
 }
 
 // Imports returns an iterator over the running imports.
 func (s *State) Imports() iter.Seq[*catalog.Import] {
-	return s.imports.values
+	return tree.Values(&s.imports)
 }
 
 // DroppedTables returns an iterator over the records of dropped tables in ID order.
 func (s *State) DroppedTables() iter.Seq[*catalog.DroppedObject] {
-	return s.droppedTables.values
+	return tree.Values(&s.droppedTables)
 }
 
 // DroppedPartitions returns an iterator over the records of dropped partitions in ID order. It
 // starts at the given ID, or at the next higher ID.
 func (s *State) DroppedPartitions(from catalog.PartitionID) iter.Seq[*catalog.DroppedObject] {
 	return func(yield func(*catalog.DroppedObject) bool) {
-		s.droppedParts.ascend(from, func(_ catalog.PartitionID, d *catalog.DroppedObject) bool { return yield(d) })
+		tree.Ascend(&s.droppedParts, from, func(_ catalog.PartitionID, d *catalog.DroppedObject) bool { return yield(d) })
 	}
 }
 
 // DroppedBuckets returns an iterator over the drop records of moved replicas whose deletion is
 // still pending, in bucket order.
 func (s *State) DroppedBuckets() iter.Seq[*catalog.DroppedObject] {
-	return s.droppedBuckets.values
+	return tree.Values(&s.droppedBuckets)
 }
 
 // Rebalance returns the last rebalance plan, or nil.
@@ -277,11 +284,13 @@ func (s *State) Rebalance() *catalog.Rebalance { return s.rebal }
 // Counts returns the number of rows of each kind and of unhealthy buckets, in constant time.
 func (s *State) Counts() Counts {
 	return Counts{
-		Databases: s.databases.len(), Tables: s.tables.len(), Partitions: s.partIDs.len(), Servers: s.servers.len(),
-		Clients: s.clients.len(), Keys: s.kv.len(), RemoteStorage: s.stored.len(), Principals: s.principals.len(),
-		Unassigned: s.unplacedTables.len() + s.unplacedParts,
-		Unhealthy:  s.unhealthy, ExpiredServers: s.expiredServers, FailingServers: s.failing.len(),
-		Znodes: s.znodes.byDepth.len(), ZooKeeperSessions: s.znodes.sessions.len(), Ephemerals: s.znodes.ephemerals.len(),
+		Databases: tree.Len(&s.databases), Tables: tree.Len(&s.tables), Partitions: tree.Len(&s.partIDs),
+		Servers: tree.Len(&s.servers), Clients: tree.Len(&s.clients), Keys: tree.Len(&s.kv),
+		RemoteStorage: tree.Len(&s.stored), Principals: tree.Len(&s.principals),
+		Unassigned: tree.Len(&s.unplacedTables) + s.unplacedParts,
+		Unhealthy:  s.unhealthy, ExpiredServers: s.expiredServers, FailingServers: tree.Len(&s.failing),
+		Znodes: tree.Len(&s.znodes.byDepth), ZooKeeperSessions: tree.Len(&s.znodes.sessions),
+		Ephemerals: tree.Len(&s.znodes.ephemerals),
 	}
 }
 

@@ -1,11 +1,14 @@
 package state
 
-import "github.com/stavedb/stave/catalog"
+import (
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
+)
 
 // findTable looks up a table by path. If id is set, a table with a different ID is treated as
 // missing.
 func (tx *Txn) findTable(path string, id catalog.Opt[catalog.TableID]) (*catalog.Table, *catalog.Error) {
-	t, ok := tx.s.tables.get(path)
+	t, ok := tree.Get(&tx.s.tables, path)
 	if !ok {
 		if _, _, err := catalog.SplitPath(path); err != nil {
 			return nil, asError(err)

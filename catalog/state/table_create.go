@@ -7,6 +7,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/datatype"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 func (tx *Txn) createTable(c catalog.CreateTable) (catalog.Result, *catalog.Error) {
@@ -15,10 +16,10 @@ func (tx *Txn) createTable(c catalog.CreateTable) (catalog.Result, *catalog.Erro
 	if err != nil {
 		return catalog.Result{}, err
 	}
-	if !tx.s.databases.has(database) {
+	if !tree.Has(&tx.s.databases, database) {
 		return catalog.Result{}, reject(catalog.ErrDatabaseNotExist, "database %s does not exist", database)
 	}
-	if t, ok := tx.s.tables.get(c.Table); ok {
+	if t, ok := tree.Get(&tx.s.tables, c.Table); ok {
 		if c.IfNotExists {
 			return catalog.Result{
 				Table:       catalog.Some(t.ID),

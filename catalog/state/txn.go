@@ -4,6 +4,7 @@ import (
 	"cmp"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 	"github.com/stavedb/stave/catalog/znode"
 )
 
@@ -111,7 +112,7 @@ func (tx *Txn) Apply(
 	res = tx.stamp(res)
 	// After ErrBusy, the command is retried with the same sequence number. The client's record is
 	// missing if the command removed it.
-	if client != nil && res.Rejection.Code != catalog.ErrBusy && tx.s.clients.has(client.ID) {
+	if client != nil && res.Rejection.Code != catalog.ErrBusy && tree.Has(&tx.s.clients, client.ID) {
 		tx.record(client, env.Sequence, res)
 	}
 	switch {

@@ -8,6 +8,7 @@ import (
 	"unique"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 	"github.com/stavedb/stave/internal/testing/testsize"
 )
 
@@ -108,7 +109,7 @@ func TestDropTable_TooLargeToScan(t *testing.T) {
 		}
 	}
 	h.quickly(10, func(int) catalog.Command { return PurgeDropped{Max: 4096} })
-	if err := h.last.Check(); err != nil || h.last.Purging() || h.last.droppedBuckets.len() > 0 {
+	if err := h.last.Check(); err != nil || h.last.Purging() || tree.Len(&h.last.droppedBuckets) > 0 {
 		t.Errorf("rows remain after the purge; check: %v", err)
 	}
 }
@@ -134,7 +135,7 @@ func TestPurgeDropped_StartsBehindNeededRecords(t *testing.T) {
 	purge := PurgeDropped{Max: 10, Before: 1}
 	h.unchanged(purge)
 	purge.From = h.last.Forgettable(purge.Before)
-	if h.must(purge); h.last.Forgettable(purge.Before).Set || h.last.droppedParts.len() != needed {
+	if h.must(purge); h.last.Forgettable(purge.Before).Set || tree.Len(&h.last.droppedParts) != needed {
 		t.Errorf("the purge from %+v did not remove exactly the last record", purge.From)
 	}
 }
@@ -209,7 +210,8 @@ func TestImport_FinishesTablesInSteps(t *testing.T) {
 	}
 	for h.must(catalog.ImportBatch{Import: importID, Last: true}).More {
 	}
-	if h.last.imports.len() > 0 || slices.ContainsFunc(slices.Collect(h.last.Tables("")), (*catalog.Table).Importing) {
+	if tree.Len(&h.last.imports) > 0 ||
+		slices.ContainsFunc(slices.Collect(h.last.Tables("")), (*catalog.Table).Importing) {
 		t.Error("the import is not complete")
 	}
 }

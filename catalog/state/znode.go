@@ -10,6 +10,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 	"github.com/stavedb/stave/catalog/znode"
 )
 
@@ -89,7 +90,7 @@ func systemZnodes() []Znode {
 // createSystemZnodes creates the system znodes if the tree is empty. A cluster that does not use znodes
 // therefore has none.
 func (tx *Txn) createSystemZnodes() {
-	if tx.s.znodes.byDepth.len() > 0 {
+	if tree.Len(&tx.s.znodes.byDepth) > 0 {
 		return
 	}
 	for _, z := range systemZnodes() {
@@ -101,16 +102,16 @@ func (tx *Txn) createSystemZnodes() {
 type znodeTree struct {
 	// byDepth holds all znodes, keyed by znodeKey. In this order, siblings are adjacent and come
 	// after their parent.
-	byDepth tree[string, *Znode]
+	byDepth tree.Map[string, *Znode]
 	// sessions maps each ZooKeeper session to the size of its ephemeral znodes. It includes sessions
 	// that own none. The orphans index is the same for closed sessions whose znodes have not all
 	// been deleted yet.
-	sessions, orphans tree[catalog.ClientID, int64]
+	sessions, orphans tree.Map[catalog.ClientID, int64]
 	// ephemerals is keyed by owner and path.
-	ephemerals tree[string, struct{}]
+	ephemerals tree.Map[string, struct{}]
 	// The containers index lists empty containers, ordered by the time at which they became empty.
 	// The timed index lists TTL znodes that have no children, ordered by expiration time.
-	containers, timed tree[string, struct{}]
+	containers, timed tree.Map[string, struct{}]
 }
 
 const depthBytes = 2
@@ -136,7 +137,7 @@ func numberedKey(n uint64, path string) string {
 
 // index returns the secondary index that z belongs in, and z's key in that index. It returns nil if
 // z belongs in no secondary index.
-func (t *znodeTree) index(z *Znode) (*tree[string, struct{}], string) {
+func (t *znodeTree) index(z *Znode) (*tree.Map[string, struct{}], string) {
 	switch {
 	case z == nil || z.Children > 0:
 	case z.Owner != 0:
@@ -154,19 +155,19 @@ func (t *znodeTree) index(z *Znode) (*tree[string, struct{}], string) {
 func (tx *Txn) putZnode(old, z *Znode) {
 	t, gen := &tx.s.znodes, tx.s.gen
 	if index, key := t.index(old); index != nil {
-		index.delete(gen, key)
+		tree.Delete(index, gen, key)
 	}
 	if index, key := t.index(z); index != nil {
-		index.set(gen, key, struct{}{})
+		tree.Set(index, gen, key, struct{}{})
 	}
 	if z == nil {
-		t.byDepth.delete(gen, old.key)
+		tree.Delete(&t.byDepth, gen, old.key)
 	} else {
 		if z.key == "" {
 			z.key = znodeKey(z.Path)
 			z.Path = z.key[depthBytes:] // the row and its key share memory
 		}
-		t.byDepth.set(gen, z.key, z)
+		tree.Set(&t.byDepth, gen, z.key, z)
 	}
 	t.countEphemeral(gen, old, -1)
 	t.countEphemeral(gen, z, 1)
@@ -187,18 +188,18 @@ func (t *znodeTree) countEphemeral(gen uint64, z *Znode, sign int64) {
 	if z == nil || z.Owner == 0 {
 		return
 	}
-	if n, ok := t.sessions.get(z.Owner); ok {
-		t.sessions.set(gen, z.Owner, n+sign*sizeOf(z))
+	if n, ok := tree.Get(&t.sessions, z.Owner); ok {
+		tree.Set(&t.sessions, gen, z.Owner, n+sign*sizeOf(z))
 	} else {
 		addTo(&t.orphans, gen, z.Owner, sign*sizeOf(z))
 	}
 }
 
 // Znode returns a znode by path. Until the tree is first used, it has no znodes, not even a root.
-func (s *State) Znode(path string) (*Znode, bool) { return s.znodes.byDepth.get(znodeKey(path)) }
+func (s *State) Znode(path string) (*Znode, bool) { return tree.Get(&s.znodes.byDepth, znodeKey(path)) }
 
 // Znodes returns an iterator over all znodes, ordered by depth and then by path.
-func (s *State) Znodes() iter.Seq[*Znode] { return s.znodes.byDepth.values }
+func (s *State) Znodes() iter.Seq[*Znode] { return tree.Values(&s.znodes.byDepth) }
 
 // ZnodeChildren returns an iterator over the children of a znode in name order. It starts at the
 // given name, or at the next higher name.
@@ -212,7 +213,7 @@ func (s *State) znodesBelow(path string, levels int, from string) iter.Seq[*Znod
 	path = strings.TrimSuffix(path, "/")
 	prefix := depthKey(strings.Count(path, "/")+levels, path+"/")
 	return func(yield func(*Znode) bool) {
-		s.znodes.byDepth.ascend(prefix+from, func(key string, z *Znode) bool {
+		tree.Ascend(&s.znodes.byDepth, prefix+from, func(key string, z *Znode) bool {
 			return strings.HasPrefix(key, prefix) && yield(z)
 		})
 	}
@@ -240,7 +241,7 @@ func (s *State) ZnodeSubtree(path, from string) iter.Seq[*Znode] {
 // ZnodeDescendants returns the number of znodes below z, at any depth.
 func (s *State) ZnodeDescendants(z *Znode) (total int) {
 	if z.Path == "/" {
-		return s.znodes.byDepth.len() - 1
+		return tree.Len(&s.znodes.byDepth) - 1
 	}
 	for level, count := 1, int(z.Children); count > 0; level++ {
 		total, count = total+count, 0
@@ -256,7 +257,7 @@ func (s *State) ZnodeDescendants(z *Znode) (total int) {
 func (s *State) Ephemerals(session catalog.ClientID, prefix string) iter.Seq[string] {
 	prefix = numberedKey(uint64(session), prefix)
 	return func(yield func(string) bool) {
-		s.znodes.ephemerals.ascend(prefix, func(key string, _ struct{}) bool {
+		tree.Ascend(&s.znodes.ephemerals, prefix, func(key string, _ struct{}) bool {
 			return strings.HasPrefix(key, prefix) && yield(key[numberBytes:])
 		})
 	}
@@ -273,11 +274,11 @@ func (tx *Txn) notify(t znode.EventType, z *Znode) {
 func (c *checker) znodes() {
 	t := &c.s.znodes
 	indexed, children, owned := 0, map[string]int32{}, map[catalog.ClientID]int64{}
-	for key, z := range t.byDepth.all {
+	for key, z := range tree.All(&t.byDepth) {
 		scan(c, z.Path, z)
 		c.key(catalog.ObjectZnode, key, znodeKey(z.Path))
 		if index, key := t.index(z); index != nil {
-			if indexed++; !index.has(key) {
+			if indexed++; !tree.Has(index, key) {
 				c.failf("I10: znode %s is missing from its index", z.Path)
 			}
 		}
@@ -293,7 +294,7 @@ func (c *checker) znodes() {
 			}
 		}
 	}
-	for z := range t.byDepth.values {
+	for z := range tree.Values(&t.byDepth) {
 		if z.Children != children[z.Path] {
 			c.failf("I10: znode %s has a count of %d children, but a scan found %d", z.Path, z.Children, children[z.Path])
 		}
@@ -305,16 +306,16 @@ func (c *checker) znodes() {
 	if len(children) > 0 {
 		c.failf("I19: %d parent znodes are missing, although their children exist", len(children))
 	}
-	if n := t.ephemerals.len() + t.containers.len() + t.timed.len(); n != indexed {
+	if n := tree.Len(&t.ephemerals) + tree.Len(&t.containers) + tree.Len(&t.timed); n != indexed {
 		c.failf("I10: the znode indexes have %d entries, but a scan found %d", n, indexed)
 	}
-	for id, n := range t.sessions.all {
-		if session, ok := c.s.clients.get(id); !ok || !session.ZooKeeper() || n != owned[id] {
+	for id, n := range tree.All(&t.sessions) {
+		if session, ok := tree.Get(&c.s.clients, id); !ok || !session.ZooKeeper() || n != owned[id] {
 			c.failf("I19: session %d is not a ZooKeeper session, or does not own %d bytes of znodes", id, n)
 		}
 		delete(owned, id)
 	}
-	if !maps.Equal(owned, maps.Collect(t.orphans.all)) {
-		c.failf("I10: %d closed sessions are indexed as owning znodes, but a scan found %v", t.orphans.len(), owned)
+	if !maps.Equal(owned, maps.Collect(tree.All(&t.orphans))) {
+		c.failf("I10: %d closed sessions are indexed as owning znodes, but a scan found %v", tree.Len(&t.orphans), owned)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 // ExpireZnodes deletes expired znodes that have no children, for one step of work:
@@ -39,10 +40,11 @@ func (s *State) ExpiredZnode(now catalog.Clocks, containerRetention catalog.Mill
 	due := func(key string, until catalog.Millis) bool {
 		return now.Held() == 0 && catalog.Millis(binary.BigEndian.Uint64([]byte(key[:numberBytes]))) <= until
 	}
-	if key, _, ok := s.znodes.timed.first(); ok && due(key, now.Wall) {
+	if key, _, ok := tree.First(&s.znodes.timed); ok && due(key, now.Wall) {
 		return key[numberBytes:], true
 	}
-	if key, _, ok := s.znodes.containers.first(); ok && (due(key, now.Wall-containerRetention) || s.hasExcessGarbage()) {
+	if key, _, ok := tree.First(&s.znodes.containers); ok &&
+		(due(key, now.Wall-containerRetention) || s.hasExcessGarbage()) {
 		return key[numberBytes:], true
 	}
 	return "", false

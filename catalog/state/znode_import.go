@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 	"github.com/stavedb/stave/catalog/znode"
 )
 
@@ -36,7 +37,7 @@ func (tx *Txn) importZnodes(c catalog.ImportZnodes) (catalog.Result, *catalog.Er
 }
 
 func (tx *Txn) checkZnodeImport(c catalog.ImportZnodes) *catalog.Error {
-	switch sessions := tx.s.znodes.sessions.len(); {
+	switch sessions := tree.Len(&tx.s.znodes.sessions); {
 	case len(c.Znodes) > catalog.MaxImportZnodes:
 		return rejectLimit(catalog.ErrTooLarge, catalog.MaxImportZnodes, uint64(len(c.Znodes)),
 			"import of %d znodes, limit %d", len(c.Znodes), catalog.MaxImportZnodes)

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 	"github.com/stavedb/stave/catalog/znode"
 )
 
@@ -52,7 +53,7 @@ func (tx *Txn) mirrorZnodes(c catalog.MirrorZnodes) (catalog.Result, *catalog.Er
 
 func (s *State) checkMirrorStep(c catalog.MirrorZnodes) *catalog.Error {
 	im, items := s.cluster.Import, len(c.Sessions)+len(c.Deletes)+len(c.Znodes)+len(c.Closed)
-	znodes, sessions := max(0, s.znodes.byDepth.len()-len(systemZnodes())), s.znodes.sessions.len()
+	znodes, sessions := max(0, tree.Len(&s.znodes.byDepth)-len(systemZnodes())), tree.Len(&s.znodes.sessions)
 	switch {
 	case c.Step < znode.StepClaim || c.Step > znode.StepAbort || c.Step != znode.StepWrite && items > 0:
 		return reject(catalog.ErrInvalidArgument, "step is %d with %d changes, want %d to %d, with changes only in step %d",
@@ -125,7 +126,7 @@ func (tx *Txn) mirrorChanges(c catalog.MirrorZnodes) *catalog.Error {
 		}
 	}
 	for _, id := range c.Closed {
-		if session, ok := tx.s.clients.get(id); ok && session.ZooKeeper() {
+		if session, ok := tree.Get(&tx.s.clients, id); ok && session.ZooKeeper() {
 			tx.deleteClient(session)
 		}
 	}
@@ -134,18 +135,18 @@ func (tx *Txn) mirrorChanges(c catalog.MirrorZnodes) *catalog.Error {
 
 func (tx *Txn) mirrorSession(s znode.ImportedSession) *catalog.Error {
 	id, ttl := catalog.ClientID(s.ID), catalog.Millis(s.TTL)
-	old, exists := tx.s.clients.get(id)
+	old, exists := tree.Get(&tx.s.clients, id)
 	switch err := checkClient("", ttl); {
 	case err != nil:
 		return err
 	case id == 0 || len(s.PasswordHash) != SessionHashBytes:
 		return reject(catalog.ErrInvalidArgument, "session %#x has a password hash of %d bytes, want a nonzero ID and %d",
 			id, len(s.PasswordHash), SessionHashBytes)
-	case exists && !old.ZooKeeper() || tx.s.znodes.orphans.has(id):
+	case exists && !old.ZooKeeper() || tree.Has(&tx.s.znodes.orphans, id):
 		return reject(catalog.ErrZnodeConflict, "the ID of session %#x belongs to another client", id)
 	case exists:
 		tx.updateClient(tx.touch(old, Envelope{}), func(c *Client) { c.TTL, c.PasswordHash = ttl, s.PasswordHash })
-	case tx.s.znodes.sessions.len() >= MaxZooKeeperSessions:
+	case tree.Len(&tx.s.znodes.sessions) >= MaxZooKeeperSessions:
 		return reject(catalog.ErrNoSpace, "the source has more than %d sessions", MaxZooKeeperSessions)
 	default:
 		tx.putClient(&Client{
@@ -166,7 +167,7 @@ func (tx *Txn) mirrorZnode(old *Znode, in *catalog.ImportedZnode) *catalog.Error
 		}
 		z.setData(slices.Concat(old.Data, in.Data), false)
 	}
-	if c, ok := tx.s.clients.get(z.Owner); ok && !c.ZooKeeper() || z.Owner != 0 && old != nil && old.Children > 0 {
+	if c, ok := tree.Get(&tx.s.clients, z.Owner); ok && !c.ZooKeeper() || z.Owner != 0 && old != nil && old.Children > 0 {
 		return reject(catalog.ErrZnodeConflict, "ephemeral znode %.128s has children, or its owner %#x is not a ZooKeeper "+
 			"session", z.Path, z.Owner)
 	}

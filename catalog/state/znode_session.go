@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 	"github.com/stavedb/stave/catalog/znode"
 )
 
@@ -88,7 +89,7 @@ func (tx *Txn) attachSession(c AttachSession) (catalog.Result, *catalog.Error) {
 		})
 		return catalog.Result{Changed: true, Client: id, NextSequence: 1}, nil
 	}
-	session, ok := tx.s.clients.get(c.ID)
+	session, ok := tree.Get(&tx.s.clients, c.ID)
 	if !ok || !bytes.Equal(session.PasswordHash, c.PasswordHash) && !session.Offered(c.PasswordHash) {
 		return catalog.Result{}, catalog.SessionExpired(c.ID)
 	}
@@ -101,8 +102,8 @@ func (tx *Txn) attachSession(c AttachSession) (catalog.Result, *catalog.Error) {
 	if c.Confirm {
 		return catalog.Result{Changed: true, Client: c.ID}, nil
 	}
-	owned, _ := tx.s.znodes.sessions.get(c.ID)
-	executed := session.Watermark + uint64(session.results.len())
+	owned, _ := tree.Get(&tx.s.znodes.sessions, c.ID)
+	executed := session.Watermark + uint64(tree.Len(&session.results))
 	session = tx.touch(session, Envelope{Ack: executed + catalog.ClientWindow})
 	tx.updateClient(session, func(row *Client) {
 		row.Name, row.TTL = c.Name, c.TTL
@@ -133,7 +134,7 @@ func (tx *Txn) attachSession(c AttachSession) (catalog.Result, *catalog.Error) {
 // executed. A command therefore never overtakes an earlier command that was lost, and a node can
 // safely resubmit both commands.
 func (c *Client) checkOrder(sequence uint64) *catalog.Error {
-	if next := c.Watermark + uint64(c.results.len()) + 1; c.ZooKeeper() && sequence != next {
+	if next := c.Watermark + uint64(tree.Len(&c.results)) + 1; c.ZooKeeper() && sequence != next {
 		return reject(catalog.ErrBusy, "sequence %d of session %d is out of order: the next one is %d", sequence, c.ID, next)
 	}
 	return nil
@@ -159,8 +160,8 @@ func (tx *Txn) closeZooKeeperSession(c *Client) {
 		}
 		tx.removeZnode(path)
 	}
-	left, _ := t.sessions.get(c.ID)
-	t.sessions.delete(gen, c.ID)
+	left, _ := tree.Get(&t.sessions, c.ID)
+	tree.Delete(&t.sessions, gen, c.ID)
 	addTo(&t.orphans, gen, c.ID, left)
 	tx.s.usage.pools[ephemeralReserve].add(gen, c.Account, -left)
 	tx.s.usage.pools[ephemeralReserve].add(gen, "", left)
@@ -175,7 +176,7 @@ func (s *State) firstEphemeral(session catalog.ClientID) (path string, ok bool) 
 
 // orphan returns an ephemeral znode whose session was closed, if there is one.
 func (s *State) orphan() (path string, ok bool) {
-	if id, _, ok := s.znodes.orphans.first(); ok {
+	if id, _, ok := tree.First(&s.znodes.orphans); ok {
 		return s.firstEphemeral(id)
 	}
 	return "", false

@@ -38,8 +38,10 @@ var allowedImports = map[string][]string{
 	"catalog/datatype":         {"catalog/internal/ident"},
 	"catalog/internal/ident":   {},
 	"catalog/internal/rowhash": {},
+	"catalog/internal/tree":    {},
 	"catalog/state": {
-		"catalog", "catalog/datatype", "catalog/internal/rowhash", "catalog/znode", "internal/codec", "internal/opcode",
+		"catalog", "catalog/datatype", "catalog/internal/rowhash", "catalog/internal/tree", "catalog/znode",
+		"internal/codec", "internal/opcode",
 	},
 	"catalog/znode": {"internal/codec"},
 	"certs":         {"internal/platform"},
