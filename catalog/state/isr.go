@@ -71,10 +71,8 @@ func (tx *Txn) checkISR(server catalog.ServerID, c *catalog.ISRChange, b *catalo
 		return catalog.ErrIneligibleReplica
 	}
 	for _, id := range c.ISR {
-		if v, _ := tree.Get(&tx.s.servers,
-			id,
-		); !slices.Contains(b.ISR, id) &&
-			!slices.Contains(c.Added, catalog.Lease{ID: id, Incarnation: v.Incarnation}) {
+		v, _ := tree.Get(&tx.s.servers, id)
+		if !slices.Contains(b.ISR, id) && !slices.Contains(c.Added, catalog.Lease{ID: id, Incarnation: v.Incarnation}) {
 			return catalog.ErrIneligibleReplica
 		}
 	}
