@@ -108,7 +108,9 @@ func (i *Image) Unmount() error {
 		return fmt.Errorf("unmount %s: %w", i.Dir, err)
 	}
 	i.mounted = false
-	return nil
+	// A mount namespace that was created in the meantime has a copy of the mount, so Mount would get the same
+	// instance of the file system, which may be shut down. Removing the mount point detaches all copies.
+	return errors.Join(os.Remove(i.Dir), os.Mkdir(i.Dir, 0o755))
 }
 
 func (i *Image) ioctl(req uint, arg int) error {
