@@ -212,7 +212,10 @@ func (a *app) randomCommand() *cobra.Command {
 kinds that the backend supports. With --nemesis, each round injects one of the named faults.
 
 With --tablets, the only workload appends rows to replicating tablet servers. Each round then also
-injects faults into those servers, moves buckets or restores a backup.`,
+injects faults into those servers, moves buckets or restores a backup.
+
+The history is kept in memory. With --heavy, a duration above 30 minutes is therefore divided into
+equal runs, each with a new cluster and the next seed.`,
 		Example: `  stave-chaos random --duration 10m --net netns
   stave-chaos random --nodes 5 --nemesis majorities-ring,bridge,kill
   stave-chaos random --tablets 4 --duration 30m --net netns`,
@@ -221,12 +224,11 @@ injects faults into those servers, moves buckets or restores a backup.`,
 			if err := o.validate(); err != nil {
 				return err
 			}
-			j, err := a.newJob("random", a.repeat(cmd), o.cluster().NodeIDs())
+			jobs, err := a.randomJobs(cmd, o)
 			if err != nil {
 				return err
 			}
-			j.Random = o
-			return a.runJobs(cmd.Context(), []*job{j}, 1)
+			return a.runJobs(cmd.Context(), jobs, 1)
 		},
 	}
 	a.addClusterFlags(cmd)
@@ -240,6 +242,34 @@ injects faults into those servers, moves buckets or restores a backup.`,
 	f.DurationVar(&o.MaxOutage, "max-outage", 0,
 		"in virtual time, fail if a client that reaches a majority has no successful call for longer")
 	return cmd
+}
+
+// maxHeavyRun limits the memory for the history, which grows by about 130 MB per minute and busy core.
+const maxHeavyRun = 30 * time.Minute
+
+// randomJobs returns the runs that together last for o.Duration.
+func (a *app) randomJobs(cmd *cobra.Command, o randomOptions) ([]*job, error) {
+	jobs := make([]*job, 1)
+	if o.Heavy && o.Duration > maxHeavyRun {
+		jobs = make([]*job, (o.Duration-1)/maxHeavyRun+1)
+		o.Duration /= time.Duration(len(jobs))
+		if err := cmd.Flags().Set("duration", o.Duration.String()); err != nil { // for the command that repeats a run
+			return nil, err
+		}
+	}
+	for i := range jobs {
+		name := "random"
+		if len(jobs) > 1 {
+			name = fmt.Sprint("random/seed-", a.seed)
+		}
+		j, err := a.newJob(name, a.repeat(cmd), o.cluster().NodeIDs())
+		if err != nil {
+			return nil, err
+		}
+		j.Random, jobs[i] = o, j
+		a.seed++
+	}
+	return jobs, nil
 }
 
 func (o randomOptions) validate() error {
