@@ -147,7 +147,7 @@ func TestMutants(t *testing.T) {
 				pkg, tests, _ := strings.Cut(m.unit, " ") // a pattern of tests may follow the package
 				out, err := exec.Command("go", "test", "-failfast", "-overlay", overlay, "-run", tests, "../../"+pkg).
 					CombinedOutput()
-				if err == nil || !failedLine.Match(out) {
+				if err == nil || !failedLine.Match(out) || strings.Contains(string(out), "panic: test timed out") {
 					t.Fatalf("%s\nthe tests of %s did not detect this mutant: %v\n%s", m.why, m.unit, err, out)
 				}
 				t.Logf("%s\ndetected after %s by the tests of %s: %s", m.why, time.Since(started).Round(time.Second), m.unit,
