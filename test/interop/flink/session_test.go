@@ -138,7 +138,8 @@ func (s *session) checkWriters(ctx context.Context, want int) error {
 		return err
 	}
 	for _, v := range job.Vertices {
-		if strings.HasPrefix(v.Name, "Writer") && v.Parallelism == want {
+		// A vertex is a chain of operators, such as "Map -> Writer : orders".
+		if strings.Contains("-> "+v.Name, "-> Writer") && v.Parallelism == want {
 			return nil
 		}
 	}
