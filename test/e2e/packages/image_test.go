@@ -154,7 +154,9 @@ func TestCompose(t *testing.T) {
 	}
 	compose("down")
 	compose("up --wait")
-	compose("exec -T n1 stave health --endpoints n1:7401,n2:7401,n3:7401")
+	// A node that starts first reports a DNS problem until it has resolved the names of the other containers.
+	awaitOutput(t, "", command[0], strings.Join(command[1:], " "),
+		"-f /srv/compose.yaml exec -T n1 stave health --endpoints n1:7401,n2:7401,n3:7401")
 	for _, i := range nodes {
 		awaitOutput(t, "value"+i, program, "kv get key"+i, "--endpoints 127.0.0.1:740"+i)
 		await(t, "the console", func() error { return probe("http://127.0.0.1:750" + i) })
