@@ -3,6 +3,7 @@ package packages
 import (
 	"crypto/x509"
 	"encoding/pem"
+	"fmt"
 	"net/http/httptest"
 	"os/exec"
 	"regexp"
@@ -155,8 +156,13 @@ func TestCompose(t *testing.T) {
 	compose("down")
 	compose("up --wait")
 	// A node that starts first reports a DNS problem until it has resolved the names of the other containers.
-	awaitOutput(t, "", command[0], strings.Join(command[1:], " "),
-		"-f /srv/compose.yaml exec -T n1 stave health --endpoints n1:7401,n2:7401,n3:7401")
+	health := strings.Fields("-f /srv/compose.yaml exec -T n1 stave health --endpoints n1:7401,n2:7401,n3:7401")
+	await(t, "a healthy cluster", func() error {
+		if out, err := exec.Command(command[0], slices.Concat(command[1:], health)...).CombinedOutput(); err != nil {
+			return fmt.Errorf("%w: %s", err, out)
+		}
+		return nil
+	})
 	for _, i := range nodes {
 		awaitOutput(t, "value"+i, program, "kv get key"+i, "--endpoints 127.0.0.1:740"+i)
 		await(t, "the console", func() error { return probe("http://127.0.0.1:750" + i) })
