@@ -2,8 +2,11 @@ package admission
 
 import (
 	"container/list"
+	"context"
 	"net"
+	"runtime"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -19,23 +22,24 @@ type Limits struct {
 
 // Listener limits the number of pending connections, which are connections that have not been
 // admitted yet. At the limit, each new connection replaces a pending connection. The listener
-// replaces rejected connections first, and then the oldest connection. Idle connections therefore
-// cannot lock out other clients.
+// replaces rejected connections first, and then an old connection of the host that has the most. Idle
+// connections therefore cannot lock out other clients.
 type Listener struct {
 	net.Listener
 	limit    int
 	replaced func()
 
 	mu      sync.Mutex
-	pending list.List     // holds *Conn values in arrival order and is guarded by mu
-	room    chan struct{} // signaled when a connection is removed from the pending list
+	pending list.List      // holds *Conn values ordered by Conn.protected, and is guarded by mu
+	hosts   map[string]int // the number of pending connections of each host; guarded by mu
+	room    chan struct{}  // signaled when a connection is removed from the pending list
 }
 
 // NewListener returns a listener whose connections are of type *Conn. It invokes the callback each
 // time it closes a pending connection to make room for a new one. Accept must be called by one
 // goroutine at a time.
 func NewListener(l net.Listener, limit int, replaced func()) *Listener {
-	return &Listener{Listener: l, limit: limit, replaced: replaced, room: make(chan struct{}, 1)}
+	return &Listener{Listener: l, limit: limit, replaced: replaced, hosts: map[string]int{}, room: make(chan struct{}, 1)}
 }
 
 // Accept implements net.Listener.
@@ -46,20 +50,28 @@ func (l *Listener) Accept() (net.Conn, error) {
 	}
 	limitUnsent(raw)
 	for oldest, wait := l.oldestIfFull(); oldest != nil; oldest, wait = l.oldestIfFull() {
-		select {
-		case <-l.room:
-		case <-time.After(wait):
-			if l.remove(oldest) {
-				l.replaced()
-				oldest.Abort()
+		if wait > 0 {
+			select {
+			case <-l.room:
+			case <-time.After(wait):
 			}
+		} else if l.remove(oldest) {
+			l.replaced()
+			oldest.Abort()
 		}
 	}
-	c := &Conn{Conn: raw, l: l, protected: time.Now().Add(minPending)}
+	c := &Conn{Conn: raw, l: l, host: hostOf(raw), protected: time.Now().Add(minPending)}
+	c.ctx, c.cancel = context.WithCancel(context.Background())
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	c.pending = l.pending.PushBack(c)
+	l.hosts[c.host]++
 	return c, nil
+}
+
+func hostOf(c net.Conn) string {
+	host, _, _ := net.SplitHostPort(c.RemoteAddr().String()) //nolint:errcheck // other addresses count as one host
+	return HostName(host)
 }
 
 // oldestIfFull returns the next connection to replace, and how long to wait before replacing it. It
@@ -70,8 +82,28 @@ func (l *Listener) oldestIfFull() (*Conn, time.Duration) {
 	if l.pending.Len() < l.limit {
 		return nil, 0
 	}
-	c := l.pending.Front().Value.(*Conn)
+	e := l.pending.Front()
+	c := e.Value.(*Conn)
+	for range l.limit / 2 { // waiting for a connection in the newer half would slow down Accept
+		if other := e.Value.(*Conn); !c.rejected && l.hosts[other.host] > l.hosts[c.host] {
+			c = other
+		}
+		e = e.Next()
+	}
 	return c, time.Until(c.protected)
+}
+
+// extend protects a pending connection for longer, because the server has kept it waiting.
+func (l *Listener) extend(c *Conn, waited time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if c.pending == nil {
+		return
+	}
+	c.protected = c.protected.Add(min(waited, minPending))
+	for e := c.pending.Next(); e != nil && e.Value.(*Conn).protected.Before(c.protected); e = c.pending.Next() {
+		l.pending.MoveAfter(c.pending, e)
+	}
 }
 
 // demote marks a connection as the next one to be replaced. The connection stays open until it is
@@ -80,7 +112,7 @@ func (l *Listener) demote(c *Conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if c.pending != nil {
-		c.protected = time.Now()
+		c.protected, c.rejected = time.Now(), true
 		l.pending.MoveToFront(c.pending)
 	}
 }
@@ -94,6 +126,9 @@ func (l *Listener) remove(c *Conn) bool {
 	}
 	l.pending.Remove(c.pending)
 	c.pending = nil
+	if l.hosts[c.host]--; l.hosts[c.host] == 0 {
+		delete(l.hosts, c.host)
+	}
 	select {
 	case l.room <- struct{}{}:
 	default:
@@ -105,13 +140,41 @@ func (l *Listener) remove(c *Conn) bool {
 type Conn struct {
 	net.Conn
 	l         *Listener
+	host      string
+	ctx       context.Context // done after Abort
+	cancel    func()
+	rejected  bool          // guarded by l.mu
 	protected time.Time     // guarded by l.mu
 	pending   *list.Element // guarded by l.mu
+	admitted  atomic.Bool
+	received  atomic.Int64 // bytes read before admission
 
 	mu           sync.Mutex // guards the fields below
 	reservations []*Reservation
 	closed       bool
 }
+
+// A connection that has sent freeBytes without being admitted is read in steps of stepBytes.
+const freeBytes, stepBytes = 16 << 10, 1 << 10
+
+// Read implements net.Conn. Until the connection is admitted, it lets other goroutines run between
+// steps. Otherwise, each connection that always has input would run for the scheduler's entire time
+// slice of 10 ms, and a hundred of them would delay Raft's heartbeats by an election timeout.
+func (c *Conn) Read(p []byte) (int, error) {
+	if c.Admitted() {
+		return c.Conn.Read(p)
+	}
+	if c.received.Load() >= freeBytes {
+		runtime.Gosched()
+		p = p[:min(len(p), stepBytes)]
+	}
+	n, err := c.Conn.Read(p)
+	c.received.Add(int64(n))
+	return n, err
+}
+
+// Admitted reports whether Admit has charged the connection to a principal.
+func (c *Conn) Admitted() bool { return c.admitted.Load() }
 
 // Charge is an amount to reserve from a budget.
 type Charge struct {
@@ -126,7 +189,7 @@ type Charge struct {
 func (c *Conn) Admit(p Principal, charges []Charge) (failed int, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.reservations != nil || c.closed {
+	if c.Admitted() || c.closed {
 		return 0, nil
 	}
 	for i, charge := range charges {
@@ -138,6 +201,7 @@ func (c *Conn) Admit(p Principal, charges []Charge) (failed int, err error) {
 		}
 		c.reservations = append(c.reservations, r)
 	}
+	c.admitted.Store(true)
 	c.l.remove(c)
 	return 0, nil
 }
@@ -150,8 +214,9 @@ func (c *Conn) releaseLocked() {
 }
 
 // Abort makes all reads and writes fail, so that the owner closes the connection. It acquires no
-// lock, so it can serve as the evict function of a reservation.
+// lock of this package, so it can serve as the evict function of a reservation.
 func (c *Conn) Abort() {
+	c.cancel()
 	_ = c.Conn.Close() //nolint:errcheck // the owner's next read or write reports any failure
 }
 

@@ -50,7 +50,12 @@ func NewFront(reason func() Waiting, c *certs.Credentials) *Front {
 			if t, ok := c.(*tls.Conn); ok {
 				c = t.NetConn()
 			}
-			return context.WithValue(ctx, socketKey{}, c)
+			return context.WithValue(ctx, socketKey{}, admission.ConnOf(c))
+		},
+		ConnState: func(c net.Conn, s http.ConnState) {
+			if t, ok := c.(*tls.Conn); ok && s == http.StateActive { // net/http has no hook for the end of the handshake
+				admission.EndHandshake(t.NetConn())
+			}
 		},
 		ReadHeaderTimeout: headerTimeout, // also limits the TLS handshake
 		ReadTimeout:       bodyTimeout,
@@ -131,7 +136,7 @@ func (f *Front) Mounted(insecure bool) http.Handler {
 func (f *Front) Serve(l net.Listener) error {
 	serve := f.http.Serve
 	if f.http.TLSConfig != nil {
-		serve = func(l net.Listener) error { return f.http.ServeTLS(l, "", "") }
+		serve = func(l net.Listener) error { return f.http.ServeTLS(admission.LimitHandshakes(l), "", "") }
 	}
 	if err := serve(rpc.Listen(idleTimeoutListener{l}, func() {
 		(*f.rejected.Load())()

@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/binary"
 	"net"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -25,6 +26,11 @@ const (
 // sharedWait is how long a message on a shared stream may wait for memory. After that time, the
 // stream is closed.
 const sharedWait = 3 * time.Second
+
+// A connection processes turnFrames frames before other goroutines get to run; see admission.Conn.Read.
+// A frame that starts a call counts as callFrames. After its first turn, an unauthenticated connection
+// gets one frame per turn.
+const turnFrames, callFrames = 64, 16
 
 // meteredConn wraps a gRPC connection above the TLS layer. It tracks the HTTP/2 frames in both
 // directions, so that each call can be charged for the bytes that gRPC buffers for that call.
@@ -54,6 +60,7 @@ type meteredConn struct {
 	in      *bufio.Reader
 	unread  int // bytes of the current frame that gRPC has not read yet
 	headers frameHeader
+	frames  int // number of frames in this turn
 	// If the current frame is the last frame of a call, m.ended points to that call's inbound
 	// state.
 	ended *inbound
@@ -144,6 +151,12 @@ func (m *meteredConn) inspect() error {
 		m.ended.finish()
 		m.ended = nil
 	}
+	if m.frames++; m.frames > turnFrames && m.socket != nil {
+		runtime.Gosched()
+		if m.socket.Admitted() {
+			m.frames = 0
+		}
+	}
 	b, err := m.in.Peek(frameHeaderBytes)
 	if err != nil {
 		return err
@@ -152,6 +165,7 @@ func (m *meteredConn) inspect() error {
 	switch {
 	case h.kind == http2.FrameHeaders:
 		m.headers = h
+		m.frames += callFrames - 1
 	case h.kind == http2.FrameRSTStream:
 		m.closeStream(h.stream)
 	case h.kind == http2.FrameData && h.length <= maxFrameBytes:

@@ -128,10 +128,12 @@ func (p portCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.Au
 	info := connInfo{remote: raw.RemoteAddr().String()}
 	memory, inMemory := raw.(memoryConn)
 	info.gateway, info.local = memory.gateway, inMemory && !memory.gateway
-	socket, _ := raw.(*admission.Conn)
+	socket := admission.ConnOf(raw)
 	if p.tls != nil && !inMemory {
 		c := tls.Server(raw, p.tls)
-		if err := c.Handshake(); err != nil { // gRPC's ConnectionTimeout limits the handshake
+		err := c.Handshake() // gRPC's ConnectionTimeout limits the handshake
+		admission.EndHandshake(raw)
+		if err != nil {
 			certs.RejectPlaintext(err)
 			_ = raw.Close()
 			return nil, nil, err

@@ -22,6 +22,7 @@ import (
 	"google.golang.org/grpc/test/bufconn"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/internal/admission"
 	"github.com/stavedb/stave/internal/server"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -226,7 +227,11 @@ func (s *Server) options(tp trace.TracerProvider) []grpc.ServerOption {
 // Serve serves gRPC on l, with TLS if the node has certificates. It blocks until l fails or Close
 // is called, and returns nil after Close. It closes l.
 func (s *Server) Serve(l net.Listener) error {
-	err := s.grpc.Serve(Listen(l, s.handlers.Rejected("pending_connections")))
+	l = Listen(l, s.handlers.Rejected("pending_connections"))
+	if s.node.TLS() != nil {
+		l = admission.LimitHandshakes(l)
+	}
+	err := s.grpc.Serve(l)
 	if err == nil || s.handlers.Stopping().Err() != nil {
 		return nil //nolint:nilerr // Close has stopped the server
 	}

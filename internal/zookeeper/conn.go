@@ -103,8 +103,9 @@ type conn struct {
 }
 
 // serve handles a connection until it is closed.
-func (s *Server) serve(raw *admission.Conn, config *tls.Config) {
-	c := &conn{server: s, tls: config, established: time.Now(), raw: raw, stream: raw}
+func (s *Server) serve(nc net.Conn, config *tls.Config) {
+	raw := admission.ConnOf(nc)
+	c := &conn{server: s, tls: config, established: time.Now(), raw: raw, stream: nc}
 	c.ctx, c.close = context.WithCancelCause(s.ctx)
 	abort := func() {
 		// The session may expire while the kernel is still sending.
@@ -187,8 +188,9 @@ func (c *conn) open() (first [lengthBytes]byte, err error) {
 	}
 	c.caller.Store(znode.NewCaller([]znode.Identity{{Scheme: znode.SchemeIP, ID: c.host()}}))
 	if c.tls != nil {
-		secure := tls.Server(c.raw, c.tls)
+		secure := tls.Server(c.stream, c.tls)
 		err := secure.HandshakeContext(c.ctx)
+		admission.EndHandshake(c.stream)
 		if err != nil {
 			err = fmt.Errorf("the TLS handshake failed: %w", err)
 		} else if chains := secure.ConnectionState().VerifiedChains; len(chains) > 0 {

@@ -134,6 +134,9 @@ func (s *Server) Close() {
 }
 
 func (s *Server) accept(l net.Listener, config *tls.Config) error {
+	if config != nil {
+		l = admission.LimitHandshakes(l)
+	}
 	for {
 		nc, err := l.Accept()
 		var temporary interface{ Temporary() bool } // for example, the process has too many open files
@@ -142,7 +145,7 @@ func (s *Server) accept(l net.Listener, config *tls.Config) error {
 		} else if err != nil {
 			return err
 		}
-		s.tasks.Go(func() { s.serve(nc.(*admission.Conn), config) }) //nolint:errcheck // the listener returns this type
+		s.tasks.Go(func() { s.serve(nc, config) })
 	}
 }
 

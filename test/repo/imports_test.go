@@ -64,7 +64,7 @@ var allowedImports = map[string][]string{
 	"internal/consensus/raftlog": {
 		"internal/failpoint", "internal/latency", "internal/platform",
 	},
-	"internal/consensus/raftnet": {"certs", "internal/latency", "internal/codec"},
+	"internal/consensus/raftnet": {"certs", "internal/admission", "internal/latency", "internal/codec"},
 	"internal/failpoint":         {},
 	"internal/feed":              {"catalog", "routing", "internal/guard"},
 	"internal/gateway": {

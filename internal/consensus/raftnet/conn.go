@@ -10,6 +10,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/stavedb/stave/internal/admission"
 )
 
 // connKind identifies the traffic that a connection carries. Each kind has its own connection to a
@@ -84,6 +86,7 @@ func (c *conn) secure(raw net.Conn) (err error) {
 		handshake := creds.DialPeer
 		if c.accepted {
 			handshake = creds.AcceptPeer
+			defer admission.EndHandshake(raw)
 		}
 		if c.stream, c.nodes, err = handshake(c.ctx, c.stream); err != nil {
 			return fmt.Errorf("TLS: %w", err)

@@ -7,6 +7,8 @@ import (
 	"net"
 	"slices"
 	"sync/atomic"
+
+	"github.com/stavedb/stave/internal/admission"
 )
 
 // errQueryDone closes the connection of a completed identity query.
@@ -48,6 +50,9 @@ func (m *Mux) receive(c *conn, raw net.Conn) error {
 		return rejected(h.From.Node, why.Code, "%s", why.Reason)
 	case h.To == "":
 		return errQueryDone
+	}
+	if _, err := admission.ConnOf(raw).Admit(admission.Principal{}, nil); err != nil {
+		return err
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -14,11 +14,10 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/internal/admission"
 )
 
-// maxHandshakes limits the number of accepted connections that are still in their handshake. When
-// the limit is exceeded, the oldest of those connections is closed. A real node completes its
-// handshake in milliseconds, so idle connections cannot lock nodes out.
+// maxHandshakes limits the number of accepted connections that are still in their handshake.
 const maxHandshakes = 256
 
 // MuxConfig specifies this node's identity and its rules for admitting peers.
@@ -106,6 +105,10 @@ func Listen(cfg MuxConfig) (*Mux, error) {
 	l, err := cfg.Network.Listen(cfg.Listen)
 	if err != nil {
 		return nil, fmt.Errorf("listen on raft port %s: %w", cfg.Listen, err)
+	}
+	l = admission.NewListener(l, maxHandshakes, func() {})
+	if cfg.TLS != nil {
+		l = admission.LimitHandshakes(l)
 	}
 	m := &Mux{cfg: cfg, listener: l}
 	m.mu.logged = map[string]time.Time{}
@@ -234,10 +237,6 @@ func (m *Mux) accept() {
 			m.warn("accept", "failed to accept a connection on the Raft port", "error", err)
 			time.Sleep(100 * time.Millisecond) // too many open files, for example
 			continue
-		}
-		handshaking := m.connsOf(func(c *conn) bool { return c.accepted && c.peer.Directory == "" })
-		if len(handshaking) > maxHandshakes {
-			handshaking[0].close(errors.New("raftnet: too many handshakes"))
 		}
 	}
 }
