@@ -31,6 +31,9 @@ type call struct {
 	// If reportsUnknown is true, the call fails with an unknown outcome when its response is lost,
 	// even though the call is idempotent.
 	reportsUnknown bool
+	// batched is true for a command on the command stream. Its rejections arrive as results, so an error
+	// reveals nothing about earlier attempts.
+	batched bool
 	// sent is set if an earlier attempt of a write may have been executed, or may still be
 	// executed.
 	sent       bool
@@ -87,7 +90,7 @@ func (a *call) run(ctx context.Context, attempt func(context.Context, *link) err
 		err = a.c.try(ctx, l, attempt)
 		s := a.classify(ctx, l, err)
 		if s == stepDone {
-			if err != nil && a.sent && neverRan(err) {
+			if err != nil && a.sent && (a.batched || neverRan(err)) {
 				a.tr.record(err)
 				return a.end(ctx, nil)
 			}

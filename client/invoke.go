@@ -88,15 +88,30 @@ func (c *Client) write(
 		}
 		return c.unary(a.tr.Method, withRef(req, ref), reply, opts)(ctx, l)
 	})
-	c.resolveOutcome(a, err)
+	c.resolveOutcome(a, err, c.cancelUnary)
 	return err
+}
+
+func (c *Client) cancelUnary(ctx context.Context, a *call) (catalog.Result, error) {
+	reply := &pb.WriteResponse{}
+	err := a.run(ctx, func(ctx context.Context, l *link) error {
+		return c.unary(a.tr.Method, &pb.CancelWriteRequest{Client: a.ticket.ref()}, reply, nil)(ctx, l)
+	})
+	return resultOf(reply, err), err
+}
+
+// cancelBatched cancels a batched command. A unary call costs several times as much as the command did,
+// so the timeouts of an overloaded cluster would increase its load.
+func (c *Client) cancelBatched(ctx context.Context, a *call) (catalog.Result, error) {
+	req := &pb.CancelWriteRequest{}
+	return c.runBatched(ctx, a, req, encodeMember(commandFields, req))
 }
 
 // resolveOutcome cancels a write in the background if the write failed with an unknown outcome. The
 // cluster responds to the cancellation either with the write's result, or with a guarantee that the
 // write will never be executed. Only then may the watermark advance past the write's sequence
 // number.
-func (c *Client) resolveOutcome(a *call, err error) {
+func (c *Client) resolveOutcome(a *call, err error, cancel func(context.Context, *call) (catalog.Result, error)) {
 	t := a.ticket
 	if t.reg == nil || !errors.Is(err, catalog.ErrOutcomeUnknown) {
 		return
@@ -106,16 +121,13 @@ func (c *Client) resolveOutcome(a *call, err error) {
 		for {
 			again := c.newCall(pb.Cluster_CancelWrite_FullMethodName, kindWrite, true)
 			again.ticket, again.sent = t, true
-			reply := &pb.WriteResponse{}
-			err := again.run(ctx, func(ctx context.Context, l *link) error {
-				return c.unary(again.tr.Method, &pb.CancelWriteRequest{Client: t.ref()}, reply, nil)(ctx, l)
-			})
+			res, err := cancel(ctx, again)
 			switch {
 			case errors.Is(err, catalog.ErrCanceled):
 				o.end(OutcomeNever, catalog.Result{})
 				return
 			case !errors.Is(err, catalog.ErrOutcomeUnknown):
-				o.end(OutcomeKnown, resultOf(reply, err))
+				o.end(OutcomeKnown, res)
 				return
 			case t.lost() || ctx.Err() != nil || !pause(ctx, maxBackoff):
 				o.end(OutcomeLost, catalog.Result{})
@@ -157,8 +169,18 @@ func (c *Client) Do(ctx context.Context, cmd catalog.Command) (catalog.Result, e
 	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
 	a := c.newCall(cmd.Kind().String(), kindWrite, true)
+	res, err := c.runBatched(ctx, a, req, encoded)
+	if err != nil {
+		c.resolveOutcome(a, err, c.cancelBatched)
+	}
+	return res, err
+}
+
+// runBatched performs a write on the command stream. The encoded argument comes from encodeMember.
+func (c *Client) runBatched(ctx context.Context, a *call, req wire.Request, encoded []byte) (catalog.Result, error) {
+	a.batched = true
 	var out *pb.CommandOutcome
-	err = a.run(ctx, func(ctx context.Context, l *link) (err error) {
+	err := a.run(ctx, func(ctx context.Context, l *link) (err error) {
 		k := sequencedCommand{a.ticket.seq, encoded}
 		if out, err = c.commandDirect(ctx, l, a.ticket, req); out == nil && err == nil {
 			_, out, err = l.commands.do(ctx, a.ticket.reg, k, len(encoded))
@@ -174,7 +196,6 @@ func (c *Client) Do(ctx context.Context, cmd catalog.Command) (catalog.Result, e
 		return nil
 	})
 	if err != nil {
-		c.resolveOutcome(a, err)
 		return resultOf(nil, err), err
 	}
 	res := wire.ResultFromProto(out.GetResult())

@@ -77,6 +77,42 @@ func TestWrite_PermissionRevokedBetweenAttempts(t *testing.T) {
 	}
 }
 
+// A node that refuses a retry or a cancellation has not looked up the first attempt.
+func TestOutcome_RetryIsRefused(t *testing.T) {
+	for _, code := range []catalog.Code{catalog.ErrTooLarge, catalog.ErrUnknownCommand, catalog.ErrInvalidArgument} {
+		inBubble(t, func(t *testing.T) {
+			f := newFake(t, 1)
+			c := f.client(WithTimeout(time.Second))
+			var lost time.Time
+			f.hook(func(*fakeNode, any) error {
+				if time.Since(lost) < 3*time.Second {
+					return &catalog.Error{Code: code}
+				}
+				return nil
+			}, func(*fakeNode, any) bool {
+				first := lost.IsZero()
+				if first {
+					lost = time.Now()
+				}
+				return first
+			})
+			_, err := c.Do(t.Context(), catalog.PutKV{Key: "k"})
+			call, ok := errors.AsType[*CallError](err)
+			if !ok || call.Code != catalog.ErrOutcomeUnknown {
+				t.Fatalf("error = %v, want OUTCOME_UNKNOWN", err)
+			}
+			if res, s := c.Outcome(t.Context(), call.Client, call.Sequence); s != OutcomeKnown || res.Err() != nil {
+				t.Errorf("after %s: Outcome() = %s with %v, want known and successful", code, s, res.Err())
+			}
+			f.mu.Lock()
+			defer f.mu.Unlock()
+			if len(f.batches) <= call.Attempts {
+				t.Error("the cancellation was not sent on the command stream")
+			}
+		})
+	}
+}
+
 // A write that times out is canceled in the background, and its outcome can be read later. The
 // watermark advances past its sequence number only once the outcome is known.
 func TestOutcome_AfterTimeout(t *testing.T) {
