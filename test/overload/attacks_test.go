@@ -47,18 +47,20 @@ type attempt func(ctx context.Context, a *attacker, i int) error
 // attacker holds the principal of an attack and that principal's connections to the target node.
 type attacker struct {
 	*principal
+	*identity
 	tally
 	target       *node
-	host         host // for the ZooKeeper port
+	host         host
 	conns        [4]*grpc.ClientConn
 	http1, http2 *http.Transport
-	lease        catalog.Lease // set only if the attacker has the tablet role
-	led          *pb.ISRChange // a bucket that the tablet server leads
 }
 
 const (
 	large = 4_000_000 // bytes, just below the message size limit
 	held  = outcome("held")
+
+	preface      = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00" // with empty SETTINGS
+	windowUpdate = "\x00\x00\x04\x08\x00\x00\x00\x00\x00\x00\x00\x00\x01"
 )
 
 func attacks() []attack {
@@ -211,12 +213,12 @@ func cancelWrites(ctx context.Context, a *attacker, i int) error {
 }
 
 func adjustISR(ctx context.Context, a *attacker, i int) error {
-	change := proto.CloneOf(a.led)
+	change := proto.CloneOf(a.Led)
 	for id := range int32(230_000) {
 		change.Isr = append(change.Isr, id)
 	}
 	req := &pb.AdjustISRRequest{
-		ServerId: int32(a.lease.ID), Incarnation: uint64(a.lease.Incarnation), Changes: []*pb.ISRChange{change},
+		ServerId: int32(a.Lease.ID), Incarnation: uint64(a.Lease.Incarnation), Changes: []*pb.ISRChange{change},
 	}
 	res, err := pb.NewPlacementClient(a.conn(i)).AdjustISR(ctx, req)
 	if codes := res.GetResult().GetBucketCodes(); len(codes) > 0 && codes[0] != 0 {
@@ -308,7 +310,7 @@ func burstOfLayouts(ctx context.Context, a *attacker, _ int) error {
 
 func unreadFeed(ctx context.Context, a *attacker, i int) error {
 	return unread(pb.Placement_Feed_FullMethodName, &pb.FeedRequest{
-		ServerId: int32(a.lease.ID), Incarnation: uint64(a.lease.Incarnation),
+		ServerId: int32(a.Lease.ID), Incarnation: uint64(a.Lease.Incarnation),
 	})(ctx, a, i)
 }
 
@@ -317,14 +319,13 @@ func unreadFeed(ctx context.Context, a *attacker, i int) error {
 func holdConnection(protocol string) attempt {
 	return func(ctx context.Context, a *attacker, _ int) error {
 		addr, hello, ping := a.target.http, "", "GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"
-		if protocol == "h2" { // the preface with empty SETTINGS, and a WINDOW_UPDATE as a keepalive
-			addr, hello, ping = a.target.api, "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00",
-				"\x00\x00\x04\x08\x00\x00\x00\x00\x00\x00\x00\x00\x01"
+		if protocol == "h2" {
+			addr, hello, ping = a.target.api, preface, windowUpdate
 		}
 		cfg := a.tls.Clone()
 		// Use X25519, because it has the cheapest handshake.
 		cfg.NextProtos, cfg.CurvePreferences = []string{protocol}, []tls.CurveID{tls.X25519}
-		conn, err := (&tls.Dialer{Config: cfg}).DialContext(ctx, "tcp", addr)
+		conn, err := (&tls.Dialer{NetDialer: a.host.dialer(), Config: cfg}).DialContext(ctx, "tcp", addr)
 		if err != nil {
 			return err
 		}

@@ -29,8 +29,8 @@ import (
 const nodeBytes = 1 << 30
 
 type node struct {
-	id, api, http, zooKeeper string
-	pid                      int
+	id, raft, api, http, zooKeeper string
+	pid                            int
 }
 
 // cluster is a cluster of three stave processes. Its methods fail the test on error.
@@ -67,7 +67,7 @@ func startCluster(t *testing.T) *cluster {
 	}
 	addrs := testport.Addrs(t, 12)
 	for i := range 3 {
-		n := &node{id: fmt.Sprint("n", i+1), api: addrs[3+i], http: addrs[6+i], zooKeeper: addrs[9+i]}
+		n := &node{id: fmt.Sprint("n", i+1), raft: addrs[i], api: addrs[3+i], http: addrs[6+i], zooKeeper: addrs[9+i]}
 		cmd := exec.Command(binary, "server", "--id", n.id, "--data-dir", filepath.Join(dir, n.id), "--pprof",
 			"--raft-addr", addrs[i], "--api-addr", n.api, "--http-addr", n.http,
 			"--zookeeper-addr", n.zooKeeper, "--zookeeper-plaintext",
@@ -117,12 +117,16 @@ func (c *cluster) principal(name string, permission catalog.Permission) *princip
 	if permission != (catalog.Permission{}) {
 		c.do(catalog.Grant{Principal: name, Permission: permission})
 	}
-	return &principal{dir, must(certs.Open(certs.InDir(dir)))(c.t).Client()}
+	return openPrincipal(c.t, dir)
 }
 
-// anonymous returns a caller that has no certificate.
-func (c *cluster) anonymous() *principal {
-	return &principal{tls: &tls.Config{RootCAs: c.operator.tls.RootCAs}}
+func openPrincipal(t *testing.T, dir string) *principal {
+	return &principal{dir, must(certs.Open(certs.InDir(dir)))(t).Client()}
+}
+
+// anonymous returns a caller that trusts the same CAs, but has no certificate.
+func (p *principal) anonymous() *principal {
+	return &principal{tls: &tls.Config{RootCAs: p.tls.RootCAs}}
 }
 
 func (c *cluster) client(p *principal) *client.Client {
@@ -134,9 +138,9 @@ func (c *cluster) client(p *principal) *client.Client {
 
 // dial returns a connection that neither retries nor fails over. Its flow control window is fixed,
 // so an unread response stays in the node's memory.
-func (p *principal) dial(n *node) *grpc.ClientConn {
-	conn, err := grpc.NewClient(n.api, grpc.WithTransportCredentials(credentials.NewTLS(p.tls)), grpc.WithNoProxy(),
-		grpc.WithStaticStreamWindowSize(64<<10), grpc.WithStaticConnWindowSize(16<<20))
+func (p *principal) dial(n *node, opts ...grpc.DialOption) *grpc.ClientConn {
+	conn, err := grpc.NewClient(n.api, append(opts, grpc.WithTransportCredentials(credentials.NewTLS(p.tls)),
+		grpc.WithNoProxy(), grpc.WithStaticStreamWindowSize(64<<10), grpc.WithStaticConnWindowSize(16<<20))...)
 	if err != nil {
 		panic(err) // unreachable, because the options are constant
 	}

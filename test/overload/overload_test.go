@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"net/http"
 	"os"
 	"runtime"
 	"slices"
@@ -18,7 +17,6 @@ import (
 	"testing"
 	"time"
 
-	"golang.org/x/time/rate"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
 
@@ -30,7 +28,7 @@ import (
 
 var (
 	duration = flag.Duration("duration", 0, "how long to attack the cluster; 0 skips the test")
-	only     = flag.String("attacks", "", "comma-separated list of attacks to run, or 'none' (default: all)")
+	only     = flag.String("attacks", "", "comma-separated list of attacks to run, or 'none' (default: all but floods)")
 	scale    = flag.Float64("scale", 1, "multiplier for the rates of all attacks")
 	follower = flag.Bool("follower", false, "attack a follower instead of the leader")
 )
@@ -58,35 +56,43 @@ func skipUnlessRequested(t *testing.T) {
 
 func TestOverload(t *testing.T) {
 	skipUnlessRequested(t)
-	selected := selectAttacks(t)
+	if os.Getenv(attackerEnv) != "" {
+		runAttacks(t, selectAttacks(t, *only))
+	} else {
+		overload(t, *only, *duration)
+	}
+}
+
+// overload attacks a new cluster. The names have the format of the -attacks flag.
+func overload(t *testing.T, names string, duration time.Duration) {
+	selected := selectAttacks(t, names)
 	r := &run{cluster: startCluster(t), victims: map[string]*tally{}}
 	leader, before := r.leader()
 	if r.target = leader; *follower {
 		r.target = r.nodes[(slices.Index(r.nodes, leader)+1)%len(r.nodes)]
 	}
-	attackers := r.prepare(selected)
+	plan := r.prepare(selected)
 
 	ctx, stop := context.WithCancel(t.Context())
-	defer time.AfterFunc(*duration, stop).Stop() // avoid a context deadline, because it would be sent to the nodes
+	defer time.AfterFunc(duration, stop).Stop() // avoid a context deadline, because it would be sent to the nodes
 	start := time.Now()
 	var wg sync.WaitGroup
 	for _, n := range r.nodes {
 		wg.Go(func() { r.watchMemory(ctx, n, stop) })
 	}
 	wg.Go(func() {
-		d := min(*duration, time.Minute)
+		d := min(duration, time.Minute)
 		r.saveProfile(r.target, fmt.Sprint("profile?seconds=", int(d.Seconds())), "cpu", d+victimTimeout)
 	})
 	for _, loop := range r.loops {
 		wg.Go(func() { loop(ctx) })
 	}
+	r.attack(ctx, names, plan)
+	stop()
 	wg.Wait()
 
-	t.Logf("attacked %s for %v; attackers and victims used %v of CPU time", r.target.id,
+	t.Logf("attacked %s for %v; victims used %v of CPU time", r.target.id,
 		time.Since(start).Round(time.Second), cpuTime(os.Getpid()))
-	for i, a := range selected {
-		t.Logf("attack %-16s %v", a.name, &attackers[i].tally)
-	}
 	for _, name := range slices.Sorted(maps.Keys(r.victims)) {
 		v := r.victims[name]
 		t.Logf("victim %-16s p50 %v, p99 %v, max %v; %v", name, v.percentile(50), v.percentile(99), v.percentile(100), v)
@@ -107,12 +113,13 @@ func TestOverload(t *testing.T) {
 	}
 }
 
-func selectAttacks(t *testing.T) (selected []attack) {
+func selectAttacks(t *testing.T, names string) (selected []attack) {
 	all := append(attacks(), zooKeeperAttacks()...)
-	if *only == "" {
+	if names == "" {
 		return all
 	}
-	for name := range strings.SplitSeq(*only, ",") {
+	all = append(all, floods()...)
+	for name := range strings.SplitSeq(names, ",") {
 		if i := slices.IndexFunc(all, func(a attack) bool { return a.name == name }); i >= 0 {
 			selected = append(selected, all[i])
 		} else if name != "none" {
@@ -124,29 +131,21 @@ func selectAttacks(t *testing.T) (selected []attack) {
 
 func partitionNames() []string { return strings.Split("abcdefghijklmnop", "") }
 
-// prepare creates the principals, their request loops and the test data. It sets no quota, so an
+// prepare creates the principals, the victims' request loops and the test data. It sets no quota, so an
 // attack may fill the state.
-func (r *run) prepare(selected []attack) (attackers []*attacker) {
+func (r *run) prepare(selected []attack) plan {
 	t, ctx := r.t, r.t.Context()
 	own := r.addVictims()
 	r.addZooKeeperVictims()
 	r.addTablet(r.principal("spare", everywhere(catalog.Tablet)), 2, &tally{})
+	p := plan{Raft: r.target.raft, API: r.target.api, HTTP: r.target.http, ZooKeeper: r.target.zooKeeper}
 	for i, at := range selected {
-		a := &attacker{principal: r.principal(at.name, at.permission), target: r.target, host: host(i + 1)}
-		if at.name == "anonymous" {
-			a.principal = r.anonymous()
-		}
+		caller := r.principal(at.name, at.permission)
+		a := &identity{CertsDir: caller.dir}
 		if at.permission.Role == catalog.Tablet {
-			a.lease = r.addTablet(a.principal, catalog.ServerID(10+i), &tally{})
+			a.Lease = r.addTablet(caller, catalog.ServerID(10+i), &tally{})
 		}
-		for j := range a.conns {
-			a.conns[j] = a.dial(r.target)
-			t.Cleanup(func() { a.conns[j].Close() })
-		}
-		a.http1, a.http2 = &http.Transport{TLSClientConfig: a.tls}, &http.Transport{
-			TLSClientConfig: a.tls.Clone(), ForceAttemptHTTP2: true,
-		}
-		attackers, r.loops = append(attackers, a), append(r.loops, func(ctx context.Context) { at.run(ctx, a) })
+		p.Attackers = append(p.Attackers, a)
 	}
 	for _, db := range []string{"data", "wide"} {
 		r.do(catalog.CreateDatabase{Name: db})
@@ -166,40 +165,21 @@ func (r *run) prepare(selected []attack) (attackers []*attacker) {
 	must(pb.NewPlacementClient(r.admin).TagServers(ctx, &pb.TagServersRequest{
 		ServerIds: []int32{int32(own.ID)}, Tag: pb.ServerTag_SERVER_TAG_TEMPORARY_OFFLINE,
 	}))(t)
-	for _, a := range attackers {
-		if a.lease.ID != 0 {
+	for _, a := range p.Attackers {
+		if a.Lease.ID != 0 {
 			feedCtx, cancel := context.WithCancel(ctx)
 			b := must(must(pb.NewPlacementClient(r.admin).Feed(feedCtx, &pb.FeedRequest{
-				ServerId: int32(a.lease.ID), Incarnation: uint64(a.lease.Incarnation),
+				ServerId: int32(a.Lease.ID), Incarnation: uint64(a.Lease.Incarnation),
 			}))(t).Recv())(t).GetActivations()[0]
 			cancel()
 			state := b.GetState()
-			a.led = &pb.ISRChange{
+			a.Led = &pb.ISRChange{
 				Bucket: b.GetBucket(), LeaderEpoch: state.GetLeaderEpoch(), BucketEpoch: state.GetBucketEpoch(),
 				CoordinatorEpoch: state.GetCoordinatorEpoch(),
 			}
 		}
 	}
-	return attackers
-}
-
-func (at attack) run(ctx context.Context, a *attacker) {
-	var wg sync.WaitGroup
-	defer wg.Wait()
-	limiter, slots := rate.NewLimiter(rate.Limit(at.rate**scale), 1+int(at.rate/10)), make(chan struct{}, at.parallel)
-	for i := 0; limiter.Wait(ctx) == nil; i++ {
-		slots <- struct{}{}
-		wg.Go(func() {
-			ctx, cancel := context.WithCancel(ctx)
-			defer func() { cancel(); <-slots }()
-			defer time.AfterFunc(at.hold, cancel).Stop()
-			if err := at.attempt(ctx, a, i); err != nil && err != held && ctx.Err() != nil {
-				a.add(outcome("unanswered"))
-			} else {
-				a.add(err)
-			}
-		})
-	}
+	return p
 }
 
 // addTablet registers a tablet server and renews its lease during the run.
@@ -247,7 +227,7 @@ func (r *run) addVictim(name string, every time.Duration, f func(context.Context
 // Status calls and probes open a new connection to the target each time, so that failover cannot
 // hide a lockout.
 func (r *run) addVictims() catalog.Lease {
-	app, probe := r.client(r.principal("app", everywhere(catalog.Writer))), r.anonymous()
+	app, probe := r.client(r.principal("app", everywhere(catalog.Writer))), r.operator.anonymous()
 	// An overwrite adds no bytes, so it succeeds even when the quota is used up.
 	put := catalog.PutKV{Key: "app", Value: make([]byte, 100)}
 	must(app.Do(r.t.Context(), put))(r.t)

@@ -32,10 +32,13 @@ func zooKeeperAttacks() []attack {
 // host is the last byte of a loopback address. The nodes tell anonymous clients apart by address.
 type host byte
 
+func (h host) dialer() *net.Dialer {
+	return &net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 1, byte(h))}}
+}
+
 // connect opens or resumes a session. The connection is closed when ctx is done.
 func (h host) connect(ctx context.Context, n *node, s testzk.Session) (*testzk.Conn, error) {
-	d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 1, byte(h))}}
-	raw, err := d.DialContext(ctx, "tcp", n.zooKeeper)
+	raw, err := h.dialer().DialContext(ctx, "tcp", n.zooKeeper)
 	if err != nil {
 		return nil, err
 	}
