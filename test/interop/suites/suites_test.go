@@ -137,8 +137,8 @@ func loadJobs(t *testing.T) ([]*job, map[string]baseline) {
 func logDir(system string, j *job) string { return checkout.Path("bin/interop/suites", system, j.id()) }
 
 // runJobs runs the classes concurrently, starting with the slowest. It then reruns the unexpected
-// failures once, one class at a time, because many tests have timeouts that a busy machine can
-// exceed.
+// failures once, each in its own process. Many tests have timeouts that a busy machine can exceed, and
+// some of Curator's have races that they lose if both the server and a warmed-up JVM are fast.
 func runJobs(t *testing.T, target target, system string, jobs []*job, unexpected func(*job) []string) {
 	run := func(j *job, attempt string, tests []string) result {
 		r, err := j.run(t.Context(), target, filepath.Join(logDir(system, j), attempt), tests)
@@ -170,9 +170,12 @@ func runJobs(t *testing.T, target target, system string, jobs []*job, unexpected
 		}
 		t.Logf("%s: rerunning %s", j.id(), strings.Join(tests, ", "))
 		if j.got.Tests[wholeClass] == failed {
-			tests = nil
+			j.got.merge(run(j, "rerun", nil))
+			continue
 		}
-		j.got.merge(run(j, "rerun", tests))
+		for i, test := range tests {
+			j.got.merge(run(j, fmt.Sprint("rerun", i+1), []string{test}))
+		}
 	}
 }
 
