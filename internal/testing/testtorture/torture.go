@@ -101,7 +101,7 @@ func Run(ctx context.Context, c *testcluster.Cluster, cfg Config) *testhistory.R
 	result.Report = r
 	r.AddError("convergence", testhistory.ConvergenceRule, converged)
 	switch {
-	case ctx.Err() != nil:
+	case ctx.Err() != nil && !errors.Is(err, errNotRecovered):
 		result.Skipped = "interrupted"
 	case errors.Is(err, testcluster.ErrUnsupported):
 		result.Skipped = err.Error()
@@ -189,6 +189,8 @@ func (t *torturer) run(ctx context.Context) (converged, err error) {
 	return testhistory.Converge(context.WithoutCancel(ctx), c, h), err
 }
 
+var errNotRecovered = errors.New("no recovery")
+
 // injectFaults runs rounds of faults for the configured duration. Three out of four rounds affect a
 // single node, usually the leader, so that the other nodes can continue. Every fourth round can
 // affect any number of nodes.
@@ -236,7 +238,7 @@ func (t *torturer) injectFaults(ctx context.Context) error {
 			}
 			continue
 		}
-		errs = append(errs, fmt.Errorf("after %s at %.1f s: %w", strings.Join(names, " + "), at, err))
+		errs = append(errs, fmt.Errorf("%w after %s at %.1f s: %w", errNotRecovered, strings.Join(names, " + "), at, err))
 		t.Log("%v", errs[len(errs)-1])
 		if bad++; bad == 3 || len(t.c.Tablets()) > 0 { // without full ISRs, more faults could lose rows
 			break
