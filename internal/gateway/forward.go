@@ -129,6 +129,13 @@ type chargedStream struct {
 	// If joined is true, the messages are merged into one page. If it is false, each message is
 	// written to the HTTP client before the next one is received.
 	joined bool
+	req    any
+}
+
+// SendMsg implements grpc.ClientStream.
+func (s *chargedStream) SendMsg(req any) error {
+	s.req = req
+	return s.ClientStream.SendMsg(req)
 }
 
 // RecvMsg implements grpc.ClientStream.
@@ -140,7 +147,7 @@ func (s *chargedStream) RecvMsg(into any) error {
 	if err := s.ClientStream.RecvMsg(&raw); err != nil {
 		return err
 	}
-	return s.g.handlers.StatusError(s.c.DecodeResponse(nil, raw, into))
+	return s.g.handlers.StatusError(s.c.DecodeResponse(s.req, raw, into))
 }
 
 // stream is the interceptor for forwarded streams.

@@ -7,6 +7,8 @@ import (
 	"errors"
 	"io"
 	"net"
+	"net/http"
+	"net/http/httptest"
 	"runtime"
 	"strings"
 	"sync"
@@ -376,6 +378,26 @@ func TestAdmission_LargeResponseOfWrite(t *testing.T) {
 		} {
 			if _, err := s.Srv.API.Respond(memory, req, response); api.CodeOf(err) != want {
 				t.Errorf("responding to %T returned %v, want %s", req, err, want)
+			}
+		}
+	})
+}
+
+// A list has no effect, so its outcome is never unknown.
+func TestAdmission_LargeResponseOfHTTPList(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := testserver.NewNode(t, smallBudget)
+		for _, key := range strings.Split("abcdefgh", "") {
+			must(s.KV.Put(s.Ctx(), &pb.PutRequest{Key: key, Value: make([]byte, 256<<10)}))(t)
+		}
+		memory := must(s.Srv.API.Limits().Memory.Reserve(admission.Principal{Name: "other"}, 0, admission.High, nil))(t)
+		defer memory.Release()
+		for code := http.StatusOK; code != http.StatusTooManyRequests; memory.Force(1 << 20) {
+			w := httptest.NewRecorder()
+			s.Srv.Front.Mounted(true).ServeHTTP(w,
+				httptest.NewRequestWithContext(t.Context(), "GET", "http://127.0.0.1/v1/kv", nil))
+			if code = w.Code; code != http.StatusOK && code != http.StatusTooManyRequests {
+				t.Fatalf("the list returned %d %s, want BUSY", code, w.Body)
 			}
 		}
 	})

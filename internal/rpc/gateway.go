@@ -59,7 +59,7 @@ func (c *Call) ForwardCaller(ctx context.Context, r *http.Request) context.Conte
 }
 
 // DecodeResponse decodes a response from the gRPC server, and charges the HTTP call for the message
-// and its JSON form. On a stream, req is nil.
+// and its JSON form.
 func (c *Call) DecodeResponse(req any, raw Undecoded, into any) error {
 	m, ok := into.(proto.Message)
 	if !ok {
