@@ -86,7 +86,9 @@ func floodFrames(next func(stream uint32) []byte) attempt {
 func resetCall() func(stream uint32) []byte {
 	var block bytes.Buffer
 	for _, h := range [][2]string{
-		{":method", "POST"}, {":path", "/grpc.health.v1.Health/Check"}, {":authority", "a"},
+		{":method", "POST"},
+		{":path", "/grpc.health.v1.Health/Check"},
+		{":authority", "a"},
 		{"content-type", "application/grpc"},
 	} {
 		hpack.NewEncoder(&block).WriteField(hpack.HeaderField{Name: h[0], Value: h[1], Sensitive: true})
