@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc"
@@ -58,11 +59,14 @@ const maxUnexpected = 3
 // unclassified reports whether the server returned an error without a specific code.
 func unclassified(err error) bool { return errors.Is(err, catalog.ErrUnknownServerError) }
 
-// neverRan reports whether an attempt failed in the transport or in access control, before the
-// command was evaluated. Such an error reveals nothing about earlier attempts.
-func neverRan(err error) bool {
+// mayBeRefusal reports whether an attempt may have failed in the transport, in access control, in admission
+// or in decoding, before deduplication. Such an error reveals nothing about earlier attempts.
+func mayBeRefusal(err error) bool {
 	var rpc *api.RPCError
-	return errors.As(err, &rpc) || errors.Is(err, catalog.ErrAuthorization) || errors.Is(err, catalog.ErrAuthenticate)
+	return errors.As(err, &rpc) || slices.ContainsFunc([]error{
+		catalog.ErrAuthorization, catalog.ErrAuthenticate, catalog.ErrTooLarge, catalog.ErrUnknownCommand,
+		catalog.ErrInvalidArgument,
+	}, func(code error) bool { return errors.Is(err, code) })
 }
 
 // run makes attempts until it gets a final response or ctx is done. Reads are retried on other
@@ -90,7 +94,7 @@ func (a *call) run(ctx context.Context, attempt func(context.Context, *link) err
 		err = a.c.try(ctx, l, attempt)
 		s := a.classify(ctx, l, err)
 		if s == stepDone {
-			if err != nil && a.sent && (a.batched || neverRan(err)) {
+			if err != nil && a.sent && (a.batched || mayBeRefusal(err)) {
 				a.tr.record(err)
 				return a.end(ctx, nil)
 			}

@@ -418,10 +418,6 @@ func (n *fakeCluster) Commands(s grpc.BidiStreamingServer[pb.CommandsRequest, pb
 	}
 }
 
-func (n *fakeCluster) CancelWrite(_ context.Context, r *pb.CancelWriteRequest) (*pb.WriteResponse, error) {
-	return n.write(r)
-}
-
 func (n *fakeCluster) batch(m *pb.CommandsRequest) (*pb.CommandsResponse, error) {
 	f := n.f
 	f.mu.Lock()

@@ -88,30 +88,18 @@ func (c *Client) write(
 		}
 		return c.unary(a.tr.Method, withRef(req, ref), reply, opts)(ctx, l)
 	})
-	c.resolveOutcome(a, err, c.cancelUnary)
+	c.resolveOutcome(a, err)
 	return err
-}
-
-func (c *Client) cancelUnary(ctx context.Context, a *call) (catalog.Result, error) {
-	reply := &pb.WriteResponse{}
-	err := a.run(ctx, func(ctx context.Context, l *link) error {
-		return c.unary(a.tr.Method, &pb.CancelWriteRequest{Client: a.ticket.ref()}, reply, nil)(ctx, l)
-	})
-	return resultOf(reply, err), err
-}
-
-// cancelBatched cancels a batched command. A unary call costs several times as much as the command did,
-// so the timeouts of an overloaded cluster would increase its load.
-func (c *Client) cancelBatched(ctx context.Context, a *call) (catalog.Result, error) {
-	req := &pb.CancelWriteRequest{}
-	return c.runBatched(ctx, a, req, encodeMember(commandFields, req))
 }
 
 // resolveOutcome cancels a write in the background if the write failed with an unknown outcome. The
 // cluster responds to the cancellation either with the write's result, or with a guarantee that the
 // write will never be executed. Only then may the watermark advance past the write's sequence
 // number.
-func (c *Client) resolveOutcome(a *call, err error, cancel func(context.Context, *call) (catalog.Result, error)) {
+//
+// Cancellations always use the command stream. It distinguishes the write's result from a refusal of the
+// cancellation, and adds less load than unary calls when a cluster is overloaded.
+func (c *Client) resolveOutcome(a *call, err error) {
 	t := a.ticket
 	if t.reg == nil || !errors.Is(err, catalog.ErrOutcomeUnknown) {
 		return
@@ -121,7 +109,8 @@ func (c *Client) resolveOutcome(a *call, err error, cancel func(context.Context,
 		for {
 			again := c.newCall(pb.Cluster_CancelWrite_FullMethodName, kindWrite, true)
 			again.ticket, again.sent = t, true
-			res, err := cancel(ctx, again)
+			req := &pb.CancelWriteRequest{}
+			res, err := c.runBatched(ctx, again, req, encodeMember(commandFields, req))
 			switch {
 			case errors.Is(err, catalog.ErrCanceled):
 				o.end(OutcomeNever, catalog.Result{})
@@ -170,9 +159,7 @@ func (c *Client) Do(ctx context.Context, cmd catalog.Command) (catalog.Result, e
 	defer cancel()
 	a := c.newCall(cmd.Kind().String(), kindWrite, true)
 	res, err := c.runBatched(ctx, a, req, encoded)
-	if err != nil {
-		c.resolveOutcome(a, err, c.cancelBatched)
-	}
+	c.resolveOutcome(a, err)
 	return res, err
 }
 

@@ -80,36 +80,40 @@ func TestWrite_PermissionRevokedBetweenAttempts(t *testing.T) {
 // A node that refuses a retry or a cancellation has not looked up the first attempt.
 func TestOutcome_RetryIsRefused(t *testing.T) {
 	for _, code := range []catalog.Code{catalog.ErrTooLarge, catalog.ErrUnknownCommand, catalog.ErrInvalidArgument} {
-		inBubble(t, func(t *testing.T) {
-			f := newFake(t, 1)
-			c := f.client(WithTimeout(time.Second))
-			var lost time.Time
-			f.hook(func(*fakeNode, any) error {
-				if time.Since(lost) < 3*time.Second {
-					return &catalog.Error{Code: code}
-				}
-				return nil
-			}, func(*fakeNode, any) bool {
-				first := lost.IsZero()
-				if first {
-					lost = time.Now()
-				}
-				return first
+		for _, d := range doers {
+			t.Run(code.String()+"/"+d.name, func(t *testing.T) {
+				inBubble(t, func(t *testing.T) {
+					f := newFake(t, 1)
+					c := f.client(append(d.opts, WithTimeout(time.Second))...)
+					var lost time.Time
+					f.hook(func(*fakeNode, any) error {
+						if time.Since(lost) < 3*time.Second {
+							return &catalog.Error{Code: code}
+						}
+						return nil
+					}, func(*fakeNode, any) bool {
+						first := lost.IsZero()
+						if first {
+							lost = time.Now()
+						}
+						return first
+					})
+					_, err := d.do(t.Context(), c)
+					call, ok := errors.AsType[*CallError](err)
+					if !ok || call.Code != catalog.ErrOutcomeUnknown {
+						t.Fatalf("error = %v, want OUTCOME_UNKNOWN", err)
+					}
+					if res, s := c.Outcome(t.Context(), call.Client, call.Sequence); s != OutcomeKnown || res.Err() != nil {
+						t.Errorf("after %s: Outcome() = %s with %v, want known and successful", code, s, res.Err())
+					}
+					f.mu.Lock()
+					defer f.mu.Unlock()
+					if len(f.batches) <= call.Attempts {
+						t.Error("the cancellation was not sent on the command stream")
+					}
+				})
 			})
-			_, err := c.Do(t.Context(), catalog.PutKV{Key: "k"})
-			call, ok := errors.AsType[*CallError](err)
-			if !ok || call.Code != catalog.ErrOutcomeUnknown {
-				t.Fatalf("error = %v, want OUTCOME_UNKNOWN", err)
-			}
-			if res, s := c.Outcome(t.Context(), call.Client, call.Sequence); s != OutcomeKnown || res.Err() != nil {
-				t.Errorf("after %s: Outcome() = %s with %v, want known and successful", code, s, res.Err())
-			}
-			f.mu.Lock()
-			defer f.mu.Unlock()
-			if len(f.batches) <= call.Attempts {
-				t.Error("the cancellation was not sent on the command stream")
-			}
-		})
+		}
 	}
 }
 
