@@ -1,10 +1,10 @@
 package admission
 
 import (
-	"context"
 	"hash/maphash"
 	"net"
 	"runtime"
+	"sync"
 	"sync/atomic"
 	"time"
 )
@@ -19,9 +19,11 @@ const minQuantum, maxQuantum = 2 * time.Millisecond, 30 * time.Millisecond
 //
 // A connection holds a slot from the end of each read or write until the start of the next one, so a
 // slow peer holds none. After the handshake, the caller must call EndHandshake or close the connection.
+// The argument must come from NewListener.
 func LimitHandshakes(l net.Listener) net.Listener {
 	h := &handshakeListener{
 		Listener: l, slots: make(chan time.Duration, max(1, runtime.GOMAXPROCS(0)/2)), seed: maphash.MakeSeed(),
+		closed: make(chan struct{}),
 	}
 	for range cap(h.slots) {
 		h.slots <- minQuantum
@@ -39,14 +41,17 @@ type handshakeListener struct {
 	// hosts is indexed by a hash of the host (McKenney, "Stochastic Fairness Queueing", 1990).
 	hosts [256]hostQueues
 	seed  maphash.Seed
+
+	closed    chan struct{}
+	closeOnce sync.Once
 }
 
 // hostQueues are semaphores that limit how many handshakes of a host compute or wait for a slot, so that
 // hosts take turns. Handshakes that the server has responded to do not wait behind fresh ones.
 type hostQueues struct{ fresh, responded chan struct{} }
 
-func (l *handshakeListener) queuesOf(c net.Conn) hostQueues {
-	return l.hosts[uint8(maphash.String(l.seed, hostOf(c)))]
+func (l *handshakeListener) queuesOf(host string) hostQueues {
+	return l.hosts[uint8(maphash.String(l.seed, host))]
 }
 
 func (l *handshakeListener) Accept() (net.Conn, error) {
@@ -54,21 +59,19 @@ func (l *handshakeListener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &handshakeConn{Conn: raw, slots: l.slots, host: l.queuesOf(raw)}
-	parent := context.Background()
-	if pending := ConnOf(raw); pending != nil {
-		parent = pending.ctx
-	}
-	c.ctx, c.cancel = context.WithCancel(parent)
-	return c, nil
+	return &handshakeConn{Conn: ConnOf(raw), limiter: l}, nil
+}
+
+// Close also fails the handshakes that wait for a turn. A server that shuts down writes TLS alerts while
+// it holds a lock that the current turn may need.
+func (l *handshakeListener) Close() error {
+	l.closeOnce.Do(func() { close(l.closed) })
+	return l.Listener.Close()
 }
 
 type handshakeConn struct {
-	net.Conn
-	slots  chan time.Duration
-	host   hostQueues
-	ctx    context.Context // done when the connection is closed
-	cancel func()
+	*Conn
+	limiter *handshakeListener
 
 	scheduled, responded, ended atomic.Bool
 	endTurn                     atomic.Pointer[func()] // nil unless the connection is computing
@@ -103,17 +106,20 @@ func (c *handshakeConn) resume(n int, err error) (int, error) {
 	if err != nil {
 		return n, err
 	}
-	start, queue := time.Now(), c.host.fresh
+	queues := c.limiter.queuesOf(c.host)
+	start, queue := time.Now(), queues.fresh
 	if c.responded.Load() {
-		queue = c.host.responded
+		queue = queues.responded
 	}
 	select {
 	case queue <- struct{}{}:
+	case <-c.limiter.closed:
+		return 0, net.ErrClosed
 	case <-c.ctx.Done():
 		return 0, net.ErrClosed
 	}
-	if pending := ConnOf(c); pending != nil && !c.scheduled.Swap(true) {
-		pending.l.extend(pending, time.Since(start)) // otherwise, it could be replaced as soon as its work begins
+	if !c.scheduled.Swap(true) {
+		c.l.extend(c.Conn, time.Since(start)) // otherwise, it could be replaced as soon as its work begins
 	}
 	c.beginTurn(queue)
 	return n, nil
@@ -121,7 +127,7 @@ func (c *handshakeConn) resume(n int, err error) (int, error) {
 
 // beginTurn takes a slot. The caller has a place in the queue, which the end of the turn gives up.
 func (c *handshakeConn) beginTurn(queue chan struct{}) {
-	left := <-c.slots
+	left := <-c.limiter.slots
 	if left <= 0 {
 		start := time.Now()
 		runtime.Gosched() // while holding the slot, so that other handshakes leave the run queue
@@ -129,10 +135,10 @@ func (c *handshakeConn) beginTurn(queue chan struct{}) {
 	}
 	until := time.Now().Add(left)
 	// Verifying a malicious certificate chain can take half a second. It must delay only its own host.
-	overrun := time.AfterFunc(maxQuantum, func() { c.slots <- 0 })
+	overrun := time.AfterFunc(maxQuantum, func() { c.limiter.slots <- 0 })
 	end := func() {
 		if overrun.Stop() {
-			c.slots <- time.Until(until)
+			c.limiter.slots <- time.Until(until)
 		}
 		<-queue
 	}
@@ -161,7 +167,7 @@ func EndHandshake(c net.Conn) {
 // returns nil if c comes from another listener.
 func ConnOf(c net.Conn) *Conn {
 	if h, ok := c.(*handshakeConn); ok {
-		c = h.Conn
+		return h.Conn
 	}
 	conn, _ := c.(*Conn)
 	return conn

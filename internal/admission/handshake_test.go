@@ -42,6 +42,8 @@ func (b backlog) Accept() (net.Conn, error) {
 	return nil, net.ErrClosed
 }
 
+func (backlog) Close() error { return nil }
+
 // handshakeServer has one slot, and simulates computation by sleeping.
 type handshakeServer struct {
 	backlog
@@ -57,7 +59,7 @@ func serveHandshakes(t *testing.T, verification time.Duration) *handshakeServer 
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(2))
 	s := &handshakeServer{backlog: backlog{conns: make(chan *eagerConn, 4096)}}
 	var l *handshakeListener
-	for l == nil || l.queuesOf(&eagerConn{host: attacker}) == l.queuesOf(&eagerConn{host: victim}) {
+	for l == nil || l.queuesOf(hostOf(&eagerConn{host: attacker})) == l.queuesOf(hostOf(&eagerConn{host: victim})) {
 		l = LimitHandshakes(NewListener(s, 256, func() {})).(*handshakeListener)
 	}
 	var wg sync.WaitGroup
@@ -170,4 +172,31 @@ func TestListener_ReplacesConnectionOfBusiestHost(t *testing.T) {
 			t.Error("the only connection of a host was replaced")
 		}
 	})
+}
+
+// During shutdown, a goroutine writes a TLS alert while it holds a lock that the current turn may need.
+func TestLimitHandshakes_CloseReleasesWaiters(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := backlog{conns: make(chan *eagerConn, 1)}
+		l := LimitHandshakes(NewListener(b, 256, func() {}))
+		var writers sync.WaitGroup
+		for range runtime.GOMAXPROCS(0) + 1 {
+			b.conns <- &eagerConn{}
+			c, _ := l.Accept()
+			writers.Go(func() { _, _ = c.Write(nil) })
+		}
+		synctest.Wait()
+		_ = l.Close()
+		writers.Wait() // synctest reports a deadlock
+	})
+}
+
+type unaddressedConn struct{ net.Conn }
+
+func (unaddressedConn) RemoteAddr() net.Addr { return nil }
+
+func TestHostOf_UnknownAddress(t *testing.T) {
+	if host := hostOf(unaddressedConn{}); host != "" {
+		t.Errorf("hostOf() = %q, want an empty name", host)
+	}
 }

@@ -3,6 +3,7 @@ package admission
 import (
 	"container/list"
 	"context"
+	"fmt"
 	"net"
 	"runtime"
 	"sync"
@@ -70,7 +71,7 @@ func (l *Listener) Accept() (net.Conn, error) {
 }
 
 func hostOf(c net.Conn) string {
-	host, _, _ := net.SplitHostPort(c.RemoteAddr().String()) //nolint:errcheck // other addresses count as one host
+	host, _, _ := net.SplitHostPort(fmt.Sprint(c.RemoteAddr())) //nolint:errcheck // other addresses count as one host
 	return HostName(host)
 }
 

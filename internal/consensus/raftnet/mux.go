@@ -236,7 +236,6 @@ func (m *Mux) accept() {
 		case err != nil:
 			m.warn("accept", "failed to accept a connection on the Raft port", "error", err)
 			time.Sleep(100 * time.Millisecond) // too many open files, for example
-			continue
 		}
 	}
 }
@@ -268,7 +267,7 @@ func (m *Mux) warn(what, text string, args ...any) {
 func (m *Mux) logRejection(c net.Conn, err error) {
 	r := new(RejectedError)
 	if errors.As(err, &r); r.Code != RejectedNotReady && !errors.Is(err, io.EOF) && !errors.Is(err, errQueryDone) {
-		m.warn(fmt.Sprint(r.Code, r.Node), "handshake rejected", "remote_addr", c.RemoteAddr().String(), "error", err)
+		m.warn(fmt.Sprint(r.Code, r.Node), "handshake rejected", "remote_addr", fmt.Sprint(c.RemoteAddr()), "error", err)
 	}
 }
 
