@@ -135,9 +135,9 @@ func TestRun_ReportAndCheck(t *testing.T) {
 	staveChaos(t, []string{"check", filepath.Join(dir, "history.jsonl")}, 0, "PASS")
 
 	history := readFile(t, dir, "history.jsonl")
-	read := regexp.MustCompile(`"Read":{"Version":3,"Value":"`).FindStringIndex(history)
+	read := regexp.MustCompile(`"Read":{"Version":[1-9]\d*,"Value":"`).FindStringIndex(history)
 	if read == nil {
-		t.Fatal("the history has no read of version 3")
+		t.Fatal("the history has no read of an existing key")
 	}
 	changed := writeFile(t, "h.jsonl", history[:read[1]]+"other"+history[read[1]:])
 	dir = staveChaos(t, []string{"check", changed}, 1, `replay: caller \d+ read`, `linearizable: .* got \[read -> "other`)
