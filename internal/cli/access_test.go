@@ -101,8 +101,8 @@ func TestAccess(t *testing.T) {
 	if code := web("GET", "/v1/databases/shop", created.Token); code != http.StatusUnauthorized {
 		t.Errorf("HTTP request with a revoked token returned unexpected status %d", code)
 	}
-	program.fails(t, exitFailure, []string{"AUTHENTICATE_EXCEPTION", "token is unknown, revoked or expired"}, "database",
-		"list", "--timeout", "1s")
+	program.failsInTime(t, exitFailure, []string{"AUTHENTICATE_EXCEPTION", "token is unknown, revoked or expired"},
+		"database", "list", "--timeout", "1s")
 
 	left := message[pb.ListPrincipalsResponse](t, alice.must(t, "access", "list", "-o", "json")).GetPrincipals()
 	want := []*pb.Principal{

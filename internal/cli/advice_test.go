@@ -64,9 +64,10 @@ func TestAdvice_SnapshotWithoutMajority(t *testing.T) {
 		return strings.Contains(text, cluster) && strings.Contains(text, "NO_LEADER") &&
 			strings.Contains(text, "are not applied because no leader has confirmed them"), text
 	})
-	last.fails(t, exitUnavailable, []string{"cannot apply log entries", alone.Dir, "--data-dir DIR"},
+	last.failsInTime(t, exitUnavailable, []string{"cannot apply log entries", alone.Dir, "--data-dir DIR"},
 		"snapshot", "save", file, "--consistency", "at-least:0", "--timeout", "1s")
-	last.fails(t, exitUnavailable, []string{"has no state yet"}, "kv", "list", "--consistency", "stale", "--timeout", "1s")
+	last.failsInTime(t, exitUnavailable, []string{"has no state yet"},
+		"kv", "list", "--consistency", "stale", "--timeout", "1s")
 	if err := d.nodes[2].Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -93,6 +94,6 @@ func TestAdvice_NoNode(t *testing.T) {
 			"dial tcp 127.0.0.1:1", "(--endpoints)", "STAVE_ENDPOINTS",
 		}},
 	} {
-		tt.r.fails(t, exitUnavailable, tt.want, append([]string{"table", "list", "--timeout", "1s"}, tt.args...)...)
+		tt.r.failsInTime(t, exitUnavailable, tt.want, append([]string{"table", "list", "--timeout", "1s"}, tt.args...)...)
 	}
 }

@@ -75,7 +75,7 @@ func TestServer_Certificates(t *testing.T) {
 		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			c.r.fails(t, exitUnavailable, []string{c.want}, "database", "list", "--timeout", "1s")
+			c.r.failsInTime(t, exitUnavailable, []string{c.want}, "database", "list", "--timeout", "1s")
 		})
 	}
 	alice.fails(t, exitUsage, []string{"USAGE: certificates: open", "no such file"}, "database",

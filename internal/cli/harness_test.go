@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"fmt"
 	"io"
 	"log/slog"
 	"strings"
@@ -94,6 +95,23 @@ func (r runner) fails(t testing.TB, code int, texts []string, args ...string) {
 	if strings.Contains(o.errs, "goroutine ") {
 		t.Errorf("stave %s: the error contains a stack trace: %s", strings.Join(args, " "), o.errs)
 	}
+}
+
+// The failsInTime method is like fails, for a command with a short time limit. It repeats the command,
+// because on a busy machine the limit can expire before the command has learned the cause.
+func (r runner) failsInTime(t testing.TB, code int, texts []string, args ...string) {
+	t.Helper()
+	await(t, fmt.Sprintf("stave %s to exit with %d and %q", strings.Join(args, " "), code, texts), func() (bool, string) {
+		o := r.run(t.Context(), args...)
+		if o.code == exitOK {
+			t.Fatalf("stave %s succeeded", strings.Join(args, " "))
+		}
+		ok := o.code == code && !strings.Contains(o.errs, "goroutine ")
+		for _, s := range texts {
+			ok = ok && strings.Contains(o.errs, s)
+		}
+		return ok, fmt.Sprintf("exit code %d: %s", o.code, o.errs)
+	})
 }
 
 // newDev starts a cluster in this process and returns a runner for it. The cluster's addresses are

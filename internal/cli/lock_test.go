@@ -233,8 +233,8 @@ func TestLock_Busy(t *testing.T) {
 	if _, err := s.Lock(t.Context(), "job"); err != nil {
 		t.Fatal(err)
 	}
-	r.fails(t, exitFailure, []string{"LOCAL", "lock not acquired within 1s: lock job: held by stave-client on "}, "lock",
-		"job", "--wait", "1s", "--", "true")
+	r.failsInTime(t, exitFailure, []string{"LOCAL", "lock not acquired within 1s: lock job: held by stave-client on "},
+		"lock", "job", "--wait", "1s", "--", "true")
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var out, errs syncBuffer

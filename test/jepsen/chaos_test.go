@@ -3,6 +3,7 @@ package jepsen
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -249,6 +250,10 @@ func TestRun_Endpoints(t *testing.T) {
 	if interrupt(); <-code != 0 {
 		t.Fatalf("the run did not pass:\n%s", &out)
 	}
+	await(t, "the expiry of sessions that were not closed in time", func() (bool, string) {
+		locks, _, err := c.KeyValues(t.Context(), "lock/")
+		return err == nil && len(locks) == 0, fmt.Sprint(locks, err)
+	})
 	requireOnlyKey(t, c, "bank/0", "mine")
 }
 
