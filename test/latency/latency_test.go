@@ -186,9 +186,21 @@ func (r *run) closedLoop(writers []writer) {
 func (r *run) openLoop(writers []writer, perFloor float64) {
 	r.end = r.from.Add(max(r.end.Sub(r.from), time.Duration(300/perFloor)*r.floor)) // 300 samples or more
 	random := rand.New(rand.NewPCG(1, 2))
-	for i := 0; time.Now().Before(r.end); i++ {
+	idle := make(chan writer, len(writers))
+	for _, write := range writers {
+		idle <- write
+	}
+	for time.Now().Before(r.end) {
 		time.Sleep(time.Duration(random.ExpFloat64() * float64(r.floor) / perFloor))
-		r.goroutines.Go(func() { r.time(writers[i%len(writers)]) })
+		if len(idle) == 0 {
+			r.t.Errorf("all %d writers are busy", len(writers))
+			return
+		}
+		write := <-idle
+		r.goroutines.Go(func() {
+			r.time(write)
+			idle <- write
+		})
 	}
 }
 
