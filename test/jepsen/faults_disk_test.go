@@ -65,7 +65,7 @@ func TestFaults_LeaderDiskFailure(t *testing.T) {
 	for _, fault := range []string{"hang", "full"} {
 		t.Run(fault, func(t *testing.T) {
 			cfg := ownDefaults
-			cfg.OwnDisks = 64
+			cfg.OwnDisks = 512 // the load must not fill the healthy disks, even on a fast machine
 			c := newProcesses(t, "", cfg)
 			c.open()
 			l := &load{size: 2 << 10}
