@@ -94,6 +94,7 @@ func TestSearch(t *testing.T) {
 		}
 	}
 	t.Logf("measured %d cases in %s of CPU time; the worst follow", s.cases, processCPU().Round(time.Second))
+	s.recheck()
 	slices.SortFunc(s.elites, func(a, b *elite) int {
 		return cmp.Or(cmp.Compare(a.objective, b.objective), cmp.Compare(b.rating(), a.rating()))
 	})

@@ -200,3 +200,16 @@ func (s *search) value(st step, name string) int {
 		int(math.Round(float64(max(st.params[name], 1)) * math.Pow(4, 2*s.rand.Float64()-1))),
 	})), high)
 }
+
+// recheck measures the cases that exceed their limit once more. A virtual machine can be several times slower
+// for seconds, which outlasts confirm, and the search keeps precisely those measurements.
+func (s *search) recheck() {
+	for _, e := range s.elites {
+		if o := objectives[e.objective]; e.rating() > o.limit {
+			state, _ := s.build(e.program[:len(e.program)-1], math.MaxInt64)
+			costs := s.execute(state.Begin(), e.last(), 0)
+			s.confirm(state, costs)
+			e.cost = o.worst(e.kind, costs)
+		}
+	}
+}
