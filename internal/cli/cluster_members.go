@@ -15,12 +15,15 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/consensus"
 )
 
 const (
 	// memberWait outlasts the five minutes for which Kubernetes may delay the restart of a container.
 	memberWait  = 10 * time.Minute
 	memberPause = 500 * time.Millisecond
+	// settleTime is how long a status may still describe the membership before a change.
+	settleTime = 3 * time.Second
 )
 
 // memberCommand completes a command that changes the membership in several steps, and then prints the status.
@@ -36,7 +39,7 @@ func (a *app) memberCommand(c *cobra.Command, do action) *cobra.Command {
 			if err := do(ctx, s, args); err != nil {
 				return err
 			}
-			return a.showStatus(a.awaitStatus(ctx, s))
+			return a.showStatus(a.settledStatus(ctx, s))
 		})
 	}
 	return c
@@ -52,7 +55,7 @@ create a second cluster if this command is not running.`,
 		Example: "  stave cluster replace n2",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		id, addr, hasAddr := strings.Cut(args[0], "=")
-		if _, err := memberArgs(args); hasAddr && err != nil {
+		if _, err := memberArgs(args); err != nil {
 			return err
 		}
 		r, err := a.awaitStatus(ctx, s)
@@ -62,7 +65,7 @@ create a second cluster if this command is not running.`,
 		old := memberOf(r, id)
 		switch {
 		case old == nil && !hasAddr:
-			return local("node %s is not a member: to add it, specify its Raft address as %[1]s=HOST:PORT", id)
+			return addressRequired(id)
 		case old.GetReachable() && old.GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER:
 			return local("node %s is a reachable non-voter: to make it a voter, run 'stave cluster promote %[1]s'", id)
 		case old.GetReachable():
@@ -89,13 +92,13 @@ create a second cluster if this command is not running.`,
 func (a *app) clusterResize() *cobra.Command {
 	var yes bool
 	c := a.memberCommand(&cobra.Command{
-		Use: "resize ID=HOST:PORT...", Short: "Make the listed nodes the voters, and remove all other members",
+		Use: "resize ID[=HOST:PORT]...", Short: "Make the listed nodes the voters, and remove all other members",
 		Long: `Wait for each listed node that is not a member, add it at its Raft address, and promote it.
-Once they all respond, remove the other members, including non-voters. The addresses of existing
-members are ignored. It is safe to repeat.`,
-		Example: "  stave cluster resize n1=10.0.0.1:7601 n2=10.0.0.2:7601 n4=10.0.0.4:7601",
+Once they all respond, remove the other members, including non-voters. Existing members need no
+address, and commas can separate nodes. It is safe to repeat.`,
+		Example: "  stave cluster resize n1 n2 n4=10.0.0.4:7601",
 	}, func(ctx context.Context, s *connection, args []string) error {
-		want, err := memberArgs(args)
+		want, err := memberArgs(strings.Split(strings.Join(args, ","), ","))
 		if err != nil {
 			return err
 		}
@@ -110,10 +113,16 @@ func (a *app) resize(ctx context.Context, s *connection, want map[string]string,
 	if err != nil {
 		return err
 	}
+	ids := slices.Sorted(maps.Keys(want))
+	for _, id := range ids {
+		if want[id] == "" && memberOf(r, id) == nil {
+			return addressRequired(id)
+		}
+	}
 	var extra []string
 	for _, m := range r.GetMembers() {
 		switch id := m.GetMember().GetNodeId(); {
-		case want[id] != "":
+		case slices.Contains(ids, id):
 		case m.GetReachable():
 			extra = append(extra, id)
 		default: // goes first, because the quorum may depend on the others until then
@@ -126,7 +135,7 @@ func (a *app) resize(ctx context.Context, s *connection, want map[string]string,
 		}
 	}
 	// Additions go first, so that a mistyped ID does not cost the cluster a member.
-	for _, id := range slices.Sorted(maps.Keys(want)) {
+	for _, id := range ids {
 		m := memberOf(r, id)
 		if m == nil {
 			err = a.addMember(ctx, s, id, want[id])
@@ -140,7 +149,7 @@ func (a *app) resize(ctx context.Context, s *connection, want map[string]string,
 	}
 	for _, id := range extra {
 		if memberOf(r, id).GetReachable() { // the cluster must not give up a working member for one that is down
-			if err := a.awaitReachable(ctx, s, want); err != nil {
+			if err := a.awaitReachable(ctx, s, ids); err != nil {
 				return err
 			}
 		}
@@ -151,15 +160,19 @@ func (a *app) resize(ctx context.Context, s *connection, want map[string]string,
 	return nil
 }
 
-// memberArgs returns the Raft addresses by node ID.
+func addressRequired(id string) error {
+	return local("node %s is not a member: to add it, specify its Raft address as %[1]s=HOST:PORT", id)
+}
+
+// memberArgs returns the Raft addresses by node ID. An address that was omitted is empty.
 func memberArgs(args []string) (map[string]string, error) {
 	out := map[string]string{}
 	for _, arg := range args {
-		id, addr, _ := strings.Cut(arg, "=")
-		if _, _, err := net.SplitHostPort(addr); err != nil || id == "" {
-			return nil, usagef("invalid member %q: expected ID=HOST:PORT", arg)
+		id, addr, hasAddr := strings.Cut(arg, "=")
+		if _, _, err := net.SplitHostPort(addr); hasAddr && err != nil || id == "" {
+			return nil, usagef("invalid member %q: expected ID or ID=HOST:PORT", arg)
 		}
-		if out[id] != "" {
+		if _, twice := out[id]; twice {
 			return nil, usagef("invalid member %q: node %s is listed twice", arg, id)
 		}
 		out[id] = addr
@@ -176,18 +189,42 @@ func memberOf(r *pb.StatusResponse, id string) *pb.MemberStatus {
 	return nil
 }
 
+func memberStatus(ctx context.Context, s *connection) (*pb.StatusResponse, error) {
+	return s.cluster.Status(ctx, &pb.StatusRequest{Consistency: linearizable(), QueryMembers: true})
+}
+
 func (a *app) awaitStatus(ctx context.Context, s *connection) (r *pb.StatusResponse, err error) {
 	err = a.retryStep(ctx, "read the members", func(ctx context.Context) (err error) {
-		r, err = s.cluster.Status(ctx, &pb.StatusRequest{Consistency: linearizable(), QueryMembers: true})
+		r, err = memberStatus(ctx, s)
 		return err
 	})
 	return r, err
 }
 
-func (a *app) awaitReachable(ctx context.Context, s *connection, members map[string]string) error {
+// settledStatus returns the first status that reports no problem, or the last one within settleTime.
+func (a *app) settledStatus(ctx context.Context, s *connection) (*pb.StatusResponse, error) {
+	r, err := a.awaitStatus(ctx, s)
+	ctx, cancel := context.WithTimeout(ctx, settleTime)
+	defer cancel()
+	for err == nil && reportsProblem(r) && consensus.Sleep(ctx, memberPause) == nil {
+		if next, err := memberStatus(ctx, s); err == nil {
+			r = next
+		}
+	}
+	return r, err
+}
+
+func reportsProblem(r *pb.StatusResponse) bool {
+	return len(r.GetConditions())+len(r.GetPlannedActions()) > 0 ||
+		slices.ContainsFunc(r.GetMembers(), func(m *pb.MemberStatus) bool {
+			return !m.GetReachable() || len(m.GetConditions()) > 0
+		})
+}
+
+func (a *app) awaitReachable(ctx context.Context, s *connection, ids []string) error {
 	return a.retryStep(ctx, "reach the remaining members", func(ctx context.Context) error {
-		r, err := s.cluster.Status(ctx, &pb.StatusRequest{Consistency: linearizable(), QueryMembers: true})
-		for _, id := range slices.Sorted(maps.Keys(members)) {
+		r, err := memberStatus(ctx, s)
+		for _, id := range ids {
 			if err == nil && !memberOf(r, id).GetReachable() {
 				err = &catalog.Error{Code: catalog.ErrUnavailable, Message: "node " + id + " is not responding"}
 			}

@@ -39,6 +39,10 @@ func TestCluster_ResizeAndReplace(t *testing.T) {
 		wantVoters(r.must(t, "cluster", "resize", member(first), member(second), member(third)), "n1", "n2", "n3")
 	}
 
+	wantVoters(r.must(t, "cluster", "resize", "n1,"+member(second), "n3"), "n1", "n2", "n3")
+	r.fails(t, exitFailure, []string{"n9 is not a member"}, "cluster", "resize", "--yes", "n1", "n9")
+	r.fails(t, exitUsage, []string{"twice"}, "cluster", "resize", "--yes", "n1,n1")
+	r.fails(t, exitUsage, []string{`member ""`}, "cluster", "resize", "--yes", "n1,")
 	r.fails(t, exitUsage, []string{"--yes"}, "cluster", "resize", member(first))
 	r.fails(t, exitUsage, []string{"twice"}, "cluster", "resize", member(first), member(first))
 	r.fails(t, exitUsage, []string{"ID=HOST:PORT"}, "cluster", "replace", "n3=host")
@@ -65,5 +69,5 @@ func TestCluster_ResizeAndReplace(t *testing.T) {
 	defer runner{}.background(t, third...).end(t)
 	await(t, "the status", func() (bool, string) { return replace.out.String() != "", replace.errs.String() })
 	wantVoters(replace.out.String(), "n1", "n2", "n3")
-	wantVoters(r.must(t, "cluster", "resize", member(first), "--yes"), "n1")
+	wantVoters(r.must(t, "cluster", "resize", "n1", "--yes"), "n1")
 }
