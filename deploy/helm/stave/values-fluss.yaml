@@ -13,6 +13,6 @@ zookeeper:
   allowAnonymous: true
 networkPolicy:
   enabled: true
-  clients:
+  clients: # add your other applications, or they cannot connect
     - podSelector:
         matchLabels: {app.kubernetes.io/name: fluss}

@@ -21,7 +21,8 @@ storage:
 
 tls:
   # What creates the Secrets RELEASE-node-0, RELEASE-node-1, ... and RELEASE-client-NAME: helm, cert-manager,
-  # or external (you do). Each has ca.crt, tls.crt and tls.key.
+  # or external (you do). Each has ca.crt, tls.crt and tls.key. A node needs the names that
+  # 'stave cert node POD POD.RELEASE.NAMESPACE.svc RELEASE.NAMESPACE.svc' gives it, or access control stays off.
   source: helm
   days: 365
   # For cert-manager, an issuer that serves only this cluster and fills in ca.crt. By default, the chart creates one.

@@ -81,7 +81,7 @@ func render(t *testing.T, flags ...string) *release {
 		}
 		into, known := map[string]any{
 			"Service": &r.service, "StatefulSet": &r.set, "Job": &r.job, "PodDisruptionBudget": &r.budget,
-			"NetworkPolicy": &r.policy, "Secret": r.secrets[o.Metadata.Name],
+			"NetworkPolicy": &r.policy, "Secret": r.secrets[o.Metadata.Name], "ConfigMap": new(corev1.ConfigMap),
 			"Issuer": new(any), "Certificate": new(any), "PodMonitor": new(any), "PrometheusRule": new(any),
 		}[o.Kind]
 		if !known {
@@ -158,6 +158,9 @@ func TestResizingRestartsNoPod(t *testing.T) {
 	three, five := render(t), render(t, "--set=replicas=5")
 	if !reflect.DeepEqual(three.set.Spec.Template, five.set.Spec.Template) {
 		t.Error("the pod template depends on replicas")
+	}
+	if !reflect.DeepEqual(three.job.Spec, five.job.Spec) {
+		t.Error("the Job depends on replicas, so one that starts late would undo a resize")
 	}
 	if three.job.Name == five.job.Name {
 		t.Errorf("both Jobs are named %s, but a Job is immutable", five.job.Name)
@@ -236,6 +239,7 @@ func TestInvalidValuesAreExplained(t *testing.T) {
 		"a --set backup.to=/backups":                         "backup/to /backups s3://",
 		"a --set backup.keep=30d":                            "keep 30d hms",
 		"a --set backup.credentialsSecret=s3":                "backup.to s3://",
+		"a --set zookeeper.jaasSecret=users":                 "zookeeper.enabled false jaasSecret",
 		"a --set storage.size=10GB":                          "size 10GB MGT",
 		"a --set zookeeper.enabled=true,zookeeper.tls=false": "zookeeper.tls jaasSecret allowAnonymous",
 

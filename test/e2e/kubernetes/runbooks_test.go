@@ -109,7 +109,14 @@ func (c *cluster) resizeTo(replicas int) {
 
 func (c *cluster) resize() {
 	c.withoutRestart(func() {
+		c.sh(`kubectl get job -o jsonpath='{.items[0].spec.template.spec}' >old-job.json`)
 		c.resizeTo(5)
+		// The Job of a failed upgrade can start at any time.
+		c.sh(`echo '{"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "late"}, "spec":' "$(cat old-job.json)}" |
+			kubectl create -f -
+			kubectl wait pod/late --for jsonpath={.status.phase}=Succeeded --timeout 3m
+			kubectl delete pod/late`)
+		c.checkMembers()
 		c.sh("kubectl exec stave-0 -- /stave cluster transfer stave-4")
 		c.resizeTo(3)
 		c.resizeTo(5) // with the volumes of the removed members

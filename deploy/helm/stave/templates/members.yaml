@@ -7,8 +7,12 @@ volumeMounts:
   - {name: certs, mountPath: /etc/stave/certs, readOnly: true}
 {{- end }}
 
-{{- /* A pod that turns on access control and makes the pods of the StatefulSet the voters. */}}
+{{- /*
+A pod that turns on access control and sets the voters. The arguments are the root context and the voters. If those
+are empty, the pod reads them from the ConfigMap.
+*/}}
 {{- define "stave.membersPod" -}}
+{{- with first . -}}
 metadata:
   labels: {{- include "stave.labels" . | nindent 4 }}
 spec:
@@ -23,24 +27,33 @@ spec:
   {{- end }}
   containers:
     - name: resize
-      args:
-        - cluster
-        - resize
-        - --yes
-        {{- include "stave.members" (list . .Values.replicas) | splitList "," | toYaml | nindent 8 }}
+      args: [cluster, resize, --yes, {{ last $ | default "$(MEMBERS)" | quote }}]
       {{- include "stave.operatorContainer" . | nindent 6 }}
+      {{- if not (last $) }}
+      envFrom:
+        - configMapRef: {name: {{ .Release.Name }}-members}
+      {{- end }}
   volumes:
     - name: certs # only a member's certificate works regardless of permissions, and before a restore
       secret: {secretName: {{ .Release.Name }}-node-0, defaultMode: 0440}
 {{- end }}
+{{- end }}
 
 {{- if not .Values.maintenance }}
+{{- $members := include "stave.members" (list . .Values.replicas) }}
+# Helm abandons the Job of a failed upgrade, which may still start much later. It must then use the current list.
+apiVersion: v1
+kind: ConfigMap
+metadata: {{- include "stave.metadata" (list . "-members") | nindent 2 }}
+data:
+  MEMBERS: {{ quote $members }}
+---
 {{- /*
 This Job is not a hook, because Helm runs hooks when all pods are ready, and a new pod is not ready until it is a
 member. A Job is immutable, so its name changes with its contents.
 */}}
-{{- $pod := include "stave.membersPod" . }}
-{{- $suffix := print $pod .Release.Revision | sha256sum | trunc 8 | print "-members-" }}
+{{- $pod := include "stave.membersPod" (list . "") }}
+{{- $suffix := print $pod $members .Release.Revision | sha256sum | trunc 8 | print "-members-" }}
 apiVersion: batch/v1
 kind: Job
 metadata: {{- include "stave.metadata" (list . $suffix) | nindent 2 }}
@@ -59,6 +72,6 @@ metadata:
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   activeDeadlineSeconds: 240 # gives up before Helm does
-  template: {{- $pod | nindent 4 }}
+  template: {{- include "stave.membersPod" (list . $members) | nindent 4 }}
 {{- end }}
 {{- end }}

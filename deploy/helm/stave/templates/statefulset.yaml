@@ -13,7 +13,7 @@ volumeMounts:
 
 {{- $service := include "stave.service" . }}
 {{- $zookeeper := .Values.zookeeper }}
-{{- $jaas := and $zookeeper.enabled $zookeeper.jaasSecret }}
+{{- $jaas := $zookeeper.jaasSecret }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: {{- include "stave.metadata" (list . "") | nindent 2 }}

@@ -6,6 +6,9 @@
   {{- fail "replicas is 4: want 3 or 5, because four voters tolerate no more failures than three" }}
 {{- end }}
 {{- with .Values.zookeeper }}
+  {{- if and .jaasSecret (not .enabled) }}
+    {{- fail "zookeeper.enabled is false: want true, because zookeeper.jaasSecret is set" }}
+  {{- end }}
   {{- if and .enabled (not (or .tls .jaasSecret .allowAnonymous)) }}
     {{- fail "zookeeper.tls is false: set zookeeper.jaasSecret, or admit anyone with zookeeper.allowAnonymous" }}
   {{- end }}
