@@ -222,7 +222,7 @@ directory. HOST:PORT is its Raft address. The node replicates the log, but does 
 until it is promoted. A node that is listed in its own --initial-cluster promotes itself.`,
 		Example: "  stave cluster add n4=10.0.0.4:7601",
 	}, func(ctx context.Context, s *connection, args []string) error {
-		if _, err := memberArgs(args); err != nil {
+		if _, err := memberArgs(args, false); err != nil {
 			return err
 		}
 		id, addr, _ := strings.Cut(args[0], "=")

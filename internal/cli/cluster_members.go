@@ -55,7 +55,7 @@ create a second cluster if this command is not running.`,
 		Example: "  stave cluster replace n2",
 	}, func(ctx context.Context, s *connection, args []string) error {
 		id, addr, hasAddr := strings.Cut(args[0], "=")
-		if _, err := memberArgs(args); err != nil {
+		if _, err := memberArgs(args, true); err != nil {
 			return err
 		}
 		r, err := a.awaitStatus(ctx, s)
@@ -98,7 +98,7 @@ Once they all respond, remove the other members, including non-voters. Existing 
 address, and commas can separate nodes. It is safe to repeat.`,
 		Example: "  stave cluster resize n1 n2 n4=10.0.0.4:7601",
 	}, func(ctx context.Context, s *connection, args []string) error {
-		want, err := memberArgs(strings.Split(strings.Join(args, ","), ","))
+		want, err := memberArgs(strings.Split(strings.Join(args, ","), ","), true)
 		if err != nil {
 			return err
 		}
@@ -165,12 +165,12 @@ func addressRequired(id string) error {
 }
 
 // memberArgs returns the Raft addresses by node ID. An address that was omitted is empty.
-func memberArgs(args []string) (map[string]string, error) {
+func memberArgs(args []string, addrOptional bool) (map[string]string, error) {
 	out := map[string]string{}
 	for _, arg := range args {
 		id, addr, hasAddr := strings.Cut(arg, "=")
-		if _, _, err := net.SplitHostPort(addr); hasAddr && err != nil || id == "" {
-			return nil, usagef("invalid member %q: expected ID or ID=HOST:PORT", arg)
+		if _, _, err := net.SplitHostPort(addr); err != nil && (hasAddr || !addrOptional) || id == "" {
+			return nil, usagef("invalid member %q: expected ID=HOST:PORT", arg)
 		}
 		if _, twice := out[id]; twice {
 			return nil, usagef("invalid member %q: node %s is listed twice", arg, id)
