@@ -149,10 +149,17 @@ func (j *checker) objects() {
 			ClientId: op.Caller, Input: in, Call: call, Output: o, Return: back,
 		})
 	}
+	timeouts := 0
 	for _, name := range slices.Sorted(maps.Keys(byObject)) {
-		j.linearizable(name, append(byObject[name], j.restores(name)...))
+		if timeouts == maxTimeouts {
+			j.problem("%d objects were not checked after %d timeouts", len(byObject)-j.Objects, timeouts)
+			break
+		}
+		if j.linearizable(name, append(byObject[name], j.restores(name)...)) == porcupine.Unknown {
+			timeouts++
+		}
+		j.Objects++
 	}
-	j.Objects = len(byObject)
 	j.verdictOn(j.Objects, "linearizable", "Porcupine checked %d keys, znodes and table layouts", j.Objects)
 }
 
@@ -201,18 +208,22 @@ const restorer = 11
 // checkTimeout is the time limit for checking one object.
 const checkTimeout = 30 * time.Second
 
+// maxTimeouts keeps a check that has already failed from taking hours.
+const maxTimeouts = 3
+
 // maxAnomalies is the maximum number of objects that are visualized.
 const maxAnomalies = 3
 
 // linearizable checks the calls on one object.
-func (j *checker) linearizable(name string, ops []porcupine.Operation) {
-	switch porcupine.CheckOperationsTimeout(objectModel, ops, checkTimeout) {
+func (j *checker) linearizable(name string, ops []porcupine.Operation) porcupine.CheckResult {
+	result := porcupine.CheckOperationsTimeout(objectModel, ops, checkTimeout)
+	switch result {
 	case porcupine.Ok:
 	case porcupine.Unknown:
 		j.problem("checking the %d calls on %s timed out after %s", len(ops), name, checkTimeout)
 	case porcupine.Illegal:
 		if len(j.found) == maxProblems {
-			return
+			break
 		}
 		a := explain(name, ops)
 		j.problem("%s", a.Text)
@@ -220,4 +231,5 @@ func (j *checker) linearizable(name string, ops []porcupine.Operation) {
 			j.Anomalies = append(j.Anomalies, a)
 		}
 	}
+	return result
 }
