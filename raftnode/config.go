@@ -95,6 +95,9 @@ type Config struct {
 	// most recent snapshot, so a follower that lags by less than the threshold does not need a
 	// snapshot.
 	SnapshotThreshold uint64
+	// SnapshotBytes is a second trigger: a snapshot is due when the log has grown by this many bytes,
+	// and by at least the size of the last snapshot. The default is 64 MiB.
+	SnapshotBytes uint64
 	// SnapshotInterval is how often the node checks whether a snapshot is due. The default is 10
 	// seconds.
 	SnapshotInterval time.Duration

@@ -15,7 +15,9 @@ const (
 )
 
 func (n *Node) snapshotPolicy() consensus.SnapshotPolicy {
-	policy := consensus.SnapshotPolicy{Threshold: n.cfg.SnapshotThreshold, Interval: n.cfg.SnapshotInterval}
+	policy := consensus.SnapshotPolicy{
+		Threshold: n.cfg.SnapshotThreshold, Bytes: n.cfg.SnapshotBytes, Interval: n.cfg.SnapshotInterval,
+	}
 	if policy.Threshold > 0 {
 		policy.Weigh = fsm.CountCommands
 	} else {

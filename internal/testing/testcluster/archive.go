@@ -26,8 +26,8 @@ func (c *Cluster) openArchive(ctx context.Context) error {
 	go func() {
 		n, err := raftnode.Open(ctx, raftnode.Config{
 			ID: ArchiveHost, Dir: c.b.dir(ArchiveHost), RaftAddr: c.b.raftAddr(ArchiveHost), InitialCluster: c.initial(),
-			SnapshotThreshold: 1 << 38, Network: c.b.network(ArchiveHost), TLS: cert, Logger: c.cfg.logger(ArchiveHost),
-			LookupHost: c.dns.lookupWithoutFaults,
+			Network: c.b.network(ArchiveHost), TLS: cert, Logger: c.cfg.logger(ArchiveHost),
+			LookupHost: c.dns.lookupWithoutFaults, SnapshotThreshold: 1 << 38, SnapshotBytes: 1 << 50,
 		})
 		c.archive = n
 		done <- err
