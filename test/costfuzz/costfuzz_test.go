@@ -94,17 +94,32 @@ func TestSearch(t *testing.T) {
 		}
 	}
 	t.Logf("measured %d cases in %s of CPU time; the worst follow", s.cases, processCPU().Round(time.Second))
-	s.recheck()
 	slices.SortFunc(s.elites, func(a, b *elite) int {
 		return cmp.Or(cmp.Compare(a.objective, b.objective), cmp.Compare(b.rating(), a.rating()))
 	})
 	for _, e := range s.elites {
-		report, o := t.Logf, objectives[e.objective]
-		if e.rating() > o.limit {
-			report = t.Errorf
-		}
 		if e.rating() > 0.2 {
-			report("\n%s", e)
+			t.Logf("\n%s", e)
 		}
+	}
+	for _, e := range s.findings() {
+		t.Errorf("exceeded the limit in a second measurement:\n%s", e)
+	}
+}
+
+func TestFindings_NicheWonByNoise(t *testing.T) {
+	defer func(saved []objective) { objectives = saved }(objectives)
+	objectives = []objective{{"size", func(c cost) float64 { return float64(c.request) }, math.Inf(1)}}
+	s := newSearch(1)
+	e := s.elites[0]
+	objectives[0].limit = e.rating() - 1
+	e.cost.request += 1000
+	s.try(s.built[0], nil, e.last())
+	if s.findings()[e.niche] == nil {
+		t.Error("a case above the limit was not reported")
+	}
+	objectives[0].limit++
+	if found := s.findings(); len(found) > 0 {
+		t.Errorf("cases within the limit were reported: %v", found)
 	}
 }

@@ -59,6 +59,8 @@ func (e *elite) last() step { return e.program[len(e.program)-1] }
 
 func (e *elite) rating() float64 { return objectives[e.objective].rate(e.cost) }
 
+func (e *elite) exceeds() bool { return e.rating() > objectives[e.objective].limit }
+
 // fitness prefers the shorter of two similar cases, so that findings are easy to read.
 func (e *elite) fitness() float64 {
 	size := 0
@@ -75,6 +77,8 @@ type search struct {
 	niches map[niche]*elite
 	spent  map[catalog.Kind]time.Duration // on measuring
 	cases  int
+	// suspects holds every case that exceeded a limit, because noise can win a niche from a real finding.
+	suspects []elite
 }
 
 func newSearch(seed uint64) *search {
@@ -100,11 +104,18 @@ func (s *search) try(state *state.State, setup program, last step) []cost {
 			niche:   niche{last.kind, min(max(last.params["variant"], variants[0]), variants[1]), i, c.rejected},
 			program: append(slices.Clip(setup), last), cost: c, found: processCPU(),
 		}
-		switch old, ok := s.niches[e.niche]; {
-		case ok && e.fitness() <= old.fitness():
-		case !confirmed:
+		old, ok := s.niches[e.niche]
+		wins := !ok || e.fitness() > old.fitness()
+		if !confirmed && (wins || e.exceeds()) {
 			s.confirm(state, costs)
 			confirmed, i = true, i-1
+			continue
+		}
+		if e.exceeds() {
+			s.suspects = append(s.suspects, *e)
+		}
+		switch {
+		case !wins:
 		case ok:
 			if e.rating() < 1.5*old.rating() { // a large gain deserves a closer look
 				e.spent = old.spent
@@ -201,15 +212,20 @@ func (s *search) value(st step, name string) int {
 	})), high)
 }
 
-// recheck measures the cases that exceed their limit once more. A virtual machine can be several times slower
-// for seconds, which outlasts confirm, and the search keeps precisely those measurements.
-func (s *search) recheck() {
-	for _, e := range s.elites {
-		if o := objectives[e.objective]; e.rating() > o.limit {
-			state, _ := s.build(e.program[:len(e.program)-1], math.MaxInt64)
-			costs := s.execute(state.Begin(), e.last(), 0)
-			s.confirm(state, costs)
-			e.cost = o.worst(e.kind, costs)
+// findings measures the suspects again, and returns the first of each niche that still exceeds its limit. A virtual
+// machine can be several times slower for seconds, which outlasts confirm.
+func (s *search) findings() map[niche]*elite {
+	found := map[niche]*elite{}
+	for _, e := range s.suspects {
+		if found[e.niche] != nil {
+			continue
+		}
+		state, _ := s.build(e.program[:len(e.program)-1], math.MaxInt64)
+		costs := s.execute(state.Begin(), e.last(), 0)
+		s.confirm(state, costs)
+		if e.cost = objectives[e.objective].worst(e.kind, costs); e.exceeds() {
+			found[e.niche] = &e
 		}
 	}
+	return found
 }
