@@ -103,10 +103,10 @@ func (r runner) failsInTime(t testing.TB, code int, texts []string, args ...stri
 	t.Helper()
 	await(t, fmt.Sprintf("stave %s to exit with %d and %q", strings.Join(args, " "), code, texts), func() (bool, string) {
 		o := r.run(t.Context(), args...)
-		if o.code == exitOK {
-			t.Fatalf("stave %s succeeded", strings.Join(args, " "))
+		ok, timedOut := o.code == code, o.code == exitUnavailable || o.code == exitOutcomeUnknown
+		if !ok && !timedOut || strings.Contains(o.errs, "goroutine ") {
+			t.Fatalf("stave %s exited with %d, want %d: %s", strings.Join(args, " "), o.code, code, o.errs)
 		}
-		ok := o.code == code && !strings.Contains(o.errs, "goroutine ")
 		for _, s := range texts {
 			ok = ok && strings.Contains(o.errs, s)
 		}
