@@ -33,6 +33,8 @@ type cluster struct {
 	acknowledged map[string]uint64 // revisions by key
 	// A restore discards the writes between these two revisions.
 	backupRevision, restoreRevision uint64
+	// The writer follows any cluster at its address. New writes below this revision went to an empty one.
+	minRevision uint64
 }
 
 func newCluster(t *testing.T) *cluster {
@@ -177,7 +179,8 @@ func (c *cluster) checkWrites(outage bool) {
 		var key string
 		var revision uint64
 		var took time.Duration
-		if _, err := fmt.Sscanf(line, "acknowledged %s %d %d", &key, &revision, &took); err != nil {
+		_, err := fmt.Sscanf(line, "acknowledged %s %d %d", &key, &revision, &took)
+		if err != nil || revision < c.minRevision {
 			failed = append(failed, line)
 			continue
 		}

@@ -29,6 +29,7 @@ func TestRunbooks(t *testing.T) {
 		{"ZooKeeper", c.zooKeeper, false},
 		{"Restore", c.restore, true},
 		{"QuorumLoss", c.quorumLoss, true},
+		{"FirstPodsLost", c.firstPodsLost, true},
 		{"Upgrade", c.upgrade, false},
 		{"Reinstall", c.reinstall, true},
 	} {
@@ -198,9 +199,25 @@ func (c *cluster) quorumLoss() {
 	c.sh("kubectl exec stave-0 -- /stave cluster transfer stave-0")
 	c.loseVolumes("stave-1", "stave-2")
 	c.rejected("kubectl exec stave-0 -- /stave kv put key value --timeout 3s", "UNAVAILABLE")
-	c.runbook("salvage")
-	c.runbook("recover")
+	c.runbook("salvage", "SURVIVORS=(stave-0)")
+	c.runbook("recover", "FILE=stave-0.stave")
 	c.access()
+}
+
+// firstPodsLost recovers after the pods that bootstrap a cluster have started a new one.
+func (c *cluster) firstPodsLost() {
+	c.resizeTo(5)
+	c.minRevision = c.restoreRevision
+	c.sh(`kubectl exec stave-0 -- /stave cluster transfer stave-4
+		kubectl delete pvc --wait=false data-stave-{0,1,2}
+		kubectl delete pod stave-{0,1,2}`)
+	c.await("kubectl exec stave-0 -- /stave kv put stray value --timeout 3s")
+	c.runbook("salvage", "SURVIVORS=(stave-3 stave-4)")
+	c.runbook("recover", "FILE=stave-4.stave")
+	c.rejected("kubectl exec stave-0 -- /stave kv get stray", "KEY_NOT_EXIST")
+	c.access()
+	c.checkWrites(true)
+	c.resizeTo(3)
 }
 
 func (c *cluster) upgrade() {
