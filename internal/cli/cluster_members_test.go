@@ -33,7 +33,7 @@ func TestCluster_ResizeAndReplace(t *testing.T) {
 		}
 	}
 	second, third := waiting("n2"), waiting("n3")
-	defer runner{}.background(t, second...).end(t)
+	runner{}.background(t, second...)
 	n3 := runner{}.background(t, third...)
 	for range 2 {
 		wantVoters(r.must(t, "cluster", "resize", member(first), member(second), member(third)), "n1", "n2", "n3")
@@ -62,11 +62,10 @@ func TestCluster_ResizeAndReplace(t *testing.T) {
 		t.Fatal(err)
 	}
 	replace := r.background(t, "cluster", "replace", "n3", "--timeout", "2s")
-	defer replace.end(t)
 	await(t, "the removal", func() (bool, string) {
 		return strings.Contains(replace.errs.String(), "waiting to add "+member(third)), replace.errs.String()
 	})
-	defer runner{}.background(t, third...).end(t)
+	runner{}.background(t, third...)
 	await(t, "the status", func() (bool, string) { return replace.out.String() != "", replace.errs.String() })
 	wantVoters(replace.out.String(), "n1", "n2", "n3")
 	wantVoters(r.must(t, "cluster", "resize", "n1", "--yes"), "n1")

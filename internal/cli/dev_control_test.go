@@ -95,17 +95,11 @@ func TestDev_Controls(t *testing.T) {
 func TestDev_ControlsNeedTerminal(t *testing.T) {
 	t.Parallel()
 	for _, terminal := range []bool{false, true} {
-		ctx, cancel := context.WithCancel(t.Context())
-		b := &running{interrupt: cancel, code: make(chan int, 1)}
 		in := strings.NewReader("stop\nrestart\n")
-		a := &app{
-			in:         in,
-			atTerminal: terminal,
-			out:        &b.out,
-			errs:       &b.errs,
-			env:        func(string) (string, bool) { return "", false },
-		}
-		go func() { b.code <- a.run(ctx, []string{"dev", "--nodes", "1", "--base-port", "0"}) }()
+		b := inBackground(t, func(ctx context.Context, out, errs io.Writer) int {
+			a := &app{in: in, atTerminal: terminal, out: out, errs: errs, env: func(string) (string, bool) { return "", false }}
+			return a.run(ctx, []string{"dev", "--nodes", "1", "--base-port", "0"})
+		})
 		b.awaitText(t, "ready: ")
 		if terminal {
 			await(t, "the restart", func() (bool, string) {

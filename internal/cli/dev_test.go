@@ -13,6 +13,7 @@ import (
 	"runtime"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
@@ -25,16 +26,34 @@ import (
 type running struct {
 	out, errs syncBuffer
 	interrupt context.CancelFunc
-	code      chan int
+	done      chan struct{}
+	code      int // valid after done is closed
+}
+
+// inBackground starts a command. The test's cleanup waits for it, because a server that is still
+// shutting down writes to the directory that the cleanup removes next.
+func inBackground(t *testing.T, run func(ctx context.Context, out, errs io.Writer) int) *running {
+	ctx, cancel := context.WithCancel(t.Context())
+	b := &running{interrupt: cancel, done: make(chan struct{})}
+	go func() {
+		defer close(b.done)
+		b.code = run(ctx, &b.out, &b.errs)
+	}()
+	t.Cleanup(func() { b.end(t) })
+	return b
 }
 
 func (r runner) background(t *testing.T, args ...string) *running {
-	t.Helper()
-	ctx, cancel := context.WithCancel(t.Context())
-	b := &running{interrupt: cancel, code: make(chan int, 1)}
-	go func() { b.code <- r.start(ctx, &b.out, &b.errs, args...) }()
-	t.Cleanup(cancel)
-	return b
+	return inBackground(t, func(ctx context.Context, out, errs io.Writer) int { return r.start(ctx, out, errs, args...) })
+}
+
+func (b *running) exited() bool {
+	select {
+	case <-b.done:
+		return true
+	default:
+		return false
+	}
 }
 
 // end interrupts the command and returns its exit code.
@@ -48,8 +67,8 @@ func (b *running) end(t *testing.T) int {
 func (b *running) wait(t *testing.T) int {
 	t.Helper()
 	select {
-	case code := <-b.code:
-		return code
+	case <-b.done:
+		return b.code
 	case <-time.After(30 * time.Second):
 		t.Fatalf("the command did not exit; stdout %q, stderr %q", b.out.String(), b.errs.String())
 		return 0
@@ -61,6 +80,22 @@ func (b *running) awaitText(t *testing.T, text string) {
 	t.Helper()
 	await(t, text, func() (bool, string) {
 		return strings.Contains(b.out.String(), text), b.out.String() + b.errs.String()
+	})
+}
+
+func TestInBackground_CleanupWaitsForShutdown(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var b *running
+		t.Cleanup(func() { // runs last, like the removal of a data directory
+			if !b.exited() {
+				t.Error("the cleanup continued while the command was shutting down")
+			}
+		})
+		b = inBackground(t, func(ctx context.Context, _, _ io.Writer) int {
+			<-ctx.Done()
+			time.Sleep(time.Second)
+			return exitOK
+		})
 	})
 }
 

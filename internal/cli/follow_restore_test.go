@@ -26,16 +26,12 @@ func TestFollowRestore(t *testing.T) {
 		return d
 	}
 	d := open()
+	t.Cleanup(func() { // runs after the commands have exited
+		if err := d.close(); err != nil {
+			t.Error(err)
+		}
+	})
 	r := runner{endpoints: d.endpoints}
-	type running struct {
-		out, errs syncBuffer
-		code      chan int
-	}
-	start := func(args ...string) *running {
-		p := &running{code: make(chan int, 1)}
-		go func() { p.code <- r.start(t.Context(), &p.out, &p.errs, args...) }()
-		return p
-	}
 	commands := [][]string{
 		{"watch", "--snapshot"},
 		{"tablet", "register", "1", "--listener", "h:1", "--ttl", "3s", "--keep"},
@@ -44,7 +40,7 @@ func TestFollowRestore(t *testing.T) {
 	}
 	var all []*running
 	for _, args := range commands {
-		p := start(args...)
+		p := r.background(t, args...)
 		all = append(all, p)
 		await(t, strings.Join(args, " "), func() (bool, string) { return p.out.String() != "", p.errs.String() })
 	}
@@ -52,16 +48,11 @@ func TestFollowRestore(t *testing.T) {
 		t.Fatal(err)
 	}
 	d = open()
-	defer func() {
-		if err := d.close(); err != nil {
-			t.Error(err)
-		}
-	}()
 	for i, p := range all[:2] {
 		await(t, "the exit of "+strings.Join(commands[i], " "), func() (bool, string) {
-			return len(p.code) > 0, p.errs.String()
+			return p.exited(), p.errs.String()
 		})
-		if code, text := <-p.code, p.errs.String(); code != exitFailure || !strings.Contains(text, "error: RESTORED: ") {
+		if code, text := p.wait(t), p.errs.String(); code != exitFailure || !strings.Contains(text, "error: RESTORED: ") {
 			t.Errorf("%v exited with code %d, want a RESTORED error: %s", commands[i], code, text)
 		}
 	}

@@ -41,11 +41,10 @@ func TestServer_PortZero(t *testing.T) {
 		b := runner{}.background(t, append([]string{
 			"server", "--data-dir", t.TempDir(), "--raft-addr", zero, "--api-addr", zero, "--http-addr", zero,
 		}, args...)...)
-		t.Cleanup(func() { b.end(t) })
 		await(t, "the node to start", func() (bool, string) {
-			return len(b.code) > 0 || logged.MatchString(b.errs.String()), b.errs.String()
+			return b.exited() || logged.MatchString(b.errs.String()), b.errs.String()
 		})
-		if len(b.code) > 0 {
+		if b.exited() {
 			t.Fatal(b.errs.String())
 		}
 		return logged.FindStringSubmatch(b.errs.String())[1]
