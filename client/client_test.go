@@ -18,10 +18,12 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testdir"
 	"github.com/stavedb/stave/internal/wire"
 )
 
 func TestMain(m *testing.M) {
+	testdir.InMemory()
 	code := m.Run()
 	if code == 0 {
 		if err := goleak.Find(); err != nil {

@@ -10,6 +10,7 @@ import (
 // If a member already has the requested role, the command prints a notice and exits with 0. Adding
 // the member with a different address is rejected.
 func TestCluster_NoOpMembershipChange(t *testing.T) {
+	t.Parallel()
 	r, _ := newDev(t, 3)
 	st := message[pb.StatusResponse](t, r.must(t, "cluster", "status", "-o", "json"))
 	if len(st.Members) != 3 || st.Changed != nil {

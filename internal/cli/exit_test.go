@@ -26,6 +26,7 @@ func TestOneLine(t *testing.T) {
 
 // Messages are escaped too, because they may contain a column name that another user chose.
 func TestOneLine_Messages(t *testing.T) {
+	t.Parallel()
 	r, _ := newDev(t, 1)
 	column := "a\x1b]0;title\a"
 	r.must(t, "database", "create", "d")

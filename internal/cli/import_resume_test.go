@@ -124,6 +124,7 @@ func TestImport_Resume(t *testing.T) {
 // If the cluster rejects a batch, the error includes the file and line, and no row of the batch is
 // imported. Once the conflict is resolved, the same command resumes the import.
 func TestImport_FailingBatch(t *testing.T) {
+	t.Parallel()
 	r, _ := newDev(t, 1)
 	path := twoBatches(t)
 	r.must(t, "kv", "put", "k/014", "mine")

@@ -5,6 +5,8 @@ import (
 	"os"
 	"os/exec"
 	"testing"
+
+	"github.com/stavedb/stave/internal/testing/testdir"
 )
 
 // TestMain runs the stave CLI instead of the tests if programEnv is set.
@@ -15,6 +17,7 @@ func TestMain(m *testing.M) {
 	if err := flag.Set("test.parallel", "16"); err != nil { // the tests mostly wait
 		panic(err)
 	}
+	testdir.InMemory()
 	os.Exit(m.Run())
 }
 

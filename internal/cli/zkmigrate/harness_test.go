@@ -18,6 +18,7 @@ import (
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testdir"
 	"github.com/stavedb/stave/internal/testing/testport"
 )
 
@@ -27,6 +28,7 @@ func TestMain(m *testing.M) {
 	if err := flag.Set("test.parallel", "16"); err != nil { // the tests mostly wait
 		panic(err)
 	}
+	testdir.InMemory()
 	m.Run()
 }
 

@@ -1,0 +1,12 @@
+package zookeeper_test
+
+import (
+	"testing"
+
+	"github.com/stavedb/stave/internal/testing/testdir"
+)
+
+func TestMain(m *testing.M) {
+	testdir.InMemory()
+	m.Run()
+}
