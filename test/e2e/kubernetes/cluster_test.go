@@ -12,12 +12,16 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 )
 
 var repository = flag.String("repository", "", "absolute path of the repository; set by run.sh")
+
+// restoreSkip is how far revisions skip ahead in a restore, at least.
+const restoreSkip = 1_000_000_000
 
 // cluster is a release in its own namespace. It reports failures to the current step.
 type cluster struct {
@@ -31,8 +35,7 @@ type cluster struct {
 
 	lines        int               // how much of the writer's log has been read
 	acknowledged map[string]uint64 // revisions by key
-	// A restore discards the writes between these two revisions.
-	backupRevision, restoreRevision uint64
+	restored     []uint64          // revisions of the backups that were restored
 	// The writer follows any cluster at its address. New writes below this revision went to an empty one.
 	minRevision uint64
 }
@@ -142,7 +145,10 @@ type level struct {
 }
 
 type status struct {
-	Cluster level
+	Cluster struct {
+		level
+		ID string `json:"cluster_id"`
+	}
 	Members []struct {
 		Member level
 		Role   string
@@ -197,7 +203,9 @@ func (c *cluster) checkWrites(outage bool) {
 			values[f[0]] = strings.Join(f[1:], " ")
 		}
 		for key, revision := range c.acknowledged {
-			discarded := c.backupRevision < revision && revision < c.restoreRevision
+			discarded := slices.ContainsFunc(c.restored, func(backup uint64) bool {
+				return backup < revision && revision < backup+restoreSkip
+			})
 			if strings.Contains(values[key], key) == discarded {
 				c.Fatalf("stave-%d has %q for %s of revision %d (discarded: %t)", pod, values[key], key, revision, discarded)
 			}

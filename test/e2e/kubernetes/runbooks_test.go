@@ -3,8 +3,6 @@ package kubernetes
 import (
 	"flag"
 	"fmt"
-	"regexp"
-	"strconv"
 	"strings"
 	"testing"
 )
@@ -30,6 +28,7 @@ func TestRunbooks(t *testing.T) {
 		{"Restore", c.restore, true},
 		{"QuorumLoss", c.quorumLoss, true},
 		{"FirstPodsLost", c.firstPodsLost, true},
+		{"ReleaseLost", c.releaseLost, true},
 		{"Upgrade", c.upgrade, false},
 		{"Reinstall", c.reinstall, true},
 	} {
@@ -171,27 +170,27 @@ func (c *cluster) zooKeeper() {
 	c.rejected(create+"plaintext", "-124") // SESSIONCLOSEDREQUIRESASLAUTH
 }
 
+const backupPrefix, backupOptions = "s3://backups/stave", "?endpoint=s3:9000&region=us-east-1&insecure=true"
+
 func (c *cluster) restore() {
-	const prefix, options = "s3://backups/stave", "?endpoint=s3:9000&region=us-east-1&insecure=true"
 	c.sh(`printf 'AWS_ACCESS_KEY_ID=backup-key\nAWS_SECRET_ACCESS_KEY=secret\n' >s3.env`)
-	c.runbook("backup", "BACKUPS='"+prefix+options+"'")
-	// The columns are NAME, CLUSTER, TIME, REVISION and SIZE.
-	backup := strings.Fields(c.await("kubectl exec stave-0 -- /stave snapshot list '" + prefix + options +
-		"' | grep -v ^NAME"))
-	c.checkWrites(false)
-	out := c.runbook("restore", "BACKUP='"+prefix+"/"+backup[0]+options+"'")
-	// Revisions skip at least 10^9 ahead.
-	c.backupRevision = c.number(backup[3])
-	c.restoreRevision = c.number(strings.TrimSpace(regexp.MustCompile(`\s\d{10,}\s`).FindString(out)))
+	c.runbook("backup", "BACKUPS='"+backupPrefix+backupOptions+"'")
+	url, revision := c.lastBackup()
+	c.runbook("restore", "BACKUP='"+url+"'")
+	c.restored = append(c.restored, revision)
 }
 
-func (c *cluster) number(text string) uint64 {
+// lastBackup waits for a backup of the current cluster, and then for a write that the backup lacks.
+func (c *cluster) lastBackup() (url string, revision uint64) {
 	c.Helper()
-	n, err := strconv.ParseUint(text, 10, 64)
-	if err != nil {
-		c.Fatal(err)
+	row := c.await("kubectl exec stave-0 -- /stave snapshot list '" + backupPrefix + backupOptions + "' | grep " +
+		c.checkMembers().Cluster.ID)
+	var name, cluster, time string
+	if _, err := fmt.Sscan(row, &name, &cluster, &time, &revision); err != nil {
+		c.Fatalf("cannot parse %q: %v", row, err)
 	}
-	return n
+	c.checkWrites(false)
+	return backupPrefix + "/" + name + backupOptions, revision
 }
 
 func (c *cluster) quorumLoss() {
@@ -200,24 +199,52 @@ func (c *cluster) quorumLoss() {
 	c.loseVolumes("stave-1", "stave-2")
 	c.rejected("kubectl exec stave-0 -- /stave kv put key value --timeout 3s", "UNAVAILABLE")
 	c.runbook("salvage", "SURVIVORS=(stave-0)")
-	c.runbook("recover", "FILE=stave-0.stave")
+	const volumes = "kubectl get pvc -o jsonpath='{.items[*].metadata.uid}'"
+	before := c.sh(volumes + "; head -c 100 salvage.*/stave-0.stave >truncated.stave")
+	for source, reason := range map[string]string{
+		"":                "No such file",
+		"truncated.stave": "truncated",
+		backupPrefix + "/missing.stave" + backupOptions: "missing.stave",
+	} {
+		// An interactive shell continues after an error.
+		c.rejected("set +eu +o pipefail; SOURCE='"+source+"'\n"+c.runbooks["recover"], reason)
+		if c.sh(volumes) != before {
+			c.Fatalf("the recovery deleted volumes, although its source %q is invalid", source)
+		}
+	}
+	c.sh("kubectl delete statefulset,pvc -l app.kubernetes.io/instance=stave") // like an interrupted attempt
+	c.runbook("recover", "SOURCE=$(echo salvage.*/stave-0.stave)")
 	c.access()
 }
 
 // firstPodsLost recovers after the pods that bootstrap a cluster have started a new one.
 func (c *cluster) firstPodsLost() {
 	c.resizeTo(5)
-	c.minRevision = c.restoreRevision
+	c.minRevision = restoreSkip
 	c.sh(`kubectl exec stave-0 -- /stave cluster transfer stave-4
 		kubectl delete pvc --wait=false data-stave-{0,1,2}
 		kubectl delete pod stave-{0,1,2}`)
 	c.await("kubectl exec stave-0 -- /stave kv put stray value --timeout 3s")
 	c.runbook("salvage", "SURVIVORS=(stave-3 stave-4)")
-	c.runbook("recover", "FILE=stave-4.stave")
+	c.runbook("recover", "SOURCE=$(echo salvage.*/stave-4.stave)")
 	c.rejected("kubectl exec stave-0 -- /stave kv get stray", "KEY_NOT_EXIST")
 	c.access()
 	c.checkWrites(true)
 	c.resizeTo(3)
+}
+
+// releaseLost recovers from a backup after losing the release and every volume.
+func (c *cluster) releaseLost() {
+	c.sh("change --set backup.every=1m")
+	url, revision := c.lastBackup()
+	c.sh(`helm get values stave -o yaml >values.yaml
+		helm uninstall stave --wait --cascade foreground
+		kubectl delete pvc,secret -l app.kubernetes.io/instance=stave`)
+	c.runbook("reinstall")
+	c.runbook("salvage", "SURVIVORS=()")
+	c.runbook("recover", "SOURCE='"+url+"'")
+	c.restored = append(c.restored, revision)
+	c.access()
 }
 
 func (c *cluster) upgrade() {
