@@ -28,6 +28,7 @@ type live struct {
 	t             *testing.T
 	source, stave *ensemble.Ensemble
 	relays        *relay.Relays
+	toStave       *relay.Relays // used only by the application
 	manual        bool
 }
 
@@ -44,6 +45,8 @@ func startLive(t *testing.T, version ensemble.Version, manual bool) *live {
 	l.stave = start(t, ensemble.Config{System: ensemble.Stave, Nodes: 3})
 	l.relays = must(relay.Start(l.source.Addrs()))(t)
 	t.Cleanup(l.relays.Close)
+	l.toStave = must(relay.Start(l.stave.Addrs()))(t)
+	t.Cleanup(l.toStave.Close)
 	return l
 }
 
@@ -123,7 +126,7 @@ func (l *live) startApplication() *application {
 	a.stop = func() { cancel(); tasks.Wait() }
 	t.Cleanup(a.stop)
 	for i := range 4 {
-		c, _, err := zk.Connect(slices.Concat(l.relays.Addrs(), l.stave.Addrs()), 40*time.Second,
+		c, _, err := zk.Connect(slices.Concat(l.relays.Addrs(), l.toStave.Addrs()), 40*time.Second,
 			zk.WithLogger(log.New(io.Discard, "", 0)))
 		t.Cleanup(must(c, err)(t).Close)
 		if i == 0 {
@@ -289,10 +292,9 @@ func TestMigrate_InterruptedCutOver(t *testing.T) {
 		},
 		"aborted": func(l *live, a *application) {
 			time.Sleep(3 * time.Second) // the leader loses its quorum
+			// The guide requires this first, because an ordinary cluster reports unknown sessions as expired.
+			l.toStave.Block()
 			l.mustMigrate("--abort")
-			for i := range 3 { // the clients must not find Stave, which is now an ordinary empty cluster
-				l.stave.Kill(i)
-			}
 			a.check(l.source)
 			if !l.restartSource(time.Minute) {
 				l.t.Error("ZooKeeper does not serve after a restart")
