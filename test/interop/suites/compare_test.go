@@ -1,6 +1,8 @@
 package suites
 
 import (
+	"os"
+	"os/exec"
 	"strings"
 	"testing"
 )
@@ -37,5 +39,34 @@ func TestProblems_ReportsEveryUnexpectedResult(t *testing.T) {
 				t.Errorf("problems = %q, want %q", got, tc.want)
 			}
 		})
+	}
+}
+
+func TestRunJobs_RerunsOnlyRacyTestsMoreThanOnce(t *testing.T) {
+	const system = "example"
+	for _, tc := range []struct {
+		test           string
+		failures, runs int
+		want           status
+	}{
+		{"testBasics", 2, 2, failed},
+		{"testKilledSession", 2, 3, passed},
+		{"testKilledSession", 100, 1 + racyReruns, failed},
+	} {
+		runs := 0
+		command := func(report, _ string, _ []string) *exec.Cmd {
+			outcome := passed
+			if runs++; runs <= tc.failures {
+				outcome = failed
+			}
+			return exec.Command("sh", "-c", `printf '%s\t%s\t\n' "$1" "$2" >"$0"`, report, string(outcome), tc.test)
+		}
+		j := &job{class: class{suite: "curator-recipes", name: "TestTreeCache", command: command}}
+		t.Cleanup(func() { _ = os.RemoveAll(logDir(system, j)) })
+		runJobs(t, nil, system, []*job{j}, func(j *job) []string { return j.got.with(failed) })
+		if got := j.got.Tests[tc.test]; got != tc.want || runs != tc.runs {
+			t.Errorf("%s with %d failures: got %s after %d runs, want %s after %d", tc.test, tc.failures, got, runs,
+				tc.want, tc.runs)
+		}
 	}
 }

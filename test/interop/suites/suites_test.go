@@ -34,6 +34,17 @@ var shortClasses = []string{
 	"curator-recipes/TestPersistentWatcher", "kazoo/test_client", "kazoo/test_lock", "kazoo/test_watchers",
 }
 
+// racyTests fail on ZooKeeper too if the machine is busy, so they are rerun up to racyReruns times. They
+// must still pass once. Add a test only after seeing the same failure on ZooKeeper.
+var racyTests = []string{
+	// It expects an ephemeral znode to outlive a reconnect, but the client sometimes closes its old session.
+	"curator-recipes/TestTreeCache/testKilledSession",
+	// It inspects the coordinator without waiting for the watch event of a new partition.
+	"fluss/RebalanceManagerITCase/testBuildClusterModel",
+}
+
+const racyReruns = 5
+
 // job pairs a test class with its results.
 type job struct {
 	class
@@ -174,7 +185,13 @@ func runJobs(t *testing.T, target target, system string, jobs []*job, unexpected
 			continue
 		}
 		for i, test := range tests {
-			j.got.merge(run(j, fmt.Sprint("rerun", i+1), []string{test}))
+			reruns := 1
+			if slices.Contains(racyTests, j.id()+"/"+test) {
+				reruns = racyReruns
+			}
+			for n := 1; n <= reruns && j.got.Tests[test] != passed; n++ {
+				j.got.merge(run(j, fmt.Sprintf("rerun%d.%d", i+1, n), []string{test}))
+			}
 		}
 	}
 }
