@@ -1,5 +1,5 @@
 // Package testdir moves the temporary files of a test binary to an in-memory file system. Nodes
-// call fsync constantly, and on a disk, tests in virtual time spend most of their real time on it.
+// call fsync constantly, and virtual time does not shorten the wait for a real disk.
 package testdir
 
 import (
