@@ -3,6 +3,7 @@ package client_test
 import (
 	"context"
 	"fmt"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -10,25 +11,20 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
-	"github.com/stavedb/stave/internal/testing/testcluster"
+	"github.com/stavedb/stave/stavetest"
 )
 
 // If a node is partitioned or removed, its watches resume on another node and deliver every event
 // exactly once. Watches that the client opens later also use another node. A tablet server's feed
 // is closed, and the next feed uses another node.
 func TestWatch_NodePartitioned(t *testing.T) {
-	for name, cut := range map[string]func(context.Context, *testcluster.Cluster, string) error{
-		"isolated": func(_ context.Context, c *testcluster.Cluster, id string) error {
-			c.Isolate(id, false)
+	for name, cut := range map[string]func(context.Context, *stavetest.Cluster, string) error{
+		"isolated": func(_ context.Context, c *stavetest.Cluster, id string) error {
+			c.Isolate(id)
 			return nil
 		},
-		"removed": func(ctx context.Context, c *testcluster.Cluster, id string) error {
-			cl, err := c.Client(nil)
-			if err != nil {
-				return err
-			}
-			defer cl.Close() //nolint:errcheck // Close never fails
-			_, err = pb.NewClusterClient(cl).RemoveMember(ctx, &pb.RemoveMemberRequest{NodeId: id})
+		"removed": func(ctx context.Context, c *stavetest.Cluster, id string) error {
+			_, err := pb.NewClusterClient(c.Client()).RemoveMember(ctx, &pb.RemoveMemberRequest{NodeId: id})
 			return err
 		},
 	} {
@@ -36,25 +32,9 @@ func TestWatch_NodePartitioned(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 				defer cancel()
-				c := testcluster.NewSim(testcluster.Config{Dir: t.TempDir(), Nodes: 3})
-				defer func() {
-					if err := c.Finish(); err != nil {
-						t.Error(err)
-					}
-				}()
-				if err := c.Open(ctx); err != nil {
-					t.Fatal(err)
-				}
-				leader, err := c.AwaitLeader(ctx, "")
-				if err != nil {
-					t.Fatal(err)
-				}
-				node := ""
-				for _, id := range c.Nodes() {
-					if id != leader {
-						node = id
-					}
-				}
+				c := stavetest.NewCluster(t, 3)
+				leader := c.Leader()
+				node := c.Followers()[0]
 				time.Sleep(5 * time.Second) // wait until all members have advertised their addresses
 				writer := newClient(t, c, leader)
 				follower := newClient(t, c, node)
@@ -122,9 +102,11 @@ func TestWatch_NodePartitioned(t *testing.T) {
 	}
 }
 
-func newClient(t *testing.T, c *testcluster.Cluster, node string) *client.Client {
+// newClient returns a client that starts with the given node, and still reaches it after Isolate.
+func newClient(t *testing.T, c *stavetest.Cluster, node string) *client.Client {
 	t.Helper()
-	cl, err := c.Client([]string{node})
+	endpoint := c.Endpoints()[slices.Index(c.IDs(), node)]
+	cl, err := client.New([]string{endpoint}, client.WithDialer(c.Dial))
 	if err != nil {
 		t.Fatal(err)
 	}
