@@ -122,7 +122,7 @@ race: ## run all tests with the race detector
 
 # The packages with the most concurrency. Their tests exercise nearly all other packages; `make
 # race` covers the rest.
-RACED := . client internal/admission internal/consensus internal/consensus/raftnet raftnode internal/server internal/rpc tablet watch
+RACED := . client internal/base/admission internal/consensus internal/consensus/raftnet raftnode internal/server internal/rpc tablet watch
 
 race-short: ## run the quick tests of the most concurrent packages with the race detector
 	$(GO) test $(RACE) -vet=off -timeout 12m $(RACED:%=./%)

@@ -14,7 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/stavedb/stave/internal/backup"
-	"github.com/stavedb/stave/internal/configerr"
+	"github.com/stavedb/stave/internal/base/configerr"
 	"github.com/stavedb/stave/raftnode"
 )
 

@@ -19,9 +19,9 @@ import (
 
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/client"
-	"github.com/stavedb/stave/internal/configerr"
+	"github.com/stavedb/stave/internal/base/configerr"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
-	"github.com/stavedb/stave/internal/platform"
 	"github.com/stavedb/stave/internal/seams"
 	"github.com/stavedb/stave/raftnode"
 )

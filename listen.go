@@ -9,9 +9,9 @@ import (
 
 	"google.golang.org/grpc/test/bufconn"
 
-	"github.com/stavedb/stave/internal/configerr"
+	"github.com/stavedb/stave/internal/base/configerr"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
-	"github.com/stavedb/stave/internal/platform"
 	"github.com/stavedb/stave/raftnode"
 )
 

@@ -20,10 +20,10 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 
 	"github.com/stavedb/stave/client"
-	"github.com/stavedb/stave/internal/configerr"
+	"github.com/stavedb/stave/internal/base/configerr"
+	"github.com/stavedb/stave/internal/base/dnscache"
 	"github.com/stavedb/stave/internal/consensus"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
-	"github.com/stavedb/stave/internal/dnscache"
 	"github.com/stavedb/stave/internal/gateway"
 	"github.com/stavedb/stave/internal/rpc"
 	"github.com/stavedb/stave/internal/seams"

@@ -16,7 +16,7 @@ import (
 
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/certs"
-	"github.com/stavedb/stave/internal/configerr"
+	"github.com/stavedb/stave/internal/base/configerr"
 	"github.com/stavedb/stave/internal/zookeeper"
 	"github.com/stavedb/stave/internal/zookeeper/sasl"
 	"github.com/stavedb/stave/raftnode"

@@ -4,7 +4,7 @@ package catalog
 import (
 	"strconv"
 
-	"github.com/stavedb/stave/internal/opcode"
+	"github.com/stavedb/stave/internal/base/opcode"
 )
 
 // Kind identifies a command type. To recognize the command of an [Event], compare its kind with that

@@ -15,7 +15,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/stavedb/stave/internal/platform"
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 // File names in a certificate directory.

@@ -17,7 +17,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/certs"
-	"github.com/stavedb/stave/internal/platform"
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 // Option defaults and limits.

@@ -16,7 +16,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/dnscache"
+	"github.com/stavedb/stave/internal/base/dnscache"
 )
 
 // peer is one address and its connection.

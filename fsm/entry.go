@@ -12,7 +12,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/internal/codec"
+	"github.com/stavedb/stave/internal/base/codec"
 )
 
 // MaxEntryBytes and MaxCommands limit the size of a log entry and the number of commands in it.

@@ -20,7 +20,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/internal/opcode"
+	"github.com/stavedb/stave/internal/base/opcode"
 	"github.com/stavedb/stave/internal/testing/testfill"
 )
 

@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/codec"
+	"github.com/stavedb/stave/internal/base/codec"
 	"github.com/stavedb/stave/internal/consensus"
 )
 

@@ -5,8 +5,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/stavedb/stave/internal/base/latency"
 	"github.com/stavedb/stave/internal/consensus"
-	"github.com/stavedb/stave/internal/latency"
 )
 
 // maxMergedBytes limits a message that carries the commands of several callers, so that none of them waits

@@ -12,9 +12,9 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/fsm"
-	"github.com/stavedb/stave/internal/admission"
+	"github.com/stavedb/stave/internal/base/admission"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/consensus"
-	"github.com/stavedb/stave/internal/platform"
 	"github.com/stavedb/stave/watch"
 )
 

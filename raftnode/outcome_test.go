@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stavedb/stave/internal/admission"
+	"github.com/stavedb/stave/internal/base/admission"
 )
 
 // A removal takes two log entries. If only the second entry fails, the membership has already

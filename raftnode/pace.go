@@ -3,7 +3,7 @@ package raftnode
 import (
 	"time"
 
-	"github.com/stavedb/stave/internal/latency"
+	"github.com/stavedb/stave/internal/base/latency"
 )
 
 const (

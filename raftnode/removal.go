@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/codec"
+	"github.com/stavedb/stave/internal/base/codec"
 	"github.com/stavedb/stave/internal/consensus"
 )
 

@@ -9,7 +9,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
-	"github.com/stavedb/stave/internal/codec"
+	"github.com/stavedb/stave/internal/base/codec"
 )
 
 // input reads the header and blocks of a snapshot and verifies their checksums.

@@ -6,7 +6,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/internal/codec"
+	"github.com/stavedb/stave/internal/base/codec"
 )
 
 // The tag of a row is either its catalog.ObjectKind or one of these values. Tags are part of the

@@ -8,8 +8,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
-	"github.com/stavedb/stave/internal/codec"
-	"github.com/stavedb/stave/internal/opcode"
+	"github.com/stavedb/stave/internal/base/codec"
+	"github.com/stavedb/stave/internal/base/opcode"
 	"github.com/stavedb/stave/internal/testing/testfill"
 )
 

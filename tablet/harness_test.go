@@ -15,7 +15,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
-	"github.com/stavedb/stave/internal/opcode"
+	"github.com/stavedb/stave/internal/base/opcode"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/stavetest"
 	"github.com/stavedb/stave/tablet"

@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/opcode"
+	"github.com/stavedb/stave/internal/base/opcode"
 )
 
 // History retains the recent events of a catalog and serves them to subscribers.

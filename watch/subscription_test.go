@@ -14,7 +14,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/internal/opcode"
+	"github.com/stavedb/stave/internal/base/opcode"
 	"github.com/stavedb/stave/watch"
 )
 

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/codec"
+	"github.com/stavedb/stave/internal/base/codec"
 )
 
 // TestApply_RescaleThenCreate checks Stave's central rule: a rescale changes the bucket count of

@@ -6,8 +6,8 @@ import (
 	"sync"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/codec"
-	"github.com/stavedb/stave/internal/opcode"
+	"github.com/stavedb/stave/internal/base/codec"
+	"github.com/stavedb/stave/internal/base/opcode"
 )
 
 // Envelope is the metadata that the proposer adds to a command. It is replicated with the command.

@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/opcode"
+	"github.com/stavedb/stave/internal/base/opcode"
 )
 
 // modelPrincipal stores the permissions of a principal and the expiry time of each of its tokens.

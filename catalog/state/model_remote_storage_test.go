@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/opcode"
+	"github.com/stavedb/stave/internal/base/opcode"
 )
 
 // modelStored models the RemoteStorage row of a table or partition. Each list is either nil or has

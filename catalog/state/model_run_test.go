@@ -12,7 +12,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/opcode"
+	"github.com/stavedb/stave/internal/base/opcode"
 )
 
 // TestModel applies random commands in random batches to both the catalog and the model. Clients

@@ -7,8 +7,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tree"
 	"github.com/stavedb/stave/catalog/znode"
-	"github.com/stavedb/stave/internal/codec"
-	"github.com/stavedb/stave/internal/opcode"
+	"github.com/stavedb/stave/internal/base/codec"
+	"github.com/stavedb/stave/internal/base/opcode"
 )
 
 // Restore is a restore in progress. It holds a new state, which is built alongside the current

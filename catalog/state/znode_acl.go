@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog/znode"
-	"github.com/stavedb/stave/internal/codec"
+	"github.com/stavedb/stave/internal/base/codec"
 )
 
 // resolveACL converts a requested ACL to the form in which it is stored. It removes duplicates, and

@@ -9,7 +9,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
-	"github.com/stavedb/stave/internal/codec"
+	"github.com/stavedb/stave/internal/base/codec"
 )
 
 // znodePartBytes is the size of the parts that WriteZnodes.Split returns.

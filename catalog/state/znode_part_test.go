@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog/znode"
-	"github.com/stavedb/stave/internal/codec"
+	"github.com/stavedb/stave/internal/base/codec"
 )
 
 func packedSample() WriteZnodes {

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/stavedb/stave/internal/codec"
+	"github.com/stavedb/stave/internal/base/codec"
 )
 
 // Limits of znode access control. They limit the cost of checking one operation.

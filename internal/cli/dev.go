@@ -17,7 +17,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/stavedb/stave"
-	"github.com/stavedb/stave/internal/configerr"
+	"github.com/stavedb/stave/internal/base/configerr"
 	"github.com/stavedb/stave/internal/consensus"
 	"github.com/stavedb/stave/internal/seams"
 	"github.com/stavedb/stave/raftnode"

@@ -20,7 +20,7 @@ import (
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/certs"
-	"github.com/stavedb/stave/internal/configerr"
+	"github.com/stavedb/stave/internal/base/configerr"
 	"github.com/stavedb/stave/internal/consensus"
 )
 

@@ -13,8 +13,8 @@ import (
 	"path/filepath"
 	"sync"
 
+	"github.com/stavedb/stave/internal/base/dnscache"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
-	"github.com/stavedb/stave/internal/dnscache"
 )
 
 const addressBookFile = "addresses.json"

@@ -16,9 +16,9 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/stavedb/stave/internal/base/dnscache"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
-	"github.com/stavedb/stave/internal/dnscache"
 )
 
 // Replica is one member's copy of the log. Its methods are safe for concurrent use.

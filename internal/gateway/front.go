@@ -16,7 +16,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/certs"
-	"github.com/stavedb/stave/internal/admission"
+	"github.com/stavedb/stave/internal/base/admission"
 	"github.com/stavedb/stave/internal/rpc"
 	"github.com/stavedb/stave/internal/server"
 	"github.com/stavedb/stave/internal/wire"

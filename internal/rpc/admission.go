@@ -11,8 +11,8 @@ import (
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/admission"
-	"github.com/stavedb/stave/internal/platform"
+	"github.com/stavedb/stave/internal/base/admission"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/server"
 	"github.com/stavedb/stave/raftnode"
 )

@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/net/http2"
 
-	"github.com/stavedb/stave/internal/admission"
+	"github.com/stavedb/stave/internal/base/admission"
 	"github.com/stavedb/stave/internal/server"
 )
 

@@ -14,7 +14,7 @@ import (
 
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/certs"
-	"github.com/stavedb/stave/internal/admission"
+	"github.com/stavedb/stave/internal/base/admission"
 	"github.com/stavedb/stave/internal/server"
 )
 

@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
-	"github.com/stavedb/stave/internal/admission"
+	"github.com/stavedb/stave/internal/base/admission"
 	"github.com/stavedb/stave/internal/server"
 	"github.com/stavedb/stave/internal/wire"
 )

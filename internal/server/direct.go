@@ -9,7 +9,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/internal/latency"
+	"github.com/stavedb/stave/internal/base/latency"
 	"github.com/stavedb/stave/internal/wire"
 	"github.com/stavedb/stave/raftnode"
 )

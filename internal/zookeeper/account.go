@@ -4,7 +4,7 @@ import (
 	"cmp"
 
 	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/internal/admission"
+	"github.com/stavedb/stave/internal/base/admission"
 )
 
 // account is the unit of fairness. Its connections have one share of the node's memory and CPU

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog/znode"
-	"github.com/stavedb/stave/internal/admission"
+	"github.com/stavedb/stave/internal/base/admission"
 	"github.com/stavedb/stave/internal/zookeeper/sasl"
 )
 

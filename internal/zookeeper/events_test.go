@@ -10,7 +10,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/stavedb/stave/catalog/znode"
-	"github.com/stavedb/stave/internal/admission"
+	"github.com/stavedb/stave/internal/base/admission"
 )
 
 func newWatchers(n int) (conns []*conn) {

@@ -8,7 +8,7 @@ import (
 
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
-	"github.com/stavedb/stave/internal/admission"
+	"github.com/stavedb/stave/internal/base/admission"
 )
 
 // Each account is three principals in the node's memory budget: one for its connections, one for

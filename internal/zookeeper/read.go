@@ -7,7 +7,7 @@ import (
 
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
-	"github.com/stavedb/stave/internal/admission"
+	"github.com/stavedb/stave/internal/base/admission"
 )
 
 // read responds to a request that does not go through the Raft log. The first attempt does little

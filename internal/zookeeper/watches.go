@@ -11,7 +11,7 @@ import (
 
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
-	"github.com/stavedb/stave/internal/admission"
+	"github.com/stavedb/stave/internal/base/admission"
 )
 
 // watchTypes is a set of watch types. A connection's watches of different types on one path are

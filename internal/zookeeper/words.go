@@ -18,8 +18,8 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/internal/admission"
-	"github.com/stavedb/stave/internal/platform"
+	"github.com/stavedb/stave/internal/base/admission"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/raftnode"
 )
 

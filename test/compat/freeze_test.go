@@ -19,9 +19,9 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/fsm"
+	"github.com/stavedb/stave/internal/base/opcode"
 	"github.com/stavedb/stave/internal/consensus"
 	"github.com/stavedb/stave/internal/memnet"
-	"github.com/stavedb/stave/internal/opcode"
 	"github.com/stavedb/stave/internal/testing/testinflate"
 	"github.com/stavedb/stave/snapshots"
 )

@@ -12,7 +12,7 @@ import (
 	. "github.com/stavedb/stave/catalog" //nolint:revive,staticcheck // nearly every line names a catalog type
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
-	"github.com/stavedb/stave/internal/opcode"
+	"github.com/stavedb/stave/internal/base/opcode"
 )
 
 // generators builds a command of each kind, or nil if the state offers no target. Parameters are

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/dnscache"
+	"github.com/stavedb/stave/internal/base/dnscache"
 )
 
 // observerID is the server ID with which the mirror joins the ensemble. The fence's voters have the next

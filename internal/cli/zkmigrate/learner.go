@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/base/dnscache"
 	"github.com/stavedb/stave/internal/cli/zkdata"
-	"github.com/stavedb/stave/internal/dnscache"
 )
 
 // Packet types of ZooKeeper's replication protocol, from Leader.java.

@@ -19,8 +19,8 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/base/dnscache"
 	"github.com/stavedb/stave/internal/cli/zkdata"
-	"github.com/stavedb/stave/internal/dnscache"
 )
 
 // MigrateOptions configure Migrate and Abort.

@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/stavedb/stave/internal/latency"
+	"github.com/stavedb/stave/internal/base/latency"
 )
 
 // writeLimit is how long a write may take on a fast disk before it is reported as stalled. If the

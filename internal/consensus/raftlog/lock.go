@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"os"
 
-	"github.com/stavedb/stave/internal/platform"
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 // LockedFile is a file or directory that this process has locked.

@@ -10,7 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/stavedb/stave/internal/latency"
+	"github.com/stavedb/stave/internal/base/latency"
 )
 
 // closeLimit is how long Close waits for a hung write.

@@ -40,7 +40,7 @@
 // sends progress frames while it is receiving a large frame. A connection that makes no progress is
 // closed; see stallAfter.
 //
-// Hello and Welcome payloads are the structs, encoded by internal/codec. For the
+// Hello and Welcome payloads are the structs, encoded by internal/base/codec. For the
 // payloads of Raft messages, see methodAppend.
 //
 // # Workarounds in Transport

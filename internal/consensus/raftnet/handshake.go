@@ -5,7 +5,7 @@ import (
 	"io"
 	"strings"
 
-	"github.com/stavedb/stave/internal/codec"
+	"github.com/stavedb/stave/internal/base/codec"
 )
 
 // Size limits for the handshake, in bytes.

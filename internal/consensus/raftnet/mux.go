@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/certs"
-	"github.com/stavedb/stave/internal/admission"
+	"github.com/stavedb/stave/internal/base/admission"
 )
 
 // maxHandshakes limits the number of accepted connections that are still in their handshake.

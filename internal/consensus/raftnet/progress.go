@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/stavedb/stave/internal/latency"
+	"github.com/stavedb/stave/internal/base/latency"
 )
 
 // Messages do not have individual deadlines, because a large message on a low-bandwidth link would
