@@ -18,8 +18,8 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/testing/testdir"
-	"github.com/stavedb/stave/internal/wire"
 )
 
 func TestMain(m *testing.M) {

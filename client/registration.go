@@ -10,7 +10,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/sequence"
+	"github.com/stavedb/stave/internal/protocol/sequence"
 )
 
 // registration is a client ID issued by the cluster, together with the sequence numbers allocated

@@ -8,7 +8,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/wire"
+	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
 // Rescale is a request to change the default bucket count of a partitioned table. Some tables are

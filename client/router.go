@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/autopartition"
+	"github.com/stavedb/stave/internal/protocol/autopartition"
 	"github.com/stavedb/stave/routing"
 )
 

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/guard"
+	"github.com/stavedb/stave/internal/protocol/guard"
 	"github.com/stavedb/stave/internal/testing/testlayout"
 	"github.com/stavedb/stave/routing"
 )

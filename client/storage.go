@@ -5,7 +5,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/wire"
+	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
 // LakeSnapshot is the latest lake snapshot of a table. To commit one, pass a

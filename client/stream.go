@@ -13,7 +13,7 @@ import (
 
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/wire"
+	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
 // NewStream opens a stream. It implements grpc.ClientConnInterface for generated stubs, and returns

@@ -14,8 +14,8 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/testing/testsize"
-	"github.com/stavedb/stave/internal/wire"
 )
 
 // collect reads a watch to its end.

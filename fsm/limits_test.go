@@ -16,9 +16,9 @@ import (
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/base/opcode"
+	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/testing/testinflate"
 	"github.com/stavedb/stave/internal/testing/testsize"
-	"github.com/stavedb/stave/internal/wire"
 )
 
 // maxApplyBytes limits the memory that applying one command may allocate, starting from the state

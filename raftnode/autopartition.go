@@ -11,7 +11,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/internal/autopartition"
+	"github.com/stavedb/stave/internal/protocol/autopartition"
 )
 
 const (

@@ -9,7 +9,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm"
-	"github.com/stavedb/stave/internal/autopartition"
+	"github.com/stavedb/stave/internal/protocol/autopartition"
 )
 
 // Submit makes a single attempt to execute a command, forwarding it to the leader if necessary. The

@@ -8,7 +8,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/internal/sequence"
+	"github.com/stavedb/stave/internal/protocol/sequence"
 )
 
 // clientSession is the node's own client session (Raft dissertation, section 6.3). Propose uses it

@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/feed"
+	"github.com/stavedb/stave/internal/protocol/feed"
 	"github.com/stavedb/stave/routing"
 )
 

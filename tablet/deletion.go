@@ -5,7 +5,7 @@ import (
 	"errors"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/feed"
+	"github.com/stavedb/stave/internal/protocol/feed"
 	"github.com/stavedb/stave/routing"
 )
 

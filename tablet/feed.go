@@ -12,8 +12,8 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/feed"
-	"github.com/stavedb/stave/internal/wire"
+	"github.com/stavedb/stave/internal/protocol/feed"
+	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
 var errFeedStalled = errors.New("the feed has stalled")

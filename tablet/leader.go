@@ -9,7 +9,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/codec"
-	"github.com/stavedb/stave/internal/feed"
+	"github.com/stavedb/stave/internal/protocol/feed"
 )
 
 var errDeposed = guardErrors[catalog.ErrNotLeaderOrFollower]

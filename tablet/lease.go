@@ -11,8 +11,8 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
-	"github.com/stavedb/stave/internal/guard"
-	"github.com/stavedb/stave/internal/wire"
+	"github.com/stavedb/stave/internal/protocol/guard"
+	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
 const (

@@ -9,7 +9,7 @@ import (
 	"sync"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/feed"
+	"github.com/stavedb/stave/internal/protocol/feed"
 	"github.com/stavedb/stave/routing"
 )
 

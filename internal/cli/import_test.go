@@ -10,7 +10,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
-	"github.com/stavedb/stave/internal/wire"
+	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
 const sample = "../../testdata/sample/catalog.jsonl"

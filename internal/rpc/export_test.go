@@ -8,8 +8,8 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/stavedb/stave/internal/base/admission"
+	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/server"
-	"github.com/stavedb/stave/internal/wire"
 )
 
 const (

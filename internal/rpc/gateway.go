@@ -13,7 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/stavedb/stave/internal/base/admission"
-	"github.com/stavedb/stave/internal/wire"
+	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
 // GatewayWindow is the gateway's flow control window. It limits how much stream data the gateway

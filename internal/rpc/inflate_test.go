@@ -13,11 +13,11 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/rpc"
 	"github.com/stavedb/stave/internal/testing/testinflate"
 	"github.com/stavedb/stave/internal/testing/testserver"
 	"github.com/stavedb/stave/internal/testing/testsize"
-	"github.com/stavedb/stave/internal/wire"
 )
 
 var inflateBytes = flag.Int("inflate", 32<<10, "size of inflated requests; the limit of a message is 4194304")

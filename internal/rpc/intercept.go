@@ -12,8 +12,8 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/internal/base/admission"
+	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/server"
-	"github.com/stavedb/stave/internal/wire"
 )
 
 // authenticate rejects a call that has neither a certificate nor a valid token. It runs before the

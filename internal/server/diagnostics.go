@@ -11,7 +11,7 @@ import (
 	"github.com/prometheus/common/expfmt"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
-	"github.com/stavedb/stave/internal/wire"
+	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
 // Diagnostics implements pb.ClusterServer. If one file cannot be generated, the response contains

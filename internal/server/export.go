@@ -4,7 +4,7 @@ import (
 	"google.golang.org/grpc"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
-	"github.com/stavedb/stave/internal/wire"
+	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
 // Export implements pb.CatalogServer.

@@ -9,8 +9,8 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/autopartition"
-	"github.com/stavedb/stave/internal/wire"
+	"github.com/stavedb/stave/internal/protocol/autopartition"
+	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/routing/sink"
 )
 

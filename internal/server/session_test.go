@@ -7,9 +7,9 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/testing/testserver"
 	"github.com/stavedb/stave/internal/testing/testwire"
-	"github.com/stavedb/stave/internal/wire"
 )
 
 // A session can be renewed, closed or given keys only by an operator or by the principal that

@@ -25,8 +25,8 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/datatype"
+	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/testing/testwire"
-	"github.com/stavedb/stave/internal/wire"
 )
 
 // attack describes one kind of abusive load. An attack starts attempts at a fixed rate, limits the

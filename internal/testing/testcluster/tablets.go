@@ -15,8 +15,8 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/testing/testreplica"
-	"github.com/stavedb/stave/internal/wire"
 )
 
 // TabletIDs returns the host names of the tablet servers. The index of a name is the server's ID.

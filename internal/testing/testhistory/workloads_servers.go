@@ -12,8 +12,8 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/testing/testcluster"
-	"github.com/stavedb/stave/internal/wire"
 )
 
 const serverTTL = 4 * time.Second

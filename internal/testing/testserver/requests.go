@@ -10,9 +10,9 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/server"
 	"github.com/stavedb/stave/internal/testing/testinflate"
-	"github.com/stavedb/stave/internal/wire"
 )
 
 // RPC pairs an API method with a valid request for that method.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/internal/guard"
+	"github.com/stavedb/stave/internal/protocol/guard"
 	"github.com/stavedb/stave/routing"
 )
 

@@ -16,7 +16,7 @@ import (
 
 func vectors[T any](t *testing.T, name string) (rows []T) {
 	t.Helper()
-	data, err := os.ReadFile("../../testdata/vectors/" + name + ".json")
+	data, err := os.ReadFile("../../../testdata/vectors/" + name + ".json")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -2,7 +2,7 @@ package feed
 
 import (
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/guard"
+	"github.com/stavedb/stave/internal/protocol/guard"
 	"github.com/stavedb/stave/routing"
 )
 
