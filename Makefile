@@ -61,7 +61,7 @@ generate: ## regenerate the Go code and the OpenAPI spec from the .proto files
 	$(BUF) generate --config tools/buf.yaml --template tools/buf.gen.yaml --output api
 	@mkdir -p bin
 	$(BUF) build --config tools/buf.yaml --as-file-descriptor-set --output bin/api.binpb
-	cd tools && $(GO) run ./openapi ../bin/api.binpb ../internal/gateway/openapi.json
+	cd tools && $(GO) run ./openapi ../bin/api.binpb ../internal/server/gateway/openapi.json
 	$(BUF) lint --config tools/buf.examples.yaml
 	$(BUF) generate --config tools/buf.examples.yaml --template tools/buf.examples.gen.yaml --output examples
 
@@ -122,7 +122,7 @@ race: ## run all tests with the race detector
 
 # The packages with the most concurrency. Their tests exercise nearly all other packages; `make
 # race` covers the rest.
-RACED := . client internal/base/admission internal/consensus internal/consensus/raftnet raftnode internal/server internal/rpc tablet watch
+RACED := . client internal/base/admission internal/consensus internal/consensus/raftnet raftnode internal/server internal/server/rpc tablet watch
 
 race-short: ## run the quick tests of the most concurrent packages with the race detector
 	$(GO) test $(RACE) -vet=off -timeout 12m $(RACED:%=./%)

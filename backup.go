@@ -13,8 +13,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/stavedb/stave/internal/backup"
 	"github.com/stavedb/stave/internal/base/configerr"
+	"github.com/stavedb/stave/internal/server/backup"
 	"github.com/stavedb/stave/raftnode"
 )
 

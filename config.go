@@ -22,7 +22,7 @@ import (
 	"github.com/stavedb/stave/internal/base/configerr"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
-	"github.com/stavedb/stave/internal/seams"
+	"github.com/stavedb/stave/internal/server/seams"
 	"github.com/stavedb/stave/raftnode"
 )
 

@@ -24,10 +24,10 @@ import (
 	"github.com/stavedb/stave/internal/base/dnscache"
 	"github.com/stavedb/stave/internal/consensus"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
-	"github.com/stavedb/stave/internal/gateway"
-	"github.com/stavedb/stave/internal/rpc"
-	"github.com/stavedb/stave/internal/seams"
 	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/server/gateway"
+	"github.com/stavedb/stave/internal/server/rpc"
+	"github.com/stavedb/stave/internal/server/seams"
 	"github.com/stavedb/stave/internal/zookeeper"
 	"github.com/stavedb/stave/raftnode"
 )

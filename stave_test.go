@@ -34,7 +34,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/memnet"
-	"github.com/stavedb/stave/internal/seams"
+	"github.com/stavedb/stave/internal/server/seams"
 	"github.com/stavedb/stave/internal/testing/testsize"
 	"github.com/stavedb/stave/raftnode"
 	"github.com/stavedb/stave/stavetest"

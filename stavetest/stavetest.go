@@ -25,7 +25,7 @@ import (
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/memnet"
-	"github.com/stavedb/stave/internal/seams"
+	"github.com/stavedb/stave/internal/server/seams"
 )
 
 // timeout is the maximum time to wait for a node to start or for a leader to be elected.

@@ -17,7 +17,7 @@ import (
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
-	"github.com/stavedb/stave/internal/seams"
+	"github.com/stavedb/stave/internal/server/seams"
 	"github.com/stavedb/stave/internal/testing/testzk"
 	"github.com/stavedb/stave/raftnode"
 )

@@ -14,7 +14,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/stavedb/stave"
-	"github.com/stavedb/stave/internal/backup"
+	"github.com/stavedb/stave/internal/server/backup"
 	"github.com/stavedb/stave/s3backup"
 )
 

@@ -19,7 +19,7 @@ import (
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/internal/base/configerr"
 	"github.com/stavedb/stave/internal/consensus"
-	"github.com/stavedb/stave/internal/seams"
+	"github.com/stavedb/stave/internal/server/seams"
 	"github.com/stavedb/stave/raftnode"
 )
 

@@ -23,7 +23,7 @@ import (
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/internal/memnet"
-	"github.com/stavedb/stave/internal/seams"
+	"github.com/stavedb/stave/internal/server/seams"
 	"github.com/stavedb/stave/internal/testing/testsize"
 )
 

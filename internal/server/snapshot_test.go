@@ -9,8 +9,8 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/rpc"
 	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/server/rpc"
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
 

@@ -20,7 +20,7 @@ import (
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 	"github.com/stavedb/stave/internal/memnet"
-	"github.com/stavedb/stave/internal/seams"
+	"github.com/stavedb/stave/internal/server/seams"
 	"github.com/stavedb/stave/internal/testing/testsize"
 	"github.com/stavedb/stave/internal/testing/testzk"
 )

@@ -25,9 +25,9 @@ const module = "github.com/stavedb/stave"
 // files. A new package needs a row here. ARCHITECTURE.md explains the table.
 var allowedImports = map[string][]string{
 	".": {
-		"api/stave/v1", "certs", "client", "raftnode", "internal/backup", "internal/consensus",
+		"api/stave/v1", "certs", "client", "raftnode", "internal/server/backup", "internal/consensus",
 		"internal/consensus/raftnet", "internal/server", "internal/zookeeper", "internal/base/configerr", "internal/base/platform",
-		"internal/seams", "internal/gateway", "internal/rpc", "catalog/znode", "internal/zookeeper/sasl",
+		"internal/server/seams", "internal/server/gateway", "internal/server/rpc", "catalog/znode", "internal/zookeeper/sasl",
 		"internal/base/dnscache",
 	},
 	"api":          {"catalog", "routing", "api/stave/v1"},
@@ -54,7 +54,7 @@ var allowedImports = map[string][]string{
 	},
 	"internal/base/admission":         {},
 	"internal/protocol/autopartition": {"catalog", "catalog/datatype"},
-	"internal/backup":                 {},
+	"internal/server/backup":          {},
 	"internal/base/codec":             {},
 	"internal/base/configerr":         {},
 	"internal/consensus": {
@@ -67,22 +67,22 @@ var allowedImports = map[string][]string{
 	"internal/consensus/raftnet": {"certs", "internal/base/admission", "internal/base/latency", "internal/base/codec"},
 	"internal/failpoint":         {},
 	"internal/protocol/feed":     {"catalog", "routing", "internal/protocol/guard"},
-	"internal/gateway": {
-		"api", "api/stave/v1", "catalog", "certs", "internal/base/admission", "internal/gateway/console", "internal/rpc",
+	"internal/server/gateway": {
+		"api", "api/stave/v1", "catalog", "certs", "internal/base/admission", "internal/server/gateway/console", "internal/server/rpc",
 		"internal/server", "internal/protocol/wire", "raftnode",
 	},
-	"internal/gateway/console": {},
-	"internal/protocol/guard":  {"catalog", "routing"},
-	"internal/javahash":        {},
-	"internal/base/latency":    {},
-	"internal/memnet":          {"internal/consensus/raftnet"},
-	"internal/base/opcode":     {},
-	"internal/base/platform":   {},
-	"internal/rpc": {
+	"internal/server/gateway/console": {},
+	"internal/protocol/guard":         {"catalog", "routing"},
+	"internal/javahash":               {},
+	"internal/base/latency":           {},
+	"internal/memnet":                 {"internal/consensus/raftnet"},
+	"internal/base/opcode":            {},
+	"internal/base/platform":          {},
+	"internal/server/rpc": {
 		"api", "api/stave/v1", "catalog", "certs", "internal/base/admission", "internal/server", "internal/protocol/wire",
 		"catalog/state", "internal/base/platform", "raftnode",
 	},
-	"internal/seams":             {"raftnode"},
+	"internal/server/seams":      {"raftnode"},
 	"internal/protocol/sequence": {"catalog"},
 	"internal/server": {
 		"api", "api/stave/v1", "catalog", "internal/base/admission", "internal/protocol/autopartition", "internal/protocol/feed", "catalog/state",
@@ -105,7 +105,7 @@ var allowedImports = map[string][]string{
 	"routing/sink": {"catalog", "routing", "internal/javahash"},
 	"s3backup":     {},
 	"snapshots":    {"catalog", "internal/base/codec", "catalog/state"},
-	"stavetest":    {".", "client", "internal/memnet", "internal/seams"},
+	"stavetest":    {".", "client", "internal/memnet", "internal/server/seams"},
 	"tablet": {
 		"api", "api/stave/v1", "internal/protocol/wire", "catalog", "client", "internal/base/codec", "internal/protocol/feed", "routing",
 		"internal/protocol/guard",

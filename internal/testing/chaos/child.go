@@ -14,7 +14,7 @@ import (
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/internal/cli"
-	"github.com/stavedb/stave/internal/seams"
+	"github.com/stavedb/stave/internal/server/seams"
 	"github.com/stavedb/stave/internal/testing/testcluster"
 	"github.com/stavedb/stave/internal/testing/testreplica"
 	"github.com/stavedb/stave/internal/testing/testtablet"

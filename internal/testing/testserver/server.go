@@ -9,9 +9,9 @@ import (
 	"net/http/pprof"
 	"testing"
 
-	"github.com/stavedb/stave/internal/gateway"
-	"github.com/stavedb/stave/internal/rpc"
 	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/server/gateway"
+	"github.com/stavedb/stave/internal/server/rpc"
 )
 
 // Config configures the servers of one node.

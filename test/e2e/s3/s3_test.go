@@ -15,7 +15,7 @@ import (
 	"github.com/johannesboyne/gofakes3"
 	"github.com/johannesboyne/gofakes3/backend/s3mem"
 
-	"github.com/stavedb/stave/internal/backup"
+	"github.com/stavedb/stave/internal/server/backup"
 	"github.com/stavedb/stave/s3backup"
 )
 

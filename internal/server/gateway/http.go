@@ -26,10 +26,10 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/gateway/console"
 	"github.com/stavedb/stave/internal/protocol/wire"
-	"github.com/stavedb/stave/internal/rpc"
 	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/server/gateway/console"
+	"github.com/stavedb/stave/internal/server/rpc"
 	"github.com/stavedb/stave/raftnode"
 )
 

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
-	"github.com/stavedb/stave/internal/rpc"
+	"github.com/stavedb/stave/internal/server/rpc"
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
 

@@ -18,8 +18,8 @@ import (
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/base/admission"
 	"github.com/stavedb/stave/internal/protocol/wire"
-	"github.com/stavedb/stave/internal/rpc"
 	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/server/rpc"
 )
 
 // Front is the HTTP server of a node. While the node is opening, it serves only health probes.

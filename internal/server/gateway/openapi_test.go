@@ -19,8 +19,8 @@ import (
 
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/gateway"
 	"github.com/stavedb/stave/internal/protocol/wire"
+	"github.com/stavedb/stave/internal/server/gateway"
 	"github.com/stavedb/stave/internal/testing/testinflate"
 	"github.com/stavedb/stave/internal/testing/testserver"
 	"github.com/stavedb/stave/internal/testing/testsize"

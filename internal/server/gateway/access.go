@@ -11,8 +11,8 @@ import (
 	dto "github.com/prometheus/client_model/go"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/rpc"
 	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/server/rpc"
 )
 
 // call is one HTTP call.

@@ -14,7 +14,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/protocol/wire"
-	"github.com/stavedb/stave/internal/rpc"
+	"github.com/stavedb/stave/internal/server/rpc"
 	"github.com/stavedb/stave/internal/testing/testinflate"
 	"github.com/stavedb/stave/internal/testing/testserver"
 	"github.com/stavedb/stave/internal/testing/testsize"

@@ -13,8 +13,8 @@ import (
 
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/rpc"
 	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/server/rpc"
 )
 
 // acceptsNDJSON reports whether an HTTP call accepts ndjsonType.

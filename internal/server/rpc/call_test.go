@@ -16,7 +16,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/rpc"
+	"github.com/stavedb/stave/internal/server/rpc"
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
