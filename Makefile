@@ -72,7 +72,7 @@ api: ## update the baseline of the stable API in testdata/api; review the diff l
 	$(GO) test -count=1 ./test/repo -run 'TestAPI$$/Baseline' -update-api
 
 demo: build ## demonstrate a rescale on a local cluster, and tiering to a lake
-	bash testdata/demo.sh
+	bash test/demo.sh
 	cd examples/tiering && $(GO) build -o ../../bin/tiering .
 	$(GO) build -o bin/ ./examples/bucketkv ./examples/bucketkv-load
 	bash examples/tiering/demo.sh
@@ -247,7 +247,7 @@ model: ## model-check consensus and replication with large bounds (4 minutes on 
 	$(GO) test -count=1 -timeout 30m ./internal/testing/model -v -full
 
 day: ## run the operational procedures end to end (1 minute; one step needs root)
-	bash testdata/day.sh
+	bash test/day.sh
 
 ##@ Benchmarks
 

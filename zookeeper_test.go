@@ -11,7 +11,7 @@ import (
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/certs"
-	"github.com/stavedb/stave/internal/memnet"
+	"github.com/stavedb/stave/internal/testing/memnet"
 	zk "github.com/stavedb/stave/internal/testing/testzk"
 )
 

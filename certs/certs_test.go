@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/certs"
-	"github.com/stavedb/stave/internal/memnet"
+	"github.com/stavedb/stave/internal/testing/memnet"
 )
 
 const year = 365 * 24 * time.Hour

@@ -11,9 +11,9 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/fsm/watch"
 	"github.com/stavedb/stave/internal/testing/testfill"
 	"github.com/stavedb/stave/snapshots"
-	"github.com/stavedb/stave/watch"
 )
 
 func readCloser(data []byte) io.ReadCloser { return io.NopCloser(bytes.NewReader(data)) }

@@ -8,9 +8,9 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/fsm/watch"
 	"github.com/stavedb/stave/internal/base/opcode"
 	"github.com/stavedb/stave/internal/testing/testsize"
-	"github.com/stavedb/stave/watch"
 )
 
 func (c *cluster) registerTablet(id catalog.ServerID, ttl catalog.Millis) {

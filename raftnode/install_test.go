@@ -14,9 +14,9 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm"
+	"github.com/stavedb/stave/fsm/watch"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 	"github.com/stavedb/stave/internal/testing/testsize"
-	"github.com/stavedb/stave/watch"
 )
 
 // The compacting option makes snapshots frequent, so that logs stay short.

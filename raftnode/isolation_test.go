@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/fsm/watch"
 	"github.com/stavedb/stave/internal/base/opcode"
-	"github.com/stavedb/stave/watch"
 )
 
 // On an isolated node, subscriptions are closed, reads that use UntilIsolated are canceled, and new

@@ -12,10 +12,10 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/fsm"
+	"github.com/stavedb/stave/fsm/watch"
 	"github.com/stavedb/stave/internal/base/admission"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/consensus"
-	"github.com/stavedb/stave/watch"
 )
 
 // Node is a running cluster node. Its methods are safe for concurrent use.

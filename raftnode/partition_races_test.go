@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/watch"
+	"github.com/stavedb/stave/fsm/watch"
 )
 
 // The parents type is a checker that watches a node's events. It verifies that every partition is

@@ -10,7 +10,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
-	"github.com/stavedb/stave/watch"
+	"github.com/stavedb/stave/fsm/watch"
 )
 
 // publisher passes the events of applied commands to the watch history, and passes znode events to

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog/datatype"
-	"github.com/stavedb/stave/internal/javahash"
+	"github.com/stavedb/stave/routing/internal/javahash"
 )
 
 // Hudi's placeholders for a null and an empty string in a record key.

@@ -24,8 +24,8 @@ import (
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/client"
-	"github.com/stavedb/stave/internal/memnet"
 	"github.com/stavedb/stave/internal/server/seams"
+	"github.com/stavedb/stave/internal/testing/memnet"
 )
 
 // timeout is the maximum time to wait for a node to start or for a leader to be elected.

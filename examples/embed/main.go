@@ -18,8 +18,8 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/fsm/watch"
 	"github.com/stavedb/stave/raftnode"
-	"github.com/stavedb/stave/watch"
 )
 
 func main() {

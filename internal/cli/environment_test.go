@@ -22,8 +22,8 @@ import (
 	"time"
 
 	"github.com/stavedb/stave"
-	"github.com/stavedb/stave/internal/memnet"
 	"github.com/stavedb/stave/internal/server/seams"
+	"github.com/stavedb/stave/internal/testing/memnet"
 	"github.com/stavedb/stave/internal/testing/testsize"
 )
 

@@ -14,8 +14,8 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/stavedb/stave/catalog/znode"
-	"github.com/stavedb/stave/internal/cli/zkmigrate"
 	"github.com/stavedb/stave/internal/zookeeper/sasl"
+	"github.com/stavedb/stave/internal/zookeeper/zkmigrate"
 )
 
 func (a *app) zookeeperCopy() *cobra.Command {

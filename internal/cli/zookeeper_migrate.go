@@ -17,8 +17,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/internal/cli/zkdata"
-	"github.com/stavedb/stave/internal/cli/zkmigrate"
+	"github.com/stavedb/stave/internal/zookeeper/zkdata"
+	"github.com/stavedb/stave/internal/zookeeper/zkmigrate"
 	"github.com/stavedb/stave/snapshots"
 )
 

@@ -12,9 +12,9 @@ import (
 	"github.com/go-zookeeper/zk"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
-	"github.com/stavedb/stave/internal/cli/zkmigrate"
 	"github.com/stavedb/stave/internal/testing/testport"
 	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/zookeeper/zkmigrate"
 )
 
 // newZooKeeperDev starts a node with a ZooKeeper listener, and returns the address of that listener.

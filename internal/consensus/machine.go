@@ -9,7 +9,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/stavedb/stave/internal/failpoint"
+	"github.com/stavedb/stave/internal/consensus/failpoint"
 )
 
 // machine wraps the StateMachine for hashicorp/raft.

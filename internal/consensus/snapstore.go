@@ -18,7 +18,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/stavedb/stave/internal/failpoint"
+	"github.com/stavedb/stave/internal/consensus/failpoint"
 )
 
 const (

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"sync/atomic"
 
+	"github.com/stavedb/stave/fsm/watch"
 	"github.com/stavedb/stave/internal/base/admission"
-	"github.com/stavedb/stave/watch"
 )
 
 // Caller identifies the sender of a call by its certificate or token. The token has not been

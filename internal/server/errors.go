@@ -12,8 +12,8 @@ import (
 
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/fsm/watch"
 	"github.com/stavedb/stave/raftnode"
-	"github.com/stavedb/stave/watch"
 )
 
 // Reject returns an error that rejects a request with the given code.

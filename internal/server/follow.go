@@ -8,7 +8,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/watch"
+	"github.com/stavedb/stave/fsm/watch"
 )
 
 // sender is the sending side of a watch or feed stream.

@@ -7,8 +7,8 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/fsm/watch"
 	"github.com/stavedb/stave/internal/protocol/wire"
-	"github.com/stavedb/stave/watch"
 )
 
 // watchFilter selects the events of a watch. It combines a watch.Filter with a key prefix.

@@ -5,8 +5,8 @@ import (
 	"math"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/javahash"
 	"github.com/stavedb/stave/routing"
+	"github.com/stavedb/stave/routing/internal/javahash"
 )
 
 // PartitionRef identifies a partition to a Shuffle by the hash of its name. Compute it once per

@@ -9,9 +9,9 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/javahash"
 	"github.com/stavedb/stave/internal/testing/testlayout"
 	"github.com/stavedb/stave/routing"
+	"github.com/stavedb/stave/routing/internal/javahash"
 )
 
 func mustShuffle(t testing.TB, channels int32) Shuffle {

@@ -21,7 +21,7 @@ import (
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/base/opcode"
 	"github.com/stavedb/stave/internal/consensus"
-	"github.com/stavedb/stave/internal/memnet"
+	"github.com/stavedb/stave/internal/testing/memnet"
 	"github.com/stavedb/stave/internal/testing/testinflate"
 	"github.com/stavedb/stave/snapshots"
 )

@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/stavedb/stave/internal/failpoint"
+	"github.com/stavedb/stave/internal/consensus/failpoint"
 )
 
 // STAVE_FAILPOINT=NAME:N kills this process the Nth time it reaches the failpoint NAME.

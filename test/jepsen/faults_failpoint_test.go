@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stavedb/stave/internal/failpoint"
+	"github.com/stavedb/stave/internal/consensus/failpoint"
 	"github.com/stavedb/stave/internal/testing/testcluster"
 )
 

@@ -19,8 +19,8 @@ import (
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
-	"github.com/stavedb/stave/internal/memnet"
 	"github.com/stavedb/stave/internal/server/seams"
+	"github.com/stavedb/stave/internal/testing/memnet"
 	"github.com/stavedb/stave/internal/testing/testsize"
 	"github.com/stavedb/stave/internal/testing/testzk"
 )

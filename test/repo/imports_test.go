@@ -58,24 +58,24 @@ var allowedImports = map[string][]string{
 	"internal/base/codec":             {},
 	"internal/base/configerr":         {},
 	"internal/consensus": {
-		"certs", "internal/failpoint", "internal/consensus/raftlog", "internal/consensus/raftnet", "internal/base/dnscache",
+		"certs", "internal/consensus/failpoint", "internal/consensus/raftlog", "internal/consensus/raftnet", "internal/base/dnscache",
 	},
 	"internal/base/dnscache": {},
 	"internal/consensus/raftlog": {
-		"internal/failpoint", "internal/base/latency", "internal/base/platform",
+		"internal/consensus/failpoint", "internal/base/latency", "internal/base/platform",
 	},
-	"internal/consensus/raftnet": {"certs", "internal/base/admission", "internal/base/latency", "internal/base/codec"},
-	"internal/failpoint":         {},
-	"internal/protocol/feed":     {"catalog", "routing", "internal/protocol/guard"},
+	"internal/consensus/raftnet":   {"certs", "internal/base/admission", "internal/base/latency", "internal/base/codec"},
+	"internal/consensus/failpoint": {},
+	"internal/protocol/feed":       {"catalog", "routing", "internal/protocol/guard"},
 	"internal/server/gateway": {
 		"api", "api/stave/v1", "catalog", "certs", "internal/base/admission", "internal/server/gateway/console", "internal/server/rpc",
 		"internal/server", "internal/protocol/wire", "raftnode",
 	},
 	"internal/server/gateway/console": {},
 	"internal/protocol/guard":         {"catalog", "routing"},
-	"internal/javahash":               {},
+	"routing/internal/javahash":       {},
 	"internal/base/latency":           {},
-	"internal/memnet":                 {"internal/consensus/raftnet"},
+	"internal/testing/memnet":         {"internal/consensus/raftnet"},
 	"internal/base/opcode":            {},
 	"internal/base/platform":          {},
 	"internal/server/rpc": {
@@ -101,11 +101,11 @@ var allowedImports = map[string][]string{
 		"internal/base/configerr", "internal/base/platform", "catalog/state", "catalog/znode", "internal/protocol/sequence",
 		"internal/base/latency",
 	},
-	"routing":      {"catalog", "internal/javahash", "catalog/datatype"},
-	"routing/sink": {"catalog", "routing", "internal/javahash"},
+	"routing":      {"catalog", "routing/internal/javahash", "catalog/datatype"},
+	"routing/sink": {"catalog", "routing", "routing/internal/javahash"},
 	"s3backup":     {},
 	"snapshots":    {"catalog", "internal/base/codec", "catalog/state"},
-	"stavetest":    {".", "client", "internal/memnet", "internal/server/seams"},
+	"stavetest":    {".", "client", "internal/testing/memnet", "internal/server/seams"},
 	"tablet": {
 		"api", "api/stave/v1", "internal/protocol/wire", "catalog", "client", "internal/base/codec", "internal/protocol/feed", "routing",
 		"internal/protocol/guard",
@@ -266,7 +266,7 @@ func TestImports_FindsViolations(t *testing.T) {
 	for name, src := range map[string]string{
 		"catalog/state.go":      `package catalog; import ("fmt"; "time"; "github.com/tidwall/btree")`,
 		"catalog/noise.go":      `package catalog; import ("log/slog"; "math/rand/v2"; "network"; "net")`,
-		"catalog/apply.go":      `package catalog; import "github.com/stavedb/stave/watch"`,
+		"catalog/apply.go":      `package catalog; import "github.com/stavedb/stave/fsm/watch"`,
 		"catalog/state_test.go": `package catalog; import ("os"; "github.com/stavedb/stave/raftnode")`,
 		"fsm/fsm.go":            `package fsm; import ("os"; "github.com/stavedb/stave/catalog"; "github.com/stavedb/stave/internal/server")`,
 		"common/common.go":      `package common; import "github.com/stavedb/stave/catalog"`,
@@ -291,7 +291,7 @@ func TestImports_FindsViolations(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := []string{
-		"catalog/apply.go: must not import github.com/stavedb/stave/watch",
+		"catalog/apply.go: must not import github.com/stavedb/stave/fsm/watch",
 		"catalog/noise.go: must not import log/slog",
 		"catalog/noise.go: must not import math/rand/v2",
 		"catalog/noise.go: must not import net",

@@ -16,7 +16,7 @@ import (
 	"github.com/hashicorp/raft"
 	"github.com/hashicorp/raft-wal/types"
 
-	"github.com/stavedb/stave/internal/failpoint"
+	"github.com/stavedb/stave/internal/consensus/failpoint"
 )
 
 // walName is the raft-wal subdirectory of Config.Dir. It is part of the disk format and must not

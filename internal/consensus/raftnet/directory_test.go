@@ -9,7 +9,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/stavedb/stave/internal/memnet"
+	"github.com/stavedb/stave/internal/testing/memnet"
 )
 
 // headerOf returns the header that Raft puts in a node's messages. The address comes from the

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stavedb/stave/internal/memnet"
+	"github.com/stavedb/stave/internal/testing/memnet"
 )
 
 const (

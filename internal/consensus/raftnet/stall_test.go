@@ -13,7 +13,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/stavedb/stave/internal/memnet"
+	"github.com/stavedb/stave/internal/testing/memnet"
 )
 
 // report reports the median and 99th percentile latency of all calls.

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/certs"
-	"github.com/stavedb/stave/internal/memnet"
+	"github.com/stavedb/stave/internal/testing/memnet"
 )
 
 // issuer returns a new CA whose certificates expire after an hour.

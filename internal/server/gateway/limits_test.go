@@ -14,8 +14,8 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/certs"
-	"github.com/stavedb/stave/internal/memnet"
 	"github.com/stavedb/stave/internal/server/gateway"
+	"github.com/stavedb/stave/internal/testing/memnet"
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
 

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/internal/memnet"
+	"github.com/stavedb/stave/internal/testing/memnet"
 	"github.com/stavedb/stave/internal/testing/testcluster"
 	"github.com/stavedb/stave/raftnode"
 )

@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/stavedb/stave/internal/memnet"
+	"github.com/stavedb/stave/internal/testing/memnet"
 )
 
 // DNSMode is a fault that affects every lookup.

@@ -15,9 +15,9 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/stavedb/stave/internal/memnet"
 	"github.com/stavedb/stave/internal/server"
 	"github.com/stavedb/stave/internal/server/rpc"
+	"github.com/stavedb/stave/internal/testing/memnet"
 	"github.com/stavedb/stave/internal/zookeeper"
 	"github.com/stavedb/stave/raftnode"
 )

@@ -10,8 +10,8 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/stavedb/stave/certs"
-	"github.com/stavedb/stave/internal/memnet"
 	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/testing/memnet"
 	"github.com/stavedb/stave/raftnode"
 )
 

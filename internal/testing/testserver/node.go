@@ -26,9 +26,9 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/memnet"
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/testing/memnet"
 	"github.com/stavedb/stave/raftnode"
 )
 

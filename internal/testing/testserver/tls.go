@@ -25,8 +25,8 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/certs"
-	"github.com/stavedb/stave/internal/memnet"
 	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/testing/memnet"
 	"github.com/stavedb/stave/raftnode"
 )
 

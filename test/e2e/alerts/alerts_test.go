@@ -201,7 +201,7 @@ func fired(t *testing.T, engine *promql.Engine, rules []rulefmt.Rule, q storage.
 // Each alert fires for its own condition and only for the affected cluster.
 func TestAlerts(t *testing.T) {
 	p := parser.NewParser(parser.Options{})
-	groups, errs := rulefmt.ParseFile("../../../docs/alerts/stave.yml", false, model.UTF8Validation, p,
+	groups, errs := rulefmt.ParseFile("../../../deploy/monitoring/stave.yml", false, model.UTF8Validation, p,
 		slog.New(slog.DiscardHandler))
 	if len(errs) > 0 {
 		t.Fatal(errs)

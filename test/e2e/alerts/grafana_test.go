@@ -17,7 +17,7 @@ func TestDashboard(t *testing.T) {
 			Targets []struct{ Expr string }
 		}
 	}
-	text, err := os.ReadFile("../../../docs/alerts/grafana.json")
+	text, err := os.ReadFile("../../../deploy/monitoring/grafana.json")
 	if err == nil {
 		err = json.Unmarshal(text, &board)
 	}

@@ -209,12 +209,12 @@ func TestMonitoringReachesThePods(t *testing.T) {
 	if problem := r.open(t, "meta-node-4").Problem(endpoint.TLSConfig.ServerName + ":7501"); problem != "" {
 		t.Error(problem)
 	}
-	text, err := os.ReadFile(root + "docs/alerts/stave.yml")
+	text, err := os.ReadFile(root + "deploy/monitoring/stave.yml")
 	must(t, err)
 	var want custom
 	must(t, yaml.Unmarshal(text, &want.Spec))
 	if !reflect.DeepEqual(r.objects["PrometheusRule/meta"].Spec, want.Spec) {
-		t.Error("the rules differ: copy docs/alerts/stave.yml to deploy/helm/stave/files/alerts.yml")
+		t.Error("the rules differ: copy deploy/monitoring/stave.yml to deploy/helm/stave/files/alerts.yml")
 	}
 }
 

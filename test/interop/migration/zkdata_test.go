@@ -18,13 +18,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stavedb/stave/internal/cli/zkdata"
 	"github.com/stavedb/stave/internal/testing/testzk"
+	"github.com/stavedb/stave/internal/zookeeper/zkdata"
 	"github.com/stavedb/stave/test/interop/internal/checkout"
 	"github.com/stavedb/stave/test/interop/internal/ensemble"
 )
 
-var updateZKData = flag.Bool("update-zkdata", false, "rewrite the files in internal/cli/zkdata/testdata")
+var updateZKData = flag.Bool("update-zkdata", false, "rewrite the files in internal/zookeeper/zkdata/testdata")
 
 const (
 	// historyTimeout is long enough that no session expires during a test.
@@ -442,7 +442,7 @@ func TestZKData_UpdateTestdata(t *testing.T) {
 			testzk.SetACL("/p", 0, testzk.Open, testzk.ACL{Permissions: 1, Scheme: "ip", ID: "10.0.0.1"}),
 			testzk.CloseSession())
 		e.Close()
-		dir := checkout.Path("internal/cli/zkdata/testdata/" + name)
+		dir := checkout.Path("internal/zookeeper/zkdata/testdata/" + name)
 		if err := os.RemoveAll(dir); err != nil {
 			t.Fatal(err)
 		}

@@ -25,8 +25,8 @@ import (
 	"github.com/johannesboyne/gofakes3/backend/s3mem"
 
 	"github.com/stavedb/stave/client"
-	"github.com/stavedb/stave/internal/cli/zkmigrate"
 	"github.com/stavedb/stave/internal/zookeeper/sasl"
+	"github.com/stavedb/stave/internal/zookeeper/zkmigrate"
 )
 
 func main() {

@@ -22,7 +22,7 @@ import (
 	"github.com/go-zookeeper/zk"
 
 	"github.com/stavedb/stave/catalog/znode"
-	"github.com/stavedb/stave/internal/cli/zkdata"
+	"github.com/stavedb/stave/internal/zookeeper/zkdata"
 	"github.com/stavedb/stave/test/interop/internal/cutover"
 )
 

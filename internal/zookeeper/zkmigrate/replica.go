@@ -20,8 +20,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/client"
-	"github.com/stavedb/stave/internal/cli/zkdata"
 	"github.com/stavedb/stave/internal/zookeeper"
+	"github.com/stavedb/stave/internal/zookeeper/zkdata"
 )
 
 // sourceRecord is what Stave stores about the source, so that a later command can continue when ZooKeeper no

@@ -16,10 +16,10 @@ import (
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
-	"github.com/stavedb/stave/internal/cli/zkdata"
-	"github.com/stavedb/stave/internal/memnet"
+	"github.com/stavedb/stave/internal/testing/memnet"
 	"github.com/stavedb/stave/internal/testing/testsize"
 	"github.com/stavedb/stave/internal/testing/testzk"
+	"github.com/stavedb/stave/internal/zookeeper/zkdata"
 	"github.com/stavedb/stave/stavetest"
 )
 

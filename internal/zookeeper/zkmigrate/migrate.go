@@ -20,7 +20,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/base/dnscache"
-	"github.com/stavedb/stave/internal/cli/zkdata"
+	"github.com/stavedb/stave/internal/zookeeper/zkdata"
 )
 
 // MigrateOptions configure Migrate and Abort.

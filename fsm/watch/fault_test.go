@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/fsm/watch"
 	"github.com/stavedb/stave/internal/testing/testsize"
-	"github.com/stavedb/stave/watch"
 )
 
 // A node falls behind, installs snapshots with and without a gap, and replays some entries. A

@@ -18,9 +18,9 @@ import (
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
-	"github.com/stavedb/stave/internal/cli/zkdata"
 	"github.com/stavedb/stave/internal/testing/testport"
 	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/zookeeper/zkdata"
 	"github.com/stavedb/stave/stavetest"
 )
 

@@ -14,8 +14,8 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/fsm/watch"
 	"github.com/stavedb/stave/internal/base/opcode"
-	"github.com/stavedb/stave/watch"
 )
 
 // put publishes one event for each revision in (from, to].

@@ -12,7 +12,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/watch"
+	"github.com/stavedb/stave/fsm/watch"
 )
 
 var sameRows = cmp.Options{

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog/znode"
-	"github.com/stavedb/stave/internal/cli/zkdata"
+	"github.com/stavedb/stave/internal/zookeeper/zkdata"
 )
 
 // observation is what the observer knows besides the tree. The replica's mutex guards it.

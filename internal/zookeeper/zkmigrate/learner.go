@@ -15,7 +15,7 @@ import (
 
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/base/dnscache"
-	"github.com/stavedb/stave/internal/cli/zkdata"
+	"github.com/stavedb/stave/internal/zookeeper/zkdata"
 )
 
 // Packet types of ZooKeeper's replication protocol, from Leader.java.

@@ -12,7 +12,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
-	"github.com/stavedb/stave/internal/cli/zkdata"
+	"github.com/stavedb/stave/internal/zookeeper/zkdata"
 )
 
 // ImportOptions configure Import and Migrate.

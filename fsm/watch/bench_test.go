@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/watch"
+	"github.com/stavedb/stave/fsm/watch"
 )
 
 // startReaders starts n filtered subscriptions that read all their events. It also starts one
