@@ -204,7 +204,7 @@ upgrades: build ## upgrade to a build with the next feature level and roll back,
 scripts: chaos ## run all fault scripts in virtual time
 	bin/stave-chaos run testdata/scripts --net sim --seed $(SEED) --report $(REPORTS)/scripts
 
-SIMULATE = $(GO) test -count=1 -timeout 0 ./internal/testing/simulation -v -seed $(SEED) -seeds $(SEEDS) -keep $(REPORTS)
+SIMULATE = $(GO) test -count=1 -timeout 0 ./cmd/internal/chaos/simulation -v -seed $(SEED) -seeds $(SEEDS) -keep $(REPORTS)
 
 simulate: simulate-nodes simulate-rows ## run SEEDS random simulations of each kind, or only those for SEED
 
@@ -215,7 +215,7 @@ simulate-rows: ## simulate replicating tablet servers, and check their rows
 	$(SIMULATE) -run 'TestSimulateRows$$'
 
 faults: ## test crashes, power loss, disk faults and mixed versions (root; 20 minutes)
-	$(ON_DISK) STAVE_FAULTS=1 $(GO) test -count=1 -timeout 60m ./test/jepsen -run TestFaults_ -v
+	$(ON_DISK) STAVE_FAULTS=1 $(GO) test -count=1 -timeout 60m ./cmd/stave-chaos -run TestFaults_ -v
 
 RANDOM_FAULTS = random --heavy --net $(NET) --seed $(SEED) --report $(REPORTS)/$@
 
@@ -241,7 +241,7 @@ slow-commands: ## replay the slowest known commands at full size, and search for
 	GOMAXPROCS=1 $(GO) test -count=1 -timeout 0 -v ./test/costfuzz -run TestSearch -duration $(DURATION) -seed $(SEED)
 
 mutants: ## check that the test suite detects every mutant in testdata/mutants
-	$(GO) test -count=1 -timeout 0 ./test/jepsen -run TestMutants -v -mutants
+	$(GO) test -count=1 -timeout 0 ./cmd/stave-chaos -run TestMutants -v -mutants
 
 model: ## model-check consensus and replication with large bounds (4 minutes on one core)
 	$(GO) test -count=1 -timeout 30m ./internal/testing/model -v -full

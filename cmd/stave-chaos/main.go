@@ -8,7 +8,7 @@ package main
 import (
 	"os"
 
-	"github.com/stavedb/stave/internal/testing/chaos"
+	"github.com/stavedb/stave/cmd/internal/chaos"
 )
 
 func main() { os.Exit(chaos.Main()) }

@@ -9,7 +9,7 @@ package main
 import (
 	"os"
 
-	"github.com/stavedb/stave/internal/cli"
+	"github.com/stavedb/stave/cmd/internal/cli"
 )
 
 func main() { os.Exit(cli.Main()) }

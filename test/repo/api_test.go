@@ -157,8 +157,8 @@ func TestAPI(t *testing.T) {
 	})
 	t.Run("Lines", func(t *testing.T) {
 		for _, p := range all {
-			// internal/cli is the binary, and no library imports it.
-			if p.lines > 7000 && !slices.Contains([]string{"catalog/state", "client", "internal/cli"}, p.path) {
+			// cmd/internal/cli is the binary, and no library imports it.
+			if p.lines > 7000 && !slices.Contains([]string{"catalog/state", "client", "cmd/internal/cli"}, p.path) {
 				t.Errorf("%s has %d lines, limit 7000", p.path, p.lines)
 			}
 		}

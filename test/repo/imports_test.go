@@ -116,7 +116,7 @@ var allowedImports = map[string][]string{
 // The free variable lists the directory trees that may import any package. These trees contain the
 // binary, the examples and the test harness. The test tree is not listed, because other modules could
 // import it. It may contain only test files.
-var free = []string{"cmd/", "examples/", "internal/cli/", "internal/testing/"}
+var free = []string{"cmd/", "examples/", "cmd/internal/cli/", "internal/testing/"}
 
 // banned lists the forbidden imports of each tree that has to be deterministic. A ban also
 // covers the subpackages of an import.
@@ -264,19 +264,19 @@ func allowed(pkg, imported string) bool {
 func TestImports_FindsViolations(t *testing.T) {
 	dir := t.TempDir()
 	for name, src := range map[string]string{
-		"catalog/state.go":      `package catalog; import ("fmt"; "time"; "github.com/tidwall/btree")`,
-		"catalog/noise.go":      `package catalog; import ("log/slog"; "math/rand/v2"; "network"; "net")`,
-		"catalog/apply.go":      `package catalog; import "github.com/stavedb/stave/fsm/watch"`,
-		"catalog/state_test.go": `package catalog; import ("os"; "github.com/stavedb/stave/raftnode")`,
-		"fsm/fsm.go":            `package fsm; import ("os"; "github.com/stavedb/stave/catalog"; "github.com/stavedb/stave/internal/server")`,
-		"common/common.go":      `package common; import "github.com/stavedb/stave/catalog"`,
-		"internal/cli/main.go":  `package main; import "github.com/stavedb/stave/fsm"`,
-		"internal/testing/a.go": `package testkit; import "github.com/stavedb/stave/raftnode"`,
-		"test/kit/a.go":         `package testkit; import "github.com/stavedb/stave/raftnode"`,
-		"internal/new/a.go":     `package new`,
-		"watch/testdata/a.go":   `package broken; import "github.com/stavedb/stave/fsm"`,
-		"bench/go.mod":          "module bench",
-		"bench/main.go":         `package main; import "github.com/stavedb/stave/fsm"`,
+		"catalog/state.go":         `package catalog; import ("fmt"; "time"; "github.com/tidwall/btree")`,
+		"catalog/noise.go":         `package catalog; import ("log/slog"; "math/rand/v2"; "network"; "net")`,
+		"catalog/apply.go":         `package catalog; import "github.com/stavedb/stave/fsm/watch"`,
+		"catalog/state_test.go":    `package catalog; import ("os"; "github.com/stavedb/stave/raftnode")`,
+		"fsm/fsm.go":               `package fsm; import ("os"; "github.com/stavedb/stave/catalog"; "github.com/stavedb/stave/internal/server")`,
+		"common/common.go":         `package common; import "github.com/stavedb/stave/catalog"`,
+		"cmd/internal/cli/main.go": `package main; import "github.com/stavedb/stave/fsm"`,
+		"internal/testing/a.go":    `package testkit; import "github.com/stavedb/stave/raftnode"`,
+		"test/kit/a.go":            `package testkit; import "github.com/stavedb/stave/raftnode"`,
+		"internal/new/a.go":        `package new`,
+		"watch/testdata/a.go":      `package broken; import "github.com/stavedb/stave/fsm"`,
+		"bench/go.mod":             "module bench",
+		"bench/main.go":            `package main; import "github.com/stavedb/stave/fsm"`,
 	} {
 		file := filepath.Join(dir, filepath.FromSlash(name))
 		if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {

@@ -1,0 +1,104 @@
+package chaos
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"log/slog"
+	"os"
+	"os/exec"
+	"os/signal"
+	"sync/atomic"
+	"syscall"
+
+	"github.com/stavedb/stave"
+	"github.com/stavedb/stave/cmd/internal/chaos/testcluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/testreplica"
+	"github.com/stavedb/stave/cmd/internal/chaos/testtablet"
+	"github.com/stavedb/stave/cmd/internal/cli"
+	"github.com/stavedb/stave/internal/server/seams"
+	"github.com/stavedb/stave/raftnode"
+)
+
+// RunIfChild does the work of a child process and exits, if this process is a worker, a node or a
+// tablet server. Otherwise, it returns. A binary that calls Run or Self must call RunIfChild first.
+func RunIfChild() {
+	child, inCluster, err := testcluster.NodeSeams()
+	switch {
+	case err != nil:
+	case inCluster && os.Args[1] == testtablet.Subcommand:
+		err = testtablet.Serve(child.Network.Dial, os.Args[2:])
+	case inCluster && os.Args[1] == testreplica.Subcommand:
+		err = serveReplica(child, os.Args[2])
+	case inCluster:
+		err = serveWithSeams(child, os.Args[1:])
+	case len(os.Args) == 2 && os.Args[1] == probeArg:
+		err = testcluster.CheckNamespaces()
+	case len(os.Args) == 3 && os.Args[1] == workerArg:
+		err = work(os.Args[2])
+	default:
+		return
+	}
+	exit(err)
+}
+
+func exit(err error) {
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
+	os.Exit(0)
+}
+
+// Self returns a command that runs this binary. It is meant for testcluster.Config.Command.
+func Self(_ string, args ...string) *exec.Cmd {
+	self, err := os.Executable()
+	cmd := exec.Command(self, args...)
+	if err != nil {
+		cmd.Err = err
+	}
+	return cmd
+}
+
+// serveReplica runs a replicating tablet server until it receives SIGTERM or its parent exits.
+func serveReplica(child testcluster.Seams, config string) error {
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
+	defer stop()
+	var cfg testreplica.Config
+	if err := json.Unmarshal([]byte(config), &cfg); err != nil {
+		return err
+	}
+	go func() {
+		_, _ = io.Copy(io.Discard, os.Stdin) //nolint:errcheck // an error also means that the parent is gone
+		stop()
+	}()
+	return testreplica.Serve(ctx, cfg, child.Network, slog.New(slog.NewTextHandler(os.Stderr, nil)))
+}
+
+// serveWithSeams runs "stave server" with the given fault injection hooks.
+func serveWithSeams(child testcluster.Seams, args []string) error {
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
+	defer stop()
+	var started atomic.Pointer[stave.Server]
+	go func() {
+		//nolint:errcheck // no more commands arrive after the parent has exited
+		_ = child.ServeControl(os.Stdin, os.Stdout, func() *raftnode.Node {
+			if s := started.Load(); s != nil {
+				return s.Node()
+			}
+			return nil
+		})
+		stop()
+	}()
+	start := func(ctx context.Context, cfg stave.Config) (*stave.Server, error) {
+		s, err := stave.Start(seams.With(ctx, seams.Set{Network: child.Network, Faults: child.Disk, Clock: child.Clock}), cfg)
+		started.Store(s)
+		return s, err
+	}
+	if code := cli.Run(ctx, cli.Process{Stdout: os.Stderr, Stderr: os.Stderr, LookupEnv: os.LookupEnv, Start: start},
+		args); code != 0 {
+		return fmt.Errorf("node exited with code %d", code)
+	}
+	return nil
+}

@@ -1,0 +1,328 @@
+package chaos
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/stavedb/stave/cmd/internal/chaos/testcluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/testhistory"
+	"github.com/stavedb/stave/cmd/internal/chaos/testreport"
+	"github.com/stavedb/stave/cmd/internal/chaos/testscript"
+)
+
+func (a *app) addClusterFlags(cmd *cobra.Command) {
+	f := cmd.Flags()
+	f.StringVar(&a.net, "net", "", "`BACKEND`: sim (virtual time), proxy (processes and TCP proxies) or netns "+
+		"(network namespaces and nftables) (default proxy, or netns with --binary)")
+	f.StringArrayVar(&a.binaries, "binary", nil, "stave binary to test, as `[NODE=]PATH`; can be repeated "+
+		"(default for netns: the stave next to this binary or in $PATH)")
+	f.Uint64Var(&a.seed, "seed", 0, "seed for the workloads and the faults (default random)")
+	f.BoolVarP(&a.quiet, "quiet", "q", false, "print only the results")
+}
+
+// newJob returns a job for a cluster with the given nodes.
+func (a *app) newJob(name, repeat string, nodes []string) (*job, error) {
+	if a.net == "" && len(a.binaries) > 0 {
+		a.net = testcluster.Netns
+	}
+	if a.net = cmp.Or(a.net, testcluster.Proxy); !slices.Contains(testcluster.Backends, a.net) {
+		return nil, usageError("--net is %q, want one of %v", a.net, testcluster.Backends)
+	}
+	j := &job{Net: a.net, Seed: a.seed, ReportDir: filepath.Join(a.report, filepath.FromSlash(name))}
+	var err error
+	if j.Binaries, err = a.resolveBinaries(nodes); err != nil {
+		return nil, usageError("%w", err)
+	}
+	if a.upgrade != "" {
+		if len(a.binaries) == 0 {
+			return nil, usageError("--upgrade-binary needs --binary, the version to upgrade from")
+		}
+		if j.Upgrade, err = executable(a.upgrade); err != nil {
+			return nil, usageError("--upgrade-binary %s: %w", a.upgrade, err)
+		}
+	}
+	j.Run = testreport.Run{Name: name, Repeat: repeat, Setup: j.setup()}
+	return j, nil
+}
+
+// resolveBinaries returns the binary of each node, or nil if the nodes are built into this binary.
+func (a *app) resolveBinaries(nodes []string) (map[string]string, error) {
+	if len(a.binaries) == 0 && a.net != testcluster.Netns {
+		return nil, nil
+	}
+	if a.net == testcluster.Sim {
+		return nil, errors.New("--binary needs --net netns or --net proxy, because sim runs all nodes in one process")
+	}
+	given := map[string]string{}
+	for _, value := range a.binaries {
+		id, path, forNode := strings.Cut(value, "=")
+		if !forNode || strings.Contains(id, "/") {
+			id, path = "", value
+		} else if !slices.Contains(nodes, id) {
+			return nil, fmt.Errorf("--binary %s: unknown node %q, want one of %v", value, id, nodes)
+		}
+		var err error
+		if given[id], err = executable(path); err != nil {
+			return nil, fmt.Errorf("--binary %s: %w", value, err)
+		}
+	}
+	out := map[string]string{}
+	for _, id := range nodes {
+		if out[id] = cmp.Or(given[id], given[""], installedStave()); out[id] == "" {
+			return nil, fmt.Errorf("found no stave binary for %s next to this binary or in $PATH; "+
+				"run 'make build' and pass --binary bin/stave", id)
+		}
+	}
+	return out, nil
+}
+
+// executable returns the absolute path of an executable file.
+func executable(path string) (string, error) {
+	path, err := filepath.Abs(path)
+	if err != nil {
+		return "", err
+	}
+	return exec.LookPath(path)
+}
+
+// installedStave returns the path of the default binary, or "" if there is none.
+func installedStave() string {
+	for _, name := range []string{filepath.Join(filepath.Dir(Self("").Path), "stave"), "stave"} {
+		if path, err := exec.LookPath(name); err == nil {
+			return path
+		}
+	}
+	return ""
+}
+
+func (a *app) runCommand() *cobra.Command {
+	var parallel int
+	var remote remoteOptions
+	cmd := &cobra.Command{
+		Use:   "run SCRIPT...",
+		Short: "Run fault scripts, or run workloads against an existing cluster",
+		Long: `Run fault scripts, each against a new cluster. A directory stands for all .txt files below it.
+
+With --endpoints, run workloads against an existing cluster instead, while you inject the faults.
+They use a scratch database and keys with a unique prefix, which are deleted afterward.`,
+		Example: `  stave-chaos run testdata/scripts/partition --net netns
+  stave-chaos run my-script.txt --binary bin/stave --binary n1=old/stave
+  stave-chaos run --endpoints db1:7401,db2:7401,db3:7401 --certs-dir certs/admin --duration 5m`,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := remote.validate(cmd, args); err != nil {
+				return err
+			}
+			if len(remote.endpoints) > 0 {
+				return a.runRemote(cmd.Context(), a.repeat(cmd), &remote)
+			}
+			jobs, err := a.scriptJobs(cmd, args)
+			if err != nil {
+				return err
+			}
+			if parallel <= 0 && a.net == testcluster.Sim {
+				parallel = runtime.GOMAXPROCS(0)
+			}
+			return a.runJobs(cmd.Context(), jobs, max(1, parallel))
+		},
+	}
+	a.addClusterFlags(cmd)
+	cmd.Flags().StringVar(
+		&a.upgrade,
+		"upgrade-binary",
+		"",
+		"`PATH` of the binary that a script's upgrade command installs",
+	)
+	cmd.Flags().IntVar(&parallel, "parallel", 0, "number of scripts to run at a time (default 1, or one per CPU for sim)")
+	remote.addFlags(cmd)
+	return cmd
+}
+
+// scriptJobs validates all scripts and returns a job for each.
+func (a *app) scriptJobs(cmd *cobra.Command, paths []string) ([]*job, error) {
+	files, err := scriptFiles(paths)
+	if err != nil {
+		return nil, usageError("%w", err)
+	}
+	var jobs []*job
+	var mistakes []error
+	for _, file := range files {
+		s, err := testscript.Parse(file)
+		if err != nil {
+			mistakes = append(mistakes, err)
+			continue
+		}
+		// The name includes the directory, because it determines whether the script uses TLS.
+		abs, err := filepath.Abs(file)
+		if err != nil {
+			return nil, err
+		}
+		name := strings.TrimSuffix(filepath.Base(filepath.Dir(abs))+"/"+filepath.Base(abs), ".txt")
+		if i := slices.IndexFunc(jobs, func(j *job) bool { return j.Name == name }); i >= 0 {
+			return nil, usageError("%s and %s would have the same report, %s", jobs[i].File, file, name)
+		}
+		j, err := a.newJob(name, a.repeat(cmd, file), s.Nodes)
+		if err != nil {
+			return nil, err
+		}
+		j.File, j.Script = file, s.Text
+		jobs = append(jobs, j)
+	}
+	if len(mistakes) > 0 {
+		return nil, usageError("%w", errors.Join(mistakes...))
+	}
+	return jobs, nil
+}
+
+func scriptFiles(paths []string) (files []string, err error) {
+	for _, root := range paths {
+		before := len(files)
+		err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
+			if err == nil && !d.IsDir() && (path == root || filepath.Ext(path) == ".txt") {
+				files = append(files, path)
+			}
+			return err
+		})
+		if err != nil {
+			return nil, err
+		}
+		if len(files) == before {
+			return nil, fmt.Errorf("%s contains no .txt files", root)
+		}
+	}
+	return files, nil
+}
+
+func (a *app) randomCommand() *cobra.Command {
+	var o randomOptions
+	cmd := &cobra.Command{
+		Use:   "random",
+		Short: "Inject random faults while all workloads run",
+		Long: `Inject random faults while all workloads run. By default, each round combines two faults of any
+kinds that the backend supports. With --nemesis, each round injects one of the named faults.
+
+With --tablets, the only workload appends rows to replicating tablet servers. Each round then also
+injects faults into those servers, moves buckets or restores a backup.
+
+The history is kept in memory. With --heavy, a duration above 30 minutes is therefore divided into
+equal runs, each with a new cluster and the next seed.`,
+		Example: `  stave-chaos random --duration 10m --net netns
+  stave-chaos random --nodes 5 --nemesis majorities-ring,bridge,kill
+  stave-chaos random --tablets 4 --duration 30m --net netns`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if err := o.validate(); err != nil {
+				return err
+			}
+			jobs, err := a.randomJobs(cmd, o)
+			if err != nil {
+				return err
+			}
+			return a.runJobs(cmd.Context(), jobs, 1)
+		},
+	}
+	a.addClusterFlags(cmd)
+	f := cmd.Flags()
+	f.DurationVar(&o.Duration, "duration", time.Minute, "how long to inject faults")
+	f.IntVar(&o.Nodes, "nodes", 3, "number of nodes")
+	f.IntVar(&o.Tablets, "tablets", 0, "number of replicating tablet servers")
+	f.BoolVar(&o.NoSync, "no-sync", false, "let the tablet servers acknowledge rows before they sync them")
+	f.StringSliceVar(&o.Nemeses, "nemesis", nil, "inject only these faults: "+strings.Join(testcluster.Nemeses, ", "))
+	f.BoolVar(&o.Heavy, "heavy", false, "run about 500 callers at full speed instead of about 35 with pauses")
+	f.DurationVar(&o.MaxOutage, "max-outage", 0,
+		"in virtual time, fail if a client that reaches a majority has no successful call for longer")
+	return cmd
+}
+
+// maxHeavyRun limits the memory for the history, which grows by about 130 MB per minute and busy core.
+const maxHeavyRun = 30 * time.Minute
+
+// randomJobs returns the runs that together last for o.Duration.
+func (a *app) randomJobs(cmd *cobra.Command, o randomOptions) ([]*job, error) {
+	jobs := make([]*job, 1)
+	if o.Heavy && o.Duration > maxHeavyRun {
+		jobs = make([]*job, (o.Duration-1)/maxHeavyRun+1)
+		o.Duration /= time.Duration(len(jobs))
+		if err := cmd.Flags().Set("duration", o.Duration.String()); err != nil { // for the command that repeats a run
+			return nil, err
+		}
+	}
+	for i := range jobs {
+		name := "random"
+		if len(jobs) > 1 {
+			name = fmt.Sprint("random/seed-", a.seed)
+		}
+		j, err := a.newJob(name, a.repeat(cmd), o.cluster().NodeIDs())
+		if err != nil {
+			return nil, err
+		}
+		j.Random, jobs[i] = o, j
+		a.seed++
+	}
+	return jobs, nil
+}
+
+func (o randomOptions) validate() error {
+	if o.Duration <= 0 {
+		return usageError("--duration is %s, want a positive value", o.Duration)
+	}
+	if o.Nodes < 3 || o.Nodes > 7 {
+		return usageError("--nodes is %d, want 3 to 7", o.Nodes)
+	}
+	if (o.Tablets != 0 || o.NoSync) && (o.Tablets < testhistory.RowReplicas || o.Tablets > 7) {
+		return usageError("--tablets is %d, want %d to 7", o.Tablets, testhistory.RowReplicas)
+	}
+	for _, name := range o.Nemeses {
+		if err := testcluster.CheckNemesis(name, o.Nodes); err != nil {
+			return usageError("--nemesis: %w", err)
+		}
+	}
+	return nil
+}
+
+func (a *app) checkCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "check HISTORY",
+		Short: "Check a saved history again",
+		Long: `Check the history.jsonl or history.jsonl.gz of an earlier run, and write a new report. This omits
+the checkers that need the cluster or its files.`,
+		Args: cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			start := time.Now()
+			f, err := os.Open(args[0])
+			if err != nil {
+				return usageError("%w", err)
+			}
+			defer func() { _ = f.Close() }()
+			h, err := testhistory.Read(f)
+			if err != nil {
+				return usageError("%s: %w", args[0], err)
+			}
+			r := &testhistory.Result{History: h, Report: h.Check()}
+			if len(h.Ops) == 0 {
+				r.Skipped = "the history has no calls"
+			}
+			return a.finish(testreport.Run{Name: "check", Setup: args[0], Repeat: a.repeat(cmd, args[0])}, r, start)
+		},
+	}
+}
+
+// finish reports a run that took place in this process.
+func (a *app) finish(run testreport.Run, r *testhistory.Result, start time.Time) error {
+	summary, err := testreport.Write(filepath.Join(a.report, run.Name), run, r)
+	if err != nil {
+		return err
+	}
+	a.printSummary(&summary, time.Since(start))
+	return a.conclude([]testreport.Summary{summary})
+}

@@ -1,0 +1,378 @@
+package simulation
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/cmd/internal/chaos/testcluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/testhistory"
+	"github.com/stavedb/stave/raftnode"
+)
+
+const (
+	callTimeout = 2 * time.Second
+	tryTimeout  = 700 * time.Millisecond
+	// keyLife is how long callers use a key before they move on to a new one. Porcupine is fast
+	// only when each key has few calls.
+	keyLife = 3 * time.Second
+)
+
+// The calls type records the operations of callers and the node states that observers see.
+type calls struct {
+	*testhistory.History
+	w     *world
+	quiet atomic.Bool // if true, callers pause, so that new writes do not mask lost writes
+	terms map[*process]uint64
+
+	mu     sync.Mutex
+	hashes map[point]seenHash
+}
+
+// point identifies a revision within an incarnation. All nodes must have the same state at a given
+// point.
+type point struct {
+	incarnation catalog.Incarnation
+	revision    catalog.Revision
+}
+
+type seenHash struct {
+	hash uint64
+	by   string
+}
+
+func newCalls(w *world) *calls {
+	return &calls{History: testhistory.New(w.started), w: w, hashes: map[point]seenHash{}, terms: map[*process]uint64{}}
+}
+
+// state checks a node's state hash against the hash that other nodes had at the same incarnation
+// and revision.
+func (c *calls) state(by string, st *state.State) {
+	if st.Revision() == 0 {
+		return
+	}
+	at := point{st.Incarnation(), st.Revision()}
+	c.mu.Lock()
+	was, known := c.hashes[at]
+	if !known {
+		c.hashes[at] = seenHash{st.Hash(), by}
+	}
+	c.mu.Unlock()
+	if known && was.hash != st.Hash() {
+		c.Violation("at revision %d of incarnation %s, %s has state hash %016x but %s has %016x", at.revision,
+			at.incarnation, was.by, was.hash, by, st.Hash())
+	}
+}
+
+// observe checks every node's state and term until ctx is done.
+func (c *calls) observe(ctx context.Context) {
+	for ctx.Err() == nil {
+		for _, p := range c.w.running() {
+			if st, err := p.node.Read(ctx, raftnode.Stale); err == nil {
+				c.state(p.m.name, st)
+			}
+			switch term := p.node.Status().Term; { // 0 while Raft is reopening or closing
+			case term >= c.terms[p]:
+				c.terms[p] = term
+			case term > 0:
+				c.Violation("%s went from term %d back to %d", p.m.name, c.terms[p], term)
+			}
+		}
+		testcluster.Sleep(ctx, 100*time.Millisecond)
+	}
+}
+
+// caller simulates one client. It runs commands one at a time, each with its own sequence number,
+// on any node that it can reach.
+type caller struct {
+	c      *calls
+	id     int
+	r      *rand.Rand
+	client catalog.ClientID
+	seq    uint64
+	acked  uint64
+}
+
+func (c *calls) caller(id int) *caller {
+	return &caller{c: c, id: id, r: rand.New(rand.NewPCG(c.w.cfg.Seed, uint64(100+id)))}
+}
+
+// next blocks while the callers are paused, and then reports whether to make another call.
+func (k *caller) next(ctx context.Context) bool {
+	for k.c.quiet.Load() && ctx.Err() == nil {
+		testcluster.Sleep(ctx, 50*time.Millisecond)
+	}
+	return ctx.Err() == nil
+}
+
+// run makes calls until ctx is done. The rest argument is the average pause between calls.
+func (k *caller) run(ctx context.Context, rest time.Duration) {
+	version := uint64(0)
+	for n := 0; k.next(ctx); n++ {
+		key := fmt.Sprintf("k%d.%d", k.c.w.now()/keyLife, k.r.IntN(2))
+		value := []byte(fmt.Sprintf("%d.%d", k.id, n))
+		switch x := k.r.IntN(20); {
+		case x < 8:
+			k.write(key, catalog.PutKV{Key: key, Value: value})
+		case x < 10:
+			k.write(key, catalog.PutKV{Key: key, Value: value, ExpectedVersion: catalog.Some(version)})
+		case x < 11:
+			k.write(key, catalog.DeleteKV{Key: key, IfExists: true})
+		case x < 14:
+			k.write("", catalog.AllocateIDs{Counter: "c", Count: 1 + uint64(k.r.IntN(3))})
+		default:
+			version = k.read(key)
+		}
+		testcluster.Sleep(ctx, time.Duration(k.r.Int64N(int64(2*rest))))
+	}
+}
+
+// fill writes batches of new keys to grow the logs and trigger snapshots.
+func (k *caller) fill(ctx context.Context) {
+	for n := 0; k.next(ctx); n++ {
+		var group sync.WaitGroup
+		p := k.reach()
+		for i := range 8 {
+			key := fmt.Sprintf("f%d.%d", n, i)
+			group.Go(func() { k.propose(p, key, i%2 == 0) })
+		}
+		group.Wait()
+		testcluster.Sleep(ctx, 150*time.Millisecond)
+	}
+}
+
+// propose writes a key. If the sequenced argument is true, it uses the node's built-in client
+// session. Otherwise, it submits a command without a sequence number.
+func (k *caller) propose(p *process, key string, sequenced bool) {
+	if p == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
+	defer cancel()
+	op := testhistory.Op{Caller: k.id, Object: "kv " + key, Command: catalog.PutKV{Key: key}, Call: k.c.w.now()}
+	var res catalog.Result
+	var err error
+	if sequenced {
+		res, err = p.node.Propose(ctx, op.Command)
+	} else {
+		res, err = p.node.Submit(ctx, state.Envelope{}, op.Command)
+	}
+	op.Result, op.Outcome = res, k.c.outcome(ctx, p, err)
+	op.Return = k.c.w.now()
+	k.c.Add(op)
+}
+
+// outcome returns the outcome that a caller can infer from err. If the process is dead or stays
+// paused, the caller never receives the response, so the outcome is unknown.
+func (c *calls) outcome(ctx context.Context, p *process, err error) testhistory.Outcome {
+	switch {
+	case !c.arrives(ctx, p), errors.Is(err, raftnode.ErrOutcomeUnknown), errors.Is(err, raftnode.ErrClosed):
+		return testhistory.Unknown
+	case err == nil, isRejection(err):
+		return testhistory.Acked
+	default:
+		return testhistory.Failed
+	}
+}
+
+// arrives reports whether a response from a process reaches the caller. It waits while the process
+// is paused, and returns false if the process is dead or ctx is done first.
+func (c *calls) arrives(ctx context.Context, p *process) bool {
+	for {
+		c.w.mu.Lock()
+		frozen := c.w.frozen[p.m.name]
+		c.w.mu.Unlock()
+		if p.port.dead.Load() {
+			return false
+		}
+		if !frozen {
+			return true
+		}
+		if ctx.Err() != nil {
+			return false
+		}
+		testcluster.Sleep(ctx, 50*time.Millisecond)
+	}
+}
+
+// isRejection reports whether err means that the cluster executed the command and rejected it.
+func isRejection(err error) bool {
+	var e *catalog.Error
+	if !errors.As(err, &e) || errors.Is(err, raftnode.ErrOutcomeUnknown) {
+		return false
+	}
+	switch e.Code {
+	case catalog.ErrVersionConflict, catalog.ErrKeyNotExist:
+		return true
+	}
+	return false
+}
+
+// reach picks a running node, usually the leader, to send a call to. It returns nil if no node is
+// running.
+func (k *caller) reach() *process {
+	all := k.c.w.running()
+	if len(all) == 0 {
+		return nil
+	}
+	p := pick(k.r, all)
+	if k.r.IntN(3) == 0 {
+		return p
+	}
+	for _, l := range all {
+		if l.m.id == p.node.Leader() {
+			return l
+		}
+	}
+	return p
+}
+
+// write executes a command at most once. It retries with the same sequence number, sometimes on two
+// nodes concurrently, until it gets a response or times out.
+func (k *caller) write(key string, cmd catalog.Command) {
+	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
+	defer cancel()
+	if !k.register(ctx) {
+		testcluster.Sleep(ctx, 100*time.Millisecond)
+		return
+	}
+	k.seq++
+	env := state.Envelope{Client: k.client, Sequence: k.seq, Ack: k.acked}
+	op := testhistory.Op{
+		Caller: k.id, Command: cmd, Client: k.client, Sequence: k.seq, Call: k.c.w.now(), Outcome: testhistory.Failed,
+	}
+	if key != "" {
+		op.Object = "kv " + key
+	}
+	twice := k.r.IntN(5) == 0
+	for ctx.Err() == nil {
+		res, err := k.send(ctx, env, cmd, twice)
+		if err == nil || isRejection(err) {
+			op.Outcome, op.Result = testhistory.Acked, res
+			if k.acked == k.seq-1 {
+				k.acked = k.seq
+			}
+			break
+		}
+		if errors.Is(err, raftnode.ErrOutcomeUnknown) {
+			op.Outcome = testhistory.Unknown
+		}
+		if errors.Is(err, catalog.ErrClientExpired) {
+			k.client = 0
+			break
+		}
+		testcluster.Sleep(ctx, 50*time.Millisecond)
+	}
+	op.Return = k.c.w.now()
+	k.c.Add(op)
+}
+
+// register obtains a client ID unless the caller already has one.
+func (k *caller) register(ctx context.Context) bool {
+	if k.client != 0 {
+		return true
+	}
+	res, err := k.sendTo(ctx, k.reach(), state.Envelope{}, catalog.RegisterClient{Name: fmt.Sprintf("caller %d", k.id)})
+	if err != nil {
+		return false
+	}
+	k.client, k.seq, k.acked = res.Client, 0, 0
+	return k.client != 0
+}
+
+// send makes one attempt to execute a command. If twice is true, it sends the command to two nodes
+// concurrently and checks that their responses are equal.
+func (k *caller) send(
+	ctx context.Context, env state.Envelope, cmd catalog.Command, twice bool,
+) (catalog.Result, error) {
+	if !twice {
+		return k.sendTo(ctx, k.reach(), env, cmd)
+	}
+	var res [2]catalog.Result
+	var err [2]error
+	var both sync.WaitGroup
+	for i := range res {
+		p := k.reach()
+		both.Go(func() { res[i], err[i] = k.sendTo(ctx, p, env, cmd) })
+	}
+	both.Wait()
+	for i := range res {
+		if err[i] != nil && !isRejection(err[i]) {
+			continue
+		}
+		if o := 1 - i; (err[o] == nil || isRejection(err[o])) &&
+			(res[0].Revision != res[1].Revision || res[0].Rejection.Code != res[1].Rejection.Code) {
+			k.c.Violation("client %d, sequence %d got two different responses: %+v and %+v", env.Client,
+				env.Sequence, res[0], res[1])
+		}
+		return res[i], err[i]
+	}
+	if errors.Is(err[1], raftnode.ErrOutcomeUnknown) {
+		return res[1], err[1]
+	}
+	return res[0], err[0]
+}
+
+// sendTo makes one attempt to execute a command on the given node.
+func (k *caller) sendTo(
+	ctx context.Context, p *process, env state.Envelope, cmd catalog.Command,
+) (catalog.Result, error) {
+	if p == nil {
+		return catalog.Result{}, raftnode.ErrUnavailable
+	}
+	ctx, cancel := context.WithTimeout(ctx, tryTimeout)
+	defer cancel()
+	res, err := p.node.Submit(ctx, env, cmd)
+	if k.c.outcome(ctx, p, err) == testhistory.Unknown {
+		return catalog.Result{}, raftnode.ErrOutcomeUnknown
+	}
+	return res, err
+}
+
+// read reads a key from a random node and returns its version.
+func (k *caller) read(key string) uint64 {
+	p := k.reach()
+	if p == nil {
+		return 0
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
+	defer cancel()
+	op := testhistory.Op{Caller: k.id, Object: "kv " + key, Call: k.c.w.now(), Outcome: testhistory.Failed}
+	st, err := p.node.Read(ctx, raftnode.Linearizable)
+	if err == nil && k.c.arrives(ctx, p) {
+		seen := lookup(st, key)
+		op.Outcome, op.Read, op.Revision = testhistory.Acked, &seen, st.Revision()
+		k.c.state(p.m.name, st)
+	}
+	op.Return = k.c.w.now()
+	k.c.Add(op)
+	return lookup(st, key).Version
+}
+
+// The see function returns the value that a key or znode has in st. The object argument is the name
+// that the history uses for that key or znode.
+func see(st *state.State, object string) testhistory.Seen {
+	if path, ok := strings.CutPrefix(object, "znode "); ok {
+		return testhistory.SeeZnode(st, path)
+	}
+	return lookup(st, strings.TrimPrefix(object, "kv "))
+}
+
+// lookup returns the version and value of a key in st.
+func lookup(st *state.State, key string) testhistory.Seen {
+	if st == nil {
+		return testhistory.Seen{}
+	}
+	v, ok := st.KeyValue(key)
+	if !ok {
+		return testhistory.Seen{}
+	}
+	return testhistory.Seen{Version: v.Version, Value: string(v.Value)}
+}

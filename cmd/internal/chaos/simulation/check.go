@@ -1,0 +1,67 @@
+package simulation
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/cmd/internal/chaos/testhistory"
+)
+
+// Check runs the checkers on the history. It must be called outside the synctest bubble.
+func (h *History) Check() *testhistory.Report {
+	h.Calls().Events = h.w.Events()
+	r := h.Calls().CheckCalls(h.w.counts)
+	r.Add("ids", "no ID was allocated twice", h.w.calls.ids()...)
+	r.AddError("simulation", "the cluster recovered from every fault", h.Problem)
+	return r
+}
+
+// Calls returns all calls of the history.
+func (h *History) Calls() *testhistory.History { return h.w.calls.History }
+
+// ids reports a violation if any ID was allocated twice. IDs must be unique even across a restore.
+func (c *calls) ids() []string {
+	given := map[uint64]int{}
+	for i := range c.Ops {
+		op := &c.Ops[i]
+		if op.Outcome != testhistory.Acked {
+			continue
+		}
+		if a, ok := op.Command.(catalog.AllocateIDs); ok && op.Result.Changed {
+			for id := op.Result.FirstID; id < op.Result.FirstID+a.Count; id++ {
+				if by, twice := given[id]; twice {
+					return []string{fmt.Sprintf("ID %d was allocated to both caller %d and caller %d", id, by, op.Caller)}
+				}
+				given[id] = op.Caller
+			}
+		}
+	}
+	return nil
+}
+
+// Logs writes the node logs and the event list to files. It returns a map from log name to file
+// path.
+func (h *History) Logs() map[string]string {
+	out := map[string]string{}
+	var events strings.Builder
+	for _, e := range h.w.events {
+		fmt.Fprintf(&events, "%8.3f %s\n", e.At.Seconds(), e.Text)
+	}
+	write := func(name string, text []byte) {
+		file := filepath.Join(h.w.cfg.Dir, name+".log")
+		if err := os.WriteFile(file, text, 0o644); err == nil {
+			out[name] = file
+		}
+	}
+	write("events", []byte(events.String()))
+	if h.w.stacks != nil {
+		write("goroutines", h.w.stacks)
+	}
+	for _, m := range h.w.machines {
+		write(m.name, m.log.text)
+	}
+	return out
+}

@@ -1,0 +1,70 @@
+package simulation
+
+import (
+	"context"
+	"net/netip"
+	"strings"
+
+	"github.com/stavedb/stave/cmd/internal/chaos/testcluster"
+)
+
+// host returns the DNS name that the machine advertises.
+func (m *machine) host() string { return strings.TrimSuffix(m.addr, ":7001") }
+
+// assignIP gives a stopped machine an unused IP address, and points its name to that address. The
+// caller must hold w.mu.
+func (w *world) assignIP(m *machine) {
+	w.lastIP = w.lastIP.Next()
+	m.ip = w.lastIP.String()
+	w.dns.Register(m.host(), m.ip)
+}
+
+var firstIP = netip.MustParseAddr("10.0.0.0")
+
+// brokenDNS returns a fault that affects all lookups. Half of the time, it also kills a member,
+// because nodes with established connections do not depend on DNS.
+func brokenDNS(mode testcluster.DNSMode) func(context.Context, *simulation) error {
+	return func(_ context.Context, s *simulation) error {
+		s.w.dns.SetMode(mode)
+		s.w.record("dns", "dns %s", mode)
+		if s.w.r.IntN(2) == 0 {
+			return nil
+		}
+		return s.w.kill(s.w.victim())
+	}
+}
+
+// wrongDNS makes a member's name resolve in turn to another machine and to a dead address. It resets
+// the member's connections, so that the other nodes use those addresses.
+func wrongDNS(_ context.Context, s *simulation) error {
+	m, other := s.w.victim(), pick(s.w.r, s.w.all())
+	if other == m {
+		other = pick(s.w.r, s.w.others(m))
+	}
+	s.w.dns.Misdirect(m.host(), other.host())
+	s.w.record("dns", "dns changing %s to %s", m.name, other.name)
+	s.resets(m)
+	return nil
+}
+
+// newIP restarts some members with the same names at new IP addresses, like rescheduled pods. The
+// other nodes can find them only through DNS.
+func newIP(_ context.Context, s *simulation) error {
+	moved := s.some(s.w.members())
+	if len(moved) == 0 {
+		moved = s.w.members()
+	}
+	for _, m := range moved {
+		if err := s.w.kill(m); err != nil {
+			return err
+		}
+		s.w.mu.Lock()
+		s.w.assignIP(m)
+		s.w.mu.Unlock()
+		s.w.record("dns-move", "%s moved to %s", m.host(), m.ip)
+	}
+	for _, m := range moved {
+		s.w.start(m)
+	}
+	return nil
+}

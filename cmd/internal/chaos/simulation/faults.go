@@ -1,0 +1,516 @@
+package simulation
+
+import (
+	"bytes"
+	"context"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/stavedb/stave/cmd/internal/chaos/testcluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/testhistory"
+	"github.com/stavedb/stave/raftnode"
+)
+
+// fault is one kind of fault. The share field is its weight in the random selection.
+type fault struct {
+	kind  string
+	share int
+	do    func(ctx context.Context, s *simulation) error
+}
+
+var faults = []fault{
+	{"kill", 3, func(_ context.Context, s *simulation) error { return s.w.kill(s.w.victim()) }},
+	{"stop", 1, func(_ context.Context, s *simulation) error { s.w.stop(s.w.victim()); return nil }},
+	{"restart", 3, restartSome},
+	{"restart-all", 2, restartAll},
+	{"pause", 2, func(_ context.Context, s *simulation) error {
+		m := s.w.victim()
+		s.w.freeze(m, true)
+		s.w.record("pause", "pause %s", m.name)
+		return nil
+	}},
+	{"isolate", 3, func(_ context.Context, s *simulation) error { s.w.isolate(s.w.victim()); return nil }},
+	{"partition", 4, func(_ context.Context, s *simulation) error { s.halve(); return nil }},
+	{"one-way", 3, oneWay},
+	{"reset", 1, func(_ context.Context, s *simulation) error { s.resets(s.w.victim()); return nil }},
+	{"slow", 1, slow},
+	{"slow-disk", 2, slowDisks},
+	{"narrow", 2, narrowLinks},
+	{"degraded", 4, degraded},
+	{"wipe", 2, wipeFounder},
+	{"disk", 4, faultyDisks},
+	{"clock", 1, func(_ context.Context, s *simulation) error {
+		m, by := s.w.victim(), time.Duration(s.w.r.IntN(121)-60)*time.Minute
+		m.clock.Jump(by)
+		s.w.record("clock", "clock of %s: %s", m.name, by)
+		return nil
+	}},
+	{"transfer", 1, transfer},
+	{"replace", 6, func(_ context.Context, s *simulation) error { return s.replace() }},
+	{"lost", 3, lostMachine},
+	{"return", 6, oldReturns},
+	{"renew", 1, renew},
+	{"set-back", 2, setBack},
+	{"address", 2, newAddress},
+	{"dns-slow", 2, brokenDNS(testcluster.DNSSlow)},
+	{"dns-failing", 2, brokenDNS(testcluster.DNSFailing)},
+	{"dns-changing", 2, wrongDNS},
+	{"dns-move", 2, newIP},
+	{"restore", 2, restore},
+	{"restore-cut", 3, restoreWhileIsolated},
+	{"install", 4, lostAckAfterInstall},
+	{"stuck-leader", 3, stuckLeader},
+	{"blank", 2, blankLog},
+}
+
+// Kinds returns the names of all faults.
+func Kinds() []string {
+	var out []string
+	for _, f := range faults {
+		out = append(out, f.kind)
+	}
+	return out
+}
+
+// The some method returns a random subset of the given machines. The subset may be empty.
+func (s *simulation) some(all []*machine) []*machine {
+	return slices.DeleteFunc(slices.Clone(all), func(*machine) bool { return s.w.r.IntN(2) == 0 })
+}
+
+func (s *simulation) halve() { s.w.partition(s.some(s.w.all())) }
+
+func (s *simulation) restart(all []*machine) error {
+	for _, m := range all {
+		if err := s.w.kill(m); err != nil {
+			return err
+		}
+	}
+	for _, m := range all {
+		s.w.start(m)
+	}
+	return nil
+}
+
+func restartSome(_ context.Context, s *simulation) error { return s.restart(s.some(s.w.members())) }
+
+func restartAll(_ context.Context, s *simulation) error { return s.restart(s.w.members()) }
+
+func oneWay(_ context.Context, s *simulation) error {
+	m := s.w.victim()
+	out := s.w.r.IntN(2) == 0
+	for _, o := range s.w.all() {
+		switch {
+		case o == m || s.w.r.IntN(4) == 0:
+		case out:
+			s.w.cut(m, o, true)
+		default:
+			s.w.cut(o, m, true)
+		}
+	}
+	s.w.record("one-way", "one-way %s, outgoing blocked=%t", m.name, out)
+	return nil
+}
+
+func (s *simulation) resets(m *machine) {
+	for _, o := range s.w.all() {
+		s.w.net.Reset(m.name, o.name)
+	}
+	s.w.record("reset", "reset %s", m.name)
+}
+
+func slow(_ context.Context, s *simulation) error {
+	for _, a := range s.w.all() {
+		for _, b := range s.w.all() {
+			if a != b {
+				s.w.net.Delay(a.name, b.name, time.Duration(s.w.r.IntN(80))*time.Millisecond)
+			}
+		}
+	}
+	s.w.record("slow", "slow links")
+	return nil
+}
+
+// faultyDisks makes the disks of some members stall or fail.
+func faultyDisks(_ context.Context, s *simulation) error {
+	modes := []testcluster.DiskMode{
+		testcluster.DiskStall, testcluster.DiskStall, testcluster.DiskFull, testcluster.DiskReadOnly, testcluster.DiskBroken,
+	}
+	mode := pick(s.w.r, modes)
+	for _, m := range s.some(s.w.members()) {
+		if m.process() != nil {
+			if err := m.process().disk.Set(mode); err != nil {
+				return err
+			}
+			s.w.record("disk-"+string(mode), "disk of %s: %s", m.name, mode)
+		}
+	}
+	return nil
+}
+
+func transfer(ctx context.Context, s *simulation) error {
+	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
+	defer cancel()
+	err := s.w.atLeader(ctx, func(ctx context.Context, n *raftnode.Node) error { return n.TransferLeadership(ctx, "") })
+	s.w.record("transfer", "transfer: %v", err)
+	return nil
+}
+
+// replace submits a job to the operator to replace a member's machine. Half of the time, it also
+// kills that machine immediately.
+func (s *simulation) replace() error {
+	m := pick(s.w.r, s.w.members())
+	if !s.op.submit(job{old: m, sameID: s.sameIDs, before: !s.sameIDs && s.w.r.IntN(2) == 0}) {
+		return nil
+	}
+	if s.w.r.IntN(2) == 0 {
+		return s.w.kill(m)
+	}
+	return nil
+}
+
+// lostMachine takes a machine down permanently. The operator starts a new machine but leaves it to
+// the leader to remove the old node.
+func lostMachine(_ context.Context, s *simulation) error {
+	if s.sameIDs || !s.op.pause() {
+		return nil
+	}
+	m := pick(s.w.r, s.w.members())
+	s.w.mu.Lock()
+	m.retired, m.lost = true, true
+	s.w.mu.Unlock()
+	s.w.record("lost", "the machine of %s is lost", m.name)
+	err := s.w.kill(m)
+	s.op.jobs <- job{old: m, lost: true} // the operator resumes when it finishes this job
+	return err
+}
+
+// oldReturns restarts machines that were replaced earlier, using their old directories. At the same
+// time, it partitions the network and restarts some members.
+func oldReturns(ctx context.Context, s *simulation) error {
+	var old []*machine
+	for _, m := range s.w.all() {
+		if s.w.isRetired(m) && !m.lost {
+			old = append(old, m)
+		}
+	}
+	if len(old) == 0 {
+		return s.replace()
+	}
+	s.halve()
+	for _, m := range old {
+		s.w.start(m)
+	}
+	testcluster.Sleep(ctx, time.Duration(s.w.r.IntN(500))*time.Millisecond)
+	return s.restart(s.some(s.w.members()))
+}
+
+// renew replaces every machine in turn and then restarts all nodes, as in a hardware upgrade. If
+// the replacement nodes have new IDs, all addresses in their startup configuration are out of date
+// by then.
+func renew(ctx context.Context, s *simulation) error {
+	if err := s.w.heal(); err != nil {
+		return err
+	}
+	for _, m := range s.w.members() {
+		if !within(ctx, membershipTimeout, func() bool {
+			return s.op.submit(job{old: m, sameID: s.sameIDs, before: !s.sameIDs})
+		}) {
+			return nil
+		}
+	}
+	if !within(ctx, membershipTimeout, s.op.pause) {
+		return nil
+	}
+	defer s.op.resume()
+	s.w.record("renew", "all machines replaced; restarting all nodes")
+	return restartAll(ctx, s)
+}
+
+// setBack starts a member from an older copy of its directory, and checks that the copy is
+// rejected. The operator then replaces the node. The original directory cannot be reinstated,
+// because a member that did not see the node's last start may have accepted the copy. In that case,
+// the two directories have diverged.
+//
+// Machines that were replaced earlier are stopped first. They did not see the node's last start
+// either, so they and the copy could form a majority of an old configuration.
+func setBack(ctx context.Context, s *simulation) error {
+	if err := s.w.heal(); err != nil {
+		return err
+	}
+	if !s.op.pause() {
+		return nil
+	}
+	for _, m := range s.w.all() {
+		if s.w.isRetired(m) {
+			s.w.stop(m)
+		}
+	}
+	m := s.w.victim()
+	if ok, err := s.rollBack(ctx, m); !ok || err != nil {
+		s.op.resume()
+		return err
+	}
+	// Let the copy reach the other followers before it reaches the leader.
+	if l := s.w.leader(); l != nil && s.w.r.IntN(2) == 0 {
+		s.w.cut(l, m, true)
+		s.w.start(m)
+		testcluster.Sleep(ctx, time.Second)
+		s.w.connect()
+	}
+	s.w.start(m)
+	s.w.record("set-back", "%s with an older copy of its directory", m.name)
+	if !within(ctx, 5*time.Second, func() bool { return m.process().exitErr() != nil }) {
+		s.w.calls.Violation("%s is running on an older copy of its directory", m.name)
+	}
+	s.op.jobs <- job{old: m, sameID: s.sameIDs} // the operator resumes when it finishes this job
+	within(ctx, membershipTimeout, func() bool { return s.w.isRetired(m) })
+	return nil
+}
+
+// rollBack stops a member and switches it to an older copy of its directory. It ensures that the
+// member has restarted since the copy was taken, and that the leader has seen this restart. If the
+// member finds no leader, rollBack returns false and leaves the directory unchanged.
+func (s *simulation) rollBack(ctx context.Context, m *machine) (bool, error) {
+	if !within(ctx, convergeTimeout, func() bool { return follows(m) }) {
+		return false, nil
+	}
+	if err := s.w.kill(m); err != nil {
+		return false, err
+	}
+	older := m.dir + ".older"
+	if err := copyDir(older, m.dir); err != nil {
+		return false, err
+	}
+	s.w.start(m)
+	if !within(ctx, convergeTimeout, func() bool { return reachesLeader(ctx, m) }) {
+		return false, nil
+	}
+	if err := s.w.kill(m); err != nil {
+		return false, err
+	}
+	m.dir = older
+	s.w.freeze(m, true)
+	defer s.w.freeze(m, false)
+	for range s.w.r.IntN(4) { // restart the copy while it is isolated; the cluster must still reject it afterward
+		s.w.start(m)
+		if err := s.w.kill(m); err != nil {
+			return false, err
+		}
+	}
+	return true, nil
+}
+
+// reachesLeader reports whether the leader has handled a message of the node on machine m. Only then has it
+// recorded the node's start: a heartbeat can arrive before that.
+func reachesLeader(ctx context.Context, m *machine) bool {
+	n := m.process().ready()
+	if n == nil {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	_, err := n.Read(ctx, raftnode.Linearizable)
+	return err == nil
+}
+
+// follows reports whether the node on machine m knows of a leader.
+func follows(m *machine) bool {
+	n := m.process().ready()
+	return n != nil && n.Status().Leader != ""
+}
+
+// newAddress restarts some members at new addresses with their existing directories. The startup
+// configuration contains the new addresses, but the other nodes read it only when they restart.
+//
+// The startup configuration normally lists the initial nodes. If no initial node is a running
+// member with an unchanged address, the moved nodes might not find the others. In that case, each
+// moved node is configured with the current members instead.
+func newAddress(_ context.Context, s *simulation) error {
+	moved := s.some(s.w.members())
+	if len(moved) == 0 {
+		moved = s.w.members()[:1]
+	}
+	for _, m := range moved {
+		if err := s.w.kill(m); err != nil {
+			return err
+		}
+		s.w.move(m)
+	}
+	members := s.w.addresses()
+	for _, m := range moved {
+		if !slices.ContainsFunc(s.w.members(), func(o *machine) bool {
+			return m.initial[o.id] != "" && o.process() != nil && !slices.Contains(moved, o)
+		}) {
+			m.initial = members
+		}
+		s.w.start(m)
+	}
+	return nil
+}
+
+// restore saves a snapshot, waits, and restores the most recently saved snapshot.
+func restore(ctx context.Context, s *simulation) error {
+	s.save(ctx)
+	testcluster.Sleep(ctx, time.Duration(s.w.r.IntN(2000))*time.Millisecond)
+	s.restoreSaved(ctx, s.w.leader(), 10*time.Second)
+	return nil
+}
+
+// restoreWhileIsolated restores a snapshot on a leader that cannot reach a quorum.
+func restoreWhileIsolated(ctx context.Context, s *simulation) error {
+	s.save(ctx)
+	l := s.w.leader()
+	if l == nil {
+		return nil
+	}
+	s.w.isolate(l)
+	s.w.calls.quiet.Store(s.w.r.IntN(3) > 0) // if writes continue, the next leader soon has a longer log
+	s.restoreSaved(ctx, l, 300*time.Millisecond)
+	return nil
+}
+
+// save takes a snapshot on the first running node that can serve one.
+func (s *simulation) save(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	for _, p := range s.w.running() {
+		var b bytes.Buffer
+		if st, err := p.node.Snapshot(ctx, raftnode.Linearizable, &b); err == nil {
+			s.saved = &saved{b.Bytes(), st}
+			return
+		}
+	}
+}
+
+// restoreSaved restores the most recently saved snapshot through the node on the given machine.
+func (s *simulation) restoreSaved(ctx context.Context, at *machine, within time.Duration) {
+	if s.saved == nil || at == nil || at.process().ready() == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, within)
+	defer cancel()
+	st := s.saved.state
+	r := testhistory.Restored{Call: s.w.now(), See: func(object string) testhistory.Seen {
+		return see(st, object)
+	}}
+	_, err := at.process().node.Restore(ctx, bytes.NewReader(s.saved.bytes))
+	r.Outcome, r.Return = s.w.calls.outcome(ctx, at.process(), err), s.w.now()
+	s.w.calls.AddRestore(r)
+	s.w.record("restore", "restore revision %d at %s: %v", st.Revision(), at.name, err)
+}
+
+// lostAckAfterInstall isolates a member until it needs a snapshot. It then drops the member's
+// acknowledgment of the first entries after the snapshot. As a result, the leader does not know
+// that the member has those entries.
+func lostAckAfterInstall(ctx context.Context, s *simulation) error {
+	l := s.w.leader()
+	if l == nil {
+		return nil
+	}
+	m := pick(s.w.r, s.w.others(l))
+	n := m.process().ready()
+	if n == nil {
+		return nil
+	}
+	s.w.isolate(m)
+	testcluster.Sleep(ctx, 3*time.Second)
+	s.w.calls.quiet.Store(s.w.r.IntN(3) > 0)
+	testcluster.Sleep(ctx, 300*time.Millisecond)
+	before := n.Status().SnapshotsInstalled
+	s.w.connect()
+	s.w.record("heal", "connect, quiet=%t", s.w.calls.quiet.Load())
+	s.w.net.Delay(m.name, l.name, 60*time.Millisecond)
+	defer s.w.net.Delay(m.name, l.name, s.w.latency)
+	if !within(ctx, 2*time.Second, func() bool { return n.Status().SnapshotsInstalled > before }) {
+		return nil // the member did not need a snapshot
+	}
+	s.w.record("install", "%s installed a snapshot", m.name)
+	at := n.Status().LastIndex
+	if within(ctx, 4*time.Second, func() bool { return n.Status().LastIndex > at }) {
+		s.resets(m)
+	}
+	return nil
+}
+
+// stuckLeader makes the leader of a five-node cluster lose its quorum. Two followers have stalled
+// disks but still respond to heartbeats, and a third follower is partitioned from the leader. Three
+// nodes have working disks, and one of them can reach the other two, so writes must still succeed.
+func stuckLeader(ctx context.Context, s *simulation) error {
+	l := s.w.leader()
+	if l == nil || len(s.w.members()) != 5 {
+		return nil
+	}
+	if err := s.w.heal(); err != nil {
+		return err
+	}
+	if !s.op.pause() {
+		return nil
+	}
+	defer s.op.resume()
+	if err := s.readEverywhere(ctx); err != nil {
+		return err
+	}
+	l = s.w.leader()
+	others := s.w.others(l)
+	if l == nil || len(others) != 4 {
+		return nil
+	}
+	s.w.r.Shuffle(len(others), func(i, k int) { others[i], others[k] = others[k], others[i] })
+	for _, m := range others[:2] {
+		if err := m.process().disk.Set(testcluster.DiskStall); err != nil {
+			return err
+		}
+	}
+	s.w.cut(l, others[2], true)
+	s.w.cut(others[2], l, true)
+	s.w.record("stuck-leader",
+		"disks of %s and %s stall, %s cannot reach %s", others[0].name, others[1].name, l.name, others[2].name)
+	return s.write("the leader lost its quorum, with three of five nodes healthy")
+}
+
+// blankLog truncates the newest log file of a stopped member. The member must then fail to start,
+// because it lacks entries that it acknowledged. Afterward, blankLog restores the file.
+func blankLog(ctx context.Context, s *simulation) error {
+	m := s.w.victim()
+	if m.process().ready() == nil {
+		return nil
+	}
+	if err := s.w.kill(m); err != nil {
+		return err
+	}
+	logs, err := filepath.Glob(filepath.Join(m.dir, "raft", "wal", "*.wal"))
+	if err != nil || len(logs) == 0 {
+		return err
+	}
+	name := logs[len(logs)-1]
+	content, err := os.ReadFile(name)
+	if err != nil || len(bytes.Trim(content[min(len(content), 64):], "\x00")) == 0 { // the file never had an entry
+		return err
+	}
+	if err := os.Truncate(name, 0); err != nil {
+		return err
+	}
+	s.w.start(m)
+	s.w.record("blank", "start %s with %s truncated", m.name, filepath.Base(name))
+	within(ctx, 3*time.Second, func() bool { return m.process().exitErr() != nil || m.process().ready() != nil })
+	if m.process().ready() != nil {
+		s.w.calls.Violation("%s started although its newest log file was blank", m.name)
+	}
+	if err := s.w.kill(m); err != nil {
+		return err
+	}
+	name = filepath.Join(m.dir, "raft", "wal", filepath.Base(name))
+	return os.WriteFile(name, content, 0o600)
+}
+
+// The within function waits up to d for a condition to become true, and reports whether it did.
+func within(ctx context.Context, d time.Duration, holds func() bool) bool {
+	for end := time.Now().Add(d); !holds(); testcluster.Sleep(ctx, 5*time.Millisecond) {
+		if time.Now().After(end) {
+			return false
+		}
+	}
+	return true
+}

@@ -1,0 +1,206 @@
+package simulation
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/cmd/internal/chaos/testcluster"
+	"github.com/stavedb/stave/raftnode"
+)
+
+// These constants define the worst conditions under which a quorum must make progress, and the time
+// limit for each step.
+const (
+	maxFsync        = 300 * time.Millisecond
+	maxRTT          = 300 * time.Millisecond
+	minBandwidth    = 1e6 // bits per second
+	maxLoss         = 0.03
+	degradedTimeout = time.Minute
+)
+
+// slowDisks gives some or all disks a random fsync latency until the next heal.
+func slowDisks(_ context.Context, s *simulation) error {
+	slow := s.w.members()
+	if s.w.r.IntN(3) == 0 {
+		slow = s.some(slow)
+	}
+	fsync := time.Duration(s.w.r.Int64N(int64(maxFsync)))
+	for _, m := range slow {
+		m.fsync.Store(int64(fsync))
+		s.w.record("slow-disk", "fsync at %s takes %s", m.name, fsync)
+	}
+	return nil
+}
+
+// narrowLinks degrades either all links or the links of one machine until the next heal. The links
+// get a random bandwidth, round-trip time and loss rate.
+func narrowLinks(_ context.Context, s *simulation) error {
+	r := s.w.r
+	bandwidth := int64(minBandwidth * math.Pow(25, r.Float64()*r.Float64()))
+	rtt, loss := time.Duration(r.Int64N(int64(maxRTT))), max(0, (2*r.Float64()-1)*maxLoss)
+	only := "all"
+	if r.IntN(3) == 0 {
+		only = pick(r, s.w.members()).name
+	}
+	for _, a := range s.w.all() {
+		for _, b := range s.w.all() {
+			if a != b && (only == "all" || only == a.name || only == b.name) {
+				s.w.net.Throttle(a.name, b.name, bandwidth)
+				s.w.net.Delay(a.name, b.name, rtt/2)
+				s.w.net.Loss(a.name, b.name, loss, r.Uint64())
+			}
+		}
+	}
+	s.w.record("narrow", "links of %s: %d bit/s, RTT %s, %.1f%% loss", only, bandwidth, rtt, 100*loss)
+	return nil
+}
+
+// whenStable clears all faults and then calls f with the leader's machine. It does not call f if a
+// membership change is in progress.
+func (s *simulation) whenStable(ctx context.Context, f func(leader *machine) error) error {
+	if err := s.w.heal(); err != nil || !s.op.pause() {
+		return err
+	}
+	defer s.op.resume()
+	if !within(ctx, convergeTimeout, func() bool {
+		return s.w.leader() != nil && !slices.ContainsFunc(s.w.members(), func(m *machine) bool { return !follows(m) })
+	}) {
+		return fmt.Errorf("some members have no leader %s after healing; %s", convergeTimeout, s.w.state())
+	}
+	if err := s.readEverywhere(ctx); err != nil {
+		return err
+	}
+	if l := s.w.leader(); l != nil {
+		return f(l)
+	}
+	return nil
+}
+
+// degraded leaves only a bare majority of the nodes running. One of the remaining nodes is far
+// behind the leader. The fault also slows the disks, limits the link bandwidth, or both. Every
+// remaining member must serve writes and reads under these conditions.
+func degraded(ctx context.Context, s *simulation) error {
+	return s.whenStable(ctx, func(leader *machine) error {
+		r, late := s.w.r, pick(s.w.r, s.w.others(leader))
+		if err := s.w.kill(late); err != nil {
+			return err
+		}
+		if err := s.serves(ctx, leader, catalog.PutKV{Key: "bulk", Value: make([]byte, r.IntN(500_000))}); err != nil {
+			return err
+		}
+		testcluster.Sleep(ctx, time.Duration(r.IntN(1500))*time.Millisecond)
+		var err error
+		conditions := r.IntN(3)
+		if conditions != 0 {
+			err = slowDisks(ctx, s)
+		}
+		if conditions != 1 {
+			err = errors.Join(err, narrowLinks(ctx, s))
+		}
+		s.w.start(late)
+		testcluster.Sleep(ctx, time.Duration(r.IntN(2000))*time.Millisecond)
+		others := s.w.others(late)
+		r.Shuffle(len(others), func(i, k int) { others[i], others[k] = others[k], others[i] })
+		minority := len(others) / 2
+		for _, m := range others[:minority] {
+			if r.IntN(2) == 0 {
+				s.w.isolate(m)
+			} else {
+				err = errors.Join(err, s.w.kill(m))
+			}
+		}
+		start := s.w.now()
+		for _, m := range append(others[minority:], late) {
+			if err == nil {
+				err = s.serves(ctx, m, catalog.DeleteKV{Key: "bulk", IfExists: true})
+			}
+		}
+		s.w.record("degraded", "a bare majority served requests after %s: %v", s.w.now()-start, err)
+		return err
+	})
+}
+
+// serves checks that machine m can execute cmd and then a linearizable read within degradedTimeout.
+// The command must be idempotent, because it is retried.
+func (s *simulation) serves(ctx context.Context, m *machine, cmd catalog.Command) error {
+	ctx, cancel := context.WithTimeout(ctx, degradedTimeout)
+	defer cancel()
+	err := errors.New("the node is not open")
+	for ; ctx.Err() == nil; testcluster.Sleep(ctx, 100*time.Millisecond) {
+		n := m.process().ready()
+		if n == nil {
+			continue
+		}
+		if _, err = n.Submit(ctx, state.Envelope{}, cmd); err != nil {
+			continue
+		}
+		if _, err = n.Read(ctx, raftnode.Linearizable); err == nil {
+			return nil
+		}
+	}
+	return fmt.Errorf("%s made no progress for %s although a majority is up: %w; %s", m.name,
+		degradedTimeout, err, s.w.state())
+}
+
+// form bootstraps the cluster. Either all nodes bootstrap together, or n1 bootstraps alone and the
+// others join it.
+func (s *simulation) form(ctx context.Context) {
+	initial := s.w.nodes
+	if s.w.r.IntN(3) == 0 {
+		initial = 1
+		s.w.record("grown", "n1 starts alone")
+	}
+	for i := range initial {
+		id := fmt.Sprintf("n%d", i+1)
+		s.w.first[id] = id + ":7001"
+	}
+	ctx, cancel := context.WithTimeout(ctx, membershipTimeout)
+	defer cancel()
+	for i := range s.w.nodes {
+		if id := fmt.Sprintf("n%d", i+1); i < initial {
+			s.w.start(s.w.newMachine(id, s.w.first))
+		} else {
+			s.op.join(ctx, id)
+		}
+	}
+	if ctx.Err() != nil {
+		s.w.calls.Violation("the cluster did not grow within %s; %s", membershipTimeout, s.w.state())
+	}
+}
+
+// wipeFounder restarts the node that bootstrapped the cluster, using an empty directory but the
+// same settings. The node must fail to open. Afterward, the original directory is put back. The
+// fault applies only if a single node bootstrapped the cluster.
+func wipeFounder(ctx context.Context, s *simulation) error {
+	m := s.w.all()[0]
+	if len(m.initial) != 1 {
+		return nil
+	}
+	return s.whenStable(ctx, func(*machine) error {
+		if s.w.isRetired(m) {
+			return nil
+		}
+		if err := s.w.kill(m); err != nil {
+			return err
+		}
+		dir := m.dir
+		m.dir += ".wiped"
+		testcluster.Sleep(ctx, time.Duration(s.w.r.IntN(2000))*time.Millisecond)
+		s.w.start(m)
+		s.w.record("wipe", "%s with an empty directory", m.name)
+		p := m.process()
+		within(ctx, writeTimeout, func() bool { return p.exitErr() != nil || p.ready() != nil })
+		if p.ready() != nil || !errors.Is(p.exitErr(), raftnode.ErrForgotten) {
+			s.w.calls.Violation("%s started with an empty directory: err = %v, want ErrForgotten", m.name, p.exitErr())
+		}
+		err := s.w.kill(m)
+		m.dir = dir
+		return err
+	})
+}

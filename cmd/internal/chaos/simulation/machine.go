@@ -1,0 +1,343 @@
+package simulation
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"log/slog"
+	"maps"
+	"net"
+	"os"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing/synctest"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/stavedb/stave/cmd/internal/chaos/testcluster"
+	"github.com/stavedb/stave/internal/consensus/raftlog"
+	"github.com/stavedb/stave/internal/zookeeper"
+	"github.com/stavedb/stave/raftnode"
+)
+
+// machine is a data directory and an address. A replaced node gets a new machine, and the old
+// machine may later restart with its old directory.
+type machine struct {
+	id      string // node ID
+	name    string // unique host name in the network
+	addr    string // the advertised address, which contains a DNS name
+	ip      string
+	moves   int // number of address changes
+	images  int // number of directory copies
+	dir     string
+	initial map[string]string
+	clock   *testcluster.Clock
+	log     *recorder
+	fsync   atomic.Int64            // additional nanoseconds per fsync (see slowDisks)
+	retired bool                    // true if the machine was replaced; its node has been or will be removed
+	lost    bool                    // true if the machine will never start again
+	current atomic.Pointer[process] // nil while stopped
+}
+
+// process is one run of a node.
+type process struct {
+	m      *machine
+	disk   *disk
+	port   *port
+	cancel context.CancelFunc
+	opened chan struct{} // closed once the node or err field is set
+	node   *raftnode.Node
+	zk     *zookeeper.Server
+	err    error
+}
+
+// ready returns the node if it is open, and nil otherwise.
+func (p *process) ready() *raftnode.Node {
+	if p == nil {
+		return nil
+	}
+	select {
+	case <-p.opened:
+		return p.node
+	default:
+		return nil
+	}
+}
+
+// exitErr returns the error that made the process fail to open or exit on its own. It returns nil
+// if neither has happened.
+func (p *process) exitErr() error {
+	select {
+	case <-p.opened:
+	default:
+		return nil
+	}
+	if p.err != nil {
+		return p.err
+	}
+	select {
+	case <-p.node.Done():
+		return p.node.Err()
+	default:
+		return nil
+	}
+}
+
+// port is the network interface of one process. Once the process is marked dead, the port opens no
+// more connections, even though the process's goroutines are still running.
+type port struct {
+	raftnode.Network
+	dead atomic.Bool
+}
+
+func (p *port) Listen(addr string) (net.Listener, error) {
+	if p.dead.Load() {
+		return nil, syscall.ENETDOWN
+	}
+	return p.Network.Listen(addr)
+}
+
+func (p *port) Dial(ctx context.Context, addr string) (net.Conn, error) {
+	c, err := p.Network.Dial(ctx, addr)
+	if err == nil && p.dead.Load() {
+		return nil, errors.Join(syscall.ENETDOWN, c.Close())
+	}
+	return c, err
+}
+
+// disk adds virtual latency to every write. Half of the latency passes before the bytes reach the
+// file, and half afterward. A process that is killed during the first half loses the bytes, as in a
+// power loss.
+type disk struct {
+	*testcluster.Disk
+	dead  atomic.Bool
+	takes time.Duration
+	fsync *atomic.Int64 // points to machine.fsync
+}
+
+func (d *disk) Before(op raftlog.Op) error {
+	if err := d.Disk.Before(op); err != nil {
+		return err
+	}
+	d.wait(op)
+	if d.dead.Load() {
+		return syscall.EIO
+	}
+	return nil
+}
+
+func (d *disk) After(op raftlog.Op) error {
+	d.wait(op)
+	return d.Disk.After(op)
+}
+
+// wait sleeps for half the duration of an append or a stable store write. Other operations take no
+// time, because hashicorp/raft runs them under a lock, and virtual time does not advance while a
+// goroutine waits for a lock.
+func (d *disk) wait(op raftlog.Op) {
+	switch fsync := time.Duration(d.fsync.Load()); op {
+	case raftlog.OpAppend:
+		time.Sleep((d.takes + fsync) / 2)
+	case raftlog.OpSet: // a bbolt commit syncs twice
+		time.Sleep((d.takes + 2*fsync) / 2)
+	default:
+	}
+}
+
+// recorder collects the log output of a machine's processes.
+type recorder struct {
+	mu   sync.Mutex
+	text []byte
+}
+
+func (r *recorder) Write(p []byte) (int, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if len(r.text) < 4<<20 {
+		r.text = append(r.text, p...)
+	}
+	return len(p), nil
+}
+
+// newMachine returns a machine with an empty directory.
+func (w *world) newMachine(id string, initial map[string]string) *machine {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	name := id
+	for n := 2; w.named(name) != nil; n++ {
+		name = fmt.Sprintf("%s-%d", id, n)
+	}
+	m := &machine{
+		id: id, name: name, addr: name + ":7001", dir: filepath.Join(w.cfg.Dir, name), initial: maps.Clone(initial),
+		clock: testcluster.NewClock(), log: &recorder{},
+	}
+	for _, o := range w.machines {
+		w.net.Delay(m.name, o.name, w.latency)
+		w.net.Delay(o.name, m.name, w.latency)
+	}
+	w.net.Delay(m.name, testcluster.ClientHost, w.latency)
+	w.net.Delay(testcluster.ClientHost, m.name, w.latency)
+	w.assignIP(m)
+	testcluster.DropToDeadAddress(w.net, m.name)
+	w.machines = append(w.machines, m)
+	return m
+}
+
+func (w *world) named(name string) *machine {
+	for _, m := range w.machines {
+		if m.name == name {
+			return m
+		}
+	}
+	return nil
+}
+
+// start starts a stopped machine without waiting for its node to open.
+func (w *world) start(m *machine) {
+	if m.process() != nil {
+		return
+	}
+	// The configuration always lists the same nodes, at their current addresses.
+	initial := maps.Clone(m.initial)
+	for id, addr := range w.addresses() {
+		if _, ok := initial[id]; ok {
+			initial[id] = addr
+		}
+	}
+	if _, ok := initial[m.id]; ok {
+		initial[m.id] = m.addr
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	p := &process{
+		m: m, cancel: cancel, opened: make(chan struct{}), port: &port{Network: w.net.Host(m.name)},
+		disk: &disk{Disk: testcluster.NewDisk(), takes: w.writeLatency, fsync: &m.fsync},
+	}
+	cfg := raftnode.Config{
+		ID: m.id, Dir: m.dir, RaftAddr: m.ip + ":7001", AdvertiseRaft: m.addr, APIAddr: m.addr, InitialCluster: initial,
+		SnapshotThreshold: w.threshold, SnapshotInterval: w.snapshotInterval,
+		Network: p.port, LookupHost: w.dns.LookupHost, Faults: p.disk, Clock: m.clock,
+		Logger: slog.New(slog.NewTextHandler(m.log, &slog.HandlerOptions{Level: w.cfg.LogLevel})),
+	}
+	m.current.Store(p)
+	w.record("start", "start %s", m.name)
+	w.background.Go(func() {
+		defer close(p.opened)
+		if p.node, p.err = raftnode.Open(ctx, cfg); p.err == nil && w.usesZnodes() {
+			p.err = p.serveZooKeeper(cfg.Logger)
+		}
+		if p.err != nil && !p.port.dead.Load() {
+			w.record("refused", "%s failed to open: %v", m.name, p.err)
+		}
+	})
+}
+
+// process returns the machine's current process, or nil if it is stopped.
+func (m *machine) process() *process { return m.current.Load() }
+
+// kill waits until all goroutines are blocked, and then kills a machine's process. The next process
+// starts from a copy of the directory taken at that moment. This method must not be called
+// concurrently.
+func (w *world) kill(m *machine) error {
+	p := m.process()
+	if p == nil {
+		return nil
+	}
+	synctest.Wait()
+	was := m.dir
+	m.images++
+	m.dir = filepath.Join(w.cfg.Dir, fmt.Sprintf("%s.%d", m.name, m.images))
+	if err := copyDir(m.dir, was); err != nil {
+		return fmt.Errorf("copy directory of %s: %w", m.name, err)
+	}
+	p.port.dead.Store(true)
+	p.disk.dead.Store(true)
+	w.net.Crash(m.name)
+	m.current.Store(nil)
+	w.record("kill", "kill %s", m.name)
+	w.background.Go(func() {
+		_ = p.disk.Set(testcluster.DiskHealthy) //nolint:errcheck // the mode is valid
+		p.close()
+		_ = os.RemoveAll(was) //nolint:errcheck // any leftovers are removed when the test ends
+	})
+	return nil
+}
+
+// close stops the process and waits for it to finish.
+func (p *process) close() {
+	p.cancel()
+	<-p.opened
+	if p.zk != nil {
+		p.zk.Close()
+	}
+	if p.node != nil {
+		_ = p.node.Close() //nolint:errcheck // a disk fault may cause an error
+	}
+}
+
+// stop shuts a machine's process down gracefully.
+func (w *world) stop(m *machine) {
+	p := m.process()
+	if p == nil {
+		return
+	}
+	w.record("stop", "stop %s", m.name)
+	_ = p.disk.Set(testcluster.DiskHealthy) //nolint:errcheck // the mode is valid
+	p.close()
+	m.current.Store(nil)
+}
+
+// copyDir copies a directory. It keeps sparse files sparse, because the log store preallocates its
+// files.
+func copyDir(to, from string) error {
+	return filepath.WalkDir(from, func(path string, d fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		rel, err := filepath.Rel(from, path)
+		if err != nil {
+			return err
+		}
+		if d.IsDir() {
+			return os.MkdirAll(filepath.Join(to, rel), 0o755)
+		}
+		return copyFile(filepath.Join(to, rel), path)
+	})
+}
+
+func copyFile(to, from string) (err error) {
+	src, err := os.Open(from)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = src.Close() }()
+	info, err := src.Stat()
+	if err != nil {
+		return err
+	}
+	dst, err := os.OpenFile(to, os.O_CREATE|os.O_EXCL|os.O_WRONLY, info.Mode().Perm())
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, dst.Close()) }()
+	for at := int64(0); ; {
+		data, err := unix.Seek(int(src.Fd()), at, unix.SEEK_DATA)
+		if errors.Is(err, syscall.ENXIO) {
+			return dst.Truncate(info.Size())
+		} else if err != nil {
+			return err
+		}
+		hole, err := unix.Seek(int(src.Fd()), data, unix.SEEK_HOLE)
+		if err != nil {
+			return err
+		}
+		if _, err := io.Copy(io.NewOffsetWriter(dst, data), io.NewSectionReader(src, data, hole-data)); err != nil {
+			return err
+		}
+		at = hole
+	}
+}

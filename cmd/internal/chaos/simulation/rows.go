@@ -1,0 +1,25 @@
+package simulation
+
+import (
+	"context"
+	"math/rand/v2"
+	"time"
+
+	"github.com/stavedb/stave/cmd/internal/chaos/testcluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/testhistory"
+	"github.com/stavedb/stave/cmd/internal/chaos/testtorture"
+)
+
+// RunRows runs the row simulation for one seed, and checks its history. It must be called in its
+// own synctest bubble. It uses only the fields Seed and Dir of cfg.
+func RunRows(ctx context.Context, cfg Config) *testhistory.Result {
+	r := rand.New(rand.NewPCG(cfg.Seed, 4))
+	cluster := testcluster.Config{Dir: cfg.Dir, Tablets: 3 + r.IntN(2), NoSync: r.IntN(3) == 0}
+	if r.IntN(5) > 0 { // the heartbeats of three nodes and the archive take more CPU time than the rows
+		cluster.Nodes, cluster.NoArchive = 1, true
+	}
+	return testtorture.Run(ctx, testcluster.NewSim(cluster), testtorture.Config{
+		Seed: cfg.Seed, Duration: 10 * time.Second, Every: time.Second, Log: func(string, ...any) {},
+		Callers: map[string]int{testhistory.Appends: 2 * testhistory.RowBuckets}, Pause: 400 * time.Millisecond,
+	})
+}

@@ -1,0 +1,283 @@
+package simulation
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/cmd/internal/chaos/testcluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/testhistory"
+	"github.com/stavedb/stave/raftnode"
+)
+
+// These are the time limits for a cluster to recover after its faults are cleared.
+const (
+	writeTimeout      = 10 * time.Second
+	membershipTimeout = 60 * time.Second
+	convergeTimeout   = 30 * time.Second
+)
+
+// simulation is the state of one run.
+type simulation struct {
+	w       *world
+	op      *operator
+	saved   *saved
+	sameIDs bool // if true, nodes keep their IDs when their machines are replaced
+}
+
+// History is the result of a simulation.
+type History struct {
+	w *world
+	// Problem is not nil if the cluster did not recover after it was healed.
+	Problem error
+}
+
+// Run runs the simulation for one seed. It must be called in its own synctest bubble.
+func Run(ctx context.Context, cfg Config) *History {
+	w := newWorld(cfg)
+	s := &simulation{w: w, op: newOperator(w), sameIDs: w.r.IntN(2) == 0}
+	w.record("begin", "%d nodes, snapshot threshold %d, link latency %s, write latency %s, same IDs %t", w.nodes,
+		w.threshold, w.latency, w.writeLatency, s.sameIDs)
+	s.form(ctx)
+	load, stopLoad := context.WithCancel(ctx)
+	rest, endRest := context.WithCancel(ctx)
+	var callers, others sync.WaitGroup
+	for i := range 3 {
+		callers.Go(func() { w.calls.caller(i).run(load, 150*time.Millisecond) })
+	}
+	callers.Go(func() { w.calls.caller(9).fill(load) })
+	callers.Go(func() { w.calls.contendForLock(load) })
+	callers.Go(func() { w.runZnodeLoad(load) })
+	others.Go(func() { s.op.run(rest) })
+	others.Go(func() { w.calls.observe(rest) })
+	err := s.injectFaults(ctx)
+	w.keepStacks(err)
+	err = errors.Join(err, s.recover(ctx, stopLoad))
+	w.keepStacks(err)
+	stopLoad()
+	callers.Wait()
+	endRest()
+	others.Wait()
+	w.end()
+	return &History{w: w, Problem: err}
+}
+
+// keepStacks captures the stacks of all goroutines at the first error.
+func (w *world) keepStacks(err error) {
+	if err != nil && w.stacks == nil {
+		all := make([]byte, 16<<20)
+		w.stacks = all[:runtime.Stack(all, true)]
+	}
+}
+
+// end shuts down all processes.
+func (w *world) end() {
+	w.connect()
+	for _, m := range w.all() {
+		if p := m.process(); p != nil {
+			_ = p.disk.Set(testcluster.DiskHealthy) //nolint:errcheck // the mode is valid
+			p.port.dead.Store(true)
+			w.net.Crash(m.name)
+			w.background.Go(p.close)
+		}
+	}
+	w.background.Wait()
+}
+
+// injectFaults injects a random sequence of faults, some of which overlap.
+func (s *simulation) injectFaults(ctx context.Context) error {
+	r := s.w.r
+	testcluster.Sleep(ctx, 2*time.Second)
+	for range 3 + r.IntN(5) {
+		s.w.calls.quiet.Store(false)
+		for range 1 + r.IntN(2) {
+			f, ok := s.choose()
+			if !ok {
+				return nil
+			}
+			if err := f.do(ctx, s); err != nil {
+				return fmt.Errorf("%s: %w", f.kind, err)
+			}
+			testcluster.Sleep(ctx, time.Duration(r.IntN(700))*time.Millisecond)
+		}
+		testcluster.Sleep(ctx, time.Duration(500+r.IntN(3000))*time.Millisecond)
+		if r.IntN(4) > 0 {
+			if err := s.w.heal(); err != nil {
+				return err
+			}
+			if r.IntN(3) == 0 {
+				if err := s.readEverywhere(ctx); err != nil {
+					return err
+				}
+			}
+			testcluster.Sleep(ctx, time.Duration(r.IntN(3000))*time.Millisecond)
+		}
+	}
+	return nil
+}
+
+// readEverywhere waits until every member serves linearizable reads, which shows that it has found
+// a leader again.
+func (s *simulation) readEverywhere(ctx context.Context) error {
+	for _, m := range s.w.members() {
+		if m.process().ready() == nil {
+			continue // the node is waiting to be added
+		}
+		for end := s.w.now() + convergeTimeout; !s.w.isRetired(m); { // the operator may replace the machine meanwhile
+			call := s.w.now()
+			try, cancel := context.WithTimeout(ctx, 2*time.Second)
+			st, err := m.process().node.Read(try, raftnode.Linearizable)
+			cancel()
+			if err == nil {
+				s.w.calls.saw(m.name, call, st, 100)
+				break
+			}
+			if s.w.now() > end {
+				return fmt.Errorf("%s is not serving reads %s after healing: %w; %s", m.name, convergeTimeout, err, s.w.state())
+			}
+			testcluster.Sleep(ctx, 20*time.Millisecond) // an isolated node fails the read immediately
+		}
+	}
+	return nil
+}
+
+func (s *simulation) choose() (fault, bool) {
+	var all []fault
+	for _, f := range faults {
+		if slices.Contains(s.w.cfg.Off, f.kind) || len(s.w.cfg.Only) > 0 && !slices.Contains(s.w.cfg.Only, f.kind) {
+			continue
+		}
+		for range f.share {
+			all = append(all, f)
+		}
+	}
+	if len(all) == 0 {
+		return fault{}, false
+	}
+	return pick(s.w.r, all), true
+}
+
+// recover heals the cluster for the last time and returns an error if it does not recover in time.
+func (s *simulation) recover(ctx context.Context, stopLoad func()) error {
+	if err := s.w.heal(); err != nil {
+		return err
+	}
+	if err := s.write("healing"); err != nil {
+		return err
+	}
+	change, cancel := context.WithTimeout(ctx, membershipTimeout)
+	defer cancel()
+	if err := s.op.idle(change); err != nil {
+		return fmt.Errorf("membership change is still incomplete %s after healing; %s", membershipTimeout, s.w.state())
+	}
+	stopLoad()
+	if err := s.equal(ctx); err != nil {
+		return err
+	}
+	s.readAll(ctx)
+	return s.w.checkZooKeeperPorts(ctx)
+}
+
+// write checks that some node accepts a write within writeTimeout. The since argument describes the
+// preceding event, for use in the error message.
+func (s *simulation) write(since string) error {
+	started := time.Now()
+	k := s.w.calls.caller(8)
+	for time.Since(started) < writeTimeout {
+		k.write("alive", catalog.PutKV{Key: "alive"})
+		if s.w.calls.WroteSince(started, 2*writeTimeout) { // the last attempt may finish after the deadline
+			return nil
+		}
+	}
+	return fmt.Errorf("no write succeeded within %s after %s; %s", writeTimeout, since, s.w.state())
+}
+
+// equal waits up to convergeTimeout for all members to reach the same state.
+func (s *simulation) equal(ctx context.Context) error {
+	for end := s.w.now() + convergeTimeout; ; {
+		states := map[point]bool{}
+		open := 0
+		for _, m := range s.w.members() {
+			if m.process().exitErr() != nil {
+				break
+			}
+			if n := m.process().ready(); n != nil {
+				if st, err := n.Read(ctx, raftnode.Stale); err == nil {
+					states[point{st.Incarnation(), st.Revision()}] = true
+					s.w.calls.state(m.name, st)
+					open++
+				}
+			}
+		}
+		if open == len(s.w.members()) && len(states) == 1 {
+			return nil
+		}
+		if s.w.now() > end {
+			return fmt.Errorf("members have not converged %s after the load stopped; %s", convergeTimeout, s.w.state())
+		}
+		testcluster.Sleep(ctx, 50*time.Millisecond)
+	}
+}
+
+// readAll reads every key that was ever written, on every member.
+func (s *simulation) readAll(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, convergeTimeout)
+	defer cancel()
+	for _, m := range s.w.members() {
+		n := m.process().ready()
+		call := s.w.now()
+		st, err := n.Read(ctx, raftnode.Linearizable)
+		if err != nil {
+			s.w.calls.Violation("read on %s failed after recovery: %v", m.name, err)
+			continue
+		}
+		if err := st.Check(); err != nil {
+			s.w.calls.Violation("invariant violated on %s: %v", m.name, err)
+		}
+		s.w.calls.saw(m.name, call, st, math.MaxInt)
+	}
+}
+
+// The saw method records a linearizable read that returned st. It adds one read to the history for
+// each object that recent calls accessed. The parameter named last is the number of recent calls to
+// consider.
+func (c *calls) saw(by string, call time.Duration, st *state.State, last int) {
+	c.state(by, st)
+	now := c.w.now()
+	for _, o := range c.Objects(last) {
+		seen := see(st, o)
+		c.Add(testhistory.Op{Caller: 10, Object: o, Call: call, Return: now, Read: &seen, Revision: st.Revision()})
+	}
+}
+
+// state describes the state of every machine.
+func (w *world) state() string {
+	var lines []string
+	for _, m := range w.all() {
+		switch n := m.process().ready(); {
+		case m.process() == nil:
+			lines = append(lines, m.name+" is down")
+		case n == nil:
+			lines = append(lines, fmt.Sprintf("%s is not open: %v", m.name, m.process().exitErr()))
+		default:
+			st := n.Status()
+			var members []string
+			for _, v := range st.Members {
+				members = append(members, v.ID+"@"+v.RaftAddr+" "+v.Suffrage)
+			}
+			lines = append(lines,
+				fmt.Sprintf("%s (%s) at %s: %s in term %d, leader %q, log to %d, committed %d, applied %d, %v, members %v, %v",
+					m.name, map[bool]string{true: "replaced", false: "member"}[m.retired], m.addr, st.Role, st.Term, st.Leader,
+					st.LastIndex, st.CommitIndex, st.AppliedIndex, n.Err(), members, st.Health))
+		}
+	}
+	return strings.Join(lines, "; ")
+}

@@ -1,0 +1,35 @@
+// These tests cover the stave-chaos command, and clusters with faults that it does not
+// inject. They also check that the test suite detects deliberate bugs (mutants).
+
+package main
+
+import (
+	"flag"
+	"os"
+	"testing"
+	"time"
+
+	"github.com/stavedb/stave/cmd/internal/chaos"
+)
+
+// TestMain doubles as the main function of the workers, nodes and tablet servers that tests start.
+func TestMain(m *testing.M) {
+	chaos.RunIfChild()
+	if err := flag.Set("test.parallel", "8"); err != nil { // the tests spend most of their time waiting
+		panic(err)
+	}
+	os.Exit(m.Run())
+}
+
+// await waits until f returns true. After a minute, it fails the test with the last state that f
+// returned.
+func await(t *testing.T, what string, f func() (bool, string)) {
+	t.Helper()
+	for deadline := time.Now().Add(time.Minute); ; time.Sleep(20 * time.Millisecond) {
+		if ok, state := f(); ok {
+			return
+		} else if time.Now().After(deadline) {
+			t.Fatalf("timed out waiting for %s: %s", what, state)
+		}
+	}
+}

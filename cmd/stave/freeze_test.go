@@ -1,0 +1,292 @@
+package main
+
+import (
+	"archive/zip"
+	"bytes"
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/fsm"
+	"github.com/stavedb/stave/internal/base/opcode"
+	"github.com/stavedb/stave/internal/consensus"
+	"github.com/stavedb/stave/internal/testing/memnet"
+	"github.com/stavedb/stave/internal/testing/testinflate"
+	"github.com/stavedb/stave/snapshots"
+)
+
+var freeze = flag.String("freeze", "", "save the files as those of this `version`")
+
+// TestFreeze writes the files of a release. It also runs without -freeze, so that a new kind of command or
+// row cannot be left out of the next release's files.
+func TestFreeze(t *testing.T) {
+	dir := t.TempDir()
+	synctest.Test(t, func(t *testing.T) {
+		r := newRecorder(t, filepath.Join(dir, dataDir))
+		r.record()
+		r.checkCoverage()
+		var snapshot bytes.Buffer
+		check(t, snapshots.Write(&snapshot, snapshots.Content{State: r.State()}))
+		check(t, os.WriteFile(filepath.Join(dir, snapshotFile), snapshot.Bytes(), 0o644))
+		check(t, os.WriteFile(filepath.Join(dir, logFile), r.log, 0o644))
+	})
+	if *freeze == "" || t.Failed() {
+		return
+	}
+	scratch := t.TempDir()
+	check(t, os.CopyFS(scratch, os.DirFS(filepath.Join(dir, dataDir))))
+	srv := start(t, scratch)
+	check(t, os.WriteFile(filepath.Join(dir, exportFile), run(t, srv, "export"), 0o644))
+	check(t, os.Mkdir(filepath.Join(releases, *freeze), 0o755)) // a release's files are never replaced
+	check(t, os.WriteFile(filepath.Join(releases, *freeze, protoFile), []byte(protoFacts().String()), 0o644))
+	file := must(os.Create(filepath.Join(releases, *freeze, "data.zip")))
+	archive := zip.NewWriter(file)
+	check(t, errors.Join(archive.AddFS(os.DirFS(dir)), archive.Close(), file.Close()))
+}
+
+// recorder is a node without leader tasks, so that the test proposes every command.
+type recorder struct {
+	*fsm.FSM
+	t         *testing.T
+	replica   *consensus.Replica
+	snapshots atomic.Uint64 // number of snapshots requested
+	env       state.Envelope
+	log       []byte
+	effective map[catalog.Kind]bool
+}
+
+func newRecorder(t *testing.T, dir string) *recorder {
+	r := &recorder{
+		t: t, FSM: fsm.New(fsm.Config{}), effective: map[catalog.Kind]bool{}, env: state.Envelope{Wall: 1_790_000_000_000},
+	}
+	const addr = "n1:7601"
+	leads := make(chan struct{})
+	r.replica = consensus.New(consensus.Config{
+		ID: "n1", Dir: dir, Listen: addr, Advertise: addr, InitialCluster: map[string]string{"n1": addr},
+		Build: uint32(state.CurrentLevel), Machine: r.FSM, Verify: fsm.VerifyEntry, Timeout: time.Second,
+		Lead: func(ctx context.Context, _ uint64) { close(leads); <-ctx.Done() },
+		Snapshots: consensus.SnapshotPolicy{
+			Interval: time.Second, Work: func() (uint64, uint64) { return r.snapshots.Load(), 1 },
+		},
+		Network: memnet.New().Host("n1"), Logger: slog.New(slog.DiscardHandler),
+	})
+	check(t, r.replica.Open(t.Context()))
+	t.Cleanup(func() { check(t, r.replica.Close()) })
+	check(t, r.replica.RequireBuild(uint32(state.CurrentLevel)))
+	<-leads
+	return r
+}
+
+// do commits commands and returns the last result. Rejected commands stay in the log, as they do on a node.
+func (r *recorder) do(commands ...catalog.Command) (res catalog.Result) {
+	for _, cmd := range commands {
+		if r.env.Client != 0 {
+			r.env.Sequence++
+		}
+		entry, done := must(fsm.AppendEntry(nil, r.env, cmd)), make(chan any, 1)
+		check(r.t, r.replica.Propose(entry, func(response any, err error) { done <- must(response, err) }))
+		res = (<-done).(*fsm.Response).Results[0]
+		r.log = fmt.Appendf(r.log, logLine, cmd.Kind(), r.State().Hash(), entry)
+		if res.Err() == nil && res.FailedOp == 0 && res.Changed {
+			r.effective[cmd.Kind()] = true
+		} else {
+			r.t.Logf("%s had no effect: %v", cmd.Kind(), res.Err())
+		}
+	}
+	return res
+}
+
+func (r *recorder) wait(d catalog.Millis) {
+	r.env.Lease, r.env.Wall = r.env.Lease+d, r.env.Wall+d
+	r.do(state.Checksum{})
+}
+
+func (r *recorder) checkCoverage() {
+	for _, kind := range state.Kinds() {
+		// By design, these three leave the state as it is or report an error.
+		inert := kind == opcode.Checksum || kind == opcode.SetFeatureLevel || kind == opcode.CancelWrite
+		if !r.effective[kind] && !(inert && bytes.Contains(r.log, []byte(kind.String()))) {
+			r.t.Errorf("the log has no %s command that took effect", kind)
+		}
+	}
+	rows := map[catalog.ObjectKind]bool{}
+	for row := range r.State().Rows() {
+		rows[row.Object()] = true
+	}
+	for kind := range catalog.ObjectKind(64) {
+		if row := state.NewObject(kind); row != nil && !rows[kind] {
+			r.t.Errorf("the state has no %T", row)
+		}
+	}
+}
+
+func (r *recorder) record() {
+	r.do(state.NewTerm{Term: 1, Leader: "n1"},
+		state.ActivateIncarnation{
+			ClusterID: r.replica.ClusterID(), Incarnation: catalog.Incarnation{Number: 1, Random: 1}, Level: catalog.FirstLevel,
+		},
+		state.AnnounceMember{NodeID: "n1", Level: state.CurrentLevel},
+		state.AnnounceMember{NodeID: "n2", Level: state.CurrentLevel}, state.ForgetMember{NodeID: "n2"},
+		state.SetFeatureLevel{Level: state.CurrentLevel},
+		catalog.CreateDatabase{Name: "early"}, testinflate.Table("early.t", 2, 1))
+	r.restore()
+	r.expiry()
+	r.mirror()
+	r.do(testinflate.Setup()...)
+	r.do(catalog.AssignPending{})
+	r.sample(opcode.CommitSnapshots) // before the leaders change
+	r.samples()
+	r.znodes()
+	r.failover()
+	r.drops()
+}
+
+// restore also takes the directory's snapshot, which thus has a restore in progress.
+func (r *recorder) restore() {
+	r.do(state.AbortRestore{Restore: r.do(state.BeginRestore{}).Revision})
+	saved, next := r.State(), catalog.Incarnation{Number: 2, Random: 2}
+	id := r.do(state.BeginRestore{}).Revision
+	prepared := r.State().PrepareRestore(saved, next)
+	parts := must(prepared.RestoreParts(1 << 10))
+	for _, part := range parts {
+		part.Restore = id
+		r.do(part)
+	}
+	r.snapshots.Add(1)
+	time.Sleep(5 * time.Second)
+	r.do(state.CommitRestore{
+		Restore: id, Incarnation: next, Revision: prepared.Revision(), Hash: prepared.Hash(), Parts: uint32(len(parts)),
+		Grace: catalog.Some[catalog.Millis](0),
+	})
+}
+
+func (r *recorder) expiry() {
+	r.do(catalog.UnregisterClient{ID: r.do(catalog.RegisterClient{}).Client}, catalog.RegisterClient{Name: "idle"})
+	r.wait(2 * catalog.ClientTTL)
+	r.do(state.ExpireClients{Clients: r.State().ExpiredClients(r.env.Lease, 10)})
+}
+
+// samples commits the public commands on behalf of a client, so that their results are stored.
+func (r *recorder) samples() {
+	client := r.do(catalog.RegisterClient{Name: "writer"}).Client
+	r.env.Client, r.env.Actor = client, "ann"
+	r.do(catalog.PutKV{Key: "lock", Session: client})
+	for i := range testinflate.Commands(r.State()) {
+		switch cmd := testinflate.Commands(r.State())[i].(type) {
+		case catalog.DropDatabase, catalog.DropTable, catalog.DropPartitions, catalog.UnregisterServer,
+			catalog.RegisterServer, catalog.CancelRebalance:
+			// Later commands need these objects.
+		case catalog.Reassign:
+			r.do(cmd, catalog.CancelRebalance{})
+		case catalog.ImportBatch: // the restore has skipped the sample's IDs
+			next := r.State().Cluster()
+			for i := range cmd.Tables {
+				cmd.Tables[i].Table.ID = next.NextTable + catalog.TableID(i)
+				cmd.Partitions[i].Table, cmd.Partitions[i].ID = next.NextTable, next.NextPartition+catalog.PartitionID(i)
+			}
+			r.do(cmd, catalog.DeleteKV{Key: "x"}, catalog.DeleteKV{Key: "y"}) // the sample Txn creates these
+		default:
+			r.do(cmd)
+		}
+	}
+	r.env.Client, r.env.Sequence, r.env.Actor = 0, 0, ""
+}
+
+func (r *recorder) mirror() {
+	r.do(catalog.MirrorZnodes{Step: znode.StepClaim, Token: 1, Source: "zk1:2181"},
+		catalog.MirrorZnodes{Step: znode.StepAbort, Token: 1})
+}
+
+func (r *recorder) znodes() {
+	create := func(path string, mode znode.CreateMode) znode.Op {
+		acl := []znode.ACL{{Permissions: znode.PermAll, Identity: znode.Anyone}}
+		return znode.Op{Type: znode.Create, Path: path, Data: []byte(path), ACL: acl, Mode: mode}
+	}
+	session := state.AttachSession{PasswordHash: make([]byte, state.SessionHashBytes), TTL: catalog.ClientTTL}
+	r.env.Actor = state.ZooKeeperActor
+	r.env.Client = r.do(session).Client
+	r.do(state.WriteZnodes{Ops: []znode.Op{
+		create(
+			"/ephemeral",
+			znode.ModeEphemeral,
+		),
+		create("/locks", znode.ModeContainer),
+		create("/locks/a", znode.ModePersistent),
+		{Type: znode.Delete, Path: "/locks/a", Version: znode.AnyVersion},
+	}})
+	for _, part := range must(state.WriteZnodes{Ops: []znode.Op{create("/parts", znode.ModePersistent)}}.Split()) {
+		r.do(part)
+	}
+	r.env.Client, r.env.Sequence, r.env.Actor = 0, 0, ""
+	r.wait(7 * catalog.ClientTTL) // each jump of the clock suspends age-based deletion for six hours
+	r.do(state.ExpireZnodes{ContainerRetention: 1})
+}
+
+// sample commits the sample commands of one kind, which are built for the current state.
+func (r *recorder) sample(kind catalog.Kind) {
+	for _, cmd := range testinflate.Commands(r.State()) {
+		if cmd.Kind() == kind {
+			r.do(cmd)
+		}
+	}
+}
+
+func (r *recorder) failover() {
+	finish := func() {
+		for r.State().Counts().FailingServers > 0 {
+			r.do(state.StepFailover{})
+		}
+	}
+	first, _ := r.State().Server(1)
+	r.do(state.RenewLeases{Leases: []catalog.Lease{{ID: first.ID, Incarnation: first.Incarnation}}})
+	r.wait(2 * catalog.MaxServerTTL)
+	r.do(state.ExpireServers{Servers: r.State().ExpiredServers(r.env.Lease, 10)})
+	finish()
+	for range 2 { // the moves time out
+		r.do(state.StepRebalance{ID: "plan"})
+		r.wait(catalog.ClientTTL)
+	}
+	for id := range catalog.ServerID(testinflate.Servers + 1) {
+		r.do(testinflate.Server(id + 1))
+	}
+	finish()
+	r.sample(opcode.ReportLogs)
+	r.do(testinflate.Server(9), catalog.UnregisterServer{ID: 9})
+}
+
+func (r *recorder) drops() {
+	r.do(testinflate.Partitions(testinflate.LongTable, 4096, 8192)) // too many to drop in one step
+	lake := testinflate.Table("db.lake", 2, 1, "p")
+	lake.Properties = append(lake.Properties, []catalog.Property{
+		{Key: catalog.PropHistorical, Value: "true"},
+		{Key: catalog.PropAutoEnabled, Value: "true"},
+		{Key: catalog.PropLakeEnabled, Value: "true"},
+		{Key: catalog.PropLakeFormat, Value: "paimon"},
+		{Key: "table.auto-partition.num-precreate", Value: "0"}, // so that the rows do not depend on today's date
+	}...)
+	id := r.do(lake).Table.V
+	r.do(catalog.CreatePartitions{Table: lake.Table, Specs: []catalog.PartitionSpec{{{Key: "p", Value: "20260921"}}}})
+	p, _ := r.State().Partition(id, "20260921")
+	holder, _ := r.State().Server(p.Placement.Bucket(0).Replicas[0])
+	r.do(catalog.DropPartitions{Table: lake.Table, IDs: []catalog.PartitionID{p.ID}},
+		catalog.AckDeletion{
+			Server: holder.ID, Incarnation: holder.Incarnation,
+			Objects: []catalog.DeletionAck{{Table: id, Partition: catalog.Some(p.ID)}},
+		},
+		catalog.DropDatabase{Name: "early", Cascade: true},
+		catalog.DropTable{Table: testinflate.LongTable}, state.PurgeDropped{Max: 4000},
+		catalog.CommitLakeSnapshot{Table: testinflate.WideTable, ID: 1},
+		catalog.Grant{Principal: "bob", Permission: catalog.Permission{Role: catalog.Reader, Database: "db"}},
+		catalog.Revoke{Principal: "bob"})
+}
