@@ -244,7 +244,7 @@ mutants: ## check that the test suite detects every mutant in testdata/mutants
 	$(GO) test -count=1 -timeout 0 ./cmd/stave-chaos -run TestMutants -v -mutants
 
 model: ## model-check consensus and replication with large bounds (4 minutes on one core)
-	$(GO) test -count=1 -timeout 30m ./internal/testing/model -v -full
+	$(GO) test -count=1 -timeout 30m ./test/model -v -full
 
 day: ## run the operational procedures end to end (1 minute; one step needs root)
 	bash test/day.sh

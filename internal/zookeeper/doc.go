@@ -49,7 +49,7 @@
 //
 // A client thus stops relying on its session before any other client can observe that the session
 // has expired. The guarantee does not hold if a process is paused or a message is delayed for more
-// than half a second. Package internal/testing/model checks these rules. They also hold while the server has
+// than half a second. Package test/model checks these rules. They also hold while the server has
 // stopped reading, when it renews the session and sends ping responses without waiting for pings.
 // If the socket still has unsent data when the node must stop sending, the node resets the connection.
 package zookeeper

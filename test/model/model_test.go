@@ -137,7 +137,7 @@ func checkHolds[S comparable](t *testing.T, name string, sys system[S]) {
 func checkGuards[R any, S comparable](t *testing.T, build func(rules R, guard string) (system[S], property)) {
 	all := allGuards[R]()
 	guards := reflect.ValueOf(&all).Elem()
-	table, err := os.ReadFile("../../../docs/internals/model.md")
+	table, err := os.ReadFile("../../docs/internals/model.md")
 	if err != nil {
 		t.Fatal(err)
 	}

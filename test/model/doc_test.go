@@ -3,14 +3,14 @@
 //
 // There are eight small models:
 //
-//   - membership changes (voters.go)
-//   - entries that are used before they are synced (disk.go)
-//   - linearizable reads (reads.go)
-//   - snapshot installation (install.go)
-//   - restores (restore.go)
-//   - the order of writes in a ZooKeeper session (sessions.go)
-//   - the expiration of ZooKeeper sessions (sessions.go)
-//   - the replication of a bucket by tablet servers (replication*.go)
+//   - membership changes (voters_test.go)
+//   - entries that are used before they are synced (disk_test.go)
+//   - linearizable reads (reads_test.go)
+//   - snapshot installation (install_test.go)
+//   - restores (restore_test.go)
+//   - the order of writes in a ZooKeeper session (sessions_test.go)
+//   - the expiration of ZooKeeper sessions (sessions_test.go)
+//   - the replication of a bucket by tablet servers (replication*_test.go)
 //
 // A model consists of a state, the possible steps and the properties that must hold. The explore
 // function visits every reachable state.
