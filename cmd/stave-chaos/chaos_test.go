@@ -15,9 +15,9 @@ import (
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/cmd/internal/chaos"
-	"github.com/stavedb/stave/cmd/internal/chaos/testcluster"
-	"github.com/stavedb/stave/cmd/internal/chaos/testhistory"
-	"github.com/stavedb/stave/cmd/internal/chaos/testscript"
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/history"
+	"github.com/stavedb/stave/cmd/internal/chaos/script"
 	"github.com/stavedb/stave/internal/testing/testsize"
 )
 
@@ -80,7 +80,7 @@ func TestScripts_Valid(t *testing.T) {
 		t.Fatal("the README has no script")
 	}
 	for _, file := range append(files, writeFile(t, "readme.txt", readme[1])) {
-		if _, err := testscript.Parse(file); err != nil {
+		if _, err := script.Parse(file); err != nil {
 			t.Error(err)
 		}
 	}
@@ -106,7 +106,7 @@ func TestScripts_Mistakes(t *testing.T) {
 		"cluster 3\ncheck\nkill n1":                          ":3: kill: must come before 'check'",
 		"# only docker: it has containers\ncluster 3\ncheck": `:1: unknown backend "docker"`,
 	} {
-		if _, err := testscript.Parse(writeFile(t, "s.txt", text)); err == nil ||
+		if _, err := script.Parse(writeFile(t, "s.txt", text)); err == nil ||
 			!strings.Contains(err.Error(), "s.txt"+want) {
 			t.Errorf("script %q: error %v, want %q", text, err, want)
 		}
@@ -155,22 +155,22 @@ func TestRun_ReportAndCheck(t *testing.T) {
 // An interrupt while the cluster starts is not a violation.
 func TestRun_InterruptedStart(t *testing.T) {
 	t.Parallel()
-	s, err := testscript.Parse(writeFile(t, "s.txt", "cluster 3\ncheck"))
+	s, err := script.Parse(writeFile(t, "s.txt", "cluster 3\ncheck"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	synctest.Test(t, func(t *testing.T) {
 		ctx, interrupt := context.WithCancel(t.Context())
 		defer interrupt()
-		runner := testscript.Runner{
-			Kind: testcluster.Sim, Dir: t.TempDir(), Progress: t.Logf, Log: t.Output(),
-			Open: func(cfg testcluster.Config) (*testcluster.Cluster, error) {
+		runner := script.Runner{
+			Kind: cluster.Sim, Dir: t.TempDir(), Progress: t.Logf, Log: t.Output(),
+			Open: func(cfg cluster.Config) (*cluster.Cluster, error) {
 				interrupt()
-				return testcluster.NewSim(cfg), nil
+				return cluster.NewSim(cfg), nil
 			},
 		}
-		if r := runner.Run(ctx, s); r.Status() != testhistory.Skip {
-			t.Errorf("status = %s with problems %v, want %s", r.Status(), r.Report.Problems(), testhistory.Skip)
+		if r := runner.Run(ctx, s); r.Status() != history.Skip {
+			t.Errorf("status = %s with problems %v, want %s", r.Status(), r.Report.Problems(), history.Skip)
 		}
 	})
 }

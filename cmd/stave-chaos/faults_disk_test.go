@@ -11,7 +11,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/stavedb/stave/cmd/internal/chaos/testcluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 	"github.com/stavedb/stave/internal/testing/testsize"
 )
@@ -19,7 +19,7 @@ import (
 // ownDisks skips the test if nodes cannot be given their own file systems.
 func ownDisks(t *testing.T) {
 	t.Helper()
-	if err := testcluster.CanLosePower(); err != nil {
+	if err := cluster.CanLosePower(); err != nil {
 		t.Skip(err)
 	}
 }
@@ -75,8 +75,8 @@ func TestFaults_LeaderDiskFailure(t *testing.T) {
 			lead := c.awaitLeader("")
 			var cure func() error
 			if fault == "hang" {
-				c.must(c.Disk(testcluster.DiskFrozen, lead))
-				cure = func() error { return c.Disk(testcluster.DiskHealthy, lead) }
+				c.must(c.Disk(cluster.DiskFrozen, lead))
+				cure = func() error { return c.Disk(cluster.DiskHealthy, lead) }
 			} else {
 				ballast := fillDisk(t, filepath.Dir(c.LogDir(lead)))
 				cure = func() error { return os.Remove(ballast) }
@@ -89,7 +89,7 @@ func TestFaults_LeaderDiskFailure(t *testing.T) {
 			}
 			l.await(t, 50)
 			// follower returns the status of the faulty node, which must not be the leader.
-			follower := func() testcluster.Status {
+			follower := func() cluster.Status {
 				st, _ := c.Status(t.Context(), lead) //nolint:errcheck // a node that does not respond is not the leader
 				if st.Role == "leader" {
 					t.Fatal("the node with the faulty disk is the leader, want a follower")
@@ -125,7 +125,7 @@ func TestFaults_LeaderDiskFailure(t *testing.T) {
 func TestFaults_FailedSync(t *testing.T) {
 	ownDisks(t)
 	dir := t.TempDir()
-	disk, err := testcluster.NewImage(dir, 32)
+	disk, err := cluster.NewImage(dir, 32)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -8,12 +8,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stavedb/stave/cmd/internal/chaos/testcluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 	"github.com/stavedb/stave/internal/consensus/failpoint"
 )
 
 // small configures nodes to take snapshots, remove snapshots and compact their logs frequently.
-var small = testcluster.Config{SnapshotThreshold: 40, SnapshotInterval: 20 * time.Millisecond}
+var small = cluster.Config{SnapshotThreshold: 40, SnapshotInterval: 20 * time.Millisecond}
 
 // Each failpoint is reached in one of four situations: on the first start of a data directory,
 // under load, when a directory with snapshots is reopened, or on a lagging follower.

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stavedb/stave/cmd/internal/chaos/testcluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 )
 
 // A killed leader is replaced without losing an acknowledged write. TLS does not slow down the
@@ -19,7 +19,7 @@ func TestFaults_LeaderKills(t *testing.T) {
 }
 
 func killLeaders(t *testing.T, tls bool) {
-	c := newProcesses(t, "", testcluster.Config{SnapshotThreshold: 2000, TLS: tls})
+	c := newProcesses(t, "", cluster.Config{SnapshotThreshold: 2000, TLS: tls})
 	c.open()
 	cl := c.client()
 	l := &load{size: 200}

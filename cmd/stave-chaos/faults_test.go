@@ -15,11 +15,11 @@ import (
 
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/cmd/internal/chaos"
-	"github.com/stavedb/stave/cmd/internal/chaos/testcluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 )
 
 // ownDefaults configures a test cluster with the production defaults of a node.
-var ownDefaults = testcluster.Config{SnapshotThreshold: 1 << 16, SnapshotInterval: 10 * time.Second}
+var ownDefaults = cluster.Config{SnapshotThreshold: 1 << 16, SnapshotInterval: 10 * time.Second}
 
 // long skips tests that take minutes.
 func long(t *testing.T) {
@@ -67,7 +67,7 @@ func build(t *testing.T, tag string) string {
 
 // processes is a multi-process cluster without proxies. Tests inject faults into it directly.
 type processes struct {
-	*testcluster.Cluster
+	*cluster.Cluster
 	t *testing.T
 	// The program field maps each node to its binary. The env field maps each node to its extra
 	// environment variables. By default, a node runs this test binary with no extra variables.
@@ -75,7 +75,7 @@ type processes struct {
 }
 
 // newProcesses prepares a cluster whose nodes all run the same binary. It does not start them.
-func newProcesses(t *testing.T, program string, cfg testcluster.Config) *processes {
+func newProcesses(t *testing.T, program string, cfg cluster.Config) *processes {
 	t.Helper()
 	p := &processes{t: t, program: map[string]string{}, env: map[string]string{}}
 	cfg.Dir, cfg.Direct = t.TempDir(), true
@@ -87,7 +87,7 @@ func newProcesses(t *testing.T, program string, cfg testcluster.Config) *process
 		}
 		return cmd
 	}
-	c, err := testcluster.NewProc(cfg)
+	c, err := cluster.NewProc(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -13,8 +13,8 @@ import (
 	"syscall"
 
 	"github.com/stavedb/stave"
-	"github.com/stavedb/stave/cmd/internal/chaos/testcluster"
-	"github.com/stavedb/stave/cmd/internal/chaos/testreplica"
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/replica"
 	"github.com/stavedb/stave/cmd/internal/chaos/testtablet"
 	"github.com/stavedb/stave/cmd/internal/cli"
 	"github.com/stavedb/stave/internal/server/seams"
@@ -24,17 +24,17 @@ import (
 // RunIfChild does the work of a child process and exits, if this process is a worker, a node or a
 // tablet server. Otherwise, it returns. A binary that calls Run or Self must call RunIfChild first.
 func RunIfChild() {
-	child, inCluster, err := testcluster.NodeSeams()
+	child, inCluster, err := cluster.NodeSeams()
 	switch {
 	case err != nil:
 	case inCluster && os.Args[1] == testtablet.Subcommand:
 		err = testtablet.Serve(child.Network.Dial, os.Args[2:])
-	case inCluster && os.Args[1] == testreplica.Subcommand:
+	case inCluster && os.Args[1] == replica.Subcommand:
 		err = serveReplica(child, os.Args[2])
 	case inCluster:
 		err = serveWithSeams(child, os.Args[1:])
 	case len(os.Args) == 2 && os.Args[1] == probeArg:
-		err = testcluster.CheckNamespaces()
+		err = cluster.CheckNamespaces()
 	case len(os.Args) == 3 && os.Args[1] == workerArg:
 		err = work(os.Args[2])
 	default:
@@ -51,7 +51,7 @@ func exit(err error) {
 	os.Exit(0)
 }
 
-// Self returns a command that runs this binary. It is meant for testcluster.Config.Command.
+// Self returns a command that runs this binary. It is meant for cluster.Config.Command.
 func Self(_ string, args ...string) *exec.Cmd {
 	self, err := os.Executable()
 	cmd := exec.Command(self, args...)
@@ -62,10 +62,10 @@ func Self(_ string, args ...string) *exec.Cmd {
 }
 
 // serveReplica runs a replicating tablet server until it receives SIGTERM or its parent exits.
-func serveReplica(child testcluster.Seams, config string) error {
+func serveReplica(child cluster.Seams, config string) error {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
-	var cfg testreplica.Config
+	var cfg replica.Config
 	if err := json.Unmarshal([]byte(config), &cfg); err != nil {
 		return err
 	}
@@ -73,11 +73,11 @@ func serveReplica(child testcluster.Seams, config string) error {
 		_, _ = io.Copy(io.Discard, os.Stdin) //nolint:errcheck // an error also means that the parent is gone
 		stop()
 	}()
-	return testreplica.Serve(ctx, cfg, child.Network, slog.New(slog.NewTextHandler(os.Stderr, nil)))
+	return replica.Serve(ctx, cfg, child.Network, slog.New(slog.NewTextHandler(os.Stderr, nil)))
 }
 
 // serveWithSeams runs "stave server" with the given fault injection hooks.
-func serveWithSeams(child testcluster.Seams, args []string) error {
+func serveWithSeams(child cluster.Seams, args []string) error {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
 	var started atomic.Pointer[stave.Server]

@@ -15,10 +15,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/stavedb/stave/cmd/internal/chaos/testcluster"
-	"github.com/stavedb/stave/cmd/internal/chaos/testhistory"
-	"github.com/stavedb/stave/cmd/internal/chaos/testreport"
-	"github.com/stavedb/stave/cmd/internal/chaos/testscript"
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/history"
+	"github.com/stavedb/stave/cmd/internal/chaos/report"
+	"github.com/stavedb/stave/cmd/internal/chaos/script"
 )
 
 func (a *app) addClusterFlags(cmd *cobra.Command) {
@@ -34,10 +34,10 @@ func (a *app) addClusterFlags(cmd *cobra.Command) {
 // newJob returns a job for a cluster with the given nodes.
 func (a *app) newJob(name, repeat string, nodes []string) (*job, error) {
 	if a.net == "" && len(a.binaries) > 0 {
-		a.net = testcluster.Netns
+		a.net = cluster.Netns
 	}
-	if a.net = cmp.Or(a.net, testcluster.Proxy); !slices.Contains(testcluster.Backends, a.net) {
-		return nil, usageError("--net is %q, want one of %v", a.net, testcluster.Backends)
+	if a.net = cmp.Or(a.net, cluster.Proxy); !slices.Contains(cluster.Backends, a.net) {
+		return nil, usageError("--net is %q, want one of %v", a.net, cluster.Backends)
 	}
 	j := &job{Net: a.net, Seed: a.seed, ReportDir: filepath.Join(a.report, filepath.FromSlash(name))}
 	var err error
@@ -52,16 +52,16 @@ func (a *app) newJob(name, repeat string, nodes []string) (*job, error) {
 			return nil, usageError("--upgrade-binary %s: %w", a.upgrade, err)
 		}
 	}
-	j.Run = testreport.Run{Name: name, Repeat: repeat, Setup: j.setup()}
+	j.Run = report.Run{Name: name, Repeat: repeat, Setup: j.setup()}
 	return j, nil
 }
 
 // resolveBinaries returns the binary of each node, or nil if the nodes are built into this binary.
 func (a *app) resolveBinaries(nodes []string) (map[string]string, error) {
-	if len(a.binaries) == 0 && a.net != testcluster.Netns {
+	if len(a.binaries) == 0 && a.net != cluster.Netns {
 		return nil, nil
 	}
-	if a.net == testcluster.Sim {
+	if a.net == cluster.Sim {
 		return nil, errors.New("--binary needs --net netns or --net proxy, because sim runs all nodes in one process")
 	}
 	given := map[string]string{}
@@ -130,7 +130,7 @@ They use a scratch database and keys with a unique prefix, which are deleted aft
 			if err != nil {
 				return err
 			}
-			if parallel <= 0 && a.net == testcluster.Sim {
+			if parallel <= 0 && a.net == cluster.Sim {
 				parallel = runtime.GOMAXPROCS(0)
 			}
 			return a.runJobs(cmd.Context(), jobs, max(1, parallel))
@@ -157,7 +157,7 @@ func (a *app) scriptJobs(cmd *cobra.Command, paths []string) ([]*job, error) {
 	var jobs []*job
 	var mistakes []error
 	for _, file := range files {
-		s, err := testscript.Parse(file)
+		s, err := script.Parse(file)
 		if err != nil {
 			mistakes = append(mistakes, err)
 			continue
@@ -237,7 +237,7 @@ equal runs, each with a new cluster and the next seed.`,
 	f.IntVar(&o.Nodes, "nodes", 3, "number of nodes")
 	f.IntVar(&o.Tablets, "tablets", 0, "number of replicating tablet servers")
 	f.BoolVar(&o.NoSync, "no-sync", false, "let the tablet servers acknowledge rows before they sync them")
-	f.StringSliceVar(&o.Nemeses, "nemesis", nil, "inject only these faults: "+strings.Join(testcluster.Nemeses, ", "))
+	f.StringSliceVar(&o.Nemeses, "nemesis", nil, "inject only these faults: "+strings.Join(cluster.Nemeses, ", "))
 	f.BoolVar(&o.Heavy, "heavy", false, "run about 500 callers at full speed instead of about 35 with pauses")
 	f.DurationVar(&o.MaxOutage, "max-outage", 0,
 		"in virtual time, fail if a client that reaches a majority has no successful call for longer")
@@ -262,7 +262,7 @@ func (a *app) randomJobs(cmd *cobra.Command, o randomOptions) ([]*job, error) {
 		if len(jobs) > 1 {
 			name = fmt.Sprint("random/seed-", a.seed)
 		}
-		j, err := a.newJob(name, a.repeat(cmd), o.cluster().NodeIDs())
+		j, err := a.newJob(name, a.repeat(cmd), o.clusterConfig().NodeIDs())
 		if err != nil {
 			return nil, err
 		}
@@ -279,11 +279,11 @@ func (o randomOptions) validate() error {
 	if o.Nodes < 3 || o.Nodes > 7 {
 		return usageError("--nodes is %d, want 3 to 7", o.Nodes)
 	}
-	if (o.Tablets != 0 || o.NoSync) && (o.Tablets < testhistory.RowReplicas || o.Tablets > 7) {
-		return usageError("--tablets is %d, want %d to 7", o.Tablets, testhistory.RowReplicas)
+	if (o.Tablets != 0 || o.NoSync) && (o.Tablets < history.RowReplicas || o.Tablets > 7) {
+		return usageError("--tablets is %d, want %d to 7", o.Tablets, history.RowReplicas)
 	}
 	for _, name := range o.Nemeses {
-		if err := testcluster.CheckNemesis(name, o.Nodes); err != nil {
+		if err := cluster.CheckNemesis(name, o.Nodes); err != nil {
 			return usageError("--nemesis: %w", err)
 		}
 	}
@@ -304,25 +304,25 @@ the checkers that need the cluster or its files.`,
 				return usageError("%w", err)
 			}
 			defer func() { _ = f.Close() }()
-			h, err := testhistory.Read(f)
+			h, err := history.Read(f)
 			if err != nil {
 				return usageError("%s: %w", args[0], err)
 			}
-			r := &testhistory.Result{History: h, Report: h.Check()}
+			r := &history.Result{History: h, Report: h.Check()}
 			if len(h.Ops) == 0 {
 				r.Skipped = "the history has no calls"
 			}
-			return a.finish(testreport.Run{Name: "check", Setup: args[0], Repeat: a.repeat(cmd, args[0])}, r, start)
+			return a.finish(report.Run{Name: "check", Setup: args[0], Repeat: a.repeat(cmd, args[0])}, r, start)
 		},
 	}
 }
 
 // finish reports a run that took place in this process.
-func (a *app) finish(run testreport.Run, r *testhistory.Result, start time.Time) error {
-	summary, err := testreport.Write(filepath.Join(a.report, run.Name), run, r)
+func (a *app) finish(run report.Run, r *history.Result, start time.Time) error {
+	summary, err := report.Write(filepath.Join(a.report, run.Name), run, r)
 	if err != nil {
 		return err
 	}
 	a.printSummary(&summary, time.Since(start))
-	return a.conclude([]testreport.Summary{summary})
+	return a.conclude([]report.Summary{summary})
 }

@@ -14,15 +14,15 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/stavedb/stave/cmd/internal/chaos/testcluster"
-	"github.com/stavedb/stave/cmd/internal/chaos/testhistory"
-	"github.com/stavedb/stave/cmd/internal/chaos/testreport"
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/history"
+	"github.com/stavedb/stave/cmd/internal/chaos/report"
 )
 
 // checkNamespaces returns an error with exitSkipped if this machine cannot run the netns backend.
 func checkNamespaces() error {
 	probe := Self("", probeArg)
-	err := testcluster.Unshare(probe)
+	err := cluster.Unshare(probe)
 	if err == nil {
 		var out []byte
 		if out, err = probe.CombinedOutput(); len(out) > 0 && err != nil {
@@ -39,7 +39,7 @@ It needs Linux, iproute2 and nftables, and either root with CAP_SYS_ADMIN or unp
 
 // runJobs runs jobs in worker processes and prints their results.
 func (a *app) runJobs(ctx context.Context, jobs []*job, parallel int) error {
-	if a.net == testcluster.Netns {
+	if a.net == cluster.Netns {
 		if err := checkNamespaces(); err != nil {
 			return err
 		}
@@ -48,7 +48,7 @@ func (a *app) runJobs(ctx context.Context, jobs []*job, parallel int) error {
 		return err
 	}
 	defer context.AfterFunc(ctx, func() { a.printf("interrupted; stopping\n") })()
-	runs, errs := make([]testreport.Summary, len(jobs)), make([]error, len(jobs))
+	runs, errs := make([]report.Summary, len(jobs)), make([]error, len(jobs))
 	slots := make(chan struct{}, parallel)
 	var all sync.WaitGroup
 	started := 0
@@ -61,7 +61,7 @@ func (a *app) runJobs(ctx context.Context, jobs []*job, parallel int) error {
 			defer func() { <-slots }()
 			show := func(line string) { a.printf("      %s\n", line) }
 			switch {
-			case a.quiet || a.net == testcluster.Sim:
+			case a.quiet || a.net == cluster.Sim:
 				show = func(string) {}
 			case parallel > 1 && len(jobs) > 1:
 				show = func(line string) { a.printf("      %s: %s\n", j.Name, line) }
@@ -86,7 +86,7 @@ func (a *app) runJobs(ctx context.Context, jobs []*job, parallel int) error {
 }
 
 // runJob runs a job in a worker process. Even a worker that crashes results in a report.
-func runJob(ctx context.Context, j *job, show func(line string)) (summary testreport.Summary, err error) {
+func runJob(ctx context.Context, j *job, show func(line string)) (summary report.Summary, err error) {
 	dir, err := os.MkdirTemp("", "stave-chaos-")
 	if err != nil {
 		return summary, err
@@ -100,7 +100,7 @@ func runJob(ctx context.Context, j *job, show func(line string)) (summary testre
 	if crash == nil {
 		return summary, readJSON(filepath.Join(dir, summaryFile), &summary)
 	}
-	r := &testhistory.Result{Report: &testhistory.Report{}, Skipped: "interrupted"}
+	r := &history.Result{Report: &history.Report{}, Skipped: "interrupted"}
 	if ctx.Err() == nil {
 		text, err := os.ReadFile(output)
 		first, _, _ := strings.Cut(strings.TrimSpace(string(text)), "\n\n")
@@ -114,15 +114,15 @@ func runJob(ctx context.Context, j *job, show func(line string)) (summary testre
 	for _, file := range logs {
 		r.Logs[strings.TrimSuffix(filepath.Base(file), ".log")] = file
 	}
-	return testreport.Write(j.ReportDir, j.Run, r)
+	return report.Write(j.ReportDir, j.Run, r)
 }
 
 func runWorker(ctx context.Context, j *job, dir, output string, show func(line string)) error {
 	cmd := Self("", workerArg, dir)
 	// In their own process group, the worker and its nodes do not receive the terminal's signals.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	if j.Net == testcluster.Netns {
-		if err := testcluster.Unshare(cmd); err != nil {
+	if j.Net == cluster.Netns {
+		if err := cluster.Unshare(cmd); err != nil {
 			return err
 		}
 	}
@@ -154,7 +154,7 @@ func runWorker(ctx context.Context, j *job, dir, output string, show func(line s
 	return err
 }
 
-func (a *app) printSummary(s *testreport.Summary, took time.Duration) {
+func (a *app) printSummary(s *report.Summary, took time.Duration) {
 	text := fmt.Sprintf("%s  %s (%.1f s", s.Status, s.Name, took.Seconds())
 	if s.Calls > 0 {
 		text += fmt.Sprintf(", %d calls", s.Calls)
@@ -163,31 +163,31 @@ func (a *app) printSummary(s *testreport.Summary, took time.Duration) {
 		text += fmt.Sprintf(", longest outage %.2f s", s.Outage.Seconds())
 	}
 	lines := append([]string{text + ")"}, s.Reasons...)
-	if s.Status == testhistory.Fail {
+	if s.Status == history.Fail {
 		lines = append(lines, "report: "+s.File, "to repeat: "+s.Repeat)
 	}
 	a.printf("%s\n", strings.ReplaceAll(strings.Join(lines, "\n"), "\n", "\n      "))
 }
 
 // conclude prints the totals, and returns an error if the exit code is not 0.
-func (a *app) conclude(runs []testreport.Summary) error {
-	a.printf("\n%s\n", testreport.Totals(runs))
+func (a *app) conclude(runs []report.Summary) error {
+	a.printf("\n%s\n", report.Totals(runs))
 	if len(runs) > 1 {
-		index, err := testreport.WriteIndex(a.report, runs)
+		index, err := report.WriteIndex(a.report, runs)
 		if err != nil {
 			return err
 		}
 		a.printf("report: %s\n", index)
-	} else if len(runs) == 1 && runs[0].Status != testhistory.Fail {
+	} else if len(runs) == 1 && runs[0].Status != history.Fail {
 		a.printf("report: %s\nto repeat: %s\n", runs[0].File, runs[0].Repeat)
 	}
-	has := func(status testhistory.Status) bool {
-		return slices.ContainsFunc(runs, func(s testreport.Summary) bool { return s.Status == status })
+	has := func(status history.Status) bool {
+		return slices.ContainsFunc(runs, func(s report.Summary) bool { return s.Status == status })
 	}
 	switch {
-	case has(testhistory.Fail):
+	case has(history.Fail):
 		return &exitError{code: exitFailed}
-	case !has(testhistory.Pass):
+	case !has(history.Pass):
 		return &exitError{code: exitSkipped}
 	}
 	return nil

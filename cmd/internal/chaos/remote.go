@@ -11,9 +11,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/stavedb/stave/client"
-	"github.com/stavedb/stave/cmd/internal/chaos/testcluster"
-	"github.com/stavedb/stave/cmd/internal/chaos/testhistory"
-	"github.com/stavedb/stave/cmd/internal/chaos/testreport"
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/history"
+	"github.com/stavedb/stave/cmd/internal/chaos/report"
 )
 
 // remoteOptions contains the flags for a run against an existing cluster.
@@ -63,32 +63,32 @@ func (a *app) runRemote(ctx context.Context, repeat string, o *remoteOptions) er
 	if o.tokenFile != "" {
 		opts = append(opts, client.WithTokenFile(o.tokenFile))
 	}
-	c, err := testcluster.Connect(ctx, o.endpoints, opts...)
+	c, err := cluster.Connect(ctx, o.endpoints, opts...)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = c.Close() }()
 	start := time.Now()
-	h, database := testhistory.New(start), fmt.Sprintf("chaos_%08x", rand.Uint32())
+	h, database := history.New(start), fmt.Sprintf("chaos_%08x", rand.Uint32())
 	a.printf("RUN   for %s in database %s and the keys under %[2]s/; inject your faults now\n", o.duration, database)
 	ctx, cancel := context.WithTimeout(ctx, o.duration)
 	var ticker sync.WaitGroup
 	ticker.Go(func() {
-		for testcluster.Sleep(ctx, 5*time.Second); ctx.Err() == nil && !a.quiet; testcluster.Sleep(ctx, 5*time.Second) {
+		for cluster.Sleep(ctx, 5*time.Second); ctx.Err() == nil && !a.quiet; cluster.Sleep(ctx, 5*time.Second) {
 			a.printf("      %6.1f s  %d calls\n", time.Since(start).Seconds(), h.Len())
 		}
 	})
-	err = testhistory.RunScratch(ctx, c, h, database, a.seed)
+	err = history.RunScratch(ctx, c, h, database, a.seed)
 	cancel()
 	ticker.Wait()
 	if err != nil && h.Len() == 0 {
 		return err
 	}
-	r := &testhistory.Result{History: h, Report: h.Check()}
+	r := &history.Result{History: h, Report: h.Check()}
 	r.Report.AddError("cleanup", "the scratch database and keys were deleted", err)
 	if r.Report.Acked == 0 {
 		r.Skipped = "no call succeeded"
 	}
 	setup := fmt.Sprintf("the cluster at %s, seed %d", strings.Join(o.endpoints, ","), a.seed)
-	return a.finish(testreport.Run{Name: "endpoints", Setup: setup, Repeat: repeat}, r, start)
+	return a.finish(report.Run{Name: "endpoints", Setup: setup, Repeat: repeat}, r, start)
 }

@@ -16,11 +16,11 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/stavedb/stave/cmd/internal/chaos/testcluster"
-	"github.com/stavedb/stave/cmd/internal/chaos/testhistory"
-	"github.com/stavedb/stave/cmd/internal/chaos/testreport"
-	"github.com/stavedb/stave/cmd/internal/chaos/testscript"
-	"github.com/stavedb/stave/cmd/internal/chaos/testtorture"
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/history"
+	"github.com/stavedb/stave/cmd/internal/chaos/report"
+	"github.com/stavedb/stave/cmd/internal/chaos/script"
+	"github.com/stavedb/stave/cmd/internal/chaos/torture"
 )
 
 // The first argument of a child process that probes for namespaces, and of a worker.
@@ -38,7 +38,7 @@ const (
 
 // job is one run, which a worker process performs.
 type job struct {
-	testreport.Run
+	report.Run
 	Net      string
 	Seed     uint64
 	Binaries map[string]string
@@ -57,11 +57,11 @@ type randomOptions struct {
 	Heavy, NoSync       bool
 }
 
-func (o randomOptions) cluster() testcluster.Config {
+func (o randomOptions) clusterConfig() cluster.Config {
 	// With these settings and a heavy load, a node that is down for more than a second needs a
 	// snapshot to catch up. The archive must keep the entire log and therefore must never receive a
 	// snapshot, so it must not lag by more than a second.
-	return testcluster.Config{
+	return cluster.Config{
 		Nodes: o.Nodes, Spares: 1, SnapshotThreshold: 500, SnapshotInterval: 300 * time.Millisecond,
 		Tablets: o.Tablets, NoSync: o.NoSync,
 	}
@@ -86,19 +86,19 @@ func work(dir string) error {
 	defer interrupt()
 	go func() {
 		_, _ = io.Copy(io.Discard, os.Stdin) //nolint:errcheck // an error also means that the parent is gone
-		if j.Net == testcluster.Sim {        // a bubble cannot receive a cancellation from outside
+		if j.Net == cluster.Sim {            // a bubble cannot receive a cancellation from outside
 			exit(errors.New("interrupted"))
 		}
 		interrupt()
 	}()
-	finish := func(r *testhistory.Result) error {
-		summary, err := testreport.Write(j.ReportDir, j.Run, r)
+	finish := func(r *history.Result) error {
+		summary, err := report.Write(j.ReportDir, j.Run, r)
 		if err != nil {
 			return err
 		}
 		return writeJSON(filepath.Join(dir, summaryFile), summary)
 	}
-	if j.Net != testcluster.Sim {
+	if j.Net != cluster.Sim {
 		return finish(j.perform(ctx, dir))
 	}
 	// Only package testing can create a synctest bubble. Its Main function runs a test in any binary,
@@ -106,7 +106,7 @@ func work(dir string) error {
 	// simulation hangs.
 	os.Args = []string{os.Args[0], fmt.Sprint("-test.timeout=", 10*time.Minute+5*j.Random.Duration)}
 	testing.Main(nil, []testing.InternalTest{{Name: "Simulation", F: func(t *testing.T) {
-		var r *testhistory.Result
+		var r *history.Result
 		synctest.Test(t, func(t *testing.T) { r = j.perform(t.Context(), dir) })
 		exit(finish(r))
 	}}}, nil, nil)
@@ -116,28 +116,28 @@ func work(dir string) error {
 func progress(format string, args ...any) { fmt.Printf(format+"\n", args...) }
 
 // failure returns the result of a run that failed outside of its checkers.
-func failure(err error) *testhistory.Result {
-	r := &testhistory.Report{}
+func failure(err error) *history.Result {
+	r := &history.Report{}
 	r.Add("harness", "", err.Error())
-	return &testhistory.Result{Report: r}
+	return &history.Result{Report: r}
 }
 
-func (j *job) open(cfg testcluster.Config) (*testcluster.Cluster, error) {
+func (j *job) open(cfg cluster.Config) (*cluster.Cluster, error) {
 	cfg.Command, cfg.Binaries, cfg.UpgradeBinary = Self, j.Binaries, j.Upgrade
 	switch j.Net {
-	case testcluster.Sim:
-		return testcluster.NewSim(cfg), nil
-	case testcluster.Netns:
-		return testcluster.NewNetns(cfg)
+	case cluster.Sim:
+		return cluster.NewSim(cfg), nil
+	case cluster.Netns:
+		return cluster.NewNetns(cfg)
 	}
-	return testcluster.NewProc(cfg)
+	return cluster.NewProc(cfg)
 }
 
-func (j *job) perform(ctx context.Context, dir string) *testhistory.Result {
+func (j *job) perform(ctx context.Context, dir string) *history.Result {
 	if j.File == "" {
 		return j.performRandom(ctx, dir)
 	}
-	s, err := testscript.Parse(j.File)
+	s, err := script.Parse(j.File)
 	if err != nil {
 		return failure(err)
 	}
@@ -146,7 +146,7 @@ func (j *job) perform(ctx context.Context, dir string) *testhistory.Result {
 		return failure(err)
 	}
 	defer func() { _ = log.Close() }()
-	runner := testscript.Runner{
+	runner := script.Runner{
 		Kind: j.Net, Open: j.open, Dir: dir, Seed: j.Seed, TLS: j.tls(), Progress: progress, Log: log,
 	}
 	r := runner.Run(ctx, s)
@@ -156,33 +156,33 @@ func (j *job) perform(ctx context.Context, dir string) *testhistory.Result {
 	return r
 }
 
-func (j *job) performRandom(ctx context.Context, dir string) *testhistory.Result {
+func (j *job) performRandom(ctx context.Context, dir string) *history.Result {
 	o := j.Random
-	cluster := o.cluster()
-	cluster.Dir, cluster.TLS = dir, j.tls()
-	cfg := testtorture.Config{
-		Duration: o.Duration, Seed: j.Seed, Callers: testtorture.Few(), Pause: 50 * time.Millisecond,
+	clusterConfig := o.clusterConfig()
+	clusterConfig.Dir, clusterConfig.TLS = dir, j.tls()
+	cfg := torture.Config{
+		Duration: o.Duration, Seed: j.Seed, Callers: torture.Few(), Pause: 50 * time.Millisecond,
 		Every: 3 * time.Second, Nemeses: o.Nemeses, MaxOutage: o.MaxOutage, Log: progress,
 	}
 	switch {
 	case o.Heavy:
-		cfg.Callers, cfg.Pause, cfg.Every = testtorture.Many(), time.Millisecond, 2*time.Second
-	case j.Net == testcluster.Sim:
-		cfg.Pause, cluster.SnapshotThreshold, cluster.SnapshotInterval = 100*time.Millisecond, 50, time.Second
+		cfg.Callers, cfg.Pause, cfg.Every = torture.Many(), time.Millisecond, 2*time.Second
+	case j.Net == cluster.Sim:
+		cfg.Pause, clusterConfig.SnapshotThreshold, clusterConfig.SnapshotInterval = 100*time.Millisecond, 50, time.Second
 	}
 	if o.Tablets > 0 {
-		cfg.Callers = map[string]int{testhistory.Appends: 2 * testhistory.RowBuckets}
+		cfg.Callers = map[string]int{history.Appends: 2 * history.RowBuckets}
 	}
 	if len(o.Nemeses) > 0 {
 		cfg.Every = 6 * time.Second
-	} else if j.Net == testcluster.Proxy && testcluster.CanLosePower() == nil {
-		cluster.OwnDisks = 1 << 10
+	} else if j.Net == cluster.Proxy && cluster.CanLosePower() == nil {
+		clusterConfig.OwnDisks = 1 << 10
 	}
-	c, err := j.open(cluster)
+	c, err := j.open(clusterConfig)
 	if err != nil {
 		return failure(err)
 	}
-	return testtorture.Run(ctx, c, cfg)
+	return torture.Run(ctx, c, cfg)
 }
 
 // setup describes the cluster of the job.

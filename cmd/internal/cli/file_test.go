@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/stavedb/stave/cmd/internal/chaos/testcluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 )
 
 // writeFile replaces only regular files. It writes directly to a pipe, follows a symbolic link, and
@@ -95,10 +95,10 @@ func TestWriteOut_SlowReader(t *testing.T) {
 
 // A written file survives a power loss.
 func TestWriteFile_PowerLoss(t *testing.T) {
-	if err := testcluster.CanLosePower(); err != nil {
+	if err := cluster.CanLosePower(); err != nil {
 		t.Skip(err)
 	}
-	disk, err := testcluster.NewImage(t.TempDir(), 16)
+	disk, err := cluster.NewImage(t.TempDir(), 16)
 	if err != nil {
 		t.Fatal(err)
 	}

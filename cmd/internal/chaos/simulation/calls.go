@@ -12,8 +12,8 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/cmd/internal/chaos/testcluster"
-	"github.com/stavedb/stave/cmd/internal/chaos/testhistory"
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/history"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -27,7 +27,7 @@ const (
 
 // The calls type records the operations of callers and the node states that observers see.
 type calls struct {
-	*testhistory.History
+	*history.History
 	w     *world
 	quiet atomic.Bool // if true, callers pause, so that new writes do not mask lost writes
 	terms map[*process]uint64
@@ -49,7 +49,7 @@ type seenHash struct {
 }
 
 func newCalls(w *world) *calls {
-	return &calls{History: testhistory.New(w.started), w: w, hashes: map[point]seenHash{}, terms: map[*process]uint64{}}
+	return &calls{History: history.New(w.started), w: w, hashes: map[point]seenHash{}, terms: map[*process]uint64{}}
 }
 
 // state checks a node's state hash against the hash that other nodes had at the same incarnation
@@ -85,7 +85,7 @@ func (c *calls) observe(ctx context.Context) {
 				c.Violation("%s went from term %d back to %d", p.m.name, c.terms[p], term)
 			}
 		}
-		testcluster.Sleep(ctx, 100*time.Millisecond)
+		cluster.Sleep(ctx, 100*time.Millisecond)
 	}
 }
 
@@ -107,7 +107,7 @@ func (c *calls) caller(id int) *caller {
 // next blocks while the callers are paused, and then reports whether to make another call.
 func (k *caller) next(ctx context.Context) bool {
 	for k.c.quiet.Load() && ctx.Err() == nil {
-		testcluster.Sleep(ctx, 50*time.Millisecond)
+		cluster.Sleep(ctx, 50*time.Millisecond)
 	}
 	return ctx.Err() == nil
 }
@@ -130,7 +130,7 @@ func (k *caller) run(ctx context.Context, rest time.Duration) {
 		default:
 			version = k.read(key)
 		}
-		testcluster.Sleep(ctx, time.Duration(k.r.Int64N(int64(2*rest))))
+		cluster.Sleep(ctx, time.Duration(k.r.Int64N(int64(2*rest))))
 	}
 }
 
@@ -144,7 +144,7 @@ func (k *caller) fill(ctx context.Context) {
 			group.Go(func() { k.propose(p, key, i%2 == 0) })
 		}
 		group.Wait()
-		testcluster.Sleep(ctx, 150*time.Millisecond)
+		cluster.Sleep(ctx, 150*time.Millisecond)
 	}
 }
 
@@ -156,7 +156,7 @@ func (k *caller) propose(p *process, key string, sequenced bool) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
-	op := testhistory.Op{Caller: k.id, Object: "kv " + key, Command: catalog.PutKV{Key: key}, Call: k.c.w.now()}
+	op := history.Op{Caller: k.id, Object: "kv " + key, Command: catalog.PutKV{Key: key}, Call: k.c.w.now()}
 	var res catalog.Result
 	var err error
 	if sequenced {
@@ -171,14 +171,14 @@ func (k *caller) propose(p *process, key string, sequenced bool) {
 
 // outcome returns the outcome that a caller can infer from err. If the process is dead or stays
 // paused, the caller never receives the response, so the outcome is unknown.
-func (c *calls) outcome(ctx context.Context, p *process, err error) testhistory.Outcome {
+func (c *calls) outcome(ctx context.Context, p *process, err error) history.Outcome {
 	switch {
 	case !c.arrives(ctx, p), errors.Is(err, raftnode.ErrOutcomeUnknown), errors.Is(err, raftnode.ErrClosed):
-		return testhistory.Unknown
+		return history.Unknown
 	case err == nil, isRejection(err):
-		return testhistory.Acked
+		return history.Acked
 	default:
-		return testhistory.Failed
+		return history.Failed
 	}
 }
 
@@ -198,7 +198,7 @@ func (c *calls) arrives(ctx context.Context, p *process) bool {
 		if ctx.Err() != nil {
 			return false
 		}
-		testcluster.Sleep(ctx, 50*time.Millisecond)
+		cluster.Sleep(ctx, 50*time.Millisecond)
 	}
 }
 
@@ -240,13 +240,13 @@ func (k *caller) write(key string, cmd catalog.Command) {
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
 	if !k.register(ctx) {
-		testcluster.Sleep(ctx, 100*time.Millisecond)
+		cluster.Sleep(ctx, 100*time.Millisecond)
 		return
 	}
 	k.seq++
 	env := state.Envelope{Client: k.client, Sequence: k.seq, Ack: k.acked}
-	op := testhistory.Op{
-		Caller: k.id, Command: cmd, Client: k.client, Sequence: k.seq, Call: k.c.w.now(), Outcome: testhistory.Failed,
+	op := history.Op{
+		Caller: k.id, Command: cmd, Client: k.client, Sequence: k.seq, Call: k.c.w.now(), Outcome: history.Failed,
 	}
 	if key != "" {
 		op.Object = "kv " + key
@@ -255,20 +255,20 @@ func (k *caller) write(key string, cmd catalog.Command) {
 	for ctx.Err() == nil {
 		res, err := k.send(ctx, env, cmd, twice)
 		if err == nil || isRejection(err) {
-			op.Outcome, op.Result = testhistory.Acked, res
+			op.Outcome, op.Result = history.Acked, res
 			if k.acked == k.seq-1 {
 				k.acked = k.seq
 			}
 			break
 		}
 		if errors.Is(err, raftnode.ErrOutcomeUnknown) {
-			op.Outcome = testhistory.Unknown
+			op.Outcome = history.Unknown
 		}
 		if errors.Is(err, catalog.ErrClientExpired) {
 			k.client = 0
 			break
 		}
-		testcluster.Sleep(ctx, 50*time.Millisecond)
+		cluster.Sleep(ctx, 50*time.Millisecond)
 	}
 	op.Return = k.c.w.now()
 	k.c.Add(op)
@@ -330,7 +330,7 @@ func (k *caller) sendTo(
 	ctx, cancel := context.WithTimeout(ctx, tryTimeout)
 	defer cancel()
 	res, err := p.node.Submit(ctx, env, cmd)
-	if k.c.outcome(ctx, p, err) == testhistory.Unknown {
+	if k.c.outcome(ctx, p, err) == history.Unknown {
 		return catalog.Result{}, raftnode.ErrOutcomeUnknown
 	}
 	return res, err
@@ -344,11 +344,11 @@ func (k *caller) read(key string) uint64 {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
-	op := testhistory.Op{Caller: k.id, Object: "kv " + key, Call: k.c.w.now(), Outcome: testhistory.Failed}
+	op := history.Op{Caller: k.id, Object: "kv " + key, Call: k.c.w.now(), Outcome: history.Failed}
 	st, err := p.node.Read(ctx, raftnode.Linearizable)
 	if err == nil && k.c.arrives(ctx, p) {
 		seen := lookup(st, key)
-		op.Outcome, op.Read, op.Revision = testhistory.Acked, &seen, st.Revision()
+		op.Outcome, op.Read, op.Revision = history.Acked, &seen, st.Revision()
 		k.c.state(p.m.name, st)
 	}
 	op.Return = k.c.w.now()
@@ -358,21 +358,21 @@ func (k *caller) read(key string) uint64 {
 
 // The see function returns the value that a key or znode has in st. The object argument is the name
 // that the history uses for that key or znode.
-func see(st *state.State, object string) testhistory.Seen {
+func see(st *state.State, object string) history.Seen {
 	if path, ok := strings.CutPrefix(object, "znode "); ok {
-		return testhistory.SeeZnode(st, path)
+		return history.SeeZnode(st, path)
 	}
 	return lookup(st, strings.TrimPrefix(object, "kv "))
 }
 
 // lookup returns the version and value of a key in st.
-func lookup(st *state.State, key string) testhistory.Seen {
+func lookup(st *state.State, key string) history.Seen {
 	if st == nil {
-		return testhistory.Seen{}
+		return history.Seen{}
 	}
 	v, ok := st.KeyValue(key)
 	if !ok {
-		return testhistory.Seen{}
+		return history.Seen{}
 	}
-	return testhistory.Seen{Version: v.Version, Value: string(v.Value)}
+	return history.Seen{Version: v.Version, Value: string(v.Value)}
 }

@@ -7,11 +7,11 @@ import (
 	"strings"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/cmd/internal/chaos/testhistory"
+	"github.com/stavedb/stave/cmd/internal/chaos/history"
 )
 
 // Check runs the checkers on the history. It must be called outside the synctest bubble.
-func (h *History) Check() *testhistory.Report {
+func (h *History) Check() *history.Report {
 	h.Calls().Events = h.w.Events()
 	r := h.Calls().CheckCalls(h.w.counts)
 	r.Add("ids", "no ID was allocated twice", h.w.calls.ids()...)
@@ -20,14 +20,14 @@ func (h *History) Check() *testhistory.Report {
 }
 
 // Calls returns all calls of the history.
-func (h *History) Calls() *testhistory.History { return h.w.calls.History }
+func (h *History) Calls() *history.History { return h.w.calls.History }
 
 // ids reports a violation if any ID was allocated twice. IDs must be unique even across a restore.
 func (c *calls) ids() []string {
 	given := map[uint64]int{}
 	for i := range c.Ops {
 		op := &c.Ops[i]
-		if op.Outcome != testhistory.Acked {
+		if op.Outcome != history.Acked {
 			continue
 		}
 		if a, ok := op.Command.(catalog.AllocateIDs); ok && op.Result.Changed {

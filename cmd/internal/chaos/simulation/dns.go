@@ -5,7 +5,7 @@ import (
 	"net/netip"
 	"strings"
 
-	"github.com/stavedb/stave/cmd/internal/chaos/testcluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 )
 
 // host returns the DNS name that the machine advertises.
@@ -23,7 +23,7 @@ var firstIP = netip.MustParseAddr("10.0.0.0")
 
 // brokenDNS returns a fault that affects all lookups. Half of the time, it also kills a member,
 // because nodes with established connections do not depend on DNS.
-func brokenDNS(mode testcluster.DNSMode) func(context.Context, *simulation) error {
+func brokenDNS(mode cluster.DNSMode) func(context.Context, *simulation) error {
 	return func(_ context.Context, s *simulation) error {
 		s.w.dns.SetMode(mode)
 		s.w.record("dns", "dns %s", mode)

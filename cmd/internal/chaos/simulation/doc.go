@@ -28,7 +28,7 @@
 //     its number of writes, and no ID is allocated twice.
 //   - Locks: there is one holder at a time and tokens increase, even across restores.
 //   - Znodes: with an odd seed, ZooKeeper clients also run. They check linearizability, session
-//     order, monotonic reads, watch order and locks; see testhistory.ZnodeLoad.
+//     order, monotonic reads, watch order and locks; see history.ZnodeLoad.
 //   - Invariants: a node's term never decreases, and the final states are valid.
 //   - Recovery: a healed cluster accepts a write within 10 s, serves reads on every member and
 //     converges within 30 s, and completes a membership change within a minute.

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/stavedb/stave/cmd/internal/chaos/testcluster"
-	"github.com/stavedb/stave/cmd/internal/chaos/testhistory"
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/history"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -54,8 +54,8 @@ var faults = []fault{
 	{"renew", 1, renew},
 	{"set-back", 2, setBack},
 	{"address", 2, newAddress},
-	{"dns-slow", 2, brokenDNS(testcluster.DNSSlow)},
-	{"dns-failing", 2, brokenDNS(testcluster.DNSFailing)},
+	{"dns-slow", 2, brokenDNS(cluster.DNSSlow)},
+	{"dns-failing", 2, brokenDNS(cluster.DNSFailing)},
 	{"dns-changing", 2, wrongDNS},
 	{"dns-move", 2, newIP},
 	{"restore", 2, restore},
@@ -134,8 +134,8 @@ func slow(_ context.Context, s *simulation) error {
 
 // faultyDisks makes the disks of some members stall or fail.
 func faultyDisks(_ context.Context, s *simulation) error {
-	modes := []testcluster.DiskMode{
-		testcluster.DiskStall, testcluster.DiskStall, testcluster.DiskFull, testcluster.DiskReadOnly, testcluster.DiskBroken,
+	modes := []cluster.DiskMode{
+		cluster.DiskStall, cluster.DiskStall, cluster.DiskFull, cluster.DiskReadOnly, cluster.DiskBroken,
 	}
 	mode := pick(s.w.r, modes)
 	for _, m := range s.some(s.w.members()) {
@@ -202,7 +202,7 @@ func oldReturns(ctx context.Context, s *simulation) error {
 	for _, m := range old {
 		s.w.start(m)
 	}
-	testcluster.Sleep(ctx, time.Duration(s.w.r.IntN(500))*time.Millisecond)
+	cluster.Sleep(ctx, time.Duration(s.w.r.IntN(500))*time.Millisecond)
 	return s.restart(s.some(s.w.members()))
 }
 
@@ -256,7 +256,7 @@ func setBack(ctx context.Context, s *simulation) error {
 	if l := s.w.leader(); l != nil && s.w.r.IntN(2) == 0 {
 		s.w.cut(l, m, true)
 		s.w.start(m)
-		testcluster.Sleep(ctx, time.Second)
+		cluster.Sleep(ctx, time.Second)
 		s.w.connect()
 	}
 	s.w.start(m)
@@ -353,7 +353,7 @@ func newAddress(_ context.Context, s *simulation) error {
 // restore saves a snapshot, waits, and restores the most recently saved snapshot.
 func restore(ctx context.Context, s *simulation) error {
 	s.save(ctx)
-	testcluster.Sleep(ctx, time.Duration(s.w.r.IntN(2000))*time.Millisecond)
+	cluster.Sleep(ctx, time.Duration(s.w.r.IntN(2000))*time.Millisecond)
 	s.restoreSaved(ctx, s.w.leader(), 10*time.Second)
 	return nil
 }
@@ -392,7 +392,7 @@ func (s *simulation) restoreSaved(ctx context.Context, at *machine, within time.
 	ctx, cancel := context.WithTimeout(ctx, within)
 	defer cancel()
 	st := s.saved.state
-	r := testhistory.Restored{Call: s.w.now(), See: func(object string) testhistory.Seen {
+	r := history.Restored{Call: s.w.now(), See: func(object string) history.Seen {
 		return see(st, object)
 	}}
 	_, err := at.process().node.Restore(ctx, bytes.NewReader(s.saved.bytes))
@@ -415,9 +415,9 @@ func lostAckAfterInstall(ctx context.Context, s *simulation) error {
 		return nil
 	}
 	s.w.isolate(m)
-	testcluster.Sleep(ctx, 3*time.Second)
+	cluster.Sleep(ctx, 3*time.Second)
 	s.w.calls.quiet.Store(s.w.r.IntN(3) > 0)
-	testcluster.Sleep(ctx, 300*time.Millisecond)
+	cluster.Sleep(ctx, 300*time.Millisecond)
 	before := n.Status().SnapshotsInstalled
 	s.w.connect()
 	s.w.record("heal", "connect, quiet=%t", s.w.calls.quiet.Load())
@@ -459,7 +459,7 @@ func stuckLeader(ctx context.Context, s *simulation) error {
 	}
 	s.w.r.Shuffle(len(others), func(i, k int) { others[i], others[k] = others[k], others[i] })
 	for _, m := range others[:2] {
-		if err := m.process().disk.Set(testcluster.DiskStall); err != nil {
+		if err := m.process().disk.Set(cluster.DiskStall); err != nil {
 			return err
 		}
 	}
@@ -507,7 +507,7 @@ func blankLog(ctx context.Context, s *simulation) error {
 
 // The within function waits up to d for a condition to become true, and reports whether it did.
 func within(ctx context.Context, d time.Duration, holds func() bool) bool {
-	for end := time.Now().Add(d); !holds(); testcluster.Sleep(ctx, 5*time.Millisecond) {
+	for end := time.Now().Add(d); !holds(); cluster.Sleep(ctx, 5*time.Millisecond) {
 		if time.Now().After(end) {
 			return false
 		}

@@ -10,7 +10,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/cmd/internal/chaos/testcluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -94,7 +94,7 @@ func degraded(ctx context.Context, s *simulation) error {
 		if err := s.serves(ctx, leader, catalog.PutKV{Key: "bulk", Value: make([]byte, r.IntN(500_000))}); err != nil {
 			return err
 		}
-		testcluster.Sleep(ctx, time.Duration(r.IntN(1500))*time.Millisecond)
+		cluster.Sleep(ctx, time.Duration(r.IntN(1500))*time.Millisecond)
 		var err error
 		conditions := r.IntN(3)
 		if conditions != 0 {
@@ -104,7 +104,7 @@ func degraded(ctx context.Context, s *simulation) error {
 			err = errors.Join(err, narrowLinks(ctx, s))
 		}
 		s.w.start(late)
-		testcluster.Sleep(ctx, time.Duration(r.IntN(2000))*time.Millisecond)
+		cluster.Sleep(ctx, time.Duration(r.IntN(2000))*time.Millisecond)
 		others := s.w.others(late)
 		r.Shuffle(len(others), func(i, k int) { others[i], others[k] = others[k], others[i] })
 		minority := len(others) / 2
@@ -132,7 +132,7 @@ func (s *simulation) serves(ctx context.Context, m *machine, cmd catalog.Command
 	ctx, cancel := context.WithTimeout(ctx, degradedTimeout)
 	defer cancel()
 	err := errors.New("the node is not open")
-	for ; ctx.Err() == nil; testcluster.Sleep(ctx, 100*time.Millisecond) {
+	for ; ctx.Err() == nil; cluster.Sleep(ctx, 100*time.Millisecond) {
 		n := m.process().ready()
 		if n == nil {
 			continue
@@ -191,7 +191,7 @@ func wipeFounder(ctx context.Context, s *simulation) error {
 		}
 		dir := m.dir
 		m.dir += ".wiped"
-		testcluster.Sleep(ctx, time.Duration(s.w.r.IntN(2000))*time.Millisecond)
+		cluster.Sleep(ctx, time.Duration(s.w.r.IntN(2000))*time.Millisecond)
 		s.w.start(m)
 		s.w.record("wipe", "%s with an empty directory", m.name)
 		p := m.process()

@@ -8,7 +8,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/cmd/internal/chaos/testcluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 )
 
 // lockTTL is the time to live of the sessions that compete for the lock.
@@ -31,7 +31,7 @@ func (c *calls) contendForLock(ctx context.Context) {
 		contenders.Go(func() {
 			for k := c.caller(20 + i); k.next(ctx); {
 				l.try(ctx, k)
-				testcluster.Sleep(ctx, time.Duration(200+k.r.IntN(600))*time.Millisecond)
+				cluster.Sleep(ctx, time.Duration(200+k.r.IntN(600))*time.Millisecond)
 			}
 		})
 	}

@@ -19,7 +19,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/stavedb/stave/cmd/internal/chaos/testcluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 	"github.com/stavedb/stave/internal/zookeeper"
 	"github.com/stavedb/stave/raftnode"
@@ -36,7 +36,7 @@ type machine struct {
 	images  int // number of directory copies
 	dir     string
 	initial map[string]string
-	clock   *testcluster.Clock
+	clock   *cluster.Clock
 	log     *recorder
 	fsync   atomic.Int64            // additional nanoseconds per fsync (see slowDisks)
 	retired bool                    // true if the machine was replaced; its node has been or will be removed
@@ -114,7 +114,7 @@ func (p *port) Dial(ctx context.Context, addr string) (net.Conn, error) {
 // file, and half afterward. A process that is killed during the first half loses the bytes, as in a
 // power loss.
 type disk struct {
-	*testcluster.Disk
+	*cluster.Disk
 	dead  atomic.Bool
 	takes time.Duration
 	fsync *atomic.Int64 // points to machine.fsync
@@ -174,16 +174,16 @@ func (w *world) newMachine(id string, initial map[string]string) *machine {
 	}
 	m := &machine{
 		id: id, name: name, addr: name + ":7001", dir: filepath.Join(w.cfg.Dir, name), initial: maps.Clone(initial),
-		clock: testcluster.NewClock(), log: &recorder{},
+		clock: cluster.NewClock(), log: &recorder{},
 	}
 	for _, o := range w.machines {
 		w.net.Delay(m.name, o.name, w.latency)
 		w.net.Delay(o.name, m.name, w.latency)
 	}
-	w.net.Delay(m.name, testcluster.ClientHost, w.latency)
-	w.net.Delay(testcluster.ClientHost, m.name, w.latency)
+	w.net.Delay(m.name, cluster.ClientHost, w.latency)
+	w.net.Delay(cluster.ClientHost, m.name, w.latency)
 	w.assignIP(m)
-	testcluster.DropToDeadAddress(w.net, m.name)
+	cluster.DropToDeadAddress(w.net, m.name)
 	w.machines = append(w.machines, m)
 	return m
 }
@@ -215,7 +215,7 @@ func (w *world) start(m *machine) {
 	ctx, cancel := context.WithCancel(context.Background())
 	p := &process{
 		m: m, cancel: cancel, opened: make(chan struct{}), port: &port{Network: w.net.Host(m.name)},
-		disk: &disk{Disk: testcluster.NewDisk(), takes: w.writeLatency, fsync: &m.fsync},
+		disk: &disk{Disk: cluster.NewDisk(), takes: w.writeLatency, fsync: &m.fsync},
 	}
 	cfg := raftnode.Config{
 		ID: m.id, Dir: m.dir, RaftAddr: m.ip + ":7001", AdvertiseRaft: m.addr, APIAddr: m.addr, InitialCluster: initial,
@@ -260,7 +260,7 @@ func (w *world) kill(m *machine) error {
 	m.current.Store(nil)
 	w.record("kill", "kill %s", m.name)
 	w.background.Go(func() {
-		_ = p.disk.Set(testcluster.DiskHealthy) //nolint:errcheck // the mode is valid
+		_ = p.disk.Set(cluster.DiskHealthy) //nolint:errcheck // the mode is valid
 		p.close()
 		_ = os.RemoveAll(was) //nolint:errcheck // any leftovers are removed when the test ends
 	})
@@ -286,7 +286,7 @@ func (w *world) stop(m *machine) {
 		return
 	}
 	w.record("stop", "stop %s", m.name)
-	_ = p.disk.Set(testcluster.DiskHealthy) //nolint:errcheck // the mode is valid
+	_ = p.disk.Set(cluster.DiskHealthy) //nolint:errcheck // the mode is valid
 	p.close()
 	m.current.Store(nil)
 }

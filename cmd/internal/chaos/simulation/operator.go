@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/cmd/internal/chaos/testcluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -160,6 +160,6 @@ func (o *operator) until(ctx context.Context, what string, do func(context.Conte
 			o.w.record("members", "%s: %v", what, err)
 			last = text
 		}
-		testcluster.Sleep(ctx, 200*time.Millisecond)
+		cluster.Sleep(ctx, 200*time.Millisecond)
 	}
 }

@@ -13,8 +13,8 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/cmd/internal/chaos/testcluster"
-	"github.com/stavedb/stave/cmd/internal/chaos/testhistory"
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/history"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -83,7 +83,7 @@ func (w *world) end() {
 	w.connect()
 	for _, m := range w.all() {
 		if p := m.process(); p != nil {
-			_ = p.disk.Set(testcluster.DiskHealthy) //nolint:errcheck // the mode is valid
+			_ = p.disk.Set(cluster.DiskHealthy) //nolint:errcheck // the mode is valid
 			p.port.dead.Store(true)
 			w.net.Crash(m.name)
 			w.background.Go(p.close)
@@ -95,7 +95,7 @@ func (w *world) end() {
 // injectFaults injects a random sequence of faults, some of which overlap.
 func (s *simulation) injectFaults(ctx context.Context) error {
 	r := s.w.r
-	testcluster.Sleep(ctx, 2*time.Second)
+	cluster.Sleep(ctx, 2*time.Second)
 	for range 3 + r.IntN(5) {
 		s.w.calls.quiet.Store(false)
 		for range 1 + r.IntN(2) {
@@ -106,9 +106,9 @@ func (s *simulation) injectFaults(ctx context.Context) error {
 			if err := f.do(ctx, s); err != nil {
 				return fmt.Errorf("%s: %w", f.kind, err)
 			}
-			testcluster.Sleep(ctx, time.Duration(r.IntN(700))*time.Millisecond)
+			cluster.Sleep(ctx, time.Duration(r.IntN(700))*time.Millisecond)
 		}
-		testcluster.Sleep(ctx, time.Duration(500+r.IntN(3000))*time.Millisecond)
+		cluster.Sleep(ctx, time.Duration(500+r.IntN(3000))*time.Millisecond)
 		if r.IntN(4) > 0 {
 			if err := s.w.heal(); err != nil {
 				return err
@@ -118,7 +118,7 @@ func (s *simulation) injectFaults(ctx context.Context) error {
 					return err
 				}
 			}
-			testcluster.Sleep(ctx, time.Duration(r.IntN(3000))*time.Millisecond)
+			cluster.Sleep(ctx, time.Duration(r.IntN(3000))*time.Millisecond)
 		}
 	}
 	return nil
@@ -143,7 +143,7 @@ func (s *simulation) readEverywhere(ctx context.Context) error {
 			if s.w.now() > end {
 				return fmt.Errorf("%s is not serving reads %s after healing: %w; %s", m.name, convergeTimeout, err, s.w.state())
 			}
-			testcluster.Sleep(ctx, 20*time.Millisecond) // an isolated node fails the read immediately
+			cluster.Sleep(ctx, 20*time.Millisecond) // an isolated node fails the read immediately
 		}
 	}
 	return nil
@@ -223,7 +223,7 @@ func (s *simulation) equal(ctx context.Context) error {
 		if s.w.now() > end {
 			return fmt.Errorf("members have not converged %s after the load stopped; %s", convergeTimeout, s.w.state())
 		}
-		testcluster.Sleep(ctx, 50*time.Millisecond)
+		cluster.Sleep(ctx, 50*time.Millisecond)
 	}
 }
 
@@ -254,7 +254,7 @@ func (c *calls) saw(by string, call time.Duration, st *state.State, last int) {
 	now := c.w.now()
 	for _, o := range c.Objects(last) {
 		seen := see(st, o)
-		c.Add(testhistory.Op{Caller: 10, Object: o, Call: call, Return: now, Read: &seen, Revision: st.Revision()})
+		c.Add(history.Op{Caller: 10, Object: o, Call: call, Return: now, Read: &seen, Revision: st.Revision()})
 	}
 }
 

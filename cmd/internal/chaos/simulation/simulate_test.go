@@ -17,9 +17,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stavedb/stave/cmd/internal/chaos/history"
+	"github.com/stavedb/stave/cmd/internal/chaos/report"
 	"github.com/stavedb/stave/cmd/internal/chaos/simulation"
-	"github.com/stavedb/stave/cmd/internal/chaos/testhistory"
-	"github.com/stavedb/stave/cmd/internal/chaos/testreport"
 )
 
 var (
@@ -48,8 +48,8 @@ const reportLine = "report: "
 func TestSimulate(t *testing.T) {
 	simulateSeeds(t, "simulate-nodes", func(ctx context.Context, cfg simulation.Config) check {
 		h := simulation.Run(ctx, cfg)
-		return func() *testhistory.Result {
-			return &testhistory.Result{History: h.Calls(), Report: h.Check(), Logs: h.Logs()}
+		return func() *history.Result {
+			return &history.Result{History: h.Calls(), Report: h.Check(), Logs: h.Logs()}
 		}
 	})
 }
@@ -58,14 +58,14 @@ func TestSimulate(t *testing.T) {
 func TestSimulateRows(t *testing.T) {
 	simulateSeeds(t, "simulate-rows", func(ctx context.Context, cfg simulation.Config) check {
 		r := simulation.RunRows(ctx, cfg)
-		return func() *testhistory.Result { return r }
+		return func() *history.Result { return r }
 	})
 }
 
 // A scenario runs in a bubble, and returns a check that is called outside of the bubble.
 type (
 	scenario func(context.Context, simulation.Config) check
-	check    func() *testhistory.Result
+	check    func() *history.Result
 )
 
 // simulateSeeds runs each seed in its own process, so that a panic or hang does not affect the
@@ -80,7 +80,7 @@ func simulateSeeds(t *testing.T, target string, run scenario) {
 		t.Fatal(err)
 	}
 	var mu sync.Mutex // guards the variables below
-	total, next, made, failed := testhistory.Report{Counts: map[string]int{}}, *seed, 0, 0
+	total, next, made, failed := history.Report{Counts: map[string]int{}}, *seed, 0, 0
 	take := func() (uint64, bool) {
 		mu.Lock()
 		defer mu.Unlock()
@@ -118,10 +118,10 @@ func simulateSeeds(t *testing.T, target string, run scenario) {
 }
 
 // add adds the report from one seed's output to the running total.
-func add(total *testhistory.Report, out string) {
+func add(total *history.Report, out string) {
 	_, line, _ := strings.Cut(out, reportLine)
 	line, _, _ = strings.Cut(line, "\n")
-	var r testhistory.Report
+	var r history.Report
 	if json.Unmarshal([]byte(line), &r) != nil {
 		return // the process exited before printing its report
 	}
@@ -175,7 +175,7 @@ func simulate(t *testing.T, target string, run scenario) {
 		}
 	}()
 	started := time.Now()
-	checkHistory, left := history(t, cfg, run)
+	checkHistory, left := historyOf(t, cfg, run)
 	made := time.Since(started)
 	result := checkHistory()
 	r := result.Report
@@ -191,8 +191,8 @@ func simulate(t *testing.T, target string, run scenario) {
 		(time.Since(started) - made).Round(time.Millisecond))
 	if problems := r.Problems(); len(problems) > 0 {
 		name := fmt.Sprint(target, "-", *seed)
-		saved, err := testreport.Write(filepath.Join(artifactDir(), name),
-			testreport.Run{Name: name, Setup: "simulation", Repeat: repeat}, result)
+		saved, err := report.Write(filepath.Join(artifactDir(), name),
+			report.Run{Name: name, Setup: "simulation", Repeat: repeat}, result)
 		t.Errorf("seed %d: %d problems\n  %s\nreport saved in %s %v; %s", *seed, len(problems),
 			strings.Join(problems, "\n  "), saved.File, err, again)
 	}
@@ -206,9 +206,9 @@ var (
 	working = regexp.MustCompile(`\[[^(\]]*, synctest`)
 )
 
-// history runs a simulation in a bubble. The string result contains the stacks of any goroutines
+// historyOf runs a simulation in a bubble. The string result contains the stacks of any goroutines
 // that outlived their nodes.
-func history(t *testing.T, cfg simulation.Config, run scenario) (c check, left string) {
+func historyOf(t *testing.T, cfg simulation.Config, run scenario) (c check, left string) {
 	defer func() {
 		if p := recover(); p != nil && c != nil {
 			left = fmt.Sprintf("%v\n%s", p, stacks())

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/cmd/internal/chaos/testcluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 	"github.com/stavedb/stave/internal/testing/memnet"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -40,7 +40,7 @@ type world struct {
 	cfg     Config
 	r       *rand.Rand
 	net     *memnet.Network
-	dns     *testcluster.DNS
+	dns     *cluster.DNS
 	started time.Time
 	calls   *calls
 
@@ -59,7 +59,7 @@ type world struct {
 	first    map[string]string
 	cuts     map[[2]string]bool
 	frozen   map[string]bool
-	events   []testcluster.Event
+	events   []cluster.Event
 	counts   map[string]int
 	lastIP   netip.Addr
 }
@@ -72,7 +72,7 @@ func newWorld(cfg Config) *world {
 		writeLatency: time.Duration(100+r.IntN(8000)) * time.Microsecond,
 		cuts:         map[[2]string]bool{}, frozen: map[string]bool{}, counts: map[string]int{}, lastIP: firstIP,
 	}
-	w.dns = testcluster.NewDNS(func(effect string) {
+	w.dns = cluster.NewDNS(func(effect string) {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		w.counts[effect]++
@@ -94,7 +94,7 @@ func (w *world) record(kind, format string, args ...any) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.counts[kind]++
-	w.events = append(w.events, testcluster.Event{At: w.now(), Kind: kind, Text: fmt.Sprintf(format, args...)})
+	w.events = append(w.events, cluster.Event{At: w.now(), Kind: kind, Text: fmt.Sprintf(format, args...)})
 }
 
 // members returns the machines that are members or are being added.
@@ -226,7 +226,7 @@ func (w *world) freeze(m *machine, on bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.frozen[m.name] = on
-	w.applyLinks(m.name, testcluster.ClientHost)
+	w.applyLinks(m.name, cluster.ClientHost)
 	for _, o := range w.machines {
 		if o != m {
 			w.applyLinks(m.name, o.name)
@@ -241,7 +241,7 @@ func (w *world) connect() {
 	defer w.mu.Unlock()
 	w.cuts, w.frozen = map[[2]string]bool{}, map[string]bool{}
 	for _, a := range w.machines {
-		w.net.Heal(a.name, testcluster.ClientHost)
+		w.net.Heal(a.name, cluster.ClientHost)
 		for _, b := range w.machines {
 			if a != b {
 				w.net.Heal(a.name, b.name)
@@ -261,7 +261,7 @@ func (w *world) heal() error {
 	for _, m := range w.members() {
 		m.fsync.Store(0)
 		if m.process() != nil {
-			if err := m.process().disk.Set(testcluster.DiskHealthy); err != nil {
+			if err := m.process().disk.Set(cluster.DiskHealthy); err != nil {
 				return err
 			}
 			if err := m.process().exitErr(); err != nil {
@@ -290,7 +290,7 @@ func (w *world) Counts() map[string]int {
 }
 
 // Events returns all events in order.
-func (w *world) Events() []testcluster.Event {
+func (w *world) Events() []cluster.Event {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return slices.Clone(w.events)
@@ -332,5 +332,5 @@ func (w *world) move(m *machine) {
 	m.addr = fmt.Sprintf("%s.%d:7001", m.name, m.moves)
 	w.assignIP(m)
 	w.counts["address"]++
-	w.events = append(w.events, testcluster.Event{At: w.now(), Kind: "address", Text: m.name + " moved to " + m.addr})
+	w.events = append(w.events, cluster.Event{At: w.now(), Kind: "address", Text: m.name + " moved to " + m.addr})
 }

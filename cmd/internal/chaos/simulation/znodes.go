@@ -11,8 +11,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/stavedb/stave/cmd/internal/chaos/testcluster"
-	"github.com/stavedb/stave/cmd/internal/chaos/testhistory"
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/history"
 	"github.com/stavedb/stave/internal/base/admission"
 	zk "github.com/stavedb/stave/internal/testing/testzk"
 	"github.com/stavedb/stave/internal/zookeeper"
@@ -42,7 +42,7 @@ func (p *process) serveZooKeeper(log *slog.Logger) error {
 }
 
 func (w *world) dialZooKeeper(ctx context.Context, m *machine) (net.Conn, error) {
-	return w.net.Host(testcluster.ClientHost).Dial(ctx, m.zooKeeperAddr())
+	return w.net.Host(cluster.ClientHost).Dial(ctx, m.zooKeeperAddr())
 }
 
 // runZnodeLoad runs the znode workloads until ctx is done. The clients also try to connect to
@@ -51,7 +51,7 @@ func (w *world) runZnodeLoad(ctx context.Context) {
 	if !w.usesZnodes() {
 		return
 	}
-	load := &testhistory.ZnodeLoad{
+	load := &history.ZnodeLoad{
 		H: w.calls.History, Seed: w.cfg.Seed, Quiet: w.calls.quiet.Load,
 		Dial: func(ctx context.Context, r *rand.Rand) (net.Conn, error) {
 			return w.dialZooKeeper(ctx, pick(r, w.all()))
@@ -59,7 +59,7 @@ func (w *world) runZnodeLoad(ctx context.Context) {
 	}
 	var callers sync.WaitGroup
 	for i, kind := range []string{
-		testhistory.ZnodeRegisters, testhistory.ZnodeOrder, testhistory.ZnodeWatches, testhistory.ZnodeLocks,
+		history.ZnodeRegisters, history.ZnodeOrder, history.ZnodeWatches, history.ZnodeLocks,
 	} {
 		for k := range 2 {
 			callers.Go(func() { load.Run(ctx, kind, 30+2*i+k, 150*time.Millisecond) })
@@ -74,7 +74,7 @@ func (w *world) checkZooKeeperPorts(ctx context.Context) error {
 		return nil
 	}
 	for _, m := range w.members() {
-		err := testcluster.Until(ctx, writeTimeout, func(ctx context.Context) string {
+		err := cluster.Until(ctx, writeTimeout, func(ctx context.Context) string {
 			if err := w.writeZnode(ctx, m); err != nil {
 				return err.Error()
 			}

@@ -12,7 +12,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
-	"github.com/stavedb/stave/cmd/internal/chaos/testcluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 	"github.com/stavedb/stave/examples/bucketkv/kv"
 	"github.com/stavedb/stave/routing"
 )
@@ -86,7 +86,7 @@ func (s *Servers) Write(ctx context.Context, writers int, seed uint64) (Written,
 		})
 	}
 	r := rand.New(rand.NewPCG(seed, uint64(writers)))
-	for testcluster.Sleep(ctx, partitionEvery); ctx.Err() == nil; testcluster.Sleep(ctx, partitionEvery) {
+	for cluster.Sleep(ctx, partitionEvery); ctx.Err() == nil; cluster.Sleep(ctx, partitionEvery) {
 		// The rescale may fail, in which case the next partition has the old bucket count.
 		_, _ = c.Do(ctx, catalog.RescaleTable{Table: table, Buckets: 1 + r.Int32N(8)}) //nolint:errcheck // see above
 		newest.Add(1)
@@ -135,12 +135,12 @@ func (w *writer) put(newest int, sum *Written) error {
 	route, err := w.t.Put(ctx, k.row(), []byte(strconv.Itoa(f.tried)))
 	if err != nil {
 		sum.Rejected++
-		testcluster.Sleep(ctx, 50*time.Millisecond)
+		cluster.Sleep(ctx, 50*time.Millisecond)
 		return nil
 	}
 	sum.Acked++
 	f.acked = f.tried
-	testcluster.Sleep(ctx, 5*time.Millisecond)
+	cluster.Sleep(ctx, 5*time.Millisecond)
 	return f.at(k, route)
 }
 

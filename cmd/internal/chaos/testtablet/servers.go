@@ -22,7 +22,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
-	"github.com/stavedb/stave/cmd/internal/chaos/testcluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 	"github.com/stavedb/stave/examples/bucketkv/kv"
 )
 
@@ -35,7 +35,7 @@ const ttl = 2 * time.Second
 
 // Servers is a set of tablet servers that share one directory.
 type Servers struct {
-	c   *testcluster.Cluster
+	c   *cluster.Cluster
 	dir string
 
 	mu      sync.Mutex
@@ -43,7 +43,7 @@ type Servers struct {
 }
 
 // New returns an empty set of tablet servers for a cluster.
-func New(c *testcluster.Cluster) *Servers {
+func New(c *cluster.Cluster) *Servers {
 	return &Servers{c: c, dir: filepath.Join(c.Dir(), "buckets"), running: map[int]*exec.Cmd{}}
 }
 

@@ -1,0 +1,304 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+)
+
+// link describes the faults on one direction of the connection between two hosts.
+type link struct {
+	cut    bool // packets are dropped
+	reject bool // packets are dropped, and their sender receives a TCP reset
+	flaps  bool // the link is cut half of the time
+	delay  time.Duration
+	loss   int   // percentage of packets that are dropped
+	rate   int64 // limit in bits per second, or 0
+}
+
+// links contains the faults on each link, keyed by (from, to). It omits links without faults.
+type links map[[2]string]link
+
+// connected reports whether two hosts can permanently exchange messages.
+func (all links) connected(a, b string) bool {
+	open := func(l link) bool { return !l.cut && !l.reject && !l.flaps }
+	return open(all[[2]string{a, b}]) && open(all[[2]string{b, a}])
+}
+
+// reachMajority reports whether one of the healthy nodes is connected to a quorum of them, counting
+// itself, and the clients are connected to a node of that quorum.
+func (all links) reachMajority(healthy []string, quorum int) bool {
+	return slices.ContainsFunc(healthy, func(leader string) bool {
+		peers := slices.DeleteFunc(slices.Clone(healthy), func(id string) bool { return !all.connected(leader, id) })
+		return len(peers) >= quorum && slices.ContainsFunc(peers, func(id string) bool {
+			return all.connected(ClientHost, id)
+		})
+	})
+}
+
+// network contains the network faults of a cluster.
+type network struct {
+	mu    sync.Mutex
+	links links
+	// stalled contains the links that are cut for the moment to imitate packet loss. The down field
+	// is true while the flapping links are cut.
+	stalled map[[2]string]bool
+	down    bool
+	// loops contains a function for each background loop that stops it and returns its error.
+	loops map[string]func() error
+}
+
+func (n *network) faults() links {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return maps.Clone(n.links)
+}
+
+// update changes the network faults and passes the result to the backend.
+func (c *Cluster) update(change func(n *network)) error {
+	n := &c.net
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	change(n)
+	now := links{}
+	for k, l := range n.links {
+		l.cut = l.cut || n.stalled[k] || l.flaps && n.down
+		now[k] = l
+	}
+	return c.b.setLinks(now)
+}
+
+// inject applies a fault to the given links, all at once, and records it. The kind of the event is
+// the first word of its text.
+func (c *Cluster) inject(f Feature, on [][2]string, fault func(*link), format string, args ...any) error {
+	if err := c.Supports(f); err != nil {
+		return err
+	}
+	err := c.update(func(n *network) {
+		if n.links == nil {
+			n.links = links{}
+		}
+		for _, k := range on {
+			l := n.links[k]
+			fault(&l)
+			n.links[k] = l
+		}
+	})
+	if err == nil {
+		kind, _, _ := strings.Cut(format, " ")
+		c.record(kind, format, args...)
+	}
+	return err
+}
+
+func cut(l *link) { l.cut = true }
+
+// directed returns the links from each of the first hosts to each of the second.
+func directed(from, to []string) (out [][2]string) {
+	for _, a := range from {
+		for _, b := range to {
+			if a != b {
+				out = append(out, [2]string{a, b})
+			}
+		}
+	}
+	return out
+}
+
+// between returns the links between two groups of hosts, in both directions.
+func between(group []string, others ...string) [][2]string {
+	return append(directed(group, others), directed(others, group)...)
+}
+
+// peers returns the hosts that exchange Raft messages.
+func (c *Cluster) peers() []string { return slices.Concat(c.ids, c.spares, []string{ArchiveHost}) }
+
+// servers returns the hosts that accept connections.
+func (c *Cluster) servers() []string { return append(c.peers(), c.Tablets()...) }
+
+// Cut blocks traffic in one direction. Either host can be ClientHost or ArchiveHost.
+func (c *Cluster) Cut(from, to string) error {
+	return c.inject(LinkFaults, [][2]string{{from, to}}, cut, "cut %s > %s", from, to)
+}
+
+// Partition cuts all links between the given groups of nodes. The archive remains connected only to
+// the largest group. Clients can still reach every group.
+func (c *Cluster) Partition(groups ...[]string) error {
+	largest := 0
+	for i, g := range groups {
+		if len(g) > len(groups[largest]) {
+			largest = i
+		}
+	}
+	var names []string
+	var on [][2]string
+	for i, g := range groups {
+		names = append(names, strings.Join(g, " "))
+		on = append(on, between(g, slices.Concat(groups[:i]...)...)...)
+		if i != largest {
+			on = append(on, between(g, ArchiveHost)...)
+		}
+	}
+	return c.inject(LinkFaults, on, cut, "partition %s", strings.Join(names, " | "))
+}
+
+// Isolate partitions a node from all other nodes. If clients is true, it also partitions the node
+// from the clients and the tablet servers.
+func (c *Cluster) Isolate(id string, clients bool) error {
+	if clients {
+		return c.inject(LinkFaults, between(c.hosts(), id), cut, "isolate %s from nodes and clients", id)
+	}
+	return c.inject(LinkFaults, between(c.peers(), id), cut, "isolate %s", id)
+}
+
+// Reject partitions a node from all other nodes like a firewall that responds with TCP resets.
+func (c *Cluster) Reject(id string) error {
+	return c.inject(Rejects, between(c.peers(), id), func(l *link) { l.reject = true }, "reject %s", id)
+}
+
+// OneWay blocks a node's incoming Raft traffic if inbound is true, and its outgoing Raft traffic
+// otherwise.
+func (c *Cluster) OneWay(id string, inbound bool) error {
+	if inbound {
+		return c.inject(LinkFaults, directed(c.peers(), []string{id}), cut, "one-way inbound %s", id)
+	}
+	return c.inject(LinkFaults, directed([]string{id}, c.peers()), cut, "one-way outbound %s", id)
+}
+
+// Bridge splits the other nodes into two halves that cannot reach each other. Both halves can still
+// reach the given node.
+func (c *Cluster) Bridge(id string) error {
+	others := slices.DeleteFunc(c.Nodes(), func(o string) bool { return o == id })
+	return c.inject(LinkFaults, between(others[:len(others)/2], others[len(others)/2:]...), cut, "bridge %s", id)
+}
+
+// MinRing is the smallest number of nodes that can form a ring of majorities. In a smaller ring,
+// all nodes are neighbors.
+const MinRing = 4
+
+// Ring arranges nodes in a circle, in which each node can reach only as many neighbors as it needs
+// for a majority. No two nodes reach the same majority.
+func (c *Cluster) Ring(ids []string) error {
+	n := len(ids)
+	if n < MinRing {
+		return fmt.Errorf("a ring of %d nodes cuts no link: want at least %d nodes", n, MinRing)
+	}
+	reach := (n/2 + 1) / 2 // neighbors on each side
+	var on [][2]string
+	for i, id := range ids {
+		for distance := reach + 1; distance < n-reach; distance++ {
+			on = append(on, [2]string{id, ids[(i+distance)%n]})
+		}
+	}
+	return c.inject(LinkFaults, on, cut, "ring %s", strings.Join(ids, " "))
+}
+
+// Slow delays all traffic to and from a node.
+func (c *Cluster) Slow(id string, by time.Duration) error {
+	return c.inject(LinkFaults, between(c.hosts(), id), func(l *link) { l.delay = by }, "slow %s %s", id, by)
+}
+
+// Throttle limits the bandwidth of each link between a node and the other nodes, in each direction.
+func (c *Cluster) Throttle(id string, bitsPerSecond int64) error {
+	return c.inject(RateLimits, between(slices.Concat(c.ids, c.spares), id), func(l *link) { l.rate = bitsPerSecond },
+		"throttle %s %dkbit", id, bitsPerSecond/1000)
+}
+
+// Reset resets all connections of a node.
+func (c *Cluster) Reset(id string) error {
+	if err := c.Supports(Resets); err != nil {
+		return err
+	}
+	c.record("reset", "reset %s", id)
+	return c.b.reset(id, slices.DeleteFunc(c.hosts(), func(h string) bool { return h == id })...)
+}
+
+// Flap cuts and restores the links between a node and the other nodes, and changes their state
+// after each period. All flapping links have the period of the latest call.
+func (c *Cluster) Flap(id string, period time.Duration) error {
+	err := c.inject(LinkFaults, between(slices.Concat(c.ids, c.spares), id), func(l *link) { l.flaps = true },
+		"flap %s %s", id, period)
+	if err != nil {
+		return err
+	}
+	return c.loop("flap", period, func() error { return c.update(func(n *network) { n.down = !n.down }) })
+}
+
+// Drop drops a percentage of the packets among the initial nodes, the tablet servers and the
+// clients.
+//
+// Only the netns backend has packets. The others imitate the effect on TCP connections: every
+// 50 ms, each link stalls with the given probability, and occasionally a connection is reset.
+func (c *Cluster) Drop(percent int, seed uint64) error {
+	servers := slices.Concat(c.ids, c.Tablets())
+	on := directed(servers, append(slices.Clone(servers), ClientHost))
+	if c.Kind() == Netns {
+		on = append(on, directed([]string{ClientHost}, servers)...)
+	}
+	err := c.inject(LinkFaults, on, func(l *link) { l.loss = percent }, "drop %d%%", percent)
+	if err != nil || c.Kind() == Netns {
+		return err
+	}
+	r := rand.New(rand.NewPCG(seed, 1))
+	return c.loop("drop", 50*time.Millisecond, func() error {
+		stalled := map[[2]string]bool{}
+		var errs []error
+		for _, k := range on {
+			stalled[k] = r.IntN(100) < percent
+			if r.IntN(100*50) < percent {
+				errs = append(errs, c.b.reset(k[0], k[1]))
+			}
+		}
+		return errors.Join(append(errs, c.update(func(n *network) { n.stalled = stalled }))...)
+	})
+}
+
+// loop calls step periodically in the background until it fails or the cluster is healed. It
+// replaces the loop that has the same name.
+func (c *Cluster) loop(name string, period time.Duration, step func() error) error {
+	ctx, cancel := context.WithCancel(context.Background())
+	done := make(chan error, 1)
+	go func() {
+		var err error
+		for ; err == nil && ctx.Err() == nil; Sleep(ctx, period) {
+			err = step()
+		}
+		done <- err
+	}()
+	c.net.mu.Lock()
+	if c.net.loops == nil {
+		c.net.loops = map[string]func() error{}
+	}
+	stop := c.net.loops[name]
+	c.net.loops[name] = func() error {
+		cancel()
+		return <-done
+	}
+	c.net.mu.Unlock()
+	if stop == nil {
+		return nil
+	}
+	return stop()
+}
+
+func (c *Cluster) stopLoops() error {
+	c.net.mu.Lock()
+	loops := c.net.loops
+	c.net.loops = nil
+	c.net.mu.Unlock()
+	var errs []error
+	for _, stop := range loops {
+		errs = append(errs, stop())
+	}
+	return errors.Join(errs...)
+}
+
+func (c *Cluster) healLinks() error {
+	return errors.Join(c.stopLoops(), c.update(func(n *network) { n.links, n.stalled, n.down = nil, nil, false }))
+}

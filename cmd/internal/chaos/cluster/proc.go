@@ -1,0 +1,475 @@
+package cluster
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/stavedb/stave/cmd/internal/chaos/replica"
+	"github.com/stavedb/stave/raftnode"
+)
+
+// fabric is the network that connects processes.
+type fabric interface {
+	kind() string
+	supports(f Feature) error
+	addrs(host string) hostAddrs
+	// network returns the network of a host that runs in this process.
+	network(host string) raftnode.Network
+	// proxies returns the network of a child process that calls NodeSeams.
+	proxies(host string) proxiedNetwork
+	// start starts a process on a host.
+	start(host string, cmd *exec.Cmd) error
+	// probe connects to an address, regardless of any faults.
+	probe(ctx context.Context, addr string) (net.Conn, error)
+	setLinks(all links) error
+	reset(host string, peers ...string) error
+	close() error
+}
+
+// hostAddrs contains the addresses that a node listens on.
+type hostAddrs struct {
+	raft, api, http, zooKeeper string
+	advertisedRaft             string // empty if it equals raft
+}
+
+// proc runs every node as a process.
+type proc struct {
+	fabric
+	cfg     Config
+	ids     []string // the initial nodes, the spares and the tablet servers
+	initial []string // an "id=addr" string for each initial node
+	images  map[string]*Image
+	scraper *scraper // nil unless the nodes are unmodified binaries
+	// upgraded maps a node ID to true while the node uses cfg.UpgradeBinary.
+	upgraded sync.Map
+
+	mu         sync.Mutex
+	procs      map[string]*process
+	modes      map[string]DiskMode // the last mode set for each node
+	unexpected []string
+}
+
+// process is one running node.
+type process struct {
+	cmd       *exec.Cmd
+	in        io.WriteCloser
+	out       *bufio.Reader
+	controlMu sync.Mutex
+	exited    chan struct{}
+	err       error // nil or an *exec.ExitError, valid once the exited channel is closed
+	// broke is true if the disk has ever been in mode DiskBroken, which makes a node exit. It is
+	// guarded by proc.mu.
+	broke bool
+}
+
+// newProc takes ownership of the fabric.
+func newProc(cfg Config, f fabric, ids, spares []string) (*proc, error) {
+	p := &proc{
+		fabric: f, cfg: cfg, ids: slices.Concat(ids, spares, cfg.TabletIDs()), images: map[string]*Image{},
+		procs: map[string]*process{}, modes: map[string]DiskMode{},
+	}
+	var err error
+	if len(cfg.Binaries) > 0 {
+		if p.scraper, err = newScraper(cfg, f.probe); err != nil {
+			return nil, errors.Join(err, p.close())
+		}
+	}
+	for _, id := range ids {
+		p.initial = append(p.initial, id+"="+p.raftAddr(id))
+		if cfg.OwnDisks == 0 {
+			continue
+		}
+		img, err := NewImage(filepath.Join(cfg.Dir, id), cfg.OwnDisks)
+		if err != nil {
+			return nil, errors.Join(err, p.close())
+		}
+		p.images[id] = img
+	}
+	return p, nil
+}
+
+func (p *proc) raftAddr(id string) string {
+	return cmp.Or(p.addrs(id).advertisedRaft, p.addrs(id).raft)
+}
+func (p *proc) apiAddr(id string) string       { return p.addrs(id).api }
+func (p *proc) zooKeeperAddr(id string) string { return p.addrs(id).zooKeeper }
+func (p *proc) dir(id string) string           { return filepath.Join(p.cfg.Dir, id, "data") }
+
+func (p *proc) dial(ctx context.Context, addr string) (net.Conn, error) {
+	return p.network(ClientHost).Dial(ctx, addr)
+}
+
+func (p *proc) supports(f Feature) error {
+	switch f {
+	case DiskFaults, ClockJumps:
+		if p.scraper != nil {
+			return unsupported(f, "an unmodified binary has no fault injection hooks")
+		}
+		return nil
+	case PowerLoss:
+		if p.cfg.OwnDisks == 0 {
+			return cmp.Or(CanLosePower(), unsupported(f, "the nodes do not have their own disks"))
+		}
+		return nil
+	default:
+		return p.fabric.supports(f)
+	}
+}
+
+// command returns a command for a process on the given host. The process connects to other hosts
+// through that host's proxies.
+func (p *proc) command(host string, args ...string) *exec.Cmd {
+	if binary := p.cfg.Binaries[host]; binary != "" {
+		if upgraded, _ := p.upgraded.Load(host); upgraded == true {
+			binary = p.cfg.UpgradeBinary
+		}
+		return exec.Command(binary, args...)
+	}
+	network, err := json.Marshal(p.proxies(host))
+	if err != nil {
+		panic(err) // cannot fail, because the fields are strings and a bool
+	}
+	cmd := p.cfg.Command(host, args...)
+	cmd.Env = append(cmd.Environ(), nodeEnv+"="+string(network), "STAVE_CERTS_DIR="+p.cfg.certsDir(host))
+	return cmd
+}
+
+func (p *proc) start(id string) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.procs[id] != nil {
+		return fmt.Errorf("%s is already running", id)
+	}
+	if err := os.MkdirAll(filepath.Join(p.cfg.Dir, id), 0o755); err != nil {
+		return err
+	}
+	args := []string{
+		"server", "--id", id, "--data-dir", p.dir(id), "--raft-addr", p.addrs(id).raft, "--api-addr", p.apiAddr(id),
+		"--advertise-raft", p.raftAddr(id), "--http-addr", p.addrs(id).http, "--zookeeper-addr", p.zooKeeperAddr(id),
+		"--initial-cluster", strings.Join(p.initial, ","),
+		"--snapshot-threshold", fmt.Sprint(p.cfg.SnapshotThreshold), "--snapshot-interval", p.cfg.SnapshotInterval.String(),
+		"--certs-dir", p.cfg.certsDir(id),
+	}
+	if p.cfg.isTablet(id) {
+		cfg, err := json.Marshal(p.cfg.tablet(p, id))
+		if err != nil {
+			return err
+		}
+		args = []string{replica.Subcommand, string(cfg)}
+	}
+	x := &process{cmd: p.command(id, args...), exited: make(chan struct{})}
+	log, err := os.OpenFile(p.cfg.logFile(id), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
+	if err != nil {
+		return err
+	}
+	x.cmd.Stderr = log
+	if x.in, err = x.cmd.StdinPipe(); err != nil {
+		return err
+	}
+	out, err := x.cmd.StdoutPipe()
+	if err != nil {
+		return err
+	}
+	x.out = bufio.NewReader(out)
+	if err := p.fabric.start(id, x.cmd); err != nil {
+		return errors.Join(err, log.Close())
+	}
+	_ = log.Close() // the child process has its own descriptor
+	go func() {
+		st, err := x.cmd.Process.Wait()
+		if err == nil && !st.Success() {
+			err = &exec.ExitError{ProcessState: st}
+		}
+		x.err = err
+		close(x.exited)
+	}()
+	p.procs[id] = x
+	return nil
+}
+
+func (p *proc) get(id string) (*process, error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if x := p.procs[id]; x != nil {
+		return x, nil
+	}
+	return nil, fmt.Errorf("%s is not running", id)
+}
+
+// reap waits for a process to exit and removes it from procs.
+func (p *proc) reap(id string, x *process, within time.Duration) error {
+	select {
+	case <-x.exited:
+	case <-time.After(within):
+		return fmt.Errorf("%s did not exit within %s", id, within)
+	}
+	_ = x.in.Close()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	delete(p.procs, id)
+	return nil
+}
+
+func (p *proc) stop(_ context.Context, id string) error {
+	x, err := p.get(id)
+	if err != nil {
+		return err
+	}
+	if err := p.disk(id, DiskHealthy); err != nil {
+		return err
+	}
+	if err := x.cmd.Process.Signal(syscall.SIGTERM); err != nil {
+		return fmt.Errorf("%s exited unexpectedly: %w", id, err)
+	}
+	if err := p.reap(id, x, 30*time.Second); err != nil {
+		return err
+	}
+	if exit, ok := errors.AsType[*exec.ExitError](x.err); ok && !exit.Exited() && p.cfg.isTablet(id) {
+		return nil // the process was so new that it had no signal handler
+	}
+	return x.err
+}
+
+func (p *proc) kill(id string) error {
+	x, err := p.get(id)
+	if err != nil {
+		return err
+	}
+	mode, img := p.setMode(id, DiskHealthy), p.images[id]
+	select {
+	case <-x.exited:
+		p.mu.Lock()
+		broke := x.broke
+		p.mu.Unlock()
+		if x.err != nil && !broke {
+			p.reportUnexpected("%s exited unexpectedly: %v", id, x.err)
+		}
+	default:
+	}
+	_ = x.cmd.Process.Kill()
+	if mode == DiskFrozen && img != nil { // a process that is blocked in the kernel cannot exit until its disk is thawed
+		if err := img.Thaw(); err != nil {
+			return err
+		}
+	}
+	return p.reap(id, x, 10*time.Second)
+}
+
+// AwaitExit waits until a node exits on its own. It returns an *exec.ExitError if the exit code is
+// not 0. The sim backend returns an error that wraps ErrUnsupported.
+func (c *Cluster) AwaitExit(id string, within time.Duration) error {
+	p, ok := c.b.(*proc)
+	if !ok {
+		return fmt.Errorf("wait for exit: %w: the sim backend has no node processes", ErrUnsupported)
+	}
+	x, err := p.get(id)
+	if err != nil {
+		return err
+	}
+	if err := p.reap(id, x, within); err != nil {
+		return err
+	}
+	c.down(id)
+	return x.err
+}
+
+// ReplaceBinary stops a node if it is running, and starts it with Config.UpgradeBinary if upgrade is true, or
+// otherwise with its original binary. Later restarts use the same binary.
+func (c *Cluster) ReplaceBinary(ctx context.Context, id string, upgrade bool) error {
+	p, ok := c.b.(*proc)
+	if !ok || c.cfg.UpgradeBinary == "" {
+		return unsupported("upgrades", "the run has no --upgrade-binary")
+	}
+	binary := c.cfg.Binaries[id]
+	if binary == "" {
+		return fmt.Errorf("cannot replace the binary of %s, which is not a node", id)
+	}
+	if !c.IsDown(id) {
+		if err := c.Stop(ctx, id); err != nil {
+			return err
+		}
+	}
+	if p.upgraded.Store(id, upgrade); upgrade {
+		binary = c.cfg.UpgradeBinary
+	}
+	c.record("binary", "install %s on %s", binary, id)
+	return c.Start(id)
+}
+
+// hasExited reports whether the process of a node is gone. It is always false in the sim backend.
+func (c *Cluster) hasExited(id string) bool {
+	p, ok := c.b.(*proc)
+	if !ok {
+		return false
+	}
+	x, err := p.get(id)
+	if err != nil {
+		return true
+	}
+	select {
+	case <-x.exited:
+		return true
+	default:
+		return false
+	}
+}
+
+// setMode records the mode of a disk and returns the previous one.
+func (p *proc) setMode(id string, m DiskMode) DiskMode {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if x := p.procs[id]; x != nil && m == DiskBroken {
+		x.broke = true
+	}
+	before, faulty := p.modes[id]
+	if p.modes[id] = m; !faulty {
+		return DiskHealthy
+	}
+	return before
+}
+
+// powerLoss shuts down the node's file system without flushing it, and kills the node before the
+// node can react.
+func (p *proc) powerLoss(id string) error {
+	img := p.images[id]
+	if img == nil {
+		return fmt.Errorf("%s does not have its own disk", id)
+	}
+	if err := p.disk(id, DiskHealthy); err != nil { // a frozen file system cannot be shut down
+		return err
+	}
+	if err := p.signal(id, syscall.SIGSTOP); err != nil {
+		return err
+	}
+	return errors.Join(img.LosePower(), p.kill(id), img.Unmount(), img.Mount())
+}
+
+func (p *proc) signal(id string, sig syscall.Signal) error {
+	x, err := p.get(id)
+	if err != nil {
+		return err
+	}
+	// A disk fault may already have caused the process to exit.
+	if err := x.cmd.Process.Signal(sig); !errors.Is(err, os.ErrProcessDone) {
+		return err
+	}
+	return nil
+}
+
+func (p *proc) pause(id string) error  { return p.signal(id, syscall.SIGSTOP) }
+func (p *proc) resume(id string) error { return p.signal(id, syscall.SIGCONT) }
+
+// control sends a control command to a node process and waits for the response.
+func (p *proc) control(ctx context.Context, id, order string) (string, error) {
+	x, err := p.get(id)
+	if err != nil {
+		return "", err
+	}
+	type reply struct {
+		line string
+		err  error
+	}
+	ch := make(chan reply, 1)
+	go func() {
+		x.controlMu.Lock()
+		defer x.controlMu.Unlock()
+		if _, err := fmt.Fprintln(x.in, order); err != nil {
+			ch <- reply{"", err}
+			return
+		}
+		line, err := x.out.ReadString('\n')
+		ch <- reply{strings.TrimSpace(line), err}
+	}()
+	select {
+	case r := <-ch:
+		if msg, failed := strings.CutPrefix(r.line, "error "); failed {
+			return "", fmt.Errorf("%s: %s", id, msg)
+		}
+		return r.line, r.err
+	case <-ctx.Done():
+		return "", fmt.Errorf("%s is not responding: %w", id, ctx.Err())
+	}
+}
+
+func (p *proc) action(id, format string, args ...any) error {
+	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+	defer cancel()
+	_, err := p.control(ctx, id, fmt.Sprintf(format, args...))
+	return err
+}
+
+func (p *proc) disk(id string, mode DiskMode) error {
+	before, img := p.setMode(id, mode), p.images[id]
+	switch {
+	case before == mode:
+		return nil
+	case before == DiskFrozen && img != nil:
+		if err := img.Thaw(); err != nil {
+			return err
+		}
+	case mode == DiskFrozen && img != nil:
+		return img.Freeze()
+	}
+	return p.action(id, "disk %s", mode)
+}
+
+func (p *proc) clock(id string, by time.Duration) error { return p.action(id, "clock %s", by) }
+
+func (p *proc) status(ctx context.Context, id string) (Status, error) {
+	if p.scraper != nil {
+		return p.scraper.status(ctx, id, p.addrs(id).http)
+	}
+	line, err := p.control(ctx, id, "status")
+	if err != nil {
+		return Status{}, err
+	}
+	var st Status
+	if err := json.Unmarshal([]byte(line), &st); err != nil {
+		return Status{}, fmt.Errorf("decode status of %s from %q: %w", id, line, err)
+	}
+	return st, nil
+}
+
+func (p *proc) reportUnexpected(format string, args ...any) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.unexpected = append(p.unexpected, fmt.Sprintf(format, args...))
+}
+
+func (p *proc) unexpectedExits() []string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return slices.Clone(p.unexpected)
+}
+
+func (p *proc) close() error {
+	var errs []error
+	for _, id := range p.ids {
+		if x, err := p.get(id); err == nil {
+			_ = x.cmd.Process.Signal(syscall.SIGCONT)
+			errs = append(errs, p.kill(id))
+		}
+	}
+	for _, img := range p.images {
+		errs = append(errs, img.Keep())
+	}
+	clear(p.images)
+	if p.scraper != nil {
+		p.scraper.client.CloseIdleConnections()
+	}
+	return errors.Join(append(errs, p.fabric.close())...)
+}

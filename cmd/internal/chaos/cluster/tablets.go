@@ -1,0 +1,184 @@
+package cluster
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/cmd/internal/chaos/replica"
+	"github.com/stavedb/stave/internal/protocol/wire"
+)
+
+// TabletIDs returns the host names of the tablet servers. The index of a name is the server's ID.
+func (c Config) TabletIDs() []string {
+	var ids []string
+	for i := range c.Tablets {
+		ids = append(ids, fmt.Sprint("t", i))
+	}
+	return ids
+}
+
+func (c Config) isTablet(host string) bool { return slices.Contains(c.TabletIDs(), host) }
+
+func (c Config) delayFile() string { return filepath.Join(c.Dir, "delayed-isr-changes") }
+
+// tablet returns the configuration of a tablet server.
+func (c Config) tablet(b backend, id string) replica.Config {
+	cfg := replica.Config{
+		ID: catalog.ServerID(slices.Index(c.TabletIDs(), id)), Dir: b.dir(id), Addr: b.apiAddr(id), NoSync: c.NoSync,
+		CertsDir: c.certsDir(ClientHost), DelayFile: c.delayFile(),
+	}
+	for i := range c.Nodes {
+		cfg.Endpoints = append(cfg.Endpoints, b.apiAddr(nodeID(i)))
+	}
+	return cfg
+}
+
+// Tablets returns the host names of the tablet servers. Start, Stop, Kill, Pause, PowerLoss and the
+// network faults accept them like node IDs.
+func (c *Cluster) Tablets() []string { return c.cfg.TabletIDs() }
+
+// NoSync reports whether the tablet servers acknowledge rows that they have not synced.
+func (c *Cluster) NoSync() bool { return c.cfg.NoSync }
+
+// Wipe kills tablet servers if they are running, and deletes their files.
+func (c *Cluster) Wipe(ids ...string) error {
+	return c.damage("wipe", ids, os.RemoveAll)
+}
+
+// dropUnsynced implements PowerLoss for tablet servers.
+func (c *Cluster) dropUnsynced(ids []string) error {
+	return c.damage("power-loss", ids, func(dir string) error {
+		lost, err := replica.DropUnsynced(dir)
+		if lost {
+			c.count("unsynced-lost")
+		}
+		return err
+	})
+}
+
+func (c *Cluster) damage(kind string, ids []string, do func(dir string) error) error {
+	if err := c.Kill(slices.DeleteFunc(slices.Clone(ids), c.IsDown)...); err != nil {
+		return err
+	}
+	for _, id := range ids {
+		if err := do(c.b.dir(id)); err != nil {
+			return fmt.Errorf("%s %s: %w", kind, id, err)
+		}
+		c.record(kind, "%s %s", kind, id)
+	}
+	return nil
+}
+
+// DelayISRChanges holds back the ISR changes of all tablet servers until DeliverISRChanges.
+func (c *Cluster) DelayISRChanges() error {
+	err := replica.DelayISRChanges(c.cfg.delayFile())
+	c.record("delay-isr", "delay-isr")
+	return err
+}
+
+// DelayedISRChanges returns the requests that are being held back.
+func (c *Cluster) DelayedISRChanges() ([]*pb.AdjustISRRequest, error) {
+	return replica.DelayedISRChanges(c.cfg.delayFile())
+}
+
+func (c *Cluster) delaysISRChanges() bool {
+	_, err := os.Stat(c.cfg.delayFile())
+	return !errors.Is(err, fs.ErrNotExist)
+}
+
+// DeliverISRChanges sends the requests that were held back to the cluster, and stops delaying new
+// ones. If the cluster does not respond, it returns an error and all requests remain delayed.
+func (c *Cluster) DeliverISRChanges(ctx context.Context) error {
+	if !c.delaysISRChanges() {
+		return nil
+	}
+	requests, err := c.DelayedISRChanges()
+	if err != nil {
+		return err
+	}
+	cl, err := c.Client(nil)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = cl.Close() }()
+	for _, r := range requests {
+		response, err := pb.NewPlacementClient(cl).AdjustISR(ctx, r)
+		if code := api.CodeOf(err); err != nil && code != catalog.ErrFenced && code != catalog.ErrSessionExpired {
+			return fmt.Errorf("deliver an ISR change: %w", err)
+		}
+		if slices.Contains(wire.ResultFromProto(response.GetResult()).Buckets, catalog.Done) {
+			c.count("late-isr-accepted")
+		} else {
+			c.count("late-isr-rejected")
+		}
+	}
+	err = os.Remove(c.cfg.delayFile())
+	c.record("deliver-isr", "deliver-isr: %d requests", len(requests))
+	return err
+}
+
+// Move starts moving a bucket of an unpartitioned table to the given replicas.
+func (c *Cluster) Move(ctx context.Context, table string, bucket catalog.BucketID, to []catalog.ServerID) error {
+	cl, err := c.Client(nil)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = cl.Close() }()
+	t, _, err := cl.Table(ctx, table)
+	if err != nil {
+		return err
+	}
+	move := catalog.Move{Bucket: catalog.BucketRef{Table: t.ID, Bucket: bucket}, To: to}
+	if _, err = cl.Do(ctx, catalog.Reassign{Moves: []catalog.Move{move}}); err == nil {
+		c.record("move", "move bucket %d to %v", bucket, to)
+	}
+	return err
+}
+
+// Backup returns a snapshot of the cluster's state.
+func (c *Cluster) Backup(ctx context.Context) ([]byte, error) {
+	var snapshot bytes.Buffer
+	err := c.callCluster(ctx, func(ctx context.Context, cl pb.ClusterClient) error {
+		stream, err := cl.SnapshotSave(ctx, &pb.SnapshotSaveRequest{})
+		for err == nil {
+			var chunk *pb.SnapshotChunk
+			chunk, err = stream.Recv()
+			snapshot.Write(chunk.GetData())
+		}
+		return err
+	})
+	if !errors.Is(err, io.EOF) {
+		return nil, err
+	}
+	return snapshot.Bytes(), nil
+}
+
+// Restore restores a snapshot that fits in one message.
+func (c *Cluster) Restore(ctx context.Context, snapshot []byte) error {
+	return c.callCluster(ctx, func(ctx context.Context, cl pb.ClusterClient) error {
+		for ; ; Sleep(ctx, 100*time.Millisecond) {
+			stream, err := cl.SnapshotRestore(ctx)
+			if err != nil {
+				return err
+			}
+			_ = stream.Send(&pb.SnapshotRestoreRequest{Data: snapshot, Last: true}) //nolint:errcheck // reported below
+			if _, err = stream.CloseAndRecv(); err == nil {
+				c.record("restore", "restore")
+			}
+			if !errors.Is(err, catalog.ErrNotLeader) || ctx.Err() != nil {
+				return err
+			}
+		}
+	})
+}

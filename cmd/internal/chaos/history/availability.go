@@ -1,0 +1,180 @@
+package history
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"time"
+)
+
+// Interval is a span of time, relative to the start of a history.
+type Interval struct{ From, To time.Duration }
+
+// Length returns the duration of the interval.
+func (i Interval) Length() time.Duration { return i.To - i.From }
+
+// Special values of a recovery time.
+const (
+	// Unmeasured means that no client was making calls.
+	Unmeasured time.Duration = -1
+	// Never means that a client did not complete another successful call before its workload
+	// stopped.
+	Never time.Duration = math.MaxInt64
+)
+
+// Fault is a period during which faults were in effect. An instantaneous fault, such as a
+// connection reset, has an empty interval.
+type Fault struct {
+	Interval
+	Actions []string
+	// Recovery is the time from the start of the period until every client had completed a new
+	// call. HealRecovery is measured in the same way, but from the end of the period.
+	Recovery, HealRecovery time.Duration
+}
+
+// End returns the time of the last call, sample or event.
+func (h *History) End() (end time.Duration) {
+	for i := range h.Ops {
+		end = max(end, h.Ops[i].Return)
+	}
+	for _, s := range h.Samples {
+		end = max(end, s.At)
+	}
+	for _, e := range h.Events {
+		end = max(end, e.At)
+	}
+	return end
+}
+
+// clientCalls contains the calls of one client, in the order in which they returned.
+type clientCalls []*Op
+
+func (h *History) clients() []clientCalls {
+	byGroup := map[int]clientCalls{}
+	for i := range h.Ops {
+		if op := &h.Ops[i]; op.Group != 0 {
+			byGroup[op.Group] = append(byGroup[op.Group], op)
+		}
+	}
+	for _, calls := range byGroup {
+		slices.SortFunc(calls, func(a, b *Op) int { return cmp.Compare(a.Return, b.Return) })
+	}
+	return slices.Collect(maps.Values(byGroup))
+}
+
+// outages yields the periods between a client's successful calls. Each period excludes any initial
+// time during which the client had no call in flight.
+func (calls clientCalls) outages(yield func(Interval) bool) {
+	pending, end := Never, calls[len(calls)-1].Return // pending is the earliest start time among the calls visited so far
+	for _, op := range slices.Backward(calls) {
+		if op.Outcome == Acked {
+			if pending < end && !yield(Interval{max(op.Return, pending), end}) {
+				return
+			}
+			end = op.Return
+		}
+		pending = min(pending, op.Call)
+	}
+	yield(Interval{pending, end})
+}
+
+// recovery returns how long the client took, from the given time, to start and successfully
+// complete a new call.
+func (calls clientCalls) recovery(at time.Duration) time.Duration {
+	i, _ := slices.BinarySearchFunc(calls, at, func(op *Op, at time.Duration) int { return cmp.Compare(op.Return, at) })
+	if i == len(calls) || i == 0 && calls[0].Call > at+time.Second {
+		return Unmeasured // the workload has stopped, or starts much later
+	}
+	for _, op := range calls[i:] {
+		if op.Outcome == Acked && op.Call >= at {
+			return op.Return - at
+		}
+	}
+	if calls[len(calls)-1].Outcome == Acked {
+		return Unmeasured
+	}
+	return Never
+}
+
+// withMajority returns the periods during which the clients could reach a majority, in order.
+func (h *History) withMajority() []Interval {
+	out := []Interval{{0, Never}}
+	for _, e := range h.Events {
+		switch last := &out[len(out)-1]; {
+		case e.NoMajority && last.To == Never:
+			last.To = e.At
+		case !e.NoMajority && last.To != Never:
+			out = append(out, Interval{e.At, Never})
+		}
+	}
+	return out
+}
+
+// repairs lists the event kinds that clear a fault instead of injecting one.
+var repairs = []string{"heal", "start", "resume", "disk-good", "deliver-isr"}
+
+func (h *History) faults() (out []Fault) {
+	open := false
+	for _, e := range h.Events {
+		fault := !slices.Contains(repairs, e.Kind)
+		if !open && fault {
+			out = append(out, Fault{Interval: Interval{From: e.At}})
+		} else if !open {
+			continue
+		}
+		last := &out[len(out)-1]
+		if last.To, open = e.At, e.Faulty; fault {
+			last.Actions = append(last.Actions, e.Text)
+		}
+	}
+	if open {
+		out[len(out)-1].To = h.End()
+	}
+	return out
+}
+
+// availability measures the longest outage and the recovery times.
+func (j *checker) availability() {
+	clients, served := j.h.clients(), j.h.withMajority()
+	j.Faults = j.h.faults()
+	for i := range j.Faults {
+		f := &j.Faults[i]
+		f.Recovery, f.HealRecovery = Unmeasured, Unmeasured
+		for _, calls := range clients {
+			f.Recovery = max(f.Recovery, calls.recovery(f.From))
+			f.HealRecovery = max(f.HealRecovery, calls.recovery(f.To))
+		}
+	}
+	for _, calls := range clients {
+		for outage := range calls.outages {
+			if outage.Length() <= j.Outage.Length() {
+				continue
+			}
+			for _, s := range served {
+				if both := (Interval{max(outage.From, s.From), min(outage.To, s.To)}); both.Length() > j.Outage.Length() {
+					j.Outage = both
+				}
+			}
+		}
+	}
+	limit := j.h.MaxOutage
+	measured := fmt.Sprintf("the longest outage was %s, at %s", seconds(j.Outage.Length()), seconds(j.Outage.From))
+	switch {
+	case len(clients) == 0 && limit > 0:
+		j.Add("availability", "not measured", fmt.Sprintf("the outage is limited, but no workload of %v ran", steadyKinds))
+	case len(clients) == 0:
+		j.Skip("availability", fmt.Sprintf("not measured, because no workload of %v ran", steadyKinds))
+	case limit == 0:
+		j.Skip("availability", measured+"; there is no limit")
+	case !j.h.Virtual:
+		j.Skip("availability", fmt.Sprintf("%s; the limit of %s is enforced only in virtual time", measured, limit))
+	default:
+		if j.Outage.Length() > limit {
+			j.problem("a client that could reach a majority had no successful call from %s to %s, longer than the limit of %s",
+				seconds(j.Outage.From), seconds(j.Outage.To), limit)
+		}
+		j.verdict("availability", "%s; the limit is %s", measured, limit)
+	}
+}

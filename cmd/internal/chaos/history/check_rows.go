@@ -1,0 +1,158 @@
+package history
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"sort"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/cmd/internal/chaos/replica"
+)
+
+// rows checks the calls to the tablet servers. Each bucket must behave like a single log that only
+// grows.
+func (j *checker) rows() {
+	buckets := map[int32][]*Op{}
+	acked, reads := 0, 0
+	for i := range j.h.Ops {
+		op := &j.h.Ops[i]
+		if op.Rows == nil {
+			continue
+		}
+		buckets[op.Rows.Bucket] = append(buckets[op.Rows.Bucket], op)
+		if op.Rows.Scan != nil {
+			reads++
+		} else if op.Outcome == Acked {
+			acked++
+		}
+	}
+	for _, bucket := range slices.Sorted(maps.Keys(buckets)) {
+		calls := buckets[bucket]
+		slices.SortStableFunc(calls, func(a, b *Op) int { return cmp.Compare(a.Return, b.Return) })
+		b := bucketChecker{j, bucket, calls, map[string]*Op{}}
+		for _, op := range calls {
+			if op.Rows.Append != nil {
+				b.writes[op.Rows.Append.Value] = op
+			}
+		}
+		b.lost()
+		log := b.merge()
+		b.order(log)
+		b.scans(log)
+	}
+	j.Counts["rows-acknowledged"] = acked
+	j.verdictOn(acked+reads, "rows", "%d acknowledged rows and %d reads match one log per bucket", acked, reads)
+}
+
+// bucketChecker checks the calls to one bucket.
+type bucketChecker struct {
+	*checker
+	id     int32
+	calls  []*Op          // in the order in which they returned
+	writes map[string]*Op // by value
+}
+
+// observed returns the rows that a call has shown to be committed.
+func observed(op *Op) []replica.Row {
+	switch {
+	case op.Outcome != Acked:
+		return nil
+	case op.Rows.Append != nil:
+		return []replica.Row{*op.Rows.Append}
+	}
+	return op.Rows.Scan.Rows
+}
+
+// lost summarizes the acknowledged rows that are missing if the last call read the whole bucket.
+func (b bucketChecker) lost() {
+	last := b.calls[len(b.calls)-1]
+	if last.Rows.Scan == nil || last.Rows.Scan.From > 0 {
+		return
+	}
+	found := map[string]bool{}
+	for _, row := range observed(last) {
+		found[row.Value] = true
+	}
+	acked := slices.DeleteFunc(slices.Clone(b.calls), func(op *Op) bool {
+		return op.Rows.Append == nil || op.Outcome != Acked || op.Return >= last.Call
+	})
+	lost := slices.DeleteFunc(slices.Clone(acked), func(op *Op) bool { return found[op.Rows.Append.Value] })
+	if len(lost) > 0 {
+		b.problem("bucket %d lost %d of %d acknowledged rows; the first was %+v at %s", b.id, len(lost), len(acked),
+			*lost[0].Rows.Append, seconds(lost[0].Return))
+	}
+}
+
+// merge returns all observed rows, ordered by offset. It checks that each offset has one value,
+// that each value has one offset, and that no write of a value was rejected.
+func (b bucketChecker) merge() (log []replica.Row) {
+	values, offsets := map[catalog.LogOffset]string{}, map[string]catalog.LogOffset{}
+	for _, op := range b.calls {
+		for _, row := range observed(op) {
+			value, taken := values[row.Offset]
+			offset, twice := offsets[row.Value]
+			switch write := b.writes[row.Value]; {
+			case taken && value == row.Value:
+			case taken:
+				b.problem("offset %d of bucket %d changed from row %s to row %s at %s", row.Offset, b.id, value, row.Value,
+					seconds(op.Return))
+			case twice:
+				b.problem("bucket %d has row %s at offsets %d and %d", b.id, row.Value, offset, row.Offset)
+			case write == nil || write.Call > op.Return:
+				b.problem("bucket %d had row %q at %s, before any caller wrote it", b.id, row.Value, seconds(op.Return))
+			case write.Outcome == Failed:
+				b.problem("bucket %d has row %s, which was rejected: %v", b.id, row.Value, write.Err)
+			default:
+				values[row.Offset], offsets[row.Value], log = row.Value, row.Offset, append(log, row)
+			}
+		}
+	}
+	slices.SortFunc(log, func(a, b replica.Row) int { return cmp.Compare(a.Offset, b.Offset) })
+	return log
+}
+
+// order checks that no row precedes a row that was acknowledged before its write started.
+func (b bucketChecker) order(log []replica.Row) {
+	var latest *Op // the write that started last, among the preceding rows
+	for _, row := range log {
+		write := b.writes[row.Value]
+		if latest != nil && write.Outcome == Acked && write.Return < latest.Call {
+			b.problem("bucket %d has row %s before row %s, which was acknowledged at %s before the other was written",
+				b.id, latest.Rows.Append.Value, row.Value, seconds(write.Return))
+		}
+		if latest == nil || write.Call > latest.Call {
+			latest = write
+		}
+	}
+}
+
+// scans checks that each read returned exactly the rows in its range of offsets, and that the range
+// includes the rows that had been acknowledged or read when the read started. A leader may not know
+// yet that it was replaced, so it need not include what was observed on a later leader.
+func (b bucketChecker) scans(log []replica.Row) {
+	index := func(offset catalog.LogOffset) int {
+		i, _ := slices.BinarySearchFunc(log, offset, func(r replica.Row, o catalog.LogOffset) int {
+			return cmp.Compare(r.Offset, o)
+		})
+		return i
+	}
+	ends := []catalog.LogOffset{0}     // ends[i] is the end of the rows that the first i calls observed
+	epochs := []catalog.LeaderEpoch{0} // and epochs[i] is their highest epoch
+	for i, op := range b.calls {
+		ends, epochs = append(ends, ends[i]), append(epochs, max(epochs[i], op.Rows.Epoch))
+		for _, row := range observed(op) {
+			ends[i+1] = max(ends[i+1], row.Offset+1)
+		}
+		scan := op.Rows.Scan
+		if scan == nil {
+			continue
+		}
+		earlier := sort.Search(i, func(k int) bool { return b.calls[k].Return >= op.Call || epochs[k+1] > op.Rows.Epoch })
+		next := max(scan.From, scan.Next, ends[earlier])
+		if want := log[index(scan.From):index(next)]; !slices.Equal(scan.Rows, want) {
+			b.problem("a read of bucket %d at %s returned %d rows for offsets %d to %d, which differ from the %d rows "+
+				"that were acknowledged or read there", b.id, seconds(op.Return), len(scan.Rows), scan.From, next, len(want))
+		}
+	}
+}

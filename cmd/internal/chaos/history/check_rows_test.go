@@ -1,0 +1,54 @@
+package history
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/cmd/internal/chaos/replica"
+)
+
+func TestCheck_Rows(t *testing.T) {
+	write := func(value string, offset catalog.LogOffset, outcome Outcome) Op {
+		return Op{Outcome: outcome, Rows: &RowCall{Append: &replica.Row{Offset: offset, Value: value}}}
+	}
+	// The log has one letter for each offset, or "-" for a gap.
+	read := func(log string) Op {
+		scan := &replica.Scan{Next: catalog.LogOffset(len(log))}
+		for i, value := range log {
+			if value != '-' {
+				scan.Rows = append(scan.Rows, replica.Row{Offset: catalog.LogOffset(i), Value: string(value)})
+			}
+		}
+		return Op{Rows: &RowCall{Scan: scan}}
+	}
+	a, b := write("a", 0, Acked), write("b", 0, Unknown)
+	for name, c := range map[string]struct {
+		calls []Op
+		want  string
+	}{
+		"unknown write is absent":  {[]Op{a, b, read("a")}, ""},
+		"unknown write lands late": {[]Op{b, a, read("a"), read("a-b")}, ""},
+		"lost":                     {[]Op{a, read("")}, "lost 1 of 1"},
+		"overwritten":              {[]Op{a, write("b", 0, Acked)}, "changed from row a to row b"},
+		"duplicated":               {[]Op{a, read("aa")}, "at offsets 0 and 1"},
+		"moved":                    {[]Op{a, read("-a")}, "at offsets 0 and 1"},
+		"reordered":                {[]Op{write("b", 1, Acked), a}, "row a before row b"},
+		"rejected":                 {[]Op{write("a", 0, Failed), read("a")}, "was rejected"},
+		"never written":            {[]Op{read("a")}, "before any caller wrote it"},
+		"read row disappears":      {[]Op{b, read("b"), read("")}, "returned 0 rows"},
+		"stale read":               {[]Op{a, read(""), read("a")}, "returned 0 rows"},
+		"read skips a row":         {[]Op{b, read("-"), read("-b"), read("--")}, "returned 0 rows"},
+	} {
+		h := New(time.Time{})
+		for i, op := range c.calls {
+			op.Call, op.Return = time.Duration(2*i), time.Duration(2*i+1)
+			h.Add(op)
+		}
+		got := strings.Join(h.Check().Problems(), "\n")
+		if (got == "") != (c.want == "") || !strings.Contains(got, c.want) {
+			t.Errorf("%s: problems %q, want %q", name, got, c.want)
+		}
+	}
+}

@@ -1,0 +1,185 @@
+package history
+
+import (
+	"bufio"
+	"compress/gzip"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
+)
+
+// fileVersion is the version of the history format.
+const fileVersion = 1
+
+// line is one line of a history file. Exactly one field is set. The first line is the header. The
+// last line holds the number of preceding lines, so that a truncated file is detected.
+type line struct {
+	Header    *fileHeader    `json:",omitzero"`
+	Event     *cluster.Event `json:",omitzero"`
+	Op        *fileOp        `json:",omitzero"`
+	Watch     *Watch         `json:",omitzero"`
+	Sample    *Sample        `json:",omitzero"`
+	Violation string         `json:",omitzero"`
+	Entry     *fileEntry     `json:",omitzero"`
+	Lines     int            `json:",omitzero"`
+}
+
+type fileHeader struct {
+	Version   int
+	Started   time.Time
+	MaxOutage time.Duration
+	Virtual   bool
+	Restores  int `json:",omitzero"`
+}
+
+// fileOp is the JSON form of an Op. It adds serializable versions of the Op's interface-typed
+// fields.
+type fileOp struct {
+	*Op
+	Kind    string          `json:",omitzero"`
+	Request json.RawMessage `json:",omitzero"`
+	Error   string          `json:",omitzero"`
+}
+
+// fileEntry is an entry of the reference log.
+type fileEntry struct {
+	Index, Term uint64
+	Type        raft.LogType
+	Data        []byte
+}
+
+// Write writes the history as JSON lines. All times are in nanoseconds.
+func (h *History) Write(w io.Writer) (err error) {
+	buffered := bufio.NewWriter(w)
+	enc, lines := json.NewEncoder(buffered), 0
+	put := func(l line) {
+		if lines++; err == nil {
+			err = enc.Encode(l)
+		}
+	}
+	put(line{Header: &fileHeader{fileVersion, h.started, h.MaxOutage, h.Virtual, len(h.Restores)}})
+	for i := range h.Events {
+		put(line{Event: &h.Events[i]})
+	}
+	for i := 0; i < len(h.Ops) && err == nil; i++ {
+		op := &fileOp{Op: &h.Ops[i]}
+		if op.Command != nil {
+			op.Kind = op.Command.Kind().String()
+			op.Request, err = json.Marshal(op.Command)
+		}
+		if op.Err != nil {
+			op.Error = op.Err.Error()
+		}
+		put(line{Op: op})
+	}
+	for i := range h.Watches {
+		put(line{Watch: &h.Watches[i]})
+	}
+	for i := range h.Samples {
+		put(line{Sample: &h.Samples[i]})
+	}
+	for _, text := range h.Errors {
+		put(line{Violation: text})
+	}
+	for _, l := range h.Log {
+		put(line{Entry: &fileEntry{l.Index, l.Term, l.Type, l.Data}})
+	}
+	put(line{Lines: lines})
+	return errors.Join(err, buffered.Flush())
+}
+
+// Read reads a history that Write has written. The input may be compressed with gzip.
+func Read(r io.Reader) (*History, error) {
+	buffered := bufio.NewReader(r)
+	r = buffered
+	if magic, err := buffered.Peek(2); err == nil && string(magic) == "\x1f\x8b" {
+		if r, err = gzip.NewReader(buffered); err != nil {
+			return nil, err
+		}
+	}
+	h := New(time.Time{})
+	for dec, n := json.NewDecoder(r), 1; ; n++ {
+		var l line
+		err := dec.Decode(&l)
+		switch {
+		case errors.Is(err, io.EOF):
+			err = errors.New("the history is truncated")
+		case err != nil:
+		case (n == 1) != (l.Header != nil):
+			err = errors.New("a history has one header, in its first line")
+		case l.Lines == n-1 && n > 1:
+			if _, err := dec.Token(); !errors.Is(err, io.EOF) {
+				return nil, errors.Join(fmt.Errorf("line %d: the file must end after the count of lines", n), err)
+			}
+			return h, nil
+		default:
+			err = h.addLine(&l)
+		}
+		if err != nil {
+			return nil, fmt.Errorf("line %d: %w", n, err)
+		}
+	}
+}
+
+func (h *History) addLine(l *line) error {
+	switch {
+	case l.Header != nil && l.Header.Version != fileVersion:
+		return fmt.Errorf("format version is %d, want %d", l.Header.Version, fileVersion)
+	case l.Header != nil && l.Header.Restores > 0:
+		return errors.New("the history cannot be checked again, because it omits the snapshots that were restored")
+	case l.Header != nil:
+		h.started, h.MaxOutage, h.Virtual = l.Header.Started, l.Header.MaxOutage, l.Header.Virtual
+	case l.Event != nil:
+		h.Events = append(h.Events, *l.Event)
+	case l.Op != nil && l.Op.Op != nil:
+		if err := l.Op.decode(); err != nil {
+			return err
+		}
+		h.Ops = append(h.Ops, *l.Op.Op)
+	case l.Watch != nil:
+		h.Watches = append(h.Watches, *l.Watch)
+	case l.Sample != nil:
+		h.Samples = append(h.Samples, *l.Sample)
+	case l.Violation != "":
+		h.Errors = append(h.Errors, l.Violation)
+	case l.Entry != nil:
+		h.Log = append(h.Log, &raft.Log{Index: l.Entry.Index, Term: l.Entry.Term, Type: l.Entry.Type, Data: l.Entry.Data})
+	case l.Lines > 0:
+		return fmt.Errorf("the history should have %d lines before this one", l.Lines)
+	default:
+		return errors.New("want a Header, Event, Op, Watch, Sample, Violation, Entry or Lines field")
+	}
+	return nil
+}
+
+var commandKinds = state.Kinds()
+
+func (o *fileOp) decode() (err error) {
+	if o.Return < o.Call {
+		return fmt.Errorf("the field Return is %d, want at least the value of Call, %d", o.Return, o.Call)
+	}
+	if r := o.Rows; r != nil && o.Outcome == Acked && r.Append == nil && r.Scan == nil {
+		return errors.New("the field Rows of a successful call needs an Append or a Scan")
+	}
+	if o.Error != "" {
+		o.Err = errors.New(o.Error)
+	}
+	if o.Kind == "" {
+		return nil
+	}
+	i := slices.IndexFunc(commandKinds, func(k catalog.Kind) bool { return k.String() == o.Kind })
+	if i < 0 {
+		return fmt.Errorf("unknown command kind %q", o.Kind)
+	}
+	o.Command, err = state.NewCommand(commandKinds[i], func(ptr any) error { return json.Unmarshal(o.Request, ptr) })
+	return err
+}

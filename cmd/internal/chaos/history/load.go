@@ -1,0 +1,275 @@
+package history
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"net"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
+)
+
+// Target is a cluster that workloads run against: a *cluster.Cluster or a *cluster.Remote.
+type Target interface {
+	Nodes() []string
+	Client(nodes []string, opts ...client.Option) (*client.Client, error)
+	Statuses(ctx context.Context) map[string]cluster.Status
+}
+
+// Load runs workloads against a cluster. Workloads can run concurrently or one after another, and
+// all of them record into the same History.
+type Load struct {
+	C Target
+	H *History
+	// Timeout is the timeout of each call. NewLoad sets it to 2 s.
+	Timeout time.Duration
+	// Pause is how long a caller waits between calls.
+	Pause time.Duration
+	Seed  uint64
+
+	// The cluster field is nil if the load runs against a remote cluster. In that case, the scope
+	// field is the name of the scratch database. For a local cluster, scope is empty.
+	cluster *cluster.Cluster
+	scope   string
+
+	mu      sync.Mutex
+	callers int
+	setup   map[string]bool
+	// setupTurn is a semaphore that serializes setup commands. It cannot be a mutex, because
+	// virtual time does not advance while a goroutine in the bubble waits for a mutex.
+	setupTurn chan struct{}
+	locks     *lockLedger
+	znodes    *ZnodeLoad
+}
+
+// NewLoad returns a Load that has no callers yet.
+func NewLoad(c *cluster.Cluster, h *History, seed uint64) *Load {
+	l := newLoad(c, h, seed)
+	l.cluster = c
+	l.znodes = &ZnodeLoad{H: h, Seed: seed, Dial: func(ctx context.Context, r *rand.Rand) (net.Conn, error) {
+		ids := c.Members()
+		return c.DialZooKeeper(ctx, ids[r.IntN(len(ids))])
+	}}
+	return l
+}
+
+func newLoad(c Target, h *History, seed uint64) *Load {
+	return &Load{
+		C: c, H: h, Seed: seed, Timeout: 2 * time.Second, setup: map[string]bool{}, setupTurn: make(chan struct{}, 1),
+		locks: newLockLedger(h),
+	}
+}
+
+// caller is one goroutine that makes calls.
+type caller struct {
+	l     *Load
+	id    int
+	group int // see Op.Group
+	c     *client.Client
+	r     *rand.Rand
+	seq   int
+	// key is the most recently used key. It is shared by all callers of the same client.
+	key *atomic.Pointer[string]
+}
+
+// kinds maps workload names to their implementations.
+var kinds = map[string]func(*caller, context.Context){
+	"kv":         (*caller).kv,
+	"layout":     (*caller).layout,
+	"ids":        (*caller).ids,
+	"partitions": (*caller).partitions,
+	"bank":       (*caller).bank,
+	"big":        (*caller).big,
+	"echo":       (*caller).echo,
+	"servers":    (*caller).servers,
+	"isr":        (*caller).isr,
+	"watch":      (*caller).watch,
+	"locks":      (*caller).locks,
+	Appends:      (*caller).appends,
+}
+
+// steadyKinds lists the workloads that the availability checker measures. Their callers do not wait
+// for each other, and they let the client choose the node.
+var steadyKinds = []string{"kv", "layout", "ids", "partitions", "bank"}
+
+// KindNames lists the workload names.
+var KindNames = slices.Concat(slices.Sorted(maps.Keys(kinds)), slices.Sorted(maps.Keys(znodeKinds)))
+
+// Run runs n callers of the given workload until ctx is done, and waits for them to return. Up to 8
+// callers share one client.
+func (l *Load) Run(ctx context.Context, kind string, n int) error {
+	l.H.mu.Lock()
+	if !slices.Contains(l.H.Workloads, kind) {
+		l.H.Workloads = append(l.H.Workloads, kind)
+	}
+	l.H.mu.Unlock()
+	if _, ok := znodeKinds[kind]; ok {
+		var wg sync.WaitGroup
+		first := l.addCallers(n)
+		for i := range n {
+			wg.Go(func() { l.znodes.Run(ctx, kind, first+i, l.Pause) })
+		}
+		wg.Wait()
+		return nil
+	}
+	do := kinds[kind]
+	if do == nil {
+		return fmt.Errorf("unknown workload %q, want one of %v", kind, KindNames)
+	}
+	var wg sync.WaitGroup
+	for i := 0; i < n; i += 8 {
+		first := l.addCallers(min(8, n-i))
+		// Every third client is configured with a single endpoint, so that some clients initially
+		// depend on one node.
+		var nodes []string
+		if ids := l.C.Nodes(); first/8%3 == 2 {
+			nodes = []string{ids[first/24%len(ids)]}
+		}
+		cl, err := l.C.Client(nodes, client.WithName("load-"+kind), client.WithTimeout(l.Timeout))
+		if err != nil {
+			return err
+		}
+		var group sync.WaitGroup
+		key := new(atomic.Pointer[string])
+		if kind == "kv" && l.cluster != nil {
+			id := directReaders + first
+			c := &caller{l: l, id: id, key: key, r: rand.New(rand.NewPCG(l.Seed, uint64(id)))}
+			group.Go(func() { c.readEverywhere(ctx) })
+		}
+		for k := range min(8, n-i) {
+			c := &caller{l: l, id: first + k, c: cl, key: key, r: rand.New(rand.NewPCG(l.Seed, uint64(first+k)))}
+			if slices.Contains(steadyKinds, kind) {
+				c.group = first + 1
+			}
+			group.Go(func() { do(c, ctx) })
+		}
+		wg.Go(func() {
+			group.Wait()
+			_ = cl.Close() //nolint:errcheck // all calls have returned
+		})
+	}
+	wg.Wait()
+	return nil
+}
+
+// addCallers reserves n consecutive caller IDs and returns the first one.
+func (l *Load) addCallers(n int) int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.callers += n
+	return l.callers - n
+}
+
+// Observe samples every node's role and state hash in the background, until stop is called.
+func (l *Load) Observe(every time.Duration) (stop func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	var observer sync.WaitGroup
+	observer.Go(func() {
+		for ; ctx.Err() == nil; cluster.Sleep(ctx, every) {
+			for id, st := range l.C.Statuses(ctx) {
+				l.H.sample(Sample{l.H.now(), id, st.Role == "leader", st.Revision, st.Hash, st.Term})
+			}
+		}
+	})
+	return func() {
+		cancel()
+		observer.Wait()
+	}
+}
+
+// The once method runs a workload's setup commands unless another caller has already run them. It
+// retries each command until the command is acknowledged.
+func (c *caller) once(ctx context.Context, name string, cmds ...catalog.Command) bool {
+	select {
+	case c.l.setupTurn <- struct{}{}:
+		defer func() { <-c.l.setupTurn }()
+	case <-ctx.Done():
+		return false
+	}
+	c.l.mu.Lock()
+	done := c.l.setup[name]
+	c.l.mu.Unlock()
+	if done {
+		return true
+	}
+	for _, cmd := range cmds {
+		for {
+			if ctx.Err() != nil {
+				return false
+			}
+			if op := c.write("", cmd); op.Outcome == Acked {
+				break
+			}
+		}
+	}
+	c.l.mu.Lock()
+	defer c.l.mu.Unlock()
+	c.l.setup[name] = true
+	return true
+}
+
+// next waits for Load.Pause and reports whether to make another call.
+func (c *caller) next(ctx context.Context) bool {
+	c.seq++
+	if c.l.Pause > 0 {
+		cluster.Sleep(ctx, c.l.Pause)
+	}
+	return ctx.Err() == nil
+}
+
+// write runs a command and records the outcome. It ignores the load's context, so that stopping the
+// load does not produce unknown outcomes.
+func (c *caller) write(object string, cmd catalog.Command) Op {
+	ctx, cancel := context.WithTimeout(context.Background(), c.l.Timeout)
+	defer cancel()
+	op := Op{Caller: c.id, Group: c.group, Object: object, Command: cmd, Call: c.l.H.now()}
+	res, err := c.c.Do(ctx, cmd)
+	op.Return = c.l.H.now()
+	var rejection *catalog.Error
+	var call *client.CallError
+	switch {
+	case err == nil, errors.As(err, &rejection) && !errors.As(err, &call):
+		op.Result = res
+	case errors.Is(err, catalog.ErrOutcomeUnknown):
+		op.Outcome = Unknown
+		if errors.As(err, &call) {
+			op.Client, op.Sequence = call.Client, call.Sequence
+		}
+	default:
+		op.Outcome = Failed
+	}
+	if op.Outcome != Acked {
+		op.Err = err
+	}
+	c.l.H.Add(op)
+	if op.Outcome != Acked {
+		cluster.Sleep(ctx, 20*time.Millisecond)
+	}
+	return op
+}
+
+// read performs and records a linearizable read. The callback must return a zero Seen if the object
+// does not exist.
+func (c *caller) read(object string, see func(context.Context) (Seen, client.Meta, error)) (Seen, bool) {
+	ctx, cancel := context.WithTimeout(context.Background(), c.l.Timeout)
+	defer cancel()
+	op := Op{Caller: c.id, Group: c.group, Object: object, Call: c.l.H.now(), Outcome: Failed}
+	seen, meta, err := see(ctx)
+	op.Return, op.Err = c.l.H.now(), err
+	if err == nil {
+		op.Outcome, op.Read, op.Revision = Acked, &seen, meta.Revision
+	}
+	c.l.H.Add(op)
+	if err != nil {
+		cluster.Sleep(ctx, 20*time.Millisecond)
+	}
+	return seen, err == nil
+}

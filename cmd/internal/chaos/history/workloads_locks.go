@@ -1,0 +1,110 @@
+package history
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
+)
+
+const lockTTL = 4 * time.Second
+
+// locks acquires contended locks and writes while holding them. No caller may acquire a lock before
+// the previous holder's context is canceled. The fencing tokens of accepted writes must never decrease.
+func (c *caller) locks(ctx context.Context) {
+	for c.next(ctx) {
+		s, err := c.c.OpenSession(ctx, lockTTL)
+		if err != nil {
+			continue
+		}
+		for s.Err() == nil && c.next(ctx) {
+			name := fmt.Sprint("l", c.r.IntN(2))
+			l, err := s.Lock(ctx, c.l.scope+name)
+			if err != nil {
+				break
+			}
+			c.l.locks.acquired(name, c.id, l)
+			for range 1 + c.r.IntN(4) {
+				op := c.write("", catalog.Txn{
+					Compares: []catalog.Compare{l.Guard()}, Ops: []catalog.Op{
+						{Key: c.l.key("locked/" + name), Value: strconv.AppendUint(nil, uint64(l.Token()), 10)},
+					},
+				})
+				if op.Outcome == Acked && op.Result.Rejection.Code == catalog.Done {
+					c.l.locks.accepted(name, op.Result.Revision, l.Token())
+				}
+				cluster.Sleep(ctx, time.Duration(c.r.IntN(100))*time.Millisecond)
+			}
+			c.l.locks.released(name, c.id)
+			_ = l.Unlock(ctx) //nolint:errcheck // after an error the lock is released when the session expires
+		}
+		_ = s.Close() //nolint:errcheck // after an error the session expires
+	}
+}
+
+// lockLedger tracks the locks held by all callers of a load.
+type lockLedger struct {
+	h       *History
+	mu      sync.Mutex
+	holders map[string]map[int]client.Lock // the callers that believe they hold a lock
+	tokens  map[string]catalog.Revision    // the last token granted
+	writes  map[string][]lockedWrite
+}
+
+type lockedWrite struct{ revision, token catalog.Revision }
+
+func newLockLedger(h *History) *lockLedger {
+	return &lockLedger{
+		h: h, holders: map[string]map[int]client.Lock{}, tokens: map[string]catalog.Revision{},
+		writes: map[string][]lockedWrite{},
+	}
+}
+
+// acquired records the caller as a holder of the lock. It does nothing if the caller was suspended
+// for so long that it may already have lost the lock.
+func (l *lockLedger) acquired(name string, caller int, lock client.Lock) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if lock.Context().Err() != nil {
+		return
+	}
+	token := lock.Token()
+	for other, o := range l.holders[name] {
+		if o.Context().Err() == nil {
+			l.h.Violation("caller %d acquired lock %s while caller %d still held it", caller, name, other)
+		}
+	}
+	if last := l.tokens[name]; token <= last {
+		l.h.Violation("caller %d acquired lock %s with token %d, want a token greater than the previous token %d",
+			caller, name, token, last)
+	}
+	if l.holders[name] == nil {
+		l.holders[name] = map[int]client.Lock{}
+	}
+	l.tokens[name], l.holders[name][caller] = token, lock
+}
+
+func (l *lockLedger) released(name string, caller int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	delete(l.holders[name], caller)
+}
+
+// accepted records a write that took effect at a revision. Responses can arrive in any order.
+func (l *lockLedger) accepted(name string, at, token catalog.Revision) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, w := range l.writes[name] {
+		if w.revision < at && w.token > token || w.revision > at && w.token < token {
+			l.h.Violation("lock %s: tokens out of order: revision %d accepted token %d, but revision %d accepted token %d",
+				name, at, token,
+				w.revision, w.token)
+		}
+	}
+	l.writes[name] = append(l.writes[name], lockedWrite{at, token})
+}

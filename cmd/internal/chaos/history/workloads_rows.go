@@ -1,0 +1,260 @@
+package history
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/replica"
+	"github.com/stavedb/stave/routing"
+)
+
+// Appends is the name of the workload that writes rows to the replicating tablet servers.
+const Appends = "appends"
+
+// The table of the Appends workload.
+const (
+	RowTable    = "rows.log"
+	RowBuckets  = 3
+	RowReplicas = 3
+)
+
+// isrTimeout is the time limit for the buckets of a healthy cluster to recover.
+const isrTimeout = time.Minute
+
+// RowCall is the part of an Op that describes a call to a tablet server.
+type RowCall struct {
+	Bucket int32
+	// Epoch is the leader epoch of the server that answered a successful call.
+	Epoch catalog.LeaderEpoch
+	// Append is the row of a write. Its value is unique, and its offset is valid if the outcome is
+	// Acked. Scan is the result of a successful read.
+	Append *replica.Row  `json:",omitzero"`
+	Scan   *replica.Scan `json:",omitzero"`
+}
+
+// CreateRowTable waits for the tablet servers of a new cluster, and creates RowTable on them. It
+// does nothing if the cluster has no tablet servers.
+func CreateRowTable(ctx context.Context, c *cluster.Cluster) error {
+	if len(c.Tablets()) == 0 {
+		return nil
+	}
+	err := pollTablets(ctx, c, isrTimeout, func(ctx context.Context, cl *client.Client, started []bool) error {
+		if i := slices.Index(started, false); i >= 0 {
+			return fmt.Errorf("tablet server %d has not started", i)
+		}
+		_, databaseErr := cl.Do(ctx, catalog.CreateDatabase{Name: "rows", IfNotExists: true})
+		_, tableErr := cl.Do(ctx, catalog.CreateTable{
+			Table: RowTable, Columns: []catalog.NewColumn{{Name: "k", Type: "INT NOT NULL"}}, BucketKeys: []string{"k"},
+			Buckets: catalog.Some[int32](RowBuckets), ReplicationFactor: RowReplicas, IfNotExists: true,
+		})
+		return errors.Join(databaseErr, tableErr)
+	})
+	if err != nil {
+		return fmt.Errorf("create table %s: %w", RowTable, err)
+	}
+	return AwaitISR(ctx, c, RowReplicas, isrTimeout)
+}
+
+// AwaitISR waits until every bucket of RowTable has a leader and an ISR of the given size, and is
+// not moving. The current process of each member must have registered, so that the ISR reflects
+// every disk failure.
+func AwaitISR(ctx context.Context, c *cluster.Cluster, size int, within time.Duration) error {
+	return pollTablets(ctx, c, within, func(ctx context.Context, cl *client.Client, started []bool) error {
+		t, _, err := cl.Table(ctx, RowTable)
+		if err != nil {
+			return err
+		}
+		if t.Placement == nil {
+			return errors.New("the table has no replicas")
+		}
+		for i, b := range t.Placement.Buckets() {
+			if b.Leader == catalog.NoServer || len(b.ISR) != size || len(b.Replicas) != RowReplicas ||
+				slices.ContainsFunc(b.ISR, func(id catalog.ServerID) bool { return !started[id] }) {
+				return fmt.Errorf("bucket %d is %+v, want a leader and %d started servers in the ISR; started: %v", i, b,
+					size, started)
+			}
+		}
+		return nil
+	})
+}
+
+// AwaitTablets waits until all running tablet servers have registered.
+func AwaitTablets(ctx context.Context, c *cluster.Cluster, within time.Duration) error {
+	return pollTablets(ctx, c, within, func(_ context.Context, _ *client.Client, started []bool) error {
+		for i, id := range c.Tablets() {
+			if !started[i] && !c.IsDown(id) {
+				return fmt.Errorf("%s has not started", id)
+			}
+		}
+		return nil
+	})
+}
+
+// pollTablets calls check until it succeeds. The started argument reports which tablet servers had
+// registered before the call.
+func pollTablets(
+	ctx context.Context, c *cluster.Cluster, within time.Duration,
+	check func(ctx context.Context, cl *client.Client, started []bool) error,
+) error {
+	cl, err := c.Client(nil)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = cl.Close() }()
+	servers := replica.NewClient(c.Dial)
+	defer servers.Close()
+	started := make([]bool, len(c.Tablets()))
+	return cluster.Until(ctx, within, func(ctx context.Context) string {
+		for i, id := range c.Tablets() {
+			call, cancel := context.WithTimeout(ctx, time.Second)
+			started[i] = started[i] || !c.IsDown(id) && servers.Started(call, c.APIAddr(id)) == nil
+			cancel()
+		}
+		if err := check(ctx, cl, started); err != nil {
+			cluster.Sleep(ctx, 200*time.Millisecond) // frequent polls would dominate a simulation
+			return err.Error()
+		}
+		return ""
+	})
+}
+
+// rowClient records calls to the tablet servers.
+type rowClient struct {
+	h       *History
+	caller  int
+	router  *client.Router
+	servers replica.Client
+	keys    map[int32][]routing.Value // a key for each bucket
+}
+
+func openRows(ctx context.Context, c *cluster.Cluster, cl *client.Client, h *History, id int) (*rowClient, error) {
+	router, err := cl.OpenRouter(ctx, RowTable)
+	if err != nil {
+		return nil, err
+	}
+	r := &rowClient{h, id, router, replica.NewClient(c.Dial), map[int32][]routing.Value{}}
+	for k := int32(0); len(r.keys) < RowBuckets; k++ {
+		key := []routing.Value{routing.Int(k)}
+		route, err := router.Route(ctx, key)
+		if err != nil {
+			r.close()
+			return nil, err
+		}
+		r.keys[route.Bucket] = key
+	}
+	return r, nil
+}
+
+func (r *rowClient) close() {
+	_ = r.router.Close() //nolint:errcheck // all calls have returned
+	r.servers.Close()
+}
+
+// do sends the request that call describes, adds the response to call, and records it.
+func (r *rowClient) do(timeout time.Duration, call RowCall) error {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	op := Op{Caller: r.caller, Rows: &call, Call: r.h.now()}
+	if call.Append != nil {
+		op.Err = r.router.Do(ctx, r.keys[call.Bucket], func(ctx context.Context, route routing.Route) error {
+			ack, err := r.servers.Append(ctx, route, call.Append.Value)
+			call.Append.Offset, call.Epoch = ack.Offset, ack.Epoch
+			return err
+		})
+	} else {
+		from := call.Scan.From
+		op.Err = r.router.Do(ctx, r.keys[call.Bucket], func(ctx context.Context, route routing.Route) (err error) {
+			*call.Scan, err = r.servers.Read(ctx, route, from)
+			call.Epoch = call.Scan.Epoch
+			return err
+		}, client.Idempotent())
+	}
+	switch op.Return = r.h.now(); {
+	case op.Err == nil:
+	case call.Append != nil && errors.Is(op.Err, catalog.ErrOutcomeUnknown):
+		op.Outcome = Unknown
+	default:
+		op.Outcome, call.Scan = Failed, nil
+	}
+	r.h.Add(op)
+	return op.Err
+}
+
+// appends writes unique rows to one bucket, and sometimes reads the latest rows.
+func (c *caller) appends(ctx context.Context) {
+	if len(c.l.cluster.Tablets()) == 0 {
+		c.l.H.Violation("the workload %s needs a cluster with tablet servers", Appends)
+		return
+	}
+	var r *rowClient
+	for err := errors.ErrUnsupported; err != nil; r, err = openRows(ctx, c.l.cluster, c.c, c.l.H, c.id) {
+		if !c.next(ctx) {
+			return
+		}
+	}
+	defer r.close()
+	var end catalog.LogOffset
+	for bucket := int32(c.id % RowBuckets); ctx.Err() == nil; c.seq++ {
+		if c.r.IntN(4) > 0 {
+			row := &replica.Row{Value: fmt.Sprintf("%d.%d", c.id, c.seq)}
+			if r.do(c.l.Timeout, RowCall{Bucket: bucket, Append: row}) == nil {
+				end = row.Offset
+			}
+		} else if scan := (&replica.Scan{From: max(0, end-10)}); r.do(c.l.Timeout,
+			RowCall{Bucket: bucket, Scan: scan}) == nil {
+			end = scan.Next
+		}
+		cluster.Sleep(ctx, time.Duration(c.r.Float64()*float64(2*c.l.Pause))) // the callers must not run in step
+	}
+}
+
+// recoverBuckets delivers the delayed ISR changes of a healed cluster, and waits until every bucket
+// has a full ISR.
+func recoverBuckets(ctx context.Context, c *cluster.Cluster) error {
+	if len(c.Tablets()) == 0 {
+		return nil
+	}
+	err := pollTablets(ctx, c, isrTimeout, func(ctx context.Context, _ *client.Client, _ []bool) error {
+		return c.DeliverISRChanges(ctx)
+	})
+	if err == nil {
+		err = AwaitISR(ctx, c, RowReplicas, isrTimeout)
+	}
+	if err != nil {
+		return fmt.Errorf("the buckets did not recover: %w", err)
+	}
+	return nil
+}
+
+// readAllRows reads every bucket completely. It first appends a row, which shows that the bucket is
+// writable.
+func readAllRows(ctx context.Context, c *cluster.Cluster, h *History) error {
+	if len(c.Tablets()) == 0 {
+		return nil
+	}
+	bucket, attempt := int32(0), 0
+	return pollTablets(ctx, c, isrTimeout, func(ctx context.Context, cl *client.Client, _ []bool) error {
+		r, err := openRows(ctx, c, cl, h, -1)
+		if err != nil {
+			return err
+		}
+		defer r.close()
+		for ; bucket < RowBuckets; bucket++ {
+			attempt++
+			err := r.do(writeTimeout, RowCall{Bucket: bucket, Append: &replica.Row{Value: fmt.Sprint("last.", attempt)}})
+			if err == nil {
+				err = r.do(writeTimeout, RowCall{Bucket: bucket, Scan: &replica.Scan{}})
+			}
+			if err != nil {
+				return fmt.Errorf("write and read bucket %d: %w", bucket, err)
+			}
+		}
+		return nil
+	})
+}

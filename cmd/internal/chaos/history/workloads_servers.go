@@ -1,0 +1,259 @@
+package history
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"google.golang.org/grpc"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
+	"github.com/stavedb/stave/internal/protocol/wire"
+)
+
+const serverTTL = 4 * time.Second
+
+// register registers a tablet server, retrying until it succeeds, and returns the server's
+// incarnation.
+func (c *caller) register(
+	ctx context.Context, id catalog.ServerID, ttl time.Duration,
+) (catalog.ServerIncarnation, bool) {
+	for ctx.Err() == nil {
+		op := c.write("", catalog.RegisterServer{
+			ID: id, DirectoryID: fmt.Sprintf("d%d", id), Listeners: []string{fmt.Sprintf("INTERNAL://server-%d:1", id)},
+			TTL: catalog.Millis(ttl.Milliseconds()),
+		})
+		if inc := op.Result.ServerIncarnation; inc != 0 && op.Outcome == Acked {
+			return inc, true
+		}
+		// Resolve the outcome before retrying. Otherwise, this registration could take effect late
+		// and revoke the lease of the next registration.
+		if op.Outcome == Unknown {
+			_, _ = c.c.Outcome(ctx, op.Client, op.Sequence)
+		}
+	}
+	return 0, false
+}
+
+// servers repeatedly registers a tablet server, renews its lease for a while and lets it expire.
+// The lease must never expire while it is renewed in time.
+func (c *caller) servers(ctx context.Context) {
+	id := catalog.ServerID(100 + c.id)
+	stub := pb.NewPlacementClient(c.c)
+	for ctx.Err() == nil {
+		inc, ok := c.register(ctx, id, serverTTL)
+		if !ok {
+			return
+		}
+		renewed := time.Now() // start of the last successful renewal
+		for range 10 + c.r.IntN(20) {
+			if !c.next(ctx) {
+				return
+			}
+			cluster.Sleep(ctx, serverTTL/8)
+			started := time.Now()
+			callCtx, cancel := context.WithTimeout(context.Background(), serverTTL/2)
+			r, err := stub.KeepAlive(callCtx, &pb.KeepAliveRequest{
+				Leases: []*pb.Lease{{ServerId: int32(id), Incarnation: uint64(inc)}},
+			})
+			cancel()
+			if err != nil {
+				continue
+			}
+			if len(r.GetLost()) == 0 {
+				renewed = started
+				continue
+			}
+			if since := time.Since(renewed); since < serverTTL {
+				c.l.H.Violation("tablet server %d lost its lease %s after a renewal, but the TTL is %s", id, since, serverTTL)
+			}
+			break
+		}
+		cluster.Sleep(ctx, 3*serverTTL)
+	}
+}
+
+// isr sends ISR changes that randomly carry either valid or invalid epochs.
+func (c *caller) isr(ctx context.Context) {
+	id := catalog.ServerID(500 + c.id)
+	if !c.once(ctx, "isr", catalog.CreateDatabase{Name: "isr", IfNotExists: true}) {
+		return
+	}
+	inc, ok := c.register(ctx, id, 10*time.Minute)
+	path := fmt.Sprintf("isr.t%d", c.id)
+	if !ok || !c.once(ctx, path, newTable(path, 4), catalog.CreatePartitions{
+		Table: path, Specs: []catalog.PartitionSpec{dt(0)},
+	}) {
+		return
+	}
+	for c.next(ctx) {
+		row, _, err := c.c.Partition(ctx, path, "d000")
+		if err != nil || row.Partition.Placement == nil {
+			cluster.Sleep(ctx, 50*time.Millisecond)
+			continue
+		}
+		cmd := catalog.AdjustISR{Server: id, Incarnation: inc}
+		for b, s := range row.Partition.Placement.Buckets() {
+			cmd.Changes = append(cmd.Changes, catalog.ISRChange{
+				Bucket: catalog.BucketRef{
+					Table: row.Table.ID, Partition: catalog.Some(row.Partition.ID), Bucket: catalog.BucketID(b),
+				},
+				LeaderEpoch: s.LeaderEpoch + catalog.LeaderEpoch(c.r.IntN(3)-1),
+				BucketEpoch: s.BucketEpoch + catalog.BucketEpoch(c.r.IntN(3)-1),
+				Coordinator: s.CoordinatorEpoch, ISR: []catalog.ServerID{s.Leader},
+			})
+		}
+		c.write("", cmd)
+	}
+}
+
+// echo deliberately sends each write several times with the same sequence number, including
+// concurrently to different nodes. All responses must be equal.
+func (c *caller) echo(ctx context.Context) {
+	var stubs []pb.KVClient
+	for _, id := range c.l.C.Nodes() {
+		conn, err := c.l.cluster.Conn(id)
+		if err != nil {
+			c.l.H.Violation("%v", err)
+			return
+		}
+		defer func(conn *grpc.ClientConn) { _ = conn.Close() }(conn)
+		stubs = append(stubs, pb.NewKVClient(conn))
+	}
+	var me uint64
+	for me == 0 {
+		if ctx.Err() != nil {
+			return
+		}
+		call, cancel := context.WithTimeout(context.Background(), c.l.Timeout)
+		r, err := pb.NewClusterClient(c.c).RegisterClient(call, &pb.RegisterClientRequest{Name: "echo"})
+		cancel()
+		if err == nil {
+			me = r.GetClientId()
+		}
+	}
+	for seq := uint64(1); c.next(ctx); seq++ {
+		cmd := catalog.AllocateIDs{Counter: "echo", Count: 1}
+		req := &pb.AllocateIDsRequest{
+			Client: &pb.ClientRef{ClientId: me, Sequence: seq, Ack: max(seq, 17) - 17}, Counter: cmd.Counter, Count: cmd.Count,
+		}
+		op := Op{Caller: c.id, Command: cmd, Client: catalog.ClientID(me), Sequence: seq, Call: c.l.H.now(), Outcome: Unknown}
+		sent := 0
+		for try := 0; try < 20 && (op.Outcome != Acked || sent < 3); try++ {
+			results := c.sendTwice(stubs, req)
+			sent += 2
+			for _, r := range results {
+				if op.Outcome != Acked {
+					op.Outcome, op.Result, op.Return = Acked, r, c.l.H.now()
+				} else if !sameResult(op.Result, r) || op.Result.Revision != r.Revision {
+					c.l.H.Violation("client %d, sequence %d got two different responses: %+v and %+v", me, seq, op.Result, r)
+				}
+			}
+			if len(results) == 0 {
+				cluster.Sleep(ctx, 100*time.Millisecond)
+			}
+		}
+		c.l.H.resent(sent - 1)
+		if op.Outcome != Acked {
+			op.Return = c.l.H.now()
+		}
+		c.l.H.Add(op)
+	}
+}
+
+// sendTwice sends a request to two nodes concurrently and returns the successful responses.
+func (c *caller) sendTwice(stubs []pb.KVClient, req *pb.AllocateIDsRequest) []catalog.Result {
+	first := c.r.IntN(len(stubs))
+	ch := make(chan *pb.WriteResponse, 2)
+	for i := range 2 {
+		stub := stubs[(first+i)%len(stubs)]
+		go func() {
+			ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+			defer cancel()
+			r, err := stub.AllocateIDs(ctx, req)
+			if err != nil {
+				r = nil
+			}
+			ch <- r
+		}()
+	}
+	var out []catalog.Result
+	for range 2 {
+		r := <-ch
+		if r == nil {
+			continue
+		}
+		out = append(out, wire.ResultFromProto(r.GetResult()))
+	}
+	return out
+}
+
+// watch repeatedly watches a random node for a random time. It usually resumes from the last
+// revision that it saw. Occasionally, it resumes from an older revision, which may have been
+// compacted.
+func (c *caller) watch(ctx context.Context) {
+	last := catalog.Revision(0)
+	for c.next(ctx) {
+		nodes := c.l.C.Nodes()
+		cl, err := c.l.C.Client([]string{nodes[c.r.IntN(len(nodes))]}, client.WithTimeout(c.l.Timeout))
+		if err != nil {
+			c.l.H.Violation("%v", err)
+			return
+		}
+		from := last
+		if c.r.IntN(8) == 0 {
+			from = catalog.Revision(c.r.Uint64N(uint64(last) + 1))
+		}
+		rev, compacted := c.watchOnce(ctx, cl, from)
+		_ = cl.Close() //nolint:errcheck // the watch is finished
+		if compacted {
+			// Resume from the cluster's current revision.
+			if _, meta, err := c.c.KeyValues(ctx, c.l.key("none/")); err == nil {
+				rev = meta.Revision
+			}
+		}
+		last = max(last, rev)
+	}
+}
+
+func (c *caller) watchOnce(
+	ctx context.Context, cl *client.Client, from catalog.Revision,
+) (last catalog.Revision, compacted bool) {
+	w := Watch{Watcher: c.id, From: from, Prefix: c.id%2 == 1 || c.l.scope != ""}
+	o := client.WatchOptions{From: catalog.Some(from)}
+	if w.Prefix {
+		o.Filter = client.WatchFilter{Kinds: []catalog.ObjectKind{catalog.ObjectKeyValue}, KeyPrefix: c.l.key(watchPrefix)}
+	}
+	last = from
+	ctx, cancel := context.WithTimeout(ctx, time.Duration(1+c.r.IntN(5))*time.Second)
+	defer cancel()
+	stream, err := cl.Watch(ctx, o)
+	if err != nil {
+		c.l.H.Violation("watch: %v", err)
+		return last, false
+	}
+	for {
+		b, err := stream.Next(ctx)
+		if err != nil {
+			w.Compacted = errors.Is(err, catalog.ErrCompacted)
+			if !w.Compacted && ctx.Err() == nil && !errors.Is(err, io.EOF) {
+				cluster.Sleep(ctx, 50*time.Millisecond)
+			}
+			break
+		}
+		step := Watched{Revision: b.Revision, Bookmark: b.Bookmark()}
+		if b.Event != nil {
+			step.Changes = len(b.Event.Changes)
+		}
+		w.Steps = append(w.Steps, step)
+		last = b.Revision
+	}
+	_ = stream.Close() //nolint:errcheck // the result is already recorded
+	c.l.H.addWatch(w)
+	return last, w.Compacted
+}

@@ -1,0 +1,230 @@
+package history
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"time"
+
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
+	zk "github.com/stavedb/stave/internal/testing/testzk"
+)
+
+// Names of the znode workloads.
+const (
+	ZnodeRegisters = "znodes"
+	ZnodeOrder     = "znode-order"
+	ZnodeWatches   = "znode-watch"
+	ZnodeLocks     = "znode-lock"
+	ZnodeLarge     = "znode-big"
+)
+
+// znodeKinds maps workload names to their implementations. An implementation returns when its
+// session expires or its context is done.
+var znodeKinds = map[string]struct {
+	run     func(*znodeClient, context.Context)
+	timeout time.Duration
+}{
+	ZnodeRegisters: {(*znodeClient).registers, 4 * time.Second},
+	ZnodeOrder:     {(*znodeClient).pipelines, 6 * time.Second},
+	ZnodeWatches:   {(*znodeClient).watches, 9 * time.Second},
+	ZnodeLocks:     {(*znodeClient).locks, 3 * time.Second},
+	ZnodeLarge:     {(*znodeClient).large, 30 * time.Second},
+}
+
+// ZnodeLoad runs workloads over the ZooKeeper protocol. Its callers check each response as it
+// arrives.
+//
+// A restore deletes all sessions, so the per-session checks need no special handling for restores.
+type ZnodeLoad struct {
+	H *History
+	// Dial connects to the ZooKeeper port of a random node. It uses r to choose the node.
+	Dial func(ctx context.Context, r *rand.Rand) (net.Conn, error)
+	// Quiet is an optional function. While it returns true, the callers must not cause any log
+	// entries. The callers disconnect during that time, because their pings would renew their
+	// sessions.
+	Quiet func() bool
+	Seed  uint64
+
+	holders znodeHolders
+}
+
+// Run runs one caller of a workload until ctx is done. The pause argument is the average time
+// between calls. The caller opens a new session whenever its session expires.
+func (l *ZnodeLoad) Run(ctx context.Context, kind string, caller int, pause time.Duration) {
+	r := rand.New(rand.NewPCG(l.Seed, uint64(1000+caller)))
+	for ctx.Err() == nil {
+		z := &znodeClient{l: l, id: caller, r: r, pause: pause, session: zk.Session{Timeout: znodeKinds[kind].timeout}}
+		z.onEvent = func(e zk.Event) { z.violation("received event %+v, but no matching watch is set", e) }
+		znodeKinds[kind].run(z, ctx)
+		z.do(zk.CloseSession())
+		z.disconnect()
+	}
+}
+
+// znodeClient is the client for one session. Like a real client, it resumes the session on any node
+// after losing its connection, and it never resends a request.
+type znodeClient struct {
+	l     *ZnodeLoad
+	id    int
+	r     *rand.Rand
+	pause time.Duration
+	// onEvent is called for each watch event. Events and responses are processed in the order in
+	// which they arrive.
+	onEvent func(zk.Event)
+
+	session zk.Session
+	// conn is nil while the client is disconnected. The abandoned field is a previous connection
+	// that the client no longer uses. The node may still be executing requests from that
+	// connection.
+	conn, abandoned *zk.Conn
+	// The connections field counts the connections made so far, and the values field counts the
+	// unique values generated. The xid field counts the responses received on conn.
+	connections, values int
+	xid                 int32
+	// zxid is the highest zxid seen in any response.
+	zxid int64
+}
+
+func (z *znodeClient) violation(format string, args ...any) {
+	z.l.H.Violation("ZooKeeper session %d of caller %d at %s: %s", z.session.ID, z.id, z.l.H.now(),
+		fmt.Sprintf(format, args...))
+}
+
+// unique returns a string that is unique across all sessions and calls.
+func (z *znodeClient) unique() string {
+	z.values++
+	return fmt.Sprintf("%d.%d", z.session.ID, z.values)
+}
+
+// next waits before the next call and occasionally switches to another node. It returns false if
+// the session has expired or ctx is done.
+func (z *znodeClient) next(ctx context.Context) bool {
+	cluster.Sleep(ctx, time.Duration(z.r.Int64N(int64(2*z.pause)+1)))
+	for z.l.Quiet != nil && z.l.Quiet() && ctx.Err() == nil {
+		z.disconnect()
+		cluster.Sleep(ctx, 50*time.Millisecond)
+	}
+	if z.r.IntN(40) == 0 {
+		z.disconnect()
+	}
+	return z.connect(ctx)
+}
+
+// connect waits until the client is connected. It returns false if the session has expired or ctx is done.
+func (z *znodeClient) connect(ctx context.Context) bool {
+	for z.conn == nil && ctx.Err() == nil {
+		switch err := z.attach(ctx); {
+		case errors.Is(err, zk.ErrExpired):
+			z.l.H.effect("znode-expired")
+			return false
+		case err != nil:
+			cluster.Sleep(ctx, 100*time.Millisecond)
+		}
+	}
+	return ctx.Err() == nil
+}
+
+// attach makes one attempt to open or resume the session.
+func (z *znodeClient) attach(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, z.session.Timeout/3)
+	defer cancel()
+	raw, err := z.l.Dial(ctx, z.r)
+	if err != nil {
+		return err
+	}
+	defer context.AfterFunc(ctx, func() { _ = raw.Close() })() //nolint:errcheck // the attempt has failed
+	conn, err := zk.Connect(raw, z.session)
+	if err != nil {
+		return err
+	}
+	if z.connections++; z.connections > 1 {
+		z.l.H.effect("znode-resumed")
+	}
+	z.disconnect()
+	z.conn, z.session, z.xid = conn, conn.Session, 0
+	return nil
+}
+
+func (z *znodeClient) disconnect() {
+	for _, conn := range []*zk.Conn{z.conn, z.abandoned} {
+		if conn != nil {
+			conn.Close()
+		}
+	}
+	z.conn, z.abandoned = nil, nil
+}
+
+// send pipelines requests. It returns false if the client is disconnected.
+func (z *znodeClient) send(requests ...zk.Request) bool {
+	if z.conn != nil && z.conn.Send(requests...) != nil {
+		z.disconnect()
+	}
+	return z.conn != nil
+}
+
+// receive returns the next response, or false if the client is disconnected. It checks that
+// responses arrive in order. It also checks that the session's zxid never decreases, even across
+// nodes.
+func (z *znodeClient) receive() (zk.Frame, bool) {
+	for z.conn != nil {
+		f, err := z.conn.Next()
+		if err != nil {
+			z.l.H.effect("znode-lost")
+			z.disconnect()
+			break
+		}
+		if e, ok := f.Event(); ok {
+			z.l.H.effect("znode-events")
+			z.onEvent(e)
+			continue
+		}
+		if z.xid++; f.Xid != z.xid {
+			z.violation("received the response with xid %d, want %d", f.Xid, z.xid)
+		}
+		if f.Zxid < z.zxid {
+			z.violation("reads are not monotonic: received zxid %d after zxid %d", f.Zxid, z.zxid)
+		}
+		z.zxid = max(z.zxid, f.Zxid)
+		return f, true
+	}
+	return zk.Frame{}, false
+}
+
+// do pipelines requests and returns the last response. It returns false if the outcome is unknown.
+func (z *znodeClient) do(requests ...zk.Request) (f zk.Frame, ok bool) {
+	z.send(requests...)
+	for range requests {
+		f, ok = z.receive()
+	}
+	return f, ok
+}
+
+// The must method executes a request that is expected to succeed, and decodes the response. It
+// returns false if the request fails or its outcome is unknown.
+func (z *znodeClient) must(r zk.Request, pointers ...any) bool {
+	f, ok := z.do(r)
+	if ok && f.Code != 0 {
+		z.violation("a request with opcode %d failed with code %d", r.Op, f.Code)
+	} else if ok {
+		zk.Decode(f.Body, pointers...)
+	}
+	return ok && f.Code == 0
+}
+
+// ensure creates the given znodes if they do not exist. It returns false if the session has expired
+// or ctx is done.
+func (z *znodeClient) ensure(ctx context.Context, paths ...string) bool {
+	var requests []zk.Request
+	for _, path := range paths {
+		requests = append(requests, zk.Create(path, nil, zk.Persistent))
+	}
+	for z.next(ctx) {
+		if _, ok := z.do(requests...); ok {
+			return true
+		}
+	}
+	return false
+}

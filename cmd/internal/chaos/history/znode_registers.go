@@ -1,0 +1,183 @@
+package history
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/catalog/znode"
+	zk "github.com/stavedb/stave/internal/testing/testzk"
+)
+
+const (
+	registerPrefix = "/register"
+	// registerLife is how long callers use a znode before they move on to a new one. Porcupine is
+	// fast only when each object has few calls.
+	registerLife = 3 * time.Second
+)
+
+// registers performs writes and linearizable reads on shared znodes, and records them for Porcupine
+// and the log checkers. The last operation of each write stores a unique value.
+func (z *znodeClient) registers(ctx context.Context) {
+	var last Seen
+	for path := ""; z.next(ctx); {
+		if now := fmt.Sprint(registerPrefix, int(z.l.H.now()/registerLife)); now != path {
+			path, last = now, Seen{}
+		}
+		set := func(version int32) znode.Op {
+			return znode.Op{Type: znode.SetData, Path: path, Data: []byte(z.unique()), Version: version}
+		}
+		switch version, x := int32(last.Version)-1, z.r.IntN(10); {
+		case x < 4:
+			last = z.readRegister(path)
+		case last.Version == 0:
+			z.writeRegister(znode.Op{Type: znode.Create, Path: path, Data: []byte(z.unique())})
+			last.Version = 1
+		case x < 6:
+			z.writeRegister(set(zk.Any))
+		case x < 8:
+			z.writeRegister(set(version))
+		default: // if the check fails, the first operation must be rolled back
+			z.writeRegister(set(zk.Any), znode.Op{Type: znode.Check, Path: path, Version: version + 1},
+				set(zk.Any))
+		}
+	}
+}
+
+func (z *znodeClient) readRegister(path string) (seen Seen) {
+	op := Op{Caller: z.id, Object: "znode " + path, Call: z.l.H.now(), Outcome: Failed}
+	if f, ok := z.do(zk.Sync(), zk.GetData(path, false)); ok {
+		if f.Code != zk.NoNode {
+			var stat zk.Stat
+			zk.Decode(f.Body, &seen.Value, &stat)
+			seen.Version = uint64(stat.Version) + 1
+		}
+		op.Outcome, op.Read, op.Revision = Acked, new(seen), catalog.Revision(f.Zxid)
+	}
+	op.Return = z.l.H.now()
+	z.l.H.Add(op)
+	return seen
+}
+
+// writeRegister executes operations on one znode. It sends multiple operations as one multi
+// request.
+func (z *znodeClient) writeRegister(ops ...znode.Op) {
+	var parts []zk.Request
+	for _, o := range ops {
+		switch o.Type {
+		case znode.Create:
+			parts = append(parts, zk.Create(o.Path, o.Data, zk.Persistent))
+		case znode.Check:
+			parts = append(parts, zk.Check(o.Path, o.Version))
+		default:
+			parts = append(parts, zk.SetData(o.Path, o.Data, o.Version))
+		}
+	}
+	request := parts[0]
+	if len(parts) > 1 {
+		request = zk.Multi(parts...)
+	}
+	op := Op{
+		Caller: z.id, Object: "znode " + ops[0].Path, Command: state.WriteZnodes{Ops: ops}, Call: z.l.H.now(),
+		Outcome: Unknown,
+	}
+	if f, ok := z.do(request); ok {
+		var stat zk.Stat
+		if f.Code == 0 && len(ops) > 1 {
+			f.Code, stat = decodeMulti(f.Body)
+		} else if f.Code == 0 && ops[0].Type == znode.SetData {
+			zk.Decode(f.Body, &stat)
+		}
+		op.Outcome, op.Result = Acked, catalog.Result{Revision: catalog.Revision(f.Zxid), Znodes: []znode.Result{
+			{Code: znode.Code(f.Code), Stat: znode.Stat{Version: stat.Version}},
+		}}
+	}
+	op.Return = z.l.H.now()
+	z.l.H.Add(op)
+}
+
+// decodeMulti decodes the response to a multi request that contains only check and setData
+// operations. It returns the first error code and the last Stat.
+func decodeMulti(body []byte) (code int32, stat zk.Stat) {
+	const failed, setData = -1, 5
+	for done := false; !done && code == 0; {
+		var t int32
+		switch body = zk.Decode(body, &t, &done, new(int32)); {
+		case t == setData:
+			body = zk.Decode(body, &stat)
+		case t == failed && !done:
+			body = zk.Decode(body, &code)
+		}
+	}
+	return code, stat
+}
+
+// SeeZnode returns the state of a znode in the register model. The returned version is the
+// ZooKeeper version plus one, because version 0 means that the znode does not exist.
+func SeeZnode(s *state.State, path string) Seen {
+	if z, ok := s.Znode(path); ok {
+		return Seen{Version: uint64(z.Version) + 1, Value: string(z.Data)}
+	}
+	return Seen{}
+}
+
+// writeZnode applies a list of operations on one znode to the model, and reports whether the model
+// allows the observed output.
+func writeZnode(before Seen, ops []znode.Op, o output) (bool, Seen) {
+	s := before
+	for _, op := range ops {
+		switch create := op.Type == znode.Create; {
+		case create && s.Version > 0:
+			return o.znode == znode.NodeExists, before
+		case !create && s.Version == 0:
+			return o.znode == znode.NoNode, before
+		case !create && op.Version != zk.Any && uint64(op.Version)+1 != s.Version:
+			return o.znode == znode.BadVersion, before
+		case op.Type != znode.Check:
+			s = Seen{Version: s.Version + 1, Value: string(op.Data)}
+		}
+	}
+	return o.znode == 0 && o.version == s.Version, s
+}
+
+// registerValue returns the unique value that a command from the register workload writes. For any
+// other command, it returns "".
+func registerValue(cmd catalog.Command) string {
+	if c, ok := cmd.(state.WriteZnodes); ok && len(c.Ops) > 0 && strings.HasPrefix(c.Ops[0].Path, registerPrefix) {
+		return string(c.Ops[len(c.Ops)-1].Data)
+	}
+	return ""
+}
+
+// znodeWrites checks that each register write was executed once and had the result that its caller
+// received. It finds each write in the log by its unique value, because ZooKeeper clients do not
+// know their sequence numbers.
+func (j *checker) znodeWrites() {
+	for i := range j.r.Entries {
+		e := &j.r.Entries[i]
+		value := registerValue(e.Command)
+		if value == "" || e.Result.Rejection.Code != catalog.Done {
+			continue
+		}
+		if first := j.values[value]; first == 0 {
+			j.values[value] = uint64(i)
+		} else if first != uint64(e.Result.Revision) {
+			j.problem("the znode write of %q was executed twice, at revisions %d and %d", value, first, i)
+		}
+	}
+	for i := range j.h.Ops {
+		op := &j.h.Ops[i]
+		if registerValue(op.Command) == "" || op.Outcome != Acked {
+			continue
+		}
+		at := j.executed(op)
+		got, want := outputOf(op.Result), outputOf(j.r.Entries[at].Result)
+		if at != uint64(op.Result.Revision) || got.znode != want.znode || got.znode == 0 && got != want {
+			j.problem("caller %d got %+v at zxid %d for its write of %s, want %+v at revision %d from the log", op.Caller,
+				got, op.Result.Revision, op.Object, want, at)
+		}
+	}
+}

@@ -1,0 +1,327 @@
+package script
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"rsc.io/script"
+
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/history"
+	"github.com/stavedb/stave/cmd/internal/chaos/testtablet"
+	"github.com/stavedb/stave/cmd/internal/cli"
+)
+
+// clusterCommands returns the commands that create a cluster, use it and check its history.
+func (x *run) clusterCommands() map[string]command {
+	return map[string]command{
+		"cluster": action("N [spares=N] [snapshot=ENTRIES] [interval=DURATION] [tls|plain] [power] [tablets=N] [nosync]",
+			x.cluster).in(beforeCluster),
+		"stave": x.cli("SUBCOMMAND ARGS...", nil, func(args []string) ([]string, []string, error) {
+			return x.c.Endpoints(), args, nil
+		}),
+		"via":        x.cli("NODE SUBCOMMAND ARGS...", x.checkNodes, x.viaArgs),
+		"as":         x.cli("NAME SUBCOMMAND ARGS...", nil, x.asArgs),
+		"code":       action("N", x.wantCode),
+		"writers":    workload("N for DURATION [WORKLOAD...]", history.KindNames, x.writers),
+		"await":      action("CONDITION [N] [within DURATION]", x.await),
+		"max-outage": action("DURATION", x.maxOutage),
+		"check":      action("[PROPERTY...] [effective FAULT...]", x.check),
+		"effective":  action("FAULT...", x.effective).in(afterCheck),
+	}
+}
+
+func (x *run) cluster(args []string) (step, error) {
+	if len(args) == 0 {
+		return nil, script.ErrUsage
+	}
+	cfg := cluster.Config{Dir: x.Dir, TLS: x.TLS}
+	var err error
+	if cfg.Nodes, err = strconv.Atoi(args[0]); err != nil || cfg.Nodes < 1 || cfg.Nodes > 7 {
+		return nil, fmt.Errorf("nodes %q: want 1 to 7", args[0])
+	}
+	for _, a := range args[1:] {
+		key, value, _ := strings.Cut(a, "=")
+		n, nerr := strconv.ParseUint(value, 10, 32)
+		switch {
+		case a == "power":
+			if x.Kind == cluster.Proxy && cluster.CanLosePower() == nil {
+				cfg.OwnDisks = 1 << 10
+			}
+		case a == "tls", a == "plain":
+			cfg.TLS = a == "tls"
+		case key == "spares" && nerr == nil && n <= 7:
+			cfg.Spares = int(n)
+		case key == "tablets" && nerr == nil && n >= history.RowReplicas && n <= 7:
+			cfg.Tablets = int(n)
+		case a == "nosync":
+			cfg.NoSync = true
+		case key == "snapshot" && nerr == nil:
+			cfg.SnapshotThreshold = n
+		case key == "interval":
+			if cfg.SnapshotInterval, err = positiveDuration(value); err != nil {
+				return nil, err
+			}
+		default:
+			return nil, fmt.Errorf("option %q: want spares=N (at most 7), snapshot=N, interval=DURATION, tls, plain, "+
+				"power, tablets=N (3 to 7) or nosync", a)
+		}
+	}
+	x.cfg = &cfg
+	return func() error {
+		if x.Kind == cluster.Netns && slices.Contains(args, "plain") {
+			return fmt.Errorf("plain: %w: the netns backend always uses TLS", cluster.ErrUnsupported)
+		}
+		return x.open()
+	}, nil
+}
+
+func (x *run) open() (err error) {
+	if x.c, err = x.Open(*x.cfg); err != nil {
+		return err
+	}
+	x.h, x.tablets = history.New(x.c.StartTime()), testtablet.New(x.c)
+	x.load = history.NewLoad(x.c, x.h, x.Seed)
+	x.load.Pause = 20 * time.Millisecond
+	if x.Kind == cluster.Sim { // use a longer pause, because pauses cost no real time in virtual time and calls do
+		x.load.Pause = 100 * time.Millisecond
+	}
+	if err := x.c.Open(x.ctx); err != nil {
+		return err
+	}
+	x.stopObserving = x.load.Observe(100 * time.Millisecond)
+	return history.CreateRowTable(x.ctx, x.c)
+}
+
+// stave runs one command line in this process, and returns its output and exit code.
+func (x *run) stave(endpoints, args []string) (stdout, stderr string, code int) {
+	env := map[string]string{
+		"STAVE_ENDPOINTS": strings.Join(endpoints, ","), "STAVE_CERTS_DIR": x.c.CertsDir(cluster.ClientHost),
+		"GOGC": "", // prevents the command from changing the GC options of this process
+	}
+	var out, errs bytes.Buffer
+	code = cli.Run(x.ctx, cli.Process{
+		Stdin: strings.NewReader(""), Stdout: &out, Stderr: &errs, Dial: x.c.Dial,
+		LookupEnv: func(k string) (string, bool) {
+			v, ok := env[k]
+			return v, ok
+		},
+	}, args)
+	return out.String(), errs.String(), code
+}
+
+func (x *run) viaArgs(args []string) ([]string, []string, error) {
+	id, err := x.node(args[0])
+	return []string{x.c.APIAddr(id)}, args[1:], err
+}
+
+func (x *run) asArgs(args []string) ([]string, []string, error) {
+	dir, err := x.c.Principal(args[0])
+	return x.c.Endpoints(), append(slices.Clone(args[1:]), "--certs-dir", dir), err
+}
+
+// cli returns a command that runs the stave CLI. If checkFirst is not nil, it validates the first
+// argument. The resolve function returns the endpoints and the arguments for the CLI.
+func (x *run) cli(
+	usage string, checkFirst func([]string) error, resolve func([]string) ([]string, []string, error),
+) command {
+	return command{script.CmdUsage{Args: usage}, beforeCheck, func(args []string) (starter, error) {
+		if len(args) < len(strings.Fields(usage))-1 {
+			return nil, script.ErrUsage
+		}
+		if checkFirst != nil {
+			if err := checkFirst(args[:1]); err != nil {
+				return nil, err
+			}
+		}
+		return func(*script.State) (script.WaitFunc, error) {
+			endpoints, args, err := resolve(args)
+			if err != nil {
+				return nil, err
+			}
+			out, errs, code := x.stave(endpoints, args)
+			if x.code = code; code != 0 {
+				err = fmt.Errorf("exit code %d: %s", code, strings.TrimSpace(errs))
+			}
+			return func(*script.State) (string, string, error) { return out, errs, err }, nil
+		}, nil
+	}}
+}
+
+func (x *run) wantCode(args []string) (step, error) {
+	if len(args) != 1 {
+		return nil, script.ErrUsage
+	}
+	want, err := strconv.Atoi(args[0])
+	if err != nil {
+		return nil, script.ErrUsage
+	}
+	return func() error {
+		if x.code != want {
+			return fmt.Errorf("exit code %d, want %d", x.code, want)
+		}
+		return nil
+	}, nil
+}
+
+// workload returns a command with the arguments "N for DURATION [KIND...]" that can run in the
+// background. It calls do with a context that expires after the duration.
+func workload(
+	usage string, kinds []string, do func(ctx context.Context, n int, kinds []string) (string, error),
+) command {
+	return command{script.CmdUsage{Args: usage, Async: true}, beforeCheck, func(args []string) (starter, error) {
+		if len(args) < 3 || args[1] != "for" || len(args) > 3 && kinds == nil {
+			return nil, script.ErrUsage
+		}
+		n, err := strconv.Atoi(args[0])
+		if err != nil || n < 1 || n > 256 {
+			return nil, fmt.Errorf("callers %q: want 1 to 256", args[0])
+		}
+		d, err := positiveDuration(args[2])
+		return func(s *script.State) (script.WaitFunc, error) {
+			ctx, cancel := context.WithTimeout(s.Context(), d)
+			var out string
+			done := make(chan error, 1)
+			go func() {
+				defer cancel()
+				var err error
+				out, err = do(ctx, n, args[3:])
+				done <- err
+			}()
+			return func(*script.State) (string, string, error) {
+				err := <-done
+				return out, "", err
+			}, nil
+		}, cmp.Or(err, allOf("workload", args[3:], kinds))
+	}}
+}
+
+func (x *run) writers(ctx context.Context, n int, kinds []string) (string, error) {
+	if len(kinds) == 0 {
+		kinds = []string{"kv"}
+	}
+	before := x.h.Len()
+	errs := make([]error, len(kinds))
+	var all sync.WaitGroup
+	for i, kind := range kinds {
+		all.Go(func() { errs[i] = x.load.Run(ctx, kind, n) })
+	}
+	all.Wait()
+	return fmt.Sprintf("%d calls\n", x.h.Len()-before), errors.Join(errs...)
+}
+
+var conditions = []string{
+	"leader", "new-leader", "ready", "equal", "installed", "stalled", "calls", "tablets", "isr", "delayed",
+}
+
+func (x *run) await(args []string) (do step, err error) {
+	within, want := 30*time.Second, int64(1)
+	if n := len(args); n >= 2 && args[n-2] == "within" {
+		if within, err = positiveDuration(args[n-1]); err != nil {
+			return nil, err
+		}
+		args = args[:n-2]
+	}
+	if len(args) == 2 {
+		want, err = strconv.ParseInt(args[1], 10, 64)
+	}
+	if len(args) == 0 || len(args) > 2 || err != nil {
+		return nil, script.ErrUsage
+	}
+	return func() error {
+		switch args[0] {
+		case "tablets":
+			return history.AwaitTablets(x.ctx, x.c, within)
+		case "isr":
+			return history.AwaitISR(x.ctx, x.c, int(want), within)
+		}
+		return cluster.Until(x.ctx, within, x.condition(args[0], want))
+	}, allOf("condition", args[:1], conditions)
+}
+
+// condition returns a function that describes what is missing, or returns "" once the named
+// condition is met.
+func (x *run) condition(name string, want int64) func(context.Context) string {
+	counted := func(what string, count func() int64) func(context.Context) string {
+		return func(context.Context) string {
+			if n := count(); n < want {
+				return fmt.Sprintf("%d %s", n, what)
+			}
+			return ""
+		}
+	}
+	calls := x.h.Len()
+	return map[string]func(context.Context) string{
+		"leader":     func(ctx context.Context) string { return x.leaderless(ctx, "") },
+		"new-leader": func(ctx context.Context) string { return x.leaderless(ctx, x.lastLeader) },
+		"ready":      x.unwritable,
+		"equal":      x.c.Difference,
+		"installed":  counted("snapshots installed", func() int64 { return x.c.Meters().Installed }),
+		"stalled":    counted("writes stalled", func() int64 { return x.c.Meters().Stalled }),
+		"calls":      counted("calls", func() int64 { return int64(x.h.Len() - calls) }),
+		"delayed":    counted("buckets with a delayed ISR change", x.delayedBuckets),
+	}[name]
+}
+
+// leaderless returns "" if there is a leader and it is not the given previous leader. Otherwise, it
+// returns a description of the current leader.
+func (x *run) leaderless(ctx context.Context, last string) string {
+	if l := x.c.Leader(ctx); l == "" || l == last {
+		return "leader " + l
+	}
+	return ""
+}
+
+// unwritable attempts a write and returns the error message, or "" if the write succeeds.
+func (x *run) unwritable(ctx context.Context) string {
+	cl, err := x.c.Client(nil)
+	if err == nil {
+		defer func() { _ = cl.Close() }()
+		err = history.Touch(ctx, cl)
+	}
+	if err != nil {
+		return err.Error()
+	}
+	return ""
+}
+
+func (x *run) maxOutage(args []string) (step, error) {
+	if len(args) != 1 {
+		return nil, script.ErrUsage
+	}
+	d, err := positiveDuration(args[0])
+	return func() error {
+		x.h.MaxOutage = d
+		return nil
+	}, err
+}
+
+func (x *run) check(args []string) (step, error) {
+	x.checked = true
+	if x.background > 0 {
+		return nil, errors.New("a command is still running in the background; add 'wait'")
+	}
+	words, effects := args, []string{}
+	if i := slices.Index(args, "effective"); i >= 0 {
+		words, effects = args[:i], args[i+1:]
+	}
+	return func() error {
+		x.finish()
+		return errors.Join(x.report.RequireProperties(words...), x.report.RequireEffects(effects...))
+	}, cmp.Or(allOf("property", words, history.Properties), allOf("fault", effects, history.Effects))
+}
+
+func (x *run) effective(args []string) (step, error) {
+	if len(args) == 0 {
+		return nil, script.ErrUsage
+	}
+	return func() error { return x.report.RequireEffects(args...) }, allOf("fault", args, history.Effects)
+}

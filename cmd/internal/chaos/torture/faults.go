@@ -1,0 +1,306 @@
+package torture
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
+)
+
+// class is the kind of component that a fault affects. Each round combines faults from two classes.
+// A process fault is injected last, because the other fault needs a running process.
+type class uint8
+
+const (
+	network class = iota
+	disk
+	wholeCluster
+	process
+	tablets // the class of tabletFaults
+)
+
+// fault is a fault that a round can inject. By default, it affects only the round's victim node. If
+// the wide field is set, it can affect any number of nodes. The share field is the fault's
+// selection weight within its class. A fault does nothing if there is no suitable node.
+type fault struct {
+	name  string
+	class class
+	share int
+	wide  bool
+	needs cluster.Feature // in addition to the feature of its class
+	nodes int             // the minimum size of the cluster
+	do    func(ctx context.Context, t *torturer) error
+}
+
+// unsupported returns the reason why a cluster does not support the fault, or nil if it does.
+func (f *fault) unsupported(c *cluster.Cluster) error {
+	var err error
+	switch f.class {
+	case network:
+		err = c.Supports(cluster.LinkFaults)
+	case disk:
+		err = c.Supports(cluster.DiskFaults)
+	default:
+	}
+	if err == nil && f.needs != "" {
+		err = c.Supports(f.needs)
+	}
+	if err == nil && len(c.Nodes()) < f.nodes {
+		err = fmt.Errorf("the cluster has fewer than %d nodes", f.nodes)
+	}
+	return err
+}
+
+// faults lists all faults.
+var faults = []fault{
+	{name: "kill", class: process, share: 3, do: func(_ context.Context, t *torturer) error {
+		return t.terminate(t.c.Kill, t.victim)
+	}},
+	{name: "stop", class: process, share: 1, do: func(ctx context.Context, t *torturer) error {
+		return t.stop(ctx, t.victim)
+	}},
+	{name: "restart twice", class: process, share: 1, do: restartTwice},
+	{name: "pause", class: process, share: 3, do: func(_ context.Context, t *torturer) error { return t.pause(t.victim) }},
+	{name: "pause successive leaders", class: process, share: 12, do: pauseLeaders},
+	{
+		name: "power loss", class: process, share: 12, needs: cluster.PowerLoss,
+		do: func(_ context.Context, t *torturer) error {
+			return t.losePower(t.victim)
+		},
+	},
+	{name: "kill majority", class: process, share: 2, wide: true, do: func(_ context.Context, t *torturer) error {
+		return t.terminate(t.c.Kill, t.majority()...)
+	}},
+	{name: "kill all", class: process, share: 1, wide: true, do: func(_ context.Context, t *torturer) error {
+		return t.terminate(t.c.Kill, t.c.Running()...)
+	}},
+	{
+		name: "power loss on all nodes", class: process, share: 4, wide: true, needs: cluster.PowerLoss,
+		do: func(_ context.Context, t *torturer) error {
+			return t.losePower(t.c.Running()...)
+		},
+	},
+	{name: "pause in turn", class: process, share: 1, wide: true, do: pauseInTurn},
+
+	{name: "isolate", class: network, share: 3, do: func(_ context.Context, t *torturer) error {
+		return t.c.Isolate(t.victim, false)
+	}},
+	{name: "isolate from nodes and clients", class: network, share: 1, do: func(_ context.Context, t *torturer) error {
+		return t.c.Isolate(t.victim, true)
+	}},
+	{name: "block incoming traffic", class: network, share: 1, do: func(_ context.Context, t *torturer) error {
+		return t.c.OneWay(t.victim, true)
+	}},
+	{name: "block outgoing traffic", class: network, share: 1, do: func(_ context.Context, t *torturer) error {
+		return t.c.OneWay(t.victim, false)
+	}},
+	{name: "block client responses", class: network, share: 1, do: func(_ context.Context, t *torturer) error {
+		return t.c.Cut(t.victim, cluster.ClientHost)
+	}},
+	{name: "block client requests", class: network, share: 1, do: func(_ context.Context, t *torturer) error {
+		return t.c.Cut(cluster.ClientHost, t.victim)
+	}},
+	{name: "slow", class: network, share: 1, do: func(_ context.Context, t *torturer) error {
+		return t.c.Slow(t.victim, 60*time.Millisecond)
+	}},
+	{
+		name: "resets", class: network, share: 1, needs: cluster.Resets,
+		do: func(ctx context.Context, t *torturer) error {
+			for range 5 {
+				if err := t.c.Reset(t.victim); err != nil {
+					return err
+				}
+				cluster.Sleep(ctx, 150*time.Millisecond)
+			}
+			return nil
+		},
+	},
+	{name: "reject", class: network, share: 1, needs: cluster.Rejects, do: func(_ context.Context, t *torturer) error {
+		return t.c.Reject(t.victim)
+	}},
+	{
+		name: "throttle", class: network, share: 1, needs: cluster.RateLimits,
+		do: func(_ context.Context, t *torturer) error {
+			return t.c.Throttle(t.victim, 256e3)
+		},
+	},
+	{name: "flap", class: network, share: 1, do: func(_ context.Context, t *torturer) error {
+		return t.c.Flap(t.victim, time.Duration(200+t.r.IntN(800))*time.Millisecond)
+	}},
+	{
+		name: "ring", class: network, share: 1, wide: true, nodes: cluster.MinRing,
+		do: func(ctx context.Context, t *torturer) error {
+			return t.c.Nemesis(ctx, "majorities-ring", t.r)
+		},
+	},
+	{name: "halves", class: network, share: 2, wide: true, do: func(_ context.Context, t *torturer) error {
+		ids := t.c.Running()
+		t.r.Shuffle(len(ids), func(i, k int) { ids[i], ids[k] = ids[k], ids[i] })
+		return t.c.Partition(ids[:len(ids)/2], ids[len(ids)/2:])
+	}},
+	{name: "bridge", class: network, share: 1, wide: true, do: func(_ context.Context, t *torturer) error {
+		return t.c.Bridge(t.victim)
+	}},
+	{name: "slow links", class: network, share: 1, wide: true, do: func(_ context.Context, t *torturer) error {
+		for _, id := range t.c.Nodes() {
+			if err := t.c.Slow(id, time.Duration(5+t.r.IntN(40))*time.Millisecond); err != nil {
+				return err
+			}
+		}
+		return nil
+	}},
+	{name: "drop", class: network, share: 1, wide: true, do: func(_ context.Context, t *torturer) error {
+		return t.c.Drop(20, t.r.Uint64())
+	}},
+	{
+		name: "slow DNS", class: network, share: 1, needs: cluster.DNSFaults,
+		do: func(_ context.Context, t *torturer) error { return t.c.BreakDNS(cluster.DNSSlow) },
+	},
+	{
+		name: "failing DNS", class: network, share: 1, needs: cluster.DNSFaults,
+		do: func(_ context.Context, t *torturer) error { return t.c.BreakDNS(cluster.DNSFailing) },
+	},
+	{
+		name: "changing DNS", class: network, share: 1, needs: cluster.DNSFaults, nodes: 2,
+		do: func(_ context.Context, t *torturer) error { return t.c.Misdirect(t.victim) },
+	},
+
+	{name: "disk full", class: disk, share: 2, do: func(_ context.Context, t *torturer) error {
+		return t.disk(cluster.DiskFull, t.victim)
+	}},
+	{name: "disk read-only", class: disk, share: 1, do: func(_ context.Context, t *torturer) error {
+		return t.disk(cluster.DiskReadOnly, t.victim)
+	}},
+	{name: "disk stalls", class: disk, share: 1, do: func(_ context.Context, t *torturer) error {
+		return t.disk(cluster.DiskStall, t.victim)
+	}},
+	{name: "disk freezes", class: disk, share: 1, do: func(_ context.Context, t *torturer) error {
+		return t.disk(cluster.DiskFrozen, t.victim)
+	}},
+	{name: "disk breaks", class: disk, share: 1, do: func(ctx context.Context, t *torturer) error {
+		err := t.disk(cluster.DiskBroken, t.victim)
+		cluster.Sleep(ctx, time.Second) // the node may exit on its own
+		return errors.Join(err, t.terminate(t.c.Kill, t.victim))
+	}},
+	{name: "disk full on a majority", class: disk, share: 2, wide: true, do: func(_ context.Context, t *torturer) error {
+		return t.disk(cluster.DiskFull, t.majority()...)
+	}},
+
+	{
+		name: "clock jump", class: wholeCluster, share: 1, needs: cluster.ClockJumps,
+		do: func(_ context.Context, t *torturer) error {
+			return t.c.ClockJump(time.Duration(t.r.IntN(121)-60)*time.Minute, t.victim)
+		},
+	},
+	{name: "transfer", class: wholeCluster, share: 1, do: func(ctx context.Context, t *torturer) error {
+		if err := t.c.Transfer(ctx); err != nil {
+			t.Log("          transfer: %v", err) // there is no leader, or no other node can lead
+		}
+		return nil
+	}},
+	{name: "change members", class: wholeCluster, share: 2, do: func(ctx context.Context, t *torturer) error {
+		t.wantSpares, t.changing = !t.wantSpares, true
+		if err := t.members(ctx); err != nil {
+			t.Log("          membership change: %v", err) // the change is completed during healing
+		}
+		return nil
+	}},
+}
+
+func restartTwice(ctx context.Context, t *torturer) error {
+	for range 2 {
+		if err := t.terminate(t.c.Kill, t.victim); err != nil {
+			return err
+		}
+		if err := t.c.Start(t.victim); err != nil {
+			return err
+		}
+		cluster.Sleep(ctx, 500*time.Millisecond)
+	}
+	return nil
+}
+
+// pauseLeaders pauses three successive leaders. Each stays paused until another node has taken over
+// and committed an entry. Meanwhile, reads queue up at the paused leader.
+func pauseLeaders(ctx context.Context, t *torturer) error {
+	for range 3 {
+		id := t.leader(ctx)
+		if err := t.pause(id); err != nil {
+			return err
+		}
+		for end := time.Now().Add(3 * time.Second); t.c.Leader(ctx) == "" && time.Now().Before(end); {
+			cluster.Sleep(ctx, 50*time.Millisecond)
+		}
+		cluster.Sleep(ctx, 200*time.Millisecond)
+		if err := t.c.Resume(id); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func pauseInTurn(ctx context.Context, t *torturer) error {
+	for _, id := range t.c.Running() {
+		if err := t.pause(id); err != nil {
+			return err
+		}
+		cluster.Sleep(ctx, 700*time.Millisecond)
+		if err := t.c.Resume(id); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// majority returns a random majority of the initial nodes.
+func (t *torturer) majority() []string {
+	ids := t.c.Nodes()
+	t.r.Shuffle(len(ids), func(i, k int) { ids[i], ids[k] = ids[k], ids[i] })
+	return ids[:len(ids)/2+1]
+}
+
+// terminate calls the callback with those of the given nodes that are running.
+func (t *torturer) terminate(end func(ids ...string) error, ids ...string) error {
+	paused := t.c.Paused()
+	ids = slices.DeleteFunc(slices.Clone(ids), t.c.IsDown)
+	for _, id := range ids {
+		if slices.Contains(paused, id) { // a paused process must be resumed before it is terminated
+			if err := t.c.Resume(id); err != nil {
+				return err
+			}
+		}
+	}
+	return end(ids...)
+}
+
+// losePower cuts the power of several nodes at the same time. Spares have no disk of their own and
+// are killed instead.
+func (t *torturer) losePower(ids ...string) error {
+	spare := func(id string) bool { return slices.Contains(t.c.Spares(), id) }
+	return t.terminate(func(ids ...string) error {
+		i := slices.IndexFunc(ids, spare)
+		if i < 0 {
+			return t.c.PowerLoss(ids...)
+		}
+		return errors.Join(t.c.Kill(ids[i]), t.c.PowerLoss(slices.Delete(slices.Clone(ids), i, i+1)...))
+	}, ids...)
+}
+
+func (t *torturer) stop(ctx context.Context, id string) error {
+	return t.terminate(func(ids ...string) error { return t.c.Stop(ctx, ids...) }, id)
+}
+
+func (t *torturer) pause(id string) error {
+	if !t.c.IsDown(id) {
+		return t.c.Pause(id)
+	}
+	return nil
+}
+
+func (t *torturer) disk(mode cluster.DiskMode, ids ...string) error {
+	ids = slices.DeleteFunc(ids, func(id string) bool { return !slices.Contains(t.c.Running(), id) })
+	return t.c.Disk(mode, ids...)
+}

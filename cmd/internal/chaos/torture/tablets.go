@@ -1,0 +1,184 @@
+package torture
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/history"
+	"github.com/stavedb/stave/cmd/internal/chaos/replica"
+)
+
+// tabletFaults lists the faults of a cluster with tablet servers.
+//
+// An acknowledged row is on at least two servers, so it survives as long as only torturer.lossy
+// loses acknowledged rows. The next round can choose another server, because it starts only after
+// every ISR is full.
+var tabletFaults = []fault{
+	{name: "kill tablet server", share: 3, do: func(_ context.Context, t *torturer) error {
+		return t.terminate(t.c.Kill, t.anyTablet())
+	}},
+	{name: "stop tablet server", share: 3, do: func(ctx context.Context, t *torturer) error {
+		return t.stop(ctx, t.anyTablet())
+	}},
+	{name: "start tablet servers", share: 6, do: func(_ context.Context, t *torturer) error {
+		return t.startTablets(t.someTablets()...)
+	}},
+	{name: "pause tablet server", share: 2, do: func(_ context.Context, t *torturer) error {
+		return t.pause(t.anyTablet())
+	}},
+	{
+		name: "isolate tablet server", share: 2, needs: cluster.LinkFaults,
+		do: func(_ context.Context, t *torturer) error { return t.c.Isolate(t.anyTablet(), t.r.IntN(2) == 0) },
+	},
+	{
+		name: "split tablet servers", share: 3, needs: cluster.LinkFaults,
+		do: func(_ context.Context, t *torturer) error {
+			ids := t.shuffledTablets()
+			return t.c.Partition(ids[:1], ids[1:])
+		},
+	},
+	{name: "heal", share: 2, do: func(_ context.Context, t *torturer) error { return t.c.Heal() }},
+	{name: "wipe tablet server", share: 4, do: func(_ context.Context, t *torturer) error {
+		return t.thenStart(t.c.Wipe(t.lossy), t.lossy)
+	}},
+	{name: "tablet server loses power", share: 3, do: func(_ context.Context, t *torturer) error {
+		id := t.anyTablet()
+		if t.c.NoSync() {
+			id = t.lossy
+		}
+		return t.thenStart(t.c.PowerLoss(id), id)
+	}},
+	{name: "all tablet servers lose power", share: 3, do: allLosePower},
+	{name: "stop tablet servers in turn", share: 2, do: stopInTurn},
+	{name: "delay ISR changes", share: 3, do: func(_ context.Context, t *torturer) error { return t.c.DelayISRChanges() }},
+	{name: "outdated ISR change", share: 2, needs: cluster.LinkFaults, do: outdatedISRChange},
+	{name: "deliver ISR changes", share: 2, do: attempt(func(ctx context.Context, t *torturer) error {
+		return t.c.DeliverISRChanges(ctx)
+	})},
+	{name: "move bucket", share: 4, do: attempt(moveBucket)},
+	{name: "back up", share: 1, do: attempt(backUp)},
+	{name: "restore", share: 3, do: attempt(func(ctx context.Context, t *torturer) error {
+		return t.c.Restore(ctx, t.backup)
+	})},
+}
+
+// addTabletFaults returns a round that has several tablet faults. In half of the rounds, the given
+// node faults are among them.
+func (t *torturer) addTabletFaults(round []fault) []fault {
+	if len(t.Nemeses) == 0 && t.r.IntN(2) == 0 {
+		round = nil
+	}
+	t.lossy = t.anyTablet()
+	for range 3 + t.r.IntN(5) {
+		round = slices.Insert(round, t.r.IntN(len(round)+1), t.choose(tablets, false)...)
+	}
+	return round
+}
+
+// gap returns a random time between two tablet faults. A third of the gaps are so short that the
+// faults overlap, and another third can be long enough for a lease to expire.
+func (t *torturer) gap() time.Duration {
+	limits := []time.Duration{20 * time.Millisecond, replica.TTL / 4, 2 * replica.TTL}
+	return time.Duration(t.r.Int64N(int64(limits[t.r.IntN(len(limits))])))
+}
+
+func (t *torturer) shuffledTablets() []string {
+	ids := t.c.Tablets()
+	t.r.Shuffle(len(ids), func(i, k int) { ids[i], ids[k] = ids[k], ids[i] })
+	return ids
+}
+
+func (t *torturer) anyTablet() string { return t.shuffledTablets()[0] }
+
+func (t *torturer) someTablets() []string {
+	ids := t.shuffledTablets()
+	return ids[t.r.IntN(len(ids)):]
+}
+
+func (t *torturer) startTablets(ids ...string) error {
+	return t.c.Start(slices.DeleteFunc(ids, func(id string) bool { return !t.c.IsDown(id) })...)
+}
+
+// thenStart usually restarts the given servers after a fault, unless the fault returned an error.
+func (t *torturer) thenStart(err error, ids ...string) error {
+	if err != nil || t.r.IntN(4) == 0 {
+		return err
+	}
+	return t.startTablets(ids...)
+}
+
+// allLosePower cuts the power of all tablet servers. If they do not sync, that would lose
+// acknowledged rows, so all but one are only killed.
+func allLosePower(_ context.Context, t *torturer) error {
+	if !t.c.NoSync() {
+		return t.thenStart(t.c.PowerLoss(t.c.Tablets()...), t.someTablets()...)
+	}
+	err := errors.Join(t.terminate(t.c.Kill, t.c.Tablets()...), t.c.PowerLoss(t.lossy))
+	return t.thenStart(err, t.someTablets()...)
+}
+
+// stopInTurn stops all tablet servers, and often wipes one before it starts some again.
+func stopInTurn(ctx context.Context, t *torturer) error {
+	for _, id := range t.shuffledTablets() {
+		if err := t.stop(ctx, id); err != nil {
+			return err
+		}
+		cluster.Sleep(ctx, t.gap()/2)
+	}
+	var err error
+	if t.r.IntN(2) == 0 {
+		err = t.c.Wipe(t.lossy)
+	}
+	return t.thenStart(err, t.someTablets()...)
+}
+
+// outdatedISRChange lets a follower catch up, and delivers the resulting ISR changes only after
+// that follower has returned with an empty disk and cannot catch up again.
+func outdatedISRChange(ctx context.Context, t *torturer) error {
+	others := slices.DeleteFunc(t.c.Tablets(), func(id string) bool { return id == t.lossy })
+	for _, step := range []func() error{
+		func() error { return t.stop(ctx, t.lossy) },
+		func() error { return errors.Join(t.c.DelayISRChanges(), t.c.Start(t.lossy)) },
+		func() error { return errors.Join(t.c.Wipe(t.lossy), t.c.Partition([]string{t.lossy}, others)) },
+		func() error { return t.c.Start(t.lossy) },
+	} {
+		if err := step(); err != nil {
+			return err
+		}
+		cluster.Sleep(ctx, replica.TTL/2)
+	}
+	cluster.Sleep(ctx, replica.TTL)
+	return attempt(func(ctx context.Context, t *torturer) error { return t.c.DeliverISRChanges(ctx) })(ctx, t)
+}
+
+// attempt returns a fault that only logs its error, because it needs a cluster that responds.
+func attempt(do func(context.Context, *torturer) error) func(context.Context, *torturer) error {
+	return func(ctx context.Context, t *torturer) error {
+		ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+		defer cancel()
+		if err := do(ctx, t); err != nil {
+			t.Log("          %v", err)
+		}
+		return nil
+	}
+}
+
+func backUp(ctx context.Context, t *torturer) error {
+	snapshot, err := t.c.Backup(ctx)
+	if err == nil {
+		t.backup = snapshot
+	}
+	return err
+}
+
+func moveBucket(ctx context.Context, t *torturer) error {
+	var to []catalog.ServerID
+	for _, id := range t.r.Perm(len(t.c.Tablets()))[:history.RowReplicas] {
+		to = append(to, catalog.ServerID(id))
+	}
+	return t.c.Move(ctx, history.RowTable, catalog.BucketID(t.r.IntN(history.RowBuckets)), to)
+}

@@ -1,0 +1,352 @@
+// Package torture runs all workloads concurrently against a cluster while injecting random
+// faults, two kinds at a time. It then checks the history with package history. The seed
+// determines the workloads, the faults and the timing of the faults, but not the goroutine
+// interleaving.
+//
+// If the cluster has tablet servers, each round also injects several faults into them. Such a run
+// supports only the workload history.Appends, because it restores backups.
+package torture
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
+	"github.com/stavedb/stave/cmd/internal/chaos/history"
+)
+
+// Config configures a run.
+type Config struct {
+	// Duration is how long faults are injected. It excludes startup and the final checks.
+	Duration time.Duration
+	Seed     uint64
+	// Callers is the number of callers for each workload. Pause is how long they wait between
+	// calls.
+	Callers map[string]int
+	Pause   time.Duration
+	// Every is the average duration of a round.
+	Every time.Duration
+	// Nemeses, if not empty, replaces the built-in faults. Each round then injects one of them.
+	Nemeses []string
+	// MaxOutage is the value for history.History.MaxOutage.
+	MaxOutage time.Duration
+	// Log receives a line for each round of faults.
+	Log func(format string, args ...any)
+}
+
+// Few returns a small number of callers for each workload. Use it with virtual time, where the real
+// duration of a run depends only on the number of calls.
+func Few() map[string]int {
+	return map[string]int{
+		"kv": 4, "layout": 4, "ids": 4, "echo": 4, "bank": 2, "partitions": 2, "big": 1, "servers": 2, "isr": 1,
+		"watch": 2, "locks": 3,
+		history.ZnodeRegisters: 2, history.ZnodeOrder: 1, history.ZnodeWatches: 2, history.ZnodeLocks: 2,
+	}
+}
+
+// Many returns enough callers to keep real processes busy, so that several commands share each
+// network message and fsync.
+func Many() map[string]int {
+	return map[string]int{
+		"kv": 256, "layout": 128, "ids": 64, "echo": 8, "bank": 8, "partitions": 16, "big": 1, "servers": 4, "isr": 4,
+		"watch": 4, "locks": 8,
+		history.ZnodeRegisters: 8, history.ZnodeOrder: 4, history.ZnodeWatches: 4, history.ZnodeLocks: 6,
+	}
+}
+
+// torturer is the state of one run.
+type torturer struct {
+	Config
+	c *cluster.Cluster
+	h *history.History
+	r *rand.Rand
+	// faults lists the faults that the cluster supports.
+	faults []fault
+	// victim is the node that the faults of this round affect.
+	victim string
+	// wantSpares is true if the spares should be members. The changing field is true until the
+	// spares have been added or removed accordingly.
+	wantSpares, changing bool
+	// lossy is the only tablet server that may lose acknowledged rows in this round.
+	lossy string
+	// backup is the snapshot that the next restore uses.
+	backup []byte
+}
+
+// Run starts a cluster and injects faults into it, then heals it, shuts it down and checks its
+// history. If ctx is canceled, it stops injecting faults early.
+func Run(ctx context.Context, c *cluster.Cluster, cfg Config) *history.Result {
+	h := history.New(c.StartTime())
+	h.MaxOutage = cfg.MaxOutage
+	result := &history.Result{History: h, Logs: c.Logs()}
+	t := &torturer{Config: cfg, c: c, h: h, r: rand.New(rand.NewPCG(cfg.Seed, 2))}
+	omitted := t.selectFaults()
+	var converged error
+	err := c.Open(ctx)
+	if err == nil && len(c.Tablets()) > 0 {
+		err = cmp.Or(history.CreateRowTable(ctx, c), backUp(ctx, t))
+	}
+	if err == nil {
+		converged, err = t.run(ctx)
+	}
+	r := history.Check(c, h)
+	result.Report = r
+	r.AddError("convergence", history.ConvergenceRule, converged)
+	switch {
+	case ctx.Err() != nil && !errors.Is(err, errNotRecovered):
+		result.Skipped = "interrupted"
+	case errors.Is(err, cluster.ErrUnsupported):
+		result.Skipped = err.Error()
+	default:
+		r.AddError("faults", "the faults took effect, and writes succeeded within 10 s of each healing",
+			cmp.Or(err, r.RequireEffects(t.requiredEffects()...)))
+	}
+	for _, reason := range slices.Sorted(maps.Keys(omitted)) {
+		r.Skip("faults", fmt.Sprintf("did not inject %s (%s)", strings.Join(omitted[reason], ", "), reason))
+	}
+	return result
+}
+
+// selectFaults sets t.faults, and returns the names of the other faults by the reason for omitting
+// them.
+func (t *torturer) selectFaults() map[string][]string {
+	omitted := map[string][]string{}
+	var all []fault
+	if len(t.Nemeses) == 0 {
+		all = slices.Clone(faults)
+	}
+	if len(t.c.Tablets()) > 0 {
+		for _, f := range tabletFaults {
+			f.class = tablets
+			all = append(all, f)
+		}
+	}
+	for _, f := range all {
+		if err := f.unsupported(t.c); err != nil {
+			omitted[err.Error()] = append(omitted[err.Error()], f.name)
+		} else {
+			t.faults = append(t.faults, f)
+		}
+	}
+	return omitted
+}
+
+// completeRun is the duration from which a run must include even the rare faults.
+const completeRun = 10 * time.Minute
+
+// requiredEffects returns the faults and effects without which a run of this duration would prove
+// nothing.
+func (t *torturer) requiredEffects() (effects []string) {
+	require := func(after time.Duration, f cluster.Feature, names string) {
+		if len(t.Nemeses) == 0 && t.Duration >= after && (f == "" || t.c.Supports(f) == nil) {
+			effects = append(effects, strings.Fields(names)...)
+		}
+	}
+	if len(t.c.Tablets()) > 0 {
+		require(completeRun, "", "kill stop pause wipe power-loss move restore leader-change unknown")
+		require(completeRun, cluster.LinkFaults, "isolate partition late-isr-accepted late-isr-rejected")
+		return effects
+	}
+	require(2*time.Minute, "",
+		"kill pause leader-change installed duplicate events rejected znode-resumed znode-events znode-locked")
+	require(2*time.Minute, cluster.LinkFaults, "isolate")
+	require(completeRun, "", "compacted join leave transfer")
+	require(completeRun, cluster.LinkFaults, "partition cut drop")
+	require(completeRun, cluster.Resets, "reset")
+	require(completeRun, cluster.DiskFaults, "disk-full disk-read-only disk-stall disk-frozen enospc stalled")
+	return effects
+}
+
+// run runs the workloads and the faults. It returns the errors of the final convergence and of the
+// faults.
+func (t *torturer) run(ctx context.Context) (converged, err error) {
+	c, h, cfg := t.c, t.h, t.Config
+	load := history.NewLoad(c, h, cfg.Seed)
+	load.Pause = cfg.Pause
+	loadCtx, stopLoad := context.WithCancel(ctx)
+	var wg sync.WaitGroup
+	for _, kind := range history.KindNames {
+		if n := cfg.Callers[kind]; n > 0 {
+			wg.Go(func() {
+				if err := load.Run(loadCtx, kind, n); err != nil {
+					h.Violation("workload %s: %v", kind, err)
+				}
+			})
+		}
+	}
+	defer load.Observe(200 * time.Millisecond)()
+	err = t.injectFaults(ctx)
+	stopLoad()
+	wg.Wait()
+	return history.Converge(context.WithoutCancel(ctx), c, h), err
+}
+
+var errNotRecovered = errors.New("no recovery")
+
+// injectFaults runs rounds of faults for the configured duration. Three out of four rounds affect a
+// single node, usually the leader, so that the other nodes can continue. Every fourth round can
+// affect any number of nodes.
+//
+// It returns an error for each round after which the cluster did not recover, and stops after three
+// such rounds in a row.
+func (t *torturer) injectFaults(ctx context.Context) error {
+	cluster.Sleep(ctx, time.Second)
+	var errs []error
+	bad, unused := 0, slices.Clone(t.faults)
+	for end, round := time.Now().Add(t.Duration), 1; time.Now().Before(end) && ctx.Err() == nil; round++ {
+		t.victim = t.leader(ctx)
+		if t.r.IntN(3) == 0 {
+			t.victim = t.any()
+		}
+		before := len(t.c.Events())
+		var names []string
+		wide := round%4 == 0
+		chosen := t.pick(wide)
+		if len(t.c.Tablets()) > 0 {
+			chosen = t.addTabletFaults(chosen)
+		} else if len(unused) > 0 && t.Duration >= completeRun && time.Until(end) < t.Duration/2 {
+			// Chance alone can miss a rare fault that requiredEffects lists.
+			chosen, wide = []fault{unused[0]}, wide || unused[0].wide
+		}
+		for _, f := range chosen {
+			unused = slices.DeleteFunc(unused, func(u fault) bool { return u.name == f.name })
+			if err := f.do(ctx, t); err != nil {
+				return errors.Join(append(errs, fmt.Errorf("%s: %w", f.name, err))...)
+			}
+			names = append(names, f.name)
+			if f.class == tablets {
+				cluster.Sleep(ctx, t.gap())
+			} else {
+				cluster.Sleep(ctx, 300*time.Millisecond)
+			}
+		}
+		at := time.Since(t.c.StartTime()).Seconds()
+		t.Log("%6.1f s  %s: %s", at, strings.Join(names, " + "), t.actionsSince(before))
+		cluster.Sleep(ctx, t.Every/2+time.Duration(t.r.Int64N(int64(t.Every))))
+		err := t.heal(ctx, wide)
+		if err == nil || ctx.Err() != nil {
+			if bad = 0; len(t.Nemeses) > 0 {
+				cluster.Sleep(ctx, t.Every/2)
+			}
+			continue
+		}
+		errs = append(errs, fmt.Errorf("%w after %s at %.1f s: %w", errNotRecovered, strings.Join(names, " + "), at, err))
+		t.Log("%v", errs[len(errs)-1])
+		if bad++; bad == 3 || len(t.c.Tablets()) > 0 { // without full ISRs, more faults could lose rows
+			break
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// actionsSince describes the first few events that follow the given number of events.
+func (t *torturer) actionsSince(n int) string {
+	var texts []string
+	for _, e := range t.c.Events()[n:] {
+		texts = append(texts, e.Text)
+	}
+	if texts = slices.Compact(texts); len(texts) > 4 {
+		texts = append(texts[:4], "...")
+	}
+	return strings.Join(texts, ", ")
+}
+
+// pick chooses faults of two classes. If the wide argument is true, one of the faults can affect
+// any number of nodes.
+func (t *torturer) pick(wide bool) []fault {
+	if len(t.Nemeses) > 0 {
+		name := t.Nemeses[t.r.IntN(len(t.Nemeses))]
+		return []fault{{name: name, do: func(ctx context.Context, t *torturer) error { return t.c.Nemesis(ctx, name, t.r) }}}
+	}
+	first := process
+	if t.r.IntN(4) == 0 && t.c.Supports(cluster.DiskFaults) == nil {
+		first = disk
+	}
+	others := []class{network, disk, wholeCluster}[:first]
+	if t.c.Supports(cluster.DiskFaults) != nil {
+		others = []class{network, network, wholeCluster}
+	}
+	// In a wide round, the last fault is the wide one half of the time.
+	wideLast := wide && t.r.IntN(2) == 0
+	return append(t.choose(others[t.r.IntN(len(others))], wide && !wideLast), t.choose(first, wideLast)...)
+}
+
+// choose returns a random fault of a class, or nothing if the cluster supports none.
+func (t *torturer) choose(of class, wide bool) []fault {
+	var all []fault
+	for _, f := range t.faults {
+		if f.class == of && f.wide == wide {
+			all = append(all, slices.Repeat([]fault{f}, f.share)...)
+		}
+	}
+	if len(all) == 0 {
+		return nil
+	}
+	return all[t.r.IntN(len(all)):][:1]
+}
+
+// heal clears the faults of one round. It returns an error if writes do not succeed again or a
+// pending membership change does not complete. If the all argument is true, it also waits for every
+// node to catch up.
+func (t *torturer) heal(ctx context.Context, all bool) error {
+	if err := history.Recover(ctx, t.c, t.h); err != nil {
+		return err
+	}
+	change, cancel := context.WithTimeout(ctx, membershipTimeout)
+	defer cancel()
+	for err := t.members(change); err != nil; err = t.members(change) {
+		if change.Err() != nil {
+			return fmt.Errorf("membership change did not complete within %s: %w", membershipTimeout, err)
+		}
+		cluster.Sleep(change, 100*time.Millisecond)
+	}
+	if !all {
+		return nil
+	}
+	return history.AwaitApplied(ctx, t.c)
+}
+
+// membershipTimeout is the time limit for a membership change in a healthy cluster.
+const membershipTimeout = time.Minute
+
+// members adds the spares as voters or removes them, depending on wantSpares.
+func (t *torturer) members(ctx context.Context) error {
+	if !t.changing {
+		return nil
+	}
+	do := t.c.Leave
+	if t.wantSpares {
+		do = t.c.Join
+	}
+	for _, id := range t.c.Spares() {
+		if err := do(ctx, id); err != nil {
+			return err
+		}
+	}
+	t.changing = false
+	return nil
+}
+
+// any returns a random running node, or "" if no node is running.
+func (t *torturer) any() string {
+	if ids := t.c.Running(); len(ids) > 0 {
+		return ids[t.r.IntN(len(ids))]
+	}
+	return ""
+}
+
+// leader returns the leader, or a random running node if there is no leader.
+func (t *torturer) leader(ctx context.Context) string {
+	if l := t.c.Leader(ctx); l != "" {
+		return l
+	}
+	return t.any()
+}
