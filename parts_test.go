@@ -12,7 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/stavedb/stave/internal/testing/testport"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -75,7 +75,7 @@ func TestListener_CloseReleasesCopiedSocket(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("only Linux can shut down a listening socket")
 	}
-	addr := testport.Addrs(t, 1)[0]
+	addr := testkit.Addrs(t, 1)[0]
 	for range 2 {
 		l, err := tcp{}.Listen(addr)
 		if err != nil {

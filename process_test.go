@@ -13,6 +13,7 @@ import (
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/raftnode"
 	"github.com/stavedb/stave/tablet"
 )
@@ -28,29 +29,29 @@ func TestStart_IgnoresProcessState(t *testing.T) {
 	slog.SetDefault(slog.New(slog.NewTextHandler(&logged, &slog.HandlerOptions{Level: slog.LevelDebug})))
 	synctest.Test(t, func(t *testing.T) {
 		ca := certs.Issue{Dir: "certs", ValidFor: 1000 * time.Hour, Overwrite: true}
-		must(0, ca.CA())(t)
-		credentials := must(certs.Open(certs.InDir(must(ca.Node("n1", []string{"n1"}))(t))))(t)
+		testkit.Must(0, ca.CA())(t)
+		credentials := testkit.Must(certs.Open(certs.InDir(testkit.Must(ca.Node("n1", []string{"n1"}))(t))))(t)
 		s := start(t, stave.Config{
 			Dir: "data", TLS: credentials, Backup: stave.BackupConfig{Dir: "backups"}, SnapshotThreshold: 1,
 		})
-		ts := must(tablet.Start(t.Context(), s.Client(),
+		ts := testkit.Must(tablet.Start(t.Context(), s.Client(),
 			tablet.Config{Addr: "h:1", Store: tablet.SharedStore{}, TTL: time.Minute}))(t)
-		must(0, os.Chdir(elsewhere))(t) //nolint:usetesting // t.Chdir above restores the directory
+		testkit.Must(0, os.Chdir(elsewhere))(t) //nolint:usetesting // t.Chdir above restores the directory
 
-		must(s.Client().Put(t.Context(), "k", nil))(t)
+		testkit.Must(s.Client().Put(t.Context(), "k", nil))(t)
 		time.Sleep(10 * time.Minute)
-		must(s.Client().Put(t.Context(), "k", nil))(t)
-		must(credentials.Refresh())(t)
+		testkit.Must(s.Client().Put(t.Context(), "k", nil))(t)
+		testkit.Must(credentials.Refresh())(t)
 		if health := s.Node().Status().Health; len(health) > 0 {
 			t.Errorf("health issues = %v, want none", health)
 		}
-		must(0, s.Close())(t)
+		testkit.Must(0, s.Close())(t)
 		<-ts.Done()
 	})
-	if files := must(os.ReadDir(filepath.Join(home, "backups")))(t); len(files) != 1 {
+	if files := testkit.Must(os.ReadDir(filepath.Join(home, "backups")))(t); len(files) != 1 {
 		t.Errorf("backup files = %v, want 1", files)
 	}
-	if files := must(os.ReadDir(elsewhere))(t); len(files) > 0 || logged.Len() > 0 {
+	if files := testkit.Must(os.ReadDir(elsewhere))(t); len(files) > 0 || logged.Len() > 0 {
 		t.Errorf("the new working directory has files %v and the default logger received %q, want neither", files, &logged)
 	}
 }
@@ -60,24 +61,24 @@ func TestStart_IgnoresProcessState(t *testing.T) {
 func TestStart_LinkedWorkingDirectory(t *testing.T) {
 	root := t.TempDir()
 	release, current := filepath.Join(root, "releases", "1"), filepath.Join(root, "current")
-	must(0, os.MkdirAll(release, 0o700))(t)
-	must(0, os.Symlink(release, current))(t)
+	testkit.Must(0, os.MkdirAll(release, 0o700))(t)
+	testkit.Must(0, os.Symlink(release, current))(t)
 	t.Chdir(current)
 	synctest.Test(t, func(t *testing.T) {
 		ca := certs.Issue{Dir: "../certs", ValidFor: 1000 * time.Hour, Overwrite: true}
-		must(0, ca.CA())(t)
-		credentials := must(certs.Open(certs.InDir(must(ca.Node("n1", []string{"n1"}))(t))))(t)
+		testkit.Must(0, ca.CA())(t)
+		credentials := testkit.Must(certs.Open(certs.InDir(testkit.Must(ca.Node("n1", []string{"n1"}))(t))))(t)
 		s := start(t, stave.Config{
 			Dir: "../data", TLS: credentials, Backup: stave.BackupConfig{Dir: "backups"}, SnapshotThreshold: 1,
 		})
-		must(0, os.Remove(current))(t)
-		must(s.Client().Put(t.Context(), "k", nil))(t)
+		testkit.Must(0, os.Remove(current))(t)
+		testkit.Must(s.Client().Put(t.Context(), "k", nil))(t)
 		time.Sleep(10 * time.Minute)
-		must(credentials.Refresh())(t)
-		must(0, s.Close())(t)
+		testkit.Must(credentials.Refresh())(t)
+		testkit.Must(0, s.Close())(t)
 	})
 	for _, dir := range []string{"../data", "backups"} {
-		if len(must(os.ReadDir(dir))(t)) == 0 {
+		if len(testkit.Must(os.ReadDir(dir))(t)) == 0 {
 			t.Errorf("%s is empty", dir)
 		}
 	}
@@ -87,14 +88,14 @@ func TestStart_LinkedWorkingDirectory(t *testing.T) {
 func TestServer_ClientReportsWhyNodeStopped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, dir := t.Context(), filepath.Join(t.TempDir(), "data")
-		s := must(stave.Start(ctx, stave.Config{Dir: dir}))(t)
+		s := testkit.Must(stave.Start(ctx, stave.Config{Dir: dir}))(t)
 		defer s.Close()
 		c, cfg := s.Client(), tablet.Config{Addr: "h:1", Store: tablet.SharedStore{}}
-		running := must(tablet.Start(ctx, c, cfg))(t)
-		session := must(c.OpenSession(ctx, time.Minute))(t)
-		lock := must(session.Lock(ctx, "a"))(t)
-		cache := must(c.OpenCache(ctx, ""))(t)
-		must(0, os.RemoveAll(dir))(t)
+		running := testkit.Must(tablet.Start(ctx, c, cfg))(t)
+		session := testkit.Must(c.OpenSession(ctx, time.Minute))(t)
+		lock := testkit.Must(session.Lock(ctx, "a"))(t)
+		cache := testkit.Must(c.OpenCache(ctx, ""))(t)
+		testkit.Must(0, os.RemoveAll(dir))(t)
 		<-s.Done()
 		<-running.Done()
 

@@ -35,7 +35,7 @@ import (
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/server/seams"
 	"github.com/stavedb/stave/internal/testing/memnet"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/raftnode"
 	"github.com/stavedb/stave/stavetest"
 )
@@ -43,16 +43,6 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const anyPort = "127.0.0.1:0"
-
-func must[T any](v T, err error) func(*testing.T) T {
-	return func(t *testing.T) T {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-		return v
-	}
-}
 
 // onHost returns a context that makes Start use a host of an in-memory network.
 func onHost(t *testing.T, network *memnet.Network, host string) context.Context {
@@ -69,7 +59,7 @@ func startIn(ctx context.Context, t *testing.T, cfg stave.Config) *stave.Server 
 	if cfg.Dir == "" {
 		cfg.Dir = t.TempDir()
 	}
-	s := must(stave.Start(ctx, cfg))(t)
+	s := testkit.Must(stave.Start(ctx, cfg))(t)
 	t.Cleanup(func() {
 		if err := s.Close(); err != nil {
 			t.Error(err)
@@ -103,10 +93,10 @@ func TestStart_OneNodeWithoutPorts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cfg := stave.Config{Dir: filepath.Join(t.TempDir(), "new")}
 		ctx, cancel := context.WithCancel(t.Context())
-		s := must(stave.Start(ctx, cfg))(t)
+		s := testkit.Must(stave.Start(ctx, cfg))(t)
 		cancel()
 		time.Sleep(time.Minute)
-		must(s.Client().Put(t.Context(), "k", []byte("v")))(t)
+		testkit.Must(s.Client().Put(t.Context(), "k", []byte("v")))(t)
 		if addrs := s.RaftAddr() + s.APIAddr() + s.HTTPAddr(); addrs != "" || s.Err() != nil {
 			t.Errorf("addresses = %q and Err() = %v, want no addresses and nil", addrs, s.Err())
 		}
@@ -129,7 +119,7 @@ func TestStart_OneNodeWithoutPorts(t *testing.T) {
 func TestStart_ThreeNodesInARow(t *testing.T) {
 	peers, listeners := map[string]string{}, map[string]net.Listener{}
 	for _, id := range []string{"a", "b", "c"} {
-		listeners[id] = must(net.Listen("tcp", anyPort))(t)
+		listeners[id] = testkit.Must(net.Listen("tcp", anyPort))(t)
 		peers[id] = listeners[id].Addr().String()
 	}
 	registry := prometheus.NewRegistry()
@@ -144,12 +134,12 @@ func TestStart_ThreeNodesInARow(t *testing.T) {
 	}
 	ready(t, servers...)
 	for i, s := range servers { // followers forward writes to the leader, although no node has an API port
-		must(s.Client().Put(t.Context(), s.ID(), nil))(t)
+		testkit.Must(s.Client().Put(t.Context(), s.ID(), nil))(t)
 		if _, _, err := servers[(i+1)%3].Client().KeyValue(t.Context(), s.ID()); err != nil {
 			t.Error(err)
 		}
 	}
-	for _, f := range must(registry.Gather())(t) {
+	for _, f := range testkit.Must(registry.Gather())(t) {
 		if f.GetName() == "stave_server_watches" && len(f.GetMetric()) == 3 {
 			return
 		}
@@ -164,14 +154,14 @@ func newCA(t *testing.T) (node, user func(name string) *certs.Credentials) {
 		t.Fatal(err)
 	}
 	open := func(dir string, err error) *certs.Credentials {
-		return must(certs.Open(certs.InDir(must(dir, err)(t))))(t)
+		return testkit.Must(certs.Open(certs.InDir(testkit.Must(dir, err)(t))))(t)
 	}
 	return func(id string) *certs.Credentials { return open(ca.Node(id, []string{id})) },
 		func(name string) *certs.Credentials { return open(ca.Client(name)) }
 }
 
 func TestStart_JoinWithTLS(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	synctest.Test(t, func(t *testing.T) {
 		network := memnet.New()
 		node, _ := newCA(t)
@@ -188,18 +178,18 @@ func TestStart_JoinWithTLS(t *testing.T) {
 		bConfig := config("b", a.APIAddr())
 		b := start(t, bConfig)
 		ready(t, b)
-		must(b.Client().Do(t.Context(), catalog.Grant{
+		testkit.Must(b.Client().Do(t.Context(), catalog.Grant{
 			Principal: "ann", Permission: catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases},
 		}))(t)
-		must(b.Client().Put(t.Context(), "k", nil))(t)
+		testkit.Must(b.Client().Put(t.Context(), "k", nil))(t)
 		time.Sleep(15 * time.Second)
 		// only the leader executes this call
-		must(pb.NewClusterClient(b.Client()).TransferLeadership(t.Context(), &pb.TransferLeadershipRequest{NodeId: "b"}))(t)
+		testkit.Must(pb.NewClusterClient(b.Client()).TransferLeadership(t.Context(), &pb.TransferLeadershipRequest{NodeId: "b"}))(t)
 		if time.Sleep(time.Second); !b.Node().Leads() {
 			t.Errorf("b did not become a voter and the leader: %+v", b.Node().Status())
 		}
 		time.Sleep(10 * time.Minute)
-		if files := must(os.ReadDir(backups))(t); len(files) != 1 {
+		if files := testkit.Must(os.ReadDir(backups))(t); len(files) != 1 {
 			t.Errorf("backup files = %v, want 1", files)
 		}
 
@@ -251,7 +241,7 @@ func TestConfig_ErrorsNameFields(t *testing.T) {
 		_, err := stave.Start(t.Context(), cfg)
 		wantError(t, err, want)
 	}
-	l := must(net.Listen("tcp", anyPort))(t)
+	l := testkit.Must(net.Listen("tcp", anyPort))(t)
 	_, err := stave.Start(t.Context(), stave.Config{Dir: t.TempDir(), APIAddr: l.Addr().String()})
 	wantError(t, err, "is in use", "Config.APIAddr")
 	_, err = stave.Start(t.Context(), stave.Config{HTTPListener: l, MaxRequests: -1})
@@ -261,7 +251,7 @@ func TestConfig_ErrorsNameFields(t *testing.T) {
 }
 
 func TestServer_StopsWhenListenerFails(t *testing.T) {
-	l := must(net.Listen("tcp", anyPort))(t)
+	l := testkit.Must(net.Listen("tcp", anyPort))(t)
 	s := start(t, stave.Config{APIListener: l, RaftAddr: anyPort})
 	_ = l.Close()
 	if <-s.Done(); !errors.Is(s.Err(), net.ErrClosed) {
@@ -277,7 +267,7 @@ func serve(h http.Handler, r *http.Request) (int, string) {
 
 func TestServer_HandlerBelowPrefix(t *testing.T) {
 	s := start(t, stave.Config{})
-	must(s.Client().Put(t.Context(), "a//b", []byte("v")))(t)
+	testkit.Must(s.Client().Put(t.Context(), "a//b", []byte("v")))(t)
 	for _, prefix := range []string{"/x/stave", "/x/stave/"} {
 		h := http.StripPrefix(prefix, s.Handler())
 		for path, want := range map[string]string{
@@ -303,11 +293,11 @@ func TestServer_HandlerAuthenticates(t *testing.T) {
 	node, user := newCA(t)
 	foreignNode, foreignUser := newCA(t)
 	s := start(t, stave.Config{TLS: node("n1")})
-	must(s.Client().Do(t.Context(), catalog.Grant{
+	testkit.Must(s.Client().Do(t.Context(), catalog.Grant{
 		Principal: "ann", Permission: catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases},
 	}))(t)
 	token, hash := api.NewToken("ann")
-	must(pb.NewAccessClient(s.Client()).AddToken(t.Context(), &pb.AddTokenRequest{
+	testkit.Must(pb.NewAccessClient(s.Client()).AddToken(t.Context(), &pb.AddTokenRequest{
 		Principal: "ann", Hash: hash, TtlMs: 3_600_000,
 	}))(t)
 
@@ -317,7 +307,7 @@ func TestServer_HandlerAuthenticates(t *testing.T) {
 	host.TLS.ClientAuth = tls.VerifyClientCertIfGiven
 	host.TLS.ClientCAs = host.TLS.ClientCAs.Clone()
 	ann, bob := user("ann"), user("bob")
-	host.TLS.ClientCAs.AppendCertsFromPEM(must(os.ReadFile(ann.Files().CA))(t))
+	host.TLS.ClientCAs.AppendCertsFromPEM(testkit.Must(os.ReadFile(ann.Files().CA))(t))
 	host.StartTLS()
 	defer host.Close()
 	for name, tt := range map[string]struct {
@@ -334,12 +324,12 @@ func TestServer_HandlerAuthenticates(t *testing.T) {
 			conf = tt.cert.Client()
 		}
 		conf.RootCAs = hostCert.Client().RootCAs
-		r := must(http.NewRequestWithContext(t.Context(), "GET", host.URL+"/v1/kv", nil))(t)
+		r := testkit.Must(http.NewRequestWithContext(t.Context(), "GET", host.URL+"/v1/kv", nil))(t)
 		if tt.token != "" {
 			r.Header.Set("Authorization", "Bearer "+tt.token)
 		}
-		res := must((&http.Transport{TLSClientConfig: conf, DisableKeepAlives: true}).RoundTrip(r))(t)
-		if text := must(io.ReadAll(res.Body))(t); res.StatusCode != tt.want {
+		res := testkit.Must((&http.Transport{TLSClientConfig: conf, DisableKeepAlives: true}).RoundTrip(r))(t)
+		if text := testkit.Must(io.ReadAll(res.Body))(t); res.StatusCode != tt.want {
 			t.Errorf("%s: status = %d (%s), want %d", name, res.StatusCode, text, tt.want)
 		}
 		_ = res.Body.Close()
@@ -368,16 +358,16 @@ func TestConfig_RegisterServices(t *testing.T) {
 		testpb.RegisterTestServiceServer(r, hostService{})
 	}})
 	dial := func(conf *tls.Config) testpb.TestServiceClient {
-		conn := must(grpc.NewClient(s.APIAddr(), grpc.WithTransportCredentials(credentials.NewTLS(conf))))(t)
+		conn := testkit.Must(grpc.NewClient(s.APIAddr(), grpc.WithTransportCredentials(credentials.NewTLS(conf))))(t)
 		t.Cleanup(func() { _ = conn.Close() })
 		return testpb.NewTestServiceClient(conn)
 	}
 	conf := user("ann").Client()
 	ann := dial(conf)
-	if res := must(ann.UnaryCall(t.Context(), &testpb.SimpleRequest{}))(t); res.GetUsername() != "ann" {
+	if res := testkit.Must(ann.UnaryCall(t.Context(), &testpb.SimpleRequest{}))(t); res.GetUsername() != "ann" {
 		t.Errorf("principal = %q, want ann", res.GetUsername())
 	}
-	stream := must(ann.FullDuplexCall(t.Context()))(t)
+	stream := testkit.Must(ann.FullDuplexCall(t.Context()))(t)
 	_ = stream.Send(&testpb.StreamingOutputCallRequest{Payload: &testpb.Payload{Body: make([]byte, 100_000)}})
 	if _, err := stream.Recv(); status.Code(err) != codes.Aborted || status.Convert(err).Message() != "ann100000" {
 		t.Errorf("stream error = %v, want Aborted with the message ann100000", err)
@@ -413,16 +403,16 @@ func TestServer_CloseLetsHostedCallsUseTheClient(t *testing.T) {
 			cfg.RegisterServices = func(r grpc.ServiceRegistrar) { testpb.RegisterTestServiceServer(r, slowService{server: &s}) }
 		})
 		s = cl.Server("n1")
-		conn := must(grpc.NewClient("passthrough:///"+s.APIAddr(), grpc.WithContextDialer(cl.Dial),
+		conn := testkit.Must(grpc.NewClient("passthrough:///"+s.APIAddr(), grpc.WithContextDialer(cl.Dial),
 			grpc.WithTransportCredentials(insecure.NewCredentials())))(t)
 		defer conn.Close()
 		time.AfterFunc(time.Second, func() { _ = s.Close() })
-		must(testpb.NewTestServiceClient(conn).EmptyCall(t.Context(), &testpb.Empty{}))(t)
+		testkit.Must(testpb.NewTestServiceClient(conn).EmptyCall(t.Context(), &testpb.Empty{}))(t)
 	})
 }
 
 func TestImport_LinksOnlyWhatANodeNeeds(t *testing.T) {
-	deps := string(must(exec.Command("go", "list", "-deps", ".").Output())(t))
+	deps := string(testkit.Must(exec.Command("go", "list", "-deps", ".").Output())(t))
 	for _, pkg := range []string{
 		"net/http/pprof", "github.com/minio/", "github.com/spf13/", "github.com/BurntSushi/", "github.com/KimMachineGun/",
 	} {

@@ -12,6 +12,7 @@ import (
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/testing/memnet"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	zk "github.com/stavedb/stave/internal/testing/testzk"
 )
 
@@ -57,7 +58,7 @@ func TestZooKeeper_TLS(t *testing.T) {
 			})
 		}
 		connect := func(host string, config *tls.Config) (*zk.Conn, error) {
-			conn := must(network.Host("client").Dial(t.Context(), host+":2181"))(t)
+			conn := testkit.Must(network.Host("client").Dial(t.Context(), host+":2181"))(t)
 			if config != nil {
 				config.ServerName = host
 				conn = tls.Client(conn, config)
@@ -68,15 +69,15 @@ func TestZooKeeper_TLS(t *testing.T) {
 			}
 			return z, err
 		}
-		as := func(c *certs.Credentials) *zk.Conn { return must(connect("secure", c.Client()))(t) }
+		as := func(c *certs.Credentials) *zk.Conn { return testkit.Must(connect("secure", c.Client()))(t) }
 
 		ann, bob := as(user("ann")), as(user("bob"))
-		must(ann.Do(zk.Create("/ann", nil, zk.Persistent, zk.ACL{Permissions: 31, Scheme: "auth"})))(t)
+		testkit.Must(ann.Do(zk.Create("/ann", nil, zk.Persistent, zk.ACL{Permissions: 31, Scheme: "auth"})))(t)
 		var acl []zk.ACL
-		if zk.Decode(must(ann.Do(zk.GetACL("/ann")))(t).Body, &acl); acl[0].Scheme != "x509" || acl[0].ID != "CN=ann" {
+		if zk.Decode(testkit.Must(ann.Do(zk.GetACL("/ann")))(t).Body, &acl); acl[0].Scheme != "x509" || acl[0].ID != "CN=ann" {
 			t.Errorf("ACL = %v, want the x509 identity CN=ann", acl)
 		}
-		if code := must(bob.Do(zk.GetData("/ann", false)))(t).Code; code != zk.NoAuth {
+		if code := testkit.Must(bob.Do(zk.GetData("/ann", false)))(t).Code; code != zk.NoAuth {
 			t.Errorf("another client's read returned code %d, want NoAuth", code)
 		}
 		anonymous := user("eve").Client()
@@ -86,7 +87,7 @@ func TestZooKeeper_TLS(t *testing.T) {
 				t.Errorf("a client without %s opened a session", name)
 			}
 		}
-		must(connect("plain", nil))(t)
+		testkit.Must(connect("plain", nil))(t)
 	})
 }
 
@@ -103,7 +104,7 @@ func TestZooKeeper_SecondPort(t *testing.T) {
 				files.CA = user("ca").Files().CA
 			}
 			z := stave.ZooKeeperConfig{
-				Addr: id + ":2181", Plaintext: true, TLSAddr: id + ":2281", TLS: must(certs.OpenServer(files))(t),
+				Addr: id + ":2181", Plaintext: true, TLSAddr: id + ":2281", TLS: testkit.Must(certs.OpenServer(files))(t),
 			}
 			if id == "mutual" {
 				z.Superusers = []string{"x509:CN=admin"}
@@ -114,26 +115,26 @@ func TestZooKeeper_SecondPort(t *testing.T) {
 		connect := func(host string, config *tls.Config, s zk.Session) (*zk.Conn, error) {
 			config.ServerName, config.RootCAs, config.MinVersion = host, roots, tls.VersionTLS10
 			config.MaxVersion, s.Timeout = cmp.Or(config.MaxVersion, tls.VersionTLS12), time.Minute
-			z, err := zk.Connect(tls.Client(must(network.Host("client").Dial(t.Context(), host+":2281"))(t), config), s)
+			z, err := zk.Connect(tls.Client(testkit.Must(network.Host("client").Dial(t.Context(), host+":2281"))(t), config), s)
 			if err == nil {
 				t.Cleanup(z.Close)
 			}
 			return z, err
 		}
-		plain := must(zk.Connect(must(network.Host("client").Dial(t.Context(), "mutual:2181"))(t),
+		plain := testkit.Must(zk.Connect(testkit.Must(network.Host("client").Dial(t.Context(), "mutual:2181"))(t),
 			zk.Session{Timeout: time.Minute}))(t)
 		defer plain.Close()
-		must(plain.Do(zk.Create("/a", nil, zk.Ephemeral, zk.ACL{Permissions: 1, Scheme: "x509", ID: "CN=ann"})))(t)
+		testkit.Must(plain.Do(zk.Create("/a", nil, zk.Ephemeral, zk.ACL{Permissions: 1, Scheme: "x509", ID: "CN=ann"})))(t)
 		for name, want := range map[string]int32{"ann": 0, "admin": 0, "bob": zk.NoAuth} {
-			z := must(connect("mutual", user(name).Client(), plain.Session))(t)
-			if code := must(z.Do(zk.GetData("/a", false)))(t).Code; code != want {
+			z := testkit.Must(connect("mutual", user(name).Client(), plain.Session))(t)
+			if code := testkit.Must(z.Do(zk.GetData("/a", false)))(t).Code; code != want {
 				t.Errorf("a read by %s returned code %d, want %d", name, code, want)
 			}
 		}
 		if _, err := connect("mutual", clusterUser("ann").Client(), zk.Session{}); err == nil {
 			t.Error("the port accepted a certificate from the cluster's CA")
 		}
-		must(connect("anonymous", &tls.Config{}, zk.Session{}))(t)
+		testkit.Must(connect("anonymous", &tls.Config{}, zk.Session{}))(t)
 		for name, config := range map[string]*tls.Config{
 			"TLS 1.1": {MaxVersion: tls.VersionTLS11},
 			"CBC":     {CipherSuites: []uint16{tls.TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA}},
@@ -148,7 +149,7 @@ func TestZooKeeper_SecondPort(t *testing.T) {
 func TestZooKeeper_RespondsToProbesBeforeClusterForms(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		network := memnet.New()
-		s := must(stave.Start(onHost(t, network, "n1"), stave.Config{
+		s := testkit.Must(stave.Start(onHost(t, network, "n1"), stave.Config{
 			ID: "n1", Dir: t.TempDir(), Peers: map[string]string{"n1": "n1:1", "n2": "n2:1", "n3": "n3:1"},
 			ZooKeeper: stave.ZooKeeperConfig{Addr: "n1:2181"},
 		}))(t)
@@ -157,8 +158,8 @@ func TestZooKeeper_RespondsToProbesBeforeClusterForms(t *testing.T) {
 			"ruok\n": "imok", "isro": "null", "mntr": "This ZooKeeper instance is not currently serving requests\n",
 			"\x00\x00\x00\x2d": "", "": "",
 		} {
-			conn := must(network.Host("client").Dial(t.Context(), "n1:2181"))(t)
-			must(io.WriteString(conn, request))(t)
+			conn := testkit.Must(network.Host("client").Dial(t.Context(), "n1:2181"))(t)
+			testkit.Must(io.WriteString(conn, request))(t)
 			if got, _ := io.ReadAll(conn); string(got) != want {
 				t.Errorf("the response to %q is %q, want %q", request, got, want)
 			}
@@ -175,12 +176,12 @@ func TestZooKeeper_IsBackedUp(t *testing.T) {
 			Backup:    stave.BackupConfig{Dir: backups},
 			ZooKeeper: stave.ZooKeeperConfig{Addr: "n1:2181"},
 		})
-		conn := must(network.Host("client").Dial(t.Context(), s.ZooKeeperAddr()))(t)
-		z := must(zk.Connect(conn, zk.Session{Timeout: time.Minute}))(t)
-		must(z.Do(zk.Create("/a", nil, zk.Persistent)))(t)
+		conn := testkit.Must(network.Host("client").Dial(t.Context(), s.ZooKeeperAddr()))(t)
+		z := testkit.Must(zk.Connect(conn, zk.Session{Timeout: time.Minute}))(t)
+		testkit.Must(z.Do(zk.Create("/a", nil, zk.Persistent)))(t)
 		z.Close()
 		time.Sleep(10 * time.Minute)
-		if files := must(os.ReadDir(backups))(t); len(files) != 1 {
+		if files := testkit.Must(os.ReadDir(backups))(t); len(files) != 1 {
 			t.Errorf("backup files = %v, want 1", files)
 		}
 	})
@@ -193,14 +194,14 @@ func TestZooKeeper_ReloadsCertificates(t *testing.T) {
 		newNode, newUser := newCA(t)
 		files := oldNode("n1").Files()
 		s := startIn(onHost(t, network, "n1"), t, stave.Config{
-			ZooKeeper: stave.ZooKeeperConfig{TLSAddr: "n1:0", TLS: must(certs.OpenServer(files))(t)},
+			ZooKeeper: stave.ZooKeeperConfig{TLSAddr: "n1:0", TLS: testkit.Must(certs.OpenServer(files))(t)},
 		})
 		connect := func(config *tls.Config) (*zk.Conn, error) {
 			config.ServerName = "n1"
-			conn := must(network.Host("client").Dial(t.Context(), s.ZooKeeperTLSAddr()))(t)
+			conn := testkit.Must(network.Host("client").Dial(t.Context(), s.ZooKeeperTLSAddr()))(t)
 			return zk.Connect(tls.Client(conn, config), zk.Session{Timeout: time.Minute})
 		}
-		before := must(connect(oldUser("ann").Client()))(t)
+		before := testkit.Must(connect(oldUser("ann").Client()))(t)
 		defer before.Close()
 
 		next := newNode("n1").Files()
@@ -210,12 +211,12 @@ func TestZooKeeper_ReloadsCertificates(t *testing.T) {
 			}
 		}
 		time.Sleep(3 * time.Second)
-		must(connect(newUser("ann").Client()))(t).Close()
+		testkit.Must(connect(newUser("ann").Client()))(t).Close()
 		outdated := oldUser("bob").Client()
 		outdated.RootCAs = newUser("bob").Client().RootCAs
 		if _, err := connect(outdated); err == nil {
 			t.Error("the port accepted a certificate from the replaced CA")
 		}
-		must(before.Do(zk.Sync()))(t)
+		testkit.Must(before.Do(zk.Sync()))(t)
 	})
 }

@@ -14,7 +14,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // pinned returns a client that can only reach one node.
@@ -30,7 +30,7 @@ func (c *cluster) pinned(id string, opts ...client.Option) *client.Client {
 
 // A follower that receives heartbeats but is far behind reports the age of its state.
 func TestMaxAge_FollowerIsFarBehind(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)

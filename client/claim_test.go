@@ -10,7 +10,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // holder is the leader of an election, on its own host.
@@ -31,7 +31,7 @@ func (h *holder) must(_ any, err error) {
 func (h *holder) deleteKey() { h.must(nil, h.client().Delete(h.t.Context(), h.term.Guard().Key)) }
 
 func TestClaim_Lost(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	t.Parallel()
 	const ttl = 20 * time.Second
 	for name, tc := range map[string]struct {
@@ -135,7 +135,7 @@ func TestClaim_Released(t *testing.T) {
 
 // The shortest TTL leaves enough time for renewals.
 func TestClaim_ShortestTTL(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		l := lock(t, openSession(t, newCluster(t).client(), time.Second), "a")

@@ -19,11 +19,11 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/protocol/wire"
-	"github.com/stavedb/stave/internal/testing/testdir"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 func TestMain(m *testing.M) {
-	testdir.InMemory()
+	testkit.TempDirInMemory()
 	code := m.Run()
 	if code == 0 {
 		if err := goleak.Find(); err != nil {

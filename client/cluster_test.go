@@ -21,7 +21,7 @@ import (
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/testing/memnet"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/raftnode"
 	"github.com/stavedb/stave/stavetest"
 )
@@ -290,7 +290,7 @@ func TestCluster_Reads(t *testing.T) {
 
 // If a principal exceeds its rate limit, the excess calls are delayed and none of them fails.
 func TestCluster_TooManyRequests(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	for _, batching := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
 			c := newCluster(t, func(c *stave.Config) { c.MaxRequests = 50 })

@@ -16,12 +16,12 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/server"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // The tests that do not cut the client's connections also pass if every node is in the client's process.
 func TestDirect(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	t.Parallel()
 	for _, test := range []func(*testing.T){
 		TestCluster_LeadersKilled, TestCluster_Reads, TestCluster_StaleReadsWithoutLeader, TestCluster_Examples,

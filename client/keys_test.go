@@ -13,7 +13,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // writeKeys executes operations of the form "key=value" and "-key" in one transaction.
@@ -52,7 +52,7 @@ func openCache(t *testing.T, c *client.Client, prefix string) *client.Cache {
 }
 
 func TestWatchKeys_SurvivesCompactionAndRestore(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)

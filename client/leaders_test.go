@@ -14,7 +14,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -137,7 +137,7 @@ func TestQueryLeaders_PermanentError(t *testing.T) {
 // with too many buckets is rejected with an error that includes its size and the limit. Such a
 // snapshot can be committed in parts.
 func TestLakeSnapshot_Parts(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		cl := newCluster(t).client(client.WithTimeout(time.Minute))

@@ -16,7 +16,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // on returns a client that runs on the given simulated host, so that it can be partitioned
@@ -179,7 +179,7 @@ func (c *cluster) history(prefix string) iter.Seq[client.Batch] {
 func TestLock_Contenders(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
-	kills := testsize.Pick(1, 3)
+	kills := testkit.QuickOrFull(1, 3)
 	synctest.Test(t, func(t *testing.T) {
 		r := &lockRound{cluster: newCluster(t), holding: map[string]client.Lock{}}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Duration(kills)*40*time.Second)
@@ -215,7 +215,7 @@ func TestLock_Contenders(t *testing.T) {
 // A session survives a cluster outage of any length. The session expires if its holder is
 // partitioned for the TTL. Everything that the session owned is then deleted in one event.
 func TestSession_Outage(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		cl := c.on("holder")

@@ -7,14 +7,14 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/raftnode"
 )
 
 // A client's writes take effect in order even if other clients of the same principal have used up
 // the principal's quota of stored results.
 func TestClient_WritesInOrderAboveResultBudget(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		n, cl := c.node("n1"), c.client()

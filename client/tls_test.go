@@ -15,7 +15,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/client"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // load writes, reads and watches until the stop function is called. The test fails if any call
@@ -68,7 +68,7 @@ func (c *cluster) load(cl *client.Client) (stop func()) {
 // No call fails if node and client certificates are replaced under load, even while connections
 // break.
 func TestCluster_CertificatesReplaced(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newSecuredCluster(t)
@@ -91,7 +91,7 @@ func TestCluster_CertificatesReplaced(t *testing.T) {
 
 // No call fails if the token file is updated under load and the old token then expires.
 func TestCluster_TokenReplaced(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newSecuredCluster(t)

@@ -8,13 +8,13 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // If a caller does not read its watch for minutes, the server ends the stream. The watch continues
 // without a gap when the caller reads again.
 func TestCluster_WatchUnread(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)

@@ -20,7 +20,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/base/opcode"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // recorder is a publisher that records all calls.
@@ -130,7 +130,7 @@ func persisted(t testing.TB, f *FSM) []byte {
 // on whether the node started from a snapshot.
 func TestFSM_Deterministic(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
-		logs := workload(t, testsize.Pick(30, 300), rapid.Uint64().Draw(rt, "seed"))
+		logs := workload(t, testkit.QuickOrFull(30, 300), rapid.Uint64().Draw(rt, "seed"))
 		var one, many, third recorder
 		a, b, c := New(Config{Publisher: &one}), New(Config{Publisher: &many}), New(Config{Publisher: &third})
 		cut := rapid.IntRange(1, len(logs)-1).Draw(rt, "cut")

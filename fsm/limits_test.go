@@ -18,7 +18,7 @@ import (
 	"github.com/stavedb/stave/internal/base/opcode"
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/testing/testinflate"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // maxApplyBytes limits the memory that applying one command may allocate, starting from the state
@@ -313,7 +313,7 @@ func inflateField(base catalog.Command, field, limit int) catalog.Command {
 // scales down both the lists and the allocation limit for rejecting them. Package costfuzz
 // measures commands at full size.
 func TestApply_InflatedCommandsStayWithinLimits(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	const scale = 16
 	s := populated(t)
 	for _, kind := range state.Kinds() {

@@ -13,7 +13,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/protocol/autopartition"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // fastClock is a Clock whose wall time runs 60 times faster than its monotonic time.
@@ -81,7 +81,7 @@ func latest(a, b time.Time) time.Time {
 // The leader is killed every hour, just when partitions are due. Each partition is still created
 // exactly once, and expired partitions are dropped.
 func TestNode_AutoPartition_OnceThroughKills(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	inBubble(t, func(t *testing.T) {
 		clock := fastClock{time.Now().UTC()}
 		c := newCluster(t, 3, func(cfg *Config) {
@@ -195,7 +195,7 @@ func TestNode_AutoPartition_StaleCommands(t *testing.T) {
 // The leader validates manually created partitions and time zones, including for commands forwarded
 // by followers. It does not revalidate a retried command that already has a result.
 func TestNode_AutoPartition_Validation(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	inBubble(t, func(t *testing.T) {
 		clock := fastClock{time.Now().UTC()}
 		c := newCluster(t, 3, useClock(clock))
@@ -297,7 +297,7 @@ func TestNode_AutoPartition_Limits(t *testing.T) {
 }
 
 func TestNode_AutoPartition_SplitsLargeDrop(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, nil)
 		n := c.leader()

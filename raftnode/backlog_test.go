@@ -8,13 +8,13 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // A new leader may have a backlog of unapplied entries. Until it has applied the backlog, it serves
 // no requests and proposes only its NewTerm command. It does not step down in the meantime.
 func TestNode_TasksAfterBacklog(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	inBubble(t, func(t *testing.T) {
 		var delay atomic.Int64
 		var old atomic.Pointer[string] // the first leader, whose state machine is fast

@@ -8,13 +8,13 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // A client expires if it sends no command for the duration of its TTL. Time without a leader does
 // not count toward the TTL. A single sweep can expire many clients.
 func TestNode_ClientsExpire(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		register := func(ttl catalog.Millis) {

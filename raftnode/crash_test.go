@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 func copyDir(t *testing.T, from, to string) {
@@ -62,7 +62,7 @@ func TestNode_KilledAtAnyMoment(t *testing.T) {
 // fails to open, stops, or returns the data that was written. The only exception is corruption in
 // the last raft-wal batch, which is indistinguishable from an interrupted write.
 func TestOpen_FlippedByte(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	inBubble(t, func(t *testing.T) {

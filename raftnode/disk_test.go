@@ -12,7 +12,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // faultyDisk is a disk whose writes can be made to hang or fail.
@@ -237,7 +237,7 @@ func TestNode_SecondIOError(t *testing.T) {
 // The disk is full, so this node's log cannot be reopened. Close must return even while other nodes
 // are requesting the position of the last entry in that log.
 func TestNode_CloseWhileQueried(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	inBubble(t, func(t *testing.T) {
 		c, disks := newFaultyDiskCluster(t)
 		id, other := c.followers()[0].cfg.ID, c.followers()[1]

@@ -10,7 +10,7 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm/watch"
 	"github.com/stavedb/stave/internal/base/opcode"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 func (c *cluster) registerTablet(id catalog.ServerID, ttl catalog.Millis) {
@@ -21,7 +21,7 @@ func (c *cluster) registerTablet(id catalog.ServerID, ttl catalog.Millis) {
 // The failover of a server with many replicas takes several commands, so that renewals do not wait
 // for all of it. A new Raft leader continues where the previous one stopped.
 func TestNode_TabletFailoverRunsInSteps(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	for _, killLeader := range []bool{false, true} {
 		t.Run(fmt.Sprint("killLeader=", killLeader), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) { failOverInSteps(t, killLeader) })

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // A lost leader is always replaced within two heartbeat timeouts. Unmodified, hashicorp/raft needs
@@ -15,7 +15,7 @@ import (
 // timeout, or if only one follower has the last entry. With five nodes, two candidates may split
 // the vote, so a few rounds may exceed the limit.
 func TestNode_LostLeaderReplacedInTime(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	for _, tt := range []struct {
 		name      string
 		size      int
@@ -68,7 +68,7 @@ func TestNode_LostLeaderReplacedInTime(t *testing.T) {
 // The leader remains leader if its followers respond slowly but within the timeout. A busy machine
 // must not cause an election.
 func TestNode_SlowResponsesCauseNoElection(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		l := c.leader()

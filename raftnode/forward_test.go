@@ -6,7 +6,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // A command that is too large for an entry is rejected without affecting the rest of the batch, on
@@ -31,7 +31,7 @@ func TestNode_SubmitAll_OneTooLarge(t *testing.T) {
 
 // A batch that does not fit in one message to the leader is sent in several messages, in order.
 func TestNode_SubmitAll_Large(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		f := c.followers()[0]

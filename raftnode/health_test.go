@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // A failure to write a snapshot is reported as a health issue until a snapshot succeeds. The log
@@ -74,7 +74,7 @@ func TestNode_FailingTask(t *testing.T) {
 // A restarted node is ready only once it has applied every write acknowledged before the restart.
 // Knowing the leader, or having applied the entries received so far, is not enough.
 func TestNode_ReadyAfterReplay(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		l := c.leader()

@@ -16,7 +16,7 @@ import (
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/fsm/watch"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // The compacting option makes snapshots frequent, so that logs stay short.
@@ -162,7 +162,7 @@ func (c *cluster) checkWatch(sub *watch.Subscription) {
 // While nodes fall behind, install snapshots and restart Raft, no node's state ever moves backward,
 // and an AtLeast read never returns a lower revision than requested.
 func TestNode_StateIsMonotonic(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, compacting)
 		ctx, cancel := context.WithCancel(t.Context())

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // roundsOf returns the number of repetitions for a test with random timing. It returns STAVE_ROUNDS
@@ -215,7 +215,7 @@ func (c *cluster) kill(id string) {
 // times its TTL, excluding any time without a leader. This holds even though the leader fails every
 // three seconds.
 func TestNode_Leases(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	for _, s := range []struct {
 		name   string
 		befall func(r *leaseRound, leader string)

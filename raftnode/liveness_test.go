@@ -11,7 +11,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // slowDisk delays each write to simulate slow fsync calls.
@@ -55,7 +55,7 @@ func hasCondition(n *Node, code string) bool {
 }
 
 func TestLiveness_ElectionOnSlowDisks(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	const ms = time.Millisecond
 	for _, tt := range []struct{ first, second, limit time.Duration }{
 		{130 * ms, 130 * ms, 15 * time.Second},
@@ -116,7 +116,7 @@ func TestLiveness_LeaderKeepsTermWithSlowFollower(t *testing.T) {
 
 // The follower that is catching up is required for the quorum.
 func TestLiveness_CatchUpOnNarrowLink(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	const size = 200_000
 	for _, tt := range []struct {
 		name      string
@@ -184,7 +184,7 @@ func TestLiveness_LargeWriteKeepsLeader(t *testing.T) {
 // The leader takes many new snapshots while it is sending an earlier one to a follower. The leader
 // must retain the entries that follow the snapshot being sent.
 func TestLiveness_CatchUpOutlastsCompaction(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, func(cfg *Config) { cfg.SnapshotThreshold, cfg.SnapshotInterval = 5, 100*time.Millisecond })
 		l, id := c.leader(), c.followers()[0].cfg.ID

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // The logged type records the nodes' log messages at level Info and above, formatted as "LEVEL
@@ -50,7 +50,7 @@ func (l *logged) take(node string) string {
 // A node logs its start, its stop, each leader change and each unreachable peer exactly once, at a
 // level that indicates whether an operator must act. It logs nothing else.
 func TestNode_Log(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	inBubble(t, func(t *testing.T) {
 		log := &logged{mu: &sync.Mutex{}, lines: map[string][]string{}}
 		c := newCluster(t, 3, func(cfg *Config) { cfg.Logger = slog.New(log) })

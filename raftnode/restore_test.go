@@ -16,7 +16,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // A restore reaches every node, including a partitioned one. It starts a new incarnation and
@@ -197,7 +197,7 @@ func (c *cluster) large(l *Node, count int) {
 // Losing the leader between any two entries of a restore does not affect the other nodes. They keep
 // their state and can restore the same snapshot afterward.
 func TestNode_RestoreLeaderLost(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	const parts = 5
 	for after := range uint32(parts + 1) {
 		t.Run(fmt.Sprint("after part ", after), func(t *testing.T) {

@@ -14,7 +14,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 const slowTime, mediumTime = 100 * time.Millisecond, 2 * time.Millisecond
@@ -47,7 +47,7 @@ func slowKeys(cfg *Config) {
 // However many slow commands are queued, and wherever they were submitted, other accounts and the
 // control commands of the same account wait for at most about one of them.
 func TestScheduler_SlowAccountsDoNotDelayOthers(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	for _, hogs := range []int{1, 8} {
 		t.Run(fmt.Sprint(hogs), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {

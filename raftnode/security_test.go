@@ -10,7 +10,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/certs"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // issuer creates a CA and certificates for size nodes, valid for the given duration.
@@ -92,7 +92,7 @@ func TestConfig_Insecure(t *testing.T) {
 // health issue reports that the certificates expire soon. A node that was down during the rotation
 // starts with its new certificate.
 func TestNode_CertificatesReplaced(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	inBubble(t, func(t *testing.T) {
 		i := issuer(t, 3, time.Minute)
 		c := newCluster(t, 3, using(t, i))

@@ -8,7 +8,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 func TestSnapshotThreshold_GrowsWithState(t *testing.T) {
@@ -22,7 +22,7 @@ func TestSnapshotThreshold_GrowsWithState(t *testing.T) {
 // A few small commands can take seconds to replay, so they are weighted by the number of rows that
 // they change.
 func TestSnapshot_CountsChangedRows(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, func(cfg *Config) { cfg.SnapshotInterval = 50 * time.Millisecond })
 		l := c.leader()

@@ -8,13 +8,13 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // When the leader's process exits, a node that has every entry becomes leader within milliseconds.
 // This holds even if other nodes are missing entries or two of five nodes are down.
 func TestNode_DeadLeaderReplacedImmediately(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	const soon = 100 * time.Millisecond
 	for _, size := range []int{3, 5} {
 		t.Run(fmt.Sprint(size, " nodes"), func(t *testing.T) {

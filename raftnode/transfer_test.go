@@ -7,14 +7,14 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // A leadership transfer is interrupted at a random point: the target hangs and the old leader is
 // partitioned. When the old leader is reelected, it must accept writes. See
 // https://github.com/hashicorp/raft/issues/696.
 func TestNode_InterruptedTransfer(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	inBubble(t, func(t *testing.T) {

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/stavetest"
 	"github.com/stavedb/stave/tablet"
@@ -112,7 +112,7 @@ func TestLease_ExpiresWhileFeedIsStalled(t *testing.T) {
 }
 
 func TestLease_NeverLapsesWhenHealthy(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	for _, ttl := range []time.Duration{time.Second, ttl} {
 		t.Run(ttl.String(), func(t *testing.T) {
 			run(t, 3, func(t *testing.T, f *fixture) {

@@ -10,14 +10,14 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/tablet"
 )
 
 // After random faults under load, the ISR must recover, and every acknowledged row that was not
 // trimmed must be at its offset.
 func TestReplication_RandomFaults(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	for seed := range uint64(3) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			minISR := catalog.Property{Key: catalog.PropMinISR, Value: fmt.Sprint(1 + seed%3)}

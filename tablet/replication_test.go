@@ -14,7 +14,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/opcode"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/raftnode"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/stavetest"
@@ -53,7 +53,7 @@ func (g *group) restore(backup []byte, newCluster bool) {
 // The servers stop in turn, and the last one loses its data in one of several ways. It must not
 // lead, even if it returns first.
 func TestReplication_LastServerLosesItsData(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	for name, lose := range map[string]func(g *group, earlier *machine){
 		"empty directory":       func(g *group, _ *machine) { g.wipe(2) },
 		"only the logs deleted": func(g *group, _ *machine) { clear(g.machine(2).logs) },

@@ -67,7 +67,7 @@ leader() { cli cluster status | awk '$1 == "leader" { print $2 }'; }
 summary() { awk '{ n[$3 " buckets, epoch " $4 ", legacy " $5]++ } END { for (k in n) print n[k], "partitions:", k }' "$1" | sort; }
 
 say "building and starting three nodes in $dir"
-go build -o "$dir/" ./cmd/stave ./internal/testing/testport/reserve
+go build -o "$dir/" ./cmd/stave ./internal/testing/testkit/reserve
 mkfifo "$dir/addrs"
 "$dir/reserve" -n 9 >"$dir/addrs" &
 pids[0]=$!

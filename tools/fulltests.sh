@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
-# Runs the tests that use internal/testing/testsize, at their full size. The arguments are flags of go test.
+# Runs the tests that call testkit.FullOnly or testkit.QuickOrFull, at their full size.
+# The arguments are flags of go test.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-tests=$(go list -f '{{.Dir}}' ./... | while read -r dir; do grep -sl 'testsize\.' "$dir"/*_test.go || true; done |
+tests=$(go list -f '{{.Dir}}' ./... | while read -r dir; do grep -slE 'testkit\.(FullOnly|QuickOrFull)' "$dir"/*_test.go || true; done |
 	tr '\n' '\0' | xargs -0 awk '
 	/^func (Test|Fuzz)/ { name = $2; sub(/\(.*/, "", name) }
-	/testsize\./ && name == "" { print FILENAME ":" FNR ": testsize is used outside of a test function" >"/dev/stderr"; exit 1 }
-	/testsize\./ { dir = FILENAME; sub(/\/[^\/]*$/, "", dir); print name, dir }
+	/testkit\.(FullOnly|QuickOrFull)/ && name == "" { print FILENAME ":" FNR ": the size is chosen outside of a test function" >"/dev/stderr"; exit 1 }
+	/testkit\.(FullOnly|QuickOrFull)/ { dir = FILENAME; sub(/\/[^\/]*$/, "", dir); print name, dir }
 	/^(func .*)?}$/ { name = "" }')
 names=$(cut -d ' ' -f 1 <<<"$tests" | sort -u | paste -sd '|' -)
 cut -d ' ' -f 2- <<<"$tests" | sort -u | tr '\n' '\0' | STAVE_FULL_TESTS=1 xargs -0 go test -run "^($names)\$" "$@"

@@ -15,7 +15,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/stavedb/stave/internal/testing/testport"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // Shape specifies the number of nodes in a cluster.
@@ -45,7 +45,7 @@ type Cluster struct {
 	sys   system
 	dir   string
 	nodes []*node
-	ports *testport.Reservation
+	ports *testkit.Reservation
 }
 
 // Start creates a cluster in a subdirectory of parent and waits until every node is ready.
@@ -60,7 +60,7 @@ func Start(ctx context.Context, k Kind, p Programs, parent string, shape Shape) 
 	}
 	c := &Cluster{Kind: k, sys: sys, dir: dir}
 	size := shape.Voters + shape.Readers
-	c.ports, err = testport.Reserve(size * portsPerNode)
+	c.ports, err = testkit.Reserve(size * portsPerNode)
 	if err != nil {
 		return nil, errors.Join(err, os.RemoveAll(dir))
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 	"github.com/stavedb/stave/internal/server/seams"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testzk"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -62,13 +63,6 @@ func (c countingConn) Write(p []byte) (int, error) {
 	return c.Conn.Write(p)
 }
 
-func check(b *testing.B, err error) {
-	b.Helper()
-	if err != nil {
-		b.Fatal(err)
-	}
-}
-
 const anyPort = "127.0.0.1:0"
 
 // start starts a cluster whose nodes have the ports in cfg.
@@ -77,19 +71,19 @@ func start(b *testing.B, cfg stave.Config) *cluster {
 	cfg.Peers = map[string]string{}
 	for _, id := range []string{"a", "b", "c"} {
 		l, err := net.Listen("tcp", anyPort)
-		check(b, err)
+		testkit.NoError(b, err)
 		cfg.Peers[id], listeners[id] = l.Addr().String(), countingListener{l, &c.messages}
 	}
 	var servers []*stave.Server
 	for id, l := range listeners {
 		cfg.ID, cfg.Dir, cfg.RaftListener = id, filepath.Join(b.TempDir(), id), l
 		s, err := stave.Start(seams.With(b.Context(), seams.Set{Faults: c}), cfg)
-		check(b, err)
-		b.Cleanup(func() { check(b, s.Close()) })
+		testkit.NoError(b, err)
+		b.Cleanup(func() { testkit.NoError(b, s.Close()) })
 		servers = append(servers, s)
 	}
 	for _, s := range servers {
-		if check(b, s.Ready(b.Context())); s.Node().Leads() {
+		if testkit.NoError(b, s.Ready(b.Context())); s.Node().Leads() {
 			c.leader = s
 		} else {
 			c.follower = s
@@ -101,7 +95,7 @@ func start(b *testing.B, cfg stave.Config) *cluster {
 // counts returns the totals so far, by unit.
 func (c *cluster) counts(b *testing.B) map[string]int64 {
 	var u syscall.Rusage
-	check(b, syscall.Getrusage(syscall.RUSAGE_SELF, &u))
+	testkit.NoError(b, syscall.Getrusage(syscall.RUSAGE_SELF, &u))
 	return map[string]int64{
 		"cpu-ns/op": u.Utime.Nano() + u.Stime.Nano(), "wakeups/op": u.Nvcsw,
 		"messages/op": c.messages.Load(), "syncs/op": c.syncs.Load(),
@@ -176,7 +170,7 @@ func BenchmarkEmbedded(b *testing.B) {
 func BenchmarkGRPC(b *testing.B) {
 	c := start(b, stave.Config{APIAddr: anyPort})
 	cl, err := client.New([]string{c.leader.APIAddr()})
-	check(b, err)
+	testkit.NoError(b, err)
 	defer cl.Close()
 	c.runClient(b, "leader", cl)
 }
@@ -187,9 +181,9 @@ func BenchmarkZooKeeper(b *testing.B) {
 		sessions := make([]*testzk.Conn, maxCallers)
 		for i := range sessions {
 			conn, err := net.Dial("tcp", s.ZooKeeperAddr())
-			check(b, err)
+			testkit.NoError(b, err)
 			sessions[i], err = testzk.Connect(conn, testzk.Session{Timeout: 40 * time.Second})
-			check(b, err)
+			testkit.NoError(b, err)
 			b.Cleanup(sessions[i].Close)
 		}
 		const persistentSequential = 2

@@ -15,7 +15,7 @@ import (
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/bench/cluster"
-	"github.com/stavedb/stave/internal/testing/testport"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // embeddedMembers is the size of an embedded cluster.
@@ -24,7 +24,7 @@ const embeddedMembers = 3
 // Embed runs three members of Stave or etcd in this process, with their data in dir, and calls f
 // with the in-process client of the leader. The members communicate over loopback.
 func Embed(ctx context.Context, k cluster.Kind, dir string, f func(Session) error) (err error) {
-	ports, err := testport.Reserve(embeddedMembers)
+	ports, err := testkit.Reserve(embeddedMembers)
 	if err != nil {
 		return err
 	}

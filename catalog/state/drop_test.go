@@ -6,7 +6,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // fill creates n partitions in large batches.
@@ -111,7 +111,7 @@ func TestDropDatabase_Large(t *testing.T) {
 
 // The cost of dropping a table does not depend on its number of partitions.
 func TestDrop_MillionPartitions(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	s := millionPartitions(t, true)
 	allocs := testing.AllocsPerRun(1, func() {
 		if res, _ := s.Begin().Apply(s.Revision()+1, Envelope{},

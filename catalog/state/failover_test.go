@@ -9,7 +9,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tree"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // manyPartitions returns a cluster with one table of single-bucket partitions.
@@ -216,7 +216,7 @@ func TestElectBalance_SharedLeaderYieldsFirst(t *testing.T) {
 // TestFailover_Random runs the real commands against simulated disks, with failovers that take many
 // steps. No leader may ever lack an acknowledged row.
 func TestFailover_Random(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	writes := 0
 	for range 40 {
 		seed := rand.Uint64()
@@ -470,7 +470,7 @@ func TestFailover_ISRChangeDoesLimitedWork(t *testing.T) {
 
 // Random commands of every kind must keep the invariants, and leave no bucket unsettled.
 func TestFailover_LeavesNoBucketUnsettled(t *testing.T) {
-	for seed := range testsize.Pick[uint64](4, 40) {
+	for seed := range testkit.QuickOrFull[uint64](4, 40) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { runRandomCommands(t, seed) })
 	}
 }

@@ -8,7 +8,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tree"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // TestRebalance_Model applies random placement commands and compares the buckets before and after
@@ -19,7 +19,7 @@ import (
 //   - only rebalance plans change replicas, and a server must delete a replica that is moved away;
 //   - data is abandoned only if all of its copies were on unregistered servers.
 func TestRebalance_Model(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	started, finished := 0, 0
 	for range 30 {
 		seed := rand.Uint64()

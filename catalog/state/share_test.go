@@ -8,7 +8,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // bulkState applies many commands without the checks that a history runs after each one.
@@ -285,7 +285,7 @@ func TestWriteZnodes_UnacknowledgedResultsLeaveRoom(t *testing.T) {
 
 // Locks on distinct paths leave empty containers behind.
 func TestExpireZnodes_GarbageNeverFillsTheQuota(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	b := newBulkState(t, 64<<20)
 	id, expire := b.session("app"), ExpireZnodes{ContainerRetention: 86_400_000}
 	const cycles = 20_000

@@ -11,7 +11,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/base/codec"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 func liveHeap() int64 {
@@ -139,7 +139,7 @@ func compareWithHeap(t *testing.T, name string, build func() (value any, account
 }
 
 func TestSize_CoversEveryFieldOfEveryRow(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	for k := catalog.ObjectCluster; int(k) < len(rowKinds); k++ {
 		if rowKinds[k].size == nil {
 			t.Fatalf("row kind %d is missing from rowKinds", k)

@@ -9,7 +9,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tree"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // quickly applies commands without the checks of history.try, which scan the whole state.
@@ -39,7 +39,7 @@ func widePartitions(t *testing.T, n int) (h *history, refs []catalog.BucketRef) 
 }
 
 func TestDropPartitions_TooLargeNamesWhatFits(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	h, refs := widePartitions(t, 40)
 	drop := catalog.DropPartitions{Table: "d.t"}
 	for _, ref := range refs {
@@ -89,7 +89,7 @@ func TestDropDatabase_TooLarge(t *testing.T) {
 // A table that is too large to scan must still be deleted by a server that only its last partition
 // uses, and by one that only has a moved replica.
 func TestDropTable_TooLargeToScan(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	h := placed(t, 16, "16", 4096)
 	h.quickly(20, func(i int) catalog.Command {
 		return catalog.CreatePartitions{Table: "d.t", Specs: dt(fmt.Sprint("p", i))}
@@ -141,7 +141,7 @@ func TestPurgeDropped_StartsBehindNeededRecords(t *testing.T) {
 }
 
 func TestAssignPending_RunsInSteps(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	h := placed(t, 0, "1", 1)
 	h.quickly(stepBytes/(2*readRowWork),
 		func(i int) catalog.Command { return plainTable(fmt.Sprint("d.a", i), 1, replication(2)) })

@@ -18,7 +18,7 @@ import (
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 	"github.com/stavedb/stave/cmd/internal/chaos/history"
 	"github.com/stavedb/stave/cmd/internal/chaos/script"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 const scriptsDir = "../../testdata/scripts"
@@ -220,7 +220,7 @@ func TestRun_Verdicts(t *testing.T) {
 }
 
 func TestRandom_Sim(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	t.Parallel()
 	staveChaos(t, []string{"random", "--net=sim", "--duration=15s", "--seed=1"}, 0, "PASS  random")
 }
@@ -243,14 +243,14 @@ func TestRun_Endpoints(t *testing.T) {
 	go func() {
 		code <- chaos.Run(ctx, &out, &out, []string{"run", "--endpoints", srv.APIAddr(), "--report", t.TempDir()})
 	}()
-	await(t, "a rescaled table", func() (bool, string) {
+	testkit.AwaitState(t, "a rescaled table", func() (bool, string) {
 		tables, _, err := c.Tables(t.Context(), "")
 		return err == nil && len(tables) > 0 && tables[0].Epoch > 2, "no such table"
 	})
 	if interrupt(); <-code != 0 {
 		t.Fatalf("the run did not pass:\n%s", &out)
 	}
-	await(t, "the expiry of sessions that were not closed in time", func() (bool, string) {
+	testkit.AwaitState(t, "the expiry of sessions that were not closed in time", func() (bool, string) {
 		locks, _, err := c.KeyValues(t.Context(), "lock/")
 		return err == nil && len(locks) == 0, fmt.Sprint(locks, err)
 	})

@@ -13,7 +13,7 @@ import (
 
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // ownDisks skips the test if nodes cannot be given their own file systems.
@@ -101,7 +101,7 @@ func TestFaults_LeaderDiskFailure(t *testing.T) {
 			}
 			c.must(cure())
 			cured := time.Now()
-			await(t, "faulty node to catch up", func() (bool, string) {
+			testkit.AwaitState(t, "faulty node to catch up", func() (bool, string) {
 				st := follower()
 				now, err := c.Status(t.Context(), other)
 				return err == nil && st.Ready && st.Revision+500 >= now.Revision,
@@ -186,7 +186,7 @@ func TestFaults_FailedSync(t *testing.T) {
 
 // A node that was killed while a snapshot was filling its disk can restart.
 func TestFaults_StartOnFullDisk(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	ownDisks(t)
 	cfg := ownDefaults
 	cfg.Nodes, cfg.OwnDisks = 1, 64

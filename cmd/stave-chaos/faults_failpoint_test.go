@@ -10,6 +10,7 @@ import (
 
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 	"github.com/stavedb/stave/internal/consensus/failpoint"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // small configures nodes to take snapshots, remove snapshots and compact their logs frequently.
@@ -93,7 +94,7 @@ func TestFaults_Failpoints_SingleNode(t *testing.T) {
 	}
 	written := func(c *processes, l *load) {
 		l.await(c.t, 120)
-		await(c.t, "two snapshots", func() (bool, string) {
+		testkit.AwaitState(c.t, "two snapshots", func() (bool, string) {
 			files := c.stateFiles("n1")
 			return len(files) >= 2, fmt.Sprint(files)
 		})

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // load writes distinct keys and records when each write was acknowledged.
@@ -74,7 +75,7 @@ func (l *load) count() int {
 func (l *load) await(t *testing.T, n int) {
 	t.Helper()
 	want := l.count() + n
-	await(t, fmt.Sprintf("%d acknowledged writes", want), func() (bool, string) {
+	testkit.AwaitState(t, fmt.Sprintf("%d acknowledged writes", want), func() (bool, string) {
 		got := l.count()
 		return got >= want, fmt.Sprint(got)
 	})
@@ -102,7 +103,7 @@ func (l *load) verify(t *testing.T, cl *client.Client) {
 	acked := slices.Clone(l.acked)
 	l.mu.Unlock()
 	have := map[string][]byte{}
-	await(t, "a read of all keys", func() (bool, string) {
+	testkit.AwaitState(t, "a read of all keys", func() (bool, string) {
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
 		list, _, err := cl.KeyValues(ctx, "k")

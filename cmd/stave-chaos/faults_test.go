@@ -16,6 +16,7 @@ import (
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/cmd/internal/chaos"
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // ownDefaults configures a test cluster with the production defaults of a node.
@@ -137,7 +138,7 @@ func (p *processes) open(ids ...string) {
 	}
 	p.must(p.Start(ids...))
 	for _, id := range ids {
-		await(p.t, id+" ready", func() (bool, string) {
+		testkit.AwaitState(p.t, id+" ready", func() (bool, string) {
 			st, err := p.Status(p.t.Context(), id)
 			return st.Ready, fmt.Sprintf("%+v, %v", st, err)
 		})

@@ -10,6 +10,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // The test runs two builds with different feature levels. The cluster's level rises, and the new
@@ -41,7 +42,7 @@ func TestFaults_RollingUpgrade(t *testing.T) {
 	}
 	_, err := pb.NewClusterClient(cl).FinalizeUpgrade(t.Context(), &pb.FinalizeUpgradeRequest{})
 	c.must(err)
-	await(t, "the new command to become available", func() (bool, string) {
+	testkit.AwaitState(t, "the new command to become available", func() (bool, string) {
 		err := marker()
 		return err == nil, fmt.Sprint(err)
 	})
@@ -70,7 +71,7 @@ func TestFaults_UnknownEntry(t *testing.T) {
 	c.env["n1"], c.env["n2"] = "STAVE_NEXT_UNGATED=1", "STAVE_NEXT_UNGATED=1"
 	c.must(c.Start(c.Nodes()...))
 	// The newer build proposes its new command when it becomes the leader.
-	await(t, "the newer build to become leader", func() (bool, string) {
+	testkit.AwaitState(t, "the newer build to become leader", func() (bool, string) {
 		lead := c.Leader(t.Context())
 		if lead == "n3" {
 			return false, fmt.Sprint(c.Transfer(t.Context()))

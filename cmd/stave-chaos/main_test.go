@@ -7,7 +7,6 @@ import (
 	"flag"
 	"os"
 	"testing"
-	"time"
 
 	"github.com/stavedb/stave/cmd/internal/chaos"
 )
@@ -19,17 +18,4 @@ func TestMain(m *testing.M) {
 		panic(err)
 	}
 	os.Exit(m.Run())
-}
-
-// await waits until f returns true. After a minute, it fails the test with the last state that f
-// returned.
-func await(t *testing.T, what string, f func() (bool, string)) {
-	t.Helper()
-	for deadline := time.Now().Add(time.Minute); ; time.Sleep(20 * time.Millisecond) {
-		if ok, state := f(); ok {
-			return
-		} else if time.Now().After(deadline) {
-			t.Fatalf("timed out waiting for %s: %s", what, state)
-		}
-	}
 }

@@ -16,8 +16,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/testing/testport"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -61,7 +60,7 @@ func (s *sharded) call(i int, method, path, body string, header ...string) (int,
 
 // awaitReady waits until process i serves requests.
 func (s *sharded) awaitReady(i int) {
-	await(s.t, "the process to start", func() (bool, string) {
+	testkit.AwaitState(s.t, "the process to start", func() (bool, string) {
 		code, text := s.call(i, "GET", "/stave/readyz", "")
 		return code == http.StatusOK, text
 	})
@@ -71,7 +70,7 @@ func (s *sharded) awaitReady(i int) {
 // returns the partitions.
 func (s *sharded) awaitSync() []*pb.Partition {
 	var list pb.ListPartitionsResponse
-	await(s.t, "all replicas to be in sync", func() (bool, string) {
+	testkit.AwaitState(s.t, "all replicas to be in sync", func() (bool, string) {
 		_, text := s.call(0, "GET", "/stave/v1/tables/kv.items/partitions", "")
 		ok := protojson.Unmarshal([]byte(text), &list) == nil
 		for _, p := range list.GetPartitions() {
@@ -105,11 +104,11 @@ func (s *sharded) check(via int, day, when string) {
 // The sharded example keeps every acknowledged write through a rescale, a rolling restart, kill -9
 // and a pause. Network partitions are covered by the test in examples/sharded.
 func TestShardedExample(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	t.Parallel()
 	s := &sharded{
-		t: t, binary: filepath.Join(t.TempDir(), "sharded"), dir: t.TempDir(), raft: testport.Addrs(t, 3),
-		http: testport.Addrs(t, 3), written: map[string]string{},
+		t: t, binary: filepath.Join(t.TempDir(), "sharded"), dir: t.TempDir(), raft: testkit.Addrs(t, 3),
+		http: testkit.Addrs(t, 3), written: map[string]string{},
 	}
 	if out, err := exec.Command("go", "build", "-o", s.binary, "../../examples/sharded").CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
@@ -152,7 +151,7 @@ func TestShardedExample(t *testing.T) {
 	req := routing.Request{Bucket: routing.TableBucket{
 		Table: catalog.TableID(monday.GetTableId()), Partition: catalog.PartitionID(monday.GetPartitionId()),
 	}, Count: 4}
-	await(t, "the paused process to stop responding", func() (bool, string) {
+	testkit.AwaitState(t, "the paused process to stop responding", func() (bool, string) {
 		//nolint:noctx,bodyclose // the request times out
 		_, err := (&http.Client{Timeout: 200 * time.Millisecond}).Get("http://" + s.http[leader] + "/stave/livez")
 		return err != nil, "still responding"

@@ -23,6 +23,7 @@ import (
 	"github.com/stavedb/stave/cmd/internal/cli"
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/protocol/wire"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/raftnode"
 	"github.com/stavedb/stave/snapshots"
 )
@@ -46,13 +47,6 @@ func must[T any](v T, err error) T {
 	return v
 }
 
-func check(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func TestReleases(t *testing.T) {
 	archives := must(filepath.Glob(releases + "/*/data.zip"))
 	if len(archives) == 0 {
@@ -62,7 +56,7 @@ func TestReleases(t *testing.T) {
 		t.Run(filepath.Base(filepath.Dir(archive)), func(t *testing.T) {
 			dir, files := t.TempDir(), must(zip.OpenReader(archive))
 			defer files.Close()
-			check(t, os.CopyFS(dir, files))
+			testkit.NoError(t, os.CopyFS(dir, files))
 			verify(t, dir)
 		})
 	}
@@ -76,7 +70,7 @@ func verify(t *testing.T, dir string) {
 		t.Parallel()
 		data := filepath.Join(dir, dataDir)
 		st, _, err := raftnode.ReplayDir(t.Context(), data, t.TempDir())
-		if check(t, err); st.Hash() != hash {
+		if testkit.NoError(t, err); st.Hash() != hash {
 			t.Errorf("state hash = %x, want %x", st.Hash(), hash)
 		}
 		expectRows(t, start(t, data), want)
@@ -119,9 +113,9 @@ func replayLog(t *testing.T, file string) (hash uint64) {
 
 func start(t *testing.T, dir string) *stave.Server {
 	srv, err := stave.Start(t.Context(), stave.Config{ID: "n1", Dir: dir, APIAddr: "127.0.0.1:0"})
-	check(t, err)
-	t.Cleanup(func() { check(t, srv.Close()) })
-	check(t, srv.Ready(t.Context()))
+	testkit.NoError(t, err)
+	t.Cleanup(func() { testkit.NoError(t, srv.Close()) })
+	testkit.NoError(t, srv.Ready(t.Context()))
 	return srv
 }
 

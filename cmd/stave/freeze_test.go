@@ -23,6 +23,7 @@ import (
 	"github.com/stavedb/stave/internal/consensus"
 	"github.com/stavedb/stave/internal/testing/memnet"
 	"github.com/stavedb/stave/internal/testing/testinflate"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/snapshots"
 )
 
@@ -37,22 +38,22 @@ func TestFreeze(t *testing.T) {
 		r.record()
 		r.checkCoverage()
 		var snapshot bytes.Buffer
-		check(t, snapshots.Write(&snapshot, snapshots.Content{State: r.State()}))
-		check(t, os.WriteFile(filepath.Join(dir, snapshotFile), snapshot.Bytes(), 0o644))
-		check(t, os.WriteFile(filepath.Join(dir, logFile), r.log, 0o644))
+		testkit.NoError(t, snapshots.Write(&snapshot, snapshots.Content{State: r.State()}))
+		testkit.NoError(t, os.WriteFile(filepath.Join(dir, snapshotFile), snapshot.Bytes(), 0o644))
+		testkit.NoError(t, os.WriteFile(filepath.Join(dir, logFile), r.log, 0o644))
 	})
 	if *freeze == "" || t.Failed() {
 		return
 	}
 	scratch := t.TempDir()
-	check(t, os.CopyFS(scratch, os.DirFS(filepath.Join(dir, dataDir))))
+	testkit.NoError(t, os.CopyFS(scratch, os.DirFS(filepath.Join(dir, dataDir))))
 	srv := start(t, scratch)
-	check(t, os.WriteFile(filepath.Join(dir, exportFile), run(t, srv, "export"), 0o644))
-	check(t, os.Mkdir(filepath.Join(releases, *freeze), 0o755)) // a release's files are never replaced
-	check(t, os.WriteFile(filepath.Join(releases, *freeze, protoFile), []byte(protoFacts().String()), 0o644))
+	testkit.NoError(t, os.WriteFile(filepath.Join(dir, exportFile), run(t, srv, "export"), 0o644))
+	testkit.NoError(t, os.Mkdir(filepath.Join(releases, *freeze), 0o755)) // a release's files are never replaced
+	testkit.NoError(t, os.WriteFile(filepath.Join(releases, *freeze, protoFile), []byte(protoFacts().String()), 0o644))
 	file := must(os.Create(filepath.Join(releases, *freeze, "data.zip")))
 	archive := zip.NewWriter(file)
-	check(t, errors.Join(archive.AddFS(os.DirFS(dir)), archive.Close(), file.Close()))
+	testkit.NoError(t, errors.Join(archive.AddFS(os.DirFS(dir)), archive.Close(), file.Close()))
 }
 
 // recorder is a node without leader tasks, so that the test proposes every command.
@@ -81,9 +82,9 @@ func newRecorder(t *testing.T, dir string) *recorder {
 		},
 		Network: memnet.New().Host("n1"), Logger: slog.New(slog.DiscardHandler),
 	})
-	check(t, r.replica.Open(t.Context()))
-	t.Cleanup(func() { check(t, r.replica.Close()) })
-	check(t, r.replica.RequireBuild(uint32(state.CurrentLevel)))
+	testkit.NoError(t, r.replica.Open(t.Context()))
+	t.Cleanup(func() { testkit.NoError(t, r.replica.Close()) })
+	testkit.NoError(t, r.replica.RequireBuild(uint32(state.CurrentLevel)))
 	<-leads
 	return r
 }
@@ -95,7 +96,7 @@ func (r *recorder) do(commands ...catalog.Command) (res catalog.Result) {
 			r.env.Sequence++
 		}
 		entry, done := must(fsm.AppendEntry(nil, r.env, cmd)), make(chan any, 1)
-		check(r.t, r.replica.Propose(entry, func(response any, err error) { done <- must(response, err) }))
+		testkit.NoError(r.t, r.replica.Propose(entry, func(response any, err error) { done <- must(response, err) }))
 		res = (<-done).(*fsm.Response).Results[0]
 		r.log = fmt.Appendf(r.log, logLine, cmd.Kind(), r.State().Hash(), entry)
 		if res.Err() == nil && res.FailedOp == 0 && res.Changed {

@@ -15,7 +15,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/examples/bucketkv/kv"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // process is a running child process.
@@ -108,7 +108,7 @@ func (l *load) acknowledged(t *testing.T, n int, ended <-chan struct{}) {
 // rescaled to bucket counts that are not multiples of each other. Every acknowledged row can be
 // read, no bucket has two concurrent writers, and each key is in one bucket.
 func TestLoad_ServersKilled(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	bin, dir := t.TempDir(), t.TempDir()
 	build(t, bin, "../../cmd/stave", "../bucketkv")
 	endpoints := startCluster(t, filepath.Join(bin, "stave"), t.TempDir())

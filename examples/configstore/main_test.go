@@ -13,8 +13,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/certs"
-	"github.com/stavedb/stave/internal/testing/testport"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 const runMainEnv = "CONFIGSTORE_RUN_MAIN"
@@ -34,12 +33,12 @@ func TestFitsInFiftyLines(t *testing.T) {
 
 // All processes see the same publisher in their caches, and a new one after the first is killed.
 func TestPublisherIsReplaced(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	var readers sync.WaitGroup
 	defer readers.Wait()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
-	ca, addrs := certs.Issue{Dir: t.TempDir(), ValidFor: time.Hour}, testport.Addrs(t, 3)
+	ca, addrs := certs.Issue{Dir: t.TempDir(), ValidFor: time.Hour}, testkit.Addrs(t, 3)
 	if err := ca.CA(); err != nil {
 		t.Fatal(err)
 	}

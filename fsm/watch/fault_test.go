@@ -12,7 +12,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/fsm/watch"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // A node falls behind, installs snapshots with and without a gap, and replays some entries. A
@@ -147,7 +147,7 @@ func TestSubscription_FallsOutOfHistory(t *testing.T) {
 // Readers never see a gap, a duplicate or a decreasing revision, even with concurrent publishing,
 // trimming, snapshot installs, subscribing and closing.
 func TestHistory_Concurrent(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	h := watch.New(watch.Config{MaxEvents: 700, MaxPending: 1 << 30})

@@ -5,6 +5,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
@@ -15,7 +16,7 @@ func TestAccess_RemovedMember(t *testing.T) {
 		id := nodes[2].Srv.ID
 		ann, atLeader, atFollower := s.At(nodes[0], "ann"), s.At(nodes[0], id), s.At(nodes[1], id)
 		s.OK(ann.Grant("ann operator"), atLeader.CreateDatabase("a"), atFollower.CreateDatabase("b"))
-		must(ann.Cluster.RemoveMember(s.Ctx(), &pb.RemoveMemberRequest{NodeId: id}))(t)
+		testkit.Must(ann.Cluster.RemoveMember(s.Ctx(), &pb.RemoveMemberRequest{NodeId: id}))(t)
 		join := &pb.AddMemberRequest{NodeId: id, RaftAddress: id + ":7001"}
 		for _, removed := range []*testserver.Principal{atLeader, atFollower} {
 			wantCode(t, removed.Grant("eve operator"), catalog.ErrAuthorization)
@@ -24,8 +25,8 @@ func TestAccess_RemovedMember(t *testing.T) {
 		}
 		// These are the calls that a joining node makes. They succeed once an operator has added
 		// the node.
-		must(atLeader.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t)
-		must(ann.Cluster.AddMember(s.Ctx(), join))(t)
-		must(atLeader.Cluster.AddMember(s.Ctx(), join))(t)
+		testkit.Must(atLeader.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t)
+		testkit.Must(ann.Cluster.AddMember(s.Ctx(), join))(t)
+		testkit.Must(atLeader.Cluster.AddMember(s.Ctx(), join))(t)
 	})
 }

@@ -8,6 +8,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -24,10 +25,10 @@ func TestAccess_OutdatedSnapshot(t *testing.T) {
 				ann, n, id := s.At(nodes[0], "ann"), nodes[2].Node, nodes[2].Srv.ID
 				restart := func(cfg raftnode.Config) {
 					s.OK(n.Close())
-					n = must(raftnode.Open(s.Ctx(), cfg))(t)
+					n = testkit.Must(raftnode.Open(s.Ctx(), cfg))(t)
 				}
 				t.Cleanup(func() { _ = n.Close() })
-				must(ann.KV.Put(s.Ctx(), &pb.PutRequest{Key: "secret"}))(t)
+				testkit.Must(ann.KV.Put(s.Ctx(), &pb.PutRequest{Key: "secret"}))(t)
 				for _, g := range grants {
 					s.OK(ann.Grant(g))
 				}
@@ -37,7 +38,7 @@ func TestAccess_OutdatedSnapshot(t *testing.T) {
 				time.Sleep(4 * time.Second)
 				restart(s.Cfgs[id])
 				s.OK(ann.Grant("ann operator"), ann.Revoke("bob operator"))
-				must(n.Read(s.Ctx(), raftnode.Linearizable))(t)
+				testkit.Must(n.Read(s.Ctx(), raftnode.Linearizable))(t)
 				s.Net.CutBoth(id, nodes[0].Srv.ID)
 				s.Net.CutBoth(id, nodes[1].Srv.ID)
 				restart(s.Cfgs[id])
@@ -47,11 +48,11 @@ func TestAccess_OutdatedSnapshot(t *testing.T) {
 				get := &pb.GetRequest{
 					Key: "secret", Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE},
 				}
-				must(s.At(alone, id).KV.Get(s.Ctx(), get))(t)
-				must(bob.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t)
+				testkit.Must(s.At(alone, id).KV.Get(s.Ctx(), get))(t)
+				testkit.Must(bob.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t)
 				_, err := bob.KV.Get(s.Ctx(), get)
 				wantCode(t, err, catalog.ErrUnavailable)
-				_, err = must(bob.Catalog.Export(s.Ctx(), &pb.ExportRequest{Consistency: get.GetConsistency()}))(t).Recv()
+				_, err = testkit.Must(bob.Catalog.Export(s.Ctx(), &pb.ExportRequest{Consistency: get.GetConsistency()}))(t).Recv()
 				wantCode(t, err, catalog.ErrUnavailable)
 				if code, _ := s.Get(alone, "bob", "", "/debug/pprof/heap"); code != http.StatusServiceUnavailable {
 					t.Errorf("pprof returned status %d, want 503", code)
@@ -63,7 +64,7 @@ func TestAccess_OutdatedSnapshot(t *testing.T) {
 				time.Sleep(8 * time.Second)
 				s.Net.CutBoth(id, nodes[0].Srv.ID)
 				s.Net.CutBoth(id, nodes[1].Srv.ID)
-				must(s.At(alone, "ann").KV.Get(s.Ctx(), get))(t)
+				testkit.Must(s.At(alone, "ann").KV.Get(s.Ctx(), get))(t)
 			})
 		})
 	}

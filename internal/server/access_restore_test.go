@@ -6,6 +6,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
@@ -24,7 +25,7 @@ func TestAccess_AwaitRestore(t *testing.T) {
 	wantCode(t, mallory.CreateDatabase("early"), catalog.ErrUnavailable)
 	_, err := restoreSnapshot(&testserver.Node{T: t, Cluster: mallory.Cluster}, backup, true)
 	wantCode(t, err, catalog.ErrAuthorization)
-	must(mallory.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t)
+	testkit.Must(mallory.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t)
 	if n := s.Nodes[0].Node.State().Counts(); n.Databases+n.Principals > 0 {
 		t.Fatalf("counts before the restore = %+v, want no databases or principals", n)
 	}

@@ -9,6 +9,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 	"github.com/stavedb/stave/internal/testing/testwire"
 )
@@ -22,11 +23,11 @@ func TestAccess_Watch(t *testing.T) {
 		s.OK(ann.Grant("ann operator"), ann.Grant("bob reader shop"), ann.Grant("bob reader lake"),
 			ann.CreateDatabase("secret"), ann.CreateDatabase("shop"))
 		for _, busy := range []bool{false, true} {
-			w := must(bob.Watch.Watch(s.Ctx(), &pb.WatchRequest{Snapshot: true}))(t)
+			w := testkit.Must(bob.Watch.Watch(s.Ctx(), &pb.WatchRequest{Snapshot: true}))(t)
 			seen := func(want string) {
 				t.Helper()
 				for {
-					m := must(w.Recv())(t)
+					m := testkit.Must(w.Recv())(t)
 					text := m.String()
 					if strings.Contains(text, "secret") {
 						t.Fatalf("bob received data that he may not read: %s", text)
@@ -39,8 +40,8 @@ func TestAccess_Watch(t *testing.T) {
 			seen(`name:"shop"`)
 			s.OK(ann.CreateTable("secret.t"), ann.CreateTable("shop.t"))
 			seen(`path:"shop.t"`)
-			only := must(bob.Watch.Watch(s.Ctx(), &pb.WatchRequest{Filter: &pb.WatchFilter{Database: "shop"}}))(t)
-			must(only.Recv())(t)
+			only := testkit.Must(bob.Watch.Watch(s.Ctx(), &pb.WatchRequest{Filter: &pb.WatchFilter{Database: "shop"}}))(t)
+			testkit.Must(only.Recv())(t)
 			s.OK(ann.Revoke("bob reader lake"))
 			if busy {
 				s.OK(ann.CreateTable("shop.u"))
@@ -57,7 +58,7 @@ func TestAccess_Watch(t *testing.T) {
 				return err
 			}())
 			//nolint:revive // the loop only waits
-			for m := must(only.Recv())(t); !strings.Contains(m.String(), "DropTable"); m = must(only.Recv())(t) {
+			for m := testkit.Must(only.Recv())(t); !strings.Contains(m.String(), "DropTable"); m = testkit.Must(only.Recv())(t) {
 			}
 			s.OK(ann.Revoke("bob reader shop"))
 			if _, err = only.Recv(); err == nil {
@@ -69,13 +70,13 @@ func TestAccess_Watch(t *testing.T) {
 			s.OK(ann.Grant("bob reader shop"), ann.Grant("bob reader lake"))
 		}
 		wantCode(t, func() error {
-			w := must(bob.Watch.Watch(s.Ctx(), &pb.WatchRequest{Filter: &pb.WatchFilter{Table: "secret.t"}}))(t)
+			w := testkit.Must(bob.Watch.Watch(s.Ctx(), &pb.WatchRequest{Filter: &pb.WatchFilter{Table: "secret.t"}}))(t)
 			_, err := w.Recv()
 			return err
 		}(), catalog.ErrAuthorization)
 		s.OK(ann.Grant("tab tablet"))
 		wantCode(t, func() error {
-			w := must(s.At(s.Nodes[0], "tab").Watch.Watch(s.Ctx(), &pb.WatchRequest{}))(t)
+			w := testkit.Must(s.At(s.Nodes[0], "tab").Watch.Watch(s.Ctx(), &pb.WatchRequest{}))(t)
 			_, err := w.Recv()
 			return err
 		}(), catalog.ErrAuthorization)
@@ -94,8 +95,8 @@ func TestAccess_WatchBehindRevocation(t *testing.T) {
 		bob.Databases()
 		s.Net.Delay(nodes[0].Srv.ID, nodes[1].Srv.ID, 100*time.Millisecond)
 		s.OK(ann.Revoke("bob reader secret"))
-		w := must(bob.Watch.Watch(s.Ctx(), &pb.WatchRequest{}))(t)
-		must(w.Recv())(t)
+		w := testkit.Must(bob.Watch.Watch(s.Ctx(), &pb.WatchRequest{}))(t)
+		testkit.Must(w.Recv())(t)
 		s.OK(ann.CreateTable("secret.t"), ann.CreateTable("shop.t"))
 		for {
 			m, err := w.Recv()
@@ -120,15 +121,15 @@ func TestAccess_Streams(t *testing.T) {
 		ann, bob := s.At(s.Nodes[0], "ann"), s.At(s.Nodes[0], "bob")
 		s.OK(ann.Grant("ann operator"), ann.Grant("bob admin shop"))
 		client := func(p *testserver.Principal) uint64 {
-			return must(p.Cluster.RegisterClient(s.Ctx(), &pb.RegisterClientRequest{}))(t).GetClientId()
+			return testkit.Must(p.Cluster.RegisterClient(s.Ctx(), &pb.RegisterClientRequest{}))(t).GetClientId()
 		}
 		create := func(seq uint64, db string) *pb.SequencedCommand {
 			return &pb.SequencedCommand{Sequence: seq, Command: testwire.Command(&pb.CreateDatabaseRequest{Name: db})}
 		}
 		codes := func(id uint64, cmds ...*pb.SequencedCommand) (out []catalog.Code) {
-			c := must(bob.Cluster.Commands(s.Ctx()))(t)
+			c := testkit.Must(bob.Cluster.Commands(s.Ctx()))(t)
 			s.OK(c.Send(&pb.CommandsRequest{ClientId: id, Commands: cmds}))
-			for _, o := range must(c.Recv())(t).GetOutcomes() {
+			for _, o := range testkit.Must(c.Recv())(t).GetOutcomes() {
 				out = append(out, catalog.Code(o.GetError().GetDetail().GetCode()))
 			}
 			return out
@@ -145,13 +146,13 @@ func TestAccess_Streams(t *testing.T) {
 			Name: "shop", Client: &pb.ClientRef{ClientId: theirs, Sequence: 1},
 		})
 		wantCode(t, err, catalog.ErrClientExpired)
-		r := must(bob.Cluster.Reads(s.Ctx()))(t)
+		r := testkit.Must(bob.Cluster.Reads(s.Ctx()))(t)
 		s.OK(r.Send(&pb.ReadsRequest{Reads: []*pb.Read{
 			{Read: &pb.Read_Database{Database: &pb.GetDatabaseRequest{Name: "shop"}}}, {
 				Read: &pb.Read_Get{Get: &pb.GetRequest{Key: "k"}},
 			},
 		}}))
-		out := must(r.Recv())(t).GetOutcomes()
+		out := testkit.Must(r.Recv())(t).GetOutcomes()
 		if out[0].GetDatabase() == nil || catalog.Code(out[1].GetError().GetDetail().GetCode()) != catalog.ErrAuthorization {
 			t.Errorf("read outcomes = %v, want the first allowed and the second denied", out)
 		}
@@ -165,7 +166,7 @@ func TestAccess_QueuedCommands(t *testing.T) {
 		s := testserver.NewTLSCluster(t, 1)
 		ann, bob := s.At(s.Nodes[0], "ann"), s.At(s.Nodes[0], "bob")
 		s.OK(ann.Grant("ann operator"), ann.Grant("bob admin shop"))
-		c := must(bob.Cluster.Commands(s.Ctx()))(t)
+		c := testkit.Must(bob.Cluster.Commands(s.Ctx()))(t)
 		m := &pb.CommandsRequest{}
 		for range server.MessageCommands - 1 { // the responses to these commands fill the flow control window
 			m.Commands = append(m.Commands, &pb.SequencedCommand{
@@ -180,7 +181,7 @@ func TestAccess_QueuedCommands(t *testing.T) {
 		s.OK(ann.Revoke("bob admin shop"))
 		var last *pb.CommandOutcome
 		for n := 0; n < server.MessageCommands; {
-			out := must(c.Recv())(t).GetOutcomes()
+			out := testkit.Must(c.Recv())(t).GetOutcomes()
 			n += len(out)
 			last = out[len(out)-1]
 		}

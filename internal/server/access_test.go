@@ -19,6 +19,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 	"github.com/stavedb/stave/internal/testing/testwire"
 	"github.com/stavedb/stave/raftnode"
@@ -29,7 +30,7 @@ import (
 func TestRequirements_CoverEveryMethod(t *testing.T) {
 	rows := map[reflect.Type]string{}
 	want := func(m protoreflect.MessageDescriptor, sender string) {
-		mt := must(protoregistry.GlobalTypes.FindMessageByName(m.FullName()))(t)
+		mt := testkit.Must(protoregistry.GlobalTypes.FindMessageByName(m.FullName()))(t)
 		req := mt.New().Interface()
 		typ := reflect.TypeOf(req)
 		n, ok := server.Requirements[typ]
@@ -44,7 +45,7 @@ func TestRequirements_CoverEveryMethod(t *testing.T) {
 		n.ComputeScope(state.New(), req)
 	}
 	for _, name := range testserver.NewNode(t, nil).ServiceNames() {
-		methods := must(protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(name)))(t).(protoreflect.ServiceDescriptor).Methods()
+		methods := testkit.Must(protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(name)))(t).(protoreflect.ServiceDescriptor).Methods()
 		for i := range methods.Len() {
 			// the other methods take the same message
 			if m := methods.Get(i); name != "grpc.health.v1.Health" || m.Name() == "Check" {
@@ -82,7 +83,7 @@ func TestAccess(t *testing.T) {
 			t.Errorf("objects visible to bob = %v, want [shop shop.t]", got)
 		}
 		id := func(table string) *uint64 {
-			return &must(ann.Catalog.GetTable(s.Ctx(), &pb.GetTableRequest{Table: table}))(t).GetTable().TableId
+			return &testkit.Must(ann.Catalog.GetTable(s.Ctx(), &pb.GetTableRequest{Table: table}))(t).GetTable().TableId
 		}
 		read := func(p *testserver.Principal, r *pb.GetTableRequest) error {
 			_, err := p.Catalog.GetTable(s.Ctx(), r)
@@ -127,7 +128,7 @@ func TestAccess(t *testing.T) {
 			return err
 		}(), catalog.ErrAuthorization)
 		s.OK(s.At(n, "n1").CreateDatabase("by-node"), ann.CreateDatabase("lake"))
-		rows := all(t, must(bob.Access.ListPrincipals(s.Ctx(), &pb.ListPrincipalsRequest{}))(t), nil)[0].GetPrincipals()
+		rows := all(t, testkit.Must(bob.Access.ListPrincipals(s.Ctx(), &pb.ListPrincipalsRequest{}))(t), nil)[0].GetPrincipals()
 		if len(rows) != 1 || rows[0].GetName() != "bob" || len(rows[0].GetPermissions()) != 2 {
 			t.Errorf("principals visible to bob = %v, want only bob with 2 permissions", rows)
 		}
@@ -187,7 +188,7 @@ func TestAccess_Tokens(t *testing.T) {
 		text, hash := api.NewToken("bob")
 		add := func() {
 			t.Helper()
-			must(ann.Access.AddToken(s.Ctx(), &pb.AddTokenRequest{Principal: "bob", Hash: hash, TtlMs: 60_000}))(t)
+			testkit.Must(ann.Access.AddToken(s.Ctx(), &pb.AddTokenRequest{Principal: "bob", Hash: hash, TtlMs: 60_000}))(t)
 		}
 		add()
 		with := func(ctx context.Context, text string) context.Context {
@@ -217,16 +218,16 @@ func TestAccess_Tokens(t *testing.T) {
 		_, err = anonymous.Catalog.CreateDatabase(with(s.Ctx(), "Bearer "+text),
 			&pb.CreateDatabaseRequest{Name: "other"})
 		wantCode(t, err, catalog.ErrAuthorization)
-		w := must(ann.Watch.Watch(s.Ctx(), &pb.WatchRequest{FromRevision: proto.Uint64(r.GetResult().GetRevision() - 1)}))(t)
+		w := testkit.Must(ann.Watch.Watch(s.Ctx(), &pb.WatchRequest{FromRevision: proto.Uint64(r.GetResult().GetRevision() - 1)}))(t)
 		for {
-			if b := must(w.Recv())(t).GetBatch(); b != nil {
+			if b := testkit.Must(w.Recv())(t).GetBatch(); b != nil {
 				if b.GetActor() != "bob" {
 					t.Errorf("actor = %q, want bob", b.GetActor())
 				}
 				break
 			}
 		}
-		idle := must(anonymous.Cluster.Commands(with(t.Context(), "Bearer "+text)))(t)
+		idle := testkit.Must(anonymous.Cluster.Commands(with(t.Context(), "Bearer "+text)))(t)
 		s.OK(idle.Send(&pb.CommandsRequest{}))
 		time.Sleep(time.Minute)
 		wantCode(t, status(anonymous, "Bearer "+text), catalog.ErrAuthenticate)
@@ -234,7 +235,7 @@ func TestAccess_Tokens(t *testing.T) {
 		wantCode(t, err, catalog.ErrAuthenticate)
 		_, hash = api.NewToken("bob")
 		add()
-		p := all(t, must(ann.Access.ListPrincipals(s.Ctx(), &pb.ListPrincipalsRequest{From: "bob"}))(t),
+		p := all(t, testkit.Must(ann.Access.ListPrincipals(s.Ctx(), &pb.ListPrincipalsRequest{From: "bob"}))(t),
 			nil)[0].GetPrincipals()[0]
 		if len(p.GetTokens()) != 1 || strings.Contains(p.String(), string(hash)) {
 			t.Errorf("principal bob = %v, want one token without its hash", p)
@@ -282,7 +283,7 @@ func TestAccess_GrantUnknown(t *testing.T) {
 		s.Net.CutBoth(away.Srv.ID, nodes[2].Srv.ID)
 		text, hash := api.NewToken("bob")
 		s.OK(ann.Grant("bob reader shop"))
-		must(ann.Access.AddToken(s.Ctx(), &pb.AddTokenRequest{Principal: "bob", Hash: hash, TtlMs: 600_000}))(t)
+		testkit.Must(ann.Access.AddToken(s.Ctx(), &pb.AddTokenRequest{Principal: "bob", Hash: hash, TtlMs: 600_000}))(t)
 		for range 5 {
 			_, err := bob.Catalog.GetDatabase(s.Ctx(), &pb.GetDatabaseRequest{Name: "shop"})
 			if err := wantCode(t, err, catalog.ErrUnavailable); !strings.Contains(err.Error(),
@@ -314,7 +315,7 @@ func TestAccess_Restarted(t *testing.T) {
 			}
 		}
 		others(s.Net.CutBoth)
-		n := must(raftnode.Open(s.Ctx(), s.Cfgs[id]))(t)
+		n := testkit.Must(raftnode.Open(s.Ctx(), s.Cfgs[id]))(t)
 		t.Cleanup(func() { _ = n.Close() })
 		if n.State().AuthorizationEnabled() {
 			t.Fatal("the restarted node applied the grant too early, so the test is inconclusive")
@@ -334,7 +335,7 @@ func TestAccess_Restarted(t *testing.T) {
 			}
 			go func() { ended <- bob.Grant("bob operator") }()
 			go func() {
-				c := must(bob.Cluster.Commands(s.Ctx()))(t)
+				c := testkit.Must(bob.Cluster.Commands(s.Ctx()))(t)
 				_ = c.Send(&pb.CommandsRequest{
 					Commands: []*pb.SequencedCommand{{Command: testwire.Command(&pb.CreateDatabaseRequest{Name: "shop"})}},
 				})
@@ -375,20 +376,20 @@ func TestAccess_RestartedConditions(t *testing.T) {
 			},
 			History: []catalog.LayoutEntry{{Buckets: 1}}, Replication: 1,
 		}
-		must(nodes[0].Node.Propose(s.Ctx(), catalog.ImportBatch{
+		testkit.Must(nodes[0].Node.Propose(s.Ctx(), catalog.ImportBatch{
 			Import: catalog.ImportID{Revision: 1}, Tables: []catalog.ImportTable{{Table: table}},
 		}))(t)
 		id := nodes[2].Srv.ID
 		s.OK(nodes[2].Node.Close())
 		s.Net.CutBoth(id, nodes[0].Srv.ID)
-		n := must(raftnode.Open(s.Ctx(), s.Cfgs[id]))(t)
+		n := testkit.Must(raftnode.Open(s.Ctx(), s.Cfgs[id]))(t)
 		t.Cleanup(func() { _ = n.Close() })
 		restarted := s.Serve(server.Config{Node: n})
 		time.Sleep(time.Second) // let it connect to the other nodes
 		for name, may := range map[string]bool{"bob": false, nodes[1].Srv.ID: true} {
 			p := s.At(restarted, name)
-			status := must(p.Cluster.Status(s.Ctx(), &pb.StatusRequest{QueryMembers: true}))(t).String()
-			activity := must(p.Cluster.Activity(s.Ctx(), &pb.ActivityRequest{}))(t).String()
+			status := testkit.Must(p.Cluster.Status(s.Ctx(), &pb.StatusRequest{QueryMembers: true}))(t).String()
+			activity := testkit.Must(p.Cluster.Activity(s.Ctx(), &pb.ActivityRequest{}))(t).String()
 			if strings.Contains(status, "shop.secret") != may || strings.Contains(activity, "shop.secret") != may {
 				t.Errorf("caller %s: table name visibility is wrong; status = %s, activity = %s", name, status, activity)
 			}
@@ -419,7 +420,7 @@ func TestAccess_Tablets(t *testing.T) {
 				return err
 			},
 			"feed": func(p *testserver.Principal) error {
-				f := must(p.Servers.Feed(s.Ctx(), &pb.FeedRequest{ServerId: 1, Incarnation: lease.Incarnation}))(t)
+				f := testkit.Must(p.Servers.Feed(s.Ctx(), &pb.FeedRequest{ServerId: 1, Incarnation: lease.Incarnation}))(t)
 				_, err := f.Recv()
 				return err
 			},
@@ -445,7 +446,7 @@ func TestAccess_Tablets(t *testing.T) {
 			Reason: pb.ElectionReason_ELECTION_REASON_PREFERRED,
 		})
 		wantCode(t, err, catalog.ErrAuthorization)
-		if l := all(t, must(two.Servers.ListServers(s.Ctx(), &pb.ListServersRequest{}))(t),
+		if l := all(t, testkit.Must(two.Servers.ListServers(s.Ctx(), &pb.ListServersRequest{}))(t),
 			nil); len(l[0].GetServers()) != 2 || l[0].GetServers()[0].GetOwner() != "one" {
 			t.Errorf("servers = %v, want 2 servers with the first owned by principal one", l)
 		}
@@ -461,13 +462,13 @@ func TestAccess_WithoutCertificates(t *testing.T) {
 		grant := &pb.GrantRequest{Principal: "ann", Permission: &pb.Permission{Role: pb.Role_ROLE_OPERATOR, Database: "*"}}
 		_, err := access.Grant(n.Ctx(), grant)
 		wantCode(t, err, catalog.ErrSecurityDisabled)
-		c := must(n.Cluster.Commands(n.Ctx()))(t)
+		c := testkit.Must(n.Cluster.Commands(n.Ctx()))(t)
 		if err := c.Send(&pb.CommandsRequest{
 			Commands: []*pb.SequencedCommand{{Command: testwire.Command(grant)}},
 		}); err != nil {
 			t.Fatal(err)
 		}
-		if o := must(c.Recv())(t).GetOutcomes()[0]; catalog.Code(
+		if o := testkit.Must(c.Recv())(t).GetOutcomes()[0]; catalog.Code(
 			o.GetError().GetDetail().GetCode(),
 		) != catalog.ErrSecurityDisabled {
 			t.Errorf("outcome on a command stream = %v, want ErrSecurityDisabled", o)
@@ -507,7 +508,7 @@ func TestLimits_RequestRate(t *testing.T) {
 		wantCode(t, list(ann), catalog.ErrBusy)
 		_, err := ann.Cluster.Status(s.Ctx(), &pb.StatusRequest{})
 		s.OK(err)
-		commands, reads := must(ann.Cluster.Commands(s.Ctx()))(t), must(ann.Cluster.Reads(s.Ctx()))(t)
+		commands, reads := testkit.Must(ann.Cluster.Commands(s.Ctx()))(t), testkit.Must(ann.Cluster.Reads(s.Ctx()))(t)
 		time.Sleep(time.Second)
 		m, r := &pb.CommandsRequest{}, &pb.ReadsRequest{}
 		for range 8 {
@@ -516,11 +517,11 @@ func TestLimits_RequestRate(t *testing.T) {
 		}
 		s.OK(commands.Send(m))
 		busy := 0
-		for _, o := range must(commands.Recv())(t).GetOutcomes() {
+		for _, o := range testkit.Must(commands.Recv())(t).GetOutcomes() {
 			busy += strings.Count(o.GetError().GetMessage(), "requests per second")
 		}
 		s.OK(reads.Send(r))
-		for _, o := range must(reads.Recv())(t).GetOutcomes() {
+		for _, o := range testkit.Must(reads.Recv())(t).GetOutcomes() {
 			busy += strings.Count(o.GetError().GetMessage(), "requests per second")
 		}
 		if busy != 6 {

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -17,13 +18,13 @@ func TestCluster_Activity(t *testing.T) {
 		time.Sleep(2 * raftnode.ActivityInterval)
 		f := followers[0]
 		for range 3 {
-			must(f.KV.Put(f.Ctx(), &pb.PutRequest{Key: "k", Value: []byte("v")}))(t)
+			testkit.Must(f.KV.Put(f.Ctx(), &pb.PutRequest{Key: "k", Value: []byte("v")}))(t)
 		}
 		for range 5 {
-			must(f.KV.Get(f.Ctx(), &pb.GetRequest{Key: "k"}))(t)
+			testkit.Must(f.KV.Get(f.Ctx(), &pb.GetRequest{Key: "k"}))(t)
 		}
 		time.Sleep(2 * raftnode.ActivityInterval)
-		r := must(leader.Cluster.Activity(leader.Ctx(), &pb.ActivityRequest{}))(t)
+		r := testkit.Must(leader.Cluster.Activity(leader.Ctx(), &pb.ActivityRequest{}))(t)
 		if r.GetIntervalMs() != 10_000 || len(r.GetMembers()) != 3 {
 			t.Errorf("activity = %v, want 3 members and an interval of 10 s", r)
 		}

@@ -12,6 +12,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 	"github.com/stavedb/stave/internal/testing/testwire"
 )
@@ -26,12 +27,12 @@ func TestAudit(t *testing.T) {
 		_, _ = bob.KV.Put(s.Ctx(), &pb.PutRequest{Key: "password", Value: []byte("1234")})
 		_ = bob.CreateTable("shop.t")
 		_, _ = s.At(s.Nodes[0], "").Cluster.Status(s.Ctx(), &pb.StatusRequest{})
-		c := must(bob.Cluster.Commands(s.Ctx()))(t)
+		c := testkit.Must(bob.Cluster.Commands(s.Ctx()))(t)
 		s.OK(c.Send(&pb.CommandsRequest{
 			Commands: []*pb.SequencedCommand{{Command: testwire.Command(&pb.DropDatabaseRequest{Name: "shop"})}},
 		}))
-		must(c.Recv())(t)
-		save := must(ann.Cluster.SnapshotSave(s.Ctx(), &pb.SnapshotSaveRequest{}))(t)
+		testkit.Must(c.Recv())(t)
+		save := testkit.Must(ann.Cluster.SnapshotSave(s.Ctx(), &pb.SnapshotSaveRequest{}))(t)
 		all(t, save, nil)
 		var got []string
 		for _, l := range s.Log.Lines(t) {
@@ -76,7 +77,7 @@ func TestAudit(t *testing.T) {
 		}
 		srv.Handlers.SetMaxRequests(0)
 		text, hash := api.NewToken("ann")
-		must(ann.Access.AddToken(s.Ctx(), &pb.AddTokenRequest{Principal: "ann", Hash: hash, TtlMs: 60_000}))(t)
+		testkit.Must(ann.Access.AddToken(s.Ctx(), &pb.AddTokenRequest{Principal: "ann", Hash: hash, TtlMs: 60_000}))(t)
 		s.Log.Lines(t)
 		s.Get(s.Nodes[0], "", text, "/debug/pprof/heap")
 		if l := s.Log.Lines(t); len(l) != 1 || l[0]["principal"] != "ann" || l[0]["method"] != "GET /debug/pprof/heap" ||
@@ -84,7 +85,7 @@ func TestAudit(t *testing.T) {
 			t.Errorf("audit records for a profile request = %v, want one successful call by ann", l)
 		}
 		conditions := func(p *testserver.Principal) string {
-			return testserver.ConditionsText(must(p.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t).GetConditions())
+			return testserver.ConditionsText(testkit.Must(p.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t).GetConditions())
 		}
 		s.Log.Fail = errors.New("disk full")
 		s.OK(ann.Grant("bob reader shop"))
@@ -102,11 +103,11 @@ func TestAudit(t *testing.T) {
 			},
 			History: []catalog.LayoutEntry{{Buckets: 1}}, Replication: 1,
 		}
-		must(s.Nodes[0].Node.Propose(s.Ctx(), catalog.ImportBatch{
+		testkit.Must(s.Nodes[0].Node.Propose(s.Ctx(), catalog.ImportBatch{
 			Import: catalog.ImportID{Revision: 1}, Tables: []catalog.ImportTable{{Table: table}},
 		}))(t)
 		for _, p := range []*testserver.Principal{ann, bob} {
-			members := must(p.Cluster.Activity(s.Ctx(), &pb.ActivityRequest{}))(t).GetMembers()
+			members := testkit.Must(p.Cluster.Activity(s.Ctx(), &pb.ActivityRequest{}))(t).GetMembers()
 			if got := members[0].GetConditions(); len(got) != 2 ||
 				strings.Contains(got[0].GetMessage(), "secret") != (p == ann) {
 				t.Errorf("member conditions = %q, want two conditions whose details are visible only to ann", got)
@@ -128,13 +129,13 @@ func TestAudit_DataLoss(t *testing.T) {
 		ann, owner := s.At(s.Nodes[0], "ann"), s.At(s.Nodes[0], "owner")
 		s.OK(ann.Grant("ann operator"), ann.Grant("owner tablet"), ann.CreateDatabase("d"))
 		register := func(id int32, ttl int64) {
-			must(owner.Servers.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
+			testkit.Must(owner.Servers.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
 				ServerId: id, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: ttl,
 			}))(t)
 		}
 		register(1, 600_000)
 		register(2, 10_000)
-		must(s.Nodes[0].Node.Propose(s.Ctx(), catalog.CreateTable{
+		testkit.Must(s.Nodes[0].Node.Propose(s.Ctx(), catalog.CreateTable{
 			Table: "d.t", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}}, Buckets: catalog.Some[int32](1),
 			ReplicationFactor: 2,
 		}))(t)
@@ -152,12 +153,12 @@ func TestAudit_DataLoss(t *testing.T) {
 		wantCode(t, elect(owner, true), catalog.ErrAuthorization)
 		wantCode(t, elect(ann, false), catalog.ErrIneligibleReplica)
 		s.OK(elect(ann, true))
-		must(owner.Servers.UnregisterServer(s.Ctx(), &pb.UnregisterServerRequest{ServerId: 2, Abandon: true}))(t)
+		testkit.Must(owner.Servers.UnregisterServer(s.Ctx(), &pb.UnregisterServerRequest{ServerId: 2, Abandon: true}))(t)
 		register(3, 600_000)
-		must(owner.Servers.ElectLeaders(s.Ctx(), &pb.ElectLeadersRequest{
+		testkit.Must(owner.Servers.ElectLeaders(s.Ctx(), &pb.ElectLeadersRequest{
 			Reason: pb.ElectionReason_ELECTION_REASON_CONTROLLED_SHUTDOWN, ServerId: new(int32(3)),
 		}))(t)
-		must(owner.Servers.UnregisterServer(s.Ctx(), &pb.UnregisterServerRequest{ServerId: 3}))(t)
+		testkit.Must(owner.Servers.UnregisterServer(s.Ctx(), &pb.UnregisterServerRequest{ServerId: 3}))(t)
 
 		var got []string
 		for _, l := range s.Log.Lines(t) {

@@ -8,6 +8,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
@@ -37,13 +38,13 @@ func TestListBuckets(t *testing.T) {
 		ann, bob := s.At(n, "ann"), s.At(n, "bob")
 		s.OK(ann.Grant("ann operator"), ann.CreateDatabase("a"), ann.CreateDatabase("b"), ann.Grant("bob reader b"))
 		for id, ttl := range []int64{600_000, 10_000} {
-			must(ann.Servers.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
+			testkit.Must(ann.Servers.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
 				ServerId: int32(id), DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: ttl,
 			}))(t)
 		}
 		create := func(path, replication string, partitionKeys ...string) {
 			buckets := int32(2)
-			must(ann.Catalog.CreateTable(s.Ctx(), &pb.CreateTableRequest{
+			testkit.Must(ann.Catalog.CreateTable(s.Ctx(), &pb.CreateTableRequest{
 				Table: path, Columns: []*pb.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
 				PartitionKeys: partitionKeys, Buckets: &buckets, Properties: map[string]string{
 					catalog.PropReplication: replication,
@@ -52,7 +53,7 @@ func TestListBuckets(t *testing.T) {
 		}
 		create("a.one", "1", "dt")
 		create("b.two", "2")
-		must(
+		testkit.Must(
 			ann.Catalog.CreatePartitions(s.Ctx(),
 				&pb.CreatePartitionsRequest{Table: "a.one", Partitions: testserver.Dts("x", "y")}),
 		)(
@@ -60,7 +61,7 @@ func TestListBuckets(t *testing.T) {
 		)
 		time.Sleep(30 * time.Second) // virtual time: the lease of server 1 expires
 
-		counts := must(ann.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t).GetCounts()
+		counts := testkit.Must(ann.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t).GetCounts()
 		if counts.LeaderlessBuckets != 2 || counts.UnderReplicatedBuckets != 2 || counts.BelowMinIsrBuckets != 2 ||
 			counts.ExpiredServers != 1 {
 			t.Errorf("counts = %v, want 2 buckets with each problem and 1 expired server", counts)
@@ -95,7 +96,7 @@ func TestListBuckets(t *testing.T) {
 			{From: "b.two/x/1"}: catalog.ErrInvalidArgument, {From: "two//1"}: catalog.ErrInvalidArgument,
 			{Table: "b.two", From: "b.typo//1"}: catalog.ErrInvalidArgument,
 		} {
-			_, err := must(bob.Servers.ListBuckets(s.Ctx(), req))(t).Recv()
+			_, err := testkit.Must(bob.Servers.ListBuckets(s.Ctx(), req))(t).Recv()
 			wantCode(t, err, code)
 		}
 	})

@@ -13,6 +13,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
@@ -21,10 +22,10 @@ import (
 func TestWrites_ReturnDeclaredType(t *testing.T) {
 	writes := 0
 	for _, d := range server.Services {
-		methods := must(protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(d.ServiceName)))(t).(protoreflect.ServiceDescriptor).Methods()
+		methods := testkit.Must(protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(d.ServiceName)))(t).(protoreflect.ServiceDescriptor).Methods()
 		for i := range methods.Len() {
 			m := methods.Get(i)
-			req, ok := must(protoregistry.GlobalTypes.FindMessageByName(m.Input().FullName()))(t).New().Interface().(wire.Request)
+			req, ok := testkit.Must(protoregistry.GlobalTypes.FindMessageByName(m.Input().FullName()))(t).New().Interface().(wire.Request)
 			if !ok {
 				continue
 			}
@@ -43,13 +44,13 @@ func TestWrites_ReturnDeclaredType(t *testing.T) {
 func TestCatalog_WritesReturnObject(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
-		db := must(s.Catalog.CreateDatabase(s.Ctx(), &pb.CreateDatabaseRequest{Name: "shop", Comment: "c"}))(t)
+		db := testkit.Must(s.Catalog.CreateDatabase(s.Ctx(), &pb.CreateDatabaseRequest{Name: "shop", Comment: "c"}))(t)
 		if db.GetDatabase().GetComment() != "c" || !db.GetResult().GetChanged() ||
 			db.GetHeader().GetRevision() < db.GetResult().GetRevision() {
 			t.Errorf("CreateDatabase() = %v, want the new database as of the write's revision", db)
 		}
 		comment := "d"
-		alt := must(s.Catalog.AlterDatabase(s.Ctx(), &pb.AlterDatabaseRequest{Name: "shop", Comment: &comment}))(t)
+		alt := testkit.Must(s.Catalog.AlterDatabase(s.Ctx(), &pb.AlterDatabaseRequest{Name: "shop", Comment: &comment}))(t)
 		if alt.GetDatabase().GetComment() != "d" {
 			t.Errorf("AlterDatabase() = %v, want the new comment", alt)
 		}
@@ -57,14 +58,14 @@ func TestCatalog_WritesReturnObject(t *testing.T) {
 		if table.GetPath() != "shop.orders" || table.GetBucketCount() != 4 {
 			t.Errorf("created table = %v, want shop.orders with 4 buckets", table)
 		}
-		before := must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
+		before := testkit.Must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
 			Table: "shop.orders", Partitions: testserver.Dts("a", "b"),
 		}))(t)
-		res := must(s.Catalog.RescaleTable(s.Ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: 8}))(t)
+		res := testkit.Must(s.Catalog.RescaleTable(s.Ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: 8}))(t)
 		if res.GetTable().GetBucketCount() != 8 || res.GetTable().GetLayoutEpoch() != 1 {
 			t.Errorf("unexpected message after the rescale: %v", res)
 		}
-		after := must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
+		after := testkit.Must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
 			Table: "shop.orders", Partitions: testserver.Dts("c"),
 		}))(t)
 		var got []string
@@ -74,13 +75,13 @@ func TestCatalog_WritesReturnObject(t *testing.T) {
 		if d := cmp.Diff([]string{"a=4@0", "b=4@0", "c=8@1"}, got); d != "" {
 			t.Error(d)
 		}
-		must(
+		testkit.Must(
 			s.Catalog.DropPartitions(s.Ctx(), &pb.DropPartitionsRequest{Table: "shop.orders", Partitions: testserver.Dts("a")}),
 		)(
 			t,
 		)
-		must(s.Catalog.DropTable(s.Ctx(), &pb.DropTableRequest{Table: "shop.orders"}))(t)
-		must(s.Catalog.DropDatabase(s.Ctx(), &pb.DropDatabaseRequest{Name: "shop"}))(t)
+		testkit.Must(s.Catalog.DropTable(s.Ctx(), &pb.DropTableRequest{Table: "shop.orders"}))(t)
+		testkit.Must(s.Catalog.DropDatabase(s.Ctx(), &pb.DropDatabaseRequest{Name: "shop"}))(t)
 		_, err := s.Catalog.GetDatabase(s.Ctx(), &pb.GetDatabaseRequest{Name: "shop"})
 		wantCode(t, err, catalog.ErrDatabaseNotExist)
 	})
@@ -92,10 +93,10 @@ func TestCatalog_RetriedSequence(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
 		s.OrdersTable(4)
-		id := must(s.Cluster.RegisterClient(s.Ctx(), &pb.RegisterClientRequest{Name: "test"}))(t).GetClientId()
+		id := testkit.Must(s.Cluster.RegisterClient(s.Ctx(), &pb.RegisterClientRequest{Name: "test"}))(t).GetClientId()
 		var first *pb.TableResponse
 		for i := range 10 {
-			r := must(s.Catalog.RescaleTable(s.Ctx(), &pb.RescaleTableRequest{
+			r := testkit.Must(s.Catalog.RescaleTable(s.Ctx(), &pb.RescaleTableRequest{
 				Client: &pb.ClientRef{ClientId: id, Sequence: 1}, Table: "shop.orders", Buckets: 8,
 			}))(t)
 			if i == 0 {

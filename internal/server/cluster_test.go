@@ -12,6 +12,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
@@ -21,7 +22,7 @@ func TestCluster_WriteAtFollower(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		leader, followers := testserver.LeaderOf(t, testserver.NewCluster(t, 3, nil))
 		for _, f := range followers {
-			r := must(f.Catalog.CreateDatabase(f.Ctx(), &pb.CreateDatabaseRequest{Name: "db_" + f.ID}))(t)
+			r := testkit.Must(f.Catalog.CreateDatabase(f.Ctx(), &pb.CreateDatabaseRequest{Name: "db_" + f.ID}))(t)
 			if r.GetDatabase().GetName() != "db_"+f.ID {
 				t.Errorf("the response from %s does not contain the database: %v", f.ID, r)
 			}
@@ -36,7 +37,7 @@ func TestCluster_WriteAtFollower(t *testing.T) {
 					Incarnation: r.GetHeader().GetIncarnation(),
 				},
 			} {
-				must(leader.Catalog.GetDatabase(leader.Ctx(), &pb.GetDatabaseRequest{Name: "db_" + f.ID, Consistency: level}))(t)
+				testkit.Must(leader.Catalog.GetDatabase(leader.Ctx(), &pb.GetDatabaseRequest{Name: "db_" + f.ID, Consistency: level}))(t)
 			}
 			_, err := f.Cluster.RemoveMember(f.Ctx(), &pb.RemoveMemberRequest{NodeId: "unknown"})
 			wantCode(t, err, catalog.ErrInvalidArgument) // only the leader can tell
@@ -54,7 +55,7 @@ func TestCluster_Status(t *testing.T) {
 			})
 			return err
 		})
-		st := must(f.Cluster.Status(f.Ctx(), &pb.StatusRequest{}))(t)
+		st := testkit.Must(f.Cluster.Status(f.Ctx(), &pb.StatusRequest{}))(t)
 		if len(st.GetMembers()) != 3 || st.GetNodeId() != f.ID || st.GetHeader().AgeMs == nil {
 			t.Errorf("unexpected status: %v", st)
 		}
@@ -63,7 +64,7 @@ func TestCluster_Status(t *testing.T) {
 				t.Errorf("member = %v, want a voter with the correct leader flag", m)
 			}
 		}
-		must(leader.Cluster.TransferLeadership(f.Ctx(), &pb.TransferLeadershipRequest{NodeId: f.ID}))(t)
+		testkit.Must(leader.Cluster.TransferLeadership(f.Ctx(), &pb.TransferLeadershipRequest{NodeId: f.ID}))(t)
 		f.Await(10*time.Second, "leadership", func() error {
 			if r := f.Node.Status().Role; r != "leader" {
 				return server.Reject(catalog.ErrUnavailable, "%s", r)
@@ -141,9 +142,9 @@ func TestCluster_InvalidRequests(t *testing.T) {
 			}},
 		} {
 			t.Log(tt.name)
-			before := must(s.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t).GetCounts()
+			before := testkit.Must(s.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t).GetCounts()
 			wantCode(t, tt.call(), tt.code)
-			if after := must(s.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t).GetCounts(); after.String() != before.String() {
+			if after := testkit.Must(s.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t).GetCounts(); after.String() != before.String() {
 				t.Errorf("rejected request %s changed the counts from %v to %v", tt.name, before, after)
 			}
 		}
@@ -194,11 +195,11 @@ func TestRead_ValidatesBeforeWaiting(t *testing.T) {
 				return err
 			},
 			"tables of a database": func() error {
-				_, err := must(s.Catalog.ListTables(s.Ctx(), &pb.ListTablesRequest{Database: "a b", Consistency: level}))(t).Recv()
+				_, err := testkit.Must(s.Catalog.ListTables(s.Ctx(), &pb.ListTablesRequest{Database: "a b", Consistency: level}))(t).Recv()
 				return err
 			},
 			"partitions of a table": func() error {
-				_, err := must(s.Catalog.ListPartitions(s.Ctx(), &pb.ListPartitionsRequest{Consistency: level}))(t).Recv()
+				_, err := testkit.Must(s.Catalog.ListPartitions(s.Ctx(), &pb.ListPartitionsRequest{Consistency: level}))(t).Recv()
 				return err
 			},
 		} {
@@ -217,7 +218,7 @@ func TestHealth(t *testing.T) {
 		s := testserver.NewNode(t, nil)
 		h := healthpb.NewHealthClient(s.Conn)
 		for _, name := range []string{"", "stave.v1.Catalog"} {
-			if r := must(h.Check(s.Ctx(),
+			if r := testkit.Must(h.Check(s.Ctx(),
 				&healthpb.HealthCheckRequest{Service: name}))(t); r.GetStatus() != healthpb.HealthCheckResponse_SERVING {
 				t.Errorf("%q: %v", name, r)
 			}
@@ -225,8 +226,8 @@ func TestHealth(t *testing.T) {
 		if _, err := h.Check(s.Ctx(), &healthpb.HealthCheckRequest{Service: "x"}); err == nil {
 			t.Error("the health check for an unknown service succeeded, want an error")
 		}
-		w := must(h.Watch(s.Ctx(), &healthpb.HealthCheckRequest{}))(t)
-		if r := must(w.Recv())(t); r.GetStatus() != healthpb.HealthCheckResponse_SERVING {
+		w := testkit.Must(h.Watch(s.Ctx(), &healthpb.HealthCheckRequest{}))(t)
+		if r := testkit.Must(w.Recv())(t); r.GetStatus() != healthpb.HealthCheckResponse_SERVING {
 			t.Errorf("unexpected health watch response: %v", r)
 		}
 	})

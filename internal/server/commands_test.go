@@ -13,6 +13,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -43,7 +44,7 @@ func TestCommands_OrderAndOutcomes(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		nodes := testserver.NewCluster(t, 3, nil)
 		for i, s := range nodes {
-			id := must(s.Cluster.RegisterClient(s.Ctx(), &pb.RegisterClientRequest{}))(t).GetClientId()
+			id := testkit.Must(s.Cluster.RegisterClient(s.Ctx(), &pb.RegisterClientRequest{}))(t).GetClientId()
 			list := []*pb.SequencedCommand{
 				{Sequence: 1, Command: &pb.Command{
 					Command: &pb.Command_CreateDatabase{CreateDatabase: &pb.CreateDatabaseRequest{Name: fmt.Sprintf("db%d", i)}},
@@ -58,7 +59,7 @@ func TestCommands_OrderAndOutcomes(t *testing.T) {
 			}
 			var first []*pb.CommandOutcome
 			for try := range 2 {
-				stream := must(s.Cluster.Commands(s.Ctx()))(t)
+				stream := testkit.Must(s.Cluster.Commands(s.Ctx()))(t)
 				for from := 0; from < len(list); from += 100 {
 					if err := stream.Send(&pb.CommandsRequest{
 						ClientId: id, Commands: list[from:min(from+100, len(list))],
@@ -109,7 +110,7 @@ func TestCommands_NoLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		leader, followers := testserver.LeaderOf(t,
 			testserver.NewCluster(t, 3, func(c *testserver.Config) { c.RequestTimeout = 2 * time.Second }))
-		stream := must(leader.Cluster.Commands(leader.Ctx()))(t)
+		stream := testkit.Must(leader.Cluster.Commands(leader.Ctx()))(t)
 		if err := stream.Send(&pb.CommandsRequest{Commands: []*pb.SequencedCommand{putCommand(7, "a")}}); err != nil {
 			t.Fatal(err)
 		}
@@ -146,7 +147,7 @@ func TestCommands_InvalidMessages(t *testing.T) {
 			"without a client":  {{Ack: 0}, {ClientId: 1}},
 			"client given late": {{}, {ClientId: 3, Ack: 1}},
 		} {
-			stream := must(s.Cluster.Commands(s.Ctx()))(t)
+			stream := testkit.Must(s.Cluster.Commands(s.Ctx()))(t)
 			for _, m := range msgs {
 				if err := stream.Send(m); err != nil {
 					break // the stream is already closed
@@ -156,7 +157,7 @@ func TestCommands_InvalidMessages(t *testing.T) {
 			_, err := stream.Recv()
 			wantCode(t, err, catalog.ErrInvalidArgument)
 		}
-		stream := must(s.Cluster.Commands(s.Ctx()))(t)
+		stream := testkit.Must(s.Cluster.Commands(s.Ctx()))(t)
 		if err := stream.Send(&pb.CommandsRequest{
 			ClientId: 999, Commands: []*pb.SequencedCommand{putCommand(0, "a"), putCommand(1, "a")},
 		}); err != nil {

@@ -9,6 +9,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/internal/testing/memnet"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
@@ -39,7 +40,7 @@ func TestCommands_OnlyUnorderedBatchesOverlap(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		l := distantLeader(t, nil)
 		for _, flags := range [][2]bool{{true, true}, {true, false}, {false, true}, {false, false}} {
-			stream, start := must(l.Cluster.Commands(l.Ctx()))(t), time.Now()
+			stream, start := testkit.Must(l.Cluster.Commands(l.Ctx()))(t), time.Now()
 			for i, unordered := range flags {
 				sendAlone(t, stream, putCommand(uint64(i+1), "k"), unordered)
 			}
@@ -66,7 +67,7 @@ func TestCommands_OnlyUnorderedBatchesOverlap(t *testing.T) {
 func TestCommands_ErrorAmongUnorderedBatches(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		l := distantLeader(t, func(c *testserver.Config) { c.RequestTimeout = commitTime / 2 })
-		stream := must(l.Cluster.Commands(l.Ctx()))(t)
+		stream := testkit.Must(l.Cluster.Commands(l.Ctx()))(t)
 		sendAlone(t, stream, putCommand(1, "k"), true)
 		sendAlone(t, stream, &pb.SequencedCommand{Sequence: 2, Command: &pb.Command{}}, true)
 		sendAlone(t, stream, putCommand(3, "k"), true)
@@ -91,7 +92,7 @@ func TestCommands_ErrorAmongUnorderedBatches(t *testing.T) {
 func TestCommands_UnorderedBurstWaits(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		l := distantLeader(t, func(c *testserver.Config) { c.RequestTimeout = 20 * commitTime })
-		stream := must(l.Cluster.Commands(l.Ctx()))(t)
+		stream := testkit.Must(l.Cluster.Commands(l.Ctx()))(t)
 		const count = 24
 		go func() {
 			for i := range uint64(count) {

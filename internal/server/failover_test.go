@@ -11,6 +11,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/protocol/wire"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
@@ -23,7 +24,7 @@ const (
 // registerTablet registers a tablet server as if after an unclean shutdown.
 func registerTablet(s *testserver.Node, id int32) *pb.Server {
 	s.T.Helper()
-	return must(s.Placement.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
+	return testkit.Must(s.Placement.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
 		ServerId: id, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 600_000,
 	}))(s.T).GetServer()
 }
@@ -36,9 +37,9 @@ func newFailoverNode(t *testing.T) *testserver.Node {
 	for id := range int32(3) {
 		registerTablet(s, id)
 	}
-	must(s.Node.Propose(s.Ctx(), catalog.CreateDatabase{Name: "d"}))(t)
+	testkit.Must(s.Node.Propose(s.Ctx(), catalog.CreateDatabase{Name: "d"}))(t)
 	for i := range failoverTables {
-		must(s.Node.Propose(s.Ctx(), catalog.CreateTable{
+		testkit.Must(s.Node.Propose(s.Ctx(), catalog.CreateTable{
 			Table: fmt.Sprint("d.t", i), Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}},
 			Buckets: catalog.Some[int32](failoverTableBuckets), ReplicationFactor: 3,
 		}))(t)
@@ -54,7 +55,7 @@ func TestFeed_RestartedServerDoesNotLeadUnsettledBuckets(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				s := newFailoverNode(t)
 				v := registerTablet(s, 1)
-				stream := must(s.Placement.Feed(s.Ctx(), &pb.FeedRequest{
+				stream := testkit.Must(s.Placement.Feed(s.Ctx(), &pb.FeedRequest{
 					ServerId: 1, Incarnation: v.GetIncarnation(), FromRevision: from,
 				}))(t)
 				led, hidden := map[catalog.BucketRef]bool{}, 0
@@ -123,7 +124,9 @@ func TestListBuckets_DuringFailover(t *testing.T) {
 				t.Errorf("request {%v} returned %d buckets, want %d", r, got, want)
 			}
 		}
-		counts := func() *pb.StateCounts { return must(s.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t).GetCounts() }
+		counts := func() *pb.StateCounts {
+			return testkit.Must(s.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t).GetCounts()
+		}
 		if n := counts(); n.GetFailingOverServers() != 1 {
 			t.Errorf("counts during the failover = %v, want 1 failing server", n)
 		}

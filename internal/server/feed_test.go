@@ -13,8 +13,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/server"
 	"github.com/stavedb/stave/internal/testing/memnet"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
-	"github.com/stavedb/stave/internal/testing/testsize"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -49,20 +49,14 @@ func TestFeed(t *testing.T) {
 			return r.GetServer().GetIncarnation()
 		}
 		inc := register()
-		must := func(_ any, err error) {
-			t.Helper()
-			if err != nil {
-				t.Fatal(err)
-			}
-		}
-		must(s.Catalog.CreateDatabase(ctx, &pb.CreateDatabaseRequest{Name: "d"}))
+		testkit.Must(s.Catalog.CreateDatabase(ctx, &pb.CreateDatabaseRequest{Name: "d"}))(t)
 		two := int32(2)
-		must(s.Catalog.CreateTable(ctx, &pb.CreateTableRequest{
+		testkit.Must(s.Catalog.CreateTable(ctx, &pb.CreateTableRequest{
 			Table: "d.t", Columns: []*pb.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
 			PartitionKeys: []string{"dt"}, Buckets: &two,
-		}))
+		}))(t)
 		spec := testserver.Dts("p1")
-		must(s.Catalog.CreatePartitions(ctx, &pb.CreatePartitionsRequest{Table: "d.t", Partitions: spec}))
+		testkit.Must(s.Catalog.CreatePartitions(ctx, &pb.CreatePartitionsRequest{Table: "d.t", Partitions: spec}))(t)
 
 		stream, err := s.Placement.Feed(ctx, &pb.FeedRequest{ServerId: 1, Incarnation: inc})
 		if err != nil {
@@ -74,13 +68,13 @@ func TestFeed(t *testing.T) {
 			m.GetActivations()[0].GetState().GetLeader() != 1 {
 			t.Fatalf("first message = %v, want a snapshot with 1 epoch and 2 activations", m)
 		}
-		must(s.Catalog.RescaleTable(ctx, &pb.RescaleTableRequest{Table: "d.t", Buckets: 3}))
+		testkit.Must(s.Catalog.RescaleTable(ctx, &pb.RescaleTableRequest{Table: "d.t", Buckets: 3}))(t)
 		if m = nextStep(t, stream); len(m.GetEpochs()) != 1 || m.GetEpochs()[0].GetLayoutEpoch() != 1 ||
 			len(m.GetActivations()) != 0 {
 			t.Fatalf("unexpected message after the rescale: %v", m)
 		}
 		resume := m.GetRevision()
-		must(s.Catalog.DropPartitions(ctx, &pb.DropPartitionsRequest{Table: "d.t", Partitions: spec}))
+		testkit.Must(s.Catalog.DropPartitions(ctx, &pb.DropPartitionsRequest{Table: "d.t", Partitions: spec}))(t)
 		if m = nextStep(t, stream); len(m.GetDeletions()) != 1 || m.GetDeletions()[0].PartitionId == nil {
 			t.Fatalf("message after the drop = %v, want one partition deletion", m)
 		}
@@ -96,7 +90,7 @@ func TestFeed(t *testing.T) {
 		ack := &pb.AckDeletionsRequest{ServerId: 1, Incarnation: inc, Objects: []*pb.DeletionAck{
 			{TableId: m.GetDeletions()[0].GetTableId(), PartitionId: m.GetDeletions()[0].PartitionId},
 		}}
-		must(s.Placement.AckDeletions(ctx, ack))
+		testkit.Must(s.Placement.AckDeletions(ctx, ack))(t)
 
 		register()
 		for err == nil {
@@ -205,25 +199,25 @@ func TestFeed_PastPartitions(t *testing.T) {
 
 // A feed is closed with BUSY if the tablet server does not read it.
 func TestFeed_SlowReader(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
 		ctx := timeout(t, time.Minute)
-		inc := must(s.Placement.RegisterServer(ctx, &pb.RegisterServerRequest{
+		inc := testkit.Must(s.Placement.RegisterServer(ctx, &pb.RegisterServerRequest{
 			ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 600_000,
 		}))(t).GetServer().GetIncarnation()
-		stream := must(s.Placement.Feed(ctx, &pb.FeedRequest{ServerId: 1, Incarnation: inc}))(t)
+		stream := testkit.Must(s.Placement.Feed(ctx, &pb.FeedRequest{ServerId: 1, Incarnation: inc}))(t)
 		nextStep(t, stream)
-		must(s.Catalog.CreateDatabase(ctx, &pb.CreateDatabaseRequest{Name: "d"}))(t)
+		testkit.Must(s.Catalog.CreateDatabase(ctx, &pb.CreateDatabaseRequest{Name: "d"}))(t)
 		many := int32(4096) // enough activations to fill the stream's flow control window
 		for i := range 40 {
-			must(s.Catalog.CreateTable(ctx, &pb.CreateTableRequest{
+			testkit.Must(s.Catalog.CreateTable(ctx, &pb.CreateTableRequest{
 				Table: fmt.Sprintf("d.t%d", i), Columns: []*pb.NewColumn{{Name: "a", Type: "INT"}}, Buckets: &many,
 			}))(t)
 		}
 		value := make([]byte, 100<<10)
 		for i := range 150 {
-			must(s.KV.Put(ctx, &pb.PutRequest{Key: fmt.Sprintf("k%d", i), Value: value}))(t)
+			testkit.Must(s.KV.Put(ctx, &pb.PutRequest{Key: fmt.Sprintf("k%d", i), Value: value}))(t)
 		}
 		time.Sleep(5 * time.Second)
 		var err error
@@ -242,13 +236,13 @@ func TestFeed_ReplacedDuringStart(t *testing.T) {
 		leader, followers := testserver.LeaderOf(t, testserver.NewClusterOn(t, net, 3, nil))
 		register := func() uint64 {
 			r := &pb.RegisterServerRequest{ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 60_000}
-			return must(leader.Placement.RegisterServer(leader.Ctx(), r))(t).GetServer().GetIncarnation()
+			return testkit.Must(leader.Placement.RegisterServer(leader.Ctx(), r))(t).GetServer().GetIncarnation()
 		}
 		old, at := register(), followers[0]
-		must(at.Node.Read(at.Ctx(), raftnode.Linearizable))(t)
+		testkit.Must(at.Node.Read(at.Ctx(), raftnode.Linearizable))(t)
 		const read = 20 * time.Millisecond // latency of a read on the follower
 		net.Delay(at.ID, leader.ID, read)
-		stream := must(at.Placement.Feed(at.Ctx(), &pb.FeedRequest{ServerId: 1, Incarnation: old}))(t)
+		stream := testkit.Must(at.Placement.Feed(at.Ctx(), &pb.FeedRequest{ServerId: 1, Incarnation: old}))(t)
 		time.Sleep(read + read/2)
 		register()
 		wantStreamError(t, stream, catalog.ErrFenced)

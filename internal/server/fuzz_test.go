@@ -19,8 +19,8 @@ import (
 
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
-	"github.com/stavedb/stave/internal/testing/testsize"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -46,7 +46,7 @@ func methods(tb testing.TB) []protoreflect.MethodDescriptor {
 func FuzzHandlers(f *testing.F) {
 	list := methods(f)
 	for i := range list {
-		for seed := range testsize.Pick[uint64](1, 20) {
+		for seed := range testkit.QuickOrFull[uint64](1, 20) {
 			f.Add(uint8(i), seed, []byte(nil))
 		}
 	}

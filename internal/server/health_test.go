@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
@@ -14,8 +15,8 @@ func TestReady_ExpiredCertificate(t *testing.T) {
 		s := testserver.NewTLSCluster(t, 1)
 		n := s.Nodes[0]
 		renew := func(d time.Duration) {
-			must(certs.Issue{Dir: s.CA.Dir, ValidFor: d, Overwrite: true}.Node("n1", nil))(t)
-			must(n.Node.TLS().Refresh())(t)
+			testkit.Must(certs.Issue{Dir: s.CA.Dir, ValidFor: d, Overwrite: true}.Node("n1", nil))(t)
+			testkit.Must(n.Node.TLS().Refresh())(t)
 		}
 		renew(2 * time.Second)
 		time.Sleep(3 * time.Second)
@@ -23,6 +24,6 @@ func TestReady_ExpiredCertificate(t *testing.T) {
 			t.Errorf("Ready() = %v, want a CERTIFICATE error", err)
 		}
 		renew(time.Hour)
-		must(n.Srv.Handlers.Ready(s.Ctx()))(t)
+		testkit.Must(n.Srv.Handlers.Ready(s.Ctx()))(t)
 	})
 }

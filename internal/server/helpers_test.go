@@ -15,8 +15,6 @@ var (
 	wantCode = testserver.WantCode
 )
 
-func must[T any](v T, err error) func(*testing.T) T { return testserver.Must(v, err) }
-
 func all[M any](t *testing.T, s grpc.ServerStreamingClient[M], err error) []*M {
 	t.Helper()
 	return testserver.All(t, s, err)

@@ -18,6 +18,7 @@ import (
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 	"github.com/stavedb/stave/internal/testing/memnet"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -27,12 +28,12 @@ func openStreams(
 	s *testserver.Node, lease *pb.Lease,
 ) (grpc.ServerStreamingClient[pb.WatchResponse], grpc.ServerStreamingClient[pb.FeedResponse]) {
 	s.T.Helper()
-	w := must(s.Watch.Watch(s.Ctx(), &pb.WatchRequest{}))(s.T)
-	must(w.Recv())(s.T)
-	f := must(s.Placement.Feed(s.Ctx(), &pb.FeedRequest{
+	w := testkit.Must(s.Watch.Watch(s.Ctx(), &pb.WatchRequest{}))(s.T)
+	testkit.Must(w.Recv())(s.T)
+	f := testkit.Must(s.Placement.Feed(s.Ctx(), &pb.FeedRequest{
 		ServerId: lease.GetServerId(), Incarnation: lease.GetIncarnation(),
 	}))(s.T)
-	must(f.Recv())(s.T)
+	testkit.Must(f.Recv())(s.T)
 	return w, f
 }
 
@@ -52,14 +53,14 @@ func wantStreamError[M any](t *testing.T, s grpc.ServerStreamingClient[M], code 
 func diverge(s *testserver.Node, key string) *testserver.Node {
 	s.T.Helper()
 	s.Close()
-	stores := must(raftlog.Open(raftlog.Config{Dir: filepath.Join(s.Cfg.Dir, "raft"), Verify: fsm.VerifyEntry}))(s.T)
+	stores := testkit.Must(raftlog.Open(raftlog.Config{Dir: filepath.Join(s.Cfg.Dir, "raft"), Verify: fsm.VerifyEntry}))(s.T)
 	var logs []*raft.Log // the replaced entry and all later ones
 	err := stores.Scan(0, func(l *raft.Log) error {
 		l = &raft.Log{
 			Index: l.Index, Term: l.Term, Type: l.Type, Data: l.Data, Extensions: l.Extensions, AppendedAt: l.AppendedAt,
 		}
 		if len(logs) == 0 && bytes.Contains(l.Data, []byte(key)) {
-			l.Data = must(fsm.AppendEntry(nil, state.Envelope{}, catalog.PutKV{Key: "other"}))(s.T)
+			l.Data = testkit.Must(fsm.AppendEntry(nil, state.Envelope{}, catalog.PutKV{Key: "other"}))(s.T)
 			logs = append(logs, l)
 		} else if len(logs) > 0 {
 			logs = append(logs, l)
@@ -74,7 +75,7 @@ func diverge(s *testserver.Node, key string) *testserver.Node {
 		stores.Close()); err != nil {
 		s.T.Fatal(err)
 	}
-	return testserver.ServeNode(s.T, s.ID, must(raftnode.Open(s.Ctx(), s.Cfg))(s.T), nil)
+	return testserver.ServeNode(s.T, s.ID, testkit.Must(raftnode.Open(s.Ctx(), s.Cfg))(s.T), nil)
 }
 
 // A node that is partitioned, removed or fenced no longer receives new entries. It closes its
@@ -94,11 +95,11 @@ func TestServer_IsolatedNodeClosesStreams(t *testing.T) {
 			}
 		}, "NO_LEADER", catalog.ErrUnavailable, true},
 		"removed": {func(t *testing.T, _ *memnet.Network, leader, node *testserver.Node) {
-			must(leader.Cluster.RemoveMember(leader.Ctx(), &pb.RemoveMemberRequest{NodeId: node.ID}))(t)
+			testkit.Must(leader.Cluster.RemoveMember(leader.Ctx(), &pb.RemoveMemberRequest{NodeId: node.ID}))(t)
 		}, "REMOVED", catalog.ErrUnavailable, false},
 		"fenced": {func(t *testing.T, _ *memnet.Network, leader, _ *testserver.Node) {
 			for range 1000 { // enough entries to trigger a state comparison
-				must(leader.KV.Put(leader.Ctx(), &pb.PutRequest{Key: "k"}))(t)
+				testkit.Must(leader.KV.Put(leader.Ctx(), &pb.PutRequest{Key: "k"}))(t)
 			}
 		}, "DIVERGED", catalog.ErrDiverged, false},
 	} {
@@ -111,12 +112,12 @@ func TestServer_IsolatedNodeClosesStreams(t *testing.T) {
 				node.Await(30*time.Second, "joining", func() error { time.Sleep(time.Second); return nil })
 				if c.code == catalog.ErrDiverged {
 					time.Sleep(5 * time.Second) // wait until the nodes have compared their states
-					must(leader.KV.Put(leader.Ctx(), &pb.PutRequest{Key: "differs"}))(t)
+					testkit.Must(leader.KV.Put(leader.Ctx(), &pb.PutRequest{Key: "differs"}))(t)
 					time.Sleep(time.Second)
 					node = diverge(node, "differs")
 					node.Await(30*time.Second, "ready", func() error { return node.Srv.Ready(t.Context()) })
 				}
-				r := must(leader.Placement.RegisterServer(leader.Ctx(), &pb.RegisterServerRequest{
+				r := testkit.Must(leader.Placement.RegisterServer(leader.Ctx(), &pb.RegisterServerRequest{
 					ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 600_000,
 				}))(t)
 				lease := &pb.Lease{ServerId: 1, Incarnation: r.GetServer().GetIncarnation()}
@@ -128,10 +129,10 @@ func TestServer_IsolatedNodeClosesStreams(t *testing.T) {
 				if took := time.Since(started); took > 5*time.Second {
 					t.Errorf("streams were closed after %s, want at most 5s", took)
 				}
-				again := must(node.Watch.Watch(node.Ctx(), &pb.WatchRequest{FromRevision: new(uint64)}))(t)
+				again := testkit.Must(node.Watch.Watch(node.Ctx(), &pb.WatchRequest{FromRevision: new(uint64)}))(t)
 				wantStreamError(t, again, c.code)
 
-				st := must(node.Cluster.Status(node.Ctx(), &pb.StatusRequest{}))(t)
+				st := testkit.Must(node.Cluster.Status(node.Ctx(), &pb.StatusRequest{}))(t)
 				if !slices.ContainsFunc(st.GetConditions(), func(got *pb.Condition) bool { return got.GetCode() == c.condition }) {
 					t.Errorf("conditions = %q, want %s", st.GetConditions(), c.condition)
 				}

@@ -8,6 +8,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/protocol/wire"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
@@ -20,7 +21,7 @@ func TestListPartitions_ConsistentDuringRescale(t *testing.T) {
 		legacy := []*pb.ImportPartition{
 			{TableId: 5, PartitionId: 20, Name: "l1", Legacy: true}, {TableId: 5, PartitionId: 21, Name: "l2", Legacy: true},
 		}
-		must(s.Catalog.Import(s.Ctx(), &pb.ImportRequest{
+		testkit.Must(s.Catalog.Import(s.Ctx(), &pb.ImportRequest{
 			Import: &pb.ImportID{Incarnation: &pb.Incarnation{Number: 7, Random: 9}, Revision: 42}, Last: true,
 			Databases: []*pb.Database{{Name: "shop"}}, Partitions: legacy,
 			Tables: []*pb.ImportTable{{Table: wire.TableToProto(&catalog.Table{
@@ -41,8 +42,8 @@ func TestListPartitions_ConsistentDuringRescale(t *testing.T) {
 			writing.Go(func() {
 				for i := range rounds {
 					n := int32(6 + w*rounds + i) // use a different bucket count for every rescale
-					must(s.Catalog.RescaleTable(s.Ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: n}))(t)
-					must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
+					testkit.Must(s.Catalog.RescaleTable(s.Ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: n}))(t)
+					testkit.Must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
 						Table: "shop.orders", Partitions: testserver.Dts(fmt.Sprintf("p%d", n)),
 					}))(t)
 				}

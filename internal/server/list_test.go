@@ -12,8 +12,8 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/protocol/wire"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
-	"github.com/stavedb/stave/internal/testing/testsize"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -29,19 +29,19 @@ func TestCatalog_ListPartitions_OneState(t *testing.T) {
 			for j := range 900 {
 				batch = append(batch, fmt.Sprintf("p%d%03d-%s", i, j, strings.Repeat("x", 60)))
 			}
-			must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
+			testkit.Must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
 				Table: "shop.orders", Partitions: testserver.Dts(batch...),
 			}))(t)
 			names = append(names, batch...)
 		}
-		stream := must(s.Catalog.ListPartitions(s.Ctx(), &pb.ListPartitionsRequest{Table: "shop.orders"}))(t)
-		first := must(stream.Recv())(t)
+		stream := testkit.Must(s.Catalog.ListPartitions(s.Ctx(), &pb.ListPartitionsRequest{Table: "shop.orders"}))(t)
+		first := testkit.Must(stream.Recv())(t)
 		for i := range 5 {
-			must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
+			testkit.Must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
 				Table: "shop.orders", Partitions: testserver.Dts(fmt.Sprintf("zz%d", i)),
 			}))(t)
 		}
-		must(s.Catalog.RescaleTable(s.Ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: 128}))(t)
+		testkit.Must(s.Catalog.RescaleTable(s.Ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: 128}))(t)
 		chunks := append([]*pb.ListPartitionsResponse{first}, all(t, stream, nil)...)
 		if len(chunks) < 4 {
 			t.Errorf("got %d chunks, want at least 4", len(chunks))
@@ -70,15 +70,15 @@ func TestCatalog_ListPartitions_OneState(t *testing.T) {
 func TestCatalog_Lists(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
-		empty := all(t, must(s.Catalog.ListDatabases(s.Ctx(), &pb.ListDatabasesRequest{}))(t), nil)
+		empty := all(t, testkit.Must(s.Catalog.ListDatabases(s.Ctx(), &pb.ListDatabasesRequest{}))(t), nil)
 		if len(empty) != 1 || empty[0].GetHeader().GetRevision() == 0 {
 			t.Errorf("empty list = %v, want one message with a header", empty)
 		}
 		s.OrdersTable(4)
-		must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
+		testkit.Must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
 			Table: "shop.orders", Partitions: testserver.Dts("a", "b", "c", "d"),
 		}))(t)
-		tables := all(t, must(s.Catalog.ListTables(s.Ctx(), &pb.ListTablesRequest{Database: "shop"}))(t), nil)
+		tables := all(t, testkit.Must(s.Catalog.ListTables(s.Ctx(), &pb.ListTablesRequest{Database: "shop"}))(t), nil)
 		if n := len(tables[0].GetTables()); n != 1 {
 			t.Errorf("got %d tables, want 1", n)
 		}
@@ -95,7 +95,7 @@ func TestCatalog_Lists(t *testing.T) {
 		} {
 			tt.req.Table = "shop.orders"
 			got := ""
-			for _, m := range all(t, must(s.Catalog.ListPartitions(s.Ctx(), tt.req))(t), nil) {
+			for _, m := range all(t, testkit.Must(s.Catalog.ListPartitions(s.Ctx(), tt.req))(t), nil) {
 				for _, p := range m.GetPartitions() {
 					got += p.GetName()
 				}
@@ -106,16 +106,16 @@ func TestCatalog_Lists(t *testing.T) {
 		}
 		for _, compact := range []bool{false, true} {
 			req := &pb.ListPartitionsRequest{Table: "shop.orders", Compact: compact}
-			for _, p := range all(t, must(s.Catalog.ListPartitions(s.Ctx(), req))(t), nil)[0].GetPartitions() {
+			for _, p := range all(t, testkit.Must(s.Catalog.ListPartitions(s.Ctx(), req))(t), nil)[0].GetPartitions() {
 				if (len(p.GetSpec()) == 0) != compact || (p.BucketCount == nil) != compact || p.GetOwnBucketCount() != 4 {
 					t.Errorf("with compact = %t, the partition has unexpected fields: %v", compact, p)
 				}
 			}
 		}
 		for _, k := range []string{"a/1", "a/2", "b/1"} {
-			must(s.KV.Put(s.Ctx(), &pb.PutRequest{Key: k, Value: []byte(k)}))(t)
+			testkit.Must(s.KV.Put(s.Ctx(), &pb.PutRequest{Key: k, Value: []byte(k)}))(t)
 		}
-		rows := all(t, must(s.KV.List(s.Ctx(), &pb.ListRequest{Prefix: "a/", KeysOnly: true}))(t), nil)[0].GetKeyValues()
+		rows := all(t, testkit.Must(s.KV.List(s.Ctx(), &pb.ListRequest{Prefix: "a/", KeysOnly: true}))(t), nil)[0].GetKeyValues()
 		if len(rows) != 2 || rows[0].GetKey() != "a/1" || len(rows[0].GetValue()) != 0 {
 			t.Errorf("keys = %v, want 2 keys without values, starting at a/1", rows)
 		}
@@ -126,17 +126,17 @@ func TestCatalog_Lists(t *testing.T) {
 func TestCatalog_GetLayout(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
-		reg := must(s.Placement.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
+		reg := testkit.Must(s.Placement.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
 			ServerId: 7, DirectoryId: "d7", Listeners: []string{"h7:9123"}, TtlMs: 60_000,
 		}))(t)
 		if !reg.GetServer().GetLive() {
 			t.Fatalf("registration returned %v, want a live server", reg)
 		}
 		s.OrdersTable(2)
-		made := must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
+		made := testkit.Must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
 			Table: "shop.orders", Partitions: testserver.Dts("a", "b"),
 		}))(t)
-		l := must(s.Catalog.GetLayout(s.Ctx(), &pb.GetLayoutRequest{
+		l := testkit.Must(s.Catalog.GetLayout(s.Ctx(), &pb.GetLayoutRequest{
 			Table: "shop.orders", Names: []string{"a", "nothing"}, PartitionIds: []uint64{
 				made.GetPartitions()[1].GetPartitionId(), 999,
 			},
@@ -154,7 +154,7 @@ func TestCatalog_GetLayout(t *testing.T) {
 		}{{&pb.Lease{ServerId: 7, Incarnation: inc}, false}, {&pb.Lease{ServerId: 7, Incarnation: inc + 1}, true}, {
 			&pb.Lease{ServerId: 8, Incarnation: inc}, true,
 		}} {
-			ka := must(s.Placement.KeepAlive(s.Ctx(), &pb.KeepAliveRequest{Leases: []*pb.Lease{tt.lease}}))(t)
+			ka := testkit.Must(s.Placement.KeepAlive(s.Ctx(), &pb.KeepAliveRequest{Leases: []*pb.Lease{tt.lease}}))(t)
 			if (len(ka.GetLost()) == 1) != tt.lost {
 				t.Errorf("KeepAlive(%v) reported lost leases %v, want lost = %v", tt.lease, ka.GetLost(), tt.lost)
 			}
@@ -178,25 +178,25 @@ func TestCatalog_ExportImport(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		a := testserver.NewNode(t, nil)
 		a.OrdersTable(4)
-		must(a.Catalog.CreatePartitions(a.Ctx(), &pb.CreatePartitionsRequest{
+		testkit.Must(a.Catalog.CreatePartitions(a.Ctx(), &pb.CreatePartitionsRequest{
 			Table: "shop.orders", Partitions: testserver.Dts("a", "b"),
 		}))(t)
-		must(a.KV.Put(a.Ctx(), &pb.PutRequest{Key: "k", Value: []byte("v")}))(t)
-		must(a.KV.AllocateIDs(a.Ctx(), &pb.AllocateIDsRequest{Counter: "n", Count: 5}))(t)
+		testkit.Must(a.KV.Put(a.Ctx(), &pb.PutRequest{Key: "k", Value: []byte("v")}))(t)
+		testkit.Must(a.KV.AllocateIDs(a.Ctx(), &pb.AllocateIDsRequest{Counter: "n", Count: 5}))(t)
 		rows := exported(t, a)
 		b := testserver.NewNode(t, nil)
 		batch := &pb.ImportRequest{}
 		for _, r := range rows {
 			wire.AddToImport(batch, r)
 		}
-		must(b.Catalog.Import(b.Ctx(), &pb.ImportRequest{
+		testkit.Must(b.Catalog.Import(b.Ctx(), &pb.ImportRequest{
 			Import: batch.Import, Counters: batch.Counters, Databases: batch.Databases, Tables: batch.Tables,
 		}))(t)
 		_, err := b.Catalog.GetLayout(b.Ctx(), &pb.GetLayoutRequest{Table: "shop.orders"})
 		wantCode(t, err, catalog.ErrTableImporting)
 		batch.Skip, batch.Last = uint64(len(batch.Databases)+len(batch.Tables)), true
 		batch.Databases, batch.Tables = nil, nil
-		must(b.Catalog.Import(b.Ctx(), batch))(t)
+		testkit.Must(b.Catalog.Import(b.Ctx(), batch))(t)
 		again := exported(t, b)
 		if d := cmp.Diff(texts(t, rows[1:]), texts(t, again[1:])); d != "" {
 			t.Errorf("the importing cluster's export differs from the original: %s", d)
@@ -207,7 +207,7 @@ func TestCatalog_ExportImport(t *testing.T) {
 func exported(t *testing.T, s *testserver.Node) []*pb.ExportRow {
 	t.Helper()
 	var out []*pb.ExportRow
-	for _, m := range all(t, must(s.Catalog.Export(s.Ctx(), &pb.ExportRequest{}))(t), nil) {
+	for _, m := range all(t, testkit.Must(s.Catalog.Export(s.Ctx(), &pb.ExportRequest{}))(t), nil) {
 		out = append(out, m.GetRows()...)
 	}
 	return out
@@ -229,21 +229,21 @@ func texts(t *testing.T, rows []*pb.ExportRow) []string {
 // The response to a write must fit in gRPC's default limit of 4 MiB. Otherwise, the client could
 // not distinguish a successful write from a rejected one.
 func TestCreatePartitions_LargeResponse(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
-		must(s.Placement.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
+		testkit.Must(s.Placement.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
 			ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 60_000,
 		}))(t)
 		s.OrdersTable(4096)
 		r := &pb.CreatePartitionsRequest{Table: "shop.orders", IfNotExists: true}
 		for i := range 100 {
 			one := testserver.Dts(fmt.Sprint(i))
-			must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{Table: r.Table, Partitions: one}))(t)
+			testkit.Must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{Table: r.Table, Partitions: one}))(t)
 			r.Partitions = append(r.Partitions, one...)
 		}
 		r.Partitions = append(r.Partitions, testserver.Dts("new")...)
-		got := must(s.Catalog.CreatePartitions(s.Ctx(), r, grpc.MaxCallRecvMsgSize(4<<20)))(t)
+		got := testkit.Must(s.Catalog.CreatePartitions(s.Ctx(), r, grpc.MaxCallRecvMsgSize(4<<20)))(t)
 		if !got.GetResult().GetChanged() || len(got.GetPartitions()) == 0 {
 			t.Errorf("response has result %v and %d partitions, want a change and at least one partition", got.GetResult(),
 				len(got.GetPartitions()))

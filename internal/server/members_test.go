@@ -11,6 +11,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
@@ -31,7 +32,7 @@ func TestMembers_NoOpChange(t *testing.T) {
 				return leader.Cluster.TransferLeadership(f.Ctx(), &pb.TransferLeadershipRequest{NodeId: leader.ID})
 			},
 		} {
-			r := must(call())(t)
+			r := testkit.Must(call())(t)
 			if r.Changed == nil || r.GetChanged() || len(r.GetMembers()) != 3 {
 				t.Errorf("%s: %v", name, r)
 			}
@@ -45,10 +46,10 @@ func TestMembers_NoOpChange(t *testing.T) {
 				}
 			}
 		}
-		if r := must(leader.Cluster.Status(f.Ctx(), &pb.StatusRequest{}))(t); r.Changed != nil || len(r.GetMembers()) != 3 {
+		if r := testkit.Must(leader.Cluster.Status(f.Ctx(), &pb.StatusRequest{}))(t); r.Changed != nil || len(r.GetMembers()) != 3 {
 			t.Errorf("unexpected status: %v", r)
 		}
-		r := must(leader.Cluster.TransferLeadership(f.Ctx(), &pb.TransferLeadershipRequest{NodeId: f.ID}))(t)
+		r := testkit.Must(leader.Cluster.TransferLeadership(f.Ctx(), &pb.TransferLeadershipRequest{NodeId: f.ID}))(t)
 		if r.Changed == nil || !r.GetChanged() {
 			t.Errorf("leadership transfer returned %v, want changed = true", r)
 		}
@@ -84,7 +85,7 @@ func TestMembers_RemoveLeader(t *testing.T) {
 			return err
 		})
 		for _, f := range followers {
-			must(f.KV.Put(f.Ctx(), &pb.PutRequest{Key: f.ID, Value: []byte("v")}))(t)
+			testkit.Must(f.KV.Put(f.Ctx(), &pb.PutRequest{Key: f.ID, Value: []byte("v")}))(t)
 			for _, m := range f.Node.Status().Members {
 				if m.ID == leader.ID {
 					t.Errorf("%s is still a member according to %s", leader.ID, f.ID)

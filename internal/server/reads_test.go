@@ -12,8 +12,8 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
-	"github.com/stavedb/stave/internal/testing/testsize"
 )
 
 func getRead(key string) *pb.Read {
@@ -41,12 +41,12 @@ func TestReads_Outcomes(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		nodes := testserver.NewCluster(t, 3, nil)
 		buckets := int32(4)
-		must(nodes[0].Catalog.CreateDatabase(nodes[0].Ctx(), &pb.CreateDatabaseRequest{Name: "shop"}))(t)
-		must(nodes[0].Catalog.CreateTable(nodes[0].Ctx(), &pb.CreateTableRequest{
+		testkit.Must(nodes[0].Catalog.CreateDatabase(nodes[0].Ctx(), &pb.CreateDatabaseRequest{Name: "shop"}))(t)
+		testkit.Must(nodes[0].Catalog.CreateTable(nodes[0].Ctx(), &pb.CreateTableRequest{
 			Table: "shop.orders", Columns: []*pb.NewColumn{{Name: "id", Type: "INT"}, {Name: "dt", Type: "STRING"}},
 			PartitionKeys: []string{"dt"}, BucketKeys: []string{"id"}, Buckets: &buckets,
 		}))(t)
-		must(nodes[0].Catalog.CreatePartitions(nodes[0].Ctx(), &pb.CreatePartitionsRequest{
+		testkit.Must(nodes[0].Catalog.CreatePartitions(nodes[0].Ctx(), &pb.CreatePartitionsRequest{
 			Table: "shop.orders", Partitions: testserver.Dts("a"),
 		}))(t)
 		reads := []*pb.Read{
@@ -66,10 +66,10 @@ func TestReads_Outcomes(t *testing.T) {
 			}},
 		}
 		for i, s := range nodes {
-			stream := must(s.Cluster.Reads(s.Ctx()))(t)
+			stream := testkit.Must(s.Cluster.Reads(s.Ctx()))(t)
 			for round := range 5 {
 				value := fmt.Sprintf("%d/%d", i, round)
-				put := must(nodes[round%3].KV.Put(s.Ctx(), &pb.PutRequest{Key: "k", Value: []byte(value)}))(t)
+				put := testkit.Must(nodes[round%3].KV.Put(s.Ctx(), &pb.PutRequest{Key: "k", Value: []byte(value)}))(t)
 				if err := stream.Send(&pb.ReadsRequest{Reads: reads}); err != nil {
 					t.Fatal(err)
 				}
@@ -121,10 +121,10 @@ func TestReads_LargeResponses(t *testing.T) {
 		var reads []*pb.Read
 		for i := range n {
 			key := fmt.Sprintf("k%02d", i)
-			must(s.KV.Put(s.Ctx(), &pb.PutRequest{Key: key, Value: []byte(strings.Repeat("x", size))}))(t)
+			testkit.Must(s.KV.Put(s.Ctx(), &pb.PutRequest{Key: key, Value: []byte(strings.Repeat("x", size))}))(t)
 			reads = append(reads, getRead(key))
 		}
-		stream := must(s.Cluster.Reads(s.Ctx()))(t)
+		stream := testkit.Must(s.Cluster.Reads(s.Ctx()))(t)
 		if err := stream.Send(&pb.ReadsRequest{Reads: reads}); err != nil {
 			t.Fatal(err)
 		}
@@ -150,7 +150,7 @@ func TestReads_LargeResponses(t *testing.T) {
 func TestReads_NoLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		leader, followers := testserver.LeaderOf(t, testserver.NewCluster(t, 3, nil))
-		stream := must(leader.Cluster.Reads(leader.Ctx()))(t)
+		stream := testkit.Must(leader.Cluster.Reads(leader.Ctx()))(t)
 		for _, f := range followers {
 			if err := f.Node.Close(); err != nil {
 				t.Fatal(err)
@@ -186,12 +186,12 @@ func TestReads_Stale(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		leader, followers := testserver.LeaderOf(t, testserver.NewCluster(t, 3, nil))
 		s := followers[0]
-		must(s.KV.Put(s.Ctx(), &pb.PutRequest{Key: "k", Value: []byte("v")}))(t)
+		testkit.Must(s.KV.Put(s.Ctx(), &pb.PutRequest{Key: "k", Value: []byte("v")}))(t)
 		if err := errors.Join(leader.Node.Close(), followers[1].Node.Close()); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(5 * time.Second)
-		stream := must(s.Cluster.Reads(s.Ctx()))(t)
+		stream := testkit.Must(s.Cluster.Reads(s.Ctx()))(t)
 		send := func(reads ...*pb.Read) ([]*pb.ReadOutcome, []*pb.ResponseHeader) {
 			if err := stream.Send(&pb.ReadsRequest{Reads: reads}); err != nil {
 				t.Fatal(err)
@@ -224,7 +224,7 @@ func TestReads_StaleAfterGrant(t *testing.T) {
 		leader, followers := nodes[i], slices.Concat(nodes[:i], nodes[i+1:])
 		ann, bob := s.At(leader, "ann"), s.At(followers[0], "bob")
 		s.OK(ann.CreateDatabase("shop"), ann.CreateDatabase("other"), ann.Grant("bob reader other"))
-		stream := must(bob.Cluster.Reads(s.Ctx()))(t)
+		stream := testkit.Must(bob.Cluster.Reads(s.Ctx()))(t)
 		read := func() catalog.Code {
 			if err := stream.Send(&pb.ReadsRequest{Reads: []*pb.Read{{Read: &pb.Read_Database{
 				Database: &pb.GetDatabaseRequest{
@@ -273,7 +273,7 @@ func TestReads_StaleAfterUnconfirmedDenial(t *testing.T) {
 		time.Sleep(time.Second)
 		s.Net.Delay(leader.Srv.ID, follower.Srv.ID, 100*time.Millisecond)
 		s.Net.Delay(follower.Srv.ID, leader.Srv.ID, 100*time.Millisecond)
-		stream := must(s.At(follower, "bob").Cluster.Reads(s.Ctx()))(t)
+		stream := testkit.Must(s.At(follower, "bob").Cluster.Reads(s.Ctx()))(t)
 		read := func(name string) *pb.Read {
 			return &pb.Read{Read: &pb.Read_Database{Database: &pb.GetDatabaseRequest{
 				Name: name, Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE},
@@ -305,9 +305,9 @@ func TestReads_StaleAfterUnconfirmedDenial(t *testing.T) {
 // If a client sends large read requests but does not read the responses, the node stops receiving
 // from that client. Otherwise, a single stream could exhaust the node's memory.
 func TestReads_Backpressure(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	_, conn := testserver.LoopbackNode(t)
-	s := must(pb.NewClusterClient(conn).Reads(t.Context()))(t)
+	s := testkit.Must(pb.NewClusterClient(conn).Reads(t.Context()))(t)
 	small := &pb.ReadsRequest{}
 	for range server.MaxReadsPerMessage {
 		small.Reads = append(small.Reads, &pb.Read{Read: &pb.Read_Get{Get: &pb.GetRequest{Key: strings.Repeat("k", 900)}}})

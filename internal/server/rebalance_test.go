@@ -7,6 +7,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
@@ -17,25 +18,19 @@ func TestRebalance(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
 		ctx := timeout(t, time.Minute)
-		must := func(_ any, err error) {
-			t.Helper()
-			if err != nil {
-				t.Fatal(err)
-			}
-		}
 		var incs [3]uint64 // by server
 		for id := int32(1); id <= 2; id++ {
 			reg, err := s.Placement.RegisterServer(ctx, &pb.RegisterServerRequest{
 				ServerId: id, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 60_000,
 			})
-			must(reg, err)
+			testkit.Must(reg, err)(t)
 			incs[id] = reg.GetServer().GetIncarnation()
 			if id == 1 { // all buckets are placed on the first server
-				must(s.Catalog.CreateDatabase(ctx, &pb.CreateDatabaseRequest{Name: "d"}))
+				testkit.Must(s.Catalog.CreateDatabase(ctx, &pb.CreateDatabaseRequest{Name: "d"}))(t)
 				two := int32(2)
-				must(s.Catalog.CreateTable(ctx, &pb.CreateTableRequest{
+				testkit.Must(s.Catalog.CreateTable(ctx, &pb.CreateTableRequest{
 					Table: "d.t", Columns: []*pb.NewColumn{{Name: "a", Type: "INT"}}, Buckets: &two,
-				}))
+				}))(t)
 			}
 		}
 		_, err := s.Placement.CancelRebalance(ctx, &pb.CancelRebalanceRequest{})
@@ -45,13 +40,13 @@ func TestRebalance(t *testing.T) {
 		if r, err := s.Placement.GetRebalance(ctx, &pb.GetRebalanceRequest{}); err != nil || r.GetRebalance() != nil {
 			t.Fatalf("GetRebalance before the first plan = %v, %v, want no rebalance", r, err)
 		}
-		must(s.Placement.TagServers(ctx, &pb.TagServersRequest{
+		testkit.Must(s.Placement.TagServers(ctx, &pb.TagServersRequest{
 			ServerIds: []int32{1}, Tag: pb.ServerTag_SERVER_TAG_PERMANENT_OFFLINE,
-		}))
+		}))(t)
 		old, err := s.Placement.Feed(ctx, &pb.FeedRequest{ServerId: 1, Incarnation: incs[1]})
-		must(old, err)
+		testkit.Must(old, err)(t)
 		fresh, err := s.Placement.Feed(ctx, &pb.FeedRequest{ServerId: 2, Incarnation: incs[2]})
-		must(fresh, err)
+		testkit.Must(fresh, err)(t)
 		nextStep(t, old)
 		nextStep(t, fresh)
 
@@ -99,13 +94,13 @@ func TestRebalance(t *testing.T) {
 		again := func() []*pb.Deletion {
 			t.Helper()
 			f, err := s.Placement.Feed(ctx, &pb.FeedRequest{ServerId: 1, Incarnation: incs[1]})
-			must(f, err)
+			testkit.Must(f, err)(t)
 			return nextStep(t, f).GetDeletions()
 		}
 		if got := again(); len(got) != 2 {
 			t.Errorf("a new feed reports deletions %v, want both", got)
 		}
-		must(s.Placement.AckDeletions(ctx, ack))
+		testkit.Must(s.Placement.AckDeletions(ctx, ack))(t)
 		if got := again(); len(got) != 0 {
 			t.Errorf("acknowledged deletions were sent again: %v", got)
 		}
@@ -114,6 +109,6 @@ func TestRebalance(t *testing.T) {
 			len(end.GetPhases()) != 0 {
 			t.Errorf("final rebalance = %v, error %v, want it completed with no phases", end, err)
 		}
-		must(s.Placement.UnregisterServer(ctx, &pb.UnregisterServerRequest{ServerId: 1}))
+		testkit.Must(s.Placement.UnregisterServer(ctx, &pb.UnregisterServerRequest{ServerId: 1}))(t)
 	})
 }

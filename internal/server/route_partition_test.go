@@ -9,6 +9,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
@@ -20,8 +21,8 @@ func TestCatalog_RoutePartition_ChannelsFollowThePartition(t *testing.T) {
 		s := testserver.NewNode(t, nil)
 		s.OrdersTable(4)
 		r := &pb.RoutePartitionRequest{Table: "shop.orders", Name: "old", Channels: 3, Create: true}
-		must(s.Catalog.RoutePartition(s.Ctx(), r))(t)
-		must(s.Catalog.RescaleTable(s.Ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: 6}))(t)
+		testkit.Must(s.Catalog.RoutePartition(s.Ctx(), r))(t)
+		testkit.Must(s.Catalog.RescaleTable(s.Ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: 6}))(t)
 		before := s.Node.State().Revision()
 		for _, tt := range []struct {
 			name, partition string
@@ -35,7 +36,7 @@ func TestCatalog_RoutePartition_ChannelsFollowThePartition(t *testing.T) {
 			{"new", "new", nil, 7, []int32{5, 6, 0, 1, 2, 3}},
 		} {
 			r.Name, r.Spec, r.Channels = tt.name, tt.spec, tt.channels
-			got := must(s.Catalog.RoutePartition(s.Ctx(), r))(t)
+			got := testkit.Must(s.Catalog.RoutePartition(s.Ctx(), r))(t)
 			if got.GetPartition() != tt.partition || int(got.GetBucketCount()) != len(tt.want) ||
 				!slices.Equal(got.GetChannels(), tt.want) || got.GetLayoutEpoch() != 1 || got.PartitionId == nil {
 				t.Errorf("RoutePartition(%v) = %v, want channels %v", r, got, tt.want)
@@ -44,7 +45,7 @@ func TestCatalog_RoutePartition_ChannelsFollowThePartition(t *testing.T) {
 			for a := range 30 {
 				rows.Rows = append(rows.Rows, fmt.Sprintf(`{"a":%d,"dt":%q}`, a, tt.partition))
 			}
-			for _, o := range must(s.Catalog.Route(s.Ctx(), rows))(t).GetOutcomes() {
+			for _, o := range testkit.Must(s.Catalog.Route(s.Ctx(), rows))(t).GetOutcomes() {
 				if v := o.GetRoute(); v == nil || v.Channel == nil || v.GetChannel() != tt.want[v.GetBucket()] {
 					t.Errorf("Route returned %v, want a channel from %v", o, tt.want)
 				}
@@ -60,11 +61,11 @@ func TestCatalog_RoutePartition_Unpartitioned(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
 		s.OrdersTable(4)
-		must(s.Catalog.CreateTable(s.Ctx(), &pb.CreateTableRequest{
+		testkit.Must(s.Catalog.CreateTable(s.Ctx(), &pb.CreateTableRequest{
 			Table: "shop.flat", Columns: []*pb.NewColumn{{Name: "a", Type: "INT"}}, Buckets: proto.Int32(4),
 		}))(t)
 		r := &pb.RoutePartitionRequest{Table: "shop.flat", Channels: 3, Create: true}
-		got := must(s.Catalog.RoutePartition(s.Ctx(), r))(t)
+		got := testkit.Must(s.Catalog.RoutePartition(s.Ctx(), r))(t)
 		if want := []int32{0, 1, 2, 0}; !slices.Equal(got.GetChannels(), want) || got.PartitionId != nil {
 			t.Errorf("RoutePartition() = %v, want channels %v and no partition", got, want)
 		}
@@ -78,7 +79,7 @@ func TestCatalog_RoutePartition_RejectionsCreateNothing(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
 		s.OrdersTable(4)
-		must(s.Cluster.SetLimits(s.Ctx(), &pb.SetLimitsRequest{Limits: &pb.Limits{Partitions: 1}}))(t)
+		testkit.Must(s.Cluster.SetLimits(s.Ctx(), &pb.SetLimitsRequest{Limits: &pb.Limits{Partitions: 1}}))(t)
 		wantRejected := func(r *pb.RoutePartitionRequest, code catalog.Code) {
 			t.Helper()
 			r.Table = "shop.orders"
@@ -95,7 +96,7 @@ func TestCatalog_RoutePartition_RejectionsCreateNothing(t *testing.T) {
 			wantRejected(&pb.RoutePartitionRequest{Create: true, Name: name}, catalog.ErrPartitionSpecInvalid)
 		}
 		// The limit of one partition has not been used up.
-		must(s.Catalog.RoutePartition(s.Ctx(), &pb.RoutePartitionRequest{Table: "shop.orders", Create: true, Name: "z"}))(t)
+		testkit.Must(s.Catalog.RoutePartition(s.Ctx(), &pb.RoutePartitionRequest{Table: "shop.orders", Create: true, Name: "z"}))(t)
 		wantRejected(&pb.RoutePartitionRequest{Create: true, Name: "x"}, catalog.ErrPartitionMaxNum)
 	})
 }

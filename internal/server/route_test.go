@@ -9,6 +9,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
@@ -16,7 +17,7 @@ import (
 func routesOf(s *testserver.Node, r *pb.RouteRequest) []string {
 	s.T.Helper()
 	var out []string
-	for _, o := range must(s.Catalog.Route(s.Ctx(), r))(s.T).GetOutcomes() {
+	for _, o := range testkit.Must(s.Catalog.Route(s.Ctx(), r))(s.T).GetOutcomes() {
 		if e := o.GetError(); e != nil {
 			out = append(out, e.GetCode())
 			continue
@@ -32,15 +33,15 @@ func routesOf(s *testserver.Node, r *pb.RouteRequest) []string {
 func TestCatalog_Route(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
-		must(s.Placement.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
+		testkit.Must(s.Placement.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
 			ServerId: 1, DirectoryId: "d1", Listeners: []string{"t1:9123"}, TtlMs: 600_000,
 		}))(t)
 		s.OrdersTable(4)
-		must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
+		testkit.Must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
 			Table: "shop.orders", Partitions: testserver.Dts("old"),
 		}))(t)
-		must(s.Catalog.RescaleTable(s.Ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: 7}))(t)
-		must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
+		testkit.Must(s.Catalog.RescaleTable(s.Ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: 7}))(t)
+		testkit.Must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
 			Table: "shop.orders", Partitions: testserver.Dts("new"),
 		}))(t)
 		r := &pb.RouteRequest{Table: "shop.orders", Explain: true, Rows: []string{
@@ -54,7 +55,7 @@ func TestCatalog_Route(t *testing.T) {
 		if d := cmp.Diff(want, routesOf(s, r)); d != "" {
 			t.Errorf("routes (-want +got):\n%s", d)
 		}
-		for _, o := range must(s.Catalog.Route(s.Ctx(), r))(t).GetOutcomes() {
+		for _, o := range testkit.Must(s.Catalog.Route(s.Ctx(), r))(t).GetOutcomes() {
 			v, e := o.GetRoute(), o.GetRoute().GetExplanation()
 			if v != nil && (v.GetLeader().GetServerId() != 1 || v.GetLeader().GetListeners()[0] != "t1:9123" ||
 				v.GetLayoutEpoch() != 1 || v.PartitionId == nil ||
@@ -89,10 +90,10 @@ func TestCatalog_Route_CreatePartitions(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
 		s.OrdersTable(4)
-		must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
+		testkit.Must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
 			Table: "shop.orders", Partitions: testserver.Dts("old"),
 		}))(t)
-		must(s.Catalog.RescaleTable(s.Ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: 7}))(t)
+		testkit.Must(s.Catalog.RescaleTable(s.Ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: 7}))(t)
 		before := s.Node.State().Revision()
 		r := &pb.RouteRequest{Table: "shop.orders", CreatePartitions: true, Rows: []string{
 			`{"a":7,"dt":"new"}`, `{"a":7,"dt":"old"}`, `{"a":7,"dt":"__x"}`, `{"a":7,"dt":"other"}`,
@@ -107,7 +108,7 @@ func TestCatalog_Route_CreatePartitions(t *testing.T) {
 				t.Errorf("routing used %d commands, want 1", n)
 			}
 		}
-		must(s.Cluster.SetLimits(s.Ctx(), &pb.SetLimitsRequest{Limits: &pb.Limits{Partitions: 3}}))(t)
+		testkit.Must(s.Cluster.SetLimits(s.Ctx(), &pb.SetLimitsRequest{Limits: &pb.Limits{Partitions: 3}}))(t)
 		r.Rows = []string{`{"a":7,"dt":"fourth"}`, `{"a":7,"dt":"old"}`}
 		if d := cmp.Diff([]string{"PARTITION_MAX_NUM_EXCEPTION", "old 2/4"}, routesOf(s, r)); d != "" {
 			t.Errorf("above the limit (-want +got):\n%s", d)
@@ -121,19 +122,19 @@ func TestCatalog_Route_Permissions(t *testing.T) {
 		s := testserver.NewTLSCluster(t, 1)
 		ann, bob := s.At(s.Nodes[0], "ann"), s.At(s.Nodes[0], "bob")
 		s.OK(ann.Grant("ann operator"), ann.CreateDatabase("shop"), ann.Grant("bob reader shop"))
-		must(ann.Catalog.CreateTable(s.Ctx(), &pb.CreateTableRequest{
+		testkit.Must(ann.Catalog.CreateTable(s.Ctx(), &pb.CreateTableRequest{
 			Table: "shop.orders", Columns: []*pb.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
 			PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"},
 		}))(t)
 		r := &pb.RouteRequest{Table: "shop.orders", Rows: []string{`{"a":7,"dt":"x"}`}}
-		must(bob.Catalog.Route(s.Ctx(), r))(t)
+		testkit.Must(bob.Catalog.Route(s.Ctx(), r))(t)
 		r.CreatePartitions = true
 		_, err := bob.Catalog.Route(s.Ctx(), r)
 		wantCode(t, err, catalog.ErrAuthorization)
 		_, err = bob.Catalog.RoutePartition(s.Ctx(), &pb.RoutePartitionRequest{Table: "shop.orders", Name: "x", Create: true})
 		wantCode(t, err, catalog.ErrAuthorization)
 		s.OK(ann.Grant("bob writer shop"))
-		if o := must(bob.Catalog.Route(s.Ctx(), r))(t).GetOutcomes()[0]; o.GetRoute().GetPartition() != "x" {
+		if o := testkit.Must(bob.Catalog.Route(s.Ctx(), r))(t).GetOutcomes()[0]; o.GetRoute().GetPartition() != "x" {
 			t.Errorf("outcome for a writer = %v, want a route to partition x", o)
 		}
 	})
@@ -144,12 +145,12 @@ func TestLists_AssignmentAndCountOptions(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
 		for id := range int32(2) {
-			must(s.Placement.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
+			testkit.Must(s.Placement.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
 				ServerId: id + 1, DirectoryId: "d" + string('1'+id), Listeners: []string{"t:9123"}, TtlMs: 600_000,
 			}))(t)
 		}
 		s.OrdersTable(4)
-		must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
+		testkit.Must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
 			Table: "shop.orders", Partitions: testserver.Dts("a", "b"),
 		}))(t)
 		for _, omit := range []bool{false, true} {
@@ -184,7 +185,7 @@ func TestCatalog_Route_LakeValue(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
 		s.OrdersTable(4)
-		must(s.Catalog.CreateTable(s.Ctx(), &pb.CreateTableRequest{
+		testkit.Must(s.Catalog.CreateTable(s.Ctx(), &pb.CreateTableRequest{
 			Table: "shop.events", Columns: []*pb.NewColumn{{Name: "at", Type: "TIMESTAMP(6)"}}, BucketKeys: []string{"at"},
 			Properties: map[string]string{catalog.PropLakeFormat: "paimon"},
 		}))(t)

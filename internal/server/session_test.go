@@ -8,6 +8,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/protocol/wire"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 	"github.com/stavedb/stave/internal/testing/testwire"
 )
@@ -20,7 +21,7 @@ func TestAccess_Sessions(t *testing.T) {
 		s := testserver.NewTLSCluster(t, 1)
 		ann, bob, cid := s.At(s.Nodes[0], "ann"), s.At(s.Nodes[0], "bob"), s.At(s.Nodes[0], "cid")
 		s.OK(ann.Grant("ann operator"), ann.Grant("bob writer"), ann.Grant("cid writer"))
-		id := must(bob.Cluster.RegisterClient(s.Ctx(), &pb.RegisterClientRequest{TtlMs: 10_000}))(t).GetClientId()
+		id := testkit.Must(bob.Cluster.RegisterClient(s.Ctx(), &pb.RegisterClientRequest{TtlMs: 10_000}))(t).GetClientId()
 		use := map[string]func(*testserver.Principal) error{
 			"renew": func(p *testserver.Principal) error {
 				_, err := p.Cluster.RenewClient(s.Ctx(), &pb.RenewClientRequest{ClientId: id})
@@ -35,11 +36,11 @@ func TestAccess_Sessions(t *testing.T) {
 				return err
 			},
 			"stream": func(p *testserver.Principal) error {
-				c := must(p.Cluster.Commands(s.Ctx()))(t)
+				c := testkit.Must(p.Cluster.Commands(s.Ctx()))(t)
 				s.OK(c.Send(&pb.CommandsRequest{
 					Commands: []*pb.SequencedCommand{{Command: testwire.Command(&pb.PutRequest{Key: "k", Session: id})}},
 				}))
-				res := wire.ResultFromProto(must(c.Recv())(t).GetOutcomes()[0].GetResult())
+				res := wire.ResultFromProto(testkit.Must(c.Recv())(t).GetOutcomes()[0].GetResult())
 				return res.Err()
 			},
 		}

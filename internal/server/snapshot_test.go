@@ -11,13 +11,14 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/server"
 	"github.com/stavedb/stave/internal/server/rpc"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
 func saveSnapshot(s *testserver.Node) []byte {
 	s.T.Helper()
 	var out bytes.Buffer
-	chunks := all(s.T, must(s.Cluster.SnapshotSave(s.Ctx(), &pb.SnapshotSaveRequest{}))(s.T), nil)
+	chunks := all(s.T, testkit.Must(s.Cluster.SnapshotSave(s.Ctx(), &pb.SnapshotSaveRequest{}))(s.T), nil)
 	for i, c := range chunks {
 		out.Write(c.GetData())
 		if c.GetLast() != (i == len(chunks)-1) || c.GetHeader().GetRevision() == 0 {
@@ -34,7 +35,7 @@ func saveSnapshot(s *testserver.Node) []byte {
 
 func restoreSnapshot(s *testserver.Node, data []byte, last bool) (*pb.SnapshotRestoreResponse, error) {
 	s.T.Helper()
-	stream := must(s.Cluster.SnapshotRestore(s.Ctx()))(s.T)
+	stream := testkit.Must(s.Cluster.SnapshotRestore(s.Ctx()))(s.T)
 	for off := 0; off < len(data); off += 100 << 10 {
 		end := min(off+100<<10, len(data))
 		if err := stream.Send(&pb.SnapshotRestoreRequest{Data: data[off:end], Last: last && end == len(data)}); err != nil {
@@ -52,9 +53,9 @@ func TestSnapshot_SaveAndRestore(t *testing.T) {
 		leader, followers := testserver.LeaderOf(t, nodes)
 		value := make([]byte, 50<<10)
 		for _, k := range []string{"a", "b", "c", "d", "e", "f", "g"} {
-			must(leader.KV.Put(leader.Ctx(), &pb.PutRequest{Key: k, Value: value}))(t)
+			testkit.Must(leader.KV.Put(leader.Ctx(), &pb.PutRequest{Key: k, Value: value}))(t)
 		}
-		old := must(leader.Cluster.Status(leader.Ctx(), &pb.StatusRequest{}))(t).GetHeader()
+		old := testkit.Must(leader.Cluster.Status(leader.Ctx(), &pb.StatusRequest{}))(t).GetHeader()
 		data := saveSnapshot(followers[0])
 		leader.Put("after")
 		_, err := restoreSnapshot(followers[0], data[:len(data)/2], true)
@@ -64,7 +65,7 @@ func TestSnapshot_SaveAndRestore(t *testing.T) {
 			w, _ := openWatch(n, &pb.WatchRequest{})
 			watches = append(watches, w)
 		}
-		r := must(restoreSnapshot(followers[0], data, true))(t)
+		r := testkit.Must(restoreSnapshot(followers[0], data, true))(t)
 		if r.GetHeader().GetIncarnation().GetNumber() <= old.GetIncarnation().GetNumber() ||
 			r.GetHeader().GetRevision() <= old.GetRevision() {
 			t.Errorf("header after the restore = %v, want a higher incarnation and revision than %v", r.GetHeader(), old)
@@ -76,7 +77,7 @@ func TestSnapshot_SaveAndRestore(t *testing.T) {
 			wantCode(t, err, catalog.ErrRestored)
 			_, err := n.KV.Get(n.Ctx(), &pb.GetRequest{Key: "after"})
 			wantCode(t, err, catalog.ErrKeyNotExist)
-			must(n.KV.Get(n.Ctx(), &pb.GetRequest{Key: "g"}))(t)
+			testkit.Must(n.KV.Get(n.Ctx(), &pb.GetRequest{Key: "g"}))(t)
 			compactedAndSnapshot(t, n, old)
 		}
 	})
@@ -87,11 +88,11 @@ func TestSnapshot_SaveAndRestore(t *testing.T) {
 func compactedAndSnapshot(t *testing.T, n *testserver.Node, old *pb.ResponseHeader) {
 	t.Helper()
 	from := old.GetRevision()
-	_, err := must(n.Watch.Watch(n.Ctx(), &pb.WatchRequest{
+	_, err := testkit.Must(n.Watch.Watch(n.Ctx(), &pb.WatchRequest{
 		FromRevision: &from, Incarnation: old.GetIncarnation(), Snapshot: true,
 	}))(t).Recv()
 	wantCode(t, err, catalog.ErrRestored)
-	_, err = must(n.Watch.Watch(n.Ctx(), &pb.WatchRequest{FromRevision: &from}))(t).Recv()
+	_, err = testkit.Must(n.Watch.Watch(n.Ctx(), &pb.WatchRequest{FromRevision: &from}))(t).Recv()
 	c, ok := wantCode(t, err, catalog.ErrCompacted).(*catalog.CompactedError)
 	if !ok || uint64(c.Oldest) <= from {
 		t.Fatalf("error = %+v, want a CompactedError with a later oldest revision", c)
@@ -130,7 +131,7 @@ func TestSnapshot_RestoreRejectsInvalid(t *testing.T) {
 		data := saveSnapshot(s)
 		corrupted := bytes.Clone(data)
 		corrupted[len(corrupted)/2] ^= 1
-		before := must(s.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t).GetHeader().GetIncarnation()
+		before := testkit.Must(s.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t).GetHeader().GetIncarnation()
 		for _, tt := range []struct {
 			name string
 			data []byte
@@ -147,15 +148,15 @@ func TestSnapshot_RestoreRejectsInvalid(t *testing.T) {
 			_, err := restoreSnapshot(s, tt.data, tt.last)
 			wantCode(t, err, tt.code)
 		}
-		after := must(s.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t).GetHeader().GetIncarnation()
+		after := testkit.Must(s.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t).GetHeader().GetIncarnation()
 		if before.String() != after.String() {
 			t.Errorf("incarnation changed to %v, was %v", after, before)
 		}
-		if left := must(os.ReadDir(dir))(t); len(left) != 0 {
+		if left := testkit.Must(os.ReadDir(dir))(t); len(left) != 0 {
 			t.Errorf("temporary files were not removed: %v", left)
 		}
 		level := &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE}
-		_, err := must(s.Cluster.SnapshotSave(s.Ctx(), &pb.SnapshotSaveRequest{Consistency: level}))(t).Recv()
+		_, err := testkit.Must(s.Cluster.SnapshotSave(s.Ctx(), &pb.SnapshotSaveRequest{Consistency: level}))(t).Recv()
 		wantCode(t, err, catalog.ErrInvalidArgument)
 	})
 }
@@ -168,17 +169,17 @@ func TestSnapshot_StalledClients(t *testing.T) {
 		dir := t.TempDir()
 		s := testserver.NewNode(t, func(c *testserver.Config) { c.SpoolDir = dir })
 		for i := range 3 {
-			must(s.KV.Put(s.Ctx(), &pb.PutRequest{Key: string(rune('a' + i)), Value: make([]byte, 500<<10)}))(t)
+			testkit.Must(s.KV.Put(s.Ctx(), &pb.PutRequest{Key: string(rune('a' + i)), Value: make([]byte, 500<<10)}))(t)
 		}
 		conn := s.DialFixed()
 		ctx, still := t.Context(), pb.NewClusterClient(conn)
 		for what, start := range map[string]func() error{
 			"save": func() error {
-				_, err := must(still.SnapshotSave(ctx, &pb.SnapshotSaveRequest{}))(t).Recv()
+				_, err := testkit.Must(still.SnapshotSave(ctx, &pb.SnapshotSaveRequest{}))(t).Recv()
 				return err
 			},
 			"restore": func() error {
-				return must(still.SnapshotRestore(ctx))(t).Send(&pb.SnapshotRestoreRequest{Data: []byte("x")})
+				return testkit.Must(still.SnapshotRestore(ctx))(t).Send(&pb.SnapshotRestoreRequest{Data: []byte("x")})
 			},
 		} {
 			t.Log(what)
@@ -188,11 +189,11 @@ func TestSnapshot_StalledClients(t *testing.T) {
 				}
 			}
 			synctest.Wait()
-			_, err := must(s.Cluster.SnapshotSave(ctx, &pb.SnapshotSaveRequest{}))(t).Recv()
+			_, err := testkit.Must(s.Cluster.SnapshotSave(ctx, &pb.SnapshotSaveRequest{}))(t).Recv()
 			wantCode(t, err, catalog.ErrBusy)
 			_, err = restoreSnapshot(s, []byte("x"), true)
 			wantCode(t, err, catalog.ErrBusy)
-			if left := must(os.ReadDir(dir))(t); len(left) != 0 {
+			if left := testkit.Must(os.ReadDir(dir))(t); len(left) != 0 {
 				t.Errorf("files were not unlinked: %v", left)
 			}
 			time.Sleep(rpc.StallTimeout + 2*time.Second)

@@ -5,6 +5,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
@@ -14,15 +15,15 @@ func TestStorage_OwnCounts(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
 		storage := pb.NewStorageClient(s.Conn)
-		server := must(s.Placement.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
+		server := testkit.Must(s.Placement.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
 			ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 60_000,
 		}))(t)
 		s.OrdersTable(2)
-		p1 := must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
+		p1 := testkit.Must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
 			Table: "shop.orders", Partitions: testserver.Dts("p1"),
 		}))(t).GetPartitions()[0]
-		must(s.Catalog.RescaleTable(s.Ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: 4}))(t)
-		p2 := must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
+		testkit.Must(s.Catalog.RescaleTable(s.Ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: 4}))(t)
+		p2 := testkit.Must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
 			Table: "shop.orders", Partitions: testserver.Dts("p2"),
 		}))(t).GetPartitions()[0]
 
@@ -33,7 +34,7 @@ func TestStorage_OwnCounts(t *testing.T) {
 				Snapshot: &pb.BucketSnapshot{SnapshotId: 7, LogOffset: 70, Location: "seven"},
 			})
 		}
-		codes := must(storage.CommitSnapshots(s.Ctx(), commit))(t).GetResult().GetBucketCodes()
+		codes := testkit.Must(storage.CommitSnapshots(s.Ctx(), commit))(t).GetResult().GetBucketCodes()
 		if len(codes) != 2 || codes[0] != 0 || catalog.Code(codes[1]) != catalog.ErrUnknownTableOrBucket {
 			t.Errorf("bucket codes = %v, want success and ErrUnknownTableOrBucket", codes)
 		}
@@ -60,7 +61,7 @@ func TestStorage_OwnCounts(t *testing.T) {
 		}
 		wantCode(t, err, catalog.ErrLakeSnapshotNotExist)
 		lake.Offsets[1].Buckets[0].Bucket = 3
-		must(storage.CommitLakeSnapshot(s.Ctx(), lake))(t)
+		testkit.Must(storage.CommitLakeSnapshot(s.Ctx(), lake))(t)
 		got, err = storage.GetLakeSnapshot(s.Ctx(), &pb.GetLakeSnapshotRequest{Table: "shop.orders"})
 		response := all(t, got, err)[0]
 		if o := response.GetOffsets(); response.GetSnapshotId() != 1 || len(o) != 2 || len(o[0].GetBuckets()) != 2 ||

@@ -9,6 +9,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
@@ -25,7 +26,7 @@ func TestUsage_OnlyOfReadableDatabases(t *testing.T) {
 		sizes.WithLabelValues("secret")
 		n := s.Serve(server.Config{Node: s.Nodes[0].Node, Gatherer: registry})
 		for name, want := range map[string]int{"ann": 2, "bob": 1, "eve": 0} {
-			status := must(pb.NewClusterClient(s.Conn(s.Nodes[0], name)).Status(s.Ctx(), &pb.StatusRequest{
+			status := testkit.Must(pb.NewClusterClient(s.Conn(s.Nodes[0], name)).Status(s.Ctx(), &pb.StatusRequest{
 				QueryMembers: true,
 			}))(t)
 			if len(status.GetDatabaseUsage()) != want || status.GetUsage().GetUsedBytes() == 0 {

@@ -17,6 +17,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
@@ -24,7 +25,7 @@ type watchStream = grpc.ServerStreamingClient[pb.WatchResponse]
 
 func openWatch(s *testserver.Node, r *pb.WatchRequest) (watchStream, *pb.WatchHello) {
 	s.T.Helper()
-	w := must(s.Watch.Watch(s.T.Context(), r))(s.T)
+	w := testkit.Must(s.Watch.Watch(s.T.Context(), r))(s.T)
 	m, err := w.Recv()
 	if err != nil {
 		s.T.Fatalf("open watch: %v", err)
@@ -139,8 +140,8 @@ func TestWatch_BeforeValuesAndFilters(t *testing.T) {
 		s.OrdersTable(4)
 		s.Put("a/1")
 		s.Put("b/1")
-		must(s.KV.Delete(s.Ctx(), &pb.DeleteRequest{Key: "a/1"}))(t)
-		until := must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
+		testkit.Must(s.KV.Delete(s.Ctx(), &pb.DeleteRequest{Key: "a/1"}))(t)
+		until := testkit.Must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
 			Table: "shop.orders", Partitions: testserver.Dts("x"),
 		}))(t).GetResult().GetRevision()
 		for _, tt := range []struct {
@@ -172,7 +173,7 @@ func TestWatch_BeforeValuesAndFilters(t *testing.T) {
 				t.Errorf("%s: %s", tt.name, d)
 			}
 		}
-		_, err := must(s.Watch.Watch(s.Ctx(), &pb.WatchRequest{
+		_, err := testkit.Must(s.Watch.Watch(s.Ctx(), &pb.WatchRequest{
 			Filter: &pb.WatchFilter{Database: "a", KeyPrefix: "b"},
 		}))(t).Recv()
 		wantCode(t, err, catalog.ErrInvalidArgument)
@@ -209,7 +210,7 @@ func TestWatch_Fragments(t *testing.T) {
 		for i := range 4000 {
 			names = append(names, fmt.Sprintf("p%04d-%s", i, strings.Repeat("x", 60)))
 		}
-		until := must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
+		until := testkit.Must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
 			Table: "shop.orders", Partitions: testserver.Dts(names...),
 		}))(t).GetResult().GetRevision()
 		w, _ := openWatch(s, &pb.WatchRequest{FromRevision: &from, UntilRevision: &until})
@@ -246,7 +247,7 @@ func TestWatch_SlowReader(t *testing.T) {
 		value := make([]byte, 100<<10)
 		var until uint64
 		for i := range 150 {
-			until = must(s.KV.Put(s.Ctx(), &pb.PutRequest{
+			until = testkit.Must(s.KV.Put(s.Ctx(), &pb.PutRequest{
 				Key: fmt.Sprintf("k%d", i), Value: value,
 			}))(t).GetResult().GetRevision()
 		}

@@ -14,6 +14,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
@@ -37,16 +38,16 @@ func TestListZnodes_Pages(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
 		znodes := pb.NewZnodesClient(s.Conn)
-		if got := all(t, must(znodes.ListZnodes(s.Ctx(), &pb.ListZnodesRequest{}))(t), nil); len(got[0].GetZnodes()) != 0 {
+		if got := all(t, testkit.Must(znodes.ListZnodes(s.Ctx(), &pb.ListZnodesRequest{}))(t), nil); len(got[0].GetZnodes()) != 0 {
 			t.Errorf("znodes in a new cluster = %v, want none", got)
 		}
 		below := []string{"/a/b", "/a/c", "/a/d", "/a/b/x", "/a/b/y", "/a/b/x/1"}
-		must(znodes.ImportZnodes(s.Ctx(), importRequest(append([]string{"/a", "/a-", "/a-/b", "/ab"}, below...)...)))(t)
+		testkit.Must(znodes.ImportZnodes(s.Ctx(), importRequest(append([]string{"/a", "/a-", "/a-/b", "/ab"}, below...)...)))(t)
 		for recursive, want := range map[bool][]string{false: below[:3], true: below} {
 			for limit := range uint64(len(below)) {
 				var got []string
 				for r := (&pb.ListZnodesRequest{Path: "/a", Recursive: recursive, Limit: limit}); ; {
-					page := all(t, must(znodes.ListZnodes(s.Ctx(), r))(t), nil)[0]
+					page := all(t, testkit.Must(znodes.ListZnodes(s.Ctx(), r))(t), nil)[0]
 					for _, z := range page.GetZnodes() {
 						got = append(got, z.GetPath()+string(z.GetData()))
 					}
@@ -60,7 +61,7 @@ func TestListZnodes_Pages(t *testing.T) {
 			}
 		}
 		late := &pb.ListZnodesRequest{Path: "/a", From: "/a/z", Recursive: true, WithData: true, Limit: 1}
-		if z := all(t, must(znodes.ListZnodes(s.Ctx(), late))(t), nil)[0].GetZnodes(); len(z) != 1 ||
+		if z := all(t, testkit.Must(znodes.ListZnodes(s.Ctx(), late))(t), nil)[0].GetZnodes(); len(z) != 1 ||
 			z[0].GetPath() != "/a/b/x" || string(z[0].GetData()) != "secret data" {
 			t.Errorf("list starting after the last child = %v, want /a/b/x with its data", z)
 		}
@@ -69,7 +70,7 @@ func TestListZnodes_Pages(t *testing.T) {
 			{Path: "a"}:               catalog.ErrInvalidArgument,
 			{Path: "/a", From: "/ab"}: catalog.ErrInvalidArgument,
 		} {
-			_, err := must(znodes.ListZnodes(s.Ctx(), r))(t).Recv()
+			_, err := testkit.Must(znodes.ListZnodes(s.Ctx(), r))(t).Recv()
 			wantCode(t, err, code)
 		}
 	})
@@ -79,9 +80,9 @@ func TestGetZnode_DataLimit(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
 		znodes := pb.NewZnodesClient(s.Conn)
-		must(znodes.ImportZnodes(s.Ctx(), importRequest("/a")))(t)
+		testkit.Must(znodes.ImportZnodes(s.Ctx(), importRequest("/a")))(t)
 		for want, limit := range map[string]*uint32{"secret data": nil, "sec": new(uint32(3)), "": new(uint32)} {
-			z := must(znodes.GetZnode(s.Ctx(), &pb.GetZnodeRequest{Path: "/a", DataLimit: limit}))(t).GetZnode()
+			z := testkit.Must(znodes.GetZnode(s.Ctx(), &pb.GetZnodeRequest{Path: "/a", DataLimit: limit}))(t).GetZnode()
 			if string(z.GetData()) != want || z.GetStat().GetDataLength() != 11 {
 				t.Errorf("got %v, want the data %q and a length of 11", z, want)
 			}
@@ -99,12 +100,12 @@ func TestZnodes_OnlyVisibleToOperators(t *testing.T) {
 		s.OK(ann.Grant("ann operator"), ann.Grant("bob admin"), ann.Grant("bob tablet"))
 		annZnodes, bobZnodes := pb.NewZnodesClient(s.Conn(n, "ann")), pb.NewZnodesClient(s.Conn(n, "bob"))
 		start := uint64(n.Node.State().Revision())
-		must(annZnodes.ImportZnodes(s.Ctx(), importRequest("/secret")))(t)
-		session := must(n.Node.Propose(s.Ctx(), state.AttachSession{
+		testkit.Must(annZnodes.ImportZnodes(s.Ctx(), importRequest("/secret")))(t)
+		session := testkit.Must(n.Node.Propose(s.Ctx(), state.AttachSession{
 			PasswordHash: make([]byte, state.SessionHashBytes), TTL: catalog.ClientTTL, Name: "secret address",
 		}))(t)
 		env := state.Envelope{Client: session.Client, Sequence: 1, Actor: state.ZooKeeperActor}
-		must(n.Node.Submit(s.Ctx(), env, state.WriteZnodes{Ops: []znode.Op{{
+		testkit.Must(n.Node.Submit(s.Ctx(), env, state.WriteZnodes{Ops: []znode.Op{{
 			Type: znode.Create, Path: "/secret2", ACL: []znode.ACL{{Permissions: 1, Identity: znode.Anyone}},
 		}}}))(t)
 		s.OK(ann.CreateDatabase("shop"))
@@ -112,17 +113,17 @@ func TestZnodes_OnlyVisibleToOperators(t *testing.T) {
 		for _, path := range []string{"/secret", "/missing"} {
 			_, err := bobZnodes.GetZnode(s.Ctx(), &pb.GetZnodeRequest{Path: path})
 			wantCode(t, err, catalog.ErrAuthorization)
-			_, err = must(bobZnodes.ListZnodes(s.Ctx(), &pb.ListZnodesRequest{Path: path}))(t).Recv()
+			_, err = testkit.Must(bobZnodes.ListZnodes(s.Ctx(), &pb.ListZnodesRequest{Path: path}))(t).Recv()
 			wantCode(t, err, catalog.ErrAuthorization)
 			_, err = bobZnodes.ImportZnodes(s.Ctx(), importRequest(path))
 			wantCode(t, err, catalog.ErrAuthorization)
 			_, err = bobZnodes.RepairZnodes(s.Ctx(), deleteRequest(path))
 			wantCode(t, err, catalog.ErrAuthorization)
 		}
-		_, denied := must(bob.KV.ListSessions(s.Ctx(), &pb.ListSessionsRequest{Znode: "/secret"}))(t).Recv()
+		_, denied := testkit.Must(bob.KV.ListSessions(s.Ctx(), &pb.ListSessionsRequest{Znode: "/secret"}))(t).Recv()
 		wantCode(t, denied, catalog.ErrAuthorization)
 		for p, want := range map[*testserver.Principal]bool{ann: true, bob: false} {
-			seen := encoded(t, must(p.KV.ListSessions(s.Ctx(), &pb.ListSessionsRequest{All: true}))(t))
+			seen := encoded(t, testkit.Must(p.KV.ListSessions(s.Ctx(), &pb.ListSessionsRequest{All: true}))(t))
 			if strings.Contains(seen, "secret") != want {
 				t.Errorf("sessions = %q, want the ZooKeeper session: %t", seen, want)
 			}
@@ -131,15 +132,15 @@ func TestZnodes_OnlyVisibleToOperators(t *testing.T) {
 		_, err := bob.Cluster.UnregisterClient(s.Ctx(), closeSession)
 		wantCode(t, err, catalog.ErrAuthorization)
 		for p, want := range map[*testserver.Principal][2]uint64{ann: {6, 1}, bob: {0, 0}} {
-			c := must(p.Cluster.Status(s.Ctx(), &pb.StatusRequest{QueryMembers: true}))(t).GetCounts()
+			c := testkit.Must(p.Cluster.Status(s.Ctx(), &pb.StatusRequest{QueryMembers: true}))(t).GetCounts()
 			if got := [2]uint64{c.GetZnodes(), c.GetZookeeperSessions()}; got != want {
 				t.Errorf("counts of znodes and sessions = %v, want %v", got, want)
 			}
 		}
 		end := uint64(n.Node.State().Revision())
 		for name, seen := range map[string]string{
-			"watch":  encoded(t, must(bob.Watch.Watch(s.Ctx(), &pb.WatchRequest{FromRevision: &start, UntilRevision: &end}))(t)),
-			"export": encoded(t, must(bob.Catalog.Export(s.Ctx(), &pb.ExportRequest{}))(t)),
+			"watch":  encoded(t, testkit.Must(bob.Watch.Watch(s.Ctx(), &pb.WatchRequest{FromRevision: &start, UntilRevision: &end}))(t)),
+			"export": encoded(t, testkit.Must(bob.Catalog.Export(s.Ctx(), &pb.ExportRequest{}))(t)),
 		} {
 			if !strings.Contains(seen, "shop") || strings.Contains(seen, "secret") || strings.Contains(seen, "Znode") {
 				t.Errorf("%s as seen by a reader = %q, want it to mention the database but no znodes", name, seen)
@@ -147,13 +148,13 @@ func TestZnodes_OnlyVisibleToOperators(t *testing.T) {
 		}
 
 		s.Log.Lines(t)
-		must(annZnodes.RepairZnodes(s.Ctx(), deleteRequest("/secret2")))(t)
-		must(ann.Cluster.UnregisterClient(s.Ctx(), closeSession))(t)
+		testkit.Must(annZnodes.RepairZnodes(s.Ctx(), deleteRequest("/secret2")))(t)
+		testkit.Must(ann.Cluster.UnregisterClient(s.Ctx(), closeSession))(t)
 		if lines := s.Log.Lines(t); len(lines) != 2 || lines[0]["operation"] != "DELETE" || lines[0]["znode"] != "/secret2" ||
 			lines[1]["session"] == "" {
 			t.Errorf("audit records = %v, want the deletion and the closed session", lines)
 		}
-		z := must(annZnodes.GetZnode(s.Ctx(), &pb.GetZnodeRequest{Path: "/secret"}))(t).GetZnode()
+		z := testkit.Must(annZnodes.GetZnode(s.Ctx(), &pb.GetZnodeRequest{Path: "/secret"}))(t).GetZnode()
 		if z.GetAcl()[0].GetId() != "ann:secret" {
 			t.Errorf("znode as seen by an operator = %v, want it to include the ACL digest", z)
 		}
@@ -171,6 +172,6 @@ func encoded[M any](t *testing.T, stream grpc.ServerStreamingClient[M]) (out str
 		if errors.Is(err, io.EOF) {
 			return out
 		}
-		out += string(must(proto.Marshal(any(must(m, err)(t)).(proto.Message)))(t))
+		out += string(testkit.Must(proto.Marshal(any(testkit.Must(m, err)(t)).(proto.Message)))(t))
 	}
 }

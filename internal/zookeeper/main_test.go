@@ -3,10 +3,10 @@ package zookeeper_test
 import (
 	"testing"
 
-	"github.com/stavedb/stave/internal/testing/testdir"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 func TestMain(m *testing.M) {
-	testdir.InMemory()
+	testkit.TempDirInMemory()
 	m.Run()
 }

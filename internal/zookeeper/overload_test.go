@@ -12,7 +12,7 @@ import (
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	zk "github.com/stavedb/stave/internal/testing/testzk"
 )
 
@@ -133,7 +133,7 @@ func TestOverload_UnreadResponsesAreDropped(t *testing.T) {
 
 // The writes exceed both the node's memory and the cluster's space for incomplete writes.
 func TestOverload_ConcurrentLargeWritesSucceed(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	inCluster(t, 1, func(c *cluster) {
 		c.connect("n1").must(create("/a"))
 		write, codes := zk.SetData("/a", make([]byte, 4<<20), zk.Any), make(chan string)
@@ -154,7 +154,7 @@ func TestOverload_ConcurrentLargeWritesSucceed(t *testing.T) {
 // Two clients of one host restore more watches than they could have set on this node. A watch that
 // does not fit closes its connection, which releases the connection's watches.
 func TestOverload_RestoringWatchesHasPriority(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	inCluster(t, 1, func(c *cluster) {
 		watched := paths("/"+strings.Repeat("w", 93), 75_000)
 		restore := func() *client {
@@ -177,7 +177,7 @@ func TestOverload_RestoringWatchesHasPriority(t *testing.T) {
 
 // Clients ignore an error in the response to setWatches.
 func TestOverload_FailedSetWatchesClosesConnection(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	inCluster(t, 1, func(c *cluster) {
 		for name, r := range map[string]zk.Request{
 			"malformed":   zk.Raw(101, int64(0), int32(5)),
@@ -285,7 +285,7 @@ func TestOverload_LargeTree(t *testing.T) {
 // A host's connections and watches never end by themselves, so they must leave room for a large write
 // of another host, or be evicted.
 func TestOverload_IdleHostDoesNotBlockLargeWrites(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	inCluster(t, 1, func(c *cluster) {
 		z, write := c.connect("n1"), zk.SetData("/", make([]byte, 2<<20), zk.Any)
 		z.must(write)

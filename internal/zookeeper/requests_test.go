@@ -11,7 +11,7 @@ import (
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog/znode"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	zk "github.com/stavedb/stave/internal/testing/testzk"
 )
 
@@ -149,7 +149,7 @@ func TestRequests_InvalidRequestKeepsConnection(t *testing.T) {
 }
 
 func TestRequests_LargeWritesCauseNoElection(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	inCluster(t, 3, func(c *cluster) {
 		leader := c.Server(c.Leader()).Node()
 		term, z := leader.Status().Term, c.connect(c.Followers()[0])
@@ -333,7 +333,7 @@ func TestFourLetterWords_CountWritesInFlight(t *testing.T) {
 }
 
 func TestFourLetterWords_Truncate(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	inCluster(t, 1, func(c *cluster) {
 		z, long := c.connect("n1"), "/"+strings.Repeat("x", 16_000)
 		z.want(zk.NoNode, zk.Exists(long, true))

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 var (
@@ -49,7 +49,7 @@ func TestGenerators_CoverEveryKind(t *testing.T) {
 // CPU times are too noisy for every test run, so this test only checks that the cases still run,
 // and what they do to a small state.
 func TestCorpus_Scaled(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	const maxAllocated = 64 << 20
 	r := newRunner(true)
 	names, programs := readCorpus(t)

@@ -21,7 +21,7 @@ import (
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 	"github.com/stavedb/stave/internal/server/seams"
 	"github.com/stavedb/stave/internal/testing/memnet"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testzk"
 )
 
@@ -255,7 +255,7 @@ func TestWriteLatency_StaysNearTheFloor(t *testing.T) {
 			for _, clients := range []string{"one gRPC client", "16 gRPC clients", "ZooKeeper sessions"} {
 				t.Run(fmt.Sprint(roundTrip, "/", through, "/", clients), func(t *testing.T) {
 					if roundTrip > time.Millisecond || through != "leader" || clients != "one gRPC client" {
-						testsize.FullOnly(t)
+						testkit.FullOnly(t)
 					}
 					synctest.Test(t, func(t *testing.T) {
 						network := memnet.New()

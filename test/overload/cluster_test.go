@@ -22,7 +22,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/client"
-	"github.com/stavedb/stave/internal/testing/testport"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // nodeBytes is the memory limit of a container in the Helm chart.
@@ -43,16 +43,6 @@ type cluster struct {
 	admin    *client.Client // the operator's client
 }
 
-func must[T any](v T, err error) func(*testing.T) T {
-	return func(t *testing.T) T {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-		return v
-	}
-}
-
 func startCluster(t *testing.T) *cluster {
 	dir := t.TempDir()
 	c := &cluster{
@@ -65,16 +55,16 @@ func startCluster(t *testing.T) *cluster {
 	if err := c.issue.CA(); err != nil {
 		t.Fatal(err)
 	}
-	addrs := testport.Addrs(t, 12)
+	addrs := testkit.Addrs(t, 12)
 	for i := range 3 {
 		n := &node{id: fmt.Sprint("n", i+1), raft: addrs[i], api: addrs[3+i], http: addrs[6+i], zooKeeper: addrs[9+i]}
 		cmd := exec.Command(binary, "server", "--id", n.id, "--data-dir", filepath.Join(dir, n.id), "--pprof",
 			"--raft-addr", addrs[i], "--api-addr", n.api, "--http-addr", n.http,
 			"--zookeeper-addr", n.zooKeeper, "--zookeeper-plaintext",
-			"--certs-dir", must(c.issue.Node(n.id, []string{"127.0.0.1"}))(t),
+			"--certs-dir", testkit.Must(c.issue.Node(n.id, []string{"127.0.0.1"}))(t),
 			"--initial-cluster", fmt.Sprintf("n1=%s,n2=%s,n3=%s", addrs[0], addrs[1], addrs[2]))
 		cmd.Env = []string{fmt.Sprint("GOMEMLIMIT=", nodeBytes*8/10)} // the limit that the binary would derive from a cgroup
-		log := must(os.Create(filepath.Join(c.out, n.id+".log")))(t)
+		log := testkit.Must(os.Create(filepath.Join(c.out, n.id+".log")))(t)
 		cmd.Stderr = log
 		if err := cmd.Start(); err != nil {
 			t.Fatal(err)
@@ -94,13 +84,13 @@ func everywhere(r catalog.Role) catalog.Permission {
 
 func (c *cluster) do(cmd catalog.Command) {
 	c.t.Helper()
-	must(c.admin.Do(c.t.Context(), cmd))(c.t)
+	testkit.Must(c.admin.Do(c.t.Context(), cmd))(c.t)
 }
 
 // leader returns the leader and its term.
 func (c *cluster) leader() (*node, uint64) {
 	c.t.Helper()
-	s := must(pb.NewClusterClient(c.admin).Status(c.t.Context(), &pb.StatusRequest{}))(c.t).GetCluster()
+	s := testkit.Must(pb.NewClusterClient(c.admin).Status(c.t.Context(), &pb.StatusRequest{}))(c.t).GetCluster()
 	return c.nodes[slices.IndexFunc(c.nodes, func(n *node) bool { return n.id == s.GetLeader() })], s.GetTerm()
 }
 
@@ -113,7 +103,7 @@ type principal struct {
 // principal issues a certificate for a caller. If the given permission is not the zero value, it
 // also grants that permission to the caller.
 func (c *cluster) principal(name string, permission catalog.Permission) *principal {
-	dir := must(c.issue.Client(name))(c.t)
+	dir := testkit.Must(c.issue.Client(name))(c.t)
 	if permission != (catalog.Permission{}) {
 		c.do(catalog.Grant{Principal: name, Permission: permission})
 	}
@@ -121,7 +111,7 @@ func (c *cluster) principal(name string, permission catalog.Permission) *princip
 }
 
 func openPrincipal(t *testing.T, dir string) *principal {
-	return &principal{dir, must(certs.Open(certs.InDir(dir)))(t).Client()}
+	return &principal{dir, testkit.Must(certs.Open(certs.InDir(dir)))(t).Client()}
 }
 
 // anonymous returns a caller that trusts the same CAs, but has no certificate.
@@ -130,7 +120,7 @@ func (p *principal) anonymous() *principal {
 }
 
 func (c *cluster) client(p *principal) *client.Client {
-	cl := must(client.New([]string{c.nodes[0].api, c.nodes[1].api, c.nodes[2].api},
+	cl := testkit.Must(client.New([]string{c.nodes[0].api, c.nodes[1].api, c.nodes[2].api},
 		client.WithCertsDir(p.dir), client.WithConnectTimeout(30*time.Second), client.WithTimeout(30*time.Second)))(c.t)
 	c.t.Cleanup(func() { cl.Close() })
 	return cl

@@ -24,6 +24,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/protocol/wire"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 var (
@@ -103,7 +104,7 @@ func overload(t *testing.T, names string, duration time.Duration) {
 		}
 	}
 	r.checkMemory()
-	for _, c := range must(pb.NewClusterClient(r.admin).Status(t.Context(), &pb.StatusRequest{}))(t).GetConditions() {
+	for _, c := range testkit.Must(pb.NewClusterClient(r.admin).Status(t.Context(), &pb.StatusRequest{}))(t).GetConditions() {
 		t.Logf("condition %s: %s", c.GetCode(), c.GetMessage())
 	}
 	_, after := r.leader()
@@ -162,13 +163,13 @@ func (r *run) prepare(selected []attack) plan {
 	}
 	// The victim's tablet server hosts none of the attackers' buckets, because reading those
 	// buckets would use most of this process's CPU time.
-	must(pb.NewPlacementClient(r.admin).TagServers(ctx, &pb.TagServersRequest{
+	testkit.Must(pb.NewPlacementClient(r.admin).TagServers(ctx, &pb.TagServersRequest{
 		ServerIds: []int32{int32(own.ID)}, Tag: pb.ServerTag_SERVER_TAG_TEMPORARY_OFFLINE,
 	}))(t)
 	for _, a := range p.Attackers {
 		if a.Lease.ID != 0 {
 			feedCtx, cancel := context.WithCancel(ctx)
-			b := must(must(pb.NewPlacementClient(r.admin).Feed(feedCtx, &pb.FeedRequest{
+			b := testkit.Must(testkit.Must(pb.NewPlacementClient(r.admin).Feed(feedCtx, &pb.FeedRequest{
 				ServerId: int32(a.Lease.ID), Incarnation: uint64(a.Lease.Incarnation),
 			}))(t).Recv())(t).GetActivations()[0]
 			cancel()
@@ -185,7 +186,7 @@ func (r *run) prepare(selected []attack) plan {
 // addTablet registers a tablet server and renews its lease during the run.
 func (r *run) addTablet(p *principal, id catalog.ServerID, renewals *tally) catalog.Lease {
 	c := pb.NewPlacementClient(r.client(p))
-	server := must(c.RegisterServer(r.t.Context(), &pb.RegisterServerRequest{
+	server := testkit.Must(c.RegisterServer(r.t.Context(), &pb.RegisterServerRequest{
 		ServerId: int32(id), DirectoryId: fmt.Sprint("dir", id), Listeners: []string{"CLIENT://127.0.0.1:1"},
 		TtlMs: leaseTTL.Milliseconds(),
 	}))(r.t).GetServer()
@@ -230,7 +231,7 @@ func (r *run) addVictims() catalog.Lease {
 	app, probe := r.client(r.principal("app", everywhere(catalog.Writer))), r.operator.anonymous()
 	// An overwrite adds no bytes, so it succeeds even when the quota is used up.
 	put := catalog.PutKV{Key: "app", Value: make([]byte, 100)}
-	must(app.Do(r.t.Context(), put))(r.t)
+	testkit.Must(app.Do(r.t.Context(), put))(r.t)
 	r.addVictim("put", 25*time.Millisecond, func(ctx context.Context) error { _, err := app.Do(ctx, put); return err })
 	r.addVictim("get", 25*time.Millisecond, func(ctx context.Context) error {
 		_, _, err := app.KeyValue(ctx, put.Key)

@@ -19,6 +19,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // attackerEnv holds the plan, as JSON, in the process that runs the attacks.
@@ -41,8 +42,8 @@ type identity struct {
 func (r *run) attack(ctx context.Context, names string, p plan) {
 	cmd := exec.CommandContext(ctx, os.Args[0], "-test.run=^TestOverload$", "-attacks", names,
 		"-duration", duration.String(), "-scale", fmt.Sprint(*scale))
-	cmd.Env = append(os.Environ(), attackerEnv+"="+string(must(json.Marshal(p))(r.t)))
-	cmd.Cancel = must(cmd.StdinPipe())(r.t).Close
+	cmd.Env = append(os.Environ(), attackerEnv+"="+string(testkit.Must(json.Marshal(p))(r.t)))
+	cmd.Cancel = testkit.Must(cmd.StdinPipe())(r.t).Close
 	cmd.Stderr = r.t.Output()
 	if out, err := cmd.Output(); cmd.ProcessState == nil || !cmd.ProcessState.Success() {
 		r.t.Errorf("the attackers failed: %v\n%s", err, out)

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testzk"
 )
 
@@ -155,7 +156,7 @@ func (r *run) addZooKeeperVictims() {
 	const app = host(250)
 	idle := make(chan *testzk.Conn, 20)
 	for range cap(idle) {
-		idle <- must(app.connect(r.t.Context(), r.target, testzk.Session{Timeout: leaseTTL}))(r.t)
+		idle <- testkit.Must(app.connect(r.t.Context(), r.target, testzk.Session{Timeout: leaseTTL}))(r.t)
 	}
 	do := func(request testzk.Request) func(context.Context) error {
 		return func(context.Context) error {
@@ -211,11 +212,11 @@ func restoreWatches(t *testing.T, c *cluster) {
 	}
 	var moved []*testzk.Conn
 	for _, n := range c.nodes[:2] {
-		conn := must(host(1).connect(t.Context(), n, testzk.Session{}))(t)
+		conn := testkit.Must(host(1).connect(t.Context(), n, testzk.Session{}))(t)
 		if err := exchange(conn, watch...); !errors.Is(err, outcome(fmt.Sprint("ZK", testzk.NoNode))) {
 			t.Fatal(err)
 		}
-		conn = must(host(1).connect(t.Context(), c.nodes[2], conn.Session))(t)
+		conn = testkit.Must(host(1).connect(t.Context(), c.nodes[2], conn.Session))(t)
 		if err := exchange(conn, restore...); err != nil {
 			t.Fatal(err)
 		}
@@ -238,7 +239,7 @@ func cycleLocks(t *testing.T, c *cluster) {
 	start := time.Now()
 	leader, _ := c.leader()
 	for range 8 {
-		conn := must(host(1).connect(t.Context(), leader, testzk.Session{}))(t)
+		conn := testkit.Must(host(1).connect(t.Context(), leader, testzk.Session{}))(t)
 		clients.Go(func() {
 			for end := next.Add(batch); end <= cycles && !t.Failed(); end = next.Add(batch) {
 				var requests []testzk.Request

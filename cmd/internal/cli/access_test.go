@@ -13,6 +13,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // An operator grants and revokes permissions and tokens. A caller that lacks a permission gets an
@@ -32,7 +33,7 @@ func TestAccess(t *testing.T) {
 	b := runner{}.background(t, args...)
 	r := runner{endpoints: []string{flagOf(args, "--api-addr")}}
 	alice, bob := r.withCerts(filepath.Join(ca, "alice")), r.withCerts(filepath.Join(ca, "bob"))
-	await(t, "the server", func() (bool, string) {
+	testkit.AwaitState(t, "the server", func() (bool, string) {
 		// An earlier attempt may have been applied even though it timed out.
 		o := alice.run(t.Context(), "database", "create", "shop", "--if-not-exists", "--timeout", "1s")
 		return o.code == exitOK, o.errs + b.errs.String()

@@ -9,17 +9,16 @@ import (
 
 	"github.com/stavedb/stave"
 	pb "github.com/stavedb/stave/api/stave/v1"
-	"github.com/stavedb/stave/internal/testing/testport"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // Without a quorum, the error from 'snapshot save' suggests a command that works. A node that
 // restarts without its peers cannot apply its log. It still reports its status, but it must not
 // serve an empty state or a state that lacks acknowledged writes.
 func TestAdvice_SnapshotWithoutMajority(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	t.Parallel()
-	f := devFlags{nodes: 3, addrs: testport.Addrs(t, 9), dir: t.TempDir()}
+	f := devFlags{nodes: 3, addrs: testkit.Addrs(t, 9), dir: t.TempDir()}
 	d, err := openDev(t.Context(), f, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
@@ -28,7 +27,7 @@ func TestAdvice_SnapshotWithoutMajority(t *testing.T) {
 	r, last := runner{endpoints: d.endpoints}, runner{endpoints: d.endpoints[2:]}
 	r.must(t, "kv", "put", "k", "kept")
 	cluster := message[pb.StatusResponse](t, r.must(t, "cluster", "status", "-o", "json")).GetCluster().GetClusterId()
-	await(t, "the key on the last node", func() (bool, string) {
+	testkit.AwaitState(t, "the key on the last node", func() (bool, string) {
 		o := last.run(t.Context(), "kv", "get", "k", "--consistency", "stale")
 		return o.code == 0, o.errs
 	})
@@ -59,7 +58,7 @@ func TestAdvice_SnapshotWithoutMajority(t *testing.T) {
 	if d.nodes[2], err = stave.Start(t.Context(), alone); err != nil {
 		t.Fatal(err)
 	}
-	await(t, "NO_LEADER", func() (bool, string) {
+	testkit.AwaitState(t, "NO_LEADER", func() (bool, string) {
 		text := last.must(t, "cluster", "status")
 		return strings.Contains(text, cluster) && strings.Contains(text, "NO_LEADER") &&
 			strings.Contains(text, "are not applied because no leader has confirmed them"), text

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // A node takes its first backup soon after the first write, and a cluster can be restored from it.
@@ -17,7 +19,7 @@ func TestServer_Backup(t *testing.T) {
 	defer stop()
 	r.must(t, "database", "create", "shop")
 	var list []listedBackup
-	await(t, "a backup", func() (bool, string) {
+	testkit.AwaitState(t, "a backup", func() (bool, string) {
 		o := r.run(t.Context(), "snapshot", "list", place, "-o", "json")
 		return o.code == exitOK && json.Unmarshal([]byte(o.out), &list) == nil && len(list) == 1, o.out + o.errs
 	})

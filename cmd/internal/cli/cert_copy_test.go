@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 func TestCertCopy(t *testing.T) {
@@ -25,12 +26,12 @@ func TestCertCopy(t *testing.T) {
 		t.Fatal(err)
 	}
 	b := r.background(t, "cert", "copy", from, to, "--follow")
-	await(t, "a warning", func() (bool, string) { return strings.Contains(b.errs.String(), "tls.key"), b.errs.String() })
+	testkit.AwaitState(t, "a warning", func() (bool, string) { return strings.Contains(b.errs.String(), "tls.key"), b.errs.String() })
 	if _, err := certs.Open(certs.InDir(to)); err != nil {
 		t.Errorf("a corrupt key was copied: %v", err)
 	}
 	r.must(t, "cert", "node", "n1", "--dir", ca, "--overwrite")
-	await(t, "the renewed certificate", func() (bool, string) {
+	testkit.AwaitState(t, "the renewed certificate", func() (bool, string) {
 		c, err := certs.Open(certs.InDir(to))
 		return err == nil && time.Until(c.Expiry()) > 48*time.Hour, b.errs.String()
 	})

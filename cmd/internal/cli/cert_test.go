@@ -14,7 +14,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/certs"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // withCerts returns a runner that uses the certificates in dir.
@@ -26,7 +26,7 @@ func (r runner) withCerts(dir string) runner {
 // valid certificate gets an error that explains what is missing. The history records the principal
 // of each write, and no header can override that principal.
 func TestServer_Certificates(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	t.Parallel()
 	dir := t.TempDir()
 	ours, theirs := filepath.Join(dir, "ours"), filepath.Join(dir, "theirs")
@@ -47,7 +47,7 @@ func TestServer_Certificates(t *testing.T) {
 	b := runner{}.background(t, args...)
 	r := runner{endpoints: []string{flagOf(args, "--api-addr")}}
 	alice := r.withCerts(filepath.Join(ours, "alice"))
-	await(t, "the server", func() (bool, string) {
+	testkit.AwaitState(t, "the server", func() (bool, string) {
 		o := alice.run(t.Context(), "database", "list", "--timeout", "1s")
 		return o.code == exitOK, o.errs + b.errs.String()
 	})

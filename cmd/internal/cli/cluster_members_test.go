@@ -6,11 +6,11 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 func TestCluster_ResizeAndReplace(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	t.Parallel()
 	first := oneNode(t, "n1", t.TempDir())
 	r, stop := serve(t, first)
@@ -54,7 +54,7 @@ func TestCluster_ResizeAndReplace(t *testing.T) {
 
 	n3.end(t)
 	shrink := r.background(t, "cluster", "resize", "--yes", member(first), member(third))
-	await(t, "the wait for n3", func() (bool, string) {
+	testkit.AwaitState(t, "the wait for n3", func() (bool, string) {
 		return strings.Contains(shrink.errs.String(), "waiting to reach the remaining members"), shrink.errs.String()
 	})
 	shrink.end(t)
@@ -62,11 +62,11 @@ func TestCluster_ResizeAndReplace(t *testing.T) {
 		t.Fatal(err)
 	}
 	replace := r.background(t, "cluster", "replace", "n3", "--timeout", "2s")
-	await(t, "the removal", func() (bool, string) {
+	testkit.AwaitState(t, "the removal", func() (bool, string) {
 		return strings.Contains(replace.errs.String(), "waiting to add "+member(third)), replace.errs.String()
 	})
 	runner{}.background(t, third...)
-	await(t, "the status", func() (bool, string) { return replace.out.String() != "", replace.errs.String() })
+	testkit.AwaitState(t, "the status", func() (bool, string) { return replace.out.String() != "", replace.errs.String() })
 	wantVoters(replace.out.String(), "n1", "n2", "n3")
 	wantVoters(r.must(t, "cluster", "resize", "n1", "--yes"), "n1")
 }

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 func TestConnect_EndpointsOfTwoClusters(t *testing.T) {
@@ -24,7 +25,7 @@ func TestConnect_EndpointsOfTwoClusters(t *testing.T) {
 	if t.Failed() {
 		return
 	}
-	await(t, "the warning", func() (bool, string) { // a command does not wait for a slow endpoint
+	testkit.AwaitState(t, "the warning", func() (bool, string) { // a command does not wait for a slow endpoint
 		text := both.run(t.Context(), "kv", "get", "k").errs
 		for _, w := range want {
 			if !strings.Contains(text, w) {

@@ -15,7 +15,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // readArchive returns the contents of each file in an archive, keyed by the path relative to the
@@ -54,10 +54,10 @@ var debugFiles = map[string]string{
 // An archive contains the files of every reachable node, even if only one endpoint is given. For
 // each unreachable node, it records why the node could not be reached.
 func TestDebug_Collect(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	t.Parallel()
 	r, d := newDev(t, 3)
-	await(t, "the addresses of all members", func() (bool, string) {
+	testkit.AwaitState(t, "the addresses of all members", func() (bool, string) {
 		o := r.run(t.Context(), "cluster", "status")
 		return strings.Count(o.out, "127.0.0.1:") == 9, o.out + o.errs
 	})
@@ -128,7 +128,7 @@ func TestDebug_Secrets(t *testing.T) {
 	b := runner{}.background(t, args...)
 	r := runner{endpoints: []string{flagOf(args, "--api-addr")}}
 	alice, bob := r.withCerts(filepath.Join(dir, "alice")), r.withCerts(filepath.Join(dir, "bob"))
-	await(t, "the server", func() (bool, string) {
+	testkit.AwaitState(t, "the server", func() (bool, string) {
 		o := alice.run(t.Context(), "database", "list", "--timeout", "1s")
 		return o.code == exitOK, o.errs + b.errs.String()
 	})

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // The README's commands work on the cluster of its quick start, with and without --demo.
@@ -41,7 +41,7 @@ func TestReadme_Commands(t *testing.T) {
 
 // The cluster keeps its data and serves writes after each terminal command that leaves a majority.
 func TestDev_Controls(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	t.Parallel()
 	r, d := newDev(t, 3)
 	execute := func(line, want string) {
@@ -57,7 +57,7 @@ func TestDev_Controls(t *testing.T) {
 	}
 	status := func(want string) {
 		t.Helper()
-		await(t, want, func() (bool, string) {
+		testkit.AwaitState(t, want, func() (bool, string) {
 			o := r.run(t.Context(), "cluster", "status")
 			return regexp.MustCompile(want).MatchString(o.out), o.out + o.errs
 		})
@@ -102,7 +102,7 @@ func TestDev_ControlsNeedTerminal(t *testing.T) {
 		})
 		b.awaitText(t, "ready: ")
 		if terminal {
-			await(t, "the restart", func() (bool, string) {
+			testkit.AwaitState(t, "the restart", func() (bool, string) {
 				return strings.Contains(b.errs.String(), "n1 is the leader"), b.errs.String()
 			})
 		}

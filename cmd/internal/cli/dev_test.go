@@ -18,8 +18,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/testing/testport"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // The running type represents a command that runs in the background until it is interrupted.
@@ -78,7 +77,7 @@ func (b *running) wait(t *testing.T) int {
 // awaitText waits until the command's output contains the given string.
 func (b *running) awaitText(t *testing.T, text string) {
 	t.Helper()
-	await(t, text, func() (bool, string) {
+	testkit.AwaitState(t, text, func() (bool, string) {
 		return strings.Contains(b.out.String(), text), b.out.String() + b.errs.String()
 	})
 }
@@ -237,7 +236,7 @@ func TestWatch_LeaderStops(t *testing.T) {
 
 // A node that is waiting for its peers responds to probes and stops when interrupted.
 func TestServer_Waiting(t *testing.T) {
-	addrs := testport.Addrs(t, 3)
+	addrs := testkit.Addrs(t, 3)
 	args := []string{
 		"server", "--id", "n1", "--data-dir", t.TempDir(), "--raft-addr", addrs[2], "--api-addr", addrs[0],
 		"--http-addr", addrs[1],
@@ -253,11 +252,11 @@ func TestServer_Waiting(t *testing.T) {
 		body, err := io.ReadAll(resp.Body)
 		return resp.StatusCode, string(body), err
 	}
-	await(t, "/livez", func() (bool, string) {
+	testkit.AwaitState(t, "/livez", func() (bool, string) {
 		code, _, err := get("/livez")
 		return code == http.StatusOK, fmt.Sprint(code, err, b.errs.String())
 	})
-	await(t, "/readyz", func() (bool, string) {
+	testkit.AwaitState(t, "/readyz", func() (bool, string) {
 		code, body, err := get("/readyz")
 		return code == http.StatusServiceUnavailable &&
 			strings.Contains(body, "it is waiting for the initial members n2"), fmt.Sprint(code, body, err)
@@ -296,7 +295,7 @@ func TestExitCode(t *testing.T) {
 
 // The benchmark stops after its duration, counts its operations and deletes its data.
 func TestBench(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	t.Parallel()
 	r, _ := newDev(t, 1)
 	results := decode[[]benchResult](t, r.must(t, "bench", "--duration", "200ms", "--clients", "4", "-o", "json"))
@@ -335,7 +334,7 @@ func TestDev_Demo(t *testing.T) {
 		}
 		r.must(t, "kv", "get", "demo/config/retention")
 		for day, want := range map[string]int32{"2026-01-04": 4, "2026-01-05": 6} {
-			await(t, "a leader", func() (bool, string) {
+			testkit.AwaitState(t, "a leader", func() (bool, string) {
 				out := r.must(t, "route", demoTable, "--row", `{"id":1,"dt":"`+day+`"}`, "-o", "json")
 				route := message[pb.RouteResponse](t, out).GetOutcomes()[0].GetRoute()
 				return route.GetBucketCount() == want && route.GetLeader() != nil, out
@@ -349,7 +348,7 @@ func TestDev_Demo(t *testing.T) {
 
 func TestServer_Standalone(t *testing.T) {
 	t.Parallel()
-	addrs, dir := testport.Addrs(t, 3), t.TempDir()
+	addrs, dir := testkit.Addrs(t, 3), t.TempDir()
 	r := runner{endpoints: addrs[:1]}
 	for version := range 2 {
 		server := runner{}.background(t, "server", "--data-dir", dir,

@@ -24,7 +24,7 @@ import (
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/internal/server/seams"
 	"github.com/stavedb/stave/internal/testing/memnet"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // site is a cluster in virtual time. Node X has the name X.test, and its IP address is the host X.
@@ -358,7 +358,7 @@ func TestServer_WaitsForItsAddress(t *testing.T) {
 }
 
 func TestServer_OutlivesItsLogReader(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	t.Parallel()
 	for reader, audit := range map[string]string{"exits": "-", "stops reading": "-", "stalls a path": "/dev/stdout"} {
 		t.Run(reader, func(t *testing.T) {
@@ -381,7 +381,7 @@ func TestServer_OutlivesItsLogReader(t *testing.T) {
 			}
 			defer func() { _ = node.Process.Kill() }()
 			r := runner{endpoints: []string{flagOf(args, "--api-addr")}}
-			await(t, "the server", func() (bool, string) {
+			testkit.AwaitState(t, "the server", func() (bool, string) {
 				o := r.run(t.Context(), "cluster", "limits", "--buckets", "9")
 				return o.code == exitOK, o.errs
 			})

@@ -5,14 +5,14 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/stavedb/stave/internal/testing/testport"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // After a loss of quorum, a new cluster starts at the old addresses. Running commands fail with
 // RESTORED. If --follow-restore is set, they continue in the new cluster instead.
 func TestFollowRestore(t *testing.T) {
 	t.Parallel()
-	f := devFlags{nodes: 1, addrs: testport.Addrs(t, 3)}
+	f := devFlags{nodes: 1, addrs: testkit.Addrs(t, 3)}
 	open := func() *devCluster {
 		t.Helper()
 		f.dir = t.TempDir()
@@ -42,27 +42,27 @@ func TestFollowRestore(t *testing.T) {
 	for _, args := range commands {
 		p := r.background(t, args...)
 		all = append(all, p)
-		await(t, strings.Join(args, " "), func() (bool, string) { return p.out.String() != "", p.errs.String() })
+		testkit.AwaitState(t, strings.Join(args, " "), func() (bool, string) { return p.out.String() != "", p.errs.String() })
 	}
 	if err := d.close(); err != nil {
 		t.Fatal(err)
 	}
 	d = open()
 	for i, p := range all[:2] {
-		await(t, "the exit of "+strings.Join(commands[i], " "), func() (bool, string) {
+		testkit.AwaitState(t, "the exit of "+strings.Join(commands[i], " "), func() (bool, string) {
 			return p.exited(), p.errs.String()
 		})
 		if code, text := p.wait(t), p.errs.String(); code != exitFailure || !strings.Contains(text, "error: RESTORED: ") {
 			t.Errorf("%v exited with code %d, want a RESTORED error: %s", commands[i], code, text)
 		}
 	}
-	await(t, "the registration in the new cluster", func() (bool, string) {
+	testkit.AwaitState(t, "the registration in the new cluster", func() (bool, string) {
 		text := r.must(t, "tablet", "list", "-o", "json")
 		return strings.Contains(text, `"server_id":2`) && !strings.Contains(text, `"server_id":1`), text +
 			all[3].errs.String()
 	})
 	r.must(t, "database", "create", "after")
-	await(t, "the watch in the new cluster", func() (bool, string) {
+	testkit.AwaitState(t, "the watch in the new cluster", func() (bool, string) {
 		text := all[2].out.String()
 		return strings.Contains(text, "database after"), text + all[2].errs.String()
 	})

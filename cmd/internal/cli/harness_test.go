@@ -10,12 +10,11 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/stavedb/stave/internal/testing/testport"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // syncBuffer is a buffer that a running command writes and a test reads.
@@ -101,7 +100,7 @@ func (r runner) fails(t testing.TB, code int, texts []string, args ...string) {
 // because on a busy machine the limit can expire before the command has learned the cause.
 func (r runner) failsInTime(t testing.TB, code int, texts []string, args ...string) {
 	t.Helper()
-	await(t, fmt.Sprintf("stave %s to exit with %d and %q", strings.Join(args, " "), code, texts), func() (bool, string) {
+	testkit.AwaitState(t, fmt.Sprintf("stave %s to exit with %d and %q", strings.Join(args, " "), code, texts), func() (bool, string) {
 		o := r.run(t.Context(), args...)
 		ok, timedOut := o.code == code, o.code == exitUnavailable || o.code == exitOutcomeUnknown
 		if !ok && !timedOut || strings.Contains(o.errs, "goroutine ") {
@@ -118,7 +117,7 @@ func (r runner) failsInTime(t testing.TB, code int, texts []string, args ...stri
 // reserved, so that another test's cluster can never take over a stopped node's endpoint.
 func newDev(t testing.TB, nodes int) (runner, *devCluster) {
 	t.Helper()
-	f := devFlags{nodes: nodes, addrs: testport.Addrs(t, 3*nodes), dir: t.TempDir(), disableLeaderBalancing: true}
+	f := devFlags{nodes: nodes, addrs: testkit.Addrs(t, 3*nodes), dir: t.TempDir(), disableLeaderBalancing: true}
 	d, err := openDev(t.Context(), f, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
@@ -132,23 +131,6 @@ func newDev(t testing.TB, nodes int) (runner, *devCluster) {
 		t.Fatal(err)
 	}
 	return runner{endpoints: d.endpoints}, d
-}
-
-// await waits until f returns true. After a minute, it fails the test with the last string that f
-// returned.
-func await(t testing.TB, what string, f func() (bool, string)) {
-	t.Helper()
-	deadline := time.Now().Add(time.Minute)
-	for {
-		ok, state := f()
-		if ok {
-			return
-		}
-		if time.Now().After(deadline) {
-			t.Fatalf("timed out waiting for %s: %s", what, state)
-		}
-		time.Sleep(20 * time.Millisecond)
-	}
 }
 
 // message parses one JSON document as a protobuf message. Unknown fields fail the test.

@@ -13,7 +13,7 @@ import (
 	"testing/synctest"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/stavetest"
 )
 
@@ -43,7 +43,7 @@ func TestHealth_DataOutage(t *testing.T) {
 	r.must(t, "health")
 
 	r.must(t, "tablet", "register", "2", "--listener", "h:2", "--ttl", "1s")
-	await(t, "the lease to expire", func() (bool, string) {
+	testkit.AwaitState(t, "the lease to expire", func() (bool, string) {
 		text := r.must(t, "tablet", "list")
 		return strings.Contains(text, "expired"), text
 	})
@@ -108,7 +108,7 @@ func scrape(t *testing.T, addr string) string {
 // During a network partition, the commands prefer the majority's view, even if the node in the
 // minority responds first.
 func TestHealth_NetworkPartition(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	t.Parallel()
 	c := stavetest.NewCluster(t, 3)
 	alone := c.Followers()[0]
@@ -136,12 +136,12 @@ func TestHealth_NetworkPartition(t *testing.T) {
 	}
 	wantLines(t, run([]string{alone + ":7401"}, "cluster", "status").out,
 		`\Awarning NO_MAJORITY: `+alone+" reaches only 1 of 3 voters")
-	await(t, "the majority's view", func() (bool, string) { // a member may miss the query timeout on a loaded machine
+	testkit.AwaitState(t, "the majority's view", func() (bool, string) { // a member may miss the query timeout on a loaded machine
 		o := run(c.Endpoints(), "health")
 		return o.code == exitFailure && regexp.MustCompile("UNREACHABLE +"+alone).MatchString(o.out) &&
 			!strings.Contains(o.out, "NO_MAJORITY"), o.out + o.errs
 	})
-	await(t, "the majority's view", func() (bool, string) {
+	testkit.AwaitState(t, "the majority's view", func() (bool, string) {
 		o := run(c.Endpoints(), "cluster", "status", "-o", "json")
 		r := message[pb.StatusResponse](t, o.out)
 		return r.GetMajority() && r.GetNodeId() != alone, o.out + o.errs

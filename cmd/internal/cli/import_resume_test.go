@@ -13,7 +13,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // twoBatches writes an export file that needs two import batches, and returns its path. Both
@@ -81,7 +81,7 @@ func counts(t *testing.T, r runner) *pb.StateCounts {
 // After an incomplete import, the imported tables are read-only and their IDs are reserved. Running
 // the same command again completes the import.
 func TestImport_Resume(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	t.Parallel()
 	r, _ := newDev(t, 1)
 	path := twoBatches(t)
@@ -175,7 +175,7 @@ func TestImport_PartialIsUnknown(t *testing.T) {
 
 // These tables are too much work for one command, both to finish their import and to drop them.
 func TestImport_ThenDropLargeDatabase(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	t.Parallel()
 	r, _ := newDev(t, 1)
 	const tables = 300

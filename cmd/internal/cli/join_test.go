@@ -3,6 +3,8 @@ package cli
 import (
 	"strings"
 	"testing"
+
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // A node with a new data directory joins automatically. A removed node does not rejoin.
@@ -15,7 +17,7 @@ func TestServer_Join(t *testing.T) {
 	second = append(second[:len(second)-4], "--join", r.endpoints[0], "--log-level", "error")
 	role := func(want string) {
 		t.Helper()
-		await(t, "n2 as "+want, func() (bool, string) {
+		testkit.AwaitState(t, "n2 as "+want, func() (bool, string) {
 			out := r.must(t, "cluster", "status")
 			for line := range strings.Lines(out) {
 				if f := strings.Fields(line); len(f) > 3 && f[0] == "n2" {
@@ -33,7 +35,7 @@ func TestServer_Join(t *testing.T) {
 	r.must(t, "cluster", "remove", "n2")
 	b = runner{}.background(t, second...)
 	removed := runner{endpoints: []string{flagOf(second, "--api-addr")}}
-	await(t, "REMOVED", func() (bool, string) {
+	testkit.AwaitState(t, "REMOVED", func() (bool, string) {
 		o := removed.run(t.Context(), "cluster", "status", "--timeout", "1s")
 		return strings.Contains(o.out, "REMOVED"), o.out + o.errs
 	})

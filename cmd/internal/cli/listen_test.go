@@ -7,12 +7,13 @@ import (
 	"testing"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // checkAdvertised waits for the given number of members and checks the addresses of each.
 func checkAdvertised(t *testing.T, r runner, members int) {
 	t.Helper()
-	await(t, "working advertised addresses", func() (bool, string) {
+	testkit.AwaitState(t, "working advertised addresses", func() (bool, string) {
 		o := r.run(t.Context(), "cluster", "status", "-o", "json")
 		if o.code != exitOK {
 			return false, o.errs
@@ -41,7 +42,7 @@ func TestServer_PortZero(t *testing.T) {
 		b := runner{}.background(t, append([]string{
 			"server", "--data-dir", t.TempDir(), "--raft-addr", zero, "--api-addr", zero, "--http-addr", zero,
 		}, args...)...)
-		await(t, "the node to start", func() (bool, string) {
+		testkit.AwaitState(t, "the node to start", func() (bool, string) {
 			return b.exited() || logged.MatchString(b.errs.String()), b.errs.String()
 		})
 		if b.exited() {

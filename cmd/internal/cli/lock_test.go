@@ -17,7 +17,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // lockedCommand is a running "stave lock" invocation. The command that runs under the lock writes
@@ -57,7 +57,7 @@ func startLocked(t *testing.T, r runner, ttl string) *lockedCommand {
 // lock's guard condition and the command's process ID.
 func (l *lockedCommand) awaitHeld() (token uint64, guard catalog.Compare, pid int) {
 	l.t.Helper()
-	await(l.t, "the lock", func() (bool, string) {
+	testkit.AwaitState(l.t, "the lock", func() (bool, string) {
 		b, err := os.ReadFile(filepath.Join(l.dir, "token"))
 		if err != nil {
 			return false, l.errs.String()
@@ -92,7 +92,7 @@ func (l *lockedCommand) awaitExit(code int) {
 // While both clients believe that they hold the lock, only writes with the newer token are
 // accepted. When the first holder resumes, it terminates its command.
 func TestLock_PausedHolder(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	t.Parallel()
 	r, d := newDev(t, 3)
 	c, err := client.New(d.endpoints)
@@ -131,7 +131,7 @@ func TestLock_PausedHolder(t *testing.T) {
 	if !strings.Contains(first.errs.String(), "SESSION_EXPIRED") {
 		t.Errorf("the replaced holder printed %q, want SESSION_EXPIRED", first.errs.String())
 	}
-	await(t, "the command to exit", func() (bool, string) { return syscall.Kill(pid, 0) != nil, "still running" })
+	testkit.AwaitState(t, "the command to exit", func() (bool, string) { return syscall.Kill(pid, 0) != nil, "still running" })
 	if err := os.WriteFile(filepath.Join(second.dir, "end"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -140,7 +140,7 @@ func TestLock_PausedHolder(t *testing.T) {
 
 // A partitioned holder terminates its command before another client acquires the lock.
 func TestLock_PartitionedHolder(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	t.Parallel()
 	_, d := newDev(t, 1)
 	c, err := client.New(d.endpoints)
@@ -240,7 +240,7 @@ func TestLock_Busy(t *testing.T) {
 	var out, errs syncBuffer
 	ended := make(chan int, 1)
 	go func() { ended <- r.start(ctx, &out, &errs, "watch", "--key-prefix", "lock/", "--from", "0") }()
-	await(t, "the key of the lock", func() (bool, string) {
+	testkit.AwaitState(t, "the key of the lock", func() (bool, string) {
 		return strings.Contains(out.String(), "+ key lock/job/"), out.String() + errs.String()
 	})
 	r.must(t, "kv", "put", "other", "1")

@@ -6,7 +6,7 @@ import (
 	"os/exec"
 	"testing"
 
-	"github.com/stavedb/stave/internal/testing/testdir"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // TestMain runs the stave CLI instead of the tests if programEnv is set.
@@ -17,7 +17,7 @@ func TestMain(m *testing.M) {
 	if err := flag.Set("test.parallel", "16"); err != nil { // the tests mostly wait
 		panic(err)
 	}
-	testdir.InMemory()
+	testkit.TempDirInMemory()
 	os.Exit(m.Run())
 }
 

@@ -8,14 +8,14 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/stavedb/stave/internal/testing/testport"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // oneNode returns the command line for a single-node cluster in dir. The id argument may differ
 // from the node ID in the initial cluster.
 func oneNode(t *testing.T, id, dir string) []string {
 	t.Helper()
-	addrs := testport.Addrs(t, 3)
+	addrs := testkit.Addrs(t, 3)
 	return []string{
 		"server", "--id", id, "--data-dir", dir, "--raft-addr", addrs[2], "--api-addr", addrs[0], "--http-addr", addrs[1],
 		"--initial-cluster", id + "=" + addrs[2], "--log-level", "error",
@@ -38,7 +38,7 @@ func serve(t *testing.T, args []string) (r runner, stop func()) {
 	t.Helper()
 	b := runner{}.background(t, args...)
 	r = runner{endpoints: []string{flagOf(args, "--api-addr")}}
-	await(t, "the server", func() (bool, string) {
+	testkit.AwaitState(t, "the server", func() (bool, string) {
 		o := r.run(t.Context(), "database", "list", "--timeout", "1s")
 		return o.code == exitOK, o.errs + b.errs.String()
 	})

@@ -11,7 +11,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 func TestSessionList_ShowsHoldersAndWaiters(t *testing.T) {
@@ -32,7 +32,7 @@ func TestSessionList_ShowsHoldersAndWaiters(t *testing.T) {
 	process := ` +\S.* on .+, process ` + strconv.Itoa(os.Getpid()) + `\n`
 	want := regexp.MustCompile(`^SESSION.*\n.* 1m0s .* 2 +lock jobs` + age + `,lock jobs/a` + age + ` +-` + process +
 		`.* 2m0s .* 1 +- +lock jobs/a` + age + process + `$`)
-	await(t, "a holder and a waiter", func() (bool, string) {
+	testkit.AwaitState(t, "a holder and a waiter", func() (bool, string) {
 		out := r.must(t, "session", "list")
 		return want.MatchString(out), out
 	})
@@ -55,7 +55,7 @@ func TestLock_NamesHolderOnTerminal(t *testing.T) {
 		args := append([]string{"lock", "job", "--endpoints", strings.Join(r.endpoints, ",")}, flags...)
 		code := make(chan int, 1)
 		go func() { code <- a.run(t.Context(), append(args, "--", "true")) }()
-		await(t, "a notice", func() (bool, string) { return errs.String() != "", "" })
+		testkit.AwaitState(t, "a notice", func() (bool, string) { return errs.String() != "", "" })
 		if err := l.Unlock(t.Context()); err != nil {
 			t.Fatal(err)
 		}
@@ -75,14 +75,14 @@ func TestKVPut_TTL(t *testing.T) {
 		t.Errorf("sessions after a successful and a failed put:\n%swant one", out)
 	}
 	r.must(t, "kv", "put", "short", "1", "--ttl", "3s")
-	await(t, "only the short key to expire", func() (bool, string) {
+	testkit.AwaitState(t, "only the short key to expire", func() (bool, string) {
 		out := r.must(t, "kv", "list")
 		return !strings.Contains(out, "short") && strings.Contains(out, "long"), out
 	})
 }
 
 func TestKVDelete_PrefixOfManyKeys(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	t.Parallel()
 	r, d := newDev(t, 1)
 	const keys = state.MaxPrefixDeletes + 128

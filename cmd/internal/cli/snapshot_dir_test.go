@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -49,7 +49,7 @@ func fingerprint(t *testing.T, dir string) string {
 // result can be restored into a new cluster. The directory is not modified. A directory that is in
 // use is rejected.
 func TestSnapshotSave_DataDir(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	for _, threshold := range []string{"0", "20"} {
 		t.Run("threshold "+threshold, func(t *testing.T) {
 			t.Parallel()
@@ -62,7 +62,7 @@ func TestSnapshotSave_DataDir(t *testing.T) {
 				r.must(t, "kv", "put", fmt.Sprintf("k%02d", i), "v")
 			}
 			if threshold != "0" {
-				await(t, "a snapshot", func() (bool, string) {
+				testkit.AwaitState(t, "a snapshot", func() (bool, string) {
 					//nolint:errcheck // the pattern is valid
 					found, _ := filepath.Glob(filepath.Join(dir, "snapshots", "snapshots", "*-*", "state.bin"))
 					return len(found) > 0, "none"

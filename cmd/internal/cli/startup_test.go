@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stavedb/stave/internal/testing/testport"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // probe requests a path on a node's HTTP port and returns the status and body. The status is 0 if
@@ -66,7 +66,7 @@ func TestServer_Notifies(t *testing.T) {
 	manager, l := serviceManager(t)
 	second := oneNode(t, "n2", t.TempDir())
 	b := manager.background(t, append(second, "--initial-cluster", flagOf(first, "--initial-cluster"))...)
-	await(t, "the node to wait to be added", func() (bool, string) {
+	testkit.AwaitState(t, "the node to wait to be added", func() (bool, string) {
 		_, text := probe(flagOf(second, "--http-addr"), "/readyz")
 		return strings.Contains(text, "stave cluster add"), text
 	})
@@ -92,8 +92,8 @@ func TestServer_Notifies(t *testing.T) {
 func TestServer_StartedOneByOne(t *testing.T) {
 	t.Parallel()
 	const size = 3
-	apiAddrs, httpAddrs, raftAddrs, dir := testport.Addrs(t, size), testport.Addrs(t, size),
-		testport.Addrs(t, size), t.TempDir()
+	apiAddrs, httpAddrs, raftAddrs, dir := testkit.Addrs(t, size), testkit.Addrs(t, size),
+		testkit.Addrs(t, size), t.TempDir()
 	cluster := ""
 	for i := range size {
 		cluster += fmt.Sprintf(",%s=%s", devID(i), raftAddrs[i])
@@ -109,7 +109,7 @@ func TestServer_StartedOneByOne(t *testing.T) {
 				t.Errorf("node %s sent notification %q, want READY=1: %s", devID(i), got, nodes[i].errs.String())
 			}
 			for k := range i + 1 { // all earlier nodes are ready
-				await(t, fmt.Sprintf("%s to be ready in a %s cluster with %d nodes running", devID(k), when, i+1),
+				testkit.AwaitState(t, fmt.Sprintf("%s to be ready in a %s cluster with %d nodes running", devID(k), when, i+1),
 					func() (bool, string) {
 						code, text := probe(httpAddrs[k], "/readyz?exclude=peers")
 						return code == http.StatusOK, text
@@ -120,7 +120,7 @@ func TestServer_StartedOneByOne(t *testing.T) {
 			}
 		}
 		for i := range size {
-			await(t, devID(i)+" to be ready", func() (bool, string) {
+			testkit.AwaitState(t, devID(i)+" to be ready", func() (bool, string) {
 				code, text := probe(httpAddrs[i], "/readyz")
 				return code == http.StatusOK, text
 			})

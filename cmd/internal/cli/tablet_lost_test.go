@@ -5,20 +5,20 @@ import (
 	"testing"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // A tablet server that is permanently lost does not block table creation forever. The commands
 // suggested by the error messages remove the server, whether or not other servers are registered.
 func TestTablet_PermanentlyLost(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	t.Parallel()
 	for _, others := range []bool{false, true} {
 		r, _ := newDev(t, 1)
 		r.must(t, "database", "create", "shop")
 		r.must(t, "tablet", "register", "1", "--listener", "h:1", "--ttl", "3s")
 		r.must(t, "table", "create", "shop.old", "--column", "a INT", "--buckets", "2")
-		await(t, "the lease to expire", func() (bool, string) {
+		testkit.AwaitState(t, "the lease to expire", func() (bool, string) {
 			text := r.must(t, "tablet", "list")
 			return strings.Contains(text, "expired"), text
 		})

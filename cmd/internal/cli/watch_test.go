@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // revisionOf returns the revision in a JSON response.
@@ -138,7 +139,7 @@ func TestTablet_Keep(t *testing.T) {
 		}
 		return out
 	}
-	await(t, "server 3 to expire", func() (bool, string) { return !live()[3], fmt.Sprint(live()) })
+	testkit.AwaitState(t, "server 3 to expire", func() (bool, string) { return !live()[3], fmt.Sprint(live()) })
 	if !live()[1] {
 		t.Error("server 1 expired despite --keep")
 	}
@@ -238,7 +239,7 @@ func TestWatch_Notices(t *testing.T) {
 		},
 	} {
 		b := r.background(t, append([]string{"watch"}, c.args...)...)
-		await(t, "the notice", func() (bool, string) {
+		testkit.AwaitState(t, "the notice", func() (bool, string) {
 			return strings.HasPrefix(b.errs.String(), c.notice), c.name + ": " + b.errs.String()
 		})
 		if code := b.end(t); code != exitOK {
@@ -246,12 +247,12 @@ func TestWatch_Notices(t *testing.T) {
 		}
 	}
 	b := r.background(t, "watch", "shop")
-	await(t, "the notice", func() (bool, string) { return b.errs.String() != "", "" })
+	testkit.AwaitState(t, "the notice", func() (bool, string) { return b.errs.String() != "", "" })
 	r.must(t, "database", "create", "shop")
 	b.awaitText(t, "+ database shop")
 	b.end(t)
 	b = r.background(t, "watch", "shop.orders")
-	await(t, "the notice", func() (bool, string) {
+	testkit.AwaitState(t, "the notice", func() (bool, string) {
 		return b.errs.String() == "notice: table shop.orders does not exist: waiting for it to be created\n", b.errs.String()
 	})
 	b.end(t)

@@ -12,15 +12,14 @@ import (
 	"github.com/go-zookeeper/zk"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
-	"github.com/stavedb/stave/internal/testing/testport"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/zookeeper/zkmigrate"
 )
 
 // newZooKeeperDev starts a node with a ZooKeeper listener, and returns the address of that listener.
 func newZooKeeperDev(t *testing.T) (runner, string) {
 	t.Helper()
-	addrs := testport.Addrs(t, 4)
+	addrs := testkit.Addrs(t, 4)
 	f := devFlags{nodes: 1, addrs: addrs[:3], dir: t.TempDir()}
 	f.zookeeper.Addr = addrs[3]
 	d, err := openDev(t.Context(), f, slog.New(slog.DiscardHandler))
@@ -39,7 +38,7 @@ func newZooKeeperDev(t *testing.T) (runner, string) {
 }
 
 func TestZooKeeper_CopyAndInspect(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	t.Parallel()
 	source, sourceAddr := newZooKeeperDev(t)
 	back, backAddr := newZooKeeperDev(t)
@@ -101,7 +100,7 @@ func TestZooKeeper_CopyAndInspect(t *testing.T) {
 		t.Errorf("znodes after copying back to the source:\n%swant:\n%s", got, want)
 	}
 	target.fails(t, exitUnavailable, []string{"connect to ZooKeeper"},
-		"zookeeper", "copy", "zk://"+testport.Addrs(t, 1)[0], "stave://", "--timeout", "100ms")
+		"zookeeper", "copy", "zk://"+testkit.Addrs(t, 1)[0], "stave://", "--timeout", "100ms")
 	for want, flags := range map[string][]string{
 		"--jaas-file " + digests + ": line": {"--jaas-file", digests},
 		"contains no PEM certificate":       {"--zk-tls-ca", digests},

@@ -14,7 +14,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/examples/bucketkv/kv"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -243,7 +243,7 @@ func (h *history) check(ctx context.Context, t *testing.T, table *kv.Table) {
 
 // A second server that uses the ID of a running server is rejected, and returns an error.
 func TestBucketKV_IDInUse(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	addr := newCluster(t)
 	c := newClient(t, addr)
 	startKV(t, addr, 1, t.TempDir())

@@ -9,13 +9,13 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // A server that registers again may have lost its data. Its feed does not name it as a leader while
 // the failover has not reached the buckets that its previous incarnation led.
 func TestFeed_RestartedServerDoesNotLeadUnsettledBuckets(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	const restarted, buckets, objects = 1, 1024, 8
 	tx := state.New().Begin()
 	do := func(c catalog.Command) *catalog.Event {

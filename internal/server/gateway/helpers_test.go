@@ -1,8 +1,6 @@
 package gateway_test
 
 import (
-	"testing"
-
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
@@ -11,5 +9,3 @@ var (
 	inBubble = testserver.InBubble
 	timeout  = testserver.Timeout
 )
-
-func must[T any](v T, err error) func(*testing.T) T { return testserver.Must(v, err) }

@@ -20,8 +20,8 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/internal/server/gateway"
 	"github.com/stavedb/stave/internal/testing/memnet"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
-	"github.com/stavedb/stave/internal/testing/testsize"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -62,7 +62,7 @@ func (w web) send(method, path string, body io.Reader) (int, string, http.Header
 // node is open.
 func newWeb(t *testing.T, hosts ...string) (web, *testserver.Node) {
 	t.Helper()
-	l := must(net.Listen("tcp", "127.0.0.1:0"))(t)
+	l := testkit.Must(net.Listen("tcp", "127.0.0.1:0"))(t)
 	w := web{t, "http://" + l.Addr().String()}
 	front := gateway.NewFront(func() gateway.Waiting { return gateway.Waiting{Reason: "waits for n2", Peers: true} }, nil)
 	go func() { _ = front.Serve(l) }() //nolint:errcheck // returns when the server closes
@@ -76,7 +76,7 @@ func newWeb(t *testing.T, hosts ...string) (web, *testserver.Node) {
 		}
 	}
 	network := memnet.New()
-	n := must(raftnode.Open(timeout(t, time.Minute), raftnode.Config{
+	n := testkit.Must(raftnode.Open(timeout(t, time.Minute), raftnode.Config{
 		ID: "n1", Dir: t.TempDir(), RaftAddr: "n1:0", InitialCluster: map[string]string{"n1": "n1:0"},
 		Network: network.Host("n1"), APIAddr: "n1:7401",
 	}))(t)
@@ -247,7 +247,7 @@ func (w web) listed(path, rows, field string) (values []string, next string) {
 // A row that exists throughout the pagination appears in exactly one page, even if other rows are
 // created or dropped concurrently.
 func TestHTTP_Lists(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	w, _ := newWeb(t)
 	post := func(path, body string) {
 		t.Helper()
@@ -305,11 +305,11 @@ func TestHTTP_Lists(t *testing.T) {
 	if code, text, _ := w.do("GET", "/v1/servers?from=x", ""); code != 400 || !strings.Contains(text, `from is \"x\"`) {
 		t.Errorf("an invalid from parameter returned %d %s, want 400", code, text)
 	}
-	req := must(http.NewRequestWithContext(t.Context(), "GET", w.base+"/v1/tables/a.a/partitions", nil))(t)
+	req := testkit.Must(http.NewRequestWithContext(t.Context(), "GET", w.base+"/v1/tables/a.a/partitions", nil))(t)
 	req.Header.Set("Accept", "text/plain, application/x-ndjson; q=0.9")
-	res := must(http.DefaultClient.Do(req))(t)
+	res := testkit.Must(http.DefaultClient.Do(req))(t)
 	defer res.Body.Close() //nolint:errcheck // the body is fully read
-	text := must(io.ReadAll(res.Body))(t)
+	text := testkit.Must(io.ReadAll(res.Body))(t)
 	checkResponse(t, "GET", req.URL.Path, res.StatusCode, res.Header, text)
 	if strings.Count(string(text), "\n") < 2 || res.Header.Get("Content-Type") != gateway.NDJSONType {
 		t.Errorf("NDJSON list has content type %s and %d lines, want NDJSON with at least 2 lines",
@@ -346,20 +346,20 @@ func TestHTTP_Streams(t *testing.T) {
 func TestHTTP_WatchStaysOpen(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s, network := testserver.NewNode(t, nil), memnet.New()
-		l := must(network.Host("n1").Listen("n1:7501"))(t)
+		l := testkit.Must(network.Host("n1").Listen("n1:7501"))(t)
 		go func() { _ = s.Srv.Front.Serve(l) }() //nolint:errcheck // returns when the server closes
-		c := must(network.Host("client").Dial(t.Context(), "n1:7501"))(t)
+		c := testkit.Must(network.Host("client").Dial(t.Context(), "n1:7501"))(t)
 		defer c.Close()
-		must(io.WriteString(c, "GET /v1/watch HTTP/1.1\r\nHost: n1\r\n\r\n"))(t)
+		testkit.Must(io.WriteString(c, "GET /v1/watch HTTP/1.1\r\nHost: n1\r\n\r\n"))(t)
 		r := bufio.NewReader(c)
 		until := func(text string) {
 			t.Helper()
-			for !strings.Contains(must(r.ReadString('\n'))(t), text) { //nolint:revive // the loop only waits
+			for !strings.Contains(testkit.Must(r.ReadString('\n'))(t), text) { //nolint:revive // the loop only waits
 			}
 		}
 		until("hello")
 		time.Sleep(2 * gateway.BodyTimeout)
-		must(s.Catalog.CreateDatabase(s.Ctx(), &pb.CreateDatabaseRequest{Name: "late"}))(t)
+		testkit.Must(s.Catalog.CreateDatabase(s.Ctx(), &pb.CreateDatabaseRequest{Name: "late"}))(t)
 		until("late")
 	})
 }

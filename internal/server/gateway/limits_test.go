@@ -16,6 +16,7 @@ import (
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/server/gateway"
 	"github.com/stavedb/stave/internal/testing/memnet"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
@@ -56,18 +57,18 @@ func TestLimits_UnauthenticatedHTTP(t *testing.T) {
 		s := testserver.NewTLSCluster(t, 1)
 		n := s.Nodes[0]
 		network := memnet.New()
-		l := must(network.Host("n1").Listen("n1:7501"))(t)
+		l := testkit.Must(network.Host("n1").Listen("n1:7501"))(t)
 		go func() { _ = n.Srv.Front.Serve(l) }() //nolint:errcheck // returns when the server closes
 		ann := s.At(n, "ann")
 		text, hash := api.NewToken("ann")
 		s.OK(ann.Grant("ann operator"))
-		must(ann.Access.AddToken(s.Ctx(), &pb.AddTokenRequest{Principal: "ann", Hash: hash, TtlMs: 600_000}))(t)
+		testkit.Must(ann.Access.AddToken(s.Ctx(), &pb.AddTokenRequest{Principal: "ann", Hash: hash, TtlMs: 600_000}))(t)
 
-		creds := must(certs.Open(certs.Files{CA: filepath.Join(s.CA.Dir, certs.CAFile)}))(t)
+		creds := testkit.Must(certs.Open(certs.Files{CA: filepath.Join(s.CA.Dir, certs.CAFile)}))(t)
 		dial := func() *tls.Conn {
 			conf := creds.Client()
 			conf.ServerName = "localhost"
-			return tls.Client(must(network.Host("client").Dial(t.Context(), "n1:7501"))(t), conf)
+			return tls.Client(testkit.Must(network.Host("client").Dial(t.Context(), "n1:7501"))(t), conf)
 		}
 		for name, tt := range map[string]struct {
 			request string

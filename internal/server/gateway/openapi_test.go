@@ -22,8 +22,8 @@ import (
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/server/gateway"
 	"github.com/stavedb/stave/internal/testing/testinflate"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
-	"github.com/stavedb/stave/internal/testing/testsize"
 )
 
 var (
@@ -114,7 +114,7 @@ func httpRequest(t *testing.T, rpc protoreflect.MethodDescriptor, message proto.
 	})
 	var body []byte
 	if method != http.MethodGet && method != http.MethodDelete {
-		body = must(protojson.MarshalOptions{UseProtoNames: true}.Marshal(m.Interface()))(t)
+		body = testkit.Must(protojson.MarshalOptions{UseProtoNames: true}.Marshal(m.Interface()))(t)
 		if rpc.Name() == "Route" {
 			body = []byte(`{"rows":[{"a":1}]}`)
 		}
@@ -130,16 +130,16 @@ func httpRequest(t *testing.T, rpc protoreflect.MethodDescriptor, message proto.
 
 // Every write has an HTTP mapping. Every mapping is documented, and a call to it matches the document.
 func TestOpenAPI_EveryOperation(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
 		for _, cmd := range testinflate.Setup() {
-			must(s.Node.Propose(s.Ctx(), cmd))(t)
+			testkit.Must(s.Node.Propose(s.Ctx(), cmd))(t)
 		}
 		calls, successes := 0, 0
 		for _, r := range testserver.AllRPCs(t, s.Node.State()) {
 			name := protoreflect.FullName(strings.ReplaceAll(r.Method[1:], "/", "."))
-			rpc := must(protoregistry.GlobalFiles.FindDescriptorByName(name))(t).(protoreflect.MethodDescriptor)
+			rpc := testkit.Must(protoregistry.GlobalFiles.FindDescriptorByName(name))(t).(protoreflect.MethodDescriptor)
 			if method, _ := gateway.HTTPRule(rpc); method == "" {
 				if rpc.Input().Fields().ByName("client") != nil {
 					t.Errorf("%s has no HTTP rule", name)
@@ -165,9 +165,9 @@ func TestOpenAPI_EveryResponseField(t *testing.T) {
 		for _, rpc := range p.Methods() {
 			for depth := range 7 {
 				for choice := range 3 {
-					m := must(protoregistry.GlobalTypes.FindMessageByName(rpc.Output().FullName()))(t).New()
+					m := testkit.Must(protoregistry.GlobalTypes.FindMessageByName(rpc.Output().FullName()))(t).New()
 					fill(m, depth, choice)
-					text := must(wire.HTTPMarshaler().Marshal(m.Interface()))(t)
+					text := testkit.Must(wire.HTTPMarshaler().Marshal(m.Interface()))(t)
 					if err := validate(text, "components", "schemas", string(rpc.Output().Name())); err != nil {
 						t.Fatalf("%s: %v\n%s", rpc.Name(), err, text)
 					}

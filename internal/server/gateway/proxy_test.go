@@ -10,6 +10,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/internal/testing/memnet"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
@@ -19,12 +20,12 @@ import (
 func TestHTTP_WatchBehindProxy(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s, network := testserver.NewNode(t, nil), memnet.New()
-		l := must(network.Host("n1").Listen("n1:7501"))(t)
+		l := testkit.Must(network.Host("n1").Listen("n1:7501"))(t)
 		go func() { _ = s.Srv.Front.Serve(l) }() //nolint:errcheck // returns when the server closes
-		c := must(network.Host("proxy").Dial(t.Context(), "n1:7501"))(t)
+		c := testkit.Must(network.Host("proxy").Dial(t.Context(), "n1:7501"))(t)
 		defer c.Close()
-		must(io.WriteString(c, "GET /v1/watch?filter.key_prefix=a HTTP/1.0\r\nHost: n1\r\nConnection: close\r\n\r\n"))(t)
-		res := must(http.ReadResponse(bufio.NewReader(c), nil))(t)
+		testkit.Must(io.WriteString(c, "GET /v1/watch?filter.key_prefix=a HTTP/1.0\r\nHost: n1\r\nConnection: close\r\n\r\n"))(t)
+		res := testkit.Must(http.ReadResponse(bufio.NewReader(c), nil))(t)
 		if res.Header.Get("X-Accel-Buffering") != "no" {
 			t.Errorf("header = %v, want X-Accel-Buffering: no", res.Header)
 		}
@@ -38,7 +39,7 @@ func TestHTTP_WatchBehindProxy(t *testing.T) {
 		for minute := range 3 {
 			for range 6 {
 				time.Sleep(10 * time.Second)
-				must(s.KV.Put(s.Ctx(), &pb.PutRequest{Key: "b"}))(t)
+				testkit.Must(s.KV.Put(s.Ctx(), &pb.PutRequest{Key: "b"}))(t)
 			}
 			if n := len(lines); n < 2 || n > 4 {
 				t.Fatalf("the watch sent %d messages in minute %d, want about 3", n, minute)
@@ -68,7 +69,7 @@ func TestHTTP_OriginBehindProxy(t *testing.T) {
 		{"opaque origin", "POST", "null", "console", "", 403},
 		{"marked by the browser", "POST", "http://ops.example.com", "console", "cross-site", 403},
 	} {
-		req := must(http.NewRequestWithContext(timeout(t, 20*time.Second), tt.method, w.base+"/v1/databases",
+		req := testkit.Must(http.NewRequestWithContext(timeout(t, 20*time.Second), tt.method, w.base+"/v1/databases",
 			strings.NewReader(`{"name":"shop","if_not_exists":true}`)))(t)
 		req.Header = http.Header{"Origin": {tt.origin}, "X-Requested-With": {tt.requestedWith}, "Sec-Fetch-Site": {tt.site}}
 		res, err := http.DefaultClient.Do(req)

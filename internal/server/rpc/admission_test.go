@@ -31,8 +31,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/admission"
 	"github.com/stavedb/stave/internal/server/rpc"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
-	"github.com/stavedb/stave/internal/testing/testsize"
 	"github.com/stavedb/stave/internal/testing/testwire"
 )
 
@@ -62,7 +62,7 @@ type hostile struct {
 }
 
 func newHostile(s *testserver.Node) *hostile {
-	c := must(s.Listener.Dial())(s.T)
+	c := testkit.Must(s.Listener.Dial())(s.T)
 	s.T.Cleanup(func() { _ = c.Close() })
 	h := &hostile{t: s.T, framer: http2.NewFramer(c, nil), next: 1}
 	go func() {
@@ -76,7 +76,7 @@ func newHostile(s *testserver.Node) *hostile {
 			}
 		}
 	}()
-	must(io.WriteString(c, http2.ClientPreface))(s.T)
+	testkit.Must(io.WriteString(c, http2.ClientPreface))(s.T)
 	h.check(h.framer.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize}))
 	return h
 }
@@ -123,17 +123,17 @@ func (h *hostile) trickle(method string, n int) {
 }
 
 func (h *hostile) request(method string, m proto.Message) {
-	data := must(proto.Marshal(m))(h.t)
+	data := testkit.Must(proto.Marshal(m))(h.t)
 	h.call(method, len(data), data)
 }
 
 // Without the memory budget, each of these attacks would make the server retain several times the
 // budget. The test measures the whole process, so it does not run in parallel with other tests.
 func TestAdmission_LimitsMemory(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	filler := make([]byte, 500_000)
 	unknownField := append([]byte{0xfa, 0x07, 0xa0, 0xc2, 0x1e}, filler...) // field 127
-	forever := must(proto.Marshal(&pb.StatusRequest{
+	forever := testkit.Must(proto.Marshal(&pb.StatusRequest{
 		Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, MinRevision: 1 << 60},
 	}))(t)
 	for name, tt := range map[string]struct {
@@ -191,14 +191,14 @@ func newBudgetedCluster(t *testing.T) (*testserver.TLSCluster, *testserver.TLSNo
 // connection.
 func checkOthersAreServed(t *testing.T, s *testserver.TLSCluster, n *testserver.TLSNode) {
 	t.Helper()
-	must(s.At(n, "bob").KV.Put(s.Ctx(), &pb.PutRequest{Key: "k", Value: make([]byte, 100_000)}))(t)
+	testkit.Must(s.At(n, "bob").KV.Put(s.Ctx(), &pb.PutRequest{Key: "k", Value: make([]byte, 100_000)}))(t)
 	tablets := s.At(n, "tablets")
-	row := must(tablets.Servers.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
+	row := testkit.Must(tablets.Servers.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
 		ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 10_000,
 	}))(t).GetServer()
-	must(must(tablets.Servers.Feed(s.Ctx(), &pb.FeedRequest{ServerId: 1, Incarnation: row.GetIncarnation()}))(t).Recv())(t)
-	must(healthpb.NewHealthClient(s.Conn(n, "")).Check(s.Ctx(), &healthpb.HealthCheckRequest{}))(t)
-	must(s.At(n, "op").Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t)
+	testkit.Must(testkit.Must(tablets.Servers.Feed(s.Ctx(), &pb.FeedRequest{ServerId: 1, Incarnation: row.GetIncarnation()}))(t).Recv())(t)
+	testkit.Must(healthpb.NewHealthClient(s.Conn(n, "")).Check(s.Ctx(), &healthpb.HealthCheckRequest{}))(t)
+	testkit.Must(s.At(n, "op").Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t)
 }
 
 // untilBusy repeats a call until it fails with BUSY, and returns that error.
@@ -219,16 +219,16 @@ func TestAdmission_WatchesDoNotLockOthersOut(t *testing.T) {
 		ann := s.At(n, "ann")
 		ctx, cancel := context.WithCancel(t.Context())
 		watch := func() error {
-			_, err := must(ann.Watch.Watch(ctx, &pb.WatchRequest{Filter: &pb.WatchFilter{Database: "d"}}))(t).Recv()
+			_, err := testkit.Must(ann.Watch.Watch(ctx, &pb.WatchRequest{Filter: &pb.WatchFilter{Database: "d"}}))(t).Recv()
 			return err
 		}
 		if err := untilBusy(t, watch); !strings.Contains(err.Error(), "calls of ann need") {
 			t.Error(err)
 		}
 		checkOthersAreServed(t, s, n)
-		must(ann.KV.Put(s.Ctx(), &pb.PutRequest{Key: "k"}))(t)
+		testkit.Must(ann.KV.Put(s.Ctx(), &pb.PutRequest{Key: "k"}))(t)
 		conditions := func() string {
-			return testserver.ConditionsText(must(s.At(n, "op").Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t).GetConditions())
+			return testserver.ConditionsText(testkit.Must(s.At(n, "op").Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t).GetConditions())
 		}
 		if c := conditions(); !strings.Contains(c, "OVERLOADED: ann") {
 			t.Errorf("unexpected conditions: %s", c)
@@ -259,7 +259,7 @@ func TestAdmission_ConnectionsDoNotLockOthersOut(t *testing.T) {
 					t.Errorf("error = %v, want it to contain %q", err, want)
 				}
 				for range rpc.MaxPending() + 10 { // connections that never start a handshake
-					c := must(n.Listener.Dial())(t)
+					c := testkit.Must(n.Listener.Dial())(t)
 					t.Cleanup(func() { _ = c.Close() })
 				}
 				checkOthersAreServed(t, s, n)
@@ -273,12 +273,12 @@ func TestAdmission_UnauthenticatedCallsDoNotLockOthersOut(t *testing.T) {
 		s, n := newBudgetedCluster(t)
 		health := healthpb.NewHealthClient(s.Conn(n, ""))
 		_ = untilBusy(t, func() error {
-			_, err := must(health.Watch(t.Context(), &healthpb.HealthCheckRequest{}))(t).Recv()
+			_, err := testkit.Must(health.Watch(t.Context(), &healthpb.HealthCheckRequest{}))(t).Recv()
 			return err
 		})
 		conn := s.Conn(n, "")
 		for range 1000 { // health checks whose request never arrives
-			must(conn.NewStream(t.Context(), &grpc.StreamDesc{ClientStreams: true}, healthpb.Health_Check_FullMethodName))(t)
+			testkit.Must(conn.NewStream(t.Context(), &grpc.StreamDesc{ClientStreams: true}, healthpb.Health_Check_FullMethodName))(t)
 		}
 		synctest.Wait()
 		checkOthersAreServed(t, s, n)
@@ -307,7 +307,7 @@ func TestAdmission_InterleavedLargeMessages(t *testing.T) {
 // must be off on the node.
 func hog(s *testserver.Node, spare int64) *admission.Reservation {
 	b := s.Srv.API.Limits().Memory
-	r := must(b.Reserve(admission.Principal{Name: "bufconn", Privileged: true}, 0, admission.High, nil))(s.T)
+	r := testkit.Must(b.Reserve(admission.Principal{Name: "bufconn", Privileged: true}, 0, admission.High, nil))(s.T)
 	r.Force(b.Capacity()*4/5 - b.Used() - spare)
 	s.T.Cleanup(r.Release)
 	return r
@@ -321,7 +321,7 @@ func TestAdmission_SharedStreamSurvives(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, smallBudget)
 		s.Fill(1)
-		commands, reads := must(s.Cluster.Commands(t.Context()))(t), must(s.Cluster.Reads(t.Context()))(t)
+		commands, reads := testkit.Must(s.Cluster.Commands(t.Context()))(t), testkit.Must(s.Cluster.Reads(t.Context()))(t)
 		send := func(want string, list ...*pb.SequencedCommand) {
 			t.Helper()
 			if err := commands.Send(&pb.CommandsRequest{Commands: list}); err != nil {
@@ -329,7 +329,7 @@ func TestAdmission_SharedStreamSurvives(t *testing.T) {
 			}
 			var got []string
 			for len(got) < len(list) {
-				for _, o := range must(commands.Recv())(t).GetOutcomes() {
+				for _, o := range testkit.Must(commands.Recv())(t).GetOutcomes() {
 					code := "ok"
 					if o.GetError() != nil {
 						code = api.CodeOf(api.ErrorFromProto(o.GetError())).String()
@@ -353,7 +353,7 @@ func TestAdmission_SharedStreamSurvives(t *testing.T) {
 		if err := reads.Send(&pb.ReadsRequest{Reads: []*pb.Read{get("k00"), get("a")}}); err != nil {
 			t.Fatal(err)
 		}
-		if o := must(reads.Recv())(t).GetOutcomes(); o[0].GetError() == nil ||
+		if o := testkit.Must(reads.Recv())(t).GetOutcomes(); o[0].GetError() == nil ||
 			!errors.Is(api.ErrorFromProto(o[0].GetError()), catalog.ErrBusy) || o[1].GetGet() == nil {
 			t.Errorf("read outcomes = %.200v, want BUSY for the first and success for the second", o)
 		}
@@ -368,7 +368,7 @@ func TestAdmission_SharedStreamSurvives(t *testing.T) {
 func TestAdmission_LargeResponseOfWrite(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, smallBudget)
-		memory := must(s.Srv.API.Limits().Memory.Reserve(admission.Principal{Name: "bufconn", Privileged: true}, 0,
+		memory := testkit.Must(s.Srv.API.Limits().Memory.Reserve(admission.Principal{Name: "bufconn", Privileged: true}, 0,
 			admission.High, nil))(t)
 		defer memory.Release()
 		hog(s, 0)
@@ -388,9 +388,9 @@ func TestAdmission_LargeResponseOfHTTPList(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, smallBudget)
 		for _, key := range strings.Split("abcdefgh", "") {
-			must(s.KV.Put(s.Ctx(), &pb.PutRequest{Key: key, Value: make([]byte, 256<<10)}))(t)
+			testkit.Must(s.KV.Put(s.Ctx(), &pb.PutRequest{Key: key, Value: make([]byte, 256<<10)}))(t)
 		}
-		memory := must(s.Srv.API.Limits().Memory.Reserve(admission.Principal{Name: "other"}, 0, admission.High, nil))(t)
+		memory := testkit.Must(s.Srv.API.Limits().Memory.Reserve(admission.Principal{Name: "other"}, 0, admission.High, nil))(t)
 		defer memory.Release()
 		for code := http.StatusOK; code != http.StatusTooManyRequests; memory.Force(1 << 20) {
 			w := httptest.NewRecorder()
@@ -407,9 +407,9 @@ func TestAdmission_LargeResponseOfHTTPList(t *testing.T) {
 func TestAdmission_StreamsReleaseMemory(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
-		commands, reads := must(s.Cluster.Commands(t.Context()))(t), must(s.Cluster.Reads(t.Context()))(t)
+		commands, reads := testkit.Must(s.Cluster.Commands(t.Context()))(t), testkit.Must(s.Cluster.Reads(t.Context()))(t)
 		for _, before := range []bool{false, true} {
-			w := must(s.Watch.Watch(t.Context(), &pb.WatchRequest{BeforeValues: before, Snapshot: true}))(t)
+			w := testkit.Must(s.Watch.Watch(t.Context(), &pb.WatchRequest{BeforeValues: before, Snapshot: true}))(t)
 			go func() {
 				for _, err := w.Recv(); err == nil; {
 					_, err = w.Recv()
@@ -431,7 +431,7 @@ func TestAdmission_StreamsReleaseMemory(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			must(s.KV.Get(s.Ctx(), get.GetGet()))(t)
+			testkit.Must(s.KV.Get(s.Ctx(), get.GetGet()))(t)
 		}
 		time.Sleep(time.Second)
 		if used := s.Srv.API.Limits().Memory.Used(); used != idle {
@@ -445,12 +445,12 @@ func TestAdmission_StreamsReleaseMemory(t *testing.T) {
 func TestAdmission_LimitsPinnedStates(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
-		must(s.Cluster.SetLimits(s.Ctx(), &pb.SetLimitsRequest{Limits: &pb.Limits{Bytes: 16 << 20}}))(t)
+		testkit.Must(s.Cluster.SetLimits(s.Ctx(), &pb.SetLimitsRequest{Limits: &pb.Limits{Bytes: 16 << 20}}))(t)
 		kv := pb.NewKVClient(s.DialFixed())
 		var lists []grpc.ServerStreamingClient[pb.ListResponse]
 		for range 4 {
 			s.Fill(70) // 7 MB
-			lists = append(lists, must(kv.List(t.Context(), &pb.ListRequest{}))(t))
+			lists = append(lists, testkit.Must(kv.List(t.Context(), &pb.ListRequest{}))(t))
 			time.Sleep(2 * rpc.PollInterval)
 		}
 		for i, want := range []bool{false, true, true, true} {
@@ -480,7 +480,7 @@ func TestAdmission_HTTP(t *testing.T) {
 			var conns []net.Conn
 			var writers sync.WaitGroup
 			for range 20 {
-				c := must(l.Dial())(t)
+				c := testkit.Must(l.Dial())(t)
 				conns = append(conns, c)
 				writers.Go(func() { _, _ = io.WriteString(c, request) })
 				time.Sleep(10 * time.Millisecond)

@@ -17,6 +17,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/server/rpc"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
@@ -43,10 +44,10 @@ func unreadStreams(t *testing.T, conn *grpc.ClientConn, from uint64) map[string]
 	t.Helper()
 	ctx := t.Context()
 	return map[string]func() (int, error){
-		"list": keysOf(must(pb.NewKVClient(conn).List(ctx, &pb.ListRequest{}))(t), func(m *pb.ListResponse) int {
+		"list": keysOf(testkit.Must(pb.NewKVClient(conn).List(ctx, &pb.ListRequest{}))(t), func(m *pb.ListResponse) int {
 			return len(m.GetKeyValues())
 		}),
-		"export": keysOf(must(pb.NewCatalogClient(conn).Export(ctx, &pb.ExportRequest{}))(t),
+		"export": keysOf(testkit.Must(pb.NewCatalogClient(conn).Export(ctx, &pb.ExportRequest{}))(t),
 			func(m *pb.ExportResponse) (n int) {
 				for _, r := range m.GetRows() {
 					if r.GetKeyValue() != nil {
@@ -55,7 +56,7 @@ func unreadStreams(t *testing.T, conn *grpc.ClientConn, from uint64) map[string]
 				}
 				return n
 			}),
-		"watch": keysOf(must(pb.NewWatchClient(conn).Watch(ctx, &pb.WatchRequest{FromRevision: &from}))(t),
+		"watch": keysOf(testkit.Must(pb.NewWatchClient(conn).Watch(ctx, &pb.WatchRequest{FromRevision: &from}))(t),
 			func(m *pb.WatchResponse) int {
 				return len(m.GetBatch().GetChanges())
 			}),
@@ -128,7 +129,7 @@ func TestOutgoing_HTTP(t *testing.T) {
 		l := bufconn.Listen(1 << 10)
 		go func() { _ = s.Srv.Front.Serve(l) }() //nolint:errcheck // returns when the server closes
 		get := func() (net.Conn, *bufio.Reader) {
-			c := must(l.DialContext(t.Context()))(t)
+			c := testkit.Must(l.DialContext(t.Context()))(t)
 			if _, err := io.WriteString(c, "GET /v1/export HTTP/1.1\r\nHost: n1\r\nConnection: close\r\n\r\n"); err != nil {
 				t.Fatal(err)
 			}

@@ -11,6 +11,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/internal/server/rpc"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
@@ -24,7 +25,7 @@ func TestConn_DiscardsFramesOfRejectedCalls(t *testing.T) {
 		const calls, frames = 10, 200
 		s := testserver.NewNode(t, smallBudget)
 		s.Put("k")
-		read := must(proto.Marshal(&pb.ReadsRequest{
+		read := testkit.Must(proto.Marshal(&pb.ReadsRequest{
 			Reads: []*pb.Read{{Read: &pb.Read_Get{Get: &pb.GetRequest{Key: "k"}}}},
 		}))(t)
 		h, filler := newHostile(s), bytes.Repeat([]byte{0xff}, rpc.MaxFrameBytes)

@@ -1,8 +1,6 @@
 package rpc_test
 
 import (
-	"testing"
-
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
@@ -12,5 +10,3 @@ var (
 	timeout  = testserver.Timeout
 	wantCode = testserver.WantCode
 )
-
-func must[T any](v T, err error) func(*testing.T) T { return testserver.Must(v, err) }

@@ -16,8 +16,8 @@ import (
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/server/rpc"
 	"github.com/stavedb/stave/internal/testing/testinflate"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
-	"github.com/stavedb/stave/internal/testing/testsize"
 )
 
 var inflateBytes = flag.Int("inflate", 32<<10, "size of inflated requests; the limit of a message is 4194304")
@@ -27,19 +27,19 @@ var inflateBytes = flag.Int("inflate", 32<<10, "size of inflated requests; the l
 // must not allocate more than the request budget of the smallest supported node. The test measures
 // the whole process, so it does not run in parallel with other tests.
 func TestAdmission_InflatedRequests(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	const budget, quota = 64 << 20, 16 << 20
 	limits := catalog.SetLimits{Limits: catalog.Limits{Bytes: quota}}
 	synctest.Test(t, func(t *testing.T) {
 		s := testserver.NewNode(t, func(c *testserver.Config) { c.RequestBytes = budget })
 		for _, cmd := range append(testinflate.Setup(), limits) {
-			must(s.Node.Propose(s.Ctx(), cmd))(t)
+			testkit.Must(s.Node.Propose(s.Ctx(), cmd))(t)
 		}
 		variants := 0
 		for _, r := range testserver.AllRPCs(t, s.Node.State()) {
 			for name, m := range testinflate.Variants(r.Base, *inflateBytes) {
 				variants++
-				data := must(proto.Marshal(m))(t)
+				data := testkit.Must(proto.Marshal(m))(t)
 				charged, rejected := rpc.Measure(m.ProtoReflect().Descriptor(), data)
 				if rejected == nil {
 					if n := testserver.Allocated(func() { decodeToCommand(data, m) }); int64(n) > 2*charged+rpc.CallBytes {
@@ -64,7 +64,7 @@ func TestAdmission_InflatedRequests(t *testing.T) {
 					t.Fatalf("%s %s: %d bytes remain charged, and the state has %d bytes", r.Method, name, used, st.Usage().Data)
 				}
 				if st.Quota() != quota { // the request has changed the state
-					must(s.Node.Propose(s.Ctx(), limits))(t)
+					testkit.Must(s.Node.Propose(s.Ctx(), limits))(t)
 				}
 			}
 		}

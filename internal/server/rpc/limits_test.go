@@ -14,6 +14,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/server/rpc"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
@@ -46,7 +47,7 @@ func TestLimits_DecodedSize(t *testing.T) {
 				err = s.Conn.Invoke(s.Ctx(), tt.method, message, &pb.WriteResponse{}, grpc.ForceCodecV2(rawCodec{}))
 				return
 			}
-			stream := must(s.Conn.NewStream(s.Ctx(), &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, tt.method,
+			stream := testkit.Must(s.Conn.NewStream(s.Ctx(), &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, tt.method,
 				grpc.ForceCodecV2(rawCodec{})))(t)
 			if err = stream.SendMsg(message); err == nil {
 				err = stream.RecvMsg(&pb.CommandsResponse{})

@@ -10,6 +10,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/server/rpc"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 	"github.com/stavedb/stave/internal/testing/testwire"
 )
@@ -17,10 +18,10 @@ import (
 func TestGRPC_InterruptedWriteIsUnknown(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		leader, follower := testserver.SlowCluster(t)
-		client := must(leader.Cluster.RegisterClient(leader.Ctx(), &pb.RegisterClientRequest{}))(t).GetClientId()
+		client := testkit.Must(leader.Cluster.RegisterClient(leader.Ctx(), &pb.RegisterClientRequest{}))(t).GetClientId()
 		put := &pb.PutRequest{Key: "k"}
 		send := func(ctx context.Context, s *testserver.Node) (*pb.CommandsResponse, error) {
-			stream := must(s.Cluster.Commands(ctx))(t)
+			stream := testkit.Must(s.Cluster.Commands(ctx))(t)
 			if err := stream.Send(&pb.CommandsRequest{
 				ClientId: client, Commands: []*pb.SequencedCommand{{Sequence: 1, Command: testwire.Command(put)}},
 			}); err != nil {
@@ -31,7 +32,7 @@ func TestGRPC_InterruptedWriteIsUnknown(t *testing.T) {
 		for _, s := range []*testserver.Node{leader, follower} {
 			_, err := s.KV.Put(timeout(t, 100*time.Millisecond), put)
 			_ = wantCode(t, err, catalog.ErrOutcomeUnknown)
-			res := must(send(timeout(t, 100*time.Millisecond), s))(t)
+			res := testkit.Must(send(timeout(t, 100*time.Millisecond), s))(t)
 			if got := res.GetOutcomes()[0]; got.GetError().GetName() != "OUTCOME_UNKNOWN" {
 				t.Errorf("stream outcome on node %s = %v, want OUTCOME_UNKNOWN", s.ID, got)
 			}

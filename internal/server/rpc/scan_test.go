@@ -9,6 +9,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
@@ -58,7 +59,7 @@ func createPartitions(s *testserver.Node, n int) (names []string) {
 		names = append(names, strconv.Itoa(i))
 	}
 	r := &pb.CreatePartitionsRequest{Table: "shop.orders", Partitions: testserver.Dts(names...)}
-	must(s.Catalog.CreatePartitions(s.Ctx(), r))(s.T)
+	testkit.Must(s.Catalog.CreatePartitions(s.Ctx(), r))(s.T)
 	return names
 }
 
@@ -101,11 +102,11 @@ func TestScan_OtherCallsDoNotWait(t *testing.T) {
 			c.event(1)
 			synctest.Wait()
 		}
-		must(s.Catalog.GetLayout(s.Ctx(), &pb.GetLayoutRequest{Table: "shop.orders", Names: names}))(t)
-		server := must(s.Placement.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
+		testkit.Must(s.Catalog.GetLayout(s.Ctx(), &pb.GetLayoutRequest{Table: "shop.orders", Names: names}))(t)
+		server := testkit.Must(s.Placement.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
 			DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 10_000,
 		}))(t).GetServer()
-		must(must(s.Placement.Feed(s.Ctx(), &pb.FeedRequest{Incarnation: server.GetIncarnation()}))(t).Recv())(t)
+		testkit.Must(testkit.Must(s.Placement.Feed(s.Ctx(), &pb.FeedRequest{Incarnation: server.GetIncarnation()}))(t).Recv())(t)
 		for range cap(slots) {
 			<-slots
 		}
@@ -120,16 +121,16 @@ func TestScan_ReleasesSlot(t *testing.T) {
 		s.OrdersTable(1)
 		s.Fill(10)
 		unread, none := s.DialFixed(), &pb.WatchFilter{KeyPrefix: "none"}
-		must(pb.NewKVClient(unread).List(s.Ctx(), &pb.ListRequest{}))(t)
-		must(pb.NewWatchClient(unread).Watch(s.Ctx(), &pb.WatchRequest{Snapshot: true}))(t)
-		must(must(s.Watch.Watch(s.Ctx(), &pb.WatchRequest{Snapshot: true, Filter: none}))(t).Recv())(t)
-		must(s.Catalog.ListTables(s.Ctx(), &pb.ListTablesRequest{Database: "missing"}))(t)
+		testkit.Must(pb.NewKVClient(unread).List(s.Ctx(), &pb.ListRequest{}))(t)
+		testkit.Must(pb.NewWatchClient(unread).Watch(s.Ctx(), &pb.WatchRequest{Snapshot: true}))(t)
+		testkit.Must(testkit.Must(s.Watch.Watch(s.Ctx(), &pb.WatchRequest{Snapshot: true, Filter: none}))(t).Recv())(t)
+		testkit.Must(s.Catalog.ListTables(s.Ctx(), &pb.ListTablesRequest{Database: "missing"}))(t)
 		layout := &pb.GetLayoutRequest{Table: "shop.orders", Names: createPartitions(s, server.FreeWork)}
-		reads := must(s.Cluster.Reads(s.Ctx()))(t)
+		reads := testkit.Must(s.Cluster.Reads(s.Ctx()))(t)
 		if err := reads.Send(&pb.ReadsRequest{Reads: []*pb.Read{{Read: &pb.Read_Layout{Layout: layout}}}}); err != nil {
 			t.Fatal(err)
 		}
-		must(reads.Recv())(t)
+		testkit.Must(reads.Recv())(t)
 		if synctest.Wait(); s.Srv.API.Scans() > 0 {
 			t.Errorf("%d slots are held, want none", s.Srv.API.Scans())
 		}

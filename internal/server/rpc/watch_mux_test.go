@@ -16,6 +16,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/server/rpc"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
@@ -28,7 +29,7 @@ type muxClient struct {
 }
 
 func newMuxClient(ctx context.Context, t *testing.T, c pb.WatchClient) *muxClient {
-	return &muxClient{t: t, stream: must(c.Watches(ctx))(t), outputs: map[uint64][]*pb.WatchOutput{}}
+	return &muxClient{t: t, stream: testkit.Must(c.Watches(ctx))(t), outputs: map[uint64][]*pb.WatchOutput{}}
 }
 
 func (c *muxClient) send(controls ...*pb.WatchControl) {
@@ -49,7 +50,7 @@ func (c *muxClient) next(id uint64) *pb.WatchOutput {
 	c.t.Helper()
 	for len(c.outputs[id]) == 0 {
 		c.messages++
-		for _, o := range must(c.stream.Recv())(c.t).GetOutputs() {
+		for _, o := range testkit.Must(c.stream.Recv())(c.t).GetOutputs() {
 			c.outputs[o.GetId()] = append(c.outputs[o.GetId()], o)
 		}
 	}
@@ -259,7 +260,7 @@ func TestWatches_Limits(t *testing.T) {
 				separate := -1
 				untilBusy(t, func() error {
 					separate++
-					_, err := must(s.Watch.Watch(ctx, request))(t).Recv()
+					_, err := testkit.Must(s.Watch.Watch(ctx, request))(t).Recv()
 					return err
 				})
 				cancel()
@@ -316,7 +317,7 @@ func TestWatches_UnreadStream(t *testing.T) {
 func TestWatches_ReleasePinnedState(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
-		must(s.Cluster.SetLimits(s.Ctx(), &pb.SetLimitsRequest{Limits: &pb.Limits{Bytes: 16 << 20}}))(t)
+		testkit.Must(s.Cluster.SetLimits(s.Ctx(), &pb.SetLimitsRequest{Limits: &pb.Limits{Bytes: 16 << 20}}))(t)
 		unread := pb.NewWatchClient(s.DialFixed())
 		for range 4 {
 			s.Fill(70) // 7 MB

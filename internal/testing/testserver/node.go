@@ -29,6 +29,7 @@ import (
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/server"
 	"github.com/stavedb/stave/internal/testing/memnet"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -231,17 +232,6 @@ func LeaderOf(t *testing.T, nodes []*Node) (leader *Node, followers []*Node) {
 	return leader, followers
 }
 
-// Must returns a function that fails the test if err is not nil, and returns v otherwise.
-func Must[T any](v T, err error) func(t *testing.T) T {
-	return func(t *testing.T) T {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-		return v
-	}
-}
-
 // WantCode checks that err has the given code, and returns the error as clients see it.
 func WantCode(t *testing.T, err error, code catalog.Code) error {
 	t.Helper()
@@ -255,8 +245,8 @@ func WantCode(t *testing.T, err error, code catalog.Code) error {
 // OrdersTable creates a database and the partitioned table "shop.orders".
 func (s *Node) OrdersTable(buckets int32) *pb.Table {
 	s.T.Helper()
-	Must(s.Catalog.CreateDatabase(s.Ctx(), &pb.CreateDatabaseRequest{Name: "shop", IfNotExists: true}))(s.T)
-	r := Must(s.Catalog.CreateTable(s.Ctx(), &pb.CreateTableRequest{
+	testkit.Must(s.Catalog.CreateDatabase(s.Ctx(), &pb.CreateDatabaseRequest{Name: "shop", IfNotExists: true}))(s.T)
+	r := testkit.Must(s.Catalog.CreateTable(s.Ctx(), &pb.CreateTableRequest{
 		Table: "shop.orders", Columns: []*pb.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
 		PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"}, Buckets: &buckets,
 	}))(s.T)
@@ -276,14 +266,14 @@ func Dts(values ...string) []*structpb.Struct {
 func (s *Node) Fill(n int) {
 	s.T.Helper()
 	for i := range n {
-		Must(s.KV.Put(s.Ctx(), &pb.PutRequest{Key: fmt.Sprintf("k%02d", i), Value: make([]byte, 100_000)}))(s.T)
+		testkit.Must(s.KV.Put(s.Ctx(), &pb.PutRequest{Key: fmt.Sprintf("k%02d", i), Value: make([]byte, 100_000)}))(s.T)
 	}
 }
 
 // Put writes a key and returns the revision.
 func (s *Node) Put(key string) uint64 {
 	s.T.Helper()
-	return Must(s.KV.Put(s.Ctx(), &pb.PutRequest{Key: key}))(s.T).GetResult().GetRevision()
+	return testkit.Must(s.KV.Put(s.Ctx(), &pb.PutRequest{Key: key}))(s.T).GetResult().GetRevision()
 }
 
 // SlowCluster starts a cluster in which a commit takes 150 ms. It returns the leader and a
@@ -341,13 +331,13 @@ func (s *Node) ServiceNames() (names []string) {
 	s.T.Helper()
 	ctx, cancel := context.WithCancel(s.Ctx())
 	defer cancel()
-	stream := Must(reflectionpb.NewServerReflectionClient(s.Conn).ServerReflectionInfo(ctx))(s.T)
+	stream := testkit.Must(reflectionpb.NewServerReflectionClient(s.Conn).ServerReflectionInfo(ctx))(s.T)
 	if err := stream.Send(&reflectionpb.ServerReflectionRequest{
 		MessageRequest: &reflectionpb.ServerReflectionRequest_ListServices{},
 	}); err != nil {
 		s.T.Fatal(err)
 	}
-	for _, service := range Must(stream.Recv())(s.T).GetListServicesResponse().GetService() {
+	for _, service := range testkit.Must(stream.Recv())(s.T).GetListServicesResponse().GetService() {
 		names = append(names, service.GetName())
 	}
 	return names
@@ -357,7 +347,7 @@ func (s *Node) ServiceNames() (names []string) {
 // buffer the whole response, and the server would never block.
 func (s *Node) DialFixed() *grpc.ClientConn {
 	s.T.Helper()
-	conn := Must(s.Srv.API.DialGateway(grpc.WithStaticStreamWindowSize(1<<16), grpc.WithStaticConnWindowSize(1<<20)))(s.T)
+	conn := testkit.Must(s.Srv.API.DialGateway(grpc.WithStaticStreamWindowSize(1<<16), grpc.WithStaticConnWindowSize(1<<20)))(s.T)
 	s.T.Cleanup(func() { _ = conn.Close() }) //nolint:errcheck // the test is over
 	return conn
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/server"
 	"github.com/stavedb/stave/internal/testing/testinflate"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // RPC pairs an API method with a valid request for that method.
@@ -32,12 +33,12 @@ func AllRPCs(t *testing.T, st *state.State) (out []RPC) {
 		"table": testinflate.WideTable, "database": testinflate.Database, "key": testinflate.Key, "name": "a",
 	}
 	for _, s := range server.Services {
-		methods := Must(protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(s.ServiceName)))(t).(protoreflect.ServiceDescriptor).Methods()
+		methods := testkit.Must(protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(s.ServiceName)))(t).(protoreflect.ServiceDescriptor).Methods()
 		for i := range methods.Len() {
 			m := methods.Get(i)
 			r := RPC{
 				"/" + s.ServiceName + "/" + string(m.Name()),
-				Must(protoregistry.GlobalTypes.FindMessageByName(m.Input().FullName()))(t).New().Interface(),
+				testkit.Must(protoregistry.GlobalTypes.FindMessageByName(m.Input().FullName()))(t).New().Interface(),
 			}
 			if w, ok := writes[reflect.TypeOf(r.Base)]; ok {
 				out = append(out, RPC{r.Method, w})

@@ -27,6 +27,7 @@ import (
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/server"
 	"github.com/stavedb/stave/internal/testing/memnet"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -97,12 +98,12 @@ func NewTLSCluster(t *testing.T, size int, tune ...func(*Config)) *TLSCluster {
 	ids := []string{"n1", "n2", "n3"}[:size]
 	for _, id := range ids {
 		peers[id] = raftAddr(id, size)
-		Must(s.CA.Node(id, []string{id}))(t)
+		testkit.Must(s.CA.Node(id, []string{id}))(t)
 	}
 	opened := make(chan *raftnode.Node, size)
 	dir := t.TempDir()
 	for _, id := range ids {
-		own := Must(certs.Open(certs.InDir(filepath.Join(s.CA.Dir, id))))(t)
+		own := testkit.Must(certs.Open(certs.InDir(filepath.Join(s.CA.Dir, id))))(t)
 		cfg := raftnode.Config{
 			ID: id, Dir: filepath.Join(dir, id), RaftAddr: peers[id], InitialCluster: peers, Network: s.Net.Host(id),
 			APIAddr: id + ":7401", TLS: own, Logger: testLog(),
@@ -193,9 +194,9 @@ func (s *TLSCluster) clientTLS(name string) *tls.Config {
 	if name == "" {
 		files = certs.Files{CA: filepath.Join(s.CA.Dir, certs.CAFile)}
 	} else if _, err := certs.Open(files); err != nil {
-		Must(s.CA.Client(name))(s.T)
+		testkit.Must(s.CA.Client(name))(s.T)
 	}
-	conf := Must(certs.Open(files))(s.T).Client()
+	conf := testkit.Must(certs.Open(files))(s.T).Client()
 	conf.ServerName = "localhost"
 	return conf
 }
@@ -209,19 +210,19 @@ func (s *TLSCluster) Get(n *TLSNode, name, token, path string) (status int, body
 		TLSClientConfig: s.clientTLS(name), DisableKeepAlives: true,
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) { return l.DialContext(ctx) },
 	}
-	r := Must(http.NewRequestWithContext(s.Ctx(), http.MethodGet, "https://localhost"+path, nil))(s.T)
+	r := testkit.Must(http.NewRequestWithContext(s.Ctx(), http.MethodGet, "https://localhost"+path, nil))(s.T)
 	if token != "" {
 		r.Header.Set("Authorization", "Bearer "+token)
 	}
-	res := Must(transport.RoundTrip(r))(s.T)
+	res := testkit.Must(transport.RoundTrip(r))(s.T)
 	defer res.Body.Close() //nolint:errcheck // the body is fully read
-	return res.StatusCode, string(Must(io.ReadAll(res.Body))(s.T))
+	return res.StatusCode, string(testkit.Must(io.ReadAll(res.Body))(s.T))
 }
 
 // Conn connects to a member as the named principal.
 func (s *TLSCluster) Conn(n *TLSNode, name string, opts ...grpc.DialOption) *grpc.ClientConn {
 	s.T.Helper()
-	conn := Must(grpc.NewClient("passthrough:///localhost",
+	conn := testkit.Must(grpc.NewClient("passthrough:///localhost",
 		append(opts, grpc.WithTransportCredentials(credentials.NewTLS(s.clientTLS(name))),
 			grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
 				return n.Listener.DialContext(ctx)

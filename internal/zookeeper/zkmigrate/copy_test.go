@@ -15,6 +15,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 func wantCopy(t *testing.T, from, to *node, path string, exact bool) {
@@ -27,15 +28,15 @@ func wantCopy(t *testing.T, from, to *node, path string, exact bool) {
 func TestCopy_PreservesTree(t *testing.T) {
 	inBothDirections(t, func(t *testing.T, run direction, from, to *node, exact bool) {
 		from.fill(znode.MaxDataBytes)
-		if r := must(run(t.Context(), from, to, options("/")))(t); r.Znodes != 10 || r.Written != 10 {
+		if r := testkit.Must(run(t.Context(), from, to, options("/")))(t); r.Znodes != 10 || r.Written != 10 {
 			t.Errorf("report = %+v, want 10 znodes, all written", r)
 		}
 		wantCopy(t, from, to, "/", exact)
-		if r := must(run(t.Context(), from, to, options("/")))(t); r.Written != 0 {
+		if r := testkit.Must(run(t.Context(), from, to, options("/")))(t); r.Written != 0 {
 			t.Errorf("the second copy wrote %d znodes, want 0", r.Written)
 		}
 		to.edit(func(c *zk.Conn) {
-			if path := must(c.Create("/app/queue/item-", nil, zk.FlagSequence, open))(t); path != "/app/queue/item-0000001502" {
+			if path := testkit.Must(c.Create("/app/queue/item-", nil, zk.FlagSequence, open))(t); path != "/app/queue/item-0000001502" {
 				t.Errorf("the next sequential znode is %s, want sequence number 1502", path)
 			}
 		})
@@ -48,8 +49,8 @@ func TestCopy_Subtree(t *testing.T) {
 	inBothDirections(t, func(t *testing.T, run direction, from, to *node, exact bool) {
 		from.fill(1)
 		to.create("/unrelated")
-		must(run(t.Context(), from, to, options("/app/queue")))(t)
-		must(run(t.Context(), from, to, options("/app/private")))(t)
+		testkit.Must(run(t.Context(), from, to, options("/app/queue")))(t)
+		testkit.Must(run(t.Context(), from, to, options("/app/private")))(t)
 		wantCopy(t, from, to, "/app/queue", exact)
 		wantCopy(t, from, to, "/app/private", exact)
 		if got := to.dump("/", false); len(got) != 7 {
@@ -65,13 +66,13 @@ func TestCopy_Subtree(t *testing.T) {
 func TestToStave_ZxidsContinue(t *testing.T) {
 	t.Parallel()
 	from, to := newNodes(t)
-	must(from.stave.Client.Do(t.Context(), catalog.ImportZnodes{Zxid: 5 << 32}))(t)
+	testkit.Must(from.stave.Client.Do(t.Context(), catalog.ImportZnodes{Zxid: 5 << 32}))(t)
 	from.create("/app", "/lock")
-	token := must(from.stave.get(t.Context(), "/lock", false))(t).stat.Czxid
-	from.edit(func(c *zk.Conn) { must(c.Multi(&zk.DeleteRequest{Path: "/lock"}))(t) })
-	must(toStave(t.Context(), from, to, options("/app")))(t)
+	token := testkit.Must(from.stave.get(t.Context(), "/lock", false))(t).stat.Czxid
+	from.edit(func(c *zk.Conn) { testkit.Must(c.Multi(&zk.DeleteRequest{Path: "/lock"}))(t) })
+	testkit.Must(toStave(t.Context(), from, to, options("/app")))(t)
 	to.create("/lock")
-	if got := must(to.stave.get(t.Context(), "/lock", false))(t).stat.Czxid; got <= token {
+	if got := testkit.Must(to.stave.get(t.Context(), "/lock", false))(t).stat.Czxid; got <= token {
 		t.Errorf("the new lock has zxid %#x, want more than %#x", got, token)
 	}
 }
@@ -114,7 +115,7 @@ func TestToZooKeeper_ResumesAfterEveryWrite(t *testing.T) {
 	for attempt := 1; ; attempt++ {
 		writes.Store(0)
 		// List the address twice, so that the client reconnects without pausing.
-		k := must(DialZooKeeper(t.Context(), []string{addr, addr}, Credentials{Digests: []string{credentials}}))(t)
+		k := testkit.Must(DialZooKeeper(t.Context(), []string{addr, addr}, Credentials{Digests: []string{credentials}}))(t)
 		_, err := ToZooKeeper(t.Context(), from.stave, k, options("/"))
 		if k.Close(); err == nil && attempt > 15 {
 			break
@@ -129,15 +130,15 @@ func TestCopy_RejectsSourceInUse(t *testing.T) {
 	inBothDirections(t, func(t *testing.T, run direction, from, to *node, _ bool) {
 		from.create("/app", "/app/a")
 		from.edit(func(c *zk.Conn) {
-			must(c.Create("/app/leader", nil, zk.FlagEphemeral, open))(t)
+			testkit.Must(c.Create("/app/leader", nil, zk.FlagEphemeral, open))(t)
 			_, err := run(t.Context(), from, to, options("/app"))
 			wantError(t, err, catalog.ErrZnodeConflict, "ephemeral znode /app/leader")
 		})
 		c := from.dial().conn
 		for _, change := range []func(){
-			func() { must(c.Set("/app/a", []byte{}, -1))(t) },
-			func() { must(c.SetACL("/app/a", open, -1))(t) },
-			func() { must(c.Create("/app/a/b", nil, 0, open))(t) },
+			func() { testkit.Must(c.Set("/app/a", []byte{}, -1))(t) },
+			func() { testkit.Must(c.SetACL("/app/a", open, -1))(t) },
+			func() { testkit.Must(c.Create("/app/a/b", nil, 0, open))(t) },
 		} {
 			_, err := run(t.Context(), from, to, after(options("/app"), "read source", change))
 			wantError(t, err, catalog.ErrZnodeConflict, "the source is changing: znode /app/a")
@@ -145,7 +146,7 @@ func TestCopy_RejectsSourceInUse(t *testing.T) {
 		if got := to.dump("/app", false); len(got) > 0 {
 			t.Errorf("the target contains %q after the rejected copies, want nothing written", got)
 		}
-		_, err := run(t.Context(), from, to, after(options("/app"), "write", func() { must(c.Set("/app", nil, -1))(t) }))
+		_, err := run(t.Context(), from, to, after(options("/app"), "write", func() { testkit.Must(c.Set("/app", nil, -1))(t) }))
 		wantError(t, err, catalog.ErrZnodeConflict, "delete the outdated copy")
 	})
 }
@@ -154,14 +155,14 @@ func TestCopy_RejectsUnrelatedTarget(t *testing.T) {
 	inBothDirections(t, func(t *testing.T, run direction, from, to *node, _ bool) {
 		from.create("/extra", "/data", "/version", "/acl")
 		for _, path := range []string{"/extra", "/data", "/version", "/acl"} {
-			must(run(t.Context(), from, to, options(path)))(t)
+			testkit.Must(run(t.Context(), from, to, options(path)))(t)
 		}
 		from.create("/new")
 		to.edit(func(c *zk.Conn) {
-			must(c.Set("/data", []byte("other"), -1))(t)
-			must(c.Set("/version", []byte{}, -1))(t)
-			must(c.SetACL("/acl", private, -1))(t)
-			must(c.Create("/extra/child", nil, 0, open))(t)
+			testkit.Must(c.Set("/data", []byte("other"), -1))(t)
+			testkit.Must(c.Set("/version", []byte{}, -1))(t)
+			testkit.Must(c.SetACL("/acl", private, -1))(t)
+			testkit.Must(c.Create("/extra/child", nil, 0, open))(t)
 		})
 		before := to.dump("/", true)
 		for path, text := range map[string]string{
@@ -180,7 +181,7 @@ func TestCopy_VerifiesTarget(t *testing.T) {
 	inBothDirections(t, func(t *testing.T, run direction, from, to *node, _ bool) {
 		from.create("/app", "/app/a")
 		_, err := run(t.Context(), from, to, after(options("/app"), "write", func() {
-			to.edit(func(c *zk.Conn) { must(c.Set("/app/a", []byte("other"), -1))(t) })
+			to.edit(func(c *zk.Conn) { testkit.Must(c.Set("/app/a", []byte("other"), -1))(t) })
 		}))
 		wantError(t, err, catalog.ErrZnodeConflict, "verification failed: znode /app/a")
 	})
@@ -222,8 +223,8 @@ func TestToZooKeeper_RejectsDataAboveMaxBuffer(t *testing.T) {
 	if got := to.dump("/app", false); len(got) > 0 {
 		t.Errorf("the target contains %q after the rejected copy, want nothing written", got)
 	}
-	from.edit(func(c *zk.Conn) { must(c.Set("/app/big", make([]byte, fits), -1))(t) })
-	must(ToZooKeeper(t.Context(), from.stave, dial(t, addr, credentials), options("/app")))(t)
+	from.edit(func(c *zk.Conn) { testkit.Must(c.Set("/app/big", make([]byte, fits), -1))(t) })
+	testkit.Must(ToZooKeeper(t.Context(), from.stave, dial(t, addr, credentials), options("/app")))(t)
 }
 
 func TestToZooKeeper_ReportsLosses(t *testing.T) {
@@ -232,12 +233,12 @@ func TestToZooKeeper_ReportsLosses(t *testing.T) {
 	from.fill(1)
 	from.create("/zookeeper/quota/app")
 	from.edit(func(c *zk.Conn) {
-		must(c.CreateContainer("/container", nil, zk.FlagContainer, open))(t)
-		must(c.CreateTTL("/ttl", nil, zk.FlagTTL, open, time.Hour))(t)
+		testkit.Must(c.CreateContainer("/container", nil, zk.FlagContainer, open))(t)
+		testkit.Must(c.CreateTTL("/ttl", nil, zk.FlagTTL, open, time.Hour))(t)
 	})
 	o := options("/")
 	o.MaxReplay = 1000
-	got := fmt.Sprint(must(toZooKeeper(t.Context(), from, to, o))(t).NotPreserved)
+	got := fmt.Sprint(testkit.Must(toZooKeeper(t.Context(), from, to, o))(t).NotPreserved)
 	for _, want := range []string{
 		"all zxids are new", "times", "[/container /ttl]", "[/zookeeper/quota/app]",
 		"limit of 1000 [/app: version 1000 instead of 1500 /app/queue: sequence counter 1000 instead of 1502]",
@@ -247,6 +248,6 @@ func TestToZooKeeper_ReportsLosses(t *testing.T) {
 		}
 	}
 	// A second copy with a higher limit raises the counters fully.
-	must(toZooKeeper(t.Context(), from, to, options("/")))(t)
+	testkit.Must(toZooKeeper(t.Context(), from, to, options("/")))(t)
 	wantCopy(t, from, to, "/app", false)
 }

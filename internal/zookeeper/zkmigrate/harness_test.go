@@ -18,8 +18,7 @@ import (
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/testing/testdir"
-	"github.com/stavedb/stave/internal/testing/testport"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 const credentials = "ann:password"
@@ -28,18 +27,8 @@ func TestMain(m *testing.M) {
 	if err := flag.Set("test.parallel", "16"); err != nil { // the tests mostly wait
 		panic(err)
 	}
-	testdir.InMemory()
+	testkit.TempDirInMemory()
 	m.Run()
-}
-
-func must[T any](v T, err error) func(*testing.T) T {
-	return func(t *testing.T) T {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-		return v
-	}
 }
 
 // node is a one-node Stave cluster. Its ZooKeeper listener stands in for ZooKeeper. The tests in
@@ -60,7 +49,7 @@ func newNodes(t *testing.T, configure ...func(*stave.ZooKeeperConfig)) (from, to
 	var errs [2]error
 	var group sync.WaitGroup
 	for i := range servers {
-		addrs := testport.Addrs(t, 3)
+		addrs := testkit.Addrs(t, 3)
 		cfg := stave.Config{
 			Dir: t.TempDir(), RaftAddr: addrs[0], APIAddr: addrs[1], ZooKeeper: stave.ZooKeeperConfig{Addr: addrs[2]},
 			Logger: slog.New(slog.DiscardHandler),
@@ -72,7 +61,7 @@ func newNodes(t *testing.T, configure ...func(*stave.ZooKeeperConfig)) (from, to
 	}
 	group.Wait()
 	started := func(i int) *node {
-		s := must(servers[i], errs[i])(t)
+		s := testkit.Must(servers[i], errs[i])(t)
 		t.Cleanup(func() {
 			if err := s.Close(); err != nil {
 				t.Error(err)
@@ -88,7 +77,7 @@ func (n *node) dial() *ZooKeeper { return dial(n.t, n.addr, credentials) }
 
 func dial(t *testing.T, addr string, credentials ...string) *ZooKeeper {
 	t.Helper()
-	k := must(DialZooKeeper(t.Context(), []string{addr}, Credentials{Digests: credentials}))(t)
+	k := testkit.Must(DialZooKeeper(t.Context(), []string{addr}, Credentials{Digests: credentials}))(t)
 	t.Cleanup(k.Close)
 	return k
 }
@@ -109,7 +98,7 @@ var (
 func (n *node) create(paths ...string) {
 	n.edit(func(c *zk.Conn) {
 		for _, path := range paths {
-			must(c.Create(path, []byte{}, 0, open))(n.t)
+			testkit.Must(c.Create(path, []byte{}, 0, open))(n.t)
 		}
 	})
 }
@@ -119,21 +108,21 @@ func (n *node) fill(bigBytes int) {
 	t := n.t
 	n.create("/app", "/app/queue", "/app/queue/copy", "/app/empty", "/other", "/deleted")
 	n.edit(func(c *zk.Conn) {
-		must(c.Create("/app/null", nil, 0, open))(t)
-		must(c.Create("/app/private", []byte("secret"), 0, private))(t)
-		must(c.SetACL("/app/private", private, 0))(t)
-		must(c.SetACL("/app/private", private, 1))(t)
-		must(c.Create("/app/big", nil, 0, open))(t)
-		must(c.Set("/app/big", []byte(strings.Repeat("0123456", bigBytes)[:bigBytes]), 0))(t)
-		must(c.Set("/", []byte("root"), 0))(t)
-		must(c.SetACL("/", private, 0))(t)
+		testkit.Must(c.Create("/app/null", nil, 0, open))(t)
+		testkit.Must(c.Create("/app/private", []byte("secret"), 0, private))(t)
+		testkit.Must(c.SetACL("/app/private", private, 0))(t)
+		testkit.Must(c.SetACL("/app/private", private, 1))(t)
+		testkit.Must(c.Create("/app/big", nil, 0, open))(t)
+		testkit.Must(c.Set("/app/big", []byte(strings.Repeat("0123456", bigBytes)[:bigBytes]), 0))(t)
+		testkit.Must(c.Set("/", []byte("root"), 0))(t)
+		testkit.Must(c.SetACL("/", private, 0))(t)
 		ops := []any{&zk.DeleteRequest{Path: "/deleted"}}
 		for i := range 1500 { // too many changes to replay in one transaction
 			ops = append(ops, &zk.SetDataRequest{Path: "/app", Data: fmt.Append(nil, i), Version: -1},
 				&zk.CreateRequest{Path: "/app/queue/n", Acl: open}, &zk.DeleteRequest{Path: "/app/queue/n"})
 		}
-		must(c.Multi(ops...))(t)
-		must(c.Create("/app/queue/item-", []byte("item"), zk.FlagSequence, open))(t)
+		testkit.Must(c.Multi(ops...))(t)
+		testkit.Must(c.Create("/app/queue/item-", []byte("item"), zk.FlagSequence, open))(t)
 	})
 }
 
@@ -216,7 +205,7 @@ func wantError(t *testing.T, err error, code catalog.Code, text string) {
 // proxy starts a proxy for addr and returns the proxy's address. If the allow callback returns
 // false for a request, the proxy drops the request and closes the connection.
 func proxy(t *testing.T, addr string, allow func(request []byte) bool) string {
-	l := must(net.Listen("tcp", "127.0.0.1:0"))(t)
+	l := testkit.Must(net.Listen("tcp", "127.0.0.1:0"))(t)
 	var group sync.WaitGroup
 	t.Cleanup(func() {
 		l.Close()

@@ -18,8 +18,7 @@ import (
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
-	"github.com/stavedb/stave/internal/testing/testport"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/zookeeper/zkdata"
 	"github.com/stavedb/stave/stavetest"
 )
@@ -30,29 +29,29 @@ func loaded(t *testing.T, to *Stave) *migration {
 	m, _, err := loadMigration(t.Context(), to, MigrateOptions{
 		ImportOptions: ImportOptions{Log: t.Logf}, From: []string{"zk:2181"},
 	})
-	return must(m, err)(t)
+	return testkit.Must(m, err)(t)
 }
 
 func TestClaim_KeepsTheRecordOfANewerFence(t *testing.T) {
 	inCluster(t, func(t *testing.T, _ *stavetest.Cluster, to *Stave) {
 		first, second := loaded(t, to), loaded(t, to) // the second one reads a snapshot, or waits at its prompt
 		first.source = sourceRecord{From: first.o.From, Fenced: true}
-		must(0, sequence(t.Context(), first.claim, first.flushAll))(t)
+		testkit.Must(0, sequence(t.Context(), first.claim, first.flushAll))(t)
 		err := sequence(t.Context(), second.claim, second.flushAll)
 		if !loaded(t, to).source.Fenced {
 			t.Fatal("Stave has forgotten the fence, so no command can finish or remove it")
 		}
 		wantError(t, err, catalog.ErrVersionConflict, "cut-over")
-		must(0, first.flushAndStop(t.Context()))(t)
+		testkit.Must(0, first.flushAndStop(t.Context()))(t)
 	})
 }
 
 func TestFinish_IsNotConfusedWithAnotherCommandsStep(t *testing.T) {
 	inCluster(t, func(t *testing.T, _ *stavetest.Cluster, to *Stave) {
 		first, second := loaded(t, to), loaded(t, to)
-		must(0, sequence(t.Context(), first.claim, first.flushAndStop))(t)
+		testkit.Must(0, sequence(t.Context(), first.claim, first.flushAndStop))(t)
 		second.token = first.token // a command that only has to finish does not claim the import
-		must(0, first.flushAndStop(t.Context()))(t)
+		testkit.Must(0, first.flushAndStop(t.Context()))(t)
 		if s, err := second.serve(t.Context()); !errors.Is(err, errTakenOver) {
 			t.Errorf("serve() = %+v, %v; want an error, because Stave does not serve", s, err)
 		}
@@ -75,7 +74,7 @@ type fakeSource struct {
 
 func newFakeSource(t *testing.T) *fakeSource {
 	t.Parallel()
-	addrs := testport.Addrs(t, 7)
+	addrs := testkit.Addrs(t, 7)
 	z := &fakeSource{t: t, client: addrs[0], quorum: addrs[1], election: addrs[2], epoch: 1 << 32}
 	for i := 1; i < len(addrs); i += 2 {
 		_, port, _ := net.SplitHostPort(addrs[i+1])
@@ -87,12 +86,12 @@ func newFakeSource(t *testing.T) *fakeSource {
 	// With this record, and while the client port is closed, the command needs no session.
 	r := newReplica(z.to, t.Logf)
 	r.source = sourceRecord{From: []string{z.client}, Config: z.config, Manual: "this is a test"}
-	must(0, sequence(t.Context(), r.claim, r.flushAll))(t)
+	testkit.Must(0, sequence(t.Context(), r.claim, r.flushAll))(t)
 	return z
 }
 
 func (z *fakeSource) listen(addr string, handle func(net.Conn)) (stop func()) {
-	l := must(net.Listen("tcp", addr))(z.t)
+	l := testkit.Must(net.Listen("tcp", addr))(z.t)
 	ctx, cancel := context.WithCancel(z.t.Context())
 	go func() {
 		for conn, err := l.Accept(); err == nil; conn, err = l.Accept() {
@@ -161,7 +160,7 @@ func (z *fakeSource) options(at map[string]func()) MigrateOptions {
 func TestMigrate_WaitsForALeaderWhoseElectionPortIsUnreachable(t *testing.T) {
 	z := newFakeSource(t)
 	var stopped atomic.Bool
-	must(Migrate(t.Context(), z.to, z.options(map[string]func(){"step 2": func() {
+	testkit.Must(Migrate(t.Context(), z.to, z.options(map[string]func(){"step 2": func() {
 		time.AfterFunc(2*time.Second, func() { stopped.Store(true); z.stopLeader() })
 	}})))(t)
 	if !stopped.Load() {
@@ -172,14 +171,14 @@ func TestMigrate_WaitsForALeaderWhoseElectionPortIsUnreachable(t *testing.T) {
 func TestConfirm_FenceNeedsAMajorityOfElectionPorts(t *testing.T) {
 	z := newFakeSource(t)
 	m, _, err := loadMigration(t.Context(), z.to, z.options(nil))
-	must(m, err)(t).source.Manual = ""
+	testkit.Must(m, err)(t).source.Manual = ""
 	for _, voter := range m.ensemble.voters[:2] {
 		if err := m.confirm(t.Context()); err == nil || !strings.Contains(err.Error(), voter.election) {
 			t.Fatalf("confirm() = %v, want an error that names %s", err, voter.election)
 		}
 		z.listen(voter.election, func(net.Conn) {})
 	}
-	must(0, m.confirm(t.Context()))(t)
+	testkit.Must(0, m.confirm(t.Context()))(t)
 }
 
 func TestMigrate_ResumesWithTransactionsFromAfterTheInterruption(t *testing.T) {
@@ -189,7 +188,7 @@ func TestMigrate_ResumesWithTransactionsFromAfterTheInterruption(t *testing.T) {
 		t.Fatal("the command was not interrupted")
 	}
 	z.openSession() // a client was not blocked
-	if s := must(Migrate(t.Context(), z.to, z.options(map[string]func(){"step 2": z.stopLeader})))(t); s.Sessions != 2 {
+	if s := testkit.Must(Migrate(t.Context(), z.to, z.options(map[string]func(){"step 2": z.stopLeader})))(t); s.Sessions != 2 {
 		t.Errorf("Stave serves %d sessions, but ZooKeeper has acknowledged 2", s.Sessions)
 	}
 }
@@ -204,7 +203,7 @@ func TestMigrate_DoesNotCallAServingEnsembleMigrated(t *testing.T) {
 			}
 			z.mu.Unlock()
 			for range 2 {
-				must(Migrate(t.Context(), z.to, z.options(map[string]func(){"step 2": z.stopLeader})))(t)
+				testkit.Must(Migrate(t.Context(), z.to, z.options(map[string]func(){"step 2": z.stopLeader})))(t)
 			}
 			z.listen(z.quorum, z.lead)                                       // a rollback, or an accidental restart
 			if _, err := Migrate(t.Context(), z.to, z.options(nil)); empty { // a new migration starts with a session
@@ -222,7 +221,7 @@ func TestImport_FillsAClusterThatWasEmptied(t *testing.T) {
 		tree.PutSession(1<<56, 10_000)
 		tree.Put("/held", &zkdata.Node{ACL: openACL, Owner: 1 << 56})
 		for range 2 {
-			must(Import(t.Context(), tree, to, ImportOptions{Log: t.Logf}))(t)
+			testkit.Must(Import(t.Context(), tree, to, ImportOptions{Log: t.Logf}))(t)
 			wantTree(t, c, tree)
 			time.Sleep(time.Minute) // the session expires
 		}
@@ -235,11 +234,11 @@ func TestImport_RejectsFilesThatAreOlderThanTheMirror(t *testing.T) {
 		older.Zxid, newer.Zxid = 1<<32+1, 1<<32+2
 		newer.Put("/acknowledged", &zkdata.Node{ACL: openACL, Czxid: newer.Zxid})
 		mirror.replace(newer)
-		must(0, sequence(t.Context(), mirror.claim, mirror.flushAll))(t)
+		testkit.Must(0, sequence(t.Context(), mirror.claim, mirror.flushAll))(t)
 		_, err := Import(t.Context(), older, to, ImportOptions{Log: t.Logf})
 		wantTree(t, c, newer)
 		wantError(t, err, catalog.ErrZnodeConflict, "0x100000002")
-		must(Import(t.Context(), older, to, ImportOptions{Log: t.Logf, AllowOlder: true}))(t)
+		testkit.Must(Import(t.Context(), older, to, ImportOptions{Log: t.Logf, AllowOlder: true}))(t)
 		wantTree(t, c, older)
 	})
 }
@@ -249,7 +248,7 @@ func TestMigrate_OnlyRenewsSessionsWhileClientsAreBlocked(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
 	m, _, err := loadMigration(ctx, z.to, z.options(nil))
-	must(m, err)(t)
+	testkit.Must(m, err)(t)
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
 	defer cancel()
@@ -263,7 +262,7 @@ func TestMigrate_OnlyRenewsSessionsWhileClientsAreBlocked(t *testing.T) {
 			return z.renewed == want
 		})
 	}
-	must(0, renews(1))(t)
+	testkit.Must(0, renews(1))(t)
 	z.listen(z.client, func(conn net.Conn) { // it was only an election
 		_, _ = io.ReadFull(conn, make([]byte, len("srvr")))
 		_, _ = io.WriteString(conn, "Zxid: 0x0\nMode: leader\n")
@@ -280,14 +279,14 @@ func TestMigrate_ContinuesAboveTheLeadersEpoch(t *testing.T) {
 	z.mu.Lock()
 	z.epoch = 2 << 32
 	z.mu.Unlock()
-	s := must(Migrate(t.Context(), z.to, z.options(map[string]func(){"step 2": z.stopLeader})))(t)
+	s := testkit.Must(Migrate(t.Context(), z.to, z.options(map[string]func(){"step 2": z.stopLeader})))(t)
 	if s.Zxid != "0x200000000" {
 		t.Errorf("Stave continues after zxid %s, want 0x200000000", s.Zxid)
 	}
 }
 
 func TestMigrate_ExitsAfterATakeoverWhileZooKeeperIsDown(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	z := newFakeSource(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 6*reportInterval)
 	defer cancel()
@@ -306,7 +305,7 @@ func TestMigrate_ExitsAfterATakeoverWhileZooKeeperIsDown(t *testing.T) {
 // A manual cut-over lets Stave serve as soon as no voter is running.
 func TestEnsemble_IsRunningDespiteDNS(t *testing.T) {
 	t.Parallel()
-	l := must(net.Listen("tcp", "127.0.0.1:0"))(t)
+	l := testkit.Must(net.Listen("tcp", "127.0.0.1:0"))(t)
 	defer l.Close()
 	var failing atomic.Bool
 	names := newNames(func(ctx context.Context, _ string) ([]string, error) {

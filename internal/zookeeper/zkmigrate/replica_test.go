@@ -17,7 +17,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/testing/memnet"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testzk"
 	"github.com/stavedb/stave/internal/zookeeper/zkdata"
 	"github.com/stavedb/stave/stavetest"
@@ -90,7 +90,7 @@ func mutate(r *rand.Rand, t *zkdata.Tree) {
 }
 
 func TestReplica_ConvergesThroughInterruptions(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	inCluster(t, func(t *testing.T, c *stavetest.Cluster, to *Stave) {
 		seed := rand.Uint64()
 		t.Logf("seed %d", seed)
@@ -102,7 +102,7 @@ func TestReplica_ConvergesThroughInterruptions(t *testing.T) {
 			}
 			command := newReplica(to, t.Logf)
 			command.replace(tree)
-			must(0, sequence(t.Context(), command.claim, command.compare))(t)
+			testkit.Must(0, sequence(t.Context(), command.claim, command.compare))(t)
 			if previous != nil && !errors.Is(previous.flushAndStop(t.Context()), catalog.ErrVersionConflict) {
 				t.Fatal("a command can write after another one has taken over")
 			}
@@ -115,7 +115,7 @@ func TestReplica_ConvergesThroughInterruptions(t *testing.T) {
 					c.Isolate(c.IDs()[(slices.Index(c.IDs(), leader)+1)%3])
 					time.AfterFunc(40*time.Second, c.Heal)
 				}
-				must(0, command.flushAndStop(t.Context()))(t)
+				testkit.Must(0, command.flushAndStop(t.Context()))(t)
 				wantTree(t, c, tree)
 			}
 			previous = command
@@ -123,24 +123,24 @@ func TestReplica_ConvergesThroughInterruptions(t *testing.T) {
 				mutate(r, tree)
 			}
 			first, _ := cut(command.changes(), 5)
-			must(0, command.step(t.Context(), first))(t)
+			testkit.Must(0, command.step(t.Context(), first))(t)
 		}
 	})
 }
 
 func TestReplica_ReplacesLargeZnodes(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	inCluster(t, func(t *testing.T, c *stavetest.Cluster, to *Stave) {
 		tree, command := zkdata.NewTree(), newReplica(to, t.Logf)
 		for i := range 40 {
 			tree.Put(fmt.Sprint("/", i), &zkdata.Node{ACL: openACL, Data: make([]byte, 450<<10)})
 		}
 		command.replace(tree)
-		must(0, sequence(t.Context(), command.claim, command.flushAndStop))(t)
+		testkit.Must(0, sequence(t.Context(), command.claim, command.flushAndStop))(t)
 		wantTree(t, c, tree)
 		command.replace(zkdata.NewTree()) // one step cannot delete this much
-		must(0, command.flushAll(t.Context()))(t)
-		must(0, command.end(t.Context(), znode.StepAbort))(t)
+		testkit.Must(0, command.flushAll(t.Context()))(t)
+		testkit.Must(0, command.end(t.Context(), znode.StepAbort))(t)
 		wantTree(t, c, zkdata.NewTree())
 	})
 }
@@ -154,9 +154,9 @@ func TestImport_SessionsResumeOnlyAfterwards(t *testing.T) {
 		tree.PutSession(lost, 12_000)
 		tree.Put("/held", &zkdata.Node{ACL: openACL, Owner: id, Czxid: 5 << 32, Mzxid: 5 << 32})
 		tree.Put("/lost", &zkdata.Node{ACL: openACL, Owner: lost})
-		network := must(memnet.Of(t.Context(), c.Dial, c.Endpoints()[0]))(t)
+		network := testkit.Must(memnet.Of(t.Context(), c.Dial, c.Endpoints()[0]))(t)
 		resume := func(id int64, password []byte) (*testzk.Conn, error) {
-			conn := must(network.Host("client").Dial(t.Context(), "n1:2181"))(t)
+			conn := testkit.Must(network.Host("client").Dial(t.Context(), "n1:2181"))(t)
 			z, err := testzk.Connect(conn, testzk.Session{ID: id, Password: password, Timeout: 12 * time.Second})
 			if err == nil {
 				t.Cleanup(z.Close)
@@ -165,7 +165,7 @@ func TestImport_SessionsResumeOnlyAfterwards(t *testing.T) {
 		}
 		early := newReplica(to, t.Logf)
 		early.replace(tree)
-		must(0, sequence(t.Context(), early.claim, early.flushAll))(t)
+		testkit.Must(0, sequence(t.Context(), early.claim, early.flushAll))(t)
 		time.Sleep(time.Minute)
 		for _, session := range []int64{0, id, 77} {
 			if _, err := resume(session, zkdata.Password(session)); err == nil || errors.Is(err, testzk.ErrExpired) {
@@ -173,27 +173,27 @@ func TestImport_SessionsResumeOnlyAfterwards(t *testing.T) {
 			}
 		}
 		for range 2 {
-			must(Import(t.Context(), tree, to, ImportOptions{Log: t.Logf}))(t)
+			testkit.Must(Import(t.Context(), tree, to, ImportOptions{Log: t.Logf}))(t)
 		}
 		time.Sleep(10 * time.Second)
-		unread := must(resume(id, zkdata.Password(id)))(t) // as if this response were lost
+		unread := testkit.Must(resume(id, zkdata.Password(id)))(t) // as if this response were lost
 		unread.Close()
-		z := must(resume(id, zkdata.Password(id)))(t)
+		z := testkit.Must(resume(id, zkdata.Password(id)))(t)
 		var stat testzk.Stat
-		testzk.Decode(must(z.Do(testzk.SetData("/held", nil, testzk.Any)))(t).Body, &stat)
+		testzk.Decode(testkit.Must(z.Do(testzk.SetData("/held", nil, testzk.Any)))(t).Body, &stat)
 		if stat.Owner != id || stat.Mzxid <= int64(tree.Zxid) {
 			t.Errorf("Stat = %+v, want owner %d and a zxid above %d", stat, int64(id), tree.Zxid)
 		}
 		// A watch that was set at the source's last zxid reports the change.
-		must(z.Do(testzk.SetWatches(int64(tree.Zxid), testzk.Watches{Data: []string{"/held"}, Children: []string{"/"}})))(t)
+		testkit.Must(z.Do(testzk.SetWatches(int64(tree.Zxid), testzk.Watches{Data: []string{"/held"}, Children: []string{"/"}})))(t)
 		time.Sleep(10 * time.Second)
-		if f := must(z.Do(testzk.Exists("/lost", false)))(t); f.Code != int32(znode.NoNode) || len(z.Events) != 2 {
+		if f := testkit.Must(z.Do(testzk.Exists("/lost", false)))(t); f.Code != int32(znode.NoNode) || len(z.Events) != 2 {
 			t.Errorf("code = %d and events = %v, want the other session to expire, and two events", f.Code, z.Events)
 		}
 		if _, err := resume(id, zkdata.Password(id)); !errors.Is(err, testzk.ErrExpired) {
 			t.Errorf("resuming with ZooKeeper's password returned %v, want it to be replaced", err)
 		}
-		must(resume(id, z.Session.Password))(t)
+		testkit.Must(resume(id, z.Session.Password))(t)
 	})
 }
 
@@ -209,7 +209,7 @@ func TestImport_ReportsProblemsBeforeWriting(t *testing.T) {
 		tree.Put("/medium", &zkdata.Node{ACL: openACL, Data: make([]byte, 2<<20)})
 		tree.Put("/zookeeper/quota/a", &zkdata.Node{ACL: openACL})
 		tree.PutSession(1<<56, 4000)
-		must(to.Client.Do(t.Context(), catalog.SetLimits{Limits: catalog.Limits{ZnodeBytes: 1 << 20}}))(t)
+		testkit.Must(to.Client.Do(t.Context(), catalog.SetLimits{Limits: catalog.Limits{ZnodeBytes: 1 << 20}}))(t)
 		var text strings.Builder
 		_, err := Import(context.Background(), tree, to, ImportOptions{Log: func(format string, args ...any) {
 			fmt.Fprintf(&text, format+"\n", args...)
@@ -220,7 +220,7 @@ func TestImport_ReportsProblemsBeforeWriting(t *testing.T) {
 				t.Errorf("the output lacks %q:\n%s", want, &text)
 			}
 		}
-		if phase := must(to.importState(t.Context()))(t).GetPhase(); phase != 0 {
+		if phase := testkit.Must(to.importState(t.Context()))(t).GetPhase(); phase != 0 {
 			t.Errorf("the import has started: %s", phase)
 		}
 	})
@@ -232,8 +232,8 @@ func TestEnsemble_FenceNeedsTheRealMajority(t *testing.T) {
 		for i := range n {
 			text += fmt.Sprintf("server.%d=zk%d:2888:3888|other:1:2:participant\n", i, i)
 		}
-		e := must(parseEnsemble(text, ""))(t)
-		fenced := must(parseEnsemble(strings.Join(e.withFence([]string{"stave:2181"}), "\n"), ""))(t)
+		e := testkit.Must(parseEnsemble(text, ""))(t)
+		fenced := testkit.Must(parseEnsemble(strings.Join(e.withFence([]string{"stave:2181"}), "\n"), ""))(t)
 		if e.fenced() || !fenced.fenced() || e.version != 1<<32 ||
 			!slices.Equal(fenced.clientAddrs(), []string{"[::1]:2181"}) {
 			t.Fatalf("parsed %+v, and %+v with a fence", e, fenced)
@@ -244,7 +244,7 @@ func TestEnsemble_FenceNeedsTheRealMajority(t *testing.T) {
 		}
 	}
 	for _, text := range []string{"server.1=0.0.0.0:2888:3888", "server.1=a:1:2\ngroup.1=1"} {
-		if must(parseEnsemble(text, "zk1"))(t).unfenceable == "" {
+		if testkit.Must(parseEnsemble(text, "zk1"))(t).unfenceable == "" {
 			t.Errorf("%q can be reconfigured", text)
 		}
 	}
@@ -257,9 +257,9 @@ func TestAbort_ManualEmptiesStaveWithoutZooKeeper(t *testing.T) {
 		tree.Put("/held", &zkdata.Node{ACL: openACL, Owner: 1 << 56})
 		interrupted.replace(tree)
 		interrupted.source = sourceRecord{From: []string{"127.0.0.1:1"}, Fenced: true}
-		must(0, sequence(t.Context(), interrupted.claim, interrupted.flushAll))(t)
+		testkit.Must(0, sequence(t.Context(), interrupted.claim, interrupted.flushAll))(t)
 		o := MigrateOptions{From: interrupted.source.From, Manual: true, ImportOptions: ImportOptions{Log: t.Logf}}
-		if s := must(Abort(t.Context(), to, o))(t); !s.Serving {
+		if s := testkit.Must(Abort(t.Context(), to, o))(t); !s.Serving {
 			t.Error("the import is still in progress")
 		}
 		wantTree(t, c, zkdata.NewTree())

@@ -21,8 +21,7 @@ import (
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/certs"
-	"github.com/stavedb/stave/internal/testing/testport"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/zookeeper/sasl"
 )
 
@@ -33,13 +32,13 @@ var ann = &sasl.Login{User: "ann", Password: "hunter2"}
 func secured(t *testing.T) (func(*stave.ZooKeeperConfig), *tls.Config) {
 	issue := certs.Issue{Dir: t.TempDir(), ValidFor: time.Hour}
 	jaas := filepath.Join(issue.Dir, "jaas.conf")
-	must(0, issue.CA())(t)
-	must(0, os.WriteFile(jaas, []byte(`Server { M required user_ann="hunter2" user_root="root"; };`), 0o600))(t)
-	server := certs.InDir(must(issue.Node("server", nil))(t))
-	client := must(certs.Open(certs.InDir(must(issue.Client("app"))(t))))(t).Client()
+	testkit.Must(0, issue.CA())(t)
+	testkit.Must(0, os.WriteFile(jaas, []byte(`Server { M required user_ann="hunter2" user_root="root"; };`), 0o600))(t)
+	server := certs.InDir(testkit.Must(issue.Node("server", nil))(t))
+	client := testkit.Must(certs.Open(certs.InDir(testkit.Must(issue.Client("app"))(t))))(t).Client()
 	client.MinVersion, client.MaxVersion = tls.VersionTLS12, tls.VersionTLS12
 	return func(z *stave.ZooKeeperConfig) {
-		z.Plaintext, z.TLSAddr, z.TLS = true, testport.Addrs(t, 1)[0], must(certs.OpenServer(server))(t)
+		z.Plaintext, z.TLSAddr, z.TLS = true, testkit.Addrs(t, 1)[0], testkit.Must(certs.OpenServer(server))(t)
 		z.JAASFile, z.RequireAuth, z.Superusers = jaas, true, []string{"sasl:root"}
 	}, client
 }
@@ -61,22 +60,22 @@ func TestCopy_Secured(t *testing.T) {
 	configure, client := secured(t)
 	from, to := newNodes(t, configure, configure)
 	both := Credentials{SASL: ann, TLS: client}
-	source := must(tryDial(t, time.Minute, both, from.tlsAddr))(t)
+	source := testkit.Must(tryDial(t, time.Minute, both, from.tlsAddr))(t)
 	for _, root := range []string{"/in", "/out"} {
-		must(source.conn.Create(root, []byte("a"), 0, only("sasl", "ann")))(t)
-		must(source.conn.Create(root+"/cert", []byte("b"), 0, only("x509", "CN=app")))(t)
+		testkit.Must(source.conn.Create(root, []byte("a"), 0, only("sasl", "ann")))(t)
+		testkit.Must(source.conn.Create(root+"/cert", []byte("b"), 0, only("x509", "CN=app")))(t)
 	}
-	if r := must(ToStave(t.Context(), source, to.stave, options("/in")))(t); r.Written != 2 {
+	if r := testkit.Must(ToStave(t.Context(), source, to.stave, options("/in")))(t); r.Written != 2 {
 		t.Errorf("report = %+v, want 2 written znodes", r)
 	}
-	_, err := ToZooKeeper(t.Context(), from.stave, must(tryDial(t, time.Minute, Credentials{SASL: ann}, to.addr))(t),
+	_, err := ToZooKeeper(t.Context(), from.stave, testkit.Must(tryDial(t, time.Minute, Credentials{SASL: ann}, to.addr))(t),
 		options("/out"))
 	wantError(t, err, catalog.ErrInvalidArgument, `/out/cert with the ACL entry "x509:CN=app"`)
-	_, err = ToZooKeeper(t.Context(), from.stave, must(tryDial(t, time.Minute, Credentials{TLS: client}, to.tlsAddr))(t),
+	_, err = ToZooKeeper(t.Context(), from.stave, testkit.Must(tryDial(t, time.Minute, Credentials{TLS: client}, to.tlsAddr))(t),
 		options("/out"))
 	wantError(t, err, catalog.ErrInvalidArgument, `/out with the ACL entry "sasl:ann"`)
-	target := must(tryDial(t, time.Minute, both, to.tlsAddr))(t)
-	if r := must(ToZooKeeper(t.Context(), from.stave, target, options("/out")))(t); r.Written != 2 {
+	target := testkit.Must(tryDial(t, time.Minute, both, to.tlsAddr))(t)
+	if r := testkit.Must(ToZooKeeper(t.Context(), from.stave, target, options("/out")))(t); r.Written != 2 {
 		t.Errorf("report = %+v, want 2 written znodes", r)
 	}
 	for _, path := range []string{"/in/cert", "/out/cert"} {
@@ -105,7 +104,7 @@ func TestCopy_Secured(t *testing.T) {
 	// The connection is closed once, at the first request after the handshake.
 	const opExists = 3
 	var dropped atomic.Bool
-	k := must(tryDial(t, time.Minute, Credentials{SASL: ann}, proxy(t, from.addr, func(request []byte) bool {
+	k := testkit.Must(tryDial(t, time.Minute, Credentials{SASL: ann}, proxy(t, from.addr, func(request []byte) bool {
 		return binary.BigEndian.Uint32(request[4:]) != opExists || dropped.Swap(true)
 	})))(t)
 	if _, _, err := k.conn.Exists("/"); err == nil {
@@ -123,28 +122,28 @@ func TestToStave_RejectsUnusableACLs(t *testing.T) {
 		configure(z)
 		files := z.TLS.Files()
 		files.CA = ""
-		z.TLS = must(certs.OpenServer(files))(t)
+		z.TLS = testkit.Must(certs.OpenServer(files))(t)
 	})
-	k := must(tryDial(t, time.Minute, Credentials{SASL: &sasl.Login{User: "root", Password: "root"}}, from.addr))(t)
+	k := testkit.Must(tryDial(t, time.Minute, Credentials{SASL: &sasl.Login{User: "root", Password: "root"}}, from.addr))(t)
 	for i, c := range []struct{ scheme, id, remedy string }{
 		{"sasl", "bob", "--zookeeper-jaas-file"},
 		{"sasl", "kafka/host@EXAMPLE.COM", "Kerberos"},
 		{"x509", "CN=app", "TLS port with their CA"},
 	} {
 		parent := fmt.Sprint("/", i)
-		must(k.conn.Create(parent, nil, 0, append(zk.WorldACL(zk.PermRead), only(c.scheme, c.id)...)))(t)
-		must(k.conn.Create(parent+"/child", nil, 0, only("ip", "10.0.0.0/8")))(t)
+		testkit.Must(k.conn.Create(parent, nil, 0, append(zk.WorldACL(zk.PermRead), only(c.scheme, c.id)...)))(t)
+		testkit.Must(k.conn.Create(parent+"/child", nil, 0, only("ip", "10.0.0.0/8")))(t)
 		for _, root := range []string{parent, parent + "/child"} {
 			_, err := ToStave(t.Context(), k, to.stave, options(root))
 			wantError(t, err, catalog.ErrInvalidArgument, fmt.Sprintf(`%s with the ACL entry "%s:%s"`, parent, c.scheme, c.id))
 			wantError(t, err, catalog.ErrInvalidArgument, c.remedy)
 		}
-		if must(to.stave.get(t.Context(), parent, false))(t) != nil {
+		if testkit.Must(to.stave.get(t.Context(), parent, false))(t) != nil {
 			t.Errorf("the rejected copy wrote %s", parent)
 		}
 		o := options(parent)
 		o.AllowUnusableACLs = true
-		got := fmt.Sprint(must(ToStave(t.Context(), k, to.stave, o))(t).NotPreserved)
+		got := fmt.Sprint(testkit.Must(ToStave(t.Context(), k, to.stave, o))(t).NotPreserved)
 		if !strings.Contains(got, c.id) || !strings.Contains(got, "ip:10.0.0.0/8") {
 			t.Errorf("reported losses = %s, want both ACL entries", got)
 		}
@@ -153,7 +152,7 @@ func TestToStave_RejectsUnusableACLs(t *testing.T) {
 
 // fakeServer serves each connection with f, and then waits until the client closes it.
 func fakeServer(t *testing.T, f func(net.Conn)) string {
-	l := must(net.Listen("tcp", "127.0.0.1:0"))(t)
+	l := testkit.Must(net.Listen("tcp", "127.0.0.1:0"))(t)
 	var group sync.WaitGroup
 	t.Cleanup(func() {
 		l.Close()
@@ -183,7 +182,7 @@ func response(code int32, body []byte) []byte {
 }
 
 func TestDial_SkipsUnusableAddresses(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	t.Parallel()
 	configure, _ := secured(t)
 	good, withoutUsers := newNodes(t, configure)
@@ -194,7 +193,7 @@ func TestDial_SkipsUnusableAddresses(t *testing.T) {
 	for name, c := range map[string]struct{ addr, reason string }{
 		"unresolvable":           {"a..b:2181", "no such host"},
 		"malformed":              {"a:b:c", "too many colons"},
-		"refused":                {testport.Addrs(t, 1)[0], "refused"},
+		"refused":                {testkit.Addrs(t, 1)[0], "refused"},
 		"silent":                 {fakeServer(t, sending(nil)), "timeout"},
 		"not serving":            {fakeServer(t, func(c net.Conn) { c.Close() }), ""},
 		"HTTP":                   {fakeServer(t, sending([]byte("HTTP/1.1 400 Bad Request\r\n"))), "ZooKeeper protocol"},
@@ -222,7 +221,7 @@ func TestDial_SkipsUnusableAddresses(t *testing.T) {
 	}}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	must(d.connect(ctx, []string{strings.Replace(good.addr, "127.0.0.1", "two-addresses", 1)}))(t).Close()
+	testkit.Must(d.connect(ctx, []string{strings.Replace(good.addr, "127.0.0.1", "two-addresses", 1)}))(t).Close()
 }
 
 // ZooKeeper before 3.7 closes the connection after whoAmI.
@@ -238,7 +237,7 @@ func TestDial_WithoutWhoAmI(t *testing.T) {
 		_, _ = io.CopyN(io.Discard, c, connectAndCloseBytes)
 		c.Close()
 	})
-	must(tryDial(t, 20*time.Second, Credentials{}, addr))(t)
+	testkit.Must(tryDial(t, 20*time.Second, Credentials{}, addr))(t)
 	_, client := secured(t)
 	if got := fmt.Sprint(Credentials{SASL: ann, TLS: client}.presumedIdentities()); got != "[{sasl ann} {x509 CN=app}]" {
 		t.Errorf("identities = %s, want the user and the subject", got)

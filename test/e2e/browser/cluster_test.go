@@ -16,7 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stavedb/stave/internal/testing/testport"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 var program = flag.String("stave", "../../../bin/stave", "path of the stave binary")
@@ -34,7 +34,7 @@ type cluster struct {
 func newCluster(t *testing.T, size int, certs string) *cluster {
 	t.Helper()
 	c := &cluster{t: t, urls: map[string]string{}, api: map[string]string{}, nodes: map[string]*exec.Cmd{}}
-	free := testport.Addrs(t, 3*size)
+	free := testkit.Addrs(t, 3*size)
 	var initial []string
 	for i := range size {
 		initial = append(initial, fmt.Sprintf("n%d=%s", i+1, free[3*i]))

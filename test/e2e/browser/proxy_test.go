@@ -12,7 +12,7 @@ import (
 
 	"github.com/chromedp/chromedp"
 
-	"github.com/stavedb/stave/internal/testing/testport"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // startNginx serves a node below /stave/ with the default proxy settings, and returns the port.
@@ -22,7 +22,7 @@ func startNginx(t *testing.T, node string) string {
 	if err != nil {
 		program = "/usr/sbin/nginx" // only root has this directory in its path
 	}
-	dir, addr := t.TempDir(), testport.Addrs(t, 1)[0]
+	dir, addr := t.TempDir(), testkit.Addrs(t, 1)[0]
 	config := filepath.Join(dir, "nginx.conf")
 	if err := os.WriteFile(config, fmt.Appendf(nil, `daemon off; master_process off; pid nginx.pid; error_log stderr;
 events {}

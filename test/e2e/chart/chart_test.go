@@ -19,6 +19,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 const (
@@ -57,24 +58,17 @@ type release struct {
 	objects map[string]custom // by KIND/NAME
 }
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 // render renders the release "meta" in the namespace "prod". It rejects unknown fields in built-in kinds.
 func render(t *testing.T, flags ...string) *release {
 	t.Helper()
 	helm := exec.Command("helm", append([]string{"template", "meta", chart, "-n", "prod"}, flags...)...)
 	helm.Stderr = t.Output()
 	out, err := helm.Output()
-	must(t, err)
+	testkit.NoError(t, err)
 	r := &release{secrets: map[string]*corev1.Secret{}, objects: map[string]custom{}}
 	for doc := range strings.SplitSeq(string(out), "\n---\n") {
 		var o custom
-		must(t, yaml.Unmarshal([]byte(doc), &o))
+		testkit.NoError(t, yaml.Unmarshal([]byte(doc), &o))
 		r.objects[o.Kind+"/"+o.Metadata.Name] = o
 		if o.Kind == "Secret" {
 			r.secrets[o.Metadata.Name] = new(corev1.Secret)
@@ -87,7 +81,7 @@ func render(t *testing.T, flags ...string) *release {
 		if !known {
 			t.Fatalf("unexpected object:\n%s", doc)
 		}
-		must(t, yaml.UnmarshalStrict([]byte(doc), into))
+		testkit.NoError(t, yaml.UnmarshalStrict([]byte(doc), into))
 	}
 	return r
 }
@@ -99,18 +93,18 @@ func (r *release) open(t *testing.T, secret string) *certs.Credentials {
 	}
 	dir := t.TempDir()
 	for name, data := range r.secrets[secret].Data {
-		must(t, os.WriteFile(filepath.Join(dir, name), data, 0o600))
+		testkit.NoError(t, os.WriteFile(filepath.Join(dir, name), data, 0o600))
 	}
 	c, err := certs.Open(certs.InDir(dir))
-	must(t, err)
+	testkit.NoError(t, err)
 	return c
 }
 
 func TestReferencesResolve(t *testing.T) {
 	reference, err := os.ReadFile(root + "docs/reference/cli.md")
-	must(t, err)
+	testkit.NoError(t, err)
 	settings, err := os.ReadFile(root + "docs/reference/configuration.md")
-	must(t, err)
+	testkit.NoError(t, err)
 	flags := strings.ReplaceAll(string(reference)+string(settings), "`", " ")
 	for _, values := range []string{
 		"--set=tls.source=external", "--set=maintenance=true", everything, "--values=" + chart + "/values-fluss.yaml",
@@ -210,9 +204,9 @@ func TestMonitoringReachesThePods(t *testing.T) {
 		t.Error(problem)
 	}
 	text, err := os.ReadFile(root + "deploy/monitoring/stave.yml")
-	must(t, err)
+	testkit.NoError(t, err)
 	var want custom
-	must(t, yaml.Unmarshal(text, &want.Spec))
+	testkit.NoError(t, yaml.Unmarshal(text, &want.Spec))
 	if !reflect.DeepEqual(r.objects["PrometheusRule/meta"].Spec, want.Spec) {
 		t.Error("the rules differ: copy deploy/monitoring/stave.yml to deploy/helm/stave/files/alerts.yml")
 	}

@@ -10,6 +10,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // joinCgroups moves the shell into the cgroups in $CGROUPS, and makes them the roots of a new namespace.
@@ -55,7 +57,7 @@ func dockerSandbox(t *testing.T) (image string, inside bool) {
 	t.Setenv("DOCKER_CONTEXT", "")
 	// The kernel kills the engine and its containers when the test, which is PID 1, exits.
 	run(t, "sh", "-c", "dockerd --data-root /run/data --exec-opt native.cgroupdriver=cgroupfs >/run/dockerd.log 2>&1 &")
-	await(t, "dockerd", func() error {
+	testkit.AwaitNoError(t, "dockerd", func() error {
 		if err := exec.Command("docker", "info").Run(); err != nil {
 			return errors.New(run(t, "tail", "/run/dockerd.log"))
 		}
@@ -87,7 +89,7 @@ func createCgroups(t *testing.T) {
 			if err := os.Mkdir(dir, 0o755); err != nil {
 				t.Skipf("cannot create a cgroup: %v", err)
 			}
-			t.Cleanup(func() { await(t, "the removal of "+dir, func() error { return removeCgroup(dir) }) })
+			t.Cleanup(func() { testkit.AwaitNoError(t, "the removal of "+dir, func() error { return removeCgroup(dir) }) })
 			if controller == "cpuset" { // a new cpuset is empty
 				for _, name := range []string{"/cpuset.cpus", "/cpuset.mems"} {
 					write(t, dir+name, read(t, filepath.Dir(dir)+name))
@@ -121,7 +123,7 @@ func awaitOutput(t *testing.T, want string, command ...string) string {
 	t.Helper()
 	args := strings.Fields(strings.Join(command, " "))
 	var out []byte
-	await(t, fmt.Sprintf("%q from %s", want, args), func() (err error) {
+	testkit.AwaitNoError(t, fmt.Sprintf("%q from %s", want, args), func() (err error) {
 		if out, err = exec.Command(args[0], args[1:]...).CombinedOutput(); !strings.Contains(string(out), want) {
 			return errors.Join(err, fmt.Errorf("got %s", out))
 		}

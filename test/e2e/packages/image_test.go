@@ -14,6 +14,8 @@ import (
 
 	"github.com/johannesboyne/gofakes3"
 	"github.com/johannesboyne/gofakes3/backend/s3mem"
+
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 const (
@@ -157,7 +159,7 @@ func TestCompose(t *testing.T) {
 	compose("up --wait")
 	// A node that starts first reports a DNS problem until it has resolved the names of the other containers.
 	health := strings.Fields("-f /srv/compose.yaml exec -T n1 stave health --endpoints n1:7401,n2:7401,n3:7401")
-	await(t, "a healthy cluster", func() error {
+	testkit.AwaitNoError(t, "a healthy cluster", func() error {
 		if out, err := exec.Command(command[0], slices.Concat(command[1:], health)...).CombinedOutput(); err != nil {
 			return fmt.Errorf("%w: %s", err, out)
 		}
@@ -165,6 +167,6 @@ func TestCompose(t *testing.T) {
 	})
 	for _, i := range nodes {
 		awaitOutput(t, "value"+i, program, "kv get key"+i, "--endpoints 127.0.0.1:740"+i)
-		await(t, "the console", func() error { return probe("http://127.0.0.1:750" + i) })
+		testkit.AwaitNoError(t, "the console", func() error { return probe("http://127.0.0.1:750" + i) })
 	}
 }

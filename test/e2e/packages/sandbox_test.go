@@ -105,18 +105,6 @@ func run(t *testing.T, name string, args ...string) string {
 	return string(out)
 }
 
-// await calls f until it returns nil.
-func await(t *testing.T, what string, f func() error) {
-	t.Helper()
-	var err error
-	for end := time.Now().Add(time.Minute); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
-		if err = f(); err == nil {
-			return
-		}
-	}
-	t.Fatalf("timed out waiting for %s: %v", what, err)
-}
-
 // probe sends an HTTP probe. Like a kubelet, it neither presents nor verifies a certificate.
 func probe(url string) error {
 	c := http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{

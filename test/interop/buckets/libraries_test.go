@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/test/interop/internal/maven"
 	"github.com/stavedb/stave/test/interop/internal/process"
 )
@@ -44,17 +45,17 @@ type libraries struct {
 func startLibraries(t *testing.T) *libraries {
 	t.Helper()
 	classes, err := maven.Resolve(t.Context(), "testdata/pom.xml")
-	check(t, err)
+	testkit.NoError(t, err)
 	classes, err = maven.Compile(t.Context(), classes, "testdata/java")
-	check(t, err)
+	testkit.NoError(t, err)
 	cmd := exec.Command("java", append(process.SmallJVM("512m"),
 		"--add-opens=java.base/java.nio=ALL-UNNAMED", "-cp", classes.String(), "Buckets")...)
 	in, err := cmd.StdinPipe()
-	check(t, err)
+	testkit.NoError(t, err)
 	out, err := cmd.StdoutPipe()
-	check(t, err)
+	testkit.NoError(t, err)
 	jvm, err := process.Start(cmd, filepath.Join(t.TempDir(), "java.log"))
-	check(t, err)
+	testkit.NoError(t, err)
 	t.Cleanup(jvm.Kill)
 	return &libraries{t: t, jvm: jvm, in: in, out: bufio.NewReader(out)}
 }
@@ -84,7 +85,7 @@ func (l *libraries) buckets(t *table, rows [][]cell) []answer {
 			l.t.Fatal(l.jvm.Explain(fmt.Errorf("read the buckets of %s: %w", t, err)))
 		}
 	}
-	check(l.t, <-written)
+	testkit.NoError(l.t, <-written)
 	return answers
 }
 
@@ -99,11 +100,4 @@ func (t *table) String() string {
 		fields = append(fields, string(typ))
 	}
 	return strings.Join(fields, "\t")
-}
-
-func check(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }

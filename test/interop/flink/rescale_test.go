@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/test/interop/internal/flinkjob"
 	"github.com/stavedb/stave/test/interop/internal/summary"
 )
@@ -25,7 +26,7 @@ func TestRescale_KeepsEveryKeyInOneBucket(t *testing.T) {
 	s := newScenario(t)
 	summary.Verdict(t, "Flink job on Paimon: rescales, leader kill, task failure, restore")
 	partitions, err := s.run()
-	must(t, err)
+	testkit.NoError(t, err)
 
 	var report strings.Builder
 	counts, scanned, queried := map[string]int{}, 0, 0
@@ -57,7 +58,7 @@ func TestRescale_FailsWithTheCountFromSubmission(t *testing.T) {
 			s := newScenario(t)
 			summary.Verdict(t, "Flink job on Paimon: control detects a stale count in "+control.stale)
 			classPath, err := s.Compile(s.ctx, "testdata/ControlJob.java")
-			must(t, err)
+			testkit.NoError(t, err)
 			s.options = []string{"--classpath", "file://" + classPath[0] + "/", "--class", "ControlJob"}
 			s.flags = []string{"--stale", control.stale}
 			_, err = s.run()
@@ -229,25 +230,18 @@ func start(t *testing.T) (context.Context, *flinkjob.Example) {
 		t.Skip("runs Flink for several minutes")
 	}
 	dir, err := os.MkdirTemp("", "stave-flink-")
-	must(t, err)
+	testkit.NoError(t, err)
 	t.Cleanup(func() {
 		if t.Failed() {
 			t.Logf("the logs are in %s", dir)
 		} else {
-			must(t, os.RemoveAll(dir))
+			testkit.NoError(t, os.RemoveAll(dir))
 		}
 	})
 	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 	t.Cleanup(cancel)
 	example, err := flinkjob.Start(ctx, dir)
-	must(t, err)
+	testkit.NoError(t, err)
 	t.Cleanup(example.Close)
 	return ctx, example
-}
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }

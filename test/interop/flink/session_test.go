@@ -13,7 +13,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/stavedb/stave/internal/testing/testport"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/test/interop/internal/flinkjob"
 	"github.com/stavedb/stave/test/interop/internal/process"
 )
@@ -60,20 +60,20 @@ type session struct {
 }
 
 func startSession(ctx context.Context, t *testing.T, example *flinkjob.Example) *session {
-	addrs := testport.Addrs(t, 2)
+	addrs := testkit.Addrs(t, 2)
 	s := &session{example: example, dir: filepath.Join(example.Dir, "flink"), rest: "http://" + addrs[1]}
 	_, rpcPort, _ := net.SplitHostPort(addrs[0])
 	_, restPort, _ := net.SplitHostPort(addrs[1])
-	must(t, os.Mkdir(s.dir, 0o755))
+	testkit.NoError(t, os.Mkdir(s.dir, 0o755))
 	config := fmt.Appendf(nil, sessionConfig, rpcPort, restPort, filepath.Join(s.dir, "checkpoints"))
-	must(t, os.WriteFile(filepath.Join(s.dir, "config.yaml"), config, 0o644))
+	testkit.NoError(t, os.WriteFile(filepath.Join(s.dir, "config.yaml"), config, 0o644))
 
 	var err error
 	s.jobManager, err = s.start(ctx, "jobmanager", "entrypoint.StandaloneSessionClusterEntrypoint")
-	must(t, err)
+	testkit.NoError(t, err)
 	t.Cleanup(s.jobManager.Kill)
-	must(t, s.jobManager.Await(ctx, func() error { return s.get(ctx, "/overview", nil) }))
-	must(t, s.startTaskManager(ctx))
+	testkit.NoError(t, s.jobManager.Await(ctx, func() error { return s.get(ctx, "/overview", nil) }))
+	testkit.NoError(t, s.startTaskManager(ctx))
 	t.Cleanup(func() { s.taskManager.Kill() })
 	return s
 }

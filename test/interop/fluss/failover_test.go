@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/test/interop/internal/ensemble"
 	"github.com/stavedb/stave/test/interop/internal/flusscluster"
 	"github.com/stavedb/stave/test/interop/internal/summary"
@@ -67,7 +68,7 @@ func (s scenario) deploy(t *testing.T) *deployment {
 	store, err := ensemble.Start(ctx, ensemble.Config{
 		System: s.system, Version: ensemble.ZooKeeper38, Dir: filepath.Join(dir, "store"), Nodes: 3,
 	})
-	must(t, err)
+	testkit.NoError(t, err)
 	t.Cleanup(store.Close)
 	return deployFluss(t, store, s.interval, flusscluster.Config{
 		Dir: filepath.Join(dir, "fluss"), ZooKeeperAddress: store.ConnectString(), Settings: s.flussSettings,
@@ -79,20 +80,20 @@ func deployFluss(t *testing.T, store *ensemble.Ensemble, interval time.Duration,
 	t.Helper()
 	ctx := t.Context()
 	fluss, err := flusscluster.Start(ctx, cfg)
-	must(t, err)
+	testkit.NoError(t, err)
 	t.Cleanup(fluss.Close)
 	admin, err := fluss.StartAdmin(ctx, "ddl")
-	must(t, err)
+	testkit.NoError(t, err)
 	t.Cleanup(admin.Close)
 	sql, err := fluss.StartSQL(ctx)
-	must(t, err)
+	testkit.NoError(t, err)
 	t.Cleanup(sql.Close)
 
 	// Jobs are shorter than the kill interval, so that kills hit the jobs at different stages.
 	rows := &rowWorkload{sql: sql, rowsPerJob: int(interval.Seconds() * 0.6 * rowsPerSecond)}
-	must(t, rows.createTable(ctx))
+	testkit.NoError(t, rows.createTable(ctx))
 	// Run one job before measuring, because the first job loads most of Flink's classes.
-	must(t, rows.write(ctx, partitions))
+	testkit.NoError(t, rows.write(ctx, partitions))
 	return &deployment{store: store, fluss: fluss, ddl: newDDLWorkload(admin), rows: rows}
 }
 
@@ -108,17 +109,17 @@ func (s scenario) run(t *testing.T) result {
 		defer close(stop)
 		return s.injectFaults(ctx, t, d, &r)
 	})
-	must(t, group.Wait())
+	testkit.NoError(t, group.Wait())
 
 	// Restart all processes, so that the verification cannot be served from any process's memory.
 	t.Log("restarting all Fluss servers and all nodes of the store")
-	must(t, d.fluss.Stop(t.Context()))
+	testkit.NoError(t, d.fluss.Stop(t.Context()))
 	for i := range d.store.Addrs() {
 		d.store.Kill(i)
 	}
-	must(t, d.store.Restart(t.Context()))
-	must(t, d.fluss.Resume(t.Context(), d.store.ConnectString()))
-	must(t, d.rows.write(t.Context(), partitions))
+	testkit.NoError(t, d.store.Restart(t.Context()))
+	testkit.NoError(t, d.fluss.Resume(t.Context(), d.store.ConnectString()))
+	testkit.NoError(t, d.rows.write(t.Context(), partitions))
 	d.ddl.verify(t)
 	r.rows = d.rows.verify(t)
 
@@ -220,12 +221,5 @@ func checkSurvivorsUndisturbed(t *testing.T, k kill) {
 	}
 	if !k.servers[flusscluster.Coordinator].onKilledNode && len(k.errors) > 0 {
 		t.Errorf("DDL failed although the coordinator was connected to a surviving node: %v", k.errors)
-	}
-}
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
 	}
 }

@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testzk"
 	"github.com/stavedb/stave/test/interop/internal/flusscluster"
 	"github.com/stavedb/stave/test/interop/internal/secured"
@@ -47,14 +48,14 @@ func TestSecuredFailover(t *testing.T) {
 				defer close(stop)
 				return d.killEachNode(ctx)
 			})
-			must(t, group.Wait())
-			must(t, d.rows.write(t.Context(), partitions))
+			testkit.NoError(t, group.Wait())
+			testkit.NoError(t, d.rows.write(t.Context(), partitions))
 			d.ddl.verify(t)
 			t.Logf("%d rows, %d failed jobs, %d DDL requests, with the errors %v",
 				d.rows.verify(t), len(d.rows.failedJobs), len(d.ddl.calls), failures(d.ddl.calls))
 
 			sessions, err := d.fluss.Sessions()
-			must(t, err)
+			testkit.NoError(t, err)
 			for i, s := range sessions {
 				name := flusscluster.ServerName(i)
 				if s.Suspended == 0 || s.Lost > 0 || !slices.Contains(strings.Split(store.Address, ","), s.Addr) {
@@ -83,7 +84,7 @@ func wantCertificateRequired(t *testing.T, store *secured.Store) {
 	for addr := range strings.SplitSeq(store.Address, ",") {
 		conn, err := tls.DialWithDialer(&net.Dialer{Timeout: 30 * time.Second}, "tcp", addr, config)
 		if err == nil {
-			must(t, conn.Close())
+			testkit.NoError(t, conn.Close())
 		}
 		if alert := new(net.OpError); !errors.As(err, &alert) || alert.Op != "remote error" {
 			t.Errorf("%s: a handshake without a certificate returned %v, want an alert", addr, err)

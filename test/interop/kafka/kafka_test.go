@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stavedb/stave/internal/testing/testport"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	zk "github.com/stavedb/stave/internal/testing/testzk"
 	"github.com/stavedb/stave/test/interop/internal/maven"
 	"github.com/stavedb/stave/test/interop/internal/process"
@@ -28,9 +28,9 @@ func TestSecuredFailover(t *testing.T) {
 		t.Skip("starts Kafka twice")
 	}
 	jars, err := maven.Resolve(t.Context(), "testdata/pom.xml")
-	must(t, err)
+	testkit.NoError(t, err)
 	classPath, err := maven.Compile(t.Context(), jars, "testdata/Workload.java")
-	must(t, err)
+	testkit.NoError(t, err)
 	for _, c := range []struct {
 		mode  secured.Mode
 		owner zk.ACL
@@ -47,11 +47,11 @@ func TestSecuredFailover(t *testing.T) {
 
 			// The other nodes follow the leader, so that every broker has to authenticate again.
 			leader, err := store.Leader(t.Context())
-			must(t, err)
+			testkit.NoError(t, err)
 			for i := range store.Addrs() {
 				store.Kill((leader + i) % len(store.Addrs()))
 				awaitRounds(t, workload)
-				must(t, store.Restart(t.Context()))
+				testkit.NoError(t, store.Restart(t.Context()))
 			}
 			if after := sessions(t, store); after != before {
 				t.Errorf("the sessions of the brokers changed from %x to %x", before, after)
@@ -74,20 +74,20 @@ func logFile(t *testing.T, name string) string { return filepath.Join(t.Artifact
 
 // startKafka starts the brokers and the workload, and returns the workload's process.
 func startKafka(t *testing.T, classPath maven.ClassPath, store *secured.Store) *process.Process {
-	ports, err := testport.Reserve(brokers)
-	must(t, err)
+	ports, err := testkit.Reserve(brokers)
+	testkit.NoError(t, err)
 	t.Cleanup(func() { _ = ports.Close() }) // the sockets carry no data
 	java := func(name string, args ...string) *process.Process {
 		args = slices.Concat(process.SmallJVM("384m"), []string{"-cp", classPath.String()}, args)
 		p, err := process.Start(exec.Command("java", args...), logFile(t, name))
-		must(t, err)
+		testkit.NoError(t, err)
 		t.Cleanup(p.Kill)
 		return p
 	}
 	var started []*process.Process
 	for id, addr := range ports.Addrs {
 		dir := filepath.Join(t.ArtifactDir(), brokerName(id))
-		must(t, os.WriteFile(dir+".properties", []byte(strings.Join([]string{
+		testkit.NoError(t, os.WriteFile(dir+".properties", []byte(strings.Join([]string{
 			fmt.Sprint("broker.id=", id), "listeners=PLAINTEXT://" + addr, "log.dirs=" + dir,
 			"zookeeper.connect=" + store.Address, "auto.create.topics.enable=false", "log.cleaner.enable=false",
 			store.Settings(t, "server.properties"),
@@ -109,7 +109,7 @@ func startKafka(t *testing.T, classPath maven.ClassPath, store *secured.Store) *
 // count returns how often a message occurs in the log of a process.
 func count(t *testing.T, name, message string) int {
 	log, err := os.ReadFile(logFile(t, name))
-	must(t, err)
+	testkit.NoError(t, err)
 	return strings.Count(string(log), message)
 }
 
@@ -131,7 +131,7 @@ func await(t *testing.T, p *process.Process, ready func() error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
-	must(t, p.Await(ctx, ready))
+	testkit.NoError(t, p.Await(ctx, ready))
 }
 
 // sessions returns the owner of each broker's ephemeral znode.
@@ -162,11 +162,4 @@ func read(t *testing.T, store *secured.Store, r zk.Request) []byte {
 		t.Fatalf("request %d %q returned code %d", r.Op, r.Body, f.Code)
 	}
 	return f.Body
-}
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }

@@ -14,25 +14,16 @@ import (
 
 	"github.com/go-zookeeper/zk"
 
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/test/interop/internal/ensemble"
 	"github.com/stavedb/stave/test/interop/internal/process"
 	"github.com/stavedb/stave/test/interop/internal/summary"
 )
 
-func must[T any](v T, err error) func(*testing.T) T {
-	return func(t *testing.T) T {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-		return v
-	}
-}
-
 func start(t *testing.T, cfg ensemble.Config) *ensemble.Ensemble {
 	t.Helper()
 	cfg.Dir = t.TempDir()
-	e := must(ensemble.Start(t.Context(), cfg))(t)
+	e := testkit.Must(ensemble.Start(t.Context(), cfg))(t)
 	t.Cleanup(e.Close)
 	return e
 }
@@ -40,7 +31,7 @@ func start(t *testing.T, cfg ensemble.Config) *ensemble.Ensemble {
 // tryCopy runs "stave zookeeper copy". It logs and returns the output.
 func tryCopy(t *testing.T, args ...string) (string, error) {
 	t.Helper()
-	binary := must(ensemble.StaveBinary(t.Context()))(t)
+	binary := testkit.Must(ensemble.StaveBinary(t.Context()))(t)
 	out, err := exec.CommandContext(
 		t.Context(),
 		binary,
@@ -64,7 +55,7 @@ func connect(t *testing.T, e *ensemble.Ensemble) *zk.Conn {
 	t.Helper()
 	c, _, err := zk.Connect(e.Addrs(), 30*time.Second, zk.WithLogger(log.New(io.Discard, "", 0)),
 		zk.WithMaxConnBufferSize(4<<20))
-	t.Cleanup(must(c, err)(t).Close)
+	t.Cleanup(testkit.Must(c, err)(t).Close)
 	if err := c.AddAuth("digest", []byte(superuser)); err != nil {
 		t.Fatal(err)
 	}
@@ -83,13 +74,13 @@ func dump(t *testing.T, e *ensemble.Ensemble, root string, exact bool) (lines []
 			continue
 		}
 		data, stat, err := c.Get(path)
-		if must(data, err)(t); !exact {
+		if testkit.Must(data, err)(t); !exact {
 			stat.Czxid, stat.Mzxid, stat.Pzxid, stat.Ctime, stat.Mtime = 0, 0, 0, 0, 0
 		}
 		acl, _, err := c.GetACL(path)
-		lines = append(lines, fmt.Sprintf("%s null=%v %.1000q %+v %v", path, data == nil, data, *stat, must(acl, err)(t)))
+		lines = append(lines, fmt.Sprintf("%s null=%v %.1000q %+v %v", path, data == nil, data, *stat, testkit.Must(acl, err)(t)))
 		children, _, err := c.Children(path)
-		for _, name := range slices.Sorted(slices.Values(must(children, err)(t))) {
+		for _, name := range slices.Sorted(slices.Values(testkit.Must(children, err)(t))) {
 			queue = append(queue, strings.TrimSuffix(path, "/")+"/"+name)
 		}
 	}
@@ -125,30 +116,30 @@ func TestCopy_RoundTrip(t *testing.T) {
 	open, readOnly := zk.WorldACL(zk.PermAll), zk.WorldACL(zk.PermRead)
 	private := append(zk.DigestACL(zk.PermAll, user, password), readOnly...)
 	c := connect(t, source)
-	must(c.Create("/app", []byte{}, 0, open))(t)
-	must(c.Create("/app/null", nil, 0, open))(t)
-	must(c.Create("/app/large", make([]byte, 1_000_000), 0, open))(t)
-	must(c.Create("/app/private", []byte("secret"), 0, open))(t)
-	must(c.SetACL("/app/private", private, 0))(t)
-	must(c.Create("/frozen", nil, 0, readOnly))(t)
-	must(c.Create("/frozen/child", nil, 0, readOnly))(t)
-	must(c.CreateContainer("/container", nil, zk.FlagContainer, open))(t)
-	must(c.Set("/", []byte("root"), 0))(t)
+	testkit.Must(c.Create("/app", []byte{}, 0, open))(t)
+	testkit.Must(c.Create("/app/null", nil, 0, open))(t)
+	testkit.Must(c.Create("/app/large", make([]byte, 1_000_000), 0, open))(t)
+	testkit.Must(c.Create("/app/private", []byte("secret"), 0, open))(t)
+	testkit.Must(c.SetACL("/app/private", private, 0))(t)
+	testkit.Must(c.Create("/frozen", nil, 0, readOnly))(t)
+	testkit.Must(c.Create("/frozen/child", nil, 0, readOnly))(t)
+	testkit.Must(c.CreateContainer("/container", nil, zk.FlagContainer, open))(t)
+	testkit.Must(c.Set("/", []byte("root"), 0))(t)
 	var ops []any
 	for i := range 3000 {
 		ops = append(ops, &zk.SetDataRequest{Path: "/app", Data: fmt.Append(nil, i), Version: -1},
 			&zk.CreateRequest{Path: "/app/n", Acl: open}, &zk.DeleteRequest{Path: "/app/n"})
 	}
-	must(c.Multi(ops...))(t)
+	testkit.Must(c.Multi(ops...))(t)
 	c.Close()
 
 	in := []string{"zk://" + source.ConnectString(), "stave://" + stave.APIAddr(0), "--settle", "0"}
 	wantRejectedCopy(t, "digests in the ACL of znode /app/private", in...)
-	must(tryCopy(t, append(in, "--digest-file", digests)...))(t)
+	testkit.Must(tryCopy(t, append(in, "--digest-file", digests)...))(t)
 	wantSame(t, source, stave, "/", true)
 
 	c = connect(t, stave)
-	must(c.Create("/app/huge", make([]byte, 1<<20), 0, open))(t)
+	testkit.Must(c.Create("/app/huge", make([]byte, 1<<20), 0, open))(t)
 	out := []string{"stave://" + stave.APIAddr(0), "zk://" + back.ConnectString(), "--settle", "0"}
 	wantRejectedCopy(t, "/frozen, because its ACL", out...)
 	out = append(out, "--digest-file", digests)
@@ -159,7 +150,7 @@ func TestCopy_RoundTrip(t *testing.T) {
 	if err := c.Delete("/app/huge", 0); err != nil {
 		t.Fatal(err)
 	}
-	must(tryCopy(t, out...))(t)
+	testkit.Must(tryCopy(t, out...))(t)
 	wantSame(t, stave, back, "/", false)
 }
 
@@ -177,10 +168,10 @@ func TestCopy_LargeTree(t *testing.T) {
 		for j := range 999 {
 			ops = append(ops, &zk.CreateRequest{Path: fmt.Sprint(parent, "/", j), Data: fmt.Appendf(nil, "%100d", j), Acl: open})
 		}
-		must(c.Multi(ops...))(t)
+		testkit.Must(c.Multi(ops...))(t)
 	}
 	c.Close()
-	must(tryCopy(t, "zk://"+source.ConnectString(), "stave://"+stave.APIAddr(0), "--settle", "0"))(t)
-	must(tryCopy(t, "stave://"+stave.APIAddr(0), "zk://"+back.ConnectString(), "--settle", "0"))(t)
+	testkit.Must(tryCopy(t, "zk://"+source.ConnectString(), "stave://"+stave.APIAddr(0), "--settle", "0"))(t)
+	testkit.Must(tryCopy(t, "stave://"+stave.APIAddr(0), "zk://"+back.ConnectString(), "--settle", "0"))(t)
 	wantSame(t, source, back, "/", false)
 }

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/test/interop/internal/ensemble"
 	"github.com/stavedb/stave/test/interop/internal/flusscluster"
 	"github.com/stavedb/stave/test/interop/internal/summary"
@@ -24,7 +25,7 @@ func TestFluss_MovesToStaveAndBack(t *testing.T) {
 	defer cancel()
 	original := start(t, ensemble.Config{System: ensemble.ZooKeeper})
 	stave := start(t, ensemble.Config{System: ensemble.Stave, Nodes: 3})
-	fluss := must(flusscluster.Start(ctx, flusscluster.Config{
+	fluss := testkit.Must(flusscluster.Start(ctx, flusscluster.Config{
 		Dir: t.TempDir(), ZooKeeperAddress: original.ConnectString(),
 	}))(t)
 	defer fluss.Close()
@@ -37,7 +38,7 @@ func TestFluss_MovesToStaveAndBack(t *testing.T) {
 	var rows []string
 	use := func(store string, statements ...string) {
 		t.Helper()
-		sql := must(fluss.StartSQL(ctx))(t)
+		sql := testkit.Must(fluss.StartSQL(ctx))(t)
 		defer sql.Close()
 		ok(sql.Exec(ctx, statements...))
 		var values []string
@@ -64,7 +65,7 @@ func TestFluss_MovesToStaveAndBack(t *testing.T) {
 	toStave := []string{"zk://" + original.ConnectString() + "/fluss", "stave://" + stave.APIAddr(0)}
 	wantRejectedCopy(t, "the source is in use", toStave...)
 	ok(fluss.Stop(ctx))
-	must(tryCopy(t, toStave...))(t)
+	testkit.Must(tryCopy(t, toStave...))(t)
 	wantSame(t, original, stave, "/fluss", true)
 	ok(fluss.Resume(ctx, stave.ConnectString()))
 	use("stave")
@@ -74,7 +75,7 @@ func TestFluss_MovesToStaveAndBack(t *testing.T) {
 	wantRejectedCopy(t, "the target has unrelated data", fromStave, "zk://"+original.ConnectString())
 	original.Close()
 	rollback := start(t, ensemble.Config{System: ensemble.ZooKeeper})
-	must(tryCopy(t, fromStave, "zk://"+rollback.ConnectString()))(t)
+	testkit.Must(tryCopy(t, fromStave, "zk://"+rollback.ConnectString()))(t)
 	wantSame(t, stave, rollback, "/fluss", false)
 	stave.Close()
 	ok(fluss.Resume(ctx, rollback.ConnectString()))

@@ -19,6 +19,7 @@ import (
 
 	"github.com/go-zookeeper/zk"
 
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/test/interop/internal/ensemble"
 	"github.com/stavedb/stave/test/interop/internal/relay"
 )
@@ -43,9 +44,9 @@ func startLive(t *testing.T, version ensemble.Version, manual bool) *live {
 		},
 	})
 	l.stave = start(t, ensemble.Config{System: ensemble.Stave, Nodes: 3})
-	l.relays = must(relay.Start(l.source.Addrs()))(t)
+	l.relays = testkit.Must(relay.Start(l.source.Addrs()))(t)
 	t.Cleanup(l.relays.Close)
-	l.toStave = must(relay.Start(l.stave.Addrs()))(t)
+	l.toStave = testkit.Must(relay.Start(l.stave.Addrs()))(t)
 	t.Cleanup(l.toStave.Close)
 	return l
 }
@@ -55,9 +56,9 @@ func (l *live) command(onLine func(line string, p *os.Process), args ...string) 
 	ctx, cancel := context.WithTimeout(l.t.Context(), 3*time.Minute)
 	defer cancel()
 	endpoints := []string{l.stave.APIAddr(0), l.stave.APIAddr(1), l.stave.APIAddr(2)}
-	cmd := exec.CommandContext(ctx, must(ensemble.StaveBinary(ctx))(l.t),
+	cmd := exec.CommandContext(ctx, testkit.Must(ensemble.StaveBinary(ctx))(l.t),
 		slices.Concat([]string{"zookeeper"}, args, []string{"--endpoints", strings.Join(endpoints, ",")})...)
-	lines := bufio.NewScanner(must(cmd.StderrPipe())(l.t))
+	lines := bufio.NewScanner(testkit.Must(cmd.StderrPipe())(l.t))
 	var out, progress bytes.Buffer
 	cmd.Stdout = &out
 	if err := cmd.Start(); err != nil {
@@ -95,7 +96,7 @@ func (l *live) migrate(after string, fault func(*os.Process), flags ...string) (
 
 func (l *live) mustMigrate(flags ...string) {
 	l.t.Helper()
-	must(l.migrate("", nil, flags...))(l.t)
+	testkit.Must(l.migrate("", nil, flags...))(l.t)
 }
 
 func (l *live) killLeader(e *ensemble.Ensemble) {
@@ -128,11 +129,11 @@ func (l *live) startApplication() *application {
 	for i := range 4 {
 		c, _, err := zk.Connect(slices.Concat(l.relays.Addrs(), l.toStave.Addrs()), 40*time.Second,
 			zk.WithLogger(log.New(io.Discard, "", 0)))
-		t.Cleanup(must(c, err)(t).Close)
+		t.Cleanup(testkit.Must(c, err)(t).Close)
 		if i == 0 {
-			must(c.Create("/app", nil, 0, zk.WorldACL(zk.PermAll)))(t)
+			testkit.Must(c.Create("/app", nil, 0, zk.WorldACL(zk.PermAll)))(t)
 		}
-		must(c.Create(fmt.Sprint("/app/member-", i), nil, zk.FlagEphemeral, zk.WorldACL(zk.PermAll)))(t)
+		testkit.Must(c.Create(fmt.Sprint("/app/member-", i), nil, zk.FlagEphemeral, zk.WorldACL(zk.PermAll)))(t)
 		a.conns, a.ids = append(a.conns, c), append(a.ids, c.SessionID())
 	}
 	for _, c := range a.conns[1:] {
@@ -191,9 +192,9 @@ func (a *application) check(e *ensemble.Ensemble) {
 	a.stop()
 	c := connect(t, e)
 	defer c.Close()
-	must(c.Sync("/app"))(t)
+	testkit.Must(c.Sync("/app"))(t)
 	children, stat, err := c.Children("/app")
-	slices.Sort(must(children, err)(t))
+	slices.Sort(testkit.Must(children, err)(t))
 	slices.Sort(a.acknowledged)
 	for i, path := range a.acknowledged {
 		if _, ok := slices.BinarySearch(children, path[len("/app/"):]); !ok || i > 0 && path == a.acknowledged[i-1] {
@@ -206,7 +207,7 @@ func (a *application) check(e *ensemble.Ensemble) {
 	for i, id := range a.ids {
 		a.await("a connection", func() bool { return a.conns[i].State() == zk.StateHasSession })
 		_, member, err := c.Get(fmt.Sprint("/app/member-", i))
-		if must(member, err)(t); member.EphemeralOwner != id || a.conns[i].SessionID() != id {
+		if testkit.Must(member, err)(t); member.EphemeralOwner != id || a.conns[i].SessionID() != id {
 			t.Errorf("session %#x became %#x, and its znode belongs to %#x", id, a.conns[i].SessionID(), member.EphemeralOwner)
 		}
 	}
@@ -303,14 +304,14 @@ func TestMigrate_InterruptedCutOver(t *testing.T) {
 		"undone by editing files": func(l *live, a *application) {
 			for i := range 3 {
 				l.source.Kill(i)
-				for _, name := range must(filepath.Glob(filepath.Join(l.source.DataDir(i), "zoo.cfg.dynamic*")))(l.t) {
-					lines := slices.DeleteFunc(strings.Split(string(must(os.ReadFile(name))(l.t)), "\n"),
+				for _, name := range testkit.Must(filepath.Glob(filepath.Join(l.source.DataDir(i), "zoo.cfg.dynamic*")))(l.t) {
+					lines := slices.DeleteFunc(strings.Split(string(testkit.Must(os.ReadFile(name))(l.t)), "\n"),
 						func(line string) bool { return strings.HasPrefix(line, "server.100000") })
 					err := os.WriteFile(name, []byte(strings.Join(lines, "\n")), 0o600)
 					if strings.HasSuffix(name, ".next") {
 						err = os.Remove(name)
 					}
-					must(name, err)(l.t)
+					testkit.Must(name, err)(l.t)
 				}
 			}
 			if !l.restartSource(time.Minute) {
@@ -324,7 +325,7 @@ func TestMigrate_InterruptedCutOver(t *testing.T) {
 		"finished from the files": func(l *live, a *application) {
 			l.source.Close()
 			for range 2 {
-				must(l.command(nil, "import", l.source.DataDir(0), l.source.DataDir(1), l.source.DataDir(2)))(l.t)
+				testkit.Must(l.command(nil, "import", l.source.DataDir(0), l.source.DataDir(1), l.source.DataDir(2)))(l.t)
 			}
 			a.check(l.stave)
 		},
@@ -372,18 +373,18 @@ func TestMigrate_RollsBackWithExport(t *testing.T) {
 	for _, c := range a.conns {
 		c.Close()
 	}
-	must(l.command(nil, "export", dir))(t)
+	testkit.Must(l.command(nil, "export", dir))(t)
 	back := start(t, ensemble.Config{System: ensemble.ZooKeeper, Nodes: 3})
 	for i := range 3 {
 		back.Kill(i)
 		data := filepath.Join(back.DataDir(i), "version-2")
-		must(data, errors.Join(os.RemoveAll(data), os.CopyFS(back.DataDir(i), os.DirFS(dir))))(t)
+		testkit.Must(data, errors.Join(os.RemoveAll(data), os.CopyFS(back.DataDir(i), os.DirFS(dir))))(t)
 	}
-	must(back, back.Restart(t.Context()))(t)
+	testkit.Must(back, back.Restart(t.Context()))(t)
 	wantSame(t, l.stave, back, "/", true)
 	c := connect(t, back)
 	_, before, err := c.Get("/app")
-	if after := must(c.Set("/app", nil, must(before, err)(t).Version))(t); after.Mzxid <= before.Mzxid {
+	if after := testkit.Must(c.Set("/app", nil, testkit.Must(before, err)(t).Version))(t); after.Mzxid <= before.Mzxid {
 		t.Errorf("a write after the rollback has zxid %#x, want more than %#x", after.Mzxid, before.Mzxid)
 	}
 }
@@ -394,10 +395,10 @@ func TestMigrate_DoesNotFenceWithoutPermissionToWriteTheMarker(t *testing.T) {
 	}
 	l := startLive(t, ensemble.ZooKeeper39, false)
 	c := connect(t, l.source)
-	must(c.SetACL("/zookeeper/config", zk.WorldACL(zk.PermAll), -1))(t)
+	testkit.Must(c.SetACL("/zookeeper/config", zk.WorldACL(zk.PermAll), -1))(t)
 	for _, perms := range []int32{zk.PermAll, zk.PermRead} {
-		must(c.SetACL("/zookeeper/quota", zk.WorldACL(perms), -1))(t)
-		out := must(l.command(nil, "migrate", "--from", strings.Join(l.relays.Addrs(), ","), "--once"))(t)
+		testkit.Must(c.SetACL("/zookeeper/quota", zk.WorldACL(perms), -1))(t)
+		out := testkit.Must(l.command(nil, "migrate", "--from", strings.Join(l.relays.Addrs(), ","), "--once"))(t)
 		if manual := strings.Contains(out, "manual steps"); manual != (perms == zk.PermRead) {
 			t.Errorf("with the permissions %d for /zookeeper/quota, the command printed:\n%s", perms, out)
 		}

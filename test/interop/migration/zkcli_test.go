@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/test/interop/internal/ensemble"
 	"github.com/stavedb/stave/test/interop/internal/process"
 	"github.com/stavedb/stave/test/interop/internal/summary"
@@ -62,7 +63,7 @@ func zkCli(t *testing.T, system ensemble.System) (lines []string) {
 	if err := os.WriteFile(noLog, []byte(`<configuration><root level="OFF"/></configuration>`), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	classPath := must(ensemble.ZooKeeperClassPath(ctx, ensemble.ZooKeeper39))(t)
+	classPath := testkit.Must(ensemble.ZooKeeperClassPath(ctx, ensemble.ZooKeeper39))(t)
 	cmd := exec.CommandContext(ctx, "java", append(process.SmallJVM("128m"), "-Dlogback.configurationFile="+noLog,
 		"-cp", classPath.String(), "org.apache.zookeeper.ZooKeeperMain",
 		"-server", e.ConnectString(), "-waitforconnection")...)

@@ -18,6 +18,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testzk"
 	"github.com/stavedb/stave/internal/zookeeper/zkdata"
 	"github.com/stavedb/stave/test/interop/internal/checkout"
@@ -44,7 +45,7 @@ func dialSession(addr string, s testzk.Session) (*testzk.Conn, error) {
 
 func succeed(t *testing.T, c *testzk.Conn, r testzk.Request) testzk.Frame {
 	t.Helper()
-	f := must(c.Do(r))(t)
+	f := testkit.Must(c.Do(r))(t)
 	if f.Code != 0 {
 		t.Fatalf("request of type %d with %q failed with code %d", r.Op, r.Body, f.Code)
 	}
@@ -183,7 +184,7 @@ func clientView(t *testing.T, c *testzk.Conn) map[string]string {
 			if err := c.Send(testzk.GetData(p, false), testzk.GetACL(p), testzk.GetChildren(p, false)); err != nil {
 				t.Fatal(err)
 			}
-			frames := []testzk.Frame{must(c.Receive())(t), must(c.Receive())(t), must(c.Receive())(t)}
+			frames := []testzk.Frame{testkit.Must(c.Receive())(t), testkit.Must(c.Receive())(t), testkit.Must(c.Receive())(t)}
 			if settled = frames[2].Code == 0 && frames[2].Zxid == zxid; !settled {
 				break
 			}
@@ -256,7 +257,7 @@ func wantView(t *testing.T, what string, got, want map[string]string) {
 // serverSessions returns the sessions that a leader lists in its response to the dump command.
 func serverSessions(t *testing.T, addr string) map[int64]int32 {
 	sessions := map[int64]int32{}
-	list, _, _ := strings.Cut(must(ensemble.Command(t.Context(), addr, "dump"))(t), "ephemeral nodes dump")
+	list, _, _ := strings.Cut(testkit.Must(ensemble.Command(t.Context(), addr, "dump"))(t), "ephemeral nodes dump")
 	for line := range strings.Lines(list) {
 		var id uint64
 		if _, err := fmt.Sscanf(line, "\t0x%x", &id); err == nil {
@@ -299,7 +300,7 @@ func TestZKData_MatchesZooKeeper(t *testing.T) {
 					e.Kill(i)
 				}
 			}
-			conn := must(dialSession(e.Addrs()[0], testzk.Session{}))(t)
+			conn := testkit.Must(dialSession(e.Addrs()[0], testzk.Session{}))(t)
 			for i := range 4 {
 				// These znodes make a snapshot slow enough to overlap with writes.
 				parts := []testzk.Request{createByName(fmt.Sprint("/", i), nil)}
@@ -311,7 +312,7 @@ func TestZKData_MatchesZooKeeper(t *testing.T) {
 			conn.Close()
 
 			acknowledged := runHistory(t, e.Addrs()[0], killAll)
-			l := must(zkdata.Load(dirs))(t)
+			l := testkit.Must(zkdata.Load(dirs))(t)
 			if int64(l.Tree.Zxid) < acknowledged || !l.DigestVerified {
 				t.Fatalf("after a kill during writes: zxid %#x, digest verified: %v; want at least the acknowledged %#x and true",
 					l.Tree.Zxid, l.DigestVerified, acknowledged)
@@ -324,20 +325,20 @@ func TestZKData_MatchesZooKeeper(t *testing.T) {
 			if err := e.Restart(t.Context()); err != nil {
 				t.Fatal(err)
 			}
-			leader := must(e.Leader(t.Context()))(t)
+			leader := testkit.Must(e.Leader(t.Context()))(t)
 			if c.nodes > 1 {
 				stale := (leader + 1) % c.nodes
 				e.Kill(stale)
 				dirs[0], dirs[stale] = dirs[stale], dirs[0]
 			}
 			runHistory(t, e.Addrs()[leader], nil)
-			conn = must(dialSession(e.Addrs()[leader], testzk.Session{}))(t)
+			conn = testkit.Must(dialSession(e.Addrs()[leader], testzk.Session{}))(t)
 			defer conn.Close()
 			view, sessions := clientView(t, conn), serverSessions(t, e.Addrs()[leader])
 			killAll()
 
 			// Every snapshot, followed by the logs, must lead to the same tree.
-			l = must(zkdata.Load(dirs))(t)
+			l = testkit.Must(zkdata.Load(dirs))(t)
 			tree, chosen := l.Tree, l.Dir
 			removeSnapshots(t, dirs, func(name string) bool {
 				_, err := zkdata.Load([]string{name})
@@ -373,13 +374,13 @@ func TestZKData_MatchesZooKeeper(t *testing.T) {
 			for i := range c.nodes {
 				writeDataFile(t, filepath.Join(back.Dir, fmt.Sprintf("n%d/version-2/snapshot.%x", i+1, tree.Zxid)), file.Bytes())
 			}
-			restored := must(ensemble.Start(t.Context(), back))(t)
+			restored := testkit.Must(ensemble.Start(t.Context(), back))(t)
 			defer restored.Close()
 			for _, addr := range restored.Addrs() {
-				resumed := must(dialSession(addr, conn.Session))(t)
+				resumed := testkit.Must(dialSession(addr, conn.Session))(t)
 				wantView(t, "ZooKeeper after WriteSnapshot", clientView(t, resumed), view)
 				resumed.Close()
-				metrics := must(ensemble.Command(t.Context(), addr, "mntr"))(t)
+				metrics := testkit.Must(ensemble.Command(t.Context(), addr, "mntr"))(t)
 				if !strings.Contains(metrics, "zk_digest_mismatches_count\t0\n") {
 					t.Errorf("ZooKeeper at %s does not agree with the digest in the snapshot", addr)
 				}
@@ -390,9 +391,9 @@ func TestZKData_MatchesZooKeeper(t *testing.T) {
 
 func removeSnapshots(t *testing.T, dirs []string, selected func(name string) bool) {
 	for _, dir := range dirs {
-		for _, name := range must(filepath.Glob(filepath.Join(dir, "version-2", "snapshot.*")))(t) {
+		for _, name := range testkit.Must(filepath.Glob(filepath.Join(dir, "version-2", "snapshot.*")))(t) {
 			if selected(name) {
-				must(name, os.Remove(name))(t)
+				testkit.Must(name, os.Remove(name))(t)
 			}
 		}
 	}
@@ -424,10 +425,10 @@ func TestZKData_UpdateTestdata(t *testing.T) {
 		cfg.System, cfg.ZooKeeperSettings = ensemble.ZooKeeper, []string{"preAllocSize=1"}
 		e := start(t, cfg)
 		run := func(requests ...testzk.Request) {
-			c := must(dialSession(e.Addrs()[0], testzk.Session{}))(t)
+			c := testkit.Must(dialSession(e.Addrs()[0], testzk.Session{}))(t)
 			defer c.Close()
 			for _, r := range requests {
-				must(c.Do(r))(t)
+				testkit.Must(c.Do(r))(t)
 			}
 		}
 		run(createByName("/p", nil), createByName("/p/é", []byte{}), createByName("/c", nil), createByName("/t", nil),

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/stavedb/stave/internal/testing/testport"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/test/interop/internal/failover"
 	"github.com/stavedb/stave/test/interop/internal/process"
 	"github.com/stavedb/stave/test/interop/internal/summary"
@@ -25,7 +25,7 @@ func TestFailover(t *testing.T) {
 	}
 	summary.Verdict(t, "Patroni survives failovers")
 	c := &cluster{t: t, bin: findPostgreSQL(t), prefix: unprivileged(t), patroni: installPatroni(t)}
-	ports, err := testport.Reserve(2 * failover.Servers)
+	ports, err := testkit.Reserve(2 * failover.Servers)
 	failover.Must(t, err)
 	t.Cleanup(func() { _ = ports.Close() }) // the sockets carry no data
 	c.sqlAddrs, c.restAddrs = ports.Addrs[:failover.Servers], ports.Addrs[failover.Servers:]

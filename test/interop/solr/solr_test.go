@@ -14,7 +14,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/stavedb/stave/internal/testing/testport"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/test/interop/internal/failover"
 	"github.com/stavedb/stave/test/interop/internal/maven"
 	"github.com/stavedb/stave/test/interop/internal/process"
@@ -37,7 +37,7 @@ func TestFailover(t *testing.T) {
 	failover.Must(t, err)
 	classPath, err := maven.Compile(t.Context(), jars, "testdata/Node.java")
 	failover.Must(t, err)
-	ports, err := testport.Reserve(failover.Servers)
+	ports, err := testkit.Reserve(failover.Servers)
 	failover.Must(t, err)
 	t.Cleanup(func() { _ = ports.Close() }) // the sockets carry no data
 

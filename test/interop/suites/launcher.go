@@ -15,7 +15,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/stavedb/stave/internal/testing/testport"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/test/interop/internal/ensemble"
 	"github.com/stavedb/stave/test/interop/internal/process"
 )
@@ -51,14 +51,14 @@ type launcher struct {
 
 	mu           sync.Mutex                    // held for the duration of a request
 	servers      map[string][]*process.Process // by client port
-	reservations map[string]*testport.Reservation
+	reservations map[string]*testkit.Reservation
 	launches     int
 }
 
 func startLauncher(target target, dir string) *launcher {
 	l := &launcher{
 		target: target, dir: dir,
-		servers: map[string][]*process.Process{}, reservations: map[string]*testport.Reservation{},
+		servers: map[string][]*process.Process{}, reservations: map[string]*testkit.Reservation{},
 	}
 	l.http = httptest.NewServer(l)
 	return l
@@ -107,7 +107,7 @@ func (l *launcher) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // reserve returns n addresses. Calls with the same key return the same addresses.
 func (l *launcher) reserve(key string, n int) ([]string, error) {
 	if l.reservations[key] == nil {
-		r, err := testport.Reserve(n)
+		r, err := testkit.Reserve(n)
 		if err != nil {
 			return nil, err
 		}

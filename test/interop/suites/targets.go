@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/certs"
-	"github.com/stavedb/stave/internal/testing/testport"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/test/interop/internal/ensemble"
 	"github.com/stavedb/stave/test/interop/internal/process"
 )
@@ -124,7 +124,7 @@ func zooKeeperTarget(ctx context.Context, dir string) (target, error) {
 		return exec.Command("java", args...), os.WriteFile(file, []byte(config), 0o644)
 	}
 
-	ports, err := testport.Reserve(1)
+	ports, err := testkit.Reserve(1)
 	if err != nil {
 		return nil, err
 	}

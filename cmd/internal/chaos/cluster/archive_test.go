@@ -7,12 +7,12 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/testing/testsize"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // Other nodes compact a log of this size regardless of the number of commands.
 func TestArchive_RetainsLargeLog(t *testing.T) {
-	testsize.FullOnly(t)
+	testkit.FullOnly(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := NewSim(Config{Nodes: 1, Dir: t.TempDir()})
 		defer c.Finish() //nolint:errcheck // the test checks the first call

@@ -11,14 +11,14 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/internal/consensus/raftnet"
-	"github.com/stavedb/stave/internal/testing/testport"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/raftnode"
 )
 
 // loopback is the fabric of the proxy backend.
 type loopback struct {
 	direct bool
-	ports  *testport.Reservation
+	ports  *testkit.Reservation
 	hosts  map[string]hostAddrs
 	gates  map[[2]string]*gate
 	// between is keyed by (from, to). The proxies from ClientHost forward to the API and ZooKeeper
@@ -27,7 +27,7 @@ type loopback struct {
 }
 
 func newLoopback(hosts []string, cfg Config) (fabric, error) {
-	ports, err := testport.Reserve(4 * len(hosts))
+	ports, err := testkit.Reserve(4 * len(hosts))
 	if err != nil {
 		return nil, err
 	}

@@ -15,7 +15,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/stavedb/stave/internal/testing/testport"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/test/interop/internal/process"
 )
 
@@ -69,7 +69,7 @@ type Config struct {
 // Kill, Restart and Close must not be called concurrently with other methods.
 type Ensemble struct {
 	nodes []*node
-	ports *testport.Reservation
+	ports *testkit.Reservation
 }
 
 type node struct {
@@ -91,7 +91,7 @@ func Start(ctx context.Context, cfg Config) (_ *Ensemble, err error) {
 	}
 	const portsPerNode = 5
 	count := cmp.Or(cfg.Nodes, 1)
-	ports, err := testport.Reserve(count * portsPerNode)
+	ports, err := testkit.Reserve(count * portsPerNode)
 	if err != nil {
 		return nil, err
 	}

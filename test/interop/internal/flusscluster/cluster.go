@@ -18,7 +18,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/stavedb/stave/internal/testing/testport"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/test/interop/internal/checkout"
 	"github.com/stavedb/stave/test/interop/internal/maven"
 	"github.com/stavedb/stave/test/interop/internal/process"
@@ -56,7 +56,7 @@ type Config struct {
 type Cluster struct {
 	cfg       Config
 	classPath maven.ClassPath
-	ports     *testport.Reservation
+	ports     *testkit.Reservation
 	servers   [Servers]*process.Process // nil while a server is stopped
 	probe     *Client
 }
@@ -75,7 +75,7 @@ func Start(ctx context.Context, cfg Config) (_ *Cluster, err error) {
 		return nil, err
 	}
 	c := &Cluster{cfg: cfg, classPath: append(jars, cfg.ExtraJars...)}
-	if c.ports, err = testport.Reserve(Servers); err != nil {
+	if c.ports, err = testkit.Reserve(Servers); err != nil {
 		return nil, err
 	}
 	if c.probe, err = c.StartAdmin(ctx, "probe"); err == nil {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testzk"
 	"github.com/stavedb/stave/test/interop/internal/ensemble"
 )
@@ -45,14 +46,14 @@ func Start(t *testing.T, mode Mode, app string, flags ...string) *Store {
 	t.Helper()
 	dir := t.ArtifactDir()
 	s := &Store{ConfigDir: filepath.Join(dir, "config")}
-	must(t, os.MkdirAll(s.ConfigDir, 0o755))
+	testkit.NoError(t, os.MkdirAll(s.ConfigDir, 0o755))
 	install := func(name string, content []byte) string {
 		path := filepath.Join(s.ConfigDir, name)
-		must(t, os.WriteFile(path, content, 0o600))
+		testkit.NoError(t, os.WriteFile(path, content, 0o600))
 		return path
 	}
 	files, err := filepath.Glob(filepath.Join("testdata", string(mode), "*"))
-	must(t, err)
+	testkit.NoError(t, err)
 	for _, file := range files {
 		install(filepath.Base(file), bytes.ReplaceAll(read(t, file), []byte("/etc/"+app), []byte(s.ConfigDir)))
 	}
@@ -62,11 +63,11 @@ func Start(t *testing.T, mode Mode, app string, flags ...string) *Store {
 		s.JVMOptions = []string{"-Djava.security.auth.login.config=" + filepath.Join(s.ConfigDir, "jaas.conf")}
 	} else {
 		issue := certs.Issue{Dir: filepath.Join(dir, "certs"), ValidFor: 24 * time.Hour}
-		must(t, issue.CA())
+		testkit.NoError(t, issue.CA())
 		serverDir, err := issue.Node("stave", []string{"127.0.0.1"})
-		must(t, err)
+		testkit.NoError(t, err)
 		clientDir, err := issue.Client(app)
-		must(t, err)
+		testkit.NoError(t, err)
 		server, client := certs.InDir(serverDir), certs.InDir(clientDir)
 		install("ca.crt", read(t, client.CA))
 		install("client.pem", slices.Concat(read(t, client.Key), read(t, client.Cert)))
@@ -77,7 +78,7 @@ func Start(t *testing.T, mode Mode, app string, flags ...string) *Store {
 	s.Ensemble, err = ensemble.Start(t.Context(), ensemble.Config{
 		System: ensemble.Stave, Dir: filepath.Join(dir, "store"), Nodes: 3, StaveFlags: flags, TLSPort: mode == TLS,
 	})
-	must(t, err)
+	testkit.NoError(t, err)
 	t.Cleanup(s.Close)
 	if s.Address = s.ConnectString(); mode == TLS {
 		s.Address = s.TLSConnectString()
@@ -96,13 +97,13 @@ func (s *Store) Settings(t *testing.T, name string) string {
 func (s *Store) Anonymous(t *testing.T, node int, requests ...testzk.Request) (last testzk.Frame) {
 	t.Helper()
 	raw, err := net.Dial("tcp", s.Addrs()[node])
-	must(t, err)
+	testkit.NoError(t, err)
 	conn, err := testzk.Connect(raw, testzk.Session{Timeout: 30 * time.Second})
-	must(t, err)
+	testkit.NoError(t, err)
 	defer conn.Close()
 	for _, r := range requests {
 		last, err = conn.Do(r)
-		must(t, err)
+		testkit.NoError(t, err)
 	}
 	return last
 }
@@ -124,13 +125,6 @@ func WantTLS12(t *testing.T, log string) {
 func read(t *testing.T, path string) []byte {
 	t.Helper()
 	content, err := os.ReadFile(path)
-	must(t, err)
+	testkit.NoError(t, err)
 	return content
-}
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }

@@ -1,4 +1,4 @@
-package testdir
+package testkit
 
 import (
 	"flag"
@@ -7,9 +7,9 @@ import (
 	"testing"
 )
 
-func TestInMemory(t *testing.T) {
+func TestTempDirInMemory(t *testing.T) {
 	preferred := ""
-	if usable(memoryDir) {
+	if usableAsTempDir(memoryDir) {
 		preferred = memoryDir
 	}
 	for _, tt := range []struct{ name, tmpdir, bench, want string }{
@@ -24,7 +24,7 @@ func TestInMemory(t *testing.T) {
 			if err := bench.Set(tt.bench); err != nil {
 				t.Fatal(err)
 			}
-			InMemory()
+			TempDirInMemory()
 			if got := os.Getenv("TMPDIR"); got != tt.want {
 				t.Errorf("TMPDIR = %q, want %q", got, tt.want)
 			}
@@ -33,7 +33,7 @@ func TestInMemory(t *testing.T) {
 }
 
 func TestUsable_MissingDirectory(t *testing.T) {
-	if dir := filepath.Join(t.TempDir(), "missing"); usable(dir) {
-		t.Errorf("usable(%s) = true, want false", dir)
+	if dir := filepath.Join(t.TempDir(), "missing"); usableAsTempDir(dir) {
+		t.Errorf("usableAsTempDir(%s) = true, want false", dir)
 	}
 }

@@ -1,4 +1,4 @@
-// Command reserve exposes package testport to shell scripts. It prints reserved addresses on one line
+// Command reserve exposes package testkit to shell scripts. It prints reserved addresses on one line
 // and holds them until it is terminated.
 package main
 
@@ -11,13 +11,13 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/stavedb/stave/internal/testing/testport"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 func main() {
 	n := flag.Int("n", 1, "number of addresses")
 	flag.Parse()
-	r, err := testport.Reserve(*n)
+	r, err := testkit.Reserve(*n)
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -1,11 +1,4 @@
-// Package testport reserves loopback addresses for servers that restart on the same address, or
-// whose address must be known before they start. Other servers should listen on port 0.
-//
-// The operating system does not assign a reserved port to another socket. A server in any process
-// can listen on the port repeatedly, provided that it sets SO_REUSEADDR, as Go and Java do. While
-// no server is listening, connections are refused. Nodes rely on this to detect that the leader's
-// process has exited.
-package testport
+package testkit
 
 import (
 	"errors"
@@ -15,9 +8,17 @@ import (
 	"os"
 	"runtime"
 	"syscall"
+	"testing"
 )
 
-// Reservation holds ports until it is closed or garbage collected.
+// Reservation holds loopback ports until it is closed or garbage collected. It is for servers that
+// restart on the same address, or whose address must be known before they start. Other servers should
+// listen on port 0.
+//
+// The operating system does not assign a reserved port to another socket. A server in any process
+// can listen on the port repeatedly, provided that it sets SO_REUSEADDR, as Go and Java do. While
+// no server is listening, connections are refused. Nodes rely on this to detect that the leader's
+// process has exited.
 type Reservation struct {
 	// Addrs are the reserved addresses, each "127.0.0.1:port".
 	Addrs   []string
@@ -39,15 +40,8 @@ func Reserve(n int) (*Reservation, error) {
 	return r, nil
 }
 
-// TB is the subset of testing.TB that Addrs uses.
-type TB interface {
-	Helper()
-	Fatal(args ...any)
-	Cleanup(f func())
-}
-
 // Addrs reserves n addresses until the test has finished.
-func Addrs(t TB, n int) []string {
+func Addrs(t testing.TB, n int) []string {
 	t.Helper()
 	r, err := Reserve(n)
 	if err != nil {

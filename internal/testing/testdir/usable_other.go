@@ -1,5 +1,0 @@
-//go:build !linux
-
-package testdir
-
-func usable(string) bool { return false }

@@ -1,0 +1,5 @@
+//go:build !linux
+
+package testkit
+
+func usableAsTempDir(string) bool { return false }
