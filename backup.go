@@ -50,7 +50,8 @@ type BackupStore interface {
 }
 
 func (c BackupConfig) withDefaults() BackupConfig {
-	c.Interval, c.Retention = cmp.Or(c.Interval, time.Hour), cmp.Or(c.Retention, 30*24*time.Hour)
+	c.Interval = cmp.Or(c.Interval, time.Hour)
+	c.Retention = cmp.Or(c.Retention, 30*24*time.Hour)
 	return c
 }
 
@@ -63,7 +64,8 @@ func (c BackupConfig) validate() error {
 	if c.Dir == "" && c.Store == nil && c.Interval|c.Retention != 0 {
 		fail("%s has no destination: set Dir or Store", field("Backup"))
 	}
-	if c = c.withDefaults(); c.Interval < time.Minute {
+	c = c.withDefaults()
+	if c.Interval < time.Minute {
 		fail("%s is %s, must be at least 1m", field("Backup.Interval"), c.Interval)
 	}
 	if c.Retention > 0 && c.Retention < c.Interval {
@@ -100,7 +102,8 @@ func (c BackupConfig) checkDir() error {
 	err := os.MkdirAll(c.Dir, 0o700)
 	if err == nil {
 		var probe *os.File
-		if probe, err = os.CreateTemp(c.Dir, ".probe-*"); err == nil {
+		probe, err = os.CreateTemp(c.Dir, ".probe-*")
+		if err == nil {
 			err = errors.Join(probe.Close(), os.Remove(probe.Name()))
 		}
 	}

@@ -165,7 +165,8 @@ func (c Config) withDefaults() Config {
 	if c.ID == "" && len(c.Peers)+len(c.Join) == 0 {
 		c.ID = "n1"
 	}
-	c.RaftAddr, c.AdvertiseRaft = cmp.Or(c.RaftAddr, c.Peers[c.ID]), cmp.Or(c.AdvertiseRaft, c.Peers[c.ID])
+	c.RaftAddr = cmp.Or(c.RaftAddr, c.Peers[c.ID])
+	c.AdvertiseRaft = cmp.Or(c.AdvertiseRaft, c.Peers[c.ID])
 	for _, p := range c.listeners() {
 		if l := *p.listener; l != nil {
 			*p.addr = l.Addr().String()
@@ -292,7 +293,9 @@ func (c Config) node() raftnode.Config {
 		Network: raftNetwork{c.network(), c.RaftListener}, Clock: c.seams.Clock, Faults: c.seams.Faults, Logger: c.Logger,
 	}
 	if c.RaftAddr == "" {
-		n.RaftAddr, n.AdvertiseRaft, n.Network = inProcessHost+":0", "", noNetwork{}
+		n.RaftAddr = inProcessHost + ":0"
+		n.AdvertiseRaft = ""
+		n.Network = noNetwork{}
 	}
 	return n
 }

@@ -34,7 +34,8 @@ func tempDir() (dir string, remove func()) {
 // This example starts a single node that does not listen on the network. It accesses the node through
 // the in-process client and HTTP handler.
 func Example() {
-	ctx, mux := context.Background(), http.NewServeMux()
+	ctx := context.Background()
+	mux := http.NewServeMux()
 	dir, remove := tempDir()
 	defer remove()
 
@@ -63,13 +64,15 @@ func ExampleStart_cluster() {
 	dir, remove := tempDir()
 	defer remove()
 
-	peers, listeners := map[string]string{}, map[string]net.Listener{}
+	peers := map[string]string{}
+	listeners := map[string]net.Listener{}
 	for _, id := range []string{"a", "b", "c"} {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
 			log.Fatal(err)
 		}
-		peers[id], listeners[id] = l.Addr().String(), l
+		peers[id] = l.Addr().String()
+		listeners[id] = l
 	}
 	var nodes []*stave.Server
 	for id, l := range listeners {

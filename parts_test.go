@@ -28,7 +28,8 @@ func TestJoiner_Vote(t *testing.T) {
 			}
 			return nil
 		}, func(context.Context) error {
-			if calls = append(calls, time.Since(began)); len(calls) == 1 {
+			calls = append(calls, time.Since(began))
+			if len(calls) == 1 {
 				return errors.New("no leader")
 			}
 			return nil

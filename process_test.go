@@ -21,7 +21,8 @@ import (
 // A node keeps working after its host changes the working directory, and uses neither the temporary
 // directory nor the default logger.
 func TestStart_IgnoresProcessState(t *testing.T) {
-	home, elsewhere := t.TempDir(), t.TempDir()
+	home := t.TempDir()
+	elsewhere := t.TempDir()
 	t.Chdir(home)
 	t.Setenv("TMPDIR", filepath.Join(home, "missing"))
 	var logged bytes.Buffer
@@ -60,7 +61,8 @@ func TestStart_IgnoresProcessState(t *testing.T) {
 // entered through a link that is later replaced.
 func TestStart_LinkedWorkingDirectory(t *testing.T) {
 	root := t.TempDir()
-	release, current := filepath.Join(root, "releases", "1"), filepath.Join(root, "current")
+	release := filepath.Join(root, "releases", "1")
+	current := filepath.Join(root, "current")
 	testkit.Must(0, os.MkdirAll(release, 0o700))(t)
 	testkit.Must(0, os.Symlink(release, current))(t)
 	t.Chdir(current)
@@ -87,10 +89,12 @@ func TestStart_LinkedWorkingDirectory(t *testing.T) {
 // Calls, long-running or new, report why the node stopped.
 func TestServer_ClientReportsWhyNodeStopped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		ctx, dir := t.Context(), filepath.Join(t.TempDir(), "data")
+		ctx := t.Context()
+		dir := filepath.Join(t.TempDir(), "data")
 		s := testkit.Must(stave.Start(ctx, stave.Config{Dir: dir}))(t)
 		defer s.Close()
-		c, cfg := s.Client(), tablet.Config{Addr: "h:1", Store: tablet.SharedStore{}}
+		c := s.Client()
+		cfg := tablet.Config{Addr: "h:1", Store: tablet.SharedStore{}}
 		running := testkit.Must(tablet.Start(ctx, c, cfg))(t)
 		session := testkit.Must(c.OpenSession(ctx, time.Minute))(t)
 		lock := testkit.Must(session.Lock(ctx, "a"))(t)

@@ -101,9 +101,11 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 		cfg.closeListeners()
 		return nil, err
 	}
-	node, started := s.cfg.node(), make(chan struct{})
+	node := s.cfg.node()
+	started := make(chan struct{})
 	if newPort { // the port was just assigned, so no existing cluster can know the node's address
-		node.RaftAddr, node.AdvertiseRaft = cfg.RaftAddr, cfg.AdvertiseRaft
+		node.RaftAddr = cfg.RaftAddr
+		node.AdvertiseRaft = cfg.AdvertiseRaft
 	}
 	_, founder := cfg.Peers[cfg.ID]
 	if len(cfg.Peers)+len(cfg.Join) == 0 && !cfg.RequireExisting || founder && len(cfg.Peers) == 1 {
@@ -188,11 +190,13 @@ func (s *Server) open(cfg raftnode.Config) (err error) {
 	var join *joiner
 	var joined string // the ID of the cluster at Config.Join, if that cluster has responded
 	if len(s.cfg.Join) > 0 {
-		if join, err = s.newJoiner(); err != nil {
+		join, err = s.newJoiner()
+		if err != nil {
 			return err
 		}
 		s.tasks.Go(func() { join.closeAfter(s.ctx) })
-		if joined, cfg.InitialCluster, err = s.findCluster(join); err != nil {
+		joined, cfg.InitialCluster, err = s.findCluster(join)
+		if err != nil {
 			return err
 		}
 	}
@@ -203,7 +207,8 @@ func (s *Server) open(cfg raftnode.Config) (err error) {
 			enter()
 		}
 	}
-	if s.node, err = raftnode.Open(s.ctx, cfg); err != nil {
+	s.node, err = raftnode.Open(s.ctx, cfg)
+	if err != nil {
 		return explain(s.cfg.Dir, err)
 	}
 	switch st := s.node.Status(); {
@@ -274,7 +279,8 @@ func (s *Server) findCluster(join *joiner) (cluster string, addrs map[string]str
 	s.waiting.Store(&gateway.Waiting{
 		Reason: "it is waiting for a response from the cluster to join at " + strings.Join(s.cfg.Join, ", "),
 	})
-	if cluster, addrs, err = join.members(s.ctx); err != nil {
+	cluster, addrs, err = join.members(s.ctx)
+	if err != nil {
 		return "", nil, configerr.Errorf("data directory %s is new, and the cluster of %s does not respond: %w",
 			s.cfg.Dir, field("Join"), err)
 	}

@@ -101,7 +101,8 @@ func TestStart_OneNodeWithoutPorts(t *testing.T) {
 			t.Errorf("addresses = %q and Err() = %v, want no addresses and nil", addrs, s.Err())
 		}
 		_, err := stave.Start(t.Context(), cfg)
-		if wantError(t, err, "Config.Dir"); !errors.Is(err, raftnode.ErrDirInUse) {
+		wantError(t, err, "Config.Dir")
+		if !errors.Is(err, raftnode.ErrDirInUse) {
 			t.Errorf("starting a second node in the same directory: error = %v, want ErrDirInUse", err)
 		}
 		if err := errors.Join(s.Close(), s.Close()); err != nil || !errors.Is(s.Ready(t.Context()), stave.ErrClosed) {
@@ -117,7 +118,8 @@ func TestStart_OneNodeWithoutPorts(t *testing.T) {
 }
 
 func TestStart_ThreeNodesInARow(t *testing.T) {
-	peers, listeners := map[string]string{}, map[string]net.Listener{}
+	peers := map[string]string{}
+	listeners := map[string]net.Listener{}
 	for _, id := range []string{"a", "b", "c"} {
 		listeners[id] = testkit.Must(net.Listen("tcp", anyPort))(t)
 		peers[id] = listeners[id].Addr().String()
@@ -185,7 +187,8 @@ func TestStart_JoinWithTLS(t *testing.T) {
 		time.Sleep(15 * time.Second)
 		// only the leader executes this call
 		testkit.Must(pb.NewClusterClient(b.Client()).TransferLeadership(t.Context(), &pb.TransferLeadershipRequest{NodeId: "b"}))(t)
-		if time.Sleep(time.Second); !b.Node().Leads() {
+		time.Sleep(time.Second)
+		if !b.Node().Leads() {
 			t.Errorf("b did not become a voter and the leader: %+v", b.Node().Status())
 		}
 		time.Sleep(10 * time.Minute)
@@ -204,7 +207,8 @@ func TestStart_JoinWithTLS(t *testing.T) {
 		_, err := stave.Start(t.Context(), stave.Config{ID: "b", Dir: bConfig.Dir})
 		wantError(t, err, "cluster of 2 nodes", "Config.RaftAddr")
 
-		solo, other := config("solo"), start(t, config("other"))
+		solo := config("solo")
+		other := start(t, config("other"))
 		if err := start(t, solo).Close(); err != nil {
 			t.Fatal(err)
 		}
@@ -245,7 +249,8 @@ func TestConfig_ErrorsNameFields(t *testing.T) {
 	_, err := stave.Start(t.Context(), stave.Config{Dir: t.TempDir(), APIAddr: l.Addr().String()})
 	wantError(t, err, "is in use", "Config.APIAddr")
 	_, err = stave.Start(t.Context(), stave.Config{HTTPListener: l, MaxRequests: -1})
-	if wantError(t, err, "Config.Dir is not set", "Config.MaxRequests is -1"); l.Close() == nil {
+	wantError(t, err, "Config.Dir is not set", "Config.MaxRequests is -1")
+	if l.Close() == nil {
 		t.Error("a failed Start left the listener open")
 	}
 }
@@ -254,7 +259,8 @@ func TestServer_StopsWhenListenerFails(t *testing.T) {
 	l := testkit.Must(net.Listen("tcp", anyPort))(t)
 	s := start(t, stave.Config{APIListener: l, RaftAddr: anyPort})
 	_ = l.Close()
-	if <-s.Done(); !errors.Is(s.Err(), net.ErrClosed) {
+	<-s.Done()
+	if !errors.Is(s.Err(), net.ErrClosed) {
 		t.Errorf("Err() = %v, want the listener's error", s.Err())
 	}
 }
@@ -306,7 +312,8 @@ func TestServer_HandlerAuthenticates(t *testing.T) {
 	host.TLS = hostCert.Client()
 	host.TLS.ClientAuth = tls.VerifyClientCertIfGiven
 	host.TLS.ClientCAs = host.TLS.ClientCAs.Clone()
-	ann, bob := user("ann"), user("bob")
+	ann := user("ann")
+	bob := user("bob")
 	host.TLS.ClientCAs.AppendCertsFromPEM(testkit.Must(os.ReadFile(ann.Files().CA))(t))
 	host.StartTLS()
 	defer host.Close()

@@ -97,7 +97,8 @@ func (c *Config) validateZooKeeper() error {
 			fail("%s is %q, want host:port", field(p.name+"Addr"), *p.addr)
 		}
 	}
-	disabled, credentials := z.Addr == "" && z.TLSAddr == "", cmp.Or(z.TLS, c.TLS)
+	disabled := z.Addr == "" && z.TLSAddr == ""
+	credentials := cmp.Or(z.TLS, c.TLS)
 	for _, setting := range []struct {
 		name, needs field
 		unused      bool
@@ -216,7 +217,8 @@ func zooKeeperTLS(c *certs.Credentials) *tls.Config {
 	config.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		t, err := latest(hello)
 		if err == nil {
-			t.MinVersion, t.CipherSuites = tls.VersionTLS12, []uint16{
+			t.MinVersion = tls.VersionTLS12
+			t.CipherSuites = []uint16{
 				tls.TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256, tls.TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
 				tls.TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384, tls.TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384,
 				tls.TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256, tls.TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
@@ -270,11 +272,13 @@ func (s *Server) startZooKeeper() (err error) {
 		Node: s.node, Limits: s.api.Limits(), AwaitRestore: s.cfg.AwaitRestore, Logger: s.cfg.Logger, Registerer: s.metrics,
 		RequireAuth: z.RequireAuth, Superusers: z.superusers(), Audit: s.api.Handlers().AuditZooKeeper,
 	}
-	if cfg.Words, err = zookeeper.ParseWords(z.FourLetterWords); err != nil {
+	cfg.Words, err = zookeeper.ParseWords(z.FourLetterWords)
+	if err != nil {
 		return err
 	}
 	cfg.MinTimeout, cfg.MaxTimeout = z.sessionTimeouts()
-	if cfg.Users, err = z.readUsers(); err != nil {
+	cfg.Users, err = z.readUsers()
+	if err != nil {
 		return err
 	}
 	s.zooKeeperUsers.Store(&cfg.Users)
@@ -283,7 +287,8 @@ func (s *Server) startZooKeeper() (err error) {
 			s.cfg.Logger.Warn("a ZooKeeper superuser is not in the JAAS file", "node", s.cfg.ID, "user", id.ID)
 		}
 	}
-	if s.zookeeper, err = zookeeper.Start(ports, cfg, func(err error) { s.listenerFailed("ZooKeeper", err) }); err != nil {
+	s.zookeeper, err = zookeeper.Start(ports, cfg, func(err error) { s.listenerFailed("ZooKeeper", err) })
+	if err != nil {
 		return err
 	}
 	for _, p := range ports {
@@ -299,7 +304,8 @@ const zooKeeperReloadInterval = 2 * time.Second
 
 // reloadZooKeeper follows the JAAS file and the ports' own certificates until the server is closed.
 func (s *Server) reloadZooKeeper(users map[string]string) {
-	z, log := &s.cfg.ZooKeeper, s.cfg.Logger.With("node", s.cfg.ID)
+	z := &s.cfg.ZooKeeper
+	log := s.cfg.Logger.With("node", s.cfg.ID)
 	ticker := time.NewTicker(zooKeeperReloadInterval)
 	defer ticker.Stop()
 	for {

@@ -71,17 +71,20 @@ func TestZooKeeper_TLS(t *testing.T) {
 		}
 		as := func(c *certs.Credentials) *zk.Conn { return testkit.Must(connect("secure", c.Client()))(t) }
 
-		ann, bob := as(user("ann")), as(user("bob"))
+		ann := as(user("ann"))
+		bob := as(user("bob"))
 		testkit.Must(ann.Do(zk.Create("/ann", nil, zk.Persistent, zk.ACL{Permissions: 31, Scheme: "auth"})))(t)
 		var acl []zk.ACL
-		if zk.Decode(testkit.Must(ann.Do(zk.GetACL("/ann")))(t).Body, &acl); acl[0].Scheme != "x509" || acl[0].ID != "CN=ann" {
+		zk.Decode(testkit.Must(ann.Do(zk.GetACL("/ann")))(t).Body, &acl)
+		if acl[0].Scheme != "x509" || acl[0].ID != "CN=ann" {
 			t.Errorf("ACL = %v, want the x509 identity CN=ann", acl)
 		}
 		if code := testkit.Must(bob.Do(zk.GetData("/ann", false)))(t).Code; code != zk.NoAuth {
 			t.Errorf("another client's read returned code %d, want NoAuth", code)
 		}
 		anonymous := user("eve").Client()
-		anonymous.Certificates, anonymous.GetClientCertificate = nil, nil
+		anonymous.Certificates = nil
+		anonymous.GetClientCertificate = nil
 		for name, config := range map[string]*tls.Config{"TLS": nil, "a certificate": anonymous} {
 			if _, err := connect("secure", config); err == nil {
 				t.Errorf("a client without %s opened a session", name)
@@ -100,7 +103,8 @@ func TestZooKeeper_SecondPort(t *testing.T) {
 		_, user := newCA(t)
 		for _, id := range []string{"mutual", "anonymous"} {
 			files := server(id).Files()
-			if files.CA = ""; id == "mutual" {
+			files.CA = ""
+			if id == "mutual" {
 				files.CA = user("ca").Files().CA
 			}
 			z := stave.ZooKeeperConfig{
@@ -113,8 +117,11 @@ func TestZooKeeper_SecondPort(t *testing.T) {
 		}
 		roots := outsider("roots").Client().RootCAs
 		connect := func(host string, config *tls.Config, s zk.Session) (*zk.Conn, error) {
-			config.ServerName, config.RootCAs, config.MinVersion = host, roots, tls.VersionTLS10
-			config.MaxVersion, s.Timeout = cmp.Or(config.MaxVersion, tls.VersionTLS12), time.Minute
+			config.ServerName = host
+			config.RootCAs = roots
+			config.MinVersion = tls.VersionTLS10
+			config.MaxVersion = cmp.Or(config.MaxVersion, tls.VersionTLS12)
+			s.Timeout = time.Minute
 			z, err := zk.Connect(tls.Client(testkit.Must(network.Host("client").Dial(t.Context(), host+":2281"))(t), config), s)
 			if err == nil {
 				t.Cleanup(z.Close)
@@ -171,7 +178,8 @@ func TestZooKeeper_RespondsToProbesBeforeClusterForms(t *testing.T) {
 // A cluster that contains only znodes is not considered empty, so it is backed up.
 func TestZooKeeper_IsBackedUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		network, backups := memnet.New(), t.TempDir()
+		network := memnet.New()
+		backups := t.TempDir()
 		s := startIn(onHost(t, network, "n1"), t, stave.Config{
 			Backup:    stave.BackupConfig{Dir: backups},
 			ZooKeeper: stave.ZooKeeperConfig{Addr: "n1:2181"},

@@ -92,7 +92,9 @@ func ErrorToProto(err error) *pb.Error {
 		}
 	case errors.As(err, &stale):
 		message = cmp.Or(messageOf(err, stale, stale.Message), message)
-		d.Layout, d.Bucket, d.SentBucketCount = staleLayout(stale), stale.Bucket.Bucket, stale.Sent
+		d.Layout = staleLayout(stale)
+		d.Bucket = stale.Bucket.Bucket
+		d.SentBucketCount = stale.Sent
 	case errors.As(err, &compacted):
 		message = messageOf(err, compacted, compacted.Message)
 		oldest := uint64(compacted.Oldest)
@@ -102,9 +104,13 @@ func ErrorToProto(err error) *pb.Error {
 		d.Incarnation = &pb.Incarnation{Number: restored.Incarnation.Number, Random: restored.Incarnation.Random}
 	case errors.As(err, &rejection):
 		message = messageOf(err, rejection, rejection.Message)
-		d.Limit, d.Size, d.Current = rejection.Limit, rejection.Size, rejection.Current
-		d.Reason, d.Row = string(rejection.Reason), rejection.Row
-		d.Existing, d.RetryAfterMs = rejection.Existing, int64(rejection.RetryAfter)
+		d.Limit = rejection.Limit
+		d.Size = rejection.Size
+		d.Current = rejection.Current
+		d.Reason = string(rejection.Reason)
+		d.Row = rejection.Row
+		d.Existing = rejection.Existing
+		d.RetryAfterMs = int64(rejection.RetryAfter)
 	}
 	message = strings.TrimPrefix(message, code.String()+": ") // the receiver adds the name again
 	// Truncate a long message in the middle. The middle only quotes the request, whereas the end

@@ -30,7 +30,8 @@ func (b *Bucket) Health(replication int32) BucketHealth {
 // Health is like [Bucket.Health], but is faster and also classifies a bucket without a leader.
 func (p *Placement) Health(bucket int, replication int32) BucketHealth {
 	packed := p.packed(bucket)
-	flags, rest := packed[0], packed[1:]
+	flags := packed[0]
+	rest := packed[1:]
 	if ServerID(rest.number()) == NoServer {
 		return BucketLeaderless
 	}

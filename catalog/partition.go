@@ -46,7 +46,8 @@ type Namer struct {
 
 func (m *Namer) column(name string) *Column {
 	list := m.Table.Schema().Columns
-	if m.lookups++; m.lookups < 16 {
+	m.lookups++
+	if m.lookups < 16 {
 		return &list[columnIndex(list, name)]
 	}
 	if m.columns == nil {
@@ -100,7 +101,8 @@ func (m *Namer) checkValue(key, value string) error {
 	if lower == value && value[0] != '0' && value[0] != '-' {
 		return nil // the value is canonical for every type, so the column is not needed
 	}
-	typ, want := m.column(key).Type, value
+	typ := m.column(key).Type
+	want := value
 	switch typ.Root() {
 	case datatype.TinyInt, datatype.SmallInt, datatype.Int, datatype.BigInt:
 		if n, err := strconv.ParseInt(value, 10, 64); err == nil {

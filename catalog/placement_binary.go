@@ -65,7 +65,8 @@ func NewPlacement(buckets []Bucket) *Placement {
 
 // Pack initializes p with n buckets. It must not be called on a placement that is in use.
 func (p *Placement) Pack(n int, bucket func(i int) Bucket) {
-	buf, replicas := newPacked(slices.Grow(make([]byte, 0, stackBytes), n*usualBucketBytes), n), 0
+	buf := newPacked(slices.Grow(make([]byte, 0, stackBytes), n*usualBucketBytes), n)
+	replicas := 0
 	for i := range n {
 		b := bucket(i)
 		buf = b.appendBinary(startPacked(buf, i))
@@ -101,7 +102,8 @@ func (p *Placement) With(edits []BucketEdit) *Placement {
 	buf := newPacked(slices.Grow(make([]byte, 0, stackBytes), len(p.data)+len(p.data)/4), p.Len())
 	var space [stackServers]ServerID
 	for i := range p.Len() {
-		if buf = startPacked(buf, i); len(edits) == 0 || int(edits[0].ID) != i {
+		buf = startPacked(buf, i)
+		if len(edits) == 0 || int(edits[0].ID) != i {
 			buf = append(buf, p.packed(i)...)
 			continue
 		}
@@ -109,7 +111,8 @@ func (p *Placement) With(edits []BucketEdit) *Placement {
 			edits = edits[1:]
 		}
 		q.replicas += int32(len(edits[0].Replicas) - len(p.Unpack(i, space[:0]).Replicas))
-		buf, edits = edits[0].appendBinary(buf), edits[1:]
+		buf = edits[0].appendBinary(buf)
+		edits = edits[1:]
 	}
 	q.data = string(buf)
 	return &q
@@ -202,7 +205,8 @@ func (p *Placement) packed(i int) varints {
 	if i < 0 || i >= n {
 		panic(fmt.Sprintf("bucket %d of a placement with %d buckets", i, n))
 	}
-	from, to := indexBytes*(n-1), len(p.data)
+	from := indexBytes * (n - 1)
+	to := len(p.data)
 	if i > 0 {
 		from = p.offset(i)
 	}
@@ -226,11 +230,13 @@ func (p *Placement) Unpack(i int, space []ServerID) (b Bucket) {
 	b.Leader, b.LeaderEpoch, b.BucketEpoch = ServerID(r.number()), LeaderEpoch(r.number()), BucketEpoch(r.number())
 	b.CoordinatorEpoch = CoordinatorEpoch(r.number())
 	b.Replicas, space = r.servers(space)
-	if b.ISR = b.Replicas; flags&flagOwnISR != 0 {
+	b.ISR = b.Replicas
+	if flags&flagOwnISR != 0 {
 		b.ISR, space = r.servers(space)
 	}
 	b.Standby, space = r.servers(space)
-	b.MinISR, b.Yield = int32(majority(len(b.Replicas))), flags&flagYield != 0
+	b.MinISR = int32(majority(len(b.Replicas)))
+	b.Yield = flags&flagYield != 0
 	if flags&flagOwnMin != 0 {
 		b.MinISR = int32(r.number())
 	}
@@ -299,7 +305,8 @@ type varints string
 
 // number reads one varint. It is like [binary.Varint], but reads from a string.
 func (r *varints) number() int64 {
-	s, n := *r, 1
+	s := *r
+	n := 1
 	u := uint64(s[0] & 0x7f)
 	for ; s[n-1] >= 0x80; n++ {
 		u |= uint64(s[n]&0x7f) << (7 * uint(n))
@@ -336,7 +343,8 @@ func (p *Placement) MarshalBinary() ([]byte, error) {
 // MarshalBinary.
 func (p *Placement) UnmarshalBinary(data []byte) error {
 	v := validator{data: data, failed: len(data) > math.MaxInt32}
-	n, replicas := int(v.number(0, int64(len(data)/minBucketBytes))), 0
+	n := int(v.number(0, int64(len(data)/minBucketBytes)))
+	replicas := 0
 	buf := newPacked(slices.Grow(make([]byte, 0, stackBytes), n*indexBytes+len(data)), n)
 	for i := 0; i < n && !v.failed; i++ {
 		start := v.at
@@ -386,7 +394,8 @@ func (v *validator) bucket() int {
 func (v *validator) recovery() bool {
 	eligible, _ := v.servers()
 	suspect, _ := v.servers()
-	mode, logs := v.number(0, math.MaxUint8), v.number(0, int64(len(v.data)-v.at))
+	mode := v.number(0, math.MaxUint8)
+	logs := v.number(0, int64(len(v.data)-v.at))
 	for i := int64(0); i < logs && !v.failed; i++ {
 		v.int32s(2)
 		v.number(math.MinInt64, math.MaxInt64)

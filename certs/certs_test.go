@@ -65,7 +65,8 @@ func handshake(t *testing.T, dials, accepts *certs.Credentials) (dialed, accepte
 		defer close(done)
 		defer b.Close()
 		var s *tls.Conn
-		if s, accepted, aerr = accepts.AcceptPeer(t.Context(), b); aerr == nil {
+		s, accepted, aerr = accepts.AcceptPeer(t.Context(), b)
+		if aerr == nil {
 			_, _ = s.Write([]byte("x"))
 		}
 	}()
@@ -88,10 +89,12 @@ func pipe(t *testing.T) (a, b net.Conn) {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	if a, err = n.Host("a").Dial(t.Context(), "b:1"); err != nil {
+	a, err = n.Host("a").Dial(t.Context(), "b:1")
+	if err != nil {
 		t.Fatal(err)
 	}
-	if b, err = l.Accept(); err != nil {
+	b, err = l.Accept()
+	if err != nil {
 		t.Fatal(err)
 	}
 	return a, b
@@ -101,8 +104,10 @@ func pipe(t *testing.T) (a, b net.Conn) {
 // nodes with an expired certificate cannot connect, regardless of which side dials.
 func TestCredentials_Peers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		ours, theirs := newCA(t), newCA(t)
-		n1, n2 := node(t, ours, "n1"), node(t, ours, "n2", "10.0.0.2")
+		ours := newCA(t)
+		theirs := newCA(t)
+		n1 := node(t, ours, "n1")
+		n2 := node(t, ours, "n2", "10.0.0.2")
 		dialed, accepted, derr, aerr := handshake(t, n1, n2)
 		if derr != nil || aerr != nil || !slices.Equal(dialed, []string{"n2"}) || !slices.Equal(accepted, []string{"n1"}) {
 			t.Fatalf("n1 dials n2: dialer got IDs %v and error %v, acceptor got IDs %v and error %v; want n2 and n1", dialed,
@@ -133,7 +138,8 @@ func TestCredentials_Peers(t *testing.T) {
 			if derr == nil || !strings.Contains(derr.Error(), tt.peerErr) {
 				t.Errorf("when %s dials: error on the dialer = %v, want %q", tt.name, derr, tt.peerErr)
 			}
-			if _, _, derr, _ = handshake(t, n1, tt.peer); derr == nil {
+			_, _, derr, _ = handshake(t, n1, tt.peer)
+			if derr == nil {
 				t.Errorf("%s: n1 dialed successfully, want an error", tt.name)
 			}
 		}
@@ -168,7 +174,8 @@ func TestCredentials_Plain(t *testing.T) {
 func TestCredentials_Refresh(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := newCA(t)
-		n1, n2 := node(t, ca, "n1"), node(t, ca, "n2")
+		n1 := node(t, ca, "n1")
+		n2 := node(t, ca, "n2")
 		if changed, err := n1.Refresh(); changed || err != nil || n1.Problem() != "" {
 			t.Errorf("with unchanged files: Refresh() = %v, %v and Problem() = %q; want no change and no problem",
 				changed, err, n1.Problem())
@@ -253,7 +260,8 @@ func TestIssue_Files(t *testing.T) {
 
 // Open rejects unusable files and reports the reason.
 func TestOpen_InvalidFiles(t *testing.T) {
-	ours, theirs := newCA(t), newCA(t)
+	ours := newCA(t)
+	theirs := newCA(t)
 	node(t, ours, "n1")
 	node(t, ours, "n2")
 	good := certs.InDir(filepath.Join(ours.Dir, "n1"))
@@ -274,7 +282,8 @@ func TestOpen_InvalidFiles(t *testing.T) {
 		}, "private key does not match"},
 		{"other CA", func(f *certs.Files) { f.CA = filepath.Join(theirs.Dir, certs.CAFile) }, "cannot be verified"},
 		{"CA as a client", func(f *certs.Files) {
-			f.Cert, f.Key = filepath.Join(theirs.Dir, certs.CAFile), filepath.Join(theirs.Dir, certs.CAKeyFile)
+			f.Cert = filepath.Join(theirs.Dir, certs.CAFile)
+			f.Key = filepath.Join(theirs.Dir, certs.CAKeyFile)
 		}, "cannot be verified"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

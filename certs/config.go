@@ -31,7 +31,8 @@ func (c *Credentials) Server(auth tls.ClientAuthType, protocols ...string) *tls.
 		MinVersion: tls.VersionTLS13, NextProtos: protocols,
 		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
 			t := c.loaded.Load().base()
-			t.ClientAuth, t.NextProtos = auth, protocols
+			t.ClientAuth = auth
+			t.NextProtos = protocols
 			return t, nil
 		},
 	}
@@ -69,7 +70,8 @@ var errNotNodeCert = errors.New("the certificate is not a node certificate: it h
 func (c *Credentials) AcceptPeer(ctx context.Context, conn net.Conn) (*tls.Conn, []string, error) {
 	t := c.loaded.Load().base()
 	t.DynamicRecordSizingDisabled = true
-	t.ClientAuth, t.VerifyConnection = tls.RequireAndVerifyClientCert, verifyNode
+	t.ClientAuth = tls.RequireAndVerifyClientCert
+	t.VerifyConnection = verifyNode
 	return c.handshake(ctx, tls.Server(conn, t))
 }
 

@@ -82,7 +82,8 @@ func open(f Files, serverOnly bool) (*Credentials, error) {
 		if *path == "" {
 			continue
 		}
-		if *path, err = platform.Abs(*path); err != nil {
+		*path, err = platform.Abs(*path)
+		if err != nil {
 			return nil, fmt.Errorf("certificates: %w", err)
 		}
 	}
@@ -140,7 +141,8 @@ func (c *Credentials) String() string {
 // returns "" if there is none. The arguments are the host:port addresses at which clients reach the
 // node. The description mentions each address for which the certificate is not valid.
 func (c *Credentials) Problem(addresses ...string) string {
-	m, now := c.loaded.Load(), time.Now()
+	m := c.loaded.Load()
+	now := time.Now()
 	var out []string
 	switch {
 	case now.After(m.to):
@@ -176,7 +178,8 @@ func read(f Files, serverOnly bool) (*material, error) {
 			continue
 		}
 		var err error
-		if m.pem[i], err = os.ReadFile(path); err != nil {
+		m.pem[i], err = os.ReadFile(path)
+		if err != nil {
 			return nil, fmt.Errorf("certificates: %w", err)
 		}
 	}
@@ -184,21 +187,26 @@ func read(f Files, serverOnly bool) (*material, error) {
 		return nil, fmt.Errorf("certificates: %s contains no PEM certificate", f.CA)
 	}
 	if m.pem[1] == nil { // without a certificate, nothing can expire
-		m.cert.Leaf, m.to = &x509.Certificate{}, time.Date(9999, 12, 31, 0, 0, 0, 0, time.UTC)
+		m.cert.Leaf = &x509.Certificate{}
+		m.to = time.Date(9999, 12, 31, 0, 0, 0, 0, time.UTC)
 		return m, nil
 	}
 	var err error
-	if m.cert, err = tls.X509KeyPair(m.pem[1], m.pem[2]); err != nil {
+	m.cert, err = tls.X509KeyPair(m.pem[1], m.pem[2])
+	if err != nil {
 		return nil, fmt.Errorf("certificates: %s with %s: %w", f.Cert, f.Key, err)
 	}
 	leaf := m.cert.Leaf
-	if m.from, m.to = leaf.NotBefore, leaf.NotAfter; serverOnly {
+	m.from = leaf.NotBefore
+	m.to = leaf.NotAfter
+	if serverOnly {
 		return m, nil
 	}
 	if leaf.Subject.CommonName == "" {
 		return nil, fmt.Errorf("certificates: %s has no common name to identify its owner", f.Cert)
 	}
-	if m.nodes, err = nodesOf(leaf); err != nil {
+	m.nodes, err = nodesOf(leaf)
+	if err != nil {
 		return nil, fmt.Errorf("certificates: %s: %w", f.Cert, err)
 	}
 	usages := []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}

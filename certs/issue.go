@@ -55,7 +55,9 @@ func (i Issue) CA() error {
 		return err
 	}
 	t := i.template("Stave CA of " + time.Now().UTC().Format(time.DateOnly))
-	t.IsCA, t.BasicConstraintsValid, t.MaxPathLenZero = true, true, true
+	t.IsCA = true
+	t.BasicConstraintsValid = true
+	t.MaxPathLenZero = true
 	t.KeyUsage = x509.KeyUsageCertSign | x509.KeyUsageCRLSign
 	der, err := x509.CreateCertificate(rand.Reader, t, t, key.Public(), key)
 	if err != nil {
@@ -70,7 +72,8 @@ func (i Issue) Node(id string, addresses []string) (dir string, err error) {
 	t := i.template(id)
 	t.URIs = []*url.URL{{Scheme: uriScheme, Host: uriHost, Path: "/" + id}}
 	t.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth}
-	t.DNSNames, t.IPAddresses = []string{"localhost"}, []net.IP{net.IPv4(127, 0, 0, 1), net.IPv6loopback}
+	t.DNSNames = []string{"localhost"}
+	t.IPAddresses = []net.IP{net.IPv4(127, 0, 0, 1), net.IPv6loopback}
 	for _, a := range addresses {
 		if strings.HasSuffix(a, nodeDomain) {
 			return "", fmt.Errorf("address %q: names that end in %s are reserved for node IDs", a, nodeDomain)

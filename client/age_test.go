@@ -34,7 +34,8 @@ func TestMaxAge_FollowerIsFarBehind(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
-		leader, follower := c.Leader(), c.Followers()[0]
+		leader := c.Leader()
+		follower := c.Followers()[0]
 		writer := c.pinned(leader)
 		readers := []*client.Client{c.pinned(follower), c.pinned(follower, client.WithBatching(false))}
 		writeKeys(t, writer, "k=old")

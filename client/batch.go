@@ -297,10 +297,12 @@ func (s *pipeline[Q, A]) deliver(h *pb.ResponseHeader, responses []A) bool {
 		if k.last {
 			s.batches--
 		}
-		k.header, k.response = h, a
+		k.header = h
+		k.response = a
 		close(k.done)
 	}
-	s.served, s.expected = true, len(s.queue)+len(responses)
+	s.served = true
+	s.expected = len(s.queue) + len(responses)
 	s.open = slices.Delete(s.open, 0, len(responses))
 	notify(s.wake)
 	return true
@@ -310,17 +312,20 @@ func (s *pipeline[Q, A]) deliver(h *pb.ResponseHeader, responses []A) bool {
 func (s *pipeline[Q, A]) end(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.retired, s.ended = true, true
+	s.retired = true
+	s.ended = true
 	final := !s.served && classify(context.Background(), err) == stepDone // the node rejected the stream itself
 	s.n.load.sent.Add(-int64(len(s.open)))
 	s.n.load.queued.Add(-int64(len(s.queue)))
 	for i, k := range slices.Concat(s.open, s.queue) {
-		if k.err = err; !final {
+		k.err = err
+		if !final {
 			k.err = &streamError{err: err, sent: i < len(s.open)}
 		}
 		close(k.done)
 	}
-	s.open, s.queue = nil, nil
+	s.open = nil
+	s.queue = nil
 	notify(s.wake)
 }
 

@@ -46,7 +46,8 @@ const (
 var commandFields, readFields = fieldsByType(&pb.Command{}), fieldsByType(&pb.Read{})
 
 func fieldsByType(m proto.Message) map[protoreflect.MessageDescriptor]protowire.Number {
-	out, fields := map[protoreflect.MessageDescriptor]protowire.Number{}, m.ProtoReflect().Descriptor().Fields()
+	out := map[protoreflect.MessageDescriptor]protowire.Number{}
+	fields := m.ProtoReflect().Descriptor().Fields()
 	for i := range fields.Len() {
 		out[fields.Get(i).Message()] = fields.Get(i).Number()
 	}
@@ -141,7 +142,8 @@ func (s readStream) receive() (*pb.ResponseHeader, []*pb.ReadOutcome, error) {
 
 // addBatchers creates the batchers of a link.
 func (p *pool) addBatchers(l *link) {
-	node, codec := pb.NewClusterClient(l.conn), grpc.ForceCodecV2(batchCodec{})
+	node := pb.NewClusterClient(l.conn)
+	codec := grpc.ForceCodecV2(batchCodec{})
 	l.commands = &commandBatcher{
 		p: p, load: &p.commands, pipelined: true,
 		open: func(ctx context.Context, reg *registration) (batchStream[sequencedCommand, *pb.CommandOutcome], error) {
@@ -208,28 +210,37 @@ func fill(reply proto.Message, h *pb.ResponseHeader, o *pb.ReadOutcome) error {
 	switch to := reply.(type) {
 	case *pb.GetResponse:
 		if from := o.GetGet(); from != nil {
-			to.Header, to.KeyValue = h, from.GetKeyValue()
+			to.Header = h
+			to.KeyValue = from.GetKeyValue()
 			return nil
 		}
 	case *pb.DatabaseResponse:
 		if from := o.GetDatabase(); from != nil {
-			to.Header, to.Database = h, from.GetDatabase()
+			to.Header = h
+			to.Database = from.GetDatabase()
 			return nil
 		}
 	case *pb.TableResponse:
 		if from := o.GetTable(); from != nil {
-			to.Header, to.Table, to.LegacyPartitions = h, from.GetTable(), from.GetLegacyPartitions()
+			to.Header = h
+			to.Table = from.GetTable()
+			to.LegacyPartitions = from.GetLegacyPartitions()
 			return nil
 		}
 	case *pb.PartitionResponse:
 		if from := o.GetPartition(); from != nil {
-			to.Header, to.Table, to.Partition = h, from.GetTable(), from.GetPartition()
+			to.Header = h
+			to.Table = from.GetTable()
+			to.Partition = from.GetPartition()
 			return nil
 		}
 	case *pb.GetLayoutResponse:
 		if from := o.GetLayout(); from != nil {
-			to.Header, to.Table, to.Partitions, to.Servers, to.PastPartitions = h, from.GetTable(), from.GetPartitions(),
-				from.GetServers(), from.GetPastPartitions()
+			to.Header = h
+			to.Table = from.GetTable()
+			to.Partitions = from.GetPartitions()
+			to.Servers = from.GetServers()
+			to.PastPartitions = from.GetPastPartitions()
 			return nil
 		}
 	}

@@ -71,7 +71,8 @@ func TestDo_OrderPerCaller(t *testing.T) {
 		c := f.client(WithTimeout(time.Minute))
 		n := 0
 		f.hook(func(*fakeNode, any) error {
-			if n++; n%9 == 0 {
+			n++
+			if n%9 == 0 {
 				return &catalog.NotLeaderError{Leader: "n3", Addr: "n3:7401"}
 			}
 			return nil
@@ -133,7 +134,8 @@ func TestDo_RejectedByAllNodes(t *testing.T) {
 		}
 		asked := 0
 		f.hook(func(*fakeNode, any) error {
-			if asked++; asked > 1000 { // a busy loop would otherwise keep virtual time from advancing
+			asked++
+			if asked > 1000 { // a busy loop would otherwise keep virtual time from advancing
 				return nil
 			}
 			return &catalog.NotLeaderError{}
@@ -220,7 +222,8 @@ func TestDo_BacksOffWhileRejected(t *testing.T) {
 		}
 		n := 0
 		f.hook(func(*fakeNode, any) error {
-			if n++; n > 1000 {
+			n++
+			if n > 1000 {
 				return nil
 			}
 			return &catalog.Error{Code: catalog.ErrUnavailable, Message: "no leader"}

@@ -132,7 +132,8 @@ func expired(ctx context.Context) bool {
 
 // resetFailures resets the failure counts after a stream has made progress.
 func (a *call) resetFailures() {
-	a.failures, a.unexpected = 0, 0
+	a.failures = 0
+	a.unexpected = 0
 	clear(a.avoid)
 }
 
@@ -141,7 +142,8 @@ func (a *call) takeSequence(ctx context.Context) (err error) {
 	if a.kind != kindWrite || a.fixed || a.ticket.reg != nil {
 		return nil
 	}
-	if a.ticket, err = a.c.session.begin(ctx); err == nil {
+	a.ticket, err = a.c.session.begin(ctx)
+	if err == nil {
 		return nil
 	}
 	var rejection *catalog.Error

@@ -35,7 +35,9 @@ func TestWrite_CauseOfContext(t *testing.T) {
 			if err := put(t.Context(), "first"); err != nil {
 				t.Fatal(err)
 			}
-			before, start, lost := c.State(), time.Now(), false
+			before := c.State()
+			start := time.Now()
+			lost := false
 			isOther := func(req any) bool { r, ok := req.(*pb.PutRequest); return ok && r.GetKey() == "of another caller" }
 			f.hook(func(_ *fakeNode, req any) error {
 				if isOther(req) && lost && time.Since(start) < time.Second {

@@ -207,7 +207,8 @@ func (c *Claim) deleteKey(ctx context.Context) (lost error) {
 		case err == nil:
 			return lost
 		case errors.Is(err, catalog.ErrVersionConflict): // an overwritten key would still block the queue
-			lost, txn.Compares = c.keyLost(), nil
+			lost = c.keyLost()
+			txn.Compares = nil
 		default: // retry rejections too, because a revoked permission may be granted again
 			pause(ctx, maxBackoff)
 		}

@@ -37,7 +37,8 @@ func New(endpoints []string, opts ...Option) (*Client, error) {
 		return nil, fmt.Errorf("client options: %w", err)
 	}
 	c := &Client{cfg: cfg}
-	if c.metrics, err = newMetrics(cfg.registry); err != nil {
+	c.metrics, err = newMetrics(cfg.registry)
+	if err != nil {
 		return nil, fmt.Errorf("client metrics: %w", err)
 	}
 	c.pool = newPool(&c.cfg, eps, c.metrics)

@@ -124,7 +124,8 @@ func testCode(t *testing.T, row api.ErrorRow, d doer) {
 		if _, ok := req.(*pb.AllocateIDsRequest); !ok {
 			return nil
 		}
-		if tries++; tries == 1 {
+		tries++
+		if tries == 1 {
 			return &catalog.Error{Code: row.Code, Message: "injected"}
 		}
 		return nil
@@ -133,7 +134,8 @@ func testCode(t *testing.T, row api.ErrorRow, d doer) {
 	f.mu.Lock()
 	got := tries
 	f.mu.Unlock()
-	wantErr, wantTries := row.Code, 1
+	wantErr := row.Code
+	wantTries := 1
 	switch {
 	// These errors are final. The cluster stores them as the write's result, so a retry with the
 	// same sequence number would return the same error.
@@ -141,9 +143,11 @@ func testCode(t *testing.T, row api.ErrorRow, d doer) {
 	case row.Code == catalog.ErrRestored, row.Code == catalog.ErrAlreadyAcknowledged:
 		wantErr = catalog.ErrOutcomeUnknown
 	case row.Code == catalog.ErrUnknownServerError, row.Code == catalog.ErrClientExpired:
-		wantErr, wantTries = catalog.Done, 2
+		wantErr = catalog.Done
+		wantTries = 2
 	case row.Retry == api.RetryBackoff, row.Retry == api.RetryElsewhere, row.Retry == api.RetrySameSequence:
-		wantErr, wantTries = catalog.Done, 2
+		wantErr = catalog.Done
+		wantTries = 2
 	}
 	if code := api.CodeOf(err); code != wantErr || got != wantTries {
 		t.Errorf("got code %v after %d attempts, want %v after %d attempts; error: %v", code, got, wantErr, wantTries, err)
@@ -207,7 +211,8 @@ func TestWrite_LostResponses(t *testing.T) {
 				c := f.client(append(d.opts, WithTimeout(time.Minute))...)
 				i := 0
 				f.hook(func(n *fakeNode, _ any) error {
-					if i++; i%7 == 3 {
+					i++
+					if i%7 == 3 {
 						return &catalog.NotLeaderError{Leader: "n2", Addr: "n2:7401"}
 					} else if i%11 == 4 {
 						return &catalog.Error{Code: catalog.ErrOutcomeUnknown, Message: "injected"}
@@ -311,7 +316,8 @@ func TestSession_LostWhileSent(t *testing.T) {
 					c := f.client(d.opts...)
 					lost := 0
 					f.hook(nil, func(*fakeNode, any) bool {
-						if lost++; lost > 1 {
+						lost++
+						if lost > 1 {
 							return false
 						}
 						if restored {
@@ -371,7 +377,8 @@ func TestKeyValues_BreaksInTheMiddle(t *testing.T) {
 		}
 		chunks := 0
 		f.hook(func(*fakeNode, any) error {
-			if chunks++; chunks == 3 {
+			chunks++
+			if chunks == 3 {
 				return errLost
 			}
 			return nil

@@ -53,7 +53,8 @@ func newSecuredCluster(t *testing.T) *cluster {
 	c.certify()
 	return c.start(func(cfg *stave.Config) {
 		var err error
-		if cfg.TLS, err = certs.Open(certs.InDir(filepath.Join(c.ca.Dir, cfg.ID))); err != nil {
+		cfg.TLS, err = certs.Open(certs.InDir(filepath.Join(c.ca.Dir, cfg.ID)))
+		if err != nil {
 			t.Fatal(err)
 		}
 	})
@@ -76,10 +77,12 @@ func (c *cluster) start(configure ...func(*stave.Config)) *cluster {
 	c.t.Helper()
 	c.metrics = prometheus.NewRegistry()
 	c.Cluster = stavetest.NewCluster(c.t, 3, append(configure, func(cfg *stave.Config) {
-		c.dirs, cfg.Registerer = append(c.dirs, cfg.Dir), c.metrics
+		c.dirs = append(c.dirs, cfg.Dir)
+		cfg.Registerer = c.metrics
 	})...)
 	var err error
-	if c.net, err = memnet.Of(c.t.Context(), c.Dial, c.Endpoints()[0]); err != nil {
+	c.net, err = memnet.Of(c.t.Context(), c.Dial, c.Endpoints()[0])
+	if err != nil {
 		c.t.Fatal(err)
 	}
 	return c

@@ -47,7 +47,8 @@ func (g *coalescer[K, A]) do(key K) (A, error) {
 		g.next = s
 	}
 	at := len(s.keys)
-	if s.keys = append(s.keys, key); len(s.keys) == g.maxKeys {
+	s.keys = append(s.keys, key)
+	if len(s.keys) == g.maxKeys {
 		g.next = nil
 	}
 	g.mu.Unlock()

@@ -104,7 +104,8 @@ func scribble(v reflect.Value) {
 func TestEmbedded_MatchesRemoteClient(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c, ctx := newCluster(t), t.Context()
+		c := newCluster(t)
+		ctx := t.Context()
 		remote := c.client()
 		if err := errors.Join(remote.CreateDatabase(ctx, "d"), remote.CreateTable(ctx, "d.t", client.TableSpec{
 			Columns:    []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "p", Type: "STRING"}},
@@ -137,8 +138,10 @@ func TestEmbedded_MatchesRemoteClient(t *testing.T) {
 				catalog.Grant{Principal: "alice"},
 			} {
 				res, err := cl.Do(ctx, cmd)
-				if res.Revision = 0; errors.Is(err, catalog.ErrTooLarge) { // the size includes the caller's name
-					res, err = catalog.Result{}, catalog.ErrTooLarge
+				res.Revision = 0
+				if errors.Is(err, catalog.ErrTooLarge) { // the size includes the caller's name
+					res = catalog.Result{}
+					err = catalog.ErrTooLarge
 				}
 				out = append(out, []any{&res, err})
 			}
@@ -163,14 +166,16 @@ func TestEmbedded_InterruptedCalls(t *testing.T) {
 	for _, cause := range []error{context.Canceled, client.ErrClosed} {
 		synctest.Test(t, func(t *testing.T) {
 			c := newCluster(t, func(cfg *stave.Config) { cfg.HeartbeatTimeout = 2 * time.Second })
-			leader, followers := c.Leader(), c.Followers()
+			leader := c.Leader()
+			followers := c.Followers()
 			cl := c.embedded(leader)
 			for _, id := range followers {
 				c.net.CutBoth(leader, id)
 			}
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
-			put, get := make(chan error, 1), make(chan error, 1)
+			put := make(chan error, 1)
+			get := make(chan error, 1)
 			go func() { _, err := cl.Put(ctx, "k", nil); put <- err }()
 			go func() { _, _, err := cl.Get(ctx, "k"); get <- err }()
 			synctest.Wait()
@@ -182,7 +187,8 @@ func TestEmbedded_InterruptedCalls(t *testing.T) {
 			} else {
 				_ = cl.Close()
 			}
-			if synctest.Wait(); len(put)+len(get) != 2 {
+			synctest.Wait()
+			if len(put)+len(get) != 2 {
 				t.Errorf("%v: %d of 2 calls have returned", cause, len(put)+len(get))
 			}
 			if err := <-put; !errors.Is(err, catalog.ErrOutcomeUnknown) || !errors.Is(err, cause) {
@@ -200,8 +206,11 @@ func TestEmbedded_ReadsAreLinearizable(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
-		leader, slow := c.Leader(), c.Followers()[0]
-		writer, reader, deposed := c.client(), c.embedded(slow), c.embedded(leader)
+		leader := c.Leader()
+		slow := c.Followers()[0]
+		writer := c.client()
+		reader := c.embedded(slow)
+		deposed := c.embedded(leader)
 		c.net.Delay(leader, slow, 20*time.Millisecond)
 		for i := range 20 {
 			go reader.Get(t.Context(), "k") //nolint:errcheck // its round starts before the write
@@ -222,7 +231,8 @@ func TestEmbedded_RateLimit(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, func(cfg *stave.Config) { cfg.MaxRequests = 10 })
-		cl, start := c.embedded(c.Leader()), time.Now()
+		cl := c.embedded(c.Leader())
+		start := time.Now()
 		for range 20 {
 			_, err := cl.Put(t.Context(), "k", nil)
 			if _, _, getErr := cl.Get(t.Context(), "k"); err != nil || getErr != nil {

@@ -44,7 +44,8 @@ func (p *pool) discover(now time.Time, readOnly bool) time.Duration {
 	next := stagger
 	for _, q := range p.mu.peers {
 		if c := q.candidate; readOnly && c != nil && c.err == nil && !p.mu.resolving {
-			if next = min(next, readGrace-now.Sub(c.at)); next <= 0 {
+			next = min(next, readGrace-now.Sub(c.at))
+			if next <= 0 {
 				p.finishDiscovery(q.since)
 				return 0
 			}
@@ -94,7 +95,8 @@ func (p *pool) queriedAll(since time.Time) bool {
 	all := !p.mu.resolving
 	for _, q := range p.mu.peers {
 		if q.pending(since) {
-			if all = false; !q.connecting {
+			all = false
+			if !q.connecting {
 				p.connect(q)
 			}
 		}
@@ -110,10 +112,12 @@ func (p *pool) finishDiscovery(since time.Time) {
 	var found []string
 	for _, q := range p.mu.peers {
 		if c := q.candidate; c != nil {
-			list, found = append(list, c), append(found, q.addr+" is in cluster "+c.cluster)
+			list = append(list, c)
+			found = append(found, q.addr+" is in cluster "+c.cluster)
 		}
 	}
-	if p.mu.cluster = selectCluster(list, len(p.mu.peers)); p.mu.cluster == "" {
+	p.mu.cluster = selectCluster(list, len(p.mu.peers))
+	if p.mu.cluster == "" {
 		err := fmt.Errorf("endpoints belong to different clusters: %s; specify the endpoints of one cluster",
 			strings.Join(found, ", "))
 		for _, c := range list {

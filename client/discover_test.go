@@ -17,8 +17,10 @@ import (
 // creates clients. The node of c2 runs at the address of c1's first member.
 func wipedFirstNode(t *testing.T) (original, accidental *fake, connect func(endpoints string, opts ...Option) *Client) {
 	t.Helper()
-	original, accidental = newFake(t, 3), newFake(t, 1)
-	original.leader, accidental.nodes[0].cluster = "n2", "c2"
+	original = newFake(t, 3)
+	accidental = newFake(t, 1)
+	original.leader = "n2"
+	accidental.nodes[0].cluster = "c2"
 	dial := WithDialer(func(ctx context.Context, addr string) (net.Conn, error) {
 		if addr == "n1:7401" {
 			return accidental.net.Host("client").Dial(ctx, addr)
@@ -166,7 +168,8 @@ func TestDiscover_WriteAfterEarlyRead(t *testing.T) {
 
 func TestPool_FollowsFromOneNodeToLargerCluster(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		lost, recovered := newFake(t, 1), newFake(t, 3)
+		lost := newFake(t, 1)
+		recovered := newFake(t, 3)
 		lost.nodes[0].cluster = "c0"
 		var current atomic.Pointer[fake]
 		current.Store(lost)

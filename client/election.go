@@ -55,7 +55,8 @@ func (e Election) leader(ctx context.Context) (l Leader, key string, at Meta, er
 	rows, at, err := readQueue(ctx, e.c, key)
 	for _, r := range rows {
 		if l.Token == 0 || r.CreateRevision < l.Token {
-			l, key = Leader{Value: r.Value, Session: r.Session, Token: r.CreateRevision}, r.Key
+			l = Leader{Value: r.Value, Session: r.Session, Token: r.CreateRevision}
+			key = r.Key
 		}
 	}
 	return l, key, at, err
@@ -73,7 +74,8 @@ func (e Election) Observe(ctx context.Context) iter.Seq2[Leader, error] {
 			if err == nil && (first || now.Token != last.Token || now.Session != last.Session) && !yield(now, nil) {
 				return
 			}
-			if last = now; err == nil {
+			last = now
+			if err == nil {
 				err = awaitChange(ctx, e.c, key, at)
 			}
 			switch {

@@ -140,7 +140,8 @@ func (t *trace) fail(cause error) error {
 		return cause
 	}
 	t.Last = t.bestError()
-	t.Code, t.Cause = catalog.ErrUnavailable, cause
+	t.Code = catalog.ErrUnavailable
+	t.Cause = cause
 	var rpc *api.RPCError
 	if t.Last != nil && !errors.As(t.Last, &rpc) {
 		if code := api.CodeOf(t.Last); code != catalog.ErrUnknownServerError && code != catalog.ErrOutcomeUnknown {
@@ -177,7 +178,8 @@ func (p errorList) Error() string {
 	var texts []string
 	addrs := map[string][]string{}
 	for _, err := range p {
-		text, failed := err.Error(), (*identifyError)(nil)
+		text := err.Error()
+		failed := (*identifyError)(nil)
 		if errors.As(err, &failed) {
 			text = failed.err.Error()
 			addrs[text] = append(addrs[text], failed.addr)

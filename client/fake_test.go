@@ -118,7 +118,8 @@ func (f *fake) restore(number uint64) {
 		ids = append(ids, state.ClientActivity{ID: c.ID, ActiveRevision: c.ActiveRevision})
 	}
 	tx.Apply(s.Revision()+1, state.Envelope{Lease: catalog.ClientTTL * 2}, state.ExpireClients{Clients: ids})
-	f.state, f.events = tx.Publish(), nil
+	f.state = tx.Publish()
+	f.events = nil
 	f.wake()
 }
 
@@ -154,7 +155,8 @@ func (f *fake) start(id, addr string) *fakeNode {
 
 func (f *fake) delay(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 	var d time.Duration
-	if f.locked(func() { d = f.overload }); d > 0 && !pause(ctx, d) {
+	f.locked(func() { d = f.overload })
+	if d > 0 && !pause(ctx, d) {
 		return nil, ctx.Err()
 	}
 	return next(ctx, req)
@@ -208,7 +210,8 @@ func (f *fake) wake() {
 func (f *fake) hook(before func(n *fakeNode, req any) error, lose func(n *fakeNode, req any) bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.before, f.lose = before, lose
+	f.before = before
+	f.lose = lose
 }
 
 func (f *fake) header() *pb.ResponseHeader {
@@ -303,7 +306,8 @@ func (n *fakeNode) Get(_ context.Context, r *pb.GetRequest) (*pb.GetResponse, er
 func (n *fakeNode) GetLayout(_ context.Context, r *pb.GetLayoutRequest) (*pb.GetLayoutResponse, error) {
 	out, err := n.layout(r)
 	var late func() time.Duration
-	if n.f.locked(func() { late = n.f.late }); late != nil {
+	n.f.locked(func() { late = n.f.late })
+	if late != nil {
 		time.Sleep(late())
 	}
 	return out, err

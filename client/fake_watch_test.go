@@ -133,7 +133,8 @@ func (w *fakeWatching) send(m *pb.WatchResponse) error {
 		return errLost
 	}
 	w.left--
-	switch m = proto.CloneOf(m); {
+	m = proto.CloneOf(m)
+	switch {
 	case !w.grouped:
 		return w.s.Send(m)
 	case w.held == nil:
@@ -175,7 +176,9 @@ func (w *fakeWatching) follow(r *pb.WatchRequest, from catalog.Revision, inc cat
 	f := w.n.f
 	for {
 		f.mu.Lock()
-		events, changed, cur := f.events, f.changed, f.state
+		events := f.events
+		changed := f.changed
+		cur := f.state
 		f.mu.Unlock()
 		if cur.Incarnation() != inc {
 			return wireError(&catalog.RestoredError{Incarnation: cur.Incarnation()})
@@ -190,7 +193,8 @@ func (w *fakeWatching) follow(r *pb.WatchRequest, from catalog.Revision, inc cat
 			}
 			changes := p.Changes
 			for i := range changes {
-				p.Changes, p.More = changes[i:i+1], i+1 < len(changes)
+				p.Changes = changes[i : i+1]
+				p.More = i+1 < len(changes)
 				if err := w.send(&pb.WatchResponse{Message: &pb.WatchResponse_Batch{Batch: p}}); err != nil {
 					return err
 				}

@@ -108,7 +108,8 @@ func (c *Client) resolveOutcome(a *call, err error) {
 	if !t.lost() && c.spawn(func(ctx context.Context) {
 		for {
 			again := c.newCall(pb.Cluster_CancelWrite_FullMethodName, kindWrite, true)
-			again.ticket, again.sent = t, true
+			again.ticket = t
+			again.sent = true
 			req := &pb.CancelWriteRequest{}
 			res, err := c.runBatched(ctx, again, req, encodeMember(commandFields, req))
 			switch {
@@ -169,7 +170,8 @@ func (c *Client) runBatched(ctx context.Context, a *call, req wire.Request, enco
 	var out *pb.CommandOutcome
 	err := a.run(ctx, func(ctx context.Context, l *link) (err error) {
 		k := sequencedCommand{a.ticket.seq, encoded}
-		if out, err = c.commandDirect(ctx, l, a.ticket, req); out == nil && err == nil {
+		out, err = c.commandDirect(ctx, l, a.ticket, req)
+		if out == nil && err == nil {
 			_, out, err = l.commands.do(ctx, a.ticket.reg, k, len(encoded))
 		}
 		switch {

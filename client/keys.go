@@ -86,7 +86,8 @@ func (c *Client) followKeys(ctx context.Context, prefix string, deliver func(e K
 				delete(missing, kv.Key)
 				return b.Incarnation == incarnation && known[kv.Key] == kv.Revision
 			})
-			e.Deleted, incarnation = slices.Sorted(maps.Keys(missing)), b.Incarnation
+			e.Deleted = slices.Sorted(maps.Keys(missing))
+			incarnation = b.Incarnation
 		}
 		for _, kv := range e.Put {
 			known[kv.Key] = kv.Revision
@@ -136,7 +137,10 @@ func (c *Client) OpenCache(ctx context.Context, prefix string) (*Cache, error) {
 	if !c.spawn(func(context.Context) {
 		defer close(k.done)
 		stop(c.followKeys(life, prefix, k.apply))
-		k.update(func() { k.rows, k.err = nil, context.Cause(life) })
+		k.update(func() {
+			k.rows = nil
+			k.err = context.Cause(life)
+		})
 	}) {
 		return nil, c.closed()
 	}
@@ -168,7 +172,8 @@ func (k *Cache) apply(e KeyEvent, changed bool) bool {
 		for _, key := range e.Deleted {
 			delete(k.rows, key)
 		}
-		if k.revision = e.Revision; changed {
+		k.revision = e.Revision
+		if changed {
 			k.changes++
 		}
 	})
@@ -179,7 +184,9 @@ func (k *Cache) apply(e KeyEvent, changed bool) bool {
 func (k *Cache) await(ctx context.Context, reached func() bool) error {
 	for {
 		k.mu.RLock()
-		ok, err, updated := reached(), k.err, k.updated
+		ok := reached()
+		err := k.err
+		updated := k.updated
 		k.mu.RUnlock()
 		if ok || err != nil {
 			return err
@@ -213,7 +220,8 @@ func (k *Cache) Get(key string) ([]byte, error) {
 // List returns all keys in byte order, as they were at one revision.
 func (k *Cache) List() ([]*catalog.KeyValue, error) {
 	k.mu.RLock()
-	rows, err := slices.Collect(maps.Values(k.rows)), k.err
+	rows := slices.Collect(maps.Values(k.rows))
+	err := k.err
 	k.mu.RUnlock()
 	slices.SortFunc(rows, func(a, b *catalog.KeyValue) int { return strings.Compare(a.Key, b.Key) })
 	return rows, err
@@ -237,7 +245,8 @@ func (k *Cache) Changes(ctx context.Context) iter.Seq2[catalog.Revision, error] 
 		for {
 			err := k.await(ctx, func() bool {
 				changed := k.changes > seen
-				seen, rev = k.changes, k.revision
+				seen = k.changes
+				rev = k.revision
 				return changed
 			})
 			if ctx.Err() != nil || !yield(rev, err) || err != nil {

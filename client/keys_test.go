@@ -56,7 +56,8 @@ func TestWatchKeys_SurvivesCompactionAndRestore(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
-		writer, reader := c.client(), c.on("reader")
+		writer := c.client()
+		reader := c.on("reader")
 		writeKeys(t, writer, "k/a=1", "k/b=1", "other=1")
 		backup := c.backup()
 		cache := openCache(t, reader, "k/")
@@ -130,7 +131,8 @@ func TestCache_Changes(t *testing.T) {
 						return
 					}
 					if rows, _ := cache.List(); len(rows) > 0 {
-						if last = string(rows[0].Value); len(rows) != 2 || string(rows[1].Value) != last {
+						last = string(rows[0].Value)
+						if len(rows) != 2 || string(rows[1].Value) != last {
 							t.Errorf("the cache contains a partial transaction: %s", describeKeys(rows))
 						}
 					}

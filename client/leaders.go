@@ -70,7 +70,8 @@ func (c *Client) QueryLeaders(ctx context.Context, table string, query LeaderQue
 			g.buckets = append(g.buckets, routing.Request{Bucket: b, Count: p.Count})
 		}
 		var cause error
-		if left, cause, err = queryGroups(ctx, groups, query); err != nil || len(left) == 0 {
+		left, cause, err = queryGroups(ctx, groups, query)
+		if err != nil || len(left) == 0 {
 			return err
 		}
 		if !pause(ctx, backoff(attempt, maxRetryPause)) {
@@ -113,7 +114,8 @@ func queryGroups(
 			switch {
 			case e == nil || errors.Is(e, catalog.ErrPartitionNotExists): // the partition was dropped after the layout was read
 			case react(api.CodeOf(e)).Retry:
-				left[b.Bucket], cause = true, e
+				left[b.Bucket] = true
+				cause = e
 			default:
 				return nil, nil, fmt.Errorf("%s: %w", b.Bucket, e)
 			}

@@ -76,7 +76,8 @@ func TestQueryLeaders_OncePerBucket(t *testing.T) {
 					got.mu.Lock()
 					rejected := l.Server == 3 && i == 0 && len(rejections) > 0
 					if rejected {
-						errs[i], rejections = rejections[0], rejections[1:]
+						errs[i] = rejections[0]
+						rejections = rejections[1:]
 					}
 					got.mu.Unlock()
 					if !rejected {

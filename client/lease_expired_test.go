@@ -74,7 +74,8 @@ func TestCluster_LeaderOutOfReach(t *testing.T) {
 		if _, err := c.client().Do(t.Context(), catalog.PutKV{Key: "k"}); err != nil {
 			t.Fatal(err)
 		}
-		leader, follower := c.node("n1").Leader(), "n1"
+		leader := c.node("n1").Leader()
+		follower := "n1"
 		if leader == follower {
 			follower = "n2"
 		}

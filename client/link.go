@@ -240,7 +240,8 @@ func (l *link) timedStatus(ctx context.Context) (*pb.StatusResponse, error) {
 	st, err := l.status(ctx)
 	// An overloaded node responds quickly at times, which must not end the slow period.
 	if took := time.Since(start); err == nil && (took > l.statusTook/2 || time.Since(l.statusAt) >= slowPeriod) {
-		l.statusTook, l.statusAt = took, time.Now()
+		l.statusTook = took
+		l.statusAt = time.Now()
 	}
 	return st, err
 }

@@ -196,13 +196,15 @@ func TestLock_Contenders(t *testing.T) {
 			r.Restart(lead)
 		}
 		all.Wait()
-		last, events := uint64(0), 0
+		last := uint64(0)
+		events := 0
 		for b := range r.history("resource") {
 			token, err := strconv.ParseUint(string(b.Event.Changes[0].After.(*catalog.KeyValue).Value), 10, 64)
 			if err != nil || token < last {
 				t.Errorf("revision %d: a write with token %d was accepted after token %d (error %v)", b.Revision, token, last, err)
 			}
-			last, events = token, events+1
+			last = token
+			events = events + 1
 		}
 		t.Logf("the lock was acquired %d times; %d writes were accepted and %d were acknowledged",
 			len(r.tokens), events, r.written)
@@ -273,8 +275,9 @@ func TestSession_Outage(t *testing.T) {
 func TestLock_GivesUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
-		holder, waiter, next := openSession(t, c.client(), time.Hour), openSession(t, c.on("waiter"), time.Hour),
-			openSession(t, c.client(), time.Hour)
+		holder := openSession(t, c.client(), time.Hour)
+		waiter := openSession(t, c.on("waiter"), time.Hour)
+		next := openSession(t, c.client(), time.Hour)
 		held := lock(t, holder, "a")
 		for _, cut := range []bool{false, true} {
 			c.partitionHost("waiter", cut)
@@ -333,7 +336,8 @@ func TestElection(t *testing.T) {
 			}
 		}
 		want("")
-		a, b := openSession(t, c.client(), 3*time.Second), openSession(t, c.client(), 3*time.Second)
+		a := openSession(t, c.client(), 3*time.Second)
+		b := openSession(t, c.client(), 3*time.Second)
 		first, err := e.Campaign(t.Context(), a, []byte("a"))
 		if err != nil {
 			t.Fatal(err)
@@ -372,7 +376,8 @@ func TestElection(t *testing.T) {
 func TestTryLock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
-		a, b := openSession(t, c.client(), time.Hour), openSession(t, c.client(), time.Hour)
+		a := openSession(t, c.client(), time.Hour)
+		b := openSession(t, c.client(), time.Hour)
 		held, err := a.TryLock(t.Context(), "job", client.Purpose("backup"))
 		if err != nil {
 			t.Fatal(err)

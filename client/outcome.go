@@ -71,7 +71,8 @@ type outcome struct {
 }
 
 func (o *outcome) end(s OutcomeState, r catalog.Result) {
-	o.state, o.result = s, r
+	o.state = s
+	o.result = r
 	close(o.decided)
 }
 

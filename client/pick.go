@@ -26,7 +26,8 @@ const (
 // only if no other node is available. If the leader argument is true, it prefers the current Raft
 // leader.
 func (p *pool) acquire(ctx context.Context, leader, readOnly bool, avoid map[string]bool) (*link, error) {
-	start, limit := time.Now(), p.cfg.connect
+	start := time.Now()
+	limit := p.cfg.connect
 	for now := start; ; now = time.Now() {
 		p.mu.Lock()
 		if p.ctx.Err() != nil {
@@ -35,7 +36,8 @@ func (p *pool) acquire(ctx context.Context, leader, readOnly bool, avoid map[str
 		}
 		waited := now.Sub(start)
 		l, wait := p.choose(now, waited, leader, readOnly, avoid)
-		changed, failFast := p.mu.changed, p.cfg.connect > 0 && p.mu.cluster == ""
+		changed := p.mu.changed
+		failFast := p.cfg.connect > 0 && p.mu.cluster == ""
 		resolving := failFast && (p.mu.resolving && len(p.mu.resolved) == 0 || p.names.Resolving())
 		failFast = failFast && !slices.ContainsFunc(p.mu.peers, func(q *peer) bool {
 			return q.candidate != nil && q.candidate.err == nil

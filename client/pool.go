@@ -214,7 +214,10 @@ func (p *pool) connected(q *peer, l *link, st *pb.StatusResponse, err error) boo
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	reported := q.other != nil
-	q.connecting, q.other, q.candidate, q.took = false, nil, nil, 0
+	q.connecting = false
+	q.other = nil
+	q.candidate = nil
+	q.took = 0
 	defer p.signal()
 	if _, ok := errors.AsType[*identifyError](err); ok {
 		q.took = time.Since(q.since)
@@ -223,7 +226,9 @@ func (p *pool) connected(q *peer, l *link, st *pb.StatusResponse, err error) boo
 		q.failedAt = time.Now()
 	}
 	if errors.Is(err, errSurplus) {
-		q.failures, q.err, q.notBefore = 0, nil, time.Time{}
+		q.failures = 0
+		q.err = nil
+		q.notBefore = time.Time{}
 		return false
 	}
 	if err == nil && p.mu.cluster != "" && l.id.cluster != p.mu.cluster {
@@ -250,10 +255,12 @@ func (p *pool) connected(q *peer, l *link, st *pb.StatusResponse, err error) boo
 		p.rebuild()
 		return false
 	}
-	q.failures, q.err = 0, nil
+	q.failures = 0
+	q.err = nil
 	q.link = cmp.Or(p.ready(func(o *link) bool { return o.id == l.id }), l) // two addresses of one node share a link
 	if q.link == l {
-		if p.addBatchers(l); l.direct != nil {
+		p.addBatchers(l)
+		if l.direct != nil {
 			p.direct.Store(l)
 		}
 		p.cfg.logger.Debug("connected", slog.String("addr", q.addr), slog.String("node", l.id.node))

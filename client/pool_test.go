@@ -388,7 +388,8 @@ func TestCallError_ReportsEachNode(t *testing.T) {
 		f.hook(func(n *fakeNode, _ any) error {
 			return &catalog.Error{Code: catalog.ErrUnavailable, Message: "the disk of " + n.id + " hangs"}
 		}, nil)
-		batched, plain := f.client(WithTimeout(3*time.Second)), f.client(WithTimeout(3*time.Second), WithBatching(false))
+		batched := f.client(WithTimeout(3 * time.Second))
+		plain := f.client(WithTimeout(3*time.Second), WithBatching(false))
 		for name, call := range map[string]func() error{
 			"batched read": func() error { _, _, err := batched.KeyValue(t.Context(), "k"); return err },
 			"read":         func() error { _, _, err := plain.KeyValue(t.Context(), "k"); return err },

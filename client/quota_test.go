@@ -17,7 +17,8 @@ func TestClient_WritesInOrderAboveResultBudget(t *testing.T) {
 	testkit.FullOnly(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
-		n, cl := c.node("n1"), c.client()
+		n := c.node("n1")
+		cl := c.client()
 		if _, err := cl.Do(t.Context(), catalog.SetLimits{Limits: catalog.Limits{Bytes: 1 << 20}}); err != nil {
 			t.Fatal(err)
 		}

@@ -34,18 +34,28 @@ type readOptions wire.Consistency
 // AtLeast allows any node to serve the read once it has applied revision rev. The node waits for
 // the revision if necessary.
 func AtLeast(rev catalog.Revision) ReadOption {
-	return func(c *readOptions) { c.Level, c.Revision = wire.AtLeast, rev }
+	return func(c *readOptions) {
+		c.Level = wire.AtLeast
+		c.Revision = rev
+	}
 }
 
 // Stale allows any node to serve the read from its local state. Meta.Age reports the staleness.
 func Stale() ReadOption {
-	return func(c *readOptions) { c.Level, c.Revision = wire.Stale, 0 }
+	return func(c *readOptions) {
+		c.Level = wire.Stale
+		c.Revision = 0
+	}
 }
 
 // MaxAge is like Stale, but skips nodes whose state may be older than d; see Meta.Age. The read
 // fails with catalog.ErrUnavailable if no node qualifies. The minimum for d is 1 ms.
 func MaxAge(d time.Duration) ReadOption {
-	return func(c *readOptions) { c.Level, c.Revision, c.MaxAge = wire.Stale, 0, max(d, time.Millisecond) }
+	return func(c *readOptions) {
+		c.Level = wire.Stale
+		c.Revision = 0
+		c.MaxAge = max(d, time.Millisecond)
+	}
 }
 
 // In returns an option that requires the read to be served from incarnation i. If the cluster is in
@@ -157,7 +167,8 @@ func (c *Client) Partitions(ctx context.Context, table string, opts ...ReadOptio
 	var out TablePartitions
 	for _, m := range pages {
 		if m.GetTable() != nil {
-			if out.Table, err = wire.TableFromProto(m.GetTable()); err != nil {
+			out.Table, err = wire.TableFromProto(m.GetTable())
+			if err != nil {
 				return TablePartitions{}, Meta{}, err
 			}
 		}
@@ -217,7 +228,8 @@ func (c *Client) Layout(
 		return TableLayout{}, Meta{}, err
 	}
 	var out TableLayout
-	if out.Table, err = wire.TableFromProto(res.GetTable()); err != nil {
+	out.Table, err = wire.TableFromProto(res.GetTable())
+	if err != nil {
 		return TableLayout{}, Meta{}, err
 	}
 	for _, p := range res.GetPartitions() {

@@ -107,7 +107,8 @@ func TestReads_RejectionIsIsolated(t *testing.T) {
 func TestReads_ReplyUsedAgain(t *testing.T) {
 	f := newFake(t, 1).keyed(4)
 	f.must(createDTs("a"))
-	c, reply := f.client(), &pb.GetLayoutResponse{}
+	c := f.client()
+	reply := &pb.GetLayoutResponse{}
 	for _, want := range []int{1, 0} {
 		names := []string{"a", "b"}[1-want:][:1]
 		if err := c.Invoke(t.Context(), pb.Catalog_GetLayout_FullMethodName, &pb.GetLayoutRequest{
@@ -164,7 +165,8 @@ func TestReads_Survive(t *testing.T) {
 		f, c := readFake(t, 3, WithTimeout(time.Minute))
 		n := 0
 		f.hook(func(*fakeNode, any) error {
-			switch n++; {
+			n++
+			switch {
 			case n%23 == 0:
 				return errLost
 			case n%11 == 0:

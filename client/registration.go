@@ -80,7 +80,8 @@ func (t ticket) awaitTurn(ctx context.Context, closed <-chan struct{}) bool {
 	}
 	for {
 		t.reg.mu.Lock()
-		ack, moved := t.reg.sequences.Ack(), t.reg.whenMoved()
+		ack := t.reg.sequences.Ack()
+		moved := t.reg.whenMoved()
 		t.reg.mu.Unlock()
 		if t.seq <= ack+1 {
 			return true
@@ -272,7 +273,8 @@ func (s *registrar) run(ctx context.Context, p *pendingRegistration) {
 	})
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.pending, p.err = nil, err
+	s.pending = nil
+	p.err = err
 	if err == nil {
 		s.current = newRegistration(id)
 		s.count++

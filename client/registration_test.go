@@ -47,7 +47,8 @@ func TestRegistration_Watermark(t *testing.T) {
 					if k.seq != highest+1 {
 						t.Fatalf("allocated sequence number %d after %d, want consecutive numbers", k.seq, highest)
 					}
-					highest, open[k.seq] = k.seq, true
+					highest = k.seq
+					open[k.seq] = true
 				}
 			},
 			"settle": func(t *rapid.T) {

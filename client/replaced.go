@@ -19,7 +19,8 @@ type otherCluster struct {
 // to the other cluster instead.
 func (p *pool) checkReplaced() {
 	p.mu.Lock()
-	other, own := p.replacement(), p.mu.cluster
+	other := p.replacement()
+	own := p.mu.cluster
 	p.mu.Unlock()
 	if other == nil {
 		return
@@ -41,9 +42,15 @@ func (p *pool) checkReplaced() {
 	if p.mu.cluster != own {
 		return
 	}
-	p.mu.cluster, p.mu.members, p.mu.membersAt, p.mu.leader = other.id, nil, position{}, hint{}
+	p.mu.cluster = other.id
+	p.mu.members = nil
+	p.mu.membersAt = position{}
+	p.mu.leader = hint{}
 	for _, q := range p.mu.peers {
-		q.failures, q.notBefore, q.err, q.other = 0, time.Time{}, nil, nil
+		q.failures = 0
+		q.notBefore = time.Time{}
+		q.err = nil
+		q.other = nil
 	}
 	p.rebuild()
 	p.signal()
@@ -55,7 +62,8 @@ func (p *pool) checkReplaced() {
 func (p *pool) forgetFailures() {
 	for _, q := range p.mu.peers {
 		if q.other == nil {
-			q.failures, q.notBefore = 0, time.Time{}
+			q.failures = 0
+			q.notBefore = time.Time{}
 		}
 	}
 }

@@ -34,7 +34,8 @@ func (f *fake) rescale(t *testing.T, n int32, meanwhile func(call int)) (propaga
 	commits := 0
 	f.hook(func(_ *fakeNode, req any) error {
 		if _, ok := req.(*pb.RescaleTableRequest); ok {
-			if commits++; commits != len(propagated) {
+			commits++
+			if commits != len(propagated) {
 				t.Errorf("commit #%d followed %d propagations, want one propagation per commit", commits, len(propagated))
 			}
 		}
@@ -191,7 +192,8 @@ func TestRescale_LimitBeforePropagation(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				f := newFake(t, 1).tiered(2)
 				f.must(tc.limits...)
-				c, propagated := f.client(), 0
+				c := f.client()
+				propagated := 0
 				rescale := func(n int32) error {
 					_, err := c.Rescale(t.Context(),
 						Rescale{Table: orders, Buckets: n, Propagate: func(context.Context, *catalog.Table) error {

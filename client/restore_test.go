@@ -36,7 +36,8 @@ func (c *cluster) restoreBackup(backup []byte) {
 // form a new cluster at the same addresses.
 func (c *cluster) restartAll(keepData bool) {
 	for i, id := range c.IDs() {
-		if c.Crash(id); !keepData {
+		c.Crash(id)
+		if !keepData {
 			if err := os.RemoveAll(c.dirs[i]); err != nil {
 				c.t.Fatal(err)
 			}

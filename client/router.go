@@ -122,7 +122,8 @@ func (c *Client) OpenRouterWith(ctx context.Context, table string, o RouterOptio
 		return nil, fmt.Errorf("router of %s: %w", table, err)
 	}
 	r := &Router{c: c, path: table, o: o, scratch: sync.Pool{New: func() any { return &routing.Scratch{} }}}
-	r.layout.assign, r.layout.limit = newAssigners(o.RoundRobin, rand.Uint64()), o.Partitions
+	r.layout.assign = newAssigners(o.RoundRobin, rand.Uint64())
+	r.layout.limit = o.Partitions
 	r.find = newFinder(r)
 	if _, err := r.Layout(ctx); err != nil {
 		_ = r.Close()
@@ -236,8 +237,9 @@ func (r *Router) resolve(ctx context.Context, row []routing.Value, opts []RouteO
 			return routing.Route{}, nerr
 		}
 		table := l.Table()
-		if l, nerr = r.find.get(ctx, lookupKey{name, mergeRouteOptions(opts).create, catalog.Some(table.ID)},
-			false); nerr != nil {
+		l, nerr = r.find.get(ctx, lookupKey{name, mergeRouteOptions(opts).create, catalog.Some(table.ID)},
+			false)
+		if nerr != nil {
 			return routing.Route{}, nerr
 		}
 		// The partition was just refreshed, so this result is final.
@@ -266,7 +268,8 @@ func (r *Router) RouteAll(
 ) (routes []routing.Route, errs []error) {
 	ctx, cancel := r.c.withDefaultTimeout(ctx)
 	defer cancel()
-	routes, errs = make([]routing.Route, len(rows)), make([]error, len(rows))
+	routes = make([]routing.Route, len(rows))
+	errs = make([]error, len(rows))
 	l, err := r.Layout(ctx)
 	if err != nil {
 		for i := range errs {
@@ -274,12 +277,14 @@ func (r *Router) RouteAll(
 		}
 		return routes, errs
 	}
-	unknown, table := map[string][]int{}, l.Table().ID
+	unknown := map[string][]int{}
+	table := l.Table().ID
 	var names []string // in order of first use
 	var s routing.Scratch
 	for i, row := range rows {
 		var missing *routing.UnknownPartitionError
-		if routes[i], err = l.RouteAny(row, &s, r.layout.assign.Bucket); errors.As(err, &missing) {
+		routes[i], err = l.RouteAny(row, &s, r.layout.assign.Bucket)
+		if errors.As(err, &missing) {
 			if unknown[missing.Name] == nil {
 				names = append(names, missing.Name)
 			}
@@ -374,7 +379,8 @@ func (r *Router) Historical(ctx context.Context, row []routing.Value) (routing.H
 		return routing.HistoricalRoute{}, &routing.UnknownPartitionError{Table: r.path, Name: name}
 	}
 	if _, known := l.Partition(catalog.HistoricalPartition); !known {
-		if l, err = r.find.get(ctx, lookupKey{name: catalog.HistoricalPartition}, false); err != nil {
+		l, err = r.find.get(ctx, lookupKey{name: catalog.HistoricalPartition}, false)
+		if err != nil {
 			return routing.HistoricalRoute{}, err
 		}
 	}

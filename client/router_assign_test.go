@@ -14,9 +14,11 @@ import (
 func ledBy(t *testing.T, id catalog.PartitionID, count int32, led ...int32) *routing.LayoutPartition {
 	buckets := make([]catalog.Bucket, count)
 	for i := range buckets {
-		buckets[i].Replicas, buckets[i].Leader = []catalog.ServerID{1}, catalog.NoServer
+		buckets[i].Replicas = []catalog.ServerID{1}
+		buckets[i].Leader = catalog.NoServer
 		if slices.Contains(led, int32(i)) {
-			buckets[i].Leader, buckets[i].ISR = 1, []catalog.ServerID{1}
+			buckets[i].Leader = 1
+			buckets[i].ISR = []catalog.ServerID{1}
 		}
 	}
 	l, err := routing.NewLayout(catalog.Incarnation{}, 1, testlayout.New(t).Layout().Table(), []*catalog.Partition{
@@ -39,7 +41,8 @@ func mustAssign(t *testing.T, a *assigners, p *routing.LayoutPartition) int32 {
 }
 
 func TestAssigners_RoundRobinUsesBucketsWithLeaders(t *testing.T) {
-	a, p := newAssigners(true, 7), ledBy(t, 5, 4, 0, 2, 3)
+	a := newAssigners(true, 7)
+	p := ledBy(t, 5, 4, 0, 2, 3)
 	var got []int32
 	for range 6 {
 		got = append(got, mustAssign(t, a, p))
@@ -52,7 +55,8 @@ func TestAssigners_RoundRobinUsesBucketsWithLeaders(t *testing.T) {
 
 // Sticky mode switches buckets once per batch, even if several callers report the same full batch.
 func TestAssigners_StickySwitchesOncePerBatch(t *testing.T) {
-	a, p := newAssigners(false, 7), ledBy(t, 5, 4, 0, 2, 3)
+	a := newAssigners(false, 7)
+	p := ledBy(t, 5, 4, 0, 2, 3)
 	for range 20 {
 		first := mustAssign(t, a, p)
 		for range 5 {

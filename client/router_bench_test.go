@@ -31,7 +31,8 @@ func benchRouter(b *testing.B, columns []catalog.NewColumn, keys []string, row [
 		if _, err := r.Route(ctx, rows[i]); err != nil {
 			b.Fatal(err)
 		}
-		if i++; i == len(rows) {
+		i++
+		if i == len(rows) {
 			i = 0
 		}
 	}

@@ -65,7 +65,8 @@ func TestRouter_ChannelsFollow(t *testing.T) {
 		all := func(c *sink.Channels) (out [40]int32) {
 			for i := range out {
 				var err error
-				if out[i], _, err = c.Channel(t.Context(), rowOf(int32(i+1), "p1")); err != nil {
+				out[i], _, err = c.Channel(t.Context(), rowOf(int32(i+1), "p1"))
+				if err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -90,7 +91,8 @@ func TestRouter_ChannelsOfReplacedTable(t *testing.T) {
 		r := openRouter(t, f.client(), RouterOptions{})
 		other := createOrders(4)
 		other.Columns = append(other.Columns, catalog.NewColumn{Name: "region", Type: "STRING"})
-		other.PrimaryKey, other.PartitionKeys = []string{"a", "region"}, []string{"region"}
+		other.PrimaryKey = []string{"a", "region"}
+		other.PartitionKeys = []string{"region"}
 		c := channelsOf(t, r, 4)
 		f.must(catalog.DropTable{Table: orders}, other)
 		n := f.traffic()

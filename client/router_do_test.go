@@ -74,7 +74,8 @@ func TestRouterDo_UnknownOutcomeIsNotRepeated(t *testing.T) {
 	for _, partitioned := range []bool{false, true} {
 		for _, failure := range []error{io.EOF, catalog.ErrNetwork, catalog.ErrNotEnoughReplicasAfterAppend} {
 			synctest.Test(t, func(t *testing.T) {
-				s, calls := newShop(t, partitioned), 0
+				s := newShop(t, partitioned)
+				calls := 0
 				row := s.failingRow(t)
 				send := func(_ context.Context, r routing.Route) error {
 					if r.Addr() != failingAddr {
@@ -97,7 +98,8 @@ func TestRouterDo_UnknownOutcomeIsNotRepeated(t *testing.T) {
 
 func TestRouterDo_WaitsForLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s, ctx := newShop(t, true), t.Context()
+		s := newShop(t, true)
+		ctx := t.Context()
 		_, err := s.c.Do(ctx, catalog.CreatePartitions{
 			Table: "shop.orders", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "monday"}}},
 			Assignment: slices.Repeat([][]catalog.ServerID{{0}}, 4),
@@ -122,7 +124,8 @@ func TestRouterDo_WaitsForLeader(t *testing.T) {
 
 func TestRouterDo_RoutesAgainAfterDrop(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s, ctx := newShop(t, true), t.Context()
+		s := newShop(t, true)
+		ctx := t.Context()
 		old, err := s.router.Route(ctx, orderRow(1), client.CreatePartition())
 		checkErr(t, err, nil)
 		checkErr(t, s.c.DropPartition(ctx, "shop.orders", "monday"), nil)
@@ -130,7 +133,8 @@ func TestRouterDo_RoutesAgainAfterDrop(t *testing.T) {
 		checkErr(t, err, nil)
 		var counts []int32
 		send := func(_ context.Context, r routing.Route) error {
-			if counts = append(counts, r.Count); r.Partition == old.Partition {
+			counts = append(counts, r.Count)
+			if r.Partition == old.Partition {
 				return catalog.ErrPartitionNotExists
 			}
 			return nil
@@ -161,7 +165,8 @@ func TestRouterDo_Stops(t *testing.T) {
 		{io.EOF, catalog.ErrOutcomeUnknown, time.Second, 0},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			s, calls := newShop(t, true), 0
+			s := newShop(t, true)
+			calls := 0
 			checkErr(t, s.c.CreatePartition(t.Context(), "shop.orders", "monday"), nil)
 			ctx, cancel := context.WithTimeout(t.Context(), tc.timeout)
 			defer cancel()
@@ -179,7 +184,8 @@ func TestRouterDo_Stops(t *testing.T) {
 
 func TestRouterDo_KeepsKeyOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s, ctx := newShop(t, true), t.Context()
+		s := newShop(t, true)
+		ctx := t.Context()
 		checkErr(t, s.c.CreatePartition(ctx, "shop.orders", "monday"), nil)
 		accept := time.Now().Add(3 * time.Second)
 		stored := make(chan int, 4)

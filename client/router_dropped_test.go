@@ -21,7 +21,8 @@ func TestRouter_DroppedPartitions(t *testing.T) {
 		readers, partitions := 20, 100
 		if s := os.Getenv("STAVE_ROUNDS"); s != "" {
 			var err error
-			if readers, err = strconv.Atoi(s); err != nil {
+			readers, err = strconv.Atoi(s)
+			if err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -33,7 +34,8 @@ func TestRouter_DroppedPartitions(t *testing.T) {
 			rows[i] = rowOf(int32(i), names[i])
 		}
 		f.must(createDTs(names...))
-		routers, routes := make([]*Router, readers), make([][]routing.Route, readers)
+		routers := make([]*Router, readers)
+		routes := make([][]routing.Route, readers)
 		for i := range routers {
 			routers[i] = openRouter(t, f.client(), RouterOptions{})
 			out, errs := routers[i].RouteAll(t.Context(), rows)

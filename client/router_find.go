@@ -54,7 +54,8 @@ type finder struct {
 func newFinder(r *Router) *finder {
 	f := &finder{r: r, pending: map[lookupKey]*lookup{}}
 	f.ctx, f.end = context.WithCancel(r.c.pool.ctx)
-	f.reads, f.creates = newCoalescer(maxNamesPerRead, f.read), newCoalescer(maxSpecsPerCreate, f.create)
+	f.reads = newCoalescer(maxNamesPerRead, f.read)
+	f.creates = newCoalescer(maxSpecsPerCreate, f.create)
 	return f
 }
 
@@ -78,8 +79,10 @@ func (f *finder) get(ctx context.Context, key lookupKey, fresh bool) (*routing.L
 		case <-ctx.Done():
 			t := newTrace(f.what(key))
 			if failed := f.failed.Load(); failed != nil {
-				t.Attempts, t.Addresses, t.AddressErrors, t.Last = failed.Attempts, failed.Addresses,
-					failed.AddressErrors, failed.Last
+				t.Attempts = failed.Attempts
+				t.Addresses = failed.Addresses
+				t.AddressErrors = failed.AddressErrors
+				t.Last = failed.Last
 			} else {
 				t.Last = f.r.c.pool.unreachable()
 			}
@@ -302,7 +305,9 @@ func (r *routerLayout) add(fetched *routing.Layout, names []string) (l *routing.
 	case order < 0:
 		return fetched, false
 	case order > 0:
-		r.incarnation, r.floor, known = fetched.Incarnation(), 0, nil
+		r.incarnation = fetched.Incarnation()
+		r.floor = 0
+		known = nil
 	}
 	if fetched.Table().ID < r.floor {
 		return fetched, false

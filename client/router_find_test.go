@@ -38,7 +38,8 @@ func TestRouter_StaleResponse(t *testing.T) {
 			l, _ := r.Layout(t.Context())
 			reads := 0
 			f.onLayouts(func(read int) {
-				if reads = read; read == 1 {
+				reads = read
+				if read == 1 {
 					r.layout.dropTable(l.Table().ID)
 				}
 				if read == 2 && again {
@@ -113,7 +114,8 @@ func TestRouter_Eviction(t *testing.T) {
 		mustRoute(t, r, rowOf(3, "p1"))
 		n := f.traffic()
 		r.layout.add(early, []string{"p1"})
-		if mustRoute(t, r, rowOf(3, "p1")); n.layouts.Load() != 0 {
+		mustRoute(t, r, rowOf(3, "p1"))
+		if n.layouts.Load() != 0 {
 			t.Error("a response from before a partition's creation evicted the partition")
 		}
 		f.must(catalog.DropTable{Table: orders})

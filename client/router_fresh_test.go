@@ -14,7 +14,8 @@ import (
 // The held method blocks layout reads until the returned release function is called. It also
 // returns a function that reports the number of reads.
 func (f *fake) held() (reads func() int, release func()) {
-	hold, n := make(chan struct{}), 0
+	hold := make(chan struct{})
+	n := 0
 	f.hook(func(_ *fakeNode, req any) error {
 		if _, ok := req.(*pb.GetLayoutRequest); ok {
 			n++

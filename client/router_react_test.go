@@ -48,7 +48,8 @@ func TestAfterRefresh_CountTooLarge(t *testing.T) {
 	w := testlayout.New(t)
 	w.Create("p1")
 	pinned := w.Route(2, "p1")
-	pinned.Count, pinned.Bucket = 4, 2
+	pinned.Count = 4
+	pinned.Bucket = 2
 	g := guard.New()
 	if err := g.Apply(guard.Update{Activations: []guard.Activation{
 		{Bucket: routing.TableBucket{Table: pinned.Table, Partition: pinned.Partition}, Count: 2, Leading: true},
@@ -106,7 +107,8 @@ func TestAfterRefresh(t *testing.T) {
 		}
 	}
 	unknown := *w.Layout().Table()
-	unknown.Epoch, unknown.LegacyCount = 1, catalog.Opt[int32]{}
+	unknown.Epoch = 1
+	unknown.LegacyCount = catalog.Opt[int32]{}
 	l, err := routing.NewLayout(pinned.Incarnation, w.State().Revision(), &unknown, []*catalog.Partition{
 		{ID: pinned.Partition, Table: pinned.Table, Name: "p2", Legacy: true},
 	}, nil)

@@ -198,7 +198,8 @@ func TestRouter_Restored(t *testing.T) {
 		old.Count = 3 // match the route for the new partition, which has the same IDs
 		_, err = r.Retry(t.Context(), old, 1, catalog.ErrStaleMetadata)
 		wantCode(t, "a request of the old history", err, catalog.ErrStaleMetadata)
-		if mustRoute(t, r, rowOf(3, "p1")); n.layouts.Load() != 0 {
+		mustRoute(t, r, rowOf(3, "p1"))
+		if n.layouts.Load() != 0 {
 			t.Error("a late rejection evicted metadata of the new incarnation")
 		}
 	})
@@ -271,9 +272,11 @@ func TestRouter_OneBucketPerKey(t *testing.T) {
 			key   int32
 		}
 		var late []sent
-		served, rejected := 0, map[catalog.Code]int{}
+		served := 0
+		rejected := map[catalog.Code]int{}
 		for range 400 {
-			name, server := fmt.Sprint("p", rnd.IntN(4)), catalog.ServerID(rnd.IntN(3))
+			name := fmt.Sprint("p", rnd.IntN(4))
+			server := catalog.ServerID(rnd.IntN(3))
 			switch rnd.IntN(9) {
 			case 0:
 				_ = f.do(createDTs(name))
@@ -290,7 +293,8 @@ func TestRouter_OneBucketPerKey(t *testing.T) {
 				}
 			}
 			for range 10 {
-				i, key := rnd.IntN(len(routers)), int32(rnd.IntN(50))
+				i := rnd.IntN(len(routers))
+				key := int32(rnd.IntN(50))
 				opt := RouteOption{create: i%2 == 0}
 				out, err := serve(t, f, routers[i], rowOf(key, fmt.Sprint("p", rnd.IntN(4))), rejected, opt)
 				if errors.Is(err, catalog.ErrPartitionNotExists) && !opt.create {
@@ -332,7 +336,8 @@ func serve(
 				return out, nil
 			}
 			rejected[code]++
-			if out, err = r.Retry(t.Context(), out, attempt, code); err != nil {
+			out, err = r.Retry(t.Context(), out, attempt, code)
+			if err != nil {
 				break
 			}
 		}

@@ -27,12 +27,14 @@ func TestClient_WaitsForBootstrap(t *testing.T) {
 			f := newFake(t, 1).keyed(2)
 			responses := 0
 			f.hook(func(*fakeNode, any) error {
-				if responses++; responses <= bad {
+				responses++
+				if responses <= bad {
 					return starting
 				}
 				return nil
 			}, nil)
-			c, start := f.client(WithTimeout(5*time.Second)), time.Now()
+			c := f.client(WithTimeout(5 * time.Second))
+			start := time.Now()
 			r, err := c.OpenRouter(t.Context(), orders)
 			took := time.Since(start)
 			if bad == 2 {
@@ -61,9 +63,11 @@ func TestClient_SkipsDeadEndpoint(t *testing.T) {
 	for _, silent := range []bool{false, true} {
 		inBubble(t, func(t *testing.T) {
 			f := withKey(newFake(t, 1))
-			dead, limit := "nobody:7401", time.Millisecond
+			dead := "nobody:7401"
+			limit := time.Millisecond
 			if silent {
-				dead, limit = "n9:7401", 2*stagger
+				dead = "n9:7401"
+				limit = 2 * stagger
 				l, err := f.net.Host("n9").Listen(dead)
 				if err != nil {
 					t.Fatal(err)
@@ -156,7 +160,8 @@ func TestClient_AllAddressesChanged(t *testing.T) {
 			}
 		})
 		mu.Lock()
-		seed, dials = "m2:7401", map[string]int{}
+		seed = "m2:7401"
+		dials = map[string]int{}
 		mu.Unlock()
 		start := time.Now()
 		mustRead(t, c)
@@ -281,8 +286,10 @@ func TestRouter_BucketLeaderChange(t *testing.T) {
 		r := openRouter(t, f.client(), RouterOptions{})
 		row := rowOf(3, "p1")
 		first := mustRoute(t, r, row)
-		n, start := f.traffic(), time.Now()
-		log, servers := bucketLog{}, map[catalog.ServerID]bool{}
+		n := f.traffic()
+		start := time.Now()
+		log := bucketLog{}
+		servers := map[catalog.ServerID]bool{}
 		rejected := 0
 		for sequence := range 30 {
 			out := mustRoute(t, r, row)
@@ -378,7 +385,8 @@ func TestRescale_InvalidChangesNothing(t *testing.T) {
 		for _, key := range []string{"paimon.bucket", "bucket"} {
 			own := []catalog.Property{{Key: key, Value: "4"}}
 			create := createOrders(2)
-			create.Table, create.CustomProperties = "shop.own", own
+			create.Table = "shop.own"
+			create.CustomProperties = own
 			_, err := c.Do(t.Context(), create)
 			wantCode(t, "created with "+key, err, catalog.ErrInvalidConfig)
 			_, err = c.Do(t.Context(), catalog.AlterTable{Table: orders, Set: own})

@@ -19,7 +19,8 @@ func TestClient_UnsendableMessageIsIsolated(t *testing.T) {
 		inBubble(t, func(t *testing.T) {
 			f := newFake(t, 3)
 			c := f.client(WithBatching(batching), WithTimeout(10*time.Second))
-			kv, ctx := pb.NewKVClient(c), t.Context()
+			kv := pb.NewKVClient(c)
+			ctx := t.Context()
 			long := strings.Repeat("x", maxMessageBytes)
 			var wg sync.WaitGroup
 			for what, call := range map[string]struct {

@@ -34,7 +34,8 @@ func ordersSpec(partitioned bool) client.TableSpec {
 
 func newShop(t *testing.T, partitioned bool) shop {
 	t.Helper()
-	c, ctx := stavetest.NewCluster(t, 1).Client(), t.Context()
+	c := stavetest.NewCluster(t, 1).Client()
+	ctx := t.Context()
 	for id, ttl := range []catalog.Millis{10_000, catalog.MaxServerTTL} {
 		_, err := c.Do(ctx, catalog.RegisterServer{
 			ID: catalog.ServerID(id), DirectoryID: fmt.Sprint("d", id), Listeners: []string{fmt.Sprintf("ts%d:1", id)}, TTL: ttl,

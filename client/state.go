@@ -48,7 +48,9 @@ func (c *Client) State() State {
 	var s State
 	p := c.pool
 	p.mu.Lock()
-	s.ClusterID, s.Leader, s.LeaderAddr = p.mu.cluster, p.mu.leader.node, p.mu.leader.addr
+	s.ClusterID = p.mu.cluster
+	s.Leader = p.mu.leader.node
+	s.LeaderAddr = p.mu.leader.addr
 	for _, q := range p.mu.peers {
 		n := NodeState{Addr: q.addr}
 		if q.link != nil {

@@ -28,7 +28,8 @@ func (c *Client) LakeSnapshot(ctx context.Context, table string, opts ...ReadOpt
 		&pb.GetLakeSnapshotRequest{Consistency: consistency(opts), Table: table})
 	var out LakeSnapshot
 	for _, m := range pages {
-		out.Table, out.ID = catalog.TableID(m.GetTableId()), catalog.SnapshotID(m.GetSnapshotId())
+		out.Table = catalog.TableID(m.GetTableId())
+		out.ID = catalog.SnapshotID(m.GetSnapshotId())
 		out.Committed = catalog.Millis(m.GetCommitTimeMs())
 		for _, o := range m.GetOffsets() {
 			out.Offsets = append(out.Offsets, wire.LakeOffsetsFromProto(o))

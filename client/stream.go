@@ -86,11 +86,13 @@ func (s *stream) finish() { s.cancel(nil) }
 func (s *stream) first(m any) error {
 	ended := false
 	err := s.start(kindOf(s.req), func(_ context.Context, l *link) (err error) {
-		if s.cur, err = l.request(s.ctx, s.method, s.req, s.opts...); err != nil {
+		s.cur, err = l.request(s.ctx, s.method, s.req, s.opts...)
+		if err != nil {
 			return err
 		}
 		err = s.cur.RecvMsg(m)
-		if ended = errors.Is(err, io.EOF); ended {
+		ended = errors.Is(err, io.EOF)
+		if ended {
 			return nil
 		}
 		return errorOf(err)

@@ -108,7 +108,8 @@ type firstRead struct {
 func (c *firstRead) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
 	if !c.done {
-		if c.done = true; err != nil {
+		c.done = true
+		if err != nil {
 			c.l.recordError(err)
 		}
 	}

@@ -157,7 +157,8 @@ func TestCache_Permissions(t *testing.T) {
 
 		do(catalog.Grant{Principal: "bob", Permission: keys})
 		caches := []*client.Cache{openCache(t, bob, ""), openCache(t, bob, "k")}
-		held, waiter := lock(t, openSession(t, alice, 10*time.Second), "a"), openSession(t, bob, 10*time.Second)
+		held := lock(t, openSession(t, alice, 10*time.Second), "a")
+		waiter := openSession(t, bob, 10*time.Second)
 		acquired := make(chan error, 1)
 		go func() { _, err := waiter.Lock(t.Context(), "a"); acquired <- err }()
 		time.Sleep(time.Second)

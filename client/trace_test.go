@@ -28,7 +28,9 @@ func above(spans tracetest.SpanStubs, name string) (names []string) {
 		found = false
 		for _, s := range spans {
 			if s.SpanContext.SpanID() == at {
-				names, at, found = append(names, s.SpanKind.String()+" "+s.Name), s.Parent.SpanID(), true
+				names = append(names, s.SpanKind.String()+" "+s.Name)
+				at = s.Parent.SpanID()
+				found = true
 				break
 			}
 		}

@@ -94,7 +94,8 @@ func (c *Client) Watch(ctx context.Context, o WatchOptions) (*Watcher, error) {
 		begun: make(chan struct{}),
 	}
 	f.call.classify = f.classify
-	f.last, f.resume = o.From.V, o.From.Set
+	f.last = o.From.V
+	f.resume = o.From.Set
 	req := f.request(false)
 	if err := checkSendable(req); err != nil {
 		return nil, err
@@ -233,6 +234,9 @@ func (f *watchCursor) afterRestored(err error) step {
 	if !f.o.Snapshot {
 		return stepDone
 	}
-	f.inc, f.last, f.resume, f.compacted = catalog.Incarnation{}, 0, false, nil
+	f.inc = catalog.Incarnation{}
+	f.last = 0
+	f.resume = false
+	f.compacted = nil
 	return stepRetry
 }

@@ -96,7 +96,8 @@ func (m *watchMux) add(req *pb.WatchRequest) *muxedWatch {
 	w := &muxedWatch{m: m, id: m.lastID, ready: make(chan struct{}, 1), window: minWatchWindow}
 	m.watches[w.id] = w
 	c := m.control(w.id)
-	c.Start, c.Credit = req, minWatchWindow
+	c.Start = req
+	c.Credit = minWatchWindow
 	return w
 }
 
@@ -161,7 +162,8 @@ func (m *watchMux) dispatch(outputs []*pb.WatchOutput) {
 		case o.GetClosed():
 			w.end(io.EOF)
 		case !w.deliverDirectly(o):
-			w.inbox, w.idle = append(w.inbox, o), nil
+			w.inbox = append(w.inbox, o)
+			w.idle = nil
 			notify(w.ready)
 		}
 	}
@@ -244,7 +246,8 @@ func (w *muxedWatch) take(sink watchSink) (*pb.WatchOutput, error) {
 		w.grant(w.window)
 		w.window *= 2
 	}
-	w.idle, w.exhausted = sink, false
+	w.idle = sink
+	w.exhausted = false
 	return nil, w.err
 }
 
@@ -269,7 +272,8 @@ func (w *muxedWatch) deliverDirectly(o *pb.WatchOutput) bool {
 // m.mu.
 func (w *muxedWatch) consume(o *pb.WatchOutput) {
 	w.exhausted = o.GetExhausted()
-	if w.consumed += len(o.GetResponse()); w.consumed >= w.window/2 {
+	w.consumed += len(o.GetResponse())
+	if w.consumed >= w.window/2 {
 		w.grant(w.consumed)
 		w.consumed = 0
 	}

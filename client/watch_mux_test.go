@@ -30,7 +30,8 @@ func TestWatchMux_Window(t *testing.T) {
 		readerWaits bool
 		want        int
 	}{{false, minWatchWindow}, {true, maxWatchWindow}} {
-		w, credit := startedWatch(), minWatchWindow
+		w := startedWatch()
+		credit := minWatchWindow
 		for range 20 {
 			w.m.dispatch([]*pb.WatchOutput{{Id: w.id, Response: make([]byte, credit), Exhausted: true}})
 			if o, err := w.take(&countingSink{}); o == nil || err != nil {
@@ -50,10 +51,12 @@ func TestWatchMux_Window(t *testing.T) {
 
 // The receiving goroutine delivers a response itself only if that neither blocks nor reorders.
 func TestWatchMux_DirectDelivery(t *testing.T) {
-	w, sink := startedWatch(), &countingSink{free: 1}
+	w := startedWatch()
+	sink := &countingSink{free: 1}
 	check := func(when string, want int) {
 		t.Helper()
-		if w.m.dispatch([]*pb.WatchOutput{{Id: w.id}}); sink.delivered != want {
+		w.m.dispatch([]*pb.WatchOutput{{Id: w.id}})
+		if sink.delivered != want {
 			t.Errorf("%s: %d responses were delivered, want %d", when, sink.delivered, want)
 		}
 	}
@@ -92,12 +95,14 @@ func TestWatchMux_LastFragmentIsNotDeliveredDirectly(t *testing.T) {
 		"snapshot": {Message: &pb.WatchResponse_Snapshot{Snapshot: &pb.WatchSnapshot{Revision: 1, More: true}}},
 		"event":    {Message: &pb.WatchResponse_Batch{Batch: &pb.EventBatch{Revision: 1, More: true}}},
 	} {
-		w, sink := startedWatch(), &assembly{f: &watchCursor{}, hello: true, out: make(chan Batch, watchBuffer)}
+		w := startedWatch()
+		sink := &assembly{f: &watchCursor{}, hello: true, out: make(chan Batch, watchBuffer)}
 		if err := sink.deliver(first); err != nil {
 			t.Fatal(err)
 		}
 		_, _ = w.take(sink)
-		if w.m.dispatch([]*pb.WatchOutput{{Id: w.id}}); len(w.inbox) != 1 {
+		w.m.dispatch([]*pb.WatchOutput{{Id: w.id}})
+		if len(w.inbox) != 1 {
 			t.Errorf("%s: the inbox has %d responses, want 1", name, len(w.inbox))
 		}
 	}

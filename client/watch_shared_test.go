@@ -117,7 +117,8 @@ func TestCluster_WatchesAreIndependent(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
-		cl, writer := c.client(), c.client(client.WithTimeout(time.Minute))
+		cl := c.client()
+		writer := c.client(client.WithTimeout(time.Minute))
 		const keys, size, each = 150, 4000, 5
 		var unread []*client.Watcher
 		var readers sync.WaitGroup

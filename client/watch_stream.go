@@ -35,7 +35,9 @@ func (f *watchCursor) stream(ctx context.Context, l *link, out chan<- Batch) err
 
 // advance moves the cursor past a delivered batch.
 func (f *watchCursor) advance(b *Batch) {
-	f.inc, f.last, f.resume = b.Incarnation, b.Revision, true
+	f.inc = b.Incarnation
+	f.last = b.Revision
+	f.resume = true
 	f.compacted = nil
 	f.call.resetFailures()
 	if b.Snapshot {
@@ -114,13 +116,16 @@ func (a *assembly) greet(h *pb.WatchHello) error {
 	if a.hello {
 		return errWatchOrder
 	}
-	a.hello, a.inc = true, api.IncarnationFromProto(h.GetIncarnation())
+	a.hello = true
+	a.inc = api.IncarnationFromProto(h.GetIncarnation())
 	f := a.f
 	if f.resume && !f.inc.IsZero() && a.inc != f.inc {
 		return &catalog.RestoredError{Incarnation: a.inc}
 	}
 	if !f.resume && !f.o.Snapshot { // pin the start revision, so that it survives a reconnect
-		f.inc, f.last, f.resume = a.inc, catalog.Revision(h.GetCurrentRevision()), true
+		f.inc = a.inc
+		f.last = catalog.Revision(h.GetCurrentRevision())
+		f.resume = true
 		close(f.begun)
 	} else if f.resume {
 		f.inc = a.inc

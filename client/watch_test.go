@@ -135,7 +135,8 @@ func TestWatch_Compacted(t *testing.T) {
 					t.Errorf("watch on one node: error = %v, want a CompactedError with oldest revision 8", err)
 				}
 				o.Snapshot = true
-				if w, err = c.Watch(t.Context(), o); err != nil {
+				w, err = c.Watch(t.Context(), o)
+				if err != nil {
 					t.Fatal(err)
 				}
 				got, err = collect(t.Context(), w)
@@ -170,7 +171,8 @@ func TestWatch_Restored(t *testing.T) {
 			synctest.Wait()
 			f.fill(1)
 			for b := (Batch{}); b.Event == nil; {
-				if b, err = w.Next(t.Context()); err != nil {
+				b, err = w.Next(t.Context())
+				if err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -197,7 +199,8 @@ func TestWatch_NowDoesNotMove(t *testing.T) {
 		streams := 0
 		f.locked(func() {
 			f.cutAfter = func() int {
-				if streams++; streams == 1 {
+				streams++
+				if streams == 1 {
 					return 1 // only the initial hello message gets through
 				}
 				return -1

@@ -20,7 +20,8 @@ func checkErr(t *testing.T, err, want error) {
 
 func TestCreateAndDrop_CanBeRepeated(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, ctx := newShop(t, true).c, t.Context()
+		c := newShop(t, true).c
+		ctx := t.Context()
 		checkErr(t, c.CreatePartition(ctx, "shop.orders", "monday"), nil)
 		_, err := c.Rescale(ctx, client.Rescale{Table: "shop.orders", Buckets: 7})
 		checkErr(t, err, nil)
@@ -52,7 +53,8 @@ func TestCreateAndDrop_CanBeRepeated(t *testing.T) {
 
 func TestCompareAndSet_RequiresCurrentVersion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, ctx := stavetest.NewCluster(t, 1).Client(), t.Context()
+		c := stavetest.NewCluster(t, 1).Client()
+		ctx := t.Context()
 		created, err := c.CompareAndSet(ctx, "k", 0, []byte("a"))
 		checkErr(t, err, nil)
 		_, err = c.CompareAndSet(ctx, "k", 0, []byte("b"))

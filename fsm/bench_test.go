@@ -199,7 +199,8 @@ func BenchmarkMillion(b *testing.B) {
 			})
 		}
 		// Release the old state, because a node that is restoring does not have one.
-		fd, s = nil, nil
+		fd = nil
+		s = nil
 		runtime.GC()
 		b.Run(tt.name+"/restore", func(b *testing.B) {
 			from := cpuTime(b)
@@ -220,7 +221,8 @@ func BenchmarkRescale(b *testing.B) {
 	s := fd.f.State()
 	l := state.NewLoader()
 	cl := s.Cluster()
-	cl.NextPartition, cl.NextClient = million, 1
+	cl.NextPartition = million
+	cl.NextClient = 1
 	db, _ := s.Database("shop")
 	t, _ := s.Table("shop.orders")
 	for _, row := range []catalog.Object{&cl, db, t} {

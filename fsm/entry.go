@@ -194,15 +194,18 @@ func (d *Decoder) decodeCommand(s *Submission) (err error) {
 	if len(d.rest) < minCommand {
 		return io.ErrUnexpectedEOF
 	}
-	kind, version := catalog.Kind(d.rest[0]), catalog.FeatureLevel(d.rest[1])
+	kind := catalog.Kind(d.rest[0])
+	version := catalog.FeatureLevel(d.rest[1])
 	if !state.KnownKind(kind) || version > cmp.Or(d.MaxLevel, state.CurrentLevel) {
 		return &UnknownKindError{Format: formatV1, Kind: kind, Version: d.rest[1]}
 	}
-	if d.rest, err = decodeEnvelope(d.rest[2:], &d.last); err != nil {
+	d.rest, err = decodeEnvelope(d.rest[2:], &d.last)
+	if err != nil {
 		return fmt.Errorf("envelope of %s: %w", kind, err)
 	}
 	s.Envelope = d.last
-	if s.Command, err = state.NewCommand(kind, d.fill); err != nil {
+	s.Command, err = state.NewCommand(kind, d.fill)
+	if err != nil {
 		return fmt.Errorf("%s: %w", kind, err)
 	}
 	//nolint:errcheck // NewCommand returns a valid type

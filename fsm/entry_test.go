@@ -97,7 +97,8 @@ func TestEntry_EveryKindEveryField(t *testing.T) {
 	for _, kind := range state.Kinds() {
 		t.Run(kind.String(), func(t *testing.T) {
 			check := func(seed uint64, sparse bool) error {
-				env, cmd := *testfill.New[state.Envelope](seed, sparse), testfill.Command(kind, seed, sparse)
+				env := *testfill.New[state.Envelope](seed, sparse)
+				cmd := testfill.Command(kind, seed, sparse)
 				data, err := AppendEntry([]byte("before"), env, cmd)
 				if err != nil {
 					return err
@@ -110,7 +111,8 @@ func TestEntry_EveryKindEveryField(t *testing.T) {
 					return err
 				}
 				clear(input) // the decoded command must not share memory with the encoded entry
-				gotEnv, got := list[0].Envelope, list[0].Command
+				gotEnv := list[0].Envelope
+				got := list[0].Command
 				if diff := cmp.Diff(env, gotEnv) + cmp.Diff(cmd, got, exact); diff != "" {
 					return fmt.Errorf("command changed in the round trip (-encoded +decoded):\n%s", diff)
 				}
@@ -267,7 +269,8 @@ func TestGolden_Entries(t *testing.T) {
 	var text strings.Builder
 	for _, kind := range state.Kinds() {
 		for _, sparse := range []bool{false, true} {
-			env, cmd := testfill.New[state.Envelope](uint64(kind), sparse), testfill.Command(kind, uint64(kind), sparse)
+			env := testfill.New[state.Envelope](uint64(kind), sparse)
+			cmd := testfill.Command(kind, uint64(kind), sparse)
 			fmt.Fprintf(&text, "%s %s\n", kind, hex.EncodeToString(mustEntry(t, *env, cmd)))
 		}
 	}

@@ -22,7 +22,8 @@ func appendEnvelope(buf []byte, env *state.Envelope) []byte {
 	var fenced uint64
 	var fence state.Fence
 	if env.Fence.Set {
-		fenced, fence = 1, env.Fence.V
+		fenced = 1
+		fence = env.Fence.V
 	}
 	for _, n := range [envelopeNumbers]uint64{
 		uint64(env.Client), env.Sequence, env.Ack, fenced, fence.Incarnation, uint64(fence.Coordinator),
@@ -41,7 +42,8 @@ func decodeEnvelope(data []byte, env *state.Envelope) (rest []byte, err error) {
 	rest = data
 	for i := range n {
 		var size int
-		if n[i], size = binary.Uvarint(rest); size <= 0 {
+		n[i], size = binary.Uvarint(rest)
+		if size <= 0 {
 			return nil, errors.New("varint is truncated or too long")
 		}
 		rest = rest[size:]
@@ -49,7 +51,9 @@ func decodeEnvelope(data []byte, env *state.Envelope) (rest []byte, err error) {
 	if n[8] > uint64(len(rest)) || n[9] > uint64(len(rest))-n[8] {
 		return nil, io.ErrUnexpectedEOF
 	}
-	actor, account, rest := rest[:n[8]], rest[n[8]:][:n[9]], rest[n[8]+n[9]:]
+	actor := rest[:n[8]]
+	account := rest[n[8]:][:n[9]]
+	rest = rest[n[8]+n[9]:]
 	if !utf8.Valid(actor) || !utf8.Valid(account) {
 		return nil, errActorEncoding
 	}

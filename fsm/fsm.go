@@ -228,7 +228,8 @@ func (f *FSM) run(logs []*raft.Log) (r *batchRun) {
 				r.cause = err
 				return r
 			}
-			if r.responses[i] = f.runEntry(r, list); r.cause != nil {
+			r.responses[i] = f.runEntry(r, list)
+			if r.cause != nil {
 				return r
 			}
 		}
@@ -242,7 +243,10 @@ func (f *FSM) run(logs []*raft.Log) (r *batchRun) {
 //nolint:forbidigo // the clock only measures durations, which never reach the state
 func (f *FSM) runEntry(r *batchRun, list []Submission) *Response {
 	out := &Response{make([]catalog.Result, len(list)), make([]time.Duration, len(list))}
-	start, elapsed, work, k := time.Now(), time.Duration(0), int64(0), 0
+	start := time.Now()
+	elapsed := time.Duration(0)
+	work := int64(0)
+	k := 0
 	for ; k < len(list) && work < MaxEntryWork; k++ {
 		r.apply(&list[k], &out.Results[k])
 		// A rejected command must not stop the FSM, because it would prevent a rollback to this build.
@@ -258,7 +262,8 @@ func (f *FSM) runEntry(r *batchRun, list []Submission) *Response {
 		out.Durations[k] = time.Since(start) - elapsed
 		elapsed += out.Durations[k]
 	}
-	out.Results, out.Durations = out.Results[:k], out.Durations[:k]
+	out.Results = out.Results[:k]
+	out.Durations = out.Durations[:k]
 	return out
 }
 
@@ -283,7 +288,8 @@ func (r *batchRun) apply(s *Submission, res *catalog.Result) {
 	rev := r.tx.View().Revision() + 1
 	r.kind = s.Command.Kind()
 	var event *catalog.Event
-	if *res, event = r.tx.Apply(rev, s.Envelope, s.Command); event != nil {
+	*res, event = r.tx.Apply(rev, s.Envelope, s.Command)
+	if event != nil {
 		r.events = append(r.events, event)
 	}
 	if r.kind == opcode.Checksum && res.Rejection.Code == catalog.Done && res.Revision == rev {

@@ -69,7 +69,9 @@ func workload(t testing.TB, n int, seed uint64) []*raft.Log {
 		env := state.Envelope{Wall: catalog.Millis(1000 + len(logs)), Lease: catalog.Millis(len(logs)), Actor: "w"}
 		if x%3 > 0 {
 			seq++
-			env.Client, env.Sequence, env.Ack = 1, seq, max(seq, 5)-5
+			env.Client = 1
+			env.Sequence = seq
+			env.Ack = max(seq, 5) - 5
 		}
 		var cmd catalog.Command
 		switch x / 3 % 9 {
@@ -132,7 +134,9 @@ func TestFSM_Deterministic(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		logs := workload(t, testkit.QuickOrFull(30, 300), rapid.Uint64().Draw(rt, "seed"))
 		var one, many, third recorder
-		a, b, c := New(Config{Publisher: &one}), New(Config{Publisher: &many}), New(Config{Publisher: &third})
+		a := New(Config{Publisher: &one})
+		b := New(Config{Publisher: &many})
+		c := New(Config{Publisher: &third})
 		cut := rapid.IntRange(1, len(logs)-1).Draw(rt, "cut")
 		sizes := rapid.IntRange(1, 70)
 		wantOut := applyIn(a, logs, func() int { return 1 })
@@ -208,7 +212,8 @@ func TestFSM_PublishesOncePerBatch(t *testing.T) {
 		fd.log(state.Envelope{}, catalog.PutKV{Key: "a"}), fd.log(state.Envelope{}, catalog.PutKV{Key: "b"}), config,
 	}
 	fd.index++
-	hash, before := fd.f.State().Hash(), fd.f.State().Revision()
+	hash := fd.f.State().Hash()
+	before := fd.f.State().Revision()
 	out := fd.f.ApplyBatch(batch)
 	if want := []catalog.Revision{before + 2}; !cmp.Equal(rec.revs, want) {
 		t.Errorf("published revisions = %v, want %v", rec.revs, want)
@@ -218,7 +223,8 @@ func TestFSM_PublishesOncePerBatch(t *testing.T) {
 			out[2], fd.f.Index(), fd.f.State().Revision())
 	}
 	hash2 := fd.f.State().Hash()
-	if fd.f.Apply(&raft.Log{Index: config.Index + 1, Type: raft.LogConfiguration}); fd.f.State().Hash() != hash2 ||
+	fd.f.Apply(&raft.Log{Index: config.Index + 1, Type: raft.LogConfiguration})
+	if fd.f.State().Hash() != hash2 ||
 		hash == hash2 {
 		t.Error("a configuration entry changed the state")
 	}
@@ -417,7 +423,8 @@ func TestFSM_StatesAreImmutable(t *testing.T) {
 func TestFSM_PublishesLargeBatchInParts(t *testing.T) {
 	var rec recorder
 	fd := newShop(t, Config{Publisher: &rec}, 0)
-	rec.revs, rec.events = nil, nil
+	rec.revs = nil
+	rec.events = nil
 	var batch []*raft.Log
 	for range maxReplaced/catalog.MaxValueBytes + 4 {
 		batch = append(batch, fd.log(state.Envelope{}, catalog.PutKV{Key: "k", Value: make([]byte, catalog.MaxValueBytes)}))

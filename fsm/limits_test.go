@@ -78,7 +78,8 @@ func mustApply(tb testing.TB, s *state.State, cmds ...catalog.Command) *state.St
 	tb.Helper()
 	for _, cmd := range cmds {
 		var res catalog.Result
-		if s, res = apply(s, cmd); res.Err() != nil || slices.ContainsFunc(res.Buckets, rejected) {
+		s, res = apply(s, cmd)
+		if res.Err() != nil || slices.ContainsFunc(res.Buckets, rejected) {
 			tb.Fatalf("%s: %v %v", cmd.Kind(), res.Err(), res.Buckets)
 		}
 	}
@@ -244,7 +245,8 @@ func inflated(tb testing.TB, base catalog.Command, scale int, f func(name string
 		for limit := api.MaxCommandBytes; ; {
 			cmd, err := build(limit)
 			if cmd != nil && err == nil {
-				if cmd, err = roundTrip(cmd); err == nil {
+				cmd, err = roundTrip(cmd)
+				if err == nil {
 					f(name, cmd)
 				}
 			}
@@ -320,7 +322,8 @@ func TestApply_InflatedCommandsStayWithinLimits(t *testing.T) {
 		t.Run(kind.String(), func(t *testing.T) {
 			var worst int64
 			for _, c := range samples(t, s, kind) {
-				roomy, full := withRoom(t, c.state, 8<<20), withRoom(t, c.state, 0)
+				roomy := withRoom(t, c.state, 8<<20)
+				full := withRoom(t, c.state, 0)
 				if kind != opcode.CancelWrite {
 					mustApply(t, roomy, c.cmd)
 				}
@@ -328,11 +331,13 @@ func TestApply_InflatedCommandsStayWithinLimits(t *testing.T) {
 					for _, before := range []*state.State{roomy, full} {
 						var after *state.State
 						var res catalog.Result
-						bytes, limit := allocated(func() { after, res = apply(before, cmd) }), int64(maxApplyBytes)
+						bytes := allocated(func() { after, res = apply(before, cmd) })
+						limit := int64(maxApplyBytes)
 						if scaled(name) && res.Rejection.Code != catalog.Done && res.Rejection.Code != catalog.ErrNoSpace {
 							limit /= scale
 						}
-						if worst = max(worst, bytes); bytes > limit {
+						worst = max(worst, bytes)
+						if bytes > limit {
 							t.Errorf("%s allocates %d bytes, limit %d", name, bytes, limit)
 						}
 						over := after.Usage().Data - before.Quota()

@@ -30,7 +30,9 @@ func BenchmarkPut(b *testing.B) {
 						env := state.Envelope{Lease: 1000, Wall: 1_700_000_000_000}
 						if client != 0 {
 							seq := uint64(i + j + 1)
-							env.Client, env.Sequence, env.Ack = client, seq, max(seq, 32)-32
+							env.Client = client
+							env.Sequence = seq
+							env.Ack = max(seq, 32) - 32
 						}
 						logs[j] = fd.log(env, catalog.PutKV{Key: fmt.Sprintf("k%05d", (i+j)%10_000), Value: value})
 					}

@@ -59,7 +59,8 @@ func TestRestoreCommands(t *testing.T) {
 	fd, src := restoring(t, Config{Publisher: &rec})
 	inc := catalog.Incarnation{Number: 100, Random: 1}
 	cmds := restoreOf(src, fd.f.State(), inc)
-	was, hash := fd.f.State().Cluster(), fd.f.State().Hash()
+	was := fd.f.State().Cluster()
+	hash := fd.f.State().Hash()
 	for _, c := range cmds[:len(cmds)-1] {
 		fd.do(c)
 	}

@@ -89,7 +89,8 @@ func TestPersist_FileStore(t *testing.T) {
 	if err := save(false); err != nil {
 		t.Fatal(err)
 	}
-	saved, index := fd.f.State(), fd.f.Index()
+	saved := fd.f.State()
+	index := fd.f.Index()
 	fd.do(catalog.PutKV{Key: "later"})
 	if err := save(true); !errors.Is(err, errDisk) {
 		t.Fatalf("saving to a failing sink returned %v, want the disk error", err)
@@ -117,7 +118,8 @@ type failingSink struct {
 }
 
 func (b *failingSink) Write(p []byte) (int, error) {
-	if b.writes++; b.writes > 1 {
+	b.writes++
+	if b.writes > 1 {
 		return 0, errDisk
 	}
 	return b.SnapshotSink.Write(p)
@@ -144,7 +146,8 @@ func TestRestore(t *testing.T) {
 			var rec recorder
 			f := New(Config{Publisher: &rec})
 			f.ApplyBatch(workload(t, 1, 1))
-			before, index := f.State(), f.Index()
+			before := f.State()
+			index := f.Index()
 			err := f.Restore(readCloser(tt.data))
 			if !errors.Is(err, tt.want) {
 				t.Fatalf("Restore = %v, want %v", err, tt.want)

@@ -60,7 +60,8 @@ type totals struct {
 func (t totals) since(was totals) Interval {
 	out := Interval{Reads: bounded(t.reads - was.reads)}
 	if t.incarnation == was.incarnation && t.revision >= was.revision && t.epoch >= was.epoch {
-		out.Writes, out.Elections = bounded(uint64(t.revision-was.revision)), bounded(uint64(t.epoch-was.epoch))
+		out.Writes = bounded(uint64(t.revision - was.revision))
+		out.Elections = bounded(uint64(t.epoch - was.epoch))
 	}
 	return out
 }
@@ -116,7 +117,8 @@ func (n *Node) measureDisk() {
 	free, size := platform.DiskSpace(n.cfg.Dir)
 	n.activity.mu.Lock()
 	defer n.activity.mu.Unlock()
-	n.activity.now.DiskFree, n.activity.now.DiskSize = free, size
+	n.activity.now.DiskFree = free
+	n.activity.now.DiskSize = size
 }
 
 // Activity returns the activity of this node.

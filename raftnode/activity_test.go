@@ -25,7 +25,9 @@ func TestNode_QueryActivity(t *testing.T) {
 		for id, a := range got {
 			var writes, reads, elections uint32
 			for _, i := range a.Intervals[1:] { // the cluster was bootstrapped during the first interval
-				writes, reads, elections = writes+i.Writes, reads+i.Reads, elections+i.Elections
+				writes = writes + i.Writes
+				reads = reads + i.Reads
+				elections = elections + i.Elections
 			}
 			wantReads := uint32(0)
 			if id == l.cfg.ID {

@@ -120,7 +120,7 @@ func (n *Node) serveAdmin(ctx context.Context, from consensus.Member, req []byte
 	}
 	var out adminResponse
 	var err error
-	if out.Incarnation, err = n.executeAdmin(ctx, r, &download{fetch: func() ([]byte, error) {
+	out.Incarnation, err = n.executeAdmin(ctx, r, &download{fetch: func() ([]byte, error) {
 		id, err := codec.Marshal(&r.Upload)
 		if err != nil {
 			return nil, err
@@ -130,7 +130,8 @@ func (n *Node) serveAdmin(ctx context.Context, from consensus.Member, req []byte
 			return nil, unavailable("read the snapshot from %s: %s", from.ID, err)
 		}
 		return data, nil
-	}}); err != nil && r.Op == adminRestore && !errors.As(err, new(catalog.Code)) && n.Err() == nil {
+	}})
+	if err != nil && r.Op == adminRestore && !errors.As(err, new(catalog.Code)) && n.Err() == nil {
 		out.Result.Rejection = catalog.Error{Code: catalog.ErrCorruptMessage, Message: err.Error()}
 	} else if err != nil {
 		out.Result = resultOf(err)
@@ -176,7 +177,8 @@ type download struct {
 // Read implements io.Reader.
 func (d *download) Read(p []byte) (n int, err error) {
 	if len(d.part) == 0 {
-		if d.part, err = d.fetch(); err != nil {
+		d.part, err = d.fetch()
+		if err != nil {
 			return 0, err
 		} else if len(d.part) == 0 {
 			return 0, io.EOF

@@ -45,7 +45,8 @@ func newAutoPartitions(n *Node) *autoPartitions {
 }
 
 func (a *autoPartitions) run(ctx context.Context, l *leadership) error {
-	st, now := a.n.fsm.State(), a.n.cfg.Clock.Monotonic()
+	st := a.n.fsm.State()
+	now := a.n.cfg.Clock.Monotonic()
 	all := a.lastScan == 0 || now-a.lastScan >= autoPartitionInterval
 	if !all && st.Revision() == a.seen {
 		return nil

@@ -83,14 +83,16 @@ func BenchmarkRead(b *testing.B) {
 // benchNodes opens three nodes and returns the leader and a follower.
 func benchNodes(b *testing.B) (leader, follower *Node) {
 	b.Helper()
-	peers, listeners := map[string]string{}, map[string]net.Listener{}
+	peers := map[string]string{}
+	listeners := map[string]net.Listener{}
 	for i := range 3 {
 		ln, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
 			b.Fatal(err)
 		}
 		id := fmt.Sprint("n", i)
-		peers[id], listeners[id] = ln.Addr().String(), ln
+		peers[id] = ln.Addr().String()
+		listeners[id] = ln
 	}
 	dir := b.TempDir()
 	nodes := make(chan *Node, len(peers))

@@ -117,7 +117,10 @@ func TestOpen_ForeignDirectory(t *testing.T) {
 			name   string
 			change func(*Config)
 		}{
-			{"other node", func(cfg *Config) { cfg.ID, cfg.RaftAddr = "n2", "n2:7001" }},
+			{"other node", func(cfg *Config) {
+				cfg.ID = "n2"
+				cfg.RaftAddr = "n2:7001"
+			}},
 		}
 		for _, tt := range tests {
 			cfg := c.config("n1")

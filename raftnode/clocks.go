@@ -65,7 +65,8 @@ func (t *termClock) setOffset(offset time.Duration) {
 	t.now()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.wall, t.offset = time.Duration(t.clock.Wall().UnixNano())-offset, offset
+	t.wall = time.Duration(t.clock.Wall().UnixNano()) - offset
+	t.offset = offset
 }
 
 // The ahead method returns how far this node's wall clock was ahead of the median at the last
@@ -126,7 +127,8 @@ func (n *Node) compareClocks(l *leadership, members []memberReport) {
 // to tell which clock is wrong, so it returns the value that is closer to the expected offset.
 func medianOffset(offsets []time.Duration, expected time.Duration) time.Duration {
 	slices.Sort(offsets)
-	low, high := offsets[(len(offsets)-1)/2], offsets[len(offsets)/2]
+	low := offsets[(len(offsets)-1)/2]
+	high := offsets[len(offsets)/2]
 	if (low - expected).Abs() <= (high - expected).Abs() {
 		return low
 	}

@@ -67,7 +67,8 @@ func TestNode_ClockJump(t *testing.T) {
 			return names
 		}
 		c.until("partitions are created", func() bool { return len(partitions()) == 2 })
-		begin, want := time.Now(), partitions()
+		begin := time.Now()
+		want := partitions()
 		check := func(when string, jumped bool) {
 			t.Helper()
 			time.Sleep(3 * time.Second)
@@ -90,7 +91,8 @@ func TestNode_ClockJump(t *testing.T) {
 			}
 		}
 		const month = 30 * 24 * time.Hour
-		l, f := c.leader(), c.followers()[0]
+		l := c.leader()
+		f := c.followers()[0]
 		clocks[f.cfg.ID].ahead.Store(int64(month))
 		check("a follower's clock jumped", false)
 		clocks[f.cfg.ID].ahead.Store(0)

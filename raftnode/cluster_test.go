@@ -156,7 +156,8 @@ func (c *cluster) converge() {
 	deadline := time.Now().Add(30 * time.Second)
 	var diff string
 	for time.Now().Before(deadline) {
-		if diff = c.difference(); diff == "" {
+		diff = c.difference()
+		if diff == "" {
 			break
 		}
 		time.Sleep(10 * time.Millisecond)

@@ -166,7 +166,8 @@ func (c Config) withDefaults() Config {
 	c.featureLevel = cmp.Or(c.featureLevel, state.CurrentLevel)
 	c.AdvertiseRaft = cmp.Or(c.AdvertiseRaft, c.RaftAddr)
 	if c.Network == nil {
-		if c.Network = (raftnet.TCP{}); c.LookupHost == nil {
+		c.Network = (raftnet.TCP{})
+		if c.LookupHost == nil {
 			c.LookupHost = net.DefaultResolver.LookupHost
 		}
 	}

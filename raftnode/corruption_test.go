@@ -315,7 +315,8 @@ func TestNode_NoticesChangedFiles(t *testing.T) {
 			t.Run(name+" "+strings.ReplaceAll(pattern, "/", " "), func(t *testing.T) {
 				inBubble(t, func(t *testing.T) {
 					c := newCluster(t, 1, compacting)
-					n, older := c.leader(), map[string][]byte{}
+					n := c.leader()
+					older := map[string][]byte{}
 					files := func() []string {
 						paths, _ := filepath.Glob(filepath.Join(n.cfg.Dir, pattern))
 						return paths

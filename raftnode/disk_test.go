@@ -26,7 +26,9 @@ type faultyDisk struct {
 
 func (d *faultyDisk) Before(op raftlog.Op) error {
 	d.mu.Lock()
-	hang, err, gone := d.hang, d.err, d.gone
+	hang := d.hang
+	err := d.err
+	gone := d.gone
 	d.mu.Unlock()
 	if op == raftlog.OpOpen && !gone {
 		return nil
@@ -240,7 +242,8 @@ func TestNode_CloseWhileQueried(t *testing.T) {
 	testkit.FullOnly(t)
 	inBubble(t, func(t *testing.T) {
 		c, disks := newFaultyDiskCluster(t)
-		id, other := c.followers()[0].cfg.ID, c.followers()[1]
+		id := c.followers()[0].cfg.ID
+		other := c.followers()[1]
 		c.stop(id)
 		n := c.start(id) // this node now has no entries in memory
 		disks[id].gone = true

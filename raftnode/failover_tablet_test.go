@@ -154,7 +154,8 @@ func balanceAfterRestart(t *testing.T, disabled bool) {
 	if disabled {
 		want = 0
 	}
-	if led = slices.Compact(led); led[0] != 0 || led[len(led)-1] != want || !slices.IsSorted(led) {
+	led = slices.Compact(led)
+	if led[0] != 0 || led[len(led)-1] != want || !slices.IsSorted(led) {
 		t.Fatalf("the server led %v buckets, want an increase from 0 to %d", led, want)
 	}
 	for i := range led[1:] {

@@ -58,7 +58,8 @@ func TestNode_SubmitAll_Large(t *testing.T) {
 func TestForward_AutomaticPartitionIsValidated(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
-		f, table := c.followers()[0], timeTable("d.hours", "HOUR", 2, 3)
+		f := c.followers()[0]
+		table := timeTable("d.hours", "HOUR", 2, 3)
 		c.propose(f, catalog.CreateDatabase{Name: "d"})
 		c.propose(f, table)
 		cmd := catalog.CreatePartitions{

@@ -97,7 +97,8 @@ func (t *forwardTracker) applied(logs []*raft.Log, responses []any, term uint64)
 		}
 	}
 	for id, r := range t.requests {
-		if r.known = r.missing == 0 || r.term < term; r.known {
+		r.known = r.missing == 0 || r.term < term
+		if r.known {
 			close(r.done)
 			delete(t.requests, id)
 		}

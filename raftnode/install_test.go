@@ -21,7 +21,8 @@ import (
 
 // The compacting option makes snapshots frequent, so that logs stay short.
 func compacting(c *Config) {
-	c.SnapshotThreshold, c.SnapshotInterval = 20, 50*time.Millisecond
+	c.SnapshotThreshold = 20
+	c.SnapshotInterval = 50 * time.Millisecond
 }
 
 func (c *cluster) writeKeys(n *Node, prefix string, count int) {

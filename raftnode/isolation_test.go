@@ -17,7 +17,8 @@ import (
 func TestNode_Watch_Isolated(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
-		l, f := c.leader(), c.followers()[0]
+		l := c.leader()
+		f := c.followers()[0]
 		c.converge()
 		from := f.State().Revision()
 		sub, err := f.Watch(watch.Options{From: from})
@@ -75,7 +76,8 @@ func TestNode_Watch_Isolated(t *testing.T) {
 		}
 		defer again.Close()
 		for b.Event == nil || b.Event.Kind != opcode.CreateDatabase {
-			if b, err = again.Next(c.timeout(20 * time.Second)); err != nil {
+			b, err = again.Next(c.timeout(20 * time.Second))
+			if err != nil {
 				t.Fatal(err)
 			}
 		}

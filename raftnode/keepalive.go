@@ -142,7 +142,8 @@ func (k *keepalives) renew(ctx context.Context, holders []holder) (lost map[hold
 }
 
 func (k *keepalives) join(holders []holder) (*renewal, error) {
-	wait, st := renewInterval, k.n.fsm.State()
+	wait := renewInterval
+	st := k.n.fsm.State()
 	for _, h := range holders {
 		if c, ok := st.Client(h.client); ok {
 			wait = min(wait, time.Duration(c.TTL)*time.Millisecond/renewShare)
@@ -202,11 +203,13 @@ func (k *keepalives) send(r *renewal) {
 	res, err := k.n.submitInternal(ctx, renew)
 	var st *state.State
 	if err == nil {
-		if st, err = k.n.Read(ctx, AtLeast(res.Revision)); err != nil {
+		st, err = k.n.Read(ctx, AtLeast(res.Revision))
+		if err != nil {
 			err = partlyApplied("read the result of the renewal at revision %d: %s", res.Revision, err)
 		}
 	}
-	if r.err = err; err != nil {
+	r.err = err
+	if err != nil {
 		return
 	}
 	r.lost = map[holder]error{}

@@ -50,7 +50,8 @@ func (n *Node) lead(ctx context.Context, term uint64) {
 	var l *leadership
 	for l == nil {
 		var err error
-		if l, err = n.openTerm(ctx, term); err != nil {
+		l, err = n.openTerm(ctx, term)
+		if err != nil {
 			n.log.Debug("failed to open term; retrying", "term", term, "error", err)
 			if n.pause(ctx) != nil {
 				return

@@ -82,7 +82,8 @@ func newLeaseRound(t *testing.T) *leaseRound {
 	r.note()
 	ctx, cancel := context.WithCancel(t.Context())
 	r.stop = cancel
-	live, other := r.lease(liveServer), rand.New(rand.NewPCG(seed, 1))
+	live := r.lease(liveServer)
+	other := rand.New(rand.NewPCG(seed, 1))
 	r.done.Go(func() { r.renew(ctx, live, other) })
 	r.done.Go(func() { r.observe(ctx) })
 	return r

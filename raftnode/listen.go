@@ -21,7 +21,8 @@ func (c Config) listen() (_ Config, err error) {
 	network := c.withDefaults().Network
 	c.LookupHost = c.withDefaults().LookupHost
 	if c.RaftListener == nil && raftnet.HasZeroPort(c.RaftAddr) {
-		if c.RaftListener, err = network.Listen(c.RaftAddr); err != nil {
+		c.RaftListener, err = network.Listen(c.RaftAddr)
+		if err != nil {
 			return c, fmt.Errorf("listen for peers on %s: %w", c.RaftAddr, err)
 		}
 	}

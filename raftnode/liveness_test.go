@@ -70,7 +70,8 @@ func TestLiveness_ElectionOnSlowDisks(t *testing.T) {
 				inBubble(t, func(t *testing.T) {
 					disks := map[string]*slowDisk{"n1": {}, "n2": {}, "n3": {}}
 					c := newCluster(t, 3, func(cfg *Config) { cfg.Faults = disks[cfg.ID] })
-					l, f := c.leader(), c.followers()
+					l := c.leader()
+					f := c.followers()
 					c.propose(f[0], catalog.PutKV{Key: "before"})
 					disks[f[0].cfg.ID].fsync.Store(int64(tt.first))
 					disks[f[1].cfg.ID].fsync.Store(int64(tt.second))
@@ -98,10 +99,12 @@ func TestLiveness_LeaderKeepsTermWithSlowFollower(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		disks := map[string]*slowDisk{"n1": {}, "n2": {}, "n3": {}}
 		c := newCluster(t, 3, func(cfg *Config) { cfg.Faults = disks[cfg.ID] })
-		l, f := c.leader(), c.followers()
+		l := c.leader()
+		f := c.followers()
 		c.propose(l, catalog.PutKV{Key: "before"})
 		c.crash(f[0].cfg.ID)
-		term, slow := l.Status().Term, disks[f[1].cfg.ID]
+		term := l.Status().Term
+		slow := disks[f[1].cfg.ID]
 		for fsync := 1400 * time.Millisecond; fsync < 2*time.Second; fsync += 100 * time.Millisecond {
 			slow.fsync.Store(int64(fsync))
 			c.putWithin(time.Minute, l, fmt.Sprint(fsync), 1)
@@ -133,9 +136,11 @@ func TestLiveness_CatchUpOnNarrowLink(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				c := newCluster(t, 3, func(cfg *Config) {
-					cfg.SnapshotThreshold, cfg.SnapshotInterval = tt.threshold, 100*time.Millisecond
+					cfg.SnapshotThreshold = tt.threshold
+					cfg.SnapshotInterval = 100 * time.Millisecond
 				})
-				l, f := c.leader(), c.followers()
+				l := c.leader()
+				f := c.followers()
 				c.stop(f[0].cfg.ID)
 				for i := range tt.values {
 					c.propose(l, catalog.PutKV{Key: fmt.Sprint(i), Value: make([]byte, size)})
@@ -164,7 +169,8 @@ func TestLiveness_CatchUpOnNarrowLink(t *testing.T) {
 func TestLiveness_LargeWriteKeepsLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
-		l, f := c.leader(), c.followers()
+		l := c.leader()
+		f := c.followers()
 		term := l.Status().Term
 		for id := range c.peers {
 			c.narrow(id, 1e6, 300*time.Millisecond)
@@ -186,8 +192,12 @@ func TestLiveness_LargeWriteKeepsLeader(t *testing.T) {
 func TestLiveness_CatchUpOutlastsCompaction(t *testing.T) {
 	testkit.FullOnly(t)
 	inBubble(t, func(t *testing.T) {
-		c := newCluster(t, 3, func(cfg *Config) { cfg.SnapshotThreshold, cfg.SnapshotInterval = 5, 100*time.Millisecond })
-		l, id := c.leader(), c.followers()[0].cfg.ID
+		c := newCluster(t, 3, func(cfg *Config) {
+			cfg.SnapshotThreshold = 5
+			cfg.SnapshotInterval = 100 * time.Millisecond
+		})
+		l := c.leader()
+		id := c.followers()[0].cfg.ID
 		write := func(count int) {
 			for range count {
 				c.propose(l, catalog.PutKV{Key: "small"})
@@ -217,7 +227,8 @@ func TestLiveness_InFlightCallsFollowNewLeader(t *testing.T) {
 		t.Run(cutAfter.String(), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				c := newCluster(t, 3, nil)
-				l, followers := c.leader(), c.followers()
+				l := c.leader()
+				followers := c.followers()
 				c.narrow(l.cfg.ID, 0, 2*time.Millisecond)
 				for _, f := range followers {
 					c.propose(f, catalog.PutKV{Key: "before"})
@@ -264,7 +275,8 @@ func TestLiveness_InFlightCallsFollowNewLeader(t *testing.T) {
 func TestHealth_StalledReplication(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c, disks := newFaultyDiskCluster(t)
-		l, f := c.leader(), c.followers()
+		l := c.leader()
+		f := c.followers()
 		resumeFirst := disks[f[0].cfg.ID].makeHang()
 		defer resumeFirst()
 		c.propose(l, catalog.PutKV{Key: "a"})
@@ -289,7 +301,8 @@ func TestLiveness_FiveVotersOnSlowDisks(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		disk := &slowDisk{}
 		c := newCluster(t, 5, func(cfg *Config) { cfg.Faults = disk })
-		l, f := c.leader(), c.followers()
+		l := c.leader()
+		f := c.followers()
 		c.propose(f[0], catalog.PutKV{Key: "before"})
 		disk.fsync.Store(int64(250 * time.Millisecond))
 		c.isolate(l.cfg.ID)
@@ -323,7 +336,8 @@ func TestLiveness_RestartedFollowerWithAnyTimeout(t *testing.T) {
 func TestLiveness_SubmitRightAfterLeaderCrash(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
-		l, f := c.leader(), c.followers()[0]
+		l := c.leader()
+		f := c.followers()[0]
 		c.narrow(f.cfg.ID, 0, 10*time.Millisecond)
 		time.Sleep(time.Second)
 		c.net.Crash(l.cfg.ID)

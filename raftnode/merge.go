@@ -38,7 +38,9 @@ type mergedMessage struct {
 
 // forwardMerged sends encoded commands of one queue to the leader.
 func (n *Node) forwardMerged(ctx context.Context, leader consensus.RemoteLeader, q queueKey, list [][]byte) []Outcome {
-	g, key, size := &n.merger, mergeKey{q, leader.Term}, 0
+	g := &n.merger
+	key := mergeKey{q, leader.Term}
+	size := 0
 	for _, c := range list {
 		size += len(c)
 	}
@@ -52,7 +54,8 @@ func (n *Node) forwardMerged(ctx context.Context, leader consensus.RemoteLeader,
 			cancel()
 			return failAll(len(list), ErrClosed)
 		}
-		if m = fresh; g.open == nil {
+		m = fresh
+		if g.open == nil {
 			g.open = map[mergeKey]*mergedMessage{}
 		}
 		g.open[key] = m
@@ -61,7 +64,9 @@ func (n *Node) forwardMerged(ctx context.Context, leader consensus.RemoteLeader,
 	if d, ok := ctx.Deadline(); first == 0 || !ok || !m.deadline.IsZero() && d.After(m.deadline) {
 		m.deadline = d
 	}
-	m.commands, m.bytes, m.waiting = append(m.commands, list...), m.bytes+size, m.waiting+1
+	m.commands = append(m.commands, list...)
+	m.bytes = m.bytes + size
+	m.waiting = m.waiting + 1
 	g.mu.Unlock()
 	select {
 	case <-m.done:
@@ -70,7 +75,8 @@ func (n *Node) forwardMerged(ctx context.Context, leader consensus.RemoteLeader,
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if m.waiting--; m.waiting == 0 {
+	m.waiting--
+	if m.waiting == 0 {
 		m.cancel()
 	}
 	return failAll(len(list), outcomeUnknown("forward to "+leader.ID, context.Cause(ctx)))

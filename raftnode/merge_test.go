@@ -83,7 +83,9 @@ func TestMerger_OneCallerGivesUp(t *testing.T) {
 			repair := disks[c.leader().cfg.ID].makeHang()
 			_, send := f.hold()
 			short := c.timeout(100 * time.Millisecond)
-			before, patient, after := f.put(short, "k", 1), f.put(ctx, "k", 1), f.put(short, "k", 1)
+			before := f.put(short, "k", 1)
+			patient := f.put(ctx, "k", 1)
+			after := f.put(short, "k", 1)
 			send()
 			for _, call := range []<-chan Outcome{before, after} {
 				if err := (<-call).Err; !errors.Is(err, ErrOutcomeUnknown) {
@@ -109,7 +111,8 @@ func TestMerger_LastCallerCancelsMessage(t *testing.T) {
 		call := f.put(ctx, "k", 1)
 		send()
 		cancel()
-		if synctest.Wait(); len(call) == 0 || m.outcomes == nil {
+		synctest.Wait()
+		if len(call) == 0 || m.outcomes == nil {
 			t.Fatal("the message is still in flight")
 		}
 		if err := (<-call).Err; !errors.Is(err, ErrOutcomeUnknown) {
@@ -123,7 +126,8 @@ func TestMerger_LastCallerCancelsMessage(t *testing.T) {
 func TestMerger_LeaderDropsExpiredCommand(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c, disks := newFaultyDiskCluster(t)
-		f, l := newForwarder(c), c.leader()
+		f := newForwarder(c)
+		l := c.leader()
 		repair := disks[l.cfg.ID].makeHang()
 		for range maxEntriesInFlight {
 			f.put(t.Context(), "k", 1)

@@ -56,7 +56,9 @@ func (c collector) values() []metricValue {
 	for _, h := range s.Health {
 		conditions[h.Code]++
 	}
-	offset, ends, tolerance := math.NaN(), math.NaN(), math.NaN()
+	offset := math.NaN()
+	ends := math.NaN()
+	tolerance := math.NaN()
 	if l := n.leading(); l != nil {
 		if o := n.outlook.Load(); o != nil {
 			tolerance = float64(o.Tolerance)

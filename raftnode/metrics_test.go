@@ -50,7 +50,8 @@ func TestNode_Metrics(t *testing.T) {
 			}
 		}
 		c.stop("n1")
-		if families, err = reg.Gather(); err != nil || len(families) > 0 {
+		families, err = reg.Gather()
+		if err != nil || len(families) > 0 {
 			t.Errorf("%d metrics remain after Close, want 0 (error: %v)", len(families), err)
 		}
 	})

@@ -66,10 +66,12 @@ func Open(ctx context.Context, cfg Config) (_ *Node, err error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("config: %w", err)
 	}
-	if cfg.Dir, err = platform.Abs(cfg.Dir); err != nil {
+	cfg.Dir, err = platform.Abs(cfg.Dir)
+	if err != nil {
 		return nil, fmt.Errorf("resolve the data directory: %w", err)
 	}
-	if cfg, err = cfg.listen(); err != nil {
+	cfg, err = cfg.listen()
+	if err != nil {
 		return nil, err
 	}
 	if info, ok := debug.ReadBuildInfo(); ok {
@@ -118,7 +120,8 @@ func newNode(cfg Config) *Node {
 		OnStop:     n.stopped,
 		OnChecksum: func(rev catalog.Revision, _ uint64) { n.marker.Store(&marker{rev, cfg.Clock.Monotonic()}) },
 	})
-	n.znodes.state, n.znodes.published = n.fsm.State(), make(chan struct{}, 1)
+	n.znodes.state = n.fsm.State()
+	n.znodes.published = make(chan struct{}, 1)
 	n.replica = consensus.New(consensus.Config{
 		ID: cfg.ID, Dir: cfg.Dir, Listen: cfg.RaftAddr, Advertise: cfg.AdvertiseRaft, NewAddress: cfg.newAddress,
 		InitialCluster: cfg.InitialCluster, Build: uint32(cfg.featureLevel),

@@ -13,7 +13,8 @@ import (
 func TestNode_RemoveMember_PartialIsUnknown(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
-		l, id := c.leader(), c.followers()[0].cfg.ID
+		l := c.leader()
+		id := c.followers()[0].cfg.ID
 		full, _ := l.inFlight.Reserve(admission.Principal{}, 0, admission.High, nil)
 		full.Force(l.cfg.MaxInFlight)
 		err := l.RemoveMember(c.timeout(5*time.Second), id)

@@ -69,7 +69,8 @@ func (p *pacer) delay(now time.Time, inFlight int, sync time.Duration) (d time.D
 	// Many callers do better in two groups, because one can use the CPU while the other waits for the disk.
 	divide := inFlight == 0 && full && p.missing <= p.responded/2
 	if left := p.deadline.Sub(now); p.missing > 0 && !p.backlog && !divide && left > max(d, 0) {
-		d, p.waited = left, true
+		d = left
+		p.waited = true
 	}
 	return d
 }
@@ -80,7 +81,11 @@ func (p *pacer) propose(now time.Time, backlog bool) {
 		p.skip = skipGathering
 	}
 	p.size = p.arrived
-	p.proposed, p.backlog, p.arrived, p.missing, p.waited = now, backlog, 0, 0, false
+	p.proposed = now
+	p.backlog = backlog
+	p.arrived = 0
+	p.missing = 0
+	p.waited = false
 }
 
 // complete records that an entry with the given number of commands has been applied.

@@ -82,7 +82,8 @@ func (p *packer) add(c *call, key queueKey, overhead int64) (err error) {
 	for i, cmd := range c.commands {
 		size := int64(len(cmd.data)) + overhead
 		if e, full := errors.AsType[*admission.Error](c.queue.reserved.Grow(size, admission.High)); full {
-			c.commands, p.sched.overloaded = c.commands[:i], c.queued
+			c.commands = c.commands[:i]
+			p.sched.overloaded = c.queued
 			err = &catalog.Error{
 				Code: catalog.ErrBusy, Limit: uint64(e.Limit), Size: uint64(e.Used + e.Need),
 				Message: fmt.Sprintf("this principal has %d bytes of commands waiting to be replicated, "+
@@ -90,7 +91,8 @@ func (p *packer) add(c *call, key queueKey, overhead int64) (err error) {
 			}
 			break
 		}
-		c.reserved, overhead = c.reserved+size, 0
+		c.reserved = c.reserved + size
+		overhead = 0
 	}
 	if len(c.commands) > 0 {
 		p.sched.push(c)
@@ -219,7 +221,8 @@ func (p *packer) complete(b batch, response any, err error) (ended int) {
 
 // finish releases a call that is neither queued nor in flight, and wakes its caller.
 func (c *call) finish(err error) {
-	if c.queue.reserved.Shrink(c.reserved); c.err == nil {
+	c.queue.reserved.Shrink(c.reserved)
+	if c.err == nil {
 		c.err = err
 		close(c.done)
 	}

@@ -17,7 +17,8 @@ func TestNode_LeaderSyncsAlongsideFollowers(t *testing.T) {
 		l := c.leader()
 		c.propose(l, catalog.CreateDatabase{Name: "shop"})
 		c.converge()
-		before, last := l.fsm.State().Revision(), l.Status().LastIndex
+		before := l.fsm.State().Revision()
+		last := l.Status().LastIndex
 		repair := disks[l.cfg.ID].makeHang()
 		defer repair()
 		done := make(chan error, 1)
@@ -119,7 +120,8 @@ func TestNode_LeaderStopsBeforeSync(t *testing.T) {
 func TestNode_FollowerAcknowledgesAfterSync(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c, disks := newFaultyDiskCluster(t)
-		l, f := c.leader(), c.followers()
+		l := c.leader()
+		f := c.followers()
 		c.propose(l, catalog.CreateDatabase{Name: "shop"})
 		c.converge()
 		repair := disks[f[0].cfg.ID].makeHang()

@@ -149,7 +149,8 @@ func race(c *cluster, random *rand.Rand, outcomes map[string]int) map[catalog.Pa
 		catalog.CreatePartitions{Table: "d.t", TableID: expected, Specs: spec, IfNotExists: true},
 		catalog.DropPartitions{Table: "d.t", TableID: expected, Specs: spec, IfExists: true},
 	} {
-		n, wait := nodes[random.IntN(len(nodes))], time.Duration(random.IntN(20))*time.Millisecond
+		n := nodes[random.IntN(len(nodes))]
+		wait := time.Duration(random.IntN(20)) * time.Millisecond
 		all.Go(func() {
 			time.Sleep(wait)
 			res, err := n.Propose(c.timeout(30*time.Second), cmd)

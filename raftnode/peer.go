@@ -95,7 +95,8 @@ func encodeResults(results []catalog.Result) ([]byte, error) {
 }
 
 func (n *Node) executeForwarded(ctx context.Context, m forwardMessage) []Outcome {
-	l, commands := n.leading(), m.Commands
+	l := n.leading()
+	commands := m.Commands
 	if l == nil || l.term != m.Term {
 		return failAll(len(commands), n.notLeader())
 	}
@@ -164,7 +165,9 @@ func (n *Node) forward(ctx context.Context, list []Submission) []Outcome {
 			out[i].Err = err
 			continue
 		}
-		commands, valid, sent = append(commands, entry), append(valid, s), append(sent, &out[i])
+		commands = append(commands, entry)
+		valid = append(valid, s)
+		sent = append(sent, &out[i])
 	}
 	var err error // error of the previous command
 	for len(commands) > 0 {
@@ -179,7 +182,9 @@ func (n *Node) forward(ctx context.Context, list []Submission) []Outcome {
 			*sent[i] = o
 		}
 		err = sent[k-1].Err
-		commands, valid, sent = commands[k:], valid[k:], sent[k:]
+		commands = commands[k:]
+		valid = valid[k:]
+		sent = sent[k:]
 	}
 	return out
 }
@@ -189,7 +194,8 @@ func fitting(commands [][]byte) int {
 	const overhead = 8 // bytes per command
 	size := 32         // bytes for the other fields of a forwardMessage
 	for i, c := range commands {
-		if size += len(c) + overhead; i == maxForwarded || i > 0 && size > raftnet.MaxPayload {
+		size += len(c) + overhead
+		if i == maxForwarded || i > 0 && size > raftnet.MaxPayload {
 			return i
 		}
 	}

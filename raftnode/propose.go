@@ -52,8 +52,10 @@ func (n *Node) SubmitAll(ctx context.Context, list []Submission) []Outcome {
 	submitted := n.submitAll(ctx, slices.DeleteFunc(slices.Clone(list), rejected))
 	out := make([]Outcome, len(list))
 	for i, s := range list {
-		if out[i].Err = checkPublic(s.Envelope, s.Command); out[i].Err == nil {
-			out[i], submitted = submitted[0], submitted[1:]
+		out[i].Err = checkPublic(s.Envelope, s.Command)
+		if out[i].Err == nil {
+			out[i] = submitted[0]
+			submitted = submitted[1:]
 		}
 	}
 	return out
@@ -91,7 +93,8 @@ func (n *Node) submitTagged(
 	c := &call{request: request, commands: make([]encodedCommand, 0, len(list)), done: make(chan struct{})}
 	for i, s := range list {
 		var data []byte
-		if data, out[i].Err = n.encode(l, s.Envelope, s.Command, request); out[i].Err == nil {
+		data, out[i].Err = n.encode(l, s.Envelope, s.Command, request)
+		if out[i].Err == nil {
 			c.commands = append(c.commands, encodedCommand{data, i})
 		}
 	}
@@ -171,7 +174,8 @@ func (n *Node) wait(ctx context.Context, l *leadership, c *call) error {
 			}
 			return n.callError(c.err)
 		case <-ended:
-			ended, late = nil, time.After(outcomeTimeout)
+			ended = nil
+			late = time.After(outcomeTimeout)
 			continue
 		case <-late:
 			cause = errors.New("the node is no longer the leader")

@@ -48,7 +48,8 @@ func TestNode_RejectsInternalCommands(t *testing.T) {
 							n.cfg.ID, res.Revision, err)
 					}
 				}
-				ctx, put := c.timeout(5*time.Second), catalog.PutKV{Key: "k"}
+				ctx := c.timeout(5 * time.Second)
+				put := catalog.PutKV{Key: "k"}
 				rejected(n.Submit(ctx, state.Envelope{}, cmd))
 				rejected(n.Propose(ctx, cmd))
 				out := n.SubmitAll(ctx, []Submission{{Command: put}, {Command: cmd}, {Command: put}})

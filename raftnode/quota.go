@@ -72,7 +72,9 @@ func (c *consumerCache) describe(used int64, scan func() state.Consumer) string 
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if time.Since(c.scanned) > 10*time.Second || max(used-c.used, c.used-used) > used/16 {
-		c.largest, c.scanned, c.used = scan(), time.Now(), used
+		c.largest = scan()
+		c.scanned = time.Now()
+		c.used = used
 	}
 	return fmt.Sprintf("the largest consumer is %s with %d bytes", c.largest.Name, c.largest.Size)
 }
@@ -109,7 +111,8 @@ func (n *Node) tooSmallFor(quota int64) bool {
 //   - They use at least an eighth of the cluster quota.
 //   - More than half of the cluster quota or of any database quota is used.
 func reclaimDropped(st *state.State, now catalog.Clocks) (catalog.Command, bool) {
-	usage, quota := st.Usage(), st.Quota()
+	usage := st.Usage()
+	quota := st.Quota()
 	if usage.Dropped == 0 {
 		return nil, false
 	}

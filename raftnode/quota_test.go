@@ -102,8 +102,12 @@ func TestNode_Quota_AfterInterruptedRemoval(t *testing.T) {
 // them.
 func TestNode_Quota_AutoPartition(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		quota, clock := int64(0), fastClock{time.Now()}
-		c := newCluster(t, 1, func(cfg *Config) { cfg.QuotaBytes, cfg.Clock = quota, clock })
+		quota := int64(0)
+		clock := fastClock{time.Now()}
+		c := newCluster(t, 1, func(cfg *Config) {
+			cfg.QuotaBytes = quota
+			cfg.Clock = clock
+		})
 		c.propose(c.leader(), catalog.CreateDatabase{Name: "d"})
 		c.propose(c.leader(), timeTable("d.hours", "HOUR", 2, 3))
 		c.until("there are partitions", func() bool { return c.leader().fsm.State().Counts().Partitions == 2 })

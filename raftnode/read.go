@@ -70,7 +70,8 @@ func (n *Node) Read(ctx context.Context, consistency Consistency) (*state.State,
 	case kindStale:
 		st = n.fsm.State()
 	case kindAtLeast:
-		if st, err = n.fsm.WaitRevision(ctx, consistency.revision); err != nil {
+		st, err = n.fsm.WaitRevision(ctx, consistency.revision)
+		if err != nil {
 			err = n.notAppliedError(fmt.Sprintf("revision %d has not been applied yet (this node is at revision %d)",
 				consistency.revision, n.fsm.State().Revision()), err)
 		}

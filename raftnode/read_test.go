@@ -47,7 +47,8 @@ func TestNode_Read_PartitionedLeader(t *testing.T) {
 func TestNode_Read_FollowerIsNotified(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
-		l, f := c.leader(), c.followers()[0]
+		l := c.leader()
+		f := c.followers()[0]
 		put := catalog.PutKV{Key: "x"}
 		time.Sleep(time.Second) // wait until the follower has a pipeline
 		for name, write := range map[string]func() Consistency{
@@ -168,7 +169,8 @@ func linearizable(t *testing.T, seed uint64) {
 					_, err = n.Propose(opCtx, catalog.PutKV{Key: "x", Value: []byte(op.value)})
 				} else {
 					var st *state.State
-					if st, err = n.Read(opCtx, Linearizable); err == nil {
+					st, err = n.Read(opCtx, Linearizable)
+					if err == nil {
 						one.Output = value(st)
 					}
 				}

@@ -26,11 +26,14 @@ type memberView struct {
 // that a replacement voter must join first.
 func nextRemoval(s catalog.MemberSettings, members []memberView) (remove string, next []string) {
 	after := time.Duration(cmp.Or(s.RemoveAfter, catalog.DefaultRemoveAfter)) * time.Millisecond
-	voters, reachable, joins := 0, 0, "join a node on a new machine to add one"
+	voters := 0
+	reachable := 0
+	joins := "join a node on a new machine to add one"
 	for _, m := range members {
 		switch {
 		case m.Voter && m.unreachableFor == 0:
-			voters, reachable = voters+1, reachable+1
+			voters = voters + 1
+			reachable = reachable + 1
 		case m.Voter:
 			voters++
 		case m.unreachableFor == 0:
@@ -60,7 +63,8 @@ func nextRemoval(s catalog.MemberSettings, members []memberView) (remove string,
 		case remove != "":
 			what = "will be removed after " + remove
 		default:
-			remove, what = m.ID, "is being removed"
+			remove = m.ID
+			what = "is being removed"
 		}
 		next = append(next, fmt.Sprintf("%s has been unreachable for %s and %s", m.ID,
 			m.unreachableFor.Round(time.Second), what))
@@ -81,7 +85,8 @@ func (w *memberWatch) run(ctx context.Context, l *leadership) error {
 	}
 	w.n.compareClocks(l, reports)
 	now, _ := l.clock.now() // excludes time during which this machine was suspended
-	st, lost := w.n.fsm.State(), map[string]catalog.Millis{}
+	st := w.n.fsm.State()
+	lost := map[string]catalog.Millis{}
 	var members []memberView
 	for _, r := range reports {
 		if _, known := w.n.replica.Member(r.ID); !known {
@@ -115,7 +120,8 @@ func tolerance(members []memberView) int {
 	voters, working := 0, 0
 	for _, m := range members {
 		if m.Voter {
-			if voters++; m.unreachableFor == 0 && !m.diskBlocked {
+			voters++
+			if m.unreachableFor == 0 && !m.diskBlocked {
 				working++
 			}
 		}

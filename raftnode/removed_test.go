@@ -53,7 +53,8 @@ func TestNode_RemovedWhilePartitioned(t *testing.T) {
 		if err := c.leader().RemoveMember(c.timeout(10*time.Second), n.cfg.ID); err != nil {
 			t.Fatal(err)
 		}
-		l, other := c.leader().cfg.ID, ""
+		l := c.leader().cfg.ID
+		other := ""
 		for id := range c.peers {
 			if id != l && id != n.cfg.ID {
 				other = id

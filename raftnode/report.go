@@ -70,7 +70,8 @@ func (n *Node) queryReports(ctx context.Context, marker catalog.Revision) []memb
 	members := n.replica.Members()
 	out := make([]memberReport, len(members))
 	for i, m := range members {
-		if out[i].Member = m; m.ID == n.cfg.ID {
+		out[i].Member = m
+		if m.ID == n.cfg.ID {
 			out[i].report = n.report(marker)
 		}
 	}

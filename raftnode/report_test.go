@@ -15,7 +15,8 @@ func TestNode_QueryMembers(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		l := c.leader()
 		c.converge()
-		rev, index := l.fsm.State().Revision(), l.fsm.Index()
+		rev := l.fsm.State().Revision()
+		index := l.fsm.Index()
 		for id, n := range c.nodes {
 			got := n.QueryMembers(t.Context())
 			if len(got) != 3 {

@@ -176,7 +176,8 @@ func (n *Node) abandonedRestore(st *state.State, _ catalog.Clocks) (catalog.Comm
 // commitRestore activates the restored state and continues leadership in the new incarnation. It
 // waits for the outcome even if the caller's context is canceled.
 func (n *Node) commitRestore(l *leadership, commit state.CommitRestore) (catalog.Incarnation, error) {
-	id, inc := commit.Restore, commit.Incarnation
+	id := commit.Restore
+	inc := commit.Incarnation
 	res, err := n.proposeFenced(n.replica.Context(), l, commit)
 	if err != nil {
 		if !errors.Is(err, ErrOutcomeUnknown) {

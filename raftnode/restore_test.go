@@ -83,7 +83,8 @@ func TestNode_Restore(t *testing.T) {
 func TestNode_RestoreWithOpenSequences(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
-		l, f := c.leader(), c.followers()[0]
+		l := c.leader()
+		f := c.followers()[0]
 		c.propose(f, catalog.CreateDatabase{Name: "shop"})
 		var file bytes.Buffer
 		if _, err := l.Snapshot(c.timeout(5*time.Second), Linearizable, &file); err != nil {
@@ -309,7 +310,8 @@ func TestNode_RestoreIntoNewCluster(t *testing.T) {
 			old.start("n1")
 			old.leader()
 		}
-		file, epoch := old.snapshotOf(old.leader()), old.leader().fsm.State().Cluster().Coordinator
+		file := old.snapshotOf(old.leader())
+		epoch := old.leader().fsm.State().Cluster().Coordinator
 		l := newCluster(t, 1, nil).leader()
 		if _, err := l.Restore(t.Context(), file); err != nil {
 			t.Fatal(err)

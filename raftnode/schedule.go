@@ -85,7 +85,8 @@ func (q *queue) slow() bool   { return q.task == 0 && q.estimate > slowCommand }
 // queueOf returns the queue for the commands of one call. A queue is privileged, and may use the
 // reserved part of Config.MaxInFlight, if it belongs to Stave, an operator or a tablet server.
 func (n *Node) queueOf(list []Submission) queueKey {
-	env, cmd := list[0].Envelope, list[0].Command
+	env := list[0].Envelope
+	cmd := list[0].Command
 	account := cmp.Or(env.Account, env.Actor)
 	if attach, ok := cmd.(state.AttachSession); ok { // a connect must not wait for the account's writes
 		account = attach.Account + " connections"
@@ -106,7 +107,8 @@ func (s *scheduler) queue(key queueKey, now time.Time, inFlight *admission.Budge
 		s.swept = now
 		maps.DeleteFunc(s.queues, func(_ queueKey, q *queue) bool {
 			idle := q.calls.Len() == 0 && now.Sub(q.active) > idleTime
-			if q.total /= 4; idle {
+			q.total /= 4
+			if idle {
 				q.reserved.Release()
 			}
 			return idle
@@ -171,13 +173,16 @@ func (s *scheduler) next(entry *fsm.Entry, now time.Time) (b batch, pause time.D
 			pause = s.pausedUntil.Sub(now)
 			continue
 		}
-		used, before := q.used, len(b.segments)
-		if s.take(q, &b, entry, now); len(b.segments) > before {
+		used := q.used
+		before := len(b.segments)
+		s.take(q, &b, entry, now)
+		if len(b.segments) > before {
 			if before == 0 {
 				s.virtual = max(s.virtual, used)
 			}
 			if q.slow() {
-				b.slow, s.slowInFlight = true, true
+				b.slow = true
+				s.slowInFlight = true
 			}
 		} else if s.displaced == nil && q.estimate > slowCommand && q.calls.Len() > 0 && b.estimate < entryTime/2 {
 			s.displaced = q
@@ -207,7 +212,9 @@ func (s *scheduler) take(q *queue, b *batch, entry *fsm.Entry, now time.Time) {
 			if b.estimate >= limit || entry.Len() > 0 && b.estimate+cost > entryTime || !entry.Add(cmd.data) {
 				break
 			}
-			seg.n, seg.charged, b.estimate = seg.n+1, seg.charged+cost, b.estimate+cost
+			seg.n = seg.n + 1
+			seg.charged = seg.charged + cost
+			b.estimate = b.estimate + cost
 		}
 		if seg.n == 0 {
 			return
@@ -216,7 +223,9 @@ func (s *scheduler) take(q *queue, b *batch, entry *fsm.Entry, now time.Time) {
 			s.overloaded = now
 		}
 		q.pop()
-		q.used, q.active, b.segments = q.used+seg.charged, now, append(b.segments, seg)
+		q.used = q.used + seg.charged
+		q.active = now
+		b.segments = append(b.segments, seg)
 	}
 }
 
@@ -224,18 +233,25 @@ func (s *scheduler) take(q *queue, b *batch, entry *fsm.Entry, now time.Time) {
 // that were executed.
 func (s *scheduler) measured(b batch, durations []time.Duration, now time.Time) {
 	var total, sum time.Duration
-	count, slow := 0, b.slow
+	count := 0
+	slow := b.slow
 	for i, seg := range b.segments {
-		q, cost := seg.queue, time.Duration(0)
+		q := seg.queue
+		cost := time.Duration(0)
 		for k, d := range durations[:min(seg.n, len(durations))] {
 			cost += d + byteTime*time.Duration(len(seg.commands[len(seg.results)+k].data))
-			total, sum, count = total+d, sum+d, count+1
+			total = total + d
+			sum = sum + d
+			count = count + 1
 		}
 		durations = durations[min(seg.n, len(durations)):]
-		q.used, q.total = q.used+cost-seg.charged, q.total+cost
+		q.used = q.used + cost - seg.charged
+		q.total = q.total + cost
 		if count > 0 && (i+1 == len(b.segments) || b.segments[i+1].queue != q) {
 			// The estimate falls slowly, so that one cheap command does not admit many slow ones.
-			q.estimate, sum, count = max(sum/time.Duration(count), q.estimate/4), 0, 0
+			q.estimate = max(sum/time.Duration(count), q.estimate/4)
+			sum = 0
+			count = 0
 			slow = slow || q.slow()
 		}
 	}
@@ -251,7 +267,8 @@ func (s *scheduler) largest() string {
 	var most queue
 	for _, q := range s.queues {
 		if q.total >= most.total {
-			most.Name, most.total = q.Name, q.total
+			most.Name = q.Name
+			most.total = q.total
 		}
 	}
 	return cmp.Or(most.Name, "the embedding application")

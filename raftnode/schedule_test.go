@@ -71,9 +71,11 @@ func TestScheduler_SlowAccountsDoNotDelayOthers(t *testing.T) {
 				}
 				began := time.Now()
 				for i := range 300 {
-					env, cmd := state.Envelope{Account: "app"}, catalog.Command(catalog.PutKV{Key: "k"})
+					env := state.Envelope{Account: "app"}
+					cmd := catalog.Command(catalog.PutKV{Key: "k"})
 					if i%2 == 0 {
-						env.Account, cmd = "hog0", catalog.SetLimits{}
+						env.Account = "hog0"
+						cmd = catalog.SetLimits{}
 					}
 					start := time.Now()
 					if _, err := nodes[i%3].Submit(ctx, env, cmd); err != nil || time.Since(start) > slowTime*5/4 {
@@ -107,7 +109,8 @@ func TestScheduler_SlowAccountsDoNotDelayOthers(t *testing.T) {
 func TestScheduler_LoneAccountIsNotDelayed(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, slowKeys)
-		l, start := c.leader(), time.Now()
+		l := c.leader()
+		start := time.Now()
 		for range 50 {
 			if _, err := l.Submit(t.Context(), state.Envelope{}, catalog.PutKV{Key: "slow"}); err != nil {
 				t.Fatal(err)
@@ -160,7 +163,8 @@ func TestPacker_ExpensiveEntryIsContinued(t *testing.T) {
 			}
 		}
 		c.converge()
-		if c.stop("n1"); longest == 0 || longest > len(list)/2 {
+		c.stop("n1")
+		if longest == 0 || longest > len(list)/2 {
 			t.Errorf("one entry executed %d of %d commands", longest, len(list))
 		}
 	})
@@ -169,7 +173,8 @@ func TestPacker_ExpensiveEntryIsContinued(t *testing.T) {
 func TestPacker_CallThatTimesOutInTheQueueIsDropped(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, slowKeys)
-		l, slow := c.leader(), catalog.PutKV{Key: "slow"}
+		l := c.leader()
+		slow := catalog.PutKV{Key: "slow"}
 		env := state.Envelope{Account: "hog"}
 		l.Submit(t.Context(), env, slow) // from now on, the account has one entry in flight at a time
 		var first sync.WaitGroup

@@ -40,7 +40,8 @@ func issueAll(t *testing.T, i certs.Issue, size int) {
 func using(t *testing.T, i certs.Issue) func(*Config) {
 	return func(c *Config) {
 		var err error
-		if c.TLS, err = certs.Open(certs.InDir(filepath.Join(i.Dir, c.ID))); err != nil {
+		c.TLS, err = certs.Open(certs.InDir(filepath.Join(i.Dir, c.ID)))
+		if err != nil {
 			t.Error(err)
 		}
 	}
@@ -97,7 +98,8 @@ func TestNode_CertificatesReplaced(t *testing.T) {
 		i := issuer(t, 3, time.Minute)
 		c := newCluster(t, 3, using(t, i))
 		ctx, stop := context.WithCancel(t.Context())
-		writes, ended := 0, make(chan struct{})
+		writes := 0
+		ended := make(chan struct{})
 		c.leader()
 		go func() {
 			defer close(ended)
@@ -114,7 +116,8 @@ func TestNode_CertificatesReplaced(t *testing.T) {
 			}
 		}
 		time.Sleep(30 * time.Second)
-		i.Overwrite, i.ValidFor = true, 500*time.Hour
+		i.Overwrite = true
+		i.ValidFor = 500 * time.Hour
 		issueAll(t, i, 3)
 		time.Sleep(certificateInterval)
 		for id, n := range c.nodes {

@@ -133,7 +133,8 @@ func (s *clientSession) begin(ctx context.Context) (r *registration, seq uint64,
 		if ctx.Err() != nil {
 			return nil, 0, unavailable("propose: %s", context.Cause(ctx))
 		}
-		if r = s.current.Load(); r == nil {
+		r = s.current.Load()
+		if r == nil {
 			if err := s.register(ctx); err != nil {
 				return nil, 0, err
 			}

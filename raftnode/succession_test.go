@@ -91,7 +91,8 @@ func TestNode_ClosedPortCausesNoElection(t *testing.T) {
 			mu.Lock()
 			defer mu.Unlock()
 			n := &closable{Network: cfg.Network}
-			ports[cfg.ID], cfg.Network = n, n
+			ports[cfg.ID] = n
+			cfg.Network = n
 		})
 		l := c.leader()
 		c.converge()

@@ -21,7 +21,10 @@ import (
 func TestNode_RollingUpgrade(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		level := map[string]catalog.FeatureLevel{"n1": 1, "n2": 1, "n3": 1, "n4": 1}
-		c := newCluster(t, 3, func(cfg *Config) { cfg.featureLevel, cfg.AutoFinalize = level[cfg.ID], true })
+		c := newCluster(t, 3, func(cfg *Config) {
+			cfg.featureLevel = level[cfg.ID]
+			cfg.AutoFinalize = true
+		})
 		for i, id := range []string{"n1", "n2", "n3"} {
 			c.propose(c.leader(), catalog.PutKV{Key: id})
 			time.Sleep(5 * time.Second)
@@ -69,7 +72,10 @@ type levelCluster struct {
 
 func newLevelCluster(t *testing.T, auto bool, n1, n2, n3 catalog.FeatureLevel) levelCluster {
 	level := map[string]catalog.FeatureLevel{"n1": n1, "n2": n2, "n3": n3}
-	c := newCluster(t, 3, func(cfg *Config) { cfg.featureLevel, cfg.AutoFinalize = level[cfg.ID], auto })
+	c := newCluster(t, 3, func(cfg *Config) {
+		cfg.featureLevel = level[cfg.ID]
+		cfg.AutoFinalize = auto
+	})
 	c.propose(c.leader(), catalog.PutKV{Key: "a"})
 	return levelCluster{c, level}
 }
@@ -88,7 +94,8 @@ func (c levelCluster) expect(level catalog.FeatureLevel, next string) {
 	c.t.Helper()
 	time.Sleep(5 * time.Second)
 	l := c.leader()
-	got, text := l.State().Cluster().Level, strings.Join(l.NextChanges(c.t.Context()), "\n")
+	got := l.State().Cluster().Level
+	text := strings.Join(l.NextChanges(c.t.Context()), "\n")
 	if got != level || !strings.Contains(text, next) || next == "" && text != "" {
 		c.t.Fatalf("feature level = %d and next changes = %q, want %d and %q", got, text, level, next)
 	}
@@ -150,7 +157,8 @@ func TestNode_FinalizeWaitsForRestartedMember(t *testing.T) {
 		c := newLevelCluster(t, false, 1, 1, 1)
 		c.install(2, "n1", "n2", "n3")
 		c.stop("n3")
-		leader, done := c.leader(), make(chan error, 1)
+		leader := c.leader()
+		done := make(chan error, 1)
 		go func() { done <- leader.FinalizeUpgrade(t.Context()) }()
 		time.Sleep(2 * time.Second)
 		c.start("n3")

@@ -77,7 +77,8 @@ func (f *ZnodeFeed) Start() *state.State {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.drain()
-	f.following, f.err = true, nil
+	f.following = true
+	f.err = nil
 	return f.state
 }
 
@@ -107,7 +108,8 @@ func (f *ZnodeFeed) publish(st *state.State, events []*catalog.Event) {
 		if !f.following || len(event.Znodes) == 0 {
 			continue
 		}
-		f.events, f.size = append(f.events, event.Znodes), f.size+state.EventSize(event)
+		f.events = append(f.events, event.Znodes)
+		f.size = f.size + state.EventSize(event)
 	}
 	f.advance(st)
 }
@@ -127,7 +129,8 @@ func (f *ZnodeFeed) awaitRoom() {
 	case <-drained:
 	case <-time.After(maxZnodeWait):
 	}
-	if f.mu.Lock(); f.size > maxZnodeBacklog {
+	f.mu.Lock()
+	if f.size > maxZnodeBacklog {
 		f.fail(errZnodeBacklog)
 	}
 }
@@ -141,7 +144,8 @@ func (f *ZnodeFeed) reset(st *state.State) {
 
 func (f *ZnodeFeed) fail(err error) {
 	f.drain()
-	f.following, f.err = false, err
+	f.following = false
+	f.err = err
 }
 
 // drain removes and returns the undelivered events.
@@ -149,7 +153,10 @@ func (f *ZnodeFeed) drain() (events [][]znode.Event) {
 	if f.drained != nil {
 		close(f.drained)
 	}
-	events, f.events, f.size, f.drained = f.events, nil, 0, nil
+	events = f.events
+	f.events = nil
+	f.size = 0
+	f.drained = nil
 	return events
 }
 

@@ -29,7 +29,8 @@ func TestKeyEncoder_Bucket_NoAllocations(t *testing.T) {
 			}
 			buf := make([]byte, 0, 128)
 			allocs := testing.AllocsPerRun(100, func() {
-				if _, buf, err = e.Bucket(buf[:0], r.row, 7); err != nil {
+				_, buf, err = e.Bucket(buf[:0], r.row, 7)
+				if err != nil {
 					t.Fatal(err)
 				}
 			})

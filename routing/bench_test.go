@@ -21,7 +21,8 @@ func benchmarkRow(b *testing.B, f Format, types []string, row []Value) {
 	buf := make([]byte, 0, 256)
 	b.ReportAllocs()
 	for b.Loop() {
-		if _, buf, err = e.Bucket(buf[:0], row, 16); err != nil {
+		_, buf, err = e.Bucket(buf[:0], row, 16)
+		if err != nil {
 			b.Fatal(err)
 		}
 	}
@@ -66,7 +67,8 @@ func BenchmarkPartitionNamer(b *testing.B) {
 	buf := make([]byte, 0, 64)
 	b.ReportAllocs()
 	for b.Loop() {
-		if buf, err = n.Append(buf[:0], row); err != nil {
+		buf, err = n.Append(buf[:0], row)
+		if err != nil {
 			b.Fatal(err)
 		}
 	}

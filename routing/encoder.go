@@ -203,7 +203,8 @@ func rejectValue(format string, i int, c *keyColumn, v *Value) error {
 	err := &ColumnError{Format: format, Column: c.Name, Position: i, Type: c.Type}
 	switch {
 	case v.IsNull():
-		err.Err, err.Reason = errNullKey, "replace it with a default value"
+		err.Err = errNullKey
+		err.Reason = "replace it with a default value"
 	case v.kind != c.value:
 		err.Err = errValueKind
 		err.Reason = "a value of kind " + v.kind.String() + " was given"

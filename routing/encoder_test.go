@@ -142,7 +142,8 @@ func checkEncoded(t *testing.T, counts []int32, f Format, cols []catalog.Column,
 	}
 	got := make([]int32, len(counts))
 	for i, n := range counts {
-		if got[i], err = f.Bucket(key, n); err != nil {
+		got[i], err = f.Bucket(key, n)
+		if err != nil {
 			t.Errorf("format %s, key %x, count %d: Bucket() failed: %v", f, key, n, err)
 		}
 		if b, _, err := e.Bucket(nil, row, n); err == nil && b != got[i] || err != nil && !f.hasLakeBuckets() {

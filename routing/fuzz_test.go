@@ -50,7 +50,8 @@ func fuzzRow(t *testing.T, data []byte) (cols []catalog.Column, row []Value) {
 		default:
 			n = 0
 		}
-		cols, row = append(cols, catalog.Column{Name: "c", Type: typ}), append(row, v)
+		cols = append(cols, catalog.Column{Name: "c", Type: typ})
+		row = append(row, v)
 		data = data[19+n:]
 	}
 	return cols, row

@@ -60,14 +60,16 @@ func (l *Layout) Historical(row []Value, count int32, s *Scratch) (HistoricalRou
 		return HistoricalRoute{}, p.Err
 	}
 	name, err := l.keys.partition.Append(s.name[:0], row)
-	if s.name = name; err != nil {
+	s.name = name
+	if err != nil {
 		return HistoricalRoute{}, err
 	}
 	past := PastBucket{Partition: string(name), Count: count}
 	if past.Partition == catalog.HistoricalPartition {
 		return HistoricalRoute{}, &UnknownPartitionError{Table: l.table.Path, Name: past.Partition}
 	}
-	if past.Bucket, err = l.bucketIn(&LayoutPartition{Count: count}, row, s); err != nil {
+	past.Bucket, err = l.bucketIn(&LayoutPartition{Count: count}, row, s)
+	if err != nil {
 		return HistoricalRoute{}, err
 	}
 	return HistoricalRoute{Route: l.route(p, past.Bucket%p.Count), Past: past}, nil

@@ -121,17 +121,23 @@ func newFraction(mantissa uint64, exp int) fraction {
 
 	// rest = odd * 5^fives * 2^rest2, scale = 5^scale5 * 2^scale2, half = 5^fives * 2^half2
 	tiny := max(0, oddBits-top-1)
-	fives, scale5 := max(0, -point), max(0, point)
-	rest2, scale2 := fives+tiny+top, scale5+tiny
+	fives := max(0, -point)
+	scale5 := max(0, point)
+	rest2 := fives + tiny + top
+	scale2 := scale5 + tiny
 	half2 := rest2 - precision
 	rest2 -= oddBits - 1
 	shared := min(rest2, scale2)
-	rest2, scale2, half2 = rest2-shared, scale2-shared, half2-shared
+	rest2 = rest2 - shared
+	scale2 = scale2 - shared
+	half2 = half2 - shared
 	if oddBits == 1 {
 		half2-- // the gap below a power of two is half as large
 	}
 	if half2 < 0 {
-		rest2, scale2, half2 = rest2-half2, scale2-half2, 0
+		rest2 = rest2 - half2
+		scale2 = scale2 - half2
+		half2 = 0
 	}
 	f := fraction{
 		rest:  scaled(odd, fives, rest2),

@@ -53,7 +53,9 @@ func TestKeyEncoder_Bucket_LakeValues(t *testing.T) {
 // key column is also rejected.
 func TestRoute_HudiRecordKey(t *testing.T) {
 	table := ordersTable()
-	table.PartitionKeys, table.BucketKeys, table.Properties = nil, []string{"a"}, properties(FormatHudi, "2")
+	table.PartitionKeys = nil
+	table.BucketKeys = []string{"a"}
+	table.Properties = properties(FormatHudi, "2")
 	k, err := newTableKeys(table)
 	if err != nil {
 		t.Fatal(err)
@@ -76,7 +78,8 @@ func TestLakeValue_AllPaths(t *testing.T) {
 	w.create("p")
 	l := w.layout()
 	for millis, want := range map[int32]error{1000: nil, 1001: ErrLakeValue} {
-		row, errs := []Value{TimeOfDay(millis), String("p")}, map[string]error{}
+		row := []Value{TimeOfDay(millis), String("p")}
+		errs := map[string]error{}
 		_, errs["Route"] = l.Route(row, &Scratch{})
 		_, errs["RouteAny"] = l.RouteAny(row, &Scratch{}, nil)
 		_, errs["Explain"] = l.Explain(row)

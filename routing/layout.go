@@ -94,7 +94,8 @@ func NewLayout(
 	}
 	l := &Layout{incarnation: inc, revision: rev, table: t, parts: &partitionSet{}}
 	var err error
-	if l.keys, err = newTableKeys(t); err != nil {
+	l.keys, err = newTableKeys(t)
+	if err != nil {
 		return nil, fmt.Errorf("table %s: %w", t.Path, err)
 	}
 	listeners := make(map[catalog.ServerID][]string, len(servers))
@@ -105,7 +106,8 @@ func NewLayout(
 		l.whole = &LayoutPartition{
 			ID: NoPartition, Count: t.Buckets, Epoch: t.Epoch, Revision: rev, leaders: leadersOf(t.Placement, listeners),
 		}
-		l.complete, l.floor = true, rev
+		l.complete = true
+		l.floor = rev
 		return l, nil
 	}
 	e := l.parts.edit()
@@ -130,7 +132,8 @@ func NewCompleteLayout(
 	if err != nil {
 		return nil, err
 	}
-	l.complete, l.floor = true, rev
+	l.complete = true
+	l.floor = rev
 	return l, nil
 }
 

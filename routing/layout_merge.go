@@ -118,7 +118,8 @@ func (e *partitionEdit) raise(name string, f partitionFloor, now catalog.Revisio
 	old := e.floors.to.m[h][name]
 	e.floors.set(h, name, partitionFloor{max(f.id, old.id), max(f.revision, old.revision)})
 	if e.floors.to.n > floorLimit {
-		e.floors, e.floor = (&shardMap[string, partitionFloor]{}).edit(), max(e.floor, now)
+		e.floors = (&shardMap[string, partitionFloor]{}).edit()
+		e.floor = max(e.floor, now)
 	}
 }
 
@@ -158,7 +159,9 @@ func (l *Layout) With(o *Layout) *Layout {
 	out, e := *l, l.parts.edit()
 	out.floor = max(l.floor, o.floor)
 	if o.revision > l.revision {
-		out.revision, out.table, out.keys = o.revision, o.table, o.keys
+		out.revision = o.revision
+		out.table = o.table
+		out.keys = o.keys
 		out.complete = o.complete
 	} else if o.revision == l.revision {
 		out.complete = l.complete || o.complete

@@ -81,7 +81,8 @@ func TestLayout_With_Complete(t *testing.T) {
 	w := newTestCatalog(t)
 	w.create("a")
 	w.create("b")
-	early, whole := w.partial("a", "b"), w.layout()
+	early := w.partial("a", "b")
+	whole := w.layout()
 	w.drop("a")
 	late := w.layout()
 	w.create("c")
@@ -121,9 +122,11 @@ func TestLayout_With_Incarnations(t *testing.T) {
 	if got := next.With(old); got != &next {
 		t.Error("an old incarnation replaced the layout")
 	}
-	again, table := *old, *old.table
+	again := *old
+	table := *old.table
 	table.ID += 3
-	again.table, again.revision = &table, 1
+	again.table = &table
+	again.revision = 1
 	if old.With(&again) != &again || again.With(old) != &again {
 		t.Error("an older table with the same path replaced the layout")
 	}

@@ -222,7 +222,8 @@ func layoutOf(st *state.State, path string) (*Layout, error) {
 	if !ok {
 		return nil, &catalog.Error{Code: catalog.ErrTableNotExist, Message: "table " + path + " does not exist"}
 	}
-	partitions, servers := slices.Collect(st.Partitions(t.ID, "")), slices.Collect(st.Servers())
+	partitions := slices.Collect(st.Partitions(t.ID, ""))
+	servers := slices.Collect(st.Servers())
 	return NewCompleteLayout(st.Incarnation(), st.Revision(), t, partitions, servers)
 }
 

@@ -98,7 +98,8 @@ func (t *Turn) Leave() {
 	for _, k := range t.keys {
 		q := o.queues[k]
 		i := slices.Index(q, t)
-		if q = slices.Delete(q, i, i+1); len(q) == 0 {
+		q = slices.Delete(q, i, i+1)
+		if len(q) == 0 {
 			delete(o.queues, k)
 			continue
 		}
@@ -106,7 +107,8 @@ func (t *Turn) Leave() {
 		if i > 0 {
 			continue // this turn was abandoned while waiting, so later turns must still wait for the older turns
 		}
-		if q[0].behind--; q[0].behind == 0 {
+		q[0].behind--
+		if q[0].behind == 0 {
 			close(q[0].first)
 		}
 	}

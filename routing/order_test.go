@@ -23,7 +23,9 @@ func TestKeyOrder_RejectedRow(t *testing.T) {
 		turn.Leave()
 		return true
 	}
-	older, newer, other := order.Enter("k"), order.Enter("k"), order.Enter("other")
+	older := order.Enter("k")
+	newer := order.Enter("k")
+	other := order.Enter("other")
 	if err := older.Wait(none); err != nil {
 		t.Fatal(err)
 	}
@@ -48,7 +50,9 @@ func TestKeyOrder_AbandonedTurn(t *testing.T) {
 	ctx, cancel := context.WithCancelCause(t.Context())
 	cause := errors.New("given up")
 	cancel(cause)
-	first, second, third := order.Enter("a", "b", "a"), order.Enter("b", "c"), order.Enter("c", "b")
+	first := order.Enter("a", "b", "a")
+	second := order.Enter("b", "c")
+	third := order.Enter("c", "b")
 	if err := second.Wait(ctx); !errors.Is(err, cause) {
 		t.Errorf("second turn: Wait() = %v, want the context's cause", err)
 	}
@@ -69,7 +73,8 @@ func TestKeyOrder_AbandonedTurn(t *testing.T) {
 func TestKeyOrder_Concurrent(t *testing.T) {
 	var order KeyOrder
 	var mu sync.Mutex
-	last, stored := map[string]int{}, map[string]int{}
+	last := map[string]int{}
+	stored := map[string]int{}
 	var wg sync.WaitGroup
 	for i := range 2000 {
 		keys := []string{string(rune('a' + rand.IntN(5))), string(rune('a' + rand.IntN(5)))}

@@ -56,14 +56,19 @@ func TestPublishedVectors(t *testing.T) {
 			if err != nil || e.checkLakeTypes() != nil {
 				continue // the format does not support this key type
 			}
-			v.Format, v.Key, v.Hash, v.Buckets = f.String(), "", nil, nil
+			v.Format = f.String()
+			v.Key = ""
+			v.Hash = nil
+			v.Buckets = nil
 			for _, count := range file.NumBuckets {
 				b, key, err := e.Bucket(nil, row, count)
 				if err != nil {
 					break
 				}
 				_, hash := f.function(key)
-				v.Key, v.Hash, v.Buckets = hex.EncodeToString(key), &hash, append(v.Buckets, b)
+				v.Key = hex.EncodeToString(key)
+				v.Hash = &hash
+				v.Buckets = append(v.Buckets, b)
 			}
 			if v.Buckets != nil {
 				accepted = append(accepted, mustJSON(t, v))
@@ -142,9 +147,11 @@ func valueJSON(t *testing.T, c *catalog.Column, v Value) json.RawMessage {
 // floatJSON always writes a number with a decimal point or an exponent, so that no reader parses
 // -0.0 as an integer.
 func floatJSON(c *catalog.Column, v Value) any {
-	f, bits := math.Float64frombits(uint64(v.i)), 64
+	f := math.Float64frombits(uint64(v.i))
+	bits := 64
 	if c.Type.Root() == datatype.Float {
-		f, bits = float64(math.Float32frombits(uint32(v.i))), 32
+		f = float64(math.Float32frombits(uint32(v.i)))
+		bits = 32
 	}
 	switch {
 	case math.IsNaN(f):

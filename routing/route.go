@@ -154,7 +154,8 @@ func (l *Layout) RouteShort(out *Route, row []Value) bool {
 		if len(n.cols) != 1 || c.value != datatype.String || !n.width.fits(row) || row[c.src].kind != datatype.String {
 			return false
 		}
-		if p = l.parts.recent(row[c.src].s); p == nil {
+		p = l.parts.recent(row[c.src].s)
+		if p == nil {
 			return false
 		}
 	}
@@ -166,8 +167,12 @@ func (l *Layout) RouteShort(out *Route, row []Value) bool {
 	if err != nil {
 		return false
 	}
-	out.Incarnation, out.Table, out.Epoch = l.incarnation, l.table.ID, l.table.Epoch
-	out.Partition, out.Count, out.In = p.ID, p.Count, p
+	out.Incarnation = l.incarnation
+	out.Table = l.table.ID
+	out.Epoch = l.table.Epoch
+	out.Partition = p.ID
+	out.Count = p.Count
+	out.In = p
 	out.Bucket = int32(uint32(mixInt(murmur42(key))) % uint32(p.Count))
 	return true
 }
@@ -185,7 +190,8 @@ func (l *Layout) bucketIn(p *LayoutPartition, row []Value, s *Scratch) (int32, e
 	}
 	// This is e.Bucket without the format checks. Fluss keys are never empty.
 	key, err := e.appendCompacted(s.key[:0], row)
-	if s.key = key; err != nil {
+	s.key = key
+	if err != nil {
 		return 0, err
 	}
 	return mixInt(murmur42(key)) % p.Count, nil
@@ -247,7 +253,8 @@ func (l *Layout) Explain(row []Value) (Explanation, error) {
 	if err != nil {
 		return Explanation{}, err
 	}
-	e, p := l.keys.bucket, r.In
+	e := l.keys.bucket
+	p := r.In
 	out := Explanation{
 		Route: r, PartitionName: p.Name, Format: e.format.String(), Key: hex.EncodeToString(s.key), Legacy: p.Legacy,
 	}

@@ -92,7 +92,10 @@ func TestRouteShort_UnsupportedRows(t *testing.T) {
 		"TIMESTAMP(9) NOT NULL", "TIMESTAMP(9) NOT NULL", "TIMESTAMP(9) NOT NULL", "INT NOT NULL",
 	}, []string{"p1"})
 	unknown := *l.parts.byName("p1")
-	unknown.ID, unknown.Name, unknown.Count, unknown.Err = 2, "broken", 0, catalog.ErrStaleMetadata
+	unknown.ID = 2
+	unknown.Name = "broken"
+	unknown.Count = 0
+	unknown.Err = catalog.ErrStaleMetadata
 	e := l.parts.edit()
 	e.put(&unknown, 0)
 	broken := *l
@@ -123,7 +126,8 @@ func TestRouteShort_UnsupportedRows(t *testing.T) {
 func TestRouteShort_CacheEviction(t *testing.T) {
 	w := newTestCatalog(t)
 	w.create("p1")
-	first, r := w.layout(), row(2, "p1")
+	first := w.layout()
+	r := row(2, "p1")
 	var out Route
 	if !first.RouteShort(&out, r) || out.Count != 2 {
 		t.Fatalf("%+v", out)
@@ -177,7 +181,8 @@ func TestRoute_PrefixLookup(t *testing.T) {
 	w.create("p1")
 	w.must(catalog.RescaleTable{Table: "d.t", Buckets: 6})
 	w.create("p2")
-	l, s := w.layout(), Scratch{}
+	l := w.layout()
+	s := Scratch{}
 	for name, count := range map[string]int32{"p1": 4, "p2": 6} {
 		for a := range int32(20) {
 			prefix, err := l.Route([]Value{Int(a), {}, String(name)}, &s)

@@ -62,7 +62,8 @@ func RowFromJSON(columns []catalog.Column, data []byte) ([]Value, error) {
 	if t, err := d.Token(); err != nil || t != json.Delim('{') {
 		return nil, fmt.Errorf("%w: expected a JSON object", ErrRow)
 	}
-	row, seen := make([]Value, len(columns)), make([]bool, len(columns))
+	row := make([]Value, len(columns))
+	seen := make([]bool, len(columns))
 	for d.More() {
 		t, err := d.Token()
 		name, ok := t.(string)
@@ -81,7 +82,8 @@ func RowFromJSON(columns []catalog.Column, data []byte) ([]Value, error) {
 		if err := d.Decode(&raw); err != nil {
 			return nil, fmt.Errorf("%w: value of column %q: %w", ErrRow, name, err)
 		}
-		if row[i], err = valueFromJSON(&columns[i], raw); err != nil {
+		row[i], err = valueFromJSON(&columns[i], raw)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -143,7 +145,8 @@ func valueFromJSON(c *catalog.Column, raw json.RawMessage) (Value, error) {
 	if cell.text == "null" || c.Type.Root() >= datatype.Array {
 		return Value{}, nil
 	}
-	if cell.quoted = raw[0] == '"'; cell.quoted {
+	cell.quoted = raw[0] == '"'
+	if cell.quoted {
 		if err := json.Unmarshal(raw, &cell.text); err != nil {
 			return Value{}, fmt.Errorf("%w: value of column %q: %w", ErrRow, c.Name, err)
 		}
@@ -151,7 +154,8 @@ func valueFromJSON(c *catalog.Column, raw json.RawMessage) (Value, error) {
 	k := compileColumn(*c, 0)
 	v, want, sentinel := cell.value(&k)
 	if want == "" {
-		if want = v.violation(&k); want == "" {
+		want = v.violation(&k)
+		if want == "" {
 			return v, nil
 		}
 		sentinel = errValueRange
@@ -236,7 +240,8 @@ func (j jsonCell) decimal(c *keyColumn) (Value, string, error) {
 	}
 	frac = (frac + strings.Repeat("0", c.scale))[:c.scale]
 	tooLong := fmt.Sprintf("expected at most %d digits", c.precision)
-	if digits = strings.TrimLeft(digits+frac, "0"); len(digits) > c.precision {
+	digits = strings.TrimLeft(digits+frac, "0")
+	if len(digits) > c.precision {
 		return Value{}, tooLong, errValueRange
 	}
 	n, ok := new(big.Int).SetString("0"+digits, 10)
@@ -263,7 +268,8 @@ var timeLayouts = map[datatype.Root][]string{
 
 func (j jsonCell) time(c *keyColumn) (Value, string, error) {
 	layouts := timeLayouts[c.kind]
-	at, err := time.Time{}, errors.New("not a string")
+	at := time.Time{}
+	err := errors.New("not a string")
 	for i := 0; j.quoted && err != nil && i < len(layouts); i++ {
 		at, err = time.Parse(layouts[i], j.text)
 	}

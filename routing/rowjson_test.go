@@ -71,7 +71,8 @@ func TestRowFromJSON_Objects(t *testing.T) {
 	if err != nil || !row[0].Equal(Int(1)) || !row[1].Equal(String("x")) {
 		t.Errorf("%#v, %v", row, err)
 	}
-	if row, err = RowFromJSON(cols, []byte(`{}`)); err != nil || !row[0].IsNull() || len(row) != 2 {
+	row, err = RowFromJSON(cols, []byte(`{}`))
+	if err != nil || !row[0].IsNull() || len(row) != 2 {
 		t.Errorf("%#v, %v", row, err)
 	}
 	for _, text := range []string{

@@ -33,7 +33,8 @@ func (s *shardMap[K, V]) edit() shardEdit[K, V] {
 func (e *shardEdit[K, V]) shard(h uint8) map[K]V {
 	if bit := uint64(1) << (h % 64); e.own[h/64]&bit == 0 {
 		e.own[h/64] |= bit
-		if e.to.m[h] = maps.Clone(e.to.m[h]); e.to.m[h] == nil {
+		e.to.m[h] = maps.Clone(e.to.m[h])
+		if e.to.m[h] == nil {
 			e.to.m[h] = map[K]V{}
 		}
 	}

@@ -36,7 +36,8 @@ func newTableKeys(t *catalog.Table) (*TableKeys, error) {
 	}
 	columns := t.Schemas[0].Columns
 	k := &TableKeys{}
-	if k.bucket, err = encoderOf(columns, "bucket key", bucketKeyFormat(lake), bucketKeys); err != nil {
+	k.bucket, err = encoderOf(columns, "bucket key", bucketKeyFormat(lake), bucketKeys)
+	if err != nil {
 		return nil, err
 	}
 	if k.bucket != nil {
@@ -56,7 +57,8 @@ func newTableKeys(t *catalog.Table) (*TableKeys, error) {
 		if len(physical) == 0 {
 			return nil, fmt.Errorf("%w: the primary key has only partition keys", errKeyColumns)
 		}
-		if k.primary, err = encoderOf(columns, "primary key", format, physical); err != nil {
+		k.primary, err = encoderOf(columns, "primary key", format, physical)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -65,7 +67,8 @@ func newTableKeys(t *catalog.Table) (*TableKeys, error) {
 		if err != nil {
 			return nil, err
 		}
-		if k.partition, err = newPartitionNamer(cols, src, rowWidth{len(columns), math.MaxInt}); err != nil {
+		k.partition, err = newPartitionNamer(cols, src, rowWidth{len(columns), math.MaxInt})
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -100,7 +103,8 @@ func pick(columns []catalog.Column, what string, names []string) ([]catalog.Colu
 		if slices.Contains(names[:i], name) {
 			return nil, nil, fmt.Errorf("%w: the %s has a duplicate column: %s", errKeyColumns, what, strconv.Quote(name))
 		}
-		cols[i], src[i] = columns[at], at
+		cols[i] = columns[at]
+		src[i] = at
 	}
 	return cols, src, nil
 }

@@ -91,12 +91,17 @@ func TestTableKeys_FullRows(t *testing.T) {
 		{"own bucket key", func(s *catalog.Table) { s.BucketKeys = []string{"b"} }, "02", "0102", "2024-01-05"},
 		{"bucket key order", func(s *catalog.Table) { s.BucketKeys = []string{"b", "a"} }, "0201", "0102", "2024-01-05"},
 		{"paimon, own bucket key", func(s *catalog.Table) {
-			s.BucketKeys, s.Properties = []string{"a"}, properties(FormatPaimon, "2")
+			s.BucketKeys = []string{"a"}
+			s.Properties = properties(FormatPaimon, "2")
 		}, "00000000000000000100000000000000", "0102", "2024-01-05"},
 		{"hudi", func(s *catalog.Table) { s.Properties = properties(FormatHudi, "2") }, "000009e2", "0102", "2024-01-05"},
-		{"log table", func(s *catalog.Table) { s.PrimaryKey, s.PartitionKeys = nil, nil }, "", "", ""},
+		{"log table", func(s *catalog.Table) {
+			s.PrimaryKey = nil
+			s.PartitionKeys = nil
+		}, "", "", ""},
 		{"log table with bucket key", func(s *catalog.Table) {
-			s.PrimaryKey, s.BucketKeys = nil, []string{"a"}
+			s.PrimaryKey = nil
+			s.BucketKeys = []string{"a"}
 		}, "01", "", "2024-01-05"},
 	}
 	for _, tt := range tests {
@@ -154,7 +159,8 @@ func TestNewTableKeys_Errors(t *testing.T) {
 			s.PartitionKeys = []string{"y"}
 		}, errKeyColumns, `partition key has an unknown column: "y"`},
 		{"only partition keys", func(s *catalog.Table) {
-			s.PrimaryKey, s.BucketKeys = []string{"dt"}, []string{"a"}
+			s.PrimaryKey = []string{"dt"}
+			s.BucketKeys = []string{"a"}
 		}, errKeyColumns, "only partition keys"},
 		{"iceberg with two", func(s *catalog.Table) {
 			s.Properties = properties(FormatIceberg, "2")
@@ -192,7 +198,8 @@ func TestTableKeys_BucketsByPartitionCount(t *testing.T) {
 	}
 	for _, tt := range tests {
 		table := ordersTable()
-		table.Properties, table.BucketKeys = properties(tt.lake, "2"), []string{"a"}
+		table.Properties = properties(tt.lake, "2")
+		table.BucketKeys = []string{"a"}
 		k, err := newTableKeys(table)
 		if err != nil {
 			t.Fatal(err)
@@ -200,7 +207,8 @@ func TestTableKeys_BucketsByPartitionCount(t *testing.T) {
 		got := make([]int32, len(tt.want))
 		for i := range got {
 			row := []Value{Null(), String("p"), Int(int32(i + 1)), BigInt(0)}
-			if got[i], _, err = k.BucketKey().Bucket(nil, row, tt.count); err != nil {
+			got[i], _, err = k.BucketKey().Bucket(nil, row, tt.count)
+			if err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -244,7 +252,8 @@ func TestTableKeys_AcceptedTables(t *testing.T) {
 					tiered := *plain
 					tiered.Properties = append([]catalog.Property{{Key: catalog.PropLakeFormat, Value: lake}}, plain.Properties...)
 					_, err := newTableKeys(&tiered)
-					c.Table, c.Properties = "d.u", append(c.Properties, catalog.Property{Key: catalog.PropLakeFormat, Value: lake})
+					c.Table = "d.u"
+					c.Properties = append(c.Properties, catalog.Property{Key: catalog.PropLakeFormat, Value: lake})
 					if r, _ := tx.Apply(3, state.Envelope{Wall: 1}, c); (r.Err() == nil) != (err == nil) {
 						t.Errorf("%s, %s, kv format version %s, keys %v: the catalog returned %v, but routing returned %v", lake, typ,
 							version, k, r.Err(), err)

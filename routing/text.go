@@ -24,7 +24,8 @@ func (r Request) String() string {
 func ParseRequest(text string) (Request, error) {
 	if f := strings.SplitN(text, ".", 4); len(f) == 4 {
 		table, errTable := strconv.ParseUint(f[0], 10, 64)
-		partition, errPartition := uint64(NoPartition), error(nil)
+		partition := uint64(NoPartition)
+		errPartition := error(nil)
 		if f[1] != "-" {
 			partition, errPartition = strconv.ParseUint(f[1], 10, 64)
 		}

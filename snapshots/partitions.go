@@ -53,7 +53,8 @@ func (r *partitionRun) accepts(p *catalog.Partition) bool {
 
 func (r *partitionRun) add(p *catalog.Partition) {
 	c := &r.columns
-	c.Table, c.Names = p.Table, append(c.Names, p.Name)
+	c.Table = p.Table
+	c.Names = append(c.Names, p.Name)
 	c.IDs = append(c.IDs, int64(p.ID-r.last.ID))
 	c.CreateTimes = append(c.CreateTimes, int64(p.CreateTime-r.last.CreateTime))
 	c.CreateRevisions = append(c.CreateRevisions, int64(p.CreateRevision-r.last.CreateRevision))
@@ -66,7 +67,8 @@ func (r *partitionRun) add(p *catalog.Partition) {
 func (r *partitionRun) layoutIndex(l partitionLayout) int32 {
 	i := slices.Index(r.columns.Layouts, l)
 	if i < 0 {
-		i, r.columns.Layouts = len(r.columns.Layouts), append(r.columns.Layouts, l)
+		i = len(r.columns.Layouts)
+		r.columns.Layouts = append(r.columns.Layouts, l)
 	}
 	return int32(i)
 }
@@ -82,7 +84,8 @@ func (r *partitionRun) placementIndex(p *catalog.Placement) int32 {
 		if r.placements == nil {
 			r.placements = map[catalog.Placement]int32{}
 		}
-		i, r.columns.Placements = int32(len(r.columns.Placements)), append(r.columns.Placements, p)
+		i = int32(len(r.columns.Placements))
+		r.columns.Placements = append(r.columns.Placements, p)
 		r.placements[*p] = i
 		r.buckets += p.Len()
 	}
@@ -114,18 +117,24 @@ func (c *partitionColumns) appendRows(rows []any, known placements) ([]any, erro
 	}
 	p := catalog.Partition{Table: c.Table}
 	for i, name := range c.Names {
-		layout, placement := int(c.Layout[i]), int(c.Placement[i])
+		layout := int(c.Layout[i])
+		placement := int(c.Placement[i])
 		if layout < 0 || layout >= len(c.Layouts) || placement < -1 || placement >= len(c.Placements) {
 			return rows, fmt.Errorf("partition %q refers to layout %d of %d and placement %d of %d", name, layout,
 				len(c.Layouts), placement, len(c.Placements))
 		}
 		l := c.Layouts[layout]
-		p.Name, p.Buckets, p.Legacy, p.Imported, p.Epoch = name, l.Buckets, l.Legacy, l.Imported, l.Epoch
+		p.Name = name
+		p.Buckets = l.Buckets
+		p.Legacy = l.Legacy
+		p.Imported = l.Imported
+		p.Epoch = l.Epoch
 		p.ID += catalog.PartitionID(c.IDs[i])
 		p.CreateTime += catalog.Millis(c.CreateTimes[i])
 		p.CreateRevision += catalog.Revision(c.CreateRevisions[i])
 		p.Revision += catalog.Revision(c.Revisions[i])
-		if p.Placement = nil; placement >= 0 {
+		p.Placement = nil
+		if placement >= 0 {
 			p.Placement = c.Placements[placement]
 		}
 		rows = append(rows, new(p))

@@ -124,7 +124,8 @@ func (b *decodedBlock) decode(body []byte, known placements) {
 			b.err = fmt.Errorf("unknown tag %d", tag)
 			return
 		}
-		if body, b.err = codec.Decode(body[1:], record); b.err != nil {
+		body, b.err = codec.Decode(body[1:], record)
+		if b.err != nil {
 			return
 		}
 		if columns, ok := record.(*partitionColumns); ok {
@@ -168,7 +169,8 @@ func (l *loading) add(record any) error {
 		l.history = append(l.history, e)
 		return err
 	case *state.Restore:
-		l.restore, l.restored = r, state.NewLoader()
+		l.restore = r
+		l.restored = state.NewLoader()
 	case *objectRecord:
 		o, err := r.decode()
 		if err != nil {

@@ -38,7 +38,8 @@ func TestRecords_EveryField(t *testing.T) {
 	for _, record := range records {
 		typ := reflect.TypeOf(record).Elem()
 		t.Run(typ.Name(), rapid.MakeCheck(func(rt *rapid.T) {
-			want, got := reflect.New(typ).Interface(), reflect.New(typ).Interface()
+			want := reflect.New(typ).Interface()
+			got := reflect.New(typ).Interface()
 			testfill.Fill(want, rapid.Uint64().Draw(rt, "seed"), rapid.Bool().Draw(rt, "sparse"))
 			data, err := codec.Marshal(want)
 			if err == nil {
@@ -319,7 +320,8 @@ func fixChecksums(data []byte) []byte {
 		if err := w.emit(bytes.Clone(rest[:n])); err != nil {
 			panic(err)
 		}
-		if rest = rest[n+crcBytes:]; trailer {
+		rest = rest[n+crcBytes:]
+		if trailer {
 			sum := w.sum.Sum64()
 			for i := 7; i >= 0; i-- {
 				b.WriteByte(byte(sum >> (8 * i)))

@@ -16,59 +16,86 @@ import (
 // richRows returns rows of every kind that together satisfy every invariant.
 func richRows() (cl catalog.Cluster, rows []catalog.Object) {
 	cl = *testfill.New[catalog.Cluster](1, false)
-	cl.Level, cl.Coordinator, cl.Clocks = state.CurrentLevel, 4, catalog.Clocks{
+	cl.Level = state.CurrentLevel
+	cl.Coordinator = 4
+	cl.Clocks = catalog.Clocks{
 		Lease: 10_000, Wall: 1_700_000_000_000, HeldUntil: 20_000,
 	}
-	cl.NextTable, cl.NextPartition, cl.NextClient = 100, 1000, 50
-	cl.CounterFloor, cl.EpochFloor = 2, 1
-	cl.SessionGrace, cl.ServerGrace = catalog.Grace{Until: 15_000, LongestTTL: 30_000}, catalog.Grace{
+	cl.NextTable = 100
+	cl.NextPartition = 1000
+	cl.NextClient = 50
+	cl.CounterFloor = 2
+	cl.EpochFloor = 1
+	cl.SessionGrace = catalog.Grace{Until: 15_000, LongestTTL: 30_000}
+	cl.ServerGrace = catalog.Grace{
 		Until: 12_000, LongestTTL: 10_000,
 	}
-	orders, pages, gone := testfill.New[catalog.Table](2, false), testfill.New[catalog.Table](3, false),
-		testfill.New[catalog.Table](4, false)
+	orders := testfill.New[catalog.Table](2, false)
+	pages := testfill.New[catalog.Table](3, false)
+	gone := testfill.New[catalog.Table](4, false)
 	for i, t := range []*catalog.Table{orders, pages, gone} {
 		t.ID = catalog.TableID(3 * i)
 		t.Import = catalog.ImportID{}
-		t.Buckets, t.Epoch, t.Dropped, t.Placement = 3, 2, false, nil
+		t.Buckets = 3
+		t.Epoch = 2
+		t.Dropped = false
+		t.Placement = nil
 		t.History = []catalog.LayoutEntry{
 			{Epoch: 0, Buckets: 5, Revision: 10, UpdateTime: 99}, {Epoch: 2, Buckets: 3, Revision: 20, UpdateTime: 100},
 		}
 		t.LegacyCount = catalog.Some[int32](5)
 	}
 	orders.Path, pages.Path, gone.Path = "shop.orders", "shop.pages", "shop.gone"
-	pages.PartitionKeys, pages.Placement = nil, placed(3)
-	pages.Epoch, pages.History, pages.LegacyCount = 0, pages.History[1:], catalog.Opt[int32]{}
+	pages.PartitionKeys = nil
+	pages.Placement = placed(3)
+	pages.Epoch = 0
+	pages.History = pages.History[1:]
+	pages.LegacyCount = catalog.Opt[int32]{}
 	pages.History[0].Epoch = 0
 	gone.Dropped = true
 	coming := testfill.New[catalog.Import](16, false)
-	coming.Tables, pages.Import = []catalog.TableID{pages.ID}, coming.ID
+	coming.Tables = []catalog.TableID{pages.ID}
+	pages.Import = coming.ID
 	db := testfill.New[catalog.Database](5, false)
 	db.Name = "shop"
 	rows = append(rows, db, orders, pages, gone)
 	for i, name := range []string{"a", "b", "c", catalog.HistoricalPartition} {
 		p := testfill.New[catalog.Partition](uint64(6+i), false)
 		p.ID, p.Table, p.Name, p.Placement = catalog.PartitionID(9-i), orders.ID, name, nil
-		p.Imported, p.Legacy, p.Buckets, p.Epoch = false, false, 3, 2
+		p.Imported = false
+		p.Legacy = false
+		p.Buckets = 3
+		p.Epoch = 2
 		rows = append(rows, p)
 		switch name {
 		case "a":
 			p.Placement = placed(3)
 		case "b":
-			p.Imported, p.Legacy, p.Buckets, p.Epoch = true, true, 0, 0
+			p.Imported = true
+			p.Legacy = true
+			p.Buckets = 0
+			p.Epoch = 0
 		}
 	}
 	key := testfill.New[catalog.KeyValue](14, false)
 	key.Session = 7 // ID of the client in richState
-	failing, settled := testfill.New[catalog.Server](11, false), testfill.New[catalog.Server](12, false)
+	failing := testfill.New[catalog.Server](11, false)
+	settled := testfill.New[catalog.Server](12, false)
 	failing.Failover.Passes, settled.Failover.Passes = 2, 0
 	rows = append(rows, failing, settled, testfill.New[catalog.Member](13, false),
 		key, testfill.New[catalog.Counter](15, false), coming)
-	table, part := testfill.New[catalog.DroppedObject](17, false), testfill.New[catalog.DroppedObject](18, false)
-	table.Partition, table.Table, table.Path = catalog.Opt[catalog.PartitionID]{}, gone.ID, gone.Path
-	part.Table, part.Partition.V = orders.ID, 500
+	table := testfill.New[catalog.DroppedObject](17, false)
+	part := testfill.New[catalog.DroppedObject](18, false)
+	table.Partition = catalog.Opt[catalog.PartitionID]{}
+	table.Table = gone.ID
+	table.Path = gone.Path
+	part.Table = orders.ID
+	part.Partition.V = 500
 	table.Bucket, part.Bucket = catalog.Opt[catalog.BucketID]{}, catalog.Opt[catalog.BucketID]{}
 	moved := testfill.New[catalog.DroppedObject](21, false)
-	moved.Table, moved.Partition.V, moved.Bucket = orders.ID, 9, catalog.Some[catalog.BucketID](2)
+	moved.Table = orders.ID
+	moved.Partition.V = 9
+	moved.Bucket = catalog.Some[catalog.BucketID](2)
 	plan := testfill.New[catalog.Rebalance](19, false)
 	slices.SortFunc(plan.Moves, func(a, b catalog.Move) int { return a.Bucket.Compare(b.Bucket) })
 	return cl, append(rows, table, part, moved, plan)
@@ -82,12 +109,19 @@ func placed(buckets int) *catalog.Placement {
 			Leader: list[0], LeaderEpoch: 1, BucketEpoch: 2, CoordinatorEpoch: 3, Ready: true, ISR: list, MinISR: 2,
 		}}
 	}
-	out[1].ISR, out[1].Standby = out[1].Replicas[:2], []catalog.ServerID{3}
-	out[1].MinISR, out[1].AssignmentEpoch, out[1].Yield = 1, 2, true
+	out[1].ISR = out[1].Replicas[:2]
+	out[1].Standby = []catalog.ServerID{3}
+	out[1].MinISR = 1
+	out[1].AssignmentEpoch = 2
+	out[1].Yield = true
 	if buckets > 2 {
 		b := &out[2]
-		b.Leader, b.ISR, b.Eligible, b.Suspect = catalog.NoServer, nil, b.Replicas[:1], b.Replicas[1:2]
-		b.Recovery, b.Logs = catalog.RecoverAll, []catalog.LogEnd{{Server: b.Replicas[1], Epoch: 1, Offset: 1 << 40}}
+		b.Leader = catalog.NoServer
+		b.ISR = nil
+		b.Eligible = b.Replicas[:1]
+		b.Suspect = b.Replicas[1:2]
+		b.Recovery = catalog.RecoverAll
+		b.Logs = []catalog.LogEnd{{Server: b.Replicas[1], Epoch: 1, Offset: 1 << 40}}
 	}
 	return catalog.NewPlacement(out)
 }
@@ -98,7 +132,8 @@ func richState(t testing.TB) *state.State {
 	l := state.NewLoader()
 	cl, rows := richRows()
 	c := testfill.New[state.Client](20, false)
-	c.ID, c.Watermark = 7, 3
+	c.ID = 7
+	c.Watermark = 3
 	rows = slices.Concat([]catalog.Object{&cl, c}, rows, silentRows(), []catalog.Object{
 		&catalog.PastPartition{Name: "2020", Buckets: 5}, &catalog.PastPartition{Name: "unknown"},
 		&state.Znode{Path: "/", Children: 1, Sequence: 3, NullData: true, Pzxid: 4000},

@@ -194,7 +194,8 @@ func (w *writer) finish(hash uint64) (err error) {
 	if err := w.flush(kindBlock); err != nil {
 		return err
 	}
-	if w.block, err = codec.Append(w.block, trailer{Rows: w.rows, Blocks: w.blocks, Hash: hash}); err != nil {
+	w.block, err = codec.Append(w.block, trailer{Rows: w.rows, Blocks: w.blocks, Hash: hash})
+	if err != nil {
 		return fmt.Errorf("encode snapshot trailer: %w", err)
 	}
 	if err := w.flush(kindTrailer); err != nil {

@@ -59,17 +59,20 @@ func NewCluster(t testing.TB, size int, configure ...func(*stave.Config)) *Clust
 		t: t, net: memnet.New(), configs: map[string]stave.Config{}, servers: map[string]*stave.Server{},
 		clients: map[*client.Client]string{},
 	}
-	dir, peers := t.TempDir(), map[string]string{}
+	dir := t.TempDir()
+	peers := map[string]string{}
 	t.Cleanup(c.close)
 	for i := range size {
 		id := fmt.Sprint("n", i+1)
-		c.ids, peers[id] = append(c.ids, id), id+":7601"
+		c.ids = append(c.ids, id)
+		peers[id] = id + ":7601"
 	}
 	c.hosts = slices.Clone(c.ids)
 	for _, id := range c.ids {
 		cfg := stave.Config{ID: id, Dir: filepath.Join(dir, id), Peers: peers, APIAddr: id + ":7401"}
 		if size == 1 { // use port 0; on a fixed port, a new node first waits to be contacted by an existing cluster
-			cfg.Peers, cfg.RaftAddr = nil, id+":0"
+			cfg.Peers = nil
+			cfg.RaftAddr = id + ":0"
 		}
 		for _, f := range configure {
 			f(&cfg)

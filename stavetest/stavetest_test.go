@@ -22,7 +22,8 @@ func put(t *testing.T, c *client.Client, key string) error {
 func TestCluster_Isolate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cl := stavetest.NewCluster(t, 3)
-		c, old := cl.Client(), cl.Leader()
+		c := cl.Client()
+		old := cl.Leader()
 		cl.Isolate(old)
 		if leader := cl.Leader(); leader == old || len(cl.Followers()) != 1 {
 			t.Errorf("leader is %s and followers are %v after %s was isolated, want a new leader and 1 follower", leader,

@@ -74,7 +74,9 @@ func (s *Server) assign(step *feed.Step) {
 			b = &bucket{id: id}
 			s.mu.buckets[id] = b
 		}
-		if b.latest, b.assigned = a, true; s.cfg.Logs != nil {
+		b.latest = a
+		b.assigned = true
+		if s.cfg.Logs != nil {
 			s.logOf(id).observe(a)
 		}
 		for _, key := range deletionsOf(id) {
@@ -153,12 +155,15 @@ func (s *Server) converge(b *bucket) {
 		if next.kind == stopped {
 			r.Leader = catalog.NoServer
 		}
-		method, call := "Follow", s.store.Follow
+		method := "Follow"
+		call := s.store.Follow
 		if next.kind == leading {
-			method, call = "Lead", s.store.Lead
+			method = "Lead"
+			call = s.store.Lead
 		}
 		ctx, cancel := context.WithCancel(s.ctx)
-		b.have, b.cancel = role{kind: unknown}, cancel
+		b.have = role{kind: unknown}
+		b.cancel = cancel
 		s.mu.Unlock()
 
 		err := call(ctx, r)
@@ -171,12 +176,15 @@ func (s *Server) converge(b *bucket) {
 
 		s.mu.Lock()
 		if err == nil {
-			b.have, b.needsFollow, failures = next, next.kind == leading, 0
+			b.have = next
+			b.needsFollow = next.kind == leading
+			failures = 0
 		}
 	}
 	s.review(b)
 	close(b.idle)
-	b.idle, b.cancel = nil, nil
+	b.idle = nil
+	b.cancel = nil
 	if !b.assigned && b.have == b.want {
 		delete(s.mu.buckets, b.id)
 	}

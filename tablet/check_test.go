@@ -16,7 +16,8 @@ import (
 func TestCheck_Errors(t *testing.T) {
 	run(t, 1, func(t *testing.T, f *fixture) {
 		servers := f.setUp(2, 1, 2)
-		leader, req := f.leader(), f.requests[0]
+		leader := f.leader()
+		req := f.requests[0]
 		if epoch, err := leader.CheckEpoch(req); err != nil || epoch != f.state().LeaderEpoch {
 			t.Errorf("CheckEpoch = %d, %v, want epoch %d", epoch, err, f.state().LeaderEpoch)
 		}
@@ -58,7 +59,8 @@ func TestCheck_PartitionedLeader(t *testing.T) {
 	run(t, 3, func(t *testing.T, f *fixture) {
 		f.setUp(3, 3, 3)
 		f.requireExclusive()
-		old, epoch := f.leader(), f.state().LeaderEpoch
+		old := f.leader()
+		epoch := f.state().LeaderEpoch
 		f.IsolateClient(old.conn.Client)
 		time.Sleep(12 * time.Second)
 		if err := old.Check(f.requests[0]); !errors.Is(err, tablet.ErrLeaseExpired) || old.store.last() != "stop" {
@@ -159,7 +161,8 @@ func TestLease_EnforcedWhileStoreIsBlocked(t *testing.T) {
 	run(t, 1, func(t *testing.T, f *fixture) {
 		f.setUp(2, 4, 2)
 		f.requireExclusive()
-		old, unblock := f.leader(), make(chan struct{})
+		old := f.leader()
+		unblock := make(chan struct{})
 		defer close(unblock)
 		old.store.intercept(func(context.Context, string) error { <-unblock; return nil })
 		f.IsolateClient(old.conn.Client)

@@ -71,7 +71,8 @@ func (s *Server) startDeletions(list []feed.Deletion) {
 				continue
 			}
 			b.assigned = false
-			if s.reconcile(b); b.idle != nil {
+			s.reconcile(b)
+			if b.idle != nil {
 				busy[d] = append(busy[d], b.idle)
 			}
 		}

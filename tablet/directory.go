@@ -138,7 +138,8 @@ func (d *directory) setIncarnation(incarnation catalog.ServerIncarnation) error 
 	if d == nil {
 		return nil
 	}
-	d.Incarnation, d.Clean = incarnation, incarnation != 0
+	d.Incarnation = incarnation
+	d.Clean = incarnation != 0
 	return d.db.Update(func(tx *bolt.Tx) error { return d.putIdentity(tx, false) })
 }
 
@@ -233,7 +234,8 @@ func (s *Server) recoverLogs(ctx context.Context) error {
 	if err != nil || s.cfg.Logs == nil {
 		return err
 	}
-	clean, short := s.dir.Clean, false
+	clean := s.dir.Clean
+	short := false
 	for id, o := range checkpoints {
 		s.mu.Lock()
 		l := s.logOf(id)
@@ -246,7 +248,10 @@ func (s *Server) recoverLogs(ctx context.Context) error {
 				s.cfg.Logger.Error("log has lost records", "bucket", id.String(), "end", l.end, "expected", o.End)
 				short = true
 			}
-			l.update(func() { l.committed, l.saved = min(o.Committed, l.end), o.Committed })
+			l.update(func() {
+				l.committed = min(o.Committed, l.end)
+				l.saved = o.Committed
+			})
 			if clean && l.end == o.End {
 				l.update(func() { l.synced = l.end })
 			}
@@ -292,7 +297,8 @@ func (s *Server) checkpoint() {
 func putOffsets(tx *bolt.Tx, logs []*replicaLog) error {
 	for _, l := range logs {
 		l.mu.Lock()
-		o, skip := offsets{l.committed, l.end}, errors.Is(l.closed, errDeleted) || l.end == 0 && l.saved == 0
+		o := offsets{l.committed, l.end}
+		skip := errors.Is(l.closed, errDeleted) || l.end == 0 && l.saved == 0
 		l.saved = l.committed
 		l.mu.Unlock()
 		if skip {

@@ -105,8 +105,8 @@ func receiveStep(stream grpc.ServerStreamingClient[pb.FeedResponse], received fu
 			return feed.Step{}, err
 		}
 		received()
-		step.Incarnation, step.Revision = api.IncarnationFromProto(m.GetHeader().GetIncarnation()),
-			catalog.Revision(m.GetRevision())
+		step.Incarnation = api.IncarnationFromProto(m.GetHeader().GetIncarnation())
+		step.Revision = catalog.Revision(m.GetRevision())
 		step.Snapshot = step.Snapshot || m.GetSnapshot()
 		for _, e := range m.GetEpochs() {
 			step.Epochs = append(step.Epochs, feed.TableEpoch{

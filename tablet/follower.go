@@ -64,7 +64,8 @@ func (l *replicaLog) follow(leader catalog.ServerID, epoch catalog.LeaderEpoch) 
 				continue
 			}
 			// The first failures are normal, because the leader may learn of its election later.
-			if failures++; sleep(ctx, min(backoff(failures-1), l.s.maintenanceInterval())) && failures > 7 {
+			failures++
+			if sleep(ctx, min(backoff(failures-1), l.s.maintenanceInterval())) && failures > 7 {
 				l.s.peers.warn(l.s.cfg, leader, err)
 			}
 			fresh = time.Now().Add(-l.s.maintenanceInterval())
@@ -105,7 +106,10 @@ func (l *replicaLog) fetch(
 		err := l.store()
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		req.Assignment, req.LastEpoch, req.End, req.Committed = l.latest.State.AssignmentEpoch, l.lastEpoch, l.end, l.committed
+		req.Assignment = l.latest.State.AssignmentEpoch
+		req.LastEpoch = l.lastEpoch
+		req.End = l.end
+		req.Committed = l.committed
 		return err
 	}); err != nil {
 		return err
@@ -116,7 +120,8 @@ func (l *replicaLog) fetch(
 	}
 	call, cancel := context.WithTimeout(ctx, s.cfg.MaxLag<<min(failures, 3))
 	defer cancel()
-	if data, err = s.cfg.Logs.Fetch(call, addr, data); err != nil {
+	data, err = s.cfg.Logs.Fetch(call, addr, data)
+	if err != nil {
 		return err
 	}
 	var res fetchResponse
@@ -145,7 +150,8 @@ func (l *replicaLog) apply(ctx context.Context, addr string, res *fetchResponse)
 		if err != nil {
 			return err
 		}
-		if end = min(end, res.EpochEnd); end > l.start || l.start == 0 {
+		end = min(end, res.EpochEnd)
+		if end > l.start || l.start == 0 {
 			if err := l.truncate(end); !errors.Is(err, ErrStateAhead) {
 				return err
 			}
@@ -165,7 +171,10 @@ func (l *replicaLog) truncate(end catalog.LogOffset) error {
 	}
 	_, resettable := l.log.(TrimmableLog)
 	var lost catalog.LogOffset
-	l.update(func() { lost, l.interruptions = l.committed-end, l.interruptions+1 })
+	l.update(func() {
+		lost = l.committed - end
+		l.interruptions = l.interruptions + 1
+	})
 	if lost > 0 {
 		l.s.cfg.Logger.Error("discarding committed records that the leader lacks", "bucket", l.id.String(), "records", lost)
 		if resettable {

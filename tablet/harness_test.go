@@ -62,7 +62,8 @@ func (f *fixture) logger() *slog.Logger { return slog.New(slog.NewTextHandler(f.
 func (f *fixture) launch(p *process, cfg tablet.Config) (err error) {
 	cfg.ID, cfg.Addr, cfg.Store = p.id, fmt.Sprintf("s%d:1", p.id), p.store
 	cfg.Logger = f.logger()
-	if p.Server, err = tablet.StartWith(f.t.Context(), p.conn, cfg); err != nil {
+	p.Server, err = tablet.StartWith(f.t.Context(), p.conn, cfg)
+	if err != nil {
 		return err
 	}
 	p.store.server.Store(p.Server)
@@ -282,7 +283,8 @@ func (s *store) change(ctx context.Context, call string, r tablet.Replica) error
 	}
 	s.mu.Lock()
 	if s.running == nil {
-		s.running, s.led = map[routing.TableBucket]bool{}, map[routing.TableBucket]bool{}
+		s.running = map[routing.TableBucket]bool{}
+		s.led = map[routing.TableBucket]bool{}
 	}
 	if s.running[r.Bucket] || call == "lead" && s.led[r.Bucket] {
 		s.t.Errorf("server %d: the %s call for %s is out of order after the calls %v", s.id, call, r.Bucket, s.calls)

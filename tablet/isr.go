@@ -99,7 +99,8 @@ func (s *Server) maintainBuckets(ctx context.Context, reg *registration, ids map
 	}
 	var servers map[catalog.ServerID]*catalog.Server
 	if slices.ContainsFunc(list, func(m maintained) bool { return m.log != nil && m.log.joiners() }) {
-		if servers, err = s.peers.list(ctx, s.client, time.Now()); err != nil {
+		servers, err = s.peers.list(ctx, s.client, time.Now())
+		if err != nil {
 			return err
 		}
 	}
@@ -227,7 +228,8 @@ func (s *Server) logReport(ctx context.Context, m *maintained) (catalog.LogRepor
 	}
 	if l := m.log; l != nil && err == nil {
 		err = l.use(ctx, func() error {
-			report.LastEpoch, report.End = l.lastEpoch, l.end
+			report.LastEpoch = l.lastEpoch
+			report.End = l.end
 			return l.sync() // the report may make this replica the only complete one
 		})
 	}

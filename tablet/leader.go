@@ -109,7 +109,8 @@ func (l *replicaLog) stepDown(ctx context.Context, successor catalog.ServerID) {
 	default:
 	}
 	l.update(func() {
-		if l.leading = false; successor == catalog.NoServer {
+		l.leading = false
+		if successor == catalog.NoServer {
 			l.interruptions++
 		}
 	})
@@ -169,7 +170,9 @@ func (l *replicaLog) advance() {
 		if p.offset >= l.end {
 			p.behind = time.Time{}
 		} else if p.behind.IsZero() || p.offset >= p.target {
-			if p.target, p.behind = l.end, time.Now(); awaited {
+			p.target = l.end
+			p.behind = time.Now()
+			if awaited {
 				l.watch()
 			}
 		}
@@ -192,19 +195,24 @@ func (l *replicaLog) watch() {
 // fetched records the offset of a follower whose log matches the leader's. The caller must hold
 // l.mu.
 func (l *replicaLog) fetched(req *fetchRequest) {
-	state, p := &l.latest.State, l.term.follower(req.Follower.ID)
+	state := &l.latest.State
+	p := l.term.follower(req.Follower.ID)
 	switch c := cmp.Or(cmp.Compare(req.Follower.Incarnation, p.incarnation), cmp.Compare(req.Assignment, p.assignment)); {
 	case c < 0:
 		return
 	case c > 0:
-		p.offset, p.incarnation, p.assignment, p.joining = req.End, req.Follower.Incarnation, req.Assignment, false
+		p.offset = req.End
+		p.incarnation = req.Follower.Incarnation
+		p.assignment = req.Assignment
+		p.joining = false
 	default:
 		p.offset = max(p.offset, req.End) // requests may be reordered
 	}
 	if !slices.Contains(state.ISR, req.Follower.ID) && p.assignment == state.AssignmentEpoch && !p.proposed {
 		nearly := !p.behind.IsZero() && p.offset >= p.target && time.Since(p.behind) < l.s.maintenanceInterval()
 		if !p.joining && (nearly || l.complete(p)) && !time.Now().Before(p.notBefore) {
-			p.joining, p.behind = true, time.Time{}
+			p.joining = true
+			p.behind = time.Time{}
 			l.watch()
 		}
 		if p.joining && l.complete(p) {
@@ -212,7 +220,8 @@ func (l *replicaLog) fetched(req *fetchRequest) {
 		}
 	}
 	before := l.committed
-	if l.advance(); l.committed > before {
+	l.advance()
+	if l.committed > before {
 		l.notify()
 	}
 }
@@ -244,7 +253,8 @@ func (l *replicaLog) proposeISR(servers map[catalog.ServerID]*catalog.Server) (c
 	if t == nil {
 		return change, false
 	}
-	if t.watched = false; !l.leads(t.epoch) || t.accepted {
+	t.watched = false
+	if !l.leads(t.epoch) || t.accepted {
 		return change, false
 	}
 	change = isrChange(l.latest)
@@ -260,7 +270,9 @@ func (l *replicaLog) proposeISR(servers map[catalog.ServerID]*catalog.Server) (c
 		switch v := servers[id]; {
 		case slices.Contains(change.ISR, id):
 			if lagging {
-				ok, change.ISR, change.Standby = true, without(change.ISR, id), without(change.Standby, id)
+				ok = true
+				change.ISR = without(change.ISR, id)
+				change.Standby = without(change.Standby, id)
 			}
 		case !p.joining || !lagging && (servers == nil || !l.complete(p)):
 		case !lagging && v != nil && v.Live && !v.ShuttingDown && v.Incarnation == p.incarnation:
@@ -339,7 +351,8 @@ func (l *replicaLog) serveFetch(ctx context.Context, req *fetchRequest) (res fet
 	}
 
 	l.mu.Lock()
-	epoch, wait := l.latest.State.BucketEpoch, min(time.Duration(req.Wait)*time.Millisecond, maxTTL)
+	epoch := l.latest.State.BucketEpoch
+	wait := min(time.Duration(req.Wait)*time.Millisecond, maxTTL)
 	if err = l.checkFetch(req); err == nil {
 		l.fetched(req)
 	}
@@ -358,7 +371,8 @@ func (l *replicaLog) serveFetch(ctx context.Context, req *fetchRequest) (res fet
 
 	err = l.use(ctx, func() (err error) {
 		l.mu.Lock()
-		err, res.Committed = l.checkFetch(req), l.committed
+		err = l.checkFetch(req)
+		res.Committed = l.committed
 		l.mu.Unlock()
 		if err == nil && req.End >= l.start && req.End < l.end {
 			res.Records, err = l.read(req.End, batchBytes)
@@ -372,7 +386,8 @@ func (l *replicaLog) serveFetch(ctx context.Context, req *fetchRequest) (res fet
 // follower must do. The caller must hold l.access.
 func (l *replicaLog) compare(req *fetchRequest) (res fetchResponse, err error) {
 	l.mu.Lock()
-	err, committed := l.checkFetch(req), l.committed
+	err = l.checkFetch(req)
+	committed := l.committed
 	l.mu.Unlock()
 	res.Start = l.start
 	switch {

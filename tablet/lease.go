@@ -73,7 +73,8 @@ func (s *Server) run(lastErr *error) error {
 				return fmt.Errorf("write directory %s: %w", s.cfg.Dir, err)
 			}
 			failures = 0
-			if first, err = s.confirmDirectory(lease, first); err == nil {
+			first, err = s.confirmDirectory(lease, first)
+			if err == nil {
 				err = s.serve(lease, first)
 			}
 		} else if s.permanent(err) {
@@ -292,7 +293,8 @@ func (s *Server) updateActive() {
 // deadline, because leases do not expire while the cluster has no leader.
 func (s *Server) keepAlive(ctx context.Context, reg *registration, registered time.Time) error {
 	interval := s.cfg.TTL / 3
-	next, timeout := registered.Add(interval), interval
+	next := registered.Add(interval)
+	timeout := interval
 	for sleep(ctx, time.Until(next)) {
 		sent := time.Now()
 		next = sent.Add(interval)
@@ -308,7 +310,8 @@ func (s *Server) keepAlive(ctx context.Context, reg *registration, registered ti
 			s.renewed(reg, renewal{sent, revision})
 		case ctx.Err() != nil:
 		case transient(err):
-			next, timeout = sent.Add(interval/4), min(2*timeout, s.cfg.TTL)
+			next = sent.Add(interval / 4)
+			timeout = min(2*timeout, s.cfg.TTL)
 		default:
 			return fmt.Errorf("renew the lease: %w", err)
 		}

@@ -203,7 +203,11 @@ func (l *replicaLog) use(ctx context.Context, f func() error) error {
 // must hold l.access.
 func (l *replicaLog) fail(op string, cause error) error {
 	err := fmt.Errorf("%s the log of %s: %w: %w", op, l.id, catalog.ErrStorage, cause)
-	l.update(func() { l.closed, l.leading, l.interruptions = err, false, l.interruptions+1 })
+	l.update(func() {
+		l.closed = err
+		l.leading = false
+		l.interruptions = l.interruptions + 1
+	})
 	l.s.cfg.Logger.Error("log failed, stopping", "error", err)
 	l.s.logFailed.Store(true)
 	l.s.stopWith(err)
@@ -212,18 +216,24 @@ func (l *replicaLog) fail(op string, cause error) error {
 
 // reload reads the bounds of the log. The caller must hold l.access.
 func (l *replicaLog) reload() (err error) {
-	start, end, epoch := catalog.LogOffset(0), l.log.End(), noEpoch
+	start := catalog.LogOffset(0)
+	end := l.log.End()
+	epoch := noEpoch
 	if t, ok := l.log.(TrimmableLog); ok {
 		start = t.Start()
 	}
 	if end > start {
-		if epoch, err = l.epochAt(end - 1); err != nil {
+		epoch, err = l.epochAt(end - 1)
+		if err != nil {
 			return err
 		}
 	}
 	l.update(func() {
-		l.start, l.end, l.lastEpoch = start, end, epoch
-		l.synced, l.committed = min(l.synced, end), min(l.committed, end)
+		l.start = start
+		l.end = end
+		l.lastEpoch = epoch
+		l.synced = min(l.synced, end)
+		l.committed = min(l.committed, end)
 	})
 	return nil
 }
@@ -259,7 +269,8 @@ func (l *replicaLog) endOfEpoch(
 			return true
 		}
 		var e catalog.LeaderEpoch
-		if e, err = l.epochAt(l.start + catalog.LogOffset(i)); e <= limit {
+		e, err = l.epochAt(l.start + catalog.LogOffset(i))
+		if e <= limit {
 			epoch = max(epoch, e)
 		}
 		return e > limit
@@ -269,7 +280,8 @@ func (l *replicaLog) endOfEpoch(
 
 // write appends records. The caller must hold l.access.
 func (l *replicaLog) write(records []Record) error {
-	end, epoch := l.end+catalog.LogOffset(len(records)), records[len(records)-1].Epoch
+	end := l.end + catalog.LogOffset(len(records))
+	epoch := records[len(records)-1].Epoch
 	err := l.log.Append(records)
 	if got := l.log.End(); err == nil && got != end {
 		err = fmt.Errorf("Log.End is %d after appending %d records at offset %d", got, len(records), l.end)
@@ -278,7 +290,8 @@ func (l *replicaLog) write(records []Record) error {
 		return l.fail("append to", err)
 	}
 	l.update(func() {
-		l.end, l.lastEpoch = end, epoch
+		l.end = end
+		l.lastEpoch = epoch
 		l.advance()
 	})
 	return nil
@@ -319,6 +332,10 @@ func (l *replicaLog) close(reason error, sync bool) (err error) {
 		err = errors.Join(err, l.log.Close())
 		l.log = nil
 	}
-	l.update(func() { l.closed, l.leading, l.interruptions = reason, false, l.interruptions+1 })
+	l.update(func() {
+		l.closed = reason
+		l.leading = false
+		l.interruptions = l.interruptions + 1
+	})
 	return err
 }

@@ -20,7 +20,8 @@ func (set logSet) get(id routing.TableBucket) *replicaLog { return set[deletions
 
 func (set logSet) remove(id routing.TableBucket) {
 	object := deletionsOf(id)[1]
-	if delete(set[object], id.Bucket); len(set[object]) == 0 {
+	delete(set[object], id.Bucket)
+	if len(set[object]) == 0 {
 		delete(set, object)
 	}
 }
@@ -88,7 +89,8 @@ func (ls logStore) Follow(ctx context.Context, r Replica) error {
 		return err
 	}
 	l.unfollow()
-	if l.stepDown(ctx, r.Leader); r.Leader != catalog.NoServer {
+	l.stepDown(ctx, r.Leader)
+	if r.Leader != catalog.NoServer {
 		l.follow(r.Leader, r.LeaderEpoch)
 	}
 	return nil

@@ -192,7 +192,8 @@ func (g *group) awaitISR(ids ...catalog.ServerID) {
 
 func (g *group) wantNoLeader() {
 	g.t.Helper()
-	if time.Sleep(3 * ttl); g.state().Leader != catalog.NoServer || g.leading() != nil {
+	time.Sleep(3 * ttl)
+	if g.state().Leader != catalog.NoServer || g.leading() != nil {
 		g.t.Fatalf("state = %+v, want no leader", g.state())
 	}
 }
@@ -257,8 +258,10 @@ func (m *machine) Fetch(ctx context.Context, addr string, request []byte) ([]byt
 	if _, err := fmt.Sscanf(addr, "s:%d", &port); err != nil {
 		return nil, err
 	}
-	peer, unreachable := m.g.machine(port-1), errors.New("unreachable")
-	if time.Sleep(time.Millisecond); peer == nil || peer.ts.Load() == nil || peer.cut.Load() || m.cut.Load() {
+	peer := m.g.machine(port - 1)
+	unreachable := errors.New("unreachable")
+	time.Sleep(time.Millisecond)
+	if peer == nil || peer.ts.Load() == nil || peer.cut.Load() || m.cut.Load() {
 		return nil, unreachable
 	}
 	response, err := peer.ts.Load().ServeFetch(ctx, request)
@@ -306,16 +309,25 @@ func (l *memLog) Truncate(end catalog.LogOffset) error {
 	if end < l.applied {
 		return tablet.ErrStateAhead
 	}
-	return l.locked(func() { l.records, l.synced = l.records[:end-l.start], min(l.synced, end) })
+	return l.locked(func() {
+		l.records = l.records[:end-l.start]
+		l.synced = min(l.synced, end)
+	})
 }
 
 func (l *memLog) Sync() error {
 	time.Sleep(time.Millisecond)
-	return l.locked(func() { l.synced, l.syncs = l.end(), l.syncs+1 })
+	return l.locked(func() {
+		l.synced = l.end()
+		l.syncs = l.syncs + 1
+	})
 }
 
 func (l *memLog) Trim(start catalog.LogOffset) error {
-	return l.locked(func() { l.records, l.start = l.records[start-l.start:], start })
+	return l.locked(func() {
+		l.records = l.records[start-l.start:]
+		l.start = start
+	})
 }
 
 func (l *memLog) Reset(_ context.Context, _ string, start catalog.LogOffset) error {

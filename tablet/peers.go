@@ -45,7 +45,8 @@ func (p *peers) list(ctx context.Context, c cluster, since time.Time) (map[catal
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.servers, p.asOf = servers, asOf
+	p.servers = servers
+	p.asOf = asOf
 	return servers, nil
 }
 

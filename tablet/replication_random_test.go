@@ -49,10 +49,12 @@ func injectFaults(t *testing.T, g *group, seed uint64) {
 			}
 		})
 	}
-	up, ref := [5]bool{true, true, true, true, true}, catalog.BucketRef{Table: g.table().ID}
+	up := [5]bool{true, true, true, true, true}
+	ref := catalog.BucketRef{Table: g.table().ID}
 	try := func(c catalog.Command) { _, _ = g.admin.Do(ctx, c) }
 	for range 50 {
-		id, n := catalog.ServerID(r.IntN(5)), r.IntN(100)
+		id := catalog.ServerID(r.IntN(5))
+		n := r.IntN(100)
 		t.Logf("%s step %d on %d: %+v", time.Now().Format("04:05.000"), n, id, g.table().Placement.Bucket(0))
 		switch {
 		case !up[id]:

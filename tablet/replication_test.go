@@ -58,8 +58,13 @@ func TestReplication_LastServerLosesItsData(t *testing.T) {
 		"empty directory":       func(g *group, _ *machine) { g.wipe(2) },
 		"only the logs deleted": func(g *group, _ *machine) { clear(g.machine(2).logs) },
 		"only the ID deleted":   func(g *group, _ *machine) { _ = os.RemoveAll(g.machine(2).dir) },
-		"log truncated":         func(g *group, _ *machine) { g.edit(2, func(l *memLog) { l.records, l.synced = l.records[:4], 4 }) },
-		"old copy of the disk":  func(g *group, earlier *machine) { g.machines[2].Store(earlier) },
+		"log truncated": func(g *group, _ *machine) {
+			g.edit(2, func(l *memLog) {
+				l.records = l.records[:4]
+				l.synced = 4
+			})
+		},
+		"old copy of the disk": func(g *group, earlier *machine) { g.machines[2].Store(earlier) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			bothModes(t, func(_ *testing.T, g *group) {
@@ -96,7 +101,8 @@ func TestReplication_FollowerIsReplacedDuringISRChange(t *testing.T) {
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		g.stop(2)
 		g.awaitISR(0, 1)
-		held, release := make(chan struct{}), make(chan struct{})
+		held := make(chan struct{})
+		release := make(chan struct{})
 		g.machine(0).conn.beforeISRChange.Store(new(sync.OnceFunc(func() {
 			close(held)
 			<-release
@@ -108,7 +114,8 @@ func TestReplication_FollowerIsReplacedDuringISRChange(t *testing.T) {
 		g.machine(0).cut.Store(true) // the empty server cannot catch up
 		g.boot(2)
 		close(release)
-		if time.Sleep(ttl / 2); slices.Contains(g.state().ISR, 2) {
+		time.Sleep(ttl / 2)
+		if slices.Contains(g.state().ISR, 2) {
 			t.Fatalf("the empty server joined the ISR: %+v", g.state())
 		}
 		if !strings.Contains(g.output.String(), "ISR change was rejected") {
@@ -125,7 +132,8 @@ func TestReplication_CommitsWaitForProposedFollower(t *testing.T) {
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		g.stop(2)
 		g.awaitISR(0, 1)
-		held, release := make(chan struct{}), make(chan struct{})
+		held := make(chan struct{})
+		release := make(chan struct{})
 		g.machine(0).conn.beforeISRChange.Store(new(sync.OnceFunc(func() {
 			close(held)
 			<-release
@@ -141,7 +149,8 @@ func TestReplication_CommitsWaitForProposedFollower(t *testing.T) {
 		close(release)
 		g.acked = append(g.acked, "late")
 		start := time.Now()
-		if g.wantRecovered(0, 1); time.Since(start) > ttl/2 {
+		g.wantRecovered(0, 1)
+		if time.Since(start) > ttl/2 {
 			t.Errorf("commits resumed after %s", time.Since(start))
 		}
 	})
@@ -269,7 +278,8 @@ func TestReplication_ShrinksAndExpandsISR(t *testing.T) {
 	runGroup(t, tablet.Config{MaxLag: time.Second}, func(t *testing.T, g *group) {
 		g.machine(2).cut.Store(true)
 		start := time.Now()
-		if g.write(1); time.Since(start) < time.Second || time.Since(start) > 2*time.Second {
+		g.write(1)
+		if time.Since(start) < time.Second || time.Since(start) > 2*time.Second {
 			t.Errorf("the write took %s, want a little more than MaxLag", time.Since(start))
 		}
 		g.awaitISR(0, 1)
@@ -345,7 +355,8 @@ func TestReplication_BrokenLogStopsServer(t *testing.T) {
 		if _, err := g.server(0).Append(t.Context(), g.requests[0], []byte("x")); !errors.Is(err, catalog.ErrOutcomeUnknown) {
 			t.Errorf("Append() = %v, want OUTCOME_UNKNOWN", err)
 		}
-		if <-g.server(0).Done(); !errors.Is(g.server(0).Err(), catalog.ErrStorage) || !errors.Is(g.server(0).Err(), errDisk) {
+		<-g.server(0).Done()
+		if !errors.Is(g.server(0).Err(), catalog.ErrStorage) || !errors.Is(g.server(0).Err(), errDisk) {
 			t.Errorf("Err() = %v, want the storage error", g.server(0).Err())
 		}
 		g.wantRecovered(1, 2)
@@ -403,7 +414,8 @@ func TestReplication_BucketMovesAwayAndBack(t *testing.T) {
 		g.do(catalog.DropTable{Table: table})
 		time.Sleep(2 * ttl)
 		g.stop(0)
-		if g.boot(0); len(g.machine(0).logs) > 0 || strings.Contains(g.output.String(), "lost records") {
+		g.boot(0)
+		if len(g.machine(0).logs) > 0 || strings.Contains(g.output.String(), "lost records") {
 			t.Error("a restart found the checkpoint of a deleted log")
 		}
 	})
@@ -411,7 +423,8 @@ func TestReplication_BucketMovesAwayAndBack(t *testing.T) {
 
 func TestTrim_FollowerStartsAtLeadersFirstRecord(t *testing.T) {
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
-		bucket, ignore := g.requests[0].Bucket, func(catalog.LogOffset, []byte) bool { return true }
+		bucket := g.requests[0].Bucket
+		ignore := func(catalog.LogOffset, []byte) bool { return true }
 		g.stop(2)
 		g.awaitISR(0, 1)
 		g.write(7)
@@ -439,7 +452,9 @@ func TestTrim_FollowerStartsAtLeadersFirstRecord(t *testing.T) {
 
 func TestReplication_RejectsInvalidInput(t *testing.T) {
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
-		ts, ctx, req := g.leading(), t.Context(), g.requests[0]
+		ts := g.leading()
+		ctx := t.Context()
+		req := g.requests[0]
 		for _, rows := range [][][]byte{nil, {[]byte("a"), nil}} {
 			if _, err := ts.Append(ctx, req, rows...); !errors.Is(err, catalog.ErrInvalidArgument) {
 				t.Errorf("Append(%q) = %v, want INVALID_ARGUMENT", rows, err)

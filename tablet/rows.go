@@ -41,9 +41,11 @@ func (s *Server) Append(ctx context.Context, req routing.Request, rows ...[]byte
 	err = l.use(ctx, func() error {
 		l.mu.Lock()
 		err := l.checkWritable(epoch)
-		first, interruptions = l.end, l.interruptions
+		first = l.end
+		interruptions = l.interruptions
 		l.mu.Unlock()
-		if started = err == nil; !started {
+		started = err == nil
+		if !started {
 			return err
 		}
 		return l.write(records)
@@ -109,7 +111,8 @@ func (s *Server) Read(
 	var end catalog.LogOffset
 	var failure error
 	if err := l.await(ctx, func() bool {
-		if end = l.committed; l.leads(epoch) && end >= l.term.start {
+		end = l.committed
+		if l.leads(epoch) && end >= l.term.start {
 			return true
 		}
 		failure = l.checkWritable(epoch)
@@ -160,7 +163,8 @@ func (l *replicaLog) scan(
 			return from, err
 		}
 		for _, r := range records[:min(catalog.LogOffset(len(records)), end-from)] {
-			if from++; len(r.Data) > 0 && !f(from-1, r.Data) {
+			from++
+			if len(r.Data) > 0 && !f(from-1, r.Data) {
 				return from, nil
 			}
 		}

@@ -96,8 +96,10 @@ func start(ctx context.Context, c cluster, cfg Config) (*Server, error) {
 		ready: make(chan struct{}), stop: make(chan struct{}), done: make(chan struct{}),
 	}
 	s.mu.buckets, s.mu.deletions = map[routing.TableBucket]*bucket{}, map[Deletion]*deletion{}
-	s.mu.logs, s.pending.urgent = logSet{}, make(chan struct{}, 1)
-	s.peers.loading, s.peers.warned = make(chan struct{}, 1), map[catalog.ServerID]time.Time{}
+	s.mu.logs = logSet{}
+	s.pending.urgent = make(chan struct{}, 1)
+	s.peers.loading = make(chan struct{}, 1)
+	s.peers.warned = map[catalog.ServerID]time.Time{}
 	if err := s.openStorage(ctx); err != nil {
 		return nil, fmt.Errorf("start tablet server %d: open directory %s: %w", cfg.ID, cfg.Dir, err)
 	}
@@ -133,7 +135,8 @@ func (s *Server) openStorage(ctx context.Context) (err error) {
 	default:
 		s.store = localStore{s.cfg.Store}
 	}
-	if s.dir, err = openDirectory(s.cfg.Dir, s.cfg.ID); err != nil {
+	s.dir, err = openDirectory(s.cfg.Dir, s.cfg.ID)
+	if err != nil {
 		return err
 	}
 	if err := s.recoverLogs(ctx); err != nil {

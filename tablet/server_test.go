@@ -69,7 +69,8 @@ func TestStart_IDInUse(t *testing.T) {
 
 func TestStart_ContextLimitsOnlyStartup(t *testing.T) {
 	run(t, 1, func(t *testing.T, f *fixture) {
-		c, cfg := f.Client(), tablet.Config{Addr: "s:1", Store: tablet.SharedStore{}}
+		c := f.Client()
+		cfg := tablet.Config{Addr: "s:1", Store: tablet.SharedStore{}}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		ts, err := tablet.Start(ctx, c, cfg)
@@ -193,7 +194,8 @@ func TestClose_TimeLimit(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			run(t, 1, func(t *testing.T, f *fixture) {
 				f.setUp(2, 1, 2)
-				p, start := f.leader(), time.Now()
+				p := f.leader()
+				start := time.Now()
 				fault(f, p)
 				if err := p.Close(); err == nil || time.Since(start) > 5*time.Second {
 					t.Errorf("Close = %v after %s, want an error within 5s", err, time.Since(start))

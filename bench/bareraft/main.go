@@ -62,8 +62,10 @@ func start(addr string, members []string) (*raft.Raft, error) {
 	if err != nil {
 		return nil, err
 	}
-	cfg, snapshots := raft.DefaultConfig(), raft.NewInmemSnapshotStore()
-	cfg.LocalID, cfg.LogLevel = raft.ServerID(addr), "warn"
+	cfg := raft.DefaultConfig()
+	snapshots := raft.NewInmemSnapshotStore()
+	cfg.LocalID = raft.ServerID(addr)
+	cfg.LogLevel = "warn"
 	var group raft.Configuration
 	for _, m := range members {
 		group.Servers = append(group.Servers, raft.Server{ID: raft.ServerID(m), Address: raft.ServerAddress(m)})

@@ -34,7 +34,8 @@ func Isolated(ctx context.Context, args []string) (*exec.Cmd, error) {
 	cmd := exec.CommandContext(ctx, "sh",
 		append([]string{"-c", `ip link set lo up && exec "$@"`, "sh", self}, args...)...)
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
-	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
+	cmd.Stdout = os.Stdout
+	cmd.Stderr = os.Stderr
 	// Distributions install nft and ip outside the PATH of ordinary users.
 	cmd.Env = append(cmd.Environ(), hostNamespaceVar+"="+host, "PATH="+os.Getenv("PATH")+":/usr/sbin:/sbin")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET, Pdeathsig: syscall.SIGTERM}

@@ -165,7 +165,8 @@ func (e etcdSystem) command(nodes []*node, i int) ([]string, error) {
 		members = append(members, n.name+"=http://"+loopback(n.ports[1]))
 	}
 	n := nodes[i]
-	client, peer := "http://"+loopback(n.ports[0]), "http://"+loopback(n.ports[1])
+	client := "http://" + loopback(n.ports[0])
+	peer := "http://" + loopback(n.ports[1])
 	args := []string{
 		e.program, "--name", n.name, "--data-dir", filepath.Join(n.dir, "data"),
 		"--listen-client-urls", client, "--advertise-client-urls", client,

@@ -67,12 +67,14 @@ const anyPort = "127.0.0.1:0"
 
 // start starts a cluster whose nodes have the ports in cfg.
 func start(b *testing.B, cfg stave.Config) *cluster {
-	c, listeners := &cluster{}, map[string]net.Listener{}
+	c := &cluster{}
+	listeners := map[string]net.Listener{}
 	cfg.Peers = map[string]string{}
 	for _, id := range []string{"a", "b", "c"} {
 		l, err := net.Listen("tcp", anyPort)
 		testkit.NoError(b, err)
-		cfg.Peers[id], listeners[id] = l.Addr().String(), countingListener{l, &c.messages}
+		cfg.Peers[id] = l.Addr().String()
+		listeners[id] = countingListener{l, &c.messages}
 	}
 	var servers []*stave.Server
 	for id, l := range listeners {
@@ -83,7 +85,8 @@ func start(b *testing.B, cfg stave.Config) *cluster {
 		servers = append(servers, s)
 	}
 	for _, s := range servers {
-		if testkit.NoError(b, s.Ready(b.Context())); s.Node().Leads() {
+		testkit.NoError(b, s.Ready(b.Context()))
+		if s.Node().Leads() {
 			c.leader = s
 		} else {
 			c.follower = s
@@ -113,14 +116,16 @@ func (c *cluster) run(b *testing.B, name string, op operation) {
 	for _, callers := range []int{1, 16, maxCallers} {
 		b.Run(fmt.Sprintf("%s/callers=%d", name, callers), func(b *testing.B) {
 			b.ReportAllocs()
-			before, last := c.counts(b), next.Load()+int64(b.N)
+			before := c.counts(b)
+			last := next.Load() + int64(b.N)
 			var group sync.WaitGroup
 			for caller := range callers {
 				group.Go(func() {
 					for n := next.Add(1); n <= last; n = next.Add(1) {
 						ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 						err := op(ctx, caller, int(n))
-						if cancel(); err != nil {
+						cancel()
+						if err != nil {
 							b.Error(err)
 							return
 						}

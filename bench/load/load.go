@@ -89,7 +89,8 @@ func Run(ctx context.Context, o Options, op Op) Result {
 				switch {
 				case !now.After(begin):
 				case err != nil:
-					r.Errors, r.First = r.Errors+1, cmp.Or(r.First, err)
+					r.Errors = r.Errors + 1
+					r.First = cmp.Or(r.First, err)
 				default:
 					r.Latencies = append(r.Latencies, now.Sub(start))
 					if !now.After(end) {
@@ -105,7 +106,9 @@ func Run(ctx context.Context, o Options, op Op) Result {
 	r := Result{Elapsed: min(o.Duration, max(time.Since(begin), 0))}
 	for _, p := range parts {
 		r.Latencies = append(r.Latencies, p.Latencies...)
-		r.Completed, r.Errors, r.First = r.Completed+p.Completed, r.Errors+p.Errors, cmp.Or(r.First, p.First)
+		r.Completed = r.Completed + p.Completed
+		r.Errors = r.Errors + p.Errors
+		r.First = cmp.Or(r.First, p.First)
 	}
 	slices.Sort(r.Latencies)
 	return r

@@ -75,7 +75,8 @@ func TestPaced_IntendedStart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ticks := 0
 		tick := func() error {
-			if ticks++; ticks == 10 {
+			ticks++
+			if ticks == 10 {
 				time.Sleep(500 * time.Millisecond)
 			}
 			time.Sleep(10 * time.Millisecond)

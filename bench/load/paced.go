@@ -59,7 +59,8 @@ func paced(
 			defer mu.Unlock()
 			r.Latencies = append(r.Latencies, took)
 			if err != nil {
-				r.Errors, r.First = r.Errors+1, cmp.Or(r.First, err)
+				r.Errors = r.Errors + 1
+				r.First = cmp.Or(r.First, err)
 			} else {
 				r.Completed++
 			}

@@ -22,7 +22,8 @@ func (r *Results) costTable() [][]string {
 			for _, system := range []string{stave, etcd, zooKeeper, bare} {
 				fastest, _ := r.best(workload, 1, system, Rate)
 				s := r.find(fastest.Key, row.metric)
-				series, cells = append(series, s), append(cells, s.withRange()+r.mark(s))
+				series = append(series, s)
+				cells = append(cells, s.withRange()+r.mark(s))
 			}
 			if slices.ContainsFunc(series, Series.measured) {
 				ratio, goal := compareWithBare(series[0], series[3])
@@ -37,7 +38,8 @@ func compareWithBare(own, limit Series) (ratio, goal string) {
 	if !own.measured() || !limit.measured() {
 		return "", ""
 	}
-	times, v := own.Median()/limit.Median(), goalMet
+	times := own.Median() / limit.Median()
+	v := goalMet
 	if times > bareOverhead {
 		v = goalMissed
 	}

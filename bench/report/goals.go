@@ -185,7 +185,8 @@ func (r *Results) lines(rows []row) []line {
 
 func (r *Results) line(row row) line {
 	l := line{row: row}
-	systems, workloads := [3]string{stave, etcd, zooKeeper}, [3]string{row.workload, row.workload, row.workload}
+	systems := [3]string{stave, etcd, zooKeeper}
+	workloads := [3]string{row.workload, row.workload, row.workload}
 	if row.listener {
 		systems[0], systems[1] = listener, ""
 	}
@@ -234,7 +235,8 @@ const (
 // verdict evaluates the line's goal. A relative goal needs every peer that supports the workload,
 // because a missing one could be the better one.
 func (l line) verdict() verdict {
-	relative, embedded := l.goal.times > 0, l.workload == EmbeddedWrite || l.workload == EmbeddedRead
+	relative := l.goal.times > 0
+	embedded := l.workload == EmbeddedWrite || l.workload == EmbeddedRead
 	switch {
 	case !l.cells[0].measured() || relative && (!l.cells[1].measured() || !embedded && !l.cells[2].measured()):
 		return goalUnknown

@@ -90,7 +90,8 @@ func fileSystem(dir string) (string, bool) {
 		}
 		at := strings.TrimSuffix(f[1], "/") + "/"
 		if strings.HasPrefix(abs+"/", at) && len(at) >= len(best) {
-			best, kind = at, f[2]
+			best = at
+			kind = f[2]
 		}
 	}
 	return kind, best != ""

@@ -56,7 +56,9 @@ func (c Chart) WriteSVG(w io.Writer) error {
 	p.X.Label.TextStyle.Font, p.Y.Label.TextStyle.Font, p.Legend.TextStyle.Font = sans, sans, sans
 	p.X.Tick.Label.Font, p.Y.Tick.Label.Font, p.Title.TextStyle.Font = sans, sans, font.From(sans, 12)
 	p.Title.Padding = 8
-	p.Legend.Top, p.Legend.Left, p.Legend.Padding = true, true, 4
+	p.Legend.Top = true
+	p.Legend.Left = true
+	p.Legend.Padding = 4
 	p.Add(&plotter.Grid{Horizontal: draw.LineStyle{Color: color.Gray{0xdd}, Width: 0.5}})
 	for _, l := range c.Lines {
 		if err := l.addTo(p); err != nil {
@@ -71,7 +73,8 @@ func (c Chart) WriteSVG(w io.Writer) error {
 		scale(&p.Y, c.LogY)
 	}
 	if len(c.XTicks) > 0 {
-		p.X.Tick.Marker, p.X.Max = c.XTicks, max(dataMax, c.XTicks[len(c.XTicks)-1].Value)
+		p.X.Tick.Marker = c.XTicks
+		p.X.Max = max(dataMax, c.XTicks[len(c.XTicks)-1].Value)
 	}
 	svg := vgsvg.New(chartWidth, chartHeight)
 	all := draw.New(svg)
@@ -126,7 +129,9 @@ func (l Line) addTo(p *plot.Plot) error {
 		return err
 	}
 	system, _, secondary := strings.Cut(l.Name, ",") // such as "Stave, one RPC each"
-	if line.Color, line.Width = color.Color(color.Gray{0x66}), 1.5; colors[system] != nil {
+	line.Color = color.Color(color.Gray{0x66})
+	line.Width = 1.5
+	if colors[system] != nil {
 		line.Color = colors[system]
 	}
 	if secondary {

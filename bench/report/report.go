@@ -118,7 +118,8 @@ func (k Key) String() string {
 	if k.Size > 0 {
 		s += "-" + strconv.Itoa(k.Size)
 	}
-	if s += "-" + k.System; k.Topology != "" {
+	s += "-" + k.System
+	if k.Topology != "" {
 		s += "-" + k.Topology
 	}
 	return s
@@ -182,7 +183,8 @@ type Results struct {
 func (r *Results) Add(s Series) {
 	i := slices.IndexFunc(r.Series, func(o Series) bool { return o.Key == s.Key && o.Metric == s.Metric })
 	if i < 0 {
-		i, r.Series = len(r.Series), append(r.Series, Series{Key: s.Key, Metric: s.Metric})
+		i = len(r.Series)
+		r.Series = append(r.Series, Series{Key: s.Key, Metric: s.Metric})
 	}
 	for _, v := range s.Values {
 		rounded, _ := strconv.ParseFloat(strconv.FormatFloat(v, 'g', 5, 64), 64)
@@ -206,7 +208,8 @@ func (r *Results) best(workload string, size int, system, metric string) (best S
 	for _, s := range r.Series {
 		if s.Workload == workload && s.Size == size && s.System == system && s.Metric == metric &&
 			(!ok || advantage(metric, s.Median(), best.Median()) > 1) {
-			best, ok = s, true
+			best = s
+			ok = true
 		}
 	}
 	return best, ok
@@ -243,7 +246,8 @@ func (r *Results) Save(path string) error {
 	}
 	lines := make([][]byte, len(r.Series))
 	for i, s := range r.Series {
-		if lines[i], err = json.Marshal(s); err != nil {
+		lines[i], err = json.Marshal(s)
+		if err != nil {
 			return fmt.Errorf("%s: %w", s.Key, err)
 		}
 	}

@@ -156,7 +156,8 @@ func TestResults_Complete(t *testing.T) {
 }
 
 func TestResults_SaveLoad(t *testing.T) {
-	want, path := sample(), filepath.Join(t.TempDir(), "results.json")
+	want := sample()
+	path := filepath.Join(t.TempDir(), "results.json")
 	if err := want.Save(path); err != nil {
 		t.Fatal(err)
 	}

@@ -42,7 +42,8 @@ func (r *Results) mark(s Series) string {
 
 // cpu formats the CPU time per operation for a throughput measurement.
 func (r *Results) cpu(rate Series) string {
-	servers, client := r.median(rate.Key, ServerCPU), r.median(rate.Key, ClientCPU)
+	servers := r.median(rate.Key, ServerCPU)
+	client := r.median(rate.Key, ClientCPU)
 	switch {
 	case rate.Metric != Rate || client == 0:
 		return ""
@@ -157,7 +158,8 @@ func (r *Results) Print(w io.Writer) error {
 	var keys []Key
 	byKey := map[Key][]Series{}
 	for _, s := range r.Series {
-		if byKey[s.Key] = append(byKey[s.Key], s); len(byKey[s.Key]) == 1 {
+		byKey[s.Key] = append(byKey[s.Key], s)
+		if len(byKey[s.Key]) == 1 {
 			keys = append(keys, s.Key)
 		}
 	}

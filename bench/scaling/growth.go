@@ -71,7 +71,8 @@ func (s *Series) growth(c Column) (fit, bool) {
 			return fit{}, false
 		}
 		size := math.Log(float64(p.Size))
-		sizes, reference = append(sizes, size), append(reference, size+math.Log(size))
+		sizes = append(sizes, size)
+		reference = append(reference, size+math.Log(size))
 		costs = append(costs, float64(c.Kind)*math.Log(p.Values[c]))
 	}
 	if c.Constant {
@@ -84,7 +85,10 @@ func (s *Series) growth(c Column) (fit, bool) {
 func slope(x, y []float64) float64 {
 	var sumX, sumY, sumXX, sumXY float64
 	for i := range x {
-		sumX, sumY, sumXX, sumXY = sumX+x[i], sumY+y[i], sumXX+x[i]*x[i], sumXY+x[i]*y[i]
+		sumX = sumX + x[i]
+		sumY = sumY + y[i]
+		sumXX = sumXX + x[i]*x[i]
+		sumXY = sumXY + x[i]*y[i]
 	}
 	n := float64(len(x))
 	return (n*sumXY - sumX*sumY) / (n*sumXX - sumX*sumX)

@@ -79,11 +79,13 @@ func (o Options) measure(ctx context.Context, size int, shape cluster.Shape, ste
 		}
 		defer func() { err = errors.Join(err, c.Close()) }()
 		b := &testbed{o: o, Cluster: c, point: &p}
-		if b.c, err = client.New(c.Endpoints(), client.WithTimeout(slowTimeout)); err != nil {
+		b.c, err = client.New(c.Endpoints(), client.WithTimeout(slowTimeout))
+		if err != nil {
 			return err
 		}
 		defer func() { err = errors.Join(err, b.c.Close()) }()
-		if b.plain, err = b.dial(0); err != nil {
+		b.plain, err = b.dial(0)
+		if err != nil {
 			return err
 		}
 		defer func() { err = errors.Join(err, b.plain.Close()) }()

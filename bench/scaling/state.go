@@ -236,7 +236,8 @@ func expect[M any](want int, s grpc.ServerStreamingClient[M], err error, rows fu
 	got := 0
 	for err == nil {
 		var m *M
-		if m, err = s.Recv(); err == nil {
+		m, err = s.Recv()
+		if err == nil {
 			got += rows(m)
 		}
 	}
@@ -277,7 +278,8 @@ func failover(ctx context.Context, b *testbed) error {
 	err := b.timed(failoverTime, 1, func(int) error {
 		err := b.do(ctx, registration(0))
 		for err == nil {
-			if n, err = b.counts(ctx); err != nil || n.GetFailingOverServers() == 0 {
+			n, err = b.counts(ctx)
+			if err != nil || n.GetFailingOverServers() == 0 {
 				break
 			}
 			err = load.Sleep(ctx, 5*time.Millisecond)

@@ -129,12 +129,14 @@ func serve(listener, pid int, delay time.Duration) error {
 			return nil
 		case fds[0].Revents&unix.POLLIN != 0:
 			var n notification
-			if errno = ioctl(listener, unix.SECCOMP_IOCTL_NOTIF_RECV, &n); errno == 0 {
+			errno = ioctl(listener, unix.SECCOMP_IOCTL_NOTIF_RECV, &n)
+			if errno == 0 {
 				queue = append(queue, call{n.id, time.Now().Add(delay)})
 			}
 		case len(queue) > 0 && time.Until(queue[0].due) <= 0:
 			resume := response{id: queue[0].id, flags: unix.SECCOMP_USER_NOTIF_FLAG_CONTINUE}
-			if errno = ioctl(listener, unix.SECCOMP_IOCTL_NOTIF_SEND, &resume); errno != unix.EINTR {
+			errno = ioctl(listener, unix.SECCOMP_IOCTL_NOTIF_SEND, &resume)
+			if errno != unix.EINTR {
 				queue = queue[1:]
 			}
 		}

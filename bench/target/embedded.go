@@ -51,7 +51,8 @@ func startAll[T any](peers map[string]string, start func(id string) (T, error)) 
 			m, failed := start(id)
 			mu.Lock()
 			defer mu.Unlock()
-			if err = errors.Join(err, failed); failed == nil {
+			err = errors.Join(err, failed)
+			if failed == nil {
 				members = append(members, m)
 			}
 		})
@@ -96,7 +97,8 @@ func embedEtcd(ctx context.Context, dir string, peers map[string]string, f func(
 		cfg := embed.NewConfig()
 		cfg.Name, cfg.Dir, cfg.InitialCluster = id, filepath.Join(dir, id), strings.Join(initial, ",")
 		cfg.ListenPeerUrls = []url.URL{{Scheme: "http", Host: peers[id]}}
-		cfg.AdvertisePeerUrls, cfg.ListenClientUrls = cfg.ListenPeerUrls, nil
+		cfg.AdvertisePeerUrls = cfg.ListenPeerUrls
+		cfg.ListenClientUrls = nil
 		cfg.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zap.NewNop())
 		return embed.StartEtcd(cfg)
 	})

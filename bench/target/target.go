@@ -110,7 +110,8 @@ func (r record) encode() []byte {
 	}
 	if space := RecordBytes - len(b) - len(`,"padding":""`); space > 0 {
 		r.Padding = strings.Repeat("x", space)
-		if b, err = json.Marshal(r); err != nil {
+		b, err = json.Marshal(r)
+		if err != nil {
 			panic(err)
 		}
 	}

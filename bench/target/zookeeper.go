@@ -50,7 +50,8 @@ func (h *zkHosts) Next() (server string, pause bool) {
 		time.Sleep(zkRetry)
 	}
 	server = h.servers[h.next%len(h.servers)]
-	h.next, h.attempts = h.next+1, h.attempts+1
+	h.next = h.next + 1
+	h.attempts = h.attempts + 1
 	return server, h.closed.Load()
 }
 
@@ -63,7 +64,8 @@ type zkSession struct {
 }
 
 func openZooKeeper(ctx context.Context, c *cluster.Cluster, o Options) (Session, error) {
-	buffer, hosts := zkBuffer, &zkHosts{servers: o.Endpoints}
+	buffer := zkBuffer
+	hosts := &zkHosts{servers: o.Endpoints}
 	if o.Large {
 		buffer = cluster.MaxRequestBytes
 	}

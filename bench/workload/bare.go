@@ -17,7 +17,8 @@ func write(ctx context.Context, t *trial) error {
 	if err != nil {
 		return err
 	}
-	request, response := append([]byte{target.RecordBytes}, value...), make([]byte, 1)
+	request := append([]byte{target.RecordBytes}, value...)
+	response := make([]byte, 1)
 	return t.measure(ctx, 1, 1, func(context.Context, int, int) error {
 		if _, err := c.Write(request); err != nil {
 			return err

@@ -134,13 +134,15 @@ func (t *trial) failover(ctx context.Context, f fault) (err error) {
 	if err != nil {
 		return err
 	}
-	a, interval := make(clientAcks, len(sessions)), writeEvery/time.Duration(len(sessions))
+	a := make(clientAcks, len(sessions))
+	interval := writeEvery / time.Duration(len(sessions))
 	writer.Go(func() {
 		// Failed writes are expected, and the loop stops only when ctx is done.
 		_, _ = load.Paced(ctx, interval, func(int) bool { return true }, func(ctx context.Context, _, n int) error {
 			ctx, cancel := context.WithTimeout(ctx, writeTimeout)
 			defer cancel()
-			client, started := n%len(sessions), time.Now()
+			client := n % len(sessions)
+			started := time.Now()
 			err := put(ctx, sessions[client], pick(0, n))
 			if err == nil {
 				a[client].add(started)

@@ -18,14 +18,16 @@ type countdown struct {
 func (c *countdown) expect(n int) <-chan struct{} {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.left, c.all = n, make(chan struct{})
+	c.left = n
+	c.all = make(chan struct{})
 	return c.all
 }
 
 func (c *countdown) seen() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.left--; c.left == 0 {
+	c.left--
+	if c.left == 0 {
 		close(c.all)
 	}
 }
@@ -34,7 +36,8 @@ func (c *countdown) seen() {
 // delivered the change. The watches belong to one shared client, or each to a client of its own.
 func fanOut(shared bool) func(context.Context, *trial) error {
 	return func(ctx context.Context, t *trial) error {
-		watches, clients := t.key.Size, t.key.Size
+		watches := t.key.Size
+		clients := t.key.Size
 		if shared {
 			clients = 1
 		}

@@ -90,7 +90,8 @@ func (t *trial) remote(f func() error) (call func() error, err error) {
 			if _, err := io.ReadFull(server, request); err != nil {
 				break // the client has closed the connection
 			}
-			if failed = f(); failed == nil {
+			failed = f()
+			if failed == nil {
 				_, failed = server.Write(request)
 			}
 		}

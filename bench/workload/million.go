@@ -67,7 +67,8 @@ func million(ctx context.Context, t *trial) error {
 
 // withSession calls f with a new session on the current leader.
 func (t *trial) withSession(ctx context.Context, f func(target.Session) error) (err error) {
-	if t.leader, err = t.cluster.Leader(ctx); err != nil {
+	t.leader, err = t.cluster.Leader(ctx)
+	if err != nil {
 		return err
 	}
 	s, err := target.Open(ctx, t.cluster, t.direct())

@@ -37,7 +37,8 @@ func (t *trial) startTable(ctx context.Context) (c *client.Client, tablets []str
 		}
 		tablets = append(tablets, addr)
 	}
-	if c, err = t.newClient(); err != nil {
+	c, err = t.newClient()
+	if err != nil {
 		return nil, nil, err
 	}
 	if err := c.CreateDatabase(ctx, "bench"); err != nil {

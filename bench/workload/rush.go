@@ -40,11 +40,13 @@ type rowWriter struct {
 func (w *rowWriter) open(ctx context.Context, endpoints, tablets []string) (err error) {
 	w.conns = map[string]net.Conn{}
 	for _, addr := range tablets {
-		if w.conns[addr], err = dial(ctx, addr); err != nil {
+		w.conns[addr], err = dial(ctx, addr)
+		if err != nil {
 			return err
 		}
 	}
-	if w.client, err = client.New(endpoints); err == nil {
+	w.client, err = client.New(endpoints)
+	if err == nil {
 		w.router, err = w.client.OpenRouter(ctx, routedTable)
 	}
 	return err

@@ -39,10 +39,12 @@ func (t *trial) system() cluster.Kind {
 
 func (t *trial) do(ctx context.Context, w Workload) (err error) {
 	if w.stage != alone && t.key.System != report.NoSystem {
-		if t.cluster, err = t.sharedCluster(ctx, t.key.System); err != nil {
+		t.cluster, err = t.sharedCluster(ctx, t.key.System)
+		if err != nil {
 			return err
 		}
-		if t.leader, err = t.cluster.Leader(ctx); err != nil {
+		t.leader, err = t.cluster.Leader(ctx)
+		if err != nil {
 			return err
 		}
 	}
@@ -69,7 +71,8 @@ func (t *trial) cleanUp() (err error) {
 func (t *trial) start(ctx context.Context, tuning cluster.Tuning) (err error) {
 	k, programs := t.resolve(t.key.System)
 	programs.Tuning = tuning
-	if t.cluster, err = cluster.Start(ctx, k, programs, t.Dir, cluster.Three); err != nil {
+	t.cluster, err = cluster.Start(ctx, k, programs, t.Dir, cluster.Three)
+	if err != nil {
 		return err
 	}
 	t.cleanups = append(t.cleanups, t.cluster.Close)

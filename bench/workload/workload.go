@@ -107,7 +107,9 @@ var All = slices.Concat(fast, []Workload{
 // slow returns the variant of a workload for the slow disk.
 func slow(name string, sizes ...int) Workload {
 	w := fast[slices.IndexFunc(fast, func(w Workload) bool { return w.Name == name })]
-	w.Name, w.Summary, w.sizes = report.Slow+name, name+" on the slow disk", sizes
+	w.Name = report.Slow + name
+	w.Summary = name + " on the slow disk"
+	w.sizes = sizes
 	return w
 }
 
@@ -275,7 +277,8 @@ func (r *Runner) runStage(ctx context.Context, s stage) {
 
 // keys returns the measurements of a workload.
 func (r *Runner) keys(w Workload) []report.Key {
-	sizes, defaults := w.sizes, len(r.Scale.Callers) == 0
+	sizes := w.sizes
+	defaults := len(r.Scale.Callers) == 0
 	if sizes == nil {
 		sizes = []int{0}
 	} else if !defaults {

@@ -117,7 +117,8 @@ func Parse(text string) (Type, error) {
 	p := typeParser{in: text}
 	out, err := p.parse(0)
 	if err == nil {
-		if p.peek(); p.at < len(text) {
+		p.peek()
+		if p.at < len(text) {
 			err = p.errorf("end of the type")
 		}
 	}
@@ -298,11 +299,13 @@ func (p *typeParser) decimal() (string, error) {
 	precision, scale := 10, 0
 	if p.accept('(') {
 		var err error
-		if precision, err = p.bounded(1, 38); err != nil {
+		precision, err = p.bounded(1, 38)
+		if err != nil {
 			return "", err
 		}
 		if p.accept(',') {
-			if scale, err = p.bounded(0, precision); err != nil {
+			scale, err = p.bounded(0, precision)
+			if err != nil {
 				return "", err
 			}
 		}
@@ -327,7 +330,8 @@ func (p *typeParser) nested(want int, named bool, depth int) (string, error) {
 	for {
 		name := ""
 		if named {
-			if name = p.fieldName(); name == "" {
+			name = p.fieldName()
+			if name == "" {
 				return "", p.errorf("a field name")
 			}
 			name += " "

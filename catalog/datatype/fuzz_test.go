@@ -50,7 +50,8 @@ func FuzzTimeFormat(f *testing.F) {
 			if err != nil {
 				t.Fatalf("format %q passed validation but cannot be scanned: %v", format, err)
 			}
-			a, b := formatTokens(tokens, [5]int{2023, 1, 2, 3, 4}), formatTokens(tokens, [5]int{2024, 1, 2, 3, 4})
+			a := formatTokens(tokens, [5]int{2023, 1, 2, 3, 4})
+			b := formatTokens(tokens, [5]int{2024, 1, 2, 3, 4})
 			if ident.Invalid(a) != "" || len(a) != len(b) || a >= b {
 				t.Errorf("format %q produced %q and %q, want valid values of equal length in ascending order", format, a, b)
 			}

@@ -245,7 +245,8 @@ func (p TimePattern) Parse(value string) (TimeValue, error) {
 	for _, t := range p.tokens {
 		if t.text != "" {
 			var ok bool
-			if rest, ok = strings.CutPrefix(rest, t.text); !ok {
+			rest, ok = strings.CutPrefix(rest, t.text)
+			if !ok {
 				return TimeValue{}, p.mismatch(value)
 			}
 			continue
@@ -254,7 +255,8 @@ func (p TimePattern) Parse(value string) (TimeValue, error) {
 		if !ok {
 			return TimeValue{}, p.mismatch(value)
 		}
-		n[t.field], rest = num, rest[fieldWidths[t.field]:]
+		n[t.field] = num
+		rest = rest[fieldWidths[t.field]:]
 	}
 	if rest != "" {
 		return TimeValue{}, p.mismatch(value)

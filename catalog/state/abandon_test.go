@@ -167,7 +167,9 @@ func TestUnregisterServer_Abandon(t *testing.T) {
 	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("only"), Assignment: [][]catalog.ServerID{{0}}})
 	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("both"), Assignment: [][]catalog.ServerID{{0, 1}}})
 	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("late"), Assignment: [][]catalog.ServerID{{0, 1}}})
-	only, both, late := partitionRef(h, "only", 0), partitionRef(h, "both", 0), partitionRef(h, "late", 0)
+	only := partitionRef(h, "only", 0)
+	both := partitionRef(h, "both", 0)
+	late := partitionRef(h, "late", 0)
 	h.inSync(late, 0)
 	h.mustReject(catalog.ErrInvalidArgument, catalog.UnregisterServer{ID: 0, Abandon: true},
 		"tag it permanent-offline and rebalance first")

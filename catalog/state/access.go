@@ -65,7 +65,8 @@ func (tx *Txn) grant(c catalog.Grant) (catalog.Result, *catalog.Error) {
 			c.Principal, n, catalog.AllDatabases)
 	}
 	p := *old
-	p.Name, p.Revision = c.Principal, tx.rev
+	p.Name = c.Principal
+	p.Revision = tx.rev
 	p.Permissions = slices.Insert(slices.Clone(old.Permissions), at, c.Permission)
 	tx.putPrincipal(&p)
 	return catalog.Result{Changed: true}, nil
@@ -159,7 +160,8 @@ func operates(p *catalog.Principal) bool {
 
 func (tx *Txn) hasOtherOperator(than *catalog.Principal) bool {
 	for _, p := range tree.All(&tx.s.principals) {
-		if tx.addWork(readRowWork); p != than && operates(p) {
+		tx.addWork(readRowWork)
+		if p != than && operates(p) {
 			return true
 		}
 	}

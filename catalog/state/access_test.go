@@ -142,9 +142,10 @@ func TestPrincipal_Allows(t *testing.T) {
 	if (*catalog.Principal)(nil).Allows(catalog.Reader, "a") {
 		t.Error("Allows(Reader) = true for a nil principal, want false")
 	}
-	wide, narrow := &catalog.Principal{
+	wide := &catalog.Principal{
 		Permissions: []catalog.Permission{right(catalog.Writer, catalog.AllDatabases)},
-	}, &catalog.Principal{
+	}
+	narrow := &catalog.Principal{
 		Permissions: []catalog.Permission{right(catalog.Reader, "a"), right(catalog.Writer, "b")},
 	}
 	if !wide.Includes(narrow) || narrow.Includes(wide) || !narrow.Includes(nil) {

@@ -31,7 +31,9 @@ func alternateRacks(servers []candidate) (order []candidate, racks int) {
 	for _, s := range servers {
 		i, ok := index[s.Rack]
 		if !ok {
-			i, index[s.Rack], lists = len(lists), len(lists), append(lists, nil)
+			i = len(lists)
+			index[s.Rack] = len(lists)
+			lists = append(lists, nil)
 		}
 		lists[i] = append(lists[i], s)
 	}
@@ -92,9 +94,12 @@ func (a *assignment) assign(
 	buckets, replication int32,
 	start, shift int,
 ) [][]catalog.ServerID {
-	n, r := len(order), int(replication)
-	a.flat, a.lists = slices.Grow(a.flat, int(buckets)*r), slices.Grow(a.lists, int(buckets))
-	flat, out := a.flat, a.lists[:buckets]
+	n := len(order)
+	r := int(replication)
+	a.flat = slices.Grow(a.flat, int(buckets)*r)
+	a.lists = slices.Grow(a.lists, int(buckets))
+	flat := a.flat
+	out := a.lists[:buckets]
 	for b := range int(buckets) {
 		if b > 0 && b%n == 0 {
 			shift++
@@ -152,7 +157,8 @@ func (tx *Txn) placer(limits catalog.Limits) placer {
 // serverPool is like State.serverPool, but caches the result in the transaction.
 func (tx *Txn) serverPool() *serverPool {
 	if !tx.poolKnown {
-		tx.pool, tx.poolKnown = tx.s.serverPool(), true
+		tx.pool = tx.s.serverPool()
+		tx.poolKnown = true
 	}
 	return &tx.pool
 }
@@ -189,7 +195,8 @@ func (p *placer) build(into *catalog.Placement, id uint64, t *catalog.Table, buc
 	}
 	pool := p.tx.serverPool()
 	n := uint64(len(pool.live))
-	start, shift := int(id%n), int((id/n)%max(1, n-1))
+	start := int(id % n)
+	shift := int((id / n) % max(1, n-1))
 	replicas := p.tx.assigned.assign(pool.live, pool.racks, buckets, min(t.Replication, int32(n)), start, shift)
 	isr := replicas
 	if uint64(t.Replication) > n {
@@ -201,7 +208,8 @@ func (p *placer) build(into *catalog.Placement, id uint64, t *catalog.Table, buc
 // count adds n to the number of replicas that the command creates. It returns an error if the total
 // exceeds the limit.
 func (p *placer) count(n uint64) *catalog.Error {
-	if n += p.replicas; n > uint64(p.limits.Replicas) {
+	n += p.replicas
+	if n > uint64(p.limits.Replicas) {
 		return rejectLimit(catalog.ErrTooLarge, uint64(p.limits.Replicas), n,
 			"command creates %d bucket replicas, limit %d", n, p.limits.Replicas)
 	}
@@ -269,7 +277,9 @@ func (tx *Txn) newPlacement(
 	t *catalog.Table,
 	replicas, isr [][]catalog.ServerID,
 ) *catalog.Placement {
-	standby, shared, cluster := hasStandby(t), tx.s.sharedStorage(), &tx.s.cluster
+	standby := hasStandby(t)
+	shared := tx.s.sharedStorage()
+	cluster := &tx.s.cluster
 	p.Pack(len(replicas), func(i int) catalog.Bucket {
 		s := catalog.BucketState{
 			Ready: true, Leader: isr[i][0], ISR: isr[i], CoordinatorEpoch: cluster.Coordinator,

@@ -59,7 +59,9 @@ func (p *serverPool) covers(t *catalog.Table) bool {
 
 // shortage returns the error to report when the pool has too few servers for a table.
 func (p *serverPool) shortage(t *catalog.Table, registered int) *catalog.Error {
-	replication, live, available := t.Replication, len(p.live), len(p.live)+len(p.offline)
+	replication := t.Replication
+	live := len(p.live)
+	available := len(p.live) + len(p.offline)
 	if int(replication) > available {
 		return rejectLimit(catalog.ErrInvalidReplicationFactor, uint64(available), uint64(replication),
 			"replication factor %d exceeds the %d available tablet servers (%d registered, %d tagged permanent-offline); "+
@@ -100,7 +102,8 @@ func (tx *Txn) addOffline(lists [][]catalog.ServerID, replication int, id uint64
 	live := len(pool.live)
 	chosen := append(make([]candidate, 0, replication), pool.live...)
 	flat := make([]catalog.ServerID, 0, len(lists)*replication)
-	replicas, isr = make([][]catalog.ServerID, len(lists)), make([][]catalog.ServerID, len(lists))
+	replicas = make([][]catalog.ServerID, len(lists))
+	isr = make([][]catalog.ServerID, len(lists))
 	for b, list := range lists {
 		chosen = chooseOffline(chosen[:live], pool.recent, replication, id+uint64(b))
 		// A server that has been down for a long time is the last resort, regardless of its rack.
@@ -110,7 +113,8 @@ func (tx *Txn) addOffline(lists [][]catalog.ServerID, replication int, id uint64
 		for _, c := range chosen[live:] {
 			flat = append(flat, c.ID)
 		}
-		replicas[b], isr[b] = slices.Clip(flat[from:]), slices.Clip(flat[from:from+live])
+		replicas[b] = slices.Clip(flat[from:])
+		isr[b] = slices.Clip(flat[from : from+live])
 	}
 	return replicas, isr
 }
@@ -124,12 +128,14 @@ func chooseOffline(chosen, servers []candidate, n int, start uint64) []candidate
 	if len(servers) == 0 {
 		return chosen
 	}
-	first, used := int(start%uint64(len(servers))), make([]rack, 0, stackServers)
+	first := int(start % uint64(len(servers)))
+	used := make([]rack, 0, stackServers)
 	for _, c := range chosen {
 		used = append(used, c.Rack)
 	}
 	for i, ok := nextRack(servers, first, used); ok && len(chosen) < n; i, ok = nextRack(servers, i, used) {
-		chosen, used = append(chosen, servers[i]), append(used, servers[i].Rack)
+		chosen = append(chosen, servers[i])
+		used = append(used, servers[i].Rack)
 	}
 	for i := 0; i < len(servers) && len(chosen) < n; i++ {
 		if c := servers[(first+i)%len(servers)]; !slices.Contains(chosen, c) {

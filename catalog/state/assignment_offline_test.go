@@ -53,7 +53,8 @@ func TestOfflineReplicas_EveryCreation(t *testing.T) {
 			h.must(c)
 			h.create("d.t", "pending")
 			imported := exported(7, "d.imported", 4)
-			imported.Table.Properties, imported.Table.Replication = []catalog.Property{replication(3)}, 3
+			imported.Table.Properties = []catalog.Property{replication(3)}
+			imported.Table.Replication = 3
 			h.must(
 				catalog.ImportBatch{
 					Import: catalog.ImportID{Revision: 1},

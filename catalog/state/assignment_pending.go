@@ -32,10 +32,12 @@ func visitPending[ID ~uint64](a *assigner, index *tree.Map[ID, struct{}], from I
 	for found := true; found && !a.full; from++ {
 		found = false
 		tree.Ascend(index, from, func(id ID, _ struct{}) bool {
-			from, found = id, true
+			from = id
+			found = true
 			return false
 		})
-		if a.full = found && a.tx.stepDone(); found && !a.full {
+		a.full = found && a.tx.stepDone()
+		if found && !a.full {
 			a.tx.addWork(2 * readRowWork)
 			visit(from)
 		}
@@ -49,7 +51,8 @@ func (a *assigner) table(id catalog.TableID) {
 	}
 	if p := a.next(uint64(id), t, t.Buckets); p != nil {
 		n := *t
-		n.Placement, n.Revision = p, a.tx.rev
+		n.Placement = p
+		n.Revision = a.tx.rev
 		a.tx.putTable(t, &n)
 	}
 }
@@ -68,7 +71,8 @@ func (a *assigner) partitions(table catalog.TableID) {
 		}
 		if placement := a.next(uint64(id), t, count); placement != nil {
 			n := *p
-			n.Placement, n.Revision = placement, tx.rev
+			n.Placement = placement
+			n.Revision = tx.rev
 			tx.putPartition(p, &n)
 		}
 	})
@@ -97,7 +101,8 @@ func (a *assigner) next(id uint64, t *catalog.Table, buckets int32) *catalog.Pla
 		if err != nil {
 			return nil
 		}
-		a.full, a.place.replicas = true, need
+		a.full = true
+		a.place.replicas = need
 		return p
 	case a.place.replicas+need > bound:
 		a.full = true

@@ -159,12 +159,16 @@ func (c *checker) table(id catalog.TableID, t *catalog.Table) {
 
 func (c *checker) partitionSets() {
 	s := c.s
-	named, pending, sets := 0, 0, 0
+	named := 0
+	pending := 0
+	sets := 0
 	for id, set := range tree.All(&s.parts) {
 		if !tree.Has(&s.tableIDs, id) {
 			c.failf("I7: table %d has partitions, but does not exist", id)
 		}
-		legacy, unplaced, epochs := 0, 0, map[catalog.Epoch]int{}
+		legacy := 0
+		unplaced := 0
+		epochs := map[catalog.Epoch]int{}
 		for name, p := range tree.All(&set.byName) {
 			named++
 			if q, ok := tree.Get(&s.partIDs, p.ID); !ok || q != p || p.Name != name || p.Table != id {
@@ -225,7 +229,8 @@ func (c *checker) past(id catalog.TableID, set *partitionSet) {
 			c.failf("I15: past partition '%s' of table %d has %d buckets", name, id, n)
 		}
 	}
-	if c.hash += sum; sum != set.pastHash {
+	c.hash += sum
+	if sum != set.pastHash {
 		c.failf("I11: the past partitions of table %d have the hash %016x, but a scan computed %016x", id, set.pastHash, sum)
 	}
 	t, ok := tree.Get(&c.s.tableIDs, id)

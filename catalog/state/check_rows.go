@@ -227,7 +227,8 @@ func (c *checker) clients() {
 		}
 		for seq, r := range tree.All(&v.results) {
 			scanned := c.hasher.result(id, seq, &r.Result)
-			if c.hash += scanned; r.hash != scanned {
+			c.hash += scanned
+			if r.hash != scanned {
 				c.failf("I11: hash of result %d of client %d is %016x, but a scan computed %016x", seq, id, r.hash, scanned)
 			}
 			if seq <= v.Watermark || seq-v.Watermark > catalog.ClientWindow {
@@ -252,7 +253,8 @@ func (c *checker) stored() {
 		count := int32(0) // a partitioned table has no buckets itself
 		if t.Partitioned() == r.Partition.Set {
 			var err *catalog.Error
-			if count, err = s.countOf(t, r.Partition); err != nil {
+			count, err = s.countOf(t, r.Partition)
+			if err != nil {
 				c.failf("I14: snapshots of a partition: %w", err)
 				continue
 			}

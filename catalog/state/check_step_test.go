@@ -50,7 +50,8 @@ func (c *stepChecker) failf(format string, args ...any) {
 }
 
 func (c *stepChecker) counters() {
-	a, b := &c.before.cluster, &c.after.cluster
+	a := &c.before.cluster
+	b := &c.after.cluster
 	if b.NextTable < a.NextTable || b.NextPartition < a.NextPartition || b.NextClient < a.NextClient {
 		c.failf("I6: a counter decreased: %d %d %d to %d %d %d", a.NextTable, a.NextPartition, a.NextClient, b.NextTable,
 			b.NextPartition, b.NextClient)
@@ -64,7 +65,8 @@ func (c *stepChecker) counters() {
 }
 
 func (c *stepChecker) clocks() {
-	a, b := &c.before.cluster, &c.after.cluster
+	a := &c.before.cluster
+	b := &c.after.cluster
 	if a.Incarnation == b.Incarnation {
 		want := catalog.CoordinatorEpoch(0)
 		if b.Term != a.Term {
@@ -154,9 +156,11 @@ func (c *stepChecker) stored(r, n *catalog.RemoteStorage) {
 // The reused method reports new rows whose IDs had already been allocated. An import is allowed to
 // use any ID that was unallocated when the import started.
 func (c *stepChecker) reused() {
-	table, part := c.before.cluster.NextTable, c.before.cluster.NextPartition
+	table := c.before.cluster.NextTable
+	part := c.before.cluster.NextPartition
 	tree.Scan(&c.before.imports, func(_ string, i *catalog.Import) bool {
-		table, part = min(table, i.BaseTable), min(part, i.BasePartition)
+		table = min(table, i.BaseTable)
+		part = min(part, i.BasePartition)
 		return true
 	})
 	tree.Scan(&c.after.tableIDs, func(id catalog.TableID, t *catalog.Table) bool {

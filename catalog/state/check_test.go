@@ -127,7 +127,10 @@ func TestCheck_ReportsViolatedInvariant(t *testing.T) {
 		}},
 		"I8 ISR without a leader": {"I8", func(tx *Txn) { editBucket(tx, func(b *catalog.Bucket) { b.Leader = catalog.NoServer }) }},
 		"I8 eligible despite a full ISR": {"I8", func(tx *Txn) {
-			editBucket(tx, func(b *catalog.Bucket) { b.Replicas, b.Eligible = with(b.Replicas, 9), ids(9) })
+			editBucket(tx, func(b *catalog.Bucket) {
+				b.Replicas = with(b.Replicas, 9)
+				b.Eligible = ids(9)
+			})
 		}},
 		"I10 hosted objects": {"I10", func(tx *Txn) {
 			id, _, _ := tree.First(&tx.s.hosts)
@@ -214,14 +217,24 @@ func TestCheckStep_ReportsViolatedInvariant(t *testing.T) {
 			editPartition(tx, "shop.orders", "p1", func(p *catalog.Partition) { p.Buckets = 2 })
 		}},
 		"I1 legacy count lost at a rescale": {"I1", func(tx *Txn) {
-			editTable(tx, "shop.legacy", func(t *catalog.Table) { t.Epoch, t.Buckets, t.LegacyCount = 2, 8, catalog.Some[int32](6) })
+			editTable(tx, "shop.legacy", func(t *catalog.Table) {
+				t.Epoch = 2
+				t.Buckets = 8
+				t.LegacyCount = catalog.Some[int32](6)
+			})
 		}},
 		"I3 count without epoch": {"I3", func(tx *Txn) { editTable(tx, "shop.orders", func(t *catalog.Table) { t.Buckets = 9 }) }},
 		"I3 epoch by two": {"I3", func(tx *Txn) {
-			editTable(tx, "shop.orders", func(t *catalog.Table) { t.Epoch, t.Buckets = 3, 9 })
+			editTable(tx, "shop.orders", func(t *catalog.Table) {
+				t.Epoch = 3
+				t.Buckets = 9
+			})
 		}},
 		"I3 epoch back": {"I3", func(tx *Txn) {
-			editTable(tx, "shop.orders", func(t *catalog.Table) { t.Epoch, t.Buckets = 0, 2 })
+			editTable(tx, "shop.orders", func(t *catalog.Table) {
+				t.Epoch = 0
+				t.Buckets = 2
+			})
 		}},
 		"I3 epoch without count": {"I3", func(tx *Txn) { editTable(tx, "shop.orders", func(t *catalog.Table) { t.Epoch = 2 }) }},
 		"I6 counter back":        {"I6", func(tx *Txn) { tx.s.cluster.NextPartition-- }},

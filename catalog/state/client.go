@@ -147,7 +147,8 @@ func (tx *Txn) touch(c *Client, env Envelope) *Client {
 		tree.Set(&tx.s.clients, tx.s.gen, c.ID, c)
 	}
 	tx.s.hash -= *rowhash.Of(c)
-	c.ActiveTime, c.ActiveRevision = tx.s.cluster.Lease, tx.rev
+	c.ActiveTime = tx.s.cluster.Lease
+	c.ActiveRevision = tx.rev
 	if env.Ack > c.Watermark {
 		tx.forget(c, env.Ack)
 		c.Watermark = env.Ack
@@ -171,7 +172,8 @@ func (tx *Txn) forget(c *Client, upTo uint64) {
 		if seq > upTo {
 			break
 		}
-		tx.s.hash, n = tx.s.hash-r.hash, n+1
+		tx.s.hash = tx.s.hash - r.hash
+		n = n + 1
 		tx.addWork(tx.s.usage.addResult(tx.s.gen, c, &r.Result, -1))
 	}
 	if n == tree.Len(&c.results) { // the usual case, which needs no copy of the tree
@@ -218,7 +220,9 @@ func (tx *Txn) addClient(c *Client) catalog.ClientID {
 	for next := &tx.s.cluster.NextClient; tree.Has(&tx.s.clients, *next) || tree.Has(&tx.s.znodes.orphans, *next); {
 		*next++ // an imported session has this ID
 	}
-	c.ID, c.ActiveTime, c.ActiveRevision = tx.s.cluster.NextClient, tx.s.cluster.Lease, tx.rev
+	c.ID = tx.s.cluster.NextClient
+	c.ActiveTime = tx.s.cluster.Lease
+	c.ActiveRevision = tx.rev
 	tx.s.cluster.NextClient++
 	tx.putClient(c)
 	return c.ID
@@ -239,7 +243,8 @@ func (tx *Txn) putClient(c *Client) {
 // others. Evicting in batches avoids a full scan for every registration. Sessions that own keys are
 // kept; MaxSessions guarantees that there are enough other clients to evict.
 func (tx *Txn) evictClients(n int) {
-	all, count := make([]*Client, 0, tree.Len(&tx.s.clients)), map[string]int{}
+	all := make([]*Client, 0, tree.Len(&tx.s.clients))
+	count := map[string]int{}
 	for _, c := range tree.All(&tx.s.clients) {
 		if !tree.Has(&tx.s.sessions, c.ID) && !c.ZooKeeper() {
 			all = append(all, c)
@@ -287,7 +292,8 @@ func (tx *Txn) expireClients(c ExpireClients) (catalog.Result, *catalog.Error) {
 			continue
 		}
 		r.Changed = true
-		if tx.deleteClient(row); tx.stepDone() {
+		tx.deleteClient(row)
+		if tx.stepDone() {
 			break
 		}
 	}

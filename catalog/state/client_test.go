@@ -11,7 +11,9 @@ import (
 
 // The "as" method sets the client ID, sequence number and watermark for subsequent commands.
 func (h *history) as(id catalog.ClientID, seq, ack uint64) *history {
-	h.env.Client, h.env.Sequence, h.env.Ack = id, seq, ack
+	h.env.Client = id
+	h.env.Sequence = seq
+	h.env.Ack = ack
 	return h
 }
 
@@ -135,7 +137,8 @@ func TestClient_TTL(t *testing.T) {
 		h.mustReject(catalog.ErrInvalidArgument, catalog.RegisterClient{TTL: bad}, "TTL "+itoa(int64(bad)),
 			itoa(int64(catalog.MinClientTTL)), itoa(int64(catalog.ClientTTL)))
 	}
-	long, short := h.client(), catalog.ClientID(h.firstID(catalog.RegisterClient{TTL: catalog.MinClientTTL}))
+	long := h.client()
+	short := catalog.ClientID(h.firstID(catalog.RegisterClient{TTL: catalog.MinClientTTL}))
 	expire := func() ExpireClients {
 		var c ExpireClients
 		for _, id := range []catalog.ClientID{long, short} {

@@ -22,7 +22,8 @@ func ClocksAfter(c catalog.Clocks, env Envelope) catalog.Clocks {
 	if env.Wall > 0 {
 		step := env.Wall - c.Wall - (lease - c.Lease)
 		if c.Wall > 0 && (step > MaxClockStep || step < -MaxClockStep) {
-			c.Wall, c.HeldUntil = env.Wall, lease+AgeHold
+			c.Wall = env.Wall
+			c.HeldUntil = lease + AgeHold
 		}
 		c.Wall = max(c.Wall, env.Wall)
 	}

@@ -21,7 +21,8 @@ func (tx *Txn) newTerm(c NewTerm) (catalog.Result, *catalog.Error) {
 		return catalog.Result{}, err
 	}
 	before := tx.clusterRow()
-	cl.Term, cl.Leader = c.Term, c.Leader
+	cl.Term = c.Term
+	cl.Leader = c.Leader
 	cl.Coordinator++
 	tx.s.restore = nil // a leader change aborts any restore in progress
 	tx.change(before, tx.clusterRow())

@@ -26,7 +26,8 @@ func TestActivateIncarnation(t *testing.T) {
 // The feature level can be raised only after every member has announced support for it.
 func TestMembersAndLevel(t *testing.T) {
 	h := newHistory(t)
-	n1, n2 := AnnounceMember{NodeID: "n1", Level: 2, APIAddr: "a"}, AnnounceMember{NodeID: "n2", Level: 1}
+	n1 := AnnounceMember{NodeID: "n1", Level: 2, APIAddr: "a"}
+	n2 := AnnounceMember{NodeID: "n2", Level: 1}
 	h.must(n1)
 	h.must(n2)
 	h.unchanged(n1)

@@ -72,7 +72,8 @@ var (
 // define adds command type T to the command table.
 func define[T catalog.Command](apply func(*Txn, T) (catalog.Result, *catalog.Error), flags commandFlags) *commandSpec {
 	var zero T
-	spec, scratch := &commands[zero.Kind()], sync.Pool{New: func() any { return new(T) }}
+	spec := &commands[zero.Kind()]
+	scratch := sync.Pool{New: func() any { return new(T) }}
 	*spec = commandSpec{
 		typ:   reflect.TypeFor[T](),
 		flags: flags,

@@ -57,7 +57,10 @@ func (tx *Txn) alterDatabase(c catalog.AlterDatabase) (catalog.Result, *catalog.
 		return catalog.Result{}, nil
 	}
 	n := *d
-	n.Comment, n.Properties, n.UpdateTime, n.Revision = comment, props, tx.s.cluster.Wall, tx.rev
+	n.Comment = comment
+	n.Properties = props
+	n.UpdateTime = tx.s.cluster.Wall
+	n.Revision = tx.rev
 	tx.putDatabase(d, &n)
 	return catalog.Result{Changed: true}, nil
 }
@@ -73,7 +76,8 @@ func (tx *Txn) dropDatabase(c catalog.DropDatabase) (catalog.Result, *catalog.Er
 	var tables []*catalog.Table
 	count := ""
 	for t := range tx.s.Tables(c.Name) {
-		if tx.addWork(readRowWork); tx.stepDone() {
+		tx.addWork(readRowWork)
+		if tx.stepDone() {
 			count = "more than " // these tables already exceed maxAtomicWork
 			break
 		}

@@ -35,8 +35,10 @@ func (tx *Txn) acknowledge(server catalog.ServerID, o catalog.DeletionAck) {
 		return
 	}
 	n := *d
-	n.Pending, n.Revision = slices.Clone(d.Pending), tx.rev
-	if n.Pending[i].Attempts++; !o.Failed || n.Pending[i].Attempts >= maxDeletionTries {
+	n.Pending = slices.Clone(d.Pending)
+	n.Revision = tx.rev
+	n.Pending[i].Attempts++
+	if !o.Failed || n.Pending[i].Attempts >= maxDeletionTries {
 		n.Pending = slices.Delete(n.Pending, i, i+1)
 	}
 	tx.putPending(d, &n)
@@ -60,7 +62,8 @@ func (tx *Txn) putPending(old, d *catalog.DroppedObject) {
 		tx.putDropped(old, d)
 		return
 	}
-	if d.Pending = nil; d.Bucket.Set {
+	d.Pending = nil
+	if d.Bucket.Set {
 		tx.deleteDropped(old)
 		return
 	}
@@ -98,7 +101,8 @@ func (tx *Txn) movedAway(ref catalog.BucketRef, ids []catalog.ServerID) {
 	}
 	d.Pending = append(pendingOf(holders), d.Pending...)
 	slices.SortFunc(d.Pending, func(a, b catalog.PendingDeletion) int { return int(a.Server) - int(b.Server) })
-	d.DropTime, d.Revision = tx.s.cluster.Wall, tx.rev
+	d.DropTime = tx.s.cluster.Wall
+	d.Revision = tx.rev
 	tx.putDropped(old, &d)
 }
 
@@ -114,7 +118,8 @@ func (tx *Txn) movedRecord(ref catalog.BucketRef) catalog.DroppedObject {
 	}
 	if ref.Partition.Set {
 		p, _ := tree.Get(&tx.s.partIDs, ref.Partition.V)
-		d.Name, d.Epoch = p.Name, p.Epoch
+		d.Name = p.Name
+		d.Epoch = p.Epoch
 		d.Buckets, _ = catalog.EffectiveCount(t, p) //nolint:errcheck // a placed partition always has a count
 	}
 	return d

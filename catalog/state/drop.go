@@ -34,7 +34,10 @@ func (tx *Txn) removeTable(t *catalog.Table) {
 	})
 	if tx.s.PartitionCount(t.ID) > 0 && tx.work+size > stepBytes {
 		n := *t
-		n.Dropped, n.Import, n.Revision, n.UpdateTime = true, catalog.ImportID{}, tx.rev, tx.s.cluster.Wall
+		n.Dropped = true
+		n.Import = catalog.ImportID{}
+		n.Revision = tx.rev
+		n.UpdateTime = tx.s.cluster.Wall
 		tx.putTable(t, &n)
 		return
 	}
@@ -63,7 +66,8 @@ func (tx *Txn) survey(t *catalog.Table) (holders map[catalog.ServerID]bool, size
 	}
 	if set, ok := tree.Get(&tx.s.parts, t.ID); ok {
 		for _, p := range tree.All(&set.byName) {
-			if tx.addHolders(holders, p.Placement); len(holders) < tree.Len(&tx.s.servers) {
+			tx.addHolders(holders, p.Placement)
+			if len(holders) < tree.Len(&tx.s.servers) {
 				tx.addWork(readBucketWork * int64(p.Placement.Len()))
 			}
 			if !visit(p, tree.Len(&set.unplaced) < tree.Len(&set.byName) && len(holders) < tree.Len(&tx.s.servers)) {
@@ -78,7 +82,8 @@ func (tx *Txn) survey(t *catalog.Table) (holders map[catalog.ServerID]bool, size
 		}
 	}
 	for r := range tx.s.RemoteStorageOf(t.ID) {
-		if tx.addWork(int64(len(r.Snapshots))); !visit(r, false) {
+		tx.addWork(int64(len(r.Snapshots)))
+		if !visit(r, false) {
 			break
 		}
 	}
@@ -279,7 +284,8 @@ func (tx *Txn) purgeDropped(c PurgeDropped) (catalog.Result, *catalog.Error) {
 		if len(expired) == left || tx.stepDone() {
 			break
 		}
-		if tx.addWork(sizeOf(d)); forgettable(d) {
+		tx.addWork(sizeOf(d))
+		if forgettable(d) {
 			expired = append(expired, d)
 		}
 	}
@@ -293,7 +299,8 @@ func (tx *Txn) purgeDropped(c PurgeDropped) (catalog.Result, *catalog.Error) {
 // replicas. It starts at the given record, if any.
 func (s *State) dropRecords(start catalog.Opt[DropRef]) iter.Seq[*catalog.DroppedObject] {
 	return func(yield func(*catalog.DroppedObject) bool) {
-		from, more := start.V, true
+		from := start.V
+		more := true
 		visit := func(d *catalog.DroppedObject) bool {
 			more = yield(d)
 			return more
@@ -318,9 +325,11 @@ func (s *State) dropRecords(start catalog.Opt[DropRef]) iter.Seq[*catalog.Droppe
 // needed. A record is needed while a registered server has replicas to delete, while its table has
 // partitions, and while a running import could otherwise reuse its ID.
 func (s *State) forgettable(before catalog.Millis) func(*catalog.DroppedObject) bool {
-	baseTable, basePartition := catalog.TableID(math.MaxUint64), catalog.PartitionID(math.MaxUint64)
+	baseTable := catalog.TableID(math.MaxUint64)
+	basePartition := catalog.PartitionID(math.MaxUint64)
 	for _, i := range tree.All(&s.imports) {
-		baseTable, basePartition = min(baseTable, i.BaseTable), min(basePartition, i.BasePartition)
+		baseTable = min(baseTable, i.BaseTable)
+		basePartition = min(basePartition, i.BasePartition)
 	}
 	return func(d *catalog.DroppedObject) bool {
 		// A record with a future timestamp was written while the clock was wrong.

@@ -137,7 +137,8 @@ func TestDrop_DuringOutage(t *testing.T) {
 	h := placed(t, 3, "3", 2)
 	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("p")})
 	s, _ := h.bucket(partitionRef(h, "p", 0))
-	table, part := h.table("d.t").ID, h.partition("d.t", "p").ID
+	table := h.table("d.t").ID
+	part := h.partition("d.t", "p").ID
 	h.env.Lease = 10_000
 	h.must(ExpireServers{Servers: []Expiry{lease(h, int(s.Leader))}})
 	h.must(catalog.DropPartitions{Table: "d.t", Specs: dt("p")})
@@ -177,7 +178,8 @@ func TestDrop_StuckRecord(t *testing.T) {
 	h := placed(t, 3, "1", 1)
 	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("old", "young")})
 	parts := []catalog.PartitionID{h.partition("d.t", "old").ID, h.partition("d.t", "young").ID}
-	table, stuck := h.table("d.t").ID, catalog.NoServer
+	table := h.table("d.t").ID
+	stuck := catalog.NoServer
 	for i, name := range []string{"old", "young"} {
 		s, _ := h.bucket(partitionRef(h, name, 0))
 		h.must(catalog.DropPartitions{Table: "d.t", Specs: dt(name)})

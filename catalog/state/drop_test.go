@@ -142,7 +142,9 @@ func millionPartitions(tb testing.TB, legacy bool) *State {
 	for i := range catalog.PartitionID(1_000_000) {
 		p := &catalog.Partition{ID: i, Name: utoa(uint64(1_000_000 + i)), Buckets: 4, CreateRevision: 3, Revision: 3}
 		if legacy {
-			p.Buckets, p.Legacy, p.Imported = 0, true, true
+			p.Buckets = 0
+			p.Legacy = true
+			p.Imported = true
 		}
 		l.Add(p)
 	}

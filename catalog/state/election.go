@@ -98,18 +98,21 @@ func (e *elector) settle(b catalog.Bucket, since catalog.Revision) (catalog.Buck
 		b.MinISR, b.ISR = 1, filter(b.Replicas, func(id catalog.ServerID) bool { return e.alive(id) || id == b.Leader })
 	} else if restart && replicaHolders(&b.BucketState) == 0 {
 		// The operator has accepted a loss, so the best remaining log wins.
-		b.Suspect, b.Recovery = filter(b.Replicas, e.registered), catalog.RecoverQuorum
+		b.Suspect = filter(b.Replicas, e.registered)
+		b.Recovery = catalog.RecoverQuorum
 		b.Ready = len(b.Suspect) > 0
 	}
 	deposed := b.Leader != was.Leader
 	if next, ok := e.replaceLeader(b); ok {
-		b, deposed = next, true
+		b = next
+		deposed = true
 	}
 	if e.shared {
 		clearRecovery(&b.BucketState)
 	}
 	b.Yield = b.Yield && !deposed && slices.Contains(b.ISR, b.Replicas[0])
-	if normalize(&b.BucketState); deposed || !b.Ready {
+	normalize(&b.BucketState)
+	if deposed || !b.Ready {
 		b.LeaderEpoch++
 	} else if sameMembers(&b.BucketState, &was.BucketState) {
 		return was, false
@@ -142,8 +145,11 @@ func demote(s *catalog.BucketState, ids []catalog.ServerID, standingOf func(cata
 			continue
 		}
 		if !copied {
-			s.ISR, s.Eligible, s.Suspect = slices.Clone(s.ISR), slices.Clone(s.Eligible), slices.Clone(s.Suspect)
-			s.Logs, copied = slices.Clone(s.Logs), true
+			s.ISR = slices.Clone(s.ISR)
+			s.Eligible = slices.Clone(s.Eligible)
+			s.Suspect = slices.Clone(s.Suspect)
+			s.Logs = slices.Clone(s.Logs)
+			copied = true
 		}
 		if s.Leader == id {
 			s.Leader = catalog.NoServer
@@ -200,7 +206,10 @@ func normalize(s *catalog.BucketState) {
 }
 
 func clearRecovery(s *catalog.BucketState) {
-	s.Eligible, s.Suspect, s.Recovery, s.Logs = nil, nil, catalog.RecoverQuorum, nil
+	s.Eligible = nil
+	s.Suspect = nil
+	s.Recovery = catalog.RecoverQuorum
+	s.Logs = nil
 }
 
 func sameMembers(s *catalog.BucketState, o *catalog.BucketState) bool {
@@ -231,7 +240,8 @@ func (e *elector) replaceLeader(b catalog.Bucket) (catalog.Bucket, bool) {
 		demote(&b.BucketState, []catalog.ServerID{b.Leader}, func(catalog.ServerID) standing { return draining })
 	}
 	if leader, standby, ok := electLeader(b.Replicas, b.ISR, b.Standby, e.standby, e.alive); ok {
-		b.Leader, b.Standby = leader, standby
+		b.Leader = leader
+		b.Standby = standby
 		return b, true
 	}
 	for _, id := range b.Replicas {
@@ -250,7 +260,9 @@ func (e *elector) replaceLeader(b catalog.Bucket) (catalog.Bucket, bool) {
 // promote makes a replica the leader, and adds it to the ISR if necessary.
 func promote(s *catalog.BucketState, id catalog.ServerID) {
 	s.Leader, s.ISR, s.Yield = id, with(s.ISR, id), false
-	s.Eligible, s.Suspect, s.Standby = without(s.Eligible, id), without(s.Suspect, id), without(s.Standby, id)
+	s.Eligible = without(s.Eligible, id)
+	s.Suspect = without(s.Suspect, id)
+	s.Standby = without(s.Standby, id)
 	normalize(s)
 }
 

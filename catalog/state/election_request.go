@@ -58,7 +58,8 @@ func (tx *Txn) electReplica(c catalog.ElectLeaders) (catalog.Result, *catalog.Er
 		return catalog.Result{}, reject(catalog.ErrInvalidArgument,
 			"electing a named replica requires a server and exactly 1 bucket, but the request has %d", len(c.Buckets))
 	}
-	ref, id := c.Buckets[0], c.Server.V
+	ref := c.Buckets[0]
+	id := c.Server.V
 	b, ok := tx.s.settledBucket(ref)
 	name := tx.s.bucketName(ref)
 	switch {
@@ -104,7 +105,8 @@ func (tx *Txn) shutDownServer(c catalog.ElectLeaders) (catalog.Result, *catalog.
 	}
 	v := *old
 	if !old.ShuttingDown {
-		v.ShuttingDown, v.Revision = true, tx.rev
+		v.ShuttingDown = true
+		v.Revision = tx.rev
 	}
 	restartFailover(&v.Failover)
 	tx.putServer(old, &v, old.ShuttingDown)
@@ -135,9 +137,11 @@ func (l *LeaderBalancer) Next(s *State, now catalog.Millis) (out []catalog.Bucke
 	if tree.Len(&s.failing) > 0 {
 		return nil
 	}
-	next, scan := map[catalog.ServerID]objectID{}, maxBalanceScan
+	next := map[catalog.ServerID]objectID{}
+	scan := maxBalanceScan
 	for id, v := range tree.All(&s.servers) {
-		h, age := s.hostedBy(id), now-v.RegisterTime
+		h := s.hostedBy(id)
+		age := now - v.RegisterTime
 		if h.displaced == 0 || !assignable(v) || age >= 0 && age < balanceDelay {
 			continue
 		}

@@ -59,19 +59,23 @@ func TestElection_Vectors(t *testing.T) {
 	for i, r := range file.Rows {
 		alive := func(id catalog.ServerID) bool { return slices.Contains(r.Live, id) }
 		leaving := func(id catalog.ServerID) bool { return slices.Contains(r.ShuttingDown, id) }
-		got, standby, replicas := r.Current.bucket(), r.Current.Standby, r.Assignment
+		got := r.Current.bucket()
+		standby := r.Current.Standby
+		replicas := r.Assignment
 		switch r.Strategy {
 		case "default":
 		case "controlled_shutdown":
 			got.ISR = filter(got.ISR, func(id catalog.ServerID) bool { return !leaving(id) })
 		case "reassignment":
-			standby, replicas = nil, r.NewReplicas
+			standby = nil
+			replicas = r.NewReplicas
 		default:
 			t.Fatalf("row %d has unknown strategy %q", i, r.Strategy)
 		}
 		var ok bool
 		got.Leader, got.Standby, ok = electLeader(replicas, got.ISR, standby, r.Standby, alive)
-		got.LeaderEpoch, got.BucketEpoch = got.LeaderEpoch+1, got.BucketEpoch+1
+		got.LeaderEpoch = got.LeaderEpoch + 1
+		got.BucketEpoch = got.BucketEpoch + 1
 		if ok != (r.Result != nil) {
 			t.Errorf("row %d: leader elected = %v, want %v", i, ok, r.Result != nil)
 			continue

@@ -12,7 +12,11 @@ const leaderPass = 2
 
 // restartFailover starts the passes again. They continue from the current position, so that a server that
 // fails repeatedly does not keep its last buckets waiting.
-func restartFailover(f *catalog.Failover) { f.Passes, f.Start, f.Wrapped = leaderPass, f.Next, false }
+func restartFailover(f *catalog.Failover) {
+	f.Passes = leaderPass
+	f.Start = f.Next
+	f.Wrapped = false
+}
 
 // nextFailover returns the next object to visit. It returns false at the end of a pass.
 func nextFailover(f *catalog.Failover, objects *objectSet) (objectID, bool) {
@@ -22,7 +26,9 @@ func nextFailover(f *catalog.Failover, objects *objectSet) (objectID, bool) {
 		f.Wrapped = true
 	}
 	if !ok || f.Wrapped && at >= objectID(f.Start) {
-		f.Passes, f.Next, f.Wrapped = f.Passes-1, f.Start, false
+		f.Passes = f.Passes - 1
+		f.Next = f.Start
+		f.Wrapped = false
 		return 0, false
 	}
 	f.Next = uint64(at) + 1
@@ -49,7 +55,8 @@ func (tx *Txn) stepFailover(StepFailover) (catalog.Result, *catalog.Error) {
 	var passes uint8
 	for id, n := range tree.All(&tx.s.failing) {
 		if n > passes {
-			due, passes = due[:0], n
+			due = due[:0]
+			passes = n
 		}
 		if n == passes {
 			due = append(due, id)
@@ -91,10 +98,12 @@ func (tx *Txn) runPass(id catalog.ServerID, work int) int {
 		}
 		ref, p, since := tx.s.placed(at)
 		tx.addWork(readRowWork + readReplicaWork*int64(p.Len()))
-		if work -= findRowWork + p.Len(); p == nil || f.Passes == leaderPass && !needsLeader(p, id) {
+		work -= findRowWork + p.Len()
+		if p == nil || f.Passes == leaderPass && !needsLeader(p, id) {
 			continue
 		}
-		if work -= p.ReplicaCount(); tx.settle(ref, p, since) {
+		work -= p.ReplicaCount()
+		if tx.settle(ref, p, since) {
 			work -= writeRowWork
 		}
 	}
@@ -104,7 +113,8 @@ func (tx *Txn) runPass(id catalog.ServerID, work int) int {
 		return work
 	}
 	if f.Passes == 0 {
-		f.Start, f.Next = 0, 0
+		f.Start = 0
+		f.Next = 0
 	}
 	tx.putServer(old, &v, true)
 	return work
@@ -153,7 +163,8 @@ func (tx *Txn) settled(e *elector, p *catalog.Placement, since catalog.Revision)
 			edits = append(edits, catalog.BucketEdit{ID: catalog.BucketID(i), Bucket: b})
 		}
 	}
-	if tx.touched = edits; len(edits) == 0 {
+	tx.touched = edits
+	if len(edits) == 0 {
 		return p
 	}
 	return p.With(edits)

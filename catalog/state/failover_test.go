@@ -64,7 +64,8 @@ func TestFailover_StepsAreLimitedAndElectLeadersFirst(t *testing.T) {
 			follows := func(_ catalog.BucketRef, s catalog.BucketState) bool {
 				return s.Leader != 0 && slices.Contains(s.ISR, 0)
 			}
-			following, steps := h.buckets(follows), 0
+			following := h.buckets(follows)
+			steps := 0
 			for cmd := event(h); steps == 0 || h.last.FailingOver(); cmd, steps = (StepFailover{}), steps+1 {
 				if _, ev := h.try(cmd); ev != nil && len(ev.Changes) > maxRows {
 					t.Fatalf("%s changed %d rows, want at most %d", cmd.Kind(), len(ev.Changes), maxRows)
@@ -91,7 +92,8 @@ func TestFailover_CostDependsOnTheServersReplicas(t *testing.T) {
 	h.must(h.restarted(9))
 	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("own"), Assignment: [][]catalog.ServerID{{9, 0, 1}}})
 	h.tx.stepWork = 100
-	if h.expire(9); h.last.FailingOver() {
+	h.expire(9)
+	if h.last.FailingOver() {
 		t.Error("the failover of a server with one replica needs more than one small step")
 	}
 	h.wantLeader(partitionRef(h, "own", 0), 0)
@@ -305,7 +307,8 @@ func (w *disks) step(storage catalog.Storage, backup **State) {
 		}
 		w.must(w.crashed(id))
 	case n < 14:
-		if w.expire(id); w.last.Begin().checkCopiesKnown(id) == nil && w.last.soleCopies(id) == 0 && w.loseRows(id, true) {
+		w.expire(id)
+		if w.last.Begin().checkCopiesKnown(id) == nil && w.last.soleCopies(id) == 0 && w.loseRows(id, true) {
 			w.must(w.wiped(id))
 		}
 	case n < 15:
@@ -355,7 +358,8 @@ func (w *disks) step(storage catalog.Storage, backup **State) {
 func BenchmarkFailover(b *testing.B) {
 	for _, servers := range []int{6, 100} {
 		b.Run(fmt.Sprint(servers, " servers"), func(b *testing.B) {
-			h, r := newHistory(b), rand.New(rand.NewPCG(1, 1))
+			h := newHistory(b)
+			r := rand.New(rand.NewPCG(1, 1))
 			for id := range catalog.ServerID(servers) {
 				h.servers(id)
 			}
@@ -378,13 +382,15 @@ func BenchmarkFailover(b *testing.B) {
 			var longest time.Duration
 			steps := 0
 			for b.Loop() {
-				tx, rev := full.Begin(), h.rev
+				tx := full.Begin()
+				rev := h.rev
 				var cmd catalog.Command = ExpireServers{Servers: []Expiry{lease(h, 0)}}
 				for more := true; more; cmd, steps = (StepFailover{}), steps+1 {
 					start := time.Now()
 					rev++
 					tx.Apply(rev, Envelope{Lease: 10_000}, cmd)
-					more, longest = tx.Publish().FailingOver(), max(longest, time.Since(start))
+					more = tx.Publish().FailingOver()
+					longest = max(longest, time.Since(start))
 				}
 			}
 			b.ReportMetric(float64(steps)/float64(b.N), "steps/op")
@@ -435,7 +441,8 @@ func TestFailover_ISRChangeDoesLimitedWork(t *testing.T) {
 		h.rev++ // skip the harness's checks, which are slow
 		h.tx.Apply(h.rev, h.env, catalog.CreatePartitions{Table: "d.wide", Specs: dt(batch...)})
 	}
-	h.rev, h.env.Lease = h.rev+1, h.env.Lease+10_000
+	h.rev = h.rev + 1
+	h.env.Lease = h.env.Lease + 10_000
 	h.tx.Apply(h.rev, h.env, ExpireServers{Servers: []Expiry{lease(h, 0)}})
 	h.last = h.tx.Publish()
 	cmd := catalog.AdjustISR{Server: 1, Incarnation: h.incarnation(1)}
@@ -476,7 +483,8 @@ func TestFailover_LeavesNoBucketUnsettled(t *testing.T) {
 }
 
 func runRandomCommands(t *testing.T, seed uint64) {
-	r, storage := rand.New(rand.NewPCG(seed, 2)), catalog.Storage(seed%4)
+	r := rand.New(rand.NewPCG(seed, 2))
+	storage := catalog.Storage(seed % 4)
 	h := manyPartitions(t, 6, 2, storage)
 	for i, p := range [][]catalog.Property{
 		{replication(1)}, {replication(2)}, {replication(5)}, {replication(3), {Key: catalog.PropMinISR, Value: "1"}}, {replication(3), {Key: catalog.PropMinISR, Value: "3"}},
@@ -495,7 +503,8 @@ func runRandomCommands(t *testing.T, seed uint64) {
 		h.last.eachBucket(
 			func(ref catalog.BucketRef, _ catalog.BucketState, _ []catalog.ServerID) { refs = append(refs, ref) },
 		)
-		id, ref := catalog.ServerID(r.IntN(7)), refs[r.IntN(len(refs))]
+		id := catalog.ServerID(r.IntN(7))
+		ref := refs[r.IntN(len(refs))]
 		s, replicas := h.bucket(ref)
 		register := func(c catalog.RegisterServer) { c.Storage = storage; h.try(c) }
 		switch n := r.IntN(100); {

@@ -124,7 +124,8 @@ func (h *history) partition(path, name string) *catalog.Partition {
 // unknown count is -1.
 func (h *history) counts(path string) map[string]int32 {
 	h.t.Helper()
-	t, out := h.table(path), map[string]int32{}
+	t := h.table(path)
+	out := map[string]int32{}
 	for p := range h.last.Partitions(t.ID, "") {
 		n, err := catalog.EffectiveCount(t, p)
 		if err != nil {
@@ -247,7 +248,9 @@ func (h *history) leases(ids ...catalog.ServerID) (out []catalog.Lease) {
 func (h *history) restarted(id catalog.ServerID) catalog.RegisterServer {
 	c := catalog.RegisterServer{ID: id, DirectoryID: dirOf(int(id)), Listeners: []string{"h:1"}, TTL: 10_000, Clean: true}
 	if v, ok := h.last.Server(id); ok {
-		c.DirectoryID, c.Previous, c.Storage = v.DirectoryID, v.Incarnation, v.Storage
+		c.DirectoryID = v.DirectoryID
+		c.Previous = v.Incarnation
+		c.Storage = v.Storage
 	}
 	return c
 }

@@ -119,7 +119,8 @@ func (h *hasher) snapshots(r *catalog.RemoteStorage, bucket catalog.BucketID) ui
 func (h *hasher) result(id catalog.ClientID, seq uint64, r *catalog.Result) uint64 {
 	var znodes uint64
 	for i := range r.Znodes { // without reflection, because a multi has up to 65,536 results
-		z, s := &r.Znodes[i], &r.Znodes[i].Stat
+		z := &r.Znodes[i]
+		s := &r.Znodes[i].Stat
 		znodes = hashNumbers([]uint64{
 			znodes, uint64(z.Code), xxhash.Sum64String(z.Path), uint64(s.Czxid), uint64(s.Mzxid), uint64(s.Pzxid),
 			uint64(s.CreateTime), uint64(s.UpdateTime), uint64(s.Version), uint64(s.ChildVersion), uint64(s.ACLVersion),

@@ -50,7 +50,8 @@ func TestHash_EveryField(t *testing.T) {
 		row := NewObject(k)
 		check(reflect.TypeOf(row).Elem().Name(), row, func() uint64 {
 			if r, ok := row.(*Znode); ok {
-				r.dataHash, r.access = xxhash.Sum64(r.Data), znode.NewAccess(r.ACL)
+				r.dataHash = xxhash.Sum64(r.Data)
+				r.access = znode.NewAccess(r.ACL)
 			}
 			if r, ok := row.(*Client); ok {
 				r.setParts(r.Parts, r.Reserved)

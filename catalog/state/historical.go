@@ -70,7 +70,9 @@ func (tx *Txn) recordPast(p *catalog.Partition, count int32) {
 	case p.Name == catalog.HistoricalPartition:
 		tx.s.hash -= set.pastHash
 		tx.charge(p, -set.pastSize)
-		set.past, set.pastHash, set.pastSize = tree.Map[string, int32]{}, 0, 0
+		set.past = tree.Map[string, int32]{}
+		set.pastHash = 0
+		set.pastSize = 0
 	case tree.Has(&set.byName, catalog.HistoricalPartition):
 		tx.putPast(set, catalog.PastPartition{Table: p.Table, Name: p.Name, Buckets: count})
 	}

@@ -62,7 +62,8 @@ func (s *objectSet) next(from objectID) (id objectID, ok bool) {
 			word &^= 1<<(from%64) - 1
 		}
 		if first := key*64 + objectID(bits.TrailingZeros64(word)); word != 0 && (!ok || first < id) {
-			id, ok = first, true
+			id = first
+			ok = true
 		}
 		return word != 0
 	}
@@ -134,7 +135,8 @@ func (tx *Txn) rehost(id objectID, old, p *catalog.Placement) {
 			if old.SameBucket(p, i) {
 				continue
 			}
-			was, b := old.Unpack(i, before[:0]), p.Unpack(i, after[:0])
+			was := old.Unpack(i, before[:0])
+			b := p.Unpack(i, after[:0])
 			for _, server := range b.Replicas {
 				h := tx.ownHosted(server)
 				h.count(server, &was, -1)
@@ -149,7 +151,8 @@ func (tx *Txn) rehost(id objectID, old, p *catalog.Placement) {
 		for _, server := range b.Replicas {
 			h := tx.ownHosted(server)
 			*h.objects.word(tx.s.gen, id) &^= 1 << (id % 64)
-			if h.count(server, &b, -1); h.replicas == 0 {
+			h.count(server, &b, -1)
+			if h.replicas == 0 {
 				tree.Delete(&tx.s.hosts, tx.s.gen, server)
 			}
 		}
@@ -195,7 +198,8 @@ func (c *checker) hosts() {
 		}
 		for at, more := objectID(0), true; more; at++ {
 			indexed, ok := got.objects.next(at)
-			if at, more = want.objects.next(at); at != indexed || more != ok {
+			at, more = want.objects.next(at)
+			if at != indexed || more != ok {
 				c.failf("I10: the next object of server %d is %#x in the index, but %#x in a scan", id, indexed, at)
 				break
 			}

@@ -90,7 +90,9 @@ func (im *importer) databases() *catalog.Error {
 		if err := checkLimits(d.Limits); err != nil {
 			return err
 		}
-		d.CreateRevision, d.Revision, *rowhash.Of(&d) = im.tx.rev, im.tx.rev, 0
+		d.CreateRevision = im.tx.rev
+		d.Revision = im.tx.rev
+		*rowhash.Of(&d) = 0
 		im.tx.putDatabase(nil, &d)
 	}
 	return nil
@@ -165,8 +167,12 @@ func (im *importer) checkTable(t *catalog.Table, limits catalog.Limits) (*catalo
 	if err != nil {
 		return nil, err
 	}
-	n.ID, n.CreateTime, n.UpdateTime = t.ID, t.CreateTime, t.UpdateTime
-	n.CreateRevision, n.Revision, n.Import = im.tx.rev, im.tx.rev, im.c.Import
+	n.ID = t.ID
+	n.CreateTime = t.CreateTime
+	n.UpdateTime = t.UpdateTime
+	n.CreateRevision = im.tx.rev
+	n.Revision = im.tx.rev
+	n.Import = im.c.Import
 	n.History = slices.Clone(t.History)
 	for i := range n.History {
 		n.History[i].Revision = im.tx.rev

@@ -195,7 +195,8 @@ func (im *importer) counters() *catalog.Error {
 		return nil
 	}
 	const highest = maxImportedID
-	v, cl := im.c.Counters.V, &im.tx.s.cluster
+	v := im.c.Counters.V
+	cl := &im.tx.s.cluster
 	if v.NextTable > highest || v.NextPartition > highest {
 		return rejectLimit(catalog.ErrTooLarge, highest, max(uint64(v.NextTable), uint64(v.NextPartition)),
 			"imported ID counters exceed the limit of %d", uint64(highest))
@@ -225,7 +226,8 @@ func newImportedTable(t *catalog.Table, limits catalog.Limits) (*catalog.Table, 
 		return nil, err
 	}
 	var err *catalog.Error
-	if n.Schemas, err = importedSchemas(t); err != nil {
+	n.Schemas, err = importedSchemas(t)
+	if err != nil {
 		return nil, err
 	}
 	if err := resolveKeys(n); err != nil {
@@ -234,10 +236,12 @@ func newImportedTable(t *catalog.Table, limits catalog.Limits) (*catalog.Table, 
 	if err := checkVersions(n); err != nil {
 		return nil, err
 	}
-	if n.Properties, err = sortedProperties("properties", t.Properties); err != nil {
+	n.Properties, err = sortedProperties("properties", t.Properties)
+	if err != nil {
 		return nil, err
 	}
-	if n.CustomProperties, err = sortedProperties("custom properties", t.CustomProperties); err != nil {
+	n.CustomProperties, err = sortedProperties("custom properties", t.CustomProperties)
+	if err != nil {
 		return nil, err
 	}
 	// Do not apply the other defaults, because they would restore properties that were reset in the
@@ -285,7 +289,8 @@ func importedSchemas(t *catalog.Table) ([]catalog.Schema, *catalog.Error) {
 func checkVersions(t *catalog.Table) *catalog.Error {
 	primary := setOf(t.PrimaryKey)
 	for i := 1; i < len(t.Schemas); i++ {
-		was, is := t.Schemas[i-1].Columns, t.Schemas[i].Columns
+		was := t.Schemas[i-1].Columns
+		is := t.Schemas[i].Columns
 		for j, c := range was {
 			if j < len(is) && primary[c.Name] {
 				is[j].Type = is[j].Type.NotNull()

@@ -34,7 +34,8 @@ func exported(id catalog.TableID, path string, buckets int32, edit ...func(*cata
 func rescaled(buckets int32, legacy catalog.Opt[int32]) func(*catalog.Table) {
 	return func(t *catalog.Table) {
 		t.Epoch++
-		t.Buckets, t.LegacyCount = buckets, legacy
+		t.Buckets = buckets
+		t.LegacyCount = legacy
 		t.History = append(t.History, catalog.LayoutEntry{Epoch: t.Epoch, Buckets: buckets, UpdateTime: 6})
 	}
 }
@@ -266,7 +267,8 @@ func TestImport_BadRows(t *testing.T) {
 		}, catalog.ErrBucketMaxNum, "5000"},
 		"epoch of a plain table": {func(b *catalog.ImportBatch) {
 			t := &b.Tables[0].Table
-			t.PartitionKeys, b.Partitions = nil, nil
+			t.PartitionKeys = nil
+			b.Partitions = nil
 			t.BucketKeys = []string{"a"}
 			rescaled(6, catalog.Opt[int32]{})(t)
 		}, catalog.ErrInvalidTable, "not partitioned"},

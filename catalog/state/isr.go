@@ -25,7 +25,8 @@ func (tx *Txn) adjustISR(c catalog.AdjustISR) (catalog.Result, *catalog.Error) {
 		if code == catalog.Done {
 			code = tx.checkISR(c.Server, ch, &b)
 		}
-		if r.Buckets[i] = code; code == catalog.Done {
+		r.Buckets[i] = code
+		if code == catalog.Done {
 			changeISR(&b, ch)
 			edits.set(ch.Bucket, b)
 		}
@@ -39,9 +40,11 @@ func (tx *Txn) adjustISR(c catalog.AdjustISR) (catalog.Result, *catalog.Error) {
 // too small to commit anything.
 func changeISR(b *catalog.Bucket, c *catalog.ISRChange) {
 	outside := func(id catalog.ServerID) bool { return !slices.Contains(c.ISR, id) }
-	b.Eligible, b.Suspect = filter(slices.Concat(b.Eligible, b.ISR), outside), filter(b.Suspect, outside)
+	b.Eligible = filter(slices.Concat(b.Eligible, b.ISR), outside)
+	b.Suspect = filter(b.Suspect, outside)
 	b.ISR, b.Standby, b.Yield = c.ISR, c.Standby, b.Yield && !outside(b.Replicas[0])
-	if normalize(&b.BucketState); c.Resign {
+	normalize(&b.BucketState)
+	if c.Resign {
 		promote(&b.BucketState, b.Replicas[0])
 		b.LeaderEpoch++
 	}

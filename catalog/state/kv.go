@@ -47,7 +47,9 @@ func (tx *Txn) writeKV(old *catalog.KeyValue, key string, value []byte, session 
 		UpdateTime: tx.s.cluster.Wall, Session: session,
 	}
 	if old != nil {
-		v.Key, v.Version, v.CreateRevision = old.Key, old.Version+1, old.CreateRevision
+		v.Key = old.Key
+		v.Version = old.Version + 1
+		v.CreateRevision = old.CreateRevision
 	}
 	tx.putKeyValue(old, v)
 	if session != 0 {
@@ -122,7 +124,8 @@ func (s *State) checkKeyQuota(ops []catalog.Op) *catalog.Error {
 	var bytes, ordinary int64
 	var session catalog.ClientID
 	count := func(size int64, owner catalog.ClientID) {
-		if bytes += size; owner == 0 {
+		bytes += size
+		if owner == 0 {
 			ordinary += size
 		}
 	}
@@ -193,7 +196,8 @@ func (tx *Txn) deletePrefix(c catalog.DeleteKV) (res catalog.Result, _ *catalog.
 		if !strings.HasPrefix(row.Key, c.Key) {
 			break
 		}
-		if res.More = len(rows) == MaxPrefixDeletes; res.More {
+		res.More = len(rows) == MaxPrefixDeletes
+		if res.More {
 			break
 		}
 		rows = append(rows, row)
@@ -201,7 +205,8 @@ func (tx *Txn) deletePrefix(c catalog.DeleteKV) (res catalog.Result, _ *catalog.
 	for _, row := range rows {
 		tx.deleteKeyValue(row)
 	}
-	res.Changed, res.Deleted = len(rows) > 0, int32(len(rows))
+	res.Changed = len(rows) > 0
+	res.Deleted = int32(len(rows))
 	return res, nil
 }
 
@@ -227,7 +232,8 @@ func (tx *Txn) transact(c catalog.Txn) (catalog.Result, *catalog.Error) {
 		before = new(tx.s)
 		tx.s.gen++
 		keysWork := tx.work
-		if r, err = tx.execute(commands[0]); err != nil {
+		r, err = tx.execute(commands[0])
+		if err != nil {
 			return catalog.Result{}, err
 		}
 		err = checkCombinedWork(commands[0].Kind(), tx.work-keysWork, keysWork, ops)
@@ -237,16 +243,21 @@ func (tx *Txn) transact(c catalog.Txn) (catalog.Result, *catalog.Error) {
 	}
 	if err != nil {
 		if before != nil {
-			tx.s, tx.changes, tx.event, tx.poolKnown = *before, nil, nil, false
+			tx.s = *before
+			tx.changes = nil
+			tx.event = nil
+			tx.poolKnown = false
 		}
 		return catalog.Result{}, err
 	}
 	for _, o := range ops {
 		if old, ok := tree.Get(&tx.s.kv, o.Key); !o.Delete {
-			r.Version, r.Changed = tx.writeKV(old, o.Key, o.Value, o.Session), true
+			r.Version = tx.writeKV(old, o.Key, o.Value, o.Session)
+			r.Changed = true
 		} else if ok {
 			tx.deleteKeyValue(old)
-			r.Deleted, r.Changed = r.Deleted+1, true
+			r.Deleted = r.Deleted + 1
+			r.Changed = true
 		}
 	}
 	return r, nil
@@ -309,7 +320,8 @@ func (tx *Txn) expandOps(ops []catalog.Op) ([]catalog.Op, *catalog.Error) {
 			if seen[row.Key] {
 				continue
 			}
-			if cost++; cost > catalog.MaxTxnKeys {
+			cost++
+			if cost > catalog.MaxTxnKeys {
 				return nil, rejectLimit(catalog.ErrTooLarge, catalog.MaxTxnKeys, uint64(cost),
 					"transaction exceeds the limit of %d keys with those that start with %q", catalog.MaxTxnKeys, prefix)
 			}
@@ -327,7 +339,8 @@ func (tx *Txn) compareKeys(compares []catalog.Compare) *catalog.Error {
 		if err := cmp.Or(checkKey(compares[i].Key), compareKey(&compares[i], row)); err != nil {
 			err.Row = uint64(i + 1)
 			if row != nil && err.Code == catalog.ErrVersionConflict {
-				if err.Current = uint64(row.Revision); compares[i].Version.Set {
+				err.Current = uint64(row.Revision)
+				if compares[i].Version.Set {
 					err.Current = row.Version
 				}
 			}

@@ -21,7 +21,9 @@ func TestTxn_Comparisons(t *testing.T) {
 	h.must(catalog.DeleteKV{Key: "k"})
 	second := h.must(catalog.PutKV{Key: "k", Value: []byte("v")}).Revision
 	h.must(catalog.PutKV{Key: "empty"})
-	yes, no, none := catalog.Some(true), catalog.Some(false), catalog.Some[[]byte](nil)
+	yes := catalog.Some(true)
+	no := catalog.Some(false)
+	none := catalog.Some[[]byte](nil)
 	holds := []catalog.Compare{
 		{Key: "k", Revision: catalog.Some(second), Version: catalog.Some[uint64](1), Value: catalog.Some([]byte("v"))},
 		{Key: "k", Exists: yes},
@@ -106,10 +108,12 @@ func TestTxn_TableCommandIsAtomicWithKeys(t *testing.T) {
 		{DropPartitions: catalog.Some(catalog.DropPartitions{Table: table, Specs: dt("1")})},
 		{DropTable: catalog.Some(catalog.DropTable{Table: table})},
 	} {
-		key, failing := fmt.Sprint("step", i), txn
+		key := fmt.Sprint("step", i)
+		failing := txn
 		failing.Compares = []catalog.Compare{{Key: key, Exists: catalog.Some(true)}}
 		h.mustReject(catalog.ErrVersionConflict, failing)
-		failing.Compares, failing.Ops = nil, []catalog.Op{{Key: key, Session: 99}}
+		failing.Compares = nil
+		failing.Ops = []catalog.Op{{Key: key, Session: 99}}
 		h.mustReject(catalog.ErrSessionExpired, failing)
 		failing.Ops = []catalog.Op{{Key: key, Value: make([]byte, catalog.MaxValueBytes)}}
 		h.mustReject(catalog.ErrNoSpace, failing)

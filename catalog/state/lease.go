@@ -22,7 +22,8 @@ func (tx *Txn) renewLeases(c RenewLeases) (catalog.Result, *catalog.Error) {
 			continue
 		}
 		v := *old
-		v.RenewTime, v.RenewRevision = tx.s.cluster.Lease, tx.rev
+		v.RenewTime = tx.s.cluster.Lease
+		v.RenewRevision = tx.rev
 		known := tx.poolKnown
 		tx.putServer(old, &v, true)
 		tx.poolKnown = known // a renewal does not change which servers are eligible
@@ -96,7 +97,9 @@ func (tx *Txn) expireServers(c ExpireServers) (catalog.Result, *catalog.Error) {
 			continue
 		}
 		v := *old
-		v.Live, v.ShuttingDown, v.Revision = false, false, tx.rev
+		v.Live = false
+		v.ShuttingDown = false
+		v.Revision = tx.rev
 		restartFailover(&v.Failover)
 		tx.putServer(old, &v, false)
 		gone = append(gone, e.ID)

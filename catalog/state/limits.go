@@ -59,7 +59,9 @@ func (tx *Txn) setLimits(c catalog.SetLimits) (catalog.Result, *catalog.Error) {
 			return catalog.Result{}, nil
 		}
 		n := *d
-		n.Limits, n.Revision, n.UpdateTime = l, tx.rev, tx.s.cluster.Wall
+		n.Limits = l
+		n.Revision = tx.rev
+		n.UpdateTime = tx.s.cluster.Wall
 		tx.putDatabase(d, &n)
 		return catalog.Result{Changed: true}, nil
 	}

@@ -90,7 +90,8 @@ func (tx *Txn) publishMembers() {
 			break
 		}
 		role := "participant"
-		if n++; m.Quota == 0 {
+		n++
+		if m.Quota == 0 {
 			role = "observer"
 		}
 		// Clients require a quorum port and an election port, but do not use them.

@@ -74,7 +74,8 @@ func (m *model) revoke(c catalog.Revoke) outcome {
 	if operators == 1 && p.rights[modelOperator] && !left[modelOperator] {
 		return no(catalog.ErrInvalidArgument)
 	}
-	if p.rights = left; len(left) == 0 {
+	p.rights = left
+	if len(left) == 0 {
 		delete(m.principals, c.Principal)
 	}
 	return outcome{Changed: true}

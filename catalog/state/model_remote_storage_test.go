@@ -98,7 +98,8 @@ func (m *model) commitSnapshots(c catalog.CommitSnapshots) outcome {
 			if row.ids == nil {
 				row.ids = make([][]uint64, count)
 			}
-			ids, id := row.ids[s.Bucket.Bucket], uint64(s.Snapshot.ID)
+			ids := row.ids[s.Bucket.Bucket]
+			id := uint64(s.Snapshot.ID)
 			switch {
 			case len(ids) > 0 && id < ids[len(ids)-1]:
 				code = catalog.ErrInvalidUpdateVersion

@@ -44,7 +44,8 @@ func (m *model) createPartitions(c catalog.CreatePartitions) outcome {
 		return no(code)
 	}
 	var res outcome
-	fresh, order := map[string]*modelPart{}, []string{}
+	fresh := map[string]*modelPart{}
+	order := []string{}
 	for _, s := range c.Specs {
 		v := s[0].Value
 		if badValue(v, true) {
@@ -55,7 +56,8 @@ func (m *model) createPartitions(c catalog.CreatePartitions) outcome {
 				return no(catalog.ErrPartitionAlreadyExists)
 			}
 			res.IDs = append(res.IDs, p.id)
-			res.Count, res.Epoch = t.effective(p), p.epoch
+			res.Count = t.effective(p)
+			res.Epoch = p.epoch
 			continue
 		}
 		p := &modelPart{id: m.nextPart + uint64(len(fresh)), own: t.buckets, epoch: t.epoch}
@@ -76,12 +78,15 @@ func (m *model) createPartitions(c catalog.CreatePartitions) outcome {
 		} else if p.placement, code = m.place(p.id, t.buckets, t.rf); code != catalog.Done {
 			return no(code)
 		}
-		fresh[v], order = p, append(order, v)
+		fresh[v] = p
+		order = append(order, v)
 		if uint64(len(fresh)*t.buckets*t.rf) > m.limit(db, 2) {
 			return no(catalog.ErrTooLarge)
 		}
 		res.IDs = append(res.IDs, p.id)
-		res.Count, res.Epoch, res.Changed = p.own, p.epoch, true
+		res.Count = p.own
+		res.Epoch = p.epoch
+		res.Changed = true
 	}
 	for _, v := range order {
 		t.parts[v] = fresh[v]
@@ -134,7 +139,8 @@ func (m *model) dropPartitions(c catalog.DropPartitions) outcome {
 		if !victims[v] {
 			res.IDs = append(res.IDs, p.id)
 		}
-		victims[v], res.Changed = true, true
+		victims[v] = true
+		res.Changed = true
 	}
 	for v := range victims {
 		m.deadParts[t.parts[v].id] = true
@@ -190,7 +196,8 @@ func (m *model) importBatch(c catalog.ImportBatch) outcome {
 	if c.Last {
 		for _, t := range next.tables {
 			if t.imp == key {
-				t.imp, t.rev = "", m.rev
+				t.imp = ""
+				t.rev = m.rev
 			}
 		}
 		delete(next.importing, key)
@@ -305,7 +312,9 @@ func (m *model) runOther(cmd catalog.Command) outcome {
 		var res outcome
 		for _, id := range c.Clients {
 			if x := m.clients[uint64(id)]; x != nil {
-				x.active, x.activeAt, res.Changed = m.lease, m.rev, true
+				x.active = m.lease
+				x.activeAt = m.rev
+				res.Changed = true
 			}
 		}
 		return res
@@ -417,7 +426,8 @@ func (m *model) txn(c catalog.Txn) outcome {
 	for _, o := range c.Ops {
 		switch {
 		case !o.Delete:
-			res.Version, res.Changed = m.put(o.Key, o.Value, o.Session), true
+			res.Version = m.put(o.Key, o.Value, o.Session)
+			res.Changed = true
 		case m.kv[o.Key] != nil:
 			delete(m.kv, o.Key)
 			res.Changed = true

@@ -25,7 +25,8 @@ func TestModel(t *testing.T) {
 		r := &modelRun{
 			t: t, m: newModel(), tx: New().Begin(), rnd: rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 0)),
 		}
-		r.last, r.m.leads = r.tx.Publish(), r.leads
+		r.last = r.tx.Publish()
+		r.m.leads = r.leads
 		r.m.soleCopies = func(id catalog.ServerID) int { return r.tx.View().soleCopies(id) }
 		for _, cmd := range modelPrelude() {
 			r.apply(cmd)
@@ -111,7 +112,8 @@ func (r *modelRun) apply(cmd catalog.Command) {
 	if r.executed == nil {
 		r.executed = map[catalog.Revision]catalog.Command{}
 	}
-	if r.executed[catalog.Revision(r.rev)] = cmd; res.Err() == nil { // a duplicate gets an earlier command's result
+	r.executed[catalog.Revision(r.rev)] = cmd
+	if res.Err() == nil { // a duplicate gets an earlier command's result
 		got.IDs = resultIDs(r.executed[res.Revision], &res)
 	}
 	if d := cmp.Diff(want, got); d != "" {
@@ -156,7 +158,10 @@ func (r *modelRun) followElections(now *State) {
 // envelope picks a random client, sequence number, watermark and fence. The values often represent
 // a retry or a client error.
 func (r *modelRun) envelope() {
-	r.env.Client, r.env.Sequence, r.env.Ack, r.env.Fence = 0, 0, 0, catalog.Opt[Fence]{}
+	r.env.Client = 0
+	r.env.Sequence = 0
+	r.env.Ack = 0
+	r.env.Fence = catalog.Opt[Fence]{}
 	if r.between(0, 19) == 0 {
 		r.env.Fence = catalog.Some(Fence{Incarnation: 0, Coordinator: catalog.CoordinatorEpoch(r.between(-1, 2))})
 	}
@@ -404,7 +409,8 @@ func (r *modelRun) otherCommand(kind catalog.Kind) catalog.Command {
 	case opcode.ExpireServers:
 		e := Expiry{ID: catalog.ServerID(r.between(0, 4))}
 		if v := r.m.servers[int(e.ID)]; v != nil { // the generator does not renew server leases
-			e.Incarnation, e.RenewRevision = catalog.ServerIncarnation(v.incarnation), catalog.Revision(v.incarnation)
+			e.Incarnation = catalog.ServerIncarnation(v.incarnation)
+			e.RenewRevision = catalog.Revision(v.incarnation)
 		}
 		return ExpireServers{Servers: []Expiry{e}}
 	case opcode.TagServer:

@@ -132,7 +132,9 @@ func (m *model) limit(db string, i int) uint64 {
 
 // apply executes one command with deduplication and clocks.
 func (m *model) apply(rev uint64, env Envelope, cmd catalog.Command) outcome {
-	m.rev, m.lease, m.wall = rev, max(m.lease, uint64(env.Lease)), max(m.wall, uint64(max(0, env.Wall)))
+	m.rev = rev
+	m.lease = max(m.lease, uint64(env.Lease))
+	m.wall = max(m.wall, uint64(max(0, env.Wall)))
 	if env.Client == 0 {
 		if env.Sequence+env.Ack != 0 {
 			return m.at(no(catalog.ErrInvalidArgument))
@@ -146,7 +148,9 @@ func (m *model) apply(rev uint64, env Envelope, cmd catalog.Command) outcome {
 	if env.Sequence == 0 {
 		return m.at(no(catalog.ErrInvalidArgument))
 	}
-	c.active, c.activeAt, c.watermark = m.lease, rev, max(c.watermark, env.Ack)
+	c.active = m.lease
+	c.activeAt = rev
+	c.watermark = max(c.watermark, env.Ack)
 	maps.DeleteFunc(c.results, func(seq uint64, _ outcome) bool { return seq <= c.watermark })
 	if env.Sequence <= c.watermark {
 		return m.at(no(catalog.ErrAlreadyAcknowledged))
@@ -247,7 +251,8 @@ func (m *model) setLimits(c catalog.SetLimits) outcome {
 	changed := false
 	for i, v := range set {
 		if v != 0 && to[i] != v {
-			to[i], changed = v, true
+			to[i] = v
+			changed = true
 		}
 	}
 	if changed && c.Database != "" {
@@ -282,7 +287,9 @@ func (m *model) alterDatabase(c catalog.AlterDatabase) outcome {
 	}
 	props, changed := alterMap(d.props, c.Set, c.Reset)
 	if comment := c.Comment.Or(d.comment); comment != d.comment || changed {
-		d.comment, d.props, d.rev = comment, props, m.rev
+		d.comment = comment
+		d.props = props
+		d.rev = m.rev
 		return outcome{Changed: true}
 	}
 	return outcome{}
@@ -345,9 +352,11 @@ func (m *model) place(id uint64, buckets, rf int) (string, catalog.Code) {
 		return "", catalog.ErrInvalidReplicationFactor
 	}
 	var out []string
-	start, shift := int(id%uint64(n)), int(id/uint64(n)%uint64(max(1, n-1)))
+	start := int(id % uint64(n))
+	shift := int(id / uint64(n) % uint64(max(1, n-1)))
 	for b := range buckets {
-		round, first := shift+b/n, (b+start)%n
+		round := shift + b/n
+		first := (b + start) % n
 		list := []int{ids[first]}
 		for j := 0; j < min(rf, n)-1; j++ {
 			list = append(list, ids[(first+1+(round+j)%(n-1))%n])
@@ -398,7 +407,8 @@ func (m *model) createTable(c catalog.CreateTable) outcome {
 	}
 	if !t.partitioned {
 		var code catalog.Code
-		if t.placement, code = m.place(t.id, t.buckets, t.rf); code != catalog.Done {
+		t.placement, code = m.place(t.id, t.buckets, t.rf)
+		if code != catalog.Done {
 			return no(code)
 		}
 		if uint64(t.buckets*t.rf) > m.limit(db, 2) {
@@ -424,7 +434,9 @@ func (m *model) alterTable(c catalog.AlterTable) outcome {
 	}
 	custom, changed := alterMap(t.custom, c.Set, c.Reset)
 	if comment := c.Comment.Or(t.comment); comment != t.comment || changed {
-		t.comment, t.custom, t.rev = comment, custom, m.rev
+		t.comment = comment
+		t.custom = custom
+		t.rev = m.rev
 		return outcome{IDs: []uint64{t.id}, Count: t.buckets, Epoch: t.epoch, Changed: true}
 	}
 	return outcome{}
@@ -432,7 +444,8 @@ func (m *model) alterTable(c catalog.AlterTable) outcome {
 
 func (m *model) rescale(c catalog.RescaleTable) outcome {
 	db, _, _ := strings.Cut(c.Table, ".")
-	t, n := m.tables[c.Table], int(c.Buckets)
+	t := m.tables[c.Table]
+	n := int(c.Buckets)
 	switch {
 	case t == nil || c.TableID.Set && uint64(c.TableID.V) != t.id:
 		return no(catalog.ErrTableNotExist)
@@ -458,7 +471,8 @@ func (m *model) rescale(c catalog.RescaleTable) outcome {
 		t.legacy = t.buckets
 	}
 	t.epoch++
-	t.buckets, t.rev = n, m.rev
+	t.buckets = n
+	t.rev = m.rev
 	t.layouts = append(t.layouts, fmt.Sprint(t.epoch, n))
 	return outcome{IDs: []uint64{t.id}, Count: n, Epoch: t.epoch, Changed: true}
 }

@@ -68,7 +68,9 @@ func (tx *Txn) planPartitions(t *catalog.Table, c catalog.CreatePartitions) ([]p
 		seen = make(map[string]bool, len(c.Specs))
 	}
 	place := tx.placer(limits)
-	have, fresh, bytes := tx.s.PartitionCount(t.ID), 0, int64(0)
+	have := tx.s.PartitionCount(t.ID)
+	fresh := 0
+	bytes := int64(0)
 	names := catalog.Namer{Table: t, Create: true}
 	tx.addWork(int64(16 * len(t.Schema().Columns))) // for finding the key columns
 	for _, spec := range c.Specs {
@@ -163,7 +165,9 @@ func (tx *Txn) createPlanned(t *catalog.Table, plan []planned, assignment [][]ca
 		tx.s.cluster.NextPartition++
 		tx.putPartition(nil, row)
 		addID(&r, uint64(row.ID))
-		r.BucketCount, r.LayoutEpoch, r.Changed = row.Buckets, row.Epoch, true
+		r.BucketCount = row.Buckets
+		r.LayoutEpoch = row.Epoch
+		r.Changed = true
 	}
 	return r
 }

@@ -121,7 +121,8 @@ func (e *bucketEdits) set(ref catalog.BucketRef, b catalog.Bucket) {
 func (s *State) stamp(b *catalog.Bucket) {
 	demote(&b.BucketState, b.ISR,
 		standingIf(draining, func(id catalog.ServerID) bool { return id != b.Leader && !s.alive(id) }))
-	if normalize(&b.BucketState); s.sharedStorage() {
+	normalize(&b.BucketState)
+	if s.sharedStorage() {
 		clearRecovery(&b.BucketState)
 	}
 	b.BucketEpoch++
@@ -148,13 +149,15 @@ func (tx *Txn) setPlacement(ref catalog.BucketRef, q *catalog.Placement) {
 	if ref.Partition.Set {
 		old, _ := tree.Get(&tx.s.partIDs, ref.Partition.V)
 		n := *old
-		n.Placement, n.Revision = q, tx.rev
+		n.Placement = q
+		n.Revision = tx.rev
 		tx.putPartition(old, &n)
 		return
 	}
 	old, _ := tree.Get(&tx.s.tableIDs, ref.Table)
 	n := *old
-	n.Placement, n.Revision = q, tx.rev
+	n.Placement = q
+	n.Revision = tx.rev
 	tx.putTable(old, &n)
 }
 

@@ -123,7 +123,8 @@ func TestPlacement_Even(t *testing.T) {
 			for i := range 10_000 {
 				do(catalog.CreatePartitions{Table: "d.t", Specs: dt(utoa(uint64(100_000 + i)))})
 			}
-			leaders, replicas := make([]int, 100), make([]int, 100)
+			leaders := make([]int, 100)
+			replicas := make([]int, 100)
 			tx.View().eachBucket(func(ref catalog.BucketRef, _ catalog.BucketState, list []catalog.ServerID) {
 				s, _, _ := tx.View().Bucket(ref)
 				leaders[s.Leader]++

@@ -101,7 +101,8 @@ func TestServers_AllLost(t *testing.T) {
 		t.Fatalf("bucket state after all servers were lost = %+v, want no leader and 3 eligible replicas", s)
 	}
 	h.must(h.restarted(1))
-	if s, _, _ = h.last.Bucket(partitionRef(h, "p", 0)); s.Leader != 1 {
+	s, _, _ = h.last.Bucket(partitionRef(h, "p", 0))
+	if s.Leader != 1 {
 		t.Errorf("bucket state after server 1 returned = %+v, want leader 1", s)
 	}
 }

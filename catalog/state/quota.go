@@ -280,7 +280,8 @@ func noSpace(scope string, quota, used, bytes int64) *catalog.Error {
 // applyMeasured applies a command to a new generation of the state, and discards that generation if
 // the command fails or exceeds a quota.
 func (tx *Txn) applyMeasured(cmd catalog.Command) (catalog.Result, *catalog.Error) {
-	before, grown := tx.s, map[string]bool{}
+	before := tx.s
+	grown := map[string]bool{}
 	tx.s.gen++
 	tx.grown = grown
 	res, err := commands[cmd.Kind()].apply(tx, cmd)
@@ -293,7 +294,10 @@ func (tx *Txn) applyMeasured(cmd catalog.Command) (catalog.Result, *catalog.Erro
 		err = cmp.Or(err, before.checkDatabaseQuota(database, now-was))
 	}
 	if err != nil {
-		tx.s, tx.changes, tx.event, tx.poolKnown = before, nil, nil, false
+		tx.s = before
+		tx.changes = nil
+		tx.event = nil
+		tx.poolKnown = false
 		return catalog.Result{}, err
 	}
 	return res, nil

@@ -35,7 +35,8 @@ func (s *State) LargestConsumer() (c Consumer) {
 			size += sizeOf(row)
 		} else {
 			c.keepLarger(size, "keys with the prefix %.64q", prefix)
-			prefix, size = row.Key[:end], sizeOf(row)
+			prefix = row.Key[:end]
+			size = sizeOf(row)
 		}
 	}
 	c.keepLarger(size, "keys with the prefix %.64q", prefix)
@@ -65,7 +66,8 @@ func (s *State) LargestZnodes() (c Consumer) {
 				}
 			}
 			if size > most {
-				largest, most = child.Path, size
+				largest = child.Path
+				most = size
 			}
 		}
 		if most <= c.Size/2 {

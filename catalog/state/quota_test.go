@@ -43,7 +43,8 @@ func TestQuota_AtTheLimit(t *testing.T) {
 		}},
 	} {
 		before := h.last.Hash()
-		if h.mustReject(catalog.ErrNoSpace, cmd, "the cluster uses"); h.last.Hash() != before {
+		h.mustReject(catalog.ErrNoSpace, cmd, "the cluster uses")
+		if h.last.Hash() != before {
 			t.Errorf("%s changed the state although it was rejected", cmd.Kind())
 		}
 	}
@@ -77,7 +78,8 @@ func TestQuota_UndoWithinBatch(t *testing.T) {
 		}
 		return tx.Publish()
 	}
-	got, want := run(catalog.CreateDatabase{Name: "b", Comment: strings.Repeat("x", 900)}), run(Checksum{})
+	got := run(catalog.CreateDatabase{Name: "b", Comment: strings.Repeat("x", 900)})
+	want := run(Checksum{})
 	if err := got.Check(); err != nil || got.Hash() != want.Hash() || got.Counts().Databases != 2 {
 		t.Errorf("got %d databases and Check() = %v, want a valid state with 2 databases and the expected hash",
 			got.Counts().Databases, err)
@@ -90,7 +92,8 @@ func TestQuota_OverwritesDoNotAccumulate(t *testing.T) {
 	for range 600 {
 		h.must(catalog.PutKV{Key: "k", Value: make([]byte, 50_000)})
 	}
-	if h.must(catalog.DeleteKV{Key: "k"}); h.last.Usage() != (Usage{}) {
+	h.must(catalog.DeleteKV{Key: "k"})
+	if h.last.Usage() != (Usage{}) {
 		t.Errorf("usage of an empty state = %+v, want zero", h.last.Usage())
 	}
 }
@@ -139,7 +142,8 @@ func TestQuota_UnacknowledgedResults(t *testing.T) {
 	for range 20 {
 		for env := register("greedy"); env.Sequence < catalog.ClientWindow; {
 			env.Sequence++
-			if last = apply(env, catalog.CancelWrite{}); env.Sequence == 1 && last.Rejection.Code == catalog.ErrBusy {
+			last = apply(env, catalog.CancelWrite{})
+			if env.Sequence == 1 && last.Rejection.Code == catalog.ErrBusy {
 				t.Fatal("a client's oldest outstanding sequence number was rejected")
 			}
 		}

@@ -115,7 +115,8 @@ func (s *State) checkPlanSize(r *catalog.Rebalance) *catalog.Error {
 	var work int64
 	var growth int
 	for i, m := range r.Moves {
-		if work += movesWork(r.Moves[i : i+1]); i == catalog.MaxMoves || work > stepBytes {
+		work += movesWork(r.Moves[i : i+1])
+		if i == catalog.MaxMoves || work > stepBytes {
 			return rejectLimit(catalog.ErrTooLarge, uint64(i), uint64(len(r.Moves)),
 				"rebalance %s would have %d moves, limit %d for buckets of this size", r.ID, len(r.Moves), i)
 		}
@@ -232,7 +233,8 @@ func (tx *Txn) reassign(c catalog.Reassign) (catalog.Result, *catalog.Error) {
 		StartTime: tx.s.cluster.Wall, Revision: tx.rev,
 	}
 	if old := tx.s.running(); old != nil {
-		if r, err = tx.joined(old, moves); err != nil {
+		r, err = tx.joined(old, moves)
+		if err != nil {
 			return catalog.Result{}, err
 		}
 	}
@@ -317,7 +319,8 @@ func (tx *Txn) moveBuckets(
 			n++
 		}
 		tx.moveObject(moves[:n], f)
-		if moves = moves[n:]; tx.work > work {
+		moves = moves[n:]
+		if tx.work > work {
 			break
 		}
 	}
@@ -334,8 +337,10 @@ func (tx *Txn) moveObject(moves []catalog.Move, f func(*elector, *catalog.Move, 
 		at := moves[i].Bucket.Bucket
 		old := p.Bucket(int(at))
 		b := f(&e, &moves[i], old)
-		b.LeaderEpoch, b.BucketEpoch = old.LeaderEpoch, old.BucketEpoch
-		if tx.s.stamp(&b); b.Leader != old.Leader {
+		b.LeaderEpoch = old.LeaderEpoch
+		b.BucketEpoch = old.BucketEpoch
+		tx.s.stamp(&b)
+		if b.Leader != old.Leader {
 			b.LeaderEpoch++
 		}
 		if !slices.Equal(b.Replicas, old.Replicas) {
@@ -345,7 +350,8 @@ func (tx *Txn) moveObject(moves []catalog.Move, f func(*elector, *catalog.Move, 
 	}
 	tx.setPlacement(moves[0].Bucket, p.With(edits))
 	for i, m := range moves {
-		old, now := p.Bucket(int(m.Bucket.Bucket)), edits[i].Replicas
+		old := p.Bucket(int(m.Bucket.Bucket))
+		now := edits[i].Replicas
 		tx.regained(m.Bucket, now)
 		tx.movedAway(m.Bucket, filter(old.Replicas, func(id catalog.ServerID) bool { return !slices.Contains(now, id) }))
 	}
@@ -396,7 +402,8 @@ func (tx *Txn) endPlan(r *catalog.Rebalance, status catalog.RebalanceStatus) int
 		tx.putRebalance(&n)
 		return len(back)
 	}
-	n.Status, n.Rollback = status, catalog.Opt[catalog.Rollback]{}
+	n.Status = status
+	n.Rollback = catalog.Opt[catalog.Rollback]{}
 	n.Moves = slices.Clone(r.Moves)
 	for i := range n.Moves {
 		n.Moves[i].Done = tx.s.Phase(n.Moves[i]) == catalog.MoveDone
@@ -430,7 +437,8 @@ func (s *State) planStep(r *catalog.Rebalance, now catalog.Millis) planStep {
 			case o.final:
 				next.impossible++
 			default:
-				if next.left++; o.why == "" {
+				next.left++
+				if o.why == "" {
 					inFlight++
 				}
 			}

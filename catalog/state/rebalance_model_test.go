@@ -33,7 +33,8 @@ func TestRebalance_Model(t *testing.T) {
 			for range 400 {
 				m.step(m.command())
 			}
-			started, finished = started+m.started, finished+m.finished
+			started = started + m.started
+			finished = finished + m.finished
 		})
 	}
 	if started < 100 || finished < 50 {

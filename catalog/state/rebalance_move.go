@@ -74,7 +74,8 @@ func unionReplicas(m *catalog.Move) []catalog.ServerID {
 // leader, or would lose a holder while fewer than the minimum ISR of complete replicas remain.
 func (e *elector) withReplicas(b catalog.Bucket, to []catalog.ServerID, minISR int32) (catalog.Bucket, bool) {
 	next := b
-	next.Replicas, next.MinISR = to, minISR
+	next.Replicas = to
+	next.MinISR = minISR
 	demote(&next.BucketState, b.Replicas,
 		standingIf(wiped, func(id catalog.ServerID) bool { return !slices.Contains(to, id) }))
 	// While there are suspects, any replica may have the only copy of a record.
@@ -84,7 +85,8 @@ func (e *elector) withReplicas(b catalog.Bucket, to []catalog.ServerID, minISR i
 		return b, false
 	}
 	if leader, standby, ok := electLeader(to, next.ISR, nil, e.standby, e.alive); ok {
-		next.Leader, next.Standby = leader, standby
+		next.Leader = leader
+		next.Standby = standby
 	}
 	next.Yield = false
 	normalize(&next.BucketState)
@@ -103,7 +105,8 @@ func (e *elector) afterStart(m *catalog.Move, b catalog.Bucket) catalog.Bucket {
 		b.Suspect = slices.Concat(b.Suspect,
 			filter(m.To, func(id catalog.ServerID) bool { return !slices.Contains(b.Replicas, id) }))
 	}
-	b.Replicas, b.Yield = unionReplicas(m), false
+	b.Replicas = unionReplicas(m)
+	b.Yield = false
 	if e.shared {
 		b, _ = e.settle(b, e.revision)
 	}
@@ -112,7 +115,8 @@ func (e *elector) afterStart(m *catalog.Move, b catalog.Bucket) catalog.Bucket {
 	}
 	if len(b.Replicas) == len(m.To) { // only the order changes, or some replicas are not in sync yet
 		if leader, standby, ok := electLeader(m.To, b.ISR, nil, e.standby, e.alive); ok && leader != b.Leader {
-			b.Leader, b.Standby = leader, standby
+			b.Leader = leader
+			b.Standby = standby
 		}
 	}
 	return b
@@ -273,7 +277,8 @@ func (s *State) targetObstacle(id catalog.ServerID, added, starting bool, now ca
 	v, ok := tree.Get(&s.servers, id)
 	role := ", a new replica, is "
 	if !added {
-		role, starting = ", which is needed for the minimum ISR, is ", false
+		role = ", which is needed for the minimum ISR, is "
+		starting = false
 	}
 	var o obstacle
 	switch {

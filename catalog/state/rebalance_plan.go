@@ -97,7 +97,8 @@ func newPlanner(s *State, limit int) *planner {
 		if _, ok := racks[v.Rack]; !ok {
 			racks[v.Rack] = len(racks)
 		}
-		l.rack, pinned = racks[v.Rack], pinned || v.Storage == catalog.StorageUnreplicated
+		l.rack = racks[v.Rack]
+		pinned = pinned || v.Storage == catalog.StorageUnreplicated
 		if assignable(v) {
 			p.free = append(p.free, l)
 			plain = plain || v.Rack == ""
@@ -118,13 +119,15 @@ func newPlanner(s *State, limit int) *planner {
 			if !ok {
 				continue
 			}
-			if l.replicas++; j == 0 {
+			l.replicas++
+			if j == 0 {
 				l.leaders++
 			}
 		}
 	}
 	for _, l := range p.all {
-		l.Replicas, l.Leaders = l.replicas, l.leaders
+		l.Replicas = l.replicas
+		l.Leaders = l.leaders
 	}
 	return p
 }
@@ -162,7 +165,8 @@ func (p *planner) open(b *planBucket) bool {
 		p.more = true
 		return false
 	}
-	p.changed, p.work = p.changed+1, p.work+work
+	p.changed = p.changed + 1
+	p.work = p.work + work
 	b.to = slices.Clone(b.from)
 	return true
 }
@@ -170,12 +174,14 @@ func (p *planner) open(b *planBucket) bool {
 // place puts a server at the given index in the bucket's replica list.
 func (p *planner) place(b *planBucket, slot int, l *serverLoad) {
 	if old, ok := p.servers[b.to[slot]]; ok {
-		if old.replicas--; slot == 0 {
+		old.replicas--
+		if slot == 0 {
 			old.leaders--
 		}
 	}
 	b.to[slot] = l.ID
-	if l.replicas++; slot == 0 {
+	l.replicas++
+	if slot == 0 {
 		l.leaders++
 	}
 }
@@ -212,7 +218,8 @@ func (p *planner) best(b *planBucket, slot int, ok func(*serverLoad) bool) *serv
 		}
 		c := p.rackConflicts(b, slot, l)
 		if out == nil || c < least || c == least && l.replicas < out.replicas {
-			out, least = l, c
+			out = l
+			least = c
 		}
 	}
 	return out
@@ -390,7 +397,8 @@ func (p *planner) plan() *catalog.RebalancePlan {
 	}
 	slices.SortFunc(out.Moves, func(a, b catalog.Move) int { return a.Bucket.Compare(b.Bucket) })
 	for _, l := range p.all {
-		l.ReplicasAfter, l.LeadersAfter = l.replicas, l.leaders
+		l.ReplicasAfter = l.replicas
+		l.LeadersAfter = l.leaders
 		out.Load = append(out.Load, l.ServerLoad)
 	}
 	return out

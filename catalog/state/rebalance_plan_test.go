@@ -110,7 +110,8 @@ func TestPlan_Table(t *testing.T) {
 			p := mustPlan(t, h.last, 0)
 			var replicas, leaders []int
 			for _, l := range p.Load {
-				replicas, leaders = append(replicas, l.ReplicasAfter), append(leaders, l.LeadersAfter)
+				replicas = append(replicas, l.ReplicasAfter)
+				leaders = append(leaders, l.LeadersAfter)
 			}
 			t.Logf("%d moves, %d copies, replicas %v, leaders %v", len(p.Moves), p.Copies, replicas, leaders)
 			if p.Copies != c.copies || len(p.Moves) > c.moves || p.More {
@@ -193,7 +194,8 @@ func planProperties(t *testing.T, r *rand.Rand) {
 	if len(p.Moves) > 0 {
 		h.executePlan(p)
 	}
-	replicas, leaders := map[catalog.ServerID]int{}, map[catalog.ServerID]int{}
+	replicas := map[catalog.ServerID]int{}
+	leaders := map[catalog.ServerID]int{}
 	h.last.eachBucket(func(ref catalog.BucketRef, _ catalog.BucketState, list []catalog.ServerID) {
 		if s, _, _ := h.last.Bucket(ref); s.Leader != list[0] {
 			t.Errorf("%s is led by server %d, want the first of replicas %v", ref, s.Leader, list)
@@ -203,14 +205,16 @@ func planProperties(t *testing.T, r *rand.Rand) {
 			replicas[id]++
 		}
 	})
-	low, high := 1<<30, 0
+	low := 1 << 30
+	high := 0
 	for _, l := range p.Load {
 		if l.ReplicasAfter != replicas[l.ID] || l.LeadersAfter != leaders[l.ID] {
 			t.Errorf("server %d has %d replicas and leads %d buckets, but the plan predicted %+v", l.ID,
 				replicas[l.ID], leaders[l.ID], l)
 		}
 		if l.ID != tagged {
-			low, high = min(low, l.ReplicasAfter), max(high, l.ReplicasAfter)
+			low = min(low, l.ReplicasAfter)
+			high = max(high, l.ReplicasAfter)
 		}
 	}
 	total := len(lists) * factor

@@ -191,7 +191,8 @@ func TestRebalance_StepCompletesCopyingAndWaitingMoves(t *testing.T) {
 	h.must(c)
 	from := ids(0, 1, 2)
 	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("p"), Assignment: [][]catalog.ServerID{from, from}})
-	waiting, copying := partitionRef(h, "p", 0), partitionRef(h, "p", 1)
+	waiting := partitionRef(h, "p", 0)
+	copying := partitionRef(h, "p", 1)
 	h.inSync(waiting, 0, 2) // both moves wait for server 1 as long as it is live
 	h.inSync(copying, 0, 2)
 	h.must(catalog.StartRebalance{ID: "r", Moves: []catalog.Move{
@@ -214,7 +215,8 @@ func TestReassign_Rejections(t *testing.T) {
 	h.must(catalog.TagServer{IDs: ids(5), Tag: catalog.TemporaryOffline})
 	h.editServer(3, func(v *catalog.Server) { v.Live = false })
 	far, wrong := ref, ref
-	far.Bucket, wrong.Table = 1, 77
+	far.Bucket = 1
+	wrong.Table = 77
 	move := func(to ...catalog.ServerID) []catalog.Move {
 		return []catalog.Move{{Bucket: ref, From: ids(0, 1), To: to}}
 	}

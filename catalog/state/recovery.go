@@ -36,7 +36,8 @@ func (tx *Txn) reportLogs(c catalog.ReportLogs) (catalog.Result, *catalog.Error)
 		if code == catalog.Done {
 			code = tx.checkReport(c.Server, &l, &b)
 		}
-		if r.Buckets[i] = code; code != catalog.Done {
+		r.Buckets[i] = code
+		if code != catalog.Done {
 			continue
 		}
 		e := tx.s.elector(l.Bucket.Table)

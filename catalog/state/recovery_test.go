@@ -36,7 +36,8 @@ func (h *history) crashed(id catalog.ServerID) catalog.RegisterServer {
 // wiped returns the registration of a server that returns with an empty directory.
 func (h *history) wiped(id catalog.ServerID) catalog.RegisterServer {
 	c := h.crashed(id)
-	c.DirectoryID, c.Previous = "new"+utoa(uint64(h.rev)), 0
+	c.DirectoryID = "new" + utoa(uint64(h.rev))
+	c.Previous = 0
 	return c
 }
 
@@ -206,11 +207,14 @@ func TestReportLogs_Rejections(t *testing.T) {
 		cmd  catalog.ReportLogs
 		want catalog.Code
 	}{
-		"not a replica":     {h.logOf(ref, 3, 1), catalog.ErrUnknownTableOrBucket},
-		"unknown bucket":    {edited(func(l *catalog.LogReport) { l.Bucket.Bucket = 1 }), catalog.ErrUnknownTableOrBucket},
-		"old epoch":         {edited(func(l *catalog.LogReport) { l.LeaderEpoch-- }), catalog.ErrFencedLeaderEpoch},
-		"future record":     {edited(func(l *catalog.LogReport) { l.LastEpoch = 99 }), catalog.ErrInvalidCoordinator},
-		"future assignment": {edited(func(l *catalog.LogReport) { l.AssignmentEpoch, l.Replicas = 99, ids(1) }), catalog.ErrInvalidCoordinator},
+		"not a replica":  {h.logOf(ref, 3, 1), catalog.ErrUnknownTableOrBucket},
+		"unknown bucket": {edited(func(l *catalog.LogReport) { l.Bucket.Bucket = 1 }), catalog.ErrUnknownTableOrBucket},
+		"old epoch":      {edited(func(l *catalog.LogReport) { l.LeaderEpoch-- }), catalog.ErrFencedLeaderEpoch},
+		"future record":  {edited(func(l *catalog.LogReport) { l.LastEpoch = 99 }), catalog.ErrInvalidCoordinator},
+		"future assignment": {edited(func(l *catalog.LogReport) {
+			l.AssignmentEpoch = 99
+			l.Replicas = ids(1)
+		}), catalog.ErrInvalidCoordinator},
 	} {
 		if res := h.unchanged(c.cmd); res.Buckets[0] != c.want {
 			t.Errorf("%s: code = %v, want %v", name, res.Buckets[0], c.want)
@@ -218,7 +222,10 @@ func TestReportLogs_Rejections(t *testing.T) {
 	}
 	h.mustReject(catalog.ErrInvalidArgument, edited(func(l *catalog.LogReport) { l.End = -1 }), "end offset -1")
 	h.mustReject(catalog.ErrInvalidArgument,
-		edited(func(l *catalog.LogReport) { l.AssignmentEpoch, l.Replicas = 1, ids(1, 1) }), "[1 1]")
+		edited(func(l *catalog.LogReport) {
+			l.AssignmentEpoch = 1
+			l.Replicas = ids(1, 1)
+		}), "[1 1]")
 	old := h.logOf(ref, 1, 1)
 	h.must(h.crashed(1))
 	h.mustReject(catalog.ErrFenced, old)
@@ -298,7 +305,8 @@ func TestRestore_DistrustsSnapshotISR(t *testing.T) {
 		h.mustReject(catalog.ErrRebalanceFailure, catalog.Reassign{Moves: []catalog.Move{{Bucket: ref, To: ids(0, 2)}}},
 			"since the restore")
 		h.must(h.restarted(1))
-		if h.report(ref, 1, 8); h.partition("d.t", "p").Placement.Bucket(0).Leader != 1 {
+		h.report(ref, 1, 8)
+		if h.partition("d.t", "p").Placement.Bucket(0).Leader != 1 {
 			t.Errorf("%s: the replica with the longest log does not lead", name)
 		}
 	}
@@ -309,7 +317,8 @@ func TestRestore_FollowsLaterMoves(t *testing.T) {
 	h := elsewhere(t, old.last)
 	h.must(h.restarted(0))
 	moved := h.logOf(ref, 0, 0)
-	moved.Logs[0].AssignmentEpoch, moved.Logs[0].Replicas = 4, ids(3, 4, 5)
+	moved.Logs[0].AssignmentEpoch = 4
+	moved.Logs[0].Replicas = ids(3, 4, 5)
 	h.must(moved)
 	for _, id := range ids(3, 4) { // these servers joined the old cluster after the snapshot
 		c := h.restarted(id)
@@ -437,7 +446,9 @@ func TestMinISR_GrowsWithTheBucket(t *testing.T) {
 	h.must(plainTable("d.one", 1, replication(1)))
 	ref := catalog.BucketRef{Table: h.table("d.one").ID}
 	_, from := h.bucket(ref)
-	a, b, c := from[0], (from[0]+1)%3, (from[0]+2)%3
+	a := from[0]
+	b := (from[0] + 1) % 3
+	c := (from[0] + 2) % 3
 	h.must(catalog.Reassign{Moves: []catalog.Move{{Bucket: ref, To: ids(a, b, c)}}})
 	h.inSync(ref, a, b)
 	h.must(h.restarted(a))
@@ -468,7 +479,8 @@ func TestRestore_DoesNotReviveAbandonedServer(t *testing.T) {
 		backup := h.last
 		h.expire(0)
 		h.must(catalog.UnregisterServer{ID: 0, Abandon: true})
-		if h.expire(1, 2); restore {
+		h.expire(1, 2)
+		if restore {
 			h.restoreInto(backup)
 		}
 		for _, id := range ids(1, 2) {

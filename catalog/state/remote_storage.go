@@ -133,7 +133,8 @@ func (tx *Txn) putSnapshots(edits snapshotEdits) *catalog.Error {
 	for i := 0; i < len(refs); {
 		first := refs[i]
 		old, n := tx.s.editStored(first.Table, first.Partition)
-		if n.Snapshots = slices.Clone(n.Snapshots); n.Snapshots == nil {
+		n.Snapshots = slices.Clone(n.Snapshots)
+		if n.Snapshots == nil {
 			p, _ := tx.s.bucket(first)
 			if err := tx.s.checkQuota(tx.s.databaseOf(n), sliceBytes*int64(p.Len())); err != nil {
 				return err
@@ -227,7 +228,8 @@ func (s *State) checkLakeOffsets(t *catalog.Table, offsets []catalog.LakeOffsets
 				"lake offsets list partition %d after %d, want ascending IDs", o.Partition.V, offsets[i-1].Partition.V)
 		}
 		var err *catalog.Error
-		if counts[i], err = s.countOf(t, o.Partition); err != nil {
+		counts[i], err = s.countOf(t, o.Partition)
+		if err != nil {
 			return nil, err
 		}
 		for j, b := range o.Buckets {

@@ -35,12 +35,15 @@ func (tx *Txn) rescaleTable(c catalog.RescaleTable) (catalog.Result, *catalog.Er
 		n.LegacyCount = catalog.Some(t.Buckets)
 	}
 	n.Epoch++
-	n.Buckets, n.Revision, n.UpdateTime = c.Buckets, tx.rev, tx.s.cluster.Wall
+	n.Buckets = c.Buckets
+	n.Revision = tx.rev
+	n.UpdateTime = tx.s.cluster.Wall
 	n.History = tx.appendHistory(t, catalog.LayoutEntry{
 		Epoch: n.Epoch, Buckets: n.Buckets, Revision: tx.rev, UpdateTime: n.UpdateTime,
 	})
 	tx.putTable(t, &n)
-	r.LayoutEpoch, r.Changed = n.Epoch, true
+	r.LayoutEpoch = n.Epoch
+	r.Changed = true
 	return r, nil
 }
 

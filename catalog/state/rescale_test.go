@@ -115,9 +115,10 @@ func TestRescale_Rejections(t *testing.T) {
 func TestRescale_FixedCountLakeFormats(t *testing.T) {
 	h := newHistory(t)
 	h.must(catalog.CreateDatabase{Name: "d"})
-	on, off := []catalog.Property{
+	on := []catalog.Property{
 		{Key: catalog.PropLakeEnabled, Value: "true"},
-	}, []catalog.Property{
+	}
+	off := []catalog.Property{
 		{Key: catalog.PropLakeEnabled, Value: "false"},
 	}
 	for _, format := range []string{"iceberg", "hudi", "lance", "Iceberg"} {
@@ -226,7 +227,8 @@ func TestRescale_Retries(t *testing.T) {
 	h := newHistory(t)
 	h.orders(2)
 	client := h.firstID(catalog.RegisterClient{})
-	h.env.Client, h.env.Sequence = catalog.ClientID(client), 1
+	h.env.Client = catalog.ClientID(client)
+	h.env.Sequence = 1
 	first := h.must(catalog.RescaleTable{Table: "shop.orders", Buckets: 4})
 	for range 9 {
 		if d := cmp.Diff(first, h.must(catalog.RescaleTable{Table: "shop.orders", Buckets: 4})); d != "" {

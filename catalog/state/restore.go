@@ -53,7 +53,8 @@ func (s *State) Restorable() *State {
 		tx.deleteMember(m)
 	}
 	// Without its sessions, an active import is incomplete. Its times and its token belong to the old state.
-	if tx.s.cluster.Import = (znode.Import{}); s.cluster.Import.Active() {
+	tx.s.cluster.Import = (znode.Import{})
+	if s.cluster.Import.Active() {
 		tx.s.cluster.Import = znode.Import{Phase: znode.Mirroring, Source: s.cluster.Import.Source, Digest: tx.s.scanDigest()}
 	}
 	return tx.Publish()
@@ -75,7 +76,8 @@ func (s *State) RestoreParts(maxBytes int) ([]RestorePart, error) {
 	for row := range s.Rows() {
 		start := len(buf)
 		var err error
-		if buf, err = codec.Append(append(buf, byte(row.Object())), row); err != nil {
+		buf, err = codec.Append(append(buf, byte(row.Object())), row)
+		if err != nil {
 			return nil, fmt.Errorf("encode %s row: %w", row.Object(), err)
 		}
 		if len(buf) > maxBytes {
@@ -163,7 +165,8 @@ func (tx *Txn) restorePart(c RestorePart) (catalog.Result, *catalog.Error) {
 		for data := slices.Concat(next.Pieces...); len(data) > 0; next.Rows++ {
 			row := NewObject(catalog.ObjectKind(data[0]))
 			var err error
-			if data, err = codec.Decode(data[1:], row); err != nil {
+			data, err = codec.Decode(data[1:], row)
+			if err != nil {
 				return catalog.Result{}, reject(catalog.ErrCorruptMessage, "restore part %d: cannot decode row %d", c.Number,
 					next.Rows)
 			}
@@ -176,7 +179,8 @@ func (tx *Txn) restorePart(c RestorePart) (catalog.Result, *catalog.Error) {
 		next.Pieces = nil
 	}
 	// Tablet servers and some znodes may exceed the quota, so a backup of a full cluster contains them.
-	u, quota := &l.tx.s.usage, tx.s.Quota()
+	u := &l.tx.s.usage
+	quota := tx.s.Quota()
 	excess := min(u.pools[serverReserve].total, reserveFor(quota)) + min(u.Znodes, quota/minTenantFraction)
 	if size := u.Data; quota > 0 && size-excess > quota {
 		return catalog.Result{}, rejectLimit(catalog.ErrNoSpace, uint64(quota), uint64(size),
@@ -221,7 +225,8 @@ func (tx *Txn) commitRestore(c CommitRestore) (catalog.Result, *catalog.Error) {
 	if e != nil {
 		return catalog.Result{}, e
 	}
-	now, from := &tx.s.cluster, &r.State.cluster
+	now := &tx.s.cluster
+	from := &r.State.cluster
 	switch number := max(now.Incarnation.Number, from.Incarnation.Number); {
 	case r.Received != c.Parts:
 		return catalog.Result{}, conflict(uint64(r.Received), "received only %d of %d parts", r.Received, c.Parts)
@@ -249,9 +254,14 @@ func (tx *Txn) commitRestore(c CommitRestore) (catalog.Result, *catalog.Error) {
 	n.keepRenewals(&tx.s)
 	n.keepPrincipals(&tx.s)
 	cl := &n.s.cluster
-	cl.ID, cl.Incarnation, cl.Level, cl.MemberSettings = now.ID, c.Incarnation, now.Level, now.MemberSettings
-	cl.Term, cl.Leader = now.Term, now.Leader
-	cl.NextClient, cl.ZxidOffset = now.NextClient, max(from.ZxidOffset, now.ZxidOffset)
+	cl.ID = now.ID
+	cl.Incarnation = c.Incarnation
+	cl.Level = now.Level
+	cl.MemberSettings = now.MemberSettings
+	cl.Term = now.Term
+	cl.Leader = now.Leader
+	cl.NextClient = now.NextClient
+	cl.ZxidOffset = max(from.ZxidOffset, now.ZxidOffset)
 	cl.SessionGrace, cl.ServerGrace = tx.s.graceAfterRestore(from, c.Grace)
 	cl.Clocks = now.Clocks
 	cl.Limits.Bytes = now.Limits.Bytes // keep the quota, which depends on the memory of this cluster's nodes
@@ -259,7 +269,9 @@ func (tx *Txn) commitRestore(c CommitRestore) (catalog.Result, *catalog.Error) {
 	cl.RestoreHold = cl.HeldUntil
 	n.publishMembers() // the snapshot may list the addresses of another cluster
 	before := tx.clusterRow()
-	tx.s, tx.rev, tx.poolKnown = n.s, n.rev, false
+	tx.s = n.s
+	tx.rev = n.rev
+	tx.poolKnown = false
 	tx.change(before, tx.clusterRow())
 	return catalog.Result{Changed: true, Coordinator: max(cl.Coordinator, 0)}, nil
 }

@@ -51,7 +51,8 @@ func bumpBetween(from, to catalog.Incarnation) restoreBump {
 // bumpCounters raises the restored ID counters by the amounts in b. No counter ends up lower than
 // it was in the replaced state.
 func (tx *Txn) bumpCounters(replaced *State, b restoreBump) {
-	to, was := &tx.s.cluster, &replaced.cluster
+	to := &tx.s.cluster
+	was := &replaced.cluster
 	to.NextTable = max(to.NextTable+catalog.TableID(b.ids), was.NextTable)
 	to.NextPartition = max(to.NextPartition+catalog.PartitionID(b.ids), was.NextPartition)
 	to.CounterFloor = max(to.CounterFloor+b.counters, was.CounterFloor)

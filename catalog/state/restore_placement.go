@@ -16,7 +16,8 @@ import (
 // Every server expires, and every bucket loses its leader and gets epochs that were not used
 // before.
 func (tx *Txn) restorePlacements(replaced *State, b restoreBump) {
-	snapshot, cl := tx.Publish(), &tx.s.cluster
+	snapshot := tx.Publish()
+	cl := &tx.s.cluster
 	current := replaced
 	if was := &replaced.cluster; was.ID != cl.ID || was.Incarnation.Compare(cl.Incarnation) < 0 ||
 		tree.Len(&snapshot.servers) > 0 && snapshot.sharedStorage() != replaced.sharedStorage() {
@@ -38,10 +39,13 @@ func (tx *Txn) restorePlacements(replaced *State, b restoreBump) {
 	for v := range servers.Servers() {
 		if servers.registered(v.ID) { // settling the buckets completes the removal of an abandoned server
 			row := *v
-			row.Live, row.ShuttingDown, row.Failover = false, false, catalog.Failover{}
+			row.Live = false
+			row.ShuttingDown = false
+			row.Failover = catalog.Failover{}
 			row.Revision = tx.rev
 			if v.RenewRevision <= v.Failover.Registered { // the incarnation has not served
-				row.Failover.Served, row.RenewRevision = v.Failover.Served, 0
+				row.Failover.Served = v.Failover.Served
+				row.RenewRevision = 0
 			}
 			tx.putServer(nil, &row, true)
 		}
@@ -60,7 +64,8 @@ func (tx *Txn) keepRenewals(replaced *State) {
 		row.RenewTime = replaced.cluster.Lease
 		now, ok := tree.Get(&replaced.servers, v.ID)
 		if ok && now.Incarnation == v.Incarnation && now.RenewRevision > now.Failover.Registered && v.RenewRevision == 0 {
-			row.Failover.Served, row.RenewRevision = 0, now.RenewRevision
+			row.Failover.Served = 0
+			row.RenewRevision = now.RenewRevision
 		}
 		tx.putServer(v, &row, true)
 	}
@@ -120,7 +125,8 @@ func (r *placementRestorer) kept(ref catalog.BucketRef) bool {
 func (r *placementRestorer) placement(
 	from *State, table catalog.TableID, p *catalog.Placement, since catalog.Revision,
 ) *catalog.Placement {
-	e, cl := from.elector(table), &r.tx.s.cluster
+	e := from.elector(table)
+	cl := &r.tx.s.cluster
 	if from.FailingOver() {
 		p = r.tx.settled(&e, p, since)
 	}
@@ -128,7 +134,8 @@ func (r *placementRestorer) placement(
 	q.Pack(p.Len(), func(i int) catalog.Bucket {
 		b := p.Bucket(i)
 		demote(&b.BucketState, b.Replicas, func(catalog.ServerID) standing { return absent })
-		b.Yield, b.CoordinatorEpoch = false, cl.Coordinator
+		b.Yield = false
+		b.CoordinatorEpoch = cl.Coordinator
 		if from == r.current {
 			b.LeaderEpoch = max(b.LeaderEpoch, catalog.LeaderEpoch(cl.EpochFloor))
 			b.BucketEpoch = max(b.BucketEpoch, catalog.BucketEpoch(cl.EpochFloor))
@@ -175,7 +182,10 @@ func (r *placementRestorer) distrust(b *catalog.Bucket) {
 	if !b.Ready { // the bucket may have restarted on any replica since
 		suspects = b.Replicas
 	}
-	b.Ready, b.Eligible, b.Suspect, b.Recovery = true, nil, suspects, catalog.RecoverRestored
+	b.Ready = true
+	b.Eligible = nil
+	b.Suspect = suspects
+	b.Recovery = catalog.RecoverRestored
 }
 
 // moves replaces the rebalance and the pending deletions of moved replicas with the current ones.

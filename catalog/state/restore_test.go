@@ -210,7 +210,8 @@ func TestRestore_GracePeriod(t *testing.T) {
 			grantedAfter := func(wait catalog.Millis, cmds ...catalog.Command) {
 				t.Helper()
 				for _, cmd := range cmds {
-					if h.env.Lease = start + wait - 1; wait > 0 &&
+					h.env.Lease = start + wait - 1
+					if wait > 0 &&
 						h.mustReject(catalog.ErrGracePeriod, cmd, "1ms").Rejection.RetryAfter != 1 {
 						t.Errorf("the rejection of %s does not report the remaining grace period", cmd.Kind())
 					}

@@ -85,6 +85,7 @@ func (tx *Txn) loadPast(r *catalog.PastPartition) {
 
 func (tx *Txn) loadZnode(r *Znode) {
 	r.setData(r.Data, r.NullData)
-	r.access, r.key = znode.NewAccess(r.ACL), ""
+	r.access = znode.NewAccess(r.ACL)
+	r.key = ""
 	tx.putZnode(nil, r)
 }

@@ -52,7 +52,8 @@ func (tx *Txn) registerServer(c catalog.RegisterServer) (catalog.Result, *catalo
 	}
 	growth := sizeOf(v)
 	if old != nil {
-		v.Tag, v.Failover = old.Tag, old.Failover
+		v.Tag = old.Tag
+		v.Failover = old.Failover
 		growth -= max(sizeOf(old), ordinaryServerBytes)
 	}
 	if err := tx.s.orReserve(tx.s.checkQuota("", growth), serverReserve, v.Owner, growth); err != nil {
@@ -62,7 +63,8 @@ func (tx *Txn) registerServer(c catalog.RegisterServer) (catalog.Result, *catalo
 	if old != nil && old.RenewRevision > f.Registered {
 		f.Served = old.Incarnation
 	}
-	switch f.Registered = tx.rev; {
+	f.Registered = tx.rev
+	switch {
 	case old == nil:
 	case old.DirectoryID != c.DirectoryID:
 		f.Wiped = tx.rev
@@ -82,7 +84,9 @@ func (tx *Txn) registerServer(c catalog.RegisterServer) (catalog.Result, *catalo
 // server's current record, or nil.
 func (tx *Txn) checkStorage(c catalog.RegisterServer, old *catalog.Server) *catalog.Error {
 	s := &tx.s
-	cl, shared, hosts := &s.cluster, c.Storage == catalog.StorageShared, s.hostedBy(c.ID).replicas > 0
+	cl := &s.cluster
+	shared := c.Storage == catalog.StorageShared
+	hosts := s.hostedBy(c.ID).replicas > 0
 	if shared != s.sharedStorage() && (tree.Len(&s.servers) > 1 || tree.Len(&s.servers) == 1 && (old == nil || hosts)) {
 		names := map[bool]string{false: "local", true: "shared"}
 		return reject(catalog.ErrInvalidArgument,
@@ -152,7 +156,8 @@ func checkListener(l string) *catalog.Error {
 		addr = rest
 	}
 	i := strings.LastIndexByte(addr, ':')
-	host, port := addr[:max(i, 0)], addr[i+1:]
+	host := addr[:max(i, 0)]
+	port := addr[i+1:]
 	if strings.Contains(host, ":") && (host[0] != '[' || host[len(host)-1] != ']') {
 		host = "" // an IPv6 address needs brackets
 	}
@@ -190,7 +195,8 @@ func (tx *Txn) unregisterServer(c catalog.UnregisterServer) (catalog.Result, *ca
 	if err := tx.checkCopiesKnown(c.ID); err != nil {
 		return catalog.Result{}, err
 	}
-	lost, row := tx.s.soleCopies(c.ID), *v
+	lost := tx.s.soleCopies(c.ID)
+	row := *v
 	row.Failover.Abandoned = tx.rev
 	restartFailover(&row.Failover)
 	tx.putServer(old, &row, ok)
@@ -268,7 +274,8 @@ func (tx *Txn) tagServer(c catalog.TagServer) (catalog.Result, *catalog.Error) {
 	for _, id := range c.IDs {
 		old, _ := tree.Get(&tx.s.servers, id)
 		v := *old
-		if v.Tag = c.Tag; c.Remove {
+		v.Tag = c.Tag
+		if c.Remove {
 			v.Tag = catalog.NoTag
 		}
 		if v.Tag != old.Tag {

@@ -62,7 +62,8 @@ func TestSession_CloseDeletesKeys(t *testing.T) {
 // A key belongs to the session specified by its last write.
 func TestSession_LastWriteDecides(t *testing.T) {
 	h := newHistory(t)
-	a, b := h.client(), h.client()
+	a := h.client()
+	b := h.client()
 	for _, session := range []catalog.ClientID{a, a, b, 0, b} {
 		h.must(catalog.PutKV{Key: "k", Session: session})
 		if v, _ := h.last.KeyValue("k"); v.Session != session {
@@ -126,7 +127,8 @@ func TestSession_Limits(t *testing.T) {
 // enough that there is always another client to evict.
 func TestSession_MaxSessions(t *testing.T) {
 	tx := New().Begin()
-	rev, account := catalog.Revision(0), "greedy"
+	rev := catalog.Revision(0)
+	account := "greedy"
 	apply := func(cmd catalog.Command) catalog.Result {
 		rev++
 		r, _ := tx.Apply(rev, Envelope{Account: account}, cmd)

@@ -170,7 +170,8 @@ func (s *State) checkBulk(account string, bytes int64) *catalog.Error {
 // three quarters are in use. A description names the account that uses the most.
 func (s *State) Shortages() (out []string) {
 	for p, what := range poolNames {
-		u, free := &s.usage.pools[p], s.free(pool(p))
+		u := &s.usage.pools[p]
+		free := s.free(pool(p))
 		if u.total <= 3*free {
 			continue
 		}
@@ -178,7 +179,8 @@ func (s *State) Shortages() (out []string) {
 		var most int64
 		for account, n := range tree.All(&u.accounts) {
 			if n > most {
-				largest, most = account, n
+				largest = account
+				most = n
 			}
 		}
 		out = append(out, fmt.Sprintf("%d of %d %s are in use, %d of them by %s", u.total, u.total+free, what, most,

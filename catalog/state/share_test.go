@@ -205,7 +205,8 @@ func TestAttachSession_HostGetsOnlyItsShare(t *testing.T) {
 		b.session(fmt.Sprint("host", i%3))
 	}
 	resume := attachAs("hog")
-	if resume.ID = 1; b.do("", resume).Rejection.Code != catalog.Done {
+	resume.ID = 1
+	if b.do("", resume).Rejection.Code != catalog.Done {
 		t.Error("a host at its limit cannot resume a session")
 	}
 	if got := b.s.Shortages(); len(got) != 1 || !strings.Contains(got[0], "16000 of them by hog") {
@@ -245,7 +246,8 @@ func TestWriteZnodesPart_LargeWritesTakeTurns(t *testing.T) {
 				continue
 			}
 			if res := b.send(catalog.ClientID(i+1), parts[0]); res.Rejection.Code == catalog.Done && res.FailedOp == 0 {
-				pending[i], progress = parts[1:], true
+				pending[i] = parts[1:]
+				progress = true
 			} else if res.Rejection.Code != catalog.ErrBusy {
 				t.Fatalf("part %d of host %d: %+v", parts[0].Number, i, res)
 			}
@@ -287,7 +289,8 @@ func TestWriteZnodes_UnacknowledgedResultsLeaveRoom(t *testing.T) {
 func TestExpireZnodes_GarbageNeverFillsTheQuota(t *testing.T) {
 	testkit.FullOnly(t)
 	b := newBulkState(t, 64<<20)
-	id, expire := b.session("app"), ExpireZnodes{ContainerRetention: 86_400_000}
+	id := b.session("app")
+	expire := ExpireZnodes{ContainerRetention: 86_400_000}
 	const cycles = 20_000
 	name := func(i int) string { return fmt.Sprintf("/%02000d", i) } // in total, twice the quota
 	for i := range cycles {
@@ -353,7 +356,8 @@ func TestWriteZnodes_ACLWorkDoesNotGrowWithOperations(t *testing.T) {
 	}
 	b := newBulkState(t, 64<<20)
 	id := b.session("app")
-	same, distinct := WriteZnodes{Identities: ids}, WriteZnodes{Identities: ids}
+	same := WriteZnodes{Identities: ids}
+	distinct := WriteZnodes{Identities: ids}
 	for i := range znode.Permissions(2000) {
 		same.Ops = append(same.Ops, createOp("/a", znode.ModePersistent, auth(znode.PermAll)), deleteOp("/a"))
 		distinct.Ops = append(distinct.Ops, createOp("/a", znode.ModePersistent, auth(i<<5)), deleteOp("/a"))
@@ -371,7 +375,8 @@ func TestWriteZnodes_ACLWorkDoesNotGrowWithOperations(t *testing.T) {
 // than the other half.
 func TestExpireZnodes_GarbageMakesRoomForLargeWrite(t *testing.T) {
 	b := newBulkState(t, 4<<20)
-	id, expire := b.session("app"), ExpireZnodes{ContainerRetention: 86_400_000}
+	id := b.session("app")
+	expire := ExpireZnodes{ContainerRetention: 86_400_000}
 	for i := range 5000 {
 		path := fmt.Sprintf("/%06d", i)
 		b.write(id, createOp(path, znode.ModeContainer), createOp(path+"/lock", znode.ModeEphemeral), deleteOp(path+"/lock"))

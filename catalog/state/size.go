@@ -56,7 +56,8 @@ func EventSize(e *catalog.Event) int64 {
 		if z.Access == nil || z.Access == last {
 			continue
 		}
-		if last = z.Access; !seen[z.Access] {
+		last = z.Access
+		if !seen[z.Access] {
 			if seen == nil {
 				seen = map[*znode.Access]bool{}
 			}

@@ -130,8 +130,10 @@ func compareWithHeap(t *testing.T, name string, build func() (value any, account
 	for range 3 { // the goroutines of earlier tests may still allocate
 		before := liveHeap()
 		value, size := build()
-		heap, accounted = liveHeap()-before, size
-		if runtime.KeepAlive(value); heap <= accounted*3/2+slack {
+		heap = liveHeap() - before
+		accounted = size
+		runtime.KeepAlive(value)
+		if heap <= accounted*3/2+slack {
 			return
 		}
 	}
@@ -146,7 +148,8 @@ func TestSize_CoversEveryFieldOfEveryRow(t *testing.T) {
 		}
 		variants(t, NewObject(k), func(name string, n int, row func(int) catalog.Object) {
 			compareWithHeap(t, name, func() (any, int64) {
-				l, size := NewLoader(), int64(0)
+				l := NewLoader()
+				size := int64(0)
 				for i := range n {
 					o := row(i)
 					l.Add(o)
@@ -158,13 +161,16 @@ func TestSize_CoversEveryFieldOfEveryRow(t *testing.T) {
 				return
 			}
 			compareWithHeap(t, "a history of changes to "+name, func() (any, int64) {
-				events, size, last := make([]*catalog.Event, n), int64(0), catalog.Object(nil)
+				events := make([]*catalog.Event, n)
+				size := int64(0)
+				last := catalog.Object(nil)
 				for i := range events {
 					var next catalog.Object
 					if i%3 != 2 { // create, update and delete
 						next = row(i)
 					}
-					events[i], last = &catalog.Event{Changes: []catalog.Change{{Before: last, After: next}}}, next
+					events[i] = &catalog.Event{Changes: []catalog.Change{{Before: last, After: next}}}
+					last = next
 					size += EventSize(events[i])
 				}
 				return events, size

@@ -64,7 +64,8 @@ func (tx *Txn) alterTable(c catalog.AlterTable) (catalog.Result, *catalog.Error)
 	if err != nil {
 		return catalog.Result{}, err
 	}
-	n.Revision, n.UpdateTime = tx.rev, tx.s.cluster.Wall
+	n.Revision = tx.rev
+	n.UpdateTime = tx.s.cluster.Wall
 	tx.putTable(t, &n)
 	tx.createHistorical(historical)
 	return catalog.Result{

@@ -37,7 +37,10 @@ func (tx *Txn) createTable(c catalog.CreateTable) (catalog.Result, *catalog.Erro
 	}
 	cl := &tx.s.cluster
 	t.ID = cl.NextTable
-	t.CreateTime, t.UpdateTime, t.CreateRevision, t.Revision = cl.Wall, cl.Wall, tx.rev, tx.rev
+	t.CreateTime = cl.Wall
+	t.UpdateTime = cl.Wall
+	t.CreateRevision = tx.rev
+	t.Revision = tx.rev
 	t.History = []catalog.LayoutEntry{{Epoch: 0, Buckets: t.Buckets, Revision: tx.rev, UpdateTime: cl.Wall}}
 	if !t.Partitioned() {
 		p := tx.placer(limits)
@@ -81,15 +84,18 @@ func newTable(c catalog.CreateTable, limits catalog.Limits) (*catalog.Table, *ca
 	}
 	t.Schemas = []catalog.Schema{{ID: 1, Columns: columns}}
 	t.NextColumn = catalog.ColumnID(len(columns))
-	t.PrimaryKey, t.PartitionKeys, t.BucketKeys = slices.Clone(c.PrimaryKey), slices.Clone(c.PartitionKeys),
-		slices.Clone(c.BucketKeys)
+	t.PrimaryKey = slices.Clone(c.PrimaryKey)
+	t.PartitionKeys = slices.Clone(c.PartitionKeys)
+	t.BucketKeys = slices.Clone(c.BucketKeys)
 	if err := resolveKeys(t); err != nil {
 		return nil, err
 	}
-	if t.Properties, err = sortedProperties("properties", c.Properties); err != nil {
+	t.Properties, err = sortedProperties("properties", c.Properties)
+	if err != nil {
 		return nil, err
 	}
-	if t.CustomProperties, err = sortedProperties("custom properties", c.CustomProperties); err != nil {
+	t.CustomProperties, err = sortedProperties("custom properties", c.CustomProperties)
+	if err != nil {
 		return nil, err
 	}
 	if err := setReplication(t, c.ReplicationFactor); err != nil {
@@ -193,7 +199,9 @@ func setOf(keys []string) map[string]bool {
 // resolveKeys checks the primary, partition and bucket keys against the columns. It also makes
 // primary key columns NOT NULL and sets the default bucket key.
 func resolveKeys(t *catalog.Table) *catalog.Error {
-	columns, primary, partition := columnsByName(t.Schemas[0].Columns), map[string]bool{}, map[string]bool{}
+	columns := columnsByName(t.Schemas[0].Columns)
+	primary := map[string]bool{}
+	partition := map[string]bool{}
 	for _, k := range []struct {
 		name string
 		keys []string

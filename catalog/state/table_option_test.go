@@ -37,8 +37,10 @@ func TestRoutingOptions_Rejected(t *testing.T) {
 			h.mustReject(catalog.ErrInvalidConfig, importOrders(func(t *catalog.Table) { t.CustomProperties = set }), key,
 				remedy)
 			h.orders(4)
-			custom, own := ordersTable("shop.t", 4), ordersTable("shop.t", 4)
-			custom.CustomProperties, own.Properties = set, set
+			custom := ordersTable("shop.t", 4)
+			own := ordersTable("shop.t", 4)
+			custom.CustomProperties = set
+			own.Properties = set
 			for _, c := range []catalog.Command{
 				custom, own, catalog.AlterTable{Table: "shop.orders", Set: set}, catalog.AlterTable{Table: "shop.orders", Reset: []string{key}},
 			} {
@@ -82,7 +84,10 @@ func TestLakeKey_Rejected(t *testing.T) {
 			tt.more...)
 		h := newHistory(t)
 		h.mustReject(catalog.ErrInvalidConfig, importOrders(func(t *catalog.Table) {
-			t.Schemas[0].Columns[0].Type, t.PartitionKeys, t.BucketKeys, t.Properties = tt.typ, nil, tt.keys, props
+			t.Schemas[0].Columns[0].Type = tt.typ
+			t.PartitionKeys = nil
+			t.BucketKeys = tt.keys
+			t.Properties = props
 		}), tt.want)
 		h.must(catalog.CreateDatabase{Name: "d"})
 		h.mustReject(catalog.ErrInvalidConfig, catalog.CreateTable{

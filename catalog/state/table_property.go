@@ -178,7 +178,8 @@ func hasStandby(t *catalog.Table) bool {
 
 // validateFormats checks a table's log format and, for a primary key table, its row format.
 func validateFormats(t *catalog.Table) *catalog.Error {
-	log, kv := strings.ToLower(t.Property(propLogFormat)), strings.ToLower(t.Property(propKVFormat))
+	log := strings.ToLower(t.Property(propLogFormat))
+	kv := strings.ToLower(t.Property(propKVFormat))
 	if len(t.PrimaryKey) > 0 && log == "indexed" && kv != "indexed" {
 		return reject(catalog.ErrInvalidConfig,
 			"'%s' is indexed, but must be arrow or compacted for a primary key table whose '%s' is compacted (the default)",
@@ -344,7 +345,8 @@ var lakeKeyless = map[string][]datatype.Root{
 // in different buckets. If they disagree only on some values, package routing rejects those values
 // instead.
 func validateLakeKey(t *catalog.Table) *catalog.Error {
-	format, keys := t.LakeFormat(), t.BucketKeys
+	format := t.LakeFormat()
+	keys := t.BucketKeys
 	if format == "" || format == "lance" { // Lance has no bucket function of its own
 		return nil
 	}

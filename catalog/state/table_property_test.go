@@ -13,7 +13,8 @@ func TestTableProperties_Conflicts(t *testing.T) {
 	two := ordersTable("d.t", 2)
 	two.Columns = append(two.Columns, catalog.NewColumn{Name: "hour", Type: "STRING"},
 		catalog.NewColumn{Name: "list", Type: "ARRAY<INT>"})
-	two.PrimaryKey, two.PartitionKeys = []string{"a", "dt", "hour"}, []string{"dt", "hour"}
+	two.PrimaryKey = []string{"a", "dt", "hour"}
+	two.PartitionKeys = []string{"dt", "hour"}
 	log := ordersTable("d.t", 2)
 	log.PrimaryKey = nil
 	keyed := log

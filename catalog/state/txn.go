@@ -90,7 +90,9 @@ func (tx *Txn) Apply(
 	rev catalog.Revision, env Envelope, cmd catalog.Command,
 ) (res catalog.Result, event *catalog.Event) {
 	tx.rev, tx.actor, tx.account, tx.work = rev, env.Actor, cmp.Or(env.Account, env.Actor), 0
-	tx.changes, tx.znodeEvents, tx.parent = nil, nil, nil
+	tx.changes = nil
+	tx.znodeEvents = nil
+	tx.parent = nil
 	tx.s.revision = rev
 	c := &tx.s.cluster
 	c.Clocks = ClocksAfter(c.Clocks, env)
@@ -117,7 +119,8 @@ func (tx *Txn) Apply(
 	}
 	switch {
 	case len(tx.changes) > 0:
-		event, tx.event = &tx.event.Event, nil
+		event = &tx.event.Event
+		tx.event = nil
 	case len(tx.znodeEvents) > 0:
 		event = new(catalog.Event)
 	default:
@@ -140,7 +143,8 @@ func (tx *Txn) fenced(env Envelope) *catalog.Error {
 	if !env.Fence.Set {
 		return nil
 	}
-	f, c := env.Fence.V, &tx.s.cluster
+	f := env.Fence.V
+	c := &tx.s.cluster
 	if f.Incarnation == c.Incarnation.Number && f.Coordinator == c.Coordinator {
 		return nil
 	}

@@ -95,7 +95,8 @@ func TestVectors_TableValidation(t *testing.T) {
 			if r.Result != "ok" && defaulted[r.ID] == "" {
 				class, _, _ := strings.Cut(r.Result, ":")
 				var known bool
-				if want, known = exceptionCodes[class]; !known {
+				want, known = exceptionCodes[class]
+				if !known {
 					t.Fatalf("unknown exception class %s", class)
 				}
 			}

@@ -25,7 +25,9 @@ func (tx *Txn) atomically(n int, what string, apply func(i int)) *catalog.Error 
 	}
 	for i := range n {
 		if i > 0 && tx.work > maxAtomicWork {
-			tx.s, tx.changes, tx.event = *before, nil, nil
+			tx.s = *before
+			tx.changes = nil
+			tx.event = nil
 			return rejectLimit(catalog.ErrTooLarge, uint64(i), uint64(n),
 				"%d %s of this size exceed the limit of %d for one command; split the work", n, what, i)
 		}

@@ -135,7 +135,8 @@ func TestPurgeDropped_StartsBehindNeededRecords(t *testing.T) {
 	purge := PurgeDropped{Max: 10, Before: 1}
 	h.unchanged(purge)
 	purge.From = h.last.Forgettable(purge.Before)
-	if h.must(purge); h.last.Forgettable(purge.Before).Set || tree.Len(&h.last.droppedParts) != needed {
+	h.must(purge)
+	if h.last.Forgettable(purge.Before).Set || tree.Len(&h.last.droppedParts) != needed {
 		t.Errorf("the purge from %+v did not remove exactly the last record", purge.From)
 	}
 }
@@ -180,11 +181,13 @@ func TestRebalance_StartsAndRollsBackInSteps(t *testing.T) {
 			slices.DeleteFunc(slices.Clone(moves), func(m catalog.Move) bool { return h.last.Phase(m) != catalog.MoveCopying }),
 		)
 	}
-	if h.must(catalog.Reassign{Moves: moves}); copying() == len(moves) {
+	h.must(catalog.Reassign{Moves: moves})
+	if copying() == len(moves) {
 		t.Error("one command started all moves")
 	}
 	step := StepRebalance{ID: h.last.Rebalance().ID}
-	if h.must(step); copying() != len(moves) {
+	h.must(step)
+	if copying() != len(moves) {
 		t.Fatalf("%d moves have started, want all %d", copying(), len(moves))
 	}
 	if res := h.must(catalog.CancelRebalance{}); !res.More || int(res.Moves) != len(moves) || copying() == 0 {
@@ -194,7 +197,8 @@ func TestRebalance_StartsAndRollsBackInSteps(t *testing.T) {
 	if _, due := h.last.RebalanceDue(0); !due {
 		t.Error("the rest of the rollback is not due")
 	}
-	if h.must(step); copying() > 0 || h.last.Rebalance().Status != catalog.RebalanceCanceled {
+	h.must(step)
+	if copying() > 0 || h.last.Rebalance().Status != catalog.RebalanceCanceled {
 		t.Errorf("%d moves are in flight and the status is %d, want 0 and canceled", copying(), h.last.Rebalance().Status)
 	}
 }

@@ -153,7 +153,8 @@ func (t *znodeTree) index(z *Znode) (*tree.Map[string, struct{}], string) {
 // putZnode replaces the old row with z, and updates the hash, the usage and the indexes. Either row may
 // be nil. It does not update the parent.
 func (tx *Txn) putZnode(old, z *Znode) {
-	t, gen := &tx.s.znodes, tx.s.gen
+	t := &tx.s.znodes
+	gen := tx.s.gen
 	if index, key := t.index(old); index != nil {
 		tree.Delete(index, gen, key)
 	}
@@ -180,7 +181,8 @@ func (tx *Txn) putZnode(old, z *Znode) {
 		if z.ACLVersion == old.ACLVersion {
 			shared += min(z.aclSize(), old.aclSize())
 		}
-		tx.replaced, tx.work = tx.replaced-shared, tx.work-2*shared
+		tx.replaced = tx.replaced - shared
+		tx.work = tx.work - 2*shared
 	}
 }
 
@@ -229,7 +231,8 @@ func (s *State) ZnodeSubtree(path, from string) iter.Seq[*Znode] {
 		for level, more := 1+strings.Count(start, "/"), true; more; level++ {
 			more = start != "" // the skipped znodes on this level may have children
 			for z := range s.znodesBelow(path, level, start) {
-				if more = true; !yield(z) {
+				more = true
+				if !yield(z) {
 					return
 				}
 			}
@@ -244,7 +247,8 @@ func (s *State) ZnodeDescendants(z *Znode) (total int) {
 		return tree.Len(&s.znodes.byDepth) - 1
 	}
 	for level, count := 1, int(z.Children); count > 0; level++ {
-		total, count = total+count, 0
+		total = total + count
+		count = 0
 		for below := range s.znodesBelow(z.Path, level, "") {
 			count += int(below.Children)
 		}
@@ -273,12 +277,15 @@ func (tx *Txn) notify(t znode.EventType, z *Znode) {
 // znodes checks the znode tree and its indexes.
 func (c *checker) znodes() {
 	t := &c.s.znodes
-	indexed, children, owned := 0, map[string]int32{}, map[catalog.ClientID]int64{}
+	indexed := 0
+	children := map[string]int32{}
+	owned := map[catalog.ClientID]int64{}
 	for key, z := range tree.All(&t.byDepth) {
 		scan(c, z.Path, z)
 		c.key(catalog.ObjectZnode, key, znodeKey(z.Path))
 		if index, key := t.index(z); index != nil {
-			if indexed++; !tree.Has(index, key) {
+			indexed++
+			if !tree.Has(index, key) {
 				c.failf("I10: znode %s is missing from its index", z.Path)
 			}
 		}
@@ -289,7 +296,8 @@ func (c *checker) znodes() {
 			children[parent]++
 		}
 		if z.Owner != 0 {
-			if owned[z.Owner] += sizeOf(z); z.Children > 0 {
+			owned[z.Owner] += sizeOf(z)
+			if z.Children > 0 {
 				c.failf("I19: ephemeral znode %s has children", z.Path)
 			}
 		}

@@ -80,16 +80,19 @@ func (c *aclCache) resolve(requested []znode.ACL) (r resolvedACL, ok bool) {
 	if isOpen(requested) {
 		return r, true
 	}
-	if r, ok = c.resolved[c.latest]; ok && slices.Equal(r.requested, requested) {
+	r, ok = c.resolved[c.latest]
+	if ok && slices.Equal(r.requested, requested) {
 		return r, true
 	}
 	key := codec.Hash(new(requested)) // a copy, so that the argument stays on the stack
-	if r, ok = c.resolved[key]; ok && slices.Equal(r.requested, requested) {
+	r, ok = c.resolved[key]
+	if ok && slices.Equal(r.requested, requested) {
 		c.latest = key
 		return r, true
 	}
 	list, ok := resolveACL(requested, c.identities)
-	if c.size += znode.ACLSize(list); !ok || c.size > maxExpandedACLs || isOpen(list) {
+	c.size += znode.ACLSize(list)
+	if !ok || c.size > maxExpandedACLs || isOpen(list) {
 		return resolvedACL{}, isOpen(list)
 	}
 	if c.resolved == nil {

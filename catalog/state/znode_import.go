@@ -15,7 +15,8 @@ func (tx *Txn) importZnodes(c catalog.ImportZnodes) (catalog.Result, *catalog.Er
 	if err := tx.checkZnodeImport(c); err != nil {
 		return catalog.Result{}, err
 	}
-	before, highest := tx.s.Hash(), c.Zxid
+	before := tx.s.Hash()
+	highest := c.Zxid
 	tx.createSystemZnodes()
 	for i := range c.Znodes {
 		z := &c.Znodes[i]
@@ -80,7 +81,8 @@ func (tx *Txn) importZnode(in *catalog.ImportedZnode) *catalog.Error {
 	case !exists:
 		return tx.addImportedZnode(z, in.NewChild)
 	case z.Path == "/": // the root may also have children that existed before the import
-		z.Sequence, z.Pzxid = max(z.Sequence, old.Sequence), max(z.Pzxid, old.Pzxid)
+		z.Sequence = max(z.Sequence, old.Sequence)
+		z.Pzxid = max(z.Pzxid, old.Pzxid)
 	case z.Sequence != old.Sequence || z.Pzxid != old.Pzxid:
 		return differentZnode(z.Path)
 	}
@@ -108,7 +110,8 @@ func (z *Znode) resume(old *Znode, offset int) *catalog.Error {
 	}
 	switch have := old.Data[offset:]; {
 	case bytes.HasPrefix(have, z.Data):
-		z.Data, z.dataHash = old.Data, old.dataHash
+		z.Data = old.Data
+		z.dataHash = old.dataHash
 	case bytes.HasPrefix(z.Data, have):
 		z.setData(slices.Concat(old.Data[:offset], z.Data), false)
 	default:
@@ -130,9 +133,11 @@ func (tx *Txn) addImportedZnode(z *Znode, newChild bool) *catalog.Error {
 	}
 	tx.putZnode(nil, z)
 	p := *parent
-	p.Children, p.EmptyTime = p.Children+1, 0
+	p.Children = p.Children + 1
+	p.EmptyTime = 0
 	if newChild {
-		p.Sequence, p.Pzxid = p.Sequence+1, max(p.Pzxid, z.Czxid)
+		p.Sequence = p.Sequence + 1
+		p.Pzxid = max(p.Pzxid, z.Czxid)
 	}
 	tx.putZnode(parent, &p)
 	return nil

@@ -52,7 +52,11 @@ func TestImportZnodes_PreservesMetadata(t *testing.T) {
 		{Permissions: znode.PermRead, Identity: znode.Identity{Scheme: znode.SchemeDigest, ID: "ann:hash"}},
 	}
 	cmd := importOf(importedZnode("/a", func(z *catalog.ImportedZnode) { z.NewChild = true }),
-		importedZnode("/a/null", func(z *catalog.ImportedZnode) { z.Data, z.NullData, z.ACL = nil, true, secret }),
+		importedZnode("/a/null", func(z *catalog.ImportedZnode) {
+			z.Data = nil
+			z.NullData = true
+			z.ACL = secret
+		}),
 		importedZnode("/a/empty", func(z *catalog.ImportedZnode) { z.Data = nil }))
 	h.must(cmd)
 	h.unchanged(cmd)
@@ -63,7 +67,8 @@ func TestImportZnodes_PreservesMetadata(t *testing.T) {
 	if got := h.existingZnode("/a").Stat(); got != want {
 		t.Errorf("Stat of /a = %+v, want %+v", got, want)
 	}
-	null, empty := h.existingZnode("/a/null"), h.existingZnode("/a/empty")
+	null := h.existingZnode("/a/null")
+	empty := h.existingZnode("/a/empty")
 	if !null.NullData || !slices.Equal(null.ACL, secret) || empty.NullData {
 		t.Errorf("null data, empty data or the ACL was not preserved: %+v, %+v", null, empty)
 	}
@@ -88,7 +93,10 @@ func TestImportZnodes_NeverLowersZxid(t *testing.T) {
 func TestImportZnodes_Root(t *testing.T) {
 	h := newHistory(t)
 	h.must(importOf(importedZnode("/a", func(z *catalog.ImportedZnode) { z.NewChild = true })))
-	root := importedZnode("/", func(z *catalog.ImportedZnode) { z.Sequence, z.Pzxid = 0, 0 })
+	root := importedZnode("/", func(z *catalog.ImportedZnode) {
+		z.Sequence = 0
+		z.Pzxid = 0
+	})
 	h.must(importOf(root))
 	h.unchanged(importOf(root))
 	z := h.existingZnode("/")
@@ -105,7 +113,10 @@ func TestImportZnodes_DataInPieces(t *testing.T) {
 	data := bytes.Repeat([]byte("0123456"), znode.MaxDataBytes)[:znode.MaxDataBytes+1]
 	piece := func(from, to int) catalog.ImportZnodes {
 		return importOf(
-			importedZnode("/big", func(z *catalog.ImportedZnode) { z.Data, z.Offset = data[from:to], uint32(from) }),
+			importedZnode("/big", func(z *catalog.ImportedZnode) {
+				z.Data = data[from:to]
+				z.Offset = uint32(from)
+			}),
 		)
 	}
 	h.mustReject(catalog.ErrZnodeNotExist, piece(size, 2*size), "offset")
@@ -145,7 +156,10 @@ func TestImportZnodes_Rejections(t *testing.T) {
 		{catalog.ErrInvalidArgument, `"custom"`, "/a", func(z *row) { z.ACL[0].Identity.Scheme = "custom" }},
 		{catalog.ErrInvalidArgument, "data offset", "/old", func(z *row) { z.Offset = 4 }},
 		{catalog.ErrZnodeConflict, "differs", "/old", func(z *row) { z.Data = []byte("date") }},
-		{catalog.ErrZnodeConflict, "differs", "/old", func(z *row) { z.Data, z.NullData = nil, true }},
+		{catalog.ErrZnodeConflict, "differs", "/old", func(z *row) {
+			z.Data = nil
+			z.NullData = true
+		}},
 		{catalog.ErrZnodeConflict, "differs", "/old", func(z *row) { z.Version-- }},
 		{catalog.ErrZnodeConflict, "differs", "/old", func(z *row) { z.ACLVersion-- }},
 		{catalog.ErrZnodeConflict, "differs", "/old", func(z *row) { z.Sequence-- }},
@@ -160,7 +174,10 @@ func TestImportZnodes_Rejections(t *testing.T) {
 	h.mustReject(catalog.ErrTooLarge, importOf(make([]row, catalog.MaxImportZnodes+1)...), "limit 4096")
 	h.must(catalog.SetLimits{Limits: catalog.Limits{ZnodeBytes: uint64(h.last.Usage().Data) + 1000}})
 	h.mustReject(catalog.ErrNoSpace,
-		importOf(importedZnode("/a", func(z *row) { z.Data, z.Czxid = make([]byte, 1000), 1<<50 })))
+		importOf(importedZnode("/a", func(z *row) {
+			z.Data = make([]byte, 1000)
+			z.Czxid = 1 << 50
+		})))
 	if h.last.cluster.ZxidOffset != zxid {
 		t.Error("a rejected import changed the zxid offset")
 	}
@@ -185,7 +202,8 @@ func FuzzImportZnodes(f *testing.F) {
 	paths := []string{"/", "/a", "/a/b", "/a/b/c", "/zookeeper/x", "/container/a", "/ttl/a", "/ttl", "a"}
 	f.Fuzz(func(t *testing.T, script []byte) {
 		h := newHistory(t)
-		s, ttl := h.attach(0), createOp("/ttl", znode.ModeTTL)
+		s := h.attach(0)
+		ttl := createOp("/ttl", znode.ModeTTL)
 		ttl.TTL = 1000
 		s.must(createOp("/container", znode.ModeContainer), createOp("/container/a", znode.ModePersistent),
 			deleteOp("/container/a"), ttl)
@@ -216,7 +234,8 @@ func FuzzImportZnodes(f *testing.F) {
 			}
 			before := h.last
 			h.try(cmd)
-			if cmd = (catalog.ImportZnodes{}); h.last.Zxid() <= before.Zxid() {
+			cmd = (catalog.ImportZnodes{})
+			if h.last.Zxid() <= before.Zxid() {
 				t.Fatalf("the zxid went from %#x to %#x, want an increase", before.Zxid(), h.last.Zxid())
 			}
 			for was := range before.Znodes() {
@@ -290,7 +309,10 @@ func TestMirrorZnodes_RejectsWithoutEffect(t *testing.T) {
 		{catalog.ErrZnodeNotExist, put("/b/child")},
 		{catalog.ErrZnodeConflict, put("/a", func(z *catalog.ImportedZnode) { z.Owner = importedSession })},
 		{catalog.ErrZnodeConflict, put("/a", func(z *catalog.ImportedZnode) { z.Offset = 3 })},
-		{catalog.ErrInvalidArgument, put("/b", func(z *catalog.ImportedZnode) { z.TTL, z.Container = 1, true })},
+		{catalog.ErrInvalidArgument, put("/b", func(z *catalog.ImportedZnode) {
+			z.TTL = 1
+			z.Container = true
+		})},
 		// Nothing but the importer changes znodes or sessions, and no client learns that its session is unknown.
 		{catalog.ErrZnodeConflict, AttachSession{ID: 7, TTL: 5000, PasswordHash: hashOfPassword(1)}},
 		{catalog.ErrZnodeConflict, AttachSession{TTL: 5000, PasswordHash: hashOfPassword(1)}},

@@ -32,7 +32,10 @@ func (tx *Txn) mirrorZnodes(c catalog.MirrorZnodes) (catalog.Result, *catalog.Er
 		tx.createSystemZnodes()
 		*im = znode.Import{Digest: tx.s.scanDigest()}
 	}
-	im.Phase, im.Token, im.Source, im.Zxid = znode.Mirroring, c.Token+1, cmp.Or(c.Source, im.Source), max(im.Zxid, c.Zxid)
+	im.Phase = znode.Mirroring
+	im.Token = c.Token + 1
+	im.Source = cmp.Or(c.Source, im.Source)
+	im.Zxid = max(im.Zxid, c.Zxid)
 	switch c.Step {
 	case znode.StepClaim:
 		im.Token = c.Token
@@ -41,9 +44,11 @@ func (tx *Txn) mirrorZnodes(c catalog.MirrorZnodes) (catalog.Result, *catalog.Er
 			return catalog.Result{}, err
 		}
 	case znode.StepStop:
-		im.Phase, im.StopTime = znode.Stopped, int64(tx.s.cluster.Wall)
+		im.Phase = znode.Stopped
+		im.StopTime = int64(tx.s.cluster.Wall)
 	case znode.StepFinish:
-		im.Phase, im.FinishTime = znode.Finished, int64(tx.s.cluster.Lease)
+		im.Phase = znode.Finished
+		im.FinishTime = int64(tx.s.cluster.Lease)
 	case znode.StepAbort:
 		*im = znode.Import{}
 	}
@@ -52,8 +57,10 @@ func (tx *Txn) mirrorZnodes(c catalog.MirrorZnodes) (catalog.Result, *catalog.Er
 }
 
 func (s *State) checkMirrorStep(c catalog.MirrorZnodes) *catalog.Error {
-	im, items := s.cluster.Import, len(c.Sessions)+len(c.Deletes)+len(c.Znodes)+len(c.Closed)
-	znodes, sessions := max(0, tree.Len(&s.znodes.byDepth)-len(systemZnodes())), tree.Len(&s.znodes.sessions)
+	im := s.cluster.Import
+	items := len(c.Sessions) + len(c.Deletes) + len(c.Znodes) + len(c.Closed)
+	znodes := max(0, tree.Len(&s.znodes.byDepth)-len(systemZnodes()))
+	sessions := tree.Len(&s.znodes.sessions)
 	switch {
 	case c.Step < znode.StepClaim || c.Step > znode.StepAbort || c.Step != znode.StepWrite && items > 0:
 		return reject(catalog.ErrInvalidArgument, "step is %d with %d changes, want %d to %d, with changes only in step %d",
@@ -85,10 +92,12 @@ func (tx *Txn) mirrorChanges(c catalog.MirrorZnodes) *catalog.Error {
 	read := 0
 	existing := func(path string) (*Znode, *catalog.Error) {
 		z, ok := tx.s.Znode(path)
-		if tx.addWork(znodeOpWork); !ok {
+		tx.addWork(znodeOpWork)
+		if !ok {
 			return nil, nil
 		}
-		if read += len(z.Data); read > maxMirroredBytes {
+		read += len(z.Data)
+		if read > maxMirroredBytes {
 			return nil, rejectLimit(catalog.ErrTooLarge, maxMirroredBytes, uint64(read),
 				"the step replaces at least %d bytes of data, limit %d", read, maxMirroredBytes)
 		}
@@ -134,7 +143,8 @@ func (tx *Txn) mirrorChanges(c catalog.MirrorZnodes) *catalog.Error {
 }
 
 func (tx *Txn) mirrorSession(s znode.ImportedSession) *catalog.Error {
-	id, ttl := catalog.ClientID(s.ID), catalog.Millis(s.TTL)
+	id := catalog.ClientID(s.ID)
+	ttl := catalog.Millis(s.TTL)
 	old, exists := tree.Get(&tx.s.clients, id)
 	switch err := checkClient("", ttl); {
 	case err != nil:
@@ -145,7 +155,10 @@ func (tx *Txn) mirrorSession(s znode.ImportedSession) *catalog.Error {
 	case exists && !old.ZooKeeper() || tree.Has(&tx.s.znodes.orphans, id):
 		return reject(catalog.ErrZnodeConflict, "the ID of session %#x belongs to another client", id)
 	case exists:
-		tx.updateClient(tx.touch(old, Envelope{}), func(c *Client) { c.TTL, c.PasswordHash = ttl, s.PasswordHash })
+		tx.updateClient(tx.touch(old, Envelope{}), func(c *Client) {
+			c.TTL = ttl
+			c.PasswordHash = s.PasswordHash
+		})
 	case tree.Len(&tx.s.znodes.sessions) >= MaxZooKeeperSessions:
 		return reject(catalog.ErrNoSpace, "the source has more than %d sessions", MaxZooKeeperSessions)
 	default:
@@ -172,7 +185,8 @@ func (tx *Txn) mirrorZnode(old *Znode, in *catalog.ImportedZnode) *catalog.Error
 			"session", z.Path, z.Owner)
 	}
 	im := &tx.s.cluster.Import
-	im.Digest, im.Zxid = im.Digest+z.zooKeeperDigest(), max(im.Zxid, z.Czxid, z.Mzxid, z.Pzxid)
+	im.Digest = im.Digest + z.zooKeeperDigest()
+	im.Zxid = max(im.Zxid, z.Czxid, z.Mzxid, z.Pzxid)
 	if old != nil {
 		tx.putMirrored(old, *z, old.Children)
 		return nil
@@ -190,7 +204,9 @@ func (tx *Txn) mirrorZnode(old *Znode, in *catalog.ImportedZnode) *catalog.Error
 // putMirrored stores z with the given number of children. ZooKeeper does not record when a container became
 // empty, so its retention starts now.
 func (tx *Txn) putMirrored(old *Znode, z Znode, children int32) {
-	if z.Children, z.EmptyTime = children, 0; z.Container && children == 0 && z.Sequence > 0 {
+	z.Children = children
+	z.EmptyTime = 0
+	if z.Container && children == 0 && z.Sequence > 0 {
 		z.EmptyTime = max(tx.s.cluster.Wall, 1)
 	}
 	tx.putZnode(old, &z)

@@ -61,7 +61,8 @@ func (c *WriteZnodes) pack() ([]byte, error) {
 	buf = binary.AppendVarint(buf, int64(len(c.Ops)))
 	var acl []znode.ACL
 	for i := 0; i < len(c.Ops) && err == nil; i++ {
-		op, flags := &c.Ops[i], int64(0)
+		op := &c.Ops[i]
+		flags := int64(0)
 		if !utf8.ValidString(op.Path) {
 			return nil, fmt.Errorf("the path of operation %d is not valid UTF-8", i)
 		}
@@ -94,11 +95,13 @@ func (c *WriteZnodes) unpack(data []byte) bool {
 	c.Ops = make([]znode.Op, v.number(0, int64(min(len(data), znode.MaxOps))))
 	var acl []znode.ACL
 	for i := 0; i < len(c.Ops) && !v.failed; i++ {
-		op, flags := &c.Ops[i], v.number(0, opSameACL|opNullData)
+		op := &c.Ops[i]
+		flags := v.number(0, opSameACL|opNullData)
 		op.Type = znode.OpType(v.number(0, math.MaxUint8))
 		op.Version = int32(v.number(math.MinInt32, math.MaxInt32))
 		op.Mode = znode.CreateMode(v.number(math.MinInt32, math.MaxInt32))
-		op.TTL, op.NullData = v.number(math.MinInt64, math.MaxInt64), flags&opNullData != 0
+		op.TTL = v.number(math.MinInt64, math.MaxInt64)
+		op.NullData = flags&opNullData != 0
 		op.Path, op.Data = string(v.bytes()), append([]byte(nil), v.bytes()...)
 		v.failed = v.failed || !utf8.ValidString(op.Path)
 		if flags&opOwnACL != 0 {
@@ -115,7 +118,8 @@ func (c *WriteZnodes) unpack(data []byte) bool {
 // The bytes method reads a length and that many bytes.
 func (v *opReader) bytes() []byte {
 	n := int(v.number(0, math.MaxInt32))
-	if v.failed = v.failed || n > len(v.data)-v.at; v.failed {
+	v.failed = v.failed || n > len(v.data)-v.at
+	if v.failed {
 		return nil
 	}
 	v.at += n
@@ -125,7 +129,8 @@ func (v *opReader) bytes() []byte {
 // decode reads a MessagePack value.
 func (v *opReader) decode(into any) {
 	rest, err := codec.Decode(v.data[v.at:], into)
-	v.at, v.failed = len(v.data)-len(rest), v.failed || err != nil
+	v.at = len(v.data) - len(rest)
+	v.failed = v.failed || err != nil
 }
 
 // maxReserve is enough for the data and the results of the largest request.
@@ -135,10 +140,12 @@ func (tx *Txn) writeZnodesPart(c WriteZnodesPart) (catalog.Result, *catalog.Erro
 	if err := tx.checkZooKeeperSession(); err != nil {
 		return catalog.Result{}, err
 	}
-	earlier, reserved := tx.client.Parts, tx.client.Reserved
+	earlier := tx.client.Parts
+	reserved := tx.client.Reserved
 	tx.discardParts()
 	if c.Number == 0 {
-		earlier, reserved = nil, c.Reserve
+		earlier = nil
+		reserved = c.Reserve
 	}
 	parts := append(slices.Clip(earlier), c.Data)
 	switch size := partsSize(parts); {
@@ -159,7 +166,8 @@ func (tx *Txn) writeZnodesPart(c WriteZnodesPart) (catalog.Result, *catalog.Erro
 	}
 	var whole WriteZnodes
 	data := slices.Concat(parts...)
-	if tx.addWork(int64(len(data))); !whole.unpack(data) {
+	tx.addWork(int64(len(data)))
+	if !whole.unpack(data) {
 		return catalog.Result{}, reject(catalog.ErrCorruptMessage, "cannot decode the %d parts of a znode write", len(parts))
 	}
 	res, err := tx.applyZnodeOps(whole)
@@ -170,7 +178,10 @@ func (tx *Txn) writeZnodesPart(c WriteZnodesPart) (catalog.Result, *catalog.Erro
 }
 
 func (c *Client) setParts(parts [][]byte, reserved uint32) {
-	if c.Parts, c.Reserved, c.partsHash = parts, reserved, 0; len(parts) > 0 {
+	c.Parts = parts
+	c.Reserved = reserved
+	c.partsHash = 0
+	if len(parts) > 0 {
 		c.partsHash = codec.Hash(&c.Parts)
 	}
 }
@@ -178,7 +189,8 @@ func (c *Client) setParts(parts [][]byte, reserved uint32) {
 func (tx *Txn) keepParts(parts [][]byte, reserved uint32) {
 	work, replaced := tx.work, tx.replaced // the parts are not copied, and no event retains them
 	tx.updateClient(tx.client, func(row *Client) { row.setParts(parts, reserved) })
-	tx.work, tx.replaced = work, replaced
+	tx.work = work
+	tx.replaced = replaced
 }
 
 // discardParts discards the incomplete write of the command's session, if there is one.
@@ -197,7 +209,8 @@ type opReader struct {
 
 func (v *opReader) number(low, high int64) int64 {
 	n, size := binary.Varint(v.data[v.at:])
-	if v.failed = v.failed || size <= 0 || n < low || n > high; v.failed {
+	v.failed = v.failed || size <= 0 || n < low || n > high
+	if v.failed {
 		return 0
 	}
 	v.at += size

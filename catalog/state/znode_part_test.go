@@ -9,9 +9,10 @@ import (
 )
 
 func packedSample() WriteZnodes {
-	a, b := []znode.ACL{
+	a := []znode.ACL{
 		{Permissions: znode.PermAll, Identity: znode.Anyone},
-	}, []znode.ACL{
+	}
+	b := []znode.ACL{
 		{Permissions: znode.PermRead, Identity: znode.Identity{Scheme: znode.SchemeIP, ID: "::1"}},
 	}
 	return WriteZnodes{Identities: []znode.Identity{{Scheme: znode.SchemeDigest, ID: "u:x"}}, Ops: []znode.Op{

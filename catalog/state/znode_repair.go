@@ -16,7 +16,8 @@ func (tx *Txn) repairZnodes(c catalog.RepairZnodes) (catalog.Result, *catalog.Er
 	before := tx.s
 	tx.s.gen++
 	tx.createSystemZnodes()
-	acls, changed := &aclCache{identities: []znode.Identity{znode.Superuser}}, false
+	acls := &aclCache{identities: []znode.Identity{znode.Superuser}}
+	changed := false
 	defer func() { tx.addWork(znodeOpWork*int64(len(c.Ops)) + acls.size) }()
 	for i, o := range c.Ops {
 		op := &znode.Op{Type: o.Type, Path: o.Path, Data: o.Data, NullData: o.NullData, ACL: o.ACL, Version: o.Version}
@@ -25,7 +26,9 @@ func (tx *Txn) repairZnodes(c catalog.RepairZnodes) (catalog.Result, *catalog.Er
 		}
 		if _, code := tx.applyZnodeOp(op, acls); code != 0 {
 			err := tx.s.repairError(op, code)
-			tx.s, tx.znodeEvents, err.Row = before, nil, uint64(i+1)
+			tx.s = before
+			tx.znodeEvents = nil
+			err.Row = uint64(i + 1)
 			return catalog.Result{}, err
 		}
 		changed = changed || op.Type != znode.Check

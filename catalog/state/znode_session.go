@@ -96,7 +96,9 @@ func (tx *Txn) attachSession(c AttachSession) (catalog.Result, *catalog.Error) {
 	if session.Offered(c.PasswordHash) {
 		session = tx.touch(session, Envelope{})
 		tx.updateClient(session, func(row *Client) {
-			row.PasswordHash, row.Imported, row.Replacements = c.PasswordHash, false, nil
+			row.PasswordHash = c.PasswordHash
+			row.Imported = false
+			row.Replacements = nil
 		})
 	}
 	if c.Confirm {
@@ -106,7 +108,8 @@ func (tx *Txn) attachSession(c AttachSession) (catalog.Result, *catalog.Error) {
 	executed := session.Watermark + uint64(tree.Len(&session.results))
 	session = tx.touch(session, Envelope{Ack: executed + catalog.ClientWindow})
 	tx.updateClient(session, func(row *Client) {
-		row.Name, row.TTL = c.Name, c.TTL
+		row.Name = c.Name
+		row.TTL = c.TTL
 		row.setParts(nil, 0)
 		if !row.Imported {
 			return
@@ -150,7 +153,8 @@ func (tx *Txn) checkZooKeeperSession() *catalog.Error {
 // closeZooKeeperSession deletes the ephemeral znodes of a session that is about to be removed. If
 // they take more than one step, the rest become orphans, which ExpireZnodes deletes.
 func (tx *Txn) closeZooKeeperSession(c *Client) {
-	t, gen := &tx.s.znodes, tx.s.gen
+	t := &tx.s.znodes
+	gen := tx.s.gen
 	tx.znodeEvents = append(tx.znodeEvents, znode.Event{Type: znode.SessionDetached, Session: uint64(c.ID)})
 	// Earlier work of the command does not count, so that a small session is always closed atomically.
 	for start := tx.work; tx.work-start < stepBytes && !tx.s.cluster.Import.Active(); {

@@ -39,7 +39,9 @@ func (s *zkSession) at(sequence uint64, cmd catalog.Command) (catalog.Result, *c
 	s.h.t.Helper()
 	before := s.h.env
 	defer func() { s.h.env = before }()
-	s.h.env.Client, s.h.env.Sequence, s.h.env.Actor = s.id, sequence, ZooKeeperActor
+	s.h.env.Client = s.id
+	s.h.env.Sequence = sequence
+	s.h.env.Actor = ZooKeeperActor
 	return s.h.try(cmd)
 }
 
@@ -90,7 +92,8 @@ func (h *history) wantZnodes(want ...string) {
 			got = append(got, z.Path)
 		}
 	}
-	if slices.Sort(got); !slices.Equal(got, want) {
+	slices.Sort(got)
+	if !slices.Equal(got, want) {
 		h.t.Errorf("znodes = %q, want %q", got, want)
 	}
 }
@@ -293,9 +296,11 @@ func TestZooKeeperSession_ExecutesInOrderOnce(t *testing.T) {
 func TestZooKeeperSession_RejectsAPIClient(t *testing.T) {
 	h := newHistory(t)
 	s := h.attach(0)
-	h.env.Client, h.env.Sequence = s.id, s.next
+	h.env.Client = s.id
+	h.env.Sequence = s.next
 	h.mustReject(catalog.ErrInvalidArgument, catalog.PutKV{Key: "k"}, "is a ZooKeeper session")
-	h.env.Client, h.env.Sequence = 0, 0
+	h.env.Client = 0
+	h.env.Sequence = 0
 	s.must(createOp("/a", znode.ModePersistent))
 	h.wantZnodes("/a")
 }
@@ -383,7 +388,8 @@ func BenchmarkWriteZnodes_LargeParent(b *testing.B) {
 			s.must(createOp("/a", znode.ModePersistent), setOp("/a", size))
 			write := WriteZnodes{Ops: []znode.Op{createOp("/a/", znode.ModeSequential)}}
 			for b.Loop() {
-				h.rev, s.next = h.rev+1, s.next+1
+				h.rev = h.rev + 1
+				s.next = s.next + 1
 				h.tx.Apply(h.rev, Envelope{Client: s.id, Sequence: s.next - 1, Ack: s.next - 2, Actor: ZooKeeperActor}, write)
 			}
 		})

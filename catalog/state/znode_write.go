@@ -82,7 +82,8 @@ func (tx *Txn) applyZnodeOps(c WriteZnodes) (catalog.Result, *catalog.Error) {
 		z, code := tx.applyZnodeOp(&c.Ops[i], acls)
 		if code != 0 {
 			if before != nil {
-				tx.s, tx.znodeEvents = *before, nil
+				tx.s = *before
+				tx.znodeEvents = nil
 			}
 			if code == znode.QuotaExceeded && tx.s.hasExcessGarbage() {
 				return catalog.Result{}, reject(catalog.ErrBusy, "the znode quota is full until empty containers have been deleted")
@@ -190,7 +191,8 @@ func (tx *Txn) createZnode(op *znode.Op, acls *aclCache) (*Znode, znode.Code) {
 	if code != 0 {
 		return nil, code
 	}
-	zxid, now := tx.s.Zxid(), tx.s.cluster.Wall
+	zxid := tx.s.Zxid()
+	now := tx.s.cluster.Wall
 	z := &Znode{
 		Path: op.Path, ACL: acl.list, Czxid: zxid, Mzxid: zxid, Pzxid: zxid, CreateTime: now, UpdateTime: now,
 		Container: op.Mode == znode.ModeContainer, TTL: catalog.Millis(op.TTL), access: acl.access,
@@ -334,7 +336,9 @@ func (tx *Txn) setZnodeACL(op *znode.Op, acls *aclCache) (*Znode, znode.Code) {
 		return nil, code
 	}
 	z := *old
-	z.ACL, z.access, z.ACLVersion = acl.list, acl.access, old.ACLVersion+1
+	z.ACL = acl.list
+	z.access = acl.access
+	z.ACLVersion = old.ACLVersion + 1
 	return &z, tx.updateZnode(old, &z, expectsVersion(op, old.ACLVersion))
 }
 

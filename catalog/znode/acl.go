@@ -128,7 +128,8 @@ func (a *Access) Granted(caller *Caller) Permissions {
 	if caller.super {
 		return PermAll
 	}
-	granted, keys := a.anyone, caller.keys
+	granted := a.anyone
+	keys := caller.keys
 	for _, g := range a.identities { // merge the two sorted lists
 		for len(keys) > 0 && keys[0].compare(g.key) < 0 {
 			keys = keys[1:]

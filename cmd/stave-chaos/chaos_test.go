@@ -247,7 +247,8 @@ func TestRun_Endpoints(t *testing.T) {
 		tables, _, err := c.Tables(t.Context(), "")
 		return err == nil && len(tables) > 0 && tables[0].Epoch > 2, "no such table"
 	})
-	if interrupt(); <-code != 0 {
+	interrupt()
+	if <-code != 0 {
 		t.Fatalf("the run did not pass:\n%s", &out)
 	}
 	testkit.AwaitState(t, "the expiry of sessions that were not closed in time", func() (bool, string) {

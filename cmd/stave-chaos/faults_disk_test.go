@@ -33,7 +33,8 @@ func TestFaults_PowerLoss(t *testing.T) {
 	for _, size := range []int{1, 3} {
 		t.Run(fmt.Sprint(size, " nodes"), func(t *testing.T) {
 			cfg := small
-			cfg.Nodes, cfg.OwnDisks = size, 96
+			cfg.Nodes = size
+			cfg.OwnDisks = 96
 			c := newProcesses(t, "", cfg)
 			cl := c.client()
 			l := &load{size: 300}
@@ -189,7 +190,8 @@ func TestFaults_StartOnFullDisk(t *testing.T) {
 	testkit.FullOnly(t)
 	ownDisks(t)
 	cfg := ownDefaults
-	cfg.Nodes, cfg.OwnDisks = 1, 64
+	cfg.Nodes = 1
+	cfg.OwnDisks = 64
 	c := newProcesses(t, "", cfg)
 	c.open()
 	c.must(c.Kill("n1"))

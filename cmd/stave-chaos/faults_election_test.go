@@ -107,7 +107,8 @@ func TestFaults_ElectionsUnderLoad(t *testing.T) {
 			l.run(c.client(), 256)
 			defer l.stop()
 			l.await(t, 500)
-			before, from := term(), l.count()
+			before := term()
+			from := l.count()
 			ctx, cancel := context.WithTimeout(t.Context(), loadTime(t))
 			defer cancel()
 			var group sync.WaitGroup

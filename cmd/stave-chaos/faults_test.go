@@ -79,7 +79,8 @@ type processes struct {
 func newProcesses(t *testing.T, program string, cfg cluster.Config) *processes {
 	t.Helper()
 	p := &processes{t: t, program: map[string]string{}, env: map[string]string{}}
-	cfg.Dir, cfg.Direct = t.TempDir(), true
+	cfg.Dir = t.TempDir()
+	cfg.Direct = true
 	cfg.Command = func(id string, args ...string) *exec.Cmd {
 		cmd := chaos.Self(id, args...)
 		cmd.Path = cmp.Or(p.program[id], cmd.Path)

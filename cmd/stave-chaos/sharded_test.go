@@ -46,7 +46,8 @@ func (s *sharded) stop(i int, signal syscall.Signal) {
 
 func (s *sharded) call(i int, method, path, body string, header ...string) (int, string) {
 	req, _ := http.NewRequestWithContext(s.t.Context(), method, "http://"+s.http[i]+path, strings.NewReader(body))
-	if req.Close = true; header != nil {
+	req.Close = true
+	if header != nil {
 		req.Header.Set("Bucket", header[0])
 	}
 	res, err := (&http.Client{Timeout: time.Minute}).Do(req)

@@ -54,7 +54,8 @@ func TestReleases(t *testing.T) {
 	}
 	for _, archive := range archives {
 		t.Run(filepath.Base(filepath.Dir(archive)), func(t *testing.T) {
-			dir, files := t.TempDir(), must(zip.OpenReader(archive))
+			dir := t.TempDir()
+			files := must(zip.OpenReader(archive))
 			defer files.Close()
 			testkit.NoError(t, os.CopyFS(dir, files))
 			verify(t, dir)
@@ -70,7 +71,8 @@ func verify(t *testing.T, dir string) {
 		t.Parallel()
 		data := filepath.Join(dir, dataDir)
 		st, _, err := raftnode.ReplayDir(t.Context(), data, t.TempDir())
-		if testkit.NoError(t, err); st.Hash() != hash {
+		testkit.NoError(t, err)
+		if st.Hash() != hash {
 			t.Errorf("state hash = %x, want %x", st.Hash(), hash)
 		}
 		expectRows(t, start(t, data), want)
@@ -103,7 +105,8 @@ func replayLog(t *testing.T, file string) (hash uint64) {
 		var kind string
 		entry := raft.Log{Index: machine.Index() + 1}
 		must(fmt.Sscanf(line, logLine, &kind, &hash, &entry.Data))
-		if machine.Apply(&entry); machine.State().Hash() != hash {
+		machine.Apply(&entry)
+		if machine.State().Hash() != hash {
 			t.Fatalf("entry %d (%s) has another effect than in the release; such a change needs a feature level",
 				entry.Index, kind)
 		}
@@ -139,7 +142,8 @@ func expectRows(t *testing.T, srv *stave.Server, want []*pb.ExportRow) {
 	if len(got) != len(want)+1 { // the end record
 		t.Fatalf("the node has %d rows, want %d", len(got)-1, len(want))
 	}
-	now, then := got[0].GetCluster().GetCounters(), want[0].GetCluster().GetCounters()
+	now := got[0].GetCluster().GetCounters()
+	then := want[0].GetCluster().GetCounters()
 	if now.GetNextTableId() < then.GetNextTableId() || now.GetNextPartitionId() < then.GetNextPartitionId() {
 		t.Errorf("the next IDs are %v, want at least %v", now, then)
 	}

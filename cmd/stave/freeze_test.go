@@ -95,7 +95,8 @@ func (r *recorder) do(commands ...catalog.Command) (res catalog.Result) {
 		if r.env.Client != 0 {
 			r.env.Sequence++
 		}
-		entry, done := must(fsm.AppendEntry(nil, r.env, cmd)), make(chan any, 1)
+		entry := must(fsm.AppendEntry(nil, r.env, cmd))
+		done := make(chan any, 1)
 		testkit.NoError(r.t, r.replica.Propose(entry, func(response any, err error) { done <- must(response, err) }))
 		res = (<-done).(*fsm.Response).Results[0]
 		r.log = fmt.Appendf(r.log, logLine, cmd.Kind(), r.State().Hash(), entry)
@@ -109,7 +110,8 @@ func (r *recorder) do(commands ...catalog.Command) (res catalog.Result) {
 }
 
 func (r *recorder) wait(d catalog.Millis) {
-	r.env.Lease, r.env.Wall = r.env.Lease+d, r.env.Wall+d
+	r.env.Lease = r.env.Lease + d
+	r.env.Wall = r.env.Wall + d
 	r.do(state.Checksum{})
 }
 
@@ -156,7 +158,8 @@ func (r *recorder) record() {
 // restore also takes the directory's snapshot, which thus has a restore in progress.
 func (r *recorder) restore() {
 	r.do(state.AbortRestore{Restore: r.do(state.BeginRestore{}).Revision})
-	saved, next := r.State(), catalog.Incarnation{Number: 2, Random: 2}
+	saved := r.State()
+	next := catalog.Incarnation{Number: 2, Random: 2}
 	id := r.do(state.BeginRestore{}).Revision
 	prepared := r.State().PrepareRestore(saved, next)
 	parts := must(prepared.RestoreParts(1 << 10))
@@ -181,7 +184,8 @@ func (r *recorder) expiry() {
 // samples commits the public commands on behalf of a client, so that their results are stored.
 func (r *recorder) samples() {
 	client := r.do(catalog.RegisterClient{Name: "writer"}).Client
-	r.env.Client, r.env.Actor = client, "ann"
+	r.env.Client = client
+	r.env.Actor = "ann"
 	r.do(catalog.PutKV{Key: "lock", Session: client})
 	for i := range testinflate.Commands(r.State()) {
 		switch cmd := testinflate.Commands(r.State())[i].(type) {
@@ -201,7 +205,9 @@ func (r *recorder) samples() {
 			r.do(cmd)
 		}
 	}
-	r.env.Client, r.env.Sequence, r.env.Actor = 0, 0, ""
+	r.env.Client = 0
+	r.env.Sequence = 0
+	r.env.Actor = ""
 }
 
 func (r *recorder) mirror() {
@@ -229,7 +235,9 @@ func (r *recorder) znodes() {
 	for _, part := range must(state.WriteZnodes{Ops: []znode.Op{create("/parts", znode.ModePersistent)}}.Split()) {
 		r.do(part)
 	}
-	r.env.Client, r.env.Sequence, r.env.Actor = 0, 0, ""
+	r.env.Client = 0
+	r.env.Sequence = 0
+	r.env.Actor = ""
 	r.wait(7 * catalog.ClientTTL) // each jump of the clock suspends age-based deletion for six hours
 	r.do(state.ExpireZnodes{ContainerRetention: 1})
 }

@@ -109,7 +109,8 @@ func (l *load) acknowledged(t *testing.T, n int, ended <-chan struct{}) {
 // read, no bucket has two concurrent writers, and each key is in one bucket.
 func TestLoad_ServersKilled(t *testing.T) {
 	testkit.FullOnly(t)
-	bin, dir := t.TempDir(), t.TempDir()
+	bin := t.TempDir()
+	dir := t.TempDir()
 	build(t, bin, "../../cmd/stave", "../bucketkv")
 	endpoints := startCluster(t, filepath.Join(bin, "stave"), t.TempDir())
 	server := func(id int) *process {
@@ -142,7 +143,8 @@ func TestLoad_ServersKilled(t *testing.T) {
 	})
 	// Before writing the first row of a partition, wait until the table has been rescaled to the
 	// bucket count intended for that partition.
-	second, third := make(chan struct{}), make(chan struct{})
+	second := make(chan struct{})
+	third := make(chan struct{})
 	l := load{home: map[string]int32{}, counts: map[string]int32{}, before: func(row int) {
 		switch row {
 		case rows / 3:

@@ -64,7 +64,8 @@ func run(endpoints, listen string, cfg kv.Config) error {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	fmt.Println("serving on", l.Addr())
-	cfg.Client, cfg.Logger = c, slog.Default()
+	cfg.Client = c
+	cfg.Logger = slog.Default()
 	return kv.New(cfg).Run(ctx, l)
 }
 

@@ -22,7 +22,8 @@ func must[T any](v T, err error) T {
 }
 
 func main() {
-	ctx, id := context.Background(), os.Args[1]
+	ctx := context.Background()
+	id := os.Args[1]
 	srv := must(stave.Start(ctx, stave.Config{
 		ID: id, Dir: os.Args[2], TLS: must(certs.Open(certs.InDir(os.Args[3]))),
 		Peers: map[string]string{"n1": os.Args[4], "n2": os.Args[5], "n3": os.Args[6]},
@@ -38,7 +39,8 @@ func main() {
 	}()
 	for session := must(c.OpenSession(ctx, 10*time.Second)); ; { // the program exits if the session expires
 		term := must(c.Election("publisher").Campaign(ctx, session, []byte(id)))
-		guard, put := []catalog.Compare{term.Guard()}, []catalog.Op{{Key: "config/publisher", Value: []byte(id)}}
+		guard := []catalog.Compare{term.Guard()}
+		put := []catalog.Op{{Key: "config/publisher", Value: []byte(id)}}
 		if _, err := c.Do(term.Context(), catalog.Txn{Compares: guard, Ops: put}); err == nil {
 			<-term.Context().Done() // canceled before the session can expire
 		}

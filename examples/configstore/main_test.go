@@ -38,12 +38,14 @@ func TestPublisherIsReplaced(t *testing.T) {
 	defer readers.Wait()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
-	ca, addrs := certs.Issue{Dir: t.TempDir(), ValidFor: time.Hour}, testkit.Addrs(t, 3)
+	ca := certs.Issue{Dir: t.TempDir(), ValidFor: time.Hour}
+	addrs := testkit.Addrs(t, 3)
 	if err := ca.CA(); err != nil {
 		t.Fatal(err)
 	}
 
-	reports, processes := make(chan string, 100), map[string]*exec.Cmd{}
+	reports := make(chan string, 100)
+	processes := map[string]*exec.Cmd{}
 	for _, id := range []string{"n1", "n2", "n3"} {
 		args := []string{id, filepath.Join(ca.Dir, "data-"+id), must(ca.Node(id, []string{"127.0.0.1"}))}
 		cmd := exec.CommandContext(ctx, os.Args[0], append(args, addrs...)...)
@@ -61,7 +63,8 @@ func TestPublisherIsReplaced(t *testing.T) {
 		})
 	}
 	for range 2 {
-		seenBy, publisher := map[string]int{}, ""
+		seenBy := map[string]int{}
+		publisher := ""
 		for processes[publisher] == nil || seenBy[publisher] < len(processes) {
 			select {
 			case publisher = <-reports:

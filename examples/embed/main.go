@@ -41,7 +41,8 @@ func run(ctx context.Context, dir string, printf printer) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	if dir == "" {
-		if dir, err = os.MkdirTemp("", "stave-embed-"); err != nil {
+		dir, err = os.MkdirTemp("", "stave-embed-")
+		if err != nil {
 			return err
 		}
 		defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
@@ -61,13 +62,15 @@ func run(ctx context.Context, dir string, printf printer) (err error) {
 // openNodes opens three nodes that form a new cluster. Open waits for a quorum, so the nodes must
 // be opened concurrently.
 func openNodes(ctx context.Context, dir string) ([]*raftnode.Node, error) {
-	peers, listeners := map[string]string{}, map[string]net.Listener{}
+	peers := map[string]string{}
+	listeners := map[string]net.Listener{}
 	for _, id := range []string{"n1", "n2", "n3"} {
 		l, err := net.Listen("tcp", "127.0.0.1:0") // pick a free port; a real deployment would use fixed ports
 		if err != nil {
 			return nil, err
 		}
-		peers[id], listeners[id] = l.Addr().String(), l
+		peers[id] = l.Addr().String()
+		listeners[id] = l
 	}
 	var mu sync.Mutex
 	var nodes []*raftnode.Node

@@ -46,7 +46,8 @@ func (dir files) Open(b routing.TableBucket) (tablet.Log, error) {
 			break
 		}
 		epoch := catalog.LeaderEpoch(binary.BigEndian.Uint32(data[8:]))
-		l.records, data = append(l.records, tablet.Record{Epoch: epoch, Data: data[12:end]}), data[end:]
+		l.records = append(l.records, tablet.Record{Epoch: epoch, Data: data[12:end]})
+		data = data[end:]
 	}
 	if err = errors.Join(err, parentErr, readErr, parent.Sync(), parent.Close()); err != nil {
 		return nil, errors.Join(err, f.Close())
@@ -65,7 +66,8 @@ func (l *file) End() catalog.LogOffset { return catalog.LogOffset(len(l.records)
 
 func (l *file) Read(from catalog.LogOffset, maxBytes int) (out []tablet.Record, err error) {
 	for ; from < l.End() && maxBytes > 0; from++ {
-		out, maxBytes = append(out, l.records[from]), maxBytes-len(l.records[from].Data)
+		out = append(out, l.records[from])
+		maxBytes = maxBytes - len(l.records[from].Data)
 	}
 	return out, nil
 }

@@ -24,13 +24,15 @@ import (
 )
 
 func main() {
-	id, dir := flag.Int("id", 0, "tablet server ID"), flag.String("dir", "", "data directory of this process")
+	id := flag.Int("id", 0, "tablet server ID")
+	dir := flag.String("dir", "", "data directory of this process")
 	addr := flag.String("addr", "127.0.0.1:8100", "HTTP address of this process")
 	nodes := flag.String("endpoints", cmp.Or(os.Getenv("STAVE_ENDPOINTS"), "127.0.0.1:7401"), "Stave nodes")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	listener, c := must(net.Listen("tcp", *addr)), must(client.New(strings.Split(*nodes, ",")))
+	listener := must(net.Listen("tcp", *addr))
+	c := must(client.New(strings.Split(*nodes, ",")))
 	defer c.Close()
 	ts := must(tablet.Start(ctx, c, tablet.Config{ID: catalog.ServerID(*id), Addr: *addr, Dir: *dir, Logs: files(*dir)}))
 	defer ts.Close()
@@ -95,7 +97,8 @@ func call(ctx context.Context, method, url string, body []byte) ([]byte, error) 
 		return nil, err
 	}
 	defer res.Body.Close()
-	if body, err = io.ReadAll(res.Body); err == nil && res.StatusCode != http.StatusOK {
+	body, err = io.ReadAll(res.Body)
+	if err == nil && res.StatusCode != http.StatusOK {
 		err = routing.ParseError(string(body))
 	}
 	return body, err

@@ -41,7 +41,8 @@ func TestRowsSurviveLostDisk(t *testing.T) {
 	var hosts network
 	http.DefaultClient.Transport = &hosts
 	synctest.Test(t, func(t *testing.T) {
-		ctx, c := t.Context(), stavetest.NewCluster(t, 1).Client()
+		ctx := t.Context()
+		c := stavetest.NewCluster(t, 1).Client()
 		must(0, c.CreateDatabase(ctx, "logs"))
 		must(0, c.CreateTable(ctx, "logs.events", client.TableSpec{
 			Columns: []catalog.NewColumn{{Name: "key", Type: "STRING"}}, BucketKeys: []string{"key"}, Buckets: 1,
@@ -68,7 +69,8 @@ func TestRowsSurviveLostDisk(t *testing.T) {
 }
 
 func TestOpen_RemovesIncompleteRecord(t *testing.T) {
-	dir, bucket := files(t.TempDir()), routing.TableBucket{Table: 1, Partition: routing.NoPartition}
+	dir := files(t.TempDir())
+	bucket := routing.TableBucket{Table: 1, Partition: routing.NoPartition}
 	want := []tablet.Record{{Epoch: 1, Data: []byte("a")}, {Epoch: 2, Data: []byte{}}, {Epoch: 2, Data: []byte("c")}}
 	l := must(dir.Open(bucket))
 	must(0, l.Append([]tablet.Record{want[0], want[1], {Epoch: 2, Data: []byte("torn")}}))

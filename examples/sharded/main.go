@@ -102,7 +102,8 @@ func (s *shard) forward(w http.ResponseWriter, r *http.Request) {
 	if r.Method == http.MethodPut {
 		opts = append(opts, client.CreatePartition())
 	}
-	status, body := 0, []byte(nil)
+	status := 0
+	body := []byte(nil)
 	if err == nil {
 		err = s.router.Do(r.Context(), row, func(ctx context.Context, route routing.Route) error {
 			req := must(http.NewRequestWithContext(ctx, r.Method, "http://"+route.Addr()+"/bucket"+r.URL.EscapedPath(),
@@ -113,7 +114,8 @@ func (s *shard) forward(w http.ResponseWriter, r *http.Request) {
 				return err
 			}
 			defer res.Body.Close()
-			if body, err = io.ReadAll(res.Body); err == nil && res.StatusCode == http.StatusMisdirectedRequest {
+			body, err = io.ReadAll(res.Body)
+			if err == nil && res.StatusCode == http.StatusMisdirectedRequest {
 				return routing.ParseError(string(body))
 			}
 			status = res.StatusCode

@@ -15,7 +15,8 @@ import (
 // after the failover.
 func TestOneWriterPerBucket(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		cl, shards := stavetest.NewCluster(t, 3), []*shard{}
+		cl := stavetest.NewCluster(t, 3)
+		shards := []*shard{}
 		for i, id := range cl.IDs() {
 			shards = append(shards, must(newShard(t.Context(), cl.Server(id).Client(), i, id+":80", t.TempDir())))
 			defer shards[i].Close()

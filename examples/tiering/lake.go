@@ -153,7 +153,8 @@ type file struct {
 
 func (f *file) write(offset int64, r *pb.Row) error {
 	if f.f == nil {
-		if f.err = os.MkdirAll(filepath.Dir(f.path), 0o755); f.err == nil {
+		f.err = os.MkdirAll(filepath.Dir(f.path), 0o755)
+		if f.err == nil {
 			f.f, f.err = os.Create(f.path)
 		}
 		if f.err != nil {

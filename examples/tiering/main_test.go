@@ -36,7 +36,8 @@ func TestMain(m *testing.M) {
 		os.Exit(m.Run())
 	}
 	err = run(os.Args[1:], func(name string) {
-		if n--; n == 0 {
+		n--
+		if n == 0 {
 			fmt.Println("killed after:", name)
 			_ = syscall.Kill(os.Getpid(), syscall.SIGKILL)
 			select {}
@@ -95,7 +96,8 @@ func (w *writer) put(partitions ...string) {
 	for _, p := range partitions {
 		for key := range int32(12) {
 			value := fmt.Sprint(p, " row ", len(w.written))
-			rows, values = append(rows, []routing.Value{routing.Int(key), routing.String(p)}), append(values, []byte(value))
+			rows = append(rows, []routing.Value{routing.Int(key), routing.String(p)})
+			values = append(values, []byte(value))
 			w.written = append(w.written, value)
 		}
 	}
@@ -155,7 +157,8 @@ func TestTiering_KilledAtEveryStep(t *testing.T) {
 		t.Cleanup(func() { _ = table.Close() })
 		return table
 	}
-	lake, w := t.TempDir(), writer{t: t, table: open()}
+	lake := t.TempDir()
+	w := writer{t: t, table: open()}
 	// tier runs the service until it is killed or has nothing left to copy. It returns the name of
 	// the last step that completed before the kill.
 	tier := func(step int) string {

@@ -91,7 +91,8 @@ func (s *service) copy(ctx context.Context, l *routing.Layout, next *sink.Round,
 			done.unread = errors.Join(done.unread, fmt.Errorf("read %s at offset %d: %w", o.Bucket, reached, err))
 		}
 		if reached > o.Offset {
-			done.rows, done.buckets = done.rows+int(reached-o.Offset), done.buckets+1
+			done.rows = done.rows + int(reached-o.Offset)
+			done.buckets = done.buckets + 1
 			o.Offset = reached
 			s.step("bucket copied")
 		}

@@ -40,7 +40,8 @@ func (f Factory) Create(_, addresses, root string) (topo.Conn, error) {
 	c := &conn{client: f.Client, root: path.Join("/", root)}
 	if c.client == nil {
 		var err error
-		if c.client, err = client.New(strings.Split(addresses, ","), f.Options...); err != nil {
+		c.client, err = client.New(strings.Split(addresses, ","), f.Options...)
+		if err != nil {
 			return nil, err
 		}
 		c.ownsClient = true

@@ -156,7 +156,8 @@ func TestWatch_SurvivesFailover(t *testing.T) {
 // A partitioned process knows that it has lost its lock and its leadership before another one gets them.
 func TestPartition_OneHolder(t *testing.T) {
 	inCluster(t, func(t *testing.T, cluster *stavetest.Cluster, connect func() *conn) {
-		a, b := connect(), connect()
+		a := connect()
+		b := connect()
 		put(t, a, "shard/Shard", "")
 		held, err := a.Lock(t.Context(), "shard", "reparenting")
 		must(t, err)

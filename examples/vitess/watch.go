@@ -35,7 +35,8 @@ func (c *conn) watch(
 		}
 		return list, topoError(err, prefix)
 	}
-	if now, err = next(); err != nil {
+	now, err = next()
+	if err != nil {
 		stop()
 		return nil, nil, nil, err
 	}
@@ -43,7 +44,8 @@ func (c *conn) watch(
 		defer stop()
 		for err := error(nil); err == nil; {
 			var list []*change
-			if list, err = next(); err != nil {
+			list, err = next()
+			if err != nil {
 				list = []*change{{Path: prefix, WatchData: topo.WatchData{Err: err}}}
 			}
 			for _, ch := range list {
@@ -73,7 +75,8 @@ func (c *conn) Watch(ctx context.Context, file string) (*topo.WatchData, <-chan 
 			if ch.Path != key { // a longer name
 				continue
 			}
-			if out <- &ch.WatchData; ch.Err != nil {
+			out <- &ch.WatchData
+			if ch.Err != nil {
 				return
 			}
 		}

@@ -20,12 +20,14 @@ import (
 // continues, or fails with a typed error and resumes.
 func TestReset_SnapshotInstallNeverRegresses(t *testing.T) {
 	const threshold = 20
-	leader, node := watch.New(watch.Config{}), watch.New(watch.Config{})
+	leader := watch.New(watch.Config{})
+	node := watch.New(watch.Config{})
 	leader.Reset(incarnation(1), 1, nil)
 	node.Reset(incarnation(1), 1, nil)
 	sub := subscribe(t, node, watch.Options{From: 1, BookmarkEvery: 1})
 	var delivered []catalog.Revision
-	last, resumed := catalog.Revision(1), 0
+	last := catalog.Revision(1)
+	resumed := 0
 	read := func() {
 		for {
 			b, ok, err := try(sub)

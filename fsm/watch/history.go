@@ -77,7 +77,8 @@ func (h *History) Publish(rev catalog.Revision, events []*catalog.Event) {
 		}
 		if inc, ok := activated(ev); ok && !v.adopt(inc) {
 			v.clear(ev.Revision)
-			v.incarnation, v.replaced = inc, v.replaced+1
+			v.incarnation = inc
+			v.replaced = v.replaced + 1
 			continue
 		}
 		v.append(newRecord(h, ev, paths.of(ev)))
@@ -101,7 +102,8 @@ func (h *History) Reset(inc catalog.Incarnation, rev catalog.Revision, events []
 	}
 	if !v.adopt(inc) {
 		v.clear(floor)
-		v.incarnation, v.replaced = inc, v.replaced+1
+		v.incarnation = inc
+		v.replaced = v.replaced + 1
 	} else if floor > v.current {
 		v.clear(floor)
 		v.installed = floor

@@ -154,7 +154,8 @@ func (s *Subscription) TryNext() (b Batch, ok bool, err error) {
 		return Batch{}, false, s.failure
 	}
 	v := s.h.view.Load()
-	if s.failure = s.checkPosition(v); s.failure != nil {
+	s.failure = s.checkPosition(v)
+	if s.failure != nil {
 		return Batch{}, false, s.failure
 	}
 	records := v.after(s.Last())

@@ -157,8 +157,11 @@ func TestFilter_PartitionOfDroppedTable(t *testing.T) {
 // Previous values of updated rows are only delivered on request. Deleted rows are always delivered.
 func TestSubscription_Before(t *testing.T) {
 	kv := func(v uint64) *catalog.KeyValue { return &catalog.KeyValue{Key: "k", Version: v} }
-	table, counter := &catalog.Table{Path: "shop.a"}, &catalog.Counter{Name: "c"}
-	updated, added, deleted := catalog.Change{Before: kv(1), After: kv(2)}, catalog.Change{After: counter}, catalog.Change{
+	table := &catalog.Table{Path: "shop.a"}
+	counter := &catalog.Counter{Name: "c"}
+	updated := catalog.Change{Before: kv(1), After: kv(2)}
+	added := catalog.Change{After: counter}
+	deleted := catalog.Change{
 		Before: table,
 	}
 	ev := &catalog.Event{Revision: 1, Changes: []catalog.Change{updated, added, deleted}}
@@ -201,9 +204,11 @@ func receivedPartitions(t *testing.T, s *watch.Subscription) []string {
 			return out
 		}
 		for _, c := range b.Event.Changes {
-			sign, row := "+", c.After
+			sign := "+"
+			row := c.After
 			if row == nil {
-				sign, row = "-", c.Before
+				sign = "-"
+				row = c.Before
 			}
 			out = append(out, fmt.Sprint(b.Revision, " ", sign, row.(*catalog.Partition).Name))
 		}
@@ -225,7 +230,8 @@ func TestSubscription_Next_Waits(t *testing.T) {
 			}()
 		}
 		for i := range subs {
-			subs[i], results[i] = subscribe(t, h, watch.Options{}), make(chan error, 1)
+			subs[i] = subscribe(t, h, watch.Options{})
+			results[i] = make(chan error, 1)
 		}
 		wait(0, ctx)
 		for i := 1; i < len(subs); i++ {
@@ -297,9 +303,11 @@ func TestSubscription_Bookmarks(t *testing.T) {
 		sub.Close()
 		synctest.Wait()
 		close(delivered)
-		last, n := catalog.Revision(0), 0
+		last := catalog.Revision(0)
+		n := 0
 		for r := range delivered {
-			if n++; r-last < 10 || r-last > 20 {
+			n++
+			if r-last < 10 || r-last > 20 {
 				t.Errorf("got a bookmark at revision %d after revision %d, want a gap of 10 to 20 revisions", r, last)
 			}
 			last = r

@@ -69,9 +69,11 @@ func (v *view) trim(maxEvents int, maxBytes, encoded int64) {
 		r := v.records[0]
 		bytes -= r.size + r.release()
 		v.trimmed += r.size
-		v.floor, v.records = r.rev, v.records[1:]
+		v.floor = r.rev
+		v.records = v.records[1:]
 	}
 	if v.trimmed > maxBytes/16 {
-		v.records, v.trimmed = slices.Clone(v.records), 0
+		v.records = slices.Clone(v.records)
+		v.trimmed = 0
 	}
 }

@@ -140,7 +140,8 @@ func (b *addressBook) learnLocked(p raftnet.Peer) {
 	case c == nil:
 		b.known[p.Directory] = &contact{Peer: p}
 	case c.Run.Number < p.Run.Number, c.Run.Number == p.Run.Number && c.Run.Token == 0 && p.Run.Token != 0:
-		c.Peer, c.useInitial = p, false
+		c.Peer = p
+		c.useInitial = false
 	default:
 		return
 	}

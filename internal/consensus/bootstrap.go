@@ -37,7 +37,9 @@ func (r *Replica) joinOrBootstrap(ctx context.Context) error {
 	}
 	r.log.Info("data directory is new; contacting the initial members", "members",
 		slices.Sorted(maps.Keys(r.cfg.InitialCluster)))
-	last, peers, waited := "", reachability{}, false
+	last := ""
+	peers := reachability{}
+	waited := false
 	for {
 		responses, missing, err := r.queryInitialMembers(ctx, peers)
 		if err != nil {
@@ -66,7 +68,10 @@ func (r *Replica) joinOrBootstrap(ctx context.Context) error {
 			if err := r.addrs.save(nil); err != nil {
 				return err
 			}
-			return r.dir.change(func(id *identity) { id.Cluster, id.Initial = cluster, initial })
+			return r.dir.change(func(id *identity) {
+				id.Cluster = cluster
+				id.Initial = initial
+			})
 		}
 		if wait != last {
 			r.log.Info("waiting", "for", wait)
@@ -116,7 +121,8 @@ func (r *Replica) queryInitialMembers(
 			sent++
 		}
 	}
-	responses, failed := map[string]introduction{}, map[string]error{}
+	responses = map[string]introduction{}
+	failed := map[string]error{}
 	for range sent {
 		a := <-ch
 		var rejected *raftnet.RejectedError

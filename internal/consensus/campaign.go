@@ -53,7 +53,8 @@ func (r *Replica) campaign(i *instance) {
 	}
 	before := p
 	// read the position again, because the log may have grown
-	if p = i.position(); !p.Follows || p.Leader != before.Leader || p.Term != before.Term {
+	p = i.position()
+	if !p.Follows || p.Leader != before.Leader || p.Term != before.Term {
 		return
 	}
 	ctx, cancel := context.WithTimeout(r.ctx, r.cfg.Timeout/2) // the followers would time out soon afterward anyway

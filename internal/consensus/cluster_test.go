@@ -83,7 +83,8 @@ func (j *journal) Restore(r io.ReadCloser) error {
 	if _, err := fmt.Sscan(head, &index); err != nil || index <= j.index {
 		return err
 	}
-	j.index, j.entries = index, strings.Split(rest, "\n")
+	j.index = index
+	j.entries = strings.Split(rest, "\n")
 	return nil
 }
 

@@ -123,7 +123,8 @@ func (r *Replica) deposed() bool {
 	if _, term, leader := i.view(); leader != "" || term == 0 || term != r.terms.lastTerm() {
 		return false
 	}
-	voters, reachable := Voters(i.members()), 0
+	voters := Voters(i.members())
+	reachable := 0
 	for _, m := range voters {
 		if m.ID == r.cfg.ID || time.Since(r.mux.LastContact(m.Directory)) < r.cfg.Timeout {
 			reachable++
@@ -158,7 +159,8 @@ func (r *Replica) LacksMajority() bool {
 	if r.Err() != nil || r.Removed() != "" || r.Leader() != "" || r.terms.has(^blocker(0)) {
 		return false
 	}
-	voters, missing := Voters(r.Members()), r.unreachableNames()
+	voters := Voters(r.Members())
+	missing := r.unreachableNames()
 	responsive := slices.DeleteFunc(slices.Clone(voters), func(m Member) bool { return slices.Contains(missing, m.ID) })
 	return len(responsive) <= len(voters)/2
 }

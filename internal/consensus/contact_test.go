@@ -112,7 +112,9 @@ func TestReplica_Decide_MemberBehind(t *testing.T) {
 	r := New(Config{ID: "n2", Advertise: "n2:7001", InitialCluster: map[string]string{"n1": "", "n2": "", "n3": ""}})
 	r.dir = &directory{}
 	r.dir.id.Store(&identity{Directory: "new"})
-	n1, n2, n3 := raftnet.Peer{Node: "n1", Directory: "d1"}, raftnet.Peer{Node: "n2", Directory: "old"}, raftnet.Peer{
+	n1 := raftnet.Peer{Node: "n1", Directory: "d1"}
+	n2 := raftnet.Peer{Node: "n2", Directory: "old"}
+	n3 := raftnet.Peer{
 		Node: "n3", Directory: "d3",
 	}
 	behind := introduction{HasLog: true, Commit: 1, Members: []raftnet.Peer{n1, n2, n3}}
@@ -121,7 +123,8 @@ func TestReplica_Decide_MemberBehind(t *testing.T) {
 	if err != nil || !strings.Contains(wait, "stave cluster add n2") {
 		t.Errorf("decide() = %q, %v; want to wait for 'stave cluster add n2'", wait, err)
 	}
-	if _, _, _, err = r.decide(map[string]introduction{"n1": behind, "n3": behind}, nil); !errors.Is(err, ErrForgotten) {
+	_, _, _, err = r.decide(map[string]introduction{"n1": behind, "n3": behind}, nil)
+	if !errors.Is(err, ErrForgotten) {
 		t.Errorf("decide() for a member with another directory = %v, want ErrForgotten", err)
 	}
 }

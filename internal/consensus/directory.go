@@ -68,7 +68,8 @@ func (i identity) encode() ([]byte, error) {
 		return nil, fmt.Errorf("identity: %w", err)
 	}
 	i.Sum = string(checksum(append(data, '\n')))
-	if data, err = json.MarshalIndent(i, "", "  "); err != nil {
+	data, err = json.MarshalIndent(i, "", "  ")
+	if err != nil {
 		return nil, fmt.Errorf("identity: %w", err)
 	}
 	return append(data, '\n'), nil
@@ -211,7 +212,8 @@ func (d *directory) change(f func(*identity)) error {
 		return err
 	}
 	err := id.save(d.path)
-	if d.unsure = err != nil; d.unsure {
+	d.unsure = err != nil
+	if d.unsure {
 		return err
 	}
 	d.id.Store(&id)
@@ -234,7 +236,8 @@ func (d *directory) missing() error {
 			return changedFile(path)
 		}
 	}
-	before, path := d.id.Load(), filepath.Join(d.path, identityFile)
+	before := d.id.Load()
+	path := filepath.Join(d.path, identityFile)
 	found, err := os.ReadFile(path)
 	want, _ := before.encode() //nolint:errcheck // it has been encoded before
 	if !errors.Is(err, fs.ErrNotExist) && (err != nil || bytes.Equal(found, want)) {

@@ -82,7 +82,8 @@ func TestReplica_CloseWhileOpeningOnHangingDisk(t *testing.T) {
 		disk := &hangingDisk{}
 		repair := disk.makeHang()
 		cfg := c.config("n9", "n9")
-		cfg.InitialCluster, cfg.Faults = map[string]string{"n9": "n9:7001"}, slowToOpen{disk}
+		cfg.InitialCluster = map[string]string{"n9": "n9:7001"}
+		cfg.Faults = slowToOpen{disk}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		began := time.Now()

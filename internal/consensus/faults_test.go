@@ -283,7 +283,8 @@ func TestReplica_ReadIndexVotersInLaterTerm(t *testing.T) {
 		l := c.leader()
 		c.write(l, "a", 1)
 		c.converged()
-		term, followers := l.terms.term(), c.followers(l)
+		term := l.terms.term()
+		followers := c.followers(l)
 		for i, want := range []error{nil, ErrUnavailable} {
 			c.replicas[followers[i]].mux.Handle(methodTerm, func(context.Context, raftnet.Peer, []byte) ([]byte, error) {
 				return binary.BigEndian.AppendUint64(nil, term+1), nil

@@ -121,7 +121,9 @@ func (i *instance) raftConfig() *raft.Config {
 	cfg := &i.r.cfg
 	c := raft.DefaultConfig()
 	c.LocalID = raft.ServerID(i.r.DirectoryID())
-	c.HeartbeatTimeout, c.ElectionTimeout, c.LeaderLeaseTimeout = cfg.Timeout, cfg.Timeout, cfg.Timeout
+	c.HeartbeatTimeout = cfg.Timeout
+	c.ElectionTimeout = cfg.Timeout
+	c.LeaderLeaseTimeout = cfg.Timeout
 	c.CommitTimeout = cfg.Timeout / 10
 	c.MaxAppendEntries = 64
 	c.BatchApplyCh = true

@@ -121,7 +121,9 @@ func (i *instance) takeSnapshots(m *machine) {
 	limit := cmp.Or(policy.Bytes, logBytes)
 	interval := policy.Interval / 5
 	for saved, savedBytes := uint64(0), uint64(0); i.r.Sleep(interval + rand.N(interval/2)); interval = policy.Interval {
-		all, threshold, bytes := m.applied.Load(), policy.Threshold, m.bytes.Load()
+		all := m.applied.Load()
+		threshold := policy.Threshold
+		bytes := m.bytes.Load()
 		if policy.Work != nil {
 			all, threshold = policy.Work()
 		}
@@ -137,6 +139,7 @@ func (i *instance) takeSnapshots(m *machine) {
 			}
 			continue
 		}
-		saved, savedBytes = all, bytes
+		saved = all
+		savedBytes = bytes
 	}
 }

@@ -50,7 +50,8 @@ func TestReplica_SlowStartCampaignsAtOnce(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, func(cfg *Config) {
 			load := map[string]time.Duration{"n1": 2000, "n2": 2050, "n3": 2100}[cfg.ID] * time.Millisecond
-			cfg.Machine, cfg.Snapshots.Threshold = &journal{restoreTime: load}, 1
+			cfg.Machine = &journal{restoreTime: load}
+			cfg.Snapshots.Threshold = 1
 		})
 		c.write(c.leader(), "a", 3)
 		time.Sleep(5 * time.Second)

@@ -144,7 +144,8 @@ var errChanging = fmt.Errorf("another membership change is in progress: %w", Err
 // latest configuration may still be rolled back. A node could then appear to be removed while it is
 // still a voter, and an operator might delete its directory.
 func (i *instance) awaitCommitted() error {
-	term, last := i.r.terms.term(), i.raft.LastIndex()
+	term := i.r.terms.term()
+	last := i.raft.LastIndex()
 	for start := time.Now(); i.raft.CommitIndex() < last && i.r.terms.term() == term; {
 		if time.Since(start) > max(enqueueTimeout, i.r.ElectionTimeout()) {
 			return errChanging
@@ -221,7 +222,8 @@ func (r *Replica) checkQuorum(voters []Member, change string) error {
 		}
 		var a Response
 		var p position
-		if a, more = <-responses; more && a.Err == nil && json.Unmarshal(a.Data, &p) == nil && !p.Held {
+		a, more = <-responses
+		if more && a.Err == nil && json.Unmarshal(a.Data, &p) == nil && !p.Held {
 			unhealthy = slices.DeleteFunc(unhealthy, func(m Member) bool { return m.ID == a.Member.ID })
 		}
 	}

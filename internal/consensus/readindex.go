@@ -47,7 +47,8 @@ func (r *Replica) ReadIndex(ctx context.Context, term uint64) (uint64, error) {
 	}
 	index := i.raft.CommitIndex()
 	voters := Voters(i.members())
-	have, need := 0, len(voters)/2+1
+	have := 0
+	need := len(voters)/2 + 1
 	if hasMember(voters, r.DirectoryID()) {
 		have++
 	}

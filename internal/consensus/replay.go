@@ -81,7 +81,8 @@ func Replay(
 		batch = nil
 	}
 	err = r.scan(func(l *raft.Log) error {
-		out.Last, out.Term = l.Index, l.Term
+		out.Last = l.Index
+		out.Term = l.Term
 		// hashicorp/raft passes only these entry types to the state machine.
 		if l.Type == raft.LogCommand || l.Type == raft.LogConfiguration {
 			entry := *l

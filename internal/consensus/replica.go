@@ -83,7 +83,8 @@ func (r *Replica) Open(ctx context.Context) error {
 }
 
 func (r *Replica) open(ctx context.Context) (err error) {
-	if r.dir, err = openDirectory(&r.cfg); err != nil {
+	r.dir, err = openDirectory(&r.cfg)
+	if err != nil {
 		return err
 	}
 	r.addrs = openAddressBook(&r.cfg)
@@ -255,7 +256,8 @@ const maintainInterval = 500 * time.Millisecond
 // maintain periodically contacts other members (see reachability.toGreet). It uses the responses to
 // update the list of unreachable members and to detect whether this replica has been removed.
 func (r *Replica) maintain() {
-	peers, dnsFailing := reachability{}, false
+	peers := reachability{}
+	dnsFailing := false
 	for r.Sleep(maintainInterval) {
 		i := r.current.Load()
 		if i == nil {
@@ -269,7 +271,8 @@ func (r *Replica) maintain() {
 			members = r.addrs.contacts()
 		}
 		if err := r.trackNames(members); (err != nil) != dnsFailing {
-			if dnsFailing = err != nil; dnsFailing {
+			dnsFailing = err != nil
+			if dnsFailing {
 				r.log.Warn("DNS is slow or failing; using the last known addresses", "error", err)
 			} else {
 				r.log.Info("DNS has recovered")

@@ -25,9 +25,13 @@ type replication struct {
 // leader. It returns the health conditions, and the time since the uncommitted entries last made
 // progress toward a quorum.
 func (p *replication) update(i *instance, term uint64) (conditions []Condition, stuck time.Duration) {
-	now, commit, last := time.Now(), i.raft.CommitIndex(), i.raft.LastIndex()
+	now := time.Now()
+	commit := i.raft.CommitIndex()
+	last := i.raft.LastIndex()
 	if term == 0 || p.committed.IsZero() || commit != p.commit || commit >= last {
-		p.commit, p.committed, p.advanced = commit, now, now
+		p.commit = commit
+		p.committed = now
+		p.advanced = now
 	}
 	if term == 0 {
 		p.behind = nil
@@ -74,7 +78,8 @@ const (
 // receiving a snapshot needs the entries after that snapshot. If those entries were deleted during
 // a slow transfer, the follower would need another snapshot and might never catch up.
 func (r *Replica) compactionLimit() uint64 {
-	limit, i := uint64(math.MaxUint64), r.current.Load()
+	limit := uint64(math.MaxUint64)
+	i := r.current.Load()
 	if i == nil || i.leaderTerm() == 0 ||
 		r.stores.Size() > retainFactor*max(cmp.Or(r.cfg.Snapshots.Bytes, logBytes), r.snaps.size()) {
 		return limit

@@ -78,7 +78,8 @@ func TestReplica_CorruptAddressBookRejectsNoDirectory(t *testing.T) {
 		l := c.leader()
 		c.write(l, "a", 1)
 		c.converged()
-		id, token := c.followers(l)[0], l.self().Run.Token
+		id := c.followers(l)[0]
+		token := l.self().Run.Token
 		c.stop(id)
 		path := filepath.Join(c.dir, id, addressBookFile)
 		data, err := os.ReadFile(path)

@@ -58,7 +58,8 @@ func (l snapshotLog) DeleteRange(lo, hi uint64) error {
 		if len(found) < 2 {
 			return nil
 		}
-		if hi = min(hi, found[1].index, l.r.compactionLimit()); hi < lo {
+		hi = min(hi, found[1].index, l.r.compactionLimit())
+		if hi < lo {
 			return nil
 		}
 	}

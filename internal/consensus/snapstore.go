@@ -191,7 +191,8 @@ type snapshotSink struct {
 // Write implements raft.SnapshotSink.
 func (s *snapshotSink) Write(b []byte) (int, error) {
 	k, err := s.SnapshotSink.Write(b)
-	if s.unsynced += k; err == nil && s.unsynced >= syncBytes {
+	s.unsynced += k
+	if err == nil && s.unsynced >= syncBytes {
 		s.unsynced, err = 0, s.sync()
 	}
 	if err != nil {

@@ -143,7 +143,8 @@ func (t *terms) update(term uint64) {
 		return
 	}
 	ctx, cancel := context.WithCancelCause(t.r.ctx)
-	l, before := &leading{term: term, ctx: ctx, cancel: cancel, done: make(chan struct{})}, t.last
+	l := &leading{term: term, ctx: ctx, cancel: cancel, done: make(chan struct{})}
+	before := t.last
 	if t.r.Go(func() {
 		defer close(l.done)
 		if before != nil {
@@ -153,7 +154,8 @@ func (t *terms) update(term uint64) {
 			t.r.cfg.Lead(ctx, term)
 		}
 	}) {
-		t.current, t.last = l, l
+		t.current = l
+		t.last = l
 	}
 }
 

@@ -70,7 +70,8 @@ type timers struct {
 // can take three timeouts. This method forces a check after 1.5 to 1.75 timeouts. The jitter keeps
 // followers from becoming candidates at the same time.
 func (t *timers) run() {
-	r, interval := t.i.r, t.i.r.cfg.Timeout/4
+	r := t.i.r
+	interval := t.i.r.cfg.Timeout / 4
 	t.commitTerm = t.i.raft.CurrentTerm()
 	changed := t.i.observeLeader()
 	if voters := Voters(t.i.members()); t.overdue || len(voters) == 1 && voters[0].Directory == r.DirectoryID() {
@@ -104,11 +105,13 @@ func (t *timers) run() {
 // timeout doubles with each failed election, because the other voters' disks may be slow and this
 // replica cannot measure them.
 func (t *timers) adjust() time.Duration {
-	r, base := t.i.r, t.i.r.cfg.Timeout
+	r := t.i.r
+	base := t.i.r.cfg.Timeout
 	commit := t.i.raft.CommitIndex()
 	follower, term, leader := t.i.view()
 	if commit != t.commit {
-		t.commit, t.commitTerm = commit, term
+		t.commit = commit
+		t.commitTerm = term
 	}
 	heartbeat, election := base, max(r.ElectionTimeout(), base<<min(term-t.commitTerm, maxBackoff))
 	// The disk may have only just become slow. In that case, the write of the new term is the only
@@ -137,7 +140,8 @@ func (t *timers) recheckLeader() {
 
 func (t *timers) set(heartbeat, election time.Duration) {
 	c := t.i.raft.ReloadableConfig()
-	c.HeartbeatTimeout, c.ElectionTimeout = heartbeat, election
+	c.HeartbeatTimeout = heartbeat
+	c.ElectionTimeout = election
 	if err := t.i.raft.ReloadConfig(c); err != nil {
 		t.i.r.log.Warn("failed to update the Raft timeouts", "error", err)
 	}

@@ -71,7 +71,8 @@ func TestTrust_RemovedMember(t *testing.T) {
 				case "new directory":
 					cfg.Self.Directory = "new"
 				case "member's directory":
-					cfg.Self.Directory, cfg.Self.Run.Number = follower.DirectoryID(), 9
+					cfg.Self.Directory = follower.DirectoryID()
+					cfg.Self.Run.Number = 9
 				case "forged rollback":
 					cfg.Runs = forgedRuns{{Number: 9, Token: 9}}
 				case "forged duplicate":
@@ -112,7 +113,8 @@ func TestTrust_LaggingFollowerElectsUnknownMember(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTLSCluster(t)
 		leader, followers := c.roles()
-		lagging, replaced := followers[0].cfg.ID, followers[1].cfg.ID
+		lagging := followers[0].cfg.ID
+		replaced := followers[1].cfg.ID
 		c.stop(lagging)
 		opened := c.start("n4", "n4")
 		c.until("n4 is added", func() bool { return leader.AddMember(t.Context(), "n4", "n4:7001") == nil })

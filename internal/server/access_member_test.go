@@ -14,7 +14,9 @@ func TestAccess_RemovedMember(t *testing.T) {
 		s := testserver.NewTLSCluster(t, 3)
 		nodes := s.Sorted()
 		id := nodes[2].Srv.ID
-		ann, atLeader, atFollower := s.At(nodes[0], "ann"), s.At(nodes[0], id), s.At(nodes[1], id)
+		ann := s.At(nodes[0], "ann")
+		atLeader := s.At(nodes[0], id)
+		atFollower := s.At(nodes[1], id)
 		s.OK(ann.Grant("ann operator"), atLeader.CreateDatabase("a"), atFollower.CreateDatabase("b"))
 		testkit.Must(ann.Cluster.RemoveMember(s.Ctx(), &pb.RemoveMemberRequest{NodeId: id}))(t)
 		join := &pb.AddMemberRequest{NodeId: id, RaftAddress: id + ":7001"}

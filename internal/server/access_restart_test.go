@@ -22,7 +22,9 @@ func TestAccess_OutdatedSnapshot(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				s := testserver.NewTLSCluster(t, 3)
 				nodes := s.Sorted()
-				ann, n, id := s.At(nodes[0], "ann"), nodes[2].Node, nodes[2].Srv.ID
+				ann := s.At(nodes[0], "ann")
+				n := nodes[2].Node
+				id := nodes[2].Srv.ID
 				restart := func(cfg raftnode.Config) {
 					s.OK(n.Close())
 					n = testkit.Must(raftnode.Open(s.Ctx(), cfg))(t)
@@ -33,7 +35,8 @@ func TestAccess_OutdatedSnapshot(t *testing.T) {
 					s.OK(ann.Grant(g))
 				}
 				snapshotting := s.Cfgs[id]
-				snapshotting.SnapshotThreshold, snapshotting.SnapshotInterval = 1, time.Second
+				snapshotting.SnapshotThreshold = 1
+				snapshotting.SnapshotInterval = time.Second
 				restart(snapshotting)
 				time.Sleep(4 * time.Second)
 				restart(s.Cfgs[id])

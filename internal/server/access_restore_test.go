@@ -20,7 +20,8 @@ func TestAccess_AwaitRestore(t *testing.T) {
 
 	s := testserver.NewTLSCluster(t, 1)
 	waitTracker := s.Serve(server.Config{Node: s.Nodes[0].Node, AwaitRestore: true})
-	mallory, node := s.At(waitTracker, "mallory"), s.At(waitTracker, "n1")
+	mallory := s.At(waitTracker, "mallory")
+	node := s.At(waitTracker, "n1")
 	wantCode(t, mallory.Grant("mallory operator"), catalog.ErrUnavailable)
 	wantCode(t, mallory.CreateDatabase("early"), catalog.ErrUnavailable)
 	_, err := restoreSnapshot(&testserver.Node{T: t, Cluster: mallory.Cluster}, backup, true)

@@ -19,7 +19,8 @@ import (
 func TestAccess_Watch(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewTLSCluster(t, 1)
-		ann, bob := s.At(s.Nodes[0], "ann"), s.At(s.Nodes[0], "bob")
+		ann := s.At(s.Nodes[0], "ann")
+		bob := s.At(s.Nodes[0], "bob")
 		s.OK(ann.Grant("ann operator"), ann.Grant("bob reader shop"), ann.Grant("bob reader lake"),
 			ann.CreateDatabase("secret"), ann.CreateDatabase("shop"))
 		for _, busy := range []bool{false, true} {
@@ -89,7 +90,8 @@ func TestAccess_WatchBehindRevocation(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewTLSCluster(t, 3)
 		nodes := s.Sorted()
-		ann, bob := s.At(nodes[0], "ann"), s.At(nodes[1], "bob")
+		ann := s.At(nodes[0], "ann")
+		bob := s.At(nodes[1], "bob")
 		s.OK(ann.Grant("ann operator"), ann.Grant("bob reader shop"), ann.Grant("bob reader secret"),
 			ann.CreateDatabase("shop"), ann.CreateDatabase("secret"))
 		bob.Databases()
@@ -118,7 +120,8 @@ func TestAccess_WatchBehindRevocation(t *testing.T) {
 func TestAccess_Streams(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewTLSCluster(t, 1)
-		ann, bob := s.At(s.Nodes[0], "ann"), s.At(s.Nodes[0], "bob")
+		ann := s.At(s.Nodes[0], "ann")
+		bob := s.At(s.Nodes[0], "bob")
 		s.OK(ann.Grant("ann operator"), ann.Grant("bob admin shop"))
 		client := func(p *testserver.Principal) uint64 {
 			return testkit.Must(p.Cluster.RegisterClient(s.Ctx(), &pb.RegisterClientRequest{}))(t).GetClientId()
@@ -164,7 +167,8 @@ func TestAccess_Streams(t *testing.T) {
 func TestAccess_QueuedCommands(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewTLSCluster(t, 1)
-		ann, bob := s.At(s.Nodes[0], "ann"), s.At(s.Nodes[0], "bob")
+		ann := s.At(s.Nodes[0], "ann")
+		bob := s.At(s.Nodes[0], "bob")
 		s.OK(ann.Grant("ann operator"), ann.Grant("bob admin shop"))
 		c := testkit.Must(bob.Cluster.Commands(s.Ctx()))(t)
 		m := &pb.CommandsRequest{}

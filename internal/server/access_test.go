@@ -72,7 +72,8 @@ func TestAccess(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewTLSCluster(t, 1)
 		n := s.Nodes[0]
-		ann, bob := s.At(n, "ann"), s.At(n, "bob")
+		ann := s.At(n, "ann")
+		bob := s.At(n, "bob")
 		s.OK(bob.CreateDatabase("shop"), bob.CreateDatabase("secret"), bob.CreateTable("shop.t"), bob.CreateTable("secret.t"))
 		if err := wantCode(t, ann.Grant("bob reader shop"), catalog.ErrInvalidArgument); !strings.Contains(err.Error(),
 			"make ann an operator") {
@@ -92,14 +93,16 @@ func TestAccess(t *testing.T) {
 		s.OK(read(bob, &pb.GetTableRequest{Table: "shop.t"}), read(bob, &pb.GetTableRequest{TableId: id("shop.t")}))
 		wantCode(t, bob.CreateTable("shop.u"), catalog.ErrAuthorization)
 		wantCode(t, bob.Grant("bob operator"), catalog.ErrAuthorization)
-		there, missing := id("secret.t"), uint64(77)
+		there := id("secret.t")
+		missing := uint64(77)
 		cid := s.At(n, "cid") // has no permissions
 		for _, p := range []*testserver.Principal{bob, cid} {
 			for _, pair := range [][2]*pb.GetTableRequest{
 				{{Table: "secret.t"}, {Table: "secret.x"}},
 				{{TableId: there}, {TableId: &missing}},
 			} {
-				a, b := read(p, pair[0]), read(p, pair[1])
+				a := read(p, pair[0])
+				b := read(p, pair[1])
 				same := strings.NewReplacer("secret.t", "X", "secret.x", "X", "ID 1", "ID X", "ID 77", "ID X")
 				if a == nil || b == nil || same.Replace(a.Error()) != same.Replace(b.Error()) {
 					t.Errorf("a hidden table returned %v and a missing table returned %v, want the same error", a, b)
@@ -139,7 +142,8 @@ func TestAccess(t *testing.T) {
 func TestAccess_Import(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewTLSCluster(t, 1)
-		ann, bob := s.At(s.Nodes[0], "ann"), s.At(s.Nodes[0], "bob")
+		ann := s.At(s.Nodes[0], "ann")
+		bob := s.At(s.Nodes[0], "bob")
 		s.OK(ann.Grant("ann operator"), ann.Grant("bob admin"))
 		load := func(p *testserver.Principal, name string, l *pb.Limits) error {
 			_, err := p.Catalog.Import(s.Ctx(), &pb.ImportRequest{
@@ -157,7 +161,8 @@ func TestAccess_Import(t *testing.T) {
 func TestAccess_Transaction(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewTLSCluster(t, 1)
-		ann, bob := s.At(s.Nodes[0], "ann"), s.At(s.Nodes[0], "bob")
+		ann := s.At(s.Nodes[0], "ann")
+		bob := s.At(s.Nodes[0], "bob")
 		s.OK(ann.Grant("ann operator"), ann.Grant("bob writer"))
 		for want, requests := range map[catalog.Code][]*pb.TxnRequest{
 			catalog.ErrAuthorization: {
@@ -275,9 +280,11 @@ func TestAccess_GrantUnknown(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewTLSCluster(t, 3)
 		nodes := s.Sorted()
-		ann, away := s.At(nodes[0], "ann"), nodes[1]
+		ann := s.At(nodes[0], "ann")
+		away := nodes[1]
 		s.OK(ann.Grant("ann operator"), ann.CreateDatabase("shop"))
-		bob, anonymous := s.At(away, "bob"), s.At(away, "")
+		bob := s.At(away, "bob")
+		anonymous := s.At(away, "")
 		wantCode(t, bob.CreateDatabase("shop"), catalog.ErrAuthorization)
 		s.Net.CutBoth(away.Srv.ID, nodes[0].Srv.ID)
 		s.Net.CutBoth(away.Srv.ID, nodes[2].Srv.ID)
@@ -401,7 +408,9 @@ func TestAccess_RestartedConditions(t *testing.T) {
 func TestAccess_Tablets(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewTLSCluster(t, 1)
-		ann, one, two := s.At(s.Nodes[0], "ann"), s.At(s.Nodes[0], "one"), s.At(s.Nodes[0], "two")
+		ann := s.At(s.Nodes[0], "ann")
+		one := s.At(s.Nodes[0], "one")
+		two := s.At(s.Nodes[0], "two")
 		incarnation := uint64(0)
 		register := func(p *testserver.Principal, id int32) error {
 			r, err := p.Servers.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
@@ -486,7 +495,9 @@ func TestLimits_RequestRate(t *testing.T) {
 		s := testserver.NewTLSCluster(t, 1)
 		srv := s.Nodes[0].Srv
 		srv.Handlers.SetMaxRequests(10)
-		ann, bob, anonymous := s.At(s.Nodes[0], "ann"), s.At(s.Nodes[0], "bob"), s.At(s.Nodes[0], "")
+		ann := s.At(s.Nodes[0], "ann")
+		bob := s.At(s.Nodes[0], "bob")
+		anonymous := s.At(s.Nodes[0], "")
 		list := func(p *testserver.Principal) error {
 			l, err := p.Catalog.ListDatabases(s.Ctx(), &pb.ListDatabasesRequest{})
 			if err == nil {
@@ -508,9 +519,11 @@ func TestLimits_RequestRate(t *testing.T) {
 		wantCode(t, list(ann), catalog.ErrBusy)
 		_, err := ann.Cluster.Status(s.Ctx(), &pb.StatusRequest{})
 		s.OK(err)
-		commands, reads := testkit.Must(ann.Cluster.Commands(s.Ctx()))(t), testkit.Must(ann.Cluster.Reads(s.Ctx()))(t)
+		commands := testkit.Must(ann.Cluster.Commands(s.Ctx()))(t)
+		reads := testkit.Must(ann.Cluster.Reads(s.Ctx()))(t)
 		time.Sleep(time.Second)
-		m, r := &pb.CommandsRequest{}, &pb.ReadsRequest{}
+		m := &pb.CommandsRequest{}
+		r := &pb.ReadsRequest{}
 		for range 8 {
 			m.Commands = append(m.Commands, &pb.SequencedCommand{Command: testwire.Command(&pb.PutRequest{Key: "k"})})
 			r.Reads = append(r.Reads, &pb.Read{Read: &pb.Read_Get{Get: &pb.GetRequest{Key: "k"}}})

@@ -53,7 +53,8 @@ func (s *Server) AuditZooKeeper(principal, remote, action, subject string, code 
 		return
 	}
 	var attrs []slog.Attr
-	if subject = subject[:min(len(subject), maxSubject)]; strings.HasPrefix(subject, "/") {
+	subject = subject[:min(len(subject), maxSubject)]
+	if strings.HasPrefix(subject, "/") {
 		attrs = append(attrs, slog.String("znode", subject))
 	} else if subject != "" {
 		attrs = append(attrs, slog.String("subject", subject))
@@ -122,9 +123,11 @@ func subjects(req any) (out []slog.Attr) {
 		add("znode", r.GetPath())
 	}
 	if r, ok := req.(*pb.RepairZnodesRequest); ok && len(r.GetOps()) > 0 {
-		first, last := r.GetOps()[0], r.GetOps()[len(r.GetOps())-1]
+		first := r.GetOps()[0]
+		last := r.GetOps()[len(r.GetOps())-1]
 		add("operation", strings.TrimPrefix(first.GetType().String(), "ZNODE_OP_TYPE_"))
-		if add("znode", first.GetPath()); first != last {
+		add("znode", first.GetPath())
+		if first != last {
 			add("last_znode", last.GetPath())
 			out = append(out, slog.Int("operations", len(r.GetOps())))
 		}

@@ -22,7 +22,8 @@ import (
 func TestAudit(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewTLSCluster(t, 1)
-		ann, bob := s.At(s.Nodes[0], "ann"), s.At(s.Nodes[0], "bob")
+		ann := s.At(s.Nodes[0], "ann")
+		bob := s.At(s.Nodes[0], "bob")
 		s.OK(ann.CreateDatabase("shop"), ann.Grant("ann operator"))
 		_, _ = bob.KV.Put(s.Ctx(), &pb.PutRequest{Key: "password", Value: []byte("1234")})
 		_ = bob.CreateTable("shop.t")
@@ -126,7 +127,8 @@ func TestAudit(t *testing.T) {
 func TestAudit_DataLoss(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewTLSCluster(t, 1)
-		ann, owner := s.At(s.Nodes[0], "ann"), s.At(s.Nodes[0], "owner")
+		ann := s.At(s.Nodes[0], "ann")
+		owner := s.At(s.Nodes[0], "owner")
 		s.OK(ann.Grant("ann operator"), ann.Grant("owner tablet"), ann.CreateDatabase("d"))
 		register := func(id int32, ttl int64) {
 			testkit.Must(owner.Servers.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{

@@ -89,7 +89,8 @@ func (s *Server) authorizeAt(st *state.State, c *Caller, req any) (*catalog.Prin
 	var n requirement
 	if req != nil {
 		var ok bool
-		if n, ok = requirements[reflect.TypeOf(req)]; !ok {
+		n, ok = requirements[reflect.TypeOf(req)]
+		if !ok {
 			return nil, Reject(catalog.ErrAuthorization, "permission denied: no permission is defined for %T", req)
 		}
 	}
@@ -345,7 +346,8 @@ func (s *service) ListPrincipals(
 	list := chunker[*pb.Principal]{limit: r.GetLimit(), send: func(rows []*pb.Principal, next string) error {
 		return out.Send(&pb.ListPrincipalsResponse{Header: v.header, Principals: rows, Next: next})
 	}}
-	all, own := CallerPermissions(out.Context()).Allows(catalog.Operator, catalog.AllDatabases), CallOf(out.Context()).Name
+	all := CallerPermissions(out.Context()).Allows(catalog.Operator, catalog.AllDatabases)
+	own := CallOf(out.Context()).Name
 	for p := range v.Principals() {
 		if p.Name >= r.GetFrom() && (all || p.Name == own) && !list.add(p.Name, wire.PrincipalToProto(p)) {
 			break

@@ -91,7 +91,8 @@ func benchCommands(b *testing.B, conn *grpc.ClientConn) {
 	}
 	const window = 1024
 	value := make([]byte, 100)
-	sent, completed := uint64(0), uint64(0)
+	sent := uint64(0)
+	completed := uint64(0)
 	send := func(n int) {
 		m := &pb.CommandsRequest{ClientId: reg.GetClientId(), Ack: completed}
 		for range n {

@@ -79,7 +79,8 @@ func addBuckets(
 		if placement == nil {
 			return true
 		}
-		at, ref := bucketPosition{table: t.Path}, catalog.BucketRef{Table: t.ID}
+		at := bucketPosition{table: t.Path}
+		ref := catalog.BucketRef{Table: t.ID}
 		if p != nil {
 			at.partition, ref.Partition = p.Name, catalog.Some(p.ID)
 		}
@@ -147,7 +148,8 @@ func parseBucketPosition(text string) (bucketPosition, error) {
 	if text == "" {
 		return bucketPosition{}, nil
 	}
-	first, last := strings.IndexByte(text, '/'), strings.LastIndexByte(text, '/')
+	first := strings.IndexByte(text, '/')
+	last := strings.LastIndexByte(text, '/')
 	bucket, err := strconv.Atoi(text[last+1:])
 	if first == last || err != nil || bucket < 0 || !strings.Contains(text[:first], ".") {
 		return bucketPosition{}, Reject(catalog.ErrInvalidArgument,

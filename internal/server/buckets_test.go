@@ -35,7 +35,8 @@ func TestListBuckets(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewTLSCluster(t, 1)
 		n := s.Nodes[0]
-		ann, bob := s.At(n, "ann"), s.At(n, "bob")
+		ann := s.At(n, "ann")
+		bob := s.At(n, "bob")
 		s.OK(ann.Grant("ann operator"), ann.CreateDatabase("a"), ann.CreateDatabase("b"), ann.Grant("bob reader b"))
 		for id, ttl := range []int64{600_000, 10_000} {
 			testkit.Must(ann.Servers.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{

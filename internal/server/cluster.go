@@ -46,7 +46,9 @@ func (s *service) Status(ctx context.Context, r *pb.StatusRequest) (*pb.StatusRe
 
 // reachesMajority reports whether the leader and a majority of the voters responded to queryMembers.
 func reachesMajority(r *pb.StatusResponse) bool {
-	voters, reached, leader := 0, 0, false
+	voters := 0
+	reached := 0
+	leader := false
 	for _, m := range r.GetMembers() {
 		if m.GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER {
 			continue
@@ -107,18 +109,23 @@ func (s *Server) queryMembers(ctx context.Context, out *pb.StatusResponse) {
 	both.Wait()
 	for _, m := range out.GetMembers() {
 		id := m.GetMember().GetNodeId()
-		if m.Conditions = conditionsToProto(activity[id].Health); id == out.GetNodeId() {
+		m.Conditions = conditionsToProto(activity[id].Health)
+		if id == out.GetNodeId() {
 			m.Conditions = out.GetConditions()
 		}
 		a, requested := responses[id]
 		if !requested {
 			continue
 		}
-		m.Reachable, m.AppliedRevision, m.LastContactMs = &a.Reachable, nil, nil
+		m.Reachable = &a.Reachable
+		m.AppliedRevision = nil
+		m.LastContactMs = nil
 		if !a.Reachable {
 			continue
 		}
-		m.AppliedRevision, m.LogTerm, m.LogIndex = proto.Uint64(uint64(a.Revision)), &a.LogTerm, &a.LogIndex
+		m.AppliedRevision = proto.Uint64(uint64(a.Revision))
+		m.LogTerm = &a.LogTerm
+		m.LogIndex = &a.LogIndex
 		if a.LastContact >= 0 {
 			m.LastContactMs = proto.Uint64(uint64(a.LastContact.Milliseconds()))
 		}
@@ -147,7 +154,8 @@ func conditionsToProto(health []raftnode.HealthIssue) (out []*pb.Condition) {
 
 func (s *Server) clusterStatus(ctx context.Context, v view) *pb.StatusResponse {
 	st := s.node.Status()
-	cl, n := v.Cluster(), v.Counts()
+	cl := v.Cluster()
+	n := v.Counts()
 	cl.ID = cmp.Or(cl.ID, st.ClusterID) // the state may be empty if the node started without a quorum
 	out := &pb.StatusResponse{
 		Header: v.header, NodeId: st.ID, Cluster: wire.ClusterToProto(&cl), CommitIndex: st.CommitIndex,
@@ -164,7 +172,8 @@ func (s *Server) clusterStatus(ctx context.Context, v view) *pb.StatusResponse {
 		},
 	}
 	if CallerPermissions(ctx).Allows(catalog.Operator, catalog.AllDatabases) {
-		out.Counts.Znodes, out.Counts.ZookeeperSessions = uint64(n.Znodes), uint64(n.ZooKeeperSessions)
+		out.Counts.Znodes = uint64(n.Znodes)
+		out.Counts.ZookeeperSessions = uint64(n.ZooKeeperSessions)
 		if s.cfg.ZooKeeperIdentities != nil {
 			out.ZookeeperIdentities = s.cfg.ZooKeeperIdentities()
 		}
@@ -190,7 +199,8 @@ func memberStatus(v view, st raftnode.Status, m raftnode.MemberStatus) *pb.Membe
 		out.Role = pb.MemberRole_MEMBER_ROLE_VOTER
 	}
 	if m.ID == st.ID {
-		out.Reachable, out.AppliedRevision = proto.Bool(true), proto.Uint64(uint64(st.Revision))
+		out.Reachable = proto.Bool(true)
+		out.AppliedRevision = proto.Uint64(uint64(st.Revision))
 	}
 	return out
 }
@@ -221,7 +231,8 @@ func (s *service) RenewClient(ctx context.Context, r *pb.RenewClientRequest) (*p
 func (s *service) UnregisterClient(
 	ctx context.Context, r *pb.UnregisterClientRequest,
 ) (*pb.UnregisterClientResponse, error) {
-	id, st := catalog.ClientID(r.GetClientId()), s.node.State()
+	id := catalog.ClientID(r.GetClientId())
+	st := s.node.State()
 	if r.GetZookeeper() || id >= st.Cluster().NextClient { // this node may not know the client yet
 		v, err := s.node.Read(ctx, raftnode.Linearizable)
 		if err != nil {
@@ -323,10 +334,14 @@ func (s *service) Activity(ctx context.Context, _ *pb.ActivityRequest) (*pb.Acti
 }
 
 func fillActivity(row *pb.MemberActivity, a raftnode.Activity) {
-	row.Reachable, row.EndTimeMs, row.DiskFree, row.DiskSize = true, int64(a.End), a.DiskFree, a.DiskSize
+	row.Reachable = true
+	row.EndTimeMs = int64(a.End)
+	row.DiskFree = a.DiskFree
+	row.DiskSize = a.DiskSize
 	for _, i := range a.Intervals {
-		row.Writes, row.Reads, row.Elections = append(row.Writes, i.Writes), append(row.Reads, i.Reads),
-			append(row.Elections, i.Elections)
+		row.Writes = append(row.Writes, i.Writes)
+		row.Reads = append(row.Reads, i.Reads)
+		row.Elections = append(row.Elections, i.Elections)
 	}
 	row.Conditions = conditionsToProto(a.Health)
 }

@@ -112,7 +112,8 @@ func (b *commandStream) serve(ctx context.Context, in *requestQueue[queuedComman
 				return err
 			}
 		case next, open := <-waiting:
-			if list = next; !open {
+			list = next
+			if !open {
 				return in.end
 			}
 		case <-b.s.closing.Done():
@@ -177,7 +178,8 @@ func (b *commandStream) respond() error {
 func batchSize(list []queuedCommand) int {
 	size := list[0].size
 	for i := 1; i < len(list); i++ {
-		if size += list[i].size; size > batchBytes {
+		size += list[i].size
+		if size > batchBytes {
 			return i
 		}
 	}
@@ -204,7 +206,8 @@ func (b *commandStream) receive() (out []queuedCommand, size int, err error) {
 			unordered: m.GetUnordered(),
 		}
 		var ref wire.Ref
-		if item.err = in.Failed[i]; item.err == nil {
+		item.err = in.Failed[i]
+		if item.err == nil {
 			ref, item.err = wire.StreamRef(m, c)
 		}
 		if item.err == nil {
@@ -260,7 +263,8 @@ func (b *commandStream) buildResponse(
 			o := &outcomes[0]
 			outcomes = outcomes[1:]
 			if executed(o) {
-				result, highest = &o.Result, max(highest, o.Result.Revision)
+				result = &o.Result
+				highest = max(highest, o.Result.Revision)
 			} else {
 				err = o.Err
 			}

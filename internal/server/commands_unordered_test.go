@@ -40,7 +40,8 @@ func TestCommands_OnlyUnorderedBatchesOverlap(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		l := distantLeader(t, nil)
 		for _, flags := range [][2]bool{{true, true}, {true, false}, {false, true}, {false, false}} {
-			stream, start := testkit.Must(l.Cluster.Commands(l.Ctx()))(t), time.Now()
+			stream := testkit.Must(l.Cluster.Commands(l.Ctx()))(t)
+			start := time.Now()
 			for i, unordered := range flags {
 				sendAlone(t, stream, putCommand(uint64(i+1), "k"), unordered)
 			}

@@ -41,8 +41,10 @@ type directRound struct {
 func (s *Server) NewDirect() *Direct {
 	ctx, stop := context.WithCancel(s.closing)
 	d := &Direct{s: s, wake: make(chan struct{}, 1), stop: stop, done: make(chan struct{})}
-	d.commands.Caller, d.commands.Method = s.LocalCaller(), pb.Cluster_Commands_FullMethodName
-	d.reads.Caller, d.reads.Method = s.LocalCaller(), pb.Cluster_Reads_FullMethodName
+	d.commands.Caller = s.LocalCaller()
+	d.commands.Method = pb.Cluster_Commands_FullMethodName
+	d.reads.Caller = s.LocalCaller()
+	d.reads.Method = pb.Cluster_Reads_FullMethodName
 	d.next.Store(&directRound{done: make(chan struct{})})
 	go d.runRounds(ctx)
 	return d
@@ -82,7 +84,8 @@ func (d *Direct) Command(ctx context.Context, ref wire.Ref, req wire.Request) (o
 	}
 	s.metrics.commands.Inc()
 	var o raftnode.Outcome
-	if o.Result, o.Err = s.node.Submit(ctx, d.commands.envelope(ref), cmd); executed(&o) {
+	o.Result, o.Err = s.node.Submit(ctx, d.commands.envelope(ref), cmd)
+	if executed(&o) {
 		s.Audit(&d.commands, req, o.Err)
 		o.Err = nil
 	}
@@ -99,7 +102,8 @@ func (d *Direct) Query(ctx context.Context, req wire.Read) (h *pb.ResponseHeader
 		}
 	}()
 	read := queuedRead{req: req}
-	if read.want, read.err = wire.ConsistencyFromProto(req.GetConsistency()); read.err != nil || s.isClosing() {
+	read.want, read.err = wire.ConsistencyFromProto(req.GetConsistency())
+	if read.err != nil || s.isClosing() {
 		return nil, nil
 	}
 	v := view{call: &d.reads}
@@ -170,7 +174,8 @@ func (d *Direct) runRounds(ctx context.Context) {
 		latency.Gather(func() int { return int(r.readers.Load()) })
 		d.next.Store(&directRound{done: make(chan struct{})})
 		s.metrics.rounds.Inc()
-		if r.state = s.node.TryRead(ctx); r.state != nil {
+		r.state = s.node.TryRead(ctx)
+		if r.state != nil {
 			r.header = s.header(r.state)
 		}
 		close(r.done)

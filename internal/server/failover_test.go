@@ -58,7 +58,8 @@ func TestFeed_RestartedServerDoesNotLeadUnsettledBuckets(t *testing.T) {
 				stream := testkit.Must(s.Placement.Feed(s.Ctx(), &pb.FeedRequest{
 					ServerId: 1, Incarnation: v.GetIncarnation(), FromRevision: from,
 				}))(t)
-				led, hidden := map[catalog.BucketRef]bool{}, 0
+				led := map[catalog.BucketRef]bool{}
+				hidden := 0
 				for first := true; len(led) < failoverBuckets; first = false {
 					m := nextStep(t, stream)
 					for _, a := range m.GetActivations() {

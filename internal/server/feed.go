@@ -86,7 +86,8 @@ func (f *feeder) subscribe(o watch.Options) error {
 	o.Filter.Kinds = []catalog.ObjectKind{
 		catalog.ObjectTable, catalog.ObjectPartition, catalog.ObjectDropped, catalog.ObjectServer,
 	}
-	o.Before, o.BookmarkEvery = true, watch.DefaultBookmarkEvery
+	o.Before = true
+	o.BookmarkEvery = watch.DefaultBookmarkEvery
 	sub, err := f.s.node.Watch(o)
 	f.sub = sub
 	return err
@@ -226,16 +227,20 @@ func (f *feeder) sendPart(st *state.State, step feed.Step, more bool) error {
 		msg.Removed = append(msg.Removed, wire.BucketRefToProto(r))
 	}
 	for len(step.Activations) > feedChunk || len(step.Past) > pastChunk {
-		n, past := min(len(step.Activations), feedChunk), min(len(step.Past), pastChunk)
+		n := min(len(step.Activations), feedChunk)
+		past := min(len(step.Past), pastChunk)
 		msg.Activations, step.Activations = activations(step.Activations[:n]), step.Activations[n:]
-		msg.PastPartitions, step.Past = pastPartitions(step.Past[:past]), step.Past[past:]
+		msg.PastPartitions = pastPartitions(step.Past[:past])
+		step.Past = step.Past[past:]
 		msg.More = true
 		if err := f.send(msg); err != nil {
 			return err
 		}
 		msg = &pb.FeedResponse{Header: msg.Header, Revision: msg.Revision}
 	}
-	msg.Activations, msg.PastPartitions, msg.More = activations(step.Activations), pastPartitions(step.Past), more
+	msg.Activations = activations(step.Activations)
+	msg.PastPartitions = pastPartitions(step.Past)
+	msg.More = more
 	return f.send(msg)
 }
 

@@ -69,13 +69,15 @@ func TestFeed(t *testing.T) {
 			t.Fatalf("first message = %v, want a snapshot with 1 epoch and 2 activations", m)
 		}
 		testkit.Must(s.Catalog.RescaleTable(ctx, &pb.RescaleTableRequest{Table: "d.t", Buckets: 3}))(t)
-		if m = nextStep(t, stream); len(m.GetEpochs()) != 1 || m.GetEpochs()[0].GetLayoutEpoch() != 1 ||
+		m = nextStep(t, stream)
+		if len(m.GetEpochs()) != 1 || m.GetEpochs()[0].GetLayoutEpoch() != 1 ||
 			len(m.GetActivations()) != 0 {
 			t.Fatalf("unexpected message after the rescale: %v", m)
 		}
 		resume := m.GetRevision()
 		testkit.Must(s.Catalog.DropPartitions(ctx, &pb.DropPartitionsRequest{Table: "d.t", Partitions: spec}))(t)
-		if m = nextStep(t, stream); len(m.GetDeletions()) != 1 || m.GetDeletions()[0].PartitionId == nil {
+		m = nextStep(t, stream)
+		if len(m.GetDeletions()) != 1 || m.GetDeletions()[0].PartitionId == nil {
 			t.Fatalf("message after the drop = %v, want one partition deletion", m)
 		}
 		again, err := s.Placement.Feed(ctx, &pb.FeedRequest{
@@ -84,7 +86,8 @@ func TestFeed(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if m = nextStep(t, again); m.GetSnapshot() || len(m.GetDeletions()) != 1 {
+		m = nextStep(t, again)
+		if m.GetSnapshot() || len(m.GetDeletions()) != 1 {
 			t.Fatalf("message after resuming = %v, want one deletion and no snapshot", m)
 		}
 		ack := &pb.AckDeletionsRequest{ServerId: 1, Incarnation: inc, Objects: []*pb.DeletionAck{
@@ -238,7 +241,8 @@ func TestFeed_ReplacedDuringStart(t *testing.T) {
 			r := &pb.RegisterServerRequest{ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 60_000}
 			return testkit.Must(leader.Placement.RegisterServer(leader.Ctx(), r))(t).GetServer().GetIncarnation()
 		}
-		old, at := register(), followers[0]
+		old := register()
+		at := followers[0]
 		testkit.Must(at.Node.Read(at.Ctx(), raftnode.Linearizable))(t)
 		const read = 20 * time.Millisecond // latency of a read on the follower
 		net.Delay(at.ID, leader.ID, read)

@@ -64,7 +64,8 @@ func keyValue(row *catalog.KeyValue, text bool) *pb.KeyValue {
 	out := wire.KeyValueToProto(row)
 	if text && utf8.Valid(row.Value) {
 		s := string(row.Value)
-		out.Text, out.Value = &s, nil
+		out.Text = &s
+		out.Value = nil
 	}
 	return out
 }

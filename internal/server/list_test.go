@@ -194,8 +194,10 @@ func TestCatalog_ExportImport(t *testing.T) {
 		}))(t)
 		_, err := b.Catalog.GetLayout(b.Ctx(), &pb.GetLayoutRequest{Table: "shop.orders"})
 		wantCode(t, err, catalog.ErrTableImporting)
-		batch.Skip, batch.Last = uint64(len(batch.Databases)+len(batch.Tables)), true
-		batch.Databases, batch.Tables = nil, nil
+		batch.Skip = uint64(len(batch.Databases) + len(batch.Tables))
+		batch.Last = true
+		batch.Databases = nil
+		batch.Tables = nil
 		testkit.Must(b.Catalog.Import(b.Ctx(), batch))(t)
 		again := exported(t, b)
 		if d := cmp.Diff(texts(t, rows[1:]), texts(t, again[1:])); d != "" {

@@ -42,7 +42,8 @@ func (w writeResult) createdPartitions(r *pb.CreatePartitionsRequest) *pb.Partit
 				return out // the result still lists all IDs
 			}
 			row := wire.PartitionToProto(t, p)
-			if size += proto.Size(row); size > maxResponsePartitionBytes {
+			size += proto.Size(row)
+			if size > maxResponsePartitionBytes {
 				return out
 			}
 			out.Partitions = append(out.Partitions, row)
@@ -103,7 +104,8 @@ func findPartition(st *state.State, t *catalog.Table, r *pb.GetPartitionRequest)
 		return p, nil
 	case name == "":
 		var err error
-		if name, err = catalog.PartitionName(t, wire.PropertiesFromProto(r.Spec), false); err != nil {
+		name, err = catalog.PartitionName(t, wire.PropertiesFromProto(r.Spec), false)
+		if err != nil {
 			return nil, err
 		}
 	}

@@ -44,7 +44,8 @@ func (q *requestQueue[T]) fill(ctx context.Context, limit int, next func() ([]T,
 		if last <= limit {
 			select {
 			case list := <-q.waiting:
-				items, size = append(list, items...), last+size
+				items = append(list, items...)
+				size = last + size
 			default:
 			}
 		}

@@ -13,7 +13,8 @@ import (
 func TestRequestQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(WithCall(t.Context(), &Call{}))
-		s, received := &Server{}, 0
+		s := &Server{}
+		received := 0
 		in := receive(ctx, s, 10, func() ([]int, int, error) {
 			received++
 			return []int{received}, 4, nil
@@ -78,7 +79,8 @@ func TestCommands_Batch(t *testing.T) {
 		var got []int
 		for len(list) > 0 {
 			n := batchSize(list)
-			got, list = append(got, n), list[n:]
+			got = append(got, n)
+			list = list[n:]
 		}
 		if d := cmp.Diff(tt.want, got); d != "" {
 			t.Errorf("%s: %s", tt.name, d)

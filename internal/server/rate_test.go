@@ -8,7 +8,8 @@ import (
 
 // The number of tracked callers is limited, and idle callers are removed.
 func TestRateLimiter(t *testing.T) {
-	r, now := newRateLimiter(1), time.Now()
+	r := newRateLimiter(1)
+	now := time.Now()
 	for i := range maxRates {
 		if !r.allow(strconv.Itoa(i), now) {
 			t.Fatalf("allow() for caller %d = false, want true", i)
@@ -17,7 +18,8 @@ func TestRateLimiter(t *testing.T) {
 	if r.allow("more", now) || len(r.of) != maxRates {
 		t.Errorf("the full limiter tracks %d callers; want maxRates callers, and any further caller rejected", len(r.of))
 	}
-	if now = now.Add(time.Second); !r.allow("more", now) || len(r.of) != 1 {
+	now = now.Add(time.Second)
+	if !r.allow("more", now) || len(r.of) != 1 {
 		t.Errorf("the limiter tracks %d callers after a second, want only the new one", len(r.of))
 	}
 }

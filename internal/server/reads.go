@@ -66,7 +66,9 @@ func (r *readStream) receive() ([]queuedRead, int, error) {
 	out := make([]queuedRead, len(m.GetReads()))
 	for i, read := range m.GetReads() {
 		q := &out[i]
-		if q.req, q.err = requestOf(read), in.Failed[i]; q.err == nil {
+		q.req = requestOf(read)
+		q.err = in.Failed[i]
+		if q.err == nil {
 			q.want, q.err = streamConsistency(q.req)
 		}
 	}
@@ -97,7 +99,8 @@ func streamConsistency(req wire.Read) (c wire.Consistency, err error) {
 	if req == nil {
 		return c, Reject(catalog.ErrInvalidArgument, "read is not set, or its type is unknown to this node")
 	}
-	if c, err = wire.ConsistencyFromProto(req.GetConsistency()); err == nil && c.Level == wire.AtLeast {
+	c, err = wire.ConsistencyFromProto(req.GetConsistency())
+	if err == nil && c.Level == wire.AtLeast {
 		err = Reject(catalog.ErrInvalidArgument,
 			"consistency.level is %s, but a read stream supports only linearizable and stale reads",
 			req.GetConsistency().GetLevel())
@@ -135,7 +138,8 @@ func (r *readStream) state(ctx context.Context, batch []queuedRead) (*state.Stat
 
 // age returns the age to report for a batch, or nil if the batch has no stale read.
 func (r *readStream) age(ctx context.Context, batch []queuedRead) *uint64 {
-	stale, limit := false, time.Duration(0)
+	stale := false
+	limit := time.Duration(0)
 	for i := range batch {
 		want := &batch[i].want
 		stale = stale || want.Level == wire.Stale
@@ -162,7 +166,8 @@ func (r *readStream) run(ctx context.Context, batch []queuedRead) error {
 	v := view{State: st, call: r.call, ctx: ctx}
 	header := r.s.header(st)
 	header.AgeMs = age
-	outs, size := make([]*pb.ReadOutcome, 0, len(batch)), 0
+	outs := make([]*pb.ReadOutcome, 0, len(batch))
+	size := 0
 	for i := range batch {
 		out, n := r.execute(v, header.AgeMs, &batch[i])
 		size += n
@@ -172,7 +177,8 @@ func (r *readStream) run(ctx context.Context, batch []queuedRead) error {
 				return err
 			}
 			r.call.ReleaseResponse()
-			outs, size = make([]*pb.ReadOutcome, 0, len(batch)-1-i), 0
+			outs = make([]*pb.ReadOutcome, 0, len(batch)-1-i)
+			size = 0
 		}
 	}
 	for _, read := range batch {

@@ -29,7 +29,8 @@ func readOutcomes(t *testing.T, s pb.Cluster_ReadsClient, n int) (out []*pb.Read
 			t.Fatalf("the stream failed after %d of %d outcomes: %v", len(out), n, err)
 		}
 		for _, o := range m.GetOutcomes() {
-			out, headers = append(out, o), append(headers, m.GetHeader())
+			out = append(out, o)
+			headers = append(headers, m.GetHeader())
 		}
 	}
 	return out, headers
@@ -222,7 +223,8 @@ func TestReads_StaleAfterGrant(t *testing.T) {
 		s.OK(s.At(nodes[0], "ann").Grant("ann operator"))
 		i := slices.IndexFunc(nodes, func(n *testserver.TLSNode) bool { return n.Node.Leads() })
 		leader, followers := nodes[i], slices.Concat(nodes[:i], nodes[i+1:])
-		ann, bob := s.At(leader, "ann"), s.At(followers[0], "bob")
+		ann := s.At(leader, "ann")
+		bob := s.At(followers[0], "bob")
 		s.OK(ann.CreateDatabase("shop"), ann.CreateDatabase("other"), ann.Grant("bob reader other"))
 		stream := testkit.Must(bob.Cluster.Reads(s.Ctx()))(t)
 		read := func() catalog.Code {
@@ -264,7 +266,8 @@ func TestReads_StaleAfterUnconfirmedDenial(t *testing.T) {
 		nodes := s.Sorted()
 		s.OK(s.At(nodes[0], "ann").Grant("ann operator"))
 		i := slices.IndexFunc(nodes, func(n *testserver.TLSNode) bool { return n.Node.Leads() })
-		leader, follower := nodes[i], nodes[(i+1)%3]
+		leader := nodes[i]
+		follower := nodes[(i+1)%3]
 		ann := s.At(leader, "ann")
 		s.OK(ann.CreateDatabase("shop"), ann.Grant("bob reader shop"))
 		follower = s.Serve(

@@ -140,7 +140,8 @@ func routeRows(v view, r *pb.RouteRequest) (routedRows, error) {
 		return routedRows{}, err
 	}
 	router := rowRouter{view: v, table: t}
-	if router.layout, err = layoutOf(v, t, nil); err != nil {
+	router.layout, err = layoutOf(v, t, nil)
+	if err != nil {
 		return routedRows{}, err
 	}
 	if router.layout.Keys().BucketKey() == nil {
@@ -204,15 +205,19 @@ func (r *rowRouter) route(text string, channels int32, explain bool) (*pb.RowRou
 		}
 		out.Partition = string(name)
 		var ok bool
-		if p, ok = r.Partition(r.table.ID, out.Partition); !ok {
+		p, ok = r.Partition(r.table.ID, out.Partition)
+		if !ok {
 			return nil, &routing.UnknownPartitionError{Table: r.table.Path, Name: out.Partition}
 		}
-		if out.BucketCount, err = catalog.EffectiveCount(r.table, p); err != nil {
+		out.BucketCount, err = catalog.EffectiveCount(r.table, p)
+		if err != nil {
 			return nil, err
 		}
-		out.PartitionId, placement = proto.Uint64(uint64(p.ID)), p.Placement
+		out.PartitionId = proto.Uint64(uint64(p.ID))
+		placement = p.Placement
 	}
-	if out.Bucket, r.key, err = r.layout.Keys().BucketKey().Bucket(r.key[:0], row, out.BucketCount); err != nil {
+	out.Bucket, r.key, err = r.layout.Keys().BucketKey().Bucket(r.key[:0], row, out.BucketCount)
+	if err != nil {
 		return nil, err
 	}
 	if placement != nil {

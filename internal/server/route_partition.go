@@ -26,7 +26,8 @@ func (s *service) RoutePartition(ctx context.Context, r *pb.RoutePartitionReques
 		return routed.response, err
 	}
 	rejection, err := s.createAndReread(ctx, routed.create, routed.revision, func(v view) (err error) {
-		if routed, err = routePartition(v, r); err == nil && routed.response == nil {
+		routed, err = routePartition(v, r)
+		if err == nil && routed.response == nil {
 			return Reject(catalog.ErrPartitionNotExists, "the partition of table %s was dropped concurrently",
 				routed.create.Table)
 		}
@@ -80,7 +81,8 @@ func routePartition(v view, r *pb.RoutePartitionRequest) (routedPartition, error
 		} else if err != nil {
 			return routedPartition{}, err
 		}
-		if out.BucketCount, err = catalog.EffectiveCount(t, p); err != nil {
+		out.BucketCount, err = catalog.EffectiveCount(t, p)
+		if err != nil {
 			return routedPartition{}, err
 		}
 		out.Partition, out.PartitionId = p.Name, proto.Uint64(uint64(p.ID))
@@ -91,7 +93,8 @@ func routePartition(v view, r *pb.RoutePartitionRequest) (routedPartition, error
 	if r.GetChannels() > 0 {
 		out.Channels = make([]int32, out.BucketCount)
 		for bucket := range out.BucketCount {
-			if out.Channels[bucket], err = channelOf(r.GetChannels(), t, out.Partition, bucket, out.BucketCount); err != nil {
+			out.Channels[bucket], err = channelOf(r.GetChannels(), t, out.Partition, bucket, out.BucketCount)
+			if err != nil {
 				return routedPartition{}, err
 			}
 		}

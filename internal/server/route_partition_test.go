@@ -35,7 +35,9 @@ func TestCatalog_RoutePartition_ChannelsFollowThePartition(t *testing.T) {
 			{"dt=new", "new", nil, 3, []int32{0, 1, 2, 0, 1, 2}},
 			{"new", "new", nil, 7, []int32{5, 6, 0, 1, 2, 3}},
 		} {
-			r.Name, r.Spec, r.Channels = tt.name, tt.spec, tt.channels
+			r.Name = tt.name
+			r.Spec = tt.spec
+			r.Channels = tt.channels
 			got := testkit.Must(s.Catalog.RoutePartition(s.Ctx(), r))(t)
 			if got.GetPartition() != tt.partition || int(got.GetBucketCount()) != len(tt.want) ||
 				!slices.Equal(got.GetChannels(), tt.want) || got.GetLayoutEpoch() != 1 || got.PartitionId == nil {

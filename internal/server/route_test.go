@@ -56,7 +56,8 @@ func TestCatalog_Route(t *testing.T) {
 			t.Errorf("routes (-want +got):\n%s", d)
 		}
 		for _, o := range testkit.Must(s.Catalog.Route(s.Ctx(), r))(t).GetOutcomes() {
-			v, e := o.GetRoute(), o.GetRoute().GetExplanation()
+			v := o.GetRoute()
+			e := o.GetRoute().GetExplanation()
 			if v != nil && (v.GetLeader().GetServerId() != 1 || v.GetLeader().GetListeners()[0] != "t1:9123" ||
 				v.GetLayoutEpoch() != 1 || v.PartitionId == nil ||
 				v.GetBucket() != max(e.GetHash(), -e.GetHash())%v.GetBucketCount() ||
@@ -120,7 +121,8 @@ func TestCatalog_Route_CreatePartitions(t *testing.T) {
 func TestCatalog_Route_Permissions(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewTLSCluster(t, 1)
-		ann, bob := s.At(s.Nodes[0], "ann"), s.At(s.Nodes[0], "bob")
+		ann := s.At(s.Nodes[0], "ann")
+		bob := s.At(s.Nodes[0], "bob")
 		s.OK(ann.Grant("ann operator"), ann.CreateDatabase("shop"), ann.Grant("bob reader shop"))
 		testkit.Must(ann.Catalog.CreateTable(s.Ctx(), &pb.CreateTableRequest{
 			Table: "shop.orders", Columns: []*pb.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},

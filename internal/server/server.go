@@ -66,7 +66,8 @@ func New(cfg Config) (*Server, error) {
 		cfg: cfg.withDefaults(), node: cfg.Node, planning: make(chan struct{}, 1), spools: make(chan struct{}, maxSpools),
 		id: cfg.Node.Status().ID, metrics: newMetrics(cfg.Registerer),
 	}
-	s.requests, s.rejections = newRateLimiter(s.cfg.MaxRequests), newRateLimiter(maxAuditedRejections)
+	s.requests = newRateLimiter(s.cfg.MaxRequests)
+	s.rejections = newRateLimiter(maxAuditedRejections)
 	s.closing, s.close = context.WithCancel(context.Background())
 	s.cfg.Logger = s.cfg.Logger.With("node", s.id)
 	s.node.SetConditions(s.conditions)

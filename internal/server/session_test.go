@@ -19,7 +19,9 @@ import (
 func TestAccess_Sessions(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewTLSCluster(t, 1)
-		ann, bob, cid := s.At(s.Nodes[0], "ann"), s.At(s.Nodes[0], "bob"), s.At(s.Nodes[0], "cid")
+		ann := s.At(s.Nodes[0], "ann")
+		bob := s.At(s.Nodes[0], "bob")
+		cid := s.At(s.Nodes[0], "cid")
 		s.OK(ann.Grant("ann operator"), ann.Grant("bob writer"), ann.Grant("cid writer"))
 		id := testkit.Must(bob.Cluster.RegisterClient(s.Ctx(), &pb.RegisterClientRequest{TtlMs: 10_000}))(t).GetClientId()
 		use := map[string]func(*testserver.Principal) error{

@@ -27,7 +27,8 @@ func (s *service) ListSessions(
 	if err != nil {
 		return err
 	}
-	ctx, path := out.Context(), r.GetZnode()
+	ctx := out.Context()
+	path := r.GetZnode()
 	if path != "" {
 		if err := cmp.Or(s.RequireOperator(ctx), checkZnodePath("znode", path)); err != nil {
 			return err
@@ -41,7 +42,8 @@ func (s *service) ListSessions(
 		s.addConnections(ctx, rows)
 		return out.Send(&pb.ListSessionsResponse{Header: v.header, Sessions: rows, Next: next})
 	}}
-	holders, operator := queueHolders(v.State), CallerPermissions(ctx).Allows(catalog.Operator, catalog.AllDatabases)
+	holders := queueHolders(v.State)
+	operator := CallerPermissions(ctx).Allows(catalog.Operator, catalog.AllDatabases)
 	for c := range v.Clients() {
 		if c.ID < catalog.ClientID(first) || c.ZooKeeper() && !operator {
 			continue
@@ -75,7 +77,8 @@ func zooKeeperSession(st *state.State, c *state.Client, root string) *pb.ZooKeep
 		if root != "/" && path != root && path[len(root)] != '/' {
 			continue
 		}
-		if out.EphemeralCount++; len(out.GetEphemerals()) < listedEphemerals {
+		out.EphemeralCount++
+		if len(out.GetEphemerals()) < listedEphemerals {
 			out.Ephemerals = append(out.Ephemerals, path)
 		}
 		if z, _ := st.Znode(path); out.GetEphemeralCount() == 1 || int64(z.Czxid) < out.GetOldestCzxid() {
@@ -96,7 +99,9 @@ func (s *service) addConnections(ctx context.Context, rows []*pb.Session) {
 	for ids := range slices.Chunk(slices.Collect(maps.Keys(sessions)), raftnode.MaxQueriedSessions) {
 		for _, c := range s.node.QueryConnections(ctx, ids) {
 			if z := sessions[c.Session]; z != nil {
-				z.Node, z.Identities, z.Watches = c.Node, c.Identities, c.Watches
+				z.Node = c.Node
+				z.Identities = c.Identities
+				z.Watches = c.Watches
 			}
 		}
 	}

@@ -170,7 +170,8 @@ func (s *service) receive(
 		if n := len(m.GetData()); n > snapshotChunk {
 			return nil, TooLarge(snapshotChunk, n, "snapshot chunk of %d bytes exceeds the limit of %d", n, snapshotChunk)
 		}
-		if size += int64(len(m.GetData())); size > s.cfg.MaxSnapshot {
+		size += int64(len(m.GetData()))
+		if size > s.cfg.MaxSnapshot {
 			return nil, TooLarge(int(s.cfg.MaxSnapshot), int(size), "snapshot exceeds the limit of %d bytes", s.cfg.MaxSnapshot)
 		}
 		if _, err := f.Write(m.GetData()); err != nil {

@@ -126,7 +126,10 @@ func compactedAndSnapshot(t *testing.T, n *testserver.Node, old *pb.ResponseHead
 func TestSnapshot_RestoreRejectsInvalid(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		dir := t.TempDir()
-		s := testserver.NewNode(t, func(c *testserver.Config) { c.SpoolDir, c.MaxSnapshot = dir, 1<<20 })
+		s := testserver.NewNode(t, func(c *testserver.Config) {
+			c.SpoolDir = dir
+			c.MaxSnapshot = 1 << 20
+		})
 		s.Put("k")
 		data := saveSnapshot(s)
 		corrupted := bytes.Clone(data)
@@ -172,7 +175,8 @@ func TestSnapshot_StalledClients(t *testing.T) {
 			testkit.Must(s.KV.Put(s.Ctx(), &pb.PutRequest{Key: string(rune('a' + i)), Value: make([]byte, 500<<10)}))(t)
 		}
 		conn := s.DialFixed()
-		ctx, still := t.Context(), pb.NewClusterClient(conn)
+		ctx := t.Context()
+		still := pb.NewClusterClient(conn)
 		for what, start := range map[string]func() error{
 			"save": func() error {
 				_, err := testkit.Must(still.SnapshotSave(ctx, &pb.SnapshotSaveRequest{}))(t).Recv()

@@ -19,8 +19,8 @@ func TestUsage_OnlyOfReadableDatabases(t *testing.T) {
 		ann := s.At(s.Nodes[0], "ann")
 		s.OK(ann.Grant("ann operator"), ann.CreateDatabase("shop"), ann.CreateDatabase("secret"),
 			ann.Grant("bob reader shop"))
-		registry, sizes := prometheus.NewRegistry(),
-			prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: "stave_size"}, []string{"database"})
+		registry := prometheus.NewRegistry()
+		sizes := prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: "stave_size"}, []string{"database"})
 		registry.MustRegister(sizes)
 		sizes.WithLabelValues("shop")
 		sizes.WithLabelValues("secret")

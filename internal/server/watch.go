@@ -104,7 +104,8 @@ func (w *watcher) subscribe(o watch.Options) error {
 	if err := w.filter.restrict(CallerPermissions(w.out.Context())); err != nil {
 		return err
 	}
-	o.Filter, o.Pacer = w.filter.history, w.pacer
+	o.Filter = w.filter.history
+	o.Pacer = w.pacer
 	o.Before = true // otherwise an update would look like a creation
 	o.BookmarkEvery = watch.DefaultBookmarkEvery
 	if w.until != nil {
@@ -114,7 +115,9 @@ func (w *watcher) subscribe(o watch.Options) error {
 	if err != nil {
 		return err
 	}
-	w.sub, w.from, w.reported = sub, o.From, o.From
+	w.sub = sub
+	w.from = o.From
+	w.reported = o.From
 	return nil
 }
 
@@ -274,7 +277,9 @@ func (w *watcher) flush() error {
 		return nil
 	}
 	private := w.private
-	w.group, w.groupSize, w.private = nil, 0, false
+	w.group = nil
+	w.groupSize = 0
+	w.private = false
 	if private {
 		return w.send(f)
 	}

@@ -48,7 +48,8 @@ func (s *Server) fragments(ev *catalog.Event, before bool) iter.Seq[[]byte] {
 				yield(nil)
 				return
 			}
-			if rest = rest[n:]; !yield(appendElement(nil, message)) {
+			rest = rest[n:]
+			if !yield(appendElement(nil, message)) {
 				return
 			}
 		}
@@ -68,7 +69,8 @@ func encodeFragment(
 		if err != nil {
 			return nil, 0, err
 		}
-		if size += proto.Size(one.GetChanges()[0]); batch == nil {
+		size += proto.Size(one.GetChanges()[0])
+		if batch == nil {
 			batch = one
 		} else {
 			batch.Changes = append(batch.Changes, one.GetChanges()...)

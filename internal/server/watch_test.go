@@ -221,7 +221,8 @@ func TestWatch_Fragments(t *testing.T) {
 			if b == nil {
 				continue
 			}
-			if parts++; parts == 1 {
+			parts++
+			if parts == 1 {
 				whole = b
 			} else if _, err := wire.JoinFragments(whole, b); err != nil {
 				t.Fatal(err)
@@ -256,7 +257,8 @@ func TestWatch_SlowReader(t *testing.T) {
 		var err error
 		for err == nil {
 			var m *pb.WatchResponse
-			if m, err = w.Recv(); err == nil {
+			m, err = w.Recv()
+			if err == nil {
 				last = max(last, m.GetBatch().GetRevision())
 			}
 		}

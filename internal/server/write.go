@@ -94,7 +94,8 @@ func (s *Server) withLayout(ctx context.Context, cmd catalog.Command, res catalo
 	}
 	c, ok := cmd.(catalog.CreatePartitions)
 	if txn, isTxn := cmd.(catalog.Txn); isTxn {
-		c, ok = txn.CreatePartitions.V, txn.CreatePartitions.Set
+		c = txn.CreatePartitions.V
+		ok = txn.CreatePartitions.Set
 	}
 	if !ok {
 		return err

@@ -46,7 +46,8 @@ func znodeNotFound(path string) error {
 
 // ListZnodes implements pb.ZnodesServer.
 func (s *service) ListZnodes(r *pb.ListZnodesRequest, out grpc.ServerStreamingServer[pb.ListZnodesResponse]) error {
-	path, from := cmp.Or(r.GetPath(), "/"), r.GetFrom()
+	path := cmp.Or(r.GetPath(), "/")
+	from := r.GetFrom()
 	if err := checkZnodePath("path", path); err != nil {
 		return err
 	}

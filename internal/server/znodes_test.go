@@ -51,7 +51,8 @@ func TestListZnodes_Pages(t *testing.T) {
 					for _, z := range page.GetZnodes() {
 						got = append(got, z.GetPath()+string(z.GetData()))
 					}
-					if r.From = page.GetNext(); r.From == "" {
+					r.From = page.GetNext()
+					if r.From == "" {
 						break
 					}
 				}
@@ -96,9 +97,11 @@ func TestZnodes_OnlyVisibleToOperators(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewTLSCluster(t, 1)
 		n := s.Nodes[0]
-		ann, bob := s.At(n, "ann"), s.At(n, "bob")
+		ann := s.At(n, "ann")
+		bob := s.At(n, "bob")
 		s.OK(ann.Grant("ann operator"), ann.Grant("bob admin"), ann.Grant("bob tablet"))
-		annZnodes, bobZnodes := pb.NewZnodesClient(s.Conn(n, "ann")), pb.NewZnodesClient(s.Conn(n, "bob"))
+		annZnodes := pb.NewZnodesClient(s.Conn(n, "ann"))
+		bobZnodes := pb.NewZnodesClient(s.Conn(n, "bob"))
 		start := uint64(n.Node.State().Revision())
 		testkit.Must(annZnodes.ImportZnodes(s.Ctx(), importRequest("/secret")))(t)
 		session := testkit.Must(n.Node.Propose(s.Ctx(), state.AttachSession{

@@ -38,7 +38,8 @@ func (s *Server) openAccount(name string) *account {
 func (s *Server) closeAccount(a *account) {
 	s.accountsMu.Lock()
 	defer s.accountsMu.Unlock()
-	if a.users--; a.users == 0 {
+	a.users--
+	if a.users == 0 {
 		delete(s.accounts, a.name)
 	}
 }

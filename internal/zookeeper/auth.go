@@ -143,7 +143,8 @@ func (c *conn) addAuth(r *request) error {
 				return err
 			}
 		}
-		subject, denied = id.Scheme+":"+userName(id), c.addIdentity(id)
+		subject = id.Scheme + ":" + userName(id)
+		denied = c.addIdentity(id)
 	case r.scheme == znode.SchemeIP, r.scheme == znode.SchemeX509 && c.subject != "": // they come from the connection
 	default:
 		denied = fmt.Errorf("scheme %.32q is not available: want digest, ip, or x509 with a client certificate", r.scheme)
@@ -169,7 +170,8 @@ func (c *conn) continueSASL(r *request) error {
 	var subject string
 	var denied error
 	configured := len(*c.server.users.Load()) > 0
-	switch c.saslRequests++; {
+	c.saslRequests++
+	switch {
 	case !configured && c.saslRequests == 1:
 		// ZooKeeper responds with success and no token, which a Java client reports as AuthFailed.
 		c.server.rejected("authentication", c, errNoUsers)
@@ -188,7 +190,8 @@ func (c *conn) continueSASL(r *request) error {
 		}); err != nil {
 			return err
 		}
-		if subject = id.Scheme + ":" + id.ID; denied == nil {
+		subject = id.Scheme + ":" + id.ID
+		if denied == nil {
 			denied = c.addIdentity(id)
 			c.closeIfRemoved() // SetUsers may have run in between
 		}

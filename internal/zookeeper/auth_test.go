@@ -90,7 +90,9 @@ func (s *secured) as(user string) *client {
 
 func TestSASL_GrantsIdentity(t *testing.T) {
 	inSecured(t, false, func(s *secured) {
-		app, bob, anonymous := s.as("app"), s.as("bob"), s.connect("n1")
+		app := s.as("app")
+		bob := s.as("bob")
+		anonymous := s.connect("n1")
 		app.must(zk.Create("/a", nil, zk.Persistent, zk.ACL{Permissions: 31, Scheme: "auth"}), zk.GetData("/a", false))
 		var acl []zk.ACL
 		app.want(0, zk.GetACL("/a"), &acl, new(zk.Stat))
@@ -114,7 +116,8 @@ func TestSASL_GrantsIdentity(t *testing.T) {
 func TestSASL_FailuresHaveNullToken(t *testing.T) {
 	inSecured(t, false, func(s *secured) {
 		var challenge string
-		first, replaying := s.connect("n1"), s.connect("n1")
+		first := s.connect("n1")
+		replaying := s.connect("n1")
 		first.want(0, zk.SASL(""), &challenge)
 		replaying.must(zk.SASL(""))
 		response := zk.DigestResponse(challenge, "app", "APP")
@@ -158,12 +161,14 @@ func TestRequireAuth(t *testing.T) {
 		stalling := s.connect("n1")
 		start := time.Now()
 		for err := error(nil); err == nil; time.Sleep(time.Second) {
-			if _, err = stalling.Do(zk.Auth("ip", "")); time.Since(start) > 2*time.Minute {
+			_, err = stalling.Do(zk.Auth("ip", ""))
+			if time.Since(start) > 2*time.Minute {
 				t.Fatal("a client stays connected without authenticating")
 			}
 		}
 
-		app, super := s.as("app"), s.connect("n1")
+		app := s.as("app")
+		super := s.connect("n1")
 		super.must(zk.Auth("digest", "super:test"))
 		time.Sleep(5 * time.Minute)
 		app.must(create("/a"))
@@ -173,7 +178,9 @@ func TestRequireAuth(t *testing.T) {
 
 func TestSuperuser_IgnoresACLs(t *testing.T) {
 	inSecured(t, false, func(s *secured) {
-		app, digest, wrong := s.as("app"), s.connect("n1"), s.connect("n1")
+		app := s.as("app")
+		digest := s.connect("n1")
+		wrong := s.connect("n1")
 		digest.must(zk.Auth("digest", "super:test"))
 		wrong.must(zk.Auth("digest", "super:guess"))
 		equal(t, "audit records", s.records()[1:], []string{
@@ -188,7 +195,8 @@ func TestSuperuser_IgnoresACLs(t *testing.T) {
 			super.wantEvents(event(zk.DataChanged, "/a"))
 			var acl []zk.ACL
 			super.must(zk.SetACL("/a", zk.Any, zk.ACL{Permissions: 31, Scheme: "auth"}))
-			if super.want(0, zk.GetACL("/a"), &acl, new(zk.Stat)); len(acl) != 1 {
+			super.want(0, zk.GetACL("/a"), &acl, new(zk.Stat))
+			if len(acl) != 1 {
 				t.Errorf("ACL = %v, want only the authenticated identity", acl)
 			}
 			super.must(zk.Delete("/a", zk.Any), zk.SetACL("/", zk.Any, zk.Open))
@@ -236,7 +244,8 @@ func TestSASL_ReloadsUsers(t *testing.T) {
 			}
 			return slices.ContainsFunc(status.GetConditions(), func(c *pb.Condition) bool { return c.GetCode() == "JAAS_FILE" })
 		}
-		app, bob := s.as("app"), s.as("bob")
+		app := s.as("app")
+		bob := s.as("bob")
 		s.writeUsers(t, `user_app="`)
 		equal(t, "unhealthy with a damaged file", unhealthy(), true)
 		s.as("bob")

@@ -151,7 +151,9 @@ func (c *conn) run() error {
 			return err
 		}
 	}
-	c.requests, c.responded, c.out = make(chan *request, maxQueued), make(chan struct{}, 1), newOutbox()
+	c.requests = make(chan *request, maxQueued)
+	c.responded = make(chan struct{}, 1)
+	c.out = newOutbox()
 	if err := c.attach(connect); err != nil {
 		return err
 	}
@@ -265,7 +267,8 @@ func (c *conn) readRequests() error {
 			c.out.ping()
 			continue
 		}
-		if writes++; !r.isWrite() {
+		writes++
+		if !r.isWrite() {
 			writes = 0
 		}
 		c.pending.Add(1)
@@ -305,7 +308,9 @@ func (c *conn) readRequest(writes int) (*request, error) {
 		return nil, err
 	}
 	d := decoder{in: head}
-	size, xid, op := int64(d.int32()), d.int32(), opcode(d.int32())
+	size := int64(d.int32())
+	xid := d.int32()
+	op := opcode(d.int32())
 	if size < requestHeaderBytes {
 		return nil, fmt.Errorf("a request has %d bytes, want at least %d", size, requestHeaderBytes)
 	}

@@ -194,8 +194,10 @@ func (s *eventStore) release(items ...item) {
 	defer s.mu.Unlock()
 	for _, i := range items {
 		if d := i.events; d != nil && d.conn != nil {
-			d.conn, d.caller = nil, nil
-			if d.batch.unreleased--; d.batch.unreleased == 0 && d.batch.stored != nil {
+			d.conn = nil
+			d.caller = nil
+			d.batch.unreleased--
+			if d.batch.unreleased == 0 && d.batch.stored != nil {
 				s.removeLocked(d.batch)
 			}
 		}
@@ -204,5 +206,6 @@ func (s *eventStore) release(items ...item) {
 
 func (s *eventStore) removeLocked(b *batch) {
 	s.batches.Remove(b.stored)
-	s.size, b.stored = s.size-b.size, nil
+	s.size = s.size - b.size
+	b.stored = nil
 }

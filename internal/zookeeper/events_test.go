@@ -29,7 +29,9 @@ func TestWatchTable_MatchesModel(t *testing.T) {
 	}
 	path := rapid.SampledFrom([]string{"/", "/a", "/ab", "/a/b", "/a/b/c"})
 	rapid.Check(t, func(t *rapid.T) {
-		table, conns, model := newWatchTable(), newWatchers(3), map[watch]bool{}
+		table := newWatchTable()
+		conns := newWatchers(3)
+		model := map[watch]bool{}
 		draw := func(t *rapid.T) watch {
 			return watch{
 				rapid.SampledFrom(conns).Draw(t, "conn"), rapid.OneOf(path, rapid.StringMatching(`[/a]{0,3}`)).Draw(t, "path"),
@@ -71,7 +73,8 @@ func TestWatchTable_MatchesModel(t *testing.T) {
 					for w := range model {
 						below := w.typ == watchRecursive && w.path != "" && (w.path == "/" || strings.HasPrefix(e.Path, w.path+"/"))
 						if triggeredBy(e.Type)&w.typ != 0 && (w.path == e.Path || below) {
-							if notified[w.conn] = true; w.typ&watchOneShot != 0 {
+							notified[w.conn] = true
+							if w.typ&watchOneShot != 0 {
 								delete(model, w)
 							}
 						}
@@ -114,7 +117,8 @@ func liveHeap() int64 {
 func TestWatchTable_ChargeCoversHeap(t *testing.T) {
 	const watches = 30_000 // the maps have just grown, so they are as sparse as they get
 	for _, tc := range []struct{ watchers, leaving int }{{1, 0}, {2, 0}, {9, 0}, {1000, 0}, {30, 28}} {
-		table, conns := newWatchTable(), newWatchers(tc.watchers)
+		table := newWatchTable()
+		conns := newWatchers(tc.watchers)
 		before := liveHeap()
 		for i := range watches / (tc.watchers - tc.leaving) / max(1, tc.leaving/4) {
 			for _, c := range conns {
@@ -125,7 +129,8 @@ func TestWatchTable_ChargeCoversHeap(t *testing.T) {
 			table.removeAll(c)
 		}
 		size := (liveHeap() - before) / int64(table.len())
-		if t.Logf("%+v: %d bytes per watch", tc, size); size > watchBytes {
+		t.Logf("%+v: %d bytes per watch", tc, size)
+		if size > watchBytes {
 			t.Errorf("%+v: a watch uses %d bytes, but is charged %d", tc, size, watchBytes)
 		}
 		runtime.KeepAlive(conns)
@@ -134,7 +139,9 @@ func TestWatchTable_ChargeCoversHeap(t *testing.T) {
 
 // A batch counts once, and only the connections that hold the oldest batch must be closed.
 func TestEventStore_DropsOldestBatch(t *testing.T) {
-	table, conns, store := newWatchTable(), newWatchers(100), eventStore{limit: 1 << 20}
+	table := newWatchTable()
+	conns := newWatchers(100)
+	store := eventStore{limit: 1 << 20}
 	for _, c := range conns {
 		table.add(c, "/", watchRecursive)
 	}
@@ -153,7 +160,8 @@ func TestEventStore_DropsOldestBatch(t *testing.T) {
 			}
 		}
 	}
-	if store.release(slices.Concat(unread, unread)...); store.size != 0 || store.batches.Len() != 0 {
+	store.release(slices.Concat(unread, unread)...)
+	if store.size != 0 || store.batches.Len() != 0 {
 		t.Errorf("the store retains %d bytes in %d batches, want none", store.size, store.batches.Len())
 	}
 }

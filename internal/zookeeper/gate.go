@@ -81,13 +81,15 @@ func (g *gate) grantLocked() {
 		return
 	}
 	t := slices.MinFunc(g.waiting, func(a, b *turns) int { return cmp.Compare(a.used, b.used) })
-	g.free, g.floor = g.free-1, max(g.floor, t.used)
+	g.free = g.free - 1
+	g.floor = max(g.floor, t.used)
 	close(t.waiters.Front().Value.(chan struct{})) //nolint:errcheck // the list holds this type
 	g.removeLocked(t, t.waiters.Front())
 }
 
 func (g *gate) removeLocked(t *turns, waiter *list.Element) {
-	if t.waiters.Remove(waiter); t.waiters.Len() == 0 {
+	t.waiters.Remove(waiter)
+	if t.waiters.Len() == 0 {
 		g.waiting = slices.DeleteFunc(g.waiting, func(other *turns) bool { return other == t })
 	}
 }
@@ -109,7 +111,8 @@ const quantum = 250 * time.Microsecond
 // whole, so the connection waits for a turn after each quantum. A client that waits for each
 // response never does.
 func (c *conn) yield(r *request, took time.Duration) error {
-	if c.busy += took; c.busy < quantum || !r.followed && len(c.requests) == 0 {
+	c.busy += took
+	if c.busy < quantum || !r.followed && len(c.requests) == 0 {
 		return nil
 	}
 	c.busy = 0

@@ -12,7 +12,8 @@ import (
 // time rather than turns.
 func TestGate_SharesTimeAmongAccounts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g, order := gate{free: 1}, ""
+		g := gate{free: 1}
+		order := ""
 		var heavy, light, gone turns
 		var jobs sync.WaitGroup
 		start := func(ctx context.Context, account *turns, name string, d time.Duration) {

@@ -34,7 +34,8 @@ func inCluster(t *testing.T, size int, test func(*cluster), configure ...func(*s
 			cfg.ZooKeeper.Addr = cfg.ID + ":2181"
 		})...)
 		var err error
-		if c.network, err = memnet.Of(t.Context(), c.Dial, c.Endpoints()[0]); err != nil {
+		c.network, err = memnet.Of(t.Context(), c.Dial, c.Endpoints()[0])
+		if err != nil {
 			t.Fatal(err)
 		}
 		test(c)

@@ -25,7 +25,8 @@ type decoder struct {
 
 func (d *decoder) take(n int) []byte {
 	if n > len(d.in) {
-		d.in, d.failed = nil, true
+		d.in = nil
+		d.failed = true
 		return nil
 	}
 	b := d.in[:n:n]
@@ -56,7 +57,8 @@ func (d *decoder) int64() int64 {
 func (d *decoder) length() int {
 	n := d.int32()
 	if n < -1 {
-		d.in, d.failed = nil, true
+		d.in = nil
+		d.failed = true
 		return 0
 	}
 	return int(n)
@@ -159,10 +161,12 @@ func appendSized[T string | []byte](e *encoder, data T) {
 }
 
 func (e *encoder) strings(all iter.Seq[string]) {
-	at, count := len(e.out), uint32(0)
+	at := len(e.out)
+	count := uint32(0)
 	e.int32(0)
 	for s := range all {
-		if e.string(s); e.need > 0 {
+		e.string(s)
+		if e.need > 0 {
 			return
 		}
 		count++

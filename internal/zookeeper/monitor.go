@@ -78,10 +78,13 @@ func (st *stats) observe(r *request) {
 	}
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	if st.completed++; st.completed == 1 {
+	st.completed++
+	if st.completed == 1 {
 		st.fastest = took
 	}
-	st.fastest, st.slowest, st.elapsed = min(st.fastest, took), max(st.slowest, took), st.elapsed+took
+	st.fastest = min(st.fastest, took)
+	st.slowest = max(st.slowest, took)
+	st.elapsed = st.elapsed + took
 }
 
 // latency returns the minimum, mean and maximum duration of the requests in milliseconds.

@@ -91,7 +91,8 @@ func (o *outbox) ping() {
 func (o *outbox) hold() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.holding, o.held = true, len(o.queued.items)
+	o.holding = true
+	o.held = len(o.queued.items)
 }
 
 // resume queues the responses at the position that hold reserved, or at the end if there is none.
@@ -101,7 +102,8 @@ func (o *outbox) resume(responses ...item) {
 	if !o.holding {
 		o.held = len(o.queued.items)
 	}
-	o.holding, o.queued.items = false, slices.Insert(o.queued.items, o.held, responses...)
+	o.holding = false
+	o.queued.items = slices.Insert(o.queued.items, o.held, responses...)
 	for _, i := range responses {
 		o.size += i.bytes()
 	}
@@ -131,7 +133,8 @@ func (o *outbox) backlog() int64 {
 // take waits for output and removes it from the queue. To reuse memory, the caller passes the items
 // from the previous call as the spare argument.
 func (o *outbox) take(ctx context.Context, spare []item) (output, error) {
-	if clear(spare); cap(spare) > maxQueued {
+	clear(spare)
+	if cap(spare) > maxQueued {
 		spare = nil
 	}
 	select {
@@ -144,10 +147,12 @@ func (o *outbox) take(ctx context.Context, spare []item) (output, error) {
 		return output{}, context.Cause(ctx)
 	}
 	out := o.queued
-	o.queued.items, o.queued.pings = spare[:0], 0
+	o.queued.items = spare[:0]
+	o.queued.pings = 0
 	if o.holding {
 		o.queued.items = append(o.queued.items, out.items[o.held:]...)
-		out.items, o.held = slices.Delete(out.items, o.held, len(out.items)), 0
+		out.items = slices.Delete(out.items, o.held, len(out.items))
+		o.held = 0
 	}
 	for _, i := range out.items {
 		o.size -= i.bytes()
@@ -160,7 +165,8 @@ func (o *outbox) take(ctx context.Context, spare []item) (output, error) {
 func (o *outbox) discard() (items []item) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	items, o.queued = o.queued.items, output{last: true}
+	items = o.queued.items
+	o.queued = output{last: true}
 	return items
 }
 
@@ -185,7 +191,8 @@ func (c *conn) writeFrames() (err error) {
 	// may not have received all events up to the current zxid.
 	ping := newResponse(xidPing, 0, 0).frame()
 	for out := (output{}); !out.last; {
-		if out, err = c.out.take(c.ctx, out.items); err != nil {
+		out, err = c.out.take(c.ctx, out.items)
+		if err != nil {
 			return err
 		}
 		if err := c.write(w, out, ping); err != nil {
@@ -200,7 +207,8 @@ func (c *conn) writeFrames() (err error) {
 }
 
 func (c *conn) write(w *bufio.Writer, out output, ping []byte) error {
-	frames, size := out.pings, int64(0)
+	frames := out.pings
+	size := int64(0)
 	for _, i := range out.items {
 		if i.events != nil {
 			n, err := c.writeEvents(w, i.events)
@@ -211,7 +219,8 @@ func (c *conn) write(w *bufio.Writer, out output, ping []byte) error {
 			frames += n
 		}
 		_, _ = w.Write(i.data) //nolint:errcheck // Flush returns the error
-		frames, size = frames+i.frames, size+i.bytes()
+		frames = frames + i.frames
+		size = size + i.bytes()
 	}
 	for range out.pings {
 		_, _ = w.Write(ping) //nolint:errcheck // Flush returns the error
@@ -237,7 +246,8 @@ func (w leasedWriter) Write(p []byte) (total int, err error) {
 		c.socketWrites.Add(1)
 		n, err := c.stream.Write(chunk)
 		c.socketWrites.Add(1)
-		if total += n; err != nil {
+		total += n
+		if err != nil {
 			return total, err
 		}
 		if c.paused.Load() {

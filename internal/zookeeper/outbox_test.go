@@ -42,7 +42,8 @@ func TestOutbox_HoldsPositionOfResponse(t *testing.T) {
 	o.add(item{data: []byte{4}})
 	o.resume(item{data: []byte{2}})
 	o.resume(item{data: []byte{5}})
-	if want(2, 3, 4, 5); o.backlog() != 0 {
+	want(2, 3, 4, 5)
+	if o.backlog() != 0 {
 		t.Errorf("an empty outbox has a backlog of %d bytes", o.backlog())
 	}
 }

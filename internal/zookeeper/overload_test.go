@@ -88,7 +88,8 @@ func TestOverload_DelaysRequests(t *testing.T) {
 				}
 				equal(c.t, "the requests outlasted the session timeout", time.Since(start) > timeout, true)
 				c.wantOverloaded("dialer requests")
-				if z.must(create("/watched")); name == "setWatches" {
+				z.must(create("/watched"))
+				if name == "setWatches" {
 					z.wantEvents(event(zk.Created, "/watched"))
 				}
 			}, smallMemory)
@@ -98,7 +99,8 @@ func TestOverload_DelaysRequests(t *testing.T) {
 
 // The server keeps a session alive while it does not read its pings, but not forever.
 func TestOverload_FrozenClientExpires(t *testing.T) {
-	lock, read := zk.Create("/lock", nil, zk.Ephemeral), zk.GetData("/large", false)
+	lock := zk.Create("/lock", nil, zk.Ephemeral)
+	read := zk.GetData("/large", false)
 	for name, tc := range map[string]struct {
 		requests []zk.Request
 		within   time.Duration
@@ -136,7 +138,8 @@ func TestOverload_ConcurrentLargeWritesSucceed(t *testing.T) {
 	testkit.FullOnly(t)
 	inCluster(t, 1, func(c *cluster) {
 		c.connect("n1").must(create("/a"))
-		write, codes := zk.SetData("/a", make([]byte, 4<<20), zk.Any), make(chan string)
+		write := zk.SetData("/a", make([]byte, 4<<20), zk.Any)
+		codes := make(chan string)
 		const hosts = 10
 		for i := range hosts {
 			z := c.attach(c.dialFrom(fmt.Sprint("host", i), "n1"), zk.Session{Timeout: timeout})
@@ -148,7 +151,10 @@ func TestOverload_ConcurrentLargeWritesSucceed(t *testing.T) {
 		for range hosts {
 			equal(c.t, "code and error", <-codes, "0 <nil>")
 		}
-	}, func(c *stave.Config) { c.MemoryBytes, c.QuotaBytes = 512<<20, 32<<20 })
+	}, func(c *stave.Config) {
+		c.MemoryBytes = 512 << 20
+		c.QuotaBytes = 32 << 20
+	})
 }
 
 // Two clients of one host restore more watches than they could have set on this node. A watch that
@@ -164,7 +170,8 @@ func TestOverload_RestoringWatchesHasPriority(t *testing.T) {
 			}
 			return z
 		}
-		first, second := restore(), restore()
+		first := restore()
+		second := restore()
 		if f, err := first.Do(zk.Exists("/new", true)); err == nil {
 			c.t.Errorf("a watch above the limit got code %d, want a closed connection", f.Code)
 		}
@@ -198,7 +205,8 @@ func TestOverload_SlowWatchersDoNotAffectOthers(t *testing.T) {
 		for range 50 {
 			slow = c.frozen("slow", time.Minute, zk.AddWatch("/", true))
 		}
-		z, path := c.connect("n1"), "/"+strings.Repeat("p", 8000)
+		z := c.connect("n1")
+		path := "/" + strings.Repeat("p", 8000)
 		z.must(create(path), zk.AddWatch(path, false))
 		const multis, ops = 10, 30
 		z.must(repeat(multis, zk.Multi(repeat(ops, set(path, ""))...))...)
@@ -215,7 +223,8 @@ func TestOverload_SlowWatchersDoNotAffectOthers(t *testing.T) {
 // A connection that closes in the middle of a large write leaves nothing behind.
 func TestOverload_AbandonedPartsAreDeleted(t *testing.T) {
 	inCluster(t, 3, func(c *cluster) {
-		leader, follower := c.Leader(), c.Followers()[0]
+		leader := c.Leader()
+		follower := c.Followers()[0]
 		z := c.attach(c.dial(follower), zk.Session{Timeout: time.Minute})
 		c.network.Delay(leader, follower, 20*time.Millisecond)
 		stored := func() int64 { return c.Server(leader).Node().State().Usage().Clients }
@@ -224,7 +233,8 @@ func TestOverload_AbandonedPartsAreDeleted(t *testing.T) {
 			time.Sleep(time.Millisecond)
 		}
 		z.Close()
-		if time.Sleep(time.Second); stored() > 16<<10 {
+		time.Sleep(time.Second)
+		if stored() > 16<<10 {
 			c.t.Errorf("the session still stores %d bytes", stored())
 		}
 		c.attach(c.dial(leader), z.Session).must(zk.SetData("/", nil, 0))
@@ -243,7 +253,8 @@ func TestOverload_IdleSessionReleasesLargeResult(t *testing.T) {
 			creates = append(creates, create(path))
 		}
 		z.must(zk.Multi(creates...))
-		if time.Sleep(timeout); stored()-before > 2<<10 {
+		time.Sleep(timeout)
+		if stored()-before > 2<<10 {
 			c.t.Errorf("the session still stores %d bytes of results", stored()-before)
 		}
 	})
@@ -252,7 +263,8 @@ func TestOverload_IdleSessionReleasesLargeResult(t *testing.T) {
 // Responses and events that are computed outside the view's lock are complete and in order.
 func TestOverload_LargeTree(t *testing.T) {
 	inCluster(t, 1, func(c *cluster) {
-		owner, z := c.connect("n1"), c.connect("n1")
+		owner := c.connect("n1")
+		z := c.connect("n1")
 		owner.must(create("/p"))
 		children := paths("/p/"+strings.Repeat("c", 50), 10_000)
 		var creates []zk.Request
@@ -287,7 +299,8 @@ func TestOverload_LargeTree(t *testing.T) {
 func TestOverload_IdleHostDoesNotBlockLargeWrites(t *testing.T) {
 	testkit.FullOnly(t)
 	inCluster(t, 1, func(c *cluster) {
-		z, write := c.connect("n1"), zk.SetData("/", make([]byte, 2<<20), zk.Any)
+		z := c.connect("n1")
+		write := zk.SetData("/", make([]byte, 2<<20), zk.Any)
 		z.must(write)
 		var hog *client
 		for range 400 {
@@ -319,7 +332,8 @@ func TestOverload_ClientThatDoesNotReadReleasesResults(t *testing.T) {
 		before := stored()
 		checks := zk.Multi(slices.Repeat([]zk.Request{zk.Check("/", zk.Any)}, 1000)...)
 		go z.Send(append([]zk.Request{checks}, slices.Repeat([]zk.Request{zk.GetData("/", false)}, 50)...)...)
-		if time.Sleep(3 * time.Second); stored()-before > 2<<10 {
+		time.Sleep(3 * time.Second)
+		if stored()-before > 2<<10 {
 			c.t.Errorf("the session still stores %d bytes of results", stored()-before)
 		}
 	})

@@ -122,7 +122,8 @@ func (op opcode) restoresWatches() bool { return op == opSetWatches || op == opS
 func decodeRequest(frame []byte) *request {
 	d := &decoder{in: frame}
 	r := &request{xid: d.int32(), op: opcode(d.int32()), size: int64(len(frame))}
-	if r.decodeBody(d); d.failed {
+	r.decodeBody(d)
+	if d.failed {
 		r.rejected = codeMarshallingError
 	}
 	return r
@@ -143,7 +144,8 @@ func (r *request) decodeBody(d *decoder) {
 		r.path = d.string()
 	case opAddWatch, opCheckWatches, opRemoveWatches:
 		r.path = d.string()
-		if r.watches = decodeWatchTypes(r.op, d.int32()); r.watches == 0 {
+		r.watches = decodeWatchTypes(r.op, d.int32())
+		if r.watches == 0 {
 			r.rejected = znode.BadArguments
 		}
 	case opSetWatches, opSetWatches2:
@@ -199,7 +201,8 @@ func (r *request) decodeWrite(d *decoder, t opcode) {
 	default:
 		d.failed = true
 	}
-	r.writes, r.types = append(r.writes, op), append(r.types, t)
+	r.writes = append(r.writes, op)
+	r.types = append(r.types, t)
 }
 
 // decodeMulti decodes the parts of a multi or multiRead request. Each part has a header, and a
@@ -207,7 +210,9 @@ func (r *request) decodeWrite(d *decoder, t opcode) {
 func (r *request) decodeMulti(d *decoder) {
 	const minWriteBytes = 17 // a header, an empty path and a version
 	for !d.failed {
-		t, done, _ := opcode(d.int32()), d.bool(), d.int32()
+		t := opcode(d.int32())
+		done := d.bool()
+		_ = d.int32()
 		switch {
 		case done:
 			return

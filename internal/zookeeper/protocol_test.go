@@ -44,7 +44,8 @@ func FuzzRequest(f *testing.F) {
 			digestIdentity(r.credentials)
 			return
 		}
-		env, write := state.Envelope{Client: 1, Sequence: 2, Actor: state.ZooKeeperActor}, state.WriteZnodes{
+		env := state.Envelope{Client: 1, Sequence: 2, Actor: state.ZooKeeperActor}
+		write := state.WriteZnodes{
 			Identities: ids, Ops: r.writes,
 		}
 		if _, err := fsm.AppendCommand(nil, env, write); err != nil {

@@ -16,11 +16,13 @@ import (
 func (c *conn) read(r *request) error {
 	need, err := c.readLocked(r, 0, smallResponse)
 	for err == nil && need > 0 {
-		if need, err = c.measure(r); err != nil {
+		need, err = c.measure(r)
+		if err != nil {
 			return err
 		}
 		var limit int
-		if limit, err = c.reserveResponse(r, need); err != nil {
+		limit, err = c.reserveResponse(r, need)
+		if err != nil {
 			return err
 		}
 		if r.scans() {
@@ -48,7 +50,8 @@ func newReadResponse(r *request, st *state.State, expected, limit int) *encoder 
 		zxid = r.restore.seen
 	}
 	e := newResponse(r.xid, zxid, 0)
-	if e.limit = limit; expected > 0 {
+	e.limit = limit
+	if expected > 0 {
 		e.out = slices.Grow(e.out, expected+128) // a Stat may follow
 	}
 	return e
@@ -66,11 +69,13 @@ func (c *conn) readLocked(r *request, expected, limit int) (need int, err error)
 			need = 1
 			return
 		}
-		e, code := newReadResponse(r, st, expected, limit), r.rejected
+		e := newReadResponse(r, st, expected, limit)
+		code := r.rejected
 		if code == 0 {
 			code = c.encodeRead(e, st, r)
 		}
-		if need = e.need; need > 0 {
+		need = e.need
+		if need > 0 {
 			return
 		}
 		if r.rejected == 0 && (code == 0 || r.op == opExists && code == znode.NoNode) {
@@ -95,7 +100,8 @@ func hasLargeSubtree(st *state.State, path string) bool {
 	}
 	work := 0
 	for z := range st.ZnodeSubtree(path, "") {
-		if work += 1 + len(z.Path)/128; work > heavyItems {
+		work += 1 + len(z.Path)/128
+		if work > heavyItems {
 			return true
 		}
 	}
@@ -130,13 +136,14 @@ func (c *conn) scan(r *request, expected, limit int) (need int, err error) {
 	var st *state.State
 	var viewErr error
 	err = c.compute(true, func() {
-		if viewErr = c.server.withView(func(view *state.State) {
+		viewErr = c.server.withView(func(view *state.State) {
 			st = view
 			if _, code := st.AccessZnode(r.path, znode.PermRead, c.caller.Load()); code == 0 {
 				c.updateWatches(r)
 			}
 			c.out.hold()
-		}); viewErr != nil {
+		})
+		if viewErr != nil {
 			return
 		}
 		e := newReadResponse(r, st, expected, limit)

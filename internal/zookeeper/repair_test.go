@@ -17,7 +17,8 @@ import (
 
 func TestRepair_IgnoresACLsAndTriggersWatches(t *testing.T) {
 	inCluster(t, 3, func(c *cluster) {
-		z, operator := c.connect("n1"), c.Server("n2").Client()
+		z := c.connect("n1")
+		operator := c.Server("n2").Client()
 		readOnly := zk.ACL{Permissions: 1, Scheme: "world", ID: "anyone"}
 		z.must(zk.Create("/a", nil, zk.Persistent, readOnly), zk.Create("/e", nil, zk.Ephemeral),
 			zk.SetACL("/", zk.Any, readOnly), zk.AddWatch("/", true))
@@ -49,7 +50,9 @@ func TestRepair_IgnoresACLsAndTriggersWatches(t *testing.T) {
 
 func TestRepair_ClosesSession(t *testing.T) {
 	inCluster(t, 3, func(c *cluster) {
-		holder, waiter, operator := c.connect("n1"), c.connect("n2"), c.Server("n3").Client()
+		holder := c.connect("n1")
+		waiter := c.connect("n2")
+		operator := c.Server("n3").Client()
 		holder.must(zk.Create("/lock", nil, zk.Ephemeral))
 		waiter.must(zk.Sync(), zk.Exists("/lock", true))
 		other, err := operator.OpenSession(c.t.Context(), timeout)
@@ -78,7 +81,9 @@ func TestRepair_ClosesSession(t *testing.T) {
 func TestListSessions_ShowsConnectionsToAllNodes(t *testing.T) {
 	inCluster(t, 3, func(c *cluster) {
 		nodes := c.Followers()
-		waiter, holder, idle := c.connect(nodes[0]), c.connect(nodes[1]), c.connect(c.Leader())
+		waiter := c.connect(nodes[0])
+		holder := c.connect(nodes[1])
+		idle := c.connect(c.Leader())
 		holder.must(zk.Auth("digest", "ann:secret"), create("/lock"), zk.Create("/lock/z", nil, zk.Ephemeral),
 			zk.Create("/locker", nil, zk.Ephemeral))
 		waiter.must(zk.Create("/lock/a", nil, zk.Ephemeral), zk.Exists("/lock/z", true))

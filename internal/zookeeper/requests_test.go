@@ -76,7 +76,8 @@ func TestRequests_Multi(t *testing.T) {
 
 func TestRequests_AccessControl(t *testing.T) {
 	inCluster(t, 1, func(c *cluster) {
-		ann, guest := c.connect("n1"), c.connect("n1")
+		ann := c.connect("n1")
+		guest := c.connect("n1")
 		readable := zk.ACL{Permissions: 1, Scheme: "world", ID: "anyone"}
 		creator := zk.ACL{Permissions: 31, Scheme: "auth"}
 		ann.must(zk.Auth("digest", "super:test"), zk.Create("/private", nil, zk.Persistent, creator),
@@ -152,11 +153,13 @@ func TestRequests_LargeWritesCauseNoElection(t *testing.T) {
 	testkit.FullOnly(t)
 	inCluster(t, 3, func(c *cluster) {
 		leader := c.Server(c.Leader()).Node()
-		term, z := leader.Status().Term, c.connect(c.Followers()[0])
+		term := leader.Status().Term
+		z := c.connect(c.Followers()[0])
 		large := bytes.Repeat([]byte("0123456789abcdef"), znode.MaxDataBytes/16)
 		z.must(zk.Create("/large", large, zk.Persistent), create("/p"))
 		var data []byte
-		if z.want(0, zk.GetData("/large", false), &data, new(zk.Stat)); !bytes.Equal(data, large) {
+		z.want(0, zk.GetData("/large", false), &data, new(zk.Stat))
+		if !bytes.Equal(data, large) {
 			c.t.Errorf("read %d bytes that differ from the %d bytes written", len(data), len(large))
 		}
 		// The results of this multi do not fit in a message between nodes.
@@ -181,7 +184,10 @@ func TestRequests_QuotaAndContainers(t *testing.T) {
 		z.wantEvents(event(zk.Deleted, "/ttl"))
 		time.Sleep(3 * time.Second)
 		z.wantEvents(event(zk.Deleted, "/c"))
-	}, func(c *stave.Config) { c.QuotaBytes, c.ZooKeeper.ContainerRetention = 1<<20, 5*time.Second })
+	}, func(c *stave.Config) {
+		c.QuotaBytes = 1 << 20
+		c.ZooKeeper.ContainerRetention = 5 * time.Second
+	})
 }
 
 // Clients older than ZooKeeper 3.4 send no read-only flag, and reject a response that contains the
@@ -201,7 +207,8 @@ func TestHandshake_MatchesClientFormat(t *testing.T) {
 
 func TestFourLetterWords(t *testing.T) {
 	inCluster(t, 3, func(c *cluster) {
-		leader, follower := c.Leader(), c.Followers()[0]
+		leader := c.Leader()
+		follower := c.Followers()[0]
 		c.connect(follower).must(zk.Create("/a", nil, zk.Ephemeral), zk.Exists("/a", true))
 		contains := func(node, word string, parts ...string) {
 			c.t.Helper()
@@ -235,7 +242,8 @@ func TestFourLetterWords(t *testing.T) {
 
 func TestFourLetterWords_ListSessionsAndWatches(t *testing.T) {
 	inCluster(t, 1, func(c *cluster) {
-		a, b := c.connect("n1"), c.connect("n1")
+		a := c.connect("n1")
+		b := c.connect("n1")
 		a.must(zk.Create("/a", nil, zk.Ephemeral), zk.GetData("/a", true), zk.GetChildren("/a", true))
 		b.must(zk.AddWatch("/a", true))
 		b.want(zk.NoNode, zk.Exists("/absent", true))
@@ -277,7 +285,8 @@ func TestFourLetterWords_AcceptZooKeepersWhitelist(t *testing.T) {
 
 func TestWatches_EventsHaveZxid(t *testing.T) {
 	inCluster(t, 1, func(c *cluster) {
-		watcher, writer := c.connect("n1"), c.connect("n1")
+		watcher := c.connect("n1")
+		writer := c.connect("n1")
 		watcher.must(zk.AddWatch("/", true))
 		var many []zk.Request
 		for i := range 100 {
@@ -335,7 +344,8 @@ func TestFourLetterWords_CountWritesInFlight(t *testing.T) {
 func TestFourLetterWords_Truncate(t *testing.T) {
 	testkit.FullOnly(t)
 	inCluster(t, 1, func(c *cluster) {
-		z, long := c.connect("n1"), "/"+strings.Repeat("x", 16_000)
+		z := c.connect("n1")
+		long := "/" + strings.Repeat("x", 16_000)
 		z.want(zk.NoNode, zk.Exists(long, true))
 		equal(t, "wchc", c.word("n1", "wchc"), fmt.Sprintf("%#x\n\t%s\n\n", z.Session.ID, long[:256]))
 		equal(t, "wchp", c.word("n1", "wchp"), fmt.Sprintf("%s\n\t%#x\n\n", long[:256], z.Session.ID))
@@ -344,7 +354,8 @@ func TestFourLetterWords_Truncate(t *testing.T) {
 		}
 		var watches zk.Watches
 		for i := range 66_000 {
-			if watches.Recursive = append(watches.Recursive, fmt.Sprintf("/%0255d", i)); len(watches.Recursive) == 1000 {
+			watches.Recursive = append(watches.Recursive, fmt.Sprintf("/%0255d", i))
+			if len(watches.Recursive) == 1000 {
 				z.must(zk.SetWatches(0, watches))
 				watches.Recursive = nil
 			}

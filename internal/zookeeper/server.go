@@ -100,11 +100,14 @@ func Start(ports []Port, cfg Config, failed func(error)) (*Server, error) {
 		gate: gate{free: max(1, runtime.GOMAXPROCS(0)/2)}, guesses: guessLimiter{seed: maphash.MakeSeed()},
 	}
 	s.users.Store(&cfg.Users)
-	if s.ports, s.started = ports, time.Now(); slices.Contains(cfg.Words, "wchc") || slices.Contains(cfg.Words, "wchp") {
+	s.ports = ports
+	s.started = time.Now()
+	if slices.Contains(cfg.Words, "wchc") || slices.Contains(cfg.Words, "wchp") {
 		s.watches.keepPaths()
 	}
 	var err error
-	if s.stats, err = newStats(s); err != nil {
+	s.stats, err = newStats(s)
+	if err != nil {
 		return nil, err
 	}
 	s.ctx, s.stop = context.WithCancel(context.Background())

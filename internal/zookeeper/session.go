@@ -51,7 +51,8 @@ func (c *conn) attach(r connectRequest) error {
 	if r.session == 0 {
 		r.password = fresh
 	}
-	hash, freshHash := sha256.Sum256(r.password), sha256.Sum256(fresh)
+	hash := sha256.Sum256(r.password)
+	freshHash := sha256.Sum256(fresh)
 	c.lease = newLease(r.timeout)
 	ctx, cancel := context.WithTimeout(c.ctx, min(r.timeout, handshakeTimeout))
 	defer cancel()
@@ -76,7 +77,8 @@ func (c *conn) attach(r connectRequest) error {
 		return err
 	}
 	if session, ok := st.Client(id); ok && session.Offered(freshHash[:]) {
-		r.password, c.unconfirmed = fresh, freshHash[:]
+		r.password = fresh
+		c.unconfirmed = freshHash[:]
 	}
 	if err := c.raw.SetDeadline(time.Time{}); err != nil {
 		return err
@@ -277,9 +279,11 @@ func (c *conn) keepAlive() error {
 			return err
 		}
 		if n := c.received.Load() - int64(c.pending.Load()); n != completed || !paused {
-			completed, progressed = n, time.Now()
+			completed = n
+			progressed = time.Now()
 		}
-		if paused = c.paused.Load(); !paused {
+		paused = c.paused.Load()
+		if !paused {
 			continue
 		}
 		if time.Since(progressed) > c.patience() {

@@ -24,14 +24,16 @@ func TestFailover_ExecutesRequestsOnceAndInOrder(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			inCluster(t, 3, func(c *cluster) {
-				leader, z := c.Leader(), c.connect(c.Followers()[0])
+				leader := c.Leader()
+				z := c.connect(c.Followers()[0])
 				z.must(create("/q"))
 				const rounds, batch = 20, 10
 				for round := range rounds {
 					for range batch {
 						z.send(zk.Create("/q/", nil, zk.Sequential))
 					}
-					if z.send(zk.Exists("/q", false)); round == rounds/2 {
+					z.send(zk.Exists("/q", false))
+					if round == rounds/2 {
 						fail(c, leader)
 					}
 					time.Sleep(100 * time.Microsecond)
@@ -41,7 +43,8 @@ func TestFailover_ExecutesRequestsOnceAndInOrder(t *testing.T) {
 					var path string
 					for i := range batch {
 						f := z.receive()
-						if zk.Decode(f.Body, &path); path != fmt.Sprintf("/q/%010d", round*batch+i) || f.Zxid <= zxid {
+						zk.Decode(f.Body, &path)
+						if path != fmt.Sprintf("/q/%010d", round*batch+i) || f.Zxid <= zxid {
 							c.t.Fatalf("write %d returned an unexpected path or zxid: path %s, zxid %d, previous zxid %d",
 								round*batch+i, path, f.Zxid, zxid)
 						}
@@ -110,12 +113,14 @@ func TestSession_SurvivesFullRestart(t *testing.T) {
 
 func TestSession_ExpiresOnlyAfterTimeout(t *testing.T) {
 	inCluster(t, 3, func(c *cluster) {
-		z, w := c.connect(c.Followers()[0]), c.connect(c.Leader())
+		z := c.connect(c.Followers()[0])
+		w := c.connect(c.Leader())
 		z.must(zk.Create("/lock", nil, zk.Ephemeral))
 		w.must(zk.Sync(), zk.Exists("/lock", true))
 		time.Sleep(3 * timeout) // only pings keep the session alive
 		start := time.Now()
-		if z.must(zk.Exists("/", false)); time.Since(start) > 0 {
+		z.must(zk.Exists("/", false))
+		if time.Since(start) > 0 {
 			c.t.Errorf("a read on an idle session took too long: %s", time.Since(start))
 		}
 		z.Close()
@@ -158,7 +163,8 @@ func TestSession_HolderGivesUpBeforeExpiry(t *testing.T) {
 			inCluster(t, 3, func(c *cluster) {
 				node := c.Followers()[0]
 				conn := &mutedConn{Conn: c.dial(node)}
-				holder, next := c.attach(conn, zk.Session{Timeout: timeout}), c.connect(c.Leader())
+				holder := c.attach(conn, zk.Session{Timeout: timeout})
+				next := c.connect(c.Leader())
 				holder.must(zk.Create("/lock", nil, zk.Ephemeral))
 				next.must(zk.Sync(), zk.Exists("/lock", true))
 				c.Isolate(node)
@@ -214,7 +220,8 @@ func TestSession_ClosedByAnotherClient(t *testing.T) {
 // while a lock holder from before the restore may still be running.
 func TestRestore_ExpiresSessionsAndDelaysLocks(t *testing.T) {
 	inCluster(t, 3, func(c *cluster) {
-		node, old := c.Server(c.Leader()).Node(), c.connect(c.Followers()[0])
+		node := c.Server(c.Leader()).Node()
+		old := c.connect(c.Followers()[0])
 		old.must(create("/kept"), zk.Create("/lock", nil, zk.Ephemeral))
 		var backup bytes.Buffer
 		if _, err := node.Snapshot(c.t.Context(), raftnode.Linearizable, &backup); err != nil {
@@ -236,7 +243,8 @@ func TestRestore_ExpiresSessionsAndDelaysLocks(t *testing.T) {
 			c.t.Errorf("the zxid decreased from %d to %d", seen, f.Zxid)
 		}
 		equal(c.t, "children", names, []string{"kept", "zookeeper"})
-		if z.must(zk.Create("/lock", nil, zk.Ephemeral)); time.Since(restored) < timeout {
+		z.must(zk.Create("/lock", nil, zk.Ephemeral))
+		if time.Since(restored) < timeout {
 			c.t.Errorf("the lock was granted %s after the restore, want at least %s", time.Since(restored), timeout)
 		}
 	})
@@ -254,8 +262,10 @@ func TestRestore_AwaitedBeforeSessions(t *testing.T) {
 func TestSync_SharedByQueuedRequests(t *testing.T) {
 	inCluster(t, 3, func(c *cluster) {
 		const delay, syncs = 20 * time.Millisecond, 100
-		leader, follower := c.Leader(), c.Followers()[0]
-		z, w := c.connect(follower), c.connect(leader)
+		leader := c.Leader()
+		follower := c.Followers()[0]
+		z := c.connect(follower)
+		w := c.connect(leader)
 		c.network.Delay(leader, follower, delay)
 		start := time.Now()
 		z.send(slices.Repeat([]zk.Request{zk.Sync()}, syncs)...)

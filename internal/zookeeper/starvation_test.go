@@ -82,7 +82,10 @@ func TestLimits_AreLogged(t *testing.T) {
 				c.t.Errorf("the log does not contain %q", want)
 			}
 		}
-	}, func(c *stave.Config) { c.QuotaBytes, c.Logger = 1<<20, slog.New(slog.NewTextHandler(out, nil)) })
+	}, func(c *stave.Config) {
+		c.QuotaBytes = 1 << 20
+		c.Logger = slog.New(slog.NewTextHandler(out, nil))
+	})
 }
 
 // If several responses do not fit in the memory budget together, they are built one at a time.

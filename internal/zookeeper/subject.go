@@ -72,7 +72,8 @@ func decodeString(v asn1.RawValue) (string, bool) {
 }
 
 func escapeValue(s string) string {
-	first, last := len(s)-len(strings.TrimLeft(s, " \r")), len(strings.TrimRight(s, " \r"))
+	first := len(s) - len(strings.TrimLeft(s, " \r"))
+	last := len(strings.TrimRight(s, " \r"))
 	var b strings.Builder
 	for i, r := range s {
 		switch {

@@ -73,10 +73,12 @@ func (s *compactSet[K]) add(k K) {
 }
 
 func (s *compactSet[K]) remove(k K) {
-	if delete(s.all, k); s.peak > 8 && len(s.all) < s.peak/2 {
+	delete(s.all, k)
+	if s.peak > 8 && len(s.all) < s.peak/2 {
 		smaller := make(map[K]struct{}, len(s.all))
 		maps.Copy(smaller, s.all)
-		s.all, s.peak = smaller, len(smaller)
+		s.all = smaller
+		s.peak = len(smaller)
 	}
 }
 
@@ -114,7 +116,10 @@ func newWatchTable() *watchTable {
 }
 
 // keepPaths makes the table store the watched paths. It must be called before the first watch is added.
-func (t *watchTable) keepPaths() { t.paths, t.cost = map[watchKey]string{}, watchBytes+pathBytes }
+func (t *watchTable) keepPaths() {
+	t.paths = map[watchKey]string{}
+	t.cost = watchBytes + pathBytes
+}
 
 // watchedPaths returns the paths that c watches, in any order and once for each type of watch.
 func (t *watchTable) watchedPaths(c *conn) (paths []string) {
@@ -161,11 +166,13 @@ func (t *watchTable) recursiveKeys(path string) iter.Seq[watchKey] {
 	return func(yield func(watchKey) bool) {
 		var k watchKey
 		for rest, n := path, min(1, len(path)); ; {
-			k, rest = t.hash(k, rest[:n]), rest[n:]
+			k = t.hash(k, rest[:n])
+			rest = rest[n:]
 			if !yield(k.withType(watchRecursive)) || rest == "" {
 				return
 			}
-			if n = 1 + strings.IndexByte(rest[1:], '/'); n == 0 {
+			n = 1 + strings.IndexByte(rest[1:], '/')
+			if n == 0 {
 				n = len(rest)
 			}
 		}
@@ -214,7 +221,8 @@ func (t *watchTable) check(c *conn, path string, types watchTypes, remove bool) 
 		k := t.key(path, typ)
 		t.mu.Lock()
 		_, ok := c.watched.all[k]
-		if found = found || ok; ok && remove {
+		found = found || ok
+		if ok && remove {
 			c.watched.remove(k)
 			t.leaveLocked(c, k)
 			c.watchMemory.Shrink(t.cost)
@@ -228,11 +236,13 @@ func (t *watchTable) check(c *conn, path string, types watchTypes, remove bool) 
 func (t *watchTable) removeAll(c *conn) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	keys, n := c.watched.all, 0
+	keys := c.watched.all
+	n := 0
 	c.watched = compactSet[watchKey]{}
 	for k := range keys {
 		t.leaveLocked(c, k)
-		if n++; n%heavyItems == 0 {
+		n++
+		if n%heavyItems == 0 {
 			t.mu.Unlock()
 			runtime.Gosched()
 			t.mu.Lock()
@@ -250,7 +260,8 @@ func (t *watchTable) leaveLocked(c *conn, k watchKey) {
 	} else if w.many != nil {
 		before := len(w.many.all)
 		w.many.remove(c)
-		if t.counts[k.watchType()] -= before - len(w.many.all); len(w.many.all) == 1 {
+		t.counts[k.watchType()] -= before - len(w.many.all)
+		if len(w.many.all) == 1 {
 			for last := range w.many.all {
 				t.groups[k] = watchers{one: last}
 			}
@@ -297,7 +308,9 @@ func (t *watchTable) trigger(commands [][]znode.Event) (deliveries []*delivery) 
 				deliveries = append(deliveries, c.delivery)
 			}
 			d := c.delivery
-			d.lists, d.count, d.bytes = append(d.lists, m.indexes), d.count+len(m.indexes), d.bytes+m.bytes
+			d.lists = append(d.lists, m.indexes)
+			d.count = d.count + len(m.indexes)
+			d.bytes = d.bytes + m.bytes
 			if oneShot {
 				c.watched.remove(m.key)
 				c.watchMemory.Shrink(t.cost)
@@ -324,17 +337,21 @@ func (t *watchTable) matchLocked(commands [][]znode.Event) (events []znode.Event
 		}
 		i, ok := positions[k]
 		if !ok {
-			i, positions[k], matches = len(matches), len(matches), append(matches, match{key: k})
+			i = len(matches)
+			positions[k] = len(matches)
+			matches = append(matches, match{key: k})
 		} else if k.watchType()&watchOneShot != 0 {
 			return false
 		}
 		m := &matches[i]
-		m.indexes, m.bytes = append(m.indexes, int32(len(events))), m.bytes+eventHeaderBytes+len(e.Path)
+		m.indexes = append(m.indexes, int32(len(events)))
+		m.bytes = m.bytes + eventHeaderBytes + len(e.Path)
 		return true
 	}
 	for _, command := range commands {
 		for i := range command {
-			e, matched := &command[i], false
+			e := &command[i]
+			matched := false
 			if e.Type == znode.SessionDetached {
 				continue
 			}

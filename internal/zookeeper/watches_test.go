@@ -13,7 +13,8 @@ import (
 
 func TestWatches_OneShot(t *testing.T) {
 	inCluster(t, 1, func(c *cluster) {
-		w, z := c.connect("n1"), c.connect("n1")
+		w := c.connect("n1")
+		z := c.connect("n1")
 		w.want(zk.NoNode, zk.Exists("/a", true))
 		w.want(zk.NoNode, zk.GetData("/b", true)) // only an exists request can watch a missing znode
 		w.must(zk.GetChildren("/", true))
@@ -34,7 +35,9 @@ func TestWatches_OneShot(t *testing.T) {
 
 func TestWatches_PersistentAndRecursive(t *testing.T) {
 	inCluster(t, 1, func(c *cluster) {
-		flat, deep, z := c.connect("n1"), c.connect("n1"), c.connect("n1")
+		flat := c.connect("n1")
+		deep := c.connect("n1")
+		z := c.connect("n1")
 		equal(c.t, "response to addWatch", flat.want(0, zk.AddWatch("/a", false)).Body, make([]byte, 4))
 		deep.must(zk.AddWatch("/a", true), zk.AddWatch("/a/b", true))
 		z.must(create("/a"), create("/ab"), create("/a/b"),
@@ -56,7 +59,8 @@ func TestWatches_PersistentAndRecursive(t *testing.T) {
 
 func TestWatches_RestoredOnAnotherNode(t *testing.T) {
 	inCluster(t, 3, func(c *cluster) {
-		w, z := c.connect("n1"), c.connect("n1")
+		w := c.connect("n1")
+		z := c.connect("n1")
 		w.must(create("/changed"), create("/deleted"), create("/parent"))
 		seen := w.want(0, create("/same")).Zxid
 		w.Close()
@@ -79,7 +83,8 @@ func TestWatches_RestoredOnAnotherNode(t *testing.T) {
 func TestWatches_EventPrecedesChange(t *testing.T) {
 	inCluster(t, 1, func(c *cluster) {
 		const writes = 500
-		w, z := c.connect("n1"), c.connect("n1")
+		w := c.connect("n1")
+		z := c.connect("n1")
 		z.must(create("/a"))
 		var writer sync.WaitGroup
 		defer writer.Wait()
@@ -95,7 +100,8 @@ func TestWatches_EventPrecedesChange(t *testing.T) {
 				c.t.Fatalf("received %d events between versions %d and %d, want %d", len(w.Events),
 					before.Version, stat.Version, want)
 			}
-			if w.Events = nil; reads%50 == 0 {
+			w.Events = nil
+			if reads%50 == 0 {
 				time.Sleep(time.Millisecond) // let virtual time advance
 			}
 		}

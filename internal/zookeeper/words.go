@@ -108,7 +108,8 @@ func (c *conn) serveWord(word string) error {
 // fourLetterWord returns the output of a four-letter command. The output uses ZooKeeper's format,
 // because monitoring tools parse it.
 func (s *Server) fourLetterWord(word string) string {
-	status, st := s.node.Status(), s.currentView().state
+	status := s.node.Status()
+	st := s.currentView().state
 	switch {
 	case word == "envi":
 		host, _ := os.Hostname() //nolint:errcheck // the name is left empty
@@ -168,12 +169,15 @@ func mode(status raftnode.Status) string {
 // report returns the output of srvr, stat or mntr.
 func (s *Server) report(word string, st *state.State, status raftnode.Status) string {
 	var b strings.Builder
-	conns, queued, counts := s.connections(), 0, st.Counts()
+	conns := s.connections()
+	queued := 0
+	counts := st.Counts()
 	for _, c := range conns {
 		queued += int(c.pending.Load())
 	}
 	fastest, mean, slowest := s.stats.latency()
-	received, sent := s.stats.received.Load(), s.stats.sent.Load()
+	received := s.stats.received.Load()
+	sent := s.stats.sent.Load()
 	if word == "mntr" {
 		for _, v := range append([]metric{
 			{"version", versionLine()},
@@ -250,7 +254,9 @@ func (s *Server) quorumMetrics(status raftnode.Status) []metric {
 		r.mu.Unlock()
 		progress = query()
 	}
-	voters, learners, synced := 0, 0, map[bool]int{}
+	voters := 0
+	learners := 0
+	synced := map[bool]int{}
 	for _, m := range status.Members {
 		if m.Suffrage == "voter" {
 			voters++
@@ -259,7 +265,8 @@ func (s *Server) quorumMetrics(status raftnode.Status) []metric {
 		if m.ID == status.ID || !p.Reachable || p.LastContact < 0 || p.LastContact > 4*s.node.ElectionTimeout() {
 			continue
 		}
-		if learners++; p.LogIndex+maxSyncedLag >= status.CommitIndex {
+		learners++
+		if p.LogIndex+maxSyncedLag >= status.CommitIndex {
 			synced[m.Suffrage == "voter"]++
 		}
 	}
@@ -315,7 +322,8 @@ type listing struct {
 func (l *listing) add(heading string, lines iter.Seq[string]) bool {
 	l.WriteString(heading + "\n")
 	for line := range lines {
-		if l.truncated = l.Len() > maxListingBytes; l.truncated {
+		l.truncated = l.Len() > maxListingBytes
+		if l.truncated {
 			l.WriteString("(truncated)\n")
 			break
 		}
@@ -358,9 +366,11 @@ func (s *Server) listWatches(word string) string {
 	var l listing
 	sessions := map[string][]string{}
 	for _, c := range conns {
-		id, paths := fmt.Sprintf("0x%x", c.session), s.watches.watchedPaths(c)
+		id := fmt.Sprintf("0x%x", c.session)
+		paths := s.watches.watchedPaths(c)
 		slices.Sort(paths)
-		if paths = slices.Compact(paths); word == "wchp" {
+		paths = slices.Compact(paths)
+		if word == "wchp" {
 			for _, path := range paths {
 				sessions[path] = append(sessions[path], id)
 			}

@@ -98,7 +98,8 @@ func (c *conn) enqueueWrite(r *request) error {
 			return err
 		}
 	}
-	q, write := &c.writes, state.WriteZnodes{Identities: c.caller.Load().Identities(), Ops: r.writes}
+	q := &c.writes
+	write := state.WriteZnodes{Identities: c.caller.Load().Identities(), Ops: r.writes}
 	if r.size <= maxUnsplitBytes {
 		q.commands = append(q.commands, command{write, c.commandSize(r), r})
 		return nil
@@ -135,7 +136,8 @@ func (c *conn) auditAbandoned() {
 // They would otherwise take shared space until the session is resumed or expires. If the session has
 // been resumed already, the command's sequence number is too low for it to have any effect.
 func (c *conn) abandonWrites() {
-	q, cause := &c.writes, context.Cause(c.ctx)
+	q := &c.writes
+	cause := context.Cause(c.ctx)
 	large := q.stored > maxStored || slices.ContainsFunc(q.commands, func(cmd command) bool {
 		_, part := cmd.Command.(state.WriteZnodesPart)
 		return part || cmd.request != nil && (len(cmd.request.writes) > maxStored || cmd.size > maxStored*storedPathBytes)
@@ -144,7 +146,8 @@ func (c *conn) abandonWrites() {
 	if !large || errors.Is(cause, errNotRenewed) || errors.Is(cause, errDetached) {
 		return
 	}
-	q.next, q.commands = q.next+uint64(len(q.commands)), nil
+	q.next = q.next + uint64(len(q.commands))
+	q.commands = nil
 	ctx, cancel := context.WithTimeout(c.server.ctx, stallTimeout)
 	defer cancel()
 	_, _ = c.server.node.Submit(ctx, c.envelope(0), catalog.CancelWrite{}) //nolint:errcheck // expiry also deletes them
@@ -186,14 +189,17 @@ func (c *conn) flushWrites() error {
 		switch {
 		case err != nil:
 		case done >= len(outcomes):
-			window, pause = min(2*window, len(q.commands)), retryInterval
+			window = min(2*window, len(q.commands))
+			pause = retryInterval
 		case !errors.Is(outcomes[done].Err, catalog.ErrBusy):
 			err = c.backOff(outcomes[done].Err)
 		case done > 0: // the next attempt acknowledges these results, which may make room
-			window, pause = done, retryInterval
+			window = done
+			pause = retryInterval
 		default:
 			err = sleep(c.ctx, pause)
-			window, pause = 1, min(2*pause, maxBusyPause)
+			window = 1
+			pause = min(2*pause, maxBusyPause)
 		}
 		if err != nil {
 			return err
@@ -241,7 +247,8 @@ func (c *conn) completeWrites(st *state.State) (done int, err error) {
 		q.next++
 	}
 	clear(q.commands[:done])
-	q.commands, q.acknowledge = q.commands[done:], nil
+	q.commands = q.commands[done:]
+	q.acknowledge = nil
 	if q.stored > maxStored {
 		q.acknowledge = time.After(acknowledgeDelay)
 	}

@@ -77,17 +77,20 @@ func NewChannels(ctx context.Context, source Source, channels int32) (*Channels,
 // if the partition is cached.
 func (c *Channels) Channel(ctx context.Context, row []routing.Value) (int32, routing.Request, error) {
 	var err error
-	if c.name, err = c.keys.AppendPartition(c.name[:0], row); err != nil {
+	c.name, err = c.keys.AppendPartition(c.name[:0], row)
+	if err != nil {
 		return 0, routing.Request{}, err
 	}
 	k, ok := c.known[string(c.name)]
 	if !ok {
-		if k, err = c.find(ctx, string(c.name)); err != nil {
+		k, err = c.find(ctx, string(c.name))
+		if err != nil {
 			return 0, routing.Request{}, fmt.Errorf("look up the bucket count of partition '%s': %w", c.name, err)
 		}
 	}
 	b := routing.TableBucket{Table: c.table, Partition: k.id}
-	if b.Bucket, c.key, err = c.keys.BucketKey().Bucket(c.key[:0], row, k.count); err != nil {
+	b.Bucket, c.key, err = c.keys.BucketKey().Bucket(c.key[:0], row, k.count)
+	if err != nil {
 		return 0, routing.Request{}, err
 	}
 	channel, err := c.shuffle.Channel(k.ref, b.Bucket, k.count)

@@ -26,7 +26,8 @@ var errDown = errors.New("metadata is down")
 func (s *catalogSource) Layout(context.Context) (*routing.Layout, error) { return s.w.Layout(), nil }
 
 func (s *catalogSource) EnsurePartition(_ context.Context, _ catalog.TableID, name string) (*routing.Layout, error) {
-	if s.calls++; s.failures > 0 {
+	s.calls++
+	if s.failures > 0 {
 		s.failures--
 		return nil, errDown
 	}
@@ -50,7 +51,8 @@ func channelsOf(t *testing.T, c *Channels, dt string) (out [40]int32) {
 	t.Helper()
 	for i := range out {
 		var err error
-		if out[i], _, err = c.Channel(t.Context(), testlayout.Row(int32(i+1), dt)); err != nil {
+		out[i], _, err = c.Channel(t.Context(), testlayout.Row(int32(i+1), dt))
+		if err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -64,7 +66,8 @@ func owners(t *testing.T, w *testlayout.Catalog, channels int32, dt string) (out
 	for i := range out {
 		r := w.Route(int32(i+1), dt)
 		var err error
-		if out[i], err = s.Channel(NamedPartition(dt), r.Bucket, r.Count); err != nil {
+		out[i], err = s.Channel(NamedPartition(dt), r.Bucket, r.Count)
+		if err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -157,7 +160,8 @@ func TestChannels_Follow(t *testing.T) {
 	c.Follow(dropped)
 	c.Follow(again)
 	c.Follow(first)
-	if channelsOf(t, c, "p"); src.calls != 3 {
+	channelsOf(t, c, "p")
+	if src.calls != 3 {
 		t.Errorf("a cached partition was looked up again")
 	}
 	w.Drop("q")
@@ -217,7 +221,8 @@ func TestChannels_OneWriterPerBucket(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		w := testlayout.New(t)
 		subtasks := []*Channels{newChannels(t, &catalogSource{w: w}, 4), newChannels(t, &catalogSource{w: w}, 4)}
-		writers, buckets := map[routing.TableBucket]int32{}, map[[2]int64]int32{}
+		writers := map[routing.TableBucket]int32{}
+		buckets := map[[2]int64]int32{}
 		name := rapid.SampledFrom([]string{"p", "q"})
 		rt.Repeat(map[string]func(*rapid.T){
 			"rescale": func(rt *rapid.T) {
@@ -228,7 +233,8 @@ func TestChannels_OneWriterPerBucket(t *testing.T) {
 			},
 			"forget": func(rt *rapid.T) { subtasks[0].Forget(name.Draw(rt, "partition")) },
 			"write": func(rt *rapid.T) {
-				c, dt := subtasks[rapid.IntRange(0, 1).Draw(rt, "subtask")], name.Draw(rt, "partition")
+				c := subtasks[rapid.IntRange(0, 1).Draw(rt, "subtask")]
+				dt := name.Draw(rt, "partition")
 				for key := range int32(20) {
 					channel, req, err := c.Channel(t.Context(), testlayout.Row(key, dt))
 					if err != nil {
@@ -241,7 +247,8 @@ func TestChannels_OneWriterPerBucket(t *testing.T) {
 					if other, ok := buckets[row]; ok && other != req.Bucket.Bucket {
 						rt.Fatalf("key %d is in %s and in bucket %d", key, req.Bucket, other)
 					}
-					writers[req.Bucket], buckets[row] = channel, req.Bucket.Bucket
+					writers[req.Bucket] = channel
+					buckets[row] = req.Bucket.Bucket
 				}
 			},
 		})
@@ -263,7 +270,8 @@ func TestNewChannels_Errors(t *testing.T) {
 	_, err := NewChannels(t.Context(), &catalogSource{w: w}, 0)
 	wantError(t, err, ErrParallelism)
 	keyless := testlayout.CreateTable(2)
-	keyless.PrimaryKey, keyless.BucketKeys = nil, nil
+	keyless.PrimaryKey = nil
+	keyless.BucketKeys = nil
 	w.Must(catalog.DropTable{Table: "d.t"})
 	w.Must(keyless)
 	_, err = NewChannels(t.Context(), &catalogSource{w: w}, 1)

@@ -69,7 +69,8 @@ func DecodeFragment(data []byte) (*Fragment, error) {
 	f.Offsets = make([]BucketOffset, n)
 	for i := range f.Offsets {
 		var err error
-		if data, err = f.decodeEntry(&f.Offsets[i], data); err != nil {
+		data, err = f.decodeEntry(&f.Offsets[i], data)
+		if err != nil {
 			return nil, fmt.Errorf("entry %d: %w", i, err)
 		}
 	}

@@ -50,7 +50,8 @@ func TestCheckLakeBucket(t *testing.T) {
 		t.Errorf("TableBuckets() with an unknown count: error = %v, want STALE_METADATA", err)
 	}
 	whole := *tab
-	whole.PartitionKeys, whole.Buckets = nil, 7
+	whole.PartitionKeys = nil
+	whole.Buckets = 7
 	flat, err := routing.NewLayout(st.Incarnation(), st.Revision(), &whole, nil, nil)
 	if err != nil {
 		t.Fatal(err)

@@ -20,7 +20,8 @@ const recoveryTable = 7
 func layoutWith(t testing.TB, partitions ...*catalog.Partition) *routing.Layout {
 	t.Helper()
 	table := *testlayout.New(t).Layout().Table()
-	table.ID, table.Buckets = recoveryTable, 5
+	table.ID = recoveryTable
+	table.Buckets = 5
 	if partitions == nil {
 		table.PartitionKeys = nil
 	}
@@ -56,7 +57,8 @@ func fragmentV2(offsets ...BucketOffset) *Fragment {
 
 // Valid combinations of fragments are merged, and invalid ones are rejected.
 func TestMergeFragments(t *testing.T) {
-	b0, b1 := recoveryBucket(0, 0), recoveryBucket(1, 3)
+	b0 := recoveryBucket(0, 0)
+	b1 := recoveryBucket(1, 3)
 	gone := recoveryBucket(9, 0)
 	other := routing.TableBucket{Table: 8, Bucket: 0}
 	tests := []struct {
@@ -272,7 +274,8 @@ func TestSplitOwner(t *testing.T) {
 			got := make([]int32, tt.count)
 			for b := range got {
 				var err error
-				if got[b], err = SplitOwner(tt.partition, int32(b), 4); err != nil {
+				got[b], err = SplitOwner(tt.partition, int32(b), 4)
+				if err != nil {
 					t.Fatal(err)
 				}
 			}

@@ -73,7 +73,8 @@ func TestNextRound_Errors(t *testing.T) {
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			next, ended, err := NextRound(tt.layout, tt.last)
-			if wantError(t, err, tt.want); next.Offsets != nil || ended != nil {
+			wantError(t, err, tt.want)
+			if next.Offsets != nil || ended != nil {
 				t.Errorf("NextRound() returned next = %v and ended = %v with an error, want neither", next, ended)
 			}
 		})
@@ -203,7 +204,8 @@ func TestNextRound_Histories(t *testing.T) {
 func TestNextRound_NoPartitions(t *testing.T) {
 	w := testlayout.New(t)
 	flat := testlayout.CreateTable(3)
-	flat.Table, flat.PartitionKeys = "d.flat", nil
+	flat.Table = "d.flat"
+	flat.PartitionKeys = nil
 	read := func(last Round) (Round, []BucketOffset) {
 		t.Helper()
 		l, err := testlayout.Of(w.State(), flat.Table)

@@ -58,7 +58,8 @@ func TestShuffle_Channel_Vectors(t *testing.T) {
 		got := make([]int32, r.Buckets)
 		for b := range got {
 			var err error
-			if got[b], err = s.Channel(ref, int32(b), r.Buckets); err != nil {
+			got[b], err = s.Channel(ref, int32(b), r.Buckets)
+			if err != nil {
 				t.Error(err)
 			}
 		}
@@ -74,7 +75,8 @@ func TestShuffle_Channel_Vectors(t *testing.T) {
 // For a partition that has 10 buckets, the partition name affects the choice of channel if there
 // are 3 channels, but not if there are 5.
 func TestShuffle_Channel_Formula(t *testing.T) {
-	hello, no := NamedPartition("hello"), NamedPartition("no")
+	hello := NamedPartition("hello")
+	no := NamedPartition("no")
 	for b := range int32(10) {
 		for _, tt := range []struct {
 			channels int32
@@ -151,7 +153,8 @@ func TestShuffle_RescaleVectors(t *testing.T) {
 			}
 			return bucket, channel
 		}
-		fragmented, writers := map[string][]int32{}, map[string][]int32{}
+		fragmented := map[string][]int32{}
+		writers := map[string][]int32{}
 		for _, key := range r.Keys {
 			bucket, channel := place(key[0], r.Actual)
 			_, wrong := place(key[0], r.Captured)

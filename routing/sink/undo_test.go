@@ -97,7 +97,8 @@ func (j *sumJob) start(writers int32, undo int) error {
 	if err != nil {
 		return err
 	}
-	j.states, j.written = make([]map[routing.TableBucket]int64, writers), j.checkpointed
+	j.states = make([]map[routing.TableBucket]int64, writers)
+	j.written = j.checkpointed
 	for writer := range writers {
 		owned, err := OwnedBuckets(live, shuffle, writer)
 		if err != nil {
@@ -112,7 +113,8 @@ func (j *sumJob) start(writers int32, undo int) error {
 			j.states[writer][o.Bucket] = o.Offset
 		}
 		for _, r := range plan.Undo {
-			if undo = j.undo(r, undo); undo < 0 {
+			undo = j.undo(r, undo)
+			if undo < 0 {
 				return errCrashed
 			}
 		}
@@ -184,7 +186,8 @@ func (j *sumJob) write(n int) error {
 
 // save takes a checkpoint.
 func (j *sumJob) save() error {
-	j.checkpoint, j.checkpointed = nil, j.written
+	j.checkpoint = nil
+	j.checkpointed = j.written
 	for _, state := range j.states {
 		f := &Fragment{TableID: j.w.Layout().Table().ID}
 		for _, b := range slices.SortedFunc(maps.Keys(state), routing.TableBucket.Compare) {
@@ -194,7 +197,8 @@ func (j *sumJob) save() error {
 		if err != nil {
 			return err
 		}
-		if f, err = DecodeFragment(raw); err != nil {
+		f, err = DecodeFragment(raw)
+		if err != nil {
 			return err
 		}
 		j.checkpoint = append(j.checkpoint, f)
@@ -205,7 +209,8 @@ func (j *sumJob) save() error {
 // diff compares the table with the expected sums. Each expected sum is the value from before the
 // job started, plus each input row counted once.
 func (j *sumJob) diff(before map[string]int) string {
-	want, got := map[string]int{}, map[string]int{}
+	want := map[string]int{}
+	got := map[string]int{}
 	maps.Copy(want, before)
 	for i := range j.written {
 		dt, key, add := j.input(i)
@@ -259,7 +264,8 @@ func TestAggregation_RestartAfterRescale(t *testing.T) {
 				j.w.Create("old")
 				var want error
 				if frozen {
-					j.counts, want = frozenCount{j.counts, tt.from}, ErrConflictingOffsets
+					j.counts = frozenCount{j.counts, tt.from}
+					want = ErrConflictingOffsets
 				}
 				must(t, j.start(tt.writers, 0))
 				j.w.Must(catalog.RescaleTable{Table: "d.t", Buckets: tt.to})
@@ -334,7 +340,8 @@ func TestUndo_Histories(t *testing.T) {
 		running := false
 		start := func(rt *rapid.T) {
 			err := j.start(rapid.Int32Range(1, 5).Draw(rt, "writers"), rapid.IntRange(0, 20).Draw(rt, "undo"))
-			if running = err == nil; !running && !errors.Is(err, errCrashed) {
+			running = err == nil
+			if !running && !errors.Is(err, errCrashed) {
 				rt.Fatal(err)
 			}
 		}

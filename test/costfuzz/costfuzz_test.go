@@ -32,7 +32,8 @@ func readCorpus(t *testing.T) (names []string, programs []program) {
 		if p, err := parse(text); err != nil {
 			t.Fatalf("%s: %v", name, err)
 		} else if len(p) > 0 {
-			names, programs = append(names, name), append(programs, p)
+			names = append(names, name)
+			programs = append(programs, p)
 		}
 	}
 	return names, programs

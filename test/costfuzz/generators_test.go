@@ -105,7 +105,8 @@ var generators = map[Kind]func(g *gen) Command{
 			c.Coordinator = b.CoordinatorEpoch
 			for _, id := range b.Replicas {
 				if other, ok := g.s.Server(id); ok && other.Live && id != v.ID && len(c.ISR) < g.n("isr", 1, 256) {
-					if c.ISR = append(c.ISR, id); !slices.Contains(b.ISR, id) {
+					c.ISR = append(c.ISR, id)
+					if !slices.Contains(b.ISR, id) {
 						c.Added = append(c.Added, Lease{ID: id, Incarnation: other.Incarnation})
 					}
 				}
@@ -118,7 +119,8 @@ var generators = map[Kind]func(g *gen) Command{
 		found := g.buckets(MaxBucketChanges, func(b bucket) bool { return !g.on("displaced") || b.Leader != b.Replicas[0] })
 		c.Buckets = each(g, found, func(b bucket) BucketRef { return b.ref })
 		if c.Reason == ElectControlledShutdown || c.Reason == ElectReplica {
-			c.Server, c.Buckets = Some(g.server().ID), c.Buckets[:min(1, len(found))]
+			c.Server = Some(g.server().ID)
+			c.Buckets = c.Buckets[:min(1, len(found))]
 		}
 		return c
 	},
@@ -291,7 +293,8 @@ func (g *gen) createPartitions() CreatePartitions {
 	c := CreatePartitions{Table: t.Path, Specs: list(g, g.count(16_384), func(int) (spec PartitionSpec) {
 		for _, key := range t.PartitionKeys {
 			value := g.name(199) + strings.Repeat("X", g.n("uppercase", 0, 1))
-			spec, g.room = append(spec, Property{Key: key, Value: value}), g.room-len(key)
+			spec = append(spec, Property{Key: key, Value: value})
+			g.room = g.room - len(key)
 		}
 		return spec
 	})}
@@ -324,7 +327,8 @@ func (g *gen) txn() Command {
 
 // restore replaces the state with a snapshot of itself.
 func restore(g *gen) Command {
-	id, next := g.s.Revision()+1, Incarnation{Number: g.s.Incarnation().Number + 1}
+	id := g.s.Revision() + 1
+	next := Incarnation{Number: g.s.Incarnation().Number + 1}
 	prepared := g.s.PrepareRestore(g.s, next)
 	parts, _ := prepared.RestoreParts(256 << 10)
 	g.before = []Command{state.BeginRestore{}}

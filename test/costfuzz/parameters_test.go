@@ -61,7 +61,9 @@ func (g *gen) commands() ([]catalog.Command, []byte) {
 func (g *gen) envelope() state.Envelope {
 	env := state.Envelope{Lease: g.clocks.Lease, Wall: g.clocks.Wall}
 	if c, ok := g.s.Client(g.session); ok {
-		env.Client, env.Actor, env.Sequence = c.ID, c.Owner, c.Watermark+1
+		env.Client = c.ID
+		env.Actor = c.Owner
+		env.Sequence = c.Watermark + 1
 		for range c.Results() {
 			env.Sequence++
 		}
@@ -114,14 +116,16 @@ func (g *gen) name(high int) string {
 
 // wait advances both clocks.
 func (g *gen) wait(d catalog.Millis) catalog.Clocks {
-	g.clocks.Lease, g.clocks.Wall = g.clocks.Lease+d, g.clocks.Wall+d
+	g.clocks.Lease = g.clocks.Lease + d
+	g.clocks.Wall = g.clocks.Wall + d
 	return g.clocks
 }
 
 // list returns up to n elements, or as many as fit in the command.
 func list[T any](g *gen, n int, element func(i int) T) (out []T) {
 	for i := 0; i < n && (i == 0 || g.room > 0); i++ {
-		out, g.room = append(out, element(i)), g.room-4
+		out = append(out, element(i))
+		g.room = g.room - 4
 	}
 	return out
 }
@@ -134,8 +138,10 @@ func each[S, T any](g *gen, in []S, element func(S) T) []T {
 func take[T any](g *gen, param string, rows iter.Seq[T], total, n int) (out []T) {
 	skip := g.at(param, total)
 	for row := range rows {
-		if skip--; skip < 0 {
-			if out = append(out, row); len(out) >= n {
+		skip--
+		if skip < 0 {
+			out = append(out, row)
+			if len(out) >= n {
 				break
 			}
 		}
@@ -196,7 +202,9 @@ type bucket struct {
 
 // buckets returns buckets that satisfy a condition. Parameters select how many rows they span.
 func (g *gen) buckets(limit int, want func(bucket) bool) (out []bucket) {
-	count, perRow, skip := g.count(limit), g.n("perRow", 1, 4096), g.at("row", 1<<20)
+	count := g.count(limit)
+	perRow := g.n("perRow", 1, 4096)
+	skip := g.at("row", 1<<20)
 	first := g.n("bucket", 0, 4096) + g.repetition*g.n("bucketAdvance", 0, 4096)
 	visit := func(ref catalog.BucketRef, p *catalog.Placement) bool {
 		if p != nil {
@@ -225,7 +233,9 @@ func (g *gen) buckets(limit int, want func(bucket) bool) (out []bucket) {
 
 // moves keeps some of each bucket's replicas, in reverse order, and adds others.
 func (g *gen) moves() []catalog.Move {
-	servers, keep, add := g.servers(256), g.n("keep", 0, 128), g.n("add", 0, 128)
+	servers := g.servers(256)
+	keep := g.n("keep", 0, 128)
+	add := g.n("add", 0, 128)
 	return each(g, g.buckets(catalog.MaxMoves, nil), func(b bucket) catalog.Move {
 		to := slices.Clone(b.Replicas[:min(keep, len(b.Replicas))])
 		slices.Reverse(to)
@@ -235,7 +245,8 @@ func (g *gen) moves() []catalog.Move {
 				to = append(to, v.ID)
 			}
 		}
-		if g.room -= len(to); g.kind == opcode.Reassign {
+		g.room -= len(to)
+		if g.kind == opcode.Reassign {
 			b.Replicas = nil
 		}
 		return catalog.Move{Bucket: b.ref, From: b.Replicas, To: to}
@@ -260,7 +271,8 @@ func (g *gen) columns(n int) []catalog.NewColumn {
 }
 
 func (g *gen) newTable() catalog.CreateTable {
-	partition, primary := g.size("partitionKeys", 0, 2047), g.size("primaryKeys", 0, 2048)
+	partition := g.size("partitionKeys", 0, 2047)
+	primary := g.size("primaryKeys", 0, 2048)
 	if primary > 0 {
 		primary = max(primary, partition+1)
 	}
@@ -276,7 +288,8 @@ func (g *gen) newTable() catalog.CreateTable {
 	if g.on("keysLast") {
 		slices.Reverse(keys)
 	}
-	c.PartitionKeys, c.PrimaryKey = keys[:min(partition, len(keys))], keys[:min(primary, len(keys))]
+	c.PartitionKeys = keys[:min(partition, len(keys))]
+	c.PrimaryKey = keys[:min(primary, len(keys))]
 	if format := []string{"", "paimon", "iceberg", "hudi"}[g.n("lake", 0, 3)]; format != "" {
 		c.Properties = append(c.Properties, catalog.Property{Key: catalog.PropLakeFormat, Value: format})
 	}
@@ -324,13 +337,17 @@ var newSession = state.AttachSession{PasswordHash: make([]byte, state.SessionHas
 // znodeWrite returns a multi as the ZooKeeper listener would, and computes its size on the wire.
 func (g *gen) znodeWrite() (c state.WriteZnodes) {
 	session := g.client()
-	if g.session, g.wireBytes = session.ID, 0; !session.ZooKeeper() {
-		g.session, g.before = g.s.Cluster().NextClient, []catalog.Command{newSession}
+	g.session = session.ID
+	g.wireBytes = 0
+	if !session.ZooKeeper() {
+		g.session = g.s.Cluster().NextClient
+		g.before = []catalog.Command{newSession}
 	}
 	c.Identities = list(g, g.n("identities", 1, znode.MaxIdentities), func(i int) znode.Identity {
 		return g.identity([]string{znode.SchemeIP, znode.SchemeDigest}[min(i, 1)], i)
 	})
-	paths, undo := g.znodes(), g.on("undo")
+	paths := g.znodes()
+	undo := g.on("undo")
 	var last znode.Op
 	c.Ops = list(g, g.count(znode.MaxOps), func(i int) znode.Op {
 		op := znode.Op{
@@ -338,10 +355,12 @@ func (g *gen) znodeWrite() (c state.WriteZnodes) {
 		}
 		switch {
 		case undo && last.Type == znode.Create:
-			op.Type, op.Path = znode.Delete, last.Path
+			op.Type = znode.Delete
+			op.Path = last.Path
 		case op.Type == znode.Create:
 			op.Path = strings.TrimSuffix(op.Path, "/") + "/" + g.name(znode.MaxPathBytes-16)
-			if op.Mode = znode.CreateMode(g.n("mode", 0, 6)); op.Mode >= znode.ModeTTL {
+			op.Mode = znode.CreateMode(g.n("mode", 0, 6))
+			if op.Mode >= znode.ModeTTL {
 				op.TTL = 1
 			}
 			op.ACL, op.Data = g.acl(), []byte(g.text("dataBytes", znode.MaxDataBytes))
@@ -355,7 +374,9 @@ func (g *gen) znodeWrite() (c state.WriteZnodes) {
 		for _, entry := range op.ACL {
 			g.wireBytes += number + 2*length + len(entry.Identity.Scheme) + len(entry.Identity.ID)
 		}
-		if last, g.room = op, g.room-len(op.Path); op.Type == znode.SetACL || g.wireBytes > znode.MaxDataBytes {
+		last = op
+		g.room = g.room - len(op.Path)
+		if op.Type == znode.SetACL || g.wireBytes > znode.MaxDataBytes {
 			g.room = 0 // a multi cannot set ACLs, and a request cannot be longer
 		}
 		return op

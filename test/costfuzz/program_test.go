@@ -66,7 +66,8 @@ func parse(text string) (p program, err error) {
 		s := step{kinds[i], map[string]int{}}
 		for _, word := range words[1:] {
 			name, value, _ := strings.Cut(word, "=")
-			if s.params[name], err = strconv.Atoi(value); err != nil {
+			s.params[name], err = strconv.Atoi(value)
+			if err != nil {
 				return nil, fmt.Errorf("parameter %s of %s: %w", name, s.kind, err)
 			}
 		}
@@ -152,9 +153,12 @@ func (r *runner) build(setup program, limit time.Duration) (*state.State, progra
 		shared++
 	}
 	clear(r.built[shared+1:])
-	r.built, r.setup = r.built[:shared+1], r.setup[:shared]
+	r.built = r.built[:shared+1]
+	r.setup = r.setup[:shared]
 	for _, s := range setup[shared:] {
-		tx, done, start := r.built[len(r.built)-1].Begin(), 0, processCPU()
+		tx := r.built[len(r.built)-1].Begin()
+		done := 0
+		start := processCPU()
 		for done < r.generator(s, nil, 0).size("repeat", 1, 1<<18) && (done == 0 || processCPU()-start < limit) {
 			if costs := r.execute(tx, s, done); len(costs) == 0 || !costs[len(costs)-1].changed {
 				break
@@ -165,7 +169,8 @@ func (r *runner) build(setup program, limit time.Duration) (*state.State, progra
 			if s.params["repeat"] > 0 {
 				s = s.with("repeat", done)
 			}
-			r.built, r.setup = append(r.built, tx.Publish()), append(r.setup, s)
+			r.built = append(r.built, tx.Publish())
+			r.setup = append(r.setup, s)
 		}
 	}
 	return r.built[len(r.built)-1], slices.Clone(r.setup)
@@ -181,7 +186,8 @@ func (r *runner) execute(tx *state.Txn, s step, repetition int) (costs []cost) {
 			entry, _ = fsm.AppendEntry(nil, g.envelope(), cmd)
 		}
 		c := r.apply(tx, entry)
-		c.request, parts = cmp.Or(g.wireBytes, parts+len(entry)), 0
+		c.request = cmp.Or(g.wireBytes, parts+len(entry))
+		parts = 0
 		if part, ok := cmd.(state.RestorePart); ok && part.More {
 			parts = c.request
 		}
@@ -202,7 +208,9 @@ func (r *runner) apply(tx *state.Txn, entry []byte) cost {
 	res, _ := tx.Apply(tx.View().Revision()+1, list[0].Envelope, list[0].Command)
 	c.cpu += threadCPU()
 	c.allocated += allocatedBytes()
-	c.kind, c.changed, c.rejected = list[0].Command.Kind(), res.Changed, res.Rejection.Code != catalog.Done ||
+	c.kind = list[0].Command.Kind()
+	c.changed = res.Changed
+	c.rejected = res.Rejection.Code != catalog.Done ||
 		res.FailedOp > 0
 	c.public, c.work = state.IsPublic(list[0].Command), tx.Work()
 	return c
@@ -215,7 +223,8 @@ func (r *runner) confirm(state *state.State, costs []cost) {
 		tx := state.Begin()
 		for i, c := range costs {
 			again := r.apply(tx, c.entry)
-			costs[i].cpu, costs[i].allocated = min(c.cpu, again.cpu), min(c.allocated, again.allocated)
+			costs[i].cpu = min(c.cpu, again.cpu)
+			costs[i].allocated = min(c.allocated, again.allocated)
 		}
 	}
 }

@@ -96,7 +96,8 @@ func newSearch(seed uint64) *search {
 func (s *search) try(state *state.State, setup program, last step) []cost {
 	s.cases++
 	defer func(start time.Duration) { s.spent[last.kind] += processCPU() - start }(processCPU())
-	costs, confirmed := s.execute(state.Begin(), last, 0), false
+	costs := s.execute(state.Begin(), last, 0)
+	confirmed := false
 	variants := s.ranges[last.kind]["variant"]
 	for i := 0; i < len(objectives) && len(costs) > 0; i++ {
 		c := objectives[i].worst(last.kind, costs)
@@ -108,7 +109,8 @@ func (s *search) try(state *state.State, setup program, last step) []cost {
 		wins := !ok || e.fitness() > old.fitness()
 		if !confirmed && (wins || e.exceeds()) {
 			s.confirm(state, costs)
-			confirmed, i = true, i-1
+			confirmed = true
+			i = i - 1
 			continue
 		}
 		if e.exceeds() {
@@ -122,7 +124,8 @@ func (s *search) try(state *state.State, setup program, last step) []cost {
 			}
 			*old = *e
 		default:
-			s.niches[e.niche], s.elites = e, append(s.elites, e)
+			s.niches[e.niche] = e
+			s.elites = append(s.elites, e)
 		}
 	}
 	return costs
@@ -140,7 +143,8 @@ func (s *search) best(priority func(*elite) float64) *elite {
 // commands on each, and allows larger states as the search continues.
 func (s *search) next() {
 	parent := s.best(func(e *elite) float64 { return math.Sqrt(min(e.rating(), 1)) / (e.spent.Seconds() + 0.05) })
-	start, setup := processCPU(), slices.Clone(parent.program[:len(parent.program)-1])
+	start := processCPU()
+	setup := slices.Clone(parent.program[:len(parent.program)-1])
 	for s.rand.IntN(3) > 0 {
 		setup = s.mutateSetup(setup, parent.last())
 	}
@@ -156,7 +160,8 @@ func (s *search) next() {
 
 func (s *search) mutateSetup(setup program, last step) program {
 	const maxSteps = 10
-	i, donor := s.rand.IntN(len(setup)+1), choose(s, s.elites)
+	i := s.rand.IntN(len(setup) + 1)
+	donor := choose(s, s.elites)
 	// Commands mostly depend on rows that commands of their own block of kinds have written.
 	for related := s.rand.IntN(2) == 0; related && donor.kind/16 != last.kind/16; {
 		donor = choose(s, s.elites)
@@ -194,7 +199,8 @@ func (s *search) mutate(st step) step {
 	names := slices.Sorted(maps.Keys(s.ranges[st.kind]))
 	for ok := len(names) > 0; ok; ok = s.rand.IntN(3) > 0 {
 		name := choose(s, names)
-		if st = st.with(name, s.value(st, name)); st.params[name] == s.ranges[st.kind][name][0] {
+		st = st.with(name, s.value(st, name))
+		if st.params[name] == s.ranges[st.kind][name][0] {
 			delete(st.params, name)
 		}
 	}
@@ -203,7 +209,8 @@ func (s *search) mutate(st step) step {
 
 // value favors the ends of a parameter's range, and is otherwise uniform on a logarithmic scale.
 func (s *search) value(st step, name string) int {
-	low, high := s.ranges[st.kind][name][0], s.ranges[st.kind][name][1]
+	low := s.ranges[st.kind][name][0]
+	high := s.ranges[st.kind][name][1]
 	return min(max(low, choose(s, []int{
 		low, high, high, low + 1,
 		low + int(math.Pow(float64(high-low+1), s.rand.Float64())),
@@ -223,7 +230,8 @@ func (s *search) findings() map[niche]*elite {
 		state, _ := s.build(e.program[:len(e.program)-1], math.MaxInt64)
 		costs := s.execute(state.Begin(), e.last(), 0)
 		s.confirm(state, costs)
-		if e.cost = objectives[e.objective].worst(e.kind, costs); e.exceeds() {
+		e.cost = objectives[e.objective].worst(e.kind, costs)
+		if e.exceeds() {
 			found[e.niche] = &e
 		}
 	}

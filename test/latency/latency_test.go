@@ -215,7 +215,8 @@ func (r *run) result(load string) string {
 	for _, d := range r.latencies {
 		sum += d
 	}
-	n, floor := len(r.latencies), float64(r.floor)
+	n := len(r.latencies)
+	floor := float64(r.floor)
 	mean := float64(sum) / float64(n) / floor
 	if r.latencies[0] < r.floor {
 		r.t.Errorf("%s: a write took %s, which is less than the floor of %s", load, r.latencies[0], r.floor)
@@ -262,7 +263,8 @@ func TestWriteLatency_StaysNearTheFloor(t *testing.T) {
 						node, follower := startCluster(t, network, roundTrip)
 						floor := syncTime + 2*roundTrip
 						if through == "follower" {
-							node, floor = follower, floor+roundTrip
+							node = follower
+							floor = floor + roundTrip
 						}
 						var writers []writer
 						switch host := network.Host("client"); clients {

@@ -39,7 +39,8 @@ func (s step) in(nodes []string) string {
 			} else {
 				fmt.Fprint(&b, args[0])
 			}
-			args, part = args[1:], part[1:]
+			args = args[1:]
+			part = part[1:]
 		}
 		b.WriteString(part)
 	}
@@ -102,7 +103,8 @@ type search[S comparable] struct {
 func explore[S comparable](sys system[S]) outcome {
 	e := &search[S]{system: sys, seed: maphash.MakeSeed(), index: map[uint64]uint32{}}
 	e.add(sys.start, 0)
-	depth, at := 0, uint32(0)
+	depth := 0
+	at := uint32(0)
 	for ; len(e.queue) > 0 && e.bad == intact; depth++ {
 		level := e.queue
 		e.queue = nil
@@ -123,7 +125,8 @@ func explore[S comparable](sys system[S]) outcome {
 	if e.bad == intact && e.recovered != nil {
 		found := e.recovering()
 		if i := slices.IndexFunc(e.must, func(i uint32) bool { return !found[i] }); i >= 0 {
-			out.broken, end = e.stuck, e.must[i]
+			out.broken = e.stuck
+			end = e.must[i]
 		}
 	}
 	if out.broken != intact {

@@ -117,11 +117,13 @@ func (s *disk) apply(d int, index uint8) {
 }
 
 func (r diskRules) crash(s disk, d int, do func(step, func(*disk))) {
-	m, name := s.trio[d], uint8(d)
+	m := s.trio[d]
+	name := uint8(d)
 	restart := func(s *disk, end uint8) {
 		s.crashes++
 		s.trio[d].follow(m.term)
-		s.trio[d].log, s.synced[d] = m.log.upTo(end), end
+		s.trio[d].log = m.log.upTo(end)
+		s.synced[d] = end
 	}
 	for end := s.synced[d]; end <= m.log.n; end++ {
 		do(fault("%s crashes and keeps its log up to entry %d", name, end), func(s *disk) { restart(s, end) })

@@ -82,7 +82,8 @@ func (r installRules) system(b bounds) system[install] {
 }
 
 func (r installRules) next(s install, b bounds, do func(step, func(*install))) {
-	m, f := s.leader.message(), s.follower
+	m := s.leader.message()
+	f := s.follower
 	text := "the leader sends the entries after %d up to %d"
 	if m.isSnapshot {
 		text = "the leader sends, instead of the entries after %d, its snapshot up to %d"
@@ -105,13 +106,15 @@ func (r installRules) next(s install, b bounds, do func(step, func(*install))) {
 	if m.isSnapshot && f.snapshot < m.last {
 		do(fault("the follower crashes after storing the snapshot up to %d, before clearing its log", m.last),
 			func(s *install) {
-				s.follower.snapshot, s.follower.of = m.last, m.log[m.last]
+				s.follower.snapshot = m.last
+				s.follower.of = m.log[m.last]
 				r.open(s)
 			})
 	}
 	if f.applied > f.snapshot {
 		do(fault("the follower takes a snapshot up to %d and compacts its log", f.applied), func(s *install) {
-			s.follower.snapshot, s.follower.of = f.applied, f.log[f.applied]
+			s.follower.snapshot = f.applied
+			s.follower.of = f.log[f.applied]
 			clear(s.follower.log[:f.applied+1])
 		})
 	}
@@ -140,7 +143,10 @@ func (l sender) proceed(b bounds, do func(step, func(*install))) {
 	if l.term < b.terms && l.commit < b.entries {
 		do(fault("a new leader overwrites the uncommitted entries, starting at %d", l.commit+1), func(s *install) {
 			clear(s.leader.log[l.commit+1:])
-			s.leader.term, s.leader.last, s.leader.next, s.leader.match = l.term+1, l.commit+1, l.commit+1, 0
+			s.leader.term = l.term + 1
+			s.leader.last = l.commit + 1
+			s.leader.next = l.commit + 1
+			s.leader.match = 0
 			s.leader.log[l.commit+1] = l.term + 1
 		})
 	}
@@ -152,7 +158,8 @@ func (l sender) proceed(b bounds, do func(step, func(*install))) {
 func (l sender) message() message {
 	m := message{term: l.term, prev: l.next - 1, last: l.last, commit: l.commit, log: l.log}
 	if m.prev < l.snapshot {
-		m.isSnapshot, m.last = true, l.snapshot
+		m.isSnapshot = true
+		m.last = l.snapshot
 	}
 	return m
 }
@@ -187,7 +194,9 @@ func (r installRules) install(f *receiver, m message) {
 	if r.SkipsCovered && (f.applied >= m.last || f.log[m.last] == m.log[m.last]) {
 		return
 	}
-	f.snapshot, f.of, f.applied = m.last, m.log[m.last], m.last
+	f.snapshot = m.last
+	f.of = m.log[m.last]
+	f.applied = m.last
 	f.log = terms{} // Raft keeps its cached last index
 }
 
@@ -234,7 +243,8 @@ func (r installRules) open(s *install) {
 	f := &s.follower
 	last := f.stored()
 	if r.ClearsMismatchedLog && (last < f.snapshot || f.log[f.snapshot] != 0 && f.log[f.snapshot] != f.of) {
-		f.log, last = terms{}, 0
+		f.log = terms{}
+		last = 0
 	}
 	f.last, f.lastTerm = last, f.log[last]
 	f.applied = f.snapshot

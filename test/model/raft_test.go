@@ -141,19 +141,26 @@ type member struct {
 // follow makes m a follower in the given term, which must be at least m's current term.
 func (m *member) follow(term uint8) {
 	if term > m.term {
-		m.term, m.vote = term, 0
+		m.term = term
+		m.vote = 0
 	}
-	m.role, m.votes, m.commit, m.acked = follower, 0, 0, [directories]uint8{}
+	m.role = follower
+	m.votes = 0
+	m.commit = 0
+	m.acked = [directories]uint8{}
 }
 
 func (m *member) campaign(directory, node int) {
 	m.follow(m.term + 1)
-	m.role, m.vote, m.votes = candidate, uint8(directory)+1, 1<<node
+	m.role = candidate
+	m.vote = uint8(directory) + 1
+	m.votes = 1 << node
 }
 
 // lead makes the candidate the leader and appends the first entry of its term.
 func (m *member) lead(directory, node int) {
-	m.role, m.votes = leader, 0
+	m.role = leader
+	m.votes = 0
 	m.store(opening|entry(directory), node)
 }
 

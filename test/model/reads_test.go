@@ -96,7 +96,8 @@ func (s *reads) replicate(l, f int) {
 // read emits the steps of the round.
 func (r readRules) read(s reads, do func(step, func(*reads))) {
 	q := s.round
-	m, index := s.trio[q.leader], s.commit[q.leader]
+	m := s.trio[q.leader]
+	index := s.commit[q.leader]
 	switch q.phase {
 	case noRound:
 		for d, term := range s.leads {
@@ -108,12 +109,14 @@ func (r readRules) read(s reads, do func(step, func(*reads))) {
 		}
 	case begun:
 		do(action("a reader joins; %d entries are committed", s.committed.n), func(s *reads) {
-			s.round.phase, s.round.must = joined, s.committed.n
+			s.round.phase = joined
+			s.round.must = s.committed.n
 		})
 	case joined:
 		if !r.WaitsForOpening || m.log.term(index) >= q.term {
 			do(action("%s takes its commit index, %d, as the read index", q.leader, index), func(s *reads) {
-				s.round.phase, s.round.index = indexed, index
+				s.round.phase = indexed
+				s.round.index = index
 			})
 		}
 	case indexed:

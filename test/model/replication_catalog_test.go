@@ -74,7 +74,9 @@ func (m *replicationModel) setISR(b *bucket, isr serverSet) {
 	}
 	b.isr, b.eligible, b.suspect = isr, b.eligible&^isr, b.suspect&^isr
 	if isr.size() >= m.minISR {
-		b.eligible, b.suspect, b.recovery = 0, 0, 0
+		b.eligible = 0
+		b.suspect = 0
+		b.recovery = 0
 	}
 	if !isr.has(b.leader) {
 		b.leader = noServer
@@ -83,7 +85,9 @@ func (m *replicationModel) setISR(b *bucket, isr serverSet) {
 
 // settle applies the unsettled events to the bucket.
 func (m *replicationModel) settle(s *replication) {
-	b, e, old := &s.bucket, s.unsettled, s.bucket
+	b := &s.bucket
+	e := s.unsettled
+	old := s.bucket
 	if e == (serverEvents{}) {
 		return
 	}
@@ -103,7 +107,9 @@ func (m *replicationModel) settle(s *replication) {
 		if m.KeepsStricter {
 			need = max(need, b.recovery)
 		}
-		b.eligible, b.suspect, b.recovery = b.eligible&^suspects, b.suspect|suspects, need
+		b.eligible = b.eligible &^ suspects
+		b.suspect = b.suspect | suspects
+		b.recovery = need
 	}
 	m.elect(s)
 	if *b != old {
@@ -136,7 +142,8 @@ func (m *replicationModel) elect(s *replication) {
 		b.isr = b.eligible
 	}
 	if b.isr == 0 && !m.KeepsStatus {
-		b.eligible, b.suspect = 0, 0
+		b.eligible = 0
+		b.suspect = 0
 	}
 	m.setISR(b, b.isr|only(b.leader))
 	if m.FencesReports {
@@ -189,13 +196,15 @@ func (m *replicationModel) commands(s *replication, emit replicationSteps) {
 }
 
 func (m *replicationModel) report(s *replication, x uint8, do replicationSteps) {
-	b, t := &s.bucket, &s.servers[x]
+	b := &s.bucket
+	t := &s.servers[x]
 	if b.suspect == 0 || !(b.replicas & s.live &^ b.reported).has(x) || t.view != m.viewOf(s, x) {
 		return
 	}
 	if m.AdoptsReplicas && b.recovery == recoverRestored && t.stored.assignment > b.assignment {
 		do(action("%s reports a newer replica list, which the bucket adopts", x), func(s *replication) {
-			s.bucket.replicaList, s.bucket.suspect = t.stored, t.stored.replicas
+			s.bucket.replicaList = t.stored
+			s.bucket.suspect = t.stored.replicas
 			s.bucket.discardReports(b.reported)
 		})
 		return
@@ -212,7 +221,8 @@ func (m *replicationModel) report(s *replication, x uint8, do replicationSteps) 
 // changeISR emits the commands that change the role of a follower. A proposal to remove a follower
 // has no effect until it is accepted, so it is a single step, even if the leader has stopped since.
 func (m *replicationModel) changeISR(s *replication, f uint8, do replicationSteps) {
-	b, l := &s.bucket, s.bucket.leader
+	b := &s.bucket
+	l := s.bucket.leader
 	if s.inFlight.has(f) && (b.isr|only(f))&^s.live == 0 {
 		do(action("the catalog adds %s to the ISR", f), func(s *replication) { m.setISR(&s.bucket, b.isr|only(f)) })
 	}
@@ -262,7 +272,8 @@ func (m *replicationModel) move(s *replication, x uint8, do replicationSteps) {
 			to := &s.bucket
 			m.setISR(to, b.isr&^only(x))
 			to.replicaList = replicaList{b.replicas &^ only(x), assignment}
-			to.eligible, to.suspect = to.eligible&^only(x), to.suspect&^only(x)
+			to.eligible = to.eligible &^ only(x)
+			to.suspect = to.suspect &^ only(x)
 			to.discardReports(only(x))
 		})
 	}
@@ -286,7 +297,8 @@ func (m *replicationModel) restore(s *replication, do replicationSteps) {
 	from := s.snapshot
 	moved := s.bucket.assignment > from.assignment
 	spend := func(s *replication) {
-		if s.left.restores--; s.left.restores == 0 {
+		s.left.restores--
+		if s.left.restores == 0 {
 			s.snapshot = bucketSnapshot{}
 		}
 	}
@@ -305,7 +317,8 @@ func (m *replicationModel) restore(s *replication, do replicationSteps) {
 		do(fault("all servers stop, and the snapshot is restored into a new cluster"), func(s *replication) {
 			spend(s)
 			if moved {
-				s.left.wipes, s.left.abandons = 0, 0
+				s.left.wipes = 0
+				s.left.abandons = 0
 			}
 			for x := range s.running.all {
 				s.stop(x)
@@ -322,7 +335,10 @@ func (m *replicationModel) restore(s *replication, do replicationSteps) {
 				suspect: suspect &^ from.wiped, recovery: recoverRestored,
 			}
 			// The servers without a replica may have joined after the snapshot.
-			s.live, s.registered, s.inFlight, s.unsettled = 0, from.replicas, 0, serverEvents{}
+			s.live = 0
+			s.registered = from.replicas
+			s.inFlight = 0
+			s.unsettled = serverEvents{}
 		})
 	}
 }

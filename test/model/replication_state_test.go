@@ -128,9 +128,11 @@ type replicationModel struct {
 type replicationSteps func(step, func(*replication))
 
 func (r replicationRules) system(sc scenario) system[replication] {
-	sc.replicas, sc.minISR = cmp.Or(sc.replicas, 3), cmp.Or(sc.minISR, 2)
+	sc.replicas = cmp.Or(sc.replicas, 3)
+	sc.minISR = cmp.Or(sc.minISR, 2)
 	m := &replicationModel{r, sc}
-	replicas, all := only(sc.replicas)-1, only(sc.replicas+sc.spares)-1
+	replicas := only(sc.replicas) - 1
+	all := only(sc.replicas+sc.spares) - 1
 	isr := cmp.Or(sc.loaded, replicas)
 	start := replication{
 		bucket:  bucket{replicaList: replicaList{replicas: replicas}, leader: isr.first(), isr: isr, epoch: 1},
@@ -143,7 +145,9 @@ func (r replicationRules) system(sc scenario) system[replication] {
 	lead.fetched = isr &^ only(isr.first())
 	for x := range sc.loaded.all {
 		start.committed = entries{n: 1, at: [maxEntries]entry{in(1, write)}}
-		start.servers[x].log, start.servers[x].highWatermark, lead.offsets[x] = start.committed, 1, 1
+		start.servers[x].log = start.committed
+		start.servers[x].highWatermark = 1
+		lead.offsets[x] = 1
 		m.sync(&start, x)
 	}
 	return system[replication]{
@@ -183,7 +187,8 @@ func (m *replicationModel) next(s replication, emit func(step, replication)) {
 
 // fail emits the steps in which a server stops, or loses its lease or its registration.
 func (m *replicationModel) fail(s *replication, x uint8, do replicationSteps) {
-	running, live := s.running.has(x), s.live.has(x)
+	running := s.running.has(x)
+	live := s.live.has(x)
 	switch {
 	case running && !live:
 		do(action("%s registers again", x), func(s *replication) { m.register(s, x) })
@@ -298,7 +303,8 @@ func (m *replicationModel) mustRecover(s replication) bool {
 	if s.unsettled == (serverEvents{}) && (b.isr|b.eligible)&s.running != 0 {
 		return true
 	}
-	lost, down := s.lostDisks, b.replicas&^s.running
+	lost := s.lostDisks
+	down := b.replicas &^ s.running
 	if m.newCluster && s.left.restores < m.restores {
 		return lost < m.minISR && s.running.size() == m.replicas+m.spares
 	}

@@ -32,7 +32,8 @@ type leadership struct {
 
 func (t *tabletServer) truncate(end uint8) {
 	t.log = t.log.upTo(end)
-	t.synced, t.highWatermark = min(t.synced, end), min(t.highWatermark, end)
+	t.synced = min(t.synced, end)
+	t.highWatermark = min(t.highWatermark, end)
 }
 
 func (s *replication) stop(x uint8) {
@@ -82,7 +83,8 @@ func (m *replicationModel) refresh(s *replication, x uint8) {
 			t.log.add(in(t.view.epoch, opening))
 		}
 	case old.assignment != t.view.assignment && m.ChecksAssignment:
-		t.lead.fetched, t.lead.restarted = 0, 0
+		t.lead.fetched = 0
+		t.lead.restarted = 0
 	}
 }
 
@@ -124,7 +126,8 @@ func epochEnd(log entries, epoch uint8) uint8 {
 }
 
 func (m *replicationModel) fetch(s *replication, f, l uint8, do replicationSteps) {
-	own, source := s.servers[f].log, s.servers[l].log
+	own := s.servers[f].log
+	source := s.servers[l].log
 	if last := own.term(own.n); own.n > source.n || m.TruncatesByEpoch && source.term(own.n) != last {
 		end := source.n
 		if m.TruncatesByEpoch {
@@ -135,7 +138,8 @@ func (m *replicationModel) fetch(s *replication, f, l uint8, do replicationSteps
 		return
 	}
 	send := func(s *replication) {
-		t, lead := &s.servers[f], &s.servers[l].lead
+		t := &s.servers[f]
+		lead := &s.servers[l].lead
 		if m.SyncsBeforeFetch {
 			m.sync(s, f)
 		}
@@ -160,7 +164,8 @@ func (m *replicationModel) fetch(s *replication, f, l uint8, do replicationSteps
 // covers a delayed fetch. It does not check the lease, which only makes it less frequent.
 func (m *replicationModel) commit(s *replication, l uint8, do replicationSteps) {
 	t := &s.servers[l]
-	end, counted := t.log.n, t.view.isr
+	end := t.log.n
+	counted := t.view.isr
 	if m.CountsProposed {
 		counted |= t.lead.proposed
 	}

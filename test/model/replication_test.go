@@ -158,12 +158,19 @@ func TestPlainISR(t *testing.T) {
 		{"the last ISR member loses its disk", true, failure{neverRecovers, inSync, budget{stops: 3, wipes: 1}}},
 	} {
 		r := allGuards[replicationRules]()
-		r.EnforcesMinISR, r.NamesIncarnation, r.DetectsOldCopy, r.SuspectsUnclean = false, false, false, false
-		r.KeepsEligible, r.RemovesStopped, r.IgnoresSnapshotISR, r.ChecksDirectory = false, false, false, c.directoryIDs
+		r.EnforcesMinISR = false
+		r.NamesIncarnation = false
+		r.DetectsOldCopy = false
+		r.SuspectsUnclean = false
+		r.KeepsEligible = false
+		r.RemovesStopped = false
+		r.IgnoresSnapshotISR = false
+		r.ChecksDirectory = c.directoryIDs
 		sys := c.system(t, r)
 		// Shorter traces show other failures. To select this one, require the whole budget to be
 		// spent, and a proposal to add a follower if a replica stays down.
-		broken, mustRecover := sys.broken, sys.mustRecover
+		broken := sys.broken
+		mustRecover := sys.mustRecover
 		sys.mustRecover = func(s replication) bool {
 			l := s.bucket.leader
 			proposes := s.serving(l) && s.servers[l].lead.proposed&s.running != 0

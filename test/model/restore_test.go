@@ -58,7 +58,8 @@ func (r restoreRules) apply(m *machine, c command) {
 	m.applied++
 	switch {
 	case c.number == 0:
-		m.staging, m.staged = c.restore, content{}
+		m.staging = c.restore
+		m.staged = content{}
 	case m.staging == 0 || r.IdentifiesRestore && m.staging != c.restore:
 		// The command is rejected because another restore has started or this one has finished.
 	case c.number <= parts:
@@ -67,7 +68,8 @@ func (r restoreRules) apply(m *machine, c command) {
 		if !r.ChecksParts || m.staged[0] != 0 && m.staged[1] != 0 {
 			m.served = m.staged
 		}
-		m.staging, m.staged = 0, content{}
+		m.staging = 0
+		m.staged = content{}
 	}
 }
 
@@ -87,7 +89,8 @@ func (r restoreRules) next(s restore, b bounds, do func(step, func(*restore))) {
 			do(fault("%s is partitioned, and the other node becomes leader with the log up to entry %d", s.leader, end),
 				func(s *restore) {
 					clear(s.log[end:])
-					s.n, s.leader = end, 1-s.leader
+					s.n = end
+					s.leader = 1 - s.leader
 					r.check(s)
 				})
 		}
@@ -101,7 +104,8 @@ func (r restoreRules) next(s restore, b bounds, do func(step, func(*restore))) {
 		}
 		if m.staging != 0 && !r.KeepsStaged {
 			do(fault("%s restarts from a snapshot up to entry %d", uint8(d), m.applied), func(s *restore) {
-				s.node[d].staging, s.node[d].staged = 0, content{}
+				s.node[d].staging = 0
+				s.node[d].staged = content{}
 			})
 		}
 	}

@@ -156,12 +156,20 @@ func (r expiryRules) next(s expiry, timeout uint8, do func(step, func(*expiry)))
 	}
 	switch s.phase {
 	case idle:
-		do(action("the node submits a renewal"), func(s *expiry) { s.phase, s.submitted = submitted, 0 })
+		do(action("the node submits a renewal"), func(s *expiry) {
+			s.phase = submitted
+			s.submitted = 0
+		})
 	case submitted:
-		do(action("the cluster applies the renewal"), func(s *expiry) { s.phase, s.renewed = applied, 0 })
+		do(action("the cluster applies the renewal"), func(s *expiry) {
+			s.phase = applied
+			s.renewed = 0
+		})
 	case applied:
 		do(action("the node receives the confirmation"), func(s *expiry) {
-			if s.phase, s.leased = idle, 0; r.CountsFromSubmission {
+			s.phase = idle
+			s.leased = 0
+			if r.CountsFromSubmission {
 				s.leased = s.submitted
 			}
 		})

@@ -82,7 +82,9 @@ func (r voterRules) system(b bounds) system[voters] {
 		s.dir[d].log.add(in(1, configuration|0b0111))
 	}
 	s.committed = s.dir[0].log
-	s.dir[0].role, s.dir[0].commit, s.dir[0].acked = leader, 1, [directories]uint8{1, 1, 1}
+	s.dir[0].role = leader
+	s.dir[0].commit = 1
+	s.dir[0].acked = [directories]uint8{1, 1, 1}
 	return system[voters]{
 		nodes: []string{"n1", "n2", "the old n3", "the new n3"}, start: s,
 		next:   func(s voters, emit func(step, voters)) { r.next(s, b, change(s, emit)) },
@@ -242,7 +244,8 @@ func (r voterRules) replicate(s voters, d int, do func(step, func(*voters))) {
 // configuration is possible once both the latest configuration and an entry of the leader's term
 // are committed.
 func (r voterRules) propose(s voters, d int, do func(step, func(*voters))) {
-	m, name := s.dir[d], uint8(d)
+	m := s.dir[d]
+	name := uint8(d)
 	store := func(st step, content entry) {
 		do(st, func(s *voters) {
 			s.dir[d].store(content, r.id(d))
@@ -255,7 +258,8 @@ func (r voterRules) propose(s voters, d int, do func(step, func(*voters))) {
 		return
 	}
 	for to := range directories {
-		bit, others := uint8(1)<<to, uint8(0)
+		bit := uint8(1) << to
+		others := uint8(0)
 		for o := range directories {
 			if o != to && nodeOf[o] == nodeOf[to] {
 				others |= members & (1 << o)
@@ -328,7 +332,8 @@ func (s voters) check() property {
 		if m.role != leader || m.commit == 0 || m.log.term(m.commit) != m.term {
 			continue
 		}
-		members, confirm := voting(m.log), 0
+		members := voting(m.log)
+		confirm := 0
 		for d, o := range s.dir {
 			if members>>d&1 == 1 && o.term <= m.term {
 				confirm++

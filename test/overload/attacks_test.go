@@ -65,7 +65,9 @@ const (
 
 func attacks() []attack {
 	var none catalog.Permission
-	reader, writer, tablet := everywhere(catalog.Reader), everywhere(catalog.Writer), everywhere(catalog.Tablet)
+	reader := everywhere(catalog.Reader)
+	writer := everywhere(catalog.Writer)
+	tablet := everywhere(catalog.Tablet)
 	waiting := &pb.StatusRequest{
 		Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, MinRevision: 1 << 60},
 	}
@@ -161,7 +163,8 @@ func (a *attacker) commands(ctx context.Context, client uint64, n int, command f
 			} else if err = nil; code != catalog.Done {
 				err = code
 			}
-			if n--; n == 0 {
+			n--
+			if n == 0 {
 				return err
 			}
 			a.add(err)
@@ -318,13 +321,18 @@ func unreadFeed(ctx context.Context, a *attacker, i int) error {
 // and to the HTTP port for any other value.
 func holdConnection(protocol string) attempt {
 	return func(ctx context.Context, a *attacker, _ int) error {
-		addr, hello, ping := a.target.http, "", "GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"
+		addr := a.target.http
+		hello := ""
+		ping := "GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"
 		if protocol == "h2" {
-			addr, hello, ping = a.target.api, preface, windowUpdate
+			addr = a.target.api
+			hello = preface
+			ping = windowUpdate
 		}
 		cfg := a.tls.Clone()
 		// Use X25519, because it has the cheapest handshake.
-		cfg.NextProtos, cfg.CurvePreferences = []string{protocol}, []tls.CurveID{tls.X25519}
+		cfg.NextProtos = []string{protocol}
+		cfg.CurvePreferences = []tls.CurveID{tls.X25519}
 		conn, err := (&tls.Dialer{NetDialer: a.host.dialer(), Config: cfg}).DialContext(ctx, "tcp", addr)
 		if err != nil {
 			return err

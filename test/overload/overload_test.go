@@ -69,7 +69,8 @@ func overload(t *testing.T, names string, duration time.Duration) {
 	selected := selectAttacks(t, names)
 	r := &run{cluster: startCluster(t), victims: map[string]*tally{}}
 	leader, before := r.leader()
-	if r.target = leader; *follower {
+	r.target = leader
+	if *follower {
 		r.target = r.nodes[(slices.Index(r.nodes, leader)+1)%len(r.nodes)]
 	}
 	plan := r.prepare(selected)
@@ -228,7 +229,8 @@ func (r *run) addVictim(name string, every time.Duration, f func(context.Context
 // Status calls and probes open a new connection to the target each time, so that failover cannot
 // hide a lockout.
 func (r *run) addVictims() catalog.Lease {
-	app, probe := r.client(r.principal("app", everywhere(catalog.Writer))), r.operator.anonymous()
+	app := r.client(r.principal("app", everywhere(catalog.Writer)))
+	probe := r.operator.anonymous()
 	// An overwrite adds no bytes, so it succeeds even when the quota is used up.
 	put := catalog.PutKV{Key: "app", Value: make([]byte, 100)}
 	testkit.Must(app.Do(r.t.Context(), put))(r.t)
@@ -318,7 +320,8 @@ func (t *tally) add(err error) {
 	if t.counts == nil {
 		t.counts = map[outcome]int{}
 	}
-	if t.counts[outcomeOf(err)]++; t.firstErr == nil && err != nil {
+	t.counts[outcomeOf(err)]++
+	if t.firstErr == nil && err != nil {
 		t.firstErr = fmt.Errorf("first error, at %s: %w", time.Now().Format(time.TimeOnly), err)
 	}
 }

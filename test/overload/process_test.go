@@ -90,7 +90,8 @@ func runAttacks(t *testing.T, selected []attack) {
 func (at attack) run(ctx context.Context, a *attacker) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	limiter, slots := rate.NewLimiter(rate.Limit(at.rate**scale), 1+int(at.rate/10)), make(chan struct{}, at.parallel)
+	limiter := rate.NewLimiter(rate.Limit(at.rate**scale), 1+int(at.rate/10))
+	slots := make(chan struct{}, at.parallel)
 	for i := 0; limiter.Wait(ctx) == nil; i++ {
 		slots <- struct{}{}
 		wg.Go(func() {

@@ -63,7 +63,8 @@ func exchange(c *testzk.Conn, requests ...testzk.Request) (err error) {
 			return lost
 		}
 		if op := int32(0); r.Op == testzk.Multi().Op && f.Code == 0 {
-			if testzk.Decode(f.Body, &op); op == -1 {
+			testzk.Decode(f.Body, &op)
+			if op == -1 {
 				err = cmp.Or[error](err, outcome("multi_failed"))
 			}
 		} else if f.Code != 0 {
@@ -185,12 +186,15 @@ func TestZooKeeperWorkloads(t *testing.T) {
 		var hosts sync.WaitGroup
 		for i := range errs {
 			hosts.Go(func() {
-				a, path, data := attacker{host: host(i + 1), target: c.nodes[i%2]}, fmt.Sprint("/large", i), make([]byte, 4e6)
+				a := attacker{host: host(i + 1), target: c.nodes[i%2]}
+				path := fmt.Sprint("/large", i)
+				data := make([]byte, 4e6)
 				errs[i] = a.session(t.Context(), testzk.Create(path, data, testzk.Persistent),
 					testzk.SetData(path, data, testzk.Any), testzk.Delete(path, testzk.Any))
 			})
 		}
-		if hosts.Wait(); errors.Join(errs...) != nil {
+		hosts.Wait()
+		if errors.Join(errs...) != nil {
 			t.Error(errs)
 		}
 	})

@@ -85,13 +85,15 @@ func libraries(t *testing.T) []*goPackage {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if p.doc += file.Doc.Text(); !ast.IsGenerated(file) {
+			p.doc += file.Doc.Text()
+			if !ast.IsGenerated(file) {
 				p.lines += fset.File(file.Pos()).LineCount()
 			}
 		}
 		if slices.Contains(stable, p.path) {
 			var err error
-			if p.types, err = compiled.Import(p.ImportPath); err != nil {
+			p.types, err = compiled.Import(p.ImportPath)
+			if err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -248,7 +250,9 @@ func describe(pkg *types.Package) *surface {
 
 func (s *surface) add(format string, args ...any) {
 	line := fmt.Sprintf(format, args...)
-	s.lines, s.mentions[line], s.pending = append(s.lines, line), s.pending, nil
+	s.lines = append(s.lines, line)
+	s.mentions[line] = s.pending
+	s.pending = nil
 }
 
 func (s *surface) addType(name string, t *types.Named) {
@@ -280,7 +284,8 @@ func (s *surface) addType(name string, t *types.Named) {
 			s.names++
 		}
 	}
-	values, all := types.NewMethodSet(t), types.NewMethodSet(types.NewPointer(t))
+	values := types.NewMethodSet(t)
+	all := types.NewMethodSet(types.NewPointer(t))
 	if types.IsInterface(t) {
 		all = values
 	} else if all.Lookup(nil, "ProtoReflect") != nil {
@@ -341,7 +346,8 @@ func (s *surface) format(t types.Type) string {
 	if generic != nil {
 		out += "[" + strings.Join(generic, ", ") + "]"
 	}
-	if out += "(" + strings.Join(params, ", ") + ")"; results != nil {
+	out += "(" + strings.Join(params, ", ") + ")"
+	if results != nil {
 		out += " (" + strings.Join(results, ", ") + ")"
 	}
 	return out

@@ -85,7 +85,8 @@ func readFile(t *testing.T, name string) string {
 func TestPages_LinksResolve(t *testing.T) {
 	chdirRoot(t)
 	link := regexp.MustCompile(`\]\(([^):\s]+)\)`)
-	heading, punctuation := regexp.MustCompile(`(?m)^#+ (.*)$`), regexp.MustCompile(`[^\w -]`)
+	heading := regexp.MustCompile(`(?m)^#+ (.*)$`)
+	punctuation := regexp.MustCompile(`[^\w -]`)
 	for _, page := range markdownFiles(t) {
 		for _, m := range link.FindAllStringSubmatch(fence.ReplaceAllString(readFile(t, page), ""), -1) {
 			file, anchor, _ := strings.Cut(m[1], "#")
@@ -154,7 +155,8 @@ func TestExamples(t *testing.T) {
 		case strings.HasPrefix(e.note, "not run: "):
 			continue
 		}
-		last, ran = i, ran+1
+		last = i
+		ran = ran + 1
 		script += fmt.Sprintf("exec >%d 2>&1; echo %d of %s >last\n", i, i, e)
 		switch kind {
 		case "":
@@ -206,7 +208,8 @@ func runScript(t *testing.T, dir, script string) {
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 	c := exec.CommandContext(ctx, "bash", "-eu", "script")
-	c.Dir, c.SysProcAttr = dir, &syscall.SysProcAttr{Setpgid: true}
+	c.Dir = dir
+	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	c.Env = append(os.Environ(), "REPOSITORY="+repository)
 	c.Cancel = func() error { return syscall.Kill(-c.Process.Pid, syscall.SIGKILL) }
 	err = c.Run()

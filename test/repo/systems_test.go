@@ -36,7 +36,8 @@ func TestSystems_HaveTests(t *testing.T) {
 // Every test that the documentation mentions exists.
 func TestPages_NamedTestsExist(t *testing.T) {
 	chdirRoot(t)
-	exists, name := declaredTests(t), regexp.MustCompile(`\bTest[A-Z]\w*`)
+	exists := declaredTests(t)
+	name := regexp.MustCompile(`\bTest[A-Z]\w*`)
 	named := 0
 	for _, file := range markdownFiles(t) {
 		page, err := os.ReadFile(file)

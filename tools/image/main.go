@@ -43,7 +43,8 @@ func run(reference, out, licensesPath string, binaries []string) error {
 	}
 	var licenses []byte
 	if licensesPath != "" {
-		if licenses, err = os.ReadFile(licensesPath); err != nil {
+		licenses, err = os.ReadFile(licensesPath)
+		if err != nil {
 			return err
 		}
 	}
@@ -86,7 +87,8 @@ func addBinary(a *archive, arch, path string, licenses []byte) error {
 	}
 	created := time.Unix(0, 0)
 	if committed, ok := build["vcs.time"]; ok {
-		if created, err = time.Parse(time.RFC3339, committed); err != nil {
+		created, err = time.Parse(time.RFC3339, committed)
+		if err != nil {
 			return err
 		}
 	}

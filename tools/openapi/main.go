@@ -161,7 +161,8 @@ func (g *generator) operation(m protoreflect.MethodDescriptor, verb, template st
 		op["parameters"] = parameters
 	}
 	if hasBody {
-		name, body := string(m.Name())+"Body", g.message(m.Input(), request, inPath)
+		name := string(m.Name()) + "Body"
+		body := g.message(m.Input(), request, inPath)
 		g.schemas[name] = body
 		op["requestBody"] = object{
 			"required": body["required"] != nil, "content": object{"application/json": object{"schema": ref(name)}},
@@ -204,8 +205,10 @@ var examples = object{"table": "demo.orders", "key": "config", "counter": "order
 // NDJSON if the client accepts it. All other streaming methods always return NDJSON.
 func (g *generator) responses(m protoreflect.MethodDescriptor) object {
 	const ndjson = "application/x-ndjson"
-	message, failure := g.messageRef(m.Output(), response), ref("ErrorResponse")
-	description, content := "Success.", object{"application/json": object{"schema": message}}
+	message := g.messageRef(m.Output(), response)
+	failure := ref("ErrorResponse")
+	description := "Success."
+	content := object{"application/json": object{"schema": message}}
 	if m.IsStreamingServer() {
 		description = "With " + ndjson + ", each line is one document. If the stream fails, the last line is an error."
 		content[ndjson] = object{"schema": object{"anyOf": []object{message, failure}}}

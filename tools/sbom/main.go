@@ -49,7 +49,8 @@ func run(paths []string) error {
 			return fmt.Errorf("read %s: %w", path, err)
 		}
 		name := filepath.Base(path)
-		root, binaries = component(cdx.ComponentTypeApplication, &info.Main), append(binaries, name)
+		root = component(cdx.ComponentTypeApplication, &info.Main)
+		binaries = append(binaries, name)
 		components = append(components, cdx.Component{
 			BOMRef: name, Type: cdx.ComponentTypeApplication, Name: name, Version: root.Version,
 			Hashes: &[]cdx.Hash{{Algorithm: cdx.HashAlgoSHA256, Value: fmt.Sprintf("%x", sha256.Sum256(data))}},
@@ -60,14 +61,17 @@ func run(paths []string) error {
 			c := component(cdx.ComponentTypeLibrary, cmp.Or(m.Replace, m))
 			linked = append(linked, c.BOMRef)
 			if !listed[c.BOMRef] {
-				listed[c.BOMRef], components = true, append(components, c)
+				listed[c.BOMRef] = true
+				components = append(components, c)
 			}
 		}
 		graph = append(graph, cdx.Dependency{Ref: name, Dependencies: &linked})
 	}
 	graph = append(graph, cdx.Dependency{Ref: root.BOMRef, Dependencies: &binaries})
 	bom := cdx.NewBOM()
-	bom.Metadata, bom.Components, bom.Dependencies = &cdx.Metadata{Component: &root}, &components, &graph
+	bom.Metadata = &cdx.Metadata{Component: &root}
+	bom.Components = &components
+	bom.Dependencies = &graph
 	return cdx.NewBOMEncoder(os.Stdout, cdx.BOMFileFormatJSON).SetPretty(true).EncodeVersion(bom, cdx.SpecVersion1_6)
 }
 

@@ -41,7 +41,12 @@ func (f *fleet) locked(update func()) {
 }
 
 func (f *fleet) killOne() {
-	f.locked(func() { f.killed, f.missed, f.lapses, f.slowest = time.Now(), 0, 0, 0 })
+	f.locked(func() {
+		f.killed = time.Now()
+		f.missed = 0
+		f.lapses = 0
+		f.slowest = 0
+	})
 }
 
 func (f *fleet) almostExpired() (soon bool) {
@@ -53,7 +58,8 @@ func (f *fleet) almostExpired() (soon bool) {
 func (f *fleet) lead(epoch catalog.LeaderEpoch) {
 	if epoch > 0 {
 		f.locked(func() {
-			if f.lastLeader = time.Now(); f.elected == 0 {
+			f.lastLeader = time.Now()
+			if f.elected == 0 {
 				f.firstLeader = f.lastLeader
 			}
 			f.elected++
@@ -148,10 +154,12 @@ func (f *fleet) startLight(ctx context.Context, c *client.Client, id catalog.Ser
 }
 
 func (l *light) renew(ctx context.Context) {
-	victim, interval := l.lease.GetServerId() == 0, l.ttl/3
+	victim := l.lease.GetServerId() == 0
+	interval := l.ttl / 3
 	for sent := time.Now(); load.Sleep(ctx, interval-time.Since(sent)) == nil; {
 		dead := false
-		if l.locked(func() { dead = victim && !l.killed.IsZero() }); dead {
+		l.locked(func() { dead = victim && !l.killed.IsZero() })
+		if dead {
 			return
 		}
 		sent = time.Now()
@@ -177,7 +185,8 @@ func (l *light) confirm(ctx context.Context, sent time.Time, revision uint64) {
 			if time.Since(l.confirmed) > l.ttl {
 				l.lapses++
 			}
-			if done = l.revision >= revision; done && sent.After(l.confirmed) {
+			done = l.revision >= revision
+			if done && sent.After(l.confirmed) {
 				l.confirmed, l.slowest = sent, max(l.slowest, time.Since(sent))
 			}
 		})
@@ -190,7 +199,8 @@ func (l *light) follow(ctx context.Context) {
 		stream, err := l.api.Feed(ctx, req)
 		for err == nil {
 			var m *pb.FeedResponse
-			if m, err = stream.Recv(); err == nil && !m.GetMore() {
+			m, err = stream.Recv()
+			if err == nil && !m.GetMore() {
 				l.locked(func() { l.revision = m.GetRevision() })
 			}
 			for _, a := range m.GetActivations() {

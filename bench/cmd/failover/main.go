@@ -65,7 +65,8 @@ func run(ctx context.Context, args []string) (err error) {
 	if o.servers <= replicas || o.full < 0 || o.full >= o.servers || min(o.voters, o.partitions, o.buckets, o.group) < 1 {
 		return fmt.Errorf("-servers must be above %d and above -full, and the other numbers must be positive", replicas)
 	}
-	if o.stave, err = filepath.Abs(o.stave); err != nil {
+	o.stave, err = filepath.Abs(o.stave)
+	if err != nil {
 		return err
 	}
 	shape := cluster.Shape{Voters: o.voters}

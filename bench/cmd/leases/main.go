@@ -55,7 +55,8 @@ func run(ctx context.Context, args []string) (err error) {
 	if o.servers < 1 || o.connections < 1 || o.ttl < time.Second || o.duration < time.Second {
 		return errors.New("-servers and -connections must be at least 1, and -ttl and -duration at least 1s")
 	}
-	if o.stave, err = filepath.Abs(o.stave); err != nil {
+	o.stave, err = filepath.Abs(o.stave)
+	if err != nil {
 		return err
 	}
 	c, err := cluster.Start(ctx, cluster.Stave, cluster.Programs{Stave: o.stave}, o.dir, cluster.Three)
@@ -190,7 +191,8 @@ func (f *fleet) takeSample(ctx context.Context, c *cluster.Cluster) (sample, err
 // serve simulates one tablet server. It registers and then renews its lease periodically until ctx
 // is done.
 func (f *fleet) serve(ctx context.Context, i int) {
-	id, period := catalog.ServerID(i), f.ttl/3
+	id := catalog.ServerID(i)
+	period := f.ttl / 3
 	node := pb.NewPlacementClient(f.conns[i%len(f.conns)])
 	lease := f.register(ctx, id)
 	f.registered.Add(1)

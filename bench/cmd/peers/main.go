@@ -153,7 +153,8 @@ func parse(args []string) (*options, error) {
 		&o.Dir, &o.Programs.Stave, &o.Programs.Etcd, &o.Programs.Bare, &o.Programs.ZooKeeperClasses,
 	} {
 		var err error
-		if *path, err = filepath.Abs(*path); err != nil {
+		*path, err = filepath.Abs(*path)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -230,7 +231,8 @@ func (o *options) measure(ctx context.Context, args []string) error {
 	if len(o.onDisk(true)) > 0 && ctx.Err() == nil {
 		debug.FreeOSMemory() // otherwise, the runtime does this during the measurements
 		var failed error
-		if r, failed = measureSlow(ctx, args, r); failed != nil {
+		r, failed = measureSlow(ctx, args, r)
+		if failed != nil {
 			k := report.Key{Workload: report.Slow + "disk", System: report.NoSystem}
 			r.Failures = append(r.Failures, report.Failure{Key: k, Error: failed.Error()})
 		}

@@ -29,7 +29,8 @@ func measureSlow(ctx context.Context, args []string, r *report.Results) (*report
 		return r, err
 	}
 	cmd := exec.CommandContext(ctx, "/proc/self/exe", args...) // the file may have been rebuilt by now
-	cmd.Env, cmd.Stderr = append(cmd.Environ(), slowResultsVar+"="+path), os.Stderr
+	cmd.Env = append(cmd.Environ(), slowResultsVar+"="+path)
+	cmd.Stderr = os.Stderr
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
 	failed := slowsync.Run(cmd, slowsync.CloudDisk)

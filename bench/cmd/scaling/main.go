@@ -94,7 +94,9 @@ func run(ctx context.Context) error {
 		Settle: 3 * time.Second, SnapshotWait: 17 * time.Second, // nodes check for snapshots every 10 to 15 s
 	}
 	if *smoke {
-		o.Duration, o.Settle, *largest = 200*time.Millisecond, 0, 1000
+		o.Duration = 200 * time.Millisecond
+		o.Settle = 0
+		*largest = 1000
 	}
 	if *out != "" { // fail early, before the measurements
 		if _, err := os.Stat(*out); err != nil {
@@ -103,7 +105,9 @@ func run(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, *timeout)
 	defer cancel()
-	begin, commit, all := time.Now(), report.Commit(ctx), plans(o, *largest)
+	begin := time.Now()
+	commit := report.Commit(ctx)
+	all := plans(o, *largest)
 	var errs []error
 	// The first series takes longest, so measure it last.
 	for _, p := range slices.Backward(all) {

@@ -216,7 +216,8 @@ func stopped(ctx context.Context, b *bench) (err error) {
 	for i := range p99 {
 		slices.Sort(p99[i])
 	}
-	reads, stops := load.Quantile(p99[0], 0.5), load.Quantile(p99[1], 0.5)
+	reads := load.Quantile(p99[0], 0.5)
+	stops := load.Quantile(p99[1], 0.5)
 	b.report("one stopped watcher with 10 MB pending moves the p99 of writes by < 10 %",
 		"%+.0f %%: median p99 %s with a reading watcher, %s with a stopped one, %d rounds of each: %v and %v",
 		100*(float64(stops)/float64(reads)-1), round(reads), round(stops), b.rounds, p99[0], p99[1])

@@ -45,8 +45,9 @@ func unread(ctx context.Context, b *bench) (err error) {
 	for i := range conns {
 		// Use static flow control windows. Dynamic windows would grow until the client buffers
 		// gigabytes.
-		if conns[i], err = grpc.NewClient(addr, grpc.WithTransportCredentials(insecure.NewCredentials()),
-			grpc.WithStaticStreamWindowSize(windowBytes), grpc.WithStaticConnWindowSize(windowBytes)); err != nil {
+		conns[i], err = grpc.NewClient(addr, grpc.WithTransportCredentials(insecure.NewCredentials()),
+			grpc.WithStaticStreamWindowSize(windowBytes), grpc.WithStaticConnWindowSize(windowBytes))
+		if err != nil {
 			return err
 		}
 		defer conns[i].Close() //nolint:errcheck // the connection is no longer used

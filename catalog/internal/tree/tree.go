@@ -29,7 +29,8 @@ func own[K cmp.Ordered, V any](t *Map[K, V], gen uint64) *btree.Map[K, V] {
 	case t.gen != gen:
 		m = m.Copy()
 	}
-	t.root, t.gen = m, gen
+	t.root = m
+	t.gen = gen
 	return m
 }
 

@@ -78,7 +78,8 @@ func Run(ctx context.Context, stdout, stderr io.Writer, args []string) int {
 		Use: "stave-chaos", Short: "Inject faults into a Stave cluster and check what its clients observe",
 		SilenceErrors: true, SilenceUsage: true, CompletionOptions: cobra.CompletionOptions{DisableDefaultCmd: true},
 		PersistentPreRunE: func(cmd *cobra.Command, _ []string) (err error) {
-			if code = exitFailed; !cmd.Flags().Changed("seed") {
+			code = exitFailed
+			if !cmd.Flags().Changed("seed") {
 				a.seed = 1 + rand.Uint64N(1e6)
 			}
 			if a.report == "" {
@@ -98,7 +99,8 @@ func Run(ctx context.Context, stdout, stderr io.Writer, args []string) int {
 		return 0
 	}
 	if e, ok := errors.AsType[*exitError](err); ok {
-		code, err = e.code, e.err
+		code = e.code
+		err = e.err
 	}
 	if err != nil {
 		root.PrintErrln(err)

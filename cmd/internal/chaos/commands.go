@@ -36,19 +36,22 @@ func (a *app) newJob(name, repeat string, nodes []string) (*job, error) {
 	if a.net == "" && len(a.binaries) > 0 {
 		a.net = cluster.Netns
 	}
-	if a.net = cmp.Or(a.net, cluster.Proxy); !slices.Contains(cluster.Backends, a.net) {
+	a.net = cmp.Or(a.net, cluster.Proxy)
+	if !slices.Contains(cluster.Backends, a.net) {
 		return nil, usageError("--net is %q, want one of %v", a.net, cluster.Backends)
 	}
 	j := &job{Net: a.net, Seed: a.seed, ReportDir: filepath.Join(a.report, filepath.FromSlash(name))}
 	var err error
-	if j.Binaries, err = a.resolveBinaries(nodes); err != nil {
+	j.Binaries, err = a.resolveBinaries(nodes)
+	if err != nil {
 		return nil, usageError("%w", err)
 	}
 	if a.upgrade != "" {
 		if len(a.binaries) == 0 {
 			return nil, usageError("--upgrade-binary needs --binary, the version to upgrade from")
 		}
-		if j.Upgrade, err = executable(a.upgrade); err != nil {
+		j.Upgrade, err = executable(a.upgrade)
+		if err != nil {
 			return nil, usageError("--upgrade-binary %s: %w", a.upgrade, err)
 		}
 	}
@@ -68,18 +71,21 @@ func (a *app) resolveBinaries(nodes []string) (map[string]string, error) {
 	for _, value := range a.binaries {
 		id, path, forNode := strings.Cut(value, "=")
 		if !forNode || strings.Contains(id, "/") {
-			id, path = "", value
+			id = ""
+			path = value
 		} else if !slices.Contains(nodes, id) {
 			return nil, fmt.Errorf("--binary %s: unknown node %q, want one of %v", value, id, nodes)
 		}
 		var err error
-		if given[id], err = executable(path); err != nil {
+		given[id], err = executable(path)
+		if err != nil {
 			return nil, fmt.Errorf("--binary %s: %w", value, err)
 		}
 	}
 	out := map[string]string{}
 	for _, id := range nodes {
-		if out[id] = cmp.Or(given[id], given[""], installedStave()); out[id] == "" {
+		out[id] = cmp.Or(given[id], given[""], installedStave())
+		if out[id] == "" {
 			return nil, fmt.Errorf("found no stave binary for %s next to this binary or in $PATH; "+
 				"run 'make build' and pass --binary bin/stave", id)
 		}
@@ -175,7 +181,8 @@ func (a *app) scriptJobs(cmd *cobra.Command, paths []string) ([]*job, error) {
 		if err != nil {
 			return nil, err
 		}
-		j.File, j.Script = file, s.Text
+		j.File = file
+		j.Script = s.Text
 		jobs = append(jobs, j)
 	}
 	if len(mistakes) > 0 {

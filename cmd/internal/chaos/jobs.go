@@ -25,7 +25,8 @@ func checkNamespaces() error {
 	err := cluster.Unshare(probe)
 	if err == nil {
 		var out []byte
-		if out, err = probe.CombinedOutput(); len(out) > 0 && err != nil {
+		out, err = probe.CombinedOutput()
+		if len(out) > 0 && err != nil {
 			err = errors.New(strings.TrimSpace(string(out)))
 		}
 	}
@@ -48,12 +49,14 @@ func (a *app) runJobs(ctx context.Context, jobs []*job, parallel int) error {
 		return err
 	}
 	defer context.AfterFunc(ctx, func() { a.printf("interrupted; stopping\n") })()
-	runs, errs := make([]report.Summary, len(jobs)), make([]error, len(jobs))
+	runs := make([]report.Summary, len(jobs))
+	errs := make([]error, len(jobs))
 	slots := make(chan struct{}, parallel)
 	var all sync.WaitGroup
 	started := 0
 	for i, j := range jobs {
-		if slots <- struct{}{}; ctx.Err() != nil {
+		slots <- struct{}{}
+		if ctx.Err() != nil {
 			break
 		}
 		started++
@@ -69,7 +72,8 @@ func (a *app) runJobs(ctx context.Context, jobs []*job, parallel int) error {
 				a.printf("RUN   %s (%d of %d)\n", j.Name, i+1, len(jobs))
 			}
 			start := time.Now()
-			if runs[i], errs[i] = runJob(ctx, j, show); errs[i] == nil {
+			runs[i], errs[i] = runJob(ctx, j, show)
+			if errs[i] == nil {
 				a.printSummary(&runs[i], time.Since(start))
 			}
 		})

@@ -33,9 +33,12 @@ func (o *remoteOptions) addFlags(cmd *cobra.Command) {
 
 // validate rejects a mix of the flags for scripts and the flags for an existing cluster.
 func (o *remoteOptions) validate(cmd *cobra.Command, scripts []string) error {
-	remote, excluded, problem := len(o.endpoints) > 0, "certs-dir token-file duration", "--%s needs --endpoints"
+	remote := len(o.endpoints) > 0
+	excluded := "certs-dir token-file duration"
+	problem := "--%s needs --endpoints"
 	if remote {
-		excluded, problem = "net binary upgrade-binary parallel", "--%s cannot be combined with --endpoints"
+		excluded = "net binary upgrade-binary parallel"
+		problem = "--%s cannot be combined with --endpoints"
 	}
 	for name := range strings.FieldsSeq(excluded) {
 		if cmd.Flags().Changed(name) {
@@ -69,7 +72,8 @@ func (a *app) runRemote(ctx context.Context, repeat string, o *remoteOptions) er
 	}
 	defer func() { _ = c.Close() }()
 	start := time.Now()
-	h, database := history.New(start), fmt.Sprintf("chaos_%08x", rand.Uint32())
+	h := history.New(start)
+	database := fmt.Sprintf("chaos_%08x", rand.Uint32())
 	a.printf("RUN   for %s in database %s and the keys under %[2]s/; inject your faults now\n", o.duration, database)
 	ctx, cancel := context.WithTimeout(ctx, o.duration)
 	var ticker sync.WaitGroup

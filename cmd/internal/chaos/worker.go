@@ -123,7 +123,9 @@ func failure(err error) *history.Result {
 }
 
 func (j *job) open(cfg cluster.Config) (*cluster.Cluster, error) {
-	cfg.Command, cfg.Binaries, cfg.UpgradeBinary = Self, j.Binaries, j.Upgrade
+	cfg.Command = Self
+	cfg.Binaries = j.Binaries
+	cfg.UpgradeBinary = j.Upgrade
 	switch j.Net {
 	case cluster.Sim:
 		return cluster.NewSim(cfg), nil
@@ -166,9 +168,13 @@ func (j *job) performRandom(ctx context.Context, dir string) *history.Result {
 	}
 	switch {
 	case o.Heavy:
-		cfg.Callers, cfg.Pause, cfg.Every = torture.Many(), time.Millisecond, 2*time.Second
+		cfg.Callers = torture.Many()
+		cfg.Pause = time.Millisecond
+		cfg.Every = 2 * time.Second
 	case j.Net == cluster.Sim:
-		cfg.Pause, clusterConfig.SnapshotThreshold, clusterConfig.SnapshotInterval = 100*time.Millisecond, 50, time.Second
+		cfg.Pause = 100 * time.Millisecond
+		clusterConfig.SnapshotThreshold = 50
+		clusterConfig.SnapshotInterval = time.Second
 	}
 	if o.Tablets > 0 {
 		cfg.Callers = map[string]int{history.Appends: 2 * history.RowBuckets}

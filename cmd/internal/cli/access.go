@@ -136,7 +136,8 @@ revoked.`,
 		case token != nil:
 			req.TokenId = *token
 		case len(args) > 1:
-			if req.Permission, err = parsePermission(args[1:]); err != nil {
+			req.Permission, err = parsePermission(args[1:])
+			if err != nil {
 				return err
 			}
 		}

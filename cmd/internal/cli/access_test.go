@@ -22,7 +22,8 @@ import (
 func TestAccess(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	ca, log := filepath.Join(dir, "certs"), filepath.Join(dir, "audit.log")
+	ca := filepath.Join(dir, "certs")
+	log := filepath.Join(dir, "audit.log")
 	runner{}.must(t, "cert", "ca", "--dir", ca)
 	runner{}.must(t, "cert", "node", "n1", "--dir", ca)
 	for _, name := range []string{"alice", "bob"} {
@@ -32,7 +33,8 @@ func TestAccess(t *testing.T) {
 		filepath.Join(ca, "n1"), "--audit-log", log)
 	b := runner{}.background(t, args...)
 	r := runner{endpoints: []string{flagOf(args, "--api-addr")}}
-	alice, bob := r.withCerts(filepath.Join(ca, "alice")), r.withCerts(filepath.Join(ca, "bob"))
+	alice := r.withCerts(filepath.Join(ca, "alice"))
+	bob := r.withCerts(filepath.Join(ca, "bob"))
 	testkit.AwaitState(t, "the server", func() (bool, string) {
 		// An earlier attempt may have been applied even though it timed out.
 		o := alice.run(t.Context(), "database", "create", "shop", "--if-not-exists", "--timeout", "1s")

@@ -24,7 +24,8 @@ func TestAdvice_SnapshotWithoutMajority(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = d.close() }) //nolint:errcheck // closed below unless the test has failed
-	r, last := runner{endpoints: d.endpoints}, runner{endpoints: d.endpoints[2:]}
+	r := runner{endpoints: d.endpoints}
+	last := runner{endpoints: d.endpoints[2:]}
 	r.must(t, "kv", "put", "k", "kept")
 	cluster := message[pb.StatusResponse](t, r.must(t, "cluster", "status", "-o", "json")).GetCluster().GetClusterId()
 	testkit.AwaitState(t, "the key on the last node", func() (bool, string) {
@@ -55,7 +56,8 @@ func TestAdvice_SnapshotWithoutMajority(t *testing.T) {
 		t.Fatal(err)
 	}
 	alone := f.configs(slog.New(slog.DiscardHandler))[2]
-	if d.nodes[2], err = stave.Start(t.Context(), alone); err != nil {
+	d.nodes[2], err = stave.Start(t.Context(), alone)
+	if err != nil {
 		t.Fatal(err)
 	}
 	testkit.AwaitState(t, "NO_LEADER", func() (bool, string) {

@@ -55,7 +55,8 @@ func (f *backupFlags) config() (stave.BackupConfig, error) {
 	}
 	cfg := stave.BackupConfig{Store: store, Interval: f.every, Retention: cmp.Or(f.keep, -1)}
 	if dir, ok := store.(backup.Directory); ok { // the node checks Dir when it starts
-		cfg.Store, cfg.Dir = nil, string(dir)
+		cfg.Store = nil
+		cfg.Dir = string(dir)
 	}
 	return cfg, nil
 }
@@ -82,10 +83,12 @@ func openBackupFile(url string) (p *backup.Repository, name string, remote bool,
 	}
 	address, query, _ := strings.Cut(url, "?")
 	i := strings.LastIndex(address, "/")
-	if name = address[i+1:]; !backup.IsName(name) {
+	name = address[i+1:]
+	if !backup.IsName(name) {
 		return nil, "", true, fmt.Errorf("%q is not a backup: use 'stave snapshot list' to list backups", url)
 	}
-	if address = address[:i]; query != "" {
+	address = address[:i]
+	if query != "" {
 		address += "?" + query
 	}
 	store, err := s3backup.Open(address)

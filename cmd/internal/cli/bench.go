@@ -172,7 +172,8 @@ func (b *bencher) table() string { return b.database + ".t" }
 func (b *bencher) prepare(ctx context.Context) error {
 	ctx, cancel := b.app.withTimeout(ctx)
 	defer cancel()
-	s, buckets := b.sessions[0], int32(4)
+	s := b.sessions[0]
+	buckets := int32(4)
 	_, err := s.catalog.CreateDatabase(ctx, &pb.CreateDatabaseRequest{Name: b.database})
 	if err != nil {
 		return err

@@ -70,8 +70,10 @@ func sum(kind string, took time.Duration, tallies []tally) (benchResult, error) 
 	r.Operations = len(all)
 	r.PerSecond = float64(len(all)) / took.Seconds()
 	slices.Sort(all)
-	r.P50US, r.P90US, r.P99US, r.MaxUS = percentile(all, 50), percentile(all, 90), percentile(all, 99),
-		percentile(all, 100)
+	r.P50US = percentile(all, 50)
+	r.P90US = percentile(all, 90)
+	r.P99US = percentile(all, 99)
+	r.MaxUS = percentile(all, 100)
 	return r, first
 }
 

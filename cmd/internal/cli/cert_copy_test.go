@@ -12,7 +12,9 @@ import (
 
 func TestCertCopy(t *testing.T) {
 	t.Parallel()
-	r, ca, to := runner{}, t.TempDir(), t.TempDir()
+	r := runner{}
+	ca := t.TempDir()
+	to := t.TempDir()
 	from := ca + "/n1"
 	r.fails(t, exitFailure, []string{from}, "cert", "copy", from, to)
 	r.must(t, "cert", "ca", "--dir", ca)

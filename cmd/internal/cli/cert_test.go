@@ -29,7 +29,8 @@ func TestServer_Certificates(t *testing.T) {
 	testkit.FullOnly(t)
 	t.Parallel()
 	dir := t.TempDir()
-	ours, theirs := filepath.Join(dir, "ours"), filepath.Join(dir, "theirs")
+	ours := filepath.Join(dir, "ours")
+	theirs := filepath.Join(dir, "theirs")
 	for _, ca := range []string{ours, theirs} {
 		runner{}.must(t, "cert", "ca", "--dir", ca)
 		runner{}.must(t, "cert", "client", "alice", "--dir", ca)

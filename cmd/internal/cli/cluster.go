@@ -78,7 +78,9 @@ func (a *app) showStatus(r *pb.StatusResponse, err error) error {
 
 // statusVerdict returns the verdict of 'stave health', followed by the reasons for it.
 func statusVerdict(r *pb.StatusResponse) []*grid {
-	warning, verdict, reasons := newGrid(), newGrid(), newGrid()
+	warning := newGrid()
+	verdict := newGrid()
+	reasons := newGrid()
 	if text := minorityWarning(r); text != "" {
 		warning.add("warning", "NO_MAJORITY: "+text)
 	}
@@ -110,7 +112,9 @@ func statusVerdict(r *pb.StatusResponse) []*grid {
 
 // statusFacts returns the contents and settings of the cluster, followed by its internal counters.
 func statusFacts(r *pb.StatusResponse) *grid {
-	h, c, n := r.GetHeader(), r.GetCluster(), r.GetCounts()
+	h := r.GetHeader()
+	c := r.GetCluster()
+	n := r.GetCounts()
 	facts := newGrid()
 	facts.add("counts",
 		fmt.Sprintf("%d databases, %d tables, %d partitions, %d keys, %d tablet servers, %d clients, %d unassigned",
@@ -159,7 +163,8 @@ func memberGrid(r *pb.StatusResponse) *grid {
 }
 
 func usageText(u *pb.Usage) string {
-	used, quota := u.GetUsedBytes(), u.GetQuotaBytes()
+	used := u.GetUsedBytes()
+	quota := u.GetQuotaBytes()
 	if quota == 0 {
 		return humanize.IBytes(used)
 	}

@@ -71,13 +71,15 @@ create a second cluster if this command is not running.`,
 		case old.GetReachable():
 			return local("node %s is reachable and has its data directory: stop it before you replace it", id)
 		}
-		if addr = cmp.Or(addr, old.GetMember().GetRaftAddress()); addr == "" {
+		addr = cmp.Or(addr, old.GetMember().GetRaftAddress())
+		if addr == "" {
 			return local("the Raft address of node %s is unknown: specify it as %[1]s=HOST:PORT", id)
 		}
 		if err := a.removeMember(ctx, s, id); err != nil {
 			return err
 		}
-		nonVoter, resume := old.GetRole() == pb.MemberRole_MEMBER_ROLE_NON_VOTER, "replace"
+		nonVoter := old.GetRole() == pb.MemberRole_MEMBER_ROLE_NON_VOTER
+		resume := "replace"
 		if nonVoter {
 			resume = "add"
 		}

@@ -28,11 +28,13 @@ func TestCluster_ResizeAndReplace(t *testing.T) {
 				got = append(got, f[0])
 			}
 		}
-		if slices.Sort(got); !slices.Equal(got, want) {
+		slices.Sort(got)
+		if !slices.Equal(got, want) {
 			t.Fatalf("the reachable voters are %v, want %v:\n%s", got, want, status)
 		}
 	}
-	second, third := waiting("n2"), waiting("n3")
+	second := waiting("n2")
+	third := waiting("n3")
 	runner{}.background(t, second...)
 	n3 := runner{}.background(t, third...)
 	for range 2 {

@@ -51,7 +51,8 @@ func (a *app) finish(c *cobra.Command) {
 	}
 	switch {
 	case !c.Runnable():
-		c.Args, c.RunE = cobra.ArbitraryArgs, requireSubcommand
+		c.Args = cobra.ArbitraryArgs
+		c.RunE = requireSubcommand
 	case c.Args == nil:
 		c.Args = checkArgs
 		if c.ValidArgs == nil {
@@ -102,7 +103,8 @@ func checkArgs(c *cobra.Command, args []string) error {
 	want := arguments(minimum)
 	switch {
 	case strings.Contains(c.Use, "..."):
-		want, maximum = "at least "+want, math.MaxInt
+		want = "at least " + want
+		maximum = math.MaxInt
 	case minimum < maximum:
 		want = fmt.Sprintf("%d to %d arguments", minimum, maximum)
 	}

@@ -28,7 +28,8 @@ func fillFlags(f *pflag.FlagSet, env func(string) (string, bool)) error {
 	file := configFile{}
 	if path != "" {
 		var err error
-		if file, err = readConfig(path); err != nil {
+		file, err = readConfig(path)
+		if err != nil {
 			return err
 		}
 	}
@@ -122,7 +123,8 @@ func readConfig(path string) (configFile, error) {
 		if old, ok := c.entries[name]; ok {
 			return c, usagef("%s:%d: %q is already set on line %d", path, e.line, e.spelled, old.line)
 		}
-		if e.value, err = tomlText(values[key[0]]); err != nil {
+		e.value, err = tomlText(values[key[0]])
+		if err != nil {
 			return c, usagef("%s:%d: %s: %s", path, e.line, e.spelled, err)
 		}
 		if list, ok := values[key[0]].([]any); ok {

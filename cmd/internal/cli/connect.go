@@ -110,11 +110,13 @@ func (a *app) recordTTL() time.Duration {
 
 // addresses returns the endpoints and the name of the setting that supplied them.
 func (a *app) addresses() (endpoints []string, from string) {
-	endpoints, from = a.endpoints, "--endpoints"
+	endpoints = a.endpoints
+	from = "--endpoints"
 	if len(endpoints) == 0 {
 		endpoints = []string{defaultEndpoint}
 		if v, ok := a.env("STAVE_ENDPOINTS"); ok && v != "" {
-			endpoints, from = strings.Split(v, ","), "STAVE_ENDPOINTS"
+			endpoints = strings.Split(v, ",")
+			from = "STAVE_ENDPOINTS"
 		}
 	}
 	for i, e := range endpoints {
@@ -132,7 +134,8 @@ func (a *app) token() (string, error) {
 		if err != nil {
 			return "", usagef("--token-file: %s", err)
 		}
-		text, from = string(data), "--token-file "+a.tokenFile
+		text = string(data)
+		from = "--token-file " + a.tokenFile
 	} else if v, ok := a.env("STAVE_TOKEN"); !ok || v == "" {
 		return "", nil
 	} else {

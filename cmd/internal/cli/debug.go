@@ -101,7 +101,8 @@ func (a *app) collect(ctx context.Context) ([]debugNode, error) {
 	ids := map[string]string{}
 	for _, m := range st.GetMembers() {
 		to := target{m.GetMember().GetNodeId(), m.GetMember().GetApiAddress()}
-		ids[to.addr], members = to.id, append(members, to)
+		ids[to.addr] = to.id
+		members = append(members, to)
 	}
 	endpoints, _ := a.addresses()
 	for _, addr := range endpoints {
@@ -111,7 +112,8 @@ func (a *app) collect(ctx context.Context) ([]debugNode, error) {
 	}
 	var out []debugNode
 	var first error
-	queried, responded := map[target]bool{}, map[string]bool{}
+	queried := map[target]bool{}
+	responded := map[string]bool{}
 	for _, to := range append(targets, members...) {
 		if queried[to] || responded[to.id] {
 			continue
@@ -153,7 +155,8 @@ func (a *app) diagnose(ctx context.Context, id, addr string) (debugNode, error) 
 				n.Missing = append(n.Missing, f.GetName()+": "+f.GetError())
 				continue
 			}
-			n.Files, n.texts = append(n.Files, f.GetName()), append(n.texts, f.GetText())
+			n.Files = append(n.Files, f.GetName())
+			n.texts = append(n.texts, f.GetText())
 		}
 		return nil
 	})

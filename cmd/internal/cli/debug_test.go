@@ -127,7 +127,8 @@ func TestDebug_Secrets(t *testing.T) {
 		"--log-level", "debug")
 	b := runner{}.background(t, args...)
 	r := runner{endpoints: []string{flagOf(args, "--api-addr")}}
-	alice, bob := r.withCerts(filepath.Join(dir, "alice")), r.withCerts(filepath.Join(dir, "bob"))
+	alice := r.withCerts(filepath.Join(dir, "alice"))
+	bob := r.withCerts(filepath.Join(dir, "bob"))
 	testkit.AwaitState(t, "the server", func() (bool, string) {
 		o := alice.run(t.Context(), "database", "list", "--timeout", "1s")
 		return o.code == exitOK, o.errs + b.errs.String()

@@ -108,7 +108,8 @@ func (a *app) runDev(ctx context.Context, f devFlags) (err error) {
 		f.zookeeper.Addr = f.addr(301)
 	}
 	if f.dir == "" {
-		if f.dir, err = os.MkdirTemp("", "stave-dev-*"); err != nil {
+		f.dir, err = os.MkdirTemp("", "stave-dev-*")
+		if err != nil {
 			return local("create temporary directory: %w", err)
 		}
 		defer func() { err = errors.Join(err, os.RemoveAll(f.dir)) }()

@@ -78,7 +78,8 @@ func (d *devCluster) execute(ctx context.Context, line string, say func(string, 
 	if err != nil {
 		return err
 	}
-	before, start := d.leader(), time.Now()
+	before := d.leader()
+	start := time.Now()
 	for _, i := range targets {
 		switch words[0] {
 		case "stop":

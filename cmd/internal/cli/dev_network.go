@@ -40,7 +40,8 @@ func (l *devLink) Listen(addr string) (net.Listener, error) {
 	}
 	l.network.mu.Lock()
 	defer l.network.mu.Unlock()
-	l.network.owners[devPort(inner.Addr().String())], l.listeners = l, append(l.listeners, inner)
+	l.network.owners[devPort(inner.Addr().String())] = l
+	l.listeners = append(l.listeners, inner)
 	closed := make(chan struct{})
 	markClosed := sync.OnceFunc(func() { close(closed) })
 	return &devListener{Listener: inner, link: l, closed: closed, markClosed: markClosed}, nil
@@ -122,7 +123,8 @@ func (l *devListener) Accept() (net.Conn, error) {
 
 // Close implements net.Listener.
 func (l *devListener) Close() error {
-	if l.markClosed(); l.link.crashed.Load() {
+	l.markClosed()
+	if l.link.crashed.Load() {
 		return nil
 	}
 	return l.Listener.Close()

@@ -220,7 +220,8 @@ func TestWatch_LeaderStops(t *testing.T) {
 	if code := w.end(t); code != exitOK {
 		t.Errorf("an interrupted watch exited with %d: %s", code, w.errs.String())
 	}
-	last, names := uint64(0), ""
+	last := uint64(0)
+	names := ""
 	for line := range strings.Lines(w.out.String()) {
 		e := message[pb.EventBatch](t, line)
 		if e.Revision <= last {
@@ -348,7 +349,8 @@ func TestDev_Demo(t *testing.T) {
 
 func TestServer_Standalone(t *testing.T) {
 	t.Parallel()
-	addrs, dir := testkit.Addrs(t, 3), t.TempDir()
+	addrs := testkit.Addrs(t, 3)
+	dir := t.TempDir()
 	r := runner{endpoints: addrs[:1]}
 	for version := range 2 {
 		server := runner{}.background(t, "server", "--data-dir", dir,

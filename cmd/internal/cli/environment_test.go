@@ -140,7 +140,8 @@ func TestSite_FailsOverWithoutDNS(t *testing.T) {
 				s.network.Reset(followers[0], followers[1])
 				s.stop(leader)
 				start := time.Now()
-				if s.through(followers[0], "", exitOK, "", "kv", "put", "k", "v"); time.Since(start) > 2*time.Second {
+				s.through(followers[0], "", exitOK, "", "kv", "put", "k", "v")
+				if time.Since(start) > 2*time.Second {
 					t.Errorf("the failover took %s", time.Since(start))
 				}
 			})
@@ -190,7 +191,8 @@ func TestSite_ReplacesMemberThroughFollower(t *testing.T) {
 		}
 		s.through(via, "", exitOK, "", "cluster", "transfer", lost)
 		s.through(via, "", exitOK, "", "cluster", "remove", lost) // the leader
-		if leader, _ = s.roles(); via == leader {
+		leader, _ = s.roles()
+		if via == leader {
 			via = slices.DeleteFunc([]string{"a", "b", "c"}, func(id string) bool { return id == lost || id == leader })[0]
 		}
 		s.through(via, "", exitOK, "", "cluster", "remove", via) // the node that forwards the request
@@ -236,10 +238,13 @@ func TestSite_ReportsIgnoredNonVoter(t *testing.T) {
 		s.stop("c")
 		var log syncBuffer
 		cfg := s.configs["c"]
-		cfg.Peers, cfg.Join, cfg.NonVoter = nil, []string{"a:7401"}, true
+		cfg.Peers = nil
+		cfg.Join = []string{"a:7401"}
+		cfg.NonVoter = true
 		cfg.Logger = slog.New(slog.NewTextHandler(&log, nil))
 		s.configs["c"] = cfg
-		if s.start("c"); !strings.Contains(log.String(), "already a voter") {
+		s.start("c")
+		if !strings.Contains(log.String(), "already a voter") {
 			t.Errorf("the log has no warning:\n%s", log.String())
 		}
 		s.through("a", "", exitOK, "", "cluster", "remove", "c") // follow the advice
@@ -304,7 +309,8 @@ func TestSite_StopsWhileBackupHangs(t *testing.T) {
 		s.configs["a"] = stave.Config{Dir: t.TempDir(), Backup: stave.BackupConfig{Store: hungStore{}}}
 		s.start("a")
 		start := time.Now()
-		if s.stop("a"); time.Since(start) > 10*time.Second {
+		s.stop("a")
+		if time.Since(start) > 10*time.Second {
 			t.Errorf("Close took %s", time.Since(start))
 		}
 		time.Sleep(time.Hour) // let the abandoned call return
@@ -324,7 +330,8 @@ func TestSite_RenewsShortestTTLInTime(t *testing.T) {
 		}
 		defer session.Close()
 		for range 1000 {
-			if time.Sleep(10 * time.Millisecond); time.Until(session.SafeUntil()) < 400*time.Millisecond {
+			time.Sleep(10 * time.Millisecond)
+			if time.Until(session.SafeUntil()) < 400*time.Millisecond {
 				t.Fatalf("only %s of the TTL are left", time.Until(session.SafeUntil()))
 			}
 		}
@@ -336,7 +343,8 @@ func TestServer_WaitsForItsAddress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
-		network, booted := memnet.New(), time.Now()
+		network := memnet.New()
+		booted := time.Now()
 		var errs syncBuffer
 		p := Process{
 			Stdout:    io.Discard,
@@ -375,7 +383,9 @@ func TestServer_OutlivesItsLogReader(t *testing.T) {
 			}
 			args := append(oneNode(t, "n1", t.TempDir()), "--log-level", "debug", "--audit-log", audit)
 			node := nodeProcess("", args...)
-			node.Env, node.Stdout, node.Stderr = append(os.Environ(), programEnv+"=1"), write, write
+			node.Env = append(os.Environ(), programEnv+"=1")
+			node.Stdout = write
+			node.Stderr = write
 			if err := errors.Join(node.Start(), write.Close()); err != nil {
 				t.Fatal(err)
 			}
@@ -403,7 +413,8 @@ func TestMigrate_OutlivesItsLogReader(t *testing.T) {
 	defer write.Close()
 	read.Close()
 	c := nodeProcess("", "zookeeper", "migrate")
-	c.Env, c.Stderr = append(os.Environ(), programEnv+"=1"), write
+	c.Env = append(os.Environ(), programEnv+"=1")
+	c.Stderr = write
 	if err := c.Run(); c.ProcessState.ExitCode() != exitUsage {
 		t.Errorf("the command ended with %v, want exit code %d", err, exitUsage)
 	}
@@ -412,7 +423,9 @@ func TestMigrate_OutlivesItsLogReader(t *testing.T) {
 func TestLossyWriter_DropsWholeRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		read, write := io.Pipe()
-		l, record, dropped := &lossyWriter{w: write, note: true}, []byte(strings.Repeat("x", 999)+"\n"), 0
+		l := &lossyWriter{w: write, note: true}
+		record := []byte(strings.Repeat("x", 999) + "\n")
+		dropped := 0
 		start := time.Now()
 		for range 2000 {
 			if _, err := l.Write(record); err != nil {

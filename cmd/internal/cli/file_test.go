@@ -16,7 +16,9 @@ import (
 // rejects a directory.
 func TestWriteFile_NonRegularFile(t *testing.T) {
 	dir := t.TempDir()
-	pipe, link, file := filepath.Join(dir, "pipe"), filepath.Join(dir, "link"), filepath.Join(dir, "file")
+	pipe := filepath.Join(dir, "pipe")
+	link := filepath.Join(dir, "link")
+	file := filepath.Join(dir, "file")
 	hello := func(w io.Writer) error {
 		_, err := io.WriteString(w, "hello")
 		return err
@@ -65,7 +67,8 @@ func TestWriteFile_NonRegularFile(t *testing.T) {
 func TestWriteOut_SlowReader(t *testing.T) {
 	r, w := io.Pipe()
 	a := &app{out: w}
-	taken, ended := make(chan struct{}), make(chan error, 1)
+	taken := make(chan struct{})
+	ended := make(chan error, 1)
 	part := strings.Repeat("x", 1<<16)
 	go func() {
 		ended <- a.writeOut(func(w io.Writer) error {

@@ -78,7 +78,8 @@ func (f *consistencyFlag) limitAge(maximum time.Duration) error {
 	case f.given && f.c.Level != wire.Stale:
 		return usagef("--max-age requires stale reads, but --consistency is %s", f)
 	}
-	f.c.Level, f.c.MaxAge = wire.Stale, maximum
+	f.c.Level = wire.Stale
+	f.c.MaxAge = maximum
 	return nil
 }
 

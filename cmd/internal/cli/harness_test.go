@@ -102,7 +102,8 @@ func (r runner) failsInTime(t testing.TB, code int, texts []string, args ...stri
 	t.Helper()
 	testkit.AwaitState(t, fmt.Sprintf("stave %s to exit with %d and %q", strings.Join(args, " "), code, texts), func() (bool, string) {
 		o := r.run(t.Context(), args...)
-		ok, timedOut := o.code == code, o.code == exitUnavailable || o.code == exitOutcomeUnknown
+		ok := o.code == code
+		timedOut := o.code == exitUnavailable || o.code == exitOutcomeUnknown
 		if !ok && !timedOut || strings.Contains(o.errs, "goroutine ") {
 			t.Fatalf("stave %s exited with %d, want %d: %s", strings.Join(args, " "), o.code, code, o.errs)
 		}

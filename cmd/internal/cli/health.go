@@ -127,7 +127,8 @@ func countVoters(r *pb.StatusResponse) (voters, working int) {
 		if m.GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER {
 			continue
 		}
-		if voters++; m.GetReachable() && !slices.ContainsFunc(m.GetConditions(), func(c *pb.Condition) bool {
+		voters++
+		if m.GetReachable() && !slices.ContainsFunc(m.GetConditions(), func(c *pb.Condition) bool {
 			return slices.Contains([]string{"DISK_STALLED", "NO_SPACE", "STOPPED"}, c.GetCode())
 		}) {
 			working++

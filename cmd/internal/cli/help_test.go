@@ -52,7 +52,8 @@ func TestHelp_WriteError(t *testing.T) {
 		}
 		var errs syncBuffer
 		code := runner{}.start(t.Context(), full, &errs, strings.Fields(line)...)
-		if _ = full.Close(); code != exitFailure || !strings.Contains(errs.String(), "LOCAL: write output") {
+		_ = full.Close()
+		if code != exitFailure || !strings.Contains(errs.String(), "LOCAL: write output") {
 			t.Errorf("%s: exit code = %d, stderr = %s, want a LOCAL write error", line, code, errs.String())
 		}
 	}
@@ -74,7 +75,8 @@ func TestCompletion(t *testing.T) {
 	words := func(r runner, args ...string) []string {
 		var out []string
 		for line := range strings.Lines(r.run(t.Context(), append([]string{"__complete"}, args...)...).out) {
-			if line = strings.TrimSpace(line); !strings.HasPrefix(line, ":") {
+			line = strings.TrimSpace(line)
+			if !strings.HasPrefix(line, ":") {
 				out = append(out, line)
 			}
 		}

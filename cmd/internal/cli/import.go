@@ -71,7 +71,8 @@ func (a *app) sendImport(ctx context.Context, s *connection, f *importFile) (imp
 			}
 			return sum, err
 		}
-		sum.Incarnation, sum.Revision = incarnationOf(r), r.GetHeader().GetRevision()
+		sum.Incarnation = incarnationOf(r)
+		sum.Revision = r.GetHeader().GetRevision()
 		sum.Rows += len(b.lines)
 		sum.Batches++
 		if r.GetResult().GetChanged() {

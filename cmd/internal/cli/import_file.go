@@ -106,12 +106,14 @@ func (f *importFile) batches() []importBatch {
 	for sent := 0; len(out) == 0 || len(rest) > 0; {
 		n := 0
 		for size := 0; n < len(rest) && n < catalog.MaxImportRows; n++ {
-			if size += proto.Size(rest[n].row); n > 0 && size > importBatchBytes {
+			size += proto.Size(rest[n].row)
+			if n > 0 && size > importBatchBytes {
 				break
 			}
 		}
 		req := f.request(rest[:n])
-		req.Skip, req.Last = uint64(sent), n == len(rest)
+		req.Skip = uint64(sent)
+		req.Last = n == len(rest)
 		if len(out) == 0 {
 			req.Counters = f.cluster.GetCluster().GetCounters()
 		}

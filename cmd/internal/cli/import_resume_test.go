@@ -151,7 +151,8 @@ type failingImport struct {
 }
 
 func (f *failingImport) Import(context.Context, *pb.ImportRequest, ...grpc.CallOption) (*pb.WriteResponse, error) {
-	if f.accept--; f.accept < 0 {
+	f.accept--
+	if f.accept < 0 {
 		return nil, catalog.ErrUnavailable
 	}
 	return &pb.WriteResponse{Result: &pb.Result{Changed: true}}, nil

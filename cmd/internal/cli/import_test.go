@@ -184,7 +184,8 @@ func TestImportFile_Batches(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	next, skip := 2, uint64(0)
+	next := 2
+	skip := uint64(0)
 	all := f.batches()
 	for i, b := range all {
 		if b.req.Skip != skip || b.req.Last != (i == len(all)-1) || (b.req.GetCounters() != nil) != (i == 0) {

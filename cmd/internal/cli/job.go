@@ -104,7 +104,8 @@ func (j *job) offerTerminal() {
 		_ = tty.Close() //nolint:errcheck // nothing was written
 		return
 	}
-	j.terminal, j.wantsTerminal = tty, false
+	j.terminal = tty
+	j.wantsTerminal = false
 	j.signal(syscall.SIGCONT)
 }
 
@@ -143,7 +144,8 @@ func descendantGroups(groups []int) (found []int, ok bool) {
 		parent, group, session int
 	}
 	entries, _ := os.ReadDir("/proc") //nolint:errcheck // the result then lacks this process
-	all, hasZombie := map[int]process{}, map[int]bool{}
+	all := map[int]process{}
+	hasZombie := map[int]bool{}
 	for _, e := range entries {
 		pid, err := strconv.Atoi(e.Name())
 		if err != nil {
@@ -172,7 +174,8 @@ func descendantGroups(groups []int) (found []int, ok bool) {
 		for _, p := range all {
 			inJob := slices.Contains(groups, p.group) || slices.Contains(found, all[p.parent].group)
 			if inJob && p.session == self.session && p.group != self.group && !slices.Contains(found, p.group) {
-				found, grew = append(found, p.group), true
+				found = append(found, p.group)
+				grew = true
 			}
 		}
 	}
@@ -206,7 +209,8 @@ func (j *job) close() {
 	j.watchdog.dismiss()
 	if j.terminal != nil {
 		//nolint:errcheck // the terminal may have hung up
-		_, _ = unix.IoctlSetPointerInt(int(j.terminal.Fd()), unix.TIOCSPGRP, syscall.Getpgrp()), j.terminal.Close()
+		_ = unix.IoctlSetPointerInt(int(j.terminal.Fd()), unix.TIOCSPGRP, syscall.Getpgrp())
+		_ = j.terminal.Close()
 		// Resume the other commands of a pipeline, which were stopped if they used the terminal.
 		_ = syscall.Kill(0, syscall.SIGCONT) //nolint:errcheck // the group contains this process
 	}

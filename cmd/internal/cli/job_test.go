@@ -30,8 +30,12 @@ func startWrapper(t *testing.T, r runner, lock, killAfter, script string) (*exec
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _, _ = cmd.Process.Kill(), cmd.Wait() })
-	_, _ = in.Close(), out.SetReadDeadline(time.Now().Add(time.Minute))
+	t.Cleanup(func() {
+		_ = cmd.Process.Kill()
+		_ = cmd.Wait()
+	})
+	_ = in.Close()
+	_ = out.SetReadDeadline(time.Now().Add(time.Minute))
 	lines := bufio.NewReader(out)
 	if _, err := lines.ReadString('\n'); err != nil {
 		t.Fatalf("the job did not start: %v", err)
@@ -136,7 +140,8 @@ func TestJob_IncludesNestedProcessGroups(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			_, _ = in.Close(), out.SetReadDeadline(time.Now().Add(time.Minute))
+			_ = in.Close()
+			_ = out.SetReadDeadline(time.Now().Add(time.Minute))
 			if _, err := out.Read(make([]byte, 1)); err != nil || !j.scan() {
 				t.Fatalf("%s did not start: %v", script, err)
 			}

@@ -54,7 +54,8 @@ func (a *app) kvPut() *cobra.Command {
 			r.Key, r.Value = args[0], []byte(args[1])
 			if args[1] == "-" { // reading the input does not count toward --timeout
 				var err error
-				if r.Value, err = io.ReadAll(io.LimitReader(a.in, catalog.MaxValueBytes+1)); err != nil {
+				r.Value, err = io.ReadAll(io.LimitReader(a.in, catalog.MaxValueBytes+1))
+				if err != nil {
 					return local("read value: %w", err)
 				}
 				if len(r.Value) > catalog.MaxValueBytes {
@@ -161,7 +162,8 @@ func (a *app) deletePrefix(ctx context.Context, s *connection, r *pb.DeleteReque
 			}
 			return err
 		}
-		if deleted += w.GetResult().GetDeleted(); !w.GetResult().GetMore() {
+		deleted += w.GetResult().GetDeleted()
+		if !w.GetResult().GetMore() {
 			w.Result.Deleted = deleted
 			g := newGrid("DELETED", "REVISION")
 			g.add(deleted, w.GetResult().GetRevision())

@@ -97,19 +97,23 @@ func (a *app) runTxn(ctx context.Context, s *connection, t *txnFlags, r *pb.TxnR
 		return err
 	}
 	res := done.GetResult()
-	head, row := []string{"INCARNATION", "REVISION"}, []any{incarnationOf(done), done.GetHeader().GetRevision()}
+	head := []string{"INCARNATION", "REVISION"}
+	row := []any{incarnationOf(done), done.GetHeader().GetRevision()}
 	if r.GetCreatePartitions() != nil {
 		var created uint64
 		for _, ids := range res.GetPartitionIds() {
 			created += ids.GetCount()
 		}
-		head, row = append(head, "PARTITIONS"), append(row, created)
+		head = append(head, "PARTITIONS")
+		row = append(row, created)
 	}
 	if r.GetCreatePartitions() != nil || r.GetRescaleTable() != nil {
-		head, row = append(head, "BUCKETS", "EPOCH"), append(row, res.GetBucketCount(), res.GetLayoutEpoch())
+		head = append(head, "BUCKETS", "EPOCH")
+		row = append(row, res.GetBucketCount(), res.GetLayoutEpoch())
 	}
 	if len(t.deletes)+len(t.prefixes) > 0 {
-		head, row = append(head, "DELETED"), append(row, res.GetDeleted())
+		head = append(head, "DELETED")
+		row = append(row, res.GetDeleted())
 	}
 	g := newGrid(head...)
 	g.add(row...)
@@ -135,7 +139,8 @@ func cutPair(flag, arg string) (key, value string, err error) {
 
 func cutNumber(flag, what, arg string) (key string, n uint64, err error) {
 	i := strings.LastIndexByte(arg, '=')
-	if n, err = strconv.ParseUint(arg[i+1:], 10, 64); i < 1 || arg[i-1] == '\\' || err != nil {
+	n, err = strconv.ParseUint(arg[i+1:], 10, 64)
+	if i < 1 || arg[i-1] == '\\' || err != nil {
 		return "", 0, usagef("invalid %s %q: expected KEY=%s with a non-negative integer", flag, arg, what)
 	}
 	return unescapeEquals(arg[:i]), n, nil

@@ -52,7 +52,8 @@ Tiering services do this through the API. Use this command for repairs and testi
 		Example: "  stave lake commit shop.orders 7 --offset 2026-11-30:0=1200 --offset 2026-11-30:1=1180",
 	}, func(ctx context.Context, s *connection, args []string) (err error) {
 		r.Table = args[0]
-		if r.SnapshotId, err = strconv.ParseUint(args[1], 10, 64); err != nil || r.SnapshotId == 0 {
+		r.SnapshotId, err = strconv.ParseUint(args[1], 10, 64)
+		if err != nil || r.SnapshotId == 0 {
 			return usagef("invalid snapshot ID %q: must be a positive integer", args[1])
 		}
 		named, err := parseOffsets(offsets)
@@ -88,7 +89,8 @@ func parseOffsets(args []string) (map[string][]*pb.BucketOffset, error) {
 	for _, arg := range args {
 		name, rest, ok := strings.Cut(arg, ":")
 		if !ok {
-			name, rest = "", arg
+			name = ""
+			rest = arg
 		}
 		bucket, offset, _ := strings.Cut(rest, "=")
 		b, err1 := strconv.ParseInt(bucket, 10, 32)

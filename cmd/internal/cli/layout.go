@@ -60,12 +60,15 @@ func (a *app) drawLayout(v *pb.ListPartitionsResponse) error {
 	scale := (widest + layoutWidth - 1) / layoutWidth
 	g := newGrid("PARTITION", "ID", "EPOCH", "COUNT", drawHead(scale))
 	for _, p := range v.GetPartitions() {
-		epoch, count, bar := "legacy", "?", "?"
+		epoch := "legacy"
+		count := "?"
+		bar := "?"
 		if !p.GetLegacy() {
 			epoch = fmt.Sprint(p.GetLayoutEpoch())
 		}
 		if p.BucketCount != nil {
-			count, bar = number(*p.BucketCount), drawBuckets(*p.BucketCount, scale)
+			count = number(*p.BucketCount)
+			bar = drawBuckets(*p.BucketCount, scale)
 		}
 		g.add(specText(t, p), p.GetPartitionId(), epoch, count, bar)
 	}

@@ -42,7 +42,8 @@ func inherit(cfg *stave.Config) error {
 			return usagef("%s %s: must be the descriptor of an inherited socket that no other flag uses", p.flag, p.addr)
 		}
 		f := os.NewFile(uintptr(fd), p.addr)
-		files, seen[fd] = append(files, f), true
+		files = append(files, f)
+		seen[fd] = true
 		l, err := net.FileListener(f)
 		if _, tcp := l.(*net.TCPListener); err != nil || !tcp {
 			return usagef("%s %s: not a listening TCP socket", p.flag, p.addr)

@@ -76,6 +76,9 @@ func TestServer_InheritedListeners(t *testing.T) {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	defer func() { _, _ = cmd.Process.Kill(), cmd.Wait() }()
+	defer func() {
+		_ = cmd.Process.Kill()
+		_ = cmd.Wait()
+	}()
 	checkAdvertised(t, runner{endpoints: addrs[1:2]}, 1)
 }

@@ -54,12 +54,15 @@ docs/guides/locks.md.`,
 			if run.Err != nil {
 				return usagef("%s", run.Err)
 			}
-			run.Stdin, run.Stdout, run.Stderr = a.in, a.out, a.errs
+			run.Stdin = a.in
+			run.Stdout = a.out
+			run.Stderr = a.errs
 			ctx := c.Context()
 			var held *heldLock
 			defer func() { held.passOnInterrupt() }()
 			return a.stream(ctx, func(ctx context.Context, s *connection) (err error) {
-				if held, err = a.lock(ctx, s, args[0], ttl, wait); err != nil {
+				held, err = a.lock(ctx, s, args[0], ttl, wait)
+				if err != nil {
 					return err
 				}
 				w, err := startWatchdog()
@@ -155,7 +158,8 @@ func (a *app) acquire(ctx context.Context, s *client.Session, name string, wait 
 		return l, err
 	}
 	if waiting.Err() == nil {
-		if l, err = s.Lock(waiting, name); !errors.Is(err, context.DeadlineExceeded) {
+		l, err = s.Lock(waiting, name)
+		if !errors.Is(err, context.DeadlineExceeded) {
 			return l, err
 		}
 	}
@@ -218,7 +222,8 @@ func (l *heldLock) supervise(
 		case <-j.exited:
 			running = false
 		case s := <-signals:
-			running, l.interrupted = false, s == syscall.SIGINT
+			running = false
+			l.interrupted = s == syscall.SIGINT
 		case <-ctx.Done():
 			running = false
 		case lost = <-loss:

@@ -108,7 +108,10 @@ func readHeap() heapStats {
 	}
 	metrics.Read(samples)
 	value := func(i int) uint64 { return samples[i].Value.Uint64() }
-	marked, roots, objects, free := value(0), value(1)+value(2), value(3), value(4)
+	marked := value(0)
+	roots := value(1) + value(2)
+	objects := value(3)
+	free := value(4)
 	return heapStats{live: marked + roots, spare: objects - min(objects, marked) + free, allocated: value(5)}
 }
 

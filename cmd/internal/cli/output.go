@@ -26,7 +26,8 @@ func newGrid(head ...string) *grid { return &grid{head: head} }
 func (g *grid) add(values ...any) {
 	row := make([]string, len(values))
 	for i, v := range values {
-		if row[i] = oneLine(fmt.Sprint(v)); row[i] == "" {
+		row[i] = oneLine(fmt.Sprint(v))
+		if row[i] == "" {
 			row[i] = "-"
 		}
 	}

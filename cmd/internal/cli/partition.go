@@ -58,7 +58,8 @@ txn' add conditions and writes to the same atomic step.`,
 		Example: `  stave partition create shop.orders dt=2026-11-30
   stave partition create shop.clicks dt=2026-11-30 hour=11 --and dt=2026-11-30,hour=12`,
 	}, func(ctx context.Context, s *connection, args []string) (err error) {
-		if r.Partitions, err = specsOf(args[1:], more); err != nil {
+		r.Partitions, err = specsOf(args[1:], more)
+		if err != nil {
 			return err
 		}
 		r.Table = args[0]
@@ -101,10 +102,12 @@ func (a *app) partitionList() *cobra.Command {
 		Use: "list DB.T [KEY=VALUE ...]", Short: "List the partitions of a table at a single revision",
 		Example: "  stave partition list shop.clicks dt=2026-11-30",
 	}, func(ctx context.Context, s *connection, args []string) (err error) {
-		if r.Filter, err = parseSpec(args[1:]); err != nil {
+		r.Filter, err = parseSpec(args[1:])
+		if err != nil {
 			return err
 		}
-		r.Consistency, r.Table = a.readConsistency(), args[0]
+		r.Consistency = a.readConsistency()
+		r.Table = args[0]
 		v, err := s.partitions(ctx, &r)
 		if err != nil {
 			return err
@@ -152,7 +155,8 @@ func (a *app) partitionDrop() *cobra.Command {
 		Use: "drop DB.T KEY=VALUE ...", Short: "Drop a partition",
 		Example: "  stave partition drop shop.orders dt=2026-11-30",
 	}, func(ctx context.Context, s *connection, args []string) (err error) {
-		if r.Partitions, err = specsOf(args[1:], more); err != nil {
+		r.Partitions, err = specsOf(args[1:], more)
+		if err != nil {
 			return err
 		}
 		r.Table = args[0]

@@ -30,7 +30,8 @@ func (a *app) detachOutput(text bool) {
 		// By default, Go terminates the process when a write to one of these descriptors fails with EPIPE. Unlike
 		// signal.Ignore, this is not inherited.
 		signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
-		out, errs := &lossyWriter{w: a.out}, &lossyWriter{w: f, note: text}
+		out := &lossyWriter{w: a.out}
+		errs := &lossyWriter{w: f, note: text}
 		a.out, a.errs, a.flush = out, errs, func() { out.flush(); errs.flush() }
 	}
 }
@@ -56,7 +57,8 @@ func (l *lossyWriter) Write(b []byte) (int, error) {
 		l.dropped++
 		return 0, errOutputFull
 	}
-	if l.queue = append(l.queue, b...); l.drained == nil {
+	l.queue = append(l.queue, b...)
+	if l.drained == nil {
 		l.drained = make(chan struct{})
 		go l.drain()
 	}
@@ -90,14 +92,16 @@ func (l *lossyWriter) drain() {
 		if l.dropped > 0 && l.note {
 			batch = fmt.Appendf(batch, "%d log records were dropped, because %s\n", l.dropped, errOutputFull)
 		}
-		l.queue, l.dropped = nil, 0
+		l.queue = nil
+		l.dropped = 0
 		l.mu.Unlock()
 		_, err := l.w.Write(batch)
 		l.mu.Lock()
 		l.err = err
 	}
 	close(l.drained)
-	l.drained, l.stalled = nil, false
+	l.drained = nil
+	l.stalled = false
 }
 
 func (l *lossyWriter) flush() {

@@ -172,7 +172,8 @@ func (a *app) showRebalance(r *pb.RebalanceResponse, err error, moves bool, none
 		g.add(none)
 		return a.show(r, g)
 	}
-	plan, phases := r.GetRebalance(), movePhases(r)
+	plan := r.GetRebalance()
+	phases := movePhases(r)
 	a.showProblems(r.GetProblems(), "%d more moves have problems: run 'stave rebalance status -o json' to see all of them")
 	if moves {
 		return a.show(r, movesGrid(plan.GetMoves(), phases))
@@ -201,7 +202,8 @@ func (a *app) showProblems(problems []string, more string) {
 		if problem == "" {
 			continue
 		}
-		if n++; n <= maxProblems {
+		n++
+		if n <= maxProblems {
 			a.notice("%s", problem)
 		}
 	}

@@ -15,7 +15,8 @@ func TestPlanRecovery(t *testing.T) {
 		m := &pb.MemberStatus{Member: &pb.Member{NodeId: id}, Role: role, Reachable: new(bool)}
 		if len(log) == 2 {
 			*m.Reachable = true
-			m.LogTerm, m.LogIndex = &log[0], &log[1]
+			m.LogTerm = &log[0]
+			m.LogIndex = &log[1]
 		}
 		return m
 	}

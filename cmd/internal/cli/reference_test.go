@@ -192,7 +192,8 @@ func flagCells(f *pflag.Flag) (syntax, value, description string) {
 	}
 	switch m := defaultInUsage.FindStringSubmatch(description); {
 	case m != nil:
-		value, description = prose(m[1]), strings.TrimSuffix(description, m[0])
+		value = prose(m[1])
+		description = strings.TrimSuffix(description, m[0])
 	case f.DefValue != "" && f.DefValue != "[]":
 		value = "`" + strings.Trim(f.DefValue, "[]") + "`"
 	}

@@ -29,7 +29,8 @@ partition if it does not exist.`,
 			return usagef("--row must be specified exactly once, got %d; to route several rows, use POST /v1/tables/%s:route",
 				len(r.Rows), args[0])
 		}
-		r.Consistency, r.Table = a.readConsistency(), args[0]
+		r.Consistency = a.readConsistency()
+		r.Table = args[0]
 		v, err := s.route(ctx, &r)
 		if err != nil {
 			return err
@@ -99,7 +100,8 @@ func routeGrid(table string, r *pb.RowRoute) *grid {
 		table, r.GetPartition(), orDash(r.PartitionId), r.GetBucket(), r.GetBucketCount(), r.GetLayoutEpoch(), leader,
 	}
 	if r.Channel != nil {
-		header, row = append(header, "CHANNEL"), append(row, r.GetChannel())
+		header = append(header, "CHANNEL")
+		row = append(row, r.GetChannel())
 	}
 	g := newGrid(header...)
 	g.add(row...)

@@ -68,7 +68,8 @@ memory when it is idle. Set GOGC to disable both.`,
 			if err := fillFlags(c.LocalNonPersistentFlags(), a.env); err != nil {
 				return err
 			}
-			if a.detachOutput(f.logFormat != "json"); f.logFormat == "json" {
+			a.detachOutput(f.logFormat != "json")
+			if f.logFormat == "json" {
 				a.errorLog = slog.New(slog.NewJSONHandler(a.errs, nil))
 			}
 			// Log rotation and service managers send SIGHUP to request a reload. The node reloads its files by itself.
@@ -85,7 +86,8 @@ memory when it is idle. Set GOGC to disable both.`,
 			}
 			memory, stopTuning := a.tuneMemory()
 			defer stopTuning()
-			cfg.AuditLog, cfg.MemoryBytes = audit, memory
+			cfg.AuditLog = audit
+			cfg.MemoryBytes = memory
 			return errors.Join(a.runServer(c.Context(), cfg), closer.Close())
 		},
 	}
@@ -108,7 +110,8 @@ func (a *app) runServer(ctx context.Context, cfg stave.Config) error {
 			cfg.Logger.Warn("waiting for a listen address to appear", "error", configerr.Rename(err, serverFlagNames),
 				"limit", addressWait)
 		}
-		if waited = true; consensus.Sleep(ctx, 500*time.Millisecond) != nil {
+		waited = true
+		if consensus.Sleep(ctx, 500*time.Millisecond) != nil {
 			break
 		}
 		s, err = start(ctx, cfg)
@@ -289,8 +292,10 @@ func (f *serverFlags) nodeConfig(a *app) (stave.Config, error) {
 	fail := func(err error) { errs = append(errs, err) }
 	cfg := f.node
 	if cfg.ID == "" && len(f.cluster)+len(cfg.Join) == 0 {
-		cfg.ID, cfg.RaftAddr = standaloneID, cmp.Or(cfg.RaftAddr, "127.0.0.1:7601")
-		cfg.APIAddr, cfg.HTTPAddr = cmp.Or(cfg.APIAddr, defaultEndpoint), cmp.Or(cfg.HTTPAddr, "127.0.0.1:7501")
+		cfg.ID = standaloneID
+		cfg.RaftAddr = cmp.Or(cfg.RaftAddr, "127.0.0.1:7601")
+		cfg.APIAddr = cmp.Or(cfg.APIAddr, defaultEndpoint)
+		cfg.HTTPAddr = cmp.Or(cfg.HTTPAddr, "127.0.0.1:7501")
 	} else {
 		cfg.RequireExisting = true
 	}
@@ -327,7 +332,8 @@ func (f *serverFlags) nodeConfig(a *app) (stave.Config, error) {
 		cfg.Insecure = true // avoid a second error about missing certificates
 	}
 	if f.zookeeperCerts != (certs.Files{}) {
-		if cfg.ZooKeeper.TLS, err = certs.OpenServer(f.zookeeperCerts); err != nil {
+		cfg.ZooKeeper.TLS, err = certs.OpenServer(f.zookeeperCerts)
+		if err != nil {
 			return cfg, usagef("--zookeeper-cert-file, --zookeeper-key-file or --zookeeper-ca-file: %v", err)
 		}
 	}

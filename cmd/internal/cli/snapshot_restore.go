@@ -115,7 +115,8 @@ func (a *app) restoreFile(ctx context.Context, name, path string, yes bool, grac
 		if err != nil {
 			return snapshots.Header{}, err
 		}
-		hasPrincipals, tokens = s.State.AuthorizationEnabled(), unexpiredTokens(s.State)
+		hasPrincipals = s.State.AuthorizationEnabled()
+		tokens = unexpiredTokens(s.State)
 		return s.Header, nil
 	})
 	if err != nil {

@@ -9,7 +9,8 @@ import (
 func TestSnapshotRestore_ListsRestoredTokens(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	file, cert := filepath.Join(dir, "backup.stave"), filepath.Join(dir, "n1")
+	file := filepath.Join(dir, "backup.stave")
+	cert := filepath.Join(dir, "n1")
 	runner{}.must(t, "cert", "ca", "--dir", dir)
 	runner{}.must(t, "cert", "node", "n1", "--dir", dir)
 	start := func(flags ...string) runner {
@@ -17,7 +18,8 @@ func TestSnapshotRestore_ListsRestoredTokens(t *testing.T) {
 		runner{}.background(t, append(args, flags...)...)
 		return runner{endpoints: []string{flagOf(args, "--api-addr")}}.withCerts(cert)
 	}
-	old, fresh := start(), start("--await-restore")
+	old := start()
+	fresh := start("--await-restore")
 	old.must(t, "access", "grant", "alice", "operator", "--timeout", "1m")
 	token := decode[issuedToken](t, old.must(t, "access", "token", "alice", "-o", "json"))
 	old.must(t, "snapshot", "save", file)

@@ -92,8 +92,10 @@ func TestServer_Notifies(t *testing.T) {
 func TestServer_StartedOneByOne(t *testing.T) {
 	t.Parallel()
 	const size = 3
-	apiAddrs, httpAddrs, raftAddrs, dir := testkit.Addrs(t, size), testkit.Addrs(t, size),
-		testkit.Addrs(t, size), t.TempDir()
+	apiAddrs := testkit.Addrs(t, size)
+	httpAddrs := testkit.Addrs(t, size)
+	raftAddrs := testkit.Addrs(t, size)
+	dir := t.TempDir()
 	cluster := ""
 	for i := range size {
 		cluster += fmt.Sprintf(",%s=%s", devID(i), raftAddrs[i])

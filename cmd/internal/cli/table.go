@@ -90,7 +90,8 @@ Stave. All others are stored as custom properties.`,
 		if len(r.Columns) == 0 {
 			return usagef("at least one --column 'NAME TYPE' is required")
 		}
-		r.Table, r.Properties = args[0], map[string]string{}
+		r.Table = args[0]
+		r.Properties = map[string]string{}
 		for k, v := range r.CustomProperties {
 			if strings.HasPrefix(k, "table.") {
 				r.Properties[k] = v

@@ -75,7 +75,8 @@ With --follow-restore, it registers again instead of failing with RESTORED.`,
 				err = a.keepLease(ctx, s, h, ttl)
 				for follow && isCode(err, catalog.ErrRestored) {
 					a.notice("%s: registering again", apiError(err))
-					if h, err = a.registerAgain(ctx, s, req); err == nil {
+					h, err = a.registerAgain(ctx, s, req)
+					if err == nil {
 						err = a.keepLease(ctx, s, h, ttl)
 					}
 				}
@@ -233,7 +234,8 @@ To replace a lost disk, start the server with an empty directory. --abandon is o
 if that is rejected because the disk had the only copy of a bucket.`,
 		Example: "  stave tablet unregister 1\n  stave tablet unregister 1 --abandon",
 	}, func(ctx context.Context, s *connection, args []string) (err error) {
-		if r.ServerId, err = parseServerID(args[0]); err != nil {
+		r.ServerId, err = parseServerID(args[0])
+		if err != nil {
 			return err
 		}
 		was, err := s.placement.GetServer(ctx, &pb.GetServerRequest{ServerId: r.ServerId})

@@ -57,13 +57,15 @@ all other replicas discard the rows that the new leader lacks. Run 'stave bucket
 			}
 			return a.electReplica(ctx, s, args, only[0], &pb.ElectLeadersRequest{ServerId: server, AcceptDataLoss: acceptLoss})
 		}
-		read, everywhere := s.buckets, false
+		read := s.buckets
+		everywhere := false
 		if len(args) == 1 && len(only) == 0 {
 			r, err := s.catalog.GetTable(ctx, &pb.GetTableRequest{Table: args[0]})
 			if err != nil {
 				return err
 			}
-			if everywhere = len(r.GetTable().GetPartitionKeys()) > 0; everywhere {
+			everywhere = len(r.GetTable().GetPartitionKeys()) > 0
+			if everywhere {
 				read = s.allBuckets
 			}
 		}
@@ -166,7 +168,8 @@ func (a *app) showElected(list []assignedBucket, codes []int32, now []assignedBu
 		current[idOf(b)] = b
 	}
 	out := []elected{}
-	head, from := []string{"PARTITION", "BUCKET", "PREFERRED", "LEADER", "LEADER EPOCH", "OUTCOME"}, 1
+	head := []string{"PARTITION", "BUCKET", "PREFERRED", "LEADER", "LEADER EPOCH", "OUTCOME"}
+	from := 1
 	if everywhere {
 		from = 0
 	}

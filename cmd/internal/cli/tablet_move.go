@@ -23,7 +23,8 @@ func bucketsOf(table uint64, p *pb.Partition, a *pb.Assignment) []assignedBucket
 	for i, b := range a.GetBuckets() {
 		out[i] = assignedBucket{BucketState: b, ref: &pb.BucketRef{TableId: table, Bucket: int32(i)}}
 		if p != nil {
-			out[i].ref.PartitionId, out[i].partition = &p.PartitionId, specText(nil, p)
+			out[i].ref.PartitionId = &p.PartitionId
+			out[i].partition = specText(nil, p)
 		}
 	}
 	return out

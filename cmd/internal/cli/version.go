@@ -56,7 +56,8 @@ func (a *app) completionCommand() *cobra.Command {
 		Example:   "  source <(stave completion bash)",
 		ValidArgs: []cobra.Completion{"bash", "zsh", "fish", "powershell"},
 		RunE: func(c *cobra.Command, args []string) error {
-			root, out := c.Root(), c.OutOrStdout()
+			root := c.Root()
+			out := c.OutOrStdout()
 			switch args[0] {
 			case "bash":
 				return root.GenBashCompletionV2(out, true)

@@ -50,7 +50,9 @@ another cluster. With --follow-restore, it continues from a snapshot of the new 
 				err := a.watch(ctx, s, o)
 				for follow && isCode(err, catalog.ErrRestored) {
 					a.notice("%s: continuing from the current state", apiError(err))
-					o.From, o.Incarnation, o.Snapshot = catalog.Opt[catalog.Revision]{}, catalog.Incarnation{}, true
+					o.From = catalog.Opt[catalog.Revision]{}
+					o.Incarnation = catalog.Incarnation{}
+					o.Snapshot = true
 					err = a.watch(ctx, s, o)
 				}
 				return err
@@ -87,7 +89,8 @@ func watchOptions(o *client.WatchOptions, args []string, from, until string) err
 		if err != nil {
 			return usagef("--from: %s", err)
 		}
-		o.From, o.Incarnation = catalog.Some(rev), inc
+		o.From = catalog.Some(rev)
+		o.Incarnation = inc
 	}
 	if until != "" {
 		rev, inc, err := parsePosition(until)
@@ -182,7 +185,8 @@ func (a *app) showBatch(b *client.Batch) error {
 // kv get'. It does nothing if kv is nil.
 func valueAsText(kv *pb.KeyValue) {
 	if kv != nil && kv.Text == nil && utf8.Valid(kv.GetValue()) {
-		kv.Text, kv.Value = proto.String(string(kv.GetValue())), nil
+		kv.Text = proto.String(string(kv.GetValue()))
+		kv.Value = nil
 	}
 }
 
@@ -204,12 +208,14 @@ func eventLine(e *pb.EventBatch) string {
 }
 
 func changeText(c *pb.Change) string {
-	row, sign := c.GetAfter(), "~"
+	row := c.GetAfter()
+	sign := "~"
 	switch c.GetType() {
 	case pb.ChangeType_CHANGE_TYPE_CREATED:
 		sign = "+"
 	case pb.ChangeType_CHANGE_TYPE_DELETED:
-		row, sign = c.GetBefore(), "-"
+		row = c.GetBefore()
+		sign = "-"
 	default:
 	}
 	return sign + " " + rowText(row) + placementText(c)
@@ -221,7 +227,8 @@ const shownBuckets = 3
 // placementText describes the buckets whose state, such as the replica list or leader, was modified
 // by change c.
 func placementText(c *pb.Change) string {
-	before, after := assignmentOf(c.GetBefore()).GetBuckets(), assignmentOf(c.GetAfter()).GetBuckets()
+	before := assignmentOf(c.GetBefore()).GetBuckets()
+	after := assignmentOf(c.GetAfter()).GetBuckets()
 	if len(before) != len(after) {
 		return "" // the row was created, dropped, or assigned replicas for the first time
 	}
@@ -231,7 +238,8 @@ func placementText(c *pb.Change) string {
 		if proto.Equal(before[i], b) {
 			continue
 		}
-		if n++; n > shownBuckets {
+		n++
+		if n > shownBuckets {
 			continue
 		}
 		leader := "no leader"

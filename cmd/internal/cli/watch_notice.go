@@ -31,7 +31,8 @@ func (a *app) notices(
 	switch {
 	case o.Filter.Table != "":
 		database, _, _ := strings.Cut(o.Filter.Table, ".")
-		if _, _, err = s.Table(ctx, o.Filter.Table); err != nil {
+		_, _, err = s.Table(ctx, o.Filter.Table)
+		if err != nil {
 			absent = "table " + o.Filter.Table
 			if _, _, derr := s.Database(ctx, database); errors.Is(derr, catalog.ErrDatabaseNotExist) {
 				absent = "database " + database

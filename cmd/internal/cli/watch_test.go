@@ -90,7 +90,8 @@ func TestWatch_Until(t *testing.T) {
 		})
 	}
 	t.Run("json", func(t *testing.T) {
-		last, names := before, []string{}
+		last := before
+		names := []string{}
 		for line := range strings.Lines(r.must(t, append([]string{"watch", "shop.orders", "-o", "json"}, span...)...)) {
 			e := message[pb.EventBatch](t, line)
 			if e.Revision <= last || e.Revision > after || len(e.Changes) == 0 {
@@ -125,7 +126,8 @@ func TestTablet_Keep(t *testing.T) {
 		b.awaitText(t, "h:"+id)
 		return b
 	}
-	kept, lost := keep("1"), keep("2")
+	kept := keep("1")
+	lost := keep("2")
 	r.must(t, "tablet", "register", "3", "--listener", "h:3", "--ttl", "3s")
 	r.must(t, "tablet", "register", "2", "--listener", "h:2", "--ttl", "5m")
 	if code := lost.wait(t); code != exitFailure ||

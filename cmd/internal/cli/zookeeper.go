@@ -28,7 +28,8 @@ func (a *app) zookeeperList() *cobra.Command {
 		Example: `  stave zookeeper ls /fluss
   stave zookeeper ls /fluss/metadata --recursive --limit 100`,
 	}, func(ctx context.Context, s *connection, args []string) error {
-		r.Consistency, r.Path = a.readConsistency(), optionalArg(args)
+		r.Consistency = a.readConsistency()
+		r.Path = optionalArg(args)
 		list, err := collect[pb.ListZnodesResponse](ctx, s, pb.Znodes_ListZnodes_FullMethodName, &r)
 		if err != nil {
 			return err
@@ -83,7 +84,8 @@ The table only shows data that is text of at most 4 KiB. Use --raw or -o json fo
 }
 
 func znodeFacts(z *pb.Znode) *grid {
-	s, g := z.GetStat(), newGrid()
+	s := z.GetStat()
+	g := newGrid()
 	change := func(ms, zxid int64) string {
 		return fmt.Sprintf("%s, zxid %#x", time.UnixMilli(ms).UTC().Format(time.RFC3339), zxid)
 	}

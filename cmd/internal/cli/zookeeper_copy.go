@@ -79,10 +79,12 @@ type copyLocation struct {
 }
 
 func parseCopyArgs(source, target string) (from, to copyLocation, err error) {
-	if from, err = parseCopyLocation("FROM", source); err != nil {
+	from, err = parseCopyLocation("FROM", source)
+	if err != nil {
 		return from, to, err
 	}
-	switch to, err = parseCopyLocation("TO", target); {
+	to, err = parseCopyLocation("TO", target)
+	switch {
 	case err != nil:
 	case from.zookeeper == to.zookeeper:
 		err = usagef("one of FROM and TO must start with zk:// and the other with stave://")
@@ -95,10 +97,12 @@ func parseCopyArgs(source, target string) (from, to copyLocation, err error) {
 func parseCopyLocation(name, arg string) (l copyLocation, err error) {
 	scheme, rest, _ := strings.Cut(arg, "://")
 	hosts, path, _ := strings.Cut(rest, "/")
-	if l.zookeeper = scheme == "zk"; hosts != "" {
+	l.zookeeper = scheme == "zk"
+	if hosts != "" {
 		l.hosts = strings.Split(hosts, ",")
 	}
-	if path = strings.TrimSuffix(path, "/"); path != "" {
+	path = strings.TrimSuffix(path, "/")
+	if path != "" {
 		l.path = "/" + path
 	}
 	switch {
@@ -126,7 +130,8 @@ func (f *copyCredentialFiles) define(flags *pflag.FlagSet) {
 }
 
 func (f *copyCredentialFiles) read() (c zkmigrate.Credentials, err error) {
-	if c.Digests, err = readDigestFile(f.digest); err != nil {
+	c.Digests, err = readDigestFile(f.digest)
+	if err != nil {
 		return c, err
 	}
 	if f.jaas != "" {
@@ -171,7 +176,8 @@ func readDigestFile(name string) (credentials []string, err error) {
 		return nil, usagef("--digest-file: %s", err)
 	}
 	for i, line := range strings.Split(string(data), "\n") {
-		if line = strings.TrimSuffix(line, "\r"); strings.Contains(line, ":") {
+		line = strings.TrimSuffix(line, "\r")
+		if strings.Contains(line, ":") {
 			credentials = append(credentials, line)
 		} else if line != "" {
 			return nil, usagef("--digest-file: line %d of %s is not USER:PASSWORD", i+1, name)
@@ -185,7 +191,8 @@ func (a *app) copyZnodes(
 ) error {
 	zookeeperSide, staveSide := from, to
 	if to.zookeeper {
-		zookeeperSide, staveSide = to, from
+		zookeeperSide = to
+		staveSide = from
 	}
 	if len(staveSide.hosts) > 0 {
 		a.endpoints = staveSide.hosts

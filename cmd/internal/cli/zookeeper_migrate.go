@@ -90,10 +90,12 @@ election ports. See docs/guides/zookeeper-migration.md.`,
 					return usagef("--from has an invalid address: want HOST:PORT without a path, because the whole ensemble moves")
 				}
 			}
-			if o.Credentials, err = files.read(); err != nil {
+			o.Credentials, err = files.read()
+			if err != nil {
 				return err
 			}
-			if o.ConnectTimeout = cmp.Or(max(a.timeout, 0), time.Minute); cutOver {
+			o.ConnectTimeout = cmp.Or(max(a.timeout, 0), time.Minute)
+			if cutOver {
 				o.CutOver = func(description string) error { return a.confirm(c.Context(), yes, description) }
 			}
 			err = a.withImport(c.Context(), func(ctx context.Context, s *zkmigrate.Stave) (*zkmigrate.Summary, error) {

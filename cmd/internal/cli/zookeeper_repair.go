@@ -63,12 +63,14 @@ func (a *app) zookeeperCreate() *cobra.Command {
 		Example: "  stave zookeeper create /fluss --acl sasl:fluss:cdrwa",
 	}, func(ctx context.Context, s *connection, args []string) (err error) {
 		op := &pb.ZnodeOp{Type: pb.ZnodeOpType_ZNODE_OP_TYPE_CREATE, Path: args[0], Data: []byte(optionalArg(args[1:]))}
-		if op.Acl, err = parseACL(entries); err != nil {
+		op.Acl, err = parseACL(entries)
+		if err != nil {
 			return err
 		}
 		if parent, _ := znode.Parent(args[0]); op.Acl == nil && znode.ValidPath(parent) {
 			r, err := pb.NewZnodesClient(s).GetZnode(ctx, &pb.GetZnodeRequest{Path: parent, DataLimit: new(uint32(0))})
-			if op.Acl = r.GetZnode().GetAcl(); errors.Is(err, catalog.ErrZnodeNotExist) && parent == "/" { // no znode exists yet
+			op.Acl = r.GetZnode().GetAcl()
+			if errors.Is(err, catalog.ErrZnodeNotExist) && parent == "/" { // no znode exists yet
 				op.Acl, err = parseACL([]string{"world:anyone:cdrwa"})
 			}
 			if err != nil {
@@ -105,7 +107,8 @@ func (a *app) zookeeperSetACL() *cobra.Command {
   stave zookeeper set-acl /fluss sasl:fluss:cdrwa world:anyone:r --recursive`,
 	}, func(ctx context.Context, s *connection, args []string) (err error) {
 		op := &pb.ZnodeOp{Type: pb.ZnodeOpType_ZNODE_OP_TYPE_SET_ACL, Path: args[0]}
-		if op.Acl, err = parseACL(args[1:]); err != nil {
+		op.Acl, err = parseACL(args[1:])
+		if err != nil {
 			return err
 		}
 		if recursive {
@@ -126,7 +129,8 @@ func (a *app) zookeeperDelete() *cobra.Command {
 			"is interrupted, run it again." + repairHelp,
 		Example: "  stave zookeeper delete /old-app --recursive",
 	}, func(ctx context.Context, s *connection, args []string) error {
-		switch op.Path = args[0]; {
+		op.Path = args[0]
+		switch {
 		case !recursive || znode.IsSystem(op.Path): // the server rejects the second case
 			return a.repair(ctx, s, op)
 		case op.ExpectedVersion != nil:
@@ -143,7 +147,8 @@ func (a *app) zookeeperDelete() *cobra.Command {
 // repairSubtree applies an operation to a znode and its descendants. Clients may create znodes in the
 // meantime, so it repeats a deletion that meets one, and an ACL change until all descendants have the ACL.
 func (a *app) repairSubtree(ctx context.Context, s *connection, root *pb.ZnodeOp) error {
-	deleting, changed := root.GetType() == pb.ZnodeOpType_ZNODE_OP_TYPE_DELETE, 0
+	deleting := root.GetType() == pb.ZnodeOpType_ZNODE_OP_TYPE_DELETE
+	changed := 0
 	var done *pb.WriteResponse
 	for round := 1; ; round++ {
 		list, err := collect[pb.ListZnodesResponse](ctx, s, pb.Znodes_ListZnodes_FullMethodName,
@@ -172,8 +177,10 @@ func (a *app) repairSubtree(ctx context.Context, s *connection, root *pb.ZnodeOp
 		if deleting {
 			slices.Reverse(ops) // the list is ordered by depth
 		}
-		if done, err = sendRepairs(ctx, s, ops); err == nil {
-			if changed += len(ops); deleting {
+		done, err = sendRepairs(ctx, s, ops)
+		if err == nil {
+			changed += len(ops)
+			if deleting {
 				break
 			}
 		} else if !errors.Is(err, catalog.ErrZnodeConflict) || round == repairRounds {

@@ -61,7 +61,8 @@ func TestZooKeeper_CopyAndInspect(t *testing.T) {
 			}
 		}
 	}
-	open, large := zk.WorldACL(zk.PermAll), strings.Repeat("x", shownDataBytes+1)
+	open := zk.WorldACL(zk.PermAll)
+	large := strings.Repeat("x", shownDataBytes+1)
 	create("/app", nil, 0, open)
 	create("/app/binary", []byte("\x1b[2J"), 0, open)
 	create("/app/large", []byte(large), 0, open)
@@ -115,7 +116,8 @@ func TestZooKeeper_ImportAndExport(t *testing.T) {
 	t.Parallel()
 	first, _ := newDev(t, 1)
 	second, _ := newDev(t, 1)
-	damaged, exported := t.TempDir(), t.TempDir()
+	damaged := t.TempDir()
+	exported := t.TempDir()
 	if err := os.CopyFS(damaged, os.DirFS("zkdata/testdata/3.9")); err != nil {
 		t.Fatal(err)
 	}

@@ -43,7 +43,8 @@ func CheckDir(dir string) (Found, error) {
 			errs = append(errs, err)
 			continue
 		}
-		part, bucket := filepath.Dir(path), strings.TrimSuffix(filepath.Base(path), ".log")
+		part := filepath.Dir(path)
+		bucket := strings.TrimSuffix(filepath.Base(path), ".log")
 		if _, err := strconv.ParseInt(bucket, 10, 32); err != nil {
 			errs = append(errs, fmt.Errorf("%s is not a bucket file", path))
 			continue

@@ -98,7 +98,8 @@ func openOrders(ctx context.Context, t *testing.T, c *client.Client, properties 
 // A table is rescaled, a partition is dropped and recreated, and a server that leads buckets is
 // stopped. Throughout, every acknowledged row stays readable and each key stays in one bucket.
 func TestBucketKV_NothingLost(t *testing.T) {
-	addr, dir := newCluster(t), t.TempDir()
+	addr := newCluster(t)
+	dir := t.TempDir()
 	c := newClient(t, addr)
 	stop := map[catalog.ServerID]func(){}
 	for id := range catalog.ServerID(3) {
@@ -197,7 +198,8 @@ func (h *history) checkBucket(t *testing.T, key int32, r routing.Route) {
 	}
 	h.home[k] = r.Bucket
 	if h.counts == nil {
-		h.counts, h.servers = map[int32]bool{}, map[int32]bool{}
+		h.counts = map[int32]bool{}
+		h.servers = map[int32]bool{}
 	}
 	h.counts[r.Count] = true
 }

@@ -21,7 +21,8 @@ func (v service) Stats(_ context.Context, r *pb.StatsRequest) (*pb.StatsResponse
 	out := &pb.StatsResponse{Buckets: make([]*pb.BucketStats, len(r.GetBuckets()))}
 	for i, b := range r.GetBuckets() {
 		var err error
-		if out.Buckets[i], err = v.s.stats(requestOf(b)); err != nil {
+		out.Buckets[i], err = v.s.stats(requestOf(b))
+		if err != nil {
 			out.Buckets[i] = &pb.BucketStats{Outcome: outcomeOf(err)}
 		}
 	}
@@ -95,7 +96,8 @@ func (t *Table) Sample(ctx context.Context, limit int) ([]*pb.Row, error) {
 				break
 			}
 			got, err := pb.NewBucketKVClient(conn).Scan(ctx, &pb.ScanRequest{Bucket: bucketFor(b), Limit: int32(left)})
-			if errs[i] = errorOf(err); err != nil {
+			errs[i] = errorOf(err)
+			if err != nil {
 				continue
 			}
 			mu.Lock()

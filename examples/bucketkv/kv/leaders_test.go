@@ -16,7 +16,8 @@ import (
 // even after a server is stopped. One partition has 2 buckets and the other has 4. Each request
 // carries its partition's bucket count.
 func TestBucketKV_QueryLeaders(t *testing.T) {
-	addr, dir := newCluster(t), t.TempDir()
+	addr := newCluster(t)
+	dir := t.TempDir()
 	c := newClient(t, addr)
 	stop := map[catalog.ServerID]func(){}
 	for id := range catalog.ServerID(2) {
@@ -54,13 +55,16 @@ func TestBucketKV_QueryLeaders(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		buckets, rows, end := map[catalog.PartitionID]int32{}, int64(0), int64(0)
+		buckets := map[catalog.PartitionID]int32{}
+		rows := int64(0)
+		end := int64(0)
 		for _, b := range stats {
 			if b.Bucket.Bucket != buckets[b.Bucket.Partition] {
 				t.Errorf("%s is out of order: want bucket %d", b.Bucket, buckets[b.Bucket.Partition])
 			}
 			buckets[b.Bucket.Partition]++
-			rows, end = rows+b.Rows, end+b.LogEnd
+			rows = rows + b.Rows
+			end = end + b.LogEnd
 		}
 		if len(buckets) != 2 || buckets[0] != 2 || buckets[1] != 4 || rows != 60 || end != 120 {
 			t.Errorf("got bucket counts %v, %d rows and %d log records; want counts [2 4], 60 rows and 120 records", buckets,

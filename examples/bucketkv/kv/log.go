@@ -63,7 +63,8 @@ func (b *bucketFile) log(from int64) ([]*pb.Row, int64, error) {
 		if n == 0 {
 			return nil, 0, fmt.Errorf("%w: the row at log offset %d is corrupt", catalog.ErrStorage, from+int64(len(rows)))
 		}
-		rows, raw = append(rows, rowTo(key, r)), raw[n:]
+		rows = append(rows, rowTo(key, r))
+		raw = raw[n:]
 	}
 	return rows, end, nil
 }

@@ -14,7 +14,8 @@ import (
 // When a bucket moves to another server, the old server drops the replica but deletes no data. The
 // moved bucket's rows and the partition's other buckets still exist.
 func TestBucketKV_ReplicaMoved(t *testing.T) {
-	addr, dir := newCluster(t), t.TempDir()
+	addr := newCluster(t)
+	dir := t.TempDir()
 	c := newClient(t, addr)
 	for id := range catalog.ServerID(2) {
 		startKV(t, addr, id, dir)

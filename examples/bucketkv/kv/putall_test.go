@@ -20,7 +20,8 @@ import (
 // one for a dropped partition, but the rows for the third are still stored. PutAll stores all rows
 // even if the Table's cache still contains the dropped partition.
 func TestBucketKV_ManyBuckets(t *testing.T) {
-	addr, dir := newCluster(t), t.TempDir()
+	addr := newCluster(t)
+	dir := t.TempDir()
 	c := newClient(t, addr)
 	startKV(t, addr, 0, dir)
 	awaitServers(t, c, 1)
@@ -41,7 +42,9 @@ func TestBucketKV_ManyBuckets(t *testing.T) {
 		}
 		return r
 	}
-	good, stale, dropped := route("p2"), route("p2"), route("p1")
+	good := route("p2")
+	stale := route("p2")
+	dropped := route("p1")
 	stale.Count = 6
 	h.drop(ctx, t, c, "p1")
 	mustDo(t, c, catalog.RescaleTable{Table: orders, Buckets: 6}, catalog.CreatePartitions{
@@ -89,7 +92,8 @@ func (h *history) putAll(ctx context.Context, t *testing.T, table *kv.Table, nam
 	for _, p := range partitions {
 		for key := range int32(20) {
 			value := fmt.Sprint(name, key)
-			rows, values = append(rows, rowOf(key, p)), append(values, []byte(value))
+			rows = append(rows, rowOf(key, p))
+			values = append(values, []byte(value))
 			h.rows[fmt.Sprint(p, "/", key)] = acked{key, p, value}
 		}
 	}

@@ -73,9 +73,11 @@ func (s *Server) put(req routing.Request, rows []*pb.Row) error {
 	if err != nil {
 		return err
 	}
-	keys, values := make([][]byte, len(rows)), make([][]byte, len(rows))
+	keys := make([][]byte, len(rows))
+	values := make([][]byte, len(rows))
 	for i, row := range rows {
-		keys[i], values[i] = row.GetKey(), row.GetValue()
+		keys[i] = row.GetKey()
+		values[i] = row.GetValue()
 	}
 	return f.put(keys, values, s.cfg.ID, f.epoch)
 }

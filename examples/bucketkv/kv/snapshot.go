@@ -157,7 +157,8 @@ func (b *bucketFile) setCopied(end catalog.LogOffset) {
 // meanwhile. The snapshot ID is the log end offset, which only increases.
 func (b *bucketFile) copyTo(dir string, ref catalog.BucketRef) (catalog.BucketSnapshot, error) {
 	b.mu.RLock()
-	size, end := b.size, len(b.starts)
+	size := b.size
+	end := len(b.starts)
 	b.mu.RUnlock()
 	location := filepath.Join(snapshotsDir,
 		fmt.Sprintf("%s%d-%d-%d.log", snapshotPrefix(ref.Table, ref.Partition), ref.Bucket, end, b.epoch))

@@ -18,7 +18,8 @@ import (
 // IDs. Two snapshots are retained, both in the cluster and on disk. No snapshots are retained for a
 // dropped partition.
 func TestBucketKV_Snapshots(t *testing.T) {
-	addr, dir := newCluster(t), t.TempDir()
+	addr := newCluster(t)
+	dir := t.TempDir()
 	c := newClient(t, addr)
 	start := func(id catalog.ServerID) (stop func()) {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -61,7 +62,8 @@ func TestBucketKV_Snapshots(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if kept = list[0].Buckets[bucket]; len(list[0].Buckets) == 4 && len(kept) > 0 && kept[len(kept)-1].Offset == end {
+			kept = list[0].Buckets[bucket]
+			if len(list[0].Buckets) == 4 && len(kept) > 0 && kept[len(kept)-1].Offset == end {
 				return kept
 			}
 			time.Sleep(20 * time.Millisecond) // leave CPU time for the servers

@@ -58,7 +58,8 @@ func TestStore_TornTail(t *testing.T) {
 			if err := b.close(); err != nil {
 				t.Fatal(err)
 			}
-			if b, err = openBucket(path); err != nil {
+			b, err = openBucket(path)
+			if err != nil {
 				t.Fatal(err)
 			}
 			if r, _, _ := b.get([]byte("c")); string(r.value) != "3" || r.server != 1 || r.epoch != 2 {

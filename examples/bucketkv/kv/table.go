@@ -75,7 +75,8 @@ func (t *Table) PutLater(ctx context.Context, row []routing.Value, value []byte)
 	if err != nil {
 		return func() (routing.Route, error) { return route, err }
 	}
-	turn, done := t.order.Enter(name), make(chan struct{})
+	turn := t.order.Enter(name)
+	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		defer turn.Leave()

@@ -157,16 +157,20 @@ func (b *Budget) ReportExhausted(consumer string, used int64) {
 // at most once per second, because clients can cause rejections at any rate.
 func (b *Budget) recordShortageLocked(starved *account) {
 	s := &b.shortage
-	if s.at = time.Now(); s.at.Sub(s.measured) >= time.Second {
-		s.measured, s.used = s.at, -1
+	s.at = time.Now()
+	if s.at.Sub(s.measured) >= time.Second {
+		s.measured = s.at
+		s.used = -1
 		for _, a := range b.accounts {
 			if a.used > s.used {
-				s.largest, s.used = a.Name, a.used
+				s.largest = a.Name
+				s.used = a.used
 			}
 		}
 	}
 	if starved.used > s.used {
-		s.largest, s.used = starved.Name, starved.used
+		s.largest = starved.Name
+		s.used = starved.used
 	}
 }
 
@@ -242,7 +246,8 @@ func (r *Reservation) Wait(ctx context.Context, n int64, priority Priority) erro
 		b.mu.Unlock()
 		return err
 	}
-	key, w := queueKey{r.account, priority}, &waiter{r: r, n: n, granted: make(chan struct{})}
+	key := queueKey{r.account, priority}
+	w := &waiter{r: r, n: n, granted: make(chan struct{})}
 	if b.queues[key] == nil {
 		b.queues[key] = list.New()
 	}
@@ -304,7 +309,8 @@ func (r *Reservation) releaseLocked() {
 	}
 	r.addLocked(-r.n)
 	r.released = true
-	if delete(r.account.reservations, r); len(r.account.reservations) == 0 {
+	delete(r.account.reservations, r)
+	if len(r.account.reservations) == 0 {
 		delete(r.b.accounts, r.account.Principal)
 	}
 }
@@ -324,7 +330,8 @@ func (r *Reservation) addLocked(n int64) {
 // growLocked adds n to the reservation if the amount fits. If the amount does not fit, growLocked
 // returns an error and any reservations that the caller must evict after unlocking.
 func (r *Reservation) growLocked(n int64, priority Priority) ([]*Reservation, *Error) {
-	b, a := r.b, r.account
+	b := r.b
+	a := r.account
 	limit := b.limit(a, b.used-a.used, priority)
 	if r.released || a.used+n <= limit && b.queues[queueKey{a, priority}] == nil {
 		r.addLocked(n)

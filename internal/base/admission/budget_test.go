@@ -133,7 +133,8 @@ func TestBudget_Accounting(t *testing.T) {
 		b := NewBudget(1000)
 		sizes := map[*Reservation]int64{}
 		var all []*Reservation
-		size, priority := rapid.Int64Range(0, 400), rapid.SampledFrom([]Priority{Low, Normal, High})
+		size := rapid.Int64Range(0, 400)
+		priority := rapid.SampledFrom([]Priority{Low, Normal, High})
 		pick := func(t *rapid.T) *Reservation {
 			if len(all) == 0 {
 				t.Skip("no reservations")
@@ -145,7 +146,8 @@ func TestBudget_Accounting(t *testing.T) {
 				n := size.Draw(t, "n")
 				if r, err := b.Reserve(rapid.SampledFrom([]Principal{ann, bob, operator}).Draw(t, "p"), n,
 					priority.Draw(t, "priority"), func() {}); err == nil {
-					sizes[r], all = n, append(all, r)
+					sizes[r] = n
+					all = append(all, r)
 				}
 			},
 			"grow": func(t *rapid.T) {
@@ -154,7 +156,8 @@ func TestBudget_Accounting(t *testing.T) {
 				}
 			},
 			"shrink": func(t *rapid.T) {
-				r, n := pick(t), size.Draw(t, "n")
+				r := pick(t)
+				n := size.Draw(t, "n")
 				r.Shrink(n)
 				sizes[r] = max(0, sizes[r]-n)
 			},
@@ -184,7 +187,8 @@ func TestBudget_Accounting(t *testing.T) {
 
 func TestListener_ReplacesOldestPendingConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		inner, replaced := bufconn.Listen(16), 0
+		inner := bufconn.Listen(16)
+		replaced := 0
 		l := NewListener(inner, 2, func() { replaced++ })
 		connect := func() (net.Conn, *Conn) {
 			dialed := make(chan net.Conn)

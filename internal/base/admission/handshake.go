@@ -107,7 +107,8 @@ func (c *handshakeConn) resume(n int, err error) (int, error) {
 		return n, err
 	}
 	queues := c.limiter.queuesOf(c.host)
-	start, queue := time.Now(), queues.fresh
+	start := time.Now()
+	queue := queues.fresh
 	if c.responded.Load() {
 		queue = queues.responded
 	}

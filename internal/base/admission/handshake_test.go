@@ -70,7 +70,8 @@ func serveHandshakes(t *testing.T, verification time.Duration) *handshakeServer 
 	})
 	t.Cleanup(func() {
 		close(s.conns)
-		if wg.Wait(); len(l.slots) != 1 || len(l.Listener.(*Listener).hosts) > 0 {
+		wg.Wait()
+		if len(l.slots) != 1 || len(l.Listener.(*Listener).hosts) > 0 {
 			t.Error("the slot or a host's entry has leaked")
 		}
 	})
@@ -144,7 +145,8 @@ func TestLimitHandshakes_HostsTakeTurns(t *testing.T) {
 // If more clients connect than can be served, the listener replaces those whose work has not begun.
 func TestLimitHandshakes_StormWastesLittleWork(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		start, served := time.Now(), time.Duration(0)
+		start := time.Now()
+		served := time.Duration(0)
 		storm := serveHandshakes(t, 9*time.Millisecond).dial(attacker, 4000)
 		for range cap(storm) {
 			if <-storm == nil {
@@ -160,7 +162,8 @@ func TestLimitHandshakes_StormWastesLittleWork(t *testing.T) {
 func TestListener_ReplacesConnectionOfBusiestHost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := backlog{conns: make(chan *eagerConn, 1)}
-		l, slow := NewListener(b, 8, func() {}), &eagerConn{host: victim}
+		l := NewListener(b, 8, func() {})
+		slow := &eagerConn{host: victim}
 		b.conns <- slow
 		for range 100 {
 			if _, err := l.Accept(); err != nil {

@@ -113,7 +113,8 @@ func (l *Listener) demote(c *Conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if c.pending != nil {
-		c.protected, c.rejected = time.Now(), true
+		c.protected = time.Now()
+		c.rejected = true
 		l.pending.MoveToFront(c.pending)
 	}
 }
@@ -127,7 +128,8 @@ func (l *Listener) remove(c *Conn) bool {
 	}
 	l.pending.Remove(c.pending)
 	c.pending = nil
-	if l.hosts[c.host]--; l.hosts[c.host] == 0 {
+	l.hosts[c.host]--
+	if l.hosts[c.host] == 0 {
 		delete(l.hosts, c.host)
 	}
 	select {

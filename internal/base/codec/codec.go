@@ -49,7 +49,9 @@ var ErrLimit = errors.New("limit exceeded")
 
 var handle = func() *msgpack.MsgpackHandle {
 	h := &msgpack.MsgpackHandle{WriteExt: true, PositiveIntUnsigned: true}
-	h.StructToArray, h.Canonical, h.ErrorIfNoField = true, true, true
+	h.StructToArray = true
+	h.Canonical = true
+	h.ErrorIfNoField = true
 	// Lengths are verified before decoding, so slices can be allocated with their exact size.
 	h.MaxInitLen = math.MaxInt32
 	return h

@@ -50,7 +50,8 @@ func (n *normalizer) value(s *schema) (zero bool, err error) {
 	if len(n.in) == 0 {
 		return false, io.ErrUnexpectedEOF
 	}
-	start, tag := n.in, n.in[0]
+	start := n.in
+	tag := n.in[0]
 	n.in = n.in[1:]
 	switch integer := s.shape == shapeInt || s.shape == shapeUint; {
 	case integer && (tag <= math.MaxInt8 || tag >= negFix), s.shape == shapeBool && (tag == boolNo || tag == boolYes):
@@ -62,7 +63,8 @@ func (n *normalizer) value(s *schema) (zero bool, err error) {
 		return n.null()
 	case s.shape == shapeString && (tag&0xe0 == fixStr || tag >= str8 && tag <= str32),
 		s.shape == shapeBytes && tag >= bin8 && tag <= bin32:
-		if zero, err = n.payload(s, tag); zero && s.shape == shapeBytes {
+		zero, err = n.payload(s, tag)
+		if zero && s.shape == shapeBytes {
 			return n.null()
 		}
 	case s.shape >= shapeList && (tag&0xf0 == fixArray || tag == array16 || tag == array32):
@@ -137,7 +139,8 @@ func (n *normalizer) length(s *schema, tag byte) (int, error) {
 		v, err = n.number(4)
 		shortest = 1 << 16
 	default:
-		if v = uint64(tag - fixArray); tag >= fixStr {
+		v = uint64(tag - fixArray)
+		if tag >= fixStr {
 			v = uint64(tag - fixStr)
 		}
 	}
@@ -182,7 +185,8 @@ func (n *normalizer) record(s *schema, count int) (zero bool, err error) {
 	if count < s.required || count > len(s.fields) {
 		return false, fmt.Errorf("record has %d fields, want %d", count, len(s.fields))
 	}
-	start, version := len(n.out), n.version
+	start := len(n.out)
+	version := n.version
 	n.out = appendArrayHeader(n.out, count)
 	body := len(n.out)
 	kept, end := 0, body // field count and end offset, excluding trailing "since" fields that are zero
@@ -194,13 +198,16 @@ func (n *normalizer) record(s *schema, count int) (zero bool, err error) {
 			return false, fmt.Errorf("%s: %w", f.name, err)
 		}
 		if f.since == 0 || !fieldZero {
-			kept, end, n.version = i+1, len(n.out), max(n.version, f.since)
+			kept = i + 1
+			end = len(n.out)
+			n.version = max(n.version, f.since)
 		}
 		zero = zero && fieldZero
 	}
 	switch {
 	case s.optional && n.out[len(n.out)-1] == boolNo:
-		n.out, n.version = n.out[:start], version
+		n.out = n.out[:start]
+		n.version = version
 		return n.null()
 	case kept < count:
 		n.out = slices.Replace(n.out[:end], start, body, appendArrayHeader(nil, kept)...)

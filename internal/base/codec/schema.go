@@ -125,7 +125,9 @@ func (s *schema) addField(f reflect.StructField) error {
 	if err := errors.Join(err, limitErr, sinceErr); err != nil {
 		return err
 	}
-	field.name, field.limit, field.since = f.Name, int(limit), since
+	field.name = f.Name
+	field.limit = int(limit)
+	field.since = since
 	field.index, field.unhashed = f.Index, f.Tag.Get("hash") == "-"
 	if n := len(s.fields); n > 0 && since < s.fields[n-1].since {
 		return errors.New("field follows a field of a later version")

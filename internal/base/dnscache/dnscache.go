@@ -86,7 +86,8 @@ func (c *Cache) refresh(name string, maxAge time.Duration) host {
 		c.hosts[name] = h
 	}
 	if h.done == nil && time.Since(h.finished) >= maxAge && c.ctx.Err() == nil {
-		h.done, h.started = make(chan struct{}), time.Now()
+		h.done = make(chan struct{})
+		h.started = time.Now()
 		go func() {
 			ctx, cancel := context.WithTimeout(c.ctx, lookupTimeout)
 			defer cancel()
@@ -100,7 +101,10 @@ func (c *Cache) refresh(name string, maxAge time.Duration) host {
 				h.addrs = addrs
 			}
 			close(h.done)
-			h.err, h.took, h.finished, h.done = err, time.Since(h.started), time.Now(), nil
+			h.err = err
+			h.took = time.Since(h.started)
+			h.finished = time.Now()
+			h.done = nil
 		}()
 	}
 	return *h
@@ -118,7 +122,8 @@ func (c *Cache) Dial(ctx context.Context, addr string) (net.Conn, error) {
 		err  error
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	results, running := make(chan attempt), 0
+	results := make(chan attempt)
+	running := 0
 	defer func() {
 		for cancel(); running > 0; running-- {
 			if a := <-results; a.err == nil {
@@ -135,7 +140,9 @@ func (c *Cache) Dial(ctx context.Context, addr string) (net.Conn, error) {
 		switch {
 		case i >= 0:
 			ip := h.addrs[i]
-			tried, running, next = append(tried, ip), running+1, time.After(nextAddress)
+			tried = append(tried, ip)
+			running = running + 1
+			next = time.After(nextAddress)
 			go func() {
 				conn, err := c.dial(ctx, net.JoinHostPort(ip, port))
 				results <- attempt{conn, err}
@@ -147,7 +154,8 @@ func (c *Cache) Dial(ctx context.Context, addr string) (net.Conn, error) {
 		}
 		select {
 		case a := <-results:
-			if running--; a.err == nil {
+			running--
+			if a.err == nil {
 				return a.conn, nil
 			}
 			failure = a.err

@@ -74,7 +74,8 @@ func TestClose_DoesNotWaitForLookup(t *testing.T) {
 		c := New(func(context.Context, string) ([]string, error) { time.Sleep(time.Second); return nil, nil }, nil)
 		c.Track([]string{"a.test:1"})
 		start := time.Now()
-		if c.Close(); time.Since(start) > 0 {
+		c.Close()
+		if time.Since(start) > 0 {
 			t.Errorf("Close took %s", time.Since(start))
 		}
 		time.Sleep(time.Minute) // let the lookup return

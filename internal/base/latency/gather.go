@@ -13,7 +13,8 @@ const maxGather = time.Millisecond
 func Gather(size func() int) {
 	for seen, start := 0, time.Now(); time.Since(start) < maxGather; runtime.Gosched() {
 		last := seen
-		if seen = size(); seen == last {
+		seen = size()
+		if seen == last {
 			return
 		}
 	}

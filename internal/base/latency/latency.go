@@ -21,7 +21,8 @@ type Estimate struct {
 func (e *Estimate) Add(sample time.Duration) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.previous, e.last = e.last, sample
+	e.previous = e.last
+	e.last = sample
 }
 
 // Get returns the estimate.

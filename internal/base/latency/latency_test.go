@@ -10,7 +10,8 @@ func TestEstimate_IgnoresOutlierAndFollowsChange(t *testing.T) {
 	for i, step := range []struct{ sample, want time.Duration }{
 		{5, 0}, {5, 5}, {time.Hour, 5}, {5, 5}, {5, 5}, {90, 5}, {80, 80}, {5, 5},
 	} {
-		if e.Add(step.sample); e.Get() != step.want {
+		e.Add(step.sample)
+		if e.Get() != step.want {
 			t.Errorf("Get() after sample #%d = %s, want %s", i, e.Get(), step.want)
 		}
 	}

@@ -14,7 +14,8 @@ func TestTryLock_DistinguishesContentionFromFailure(t *testing.T) {
 	var f *os.File
 	for _, want := range []bool{true, false} {
 		var err error
-		if f, err = os.Open(dir); err != nil {
+		f, err = os.Open(dir)
+		if err != nil {
 			t.Fatal(err)
 		}
 		defer f.Close()

@@ -79,7 +79,8 @@ func validMeta(file []byte, offset int) bool {
 	if len(file) < offset+pageHeader+fields+8 {
 		return false
 	}
-	meta, sum := file[offset+pageHeader:], fnv.New64a()
+	meta := file[offset+pageHeader:]
+	sum := fnv.New64a()
 	_, _ = sum.Write(meta[:fields])
 	return sum.Sum64() == binary.NativeEndian.Uint64(meta[fields:])
 }
@@ -90,7 +91,8 @@ func (b *boltFile) write(value []byte) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true)) // the file may have been truncated
 	err = guard(func() error {
 		// bbolt panics with its locks held if another process has changed the file, so replace the file instead.
-		if b.guard.forget(func(path string) bool { return path == b.path }); b.written != nil && b.written.changed() {
+		b.guard.forget(func(path string) bool { return path == b.path })
+		if b.written != nil && b.written.changed() {
 			_ = b.close() //nolint:errcheck // the file is useless
 		}
 		if b.store == nil {
@@ -112,7 +114,8 @@ func (b *boltFile) create(stored []byte) (err error) {
 	if err := os.RemoveAll(tmp); err != nil {
 		return err
 	}
-	if b.store, err = raftboltdb.NewBoltStore(tmp); err != nil {
+	b.store, err = raftboltdb.NewBoltStore(tmp)
+	if err != nil {
 		return err
 	}
 	if err := b.store.Set([]byte(boltKey), stored); err != nil {

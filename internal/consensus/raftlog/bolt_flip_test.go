@@ -19,7 +19,8 @@ func TestBoltFile_FlippedBitNeverYieldsAnotherValue(t *testing.T) {
 	if err := errors.Join(b.write([]byte("term 1006")), b.write([]byte("term 1007")), b.close()); err != nil {
 		t.Fatal(err)
 	}
-	intact, detected := mustReadFile(t, b.path), 0
+	intact := mustReadFile(t, b.path)
+	detected := 0
 	file, err := os.OpenFile(b.path, os.O_WRONLY, 0)
 	if err != nil {
 		t.Fatal(err)

@@ -30,7 +30,8 @@ func TestStable_CrashBetweenCopies(t *testing.T) {
 	for behind := range StableFiles {
 		t.Run(fmt.Sprint("copy ", behind), func(t *testing.T) {
 			c := Config{Dir: t.TempDir()}
-			s, files := mustOpen(t, c), stableFiles(c.Dir)
+			s := mustOpen(t, c)
+			files := stableFiles(c.Dir)
 			older := mustReadFile(t, files[behind])
 			if err := s.Stable().SetUint64(key, 2); err != nil {
 				t.Fatal(err)

@@ -86,7 +86,8 @@ func TestCorrupt_FlippedEntry(t *testing.T) {
 	c := Config{Dir: t.TempDir(), Verify: verifyData, segmentBytes: 4 << 10}
 	s := mustOpen(t, c)
 	all := entries(1, 200, 3)
-	all[9].Type, all[9].Data = raft.LogConfiguration, []byte("a configuration of three voters")
+	all[9].Type = raft.LogConfiguration
+	all[9].Data = []byte("a configuration of three voters")
 	for i := 0; i < len(all); i += 10 {
 		mustStore(t, s, all[i:i+10])
 	}

@@ -28,7 +28,8 @@ func TestCrash_TornWrite(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	start, end := scanTail(before).end, scanTail(whole).end
+	start := scanTail(before).end
+	end := scanTail(whole).end
 	if start == 0 || end <= start {
 		t.Fatalf("batch spans offsets %d to %d, want a non-empty range", start, end)
 	}
@@ -79,7 +80,8 @@ func TestCrash_StaleIndexFrame(t *testing.T) {
 	dir := copyDir(t, c.Dir)
 	mustClose(t, s)
 	sealed, _ := os.ReadFile(filepath.Join(dir, walName, filepath.Base(file)))
-	t1, t2 := scanTail(before), scanTail(sealed)
+	t1 := scanTail(before)
+	t2 := scanTail(sealed)
 	if t2.indexStart == 0 {
 		t.Fatalf("scanTail() = %+v, want a sealed segment", t2)
 	}

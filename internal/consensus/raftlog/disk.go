@@ -182,7 +182,8 @@ func (d *disk) reopen() error {
 	if err := d.rewind(log); err != nil {
 		return errors.Join(err, log.Close())
 	}
-	d.log, d.closed = log, false
+	d.log = log
+	d.closed = false
 	for range maxReaders {
 		<-d.readers
 	}

@@ -34,7 +34,8 @@ func (r *callbacks) hook(c Config) Config {
 
 // goWrite runs f in its own goroutine, as hashicorp/raft would, and reports whether f returned.
 func goWrite(f func() error) (returned chan error, ended chan struct{}) {
-	returned, ended = make(chan error, 1), make(chan struct{})
+	returned = make(chan error, 1)
+	ended = make(chan struct{})
 	go func() {
 		defer close(ended)
 		returned <- f()
@@ -189,7 +190,8 @@ func TestFault_CloseUnderHang(t *testing.T) {
 			func() error { return s.Stable().SetUint64([]byte("CurrentTerm"), 3) },
 		} {
 			r, e := goWrite(w)
-			held, ends = append(held, r), append(ends, e)
+			held = append(held, r)
+			ends = append(ends, e)
 		}
 		synctest.Wait()
 		start := time.Now()

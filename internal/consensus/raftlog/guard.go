@@ -37,12 +37,14 @@ type guardedFile struct {
 func (g *fileGuard) add(path string, writer types.SegmentWriter, keep bool) *guardedFile {
 	f := &guardedFile{path: path, writer: writer}
 	var err error
-	if f.info, err = os.Stat(path); err == nil && keep {
+	f.info, err = os.Stat(path)
+	if err == nil && keep {
 		f.content, err = os.ReadFile(path)
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if delete(g.files, path); err != nil {
+	delete(g.files, path)
+	if err != nil {
 		return nil
 	} else if g.files == nil {
 		g.files = map[string]*guardedFile{}
@@ -102,7 +104,8 @@ func (f *guardedFile) changed() bool {
 	}
 	index := f.writer.LastIndex()
 	if sum, err := f.checksum(index); err == nil {
-		f.index, f.sum = index, sum
+		f.index = index
+		f.sum = sum
 	}
 	return false
 }

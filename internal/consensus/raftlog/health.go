@@ -60,7 +60,8 @@ func (h *health) notify(closing <-chan struct{}) {
 			return
 		}
 		h.mu.Lock()
-		fault, err := h.mu.fault, h.mu.fatal
+		fault := h.mu.fault
+		err := h.mu.fatal
 		h.mu.Unlock()
 		if faulty != (fault != nil) {
 			faulty = fault != nil
@@ -87,7 +88,8 @@ func (h *health) update(change func()) {
 // watch starts the stall timer for a write. The write is reported as stalled unless the returned
 // function is called before the timer fires.
 func (h *health) watch(op Op) (stop func()) {
-	finished, start := false, time.Now()
+	finished := false
+	start := time.Now()
 	t := time.AfterFunc(max(writeLimit, maxSyncsPerWrite*h.syncs.Get()), func() {
 		h.update(func() {
 			if !finished { // the write may have completed just as the timer fired

@@ -44,7 +44,8 @@ func (f *faults) count(op Op) int {
 func (f *faults) set(before, after func(Op) error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.before, f.after = before, after
+	f.before = before
+	f.after = after
 }
 
 // times returns a hook that fails the first n calls for op with err.

@@ -42,7 +42,8 @@ func (f *follower) open() {
 	c := raft.DefaultConfig()
 	c.LocalID = "f"
 	c.Logger = hclog.NewNullLogger()
-	c.HeartbeatTimeout, c.ElectionTimeout = time.Hour, time.Hour
+	c.HeartbeatTimeout = time.Hour
+	c.ElectionTimeout = time.Hour
 	_, own := raft.NewInmemTransportWithTimeout("f", time.Minute)
 	_, f.lead = raft.NewInmemTransportWithTimeout("lead", time.Minute)
 	f.lead.Connect("f", own)
@@ -148,6 +149,7 @@ func seedConfiguration(t testing.TB, s *Stores, last uint64) {
 		t.Fatal(err)
 	}
 	logs := entries(1, last, 1)
-	logs[0].Type, logs[0].Data = raft.LogConfiguration, raft.EncodeConfiguration(testVoters())
+	logs[0].Type = raft.LogConfiguration
+	logs[0].Data = raft.EncodeConfiguration(testVoters())
 	mustStore(t, s, logs)
 }

@@ -145,7 +145,8 @@ func (s *Stores) StoreLogs(logs []*raft.Log) error {
 		last = l.Index
 	}
 	for len(logs) > 0 {
-		n, bytes := 1, entryBytes(logs[0])
+		n := 1
+		bytes := entryBytes(logs[0])
 		for n < len(logs) && bytes+entryBytes(logs[n]) <= maxAppendBytes {
 			bytes += entryBytes(logs[n])
 			n++
@@ -175,7 +176,8 @@ func (s *Stores) append(logs []*raft.Log, bytes int) error {
 		pending := s.mu.pending
 		if n := len(pending); n > 0 && pending[n-1].accepts(len(logs), bytes, s.cfg.cacheEntries/2) {
 			p := pending[n-1]
-			p.sealed, p.bytes = append(p.sealed, sealed...), p.bytes+bytes
+			p.sealed = append(p.sealed, sealed...)
+			p.bytes = p.bytes + bytes
 			s.add(logs)
 			s.mu.Unlock()
 			return nil
@@ -293,7 +295,8 @@ func (s *Stores) deleteRange(lo, hi uint64) error {
 		}
 	}
 	s.mu.Lock()
-	first, last := s.mu.first, s.mu.last
+	first := s.mu.first
+	last := s.mu.last
 	switch {
 	case last == 0 || lo > hi || lo > last || hi < first:
 		s.mu.Unlock()
@@ -307,9 +310,11 @@ func (s *Stores) deleteRange(lo, hi uint64) error {
 		s.mu.last = lo - 1
 		if lo <= first {
 			lo = 0 // include entries that a compaction has not deleted yet
-			s.mu.first, s.mu.last = 0, 0
+			s.mu.first = 0
+			s.mu.last = 0
 		}
-		s.mu.recent, s.mu.bytes = nil, 0
+		s.mu.recent = nil
+		s.mu.bytes = 0
 	}
 	s.mu.Unlock()
 	return s.disk.run(newJob(OpDelete, func(f logFile) error { return s.delete(f, lo, hi) }))
@@ -323,9 +328,11 @@ func (s *Stores) delete(f logFile, lo, hi uint64) error {
 	if last, err := f.LastIndex(); err != nil || last == 0 {
 		return err
 	}
-	begin, done := failpoint.DeleteBegin, failpoint.DeleteDone
+	begin := failpoint.DeleteBegin
+	done := failpoint.DeleteDone
 	if lo == 0 {
-		begin, done = failpoint.EmptyBegin, failpoint.EmptyDone
+		begin = failpoint.EmptyBegin
+		done = failpoint.EmptyDone
 	}
 	failpoint.Hit(begin)
 	if err := f.DeleteRange(lo, hi); err != nil {

@@ -19,7 +19,8 @@ func TestLog_CacheDoesNotRetainFutures(t *testing.T) {
 	}{log: raft.Log{Index: 1}}
 	s.add([]*raft.Log{&future.log})
 	retained := weak.Make(future)
-	if runtime.GC(); retained.Value() != nil {
+	runtime.GC()
+	if retained.Value() != nil {
 		t.Error("the cache retains the struct that contains the entry")
 	}
 }

@@ -286,7 +286,8 @@ func TestPending_OtherWritesWait(t *testing.T) {
 				step := storeTwoGroups(t, s, f)
 				returned, _ := goWrite(func() error { return tt.write(s) })
 				for range 2 {
-					if synctest.Wait(); len(returned) != 0 {
+					synctest.Wait()
+					if len(returned) != 0 {
 						t.Fatal("the write overtook a pending group")
 					}
 					if _, err := s.Get(tt.last); err != nil {
@@ -330,7 +331,8 @@ func TestPending_GroupBehindFailedSync(t *testing.T) {
 			}
 			time.Sleep(time.Minute)
 			wantSynced(t, s, want)
-			if mustClose(t, s); want == 15 {
+			mustClose(t, s)
+			if want == 15 {
 				mustContain(t, mustOpen(t, c), entries(1, 15, 1))
 			}
 		})

@@ -75,7 +75,8 @@ func openStable(dir string, log *slog.Logger) (*stableFile, error) {
 	var corruption error
 	intact := false
 	for i, name := range StableFiles {
-		s.copies[i].path, s.copies[i].guard = filepath.Join(dir, name), &s.guard
+		s.copies[i].path = filepath.Join(dir, name)
+		s.copies[i].guard = &s.guard
 		var st stableState
 		value, err := s.copies[i].read()
 		if err == nil {
@@ -86,7 +87,8 @@ func openStable(dir string, log *slog.Logger) (*stableFile, error) {
 		case err != nil:
 			corruption = errors.Join(corruption, err)
 		case !intact || st.Version > s.state.Version:
-			intact, s.state = true, st
+			intact = true
+			s.state = st
 		}
 	}
 	if corruption != nil {

@@ -66,7 +66,8 @@ func Open(c Config) (_ *Stores, err error) {
 		cfg: &c, health: &health{cfg: &c, changed: make(chan struct{}, 1)}, readers: make(chan struct{}, maxReaders),
 		jobs: make(chan *job, 1), closing: make(chan struct{}),
 	}
-	if d.lock, err = Lock(c.Dir, os.O_RDONLY); err != nil {
+	d.lock, err = Lock(c.Dir, os.O_RDONLY)
+	if err != nil {
 		return nil, err
 	}
 	defer func() {
@@ -74,13 +75,15 @@ func Open(c Config) (_ *Stores, err error) {
 			err = errors.Join(err, d.lock.Close())
 		}
 	}()
-	if d.stable, err = openStable(c.Dir, c.Logger); err != nil {
+	d.stable, err = openStable(c.Dir, c.Logger)
+	if err != nil {
 		return nil, err
 	}
 	s := &Stores{cfg: &c, disk: d, stable: stableStore{disk: d}, exited: make(chan struct{})}
 	d.rewind = s.rewind
 	if err = guard(func() (err error) {
-		if d.log, err = openWAL(&c, d.stable); err != nil {
+		d.log, err = openWAL(&c, d.stable)
+		if err != nil {
 			return fmt.Errorf("open log: %w", err)
 		}
 		return s.load(d.log)

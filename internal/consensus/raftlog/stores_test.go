@@ -92,9 +92,11 @@ func mustContain(t testing.TB, s *Stores, want []*raft.Log) {
 	if d := cmp.Diff(want, got, cmp.Comparer(bytes.Equal)); d != "" {
 		t.Fatalf("log differs (-want +got):\n%s", d)
 	}
-	first, last := uint64(0), uint64(0)
+	first := uint64(0)
+	last := uint64(0)
 	if len(want) > 0 {
-		first, last = want[0].Index, want[len(want)-1].Index
+		first = want[0].Index
+		last = want[len(want)-1].Index
 	}
 	f, err1 := s.FirstIndex()
 	l, err2 := s.LastIndex()
@@ -255,7 +257,8 @@ func TestStores_Model(t *testing.T) {
 					model = model[:len(model)-n]
 					term++
 				default:
-					cut, model = model, nil
+					cut = model
+					model = nil
 				}
 				if err := s.DeleteRange(cut[0].Index, cut[len(cut)-1].Index); err != nil {
 					rt.Fatal(err)
@@ -264,7 +267,8 @@ func TestStores_Model(t *testing.T) {
 				if err := s.Close(); err != nil {
 					rt.Fatal(err)
 				}
-				if s, err = Open(c); err != nil {
+				s, err = Open(c)
+				if err != nil {
 					rt.Fatal(err)
 				}
 			}

@@ -59,7 +59,9 @@ func scanTail(b []byte) tail {
 		if !ok {
 			break
 		}
-		t.last, t.end, t.indexStart = t.end, batch.end, batch.indexStart
+		t.last = t.end
+		t.end = batch.end
+		t.indexStart = batch.indexStart
 		t.entries += batch.entries
 	}
 	// Most of a preallocated segment is zero, so skip it in blocks.

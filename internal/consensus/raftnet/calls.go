@@ -53,13 +53,15 @@ func (m *Mux) Call(ctx context.Context, directory string, method uint8, req []by
 
 // serve starts the handler for a request, or rejects the request.
 func (c *conn) serve(f frame) {
-	ctx, cancel := c.ctx, func() {}
+	ctx := c.ctx
+	cancel := func() {}
 	if f.budget > 0 {
 		ctx, cancel = context.WithTimeout(ctx, f.budget)
 	}
 	size := int64(len(f.payload) + requestCost)
 	var work func() ([]byte, error)
-	t, h := c.m.raft.Load(), c.m.handlers[f.method].Load()
+	t := c.m.raft.Load()
+	h := c.m.handlers[f.method].Load()
 	switch {
 	case c.held.Add(size) > maxHeld:
 		work = func() ([]byte, error) { return nil, errBusy }
@@ -82,7 +84,8 @@ func (c *conn) serve(f frame) {
 		}
 		typ := frameResponse
 		if err != nil {
-			typ, resp = frameError, []byte(reasonOf(err.Error()))
+			typ = frameError
+			resp = []byte(reasonOf(err.Error()))
 		}
 		if c.held.Add(int64(len(resp))) > 2*maxHeld {
 			c.close(errTooLarge)

@@ -135,12 +135,14 @@ func newCluster(t testing.TB, k int, o clusterOptions) *raftCluster {
 		} else {
 			tc := TransportConfig{Mux: n.mux, Owner: o.owner(n), PreVoteDelay: o.preVoteDelay}
 			n.trans = NewTransport(tc)
-			tr, n.fsm.trans = n.trans, n.trans
+			tr = n.trans
+			n.fsm.trans = n.trans
 		}
 		conf := raft.DefaultConfig()
 		conf.LocalID, conf.Logger = idOf(id), hclog.NewNullLogger()
-		conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = 500*time.Millisecond, 500*time.Millisecond,
-			250*time.Millisecond
+		conf.HeartbeatTimeout = 500 * time.Millisecond
+		conf.ElectionTimeout = 500 * time.Millisecond
+		conf.LeaderLeaseTimeout = 250 * time.Millisecond
 		conf.CommitTimeout = 5 * time.Millisecond
 		if o.raft != nil {
 			o.raft(conf)

@@ -88,7 +88,8 @@ func (c *conn) secure(raw net.Conn) (err error) {
 			handshake = creds.AcceptPeer
 			defer admission.EndHandshake(raw)
 		}
-		if c.stream, c.nodes, err = handshake(c.ctx, c.stream); err != nil {
+		c.stream, c.nodes, err = handshake(c.ctx, c.stream)
+		if err != nil {
 			return fmt.Errorf("TLS: %w", err)
 		}
 	}

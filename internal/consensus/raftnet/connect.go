@@ -32,7 +32,8 @@ func (m *Mux) receive(c *conn, raw net.Conn) error {
 	case why != nil:
 		w.Code, w.Reason = why.Code, reasonOf(why.Reason)
 	case h.To == "":
-		if w.Identity, err = m.cfg.Identity(); err != nil {
+		w.Identity, err = m.cfg.Identity()
+		if err != nil {
 			return fmt.Errorf("respond to identity query: %w", err)
 		}
 	default:
@@ -172,7 +173,8 @@ func (m *Mux) QueryIdentity(ctx context.Context, addr string) (Peer, []byte, err
 	var responder atomic.Pointer[Peer]
 	m.mu.Lock()
 	c := m.start(&conn{kind: connIdentity}, func(c *conn) (err error) {
-		if w, err = m.greet(c, addr, Hello{From: m.cfg.Self, Build: m.cfg.Build}); err != nil {
+		w, err = m.greet(c, addr, Hello{From: m.cfg.Self, Build: m.cfg.Build})
+		if err != nil {
 			responder.Store(new(w.Peer))
 			return err
 		}

@@ -78,7 +78,9 @@ func TestTransport_Replaced_Connections(t *testing.T) {
 func TestTransport_Replaced_Vote(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, clusterOptions{raft: func(conf *raft.Config) {
-			conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = time.Hour, time.Hour, time.Hour
+			conf.HeartbeatTimeout = time.Hour
+			conf.ElectionTimeout = time.Hour
+			conf.LeaderLeaseTimeout = time.Hour
 		}})
 		old, current := replaced(t, c.net, "n2")
 		for _, tt := range []struct {
@@ -92,7 +94,8 @@ func TestTransport_Replaced_Vote(t *testing.T) {
 					resp.Granted, err, tt.want)
 			}
 		}
-		_, _ = old.Close(), current.Close()
+		_ = old.Close()
+		_ = current.Close()
 		c.close()
 	})
 }
@@ -103,7 +106,8 @@ func TestTransport_VoteForNewVoter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, clusterOptions{nonvoters: 1})
 		l := c.leader()
-		other, added := c.nodes[0], c.nodes[2]
+		other := c.nodes[0]
+		added := c.nodes[2]
 		if l == other {
 			other = c.nodes[1]
 		}
@@ -130,7 +134,8 @@ func TestTransport_StartElection(t *testing.T) {
 		c := newCluster(t, 3, clusterOptions{})
 		l := c.leader()
 		for round := range 5 {
-			target, term := c.others(l)[round%2], l.raft.CurrentTerm()
+			target := c.others(l)[round%2]
+			term := l.raft.CurrentTerm()
 			for i := range 20 {
 				if err := l.raft.Apply(fmt.Append(nil, round, " ", i), time.Second).Error(); err != nil {
 					t.Fatal(err)

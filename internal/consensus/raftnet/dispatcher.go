@@ -84,7 +84,9 @@ func (d *dispatcher) run() {
 		case m := <-d.t.received:
 			d.receive(m)
 		case toRaft <- rpc:
-			d.current, d.since, d.waiting = next, time.Now(), d.waiting[1:]
+			d.current = next
+			d.since = time.Now()
+			d.waiting = d.waiting[1:]
 		case resp := <-d.done:
 			d.finish(resp)
 		case <-d.timer.C:

@@ -21,7 +21,10 @@ func transportPair(t *testing.T, o testOwner) (tr *Transport, l sender, stop fun
 	net := memnet.New()
 	tr = newTransport(newMux(t, net, "n1", nil), o)
 	l = sender{newTransport(newMux(t, net, "l", nil), testOwner{})}
-	return tr, l, func() { _, _ = l.Close(), tr.Close() }
+	return tr, l, func() {
+		_ = l.Close()
+		_ = tr.Close()
+	}
 }
 
 // A restarted node receives the first vote request, even though the candidate had connections to
@@ -53,7 +56,8 @@ func TestTransport_VoteAfterRestart(t *testing.T) {
 				t.Fatal(err)
 			}
 			net.Crash("n2")
-			_, _ = tr.Close(), voter.Close()
+			_ = tr.Close()
+			_ = voter.Close()
 			synctest.Wait() // a real process takes longer to start
 		}
 	})
@@ -296,7 +300,8 @@ func TestTransport_TimeoutNow_NotTheLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, clusterOptions{})
 		l := c.leader()
-		other, term := c.others(l)[0], l.raft.CurrentTerm()
+		other := c.others(l)[0]
+		term := l.raft.CurrentTerm()
 		probe := c.sender("probe")
 		err := probe.TimeoutNow(idOf(other.id), "", &raft.TimeoutNowRequest{RPCHeader: from("probe")},
 			&raft.TimeoutNowResponse{})
@@ -345,7 +350,8 @@ func TestTransport_AcknowledgesOnlySynced(t *testing.T) {
 			},
 		})
 		defer stop()
-		done, waiting := make(chan error, 8), 0
+		done := make(chan error, 8)
+		waiting := 0
 		for _, tt := range []struct {
 			name  string
 			send  func(sender) error
@@ -371,7 +377,8 @@ func TestTransport_AcknowledgesOnlySynced(t *testing.T) {
 					t.Errorf("%s: returned before the sync with error %v", tt.name, err)
 				}
 			case <-time.After(time.Second):
-				if waiting++; !tt.waits {
+				waiting++
+				if !tt.waits {
 					t.Errorf("%s: waits for a later entry", tt.name)
 				}
 			}

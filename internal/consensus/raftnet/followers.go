@@ -55,7 +55,9 @@ func (t *Transport) replicated(id raft.ServerID, term, index uint64, started tim
 	t.followers.update(id, term, func(f *Follower) {
 		switch {
 		case acknowledged && index > f.Match:
-			f.Match, f.Progress, f.retries = index, time.Now(), 0
+			f.Match = index
+			f.Progress = time.Now()
+			f.retries = 0
 		case t.cfg.Mux.link(string(id)).transfer.get().After(started) && (index > f.Match || index == f.Snapshot):
 			f.retries++
 		}

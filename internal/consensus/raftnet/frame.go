@@ -100,7 +100,8 @@ func readFrame(r io.Reader, limit int) (f frame, err error) {
 	if _, err := io.ReadFull(r, head[4:]); err != nil {
 		return f, err
 	}
-	size, budget := int(binary.BigEndian.Uint32(head[4:])), binary.BigEndian.Uint64(head[22:])
+	size := int(binary.BigEndian.Uint32(head[4:]))
+	budget := binary.BigEndian.Uint64(head[22:])
 	if size > limit || budget > uint64(maxBudget/time.Microsecond) {
 		return f, rejected("", RejectedMalformed,
 			"frame exceeds a limit: %d bytes (limit %d), budget %d us", size, limit, budget)

@@ -183,7 +183,10 @@ func (n *recordingResolver) Unreachable(directory, addr string) {
 // Hello. Every mismatch is reported to the resolver.
 func TestMux_Dial_Mismatch(t *testing.T) {
 	other := func(node, directory string) func(*MuxConfig) {
-		return func(c *MuxConfig) { c.Self.Node, c.Self.Directory = node, directory }
+		return func(c *MuxConfig) {
+			c.Self.Node = node
+			c.Self.Directory = directory
+		}
 	}
 	tests := []struct {
 		name  string
@@ -205,7 +208,8 @@ func TestMux_Dial_Mismatch(t *testing.T) {
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				n, resolver := memnet.New(), &recordingResolver{}
+				n := memnet.New()
+				resolver := &recordingResolver{}
 				here := newMux(t, n, "n1", func(c *MuxConfig) {
 					c.Resolver = resolver
 					if tt.here != nil {

@@ -38,7 +38,8 @@ func (t *Transport) heartbeat(
 	c, err := t.connect(wait, id, connRaft)
 	if err == nil {
 		var k call
-		if k, err = c.post(expiry, methodAppend, args); err == nil {
+		k, err = c.post(expiry, methodAppend, args)
+		if err == nil {
 			err = k.read(wait, resp)
 		}
 	}

@@ -184,7 +184,10 @@ func (m *Mux) connsOf(match func(*conn) bool) []*conn {
 // start runs the handshake for a new connection and then serves the connection, both in the
 // background. Mux.mu must be held.
 func (m *Mux) start(c *conn, handshake func(*conn) error) *conn {
-	c.m, c.ready, c.wake, c.mu.waiting = m, make(chan struct{}), make(chan struct{}, 1), map[uint64]chan frame{}
+	c.m = m
+	c.ready = make(chan struct{})
+	c.wake = make(chan struct{}, 1)
+	c.mu.waiting = map[uint64]chan frame{}
 	c.ctx, c.cancel = context.WithCancelCause(context.Background())
 	if m.mu.closed {
 		c.cancel(errClosed)
@@ -266,7 +269,8 @@ func (m *Mux) warn(what, text string, args ...any) {
 // startup.
 func (m *Mux) logRejection(c net.Conn, err error) {
 	r := new(RejectedError)
-	if errors.As(err, &r); r.Code != RejectedNotReady && !errors.Is(err, io.EOF) && !errors.Is(err, errQueryDone) {
+	errors.As(err, &r)
+	if r.Code != RejectedNotReady && !errors.Is(err, io.EOF) && !errors.Is(err, errQueryDone) {
 		m.warn(fmt.Sprint(r.Code, r.Node), "handshake rejected", "remote_addr", fmt.Sprint(c.RemoteAddr()), "error", err)
 	}
 }

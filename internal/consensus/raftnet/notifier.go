@@ -48,7 +48,9 @@ type notifier struct {
 func (n *notifier) sent(a *raft.AppendEntriesRequest) {
 	n.notice = *a
 	if k := len(a.Entries); k > 0 {
-		n.notice.PrevLogEntry, n.notice.PrevLogTerm, n.notice.Entries = a.Entries[k-1].Index, a.Entries[k-1].Term, nil
+		n.notice.PrevLogEntry = a.Entries[k-1].Index
+		n.notice.PrevLogTerm = a.Entries[k-1].Term
+		n.notice.Entries = nil
 		n.frequent = time.Since(n.lastCommit) < notifyAfter
 	}
 }

@@ -45,7 +45,8 @@ func serving(t testing.TB, p *Mux) *Mux {
 func TestPeers_Call(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New()
-		a, b := serving(t, newMux(t, n, "a", nil)), serving(t, newMux(t, n, "b", nil))
+		a := serving(t, newMux(t, n, "a", nil))
+		b := serving(t, newMux(t, n, "b", nil))
 		defer b.Close()
 		defer a.Close()
 		got, err := a.Call(t.Context(), dirOf("b"), methodEcho, []byte("hi"))
@@ -93,7 +94,8 @@ func wantPeerError(t *testing.T, err error, maybeSent bool, cause error) {
 func TestPeers_Call_Deadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New()
-		a, b := serving(t, newMux(t, n, "a", nil)), serving(t, newMux(t, n, "b", nil))
+		a := serving(t, newMux(t, n, "a", nil))
+		b := serving(t, newMux(t, n, "b", nil))
 		defer b.Close()
 		defer a.Close()
 		ended := make(chan time.Time, 1)
@@ -132,7 +134,8 @@ func TestPeers_Call_Deadline(t *testing.T) {
 func TestPeers_SilentNetwork(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New()
-		a, b := serving(t, newMux(t, n, "a", nil)), serving(t, newMux(t, n, "b", nil))
+		a := serving(t, newMux(t, n, "a", nil))
+		b := serving(t, newMux(t, n, "b", nil))
 		defer b.Close()
 		defer a.Close()
 		b.Handle(methodWait, func(context.Context, Peer, []byte) ([]byte, error) {
@@ -165,7 +168,8 @@ func TestPeers_SilentNetwork(t *testing.T) {
 func TestPeers_SilentNetwork_ShortCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New()
-		a, b := serving(t, newMux(t, n, "a", nil)), serving(t, newMux(t, n, "b", nil))
+		a := serving(t, newMux(t, n, "a", nil))
+		b := serving(t, newMux(t, n, "b", nil))
 		defer b.Close()
 		defer a.Close()
 		call := func() (p *PeerError) {
@@ -236,7 +240,8 @@ func TestPeers_Restart(t *testing.T) {
 func TestPeers_Close(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New()
-		a, b := serving(t, newMux(t, n, "a", nil)), serving(t, newMux(t, n, "b", nil))
+		a := serving(t, newMux(t, n, "a", nil))
+		b := serving(t, newMux(t, n, "b", nil))
 		errs := make(chan error)
 		for range 3 {
 			go func() {
@@ -272,7 +277,8 @@ func TestMux_Disconnect(t *testing.T) {
 				return nil
 			}
 		})
-		a, b := serving(t, ma), serving(t, newMux(t, n, "b", nil))
+		a := serving(t, ma)
+		b := serving(t, newMux(t, n, "b", nil))
 		defer b.Close()
 		defer a.Close()
 		for from, to := range map[*Mux]string{a: "b", b: "a"} {
@@ -302,7 +308,8 @@ func TestPeers_ManyCallersUnderFaults(t *testing.T) {
 	t.Logf("seed %d", seed)
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New()
-		a, b := serving(t, newMux(t, n, "a", nil)), serving(t, newMux(t, n, "b", nil))
+		a := serving(t, newMux(t, n, "a", nil))
+		b := serving(t, newMux(t, n, "b", nil))
 		defer b.Close()
 		defer a.Close()
 		var seen sync.Map
@@ -381,7 +388,8 @@ func TestPeers_ManyCallersUnderFaults(t *testing.T) {
 func TestPeers_Busy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New()
-		a, b := serving(t, newMux(t, n, "a", nil)), serving(t, newMux(t, n, "b", nil))
+		a := serving(t, newMux(t, n, "a", nil))
+		b := serving(t, newMux(t, n, "b", nil))
 		defer b.Close()
 		defer a.Close()
 		ctx, cancel := context.WithCancel(t.Context())

@@ -15,7 +15,8 @@ const testDelay = 2 * time.Second
 func delaying(t *testing.T) (c *raftCluster, leader, voter, candidate *node) {
 	c = newCluster(t, 3, clusterOptions{preVoteDelay: testDelay})
 	leader = c.leader()
-	voter, candidate = c.others(leader)[0], c.others(leader)[1]
+	voter = c.others(leader)[0]
+	candidate = c.others(leader)[1]
 	await(t, "both have the log", func() bool {
 		return voter.raft.AppliedIndex() == leader.raft.LastIndex() &&
 			candidate.raft.AppliedIndex() == leader.raft.LastIndex()
@@ -64,7 +65,8 @@ func TestTransport_PreVoteDelayed(t *testing.T) {
 			t.Errorf("granted = %t at %s after the leader was lost, want true after %s", resp.Granted, behind, testDelay/8)
 		}
 		// Requests are not delayed when the voter has no leader.
-		if resp, took = c.preVote(voter, candidate); !resp.Granted || took > testDelay/64 {
+		resp, took = c.preVote(voter, candidate)
+		if !resp.Granted || took > testDelay/64 {
 			t.Errorf("without a leader: granted = %t after %s, want true immediately", resp.Granted, took)
 		}
 		c.net.HealAll()

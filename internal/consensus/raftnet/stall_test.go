@@ -28,7 +28,8 @@ func report(b *testing.B, took [][]time.Duration) {
 func pair(t *testing.T, change func(node string) func(*MuxConfig)) (n *memnet.Network, dialed, accepted *conn) {
 	t.Helper()
 	n = memnet.New()
-	a, b := newMux(t, n, "a", change("a")), newMux(t, n, "b", change("b"))
+	a := newMux(t, n, "a", change("a"))
+	b := newMux(t, n, "b", change("b"))
 	serving(t, a)
 	if _, err := b.Call(t.Context(), dirOf("a"), methodEcho, nil); err != nil {
 		t.Fatal(err)
@@ -140,7 +141,8 @@ func TestPeers_Stall(t *testing.T) {
 		t.Run(side, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				n := memnet.New()
-				a, b := serving(t, newMux(t, n, "a", nil)), serving(t, newMux(t, n, "b", nil))
+				a := serving(t, newMux(t, n, "a", nil))
+				b := serving(t, newMux(t, n, "b", nil))
 				defer b.Close()
 				defer a.Close()
 				if _, err := a.Call(t.Context(), dirOf("b"), methodEcho, nil); err != nil {

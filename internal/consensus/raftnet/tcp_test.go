@@ -14,7 +14,8 @@ import (
 func TestTCP_NoGoroutineLeak(t *testing.T) {
 	defer goleak.VerifyNone(t, goleak.IgnoreCurrent())
 	a, b := tcpMuxes(t)
-	ta, tb := newTransport(a, testOwner{}), newTransport(b, testOwner{})
+	ta := newTransport(a, testOwner{})
+	tb := newTransport(b, testOwner{})
 	served := make(chan struct{})
 	go func() {
 		defer close(served)

@@ -55,7 +55,8 @@ func withTLS(t testing.TB, i certs.Issue, node string) func(*MuxConfig) {
 // of the cluster's IDs. Its messages reach neither the Mux's callbacks nor Raft.
 func TestTLS_ForgedPeer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		ours, theirs := issuer(t), issuer(t)
+		ours := issuer(t)
+		theirs := issuer(t)
 		n := memnet.New()
 		calls := 0
 		m := newMux(t, n, "n1", func(c *MuxConfig) {
@@ -74,7 +75,10 @@ func TestTLS_ForgedPeer(t *testing.T) {
 			{"node from another CA", certified(t, theirs, "n2", true)},
 			{"another node", certified(t, ours, "n3", true)},
 		} {
-			forged := newMux(t, n, "n2", func(c *MuxConfig) { c.TLS, c.Self.Run.Number = who.tls, 256 })
+			forged := newMux(t, n, "n2", func(c *MuxConfig) {
+				c.TLS = who.tls
+				c.Self.Run.Number = 256
+			})
 			if _, err := forged.connect(t.Context(), dirOf("n1"), connCalls); err == nil {
 				t.Errorf("%s: connection succeeded, want a rejection", who.name)
 			}
@@ -155,7 +159,8 @@ func TestTLS_OneSideOnly(t *testing.T) {
 			}
 		}
 		synctest.Wait() // wait until both sides have logged
-		_, _ = secure.Close(), plain.Close()
+		_ = secure.Close()
+		_ = plain.Close()
 		for i, want := range []string{"does not use TLS", "uses TLS, but this node has no certificates"} {
 			if !strings.Contains(logs[i].String(), want) {
 				t.Errorf("log of n%d = %s, want it to contain %q", i+1, logs[i].String(), want)
@@ -195,7 +200,8 @@ func TestTLS_Cluster(t *testing.T) {
 		if slices.Contains(lost.fsm.list(), "without it") {
 			t.Error("a node connected with an expired certificate")
 		}
-		ca.Overwrite, ca.ValidFor = true, time.Hour
+		ca.Overwrite = true
+		ca.ValidFor = time.Hour
 		for id, cr := range creds {
 			if _, err := ca.Node(id, nil); err != nil {
 				t.Fatal(err)

@@ -171,7 +171,8 @@ func (t *Transport) committed(term uint64) uint64 {
 // Blocking lets the cluster replace a leader whose disk is hung. Such a leader would otherwise keep
 // sending heartbeats. See https://github.com/hashicorp/raft/issues/503.
 func (t *Transport) BlockOutbound(blocked bool) {
-	if t.blocked.Store(blocked); blocked {
+	t.blocked.Store(blocked)
+	if blocked {
 		t.closeConns(errBlocked)
 	}
 }

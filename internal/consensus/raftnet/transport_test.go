@@ -136,11 +136,14 @@ func TestTransport_ClampsCommitIndex(t *testing.T) {
 // follower applied.
 func applyDiverging(t *testing.T, unwrapped, pipelined bool) []string {
 	c := newCluster(t, 1, clusterOptions{unwrapped: unwrapped, raft: func(conf *raft.Config) {
-		conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = time.Hour, time.Hour, time.Hour
+		conf.HeartbeatTimeout = time.Hour
+		conf.ElectionTimeout = time.Hour
+		conf.LeaderLeaseTimeout = time.Hour
 	}})
 	l := c.sender("l")
 	send := func(q *raft.AppendEntriesRequest) {
-		q.RPCHeader, q.Leader = from("l"), []byte("l")
+		q.RPCHeader = from("l")
+		q.Leader = []byte("l")
 		var resp raft.AppendEntriesResponse
 		if !pipelined {
 			if err := l.AppendEntries(idOf("n1"), "", q, &resp); err != nil || !resp.Success {
@@ -163,9 +166,12 @@ func applyDiverging(t *testing.T, unwrapped, pipelined bool) []string {
 	var common, own []*raft.Log
 	for i := uint64(2); i <= 20; i++ {
 		e := &raft.Log{Index: i, Term: 2, Type: raft.LogCommand, Data: []byte("common")}
-		if common = append(common, e); i > 10 {
-			e.Term, e.Data = 3, []byte("DIVERGED")
-			own, common = append(own, e), common[:9]
+		common = append(common, e)
+		if i > 10 {
+			e.Term = 3
+			e.Data = []byte("DIVERGED")
+			own = append(own, e)
+			common = common[:9]
 		}
 	}
 	send(&raft.AppendEntriesRequest{Term: 2, PrevLogEntry: 1, PrevLogTerm: 1, Entries: common})
@@ -223,7 +229,8 @@ func TestTransport_BusyFollower(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := newCluster(t, 3, clusterOptions{})
 				l := c.leader()
-				busy, gone := c.others(l)[0], c.others(l)[1]
+				busy := c.others(l)[0]
+				gone := c.others(l)[1]
 				if !on {
 					busy.trans.SetRaft(fakeRaft{role: raft.Leader})
 				}
@@ -260,7 +267,9 @@ func TestTransport_BusyFollower(t *testing.T) {
 func TestTransport_BusyFollower_OtherTermOrLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1, clusterOptions{raft: func(conf *raft.Config) {
-			conf.HeartbeatTimeout, conf.ElectionTimeout, conf.LeaderLeaseTimeout = time.Hour, time.Hour, time.Hour
+			conf.HeartbeatTimeout = time.Hour
+			conf.ElectionTimeout = time.Hour
+			conf.LeaderLeaseTimeout = time.Hour
 		}})
 		f := c.nodes[0]
 		l := c.sender("l")
@@ -289,7 +298,8 @@ func TestTransport_BusyFollower_OtherTermOrLeader(t *testing.T) {
 		if err != nil || !resp.Success || resp.Term != 5 || d < 15*time.Millisecond || d > 30*time.Millisecond {
 			t.Errorf("heartbeat from the current leader = %+v, %v after %v; want success after 15 to 30ms", resp, err, d)
 		}
-		if d, resp, err = heartbeat(5, "l"); err != nil || !resp.Success || d > time.Millisecond {
+		d, resp, err = heartbeat(5, "l")
+		if err != nil || !resp.Success || d > time.Millisecond {
 			t.Errorf("heartbeat after Raft was busy for a long time = %+v, %v after %v; want immediate success", resp, err, d)
 		}
 		if f.raft.LastContact() != before || f.raft.CurrentTerm() != 5 {

@@ -79,7 +79,8 @@ func skipSnapshot(a *raft.AppendEntriesRequest, end uint64) {
 		return
 	}
 	a.Entries = a.Entries[min(end-a.PrevLogEntry, uint64(len(a.Entries))):]
-	a.PrevLogEntry, a.PrevLogTerm = 0, 0
+	a.PrevLogEntry = 0
+	a.PrevLogTerm = 0
 }
 
 // isHeartbeat reports whether an append was sent by the hashicorp/raft heartbeat loop.

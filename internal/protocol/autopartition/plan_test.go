@@ -410,7 +410,8 @@ func TestPlan_Bounded(t *testing.T) {
 	})
 	w.now("2030-01-01T00:00:00Z")
 	s = w.strategy()
-	if steps = s.Plan(w.st, w.row(), w.wall); len(steps.Drop) != maxSteps || !steps.More {
+	steps = s.Plan(w.st, w.row(), w.wall)
+	if len(steps.Drop) != maxSteps || !steps.More {
 		t.Fatalf("plan has %d drops and More = %v, want maxSteps and true", len(steps.Drop), steps.More)
 	}
 }

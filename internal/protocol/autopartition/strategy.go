@@ -116,7 +116,8 @@ func addMonths(at time.Time, n int) (year, month int) {
 	year = total / 12
 	month = total % 12
 	if month < 0 {
-		year, month = year-1, month+12
+		year = year - 1
+		month = month + 12
 	}
 	return year, month + 1
 }

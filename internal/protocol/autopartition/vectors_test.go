@@ -159,17 +159,20 @@ func TestVectors_Values(t *testing.T) {
 		Past             bool `json:"past_at_2024_06_15T12Z"`
 	}](t, "auto_partition_values") {
 		key := r.Unit + "|" + r.Fmt + "|" + r.Value
-		want, past := r.OK, r.Past
+		want := r.OK
+		past := r.Past
 		if stricter[key] != "" && r.OK {
 			met[key] = true
-			want, past = false, false
+			want = false
+			past = false
 		}
 		if isPast, ok := fixed[key]; ok {
 			met[key] = true
 			if r.OK {
 				t.Errorf("row %d: %s is listed as an exception, but Fluss parses it too", i, key)
 			}
-			want, past = true, isPast
+			want = true
+			past = isPast
 		}
 		s := strategyOf(t, r.Unit, r.Fmt, "UTC")
 		if _, err := s.Pattern.Parse(r.Value); (err == nil) != want {

@@ -97,7 +97,8 @@ func offsetZone(name string) (*time.Location, bool) {
 	}
 	m := 0
 	if colon || minutes != "" {
-		if m, ok = number(minutes, 2, 2, 59); !ok {
+		m, ok = number(minutes, 2, 2, 59)
+		if !ok {
 			return nil, false
 		}
 	}

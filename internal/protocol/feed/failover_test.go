@@ -46,13 +46,16 @@ func TestFeed_RestartedServerDoesNotLeadUnsettledBuckets(t *testing.T) {
 	}
 	register(restarted)
 
-	f, resumed, st := New(restarted), newServerState(), tx.Publish()
+	f := New(restarted)
+	resumed := newServerState()
+	st := tx.Publish()
 	resumed.takeSnapshot(t, f.Snapshot(st))
 	var tables, partitions bool
 	for _, a := range resumed.Buckets {
 		stored, _, _ := st.Bucket(a.Bucket)
 		if stored.Leader == restarted {
-			tables, partitions = tables || a.Partition == "", partitions || a.Partition != ""
+			tables = tables || a.Partition == ""
+			partitions = partitions || a.Partition != ""
 		} else if a.State.Leader != stored.Leader {
 			t.Fatalf("%s has leader %d in the feed, want %d", a.Bucket, a.State.Leader, stored.Leader)
 		}
@@ -77,7 +80,9 @@ func TestFeed_RestartedServerDoesNotLeadUnsettledBuckets(t *testing.T) {
 			break
 		}
 		ev := do(next)
-		if next, st = (state.StepFailover{}), tx.Publish(); ev != nil {
+		next = (state.StepFailover{})
+		st = tx.Publish()
+		if ev != nil {
 			step, _ := f.Event(ev, st)
 			resumed.take(t, step)
 		}

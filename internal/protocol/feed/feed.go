@@ -123,7 +123,8 @@ func (f *Feed) Snapshot(st State) iter.Seq2[Step, bool] {
 		}
 		add := func(t *catalog.Table, p *catalog.Partition, placement *catalog.Placement, written catalog.Revision) {
 			first := len(step.Activations)
-			if f.addObject(&step, t, p, nil, placement); written < registered {
+			f.addObject(&step, t, p, nil, placement)
+			if written < registered {
 				f.disown(step.Activations[first:])
 			}
 		}
@@ -133,7 +134,8 @@ func (f *Feed) Snapshot(st State) iter.Seq2[Step, bool] {
 			}
 			add(t, nil, t.Placement, t.Revision)
 			for p := range st.Partitions(t.ID, "") {
-				if add(t, p, p.Placement, p.Revision); !flush() {
+				add(t, p, p.Placement, p.Revision)
+				if !flush() {
 					return
 				}
 			}
@@ -148,7 +150,8 @@ func (f *Feed) Snapshot(st State) iter.Seq2[Step, bool] {
 			st.DroppedTables(), st.DroppedPartitions(0), st.DroppedBuckets(),
 		} {
 			for d := range dropped {
-				if f.addDeletion(&step, d); !flush() {
+				f.addDeletion(&step, d)
+				if !flush() {
 					return
 				}
 			}
@@ -263,7 +266,9 @@ func (f *Feed) hostsHistorical(st State, id catalog.TableID) bool {
 // each new or changed bucket that the server hosts. It adds a removal for each bucket that the
 // server no longer hosts.
 func (f *Feed) addObject(step *Step, t *catalog.Table, p *catalog.Partition, before, after *catalog.Placement) {
-	count, name, ref := t.Buckets, "", catalog.BucketRef{Table: t.ID}
+	count := t.Buckets
+	name := ""
+	ref := catalog.BucketRef{Table: t.ID}
 	if p != nil {
 		c, err := catalog.EffectiveCount(t, p)
 		if err != nil {
@@ -273,7 +278,8 @@ func (f *Feed) addObject(step *Step, t *catalog.Table, p *catalog.Partition, bef
 	}
 	for b := range max(before.Len(), after.Len()) {
 		ref.Bucket = catalog.BucketID(b)
-		old, now := f.at(before, b), f.at(after, b)
+		old := f.at(before, b)
+		now := f.at(after, b)
 		switch {
 		case now == nil && old != nil:
 			step.Removed = append(step.Removed, ref)

@@ -37,7 +37,8 @@ func (k *serverState) take(t *testing.T, s Step) {
 		*k = *newServerState()
 	}
 	for _, e := range s.Epochs {
-		k.Epochs[e.Table], k.Keyless[e.Table] = e.Epoch, e.Keyless
+		k.Epochs[e.Table] = e.Epoch
+		k.Keyless[e.Table] = e.Keyless
 	}
 	for _, p := range s.Past {
 		if k.Past[p.Table] == nil {
@@ -72,7 +73,8 @@ func (k *serverState) take(t *testing.T, s Step) {
 // the server does not host. It also includes a table's past partitions if the server does not host
 // that table's historical partition.
 func (k *serverState) forget() {
-	held, historical := map[catalog.TableID]bool{}, map[catalog.TableID]bool{}
+	held := map[catalog.TableID]bool{}
+	historical := map[catalog.TableID]bool{}
 	for _, a := range k.Buckets {
 		held[a.Bucket.Table] = true
 		historical[a.Bucket.Table] = historical[a.Bucket.Table] || a.Partition == catalog.HistoricalPartition
@@ -217,7 +219,8 @@ func randomCommand(r *rand.Rand, st *state.State) catalog.Command {
 func someBucket(r *rand.Rand, st *state.State) (ref catalog.BucketRef, ok bool) {
 	add := func(t catalog.TableID, p catalog.Opt[catalog.PartitionID], placed *catalog.Placement) {
 		if placed != nil && (!ok || r.IntN(2) == 0) {
-			ref, ok = catalog.BucketRef{Table: t, Partition: p, Bucket: catalog.BucketID(r.IntN(placed.Len()))}, true
+			ref = catalog.BucketRef{Table: t, Partition: p, Bucket: catalog.BucketID(r.IntN(placed.Len()))}
+			ok = true
 		}
 	}
 	for t := range st.Tables("") {
@@ -241,7 +244,8 @@ func TestFeed_Resume(t *testing.T) {
 	do := func(c catalog.Command) {
 		rev := catalog.Revision(len(states) + 1)
 		_, ev := tx.Apply(rev, state.Envelope{Lease: catalog.Millis(rev) * 1000, Wall: 1}, c)
-		events, states = append(events, ev), append(states, tx.Publish())
+		events = append(events, ev)
+		states = append(states, tx.Publish())
 	}
 	for i := range catalog.ServerID(4) {
 		do(catalog.RegisterServer{ID: i, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 5000})

@@ -34,7 +34,8 @@ func TestStep_GuardUpdate_MatchesCatalog(t *testing.T) {
 func randomGuard(t *testing.T, r *rand.Rand, seen map[catalog.Code]int) {
 	const server = 1
 	tx := state.New().Begin()
-	f, g := New(server), guard.New()
+	f := New(server)
+	g := guard.New()
 	var rev catalog.Revision
 	had := map[catalog.BucketRef]int32{} // bucket count for each bucket that the server has ever hosted
 	tell := func(s Step) {
@@ -62,7 +63,8 @@ func randomGuard(t *testing.T, r *rand.Rand, seen map[catalog.Code]int) {
 		}
 		for ref, count := range had {
 			got := g.Check(routing.Request{Bucket: TableBucket(ref), Count: count})
-			if seen[got]++; !isCorrectCode(st, ref, server, got) {
+			seen[got]++
+			if !isCorrectCode(st, ref, server, got) {
 				t.Fatalf("after command %s %+v at revision %d: Check(%+v) = %v, which disagrees with the catalog",
 					c.Kind(), c, rev, ref, got)
 			}

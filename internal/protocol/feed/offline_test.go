@@ -12,7 +12,9 @@ import (
 // and the deletion of those replicas, whether it resumes its feed or starts from a snapshot.
 func TestFeed_ReplicasAssignedWhileOffline(t *testing.T) {
 	const offline = 2
-	tx, f, resumed := state.New().Begin(), New(offline), newServerState()
+	tx := state.New().Begin()
+	f := New(offline)
+	resumed := newServerState()
 	env := state.Envelope{Wall: 1}
 	do := func(c catalog.Command) {
 		t.Helper()
@@ -53,7 +55,8 @@ func TestFeed_ReplicasAssignedWhileOffline(t *testing.T) {
 	if len(step.Activations) != 1 || len(step.Deletions) != 1 || len(resumed.Buckets) != 1 || len(resumed.Deletions) != 1 {
 		t.Fatalf("snapshot = %+v and resumed feed = %+v, want one activation and one deletion in each", step, resumed)
 	}
-	a, d := step.Activations[0], step.Deletions[0]
+	a := step.Activations[0]
+	d := step.Deletions[0]
 	if slices.Contains(a.State.ISR, offline) {
 		t.Fatalf("server %d was added to ISR %v before it caught up", offline, a.State.ISR)
 	}

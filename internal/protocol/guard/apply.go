@@ -59,7 +59,10 @@ func (g *Guard) Apply(u Update) error {
 	for _, b := range u.Removed {
 		if p := g.partitions[guardKey{b.Table, b.Partition}]; p != nil && b.Bucket >= 0 && b.Bucket < p.count {
 			r := &p.buckets[b.Bucket]
-			r.here, r.leading, r.isr, r.removed = false, false, nil, max(u.Revision, 1)
+			r.here = false
+			r.leading = false
+			r.isr = nil
+			r.removed = max(u.Revision, 1)
 		}
 	}
 	for _, p := range u.Past {
@@ -105,7 +108,8 @@ func (s *guardState) activate(a *Activation, rev catalog.Revision, before map[gu
 	if late {
 		return nil
 	}
-	p.path, p.name = cmp.Or(a.Table, p.path), cmp.Or(a.Partition, p.name)
+	p.path = cmp.Or(a.Table, p.path)
+	p.name = cmp.Or(a.Partition, p.name)
 	*b = guardBucket{
 		here: true, leading: a.Leading, activated: true, leaderEpoch: a.LeaderEpoch, bucketEpoch: a.BucketEpoch, isr: a.ISR,
 	}

@@ -37,9 +37,12 @@ func (c *guardCursor) check(s *guardState, r *routing.Request) catalog.Code {
 	if k := (guardKey{r.Bucket.Table, r.Bucket.Partition}); !c.initialized || c.key != k {
 		if !c.initialized || c.key.table != k.table {
 			t, known := s.tables[k.table]
-			c.uncounted, c.keyless = known && t.epoch == 0, t.keyless
+			c.uncounted = known && t.epoch == 0
+			c.keyless = t.keyless
 		}
-		c.key, c.found, c.initialized = k, s.partitions[k], true
+		c.key = k
+		c.found = s.partitions[k]
+		c.initialized = true
 	}
 	p := c.found
 	if p == nil {
@@ -96,7 +99,9 @@ func (s *guardState) rejection(r *routing.Request, c catalog.Code) error {
 			Incarnation: s.incarnation, Revision: s.revision, Bucket: r.Bucket, Sent: r.Count, Epoch: s.tables[id].epoch,
 		}
 		if p := s.partitions[guardKey{id, r.Bucket.Partition}]; p != nil {
-			e.Count, e.Table, e.Partition = p.count, p.path, p.name
+			e.Count = p.count
+			e.Table = p.path
+			e.Partition = p.name
 		}
 		return e
 	case catalog.ErrNotLeaderOrFollower:

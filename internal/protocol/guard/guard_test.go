@@ -44,7 +44,9 @@ func (g testGuard) check(what string, b routing.TableBucket, count int32, want c
 // distinguishes the two cases.
 func TestGuard_DelayedActivation(t *testing.T) {
 	g := newTestGuard(t)
-	b, c, d := bucketOf(7, 0), bucketOf(8, 0), routing.TableBucket{Table: 2, Partition: routing.NoPartition}
+	b := bucketOf(7, 0)
+	c := bucketOf(8, 0)
+	d := routing.TableBucket{Table: 2, Partition: routing.NoPartition}
 	late := slices.Concat(active(b, 2, 3, 4), active(c, 2, 0, 0), active(d, 2, 0, 0))
 	g.Apply(Update{Activations: late})
 	g.check("there", b, 2, catalog.Done)
@@ -173,7 +175,8 @@ func TestGuard_BucketEpoch(t *testing.T) {
 // Updates must arrive in order. A new incarnation requires a snapshot and clears the dropped IDs.
 func TestGuard_StepOrder(t *testing.T) {
 	g := newTestGuard(t)
-	one, two := catalog.Incarnation{Number: 1}, catalog.Incarnation{Number: 2}
+	one := catalog.Incarnation{Number: 1}
+	two := catalog.Incarnation{Number: 2}
 	b := bucketOf(7, 0)
 	g.Apply(Update{Incarnation: one, Revision: 9, Reset: true, Activations: active(b, 2, 0, 0)})
 	g.Apply(Update{
@@ -198,7 +201,8 @@ func TestGuard_StepOrder(t *testing.T) {
 func TestGuard_RejectionsAreConsistent(t *testing.T) {
 	g := newTestGuard(t)
 	a := active(bucketOf(7, 0), 2, 0, 0)
-	a[0].Table, a[0].Partition = "d.t", "p"
+	a[0].Table = "d.t"
+	a[0].Partition = "p"
 	inc := catalog.Incarnation{Number: 4}
 	g.Apply(Update{
 		Incarnation: inc, Revision: 12, Reset: true, Activations: a, Epochs: map[catalog.TableID]catalog.Epoch{1: 3},
@@ -248,10 +252,11 @@ func TestGuard_EpochPerTable(t *testing.T) {
 // against its own table's count.
 func TestGuard_CheckWhole_TablesWithoutPartitions(t *testing.T) {
 	g := newTestGuard(t)
-	one, two := routing.TableBucket{
+	one := routing.TableBucket{
 		Table:     1,
 		Partition: routing.NoPartition,
-	}, routing.TableBucket{
+	}
+	two := routing.TableBucket{
 		Table:     2,
 		Partition: routing.NoPartition,
 		Bucket:    2,
@@ -272,13 +277,15 @@ func TestGuard_CheckWhole_TablesWithoutPartitions(t *testing.T) {
 func TestGuard_CheckWhole(t *testing.T) {
 	g := newTestGuard(t)
 	g.Apply(Update{Activations: slices.Concat(active(bucketOf(7, 0), 2, 0, 0), active(bucketOf(7, 1), 2, 0, 0))})
-	good, stale, absent := routing.Request{
+	good := routing.Request{
 		Bucket: bucketOf(7, 0),
 		Count:  2,
-	}, routing.Request{
+	}
+	stale := routing.Request{
 		Bucket: bucketOf(7, 1),
 		Count:  3,
-	}, routing.Request{
+	}
+	absent := routing.Request{
 		Bucket: bucketOf(9, 0),
 		Count:  2,
 	}

@@ -50,7 +50,8 @@ func TestHistorical_UsesDroppedPartitionCount(t *testing.T) {
 	for _, name := range list {
 		drop(name)
 	}
-	st, l := w.State(), w.Layout()
+	st := w.State()
+	l = w.Layout()
 	tab := l.Table()
 	hist, _ := l.Partition(catalog.HistoricalPartition)
 	g := newTestGuard(t)
@@ -117,7 +118,8 @@ func TestHistorical_CountNotRecorded(t *testing.T) {
 	if n, err := routing.PastCount(tab, "2020", 0); n != 2 || err != nil {
 		t.Errorf("PastCount() at epoch 0 = %d, %v; want 2", n, err)
 	}
-	tab.Epoch, tab.Buckets = 1, 4
+	tab.Epoch = 1
+	tab.Buckets = 4
 	if _, err := routing.PastCount(tab, "2020", 0); !errors.Is(err, routing.ErrPastCount) {
 		t.Errorf("PastCount() after a rescale: error = %v, want ErrPastCount", err)
 	}

@@ -20,7 +20,8 @@ func TestRoute_AfterScaleDown(t *testing.T) {
 	w.Must(catalog.RescaleTable{Table: "d.t", Buckets: 2})
 	w.Create("new")
 	l := w.Layout()
-	g, s := guardOf(l), routing.Scratch{}
+	g := guardOf(l)
+	s := routing.Scratch{}
 	for _, tc := range []struct {
 		partition    string
 		count, other int32

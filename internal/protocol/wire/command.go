@@ -39,9 +39,11 @@ func CommandOf(req Request) (catalog.Command, error) {
 
 // checkSize rejects a request that is too large for a log entry.
 func checkSize(req Request) error {
-	limit, what := api.MaxCommandBytes, "command"
+	limit := api.MaxCommandBytes
+	what := "command"
 	if r, ok := req.(*pb.ImportRequest); ok && importRows(r) > 1 {
-		limit, what = api.MaxImportBytes, "import batch"
+		limit = api.MaxImportBytes
+		what = "import batch"
 	}
 	if n := proto.Size(req); n > limit {
 		return &catalog.Error{

@@ -86,7 +86,8 @@ func eachErr[To, From any](in []From, field string, f func(From) (To, error)) ([
 	out := make([]To, len(in))
 	for i, v := range in {
 		var err error
-		if out[i], err = f(v); err != nil {
+		out[i], err = f(v)
+		if err != nil {
 			return nil, fmt.Errorf("%s[%d]: %w", field, i, err)
 		}
 	}

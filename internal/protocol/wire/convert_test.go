@@ -208,7 +208,8 @@ func TestPlacement_NoLeader(t *testing.T) {
 // Results are unchanged after a round trip.
 func TestResult_RoundTrip(t *testing.T) {
 	checkFilled(t, func(t rapid.TB, r catalog.Result) {
-		if r.Rejection.Code = catalog.ErrTooLarge; r.Changed {
+		r.Rejection.Code = catalog.ErrTooLarge
+		if r.Changed {
 			r.Rejection = catalog.Error{}
 		}
 		if diff := cmp.Diff(r, ResultFromProto(overTheWire(t, ResultToProto(&r))), same); diff != "" {
@@ -223,7 +224,8 @@ func TestEvent_RoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		e := &catalog.Event{Revision: 9, Kind: opcode.DropTable, CommitTime: 7, Actor: "ops"}
 		for range rapid.IntRange(1, 4).Draw(t, "changes") {
-			before, after := filled[catalog.Partition](t), filled[catalog.Partition](t)
+			before := filled[catalog.Partition](t)
+			after := filled[catalog.Partition](t)
 			c := catalog.Change{Before: &before, After: &after}
 			switch rapid.IntRange(0, 2).Draw(t, "type") {
 			case 0:

@@ -79,12 +79,14 @@ func changeTo(c catalog.Change, before bool, tables func(catalog.TableID) *catal
 	}
 	var err error
 	if c.After != nil {
-		if out.After, err = ObjectToProto(c.After, tables); err != nil {
+		out.After, err = ObjectToProto(c.After, tables)
+		if err != nil {
 			return nil, err
 		}
 	}
 	if c.Before != nil && (before || c.After == nil) {
-		if out.Before, err = ObjectToProto(c.Before, tables); err != nil {
+		out.Before, err = ObjectToProto(c.Before, tables)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -111,12 +113,14 @@ func EventFromProto(p *pb.EventBatch) (*catalog.Event, error) {
 
 func changeFrom(p *pb.Change) (c catalog.Change, err error) {
 	if p.GetBefore() != nil {
-		if c.Before, err = ObjectFromProto(p.GetBefore()); err != nil {
+		c.Before, err = ObjectFromProto(p.GetBefore())
+		if err != nil {
 			return catalog.Change{}, err
 		}
 	}
 	if p.GetAfter() != nil {
-		if c.After, err = ObjectFromProto(p.GetAfter()); err != nil {
+		c.After, err = ObjectFromProto(p.GetAfter())
+		if err != nil {
 			return catalog.Change{}, err
 		}
 	}

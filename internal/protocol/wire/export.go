@@ -39,7 +39,8 @@ func ExportRows(st Exported) iter.Seq[*pb.ExportRow] {
 		}
 		var n uint64
 		for row := range dataRows(st) {
-			if n++; !yield(row) {
+			n++
+			if !yield(row) {
 				return
 			}
 		}
@@ -92,7 +93,8 @@ func dataRows(st Exported) iter.Seq[*pb.ExportRow] {
 
 func databaseRow(d *catalog.Database) *pb.ExportRow {
 	p := DatabaseToProto(d)
-	p.CreateRevision, p.ModRevision = 0, 0
+	p.CreateRevision = 0
+	p.ModRevision = 0
 	return &pb.ExportRow{Row: &pb.ExportRow_Database{Database: p}}
 }
 
@@ -100,7 +102,9 @@ func tableRow(t *catalog.Table, finished bool) *pb.ExportRow {
 	unplaced := *t
 	unplaced.Placement = nil
 	p := TableToProto(&unplaced)
-	p.Import, p.CreateRevision, p.ModRevision = nil, 0, 0
+	p.Import = nil
+	p.CreateRevision = 0
+	p.ModRevision = 0
 	for _, e := range p.GetHistory() {
 		e.Revision = 0
 	}

@@ -20,7 +20,8 @@ import (
 // dataRowsOfEachKind returns one or more random rows of each kind. If t is nil, it returns rows in
 // which every field is set.
 func dataRowsOfEachKind(t *rapid.T) []*pb.ExportRow {
-	database, table := filled[catalog.Database](t), filled[catalog.Table](t)
+	database := filled[catalog.Database](t)
+	table := filled[catalog.Table](t)
 	return []*pb.ExportRow{
 		databaseRow(&database), tableRow(&table, true), partitionRow(filled[catalog.ImportPartition](t)),
 		{Row: &pb.ExportRow_KeyValue{KeyValue: importKeyValueToProto(filled[catalog.ImportKeyValue](t))}},

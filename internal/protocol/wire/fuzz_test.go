@@ -63,9 +63,11 @@ func FuzzCommandOf(f *testing.F) {
 
 // Any input is either rejected or decoded to an event that can be encoded as JSON.
 func FuzzEventFromProto(f *testing.F) {
-	table, part := filled[catalog.Table](nil), filled[catalog.Partition](nil)
-	server, plan, dropped := filled[catalog.Server](nil), filled[catalog.Rebalance](nil),
-		filled[catalog.DroppedObject](nil)
+	table := filled[catalog.Table](nil)
+	part := filled[catalog.Partition](nil)
+	server := filled[catalog.Server](nil)
+	plan := filled[catalog.Rebalance](nil)
+	dropped := filled[catalog.DroppedObject](nil)
 	for _, o := range []catalog.Object{&table, &part, &server, &plan, &dropped} {
 		for _, c := range []catalog.Change{{After: o}, {Before: o, After: o}} {
 			m, err := EventToProto(&catalog.Event{Revision: 1, Kind: opcode.DropTable, Changes: []catalog.Change{c}}, true,

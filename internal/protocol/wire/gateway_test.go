@@ -79,7 +79,8 @@ func TestGateway(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	id, big := uint64(0), uint64(1<<63)
+	id := uint64(0)
+	big := uint64(1 << 63)
 	tests := []struct {
 		method, path, body string
 		want               proto.Message

@@ -116,7 +116,8 @@ func (f *filler) fill(v reflect.Value) {
 
 func (f *filler) fields(v reflect.Value) {
 	if set := v.FieldByName("Set"); v.NumField() == 2 && set.IsValid() && set.Kind() == reflect.Bool {
-		if set.SetBool(f.flag()); set.Bool() {
+		set.SetBool(f.flag())
+		if set.Bool() {
 			f.fill(v.FieldByName("V"))
 		}
 		return

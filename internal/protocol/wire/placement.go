@@ -88,7 +88,8 @@ func RebalanceToProto(out *pb.RebalanceResponse, s Placements) *pb.RebalanceResp
 	if r == nil {
 		return out
 	}
-	out.Rebalance, out.Problems = rebalanceTo(r), each(r.Moves, s.MoveProblem)
+	out.Rebalance = rebalanceTo(r)
+	out.Problems = each(r.Moves, s.MoveProblem)
 	if r.Status == catalog.RebalanceRunning {
 		out.Phases = each(r.Moves, func(m catalog.Move) pb.MovePhase {
 			return pb.MovePhase(s.Phase(m)) + pb.MovePhase_MOVE_PHASE_WAITING

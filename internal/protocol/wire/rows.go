@@ -164,7 +164,8 @@ var bucketHealths = [...]pb.BucketHealth{
 // BucketToProto converts a bucket of state s to its message. The bucket belongs to partition p, or
 // to table t if p is nil. Replicas must already be assigned to the bucket.
 func BucketToProto(s Placements, t *catalog.Table, p *catalog.Partition, bucket int) *pb.Bucket {
-	out, placement := &pb.Bucket{Table: t.Path, TableId: uint64(t.ID), Bucket: int32(bucket)}, t.Placement
+	out := &pb.Bucket{Table: t.Path, TableId: uint64(t.ID), Bucket: int32(bucket)}
+	placement := t.Placement
 	ref := catalog.BucketRef{Table: t.ID, Bucket: catalog.BucketID(bucket)}
 	if p != nil {
 		out.Partition, out.PartitionId, placement, ref.Partition = p.Name, new(uint64(p.ID)), p.Placement, catalog.Some(p.ID)

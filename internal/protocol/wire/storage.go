@@ -53,7 +53,8 @@ func StoredOffsetsToProto(r *catalog.RemoteStorage) *pb.LakeOffsets {
 	out := &pb.LakeOffsets{PartitionId: optTo[uint64](r.Partition), Buckets: make([]*pb.BucketOffset, len(r.Offsets))}
 	rows := make([]pb.BucketOffset, len(r.Offsets))
 	for i, o := range r.Offsets {
-		rows[i].Bucket, rows[i].LogOffset = int32(i), int64(o)
+		rows[i].Bucket = int32(i)
+		rows[i].LogOffset = int64(o)
 		out.Buckets[i] = &rows[i]
 	}
 	return out
@@ -65,7 +66,8 @@ func StoredOffsetsToProto(r *catalog.RemoteStorage) *pb.LakeOffsets {
 func SnapshotsToProto(p *catalog.Partition, count int32, stored *catalog.RemoteStorage) *pb.PartitionSnapshots {
 	out := &pb.PartitionSnapshots{Buckets: make([]*pb.BucketSnapshots, count)}
 	if p != nil {
-		out.PartitionId, out.Partition = (*uint64)(&p.ID), p.Name
+		out.PartitionId = (*uint64)(&p.ID)
+		out.Partition = p.Name
 	}
 	for i := range out.Buckets {
 		out.Buckets[i] = &pb.BucketSnapshots{}

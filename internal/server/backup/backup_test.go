@@ -150,7 +150,8 @@ func TestScheduler_FailoverAndRetention(t *testing.T) {
 				},
 			}
 			one, stop := context.WithCancel(ctx)
-			keepers, stops = append(keepers, k), append(stops, stop)
+			keepers = append(keepers, k)
+			stops = append(stops, stop)
 			go k.Run(one)
 		}
 		time.Sleep(5*time.Hour + time.Minute)
@@ -324,7 +325,8 @@ func TestScheduler_ReportsHungStore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &Scheduler{Repository: New(hung{}), Interval: time.Hour}
 		go s.Run(t.Context())
-		if time.Sleep(2 * time.Minute); s.Failure() == nil {
+		time.Sleep(2 * time.Minute)
+		if s.Failure() == nil {
 			t.Error("Failure() = nil, but the store has not responded for two minutes")
 		}
 	})

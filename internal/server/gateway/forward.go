@@ -198,7 +198,8 @@ func (p *listPage) RecvMsg(into any) error {
 	if p.done {
 		return io.EOF
 	}
-	p.done, p.joined = true, true
+	p.done = true
+	p.joined = true
 	if err := p.chargedStream.RecvMsg(page); err != nil {
 		return err
 	}

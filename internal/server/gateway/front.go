@@ -124,7 +124,8 @@ func (f *Front) Mounted(insecure bool) http.Handler {
 			r.TLS = nil
 		}
 		if !strings.HasPrefix(r.URL.Path, "/") { // the stripped prefix ended with a slash
-			if r.URL.Path = "/" + r.URL.Path; r.URL.RawPath != "" {
+			r.URL.Path = "/" + r.URL.Path
+			if r.URL.RawPath != "" {
 				r.URL.RawPath = "/" + r.URL.RawPath
 			}
 		}
@@ -294,7 +295,8 @@ func (c idleTimeoutConn) Write(p []byte) (int, error) {
 			return done, err
 		}
 		n, err := c.Conn.Write(p[done:min(len(p), done+writeChunkBytes)])
-		if done += n; err != nil || done == len(p) {
+		done += n
+		if err != nil || done == len(p) {
 			return done, err
 		}
 	}

@@ -330,7 +330,8 @@ func fieldNames(m protoreflect.MessageDescriptor, nested bool) string {
 	names := make([]string, m.Fields().Len())
 	for i := range names {
 		f := m.Fields().Get(i)
-		switch names[i] = f.TextName(); {
+		names[i] = f.TextName()
+		switch {
 		case f.Kind() == protoreflect.BytesKind:
 			names[i] += " (base64)"
 		case nested && f.Message() != nil && !f.IsMap() && f.Name() != "client" &&
@@ -361,7 +362,8 @@ func quoteRows(r io.Reader) ([]byte, error) {
 	for i, row := range rows {
 		texts[i] = string(row)
 	}
-	if fields["rows"], err = json.Marshal(texts); err != nil {
+	fields["rows"], err = json.Marshal(texts)
+	if err != nil {
 		return nil, err
 	}
 	return json.Marshal(fields)
@@ -407,7 +409,8 @@ func routingError(
 // ready also fails while the node is waiting to become a voter. An orchestrator would otherwise count on it, and
 // stop another voter.
 func (g *gateway) ready(ctx context.Context) (peers bool, err error) {
-	if peers, err = g.handlers.Ready(ctx); err == nil && g.cfg.AwaitsVote != nil && g.cfg.AwaitsVote() {
+	peers, err = g.handlers.Ready(ctx)
+	if err == nil && g.cfg.AwaitsVote != nil && g.cfg.AwaitsVote() {
 		return false, errors.New("the node is not a voter yet")
 	}
 	return peers, err

@@ -82,7 +82,10 @@ func newWeb(t *testing.T, hosts ...string) (web, *testserver.Node) {
 	}))(t)
 	reg := prometheus.NewRegistry()
 	s := testserver.ServeNode(t, "n1", n, func(c *testserver.Config) {
-		c.Front, c.Registerer, c.HTTP.Gatherer, c.HTTP.HTTPHosts = front, reg, reg, hosts
+		c.Front = front
+		c.Registerer = reg
+		c.HTTP.Gatherer = reg
+		c.HTTP.HTTPHosts = hosts
 	})
 	s.Await(10*time.Second, "ready", func() error { return s.Srv.Ready(t.Context()) })
 	return w, s
@@ -345,7 +348,8 @@ func TestHTTP_Streams(t *testing.T) {
 // An HTTP stream stays open until the client closes it.
 func TestHTTP_WatchStaysOpen(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s, network := testserver.NewNode(t, nil), memnet.New()
+		s := testserver.NewNode(t, nil)
+		network := memnet.New()
 		l := testkit.Must(network.Host("n1").Listen("n1:7501"))(t)
 		go func() { _ = s.Srv.Front.Serve(l) }() //nolint:errcheck // returns when the server closes
 		c := testkit.Must(network.Host("client").Dial(t.Context(), "n1:7501"))(t)
@@ -389,7 +393,8 @@ func TestHTTP_Route(t *testing.T) {
 		{``, `rows is empty`},
 	} {
 		_, text, _ := w.do("POST", "/v1/tables/shop.t:route", tt.body)
-		if text = strings.ReplaceAll(squeeze(text), "}, {", "},{"); !strings.Contains(text, tt.want) {
+		text = strings.ReplaceAll(squeeze(text), "}, {", "},{")
+		if !strings.Contains(text, tt.want) {
 			t.Errorf("request %s returned %s, want it to contain %s", tt.body, text, tt.want)
 		}
 	}

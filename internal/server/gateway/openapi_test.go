@@ -147,7 +147,8 @@ func TestOpenAPI_EveryOperation(t *testing.T) {
 				continue
 			}
 			w := serveHTTP(s, httpRequest(t, rpc, r.Base))
-			if calls++; w.Code == http.StatusOK {
+			calls++
+			if w.Code == http.StatusOK {
 				successes++
 			} else if w.Code >= http.StatusInternalServerError && rpc.Name() != "TransferLeadership" { // there is one node
 				t.Errorf("%s returned %d: %s", name, w.Code, w.Body)

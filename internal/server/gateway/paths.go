@@ -26,7 +26,8 @@ type apiPath struct {
 // first. Otherwise, a template that ends in a parameter would match the verb as part of that
 // parameter.
 var apiPaths = sync.OnceValue(func() (paths []*apiPath) {
-	segments, segment := regexp.MustCompile(`\{[^}]*=\*\*\}`), regexp.MustCompile(`\{[^}]*\}`)
+	segments := regexp.MustCompile(`\{[^}]*=\*\*\}`)
+	segment := regexp.MustCompile(`\{[^}]*\}`)
 	byTemplate := map[string]*apiPath{}
 	for file := range func(yield func(protoreflect.FileDescriptor) bool) {
 		protoregistry.GlobalFiles.RangeFilesByPackage("stave.v1", yield)
@@ -41,7 +42,8 @@ var apiPaths = sync.OnceValue(func() (paths []*apiPath) {
 				if byTemplate[template] == nil {
 					pattern := segment.ReplaceAllString(segments.ReplaceAllString(template, ".*"), "[^/]+")
 					p := &apiPath{template, regexp.MustCompile("(?s)^" + pattern + "$"), map[string]protoreflect.MethodDescriptor{}}
-					byTemplate[template], paths = p, append(paths, p)
+					byTemplate[template] = p
+					paths = append(paths, p)
 				}
 				byTemplate[template].methods[method] = rpcs.Get(j)
 			}

@@ -19,7 +19,8 @@ import (
 // heartbeats.
 func TestHTTP_WatchBehindProxy(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s, network := testserver.NewNode(t, nil), memnet.New()
+		s := testserver.NewNode(t, nil)
+		network := memnet.New()
 		l := testkit.Must(network.Host("n1").Listen("n1:7501"))(t)
 		go func() { _ = s.Srv.Front.Serve(l) }() //nolint:errcheck // returns when the server closes
 		c := testkit.Must(network.Host("proxy").Dial(t.Context(), "n1:7501"))(t)

@@ -83,7 +83,8 @@ func (s *Server) admit(
 	known := err == nil
 	if anonymous != nil && (!known || c.Method == healthpb.Health_Check_FullMethodName) {
 		c.anonymous = true
-		if c.memory, err = anonymous.Reserve(admission.Principal{}, size, priority, nil); err == nil || !known {
+		c.memory, err = anonymous.Reserve(admission.Principal{}, size, priority, nil)
+		if err == nil || !known {
 			return c.overloaded(err)
 		}
 		c.anonymous = false

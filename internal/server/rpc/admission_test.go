@@ -116,7 +116,8 @@ func (h *hostile) trickle(method string, n int) {
 	h.call(method, 1_000_000, nil)
 	padding := make([]byte, 255)
 	for i := range n {
-		if h.check(h.framer.WriteDataPadded(h.next-2, false, []byte{0}, padding)); i%500 == 0 {
+		h.check(h.framer.WriteDataPadded(h.next-2, false, []byte{0}, padding))
+		if i%500 == 0 {
 			synctest.Wait() // gRPC would compact frames that the handler has not read yet
 		}
 	}
@@ -163,7 +164,8 @@ func TestAdmission_LimitsMemory(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := testserver.NewNode(t, smallBudget)
 				s.Fill(3)
-				h, before := newHostile(s), liveMemory()
+				h := newHostile(s)
+				before := liveMemory()
 				for range tt.calls {
 					tt.attack(h)
 					synctest.Wait()
@@ -290,7 +292,8 @@ func TestAdmission_UnauthenticatedCallsDoNotLockOthersOut(t *testing.T) {
 func TestAdmission_InterleavedLargeMessages(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, smallBudget)
-		h, start := newHostile(s), time.Now()
+		h := newHostile(s)
+		start := time.Now()
 		for range 5 {
 			h.call(pb.Cluster_Commands_FullMethodName, 3_500_000, make([]byte, 100_000))
 		}
@@ -321,7 +324,8 @@ func TestAdmission_SharedStreamSurvives(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, smallBudget)
 		s.Fill(1)
-		commands, reads := testkit.Must(s.Cluster.Commands(t.Context()))(t), testkit.Must(s.Cluster.Reads(t.Context()))(t)
+		commands := testkit.Must(s.Cluster.Commands(t.Context()))(t)
+		reads := testkit.Must(s.Cluster.Reads(t.Context()))(t)
 		send := func(want string, list ...*pb.SequencedCommand) {
 			t.Helper()
 			if err := commands.Send(&pb.CommandsRequest{Commands: list}); err != nil {
@@ -396,7 +400,8 @@ func TestAdmission_LargeResponseOfHTTPList(t *testing.T) {
 			w := httptest.NewRecorder()
 			s.Srv.Front.Mounted(true).ServeHTTP(w,
 				httptest.NewRequestWithContext(t.Context(), "GET", "http://127.0.0.1/v1/kv", nil))
-			if code = w.Code; code != http.StatusOK && code != http.StatusTooManyRequests {
+			code = w.Code
+			if code != http.StatusOK && code != http.StatusTooManyRequests {
 				t.Fatalf("the list returned %d %s, want BUSY", code, w.Body)
 			}
 		}
@@ -407,7 +412,8 @@ func TestAdmission_LargeResponseOfHTTPList(t *testing.T) {
 func TestAdmission_StreamsReleaseMemory(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
-		commands, reads := testkit.Must(s.Cluster.Commands(t.Context()))(t), testkit.Must(s.Cluster.Reads(t.Context()))(t)
+		commands := testkit.Must(s.Cluster.Commands(t.Context()))(t)
+		reads := testkit.Must(s.Cluster.Reads(t.Context()))(t)
 		for _, before := range []bool{false, true} {
 			w := testkit.Must(s.Watch.Watch(t.Context(), &pb.WatchRequest{BeforeValues: before, Snapshot: true}))(t)
 			go func() {

@@ -100,7 +100,8 @@ type waitTracker struct {
 func (w *waitTracker) poll() time.Duration {
 	now := w.count.Load()
 	if now != w.seen || now%2 == 0 {
-		w.seen, w.polls = now, 0
+		w.seen = now
+		w.polls = 0
 	} else {
 		w.polls++
 	}
@@ -136,11 +137,13 @@ func (l *calls) all() []*Call {
 func (s *Server) tap(ctx context.Context, info *tap.Info) (context.Context, error) {
 	from, conn := s.callerOf(ctx, info.Header)
 	c := s.newCall(from, info.FullMethodName)
-	c.conn, c.in.complete = conn, make(chan struct{})
+	c.conn = conn
+	c.in.complete = make(chan struct{})
 	if s.hosted[c.Method] {
 		return s.tapHosted(ctx, c)
 	}
-	size, priority := int64(streamBytes), admission.Normal
+	size := int64(streamBytes)
+	priority := admission.Normal
 	switch {
 	case c.unary():
 		size = callBytes
@@ -168,7 +171,8 @@ func (s *Server) tapHosted(ctx context.Context, c *Call) (context.Context, error
 	if err != nil {
 		return ctx, s.handlers.StatusError(err)
 	}
-	if s.hostedCalls.Add(1); s.draining.Load() {
+	s.hostedCalls.Add(1)
+	if s.draining.Load() {
 		s.hostedCalls.Add(-1)
 		return ctx, s.handlers.StatusError(server.ClosingError())
 	}
@@ -220,7 +224,8 @@ func (s *Server) pollCalls() {
 	calls := s.calls.all()
 	s.limitPinned(calls)
 	for _, c := range calls {
-		received, sent := c.receives.poll(), c.sends.poll()
+		received := c.receives.poll()
+		sent := c.sends.poll()
 		if err := s.handlers.CheckStillAuthorized(&c.Call); err != nil {
 			c.Abort(err)
 		} else if err := c.checkStalled(sent); err != nil && c.Abort(err) {

@@ -101,7 +101,8 @@ func TestOutgoing_SlowReader(t *testing.T) {
 		s := testserver.NewNode(t, nil)
 		from := s.Put("k")
 		s.Fill(20)
-		streams, got := unreadStreams(t, s.DialFixed(), from), map[string]int{}
+		streams := unreadStreams(t, s.DialFixed(), from)
+		got := map[string]int{}
 		if _, err := streams["watch"](); err != nil { // skip the small hello message
 			t.Fatal(err)
 		}
@@ -109,7 +110,8 @@ func TestOutgoing_SlowReader(t *testing.T) {
 			time.Sleep(rpc.StallTimeout * 2 / 3)
 			for name, next := range streams {
 				n, err := next()
-				if got[name] += n; err != nil {
+				got[name] += n
+				if err != nil {
 					t.Fatalf("stream %s failed after %d keys: %v", name, got[name], err)
 				}
 				if got[name] >= 20 {
@@ -143,7 +145,8 @@ func TestOutgoing_HTTP(t *testing.T) {
 			defer res.Body.Close() //nolint:errcheck // the connection is in memory
 			for n := 0; ; time.Sleep(pause) {
 				k, err := io.CopyN(io.Discard, res.Body, 200_000)
-				if n += int(k); errors.Is(err, io.EOF) { // any other error means that the response was truncated
+				n += int(k)
+				if errors.Is(err, io.EOF) { // any other error means that the response was truncated
 					return n, nil
 				} else if err != nil {
 					return n, err

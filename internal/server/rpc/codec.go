@@ -90,7 +90,8 @@ func measure(m protoreflect.MessageDescriptor, b []byte) (f footprint) {
 }
 
 func (f *footprint) add(m *shape, b []byte, depth int) {
-	if f.depth = max(f.depth, depth); depth > messageDepth {
+	f.depth = max(f.depth, depth)
+	if depth > messageDepth {
 		return
 	}
 	for len(b) > 0 {
@@ -99,7 +100,8 @@ func (f *footprint) add(m *shape, b []byte, depth int) {
 			f.malformed = true
 			return
 		}
-		if b = b[len(whole):]; int(number) >= len(m.fields) {
+		b = b[len(whole):]
+		if int(number) >= len(m.fields) {
 			continue
 		}
 		field := &m.fields[number]
@@ -238,7 +240,8 @@ func (c *Call) decodeBatch(ctx context.Context, b []byte, into *server.Batch) er
 			return server.Reject(catalog.ErrInvalidArgument, "invalid %s: malformed field at byte %d",
 				m.Descriptor().Name(), len(b)-len(rest))
 		}
-		if rest = rest[len(whole):]; number == field.Number() {
+		rest = rest[len(whole):]
+		if number == field.Number() {
 			n++
 		}
 	}
@@ -270,12 +273,14 @@ func (c *Call) decodeBatch(ctx context.Context, b []byte, into *server.Batch) er
 	into.Failed = map[int]error{}
 	for list := m.Mutable(field).List(); len(b) > 0; {
 		number, _, whole, value := firstField(b)
-		if b = b[len(whole):]; number != field.Number() {
+		b = b[len(whole):]
+		if number != field.Number() {
 			continue
 		}
 		item := list.AppendMutable().Message().Interface()
 		charged, err := c.decode(value, item, admission.High)
-		if into.Charged += charged; err != nil {
+		into.Charged += charged
+		if err != nil {
 			into.Failed[list.Len()-1] = err
 			_ = unmarshal(numericFields(value), item) //nolint:errcheck // the item has already failed
 		}
@@ -290,7 +295,8 @@ func numericFields(b []byte) (out []byte) {
 		if whole == nil {
 			break
 		}
-		if b = b[len(whole):]; kind == protowire.VarintType {
+		b = b[len(whole):]
+		if kind == protowire.VarintType {
 			out = append(out, whole...)
 		}
 	}

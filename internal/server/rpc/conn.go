@@ -151,7 +151,8 @@ func (m *meteredConn) inspect() error {
 		m.ended.finish()
 		m.ended = nil
 	}
-	if m.frames++; m.frames > turnFrames && m.socket != nil {
+	m.frames++
+	if m.frames > turnFrames && m.socket != nil {
 		runtime.Gosched()
 		if m.socket.Admitted() {
 			m.frames = 0
@@ -169,7 +170,8 @@ func (m *meteredConn) inspect() error {
 	case h.kind == http2.FrameRSTStream:
 		m.closeStream(h.stream)
 	case h.kind == http2.FrameData && h.length <= maxFrameBytes:
-		if b, err = m.in.Peek(frameHeaderBytes + h.length); err != nil {
+		b, err = m.in.Peek(frameHeaderBytes + h.length)
+		if err != nil {
 			return err
 		}
 		if c := m.call(h.stream); c != nil && !c.accept(h, b[frameHeaderBytes:]) {
@@ -199,13 +201,17 @@ func (m *meteredConn) Write(p []byte) (int, error) {
 	for p = p[:n]; len(p) > 0; {
 		if m.unwritten > 0 {
 			skip := min(m.unwritten, len(p))
-			m.unwritten, p = m.unwritten-skip, p[skip:]
+			m.unwritten = m.unwritten - skip
+			p = p[skip:]
 			continue
 		}
 		copied := copy(m.writing[m.have:], p)
-		if m.have, p = m.have+copied, p[copied:]; m.have == frameHeaderBytes {
+		m.have = m.have + copied
+		p = p[copied:]
+		if m.have == frameHeaderBytes {
 			h := parseFrameHeader(m.writing[:])
-			m.have, m.unwritten = 0, h.length
+			m.have = 0
+			m.unwritten = h.length
 			m.wrote(h)
 		}
 	}
@@ -326,11 +332,14 @@ func (c *Call) admitMessages(data []byte) error {
 	for in := &c.in; len(data) > 0; {
 		if in.missing > 0 {
 			skip := min(in.missing, int64(len(data)))
-			in.missing, data = in.missing-skip, data[skip:]
+			in.missing = in.missing - skip
+			data = data[skip:]
 			continue
 		}
 		copied := copy(in.prefix[in.have:], data)
-		if in.have, data = in.have+copied, data[copied:]; in.have < prefixBytes {
+		in.have = in.have + copied
+		data = data[copied:]
+		if in.have < prefixBytes {
 			break
 		}
 		size := int64(binary.BigEndian.Uint32(in.prefix[1:]))
@@ -338,7 +347,8 @@ func (c *Call) admitMessages(data []byte) error {
 			return err
 		}
 		in.charged.Add(messageCost(size))
-		in.have, in.missing = 0, size
+		in.have = 0
+		in.missing = size
 	}
 	return nil
 }
@@ -404,10 +414,12 @@ func (o *outbound) add(size int) {
 func (o *outbound) written(n int64) int64 {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if n = min(n, o.bytes); n == 0 {
+	n = min(n, o.bytes)
+	if n == 0 {
 		return 0
 	}
 	part := o.charged * n / o.bytes
-	o.bytes, o.charged = o.bytes-n, o.charged-part
+	o.bytes = o.bytes - n
+	o.charged = o.charged - part
 	return part
 }

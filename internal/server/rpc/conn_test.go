@@ -28,9 +28,11 @@ func TestConn_DiscardsFramesOfRejectedCalls(t *testing.T) {
 		read := testkit.Must(proto.Marshal(&pb.ReadsRequest{
 			Reads: []*pb.Read{{Read: &pb.Read_Get{Get: &pb.GetRequest{Key: "k"}}}},
 		}))(t)
-		h, filler := newHostile(s), bytes.Repeat([]byte{0xff}, rpc.MaxFrameBytes)
+		h := newHostile(s)
+		filler := bytes.Repeat([]byte{0xff}, rpc.MaxFrameBytes)
 		synctest.Wait()
-		before, credit := liveMemory(), h.credit.Load()
+		before := liveMemory()
+		credit := h.credit.Load()
 		for range calls {
 			h.call(pb.Cluster_Reads_FullMethodName, len(read), append(read, 0)) // the next prefix has started
 			synctest.Wait()
@@ -77,18 +79,21 @@ func TestConn_ChargesForBufferedFrames(t *testing.T) {
 				if tt.padding > 0 {
 					padding = make([]byte, tt.padding)
 				}
-				h, budget := newHostile(s), s.Srv.API.Limits().Memory
+				h := newHostile(s)
+				budget := s.Srv.API.Limits().Memory
 				// A unary handler reads nothing until the client has finished sending.
 				h.call(pb.KV_Put_FullMethodName, 1, nil)
 				h.check(h.framer.WriteData(1, false, []byte{0}))
 				synctest.Wait()
-				before, used := liveMemory(), budget.Used()
+				before := liveMemory()
+				used := budget.Used()
 				for i := range tt.frames {
 					h.check(h.framer.WriteDataPadded(1, false, data[i*tt.frameBytes:][:tt.frameBytes], padding))
 				}
 				synctest.Wait()
 				// Go's allocator rounds sizes up by as much as a fifth.
-				grown, charged := liveMemory()-before, budget.Used()-used
+				grown := liveMemory() - before
+				charged := budget.Used() - used
 				if grown > charged*5/4 || charged < int64(tt.frames*tt.frameBytes) {
 					t.Errorf("memory grew by %d bytes, but the call was charged %d", grown, charged)
 				}

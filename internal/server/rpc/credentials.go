@@ -52,7 +52,8 @@ func newCaller(t *tls.ConnectionState, authorization, remote string) server.Call
 		c.Token = []byte{}
 		if scheme, text, ok := strings.Cut(authorization, " "); ok && strings.EqualFold(scheme, "Bearer") {
 			if name, hash, err := api.ParseToken(text); err == nil {
-				c.Name, c.Token = name, hash
+				c.Name = name
+				c.Token = hash
 			}
 		}
 	case t != nil:

@@ -50,7 +50,8 @@ func (s *Server) SetMaxConnections(n int64) {
 
 func (s *Server) Respond(memory *admission.Reservation, req, res any) (any, error) {
 	c := s.newCall(server.Caller{}, "")
-	c.memory, c.started = memory, wire.Mutates(req)
+	c.memory = memory
+	c.started = wire.Mutates(req)
 	return c.respond(req, res)
 }
 

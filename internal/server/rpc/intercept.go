@@ -102,14 +102,16 @@ func (s *Server) unary(
 	defer c.stopScan()
 	defer func() {
 		if p := recover(); p != nil {
-			res, err = nil, s.handlers.Panicked(info.FullMethod, p)
+			res = nil
+			err = s.handlers.Panicked(info.FullMethod, p)
 		}
 		s.handlers.Audit(&c.Call, req, err)
 		err = server.WriteStatus(req, s.handlers.StatusError(err))
 		s.metrics.observe(info.FullMethod, err, time.Since(start))
 	}()
 	c.started = wire.Mutates(req)
-	if res, err = s.handlers.Unary(ctx, req, handler); err != nil {
+	res, err = s.handlers.Unary(ctx, req, handler)
+	if err != nil {
 		return nil, err
 	}
 	return c.respond(req, res)
@@ -224,7 +226,8 @@ func (p *authorizedStream) send(m any) error {
 	p.c.sends.count.Add(1)
 	defer p.c.sends.count.Add(1)
 	f, err := p.charge(m)
-	if p.c.stopScan(); err != nil {
+	p.c.stopScan()
+	if err != nil {
 		return err
 	}
 	p.c.started = true

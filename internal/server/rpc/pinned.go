@@ -38,18 +38,22 @@ func (s *Server) limitPinned(calls []*Call) {
 	limit := s.node.State().Quota()
 	for _, c := range calls {
 		if p := c.pinned.Load(); p != nil {
-			holders, limit = append(holders, holder{c, *p}), max(limit, p.size)
+			holders = append(holders, holder{c, *p})
+			limit = max(limit, p.size)
 		}
 	}
 	slices.SortFunc(holders, func(a, b holder) int { return cmp.Compare(a.replaced, b.replaced) })
 	for {
 		// To avoid double counting, charge each state only for the rows that were replaced before
 		// the next pinned state was read.
-		kept, total, next := map[string]int64{}, int64(0), s.node.ReplacedBytes()
+		kept := map[string]int64{}
+		total := int64(0)
+		next := s.node.ReplacedBytes()
 		for _, h := range slices.Backward(holders) {
 			n := min(h.size, next-h.replaced)
 			kept[h.Account()] += n
-			total, next = total+n, h.replaced
+			total = total + n
+			next = h.replaced
 		}
 		if total <= limit {
 			return

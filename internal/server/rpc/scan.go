@@ -43,7 +43,8 @@ func (c *Call) startScan(ctx context.Context) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	c.scanning, c.work = true, 0
+	c.scanning = true
+	c.work = 0
 	if len(slots) == cap(slots) {
 		// Scans that wake each other stay in the scheduler's local queues, which take precedence over
 		// the global queue, where goroutines woken by the network wait. Move behind those.
@@ -62,7 +63,8 @@ func (c *Call) stopScan() {
 
 // Pace implements server.Meter. A turn is the time for which a call holds a slot.
 func (c *Call) Pace(ctx context.Context, work int) error {
-	if c.work += work; c.work < server.FreeWork || c.scanning && c.work < server.TurnWork {
+	c.work += work
+	if c.work < server.FreeWork || c.scanning && c.work < server.TurnWork {
 		return nil
 	}
 	return c.startScan(ctx)

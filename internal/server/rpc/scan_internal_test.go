@@ -11,7 +11,8 @@ import (
 func TestScan_TakesTurns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &Server{scans: scanSlots{reads: make(chan struct{}, 1)}}
-		long, short := &Call{server: s}, &Call{server: s}
+		long := &Call{server: s}
+		short := &Call{server: s}
 		if err := long.Pace(t.Context(), server.FreeWork); err != nil {
 			t.Fatal(err)
 		}

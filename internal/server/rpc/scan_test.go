@@ -29,7 +29,8 @@ func wantSlot(t *testing.T, slots chan struct{}, calls map[string]func() error) 
 			done <- name
 		}()
 	}
-	if synctest.Wait(); len(done) > 0 {
+	synctest.Wait()
+	if len(done) > 0 {
 		name := <-done
 		t.Errorf("%s completed without a slot", name)
 		done <- name
@@ -120,7 +121,8 @@ func TestScan_ReleasesSlot(t *testing.T) {
 		s := testserver.NewNode(t, nil)
 		s.OrdersTable(1)
 		s.Fill(10)
-		unread, none := s.DialFixed(), &pb.WatchFilter{KeyPrefix: "none"}
+		unread := s.DialFixed()
+		none := &pb.WatchFilter{KeyPrefix: "none"}
 		testkit.Must(pb.NewKVClient(unread).List(s.Ctx(), &pb.ListRequest{}))(t)
 		testkit.Must(pb.NewWatchClient(unread).Watch(s.Ctx(), &pb.WatchRequest{Snapshot: true}))(t)
 		testkit.Must(testkit.Must(s.Watch.Watch(s.Ctx(), &pb.WatchRequest{Snapshot: true, Filter: none}))(t).Recv())(t)
@@ -131,7 +133,8 @@ func TestScan_ReleasesSlot(t *testing.T) {
 			t.Fatal(err)
 		}
 		testkit.Must(reads.Recv())(t)
-		if synctest.Wait(); s.Srv.API.Scans() > 0 {
+		synctest.Wait()
+		if s.Srv.API.Scans() > 0 {
 			t.Errorf("%d slots are held, want none", s.Srv.API.Scans())
 		}
 	})

@@ -81,7 +81,8 @@ func New(cfg Config) (*Server, error) {
 	s.metrics = newMetrics(s.budgets.memory)
 	inner := cfg.Config
 	inner.Registerer, inner.Conditions = s.metrics.all, s.conditions(cfg.Conditions)
-	if s.handlers, err = server.New(inner); err != nil {
+	s.handlers, err = server.New(inner)
+	if err != nil {
 		return nil, err
 	}
 	s.grpc = grpc.NewServer(s.options(cfg.TracerProvider)...)

@@ -224,7 +224,8 @@ func (m *watchMux) flush() (err error) {
 		return nil
 	}
 	queue := m.queue
-	m.queue, m.sending = nil, true
+	m.queue = nil
+	m.sending = true
 	m.mu.Unlock()
 	return m.send(queue)
 }
@@ -244,7 +245,8 @@ func (m *watchMux) send(outputs []watchOutput) (err error) {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.sending = false; err != nil {
+	m.sending = false
+	if err != nil {
 		m.stopped = true // a later output would follow a gap
 		m.call.Abort(err)
 	} else if len(m.queue) > 0 {
@@ -257,7 +259,8 @@ func (m *watchMux) send(outputs []watchOutput) (err error) {
 func (m *watchMux) stop() {
 	m.mu.Lock()
 	queue := m.queue
-	m.queue, m.stopped = nil, true
+	m.queue = nil
+	m.stopped = true
 	m.mu.Unlock()
 	for _, o := range queue {
 		o.done(o.body.Size())
@@ -277,15 +280,20 @@ func coalesce(outputs []watchOutput) (message server.Frame, n int) {
 	var head [maxHeadBytes]byte
 	copied := 0
 	for total := 0; n < len(outputs) && total < coalescedBytes; n++ {
-		size, headSize := outputs[n].body.Size(), len(outputs[n].appendHead(head[:0]))
-		if total, copied = total+headSize+size, copied+headSize; size <= smallResponse {
+		size := outputs[n].body.Size()
+		headSize := len(outputs[n].appendHead(head[:0]))
+		total = total + headSize + size
+		copied = copied + headSize
+		if size <= smallResponse {
 			copied += size
 		}
 	}
 	buf := make([]byte, 0, copied)
 	for _, o := range outputs[:n] {
-		if buf = o.appendHead(buf); o.body.Size() > smallResponse {
-			message, buf = append(append(message, mem.SliceBuffer(buf)), o.body...), buf[len(buf):]
+		buf = o.appendHead(buf)
+		if o.body.Size() > smallResponse {
+			message = append(append(message, mem.SliceBuffer(buf)), o.body...)
+			buf = buf[len(buf):]
 			continue
 		}
 		for _, piece := range o.body {
@@ -347,7 +355,8 @@ func (w *muxedWatch) RecvMsg(into any) error {
 // credit and its previous response has left the queue. The second condition limits the server's
 // memory if a client grants credit but does not read the stream.
 func (w *muxedWatch) SendMsg(message any) error {
-	m, body := w.m, message.(server.Frame)
+	m := w.m
+	body := message.(server.Frame)
 	for {
 		m.mu.Lock()
 		switch {
@@ -355,7 +364,8 @@ func (w *muxedWatch) SendMsg(message any) error {
 			m.mu.Unlock()
 			return context.Canceled
 		case w.credit > 0 && !w.queued:
-			w.credit, w.queued = w.credit-int64(body.Size()), true
+			w.credit = w.credit - int64(body.Size())
+			w.queued = true
 			o := watchOutput{id: w.id, body: body, exhausted: w.credit <= 0, done: w.onSent}
 			// If there is nothing to coalesce, send directly to avoid the handoff to the sending
 			// goroutine. Canceling the watch cannot interrupt a direct send, so a watch that pins a

@@ -17,7 +17,8 @@ func TestCoalesce(t *testing.T) {
 	var outputs []watchOutput
 	var want, got []*pb.WatchOutput
 	for i, size := range []int{1, 200, smallResponse, smallResponse + 1, 5, coalescedBytes, 7, 3 * coalescedBytes, 9} {
-		body, id := bytes.Repeat([]byte{byte(i)}, size), uint64(math.MaxUint64)>>(7*i)
+		body := bytes.Repeat([]byte{byte(i)}, size)
+		id := uint64(math.MaxUint64) >> (7 * i)
 		outputs = append(outputs, watchOutput{
 			id: id, body: server.Frame{mem.SliceBuffer(body[:size/2]), mem.SliceBuffer(body[size/2:])}, exhausted: i%2 == 0,
 		})
@@ -30,7 +31,9 @@ func TestCoalesce(t *testing.T) {
 		if err := proto.Unmarshal(mem.BufferSlice(message).Materialize(), r); err != nil {
 			t.Fatal(err)
 		}
-		got, counts, outputs = append(got, r.GetOutputs()...), append(counts, n), outputs[n:]
+		got = append(got, r.GetOutputs()...)
+		counts = append(counts, n)
+		outputs = outputs[n:]
 	}
 	if !slices.EqualFunc(got, want, func(a, b *pb.WatchOutput) bool { return proto.Equal(a, b) }) {
 		t.Error("the decoded outputs differ from the queued outputs")

@@ -63,7 +63,8 @@ func (c *muxClient) next(id uint64) *pb.WatchOutput {
 func (c *muxClient) event(id uint64) *pb.EventBatch {
 	c.t.Helper()
 	for {
-		o, r := c.next(id), &pb.WatchResponse{}
+		o := c.next(id)
+		r := &pb.WatchResponse{}
 		if err := proto.Unmarshal(o.GetResponse(), r); err != nil || o.GetClosed() {
 			c.t.Fatalf("watch %d: got output %v and error %v, want a response", id, o, err)
 		}
@@ -217,7 +218,8 @@ func TestWatches_ShareMessages(t *testing.T) {
 func TestWatches_AuthorizeIndividually(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewTLSCluster(t, 1)
-		ann, bob := s.At(s.Nodes[0], "ann"), s.At(s.Nodes[0], "bob")
+		ann := s.At(s.Nodes[0], "ann")
+		bob := s.At(s.Nodes[0], "bob")
 		s.OK(ann.Grant("ann operator"), ann.Grant("bob reader shop"), ann.Grant("bob reader lake"))
 		c := newMuxClient(s.Ctx(), t, bob.Watch)
 		for id, database := range []string{"shop", "lake", "", "secret"} {
@@ -247,7 +249,8 @@ func TestWatches_Limits(t *testing.T) {
 		t.Run(want, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				s := testserver.NewNode(t, func(c *testserver.Config) {
-					if smallBudget(c); want == rate {
+					smallBudget(c)
+					if want == rate {
 						c.MaxRequests = 10
 					}
 				})

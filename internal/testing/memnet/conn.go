@@ -73,8 +73,11 @@ func (q *queue) take(p []byte) int {
 			want = want[:b]
 		}
 		k := copy(want, q.segs[0].data)
-		p, total, q.size = p[k:], total+k, q.size-k
-		if q.segs[0].data = q.segs[0].data[k:]; len(q.segs[0].data) == 0 {
+		p = p[k:]
+		total = total + k
+		q.size = q.size - k
+		q.segs[0].data = q.segs[0].data[k:]
+		if len(q.segs[0].data) == 0 {
 			q.segs = q.segs[1:]
 		}
 		if q.link.budget >= 0 {
@@ -156,7 +159,8 @@ func (c *conn) Write(p []byte) (int, error) {
 			}
 			q.segs = append(q.segs, segment{at: q.arrival(k), data: append([]byte(nil), p[:k]...)})
 			q.size += k
-			p, total = p[k:], total+k
+			p = p[k:]
+			total = total + k
 			q.ready.Broadcast()
 		}
 		if len(p) == 0 {
@@ -198,7 +202,10 @@ func (c *conn) LocalAddr() net.Addr  { return c.localAddr }
 func (c *conn) RemoteAddr() net.Addr { return c.remoteAddr }
 
 func (c *conn) SetDeadline(t time.Time) error {
-	return c.setDeadlines(func() { c.readUntil, c.writeUntil = t, t })
+	return c.setDeadlines(func() {
+		c.readUntil = t
+		c.writeUntil = t
+	})
 }
 
 func (c *conn) SetReadDeadline(t time.Time) error {

@@ -100,7 +100,8 @@ func (n *Network) CutBoth(a, b string) {
 func (n *Network) Heal(a, b string) {
 	n.change(func() {
 		for _, l := range []*link{n.link(a, b), n.link(b, a)} {
-			l.cut, l.budget = false, -1
+			l.cut = false
+			l.budget = -1
 		}
 	})
 }
@@ -109,7 +110,8 @@ func (n *Network) Heal(a, b string) {
 func (n *Network) HealAll() {
 	n.change(func() {
 		for _, l := range n.links {
-			l.cut, l.budget = false, -1
+			l.cut = false
+			l.budget = -1
 		}
 	})
 }
@@ -133,7 +135,8 @@ func (n *Network) Throttle(from, to string, bitsPerSecond int64) {
 func (n *Network) Loss(from, to string, probability float64, seed uint64) {
 	n.change(func() {
 		l := n.link(from, to)
-		l.loss, l.rand = probability, rand.New(rand.NewPCG(seed, 0))
+		l.loss = probability
+		l.rand = rand.New(rand.NewPCG(seed, 0))
 	})
 }
 
@@ -142,7 +145,8 @@ func (n *Network) Loss(from, to string, probability float64, seed uint64) {
 func (n *Network) DropAfter(from, to string, bytes int64) {
 	n.change(func() {
 		l := n.link(from, to)
-		l.budget, l.cut = bytes, bytes <= 0
+		l.budget = bytes
+		l.cut = bytes <= 0
 	})
 }
 
@@ -237,7 +241,8 @@ func (h *Host) Listen(addr string) (net.Listener, error) {
 		return nil, &net.OpError{Op: "listen", Net: "mem", Addr: Addr(addr), Err: syscall.EADDRINUSE}
 	}
 	l := &listener{n: n, host: h.name, addr: addr, ready: sync.NewCond(&n.mu)}
-	n.listeners[addr], n.hosts[addr] = l, h.name
+	n.listeners[addr] = l
+	n.hosts[addr] = h.name
 	delete(n.crashed, h.name)
 	return l, nil
 }
@@ -303,7 +308,8 @@ func (n *Network) sleep(ctx context.Context, d time.Duration) {
 // connect creates both ends of a connection and adds the server's end to the listener's backlog.
 // The caller must hold mu.
 func (n *Network) connect(from string, l *listener) *conn {
-	forward, back := newQueue(n, n.link(from, l.host)), newQueue(n, n.link(l.host, from))
+	forward := newQueue(n, n.link(from, l.host))
+	back := newQueue(n, n.link(l.host, from))
 	n.nextPort++
 	port := Addr(fmt.Sprintf("%s:%d", from, n.nextPort))
 	c := &conn{n: n, local: from, remote: l.host, localAddr: port, remoteAddr: Addr(l.addr), in: back, out: forward}

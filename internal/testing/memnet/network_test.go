@@ -155,7 +155,8 @@ func TestNetwork_Reset(t *testing.T) {
 func TestHost_Dial(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := New()
-		a, b := n.Host("a"), n.Host("b")
+		a := n.Host("a")
+		b := n.Host("b")
 		if _, err := a.Dial(t.Context(), "b:1"); !errors.Is(err, syscall.ECONNREFUSED) {
 			t.Errorf("Dial without a listener = %v, want ECONNREFUSED", err)
 		}

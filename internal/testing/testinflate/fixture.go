@@ -138,7 +138,8 @@ func Commands(s *state.State) []catalog.Command {
 	}
 	imported := func(i uint64) catalog.ImportTable {
 		t := *long
-		t.ID, t.Path = catalog.TableID(1<<20+i), fmt.Sprint("db.imported", i)
+		t.ID = catalog.TableID(1<<20 + i)
+		t.Path = fmt.Sprint("db.imported", i)
 		return catalog.ImportTable{Table: t}
 	}
 	partition := func(i uint64) catalog.ImportPartition {

@@ -256,10 +256,13 @@ func mapKey(f protoreflect.FieldDescriptor, i int) protoreflect.MapKey {
 // padMap pads the value stored under the map's smallest key. It reuses an existing key, because no
 // other key may be valid.
 func padMap(m protoreflect.Message, f protoreflect.FieldDescriptor, length, room int) int {
-	entries, key, found := m.Mutable(f).Map(), mapKey(f, 0), false
+	entries := m.Mutable(f).Map()
+	key := mapKey(f, 0)
+	found := false
 	for k := range entries.Range {
 		if !found || k.String() < key.String() {
-			key, found = k, true
+			key = k
+			found = true
 		}
 	}
 	length = min(length, room)
@@ -268,7 +271,8 @@ func padMap(m protoreflect.Message, f protoreflect.FieldDescriptor, length, room
 }
 
 func growMap(m protoreflect.Message, f protoreflect.FieldDescriptor, count, room int) int {
-	entries, probe := m.Mutable(f).Map(), m.New()
+	entries := m.Mutable(f).Map()
+	probe := m.New()
 	value := mapValue(entries, "v")
 	probe.Mutable(f).Map().Set(mapKey(f, room), value) // measure with the longest possible key
 	for i := range room / proto.Size(probe.Interface()) {

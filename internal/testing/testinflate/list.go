@@ -25,7 +25,8 @@ func repeat(list protoreflect.List, f protoreflect.FieldDescriptor, v protorefle
 }
 
 func growList(m protoreflect.Message, f protoreflect.FieldDescriptor, count, room int) int {
-	list, a := m.Mutable(f).List(), first(m, f)
+	list := m.Mutable(f).List()
+	a := first(m, f)
 	var b protoreflect.Value
 	if list.Len() > 1 {
 		b = list.Get(1)
@@ -33,7 +34,8 @@ func growList(m protoreflect.Message, f protoreflect.FieldDescriptor, count, roo
 	next := series(f, a, b)
 	for list.Len() < count {
 		v := next(list.Len())
-		if room -= elementSize(f, v); room < 0 {
+		room -= elementSize(f, v)
+		if room < 0 {
 			break
 		}
 		list.Append(v)
@@ -43,7 +45,8 @@ func growList(m protoreflect.Message, f protoreflect.FieldDescriptor, count, roo
 
 // elementSize returns the encoded size of a list element, or slightly more.
 func elementSize(f protoreflect.FieldDescriptor, v protoreflect.Value) int {
-	tag, n := protowire.SizeTag(f.Number()), 10
+	tag := protowire.SizeTag(f.Number())
+	n := 10
 	switch f.Kind() {
 	case protoreflect.MessageKind:
 		n = protowire.SizeBytes(proto.Size(v.Message().Interface()))

@@ -18,7 +18,8 @@ func Of(st *state.State, path string) (*routing.Layout, error) {
 	if !ok {
 		return nil, &catalog.Error{Code: catalog.ErrTableNotExist, Message: "table " + path + " does not exist"}
 	}
-	partitions, servers := slices.Collect(st.Partitions(t.ID, "")), slices.Collect(st.Servers())
+	partitions := slices.Collect(st.Partitions(t.ID, ""))
+	servers := slices.Collect(st.Servers())
 	return routing.NewCompleteLayout(st.Incarnation(), st.Revision(), t, partitions, servers)
 }
 

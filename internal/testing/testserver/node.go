@@ -150,8 +150,11 @@ func ServeNode(t *testing.T, id string, n *raftnode.Node, tune func(*Config)) *N
 	if err != nil {
 		t.Fatalf("create client: %v", err)
 	}
-	s.Catalog, s.Placement, s.KV = pb.NewCatalogClient(s.Conn), pb.NewPlacementClient(s.Conn), pb.NewKVClient(s.Conn)
-	s.Watch, s.Cluster = pb.NewWatchClient(s.Conn), pb.NewClusterClient(s.Conn)
+	s.Catalog = pb.NewCatalogClient(s.Conn)
+	s.Placement = pb.NewPlacementClient(s.Conn)
+	s.KV = pb.NewKVClient(s.Conn)
+	s.Watch = pb.NewWatchClient(s.Conn)
+	s.Cluster = pb.NewClusterClient(s.Conn)
 	t.Cleanup(s.Close)
 	return s
 }
@@ -216,7 +219,8 @@ func (s *Node) Await(d time.Duration, what string, f func() error) {
 func LeaderOf(t *testing.T, nodes []*Node) (leader *Node, followers []*Node) {
 	t.Helper()
 	nodes[0].Await(30*time.Second, "leader", func() error {
-		leader, followers = nil, nil
+		leader = nil
+		followers = nil
 		for _, n := range nodes {
 			if n.Node.Status().Role == "leader" {
 				leader = n

@@ -11,7 +11,8 @@ import (
 // Command wraps a write request in a Command without copying it. It panics if a Command cannot hold
 // the request.
 func Command(req proto.Message) *pb.Command {
-	out, m := &pb.Command{}, req.ProtoReflect()
+	out := &pb.Command{}
+	m := req.ProtoReflect()
 	fields := out.ProtoReflect().Descriptor().Fields()
 	for i := range fields.Len() {
 		if field := fields.Get(i); field.Message() == m.Descriptor() {

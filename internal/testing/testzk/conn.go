@@ -82,14 +82,16 @@ func Connect(conn net.Conn, s Session) (*Conn, error) {
 	if s.Password == nil {
 		s.Password = make([]byte, 16)
 	}
-	in, timeoutMs := bufio.NewReader(conn), int32(s.Timeout.Milliseconds())
+	in := bufio.NewReader(conn)
+	timeoutMs := int32(s.Timeout.Milliseconds())
 	_, err := conn.Write(Encode(Encode(int32(0), int64(0), timeoutMs, s.ID, s.Password, false)))
 	var response []byte
 	if err == nil {
 		response, err = c.readFrame(in, s.Timeout)
 	}
 	if err == nil {
-		if Decode(response, new(int32), &timeoutMs, &s.ID, &s.Password); timeoutMs == 0 {
+		Decode(response, new(int32), &timeoutMs, &s.ID, &s.Password)
+		if timeoutMs == 0 {
 			err = ErrExpired
 		}
 	}
@@ -130,7 +132,8 @@ func (c *Conn) readFrames(in io.Reader) error {
 			return err
 		}
 		var f Frame
-		if f.Body = Decode(data, &f.Xid, &f.Zxid, &f.Code); f.Xid == xidPing {
+		f.Body = Decode(data, &f.Xid, &f.Zxid, &f.Code)
+		if f.Xid == xidPing {
 			continue
 		}
 		select {

@@ -94,7 +94,8 @@ func Encode(values ...any) (out []byte) {
 			}
 		default:
 			var err error
-			if out, err = binary.Append(out, binary.BigEndian, v); err != nil {
+			out, err = binary.Append(out, binary.BigEndian, v)
+			if err != nil {
 				panic(fmt.Sprintf("cannot encode a %T", v))
 			}
 		}
@@ -113,7 +114,9 @@ func Decode(data []byte, pointers ...any) []byte {
 			data = Decode(data, &b)
 			*p = string(b)
 		case *[]byte:
-			if data, *p = Decode(data, &n), nil; n >= 0 {
+			data = Decode(data, &n)
+			*p = nil
+			if n >= 0 {
 				*p, data = data[:n:n], data[n:]
 			}
 		case *[]string:

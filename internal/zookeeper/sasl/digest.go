@@ -142,7 +142,8 @@ func directives(message []byte) (map[string]string, error) {
 		if _, ok := out[name]; ok {
 			return nil, fmt.Errorf("the response has two values for %.64q", name)
 		}
-		out[name], rest = quotedPair.ReplaceAllString(m[2], "$1")+m[3], rest[len(m[0]):]
+		out[name] = quotedPair.ReplaceAllString(m[2], "$1") + m[3]
+		rest = rest[len(m[0]):]
 	}
 	return out, nil
 }

@@ -51,7 +51,8 @@ func options(text, wantSection string, key func(name string) (string, bool)) (ma
 			for p.err == nil && p.token != ";" {
 				name := p.value(`an option or ";"`)
 				p.expect("=")
-				line, value := p.line(), p.value("a value")
+				line := p.line()
+				value := p.value("a value")
 				name, ok := key(name)
 				if !ok || section != wantSection {
 					continue
@@ -89,7 +90,8 @@ type parser struct {
 
 func (p *parser) advance() {
 	m := jaasToken.FindStringSubmatch(p.text[p.end:])
-	p.token, p.end = m[1], p.end+len(m[0])
+	p.token = m[1]
+	p.end = p.end + len(m[0])
 }
 
 func (p *parser) line() int { return 1 + strings.Count(p.text[:p.end], "\n") }

@@ -163,15 +163,19 @@ func listServer(name string) (_ *server, err error) {
 	dataDir, logDir := name, name
 	if info, err := os.Stat(name); err == nil && !info.IsDir() {
 		zxid, _ := zxidInName(info.Name(), "snapshot")
-		s.backup, s.snapshots = true, []file{{name, zxid, info}}
+		s.backup = true
+		s.snapshots = []file{{name, zxid, info}}
 		return s, nil
 	} else if before, after, ok := strings.Cut(name, ","); ok && err != nil {
-		dataDir, logDir = before, after
+		dataDir = before
+		logDir = after
 	}
-	if s.snapshots, err = listFiles(dataDir, "snapshot"); err != nil {
+	s.snapshots, err = listFiles(dataDir, "snapshot")
+	if err != nil {
 		return nil, err
 	}
-	if s.logs, err = listFiles(logDir, "log"); err != nil {
+	s.logs, err = listFiles(logDir, "log")
+	if err != nil {
 		return nil, err
 	}
 	if len(s.snapshots) == 0 {
@@ -196,7 +200,8 @@ func listFiles(dir, prefix string) ([]file, error) {
 	for _, entry := range entries {
 		if zxid, ok := zxidInName(entry.Name(), prefix); ok {
 			f := file{path: filepath.Join(dir, entry.Name()), zxid: zxid}
-			if f.info, err = os.Stat(f.path); err != nil {
+			f.info, err = os.Stat(f.path)
+			if err != nil {
 				return nil, err
 			}
 			files = append(files, f)
@@ -220,7 +225,8 @@ func zxidInName(name, prefix string) (znode.Zxid, bool) {
 func (s *server) readPosition() error {
 	for _, log := range slices.Backward(s.logs) {
 		if _, err := readLog(log.path, func(x *Txn) error {
-			s.samples, s.logged = append(s.samples[:min(len(s.samples), 1)], x), max(s.logged, x.Zxid)
+			s.samples = append(s.samples[:min(len(s.samples), 1)], x)
+			s.logged = max(s.logged, x.Zxid)
 			return nil
 		}); err != nil {
 			return err
@@ -243,7 +249,8 @@ func (s *server) readPosition() error {
 	if err != nil {
 		return fmt.Errorf("read %s: %w", path, err)
 	}
-	s.epoch, s.replicated = max(s.epoch, epoch), true
+	s.epoch = max(s.epoch, epoch)
+	s.replicated = true
 	return nil
 }
 
@@ -326,7 +333,8 @@ func (l *Loaded) build(s *server) error {
 	var mismatch error // the first one since the last match
 	transient := 0
 	verify := func(path string, digest uint64) {
-		if l.DigestVerified = t.MatchesDigest(digest); l.DigestVerified && mismatch != nil {
+		l.DigestVerified = t.MatchesDigest(digest)
+		if l.DigestVerified && mismatch != nil {
 			mismatch = nil
 			transient++
 		} else if !l.DigestVerified && mismatch == nil && t.Zxid >= snap.end {
@@ -384,7 +392,8 @@ func (l *Loaded) checkBackup(snap *snapshot) error {
 		l.warn("%s has no digest; it can be inconsistent if it was taken during writes", l.Snapshot)
 		return nil
 	}
-	if l.DigestVerified = l.Tree.MatchesDigest(snap.digest); !l.DigestVerified {
+	l.DigestVerified = l.Tree.MatchesDigest(snap.digest)
+	if !l.DigestVerified {
 		return fmt.Errorf("digest mismatch at zxid %#x: %s has %#x, but the tree has %#x; a snapshot that was taken "+
 			"during writes needs its logs", int64(snap.digestZxid), l.Snapshot, snap.digest, l.Tree.Digest())
 	}

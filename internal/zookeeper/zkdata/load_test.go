@@ -132,7 +132,8 @@ func TestLoad_ReadsZooKeepersFiles(t *testing.T) {
 			wantSameTree(t, must(Load([]string{first})).Tree, NewTree())
 
 			backup := must(Load([]string{filepath.Join(files{"backup": snapshotOf(tree)}.write(t), "backup")}))
-			if wantSameTree(t, backup.Tree, tree); backup.Tree.Zxid != tree.Zxid || !backup.DigestVerified {
+			wantSameTree(t, backup.Tree, tree)
+			if backup.Tree.Zxid != tree.Zxid || !backup.DigestVerified {
 				t.Errorf("Load(backup) = %+v at zxid %d, want a verified tree at %d", backup, backup.Tree.Zxid, tree.Zxid)
 			}
 		})
@@ -218,7 +219,8 @@ func TestDecodeLog_AcceptsEveryTornWriteAndNoFlippedBit(t *testing.T) {
 	complete, next := 0, 16
 	for i := 16; i < end; i++ {
 		if i == next+recordHeaderBytes+len(txns[complete])+1 {
-			complete, next = complete+1, i
+			complete = complete + 1
+			next = i
 		}
 		if n, err := count(append(log[:i:i], make([]byte, len(log)-i)...)); err != nil || n != complete {
 			t.Fatalf("a write that stopped at offset %d: %d transactions, %v; want %d", i, n, err, complete)
@@ -279,7 +281,8 @@ func TestLoad_ChoosesLikeAnElection(t *testing.T) {
 		f := readFiles("3.9")
 		f.editLog("log.7", func(x [][]byte) [][]byte { return x[:transactions] })
 		f["currentEpoch"] = []byte(epoch)
-		snapshots, logs := files{}, files{}
+		snapshots := files{}
+		logs := files{}
 		for name, content := range f {
 			if strings.HasPrefix(name, "log.") {
 				logs["version-2/"+name] = content
@@ -289,7 +292,9 @@ func TestLoad_ChoosesLikeAnElection(t *testing.T) {
 		}
 		return snapshots.write(t) + "," + logs.write(t)
 	}
-	short, long, later := server("1", 2), server("1", 8), server("2", 3)
+	short := server("1", 2)
+	long := server("1", 8)
+	later := server("2", 3)
 	killed := server("1", 7)
 	dataDir, _, _ := strings.Cut(killed, ",")
 	must(0, os.WriteFile(filepath.Join(dataDir, "version-2", "snapshot.e"), nil, 0o644))
@@ -338,7 +343,8 @@ func TestServer_NoticesWrites(t *testing.T) {
 		},
 	} {
 		s := must(listServer(readFiles("3.9").write(t)))
-		if must(0, write(s.name)); !s.changed() {
+		must(0, write(s.name))
+		if !s.changed() {
 			t.Errorf("%s is not noticed", name)
 		}
 	}

@@ -27,7 +27,8 @@ func readLog(path string, visit func(*Txn) error) (warning string, err error) {
 		return "", err
 	}
 	defer f.Close() //nolint:errcheck // the file is read-only
-	if warning, err = decodeLog(f, visit); err != nil {
+	warning, err = decodeLog(f, visit)
+	if err != nil {
 		return "", fmt.Errorf("read log %s: %w", path, err)
 	}
 	if warning != "" {
@@ -42,12 +43,15 @@ func decodeLog(file io.ReadSeeker, visit func(*Txn) error) (warning string, err 
 		return "is empty, as if the server was killed while creating it", nil
 	}
 	d := &decoder{r: r}
-	if d.header(logMagic); d.err != nil {
+	d.header(logMagic)
+	if d.err != nil {
 		return "", d.err
 	}
 	for {
 		start := d.offset
-		sum, b, end := d.int64(), d.buffer(), d.fill(d.scratch[:1])[0]
+		sum := d.int64()
+		b := d.buffer()
+		end := d.fill(d.scratch[:1])[0]
 		if d.err != nil || len(b) == 0 || end != recordEnd || sum != int64(adler32.Checksum(b)) {
 			if _, err := file.Seek(start, io.SeekStart); err != nil {
 				return "", err
@@ -92,7 +96,8 @@ func checkTail(tail []byte) (warning string, err error) {
 	case len(tail) < recordHeaderBytes:
 		return "", errTruncatedLog
 	}
-	sum, length := binary.BigEndian.Uint64(tail), int64(binary.BigEndian.Uint32(tail[8:]))
+	sum := binary.BigEndian.Uint64(tail)
+	length := int64(binary.BigEndian.Uint32(tail[8:]))
 	last := recordHeaderBytes + length // the position of recordEnd
 	if sum>>32 != 0 || int64(len(written)) > last {
 		return "", errors.New("the record is damaged: its checksum, length or last byte is wrong")

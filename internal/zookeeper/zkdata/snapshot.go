@@ -62,7 +62,8 @@ func decodeBody(d *decoder) (t *Tree, highest znode.Zxid) {
 		d.checkPath(path)
 		n := &Node{Data: d.buffer()}
 		var known bool
-		if n.ACL, known = acls[d.int64()]; !known {
+		n.ACL, known = acls[d.int64()]
+		if !known {
 			n.ACL = missingACL
 		}
 		n.Czxid, n.Mzxid, n.CreateTime, n.UpdateTime = d.zxid(), d.zxid(), d.int64(), d.int64()
@@ -116,7 +117,9 @@ func decodeSnapshotFile(file io.Reader) (*snapshot, error) {
 	}
 	if len(rest) > 0 && (len(rest) != 8+sealBytes || !bytes.HasSuffix(rest, encoder{}.string("/"))) {
 		if zxid, version, digest := d.zxid(), d.int32(), d.int64(); version == digestVersion {
-			s.digestZxid, s.digest, s.end = zxid, uint64(digest), max(s.end, zxid)
+			s.digestZxid = zxid
+			s.digest = uint64(digest)
+			s.end = max(s.end, zxid)
 		}
 		seal()
 	}
@@ -199,7 +202,8 @@ func WriteSnapshot(w io.Writer, t *Tree) error {
 	if err := t.Check(); err != nil {
 		return fmt.Errorf("write snapshot: %w", err)
 	}
-	buffered, sum := bufio.NewWriterSize(w, 1<<16), adler32.New()
+	buffered := bufio.NewWriterSize(w, 1<<16)
+	sum := adler32.New()
 	var e encoder
 	write := func(b encoder) {
 		_, _ = buffered.Write(b) // Flush reports the error
@@ -213,11 +217,13 @@ func WriteSnapshot(w io.Writer, t *Tree) error {
 		write(e.int64(id).int32(t.sessions[id]))
 	}
 	paths := slices.Sorted(maps.Keys(t.nodes)) // a parent sorts before its children
-	keys, keyOf := make([]int64, len(paths)), map[string]int64{}
+	keys := make([]int64, len(paths))
+	keyOf := map[string]int64{}
 	var table encoder
 	for i, path := range paths {
 		e = e[:0].acl(t.nodes[path].ACL)
-		if keys[i] = keyOf[string(e)]; keys[i] == 0 {
+		keys[i] = keyOf[string(e)]
+		if keys[i] == 0 {
 			keys[i] = int64(len(keyOf) + 1)
 			keyOf[string(e)] = keys[i]
 			table = append(table.int64(keys[i]), e...)

@@ -118,17 +118,22 @@ func (t *Tree) Put(path string, n *Node) {
 	var oldOwner, newOwner int64
 	if old := t.nodes[path]; old != nil {
 		utf, ascii := digests(path, old)
-		t.digest, t.asciiDigest, oldOwner = t.digest-utf, t.asciiDigest-ascii, old.Owner
+		t.digest = t.digest - utf
+		t.asciiDigest = t.asciiDigest - ascii
+		oldOwner = old.Owner
 	}
 	if n != nil {
 		utf, ascii := digests(path, n)
-		t.digest, t.asciiDigest, newOwner = t.digest+utf, t.asciiDigest+ascii, n.Owner
+		t.digest = t.digest + utf
+		t.asciiDigest = t.asciiDigest + ascii
+		newOwner = n.Owner
 		t.nodes[path] = n
 	} else {
 		delete(t.nodes, path)
 	}
 	if oldOwner != newOwner {
-		if delete(t.owned[oldOwner], path); len(t.owned[oldOwner]) == 0 {
+		delete(t.owned[oldOwner], path)
+		if len(t.owned[oldOwner]) == 0 {
 			delete(t.owned, oldOwner)
 		}
 		if newOwner != 0 && newOwner != containerOwner {

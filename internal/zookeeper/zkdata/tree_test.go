@@ -31,7 +31,8 @@ func childrenOf(nodes map[string]*Node, parent string) (children []string) {
 func TestApply_RepairsEveryFuzzySnapshot(t *testing.T) {
 	for seed := range uint64(300) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			r, live := rand.New(rand.NewPCG(seed, 0)), NewTree()
+			r := rand.New(rand.NewPCG(seed, 0))
+			live := NewTree()
 			var log []*Txn
 			write := func(count int) {
 				for range count {
@@ -39,18 +40,22 @@ func TestApply_RepairsEveryFuzzySnapshot(t *testing.T) {
 					for range 1 + r.IntN(3) {
 						c.path += fmt.Sprint("/", r.IntN(2))
 					}
-					n, parent := live.Node(c.path), live.Node(path.Dir(c.path))
+					n := live.Node(c.path)
+					parent := live.Node(path.Dir(c.path))
 					switch {
 					case parent == nil:
 						continue
 					case n == nil:
-						c.kind, c.version = TxnCreate, parent.Sequence+1
+						c.kind = TxnCreate
+						c.version = parent.Sequence + 1
 					case childrenOf(live.nodes, c.path) == nil:
 						c.kind = TxnDelete
 					case r.IntN(2) == 0:
-						c.kind, c.version = TxnSetData, n.Version+1
+						c.kind = TxnSetData
+						c.version = n.Version + 1
 					default:
-						c.kind, c.version = TxnSetACL, n.ACLVersion+1
+						c.kind = TxnSetACL
+						c.version = n.ACLVersion + 1
 					}
 					log = append(log, &Txn{Zxid: live.Zxid + 1, Time: r.Int64(), Type: c.kind, changes: []change{c}})
 					live.Apply(log[len(log)-1])
@@ -61,7 +66,8 @@ func TestApply_RepairsEveryFuzzySnapshot(t *testing.T) {
 			fuzzy := emptyTree()
 			var visit func(string)
 			visit = func(p string) {
-				if write(r.IntN(30)); live.Node(p) != nil {
+				write(r.IntN(30))
+				if live.Node(p) != nil {
 					fuzzy.Put(p, live.Node(p))
 					for _, child := range childrenOf(live.nodes, p) {
 						visit(child)
@@ -79,15 +85,19 @@ func TestApply_RepairsEveryFuzzySnapshot(t *testing.T) {
 
 func TestApply_ReportsEveryChange(t *testing.T) {
 	for _, name := range recorded {
-		tree, f := NewTree(), readFiles(name)
-		nodes, sessions := maps.Collect(tree.Nodes()), map[int64]int32{}
+		tree := NewTree()
+		f := readFiles(name)
+		nodes := maps.Collect(tree.Nodes())
+		sessions := map[int64]int32{}
 		tree.OnZnode = func(p string) {
-			if nodes[p] = tree.Node(p); nodes[p] == nil {
+			nodes[p] = tree.Node(p)
+			if nodes[p] == nil {
 				delete(nodes, p)
 			}
 		}
 		tree.OnSession = func(id int64) {
-			if sessions[id], _ = tree.Session(id); sessions[id] == 0 {
+			sessions[id], _ = tree.Session(id)
+			if sessions[id] == 0 {
 				delete(sessions, id)
 			}
 		}
@@ -127,7 +137,8 @@ func TestDecodeTxn_TellsAPathListFromADigest(t *testing.T) {
 }
 
 func TestMode_PrefersAKnownSession(t *testing.T) {
-	tree, n := NewTree(), &Node{Owner: znode.StoredOwner(0, false, 5)}
+	tree := NewTree()
+	n := &Node{Owner: znode.StoredOwner(0, false, 5)}
 	if session, _, ttl := tree.Mode(n); session != 0 || ttl != 5 {
 		t.Errorf("Mode() has session %#x and TTL %d, want a TTL of 5", session, ttl)
 	}
@@ -177,7 +188,8 @@ func TestDecoders_DoNotTrustLengths(t *testing.T) {
 			t.Errorf("%x was accepted", b)
 		}
 	}
-	if runtime.ReadMemStats(&after); after.TotalAlloc-before.TotalAlloc > 4<<20 {
+	runtime.ReadMemStats(&after)
+	if after.TotalAlloc-before.TotalAlloc > 4<<20 {
 		t.Errorf("decoding allocated %d bytes, want at most 4 MiB", after.TotalAlloc-before.TotalAlloc)
 	}
 }
@@ -197,7 +209,8 @@ func FuzzDecodeTxn(f *testing.F) {
 		if err != nil {
 			return
 		}
-		tree, rebuilt := emptyTree(), emptyTree()
+		tree := emptyTree()
+		rebuilt := emptyTree()
 		for p, n := range start.Nodes() {
 			tree.Put(p, n)
 		}

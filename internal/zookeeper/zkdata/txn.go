@@ -83,10 +83,13 @@ func DecodeTxn(b []byte) (*Txn, error) {
 	case TxnMulti:
 		failed := false
 		d.each(func() {
-			kind, part := d.int32(), decoderOf(d.buffer())
+			kind := d.int32()
+			part := decoderOf(d.buffer())
 			// After a failure, the type of a part does not have to match its bytes.
-			if failed = failed || kind == TxnError; !failed {
-				if x.decodeOperation(part, kind); part.err != nil {
+			failed = failed || kind == TxnError
+			if !failed {
+				x.decodeOperation(part, kind)
+				if part.err != nil {
 					d.fail("operation of type %d: %v", kind, part.err)
 				}
 			}
@@ -95,13 +98,16 @@ func DecodeTxn(b []byte) (*Txn, error) {
 			x.changes = nil
 		}
 	default:
-		if x.decodeOperation(d, x.Type); len(x.changes) == 1 {
-			x.Path, x.Data = x.changes[0].path, x.changes[0].data
+		x.decodeOperation(d, x.Type)
+		if len(x.changes) == 1 {
+			x.Path = x.changes[0].path
+			x.Data = x.changes[0].data
 		}
 	}
 	if r.Len() > 0 {
 		if version, digest := d.int32(), d.int64(); version == digestVersion {
-			x.Digest, x.HasDigest = uint64(digest), true
+			x.Digest = uint64(digest)
+			x.HasDigest = true
 		}
 	}
 	if r.Len() > 0 {
@@ -164,7 +170,8 @@ func (t *Tree) Apply(x *Txn) {
 		for path := range t.owned[x.Session] {
 			t.applyChange(x, change{kind: TxnDelete, path: path})
 		}
-		if delete(t.sessions, x.Session); t.OnSession != nil {
+		delete(t.sessions, x.Session)
+		if t.OnSession != nil {
 			t.OnSession(x.Session)
 		}
 	}
@@ -175,9 +182,17 @@ func (t *Tree) applyChange(x *Txn, c change) {
 	parent, hasParent := znode.Parent(c.path)
 	switch {
 	case c.kind == TxnSetData:
-		t.update(c.path, func(n *Node) { n.Data, n.Version, n.Mzxid, n.UpdateTime = c.data, c.version, x.Zxid, x.Time })
+		t.update(c.path, func(n *Node) {
+			n.Data = c.data
+			n.Version = c.version
+			n.Mzxid = x.Zxid
+			n.UpdateTime = x.Time
+		})
 	case c.kind == TxnSetACL:
-		t.update(c.path, func(n *Node) { n.ACL, n.ACLVersion = t.intern(c.acl), c.version })
+		t.update(c.path, func(n *Node) {
+			n.ACL = t.intern(c.acl)
+			n.ACLVersion = c.version
+		})
 	case c.kind == TxnDelete && hasParent:
 		t.update(parent, func(n *Node) { n.Pzxid = max(n.Pzxid, x.Zxid) })
 		if t.nodes[c.path] != nil {
@@ -187,7 +202,8 @@ func (t *Tree) applyChange(x *Txn, c change) {
 		t.update(parent, func(n *Node) {
 			// ZooKeeper also leaves both fields unchanged once the counter has overflowed.
 			if c.version > n.Sequence {
-				n.Sequence, n.Pzxid = c.version, max(n.Pzxid, x.Zxid)
+				n.Sequence = c.version
+				n.Pzxid = max(n.Pzxid, x.Zxid)
 			}
 		})
 		t.Put(c.path, &Node{

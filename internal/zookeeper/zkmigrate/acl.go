@@ -43,12 +43,14 @@ func (j *job) checkACLs(ctx context.Context, to target, r *Report) error {
 			}
 			v, ok := verdicts[id]
 			if !ok {
-				if v, err = check(id); err != nil {
+				v, err = check(id)
+				if err != nil {
 					return err
 				}
 				verdicts[id] = v
 			}
-			name, override := fmt.Sprintf("%q", id.Scheme+":"+id.ID), ", or pass --allow-unusable-acls"
+			name := fmt.Sprintf("%q", id.Scheme+":"+id.ID)
+			override := ", or pass --allow-unusable-acls"
 			switch {
 			case v.invalid:
 				override = ""
@@ -90,7 +92,8 @@ func staveVerdict(available []string, id znode.Identity) (v verdict) {
 	case id.Scheme == znode.SchemeX509 && !slices.Contains(available, id.Scheme):
 		v.problem = "Stave does not verify certificates of ZooKeeper clients; give it a TLS port with their CA"
 	case id.Scheme == znode.SchemeSASL && !slices.Contains(available, id.Scheme+":"+id.ID):
-		if v.problem = "Stave has no such SASL user"; strings.Contains(id.ID, "@") {
+		v.problem = "Stave has no such SASL user"
+		if strings.Contains(id.ID, "@") {
 			v.problem += " and does not support Kerberos"
 		}
 		v.problem += "; add the user to its --zookeeper-jaas-file"
@@ -106,7 +109,8 @@ func (k *ZooKeeper) identityChecker(context.Context) (func(znode.Identity) (verd
 		_, err := k.conn.SetACL(probePath, []zk.ACL{{Perms: zk.PermRead, Scheme: id.Scheme, ID: id.ID}}, math.MinInt32)
 		switch {
 		case errors.Is(err, zk.ErrInvalidACL):
-			v.invalid, v.problem = true, "ZooKeeper rejects it; enable an authentication provider that accepts it"
+			v.invalid = true
+			v.problem = "ZooKeeper rejects it; enable an authentication provider that accepts it"
 		case err != nil && !probeWasRejected(err):
 			return v, explain("set the ACL of", probePath, err)
 		case id.Scheme == znode.SchemeSASL && !k.dialer.hasScheme(id.Scheme):

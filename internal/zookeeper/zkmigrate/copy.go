@@ -138,7 +138,8 @@ func run(ctx context.Context, from store, to target, j *job) (*Report, error) {
 		return nil, err
 	}
 	var err error
-	if r.Written, err = to.write(ctx, j); err != nil {
+	r.Written, err = to.write(ctx, j)
+	if err != nil {
 		return nil, fmt.Errorf("the copy did not finish; run it again to continue: %w", err)
 	}
 	copied, err := j.verify(ctx, to)
@@ -157,7 +158,8 @@ func run(ctx context.Context, from store, to target, j *job) (*Report, error) {
 }
 
 func (j *job) readSource(ctx context.Context, from store) (err error) {
-	if j.source, err = from.read(ctx, j.Root, true, j.step("read source", 1)); err != nil {
+	j.source, err = from.read(ctx, j.Root, true, j.step("read source", 1))
+	if err != nil {
 		return fmt.Errorf("read the source: %w", err)
 	}
 	if len(j.source.list) == 0 {
@@ -177,7 +179,8 @@ func (j *job) readSource(ctx context.Context, from store) (err error) {
 // readTarget reads the target subtree and finds its missing ancestors. It fails if the target
 // contains znodes that cannot have come from an earlier attempt at the same copy.
 func (j *job) readTarget(ctx context.Context, from store, to target) (err error) {
-	if j.existing, err = to.read(ctx, j.Root, true, j.step("read target", 1)); err != nil {
+	j.existing, err = to.read(ctx, j.Root, true, j.step("read target", 1))
+	if err != nil {
 		return fmt.Errorf("read the target: %w", err)
 	}
 	for _, have := range j.existing.list {
@@ -205,7 +208,8 @@ func (j *job) readTarget(ctx context.Context, from store, to target) (err error)
 		if z == nil {
 			return changed(path, "nothing was written")
 		}
-		if j.zxid = max(j.zxid, z.lastZxid()); missing {
+		j.zxid = max(j.zxid, z.lastZxid())
+		if missing {
 			j.ancestors = slices.Insert(j.ancestors, 0, z)
 		}
 	}

@@ -92,7 +92,8 @@ func TestToStave_ResumesAfterEveryCommand(t *testing.T) {
 			}
 		}
 		_, err := toStave(ctx, from, to, o)
-		if cancel(); err == nil && attempt > 5 {
+		cancel()
+		if err == nil && attempt > 5 {
 			break
 		} else if err == nil || attempt == 20 {
 			t.Fatalf("attempt %d returned %v, want success after 6 to 19 attempts", attempt, err)
@@ -117,7 +118,8 @@ func TestToZooKeeper_ResumesAfterEveryWrite(t *testing.T) {
 		// List the address twice, so that the client reconnects without pausing.
 		k := testkit.Must(DialZooKeeper(t.Context(), []string{addr, addr}, Credentials{Digests: []string{credentials}}))(t)
 		_, err := ToZooKeeper(t.Context(), from.stave, k, options("/"))
-		if k.Close(); err == nil && attempt > 15 {
+		k.Close()
+		if err == nil && attempt > 15 {
 			break
 		} else if err == nil || attempt == 100 {
 			t.Fatalf("attempt %d returned %v, want success after 16 to 99 attempts", attempt, err)

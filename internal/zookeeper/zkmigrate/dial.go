@@ -64,7 +64,8 @@ type dialer struct {
 
 func (d *dialer) connect(ctx context.Context, servers []string) (*ZooKeeper, error) {
 	d.servers, d.failures = zk.FormatServers(servers), make([]error, len(servers))
-	d.current, d.timeout = -1, attemptTimeout
+	d.current = -1
+	d.timeout = attemptTimeout
 	if deadline, ok := ctx.Deadline(); ok { // leave time for every server
 		d.timeout = min(d.timeout, time.Until(deadline)/time.Duration(len(servers)+1))
 	}
@@ -121,16 +122,22 @@ func (*dialer) Init([]string) error { return nil }
 func (d *dialer) Len() int { return len(d.servers) }
 
 // Connected implements zk.HostProvider.
-func (d *dialer) Connected() { d.tried, d.timeout = 0, max(d.timeout, attemptTimeout) }
+func (d *dialer) Connected() {
+	d.tried = 0
+	d.timeout = max(d.timeout, attemptTimeout)
+}
 
 // Next implements zk.HostProvider. If newRound is true, the library fails waiting requests and pauses.
 func (d *dialer) Next() (server string, newRound bool) {
 	if len(d.addresses) == 0 {
-		if newRound = d.tried == len(d.servers); newRound {
-			d.tried, d.timeout = 0, min(2*d.timeout, sessionTimeout/2)
+		newRound = d.tried == len(d.servers)
+		if newRound {
+			d.tried = 0
+			d.timeout = min(2*d.timeout, sessionTimeout/2)
 			d.allTried.Store(true)
 		}
-		d.current, d.tried = (d.current+1)%len(d.servers), d.tried+1
+		d.current = (d.current + 1) % len(d.servers)
+		d.tried = d.tried + 1
 	}
 	return d.servers[d.current], newRound
 }

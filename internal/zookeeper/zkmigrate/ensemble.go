@@ -63,11 +63,13 @@ func parseEnsemble(text, from string) (e ensemble, _ error) {
 			return e, fmt.Errorf("ZooKeeper's configuration has the line %q, want server.ID=HOST:PORT:PORT", line)
 		}
 		if net.ParseIP(host).IsUnspecified() {
-			host, e.unfenceable = from, "a server is configured with a wildcard address, which the others would adopt"
+			host = from
+			e.unfenceable = "a server is configured with a wildcard address, which the others would adopt"
 		}
 		s := server{id: id, quorum: net.JoinHostPort(host, port), election: net.JoinHostPort(host, value[split+1:])}
 		if clientHost, port, err := net.SplitHostPort(client); err == nil {
-			if s.client = client; net.ParseIP(clientHost).IsUnspecified() {
+			s.client = client
+			if net.ParseIP(clientHost).IsUnspecified() {
 				s.client = net.JoinHostPort(host, port)
 			}
 		}

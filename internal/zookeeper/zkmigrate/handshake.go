@@ -105,7 +105,8 @@ func (c *authConn) authenticate() (ids []znode.Identity, err error) {
 	for list = list[min(4, len(list)):]; len(list) > 0; {
 		scheme, rest := cutBuffer(list)
 		id, rest := cutBuffer(rest)
-		if list = rest; string(scheme) != znode.SchemeDigest { // whoAmI omits the password digest
+		list = rest
+		if string(scheme) != znode.SchemeDigest { // whoAmI omits the password digest
 			ids = append(ids, znode.Identity{Scheme: string(scheme), ID: string(id)})
 		}
 	}
@@ -204,7 +205,8 @@ func cutBuffer(in []byte) (data, rest []byte) {
 	if len(in) < 4 {
 		return nil, nil
 	}
-	size, in := max(0, int(int32(binary.BigEndian.Uint32(in)))), in[4:]
+	size := max(0, int(int32(binary.BigEndian.Uint32(in))))
+	in = in[4:]
 	if size > len(in) {
 		return nil, nil
 	}

@@ -141,7 +141,11 @@ func (n *node) dump(path string, exact bool) (lines []string) {
 				n.t.Fatal(err)
 			}
 			if !exact {
-				stat.Czxid, stat.Mzxid, stat.Pzxid, stat.Ctime, stat.Mtime = 0, 0, 0, 0, 0
+				stat.Czxid = 0
+				stat.Mzxid = 0
+				stat.Pzxid = 0
+				stat.Ctime = 0
+				stat.Mtime = 0
 			}
 			lines = append(lines, fmt.Sprintf("%s null=%v crc=%x %+v %v", queue[0], data == nil, crc32.ChecksumIEEE(data),
 				*stat, acl))

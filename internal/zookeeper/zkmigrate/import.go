@@ -116,7 +116,9 @@ func (r *replica) check(ctx context.Context, o ImportOptions) error {
 	}
 	var problems, warnings []string
 	var size int64
-	examples, sessions, short := map[znode.Identity]string{}, 0, 0
+	examples := map[znode.Identity]string{}
+	sessions := 0
+	short := 0
 	r.locked(func() {
 		for path, n := range r.tree.Nodes() {
 			if znode.IsZooKeeperPath(path) {
@@ -136,13 +138,15 @@ func (r *replica) check(ctx context.Context, o ImportOptions) error {
 			}
 		}
 		for _, timeout := range r.tree.Sessions() {
-			if sessions++; int64(timeout) < shortTimeout.Milliseconds() {
+			sessions++
+			if int64(timeout) < shortTimeout.Milliseconds() {
 				short++
 			}
 		}
 	})
 	if noPort := "Stave has no ZooKeeper port; restart its nodes with --zookeeper-addr"; !status.GetZookeeperListening() {
-		if warnings = append(warnings, noPort); o.needsPort {
+		warnings = append(warnings, noPort)
+		if o.needsPort {
 			return rejectf(catalog.ErrInvalidArgument, "%s", noPort)
 		}
 	}

@@ -148,7 +148,8 @@ func (l *link) receive() (p packet, err error) {
 		return p, err
 	}
 	p.kind, p.zxid = int32(binary.BigEndian.Uint32(header[:])), znode.Zxid(binary.BigEndian.Uint64(header[4:]))
-	if p.data, err = readBuffer(l.in); err != nil {
+	p.data, err = readBuffer(l.in)
+	if err != nil {
 		return p, err
 	}
 	if _, err = io.ReadFull(l.in, header[:4]); err == nil && int32(binary.BigEndian.Uint32(header[:])) > 0 {
@@ -193,20 +194,26 @@ func (f *follower) run(l *link) error {
 	err := l.send(packet{packetAckEpoch, l.epoch | math.MaxUint32, encode(int32(0))})
 	for marked := false; err == nil; {
 		var p packet
-		switch p, err = l.receive(); {
+		p, err = l.receive()
+		switch {
 		case err != nil:
 		case p.kind == packetSnap:
 			_, err = l.readSnapshot(p.zxid)
 		case p.kind == packetNewLeader:
 			err = l.send(packet{kind: packetAck, zxid: p.zxid})
 		case p.kind == packetUpToDate:
-			err = f.update(func() { f.link, f.pending = l, append([]znode.Zxid{l.epoch}, f.pending...) })
+			err = f.update(func() {
+				f.link = l
+				f.pending = append([]znode.Zxid{l.epoch}, f.pending...)
+			})
 		case p.kind == packetPing:
 			err = l.send(packet{kind: packetPing, zxid: p.zxid})
 		case p.kind == packetProposal && !marked:
 			var x *zkdata.Txn
-			if x, err = zkdata.DecodeTxn(p.data); err == nil {
-				marked, err = isMarker(x), f.update(func() { f.pending = append(f.pending, p.zxid) })
+			x, err = zkdata.DecodeTxn(p.data)
+			if err == nil {
+				marked = isMarker(x)
+				err = f.update(func() { f.pending = append(f.pending, p.zxid) })
 			}
 		}
 	}
@@ -253,7 +260,8 @@ func echoVotes(ctx context.Context, names *dnscache.Cache, as, to server) error 
 	_, err = conn.Write(encode(protocol, as.id, []byte(as.election), outdated))
 	for echoed := ""; err == nil; {
 		var vote []byte
-		if vote, err = readBuffer(conn); len(vote) >= voteBytes && err == nil && bytes.HasPrefix(vote, encode(looking)) &&
+		vote, err = readBuffer(conn)
+		if len(vote) >= voteBytes && err == nil && bytes.HasPrefix(vote, encode(looking)) &&
 			string(vote[:voteBytes]) != echoed {
 			echoed = string(vote[:voteBytes])
 			_, err = conn.Write(encode(append(vote[:voteBytes], encode(version)...)))

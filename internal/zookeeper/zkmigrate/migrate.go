@@ -125,7 +125,8 @@ func Migrate(ctx context.Context, to *Stave, o MigrateOptions) (*Summary, error)
 }
 
 func loadMigration(ctx context.Context, to *Stave, o MigrateOptions) (*migration, *pb.GetZnodeImportResponse, error) {
-	o.From, o.needsPort = zk.FormatServers(o.From), o.CutOver != nil
+	o.From = zk.FormatServers(o.From)
+	o.needsPort = o.CutOver != nil
 	m := &migration{replica: newReplica(to, o.Log), o: o, writing: ctx, names: newNames(net.DefaultResolver.LookupHost)}
 	im, err := to.importState(ctx)
 	if err != nil {
@@ -308,7 +309,8 @@ func (m *migration) survey(ctx context.Context) error {
 	default:
 		s.Manual = e.unfenceable
 	}
-	m.source, m.ensemble = s, e
+	m.source = s
+	m.ensemble = e
 	advertised, err := m.advertised(ctx)
 	if s.Manual != "" {
 		m.Log("a cut-over will need manual steps, because %s", s.Manual)
@@ -534,7 +536,10 @@ func (m *migration) stopManually(ctx context.Context) error {
 		return closed
 	}
 	for ctx.Err() == nil {
-		m.locked(func() { m.keepAlive, m.ending = false, false })
+		m.locked(func() {
+			m.keepAlive = false
+			m.ending = false
+		})
 		m.Log("step 1 of 2: block all clients from ZooKeeper, including their open connections, or send them to Stave; "+
 			"the command waits until %s no longer serve, and the zxid is still", strings.Join(m.o.From, ","))
 		for still := false; !still; {
@@ -548,7 +553,8 @@ func (m *migration) stopManually(ctx context.Context) error {
 			if err := cmp.Or(sleep(ctx, quietTime), m.catchUp(ctx)); err != nil {
 				return err
 			}
-			if still = m.zxid() == zxid && blocked(); m.zxid() != zxid {
+			still = m.zxid() == zxid && blocked()
+			if m.zxid() != zxid {
 				m.Log("ZooKeeper is still committing transactions, so some client is not blocked")
 			}
 		}

@@ -48,7 +48,8 @@ func TestClaim_KeepsTheRecordOfANewerFence(t *testing.T) {
 
 func TestFinish_IsNotConfusedWithAnotherCommandsStep(t *testing.T) {
 	inCluster(t, func(t *testing.T, _ *stavetest.Cluster, to *Stave) {
-		first, second := loaded(t, to), loaded(t, to)
+		first := loaded(t, to)
+		second := loaded(t, to)
 		testkit.Must(0, sequence(t.Context(), first.claim, first.flushAndStop))(t)
 		second.token = first.token // a command that only has to finish does not claim the import
 		testkit.Must(0, first.flushAndStop(t.Context()))(t)
@@ -114,7 +115,8 @@ func (z *fakeSource) openSession() {
 
 // lead sends new transactions and a ping whenever the observer requests a sync.
 func (z *fakeSource) lead(conn net.Conn) {
-	l, sent := &link{conn: conn, in: bufio.NewReader(conn)}, 0
+	l := &link{conn: conn, in: bufio.NewReader(conn)}
+	sent := 0
 	for p, err := l.receive(); err == nil; p, err = l.receive() {
 		var out []packet
 		z.mu.Lock()
@@ -123,10 +125,12 @@ func (z *fakeSource) lead(conn net.Conn) {
 			out = []packet{{kind: packetLeaderInfo, zxid: z.epoch}}
 		case packetAckEpoch:
 			out = []packet{{packetNewLeader, z.epoch, []byte(z.config)}, {kind: packetUpToDate}}
-			out, sent = slices.Concat(z.history, out), len(z.history)
+			out = slices.Concat(z.history, out)
+			sent = len(z.history)
 		case packetRequest:
 			if int32(binary.BigEndian.Uint32(p.data[12:])) != zkdata.TxnCloseSession {
-				out, sent = slices.Concat(z.history[sent:], []packet{{kind: packetPing}, {kind: packetSync}}), len(z.history)
+				out = slices.Concat(z.history[sent:], []packet{{kind: packetPing}, {kind: packetSync}})
+				sent = len(z.history)
 			}
 		case packetPing:
 			z.renewed = len(p.data) / 12
@@ -198,7 +202,8 @@ func TestMigrate_DoesNotCallAServingEnsembleMigrated(t *testing.T) {
 	for name, empty := range map[string]bool{"Stave is in use": false, "Stave is empty": true} {
 		t.Run(name, func(t *testing.T) {
 			z := newFakeSource(t)
-			if z.mu.Lock(); empty {
+			z.mu.Lock()
+			if empty {
 				z.history = nil
 			}
 			z.mu.Unlock()
@@ -230,7 +235,9 @@ func TestImport_FillsAClusterThatWasEmptied(t *testing.T) {
 
 func TestImport_RejectsFilesThatAreOlderThanTheMirror(t *testing.T) {
 	inCluster(t, func(t *testing.T, c *stavetest.Cluster, to *Stave) {
-		older, newer, mirror := zkdata.NewTree(), zkdata.NewTree(), newReplica(to, t.Logf)
+		older := zkdata.NewTree()
+		newer := zkdata.NewTree()
+		mirror := newReplica(to, t.Logf)
 		older.Zxid, newer.Zxid = 1<<32+1, 1<<32+2
 		newer.Put("/acknowledged", &zkdata.Node{ACL: openACL, Czxid: newer.Zxid})
 		mirror.replace(newer)

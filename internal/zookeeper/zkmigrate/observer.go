@@ -41,7 +41,10 @@ func (m *migration) observe(ctx context.Context) {
 		if err == nil {
 			err = m.follow(l, &from)
 			l.close()
-			m.locked(func() { m.link, m.syncsDone = nil, m.syncsSent })
+			m.locked(func() {
+				m.link = nil
+				m.syncsDone = m.syncsSent
+			})
 		}
 		if errors.Is(err, errDiverged) {
 			from = 0
@@ -69,7 +72,8 @@ func (m *migration) follow(l *link, from *znode.Zxid) error {
 	err := l.send(packet{packetAckEpoch, *from, encode(int32(-1))}) // this epoch is never counted as a vote
 	for err == nil {
 		var p packet
-		if p, err = l.receive(); err != nil {
+		p, err = l.receive()
+		if err != nil {
 			break
 		}
 		switch p.kind {
@@ -82,7 +86,8 @@ func (m *migration) follow(l *link, from *znode.Zxid) error {
 			p.data = p.data[min(8, len(p.data)):]
 			fallthrough
 		case packetProposal, packetInform: // an observer only gets proposals that are committed
-			if m.locked(func() { err = m.apply(l, fuzzy, p.data) }); fuzzy == nil {
+			m.locked(func() { err = m.apply(l, fuzzy, p.data) })
+			if fuzzy == nil {
 				*from = m.zxid()
 			}
 		case packetNewLeader:
@@ -95,13 +100,19 @@ func (m *migration) follow(l *link, from *znode.Zxid) error {
 					return fmt.Errorf("%w: %w", errDiverged, err)
 				}
 				m.replace(fuzzy)
-				m.locked(func() { m.verified, m.mismatches = false, 0 })
+				m.locked(func() {
+					m.verified = false
+					m.mismatches = 0
+				})
 				*from, fuzzy = fuzzy.Zxid, nil
 			}
 			m.locked(func() { err = m.configure(l, p.data) })
 		case packetUpToDate:
 			err = l.send(packet{kind: packetAck, zxid: l.epoch})
-			m.locked(func() { m.link, m.epoch = l, l.epoch })
+			m.locked(func() {
+				m.link = l
+				m.epoch = l.epoch
+			})
 		case packetSync:
 			m.locked(func() { m.syncsDone++ })
 		case packetPing:
@@ -139,7 +150,9 @@ func (m *migration) apply(l *link, fuzzy *zkdata.Tree, data []byte) error {
 	}
 	t.Apply(x)
 	if x.HasDigest && fuzzy == nil {
-		if m.verified, m.mismatches = t.MatchesDigest(x.Digest), m.mismatches+1; m.verified {
+		m.verified = t.MatchesDigest(x.Digest)
+		m.mismatches = m.mismatches + 1
+		if m.verified {
 			m.mismatches = 0
 		}
 	}
@@ -155,7 +168,9 @@ func (m *migration) apply(l *link, fuzzy *zkdata.Tree, data []byte) error {
 func (m *migration) configure(l *link, text []byte) error {
 	e, err := parseEnsemble(string(text), l.host)
 	if err == nil && len(e.voters) > 0 && string(text) != m.source.Config {
-		m.ensemble, m.source.Config, m.source.Host = e, string(text), l.host
+		m.ensemble = e
+		m.source.Config = string(text)
+		m.source.Host = l.host
 	}
 	return err
 }
@@ -184,7 +199,8 @@ func (m *migration) catchUp(ctx context.Context) error {
 		var l *link
 		var ticket int
 		m.locked(func() {
-			if l = m.link; l != nil {
+			l = m.link
+			if l != nil {
 				m.syncsSent++
 				ticket = m.syncsSent
 			}

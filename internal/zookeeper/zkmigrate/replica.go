@@ -250,7 +250,8 @@ func (r *replica) compare(ctx context.Context) error {
 			chunk, err = list.Recv()
 			r.locked(func() {
 				for _, z := range chunk.GetZnodes() {
-					if r.dirtyZnodes[z.GetPath()] = struct{}{}; sameNode(nodeFromProto(z), r.tree.Node(z.GetPath())) {
+					r.dirtyZnodes[z.GetPath()] = struct{}{}
+					if sameNode(nodeFromProto(z), r.tree.Node(z.GetPath())) {
 						delete(r.dirtyZnodes, z.GetPath())
 					}
 				}
@@ -302,7 +303,8 @@ func (r *replica) changes() (c catalog.MirrorZnodes) {
 				c.Deletes = append(c.Deletes, path)
 			}
 		}
-		r.dirtyZnodes, r.dirtySessions = map[string]struct{}{}, map[int64]struct{}{}
+		r.dirtyZnodes = map[string]struct{}{}
+		r.dirtySessions = map[int64]struct{}{}
 	})
 	// A parent sorts before its children.
 	slices.SortFunc(c.Znodes, func(a, b catalog.ImportedZnode) int { return strings.Compare(a.Path, b.Path) })
@@ -324,7 +326,8 @@ func (r *replica) flush(ctx context.Context, stop bool) error {
 func (r *replica) writeChanges(ctx context.Context, stop bool) error {
 	all := r.changes()
 	r.stored = cmp.Or(all.Source, r.stored)
-	total, reported := items(all), time.Now()
+	total := items(all)
+	reported := time.Now()
 	for rest, limit := all, catalog.MaxImportZnodes; items(rest) > 0 || rest.Source != ""; {
 		batch, later := cut(rest, limit)
 		switch err := r.step(ctx, batch); {
@@ -334,7 +337,9 @@ func (r *replica) writeChanges(ctx context.Context, stop bool) error {
 		case err != nil:
 			return fmt.Errorf("write to Stave: %w", err)
 		}
-		if rest, limit = later, min(2*limit, catalog.MaxImportZnodes); time.Since(reported) > reportInterval {
+		rest = later
+		limit = min(2*limit, catalog.MaxImportZnodes)
+		if time.Since(reported) > reportInterval {
 			r.Log("written %d of %d changes", total-items(rest), total)
 			reported = time.Now()
 		}
@@ -355,11 +360,13 @@ func items(c catalog.MirrorZnodes) int {
 
 // cut splits off a step that has at most limit items and fits in a log entry.
 func cut(c catalog.MirrorZnodes, limit int) (first, rest catalog.MirrorZnodes) {
-	first, rest = catalog.MirrorZnodes{Step: c.Step, Zxid: c.Zxid, Source: c.Source}, c
+	first = catalog.MirrorZnodes{Step: c.Step, Zxid: c.Zxid, Source: c.Source}
+	rest = c
 	rest.Source = ""
 	room := batchBytes
 	fits := func(size int) bool {
-		if room -= rowBytes + size; items(first) == limit || room < 0 && items(first) > 0 {
+		room -= rowBytes + size
+		if items(first) == limit || room < 0 && items(first) > 0 {
 			room = -1 // nothing may overtake this item
 			return false
 		}

@@ -73,7 +73,8 @@ func mutate(r *rand.Rand, t *zkdata.Tree) {
 				t.Put(below, nil)
 			}
 		}
-		if n.Owner = -int64(t.Zxid) << 20; kind == 0 {
+		n.Owner = -int64(t.Zxid) << 20
+		if kind == 0 {
 			return
 		}
 		t.PutSession(n.Owner, 30_000)
@@ -94,7 +95,8 @@ func TestReplica_ConvergesThroughInterruptions(t *testing.T) {
 	inCluster(t, func(t *testing.T, c *stavetest.Cluster, to *Stave) {
 		seed := rand.Uint64()
 		t.Logf("seed %d", seed)
-		r, tree := rand.New(rand.NewPCG(seed, 0)), zkdata.NewTree()
+		r := rand.New(rand.NewPCG(seed, 0))
+		tree := zkdata.NewTree()
 		var previous *replica
 		for round := range 8 {
 			for range 20 { // changes while no command runs
@@ -131,7 +133,8 @@ func TestReplica_ConvergesThroughInterruptions(t *testing.T) {
 func TestReplica_ReplacesLargeZnodes(t *testing.T) {
 	testkit.FullOnly(t)
 	inCluster(t, func(t *testing.T, c *stavetest.Cluster, to *Stave) {
-		tree, command := zkdata.NewTree(), newReplica(to, t.Logf)
+		tree := zkdata.NewTree()
+		command := newReplica(to, t.Logf)
 		for i := range 40 {
 			tree.Put(fmt.Sprint("/", i), &zkdata.Node{ACL: openACL, Data: make([]byte, 450<<10)})
 		}
@@ -252,7 +255,8 @@ func TestEnsemble_FenceNeedsTheRealMajority(t *testing.T) {
 
 func TestAbort_ManualEmptiesStaveWithoutZooKeeper(t *testing.T) {
 	inCluster(t, func(t *testing.T, c *stavetest.Cluster, to *Stave) {
-		tree, interrupted := zkdata.NewTree(), newReplica(to, t.Logf)
+		tree := zkdata.NewTree()
+		interrupted := newReplica(to, t.Logf)
 		tree.PutSession(1<<56, 30_000)
 		tree.Put("/held", &zkdata.Node{ACL: openACL, Owner: 1 << 56})
 		interrupted.replace(tree)

@@ -36,10 +36,15 @@ func secured(t *testing.T) (func(*stave.ZooKeeperConfig), *tls.Config) {
 	testkit.Must(0, os.WriteFile(jaas, []byte(`Server { M required user_ann="hunter2" user_root="root"; };`), 0o600))(t)
 	server := certs.InDir(testkit.Must(issue.Node("server", nil))(t))
 	client := testkit.Must(certs.Open(certs.InDir(testkit.Must(issue.Client("app"))(t))))(t).Client()
-	client.MinVersion, client.MaxVersion = tls.VersionTLS12, tls.VersionTLS12
+	client.MinVersion = tls.VersionTLS12
+	client.MaxVersion = tls.VersionTLS12
 	return func(z *stave.ZooKeeperConfig) {
-		z.Plaintext, z.TLSAddr, z.TLS = true, testkit.Addrs(t, 1)[0], testkit.Must(certs.OpenServer(server))(t)
-		z.JAASFile, z.RequireAuth, z.Superusers = jaas, true, []string{"sasl:root"}
+		z.Plaintext = true
+		z.TLSAddr = testkit.Addrs(t, 1)[0]
+		z.TLS = testkit.Must(certs.OpenServer(server))(t)
+		z.JAASFile = jaas
+		z.RequireAuth = true
+		z.Superusers = []string{"sasl:root"}
 	}, client
 }
 
@@ -90,7 +95,8 @@ func TestCopy_Secured(t *testing.T) {
 	} {
 		start := time.Now()
 		_, err := tryDial(t, time.Minute, c, from.addr)
-		if wantError(t, err, catalog.ErrAuthorization, want); time.Since(start) > 30*time.Second {
+		wantError(t, err, catalog.ErrAuthorization, want)
+		if time.Since(start) > 30*time.Second {
 			t.Errorf("the failure %q was only reported at the deadline", want)
 		}
 		if strings.Contains(fmt.Sprint(err), "hunter") {
@@ -229,7 +235,8 @@ func TestDial_WithoutWhoAmI(t *testing.T) {
 	t.Parallel()
 	var connections atomic.Int32
 	addr := fakeServer(t, func(c net.Conn) {
-		if sending(session)(c); connections.Add(1) == 1 {
+		sending(session)(c)
+		if connections.Add(1) == 1 {
 			sending(response(codeUnimplemented, nil))(c)
 			return
 		}

@@ -107,7 +107,9 @@ func (*Stave) prepare(_ context.Context, j *job) error {
 }
 
 func (*Stave) resumable(want, have *record) string {
-	w, h, root := want.stat, have.stat, have.path == "/"
+	w := want.stat
+	h := have.stat
+	root := have.path == "/"
 	if root && h.Version == 0 && h.ACLVersion == 0 {
 		return ""
 	}
@@ -120,7 +122,8 @@ func (*Stave) resumable(want, have *record) string {
 }
 
 func (*Stave) difference(_ *job, want, have *record) string {
-	w, h := want.stat, have.stat
+	w := want.stat
+	h := have.stat
 	if have.path == "/" && h.Pzxid >= w.Pzxid && h.ChildVersion >= w.ChildVersion {
 		h.Pzxid, h.ChildVersion = w.Pzxid, w.ChildVersion // the root's values also include earlier changes in the target
 	}
@@ -141,7 +144,8 @@ const (
 func (s *Stave) write(ctx context.Context, j *job) (written int, err error) {
 	var rows []catalog.ImportedZnode
 	for _, z := range slices.Concat(j.ancestors, j.source.list) {
-		row, have := j.imported(z), j.existing.byPath[z.path]
+		row := j.imported(z)
+		have := j.existing.byPath[z.path]
 		switch {
 		case have == nil:
 		case z.path == "/":
@@ -151,7 +155,8 @@ func (s *Stave) write(ctx context.Context, j *job) (written int, err error) {
 		case len(have.data) == len(z.data):
 			continue
 		default:
-			row.Data, row.Offset = z.data[len(have.data):], uint32(len(have.data))
+			row.Data = z.data[len(have.data):]
+			row.Offset = uint32(len(have.data))
 		}
 		rows = append(rows, row)
 	}
@@ -176,7 +181,8 @@ func (s *Stave) write(ctx context.Context, j *job) (written int, err error) {
 // that is too large for one command is split across several batches.
 func nextBatch(rows []catalog.ImportedZnode) (batch, rest []catalog.ImportedZnode) {
 	if first := rows[0]; len(first.Data) > batchBytes {
-		rows[0].Data, rows[0].Offset = first.Data[batchBytes:], first.Offset+batchBytes
+		rows[0].Data = first.Data[batchBytes:]
+		rows[0].Offset = first.Offset + batchBytes
 		first.Data = first.Data[:batchBytes]
 		return []catalog.ImportedZnode{first}, rows
 	}

@@ -54,7 +54,8 @@ func newTree() *tree { return &tree{byPath: map[string]*record{}} }
 func (t *tree) add(z *record) {
 	switch {
 	case !znode.IsZooKeeperPath(z.path):
-		t.list, t.byPath[z.path] = append(t.list, z), z
+		t.list = append(t.list, z)
+		t.byPath[z.path] = z
 	case !znode.IsSystem(z.path):
 		t.skipped = append(t.skipped, z.path)
 	}
@@ -90,7 +91,8 @@ type progress struct {
 func (p *progress) add(finished, discovered int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.done, p.total = p.done+finished, p.total+discovered
+	p.done = p.done + finished
+	p.total = p.total + discovered
 	p.report(p.step, p.done, p.total)
 }
 

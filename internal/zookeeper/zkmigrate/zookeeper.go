@@ -100,7 +100,8 @@ func (k *ZooKeeper) read(ctx context.Context, root string, content bool, p *prog
 	}
 	t := newTree()
 	for level := []string{root}; len(level) > 0; {
-		found, children := make([]*record, len(level)), make([][]string, len(level))
+		found := make([]*record, len(level))
+		children := make([][]string, len(level))
 		if err := forEach(ctx, len(level), func(i int) (err error) {
 			found[i], children[i], err = k.readWithChildren(ctx, level[i], content)
 			if found[i] != nil {

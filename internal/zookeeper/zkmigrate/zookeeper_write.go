@@ -107,7 +107,9 @@ func (k *ZooKeeper) missingPermission(z *record) string {
 }
 
 func (*ZooKeeper) resumable(want, have *record) string {
-	w, h, root := want.stat, have.stat, have.path == "/"
+	w := want.stat
+	h := have.stat
+	root := have.path == "/"
 	raising := string(have.data) == placeholder && h.Version != w.Version
 	return firstFailed(check{"data", want.sameData(have) || raising || root && h.Version == 0},
 		check{"ACL", want.sameACL(have) || root && h.ACLVersion == 0},
@@ -116,7 +118,8 @@ func (*ZooKeeper) resumable(want, have *record) string {
 }
 
 func (k *ZooKeeper) difference(j *job, want, have *record) string {
-	w, h := want.stat, have.stat
+	w := want.stat
+	h := have.stat
 	return firstFailed(check{"data", want.sameData(have)}, check{"ACL", want.sameACL(have)},
 		check{"number of children", h.Children == w.Children},
 		check{"version", h.Version >= j.goal(w.Version) && h.ACLVersion >= j.goal(w.ACLVersion)},
@@ -252,7 +255,8 @@ func (*ZooKeeper) losses(j *job, copied *tree, r *Report) {
 	var newest znode.Zxid
 	for _, want := range j.source.list {
 		have := copied.byPath[want.path]
-		if newest = max(newest, have.lastZxid()); want.expires {
+		newest = max(newest, have.lastZxid())
+		if want.expires {
 			modes = append(modes, want.path)
 		}
 		compare := func(counter string, source, target int32) {

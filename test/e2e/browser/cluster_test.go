@@ -46,7 +46,8 @@ func newCluster(t *testing.T, size int, certs string) *cluster {
 	dir := t.TempDir()
 	for i := range size {
 		id := fmt.Sprintf("n%d", i+1)
-		c.urls[id], c.api[id] = scheme+free[3*i+2], free[3*i+1]
+		c.urls[id] = scheme + free[3*i+2]
+		c.api[id] = free[3*i+1]
 		cmd := exec.Command(*program, "server", "--id", id, "--data-dir", filepath.Join(dir, id), "--initial-cluster",
 			strings.Join(initial, ","),
 			"--raft-addr", free[3*i], "--api-addr", free[3*i+1], "--http-addr", free[3*i+2], "--log-level", "error",
@@ -57,7 +58,8 @@ func newCluster(t *testing.T, size int, certs string) *cluster {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() {
-			if kill(cmd); t.Failed() {
+			kill(cmd)
+			if t.Failed() {
 				t.Logf("%s: %s", id, log.String())
 			}
 		})
@@ -152,7 +154,8 @@ func (c *cluster) leader() (leader, follower string) {
 		if err := c.try("GET", c.any(), "/v1/cluster", nil, &status); err != nil {
 			return err
 		}
-		if leader = status.Header.Leader.NodeID; leader == "" || c.nodes[leader].ProcessState != nil {
+		leader = status.Header.Leader.NodeID
+		if leader == "" || c.nodes[leader].ProcessState != nil {
 			return errors.New("none")
 		}
 		return nil

@@ -22,7 +22,8 @@ func startNginx(t *testing.T, node string) string {
 	if err != nil {
 		program = "/usr/sbin/nginx" // only root has this directory in its path
 	}
-	dir, addr := t.TempDir(), testkit.Addrs(t, 1)[0]
+	dir := t.TempDir()
+	addr := testkit.Addrs(t, 1)[0]
 	config := filepath.Join(dir, "nginx.conf")
 	if err := os.WriteFile(config, fmt.Appendf(nil, `daemon off; master_process off; pid nginx.pid; error_log stderr;
 events {}
@@ -40,7 +41,8 @@ http {
 		t.Fatal("nginx is not installed: ", err)
 	}
 	t.Cleanup(func() {
-		if kill(cmd); t.Failed() {
+		kill(cmd)
+		if t.Failed() {
 			t.Logf("nginx: %s", log.String())
 		}
 	})

@@ -110,7 +110,8 @@ func TestReferencesResolve(t *testing.T) {
 		"--set=tls.source=external", "--set=maintenance=true", everything, "--values=" + chart + "/values-fluss.yaml",
 	} {
 		r := render(t, values)
-		pod, job := r.set.Spec.Template, r.job.Spec.Template
+		pod := r.set.Spec.Template
+		job := r.job.Spec.Template
 		for _, selector := range []map[string]string{
 			r.service.Spec.Selector, r.budget.Spec.Selector.MatchLabels, r.set.Spec.Selector.MatchLabels,
 			pod.Spec.TopologySpreadConstraints[0].LabelSelector.MatchLabels,
@@ -149,7 +150,8 @@ func checkContainers(t *testing.T, pod corev1.PodSpec, flags string) {
 }
 
 func TestResizingRestartsNoPod(t *testing.T) {
-	three, five := render(t), render(t, "--set=replicas=5")
+	three := render(t)
+	five := render(t, "--set=replicas=5")
 	if !reflect.DeepEqual(three.set.Spec.Template, five.set.Spec.Template) {
 		t.Error("the pod template depends on replicas")
 	}
@@ -162,13 +164,16 @@ func TestResizingRestartsNoPod(t *testing.T) {
 }
 
 func TestCertificatesIdentifyOneOwner(t *testing.T) {
-	helm, managed := render(t, everything), render(t, everything, "--set=tls.source=cert-manager")
+	helm := render(t, everything)
+	managed := render(t, everything, "--set=tls.source=cert-manager")
 	if len(managed.secrets) > 0 {
 		t.Errorf("the chart creates %d Secrets despite cert-manager", len(managed.secrets))
 	}
 	for _, i := range []string{"0", "1", "2", "3", "4"} {
-		pod, secret := "meta-"+i, "meta-node-"+i
-		c, spec := helm.open(t, secret), managed.objects["Certificate/"+secret].Spec
+		pod := "meta-" + i
+		secret := "meta-node-" + i
+		c := helm.open(t, secret)
+		spec := managed.objects["Certificate/"+secret].Spec
 		if !slices.Equal(c.Nodes(), []string{pod}) {
 			t.Errorf("%s identifies %v, want %s", secret, c.Nodes(), pod)
 		}
@@ -184,7 +189,8 @@ func TestCertificatesIdentifyOneOwner(t *testing.T) {
 		}
 	}
 	for _, name := range []string{"admin", "metrics", "app", "007", "no"} {
-		c, spec := helm.open(t, "meta-client-"+name), managed.objects["Certificate/meta-client-"+name].Spec
+		c := helm.open(t, "meta-client-"+name)
+		spec := managed.objects["Certificate/meta-client-"+name].Spec
 		if c.Name() != name || spec.CommonName != name || len(c.Nodes())+len(spec.DNSNames) > 0 {
 			t.Errorf("client %s has the %s for nodes %v, or the Certificate %+v", name, c, c.Nodes(), spec)
 		}
@@ -193,7 +199,8 @@ func TestCertificatesIdentifyOneOwner(t *testing.T) {
 
 func TestMonitoringReachesThePods(t *testing.T) {
 	r := render(t, everything)
-	monitor, pod := r.objects["PodMonitor/meta"].Spec, r.set.Spec.Template
+	monitor := r.objects["PodMonitor/meta"].Spec
+	pod := r.set.Spec.Template
 	endpoint := monitor.PodMetricsEndpoints[0]
 	if !maps.Equal(monitor.Selector.MatchLabels, pod.Labels) || pod.Labels[monitor.JobLabel] != "stave" ||
 		endpoint.Port != pod.Spec.Containers[0].ReadinessProbe.HTTPGet.Port.StrVal {

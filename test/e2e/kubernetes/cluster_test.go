@@ -69,7 +69,8 @@ func newCluster(t *testing.T) *cluster {
 		kubectl config set-context --current --namespace $HELM_NAMESPACE
 		kubectl create namespace $HELM_NAMESPACE`)
 	t.Cleanup(func() {
-		if c.T = t; t.Failed() {
+		c.T = t
+		if t.Failed() {
 			t.Log(c.try(`set +e; kubectl get pods,pvc,jobs; kubectl events | tail -n 20; kubectl logs probe --tail 5
 				kubectl logs -l app.kubernetes.io/name=stave --all-containers --prefix --ignore-errors --tail 15`))
 		}
@@ -85,7 +86,10 @@ func (c *cluster) try(script string) (string, error) {
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "bash", "-euo", "pipefail", "-c", c.functions+script)
 	var stderr bytes.Buffer
-	cmd.Dir, cmd.Env, cmd.Stderr, cmd.WaitDelay = c.dir, c.env, &stderr, time.Second
+	cmd.Dir = c.dir
+	cmd.Env = c.env
+	cmd.Stderr = &stderr
+	cmd.WaitDelay = time.Second
 	out, err := cmd.Output()
 	if err != nil {
 		err = fmt.Errorf("%w\n%s%s", err, out, &stderr)
@@ -190,7 +194,8 @@ func (c *cluster) checkWrites(outage bool) {
 			failed = append(failed, line)
 			continue
 		}
-		c.acknowledged[key], slowest = revision, max(slowest, took)
+		c.acknowledged[key] = revision
+		slowest = max(slowest, took)
 	}
 	c.lines = len(lines)
 	if len(failed) > 0 && !outage {

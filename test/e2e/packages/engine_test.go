@@ -95,7 +95,8 @@ func createCgroups(t *testing.T) {
 					write(t, dir+name, read(t, filepath.Dir(dir)+name))
 				}
 			}
-			dirs, mounts = append(dirs, dir), append(mounts, mount)
+			dirs = append(dirs, dir)
+			mounts = append(mounts, mount)
 		}
 	}
 	t.Setenv("CGROUPS", strings.Join(dirs, " "))
@@ -124,7 +125,8 @@ func awaitOutput(t *testing.T, want string, command ...string) string {
 	args := strings.Fields(strings.Join(command, " "))
 	var out []byte
 	testkit.AwaitNoError(t, fmt.Sprintf("%q from %s", want, args), func() (err error) {
-		if out, err = exec.Command(args[0], args[1:]...).CombinedOutput(); !strings.Contains(string(out), want) {
+		out, err = exec.Command(args[0], args[1:]...).CombinedOutput()
+		if !strings.Contains(string(out), want) {
 			return errors.Join(err, fmt.Errorf("got %s", out))
 		}
 		return nil

@@ -54,7 +54,9 @@ func TestPackage(t *testing.T) {
 	}
 	command := strings.Fields(service["ExecStart"])
 	node := exec.Command(command[0], command[1:]...)
-	node.Env, node.Stderr, node.Dir = []string{"NOTIFY_SOCKET=/run/notify"}, os.Stderr, "/"
+	node.Env = []string{"NOTIFY_SOCKET=/run/notify"}
+	node.Stderr = os.Stderr
+	node.Dir = "/"
 	node.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}}
 	if err := node.Start(); err != nil {
 		t.Fatal(err)

@@ -53,7 +53,8 @@ func TestBuckets(t *testing.T) {
 			c := comparison{t: t, libraries: startLibraries(t), format: f.format, rules: map[string]tally{}}
 			g := generator{rand.New(rand.NewPCG(*seed, uint64(i)))}
 			for c.rows < *totalRows/10*f.tenths {
-				table, rows := g.table(f.name), make([][]cell, rowsPerTable)
+				table := g.table(f.name)
+				rows := make([][]cell, rowsPerTable)
 				for i := range rows {
 					rows[i] = g.row(table)
 				}
@@ -101,11 +102,13 @@ func (c *comparison) compare(t *table, rows [][]cell) {
 		for j := range values {
 			values[j] = rows[i][j].value
 		}
-		route, err := routing.Route{}, tableErr
+		route := routing.Route{}
+		err := tableErr
 		if err == nil {
 			route, err = layout.Route(values, &scratch)
 		}
-		rules, encoded := slices.Concat(tableRules, t.rowRules(rows[i])), encode(values, t.count)
+		rules := slices.Concat(tableRules, t.rowRules(rows[i]))
+		encoded := encode(values, t.count)
 		switch {
 		case a.fluss != none && encoded != a.fluss:
 			c.fail(t, values, "the encoder yields bucket %d, but the libraries yield %+v", encoded, a)
@@ -131,7 +134,8 @@ func (c *comparison) compare(t *table, rows [][]cell) {
 }
 
 func (c *comparison) fail(t *table, row []routing.Value, format string, args ...any) {
-	if c.failures++; c.failures <= 10 {
+	c.failures++
+	if c.failures <= 10 {
 		c.t.Errorf("%s\nrow %#v\n%s", t, row, fmt.Sprintf(format, args...))
 	}
 }

@@ -71,14 +71,16 @@ func (g generator) table(format string) *table {
 		t.types[i] = pick[datatype.Type](g, "STRING", "BIGINT")
 	}
 	t.primary = t.primary[:keys+g.IntN(len(t.primary)-keys+1)]
-	if t.implicit = len(t.primary) == keys && g.oneIn(2); !t.implicit && g.oneIn(2) {
+	t.implicit = len(t.primary) == keys && g.oneIn(2)
+	if !t.implicit && g.oneIn(2) {
 		g.Shuffle(len(t.primary), func(i, j int) { t.primary[i], t.primary[j] = t.primary[j], t.primary[i] })
 	}
 	if t.partitioned {
 		t.primary = slices.Insert(t.primary, g.IntN(len(t.primary)+1), 0)
 	}
 	if g.oneIn(2) {
-		t.primary, t.implicit = nil, false
+		t.primary = nil
+		t.implicit = false
 	}
 	return t
 }
@@ -180,7 +182,8 @@ func (g generator) decimal(precision int) cell {
 	default:
 		n.SetUint64(g.Uint64()).Lsh(n, 64).Add(n, new(big.Int).SetUint64(g.Uint64())).Rsh(n, uint(g.IntN(128)))
 	}
-	if n.Mod(n, limit); g.oneIn(2) {
+	n.Mod(n, limit)
+	if g.oneIn(2) {
 		n.Neg(n)
 	}
 	v, err := routing.BigDecimal(n)
@@ -220,9 +223,11 @@ const millisPerDay = 86_400_000
 // temporal returns a date, time or timestamp. If irregular is true, the value may be extremely far
 // from 1970, or have more digits than the precision allows.
 func (g generator) temporal(root datatype.Root, precision int, irregular bool) cell {
-	from, to := startOf(0), startOf(10000)
+	from := startOf(0)
+	to := startOf(10000)
 	if precision > 6 || g.oneIn(2) {
-		from, to = startOf(1678), startOf(2262)
+		from = startOf(1678)
+		to = startOf(2262)
 	}
 	millis := pick(g, from+g.Int64N(to-from), from+g.Int64N(to-from), g.integer(20), from, to-1)
 	far := irregular && g.oneIn(2)
@@ -233,7 +238,8 @@ func (g generator) temporal(root datatype.Root, precision int, irregular bool) c
 	}
 	at := time.UnixMilli(millis).Add(time.Duration(g.IntN(1e6))).UTC()
 	at = at.Add(-time.Duration(at.Nanosecond() % int(math.Pow10(9-pick(g, precision, g.IntN(precision+1))))))
-	millis, nanos := at.UnixMilli(), int32(at.Nanosecond()%1e6)
+	millis = at.UnixMilli()
+	nanos := int32(at.Nanosecond() % 1e6)
 	switch root {
 	case datatype.Date:
 		days := int32(millis / millisPerDay)

@@ -73,7 +73,8 @@ func (t *table) nullRules(s *ruleSet, column int) {
 
 func (t *table) valueRules(s *ruleSet, typ datatype.Type, c cell) {
 	size, _ := typ.Params()
-	iceberg, hudi := t.format == "iceberg", t.format == "hudi"
+	iceberg := t.format == "iceberg"
+	hudi := t.format == "hudi"
 	years := func(from, to int) bool { return c.at.Year() >= from && c.at.Year() <= to }
 	digits := func(n int) bool { return c.at.Nanosecond()%int(math.Pow10(9-n)) == 0 }
 	switch typ.Root() {

@@ -106,7 +106,8 @@ func TestAuthentication_MatchesZooKeeper(t *testing.T) {
 	}
 	for _, mode := range []authMode{noSASL, optionalSASL, requiredSASL} {
 		t.Run(string(mode), func(t *testing.T) {
-			stave, reference := startSecured(t, ensemble.Stave, mode), startSecured(t, ensemble.ZooKeeper, mode)
+			stave := startSecured(t, ensemble.Stave, mode)
+			reference := startSecured(t, ensemble.ZooKeeper, mode)
 			for _, c := range authCases {
 				if c.mode != mode {
 					continue
@@ -114,7 +115,8 @@ func TestAuthentication_MatchesZooKeeper(t *testing.T) {
 				t.Run(c.name, func(t *testing.T) {
 					prefix := fmt.Sprintf("%s/%s ", mode, c.name)
 					var got, want []string
-					ours, theirs := record(t, stave, c.run), record(t, reference, c.run)
+					ours := record(t, stave, c.run)
+					theirs := record(t, reference, c.run)
 					for i := range ours {
 						t.Log(ours[i])
 						if ours[i] != theirs[i] {
@@ -243,7 +245,11 @@ func (x *exchange) send(name string, xid int32, r zk.Request) []byte {
 		var acl []zk.ACL
 		var stat zk.Stat
 		rest := zk.Decode(f.Body, &acl, &stat)
-		stat.Czxid, stat.Mzxid, stat.Pzxid, stat.Ctime, stat.Mtime = 0, 0, 0, 0, 0
+		stat.Czxid = 0
+		stat.Mzxid = 0
+		stat.Pzxid = 0
+		stat.Ctime = 0
+		stat.Mtime = 0
 		body = fmt.Sprintf("%v %v %q", acl, stat, rest)
 	case r.Op == whoAmI.Op:
 		var count int32

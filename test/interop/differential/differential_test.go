@@ -84,9 +84,11 @@ func (s *server) do(i int, requests ...zk.Request) (out []string) {
 	for _, r := range requests {
 		f := s.receive(i)
 		if f.Code == 0 && slices.Contains([]int32{1, 2, 5, 7, 14, 15, 19, 21}, r.Op) {
-			s.numbers[f.Zxid], s.writes = len(s.writes), append(s.writes, f.Zxid)
+			s.numbers[f.Zxid] = len(s.writes)
+			s.writes = append(s.writes, f.Zxid)
 		}
-		text, rest := "", f.Body
+		text := ""
+		rest := f.Body
 		if f.Code == 0 {
 			text, rest = s.describe(r.Op, f.Body)
 		}
@@ -118,7 +120,8 @@ func (s *server) describe(op int32, body []byte) (text string, rest []byte) {
 			var done bool
 			var code int32
 			body = zk.Decode(body, &op, &done, &code)
-			if text += fmt.Sprintf("[%d %d] ", op, code); done {
+			text += fmt.Sprintf("[%d %d] ", op, code)
+			if done {
 				return text, body
 			}
 			var part string
@@ -153,7 +156,9 @@ func (s *server) describe(op int32, body []byte) (text string, rest []byte) {
 		var st zk.Stat
 		body = zk.Decode(body, &st)
 		st.Czxid, st.Mzxid, st.Pzxid = s.number(st.Czxid), s.number(st.Mzxid), s.number(st.Pzxid)
-		st.Ctime, st.Mtime, st.Owner = min(st.Ctime, 1), min(st.Mtime, 1), int64(s.owners[st.Owner])
+		st.Ctime = min(st.Ctime, 1)
+		st.Mtime = min(st.Mtime, 1)
+		st.Owner = int64(s.owners[st.Owner])
 		text += fmt.Sprintf("%+v ", st)
 	}
 	return text, body
@@ -177,7 +182,8 @@ func (s *server) events(sorted bool) (out []string) {
 			e, _ := f.Event()
 			list = append(list, fmt.Sprintf("session %d: event %d %s, write %d", i, e.Type, e.Path, s.number(f.Zxid)))
 		}
-		if s.received[i] = nil; sorted {
+		s.received[i] = nil
+		if sorted {
 			slices.Sort(list)
 		}
 		out = append(out, list...)
@@ -223,7 +229,8 @@ func TestRandomRequests(t *testing.T) {
 		*steps /= 10
 	}
 	t.Logf("seed %d", *seed)
-	stave, zookeeper := start(t, ensemble.Stave), start(t, ensemble.ZooKeeper)
+	stave := start(t, ensemble.Stave)
+	zookeeper := start(t, ensemble.ZooKeeper)
 	outcomes := map[string]int{}
 	for step := range *steps {
 		run := func(s *server) []string {
@@ -235,7 +242,8 @@ func TestRandomRequests(t *testing.T) {
 			}
 			return s.step(g)
 		}
-		got, want := run(stave), run(zookeeper)
+		got := run(stave)
+		want := run(zookeeper)
 		if !slices.Equal(got, want) {
 			t.Fatalf("step %d differs.\nStave:\n%s\nZooKeeper:\n%s", step, strings.Join(got, "\n"), strings.Join(want, "\n"))
 		}

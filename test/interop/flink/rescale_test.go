@@ -29,10 +29,14 @@ func TestRescale_KeepsEveryKeyInOneBucket(t *testing.T) {
 	testkit.NoError(t, err)
 
 	var report strings.Builder
-	counts, scanned, queried := map[string]int{}, 0, 0
+	counts := map[string]int{}
+	scanned := 0
+	queried := 0
 	for _, p := range partitions {
 		fmt.Fprintf(&report, "\n%+v", p)
-		counts[p.Name], scanned, queried = p.StaveCount, scanned+p.Scanned, queried+p.Queried
+		counts[p.Name] = p.StaveCount
+		scanned = scanned + p.Scanned
+		queried = queried + p.Queried
 	}
 	t.Logf("%d input rows:%s", s.Orders.Rows(), &report)
 	want := map[string]int{"first": 4, "empty4": 4, "second": 6, "empty6": 6, "between": 6, "third": 5, "restored": 5}

@@ -57,14 +57,23 @@ func (w *ddlWorkload) run(ctx context.Context, stop <-chan struct{}) error {
 	tick := time.NewTicker(ddlInterval)
 	defer tick.Stop()
 	for i := 0; ; i++ {
-		objects, verb, name, create := w.databases, "createDatabase", objectName(i), true
+		objects := w.databases
+		verb := "createDatabase"
+		name := objectName(i)
+		create := true
 		switch {
 		case i%40 == 0:
-			objects, verb = w.tables, "createTable "+ddlDatabase
+			objects = w.tables
+			verb = "createTable " + ddlDatabase
 		case i%80 == 20 && w.tables[objectName(i-20)]:
-			objects, verb, name, create = w.tables, "dropTable "+ddlDatabase, objectName(i-20), false
+			objects = w.tables
+			verb = "dropTable " + ddlDatabase
+			name = objectName(i - 20)
+			create = false
 		case i%4 == 3 && w.databases[objectName(i-2)]:
-			verb, name, create = "dropDatabase", objectName(i-2), false
+			verb = "dropDatabase"
+			name = objectName(i - 2)
+			create = false
 		}
 		switch err := w.call(ctx, verb+" "+name); {
 		case errors.Is(err, flusscluster.ErrClientExited):

@@ -64,7 +64,8 @@ type deployment struct {
 
 func (s scenario) deploy(t *testing.T) *deployment {
 	t.Helper()
-	ctx, dir := t.Context(), t.ArtifactDir()
+	ctx := t.Context()
+	dir := t.ArtifactDir()
 	store, err := ensemble.Start(ctx, ensemble.Config{
 		System: s.system, Version: ensemble.ZooKeeper38, Dir: filepath.Join(dir, "store"), Nodes: 3,
 	})

@@ -25,7 +25,8 @@ func TestMigrate_FlussAndCuratorKeepRunning(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 15*time.Minute)
 			defer cancel()
-			cfg.Dir, cfg.Logf = t.ArtifactDir(), t.Logf
+			cfg.Dir = t.ArtifactDir()
+			cfg.Logf = t.Logf
 			if err := cutover.Run(ctx, cfg); err != nil {
 				t.Fatal(err)
 			}

@@ -74,8 +74,13 @@ func dump(t *testing.T, e *ensemble.Ensemble, root string, exact bool) (lines []
 			continue
 		}
 		data, stat, err := c.Get(path)
-		if testkit.Must(data, err)(t); !exact {
-			stat.Czxid, stat.Mzxid, stat.Pzxid, stat.Ctime, stat.Mtime = 0, 0, 0, 0, 0
+		testkit.Must(data, err)(t)
+		if !exact {
+			stat.Czxid = 0
+			stat.Mzxid = 0
+			stat.Pzxid = 0
+			stat.Ctime = 0
+			stat.Mtime = 0
 		}
 		acl, _, err := c.GetACL(path)
 		lines = append(lines, fmt.Sprintf("%s null=%v %.1000q %+v %v", path, data == nil, data, *stat, testkit.Must(acl, err)(t)))
@@ -89,7 +94,8 @@ func dump(t *testing.T, e *ensemble.Ensemble, root string, exact bool) (lines []
 
 func wantSame(t *testing.T, source, target *ensemble.Ensemble, root string, exact bool) {
 	t.Helper()
-	want, got := dump(t, source, root, exact), dump(t, target, root, exact)
+	want := dump(t, source, root, exact)
+	got := dump(t, target, root, exact)
 	for i := range min(len(want), len(got)) {
 		if got[i] != want[i] {
 			t.Fatalf("the target has\n%s\nbut the source has\n%s", got[i], want[i])
@@ -107,13 +113,15 @@ func TestCopy_RoundTrip(t *testing.T) {
 	user, password, _ := strings.Cut(superuser, ":")
 	withSuperuser := ensemble.Config{System: ensemble.ZooKeeper, JVMOptions: append(process.SmallJVM("256m"),
 		"-Dzookeeper.DigestAuthenticationProvider.superDigest="+zk.DigestACL(0, user, password)[0].ID)}
-	source, back := start(t, withSuperuser), start(t, withSuperuser)
+	source := start(t, withSuperuser)
+	back := start(t, withSuperuser)
 	stave := start(t, ensemble.Config{System: ensemble.Stave})
 	digests := filepath.Join(t.TempDir(), "digests")
 	if err := os.WriteFile(digests, []byte(superuser), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	open, readOnly := zk.WorldACL(zk.PermAll), zk.WorldACL(zk.PermRead)
+	open := zk.WorldACL(zk.PermAll)
+	readOnly := zk.WorldACL(zk.PermRead)
 	private := append(zk.DigestACL(zk.PermAll, user, password), readOnly...)
 	c := connect(t, source)
 	testkit.Must(c.Create("/app", []byte{}, 0, open))(t)
@@ -160,8 +168,11 @@ func TestCopy_LargeTree(t *testing.T) {
 	}
 	summary.Verdict(t, "copy of 100,000 znodes from ZooKeeper and back")
 	zooKeeper := ensemble.Config{System: ensemble.ZooKeeper}
-	source, back, stave := start(t, zooKeeper), start(t, zooKeeper), start(t, ensemble.Config{System: ensemble.Stave})
-	c, open := connect(t, source), zk.WorldACL(zk.PermAll)
+	source := start(t, zooKeeper)
+	back := start(t, zooKeeper)
+	stave := start(t, ensemble.Config{System: ensemble.Stave})
+	c := connect(t, source)
+	open := zk.WorldACL(zk.PermAll)
 	for i := range 100 {
 		parent := fmt.Sprint("/", i)
 		ops := []any{&zk.CreateRequest{Path: parent, Acl: open}}

@@ -43,7 +43,8 @@ func TestFluss_MovesToStaveAndBack(t *testing.T) {
 		ok(sql.Exec(ctx, statements...))
 		var values []string
 		for i := range 100 {
-			id, partition := len(rows), []string{"zookeeper", store}[i%2]
+			id := len(rows)
+			partition := []string{"zookeeper", store}[i%2]
 			values = append(values, fmt.Sprintf("(%d, '%s')", id, partition))
 			rows = append(rows, fmt.Sprint(id, " ", partition))
 		}
@@ -54,7 +55,8 @@ func TestFluss_MovesToStaveAndBack(t *testing.T) {
 			got = append(got, strings.Join(row, " "))
 			return len(got) < len(rows)
 		}))
-		if slices.Sort(got); !slices.Equal(got, slices.Sorted(slices.Values(rows))) {
+		slices.Sort(got)
+		if !slices.Equal(got, slices.Sorted(slices.Values(rows))) {
 			t.Fatalf("on %s: rows = %q, want %q", store, got, rows)
 		}
 		t.Logf("read all %d rows on %s", len(rows), store)

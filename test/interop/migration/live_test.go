@@ -66,7 +66,8 @@ func (l *live) command(onLine func(line string, p *os.Process), args ...string) 
 	}
 	for started := time.Now(); lines.Scan(); {
 		l.t.Logf("%s %5.2fs: %s", args[0], time.Since(started).Seconds(), lines.Text())
-		if fmt.Fprintln(&progress, lines.Text()); onLine != nil {
+		fmt.Fprintln(&progress, lines.Text())
+		if onLine != nil {
 			onLine(lines.Text(), cmd.Process)
 		}
 	}
@@ -207,7 +208,8 @@ func (a *application) check(e *ensemble.Ensemble) {
 	for i, id := range a.ids {
 		a.await("a connection", func() bool { return a.conns[i].State() == zk.StateHasSession })
 		_, member, err := c.Get(fmt.Sprint("/app/member-", i))
-		if testkit.Must(member, err)(t); member.EphemeralOwner != id || a.conns[i].SessionID() != id {
+		testkit.Must(member, err)(t)
+		if member.EphemeralOwner != id || a.conns[i].SessionID() != id {
 			t.Errorf("session %#x became %#x, and its znode belongs to %#x", id, a.conns[i].SessionID(), member.EphemeralOwner)
 		}
 	}

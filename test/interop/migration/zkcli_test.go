@@ -77,7 +77,8 @@ func zkCli(t *testing.T, system ensemble.System) (lines []string) {
 
 func TestZkCli_PrintsTheSameAsWithZooKeeper(t *testing.T) {
 	summary.Verdict(t, "zkCli prints the same as with ZooKeeper")
-	want, got := strings.Join(zkCli(t, ensemble.ZooKeeper), "\n"), strings.Join(zkCli(t, ensemble.Stave), "\n")
+	want := strings.Join(zkCli(t, ensemble.ZooKeeper), "\n")
+	got := strings.Join(zkCli(t, ensemble.Stave), "\n")
 	if got != want || !strings.Contains(got, "Created /app/item-0000000000") {
 		t.Errorf("with Stave, zkCli printed\n%s\n\nwith ZooKeeper, it printed\n%s", got, want)
 	}

@@ -178,14 +178,16 @@ func clientView(t *testing.T, c *testzk.Conn) map[string]string {
 	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); {
 		succeed(t, c, testzk.Sync())
 		zxid := succeed(t, c, testzk.Exists("/", false)).Zxid
-		view, settled := map[string]string{}, true
+		view := map[string]string{}
+		settled := true
 		for queue := []string{"/"}; len(queue) > 0 && settled; queue = queue[1:] {
 			p := queue[0]
 			if err := c.Send(testzk.GetData(p, false), testzk.GetACL(p), testzk.GetChildren(p, false)); err != nil {
 				t.Fatal(err)
 			}
 			frames := []testzk.Frame{testkit.Must(c.Receive())(t), testkit.Must(c.Receive())(t), testkit.Must(c.Receive())(t)}
-			if settled = frames[2].Code == 0 && frames[2].Zxid == zxid; !settled {
+			settled = frames[2].Code == 0 && frames[2].Zxid == zxid
+			if !settled {
 				break
 			}
 			var (
@@ -334,12 +336,14 @@ func TestZKData_MatchesZooKeeper(t *testing.T) {
 			runHistory(t, e.Addrs()[leader], nil)
 			conn = testkit.Must(dialSession(e.Addrs()[leader], testzk.Session{}))(t)
 			defer conn.Close()
-			view, sessions := clientView(t, conn), serverSessions(t, e.Addrs()[leader])
+			view := clientView(t, conn)
+			sessions := serverSessions(t, e.Addrs()[leader])
 			killAll()
 
 			// Every snapshot, followed by the logs, must lead to the same tree.
 			l = testkit.Must(zkdata.Load(dirs))(t)
-			tree, chosen := l.Tree, l.Dir
+			tree := l.Tree
+			chosen := l.Dir
 			removeSnapshots(t, dirs, func(name string) bool {
 				_, err := zkdata.Load([]string{name})
 				return errors.Is(err, io.ErrUnexpectedEOF)
@@ -353,7 +357,8 @@ func TestZKData_MatchesZooKeeper(t *testing.T) {
 					t.Fatal(err)
 				}
 				var err error
-				if l, err = zkdata.Load([]string{chosen}); err != nil {
+				l, err = zkdata.Load([]string{chosen})
+				if err != nil {
 					// A server that received a snapshot from its leader lacks some transactions before it.
 					gap := c.nodes > 1 && strings.Contains(err.Error(), "are missing")
 					if loads < 5 || !gap && !strings.Contains(err.Error(), "no ZooKeeper snapshot") {
@@ -422,7 +427,8 @@ func TestZKData_UpdateTestdata(t *testing.T) {
 			"zookeeper.snapshot.compression.method=gz", "file.encoding=US-ASCII", "zookeeper.closeSessionTxn.enabled=false",
 		}},
 	} {
-		cfg.System, cfg.ZooKeeperSettings = ensemble.ZooKeeper, []string{"preAllocSize=1"}
+		cfg.System = ensemble.ZooKeeper
+		cfg.ZooKeeperSettings = []string{"preAllocSize=1"}
 		e := start(t, cfg)
 		run := func(requests ...testzk.Request) {
 			c := testkit.Must(dialSession(e.Addrs()[0], testzk.Session{}))(t)

@@ -28,7 +28,8 @@ func TestFailover(t *testing.T) {
 	ports, err := testkit.Reserve(2 * failover.Servers)
 	failover.Must(t, err)
 	t.Cleanup(func() { _ = ports.Close() }) // the sockets carry no data
-	c.sqlAddrs, c.restAddrs = ports.Addrs[:failover.Servers], ports.Addrs[failover.Servers:]
+	c.sqlAddrs = ports.Addrs[:failover.Servers]
+	c.restAddrs = ports.Addrs[failover.Servers:]
 
 	c.store = failover.Start(t)
 	for i := range failover.Servers {

@@ -148,7 +148,8 @@ func (c *cluster) Read(ctx context.Context, i int) (string, error) {
 
 // request sends a GET request to node i, or a POST request if there is a body.
 func (c *cluster) request(ctx context.Context, i int, path, contentType string, body []byte) (string, error) {
-	method, url := http.MethodGet, "http://"+c.addrs[i]+"/solr/"+path
+	method := http.MethodGet
+	url := "http://" + c.addrs[i] + "/solr/" + path
 	if body != nil {
 		method = http.MethodPost
 	}

@@ -56,7 +56,8 @@ func TestRunJobs_RerunsOnlyRacyTestsMoreThanOnce(t *testing.T) {
 		runs := 0
 		command := func(report, _ string, _ []string) *exec.Cmd {
 			outcome := passed
-			if runs++; runs <= tc.failures {
+			runs++
+			if runs <= tc.failures {
 				outcome = failed
 			}
 			return exec.Command("sh", "-c", `printf '%s\t%s\t\n' "$1" "$2" >"$0"`, report, string(outcome), tc.test)

@@ -88,7 +88,8 @@ func (l *launcher) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case err != nil:
 	case r.URL.Path == "/reserve":
 		var addrs []string
-		if addrs, err = l.reserve(fmt.Sprint("client ", len(l.reservations)), 1); err == nil {
+		addrs, err = l.reserve(fmt.Sprint("client ", len(l.reservations)), 1)
+		if err == nil {
 			_, port, _ := net.SplitHostPort(addrs[0])
 			_, err = io.WriteString(w, port)
 		}

@@ -53,7 +53,8 @@ func unpack(jar, library, shadedPrefix string) (dir string, err error) {
 // in section 4.4 of the Java Virtual Machine Specification.
 func replaceConstants(class []byte, old, replacement string) []byte {
 	const headerSize = 10
-	out, rest := bytes.Clone(class[:headerSize]), class[headerSize:]
+	out := bytes.Clone(class[:headerSize])
+	rest := class[headerSize:]
 	for slots := int(binary.BigEndian.Uint16(class[headerSize-2:])) - 1; slots > 0; slots-- {
 		size := 5
 		switch rest[0] {
@@ -64,13 +65,15 @@ func replaceConstants(class []byte, old, replacement string) []byte {
 			rest = rest[size:]
 			continue
 		case 5, 6: // Long and Double occupy two slots
-			size, slots = 9, slots-1
+			size = 9
+			slots = slots - 1
 		case 7, 8, 16, 19, 20: // Class, String, MethodType, Module, Package
 			size = 3
 		case 15: // MethodHandle
 			size = 4
 		}
-		out, rest = append(out, rest[:size]...), rest[size:]
+		out = append(out, rest[:size]...)
+		rest = rest[size:]
 	}
 	return append(out, rest...)
 }

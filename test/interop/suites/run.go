@@ -54,7 +54,8 @@ func (r *result) merge(retry result) {
 	r.Launches = max(r.Launches, retry.Launches)
 	for name, s := range retry.Tests {
 		if r.Tests[name] != passed {
-			r.Tests[name], r.failures[name] = s, retry.failures[name]
+			r.Tests[name] = s
+			r.failures[name] = retry.failures[name]
 		}
 	}
 }
@@ -65,7 +66,8 @@ func parseReport(report string) result {
 	for line := range strings.Lines(report) {
 		// pytest reports a test a second time if its teardown fails.
 		if fields := strings.SplitN(line, "\t", 3); len(fields) == 3 && r.Tests[fields[1]] != failed {
-			r.Tests[fields[1]], r.failures[fields[1]] = status(fields[0]), strings.TrimSpace(fields[2])
+			r.Tests[fields[1]] = status(fields[0])
+			r.failures[fields[1]] = strings.TrimSpace(fields[2])
 		}
 	}
 	return r

@@ -151,7 +151,8 @@ func (j junit) load(ctx context.Context, suite string, system ensemble.System) (
 		return nil, err
 	}
 	if j.library != "" {
-		if classPath[slices.Index(classPath, jars[i])], err = unpack(jars[i], j.library, j.shadedPrefix); err != nil {
+		classPath[slices.Index(classPath, jars[i])], err = unpack(jars[i], j.library, j.shadedPrefix)
+		if err != nil {
 			return nil, fmt.Errorf("unpack %s: %w", jars[i], err)
 		}
 	}
@@ -172,7 +173,8 @@ func (j junit) list(jar string) ([]string, error) {
 		return nil, err
 	}
 	defer archive.Close() //nolint:errcheck // the file is only read
-	names, uses := regexp.MustCompile(j.names), regexp.MustCompile(j.uses)
+	names := regexp.MustCompile(j.names)
+	uses := regexp.MustCompile(j.uses)
 	var found []string
 	for _, file := range archive.File {
 		name, ok := strings.CutSuffix(file.Name, ".class")

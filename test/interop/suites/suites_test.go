@@ -95,7 +95,8 @@ func (j *job) problems(reasons map[string]string) []string {
 		problems = append(problems, j.id()+" launched no Stave server")
 	}
 	for _, test := range j.zooKeeper.with(passed) {
-		name, ok := j.id()+"/"+test, j.got.Tests[test] == passed
+		name := j.id() + "/" + test
+		ok := j.got.Tests[test] == passed
 		switch listed := reasons[name] != ""; {
 		case ok && listed:
 			problems = append(problems, name+" passed, so remove it from differences.txt")
@@ -109,7 +110,8 @@ func (j *job) problems(reasons map[string]string) []string {
 
 // loadJobs returns the selected classes and the baselines of their suites.
 func loadJobs(t *testing.T) ([]*job, map[string]baseline) {
-	suitePattern, classPattern := regexp.MustCompile(*suitesFlag), regexp.MustCompile(*classesFlag)
+	suitePattern := regexp.MustCompile(*suitesFlag)
+	classPattern := regexp.MustCompile(*classesFlag)
 	system := ensemble.Stave
 	if *updateFlag {
 		system = ensemble.ZooKeeper
@@ -125,7 +127,8 @@ func loadJobs(t *testing.T) ([]*job, map[string]baseline) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if baselines[s.name], err = readBaseline(s.name); err != nil {
+		baselines[s.name], err = readBaseline(s.name)
+		if err != nil {
 			t.Fatal(err)
 		}
 		for _, c := range classes {

@@ -12,7 +12,8 @@ import (
 
 // record appends an action to the event list. The state of the cluster must already reflect it.
 func (c *Cluster) record(kind, format string, args ...any) {
-	faults, delayed := c.net.faults(), c.delaysISRChanges()
+	faults := c.net.faults()
+	delayed := c.delaysISRChanges()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	members := slices.Concat(c.ids, c.joined)
@@ -170,7 +171,8 @@ func (c *Cluster) PowerLoss(ids ...string) error {
 	var all sync.WaitGroup
 	for i, id := range ids {
 		all.Go(func() {
-			if errs[i] = c.b.powerLoss(id); errs[i] == nil {
+			errs[i] = c.b.powerLoss(id)
+			if errs[i] == nil {
 				c.down(id)
 				c.record("power-loss", "power-loss %s", id)
 			}
@@ -192,9 +194,11 @@ func (c *Cluster) Resume(ids ...string) error { return c.setPaused(false, ids) }
 
 func (c *Cluster) setPaused(on bool, ids []string) error {
 	for _, id := range ids {
-		do, name := c.b.resume, "resume"
+		do := c.b.resume
+		name := "resume"
 		if on {
-			do, name = c.b.pause, "pause"
+			do = c.b.pause
+			name = "pause"
 		}
 		if err := do(id); err != nil {
 			return fmt.Errorf("%s %s: %w", name, id, err)
@@ -223,7 +227,8 @@ func (c *Cluster) Disk(mode DiskMode, ids ...string) error {
 			return err
 		}
 		c.mu.Lock()
-		if c.disks[id] = mode; mode == DiskHealthy {
+		c.disks[id] = mode
+		if mode == DiskHealthy {
 			delete(c.disks, id)
 		}
 		c.mu.Unlock()

@@ -90,7 +90,8 @@ func newProcCluster(cfg Config, connect func(hosts []string, dns *DNS) (fabric, 
 	if err != nil {
 		return nil, err
 	}
-	if c.b, err = newProc(c.cfg, f, c.ids, c.spares); err != nil {
+	c.b, err = newProc(c.cfg, f, c.ids, c.spares)
+	if err != nil {
 		return nil, err
 	}
 	return c, nil
@@ -338,10 +339,12 @@ func (c *Cluster) Statuses(ctx context.Context) map[string]Status {
 }
 
 func leading(all map[string]Status) string {
-	leader, term := "", uint64(0)
+	leader := ""
+	term := uint64(0)
 	for id, st := range all {
 		if st.Role == "leader" && st.Term >= term {
-			leader, term = id, st.Term
+			leader = id
+			term = st.Term
 		}
 	}
 	return leader
@@ -355,7 +358,8 @@ func (c *Cluster) Leader(ctx context.Context) string { return leading(c.Statuses
 func (c *Cluster) AwaitLeader(ctx context.Context, except string) (leader string, err error) {
 	err = Until(ctx, time.Minute, func(ctx context.Context) string {
 		all := c.Statuses(ctx)
-		if leader = leading(all); leader != "" && leader != except {
+		leader = leading(all)
+		if leader != "" && leader != except {
 			return ""
 		}
 		return fmt.Sprintf("no leader: %v", all)
@@ -528,7 +532,8 @@ func (c *Cluster) meter(id string, st Status) {
 		m.stalled += m.last.Stalled
 	}
 	m.last = st
-	m.goroutines, m.files = max(m.goroutines, st.Goroutines), max(m.files, st.Files)
+	m.goroutines = max(m.goroutines, st.Goroutines)
+	m.files = max(m.files, st.Files)
 }
 
 // Meters contains the counters of all nodes, summed across restarts, as of the last call to
@@ -551,7 +556,8 @@ func (c *Cluster) Meters() Meters {
 		out.Installed += m.installed + m.last.Installed
 		out.Full += m.full + m.last.Full
 		out.Stalled += m.stalled + m.last.Stalled
-		out.Goroutines, out.Files = max(out.Goroutines, m.goroutines), max(out.Files, m.files)
+		out.Goroutines = max(out.Goroutines, m.goroutines)
+		out.Files = max(out.Files, m.files)
 	}
 	return out
 }

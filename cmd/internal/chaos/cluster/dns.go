@@ -92,7 +92,9 @@ func (d *DNS) misdirected(name string) bool {
 func (d *DNS) LookupHost(ctx context.Context, name string) ([]string, error) {
 	addrs, err := d.lookupWithoutFaults(ctx, name)
 	d.mu.Lock()
-	mode, healed, wrong := d.mode, d.healed, d.wrong[name]
+	mode := d.mode
+	healed := d.healed
+	wrong := d.wrong[name]
 	if wrong != nil {
 		d.wrong[name] = slices.Concat(wrong[1:], wrong[:1])
 	}

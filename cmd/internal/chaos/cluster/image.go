@@ -42,7 +42,8 @@ func run(name string, args ...string) error {
 // output.
 func output(cmd *exec.Cmd, start func() error) (string, error) {
 	var out strings.Builder
-	cmd.Stdout, cmd.Stderr = &out, &out
+	cmd.Stdout = &out
+	cmd.Stderr = &out
 	err := start()
 	if err == nil {
 		err = cmd.Wait()

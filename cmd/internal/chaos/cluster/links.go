@@ -300,5 +300,9 @@ func (c *Cluster) stopLoops() error {
 }
 
 func (c *Cluster) healLinks() error {
-	return errors.Join(c.stopLoops(), c.update(func(n *network) { n.links, n.stalled, n.down = nil, nil, false }))
+	return errors.Join(c.stopLoops(), c.update(func(n *network) {
+		n.links = nil
+		n.stalled = nil
+		n.down = false
+	}))
 }

@@ -104,7 +104,8 @@ func newNamespaces(hosts []string, dns *DNS) (fabric, error) {
 }
 
 func (n *namespaces) build(hosts []string, dns *DNS) (err error) {
-	if n.files[ClientHost], err = os.Open(ownNamespace); err != nil {
+	n.files[ClientHost], err = os.Open(ownNamespace)
+	if err != nil {
 		return err
 	}
 	for _, host := range append([]string{router}, hosts...) {
@@ -245,7 +246,8 @@ func (n *namespaces) setLinks(all links) error {
 	var forward, postrouting strings.Builder
 	delays := delayTable{}
 	for k, l := range all {
-		from, to := n.ips[k[0]], n.ips[k[1]]
+		from := n.ips[k[0]]
+		to := n.ips[k[1]]
 		rule := func(chain *strings.Builder, format string, args ...any) {
 			fmt.Fprintf(chain, "ip saddr %s ip daddr %s %s\n", from, to, fmt.Sprintf(format, args...))
 		}
@@ -292,7 +294,8 @@ type filter hook postrouting priority 0
 
 func (n *namespaces) closeDelays() error {
 	d := n.delays
-	if n.delays = nil; d == nil {
+	n.delays = nil
+	if d == nil {
 		return nil
 	}
 	return d.close()

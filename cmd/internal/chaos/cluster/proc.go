@@ -84,7 +84,8 @@ func newProc(cfg Config, f fabric, ids, spares []string) (*proc, error) {
 	}
 	var err error
 	if len(cfg.Binaries) > 0 {
-		if p.scraper, err = newScraper(cfg, f.probe); err != nil {
+		p.scraper, err = newScraper(cfg, f.probe)
+		if err != nil {
 			return nil, errors.Join(err, p.close())
 		}
 	}
@@ -177,7 +178,8 @@ func (p *proc) start(id string) error {
 		return err
 	}
 	x.cmd.Stderr = log
-	if x.in, err = x.cmd.StdinPipe(); err != nil {
+	x.in, err = x.cmd.StdinPipe()
+	if err != nil {
 		return err
 	}
 	out, err := x.cmd.StdoutPipe()
@@ -249,7 +251,8 @@ func (p *proc) kill(id string) error {
 	if err != nil {
 		return err
 	}
-	mode, img := p.setMode(id, DiskHealthy), p.images[id]
+	mode := p.setMode(id, DiskHealthy)
+	img := p.images[id]
 	select {
 	case <-x.exited:
 		p.mu.Lock()
@@ -303,7 +306,8 @@ func (c *Cluster) ReplaceBinary(ctx context.Context, id string, upgrade bool) er
 			return err
 		}
 	}
-	if p.upgraded.Store(id, upgrade); upgrade {
+	p.upgraded.Store(id, upgrade)
+	if upgrade {
 		binary = c.cfg.UpgradeBinary
 	}
 	c.record("binary", "install %s on %s", binary, id)
@@ -336,7 +340,8 @@ func (p *proc) setMode(id string, m DiskMode) DiskMode {
 		x.broke = true
 	}
 	before, faulty := p.modes[id]
-	if p.modes[id] = m; !faulty {
+	p.modes[id] = m
+	if !faulty {
 		return DiskHealthy
 	}
 	return before
@@ -413,7 +418,8 @@ func (p *proc) action(id, format string, args ...any) error {
 }
 
 func (p *proc) disk(id string, mode DiskMode) error {
-	before, img := p.setMode(id, mode), p.images[id]
+	before := p.setMode(id, mode)
+	img := p.images[id]
 	switch {
 	case before == mode:
 		return nil

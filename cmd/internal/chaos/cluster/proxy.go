@@ -50,7 +50,8 @@ func newLoopback(hosts []string, cfg Config) (fabric, error) {
 			if from == to || cfg.Direct {
 				continue
 			}
-			k, targets := [2]string{from, to}, []string{addrs.raft}
+			k := [2]string{from, to}
+			targets := []string{addrs.raft}
 			if from == ClientHost {
 				targets = []string{addrs.api, addrs.zooKeeper}
 			} else if cfg.isTablet(from) {
@@ -165,7 +166,8 @@ func (g *gate) set(l link) {
 func (g *gate) wait(arrived time.Time) {
 	for {
 		g.mu.Lock()
-		l, changed := g.link, g.changed
+		l := g.link
+		changed := g.changed
 		g.mu.Unlock()
 		left := time.Until(arrived.Add(l.delay))
 		switch {

@@ -23,7 +23,8 @@ type Remote struct {
 func Connect(ctx context.Context, endpoints []string, opts ...client.Option) (*Remote, error) {
 	r := &Remote{endpoints: endpoints, opts: opts}
 	var err error
-	if r.observer, err = r.Client(nil, client.WithConnectTimeout(5*time.Second)); err != nil {
+	r.observer, err = r.Client(nil, client.WithConnectTimeout(5*time.Second))
+	if err != nil {
 		return nil, err
 	}
 	if _, _, err := r.observer.Databases(ctx); err != nil {

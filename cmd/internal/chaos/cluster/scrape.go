@@ -26,7 +26,8 @@ func newScraper(cfg Config, dial func(context.Context, string) (net.Conn, error)
 	s := &scraper{client: &http.Client{Transport: t}, scheme: "http"}
 	cert, err := cfg.credentials(ClientHost)
 	if cert != nil {
-		t.TLSClientConfig, s.scheme = cert.Client(), "https"
+		t.TLSClientConfig = cert.Client()
+		s.scheme = "https"
 	}
 	return s, err
 }

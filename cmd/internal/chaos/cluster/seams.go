@@ -57,7 +57,8 @@ func (d *Disk) Before(op raftlog.Op) error {
 	counted := false
 	for {
 		d.mu.Lock()
-		mode, changed := d.mode, d.changed
+		mode := d.mode
+		changed := d.changed
 		d.mu.Unlock()
 		switch {
 		case mode == DiskFull && op != raftlog.OpDelete:

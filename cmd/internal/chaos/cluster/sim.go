@@ -135,7 +135,8 @@ func (s *sim) open(ctx context.Context, id string, n *simNode, clock *Clock) (er
 	if err != nil {
 		return err
 	}
-	if n.srv, err = rpc.New(rpc.Config{Config: server.Config{Node: n.node, SpoolDir: s.cfg.Dir}}); err != nil {
+	n.srv, err = rpc.New(rpc.Config{Config: server.Config{Node: n.node, SpoolDir: s.cfg.Dir}})
+	if err != nil {
 		return errors.Join(err, n.node.Close())
 	}
 	l, err := s.net.Host(id).Listen(s.apiAddr(id))
@@ -274,7 +275,8 @@ func (s *sim) setLinks(all links) error {
 // applyLinks updates the network between two hosts to match s.links and s.frozen. The caller must
 // hold s.mu.
 func (s *sim) applyLinks(a, b string) {
-	ab, ba := s.links[[2]string{a, b}], s.links[[2]string{b, a}]
+	ab := s.links[[2]string{a, b}]
+	ba := s.links[[2]string{b, a}]
 	s.net.Delay(a, b, ab.delay)
 	s.net.Delay(b, a, ba.delay)
 	s.net.Throttle(a, b, ab.rate)

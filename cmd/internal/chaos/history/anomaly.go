@@ -53,7 +53,9 @@ func explain(name string, ops []porcupine.Operation) Anomaly {
 			longest = order
 		}
 	}
-	state, cause, ordered := model.Init(), "", map[int]bool{}
+	state := model.Init()
+	cause := ""
+	ordered := map[int]bool{}
 	for _, i := range longest {
 		op, before := ops[i], state
 		ordered[i] = true
@@ -97,16 +99,20 @@ func describe(in step, out output) string {
 	if in.restored != nil {
 		return "restore -> " + describeState(*in.restored, in.layout)
 	}
-	request, response := in.cmd.Kind().String(), fmt.Sprintf("v%d", out.version)
+	request := in.cmd.Kind().String()
+	response := fmt.Sprintf("v%d", out.version)
 	switch c := in.cmd.(type) {
 	case catalog.PutKV:
-		if request = fmt.Sprintf("put %q", c.Value); c.ExpectedVersion.Set {
+		request = fmt.Sprintf("put %q", c.Value)
+		if c.ExpectedVersion.Set {
 			request += fmt.Sprintf(" if v%d", c.ExpectedVersion.V)
 		}
 	case catalog.DeleteKV:
-		request, response = "delete", "ok"
+		request = "delete"
+		response = "ok"
 	case catalog.RescaleTable:
-		if request = fmt.Sprintf("rescale to %d", c.Buckets); c.ExpectedEpoch.Set {
+		request = fmt.Sprintf("rescale to %d", c.Buckets)
+		if c.ExpectedEpoch.Set {
 			request += fmt.Sprintf(" if epoch %d", c.ExpectedEpoch.V)
 		}
 		response = fmt.Sprintf("epoch %d", out.version)

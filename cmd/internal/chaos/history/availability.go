@@ -125,7 +125,9 @@ func (h *History) faults() (out []Fault) {
 			continue
 		}
 		last := &out[len(out)-1]
-		if last.To, open = e.At, e.Faulty; fault {
+		last.To = e.At
+		open = e.Faulty
+		if fault {
 			last.Actions = append(last.Actions, e.Text)
 		}
 	}
@@ -137,11 +139,13 @@ func (h *History) faults() (out []Fault) {
 
 // availability measures the longest outage and the recovery times.
 func (j *checker) availability() {
-	clients, served := j.h.clients(), j.h.withMajority()
+	clients := j.h.clients()
+	served := j.h.withMajority()
 	j.Faults = j.h.faults()
 	for i := range j.Faults {
 		f := &j.Faults[i]
-		f.Recovery, f.HealRecovery = Unmeasured, Unmeasured
+		f.Recovery = Unmeasured
+		f.HealRecovery = Unmeasured
 		for _, calls := range clients {
 			f.Recovery = max(f.Recovery, calls.recovery(f.From))
 			f.HealRecovery = max(f.HealRecovery, calls.recovery(f.To))

@@ -63,7 +63,8 @@ func Check(c *cluster.Cluster, h *History) *Report {
 	h.Events, h.Virtual = c.Events(), c.Kind() == cluster.Sim
 	if c.Archived() {
 		logs, readErr := cluster.ReadLog(c.LogDir(cluster.ArchiveHost))
-		if h.Log = logs[:min(uint64(len(logs)), c.Applied())]; readErr == nil && len(h.Log) == 0 {
+		h.Log = logs[:min(uint64(len(logs)), c.Applied())]
+		if readErr == nil && len(h.Log) == 0 {
 			readErr = errors.New("the archive has not applied any entries")
 		}
 		err = errors.Join(err, readErr)
@@ -140,7 +141,8 @@ func (h *History) newChecker(faults map[string]int) *checker {
 // replay.
 func (j *checker) replay() {
 	var err error
-	if j.r, err = replay(j.h.Log, j.readChecks()); errors.Is(err, errRestored) {
+	j.r, err = replay(j.h.Log, j.readChecks())
+	if errors.Is(err, errRestored) {
 		j.found = nil
 		j.Skip("reference-log", err.Error())
 		return
@@ -149,7 +151,9 @@ func (j *checker) replay() {
 		j.verdict("reference-log", "the archive has the whole log")
 		return
 	}
-	j.Entries, j.Repeats, j.Events = len(j.r.Entries)-1, j.r.Repeats, j.r.Events
+	j.Entries = len(j.r.Entries) - 1
+	j.Repeats = j.r.Repeats
+	j.Events = j.r.Events
 	for i := range j.r.Entries {
 		if e := &j.r.Entries[i]; e.Client != 0 {
 			key := [2]uint64{uint64(e.Client), e.Sequence}
@@ -347,7 +351,8 @@ func (j *checker) realTime() {
 	for _, e := range edges {
 		switch {
 		case e.end && e.rev > floor:
-			floor, by = e.rev, e.op
+			floor = e.rev
+			by = e.op
 		case !e.end && (e.rev < floor || e.rev == floor && e.op.Command != nil):
 			what := "read"
 			if e.op.Command != nil {
@@ -504,7 +509,8 @@ func (j *checker) bank() {
 	reads := 0
 	for i := range j.h.Ops {
 		if op := &j.h.Ops[i]; op.Read != nil && op.Read.Value == "bank/" {
-			if reads++; op.Read.Sum != accounts*deposit {
+			reads++
+			if op.Read.Sum != accounts*deposit {
 				j.problem("caller %d read a total of %d at revision %d, want %d", op.Caller, op.Read.Sum, op.Revision,
 					accounts*deposit)
 			}

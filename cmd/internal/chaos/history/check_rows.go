@@ -87,7 +87,8 @@ func (b bucketChecker) lost() {
 // merge returns all observed rows, ordered by offset. It checks that each offset has one value,
 // that each value has one offset, and that no write of a value was rejected.
 func (b bucketChecker) merge() (log []replica.Row) {
-	values, offsets := map[catalog.LogOffset]string{}, map[string]catalog.LogOffset{}
+	values := map[catalog.LogOffset]string{}
+	offsets := map[string]catalog.LogOffset{}
 	for _, op := range b.calls {
 		for _, row := range observed(op) {
 			value, taken := values[row.Offset]
@@ -104,7 +105,9 @@ func (b bucketChecker) merge() (log []replica.Row) {
 			case write.Outcome == Failed:
 				b.problem("bucket %d has row %s, which was rejected: %v", b.id, row.Value, write.Err)
 			default:
-				values[row.Offset], offsets[row.Value], log = row.Value, row.Offset, append(log, row)
+				values[row.Offset] = row.Value
+				offsets[row.Value] = row.Offset
+				log = append(log, row)
 			}
 		}
 	}
@@ -140,7 +143,8 @@ func (b bucketChecker) scans(log []replica.Row) {
 	ends := []catalog.LogOffset{0}     // ends[i] is the end of the rows that the first i calls observed
 	epochs := []catalog.LeaderEpoch{0} // and epochs[i] is their highest epoch
 	for i, op := range b.calls {
-		ends, epochs = append(ends, ends[i]), append(epochs, max(epochs[i], op.Rows.Epoch))
+		ends = append(ends, ends[i])
+		epochs = append(epochs, max(epochs[i], op.Rows.Epoch))
 		for _, row := range observed(op) {
 			ends[i+1] = max(ends[i+1], row.Offset+1)
 		}

@@ -23,7 +23,8 @@ func TestCheck_Rows(t *testing.T) {
 		}
 		return Op{Rows: &RowCall{Scan: scan}}
 	}
-	a, b := write("a", 0, Acked), write("b", 0, Unknown)
+	a := write("a", 0, Acked)
+	b := write("b", 0, Unknown)
 	for name, c := range map[string]struct {
 		calls []Op
 		want  string
@@ -43,7 +44,8 @@ func TestCheck_Rows(t *testing.T) {
 	} {
 		h := New(time.Time{})
 		for i, op := range c.calls {
-			op.Call, op.Return = time.Duration(2*i), time.Duration(2*i+1)
+			op.Call = time.Duration(2 * i)
+			op.Return = time.Duration(2*i + 1)
 			h.Add(op)
 		}
 		got := strings.Join(h.Check().Problems(), "\n")

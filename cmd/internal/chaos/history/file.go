@@ -60,9 +60,11 @@ type fileEntry struct {
 // Write writes the history as JSON lines. All times are in nanoseconds.
 func (h *History) Write(w io.Writer) (err error) {
 	buffered := bufio.NewWriter(w)
-	enc, lines := json.NewEncoder(buffered), 0
+	enc := json.NewEncoder(buffered)
+	lines := 0
 	put := func(l line) {
-		if lines++; err == nil {
+		lines++
+		if err == nil {
 			err = enc.Encode(l)
 		}
 	}
@@ -102,7 +104,8 @@ func Read(r io.Reader) (*History, error) {
 	buffered := bufio.NewReader(r)
 	r = buffered
 	if magic, err := buffered.Peek(2); err == nil && string(magic) == "\x1f\x8b" {
-		if r, err = gzip.NewReader(buffered); err != nil {
+		r, err = gzip.NewReader(buffered)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -137,7 +140,9 @@ func (h *History) addLine(l *line) error {
 	case l.Header != nil && l.Header.Restores > 0:
 		return errors.New("the history cannot be checked again, because it omits the snapshots that were restored")
 	case l.Header != nil:
-		h.started, h.MaxOutage, h.Virtual = l.Header.Started, l.Header.MaxOutage, l.Header.Virtual
+		h.started = l.Header.Started
+		h.MaxOutage = l.Header.MaxOutage
+		h.Virtual = l.Header.Virtual
 	case l.Event != nil:
 		h.Events = append(h.Events, *l.Event)
 	case l.Op != nil && l.Op.Op != nil:

@@ -147,7 +147,8 @@ func (h *History) now() time.Duration { return time.Since(h.started) }
 func (h *History) Add(op Op) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.Ops = append(h.Ops, op); op.Caller >= directReaders {
+	h.Ops = append(h.Ops, op)
+	if op.Caller >= directReaders {
 		h.direct++
 	}
 }

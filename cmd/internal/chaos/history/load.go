@@ -241,7 +241,8 @@ func (c *caller) write(object string, cmd catalog.Command) Op {
 	case errors.Is(err, catalog.ErrOutcomeUnknown):
 		op.Outcome = Unknown
 		if errors.As(err, &call) {
-			op.Client, op.Sequence = call.Client, call.Sequence
+			op.Client = call.Client
+			op.Sequence = call.Sequence
 		}
 	default:
 		op.Outcome = Failed
@@ -263,9 +264,12 @@ func (c *caller) read(object string, see func(context.Context) (Seen, client.Met
 	defer cancel()
 	op := Op{Caller: c.id, Group: c.group, Object: object, Call: c.l.H.now(), Outcome: Failed}
 	seen, meta, err := see(ctx)
-	op.Return, op.Err = c.l.H.now(), err
+	op.Return = c.l.H.now()
+	op.Err = err
 	if err == nil {
-		op.Outcome, op.Read, op.Revision = Acked, &seen, meta.Revision
+		op.Outcome = Acked
+		op.Read = &seen
+		op.Revision = meta.Revision
 	}
 	c.l.H.Add(op)
 	if err != nil {

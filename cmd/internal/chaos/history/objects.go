@@ -43,7 +43,9 @@ func outputOf(res catalog.Result) output {
 var objectModel = porcupine.Model{
 	Init: func() any { return Seen{} },
 	Step: func(state, in, out any) (bool, any) {
-		s, i, o := state.(Seen), in.(step), out.(output)
+		s := state.(Seen)
+		i := in.(step)
+		o := out.(output)
 		switch {
 		case i.read != nil:
 			return *i.read == s, s
@@ -93,7 +95,8 @@ func write(s Seen, cmd catalog.Command, o output) (bool, Seen) {
 // caller receives a response with that revision or a later one.
 func (j *checker) bounds() (after, before []int64) {
 	n := len(j.r.Entries)
-	after, before = make([]int64, n+1), make([]int64, n+1)
+	after = make([]int64, n+1)
+	before = make([]int64, n+1)
 	for i := range before {
 		before[i] = math.MaxInt64
 	}
@@ -133,7 +136,8 @@ func (j *checker) objects() {
 			if at == 0 || j.r.Entries[at].Result.Rejection.Code != catalog.Done {
 				continue // the call had no effect, and its caller got no result
 			}
-			res, call = j.r.Entries[at].Result, max(call, after[at])
+			res = j.r.Entries[at].Result
+			call = max(call, after[at])
 			back = max(call, before[at])
 		}
 		o := outputOf(res)

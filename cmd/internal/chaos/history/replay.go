@@ -78,7 +78,8 @@ func replay(logs []*raft.Log, readChecks []stateCheck) (*Replay, error) {
 				readChecks[0].do(tx.View())
 				readChecks = readChecks[1:]
 			}
-			env, cmd := s.Envelope, s.Command
+			env := s.Envelope
+			cmd := s.Command
 			if cmd.Kind() == opcode.CommitRestore {
 				return nil, errRestored
 			}
@@ -86,7 +87,8 @@ func replay(logs []*raft.Log, readChecks []stateCheck) (*Replay, error) {
 				Revision: tx.View().Revision() + 1, Term: l.Term, Client: env.Client, Sequence: env.Sequence, Command: cmd,
 			}
 			key := [2]uint64{uint64(env.Client), env.Sequence}
-			if e.Repeat = env.Client != 0 && executed[key]; e.Repeat {
+			e.Repeat = env.Client != 0 && executed[key]
+			if e.Repeat {
 				r.Repeats++
 			}
 			executed[key] = true

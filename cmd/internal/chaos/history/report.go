@@ -211,7 +211,8 @@ func (r *Report) RequireProperties(names ...string) error {
 		case "leases":
 			checker, seen = "clients", ran("locks", "servers", "isr") && r.Acked > 0 || r.Counts["znode-locked"] > 0
 		case "session-order":
-			checker, seen = "clients", r.Counts["znode-ordered"] > 0
+			checker = "clients"
+			seen = r.Counts["znode-ordered"] > 0
 		case "hashes":
 			seen = r.Hashes > 0
 		case "logs":

@@ -35,7 +35,8 @@ func RunScratch(ctx context.Context, c *cluster.Remote, h *History, database str
 	}
 	defer func() { _ = cl.Close() }()
 	l := newLoad(c, h, seed)
-	l.scope, l.Pause = database, 20*time.Millisecond
+	l.scope = database
+	l.Pause = 20 * time.Millisecond
 	if _, err := cl.Do(ctx, catalog.CreateDatabase{Name: database}); err != nil {
 		return fmt.Errorf("create database %s: %w", database, err)
 	}

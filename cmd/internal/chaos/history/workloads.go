@@ -84,8 +84,11 @@ func (c *caller) readEverywhere(ctx context.Context) {
 		call, cancel := context.WithTimeout(context.Background(), directTimeout)
 		r, err := stubs[c.seq%len(stubs)].Get(call, &pb.GetRequest{Consistency: linearizable, Key: *key})
 		cancel()
-		if op.Return, op.Err = c.l.H.now(), err; err == nil {
-			op.Outcome, op.Revision = Acked, catalog.Revision(r.GetHeader().GetRevision())
+		op.Return = c.l.H.now()
+		op.Err = err
+		if err == nil {
+			op.Outcome = Acked
+			op.Revision = catalog.Revision(r.GetHeader().GetRevision())
 			op.Read = &Seen{Version: r.GetKeyValue().GetVersion(), Value: string(r.GetKeyValue().GetValue())}
 		}
 		if status.Code(err) != codes.NotFound { // a NotFound response has no revision

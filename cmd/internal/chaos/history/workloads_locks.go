@@ -86,7 +86,8 @@ func (l *lockLedger) acquired(name string, caller int, lock client.Lock) {
 	if l.holders[name] == nil {
 		l.holders[name] = map[int]client.Lock{}
 	}
-	l.tokens[name], l.holders[name][caller] = token, lock
+	l.tokens[name] = token
+	l.holders[name][caller] = lock
 }
 
 func (l *lockLedger) released(name string, caller int) {

@@ -164,7 +164,8 @@ func (r *rowClient) do(timeout time.Duration, call RowCall) error {
 	if call.Append != nil {
 		op.Err = r.router.Do(ctx, r.keys[call.Bucket], func(ctx context.Context, route routing.Route) error {
 			ack, err := r.servers.Append(ctx, route, call.Append.Value)
-			call.Append.Offset, call.Epoch = ack.Offset, ack.Epoch
+			call.Append.Offset = ack.Offset
+			call.Epoch = ack.Epoch
 			return err
 		})
 	} else {
@@ -175,12 +176,14 @@ func (r *rowClient) do(timeout time.Duration, call RowCall) error {
 			return err
 		}, client.Idempotent())
 	}
-	switch op.Return = r.h.now(); {
+	op.Return = r.h.now()
+	switch {
 	case op.Err == nil:
 	case call.Append != nil && errors.Is(op.Err, catalog.ErrOutcomeUnknown):
 		op.Outcome = Unknown
 	default:
-		op.Outcome, call.Scan = Failed, nil
+		op.Outcome = Failed
+		call.Scan = nil
 	}
 	r.h.Add(op)
 	return op.Err
@@ -238,7 +241,8 @@ func readAllRows(ctx context.Context, c *cluster.Cluster, h *History) error {
 	if len(c.Tablets()) == 0 {
 		return nil
 	}
-	bucket, attempt := int32(0), 0
+	bucket := int32(0)
+	attempt := 0
 	return pollTablets(ctx, c, isrTimeout, func(ctx context.Context, cl *client.Client, _ []bool) error {
 		r, err := openRows(ctx, c, cl, h, -1)
 		if err != nil {

@@ -140,7 +140,8 @@ func (z *znodeClient) attach(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if z.connections++; z.connections > 1 {
+	z.connections++
+	if z.connections > 1 {
 		z.l.H.effect("znode-resumed")
 	}
 	z.disconnect()
@@ -154,7 +155,8 @@ func (z *znodeClient) disconnect() {
 			conn.Close()
 		}
 	}
-	z.conn, z.abandoned = nil, nil
+	z.conn = nil
+	z.abandoned = nil
 }
 
 // send pipelines requests. It returns false if the client is disconnected.
@@ -181,7 +183,8 @@ func (z *znodeClient) receive() (zk.Frame, bool) {
 			z.onEvent(e)
 			continue
 		}
-		if z.xid++; f.Xid != z.xid {
+		z.xid++
+		if f.Xid != z.xid {
 			z.violation("received the response with xid %d, want %d", f.Xid, z.xid)
 		}
 		if f.Zxid < z.zxid {

@@ -25,7 +25,8 @@ func (z *znodeClient) registers(ctx context.Context) {
 	var last Seen
 	for path := ""; z.next(ctx); {
 		if now := fmt.Sprint(registerPrefix, int(z.l.H.now()/registerLife)); now != path {
-			path, last = now, Seen{}
+			path = now
+			last = Seen{}
 		}
 		set := func(version int32) znode.Op {
 			return znode.Op{Type: znode.SetData, Path: path, Data: []byte(z.unique()), Version: version}
@@ -55,7 +56,9 @@ func (z *znodeClient) readRegister(path string) (seen Seen) {
 			zk.Decode(f.Body, &seen.Value, &stat)
 			seen.Version = uint64(stat.Version) + 1
 		}
-		op.Outcome, op.Read, op.Revision = Acked, new(seen), catalog.Revision(f.Zxid)
+		op.Outcome = Acked
+		op.Read = new(seen)
+		op.Revision = catalog.Revision(f.Zxid)
 	}
 	op.Return = z.l.H.now()
 	z.l.H.Add(op)
@@ -91,7 +94,8 @@ func (z *znodeClient) writeRegister(ops ...znode.Op) {
 		} else if f.Code == 0 && ops[0].Type == znode.SetData {
 			zk.Decode(f.Body, &stat)
 		}
-		op.Outcome, op.Result = Acked, catalog.Result{Revision: catalog.Revision(f.Zxid), Znodes: []znode.Result{
+		op.Outcome = Acked
+		op.Result = catalog.Result{Revision: catalog.Revision(f.Zxid), Znodes: []znode.Result{
 			{Code: znode.Code(f.Code), Stat: znode.Stat{Version: stat.Version}},
 		}}
 	}
@@ -105,7 +109,8 @@ func decodeMulti(body []byte) (code int32, stat zk.Stat) {
 	const failed, setData = -1, 5
 	for done := false; !done && code == 0; {
 		var t int32
-		switch body = zk.Decode(body, &t, &done, new(int32)); {
+		body = zk.Decode(body, &t, &done, new(int32))
+		switch {
 		case t == setData:
 			body = zk.Decode(body, &stat)
 		case t == failed && !done:
@@ -174,7 +179,8 @@ func (j *checker) znodeWrites() {
 			continue
 		}
 		at := j.executed(op)
-		got, want := outputOf(op.Result), outputOf(j.r.Entries[at].Result)
+		got := outputOf(op.Result)
+		want := outputOf(j.r.Entries[at].Result)
 		if at != uint64(op.Result.Revision) || got.znode != want.znode || got.znode == 0 && got != want {
 			j.problem("caller %d got %+v at zxid %d for its write of %s, want %+v at revision %d from the log", op.Caller,
 				got, op.Result.Revision, op.Object, want, at)

@@ -24,7 +24,8 @@ func (z *znodeClient) pipelines(ctx context.Context) {
 		var children []string
 		for range 4 {
 			var ok bool
-			if children, ok = z.pipeline(ctx, parent, children); !ok || !z.next(ctx) {
+			children, ok = z.pipeline(ctx, parent, children)
+			if !ok || !z.next(ctx) {
 				return
 			}
 		}
@@ -69,7 +70,8 @@ func (z *znodeClient) pipeline(ctx context.Context, parent string, children []st
 		}
 	}
 	n := min(max(len(got), acked), len(children))
-	if slices.Sort(got); !slices.Equal(got, slices.Sorted(slices.Values(children[:n]))) {
+	slices.Sort(got)
+	if !slices.Equal(got, slices.Sorted(slices.Values(children[:n]))) {
 		z.violation("session order: children of %s = %v, want a prefix with at least %d elements of %v", parent, got,
 			acked, children)
 		return nil, false
@@ -142,7 +144,8 @@ func (z *znodeClient) restoreWatches(all []*watchedZnode) {
 	for _, w := range all {
 		switch {
 		case w.persistent:
-			w.known, set.Persistent = false, append(set.Persistent, w.path)
+			w.known = false
+			set.Persistent = append(set.Persistent, w.path)
 		case !w.known || w.events > 0:
 		case w.event == zk.DataChanged:
 			set.Data = append(set.Data, w.path)
@@ -165,10 +168,14 @@ func (z *znodeClient) changeWatched(w *watchedZnode) {
 
 func (z *znodeClient) readWatched(w *watchedZnode) {
 	var stat zk.Stat
-	request, version, changed := zk.Exists(w.path, !w.persistent), &stat.Version, &stat.Mzxid
+	request := zk.Exists(w.path, !w.persistent)
+	version := &stat.Version
+	changed := &stat.Mzxid
 	results := []any{&stat}
 	if w.event == zk.ChildrenChanged {
-		request, version, changed = zk.GetChildren(w.path, true), &stat.Cversion, &stat.Pzxid
+		request = zk.GetChildren(w.path, true)
+		version = &stat.Cversion
+		changed = &stat.Pzxid
 		results = []any{new([]string), &stat}
 	}
 	if !z.must(request, results...) {
@@ -301,7 +308,8 @@ func (z *znodeClient) large(ctx context.Context) {
 		if z.conn == nil && !z.connect(ctx) || !z.must(zk.GetData(path, false), &got, &after) {
 			continue
 		}
-		large, small := after.Version-before.Version, after.Aversion-before.Aversion
+		large := after.Version - before.Version
+		small := after.Aversion - before.Aversion
 		if large > 1 || small > large || acked && small != 1 || (large == 1) != bytes.Equal(got, value) {
 			z.violation("%s went from %+v to %+v after a write of %d bytes (acknowledged: %t, same data: %t)", path,
 				before, after, size, acked, bytes.Equal(got, value))

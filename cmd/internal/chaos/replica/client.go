@@ -85,7 +85,8 @@ func (c Client) post(ctx context.Context, target, bucket string, body []byte) ([
 		return nil, err
 	}
 	defer response.Body.Close()
-	if body, err = io.ReadAll(response.Body); err == nil && response.StatusCode != http.StatusOK {
+	body, err = io.ReadAll(response.Body)
+	if err == nil && response.StatusCode != http.StatusOK {
 		return nil, routing.ParseError(string(body))
 	}
 	return body, err

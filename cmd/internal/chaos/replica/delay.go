@@ -43,7 +43,8 @@ func DelayedISRChanges(file string) (requests []*pb.AdjustISRRequest, err error)
 		r := &pb.AdjustISRRequest{}
 		err = proto.Unmarshal(data[messagePrefix:end], r)
 		r.Client = nil
-		requests, data = append(requests, r), data[end:]
+		requests = append(requests, r)
+		data = data[end:]
 	}
 	return requests, err
 }
@@ -54,7 +55,8 @@ func divertingDialer(cfg Config, dial dialFunc) (dialFunc, error) {
 	var cert *certs.Credentials
 	if cfg.CertsDir != "" {
 		var err error
-		if cert, err = certs.Open(certs.InDir(cfg.CertsDir)); err != nil {
+		cert, err = certs.Open(certs.InDir(cfg.CertsDir))
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -114,12 +116,15 @@ func (c *divertingConn) Write(p []byte) (int, error) {
 	}
 	n := min(c.parsed, len(c.pending))
 	_, err := c.Conn.Write(c.pending[:n])
-	c.pending, c.parsed = c.pending[n:], c.parsed-n
+	c.pending = c.pending[n:]
+	c.parsed = c.parsed - n
 	return len(p), err
 }
 
 func (c *divertingConn) inspect(frame []byte) error {
-	kind, stream, payload := http2.FrameType(frame[3]), binary.BigEndian.Uint32(frame[5:]), frame[frameHeader:]
+	kind := http2.FrameType(frame[3])
+	stream := binary.BigEndian.Uint32(frame[5:])
+	payload := frame[frameHeader:]
 	if kind == http2.FrameHeaders {
 		fields, err := c.headers.DecodeFull(payload)
 		for _, f := range fields {

@@ -123,9 +123,11 @@ func (j *journal) Read(from catalog.LogOffset, maxBytes int) ([]tablet.Record, e
 	if from < 0 || from >= j.End() {
 		return nil, fmt.Errorf("read offset %d of %s: the log ends at %d", from, j.f.Name(), j.End())
 	}
-	rest, n := j.records[from:], 1
+	rest := j.records[from:]
+	n := 1
 	for limit, size := 1+rand.N(len(rest)+16), len(rest[0].Data); n < min(limit, len(rest)); n++ {
-		if size += len(rest[n].Data); size > maxBytes {
+		size += len(rest[n].Data)
+		if size > maxBytes {
 			break
 		}
 	}

@@ -70,7 +70,9 @@ func timeline(h *history.History, r *history.Report) ([]byte, error) {
 		if i == 0 && len(r.Anomalies) > 0 {
 			p.Legend.Add("violation", &plotter.Line{LineStyle: violationStyle})
 		}
-		if p.X.Min, p.X.Max = 0, end; i == len(panels)-1 {
+		p.X.Min = 0
+		p.X.Max = end
+		if i == len(panels)-1 {
 			p.X.Label.Text = "seconds since the start of the cluster"
 		}
 		c := draw.New(svg)
@@ -91,13 +93,17 @@ var sans = font.Font{Typeface: "Liberation", Variant: "Sans", Size: 10}
 
 func newPlot(label string) *plot.Plot {
 	p := plot.New()
-	p.Y.Label.Text, p.Y.Label.Padding = label, 4
+	p.Y.Label.Text = label
+	p.Y.Label.Padding = 4
 	p.X.Label.TextStyle.Font, p.Y.Label.TextStyle.Font = sans, sans
 	p.X.Tick.Label.Font, p.Y.Tick.Label.Font, p.Legend.TextStyle.Font = sans, sans, sans
 	p.X.Padding, p.Y.Padding = 0, 0
 	p.X.Tick.Marker = roundTicks(12)
-	p.Legend.Top, p.Legend.Left, p.Legend.Padding = true, true, 3
-	p.Legend.XOffs, p.Legend.ThumbnailWidth = width-leftMargin-rightMargin+8, 14
+	p.Legend.Top = true
+	p.Legend.Left = true
+	p.Legend.Padding = 3
+	p.Legend.XOffs = width - leftMargin - rightMargin + 8
+	p.Legend.ThumbnailWidth = 14
 	return p
 }
 
@@ -117,14 +123,17 @@ func roundTicks(most float64) plot.TickerFunc {
 
 func latency(p *plot.Plot, h *history.History, end float64) error {
 	points := make([]plotter.XYs, len(outcomes))
-	drawn, slowest := map[[3]int]bool{}, 1000.0
+	drawn := map[[3]int]bool{}
+	slowest := 1000.0
 	for i := range h.Ops {
 		op := &h.Ops[i]
-		x, y := op.Call.Seconds(), max(minLatency, (op.Return-op.Call).Seconds()*1000)
+		x := op.Call.Seconds()
+		y := max(minLatency, (op.Return-op.Call).Seconds()*1000)
 		if cell := [3]int{
 			int(op.Outcome), int(x / end * gridColumns), int(math.Log10(y/minLatency) * gridRowsPerDecade),
 		}; !drawn[cell] {
-			drawn[cell], slowest = true, max(slowest, y)
+			drawn[cell] = true
+			slowest = max(slowest, y)
 			points[op.Outcome] = append(points[op.Outcome], plotter.XY{X: x, Y: y})
 		}
 	}
@@ -169,10 +178,13 @@ func throughput(p *plot.Plot, h *history.History, end float64) error {
 		if err != nil {
 			return err
 		}
-		line.Color, line.StepStyle = outcomeColors[o], plotter.PostStep
+		line.Color = outcomeColors[o]
+		line.StepStyle = plotter.PostStep
 		p.Add(line)
 	}
-	p.Y.Tick.Marker, p.Y.Min, p.Y.Max = roundTicks(5), 0, max(1, 1.05*p.Y.Max)
+	p.Y.Tick.Marker = roundTicks(5)
+	p.Y.Min = 0
+	p.Y.Max = max(1, 1.05*p.Y.Max)
 	return nil
 }
 
@@ -189,7 +201,8 @@ func leaders(p *plot.Plot, h *history.History, _ float64) error {
 		} else if s.Leader {
 			list = append(list, history.Interval{From: s.At, To: s.At + 100*time.Millisecond})
 		}
-		terms[s.Node], leading[s.Node] = list, s.Leader
+		terms[s.Node] = list
+		leading[s.Node] = s.Leader
 	}
 	ticks := plot.ConstantTicks{}
 	for row, id := range slices.Sorted(maps.Keys(terms)) {
@@ -200,11 +213,14 @@ func leaders(p *plot.Plot, h *history.History, _ float64) error {
 			if err != nil {
 				return err
 			}
-			bar.Color, bar.Width = leaderColor, 7
+			bar.Color = leaderColor
+			bar.Width = 7
 			p.Add(bar)
 		}
 	}
-	p.Y.Tick.Marker, p.Y.Min, p.Y.Max = ticks, 0.4-float64(max(1, len(ticks))), 0.6
+	p.Y.Tick.Marker = ticks
+	p.Y.Min = 0.4 - float64(max(1, len(ticks)))
+	p.Y.Max = 0.6
 	return nil
 }
 
@@ -222,9 +238,11 @@ func (s shading) Plot(c draw.Canvas, p *plot.Plot) {
 		s.Thumbnail(&band)
 	}
 	style := p.X.Tick.Label
-	style.XAlign, style.YAlign = draw.XLeft, draw.YTop
+	style.XAlign = draw.XLeft
+	style.YAlign = draw.YTop
 	for i := 0; s.labeled && i < len(s.faults); i++ {
-		from, to := x(s.faults[i].From.Seconds())+2, c.Max.X
+		from := x(s.faults[i].From.Seconds()) + 2
+		to := c.Max.X
 		if i+1 < len(s.faults) {
 			to = x(s.faults[i+1].From.Seconds())
 		}

@@ -138,7 +138,8 @@ func (x *run) partition(args []string) (step, error) {
 	return func() (err error) {
 		groups := make([][]string, len(words))
 		for i := range words {
-			if groups[i], err = x.nodes(words[i]...); err != nil {
+			groups[i], err = x.nodes(words[i]...)
+			if err != nil {
 				return err
 			}
 		}
@@ -160,7 +161,8 @@ func (x *run) cut(args []string) (step, error) {
 			if slices.Contains(others, h) {
 				continue
 			}
-			if hosts[i], err = x.node(h); err != nil {
+			hosts[i], err = x.node(h)
+			if err != nil {
 				return err
 			}
 		}

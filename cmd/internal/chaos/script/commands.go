@@ -45,7 +45,8 @@ func (x *run) cluster(args []string) (step, error) {
 	}
 	cfg := cluster.Config{Dir: x.Dir, TLS: x.TLS}
 	var err error
-	if cfg.Nodes, err = strconv.Atoi(args[0]); err != nil || cfg.Nodes < 1 || cfg.Nodes > 7 {
+	cfg.Nodes, err = strconv.Atoi(args[0])
+	if err != nil || cfg.Nodes < 1 || cfg.Nodes > 7 {
 		return nil, fmt.Errorf("nodes %q: want 1 to 7", args[0])
 	}
 	for _, a := range args[1:] {
@@ -67,7 +68,8 @@ func (x *run) cluster(args []string) (step, error) {
 		case key == "snapshot" && nerr == nil:
 			cfg.SnapshotThreshold = n
 		case key == "interval":
-			if cfg.SnapshotInterval, err = positiveDuration(value); err != nil {
+			cfg.SnapshotInterval, err = positiveDuration(value)
+			if err != nil {
 				return nil, err
 			}
 		default:
@@ -85,10 +87,12 @@ func (x *run) cluster(args []string) (step, error) {
 }
 
 func (x *run) open() (err error) {
-	if x.c, err = x.Open(*x.cfg); err != nil {
+	x.c, err = x.Open(*x.cfg)
+	if err != nil {
 		return err
 	}
-	x.h, x.tablets = history.New(x.c.StartTime()), testtablet.New(x.c)
+	x.h = history.New(x.c.StartTime())
+	x.tablets = testtablet.New(x.c)
 	x.load = history.NewLoad(x.c, x.h, x.Seed)
 	x.load.Pause = 20 * time.Millisecond
 	if x.Kind == cluster.Sim { // use a longer pause, because pauses cost no real time in virtual time and calls do
@@ -148,7 +152,8 @@ func (x *run) cli(
 				return nil, err
 			}
 			out, errs, code := x.stave(endpoints, args)
-			if x.code = code; code != 0 {
+			x.code = code
+			if code != 0 {
 				err = fmt.Errorf("exit code %d: %s", code, strings.TrimSpace(errs))
 			}
 			return func(*script.State) (string, string, error) { return out, errs, err }, nil
@@ -223,9 +228,11 @@ var conditions = []string{
 }
 
 func (x *run) await(args []string) (do step, err error) {
-	within, want := 30*time.Second, int64(1)
+	within := 30 * time.Second
+	want := int64(1)
 	if n := len(args); n >= 2 && args[n-2] == "within" {
-		if within, err = positiveDuration(args[n-1]); err != nil {
+		within, err = positiveDuration(args[n-1])
+		if err != nil {
 			return nil, err
 		}
 		args = args[:n-2]
@@ -309,9 +316,11 @@ func (x *run) check(args []string) (step, error) {
 	if x.background > 0 {
 		return nil, errors.New("a command is still running in the background; add 'wait'")
 	}
-	words, effects := args, []string{}
+	words := args
+	effects := []string{}
 	if i := slices.Index(args, "effective"); i >= 0 {
-		words, effects = args[:i], args[i+1:]
+		words = args[:i]
+		effects = args[i+1:]
 	}
 	return func() error {
 		x.finish()

@@ -42,7 +42,8 @@ func Parse(file string) (*Script, error) {
 		if !ok || !hasReason {
 			continue
 		}
-		s.only, s.why = strings.Fields(kinds), strings.TrimSpace(why)
+		s.only = strings.Fields(kinds)
+		s.why = strings.TrimSpace(why)
 		if err := allOf("backend", s.only, cluster.Backends); err != nil {
 			problems = append(problems, fmt.Sprintf("%s:%d: %v", file, n+1, err))
 		}
@@ -78,7 +79,8 @@ func (s *Script) validate(kind string) (problems []error) {
 		return []error{err}
 	}
 	x := &run{Runner: &Runner{Kind: kind}, dry: true}
-	e, lines := x.engine(), s.lines()
+	e := x.engine()
+	lines := s.lines()
 	for n, line := range lines {
 		x.invalid = nil
 		err := s.execute(e, st, n, line, io.Discard)

@@ -99,13 +99,17 @@ func (x *run) execute(s *Script) (last int, err error) {
 	if err != nil {
 		return 0, err
 	}
-	e, started := x.engine(), time.Now()
+	e := x.engine()
+	started := time.Now()
 	for n, line := range s.lines() {
-		if line = strings.TrimSpace(line); line == "" || line[0] == '#' {
+		line = strings.TrimSpace(line)
+		if line == "" || line[0] == '#' {
 			continue
 		}
 		x.Progress("%6.1f s  %s", time.Since(started).Seconds(), line)
-		if last, err = n+1, s.execute(e, st, n, line, x.Log); err != nil || x.unsupported != nil {
+		last = n + 1
+		err = s.execute(e, st, n, line, x.Log)
+		if err != nil || x.unsupported != nil {
 			break
 		}
 	}

@@ -255,7 +255,8 @@ func (k *caller) write(key string, cmd catalog.Command) {
 	for ctx.Err() == nil {
 		res, err := k.send(ctx, env, cmd, twice)
 		if err == nil || isRejection(err) {
-			op.Outcome, op.Result = history.Acked, res
+			op.Outcome = history.Acked
+			op.Result = res
 			if k.acked == k.seq-1 {
 				k.acked = k.seq
 			}
@@ -283,7 +284,9 @@ func (k *caller) register(ctx context.Context) bool {
 	if err != nil {
 		return false
 	}
-	k.client, k.seq, k.acked = res.Client, 0, 0
+	k.client = res.Client
+	k.seq = 0
+	k.acked = 0
 	return k.client != 0
 }
 

@@ -37,7 +37,8 @@ func brokenDNS(mode cluster.DNSMode) func(context.Context, *simulation) error {
 // wrongDNS makes a member's name resolve in turn to another machine and to a dead address. It resets
 // the member's connections, so that the other nodes use those addresses.
 func wrongDNS(_ context.Context, s *simulation) error {
-	m, other := s.w.victim(), pick(s.w.r, s.w.all())
+	m := s.w.victim()
+	other := pick(s.w.r, s.w.all())
 	if other == m {
 		other = pick(s.w.r, s.w.others(m))
 	}

@@ -42,7 +42,8 @@ var faults = []fault{
 	{"wipe", 2, wipeFounder},
 	{"disk", 4, faultyDisks},
 	{"clock", 1, func(_ context.Context, s *simulation) error {
-		m, by := s.w.victim(), time.Duration(s.w.r.IntN(121)-60)*time.Minute
+		m := s.w.victim()
+		by := time.Duration(s.w.r.IntN(121)-60) * time.Minute
 		m.clock.Jump(by)
 		s.w.record("clock", "clock of %s: %s", m.name, by)
 		return nil
@@ -178,7 +179,8 @@ func lostMachine(_ context.Context, s *simulation) error {
 	}
 	m := pick(s.w.r, s.w.members())
 	s.w.mu.Lock()
-	m.retired, m.lost = true, true
+	m.retired = true
+	m.lost = true
 	s.w.mu.Unlock()
 	s.w.record("lost", "the machine of %s is lost", m.name)
 	err := s.w.kill(m)

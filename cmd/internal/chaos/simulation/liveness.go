@@ -43,7 +43,8 @@ func slowDisks(_ context.Context, s *simulation) error {
 func narrowLinks(_ context.Context, s *simulation) error {
 	r := s.w.r
 	bandwidth := int64(minBandwidth * math.Pow(25, r.Float64()*r.Float64()))
-	rtt, loss := time.Duration(r.Int64N(int64(maxRTT))), max(0, (2*r.Float64()-1)*maxLoss)
+	rtt := time.Duration(r.Int64N(int64(maxRTT)))
+	loss := max(0, (2*r.Float64()-1)*maxLoss)
 	only := "all"
 	if r.IntN(3) == 0 {
 		only = pick(r, s.w.members()).name

@@ -48,7 +48,8 @@ func (l *lockChecker) try(ctx context.Context, k *caller) {
 			return
 		}
 		id := res.Client
-		k.client, k.seq = id, 0
+		k.client = id
+		k.seq = 0
 	}
 	k.seq++
 	sent := k.c.w.now() // a command with a sequence number also renews its session
@@ -75,5 +76,6 @@ func (l *lockChecker) granted(c *calls, token catalog.Revision, safeUntil time.D
 	case token <= l.token:
 		c.Violation("lock tokens did not increase: token %d was granted after token %d", token, l.token)
 	}
-	l.token, l.safeUntil = token, safeUntil
+	l.token = token
+	l.safeUntil = safeUntil
 }

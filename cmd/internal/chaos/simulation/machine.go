@@ -227,7 +227,8 @@ func (w *world) start(m *machine) {
 	w.record("start", "start %s", m.name)
 	w.background.Go(func() {
 		defer close(p.opened)
-		if p.node, p.err = raftnode.Open(ctx, cfg); p.err == nil && w.usesZnodes() {
+		p.node, p.err = raftnode.Open(ctx, cfg)
+		if p.err == nil && w.usesZnodes() {
 			p.err = p.serveZooKeeper(cfg.Logger)
 		}
 		if p.err != nil && !p.port.dead.Load() {

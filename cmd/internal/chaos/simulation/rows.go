@@ -16,7 +16,8 @@ func RunRows(ctx context.Context, cfg Config) *history.Result {
 	r := rand.New(rand.NewPCG(cfg.Seed, 4))
 	clusterConfig := cluster.Config{Dir: cfg.Dir, Tablets: 3 + r.IntN(2), NoSync: r.IntN(3) == 0}
 	if r.IntN(5) > 0 { // the heartbeats of three nodes and the archive take more CPU time than the rows
-		clusterConfig.Nodes, clusterConfig.NoArchive = 1, true
+		clusterConfig.Nodes = 1
+		clusterConfig.NoArchive = true
 	}
 	return torture.Run(ctx, cluster.NewSim(clusterConfig), torture.Config{
 		Seed: cfg.Seed, Duration: 10 * time.Second, Every: time.Second, Log: func(string, ...any) {},

@@ -80,7 +80,10 @@ func simulateSeeds(t *testing.T, target string, run scenario) {
 		t.Fatal(err)
 	}
 	var mu sync.Mutex // guards the variables below
-	total, next, made, failed := history.Report{Counts: map[string]int{}}, *seed, 0, 0
+	total := history.Report{Counts: map[string]int{}}
+	next := *seed
+	made := 0
+	failed := 0
 	take := func() (uint64, bool) {
 		mu.Lock()
 		defer mu.Unlock()

@@ -147,7 +147,8 @@ func (w *world) leader() *machine {
 	for _, m := range w.members() {
 		if n := m.process().ready(); n != nil {
 			if st := n.Status(); st.Role == "leader" && st.Term >= term {
-				out, term = m, st.Term
+				out = m
+				term = st.Term
 			}
 		}
 	}
@@ -173,7 +174,8 @@ func pick[T any](r *rand.Rand, all []T) T { return all[r.IntN(len(all))] }
 // hold w.mu.
 func (w *world) applyLinks(a, b string) {
 	frozen := w.frozen[a] || w.frozen[b]
-	ab, ba := frozen || w.cuts[[2]string{a, b}], frozen || w.cuts[[2]string{b, a}]
+	ab := frozen || w.cuts[[2]string{a, b}]
+	ba := frozen || w.cuts[[2]string{b, a}]
 	if !ab || !ba {
 		w.net.Heal(a, b)
 	}
@@ -239,7 +241,8 @@ func (w *world) connect() {
 	w.dns.Heal()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.cuts, w.frozen = map[[2]string]bool{}, map[string]bool{}
+	w.cuts = map[[2]string]bool{}
+	w.frozen = map[string]bool{}
 	for _, a := range w.machines {
 		w.net.Heal(a.name, cluster.ClientHost)
 		for _, b := range w.machines {

@@ -93,7 +93,9 @@ func (s *Servers) Write(ctx context.Context, writers int, seed uint64) (Written,
 	}
 	all.Wait()
 	for _, w := range sums {
-		sum.Acked, sum.Rejected, sum.Keys = sum.Acked+w.Acked, sum.Rejected+w.Rejected, sum.Keys+w.Keys
+		sum.Acked = sum.Acked + w.Acked
+		sum.Rejected = sum.Rejected + w.Rejected
+		sum.Keys = sum.Keys + w.Keys
 	}
 	sum.Found, err = kv.CheckDir(s.dir)
 	return sum, errors.Join(errors.Join(errs...), err)

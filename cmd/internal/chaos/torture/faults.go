@@ -202,7 +202,8 @@ var faults = []fault{
 		return nil
 	}},
 	{name: "change members", class: wholeCluster, share: 2, do: func(ctx context.Context, t *torturer) error {
-		t.wantSpares, t.changing = !t.wantSpares, true
+		t.wantSpares = !t.wantSpares
+		t.changing = true
 		if err := t.members(ctx); err != nil {
 			t.Log("          membership change: %v", err) // the change is completed during healing
 		}

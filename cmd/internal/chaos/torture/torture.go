@@ -168,7 +168,9 @@ func (t *torturer) requiredEffects() (effects []string) {
 // run runs the workloads and the faults. It returns the errors of the final convergence and of the
 // faults.
 func (t *torturer) run(ctx context.Context) (converged, err error) {
-	c, h, cfg := t.c, t.h, t.Config
+	c := t.c
+	h := t.h
+	cfg := t.Config
 	load := history.NewLoad(c, h, cfg.Seed)
 	load.Pause = cfg.Pause
 	loadCtx, stopLoad := context.WithCancel(ctx)
@@ -200,7 +202,8 @@ var errNotRecovered = errors.New("no recovery")
 func (t *torturer) injectFaults(ctx context.Context) error {
 	cluster.Sleep(ctx, time.Second)
 	var errs []error
-	bad, unused := 0, slices.Clone(t.faults)
+	bad := 0
+	unused := slices.Clone(t.faults)
 	for end, round := time.Now().Add(t.Duration), 1; time.Now().Before(end) && ctx.Err() == nil; round++ {
 		t.victim = t.leader(ctx)
 		if t.r.IntN(3) == 0 {
@@ -214,7 +217,8 @@ func (t *torturer) injectFaults(ctx context.Context) error {
 			chosen = t.addTabletFaults(chosen)
 		} else if len(unused) > 0 && t.Duration >= completeRun && time.Until(end) < t.Duration/2 {
 			// Chance alone can miss a rare fault that requiredEffects lists.
-			chosen, wide = []fault{unused[0]}, wide || unused[0].wide
+			chosen = []fault{unused[0]}
+			wide = wide || unused[0].wide
 		}
 		for _, f := range chosen {
 			unused = slices.DeleteFunc(unused, func(u fault) bool { return u.name == f.name })
@@ -233,14 +237,16 @@ func (t *torturer) injectFaults(ctx context.Context) error {
 		cluster.Sleep(ctx, t.Every/2+time.Duration(t.r.Int64N(int64(t.Every))))
 		err := t.heal(ctx, wide)
 		if err == nil || ctx.Err() != nil {
-			if bad = 0; len(t.Nemeses) > 0 {
+			bad = 0
+			if len(t.Nemeses) > 0 {
 				cluster.Sleep(ctx, t.Every/2)
 			}
 			continue
 		}
 		errs = append(errs, fmt.Errorf("%w after %s at %.1f s: %w", errNotRecovered, strings.Join(names, " + "), at, err))
 		t.Log("%v", errs[len(errs)-1])
-		if bad++; bad == 3 || len(t.c.Tablets()) > 0 { // without full ISRs, more faults could lose rows
+		bad++
+		if bad == 3 || len(t.c.Tablets()) > 0 { // without full ISRs, more faults could lose rows
 			break
 		}
 	}
@@ -253,7 +259,8 @@ func (t *torturer) actionsSince(n int) string {
 	for _, e := range t.c.Events()[n:] {
 		texts = append(texts, e.Text)
 	}
-	if texts = slices.Compact(texts); len(texts) > 4 {
+	texts = slices.Compact(texts)
+	if len(texts) > 4 {
 		texts = append(texts[:4], "...")
 	}
 	return strings.Join(texts, ", ")

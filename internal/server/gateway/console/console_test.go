@@ -24,7 +24,8 @@ func TestFiles(t *testing.T) {
 		again := httptest.NewRequest("GET", path, nil)
 		again.Header.Set("If-None-Match", header.Get("ETag"))
 		w = httptest.NewRecorder()
-		if h.ServeHTTP(w, again); w.Code != http.StatusNotModified {
+		h.ServeHTTP(w, again)
+		if w.Code != http.StatusNotModified {
 			t.Errorf("GET %s with a matching ETag: status = %d, want 304", path, w.Code)
 		}
 	}

@@ -15,7 +15,9 @@ import (
 
 func main() {
 	gossip := memberlist.DefaultLocalConfig()
-	gossip.BindAddr, gossip.BindPort, gossip.LogOutput = "127.0.0.1", 0, io.Discard
+	gossip.BindAddr = "127.0.0.1"
+	gossip.BindPort = 0
+	gossip.LogOutput = io.Discard
 	members, err := memberlist.Create(gossip)
 	if err != nil {
 		log.Fatal(err)

@@ -51,7 +51,8 @@ func write(args []string) error {
 		return err
 	}
 	for i := 0; ; i++ {
-		key, start := fmt.Sprint("probe/", i), time.Now()
+		key := fmt.Sprint("probe/", i)
+		start := time.Now()
 		if revision, err := c.Put(context.Background(), key, []byte(key)); err != nil {
 			fmt.Println("failed", key, err)
 		} else {

@@ -157,7 +157,8 @@ func seconds(d time.Duration) string { return fmt.Sprintf("%.2f s", d.Seconds())
 
 // writer returns an operation that changes an ephemeral znode. It fails if the session or a write was lost.
 func writer(conn *zk.Conn, path string) func() (bool, error) {
-	created, version := false, int32(0)
+	created := false
+	version := int32(0)
 	return func() (bool, error) {
 		if !created {
 			_, err := conn.Create(path, nil, zk.FlagEphemeral, zk.WorldACL(zk.PermAll))
@@ -188,7 +189,8 @@ func writeTree(dir string, znodes int) error {
 	}
 	root := *tree.Node("/")
 	for first := 0; first < znodes; first += fanOut {
-		path, parent := fmt.Sprint("/parent-", first/fanOut), leaf
+		path := fmt.Sprint("/parent-", first/fanOut)
+		parent := leaf
 		parent.Sequence = int32(min(fanOut, znodes-first) - 1)
 		root.Sequence++
 		tree.Put(path, &parent)

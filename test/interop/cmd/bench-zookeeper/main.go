@@ -72,14 +72,16 @@ type target struct {
 }
 
 func compare(ctx context.Context, cfg config, dir string) (err error) {
-	stave, zooKeeper := &target{system: ensemble.Stave}, &target{system: ensemble.ZooKeeper}
+	stave := &target{system: ensemble.Stave}
+	zooKeeper := &target{system: ensemble.ZooKeeper}
 	order := []*target{stave, zooKeeper}
 	for _, t := range order {
 		t.rates = map[string][]float64{}
-		if t.ensemble, err = ensemble.Start(ctx, ensemble.Config{
+		t.ensemble, err = ensemble.Start(ctx, ensemble.Config{
 			System: t.system, Dir: filepath.Join(dir, string(t.system)), Nodes: nodes,
 			Version: ensemble.ZooKeeper38, JVMOptions: strings.Fields(cfg.jvmOptions),
-		}); err != nil {
+		})
+		if err != nil {
 			return err
 		}
 		defer t.ensemble.Close()
@@ -147,6 +149,7 @@ func spread(values []float64) string {
 }
 
 func median(values []float64) float64 {
-	sorted, n := slices.Sorted(slices.Values(values)), len(values)
+	sorted := slices.Sorted(slices.Values(values))
+	n := len(values)
 	return (sorted[(n-1)/2] + sorted[n/2]) / 2
 }

@@ -94,7 +94,8 @@ func (s *session) mix() error {
 // populate opens the sessions, spread evenly over the nodes, and creates the znodes. The sessions
 // stay open until the program exits.
 func (t *target) populate(ctx context.Context, cfg config) error {
-	start, addrs := time.Now(), t.ensemble.Addrs()
+	start := time.Now()
+	addrs := t.ensemble.Addrs()
 	t.sessions = make([]*session, cfg.sessions)
 	var group errgroup.Group
 	group.SetLimit(32) // more simultaneous connections would overflow ZooKeeper's listen backlog

@@ -181,7 +181,8 @@ func (c *Clients) Pauses(since time.Time) (pauses []Pause) {
 		p := Pause{Client: name}
 		for i, end := range acks[1:] {
 			if gap := end.Sub(acks[i]); end.After(since) && gap > p.Length {
-				p.Start, p.Length = acks[i], gap
+				p.Start = acks[i]
+				p.Length = gap
 			}
 		}
 		pauses = append(pauses, p)

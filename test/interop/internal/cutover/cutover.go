@@ -55,23 +55,26 @@ func Start(ctx context.Context, cfg Config) (_ *Migration, err error) {
 			m.Close()
 		}
 	}()
-	if m.ZooKeeper, err = ensemble.Start(ctx, ensemble.Config{
+	m.ZooKeeper, err = ensemble.Start(ctx, ensemble.Config{
 		System: ensemble.ZooKeeper, Dir: filepath.Join(cfg.Dir, ZooKeeperDir), Nodes: 3, Version: cfg.Version,
 		Advertise: cfg.ClientAddrs, JVMOptions: cfg.JVMOptions,
 		ZooKeeperSettings: []string{fmt.Sprintf("reconfigEnabled=%t", !cfg.Manual)},
 		JVMProperties: []string{
 			"zookeeper.DigestAuthenticationProvider.superDigest=" + zk.DigestACL(0, "super", "password")[0].ID,
 		},
-	}); err != nil {
+	})
+	if err != nil {
 		return nil, err
 	}
-	if m.Stave, err = ensemble.Start(ctx, ensemble.Config{
+	m.Stave, err = ensemble.Start(ctx, ensemble.Config{
 		System: ensemble.Stave, Dir: filepath.Join(cfg.Dir, "stave"), Nodes: 3, Advertise: !cfg.Manual,
-	}); err != nil {
+	})
+	if err != nil {
 		return nil, err
 	}
 	if cfg.Manual {
-		if m.relays, err = relay.Start(m.ZooKeeper.Addrs()); err != nil {
+		m.relays, err = relay.Start(m.ZooKeeper.Addrs())
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -127,7 +130,8 @@ func (m *Migration) migrate(ctx context.Context, flags ...string) (steps []Step,
 	if err != nil {
 		return nil, err
 	}
-	cmd.Dir, cmd.Stderr = m.cfg.Dir, cmd.Stdout
+	cmd.Dir = m.cfg.Dir
+	cmd.Stderr = cmd.Stdout
 	started := time.Now()
 	if err := cmd.Start(); err != nil {
 		return nil, err

@@ -107,12 +107,14 @@ type fluss struct {
 
 func startFluss(ctx context.Context, m *Migration) (_ *fluss, err error) {
 	f := &fluss{logf: m.cfg.Logf}
-	if f.cluster, err = flusscluster.Start(ctx, flusscluster.Config{
+	f.cluster, err = flusscluster.Start(ctx, flusscluster.Config{
 		Dir: filepath.Join(m.cfg.Dir, "fluss"), ZooKeeperAddress: m.ConnectString(),
-	}); err != nil {
+	})
+	if err != nil {
 		return nil, err
 	}
-	if f.admin, err = f.cluster.StartAdmin(ctx, "ddl"); err == nil {
+	f.admin, err = f.cluster.StartAdmin(ctx, "ddl")
+	if err == nil {
 		f.reader, err = f.cluster.StartAdmin(ctx, "reader")
 	}
 	if err == nil {
@@ -165,9 +167,12 @@ func (f *fluss) writeRows(ctx context.Context, committed func()) error {
 // create creates a database, or sometimes a table. A request may fail, because Fluss repeats a ZooKeeper write
 // whose response was lost, and then finds that the znode exists.
 func (f *fluss) create(ctx context.Context) (bool, error) {
-	name, request, created := fmt.Sprint("object", f.requests), "createDatabase ", &f.databases
+	name := fmt.Sprint("object", f.requests)
+	request := "createDatabase "
+	created := &f.databases
 	if f.requests%10 == 0 {
-		request, created = "createTable fluss ", &f.tables
+		request = "createTable fluss "
+		created = &f.tables
 	}
 	f.requests++
 	switch err := f.admin.Exec(ctx, request+name); {

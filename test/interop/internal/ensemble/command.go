@@ -114,7 +114,8 @@ func configureZooKeeper(ctx context.Context, cfg Config, nodes []*node) error {
 	for i, n := range nodes {
 		host, port, _ := net.SplitHostPort(n.addr)
 		own := []string{"dataDir=" + n.dir, "clientPortAddress=" + host, "clientPort=" + port, ""}
-		settings, logback := filepath.Join(n.dir, "zoo.cfg"), filepath.Join(n.dir, "logback.xml")
+		settings := filepath.Join(n.dir, "zoo.cfg")
+		logback := filepath.Join(n.dir, "logback.xml")
 		if err := errors.Join(
 			os.MkdirAll(n.dir, 0o755),
 			os.WriteFile(settings, []byte(strings.Join(slices.Concat(shared, own), "\n")), 0o644),

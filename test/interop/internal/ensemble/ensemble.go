@@ -102,7 +102,8 @@ func Start(ctx context.Context, cfg Config) (_ *Ensemble, err error) {
 		}
 	}()
 	for i := range count {
-		name, addrs := fmt.Sprintf("n%d", i+1), ports.Addrs[i*portsPerNode:]
+		name := fmt.Sprintf("n%d", i+1)
+		addrs := ports.Addrs[i*portsPerNode:]
 		e.nodes = append(e.nodes, &node{
 			name: name, dir: filepath.Join(cfg.Dir, name),
 			addr: addrs[0], peerAddr: addrs[1], apiAddr: addrs[2], httpAddr: addrs[3], tlsAddr: addrs[4],
@@ -201,7 +202,8 @@ func (e *Ensemble) Restart(ctx context.Context) (err error) {
 		if n.process != nil {
 			continue
 		}
-		if n.process, err = process.Start(exec.Command(n.command[0], n.command[1:]...), n.dir+".log"); err != nil {
+		n.process, err = process.Start(exec.Command(n.command[0], n.command[1:]...), n.dir+".log")
+		if err != nil {
 			return fmt.Errorf("start node %s: %w", n.name, err)
 		}
 	}

@@ -100,7 +100,8 @@ func (s *Store) Run(app Application) string {
 	w.await(0)
 
 	// The third kill hits the remaining node, so that every session has to move.
-	start, remaining := time.Now(), []int{0, 1, 2}
+	start := time.Now()
+	remaining := []int{0, 1, 2}
 	for kill := range 3 {
 		node := remaining[0]
 		if kill < 2 {
@@ -116,7 +117,8 @@ func (s *Store) Run(app Application) string {
 	check("after Stave's nodes were killed")
 
 	Await(t, app.Healthy)
-	old, start := want.primary, time.Now()
+	old := want.primary
+	start = time.Now()
 	app.Kill(old)
 	s.Kill(s.leader())
 	w.await(0)
@@ -130,7 +132,9 @@ func (s *Store) Run(app Application) string {
 	if got.primary == old || got.sessions[old] == want.sessions[old] {
 		t.Fatalf("state = %+v, want another primary and a new session for server %d", got, old)
 	}
-	want.primary, want.lockZxid, want.sessions[old] = got.primary, got.lockZxid, got.sessions[old]
+	want.primary = got.primary
+	want.lockZxid = got.lockZxid
+	want.sessions[old] = got.sessions[old]
 	want.promotions[got.primary]++
 	records := w.verify()
 	check("after the primary was killed")
@@ -170,7 +174,8 @@ func (s *Store) observe(app Application) (st state) {
 		if err != nil {
 			return err
 		}
-		st.primary, st.lockZxid = slices.Index(st.sessions[:], lock.EphemeralOwner), lock.Czxid
+		st.primary = slices.Index(st.sessions[:], lock.EphemeralOwner)
+		st.lockZxid = lock.Czxid
 		if st.primary < 0 || slices.Contains(st.sessions[:], 0) {
 			return fmt.Errorf("session %d owns %s, want one of %d", lock.EphemeralOwner, app.Lock(), st.sessions)
 		}

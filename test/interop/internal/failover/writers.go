@@ -41,7 +41,8 @@ func startWriters(t *testing.T, app Application) *writers {
 				start := <-tick
 				err := app.Write(ctx, server, id)
 				w.mu.Lock()
-				if w.errors[server] = err; err == nil {
+				w.errors[server] = err
+				if err == nil {
 					w.acks = append(w.acks, ack{id, start, time.Now()})
 				}
 				w.mu.Unlock()
@@ -72,7 +73,8 @@ func (w *writers) longestGap(since time.Time) (longest time.Duration) {
 	defer w.mu.Unlock()
 	for _, a := range w.acks {
 		if a.end.After(since) {
-			longest, since = max(longest, a.end.Sub(since)), a.end
+			longest = max(longest, a.end.Sub(since))
+			since = a.end
 		}
 	}
 	return longest

@@ -68,7 +68,8 @@ func Start(ctx context.Context, dir string) (_ *Example, err error) {
 	if err := e.Exec(ctx, "create", "--buckets", "4"); err != nil {
 		return nil, err
 	}
-	if e.reader, err = e.startReader(ctx); err != nil {
+	e.reader, err = e.startReader(ctx)
+	if err != nil {
 		return nil, err
 	}
 	return e, nil

@@ -140,12 +140,15 @@ func checkRows(rows []order, want map[key]order, violation error) (map[string]in
 	for _, row := range rows {
 		got[row.key] = append(got[row.key], row)
 	}
-	correct, wrong, example := map[string]int{}, 0, ""
+	correct := map[string]int{}
+	wrong := 0
+	example := ""
 	for k, found := range got {
 		if slices.Equal(found, []order{want[k]}) {
 			correct[k.Partition]++
 		} else {
-			wrong, example = wrong+1, fmt.Sprintf("got %v, want %v", found, want[k])
+			wrong = wrong + 1
+			example = fmt.Sprintf("got %v, want %v", found, want[k])
 		}
 	}
 	if wrong > 0 {
@@ -164,7 +167,8 @@ func checkWriters(files []file) error {
 		id        int
 	}
 	writer := func(f file) string { return f.Name[:strings.LastIndex(f.Name, "-")] }
-	last, replaced := map[bucket]file{}, map[string]bool{}
+	last := map[bucket]file{}
+	replaced := map[string]bool{}
 	for _, f := range files {
 		b := bucket{f.Partition, f.Bucket}
 		if previous, ok := last[b]; ok && writer(previous) != writer(f) {

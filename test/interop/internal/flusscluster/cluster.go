@@ -75,10 +75,12 @@ func Start(ctx context.Context, cfg Config) (_ *Cluster, err error) {
 		return nil, err
 	}
 	c := &Cluster{cfg: cfg, classPath: append(jars, cfg.ExtraJars...)}
-	if c.ports, err = testkit.Reserve(Servers); err != nil {
+	c.ports, err = testkit.Reserve(Servers)
+	if err != nil {
 		return nil, err
 	}
-	if c.probe, err = c.StartAdmin(ctx, "probe"); err == nil {
+	c.probe, err = c.StartAdmin(ctx, "probe")
+	if err == nil {
 		err = c.Resume(ctx, cfg.ZooKeeperAddress)
 	}
 	if err != nil {
@@ -199,11 +201,15 @@ func (c *Cluster) Sessions() (sessions [Servers]Session, err error) {
 			switch match := sessionEvent.FindStringSubmatch(line); {
 			case match == nil:
 			case match[3] == "SUSPENDED":
-				s.Suspended, s.Connected = s.Suspended+1, false
+				s.Suspended = s.Suspended + 1
+				s.Connected = false
 			case match[3] == "LOST":
-				s.Lost, s.Connected = s.Lost+1, false
+				s.Lost = s.Lost + 1
+				s.Connected = false
 			default:
-				s.Addr, s.ID, s.Connected = match[1], match[2], true
+				s.Addr = match[1]
+				s.ID = match[2]
+				s.Connected = true
 			}
 		}
 		if s.Addr == "" {

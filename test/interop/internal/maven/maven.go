@@ -36,7 +36,8 @@ func Resolve(ctx context.Context, pom string, args ...string) (ClassPath, error)
 	var jars ClassPath
 	err = checkout.Locked(key, func(cache string) error {
 		file := filepath.Join(cache, key+".classpath")
-		if jars, err = readClassPath(file); err == nil {
+		jars, err = readClassPath(file)
+		if err == nil {
 			return nil
 		}
 		// Concurrent Maven processes can corrupt the local repository.
@@ -108,7 +109,8 @@ func Compile(ctx context.Context, deps ClassPath, sources ...string) (ClassPath,
 // Package runs "mvn package" on a copy of the project in dir, and returns the target directory of the
 // copy. The project must consist of only pom.xml and the src directory.
 func Package(ctx context.Context, dir string) (string, error) {
-	src, pom := filepath.Join(dir, "src"), filepath.Join(dir, "pom.xml")
+	src := filepath.Join(dir, "src")
+	pom := filepath.Join(dir, "pom.xml")
 	files, err := javaFiles(src)
 	if err != nil {
 		return "", err

@@ -41,7 +41,8 @@ func Start(targets []string) (*Relays, error) {
 func (r *Relays) forward(client net.Conn, i int) {
 	defer client.Close() //nolint:errcheck // the connection has ended
 	r.mu.Lock()
-	targets, ctx := r.targets, r.current
+	targets := r.targets
+	ctx := r.current
 	r.mu.Unlock()
 	if len(targets) == 0 {
 		return

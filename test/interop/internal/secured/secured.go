@@ -68,7 +68,8 @@ func Start(t *testing.T, mode Mode, app string, flags ...string) *Store {
 		testkit.NoError(t, err)
 		clientDir, err := issue.Client(app)
 		testkit.NoError(t, err)
-		server, client := certs.InDir(serverDir), certs.InDir(clientDir)
+		server := certs.InDir(serverDir)
+		client := certs.InDir(clientDir)
 		install("ca.crt", read(t, client.CA))
 		install("client.pem", slices.Concat(read(t, client.Key), read(t, client.Cert)))
 		flags = append(flags,
@@ -80,7 +81,8 @@ func Start(t *testing.T, mode Mode, app string, flags ...string) *Store {
 	})
 	testkit.NoError(t, err)
 	t.Cleanup(s.Close)
-	if s.Address = s.ConnectString(); mode == TLS {
+	s.Address = s.ConnectString()
+	if mode == TLS {
 		s.Address = s.TLSConnectString()
 	}
 	return s
@@ -117,7 +119,8 @@ func WantTLS12(t *testing.T, log string) {
 	for _, match := range negotiated.FindAllSubmatch(read(t, log), -1) {
 		versions = append(versions, string(match[1]))
 	}
-	if versions = slices.Compact(versions); !slices.Equal(versions, []string{"TLSv1.2"}) {
+	versions = slices.Compact(versions)
+	if !slices.Equal(versions, []string{"TLSv1.2"}) {
 		t.Errorf("%s shows the versions %q, want only TLSv1.2", log, versions)
 	}
 }
