@@ -64,6 +64,7 @@ func (c BackupConfig) validate() error {
 	if c.Dir == "" && c.Store == nil && c.Interval|c.Retention != 0 {
 		fail("%s has no destination: set Dir or Store", field("Backup"))
 	}
+
 	c = c.withDefaults()
 	if c.Interval < time.Minute {
 		fail("%s is %s, must be at least 1m", field("Backup.Interval"), c.Interval)
@@ -99,6 +100,7 @@ func (c BackupConfig) checkDir() error {
 	if c.Dir == "" {
 		return nil
 	}
+
 	err := os.MkdirAll(c.Dir, 0o700)
 	if err == nil {
 		var probe *os.File
@@ -123,6 +125,7 @@ func (s *Server) startBackups() func() []raftnode.HealthIssue {
 	} else if cfg.Store == nil {
 		return nil
 	}
+
 	scheduler := &backup.Scheduler{
 		Repository: backup.New(cfg.Store), Interval: cfg.Interval, Retention: max(0, cfg.Retention),
 		Cluster: s.node.Status().ClusterID, TempDir: s.cfg.Dir, Logger: s.cfg.Logger,
@@ -137,6 +140,7 @@ func (s *Server) startBackups() func() []raftnode.HealthIssue {
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 			Name: "stave_backup_interval_seconds", Help: "Configured time between two backups.", ConstLabels: labels,
 		}, func() float64 { return scheduler.Interval.Seconds() }))
+
 	wait := detach(func() error { scheduler.Run(s.ctx); return nil })
 	s.tasks.Go(func() { <-s.ctx.Done(); _ = wait() }) //nolint:errcheck // always nil
 	return func() []raftnode.HealthIssue {

@@ -165,6 +165,7 @@ func (c Config) withDefaults() Config {
 	if c.ID == "" && len(c.Peers)+len(c.Join) == 0 {
 		c.ID = "n1"
 	}
+
 	c.RaftAddr = cmp.Or(c.RaftAddr, c.Peers[c.ID])
 	c.AdvertiseRaft = cmp.Or(c.AdvertiseRaft, c.Peers[c.ID])
 	for _, p := range c.listeners() {
@@ -174,6 +175,7 @@ func (c Config) withDefaults() Config {
 		}
 		*p.advertised = cmp.Or(*p.advertised, *p.addr)
 	}
+
 	if own, ok := c.Peers[c.ID]; ok && c.RaftListener != nil {
 		c.Peers = maps.Clone(c.Peers)
 		c.Peers[c.ID] = raftnet.FillPort(own, c.RaftAddr)
@@ -220,6 +222,7 @@ func (c Config) Validate() error {
 	case c.RaftAddr == "":
 		fail("%s is not set, but %s requires it", field("RaftAddr"), field("Join"))
 	}
+
 	if len(c.Join) > 0 {
 		if cl, err := client.New(c.Join); err != nil {
 			fail("%s: %w", field("Join"), err)
@@ -232,17 +235,21 @@ func (c Config) Validate() error {
 	if c.TLS != nil && c.Insecure {
 		fail("%s is set although %s provides certificates: remove one of them", field("Insecure"), field("TLS"))
 	}
+
 	if i := slices.IndexFunc(c.ports(), port.exposed); i >= 0 && c.TLS == nil && !c.Insecure && c.seams.Network == nil {
 		p := c.ports()[i]
 		fail("%s %s is reachable from other machines, but TLS is not configured: set %s, or %s on a trusted network",
 			field(p.name+"Addr"), *p.addr, field("TLS"), field("Insecure"))
 	}
+
 	for _, p := range c.ports() {
 		errs = append(errs, p.validate())
 	}
+
 	if c.MaxRequests < 0 {
 		fail("%s is %d, want 0 or more", field("MaxRequests"), c.MaxRequests)
 	}
+
 	errs = append(errs, c.Backup.validate(), c.validateZooKeeper())
 	if err := c.node().Validate(); err != nil {
 		errs = append(errs, configerr.Rename(err, map[field]field{
@@ -265,6 +272,7 @@ func (p port) validate() error {
 	if p.name == "Raft" {
 		return nil // raftnode checks the advertised address
 	}
+
 	if host, port, err := net.SplitHostPort(*p.advertised); err != nil || port == "" {
 		return configerr.Errorf("invalid %s %q: want host:port", field("Advertise"+p.name), *p.advertised)
 	} else if host == "" || net.ParseIP(host).IsUnspecified() {

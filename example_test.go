@@ -44,10 +44,12 @@ func Example() {
 		log.Fatal(err)
 	}
 	defer srv.Close()
+
 	c := srv.Client()
 	if _, err := c.Put(ctx, "greeting", []byte("hello")); err != nil {
 		log.Fatal(err)
 	}
+
 	mux.Handle("/stave/", http.StripPrefix("/stave", srv.Handler())) // JSON API, console, metrics
 
 	value, _, err := c.Get(ctx, "greeting")
@@ -74,6 +76,7 @@ func ExampleStart_cluster() {
 		peers[id] = l.Addr().String()
 		listeners[id] = l
 	}
+
 	var nodes []*stave.Server
 	for id, l := range listeners {
 		srv, err := stave.Start(ctx, stave.Config{ID: id, Dir: filepath.Join(dir, id), Peers: peers, RaftListener: l})
@@ -83,6 +86,7 @@ func ExampleStart_cluster() {
 		defer srv.Close()
 		nodes = append(nodes, srv)
 	}
+
 	if err := nodes[0].Ready(ctx); err != nil {
 		log.Fatal(err)
 	}
@@ -99,11 +103,13 @@ func Example_shardedServer() {
 	ctx := context.Background()
 	dir, remove := tempDir()
 	defer remove()
+
 	srv, err := stave.Start(ctx, stave.Config{Dir: dir})
 	if err != nil {
 		log.Fatal(err)
 	}
 	defer srv.Close()
+
 	c := srv.Client()
 
 	ts, err := tablet.Start(ctx, c, tablet.Config{ID: 1, Addr: "10.0.0.1:9000", Store: tablet.SharedStore{}})
@@ -111,6 +117,7 @@ func Example_shardedServer() {
 		log.Fatal(err)
 	}
 	defer ts.Close()
+
 	handle := func(req routing.Request) error { // your request handler
 		if err := ts.Check(req); err != nil {
 			return err
@@ -131,6 +138,7 @@ func Example_shardedServer() {
 		log.Fatal(err)
 	}
 	defer router.Close()
+
 	write := func(day string, id int32) error {
 		var sent routing.Route
 		err := router.Do(ctx, []routing.Value{routing.String(day), routing.Int(id)},

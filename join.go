@@ -131,6 +131,7 @@ func until(ctx context.Context, log *slog.Logger, do, did string, step func() (d
 			log.Info(did)
 			return
 		}
+
 		if consensus.Sleep(ctx, joinPause) != nil {
 			return
 		}

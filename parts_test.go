@@ -34,6 +34,7 @@ func TestJoiner_Vote(t *testing.T) {
 			}
 			return nil
 		})
+
 		if !slices.Equal(calls, []time.Duration{18 * time.Second, 19 * time.Second}) {
 			t.Errorf("requested promotion after %v, want 18 s and 19 s", calls)
 		}
@@ -76,6 +77,7 @@ func TestListener_CloseReleasesCopiedSocket(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("only Linux can shut down a listening socket")
 	}
+
 	addr := testkit.Addrs(t, 1)[0]
 	for range 2 {
 		l, err := tcp{}.Listen(addr)

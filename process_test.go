@@ -27,6 +27,7 @@ func TestStart_IgnoresProcessState(t *testing.T) {
 	t.Setenv("TMPDIR", filepath.Join(home, "missing"))
 	var logged bytes.Buffer
 	defer slog.SetDefault(slog.Default())
+
 	slog.SetDefault(slog.New(slog.NewTextHandler(&logged, &slog.HandlerOptions{Level: slog.LevelDebug})))
 	synctest.Test(t, func(t *testing.T) {
 		ca := certs.Issue{Dir: "certs", ValidFor: 1000 * time.Hour, Overwrite: true}
@@ -35,6 +36,7 @@ func TestStart_IgnoresProcessState(t *testing.T) {
 		s := start(t, stave.Config{
 			Dir: "data", TLS: credentials, Backup: stave.BackupConfig{Dir: "backups"}, SnapshotThreshold: 1,
 		})
+
 		ts := testkit.Must(tablet.Start(t.Context(), s.Client(),
 			tablet.Config{Addr: "h:1", Store: tablet.SharedStore{}, TTL: time.Minute}))(t)
 		testkit.Must(0, os.Chdir(elsewhere))(t) //nolint:usetesting // t.Chdir above restores the directory
@@ -46,9 +48,11 @@ func TestStart_IgnoresProcessState(t *testing.T) {
 		if health := s.Node().Status().Health; len(health) > 0 {
 			t.Errorf("health issues = %v, want none", health)
 		}
+
 		testkit.Must(0, s.Close())(t)
 		<-ts.Done()
 	})
+
 	if files := testkit.Must(os.ReadDir(filepath.Join(home, "backups")))(t); len(files) != 1 {
 		t.Errorf("backup files = %v, want 1", files)
 	}
@@ -79,6 +83,7 @@ func TestStart_LinkedWorkingDirectory(t *testing.T) {
 		testkit.Must(credentials.Refresh())(t)
 		testkit.Must(0, s.Close())(t)
 	})
+
 	for _, dir := range []string{"../data", "backups"} {
 		if len(testkit.Must(os.ReadDir(dir))(t)) == 0 {
 			t.Errorf("%s is empty", dir)
@@ -93,6 +98,7 @@ func TestServer_ClientReportsWhyNodeStopped(t *testing.T) {
 		dir := filepath.Join(t.TempDir(), "data")
 		s := testkit.Must(stave.Start(ctx, stave.Config{Dir: dir}))(t)
 		defer s.Close()
+
 		c := s.Client()
 		cfg := tablet.Config{Addr: "h:1", Store: tablet.SharedStore{}}
 		running := testkit.Must(tablet.Start(ctx, c, cfg))(t)

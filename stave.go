@@ -93,6 +93,7 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 	if err == nil {
 		err = cfg.listen()
 	}
+
 	var s *Server
 	if err == nil {
 		s, err = newServer(cfg.withDefaults())
@@ -101,18 +102,21 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 		cfg.closeListeners()
 		return nil, err
 	}
+
 	node := s.cfg.node()
 	started := make(chan struct{})
 	if newPort { // the port was just assigned, so no existing cluster can know the node's address
 		node.RaftAddr = cfg.RaftAddr
 		node.AdvertiseRaft = cfg.AdvertiseRaft
 	}
+
 	_, founder := cfg.Peers[cfg.ID]
 	if len(cfg.Peers)+len(cfg.Join) == 0 && !cfg.RequireExisting || founder && len(cfg.Peers) == 1 {
 		node.InitialCluster = map[string]string{node.ID: cmp.Or(node.AdvertiseRaft, node.RaftAddr)}
 	} else {
 		node.OnNewDirectory = func() { close(started) }
 	}
+
 	go s.run(node)
 
 	select {
@@ -126,6 +130,7 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 	case <-ctx.Done():
 		err = fmt.Errorf("start node %s: %s: %w", s.cfg.ID, s.waiting.Load().Reason, context.Cause(ctx))
 	}
+
 	if err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
@@ -200,6 +205,7 @@ func (s *Server) open(cfg raftnode.Config) (err error) {
 			return err
 		}
 	}
+
 	enter := sync.OnceFunc(func() { s.tasks.Go(func() { join.enter(s.ctx, s.cfg.AdvertiseRaft) }) })
 	cfg.OnWait = func(what string, peers bool) {
 		s.waiting.Store(&gateway.Waiting{Reason: "it is waiting for " + what, Peers: peers})
@@ -207,10 +213,12 @@ func (s *Server) open(cfg raftnode.Config) (err error) {
 			enter()
 		}
 	}
+
 	s.node, err = raftnode.Open(s.ctx, cfg)
 	if err != nil {
 		return explain(s.cfg.Dir, err)
 	}
+
 	switch st := s.node.Status(); {
 	case joined != "" && joined != st.ClusterID && len(st.Members) == 1:
 		return configerr.Errorf("data directory %s belongs to cluster %s, but %s leads to cluster %s: "+
@@ -222,6 +230,7 @@ func (s *Server) open(cfg raftnode.Config) (err error) {
 		s.cfg.Logger.Warn("the configuration has no effect", "reason", "the node is configured as a non-voter, but "+
 			"is already a voter; to demote it, run 'stave cluster remove' and 'stave cluster add'")
 	}
+
 	// Use a separate registry, because Config.Registerer usually has these collectors already.
 	process := prometheus.NewRegistry()
 	process.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
@@ -236,6 +245,7 @@ func (s *Server) open(cfg raftnode.Config) (err error) {
 		}
 		return issues
 	}
+
 	s.api, err = rpc.New(rpc.Config{RegisterServices: s.cfg.RegisterServices, Config: server.Config{
 		Node: s.node, Logger: s.cfg.Logger, SpoolDir: s.cfg.Dir, Registerer: s.metrics, Gatherer: gatherer,
 		TracerProvider: s.cfg.TracerProvider, AuditLog: s.cfg.AuditLog, Conditions: conditions,
@@ -253,15 +263,18 @@ func (s *Server) open(cfg raftnode.Config) (err error) {
 	if err != nil {
 		return err
 	}
+
 	if r := s.cfg.Registerer; r != nil {
 		if err := r.Register(s.metrics); err != nil {
 			return fmt.Errorf("register metrics with Config.Registerer: %w", err)
 		}
 	}
+
 	close(s.opened)
 	if l := s.cfg.APIListener; l != nil {
 		s.serve("API", func() error { return s.api.Serve(l) })
 	}
+
 	s.tasks.Go(s.keepVote)
 	return nil
 }
@@ -276,9 +289,11 @@ func (s *Server) findCluster(join *joiner) (cluster string, addrs map[string]str
 		cluster, addrs, _ = join.members(ctx) //nolint:errcheck // a member starts even if the cluster does not respond
 		return cluster, addrs, nil
 	}
+
 	s.waiting.Store(&gateway.Waiting{
 		Reason: "it is waiting for a response from the cluster to join at " + strings.Join(s.cfg.Join, ", "),
 	})
+
 	cluster, addrs, err = join.members(s.ctx)
 	if err != nil {
 		return "", nil, configerr.Errorf("data directory %s is new, and the cluster of %s does not respond: %w",
@@ -309,17 +324,20 @@ func explain(dir string, err error) error {
 func (s *Server) release() error {
 	ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
 	defer cancel()
+
 	if s.zookeeper != nil {
 		s.zookeeper.Close()
 	}
 	if s.api != nil {
 		s.api.DrainHosted(ctx) // drain the program's own services first, because they may use the client
 	}
+
 	// Close the client before the API, so that it can unregister.
 	errs := []error{s.client.CloseWithCause(fmt.Errorf("node %s has stopped: %w", s.cfg.ID, s.Err()))}
 	if r := s.cfg.Registerer; r != nil && isClosed(s.opened) {
 		r.Unregister(s.metrics)
 	}
+
 	err := s.front.Close(ctx)
 	if s.api != nil {
 		err = errors.Join(err, s.api.Close(ctx))
@@ -330,6 +348,7 @@ func (s *Server) release() error {
 	if s.node != nil {
 		errs = append(errs, s.node.Close())
 	}
+
 	s.cfg.closeListeners()
 	s.tasks.Wait()
 	s.names.Close()
@@ -415,10 +434,12 @@ func (s *Server) dial(ctx context.Context, addr string) (net.Conn, error) {
 			return nil, s.ready(ctx, false)
 		}
 	}
+
 	c, err := s.names.Dial(ctx, addr)
 	if err != nil || s.cfg.TLS == nil {
 		return c, err
 	}
+
 	conf := s.cfg.TLS.Client()
 	conf.ServerName, _, _ = net.SplitHostPort(addr) //nolint:errcheck // addr is valid, because dialing it succeeded
 	conf.NextProtos = []string{"h2"}

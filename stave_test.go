@@ -100,6 +100,7 @@ func TestStart_OneNodeWithoutPorts(t *testing.T) {
 		if addrs := s.RaftAddr() + s.APIAddr() + s.HTTPAddr(); addrs != "" || s.Err() != nil {
 			t.Errorf("addresses = %q and Err() = %v, want no addresses and nil", addrs, s.Err())
 		}
+
 		_, err := stave.Start(t.Context(), cfg)
 		wantError(t, err, "Config.Dir")
 		if !errors.Is(err, raftnode.ErrDirInUse) {
@@ -108,6 +109,7 @@ func TestStart_OneNodeWithoutPorts(t *testing.T) {
 		if err := errors.Join(s.Close(), s.Close()); err != nil || !errors.Is(s.Ready(t.Context()), stave.ErrClosed) {
 			t.Errorf("Close() = %v and then Ready() = %v, want nil and ErrClosed", err, s.Ready(t.Context()))
 		}
+
 		if code, _ := serve(s.Handler(), httptest.NewRequest("GET", "/v1/kv/k", nil)); code != http.StatusServiceUnavailable {
 			t.Errorf("HTTP status after Close = %d, want 503", code)
 		}
@@ -124,6 +126,7 @@ func TestStart_ThreeNodesInARow(t *testing.T) {
 		listeners[id] = testkit.Must(net.Listen("tcp", anyPort))(t)
 		peers[id] = listeners[id].Addr().String()
 	}
+
 	registry := prometheus.NewRegistry()
 	var servers []*stave.Server
 	for id, l := range listeners {
@@ -134,6 +137,7 @@ func TestStart_ThreeNodesInARow(t *testing.T) {
 			cancel()
 		}
 	}
+
 	ready(t, servers...)
 	for i, s := range servers { // followers forward writes to the leader, although no node has an API port
 		testkit.Must(s.Client().Put(t.Context(), s.ID(), nil))(t)
@@ -141,6 +145,7 @@ func TestStart_ThreeNodesInARow(t *testing.T) {
 			t.Error(err)
 		}
 	}
+
 	for _, f := range testkit.Must(registry.Gather())(t) {
 		if f.GetName() == "stave_server_watches" && len(f.GetMetric()) == 3 {
 			return
@@ -176,6 +181,7 @@ func TestStart_JoinWithTLS(t *testing.T) {
 				Backup: stave.BackupConfig{Dir: backups},
 			}
 		}
+
 		a := start(t, config("a"))
 		bConfig := config("b", a.APIAddr())
 		b := start(t, bConfig)
@@ -183,6 +189,7 @@ func TestStart_JoinWithTLS(t *testing.T) {
 		testkit.Must(b.Client().Do(t.Context(), catalog.Grant{
 			Principal: "ann", Permission: catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases},
 		}))(t)
+
 		testkit.Must(b.Client().Put(t.Context(), "k", nil))(t)
 		time.Sleep(15 * time.Second)
 		// only the leader executes this call
@@ -191,6 +198,7 @@ func TestStart_JoinWithTLS(t *testing.T) {
 		if !b.Node().Leads() {
 			t.Errorf("b did not become a voter and the leader: %+v", b.Node().Status())
 		}
+
 		time.Sleep(10 * time.Minute)
 		if files := testkit.Must(os.ReadDir(backups))(t); len(files) != 1 {
 			t.Errorf("backup files = %v, want 1", files)
@@ -199,11 +207,14 @@ func TestStart_JoinWithTLS(t *testing.T) {
 		if err := errors.Join(b.Close(), a.Close()); err != nil {
 			t.Fatal(err)
 		}
+
 		ctx, cancel := context.WithTimeout(on("b"), 2*time.Second)
 		defer cancel()
+
 		if restarted, err := stave.Start(ctx, bConfig); err != nil || restarted.Close() != nil {
 			t.Errorf("restarting a member while its cluster is down failed: %v", err)
 		}
+
 		_, err := stave.Start(t.Context(), stave.Config{ID: "b", Dir: bConfig.Dir})
 		wantError(t, err, "cluster of 2 nodes", "Config.RaftAddr")
 
@@ -212,6 +223,7 @@ func TestStart_JoinWithTLS(t *testing.T) {
 		if err := start(t, solo).Close(); err != nil {
 			t.Fatal(err)
 		}
+
 		solo.Join = []string{other.APIAddr()}
 		_, err = stave.Start(on("solo"), solo)
 		wantError(t, err, "Config.Join leads to cluster")
@@ -245,6 +257,7 @@ func TestConfig_ErrorsNameFields(t *testing.T) {
 		_, err := stave.Start(t.Context(), cfg)
 		wantError(t, err, want)
 	}
+
 	l := testkit.Must(net.Listen("tcp", anyPort))(t)
 	_, err := stave.Start(t.Context(), stave.Config{Dir: t.TempDir(), APIAddr: l.Addr().String()})
 	wantError(t, err, "is in use", "Config.APIAddr")
@@ -286,6 +299,7 @@ func TestServer_HandlerBelowPrefix(t *testing.T) {
 			}
 		}
 	}
+
 	public := context.WithValue(t.Context(), http.LocalAddrContextKey, &net.TCPAddr{IP: net.IPv4(10, 0, 0, 1)})
 	if code, text := serve(s.Handler(),
 		httptest.NewRequestWithContext(public, "GET", "http://10.0.0.1/v1/kv", nil)); code != http.StatusForbidden {
@@ -302,6 +316,7 @@ func TestServer_HandlerAuthenticates(t *testing.T) {
 	testkit.Must(s.Client().Do(t.Context(), catalog.Grant{
 		Principal: "ann", Permission: catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases},
 	}))(t)
+
 	token, hash := api.NewToken("ann")
 	testkit.Must(pb.NewAccessClient(s.Client()).AddToken(t.Context(), &pb.AddTokenRequest{
 		Principal: "ann", Hash: hash, TtlMs: 3_600_000,
@@ -317,6 +332,7 @@ func TestServer_HandlerAuthenticates(t *testing.T) {
 	host.TLS.ClientCAs.AppendCertsFromPEM(testkit.Must(os.ReadFile(ann.Files().CA))(t))
 	host.StartTLS()
 	defer host.Close()
+
 	for name, tt := range map[string]struct {
 		cert  *certs.Credentials
 		token string
@@ -330,11 +346,13 @@ func TestServer_HandlerAuthenticates(t *testing.T) {
 		if tt.cert != nil {
 			conf = tt.cert.Client()
 		}
+
 		conf.RootCAs = hostCert.Client().RootCAs
 		r := testkit.Must(http.NewRequestWithContext(t.Context(), "GET", host.URL+"/v1/kv", nil))(t)
 		if tt.token != "" {
 			r.Header.Set("Authorization", "Bearer "+tt.token)
 		}
+
 		res := testkit.Must((&http.Transport{TLSClientConfig: conf, DisableKeepAlives: true}).RoundTrip(r))(t)
 		if text := testkit.Must(io.ReadAll(res.Body))(t); res.StatusCode != tt.want {
 			t.Errorf("%s: status = %d (%s), want %d", name, res.StatusCode, text, tt.want)
@@ -369,11 +387,13 @@ func TestConfig_RegisterServices(t *testing.T) {
 		t.Cleanup(func() { _ = conn.Close() })
 		return testpb.NewTestServiceClient(conn)
 	}
+
 	conf := user("ann").Client()
 	ann := dial(conf)
 	if res := testkit.Must(ann.UnaryCall(t.Context(), &testpb.SimpleRequest{}))(t); res.GetUsername() != "ann" {
 		t.Errorf("principal = %q, want ann", res.GetUsername())
 	}
+
 	stream := testkit.Must(ann.FullDuplexCall(t.Context()))(t)
 	_ = stream.Send(&testpb.StreamingOutputCallRequest{Payload: &testpb.Payload{Body: make([]byte, 100_000)}})
 	if _, err := stream.Recv(); status.Code(err) != codes.Aborted || status.Convert(err).Message() != "ann100000" {

@@ -97,6 +97,7 @@ func (c *Config) validateZooKeeper() error {
 			fail("%s is %q, want host:port", field(p.name+"Addr"), *p.addr)
 		}
 	}
+
 	disabled := z.Addr == "" && z.TLSAddr == ""
 	credentials := cmp.Or(z.TLS, c.TLS)
 	for _, setting := range []struct {
@@ -117,6 +118,7 @@ func (c *Config) validateZooKeeper() error {
 			fail("%s has no effect without %s", "ZooKeeper."+setting.name, "ZooKeeper."+setting.needs)
 		}
 	}
+
 	if z.ports()[0].exposed() && !z.Plaintext && credentials == nil && !c.Insecure && c.seams.Network == nil {
 		fail("%s %s is reachable from other machines, but TLS is not configured: set %s, or %s on a trusted network",
 			field("ZooKeeper.Addr"), z.Addr, field("TLS"), field("ZooKeeper.Plaintext"))
@@ -131,6 +133,7 @@ func (c *Config) validateZooKeeper() error {
 	if z.TLSAddr != "" && credentials == nil {
 		fail("%s requires %s or %s", field("ZooKeeper.TLSAddr"), field("ZooKeeper.TLS"), field("TLS"))
 	}
+
 	schemes := map[string]bool{
 		znode.SchemeDigest: true, znode.SchemeSASL: z.JAASFile != "",
 		znode.SchemeX509: c.verifiesZooKeeperClients(),
@@ -138,6 +141,7 @@ func (c *Config) validateZooKeeper() error {
 	if z.RequireAuth && !disabled && !schemes[znode.SchemeSASL] && !schemes[znode.SchemeX509] {
 		fail("%s requires %s, or TLS with a CA for clients", field("ZooKeeper.RequireAuth"), field("ZooKeeper.JAASFile"))
 	}
+
 	for i, id := range z.superusers() {
 		_, hash, _ := strings.Cut(id.ID, ":")
 		sum, err := base64.StdEncoding.DecodeString(hash)
@@ -151,12 +155,14 @@ func (c *Config) validateZooKeeper() error {
 				field("ZooKeeper.Superusers"), id.Scheme, id.ID)
 		}
 	}
+
 	if _, err := zookeeper.ParseWords(z.FourLetterWords); err != nil {
 		fail("%s %w", field("ZooKeeper.FourLetterWords"), err)
 	}
 	if _, err := z.readUsers(); err != nil {
 		fail("%s %w", field("ZooKeeper.JAASFile"), err)
 	}
+
 	shortest, longest := z.sessionTimeouts()
 	if shortest < zookeeper.MinTimeout || shortest > zookeeper.MaxTimeout {
 		fail("%s is %s, want %s to %s", field("ZooKeeper.MinSessionTimeout"), shortest, zookeeper.MinTimeout,
@@ -213,6 +219,7 @@ func zooKeeperTLS(c *certs.Credentials) *tls.Config {
 	if c.Files().CA == "" {
 		config = c.Server(tls.NoClientCert)
 	}
+
 	latest := config.GetConfigForClient
 	config.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		t, err := latest(hello)
@@ -268,6 +275,7 @@ func (s *Server) startZooKeeper() (err error) {
 	if len(ports) == 0 {
 		return nil
 	}
+
 	cfg := zookeeper.Config{
 		Node: s.node, Limits: s.api.Limits(), AwaitRestore: s.cfg.AwaitRestore, Logger: s.cfg.Logger, Registerer: s.metrics,
 		RequireAuth: z.RequireAuth, Superusers: z.superusers(), Audit: s.api.Handlers().AuditZooKeeper,
@@ -276,24 +284,29 @@ func (s *Server) startZooKeeper() (err error) {
 	if err != nil {
 		return err
 	}
+
 	cfg.MinTimeout, cfg.MaxTimeout = z.sessionTimeouts()
 	cfg.Users, err = z.readUsers()
 	if err != nil {
 		return err
 	}
+
 	s.zooKeeperUsers.Store(&cfg.Users)
 	for _, id := range cfg.Superusers {
 		if _, known := cfg.Users[id.ID]; id.Scheme == znode.SchemeSASL && !known {
 			s.cfg.Logger.Warn("a ZooKeeper superuser is not in the JAAS file", "node", s.cfg.ID, "user", id.ID)
 		}
 	}
+
 	s.zookeeper, err = zookeeper.Start(ports, cfg, func(err error) { s.listenerFailed("ZooKeeper", err) })
 	if err != nil {
 		return err
 	}
+
 	for _, p := range ports {
 		s.cfg.Logger.Info("serving ZooKeeper clients", "node", s.cfg.ID, "addr", p.Addr().String(), "tls", p.TLS != nil)
 	}
+
 	if z.JAASFile != "" || z.TLS != nil {
 		s.tasks.Go(func() { s.reloadZooKeeper(cfg.Users) })
 	}
@@ -308,6 +321,7 @@ func (s *Server) reloadZooKeeper(users map[string]string) {
 	log := s.cfg.Logger.With("node", s.cfg.ID)
 	ticker := time.NewTicker(zooKeeperReloadInterval)
 	defer ticker.Stop()
+
 	for {
 		var issues []raftnode.HealthIssue
 		if latest, err := z.readUsers(); err != nil {
@@ -328,9 +342,11 @@ func (s *Server) reloadZooKeeper(users map[string]string) {
 				issues = append(issues, raftnode.HealthIssue{Code: "CERTIFICATE", Message: p})
 			}
 		}
+
 		if old := s.zooKeeperIssues.Swap(&issues); len(issues) > 0 && (old == nil || len(*old) != len(issues)) {
 			log.Warn("the ZooKeeper port's files need attention", "problems", issues)
 		}
+
 		select {
 		case <-ticker.C:
 		case <-s.ctx.Done():

@@ -23,12 +23,15 @@ func TestZooKeeper_DiscardsUnsentData(t *testing.T) {
 	dial := func() net.Conn {
 		return testkit.Must(new(net.Dialer).DialContext(t.Context(), "tcp", s.ZooKeeperAddr()))(t)
 	}
+
 	z := testkit.Must(zk.Connect(dial(), zk.Session{Timeout: time.Minute}))(t)
 	defer z.Close()
+
 	testkit.Must(z.Do(zk.Create("/large", make([]byte, 8<<20), zk.Persistent)))(t)
 
 	slow := dial()
 	defer slow.Close()
+
 	testkit.Must(slow.Write(zk.Encode(zk.Encode(int32(0), int64(0), int32(12_000), int64(0), make([]byte, 16)))))(t)
 	testkit.Must(io.ReadFull(slow, make([]byte, 40)))(t)
 	testkit.Must(slow.Write(zk.Encode(zk.Encode(int32(1), int32(4), "/large", false))))(t)
@@ -39,6 +42,7 @@ func TestZooKeeper_DiscardsUnsentData(t *testing.T) {
 		connected = strings.Contains(string(testkit.Must(io.ReadAll(probe))(t)), "zk_num_alive_connections\t2")
 		_ = probe.Close()
 	}
+
 	if n, err := io.Copy(io.Discard, slow); !errors.Is(err, syscall.ECONNRESET) {
 		t.Errorf("the client read %d bytes and error %v, want the connection to be reset", n, err)
 	}

@@ -40,6 +40,7 @@ func TestZooKeeperConfig_Validate(t *testing.T) {
 	} {
 		wantError(t, validate(z), want)
 	}
+
 	open := stave.ZooKeeperConfig{Addr: ":2181", Plaintext: true}
 	if err := validate(open); err != nil {
 		t.Error(err)
@@ -57,6 +58,7 @@ func TestZooKeeper_TLS(t *testing.T) {
 				ZooKeeper: stave.ZooKeeperConfig{Addr: id + ":2181", Plaintext: id == "plain"},
 			})
 		}
+
 		connect := func(host string, config *tls.Config) (*zk.Conn, error) {
 			conn := testkit.Must(network.Host("client").Dial(t.Context(), host+":2181"))(t)
 			if config != nil {
@@ -69,6 +71,7 @@ func TestZooKeeper_TLS(t *testing.T) {
 			}
 			return z, err
 		}
+
 		as := func(c *certs.Credentials) *zk.Conn { return testkit.Must(connect("secure", c.Client()))(t) }
 
 		ann := as(user("ann"))
@@ -79,9 +82,11 @@ func TestZooKeeper_TLS(t *testing.T) {
 		if acl[0].Scheme != "x509" || acl[0].ID != "CN=ann" {
 			t.Errorf("ACL = %v, want the x509 identity CN=ann", acl)
 		}
+
 		if code := testkit.Must(bob.Do(zk.GetData("/ann", false)))(t).Code; code != zk.NoAuth {
 			t.Errorf("another client's read returned code %d, want NoAuth", code)
 		}
+
 		anonymous := user("eve").Client()
 		anonymous.Certificates = nil
 		anonymous.GetClientCertificate = nil
@@ -115,6 +120,7 @@ func TestZooKeeper_SecondPort(t *testing.T) {
 			}
 			startIn(onHost(t, network, id), t, stave.Config{ID: id, TLS: node(id), ZooKeeper: z})
 		}
+
 		roots := outsider("roots").Client().RootCAs
 		connect := func(host string, config *tls.Config, s zk.Session) (*zk.Conn, error) {
 			config.ServerName = host
@@ -128,9 +134,11 @@ func TestZooKeeper_SecondPort(t *testing.T) {
 			}
 			return z, err
 		}
+
 		plain := testkit.Must(zk.Connect(testkit.Must(network.Host("client").Dial(t.Context(), "mutual:2181"))(t),
 			zk.Session{Timeout: time.Minute}))(t)
 		defer plain.Close()
+
 		testkit.Must(plain.Do(zk.Create("/a", nil, zk.Ephemeral, zk.ACL{Permissions: 1, Scheme: "x509", ID: "CN=ann"})))(t)
 		for name, want := range map[string]int32{"ann": 0, "admin": 0, "bob": zk.NoAuth} {
 			z := testkit.Must(connect("mutual", user(name).Client(), plain.Session))(t)
@@ -138,9 +146,11 @@ func TestZooKeeper_SecondPort(t *testing.T) {
 				t.Errorf("a read by %s returned code %d, want %d", name, code, want)
 			}
 		}
+
 		if _, err := connect("mutual", clusterUser("ann").Client(), zk.Session{}); err == nil {
 			t.Error("the port accepted a certificate from the cluster's CA")
 		}
+
 		testkit.Must(connect("anonymous", &tls.Config{}, zk.Session{}))(t)
 		for name, config := range map[string]*tls.Config{
 			"TLS 1.1": {MaxVersion: tls.VersionTLS11},
@@ -161,6 +171,7 @@ func TestZooKeeper_RespondsToProbesBeforeClusterForms(t *testing.T) {
 			ZooKeeper: stave.ZooKeeperConfig{Addr: "n1:2181"},
 		}))(t)
 		defer s.Close()
+
 		for request, want := range map[string]string{
 			"ruok\n": "imok", "isro": "null", "mntr": "This ZooKeeper instance is not currently serving requests\n",
 			"\x00\x00\x00\x2d": "", "": "",
@@ -184,6 +195,7 @@ func TestZooKeeper_IsBackedUp(t *testing.T) {
 			Backup:    stave.BackupConfig{Dir: backups},
 			ZooKeeper: stave.ZooKeeperConfig{Addr: "n1:2181"},
 		})
+
 		conn := testkit.Must(network.Host("client").Dial(t.Context(), s.ZooKeeperAddr()))(t)
 		z := testkit.Must(zk.Connect(conn, zk.Session{Timeout: time.Minute}))(t)
 		testkit.Must(z.Do(zk.Create("/a", nil, zk.Persistent)))(t)
@@ -204,6 +216,7 @@ func TestZooKeeper_ReloadsCertificates(t *testing.T) {
 		s := startIn(onHost(t, network, "n1"), t, stave.Config{
 			ZooKeeper: stave.ZooKeeperConfig{TLSAddr: "n1:0", TLS: testkit.Must(certs.OpenServer(files))(t)},
 		})
+
 		connect := func(config *tls.Config) (*zk.Conn, error) {
 			config.ServerName = "n1"
 			conn := testkit.Must(network.Host("client").Dial(t.Context(), s.ZooKeeperTLSAddr()))(t)
@@ -218,6 +231,7 @@ func TestZooKeeper_ReloadsCertificates(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		time.Sleep(3 * time.Second)
 		testkit.Must(connect(newUser("ann").Client()))(t).Close()
 		outdated := oldUser("bob").Client()

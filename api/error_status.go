@@ -34,6 +34,7 @@ func StatusFromError(err error) *status.Status {
 	if st := foreignStatus(err); st != nil {
 		return st
 	}
+
 	e := ErrorToProto(err)
 	code := catalog.Code(e.GetDetail().GetCode())
 	st := status.New(LookupError(code).Status, e.GetMessage())
@@ -53,10 +54,12 @@ func foreignStatus(err error) *status.Status {
 	if errors.As(err, &rpc) {
 		return status.New(rpc.Status, rpc.Message)
 	}
+
 	var c catalog.Code
 	if errors.As(err, &c) && c != catalog.Done {
 		return nil
 	}
+
 	var s interface{ GRPCStatus() *status.Status }
 	switch {
 	case errors.As(err, &s) && s.GRPCStatus().Code() != codes.OK:
@@ -75,6 +78,7 @@ func ErrorToProto(err error) *pb.Error {
 	if code == catalog.Done {
 		code = catalog.ErrUnknownServerError
 	}
+
 	d := &pb.ErrorDetail{Code: int32(code)}
 	message := err.Error()
 	var (
@@ -112,6 +116,7 @@ func ErrorToProto(err error) *pb.Error {
 		d.Existing = rejection.Existing
 		d.RetryAfterMs = int64(rejection.RetryAfter)
 	}
+
 	message = strings.TrimPrefix(message, code.String()+": ") // the receiver adds the name again
 	// Truncate a long message in the middle. The middle only quotes the request, whereas the end
 	// contains the limit and the suggested fix.
@@ -144,6 +149,7 @@ func ErrorFromStatus(st *status.Status) error {
 	if st.Code() == codes.OK {
 		return nil
 	}
+
 	e := &pb.Error{Message: st.Message()}
 	ours := false
 	for _, d := range st.Details() {
@@ -160,6 +166,7 @@ func ErrorFromStatus(st *status.Status) error {
 			e.Detail = d
 		}
 	}
+
 	if !ours {
 		return &RPCError{Status: st.Code(), Message: st.Message()}
 	}
@@ -174,6 +181,7 @@ func ErrorFromProto(e *pb.Error) error {
 	if code == catalog.Done {
 		code = codeByName(e.GetName())
 	}
+
 	switch {
 	case code == catalog.ErrNotLeader:
 		return &catalog.NotLeaderError{

@@ -43,29 +43,35 @@ func TestErrorTable_EveryCode(t *testing.T) {
 	for _, r := range rows {
 		listed = append(listed, r.Code)
 	}
+
 	if diff := cmp.Diff(catalog.Codes(), listed); diff != "" {
 		t.Fatalf("the table does not list every code once, in order (-codes +table):\n%s", diff)
 	}
+
 	for _, r := range rows {
 		if r.Code == catalog.Done {
 			continue
 		}
+
 		t.Run(fmt.Sprintf("%d %s", r.Code, r.Name()), func(t *testing.T) {
 			want := &catalog.Error{Code: r.Code, Message: "some message", Limit: 1, Size: 2, Current: 3}
 			st := StatusFromError(want)
 			if st.Code() != r.Status || r.Status == codes.OK {
 				t.Errorf("gRPC status = %v, want %v", st.Code(), r.Status)
 			}
+
 			info, ok := st.Details()[0].(*errdetails.ErrorInfo)
 			if !ok || info.GetDomain() != "stave" || info.GetReason() != r.Code.String() ||
 				info.GetMetadata()["code"] != strconv.Itoa(int(r.Code)) {
 				t.Errorf("ErrorInfo = %v, want the Stave domain and the name and number of the code", info)
 			}
+
 			got := wire(t, want)
 			if !errors.Is(got, r.Code) || CodeOf(got) != r.Code || RetryOf(got) != r.Retry {
 				t.Errorf("decoded error %v has code %d and retry class %v, want the code and class from the error table", got,
 					CodeOf(got), RetryOf(got))
 			}
+
 			var rejection *catalog.Error
 			if errors.As(got, &rejection) {
 				if diff := cmp.Diff(want, rejection); diff != "" {
@@ -74,6 +80,7 @@ func TestErrorTable_EveryCode(t *testing.T) {
 			} else if r.Code != catalog.ErrNotLeader {
 				t.Errorf("decoded error has unexpected type %T", got)
 			}
+
 			if again := ErrorFromProto(ErrorToProto(want)); !errors.Is(again, r.Code) {
 				t.Errorf("error after a stream round trip = %v, want the original code", again)
 			}
@@ -87,6 +94,7 @@ func TestErrorTable_Vectors(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var vectors struct {
 		Rows []struct {
 			Code            catalog.Code
@@ -95,14 +103,17 @@ func TestErrorTable_Vectors(t *testing.T) {
 			InvalidMetadata bool `json:"invalid_metadata"`
 		}
 	}
+
 	if err := json.Unmarshal(text, &vectors); err != nil || len(vectors.Rows) == 0 {
 		t.Fatalf("cannot load the test vectors: got %d rows, error %v", len(vectors.Rows), err)
 	}
+
 	for _, v := range vectors.Rows {
 		r := LookupError(v.Code)
 		if v.Code != catalog.Done && r.Code.String() != v.Name {
 			t.Errorf("name of code %d = %s, want %s", v.Code, r.Code, v.Name)
 		}
+
 		want := RetryNone
 		switch {
 		case v.InvalidMetadata:
@@ -110,6 +121,7 @@ func TestErrorTable_Vectors(t *testing.T) {
 		case v.Retriable:
 			want = RetryBackoff
 		}
+
 		if r.Retry != want {
 			t.Errorf("retry class of %s = %v, want %v", v.Name, r.Retry, want)
 		}
@@ -144,6 +156,7 @@ func TestErrors_Typed(t *testing.T) {
 			Code: catalog.ErrVersionConflict, Message: "m", Current: 1 << 63,
 		}, catalog.ErrVersionConflict},
 	}
+
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			got := wire(t, tt.err)
@@ -187,6 +200,7 @@ func TestErrors_Foreign(t *testing.T) {
 		t.Errorf("transport error = %v with retry class %v, want ErrNetwork and RetryElsewhere", unavailable,
 			RetryOf(unavailable))
 	}
+
 	foreign, err := status.New(codes.NotFound, "x").WithDetails(&errdetails.ErrorInfo{
 		Domain: "other", Reason: "TABLE_NOT_EXIST",
 	})
@@ -196,17 +210,20 @@ func TestErrors_Foreign(t *testing.T) {
 	if got := ErrorFromStatus(foreign); errors.Is(got, catalog.ErrTableNotExist) {
 		t.Errorf("error from another domain was decoded as a Stave error: %v", got)
 	}
+
 	for _, want := range []error{context.Canceled, context.DeadlineExceeded} {
 		if got := wire(t, fmt.Errorf("read: %w", want)); !errors.Is(got, want) {
 			t.Errorf("error after a round trip = %v, want %v", got, want)
 		}
 	}
+
 	if got := StatusFromError(errors.New("surprise")); got.Code() != codes.Unknown {
 		t.Errorf("status of an error without a code = %v, want Unknown", got)
 	}
 	if StatusFromError(nil).Code() != codes.OK || ErrorFromStatus(nil) != nil {
 		t.Error("a nil error did not round-trip as status OK")
 	}
+
 	newer, err := status.New(codes.Aborted, "x").WithDetails(&errdetails.ErrorInfo{
 		Domain: "stave", Reason: "NEWER", Metadata: map[string]string{"code": "1999"},
 	})

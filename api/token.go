@@ -40,6 +40,7 @@ func ParseToken(text string) (principal string, hash []byte, err error) {
 	if !ok || len(text) > maxTokenBytes {
 		return "", nil, errToken
 	}
+
 	e := base64.RawURLEncoding.Strict()
 	decodedName, err1 := e.DecodeString(name)
 	decodedSecret, err2 := e.DecodeString(secret)
@@ -47,6 +48,7 @@ func ParseToken(text string) (principal string, hash []byte, err error) {
 		len(decodedSecret) != secretBytes || encodeToken(string(decodedName), decodedSecret) != text {
 		return "", nil, errToken
 	}
+
 	sum := sha256.Sum256(decodedSecret)
 	return string(decodedName), sum[:], nil
 }

@@ -28,6 +28,7 @@ func FuzzParseToken(f *testing.F) {
 	} {
 		f.Add(s)
 	}
+
 	f.Fuzz(func(t *testing.T, text string) {
 		decodedName, hash, err := ParseToken(text)
 		if err != nil {

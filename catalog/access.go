@@ -88,6 +88,7 @@ func (p *Principal) Allows(role Role, database string) bool {
 	if p == nil {
 		return false
 	}
+
 	for _, r := range p.Permissions {
 		switch {
 		case r.Role == Operator, r.Role == role && r.Database == database:

@@ -67,11 +67,13 @@ func (m *Namer) Name(spec PartitionSpec) (string, error) {
 	if len(spec) == 1 && spec[0].Key == t.PartitionKeys[0] {
 		return spec[0].Value, m.checkValue(spec[0].Key, spec[0].Value)
 	}
+
 	sorted := spec
 	if byKey := func(a, b Property) int { return strings.Compare(a.Key, b.Key) }; !slices.IsSortedFunc(spec, byKey) {
 		sorted = slices.Clone(spec)
 		slices.SortStableFunc(sorted, byKey)
 	}
+
 	var name strings.Builder
 	for i, key := range t.PartitionKeys {
 		value, ok := PropertyValue(sorted, key)
@@ -97,10 +99,12 @@ func (m *Namer) checkValue(key, value string) error {
 	if err := CheckPartitionValue(value, m.Create); err != nil || !m.Create {
 		return err
 	}
+
 	lower := strings.ToLower(value)
 	if lower == value && value[0] != '0' && value[0] != '-' {
 		return nil // the value is canonical for every type, so the column is not needed
 	}
+
 	typ := m.column(key).Type
 	want := value
 	switch typ.Root() {
@@ -112,6 +116,7 @@ func (m *Namer) checkValue(key, value string) error {
 		want = lower
 	default:
 	}
+
 	if want != value {
 		return reject(ErrPartitionSpecInvalid, "partition value %s of key '%s' with type %s must be written as %s",
 			value, key, typ, want)

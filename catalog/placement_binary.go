@@ -114,6 +114,7 @@ func (p *Placement) With(edits []BucketEdit) *Placement {
 		buf = edits[0].appendBinary(buf)
 		edits = edits[1:]
 	}
+
 	q.data = string(buf)
 	return &q
 }
@@ -205,6 +206,7 @@ func (p *Placement) packed(i int) varints {
 	if i < 0 || i >= n {
 		panic(fmt.Sprintf("bucket %d of a placement with %d buckets", i, n))
 	}
+
 	from := indexBytes * (n - 1)
 	to := len(p.data)
 	if i > 0 {
@@ -234,6 +236,7 @@ func (p *Placement) Unpack(i int, space []ServerID) (b Bucket) {
 	if flags&flagOwnISR != 0 {
 		b.ISR, space = r.servers(space)
 	}
+
 	b.Standby, space = r.servers(space)
 	b.MinISR = int32(majority(len(b.Replicas)))
 	b.Yield = flags&flagYield != 0
@@ -265,14 +268,17 @@ func (b *Bucket) appendBinary(buf []byte) []byte {
 			flags |= 1 << i
 		}
 	}
+
 	buf = append(buf, flags)
 	for _, n := range [...]int64{int64(b.Leader), int64(b.LeaderEpoch), int64(b.BucketEpoch), int64(b.CoordinatorEpoch)} {
 		buf = binary.AppendVarint(buf, n)
 	}
+
 	buf = appendServers(buf, b.Replicas)
 	if flags&flagOwnISR != 0 {
 		buf = appendServers(buf, b.ISR)
 	}
+
 	buf = appendServers(buf, b.Standby)
 	if flags&flagOwnMin != 0 {
 		buf = binary.AppendVarint(buf, int64(b.MinISR))
@@ -351,9 +357,11 @@ func (p *Placement) UnmarshalBinary(data []byte) error {
 		replicas += v.bucket()
 		buf = append(startPacked(buf, i), data[start:v.at]...)
 	}
+
 	if v.failed || v.at < len(data) {
 		return fmt.Errorf("%w at offset %d", errInvalidPlacement, v.at)
 	}
+
 	*p = Placement{data: string(buf), buckets: int32(n), replicas: int32(replicas)}
 	return nil
 }
@@ -371,6 +379,7 @@ func (v *validator) bucket() int {
 		v.failed = true
 		return 0
 	}
+
 	flags := v.data[v.at]
 	v.at++
 	v.int32s(3) // the leader and two epochs
@@ -380,6 +389,7 @@ func (v *validator) bucket() int {
 		_, isr := v.servers()
 		v.failed = v.failed || bytes.Equal(isr, replicas)
 	}
+
 	v.servers()
 	// An optional field must not have the value that its absence stands for.
 	if flags&flagOwnMin != 0 && v.number(math.MinInt32, math.MaxInt32) == int64(majority(n)) ||

@@ -96,6 +96,7 @@ func (z *ImportedZnode) Validate() error {
 	case len(z.ACL) == 0 || len(z.ACL) > znode.MaxACL:
 		return reject(ErrInvalidArgument, "znode %.128s has %d ACL entries, want 1 to %d", z.Path, len(z.ACL), znode.MaxACL)
 	}
+
 	for i, entry := range z.ACL {
 		if !entry.Identity.Valid() { // the message omits the ID, which may be a digest
 			return reject(ErrInvalidArgument,

@@ -70,11 +70,13 @@ func handshake(t *testing.T, dials, accepts *certs.Credentials) (dialed, accepte
 			_, _ = s.Write([]byte("x"))
 		}
 	}()
+
 	c, dialed, derr := dials.DialPeer(t.Context(), a)
 	if derr == nil {
 		_, err := c.Read(make([]byte, 1))
 		derr = dials.Explain(err)
 	}
+
 	_ = a.Close()
 	<-done
 	return dialed, accepted, derr, aerr
@@ -89,10 +91,12 @@ func pipe(t *testing.T) (a, b net.Conn) {
 		t.Fatal(err)
 	}
 	defer l.Close()
+
 	a, err = n.Host("a").Dial(t.Context(), "b:1")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	b, err = l.Accept()
 	if err != nil {
 		t.Fatal(err)
@@ -113,6 +117,7 @@ func TestCredentials_Peers(t *testing.T) {
 			t.Fatalf("n1 dials n2: dialer got IDs %v and error %v, acceptor got IDs %v and error %v; want n2 and n1", dialed,
 				derr, accepted, aerr)
 		}
+
 		short := ours
 		short.ValidFor = time.Hour
 		old := node(t, short, "n3")
@@ -156,10 +161,12 @@ func TestCredentials_Plain(t *testing.T) {
 			if accept {
 				shake = n1.AcceptPeer
 			}
+
 			_, _ = b.Write([]byte("STVh and more than a header"))
 			if _, _, err := shake(t.Context(), a); !errors.Is(err, certs.ErrNotTLS) {
 				t.Errorf("handshake (accept=%v) error = %v, want ErrNotTLS", accept, err)
 			}
+
 			_ = a.Close()
 			got := make([]byte, 2)
 			if _, err := b.Read(got); accept && (err != nil || !certs.IsAlert(got)) {
@@ -180,29 +187,35 @@ func TestCredentials_Refresh(t *testing.T) {
 			t.Errorf("with unchanged files: Refresh() = %v, %v and Problem() = %q; want no change and no problem",
 				changed, err, n1.Problem())
 		}
+
 		time.Sleep(year - 13*24*time.Hour)
 		if p := n1.Problem(); !strings.Contains(p, "expires on 2000-12-31 00:00 UTC") {
 			t.Errorf("13 days before expiry: Problem() = %q, want an expiry warning", p)
 		}
+
 		time.Sleep(14 * 24 * time.Hour)
 		if p := n1.Problem(); !strings.Contains(p, "expired on") {
 			t.Errorf("after expiry: Problem() = %q, want a report of the expiry", p)
 		}
+
 		key := filepath.Join(ca.Dir, "n1", certs.KeyFile)
 		old, err := os.ReadFile(key)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		ca.Overwrite = true
 		for _, id := range []string{"n1", "n2"} {
 			if _, err := ca.Node(id, nil); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		fresh, err := os.ReadFile(key)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for _, half := range [][]byte{old, fresh[:len(fresh)/2], nil} {
 			if err := os.WriteFile(key, half, 0o600); err != nil {
 				t.Fatal(err)
@@ -212,15 +225,18 @@ func TestCredentials_Refresh(t *testing.T) {
 					changed, err, n1.Problem())
 			}
 		}
+
 		if err := os.WriteFile(key, fresh, 0o600); err != nil {
 			t.Fatal(err)
 		}
+
 		for _, c := range []*certs.Credentials{n1, n2} {
 			if changed, err := c.Refresh(); !changed || err != nil || c.Problem() != "" {
 				t.Errorf("with replaced files: Refresh() = %v, %v and Problem() = %q; want a change and no problem",
 					changed, err, c.Problem())
 			}
 		}
+
 		if _, _, derr, aerr := handshake(t, n1, n2); derr != nil || aerr != nil {
 			t.Errorf("handshake with the new certificates failed: dial error %v, accept error %v", derr, aerr)
 		}
@@ -237,6 +253,7 @@ func TestIssue_Files(t *testing.T) {
 			t.Errorf("%s: %v, %v", f, st.Mode(), err)
 		}
 	}
+
 	if _, err := os.Stat(filepath.Join(ca.Dir, "n1", certs.CAKeyFile)); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("Stat() of the CA key in n1's directory: error = %v, want fs.ErrNotExist", err)
 	}
@@ -246,11 +263,13 @@ func TestIssue_Files(t *testing.T) {
 	if err := ca.CA(); !errors.Is(err, fs.ErrExist) {
 		t.Errorf("creating a second CA: error = %v, want fs.ErrExist", err)
 	}
+
 	for _, id := range []string{"", "..", "a/b", "a b", strings.Repeat("x", 65)} {
 		if _, err := ca.Node(id, nil); err == nil {
 			t.Errorf("invalid node ID %q was accepted", id)
 		}
 	}
+
 	for _, a := range []string{"10.0.0.300", "", "10.0.0.1:7601", "a b", "http://x"} {
 		if _, err := ca.Node("n9", []string{a}); err == nil {
 			t.Errorf("invalid address %q was accepted", a)
@@ -269,6 +288,7 @@ func TestOpen_InvalidFiles(t *testing.T) {
 	if err := os.WriteFile(junk, []byte("no PEM"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, tt := range []struct {
 		name   string
 		change func(*certs.Files)
@@ -316,14 +336,17 @@ func TestCredentials_Server(t *testing.T) {
 		}
 		return certs.Caller(s.ConnectionState()), err
 	}
+
 	for _, host := range []string{"stave-1.internal", "10.0.0.1", "localhost", "127.0.0.1"} {
 		if caller, err := call(alice, host, tls.RequireAndVerifyClientCert); caller != "alice" || err != nil {
 			t.Errorf("call to %s: caller = %q, error = %v; want alice", host, caller, err)
 		}
 	}
+
 	if caller, err := call(server, "localhost", tls.RequireAndVerifyClientCert); caller != "n1" || err != nil {
 		t.Errorf("call from a node: caller = %q, error = %v; want n1", caller, err)
 	}
+
 	_, err := call(alice, "10.0.0.2", tls.RequireAndVerifyClientCert)
 	if err = alice.Explain(err); err == nil || !strings.Contains(err.Error(), "is not valid for the dialed address") {
 		t.Errorf("call to an address that is not in the certificate: error = %v, want an address mismatch", err)

@@ -78,6 +78,7 @@ func open(f Files, serverOnly bool) (*Credentials, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	for _, path := range []*string{&f.CA, &f.Cert, &f.Key} {
 		if *path == "" {
 			continue
@@ -87,6 +88,7 @@ func open(f Files, serverOnly bool) (*Credentials, error) {
 			return nil, fmt.Errorf("certificates: %w", err)
 		}
 	}
+
 	c := &Credentials{files: f, serverOnly: serverOnly}
 	c.loaded.Store(m)
 	return c, nil
@@ -98,6 +100,7 @@ func open(f Files, serverOnly bool) (*Credentials, error) {
 func (c *Credentials) Refresh() (changed bool, err error) {
 	c.refreshMu.Lock()
 	defer c.refreshMu.Unlock()
+
 	old := c.loaded.Load()
 	m, err := read(c.files, c.serverOnly)
 	if err == nil && !m.valid() && old.valid() {
@@ -107,10 +110,12 @@ func (c *Credentials) Refresh() (changed bool, err error) {
 		c.refreshErr.Store(&err)
 		return false, err
 	}
+
 	c.refreshErr.Store(nil)
 	if slices.EqualFunc(m.pem[:], old.pem[:], bytes.Equal) {
 		return false, nil
 	}
+
 	c.loaded.Store(m)
 	return true, nil
 }
@@ -156,6 +161,7 @@ func (c *Credentials) Problem(addresses ...string) string {
 		out = append(out, fmt.Sprintf("certificate %s expires on %s; replace the file, which is reloaded without a restart",
 			c.files.Cert, date(m.to)))
 	}
+
 	for _, a := range addresses {
 		if host, _, err := net.SplitHostPort(a); err == nil && m.cert.Leaf.VerifyHostname(host) != nil {
 			out = append(out,
@@ -163,6 +169,7 @@ func (c *Credentials) Problem(addresses ...string) string {
 					"issue a certificate that includes the address", c.files.Cert, a))
 		}
 	}
+
 	if err := c.refreshErr.Load(); err != nil {
 		out = append(out, fmt.Sprintf("cannot reload the certificate files, still using the previous ones: %s", *err))
 	}
@@ -183,6 +190,7 @@ func read(f Files, serverOnly bool) (*material, error) {
 			return nil, fmt.Errorf("certificates: %w", err)
 		}
 	}
+
 	if f.CA != "" && !m.roots.AppendCertsFromPEM(m.pem[0]) {
 		return nil, fmt.Errorf("certificates: %s contains no PEM certificate", f.CA)
 	}
@@ -191,11 +199,13 @@ func read(f Files, serverOnly bool) (*material, error) {
 		m.to = time.Date(9999, 12, 31, 0, 0, 0, 0, time.UTC)
 		return m, nil
 	}
+
 	var err error
 	m.cert, err = tls.X509KeyPair(m.pem[1], m.pem[2])
 	if err != nil {
 		return nil, fmt.Errorf("certificates: %s with %s: %w", f.Cert, f.Key, err)
 	}
+
 	leaf := m.cert.Leaf
 	m.from = leaf.NotBefore
 	m.to = leaf.NotAfter
@@ -205,14 +215,17 @@ func read(f Files, serverOnly bool) (*material, error) {
 	if leaf.Subject.CommonName == "" {
 		return nil, fmt.Errorf("certificates: %s has no common name to identify its owner", f.Cert)
 	}
+
 	m.nodes, err = nodesOf(leaf)
 	if err != nil {
 		return nil, fmt.Errorf("certificates: %s: %w", f.Cert, err)
 	}
+
 	usages := []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
 	if len(m.nodes) > 0 {
 		usages = append(usages, x509.ExtKeyUsageServerAuth)
 	}
+
 	for _, usage := range usages {
 		chains, err := m.verify(leaf, m.cert.Certificate[1:], usage)
 		if invalid := (x509.CertificateInvalidError{}); errors.As(err, &invalid) && invalid.Reason == x509.Expired {
@@ -278,6 +291,7 @@ func nodesOf(c *x509.Certificate) ([]string, error) {
 		}
 		out = append(out, id)
 	}
+
 	for _, name := range c.DNSNames {
 		id, ok := strings.CutSuffix(name, nodeDomain)
 		if ok && !validName.MatchString(id) {

@@ -50,10 +50,12 @@ func (i Issue) CA() error {
 	if i.ValidFor == 0 {
 		return errNoValidity
 	}
+
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return err
 	}
+
 	t := i.template("Stave CA of " + time.Now().UTC().Format(time.DateOnly))
 	t.IsCA = true
 	t.BasicConstraintsValid = true
@@ -120,6 +122,7 @@ func (i Issue) sign(name string, t *x509.Certificate) (dir string, err error) {
 	if !validName.MatchString(name) || name == "." || name == ".." {
 		return "", fmt.Errorf("name %q: want 1 to 64 letters, digits, '.', '_' or '-'", name)
 	}
+
 	ca, err := tls.LoadX509KeyPair(filepath.Join(i.Dir, CAFile), filepath.Join(i.Dir, CAKeyFile))
 	if err != nil {
 		return "", fmt.Errorf("load the CA in %s: %w", i.Dir, err)
@@ -130,14 +133,17 @@ func (i Issue) sign(name string, t *x509.Certificate) (dir string, err error) {
 	if time.Now().After(ca.Leaf.NotAfter) {
 		return "", fmt.Errorf("the CA in %s expired on %s; create a new CA", i.Dir, date(ca.Leaf.NotAfter))
 	}
+
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return "", err
 	}
+
 	der, err := x509.CreateCertificate(rand.Reader, t, ca.Leaf, key.Public(), ca.PrivateKey)
 	if err != nil {
 		return "", err
 	}
+
 	dir = filepath.Join(i.Dir, name)
 	if old, err := tls.LoadX509KeyPair(filepath.Join(dir, CertFile), filepath.Join(dir, KeyFile)); err == nil &&
 		i.Overwrite && isNode(old.Leaf) != isNode(t) {
@@ -148,6 +154,7 @@ func (i Issue) sign(name string, t *x509.Certificate) (dir string, err error) {
 	if err := i.write(dir, KeyFile, CertFile, key, certPEM(der)); err != nil {
 		return "", err
 	}
+
 	trusted, err := os.ReadFile(filepath.Join(i.Dir, CAFile))
 	if err != nil {
 		return "", err
@@ -175,6 +182,7 @@ func (i Issue) write(dir, keyFile, certFile string, key *ecdsa.PrivateKey, cert 
 			return err
 		}
 	}
+
 	der, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
 		return err
@@ -195,6 +203,7 @@ func replace(path string, data []byte, mode fs.FileMode) error {
 	if err != nil {
 		return err
 	}
+
 	_, err = f.Write(data)
 	err = errors.Join(err, f.Chmod(mode), f.Sync(), f.Close())
 	if err == nil {

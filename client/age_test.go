@@ -48,12 +48,14 @@ func TestMaxAge_FollowerIsFarBehind(t *testing.T) {
 				}
 			}
 		}
+
 		wantValue("old")
 
 		c.net.Throttle(leader, follower, 1_000_000)
 		for range 100 {
 			writeKeys(t, writer, "filler="+strings.Repeat("x", 100<<10))
 		}
+
 		writeKeys(t, writer, "k=new")
 		written := time.Now()
 		time.Sleep(30 * time.Second)
@@ -64,10 +66,12 @@ func TestMaxAge_FollowerIsFarBehind(t *testing.T) {
 			} else if string(kv.Value) != "old" || meta.Age < least {
 				t.Errorf("stale read = %q with age %s, want the old value and at least %s", kv.Value, meta.Age, least)
 			}
+
 			st, err := pb.NewClusterClient(r).Status(t.Context(), &pb.StatusRequest{})
 			if age := st.GetHeader().GetAgeMs(); age < uint64(least.Milliseconds()) {
 				t.Errorf("status has age %d ms (error %v), want at least %s", age, err, least)
 			}
+
 			_, _, getErr := r.Get(t.Context(), "k", client.MaxAge(time.Second))
 			_, _, listErr := r.KeyValues(t.Context(), "k", client.MaxAge(time.Second))
 			if _, _, err := r.Get(t.Context(), "k", client.MaxAge(0)); !errors.Is(err, catalog.ErrUnavailable) {
@@ -77,6 +81,7 @@ func TestMaxAge_FollowerIsFarBehind(t *testing.T) {
 				t.Errorf("reads with MaxAge returned errors %v and %v, want UNAVAILABLE", getErr, listErr)
 			}
 		}
+
 		time.Sleep(3 * time.Minute)
 		wantValue("new")
 	})
@@ -92,14 +97,17 @@ func TestMaxAge_DoesNotDelayStaleReads(t *testing.T) {
 		if _, _, err := cl.Get(t.Context(), "k"); err != nil {
 			t.Fatal(err)
 		}
+
 		for _, id := range c.IDs() {
 			if id != follower {
 				c.net.CutBoth(follower, id)
 			}
 		}
+
 		time.Sleep(410 * time.Millisecond)
 		var wg sync.WaitGroup
 		defer wg.Wait()
+
 		wg.Go(func() { _, _, _ = cl.Get(t.Context(), "k", client.MaxAge(400*time.Millisecond)) })
 		time.Sleep(time.Millisecond)
 		start := time.Now()

@@ -102,6 +102,7 @@ func (n *batcher[Q, A]) do(ctx context.Context, reg *registration, msg Q, size i
 	if err != nil {
 		return nil, none, err
 	}
+
 	select {
 	case <-k.done:
 		return k.header, k.response, k.err
@@ -124,6 +125,7 @@ func (n *batcher[Q, A]) window() int {
 func (n *batcher[Q, A]) push(k *batchedCall[Q, A], reg *registration) (*pipeline[Q, A], error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	s := n.cur
 	if s != nil && s.reg == reg && s.add(k) {
 		return s, nil
@@ -131,12 +133,14 @@ func (n *batcher[Q, A]) push(k *batchedCall[Q, A], reg *registration) (*pipeline
 	if s != nil {
 		s.retire()
 	}
+
 	s = &pipeline[Q, A]{n: n, reg: reg, wake: make(chan struct{}, 1)}
 	s.add(k) // queue the call before starting the stream, which may fail immediately
 	if !n.p.goFunc(s.run) {
 		s.withdraw(k)
 		return nil, &streamError{err: context.Cause(n.p.ctx)}
 	}
+
 	n.cur = s
 	return s, nil
 }
@@ -230,6 +234,7 @@ func (s *pipeline[Q, A]) gather() {
 func (s *pipeline[Q, A]) take() (batch []Q, size int, finished bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.ended || s.retired && len(s.queue)+len(s.open) == 0 {
 		return nil, 0, true
 	}
@@ -237,18 +242,22 @@ func (s *pipeline[Q, A]) take() (batch []Q, size int, finished bool) {
 		!s.n.pipelined && len(s.queue) < min(len(s.open), efficientBatch/2) {
 		return nil, 0, false
 	}
+
 	n, limit := 0, maxBatchCalls
 	if share := (len(s.queue) + len(s.open) + 1) / maxBatches; share >= efficientBatch {
 		limit = min(limit, share)
 	}
+
 	for n < min(len(s.queue), limit) && (n == 0 || size+s.queue[n].size <= maxBatchBytes) {
 		size += s.queue[n].size
 		n++
 	}
+
 	batch = make([]Q, n)
 	for i, k := range s.queue[:n] {
 		batch[i] = k.msg
 	}
+
 	s.queue[n-1].last = true
 	s.batches++
 	s.open = append(s.open, s.queue[:n]...)
@@ -288,9 +297,11 @@ func (s *pipeline[Q, A]) receive() error {
 func (s *pipeline[Q, A]) deliver(h *pb.ResponseHeader, responses []A) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if len(responses) > len(s.open) {
 		return false
 	}
+
 	s.n.load.sent.Add(-int64(len(responses))) // update the count first, because a woken caller may call State
 	for i, a := range responses {
 		k := s.open[i]
@@ -301,6 +312,7 @@ func (s *pipeline[Q, A]) deliver(h *pb.ResponseHeader, responses []A) bool {
 		k.response = a
 		close(k.done)
 	}
+
 	s.served = true
 	s.expected = len(s.queue) + len(responses)
 	s.open = slices.Delete(s.open, 0, len(responses))
@@ -312,6 +324,7 @@ func (s *pipeline[Q, A]) deliver(h *pb.ResponseHeader, responses []A) bool {
 func (s *pipeline[Q, A]) end(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.retired = true
 	s.ended = true
 	final := !s.served && classify(context.Background(), err) == stepDone // the node rejected the stream itself
@@ -324,6 +337,7 @@ func (s *pipeline[Q, A]) end(err error) {
 		}
 		close(k.done)
 	}
+
 	s.open = nil
 	s.queue = nil
 	notify(s.wake)

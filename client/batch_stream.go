@@ -62,10 +62,12 @@ func encodeMember(fields map[protoreflect.MessageDescriptor]protowire.Number, re
 	if !ok {
 		return nil
 	}
+
 	size := proto.Size(req)
 	if size > maxBatchBytes {
 		return nil
 	}
+
 	b := make([]byte, 0, protowire.SizeTag(number)+protowire.SizeBytes(size))
 	b, err := proto.MarshalOptions{UseCachedSize: true}.MarshalAppend(appendLength(b, number, size), req)
 	if err != nil {
@@ -151,6 +153,7 @@ func (p *pool) addBatchers(l *link) {
 			return commandStream{s, reg}, err
 		},
 	}
+
 	reads := func(ctx context.Context, _ *registration) (batchStream[encodedRead, *pb.ReadOutcome], error) {
 		s, err := node.Reads(ctx, codec)
 		return readStream{s}, err
@@ -244,6 +247,7 @@ func fill(reply proto.Message, h *pb.ResponseHeader, o *pb.ReadOutcome) error {
 			return nil
 		}
 	}
+
 	if o.GetError() != nil {
 		return api.ErrorFromProto(o.GetError())
 	}

@@ -28,11 +28,13 @@ func TestDo_BatchesConcurrentCommands(t *testing.T) {
 		if _, err := allocate(t.Context(), c); err != nil {
 			t.Fatal(err)
 		}
+
 		hold := make(chan struct{})
 		f.hook(func(*fakeNode, any) error {
 			<-hold
 			return nil
 		}, nil)
+
 		start := time.Now()
 		var wg sync.WaitGroup
 		for range 100 {
@@ -43,20 +45,25 @@ func TestDo_BatchesConcurrentCommands(t *testing.T) {
 			})
 			synctest.Wait()
 		}
+
 		close(hold)
 		wg.Wait()
 		if d := time.Since(start); d != 0 {
 			t.Errorf("the calls took %s of virtual time, want 0", d)
 		}
+
 		f.mu.Lock()
 		defer f.mu.Unlock()
+
 		if len(f.batches) > 2+maxPipelined {
 			t.Errorf("101 commands were sent in %d messages, want fewer", len(f.batches))
 		}
+
 		var seqs []uint64
 		for _, b := range f.batches {
 			seqs = append(seqs, b...)
 		}
+
 		if !slices.IsSorted(seqs) || len(seqs) != 101 {
 			t.Errorf("sequence numbers were sent as %v, want 101 in ascending order", seqs)
 		}
@@ -77,6 +84,7 @@ func TestDo_OrderPerCaller(t *testing.T) {
 			}
 			return nil
 		}, func(*fakeNode, any) bool { return n%5 == 0 })
+
 		var wg sync.WaitGroup
 		for caller := range 5 {
 			wg.Go(func() {
@@ -108,6 +116,7 @@ func TestDo_UnexpectedFailure(t *testing.T) {
 			}
 			return nil
 		}, nil)
+
 		start := time.Now()
 		_, err := c.Do(t.Context(), catalog.PutKV{Key: "bad"})
 		if errCode(err) != catalog.ErrOutcomeUnknown || time.Since(start) > 2*time.Second {
@@ -116,6 +125,7 @@ func TestDo_UnexpectedFailure(t *testing.T) {
 		if _, err := c.Do(t.Context(), catalog.PutKV{Key: "good"}); err != nil {
 			t.Error(err)
 		}
+
 		f.locked(func() { bad = false })
 		time.Sleep(10 * time.Second)
 		if s := c.State(); s.Open != 0 || s.Pending != 0 {
@@ -132,6 +142,7 @@ func TestDo_RejectedByAllNodes(t *testing.T) {
 		if _, err := allocate(t.Context(), c); err != nil {
 			t.Fatal(err)
 		}
+
 		asked := 0
 		f.hook(func(*fakeNode, any) error {
 			asked++
@@ -140,6 +151,7 @@ func TestDo_RejectedByAllNodes(t *testing.T) {
 			}
 			return &catalog.NotLeaderError{}
 		}, nil)
+
 		_, err := allocate(t.Context(), c)
 		if err == nil || asked > 100 {
 			t.Errorf("call made %d attempts in 5s and returned %v, want an error after at most 100", asked, err)
@@ -155,10 +167,12 @@ func TestDo_NeverSent(t *testing.T) {
 		if _, err := allocate(t.Context(), c); err != nil {
 			t.Fatal(err)
 		}
+
 		f.nodes[0].stop()
 		time.Sleep(time.Second)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
+
 		_, err := allocate(ctx, c)
 		if errCode(err) != catalog.ErrUnavailable {
 			t.Errorf("error = %v, want UNAVAILABLE", err)
@@ -178,6 +192,7 @@ func TestDo_NeverSentBehindUnknown(t *testing.T) {
 		if _, err := allocate(t.Context(), c); err != nil {
 			t.Fatal(err)
 		}
+
 		hold := make(chan struct{})
 		f.hook(func(n *fakeNode, _ any) error {
 			if n.id == "n1" {
@@ -186,8 +201,10 @@ func TestDo_NeverSentBehindUnknown(t *testing.T) {
 			}
 			return &catalog.NotLeaderError{}
 		}, nil)
+
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 		defer cancel()
+
 		var wg sync.WaitGroup
 		for i := range maxPipelined + 1 {
 			wg.Go(func() {
@@ -198,6 +215,7 @@ func TestDo_NeverSentBehindUnknown(t *testing.T) {
 			})
 			synctest.Wait()
 		}
+
 		close(hold)
 		synctest.Wait()
 		f.nodes[0].stop()
@@ -206,6 +224,7 @@ func TestDo_NeverSentBehindUnknown(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		f.mu.Lock()
 		defer f.mu.Unlock()
+
 		if _, ok := f.state.KeyValue(fmt.Sprint(maxPipelined)); ok {
 			t.Error("the unsent command was executed later")
 		}
@@ -220,6 +239,7 @@ func TestDo_BacksOffWhileRejected(t *testing.T) {
 		if _, err := allocate(t.Context(), c); err != nil {
 			t.Fatal(err)
 		}
+
 		n := 0
 		f.hook(func(*fakeNode, any) error {
 			n++
@@ -228,6 +248,7 @@ func TestDo_BacksOffWhileRejected(t *testing.T) {
 			}
 			return &catalog.Error{Code: catalog.ErrUnavailable, Message: "no leader"}
 		}, nil)
+
 		if _, err := allocate(t.Context(), c); err == nil || n > 200 {
 			t.Errorf("call made %d attempts in 10s and returned %v, want an error after at most 200", n, err)
 		}

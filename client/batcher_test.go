@@ -16,6 +16,7 @@ func TestBatcher_OpenFailsImmediately(t *testing.T) {
 		p := newFake(t, 1).client().pool
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
+
 		var callers sync.WaitGroup
 		for range 8 {
 			callers.Go(func() {

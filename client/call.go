@@ -79,6 +79,7 @@ func (a *call) run(ctx context.Context, attempt func(context.Context, *link) err
 		if err := a.takeSequence(ctx); err != nil {
 			return err
 		}
+
 		l, err := a.c.pool.acquire(ctx, a.leader, a.readOnly, a.avoid)
 		if err != nil || ctx.Err() != nil {
 			return a.end(ctx, err)
@@ -90,6 +91,7 @@ func (a *call) run(ctx context.Context, attempt func(context.Context, *link) err
 			a.ticket = ticket{}
 			continue
 		}
+
 		a.tr.attempt(l.addr)
 		err = a.c.try(ctx, l, attempt)
 		s := a.classify(ctx, l, err)
@@ -101,6 +103,7 @@ func (a *call) run(ctx context.Context, attempt func(context.Context, *link) err
 			a.ticket.complete()
 			return err
 		}
+
 		interrupted := expired(ctx) && (errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded))
 		if !interrupted || a.tr.Last == nil { // if ctx interrupted this attempt, keep the previous error
 			a.tr.record(err)
@@ -142,10 +145,12 @@ func (a *call) takeSequence(ctx context.Context) (err error) {
 	if a.kind != kindWrite || a.fixed || a.ticket.reg != nil {
 		return nil
 	}
+
 	a.ticket, err = a.c.session.begin(ctx)
 	if err == nil {
 		return nil
 	}
+
 	var rejection *catalog.Error
 	var failed *CallError
 	switch {
@@ -154,6 +159,7 @@ func (a *call) takeSequence(ctx context.Context) (err error) {
 	case a.c.pool.ctx.Err() != nil:
 		return a.tr.fail(a.c.closed())
 	}
+
 	a.tr.record(err)
 	return a.tr.fail(a.c.cause(ctx))
 }
@@ -165,6 +171,7 @@ func (a *call) handleFailure(s step, err error) (stop bool, final error) {
 		if a.kind != kindWrite {
 			return true, err
 		}
+
 		a.sent = a.sent || s == stepRestored
 		a.c.session.drop(a.ticket.reg)
 		switch {
@@ -173,6 +180,7 @@ func (a *call) handleFailure(s step, err error) (stop bool, final error) {
 		case a.ticket.reg == nil:
 			return true, err
 		}
+
 		a.ticket = ticket{} // the write was never executed under the old registration
 		return false, nil
 	}
@@ -182,12 +190,14 @@ func (a *call) handleFailure(s step, err error) (stop bool, final error) {
 	if unclassified(err) {
 		a.unexpected++
 	}
+
 	switch {
 	case a.kind == kindIdempotent && !a.reportsUnknown:
 		return a.unexpected == maxUnexpected, err
 	case a.kind == kindOnce, a.unexpected == maxUnexpected:
 		return true, a.tr.unknown(a.ticket, nil)
 	}
+
 	a.sent = true
 	return false, nil
 }
@@ -202,10 +212,12 @@ func (a *call) end(ctx context.Context, noNode error) error {
 	default:
 		a.tr.Last = fmt.Errorf("%w; %w", a.tr.Last, noNode)
 	}
+
 	cause := a.c.cause(ctx)
 	if a.sent {
 		return a.tr.unknown(a.ticket, cause)
 	}
+
 	a.ticket.complete()
 	return a.tr.fail(cause)
 }
@@ -251,6 +263,7 @@ func (a *call) backOff(ctx context.Context, l *link, s step) bool {
 	if a.failures == 0 {
 		a.since = time.Now()
 	}
+
 	a.failures++
 	pauses := a.failures
 	if s == stepElsewhere || s == stepBroken {
@@ -266,6 +279,7 @@ func (a *call) backOff(ctx context.Context, l *link, s step) bool {
 	if pauses == 0 {
 		return ctx.Err() == nil
 	}
+
 	// With uncapped exponential backoff, a call could keep sleeping long after an outage has ended.
 	// This cap limits the extra delay to 1/15 of the outage's duration.
 	return pause(ctx, backoff(pauses, min(max(time.Since(a.since)/15, electionPause), maxBackoff)))

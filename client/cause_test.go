@@ -32,9 +32,11 @@ func TestWrite_CauseOfContext(t *testing.T) {
 				_, err := c.Do(ctx, catalog.PutKV{Key: key})
 				return err
 			}
+
 			if err := put(t.Context(), "first"); err != nil {
 				t.Fatal(err)
 			}
+
 			before := c.State()
 			start := time.Now()
 			lost := false
@@ -49,6 +51,7 @@ func TestWrite_CauseOfContext(t *testing.T) {
 				lost = lost || first
 				return first
 			})
+
 			other := make(chan error, 1)
 			go func() { other <- put(t.Context(), "of another caller") }()
 			time.Sleep(300 * time.Millisecond)
@@ -57,9 +60,11 @@ func TestWrite_CauseOfContext(t *testing.T) {
 			if err := put(ctx, "never sent"); err == nil || errors.Is(err, catalog.ErrOutcomeUnknown) {
 				t.Errorf("%s: unsent write: error = %v, want an error other than OUTCOME_UNKNOWN", name, err)
 			}
+
 			if err := <-other; err != nil {
 				t.Errorf("%s: another caller's write failed: %v", name, err)
 			}
+
 			time.Sleep(time.Minute) // unknown outcomes are resolved in the background
 			if err := put(t.Context(), "last"); err != nil {
 				t.Error(err)

@@ -113,10 +113,12 @@ func (c *Claim) watchKey(held Meta) {
 		if err := awaitChange(ctx, c.s.c, c.key, held); err != nil {
 			pause(ctx, maxBackoff)
 		}
+
 		cancel()
 		if c.ctx.Err() != nil {
 			return
 		}
+
 		switch row, at, err := c.s.c.KeyValue(c.ctx, c.key); {
 		case errors.Is(err, catalog.ErrKeyNotExist), err == nil && row.Revision != c.token:
 			c.cancel(c.keyLost())
@@ -150,8 +152,10 @@ func (c *Claim) release(ctx context.Context) error {
 	if errors.Is(context.Cause(ctx), errReleased) { // the caller passed the claim's own context
 		ctx = context.WithoutCancel(ctx)
 	}
+
 	ctx, cancel := c.s.c.withDefaultTimeout(ctx)
 	defer cancel()
+
 	select {
 	case <-c.gone:
 		return c.err
@@ -167,6 +171,7 @@ func (c *Claim) holdKey(value []byte, queued chan<- error) {
 	defer close(c.gone)
 	ctx, cancel := context.WithTimeout(c.s.life, noTimeout)
 	defer cancel()
+
 	res, err := c.s.c.Do(ctx, catalog.PutKV{
 		Key: c.key, Value: value, ExpectedVersion: catalog.Some[uint64](0), Session: c.s.id,
 	})
@@ -182,6 +187,7 @@ func (c *Claim) holdKey(value []byte, queued chan<- error) {
 			return
 		}
 	}
+
 	<-c.ctx.Done()
 	select {
 	case <-c.leave:
@@ -203,6 +209,7 @@ func (c *Claim) deleteKey(ctx context.Context) (lost error) {
 				err = res.Err()
 			}
 		}
+
 		switch {
 		case err == nil:
 			return lost

@@ -96,6 +96,7 @@ func TestClaim_Lost(t *testing.T) {
 				case <-time.After(2 * ttl):
 					t.Fatal("the context was not canceled")
 				}
+
 				for _, err := range []error{context.Cause(h.term.Context()), h.term.Resign(t.Context())} {
 					if !errors.Is(err, client.ErrLockLost) || !errors.Is(err, tc.reason) {
 						t.Errorf("error = %v, want ErrLockLost and %v", err, tc.reason)
@@ -117,6 +118,7 @@ func TestClaim_Released(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		c.Crash(c.Leader())
 		time.Sleep(time.Minute)
 		for range 2 {
@@ -124,6 +126,7 @@ func TestClaim_Released(t *testing.T) {
 				t.Errorf("Unlock() = %v, want nil", err)
 			}
 		}
+
 		if err := context.Cause(l.Context()); !errors.Is(err, context.Canceled) || errors.Is(err, client.ErrLockLost) {
 			t.Errorf("the context of a released lock has cause %v, want context.Canceled", err)
 		}
@@ -169,6 +172,7 @@ func TestClaim_LostUnnoticed(t *testing.T) {
 				if err := h.term.Resign(t.Context()); !errors.Is(err, client.ErrLockLost) {
 					t.Errorf("Resign() = %v, want ErrLockLost", err)
 				}
+
 				if _, _, err := h.cl.KeyValue(t.Context(), h.term.Guard().Key); !errors.Is(err, catalog.ErrKeyNotExist) {
 					t.Errorf("KeyValue() = %v, want the key to be deleted", err)
 				}

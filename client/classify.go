@@ -46,6 +46,7 @@ func classify(own context.Context, err error) step {
 	if rpc, ok := errors.AsType[*api.RPCError](err); ok {
 		return classifyRPC(own, rpc.Status)
 	}
+
 	code := api.CodeOf(err)
 	switch code {
 	case catalog.Done:
@@ -61,6 +62,7 @@ func classify(own context.Context, err error) step {
 	case catalog.ErrUnknownServerError: // an error without a specific code
 		return stepAmbiguous
 	}
+
 	switch api.LookupError(code).Retry {
 	case api.RetryBackoff:
 		return stepRetry

@@ -36,11 +36,13 @@ func New(endpoints []string, opts ...Option) (*Client, error) {
 	if err = errors.Join(err, oerr); err != nil {
 		return nil, fmt.Errorf("client options: %w", err)
 	}
+
 	c := &Client{cfg: cfg}
 	c.metrics, err = newMetrics(cfg.registry)
 	if err != nil {
 		return nil, fmt.Errorf("client metrics: %w", err)
 	}
+
 	c.pool = newPool(&c.cfg, eps, c.metrics)
 	c.pool.onNewCluster = func() { c.session.drop(c.session.active()) }
 	c.session = &registrar{c: c}

@@ -42,6 +42,7 @@ func TestNew_InvalidOptions(t *testing.T) {
 	if err == nil {
 		t.Fatal("New() succeeded with invalid options, want an error")
 	}
+
 	for _, want := range []string{
 		`"nohost"`, `"a:0"`, `"http://a:1"`, `":7401"`, "timeout", "name", "dialer", "logger", "registerer", "resolver",
 		"malformed token", "token requires TLS", "option is nil",
@@ -50,12 +51,14 @@ func TestNew_InvalidOptions(t *testing.T) {
 			t.Errorf("error does not mention %s: %v", want, err)
 		}
 	}
+
 	if strings.Contains(err.Error(), "ok:7401") {
 		t.Errorf("error mentions a valid endpoint: %v", err)
 	}
 	if _, err := New(nil); err == nil {
 		t.Error("an empty endpoint list was accepted")
 	}
+
 	c, err := New([]string{"dns:///nowhere.invalid:7401"})
 	if err != nil {
 		t.Fatal(err)
@@ -66,6 +69,7 @@ func TestNew_InvalidOptions(t *testing.T) {
 	if _, _, err := c.KeyValue(t.Context(), "k"); !errors.Is(err, ErrClosed) || !errors.Is(err, catalog.ErrUnavailable) {
 		t.Errorf("read after Close: error = %v, want ErrClosed and UNAVAILABLE", err)
 	}
+
 	if _, err := c.Do(t.Context(), catalog.AllocateIDs{Counter: "c", Count: 1}); !errors.Is(err, ErrClosed) {
 		t.Errorf("write after Close: error = %v, want ErrClosed", err)
 	}
@@ -130,10 +134,12 @@ func testCode(t *testing.T, row api.ErrorRow, d doer) {
 		}
 		return nil
 	}, nil)
+
 	_, err := d.do(t.Context(), c)
 	f.mu.Lock()
 	got := tries
 	f.mu.Unlock()
+
 	wantErr := row.Code
 	wantTries := 1
 	switch {
@@ -149,6 +155,7 @@ func testCode(t *testing.T, row api.ErrorRow, d doer) {
 		wantErr = catalog.Done
 		wantTries = 2
 	}
+
 	if code := api.CodeOf(err); code != wantErr || got != wantTries {
 		t.Errorf("got code %v after %d attempts, want %v after %d attempts; error: %v", code, got, wantErr, wantTries, err)
 	}
@@ -166,6 +173,7 @@ func TestRead_EveryCode(t *testing.T) {
 		if row.Code == catalog.Done {
 			continue
 		}
+
 		t.Run(row.Name(), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				f := newFake(t, 2)
@@ -179,14 +187,17 @@ func TestRead_EveryCode(t *testing.T) {
 					}
 					return nil
 				}, nil)
+
 				_, _, err := c.KeyValue(t.Context(), "k")
 				f.mu.Lock()
 				defer f.mu.Unlock()
+
 				again := row.Code == catalog.ErrUnknownServerError
 				switch row.Retry {
 				case api.RetryBackoff, api.RetryElsewhere, api.RetrySameSequence:
 					again = row.Code != catalog.ErrTableImporting && row.Code != catalog.ErrGracePeriod
 				}
+
 				if again && (err != nil || len(nodes) != 2) {
 					t.Errorf("read queried nodes %v and returned %v, want success after two attempts", nodes, err)
 				}
@@ -219,6 +230,7 @@ func TestWrite_LostResponses(t *testing.T) {
 					}
 					return nil
 				}, func(*fakeNode, any) bool { i++; return i%3 == 0 })
+
 				const callers, each = 8, 20
 				var mu sync.Mutex
 				ids := map[uint64]int{}
@@ -237,6 +249,7 @@ func TestWrite_LostResponses(t *testing.T) {
 						}
 					})
 				}
+
 				wg.Wait()
 				if n := f.counter("c"); n != callers*each || len(ids) != callers*each {
 					t.Errorf("%d commands were executed %d times and returned %d distinct IDs, want all three to be equal",
@@ -285,6 +298,7 @@ func TestClose_Unregisters(t *testing.T) {
 				if !responds {
 					f.net.Cut("n1", "client")
 				}
+
 				begin := time.Now()
 				if err := c.Close(); err != nil {
 					t.Error(err)
@@ -292,11 +306,13 @@ func TestClose_Unregisters(t *testing.T) {
 				if took := time.Since(begin); took > time.Second {
 					t.Errorf("Close took %s, want at most 1s", took)
 				}
+
 				f.locked(func() {
 					if n := f.state.Counts().Clients; responds && n != 0 {
 						t.Errorf("%d client registrations remain after Close, want 0", n)
 					}
 				})
+
 				if _, err := c.Do(t.Context(), catalog.PutKV{Key: "k"}); !errors.Is(err, ErrClosed) {
 					t.Errorf("write after Close: error = %v, want ErrClosed", err)
 				}
@@ -327,12 +343,14 @@ func TestSession_LostWhileSent(t *testing.T) {
 						}
 						return true
 					})
+
 					_, err := d.do(t.Context(), c)
 					var call *CallError
 					if !errors.As(err, &call) || !errors.Is(err, catalog.ErrOutcomeUnknown) ||
 						errors.Is(err, catalog.ErrClientExpired) {
 						t.Fatalf("error = %v, want an error that matches OUTCOME_UNKNOWN but not CLIENT_EXPIRED", err)
 					}
+
 					want := map[bool]uint64{false: 1}[restored] // a restore undoes the write
 					if n := f.counter("c"); n != want {
 						t.Errorf("command was executed %d times, want %d", n, want)
@@ -354,6 +372,7 @@ func TestWithoutRegistration_OneAttempt(t *testing.T) {
 		if _, err := allocate(t.Context(), c); err != nil {
 			t.Fatal(err)
 		}
+
 		f.hook(nil, func(*fakeNode, any) bool { return true })
 		_, err := allocate(t.Context(), c)
 		var call *CallError
@@ -375,6 +394,7 @@ func TestKeyValues_BreaksInTheMiddle(t *testing.T) {
 			want = append(want, fmt.Sprintf("k%d", i))
 			f.apply(wire.Ref{}, catalog.PutKV{Key: want[i]})
 		}
+
 		chunks := 0
 		f.hook(func(*fakeNode, any) error {
 			chunks++
@@ -383,15 +403,18 @@ func TestKeyValues_BreaksInTheMiddle(t *testing.T) {
 			}
 			return nil
 		}, nil)
+
 		c := f.client()
 		rows, meta, err := c.KeyValues(t.Context(), "k")
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		var got []string
 		for _, r := range rows {
 			got = append(got, r.Key)
 		}
+
 		if d := cmp.Diff(want, got); d != "" || meta.Revision != f.state.Revision() {
 			t.Errorf("list read at %+v (-want +got): %s", meta, d)
 		}
@@ -407,6 +430,7 @@ func TestRead_TimeoutKeepsLastError(t *testing.T) {
 		var tries atomic.Int32
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
+
 		f.mu.Lock()
 		f.before = func(*fakeNode, any) error {
 			if tries.Add(1) == 1 {

@@ -49,6 +49,7 @@ func newSecuredCluster(t *testing.T) *cluster {
 	if err := c.ca.CA(); err != nil {
 		t.Fatal(err)
 	}
+
 	c.ca.ValidFor = time.Minute
 	c.certify()
 	return c.start(func(cfg *stave.Config) {
@@ -108,6 +109,7 @@ func TestCluster_LeadersKilled(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer w.Close()
+
 		const callers, each = 16, 40
 		var wg sync.WaitGroup
 		var mu sync.Mutex
@@ -120,6 +122,7 @@ func TestCluster_LeadersKilled(t *testing.T) {
 						t.Errorf("allocate: %v", err)
 						return
 					}
+
 					id := res.FirstID
 					if _, err := cl.Do(t.Context(), catalog.PutKV{
 						Key: fmt.Sprintf("job/%d/%d", caller, i), ExpectedVersion: catalog.Some[uint64](0),
@@ -127,16 +130,19 @@ func TestCluster_LeadersKilled(t *testing.T) {
 						t.Errorf("put: %v", err)
 						return
 					}
+
 					mu.Lock()
 					if ids[id] {
 						t.Errorf("ID %d was allocated twice", id)
 					}
+
 					ids[id] = true
 					mu.Unlock()
 					time.Sleep(20 * time.Millisecond)
 				}
 			})
 		}
+
 		for range 2 {
 			time.Sleep(300 * time.Millisecond)
 			lead := c.Leader()
@@ -144,6 +150,7 @@ func TestCluster_LeadersKilled(t *testing.T) {
 			time.Sleep(3 * time.Second)
 			c.Restart(lead)
 		}
+
 		wg.Wait()
 		rows, meta, err := cl.KeyValues(t.Context(), "job/")
 		if err != nil {
@@ -152,15 +159,18 @@ func TestCluster_LeadersKilled(t *testing.T) {
 		if len(rows) != callers*each || len(ids) != callers*each {
 			t.Errorf("got %d rows and %d IDs, want %d of each", len(rows), len(ids), callers*each)
 		}
+
 		for _, r := range rows {
 			if r.Version != 1 {
 				t.Errorf("key %s was written %d times, want once", r.Key, r.Version)
 			}
 		}
+
 		res, err := cl.Do(t.Context(), catalog.AllocateIDs{Counter: "jobs", Count: 1})
 		if id := res.FirstID; err != nil || id != callers*each {
 			t.Errorf("next allocated ID = %d, want %d (error %v)", id, callers*each, err)
 		}
+
 		checkSeen(t, w, rows, meta.Revision)
 		t.Log(cl.State())
 	})
@@ -173,6 +183,7 @@ func checkSeen(t *testing.T, w *client.Watcher, rows []*catalog.KeyValue, until 
 	seen := map[string]int{}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
+
 	for last := catalog.Revision(0); last < until; {
 		b, err := w.Next(ctx)
 		if err != nil {
@@ -181,15 +192,18 @@ func checkSeen(t *testing.T, w *client.Watcher, rows []*catalog.KeyValue, until 
 		if b.Revision < last {
 			t.Errorf("watch delivered revision %d after revision %d", b.Revision, last)
 		}
+
 		last = b.Revision
 		if b.Snapshot {
 			clear(seen)
 		}
+
 		for _, o := range b.Rows {
 			if kv, ok := o.(*catalog.KeyValue); ok {
 				seen[kv.Key]++
 			}
 		}
+
 		if b.Event != nil {
 			for _, c := range b.Event.Changes {
 				if kv, ok := c.After.(*catalog.KeyValue); ok {
@@ -198,6 +212,7 @@ func checkSeen(t *testing.T, w *client.Watcher, rows []*catalog.KeyValue, until 
 			}
 		}
 	}
+
 	for _, r := range rows {
 		if seen[r.Key] != 1 {
 			t.Errorf("the watch delivered key %s %d times, want once", r.Key, seen[r.Key])
@@ -229,10 +244,12 @@ func TestCluster_Reads(t *testing.T) {
 				t.Fatalf("%s: %v", cmd.Kind(), err)
 			}
 		}
+
 		all, meta, err := cl.Partitions(ctx, "shop.orders")
 		if err != nil || len(all.Partitions) != 2 || all.Table.Buckets != 8 {
 			t.Fatalf("Partitions() = %+v, %v; want 2 partitions of a table with 8 buckets", all, err)
 		}
+
 		for i, want := range []int32{4, 8} {
 			row, m, err := cl.Partition(ctx, "shop.orders", all.Partitions[i].Name, client.AtLeast(meta.Revision),
 				client.In(meta.Incarnation))
@@ -240,14 +257,17 @@ func TestCluster_Reads(t *testing.T) {
 				t.Errorf("partition %d has %d buckets, want %d (read error %v, count error %v)", i, n, want, err, cerr)
 			}
 		}
+
 		tables, _, err := cl.Tables(ctx, "shop")
 		if err != nil || len(tables) != 1 {
 			t.Errorf("Tables() = %v, %v; want 1 table", tables, err)
 		}
+
 		dbs, m, err := cl.Databases(ctx, client.Stale())
 		if err != nil || m.Age < 0 || len(dbs) > 1 {
 			t.Errorf("Databases() = %v, %+v, %v; want a stale read of at most 1 database", dbs, m, err)
 		}
+
 		lay, _, err := cl.Layout(ctx, "shop.orders", []string{"2027", "none"})
 		if err != nil || len(lay.Partitions) != 1 {
 			t.Errorf("Layout() = %+v, %v; want 1 partition", lay, err)
@@ -260,10 +280,12 @@ func TestCluster_Reads(t *testing.T) {
 		}); !errors.Is(err, catalog.ErrVersionConflict) {
 			t.Errorf("rescale error = %v, want VERSION_CONFLICT", err)
 		}
+
 		if _, _, err := cl.Table(ctx, "shop.orders", client.In(catalog.Incarnation{Number: 1, Random: 1})); !errors.Is(err,
 			catalog.ErrRestored) {
 			t.Errorf("read in another incarnation: error = %v, want RESTORED", err)
 		}
+
 		w, err := cl.Watch(ctx, client.WatchOptions{
 			From: catalog.Some[catalog.Revision](0), Until: catalog.Some(meta.Revision), Filter: client.WatchFilter{
 				Table: "shop.orders",
@@ -273,6 +295,7 @@ func TestCluster_Reads(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer w.Close()
+
 		events := 0
 		for {
 			b, err := w.Next(ctx)
@@ -285,6 +308,7 @@ func TestCluster_Reads(t *testing.T) {
 				events++
 			}
 		}
+
 		if events != 4 {
 			t.Errorf("got %d events for the table, want 4", events)
 		}
@@ -307,6 +331,7 @@ func TestCluster_TooManyRequests(t *testing.T) {
 					}
 				})
 			}
+
 			start := time.Now()
 			wg.Wait()
 			if took := time.Since(start); took < 2*time.Second {
@@ -329,15 +354,18 @@ func TestCluster_TokenExpiresDuringWrite(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+
 			for _, who := range []string{"alice", "ops"} {
 				do(catalog.Grant{
 					Principal: who, Permission: catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases},
 				})
 			}
+
 			var snapshot bytes.Buffer
 			if _, err := c.node("n1").Snapshot(t.Context(), raftnode.Linearizable, &snapshot); err != nil {
 				t.Fatal(err)
 			}
+
 			text, hash := api.NewToken("ops")
 			do(catalog.AddToken{Principal: "ops", Hash: hash, TTL: 10_000})
 			ends := time.Now().Add(10 * time.Second)
@@ -345,6 +373,7 @@ func TestCluster_TokenExpiresDuringWrite(t *testing.T) {
 			if _, _, err := ops.Databases(t.Context()); err != nil {
 				t.Fatal(err)
 			}
+
 			for _, a := range c.IDs() {
 				for _, b := range c.IDs() {
 					if a != b {
@@ -352,10 +381,12 @@ func TestCluster_TokenExpiresDuringWrite(t *testing.T) {
 					}
 				}
 			}
+
 			lead := 200 * time.Millisecond // includes the time to register the client
 			if restore {
 				lead /= 2
 			}
+
 			time.Sleep(time.Until(ends) - lead)
 			before := c.node("n1").State().Incarnation()
 			var err error
@@ -371,6 +402,7 @@ func TestCluster_TokenExpiresDuringWrite(t *testing.T) {
 			} else {
 				_, err = ops.Do(t.Context(), catalog.PutKV{Key: "k"})
 			}
+
 			time.Sleep(5 * time.Second)
 			st := c.node("n1").State()
 			_, written := st.KeyValue("k")
@@ -390,22 +422,28 @@ func TestCluster_StaleReadsWithoutLeader(t *testing.T) {
 		for _, id := range c.Followers() {
 			c.net.CutBoth("client", id) // all reads must use the same connection
 		}
+
 		cl := c.client()
 		if _, err := cl.Put(t.Context(), "k", []byte("v")); err != nil {
 			t.Fatal(err)
 		}
+
 		for _, id := range c.Followers() {
 			c.net.CutBoth(leader, id) // unlike after a crash, the leader waits for a response
 		}
+
 		ctx, cancel := context.WithTimeout(t.Context(), 350*time.Millisecond) // shorter than an election
 		defer cancel()
+
 		var wg sync.WaitGroup
 		defer wg.Wait()
+
 		wg.Go(func() {
 			if _, _, err := cl.Get(ctx, "k"); err == nil {
 				t.Error("a linearizable read succeeded without a quorum")
 			}
 		})
+
 		for range 3 {
 			time.Sleep(100 * time.Millisecond)
 			start := time.Now()

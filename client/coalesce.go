@@ -46,6 +46,7 @@ func (g *coalescer[K, A]) do(key K) (A, error) {
 		s = &sharedCall[K, A]{done: make(chan struct{})}
 		g.next = s
 	}
+
 	at := len(s.keys)
 	s.keys = append(s.keys, key)
 	if len(s.keys) == g.maxKeys {
@@ -64,6 +65,7 @@ func (g *coalescer[K, A]) do(key K) (A, error) {
 		<-g.turn
 		close(s.done)
 	}
+
 	<-s.done
 	return s.results[at].value, s.results[at].err
 }
@@ -81,6 +83,7 @@ func (g *coalescer[K, A]) execute(keys []K, out []callResult[A]) {
 		g.execute(keys[half:], out[half:])
 		return
 	}
+
 	for i := range out {
 		out[i] = callResult[A]{a, err}
 	}

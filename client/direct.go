@@ -45,15 +45,18 @@ func (c *Client) readDirect(ctx context.Context, req, reply proto.Message, opts 
 	if l == nil || c.pool.ctx.Err() != nil || ctx.Err() != nil || !c.batchable(ctx, opts) {
 		return false, nil //nolint:nilerr // the retry loop reports why a context is done
 	}
+
 	// The request must be one that could be sent. A key that exists has passed that check before.
 	read, _ := req.(wire.Read)
 	if _, get := req.(*pb.GetRequest); !get && encodeMember(readFields, req) == nil {
 		return false, nil
 	}
+
 	h, out := l.direct.Query(ctx, read)
 	if out == nil {
 		return false, nil
 	}
+
 	c.metrics.attempts.Inc()
 	err := fill(reply, h, out)
 	return err == nil || classify(ctx, err) == stepDone && encodeMember(readFields, req) != nil, err

@@ -43,6 +43,7 @@ func (c *cluster) dialer(host string) func(context.Context, string) (net.Conn, e
 	if !strings.HasPrefix(c.t.Name(), "TestDirect/") {
 		return dial
 	}
+
 	return func(ctx context.Context, addr string) (net.Conn, error) {
 		conn, err := dial(ctx, addr)
 		id, _, _ := strings.Cut(addr, ":")
@@ -95,6 +96,7 @@ func scribble(v reflect.Value) {
 		}
 	default:
 	}
+
 	if v.CanSet() {
 		v.SetZero()
 	}
@@ -113,6 +115,7 @@ func TestEmbedded_MatchesRemoteClient(t *testing.T) {
 		}), remote.CreatePartition(ctx, "d.t", "x")); err != nil {
 			t.Fatal(err)
 		}
+
 		row := func(v any, _ client.Meta, err error) []any { return []any{v, err} }
 		calls := func(cl *client.Client) (out [][]any) {
 			for _, opts := range [][]client.ReadOption{
@@ -128,6 +131,7 @@ func TestEmbedded_MatchesRemoteClient(t *testing.T) {
 						row(cl.Layout(ctx, "d.t", []string{name}, opts...)))
 				}
 			}
+
 			for _, cmd := range []catalog.Command{
 				catalog.PutKV{},
 				catalog.PutKV{Key: "\xff"},
@@ -147,6 +151,7 @@ func TestEmbedded_MatchesRemoteClient(t *testing.T) {
 			}
 			return out
 		}
+
 		for _, id := range []string{c.Leader(), c.Followers()[0]} {
 			cl := c.embedded(id)
 			want := calls(remote)
@@ -172,8 +177,10 @@ func TestEmbedded_InterruptedCalls(t *testing.T) {
 			for _, id := range followers {
 				c.net.CutBoth(leader, id)
 			}
+
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
+
 			put := make(chan error, 1)
 			get := make(chan error, 1)
 			go func() { _, err := cl.Put(ctx, "k", nil); put <- err }()
@@ -187,6 +194,7 @@ func TestEmbedded_InterruptedCalls(t *testing.T) {
 			} else {
 				_ = cl.Close()
 			}
+
 			synctest.Wait()
 			if len(put)+len(get) != 2 {
 				t.Errorf("%v: %d of 2 calls have returned", cause, len(put)+len(get))
@@ -220,6 +228,7 @@ func TestEmbedded_ReadsAreLinearizable(t *testing.T) {
 				t.Fatalf("Get() = %q, %v after writing %d (%v)", v, getErr, i, err)
 			}
 		}
+
 		c.Isolate(leader)
 		if v, _, err := deposed.Get(t.Context(), "k"); !errors.Is(err, catalog.ErrUnavailable) {
 			t.Errorf("Get() without a quorum = %q, %v; want UNAVAILABLE", v, err)

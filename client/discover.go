@@ -66,8 +66,10 @@ func (p *pool) awaitCluster(q *peer, st *pb.StatusResponse) error {
 	if !c.alone {
 		grace = time.After(discoveryGrace)
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	q.candidate = c
 	for expired := false; p.mu.cluster == "" && c.err == nil && p.ctx.Err() == nil; {
 		if expired || p.queriedAll(q.since) {
@@ -116,6 +118,7 @@ func (p *pool) finishDiscovery(since time.Time) {
 			found = append(found, q.addr+" is in cluster "+c.cluster)
 		}
 	}
+
 	p.mu.cluster = selectCluster(list, len(p.mu.peers))
 	if p.mu.cluster == "" {
 		err := fmt.Errorf("endpoints belong to different clusters: %s; specify the endpoints of one cluster",
@@ -125,12 +128,14 @@ func (p *pool) finishDiscovery(since time.Time) {
 		}
 		return
 	}
+
 	list = slices.DeleteFunc(list, func(c *candidate) bool { return c.cluster != p.mu.cluster })
 	keep := list[rand.IntN(len(list))] // spreads clients over the nodes
 	p.mu.provisional = keep.alone
 	for _, q := range p.mu.peers {
 		q.blocksWrites = keep.alone && q.connecting && q.pending(since)
 	}
+
 	for _, c := range list {
 		if c != keep {
 			c.err = errSurplus
@@ -149,6 +154,7 @@ func selectCluster(list []*candidate, endpoints int) string {
 			votes[c.cluster]++
 		}
 	}
+
 	for id, n := range votes {
 		if len(votes) == 1 || 2*n > endpoints {
 			return id

@@ -27,6 +27,7 @@ func wipedFirstNode(t *testing.T) (original, accidental *fake, connect func(endp
 		}
 		return original.net.Host("client").Dial(ctx, addr)
 	})
+
 	return original, accidental, func(endpoints string, opts ...Option) *Client {
 		c, err := New(strings.Fields(endpoints), append(opts, dial)...)
 		if err != nil {
@@ -57,6 +58,7 @@ func TestDiscover_IgnoresAccidentalCluster(t *testing.T) {
 					time.Sleep(time.Second)
 					return []string{"n1", "n2", "n3"}, nil
 				})
+
 				for _, endpoints := range []string{
 					"n1:7401 n2:7401 n3:7401", "n3:7401 n2:7401 n1:7401", "n1:7401 n2:7401", "dns:///stave:7401",
 					"n1:7401 dns:///stave:7401",
@@ -128,14 +130,17 @@ func TestPool_DoesNotFollowAccidentalCluster(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer c.Close()
+
 		if _, err := c.Do(t.Context(), countWrite); err != nil {
 			t.Fatal(err)
 		}
+
 		f.nodes[0].stop()
 		f.locked(func() {
 			f.nodes = []*fakeNode{f.start("n1", "n1:7401"), f.start("n2", "n2:7401")}
 			f.nodes[0].cluster = "c2"
 		})
+
 		f.net.Delay("n2", "client", 300*time.Millisecond)
 		f.hook(func(n *fakeNode, req any) error {
 			if n.cluster == "c2" {
@@ -143,6 +148,7 @@ func TestPool_DoesNotFollowAccidentalCluster(t *testing.T) {
 			}
 			return nil
 		}, nil)
+
 		time.Sleep(time.Second)
 		if _, err := c.Do(t.Context(), countWrite); err != nil {
 			t.Error(err)
@@ -181,9 +187,11 @@ func TestPool_FollowsFromOneNodeToLargerCluster(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer c.Close()
+
 		if _, err := c.Do(t.Context(), countWrite); err != nil {
 			t.Fatal(err)
 		}
+
 		current.Store(withKey(recovered))
 		lost.nodes[0].stop()
 		mustRead(t, c)
@@ -212,6 +220,7 @@ func TestDefaultDialer_KeepsLastKnownAddress(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
+
 	var silent atomic.Bool
 	addr := strings.Replace(l.Addr().String(), "127.0.0.1", "stave.test", 1)
 	c, err := New([]string{addr}, WithResolver(func(ctx context.Context, _ string) ([]string, error) {
@@ -224,8 +233,10 @@ func TestDefaultDialer_KeepsLastKnownAddress(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
+
 	for range 2 {
 		conn, err := c.pool.cfg.dial(ctx, addr)
 		if err != nil {

@@ -69,15 +69,18 @@ func (e Election) Observe(ctx context.Context) iter.Seq2[Leader, error] {
 	return func(yield func(Leader, error) bool) {
 		ctx, cancel := context.WithTimeout(ctx, noTimeout)
 		defer cancel()
+
 		for last, first := (Leader{}), true; ; first = false {
 			now, key, at, err := e.leader(ctx)
 			if err == nil && (first || now.Token != last.Token || now.Session != last.Session) && !yield(now, nil) {
 				return
 			}
+
 			last = now
 			if err == nil {
 				err = awaitChange(ctx, e.c, key, at)
 			}
+
 			switch {
 			case ctx.Err() != nil:
 				return

@@ -18,6 +18,7 @@ func TestClient_CompletesSoonAfterElection(t *testing.T) {
 			if _, err := allocate(t.Context(), c); err != nil {
 				t.Fatal(err)
 			}
+
 			for without := 100 * time.Millisecond; without < 15*time.Second; without += without/4 + 50*time.Millisecond {
 				late := max(250*time.Millisecond, without/10)
 				elected := time.Now().Add(without)
@@ -27,6 +28,7 @@ func TestClient_CompletesSoonAfterElection(t *testing.T) {
 					}
 					return nil
 				}, nil)
+
 				if _, err := pb.NewKVClient(c).Put(t.Context(), &pb.PutRequest{Key: "k"}); err != nil {
 					t.Fatal(err)
 				}

@@ -34,6 +34,7 @@ func parseEndpoints(in []string) ([]endpoint, error) {
 	if len(in) == 0 {
 		return nil, errors.New("endpoints are empty, want at least one host:port")
 	}
+
 	var (
 		out  []endpoint
 		errs []error
@@ -58,6 +59,7 @@ func parseEndpoint(s string) (endpoint, error) {
 	if strings.Contains(rest, "/") {
 		return endpoint{}, errors.New("want host:port or dns:///host:port")
 	}
+
 	host, port, err := net.SplitHostPort(rest)
 	if err != nil {
 		return endpoint{}, fmt.Errorf("want host:port or dns:///host:port: %w", err)
@@ -84,6 +86,7 @@ func (p *pool) resolve(now time.Time) {
 	}) {
 		return
 	}
+
 	p.mu.resolving = p.goLocked(func() {
 		addrs, err := p.lookup()
 		p.mu.Lock()
@@ -106,6 +109,7 @@ func (p *pool) lookup() (addrs map[string]string, err error) {
 	addrs = map[string]string{}
 	ctx, cancel := context.WithTimeout(p.ctx, resolveTimeout)
 	defer cancel()
+
 	for _, e := range p.endpoints {
 		if !e.dns {
 			continue

@@ -53,6 +53,7 @@ func (e *CallError) Error() string {
 	default:
 		b.WriteString(" got no response")
 	}
+
 	if e.Attempts > 0 {
 		fmt.Fprintf(&b, " after %d attempts", e.Attempts)
 	}
@@ -68,6 +69,7 @@ func (e *CallError) Error() string {
 	if e.Last != nil {
 		fmt.Fprintf(&b, "; last: %s", e.Last)
 	}
+
 	for _, a := range e.AddressErrors {
 		if e.Last == nil || a.Err.Error() != e.Last.Error() {
 			fmt.Fprintf(&b, "; %s returned: %s", a.Addr, a.Err)
@@ -84,6 +86,7 @@ func (e *CallError) Unwrap() []error {
 	if e.Cause != nil && (e.Code == catalog.ErrOutcomeUnknown || !errors.Is(e.Cause, catalog.ErrOutcomeUnknown)) {
 		out = append(out, e.Cause)
 	}
+
 	// Do not wrap Last if its code would mislead the caller. An unknown outcome must not also match
 	// another code. Conversely, a call that changed nothing must not match ErrOutcomeUnknown, which
 	// Last can carry if a different call on the same stream had an unknown outcome.
@@ -115,6 +118,7 @@ func (t *trace) record(err error) {
 	if t.at == "" {
 		return // no node was called
 	}
+
 	i := slices.IndexFunc(t.AddressErrors, func(a AddressError) bool { return a.Addr == t.at })
 	if i < 0 {
 		t.AddressErrors = append(t.AddressErrors, AddressError{Addr: t.at, Err: err})
@@ -139,6 +143,7 @@ func (t *trace) fail(cause error) error {
 	if errors.Is(cause, catalog.ErrRestored) { // a restore closed the client, which takes precedence over any response
 		return cause
 	}
+
 	t.Last = t.bestError()
 	t.Code = catalog.ErrUnavailable
 	t.Cause = cause
@@ -188,6 +193,7 @@ func (p errorList) Error() string {
 			texts = append(texts, text)
 		}
 	}
+
 	for i, text := range texts {
 		if at := addrs[text]; at != nil {
 			texts[i] = fmt.Sprintf("connect to %s: %s", strings.Join(at, ", "), text)

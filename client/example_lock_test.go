@@ -20,16 +20,19 @@ func ExampleSession_Lock() {
 		log.Fatal(err)
 	}
 	defer c.Close()
+
 	s, err := c.OpenSession(ctx, 15*time.Second)
 	if err != nil {
 		log.Fatal(err)
 	}
 	defer s.Close()
+
 	lock, err := s.Lock(ctx, "jobs/nightly")
 	if err != nil {
 		log.Fatal(err)
 	}
 	defer lock.Unlock(ctx)
+
 	_, err = c.Do(lock.Context(), catalog.Txn{
 		Compares: []catalog.Compare{lock.Guard()},
 		Ops:      []catalog.Op{{Key: "last-backup", Value: []byte("2026-11-30")}},
@@ -47,6 +50,7 @@ func ExampleElection() {
 		log.Fatal(err)
 	}
 	defer c.Close()
+
 	writer := c.Election("shop/writer")
 	go func() {
 		for leader, err := range writer.Observe(ctx) {
@@ -57,11 +61,13 @@ func ExampleElection() {
 			fmt.Printf("%s leads, with token %d\n", leader.Value, leader.Token)
 		}
 	}()
+
 	s, err := c.OpenSession(ctx, 15*time.Second)
 	if err != nil {
 		log.Fatal(err)
 	}
 	defer s.Close()
+
 	term, err := writer.Campaign(ctx, s, []byte("10.0.0.7:9123"))
 	if err != nil {
 		log.Fatal(err)

@@ -22,6 +22,7 @@ func ExampleRouter_Do() {
 		return
 	}
 	defer c.Close()
+
 	router, err := c.OpenRouter(ctx, "shop.orders")
 	if err != nil {
 		log.Print(err)
@@ -35,18 +36,21 @@ func ExampleRouter_Do() {
 		if err != nil {
 			return err
 		}
+
 		req.Header.Set("Stave-Route", r.Request().String())
 		res, err := http.DefaultClient.Do(req)
 		if err != nil {
 			return err
 		}
 		defer res.Body.Close()
+
 		body, err := io.ReadAll(res.Body)
 		if err == nil && res.StatusCode != http.StatusOK {
 			err = routing.ParseError(string(body))
 		}
 		return err
 	}
+
 	row := []routing.Value{routing.Int(1), routing.String("2026-11-30")} // one value per column
 	if err := router.Do(ctx, row, put, client.CreatePartition(), client.Idempotent()); err != nil {
 		log.Print(err)

@@ -38,6 +38,7 @@ func ExampleClient_Do() {
 		log.Fatal(err)
 	}
 	defer c.Close()
+
 	for _, cmd := range []catalog.Command{
 		catalog.CreateDatabase{Name: "shop", IfNotExists: true},
 		catalog.CreateTable{
@@ -71,6 +72,7 @@ func ExampleClient_Watch() {
 		log.Fatal(err)
 	}
 	defer c.Close()
+
 	revision, incarnation := loadPosition()
 	w, err := c.Watch(ctx, client.WatchOptions{
 		From: revision, Incarnation: incarnation, Snapshot: true, Filter: client.WatchFilter{Table: "shop.orders"},
@@ -79,6 +81,7 @@ func ExampleClient_Watch() {
 		log.Fatal(err)
 	}
 	defer w.Close()
+
 	for {
 		b, err := w.Next(ctx)
 		if errors.Is(err, io.EOF) {
@@ -86,6 +89,7 @@ func ExampleClient_Watch() {
 		} else if err != nil {
 			log.Fatal(err)
 		}
+
 		switch {
 		case b.Snapshot:
 			fmt.Println("the table is now", len(b.Rows), "rows")
@@ -108,6 +112,7 @@ func ExampleClient_Rescale() {
 		log.Fatal(err)
 	}
 	defer c.Close()
+
 	res, err := c.Rescale(context.Background(), client.Rescale{
 		Table: "shop.orders", Buckets: 8,
 		Propagate: func(_ context.Context, t *catalog.Table) error {

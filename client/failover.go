@@ -21,12 +21,14 @@ func (p *pool) probe(l *link) (*pb.StatusResponse, error) {
 	if l.raw.silence() < probeEvery || !l.abandoned.Swap(false) && l.calls.Load() == 0 {
 		return nil, nil
 	}
+
 	p.mu.Lock()
 	leads := p.mu.leader.node == l.id.node
 	p.mu.Unlock()
 	if !leads {
 		return l.probe(p.ctx)
 	}
+
 	ctx, cancel := context.WithCancel(p.ctx)
 	var successor *pb.LeaderHint
 	var polling sync.WaitGroup
@@ -34,6 +36,7 @@ func (p *pool) probe(l *link) (*pb.StatusResponse, error) {
 		defer cancel()
 		successor = p.awaitSuccessor(ctx, l)
 	})
+
 	st, err := l.probe(ctx)
 	cancel()
 	polling.Wait()

@@ -25,18 +25,22 @@ func TestFailover_CallsFollowNewLeader(t *testing.T) {
 						t.Errorf("write: %v", err)
 					}
 				}
+
 				for range 5 {
 					time.Sleep(530 * time.Millisecond)
 					write()
 				}
+
 				old := c.node("n1").Leader()
 				for _, id := range c.IDs() {
 					c.net.CutBoth(id, old)
 				}
+
 				if wholeHost {
 					c.net.CutBoth("client", old)
 				}
 				defer c.net.HealAll()
+
 				var calls sync.WaitGroup
 				calls.Go(write)
 				calls.Go(func() {
@@ -44,11 +48,13 @@ func TestFailover_CallsFollowNewLeader(t *testing.T) {
 						t.Errorf("read: %v", err)
 					}
 				})
+
 				for elected, start := false, time.Now(); !elected && time.Since(start) < time.Minute; time.Sleep(time.Millisecond) {
 					for _, id := range c.IDs() {
 						elected = elected || id != old && c.node(id).Leads()
 					}
 				}
+
 				serving := time.Now()
 				calls.Wait()
 				if took := time.Since(serving); took > 300*time.Millisecond {

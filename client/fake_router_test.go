@@ -24,11 +24,13 @@ func (n *fakeNode) GetTable(_ context.Context, r *pb.GetTableRequest) (*pb.Table
 	f := n.f
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	if f.before != nil {
 		if err := f.before(n, r); err != nil {
 			return nil, wireError(err)
 		}
 	}
+
 	t, ok := f.state.Table(r.GetTable())
 	if !ok {
 		return nil, wireError(&catalog.Error{Code: catalog.ErrTableNotExist, Message: "no such table"})

@@ -112,11 +112,13 @@ func (f *fake) restore(number uint64) {
 	for range 5 { // IDs of the old incarnation are not used again
 		tx.Apply(f.state.Revision()+1, state.Envelope{}, catalog.RegisterClient{Name: "gap"})
 	}
+
 	s := tx.Publish()
 	var ids []state.ClientActivity
 	for c := range s.Clients() {
 		ids = append(ids, state.ClientActivity{ID: c.ID, ActiveRevision: c.ActiveRevision})
 	}
+
 	tx.Apply(s.Revision()+1, state.Envelope{Lease: catalog.ClientTTL * 2}, state.ExpireClients{Clients: ids})
 	f.state = tx.Publish()
 	f.events = nil
@@ -142,6 +144,7 @@ func (f *fake) start(id, addr string) *fakeNode {
 	if err != nil {
 		f.t.Fatalf("listen %s: %v", addr, err)
 	}
+
 	pb.RegisterKVServer(n.srv, n)
 	pb.RegisterCatalogServer(n.srv, n)
 	pb.RegisterClusterServer(n.srv, &fakeCluster{fakeNode: n})
@@ -245,15 +248,18 @@ func (n *fakeNode) unary(req wire.Request) (*pb.ResponseHeader, *pb.Result, erro
 	f := n.f
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	if f.before != nil {
 		if err := f.before(n, req); err != nil {
 			return nil, nil, wireError(err)
 		}
 	}
+
 	cmd, ref, err := wire.CommandFromRequest(req)
 	if err != nil {
 		return nil, nil, wireError(err)
 	}
+
 	res := f.apply(ref, cmd)
 	if f.lose != nil && f.lose(n, req) {
 		return nil, nil, errLost
@@ -291,11 +297,13 @@ func (n *fakeNode) Get(_ context.Context, r *pb.GetRequest) (*pb.GetResponse, er
 	f := n.f
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	if f.before != nil {
 		if err := f.before(n, r); err != nil {
 			return nil, wireError(err)
 		}
 	}
+
 	v, ok := f.state.KeyValue(r.GetKey())
 	if !ok {
 		return nil, wireError(&catalog.Error{Code: catalog.ErrKeyNotExist, Message: "no such key"})
@@ -317,15 +325,18 @@ func (n *fakeNode) layout(r *pb.GetLayoutRequest) (*pb.GetLayoutResponse, error)
 	f := n.f
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	if f.before != nil {
 		if err := f.before(n, r); err != nil {
 			return nil, wireError(err)
 		}
 	}
+
 	t, ok := f.state.Table(r.GetTable())
 	if !ok {
 		return nil, wireError(&catalog.Error{Code: catalog.ErrTableNotExist, Message: "no such table"})
 	}
+
 	out := &pb.GetLayoutResponse{Header: f.header(), Table: wire.TableToProto(t)}
 	for _, name := range r.GetNames() {
 		if p, ok := f.state.Partition(t.ID, name); ok {
@@ -335,6 +346,7 @@ func (n *fakeNode) layout(r *pb.GetLayoutRequest) (*pb.GetLayoutResponse, error)
 				wire.PastPartitionToProto(catalog.PastPartition{Table: t.ID, Name: name, Buckets: n}))
 		}
 	}
+
 	for s := range f.state.Servers() { // includes servers that lead no bucket, which is harmless
 		out.Servers = append(out.Servers, wire.ServerToProto(s))
 	}
@@ -346,10 +358,12 @@ func (n *fakeNode) List(r *pb.ListRequest, s grpc.ServerStreamingServer[pb.ListR
 	f.mu.Lock()
 	st, h, before := f.state, f.header(), f.before
 	f.mu.Unlock()
+
 	var rows []*pb.KeyValue
 	for v := range st.KeyValues(r.GetPrefix()) {
 		rows = append(rows, wire.KeyValueToProto(v))
 	}
+
 	for c := range slices.Chunk(rows, 2) {
 		if before != nil {
 			if err := before(n, c); err != nil {
@@ -410,6 +424,7 @@ func (n *fakeCluster) Commands(s grpc.BidiStreamingServer[pb.CommandsRequest, pb
 		} else if err != nil {
 			return err
 		}
+
 		out, end := n.batch(m)
 		if len(out.GetOutcomes()) > 0 {
 			if err := s.Send(out); err != nil {
@@ -426,11 +441,13 @@ func (n *fakeCluster) batch(m *pb.CommandsRequest) (*pb.CommandsResponse, error)
 	f := n.f
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	out := &pb.CommandsResponse{Header: f.header()}
 	var seqs []uint64
 	for _, c := range m.GetCommands() {
 		seqs = append(seqs, c.GetSequence())
 	}
+
 	f.batches = append(f.batches, seqs)
 	for _, c := range m.GetCommands() {
 		o := &pb.CommandOutcome{Sequence: c.GetSequence()}
@@ -449,14 +466,17 @@ func (n *fakeCluster) batch(m *pb.CommandsRequest) (*pb.CommandsResponse, error)
 				continue
 			}
 		}
+
 		cmd, err := wire.CommandOf(req)
 		if err != nil {
 			return out, err
 		}
+
 		res := f.apply(wire.Ref{Client: catalog.ClientID(m.GetClientId()), Sequence: c.GetSequence(), Ack: m.GetAck()}, cmd)
 		if f.lose != nil && f.lose(n.fakeNode, req) {
 			return out, errLost
 		}
+
 		switch res.Rejection.Code {
 		case catalog.ErrClientExpired, catalog.ErrAlreadyAcknowledged, catalog.ErrBusy:
 			o.Outcome = &pb.CommandOutcome_Error{Error: api.ErrorToProto(res.Err())}
@@ -477,6 +497,7 @@ func (n *fakeCluster) Reads(s grpc.BidiStreamingServer[pb.ReadsRequest, pb.Reads
 		} else if err != nil {
 			return err
 		}
+
 		n.f.locked(func() { n.f.readBatches = append(n.f.readBatches, len(m.GetReads())) })
 		out := &pb.ReadsResponse{}
 		n.f.locked(func() { out.Header = n.f.header() })
@@ -492,6 +513,7 @@ func (n *fakeCluster) Reads(s grpc.BidiStreamingServer[pb.ReadsRequest, pb.Reads
 			}
 			out.Outcomes = append(out.Outcomes, o)
 		}
+
 		if err := s.Send(out); err != nil {
 			return err
 		}

@@ -22,6 +22,7 @@ func (n *fakeWatch) Watches(s grpc.BidiStreamingServer[pb.WatchesRequest, pb.Wat
 		default:
 		}
 	}
+
 	outputs := make(chan *pb.WatchOutput)
 	serve := func(w fakeWatchStream, r *pb.WatchRequest) {
 		last := &pb.WatchOutput{Id: w.id, Closed: true}
@@ -33,6 +34,7 @@ func (n *fakeWatch) Watches(s grpc.BidiStreamingServer[pb.WatchesRequest, pb.Wat
 		}
 		_ = w.output(last)
 	}
+
 	go func() {
 		for {
 			m, err := s.Recv()
@@ -47,6 +49,7 @@ func (n *fakeWatch) Watches(s grpc.BidiStreamingServer[pb.WatchesRequest, pb.Wat
 			}
 		}
 	}()
+
 	for {
 		select {
 		case o := <-outputs:
@@ -89,6 +92,7 @@ func (n *fakeWatch) watch(r *pb.WatchRequest, s fakeWatchStream) error {
 	if f.cutAfter != nil {
 		w.left = f.cutAfter()
 	}
+
 	st, inc := f.state, f.state.Incarnation()
 	oldest := catalog.Revision(0)
 	if n.id == "n1" {
@@ -98,11 +102,13 @@ func (n *fakeWatch) watch(r *pb.WatchRequest, s fakeWatchStream) error {
 	if r.Incarnation != nil && api.IncarnationFromProto(r.Incarnation) != inc {
 		return wireError(&catalog.RestoredError{Incarnation: inc})
 	}
+
 	if err := w.send(&pb.WatchResponse{Message: &pb.WatchResponse_Hello{Hello: &pb.WatchHello{
 		Incarnation: api.IncarnationToProto(inc), OldestRevision: uint64(oldest), CurrentRevision: uint64(st.Revision()),
 	}}}); err != nil {
 		return err
 	}
+
 	from := st.Revision()
 	if r.FromRevision != nil {
 		from = catalog.Revision(r.GetFromRevision())
@@ -132,6 +138,7 @@ func (w *fakeWatching) send(m *pb.WatchResponse) error {
 	if w.left == 0 {
 		return errLost
 	}
+
 	w.left--
 	m = proto.CloneOf(m)
 	switch {
@@ -160,6 +167,7 @@ func (w *fakeWatching) snapshot(st *state.State) error {
 		o, _ := wire.ObjectToProto(v, nil)
 		rows = append(rows, o)
 	}
+
 	for i := 0; i == 0 || i < len(rows); i++ {
 		m := &pb.WatchSnapshot{Revision: uint64(st.Revision()), More: i+1 < len(rows)}
 		if i < len(rows) {
@@ -183,14 +191,17 @@ func (w *fakeWatching) follow(r *pb.WatchRequest, from catalog.Revision, inc cat
 		if cur.Incarnation() != inc {
 			return wireError(&catalog.RestoredError{Incarnation: cur.Incarnation()})
 		}
+
 		for _, e := range events {
 			if e.Revision <= from || r.UntilRevision != nil && uint64(e.Revision) > r.GetUntilRevision() {
 				continue
 			}
+
 			p, err := wire.EventToProto(e, r.GetBeforeValues(), nil)
 			if err != nil {
 				return err
 			}
+
 			changes := p.Changes
 			for i := range changes {
 				p.Changes = changes[i : i+1]
@@ -201,6 +212,7 @@ func (w *fakeWatching) follow(r *pb.WatchRequest, from catalog.Revision, inc cat
 			}
 			from = e.Revision
 		}
+
 		if r.UntilRevision != nil && uint64(cur.Revision()) >= r.GetUntilRevision() {
 			if err := w.send(&pb.WatchResponse{
 				Message: &pb.WatchResponse_Bookmark{Bookmark: &pb.WatchBookmark{Revision: r.GetUntilRevision()}},
@@ -209,9 +221,11 @@ func (w *fakeWatching) follow(r *pb.WatchRequest, from catalog.Revision, inc cat
 			}
 			return w.flush()
 		}
+
 		if err := w.flush(); err != nil {
 			return err
 		}
+
 		select {
 		case <-changed:
 		case <-w.s.Context().Done():

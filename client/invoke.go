@@ -34,13 +34,17 @@ func (c *Client) Invoke(ctx context.Context, method string, args, reply any, opt
 	if !ok || !ok2 {
 		return &catalog.Error{Code: catalog.ErrInvalidArgument, Message: "args and reply must be protobuf messages"}
 	}
+
 	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
+
 	if c.cfg.tracer == nil {
 		return c.invoke(ctx, method, req, out, opts)
 	}
+
 	ctx, span := c.cfg.tracer.Start(ctx, "call "+strings.TrimPrefix(method, "/"))
 	defer span.End()
+
 	err := c.invoke(ctx, method, req, out, opts)
 	if err != nil {
 		span.SetStatus(otelcodes.Error, err.Error())
@@ -57,6 +61,7 @@ func (c *Client) invoke(ctx context.Context, method string, req, reply proto.Mes
 	if done, err := c.readDirect(ctx, req, reply, opts); done {
 		return err
 	}
+
 	kind := kindOf(req)
 	a := c.newCall(method, kind, kind != kindIdempotent || prefersLeader(req))
 	a.readOnly = !wire.Mutates(req)
@@ -67,6 +72,7 @@ func (c *Client) invoke(ctx context.Context, method string, req, reply proto.Mes
 	if err := checkSendable(req); err != nil {
 		return err
 	}
+
 	if w, ok := req.(wire.Request); ok {
 		return c.write(ctx, a, w, reply, opts)
 	}
@@ -82,12 +88,14 @@ func (c *Client) write(
 	if !a.fixed && !c.cfg.sessions {
 		a.kind = kindOnce
 	}
+
 	err := a.run(ctx, func(ctx context.Context, l *link) error {
 		if !a.fixed {
 			ref = a.ticket.ref()
 		}
 		return c.unary(a.tr.Method, withRef(req, ref), reply, opts)(ctx, l)
 	})
+
 	c.resolveOutcome(a, err)
 	return err
 }
@@ -104,6 +112,7 @@ func (c *Client) resolveOutcome(a *call, err error) {
 	if t.reg == nil || !errors.Is(err, catalog.ErrOutcomeUnknown) {
 		return
 	}
+
 	o := c.results.open(t)
 	if !t.lost() && c.spawn(func(ctx context.Context) {
 		for {
@@ -144,6 +153,7 @@ func (c *Client) Do(ctx context.Context, cmd catalog.Command) (catalog.Result, e
 	if err != nil {
 		return catalog.Result{}, err
 	}
+
 	var encoded []byte
 	if c.cfg.batching && c.cfg.sessions && !c.traced(ctx) {
 		encoded = encodeMember(commandFields, req)
@@ -156,8 +166,10 @@ func (c *Client) Do(ctx context.Context, cmd catalog.Command) (catalog.Result, e
 		err = c.Invoke(ctx, method, req, reply)
 		return resultOf(reply, err), err
 	}
+
 	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
+
 	a := c.newCall(cmd.Kind().String(), kindWrite, true)
 	res, err := c.runBatched(ctx, a, req, encoded)
 	c.resolveOutcome(a, err)
@@ -174,6 +186,7 @@ func (c *Client) runBatched(ctx context.Context, a *call, req wire.Request, enco
 		if out == nil && err == nil {
 			_, out, err = l.commands.do(ctx, a.ticket.reg, k, len(encoded))
 		}
+
 		switch {
 		case err != nil:
 			return err
@@ -187,6 +200,7 @@ func (c *Client) runBatched(ctx context.Context, a *call, req wire.Request, enco
 	if err != nil {
 		return resultOf(nil, err), err
 	}
+
 	res := wire.ResultFromProto(out.GetResult())
 	return res, res.Err()
 }
@@ -214,6 +228,7 @@ func unaryOf(req wire.Request) (method string, reply proto.Message, err error) {
 		files = append(files, f)
 		return true
 	})
+
 	for _, file := range files {
 		for i := range file.Services().Len() {
 			methods := file.Services().Get(i).Methods()

@@ -30,9 +30,11 @@ func (b *Batch) Keys() KeyEvent {
 			e.Put = append(e.Put, kv)
 		}
 	}
+
 	if b.Event == nil {
 		return e
 	}
+
 	for _, c := range b.Event.Changes {
 		if kv, ok := c.After.(*catalog.KeyValue); ok {
 			e.Put = append(e.Put, kv)
@@ -72,6 +74,7 @@ func (c *Client) followKeys(ctx context.Context, prefix string, deliver func(e K
 		return err
 	}
 	defer w.Close() //nolint:errcheck // Close never fails
+
 	var incarnation catalog.Incarnation
 	known := map[string]catalog.Revision{}
 	for first := true; ; first = false {
@@ -79,6 +82,7 @@ func (c *Client) followKeys(ctx context.Context, prefix string, deliver func(e K
 		if err != nil {
 			return err
 		}
+
 		e := b.Keys()
 		if b.Snapshot {
 			missing := maps.Clone(known)
@@ -89,12 +93,15 @@ func (c *Client) followKeys(ctx context.Context, prefix string, deliver func(e K
 			e.Deleted = slices.Sorted(maps.Keys(missing))
 			incarnation = b.Incarnation
 		}
+
 		for _, kv := range e.Put {
 			known[kv.Key] = kv.Revision
 		}
+
 		for _, key := range e.Deleted {
 			delete(known, key)
 		}
+
 		if !deliver(e, first || len(e.Put)+len(e.Deleted) > 0) {
 			return nil
 		}
@@ -144,8 +151,10 @@ func (c *Client) OpenCache(ctx context.Context, prefix string) (*Cache, error) {
 	}) {
 		return nil, c.closed()
 	}
+
 	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
+
 	if err := k.await(ctx, func() bool { return k.changes > 0 }); err != nil {
 		k.Close() //nolint:errcheck,gosec // Close never fails
 		if why := c.pool.unreachable(); why != nil && ctx.Err() != nil {
@@ -191,6 +200,7 @@ func (k *Cache) await(ctx context.Context, reached func() bool) error {
 		if ok || err != nil {
 			return err
 		}
+
 		select {
 		case <-updated:
 		case <-ctx.Done():
@@ -204,6 +214,7 @@ func (k *Cache) await(ctx context.Context, reached func() bool) error {
 func (k *Cache) Get(key string) ([]byte, error) {
 	k.mu.RLock()
 	defer k.mu.RUnlock()
+
 	switch kv := k.rows[key]; {
 	case k.err != nil:
 		return nil, k.err

@@ -63,6 +63,7 @@ func TestWatchKeys_SurvivesCompactionAndRestore(t *testing.T) {
 		cache := openCache(t, reader, "k/")
 		next, stop := iter.Pull2(reader.WatchKeys(t.Context(), "k/"))
 		defer stop()
+
 		want := func(event, state string) {
 			t.Helper()
 			e, err, _ := next()
@@ -76,6 +77,7 @@ func TestWatchKeys_SurvivesCompactionAndRestore(t *testing.T) {
 				t.Fatalf("cache = %q, %v; want %q", describeKeys(rows), err, state)
 			}
 		}
+
 		want("k/a=1 k/b=1", "k/a=1 k/b=1")
 		writeKeys(t, writer, "other=2")
 		writeKeys(t, writer, "k/c=1", "-k/b", "k/d=1")
@@ -92,6 +94,7 @@ func TestWatchKeys_SurvivesCompactionAndRestore(t *testing.T) {
 		for range 140 { // more than the history retains
 			writeKeys(t, writer, "other="+strings.Repeat("x", catalog.MaxValueBytes))
 		}
+
 		c.partitionHost("reader", false)
 		want("k/c=3 -k/d", "k/a=1 k/c=3")
 
@@ -119,6 +122,7 @@ func TestCache_Changes(t *testing.T) {
 				t.Errorf("Get(%q) error = %v, want %v", key, err, want)
 			}
 		}
+
 		var readers sync.WaitGroup
 		for i := range 3 {
 			readers.Go(func() {
@@ -141,6 +145,7 @@ func TestCache_Changes(t *testing.T) {
 				t.Errorf("reader %d did not receive the reason why the cache stopped", i)
 			})
 		}
+
 		for i := range 50 {
 			if err := cache.Wait(t.Context(), writeKeys(t, cl, fmt.Sprint("k/a=", i), fmt.Sprint("k/b=", i))); err != nil {
 				t.Fatal(err)
@@ -150,6 +155,7 @@ func TestCache_Changes(t *testing.T) {
 			}
 			time.Sleep(100 * time.Millisecond)
 		}
+
 		time.Sleep(time.Minute)
 		cache.Close()
 		readers.Wait()
@@ -200,6 +206,7 @@ func TestPut_ReportsWhyNodeIsStopping(t *testing.T) {
 		if !errors.Is(err, client.ErrClosed) || !errors.Is(err, s.Err()) {
 			t.Errorf("Put() = %v, want it to wrap ErrClosed and %q", err, s.Err())
 		}
+
 		<-done
 		if _, err := s.Client().Put(t.Context(), "k", nil); !errors.Is(err, s.Err()) {
 			t.Errorf("%v", err)

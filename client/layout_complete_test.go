@@ -39,22 +39,27 @@ func TestCompleteLayout_ListsAllBuckets(t *testing.T) {
 				t.Fatalf("%s: %v", cmd.Kind(), err)
 			}
 		}
+
 		for table, want := range map[string][]int32{"shop.orders": {2, 4}, "shop.plain": {3}} {
 			l, err := cl.CompleteLayout(t.Context(), table)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			list, err := l.Partitions()
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			var got []int32
 			for _, p := range list {
 				got = append(got, p.Count)
 			}
+
 			if diff := cmp.Diff(want, got); diff != "" {
 				t.Errorf("%s (-want +got):\n%s", table, diff)
 			}
+
 			for _, p := range list {
 				for b := range p.Count {
 					if lead, ok := p.Leader(b); !ok || lead.Server != 3 || len(lead.Listeners) != 1 {
@@ -63,6 +68,7 @@ func TestCompleteLayout_ListsAllBuckets(t *testing.T) {
 				}
 			}
 		}
+
 		_, err := cl.CompleteLayout(t.Context(), "shop.none")
 		if !errors.Is(err, catalog.ErrTableNotExist) {
 			t.Errorf("CompleteLayout() of a missing table: error = %v, want TABLE_NOT_EXIST", err)

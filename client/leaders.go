@@ -34,6 +34,7 @@ type LeaderQuery func(ctx context.Context, leader routing.Leader, buckets []rout
 func (c *Client) QueryLeaders(ctx context.Context, table string, query LeaderQuery) error {
 	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
+
 	var left map[routing.TableBucket]bool // buckets that still need a response, or nil for all buckets
 	var id catalog.TableID
 	for attempt := 1; ; attempt++ {
@@ -48,20 +49,24 @@ func (c *Client) QueryLeaders(ctx context.Context, table string, query LeaderQue
 				Code: catalog.ErrTableNotExist, Message: fmt.Sprintf("table %s with ID %d was replaced", table, id),
 			}
 		}
+
 		list, err := l.TableBuckets()
 		if err != nil {
 			return err
 		}
+
 		groups := map[catalog.ServerID]*leaderGroup{}
 		for _, b := range list {
 			if left != nil && !left[b] {
 				continue
 			}
+
 			p, _ := l.PartitionByID(b.Partition)
 			leader, ok := p.Leader(b.Bucket)
 			if !ok {
 				leader.Server = catalog.NoServer
 			}
+
 			g := groups[leader.Server]
 			if g == nil {
 				g = &leaderGroup{leader: leader}
@@ -69,6 +74,7 @@ func (c *Client) QueryLeaders(ctx context.Context, table string, query LeaderQue
 			}
 			g.buckets = append(g.buckets, routing.Request{Bucket: b, Count: p.Count})
 		}
+
 		var cause error
 		left, cause, err = queryGroups(ctx, groups, query)
 		if err != nil || len(left) == 0 {
@@ -100,6 +106,7 @@ func queryGroups(
 			wg.Go(func() { g.errs = query(ctx, g.leader, g.buckets) })
 		}
 	}
+
 	wg.Wait()
 	left = map[routing.TableBucket]bool{}
 	for server, g := range groups {
@@ -111,6 +118,7 @@ func queryGroups(
 			case i < len(g.errs):
 				e = g.errs[i]
 			}
+
 			switch {
 			case e == nil || errors.Is(e, catalog.ErrPartitionNotExists): // the partition was dropped after the layout was read
 			case react(api.CodeOf(e)).Retry:

@@ -69,6 +69,7 @@ func TestQueryLeaders_OncePerBucket(t *testing.T) {
 		rejections := []catalog.Code{
 			catalog.ErrNotLeaderOrFollower, catalog.ErrNetwork, catalog.ErrLeaderNotAvailable, catalog.ErrUnknownTableOrBucket,
 		}
+
 		err := cl.QueryLeaders(t.Context(),
 			"shop.orders", func(_ context.Context, l routing.Leader, buckets []routing.Request) []error {
 				errs := make([]error, len(buckets))
@@ -90,6 +91,7 @@ func TestQueryLeaders_OncePerBucket(t *testing.T) {
 			t.Fatalf("queried %d buckets with %d rejections unused and error %v; want 6, 0 and nil", len(got.done),
 				len(rejections), err)
 		}
+
 		for b, count := range got.done {
 			if want := int32(2 + 2*b.Partition); count != want {
 				t.Errorf("%s: bucket counts of all queries sum to %d, want a single query with count %d", b, count, want)
@@ -118,6 +120,7 @@ func TestQueryLeaders_PermanentError(t *testing.T) {
 				t.Errorf("%s: got %v, want %v", code, err, want)
 			}
 		}
+
 		var drop sync.Once
 		err := cl.QueryLeaders(t.Context(),
 			"shop.orders", func(ctx context.Context, _ routing.Leader, buckets []routing.Request) []error {
@@ -150,6 +153,7 @@ func TestLakeSnapshot_Parts(t *testing.T) {
 		}); err != nil {
 			t.Fatal(err)
 		}
+
 		commit := catalog.CommitLakeSnapshot{Table: "shop.wide", ID: 1}
 		for i := range 25 {
 			r, err := cl.Do(t.Context(), catalog.CreatePartitions{
@@ -165,12 +169,14 @@ func TestLakeSnapshot_Parts(t *testing.T) {
 			}
 			commit.Offsets = append(commit.Offsets, o)
 		}
+
 		_, err := cl.Do(t.Context(), commit)
 		var rejection *catalog.Error
 		if !errors.As(err, &rejection) || rejection.Code != catalog.ErrTooLarge || rejection.Limit != 1<<20 ||
 			rejection.Size <= 1<<20 {
 			t.Fatalf("commit of %d buckets: rejection = %+v, error = %v; want a size limit error", 25*4096, rejection, err)
 		}
+
 		want := commit.Offsets
 		for part := range slices.Chunk(want, 13) {
 			commit.Offsets = part
@@ -180,6 +186,7 @@ func TestLakeSnapshot_Parts(t *testing.T) {
 			commit.Expected = catalog.Some(commit.ID)
 			commit.ID++
 		}
+
 		got, _, err := cl.LakeSnapshot(t.Context(), "shop.wide")
 		if d := cmp.Diff(want, got.Offsets); d != "" || err != nil || got.ID != 2 {
 			t.Errorf("got snapshot ID %d and error %v, want ID 2; offsets (-want +got):\n%s", got.ID, err, d)

@@ -45,19 +45,23 @@ func TestCluster_ConnectTimeout(t *testing.T) {
 		for _, id := range []string{"n1", "n2", "n3"} {
 			c.net.CutBoth("client", id)
 		}
+
 		begin := time.Now()
 		if _, _, err := cl.Databases(t.Context()); !errors.Is(err, client.ErrNoNode) ||
 			time.Since(begin) > 2500*time.Millisecond {
 			t.Errorf("with no reachable node: call returned %v after %s, want an error at the connect timeout",
 				err, time.Since(begin))
 		}
+
 		c.net.HealAll()
 		if _, _, err := cl.Databases(t.Context()); err != nil {
 			t.Fatal(err)
 		}
+
 		for _, id := range []string{"n1", "n2", "n3"} {
 			c.net.CutBoth("client", id)
 		}
+
 		time.AfterFunc(8*time.Second, c.net.HealAll)
 		if _, _, err := cl.Databases(t.Context()); err != nil {
 			t.Errorf("call during an 8s outage failed: %v", err)
@@ -74,11 +78,13 @@ func TestCluster_LeaderOutOfReach(t *testing.T) {
 		if _, err := c.client().Do(t.Context(), catalog.PutKV{Key: "k"}); err != nil {
 			t.Fatal(err)
 		}
+
 		leader := c.node("n1").Leader()
 		follower := "n1"
 		if leader == follower {
 			follower = "n2"
 		}
+
 		cl, err := client.New([]string{follower + ":7401"},
 			client.WithDialer(func(ctx context.Context, addr string) (net.Conn, error) {
 				if addr == leader+":7401" {
@@ -91,6 +97,7 @@ func TestCluster_LeaderOutOfReach(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer cl.Close()
+
 		begin := time.Now()
 		if _, err := cl.Do(t.Context(), catalog.PutKV{Key: "k"}); err != nil || time.Since(begin) > 200*time.Millisecond {
 			t.Errorf("first write returned %v after %s, want success within 200ms", err, time.Since(begin))

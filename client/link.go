@@ -175,6 +175,7 @@ func openLink(
 		}
 		return nil, nil, &dialError{fmt.Errorf("dial %s: %w", addr, err)}
 	}
+
 	l := &link{addr: addr, raw: trackConn(c, cfg.tls == nil)}
 	l.direct, _ = c.(directNode)
 	secured := newLinkCredentials(cfg.tls)
@@ -195,13 +196,16 @@ func openLink(
 		l.token = cfg.token.read()
 		options = append(options, grpc.WithPerRPCCredentials(bearer(l.token)))
 	}
+
 	l.conn, err = grpc.NewClient("passthrough:///"+addr, options...)
 	if err != nil {
 		_ = l.raw.Close()
 		return nil, nil, fmt.Errorf("connect %s: %w", addr, err)
 	}
+
 	hctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
 	st, err := l.timedStatus(hctx)
 	if err == nil && (st.GetCluster().GetClusterId() == "" || st.GetNodeId() == "") {
 		err = fmt.Errorf("node %q has not joined a cluster yet", st.GetNodeId())
@@ -212,6 +216,7 @@ func openLink(
 			err = &unauthenticatedError{err}
 		}
 	}
+
 	if why := cmp.Or(l.raw.other.Load(), secured.failed.Load()); err != nil && why != nil {
 		err = *why
 	} else if err != nil && cfg.tls != nil {
@@ -221,10 +226,12 @@ func openLink(
 		l.close()
 		return nil, nil, &identifyError{addr, err}
 	}
+
 	// Wait until gRPC reports the connection as ready, because the pool drops links that are not
 	// ready. gRPC may report this only after the first call has already completed.
 	for l.conn.GetState() == connectivity.Connecting && l.conn.WaitForStateChange(hctx, connectivity.Connecting) {
 	}
+
 	l.id = identity{st.GetCluster().GetClusterId(), st.GetNodeId()}
 	return l, st, nil
 }

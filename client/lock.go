@@ -93,11 +93,14 @@ func (s *Session) claim(ctx context.Context, kind, name string, value []byte, wa
 	if err != nil {
 		return nil, err
 	}
+
 	ctx, release := context.WithTimeout(ctx, noTimeout)
 	defer release()
+
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(s.life, func() { cancel(s.Err()) })()
+
 	var c *Claim
 	if wait {
 		c, err = afterGrace(ctx, s.c, func() (*Claim, error) { return s.enqueue(ctx, queue, value, true) })
@@ -125,11 +128,13 @@ func (s *Session) enqueue(ctx context.Context, queue string, value []byte, wait 
 	if !s.c.spawn(func(context.Context) { c.holdKey(value, queued) }) {
 		return nil, s.c.closed()
 	}
+
 	select {
 	case err = <-queued:
 	case <-ctx.Done():
 		err = context.Cause(ctx)
 	}
+
 	var held Meta
 	if err == nil {
 		held, err = c.await(ctx, queue, wait)
@@ -141,6 +146,7 @@ func (s *Session) enqueue(ctx context.Context, queue string, value []byte, wait 
 		c.monitor(held)
 		return c, nil
 	}
+
 	c.abandon()
 	if errors.Is(err, ErrLocked) { // wait for the key's deletion, so that it cannot fail the next TryLock
 		select {
@@ -160,6 +166,7 @@ func (c *Claim) await(ctx context.Context, queue string, wait bool) (Meta, error
 		if err != nil {
 			return meta, err
 		}
+
 		var first, before *catalog.KeyValue
 		present := false
 		for _, r := range rows {
@@ -171,6 +178,7 @@ func (c *Claim) await(ctx context.Context, queue string, wait bool) (Meta, error
 			}
 			present = present || r.Key == c.key && r.Revision == c.token
 		}
+
 		switch {
 		case !present:
 			if err := c.s.renew(ctx); err != nil { // the session may have expired without the client noticing
@@ -184,6 +192,7 @@ func (c *Claim) await(ctx context.Context, queue string, wait bool) (Meta, error
 		case !wait:
 			return meta, fmt.Errorf("held by %s: %w", first.Value, ErrLocked)
 		}
+
 		if err := awaitChange(ctx, c.s.c, before.Key, meta); err != nil {
 			return meta, fmt.Errorf("held by %s: %w", first.Value, err)
 		}
@@ -212,6 +221,7 @@ func awaitChange(ctx context.Context, c *Client, prefix string, after Meta) erro
 		return err
 	}
 	defer w.Close() //nolint:errcheck // Close never fails
+
 	for {
 		b, err := w.Next(ctx)
 		switch {

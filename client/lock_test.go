@@ -70,15 +70,18 @@ type lockRound struct {
 func (r *lockRound) got(host string, l client.Lock) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	token := l.Token()
 	for other, o := range r.holding {
 		if o.Context().Err() == nil {
 			r.t.Errorf("%s acquired the lock while the context of %s was not canceled", host, other)
 		}
 	}
+
 	if n := len(r.tokens); n > 0 && token <= r.tokens[n-1] {
 		r.t.Errorf("%s got token %d, want more than the previous token %d", host, token, r.tokens[n-1])
 	}
+
 	r.tokens = append(r.tokens, token)
 	r.holding[host] = l
 }
@@ -98,29 +101,35 @@ func (r *lockRound) contend(ctx context.Context, host string, random *rand.Rand)
 		if err != nil {
 			continue
 		}
+
 		for s.Err() == nil && ctx.Err() == nil {
 			l, err := s.Lock(ctx, "jobs/nightly")
 			if err != nil {
 				break
 			}
+
 			r.got(host, l)
 			cut := random.IntN(4) == 0
 			if cut {
 				r.partitionHost(host, true)
 			}
+
 			for range 1 + random.IntN(10) {
 				r.write(cl, l)
 				time.Sleep(time.Duration(random.IntN(500)) * time.Millisecond)
 			}
+
 			if cut {
 				r.partitionHost(host, false)
 				r.write(cl, l) // the lock may be lost by now
 			}
+
 			r.gone(host)
 			if err := l.Unlock(ctx); err != nil && ctx.Err() == nil && !errors.Is(err, client.ErrLockLost) {
 				r.t.Errorf("unlock: %v", err)
 			}
 		}
+
 		if err := s.Close(); err != nil {
 			r.t.Errorf("close: %v", err)
 		}
@@ -150,6 +159,7 @@ func (c *cluster) history(prefix string) iter.Seq[client.Batch] {
 		if err != nil {
 			c.t.Fatal(err)
 		}
+
 		w, err := cl.Watch(c.t.Context(), client.WatchOptions{
 			From: catalog.Some[catalog.Revision](0), Until: catalog.Some(now.Revision), Filter: client.WatchFilter{
 				KeyPrefix: prefix,
@@ -159,6 +169,7 @@ func (c *cluster) history(prefix string) iter.Seq[client.Batch] {
 			c.t.Fatal(err)
 		}
 		defer w.Close()
+
 		for {
 			b, err := w.Next(c.t.Context())
 			if errors.Is(err, io.EOF) {
@@ -184,10 +195,12 @@ func TestLock_Contenders(t *testing.T) {
 		r := &lockRound{cluster: newCluster(t), holding: map[string]client.Lock{}}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Duration(kills)*40*time.Second)
 		defer cancel()
+
 		var all sync.WaitGroup
 		for i := range 5 {
 			all.Go(func() { r.contend(ctx, fmt.Sprint("c", i), rand.New(rand.NewPCG(seed, uint64(i)))) })
 		}
+
 		for range kills {
 			time.Sleep(25 * time.Second)
 			lead := r.Leader()
@@ -195,6 +208,7 @@ func TestLock_Contenders(t *testing.T) {
 			time.Sleep(5 * time.Second)
 			r.Restart(lead)
 		}
+
 		all.Wait()
 		last := uint64(0)
 		events := 0
@@ -206,6 +220,7 @@ func TestLock_Contenders(t *testing.T) {
 			last = token
 			events = events + 1
 		}
+
 		t.Logf("the lock was acquired %d times; %d writes were accepted and %d were acknowledged",
 			len(r.tokens), events, r.written)
 		if len(r.tokens) < 13*kills || events < r.written || r.written < 33*kills {
@@ -226,15 +241,18 @@ func TestSession_Outage(t *testing.T) {
 		if _, err := cl.Do(t.Context(), catalog.PutKV{Key: "lock/b", Session: s.ID()}); err != nil {
 			t.Fatal(err)
 		}
+
 		for _, id := range c.IDs() {
 			for _, other := range c.IDs() {
 				c.net.CutBoth(id, other)
 			}
 		}
+
 		time.Sleep(5 * time.Minute)
 		if s.Err() != nil || time.Now().Before(s.SafeUntil()) {
 			t.Errorf("after an outage: Err() = %v, SafeUntil() = %s; want nil and a time in the past", s.Err(), s.SafeUntil())
 		}
+
 		c.net.HealAll()
 		time.Sleep(30 * time.Second)
 		if s.Err() != nil || !time.Now().Before(s.SafeUntil()) {
@@ -243,6 +261,7 @@ func TestSession_Outage(t *testing.T) {
 		if err := context.Cause(before.Context()); !errors.Is(err, client.ErrLockLost) {
 			t.Errorf("after an outage, the lock's context has cause %v, want ErrLockLost", err)
 		}
+
 		l := lock(t, s, "a") // the lost lock was released without a call to Unlock
 		next := openSession(t, c.client(), 3*time.Second)
 		c.partitionHost("holder", true)
@@ -252,14 +271,17 @@ func TestSession_Outage(t *testing.T) {
 			t.Errorf("lock was acquired after %s with token %d, want 2s to 5s and a token above %d", took,
 				taken.Token(), l.Token())
 		}
+
 		for b := range c.history("lock/") {
 			if b.Revision > l.Token() && b.Event.Changes[0].After == nil && len(b.Event.Changes) != 2 {
 				t.Errorf("the deletion event has %d changes, want both keys deleted in one event", len(b.Event.Changes))
 			}
 		}
+
 		if s.Err() != nil {
 			t.Errorf("Err() while the holder is partitioned = %v, want nil", s.Err())
 		}
+
 		c.partitionHost("holder", false)
 		time.Sleep(10 * time.Second)
 		if !errors.Is(s.Err(), catalog.ErrSessionExpired) {
@@ -287,19 +309,23 @@ func TestLock_GivesUp(t *testing.T) {
 			}
 			cancel()
 		}
+
 		c.partitionHost("waiter", false)
 		if err := held.Unlock(t.Context()); err != nil {
 			t.Error(err)
 		}
+
 		start := time.Now()
 		second := lock(t, next, "a")
 		if took := time.Since(start); took > 10*time.Second {
 			t.Errorf("acquiring the lock took %s, want at most 10s", took)
 		}
+
 		other := lock(t, holder, "a/b") // "a/b" is a separate lock from "a"
 		if other.Token() <= second.Token() {
 			t.Errorf("token = %d, want more than the previous token %d", other.Token(), second.Token())
 		}
+
 		// Deleting the key breaks the lock, so the holder's writes are rejected.
 		if _, err := c.client().Do(t.Context(), catalog.DeleteKV{Key: second.Guard().Key}); err != nil {
 			t.Error(err)
@@ -329,12 +355,14 @@ func TestElection(t *testing.T) {
 				seen <- string(l.Value)
 			}
 		}()
+
 		want := func(name string) {
 			t.Helper()
 			if got := <-seen; got != name {
 				t.Errorf("leader = %q, want %q", got, name)
 			}
 		}
+
 		want("")
 		a := openSession(t, c.client(), 3*time.Second)
 		b := openSession(t, c.client(), 3*time.Second)
@@ -342,6 +370,7 @@ func TestElection(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		want("a")
 		won := make(chan client.Leadership)
 		go func() {
@@ -351,6 +380,7 @@ func TestElection(t *testing.T) {
 			}
 			won <- l
 		}()
+
 		time.Sleep(time.Minute)
 		if l, err := e.Leader(t.Context()); err != nil || string(l.Value) != "a" || l.Token != first.Token() ||
 			l.Session != a.ID() {
@@ -359,6 +389,7 @@ func TestElection(t *testing.T) {
 		if err := first.Resign(t.Context()); err != nil {
 			t.Error(err)
 		}
+
 		second := <-won
 		want("b")
 		if second.Token() <= first.Token() {
@@ -367,6 +398,7 @@ func TestElection(t *testing.T) {
 		if err := b.Close(); err != nil {
 			t.Error(err)
 		}
+
 		want("")
 		cancel()
 		<-done
@@ -386,6 +418,7 @@ func TestTryLock(t *testing.T) {
 			!strings.Contains(err.Error(), "(backup)") {
 			t.Errorf("TryLock on a held lock: error = %v, want ErrLocked and the holder's purpose", err)
 		}
+
 		if rows, _, err := c.client().KeyValues(t.Context(), "lock/"); err != nil || len(rows) != 1 {
 			t.Errorf("the queue has %d keys after a failed TryLock (error %v), want only the holder's", len(rows), err)
 		}

@@ -243,6 +243,7 @@ func newConfig(opts []Option) (config, error) {
 			errs = append(errs, err)
 		}
 	}
+
 	if c.token != nil && c.tls == nil {
 		errs = append(errs, errors.New("a token requires TLS, but no certificates are configured"))
 	}

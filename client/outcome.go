@@ -101,13 +101,16 @@ type writeID struct {
 func (s *outcomes) open(t ticket) *outcome {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.byID == nil {
 		s.byID = map[writeID]*outcome{}
 	}
+
 	id := writeID{t.client(), t.seq}
 	if _, ok := s.byID[id]; !ok {
 		s.order = append(s.order, id)
 	}
+
 	o := &outcome{decided: make(chan struct{})}
 	s.byID[id] = o
 	for len(s.order) > maxOutcomes {

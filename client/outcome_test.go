@@ -27,6 +27,7 @@ func TestOutcome_Never(t *testing.T) {
 		if _, err := allocate(t.Context(), c); err != nil {
 			t.Fatal(err)
 		}
+
 		start := time.Now()
 		f.hook(func(*fakeNode, any) error {
 			if time.Since(start) < 3*time.Second {
@@ -34,6 +35,7 @@ func TestOutcome_Never(t *testing.T) {
 			}
 			return nil
 		}, nil)
+
 		_, err := c.Do(t.Context(), catalog.PutKV{Key: "k"})
 		var call *CallError
 		if !errors.As(err, &call) || call.Code != catalog.ErrOutcomeUnknown {
@@ -42,8 +44,10 @@ func TestOutcome_Never(t *testing.T) {
 		if _, s := c.Outcome(t.Context(), call.Client, call.Sequence); s != OutcomeNever {
 			t.Errorf("Outcome() = %s, want never", s)
 		}
+
 		f.mu.Lock()
 		defer f.mu.Unlock()
+
 		late := f.apply(wire.Ref{Client: call.Client, Sequence: call.Sequence}, catalog.PutKV{Key: "k"})
 		if _, there := f.state.KeyValue("k"); there || late.Rejection.Code == catalog.Done {
 			t.Errorf("the canceled write was executed later: %+v", late)
@@ -62,6 +66,7 @@ func TestWrite_PermissionRevokedBetweenAttempts(t *testing.T) {
 				if _, err := d.do(t.Context(), c); err != nil {
 					t.Fatal(err)
 				}
+
 				lost := false
 				f.hook(func(*fakeNode, any) error {
 					if lost {
@@ -69,6 +74,7 @@ func TestWrite_PermissionRevokedBetweenAttempts(t *testing.T) {
 					}
 					return nil
 				}, func(*fakeNode, any) bool { lost = true; return true })
+
 				if _, err := d.do(t.Context(), c); !errors.Is(err, catalog.ErrOutcomeUnknown) {
 					t.Errorf("error = %v, want OUTCOME_UNKNOWN", err)
 				}
@@ -98,6 +104,7 @@ func TestOutcome_RetryIsRefused(t *testing.T) {
 						}
 						return first
 					})
+
 					_, err := d.do(t.Context(), c)
 					call, ok := errors.AsType[*CallError](err)
 					if !ok || call.Code != catalog.ErrOutcomeUnknown {
@@ -106,8 +113,10 @@ func TestOutcome_RetryIsRefused(t *testing.T) {
 					if res, s := c.Outcome(t.Context(), call.Client, call.Sequence); s != OutcomeKnown || res.Err() != nil {
 						t.Errorf("after %s: Outcome() = %s with %v, want known and successful", code, s, res.Err())
 					}
+
 					f.mu.Lock()
 					defer f.mu.Unlock()
+
 					if len(f.batches) <= call.Attempts {
 						t.Error("the cancellation was not sent on the command stream")
 					}
@@ -133,12 +142,14 @@ func TestOutcome_AfterTimeout(t *testing.T) {
 					len(call.Addresses) == 0 || !errors.Is(err, context.DeadlineExceeded) {
 					t.Fatalf("error = %v, want a CallError that lists addresses and wraps DeadlineExceeded", err)
 				}
+
 				if _, s := c.Outcome(ended, call.Client, call.Sequence); s != OutcomePending {
 					t.Errorf("Outcome() = %s, want pending", s)
 				}
 				if s := c.State(); s.Open != 1 || s.Watermark != 0 || s.Pending != 1 {
 					t.Errorf("unexpected client state: %s", s)
 				}
+
 				res, s := c.Outcome(t.Context(), call.Client, call.Sequence)
 				if id := res.FirstID; s != OutcomeKnown || id != 0 || res.Rejection.Code != catalog.Done {
 					t.Errorf("Outcome() = %s with result %+v, want known and successful", s, res)

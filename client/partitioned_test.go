@@ -32,6 +32,7 @@ func TestWatch_NodePartitioned(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 				defer cancel()
+
 				c := stavetest.NewCluster(t, 3)
 				leader := c.Leader()
 				node := c.Followers()[0]
@@ -45,6 +46,7 @@ func TestWatch_NodePartitioned(t *testing.T) {
 					t.Fatal(err)
 				}
 				defer w.Close() //nolint:errcheck // Close never fails
+
 				put(ctx, t, writer, 0)
 				next(ctx, t, w, 0)
 				reg, err := pb.NewPlacementClient(writer).RegisterServer(ctx, &pb.RegisterServerRequest{
@@ -53,6 +55,7 @@ func TestWatch_NodePartitioned(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
+
 				feed := func() pb.Placement_FeedClient {
 					f, err := pb.NewPlacementClient(follower).Feed(ctx, &pb.FeedRequest{
 						ServerId: 1, Incarnation: reg.GetServer().GetIncarnation(),
@@ -65,23 +68,29 @@ func TestWatch_NodePartitioned(t *testing.T) {
 					}
 					return f
 				}
+
 				f := feed()
 
 				if err := cut(ctx, c, node); err != nil {
 					t.Fatal(err)
 				}
+
 				for i := 1; i <= 20; i++ {
 					put(ctx, t, writer, i)
 					time.Sleep(200 * time.Millisecond)
 				}
+
 				within, stop := context.WithTimeout(ctx, 5*time.Second)
 				defer stop()
+
 				for i := 1; i <= 20; i++ {
 					next(within, t, w, i)
 				}
+
 				for err == nil {
 					_, err = f.Recv()
 				}
+
 				feed()
 				for i := 21; i < 25; i++ {
 					w, err := follower.Watch(ctx, client.WatchOptions{Filter: client.WatchFilter{KeyPrefix: "k"}, Snapshot: true})

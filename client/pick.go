@@ -34,6 +34,7 @@ func (p *pool) acquire(ctx context.Context, leader, readOnly bool, avoid map[str
 			p.mu.Unlock()
 			return nil, context.Cause(p.ctx)
 		}
+
 		waited := now.Sub(start)
 		l, wait := p.choose(now, waited, leader, readOnly, avoid)
 		changed := p.mu.changed
@@ -49,12 +50,14 @@ func (p *pool) acquire(ctx context.Context, leader, readOnly bool, avoid map[str
 		if failFast && !resolving && waited >= limit {
 			return nil, p.noNode()
 		}
+
 		select {
 		case <-changed:
 		case <-time.After(wait):
 		case <-ctx.Done():
 			return nil, p.noNode()
 		}
+
 		if resolving { // otherwise a slow lookup would leave no time to connect
 			limit += time.Since(now)
 		}
@@ -159,10 +162,12 @@ func (p *pool) choose(
 			return l, wait
 		}
 	}
+
 	if l := p.ready(func(l *link) bool { return !avoid[l.addr] }); l != nil {
 		p.mu.current = l
 		return l, 0
 	}
+
 	p.resolve(now)
 	next, connecting := stagger, 0
 	var untried []*peer
@@ -180,6 +185,7 @@ func (p *pool) choose(
 			untried = append(untried, q)
 		}
 	}
+
 	switch {
 	case len(untried) > 0 && waited >= stagger*time.Duration(connecting):
 		p.connect(untried[rand.IntN(len(untried))])
@@ -188,6 +194,7 @@ func (p *pool) choose(
 	case waited < stagger*time.Duration(connecting):
 		return nil, stagger
 	}
+
 	if l := p.ready(func(*link) bool { return true }); l != nil { // as a last resort, use a node that failed before
 		return l, 0
 	}
@@ -208,6 +215,7 @@ func (p *pool) leaderLink(now time.Time, avoid map[string]bool) (l *link, wait t
 	if l := p.ready(func(l *link) bool { return l.id.node == h.node && !avoid[l.addr] }); l != nil {
 		return l, 0
 	}
+
 	for _, q := range p.mu.peers {
 		if q.addr != h.addr || avoid[q.addr] {
 			continue
@@ -228,6 +236,7 @@ func (p *pool) untried(done map[string]bool) bool {
 	now := time.Now()
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	for _, q := range p.mu.peers {
 		switch {
 		case q.connected():

@@ -101,6 +101,7 @@ func newPool(cfg *config, endpoints []endpoint, m *metrics) *pool {
 		})
 		cfg.dial = p.names.Dial
 	}
+
 	p.commands.calls, p.commands.batches = m.batched.WithLabelValues("command"), m.batches.WithLabelValues("command")
 	p.reads.calls, p.reads.batches = m.batched.WithLabelValues("read"), m.batches.WithLabelValues("read")
 	p.ctx, p.stop = context.WithCancelCause(context.Background())
@@ -157,10 +158,12 @@ func (p *pool) rebuild() {
 			addrs = append(addrs, e.String())
 		}
 	}
+
 	addrs = append(append(addrs, slices.Sorted(maps.Keys(p.mu.resolved))...), p.mu.members...)
 	if p.mu.leader.addr != "" {
 		addrs = append(addrs, p.mu.leader.addr)
 	}
+
 	p.names.Track(p.mu.members) // a failover cannot wait for a lookup
 	var peers []*peer
 	for _, a := range addrs {
@@ -174,6 +177,7 @@ func (p *pool) rebuild() {
 			peers = append(peers, &peer{addr: a})
 		}
 	}
+
 	for _, q := range p.mu.peers { // keep connections whose address is no longer listed
 		if (q.link != nil || q.connecting) && !slices.Contains(peers, q) {
 			peers = append(peers, q)
@@ -211,14 +215,17 @@ func (p *pool) connected(q *peer, l *link, st *pb.StatusResponse, err error) boo
 			p.cfg.onMismatch(mismatch)
 		}
 	}()
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	reported := q.other != nil
 	q.connecting = false
 	q.other = nil
 	q.candidate = nil
 	q.took = 0
 	defer p.signal()
+
 	if _, ok := errors.AsType[*identifyError](err); ok {
 		q.took = time.Since(q.since)
 	}
@@ -241,6 +248,7 @@ func (p *pool) connected(q *peer, l *link, st *pb.StatusResponse, err error) boo
 		}
 		p.checkProvisional(q, st)
 	}
+
 	q.blocksWrites = false
 	if err == nil && p.ctx.Err() != nil {
 		err = context.Cause(p.ctx)
@@ -255,6 +263,7 @@ func (p *pool) connected(q *peer, l *link, st *pb.StatusResponse, err error) boo
 		p.rebuild()
 		return false
 	}
+
 	q.failures = 0
 	q.err = nil
 	q.link = cmp.Or(p.ready(func(o *link) bool { return o.id == l.id }), l) // two addresses of one node share a link
@@ -266,6 +275,7 @@ func (p *pool) connected(q *peer, l *link, st *pb.StatusResponse, err error) boo
 		p.cfg.logger.Debug("connected", slog.String("addr", q.addr), slog.String("node", l.id.node))
 		p.goLocked(func() { p.monitor(l) })
 	}
+
 	p.observeStatus(st)
 	return q.link == l
 }
@@ -280,6 +290,7 @@ func (p *pool) monitor(l *link) {
 	defer l.close()
 	t := time.NewTicker(probeEvery)
 	defer t.Stop()
+
 	var grace <-chan time.Time
 	for pooled := true; ; {
 		select {
@@ -294,6 +305,7 @@ func (p *pool) monitor(l *link) {
 			return
 		case <-t.C:
 		}
+
 		p.retryUnreached()
 		replaced := p.cfg.token != nil && p.cfg.token.read() != l.token
 		if pooled && (replaced || !l.ready()) {
@@ -303,6 +315,7 @@ func (p *pool) monitor(l *link) {
 		if replaced && grace == nil {
 			grace = time.After(replacedGrace)
 		}
+
 		st, err := p.probe(l)
 		t.Reset(probeEvery - l.raw.silence()%probeEvery)
 		if err != nil {
@@ -324,6 +337,7 @@ func (p *pool) monitor(l *link) {
 func (p *pool) forget(l *link, cause error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	for _, q := range p.mu.peers {
 		if q.link != l {
 			continue
@@ -334,6 +348,7 @@ func (p *pool) forget(l *link, cause error) {
 			q.err, q.notBefore = cause, time.Now().Add(backoff(q.failures, maxBackoff))
 		}
 	}
+
 	p.direct.CompareAndSwap(l, nil)
 	if p.mu.current == l {
 		p.mu.current = nil
@@ -341,6 +356,7 @@ func (p *pool) forget(l *link, cause error) {
 	if p.mu.leader.node == l.id.node {
 		p.mu.leader = hint{} // if the node is still the leader, other nodes will report that again
 	}
+
 	p.rebuild()
 	p.signal()
 }

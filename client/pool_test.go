@@ -42,22 +42,27 @@ func TestPool_FollowsLeader(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer c.Close()
+
 		mustRead(t, c)
 		var at []string
 		f.hook(func(n *fakeNode, _ any) error {
 			at = append(at, n.id)
 			return nil
 		}, nil)
+
 		for range 3 {
 			if _, err := allocate(t.Context(), c); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		if s := c.State(); s.Leader != "n1" || s.LeaderAddr != "n1:7401" || len(s.Nodes) != 3 || s.ClusterID != "c1" {
 			t.Errorf("unexpected client state: %s", s)
 		}
+
 		f.mu.Lock()
 		defer f.mu.Unlock()
+
 		if slices.Contains(at, "n3") || at[len(at)-1] != "n1" {
 			t.Errorf("writes were sent to %v, want the last write at n1 and no write at n3", at)
 		}
@@ -90,22 +95,27 @@ func TestPool_BlackHole_Streams(t *testing.T) {
 		if _, err := allocate(t.Context(), c); err != nil {
 			t.Fatal(err)
 		}
+
 		w, err := c.Watch(t.Context(), WatchOptions{})
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer w.Close()
+
 		synctest.Wait()
 		c.pool.mu.Lock()
 		hosts := map[string]bool{c.pool.mu.current.id.node: true, "n1": true}
 		c.pool.mu.Unlock()
+
 		for h := range hosts {
 			f.net.CutBoth("client", h)
 		}
+
 		start := time.Now()
 		if _, err := allocate(t.Context(), c); err != nil {
 			t.Fatalf("%v\n%s", err, c.State())
 		}
+
 		b, err := w.Next(t.Context())
 		if err != nil || b.Event == nil {
 			t.Fatalf("watch: %v", err)
@@ -126,20 +136,24 @@ func TestPool_SwappedAddresses(t *testing.T) {
 		for range 3 {
 			mustRead(t, c)
 		}
+
 		for _, n := range f.nodes {
 			n.stop()
 		}
+
 		time.Sleep(3 * time.Second)
 		f.locked(func() {
 			f.nodes = []*fakeNode{f.start("n1", "n2:7401"), f.start("n2", "n3:7401"), f.start("n3", "n1:7401")}
 			f.nodes[2].cluster = "other"
 		})
+
 		f.hook(func(n *fakeNode, _ any) error {
 			if n.cluster != "c1" {
 				t.Error("a request reached a node of another cluster")
 			}
 			return nil
 		}, nil)
+
 		start := time.Now()
 		for range 20 {
 			mustRead(t, c)
@@ -148,9 +162,11 @@ func TestPool_SwappedAddresses(t *testing.T) {
 			}
 			time.Sleep(time.Second / 4)
 		}
+
 		if d := time.Since(start); d > 10*time.Second {
 			t.Errorf("reconnecting took %s, want at most 10s", d)
 		}
+
 		s := c.State()
 		for _, n := range s.Nodes {
 			want := map[string]string{"n2:7401": "n1", "n3:7401": "n2"}[n.Addr]
@@ -167,11 +183,13 @@ func (f *fake) replace(nodes ...int) {
 	for _, n := range f.nodes {
 		n.stop()
 	}
+
 	synctest.Wait() // all clients have noticed
 	f.locked(func() {
 		f.id = "other"
 		f.restore(9)
 	})
+
 	for _, i := range nodes {
 		n := f.start(f.nodes[i].id, f.nodes[i].addr)
 		f.locked(func() { f.nodes[i] = n })
@@ -189,10 +207,12 @@ func TestPool_ClusterReplaced(t *testing.T) {
 			if _, err := c.Do(t.Context(), catalog.AllocateIDs{Counter: "c", Count: 1}); err != nil {
 				t.Fatal(err)
 			}
+
 			w, err := c.Watch(t.Context(), WatchOptions{})
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			f.replace(0, 1)
 			for what, call := range map[string]func() error{
 				"watch": func() error { _, err := w.Next(t.Context()); return err },
@@ -260,11 +280,13 @@ func TestPool_FollowRestore(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		write()
 		plain, err := c.Watch(t.Context(), WatchOptions{})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		whole, err := c.Watch(t.Context(), WatchOptions{Snapshot: true})
 		if err != nil {
 			t.Fatal(err)
@@ -272,11 +294,13 @@ func TestPool_FollowRestore(t *testing.T) {
 		if b, err := whole.Next(t.Context()); err != nil || !b.Snapshot {
 			t.Fatalf("%+v, %v", b, err)
 		}
+
 		f.replace(0, 1, 2)
 		write()
 		if n := f.counter("c"); n != 1 {
 			t.Errorf("the counter of the new cluster is at %d, want 1", n)
 		}
+
 		for {
 			b, err := whole.Next(t.Context())
 			if err != nil {
@@ -286,9 +310,11 @@ func TestPool_FollowRestore(t *testing.T) {
 				break
 			}
 		}
+
 		for err == nil {
 			_, err = plain.Next(t.Context())
 		}
+
 		if !errors.Is(err, catalog.ErrRestored) {
 			t.Errorf("watch without the Snapshot option: error = %v, want RESTORED", err)
 		}
@@ -307,6 +333,7 @@ func TestPool_OtherCluster(t *testing.T) {
 			f.nodes[0] = f.start("n1", "n1:7401")
 			f.nodes[0].cluster = "other"
 		})
+
 		mustRead(t, c)
 		f.nodes[1].stop()
 		f.nodes[2].stop()
@@ -314,6 +341,7 @@ func TestPool_OtherCluster(t *testing.T) {
 		if !errors.Is(err, catalog.ErrUnavailable) || !strings.Contains(err.Error(), "belongs to cluster other") {
 			t.Errorf("error = %v, want UNAVAILABLE that mentions the other cluster", err)
 		}
+
 		f.locked(func() { f.nodes[1] = f.start("n2", "n2:7401") })
 		mustRead(t, c)
 	})
@@ -331,6 +359,7 @@ func TestPool_AllAddressesChange(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer c.Close()
+
 		mustRead(t, c)
 		f.locked(func() {
 			hosts = []string{"m1", "m2", "m3"}
@@ -339,6 +368,7 @@ func TestPool_AllAddressesChange(t *testing.T) {
 				f.nodes[i] = f.start(n.id, hosts[i]+":7401")
 			}
 		})
+
 		start := time.Now()
 		mustRead(t, c)
 		if d := time.Since(start); d >= 10*time.Second {
@@ -359,6 +389,7 @@ func TestPool_OneNodeByTwoNames(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer c.Close()
+
 		f.hook(func(*fakeNode, any) error { return nil }, nil)
 		for range 5 {
 			mustRead(t, c)
@@ -366,14 +397,17 @@ func TestPool_OneNodeByTwoNames(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		c.pool.mu.Lock()
 		defer c.pool.mu.Unlock()
+
 		var links []*link
 		for _, q := range c.pool.mu.peers {
 			if q.link != nil && !slices.Contains(links, q.link) {
 				links = append(links, q.link)
 			}
 		}
+
 		if len(links) != 1 {
 			t.Errorf("client has %d connections to one node, want 1", len(links))
 		}
@@ -388,6 +422,7 @@ func TestCallError_ReportsEachNode(t *testing.T) {
 		f.hook(func(n *fakeNode, _ any) error {
 			return &catalog.Error{Code: catalog.ErrUnavailable, Message: "the disk of " + n.id + " hangs"}
 		}, nil)
+
 		batched := f.client(WithTimeout(3 * time.Second))
 		plain := f.client(WithTimeout(3*time.Second), WithBatching(false))
 		for name, call := range map[string]func() error{
@@ -401,6 +436,7 @@ func TestCallError_ReportsEachNode(t *testing.T) {
 				}
 			}
 		}
+
 		for name, c := range map[string]*Client{"batched write": batched, "write": plain} {
 			_, err := allocate(t.Context(), c)
 			if !errors.Is(err, catalog.ErrUnavailable) || !strings.Contains(err.Error(), "not registered yet") ||
@@ -420,6 +456,7 @@ func TestCallError_ReportsAttempts(t *testing.T) {
 		if _, err := New([]string{"x:1"}, WithRegisterer(reg)); err != nil {
 			t.Errorf("New() with a shared registerer failed: %v", err)
 		}
+
 		f.hook(func(*fakeNode, any) error { return &catalog.Error{Code: catalog.ErrBusy, Message: "full"} }, nil)
 		_, _, err := c.KeyValue(t.Context(), "k")
 		var call *CallError
@@ -427,23 +464,28 @@ func TestCallError_ReportsAttempts(t *testing.T) {
 			!errors.Is(err, context.DeadlineExceeded) {
 			t.Fatalf("error = %v, want a CallError that wraps DeadlineExceeded", err)
 		}
+
 		families, err := reg.Gather()
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		counted := map[string]float64{}
 		for _, m := range families {
 			for _, s := range m.GetMetric() {
 				counted[m.GetName()] += s.GetCounter().GetValue()
 			}
 		}
+
 		if n := counted["stave_client_attempts_total"]; int(n) != call.Attempts ||
 			counted["stave_client_retries_total"] == 0 {
 			t.Errorf("the metric counted %v attempts, the error reports %d", counted, call.Attempts)
 		}
+
 		for _, n := range f.nodes {
 			n.stop()
 		}
+
 		_, _, err = c.KeyValue(t.Context(), "k")
 		if !errors.Is(err, catalog.ErrUnavailable) || !strings.Contains(err.Error(), "n1:7401") {
 			t.Errorf("with no reachable node: error = %v, want UNAVAILABLE with the node's address", err)
@@ -457,6 +499,7 @@ func TestPool_HTTPAddress(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	srv := &http.Server{Handler: http.NotFoundHandler(), ReadHeaderTimeout: time.Second}
 	done := make(chan error, 1)
 	go func() { done <- srv.Serve(l) }()
@@ -464,6 +507,7 @@ func TestPool_HTTPAddress(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	_, _, err = c.KeyValue(t.Context(), "k")
 	if !errors.Is(err, catalog.ErrUnavailable) || !strings.Contains(err.Error(), "not its HTTP or Raft address") {
 		t.Errorf("error = %v, want UNAVAILABLE that mentions the HTTP address", err)
@@ -489,6 +533,7 @@ func TestCallError_LeadersReason(t *testing.T) {
 			}
 			return &catalog.NotLeaderError{Leader: "n1"}
 		}, nil)
+
 		for range 5 { // repeat, so that different nodes are tried last
 			_, _, err := c.KeyValue(t.Context(), "k")
 			if api.CodeOf(err) != catalog.ErrUnavailable ||
@@ -515,6 +560,7 @@ func TestPool_TwoSilentHosts(t *testing.T) {
 			}
 			return nil
 		}, nil)
+
 		mustRead(t, c)
 		if d := time.Since(elected); d > time.Second {
 			t.Errorf("call completed %s after the election, want at most 1s", d)
@@ -537,6 +583,7 @@ func TestPool_BlackHole_ShortCalls(t *testing.T) {
 			<-tick
 			_, _, err = c.KeyValue(t.Context(), "k")
 		}
+
 		if err != nil {
 			t.Errorf("%v\n%s", err, c.State())
 		}
@@ -555,10 +602,12 @@ func TestPool_OverloadedNodes(t *testing.T) {
 					if connected {
 						mustRead(t, c)
 					}
+
 					f.locked(func() { f.overload = delay })
 					for range 20 {
 						mustRead(t, c)
 					}
+
 					f.locked(func() { f.overload = 0 })
 					time.Sleep(time.Minute)
 					mustRead(t, c)

@@ -22,6 +22,7 @@ func TestClient_WritesInOrderAboveResultBudget(t *testing.T) {
 		if _, err := cl.Do(t.Context(), catalog.SetLimits{Limits: catalog.Limits{Bytes: 1 << 20}}); err != nil {
 			t.Fatal(err)
 		}
+
 		for full := false; !full; {
 			res, err := n.Submit(t.Context(), state.Envelope{}, catalog.RegisterClient{})
 			if err != nil {
@@ -34,6 +35,7 @@ func TestClient_WritesInOrderAboveResultBudget(t *testing.T) {
 			}
 			full = n.SubmitAll(t.Context(), list)[len(list)-1].Result.Rejection.Reason == catalog.ReasonUnacknowledged
 		}
+
 		var writers sync.WaitGroup
 		for range 256 {
 			writers.Go(func() {

@@ -164,6 +164,7 @@ func (c *Client) Partitions(ctx context.Context, table string, opts ...ReadOptio
 	if err != nil {
 		return TablePartitions{}, Meta{}, err
 	}
+
 	var out TablePartitions
 	for _, m := range pages {
 		if m.GetTable() != nil {
@@ -227,14 +228,17 @@ func (c *Client) Layout(
 	if err != nil {
 		return TableLayout{}, Meta{}, err
 	}
+
 	var out TableLayout
 	out.Table, err = wire.TableFromProto(res.GetTable())
 	if err != nil {
 		return TableLayout{}, Meta{}, err
 	}
+
 	for _, p := range res.GetPartitions() {
 		out.Partitions = append(out.Partitions, wire.PartitionFromProto(p))
 	}
+
 	for _, p := range res.GetServers() {
 		s, err := wire.ServerFromProto(p)
 		if err != nil {
@@ -242,6 +246,7 @@ func (c *Client) Layout(
 		}
 		out.Servers = append(out.Servers, s)
 	}
+
 	for _, p := range res.GetPastPartitions() {
 		out.Past = append(out.Past, wire.PastPartitionFromProto(p))
 	}
@@ -309,10 +314,12 @@ func listOnce[M any, P message[M]](
 ) (pages []P, meta Meta, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	s, err := l.request(ctx, method, req)
 	if err != nil {
 		return nil, Meta{}, err
 	}
+
 	for {
 		m := P(new(M))
 		if err := s.RecvMsg(m); errors.Is(err, io.EOF) {
@@ -320,6 +327,7 @@ func listOnce[M any, P message[M]](
 		} else if err != nil {
 			return nil, Meta{}, errorOf(err)
 		}
+
 		c.pool.learnLeader(m.GetHeader().GetLeader())
 		if got := metaOf(m.GetHeader()); len(pages) == 0 {
 			meta = got
@@ -340,6 +348,7 @@ func listOnce[M any, P message[M]](
 func (c *Client) CompleteLayout(ctx context.Context, table string, opts ...ReadOption) (*routing.Layout, error) {
 	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
+
 	got, meta, err := c.Partitions(ctx, table, opts...)
 	if errors.Is(err, catalog.ErrTableNotPartitioned) {
 		l, meta, err := c.Layout(ctx, table, nil, opts...)
@@ -350,6 +359,7 @@ func (c *Client) CompleteLayout(ctx context.Context, table string, opts ...ReadO
 	} else if err != nil {
 		return nil, err
 	}
+
 	servers, _, err := c.Servers(ctx, In(meta.Incarnation), AtLeast(meta.Revision))
 	if err != nil {
 		return nil, err

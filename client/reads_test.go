@@ -54,28 +54,34 @@ func TestReads_BatchesConcurrentReads(t *testing.T) {
 			<-hold
 			return nil
 		}, nil)
+
 		start := time.Now()
 		var wg sync.WaitGroup
 		for i := range 100 {
 			wg.Go(func() { readKey(t.Context(), t, c, i) })
 		}
+
 		for { // poll: synctest.Wait would block while the fake holds its lock
 			if s := c.State(); s.ReadsQueued+s.ReadsSent == 100 {
 				break
 			}
 			runtime.Gosched()
 		}
+
 		close(hold)
 		wg.Wait()
 		if d := time.Since(start); d != 0 {
 			t.Errorf("the calls took %s of virtual time, want 0", d)
 		}
+
 		f.mu.Lock()
 		defer f.mu.Unlock()
+
 		n := 0
 		for _, size := range f.readBatches {
 			n += size
 		}
+
 		if n != 101 || len(f.readBatches) > 2+2*maxBatches {
 			t.Errorf("%d reads were sent in batches of sizes %v, want 101 reads in fewer batches", n, f.readBatches)
 		}
@@ -135,6 +141,7 @@ func TestReads_Kinds(t *testing.T) {
 			m.ProtoReflect().WhichOneof(fd.ContainingOneof()) != fd {
 			t.Errorf("batchedRead() for kind %s = %v, want a read of that kind", fd.Name(), m)
 		}
+
 		o := (&pb.ReadOutcome{}).ProtoReflect()
 		from := o.Mutable(o.Descriptor().Fields().ByName(fd.Name())).Message()
 		for k := range from.Descriptor().Fields().Len() {
@@ -149,6 +156,7 @@ func TestReads_Kinds(t *testing.T) {
 				from.Mutable(f)
 			}
 		}
+
 		reply := from.New().Interface()
 		if err := fill(reply, nil, o.Interface().(*pb.ReadOutcome)); err != nil || !proto.Equal(reply, from.Interface()) {
 			t.Errorf("fill() did not copy response %v of kind %s: got %v, error %v", from, fd.Name(), reply, err)
@@ -176,6 +184,7 @@ func TestReads_Survive(t *testing.T) {
 			}
 			return nil
 		}, nil)
+
 		var wg sync.WaitGroup
 		for i := range 8 {
 			wg.Go(func() {
@@ -184,6 +193,7 @@ func TestReads_Survive(t *testing.T) {
 				}
 			})
 		}
+
 		wg.Wait()
 		if n < 170 {
 			t.Errorf("got %d attempts, want at least 170", n)
@@ -200,6 +210,7 @@ func TestReads_Deadline(t *testing.T) {
 		synctest.Wait()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
+
 		_, _, err := c.KeyValue(ctx, "k1")
 		if errCode(err) != catalog.ErrUnavailable || !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("error = %v, want UNAVAILABLE that wraps DeadlineExceeded", err)
@@ -223,10 +234,12 @@ func TestReads_Close(t *testing.T) {
 				}
 			})
 		}
+
 		time.Sleep(time.Second)
 		if err := c.Close(); err != nil {
 			t.Error(err)
 		}
+
 		wg.Wait()
 		if _, _, err := c.KeyValue(t.Context(), "k1"); !errors.Is(err, ErrClosed) {
 			t.Errorf("error = %v, want ErrClosed", err)

@@ -78,6 +78,7 @@ func (t ticket) awaitTurn(ctx context.Context, closed <-chan struct{}) bool {
 	if t.reg == nil {
 		return false
 	}
+
 	for {
 		t.reg.mu.Lock()
 		ack := t.reg.sequences.Ack()
@@ -86,6 +87,7 @@ func (t ticket) awaitTurn(ctx context.Context, closed <-chan struct{}) bool {
 		if t.seq <= ack+1 {
 			return true
 		}
+
 		select {
 		case <-moved:
 			continue
@@ -179,10 +181,12 @@ func (s *registrar) begin(ctx context.Context) (ticket, error) {
 		if err != nil {
 			return ticket{}, err
 		}
+
 		t, wait := r.take()
 		if wait == nil {
 			return t, nil
 		}
+
 		select {
 		case <-wait:
 		case <-r.gone:
@@ -214,6 +218,7 @@ func (s *registrar) registration(ctx context.Context) (*registration, error) {
 			s.mu.Unlock()
 			return r, nil
 		}
+
 		p := s.pending
 		if p == nil {
 			p = &pendingRegistration{done: make(chan struct{}), lastErr: last}
@@ -224,6 +229,7 @@ func (s *registrar) registration(ctx context.Context) (*registration, error) {
 			s.pending = p
 		}
 		s.mu.Unlock()
+
 		select {
 		case <-p.done:
 			if errors.Is(p.err, context.DeadlineExceeded) && ctx.Err() == nil {
@@ -249,12 +255,14 @@ func (s *registrar) unregistered(p *pendingRegistration) error {
 	if last == nil {
 		last = s.c.pool.unreachable()
 	}
+
 	switch {
 	case last == nil:
 		return errRegistration
 	case errors.Is(last, ErrNoNode):
 		return fmt.Errorf("%w: %w", errRegistration, last)
 	}
+
 	//nolint:errorlint // not wrapped, so that callers do not mistake it for the write's own error
 	return fmt.Errorf("%w: %v", errRegistration, last)
 }
@@ -266,6 +274,7 @@ const registerBudget = 30 * time.Second
 func (s *registrar) run(ctx context.Context, p *pendingRegistration) {
 	ctx, cancel := context.WithTimeout(ctx, registerBudget)
 	defer cancel()
+
 	id, err := s.c.register(ctx, s.c.cfg.recordTTL, func(err error) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -273,6 +282,7 @@ func (s *registrar) run(ctx context.Context, p *pendingRegistration) {
 	})
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.pending = nil
 	p.err = err
 	if err == nil {

@@ -34,6 +34,7 @@ func TestRegistration_Watermark(t *testing.T) {
 				t.Fatalf("%d sequence numbers are open, want at most ClientWindow", n)
 			}
 		}
+
 		t.Repeat(map[string]func(*rapid.T){
 			"take": func(t *rapid.T) {
 				for range rapid.SampledFrom([]int{1, 7, 500, 4096}).Draw(t, "n") {
@@ -97,6 +98,7 @@ func TestWindow_BlocksWhenFull(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		const n = catalog.ClientWindow + 10
 		var wg sync.WaitGroup
 		for i := range n {
@@ -106,10 +108,12 @@ func TestWindow_BlocksWhenFull(t *testing.T) {
 				}
 			})
 		}
+
 		synctest.Wait()
 		if s := c.State(); s.Open != catalog.ClientWindow || s.Queued+s.Sent != 0 || s.Watermark != 0 {
 			t.Errorf("unexpected state while the window is full: %s", s)
 		}
+
 		first.complete()
 		wg.Wait()
 		if s := c.State(); s.Open != 0 || s.Watermark != n+1 || s.Queued != 0 {
@@ -127,13 +131,16 @@ func TestDo_BackPressure(t *testing.T) {
 		if _, err := allocate(t.Context(), c); err != nil { // the first write registers the client
 			t.Fatal(err)
 		}
+
 		hold := make(chan struct{})
 		f.hook(func(*fakeNode, any) error {
 			<-hold
 			return nil
 		}, nil)
+
 		ctx, cancel := context.WithTimeout(t.Context(), defaultWait)
 		defer cancel()
+
 		var wg sync.WaitGroup
 		for range catalog.ClientWindow {
 			wg.Go(func() {
@@ -142,17 +149,21 @@ func TestDo_BackPressure(t *testing.T) {
 				}
 			})
 		}
+
 		synctest.Wait()
 		if s := c.State(); s.Queued+s.Sent != catalog.ClientWindow {
 			t.Errorf("got %d queued and %d sent commands, want %d in total", s.Queued, s.Sent, catalog.ClientWindow)
 		}
+
 		// The fake does not respond to probes while it blocks a call.
 		short, stop := context.WithTimeout(t.Context(), probeEvery/2)
 		defer stop()
+
 		_, err := allocate(short, c)
 		if code := errCode(err); code != catalog.ErrBusy {
 			t.Errorf("write with a full window: error = %v, want BUSY", err)
 		}
+
 		close(hold)
 		wg.Wait()
 	})
@@ -167,11 +178,13 @@ func TestWindow_Close(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		ended := make(chan error)
 		go func() {
 			_, err := allocate(t.Context(), c)
 			ended <- err
 		}()
+
 		synctest.Wait()
 		start := time.Now()
 		if err := c.Close(); err != nil {
@@ -205,6 +218,7 @@ func TestRegistration_LongOutage(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+
 			start := time.Now()
 			f.hook(func(*fakeNode, any) error {
 				if time.Since(start) < outage {
@@ -212,12 +226,15 @@ func TestRegistration_LongOutage(t *testing.T) {
 				}
 				return nil
 			}, nil)
+
 			if tt.starts > 0 {
 				go func() { _, _ = allocate(t.Context(), c) }()
 				time.Sleep(tt.starts)
 			}
+
 			ctx, cancel := context.WithTimeout(t.Context(), tt.timeout)
 			defer cancel()
+
 			if _, err := allocate(ctx, c); err != nil {
 				t.Errorf("%s: write failed after %s of its %s timeout: %v", what, time.Since(start)-tt.starts, tt.timeout, err)
 			}

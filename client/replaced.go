@@ -25,6 +25,7 @@ func (p *pool) checkReplaced() {
 	if other == nil {
 		return
 	}
+
 	attrs := []any{
 		slog.String("own", own), slog.String("other", other.id), slog.String("incarnation", other.incarnation.String()),
 	}
@@ -35,13 +36,16 @@ func (p *pool) checkReplaced() {
 			other.incarnation, own)})
 		return
 	}
+
 	p.cfg.logger.Warn("cluster was replaced by another cluster, switching to it", attrs...)
 	p.onNewCluster()
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if p.mu.cluster != own {
 		return
 	}
+
 	p.mu.cluster = other.id
 	p.mu.members = nil
 	p.mu.membersAt = position{}
@@ -52,6 +56,7 @@ func (p *pool) checkReplaced() {
 		q.err = nil
 		q.other = nil
 	}
+
 	p.rebuild()
 	p.signal()
 }
@@ -75,15 +80,18 @@ func (p *pool) replacement() *otherCluster {
 	if p.ctx.Err() != nil || p.mu.cluster == "" {
 		return nil
 	}
+
 	given := map[string]bool{}
 	for _, e := range p.endpoints {
 		if !e.dns {
 			given[e.String()] = true
 		}
 	}
+
 	for a := range p.mu.resolved {
 		given[a] = true
 	}
+
 	votes := map[string]int{}
 	for _, q := range p.mu.peers {
 		if q.link != nil || q.failures == 0 {
@@ -93,6 +101,7 @@ func (p *pool) replacement() *otherCluster {
 			votes[q.other.id]++
 		}
 	}
+
 	for _, q := range p.mu.peers {
 		if q.other != nil && 2*votes[q.other.id] > len(given) {
 			return q.other

@@ -51,8 +51,10 @@ func (c *Client) Rescale(ctx context.Context, r Rescale) (catalog.Result, error)
 			Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf("attempts is %d, want 1 to 100", r.Attempts),
 		}
 	}
+
 	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
+
 	var first catalog.Opt[catalog.TableID]
 	for attempt := 1; ; attempt++ {
 		t, _, err := c.Table(ctx, r.Table)
@@ -65,6 +67,7 @@ func (c *Client) Rescale(ctx context.Context, r Rescale) (catalog.Result, error)
 				Message: fmt.Sprintf("table %s with ID %d was dropped and recreated with ID %d", r.Table, first.V, t.ID),
 			}
 		}
+
 		first = catalog.Some(t.ID)
 		res, err := c.rescaleOnce(ctx, r, t)
 		if !errors.Is(err, catalog.ErrVersionConflict) || r.ExpectedEpoch.Set {
@@ -85,6 +88,7 @@ func (c *Client) rescaleOnce(ctx context.Context, r Rescale, t *catalog.Table) (
 			Message: fmt.Sprintf("table %s is at layout epoch %d, not %d", t.Path, t.Epoch, r.ExpectedEpoch.V),
 		}
 	}
+
 	propagate := r.Propagate != nil && t.PropagatesRescale()
 	if propagate {
 		// Do not propagate a bucket count that the cluster would reject.
@@ -99,6 +103,7 @@ func (c *Client) rescaleOnce(ctx context.Context, r Rescale, t *catalog.Table) (
 			return catalog.Result{}, fmt.Errorf("propagate the bucket count of %s: %w", t.Path, err)
 		}
 	}
+
 	return c.Do(ctx, catalog.RescaleTable{
 		Table: t.Path, TableID: catalog.Some(t.ID), Buckets: r.Buckets, ExpectedEpoch: catalog.Some(t.Epoch),
 		Propagated: propagate,

@@ -41,6 +41,7 @@ func (f *fake) rescale(t *testing.T, n int32, meanwhile func(call int)) (propaga
 		}
 		return nil
 	}, nil)
+
 	c := f.client()
 	_, err = c.Rescale(t.Context(),
 		Rescale{Table: orders, Buckets: n, Propagate: func(_ context.Context, tab *catalog.Table) error {
@@ -63,11 +64,13 @@ func TestRescale_RetriesConflicts(t *testing.T) {
 				f.must(catalog.RescaleTable{Table: orders, Buckets: 3, Propagated: true})
 			}
 		})
+
 		if tab := f.table(); err != nil || len(propagated) != 2 || propagated[1] != 1 || tab.Buckets != 6 || tab.Epoch != 2 {
 			t.Errorf("with one conflict: propagated at epochs %v, got %d buckets at epoch %d and error %v; want 6 at epoch 2",
 				propagated,
 				tab.Buckets, tab.Epoch, err)
 		}
+
 		propagated, err = f.rescale(t, 100, func(call int) {
 			f.must(catalog.RescaleTable{Table: orders, Buckets: int32(10 + call), Propagated: true})
 		})
@@ -97,6 +100,7 @@ func TestRescale_TableDroppedConcurrently(t *testing.T) {
 			}
 		})
 	}
+
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).tiered(2)
 		// The table is replaced after a conflict, which the second read detects.
@@ -111,6 +115,7 @@ func TestRescale_TableDroppedConcurrently(t *testing.T) {
 				return nil
 			}, nil)
 		})
+
 		wantCode(t, "rescale", err, catalog.ErrTableNotExist)
 		if len(propagated) != 1 || f.table().Epoch != 0 {
 			t.Errorf("propagated at epochs %v and table is %+v, want one propagation and no rescale", propagated, f.table())
@@ -131,6 +136,7 @@ func TestRescale_Errors(t *testing.T) {
 		f.must(catalog.CreateTable{
 			Table: "shop.plain", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}}, Buckets: catalog.Some[int32](2),
 		})
+
 		ice := createOrders(2)
 		ice.Table = "shop.ice"
 		ice.Properties = []catalog.Property{
@@ -202,6 +208,7 @@ func TestRescale_LimitBeforePropagation(t *testing.T) {
 						}})
 					return err
 				}
+
 				err := rescale(tc.limit + 1)
 				var rejection *catalog.Error
 				if !errors.As(err, &rejection) || rejection.Code != catalog.ErrBucketMaxNum ||
@@ -212,6 +219,7 @@ func TestRescale_LimitBeforePropagation(t *testing.T) {
 					t.Errorf("rescale to one above the limit: propagated %d times and table is at epoch %d, want no change",
 						propagated, f.table().Epoch)
 				}
+
 				if err := rescale(tc.limit); err != nil || propagated != 1 || f.table().Buckets != tc.limit {
 					t.Errorf("rescale to the limit: error = %v after %d propagations, with %d buckets; want success after 1", err,
 						propagated, f.table().Buckets)
@@ -234,6 +242,7 @@ func TestRescale_PaimonWithoutBucketKey(t *testing.T) {
 				{Key: catalog.PropLakeFormat, Value: "paimon"}, {Key: catalog.PropLakeEnabled, Value: "true"},
 			},
 		})
+
 		propagated := 0
 		_, err := f.client().Rescale(t.Context(),
 			Rescale{Table: orders, Buckets: 4, Propagate: func(context.Context, *catalog.Table) error {

@@ -90,14 +90,17 @@ func TestRestore_WaitsForHolders(t *testing.T) {
 				s := openSession(t, cl, time.Minute)
 				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 				defer cancel()
+
 				if _, err := cl.Election("e").Campaign(ctx, s, nil); !errors.Is(err, catalog.ErrGracePeriod) ||
 					!errors.Is(err, context.DeadlineExceeded) {
 					t.Errorf("Campaign() with a deadline: error = %v, want both ErrGracePeriod and DeadlineExceeded", err)
 				}
+
 				lease := registerTablet(t, cl)
 				if left := time.Until(leaseExpiry); left > 0 || lease.Incarnation <= oldLease.Incarnation {
 					t.Errorf("lease %v was granted while lease %v is still valid for %s", lease, oldLease, left)
 				}
+
 				second := lock(t, s, "job")
 				if first.Context().Err() == nil {
 					t.Error("the lock was granted while the context of its previous holder was not canceled")
@@ -124,6 +127,7 @@ func TestFollowRestore_RejectsOldHandles(t *testing.T) {
 			s := openSession(t, cl, time.Hour)
 			return s, lock(t, s, "job"), registerTablet(t, cl)
 		}
+
 		old := c.client(client.WithFollowRestore())
 		oldSession, oldLock, oldLease := acquire(old)
 		c.restartAll(false)
@@ -140,6 +144,7 @@ func TestFollowRestore_RejectsOldHandles(t *testing.T) {
 		if lost, err := c.node("n1").KeepAlive(t.Context(), []catalog.Lease{oldLease}); err != nil || len(lost) != 1 {
 			t.Errorf("renewing the old lease: lost = %v, error = %v; want the lease to be lost", lost, err)
 		}
+
 		if err := oldLock.Unlock(t.Context()); !errors.Is(err, client.ErrLockLost) {
 			t.Errorf("Unlock() of the old lock: error = %v, want ErrLockLost", err)
 		}

@@ -121,6 +121,7 @@ func (c *Client) OpenRouterWith(ctx context.Context, table string, o RouterOptio
 	if err := o.validate(); err != nil {
 		return nil, fmt.Errorf("router of %s: %w", table, err)
 	}
+
 	r := &Router{c: c, path: table, o: o, scratch: sync.Pool{New: func() any { return &routing.Scratch{} }}}
 	r.layout.assign = newAssigners(o.RoundRobin, rand.Uint64())
 	r.layout.limit = o.Partitions
@@ -222,31 +223,37 @@ func lookupHelps(err error) bool {
 func (r *Router) resolve(ctx context.Context, row []routing.Value, opts []RouteOption) (routing.Route, error) {
 	ctx, cancel := r.c.withDefaultTimeout(ctx)
 	defer cancel()
+
 	l, err := r.Layout(ctx)
 	if err != nil {
 		return routing.Route{}, err
 	}
+
 	var s routing.Scratch
 	for range r.o.Attempts {
 		out, err := l.RouteAny(row, &s, r.layout.assign.Bucket)
 		if err == nil || !lookupHelps(err) {
 			return out, err
 		}
+
 		name, nerr := partitionOf(l, row)
 		if nerr != nil {
 			return routing.Route{}, nerr
 		}
+
 		table := l.Table()
 		l, nerr = r.find.get(ctx, lookupKey{name, mergeRouteOptions(opts).create, catalog.Some(table.ID)},
 			false)
 		if nerr != nil {
 			return routing.Route{}, nerr
 		}
+
 		// The partition was just refreshed, so this result is final.
 		if errors.Is(err, catalog.ErrStaleMetadata) && l.Table().ID == table.ID {
 			return l.RouteAny(row, &s, r.layout.assign.Bucket)
 		}
 	}
+
 	return routing.Route{}, &catalog.Error{
 		Code:    catalog.ErrUnavailable,
 		Message: fmt.Sprintf("the layout of table %s changed %d times while a row was routed", r.path, r.o.Attempts),
@@ -268,6 +275,7 @@ func (r *Router) RouteAll(
 ) (routes []routing.Route, errs []error) {
 	ctx, cancel := r.c.withDefaultTimeout(ctx)
 	defer cancel()
+
 	routes = make([]routing.Route, len(rows))
 	errs = make([]error, len(rows))
 	l, err := r.Layout(ctx)
@@ -277,6 +285,7 @@ func (r *Router) RouteAll(
 		}
 		return routes, errs
 	}
+
 	unknown := map[string][]int{}
 	table := l.Table().ID
 	var names []string // in order of first use
@@ -293,6 +302,7 @@ func (r *Router) RouteAll(
 			routes[i], errs[i] = r.Route(ctx, row, opts...)
 		}
 	}
+
 	// Use only half of RouterOptions.Pending, to leave room for other callers.
 	for chunk := range slices.Chunk(names, max(r.o.Pending/2, 1)) {
 		var wg sync.WaitGroup
@@ -314,6 +324,7 @@ func (r *Router) RouteAll(
 		}
 		wg.Wait()
 	}
+
 	if !slices.ContainsFunc(errs, func(err error) bool { return err != nil }) {
 		errs = nil
 	}
@@ -339,10 +350,12 @@ func (r *Router) IsPast(ctx context.Context, row []routing.Value, now time.Time)
 	if err != nil {
 		return false, err
 	}
+
 	s, err := autopartition.NewStrategy(l.Table())
 	if err != nil {
 		return false, err
 	}
+
 	name, err := partitionOf(l, row)
 	if err != nil {
 		return false, err
@@ -367,10 +380,12 @@ func (r *Router) IsPast(ctx context.Context, row []routing.Value, now time.Time)
 func (r *Router) Historical(ctx context.Context, row []routing.Value) (routing.HistoricalRoute, error) {
 	ctx, cancel := r.c.withDefaultTimeout(ctx)
 	defer cancel()
+
 	l, err := r.Layout(ctx)
 	if err != nil {
 		return routing.HistoricalRoute{}, err
 	}
+
 	name, err := partitionOf(l, row)
 	if err != nil {
 		return routing.HistoricalRoute{}, err
@@ -384,10 +399,12 @@ func (r *Router) Historical(ctx context.Context, row []routing.Value) (routing.H
 			return routing.HistoricalRoute{}, err
 		}
 	}
+
 	count, err := r.pastCount(ctx, name)
 	if err != nil {
 		return routing.HistoricalRoute{}, err
 	}
+
 	var s routing.Scratch
 	return l.Historical(row, count, &s)
 }

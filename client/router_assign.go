@@ -51,8 +51,10 @@ func (a *assigners) Bucket(p *routing.LayoutPartition) (int32, error) {
 	if p.Count < 1 {
 		return 0, fmt.Errorf("partition %d has %d buckets, want at least 1", p.ID, p.Count)
 	}
+
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	s := a.of(p)
 	if a.roundRobin {
 		s.next = (s.next + 1) & 0x7fffffff
@@ -97,12 +99,14 @@ func (a *assigners) of(p *routing.LayoutPartition) *assigner {
 	if len(a.mu.byID) >= assignerLimit {
 		clear(a.mu.byID)
 	}
+
 	s := &assigner{of: p, current: -1, next: a.mu.random.Uint32()}
 	for b := range p.Count {
 		if _, ok := p.Leader(b); ok {
 			s.available = append(s.available, b)
 		}
 	}
+
 	a.mu.byID[p.ID] = s
 	return s
 }
@@ -113,6 +117,7 @@ func (s *assigner) pick(r *rand.Rand) int32 {
 	if n == 0 {
 		n = s.of.Count
 	}
+
 	for {
 		b := r.Int32N(n)
 		if len(s.available) > 0 {

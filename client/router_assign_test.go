@@ -21,12 +21,14 @@ func ledBy(t *testing.T, id catalog.PartitionID, count int32, led ...int32) *rou
 			buckets[i].ISR = []catalog.ServerID{1}
 		}
 	}
+
 	l, err := routing.NewLayout(catalog.Incarnation{}, 1, testlayout.New(t).Layout().Table(), []*catalog.Partition{
 		{ID: id, Name: "p", Buckets: count, Placement: catalog.NewPlacement(buckets)},
 	}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	p, _ := l.PartitionByID(id)
 	return p
 }
@@ -65,6 +67,7 @@ func TestAssigners_StickySwitchesOncePerBatch(t *testing.T) {
 					"which must have a leader", b, first)
 			}
 		}
+
 		a.NewBatch(p, first)
 		second := mustAssign(t, a, p)
 		a.NewBatch(p, first)
@@ -73,6 +76,7 @@ func TestAssigners_StickySwitchesOncePerBatch(t *testing.T) {
 				second, b)
 		}
 	}
+
 	one := ledBy(t, 6, 4, 2)
 	a.NewBatch(one, mustAssign(t, a, one))
 	if b := mustAssign(t, a, one); b != 2 {
@@ -87,6 +91,7 @@ func TestAssigners_ResetOnRefresh(t *testing.T) {
 	if b := mustAssign(t, a, old); b != 3 {
 		t.Errorf("bucket = %d, want 3", b)
 	}
+
 	again := ledBy(t, 5, 4, 1)
 	if b := mustAssign(t, a, again); b != 1 {
 		t.Errorf("Bucket() = %d after a refresh, want a bucket chosen from the new metadata", b)
@@ -97,10 +102,12 @@ func TestAssigners_ResetOnRefresh(t *testing.T) {
 	if n := len(a.mu.byID); n != 2 {
 		t.Errorf("got %d assigners, want 2", n)
 	}
+
 	a.Forget(5)
 	if n := len(a.mu.byID); n != 1 {
 		t.Errorf("got %d assigners, want 1", n)
 	}
+
 	mustAssign(t, a, ledBy(t, 7, 3)) // no bucket has a leader
 	if _, err := a.Bucket(
 		&routing.LayoutPartition{Err: catalog.ErrStaleMetadata},
@@ -137,13 +144,16 @@ func TestLayout_RouteAny(t *testing.T) {
 			t.Errorf("%+v, %v", r, err)
 		}
 	}
+
 	w.Must(catalog.CreateTable{
 		Table: "d.log", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}}, Buckets: catalog.Some[int32](3),
 	})
+
 	l, err := testlayout.Of(w.State(), "d.log")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	seen := map[int32]bool{}
 	for range 3 {
 		r, err := l.RouteAny([]routing.Value{routing.Int(1)}, &routing.Scratch{}, a.Bucket)
@@ -152,6 +162,7 @@ func TestLayout_RouteAny(t *testing.T) {
 		}
 		seen[r.Bucket] = true
 	}
+
 	if len(seen) != 3 {
 		t.Errorf("assigned buckets = %v, want 3 distinct buckets", seen)
 	}

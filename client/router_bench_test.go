@@ -18,6 +18,7 @@ func benchRouter(b *testing.B, columns []catalog.NewColumn, keys []string, row [
 		Table: orders, Columns: append(columns, catalog.NewColumn{Name: "dt", Type: "STRING"}),
 		PrimaryKey: pk, PartitionKeys: []string{"dt"}, BucketKeys: keys, Buckets: catalog.Some[int32](16),
 	}, createDTs(partitions...))
+
 	r := openRouter(b, f.client(), RouterOptions{})
 	rows := make([][]routing.Value, len(partitions))
 	ctx := b.Context()
@@ -25,6 +26,7 @@ func benchRouter(b *testing.B, columns []catalog.NewColumn, keys []string, row [
 		rows[i] = append(row[:len(row):len(row)], routing.String(name))
 		mustRoute(b, r, rows[i])
 	}
+
 	b.ReportAllocs()
 	i := 0
 	for b.Loop() {
@@ -76,6 +78,7 @@ func cold(b *testing.B, exist bool) {
 		names[i] = fmt.Sprintf("p%05d", i)
 		rows[i] = rowOf(int32(i), names[i])
 	}
+
 	for b.Loop() {
 		b.StopTimer()
 		f := newFake(b, 1).keyed(4)

@@ -41,6 +41,7 @@ func TestRouter_ChannelsMissingPartition(t *testing.T) {
 			}
 			return out
 		}
+
 		first := all()
 		f.must(rescaleTo(7))
 		asked := n.layouts.Load()
@@ -72,6 +73,7 @@ func TestRouter_ChannelsFollow(t *testing.T) {
 			}
 			return out
 		}
+
 		all(c)
 		old := mustRoute(t, r, rowOf(1, "p1"))
 		f.must(dropDTs("p1"), rescaleTo(6), createDTs("p1"))

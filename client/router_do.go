@@ -80,6 +80,7 @@ func (r *Router) Do(
 			return fmt.Errorf("wait for earlier calls with the same key: %w", err)
 		}
 	}
+
 	unknown, err := r.deliver(ctx, row, send, mergeRouteOptions(opts))
 	if err != nil && unknown && !errors.Is(err, catalog.ErrOutcomeUnknown) {
 		return fmt.Errorf("%w: %w", catalog.ErrOutcomeUnknown, err)
@@ -112,10 +113,12 @@ func encodeOrderKey(keys *routing.TableKeys, row []routing.Value) (string, error
 	if encoder == nil {
 		return "", nil
 	}
+
 	key, err := keys.AppendPartition(make([]byte, 0, 64), row)
 	if err != nil {
 		return "", err
 	}
+
 	key, err = encoder.Append(append(key, 0), row)
 	return string(key), err
 }
@@ -133,10 +136,12 @@ func (r *Router) deliver(
 		if r.find.ctx.Err() != nil {
 			return unknown, r.find.closed(lookupKey{name: route.Name()})
 		}
+
 		failure := r.sendOnce(ctx, route, send)
 		if failure == nil {
 			return unknown, nil
 		}
+
 		maybeExecuted, cause := classifySendError(failure)
 		unknown = unknown || maybeExecuted
 		if maybeExecuted && (!o.idempotent || ctx.Err() != nil) {
@@ -161,6 +166,7 @@ func (r *Router) nextRoute(
 		return routing.Route{}, fmt.Errorf("%w: %s after %d attempts: %w", routing.ErrAttempts,
 			sent.TableBucket(), attempt, err)
 	}
+
 	next, routeErr := r.Route(ctx, row, o)
 	if routeErr != nil {
 		return routing.Route{}, routeErr
@@ -193,6 +199,7 @@ func classifySendError(err error) (maybeExecuted bool, cause error) {
 		err = api.ErrorFromStatus(st)
 		code = api.CodeOf(err)
 	}
+
 	switch code {
 	case catalog.ErrRequestTimeOut, catalog.ErrOutcomeUnknown:
 		return true, fmt.Errorf("%w: %w", catalog.ErrNetwork, err) // makes Retry look for another leader
@@ -214,6 +221,7 @@ func (r *Router) sendOnce(
 	if !ok {
 		return &catalog.Error{Code: catalog.ErrLeaderNotAvailable, Message: route.TableBucket().String() + " has no leader"}
 	}
+
 	ctx, cancel := context.WithCancelCause(ctx)
 	var watching sync.WaitGroup
 	watching.Add(1)

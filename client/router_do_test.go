@@ -55,6 +55,7 @@ func TestRouterDo_Failover(t *testing.T) {
 				s := newShop(t, true)
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 				defer cancel()
+
 				checkErr(t, s.router.Do(ctx, s.failingRow(t), func(ctx context.Context, r routing.Route) error {
 					switch {
 					case r.Addr() != failingAddr:
@@ -84,6 +85,7 @@ func TestRouterDo_UnknownOutcomeIsNotRepeated(t *testing.T) {
 					calls++
 					return failure
 				}
+
 				err := s.router.Do(t.Context(), row, send)
 				checkErr(t, err, catalog.ErrOutcomeUnknown)
 				checkErr(t, err, failure)
@@ -104,6 +106,7 @@ func TestRouterDo_WaitsForLeader(t *testing.T) {
 			Table: "shop.orders", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "monday"}}},
 			Assignment: slices.Repeat([][]catalog.ServerID{{0}}, 4),
 		})
+
 		checkErr(t, err, nil)
 		time.Sleep(20 * time.Second) // the lease of the only replica expires
 		var addrs []string
@@ -114,6 +117,7 @@ func TestRouterDo_WaitsForLeader(t *testing.T) {
 				return nil
 			})
 		}()
+
 		time.Sleep(20 * time.Second)
 		_, err = s.c.Do(ctx, catalog.RegisterServer{ID: 0, DirectoryID: "d0", Listeners: []string{"new:1"}, TTL: 10_000})
 		if err = errors.Join(err, <-done); err != nil || !slices.Equal(addrs, []string{"new:1"}) {
@@ -139,6 +143,7 @@ func TestRouterDo_RoutesAgainAfterDrop(t *testing.T) {
 			}
 			return nil
 		}
+
 		checkErr(t, s.router.Do(ctx, orderRow(1), send, client.CreatePartition()), nil)
 		if !slices.Equal(counts, []int32{4, 7}) {
 			t.Errorf("requests were sent with bucket counts %v, want 4 and 7", counts)
@@ -170,6 +175,7 @@ func TestRouterDo_Stops(t *testing.T) {
 			checkErr(t, s.c.CreatePartition(t.Context(), "shop.orders", "monday"), nil)
 			ctx, cancel := context.WithTimeout(t.Context(), tc.timeout)
 			defer cancel()
+
 			err := s.router.Do(ctx, orderRow(1), func(context.Context, routing.Route) error {
 				calls++
 				return tc.failure
@@ -205,6 +211,7 @@ func TestRouterDo_KeepsKeyOrder(t *testing.T) {
 			})
 			synctest.Wait()
 		}
+
 		wg.Wait()
 		if got := []int{<-stored, <-stored, <-stored, <-stored}; !slices.Equal(got, []int{3, 0, 1, 2}) {
 			t.Errorf("rows were stored in the order %v, want the other key first, then 0, 1, 2", got)

@@ -26,6 +26,7 @@ func TestRouter_DroppedPartitions(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		f := newFake(t, 1).keyed(4)
 		names := make([]string, partitions)
 		rows := make([][]routing.Value, partitions)
@@ -33,6 +34,7 @@ func TestRouter_DroppedPartitions(t *testing.T) {
 			names[i] = fmt.Sprint("p", i)
 			rows[i] = rowOf(int32(i), names[i])
 		}
+
 		f.must(createDTs(names...))
 		routers := make([]*Router, readers)
 		routes := make([][]routing.Route, readers)
@@ -44,6 +46,7 @@ func TestRouter_DroppedPartitions(t *testing.T) {
 			}
 			routes[i] = out
 		}
+
 		f.must(dropDTs(names...))
 		n := f.traffic()
 		var all sync.WaitGroup
@@ -55,6 +58,7 @@ func TestRouter_DroppedPartitions(t *testing.T) {
 				}
 			})
 		}
+
 		all.Wait()
 		if got := n.layouts.Load(); got < int64(partitions) || got > int64(readers*partitions) {
 			t.Errorf("got %d refreshes, want at most %d", got, readers*partitions)

@@ -74,6 +74,7 @@ func (f *finder) get(ctx context.Context, key lookupKey, fresh bool) (*routing.L
 		if err != nil {
 			return nil, err
 		}
+
 		select {
 		case <-q.done:
 		case <-ctx.Done():
@@ -90,6 +91,7 @@ func (f *finder) get(ctx context.Context, key lookupKey, fresh bool) (*routing.L
 		case <-f.ctx.Done():
 			return nil, f.closed(key)
 		}
+
 		if errors.Is(q.err, context.DeadlineExceeded) && ctx.Err() == nil {
 			continue // the shared lookup timed out, but this caller still has time
 		}
@@ -103,11 +105,13 @@ func (f *finder) get(ctx context.Context, key lookupKey, fresh bool) (*routing.L
 func (f *finder) startOrJoin(key lookupKey, fresh bool) (*lookup, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	current := f.pending[key]
 	q := current
 	if fresh && q != nil {
 		q = q.next
 	}
+
 	switch {
 	case f.ctx.Err() != nil:
 		return nil, f.closed(key)
@@ -119,6 +123,7 @@ func (f *finder) startOrJoin(key lookupKey, fresh bool) (*lookup, error) {
 			Message: fmt.Sprintf("%d partitions of table %s are being looked up", f.count, f.r.path),
 		}
 	}
+
 	q = &lookup{key: key, done: make(chan struct{})}
 	if current != nil {
 		current.next = q
@@ -130,6 +135,7 @@ func (f *finder) startOrJoin(key lookupKey, fresh bool) (*lookup, error) {
 			return nil, f.closed(key)
 		}
 	}
+
 	f.count++
 	f.r.c.metrics.lookups.WithLabelValues("miss").Inc()
 	return q, nil
@@ -183,6 +189,7 @@ func (f *finder) find(key lookupKey) (*routing.Layout, error) {
 		case key.name == "", key.table.Set && key.table.V != a.layout.Table().ID:
 			return a.layout, nil
 		}
+
 		if _, there := a.layout.Partition(key.name); there {
 			return a.layout, nil
 		}
@@ -192,10 +199,12 @@ func (f *finder) find(key lookupKey) (*routing.Layout, error) {
 				Message: fmt.Sprintf("partition '%s' of table %s does not exist", key.name, f.r.path),
 			}
 		}
+
 		if _, err := f.creates.do(missing{a.layout.Table(), key.name}); err != nil {
 			return nil, err
 		}
 	}
+
 	return nil, &catalog.Error{
 		Code:    catalog.ErrUnavailable,
 		Message: fmt.Sprintf("%s was dropped or replaced %d times while it was looked up", f.what(key), f.r.o.Attempts),
@@ -227,6 +236,7 @@ type found struct {
 func (f *finder) read(names []string) (found, error) {
 	ctx, cancel := f.budget()
 	defer cancel()
+
 	names = slices.DeleteFunc(slices.Clone(names), func(name string) bool { return name == "" })
 	f.r.c.metrics.lookups.WithLabelValues("read").Inc()
 	known := f.r.layout.current.Load()
@@ -238,6 +248,7 @@ func (f *finder) read(names []string) (found, error) {
 		}
 		return found{}, err
 	}
+
 	fetched, err := routing.NewLayout(meta.Incarnation, meta.Revision, got.Table, got.Partitions, got.Servers)
 	if err != nil {
 		return found{}, err
@@ -248,6 +259,7 @@ func (f *finder) read(names []string) (found, error) {
 	}) { // the drop was reported by a tablet server that missed a restore
 		f.r.layout.forget(fetched.Incarnation(), fetched.Table().ID)
 	}
+
 	l, current := f.r.layout.add(fetched, names)
 	return found{l, current}, nil
 }
@@ -263,6 +275,7 @@ type missing struct {
 func (f *finder) create(list []missing) (struct{}, error) {
 	ctx, cancel := f.budget()
 	defer cancel()
+
 	// If the table was replaced between two reads, only the newer table exists.
 	t := slices.MaxFunc(list, func(a, b missing) int { return cmp.Compare(a.table.ID, b.table.ID) }).table
 	var specs []catalog.PartitionSpec
@@ -271,6 +284,7 @@ func (f *finder) create(list []missing) (struct{}, error) {
 			specs = append(specs, t.Spec(&catalog.Partition{Name: m.name}))
 		}
 	}
+
 	_, err := f.r.c.Do(ctx, catalog.CreatePartitions{
 		Table: t.Path, TableID: catalog.Some(t.ID), IfNotExists: true, Specs: specs,
 	})
@@ -300,6 +314,7 @@ type routerLayout struct {
 func (r *routerLayout) add(fetched *routing.Layout, names []string) (l *routing.Layout, ok bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	known := r.current.Load()
 	switch order := fetched.Incarnation().Compare(r.incarnation); {
 	case order < 0:
@@ -309,6 +324,7 @@ func (r *routerLayout) add(fetched *routing.Layout, names []string) (l *routing.
 		r.floor = 0
 		known = nil
 	}
+
 	if fetched.Table().ID < r.floor {
 		return fetched, false
 	}
@@ -324,11 +340,13 @@ func (r *routerLayout) add(fetched *routing.Layout, names []string) (l *routing.
 				r.assign.Forget(p.ID)
 			}
 		}
+
 		if added > 0 && known.Len()+added > r.limit {
 			known = known.WithoutAll()
 		}
 		fetched = known.With(fetched)
 	}
+
 	r.keys.Store(fetched.Keys())
 	r.current.Store(fetched)
 	return fetched, true

@@ -48,6 +48,7 @@ func TestRouter_StaleResponse(t *testing.T) {
 					}
 				}
 			})
+
 			out, err := r.Route(t.Context(), rowOf(3, "p1"))
 			if again && (err != nil || out.Count != 5 || reads != 2) {
 				t.Errorf("route = %+v after %d reads (error %v), want 5 buckets after 2 reads", out, reads, err)
@@ -87,6 +88,7 @@ func TestRouter_CreationOvertaken(t *testing.T) {
 					}
 					return nil
 				}, nil)
+
 				if out := mustRoute(t, r, rowOf(3, "new"), CreatePartition()); out.Count != 5 {
 					t.Errorf("%+v", out)
 				}
@@ -105,10 +107,12 @@ func TestRouter_Eviction(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		early, err := routing.NewLayout(meta.Incarnation, meta.Revision, got.Table, got.Partitions, got.Servers)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		f.must(createDTs("p1"))
 		r := openRouter(t, c, RouterOptions{})
 		mustRoute(t, r, rowOf(3, "p1"))
@@ -118,6 +122,7 @@ func TestRouter_Eviction(t *testing.T) {
 		if n.layouts.Load() != 0 {
 			t.Error("a response from before a partition's creation evicted the partition")
 		}
+
 		f.must(catalog.DropTable{Table: orders})
 		for _, name := range []string{"p2", "p1"} {
 			_, err = r.Route(t.Context(), rowOf(3, name))
@@ -152,18 +157,22 @@ func TestRouter_ShareCalls(t *testing.T) {
 			for i := range rows {
 				rows[i] = rowOf(1, fmt.Sprint(prefix[:3], i))
 			}
+
 			if prefix != "new" {
 				rows[bad] = rowOf(1, "__reserved")
 			}
+
 			_, errs := r.RouteAll(t.Context(), rows, CreatePartition())
 			if (errs != nil) != (prefix != "new") {
 				t.Errorf("%s: %v", prefix, errs)
 			}
+
 			for i, err := range errs {
 				if (err != nil) != (i == bad) {
 					t.Errorf("%s: row %d: %v", prefix, i, err)
 				}
 			}
+
 			if calls := n.layouts.Load() + n.creations.Load(); calls > partitions/5 {
 				t.Errorf("%s: looking up %d partitions took %d RPCs, want fewer", prefix, partitions, calls)
 			}
@@ -185,6 +194,7 @@ func TestRouter_ShareTooLarge(t *testing.T) {
 			}
 			return nil
 		}, nil)
+
 		f.locked(func() { f.late = func() time.Duration { return time.Second } })
 		var wg sync.WaitGroup
 		for _, name := range names {
@@ -213,6 +223,7 @@ func TestRouter_UsesCallerDeadline(t *testing.T) {
 			}
 			return nil
 		}, nil)
+
 		var wg sync.WaitGroup
 		for i, name := range []string{"p1", "p1", "p2"} {
 			wg.Go(func() {
@@ -247,6 +258,7 @@ func TestRouter_Closed(t *testing.T) {
 		if _, err := r.Route(t.Context(), rowOf(3, "p1")); !errors.Is(err, ErrClosed) {
 			t.Errorf("Route() to a cached partition after Close: error = %v, want ErrClosed", err)
 		}
+
 		if _, errs := r.RouteAll(t.Context(), [][]routing.Value{rowOf(3, "p1")}); errs == nil ||
 			!errors.Is(errs[0], ErrClosed) {
 			t.Errorf("RouteAll() after Close: errors = %v, want ErrClosed", errs)

@@ -38,6 +38,7 @@ func TestRouter_RejectionForcesFreshRead(t *testing.T) {
 		sent := mustRoute(t, r, rowOf(3, "p1"))
 		reads, release := f.held()
 		defer release()
+
 		var wg sync.WaitGroup
 		for range 3 {
 			wg.Go(func() {
@@ -47,6 +48,7 @@ func TestRouter_RejectionForcesFreshRead(t *testing.T) {
 			})
 			synctest.Wait()
 		}
+
 		release()
 		wg.Wait()
 		if n := reads(); n != 2 {
@@ -69,10 +71,12 @@ func TestRouter_DroppedPartitionStaysEvicted(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		late, err := routing.NewLayout(meta.Incarnation, meta.Revision, got.Table, got.Partitions, got.Servers)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		f.must(dropDTs("p1"))
 		_, err = r.Retry(t.Context(), sent, 1, catalog.ErrPartitionNotExists)
 		wantCode(t, "dropped", err, catalog.ErrPartitionNotExists)
@@ -93,6 +97,7 @@ func TestRouter_OtherPartitionKeys(t *testing.T) {
 			PartitionKeys: keys, Buckets: catalog.Some[int32](2),
 		}
 	}
+
 	for want, keys := range map[string][]string{
 		"eu$1224": {"region", "dt"}, "eu": {"region"}, "1224$eu$7": {"dt", "region", "a"},
 	} {
@@ -110,11 +115,13 @@ func TestRouter_OtherPartitionKeys(t *testing.T) {
 				} else if _, err := r.Route(t.Context(), row, CreatePartition()); err != nil {
 					t.Errorf("%s: %v", want, err)
 				}
+
 				now, _ := f.state.Table(orders)
 				var names []string
 				for p := range f.state.Partitions(now.ID, "") {
 					names = append(names, p.Name)
 				}
+
 				if !slices.Equal(names, []string{want}) {
 					t.Errorf("partition names = %q, want only %s", names, want)
 				}

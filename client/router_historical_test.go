@@ -70,6 +70,7 @@ func TestRouter_HistoricalLookup(t *testing.T) {
 			}
 			return out
 		}
+
 		lookup("at epoch 0", was)
 		f.must(rescaleTo(7))
 		old := lookup("after a rescale", was)
@@ -77,6 +78,7 @@ func TestRouter_HistoricalLookup(t *testing.T) {
 		if !errors.Is(err, routing.ErrPastCount) {
 			t.Errorf("partition without a recorded count: error = %v, want ErrPastCount", err)
 		}
+
 		_, err = reader.Historical(t.Context(), rowOf(9, catalog.HistoricalPartition))
 		wantCode(t, "the historical partition itself", err, catalog.ErrPartitionNotExists)
 
@@ -89,10 +91,12 @@ func TestRouter_HistoricalLookup(t *testing.T) {
 		if code != catalog.ErrStaleMetadata {
 			t.Errorf("CheckHistorical() with the previous count = %v, want STALE_METADATA", code)
 		}
+
 		_, err = reader.Retry(t.Context(), old.Route, 1, code)
 		wantCode(t, "rejected", err, catalog.ErrStaleMetadata)
 		lookup("after the rejection", now)
 	})
+
 	inBubble(t, func(t *testing.T) {
 		r := openRouter(t, newFake(t, 1).keyed(2).client(), RouterOptions{})
 		_, err := r.Historical(t.Context(), rowOf(9, "2020"))

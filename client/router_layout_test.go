@@ -21,16 +21,19 @@ func TestRouterLayout_IgnoresStaleResponses(t *testing.T) {
 			},
 			History: []catalog.LayoutEntry{{Buckets: 2}},
 		}
+
 		var list []*catalog.Partition
 		for _, name := range names {
 			list = append(list, &catalog.Partition{ID: catalog.PartitionID(name[0]), Table: table, Name: name, Buckets: 2})
 		}
+
 		l, err := routing.NewLayout(catalog.Incarnation{Number: incarnation}, revision, row, list, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
 		return l
 	}
+
 	r := routerLayout{assign: newAssigners(false, 1), limit: 3}
 	known := func(what, want string) {
 		t.Helper()
@@ -45,11 +48,13 @@ func TestRouterLayout_IgnoresStaleResponses(t *testing.T) {
 			t.Errorf("%s: cached partitions = %q, want %q", what, got, want)
 		}
 	}
+
 	add := func(l *routing.Layout, name string) bool { _, ok := r.add(l, []string{name}); return ok }
 	early := reply(1, 3, 5, "a", "b")
 	if !add(early, "a") || !add(reply(1, 3, 6), "a") || !add(reply(1, 3, 6, "c"), "c") {
 		t.Error("a response for the current table was treated as stale")
 	}
+
 	known("partition a was dropped", "bc")
 	add(early, "a")
 	known("a late response has partition a", "bc")
@@ -61,6 +66,7 @@ func TestRouterLayout_IgnoresStaleResponses(t *testing.T) {
 	if add(early, "a") {
 		t.Error("a response for a dropped table was accepted")
 	}
+
 	known("the table was dropped", "nothing")
 	if !add(reply(2, 1, 1, "a"), "a") || add(reply(1, 4, 9, "b"), "b") {
 		t.Error("a response from an older incarnation was accepted")

@@ -76,6 +76,7 @@ func afterRefresh(pinned routing.Route, fresh *routing.Layout, attempt, limit in
 			Code: catalog.ErrTableNotExist, Message: b.String() + " no longer belongs to table " + fresh.Table().Path,
 		}
 	}
+
 	p, ok := fresh.PartitionByID(pinned.Partition)
 	switch {
 	case !ok:

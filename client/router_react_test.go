@@ -56,10 +56,12 @@ func TestAfterRefresh_CountTooLarge(t *testing.T) {
 	}}); err != nil {
 		t.Fatal(err)
 	}
+
 	code := g.Check(pinned.Request())
 	if code != catalog.ErrUnknownTableOrBucket || !react(code).Refresh {
 		t.Fatalf("%v: %+v", code, react(code))
 	}
+
 	var stale *routing.StaleError
 	if err := afterRefresh(pinned, w.Layout(), 1, 10); !errors.As(err, &stale) || stale.Sent != 4 || stale.Count != 2 ||
 		stale.Partition != "p1" || stale.Table != "d.t" {
@@ -68,6 +70,7 @@ func TestAfterRefresh_CountTooLarge(t *testing.T) {
 	if err := checkReroute(pinned, w.Route(2, "p1")); err != nil {
 		t.Errorf("checkReroute() with the corrected route = %v, want nil", err)
 	}
+
 	if err := checkReroute(pinned, pinned); !errors.Is(err, routing.ErrSameRoute) {
 		t.Errorf("checkReroute() with the same route = %v, want ErrSameRoute", err)
 	}
@@ -85,11 +88,13 @@ func TestAfterRefresh(t *testing.T) {
 	if err := afterRefresh(pinned, w.Layout(), 3, 3); !errors.Is(err, routing.ErrAttempts) {
 		t.Errorf("afterRefresh() at the attempt limit = %v, want ErrAttempts", err)
 	}
+
 	w.Drop("p1")
 	w.Create("p1")
 	if err := afterRefresh(pinned, w.Layout(), 1, 3); !errors.Is(err, catalog.ErrPartitionNotExists) {
 		t.Errorf("afterRefresh() for a recreated partition = %v, want PARTITION_NOT_EXISTS", err)
 	}
+
 	w.Create("p2")
 	pinned = w.Route(2, "p2")
 	table, history := pinned, pinned
@@ -106,6 +111,7 @@ func TestAfterRefresh(t *testing.T) {
 			t.Errorf("routes with a different %s have the same BatchKey, want different keys", what)
 		}
 	}
+
 	unknown := *w.Layout().Table()
 	unknown.Epoch = 1
 	unknown.LegacyCount = catalog.Opt[int32]{}
@@ -115,6 +121,7 @@ func TestAfterRefresh(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var stale *routing.StaleError
 	if err := afterRefresh(pinned, l, 1, 3); !errors.Is(err, catalog.ErrStaleMetadata) || errors.As(err, &stale) {
 		t.Errorf("afterRefresh() with an unknown count = %v, want STALE_METADATA without a StaleError", err)

@@ -40,6 +40,7 @@ func (r *Router) Retry(ctx context.Context, sent routing.Route, attempt int, cau
 		return routing.Route{}, fmt.Errorf(
 			"not retrying an error without a catalog.Code (wrap catalog.ErrNetwork if the server did not respond): %w", cause)
 	}
+
 	code := api.CodeOf(cause)
 	what := react(code)
 	switch {
@@ -50,6 +51,7 @@ func (r *Router) Retry(ctx context.Context, sent routing.Route, attempt int, cau
 	case what.DropPartition:
 		r.layout.invalidate(sent)
 	}
+
 	switch {
 	case !what.Retry:
 		return routing.Route{}, cause
@@ -57,8 +59,10 @@ func (r *Router) Retry(ctx context.Context, sent routing.Route, attempt int, cau
 		b := sent.TableBucket()
 		return routing.Route{}, fmt.Errorf("%w: %s after %d attempts: %w", routing.ErrAttempts, b, attempt, cause)
 	}
+
 	ctx, cancel := r.c.withDefaultTimeout(ctx)
 	defer cancel()
+
 	next, moved := sent, false
 	if what.Refresh {
 		// Skip the refresh if the partition is already known to be dropped, so that all in-flight
@@ -68,6 +72,7 @@ func (r *Router) Retry(ctx context.Context, sent routing.Route, attempt int, cau
 				Code: catalog.ErrPartitionNotExists, Message: sent.TableBucket().String() + " was dropped with its partition",
 			}
 		}
+
 		l, err := r.find.get(ctx, lookupKey{name: sent.Name()}, true)
 		if err == nil {
 			err = afterRefresh(sent, l, attempt, r.o.Attempts)
@@ -78,6 +83,7 @@ func (r *Router) Retry(ctx context.Context, sent routing.Route, attempt int, cau
 		if err != nil {
 			return routing.Route{}, err // the refresh has updated the cached layout
 		}
+
 		next.In, _ = l.PartitionByID(sent.Partition)
 		was, _ := sent.Leader()
 		now, led := next.Leader()

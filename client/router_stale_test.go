@@ -25,17 +25,20 @@ func setCachedCount(t *testing.T, f *fake, r *Router, name string, n int32) {
 	f.mu.Lock()
 	st := f.state
 	f.mu.Unlock()
+
 	tab, _ := st.Table(orders)
 	p, ok := st.Partition(tab.ID, name)
 	if !ok {
 		t.Fatal("no such partition")
 	}
+
 	wrong := *p
 	wrong.Buckets = n
 	l, err := routing.NewLayout(st.Incarnation(), st.Revision(), tab, []*catalog.Partition{&wrong}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	r.layout.add(l, []string{name})
 	f.must(catalog.PutKV{Key: "a later revision"})
 }
@@ -53,6 +56,7 @@ func TestRouter_StaleCountTooLarge(t *testing.T) {
 		if sent.Bucket != 2 || sent.Count != 4 {
 			t.Fatalf("the route does not use the wrong count: %+v", sent)
 		}
+
 		_, err := r.Retry(t.Context(), sent, 1, catalog.ErrUnknownTableOrBucket)
 		var stale *routing.StaleError
 		if !errors.As(err, &stale) || stale.Sent != 4 || stale.Count != 2 {
@@ -81,10 +85,12 @@ func TestRouter_FailFastAndRetry(t *testing.T) {
 		if time.Since(start) != 0 {
 			t.Errorf("Retry took %s to fail, want no delay", time.Since(start))
 		}
+
 		out := mustRoute(t, r, row)
 		if out.Count != 2 || checkReroute(sent, out) != nil {
 			t.Errorf("route after the refresh = %+v, want the actual bucket count 2", out)
 		}
+
 		n := f.traffic()
 		for attempt := 1; attempt < 4; attempt++ {
 			next, err := r.Retry(t.Context(), out, attempt, catalog.ErrNotLeaderOrFollower)
@@ -92,18 +98,22 @@ func TestRouter_FailFastAndRetry(t *testing.T) {
 				t.Fatalf("attempt %d: Retry() = %+v, %v; want the same bucket and count", attempt, next, err)
 			}
 		}
+
 		if n.layouts.Load() != 3 {
 			t.Errorf("got %d refreshes, want 3", n.layouts.Load())
 		}
+
 		_, err = r.Retry(t.Context(), out, 4, catalog.ErrNotLeaderOrFollower)
 		if !errors.Is(err, routing.ErrAttempts) || !errors.Is(err, catalog.ErrNotLeaderOrFollower) {
 			t.Errorf("last attempt: error = %v, want ErrAttempts and NOT_LEADER_OR_FOLLOWER", err)
 		}
+
 		_, err = r.Retry(t.Context(), out, 1, catalog.ErrInvalidArgument)
 		wantCode(t, "final", err, catalog.ErrInvalidArgument)
 		if next, err := r.Retry(t.Context(), out, 1, nil); err != nil || next != out {
 			t.Errorf("Retry() with a nil cause = %+v, %v; want the same route", next, err)
 		}
+
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 		if _, err = r.Retry(ctx, out, 1, catalog.ErrStorage); !errors.Is(err, context.Canceled) {
@@ -126,6 +136,7 @@ func TestRouter_ManyStale(t *testing.T) {
 			wantCode(t, "stale", err, catalog.ErrStaleMetadata)
 			mustRoute(t, r, rowOf(3, "p1"))
 		}
+
 		if n.layouts.Load() != 1 {
 			t.Errorf("got %d reads, want 1", n.layouts.Load())
 		}
@@ -168,10 +179,12 @@ func TestRouter_TableRecreated(t *testing.T) {
 			_, err = r.Route(t.Context(), rowOf(3, "p1"), CreatePartition())
 			wantCode(t, "gone", err, catalog.ErrTableNotExist)
 		}
+
 		f.must(createOrders(3))
 		if out := mustRoute(t, r, rowOf(3, "p1"), CreatePartition()); out.Table == old.Table || out.Count != 3 {
 			t.Errorf("%+v", out)
 		}
+
 		f.must(catalog.DropTable{Table: orders}, createOrders(5))
 		// A new partition is created in the current table.
 		if out := mustRoute(t, r, rowOf(3, "p2"), CreatePartition()); out.Count != 5 {
@@ -194,6 +207,7 @@ func TestRouter_Restored(t *testing.T) {
 		if out := mustRoute(t, r, rowOf(3, "p1")); out.Incarnation.Number != 2 || out.Count != 3 {
 			t.Errorf("%+v", out)
 		}
+
 		n := f.traffic()
 		old.Count = 3 // match the route for the new partition, which has the same IDs
 		_, err = r.Retry(t.Context(), old, 1, catalog.ErrStaleMetadata)
@@ -238,6 +252,7 @@ func TestRouter_RestoredLowerID(t *testing.T) {
 			_, err := r.Retry(t.Context(), old, 1, code)
 			wantCode(t, code.String(), err, catalog.ErrTableNotExist)
 		}
+
 		if out := mustRoute(t, r, rowOf(3, "p2")); out.Table >= old.Table || out.Count != 3 {
 			t.Errorf("route = %+v, want 3 buckets and a lower table ID than in %+v", out, old)
 		}
@@ -259,6 +274,7 @@ func TestRouter_OneBucketPerKey(t *testing.T) {
 		for i := range routers {
 			routers[i] = openRouter(t, c, RouterOptions{Partitions: 2 + 4*i})
 		}
+
 		home := map[string]int32{}
 		place := func(r routing.Route, key int32) {
 			k := fmt.Sprint(r.Table, "/", r.Partition, "/", key)
@@ -267,10 +283,12 @@ func TestRouter_OneBucketPerKey(t *testing.T) {
 			}
 			home[k] = r.Bucket
 		}
+
 		type sent struct {
 			route routing.Route
 			key   int32
 		}
+
 		var late []sent
 		served := 0
 		rejected := map[catalog.Code]int{}
@@ -292,6 +310,7 @@ func TestRouter_OneBucketPerKey(t *testing.T) {
 					f.must(catalog.DropTable{Table: orders}, ordersOn(3, int32(1+rnd.IntN(7))))
 				}
 			}
+
 			for range 10 {
 				i := rnd.IntN(len(routers))
 				key := int32(rnd.IntN(50))
@@ -302,6 +321,7 @@ func TestRouter_OneBucketPerKey(t *testing.T) {
 				} else if err != nil {
 					t.Fatal(err)
 				}
+
 				served++
 				place(out, key)
 				late = append(late, sent{out, key})
@@ -310,6 +330,7 @@ func TestRouter_OneBucketPerKey(t *testing.T) {
 				}
 			}
 		}
+
 		if served < 500 || rejected[catalog.ErrUnknownTableOrBucket] < 50 || rejected[catalog.ErrNotLeaderOrFollower] < 50 {
 			t.Errorf("served rows = %d, rejections = %v; the test is inconclusive unless both occur", served, rejected)
 		}
@@ -327,6 +348,7 @@ func serve(
 		if rerr != nil {
 			return out, rerr
 		}
+
 		for attempt := 1; ; attempt++ {
 			code := catalog.ErrLeaderNotAvailable
 			if l, led := out.Leader(); led {
@@ -351,10 +373,12 @@ func guardOfState(t *testing.T, f *fake) *guard.Guard {
 	f.mu.Lock()
 	st := f.state
 	f.mu.Unlock()
+
 	l, err := testlayout.Of(st, orders)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	u := guard.Update{
 		Incarnation: st.Incarnation(), Revision: st.Revision(), Reset: true, Epochs: map[catalog.TableID]catalog.Epoch{
 			l.Table().ID: l.Table().Epoch,
@@ -367,9 +391,11 @@ func guardOfState(t *testing.T, f *fake) *guard.Guard {
 			})
 		}
 	}
+
 	for p := range st.PastPartitions(l.Table().ID) {
 		u.Past = append(u.Past, p)
 	}
+
 	g := guard.New()
 	if err := g.Apply(u); err != nil {
 		t.Fatal(err)

@@ -28,6 +28,7 @@ func TestRouter_OneCall(t *testing.T) {
 			t.Fatalf("%+v", out)
 		}
 	}
+
 	if got := n.layouts.Load(); got != 1 {
 		t.Errorf("got %d metadata calls, want 1", got)
 	}
@@ -59,21 +60,25 @@ func TestRouter_CreatePartition(t *testing.T) {
 		for i := range 5 {
 			rows = append(rows, rowOf(int32(i), fmt.Sprint(i)))
 		}
+
 		routes, errs := r.RouteAll(t.Context(), rows, CreatePartition())
 		if errs != nil {
 			t.Fatal(errs)
 		}
+
 		for i, out := range routes {
 			if out.Name() != fmt.Sprint(i) || out.Count != 4 {
 				t.Errorf("row %d: route = %+v, want its own partition with 4 buckets", i, out)
 			}
 		}
+
 		// Partitions 5 to 9 are within the limit. The same batch contains ten more partitions that
 		// exceed the limit, and their failure does not affect the other rows.
 		rows = rows[:0]
 		for i := range 20 {
 			rows = append(rows, rowOf(1, fmt.Sprint(i)))
 		}
+
 		routes, errs = r.RouteAll(t.Context(), rows, CreatePartition())
 		made, full := 0, 0
 		for i := range rows {
@@ -86,9 +91,11 @@ func TestRouter_CreatePartition(t *testing.T) {
 				t.Errorf("row %d: unexpected route %+v or error %v", i, routes[i], errs[i])
 			}
 		}
+
 		if made != 10 || full != 10 {
 			t.Errorf("%d rows were routed and %d exceeded the partition limit, want 10 of each", made, full)
 		}
+
 		_, err := r.Route(t.Context(), rowOf(1, "eleventh"), CreatePartition())
 		wantCode(t, "the eleventh", err, catalog.ErrPartitionMaxNum)
 		mustRoute(t, r, rowOf(9, "4"), CreatePartition())
@@ -130,6 +137,7 @@ func TestRouter_ThousandCallers(t *testing.T) {
 				seen[out.BatchKey()]++
 			})
 		}
+
 		wg.Wait()
 		if len(seen) != 1 || n.creations.Load() != 1 || n.layouts.Load() > 3 {
 			t.Errorf("got routes %v after %d creations and %d reads, want 1 route, 1 creation and at most 3 reads", seen,
@@ -150,10 +158,12 @@ func TestRouter_Blocked(t *testing.T) {
 		f.before = func(*fakeNode, any) error { f.mu.Unlock(); <-hold; f.mu.Lock(); return nil }
 		f.mu.Unlock()
 		defer close(hold)
+
 		synctest.Wait()
 		before := runtime.NumGoroutine()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
+
 		var wg sync.WaitGroup
 		errs := make(chan error, 1000)
 		for i := range 1000 {
@@ -162,15 +172,18 @@ func TestRouter_Blocked(t *testing.T) {
 				errs <- err
 			})
 		}
+
 		synctest.Wait()
 		if n := runtime.NumGoroutine() - before; n > 1000+500+20 {
 			t.Errorf("got %d new goroutines for 1000 callers and 500 partitions, want at most 1520", n)
 		}
+
 		r.find.mu.Lock()
 		if r.find.count != 500 || len(r.find.pending) != 500 {
 			t.Errorf("got %d unfinished and %d pending lookups, want 500 of each", r.find.count, len(r.find.pending))
 		}
 		r.find.mu.Unlock()
+
 		_, err := r.Route(ctx, rowOf(1, "more"), CreatePartition())
 		wantCode(t, "beyond the limit", err, catalog.ErrBusy)
 		short, stop := context.WithCancel(ctx)
@@ -179,15 +192,18 @@ func TestRouter_Blocked(t *testing.T) {
 		if !errors.Is(err, context.Canceled) {
 			t.Errorf("with a canceled context: error = %v, want context.Canceled", err)
 		}
+
 		if err := r.Close(); err != nil {
 			t.Fatal(err)
 		}
+
 		wg.Wait()
 		for range 1000 {
 			if err := <-errs; !errors.Is(err, ErrClosed) {
 				t.Fatalf("after Close: error = %v, want ErrClosed", err)
 			}
 		}
+
 		_, err = r.Route(ctx, rowOf(1, "p7"), CreatePartition())
 		if !errors.Is(err, ErrClosed) {
 			t.Errorf("call on a closed router: error = %v, want ErrClosed", err)
@@ -209,11 +225,13 @@ func TestRouter_OneLayout(t *testing.T) {
 			}
 			return nil
 		}, nil)
+
 		row := rowOf(2, "p1")
 		out := mustRoute(t, r, row, CreatePartition())
 		if out.Count != 4 || out.Bucket != 2 {
 			t.Errorf("route = %+v, want bucket 2 of 4", out)
 		}
+
 		f.must(rescaleTo(3))
 		if again := mustRoute(t, r, row, CreatePartition()); again != out {
 			t.Errorf("route changed from %+v to %+v", out, again)
@@ -276,6 +294,7 @@ func TestRouter_BadRows(t *testing.T) {
 				t.Errorf("RouteAll(%v) errors = %v, want %v", tc.row, errs, tc.want)
 			}
 		}
+
 		if n.layouts.Load()+n.creations.Load() != 0 {
 			t.Errorf("invalid rows caused %d reads and %d creations, want none", n.layouts.Load(), n.creations.Load())
 		}
@@ -312,8 +331,10 @@ func TestOpenRouter_NoNode(t *testing.T) {
 			t.Error(err)
 		}
 	}()
+
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
+
 	_, err = c.OpenRouter(ctx, "shop.orders")
 	if err == nil || !strings.Contains(err.Error(), "connection refused") {
 		t.Errorf("OpenRouter: %v, want a connection refused error", err)

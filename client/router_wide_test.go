@@ -21,11 +21,13 @@ func TestCluster_WidePartitionsTogether(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		do(catalog.CreateDatabase{Name: "shop"})
 		do(catalog.CreateTable{
 			Table: "shop.wide", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
 			PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"}, Buckets: catalog.Some[int32](4096),
 		})
+
 		const all, each = 320, 16
 		for i := 0; i < all; i += each {
 			cmd := catalog.CreatePartitions{Table: "shop.wide"}
@@ -34,14 +36,17 @@ func TestCluster_WidePartitionsTogether(t *testing.T) {
 			}
 			do(cmd)
 		}
+
 		if _, _, err := cl.Layout(t.Context(), "shop.wide", partitions(all)); err == nil {
 			t.Fatal("all partitions fit in one response, so the test is ineffective")
 		}
+
 		router, err := cl.OpenRouter(t.Context(), "shop.wide")
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer router.Close()
+
 		var wg sync.WaitGroup
 		for i, name := range partitions(all) {
 			wg.Go(func() {

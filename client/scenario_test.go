@@ -33,6 +33,7 @@ func TestClient_WaitsForBootstrap(t *testing.T) {
 				}
 				return nil
 			}, nil)
+
 			c := f.client(WithTimeout(5 * time.Second))
 			start := time.Now()
 			r, err := c.OpenRouter(t.Context(), orders)
@@ -46,6 +47,7 @@ func TestClient_WaitsForBootstrap(t *testing.T) {
 				}
 				return
 			}
+
 			var call *CallError
 			if !errors.As(err, &call) || !strings.Contains(err.Error(), "no leader yet") || took > 5*time.Second {
 				t.Errorf("with only errors: call returned %v after %s, want the last error within 5s", err, took)
@@ -75,6 +77,7 @@ func TestClient_SkipsDeadEndpoint(t *testing.T) {
 				defer l.Close()
 				f.net.CutBoth("client", "n9")
 			}
+
 			for range 10 { // the first endpoint is chosen at random
 				c, err := New([]string{dead, "n1:7401"}, WithDialer(f.net.Host("client").Dial))
 				if err != nil {
@@ -105,6 +108,7 @@ func TestRouter_NoBucketLeader(t *testing.T) {
 		if _, led := out.Leader(); led {
 			t.Fatal("the bucket unexpectedly has a leader")
 		}
+
 		start := time.Now()
 		var err error
 		attempt := 1
@@ -114,6 +118,7 @@ func TestRouter_NoBucketLeader(t *testing.T) {
 			}
 			out, err = r.Retry(t.Context(), out, attempt, catalog.ErrLeaderNotAvailable)
 		}
+
 		if attempt-1 != 4 || !errors.Is(err, routing.ErrAttempts) || !errors.Is(err, catalog.ErrLeaderNotAvailable) {
 			t.Errorf("Retry() = %v after %d attempts, want ErrAttempts and LEADER_NOT_AVAILABLE after 4", err, attempt-1)
 		}
@@ -147,22 +152,26 @@ func TestClient_AllAddressesChanged(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer c.Close()
+
 		for range 5 {
 			mustRead(t, c)
 			if _, err := allocate(t.Context(), c); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		f.locked(func() {
 			for i, n := range f.nodes {
 				n.stop()
 				f.nodes[i] = f.start(n.id, fmt.Sprintf("m%d:7401", i+1))
 			}
 		})
+
 		mu.Lock()
 		seed = "m2:7401"
 		dials = map[string]int{}
 		mu.Unlock()
+
 		start := time.Now()
 		mustRead(t, c)
 		if _, err := allocate(t.Context(), c); err != nil {
@@ -171,8 +180,10 @@ func TestClient_AllAddressesChanged(t *testing.T) {
 		if d := time.Since(start); d > time.Second {
 			t.Errorf("reconnecting took %s, want at most 1s", d)
 		}
+
 		mu.Lock()
 		defer mu.Unlock()
+
 		for addr, n := range dials {
 			if n > 1 {
 				t.Errorf("address %s was dialed %d times, want at most once; all dials: %v", addr, n, dials)
@@ -193,6 +204,7 @@ func TestRouter_TabletServersMoved(t *testing.T) {
 			moved.Listeners = []string{fmt.Sprint("moved", id, ":1")}
 			f.must(moved)
 		}
+
 		n := f.traffic()
 		next, err := r.Retry(t.Context(), sent, 1, catalog.ErrNetwork)
 		if l, ok := next.Leader(); err != nil || !ok || !strings.HasPrefix(l.Listeners[0], "moved") ||
@@ -255,10 +267,12 @@ func (f *fake) guardOf(id catalog.ServerID) *guard.Guard {
 	f.mu.Lock()
 	st := f.state
 	f.mu.Unlock()
+
 	l, err := testlayout.Of(st, orders)
 	if err != nil {
 		f.t.Fatal(err)
 	}
+
 	u := guard.Update{Reset: true, Epochs: map[catalog.TableID]catalog.Epoch{l.Table().ID: l.Table().Epoch}}
 	for _, p := range l.Known() {
 		for b := range p.Count {
@@ -269,6 +283,7 @@ func (f *fake) guardOf(id catalog.ServerID) *guard.Guard {
 			})
 		}
 	}
+
 	g := guard.New()
 	if err := g.Apply(u); err != nil {
 		f.t.Fatal(err)
@@ -297,11 +312,13 @@ func TestRouter_BucketLeaderChange(t *testing.T) {
 				l, _ := out.Leader()
 				f.must(catalog.ElectLeaders{Reason: catalog.ElectControlledShutdown, Server: catalog.Some(l.Server)})
 			}
+
 			for attempt := 1; ; attempt++ {
 				l, ok := out.Leader()
 				if !ok {
 					t.Fatalf("row %d: no leader for %+v", sequence, out)
 				}
+
 				err := log.write(f, l.Server, out.Request(), sequence)
 				if err == nil && sequence == 22 && attempt == 1 {
 					err = catalog.ErrNetwork // the row is stored, but the response is lost
@@ -313,6 +330,7 @@ func TestRouter_BucketLeaderChange(t *testing.T) {
 				if errors.Is(err, catalog.ErrNotLeaderOrFollower) {
 					rejected++
 				}
+
 				next, err := r.Retry(t.Context(), out, attempt, err)
 				if err != nil || next.BatchKey() != out.BatchKey() {
 					t.Fatalf("row %d: unexpected route %+v or error %v", sequence, next, err)
@@ -320,10 +338,12 @@ func TestRouter_BucketLeaderChange(t *testing.T) {
 				out = next
 			}
 		}
+
 		var want []int
 		for i := range 30 {
 			want = append(want, i)
 		}
+
 		if got := log[first.TableBucket()]; len(log) != 1 || !slices.Equal(got, want) {
 			t.Errorf("stored rows = %v, want each row once and in order", log)
 		}
@@ -345,6 +365,7 @@ func TestRescale_InvalidChangesNothing(t *testing.T) {
 		f.must(catalog.CreateTable{
 			Table: "shop.plain", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}}, Buckets: catalog.Some[int32](2),
 		})
+
 		for _, format := range []string{"iceberg", "hudi", "lance"} {
 			c := createOrders(2)
 			c.Table = "shop." + format
@@ -353,6 +374,7 @@ func TestRescale_InvalidChangesNothing(t *testing.T) {
 			}
 			f.must(c)
 		}
+
 		c := f.client()
 		for _, tc := range []struct {
 			table   string
@@ -374,14 +396,17 @@ func TestRescale_InvalidChangesNothing(t *testing.T) {
 					return nil
 				},
 			})
+
 			wantCode(t, fmt.Sprint("rescale of ", tc.table, " to ", tc.buckets), err, tc.want)
 			if propagated != 0 {
 				t.Errorf("invalid rescale of %s to %d buckets was propagated to the lake", tc.table, tc.buckets)
 			}
+
 			_, err = c.Do(t.Context(), catalog.RescaleTable{Table: tc.table, Buckets: tc.buckets, Propagated: true})
 			wantCode(t, fmt.Sprint("command for ", tc.table, " to ", tc.buckets), err, tc.want)
 			f.wantLayout(tc.table, 2, 0)
 		}
+
 		for _, key := range []string{"paimon.bucket", "bucket"} {
 			own := []catalog.Property{{Key: key, Value: "4"}}
 			create := createOrders(2)
@@ -427,6 +452,7 @@ func TestRescale_SameCountIsNoOp(t *testing.T) {
 				}
 				f.wantLayout(orders, n, catalog.Epoch(epoch))
 			}
+
 			f.locked(func() {
 				for _, e := range f.events[events:] {
 					for _, ch := range e.Changes {
@@ -437,6 +463,7 @@ func TestRescale_SameCountIsNoOp(t *testing.T) {
 				}
 			})
 		}
+
 		_, err := c.Rescale(t.Context(), Rescale{Table: orders, Buckets: 3, ExpectedEpoch: catalog.Some[catalog.Epoch](0)})
 		wantCode(t, "another epoch", err, catalog.ErrVersionConflict)
 	})

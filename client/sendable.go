@@ -22,6 +22,7 @@ func checkSendable(m proto.Message) error {
 			Message: fmt.Sprintf("message of %d bytes exceeds the limit of %d", size, maxMessageBytes),
 		}
 	}
+
 	buf := scratch.Get().(*[]byte) //nolint:errcheck,forcetypeassert // the pool only contains *[]byte
 	out, err := proto.MarshalOptions{UseCachedSize: true}.MarshalAppend((*buf)[:0], m)
 	if err != nil {

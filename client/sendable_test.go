@@ -63,6 +63,7 @@ func TestClient_UnsendableMessageIsIsolated(t *testing.T) {
 					}
 				})
 			}
+
 			for range 3 {
 				wg.Go(func() {
 					if _, err := c.Do(ctx, catalog.PutKV{Key: "good"}); err != nil {
@@ -73,6 +74,7 @@ func TestClient_UnsendableMessageIsIsolated(t *testing.T) {
 					}
 				})
 			}
+
 			wg.Wait()
 			if s := c.State(); s.Open != 0 || s.Pending != 0 || s.Queued != 0 {
 				t.Errorf("client is not idle: %s", s)

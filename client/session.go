@@ -40,13 +40,16 @@ func (c *Client) OpenSession(ctx context.Context, ttl time.Duration) (*Session, 
 			Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf("session TTL is %s, want %s to %s", ttl, low, high),
 		}
 	}
+
 	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
+
 	sent := time.Now()
 	id, err := c.register(ctx, ttl, nil)
 	if err != nil {
 		return nil, err
 	}
+
 	s := &Session{c: c, id: id, ttl: ttl}
 	s.sent.Store(&sent)
 	s.life, s.cancelLife = context.WithCancelCause(c.pool.ctx)

@@ -42,6 +42,7 @@ func newShop(t *testing.T, partitioned bool) shop {
 		})
 		checkErr(t, err, nil)
 	}
+
 	checkErr(t, c.CreateDatabase(ctx, "shop"), nil)
 	checkErr(t, c.CreateTable(ctx, "shop.orders", ordersSpec(partitioned)), nil)
 	router, err := c.OpenRouter(ctx, "shop.orders")

@@ -61,6 +61,7 @@ func (c *Client) State() State {
 		s.Nodes = append(s.Nodes, n)
 	}
 	p.mu.Unlock()
+
 	c.session.mu.Lock()
 	reg := c.session.current
 	s.Registrations = c.session.count
@@ -69,6 +70,7 @@ func (c *Client) State() State {
 		s.Client = reg.id
 		s.Open, s.Watermark = reg.open()
 	}
+
 	s.Queued, s.Sent = p.commands.queued.Load(), p.commands.sent.Load()
 	s.ReadsQueued, s.ReadsSent = p.reads.queued.Load(), p.reads.sent.Load()
 	s.Pending = len(c.results.undecided())
@@ -90,6 +92,7 @@ func (s State) String() string {
 			b.WriteString("not connected\n")
 		}
 	}
+
 	fmt.Fprintf(&b,
 		"client %d (registration %d): %d open above %d, %d queued, %d sent, %d pending, reads: %d queued, %d sent\n",
 		s.Client, s.Registrations, s.Open, s.Watermark, s.Queued, s.Sent, s.Pending,
@@ -128,6 +131,7 @@ func newMetrics(reg prometheus.Registerer) (*metrics, error) {
 	if reg == nil {
 		return m, nil
 	}
+
 	return m, errors.Join(
 		share(reg, &m.attempts), share(reg, &m.retries), share(reg, &m.batched), share(reg, &m.batches),
 		share(reg, &m.lookups))

@@ -30,6 +30,7 @@ func (c *Client) NewStream(
 	if !desc.ClientStreams {
 		return s, nil
 	}
+
 	// The caller's messages are not buffered, so only opening the stream can be retried.
 	err := s.start(kindIdempotent, func(_ context.Context, l *link) (err error) {
 		s.cur, err = l.conn.NewStream(s.ctx, desc, method, opts...)
@@ -64,8 +65,10 @@ func (s *stream) start(kind callKind, attempt func(context.Context, *link) error
 	if d, ok := s.ctx.Deadline(); ok {
 		limit = time.Until(d)
 	}
+
 	opening := time.AfterFunc(limit, func() { s.cancel(context.DeadlineExceeded) })
 	defer opening.Stop()
+
 	var on *link
 	err := s.c.newCall(s.method, kind, s.desc.ClientStreams).run(s.ctx, func(ctx context.Context, l *link) error {
 		on = l
@@ -75,6 +78,7 @@ func (s *stream) start(kind callKind, attempt func(context.Context, *link) error
 		s.finish()
 		return err
 	}
+
 	on.calls.Add(1)
 	context.AfterFunc(s.ctx, func() { on.calls.Add(-1) })
 	return nil
@@ -114,6 +118,7 @@ func (s *stream) RecvMsg(m any) error {
 			err = &CallError{Method: s.method, Code: catalog.ErrOutcomeUnknown, Last: err, Cause: s.ctx.Err()}
 		}
 	}
+
 	s.c.learnLeaderFrom(err)
 	if err != nil || !s.desc.ServerStreams {
 		s.finish()
@@ -139,6 +144,7 @@ func (s *stream) SendMsg(m any) error {
 	if wire.Mutates(m) {
 		s.wrote.Store(true)
 	}
+
 	if err := s.cur.SendMsg(m); !errors.Is(err, io.EOF) {
 		return errorOf(err)
 	}

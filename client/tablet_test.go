@@ -36,17 +36,20 @@ func TestCluster_Examples(t *testing.T) {
 				t.Fatalf("%s: %v", cmd.Kind(), err)
 			}
 		}
+
 		do(catalog.CreateDatabase{Name: "shop"})
 		do(catalog.CreateTable{
 			Table: "shop.orders", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
 			PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"},
 			Buckets: catalog.Some[int32](4),
 		})
+
 		router, err := cl.OpenRouter(t.Context(), "shop.orders")
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer router.Close()
+
 		put := func(dt string) (last routing.Route, err error) {
 			err = router.Do(t.Context(),
 				[]routing.Value{routing.Int(1), routing.String(dt)}, func(_ context.Context, r routing.Route) error {
@@ -55,6 +58,7 @@ func TestCluster_Examples(t *testing.T) {
 				}, client.CreatePartition())
 			return last, err
 		}
+
 		wantCount := func(dt string, count int32) routing.Route {
 			t.Helper()
 			r, err := put(dt)
@@ -63,6 +67,7 @@ func TestCluster_Examples(t *testing.T) {
 			}
 			return r
 		}
+
 		old := wantCount("monday", 4)
 		do(catalog.RescaleTable{Table: "shop.orders", Buckets: 7})
 		wantCount("tuesday", 7)
@@ -72,15 +77,18 @@ func TestCluster_Examples(t *testing.T) {
 		if err := s.Check(old.Request()); !errors.Is(err, catalog.ErrPartitionNotExists) {
 			t.Errorf("route to a dropped partition: error = %v, want %v", err, catalog.ErrPartitionNotExists)
 		}
+
 		now := wantCount("monday", 7)
 
 		for _, id := range []string{"n1", "n2", "n3"} {
 			c.net.CutBoth("client", id)
 		}
+
 		time.Sleep(2 * ttl)
 		if err := s.Check(now.Request()); !errors.Is(err, catalog.ErrNotLeaderOrFollower) {
 			t.Errorf("without a lease: error = %v, want %v", err, catalog.ErrNotLeaderOrFollower)
 		}
+
 		c.net.HealAll()
 		time.Sleep(5 * ttl)
 		wantCount("monday", 7)

@@ -27,6 +27,7 @@ func (c *cluster) load(cl *client.Client) (stop func()) {
 	if err != nil {
 		c.t.Fatal(err)
 	}
+
 	wg.Go(func() {
 		for last := catalog.Revision(0); !done.Load(); {
 			b, err := w.Next(c.t.Context())
@@ -42,6 +43,7 @@ func (c *cluster) load(cl *client.Client) (stop func()) {
 			last = b.Revision
 		}
 	})
+
 	for caller := range 4 {
 		wg.Go(func() {
 			for i := 0; !done.Load(); i++ {
@@ -58,6 +60,7 @@ func (c *cluster) load(cl *client.Client) (stop func()) {
 			}
 		})
 	}
+
 	return func() {
 		done.Store(true)
 		_ = w.Close() //nolint:errcheck // the watch may have stopped already
@@ -84,6 +87,7 @@ func TestCluster_CertificatesReplaced(t *testing.T) {
 				}
 			}
 		}
+
 		time.Sleep(time.Second)
 		stop()
 	})
@@ -103,6 +107,7 @@ func TestCluster_TokenReplaced(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		exchange := func() (hash []byte) {
 			text, hash := api.NewToken("etl")
 			do(catalog.AddToken{Principal: "etl", Hash: hash, TTL: 60_000})
@@ -111,12 +116,15 @@ func TestCluster_TokenReplaced(t *testing.T) {
 			}
 			return hash
 		}
+
 		do(catalog.Grant{
 			Principal: "alice", Permission: catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases},
 		})
+
 		do(catalog.Grant{
 			Principal: "etl", Permission: catalog.Permission{Role: catalog.Admin, Database: catalog.AllDatabases},
 		})
+
 		exchange()
 		stop := c.load(c.client(client.WithCertFiles(certs.Files{CA: filepath.Join(c.ca.Dir, certs.CAFile)}),
 			client.WithTokenFile(file)))
@@ -139,12 +147,14 @@ func TestCache_Permissions(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		keys := catalog.Permission{Role: catalog.Writer, Database: catalog.AllDatabases}
 		shop := catalog.Permission{Role: catalog.Admin, Database: "shop"}
 		token, hash := api.NewToken("bob")
 		do(catalog.Grant{
 			Principal: "alice", Permission: catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases},
 		})
+
 		do(catalog.CreateDatabase{Name: "shop"})
 		do(catalog.Grant{Principal: "bob", Permission: shop})
 		do(catalog.AddToken{Principal: "bob", Hash: hash, TTL: 3_600_000})
@@ -170,6 +180,7 @@ func TestCache_Permissions(t *testing.T) {
 				t.Errorf("Get() after an unrelated revocation = %q, %v; want v", v, err)
 			}
 		}
+
 		if err := errors.Join(held.Unlock(t.Context()), <-acquired); err != nil {
 			t.Errorf("handing over the lock after an unrelated revocation: %v", err)
 		}

@@ -24,6 +24,7 @@ func above(spans tracetest.SpanStubs, name string) (names []string) {
 			at = s.SpanContext.SpanID()
 		}
 	}
+
 	for found := true; found; {
 		found = false
 		for _, s := range spans {
@@ -50,6 +51,7 @@ func TestTracing_OneTrace(t *testing.T) {
 			"internal propose PutKV", "server stave.v1.KV/Put", "client stave.v1.KV/Put",
 			"internal call stave.v1.KV/Put", "internal job",
 		}
+
 		for _, tc := range []struct {
 			name string
 			opts []client.Option
@@ -65,6 +67,7 @@ func TestTracing_OneTrace(t *testing.T) {
 			if _, err := kv.Put(t.Context(), &pb.PutRequest{Key: "before"}); err != nil { // the client registers
 				t.Fatal(err)
 			}
+
 			synctest.Wait()
 			seen.Reset()
 			ctx, job := tp.Tracer("test").Start(t.Context(), "job", trace.WithNewRoot())
@@ -77,6 +80,7 @@ func TestTracing_OneTrace(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			job.End()
 			synctest.Wait()
 			spans := seen.GetSpans()

@@ -89,6 +89,7 @@ func (c *Client) Watch(ctx context.Context, o WatchOptions) (*Watcher, error) {
 			Code: catalog.ErrInvalidArgument, Message: "WatchOptions.Incarnation requires WatchOptions.From",
 		}
 	}
+
 	f := &watchCursor{
 		c: c, o: o, call: c.newCall(pb.Watch_Watch_FullMethodName, kindIdempotent, false), inc: o.Incarnation,
 		begun: make(chan struct{}),
@@ -100,9 +101,11 @@ func (c *Client) Watch(ctx context.Context, o WatchOptions) (*Watcher, error) {
 	if err := checkSendable(req); err != nil {
 		return nil, err
 	}
+
 	if err := wire.ValidateWatchRequest(req); err != nil {
 		return nil, err
 	}
+
 	ctx, cancel := context.WithCancelCause(ctx)
 	w := &Watcher{cancel: cancel, out: make(chan Batch, watchBuffer)}
 	if !c.spawn(func(life context.Context) {
@@ -176,6 +179,7 @@ func (f *watchCursor) request(snapshot bool) *pb.WatchRequest {
 	for _, k := range f.o.Filter.Kinds {
 		req.Filter.Kinds = append(req.Filter.Kinds, pb.ObjectKind(k))
 	}
+
 	if f.o.Until.Set {
 		v := uint64(f.o.Until.V)
 		req.UntilRevision = &v

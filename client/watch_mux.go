@@ -43,13 +43,16 @@ func (c *Client) openWatch(ctx context.Context, l *link, req *pb.WatchRequest) (
 	if _, more := metadata.FromOutgoingContext(ctx); more || c.traced(ctx) || proto.Size(req) > maxSharedWatchBytes {
 		return c.startWatchMux(ctx, l, req)
 	}
+
 	l.watches.mu.Lock()
 	defer l.watches.mu.Unlock()
+
 	if m := l.watches.cur; m != nil {
 		if w := m.add(req); w != nil {
 			return w, nil
 		}
 	}
+
 	w, err := c.startWatchMux(c.pool.ctx, l, req)
 	if err == nil {
 		l.watches.cur = w.m
@@ -114,12 +117,15 @@ func (m *watchMux) control(id uint64) *pb.WatchControl {
 func (m *watchMux) run(ctx context.Context, l *link) error {
 	var sender sync.WaitGroup
 	defer sender.Wait()
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	s, err := pb.NewWatchClient(l.conn).Watches(ctx)
 	if err != nil {
 		return errorOf(err)
 	}
+
 	sender.Go(func() { m.send(ctx, s) })
 	for {
 		r, err := s.Recv()
@@ -154,6 +160,7 @@ func (m *watchMux) send(ctx context.Context, s pb.Watch_WatchesClient) {
 func (m *watchMux) dispatch(outputs []*pb.WatchOutput) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	for _, o := range outputs {
 		switch w := m.watches[o.GetId()]; {
 		case w == nil: // the watch was canceled
@@ -212,6 +219,7 @@ func (w *muxedWatch) serve(ctx context.Context, sink watchSink) error {
 		defer w.m.mu.Unlock()
 		w.cancel(context.Canceled)
 	}()
+
 	for ctx.Err() == nil {
 		o, err := w.take(sink)
 		if o != nil {
@@ -236,6 +244,7 @@ func (w *muxedWatch) serve(ctx context.Context, sink watchSink) error {
 func (w *muxedWatch) take(sink watchSink) (*pb.WatchOutput, error) {
 	w.m.mu.Lock()
 	defer w.m.mu.Unlock()
+
 	if len(w.inbox) > 0 {
 		o := w.inbox[0]
 		w.inbox[0], w.inbox = nil, w.inbox[1:]
@@ -246,6 +255,7 @@ func (w *muxedWatch) take(sink watchSink) (*pb.WatchOutput, error) {
 		w.grant(w.window)
 		w.window *= 2
 	}
+
 	w.idle = sink
 	w.exhausted = false
 	return nil, w.err

@@ -43,6 +43,7 @@ func TestWatchMux_Window(t *testing.T) {
 			credit = int(w.m.controls[w.id].GetCredit())
 			clear(w.m.controls)
 		}
+
 		if credit != tt.want {
 			t.Errorf("reader waits: %t: credit = %d, want %d", tt.readerWaits, credit, tt.want)
 		}
@@ -60,6 +61,7 @@ func TestWatchMux_DirectDelivery(t *testing.T) {
 			t.Errorf("%s: %d responses were delivered, want %d", when, sink.delivered, want)
 		}
 	}
+
 	_, _ = w.take(sink)
 	check("idle watch", 1)
 	sink.free = 0
@@ -69,6 +71,7 @@ func TestWatchMux_DirectDelivery(t *testing.T) {
 	for o, _ := w.take(sink); o != nil; o, _ = w.take(sink) {
 		sink.err = errWatchOrder
 	}
+
 	check("idle again", 2)
 	check("after an error", 2)
 	if err := w.serve(t.Context(), sink); !errors.Is(err, errWatchOrder) || !w.m.controls[w.id].GetCancel() {

@@ -23,6 +23,7 @@ func (c *cluster) total(name, method string) (sum float64) {
 	if err != nil {
 		c.t.Fatal(err)
 	}
+
 	for _, f := range families {
 		for _, m := range f.GetMetric() {
 			if f.GetName() == name && strings.Contains(m.String(), method) {
@@ -64,6 +65,7 @@ func wantKeys(t *testing.T, w *client.Watcher, n int) {
 		if b.Bookmark() {
 			continue
 		}
+
 		if key := b.Event.Changes[0].After.(*catalog.KeyValue).Key; key != fmt.Sprint("k", i) {
 			t.Errorf("got key %s, want k%d", key, i)
 			return
@@ -81,6 +83,7 @@ func TestCluster_WatchesShareStream(t *testing.T) {
 		for range 20 {
 			_ = watchKeys(t, cl).Close()
 		}
+
 		for _, o := range []client.WatchOptions{
 			{Filter: client.WatchFilter{Table: "no dot"}}, // only the node detects this error
 			{Filter: client.WatchFilter{KeyPrefix: strings.Repeat("k", 5<<20)}},
@@ -94,15 +97,18 @@ func TestCluster_WatchesShareStream(t *testing.T) {
 				t.Errorf("got %v, want a rejection", err)
 			}
 		}
+
 		if _, err := cl.Watch(metadata.AppendToOutgoingContext(t.Context(), "a", "b"), client.WatchOptions{}); err != nil {
 			t.Fatal(err)
 		}
+
 		putKeys(t, c.client(), 0, 3, 1)
 		wantKeys(t, first, 3)
 		synctest.Wait()
 		if n := c.total("stave_server_watches", ""); n != 2 {
 			t.Errorf("the nodes serve %v watches, want 2", n)
 		}
+
 		_ = cl.Close()
 		time.Sleep(time.Second)
 		if n := c.total("stave_server_requests_total", "Watch/Watches"); n != 3 {
@@ -127,6 +133,7 @@ func TestCluster_WatchesAreIndependent(t *testing.T) {
 			w := watchKeys(t, cl)
 			readers.Go(func() { wantKeys(t, w, keys) })
 		}
+
 		readers.Go(func() { // close watches while their events are being delivered
 			for range 30 {
 				w, err := cl.Watch(t.Context(), client.WatchOptions{
@@ -140,14 +147,17 @@ func TestCluster_WatchesAreIndependent(t *testing.T) {
 				_ = w.Close()
 			}
 		})
+
 		putKeys(t, writer, 0, keys, size)
 		readers.Wait()
 		if n := c.total("stave_server_watch_events_total", ""); n > each*keys*3/2 {
 			t.Errorf("the nodes sent %v events, want %d for the readers and few for the unread watches", n, each*keys)
 		}
+
 		for _, w := range unread {
 			readers.Go(func() { wantKeys(t, w, keys+30) })
 		}
+
 		for i, id := range []string{"n1", "n2", "n3"} {
 			c.Stop(id)
 			putKeys(t, writer, keys+10*i, keys+10*(i+1), 1)

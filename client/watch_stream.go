@@ -19,10 +19,12 @@ var errWatchOrder = &catalog.Error{Code: catalog.ErrUnavailable, Message: "the n
 func (f *watchCursor) stream(ctx context.Context, l *link, out chan<- Batch) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	w, err := f.c.openWatch(ctx, l, f.request(f.o.Snapshot && (!f.resume || f.needSnapshot)))
 	if err != nil {
 		return err
 	}
+
 	switch err := w.serve(ctx, &assembly{f: f, ctx: ctx, out: out}); {
 	case errors.Is(err, io.EOF) && f.reached():
 		return nil
@@ -81,6 +83,7 @@ func (a *assembly) deliverOne(m *pb.WatchResponse) error {
 	if b == nil || err != nil {
 		return err
 	}
+
 	select {
 	case a.out <- *b: // this is much cheaper than a select that can block
 	default:
@@ -90,6 +93,7 @@ func (a *assembly) deliverOne(m *pb.WatchResponse) error {
 			return errorOf(a.ctx.Err())
 		}
 	}
+
 	a.f.advance(b)
 	return nil
 }
@@ -101,6 +105,7 @@ func (a *assembly) add(m *pb.WatchResponse) (*Batch, error) {
 	if !a.hello {
 		return nil, errWatchOrder
 	}
+
 	switch {
 	case m.GetSnapshot() != nil:
 		return a.snapshot(m.GetSnapshot())
@@ -116,6 +121,7 @@ func (a *assembly) greet(h *pb.WatchHello) error {
 	if a.hello {
 		return errWatchOrder
 	}
+
 	a.hello = true
 	a.inc = api.IncarnationFromProto(h.GetIncarnation())
 	f := a.f
@@ -137,6 +143,7 @@ func (a *assembly) snapshot(p *pb.WatchSnapshot) (*Batch, error) {
 	if a.batch != nil || (a.snap != nil && a.snap.GetRevision() != p.GetRevision()) {
 		return nil, errWatchOrder
 	}
+
 	f := a.f
 	if f.resume && (!f.o.Snapshot || catalog.Revision(p.GetRevision()) < f.last) {
 		return nil, errWatchOrder
@@ -144,10 +151,12 @@ func (a *assembly) snapshot(p *pb.WatchSnapshot) (*Batch, error) {
 	if a.snap == nil {
 		a.snap = &pb.WatchSnapshot{Revision: p.GetRevision()}
 	}
+
 	a.snap.Rows = append(a.snap.Rows, p.GetRows()...)
 	if p.GetMore() {
 		return nil, nil
 	}
+
 	b := &Batch{Incarnation: a.inc, Revision: catalog.Revision(p.GetRevision()), Snapshot: true, Objects: a.snap.Rows}
 	a.snap = nil
 	b.Rows = make([]catalog.Object, len(b.Objects))
@@ -173,11 +182,13 @@ func (a *assembly) event(p *pb.EventBatch) (*Batch, error) {
 	if a.batch.GetMore() {
 		return nil, nil
 	}
+
 	whole := a.batch
 	a.batch = nil
 	if rev := catalog.Revision(whole.GetRevision()); rev <= a.f.last {
 		return nil, errWatchOrder
 	}
+
 	e, err := wire.EventFromProto(whole)
 	if err != nil {
 		return nil, fmt.Errorf("event at revision %d: %w", whole.GetRevision(), err)

@@ -38,6 +38,7 @@ func checkLog(t interface{ Errorf(string, ...any) }, got []Batch, log []*catalog
 			want = append(want, fmt.Sprintf("%d with %d changes", e.Revision, len(e.Changes)))
 		}
 	}
+
 	last := from
 	for _, b := range got {
 		if b.Revision <= last {
@@ -48,6 +49,7 @@ func checkLog(t interface{ Errorf(string, ...any) }, got []Batch, log []*catalog
 			have = append(have, fmt.Sprintf("%d with %d changes", b.Revision, len(b.Event.Changes)))
 		}
 	}
+
 	if d := cmp.Diff(want, have); d != "" {
 		t.Errorf("events (-want +got):\n%s", d)
 	}
@@ -83,6 +85,7 @@ func TestWatch_ResumesAfterAnyBreak(t *testing.T) {
 					return n
 				}
 			})
+
 			c := f.client()
 			until := f.state.Revision() + 20
 			w, err := c.Watch(t.Context(), WatchOptions{From: catalog.Some(from), Until: catalog.Some(until)})
@@ -90,6 +93,7 @@ func TestWatch_ResumesAfterAnyBreak(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer w.Close()
+
 			var filling sync.WaitGroup
 			filling.Go(func() { f.fill(25) })
 			got, err := collect(t.Context(), w)
@@ -97,6 +101,7 @@ func TestWatch_ResumesAfterAnyBreak(t *testing.T) {
 			if !errors.Is(err, io.EOF) {
 				t.Errorf("watch error = %v, want io.EOF", err)
 			}
+
 			var log []*catalog.Event
 			for _, e := range f.events {
 				if e.Revision <= until {
@@ -116,17 +121,20 @@ func TestWatch_Compacted(t *testing.T) {
 			f := newFake(t, nodes)
 			f.fill(10)
 			f.locked(func() { f.oldest = 8 })
+
 			// Connect first to the node that has compacted its history.
 			c, err := New([]string{"n1:7401"}, WithDialer(f.net.Host("client").Dial))
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer c.Close()
+
 			o := WatchOptions{From: catalog.Some[catalog.Revision](3), Until: catalog.Some(f.state.Revision())}
 			w, err := c.Watch(t.Context(), o)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			got, err := collect(t.Context(), w)
 			_ = w.Close()
 			var compacted *catalog.CompactedError
@@ -134,11 +142,13 @@ func TestWatch_Compacted(t *testing.T) {
 				if !errors.As(err, &compacted) || compacted.Oldest != 8 || len(got) != 0 {
 					t.Errorf("watch on one node: error = %v, want a CompactedError with oldest revision 8", err)
 				}
+
 				o.Snapshot = true
 				w, err = c.Watch(t.Context(), o)
 				if err != nil {
 					t.Fatal(err)
 				}
+
 				got, err = collect(t.Context(), w)
 				_ = w.Close()
 				if !errors.Is(err, io.EOF) || len(got) != 1 || !got[0].Snapshot || len(got[0].Rows) == 0 ||
@@ -168,6 +178,7 @@ func TestWatch_Restored(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer w.Close()
+
 			synctest.Wait()
 			f.fill(1)
 			for b := (Batch{}); b.Event == nil; {
@@ -176,6 +187,7 @@ func TestWatch_Restored(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+
 			f.locked(func() { f.restore(9) })
 			b, err := w.Next(t.Context())
 			var restored *catalog.RestoredError
@@ -206,19 +218,23 @@ func TestWatch_NowDoesNotMove(t *testing.T) {
 				return -1
 			}
 		})
+
 		c := f.client()
 		w, err := c.Watch(t.Context(), WatchOptions{Before: true})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		f.fill(5)
 		time.Sleep(time.Second)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
+
 		got, err := collect(ctx, w)
 		if !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("watch error = %v, want DeadlineExceeded", err)
 		}
+
 		checkLog(t, got, f.events, start)
 		_ = w.Close()
 		if _, err := w.Next(t.Context()); !errors.Is(err, ErrClosed) {
@@ -245,12 +261,14 @@ func TestWatch_KeepsCopy(t *testing.T) {
 				cuts = cuts[1:]
 				return n
 			}
+
 			ctx, cancel := context.WithCancel(t.Context())
 			w, err := f.client().Watch(ctx, WatchOptions{Snapshot: true})
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer w.Close()
+
 			kept := map[string]uint64{}
 			var copying sync.WaitGroup
 			copying.Go(func() { keepCopy(ctx, t, w, kept) })
@@ -267,6 +285,7 @@ func TestWatch_KeepsCopy(t *testing.T) {
 					f.fill(s)
 				}
 			}
+
 			time.Sleep(time.Minute)
 			cancel()
 			copying.Wait()
@@ -274,6 +293,7 @@ func TestWatch_KeepsCopy(t *testing.T) {
 			for v := range f.state.KeyValues("") {
 				want[v.Key] = v.Version
 			}
+
 			if d := cmp.Diff(want, kept); d != "" {
 				t.Errorf("local copy of the state (-want +got): %s", d)
 			}
@@ -293,22 +313,27 @@ func keepCopy(ctx context.Context, t *testing.T, w *Watcher, kept map[string]uin
 			t.Errorf("the watch ended: %v", err)
 			return
 		}
+
 		at := position{b.Incarnation, b.Revision}
 		if d := at.compare(last); d < 0 || d == 0 && !b.Snapshot {
 			t.Errorf("received position %+v after position %+v", at, last)
 		}
+
 		last = at
 		if b.Snapshot {
 			clear(kept)
 		}
+
 		for _, o := range b.Rows {
 			if v, ok := o.(*catalog.KeyValue); ok {
 				kept[v.Key] = v.Version
 			}
 		}
+
 		if b.Event == nil {
 			continue
 		}
+
 		for _, c := range b.Event.Changes {
 			if v, ok := c.After.(*catalog.KeyValue); ok {
 				kept[v.Key] = v.Version
@@ -327,13 +352,16 @@ func TestWatch_Compacted_SilentHosts(t *testing.T) {
 		for _, n := range f.nodes[1:] {
 			f.net.CutBoth("client", n.id)
 		}
+
 		w, err := f.client().Watch(t.Context(), WatchOptions{From: catalog.Some[catalog.Revision](3)})
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer w.Close()
+
 		ctx, cancel := context.WithTimeout(t.Context(), 15*time.Second)
 		defer cancel()
+
 		if _, err := w.Next(ctx); !errors.Is(err, catalog.ErrCompacted) {
 			t.Errorf("error = %v, want COMPACTED", err)
 		}

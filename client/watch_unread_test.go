@@ -26,6 +26,7 @@ func TestCluster_WatchUnread(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer w.Close() //nolint:errcheck // Close never fails
+
 		const keys = 60
 		for i := range keys {
 			if _, err := cl.Do(t.Context(), catalog.PutKV{
@@ -34,13 +35,16 @@ func TestCluster_WatchUnread(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		cut := 0.0
 		for began := time.Now(); cut == 0 && time.Since(began) < 5*time.Minute; time.Sleep(5 * time.Second) {
 			cut = c.total("stave_server_streams_cut_total", "")
 		}
+
 		if cut == 0 {
 			t.Error("no server closed the stream, so the test is ineffective")
 		}
+
 		for got := 0; got < keys; {
 			b, err := w.Next(t.Context())
 			if err != nil {
@@ -49,6 +53,7 @@ func TestCluster_WatchUnread(t *testing.T) {
 			if b.Bookmark() {
 				continue
 			}
+
 			for _, change := range b.Event.Changes {
 				if kv := change.After.(*catalog.KeyValue); kv.Key != fmt.Sprintf("k%02d", got) {
 					t.Fatalf("got key %s, want key number %d", kv.Key, got)

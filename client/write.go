@@ -113,6 +113,7 @@ func (c *Client) partitionSpecs(
 	if err != nil {
 		return 0, nil, err
 	}
+
 	// Reject extra values here. Table.Spec would ignore them, and the command would affect another
 	// partition.
 	if n := strings.Count(name, "$") + 1; t.Partitioned() && n != len(t.PartitionKeys) {

@@ -41,6 +41,7 @@ func TestCreateAndDrop_CanBeRepeated(t *testing.T) {
 		for range 2 {
 			checkErr(t, c.DropPartition(ctx, "shop.orders", "monday"), nil)
 		}
+
 		_, _, err = c.Partition(ctx, "shop.orders", "monday")
 		checkErr(t, err, catalog.ErrPartitionNotExists)
 		for range 2 {
@@ -64,9 +65,11 @@ func TestCompareAndSet_RequiresCurrentVersion(t *testing.T) {
 		if value, version, err := c.Get(ctx, "k"); err != nil || string(value) != "c" || version != updated {
 			t.Errorf("Get = %q, %d, %v; want c, %d", value, version, err, updated)
 		}
+
 		for range 2 {
 			checkErr(t, c.Delete(ctx, "k"), nil)
 		}
+
 		_, _, err = c.Get(ctx, "k")
 		checkErr(t, err, catalog.ErrKeyNotExist)
 	})

@@ -60,12 +60,14 @@ func newShop(t testing.TB, cfg Config, servers int) *feed {
 			ID: catalog.ServerID(i), DirectoryID: fmt.Sprint(i), Listeners: []string{fmt.Sprintf("h%d:1", i)}, TTL: 10_000,
 		})
 	}
+
 	fd.do(catalog.RegisterClient{Name: "bench"})
 	fd.do(catalog.CreateDatabase{Name: "shop"})
 	replication := catalog.Property{Key: "table.replication.factor", Value: "3"}
 	if servers < 3 {
 		replication.Value = "1"
 	}
+
 	fd.do(catalog.CreateTable{
 		Table: "shop.orders", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
 		PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, Buckets: catalog.Some[int32](4),
@@ -98,6 +100,7 @@ func BenchmarkApply(b *testing.B) {
 			}
 			batches = append(batches, logs)
 		}
+
 		b.StartTimer()
 		from := cpuTime(b)
 		for _, logs := range batches {
@@ -108,6 +111,7 @@ func BenchmarkApply(b *testing.B) {
 		}
 		used += cpuTime(b) - from
 	}
+
 	b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "entries/s")
 	b.ReportMetric(float64(b.N)/used.Seconds(), "entries/cpu-s")
 }
@@ -141,6 +145,7 @@ func newMillion(b *testing.B, servers int) (*feed, float64) {
 		}
 		fd.do(catalog.CreatePartitions{Table: "shop.orders", Specs: specs})
 	}
+
 	runtime.GC()
 	runtime.GC()
 	runtime.ReadMemStats(&after)
@@ -160,6 +165,7 @@ func BenchmarkMillion(b *testing.B) {
 		if err := snapshots.Write(&file, snapshots.Content{State: s}); err != nil {
 			b.Fatal(err)
 		}
+
 		b.Run(tt.name+"/write", func(b *testing.B) {
 			b.ReportMetric(perPartition, "heap-B/partition")
 			b.ReportMetric(float64(file.Len())/million, "file-B/partition")
@@ -169,11 +175,13 @@ func BenchmarkMillion(b *testing.B) {
 				}
 			}
 		})
+
 		b.Run(tt.name+"/get", func(b *testing.B) {
 			names := make([]string, 1024)
 			for i := range names {
 				names[i] = fmt.Sprintf("p%09d", i*977)
 			}
+
 			b.ReportAllocs()
 			b.ResetTimer()
 			from := cpuTime(b)
@@ -184,6 +192,7 @@ func BenchmarkMillion(b *testing.B) {
 			}
 			b.ReportMetric(float64((cpuTime(b)-from).Nanoseconds())/float64(b.N), "cpu-ns/op")
 		})
+
 		if server, ok := s.Server(0); ok {
 			b.Run(tt.name+"/failover", func(b *testing.B) {
 				expire := state.ExpireServers{
@@ -198,6 +207,7 @@ func BenchmarkMillion(b *testing.B) {
 				}
 			})
 		}
+
 		// Release the old state, because a node that is restoring does not have one.
 		fd = nil
 		s = nil
@@ -228,16 +238,19 @@ func BenchmarkRescale(b *testing.B) {
 	for _, row := range []catalog.Object{&cl, db, t} {
 		l.Add(row)
 	}
+
 	for i := range million {
 		p := &catalog.Partition{
 			ID: catalog.PartitionID(i), Table: t.ID, Name: fmt.Sprintf("p%09d", i), Legacy: true, Imported: true,
 		}
 		l.Add(p)
 	}
+
 	legacy, err := l.Finish(s.Revision())
 	if err != nil {
 		b.Fatal(err)
 	}
+
 	fd.f.state.Store(legacy)
 	data := mustEntry(b, state.Envelope{}, catalog.RescaleTable{
 		Table: "shop.orders", TableID: catalog.Some(t.ID), Buckets: 1,
@@ -248,6 +261,7 @@ func BenchmarkRescale(b *testing.B) {
 			Table: "shop.orders", TableID: catalog.Some(t.ID), Buckets: int32(5 + i%2),
 		})
 	}
+
 	b.ResetTimer()
 	for i, e := range entries {
 		if i%64 == 0 { // keeps the table's history short

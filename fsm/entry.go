@@ -97,6 +97,7 @@ func AppendCommand(buf []byte, env state.Envelope, cmd catalog.Command) ([]byte,
 	if unknown != nil {
 		return buf, unknown
 	}
+
 	head := appendEnvelope(append(make([]byte, 0, envelopeBytes), byte(cmd.Kind()), byte(level)), &env)
 	data, err := codec.AppendAfter(buf, head, cmd)
 	if !utf8.ValidString(env.Actor) || !utf8.ValidString(env.Account) {
@@ -107,6 +108,7 @@ func AppendCommand(buf []byte, env state.Envelope, cmd catalog.Command) ([]byte,
 			Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf("invalid command %s: %v", cmd.Kind(), err),
 		}
 	}
+
 	if size := len(data) - len(buf) + frameBytes; size > MaxEntryBytes {
 		return buf, &catalog.Error{
 			Code: catalog.ErrTooLarge, Limit: MaxEntryBytes, Size: uint64(size),
@@ -162,10 +164,12 @@ func (d *Decoder) Decode(data []byte) ([]Submission, error) {
 	if data[0] != formatV1 {
 		return nil, &UnknownKindError{Format: data[0]}
 	}
+
 	count := int(binary.BigEndian.Uint16(data[1:]))
 	if count == 0 || count > MaxCommands {
 		return nil, fmt.Errorf("%w: %d commands, want 1 to %d", ErrCorruptEntry, count, MaxCommands)
 	}
+
 	clear(d.out) // the caller owns the previous commands
 	d.out = slices.Grow(d.out[:0], count)[:count]
 	if d.fill == nil {
@@ -174,8 +178,10 @@ func (d *Decoder) Decode(data []byte) ([]Submission, error) {
 			return err
 		}
 	}
+
 	d.rest = data[headBytes : len(data)-crcBytes]
 	defer func() { d.rest = nil }()
+
 	for i := range d.out {
 		if err := d.decodeCommand(&d.out[i]); errors.Is(err, ErrUnknownKind) {
 			return nil, err
@@ -183,6 +189,7 @@ func (d *Decoder) Decode(data []byte) ([]Submission, error) {
 			return nil, fmt.Errorf("%w: command %d of %d: %w", ErrCorruptEntry, i+1, count, err)
 		}
 	}
+
 	if len(d.rest) > 0 {
 		return nil, fmt.Errorf("%w: %d trailing bytes", ErrCorruptEntry, len(d.rest))
 	}
@@ -194,20 +201,24 @@ func (d *Decoder) decodeCommand(s *Submission) (err error) {
 	if len(d.rest) < minCommand {
 		return io.ErrUnexpectedEOF
 	}
+
 	kind := catalog.Kind(d.rest[0])
 	version := catalog.FeatureLevel(d.rest[1])
 	if !state.KnownKind(kind) || version > cmp.Or(d.MaxLevel, state.CurrentLevel) {
 		return &UnknownKindError{Format: formatV1, Kind: kind, Version: d.rest[1]}
 	}
+
 	d.rest, err = decodeEnvelope(d.rest[2:], &d.last)
 	if err != nil {
 		return fmt.Errorf("envelope of %s: %w", kind, err)
 	}
+
 	s.Envelope = d.last
 	s.Command, err = state.NewCommand(kind, d.fill)
 	if err != nil {
 		return fmt.Errorf("%s: %w", kind, err)
 	}
+
 	//nolint:errcheck // NewCommand returns a valid type
 	if level, _ := state.RequiredLevel(s.Command); level != version {
 		return fmt.Errorf("%s has version %d, but its fields need version %d", kind, version, level)

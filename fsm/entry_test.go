@@ -58,20 +58,24 @@ func TestEntry_Limits(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	half, err := AppendCommand(nil, state.Envelope{}, catalog.PutKV{Key: "k", Value: make([]byte, MaxEntryBytes/2)})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	empty, err := AppendCommand(nil, state.Envelope{}, catalog.PutKV{Key: "k", Value: make([]byte, 1<<16)})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	whole, err := AppendCommand(nil, state.Envelope{}, catalog.PutKV{
 		Key: "k", Value: make([]byte, MaxEntryBytes-frameBytes-len(empty)+1<<16),
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, tt := range []struct {
 		name string
 		cmd  []byte
@@ -103,6 +107,7 @@ func TestEntry_EveryKindEveryField(t *testing.T) {
 				if err != nil {
 					return err
 				}
+
 				data = data[len("before"):]
 				var d Decoder
 				input := bytes.Clone(data)
@@ -110,6 +115,7 @@ func TestEntry_EveryKindEveryField(t *testing.T) {
 				if err != nil {
 					return err
 				}
+
 				clear(input) // the decoded command must not share memory with the encoded entry
 				gotEnv := list[0].Envelope
 				got := list[0].Command
@@ -121,9 +127,11 @@ func TestEntry_EveryKindEveryField(t *testing.T) {
 				}
 				return nil
 			}
+
 			if err := check(1, false); err != nil {
 				t.Fatal(err)
 			}
+
 			rapid.Check(t, func(rt *rapid.T) {
 				if err := check(rapid.Uint64().Draw(rt, "seed"), rapid.Bool().Draw(rt, "sparse")); err != nil {
 					rt.Fatal(err)
@@ -178,6 +186,7 @@ func TestDecode_InvalidEntries(t *testing.T) {
 		out[at] = b
 		return seal(out)
 	}
+
 	// The command under test is the last of three. The other two are valid.
 	behind := func(cmd []byte) []byte {
 		var e Entry
@@ -186,6 +195,7 @@ func TestDecode_InvalidEntries(t *testing.T) {
 		e.Add(cmd)
 		return e.Seal()
 	}
+
 	tests := []struct {
 		name string
 		data []byte
@@ -210,6 +220,7 @@ func TestDecode_InvalidEntries(t *testing.T) {
 		{"empty", nil, ErrCorruptEntry},
 		{"too long", seal(make([]byte, MaxEntryBytes)), ErrCorruptEntry},
 	}
+
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			var d Decoder
@@ -237,6 +248,7 @@ func TestAppendEntry_InvalidCommands(t *testing.T) {
 		{"another type", foreign{}, catalog.ErrUnknownCommand},
 		{"nil", nil, catalog.ErrUnknownCommand},
 	}
+
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			buf, err := AppendEntry([]byte("x"), state.Envelope{}, tt.cmd)
@@ -274,6 +286,7 @@ func TestGolden_Entries(t *testing.T) {
 			fmt.Fprintf(&text, "%s %s\n", kind, hex.EncodeToString(mustEntry(t, *env, cmd)))
 		}
 	}
+
 	together := packed(t, catalog.PutKV{Key: "a", Value: []byte{1}}, state.Checksum{}, catalog.DeleteKV{Key: "a"})
 	fmt.Fprintf(&text, "PutKV+Checksum+DeleteKV %x\n", together)
 	dir := filepath.Join("..", "testdata", "golden")
@@ -286,6 +299,7 @@ func TestGolden_Entries(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	want, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
@@ -293,6 +307,7 @@ func TestGolden_Entries(t *testing.T) {
 	if diff := cmp.Diff(string(want), text.String()); diff != "" {
 		t.Errorf("log format v1 is frozen; only the lines of a new kind may be added (-golden +got):\n%s", diff)
 	}
+
 	var d Decoder
 	for line := range strings.Lines(string(want)) {
 		name, digits, _ := strings.Cut(strings.TrimSpace(line), " ")
@@ -300,11 +315,13 @@ func TestGolden_Entries(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		list, err := d.Decode(data)
 		var got []string
 		for _, s := range list {
 			got = append(got, s.Command.Kind().String())
 		}
+
 		if strings.Join(got, "+") != name {
 			t.Errorf("%s: %v, %v", name, got, err)
 		}
@@ -318,12 +335,14 @@ func FuzzDecode(f *testing.F) {
 		data := mustEntry(f, *testfill.New[state.Envelope](1, false), testfill.Command(kind, uint64(kind), false))
 		f.Add(data[:len(data)-crcBytes], true)
 	}
+
 	f.Add(mustEntry(f, state.Envelope{}, state.Checksum{}), false)
 	f.Add(packed(f, catalog.PutKV{Key: "a"}, state.Checksum{}, catalog.DeleteKV{Key: "a"}), false)
 	f.Fuzz(func(t *testing.T, data []byte, sealed bool) {
 		if sealed {
 			data = seal(data)
 		}
+
 		var d Decoder
 		list, err := d.Decode(data)
 		if err != nil {
@@ -332,6 +351,7 @@ func FuzzDecode(f *testing.F) {
 			}
 			return
 		}
+
 		var again Entry
 		for _, s := range list {
 			cmd, err := AppendCommand(nil, s.Envelope, s.Command)
@@ -339,6 +359,7 @@ func FuzzDecode(f *testing.F) {
 				t.Fatalf("%x decodes to %+v, which cannot be encoded: %v", data, s, err)
 			}
 		}
+
 		if out := again.Seal(); !bytes.Equal(out, data) {
 			t.Fatalf("input %x was re-encoded as %x", data, out)
 		}

@@ -25,6 +25,7 @@ func appendEnvelope(buf []byte, env *state.Envelope) []byte {
 		fenced = 1
 		fence = env.Fence.V
 	}
+
 	for _, n := range [envelopeNumbers]uint64{
 		uint64(env.Client), env.Sequence, env.Ack, fenced, fence.Incarnation, uint64(fence.Coordinator),
 		uint64(env.Lease), uint64(env.Wall), uint64(len(env.Actor)), uint64(len(env.Account)),
@@ -48,15 +49,18 @@ func decodeEnvelope(data []byte, env *state.Envelope) (rest []byte, err error) {
 		}
 		rest = rest[size:]
 	}
+
 	if n[8] > uint64(len(rest)) || n[9] > uint64(len(rest))-n[8] {
 		return nil, io.ErrUnexpectedEOF
 	}
+
 	actor := rest[:n[8]]
 	account := rest[n[8]:][:n[9]]
 	rest = rest[n[8]+n[9]:]
 	if !utf8.Valid(actor) || !utf8.Valid(account) {
 		return nil, errActorEncoding
 	}
+
 	*env = state.Envelope{
 		Client: catalog.ClientID(n[0]), Sequence: n[1], Ack: n[2],
 		Lease: catalog.Millis(n[6]), Wall: catalog.Millis(n[7]),
@@ -65,6 +69,7 @@ func decodeEnvelope(data []byte, env *state.Envelope) (rest []byte, err error) {
 	if n[3] != 0 {
 		env.Fence = catalog.Some(state.Fence{Incarnation: n[4], Coordinator: catalog.CoordinatorEpoch(n[5])})
 	}
+
 	var scratch [envelopeBytes]byte
 	if !bytes.Equal(appendEnvelope(scratch[:0], env), data[:len(data)-len(rest)]) {
 		return nil, errors.New("encoding is not canonical")

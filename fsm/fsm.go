@@ -172,6 +172,7 @@ func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 	if first := logs[0].Index; first <= f.Index() {
 		f.stop(&StopError{Index: first, Cause: ErrRepeated})
 	}
+
 	run := f.run(logs)
 	var stop *StopError
 	if run.cause != nil {
@@ -188,6 +189,7 @@ func (f *FSM) ApplyBatch(logs []*raft.Log) []any {
 			}
 		}
 	}
+
 	f.publish(logs, run)
 	if stop != nil {
 		f.stop(stop)
@@ -221,6 +223,7 @@ func (f *FSM) run(logs []*raft.Log) (r *batchRun) {
 			r.cause = &PanicError{Kind: r.kind, Value: v, Stack: debug.Stack()}
 		}
 	}()
+
 	for i, l := range logs {
 		if l.Type == raft.LogCommand {
 			list, err := f.decoder.Decode(l.Data)
@@ -254,14 +257,17 @@ func (f *FSM) runEntry(r *batchRun, list []Submission) *Response {
 			r.cause = err
 			return nil
 		}
+
 		work += r.tx.Work()
 		if r.tx.Replaced() > maxReplaced {
 			f.publishState(r, f.Index())
 			r.partial = true
 		}
+
 		out.Durations[k] = time.Since(start) - elapsed
 		elapsed += out.Durations[k]
 	}
+
 	out.Results = out.Results[:k]
 	out.Durations = out.Durations[:k]
 	return out

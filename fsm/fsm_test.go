@@ -58,10 +58,12 @@ func workload(t testing.TB, n int, seed uint64) []*raft.Log {
 			PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, Buckets: catalog.Some[int32](2),
 		},
 	}
+
 	var logs []*raft.Log
 	for _, c := range cmds {
 		logs = append(logs, fd.log(state.Envelope{Wall: 1000}, c))
 	}
+
 	rnd := rand.New(rand.NewPCG(seed, 0))
 	seq := uint64(0)
 	for len(logs) < n {
@@ -73,6 +75,7 @@ func workload(t testing.TB, n int, seed uint64) []*raft.Log {
 			env.Sequence = seq
 			env.Ack = max(seq, 5) - 5
 		}
+
 		var cmd catalog.Command
 		switch x / 3 % 9 {
 		case 0, 1:
@@ -96,6 +99,7 @@ func workload(t testing.TB, n int, seed uint64) []*raft.Log {
 			logs = append(logs, &raft.Log{Index: fd.index, Type: raft.LogConfiguration, Data: []byte("not a command")})
 			continue
 		}
+
 		logs = append(logs, fd.log(env, cmd))
 		if x%11 == 0 && env.Client != 0 { // repeat the entry to simulate a retry
 			fd.index++
@@ -149,10 +153,12 @@ func TestFSM_Deterministic(t *testing.T) {
 		if c.Index() != logs[cut-1].Index {
 			rt.Fatalf("index after restore is %d, want %d", c.Index(), logs[cut-1].Index)
 		}
+
 		applyIn(c, logs[cut:], func() int { return 64 })
 		if diff := cmp.Diff(wantOut, gotOut, cmpopts.IgnoreFields(Response{}, "Durations")); diff != "" {
 			rt.Fatalf("results differ:\n%s", diff)
 		}
+
 		want := persisted(t, a)
 		for name, f := range map[string]*FSM{"batches": b, "snapshot and tail": c} {
 			if f.State().Hash() != a.State().Hash() || f.Index() != a.Index() {
@@ -166,6 +172,7 @@ func TestFSM_Deterministic(t *testing.T) {
 				rt.Fatalf("%s: snapshot bytes differ", name)
 			}
 		}
+
 		for rev := range a.State().Revision() + 1 {
 			h, ok := a.HashAt(rev)
 			if g, found := b.HashAt(rev); ok != found || g != h {
@@ -188,9 +195,11 @@ func TestFSM_HashAt(t *testing.T) {
 	if h, ok := fd.f.HashAt(marker); !ok || h != before || h == fd.f.State().Hash() {
 		t.Errorf("HashAt(marker) = %016x, %v, want %016x, true", h, ok, before)
 	}
+
 	for range keptMarkers {
 		fd.do(state.Checksum{})
 	}
+
 	if _, ok := fd.f.HashAt(marker); ok {
 		t.Errorf("the hash of the first of %d markers was not discarded", keptMarkers+1)
 	}
@@ -211,6 +220,7 @@ func TestFSM_PublishesOncePerBatch(t *testing.T) {
 	batch := []*raft.Log{
 		fd.log(state.Envelope{}, catalog.PutKV{Key: "a"}), fd.log(state.Envelope{}, catalog.PutKV{Key: "b"}), config,
 	}
+
 	fd.index++
 	hash := fd.f.State().Hash()
 	before := fd.f.State().Revision()
@@ -222,6 +232,7 @@ func TestFSM_PublishesOncePerBatch(t *testing.T) {
 		t.Errorf("after a configuration entry: response = %v, index = %d, revision = %d; want only the index to advance",
 			out[2], fd.f.Index(), fd.f.State().Revision())
 	}
+
 	hash2 := fd.f.State().Hash()
 	fd.f.Apply(&raft.Log{Index: config.Index + 1, Type: raft.LogConfiguration})
 	if fd.f.State().Hash() != hash2 ||
@@ -271,10 +282,12 @@ func TestFSM_StopsAtBadEntry(t *testing.T) {
 						f.ApplyBatch(logs[20:])
 						returned.Store(true)
 					}()
+
 					_, err := f.Wait(t.Context(), logs[30].Index)
 					if !errors.Is(err, ErrStopped) || !errors.Is(err, tt.cause) {
 						t.Errorf("Wait = %v, want a stop with %v", err, tt.cause)
 					}
+
 					synctest.Wait()
 					if returned.Load() || len(stops) != 1 || stops[0].Index != logs[30].Index || !errors.Is(f.Err(), tt.cause) {
 						t.Errorf("run %d: ApplyBatch returned = %v, stops = %v, Err() = %v; "+
@@ -284,12 +297,14 @@ func TestFSM_StopsAtBadEntry(t *testing.T) {
 						t.Errorf("index = %d, hash = %016x, want %d and %016x", f.Index(), f.State().Hash(),
 							logs[29].Index, ref.State().Hash())
 					}
+
 					if s, err := f.Wait(t.Context(), logs[29].Index); err != nil || s == nil {
 						t.Errorf("Wait(last applied index) on a stopped FSM = %v, want success", err)
 					}
 					if _, err := f.Snapshot(); !errors.Is(err, ErrStopped) {
 						t.Errorf("Snapshot of a stopped FSM = %v, want ErrStopped", err)
 					}
+
 					f.Close()
 					synctest.Wait()
 					if returned.Load() {
@@ -312,6 +327,7 @@ func TestFSM_StopsAtPanic(t *testing.T) {
 		Index: fd.index, Type: raft.LogCommand,
 		Data: packed(t, catalog.PutKV{Key: "half"}, panics, catalog.PutKV{Key: "half"}),
 	}
+
 	broken := state.NewLoader() // Loader.Built does not validate the state
 	broken.Add(&catalog.Table{ID: 1 << 40, Path: panics.Table})
 	ref := New(Config{})
@@ -349,19 +365,23 @@ func TestFSM_Wait(t *testing.T) {
 				woken.Add(1)
 			})
 		}
+
 		ctx, cancel := context.WithTimeoutCause(t.Context(), time.Second, errWaitCanceled)
 		defer cancel()
+
 		if _, err := f.Wait(ctx, 1_000_000); !errors.Is(err, errWaitCanceled) {
 			t.Errorf("Wait with a canceled context = %v, want the context's cause", err)
 		}
 		if woken.Load() != 0 {
 			t.Errorf("%d waiters returned before anything was applied", woken.Load())
 		}
+
 		f.ApplyBatch(logs[:25])
 		synctest.Wait()
 		if woken.Load() != 500 {
 			t.Errorf("%d waiters returned after half of the log was applied, want 500", woken.Load())
 		}
+
 		f.ApplyBatch(logs[25:])
 		wg.Wait()
 		wg.Go(func() {
@@ -369,6 +389,7 @@ func TestFSM_Wait(t *testing.T) {
 				t.Errorf("Wait interrupted by Close = %v, want ErrClosed", err)
 			}
 		})
+
 		synctest.Wait()
 		f.Close()
 		wg.Wait()
@@ -389,12 +410,15 @@ func TestFSM_NoAliasing(t *testing.T) {
 	for _, l := range logs {
 		clear(l.Data)
 	}
+
 	for _, o := range out {
 		clear(results(o))
 	}
+
 	if err := f.State().Check(); err != nil {
 		t.Error(err)
 	}
+
 	ref := New(Config{})
 	ref.ApplyBatch(workload(t, 200, 4))
 	if f.State().Hash() != ref.State().Hash() {
@@ -413,6 +437,7 @@ func TestFSM_StatesAreImmutable(t *testing.T) {
 		logs = logs[n:]
 		states[f.State()] = f.State().Hash()
 	}
+
 	for s, h := range states {
 		if err := s.Check(); err != nil || s.Hash() != h {
 			t.Fatalf("state of revision %d changed: %v", s.Revision(), err)
@@ -429,6 +454,7 @@ func TestFSM_PublishesLargeBatchInParts(t *testing.T) {
 	for range maxReplaced/catalog.MaxValueBytes + 4 {
 		batch = append(batch, fd.log(state.Envelope{}, catalog.PutKV{Key: "k", Value: make([]byte, catalog.MaxValueBytes)}))
 	}
+
 	fd.f.ApplyBatch(batch)
 	if len(rec.revs) != 2 || len(rec.events) != len(batch) || fd.f.Index() != fd.index {
 		t.Errorf("got %d events in %d parts and index %d, want all events in 2 parts and index %d", len(rec.events),

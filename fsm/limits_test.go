@@ -129,6 +129,7 @@ func samples(tb testing.TB, s *state.State, kind catalog.Kind) (out []sample) {
 	if kind == opcode.ReportLogs { // after unclean restarts, all buckets wait for reports
 		s = failedOver(tb, mustApply(tb, s, testinflate.Server(1), testinflate.Server(2), testinflate.Server(3)))
 	}
+
 	public := testinflate.Commands(s)
 	first := func(k catalog.Kind) catalog.Command {
 		return public[slices.IndexFunc(public, func(c catalog.Command) bool { return c.Kind() == k })]
@@ -137,6 +138,7 @@ func samples(tb testing.TB, s *state.State, kind catalog.Kind) (out []sample) {
 	var client *state.Client
 	for client = range s.Clients() {
 	}
+
 	empty := state.New()
 	restore := s.Revision() + 1
 	begin := state.BeginRestore{}
@@ -171,6 +173,7 @@ func samples(tb testing.TB, s *state.State, kind catalog.Kind) (out []sample) {
 		catalog.UnregisterClient{ID: client.ID},
 		state.ExpireClients{Clients: []state.ClientActivity{{ID: client.ID, ActiveRevision: client.ActiveRevision}}},
 	}
+
 	long, _ := s.Table(testinflate.LongTable)
 	s = mustApply(tb, s, map[catalog.Kind][]catalog.Command{
 		opcode.WriteZnodes:     {attach},
@@ -188,11 +191,13 @@ func samples(tb testing.TB, s *state.State, kind catalog.Kind) (out []sample) {
 		opcode.AckDeletion:     {dropPartitions(s, long, 4096)},
 		opcode.PurgeDropped:    {testinflate.Partitions(long.Path, 4096, 1), catalog.DropTable{Table: long.Path}},
 	}[kind]...)
+
 	for _, cmd := range slices.Concat(public, internal) {
 		if cmd.Kind() == kind {
 			out = append(out, sample{s, cmd})
 		}
 	}
+
 	if len(out) == 0 {
 		tb.Fatalf("no sample of %s: add one to testinflate.Commands, or here if only nodes propose it", kind)
 	}
@@ -250,6 +255,7 @@ func inflated(tb testing.TB, base catalog.Command, scale int, f func(name string
 					f(name, cmd)
 				}
 			}
+
 			var e *catalog.Error
 			if err != nil && !errors.As(err, &e) {
 				tb.Errorf("%s: %v", name, err)
@@ -260,6 +266,7 @@ func inflated(tb testing.TB, base catalog.Command, scale int, f func(name string
 			limit = int(0.98 * float64(limit) * float64(e.Limit) / float64(e.Size))
 		}
 	}
+
 	try("base", func(int) (catalog.Command, error) { return base, nil })
 	req, err := wire.RequestFromCommand(base)
 	if err != nil { // only nodes propose this command
@@ -270,10 +277,12 @@ func inflated(tb testing.TB, base catalog.Command, scale int, f func(name string
 		}
 		return
 	}
+
 	for name, build := range testinflate.Builders(req) {
 		if strings.HasPrefix(name, "client.") { // not part of the command
 			continue
 		}
+
 		try(name, func(limit int) (catalog.Command, error) {
 			if scaled(name) {
 				limit /= scale
@@ -327,6 +336,7 @@ func TestApply_InflatedCommandsStayWithinLimits(t *testing.T) {
 				if kind != opcode.CancelWrite {
 					mustApply(t, roomy, c.cmd)
 				}
+
 				inflated(t, c.cmd, scale, func(name string, cmd catalog.Command) {
 					for _, before := range []*state.State{roomy, full} {
 						var after *state.State
@@ -336,10 +346,12 @@ func TestApply_InflatedCommandsStayWithinLimits(t *testing.T) {
 						if scaled(name) && res.Rejection.Code != catalog.Done && res.Rejection.Code != catalog.ErrNoSpace {
 							limit /= scale
 						}
+
 						worst = max(worst, bytes)
 						if bytes > limit {
 							t.Errorf("%s allocates %d bytes, limit %d", name, bytes, limit)
 						}
+
 						over := after.Usage().Data - before.Quota()
 						if after.Usage().Znodes > before.Usage().Znodes {
 							over = after.Usage().Znodes - before.ZnodeQuota()
@@ -376,6 +388,7 @@ func TestApply_RejectsBatchCheaplyAtQuota(t *testing.T) {
 		for i := range commands {
 			batch = append(batch, build(i))
 		}
+
 		for _, room := range []int64{0, 15 * partitionBytes, 40 * partitionBytes} {
 			before := withRoom(t, s, room)
 			var after *state.State

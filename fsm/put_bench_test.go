@@ -38,6 +38,7 @@ func BenchmarkPut(b *testing.B) {
 					}
 					batches = append(batches, logs)
 				}
+
 				b.StartTimer()
 				from := cpuTime(b)
 				for _, logs := range batches {
@@ -48,6 +49,7 @@ func BenchmarkPut(b *testing.B) {
 			b.ReportMetric(float64(used.Nanoseconds())/float64(b.N), "cpu-ns/op")
 		})
 	}
+
 	b.Run("checksum", func(b *testing.B) {
 		entry := mustEntry(b, state.Envelope{Client: 1, Sequence: 1}, catalog.PutKV{Key: "k00001", Value: value})
 		for b.Loop() {

@@ -60,6 +60,7 @@ func TestRaft_SnapshotRestart(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		n := &node{logs: raft.NewInmemStore(), snaps: snaps, addr: "n1"}
 		f := New(Config{})
 		r := n.start(t, f)
@@ -68,11 +69,13 @@ func TestRaft_SnapshotRestart(t *testing.T) {
 		}).Error(); err != nil {
 			t.Fatal(err)
 		}
+
 		awaitLeader(t, r)
 		var futures []raft.ApplyFuture
 		for range 5000 {
 			futures = append(futures, r.Apply(mustEntry(t, state.Envelope{}, catalog.AllocateIDs{Counter: "c", Count: 1}), 0))
 		}
+
 		for i, future := range futures {
 			if err := future.Error(); err != nil {
 				t.Fatal(err)
@@ -82,6 +85,7 @@ func TestRaft_SnapshotRestart(t *testing.T) {
 				t.Fatalf("command #%d returned ID %d, want sequential IDs", i, id)
 			}
 		}
+
 		config := r.AddNonvoter("x", "x", 0, 0)
 		if err := config.Error(); err != nil {
 			t.Fatal(err)
@@ -92,10 +96,12 @@ func TestRaft_SnapshotRestart(t *testing.T) {
 		if err := r.Snapshot().Error(); err != nil {
 			t.Fatal(err)
 		}
+
 		last := r.Apply(mustEntry(t, state.Envelope{}, catalog.PutKV{Key: "after"}), 0)
 		if err := last.Error(); err != nil {
 			t.Fatal(err)
 		}
+
 		want := f.State()
 		shutdown(t, r)
 
@@ -103,9 +109,11 @@ func TestRaft_SnapshotRestart(t *testing.T) {
 		if err != nil || len(list) != 1 {
 			t.Fatalf("found %d snapshots with error %v, want 1 snapshot", len(list), err)
 		}
+
 		again := New(Config{})
 		r = n.start(t, again)
 		defer shutdown(t, r)
+
 		if _, err := again.Wait(t.Context(), last.Index()); err != nil {
 			t.Fatal(err)
 		}
@@ -138,6 +146,7 @@ func TestRaft_StopsAgainAfterRestart(t *testing.T) {
 				r.Apply(seal([]byte{formatV1, 0, 1, 0x7e, 1, 0x90, 0x90}), 0)
 				r.Apply(mustEntry(t, state.Envelope{}, catalog.PutKV{Key: "behind"}), 0)
 			}
+
 			_, err := f.Wait(t.Context(), 1_000_000)
 			stop, ok := f.Err().(*StopError) //nolint:errorlint // Err is documented to return this type
 			if err == nil || !ok {
@@ -146,6 +155,7 @@ func TestRaft_StopsAgainAfterRestart(t *testing.T) {
 			if run == 1 && stop.Index != index {
 				t.Errorf("the FSM stopped at index %d in the first run, but at %d after the restart", index, stop.Index)
 			}
+
 			index = stop.Index
 			if _, ok := f.State().KeyValue("before"); !ok {
 				t.Error("the preceding entry was not applied")
@@ -153,6 +163,7 @@ func TestRaft_StopsAgainAfterRestart(t *testing.T) {
 			if _, ok := f.State().KeyValue("behind"); ok {
 				t.Error("the following entry was applied")
 			}
+
 			f.Close()
 			shutdown(t, r)
 		}

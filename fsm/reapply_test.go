@@ -18,17 +18,20 @@ func TestFSM_NeverReapplies(t *testing.T) {
 	if err := f.Restore(readCloser(file)); !errors.Is(err, ErrRepeated) {
 		t.Errorf("restoring an older snapshot returned %v, want it rejected", err)
 	}
+
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
 		f.ApplyBatch(logs[79:])
 	}()
+
 	if e := <-stopped; e.Index != logs[79].Index || !errors.Is(e, ErrRepeated) {
 		t.Errorf("the FSM stopped with %v, want %v at index %d", e, ErrRepeated, logs[79].Index)
 	}
 	if f.State() != state {
 		t.Error("the rejected snapshot or entry changed the state")
 	}
+
 	f.Close()
 	<-ended
 }

@@ -20,11 +20,13 @@ func restoreOf(st, now *state.State, inc catalog.Incarnation) []catalog.Command 
 	if err != nil {
 		panic(err)
 	}
+
 	out := []catalog.Command{state.BeginRestore{}}
 	for _, part := range parts {
 		part.Restore = id
 		out = append(out, part)
 	}
+
 	return append(out, state.CommitRestore{
 		Restore: id, Incarnation: inc, Grace: catalog.Some[catalog.Millis](0),
 		Revision: st.Revision(), Hash: st.Hash(), Parts: uint32(len(parts)),
@@ -39,6 +41,7 @@ func restoring(t *testing.T, cfg Config) (*feed, *state.State) {
 	for i := range 30 {
 		src.do(catalog.CreatePartitions{Table: "shop.orders", Specs: spec(fmt.Sprint("p", i))})
 	}
+
 	src.do(catalog.AllocateIDs{Counter: "both", Count: 5})
 	fd := &feed{t: t, f: New(cfg)}
 	fd.do(state.ActivateIncarnation{ClusterID: "own", Incarnation: catalog.Incarnation{Number: 7}, Level: 1})
@@ -64,18 +67,21 @@ func TestRestoreCommands(t *testing.T) {
 	for _, c := range cmds[:len(cmds)-1] {
 		fd.do(c)
 	}
+
 	if _, there := fd.f.State().KeyValue("before"); !there || fd.f.State().Incarnation() != was.Incarnation {
 		t.Fatal("the state changed before the restore was committed")
 	}
 	if got := fd.f.State().Hash(); got == hash {
 		t.Error("the clocks did not continue from their previous values") // the clocks are part of the hash
 	}
+
 	before := fd.f.State().Revision()
 	fd.do(cmds[len(cmds)-1])
 	st := fd.f.State()
 	if err := st.Check(); err != nil {
 		t.Fatal(err)
 	}
+
 	c := st.Cluster()
 	if c.ID != "own" || c.Incarnation != inc || c.Term != 9 || c.Leader != "m1" || c.MemberSettings.Voters != 3 ||
 		c.Coordinator <= was.Coordinator || c.Lease < was.Lease {
@@ -89,30 +95,36 @@ func TestRestoreCommands(t *testing.T) {
 		t.Errorf("revision = %d, want more than both %d and %d; restore in progress = %v, want nil", st.Revision(), before,
 			src.Revision(), st.Restore())
 	}
+
 	if _, there := st.KeyValue("before"); there || st.Counts().Partitions != 30 || st.Counts().Clients != 0 {
 		t.Errorf("row counts after the restore = %+v, want 30 partitions, no clients and no old keys", st.Counts())
 	}
 	if _, ok := st.Member("m1"); !ok {
 		t.Error("the restore removed the member")
 	}
+
 	from := src.Cluster()
 	if c.NextTable < from.NextTable+state.RestoreGap || c.NextPartition < from.NextPartition+state.RestoreGap {
 		t.Errorf("next table ID = %d, next partition ID = %d, want at least RestoreGap above %d and %d", c.NextTable,
 			c.NextPartition, from.NextTable, from.NextPartition)
 	}
+
 	for name, want := range map[string]uint64{"both": 3 * state.RestoreGap, "own": 2} {
 		if n, ok := st.Counter(name); !ok || n.Next < want {
 			t.Errorf("counter %s = %+v, want Next to be at least %d", name, n, want)
 		}
 	}
+
 	for v := range st.Servers() {
 		if v.RenewTime != c.Lease {
 			t.Errorf("server %d has renewal time %d, want the lease clock time %d", v.ID, v.RenewTime, c.Lease)
 		}
 	}
+
 	if last := rec.events[len(rec.events)-1]; last.Kind != opcode.CommitRestore || last.Revision != st.Revision() {
 		t.Errorf("last event = %+v, want CommitRestore at the current revision", last)
 	}
+
 	fd.do(catalog.PutKV{Key: "after"})
 	if fd.f.State().Revision() != st.Revision()+1 {
 		t.Errorf("next revision = %d, want one more than %d", fd.f.State().Revision(), st.Revision())
@@ -133,6 +145,7 @@ func TestRestoreCommands_ServerIncarnations(t *testing.T) {
 		}
 		used[id] = true
 	}
+
 	register()
 	snapshot := fd.f.State()
 	register()
@@ -154,9 +167,11 @@ func TestRestoreCommands_CoordinatorEpoch(t *testing.T) {
 	for _, c := range restoreOf(src.f.State(), fd.f.State(), catalog.Incarnation{Number: 100}) {
 		fd.do(c)
 	}
+
 	for v := range src.f.State().Servers() {
 		fd.do(catalog.RegisterServer{ID: v.ID, DirectoryID: v.DirectoryID, Listeners: v.Listeners, TTL: v.TTL})
 	}
+
 	ref := catalog.BucketRef{Partition: catalog.Some(catalog.PartitionID(0))}
 	b, replicas, _ := fd.f.State().Bucket(ref)
 	for _, id := range replicas { // a restored bucket has no leader until all replicas have reported
@@ -165,11 +180,13 @@ func TestRestoreCommands_CoordinatorEpoch(t *testing.T) {
 			Server: id, Incarnation: v.Incarnation, Logs: []catalog.LogReport{{Bucket: ref, LeaderEpoch: b.LeaderEpoch}},
 		})
 	}
+
 	b, _, _ = fd.f.State().Bucket(ref)
 	leader, ok := fd.f.State().Server(b.Leader)
 	if !ok {
 		t.Fatalf("bucket after all reports = %+v, want a leader", b)
 	}
+
 	res := fd.do(catalog.AdjustISR{Server: leader.ID, Incarnation: leader.Incarnation, Changes: []catalog.ISRChange{{
 		Bucket: ref, LeaderEpoch: b.LeaderEpoch, BucketEpoch: b.BucketEpoch, Coordinator: b.CoordinatorEpoch,
 		ISR: []catalog.ServerID{b.Leader},
@@ -191,6 +208,7 @@ func TestRestoreCommands_Snapshot(t *testing.T) {
 		logs = append(logs, fd.log(state.Envelope{}, c))
 		fd.f.Apply(logs[len(logs)-1])
 	}
+
 	want := persisted(t, fd.f)
 	for i, file := range files {
 		f := New(Config{})

@@ -17,6 +17,7 @@ func (f *FSM) Snapshot() (raft.FSMSnapshot, error) {
 	if err := f.Err(); err != nil {
 		return nil, err
 	}
+
 	c := &capture{snapshots.Content{Index: f.Index(), State: f.State()}}
 	if f.cfg.Publisher != nil {
 		c.History = f.cfg.Publisher.Tail(historyEvents, historyBytes)
@@ -56,6 +57,7 @@ func (f *FSM) Restore(source io.ReadCloser) error {
 	if f.stopped.Load() != nil {
 		f.hold()
 	}
+
 	s, err := snapshots.Read(source, f.cfg.MaxLevel)
 	if err != nil {
 		return fmt.Errorf("restore snapshot: %w", err)
@@ -63,6 +65,7 @@ func (f *FSM) Restore(source io.ReadCloser) error {
 	if f.Index() >= s.Index {
 		return fmt.Errorf("restore snapshot of index %d at %d: %w", s.Index, f.Index(), ErrRepeated)
 	}
+
 	f.adopt(s.State, s.Index)
 	if f.cfg.Publisher != nil {
 		f.cfg.Publisher.Reset(s.State.Incarnation(), s.State.Revision(), s.History)

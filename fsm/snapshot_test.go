@@ -46,6 +46,7 @@ func TestPersist_Sink(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, limit := range []int{1, full / 2, full - 1} {
 		sink := memSink{limit: limit}
 		if err := snap.Persist(&sink); !errors.Is(err, errDisk) || sink.canceled != 1 || sink.closed != 0 {
@@ -53,10 +54,12 @@ func TestPersist_Sink(t *testing.T) {
 				"want the error and only 1 cancel", limit, err, sink.canceled, sink.closed)
 		}
 	}
+
 	var good memSink
 	if err := snap.Persist(&good); err != nil || good.canceled != 0 || good.closed != 1 {
 		t.Errorf("Persist() = %v with %d cancels and %d closes, want nil and only 1 close", err, good.canceled, good.closed)
 	}
+
 	bad := memSink{closeErr: errDisk}
 	if err := snap.Persist(&bad); !errors.Is(err, errDisk) || bad.canceled != 0 {
 		t.Errorf("with a failing Close, Persist() = %v with %d cancels, want the error and no cancel", err, bad.canceled)
@@ -70,6 +73,7 @@ func TestPersist_FileStore(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	fd := newShop(t, Config{}, 3)
 	save := func(broken bool) error {
 		_, trans := raft.NewInmemTransport("n")
@@ -77,6 +81,7 @@ func TestPersist_FileStore(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		snap, err := fd.f.Snapshot()
 		if err != nil {
 			t.Fatal(err)
@@ -86,23 +91,28 @@ func TestPersist_FileStore(t *testing.T) {
 		}
 		return snap.Persist(sink)
 	}
+
 	if err := save(false); err != nil {
 		t.Fatal(err)
 	}
+
 	saved := fd.f.State()
 	index := fd.f.Index()
 	fd.do(catalog.PutKV{Key: "later"})
 	if err := save(true); !errors.Is(err, errDisk) {
 		t.Fatalf("saving to a failing sink returned %v, want the disk error", err)
 	}
+
 	list, err := store.List()
 	if err != nil || len(list) != 1 {
 		t.Fatalf("got %d snapshots after one success and one error, want 1 (error %v)", len(list), err)
 	}
+
 	_, rc, err := store.Open(list[0].ID)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	f := New(Config{})
 	if err := f.Restore(rc); err != nil || f.State().Hash() != saved.Hash() || f.State().Revision() != saved.Revision() ||
 		f.Index() != index {
@@ -141,6 +151,7 @@ func TestRestore(t *testing.T) {
 		{"corrupt", append(bytes.Clone(file[:len(file)-1]), file[len(file)-1]^1), snapshots.ErrCorrupt},
 		{"cut", file[:len(file)/2], snapshots.ErrTruncated},
 	}
+
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			var rec recorder
@@ -158,6 +169,7 @@ func TestRestore(t *testing.T) {
 				}
 				return
 			}
+
 			want := src.f.State()
 			if f.Index() != src.f.Index() || f.State().Revision() != want.Revision() || f.State().Hash() != want.Hash() {
 				t.Errorf("index = %d, revision = %d, want %d and %d; hash = %016x, want %016x",
@@ -166,6 +178,7 @@ func TestRestore(t *testing.T) {
 			if len(rec.resets) != 1 || rec.resets[0] != want.Revision() {
 				t.Errorf("Reset was called with revisions %v, want one call with the snapshot's revision", rec.resets)
 			}
+
 			if s, err := f.Wait(t.Context(), src.f.Index()); err != nil || s != f.State() {
 				t.Errorf("Wait after Restore did not return the restored state: error %v", err)
 			}
@@ -199,6 +212,7 @@ func TestSnapshot_OmitsHugeEvent(t *testing.T) {
 		fd.do(catalog.SetLimits{Limits: catalog.Limits{Replicas: catalog.MaxLimits.Replicas}})
 		fd.do(cmd)
 	}
+
 	before := len(persisted(t, fd.f))
 	fd.do(catalog.RegisterServer{ID: 0, DirectoryID: "0", Listeners: []string{"h0:1"}, TTL: 10_000})
 	if after := len(persisted(t, fd.f)); after > before*3/2 {

@@ -135,6 +135,7 @@ func (n *Node) Activity() Activity {
 func (n *Node) QueryActivity(ctx context.Context) map[string]Activity {
 	ctx, cancel := context.WithTimeout(ctx, membersTimeout+n.replica.Slack())
 	defer cancel()
+
 	out := map[string]Activity{n.cfg.ID: n.Activity()}
 	for a := range n.replica.Broadcast(ctx, n.replica.Members(), methodActivity, nil) {
 		if a.Err != nil {

@@ -29,6 +29,7 @@ func TestNode_QueryActivity(t *testing.T) {
 				reads = reads + i.Reads
 				elections = elections + i.Elections
 			}
+
 			wantReads := uint32(0)
 			if id == l.cfg.ID {
 				wantReads = 15
@@ -38,9 +39,11 @@ func TestNode_QueryActivity(t *testing.T) {
 				t.Errorf("%s has unexpected activity: %d writes, %d reads, %d elections in %+v", id, writes, reads, elections, a)
 			}
 		}
+
 		if len(got) != 3 {
 			t.Errorf("QueryActivity returned an unexpected number of members: %d", len(got))
 		}
+
 		away := c.followers()[0]
 		c.isolate(away.cfg.ID)
 		if _, ok := l.QueryActivity(t.Context())[away.cfg.ID]; ok {

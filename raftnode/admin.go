@@ -51,21 +51,25 @@ func (n *Node) admin(ctx context.Context, r adminRequest, snapshot io.Reader) (c
 		defer n.uploads.Delete(r.Upload)
 		defer u.close()
 	}
+
 	req, err := codec.Marshal(&r)
 	if err != nil {
 		return catalog.Incarnation{}, &catalog.Error{Code: catalog.ErrInvalidArgument, Message: err.Error()}
 	}
+
 	// Unlike leader.Call, this call survives the change of leader that a transfer or a removal causes.
 	data, err := n.replica.Call(ctx, leader.Member, methodAdmin, req)
 	if r.Op == adminRemove && r.ID == n.cfg.ID && errors.Is(err, consensus.ErrOutcomeUnknown) && n.awaitRemoval(ctx) {
 		return catalog.Incarnation{}, nil
 	}
+
 	var out adminResponse
 	if errors.Is(err, consensus.ErrUnavailable) { // nothing was executed, and callers wait for the next leader
 		return out.Incarnation, n.notLeader()
 	} else if err != nil {
 		return out.Incarnation, n.callError(err)
 	}
+
 	switch err := codec.Unmarshal(data, &out); {
 	case err != nil:
 		return out.Incarnation, outcomeUnknown("response from "+leader.ID, err)
@@ -118,6 +122,7 @@ func (n *Node) serveAdmin(ctx context.Context, from consensus.Member, req []byte
 	if err := codec.Unmarshal(req, &r); err != nil {
 		return nil, fmt.Errorf("forwarded operation: %w", err)
 	}
+
 	var out adminResponse
 	var err error
 	out.Incarnation, err = n.executeAdmin(ctx, r, &download{fetch: func() ([]byte, error) {
@@ -157,6 +162,7 @@ func (n *Node) serveReadUpload(_ context.Context, _ consensus.Member, req []byte
 	if err := codec.Unmarshal(req, &id); err != nil {
 		return nil, fmt.Errorf("upload ID: %w", err)
 	}
+
 	found, _ := n.uploads.Load(id)
 	if u, ok := found.(*upload); ok {
 		u.mu.Lock()

@@ -51,11 +51,13 @@ func (a *autoPartitions) run(ctx context.Context, l *leadership) error {
 	if !all && st.Revision() == a.seen {
 		return nil
 	}
+
 	list, more := a.due(st, l.clocksAfter(st), all)
 	if err := a.proposeAll(ctx, l, list); err != nil {
 		a.lastScan = 0 // the commands for the remaining tables are still due
 		return err
 	}
+
 	a.seen = st.Revision()
 	a.n.taskErrors.set("automatic partitions", a.failureSummary(st))
 	switch {
@@ -75,15 +77,18 @@ func (a *autoPartitions) due(st *state.State, clocks catalog.Clocks, all bool) (
 		if !t.AutoPartitioned() || !all && t.Revision <= a.seen {
 			continue
 		}
+
 		s, err := autopartition.NewStrategy(t)
 		if err != nil {
 			a.recordFailure(t, &catalog.Error{Code: catalog.ErrInvalidTable, Message: err.Error()})
 			continue
 		}
+
 		steps := s.Plan(st, t, clocks.Wall)
 		if clocks.Held() > 0 {
 			steps.Drop = nil
 		}
+
 		// When the quota is exhausted, replanning immediately would only fill the log with rejected
 		// commands.
 		full := a.failures[t.ID] != nil && a.failures[t.ID].Code == catalog.ErrNoSpace && len(steps.Drop) == 0
@@ -98,6 +103,7 @@ func (a *autoPartitions) due(st *state.State, clocks catalog.Clocks, all bool) (
 			delete(a.failures, t.ID)
 		}
 	}
+
 	maps.DeleteFunc(a.failures, func(id catalog.TableID, _ *catalog.Error) bool {
 		t, ok := st.TableByID(id)
 		return !ok || !t.AutoPartitioned()
@@ -115,6 +121,7 @@ func commandsOf(t *catalog.Table, steps autopartition.Steps) (list []autoCommand
 		}
 		list = append(list, autoCommand{t, drop})
 	}
+
 	for _, value := range steps.Create { // separate commands, so that one rejection does not affect the others
 		list = append(list, autoCommand{t, catalog.CreatePartitions{
 			Table: t.Path, TableID: catalog.Some(t.ID), IfNotExists: true, Automatic: true,
@@ -145,6 +152,7 @@ func (a *autoPartitions) proposeAll(ctx context.Context, l *leadership, list []a
 		for _, o := range window {
 			together = append(together, l.fenced(o.cmd))
 		}
+
 		for i, o := range a.n.submitLocal(ctx, l, together) {
 			var rejection *catalog.Error
 			switch {
@@ -182,6 +190,7 @@ func (a *autoPartitions) failureSummary(st *state.State) error {
 			errs = append(errs, t.Path+": "+a.failures[id].Error())
 		}
 	}
+
 	const named = 3
 	switch n := len(errs); {
 	case n == 0:

@@ -106,6 +106,7 @@ func TestNode_AutoPartition_OnceThroughKills(t *testing.T) {
 				t.Errorf("%s has partitions %v soon after its creation, want %v", path, live, want)
 			}
 		}
+
 		kills := roundsOf(t, 12)
 		for i := range kills {
 			clock.sleepUntil(start.Truncate(time.Hour).Add(time.Duration(i+1) * time.Hour))
@@ -115,6 +116,7 @@ func TestNode_AutoPartition_OnceThroughKills(t *testing.T) {
 			c.leader()
 			c.start(id)
 		}
+
 		end := start.Truncate(time.Hour).Add(time.Duration(kills+1)*time.Hour + 45*time.Minute)
 		clock.sleepUntil(end)
 		c.converge()
@@ -130,12 +132,14 @@ func TestNode_AutoPartition_OnceThroughKills(t *testing.T) {
 			live); d != "" {
 			t.Errorf("existing hourly partitions differ (-want +got):\n%s", d)
 		}
+
 		days, _ := st.Table("d.days")
 		times, live = createdPartitions(st, days)
 		s, err := autopartition.NewStrategy(days)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		late := latest(start, end.Add(-s.Delay)) // the first two partitions are created without a delay
 		if d := cmp.Diff(onceEach(namesBetween(start, late.Add(24*time.Hour), 24*time.Hour, "20060102")), times); d != "" {
 			t.Errorf("created daily partitions differ with delay %s (-want +got):\n%s", s.Delay, d)
@@ -166,6 +170,7 @@ func TestNode_AutoPartition_StaleCommands(t *testing.T) {
 		if len(commands) != 5 {
 			t.Fatalf("got %d commands, want four creations and a drop", len(commands))
 		}
+
 		c.propose(n, catalog.DropTable{Table: "d.create"})
 		plain := timeTable("d.create", "HOUR", 4, 1)
 		plain.Properties = nil
@@ -175,15 +180,18 @@ func TestNode_AutoPartition_StaleCommands(t *testing.T) {
 		if err := a.proposeAll(c.timeout(5*time.Second), l, commands); err != nil {
 			t.Fatal(err)
 		}
+
 		st := n.fsm.State()
 		table, _ := st.Table("d.create")
 		if _, live := createdPartitions(st, table); len(live) != 0 {
 			t.Errorf("the new table has partitions %v, want none", live)
 		}
+
 		id := again.Partitions[0].First
 		if _, ok := st.PartitionByID(catalog.PartitionID(id)); !ok {
 			t.Error("the new partition was dropped instead of the old one")
 		}
+
 		deposed := *l
 		deposed.fence.Coordinator++
 		if err := a.proposeAll(c.timeout(5*time.Second), &deposed, commands); !isCode(err, catalog.ErrFenced) {
@@ -206,6 +214,7 @@ func TestNode_AutoPartition_Validation(t *testing.T) {
 		create := func(value string) catalog.CreatePartitions {
 			return catalog.CreatePartitions{Table: "d.t", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: value}}}}
 		}
+
 		hour := func(ahead time.Duration) string { return clock.Wall().Add(ahead).Format("2006010215") }
 		forged := create(hour(-time.Hour))
 		forged.Automatic = true
@@ -225,6 +234,7 @@ func TestNode_AutoPartition_Validation(t *testing.T) {
 				}
 			}
 		}
+
 		c.propose(c.followers()[0], create(hour(100*time.Hour)))
 		reg := c.propose(c.leader(), catalog.RegisterClient{Name: "test"})
 		id := reg.Client
@@ -234,11 +244,13 @@ func TestNode_AutoPartition_Validation(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		time.Sleep(2 * time.Minute) // two hours of wall-clock time
 		again, err := c.followers()[0].Submit(c.timeout(5*time.Second), env, now)
 		if err != nil || !cmp.Equal(first.Partitions, again.Partitions) {
 			t.Errorf("retry with the same sequence number = %+v, %v; want IDs %v", again, err, first.Partitions)
 		}
+
 		env.Sequence = 2
 		if _, err := c.leader().Submit(c.timeout(5*time.Second), env, now); !isCode(err, catalog.ErrPartitionSpecInvalid) {
 			t.Errorf("retry with a new sequence number: err = %v, want %v", err, catalog.ErrPartitionSpecInvalid)
@@ -266,6 +278,7 @@ func TestNode_AutoPartition_Limits(t *testing.T) {
 			_, names := createdPartitions(st, table)
 			return names
 		}
+
 		time.Sleep(3 * time.Second)
 		if got, want := live("d.wide"),
 			namesBetween(start, start.Add(time.Hour), time.Hour, "2006010215"); !slices.Equal(got, want) {
@@ -275,6 +288,7 @@ func TestNode_AutoPartition_Limits(t *testing.T) {
 			namesBetween(start, start.Add(2*time.Hour), time.Hour, "2006010215"); !slices.Equal(got, want) {
 			t.Errorf("partitions of d.many = %v, want %v", got, want)
 		}
+
 		later := start.Truncate(time.Hour).Add(90 * time.Minute)
 		clock.sleepUntil(later)
 		if got, want := live("d.many"),
@@ -284,6 +298,7 @@ func TestNode_AutoPartition_Limits(t *testing.T) {
 		if h := n.Status().Health; len(h) != 1 || h[0].Code != "TASK_FAILED" || !strings.Contains(h[0].Message, "d.many") {
 			t.Errorf("unexpected health issues: %v", h)
 		}
+
 		c.propose(n, catalog.SetLimits{Limits: catalog.Limits{Partitions: 100}})
 		time.Sleep(22 * time.Second)
 		if h := n.Status().Health; len(h) != 0 {
@@ -310,6 +325,7 @@ func TestNode_AutoPartition_SplitsLargeDrop(t *testing.T) {
 			specs := []catalog.PartitionSpec{{{Key: "dt", Value: fmt.Sprint(year)}}}
 			c.propose(n, catalog.CreatePartitions{Table: wide.Table, Specs: specs})
 		}
+
 		c.propose(n,
 			catalog.AlterTable{Table: wide.Table, Set: []catalog.Property{{Key: catalog.PropAutoRetention, Value: "1"}}})
 		time.Sleep(3 * time.Second)

@@ -27,6 +27,7 @@ func TestNode_TasksAfterBacklog(t *testing.T) {
 				return machine(logs)
 			}
 		})
+
 		l := c.leader()
 		c.converge()
 		first := l.cfg.ID
@@ -44,6 +45,7 @@ func TestNode_TasksAfterBacklog(t *testing.T) {
 			}
 			return next != nil
 		})
+
 		startedAt := time.Now()
 		next.marker.Store(&marker{at: -checksumInterval}) // make a marker due, so that a task has a command to propose
 		for next.leading() == nil {
@@ -55,13 +57,16 @@ func TestNode_TasksAfterBacklog(t *testing.T) {
 			}
 			time.Sleep(time.Millisecond)
 		}
+
 		if took := time.Since(startedAt); took < 2*time.Second {
 			t.Errorf("the backlog was applied after only %s, so the test is inconclusive", took)
 		}
+
 		delay.Store(0)
 		if l := c.leaderExcept(first); l != next {
 			t.Errorf("leader = %s, want the elected node %s", l.cfg.ID, next.cfg.ID)
 		}
+
 		c.until("the task proposed its marker", func() bool { return next.marker.Load().revision > 0 })
 		c.net.HealAll()
 		c.converge()

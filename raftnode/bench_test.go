@@ -38,6 +38,7 @@ func BenchmarkSubmit(b *testing.B) {
 					}
 				})
 			}
+
 			wg.Wait()
 			b.StopTimer()
 			b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "puts/s")
@@ -56,6 +57,7 @@ func BenchmarkRead(b *testing.B) {
 				if at == "follower" {
 					n = follower
 				}
+
 				var left atomic.Int64
 				left.Store(int64(b.N))
 				var wg sync.WaitGroup
@@ -71,6 +73,7 @@ func BenchmarkRead(b *testing.B) {
 						}
 					})
 				}
+
 				wg.Wait()
 				b.StopTimer()
 				b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "reads/s")
@@ -94,6 +97,7 @@ func benchNodes(b *testing.B) (leader, follower *Node) {
 		peers[id] = ln.Addr().String()
 		listeners[id] = ln
 	}
+
 	dir := b.TempDir()
 	nodes := make(chan *Node, len(peers))
 	for id, ln := range listeners {
@@ -107,6 +111,7 @@ func benchNodes(b *testing.B) (leader, follower *Node) {
 			nodes <- n
 		}()
 	}
+
 	var all []*Node
 	for range peers {
 		if n := <-nodes; n != nil {
@@ -114,6 +119,7 @@ func benchNodes(b *testing.B) (leader, follower *Node) {
 			b.Cleanup(func() { _ = n.Close() })
 		}
 	}
+
 	for deadline := time.Now().Add(20 * time.Second); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
 		for i, n := range all {
 			if _, err := n.Submit(b.Context(), state.Envelope{}, catalog.PutKV{Key: "first"}); err == nil &&
@@ -124,6 +130,7 @@ func benchNodes(b *testing.B) (leader, follower *Node) {
 			}
 		}
 	}
+
 	b.Fatal("no leader within 20 s")
 	return nil, nil
 }

@@ -49,9 +49,11 @@ func TestOpen_AllOrders(t *testing.T) {
 					}
 					opening = append(opening, c.opening(id))
 				}
+
 				for _, ch := range opening {
 					c.take(ch)
 				}
+
 				c.propose(c.leader(), catalog.CreateDatabase{Name: "shop"})
 				c.converge()
 			})
@@ -71,19 +73,23 @@ func TestOpen_WipedVoter(t *testing.T) {
 		if err := os.RemoveAll(c.config(id).Dir); err != nil {
 			t.Fatal(err)
 		}
+
 		_, err := Open(c.timeout(30*time.Second), c.config(id))
 		if !errors.Is(err, ErrForgotten) || !strings.Contains(err.Error(), "cluster replace "+id+"=") {
 			t.Fatalf("Open with a wiped directory = %v, want ErrForgotten with the command to replace the node", err)
 		}
+
 		l := c.leader()
 		if err := l.RemoveMember(c.timeout(10*time.Second), id); err != nil {
 			t.Fatal(err)
 		}
+
 		n := c.join(id)
 		time.Sleep(3 * time.Second)
 		if err := c.leader().PromoteMember(c.timeout(10*time.Second), id); err != nil {
 			t.Fatal(err)
 		}
+
 		c.converge()
 		if err := c.leader().TransferLeadership(t.Context(), id); err != nil {
 			t.Fatal(err)
@@ -91,6 +97,7 @@ func TestOpen_WipedVoter(t *testing.T) {
 		if c.leader() != n {
 			t.Error("the re-added node cannot become leader")
 		}
+
 		c.propose(n, catalog.CreateDatabase{Name: "after"})
 		// The other nodes still recognize the node's new directory after they restart.
 		for other := range c.peers {
@@ -99,6 +106,7 @@ func TestOpen_WipedVoter(t *testing.T) {
 				c.start(other)
 			}
 		}
+
 		c.propose(c.leader(), catalog.CreateDatabase{Name: "more"})
 		c.converge()
 	})
@@ -112,6 +120,7 @@ func TestOpen_ForeignDirectory(t *testing.T) {
 		if _, err := Open(c.timeout(time.Second), c.config("n1")); !errors.Is(err, ErrDirInUse) {
 			t.Errorf("Open of a directory in use = %v, want ErrDirInUse", err)
 		}
+
 		c.stop("n1")
 		tests := []struct {
 			name   string
@@ -122,6 +131,7 @@ func TestOpen_ForeignDirectory(t *testing.T) {
 				cfg.RaftAddr = "n2:7001"
 			}},
 		}
+
 		for _, tt := range tests {
 			cfg := c.config("n1")
 			tt.change(&cfg)

@@ -21,6 +21,7 @@ func ReadBuild() Build {
 	if !ok {
 		return b
 	}
+
 	b.Version = cmp.Or(info.Main.Version, unknown)
 	for _, s := range info.Settings {
 		switch s.Key {

@@ -24,20 +24,24 @@ func TestNode_ClientsExpire(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		const short = clientStep + 100
 		for range short {
 			register(catalog.MinClientTTL)
 		}
+
 		register(0)
 		c.converge()
 		for id := range c.peers {
 			c.isolate(id)
 		}
+
 		time.Sleep(time.Minute)
 		c.net.HealAll()
 		if n := c.leader().fsm.State().Counts().Clients; n < short+1 {
 			t.Errorf("%d clients remain after a minute without a leader, want %d", n, short+1)
 		}
+
 		time.Sleep(30 * time.Second)
 		if n := c.leader().fsm.State().Counts().Clients; n == 0 || n > 5 { // the long-TTL client and the nodes' own clients
 			t.Errorf("%d clients remain, want 1 to 5", n)
@@ -59,10 +63,12 @@ func TestNode_Propose_CauseOfContext(t *testing.T) {
 				}
 			}
 		}
+
 		ctx, cancel := context.WithCancelCause(t.Context())
 		time.AfterFunc(20*time.Millisecond, func() {
 			cancel(&catalog.Error{Code: catalog.ErrSessionExpired, Message: "the lease is lost"})
 		})
+
 		if _, err := l.Propose(ctx, catalog.PutKV{Key: "b"}); !errors.Is(err, ErrOutcomeUnknown) {
 			t.Errorf("call returned an unexpected result: %v", err)
 		}

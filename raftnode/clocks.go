@@ -106,9 +106,11 @@ func (n *Node) compareClocks(l *leadership, members []memberReport) {
 			offsets = append(offsets, r.behind)
 		}
 	}
+
 	if len(offsets) <= voters/2 {
 		return
 	}
+
 	before := l.clock.offsetWarning()
 	// The expected offset is how far this node's clock is ahead of the cluster time currently in
 	// use.

@@ -56,6 +56,7 @@ func TestNode_ClockJump(t *testing.T) {
 			}
 			cfg.Clock = clocks[cfg.ID]
 		})
+
 		c.propose(c.leader(), catalog.CreateDatabase{Name: "d"})
 		c.propose(c.leader(), timeTable("d.t", "DAY", 2, 3))
 		partitions := func() (names []string) {
@@ -66,6 +67,7 @@ func TestNode_ClockJump(t *testing.T) {
 			}
 			return names
 		}
+
 		c.until("partitions are created", func() bool { return len(partitions()) == 2 })
 		begin := time.Now()
 		want := partitions()
@@ -80,6 +82,7 @@ func TestNode_ClockJump(t *testing.T) {
 			if got := partitions(); !slices.Equal(got, want) {
 				t.Errorf("%s: partitions = %v, want %v", when, got, want)
 			}
+
 			returned := slices.ContainsFunc(l.Status().Health, func(h HealthIssue) bool {
 				return h.Code == "CLOCK_JUMP" && strings.Contains(h.Message, "720h0m0s")
 			})
@@ -90,6 +93,7 @@ func TestNode_ClockJump(t *testing.T) {
 				t.Errorf("%s: unexpected clock offset %s", when, l.leading().clock.ahead())
 			}
 		}
+
 		const month = 30 * 24 * time.Hour
 		l := c.leader()
 		f := c.followers()[0]
@@ -109,6 +113,7 @@ func TestNode_ClockJump(t *testing.T) {
 		if err := l.TransferLeadership(t.Context(), f.cfg.ID); err != nil {
 			t.Fatal(err)
 		}
+
 		c.propose(c.leader(), catalog.PutKV{Key: "first"})
 		check("a node with a wrong clock was elected", true)
 		if time.Since(begin) > time.Hour {
@@ -131,24 +136,28 @@ func TestNode_MajorityOfClocksWrong(t *testing.T) {
 					}
 					cfg.Clock = clocks[cfg.ID]
 				})
+
 				ids := []string{c.leader().cfg.ID, c.followers()[0].cfg.ID, c.followers()[1].cfg.ID}
 				set := func(ahead time.Duration) {
 					for _, id := range ids[:wrong] {
 						clocks[id].ahead.Store(int64(ahead))
 					}
 				}
+
 				c.propose(c.leader(), catalog.CreateDatabase{Name: "d"})
 				c.propose(c.leader(), timeTable("d.t", "DAY", 1, 7))
 				day := func(offset int) string { return time.Now().AddDate(0, 0, offset).Format("20060102") }
 				create := func(name string) catalog.CreatePartitions {
 					return catalog.CreatePartitions{Table: "d.t", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: name}}}}
 				}
+
 				has := func(name string) bool {
 					st := c.leader().fsm.State()
 					tb, _ := st.Table("d.t")
 					_, ok := st.Partition(tb.ID, name)
 					return ok
 				}
+
 				c.until("today's partition exists", func() bool { return has(day(0)) })
 				c.propose(c.leader(), create(day(-3)))
 
@@ -161,6 +170,7 @@ func TestNode_MajorityOfClocksWrong(t *testing.T) {
 						t.Errorf("partition %s was dropped while the clocks were wrong", name)
 					}
 				}
+
 				c.propose(c.leader(), create(day(-2)))
 				if off := time.Until(time.UnixMilli(int64(c.leader().fsm.State().Cluster().Wall))); off.Abs() > time.Second {
 					t.Errorf("the cluster time is off by %s", off)
@@ -183,6 +193,7 @@ func TestNode_DropsDelayedAfterOutage(t *testing.T) {
 			tb, _ := st.Table("d.t")
 			return st.PartitionCount(tb.ID)
 		}
+
 		c.until("a partition exists", func() bool { return count() == 1 })
 		id := c.leader().cfg.ID
 		c.kill(id)
@@ -193,6 +204,7 @@ func TestNode_DropsDelayedAfterOutage(t *testing.T) {
 		if n := count(); n != 2 {
 			t.Errorf("got %d partitions after an outage, want the old one and the current one", n)
 		}
+
 		if h := c.leader().Status().Health; len(h) != 1 || h[0].Code != "CLOCK_JUMP" ||
 			!strings.Contains(h[0].Message, "age-based deletion is suspended") {
 			t.Errorf("unexpected health issues: %v", h)
@@ -205,6 +217,7 @@ func TestNode_DropsDelayedAfterOutage(t *testing.T) {
 		l.clock.mu.Lock()
 		l.clock.lease += time.Duration(state.AgeHold) * time.Millisecond
 		l.clock.mu.Unlock()
+
 		time.Sleep(2 * autoPartitionInterval)
 		if n, h := count(), c.leader().Status().Health; n != 1 || len(h) != 0 {
 			t.Errorf("got %d partitions after the delay, want only the current one; health issues: %v", n, h)

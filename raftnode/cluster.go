@@ -46,6 +46,7 @@ func (n *Node) addMember(ctx context.Context, id, raftAddr string) error {
 			Message: fmt.Sprintf("invalid node ID %q: must be 1 to 64 letters, digits, '.', '_' or '-'", id),
 		}
 	}
+
 	if err := checkAdvertised("raft address", raftAddr); err != nil {
 		return &catalog.Error{Code: catalog.ErrInvalidArgument, Message: err.Error()}
 	}
@@ -85,6 +86,7 @@ func (n *Node) promoteMember(ctx context.Context, id string) error {
 	if m, known := n.replica.Member(id); !known || m.Voter {
 		return n.callError(n.replica.PromoteMember(id)) // fails if the member is unknown
 	}
+
 	// The node's disk may have failed since the last entry, so require it to store a new entry
 	// first.
 	if _, err := n.proposeFenced(ctx, l, state.Checksum{}); err != nil {
@@ -102,12 +104,14 @@ func (n *Node) caughtUp(ctx context.Context, id string) error {
 	want := n.fsm.Index()
 	ctx, cancel := withMemberWait(ctx, catchUpTimeout+n.replica.Slack())
 	defer cancel()
+
 	var last MemberProgress
 	for {
 		a := n.QueryMembers(ctx)[id]
 		if a.Reachable {
 			last = a
 		}
+
 		applied := last.Reachable && last.Index >= want
 		if m, ok := n.fsm.State().Member(id); applied && ok && m.Build != "" {
 			return nil
@@ -115,6 +119,7 @@ func (n *Node) caughtUp(ctx context.Context, id string) error {
 		if n.pause(ctx) == nil {
 			continue
 		}
+
 		switch err := n.Err(); {
 		case err != nil:
 			return err
@@ -123,6 +128,7 @@ func (n *Node) caughtUp(ctx context.Context, id string) error {
 		case applied:
 			return unavailable("node %s has not announced itself yet", id)
 		}
+
 		return &catalog.Error{
 			Code: catalog.ErrBusy, Limit: want, Size: last.Index,
 			Message: fmt.Sprintf("node %s has applied the log up to index %d of %d and is still catching up",
@@ -146,6 +152,7 @@ func (n *Node) removeMember(ctx context.Context, id string) error {
 	if err != nil {
 		return err
 	}
+
 	_, known := n.replica.Member(id)
 	switch members := n.replica.Members(); {
 	case known && len(members) == 1:
@@ -160,6 +167,7 @@ func (n *Node) removeMember(ctx context.Context, id string) error {
 		}
 		return n.notLeader()
 	}
+
 	// After an interrupted removal, the node is no longer in the Raft configuration, but its member
 	// record is still in the state.
 	if _, left := n.fsm.State().Member(id); known || !left {
@@ -167,6 +175,7 @@ func (n *Node) removeMember(ctx context.Context, id string) error {
 			return n.callError(err)
 		}
 	}
+
 	_, err = n.proposeFenced(ctx, l, state.ForgetMember{NodeID: id})
 	n.outlook.Store(nil) // the cached list of planned changes may still mention the removed member
 	if err != nil && known {
@@ -212,6 +221,7 @@ func (n *Node) Snapshot(ctx context.Context, consistency Consistency, w io.Write
 			n.cfg.Dir,
 		)
 	}
+
 	st, err := n.Read(ctx, consistency)
 	if err != nil {
 		return nil, err

@@ -35,11 +35,13 @@ func newCluster(t *testing.T, size int, tune func(*Config)) *cluster {
 		id := fmt.Sprintf("n%d", i+1)
 		c.peers[id] = id + ":7001"
 	}
+
 	var coming []<-chan opened
 	for id := range c.peers {
 		coming = append(coming, c.opening(id))
 	}
 	t.Cleanup(c.close)
+
 	for _, ch := range coming {
 		c.take(ch)
 	}
@@ -107,9 +109,11 @@ func (c *cluster) leaderExcept(id string) *Node {
 		}
 		time.Sleep(10 * time.Millisecond)
 	}
+
 	for id, n := range c.nodes {
 		c.t.Logf("%s: %+v", id, n.Status())
 	}
+
 	c.t.Fatal("no leader within 30 s")
 	return nil
 }
@@ -162,9 +166,11 @@ func (c *cluster) converge() {
 		}
 		time.Sleep(10 * time.Millisecond)
 	}
+
 	if diff != "" {
 		c.t.Fatalf("states did not converge: %s", diff)
 	}
+
 	for id, n := range c.nodes {
 		if err := n.fsm.State().Check(); err != nil {
 			c.t.Errorf("state check failed on %s: %v", id, err)

@@ -81,6 +81,7 @@ func (n *Node) compareAt(rev catalog.Revision) bool {
 		n.split.Store(nil)
 		return ok
 	}
+
 	message := fmt.Sprintf("voters have %d different states at revision %d, and no state has a majority", len(votes), rev)
 	if n.split.Swap(&message) == nil {
 		n.log.Error("voter states differ and none has a majority", "revision", rev, "hashes", len(votes))
@@ -101,6 +102,7 @@ func countHashes(reports []memberReport) (votes map[uint64]int, agreed uint64, o
 			votes[r.Hash]++
 		}
 	}
+
 	for hash, n := range votes {
 		if n > voters/2 {
 			return votes, hash, true

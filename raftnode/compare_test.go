@@ -22,6 +22,7 @@ func diverging(t *testing.T, bad *atomic.Pointer[string]) func(*Config) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return func(cfg *Config) {
 		id := cfg.ID
 		cfg.apply = func(machine func([]*raft.Log) []any, logs []*raft.Log) []any {
@@ -49,6 +50,7 @@ func TestNode_DivergedIsFenced(t *testing.T) {
 				if !leads {
 					bad = c.followers()[0]
 				}
+
 				c.propose(c.leader(), catalog.CreateDatabase{Name: "shop"})
 				time.Sleep(5 * time.Second) // wait for the announcements and the first marker
 				c.converge()
@@ -58,24 +60,29 @@ func TestNode_DivergedIsFenced(t *testing.T) {
 				if _, err := l.proposeFenced(c.timeout(5*time.Second), l.leading(), state.Checksum{}); err != nil {
 					t.Fatal(err)
 				}
+
 				time.Sleep(10 * time.Second)
 				if !hasHealth(bad, catalog.ErrDiverged.String()) {
 					t.Fatalf("unexpected health issues: %v", bad.Status().Health)
 				}
+
 				for _, consistency := range []Consistency{Linearizable, Stale, AtLeast(1)} {
 					if _, err := bad.Read(c.timeout(time.Second), consistency); !errors.Is(err, catalog.ErrDiverged) {
 						t.Errorf("Read on the fenced node = %v, want ErrDiverged", err)
 					}
 				}
+
 				l = c.leader()
 				if l == bad {
 					t.Fatal("the fenced node is the leader, want another node")
 				}
+
 				for id, n := range c.nodes {
 					if n != bad && n.diverged.Load() != nil {
 						t.Errorf("%s was also fenced, want only the diverged node fenced", id)
 					}
 				}
+
 				// With another node down, the cluster needs the fenced node's acknowledgments. The
 				// fenced node still cannot be leader.
 				other := ""
@@ -84,6 +91,7 @@ func TestNode_DivergedIsFenced(t *testing.T) {
 						other = id
 					}
 				}
+
 				c.isolate(other)
 				c.propose(l, catalog.CreateDatabase{Name: "after"})
 				c.net.HealAll()
@@ -131,6 +139,7 @@ func TestCountHashes(t *testing.T) {
 		}, 0, false},
 		{"single voter", []memberReport{a(7, true, true)}, 7, true},
 	}
+
 	for _, tt := range tests {
 		if _, got, ok := countHashes(tt.reports); got != tt.want || ok != tt.ok {
 			t.Errorf("%s: countHashes() = %d, %t; want %d, %t", tt.name, got, ok, tt.want, tt.ok)

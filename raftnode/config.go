@@ -177,6 +177,7 @@ func (c Config) withDefaults() Config {
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
+
 	c.Logger = c.Logger.With("component", "raftnode", "node", c.ID)
 	return c
 }
@@ -192,6 +193,7 @@ func (c Config) Validate() error {
 	if c.RaftListener != nil {
 		c = c.boundTo(c.RaftListener.Addr().String())
 	}
+
 	var errs []error
 	fail := func(format string, args ...any) { errs = append(errs, configerr.Errorf(format, args...)) }
 	if !validID.MatchString(c.ID) {
@@ -214,6 +216,7 @@ func (c Config) Validate() error {
 			fail("%s %w", field("RaftAddr"), err)
 		}
 	}
+
 	d := c.withDefaults()
 	// The node's own port is not known until it starts listening.
 	pending := func(addr string) bool { return addr == d.AdvertiseRaft && raftnet.HasZeroPort(c.RaftAddr) }
@@ -222,6 +225,7 @@ func (c Config) Validate() error {
 			fail("%s %w", field("AdvertiseRaft"), err)
 		}
 	}
+
 	for id, addr := range c.InitialCluster {
 		if !validID.MatchString(id) {
 			fail("%s: invalid ID %q: must be 1 to 64 letters, digits, '.', '_' or '-'", field("InitialCluster"), id)
@@ -230,6 +234,7 @@ func (c Config) Validate() error {
 			fail("%s: address of %s %w", field("InitialCluster"), id, err)
 		}
 	}
+
 	if own, ok := c.InitialCluster[c.ID]; ok && !raftnet.SameAddr(own, d.AdvertiseRaft) {
 		fail("%s: address of %s is %s, but the node advertises %s", field("InitialCluster"), c.ID, own, d.AdvertiseRaft)
 	}
@@ -272,6 +277,7 @@ func checkAddress(addr string, allowZero bool) error {
 	case host == "" || port == "" || port == "0" && !allowZero:
 		return fmt.Errorf("%q: must include a host and a port", addr)
 	}
+
 	if n, err := strconv.ParseUint(port, 10, 16); err == nil && n == 0 && port != "0" || errors.Is(err, strconv.ErrRange) {
 		return fmt.Errorf("%q: port %q must be between 1 and 65535", addr, port)
 	}

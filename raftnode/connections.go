@@ -49,8 +49,10 @@ func (n *Node) QueryConnections(ctx context.Context, sessions []catalog.ClientID
 	if err != nil || len(out) == len(sessions) {
 		return out
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, membersTimeout+n.replica.Slack())
 	defer cancel()
+
 	for a := range n.replica.Broadcast(ctx, n.replica.Members(), methodConnections, req) {
 		var theirs []Connection
 		if a.Err == nil && codec.Unmarshal(a.Data, &theirs) == nil {

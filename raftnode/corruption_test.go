@@ -27,6 +27,7 @@ func snapshotDirs(t *testing.T, cfg Config) []string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	slices.SortFunc(found, func(a, b string) int {
 		var x, y [3]uint64
 		for path, v := range map[string]*[3]uint64{a: &x, b: &y} {
@@ -48,10 +49,12 @@ func withSnapshots(t *testing.T, c *cluster) *state.State {
 		c.propose(n, catalog.PutKV{Key: fmt.Sprint("k", i), Value: []byte("v")})
 		time.Sleep(4 * time.Millisecond)
 	}
+
 	time.Sleep(time.Second)
 	for !n.startedOnce() {
 		time.Sleep(100 * time.Millisecond)
 	}
+
 	st := n.fsm.State()
 	c.stop("n1")
 	if got := len(snapshotDirs(t, c.config("n1"))); got != 2 {
@@ -124,14 +127,17 @@ func TestOpen_CorruptSnapshotQuarantined(t *testing.T) {
 				t.Errorf("%s: %v", d.name, err)
 				continue
 			}
+
 			st, err := n.Read(c.timeout(time.Minute), Linearizable)
 			if err != nil || st.Counts().Keys != want.Counts().Keys {
 				t.Errorf("%s: got %d keys, want %d (error: %v)", d.name, st.Counts().Keys, want.Counts().Keys, err)
 			}
+
 			health := fmt.Sprint(n.Status().Health)
 			if !strings.Contains(health, "SNAPSHOT_DAMAGED") || !strings.Contains(health, filepath.Base(newest)) {
 				t.Errorf("%s: health issues = %s, want SNAPSHOT_DAMAGED for the newest snapshot", d.name, health)
 			}
+
 			mustDo(t, os.RemoveAll(filepath.Join(cfg.Dir, "snapshots", "damaged")))
 			time.Sleep(2 * time.Second)
 			if h := n.Status().Health; len(h) > 0 {
@@ -172,6 +178,7 @@ func TestOpen_CorruptSnapshotRejected(t *testing.T) {
 				mustDo(t, s.Close())
 			}},
 		}
+
 		for i, tt := range tests {
 			cfg := c.config("n1")
 			cfg.Dir = filepath.Join(c.dir, fmt.Sprint("copy", i))
@@ -206,9 +213,11 @@ func TestOpen_LogDeletedBehindSnapshot(t *testing.T) {
 			if err != nil || len(files) == 0 {
 				t.Fatalf("Glob(%s) matched %d files with error %v, want at least one file", g, len(files), err)
 			}
+
 			for _, f := range files {
 				mustDo(t, os.RemoveAll(f))
 			}
+
 			n, err := Open(c.timeout(time.Minute), cfg)
 			if err == nil {
 				err = errors.Join(errors.New("opened"), n.Close())
@@ -233,9 +242,11 @@ func TestNode_DirectoryRemoved(t *testing.T) {
 		case <-time.After(5 * time.Second):
 			t.Fatal("the node kept running after its directory was removed or replaced")
 		}
+
 		if err := n.Err(); !errors.Is(err, ErrDirGone) || !strings.Contains(err.Error(), n.cfg.Dir) {
 			t.Errorf("node stopped with an unexpected error: %v", err)
 		}
+
 		c.propose(c.leaderExcept(n.cfg.ID), catalog.CreateDatabase{Name: "after"})
 		mustDo(t, n.Close())
 		delete(c.nodes, n.cfg.ID)
@@ -290,6 +301,7 @@ func TestNode_SnapshotCorruptedWhileRunning(t *testing.T) {
 			}
 			time.Sleep(time.Millisecond)
 		}
+
 		c.writeKeys(n, "more", 30) // hashicorp/raft does not take a snapshot without new entries
 		c.caughtUp(c.nodes[late], n)
 		c.converge()
@@ -321,23 +333,28 @@ func TestNode_NoticesChangedFiles(t *testing.T) {
 						paths, _ := filepath.Glob(filepath.Join(n.cfg.Dir, pattern))
 						return paths
 					}
+
 					for _, path := range files() {
 						older[path], _ = os.ReadFile(path)
 					}
+
 					c.writeKeys(n, "before", 100)
 					time.Sleep(3 * time.Second)
 					if len(files()) == 0 || n.Err() != nil {
 						t.Fatalf("the files are %v, and the node's error is %v", files(), n.Err())
 					}
+
 					for _, path := range files() {
 						mustDo(t, change(path, older[path]))
 					}
+
 					time.Sleep(3 * time.Second)
 					if errors.Is(n.Err(), ErrDirGone) {
 						_ = n.Close() // it may fail to write to the changed file
 						delete(c.nodes, n.cfg.ID)
 						return
 					}
+
 					c.stop(n.cfg.ID)
 					c.start(n.cfg.ID)
 					if keys := c.leader().State().Counts().Keys; keys != 100 {

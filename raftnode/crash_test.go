@@ -37,6 +37,7 @@ func TestNode_KilledAtAnyMoment(t *testing.T) {
 			synctest.Wait()
 			copyDir(t, c.config("n1").Dir, filepath.Join(dir, fmt.Sprint(i)))
 		}
+
 		c.stop("n1")
 		for i := range rounds {
 			cfg := c.config("n1")
@@ -45,6 +46,7 @@ func TestNode_KilledAtAnyMoment(t *testing.T) {
 			if err != nil {
 				t.Fatalf("directory copy %d: %v", i, err)
 			}
+
 			st, err := got.Read(c.timeout(time.Minute), Linearizable)
 			if err != nil {
 				t.Errorf("directory copy %d: %v", i, err)
@@ -74,6 +76,7 @@ func TestOpen_FlippedByte(t *testing.T) {
 			c.propose(n, catalog.PutKV{Key: fmt.Sprint(i), Value: fmt.Append(nil, "value ", i)})
 			time.Sleep(5 * time.Millisecond)
 		}
+
 		c.stop("n1")
 		var files []string
 		root := c.config("n1").Dir
@@ -86,6 +89,7 @@ func TestOpen_FlippedByte(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for i := range 40 {
 			path := files[rnd.IntN(len(files))]
 			flipped(t, c, path, keys, filepath.Join(c.dir, fmt.Sprint("flip", i)), rnd)
@@ -100,21 +104,25 @@ func flipped(t *testing.T, c *cluster, path string, keys int, dir string, rnd *r
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	copyDir(t, cfg.Dir, dir)
 	cfg.Dir = dir
 	data, err := os.ReadFile(filepath.Join(dir, rel))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	at := rnd.IntN(min(len(data), 64<<10)) // the rest of a large file is mostly empty
 	data[at] ^= 1 << rnd.IntN(8)
 	if err := os.WriteFile(filepath.Join(dir, rel), data, 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	n, err := Open(c.timeout(time.Minute), cfg)
 	if err != nil {
 		return
 	}
+
 	st, err := n.Read(c.timeout(5*time.Second), Linearizable)
 	if err == nil {
 		if got := st.Counts().Keys; got < keys-1 {

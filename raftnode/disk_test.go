@@ -99,6 +99,7 @@ func TestNode_LeaderDiskFailure(t *testing.T) {
 		{"full", func(d *faultyDisk) func() { return d.makeFail(syscall.ENOSPC) }, catalog.ErrNoSpace},
 		{"read only", func(d *faultyDisk) func() { return d.makeFail(syscall.EROFS) }, catalog.ErrNoSpace},
 	}
+
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
@@ -108,12 +109,14 @@ func TestNode_LeaderDiskFailure(t *testing.T) {
 				c.propose(old, catalog.CreateDatabase{Name: "shop"})
 				repair := tt.fault(disks[id])
 				defer repair()
+
 				go func() { _, _ = old.Propose(c.timeout(time.Second), catalog.CreateDatabase{Name: "doomed"}) }()
 				start := time.Now()
 				next := c.leaderExcept(id)
 				if d := time.Since(start); d > 6*time.Second {
 					t.Errorf("electing another leader took %s, want at most 6s", d)
 				}
+
 				c.propose(next, catalog.CreateDatabase{Name: "after"})
 				term := old.Status().Term
 				for range 200 {
@@ -122,6 +125,7 @@ func TestNode_LeaderDiskFailure(t *testing.T) {
 					}
 					time.Sleep(100 * time.Millisecond)
 				}
+
 				if got := old.Status().Term; got != term && tt.name == "hang" {
 					t.Errorf("the unhealthy node went from term %d to %d", term, got)
 				}
@@ -131,15 +135,18 @@ func TestNode_LeaderDiskFailure(t *testing.T) {
 				if st, err := old.Read(c.timeout(time.Second), Stale); err != nil || st.Counts().Databases == 0 {
 					t.Errorf("stale read failed on the unhealthy node: %v", err)
 				}
+
 				if n := c.leaderExcept(id); n != next {
 					t.Error("the unhealthy node disrupted the new leader")
 				}
+
 				repair()
 				well := time.Now()
 				c.caughtUp(old, next)
 				if d := time.Since(well); d > 15*time.Second {
 					t.Errorf("convergence took %s, want at most 15s", d)
 				}
+
 				c.converge()
 				if h := old.Status().Health; len(h) > 0 {
 					t.Errorf("unexpected health issues after recovery: %v", h)
@@ -161,6 +168,7 @@ func TestNode_CloseWhileDiskHangs(t *testing.T) {
 				if !leads {
 					n = c.followers()[0]
 				}
+
 				repair := disks[n.cfg.ID].makeHang()
 				ended := make(chan error, 20)
 				for i := range cap(ended) {
@@ -169,6 +177,7 @@ func TestNode_CloseWhileDiskHangs(t *testing.T) {
 						ended <- err
 					}()
 				}
+
 				time.Sleep(time.Second)
 				start := time.Now()
 				err := n.Close()
@@ -178,6 +187,7 @@ func TestNode_CloseWhileDiskHangs(t *testing.T) {
 				if err == nil {
 					t.Error("Close did not report the hung write")
 				}
+
 				unknown := 0
 				for range cap(ended) {
 					err := <-ended
@@ -187,9 +197,11 @@ func TestNode_CloseWhileDiskHangs(t *testing.T) {
 						t.Errorf("command on the leader returned %v, want ErrOutcomeUnknown or ErrNotLeader", err)
 					}
 				}
+
 				if leads && unknown == 0 {
 					t.Error("no command has an unknown outcome, although some were in flight")
 				}
+
 				delete(c.nodes, n.cfg.ID)
 				repair()
 				time.Sleep(10 * time.Second) // let the write return and the files close
@@ -229,6 +241,7 @@ func TestNode_SecondIOError(t *testing.T) {
 		case <-time.After(30 * time.Second):
 			t.Fatal("the node is still running, want it stopped")
 		}
+
 		if err := n.Err(); !errors.Is(err, syscall.EIO) {
 			t.Errorf("node stopped with an unexpected error: %v", err)
 		}
@@ -253,6 +266,7 @@ func TestNode_CloseWhileQueried(t *testing.T) {
 			other.QueryMembers(t.Context())
 			time.Sleep(100 * time.Millisecond)
 		}
+
 		start := time.Now()
 		_ = n.Close()
 		if d := time.Since(start); d > 10*time.Second {
@@ -271,6 +285,7 @@ func TestNode_PromoteUnhealthy(t *testing.T) {
 				cfg.Faults = disk
 			}
 		})
+
 		c.propose(c.leader(), catalog.PutKV{Key: "a"})
 		c.join("n4")
 		c.converge()
@@ -283,8 +298,10 @@ func TestNode_PromoteUnhealthy(t *testing.T) {
 			defer disk.mu.Unlock()
 			disk.hang = ch
 		}
+
 		set(hang)
 		t.Cleanup(func() { set(nil); close(hang) })
+
 		if err := c.leader().PromoteMember(c.timeout(20*time.Second), "n4"); err == nil {
 			t.Error("n4 is a voter")
 		}
@@ -303,9 +320,11 @@ func TestNode_FailureToleranceExcludesFullDisk(t *testing.T) {
 				return ok && got == want
 			})
 		}
+
 		tolerates(1)
 		repair := disks[c.followers()[0].cfg.ID].makeFail(syscall.ENOSPC)
 		defer repair()
+
 		c.propose(l, catalog.CreateDatabase{Name: "shop"})
 		tolerates(0)
 		repair()

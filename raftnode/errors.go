@@ -93,6 +93,7 @@ func (n *Node) callError(err error) error {
 			return &catalog.Error{Code: m.as, Message: err.Error()}
 		}
 	}
+
 	switch {
 	case errors.Is(err, consensus.ErrNotLeader):
 		return n.notLeader()

@@ -20,6 +20,7 @@ func ExampleOpen() {
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	node, err := raftnode.Open(ctx, raftnode.Config{
 		ID: "n1", Dir: "/var/lib/orders/stave", TLS: credentials, Logger: slog.Default(),
 		RaftAddr:       "10.0.0.1:7601",
@@ -34,6 +35,7 @@ func ExampleOpen() {
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	fmt.Println("at revision", res.Revision)
 	<-node.Done()
 	log.Print(node.Err())
@@ -48,6 +50,7 @@ func ExampleNode_Restore() {
 		log.Fatal(err)
 	}
 	defer f.Close()
+
 	incarnation, err := node.Restore(context.Background(), f)
 	var other *catalog.NotLeaderError
 	switch {

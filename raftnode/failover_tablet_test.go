@@ -40,16 +40,19 @@ func failOverInSteps(t *testing.T, killLeader bool) {
 		Table: "d.t", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
 		PartitionKeys: []string{"dt"}, Buckets: catalog.Some[int32](buckets), ReplicationFactor: 3,
 	})
+
 	for i := range partitions {
 		spec := catalog.PartitionSpec{{Key: "dt", Value: fmt.Sprint(i)}}
 		c.propose(c.leader(), catalog.CreatePartitions{Table: "d.t", Specs: []catalog.PartitionSpec{spec}})
 	}
+
 	c.converge()
 	for from := range c.peers {
 		for to := range c.peers {
 			c.net.Delay(from, to, 40*time.Millisecond) // without latency, the steps take no virtual time
 		}
 	}
+
 	state := func() *state.State { return c.leader().fsm.State() }
 	c.until("the failover starts", func() bool { return state().FailingOver() })
 	start := state().Revision()
@@ -60,10 +63,12 @@ func failOverInSteps(t *testing.T, killLeader bool) {
 			t.Fatal("the failover completed before the leader changed")
 		}
 	}
+
 	lost, err := c.leader().KeepAlive(c.timeout(5*time.Second), []catalog.Lease{c.lease(liveServer)})
 	if err != nil || len(lost) > 0 {
 		t.Fatalf("KeepAlive during the failover = %v, %v", lost, err)
 	}
+
 	c.until("the failover completes", func() bool { return !state().FailingOver() })
 	c.converge()
 
@@ -72,6 +77,7 @@ func failOverInSteps(t *testing.T, killLeader bool) {
 	if len(steps) < 3 || live.RenewRevision < steps[0] || live.RenewRevision > slices.Max(steps) {
 		t.Errorf("the steps have revisions %v, want several, before and after the renewal at %d", steps, live.RenewRevision)
 	}
+
 	table, _ := state().Table("d.t")
 	for p := range state().Partitions(table.ID, "") {
 		for i := range buckets {
@@ -91,6 +97,7 @@ func (c *cluster) revisionsOf(kind catalog.Kind, from catalog.Revision) (out []c
 		c.t.Fatal(err)
 	}
 	defer sub.Close()
+
 	for {
 		b, ok, err := sub.TryNext()
 		if err != nil {
@@ -124,6 +131,7 @@ func balanceAfterRestart(t *testing.T, disabled bool) {
 		Table: "d.t", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}}, Buckets: catalog.Some[int32](2 * preferred),
 		ReplicationFactor: 2,
 	})
+
 	c.registerTablet(restarted, catalog.MaxServerTTL)
 	table, _ := c.leader().fsm.State().Table("d.t")
 	rejoin := catalog.AdjustISR{Server: 0, Incarnation: c.lease(0).Incarnation}
@@ -134,6 +142,7 @@ func balanceAfterRestart(t *testing.T, disabled bool) {
 			BucketEpoch: b.BucketEpoch, ISR: b.Replicas, Added: []catalog.Lease{c.lease(restarted)},
 		})
 	}
+
 	if codes := c.propose(c.leader(), rejoin).Buckets; slices.Max(codes) != catalog.Done {
 		t.Fatalf("the ISR changes returned %v", codes)
 	}
@@ -150,14 +159,17 @@ func balanceAfterRestart(t *testing.T, disabled bool) {
 		led = append(led, n)
 		time.Sleep(taskInterval / 2)
 	}
+
 	want := preferred
 	if disabled {
 		want = 0
 	}
+
 	led = slices.Compact(led)
 	if led[0] != 0 || led[len(led)-1] != want || !slices.IsSorted(led) {
 		t.Fatalf("the server led %v buckets, want an increase from 0 to %d", led, want)
 	}
+
 	for i := range led[1:] {
 		if led[i+1]-led[i] > preferred/10 {
 			t.Fatalf("the server led %v buckets, want at most %d more in each round", led, preferred/10)

@@ -43,6 +43,7 @@ func TestNode_LostLeaderReplacedInTime(t *testing.T) {
 						go func() { _, _ = l.Propose(c.timeout(time.Second), catalog.PutKV{Key: fmt.Sprint(round)}) }()
 						time.Sleep(10 * time.Millisecond)
 					}
+
 					cut := time.Now()
 					c.isolate(l.cfg.ID)
 					next := c.leaderExcept(l.cfg.ID)
@@ -54,9 +55,11 @@ func TestNode_LostLeaderReplacedInTime(t *testing.T) {
 						late = append(late, fmt.Sprintf("round %d: %s became leader %s after %s was partitioned", round,
 							next.cfg.ID, took, l.cfg.ID))
 					}
+
 					c.net.HealAll()
 					c.until("the old leader steps down", func() bool { return l.leading() == nil })
 				}
+
 				if len(late) > tt.late {
 					t.Errorf("%d rounds of 20 took longer than two heartbeat timeouts, want at most %d: %q", len(late), tt.late, late)
 				}
@@ -79,6 +82,7 @@ func TestNode_SlowResponsesCauseNoElection(t *testing.T) {
 				c.net.Delay(a, b, 150*time.Millisecond)
 			}
 		}
+
 		time.Sleep(time.Minute)
 		if got := l.Status().Term; got != term || l.leading() == nil {
 			t.Errorf("term changed from %d to %d while responses took 300ms", term, got)

@@ -25,19 +25,23 @@ func TestOpen_ForgottenTerm(t *testing.T) {
 				for !n.startedOnce() && time.Now().Before(deadline) {
 					time.Sleep(10 * time.Millisecond)
 				}
+
 				c.stop("n1")
 				cfg := c.config("n1")
 				files, err := filepath.Glob(filepath.Join(cfg.Dir, "raft", lost))
 				if err != nil || len(files) == 0 {
 					t.Fatalf("Glob(%s) matched %d files with error %v, want at least one file", lost, len(files), err)
 				}
+
 				for _, f := range files {
 					if err := os.RemoveAll(f); err != nil {
 						t.Fatal(err)
 					}
 				}
+
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 				defer cancel()
+
 				again, err := Open(ctx, cfg)
 				if err == nil {
 					err = errors.Join(errors.New("opened"), again.Close())

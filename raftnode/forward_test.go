@@ -40,6 +40,7 @@ func TestNode_SubmitAll_Large(t *testing.T) {
 			for i := range list {
 				list[i].Command = catalog.PutKV{Key: "k", Value: make([]byte, tt.bytes)}
 			}
+
 			last := catalog.Revision(0)
 			for i, o := range f.SubmitAll(c.timeout(20*time.Second), list) {
 				if o.Err != nil || o.Result.Revision <= last {

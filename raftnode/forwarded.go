@@ -75,14 +75,17 @@ func (t *forwardTracker) forget(r *forwardedRequest) {
 func (t *forwardTracker) applied(logs []*raft.Log, responses []any, term uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if len(t.requests) == 0 {
 		return
 	}
+
 	for i, l := range logs {
 		var results []catalog.Result
 		if r, ok := responses[i].(*fsm.Response); ok {
 			results = r.Results
 		}
+
 		for rest := l.Extensions; len(rest) > 0; {
 			var tag forwardTag
 			size, err := binary.Decode(rest, binary.BigEndian, &tag)
@@ -96,6 +99,7 @@ func (t *forwardTracker) applied(logs []*raft.Log, responses []any, term uint64)
 			}
 		}
 	}
+
 	for id, r := range t.requests {
 		r.known = r.missing == 0 || r.term < term
 		if r.known {
@@ -154,16 +158,20 @@ func (n *Node) attemptUnsequenced(
 	if l := n.leading(); l != nil {
 		return n.submitLocal(ctx, l, list)
 	}
+
 	leader, ok := n.replica.RemoteLeader()
 	if !ok {
 		return failAll(len(list), n.notLeader())
 	}
+
 	r := n.forwarded.track(leader.Term, len(list))
 	defer n.forwarded.forget(r)
+
 	out := n.sendForward(ctx, leader, forwardMessage{Request: r.id, Term: leader.Term, Commands: encoded})
 	if !slices.ContainsFunc(out, isUnknown) {
 		return out
 	}
+
 	select {
 	case <-r.done:
 		for i, res := range r.results {

@@ -51,10 +51,12 @@ func clientLimitWarning(st *state.State) string {
 	if n < state.MaxClients*9/10 {
 		return ""
 	}
+
 	names := map[string]int{}
 	for c := range st.Clients() {
 		names[c.Name]++
 	}
+
 	most := slices.MaxFunc(slices.Sorted(maps.Keys(names)), func(a, b string) int {
 		return cmp.Compare(names[a], names[b])
 	})
@@ -77,12 +79,14 @@ func unfinishedImports(st *state.State) string {
 			count++
 		}
 	}
+
 	if count == 0 {
 		return ""
 	}
 	if count > named {
 		paths = append(paths, fmt.Sprintf("%d more", count-named))
 	}
+
 	return fmt.Sprintf("%s: import is in progress or was interrupted, so these tables have no routes; "+
 		"import the same file again to resume, or drop the tables",
 		strings.Join(paths, ", "))

@@ -22,6 +22,7 @@ func TestStateHealth(t *testing.T) {
 			t.Fatal(r.Err())
 		}
 	}
+
 	want := func(code string, texts ...string) {
 		t.Helper()
 		got := stateHealth(tx.View())
@@ -31,15 +32,18 @@ func TestStateHealth(t *testing.T) {
 		if len(got) != 1 || got[0].Code != code {
 			t.Fatalf("health issues = %v, want %s", got, code)
 		}
+
 		for _, text := range texts {
 			if !strings.Contains(got[0].Message, text) {
 				t.Errorf("health message %q does not contain %q", got[0].Message, text)
 			}
 		}
 	}
+
 	for range state.MaxClients*9/10 - 1 {
 		apply(catalog.RegisterClient{Name: "loop"})
 	}
+
 	want("")
 	apply(catalog.RegisterClient{Name: "other"})
 	want("TOO_MANY_CLIENTS", "9000 of 10000", `8999 of them by clients named "loop"`)
@@ -53,6 +57,7 @@ func TestStateHealth(t *testing.T) {
 		},
 		History: []catalog.LayoutEntry{{Buckets: 1}}, Replication: 1,
 	}
+
 	apply(catalog.ImportBatch{Import: catalog.ImportID{Revision: 1}, Tables: []catalog.ImportTable{{Table: row}}})
 	want("TABLE_IMPORTING", "d.t", "drop the tables")
 	apply(catalog.DropTable{Table: "d.t"})
@@ -71,6 +76,7 @@ func TestNode_HealthAfterLeading(t *testing.T) {
 		if err := l.TransferLeadership(t.Context(), c.followers()[0].cfg.ID); err != nil {
 			t.Fatal(err)
 		}
+
 		time.Sleep(time.Second)
 		if h := l.Status().Health; len(h) != 0 {
 			t.Errorf("unexpected health issues on a follower: %v", h)

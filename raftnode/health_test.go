@@ -53,6 +53,7 @@ func TestNode_FailingTask(t *testing.T) {
 				return errors.New("injected failure")
 			}})
 		}()
+
 		time.Sleep(100 * time.Second)
 		if got := tries.Load(); got < 5 || got > 8 {
 			t.Errorf("task ran %d times in 100s, want 5 to 8", got)
@@ -61,11 +62,13 @@ func TestNode_FailingTask(t *testing.T) {
 			t.Errorf("health issues = %v, leading = %t; want TASK_FAILED on a node that is still leading",
 				n.Status().Health, n.leading() != nil)
 		}
+
 		good.Store(true)
 		time.Sleep(maxBackoff + time.Second)
 		if hasHealth(n, "TASK_FAILED") {
 			t.Errorf("health issues = %v after the task succeeded, want no TASK_FAILED", n.Status().Health)
 		}
+
 		cancel()
 		<-ended
 	})
@@ -82,6 +85,7 @@ func TestNode_ReadyAfterReplay(t *testing.T) {
 		if l.cfg.ID == id {
 			id = "n2"
 		}
+
 		for i := range 20 {
 			key := fmt.Sprint("acknowledged", i)
 			c.propose(l, catalog.PutKV{Key: key})
@@ -89,15 +93,18 @@ func TestNode_ReadyAfterReplay(t *testing.T) {
 				_, ok := c.nodes[id].State().KeyValue(key)
 				return ok
 			})
+
 			c.stop(id)
 			for range 200 {
 				c.propose(l, catalog.PutKV{Key: "missed"})
 			}
+
 			missed := l.State().Revision()
 			n := c.start(id)
 			for !n.isReady() {
 				time.Sleep(100 * time.Microsecond)
 			}
+
 			if rev := n.State().Revision(); rev < missed {
 				t.Fatalf("round %d: the node was ready at revision %d, but revision %d was acknowledged before the restart", i,
 					rev, missed)

@@ -67,6 +67,7 @@ func (c *cluster) logsAgree() {
 		node string
 		log  raft.Log
 	}
+
 	seen := map[uint64]entry{}
 	for id, n := range c.nodes {
 		err := scanCopy(c.t, n.cfg, func(l *raft.Log) error {
@@ -105,6 +106,7 @@ func TestNode_UncommittedTailThenInstall(t *testing.T) {
 					t.Fatal(err)
 				}
 				defer sub.Close()
+
 				c.isolate(id)
 				c.appendUncommitted(old, tt.tail)
 				next := c.leaderExcept(id)
@@ -117,18 +119,21 @@ func TestNode_UncommittedTailThenInstall(t *testing.T) {
 				if d := time.Since(healed); d > 10*time.Second {
 					t.Errorf("catching up took too long: %s", d)
 				}
+
 				c.converge()
 				// The state is installed before hashicorp/raft records the installation.
 				c.until("snapshot installed", func() bool { return old.Status().SnapshotsInstalled > before })
 				if got := old.Status().SnapshotsInstalled - before; got > 2 { // the leader may take another snapshot meanwhile
 					t.Errorf("node installed %d snapshots, want 1 or 2", got)
 				}
+
 				c.writeKeys(c.leader(), "later", 50)
 				c.converge()
 				c.logsAgree()
 				if _, ok := old.fsm.State().KeyValue("doomed0"); ok {
 					t.Error("an uncommitted entry was applied")
 				}
+
 				c.join("n9")
 				c.converge()
 				c.logsAgree()
@@ -168,6 +173,7 @@ func TestNode_StateIsMonotonic(t *testing.T) {
 		c := newCluster(t, 3, compacting)
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
+
 		for id, n := range c.nodes {
 			n.replica.Go(func() {
 				last := n.fsm.State()
@@ -187,6 +193,7 @@ func TestNode_StateIsMonotonic(t *testing.T) {
 				}
 			})
 		}
+
 		for round := range 4 {
 			l := c.leader()
 			c.isolate(l.cfg.ID)

@@ -26,6 +26,7 @@ func TestNode_Watch_Isolated(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer sub.Close()
+
 		c.isolate(f.cfg.ID)
 		c.propose(l, catalog.CreateDatabase{Name: "shop"})
 		read := make(chan error, 1)
@@ -35,13 +36,16 @@ func TestNode_Watch_Isolated(t *testing.T) {
 			_, err := f.Read(ctx, AtLeast(from+1000))
 			read <- err
 		}()
+
 		var b watch.Batch
 		for err == nil {
 			b, err = sub.Next(c.timeout(20 * time.Second))
 		}
+
 		if !errors.Is(err, catalog.ErrUnavailable) {
 			t.Errorf("the subscription was closed with an unexpected error %v after delivering %+v", err, b)
 		}
+
 		time.Sleep(time.Second)
 		select {
 		case err := <-read:
@@ -51,6 +55,7 @@ func TestNode_Watch_Isolated(t *testing.T) {
 		default:
 			t.Error("a read is still pending")
 		}
+
 		if _, err := f.Watch(watch.Options{From: from}); !errors.Is(err, catalog.ErrUnavailable) {
 			t.Errorf("Watch on an isolated node = %v, want ErrUnavailable", err)
 		}
@@ -61,6 +66,7 @@ func TestNode_Watch_Isolated(t *testing.T) {
 			<-ctx.Done()
 			return context.Cause(ctx).Error()
 		}
+
 		before := reason()
 		time.Sleep(5 * time.Second)
 		if reason() == before {
@@ -75,6 +81,7 @@ func TestNode_Watch_Isolated(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer again.Close()
+
 		for b.Event == nil || b.Event.Kind != opcode.CreateDatabase {
 			b, err = again.Next(c.timeout(20 * time.Second))
 			if err != nil {

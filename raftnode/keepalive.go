@@ -61,14 +61,17 @@ func (n *Node) KeepAlive(ctx context.Context, leases []catalog.Lease) ([]LostLea
 	if n.leading() == nil && n.Leader() == "" {
 		return nil, n.notLeader()
 	}
+
 	holders := make([]holder, len(leases))
 	for i, l := range leases {
 		holders[i].lease = l
 	}
+
 	errs, err := n.keepalives.renew(ctx, holders)
 	if err != nil {
 		return nil, err
 	}
+
 	var lost []LostLease
 	for _, h := range holders {
 		if err := errs[h]; err != nil {
@@ -91,6 +94,7 @@ func (n *Node) RenewClient(ctx context.Context, id catalog.ClientID) error {
 	if n.leading() == nil && n.Leader() == "" {
 		return n.notLeader()
 	}
+
 	h := holder{client: id}
 	lost, err := n.keepalives.renew(ctx, []holder{h})
 	if err != nil {
@@ -151,9 +155,11 @@ func (k *keepalives) join(holders []holder) (*renewal, error) {
 			wait = min(wait, time.Duration(s.TTL)*time.Millisecond/renewShare)
 		}
 	}
+
 	due := time.Now().Add(wait)
 	k.mu.Lock()
 	defer k.mu.Unlock()
+
 	r := k.mu.next
 	if r == nil || len(r.holders)+len(holders) > maxLeases {
 		r = &renewal{holders: map[holder]bool{}, done: make(chan struct{}), timer: time.NewTimer(wait), due: due}
@@ -165,6 +171,7 @@ func (k *keepalives) join(holders []holder) (*renewal, error) {
 		r.due = due
 		r.timer.Reset(wait)
 	}
+
 	for _, h := range holders {
 		r.holders[h] = true
 	}
@@ -181,6 +188,7 @@ func (k *keepalives) send(r *renewal) {
 	case <-k.n.replica.Done():
 		open = false
 	}
+
 	k.mu.Lock()
 	if k.mu.next == r {
 		k.mu.next = nil
@@ -190,6 +198,7 @@ func (k *keepalives) send(r *renewal) {
 		r.err = ErrClosed
 		return
 	}
+
 	var renew state.RenewLeases
 	for _, h := range slices.SortedFunc(maps.Keys(r.holders), holder.compare) {
 		if h.client != 0 {
@@ -198,8 +207,10 @@ func (k *keepalives) send(r *renewal) {
 			renew.Leases = append(renew.Leases, h.lease)
 		}
 	}
+
 	ctx, cancel := context.WithTimeout(k.n.replica.Context(), renewTimeout)
 	defer cancel()
+
 	res, err := k.n.submitInternal(ctx, renew)
 	var st *state.State
 	if err == nil {
@@ -208,16 +219,19 @@ func (k *keepalives) send(r *renewal) {
 			err = partlyApplied("read the result of the renewal at revision %d: %s", res.Revision, err)
 		}
 	}
+
 	r.err = err
 	if err != nil {
 		return
 	}
+
 	r.lost = map[holder]error{}
 	for _, l := range renew.Leases {
 		if err := st.RenewalError(l, res.Revision); err != nil {
 			r.lost[holder{lease: l}] = err
 		}
 	}
+
 	for _, id := range renew.Clients {
 		if err := st.SessionError(id, res.Revision); err != nil {
 			r.lost[holder{client: id}] = err
@@ -243,6 +257,7 @@ func expire(st *state.State, now catalog.Clocks) (cmd catalog.Command, again boo
 	if due := st.ExpiredClients(now.Lease, clientStep); len(due) > 0 {
 		return state.ExpireClients{Clients: due}, true
 	}
+
 	was := st.Cluster()
 	lag := now.Lease - was.Lease
 	behind := lag >= clockLag || now.Wall-was.Wall >= clockLag || now.Wall < was.Wall
@@ -253,12 +268,14 @@ func expire(st *state.State, now catalog.Clocks) (cmd catalog.Command, again boo
 			break
 		}
 	}
+
 	for c := range st.Clients() {
 		behind = behind || lag >= c.TTL/clockShare
 		if behind {
 			break
 		}
 	}
+
 	if !behind {
 		return nil, false
 	}

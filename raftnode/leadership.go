@@ -59,12 +59,14 @@ func (n *Node) lead(ctx context.Context, term uint64) {
 		}
 	}
 	defer context.AfterFunc(ctx, l.packer.close)()
+
 	n.current.Store(l)
 	n.log.Debug("serving as leader", "term", l.term, "coordinator_epoch", l.fence.Coordinator, "incarnation",
 		l.fence.Incarnation)
 	for l != nil {
 		l = n.runTasks(ctx, l)
 	}
+
 	n.log.Debug("no longer the leader", "term", term)
 	n.current.Store(nil)
 	n.taskErrors.Clear()
@@ -81,10 +83,12 @@ func (n *Node) runTasks(ctx context.Context, l *leadership) (next *leadership) {
 	for _, t := range n.leaderTasks() {
 		running.Go(func() { n.runTask(own, l, t) })
 	}
+
 	select {
 	case next = <-l.next:
 	case <-ctx.Done():
 	}
+
 	cancel()
 	running.Wait()
 	return next
@@ -127,6 +131,7 @@ func (n *Node) openTerm(ctx context.Context, term uint64) (*leadership, error) {
 			return nil, err
 		}
 	}
+
 	// Clients that discover this leader must also be able to find its addresses.
 	if a := n.announcement(); !n.announced(a) {
 		if _, err := n.proposeUnfenced(ctx, a); err != nil {

@@ -78,6 +78,7 @@ func newLeaseRound(t *testing.T) *leaseRound {
 			ID: id, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: catalog.Millis(leaseTTL.Milliseconds()),
 		})
 	}
+
 	r.last = time.Now()
 	r.note()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -117,6 +118,7 @@ func (r *leaseRound) renew(ctx context.Context, lease catalog.Lease, random *ran
 		default:
 			r.renewed.Add(1)
 		}
+
 		select {
 		case <-ctx.Done():
 		case <-time.After(wait):
@@ -134,6 +136,7 @@ func (r *leaseRound) observe(ctx context.Context) {
 			v, ok := n.fsm.State().Server(silentServer)
 			ended = ended || ok && !v.Live
 		}
+
 		r.mu.Lock()
 		if ended {
 			r.mu.ended = time.Since(r.last)
@@ -155,8 +158,10 @@ func (r *leaseRound) finish() {
 	if r.t.Failed() {
 		return
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	r.t.Logf("the silent server expired after %s, including %s without a leader; %d renewals", r.mu.ended,
 		r.mu.leaderless, r.renewed.Load())
 	if most := leaseTTL*3/2 + r.mu.leaderless; r.mu.ended < leaseTTL || r.mu.ended > most {
@@ -180,6 +185,7 @@ func (r *leaseRound) late() {
 		lost[1].Lease.ID != 9 {
 		r.t.Errorf("late KeepAlive through a follower = %v, %v; want two lost leases", lost, err)
 	}
+
 	_, err = r.leader().Propose(r.timeout(5*time.Second), catalog.AckDeletion{
 		Server: old.ID, Incarnation: old.Incarnation, Objects: []catalog.DeletionAck{{Table: 1}},
 	})

@@ -81,6 +81,7 @@ func TestLiveness_ElectionOnSlowDisks(t *testing.T) {
 						}
 						time.Sleep(2 * tt.second)
 					}()
+
 					if silent {
 						c.isolate(l.cfg.ID)
 					} else {
@@ -109,6 +110,7 @@ func TestLiveness_LeaderKeepsTermWithSlowFollower(t *testing.T) {
 			slow.fsync.Store(int64(fsync))
 			c.putWithin(time.Minute, l, fmt.Sprint(fsync), 1)
 		}
+
 		slow.fsync.Store(0)
 		time.Sleep(10 * time.Second)
 		if now := l.Status().Term; now != term {
@@ -146,6 +148,7 @@ func TestLiveness_CatchUpOnNarrowLink(t *testing.T) {
 					c.propose(l, catalog.PutKV{Key: fmt.Sprint(i), Value: make([]byte, size)})
 					time.Sleep(50 * time.Millisecond)
 				}
+
 				c.narrow(f[0].cfg.ID, tt.rate, tt.rtt)
 				late := c.start(f[0].cfg.ID)
 				c.stop(f[1].cfg.ID)
@@ -153,6 +156,7 @@ func TestLiveness_CatchUpOnNarrowLink(t *testing.T) {
 				if tt.threshold > 0 {
 					transfer *= 2 // a snapshot also contains the values in its watch history
 				}
+
 				c.putWithin(transfer*5/4+20*time.Second, l, "after", 1)
 				if _, err := late.Read(c.timeout(20*time.Second), Linearizable); err != nil {
 					t.Errorf("read failed on the follower: %v", err)
@@ -175,6 +179,7 @@ func TestLiveness_LargeWriteKeepsLeader(t *testing.T) {
 		for id := range c.peers {
 			c.narrow(id, 1e6, 300*time.Millisecond)
 		}
+
 		time.Sleep(3 * time.Second)
 		c.putWithin(20*time.Second, l, "at-leader", 500_000)
 		c.putWithin(30*time.Second, f[0], "forwarded", 500_000)
@@ -204,6 +209,7 @@ func TestLiveness_CatchUpOutlastsCompaction(t *testing.T) {
 				time.Sleep(200 * time.Millisecond)
 			}
 		}
+
 		c.stop(id)
 		c.propose(l, catalog.PutKV{Key: "large", Value: make([]byte, 500_000)})
 		write(20)
@@ -233,6 +239,7 @@ func TestLiveness_InFlightCallsFollowNewLeader(t *testing.T) {
 				for _, f := range followers {
 					c.propose(f, catalog.PutKV{Key: "before"})
 				}
+
 				time.Sleep(3 * time.Second)
 				ctx := c.timeout(20 * time.Second)
 				var calls sync.WaitGroup
@@ -243,6 +250,7 @@ func TestLiveness_InFlightCallsFollowNewLeader(t *testing.T) {
 						}
 					})
 				}
+
 				create := func(key string) catalog.Command { // fails if it is executed twice
 					return catalog.PutKV{Key: key, ExpectedVersion: catalog.Some[uint64](0)}
 				}
@@ -251,6 +259,7 @@ func TestLiveness_InFlightCallsFollowNewLeader(t *testing.T) {
 					run("propose", func() error { _, err := f.Propose(ctx, create("p"+f.cfg.ID)); return err })
 					run("submit", func() error { _, err := f.Submit(ctx, state.Envelope{}, create("s"+f.cfg.ID)); return err })
 				}
+
 				time.Sleep(cutAfter)
 				c.isolate(l.cfg.ID)
 				calls.Go(func() { // calls on the old leader must return, so that their callers can try another node
@@ -258,6 +267,7 @@ func TestLiveness_InFlightCallsFollowNewLeader(t *testing.T) {
 					defer cancel()
 					<-ctx.Done()
 				})
+
 				next := c.leaderExcept(l.cfg.ID)
 				serving := time.Now()
 				calls.Wait()
@@ -279,16 +289,20 @@ func TestHealth_StalledReplication(t *testing.T) {
 		f := c.followers()
 		resumeFirst := disks[f[0].cfg.ID].makeHang()
 		defer resumeFirst()
+
 		c.propose(l, catalog.PutKV{Key: "a"})
 		c.until("FOLLOWER_STALLED", func() bool { return hasCondition(l, "FOLLOWER_STALLED") })
 		if hasCondition(l, "COMMIT_STALLED") {
 			t.Error("COMMIT_STALLED reported although a quorum is committing")
 		}
+
 		resumeSecond := disks[f[1].cfg.ID].makeHang()
 		defer resumeSecond()
+
 		if _, err := l.Propose(c.timeout(time.Second), catalog.PutKV{Key: "b"}); err == nil {
 			t.Fatal("a write was committed without a quorum")
 		}
+
 		c.until("COMMIT_STALLED", func() bool { return hasCondition(l, "COMMIT_STALLED") })
 		resumeFirst()
 		resumeSecond()

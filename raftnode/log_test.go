@@ -60,11 +60,13 @@ func TestNode_Log(t *testing.T) {
 				t.Errorf("%s: %s logged %q, want %q", when, node, got, lines)
 			}
 		}
+
 		l := c.leader().cfg.ID
 		time.Sleep(10 * time.Second)
 		if got := log.take(l); !strings.HasSuffix(got, "INFO node started; INFO leader found") {
 			t.Errorf("at startup, %s logged unexpected lines: %q", l, got)
 		}
+
 		time.Sleep(2 * time.Minute)
 		if len(log.lines) != 0 {
 			t.Errorf("a healthy cluster logged %q, want nothing", log.lines)
@@ -74,6 +76,7 @@ func TestNode_Log(t *testing.T) {
 		for _, n := range c.followers() {
 			f, other = n.cfg.ID, f
 		}
+
 		c.isolate(f)
 		time.Sleep(time.Minute)
 		log.mu.Lock()
@@ -88,6 +91,7 @@ func TestNode_Log(t *testing.T) {
 			strings.Count(got, "WARN peer unreachable") != 2 || strings.Count(got, ";") != 2 {
 			t.Errorf("the partitioned node logged unexpected lines: %q", got)
 		}
+
 		c.net.HealAll()
 		time.Sleep(time.Minute)
 		if got := log.take(f); strings.Count(got, "INFO leader found") != 1 ||
@@ -105,6 +109,7 @@ func TestNode_Log(t *testing.T) {
 			t.Errorf("the stopped leader logged unexpected lines: %q", got)
 		}
 		log.mu.Unlock()
+
 		want("with a leader stopped", next, "INFO leader lost; INFO leader found; WARN peer unreachable")
 		c.start(l)
 		time.Sleep(time.Minute)

@@ -57,6 +57,7 @@ func (n *Node) keepAnnounced() {
 		if err := n.replica.RequireBuild(uint32(n.fsm.State().Cluster().Level)); err != nil {
 			n.log.Warn("failed to record feature level; retrying", "error", err)
 		}
+
 		if _, member := n.replica.Member(n.cfg.ID); member && !n.announced(a) {
 			ctx, cancel := context.WithTimeout(n.replica.Context(), announceTimeout)
 			_, err := n.submitInternal(ctx, a)

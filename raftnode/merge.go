@@ -44,6 +44,7 @@ func (n *Node) forwardMerged(ctx context.Context, leader consensus.RemoteLeader,
 	for _, c := range list {
 		size += len(c)
 	}
+
 	g.mu.Lock()
 	m := g.open[key]
 	if m == nil || m.waiting == 0 || m.bytes+size > maxMergedBytes || len(m.commands)+len(list) > maxForwarded {
@@ -60,21 +61,26 @@ func (n *Node) forwardMerged(ctx context.Context, leader consensus.RemoteLeader,
 		}
 		g.open[key] = m
 	}
+
 	first := len(m.commands)
 	if d, ok := ctx.Deadline(); first == 0 || !ok || !m.deadline.IsZero() && d.After(m.deadline) {
 		m.deadline = d
 	}
+
 	m.commands = append(m.commands, list...)
 	m.bytes = m.bytes + size
 	m.waiting = m.waiting + 1
 	g.mu.Unlock()
+
 	select {
 	case <-m.done:
 		return m.outcomes[first:][:len(list)]
 	case <-ctx.Done():
 	}
+
 	g.mu.Lock()
 	defer g.mu.Unlock()
+
 	m.waiting--
 	if m.waiting == 0 {
 		m.cancel()
@@ -90,6 +96,7 @@ func (n *Node) sendMerged(ctx context.Context, leader consensus.RemoteLeader, ke
 		defer g.mu.Unlock()
 		return len(m.commands)
 	})
+
 	g.mu.Lock()
 	if g.open[key] == m {
 		delete(g.open, key)
@@ -100,6 +107,7 @@ func (n *Node) sendMerged(ctx context.Context, leader consensus.RemoteLeader, ke
 		ctx, cancel = context.WithDeadline(ctx, m.deadline)
 		defer cancel()
 	}
+
 	m.outcomes = n.sendForward(ctx, leader, forwardMessage{Term: leader.Term, Commands: m.commands})
 	close(m.done)
 }

@@ -62,12 +62,14 @@ func TestMerger_SharesMessage(t *testing.T) {
 		if len(m.commands) != len(calls) {
 			t.Errorf("the message has %d commands, want %d", len(m.commands), len(calls))
 		}
+
 		send()
 		for i, call := range calls {
 			if o := <-call; o.Err != nil || int(o.Result.Version) != i+1 {
 				t.Errorf("caller %d received version %d and error %v", i+1, o.Result.Version, o.Err)
 			}
 		}
+
 		if err := errors.Join((<-other).Err, (<-large).Err); err != nil {
 			t.Error(err)
 		}
@@ -92,6 +94,7 @@ func TestMerger_OneCallerGivesUp(t *testing.T) {
 					t.Errorf("error after the deadline = %v, want ErrOutcomeUnknown", err)
 				}
 			}
+
 			time.Sleep(100 * time.Millisecond)
 			repair()
 			if err := (<-patient).Err; err != nil {
@@ -106,6 +109,7 @@ func TestMerger_LastCallerCancelsMessage(t *testing.T) {
 		c, disks := newFaultyDiskCluster(t)
 		f := newForwarder(c)
 		defer disks[c.leader().cfg.ID].makeHang()()
+
 		m, send := f.hold()
 		ctx, cancel := context.WithCancel(t.Context())
 		call := f.put(ctx, "k", 1)
@@ -115,6 +119,7 @@ func TestMerger_LastCallerCancelsMessage(t *testing.T) {
 		if len(call) == 0 || m.outcomes == nil {
 			t.Fatal("the message is still in flight")
 		}
+
 		if err := (<-call).Err; !errors.Is(err, ErrOutcomeUnknown) {
 			t.Errorf("error = %v, want ErrOutcomeUnknown", err)
 		}
@@ -133,6 +138,7 @@ func TestMerger_LeaderDropsExpiredCommand(t *testing.T) {
 			f.put(t.Context(), "k", 1)
 			time.Sleep(100 * time.Millisecond)
 		}
+
 		<-f.put(c.timeout(100*time.Millisecond), "expired", 1)
 		time.Sleep(100 * time.Millisecond)
 		repair()
@@ -159,6 +165,7 @@ func TestMerger_UnknownCommandFailsAlone(t *testing.T) {
 				t.Errorf("caller %d received version %d and error %v", i+1, o.Result.Version, o.Err)
 			}
 		}
+
 		if err := m.outcomes[1].Err; !isCode(err, catalog.ErrUnknownCommand) {
 			t.Errorf("error = %v, want ErrUnknownCommand", err)
 		}

@@ -52,10 +52,12 @@ func (c collector) values() []metricValue {
 		}
 		return 0
 	}
+
 	conditions := map[string]float64{}
 	for _, h := range s.Health {
 		conditions[h.Code]++
 	}
+
 	offset := math.NaN()
 	ends := math.NaN()
 	tolerance := math.NaN()
@@ -68,6 +70,7 @@ func (c collector) values() []metricValue {
 	if n.cfg.TLS != nil {
 		ends = float64(n.cfg.TLS.Expiry().Unix())
 	}
+
 	return []metricValue{
 		{"stave_raft_term", "Current Raft term.", float64(s.Term)},
 		{"stave_raft_commit_index", "Highest Raft index known to be committed.", float64(s.CommitIndex)},
@@ -206,6 +209,7 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 	for _, d := range c.n.fsm.State().LargestDatabases(nil) {
 		ch <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, float64(d.Used), d.Name)
 	}
+
 	for _, f := range c.values() {
 		kind := prometheus.GaugeValue
 		if f.name == installedMetric {
@@ -215,6 +219,7 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 			ch <- prometheus.MustNewConstMetric(c.desc(f), kind, f.value)
 		}
 	}
+
 	c.n.appends.duration.Collect(ch)
 	c.n.appends.entries.Collect(ch)
 }

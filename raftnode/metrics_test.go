@@ -28,6 +28,7 @@ func TestNode_Metrics(t *testing.T) {
 			if !strings.HasPrefix(f.GetName(), "stave_") || f.GetHelp() == "" {
 				t.Errorf("metric %q has help %q, want the stave_ prefix and a help text", f.GetName(), f.GetHelp())
 			}
+
 			for _, m := range f.GetMetric() {
 				switch h := m.GetHistogram(); f.GetName() {
 				case "stave_raft_append_entries":
@@ -41,6 +42,7 @@ func TestNode_Metrics(t *testing.T) {
 				}
 			}
 		}
+
 		for _, name := range []string{
 			"stave_raft_append_entries", "stave_raft_append_duration_seconds", "stave_raft_term",
 			"stave_catalog_keys", "stave_build_info",
@@ -49,6 +51,7 @@ func TestNode_Metrics(t *testing.T) {
 				t.Errorf("metric %s is missing", name)
 			}
 		}
+
 		c.stop("n1")
 		families, err = reg.Gather()
 		if err != nil || len(families) > 0 {

@@ -35,6 +35,7 @@ func (n *Node) proposeMarker(ctx context.Context, l *leadership) error {
 	if n.fsm.State().Allows(m) != nil {
 		return nil
 	}
+
 	_, err := n.proposeFenced(ctx, l, m)
 	return err
 }

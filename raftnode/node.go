@@ -63,13 +63,16 @@ func Open(ctx context.Context, cfg Config) (_ *Node, err error) {
 			_ = cfg.RaftListener.Close() //nolint:errcheck // the replica may have closed it
 		}
 	}()
+
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("config: %w", err)
 	}
+
 	cfg.Dir, err = platform.Abs(cfg.Dir)
 	if err != nil {
 		return nil, fmt.Errorf("resolve the data directory: %w", err)
 	}
+
 	cfg, err = cfg.listen()
 	if err != nil {
 		return nil, err
@@ -77,6 +80,7 @@ func Open(ctx context.Context, cfg Config) (_ *Node, err error) {
 	if info, ok := debug.ReadBuildInfo(); ok {
 		warnUntested(cfg.Logger, info)
 	}
+
 	n := newNode(cfg)
 	if cfg.TLS != nil {
 		n.replica.Go(n.refreshCertificates)
@@ -85,6 +89,7 @@ func Open(ctx context.Context, cfg Config) (_ *Node, err error) {
 		_ = n.Close() //nolint:errcheck // the original error is more useful
 		return nil, err
 	}
+
 	n.replica.Go(n.keepAnnounced)
 	n.replica.Go(n.watchIsolation)
 	n.replica.Go(n.keepAgeLow)
@@ -94,6 +99,7 @@ func Open(ctx context.Context, cfg Config) (_ *Node, err error) {
 		_ = n.Close() //nolint:errcheck // as above
 		return nil, err
 	}
+
 	n.started.Store(true)
 	n.log.Info("node started", "cluster", n.replica.ClusterID(), "build", ReadBuild().Version, "raft", cfg.RaftAddr,
 		"api", cfg.APIAddr, "http", cfg.HTTPAddr)
@@ -115,6 +121,7 @@ func newNode(cfg Config) *Node {
 		}
 		return t.Path, true
 	}})
+
 	n.fsm = fsm.New(fsm.Config{
 		MaxLevel: cfg.featureLevel, Publisher: publisher{n.history, n},
 		OnStop:     n.stopped,

@@ -25,6 +25,7 @@ func TestNode_WriteReadFailOver(t *testing.T) {
 		for i, n := range c.followers() {
 			c.propose(n, catalog.CreateDatabase{Name: fmt.Sprintf("via_follower_%d", i)})
 		}
+
 		for id, n := range c.nodes {
 			st, err := n.Read(c.timeout(5*time.Second), Linearizable)
 			if err != nil {
@@ -34,6 +35,7 @@ func TestNode_WriteReadFailOver(t *testing.T) {
 				t.Errorf("%s read %d databases, want 3", id, got)
 			}
 		}
+
 		old := c.leader()
 		c.stop(old.cfg.ID)
 		c.propose(c.leader(), catalog.CreateDatabase{Name: "after"})

@@ -58,6 +58,7 @@ func (p *pacer) delay(now time.Time, inFlight int, sync time.Duration) (d time.D
 	if !p.backlog && sync < entryCost && p.latency.Get() < fastEntry && p.size+p.arrived < fewCommands {
 		return 0
 	}
+
 	full := p.backlog || p.arrived >= fullEntry
 	if inFlight > 0 {
 		gap := max(p.latency.Get()/2, sync)
@@ -66,6 +67,7 @@ func (p *pacer) delay(now time.Time, inFlight int, sync time.Duration) (d time.D
 		}
 		d = p.proposed.Add(gap).Sub(now)
 	}
+
 	// Many callers do better in two groups, because one can use the CPU while the other waits for the disk.
 	divide := inFlight == 0 && full && p.missing <= p.responded/2
 	if left := p.deadline.Sub(now); p.missing > 0 && !p.backlog && !divide && left > max(d, 0) {

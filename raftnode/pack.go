@@ -73,10 +73,12 @@ type segment struct {
 func (p *packer) add(c *call, key queueKey, overhead int64) (err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if p.closed {
 		c.commands = nil
 		return consensus.ErrNotLeader
 	}
+
 	c.queued = time.Now()
 	c.queue = p.sched.queue(key, c.queued, p.n.inFlight)
 	for i, cmd := range c.commands {
@@ -91,9 +93,11 @@ func (p *packer) add(c *call, key queueKey, overhead int64) (err error) {
 			}
 			break
 		}
+
 		c.reserved = c.reserved + size
 		overhead = 0
 	}
+
 	if len(c.commands) > 0 {
 		p.sched.push(c)
 		p.pace.arrive(len(c.commands))
@@ -109,14 +113,17 @@ func (p *packer) proposeLocked() {
 	if p.proposing {
 		return
 	}
+
 	p.proposing = true
 	defer func() { p.proposing = false }()
+
 	for !p.closed && p.inFlight < maxEntriesInFlight && len(p.sched.ready) > 0 {
 		now := time.Now()
 		if delay := p.pace.delay(now, p.inFlight, p.n.replica.SyncLatency()); delay > 0 {
 			p.resumeAt(now.Add(delay))
 			return
 		}
+
 		var entry fsm.Entry
 		b, pause := p.sched.next(&entry, now)
 		if len(b.segments) == 0 {
@@ -125,17 +132,20 @@ func (p *packer) proposeLocked() {
 			}
 			return
 		}
+
 		p.pace.propose(now, len(p.sched.ready) > 0)
 		p.resumeAt(time.Time{})
 		p.inFlight++
 		tags := b.tags()
 		p.mu.Unlock()
+
 		err := p.n.replica.ProposeLog(raft.Log{Data: entry.Seal(), Extensions: tags}, func(response any, err error) {
 			p.mu.Lock()
 			defer p.mu.Unlock()
 			p.pace.complete(time.Now(), now, p.complete(b, response, err), p.n.replica.SyncLatency())
 			p.proposeLocked()
 		})
+
 		p.mu.Lock()
 		if err != nil {
 			p.complete(b, nil, err)
@@ -191,6 +201,7 @@ func (p *packer) complete(b batch, response any, err error) (ended int) {
 			err = fmt.Errorf("%w: %w", consensus.ErrOutcomeUnknown, errNoResult)
 		}
 	}
+
 	p.sched.measured(b, r.Durations, time.Now())
 	results := r.Results
 	for _, s := range b.segments {
@@ -204,6 +215,7 @@ func (p *packer) complete(b batch, response any, err error) (ended int) {
 		}
 		results = results[n:]
 	}
+
 	for _, s := range slices.Backward(b.segments) {
 		switch {
 		case s.err != nil || err != nil || len(s.results) == len(s.commands):

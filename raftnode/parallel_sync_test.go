@@ -21,11 +21,13 @@ func TestNode_LeaderSyncsAlongsideFollowers(t *testing.T) {
 		last := l.Status().LastIndex
 		repair := disks[l.cfg.ID].makeHang()
 		defer repair()
+
 		done := make(chan error, 1)
 		go func() {
 			_, err := l.Propose(c.timeout(20*time.Second), catalog.CreateDatabase{Name: "ahead"})
 			done <- err
 		}()
+
 		time.Sleep(time.Second) // less than the write timeout
 		for id, n := range c.nodes {
 			if got := n.Status().LastIndex; got != last+1 {
@@ -38,9 +40,11 @@ func TestNode_LeaderSyncsAlongsideFollowers(t *testing.T) {
 				t.Errorf("%s reported commit index %d although the leader's disk was hung", id, got)
 			}
 		}
+
 		if len(done) != 0 {
 			t.Error("command completed while the leader's disk was hung")
 		}
+
 		repair()
 		if err := <-done; err != nil {
 			t.Fatal(err)
@@ -64,15 +68,18 @@ func TestNode_SingleLeaderRespondsAfterSync(t *testing.T) {
 		c.propose(l, catalog.CreateDatabase{Name: "shop"})
 		repair := disk.makeHang()
 		defer repair()
+
 		done := make(chan error, 1)
 		go func() {
 			_, err := l.Propose(c.timeout(20*time.Second), catalog.CreateDatabase{Name: "ahead"})
 			done <- err
 		}()
+
 		time.Sleep(time.Second)
 		if _, ok := l.fsm.State().Database("ahead"); ok || len(done) != 0 {
 			t.Error("command was applied or acknowledged while the disk was hung")
 		}
+
 		repair()
 		if err := <-done; err != nil {
 			t.Fatal(err)
@@ -95,6 +102,7 @@ func TestNode_LeaderStopsBeforeSync(t *testing.T) {
 			_, err := old.Propose(c.timeout(20*time.Second), catalog.CreateDatabase{Name: "ahead"})
 			done <- err
 		}()
+
 		time.Sleep(100 * time.Millisecond)
 		delete(c.nodes, id)
 		closed := make(chan error, 1)
@@ -102,12 +110,14 @@ func TestNode_LeaderStopsBeforeSync(t *testing.T) {
 		if err := <-done; !errors.Is(err, ErrOutcomeUnknown) && !errors.Is(err, ErrClosed) {
 			t.Errorf("Propose on a stopping leader returned an unexpected result: %v", err)
 		}
+
 		next := c.leaderExcept(id)
 		c.propose(next, catalog.CreateDatabase{Name: "after"})
 		// Both followers had the command, so the next leader has it.
 		if _, ok := next.fsm.State().Database("ahead"); !ok {
 			t.Error("an entry stored by both followers was lost")
 		}
+
 		repair()
 		t.Logf("Close with a hung disk returned an unexpected result: %v", <-closed)
 		c.start(id)
@@ -127,11 +137,13 @@ func TestNode_FollowerAcknowledgesAfterSync(t *testing.T) {
 		repair := disks[f[0].cfg.ID].makeHang()
 		defer repair()
 		defer disks[f[1].cfg.ID].makeHang()()
+
 		done := make(chan error, 1)
 		go func() {
 			_, err := l.Propose(c.timeout(20*time.Second), catalog.CreateDatabase{Name: "ahead"})
 			done <- err
 		}()
+
 		time.Sleep(time.Second)
 		if got, want := f[1].Status().LastIndex, l.Status().LastIndex; got != want {
 			t.Errorf("the follower's log ends at %d, want %d", got, want)
@@ -139,10 +151,12 @@ func TestNode_FollowerAcknowledgesAfterSync(t *testing.T) {
 		if len(done) != 0 {
 			t.Error("the command completed although only the leader had it on disk")
 		}
+
 		repair()
 		if err := <-done; err != nil {
 			t.Fatal(err)
 		}
+
 		time.Sleep(100 * time.Millisecond)
 		if _, ok := f[1].fsm.State().Database("ahead"); ok {
 			t.Error("a follower applied an entry that is not on its disk")

@@ -28,6 +28,7 @@ func follow(t *testing.T, n *Node) *parents {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	p := &parents{
 		t: t, sub: sub, tables: map[catalog.TableID]*catalog.Table{}, of: map[catalog.PartitionID]catalog.TableID{},
 	}
@@ -59,6 +60,7 @@ func (p *parents) take(e *catalog.Event) {
 			p.tables[v.ID] = v
 		}
 	}
+
 	for _, c := range e.Changes {
 		if v, ok := c.After.(*catalog.Partition); ok && c.Before == nil {
 			p.of[v.ID] = v.Table
@@ -70,6 +72,7 @@ func (p *parents) take(e *catalog.Event) {
 			}
 		}
 	}
+
 	for _, c := range e.Changes {
 		if v, ok := c.Before.(*catalog.Table); ok && c.After == nil {
 			delete(p.tables, v.ID)
@@ -93,6 +96,7 @@ func TestNode_PartitionRaces(t *testing.T) {
 		n := c.followers()[0]
 		p := follow(t, n)
 		defer p.sub.Close()
+
 		outcomes := map[string]int{}
 		rounds := roundsOf(t, 40)
 		for range rounds {
@@ -101,6 +105,7 @@ func TestNode_PartitionRaces(t *testing.T) {
 					t.Logf("transfer: %v", err)
 				}
 			}
+
 			wanted := race(c, random, outcomes)
 			time.Sleep(time.Duration(random.IntN(1200)) * time.Millisecond)
 			p.catchUp(c)
@@ -109,6 +114,7 @@ func TestNode_PartitionRaces(t *testing.T) {
 					t.Errorf("partition %d was requested in table %d but is in table %d", id, table, p.of[id])
 				}
 			}
+
 			st := n.fsm.State()
 			current, _ := st.Table("d.t")
 			for q := range st.PartitionsByID(0) {
@@ -117,6 +123,7 @@ func TestNode_PartitionRaces(t *testing.T) {
 				}
 			}
 		}
+
 		c.converge()
 		t.Logf("%d rounds, %d partitions created, outcomes %v", rounds, len(p.of), outcomes)
 		if len(p.of) < rounds/2 {
@@ -135,6 +142,7 @@ func race(c *cluster, random *rand.Rand, outcomes map[string]int) map[catalog.Pa
 	if t, ok := c.leader().fsm.State().Table("d.t"); ok {
 		expected = catalog.Some(t.ID)
 	}
+
 	nodes := append(c.followers(), c.leader())
 	again := timeTable("d.t", "HOUR", 1+random.IntN(4), 1)
 	again.Buckets = catalog.Some(int32(1 + random.IntN(8)))
@@ -163,6 +171,7 @@ func race(c *cluster, random *rand.Rand, outcomes map[string]int) map[catalog.Pa
 			outcomes[fmt.Sprintf("%s %s", cmd.Kind(), outcomeOf(err))]++
 		})
 	}
+
 	all.Wait()
 	return wanted
 }

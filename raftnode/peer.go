@@ -63,6 +63,7 @@ func (n *Node) serveForward(ctx context.Context, from consensus.Member, req []by
 	if err := codec.Unmarshal(req, &m); err != nil {
 		return nil, fmt.Errorf("forwarded commands: %w", err)
 	}
+
 	outcomes := n.executeForwarded(ctx, m)
 	n.replica.NotifyCommit(from) // a ZooKeeper write is acknowledged only after its own node has applied it
 	results := make([]catalog.Result, len(outcomes))
@@ -100,6 +101,7 @@ func (n *Node) executeForwarded(ctx context.Context, m forwardMessage) []Outcome
 	if l == nil || l.term != m.Term {
 		return failAll(len(commands), n.notLeader())
 	}
+
 	list := make([]Submission, 0, len(commands))
 	var d fsm.Decoder
 	unknown := map[int]error{} // by position; the other commands may belong to other callers
@@ -118,6 +120,7 @@ func (n *Node) executeForwarded(ctx context.Context, m forwardMessage) []Outcome
 		}
 		list = append(list, one...)
 	}
+
 	out := n.submitTagged(ctx, l, list, m.Request, forwardedBytes)
 	for i, o := range out {
 		// Check whether the command was rejected because of the fence that this leader attached.
@@ -126,6 +129,7 @@ func (n *Node) executeForwarded(ctx context.Context, m forwardMessage) []Outcome
 			out[i] = Outcome{Err: n.notLeader()}
 		}
 	}
+
 	for i := 0; len(out) < len(commands); i++ {
 		if err := unknown[i]; err != nil {
 			out = slices.Insert(out, i, Outcome{Err: err})
@@ -169,6 +173,7 @@ func (n *Node) forward(ctx context.Context, list []Submission) []Outcome {
 		valid = append(valid, s)
 		sent = append(sent, &out[i])
 	}
+
 	var err error // error of the previous command
 	for len(commands) > 0 {
 		k := fitting(commands)
@@ -178,9 +183,11 @@ func (n *Node) forward(ctx context.Context, list []Submission) []Outcome {
 		} else {
 			outcomes = n.executeAtLeader(ctx, valid[:k], commands[:k])
 		}
+
 		for i, o := range outcomes {
 			*sent[i] = o
 		}
+
 		err = sent[k-1].Err
 		commands = commands[k:]
 		valid = valid[k:]
@@ -222,10 +229,12 @@ func (n *Node) sendForward(ctx context.Context, leader consensus.RemoteLeader, m
 	if err != nil {
 		return failAll(count, unavailable("forward to %s: %s", leader.ID, err))
 	}
+
 	data, err := leader.Call(ctx, methodForward, req)
 	if err != nil {
 		return failAll(count, n.callError(err))
 	}
+
 	var results []catalog.Result
 	if err = codec.Unmarshal(data, &results); err == nil && len(results) != count {
 		err = fmt.Errorf("%d results for %d commands", len(results), count)
@@ -233,6 +242,7 @@ func (n *Node) sendForward(ctx context.Context, leader consensus.RemoteLeader, m
 	if err != nil {
 		return failAll(count, outcomeUnknown("response from "+leader.ID, err))
 	}
+
 	out := make([]Outcome, count)
 	for i, res := range results {
 		switch res.Rejection.Code {

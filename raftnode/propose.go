@@ -49,6 +49,7 @@ func (n *Node) SubmitAll(ctx context.Context, list []Submission) []Outcome {
 	if !slices.ContainsFunc(list, rejected) {
 		return n.submitAll(ctx, list)
 	}
+
 	submitted := n.submitAll(ctx, slices.DeleteFunc(slices.Clone(list), rejected))
 	out := make([]Outcome, len(list))
 	for i, s := range list {
@@ -98,6 +99,7 @@ func (n *Node) submitTagged(
 			c.commands = append(c.commands, encodedCommand{data, i})
 		}
 	}
+
 	valid := c.commands
 	if len(valid) == 0 {
 		return out
@@ -109,6 +111,7 @@ func (n *Node) submitTagged(
 	if len(c.commands) == 0 {
 		return out
 	}
+
 	err := n.wait(ctx, l, c)
 	for i, cmd := range c.commands {
 		if i < len(c.results) {
@@ -182,6 +185,7 @@ func (n *Node) wait(ctx context.Context, l *leadership, c *call) error {
 		case <-ctx.Done():
 			cause = context.Cause(ctx)
 		}
+
 		if err := outcomeUnknown("propose", cause); l.packer.abandon(c, err) {
 			return err
 		}

@@ -39,6 +39,7 @@ func TestNode_RetriesOfOneRescale(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		id := res.Client
 		env := state.Envelope{Client: id, Sequence: 1}
 		var first catalog.Result
@@ -47,6 +48,7 @@ func TestNode_RetriesOfOneRescale(t *testing.T) {
 				c.stop(c.leader().cfg.ID)
 				c.leader()
 			}
+
 			for nid, n := range c.nodes {
 				got, err := n.Submit(c.timeout(5*time.Second), env, catalog.RescaleTable{Table: "shop.orders", Buckets: 8})
 				if errors.Is(err, ErrNotLeader) || errors.Is(err, ErrUnavailable) || errors.Is(err, ErrOutcomeUnknown) {
@@ -63,6 +65,7 @@ func TestNode_RetriesOfOneRescale(t *testing.T) {
 				}
 			}
 		}
+
 		tab, _ := c.leader().fsm.State().Table("shop.orders")
 		if tab.Epoch != 1 || tab.Buckets != 8 {
 			t.Errorf("table has epoch %d and %d buckets, want epoch 1 and 8 buckets", tab.Epoch, tab.Buckets)
@@ -89,6 +92,7 @@ func TestNode_LostResponses(t *testing.T) {
 				}
 			}
 		})
+
 		const each = 40
 		for id, n := range c.nodes {
 			callers.Go(func() {
@@ -100,6 +104,7 @@ func TestNode_LostResponses(t *testing.T) {
 				}
 			})
 		}
+
 		callers.Wait()
 		cancel()
 		faults.Wait()
@@ -123,6 +128,7 @@ func TestNode_UnknownOutcome(t *testing.T) {
 			defer packer.mu.Unlock()
 			return packer.inFlight == 0
 		})
+
 		c.isolate(l.cfg.ID)
 		if _, err := l.Submit(c.timeout(10*time.Millisecond), state.Envelope{},
 			catalog.CreateDatabase{Name: "a"}); !errors.Is(err, ErrOutcomeUnknown) {
@@ -132,10 +138,12 @@ func TestNode_UnknownOutcome(t *testing.T) {
 			ErrOutcomeUnknown) || errors.Is(err, ErrNotLeader) {
 			t.Errorf("Submit that lost its leader = %v, want only ErrOutcomeUnknown", err)
 		}
+
 		if _, err := l.Submit(c.timeout(time.Second), state.Envelope{}, catalog.CreateDatabase{Name: "c"}); !errors.Is(err,
 			ErrNotLeader) && !errors.Is(err, ErrUnavailable) {
 			t.Errorf("Submit that was never proposed = %v, want ErrNotLeader or ErrUnavailable", err)
 		}
+
 		c.leaderExcept(l.cfg.ID)
 		c.net.HealAll()
 		c.converge()
@@ -155,12 +163,14 @@ func TestNode_Busy(t *testing.T) {
 				t.Errorf("command %d of 500,000 bytes returned %v, want ErrBusy after 2 commands", i, o.Err)
 			}
 		}
+
 		for actor, cmd := range map[string]catalog.Command{"other": catalog.PutKV{Key: "k"}, "": state.RenewLeases{}} {
 			list := []Submission{{Envelope: state.Envelope{Actor: actor}, Command: cmd}}
 			if err := l.submitAll(c.timeout(time.Millisecond), list)[0].Err; !errors.Is(err, ErrOutcomeUnknown) {
 				t.Errorf("%T from %q returned %v, want it to be accepted", cmd, actor, err)
 			}
 		}
+
 		c.net.HealAll()
 		if _, err := c.leader().Submit(c.timeout(10*time.Second), state.Envelope{},
 			catalog.CreateDatabase{Name: "b"}); err != nil {
@@ -183,14 +193,17 @@ func TestNode_UnknownKindStops(t *testing.T) {
 			err := l.replica.Propose(unknownEntry(), func(any, error) {})
 			mustDo(t, err)
 		}
+
 		c.stopped(index)
 		for id := range c.peers {
 			c.stop(id)
 		}
+
 		var coming []<-chan opened
 		for id := range c.peers {
 			coming = append(coming, c.opening(id))
 		}
+
 		for _, ch := range coming {
 			c.take(ch)
 		}
@@ -213,9 +226,11 @@ func (c *cluster) stopped(index uint64) {
 		case <-time.After(30 * time.Second):
 		}
 	}
+
 	if ended < 2 {
 		c.t.Errorf("%d nodes stopped, want at least 2", ended)
 	}
+
 	for id, n := range c.nodes {
 		if n.fsm.Index() > index {
 			c.t.Errorf("%s applied up to %d, want at most %d", id, n.fsm.Index(), index)
@@ -266,6 +281,7 @@ func TestNode_CanceledContext(t *testing.T) {
 				t.Fatalf("Read with a canceled context = %v, want the context's cause", err)
 			}
 		}
+
 		if now := n.State().Revision(); now != before {
 			t.Errorf("revision = %d, want %d: a canceled call wrote something", now, before)
 		}
@@ -295,6 +311,7 @@ func TestNode_Propose_InternalCommands(t *testing.T) {
 				t.Errorf("%T: %v", cmd, err)
 			}
 		}
+
 		if err := l.TransferLeadership(t.Context(), c.followers()[0].cfg.ID); err != nil {
 			t.Errorf("no other node can become leader: %v", err)
 		}

@@ -48,6 +48,7 @@ func TestNode_RejectsInternalCommands(t *testing.T) {
 							n.cfg.ID, res.Revision, err)
 					}
 				}
+
 				ctx := c.timeout(5 * time.Second)
 				put := catalog.PutKV{Key: "k"}
 				rejected(n.Submit(ctx, state.Envelope{}, cmd))
@@ -59,6 +60,7 @@ func TestNode_RejectsInternalCommands(t *testing.T) {
 				}
 			}
 		}
+
 		l := c.leader()
 		task := l.leading().fenced(catalog.CreatePartitions{Table: "shop.orders", Automatic: true})
 		if res, err := l.Submit(c.timeout(time.Second), task.Envelope, task.Command); !isCode(err,

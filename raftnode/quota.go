@@ -116,10 +116,12 @@ func reclaimDropped(st *state.State, now catalog.Clocks) (catalog.Command, bool)
 	if usage.Dropped == 0 {
 		return nil, false
 	}
+
 	needed := quota > 0 && (usage.Dropped >= quota/8 || usage.Data > quota/2)
 	for d := range st.DatabaseUsages() {
 		needed = needed || d.Quota > 0 && d.Used > d.Quota/2
 	}
+
 	if !needed {
 		return nil, false
 	}

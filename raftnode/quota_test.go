@@ -25,14 +25,17 @@ func TestNode_Quota(t *testing.T) {
 		for i := range 30 {
 			batch = append(batch, Submission{Command: catalog.PutKV{Key: fmt.Sprint(i), Value: make([]byte, 50_000)}})
 		}
+
 		for i, o := range l.SubmitAll(c.timeout(time.Minute), batch) {
 			if isCode(o.Err, catalog.ErrNoSpace) != (i >= 20) {
 				t.Errorf("put %d: %v", i, o.Err)
 			}
 		}
+
 		if !hasCondition(l, "QUOTA_LOW") {
 			t.Errorf("unexpected health issues: %v", l.Status().Health)
 		}
+
 		c.stop("n4")
 		c.start("n4")
 		c.converge()
@@ -44,6 +47,7 @@ func TestNode_Quota(t *testing.T) {
 		if err := errors.Join(err, l.PromoteMember(c.timeout(time.Minute), "n4")); err != nil {
 			t.Fatal(err)
 		}
+
 		c.until("the new voter lowers the quota", func() bool { return l.State().Quota() == quotas["n4"] })
 		if _, err := l.Restore(c.timeout(time.Minute), &snapshot); !isCode(err, catalog.ErrNoSpace) ||
 			l.State().Restore() != nil {
@@ -108,6 +112,7 @@ func TestNode_Quota_AutoPartition(t *testing.T) {
 			cfg.QuotaBytes = quota
 			cfg.Clock = clock
 		})
+
 		c.propose(c.leader(), catalog.CreateDatabase{Name: "d"})
 		c.propose(c.leader(), timeTable("d.hours", "HOUR", 2, 3))
 		c.until("there are partitions", func() bool { return c.leader().fsm.State().Counts().Partitions == 2 })
@@ -119,6 +124,7 @@ func TestNode_Quota_AutoPartition(t *testing.T) {
 		if n := l.fsm.State().Counts().Partitions; n != 2 {
 			t.Errorf("got %d partitions, want the 2 that existed before the quota was used up", n)
 		}
+
 		if h := fmt.Sprint(l.Status().Health); !strings.Contains(h, "d.hours: NO_SPACE") {
 			t.Errorf("health issues = %s, want NO_SPACE for d.hours", h)
 		}
@@ -138,6 +144,7 @@ func TestNode_RejectionIsFinal(t *testing.T) {
 				catalog.PutKV{Key: "k"})
 			return err
 		}
+
 		c.propose(l, catalog.SetLimits{Limits: catalog.Limits{Bytes: 1}})
 		first := put()
 		c.propose(l, catalog.SetLimits{Limits: catalog.Limits{Bytes: 1 << 20}})
@@ -174,6 +181,7 @@ func TestNode_Quota_NamesCurrentConsumer(t *testing.T) {
 				c.propose(l, catalog.PutKV{Key: fmt.Sprint(prefix, i), Value: make([]byte, 50_000)})
 			}
 		}
+
 		fill("old/", 20)
 		before := fmt.Sprint(l.Status().Health)
 		c.propose(l, catalog.DeleteKV{Key: "old/", Prefix: true})

@@ -64,6 +64,7 @@ func (n *Node) Read(ctx context.Context, consistency Consistency) (*state.State,
 	if err := cmp.Or(n.Err(), n.excluded()); err != nil {
 		return nil, err
 	}
+
 	var st *state.State
 	var err error
 	switch consistency.kind {
@@ -78,6 +79,7 @@ func (n *Node) Read(ctx context.Context, consistency Consistency) (*state.State,
 	default:
 		st, err = n.linearizable(ctx)
 	}
+
 	if err != nil {
 		return nil, withCause(ctx, err)
 	}
@@ -101,6 +103,7 @@ func (n *Node) linearizable(ctx context.Context) (*state.State, error) {
 		if !errors.Is(err, ErrNotLeader) {
 			return nil, err
 		}
+
 		if err := n.pause(ctx); err != nil {
 			return nil, unavailable("read: no leader found: %s", causeMessage(err))
 		}
@@ -177,6 +180,7 @@ func (r *readRounds) join(ctx context.Context) (uint64, error) {
 	if r.mu.next == nil {
 		r.mu.next = &readRound{done: make(chan struct{})}
 	}
+
 	own := r.mu.next
 	if !r.mu.running {
 		r.mu.running = true
@@ -187,6 +191,7 @@ func (r *readRounds) join(ctx context.Context) (uint64, error) {
 		}
 	}
 	r.mu.Unlock()
+
 	select {
 	case <-own.done:
 		return own.index, own.err

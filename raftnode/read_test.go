@@ -29,12 +29,14 @@ func TestNode_Read_PartitionedLeader(t *testing.T) {
 		if st, err := old.Read(c.timeout(3*time.Second), Linearizable); !errors.Is(err, ErrUnavailable) {
 			t.Errorf("the partitioned leader served a read: %v, %v", st, err)
 		}
+
 		if st, err := old.Read(c.timeout(time.Second), Stale); err != nil || st.Revision() >= next.fsm.State().Revision() {
 			t.Errorf("stale read: err = %v, want success at a revision older than the new leader's revision", err)
 		}
 		if _, err := old.Read(c.timeout(time.Second), AtLeast(next.fsm.State().Revision())); !errors.Is(err, ErrUnavailable) {
 			t.Errorf("AtLeast read of an unapplied revision = %v, want ErrUnavailable", err)
 		}
+
 		c.net.HealAll()
 		if st, err := old.Read(c.timeout(5*time.Second), Linearizable); err != nil || value(st) != "2" {
 			t.Errorf("read failed after healing: %v", err)
@@ -150,6 +152,7 @@ func linearizable(t *testing.T, seed uint64) {
 			c.net.Delay(a, b, time.Duration(rnd.IntN(5_000))*time.Microsecond)
 		}
 	}
+
 	c.leader()
 	start := time.Now()
 	var mu sync.Mutex
@@ -174,6 +177,7 @@ func linearizable(t *testing.T, seed uint64) {
 						one.Output = value(st)
 					}
 				}
+
 				stop()
 				one.Return = int64(time.Since(start))
 				if err != nil && (!op.write || !errors.Is(err, ErrOutcomeUnknown)) {
@@ -182,6 +186,7 @@ func linearizable(t *testing.T, seed uint64) {
 				if err != nil {
 					one.Return = int64(time.Hour) // may take effect at any later time
 				}
+
 				mu.Lock()
 				history = append(history, one)
 				mu.Unlock()
@@ -189,6 +194,7 @@ func linearizable(t *testing.T, seed uint64) {
 			}
 		})
 	}
+
 	for range 8 {
 		time.Sleep(time.Duration(rnd.IntN(700)) * time.Millisecond)
 		id := ids[rnd.IntN(3)]
@@ -203,6 +209,7 @@ func linearizable(t *testing.T, seed uint64) {
 		time.Sleep(time.Duration(rnd.IntN(2500)) * time.Millisecond)
 		c.net.HealAll()
 	}
+
 	cancel()
 	wg.Wait()
 	if res := porcupine.CheckOperationsTimeout(registerModel, history, 20*time.Second); res != porcupine.Ok {

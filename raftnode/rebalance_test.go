@@ -20,17 +20,20 @@ func TestNode_RebalanceSurvivesLeaderChanges(t *testing.T) {
 				ID: id, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: catalog.MaxServerTTL,
 			})
 		}
+
 		c.propose(c.leader(), catalog.CreateDatabase{Name: "d"})
 		c.propose(c.leader(), catalog.CreateTable{
 			Table: "d.t", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}}, Buckets: catalog.Some[int32](40),
 			Properties: []catalog.Property{{Key: catalog.PropReplication, Value: "2"}},
 		})
+
 		c.propose(c.leader(), catalog.TagServer{IDs: []catalog.ServerID{0}, Tag: catalog.PermanentOffline})
 		c.converge()
 		plan, err := c.leader().fsm.State().PlanRebalance(0)
 		if err != nil || plan.Copies < 16 {
 			t.Fatalf("PlanRebalance() = %+v, %v; want at least 16 copies", plan, err)
 		}
+
 		const inFlight = 2
 		c.propose(c.leader(), catalog.StartRebalance{ID: "r", Moves: plan.Moves, InFlight: inFlight})
 		deadline := time.Now().Add(5 * time.Minute)
@@ -48,11 +51,13 @@ func TestNode_RebalanceSurvivesLeaderChanges(t *testing.T) {
 			}
 			changeLeader(t, c, round)
 		}
+
 		c.converge()
 		st := c.leader().fsm.State()
 		if r := st.Rebalance(); r.Status != catalog.RebalanceCompleted {
 			t.Errorf("final plan = %+v, want a completed plan", r)
 		}
+
 		for _, m := range plan.Moves {
 			if _, replicas, _ := st.Bucket(m.Bucket); !slices.Equal(replicas, m.To) {
 				t.Errorf("%s has replicas %v, want %v", m.Bucket, replicas, m.To)
@@ -71,12 +76,14 @@ func syncOne(t *testing.T, c *cluster, st *state.State, inFlight int) bool {
 			copying = append(copying, m)
 		}
 	}
+
 	if len(copying) > inFlight {
 		t.Fatalf("%d moves are in flight, want at most %d", len(copying), inFlight)
 	}
 	if len(copying) == 0 {
 		return false
 	}
+
 	s, replicas, _ := st.Bucket(copying[0].Bucket)
 	change := catalog.ISRChange{
 		Bucket: copying[0].Bucket, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: replicas,
@@ -84,6 +91,7 @@ func syncOne(t *testing.T, c *cluster, st *state.State, inFlight int) bool {
 	for _, id := range replicas {
 		change.Added = append(change.Added, c.lease(id))
 	}
+
 	c.propose(c.leader(), catalog.AdjustISR{
 		Server: s.Leader, Incarnation: c.lease(s.Leader).Incarnation, Changes: []catalog.ISRChange{change},
 	})

@@ -40,11 +40,13 @@ func nextRemoval(s catalog.MemberSettings, members []memberView) (remove string,
 			joins = m.ID + " is reachable but is not a voter yet"
 		}
 	}
+
 	wanted := max(int(s.Voters), (voters-1)/2+1) // never fewer than a quorum of the remaining voters
 	for _, m := range members {
 		if m.unreachableFor == 0 {
 			continue
 		}
+
 		what := ""
 		switch {
 		case !m.Voter:
@@ -66,6 +68,7 @@ func nextRemoval(s catalog.MemberSettings, members []memberView) (remove string,
 			remove = m.ID
 			what = "is being removed"
 		}
+
 		next = append(next, fmt.Sprintf("%s has been unreachable for %s and %s", m.ID,
 			m.unreachableFor.Round(time.Second), what))
 	}
@@ -83,6 +86,7 @@ func (w *memberWatch) run(ctx context.Context, l *leadership) error {
 	if ctx.Err() != nil {
 		return ctx.Err() // the members did not have enough time to respond
 	}
+
 	w.n.compareClocks(l, reports)
 	now, _ := l.clock.now() // excludes time during which this machine was suspended
 	st := w.n.fsm.State()
@@ -102,15 +106,18 @@ func (w *memberWatch) run(ctx context.Context, l *leadership) error {
 		}
 		members = append(members, m)
 	}
+
 	w.lost = lost
 	remove, next := nextRemoval(st.Cluster().MemberSettings, members)
 	if step := nextUpgradeStep(st.Cluster().Level, reports); step != "" {
 		next = append(next, step)
 	}
+
 	w.n.outlook.Store(&outlook{Next: next, Tolerance: int32(tolerance(members))})
 	if remove == "" {
 		return nil
 	}
+
 	w.n.log.Warn("removing unreachable member", "member", remove)
 	return w.n.removeMember(ctx, remove)
 }
@@ -154,12 +161,15 @@ func (n *Node) leaderOutlook(ctx context.Context) (o outlook, ok bool) {
 	if own := n.outlook.Load(); own != nil && n.leading() != nil {
 		return *own, true
 	}
+
 	leader, ok := n.replica.RemoteLeader()
 	if !ok {
 		return o, false
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, membersTimeout+n.replica.Slack())
 	defer cancel()
+
 	data, err := leader.Call(ctx, methodNextChanges, nil)
 	if err != nil || codec.Unmarshal(data, &o) != nil {
 		return outlook{}, false

@@ -110,6 +110,7 @@ func TestNode_LostVoterRemoved(t *testing.T) {
 		c.propose(c.leader(), catalog.SetMemberSettings{
 			Voters: catalog.Some[uint32](3), RemoveAfter: catalog.Some(catalog.MinRemoveAfter),
 		})
+
 		nothing := func() bool { // the leader has polled the members and no change is pending
 			l := c.leader()
 			next := l.outlook.Load()
@@ -125,6 +126,7 @@ func TestNode_LostVoterRemoved(t *testing.T) {
 				t.Errorf("NextChanges on %s = %q, want one message about the lost voter", id, next)
 			}
 		}
+
 		c.join("n4")
 		c.until("n4 is a voter", func() bool { return c.leader().PromoteMember(c.timeout(10*time.Second), "n4") == nil })
 		c.until("the member is removed", func() bool { _, known := c.leader().replica.Member(lost); return !known })
@@ -142,6 +144,7 @@ func TestNode_RemovalAfterSuspension(t *testing.T) {
 		c.propose(c.leader(), catalog.SetMemberSettings{
 			Voters: catalog.Some[uint32](2), RemoveAfter: catalog.Some(catalog.MinRemoveAfter),
 		})
+
 		lost := c.followers()[0].cfg.ID
 		member := func() bool { _, known := c.leader().replica.Member(lost); return known }
 		c.stop(lost)

@@ -22,15 +22,18 @@ func TestNode_ReportsRemoval(t *testing.T) {
 		if err := c.leader().RemoveMember(c.timeout(10*time.Second), n.cfg.ID); err != nil {
 			t.Fatal(err)
 		}
+
 		c.until("the node detects its removal", func() bool { return hasHealth(n, "REMOVED") && !n.isReady() })
 		for _, h := range n.Status().Health {
 			if h.Code == "REMOVED" && !strings.Contains(h.Message, "cluster add "+n.cfg.ID+"=") {
 				t.Errorf("the message does not explain how to rejoin: %s", h.Message)
 			}
 		}
+
 		if err := c.leader().AddMember(c.timeout(10*time.Second), n.cfg.ID, n.cfg.ID+":7001"); err != nil {
 			t.Fatal(err)
 		}
+
 		c.until("announced again", func() bool { return !hasHealth(n, "REMOVED") && n.isReady() })
 		c.until("promoted", func() bool { return c.leader().PromoteMember(c.timeout(10*time.Second), n.cfg.ID) == nil })
 		c.converge()
@@ -50,9 +53,11 @@ func TestNode_RemovedWhilePartitioned(t *testing.T) {
 		if hasHealth(n, "REMOVED") {
 			t.Errorf("the node reported its removal while it was still partitioned: %v", n.Status().Health)
 		}
+
 		if err := c.leader().RemoveMember(c.timeout(10*time.Second), n.cfg.ID); err != nil {
 			t.Fatal(err)
 		}
+
 		l := c.leader().cfg.ID
 		other := ""
 		for id := range c.peers {
@@ -60,6 +65,7 @@ func TestNode_RemovedWhilePartitioned(t *testing.T) {
 				other = id
 			}
 		}
+
 		// The node needs to reach only one member that knows a leader.
 		c.net.Heal(n.cfg.ID, other)
 		c.net.Heal(other, n.cfg.ID)
@@ -86,6 +92,7 @@ func TestNode_RemovedFromSmallCluster(t *testing.T) {
 			time.Sleep(20 * time.Millisecond)
 			c.net.HealAll()
 		}()
+
 		if err := l.RemoveMember(c.timeout(10*time.Second), n.cfg.ID); err != nil {
 			t.Fatal(err)
 		}
@@ -141,6 +148,7 @@ func TestNode_RemoveInterrupted(t *testing.T) {
 			_, ok := l.fsm.State().Member(id)
 			return ok
 		})
+
 		if err := l.replica.RemoveMember(id); err != nil {
 			t.Fatal(err)
 		}
@@ -150,6 +158,7 @@ func TestNode_RemoveInterrupted(t *testing.T) {
 		if m, ok := l.fsm.State().Member(id); ok {
 			t.Errorf("the removed node's record remains: %+v", m)
 		}
+
 		if err := l.RemoveMember(c.timeout(10*time.Second), id); !isCode(err, catalog.ErrInvalidArgument) {
 			t.Errorf("removing %s a third time returned an unexpected result: %v", id, err)
 		}

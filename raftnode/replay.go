@@ -22,6 +22,7 @@ func ReplayDir(ctx context.Context, dir, scratch string) (*state.State, Replayed
 	var machine *fsm.FSM
 	machine = fsm.New(fsm.Config{OnStop: func(*fsm.StopError) { machine.Close() }})
 	defer machine.Close()
+
 	var out Replayed
 	var err error
 	ended := make(chan struct{})
@@ -29,6 +30,7 @@ func ReplayDir(ctx context.Context, dir, scratch string) (*state.State, Replayed
 		defer close(ended)
 		out, err = consensus.Replay(ctx, dir, scratch, fsm.VerifyEntry, machine)
 	}()
+
 	<-ended
 	if err == nil {
 		err = machine.Err()

@@ -67,6 +67,7 @@ func (n *Node) QueryMembers(ctx context.Context) map[string]MemberProgress {
 func (n *Node) queryReports(ctx context.Context, marker catalog.Revision) []memberReport {
 	ctx, cancel := context.WithTimeout(ctx, membersTimeout+n.replica.Slack())
 	defer cancel()
+
 	members := n.replica.Members()
 	out := make([]memberReport, len(members))
 	for i, m := range members {
@@ -75,6 +76,7 @@ func (n *Node) queryReports(ctx context.Context, marker catalog.Revision) []memb
 			out[i].report = n.report(marker)
 		}
 	}
+
 	start := n.cfg.Clock.Monotonic()
 	for a := range n.replica.Broadcast(ctx, members, methodReport, binary.BigEndian.AppendUint64(nil, uint64(marker))) {
 		r := &out[slices.Index(members, a.Member)]
@@ -101,6 +103,7 @@ func (n *Node) report(marker catalog.Revision) report {
 	} else if !s.LastContact.IsZero() {
 		r.LastContact = max(0, time.Since(s.LastContact))
 	}
+
 	r.LogTerm, r.LogIndex = n.replica.LogEnd()
 	r.Hash, r.HasHash = n.fsm.HashAt(marker)
 	return r

@@ -30,6 +30,7 @@ func TestNode_QueryMembers(t *testing.T) {
 				}
 			}
 		}
+
 		away := c.followers()[0]
 		c.isolate(away.cfg.ID)
 		c.writeKeys(l, "more", 3)
@@ -38,11 +39,13 @@ func TestNode_QueryMembers(t *testing.T) {
 		if took := time.Since(startedAt); took > membersTimeout || took < membersTimeout/2 {
 			t.Errorf("query took %s, want between half of membersTimeout and membersTimeout", took)
 		}
+
 		for member, a := range got {
 			if want := member != away.cfg.ID; a.Reachable != want {
 				t.Errorf("with %s partitioned, the report for %s has the wrong reachability: %+v", away.cfg.ID, member, a)
 			}
 		}
+
 		// The partitioned node cannot reach any other node, but knows when it last had contact with
 		// the leader.
 		time.Sleep(5 * time.Second)
@@ -80,6 +83,7 @@ func TestNode_PromoteMember_Immediately(t *testing.T) {
 		if err := l.AddMember(c.timeout(10*time.Second), "n4", "n4:7001"); err != nil {
 			t.Fatal(err)
 		}
+
 		if err := l.PromoteMember(c.timeout(10*time.Second), "n4"); err != nil {
 			t.Error(err)
 		}
@@ -100,6 +104,7 @@ func TestNode_PromoteMember_Behind(t *testing.T) {
 				cfg.Faults = disk
 			}
 		})
+
 		n := c.join("n4")
 		l := c.leader()
 		c.caughtUp(n, l)
@@ -114,14 +119,17 @@ func TestNode_PromoteMember_Behind(t *testing.T) {
 			t.Errorf("PromoteMember returned after %s with %v, want a timely ErrBusy that reports the progress",
 				time.Since(startedAt), err)
 		}
+
 		if err := l.PromoteMember(c.timeout(2*time.Second), "n4"); !isCode(err, catalog.ErrBusy) {
 			t.Errorf("PromoteMember with a short timeout = %v, want ErrBusy", err)
 		}
+
 		for _, m := range l.Status().Members {
 			if m.ID == "n4" && m.Suffrage != "non-voter" {
 				t.Errorf("suffrage of n4 = %s, want non-voter", m.Suffrage)
 			}
 		}
+
 		repair()
 		c.caughtUp(n, l)
 		if err := c.leader().PromoteMember(c.timeout(10*time.Second), "n4"); err != nil {

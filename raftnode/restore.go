@@ -63,12 +63,14 @@ func (n *Node) restore(
 	if _, err := n.requireLeader(); err != nil {
 		return catalog.Incarnation{}, err
 	}
+
 	select { // acquire the semaphore before reading the snapshot, because each restore keeps a full state in memory
 	case n.restoring <- struct{}{}:
 		defer func() { <-n.restoring }()
 	case <-ctx.Done():
 		return catalog.Incarnation{}, unavailable("restore: another restore is in progress: %s", context.Cause(ctx))
 	}
+
 	snap, err := snapshots.Read(r, n.cfg.featureLevel)
 	if errors.Is(err, snapshots.ErrLevel) {
 		return catalog.Incarnation{}, &catalog.Error{Code: catalog.ErrUnsupportedVersion, Message: err.Error()}
@@ -76,25 +78,30 @@ func (n *Node) restore(
 	if err != nil {
 		return catalog.Incarnation{}, fmt.Errorf("snapshot: %w", err)
 	}
+
 	// The rows would stop any member that does not support their level.
 	if need, now := snap.State.Cluster().Level, n.fsm.State().Cluster().Level; need > now {
 		return catalog.Incarnation{}, &catalog.Error{Code: catalog.ErrUnsupportedVersion, Message: fmt.Sprintf(
 			"the snapshot requires feature level %d, but the cluster is at level %d; "+
 				"upgrade every member and finalize the upgrade first", need, now)}
 	}
+
 	l, err := n.requireLeader() // check again: an earlier restore may have started a new incarnation
 	if err != nil {
 		return catalog.Incarnation{}, err
 	}
+
 	res, err := n.proposeFenced(ctx, l, state.BeginRestore{})
 	if err != nil {
 		return catalog.Incarnation{}, notRestored(err)
 	}
+
 	commit, err := n.sendRestore(ctx, l, res.Revision, snap.State)
 	if err != nil {
 		n.abortRestore(l, res.Revision)
 		return catalog.Incarnation{}, notRestored(err)
 	}
+
 	commit.Grace = grace
 	return n.commitRestore(l, commit)
 }
@@ -109,6 +116,7 @@ func (n *Node) sendRestore(
 	if now.Incarnation().Number > from.Number {
 		from = now.Incarnation()
 	}
+
 	_, wall := l.clock.now() // use the voters' median time, because it determines how far the ID counters skip ahead
 	inc := nextIncarnation(from, wall)
 	st := now.PrepareRestore(snapshot, inc)
@@ -116,6 +124,7 @@ func (n *Node) sendRestore(
 	if err != nil {
 		return state.CommitRestore{}, err
 	}
+
 	return state.CommitRestore{
 		Restore: id, Incarnation: inc, Revision: st.Revision(), Hash: st.Hash(), Parts: uint32(len(parts)),
 	}, n.proposeParts(ctx, l, id, parts)
@@ -133,6 +142,7 @@ func (n *Node) proposeParts(
 			part.Restore = id
 			next = append(next, l.fenced(part))
 		}
+
 		for _, o := range n.submitLocal(ctx, l, next) {
 			if errors.Is(o.Err, ErrBusy) && n.pause(ctx) == nil { // other writers have filled the queue
 				break

@@ -30,6 +30,7 @@ func TestNode_Restore(t *testing.T) {
 		if _, err := l.Snapshot(c.timeout(5*time.Second), Linearizable, &file); err != nil {
 			t.Fatal(err)
 		}
+
 		c.propose(l, catalog.CreateDatabase{Name: "gone"})
 		cut := c.followers()[0]
 		c.isolate(cut.cfg.ID)
@@ -42,6 +43,7 @@ func TestNode_Restore(t *testing.T) {
 		if inc.Number <= old.Incarnation().Number {
 			t.Errorf("incarnation after the restore = %v, want later than %v", inc, old.Incarnation())
 		}
+
 		c.net.HealAll()
 		c.propose(c.leader(), catalog.CreateDatabase{Name: "after"})
 		c.converge()
@@ -56,6 +58,7 @@ func TestNode_Restore(t *testing.T) {
 					st.Incarnation(), st.Revision(),
 					st.Counts().Databases, st.Counts().Keys)
 			}
+
 			if c := st.Cluster(); c.Held() == 0 || len(stateHealth(st)) > 0 {
 				t.Errorf("%s suspends deletion for %d ms and reports %v, want a suspension but no issue", id, c.Held(),
 					stateHealth(st))
@@ -64,10 +67,12 @@ func TestNode_Restore(t *testing.T) {
 				t.Errorf("read in the old incarnation on %s returned an unexpected result: %v", id, err)
 			}
 		}
+
 		for _, id := range []string{"n1", "n2", "n3"} {
 			c.stop(id)
 			c.start(id)
 		}
+
 		c.leader()
 		c.converge()
 		c.logsAgree()
@@ -90,6 +95,7 @@ func TestNode_RestoreWithOpenSequences(t *testing.T) {
 		if _, err := l.Snapshot(c.timeout(5*time.Second), Linearizable, &file); err != nil {
 			t.Fatal(err)
 		}
+
 		c.net.Cut(l.cfg.ID, f.cfg.ID) // requests arrive, but responses do not
 		open := make(chan error, 5)
 		for i := range cap(open) {
@@ -98,6 +104,7 @@ func TestNode_RestoreWithOpenSequences(t *testing.T) {
 				open <- err
 			}()
 		}
+
 		time.Sleep(100 * time.Millisecond)
 		if n := l.fsm.State().Counts().Keys; n != cap(open) {
 			t.Fatalf("unexpected number of outstanding commands took effect: %d", n)
@@ -105,6 +112,7 @@ func TestNode_RestoreWithOpenSequences(t *testing.T) {
 		if _, err := l.Restore(c.timeout(30*time.Second), &file); err != nil {
 			t.Fatal(err)
 		}
+
 		c.net.Reset(l.cfg.ID, f.cfg.ID) // drop the responses
 		c.net.HealAll()
 		for range cap(open) {
@@ -112,6 +120,7 @@ func TestNode_RestoreWithOpenSequences(t *testing.T) {
 				t.Errorf("outstanding command returned %v, want ErrOutcomeUnknown", err)
 			}
 		}
+
 		c.propose(f, catalog.CreateDatabase{Name: "after"})
 		c.converge()
 		if n := l.fsm.State().Counts().Keys; n != 0 {
@@ -146,9 +155,11 @@ func TestNode_RestoreOnPartitionedLeader(t *testing.T) {
 		if _, err := old.Restore(c.timeout(200*time.Millisecond), file); !errors.Is(err, ErrUnavailable) {
 			t.Errorf("Restore on a partitioned leader returned an unexpected result: %v", err)
 		}
+
 		if _, kept := old.fsm.State().KeyValue("kept0"); !kept {
 			t.Error("the leader exposed uncommitted state")
 		}
+
 		next := c.leaderExcept(id)
 		c.net.HealAll()
 		third := ""
@@ -157,6 +168,7 @@ func TestNode_RestoreOnPartitionedLeader(t *testing.T) {
 				third = i
 			}
 		}
+
 		c.converge()
 		c.isolate(third)
 		keys := []string{"before0", "kept0", "kept4"}
@@ -164,6 +176,7 @@ func TestNode_RestoreOnPartitionedLeader(t *testing.T) {
 			keys = append(keys, fmt.Sprint("after", i))
 			c.propose(next, catalog.PutKV{Key: keys[len(keys)-1], Value: []byte("v")})
 		}
+
 		sees := func(n *Node) {
 			t.Helper()
 			st, err := n.Read(c.timeout(10*time.Second), Linearizable)
@@ -176,6 +189,7 @@ func TestNode_RestoreOnPartitionedLeader(t *testing.T) {
 				}
 			}
 		}
+
 		sees(next)
 		sees(old)
 		gone := next.cfg.ID
@@ -214,6 +228,7 @@ func TestNode_RestoreLeaderLost(t *testing.T) {
 						return out
 					}
 				})
+
 				l := c.leader()
 				c.large(l, parts)
 				file := c.snapshotOf(l)
@@ -225,6 +240,7 @@ func TestNode_RestoreLeaderLost(t *testing.T) {
 						once.Do(func() { c.isolate(l.cfg.ID) })
 					}
 				}
+
 				lose.Store(&f)
 				_, err := l.Restore(c.timeout(20*time.Second), bytes.NewReader(file.Bytes()))
 				// Entries that were in flight when the leader was partitioned may be committed.
@@ -234,16 +250,19 @@ func TestNode_RestoreLeaderLost(t *testing.T) {
 					t.Errorf("Restore() = %v with progress %+v, want an error, and an unknown outcome only after the last part", err,
 						r)
 				}
+
 				next := c.leaderExcept(l.cfg.ID)
 				if _, kept := next.fsm.State().KeyValue("kept"); !kept || next.fsm.State().Restore() != nil {
 					t.Errorf("on the next leader: old rows kept = %v, restore in progress = %v; want true, false", kept,
 						next.fsm.State().Restore() != nil)
 				}
+
 				c.net.HealAll()
 				c.converge()
 				if _, err := next.Restore(c.timeout(20*time.Second), bytes.NewReader(file.Bytes())); err != nil {
 					t.Errorf("Restore on the next leader failed: %v", err)
 				}
+
 				c.converge()
 				if n := next.fsm.State().Counts().Keys; n != parts {
 					t.Errorf("got %d keys after the restore, want %d", n, parts)
@@ -280,6 +299,7 @@ func TestNode_RestoreUnderWrites(t *testing.T) {
 				}
 			})
 		}
+
 		inc, err := l.Restore(c.timeout(30*time.Second), file)
 		if err != nil {
 			t.Fatal(err)
@@ -287,6 +307,7 @@ func TestNode_RestoreUnderWrites(t *testing.T) {
 		if now := l.leading(); now == nil || now.term != term || now.fence.Incarnation != inc.Number {
 			t.Errorf("unexpected leadership after the restore: %+v", now)
 		}
+
 		cancel()
 		writers.Wait()
 		l.marker.Store(&marker{at: -checksumInterval})
@@ -310,6 +331,7 @@ func TestNode_RestoreIntoNewCluster(t *testing.T) {
 			old.start("n1")
 			old.leader()
 		}
+
 		file := old.snapshotOf(old.leader())
 		epoch := old.leader().fsm.State().Cluster().Coordinator
 		l := newCluster(t, 1, nil).leader()
@@ -319,6 +341,7 @@ func TestNode_RestoreIntoNewCluster(t *testing.T) {
 		if got := l.fsm.State().Cluster().Coordinator; got <= epoch {
 			t.Errorf("coordinator epoch %d, want more than %d", got, epoch)
 		}
+
 		if _, err := l.proposeFenced(t.Context(), l.leading(), state.Checksum{}); err != nil {
 			t.Error(err)
 		}
@@ -340,6 +363,7 @@ func TestNode_ConcurrentRestores(t *testing.T) {
 				errs <- err
 			}()
 		}
+
 		for range cap(errs) {
 			if err := <-errs; err != nil {
 				t.Errorf("Restore failed: %v", err)
@@ -370,11 +394,13 @@ func TestNode_Restore_LargeRows(t *testing.T) {
 				})
 			}
 		}
+
 		file := c.snapshotOf(l)
 		c.propose(l, catalog.DropDatabase{Name: "d", Cascade: true})
 		if _, err := l.Restore(c.timeout(30*time.Second), file); err != nil {
 			t.Fatal(err)
 		}
+
 		c.converge()
 		for id, n := range c.nodes {
 			for _, path := range []string{"d.t", "d.u"} {

@@ -94,6 +94,7 @@ func (n *Node) queueOf(list []Submission) queueKey {
 	if account == "" && env.Fence.Set || !state.IsPublic(cmd) {
 		return queueKey{admission.Principal{Name: "Stave", Privileged: true}, true, cmd.Kind()}
 	}
+
 	p, _ := n.fsm.State().Principal(env.Actor)
 	return queueKey{
 		Principal: admission.Principal{Name: account, Privileged: p.Allows(catalog.Tablet, catalog.AllDatabases)},
@@ -114,6 +115,7 @@ func (s *scheduler) queue(key queueKey, now time.Time, inFlight *admission.Budge
 			return idle
 		})
 	}
+
 	q := s.queues[key]
 	if q == nil {
 		if s.queues == nil {
@@ -128,6 +130,7 @@ func (s *scheduler) queue(key queueKey, now time.Time, inFlight *admission.Budge
 		}
 		s.last = q
 	}
+
 	q.active = now
 	return q
 }
@@ -167,12 +170,14 @@ func (s *scheduler) next(entry *fsm.Entry, now time.Time) (b batch, pause time.D
 	if i := slices.Index(s.ready, s.displaced); i > 0 {
 		s.ready = slices.Insert(slices.Delete(s.ready, i, i+1), 0, s.displaced)
 	}
+
 	s.displaced = nil
 	for _, q := range s.ready {
 		if q.slow() && (s.slowInFlight || now.Before(s.pausedUntil)) {
 			pause = s.pausedUntil.Sub(now)
 			continue
 		}
+
 		used := q.used
 		before := len(b.segments)
 		s.take(q, &b, entry, now)
@@ -188,6 +193,7 @@ func (s *scheduler) next(entry *fsm.Entry, now time.Time) (b batch, pause time.D
 			s.displaced = q
 		}
 	}
+
 	s.ready = slices.DeleteFunc(s.ready, func(q *queue) bool {
 		q.listed = q.calls.Len() > 0
 		return !q.listed
@@ -204,6 +210,7 @@ func (s *scheduler) take(q *queue, b *batch, entry *fsm.Entry, now time.Time) {
 			q.pop().finish(nil)
 			continue
 		}
+
 		seg := segment{call: c}
 		for _, cmd := range c.commands[len(c.results):] {
 			cost := q.estimate + byteTime*time.Duration(len(cmd.data))
@@ -216,12 +223,14 @@ func (s *scheduler) take(q *queue, b *batch, entry *fsm.Entry, now time.Time) {
 			seg.charged = seg.charged + cost
 			b.estimate = b.estimate + cost
 		}
+
 		if seg.n == 0 {
 			return
 		}
 		if now.Sub(c.queued) > overloadDelay {
 			s.overloaded = now
 		}
+
 		q.pop()
 		q.used = q.used + seg.charged
 		q.active = now
@@ -244,6 +253,7 @@ func (s *scheduler) measured(b batch, durations []time.Duration, now time.Time) 
 			sum = sum + d
 			count = count + 1
 		}
+
 		durations = durations[min(seg.n, len(durations)):]
 		q.used = q.used + cost - seg.charged
 		q.total = q.total + cost
@@ -255,6 +265,7 @@ func (s *scheduler) measured(b batch, durations []time.Duration, now time.Time) 
 			slow = slow || q.slow()
 		}
 	}
+
 	s.slowInFlight = s.slowInFlight && !b.slow
 	until := now.Add(min(pauseFactor*total, activeTime))
 	if slow && total > slowCommand && now.Sub(s.competed) < activeTime && until.After(s.pausedUntil) {

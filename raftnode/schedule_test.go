@@ -29,6 +29,7 @@ func slowKeys(cfg *Config) {
 			if !ok {
 				continue
 			}
+
 			list, _ := new(fsm.Decoder).Decode(logs[i].Data)
 			for k := range r.Results {
 				if put, ok := list[k].Command.(catalog.PutKV); ok && put.Key == "slow" {
@@ -69,6 +70,7 @@ func TestScheduler_SlowAccountsDoNotDelayOthers(t *testing.T) {
 						}
 					})
 				}
+
 				began := time.Now()
 				for i := range 300 {
 					env := state.Envelope{Account: "app"}
@@ -83,17 +85,20 @@ func TestScheduler_SlowAccountsDoNotDelayOthers(t *testing.T) {
 					}
 					time.Sleep(100 * time.Millisecond)
 				}
+
 				if !slices.ContainsFunc(nodes[2].Status().Health, func(h HealthIssue) bool {
 					return h.Code == "OVERLOADED" && strings.Contains(h.Message, "hog")
 				}) {
 					t.Errorf("health = %v, want OVERLOADED with the account", nodes[2].Status().Health)
 				}
+
 				stop()
 				flood.Wait()
 				var busy time.Duration
 				for _, n := range done {
 					busy += time.Duration(n) * slowTime
 				}
+
 				if elapsed := time.Since(began); busy > elapsed*11/20 {
 					t.Errorf("slow commands took %v of %v, want about half at most", busy, elapsed)
 				}
@@ -139,6 +144,7 @@ func TestPacker_ExpensiveEntryIsContinued(t *testing.T) {
 				}
 			}
 		})
+
 		c.propose(c.leader(), catalog.CreateDatabase{Name: "db"})
 		table := catalog.CreateTable{Table: "db.t"}
 		for i := range 16 {
@@ -146,6 +152,7 @@ func TestPacker_ExpensiveEntryIsContinued(t *testing.T) {
 				Name: fmt.Sprint("c", i), Type: "INT", Comment: strings.Repeat("x", 4000),
 			})
 		}
+
 		c.propose(c.leader(), table)
 		var list []Submission
 		for i := range 200 { // each small command rewrites the large row
@@ -153,6 +160,7 @@ func TestPacker_ExpensiveEntryIsContinued(t *testing.T) {
 				Table: "db.t", Set: []catalog.Property{{Key: "k", Value: fmt.Sprint(i)}},
 			}}, Submission{Command: catalog.AllocateIDs{Counter: "c", Count: 1}})
 		}
+
 		next := uint64(0)
 		for _, n := range []*Node{c.leader(), c.followers()[0]} {
 			for i, o := range n.SubmitAll(t.Context(), list) {
@@ -162,6 +170,7 @@ func TestPacker_ExpensiveEntryIsContinued(t *testing.T) {
 				next += uint64(i % 2)
 			}
 		}
+
 		c.converge()
 		c.stop("n1")
 		if longest == 0 || longest > len(list)/2 {

@@ -110,11 +110,13 @@ func TestNode_CertificatesReplaced(t *testing.T) {
 				writes++
 			}
 		}()
+
 		for id, n := range c.nodes {
 			if !hasHealth(n, "CERTIFICATE") {
 				t.Errorf("%s: health %v, want a certificate expiration warning", id, n.Status().Health)
 			}
 		}
+
 		time.Sleep(30 * time.Second)
 		i.Overwrite = true
 		i.ValidFor = 500 * time.Hour
@@ -125,16 +127,19 @@ func TestNode_CertificatesReplaced(t *testing.T) {
 				t.Errorf("%s: unexpected health issues after the files were replaced: %v", id, n.Status().Health)
 			}
 		}
+
 		time.Sleep(time.Minute) // let the old certificates expire
 		stop()
 		<-ended
 		if writes < 100 {
 			t.Errorf("only %d writes completed, want at least 100", writes)
 		}
+
 		for id := range c.peers {
 			c.stop(id)
 			c.start(id)
 		}
+
 		c.leader()
 		c.converge()
 	})

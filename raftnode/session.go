@@ -63,11 +63,13 @@ func (n *Node) Propose(ctx context.Context, cmd catalog.Command) (catalog.Result
 	if err := checkPublic(state.Envelope{}, cmd); err != nil {
 		return catalog.Result{}, err
 	}
+
 	for {
 		r, seq, err := n.session.begin(ctx)
 		if err != nil {
 			return catalog.Result{}, withCause(ctx, err)
 		}
+
 		res, sent, err := n.submitWithRetry(ctx, r, seq, cmd)
 		r.complete(seq)
 		if !clientGone(err) {
@@ -76,6 +78,7 @@ func (n *Node) Propose(ctx context.Context, cmd catalog.Command) (catalog.Result
 			}
 			return res, err
 		}
+
 		n.session.current.CompareAndSwap(r, nil)
 		if sent {
 			return catalog.Result{}, outcomeUnknown("propose "+cmd.Kind().String(), err)
@@ -115,6 +118,7 @@ func (n *Node) submitWithRetry(
 		if err == nil || isFinal(err) || clientGone(err) {
 			return res, sent, err
 		}
+
 		sent = sent || errors.Is(err, ErrOutcomeUnknown)
 		switch perr := n.pause(ctx); {
 		case perr != nil && sent:
@@ -133,6 +137,7 @@ func (s *clientSession) begin(ctx context.Context) (r *registration, seq uint64,
 		if ctx.Err() != nil {
 			return nil, 0, unavailable("propose: %s", context.Cause(ctx))
 		}
+
 		r = s.current.Load()
 		if r == nil {
 			if err := s.register(ctx); err != nil {
@@ -160,9 +165,11 @@ func (s *clientSession) register(ctx context.Context) error {
 	case <-ctx.Done():
 		return unavailable("register the node's client: %s", context.Cause(ctx))
 	}
+
 	if s.current.Load() != nil {
 		return nil
 	}
+
 	for {
 		res, err := s.n.Submit(ctx, state.Envelope{}, catalog.RegisterClient{Name: "node " + s.n.cfg.ID})
 		if err == nil {

@@ -31,6 +31,7 @@ func TestSnapshot_CountsChangedRows(t *testing.T) {
 			Table: "d.t", Columns: []catalog.NewColumn{{Name: "id", Type: "INT"}, {Name: "p", Type: "STRING"}},
 			PartitionKeys: []string{"p"}, Buckets: catalog.Some[int32](1),
 		})
+
 		const commands = 8
 		for i := range commands {
 			cmd := catalog.CreatePartitions{Table: "d.t"}

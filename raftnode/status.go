@@ -54,12 +54,14 @@ func (n *Node) Status() Status {
 		Role: r.Role, Leader: r.Leader, Term: r.Term, LastContact: r.LastContact, SnapshotsInstalled: r.SnapshotsInstalled,
 		Revision: n.fsm.State().Revision(), AppliedIndex: n.fsm.Index(), LastIndex: r.Last, Health: n.health(),
 	}
+
 	// A follower learns the commit index from the leader, so its commit index can be out of date,
 	// for example on a removed node. Applied entries are always committed.
 	s.CommitIndex = max(s.AppliedIndex, r.Commit)
 	if r.Role == "leader" && n.leading() == nil {
 		s.Role = "follower" // elected, but not serving yet
 	}
+
 	for _, v := range r.Members {
 		m := MemberStatus{ID: v.ID, Suffrage: "non-voter", Leader: v.ID == s.Leader, RaftAddr: n.replica.Address(v)}
 		if v.Voter {
@@ -76,6 +78,7 @@ func (n *Node) health() []HealthIssue {
 	if err := n.Err(); err != nil {
 		out = append(out, HealthIssue{Code: "STOPPED", Message: err.Error()})
 	}
+
 	out = append(out, n.replica.Conditions()...)
 	if d := n.diverged.Load(); d != nil {
 		out = append(out, HealthIssue{Code: catalog.ErrDiverged.String(), Message: d.String()})
@@ -94,11 +97,13 @@ func (n *Node) health() []HealthIssue {
 			out = append(out, HealthIssue{Code: "CERTIFICATE", Message: p})
 		}
 	}
+
 	out = append(out, n.quotaHealth(n.fsm.State())...)
 	out = append(out, stateHealth(n.fsm.State())...)
 	for _, err := range n.taskErrors.all() {
 		out = append(out, HealthIssue{Code: "TASK_FAILED", Message: err})
 	}
+
 	if more := n.conditions.Load(); more != nil {
 		out = append(out, (*more)()...)
 	}

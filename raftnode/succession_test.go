@@ -25,12 +25,14 @@ func TestNode_DeadLeaderReplacedImmediately(t *testing.T) {
 					if round%3 != 0 { // in every third round, the previously killed node has only just restarted
 						c.converge()
 					}
+
 					ahead := c.followers()[round%(size-1)]
 					for _, f := range c.followers() {
 						if f != ahead && round%2 == 0 {
 							c.net.Cut(l.cfg.ID, f.cfg.ID)
 						}
 					}
+
 					go func() { _, _ = l.Propose(c.timeout(time.Second), catalog.PutKV{Key: fmt.Sprint(round)}) }()
 					time.Sleep(10 * time.Millisecond)
 					c.net.HealAll()
@@ -41,6 +43,7 @@ func TestNode_DeadLeaderReplacedImmediately(t *testing.T) {
 						t.Errorf("round %d: %s became leader %s after %s exited, want at most %s", round, next.cfg.ID,
 							took, l.cfg.ID, soon)
 					}
+
 					c.stop(l.cfg.ID)
 					c.start(l.cfg.ID)
 				}
@@ -62,6 +65,7 @@ func TestNode_LostConnectionsCauseNoElection(t *testing.T) {
 			}
 			time.Sleep(300 * time.Millisecond)
 		}
+
 		if got := l.Status().Term; got != term || l.leading() == nil {
 			t.Errorf("term changed from %d to %d after connections were lost", term, got)
 		}
@@ -94,16 +98,19 @@ func TestNode_ClosedPortCausesNoElection(t *testing.T) {
 			ports[cfg.ID] = n
 			cfg.Network = n
 		})
+
 		l := c.leader()
 		c.converge()
 		term := l.Status().Term
 		for _, port := range ports[l.cfg.ID].listeners {
 			mustDo(t, port.Close())
 		}
+
 		for range 20 {
 			c.net.Reset(l.cfg.ID, c.followers()[0].cfg.ID)
 			time.Sleep(300 * time.Millisecond)
 		}
+
 		if got := l.Status().Term; got != term || l.leading() == nil {
 			t.Errorf("term changed from %d to %d after connections were lost", term, got)
 		}

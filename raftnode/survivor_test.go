@@ -22,6 +22,7 @@ func TestNode_SnapshotOfSurvivor(t *testing.T) {
 				lost.stop(id)
 			}
 		}
+
 		var file bytes.Buffer
 		if _, err := left.Snapshot(lost.timeout(3*time.Second), Linearizable, &file); err == nil || file.Len() > 0 {
 			t.Errorf("linearizable Snapshot without a quorum wrote %d bytes and returned %v, want only an error", file.Len(),
@@ -31,6 +32,7 @@ func TestNode_SnapshotOfSurvivor(t *testing.T) {
 			file.Len() > 0 {
 			t.Errorf("Snapshot at a future revision wrote %d bytes and returned %v, want only an error", file.Len(), err)
 		}
+
 		st, err := left.Snapshot(lost.timeout(3*time.Second), AtLeast(last.Revision), &file)
 		mustDo(t, err)
 		if st.Revision() < last.Revision {
@@ -44,6 +46,7 @@ func TestNode_SnapshotOfSurvivor(t *testing.T) {
 		if inc.Compare(st.Incarnation()) <= 0 {
 			t.Errorf("incarnation after the restore = %v, want later than %v", inc, st.Incarnation())
 		}
+
 		now, err := n.Read(found.timeout(5*time.Second), Linearizable)
 		mustDo(t, err)
 		if v, ok := now.KeyValue("k"); !ok || string(v.Value) != "kept" {

@@ -25,6 +25,7 @@ func TestNode_InterruptedTransfer(t *testing.T) {
 				c.net.Delay(a, b, time.Millisecond)
 			}
 		}
+
 		old := c.leader()
 		for round := range 50 {
 			c.propose(old, catalog.PutKV{Key: fmt.Sprint("before", round)})
@@ -34,6 +35,7 @@ func TestNode_InterruptedTransfer(t *testing.T) {
 				defer close(done)
 				_ = old.TransferLeadership(c.timeout(5*time.Second), target) //nolint:errcheck // either result is valid
 			}()
+
 			time.Sleep(time.Duration(rnd.IntN(6000)) * time.Microsecond)
 			c.isolate(target)
 			time.Sleep(time.Duration(rnd.IntN(6000)) * time.Microsecond)
@@ -47,6 +49,7 @@ func TestNode_InterruptedTransfer(t *testing.T) {
 				}
 				return old.leading() != nil
 			})
+
 			startedAt := time.Now()
 			c.propose(old, catalog.PutKV{Key: fmt.Sprint("after", round)})
 			if took := time.Since(startedAt); took > 5*time.Second {
@@ -77,6 +80,7 @@ func TestNode_TransferToAbsentVoter(t *testing.T) {
 				t.Errorf("attempt %d: a write took too long: %s", try, took)
 			}
 		}
+
 		if l.leading() == nil {
 			t.Error("the leader stepped down")
 		}
@@ -92,6 +96,7 @@ func TestNode_TransferToUnhealthyVoter(t *testing.T) {
 		l := c.leader()
 		unhealthy := c.followers()[0]
 		defer disks[unhealthy.cfg.ID].makeHang()()
+
 		c.propose(l, catalog.PutKV{Key: "a"})
 		c.until("the follower detects the stall", func() bool { return hasHealth(unhealthy, "DISK_STALLED") })
 		for range 3 {
@@ -104,6 +109,7 @@ func TestNode_TransferToUnhealthyVoter(t *testing.T) {
 				t.Errorf("the first write after the transfer took too long: %s", took)
 			}
 		}
+
 		if err := l.TransferLeadership(c.timeout(5*time.Second), ""); err != nil {
 			t.Errorf("transfer to the other follower failed: %v", err)
 		}

@@ -27,8 +27,10 @@ func (n *Node) finalizeUpgrade(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	waiting, cancel := withMemberWait(ctx, catchUpTimeout)
 	defer cancel()
+
 	for {
 		low, high := levelRange(n.queryReports(ctx, 0))
 		switch {

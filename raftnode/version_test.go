@@ -35,10 +35,12 @@ func TestNode_RollingUpgrade(t *testing.T) {
 			level[id] = 2
 			c.start(id)
 		}
+
 		time.Sleep(5 * time.Second)
 		if got := c.leader().fsm.State().Cluster().Level; got != 2 {
 			t.Fatalf("feature level = %d after all members were upgraded, want 2", got)
 		}
+
 		c.converge()
 		id := c.followers()[0].cfg.ID
 		c.stop(id)
@@ -50,10 +52,12 @@ func TestNode_RollingUpgrade(t *testing.T) {
 				t.Errorf("%s: %v", what, err)
 			}
 		}
+
 		n, err := Open(c.timeout(time.Minute), c.config(id))
 		if err == nil {
 			err = errors.Join(errors.New("opened"), n.Close())
 		}
+
 		tooOld("downgraded", err)
 		_, err = Open(c.timeout(time.Minute), c.config("n4"))
 		tooOld("joining", err)
@@ -115,6 +119,7 @@ func TestNode_RollbackUntilFinalized(t *testing.T) {
 		if err := c.finalize(); !isCode(err, catalog.ErrUnsupportedVersion) {
 			t.Errorf("FinalizeUpgrade during a rollback = %v, want ErrUnsupportedVersion", err)
 		}
+
 		c.expect(1, "n2 only level")
 		// If the rollback happens just after the leader's query, the command enters the log and is rejected.
 		l := c.leader()
@@ -122,6 +127,7 @@ func TestNode_RollbackUntilFinalized(t *testing.T) {
 		if !isCode(err, catalog.ErrUnsupportedCommandVersion) {
 			t.Errorf("SetFeatureLevel during a rollback = %v, want ErrUnsupportedCommandVersion", err)
 		}
+
 		c.install(1, "n1", "n3")
 		mustDo(t, c.finalize())
 		c.expect(1, "")
@@ -145,6 +151,7 @@ func TestNode_FinalizeNeedsEveryMember(t *testing.T) {
 				t.Errorf("FinalizeUpgrade with a timeout of %s = %v, want ErrInvalidArgument", timeout, err)
 			}
 		}
+
 		c.level["n3"] = 1
 		c.start("n3")
 		c.expect(1, "n3 only level")
@@ -213,6 +220,7 @@ func TestNode_UnknownEntryStops(t *testing.T) {
 		for !n.startedOnce() {
 			time.Sleep(100 * time.Millisecond)
 		}
+
 		entry := []byte{1, 0, 1, 0x7e, 1, 0x97, 0, 0, 0, 0xc0, 0, 0, 0xa0, 0x90}
 		entry = binary.BigEndian.AppendUint32(entry, crc32.Checksum(entry, crc32.MakeTable(crc32.Castagnoli)))
 		err := n.replica.Propose(entry, func(any, error) {})
@@ -224,14 +232,17 @@ func TestNode_UnknownEntryStops(t *testing.T) {
 			case <-time.After(10 * time.Second):
 				t.Fatalf("round %d: the node is still running, want it stopped", round)
 			}
+
 			var stop *fsm.StopError
 			if !errors.As(n.Err(), &stop) || !errors.Is(n.Err(), fsm.ErrUnknownKind) || round > 0 && stop.Index != at {
 				t.Fatalf("round %d: Err() = %v, want ErrUnknownKind at the same index as before (%d)", round, n.Err(), at)
 			}
+
 			at = stop.Index
 			if st := n.fsm.State(); st.Counts().Databases != 1 || uint64(st.Revision()) >= at {
 				t.Errorf("round %d: unexpected state at index %d with %d databases", round, st.Revision(), st.Counts().Databases)
 			}
+
 			c.stop("n1")
 			n = c.start("n1")
 		}
@@ -249,6 +260,7 @@ func TestNode_RestoreHigherFeatureLevel(t *testing.T) {
 		if _, err := old.Snapshot(t.Context(), Linearizable, &saved); err != nil {
 			t.Fatal(err)
 		}
+
 		c := newLevelCluster(t, false, 1, 1, 1)
 		c.install(2, "n1", "n2", "n3")
 		_, err := c.leader().Restore(t.Context(), bytes.NewReader(saved.Bytes()))
@@ -258,6 +270,7 @@ func TestNode_RestoreHigherFeatureLevel(t *testing.T) {
 		if _, err := at(2).Restore(t.Context(), bytes.NewReader(saved.Bytes())); err != nil {
 			t.Error(err)
 		}
+
 		if _, err := at(1).Restore(t.Context(), bytes.NewReader(saved.Bytes())); !isCode(err, catalog.ErrUnsupportedVersion) {
 			t.Errorf("Restore with members at feature level 1 = %v, want %v", err, catalog.ErrUnsupportedVersion)
 		}

@@ -101,9 +101,11 @@ func (f *ZnodeFeed) Next(ctx context.Context) (st *state.State, events [][]znode
 func (f *ZnodeFeed) publish(st *state.State, events []*catalog.Event) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	if old := f.state.Incarnation(); !old.IsZero() && old != st.Incarnation() {
 		f.fail(&catalog.RestoredError{Incarnation: st.Incarnation()})
 	}
+
 	for _, event := range events {
 		if !f.following || len(event.Znodes) == 0 {
 			continue
@@ -119,16 +121,20 @@ func (f *ZnodeFeed) publish(st *state.State, events []*catalog.Event) {
 func (f *ZnodeFeed) awaitRoom() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	if f.size <= maxZnodeBacklog {
 		return
 	}
+
 	drained := make(chan struct{})
 	f.drained = drained
 	f.mu.Unlock()
+
 	select {
 	case <-drained:
 	case <-time.After(maxZnodeWait):
 	}
+
 	f.mu.Lock()
 	if f.size > maxZnodeBacklog {
 		f.fail(errZnodeBacklog)

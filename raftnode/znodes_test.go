@@ -27,12 +27,14 @@ func TestZnodeFeed_WaitsForReader(t *testing.T) {
 				f.awaitRoom()
 			}
 		}()
+
 		for range bursts {
 			time.Sleep(maxZnodeWait / 2)
 			if _, events, err := f.Next(t.Context()); err != nil || len(events) != 1 {
 				t.Fatalf("Next() = %d commands, error %v; want 1 command", len(events), err)
 			}
 		}
+
 		time.Sleep(2 * maxZnodeWait)
 		if _, _, err := f.Next(t.Context()); !errors.Is(err, errZnodeBacklog) {
 			t.Errorf("Next() after a long pause = %v, want %v", err, errZnodeBacklog)

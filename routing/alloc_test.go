@@ -18,6 +18,7 @@ func TestKeyEncoder_Bucket_NoAllocations(t *testing.T) {
 		{"DECIMAL(38, 10)", []Value{mustDecimal(t, "-123456789012345678901234567890")}},
 		{"TIMESTAMP(9)", []Value{Timestamp(1698235273182, 999999)}},
 	}
+
 	for _, r := range rows {
 		for f := FormatFluss; f <= FormatLance; f++ {
 			e, err := NewKeyEncoder(f, []catalog.Column{{Name: "k", Type: mustType(t, r.types)}})
@@ -27,6 +28,7 @@ func TestKeyEncoder_Bucket_NoAllocations(t *testing.T) {
 			if e.checkLakeTypes() != nil {
 				continue
 			}
+
 			buf := make([]byte, 0, 128)
 			allocs := testing.AllocsPerRun(100, func() {
 				_, buf, err = e.Bucket(buf[:0], r.row, 7)

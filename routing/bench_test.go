@@ -14,10 +14,12 @@ func benchmarkRow(b *testing.B, f Format, types []string, row []Value) {
 	for i, s := range types {
 		cols[i] = catalog.Column{Name: string(rune('a' + i)), Type: mustType(b, s)}
 	}
+
 	e, err := NewKeyEncoder(f, cols)
 	if err != nil {
 		b.Fatal(err)
 	}
+
 	buf := make([]byte, 0, 256)
 	b.ReportAllocs()
 	for b.Loop() {
@@ -63,6 +65,7 @@ func BenchmarkPartitionNamer(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
+
 	row := []Value{Date(20_000), Int(7)}
 	buf := make([]byte, 0, 64)
 	b.ReportAllocs()

@@ -17,6 +17,7 @@ func (e *KeyEncoder) appendCompacted(dst []byte, row []Value) ([]byte, error) {
 		if v.kind != c.value {
 			return dst[:start], e.reject(i, v)
 		}
+
 		switch c.kind {
 		case datatype.Boolean, datatype.TinyInt:
 			dst = append(dst, byte(v.i))
@@ -85,6 +86,7 @@ func compactedMaxLen(cols []keyColumn) (n int, text []int) {
 			n += binary.MaxVarintLen64
 		}
 	}
+
 	if n > shortKey {
 		return 0, nil
 	}

@@ -72,17 +72,20 @@ func (d int128) appendPlain(dst []byte, scale int) []byte {
 	if d.hi < 0 {
 		dst = append(dst, '-')
 	}
+
 	var digits [40]byte
 	text := d.appendDigits(digits[:0])
 	if scale <= 0 {
 		return append(dst, text...)
 	}
+
 	whole := len(text) - scale
 	if whole > 0 {
 		dst = append(dst, text[:whole]...)
 		dst = append(dst, '.')
 		return append(dst, text[whole:]...)
 	}
+
 	dst = append(dst, '0', '.')
 	for ; whole < 0; whole++ {
 		dst = append(dst, '0')

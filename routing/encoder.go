@@ -75,6 +75,7 @@ func newKeyEncoder(f Format, key []catalog.Column, src []int, width rowWidth) (*
 		return nil, fmt.Errorf("%w: an iceberg key must have exactly one column, got %d: %s",
 			errKeyColumns, len(key), strings.Join(names, ", "))
 	}
+
 	e := &KeyEncoder{format: f, cols: make([]keyColumn, len(key)), width: width}
 	e.fixed = paimonNullBytes(len(key)) + paimonSlot*len(key)
 	for i, c := range key {
@@ -86,6 +87,7 @@ func newKeyEncoder(f Format, key []catalog.Column, src []int, width rowWidth) (*
 		}
 		e.cols[i] = compileColumn(c, src[i])
 	}
+
 	if f == FormatFluss {
 		e.maxLen, e.text = compactedMaxLen(e.cols)
 	}
@@ -155,6 +157,7 @@ func (e *KeyEncoder) Append(dst []byte, row []Value) ([]byte, error) {
 	if !e.width.fits(row) {
 		return dst, fmt.Errorf("%w: %d values for %d columns", errArity, len(row), e.width.least)
 	}
+
 	switch e.format {
 	case FormatPaimon:
 		return e.appendPaimon(dst, row)
@@ -189,6 +192,7 @@ func (e *KeyEncoder) Bucket(dst []byte, row []Value, count int32) (int32, []byte
 			return 0, dst, e.columnError(0, errEmptyKey, "Fluss cannot bucket an empty value; replace it with a default value")
 		}
 	}
+
 	bucket, err := e.format.Bucket(dst[start:], count)
 	return bucket, dst, err
 }

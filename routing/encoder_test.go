@@ -90,10 +90,12 @@ func TestKeyEncoder_Vectors(t *testing.T) {
 		for i := range cols {
 			row[i] = vectorValue(t, cols[i].Type, r.Values[i])
 		}
+
 		floats, deviates := hudiFloatRows[n]
 		if deviates && floats != strings.Join(r.Types, ", ") {
 			t.Fatalf("row %d has types %v, want %s", n, r.Types, floats)
 		}
+
 		for f, want := range map[Format]*encoded{
 			FormatFluss: r.Fluss, FormatLance: r.Fluss, FormatPaimon: r.Paimon, FormatIceberg: r.Iceberg, FormatHudi: r.Hudi,
 		} {
@@ -109,10 +111,12 @@ func TestKeyEncoder_Vectors(t *testing.T) {
 				}
 				continue
 			}
+
 			checkEncoded(t, file.NumBuckets, f, cols, row, want)
 			checked++
 		}
 	}
+
 	if want := 4*264 + 179 - len(hudiFloatRows); checked != want || rejected != len(hudiFloatRows) {
 		t.Errorf("%d encodings and %d rejections were checked, want %d and %d", checked, rejected, want, len(hudiFloatRows))
 	}
@@ -133,6 +137,7 @@ func checkEncoded(t *testing.T, counts []int32, f Format, cols []catalog.Column,
 		t.Errorf("format %s, columns %v, row %#v: key = %x, error = %v; want key %s", f, cols, row, key, err, *want.Key)
 		return
 	}
+
 	var buckets []int32
 	// the vector is {"err": ...}, because Iceberg has no bucket for an empty key
 	if json.Unmarshal(want.B, &buckets) != nil {
@@ -140,6 +145,7 @@ func checkEncoded(t *testing.T, counts []int32, f Format, cols []catalog.Column,
 		wantError(t, err, errEmptyKey)
 		return
 	}
+
 	got := make([]int32, len(counts))
 	for i, n := range counts {
 		got[i], err = f.Bucket(key, n)
@@ -150,6 +156,7 @@ func checkEncoded(t *testing.T, counts []int32, f Format, cols []catalog.Column,
 			t.Errorf("format %s, row %#v, count %d: KeyEncoder.Bucket() = %d, %v; want %d", f, row, n, b, err, got[i])
 		}
 	}
+
 	if diff := cmp.Diff(buckets, got); diff != "" {
 		t.Errorf("%s %#v: buckets (-want +got):\n%s", f, row, diff)
 	}
@@ -172,17 +179,20 @@ func checkRejection(t *testing.T, f Format, err error, exception string) {
 		t.Errorf("unrecognized Fluss exception %q", exception)
 		return
 	}
+
 	var column *ColumnError
 	if !wantError(t, err, want) || !errors.As(err, &column) {
 		t.Errorf("format %s: error = %v (%T) for Fluss exception %q, want a *ColumnError", f, err, err, exception)
 		return
 	}
+
 	_, named, ok := strings.Cut(exception, "field '")
 	// Stave and Fluss reject different columns of this key
 	float := column.Type.Root() == datatype.Float || column.Type.Root() == datatype.Double
 	if ok && !float && !strings.HasPrefix(named, column.Column+"'") {
 		t.Errorf("error reports column %q, but the exception is %q", column.Column, exception)
 	}
+
 	_, typed, ok := strings.Cut(exception, "with type ")
 	if ok && strings.ReplaceAll(typed, ", ", ",") != string(column.Type)+"." {
 		t.Errorf("error reports type %s, but the exception is %q", column.Type, exception)
@@ -238,6 +248,7 @@ func TestNewKeyEncoder_Errors(t *testing.T) {
 		{"hudi double", FormatHudi, []catalog.Column{col("INT"), col("DOUBLE")}, errUnsupportedType, "position 1"},
 		{"unknown format", Format(77), []catalog.Column{col("INT")}, errFormat, "format(77)"},
 	}
+
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			_, err := NewKeyEncoder(tt.format, tt.key)
@@ -268,6 +279,7 @@ func TestKeyEncoder_Append_BadValues(t *testing.T) {
 		{"decimal", "DECIMAL(5, 2)", Decimal(100_000), errValueRange},
 		{"wide decimal", "DECIMAL(20, 0)", mustDecimal(t, "-100000000000000000000"), errValueRange},
 	}
+
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			for f := FormatFluss; f <= FormatLance; f++ {

@@ -25,16 +25,19 @@ func TestLayout_Enumerate(t *testing.T) {
 	if err != nil || len(all) != 6 {
 		t.Errorf("%v, %v", all, err)
 	}
+
 	per := map[catalog.PartitionID]int{}
 	for _, b := range all {
 		per[b.Partition]++
 	}
+
 	l := w.layout()
 	for name, want := range map[string]int{"p1": 2, "p2": 4} {
 		if p, _ := l.Partition(name); per[p.ID] != want {
 			t.Errorf("partition %s has the wrong number of buckets: %d", name, per[p.ID])
 		}
 	}
+
 	if _, err := w.partial("p1", "p2").TableBuckets(); !errors.Is(err, ErrPartialLayout) {
 		t.Errorf("TableBuckets() on a partial layout: error = %v, want ErrPartialLayout", err)
 	}
@@ -49,6 +52,7 @@ func TestTableBucket_CompareAndString(t *testing.T) {
 		{Table: 1, Partition: 2, Bucket: 1},
 		{Table: 2, Partition: 0},
 	}
+
 	for i, a := range sorted {
 		for j, b := range sorted {
 			if got := a.Compare(b); got != cmp.Compare(i, j) {
@@ -56,6 +60,7 @@ func TestTableBucket_CompareAndString(t *testing.T) {
 			}
 		}
 	}
+
 	if got := sorted[0].String(); got != "table 1 bucket 5" {
 		t.Errorf("%q", got)
 	}

@@ -70,9 +70,11 @@ func (f Format) Bucket(key []byte, count int32) (int32, error) {
 	default:
 		return 0, fmt.Errorf("%w: %s", errFormat, f)
 	}
+
 	if count < 1 {
 		return 0, bucketCountError(count)
 	}
+
 	switch f {
 	case FormatPaimon:
 		// Take the remainder before the absolute value, so that math.MinInt32 does not overflow.

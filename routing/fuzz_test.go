@@ -41,6 +41,7 @@ func fuzzRow(t *testing.T, data []byte) (cols []catalog.Column, row []Value) {
 				v.x &= 0xfffff
 			}
 		}
+
 		n := min(int(data[2])%24, len(data)-19)
 		switch v.kind {
 		case datatype.String:
@@ -50,6 +51,7 @@ func fuzzRow(t *testing.T, data []byte) (cols []catalog.Column, row []Value) {
 		default:
 			n = 0
 		}
+
 		cols = append(cols, catalog.Column{Name: "c", Type: typ})
 		row = append(row, v)
 		data = data[19+n:]
@@ -70,11 +72,13 @@ func FuzzKeyEncoder(f *testing.F) {
 		}
 		return b
 	}
+
 	all := make([]byte, len(fuzzTypes))
 	for i := range all {
 		all[i] = byte(i)
 		f.Add(seed(byte(i)), int32(i+1))
 	}
+
 	f.Add(seed(all...), int32(16))
 	f.Add(seed(12, 10, 19), int32(0))
 	f.Fuzz(func(t *testing.T, data []byte, count int32) {
@@ -86,6 +90,7 @@ func FuzzKeyEncoder(f *testing.F) {
 			}
 			fuzzEncode(t, e, row, count)
 		}
+
 		n, err := namerOf(cols)
 		if err != nil {
 			return
@@ -108,6 +113,7 @@ func fuzzEncode(t *testing.T, e *KeyEncoder, row []Value, count int32) {
 	t.Helper()
 	plain, err := e.Append(nil, row)
 	prefix := []byte("prefix")
+
 	// The buffer's spare capacity contains stale data, as it would in a reused buffer.
 	dirty := bytes.Repeat([]byte{0xaa}, 512)
 	behind, errBehind := e.Append(append(dirty[:0], prefix...), row)
@@ -116,6 +122,7 @@ func fuzzEncode(t *testing.T, e *KeyEncoder, row []Value, count int32) {
 		t.Errorf("format %s, row %#v: got %x, %v with an empty buffer, but %x, %v after a prefix", e.format, row, plain,
 			err, behind, errBehind)
 	}
+
 	bucket, _, err := e.Bucket(nil, row, count)
 	if err == nil && (bucket < 0 || bucket >= count) {
 		t.Errorf("format %s, row %#v, count %d: bucket %d is out of range", e.format, row, count, bucket)

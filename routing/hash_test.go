@@ -17,6 +17,7 @@ func TestHashes_Vectors(t *testing.T) {
 		Mix      int32  `json:"mix"`
 		Standard int32  `json:"guava_murmur3_32_fixed_seed0"`
 	}
+
 	for _, r := range readVectors[row](t, "murmur_hash.json", 64).Rows {
 		key := mustHex(t, r.Key)
 		if got := murmur42(key); got != r.Murmur42 {
@@ -29,10 +30,12 @@ func TestHashes_Vectors(t *testing.T) {
 			t.Errorf("murmurStandard(%s) = %d, want %d", r.Key, got, r.Standard)
 		}
 	}
+
 	type mix struct {
 		In  int32 `json:"in"`
 		Out int32 `json:"out"`
 	}
+
 	for _, r := range readVectors[mix](t, "int_mix.json", 75).Rows {
 		if got := mixInt(r.In); got != r.Out {
 			t.Errorf("mixInt(%d) = %d, want %d", r.In, got, r.Out)
@@ -57,6 +60,7 @@ func TestFormat_Bucket_Vectors(t *testing.T) {
 		Key     string  `json:"key"`
 		Buckets []int32 `json:"buckets"`
 	}
+
 	file := readVectors[row](t, "bucketing_functions.json", 282)
 	for _, r := range file.Rows {
 		f, err := parseFormat(r.Fn)
@@ -70,9 +74,11 @@ func TestFormat_Bucket_Vectors(t *testing.T) {
 			}
 		}
 	}
+
 	if len(file.EdgeCases) != 50 {
 		t.Fatalf("%d edge cases, want 50", len(file.EdgeCases))
 	}
+
 	exceptions := []struct {
 		text string
 		want error
@@ -83,11 +89,13 @@ func TestFormat_Bucket_Vectors(t *testing.T) {
 		{"/ by zero", errBucketCount},
 		{"numBuckets must be positive", errBucketCount},
 	}
+
 	for _, e := range file.EdgeCases {
 		f, err := parseFormat(e.Fn)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		got, err := f.Bucket(mustHex(t, e.Key), e.N)
 		var text string
 		if json.Unmarshal(e.Result, &text) != nil { // the expected result is a bucket number
@@ -96,6 +104,7 @@ func TestFormat_Bucket_Vectors(t *testing.T) {
 			}
 			continue
 		}
+
 		known := false
 		for _, x := range exceptions {
 			if strings.Contains(text, x.text) {
@@ -103,6 +112,7 @@ func TestFormat_Bucket_Vectors(t *testing.T) {
 				wantError(t, err, x.want)
 			}
 		}
+
 		if !known {
 			t.Errorf("unrecognized Fluss exception %q", text)
 		}
@@ -136,6 +146,7 @@ func TestFormat_Bucket_Literals(t *testing.T) {
 		{"2bb87d68-baf9-4e64-90f9-f80910419fa6", 16, 6, 12, 12, 6},
 		{"The quick brown fox jumps over the lazy dog", 8, 6, 0, 3, 6},
 	}
+
 	for _, tt := range tests {
 		for f, want := range map[Format]int32{
 			FormatFluss: tt.fluss, FormatPaimon: tt.paimon, FormatIceberg: tt.iceberg, FormatLance: tt.lake,

@@ -59,15 +59,18 @@ func (l *Layout) Historical(row []Value, count int32, s *Scratch) (HistoricalRou
 	if p.Err != nil {
 		return HistoricalRoute{}, p.Err
 	}
+
 	name, err := l.keys.partition.Append(s.name[:0], row)
 	s.name = name
 	if err != nil {
 		return HistoricalRoute{}, err
 	}
+
 	past := PastBucket{Partition: string(name), Count: count}
 	if past.Partition == catalog.HistoricalPartition {
 		return HistoricalRoute{}, &UnknownPartitionError{Table: l.table.Path, Name: past.Partition}
 	}
+
 	past.Bucket, err = l.bucketIn(&LayoutPartition{Count: count}, row, s)
 	if err != nil {
 		return HistoricalRoute{}, err

@@ -90,11 +90,13 @@ func appendISODateTime(dst []byte, at time.Time, seconds bool) []byte {
 	if at.Year() > 9999 {
 		dst = append(dst, '+')
 	}
+
 	dst = at.AppendFormat(dst, "2006-01-02T15:04")
 	nanos := at.Nanosecond()
 	if !seconds && at.Second() == 0 && nanos == 0 {
 		return dst
 	}
+
 	dst = at.AppendFormat(dst, ":05")
 	switch {
 	case nanos == 0:

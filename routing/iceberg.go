@@ -14,6 +14,7 @@ func (e *KeyEncoder) appendIceberg(dst []byte, row []Value) ([]byte, error) {
 	if v.kind != c.value || v.violation(c) != "" {
 		return dst, e.reject(0, v)
 	}
+
 	switch c.kind {
 	case datatype.Int, datatype.Date, datatype.BigInt, datatype.Double:
 		return binary.LittleEndian.AppendUint64(dst, uint64(v.i)), nil

@@ -55,6 +55,7 @@ func appendJavaBinary(dst []byte, negative bool, exponent int, mantissa uint64, 
 	} else {
 		mantissa |= 1 << mantissaBits
 	}
+
 	digits, point := javaDigits(mantissa, exponent-bias-mantissaBits)
 	return appendJavaDigits(dst, digits, point)
 }
@@ -81,6 +82,7 @@ func javaWholeDigits(mantissa uint64, exp, spare int) (digits []byte, point int)
 	} else {
 		v >>= -exp
 	}
+
 	dropped := 0
 	if spare > 1 {
 		for pow10[dropped+1] <= 1<<spare {
@@ -92,6 +94,7 @@ func javaWholeDigits(mantissa uint64, exp, spare int) (digits []byte, point int)
 			v++
 		}
 	}
+
 	digits = strconv.AppendUint(nil, v, 10)
 	point = len(digits) + dropped
 	for len(digits) > 1 && digits[len(digits)-1] == '0' {
@@ -139,12 +142,14 @@ func newFraction(mantissa uint64, exp int) fraction {
 		scale2 = scale2 - half2
 		half2 = 0
 	}
+
 	f := fraction{
 		rest:  scaled(odd, fives, rest2),
 		scale: scaled(1, scale5, scale2),
 		half:  scaled(1, fives, half2),
 		point: point,
 	}
+
 	switch n := max(oddBits+rest2+fiveBits(fives), scale2+1+fiveBits(scale5+1)); {
 	case n < 32:
 		f.width = 32
@@ -200,6 +205,7 @@ func (f *fraction) next() (digit byte, low, high bool) {
 	if f.half.Sign() <= 0 { // overflow
 		return digit, true, true
 	}
+
 	// The interval includes its upper end only if the JVM uses arbitrary-precision arithmetic.
 	c := sum.Cmp(&tens)
 	return digit, f.rest.Cmp(f.half) < 0, c > 0 || c == 0 && f.width == 0
@@ -230,10 +236,12 @@ func javaFreeDigits(mantissa uint64, exp int) (digits []byte, point int) {
 	if f.point < -3 || f.point >= 8 {
 		low, high = false, false // scientific notation needs at least one more digit
 	}
+
 	for !low && !high {
 		digit, low, high = f.next()
 		digits = append(digits, digit)
 	}
+
 	if high && (!low || f.roundsUp(digits)) {
 		return increment(digits, f.point+1)
 	}

@@ -16,6 +16,7 @@ func TestJavaFloat_Vectors(t *testing.T) {
 		F64  string `json:"f64"`
 		Java string `json:"java"`
 	}
+
 	for _, r := range readVectors[row](t, "java_floats.json", 934).Rows {
 		var got []byte
 		if r.F32 != "" {

@@ -48,6 +48,7 @@ func (e *KeyEncoder) checkLake(row []Value) error {
 	if err := e.checkLakeTypes(); err != nil {
 		return err
 	}
+
 	for i := range e.cols {
 		c := &e.cols[i]
 		v := &row[c.src]
@@ -58,6 +59,7 @@ func (e *KeyEncoder) checkLake(row []Value) error {
 			return e.columnError(i, ErrLakeValue, reason)
 		}
 	}
+
 	for i := range e.recordKey {
 		if c := &e.recordKey[i]; strings.Contains(row[c.src].s, ",") {
 			return &rowError{
@@ -95,6 +97,7 @@ func (f Format) lakeViolation(c *keyColumn, v *Value) string {
 		}
 		return ""
 	}
+
 	switch c.kind {
 	case datatype.Char, datatype.String:
 		if f == FormatHudi && (v.s == "" || hudiReserved(v.s) != "") {

@@ -43,6 +43,7 @@ func TestKeyEncoder_Bucket_LakeValues(t *testing.T) {
 		if _, _, err := e.Bucket(nil, []Value{tt.bad}, 4); !errors.Is(err, tt.want) || !strings.Contains(err.Error(), `"k"`) {
 			t.Errorf("%s %s: Bucket(%#v) returned %v, want %v for column k", tt.format, tt.typ, tt.bad, err, tt.want)
 		}
+
 		if _, _, err := e.Bucket(nil, []Value{tt.good}, 4); err != nil {
 			t.Errorf("%s %s: Bucket(%#v) failed: %v", tt.format, tt.typ, tt.good, err)
 		}
@@ -75,6 +76,7 @@ func TestLakeValue_AllPaths(t *testing.T) {
 		PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, Buckets: catalog.Some[int32](4),
 		Properties: append([]catalog.Property{{Key: catalog.PropHistorical, Value: "true"}}, historicalNeeds...),
 	})
+
 	w.create("p")
 	l := w.layout()
 	for millis, want := range map[int32]error{1000: nil, 1001: ErrLakeValue} {
@@ -89,6 +91,7 @@ func TestLakeValue_AllPaths(t *testing.T) {
 				t.Errorf("%s(%#v) returned %v, want %v", path, row, err, want)
 			}
 		}
+
 		if l.RouteShort(&Route{}, row) {
 			t.Error("RouteShort routed a Paimon row")
 		}

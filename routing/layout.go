@@ -92,16 +92,19 @@ func NewLayout(
 			Code: catalog.ErrTableImporting, Message: "table " + t.Path + " is being imported and has no routes yet",
 		}
 	}
+
 	l := &Layout{incarnation: inc, revision: rev, table: t, parts: &partitionSet{}}
 	var err error
 	l.keys, err = newTableKeys(t)
 	if err != nil {
 		return nil, fmt.Errorf("table %s: %w", t.Path, err)
 	}
+
 	listeners := make(map[catalog.ServerID][]string, len(servers))
 	for _, s := range servers {
 		listeners[s.ID] = s.Listeners
 	}
+
 	if !t.Partitioned() {
 		l.whole = &LayoutPartition{
 			ID: NoPartition, Count: t.Buckets, Epoch: t.Epoch, Revision: rev, leaders: leadersOf(t.Placement, listeners),
@@ -110,6 +113,7 @@ func NewLayout(
 		l.floor = rev
 		return l, nil
 	}
+
 	e := l.parts.edit()
 	for _, p := range partitions {
 		count, err := catalog.EffectiveCount(t, p)
@@ -118,6 +122,7 @@ func NewLayout(
 			leaders: leadersOf(p.Placement, listeners),
 		}, 0)
 	}
+
 	l.parts = e.done()
 	return l, nil
 }
@@ -219,6 +224,7 @@ func (l *Layout) TableBuckets() ([]TableBucket, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var out []TableBucket
 	for _, p := range list {
 		if p.Err != nil {

@@ -38,11 +38,13 @@ func (s *partitionSet) recent(name string) *LayoutPartition {
 			h = h*31 + uint32(name[i])
 		}
 	}
+
 	slot := &s.first[h*0x9e3779b1>>24]
 	p := slot.Load()
 	if p != nil && p.Name == name {
 		return p
 	}
+
 	found := s.byName(name)
 	if p == nil && found != nil { // never evict, so that colliding partitions do not thrash the slot
 		slot.CompareAndSwap(nil, found)
@@ -101,6 +103,7 @@ func (e *partitionEdit) put(p *LayoutPartition, complete catalog.Revision) {
 	default:
 		e.ids.delete(partitionShard(existing.ID), existing.ID)
 	}
+
 	e.names.set(h, p.Name, p)
 	e.ids.set(partitionShard(p.ID), p.ID, p)
 	e.floors.delete(h, p.Name)
@@ -156,6 +159,7 @@ func (l *Layout) With(o *Layout) *Layout {
 		}
 		return l
 	}
+
 	out, e := *l, l.parts.edit()
 	out.floor = max(l.floor, o.floor)
 	if o.revision > l.revision {
@@ -173,10 +177,12 @@ func (l *Layout) With(o *Layout) *Layout {
 			}
 		})
 	}
+
 	e.floor = max(e.floor, o.parts.floor)
 	if o.parts.floors.n > 0 {
 		o.parts.floors.each(func(name string, f partitionFloor) { e.raise(name, f, out.revision) })
 	}
+
 	o.parts.ids.each(func(_ catalog.PartitionID, p *LayoutPartition) { e.put(p, l.floor) })
 	out.parts = e.done()
 	return &out

@@ -23,10 +23,12 @@ func (w *testCatalog) partial(names ...string) *Layout {
 			}
 		}
 	}
+
 	var servers []*catalog.Server
 	for s := range st.Servers() {
 		servers = append(servers, s)
 	}
+
 	l, err := NewLayout(st.Incarnation(), st.Revision(), tab, list, servers)
 	if err != nil {
 		w.t.Fatal(err)
@@ -99,6 +101,7 @@ func TestLayout_With_Complete(t *testing.T) {
 			t.Errorf("Partitions() after merging a newer partial layout: error = %v, want ErrPartialLayout", err)
 		}
 	})
+
 	full := newest.With(early).With(w.layout())
 	if list, err := full.Partitions(); err != nil || len(list) != 2 {
 		t.Errorf("Partitions() on a complete layout = %v, %v; want 2 partitions", list, err)
@@ -119,9 +122,11 @@ func TestLayout_With_Incarnations(t *testing.T) {
 	if got := old.With(&next); got != &next {
 		t.Error("a new incarnation did not replace the layout")
 	}
+
 	if got := next.With(old); got != &next {
 		t.Error("an old incarnation replaced the layout")
 	}
+
 	again := *old
 	table := *old.table
 	table.ID += 3
@@ -144,9 +149,11 @@ func TestLayout_Without_LateResponse(t *testing.T) {
 	if doubt.complete || names(doubt.With(old)) != "b/2 " {
 		t.Errorf("a delayed response re-added a removed partition: partitions = %q", names(doubt.With(old)))
 	}
+
 	if got := names(doubt.With(w.partial("a"))); got != "a/2 b/2 " {
 		t.Errorf("after a fresh response at the same revision: unexpected partitions %q", got)
 	}
+
 	dropped := held.WithoutDropped("a", p.ID)
 	if got := names(dropped.With(w.layout())); got != "b/2 " {
 		t.Errorf("a dropped partition was re-added: partitions = %q", got)
@@ -154,10 +161,12 @@ func TestLayout_Without_LateResponse(t *testing.T) {
 	if got := names(doubt.WithoutDropped("a", p.ID).With(w.layout())); got != "b/2 " {
 		t.Errorf("a dropped partition that had never been in the layout was added: partitions = %q", got)
 	}
+
 	parts := old.With(w.partial("b")).Without(p.ID) // this layout was never complete
 	if got := names(parts.With(old)); got != "b/2 " {
 		t.Errorf("partial layout after a late response: partitions = %q, want only b", got)
 	}
+
 	w.drop("a")
 	w.create("a")
 	if got := names(dropped.With(w.partial("a"))); got != "b/2 a/2 " {
@@ -178,6 +187,7 @@ func TestLayout_Without_Bounded(t *testing.T) {
 	for i := range floorLimit + 10 {
 		held = held.WithoutDropped(fmt.Sprint("x", i), catalog.PartitionID(1000+i))
 	}
+
 	if n := held.parts.floors.n; n > floorLimit {
 		t.Errorf("layout has %d floors, want at most floorLimit", n)
 	}
@@ -197,12 +207,14 @@ func TestLayout_Leaders(t *testing.T) {
 	if lead, ok := p.Leader(0); !ok || lead.Server != 1 || len(lead.Listeners) != 1 {
 		t.Fatalf("Leader(0) = %+v, %v; want server 1 with its listener", lead, ok)
 	}
+
 	st := w.b.Publish()
 	tab, _ := st.Table("d.t")
 	later, err := NewLayout(st.Incarnation(), st.Revision()+1, tab, nil, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	r, err := first.With(later).Route(row(1, "a"), &Scratch{})
 	if err != nil {
 		t.Fatal(err)
@@ -223,11 +235,13 @@ func TestLayout_With_OlderReading(t *testing.T) {
 	for id := range catalog.ServerID(2) {
 		w.must(catalog.RegisterServer{ID: id, Listeners: []string{"h:1"}, TTL: 10_000, DirectoryID: "x"})
 	}
+
 	w.must(catalog.CreateTable{
 		Table: "d.led", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
 		PartitionKeys: []string{"dt"},
 		Buckets:       catalog.Some[int32](2), Properties: []catalog.Property{{Key: catalog.PropReplication, Value: "2"}},
 	})
+
 	w.must(catalog.CreatePartitions{Table: "d.led", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "a"}}}})
 	read := func() *Layout { // a partial layout with one partition
 		st := w.b.Publish()
@@ -239,6 +253,7 @@ func TestLayout_With_OlderReading(t *testing.T) {
 		}
 		return l
 	}
+
 	leader := func(l *Layout) catalog.ServerID {
 		p, _ := l.Partition("a")
 		lead, _ := p.Leader(0)
@@ -250,6 +265,7 @@ func TestLayout_With_OlderReading(t *testing.T) {
 	if leader(old) == leader(late) {
 		t.Fatal("the leader did not move")
 	}
+
 	permute([]*Layout{old, late}, 0, func(order []*Layout) {
 		if l := order[0].With(order[1]); leader(l) != leader(late) {
 			t.Errorf("leader is %d, want %d from the newer layout", leader(l), leader(late))
@@ -276,6 +292,7 @@ func TestLayout_With_KeepsFloors(t *testing.T) {
 			}
 		}
 	}
+
 	back := plain.With(old).Without(p.ID).With(w.partial("a"))
 	if n := back.parts.floors.n; n != 0 || names(back) != "a/2 b/2 " {
 		t.Errorf("after the refresh: got %d floors and partitions %q, want no floors and partitions a and b", n, names(back))
@@ -299,6 +316,7 @@ func TestLayout_With_ManySmall(t *testing.T) {
 		}
 		held = held.With(l)
 	}
+
 	runtime.ReadMemStats(&after)
 	// copying all partitions would exceed this limit
 	if each := (after.TotalAlloc - before.TotalAlloc) / n; each > 8*n {
@@ -307,6 +325,7 @@ func TestLayout_With_ManySmall(t *testing.T) {
 	if held.Len() != n || len(held.Known()) != n {
 		t.Errorf("layout has the wrong number of partitions: %d", held.Len())
 	}
+
 	for _, i := range []int{0, 1, 4999, n - 1} {
 		if p, ok := held.Partition(fmt.Sprint("p", i)); !ok || p.ID != catalog.PartitionID(i) {
 			t.Errorf("p%d: %+v", i, p)

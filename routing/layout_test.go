@@ -85,9 +85,11 @@ func TestRoute_AfterScaleUp(t *testing.T) {
 			}
 		}
 	}
+
 	if _, err := l.Route(row(1, "p4"), &s); !errors.Is(err, catalog.ErrPartitionNotExists) {
 		t.Errorf("unknown partition: error = %v, want PARTITION_NOT_EXISTS", err)
 	}
+
 	e, err := l.Explain(row(3, "p1"))
 	if err != nil || e.Route.Bucket != 1 || e.Key != "03" || e.Why == "" {
 		t.Errorf("Explain() = %+v, %v; want bucket 1, key 03 and a reason", e, err)
@@ -109,6 +111,7 @@ func TestRoute_UnknownCount(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var s Scratch
 	if _, err := l.Route(row(1, "p1"), &s); !errors.Is(err, catalog.ErrStaleMetadata) {
 		t.Errorf("Route() with an unknown count: error = %v, want STALE_METADATA", err)
@@ -123,6 +126,7 @@ func TestLayout_Order(t *testing.T) {
 		w.must(catalog.RescaleTable{Table: "d.t", Buckets: n})
 		all = append(all, w.layout())
 	}
+
 	permute(all, 0, func(order []*Layout) {
 		held := order[0]
 		for _, l := range order[1:] {
@@ -188,6 +192,7 @@ func benchLayout(t testing.TB, partition string) *Layout {
 		},
 		PrimaryKey: []string{"a", "b", "c", "dt"}, PartitionKeys: []string{"dt"}, Buckets: catalog.Some[int32](16),
 	})
+
 	w.must(catalog.CreatePartitions{Table: "d.u", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "20261130"}}}})
 	l, err := layoutOf(w.b.Publish(), "d.u")
 	if err != nil {
@@ -247,6 +252,7 @@ func TestRoute_PinsCount(t *testing.T) {
 	if r := first.Request(); r.Count != 2 || r.Bucket.Bucket != first.Bucket {
 		t.Errorf("Request() = %+v, want the route's bucket and count 2", r)
 	}
+
 	if again := w.route(3, "p1"); first.BatchKey() != again.BatchKey() {
 		t.Error("routes with the same bucket count have different batch keys, want the same key")
 	}

@@ -49,9 +49,11 @@ func (o *KeyOrder) Enter(keys ...string) *Turn {
 	t.keys = t.oneKey[:0]
 	o.mu.Lock()
 	defer o.mu.Unlock()
+
 	if o.queues == nil {
 		o.queues = map[string][]*Turn{}
 	}
+
 	for _, k := range keys {
 		q := o.queues[k]
 		if n := len(q); n > 0 {
@@ -65,6 +67,7 @@ func (o *KeyOrder) Enter(keys ...string) *Turn {
 		o.queues[k] = append(q, t)
 		t.keys = append(t.keys, k)
 	}
+
 	if t.behind > 0 {
 		t.first = make(chan struct{})
 	}
@@ -77,11 +80,13 @@ func (t *Turn) Wait(ctx context.Context) error {
 	if t.first == nil {
 		return nil
 	}
+
 	select {
 	case <-t.first:
 		return nil
 	default:
 	}
+
 	select {
 	case <-t.first:
 		return nil
@@ -95,6 +100,7 @@ func (t *Turn) Leave() {
 	o := t.order
 	o.mu.Lock()
 	defer o.mu.Unlock()
+
 	for _, k := range t.keys {
 		q := o.queues[k]
 		i := slices.Index(q, t)
@@ -103,10 +109,12 @@ func (t *Turn) Leave() {
 			delete(o.queues, k)
 			continue
 		}
+
 		o.queues[k] = q
 		if i > 0 {
 			continue // this turn was abandoned while waiting, so later turns must still wait for the older turns
 		}
+
 		q[0].behind--
 		if q[0].behind == 0 {
 			close(q[0].first)

@@ -23,12 +23,14 @@ func TestKeyOrder_RejectedRow(t *testing.T) {
 		turn.Leave()
 		return true
 	}
+
 	older := order.Enter("k")
 	newer := order.Enter("k")
 	other := order.Enter("other")
 	if err := older.Wait(none); err != nil {
 		t.Fatal(err)
 	}
+
 	// Now the older row is rejected and routed again.
 	if put(newer, "k", "new") {
 		t.Error("the newer row was stored before the older one")
@@ -39,6 +41,7 @@ func TestKeyOrder_RejectedRow(t *testing.T) {
 	if !put(older, "k", "old") || !put(newer, "k", "new") || stored["k"] != "new" {
 		t.Errorf("stored rows = %v, want the newer value", stored)
 	}
+
 	if n := len(order.queues); n != 0 {
 		t.Errorf("%d queues remain, want 0", n)
 	}
@@ -56,11 +59,13 @@ func TestKeyOrder_AbandonedTurn(t *testing.T) {
 	if err := second.Wait(ctx); !errors.Is(err, cause) {
 		t.Errorf("second turn: Wait() = %v, want the context's cause", err)
 	}
+
 	second.Leave()
 	second.Leave()
 	if err := third.Wait(ctx); !errors.Is(err, cause) {
 		t.Errorf("third turn while the first is active: Wait() = %v, want the context's cause", err)
 	}
+
 	first.Leave()
 	if err := third.Wait(ctx); err != nil {
 		t.Errorf("third turn: Wait() = %v, want nil", err)
@@ -82,6 +87,7 @@ func TestKeyOrder_Concurrent(t *testing.T) {
 		for _, k := range keys {
 			last[k] = i
 		}
+
 		wg.Go(func() {
 			defer turn.Leave()
 			if err := turn.Wait(t.Context()); err != nil {
@@ -94,12 +100,14 @@ func TestKeyOrder_Concurrent(t *testing.T) {
 			}
 		})
 	}
+
 	wg.Wait()
 	for k, want := range last {
 		if stored[k] != want {
 			t.Errorf("key %s has the value of turn %d, want %d", k, stored[k], want)
 		}
 	}
+
 	if n := len(order.queues); n != 0 {
 		t.Errorf("%d queues remain, want 0", n)
 	}

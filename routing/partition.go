@@ -26,6 +26,7 @@ func newPartitionNamer(keys []catalog.Column, src []int, width rowWidth) (*parti
 	if len(keys) == 0 {
 		return nil, fmt.Errorf("%w: a partition name needs at least one column", errKeyColumns)
 	}
+
 	n := &partitionNamer{cols: make([]keyColumn, len(keys)), width: width}
 	for i, c := range keys {
 		if !partitionSupports(c.Type.Root()) {
@@ -52,6 +53,7 @@ func (n *partitionNamer) Append(dst []byte, row []Value) ([]byte, error) {
 	if !n.width.fits(row) {
 		return dst, fmt.Errorf("%w: %d values for %d columns", errArity, len(row), n.width.least)
 	}
+
 	start := len(dst)
 	for i := range n.cols {
 		c := &n.cols[i]
@@ -62,6 +64,7 @@ func (n *partitionNamer) Append(dst []byte, row []Value) ([]byte, error) {
 		if i > 0 {
 			dst = append(dst, partitionSeparator)
 		}
+
 		from := len(dst)
 		dst = appendPartitionValue(dst, c.kind, v)
 		if !catalog.IsIdentifier(dst[from:]) {
@@ -156,6 +159,7 @@ func appendPartitionFloat(dst []byte, f float64, appendText func([]byte) []byte)
 	case math.IsInf(f, -1):
 		return append(dst, "-Inf"...)
 	}
+
 	from := len(dst)
 	dst = appendText(dst)
 	for i := from; i < len(dst); i++ {

@@ -19,6 +19,7 @@ func TestPartitionValue_Vectors(t *testing.T) {
 		Invalid  *string         `json:"invalid_reason"`
 		Reserved bool            `json:"reserved_prefix"`
 	}
+
 	for _, r := range readVectors[row](t, "partition_values.json", 58).Rows {
 		c := catalog.Column{Name: "dt", Type: mustType(t, r.Type)}
 		v := vectorValue(t, c.Type, r.Value)
@@ -26,6 +27,7 @@ func TestPartitionValue_Vectors(t *testing.T) {
 		if err != nil || text != r.Text {
 			t.Errorf("type %s, value %#v: got %q, %v; want %q", r.Type, v, text, err, r.Text)
 		}
+
 		err = catalog.CheckPartitionValue(text, false)
 		if r.Invalid == nil {
 			wantError(t, err, nil)
@@ -35,10 +37,12 @@ func TestPartitionValue_Vectors(t *testing.T) {
 		if rejected := catalog.CheckPartitionValue(text, true) != nil; rejected != (r.Invalid != nil || r.Reserved) {
 			t.Errorf("creating partition %q: rejected = %v, want the opposite", text, rejected)
 		}
+
 		n, err := namerOf([]catalog.Column{c})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		name, err := n.Name([]Value{v})
 		if r.Invalid == nil && (err != nil || name != text) || r.Invalid != nil && err == nil {
 			t.Errorf("Name() = %q, %v, which is wrong for partition value %q", name, err, text)
@@ -65,6 +69,7 @@ func TestPartitionValue_Literals(t *testing.T) {
 		{"fraction", "TIMESTAMP_LTZ(3)", TimestampLTZ(1748662955400, 0), "2025-05-31-03-42-35_4"},
 		{"year 10000", "TIMESTAMP(0)", Timestamp(253402300800000, 0), "+10000-01-01-00-00-00_"},
 	}
+
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			got, err := partitionValue(catalog.Column{Name: "k", Type: mustType(t, tt.typ)}, tt.value)
@@ -73,10 +78,12 @@ func TestPartitionValue_Literals(t *testing.T) {
 			}
 		})
 	}
+
 	n, err := namerOf([]catalog.Column{{Name: "k", Type: "BYTES"}})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	_, err = n.Name([]Value{Bytes(nil)})
 	wantError(t, err, errPartitionValue)
 }
@@ -90,6 +97,7 @@ func TestPartitionNamer_Append(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	tests := []struct {
 		name string
 		row  []Value
@@ -105,6 +113,7 @@ func TestPartitionNamer_Append(t *testing.T) {
 		{"long", []Value{String(strings.Repeat("a", 201)), Int(1)}, "", errPartitionValue},
 		{"arity", []Value{String("a")}, "", errArity},
 	}
+
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			got, err := n.Append([]byte("p:"), tt.row)
@@ -113,6 +122,7 @@ func TestPartitionNamer_Append(t *testing.T) {
 			}
 		})
 	}
+
 	_, err = namerOf([]catalog.Column{{Name: "d", Type: "DECIMAL(5,0)"}})
 	wantError(t, err, errUnsupportedType)
 	_, err = namerOf(nil)
@@ -147,6 +157,7 @@ func TestPartitionValue_Errors(t *testing.T) {
 		{"kind", "DATE", Int(1), errValueKind},
 		{"range", "TIME", TimeOfDay(-1), errValueRange},
 	}
+
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			text, err := partitionValue(catalog.Column{Name: "dt", Type: mustType(t, tt.typ)}, tt.value)

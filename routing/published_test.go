@@ -43,6 +43,7 @@ func TestPublishedVectors(t *testing.T) {
 		if strings.HasPrefix(r.Group, "random") || r.Group == "null_in_not_null_column" {
 			continue
 		}
+
 		cols := r.columns(t)
 		row := make([]Value, len(cols))
 		v := publishedVector{}
@@ -51,11 +52,13 @@ func TestPublishedVectors(t *testing.T) {
 			v.Types = append(v.Types, string(c.Type))
 			v.Values = append(v.Values, valueJSON(t, &c, row[i]))
 		}
+
 		for _, f := range []Format{FormatFluss, FormatPaimon, FormatIceberg, FormatHudi} {
 			e, err := NewKeyEncoder(f, cols)
 			if err != nil || e.checkLakeTypes() != nil {
 				continue // the format does not support this key type
 			}
+
 			v.Format = f.String()
 			v.Key = ""
 			v.Hash = nil
@@ -70,6 +73,7 @@ func TestPublishedVectors(t *testing.T) {
 				v.Hash = &hash
 				v.Buckets = append(v.Buckets, b)
 			}
+
 			if v.Buckets != nil {
 				accepted = append(accepted, mustJSON(t, v))
 			} else if f.hasLakeBuckets() {
@@ -77,6 +81,7 @@ func TestPublishedVectors(t *testing.T) {
 			}
 		}
 	}
+
 	var out bytes.Buffer
 	fmt.Fprintf(&out, "{\"counts\": %s, \"vectors\": [\n%s\n], \"rejected\": [\n%s\n]}\n", mustJSON(t, file.NumBuckets),
 		bytes.Join(accepted, []byte(",\n")), bytes.Join(rejected, []byte(",\n")))
@@ -85,6 +90,7 @@ func TestPublishedVectors(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	want, err := os.ReadFile(published)
 	if err != nil {
 		t.Fatal(err)
@@ -136,6 +142,7 @@ func valueJSON(t *testing.T, c *catalog.Column, v Value) json.RawMessage {
 	default:
 		out = v.i
 	}
+
 	text := mustJSON(t, out)
 	row, err := RowFromJSON([]catalog.Column{*c}, fmt.Appendf(nil, "{%q:%s}", c.Name, text))
 	if err != nil || !row[0].Equal(v) {
@@ -153,12 +160,14 @@ func floatJSON(c *catalog.Column, v Value) any {
 		f = float64(math.Float32frombits(uint32(v.i)))
 		bits = 32
 	}
+
 	switch {
 	case math.IsNaN(f):
 		return "NaN"
 	case math.IsInf(f, 0):
 		return strings.TrimPrefix(strconv.FormatFloat(f, 'g', -1, bits), "+") + "inity"
 	}
+
 	text := strconv.FormatFloat(f, 'g', -1, bits)
 	if !strings.ContainsAny(text, ".e") {
 		text += ".0"

@@ -147,6 +147,7 @@ func (l *Layout) RouteShort(out *Route, row []Value) bool {
 			return false
 		}
 	}
+
 	p := l.whole
 	if p == nil {
 		n := l.keys.partition
@@ -162,11 +163,13 @@ func (l *Layout) RouteShort(out *Route, row []Value) bool {
 	if p.Count < 1 {
 		return false
 	}
+
 	var buf [shortKey]byte
 	key, err := e.appendCompacted(buf[:0], row)
 	if err != nil {
 		return false
 	}
+
 	out.Incarnation = l.incarnation
 	out.Table = l.table.ID
 	out.Epoch = l.table.Epoch
@@ -188,6 +191,7 @@ func (l *Layout) bucketIn(p *LayoutPartition, row []Value, s *Scratch) (int32, e
 		s.key = key
 		return bucket, err
 	}
+
 	// This is e.Bucket without the format checks. Fluss keys are never empty.
 	key, err := e.appendCompacted(s.key[:0], row)
 	s.key = key
@@ -209,6 +213,7 @@ func (l *Layout) find(row []Value, s *Scratch) (*LayoutPartition, error) {
 	if l.whole != nil {
 		return l.whole, l.whole.Err
 	}
+
 	n := l.keys.partition
 	// If the partition key is a single string column, the value is the partition name. A known name
 	// needs no validation; other names are validated below.
@@ -218,6 +223,7 @@ func (l *Layout) find(row []Value, s *Scratch) (*LayoutPartition, error) {
 			return p, p.Err
 		}
 	}
+
 	name, err := n.Append(s.name[:0], row)
 	s.name = name
 	if err != nil {
@@ -253,6 +259,7 @@ func (l *Layout) Explain(row []Value) (Explanation, error) {
 	if err != nil {
 		return Explanation{}, err
 	}
+
 	e := l.keys.bucket
 	p := r.In
 	out := Explanation{
@@ -262,6 +269,7 @@ func (l *Layout) Explain(row []Value) (Explanation, error) {
 	for _, c := range e.Columns() {
 		out.KeyColumns = append(out.KeyColumns, c.Name)
 	}
+
 	switch {
 	case l.whole != nil:
 		out.Why = fmt.Sprintf("the table is not partitioned and has %d buckets", r.Count)

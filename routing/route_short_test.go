@@ -24,6 +24,7 @@ func keyedLayout(t *testing.T, types []string, partitions []string) *Layout {
 		columns = append(columns, catalog.Column{ID: catalog.ColumnID(i), Name: name, Type: datatype.Type(typ)})
 		tab.BucketKeys = append(tab.BucketKeys, name)
 	}
+
 	columns = append(columns, catalog.Column{ID: catalog.ColumnID(len(types)), Name: "dt", Type: "STRING NOT NULL"})
 	tab.Schemas = []catalog.Schema{{ID: 1, Columns: columns}}
 	var parts []*catalog.Partition
@@ -32,6 +33,7 @@ func keyedLayout(t *testing.T, types []string, partitions []string) *Layout {
 			ID: catalog.PartitionID(i + 1), Table: 1, Name: name, Buckets: int32(i%7 + 1),
 		})
 	}
+
 	l, err := NewLayout(catalog.Incarnation{Number: 1}, 9, tab, parts, nil)
 	if err != nil {
 		t.Fatal(err)
@@ -59,10 +61,12 @@ func TestRouteShort_MatchesRoute(t *testing.T) {
 			Bytes([]byte("\xff\x00")),
 		},
 	}
+
 	var partitions []string
 	for i := range 2000 {
 		partitions = append(partitions, fmt.Sprint(i), fmt.Sprintf("2026-11-30-%04d", i))
 	}
+
 	rnd := rand.New(rand.NewPCG(1, 2))
 	for typ, values := range ends {
 		l := keyedLayout(t, []string{typ + " NOT NULL", "INT NOT NULL"}, partitions)
@@ -132,9 +136,11 @@ func TestRouteShort_CacheEviction(t *testing.T) {
 	if !first.RouteShort(&out, r) || out.Count != 2 {
 		t.Fatalf("%+v", out)
 	}
+
 	if gone := first.Without(out.Partition); gone.RouteShort(&Route{}, r) {
 		t.Error("RouteShort() = true for an evicted partition, want false")
 	}
+
 	w.must(catalog.DropPartitions{Table: "d.t", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "p1"}}}})
 	w.must(catalog.RescaleTable{Table: "d.t", Buckets: 3})
 	w.create("p1")
@@ -151,6 +157,7 @@ func TestRouteShort_Concurrent(t *testing.T) {
 	for i := range 500 {
 		names = append(names, fmt.Sprint("p", i))
 	}
+
 	l := keyedLayout(t, []string{"INT NOT NULL"}, names)
 	var wg sync.WaitGroup
 	for range 4 {
@@ -178,6 +185,7 @@ func TestRoute_PrefixLookup(t *testing.T) {
 		PrimaryKey: []string{"a", "b", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"},
 		Buckets: catalog.Some[int32](4),
 	})
+
 	w.create("p1")
 	w.must(catalog.RescaleTable{Table: "d.t", Buckets: 6})
 	w.create("p2")

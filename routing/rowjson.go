@@ -58,10 +58,12 @@ func RowFromJSON(columns []catalog.Column, data []byte) ([]Value, error) {
 	if err := checkJSONText(data); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrRow, err)
 	}
+
 	d := json.NewDecoder(bytes.NewReader(data))
 	if t, err := d.Token(); err != nil || t != json.Delim('{') {
 		return nil, fmt.Errorf("%w: expected a JSON object", ErrRow)
 	}
+
 	row := make([]Value, len(columns))
 	seen := make([]bool, len(columns))
 	for d.More() {
@@ -70,6 +72,7 @@ func RowFromJSON(columns []catalog.Column, data []byte) ([]Value, error) {
 		if err != nil || !ok {
 			return nil, fmt.Errorf("%w: expected a column name at byte %d", ErrRow, d.InputOffset())
 		}
+
 		i := slices.IndexFunc(columns, func(c catalog.Column) bool { return c.Name == name })
 		switch {
 		case i < 0:
@@ -77,16 +80,19 @@ func RowFromJSON(columns []catalog.Column, data []byte) ([]Value, error) {
 		case seen[i]:
 			return nil, fmt.Errorf("%w: duplicate column %q", ErrRow, name)
 		}
+
 		seen[i] = true
 		var raw json.RawMessage
 		if err := d.Decode(&raw); err != nil {
 			return nil, fmt.Errorf("%w: value of column %q: %w", ErrRow, name, err)
 		}
+
 		row[i], err = valueFromJSON(&columns[i], raw)
 		if err != nil {
 			return nil, err
 		}
 	}
+
 	if _, err := d.Token(); err != nil {
 		return nil, fmt.Errorf("%w: unterminated JSON object", ErrRow)
 	}
@@ -103,6 +109,7 @@ func checkJSONText(data []byte) error {
 	if !utf8.Valid(data) {
 		return errors.New("invalid UTF-8")
 	}
+
 	for i := bytes.IndexByte(data, '\\'); i >= 0 && i+1 < len(data); {
 		step := 2
 		if r := escaped(data[i:]); utf16.IsSurrogate(r) {
@@ -145,12 +152,14 @@ func valueFromJSON(c *catalog.Column, raw json.RawMessage) (Value, error) {
 	if cell.text == "null" || c.Type.Root() >= datatype.Array {
 		return Value{}, nil
 	}
+
 	cell.quoted = raw[0] == '"'
 	if cell.quoted {
 		if err := json.Unmarshal(raw, &cell.text); err != nil {
 			return Value{}, fmt.Errorf("%w: value of column %q: %w", ErrRow, c.Name, err)
 		}
 	}
+
 	k := compileColumn(*c, 0)
 	v, want, sentinel := cell.value(&k)
 	if want == "" {
@@ -216,6 +225,7 @@ func (j jsonCell) float(k datatype.Root) (Value, string, error) {
 	if k == datatype.Float {
 		bits = 32
 	}
+
 	f, err := strconv.ParseFloat(j.text, bits)
 	switch {
 	case j.quoted != special, err != nil && !errors.Is(err, strconv.ErrRange):
@@ -238,12 +248,14 @@ func (j jsonCell) decimal(c *keyColumn) (Value, string, error) {
 	if kept := strings.TrimRight(frac, "0"); len(kept) > c.scale {
 		return Value{}, fmt.Sprintf("expected at most %d digits after the decimal point", c.scale), errValueRange
 	}
+
 	frac = (frac + strings.Repeat("0", c.scale))[:c.scale]
 	tooLong := fmt.Sprintf("expected at most %d digits", c.precision)
 	digits = strings.TrimLeft(digits+frac, "0")
 	if len(digits) > c.precision {
 		return Value{}, tooLong, errValueRange
 	}
+
 	n, ok := new(big.Int).SetString("0"+digits, 10)
 	if !ok {
 		return Value{}, tooLong, errValueRange
@@ -251,6 +263,7 @@ func (j jsonCell) decimal(c *keyColumn) (Value, string, error) {
 	if whole[0] == '-' {
 		n.Neg(n)
 	}
+
 	v, err := BigDecimal(n)
 	if err != nil {
 		return Value{}, tooLong, errValueRange
@@ -273,17 +286,21 @@ func (j jsonCell) time(c *keyColumn) (Value, string, error) {
 	for i := 0; j.quoted && err != nil && i < len(layouts); i++ {
 		at, err = time.Parse(layouts[i], j.text)
 	}
+
 	if err != nil {
 		return Value{}, fmt.Sprintf("expected a string in the format %q", layouts[0]), errValueKind
 	}
+
 	precision := c.precision
 	if c.kind == datatype.Time {
 		precision = min(precision, 3) // TIME values have millisecond precision
 	}
+
 	nano := at.Nanosecond()
 	if unit := int(pow10[9-precision]); c.kind != datatype.Date && nano%unit != 0 {
 		return Value{}, fmt.Sprintf("expected at most %d digits of fractional seconds", precision), errValueRange
 	}
+
 	millis := at.UnixMilli()
 	switch c.kind {
 	case datatype.Date:

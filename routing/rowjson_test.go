@@ -71,10 +71,12 @@ func TestRowFromJSON_Objects(t *testing.T) {
 	if err != nil || !row[0].Equal(Int(1)) || !row[1].Equal(String("x")) {
 		t.Errorf("%#v, %v", row, err)
 	}
+
 	row, err = RowFromJSON(cols, []byte(`{}`))
 	if err != nil || !row[0].IsNull() || len(row) != 2 {
 		t.Errorf("%#v, %v", row, err)
 	}
+
 	for _, text := range []string{
 		``, `1`, `[]`, `null`, `{`, `{"a"`, `{"a":`, `{"a":1`, `{"a":1}x`, `{"a":1}{}`, `{"a":1,"a":1}`, `{"b":1}`,
 		`{"A":1}`, "{\"dt\":\"\xff\"}", `{"a":1,}`,
@@ -83,6 +85,7 @@ func TestRowFromJSON_Objects(t *testing.T) {
 			t.Errorf("%s: %#v, %v", text, row, err)
 		}
 	}
+
 	_, err = RowFromJSON(cols, []byte(`{"a":"x"}`))
 	if want := `routing: value does not match the column type: column "a" of type INT is "x": expected an integer without a fraction or exponent`; err == nil ||
 		err.Error() != want {
@@ -96,6 +99,7 @@ func FuzzRowFromJSON(f *testing.F) {
 	for _, k := range []string{"INT", "DECIMAL(38,10)", "TIMESTAMP(9)", "BYTES", "DOUBLE", "DATE", "STRING"} {
 		cols = append(cols, catalog.Column{Name: string(rune('a' + len(cols))), Type: mustType(f, k)})
 	}
+
 	f.Add([]byte(`{"a":1,"b":-1.5,"c":"2024-01-05T03:25:45","d":"AQI=","e":1e9,"f":"2024-01-05","g":"x"}`))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		row, err := RowFromJSON(cols, data)

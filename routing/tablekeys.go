@@ -29,11 +29,13 @@ func newTableKeys(t *catalog.Table) (*TableKeys, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	physical := physicalPrimaryKey(t.PrimaryKey, t.PartitionKeys)
 	bucketKeys := t.BucketKeys
 	if len(bucketKeys) == 0 {
 		bucketKeys = physical
 	}
+
 	columns := t.Schemas[0].Columns
 	k := &TableKeys{}
 	k.bucket, err = encoderOf(columns, "bucket key", bucketKeyFormat(lake), bucketKeys)

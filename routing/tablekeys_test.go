@@ -32,6 +32,7 @@ func TestPrimaryKeyFormat(t *testing.T) {
 		{"version 3", FormatPaimon, "3", true, 0, errFormat},
 		{"version -1 of hudi", FormatHudi, "-1", true, 0, errFormat},
 	}
+
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			got, err := primaryKeyFormat(tt.lake, tt.version, tt.def)
@@ -104,6 +105,7 @@ func TestTableKeys_FullRows(t *testing.T) {
 			s.BucketKeys = []string{"a"}
 		}, "01", "", "2024-01-05"},
 	}
+
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			table := ordersTable()
@@ -112,6 +114,7 @@ func TestTableKeys_FullRows(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			for _, e := range []struct {
 				name string
 				enc  *KeyEncoder
@@ -128,6 +131,7 @@ func TestTableKeys_FullRows(t *testing.T) {
 					t.Errorf("%s key: %v, (-want +got):\n%s", e.name, err, diff)
 				}
 			}
+
 			if tt.part == "" {
 				if k.partition != nil {
 					t.Error("table has an unexpected partition namer")
@@ -168,6 +172,7 @@ func TestNewTableKeys_Errors(t *testing.T) {
 		{"version", func(s *catalog.Table) { s.Properties = properties(FormatFluss, "9") }, errFormat, "version 9"},
 		{"nested", func(s *catalog.Table) { s.Schema().Columns[2].Type = "ARRAY<INT>" }, errUnsupportedType, "ARRAY"},
 	}
+
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			table := ordersTable()
@@ -196,6 +201,7 @@ func TestTableKeys_BucketsByPartitionCount(t *testing.T) {
 		{FormatPaimon, 4, []int32{2, 0, 1, 2, 0, 0, 3, 0, 3, 0, 1, 0}},
 		{FormatPaimon, 6, []int32{4, 2, 1, 0, 2, 0, 1, 0, 5, 4, 1, 0}},
 	}
+
 	for _, tt := range tests {
 		table := ordersTable()
 		table.Properties = properties(tt.lake, "2")
@@ -204,6 +210,7 @@ func TestTableKeys_BucketsByPartitionCount(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		got := make([]int32, len(tt.want))
 		for i := range got {
 			row := []Value{Null(), String("p"), Int(int32(i + 1)), BigInt(0)}
@@ -212,6 +219,7 @@ func TestTableKeys_BucketsByPartitionCount(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		if diff := cmp.Diff(tt.want, got); diff != "" {
 			t.Errorf("format %s with %d buckets (-want +got):\n%s", tt.lake, tt.count, diff)
 		}
@@ -234,6 +242,7 @@ func TestTableKeys_AcceptedTables(t *testing.T) {
 		{nil, []string{"k", "n"}},
 		{nil, nil},
 	}
+
 	for _, lake := range []string{"paimon", "iceberg", "hudi", "lance"} {
 		for _, typ := range types {
 			for _, version := range []string{"1", "2"} {
@@ -248,6 +257,7 @@ func TestTableKeys_AcceptedTables(t *testing.T) {
 					if r, _ := tx.Apply(2, state.Envelope{Wall: 1}, c); r.Err() != nil {
 						t.Fatal(r.Err())
 					}
+
 					plain, _ := tx.View().Table("d.t")
 					tiered := *plain
 					tiered.Properties = append([]catalog.Property{{Key: catalog.PropLakeFormat, Value: lake}}, plain.Properties...)

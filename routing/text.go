@@ -36,6 +36,7 @@ func ParseRequest(text string) (Request, error) {
 			return Request{Bucket: b, Count: int32(count)}, nil
 		}
 	}
+
 	return Request{}, &catalog.Error{
 		Code:    catalog.ErrInvalidArgument,
 		Message: fmt.Sprintf("routing request is %.80q, want table.partition.bucket.count", text),

@@ -18,6 +18,7 @@ func TestRequest_TextRoundTrip(t *testing.T) {
 			t.Errorf("ParseRequest(%q) = %v, %v; want %v", text, got, err, want)
 		}
 	}
+
 	for _, text := range []string{"", "3.7.0", "3.7.0.4.1", "3..0.4", "-.7.0.4", "3.7.-1.4", "3.7.0.2147483648"} {
 		if _, err := ParseRequest(text); !errors.Is(err, catalog.ErrInvalidArgument) {
 			t.Errorf("ParseRequest(%q) error = %v, want %v", text, err, catalog.ErrInvalidArgument)
@@ -40,9 +41,11 @@ func TestError_TextKeepsCode(t *testing.T) {
 			t.Errorf("error %v was parsed as %v after a round trip, want the original error", full, got)
 		}
 	}
+
 	if got := ParseError(FormatError(io.EOF)); !errors.Is(got, catalog.ErrUnknownServerError) {
 		t.Errorf("an error without a code was parsed as %v", got)
 	}
+
 	for _, text := range []string{"", "502 Bad Gateway", catalog.Done.String()} {
 		err := ParseError(text)
 		if _, coded := errors.AsType[catalog.Code](err); err == nil || coded {

@@ -102,6 +102,7 @@ func BigDecimal(unscaled *big.Int) (Value, error) {
 	if unscaled.BitLen() > 127 {
 		return Value{}, fmt.Errorf("%w: unscaled decimal has %d bits, the limit is 127", errValueRange, unscaled.BitLen())
 	}
+
 	var raw [16]byte
 	unscaled.FillBytes(raw[:]) // the absolute value
 	d := int128{hi: int64(beUint64(raw[:8])), lo: beUint64(raw[8:])}

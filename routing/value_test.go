@@ -22,16 +22,19 @@ func TestDecimal_AgainstBig(t *testing.T) {
 		if rapid.Bool().Draw(t, "negative") {
 			n.Neg(n)
 		}
+
 		v, err := BigDecimal(n)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		var buf [16]byte
 		raw := v.int128().minimal(&buf)
 		back := new(big.Int).SetBytes(raw)
 		if raw[0] >= 0x80 {
 			back.Sub(back, new(big.Int).Lsh(big.NewInt(1), uint(8*len(raw))))
 		}
+
 		shortest := len(raw) == 1 || raw[0] != 0 && raw[0] != 0xff || raw[0] == 0 && raw[1] >= 0x80 ||
 			raw[0] == 0xff && raw[1] < 0x80
 		if back.Cmp(n) != 0 || !shortest {
@@ -40,12 +43,14 @@ func TestDecimal_AgainstBig(t *testing.T) {
 		if got := string(v.int128().appendPlain(nil, 0)); got != n.String() {
 			t.Fatalf("decimal %s was incorrectly formatted as %s", n, got)
 		}
+
 		digits := len(new(big.Int).Abs(n).String())
 		for precision := 1; precision <= maxDecimalPrecision; precision++ {
 			if got := v.int128().fits(precision); got != (precision >= digits) {
 				t.Fatalf("decimal %s: fits(%d) = %v, want the opposite", n, precision, got)
 			}
 		}
+
 		scale := rapid.IntRange(0, 38).Draw(t, "scale")
 		want := new(big.Rat).SetFrac(n, new(big.Int).Exp(big.NewInt(10), big.NewInt(int64(scale)), nil)).FloatString(scale)
 		if got := string(v.int128().appendPlain(nil, scale)); got != want {
@@ -63,6 +68,7 @@ func TestBigDecimal_Errors(t *testing.T) {
 		_, err := BigDecimal(n)
 		wantError(t, err, errValueRange)
 	}
+
 	_, err := BigDecimal(nil)
 	wantError(t, err, errNullKey)
 	small, err := BigDecimal(big.NewInt(math.MinInt64))
@@ -88,6 +94,7 @@ func TestAppendISODateTime_Forms(t *testing.T) {
 		{-62167219200001, 0, false, "-0001-12-31T23:59:59.999"},
 		{-62167219200000, 0, false, "0000-01-01T00:00"},
 	}
+
 	for _, tt := range tests {
 		if got := string(appendISODateTime(nil, time.UnixMilli(tt.millis).Add(time.Duration(tt.nanos)).UTC(),
 			tt.seconds)); got != tt.want {

@@ -28,6 +28,7 @@ func readVectors[Row any](t *testing.T, name string, wantRows int) vectorFile[Ro
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var file vectorFile[Row]
 	if err := json.Unmarshal(data, &file); err != nil {
 		t.Fatalf("%s: %v", name, err)
@@ -92,6 +93,7 @@ func vectorValue(t testing.TB, typ datatype.Type, raw json.RawMessage) Value {
 	if bytes.Equal(raw, []byte("null")) {
 		return Null()
 	}
+
 	var obj typedJSON
 	var num int64
 	var text string
@@ -106,9 +108,11 @@ func vectorValue(t testing.TB, typ datatype.Type, raw json.RawMessage) Value {
 	default:
 		err = json.Unmarshal(raw, &obj)
 	}
+
 	if err != nil {
 		t.Fatalf("%s %s: %v", typ, raw, err)
 	}
+
 	switch typ.Root() {
 	case datatype.TinyInt:
 		return TinyInt(int8(num))

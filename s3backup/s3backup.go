@@ -37,16 +37,19 @@ func Open(text string) (*Store, error) {
 	if u.Scheme != "s3" || u.Host == "" {
 		return nil, fmt.Errorf("%q: want s3://BUCKET/PREFIX", text)
 	}
+
 	q := u.Query()
 	for k := range q {
 		if k != "endpoint" && k != "region" && k != "insecure" {
 			return nil, fmt.Errorf("%q: unknown parameter %q, want endpoint, region or insecure", text, k)
 		}
 	}
+
 	endpoint := "s3.amazonaws.com"
 	if q.Has("endpoint") {
 		endpoint = q.Get("endpoint")
 	}
+
 	c, err := minio.New(endpoint, &minio.Options{
 		Creds: credentials.NewChainCredentials([]credentials.Provider{
 			&credentials.EnvAWS{}, &credentials.FileAWSCredentials{}, &credentials.IAM{},

@@ -43,6 +43,7 @@ func (in *input) read(n int) error {
 		} else {
 			in.buf = in.buf[:have+k]
 		}
+
 		got, err := io.ReadFull(in.r, in.buf[have:])
 		in.off += int64(got)
 		switch {
@@ -85,6 +86,7 @@ func (in *input) head() (h Header, err error) {
 	if string(in.buf[:len(magic)]) != magic {
 		return h, in.corrupt(fmt.Sprintf("not a snapshot file: it starts with %q", in.buf[:len(magic)]), nil)
 	}
+
 	h.Version = in.buf[len(magic)]
 	n := binary.BigEndian.Uint32(in.buf[len(magic)+1:])
 	if n > maxHeader {
@@ -93,6 +95,7 @@ func (in *input) head() (h Header, err error) {
 	if err := in.read(int(n)); err != nil {
 		return h, err
 	}
+
 	if err := in.checked(); err != nil {
 		return h, err
 	}
@@ -111,6 +114,7 @@ func (in *input) block() (kind byte, body []byte, err error) {
 	if err := in.read(frameBytes); err != nil {
 		return 0, nil, err
 	}
+
 	kind = in.buf[0]
 	n := binary.BigEndian.Uint32(in.buf[1:])
 	if kind != kindBlock && kind != kindTrailer || n == 0 || n > maxBlock {
@@ -119,6 +123,7 @@ func (in *input) block() (kind byte, body []byte, err error) {
 	if err := in.read(int(n)); err != nil {
 		return 0, nil, err
 	}
+
 	if err := in.checked(); err != nil {
 		return 0, nil, err
 	}
@@ -139,6 +144,7 @@ func (in *input) end(body []byte, rows uint64, h *Header) error {
 		return in.corrupt(fmt.Sprintf("trailer lists %d rows in %d blocks with hash %016x, want %d, %d, %016x",
 			t.Rows, t.Blocks, t.Hash, want.Rows, want.Blocks, want.Hash), nil)
 	}
+
 	want := in.sum.Sum64()
 	in.start()
 	if err := in.read(sumBytes); err != nil {
@@ -147,6 +153,7 @@ func (in *input) end(body []byte, rows uint64, h *Header) error {
 	if got := binary.BigEndian.Uint64(in.buf); got != want {
 		return in.corrupt(fmt.Sprintf("checksum of the file is %016x, computed %016x", got, want), nil)
 	}
+
 	var one [1]byte
 	switch n, err := io.ReadFull(in.r, one[:]); {
 	case n > 0:

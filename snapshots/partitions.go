@@ -79,6 +79,7 @@ func (r *partitionRun) placementIndex(p *catalog.Placement) int32 {
 	if p == nil {
 		return -1
 	}
+
 	i, ok := r.placements[*p]
 	if !ok {
 		if r.placements == nil {
@@ -112,9 +113,11 @@ func (c *partitionColumns) appendRows(rows []any, known placements) ([]any, erro
 	if n := slices.Min(lengths); n == 0 || n != slices.Max(lengths) {
 		return rows, fmt.Errorf("partition columns have the lengths %v, want equal and nonzero lengths", lengths)
 	}
+
 	for i, p := range c.Placements {
 		c.Placements[i] = known.share(p)
 	}
+
 	p := catalog.Partition{Table: c.Table}
 	for i, name := range c.Names {
 		layout := int(c.Layout[i])
@@ -123,6 +126,7 @@ func (c *partitionColumns) appendRows(rows []any, known placements) ([]any, erro
 			return rows, fmt.Errorf("partition %q refers to layout %d of %d and placement %d of %d", name, layout,
 				len(c.Layouts), placement, len(c.Placements))
 		}
+
 		l := c.Layouts[layout]
 		p.Name = name
 		p.Buckets = l.Buckets

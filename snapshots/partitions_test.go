@@ -23,9 +23,11 @@ func recode(t rapid.TB, partitions []any) (decoded []any, blocks int) {
 			t.Fatal(err)
 		}
 	}
+
 	if err := w.finish(0); err != nil {
 		t.Fatal(err)
 	}
+
 	var b decodedBlock
 	for in, known := newInput(&file), (placements{}); ; blocks++ {
 		kind, body, err := in.block()
@@ -68,6 +70,7 @@ func TestPartitionColumns_LargeTable(t *testing.T) {
 					ID: catalog.PartitionID(i * i), Name: fmt.Sprintf("%070d", i), Placement: placed(tt.buckets + i%5),
 				})
 			}
+
 			got, blocks := recode(t, want)
 			if diff := cmp.Diff(want, got, exact); diff != "" {
 				t.Fatalf("partitions changed (-want +got):\n%s", diff)
@@ -75,6 +78,7 @@ func TestPartitionColumns_LargeTable(t *testing.T) {
 			if blocks < 4 {
 				t.Errorf("the table has %d blocks, want at least 4", blocks)
 			}
+
 			last := len(got) - 1
 			if got[last%5].(*catalog.Partition).Placement != got[last].(*catalog.Partition).Placement {
 				t.Error("equal placements are not shared")

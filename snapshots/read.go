@@ -46,6 +46,7 @@ func Read(r io.Reader, maxLevel catalog.FeatureLevel) (*Snapshot, error) {
 	if h.Version != Version || h.Level > maxLevel {
 		return nil, &LevelError{Have: maxLevel, Need: h.Level, Version: h.Version}
 	}
+
 	var n RowCounts
 	ld := loading{counts: n.byTag(), loader: state.NewLoader()}
 	if err := ld.readBlocks(in, &h); err != nil {
@@ -55,6 +56,7 @@ func Read(r io.Reader, maxLevel catalog.FeatureLevel) (*Snapshot, error) {
 		ld.restore.State = ld.restored.Built()
 		ld.loader.Restore(ld.restore)
 	}
+
 	s, err := ld.loader.Finish(h.Revision)
 	if err != nil {
 		return nil, in.corrupt("inconsistent state", err)
@@ -62,6 +64,7 @@ func Read(r io.Reader, maxLevel catalog.FeatureLevel) (*Snapshot, error) {
 	if n := len(ld.history); n > 0 && ld.history[n-1].Revision > h.Revision {
 		return nil, in.corrupt("the watch history is newer than the state", nil)
 	}
+
 	c := Content{Index: h.Index, State: s, History: ld.history}
 	if got := headerOf(&c, n); got != h {
 		return nil, in.corrupt(fmt.Sprintf("the rows imply header %+v, but the file has %+v", got, h), nil)
@@ -91,11 +94,13 @@ func (l *loading) readBlocks(in *input, h *Header) error {
 		if err != nil {
 			return err
 		}
+
 		next := decodedBlock{offset: in.begin}
 		var decoding sync.WaitGroup
 		if kind == kindBlock {
 			decoding.Go(func() { next.decode(body, known) })
 		}
+
 		err = l.addBlock(&previous)
 		decoding.Wait()
 		switch {
@@ -124,6 +129,7 @@ func (b *decodedBlock) decode(body []byte, known placements) {
 			b.err = fmt.Errorf("unknown tag %d", tag)
 			return
 		}
+
 		body, b.err = codec.Decode(body[1:], record)
 		if b.err != nil {
 			return
@@ -133,6 +139,7 @@ func (b *decodedBlock) decode(body []byte, known placements) {
 		} else {
 			b.records = append(b.records, record)
 		}
+
 		for len(b.tags) < len(b.records) {
 			b.tags = append(b.tags, tag)
 		}

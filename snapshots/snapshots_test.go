@@ -35,6 +35,7 @@ func TestRecords_EveryField(t *testing.T) {
 			records = append(records, record)
 		}
 	}
+
 	for _, record := range records {
 		typ := reflect.TypeOf(record).Elem()
 		t.Run(typ.Name(), rapid.MakeCheck(func(rt *rapid.T) {
@@ -60,11 +61,13 @@ func TestHistory_EveryKind(t *testing.T) {
 			seen[c.Kind()] = true
 		}
 	}
+
 	for k := catalog.ObjectCluster; k < catalog.ObjectClient; k++ {
 		if !seen[k] {
 			t.Errorf("the test history has no change of %s", k)
 		}
 	}
+
 	for name, c := range map[string]catalog.Change{
 		"no row": {}, "two kinds": {Before: &catalog.Database{}, After: &catalog.Counter{}},
 	} {
@@ -85,6 +88,7 @@ func TestRead_RoundTrip(t *testing.T) {
 			if name == "empty" && history != nil {
 				continue
 			}
+
 			data := mustWrite(t, s, history)
 			got, err := Read(iotest.OneByteReader(bytes.NewReader(data)), state.CurrentLevel)
 			if err != nil {
@@ -94,6 +98,7 @@ func TestRead_RoundTrip(t *testing.T) {
 				t.Errorf("%s: hash = %016x at revision %d, want %016x at revision %d", name, got.State.Hash(), got.State.Revision(),
 					s.Hash(), s.Revision())
 			}
+
 			ignoreHash := cmp.FilterPath(func(p cmp.Path) bool { return p.Last().String() == ".hash" }, cmp.Ignore())
 			if diff := cmp.Diff(history, got.History, exact, ignoreHash); diff != "" {
 				t.Errorf("%s: history changed:\n%s", name, diff)
@@ -101,6 +106,7 @@ func TestRead_RoundTrip(t *testing.T) {
 			if again := mustWrite(t, got.State, got.History); !bytes.Equal(again, data) {
 				t.Errorf("%s: rewritten snapshot (%d bytes) differs from the original (%d bytes)", name, len(again), len(data))
 			}
+
 			h, err := Inspect(bytes.NewReader(data))
 			if err != nil || h != got.Header {
 				t.Errorf("%s: Inspect = %+v, %v, want %+v", name, h, err, got.Header)
@@ -123,6 +129,7 @@ func TestRead_DetectsCorruption(t *testing.T) {
 			t.Fatalf("with only %d of %d bytes, Read() = %v, want ErrTruncated", i, len(data), err)
 		}
 	}
+
 	if _, err := Read(bytes.NewReader(append(data, 0)), state.CurrentLevel); !errors.Is(err, ErrCorrupt) {
 		t.Errorf("with a byte after the trailer, Read() = %v, want ErrCorrupt", err)
 	}
@@ -196,18 +203,22 @@ func TestRead_Blocks(t *testing.T) {
 		}
 		l.Add(&catalog.KeyValue{Key: fmt.Sprintf("k%02d", i), Value: make([]byte, size), Version: 1})
 	}
+
 	s, err := l.Finish(7)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	data := mustWrite(t, s, nil)
 	if got, err := Read(bytes.NewReader(data), state.CurrentLevel); err != nil || got.State.Hash() != s.Hash() {
 		t.Fatalf("cannot read back the intact snapshot: %v", err)
 	}
+
 	parts := split(data)
 	if len(parts) < 6 {
 		t.Fatalf("the snapshot has %d parts, want at least 6", len(parts))
 	}
+
 	for i := 1; i < len(parts)-1; i++ {
 		swapped := append([][]byte(nil), parts...)
 		swapped[i], swapped[i-1] = swapped[i-1], swapped[i]
@@ -247,6 +258,7 @@ func TestGolden(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	want, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
@@ -254,6 +266,7 @@ func TestGolden(t *testing.T) {
 	if diff := cmp.Diff(string(want), text); diff != "" {
 		t.Errorf("snapshot format v1 is frozen (-golden +got):\n%s", diff)
 	}
+
 	head, dump, _ := strings.Cut(string(want), "\n")
 	var old []byte
 	for line := range strings.Lines(dump) {
@@ -265,6 +278,7 @@ func TestGolden(t *testing.T) {
 			old = append(old, b...)
 		}
 	}
+
 	got, err := Read(bytes.NewReader(old), state.CurrentLevel)
 	if err != nil {
 		t.Fatalf("read golden file: %v", err)
@@ -283,6 +297,7 @@ func FuzzRead(f *testing.F) {
 		if repair {
 			data = fixChecksums(data)
 		}
+
 		s, err := Read(bytes.NewReader(data), state.CurrentLevel)
 		switch {
 		case err == nil:
@@ -305,6 +320,7 @@ func fixChecksums(data []byte) []byte {
 	if len(data) < headFixed {
 		return data
 	}
+
 	var b bytes.Buffer
 	w := writer{w: &b, sum: newInput(nil).sum}
 	rest := data
@@ -316,10 +332,12 @@ func fixChecksums(data []byte) []byte {
 		if n+crcBytes > len(rest) {
 			return append(b.Bytes(), rest...)
 		}
+
 		trailer := at == frameBytes && rest[0] == kindTrailer
 		if err := w.emit(bytes.Clone(rest[:n])); err != nil {
 			panic(err)
 		}
+
 		rest = rest[n+crcBytes:]
 		if trailer {
 			sum := w.sum.Sum64()

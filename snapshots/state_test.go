@@ -21,6 +21,7 @@ func richRows() (cl catalog.Cluster, rows []catalog.Object) {
 	cl.Clocks = catalog.Clocks{
 		Lease: 10_000, Wall: 1_700_000_000_000, HeldUntil: 20_000,
 	}
+
 	cl.NextTable = 100
 	cl.NextPartition = 1000
 	cl.NextClient = 50
@@ -30,6 +31,7 @@ func richRows() (cl catalog.Cluster, rows []catalog.Object) {
 	cl.ServerGrace = catalog.Grace{
 		Until: 12_000, LongestTTL: 10_000,
 	}
+
 	orders := testfill.New[catalog.Table](2, false)
 	pages := testfill.New[catalog.Table](3, false)
 	gone := testfill.New[catalog.Table](4, false)
@@ -45,6 +47,7 @@ func richRows() (cl catalog.Cluster, rows []catalog.Object) {
 		}
 		t.LegacyCount = catalog.Some[int32](5)
 	}
+
 	orders.Path, pages.Path, gone.Path = "shop.orders", "shop.pages", "shop.gone"
 	pages.PartitionKeys = nil
 	pages.Placement = placed(3)
@@ -77,6 +80,7 @@ func richRows() (cl catalog.Cluster, rows []catalog.Object) {
 			p.Epoch = 0
 		}
 	}
+
 	key := testfill.New[catalog.KeyValue](14, false)
 	key.Session = 7 // ID of the client in richState
 	failing := testfill.New[catalog.Server](11, false)
@@ -109,6 +113,7 @@ func placed(buckets int) *catalog.Placement {
 			Leader: list[0], LeaderEpoch: 1, BucketEpoch: 2, CoordinatorEpoch: 3, Ready: true, ISR: list, MinISR: 2,
 		}}
 	}
+
 	out[1].ISR = out[1].Replicas[:2]
 	out[1].Standby = []catalog.ServerID{3}
 	out[1].MinISR = 1
@@ -141,14 +146,17 @@ func richState(t testing.TB) *state.State {
 			{Permissions: znode.PermRead, Identity: znode.Anyone},
 		}},
 	})
+
 	for _, r := range rows {
 		l.Add(r)
 	}
+
 	for seq := uint64(4); seq < 7; seq++ {
 		if err := l.AddResult(7, seq, *testfill.New[catalog.Result](seq, seq == 5)); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	s, err := l.Finish(5000)
 	if err != nil {
 		t.Fatal(err)
@@ -183,6 +191,7 @@ func richHistory() []*catalog.Event {
 			{Before: &cl, After: &cl},
 		},
 	}
+
 	second := &catalog.Event{Revision: 5000, Kind: opcode.CreateTable}
 	for i, r := range rows {
 		switch i % 3 {
@@ -223,9 +232,11 @@ func TestLoader_DuplicateRow(t *testing.T) {
 		_, err := l.Finish(1 << 40)
 		return err
 	}
+
 	if err := load(-1); err != nil {
 		t.Fatal(err)
 	}
+
 	for i := 1; i < len(rows); i++ { // skip the cluster row, which may be loaded twice
 		if load(i) == nil {
 			t.Errorf("duplicate of row %d of %d was not detected", i, len(rows))

@@ -50,11 +50,13 @@ func Write(w io.Writer, c Content) error {
 			*counts[tag]++
 		}
 	}
+
 	h := headerOf(&c, n)
 	wr := writer{w: w, sum: xxhash.New(), block: make([]byte, frameBytes, blockBytes*5/4)}
 	if err := wr.head(&h); err != nil {
 		return err
 	}
+
 	for tag, record := range c.records {
 		if err := wr.row(tag, record); err != nil {
 			return err
@@ -77,11 +79,13 @@ func (c *Content) records(yield func(tag uint8, record any) bool) {
 			}
 		}
 	}
+
 	for _, e := range c.History {
 		if !yield(tagEvent, e) {
 			return
 		}
 	}
+
 	// A restore that has not received any rows does not have a cluster row yet.
 	if r := c.State.Restore(); r != nil && yield(tagRestore, r) && r.Rows > 0 {
 		for o := range r.State.Rows() {
@@ -160,12 +164,14 @@ func (w *writer) record(tag uint8, record any, rows int) (err error) {
 	if err == nil {
 		w.block, err = codec.Append(append(w.block, tag), record)
 	}
+
 	if size := len(w.block) - frameBytes; err == nil && size > maxBlock {
 		err = fmt.Errorf("%d bytes, limit %d", size, maxBlock)
 	}
 	if err != nil {
 		return fmt.Errorf("encode snapshot row %d with tag %d: %w", w.rows, tag, err)
 	}
+
 	w.rows += uint64(rows)
 	if len(w.block)-frameBytes < blockBytes {
 		return nil
@@ -194,6 +200,7 @@ func (w *writer) finish(hash uint64) (err error) {
 	if err := w.flush(kindBlock); err != nil {
 		return err
 	}
+
 	w.block, err = codec.Append(w.block, trailer{Rows: w.rows, Blocks: w.blocks, Hash: hash})
 	if err != nil {
 		return fmt.Errorf("encode snapshot trailer: %w", err)

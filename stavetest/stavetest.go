@@ -55,6 +55,7 @@ func NewCluster(t testing.TB, size int, configure ...func(*stave.Config)) *Clust
 	if size < 1 {
 		t.Fatalf("stavetest: cluster size is %d, want 1 or more", size)
 	}
+
 	c := &Cluster{
 		t: t, net: memnet.New(), configs: map[string]stave.Config{}, servers: map[string]*stave.Server{},
 		clients: map[*client.Client]string{},
@@ -62,11 +63,13 @@ func NewCluster(t testing.TB, size int, configure ...func(*stave.Config)) *Clust
 	dir := t.TempDir()
 	peers := map[string]string{}
 	t.Cleanup(c.close)
+
 	for i := range size {
 		id := fmt.Sprint("n", i+1)
 		c.ids = append(c.ids, id)
 		peers[id] = id + ":7601"
 	}
+
 	c.hosts = slices.Clone(c.ids)
 	for _, id := range c.ids {
 		cfg := stave.Config{ID: id, Dir: filepath.Join(dir, id), Peers: peers, APIAddr: id + ":7401"}
@@ -80,6 +83,7 @@ func NewCluster(t testing.TB, size int, configure ...func(*stave.Config)) *Clust
 		c.configs[id] = cfg
 		c.start(id)
 	}
+
 	c.WaitReady()
 	return c
 }
@@ -103,6 +107,7 @@ func (c *Cluster) close() {
 		closing.Go(func() { _ = cl.Close() }) //nolint:errcheck // the nodes may be stopped
 	}
 	c.mu.Unlock()
+
 	closing.Wait()
 	for id, s := range c.servers {
 		closing.Go(func() {
@@ -138,15 +143,18 @@ func (c *Cluster) Client(opts ...client.Option) *client.Client {
 	c.t.Helper()
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	host := fmt.Sprint("client", len(c.clients)+1)
 	c.hosts = append(c.hosts, host)
 	for _, other := range c.isolated {
 		c.net.CutBoth(host, other)
 	}
+
 	cl, err := client.New(c.Endpoints(), append([]client.Option{client.WithDialer(c.net.Host(host).Dial)}, opts...)...)
 	if err != nil {
 		c.t.Fatalf("stavetest: %v", err)
 	}
+
 	c.clients[cl] = host
 	return cl
 }
@@ -203,6 +211,7 @@ func (c *Cluster) Leader() string {
 			}
 		}
 	}
+
 	c.t.Fatalf("stavetest: no leader within %s; the reachable nodes are %q of %q", timeout, c.reachable(), c.ids)
 	return ""
 }

@@ -29,16 +29,19 @@ func TestCluster_Isolate(t *testing.T) {
 			t.Errorf("leader is %s and followers are %v after %s was isolated, want a new leader and 1 follower", leader,
 				cl.Followers(), old)
 		}
+
 		if err := errors.Join(put(t, c, "a"), put(t, cl.Client(), "b")); err != nil {
 			t.Errorf("write to the majority partition failed: %v", err)
 		}
 		if put(t, cl.Server(old).Client(), "c") == nil {
 			t.Error("the isolated node accepted a write")
 		}
+
 		cl.IsolateClient(c)
 		if put(t, c, "d") == nil {
 			t.Error("a write from an isolated client succeeded, want an error")
 		}
+
 		cl.Heal()
 		cl.WaitReady()
 		if _, ok := cl.Server(old).Node().State().KeyValue("b"); !ok || put(t, c, "e") != nil {
@@ -55,15 +58,19 @@ func TestCluster_RestartKeepsData(t *testing.T) {
 			if err := put(t, c, "k"); err != nil {
 				t.Fatal(err)
 			}
+
 			for _, id := range cl.IDs() {
 				cl.Stop(id)
 			}
+
 			if err := put(t, c, "lost"); !errors.Is(err, catalog.ErrUnavailable) || cl.Server("n1") != nil {
 				t.Errorf("write to a stopped cluster: error = %v, want UNAVAILABLE", err)
 			}
+
 			for _, id := range cl.IDs() {
 				cl.Restart(id)
 			}
+
 			if _, _, err := c.KeyValue(t.Context(), "k"); err != nil {
 				t.Errorf("read from a cluster of %d nodes failed: %v", size, err)
 			}

@@ -64,36 +64,43 @@ func (s *Server) assign(step *feed.Step) {
 		}
 		s.withdrawDeletions(step.Deletions)
 	}
+
 	for _, a := range step.Activations {
 		id := feed.TableBucket(a.Bucket)
 		if _, ok := s.mu.reg.guard.Replica(id); !ok {
 			continue // the bucket has already been dropped
 		}
+
 		b := s.mu.buckets[id]
 		if b == nil {
 			b = &bucket{id: id}
 			s.mu.buckets[id] = b
 		}
+
 		b.latest = a
 		b.assigned = true
 		if s.cfg.Logs != nil {
 			s.logOf(id).observe(a)
 		}
+
 		for _, key := range deletionsOf(id) {
 			if d := s.mu.deletions[key]; d != nil {
 				d.withdraw()
 				d.blocking = true
 			}
 		}
+
 		s.reconcile(b)
 		s.review(b)
 	}
+
 	for _, ref := range step.Removed {
 		if b := s.mu.buckets[feed.TableBucket(ref)]; b != nil {
 			b.assigned = false
 			s.reconcile(b)
 		}
 	}
+
 	if step.Snapshot {
 		s.reconcileAll()
 	}
@@ -129,9 +136,11 @@ func (s *Server) reconcile(b *bucket) {
 	default:
 		want = role{following, state.LeaderEpoch}
 	}
+
 	if want != b.want && b.cancel != nil {
 		b.cancel()
 	}
+
 	b.want = want
 	switch {
 	case b.idle != nil:
@@ -147,6 +156,7 @@ func (s *Server) reconcile(b *bucket) {
 func (s *Server) converge(b *bucket) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	for failures := 0; b.have != b.want && s.ctx.Err() == nil; {
 		next, r := b.want, b.replica()
 		if next.kind == leading && b.needsFollow {
@@ -155,12 +165,14 @@ func (s *Server) converge(b *bucket) {
 		if next.kind == stopped {
 			r.Leader = catalog.NoServer
 		}
+
 		method := "Follow"
 		call := s.store.Follow
 		if next.kind == leading {
 			method = "Lead"
 			call = s.store.Lead
 		}
+
 		ctx, cancel := context.WithCancel(s.ctx)
 		b.have = role{kind: unknown}
 		b.cancel = cancel
@@ -172,6 +184,7 @@ func (s *Server) converge(b *bucket) {
 			sleep(ctx, backoff(failures))
 			failures++
 		}
+
 		cancel()
 
 		s.mu.Lock()
@@ -181,6 +194,7 @@ func (s *Server) converge(b *bucket) {
 			failures = 0
 		}
 	}
+
 	s.review(b)
 	close(b.idle)
 	b.idle = nil

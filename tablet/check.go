@@ -85,6 +85,7 @@ func (s *Server) check(req routing.Request) (catalog.LeaderEpoch, error) {
 	if !s.leaseValid() {
 		return 0, ErrLeaseExpired
 	}
+
 	g := s.mu.reg.guard
 	if code := g.Check(req); code != catalog.Done {
 		if err := guardErrors[code]; err != nil {
@@ -92,6 +93,7 @@ func (s *Server) check(req routing.Request) (catalog.LeaderEpoch, error) {
 		}
 		return 0, g.CheckWhole([]routing.Request{req})
 	}
+
 	b := s.mu.buckets[req.Bucket]
 	if b == nil || !b.serving() {
 		return 0, errNotReady

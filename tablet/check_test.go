@@ -21,19 +21,23 @@ func TestCheck_Errors(t *testing.T) {
 		if epoch, err := leader.CheckEpoch(req); err != nil || epoch != f.state().LeaderEpoch {
 			t.Errorf("CheckEpoch = %d, %v, want epoch %d", epoch, err, f.state().LeaderEpoch)
 		}
+
 		time.Sleep(time.Second)
 		if err := servers[1-leader.id].Check(req); !errors.Is(err, catalog.ErrNotLeaderOrFollower) {
 			t.Errorf("Check() on a follower = %v, want NOT_LEADER_OR_FOLLOWER", err)
 		}
+
 		var stale *routing.StaleError
 		if err := leader.Check(routing.Request{Bucket: req.Bucket, Count: 2}); !errors.As(err, &stale) || stale.Count != 1 {
 			t.Errorf("Check() with the wrong count = %v, want a StaleError with count 1", err)
 		}
+
 		other := req
 		other.Bucket.Bucket = 1
 		if err := leader.Check(other); !errors.Is(err, catalog.ErrUnknownTableOrBucket) {
 			t.Errorf("Check() of an unknown bucket = %v, want UNKNOWN_TABLE_OR_BUCKET", err)
 		}
+
 		f.do(catalog.DropTable{Table: table})
 		f.await(time.Second, "the drop is reported", func() bool {
 			return errors.Is(leader.Check(req), catalog.ErrTableNotExist)
@@ -67,10 +71,12 @@ func TestCheck_PartitionedLeader(t *testing.T) {
 			t.Errorf("after 12s of network partition: Check() = %v, store calls = %v; want ErrLeaseExpired and a final stop",
 				err, old.store.history())
 		}
+
 		f.awaitServed(ttl)
 		if now, err := f.leader().CheckEpoch(f.requests[0]); err != nil || now <= epoch {
 			t.Errorf("new leader: CheckEpoch() = %d, %v; want an epoch above %d", now, err, epoch)
 		}
+
 		f.Heal()
 		f.await(3*ttl, "the server is back in the ISR", func() bool { return len(f.state().ISR) == 3 })
 	})
@@ -164,6 +170,7 @@ func TestLease_EnforcedWhileStoreIsBlocked(t *testing.T) {
 		old := f.leader()
 		unblock := make(chan struct{})
 		defer close(unblock)
+
 		old.store.intercept(func(context.Context, string) error { <-unblock; return nil })
 		f.IsolateClient(old.conn.Client)
 		time.Sleep(2 * ttl)

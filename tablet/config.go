@@ -70,6 +70,7 @@ func (c Config) Validate() error {
 	if c.Addr == "" {
 		errs = append(errs, errors.New("tablet: Config.Addr is empty, want the host:port that clients connect to"))
 	}
+
 	switch {
 	case (c.Store == nil) == (c.Logs == nil):
 		errs = append(errs, errors.New("tablet: set exactly one of Config.Logs and Config.Store; "+
@@ -81,6 +82,7 @@ func (c Config) Validate() error {
 		errs = append(errs, errors.New("tablet: Config.Dir is empty, want the directory of the server's data; "+
 			"if all servers access the same data, embed SharedStore in Config.Store"))
 	}
+
 	if c.MaxLag != 0 && (c.MaxLag < minMaxLag || c.MaxLag > maxTTL) {
 		errs = append(errs, fmt.Errorf("tablet: Config.MaxLag is %s, want %s to %s", c.MaxLag, minMaxLag, maxTTL))
 	}

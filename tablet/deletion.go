@@ -61,10 +61,12 @@ func (s *Server) startDeletions(list []feed.Deletion) {
 	if len(list) == 0 {
 		return
 	}
+
 	busy := make(map[Deletion][]chan struct{}, len(list))
 	for _, d := range list {
 		busy[Deletion(d)] = nil
 	}
+
 	for id, b := range s.mu.buckets {
 		for _, d := range deletionsOf(id) {
 			if _, covered := busy[d]; !covered {
@@ -77,6 +79,7 @@ func (s *Server) startDeletions(list []feed.Deletion) {
 			}
 		}
 	}
+
 	for id, idle := range busy {
 		if d := s.mu.deletions[id]; d != nil {
 			d.wanted = true
@@ -95,8 +98,10 @@ func (s *Server) runDeletion(id Deletion, d *deletion, idle []chan struct{}) {
 	for _, c := range idle {
 		<-c
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	for failures := 0; d.wanted && s.ctx.Err() == nil; failures++ {
 		ctx, cancel := context.WithCancel(s.ctx)
 		d.cancel = cancel
@@ -107,6 +112,7 @@ func (s *Server) runDeletion(id Deletion, d *deletion, idle []chan struct{}) {
 			s.cfg.Logger.Warn("store call failed, retrying", "method", "Delete", "deletion", id, "error", err)
 			sleep(ctx, backoff(failures))
 		}
+
 		cancel()
 
 		s.mu.Lock()
@@ -117,6 +123,7 @@ func (s *Server) runDeletion(id Deletion, d *deletion, idle []chan struct{}) {
 			break
 		}
 	}
+
 	delete(s.mu.deletions, id)
 	if d.blocking {
 		for _, b := range s.mu.buckets {
@@ -141,6 +148,7 @@ func (s *Server) acknowledge(ctx context.Context, reg *registration) {
 			}
 			continue
 		}
+
 		_, err := s.client.Do(ctx, catalog.AckDeletion{
 			Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Objects: acks,
 		})
@@ -155,6 +163,7 @@ func (s *Server) acknowledge(ctx context.Context, reg *registration) {
 			failures++
 			continue
 		}
+
 		failures = 0
 		s.mu.Lock()
 		reg.deleted = reg.deleted[n:]

@@ -66,6 +66,7 @@ func openDirectory(path string, server catalog.ServerID) (*directory, error) {
 	if err := os.MkdirAll(path, 0o700); err != nil {
 		return nil, err
 	}
+
 	db, err := bolt.Open(filepath.Join(path, directoryFile), 0o600, &bolt.Options{Timeout: time.Nanosecond})
 	if errors.Is(err, bolterrors.ErrTimeout) {
 		return nil, &catalog.Error{
@@ -74,6 +75,7 @@ func openDirectory(path string, server catalog.ServerID) (*directory, error) {
 	} else if err != nil {
 		return nil, err
 	}
+
 	d := &directory{db: db}
 	err = db.Update(func(tx *bolt.Tx) error {
 		for _, name := range [][]byte{identityTable, offsetsTable, assignmentsTable} {
@@ -81,6 +83,7 @@ func openDirectory(path string, server catalog.ServerID) (*directory, error) {
 				return err
 			}
 		}
+
 		if err := get(tx, identityTable, identityTable, &d.identity); err != nil {
 			return err
 		}
@@ -91,6 +94,7 @@ func openDirectory(path string, server catalog.ServerID) (*directory, error) {
 		}
 		return d.putIdentity(tx, false)
 	})
+
 	if err = errors.Join(err, syncDirectory(path), syncDirectory(filepath.Dir(filepath.Clean(path)))); err != nil {
 		return nil, errors.Join(err, db.Close())
 	}
@@ -190,6 +194,7 @@ func (d *directory) saveAssignments(list []feed.Activation) error {
 	if len(list) == 0 {
 		return nil
 	}
+
 	return d.db.Update(func(tx *bolt.Tx) (err error) {
 		for _, a := range list {
 			key := bucketKey(feed.TableBucket(a.Bucket))
@@ -214,6 +219,7 @@ func (d *directory) forget(del Deletion) error {
 	default:
 		prefix = prefix[:tableKeyBytes]
 	}
+
 	return d.db.Batch(func(tx *bolt.Tx) error {
 		for _, table := range tables {
 			c := tx.Bucket(table).Cursor()
@@ -234,6 +240,7 @@ func (s *Server) recoverLogs(ctx context.Context) error {
 	if err != nil || s.cfg.Logs == nil {
 		return err
 	}
+
 	clean := s.dir.Clean
 	short := false
 	for id, o := range checkpoints {
@@ -260,6 +267,7 @@ func (s *Server) recoverLogs(ctx context.Context) error {
 			return err
 		}
 	}
+
 	if short {
 		return s.dir.setIncarnation(0)
 	}

@@ -17,6 +17,7 @@ func ExampleStart() {
 		return
 	}
 	defer c.Close()
+
 	ts, err := tablet.Start(context.Background(), c, tablet.Config{
 		ID: 1, Addr: "10.0.0.1:9000", Store: tablet.SharedStore{},
 	})

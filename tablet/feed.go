@@ -45,8 +45,10 @@ func (s *Server) followFeed(ctx context.Context, reg *registration) error {
 func (s *Server) streamFeed(ctx context.Context, reg *registration, timeout time.Duration) (applied bool, err error) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
+
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+
 	wg.Go(func() {
 		for opened := time.Now(); sleep(ctx, s.cfg.TTL/10); {
 			if min(s.feedStall(reg), time.Since(opened)) > timeout {
@@ -54,6 +56,7 @@ func (s *Server) streamFeed(ctx context.Context, reg *registration, timeout time
 			}
 		}
 	})
+
 	stream, err := pb.NewPlacementClient(s.client).Feed(ctx, &pb.FeedRequest{
 		ServerId: int32(reg.lease.ID), Incarnation: uint64(reg.lease.Incarnation),
 	})
@@ -69,6 +72,7 @@ func (s *Server) streamFeed(ctx context.Context, reg *registration, timeout time
 		}
 		applied = applied || err == nil
 	}
+
 	if ctx.Err() != nil {
 		err = context.Cause(ctx)
 	}
@@ -81,6 +85,7 @@ func (s *Server) apply(reg *registration, step *feed.Step) error {
 	update := step.GuardUpdate(s.cfg.ID)
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.mu.reg != reg {
 		return context.Canceled
 	}
@@ -89,6 +94,7 @@ func (s *Server) apply(reg *registration, step *feed.Step) error {
 		s.forgetAssignments()
 		return err
 	}
+
 	s.assign(step)
 	reg.revision = step.Revision
 	s.confirm(reg)
@@ -104,6 +110,7 @@ func receiveStep(stream grpc.ServerStreamingClient[pb.FeedResponse], received fu
 		if err != nil {
 			return feed.Step{}, err
 		}
+
 		received()
 		step.Incarnation = api.IncarnationFromProto(m.GetHeader().GetIncarnation())
 		step.Revision = catalog.Revision(m.GetRevision())
@@ -113,18 +120,23 @@ func receiveStep(stream grpc.ServerStreamingClient[pb.FeedResponse], received fu
 				Table: catalog.TableID(e.GetTableId()), Epoch: catalog.Epoch(e.GetLayoutEpoch()), Keyless: e.GetKeyless(),
 			})
 		}
+
 		for _, p := range m.GetPastPartitions() {
 			step.Past = append(step.Past, wire.PastPartitionFromProto(p))
 		}
+
 		for _, a := range m.GetActivations() {
 			step.Activations = append(step.Activations, activationFrom(a))
 		}
+
 		for _, d := range m.GetDeletions() {
 			step.Deletions = append(step.Deletions, deletionFrom(d))
 		}
+
 		for _, r := range m.GetRemoved() {
 			step.Removed = append(step.Removed, wire.BucketRefFromProto(r))
 		}
+
 		if !m.GetMore() {
 			return step, nil
 		}

@@ -38,16 +38,19 @@ func TestFeed_DecodesSteps(t *testing.T) {
 			}
 			return res
 		}
+
 		leases := make([]catalog.Lease, 2)
 		for id := range catalog.ServerID(2) {
 			res := do(catalog.RegisterServer{ID: id, DirectoryID: fmt.Sprint("d", id), Listeners: []string{"h:1"}, TTL: 600_000})
 			incarnation := res.ServerIncarnation
 			leases[id] = catalog.Lease{ID: id, Incarnation: incarnation}
 		}
+
 		do(catalog.CreateDatabase{Name: "shop"})
 		do(catalog.CreateTable{
 			Table: "shop.wide", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}}, Buckets: catalog.Some[int32](2000),
 		})
+
 		// Both servers host a table's historical partition, so both learn which partitions were
 		// dropped.
 		do(catalog.CreateTable{
@@ -63,6 +66,7 @@ func TestFeed_DecodesSteps(t *testing.T) {
 				{Key: catalog.PropAutoRetention, Value: "-1"},
 			},
 		})
+
 		day := []catalog.PartitionSpec{{{Key: "dt", Value: "20200101"}}}
 		do(catalog.CreatePartitions{Table: "shop.days", Specs: day})
 		do(catalog.DropPartitions{Table: "shop.days", Specs: day})
@@ -70,6 +74,7 @@ func TestFeed_DecodesSteps(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		g := guard.New()
 		next := func() feed.Step {
 			t.Helper()
@@ -86,6 +91,7 @@ func TestFeed_DecodesSteps(t *testing.T) {
 				}
 			}
 		}
+
 		step := next()
 		l, err := cl.CompleteLayout(t.Context(), "shop.wide")
 		if err != nil {
@@ -94,6 +100,7 @@ func TestFeed_DecodesSteps(t *testing.T) {
 		if d := cmp.Diff([]feed.TableEpoch{{Table: 0, Keyless: true}, {Table: 1}}, step.Epochs); d != "" {
 			t.Errorf("epochs (-want +got):\n%s", d)
 		}
+
 		if d := cmp.Diff([]catalog.PastPartition{{Table: 1, Name: "20200101", Buckets: 1}}, step.Past); d != "" {
 			t.Errorf("past partitions (-want +got):\n%s", d)
 		}
@@ -101,6 +108,7 @@ func TestFeed_DecodesSteps(t *testing.T) {
 			t.Errorf("step has %d activations, Snapshot = %v and incarnation %s; want a snapshot with 1001 activations",
 				len(step.Activations), step.Snapshot, step.Incarnation)
 		}
+
 		moved := step.Activations[0].Bucket
 		do(catalog.Reassign{Moves: []catalog.Move{{Bucket: moved, To: []catalog.ServerID{1}}}})
 		// The new server receives all its buckets at once, and the old server has no buckets left.
@@ -108,10 +116,12 @@ func TestFeed_DecodesSteps(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		theirs, err := tablet.ReceiveStep(other, func() {})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for _, a := range theirs.Activations {
 			if a.Bucket == moved {
 				step = next()
@@ -121,11 +131,13 @@ func TestFeed_DecodesSteps(t *testing.T) {
 				}}})
 			}
 		}
+
 		step = next()
 		want := []feed.Deletion{{Table: moved.Table, Bucket: catalog.Some(moved.Bucket)}}
 		if diff := cmp.Diff(want, step.Deletions); diff != "" || len(step.Removed) != 1 || step.Removed[0] != moved {
 			t.Errorf("Removed = %v, want only the moved bucket; Deletions (-want +got):\n%s", step.Removed, diff)
 		}
+
 		served := 0
 		for b := range int32(2000) {
 			if g.Check(routing.Request{
@@ -134,6 +146,7 @@ func TestFeed_DecodesSteps(t *testing.T) {
 				served++
 			}
 		}
+
 		if served != 999 {
 			t.Errorf("%d buckets are served after one of 1000 was moved away, want 999", served)
 		}

@@ -54,6 +54,7 @@ func (l *replicaLog) follow(leader catalog.ServerID, epoch catalog.LeaderEpoch) 
 		cancel()
 		<-done
 	}
+
 	l.s.wg.Go(func() {
 		defer close(done)
 		fresh := time.Now() // the leader may have registered with a new address just before
@@ -91,14 +92,17 @@ func (l *replicaLog) fetch(
 	if err != nil {
 		return err
 	}
+
 	lease, registered := s.Lease()
 	if v := servers[leader]; v == nil || len(v.Listeners) == 0 || !registered {
 		return fmt.Errorf("server %d or this server is not registered", leader)
 	}
+
 	addr := servers[leader].Listeners[0]
 	if _, rest, named := strings.Cut(addr, "://"); named {
 		addr = rest
 	}
+
 	req := fetchRequest{
 		Bucket: l.id, Leader: leader, Epoch: epoch, Follower: lease, Wait: catalog.Millis(s.cfg.MaxLag.Milliseconds() / 2),
 	}
@@ -114,16 +118,20 @@ func (l *replicaLog) fetch(
 	}); err != nil {
 		return err
 	}
+
 	data, err := codec.Marshal(&req)
 	if err != nil {
 		return err
 	}
+
 	call, cancel := context.WithTimeout(ctx, s.cfg.MaxLag<<min(failures, 3))
 	defer cancel()
+
 	data, err = s.cfg.Logs.Fetch(call, addr, data)
 	if err != nil {
 		return err
 	}
+
 	var res fetchResponse
 	if err := codec.Unmarshal(data, &res); err != nil {
 		return fmt.Errorf("invalid fetch response from %s: %w", addr, err)
@@ -169,22 +177,26 @@ func (l *replicaLog) truncate(end catalog.LogOffset) error {
 	if end < 0 || end >= l.end {
 		return fmt.Errorf("invalid fetch response: truncation to offset %d of a log that ends at %d", end, l.end)
 	}
+
 	_, resettable := l.log.(TrimmableLog)
 	var lost catalog.LogOffset
 	l.update(func() {
 		lost = l.committed - end
 		l.interruptions = l.interruptions + 1
 	})
+
 	if lost > 0 {
 		l.s.cfg.Logger.Error("discarding committed records that the leader lacks", "bucket", l.id.String(), "records", lost)
 		if resettable {
 			return ErrStateAhead
 		}
 	}
+
 	err := l.log.Truncate(end)
 	if resettable && errors.Is(err, ErrStateAhead) {
 		return err
 	}
+
 	// Without the sync, a crash could bring the old records back, behind newer ones.
 	if err := errors.Join(err, l.log.Sync()); err != nil {
 		return l.fail("truncate", err)

@@ -102,6 +102,7 @@ func (f *fixture) createTable(buckets int32, replicas int, properties ...catalog
 		Buckets:           catalog.Some(buckets),
 		ReplicationFactor: int32(replicas), Properties: properties,
 	})
+
 	id := f.table().ID
 	for b := range buckets {
 		f.requests = append(f.requests, routing.Request{
@@ -281,6 +282,7 @@ func (s *store) change(ctx context.Context, call string, r tablet.Replica) error
 	if ts := s.server.Load(); ts != nil && ts.Check(routing.Request{Bucket: r.Bucket, Count: r.Count}) == nil {
 		s.t.Errorf("server %d: Check succeeded during the %s call for %s, want an error", s.id, call, r.Bucket)
 	}
+
 	s.mu.Lock()
 	if s.running == nil {
 		s.running = map[routing.TableBucket]bool{}
@@ -289,11 +291,13 @@ func (s *store) change(ctx context.Context, call string, r tablet.Replica) error
 	if s.running[r.Bucket] || call == "lead" && s.led[r.Bucket] {
 		s.t.Errorf("server %d: the %s call for %s is out of order after the calls %v", s.id, call, r.Bucket, s.calls)
 	}
+
 	s.running[r.Bucket] = true
 	s.mu.Unlock()
 	err := s.record(ctx, call)
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.running[r.Bucket] = false
 	if err == nil {
 		s.led[r.Bucket] = call == "lead"

@@ -75,6 +75,7 @@ func (s *Server) maintain(ctx context.Context, reg *registration) {
 			sleep(ctx, s.maintenanceInterval())
 			continue
 		}
+
 		select {
 		case <-time.After(s.maintenanceInterval()):
 		case <-s.pending.urgent:
@@ -97,6 +98,7 @@ func (s *Server) maintainBuckets(ctx context.Context, reg *registration, ids map
 	if err != nil {
 		return err
 	}
+
 	var servers map[catalog.ServerID]*catalog.Server
 	if slices.ContainsFunc(list, func(m maintained) bool { return m.log != nil && m.log.joiners() }) {
 		servers, err = s.peers.list(ctx, s.client, time.Now())
@@ -104,6 +106,7 @@ func (s *Server) maintainBuckets(ctx context.Context, reg *registration, ids map
 			return err
 		}
 	}
+
 	var changes []catalog.ISRChange
 	var leaderless []maintained
 	var moved []feed.Activation
@@ -125,6 +128,7 @@ func (s *Server) maintainBuckets(ctx context.Context, reg *registration, ids map
 			leaderless = append(leaderless, m)
 		}
 	}
+
 	// A replica that a move adds must not enter the ISR before an earlier replica knows of the move.
 	if err := s.dir.saveAssignments(moved); err != nil {
 		return err
@@ -172,6 +176,7 @@ func (s *Server) changeISRs(ctx context.Context, reg *registration, changes []ca
 		if err != nil {
 			return err
 		}
+
 		for i, code := range r.Buckets {
 			c := &batch[i]
 			id := feed.TableBucket(c.Bucket)
@@ -201,10 +206,12 @@ func (s *Server) reportLogs(ctx context.Context, reg *registration, buckets []ma
 			}
 			cmd.Logs = append(cmd.Logs, report)
 		}
+
 		r, err := s.client.Do(ctx, cmd)
 		if err != nil {
 			return err
 		}
+
 		for i, code := range r.Buckets {
 			// ErrFencedLeaderEpoch means that other reports were enough to elect a leader.
 			if id := feed.TableBucket(batch[i].Bucket); code == catalog.ErrBusy {
@@ -226,6 +233,7 @@ func (s *Server) logReport(ctx context.Context, m *maintained) (catalog.LogRepor
 		AssignmentEpoch: a.Epoch,
 		Replicas:        a.Replicas,
 	}
+
 	if l := m.log; l != nil && err == nil {
 		err = l.use(ctx, func() error {
 			report.LastEpoch = l.lastEpoch
@@ -242,6 +250,7 @@ func (s *Server) logReport(ctx context.Context, m *maintained) (catalog.LogRepor
 func (s *Server) awaitSuccessors(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.DrainTimeout/2)
 	defer cancel()
+
 	for since := time.Now(); s.cfg.Logs != nil; {
 		candidates := s.missingSuccessors()
 		if len(candidates) == 0 {

@@ -79,6 +79,7 @@ func (l *replicaLog) lead(ctx context.Context, epoch catalog.LeaderEpoch) error 
 			return fmt.Errorf("the log has leader epoch %d, but the bucket is at %d: "+
 				"the log was written under another cluster, or after the snapshot that was restored", l.lastEpoch, epoch)
 		}
+
 		var uncommitted bool
 		l.update(func() {
 			if l.term == nil || l.term.epoch != epoch {
@@ -88,6 +89,7 @@ func (l *replicaLog) lead(ctx context.Context, epoch catalog.LeaderEpoch) error 
 			l.leading = true
 			l.advance()
 		})
+
 		if uncommitted { // see the comment in advance
 			if err := l.write([]Record{{Epoch: epoch}}); err != nil {
 				return err
@@ -108,6 +110,7 @@ func (l *replicaLog) stepDown(ctx context.Context, successor catalog.ServerID) {
 		_ = l.await(ctx, func() bool { return !l.leading || l.committed == l.end || l.checkWritable(l.term.epoch) != nil })
 	default:
 	}
+
 	l.update(func() {
 		l.leading = false
 		if successor == catalog.NoServer {
@@ -132,6 +135,7 @@ func (l *replicaLog) observe(a feed.Activation) {
 				}
 			}
 		}
+
 		l.latest = a
 		l.advance()
 	})
@@ -154,14 +158,17 @@ func (l *replicaLog) advance() {
 	if t == nil || !l.leads(t.epoch) {
 		return
 	}
+
 	stored := l.synced
 	if l.s.cfg.NoSync {
 		stored = l.end
 	}
+
 	for _, id := range l.latest.Replicas {
 		if id == l.s.cfg.ID {
 			continue
 		}
+
 		p := t.follower(id)
 		awaited := p.joining || p.proposed || slices.Contains(l.latest.State.ISR, id)
 		if awaited {
@@ -177,6 +184,7 @@ func (l *replicaLog) advance() {
 			}
 		}
 	}
+
 	// An earlier epoch's record is only committed together with a record of this epoch. Otherwise, a
 	// log without it could have a higher last epoch, and win an election that compares logs.
 	if stored > t.start && l.checkISR() == nil {
@@ -208,6 +216,7 @@ func (l *replicaLog) fetched(req *fetchRequest) {
 	default:
 		p.offset = max(p.offset, req.End) // requests may be reordered
 	}
+
 	if !slices.Contains(state.ISR, req.Follower.ID) && p.assignment == state.AssignmentEpoch && !p.proposed {
 		nearly := !p.behind.IsZero() && p.offset >= p.target && time.Since(p.behind) < l.s.maintenanceInterval()
 		if !p.joining && (nearly || l.complete(p)) && !time.Now().Before(p.notBefore) {
@@ -219,6 +228,7 @@ func (l *replicaLog) fetched(req *fetchRequest) {
 			wake(l.s.pending.urgent)
 		}
 	}
+
 	before := l.committed
 	l.advance()
 	if l.committed > before {
@@ -249,14 +259,17 @@ func (l *replicaLog) joiners() bool {
 func (l *replicaLog) proposeISR(servers map[catalog.ServerID]*catalog.Server) (change catalog.ISRChange, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	t := l.term
 	if t == nil {
 		return change, false
 	}
+
 	t.watched = false
 	if !l.leads(t.epoch) || t.accepted {
 		return change, false
 	}
+
 	change = isrChange(l.latest)
 	for _, id := range l.latest.Replicas {
 		p := t.followers[id]
@@ -266,6 +279,7 @@ func (l *replicaLog) proposeISR(servers map[catalog.ServerID]*catalog.Server) (c
 		if p.joining || p.proposed || !p.behind.IsZero() && slices.Contains(change.ISR, id) {
 			l.watch()
 		}
+
 		lagging := !p.behind.IsZero() && time.Since(p.behind) > l.s.cfg.MaxLag
 		switch v := servers[id]; {
 		case slices.Contains(change.ISR, id):
@@ -284,6 +298,7 @@ func (l *replicaLog) proposeISR(servers map[catalog.ServerID]*catalog.Server) (c
 			l.advance()
 			l.notify()
 		}
+
 		// If a proposed follower cannot join, an unchanged ISR advances the bucket epoch. That fences
 		// the earlier request, and lets commits stop waiting for the follower.
 		ok = ok || p.proposed
@@ -314,10 +329,12 @@ func (s *Server) ServeFetch(ctx context.Context, request []byte) ([]byte, error)
 	if err := codec.Unmarshal(request, &req); err != nil {
 		return nil, &catalog.Error{Code: catalog.ErrCorruptMessage, Message: "invalid fetch request: " + err.Error()}
 	}
+
 	l, err := s.findLog(req.Bucket)
 	if err != nil {
 		return nil, err
 	}
+
 	res, err := l.serveFetch(ctx, &req)
 	if err != nil {
 		return nil, fmt.Errorf("fetch %s from server %d: %w", req.Bucket, s.cfg.ID, err)
@@ -363,8 +380,10 @@ func (l *replicaLog) serveFetch(ctx context.Context, req *fetchRequest) (res fet
 	if err != nil {
 		return res, err
 	}
+
 	poll, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
+
 	_ = l.await(poll, func() bool { //nolint:errcheck // the response is empty after a timeout
 		return l.end > req.End || l.committed > req.Committed || !l.leading || l.latest.State.BucketEpoch != epoch
 	})
@@ -389,6 +408,7 @@ func (l *replicaLog) compare(req *fetchRequest) (res fetchResponse, err error) {
 	err = l.checkFetch(req)
 	committed := l.committed
 	l.mu.Unlock()
+
 	res.Start = l.start
 	switch {
 	case err != nil:
@@ -403,6 +423,7 @@ func (l *replicaLog) compare(req *fetchRequest) (res fetchResponse, err error) {
 			return res, err
 		}
 	}
+
 	res.Action = fetchTruncate
 	res.Epoch, res.EpochEnd, err = l.endOfEpoch(req.LastEpoch)
 	return res, err

@@ -80,11 +80,13 @@ func (s *Server) run(lastErr *error) error {
 		} else if s.permanent(err) {
 			return err
 		}
+
 		select {
 		case <-s.stop: // registering again would undo the drain
 			return nil
 		default:
 		}
+
 		*lastErr = err
 		s.cfg.Logger.Warn("tablet server is not registered, retrying", "error", err)
 		if !sleep(s.ctx, backoff(failures)) {
@@ -143,12 +145,14 @@ func (s *Server) register(ctx context.Context, lastErr *error) (catalog.Lease, r
 	if err := s.awaitPredecessor(ctx, lastErr); err != nil {
 		return catalog.Lease{}, renewal{}, err
 	}
+
 	sent := time.Now()
 	id := s.identity()
 	r, err := s.client.Do(ctx, catalog.RegisterServer{
 		ID: s.cfg.ID, DirectoryID: id.DirectoryID, Listeners: []string{s.cfg.Addr}, Rack: s.cfg.Rack,
 		TTL: catalog.Millis(s.cfg.TTL.Milliseconds()), Storage: s.cfg.storage(), Previous: id.Incarnation, Clean: id.Clean,
 	})
+
 	if call := (*client.CallError)(nil); errors.As(err, &call) && call.Code == catalog.ErrOutcomeUnknown {
 		// Resolve the unknown outcome first. Otherwise, this registration could take effect after
 		// the next one and replace it.
@@ -159,6 +163,7 @@ func (s *Server) register(ctx context.Context, lastErr *error) (catalog.Lease, r
 	if err != nil {
 		return catalog.Lease{}, renewal{}, fmt.Errorf("register: %w", err)
 	}
+
 	incarnation := r.ServerIncarnation
 	if incarnation == 0 {
 		return catalog.Lease{}, renewal{}, &catalog.Error{
@@ -175,6 +180,7 @@ func (s *Server) confirmDirectory(lease catalog.Lease, first renewal) (renewal, 
 	if s.dir == nil {
 		return first, nil
 	}
+
 	for failures := 0; ; failures++ {
 		sent := time.Now()
 		revision, err := s.renew(s.ctx, lease, s.cfg.TTL)
@@ -198,10 +204,12 @@ func (s *Server) awaitPredecessor(ctx context.Context, lastErr *error) error {
 		if errors.Is(err, catalog.ErrServerNotExist) {
 			return nil
 		}
+
 		var old *catalog.Server
 		if err == nil {
 			old, err = wire.ServerFromProto(r.GetServer())
 		}
+
 		switch {
 		case err != nil:
 			return fmt.Errorf("read the previous registration: %w", err)
@@ -220,6 +228,7 @@ func (s *Server) awaitPredecessor(ctx context.Context, lastErr *error) error {
 				"a running server at %v is renewing the lease of tablet server %d; stop it or change Config.ID",
 				old.Listeners, s.cfg.ID)}
 		}
+
 		if !sleep(ctx, predecessorPoll) {
 			return ctx.Err()
 		}
@@ -239,6 +248,7 @@ func (s *Server) serve(lease catalog.Lease, first renewal) error {
 
 	ctx, cancel := context.WithCancelCause(s.ctx)
 	defer cancel(nil)
+
 	var wg sync.WaitGroup
 	wg.Go(func() { cancel(s.keepAlive(ctx, reg, first.sent)) })
 	wg.Go(func() { cancel(s.followFeed(ctx, reg)) })
@@ -251,6 +261,7 @@ func (s *Server) serve(lease catalog.Lease, first renewal) error {
 	s.forgetAssignments()
 	s.updateActive()
 	s.mu.Unlock()
+
 	wg.Wait()
 	return context.Cause(ctx)
 }
@@ -265,11 +276,13 @@ func (s *Server) enforceExpiry(ctx context.Context, reg *registration) {
 		if s.mu.active {
 			expired = time.After(time.Until(reg.deadline))
 		}
+
 		lapsed := wasActive && !s.mu.active
 		s.mu.Unlock()
 		if lapsed {
 			s.cfg.Logger.Warn("lease was not renewed in time, serving is suspended")
 		}
+
 		select {
 		case <-expired:
 		case <-reg.wakeExpiry:
@@ -301,6 +314,7 @@ func (s *Server) keepAlive(ctx context.Context, reg *registration, registered ti
 		if s.feedStall(reg) > s.cfg.TTL {
 			continue // this server cannot serve, so let the lease expire and other servers take over
 		}
+
 		// The timeout is at least minTTL, to allow for the time that a node spends batching
 		// keepalives.
 		revision, err := s.renew(ctx, reg.lease, max(timeout, minTTL))
@@ -323,6 +337,7 @@ func (s *Server) keepAlive(ctx context.Context, reg *registration, registered ti
 func (s *Server) renew(ctx context.Context, lease catalog.Lease, timeout time.Duration) (catalog.Revision, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
 	r, err := pb.NewPlacementClient(s.client).KeepAlive(ctx, &pb.KeepAliveRequest{
 		Leases: wire.LeasesToProto([]catalog.Lease{lease}),
 	})

@@ -157,6 +157,7 @@ func (l *replicaLog) await(ctx context.Context, done func() bool) error {
 		if l.changed == nil {
 			l.changed = make(chan struct{})
 		}
+
 		changed := l.changed
 		l.mu.Unlock()
 		select {
@@ -183,6 +184,7 @@ func (l *replicaLog) use(ctx context.Context, f func() error) error {
 		return context.Cause(ctx)
 	}
 	defer func() { <-l.access }()
+
 	if l.closed != nil {
 		return l.closed
 	}
@@ -228,6 +230,7 @@ func (l *replicaLog) reload() (err error) {
 			return err
 		}
 	}
+
 	l.update(func() {
 		l.start = start
 		l.end = end
@@ -289,6 +292,7 @@ func (l *replicaLog) write(records []Record) error {
 	if err != nil {
 		return l.fail("append to", err)
 	}
+
 	l.update(func() {
 		l.end = end
 		l.lastEpoch = epoch
@@ -325,6 +329,7 @@ func (l *replicaLog) store() error {
 func (l *replicaLog) close(reason error, sync bool) (err error) {
 	l.access <- struct{}{}
 	defer func() { <-l.access }()
+
 	if l.log != nil {
 		if sync && l.closed == nil {
 			err = l.sync()
@@ -332,6 +337,7 @@ func (l *replicaLog) close(reason error, sync bool) (err error) {
 		err = errors.Join(err, l.log.Close())
 		l.log = nil
 	}
+
 	l.update(func() {
 		l.closed = reason
 		l.leading = false

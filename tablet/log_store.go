@@ -37,6 +37,7 @@ func (set logSet) covered(d Deletion) (logs []*replicaLog) {
 	if d.Partition.Set {
 		return slices.Collect(maps.Values(set[d]))
 	}
+
 	for object, buckets := range set {
 		if object.Table == d.Table {
 			logs = slices.AppendSeq(logs, maps.Values(buckets))
@@ -103,17 +104,21 @@ func (ls logStore) Delete(ctx context.Context, d Deletion) error {
 	s.mu.RLock()
 	covered := s.mu.logs.covered(d)
 	s.mu.RUnlock()
+
 	for _, l := range covered {
 		if err := l.close(errDeleted, false); err != nil {
 			s.cfg.Logger.Warn("closing a deleted log failed", "bucket", l.id.String(), "error", err)
 		}
 	}
+
 	err := s.dir.forget(d)
 	if err == nil {
 		err = s.cfg.Logs.Delete(ctx, d)
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	for _, l := range covered {
 		s.mu.logs.remove(l.id)
 		if b := s.mu.buckets[l.id]; b != nil && b.assigned {

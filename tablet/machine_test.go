@@ -96,6 +96,7 @@ func (g *group) tryBoot(id catalog.ServerID) error {
 	if m == nil {
 		m = &machine{g: g, id: id, dir: g.t.TempDir(), logs: map[routing.TableBucket]*memLog{}}
 	}
+
 	m.conn = &conn{Client: g.Client()}
 	cfg := g.cfg
 	cfg.ID, cfg.Addr, cfg.Dir, cfg.Logs = id, fmt.Sprintf("PEER://s:%d", id+1), m.dir, m
@@ -258,12 +259,14 @@ func (m *machine) Fetch(ctx context.Context, addr string, request []byte) ([]byt
 	if _, err := fmt.Sscanf(addr, "s:%d", &port); err != nil {
 		return nil, err
 	}
+
 	peer := m.g.machine(port - 1)
 	unreachable := errors.New("unreachable")
 	time.Sleep(time.Millisecond)
 	if peer == nil || peer.ts.Load() == nil || peer.cut.Load() || m.cut.Load() {
 		return nil, unreachable
 	}
+
 	response, err := peer.ts.Load().ServeFetch(ctx, request)
 	if peer.cut.Load() || m.cut.Load() {
 		return nil, unreachable

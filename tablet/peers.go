@@ -25,26 +25,32 @@ func (p *peers) list(ctx context.Context, c cluster, since time.Time) (map[catal
 	if servers := p.cached(since); servers != nil {
 		return servers, nil
 	}
+
 	select {
 	case p.loading <- struct{}{}:
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
 	defer func() { <-p.loading }()
+
 	if servers := p.cached(since); servers != nil {
 		return servers, nil
 	}
+
 	asOf := time.Now()
 	list, _, err := c.Servers(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("list tablet servers: %w", err)
 	}
+
 	servers := make(map[catalog.ServerID]*catalog.Server, len(list))
 	for _, v := range list {
 		servers[v.ID] = v
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	p.servers = servers
 	p.asOf = asOf
 	return servers, nil

@@ -34,6 +34,7 @@ func injectFaults(t *testing.T, g *group, seed uint64) {
 	var acked sync.Map
 	defer writers.Wait()
 	defer cancel()
+
 	for id := range catalog.ServerID(5) {
 		writers.Go(func() {
 			for n := 0; ctx.Err() == nil; n++ {
@@ -49,6 +50,7 @@ func injectFaults(t *testing.T, g *group, seed uint64) {
 			}
 		})
 	}
+
 	up := [5]bool{true, true, true, true, true}
 	ref := catalog.BucketRef{Table: g.table().ID}
 	try := func(c catalog.Command) { _, _ = g.admin.Do(ctx, c) }
@@ -85,6 +87,7 @@ func injectFaults(t *testing.T, g *group, seed uint64) {
 		}
 		time.Sleep([]time.Duration{0, 3, 30, 500, 2000}[r.IntN(5)] * time.Millisecond)
 	}
+
 	for id := range catalog.ServerID(5) {
 		if !up[id] {
 			g.boot(id)
@@ -93,6 +96,7 @@ func injectFaults(t *testing.T, g *group, seed uint64) {
 		g.machine(id).conn.feedDelay.Store(0)
 		g.machine(id).conn.beforeISRChange.Store(nil)
 	}
+
 	time.Sleep(3 * ttl)
 	cancel()
 	writers.Wait()

@@ -107,6 +107,7 @@ func TestReplication_FollowerIsReplacedDuringISRChange(t *testing.T) {
 			close(held)
 			<-release
 		})))
+
 		g.boot(2)
 		<-held
 		g.powerOff(2)
@@ -121,6 +122,7 @@ func TestReplication_FollowerIsReplacedDuringISRChange(t *testing.T) {
 		if !strings.Contains(g.output.String(), "ISR change was rejected") {
 			t.Error("the rejected change was not logged")
 		}
+
 		g.powerOff(0)
 		g.wantRecovered(1, 2)
 	})
@@ -138,14 +140,17 @@ func TestReplication_CommitsWaitForProposedFollower(t *testing.T) {
 			close(held)
 			<-release
 		})))
+
 		g.boot(2)
 		<-held
 		g.stop(2)
 		ctx, cancel := context.WithTimeout(t.Context(), ttl/2)
 		defer cancel()
+
 		if _, err := g.leading().Append(ctx, g.requests[0], []byte("late")); !errors.Is(err, catalog.ErrOutcomeUnknown) {
 			t.Errorf("Append() = %v, want OUTCOME_UNKNOWN", err)
 		}
+
 		close(release)
 		g.acked = append(g.acked, "late")
 		start := time.Now()
@@ -228,10 +233,12 @@ func TestReplication_TruncatesUncommittedRecords(t *testing.T) {
 		g.machine(0).cut.Store(true)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
+
 		_, err := g.leading().Append(ctx, g.requests[0], []byte("a"), []byte("b"), []byte("c"), []byte("d"), []byte("e"))
 		if !errors.Is(err, catalog.ErrOutcomeUnknown) || errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("Append() = %v, want only OUTCOME_UNKNOWN", err)
 		}
+
 		g.wantRows()
 		g.stop(0)
 		g.awaitISR(1, 2)
@@ -252,12 +259,14 @@ func TestReplication_VisibleRowOutranksDivergentLog(t *testing.T) {
 			defer cancel()
 			_, _ = g.server(id).Append(ctx, g.requests[0], []byte(row))
 		}
+
 		elect := func(id catalog.ServerID) {
 			g.do(catalog.ElectLeaders{
 				Reason: catalog.ElectReplica, Buckets: []catalog.BucketRef{{Table: g.table().ID}}, Server: catalog.Some(id),
 			})
 			time.Sleep(100 * time.Millisecond)
 		}
+
 		time.Sleep(time.Second)
 		appendAlone(0, "visible")
 		g.machine(1).cut.Store(true)
@@ -282,15 +291,18 @@ func TestReplication_ShrinksAndExpandsISR(t *testing.T) {
 		if time.Since(start) < time.Second || time.Since(start) > 2*time.Second {
 			t.Errorf("the write took %s, want a little more than MaxLag", time.Since(start))
 		}
+
 		g.awaitISR(0, 1)
 		g.machine(1).cut.Store(true)
 		if _, err := g.leading().Append(t.Context(), g.requests[0], []byte("x")); !errors.Is(err, catalog.ErrOutcomeUnknown) {
 			t.Errorf("Append() while the ISR shrinks = %v, want OUTCOME_UNKNOWN", err)
 		}
+
 		_, err := g.leading().Append(t.Context(), g.requests[0], []byte("y"))
 		if !errors.Is(err, catalog.ErrNotEnoughReplicas) {
 			t.Errorf("Append() below the minimum ISR = %v, want NOT_ENOUGH_REPLICAS", err)
 		}
+
 		g.wantRows()
 		g.acked = append(g.acked, "x")
 		g.machine(1).cut.Store(false)
@@ -317,12 +329,14 @@ func TestReplication_RollingRestartUnderLoad(t *testing.T) {
 				}
 			}
 		})
+
 		for _, id := range []catalog.ServerID{2, 1, 0} {
 			g.stop(id)
 			time.Sleep(time.Second)
 			g.boot(id)
 			g.awaitISR(0, 1, 2)
 		}
+
 		cancel()
 		writer.Wait()
 		g.await(3*ttl, "leadership returns", func() bool { return g.leading() == g.server(0) })
@@ -340,6 +354,7 @@ func TestReplication_ConcurrentAppendsShareSyncs(t *testing.T) {
 				}
 			})
 		}
+
 		writers.Wait()
 		g.edit(0, func(l *memLog) {
 			if l.syncs > 10 {
@@ -378,16 +393,19 @@ func TestReplication_OperatorAcceptsLoss(t *testing.T) {
 		if logs := g.state().Logs; len(logs) != 1 || logs[0].Offset != 3 {
 			t.Errorf("the operator sees logs %+v, want that of server 0", logs)
 		}
+
 		g.do(catalog.ElectLeaders{
 			Reason: catalog.ElectReplica, Buckets: []catalog.BucketRef{{Table: g.table().ID}},
 			Server: catalog.Some[catalog.ServerID](0), AcceptDataLoss: true,
 		})
+
 		g.acked = g.acked[:3]
 		g.boot(1, 2)
 		g.wantRecovered(0, 1, 2)
 		if !strings.Contains(g.output.String(), "discarding committed records") {
 			t.Error("the loss was not logged")
 		}
+
 		for _, id := range []catalog.ServerID{1, 2} {
 			g.edit(id, func(l *memLog) {
 				if l.resets != 1 {
@@ -409,6 +427,7 @@ func TestReplication_BucketMovesAwayAndBack(t *testing.T) {
 				t.Error("the moved replica was not deleted")
 			}
 		})
+
 		g.move(2, 1, 0)
 		g.wantRecovered(0, 1, 2)
 		g.do(catalog.DropTable{Table: table})
@@ -431,10 +450,12 @@ func TestTrim_FollowerStartsAtLeadersFirstRecord(t *testing.T) {
 		if err := g.server(0).Trim(t.Context(), bucket, 1_000); err != nil {
 			t.Fatal(err)
 		}
+
 		_, err := g.server(0).Read(t.Context(), g.requests[0], 8, ignore)
 		if !errors.Is(err, catalog.ErrLogOffsetOutOfRange) {
 			t.Errorf("Read() of a trimmed row = %v, want LOG_OFFSET_OUT_OF_RANGE", err)
 		}
+
 		g.boot(2)
 		g.awaitISR(0, 1, 2)
 		g.write(1)
@@ -460,11 +481,13 @@ func TestReplication_RejectsInvalidInput(t *testing.T) {
 				t.Errorf("Append(%q) = %v, want INVALID_ARGUMENT", rows, err)
 			}
 		}
+
 		for _, from := range []catalog.LogOffset{-1, 4} {
 			if _, err := ts.Read(ctx, req, from, nil); !errors.Is(err, catalog.ErrLogOffsetOutOfRange) {
 				t.Errorf("Read() at %d = %v, want LOG_OFFSET_OUT_OF_RANGE", from, err)
 			}
 		}
+
 		if _, err := g.server(1).Append(ctx, req, []byte("a")); !errors.Is(err, catalog.ErrNotLeaderOrFollower) {
 			t.Errorf("Append() on a follower = %v, want NOT_LEADER_OR_FOLLOWER", err)
 		}
@@ -483,19 +506,23 @@ func TestStart_ChecksDirectory(t *testing.T) {
 			})
 			return err
 		}
+
 		if err := start(0); !errors.Is(err, catalog.ErrServerIDInUse) {
 			t.Errorf("Start() in a directory that is in use = %v, want SERVER_ID_IN_USE", err)
 		}
+
 		g.stop(0, 1, 2)
 		if err := start(1); err == nil || !strings.Contains(err.Error(), "belongs to tablet server 0") {
 			t.Errorf("Start() in another server's directory = %v", err)
 		}
+
 		g.wipe(1)
 		g.boot(1)
 		g.wipe(2)
 		if err := g.tryBoot(2); !errors.Is(err, catalog.ErrServerIDInUse) {
 			t.Errorf("Start() without the only copy = %v, want SERVER_ID_IN_USE", err)
 		}
+
 		g.Cluster = stavetest.NewCluster(t, 1)
 		if err := start(0); !errors.Is(err, catalog.ErrInvalidArgument) {
 			t.Errorf("Start() in another cluster = %v, want INVALID_ARGUMENT", err)
@@ -523,6 +550,7 @@ func TestReplication_RestoreOfAbandonedBucket(t *testing.T) {
 		for id := range catalog.ServerID(3) {
 			g.do(catalog.UnregisterServer{ID: id, Abandon: true})
 		}
+
 		backup := g.backup()
 		g.boot(2, 1)
 		g.awaitISR(1, 2)
@@ -609,6 +637,7 @@ func TestReplication_DistantFollowerJoinsUnderLoad(t *testing.T) {
 			t.Cleanup(func() { _ = ts.Close() })
 			m.ts.Store(ts)
 		}
+
 		boot(0, 0)
 		boot(1, 0)
 		g.awaitISR(0, 1)
@@ -616,6 +645,7 @@ func TestReplication_DistantFollowerJoinsUnderLoad(t *testing.T) {
 		var writer sync.WaitGroup
 		defer writer.Wait()
 		defer cancel()
+
 		writer.Go(func() {
 			for ctx.Err() == nil {
 				if _, err := g.server(0).Append(ctx, g.requests[0], []byte("row")); err != nil {
@@ -623,6 +653,7 @@ func TestReplication_DistantFollowerJoinsUnderLoad(t *testing.T) {
 				}
 			}
 		})
+
 		time.Sleep(100 * time.Millisecond)
 		boot(2, 10*time.Millisecond)
 		time.Sleep(ttl / 2)
@@ -630,6 +661,7 @@ func TestReplication_DistantFollowerJoinsUnderLoad(t *testing.T) {
 		for id := range catalog.ServerID(3) {
 			g.edit(id, func(l *memLog) { ends[id] = l.end() })
 		}
+
 		if isr := g.state().ISR; !slices.Contains(isr, 2) {
 			t.Errorf("the ISR is %v after %s, with log ends %v", isr, ttl/2, ends)
 		}
@@ -654,6 +686,7 @@ func TestReplication_DrainedLeaderLeavesISR(t *testing.T) {
 		g.machine(1).cut.Store(true) // a follower stalls, but keeps its lease
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
+
 		if _, err := g.server(0).Append(ctx, g.requests[0], []byte("x")); ctx.Err() != nil {
 			t.Errorf("Append() = %v after a minute, with MaxLag of 1 s: %+v", err, g.state())
 		}
@@ -675,6 +708,7 @@ func TestLocalStore_CannotBeMoved(t *testing.T) {
 				f.createTable(1, 1)
 			}
 		}
+
 		_, err := f.admin.Do(t.Context(), catalog.Reassign{Moves: []catalog.Move{
 			{Bucket: catalog.BucketRef{Table: f.table().ID}, To: []catalog.ServerID{1}},
 		}})

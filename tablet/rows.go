@@ -26,6 +26,7 @@ func (s *Server) Append(ctx context.Context, req routing.Request, rows ...[]byte
 	if len(rows) == 0 {
 		return 0, &catalog.Error{Code: catalog.ErrInvalidArgument, Message: "Append has 0 rows, want at least 1"}
 	}
+
 	records := make([]Record, len(rows))
 	for i, row := range rows {
 		if len(row) == 0 {
@@ -35,6 +36,7 @@ func (s *Server) Append(ctx context.Context, req routing.Request, rows ...[]byte
 		}
 		records[i] = Record{epoch, bytes.Clone(row)}
 	}
+
 	var first catalog.LogOffset
 	var interruptions int
 	started := false
@@ -77,6 +79,7 @@ func (l *replicaLog) commit(ctx context.Context, end catalog.LogOffset, interrup
 	if err != nil {
 		return err
 	}
+
 	if err := l.await(ctx, func() bool {
 		switch {
 		case l.interruptions != interruptions:
@@ -108,6 +111,7 @@ func (s *Server) Read(
 	if err != nil {
 		return from, err
 	}
+
 	var end catalog.LogOffset
 	var failure error
 	if err := l.await(ctx, func() bool {
@@ -162,6 +166,7 @@ func (l *replicaLog) scan(
 		}); err != nil {
 			return from, err
 		}
+
 		for _, r := range records[:min(catalog.LogOffset(len(records)), end-from)] {
 			from++
 			if len(r.Data) > 0 && !f(from-1, r.Data) {
@@ -180,11 +185,13 @@ func (s *Server) Trim(ctx context.Context, id routing.TableBucket, before catalo
 	if err != nil {
 		return err
 	}
+
 	return l.use(ctx, func() error {
 		log, ok := l.log.(TrimmableLog)
 		if !ok {
 			return fmt.Errorf("tablet: log type %T does not implement TrimmableLog", l.log)
 		}
+
 		l.mu.Lock()
 		before = min(before, l.committed-1) // elections and followers need the epoch of that record
 		l.mu.Unlock()
@@ -194,6 +201,7 @@ func (s *Server) Trim(ctx context.Context, id routing.TableBucket, before catalo
 		if err := l.sync(); err != nil { // a crash must not lose the records that remain
 			return err
 		}
+
 		if err := log.Trim(before); err != nil {
 			return l.fail("trim", err)
 		}

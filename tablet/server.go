@@ -91,6 +91,7 @@ func start(ctx context.Context, c cluster, cfg Config) (*Server, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
+
 	s := &Server{
 		cfg: cfg.withDefaults(), client: c,
 		ready: make(chan struct{}), stop: make(chan struct{}), done: make(chan struct{}),
@@ -103,10 +104,12 @@ func start(ctx context.Context, c cluster, cfg Config) (*Server, error) {
 	if err := s.openStorage(ctx); err != nil {
 		return nil, fmt.Errorf("start tablet server %d: open directory %s: %w", cfg.ID, cfg.Dir, err)
 	}
+
 	s.ctx, s.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	if cfg.Logs != nil {
 		s.wg.Go(s.checkpoint)
 	}
+
 	var lastErr error // must only be read after s.done is closed
 	s.wg.Go(func() { s.stopWith(s.run(&lastErr)) })
 	go s.shutDown()
@@ -117,6 +120,7 @@ func start(ctx context.Context, c cluster, cfg Config) (*Server, error) {
 	case <-ctx.Done():
 		s.stopWith(context.Cause(ctx))
 	}
+
 	<-s.done
 	if lastErr != nil && ctx.Err() != nil {
 		return nil, fmt.Errorf("start tablet server %d: %w (last attempt: %w)", cfg.ID, s.cause, lastErr)
@@ -135,6 +139,7 @@ func (s *Server) openStorage(ctx context.Context) (err error) {
 	default:
 		s.store = localStore{s.cfg.Store}
 	}
+
 	s.dir, err = openDirectory(s.cfg.Dir, s.cfg.ID)
 	if err != nil {
 		return err
@@ -232,6 +237,7 @@ func (s *Server) shutDown() {
 func (s *Server) drain() error {
 	ctx, cancel := context.WithTimeout(s.ctx, s.cfg.DrainTimeout)
 	defer cancel()
+
 	s.awaitSuccessors(ctx)
 	for _, idle := range s.stopServing() {
 		select {
@@ -240,6 +246,7 @@ func (s *Server) drain() error {
 			return fmt.Errorf("wait for Store.Follow: %w", ctx.Err())
 		}
 	}
+
 	s.mu.RLock()
 	reg, valid := s.mu.reg, s.leaseValid()
 	s.mu.RUnlock()
@@ -249,6 +256,7 @@ func (s *Server) drain() error {
 	if !valid { // the drain command has no incarnation, so it could affect a newer process with the same ID
 		return ErrLeaseExpired
 	}
+
 	_, err := s.client.Do(ctx, catalog.ElectLeaders{
 		Reason: catalog.ElectControlledShutdown, Server: catalog.Some(s.cfg.ID),
 	})

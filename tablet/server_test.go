@@ -73,20 +73,24 @@ func TestStart_ContextLimitsOnlyStartup(t *testing.T) {
 		cfg := tablet.Config{Addr: "s:1", Store: tablet.SharedStore{}}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
+
 		ts, err := tablet.Start(ctx, c, cfg)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer ts.Close()
+
 		f.createTable(1, 1)
 		time.Sleep(2 * ttl)
 		if err := ts.Check(f.requests[0]); err != nil {
 			t.Error(err)
 		}
+
 		cfg.ID++
 		if _, err := tablet.Start(ctx, c, cfg); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("Start() with an expired context = %v, want DeadlineExceeded", err)
 		}
+
 		_ = c.Close()
 		<-ts.Done()
 		if !errors.Is(ts.Err(), client.ErrClosed) {
@@ -146,14 +150,17 @@ func TestServer_RegistersAgainAfterRestore(t *testing.T) {
 		if _, err := node.Snapshot(t.Context(), raftnode.Linearizable, &backup); err != nil {
 			t.Fatal(err)
 		}
+
 		before := f.state().LeaderEpoch
 		if _, err := node.Restore(t.Context(), &backup); err != nil {
 			t.Fatal(err)
 		}
+
 		f.await(10*ttl, "both servers are in sync again", func() bool {
 			s := f.state()
 			return s.Leader != catalog.NoServer && len(s.ISR) == 2
 		})
+
 		f.awaitServed(ttl)
 		if epoch, _ := f.leader().CheckEpoch(f.requests[0]); epoch <= before {
 			t.Errorf("leader epoch after the restore = %d, want more than %d", epoch, before)
@@ -176,6 +183,7 @@ func TestClose_StopsServingBeforeHandover(t *testing.T) {
 			}
 			return nil
 		})
+
 		if err := old.Close(); err != nil || !errors.Is(old.Err(), tablet.ErrClosed) || old.store.last() != "stop" {
 			t.Errorf("Close() = %v, Err() = %v, store calls = %v; want nil, ErrClosed and a final stop", err, old.Err(),
 				old.store.history())
@@ -220,9 +228,11 @@ func TestISR_RollingRestartThenFailure(t *testing.T) {
 					f.awaitServed(time.Second)
 					servers[i] = f.start(p.id)
 				}
+
 				if d := time.Since(start); d > ttl/2 {
 					t.Errorf("the rolling restart took %s; it should not wait for leases", d)
 				}
+
 				time.Sleep(ttl / 2)
 				f.IsolateClient(f.leader().conn.Client)
 				time.Sleep(2 * ttl)
@@ -266,6 +276,7 @@ func TestLocalStore_LeadsOnlyUnreplicatedBuckets(t *testing.T) {
 					defer ts.Close()
 					servers = append(servers, ts)
 				}
+
 				f.createTable(1, replicas)
 				time.Sleep(time.Second)
 				if err := servers[f.state().Leader].Check(f.requests[0]); !errors.Is(err, want) {
@@ -297,6 +308,7 @@ func TestStore_ErrorsAreRetried(t *testing.T) {
 		if err := p.Check(f.requests[0]); !errors.Is(err, catalog.ErrLeaderNotAvailable) {
 			t.Errorf("Check() while Lead fails = %v, want LEADER_NOT_AVAILABLE", err)
 		}
+
 		f.awaitServed(ttl)
 		f.do(catalog.DropTable{Table: table})
 		time.Sleep(ttl)
@@ -307,6 +319,7 @@ func TestStore_ErrorsAreRetried(t *testing.T) {
 		if err := p.Close(); err != nil {
 			t.Fatal(err)
 		}
+
 		p = f.start(0)
 		time.Sleep(time.Second)
 		if calls := p.store.history(); len(calls) != 0 {
@@ -332,6 +345,7 @@ func TestStore_BucketMovedBackDuringDelete(t *testing.T) {
 			}
 			return ctx.Err()
 		})
+
 		f.move(1 - p.id)
 		f.await(ttl, "the deletion starts", func() bool { return p.store.last() == "delete" })
 		f.move(p.id)

@@ -30,14 +30,17 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	l, err := net.Listen("tcp", *clientAddr)
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	http.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) {
 		leader, _ := r.LeaderWithID()
 		_, _ = io.WriteString(w, string(leader))
 	})
+
 	go func() { log.Fatal(http.ListenAndServe(*httpAddr, nil)) }()
 	for {
 		c, err := l.Accept()
@@ -54,14 +57,17 @@ func start(addr string, members []string) (*raft.Raft, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	cache, err := raft.NewLogCache(512, store)
 	if err != nil {
 		return nil, err
 	}
+
 	transport, err := raft.NewTCPTransport(addr, nil, 3, 10*time.Second, os.Stderr)
 	if err != nil {
 		return nil, err
 	}
+
 	cfg := raft.DefaultConfig()
 	snapshots := raft.NewInmemSnapshotStore()
 	cfg.LocalID = raft.ServerID(addr)
@@ -70,6 +76,7 @@ func start(addr string, members []string) (*raft.Raft, error) {
 	for _, m := range members {
 		group.Servers = append(group.Servers, raft.Server{ID: raft.ServerID(m), Address: raft.ServerAddress(m)})
 	}
+
 	if err := raft.BootstrapCluster(cfg, cache, store, snapshots, transport, group); err != nil {
 		return nil, err
 	}
@@ -82,6 +89,7 @@ func serve(r *raft.Raft, c net.Conn) error {
 		if err != nil {
 			return err
 		}
+
 		command := make([]byte, size)
 		if _, err := io.ReadFull(in, command); err != nil {
 			return err

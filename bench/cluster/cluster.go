@@ -54,16 +54,19 @@ func Start(ctx context.Context, k Kind, p Programs, parent string, shape Shape) 
 	if err != nil {
 		return nil, err
 	}
+
 	dir, err := os.MkdirTemp(parent, "bench-"+string(k)+"-")
 	if err != nil {
 		return nil, fmt.Errorf("create directory for %s: %w", k, err)
 	}
+
 	c := &Cluster{Kind: k, sys: sys, dir: dir}
 	size := shape.Voters + shape.Readers
 	c.ports, err = testkit.Reserve(size * portsPerNode)
 	if err != nil {
 		return nil, errors.Join(err, os.RemoveAll(dir))
 	}
+
 	for i := range size {
 		n := &node{name: fmt.Sprintf("n%d", i+1), reader: i >= shape.Voters}
 		for k := range n.ports {
@@ -75,6 +78,7 @@ func Start(ctx context.Context, k Kind, p Programs, parent string, shape Shape) 
 		}
 		c.nodes = append(c.nodes, n)
 	}
+
 	err = c.Run(ctx)
 	if err == nil && shape.Readers > 0 {
 		err = c.addReaders(ctx)
@@ -91,6 +95,7 @@ func (c *Cluster) addReaders(ctx context.Context) error {
 	if !ok {
 		return fmt.Errorf("%s does not support read-only nodes", c.Kind)
 	}
+
 	for _, n := range c.nodes {
 		if !n.reader {
 			continue
@@ -167,6 +172,7 @@ func (c *Cluster) awaitNode(ctx context.Context, n *node) error {
 		if err == nil {
 			return nil
 		}
+
 		select {
 		case <-time.After(pollEvery):
 		case <-n.proc.done:
@@ -249,6 +255,7 @@ func (c *Cluster) CountWakeups() func() int64 {
 		}
 		return out
 	}
+
 	before := read()
 	return func() (sum int64) {
 		for thread, count := range read() {
@@ -262,6 +269,7 @@ func (c *Cluster) CountWakeups() func() int64 {
 func (c *Cluster) Leader(ctx context.Context) (int, error) {
 	ctx, cancel := context.WithTimeout(ctx, leaderTimeout)
 	defer cancel()
+
 	for {
 		var leaders []int
 		for i, n := range c.nodes {
@@ -269,9 +277,11 @@ func (c *Cluster) Leader(ctx context.Context) (int, error) {
 				leaders = append(leaders, i)
 			}
 		}
+
 		if len(leaders) == 1 {
 			return leaders[0], nil
 		}
+
 		select {
 		case <-time.After(pollEvery):
 		case <-ctx.Done():

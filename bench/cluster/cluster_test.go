@@ -16,6 +16,7 @@ func TestProcess(t *testing.T) {
 	if err != nil {
 		t.Skip("no shell to run as a process")
 	}
+
 	dir := t.TempDir()
 	p, err := startProcess(dir, "log", []string{shell, "-c", "echo started; exec sleep 60"})
 	if err != nil {
@@ -24,14 +25,17 @@ func TestProcess(t *testing.T) {
 	if !p.running() {
 		t.Error("the process exited on its own")
 	}
+
 	p.stop()
 	if p.running() {
 		t.Error("the process is still running after stop")
 	}
+
 	q, err := startProcess(dir, "log2", []string{shell, "-c", "echo one; echo two"})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	<-q.done
 	if got := tail(filepath.Join(dir, "log2"), 1); got != "two" {
 		t.Errorf("last line is %q, want two", got)
@@ -47,17 +51,20 @@ func TestProcess_ExitsWithParent(t *testing.T) {
 		}
 		syscall.Kill(os.Getpid(), syscall.SIGKILL)
 	}
+
 	// The server inherits the write end of the pipe, so a read returns when the server has exited.
 	r, w, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer r.Close()
+
 	parent := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$")
 	parent.Env, parent.ExtraFiles = append(os.Environ(), dirVar+"="+t.TempDir()), []*os.File{w}
 	if out, err := parent.CombinedOutput(); err == nil || parent.ProcessState.ExitCode() != -1 {
 		t.Fatalf("the parent was not killed: %v: %s", err, out)
 	}
+
 	w.Close()
 	r.SetReadDeadline(time.Now().Add(10 * time.Second))
 	if _, err := io.ReadAll(r); err != nil {
@@ -74,11 +81,13 @@ func TestCluster_CPUTime(t *testing.T) {
 		}
 		return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 	}
+
 	const tick = 10 * time.Millisecond
 	before := used()
 	for before < 20*tick {
 		before = used()
 	}
+
 	got, err := thisProcess().CPUTime()
 	if after := used(); err != nil || got[0] < before-3*tick || got[0] > after+tick {
 		t.Errorf("CPUTime() = %s, %v; want between %s and %s", got, err, before, after)
@@ -95,6 +104,7 @@ func TestCluster_PeakResident(t *testing.T) {
 	if err := syscall.Munmap(b); err != nil {
 		t.Fatal(err)
 	}
+
 	c := thisProcess()
 	now, err := c.Resident()
 	peak, errPeak := c.PeakResident()

@@ -44,6 +44,7 @@ func startProcess(dir, logName string, args []string) (*process, error) {
 		return nil, fmt.Errorf("open log file for %s: %w", args[0], err)
 	}
 	defer log.Close() //nolint:errcheck // the process has its own handle
+
 	cmd := exec.Command(args[0], args[1:]...)
 	cmd.Dir = dir
 	cmd.Stdout = log
@@ -63,6 +64,7 @@ func startProcess(dir, logName string, args []string) (*process, error) {
 			_ = cmd.Wait() // the exit status is irrelevant, because the process is stopped or killed
 		}
 	}()
+
 	if err := <-started; err != nil {
 		return nil, fmt.Errorf("start %s: %w", args[0], err)
 	}

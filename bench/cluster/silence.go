@@ -27,15 +27,18 @@ func Isolated(ctx context.Context, args []string) (*exec.Cmd, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	self, err := os.Executable()
 	if err != nil {
 		return nil, err
 	}
+
 	cmd := exec.CommandContext(ctx, "sh",
 		append([]string{"-c", `ip link set lo up && exec "$@"`, "sh", self}, args...)...)
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
 	cmd.Stdout = os.Stdout
 	cmd.Stderr = os.Stderr
+
 	// Distributions install nft and ip outside the PATH of ordinary users.
 	cmd.Env = append(cmd.Environ(), hostNamespaceVar+"="+host, "PATH="+os.Getenv("PATH")+":/usr/sbin:/sbin")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET, Pdeathsig: syscall.SIGTERM}
@@ -63,10 +66,12 @@ func (c *Cluster) Silence(ctx context.Context, i int) (end func() error, err err
 	if !IsIsolated() {
 		return nil, errors.New("dropping packets requires a private network namespace")
 	}
+
 	p := c.nodes[i].proc
 	if err := p.cmd.Process.Signal(syscall.SIGSTOP); err != nil {
 		return nil, err
 	}
+
 	rules, err := dropRules(p.cmd.Process.Pid)
 	if err == nil {
 		// The rules are in the input hook, because the kernel reports a drop on output to the sender.
@@ -76,6 +81,7 @@ func (c *Cluster) Silence(ctx context.Context, i int) (end func() error, err err
 		p.kill()
 		return nil, err
 	}
+
 	return func() error {
 		p.kill()
 		return nft(context.WithoutCancel(ctx), "delete table inet silence\n")
@@ -88,18 +94,21 @@ func dropRules(pid int) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	owned := map[string]bool{}
 	for _, fd := range fds {
 		if target, err := os.Readlink(fd); err == nil {
 			owned[target] = true
 		}
 	}
+
 	var rules strings.Builder
 	for _, table := range []string{"tcp", "tcp6"} { // the JVM uses IPv6 sockets for IPv4 addresses
 		b, err := os.ReadFile("/proc/net/" + table)
 		if err != nil && !errors.Is(err, os.ErrNotExist) {
 			return "", err
 		}
+
 		for line := range strings.Lines(string(b)) {
 			f := strings.Fields(line)
 			if len(f) < 10 || !owned["socket:["+f[9]+"]"] {
@@ -115,6 +124,7 @@ func dropRules(pid int) (string, error) {
 			}
 		}
 	}
+
 	if rules.Len() == 0 {
 		return "", fmt.Errorf("process %d has no TCP sockets", pid)
 	}

@@ -105,6 +105,7 @@ func (s staveSystem) command(nodes []*node, i int) ([]string, error) {
 			members = append(members, n.name+"="+loopback(n.ports[1]))
 		}
 	}
+
 	n := nodes[i]
 	args := []string{
 		s.program, "server", "--id", n.name, "--data-dir", filepath.Join(n.dir, "data"),
@@ -114,6 +115,7 @@ func (s staveSystem) command(nodes []*node, i int) ([]string, error) {
 	if s.listener {
 		args = append(args, "--zookeeper-addr", loopback(n.ports[3]))
 	}
+
 	if every := s.tuning.SnapshotEvery; every > 0 {
 		args = append(args, "--snapshot-threshold", strconv.Itoa(every), "--snapshot-interval", "200ms")
 	}
@@ -164,6 +166,7 @@ func (e etcdSystem) command(nodes []*node, i int) ([]string, error) {
 	for _, n := range nodes {
 		members = append(members, n.name+"=http://"+loopback(n.ports[1]))
 	}
+
 	n := nodes[i]
 	client := "http://" + loopback(n.ports[0])
 	peer := "http://" + loopback(n.ports[1])
@@ -176,6 +179,7 @@ func (e etcdSystem) command(nodes []*node, i int) ([]string, error) {
 	if e.tuning.LargeRequests {
 		args = append(args, "--max-txn-ops", "1000000", "--max-request-bytes", strconv.Itoa(MaxRequestBytes))
 	}
+
 	if every := e.tuning.SnapshotEvery; every > 0 {
 		args = append(args, "--snapshot-count", strconv.Itoa(every))
 	}
@@ -209,12 +213,15 @@ func (z zooKeeperSystem) command(nodes []*node, i int) ([]string, error) {
 	if every := z.tuning.SnapshotEvery; every > 0 {
 		fmt.Fprintf(&b, "snapCount=%d\n", every*4/3) // a server picks a count between snapCount/2 and snapCount
 	}
+
 	for j, m := range nodes {
 		fmt.Fprintf(&b, "server.%d=127.0.0.1:%d:%d\n", j+1, m.ports[1], m.ports[2])
 	}
+
 	if err := os.MkdirAll(data, 0o755); err != nil {
 		return nil, fmt.Errorf("create directory for %s: %w", n.name, err)
 	}
+
 	cfg := filepath.Join(n.dir, "zoo.cfg")
 	if err := os.WriteFile(cfg, b.Bytes(), 0o644); err != nil {
 		return nil, fmt.Errorf("write configuration of %s: %w", n.name, err)
@@ -222,10 +229,12 @@ func (z zooKeeperSystem) command(nodes []*node, i int) ([]string, error) {
 	if err := os.WriteFile(filepath.Join(data, "myid"), fmt.Appendln(nil, i+1), 0o644); err != nil {
 		return nil, fmt.Errorf("write myid file of %s: %w", n.name, err)
 	}
+
 	heap := "-Xmx1000m"
 	if z.tuning.LargeHeap {
 		heap = "-Xmx2000m"
 	}
+
 	args := []string{z.java, heap, "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp", z.classes}
 	if z.tuning.LargeRequests {
 		args = append(args, fmt.Sprint("-Djute.maxbuffer=", MaxRequestBytes))
@@ -260,6 +269,7 @@ func fourLetters(ctx context.Context, addr, command string) (string, error) {
 		return "", err
 	}
 	defer c.Close() //nolint:errcheck // only the response matters
+
 	if at, ok := ctx.Deadline(); ok {
 		if err := c.SetDeadline(at); err != nil {
 			return "", err
@@ -268,6 +278,7 @@ func fourLetters(ctx context.Context, addr, command string) (string, error) {
 	if _, err := io.WriteString(c, command); err != nil {
 		return "", err
 	}
+
 	b, err := io.ReadAll(c)
 	return string(b), err
 }
@@ -288,11 +299,13 @@ func get(ctx context.Context, url string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	res, err := http.DefaultClient.Do(req)
 	if err != nil {
 		return nil, err
 	}
 	defer res.Body.Close() //nolint:errcheck // read-only
+
 	b, err := io.ReadAll(res.Body)
 	if err == nil && res.StatusCode != http.StatusOK {
 		err = fmt.Errorf("%s: %s: %s", url, res.Status, bytes.TrimSpace(b))

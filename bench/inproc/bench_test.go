@@ -76,6 +76,7 @@ func start(b *testing.B, cfg stave.Config) *cluster {
 		cfg.Peers[id] = l.Addr().String()
 		listeners[id] = countingListener{l, &c.messages}
 	}
+
 	var servers []*stave.Server
 	for id, l := range listeners {
 		cfg.ID, cfg.Dir, cfg.RaftListener = id, filepath.Join(b.TempDir(), id), l
@@ -84,6 +85,7 @@ func start(b *testing.B, cfg stave.Config) *cluster {
 		b.Cleanup(func() { testkit.NoError(b, s.Close()) })
 		servers = append(servers, s)
 	}
+
 	for _, s := range servers {
 		testkit.NoError(b, s.Ready(b.Context()))
 		if s.Node().Leads() {
@@ -132,6 +134,7 @@ func (c *cluster) run(b *testing.B, name string, op operation) {
 					}
 				})
 			}
+
 			group.Wait()
 			for unit, total := range c.counts(b) {
 				b.ReportMetric(float64(total-before[unit])/float64(b.N), unit)
@@ -150,11 +153,13 @@ func (c *cluster) runClient(b *testing.B, name string, cl *client.Client) {
 		keys[i] = fmt.Sprint("k", i*61%len(keys))
 		group.Go(func() { _, _ = cl.Put(b.Context(), keys[i], value) }) // the reads report a missing key
 	}
+
 	group.Wait()
 	c.run(b, name+"/put", func(ctx context.Context, _, n int) error {
 		_, err := cl.Put(ctx, keys[n%len(keys)], value)
 		return err
 	})
+
 	c.run(b, name+"/get", func(ctx context.Context, _, n int) error {
 		_, _, err := cl.Get(ctx, keys[n%len(keys)])
 		return err
@@ -191,6 +196,7 @@ func BenchmarkZooKeeper(b *testing.B) {
 			testkit.NoError(b, err)
 			b.Cleanup(sessions[i].Close)
 		}
+
 		const persistentSequential = 2
 		create := testzk.Create("/"+role, value, persistentSequential)
 		c.run(b, role+"/create", func(_ context.Context, caller, _ int) error {

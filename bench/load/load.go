@@ -77,11 +77,13 @@ func Run(ctx context.Context, o Options, op Op) Result {
 			}
 		})
 	}
+
 	for caller := range parts {
 		group.Go(func() {
 			// With one parent for all calls, the callers would mostly contend for its mutex.
 			ctx, cancel := context.WithCancel(ctx)
 			defer cancel()
+
 			var r Result
 			for n, start := 0, time.Now(); ctx.Err() == nil && start.Before(end); n++ {
 				err := call(ctx, o.Timeout, op, caller, n)
@@ -102,6 +104,7 @@ func Run(ctx context.Context, o Options, op Op) Result {
 			parts[caller] = r
 		})
 	}
+
 	group.Wait()
 	r := Result{Elapsed: min(o.Duration, max(time.Since(begin), 0))}
 	for _, p := range parts {
@@ -110,6 +113,7 @@ func Run(ctx context.Context, o Options, op Op) Result {
 		r.Errors = r.Errors + p.Errors
 		r.First = cmp.Or(r.First, p.First)
 	}
+
 	slices.Sort(r.Latencies)
 	return r
 }
@@ -138,6 +142,7 @@ func call(ctx context.Context, timeout time.Duration, op Op, caller, n int) erro
 func Each(ctx context.Context, workers, n int, f func(ctx context.Context, i int) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+
 	work := make(chan int)
 	var group sync.WaitGroup
 	for range min(workers, n) {
@@ -150,6 +155,7 @@ func Each(ctx context.Context, workers, n int, f func(ctx context.Context, i int
 			}
 		})
 	}
+
 	for i := range n {
 		select {
 		case work <- i:
@@ -159,6 +165,7 @@ func Each(ctx context.Context, workers, n int, f func(ctx context.Context, i int
 			break
 		}
 	}
+
 	close(work)
 	group.Wait()
 	return context.Cause(ctx)

@@ -15,6 +15,7 @@ func TestQuantile(t *testing.T) {
 	for i := range 10 {
 		ten = append(ten, time.Duration(i+1))
 	}
+
 	for _, c := range []struct {
 		in   []time.Duration
 		q    float64
@@ -38,6 +39,7 @@ func TestRun_Window(t *testing.T) {
 			<-window.Done()
 			to = time.Since(start)
 		}}
+
 		r := Run(t.Context(), o, func(_ context.Context, caller, _ int) error {
 			time.Sleep(300 * time.Millisecond)
 			if caller == 1 {
@@ -82,6 +84,7 @@ func TestPaced_IntendedStart(t *testing.T) {
 			time.Sleep(10 * time.Millisecond)
 			return nil
 		}
+
 		r, err := paced(t.Context(), 10*time.Millisecond, tick, func(n int) bool { return n < 100 },
 			func(context.Context, int, int) error {
 				time.Sleep(100 * time.Millisecond)

@@ -24,8 +24,10 @@ func Paced(ctx context.Context, interval time.Duration, more func(n int) bool, o
 	if err != nil {
 		return Result{}, fmt.Errorf("create timer: %w", err)
 	}
+
 	timer := os.NewFile(uintptr(fd), "timer")
 	defer timer.Close() //nolint:errcheck // read-only
+
 	start := sync.OnceValue(func() error {
 		every := unix.NsecToTimespec(interval.Nanoseconds())
 		return unix.TimerfdSettime(fd, 0, &unix.ItimerSpec{Interval: every, Value: every}, nil)
@@ -52,6 +54,7 @@ func paced(
 		for err == nil && time.Now().Before(due) {
 			err = tick()
 		}
+
 		group.Go(func() {
 			err := op(ctx, 0, n)
 			took := time.Since(due)
@@ -67,6 +70,7 @@ func paced(
 		})
 		err = cmp.Or(err, context.Cause(ctx))
 	}
+
 	elapsed := time.Since(begin)
 	group.Wait()
 	r.Elapsed = elapsed

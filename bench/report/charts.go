@@ -27,6 +27,7 @@ func (r *Results) bySize(workload, system, metric string) []Point {
 			sizes = append(sizes, s.Size)
 		}
 	}
+
 	slices.Sort(sizes)
 	var out []Point
 	last := 0.0
@@ -85,6 +86,7 @@ func (r *Results) latency(file, title, workload string, size int) Chart {
 		}
 		c.add(displayNames[system], points)
 	}
+
 	for i, q := range Quantiles {
 		c.XTicks = append(c.XTicks, plot.Tick{Value: float64(i), Label: q.Metric[len("ms "):]})
 	}

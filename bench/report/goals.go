@@ -193,6 +193,7 @@ func (r *Results) line(row row) line {
 	if row.peers != "" {
 		workloads[1], workloads[2] = row.peers, row.peers
 	}
+
 	floor := r.median(Key{Workload: Floor, System: NoSystem}, P50)
 	if row.slow() {
 		floor = r.median(Key{Workload: Slow + Floor, System: NoSystem}, P50)
@@ -200,6 +201,7 @@ func (r *Results) line(row row) line {
 	if row.floor && floor == 0 {
 		return l
 	}
+
 	for i, system := range systems {
 		s, _ := r.best(workloads[i], row.size, system, row.metric)
 		if row.topology != "" {
@@ -211,6 +213,7 @@ func (r *Results) line(row row) line {
 				s.Values = append(s.Values, v/floor)
 			}
 		}
+
 		l.cells[i] = s
 		if i > 0 && s.measured() && l.cells[0].measured() {
 			if a := advantage(row.metric, l.cells[0].Median(), s.Median()); l.lead == 0 || a < l.lead {

@@ -38,6 +38,7 @@ func Describe(dir string) Machine {
 			m.Memory = fmt.Sprintf("%.0f GiB", float64(kb)/(1<<20))
 		}
 	}
+
 	if b, err := os.ReadFile("/proc/sys/kernel/osrelease"); err == nil {
 		m.Kernel = "Linux " + strings.TrimSpace(string(b))
 	}
@@ -78,10 +79,12 @@ func fileSystem(dir string) (string, bool) {
 	if err != nil {
 		return "", false
 	}
+
 	b, err := os.ReadFile("/proc/mounts")
 	if err != nil {
 		return "", false
 	}
+
 	best, kind := "", ""
 	for line := range strings.Lines(string(b)) {
 		f := strings.Fields(line)

@@ -27,6 +27,7 @@ func (r *Results) Publish(dir string) error {
 	if err != nil {
 		return err
 	}
+
 	for _, c := range r.charts() {
 		var b strings.Builder
 		if err := c.WriteSVG(&b); err != nil {
@@ -34,9 +35,11 @@ func (r *Results) Publish(dir string) error {
 		}
 		files[filepath.Join(dir, "charts", c.file)] = b.String()
 	}
+
 	if err := os.MkdirAll(filepath.Join(dir, "charts"), 0o755); err != nil {
 		return err
 	}
+
 	for path, content := range files {
 		if err := os.WriteFile(path, []byte(content), 0o644); err != nil {
 			return err
@@ -51,6 +54,7 @@ func (r *Results) documents(dir string) (map[string]string, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	files := map[string]string{filepath.Join(dir, "RESULTS.md"): results}
 	path := filepath.Join(dir, "..", "README.md")
 	readme, err := os.ReadFile(path)
@@ -101,18 +105,22 @@ func (r *Results) markdown() (string, error) {
 		goals = append(goals, fmt.Sprintf("**%s: %s, goal %s.** %s", l.title(), result, l.goal,
 			cmp.Or(missed[l.goal.id], "The cause has not been analyzed.")))
 	}
+
 	for _, s := range r.Series {
 		note := fmt.Sprintf("%s, `%s`: %s.", displayNames[s.System], s.Workload, s.Rejected)
 		if s.Rejected != "" && !slices.Contains(notes, note) {
 			notes = append(notes, note)
 		}
 	}
+
 	for _, f := range r.Failures {
 		notes = append(notes, fmt.Sprintf("`%s` had an error: `%s`", f.Key, strings.Join(strings.Fields(f.Error), " ")))
 	}
+
 	for _, c := range r.charts() {
 		images = append(images, fmt.Sprintf("![%s](charts/%s)", c.Title, c.file))
 	}
+
 	t, err := template.New("RESULTS.md").Funcs(template.FuncMap{
 		"floor": func(workload, metric string) string {
 			if s, ok := r.best(workload, 0, NoSystem, metric); ok {
@@ -124,6 +132,7 @@ func (r *Results) markdown() (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	var b strings.Builder
 	err = t.Execute(&b, map[string]any{
 		"Machine": r.Machine, "Run": r.Run, "Missed": goals, "Notes": notes,

@@ -65,6 +65,7 @@ func (c Chart) WriteSVG(w io.Writer) error {
 			return fmt.Errorf("%s: %s: %w", c.Title, l.Name, err)
 		}
 	}
+
 	dataMax := p.X.Max
 	if math.IsInf(p.Y.Min, 1) {
 		p.Title.Text += " (not measured)"
@@ -76,6 +77,7 @@ func (c Chart) WriteSVG(w io.Writer) error {
 		p.X.Tick.Marker = c.XTicks
 		p.X.Max = max(dataMax, c.XTicks[len(c.XTicks)-1].Value)
 	}
+
 	svg := vgsvg.New(chartWidth, chartHeight)
 	all := draw.New(svg)
 	all.SetColor(color.White)
@@ -87,6 +89,7 @@ func (c Chart) WriteSVG(w io.Writer) error {
 	if _, err := svg.WriteTo(&text); err != nil {
 		return err
 	}
+
 	// Arial has the same metrics.
 	_, err := io.WriteString(w, strings.ReplaceAll(text.String(), "Liberation Sans", "Liberation Sans,Arial,sans-serif"))
 	return err
@@ -98,6 +101,7 @@ func scale(a *plot.Axis, log bool) {
 		a.Min = 0
 		return
 	}
+
 	a.Scale, a.Tick.Marker = plot.LogScale{}, plot.TickerFunc(func(low, high float64) []plot.Tick {
 		ticks := plot.LogTicks{}.Ticks(low, high)
 		for i, t := range ticks {
@@ -107,6 +111,7 @@ func scale(a *plot.Axis, log bool) {
 		}
 		return ticks
 	})
+
 	a.Min = math.Pow(10, math.Floor(math.Log10(a.Min)))
 	a.Max = max(10*a.Min, math.Pow(10, math.Ceil(math.Log10(a.Max))))
 }
@@ -120,14 +125,17 @@ func (l Line) addTo(p *plot.Plot) error {
 			rejected = append(rejected, plotter.XY{X: xy.X, Y: cmp.Or(xy.Y, 1)})
 		}
 	}
+
 	line, dots, err := plotter.NewLinePoints(measured)
 	if err != nil {
 		return err
 	}
+
 	crosses, err := plotter.NewScatter(rejected)
 	if err != nil {
 		return err
 	}
+
 	system, _, secondary := strings.Cut(l.Name, ",") // such as "Stave, one RPC each"
 	line.Color = color.Color(color.Gray{0x66})
 	line.Width = 1.5
@@ -137,6 +145,7 @@ func (l Line) addTo(p *plot.Plot) error {
 	if secondary {
 		line.Dashes = []vg.Length{5, 3}
 	}
+
 	dots.GlyphStyle = draw.GlyphStyle{Color: line.Color, Radius: 2.5, Shape: draw.CircleGlyph{}}
 	crosses.GlyphStyle = draw.GlyphStyle{Color: line.Color, Radius: 5, Shape: draw.CrossGlyph{}}
 	p.Add(line, dots, crosses)

@@ -244,6 +244,7 @@ func (r *Results) Save(path string) error {
 	if err != nil {
 		return err
 	}
+
 	lines := make([][]byte, len(r.Series))
 	for i, s := range r.Series {
 		lines[i], err = json.Marshal(s)
@@ -251,6 +252,7 @@ func (r *Results) Save(path string) error {
 			return fmt.Errorf("%s: %w", s.Key, err)
 		}
 	}
+
 	b = fmt.Appendf(bytes.TrimSuffix(b, []byte("\n}")), ",\n \"series\": [\n  %s\n ]\n}\n",
 		bytes.Join(lines, []byte(",\n  ")))
 	if err := os.WriteFile(path+".tmp", b, 0o644); err != nil {

@@ -131,6 +131,7 @@ func TestResults_Caveats(t *testing.T) {
 			t.Errorf("the README lacks %q:\n%s", want, got)
 		}
 	}
+
 	r = sample()
 	r.Failures = nil
 	r.Add(series(Floor, 0, NoSystem, "", Sync, 2))
@@ -179,10 +180,12 @@ func TestPublished(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	files, err := r.documents(dir)
 	if err != nil || len(files) != 2 {
 		t.Fatalf("documents() = %d files, %v; want RESULTS.md and the README", len(files), err)
 	}
+
 	for path, want := range files {
 		got, err := os.ReadFile(path)
 		if diff := cmp.Diff(want, string(got)); err != nil || diff != "" {
@@ -208,6 +211,7 @@ func TestChart_WriteSVG(t *testing.T) {
 			if err := c.WriteSVG(&b); err != nil {
 				t.Fatal(err)
 			}
+
 			svg := b.String()
 			if strings.Contains(svg, "NaN") || strings.Contains(svg, "Inf") {
 				t.Errorf("%s has a coordinate that is not a number", c.file)
@@ -215,6 +219,7 @@ func TestChart_WriteSVG(t *testing.T) {
 			if want := len(r.Series) > 0 && c.file == "rescale.svg"; want != strings.Contains(svg, "etcd rejected") {
 				t.Errorf("%s: marks a rejection = %t, want %t", c.file, !want, want)
 			}
+
 			for d := xml.NewDecoder(strings.NewReader(svg)); ; {
 				if _, err := d.Token(); errors.Is(err, io.EOF) {
 					break

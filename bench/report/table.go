@@ -163,22 +163,26 @@ func (r *Results) Print(w io.Writer) error {
 			keys = append(keys, s.Key)
 		}
 	}
+
 	for _, k := range keys {
 		first := byKey[k][0]
 		fmt.Fprintf(&b, "%s\t%s %s\t%s\n", k, first.withRange(), first.Metric, Brief(byKey[k][1:]))
 	}
+
 	b.WriteString("\n")
 	for _, k := range keys {
 		if gains := r.gains(byKey[k]); gains != "" {
 			fmt.Fprintf(&b, "%s, times better than the baseline: %s\n", k, gains)
 		}
 	}
+
 	for _, l := range r.lines(slices.Concat(slowRows, fastRows)) {
 		if l.cells[0].measured() && !l.floor {
 			fmt.Fprintf(&b, "%s\t%s\t%s\t%s\t%s\t%s\n", l.title(), l.cells[0].short(), l.cells[1].short(),
 				l.cells[2].short(), l.leadText(), strings.ReplaceAll(l.goalText(), "*", ""))
 		}
 	}
+
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	if _, err := io.WriteString(t, b.String()); err != nil {
 		return err

@@ -65,6 +65,7 @@ func (s *Series) growth(c Column) (fit, bool) {
 	if len(s.Points) < fitPoints {
 		return fit{}, false
 	}
+
 	var sizes, costs, reference []float64
 	for _, p := range s.Points[len(s.Points)-fitPoints:] {
 		if p.Values[c] <= 0 {
@@ -75,6 +76,7 @@ func (s *Series) growth(c Column) (fit, bool) {
 		reference = append(reference, size+math.Log(size))
 		costs = append(costs, float64(c.Kind)*math.Log(p.Values[c]))
 	}
+
 	if c.Constant {
 		return fit{slope(sizes, costs), constantLimit}, true
 	}
@@ -103,6 +105,7 @@ func (s *Series) Err() error {
 				report.Number(p.Size), s.Unit, strings.Join(strings.Fields(p.Err.Error()), " ")))
 		}
 	}
+
 	for _, c := range s.Columns {
 		if f, ok := s.growth(c); ok && f.exponent > f.limit {
 			errs = append(errs, fmt.Errorf("%q grows too fast: its exponent is %.2f, limit %.2f",
@@ -118,10 +121,12 @@ func (s *Series) Markdown() string {
 	for _, p := range s.Points {
 		head = append(head, report.Number(p.Size))
 	}
+
 	fitted := len(s.Points) >= fitPoints
 	if fitted {
 		head = append(head, "growth exponent", "limit")
 	}
+
 	lines := [][]string{head}
 	for _, c := range s.Columns {
 		line := []string{c.Name}
@@ -136,6 +141,7 @@ func (s *Series) Markdown() string {
 		}
 		lines = append(lines, line)
 	}
+
 	var b strings.Builder
 	fmt.Fprintf(&b, "### %s\n\n", s.Title)
 	report.MarkdownTable(&b, lines)

@@ -45,10 +45,12 @@ func calls(ctx context.Context, b *testbed) (err error) {
 	if err != nil {
 		return err
 	}
+
 	other := len(b.Endpoints()) - 1 // non-voters come last
 	if other == leader {
 		other = 0
 	}
+
 	value := make([]byte, 200)
 	err = b.costs(ctx, writes, leader, other, func(ctx context.Context, caller, _ int) error {
 		_, err := b.c.Put(ctx, fmt.Sprint("k", caller), value)
@@ -57,17 +59,20 @@ func calls(ctx context.Context, b *testbed) (err error) {
 	if err != nil {
 		return err
 	}
+
 	conn, err := b.dial(other) // the client would choose the node itself
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, conn.Close()) }()
+
 	read := func(level pb.ConsistencyLevel) load.Op {
 		return func(ctx context.Context, _, _ int) error {
 			_, err := pb.NewKVClient(conn).Get(ctx, &pb.GetRequest{Key: "k0", Consistency: &pb.Consistency{Level: level}})
 			return err
 		}
 	}
+
 	if err := b.costs(ctx, reads, leader, other, read(pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE)); err != nil {
 		return err
 	}
@@ -81,14 +86,17 @@ func (b *testbed) costs(ctx context.Context, c callColumns, leader, other int, o
 	if err != nil {
 		return err
 	}
+
 	r, err := b.run(ctx, 0, op)
 	if err != nil {
 		return fmt.Errorf("%s: %w", c.rate.Name, err)
 	}
+
 	after, err := b.CPUTime()
 	if err != nil {
 		return err
 	}
+
 	perCall := func(node int) float64 {
 		return float64(after[node]-before[node]) / float64(time.Microsecond) / float64(len(r.Latencies))
 	}

@@ -78,17 +78,20 @@ func (o Options) measure(ctx context.Context, size int, shape cluster.Shape, ste
 			return err
 		}
 		defer func() { err = errors.Join(err, c.Close()) }()
+
 		b := &testbed{o: o, Cluster: c, point: &p}
 		b.c, err = client.New(c.Endpoints(), client.WithTimeout(slowTimeout))
 		if err != nil {
 			return err
 		}
 		defer func() { err = errors.Join(err, b.c.Close()) }()
+
 		b.plain, err = b.dial(0)
 		if err != nil {
 			return err
 		}
 		defer func() { err = errors.Join(err, b.plain.Close()) }()
+
 		for _, s := range steps {
 			if err := s(ctx, b); err != nil {
 				return errors.Join(err, context.Cause(ctx))

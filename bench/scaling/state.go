@@ -60,12 +60,14 @@ func (o Options) Partitions(ctx context.Context, voters, n int) Point {
 		if err := b.createTable(ctx, 0); err != nil {
 			return err
 		}
+
 		err := b.load(ctx, 4, (bulk+perCommand-1)/perCommand, func(ctx context.Context, i int) error {
 			return b.createPartitions(ctx, 0, i*perCommand, min((i+1)*perCommand, bulk))
 		})
 		if err != nil {
 			return err
 		}
+
 		b.partitions = bulk
 		err = b.timed(createTime, n-bulk, func(int) error {
 			b.partitions++
@@ -74,15 +76,18 @@ func (o Options) Partitions(ctx context.Context, voters, n int) Point {
 		if err == nil && b.partitions < n {
 			err = b.createPartitions(ctx, 0, b.partitions, n)
 		}
+
 		b.partitions = n
 		return err
 	}
+
 	list := func(ctx context.Context, b *testbed) error {
 		return b.timed(listTime, repeats, func(int) error {
 			s, err := pb.NewCatalogClient(b.plain).ListPartitions(ctx, &pb.ListPartitionsRequest{Table: path(0), Compact: true})
 			return expect(n, s, err, func(m *pb.ListPartitionsResponse) int { return len(m.GetPartitions()) })
 		})
 	}
+
 	return o.measure(ctx, n, cluster.Shape{Voters: voters},
 		prepare, fill, resident(busyMemory), awaitSnapshot, settle, resident(idleMemory), get(1, n), rescale, list,
 		save, restart, settle, resident(freshMemory), failover, drop)
@@ -99,12 +104,14 @@ func (o Options) Tables(ctx context.Context, voters, n int) Point {
 			return b.createPartitions(ctx, i, 0, perTable)
 		})
 	}
+
 	list := func(ctx context.Context, b *testbed) error {
 		return b.timed(listTime, repeats, func(int) error {
 			s, err := pb.NewCatalogClient(b.plain).ListTables(ctx, &pb.ListTablesRequest{Database: database})
 			return expect(n, s, err, func(m *pb.ListTablesResponse) int { return len(m.GetTables()) })
 		})
 	}
+
 	return o.measure(ctx, n, cluster.Shape{Voters: voters},
 		prepare, fill, resident(busyMemory), awaitSnapshot, settle, resident(idleMemory), get(n, perTable), rescale,
 		list, save, restart, settle, resident(freshMemory), failover)
@@ -119,6 +126,7 @@ func prepare(ctx context.Context, b *testbed) error {
 	for id := range catalog.ServerID(servers) {
 		cmds = append(cmds, registration(id))
 	}
+
 	for _, cmd := range cmds {
 		if err := b.do(ctx, cmd); err != nil {
 			return err
@@ -241,6 +249,7 @@ func expect[M any](want int, s grpc.ServerStreamingClient[M], err error, rows fu
 			got += rows(m)
 		}
 	}
+
 	if !errors.Is(err, io.EOF) {
 		return err
 	}
@@ -299,6 +308,7 @@ func drop(ctx context.Context, b *testbed) error {
 	if err := b.do(ctx, catalog.DropTable{Table: path(0)}); err != nil {
 		return err
 	}
+
 	command := time.Since(begin)
 	for purging := time.Now(); ; {
 		n, err := b.counts(ctx)
@@ -311,6 +321,7 @@ func drop(ctx context.Context, b *testbed) error {
 		case n.GetPartitions() == uint64(b.partitions):
 			purging = time.Now()
 		}
+
 		if err := load.Sleep(ctx, pollInterval); err != nil {
 			return err
 		}

@@ -41,9 +41,11 @@ func runFiltered(cmd *exec.Cmd, delay time.Duration) error {
 		return fmt.Errorf("install seccomp filter: %w", err)
 	}
 	defer unix.Close(listener) //nolint:errcheck // nothing is buffered
+
 	if err := cmd.Start(); err != nil {
 		return err
 	}
+
 	prioritize()
 	if err := serve(listener, cmd.Process.Pid, delay); err != nil {
 		return errors.Join(fmt.Errorf("delay syncs: %w", err), cmd.Process.Kill(), cmd.Wait())
@@ -61,9 +63,11 @@ func filterThread() (listener int, err error) {
 		{Code: unix.BPF_RET, K: unix.SECCOMP_RET_ALLOW},
 		{Code: unix.BPF_RET, K: unix.SECCOMP_RET_USER_NOTIF},
 	}
+
 	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
 		return 0, err
 	}
+
 	const flags = unix.SECCOMP_FILTER_FLAG_NEW_LISTENER |
 		unix.SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV | // otherwise, a signal restarts the delay
 		unix.SECCOMP_FILTER_FLAG_SPEC_ALLOW // otherwise, some kernels enable slow CPU mitigations
@@ -108,16 +112,19 @@ func serve(listener, pid int, delay time.Duration) error {
 		return err
 	}
 	defer unix.Close(exited) //nolint:errcheck // read-only
+
 	type call struct {
 		id  uint64
 		due time.Time
 	}
+
 	var queue []call
 	for {
 		wait := time.Second
 		if len(queue) > 0 {
 			wait = max(time.Until(queue[0].due), 0)
 		}
+
 		// Go's timers fire up to a millisecond late. A raw call also keeps the runtime's monitor
 		// thread from waking up for each sync.
 		fds := [...]unix.PollFd{{Fd: int32(listener), Events: unix.POLLIN}, {Fd: int32(exited), Events: unix.POLLIN}}
@@ -140,6 +147,7 @@ func serve(listener, pid int, delay time.Duration) error {
 				queue = queue[1:]
 			}
 		}
+
 		if errno != 0 && errno != unix.EINTR && errno != unix.ENOENT { // ENOENT: the caller is no longer waiting
 			return errno
 		}

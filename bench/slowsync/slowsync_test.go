@@ -22,6 +22,7 @@ func TestRun_DelaysSyncsConcurrently(t *testing.T) {
 		}
 		return
 	}
+
 	var group sync.WaitGroup
 	for range 100 {
 		for _, call := range []func(int) error{syscall.Fsync, syscall.Fdatasync} {

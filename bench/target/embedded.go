@@ -29,10 +29,12 @@ func Embed(ctx context.Context, k cluster.Kind, dir string, f func(Session) erro
 		return err
 	}
 	defer func() { err = errors.Join(err, ports.Close()) }()
+
 	peers := map[string]string{}
 	for i, addr := range ports.Addrs {
 		peers[fmt.Sprint("n", i+1)] = addr
 	}
+
 	switch k {
 	case cluster.Stave:
 		return embedStave(ctx, dir, peers, f)
@@ -57,6 +59,7 @@ func startAll[T any](peers map[string]string, start func(id string) (T, error)) 
 			}
 		})
 	}
+
 	group.Wait()
 	return members, err
 }
@@ -72,14 +75,17 @@ func embedStave(ctx context.Context, dir string, peers map[string]string, f func
 			err = errors.Join(err, m.Close())
 		}
 	}()
+
 	for _, m := range members {
 		if err == nil {
 			err = m.Ready(ctx)
 		}
 	}
+
 	if err != nil {
 		return err
 	}
+
 	for _, m := range members {
 		if m.Node().Leader() == m.ID() {
 			return f(staveSession{m.Client()})
@@ -93,6 +99,7 @@ func embedEtcd(ctx context.Context, dir string, peers map[string]string, f func(
 	for id, addr := range peers {
 		initial = append(initial, id+"=http://"+addr)
 	}
+
 	members, err := startAll(peers, func(id string) (*embed.Etcd, error) {
 		cfg := embed.NewConfig()
 		cfg.Name, cfg.Dir, cfg.InitialCluster = id, filepath.Join(dir, id), strings.Join(initial, ",")
@@ -108,9 +115,11 @@ func embedEtcd(ctx context.Context, dir string, peers map[string]string, f func(
 			m.Close()
 		}
 	}()
+
 	if err != nil {
 		return err
 	}
+
 	for _, m := range members {
 		select {
 		case <-m.Server.ReadyNotify():
@@ -118,6 +127,7 @@ func embedEtcd(ctx context.Context, dir string, peers map[string]string, f func(
 			return context.Cause(ctx)
 		}
 	}
+
 	for _, m := range members {
 		if m.Server.Leader() == m.Server.MemberID() {
 			c := v3client.New(m.Server)

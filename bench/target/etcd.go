@@ -160,15 +160,18 @@ func (s etcdSession) RescaleImported(ctx context.Context, table string, buckets 
 	if err != nil {
 		return err
 	}
+
 	res, err := s.Client.Get(ctx, etcdPartition(table, ""), clientv3.WithPrefix(), clientv3.WithKeysOnly())
 	if err != nil {
 		return err
 	}
+
 	ops := []clientv3.Op{clientv3.OpPut(etcdTable(table), string(record{Buckets: buckets, Epoch: t.Epoch + 1}.encode()))}
 	own := string(record{Buckets: t.Buckets}.encode())
 	for _, kv := range res.Kvs {
 		ops = append(ops, clientv3.OpPut(string(kv.Key), own))
 	}
+
 	done, err := s.Txn(ctx).If(clientv3.Compare(clientv3.ModRevision(etcdTable(table)), "=", rev)).Then(ops...).Commit()
 	switch {
 	case errors.Is(err, rpctypes.ErrTooManyOps), errors.Is(err, rpctypes.ErrRequestTooLarge):
@@ -186,6 +189,7 @@ func (s etcdSession) Watch(ctx context.Context, key string, seen func()) error {
 	if err != nil {
 		return err
 	}
+
 	seen()
 	for w := range s.Client.Watch(ctx, key, clientv3.WithRev(res.Header.Revision+1)) {
 		if err := w.Err(); err != nil && ctx.Err() == nil {

@@ -92,9 +92,11 @@ func (s staveSession) Fill(ctx context.Context, table string, n int) error {
 			return err
 		}
 	}
+
 	if err := s.createTable(ctx, table, Replicas); err != nil {
 		return err
 	}
+
 	err := load.Each(ctx, 4, (n+staveFill-1)/staveFill, func(ctx context.Context, i int) error {
 		cmd := catalog.CreatePartitions{Table: stavePath(table)}
 		for j := i * staveFill; j < min((i+1)*staveFill, n); j++ {
@@ -105,6 +107,7 @@ func (s staveSession) Fill(ctx context.Context, table string, n int) error {
 	if err != nil {
 		return err
 	}
+
 	last := &pb.GetPartitionRequest{Table: stavePath(table), Name: PartitionName(n - 1)}
 	res, err := pb.NewCatalogClient(s.c).GetPartition(ctx, last)
 	if placed := len(res.GetPartition().GetAssignment().GetBuckets()); err == nil && placed != LegacyBuckets {
@@ -119,20 +122,24 @@ func (s staveSession) Import(ctx context.Context, table string, n int) error {
 	if err := s.database(ctx); err != nil {
 		return err
 	}
+
 	_, meta, err := s.c.Database(ctx, staveDatabase)
 	if err != nil {
 		return err
 	}
+
 	id := catalog.ImportID{Incarnation: meta.Incarnation, Revision: meta.Revision}
 	first := catalog.PartitionID(uint64(meta.Revision) << 24) // higher than every ID in use
 	row, err := importedTable(table, catalog.TableID(meta.Revision)<<8)
 	if err != nil {
 		return err
 	}
+
 	_, err = s.c.Do(ctx, catalog.ImportBatch{Import: id, Tables: []catalog.ImportTable{{Table: row}}})
 	if err != nil {
 		return fmt.Errorf("import table: %w", err)
 	}
+
 	batches := (n + staveImport - 1) / staveImport
 	send := func(ctx context.Context, i int) error {
 		b := catalog.ImportBatch{Import: id, Skip: uint64(1 + i*staveImport)}
@@ -144,11 +151,13 @@ func (s staveSession) Import(ctx context.Context, table string, n int) error {
 		_, err := s.c.Do(ctx, b)
 		return err
 	}
+
 	for i := range batches {
 		if err := send(ctx, i); err != nil {
 			return fmt.Errorf("import partitions: %w", err)
 		}
 	}
+
 	_, err = s.c.Do(ctx, catalog.ImportBatch{Import: id, Skip: uint64(1 + n), Last: true})
 	return err
 }
@@ -162,6 +171,7 @@ func importedTable(table string, id catalog.TableID) (catalog.Table, error) {
 		}
 		columns = append(columns, catalog.Column{ID: catalog.ColumnID(i), Name: c[0], Type: t})
 	}
+
 	return catalog.Table{
 		ID: id, Path: stavePath(table), Schemas: []catalog.Schema{{ID: 1, Columns: columns}},
 		NextColumn:    catalog.ColumnID(len(columns)),
@@ -194,6 +204,7 @@ func (s staveSession) Watch(ctx context.Context, key string, seen func()) error 
 	if err != nil {
 		return err
 	}
+
 	for {
 		b, err := w.Next(ctx)
 		if ctx.Err() != nil {

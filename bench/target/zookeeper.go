@@ -69,11 +69,13 @@ func openZooKeeper(ctx context.Context, c *cluster.Cluster, o Options) (Session,
 	if o.Large {
 		buffer = cluster.MaxRequestBytes
 	}
+
 	conn, events, err := zk.Connect(o.Endpoints, zkTimeout, zk.WithLogger(quiet{}), zk.WithHostProvider(hosts),
 		zk.WithMaxConnBufferSize(buffer), zk.WithMaxBufferSize(buffer))
 	if err != nil {
 		return nil, fmt.Errorf("zookeeper client: %w", err)
 	}
+
 	s := zkSession{conn, c, hosts}
 	context.AfterFunc(ctx, func() { _ = s.Close() })
 	for conn.State() != zk.StateHasSession {
@@ -184,6 +186,7 @@ func (s zkSession) CreatePartition(_ context.Context, table, name string) error 
 		if err != nil {
 			return err
 		}
+
 		_, err = s.Multi(
 			&zk.CheckVersionRequest{Path: zkTable(table), Version: version},
 			&zk.CreateRequest{
@@ -228,10 +231,12 @@ func (s zkSession) RescaleImported(ctx context.Context, table string, buckets in
 	if err != nil {
 		return err
 	}
+
 	names, _, err := s.Children(zkPartitions(table))
 	if err != nil {
 		return err
 	}
+
 	own := record{Buckets: t.Buckets}.encode()
 	ops := []any{&zk.SetDataRequest{
 		Path: zkTable(table), Data: record{Buckets: buckets, Epoch: t.Epoch + 1}.encode(), Version: version,
@@ -239,6 +244,7 @@ func (s zkSession) RescaleImported(ctx context.Context, table string, buckets in
 	for _, name := range names {
 		ops = append(ops, &zk.SetDataRequest{Path: zkPartition(table, name), Data: own, Version: -1})
 	}
+
 	if _, err = s.Multi(ops...); err != nil && s.loggedTooLarge(ctx) {
 		return fmt.Errorf("%w: the request exceeds jute.maxbuffer", ErrRejected)
 	}

@@ -13,10 +13,12 @@ func write(ctx context.Context, t *trial) error {
 	if t.system() != cluster.Bare {
 		return calls(put, false)(ctx, t)
 	}
+
 	c, err := dial(ctx, t.cluster.Endpoints()[t.leader])
 	if err != nil {
 		return err
 	}
+
 	request := append([]byte{target.RecordBytes}, value...)
 	response := make([]byte, 1)
 	return t.measure(ctx, 1, 1, func(context.Context, int, int) error {

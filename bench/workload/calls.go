@@ -61,10 +61,13 @@ func (t *trial) warmUp(ctx context.Context, d time.Duration) (err error) {
 	if t.cluster.Kind == cluster.Bare { // it has no state
 		return nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, d+trialTimeout)
 	defer cancel()
+
 	w := trial{cluster: t.cluster}
 	defer func() { err = errors.Join(err, w.cleanUp()) }()
+
 	sessions, err := w.openSpread(ctx, len(t.cluster.Endpoints()))
 	if err != nil {
 		return err
@@ -72,6 +75,7 @@ func (t *trial) warmUp(ctx context.Context, d time.Duration) (err error) {
 	if err := sessions[0].Prepare(ctx, keys, value); err != nil {
 		return fmt.Errorf("create keys: %w", err)
 	}
+
 	mix := []load.Op{operation(put).on(sessions...), operation(get).on(sessions...)}
 	res := load.Run(ctx, load.Options{Callers: warmupCallers, Duration: d, Timeout: callTimeout},
 		func(ctx context.Context, caller, n int) error { return mix[n%len(mix)](ctx, caller, n) })
@@ -134,6 +138,7 @@ func latency(ctx context.Context, t *trial) error {
 	if _, err := t.writeAtRate(ctx, s, t.lasting(t.Scale.Warmup)); err != nil {
 		return err
 	}
+
 	stop := t.profile(ctx, 2*t.Scale.Window)
 	res, err := t.writeAtRate(ctx, s, t.lasting(2*t.Scale.Window))
 	if err := errors.Join(err, stop()); err != nil {

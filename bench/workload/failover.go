@@ -109,6 +109,7 @@ func (t *trial) failovers(ctx context.Context, f fault) error {
 	if err := t.warmUp(ctx, t.warmup(t.system())/8); err != nil {
 		return err
 	}
+
 	var errs error
 	for round := range t.Reps {
 		if err := t.cluster.Run(ctx); err != nil {
@@ -126,14 +127,18 @@ func (t *trial) failovers(ctx context.Context, f fault) error {
 func (t *trial) failover(ctx context.Context, f fault) (err error) {
 	var writer sync.WaitGroup
 	defer writer.Wait()
+
 	ctx, cancel := context.WithTimeout(ctx, failoverTimeout)
 	defer cancel()
+
 	clients := trial{cluster: t.cluster}
 	defer func() { err = errors.Join(err, clients.cleanUp()) }()
+
 	sessions, err := clients.openSpread(ctx, len(t.cluster.Endpoints()))
 	if err != nil {
 		return err
 	}
+
 	a := make(clientAcks, len(sessions))
 	interval := writeEvery / time.Duration(len(sessions))
 	writer.Go(func() {
@@ -150,6 +155,7 @@ func (t *trial) failover(ctx context.Context, f fault) (err error) {
 			return err
 		})
 	})
+
 	awaitWrites := func(when string) error {
 		for since := time.Now(); !a.steadySince(since); {
 			if err := load.Sleep(ctx, 20*time.Millisecond); err != nil {
@@ -158,13 +164,16 @@ func (t *trial) failover(ctx context.Context, f fault) (err error) {
 		}
 		return nil
 	}
+
 	if err := awaitWrites("before"); err != nil {
 		return err
 	}
+
 	leader, err := t.cluster.Leader(ctx)
 	if err != nil {
 		return err
 	}
+
 	failed := time.Now()
 	end, err := f(ctx, leader)
 	if err != nil {

@@ -41,18 +41,23 @@ func fanOut(shared bool) func(context.Context, *trial) error {
 		if shared {
 			clients = 1
 		}
+
 		writer, err := t.open(ctx, t.direct())
 		if err != nil {
 			return err
 		}
+
 		sessions, err := t.openSpread(ctx, clients)
 		if err != nil {
 			return err
 		}
+
 		var group sync.WaitGroup
 		defer group.Wait()
+
 		ctx, stop := context.WithCancelCause(ctx)
 		defer stop(nil)
+
 		var c countdown
 		all := c.expect(watches)
 		for i := range watches {
@@ -62,9 +67,11 @@ func fanOut(shared bool) func(context.Context, *trial) error {
 				}
 			})
 		}
+
 		if err := await(ctx, all); err != nil {
 			return err
 		}
+
 		return t.measure(ctx, 1, watches, func(ctx context.Context, _, _ int) error {
 			all := c.expect(watches)
 			if err := put(ctx, writer, keys[0]); err != nil {

@@ -24,6 +24,7 @@ func floor(ctx context.Context, t *trial) error {
 	if err != nil {
 		return err
 	}
+
 	t.cleanups = append(t.cleanups, func() error { return errors.Join(f.Close(), os.Remove(f.Name())) })
 	// Small writes keep the kernel from caching the file in large folios, which are slower to sync.
 	page := make([]byte, os.Getpagesize())
@@ -32,27 +33,33 @@ func floor(ctx context.Context, t *trial) error {
 			return err
 		}
 	}
+
 	if err := f.Sync(); err != nil {
 		return err
 	}
+
 	var offset int64
 	fsync := func() error {
 		offset = (offset + int64(len(value))) % (floorFileBytes - int64(len(value)))
 		_, err := f.WriteAt(value, offset)
 		return errors.Join(err, syscall.Fdatasync(int(f.Fd())))
 	}
+
 	roundTrip, err := t.remote(func() error { return nil })
 	if err != nil {
 		return err
 	}
+
 	follower, err := t.remote(fsync)
 	if err != nil {
 		return err
 	}
+
 	leader, err := t.remote(follower)
 	if err != nil {
 		return err
 	}
+
 	for _, part := range []struct {
 		metric string
 		call   func() error
@@ -75,14 +82,17 @@ func (t *trial) remote(f func() error) (call func() error, err error) {
 		return nil, err
 	}
 	defer l.Close() //nolint:errcheck // only needed for one connection
+
 	client, err := net.Dial("tcp", l.Addr().String())
 	if err != nil {
 		return nil, err
 	}
+
 	server, err := l.Accept()
 	if err != nil {
 		return nil, errors.Join(err, client.Close())
 	}
+
 	var group sync.WaitGroup
 	var failed error
 	group.Go(func() {
@@ -97,6 +107,7 @@ func (t *trial) remote(f func() error) (call func() error, err error) {
 		}
 		failed = errors.Join(failed, server.Close())
 	})
+
 	t.cleanups = append(t.cleanups, func() error {
 		err := client.Close()
 		group.Wait()

@@ -48,14 +48,17 @@ func million(ctx context.Context, t *trial) error {
 	if err := t.warmUp(ctx, t.warmup(t.system())/4); err != nil {
 		return err
 	}
+
 	err := t.withSession(ctx, func(s target.Session) error { return s.Fill(ctx, millionTable, t.key.Size) })
 	if err != nil {
 		return fmt.Errorf("load partitions: %w", err)
 	}
+
 	errs := []error{t.addMemory(ctx, report.Resident)}
 	for range t.Reps {
 		errs = append(errs, t.withSession(ctx, func(s target.Session) error { return t.duringSnapshots(ctx, s) }))
 	}
+
 	errs = append(errs, t.addBytes(report.Peak, t.cluster.PeakResident))
 	for range t.Reps {
 		if err := t.restart(ctx); err != nil {
@@ -85,6 +88,7 @@ func (t *trial) restart(ctx context.Context) error {
 	if err := t.cluster.Run(ctx); err != nil {
 		return err
 	}
+
 	took := time.Since(begin)
 	err := t.withSession(ctx, func(s target.Session) error {
 		return s.Partition(ctx, millionTable, target.PartitionName(t.key.Size-1))
@@ -109,9 +113,11 @@ func (t *trial) duringSnapshots(ctx context.Context, s target.Session) error {
 	if err := put(ctx, s, keys[0]); err != nil { // connect
 		return err
 	}
+
 	before := t.cluster.Snapshots()
 	wait, cancel := context.WithTimeout(ctx, snapshotTimeout)
 	defer cancel()
+
 	var verified bool
 	done := make(chan struct{})
 	go func() {
@@ -120,6 +126,7 @@ func (t *trial) duringSnapshots(ctx context.Context, s target.Session) error {
 			verified = allSnapshotted(before, t.cluster.Snapshots(), time.Now())
 		}
 	}()
+
 	res, err := t.writeAtRate(ctx, s, func(n int) bool {
 		select {
 		case <-done:
@@ -128,6 +135,7 @@ func (t *trial) duringSnapshots(ctx context.Context, s target.Session) error {
 			return true
 		}
 	})
+
 	cancel()
 	<-done
 	if err == nil && !verified {

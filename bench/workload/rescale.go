@@ -25,11 +25,13 @@ func createDuringRescales(ctx context.Context, t *trial) error {
 	if err := rescaler.CreateTable(ctx, table); err != nil {
 		return err
 	}
+
 	// A ZooKeeper session on a follower is only certain to see the table if it is opened afterward.
 	creators, err := t.openTopology(ctx, false)
 	if err != nil {
 		return err
 	}
+
 	t.keepRescaling(ctx, func(buckets int32) error { return rescaler.Rescale(ctx, table, buckets) })
 	return t.measure(ctx, t.key.Size, 1, func(ctx context.Context, caller, n int) error {
 		return creators[caller%len(creators)].CreatePartition(ctx, table, fmt.Sprintf("c%d_%d", caller, n))
@@ -47,6 +49,7 @@ func (t *trial) keepRescaling(ctx context.Context, rescale func(buckets int32) e
 		}
 		rescaled <- err
 	}()
+
 	t.cleanups = append(t.cleanups, func() error {
 		stop()
 		return <-rescaled
@@ -64,6 +67,7 @@ func rescale(raised bool) func(context.Context, *trial) error {
 		if err := t.start(ctx, cluster.Tuning{LargeRequests: raised, LargeHeap: raised}); err != nil {
 			return err
 		}
+
 		o := t.direct()
 		o.Large = true
 		s, err := t.open(ctx, o)
@@ -73,11 +77,13 @@ func rescale(raised bool) func(context.Context, *trial) error {
 		if err := s.Import(ctx, "warmup", warmupPartitions); err != nil {
 			return err
 		}
+
 		for n, end := 0, time.Now().Add(t.warmup(t.system())/4); time.Now().Before(end); n++ {
 			if err := s.RescaleImported(ctx, "warmup", int32(5+n%64)); err != nil {
 				return fmt.Errorf("warm-up: %w", err)
 			}
 		}
+
 		var rejected error
 		for _, t.key.Size = range t.Scale.RescaleSizes {
 			if rejected == nil {
@@ -110,9 +116,11 @@ func (t *trial) rescaleTables(ctx context.Context, s target.Session) error {
 		if err := s.Partition(ctx, table, target.PartitionName(t.key.Size-1)); err != nil {
 			return err
 		}
+
 		if err := load.Sleep(ctx, t.Scale.Warmup/2); err != nil { // followers catch up
 			return err
 		}
+
 		begin := time.Now()
 		if err := s.RescaleImported(ctx, table, int32(16+rep)); err != nil {
 			return err

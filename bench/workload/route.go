@@ -30,6 +30,7 @@ func (t *trial) startTable(ctx context.Context) (c *client.Client, tablets []str
 	if err := t.start(ctx, cluster.Tuning{}); err != nil {
 		return nil, nil, err
 	}
+
 	for id := range catalog.ServerID(target.Replicas) {
 		addr, err := t.startTablet(ctx, id)
 		if err != nil {
@@ -37,6 +38,7 @@ func (t *trial) startTable(ctx context.Context) (c *client.Client, tablets []str
 		}
 		tablets = append(tablets, addr)
 	}
+
 	c, err = t.newClient()
 	if err != nil {
 		return nil, nil, err
@@ -44,6 +46,7 @@ func (t *trial) startTable(ctx context.Context) (c *client.Client, tablets []str
 	if err := c.CreateDatabase(ctx, "bench"); err != nil {
 		return nil, nil, err
 	}
+
 	return c, tablets, c.CreateTable(ctx, routedTable, client.TableSpec{
 		Columns:       []catalog.NewColumn{{Name: "id", Type: "BIGINT"}, {Name: "day", Type: "STRING"}},
 		PartitionKeys: []string{"day"}, BucketKeys: []string{"id"},
@@ -65,20 +68,24 @@ func (t *trial) startTablet(ctx context.Context, id catalog.ServerID) (addr stri
 	if err != nil {
 		return "", err
 	}
+
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return "", err
 	}
+
 	s, err := tablet.Start(ctx, c, tablet.Config{ID: id, Addr: l.Addr().String(), Store: tablet.SharedStore{}})
 	if err != nil {
 		return "", errors.Join(err, l.Close())
 	}
+
 	var group sync.WaitGroup
 	group.Go(func() {
 		for conn, err := l.Accept(); err == nil; conn, err = l.Accept() {
 			group.Go(func() { serveChecks(s, conn) })
 		}
 	})
+
 	t.cleanups = append(t.cleanups, func() error {
 		defer group.Wait()
 		return errors.Join(l.Close(), s.Close())
@@ -122,14 +129,17 @@ func route(via routeFunc, rescales bool) func(context.Context, *trial) error {
 		if err != nil {
 			return err
 		}
+
 		c, err := t.newClient()
 		if err != nil {
 			return err
 		}
+
 		r, err := c.OpenRouter(ctx, routedTable)
 		if err != nil {
 			return err
 		}
+
 		var oldest atomic.Int32
 		if rescales {
 			t.keepRescaling(ctx, func(buckets int32) error {
@@ -138,6 +148,7 @@ func route(via routeFunc, rescales bool) func(context.Context, *trial) error {
 				return err
 			})
 		}
+
 		op := func(ctx context.Context, _, n int) error {
 			var rows [livePartitions][2]routing.Value
 			for i := range rows {
@@ -152,9 +163,11 @@ func route(via routeFunc, rescales bool) func(context.Context, *trial) error {
 			}
 			return nil
 		}
+
 		for range t.Reps {
 			err = errors.Join(err, t.measure(ctx, 1, routedRows, op))
 		}
+
 		for _, s := range t.results {
 			if s.Metric == report.ClientCPU {
 				t.add(report.PerCore, 1e6/s.Median())

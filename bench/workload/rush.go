@@ -77,12 +77,14 @@ func rush(ctx context.Context, t *trial) error {
 	if err != nil {
 		return err
 	}
+
 	_, err = admin.Do(ctx, catalog.CreatePartitions{
 		Table: routedTable, Specs: []catalog.PartitionSpec{{{Key: "day", Value: target.PartitionName(0)}}},
 	})
 	if err != nil {
 		return err
 	}
+
 	for rep := range t.Reps {
 		err = errors.Join(err, t.rushDay(ctx, tablets, 1+rep))
 	}
@@ -93,6 +95,7 @@ func rush(ctx context.Context, t *trial) error {
 func (t *trial) rushDay(ctx context.Context, tablets []string, day int) error {
 	ctx, cancel := context.WithTimeout(ctx, rushTimeout)
 	defer cancel()
+
 	writers := make([]rowWriter, t.key.Size)
 	defer func() {
 		var group sync.WaitGroup
@@ -103,12 +106,14 @@ func (t *trial) rushDay(ctx context.Context, tablets []string, day int) error {
 		}
 		group.Wait()
 	}()
+
 	err := load.Each(ctx, 32, len(writers), func(_ context.Context, i int) error {
 		if err := writers[i].open(ctx, t.cluster.Endpoints(), tablets); err != nil {
 			return err
 		}
 		return writers[i].write(ctx, i, 0)
 	})
+
 	runtime.GC()
 	if err := errors.Join(err, load.Sleep(ctx, t.Scale.Warmup)); err != nil {
 		return err
@@ -123,14 +128,17 @@ func (t *trial) measureRush(ctx context.Context, writers []rowWriter, day int) e
 	err := load.Each(ctx, len(writers), len(writers), func(ctx context.Context, i int) error {
 		return writers[i].write(ctx, i, day)
 	})
+
 	took := time.Since(begin)
 	after, errAfter := t.rushTotals(ctx)
 	if err := errors.Join(errBefore, err, errAfter, stop()); err != nil {
 		return err
 	}
+
 	for i := range writers {
 		after[report.Retries] += float64(writers[i].retries)
 	}
+
 	t.add(report.Millis, millis(took))
 	for _, metric := range []string{
 		report.ServerCPU, report.ClientCPU, report.Commands, report.Entries, report.Reads, report.Retries,
@@ -147,6 +155,7 @@ func (t *trial) rushTotals(ctx context.Context) (map[string]float64, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	perRouter := func(i int) float64 { return float64(times[i].Microseconds()) / float64(t.key.Size) }
 	totals[report.ClientCPU] = perRouter(len(times) - 1)
 	for i := range t.cluster.Endpoints() {

@@ -48,12 +48,15 @@ func (t *trial) do(ctx context.Context, w Workload) (err error) {
 			return err
 		}
 	}
+
 	timeout := trialTimeout + 3*t.Scale.Window
 	if w.once {
 		timeout = onceTimeout * time.Duration(1+t.Reps)
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
 	runtime.GC() // the load generator starts each trial with the same heap
 	t.awaitQuiet(ctx)
 	return errors.Join(w.run(ctx, t), t.cleanUp())
@@ -123,6 +126,7 @@ func (t *trial) openSpread(ctx context.Context, n int) ([]target.Session, error)
 			return sessions[i].Close()
 		})
 	})
+
 	return sessions, each(ctx, func(i int) error {
 		s, err := target.Open(ctx, t.cluster, t.nth(i))
 		if err == nil {
@@ -186,13 +190,16 @@ func (t *trial) measure(ctx context.Context, callers, operations int, op load.Op
 			errProfile = stop()
 		},
 	}, op)
+
 	if err := errors.Join(errBefore, errAfter, errProfile, context.Cause(ctx)); err != nil {
 		return err
 	}
+
 	t.add(report.Rate, res.PerSecond()*float64(operations))
 	if res.Completed == 0 { // the system or the machine stalled for the whole window
 		return t.addLatencies(res)
 	}
+
 	cost := func(i int) float64 {
 		return float64((after[i] - before[i]).Microseconds()) / float64(res.Completed*operations)
 	}
@@ -205,6 +212,7 @@ func (t *trial) measure(ctx context.Context, callers, operations int, op load.Op
 		t.add(report.ServerCPU, sum)
 		t.add(report.LeaderCPU, cost(t.leader))
 	}
+
 	t.add(report.ClientCPU, cost(own))
 	if wakeups > 0 {
 		t.add(report.Wakeups, float64(wakeups)/float64(res.Completed*operations))
@@ -228,6 +236,7 @@ func (t *trial) profile(ctx context.Context, d time.Duration) (stop func() error
 	if t.ProfileDir == "" || t.system() != cluster.Stave && t.system() != cluster.Listener {
 		return func() error { return nil }
 	}
+
 	save := func(role string, b []byte) error {
 		return os.WriteFile(filepath.Join(t.ProfileDir, fmt.Sprintf("%s.%s.pprof", t.key, role)), b, 0o644)
 	}
@@ -235,6 +244,7 @@ func (t *trial) profile(ctx context.Context, d time.Duration) (stop func() error
 	if t.cluster != nil {
 		nodes["leader"], nodes["follower"] = t.leader, (t.leader+1)%len(t.cluster.Endpoints())
 	}
+
 	errs := make(chan error, len(nodes))
 	for role, i := range nodes {
 		go func() {
@@ -245,6 +255,7 @@ func (t *trial) profile(ctx context.Context, d time.Duration) (stop func() error
 			errs <- err
 		}()
 	}
+
 	var own bytes.Buffer
 	err := pprof.StartCPUProfile(&own)
 	return func() error {

@@ -258,10 +258,12 @@ func (r *Runner) runStage(ctx context.Context, s stage) {
 			if w.stage != s || w.once && rep > 0 {
 				continue
 			}
+
 			keys := r.keys(w)
 			if rep%2 == 1 {
 				slices.Reverse(keys)
 			}
+
 			for _, k := range keys {
 				if ctx.Err() != nil {
 					return
@@ -284,6 +286,7 @@ func (r *Runner) keys(w Workload) []report.Key {
 	} else if !defaults {
 		sizes = r.Scale.Callers
 	}
+
 	var out []report.Key
 	for _, size := range sizes {
 		for _, system := range w.systems {
@@ -292,10 +295,12 @@ func (r *Runner) keys(w Workload) []report.Key {
 				system == cluster.Listener && defaults && !slices.Contains(listenerSizes, size) {
 				continue
 			}
+
 			topologies := []string{""}
 			if w.topologies && system != cluster.Stave && system != cluster.Bare {
 				topologies = []string{report.OnLeader, report.Spread}
 			}
+
 			for _, topology := range topologies {
 				k := report.Key{Workload: w.Name, Size: size, System: string(system), Topology: topology}
 				out = append(out, k)
@@ -324,15 +329,18 @@ func (r *Runner) sharedCluster(ctx context.Context, system string) (*cluster.Clu
 	if c, ok := r.shared[system]; ok {
 		return c, c.Run(ctx)
 	}
+
 	k, programs := r.resolve(system)
 	c, err := cluster.Start(ctx, k, programs, r.Dir, cluster.Three)
 	if err != nil {
 		return nil, err
 	}
+
 	t := trial{Runner: r, cluster: c}
 	if err := t.warmUp(ctx, r.warmup(k)); err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
+
 	r.shared[system] = c
 	return c, nil
 }
@@ -363,6 +371,7 @@ func (r *Runner) awaitQuiet(ctx context.Context) {
 		}
 		return sum
 	}
+
 	for range quietTimeout / quietPeriod {
 		if before := used(); load.Sleep(ctx, quietPeriod) != nil || used()-before <= quietCPU {
 			return

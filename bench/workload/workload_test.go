@@ -20,6 +20,7 @@ func TestAcks(t *testing.T) {
 			time.Sleep(d)
 			a.add(started)
 		}
+
 		write(0)
 		write(9 * time.Second)
 		failed := time.Now().Add(time.Millisecond)
@@ -29,6 +30,7 @@ func TestAcks(t *testing.T) {
 		if got := a.gap(failed); got != 3*time.Second {
 			t.Errorf("gap is %s, want 3s", got)
 		}
+
 		if got := a.startedAfter(failed); got != 2 {
 			t.Errorf("%d writes started after the fault, want 2", got)
 		}
@@ -47,12 +49,14 @@ func TestClientAcks(t *testing.T) {
 				}
 			}
 		}
+
 		write(1, 0, 1, 2)
 		failed := time.Now()
 		write(steadyWrites, 0, 2)
 		if c.steadySince(failed) {
 			t.Error("writes are steady although one client has not recovered")
 		}
+
 		write(steadyWrites, 0, 1, 2)
 		if !c.steadySince(failed) {
 			t.Error("writes are not steady although all clients have recovered")

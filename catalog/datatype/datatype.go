@@ -114,6 +114,7 @@ func Parse(text string) (Type, error) {
 	if len(text) > maxTypeBytes {
 		return "", fmt.Errorf("type has %d bytes, limit %d", len(text), maxTypeBytes)
 	}
+
 	p := typeParser{in: text}
 	out, err := p.parse(0)
 	if err == nil {
@@ -125,6 +126,7 @@ func Parse(text string) (Type, error) {
 	if err != nil {
 		return "", err
 	}
+
 	// Adding default parameters makes the canonical form longer than the input. The canonical form
 	// must remain parsable, even after NOT NULL is appended for a key column.
 	if len(out)+len(notNull) > maxTypeBytes {
@@ -194,20 +196,24 @@ func (p *typeParser) parse(depth int) (string, error) {
 	if depth > maxTypeDepth {
 		return "", fmt.Errorf("type %q: nested deeper than %d", p.in, maxTypeDepth)
 	}
+
 	root, err := p.root()
 	if err != nil {
 		return "", err
 	}
+
 	args, err := p.args(root, depth)
 	if err != nil {
 		return "", err
 	}
+
 	switch {
 	case root == Timestamp && p.keywords("WITH", "LOCAL", "TIME", "ZONE"):
 		root = TimestampLTZ
 	case root == Timestamp, root == Time:
 		p.keywords("WITHOUT", "TIME", "ZONE")
 	}
+
 	for out := root.String() + args; ; out = "ARRAY<" + out + ">" {
 		if p.keywords("NOT") {
 			if !p.keywords("NULL") {
@@ -243,6 +249,7 @@ func (p *typeParser) root() (Root, error) {
 	case name != "VARCHAR" && name != "VARBINARY":
 		return root, nil
 	}
+
 	_, err := p.number(0, 1, maxLength)
 	return root, err
 }
@@ -326,6 +333,7 @@ func (p *typeParser) nested(want int, named bool, depth int) (string, error) {
 	} else if !p.accept('<') {
 		return "", p.errorf("'<'")
 	}
+
 	var parts []string
 	for {
 		name := ""
@@ -336,15 +344,18 @@ func (p *typeParser) nested(want int, named bool, depth int) (string, error) {
 			}
 			name += " "
 		}
+
 		t, err := p.parse(depth + 1)
 		if err != nil {
 			return "", err
 		}
+
 		parts = append(parts, name+t)
 		if !p.accept(',') {
 			break
 		}
 	}
+
 	if !p.accept(end) {
 		return "", p.errorf("'" + string(end) + "'")
 	}
@@ -360,10 +371,12 @@ func (p *typeParser) fieldName() string {
 	if p.peek() != '`' {
 		return p.word()
 	}
+
 	name, rest, ok := CutQuotedName(p.in[p.at:])
 	if !ok || !utf8.ValidString(name) {
 		return ""
 	}
+
 	quoted := p.in[p.at : len(p.in)-len(rest)]
 	p.at += len(quoted)
 	if (&typeParser{in: name}).word() == name {
@@ -379,6 +392,7 @@ func CutQuotedName(s string) (name, rest string, ok bool) {
 	if !strings.HasPrefix(s, "`") {
 		return "", s, false
 	}
+
 	for i := 1; i < len(s); i++ {
 		if s[i] != '`' {
 			continue

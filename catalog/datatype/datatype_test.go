@@ -26,6 +26,7 @@ func TestParseDataType_Spellings(t *testing.T) {
 			}
 		}
 	}
+
 	for _, text := range []string{
 		"TIMESTAMP WITH TIME ZONE", "TIME WITH LOCAL TIME ZONE", "TIMESTAMP_LTZ WITHOUT TIME ZONE", "VARCHAR(0)",
 		"STRING(3)", "INT VARYING", "INT NOT", "ROW(a INT>", "ROW<`a INT>", "ROW<`` INT>",

@@ -16,16 +16,19 @@ func FuzzParseDataType(f *testing.F) {
 	} {
 		f.Add(s)
 	}
+
 	f.Fuzz(func(t *testing.T, in string) {
 		typ, err := Parse(in)
 		if err != nil {
 			return
 		}
+
 		for _, canonical := range []Type{typ, typ.NotNull()} {
 			if again, err := Parse(string(canonical)); err != nil || again != canonical {
 				t.Errorf("%q has canonical form %q, which parses as %q, %v", in, canonical, again, err)
 			}
 		}
+
 		if typ.Root() == Invalid || typ.NotNull().Nullable() {
 			t.Errorf("type %q has root %v and its NOT NULL variant has Nullable() = %v, want a valid root and false", typ,
 				typ.Root(), typ.NotNull().Nullable())
@@ -44,6 +47,7 @@ func FuzzTimeFormat(f *testing.F) {
 	} {
 		f.Add(uint8(3), s)
 	}
+
 	f.Fuzz(func(t *testing.T, unit uint8, format string) {
 		tokens, err := scanTimeFormat(format)
 		if u := TimeUnit(unit % uint8(len(unitNames))); validateTimeFormat(u, format) == nil {

@@ -84,6 +84,7 @@ func scanTimeFormat(format string) ([]timeToken, error) {
 		}
 		out = append(out, timeToken{text: s})
 	}
+
 	for i := 0; i < len(format); {
 		c := format[i]
 		switch {
@@ -120,6 +121,7 @@ func quotedLiteral(format string, at int) (text string, n int, err error) {
 	if strings.HasPrefix(format[at:], "''") {
 		return "'", 2, nil
 	}
+
 	var b strings.Builder
 	for i := at + 1; i < len(format); i++ {
 		if format[i] != '\'' {
@@ -142,10 +144,12 @@ func validateTimeFormat(unit TimeUnit, format string) error {
 	if len(format) > maxFormatBytes {
 		return fmt.Errorf("time format has %d bytes, limit %d", len(format), maxFormatBytes)
 	}
+
 	tokens, err := scanTimeFormat(format)
 	if err != nil {
 		return err
 	}
+
 	var found []timeField
 	for _, t := range tokens {
 		if t.text != "" {
@@ -157,10 +161,12 @@ func validateTimeFormat(unit TimeUnit, format string) error {
 		}
 		found = append(found, t.field)
 	}
+
 	if want := unitFields[unit]; !slices.Equal(found, want) {
 		return fmt.Errorf("time format '%s' must contain fields [%s] in this order for time unit '%s', but found [%s]",
 			format, fieldList(want), unit, fieldList(found))
 	}
+
 	value := formatTokens(tokens, [...]int{2024, 4, 11, 11, 11})
 	if why := ident.InvalidNew(value); why != "" {
 		return fmt.Errorf("time format '%s' produces invalid partition values such as '%s': %s", format, value, why)
@@ -251,16 +257,20 @@ func (p TimePattern) Parse(value string) (TimeValue, error) {
 			}
 			continue
 		}
+
 		num, ok := digits(rest, fieldWidths[t.field])
 		if !ok {
 			return TimeValue{}, p.mismatch(value)
 		}
+
 		n[t.field] = num
 		rest = rest[fieldWidths[t.field]:]
 	}
+
 	if rest != "" {
 		return TimeValue{}, p.mismatch(value)
 	}
+
 	last := [...]int{maxTimeYear, 4, 12, daysIn(n[fieldYear], n[fieldMonth]), 23}
 	var v TimeValue
 	for _, f := range unitFields[p.unit] {

@@ -65,6 +65,7 @@ func TestTimePattern_SortsChronologically(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		draw := func(name string) (TimeValue, int, string) {
 			v := TimeValue{Year: rapid.IntRange(minTimeYear, maxTimeYear).Draw(t, name)}
 			switch unit {
@@ -80,6 +81,7 @@ func TestTimePattern_SortsChronologically(t *testing.T) {
 				v.Month = rapid.IntRange(1, 12).Draw(t, "month")
 			case UnitYear:
 			}
+
 			s, ok := p.Format(v)
 			back, err := p.Parse(s)
 			if !ok || err != nil || back != v {
@@ -87,6 +89,7 @@ func TestTimePattern_SortsChronologically(t *testing.T) {
 			}
 			return v, (((v.Year*5+v.Quarter)*13+v.Month)*32+v.Day)*24 + v.Hour, s
 		}
+
 		a, ta, sa := draw("a")
 		b, tb, sb := draw("b")
 		if (ta < tb) != (sa < sb) || len(sa) != len(sb) {
@@ -132,20 +135,24 @@ func TestVectors_TimeFormats(t *testing.T) {
 		Count int
 		Rows  []struct{ Unit, Fmt, Result string }
 	}
+
 	raw, err := os.ReadFile("../../testdata/vectors/auto_partition_formats.json")
 	if err := errors.Join(err, json.Unmarshal(raw, &file)); err != nil || file.Count == 0 || len(file.Rows) != file.Count {
 		t.Fatalf("read %d of %d vectors: %v", len(file.Rows), file.Count, err)
 	}
+
 	for _, r := range file.Rows {
 		unit, ok := ParseTimeUnit(strings.ToLower(r.Unit))
 		if !ok {
 			t.Fatalf("unknown time unit %s", r.Unit)
 		}
+
 		err := validateTimeFormat(unit, r.Fmt)
 		if (err == nil) != (r.Result == "ok") {
 			t.Errorf("unit %s, format %q: error = %v, want result %s", r.Unit, r.Fmt, err, r.Result)
 			continue
 		}
+
 		for _, reason := range []string{"must contain fields", "fixed width"} {
 			if err != nil && strings.Contains(r.Result, reason) != strings.Contains(err.Error(), reason) {
 				t.Errorf("unit %s, format %q: error = %v, want result %s", r.Unit, r.Fmt, err, r.Result)

@@ -38,21 +38,25 @@ func TestRebalance_NoCopyLeft(t *testing.T) {
 	if len(p.Moves) != 4 {
 		t.Fatalf("plan = %+v, want moves for four buckets", p.Moves)
 	}
+
 	h.must(catalog.StartRebalance{ID: "r", Moves: p.Moves})
 	for i := range 2 {
 		ref := partitionRef(h, "q", i)
 		_, replicas := h.bucket(ref)
 		h.inSync(ref, replicas...)
 	}
+
 	r := h.last.Rebalance()
 	if r.Status != catalog.RebalanceFailed || r.Moves[0].Done || r.Moves[1].Done || !r.Moves[2].Done || !r.Moves[3].Done {
 		t.Fatalf("plan = %+v, want a failed plan that still moved the buckets of q", r)
 	}
+
 	for i := range 2 {
 		if got := h.problem(i); !strings.Contains(got, "no copy is left") || !strings.Contains(got, "[0]") {
 			t.Errorf("move %d: problem = %q, want it to report that no copy is left and list the lost replicas", i, got)
 		}
 	}
+
 	h.must(catalog.UnregisterServer{ID: 1})
 	// Buckets without a surviving copy do not count toward the plan's move limit while other
 	// buckets still need to move.
@@ -89,9 +93,11 @@ func TestRebalance_LostWhileCopying(t *testing.T) {
 				} else {
 					h.env.Lease += goneAfter
 				}
+
 				if _, due := h.last.RebalanceDue(h.env.Lease); !due {
 					t.Fatal("RebalanceDue() = false after the server was lost, want true")
 				}
+
 				h.must(StepRebalance{ID: "r"})
 				if r := h.last.Rebalance(); r.Status != catalog.RebalanceFailed {
 					t.Errorf("plan = %+v, want a failed plan", r)
@@ -116,12 +122,14 @@ func TestRebalance_OtherReplicaDown(t *testing.T) {
 		if !late {
 			h.lose(1)
 		}
+
 		h.must(catalog.StartRebalance{ID: "r", Moves: []catalog.Move{{Bucket: ref, From: ids(0, 1, 3), To: ids(2, 1, 3)}}})
 		h.inSync(ref, 0, 3, 2)
 		if late {
 			h.lose(1)
 			h.must(StepRebalance{ID: "r"})
 		}
+
 		h.wantBucket(ref, 2, 1, ids(3, 2), ids(2, 1, 3))
 		if r := h.last.Rebalance(); r.Status != catalog.RebalanceCompleted {
 			t.Errorf("plan = %+v, want a completed plan", r)
@@ -142,6 +150,7 @@ func TestRebalance_KeepsMinISR(t *testing.T) {
 	if got := h.last.MoveProblem(move); !strings.Contains(got, want) {
 		t.Errorf("problem = %q, want it to contain %q", got, want)
 	}
+
 	h.must(h.restarted(1))
 	h.inSync(ref, 0, 2, 1)
 	h.wantBucket(ref, 2, 1, ids(2, 1), ids(2, 1))
@@ -179,6 +188,7 @@ func TestUnregisterServer_Abandon(t *testing.T) {
 	if res := h.must(catalog.UnregisterServer{ID: 0, Abandon: true}); res.LostBuckets != 2 {
 		t.Errorf("abandoned the data of %d buckets, want 2", res.LostBuckets)
 	}
+
 	h.wantBucket(only, catalog.NoServer, 2, nil, ids(0))
 	h.wantBucket(both, 1, 1, ids(1), ids(0, 1))
 	h.wantBucket(late, 1, 2, ids(1), ids(0, 1))

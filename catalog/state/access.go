@@ -43,6 +43,7 @@ func (tx *Txn) grant(c catalog.Grant) (catalog.Result, *catalog.Error) {
 	if err := checkPermission(c.Principal, c.Permission); err != nil {
 		return catalog.Result{}, err
 	}
+
 	old, ok := tree.Get(&tx.s.principals, c.Principal)
 	switch {
 	case !tx.s.AuthorizationEnabled() && c.Permission.Role != catalog.Operator:
@@ -55,6 +56,7 @@ func (tx *Txn) grant(c catalog.Grant) (catalog.Result, *catalog.Error) {
 	case !ok:
 		old = &catalog.Principal{}
 	}
+
 	at, found := slices.BinarySearchFunc(old.Permissions, c.Permission, comparePermissions)
 	if found {
 		return catalog.Result{}, nil
@@ -64,6 +66,7 @@ func (tx *Txn) grant(c catalog.Grant) (catalog.Result, *catalog.Error) {
 			"principal %s already has the maximum of %d permissions; grant a role on all databases ('%s') instead",
 			c.Principal, n, catalog.AllDatabases)
 	}
+
 	p := *old
 	p.Name = c.Principal
 	p.Revision = tx.rev
@@ -85,6 +88,7 @@ func checkPermission(principal string, r catalog.Permission) *catalog.Error {
 	if err := checkPrincipal(principal); err != nil {
 		return err
 	}
+
 	switch {
 	case r.Role < catalog.Reader || r.Role > catalog.Operator:
 		return reject(catalog.ErrInvalidArgument, "unknown role %s, want reader, writer, admin, tablet or operator", r.Role)
@@ -111,10 +115,12 @@ func (tx *Txn) revoke(c catalog.Revoke) (catalog.Result, *catalog.Error) {
 	if err := checkPrincipal(c.Principal); err != nil {
 		return catalog.Result{}, err
 	}
+
 	old, ok := tree.Get(&tx.s.principals, c.Principal)
 	if !ok {
 		return catalog.Result{}, nil
 	}
+
 	p := *old
 	p.Revision = tx.rev
 	switch {
@@ -132,6 +138,7 @@ func (tx *Txn) revoke(c catalog.Revoke) (catalog.Result, *catalog.Error) {
 	default:
 		p.Permissions = nil
 	}
+
 	if len(p.Permissions) == len(old.Permissions) && len(p.Tokens) == len(old.Tokens) {
 		return catalog.Result{}, nil
 	}
@@ -172,6 +179,7 @@ func (tx *Txn) addToken(c catalog.AddToken) (catalog.Result, *catalog.Error) {
 	if err := checkPrincipal(c.Principal); err != nil {
 		return catalog.Result{}, err
 	}
+
 	old, ok := tree.Get(&tx.s.principals, c.Principal)
 	switch {
 	case len(c.Hash) != catalog.TokenHashBytes:
@@ -185,6 +193,7 @@ func (tx *Txn) addToken(c catalog.AddToken) (catalog.Result, *catalog.Error) {
 			"principal %s has no permissions; grant it a role before creating a token",
 			c.Principal), catalog.ReasonPermissionRequired)
 	}
+
 	now := tx.s.cluster.Wall
 	p := *old
 	p.Revision = tx.rev
@@ -194,11 +203,13 @@ func (tx *Txn) addToken(c catalog.AddToken) (catalog.Result, *catalog.Error) {
 	if found {
 		return catalog.Result{}, nil
 	}
+
 	if n := len(p.Tokens); n >= maxTokens {
 		return catalog.Result{}, because(rejectLimit(catalog.ErrTooLarge, maxTokens, uint64(n)+1,
 			"%s already has the maximum of %d tokens: revoke an old token first",
 			c.Principal, n), catalog.ReasonTokenLimit)
 	}
+
 	p.Tokens = slices.Insert(p.Tokens, at, catalog.Token{Hash: c.Hash, CreateTime: now, ExpireTime: now + c.TTL})
 	tx.putPrincipal(&p)
 	return catalog.Result{Changed: true}, nil
@@ -224,13 +235,16 @@ func (tx *Txn) keepPrincipals(now *State) {
 	if !now.AuthorizationEnabled() {
 		return
 	}
+
 	var restored []*catalog.Principal
 	for p := range tx.s.Principals() {
 		restored = append(restored, p)
 	}
+
 	for _, p := range restored {
 		tx.deletePrincipal(p)
 	}
+
 	for p := range now.Principals() {
 		row := *p
 		tx.putPrincipal(&row)

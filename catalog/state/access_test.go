@@ -22,6 +22,7 @@ func TestAccess_FirstAndLastOperator(t *testing.T) {
 	if h.last.AuthorizationEnabled() {
 		t.Fatal("authorization is enabled in a new state, want it disabled")
 	}
+
 	h.mustReject(catalog.ErrInvalidArgument, catalog.Grant{Principal: "bob", Permission: right(catalog.Reader, "shop")},
 		"make ann an operator")
 	h.mustReject(catalog.ErrInvalidArgument, catalog.AddToken{Principal: "ann", Hash: tokenHash(1), TTL: 1000},
@@ -30,6 +31,7 @@ func TestAccess_FirstAndLastOperator(t *testing.T) {
 	if !h.last.AuthorizationEnabled() {
 		t.Fatal("authorization is disabled after the first grant, want it enabled")
 	}
+
 	h.unchanged(catalog.Grant{Principal: "ann", Permission: right(catalog.Operator, catalog.AllDatabases)})
 	h.must(catalog.Grant{Principal: "ann", Permission: right(catalog.Reader, "shop")})
 	h.mustReject(catalog.ErrInvalidArgument, catalog.Revoke{Principal: "ann"}, "last operator")
@@ -43,6 +45,7 @@ func TestAccess_FirstAndLastOperator(t *testing.T) {
 	if _, ok := h.last.Principal("ann"); ok {
 		t.Error("principal ann exists after losing all permissions, want it removed")
 	}
+
 	h.unchanged(catalog.Revoke{Principal: "ann"})
 	reload(t, h.last)
 }
@@ -72,6 +75,7 @@ func TestAccess_Rejections(t *testing.T) {
 	} {
 		h.mustReject(c.code, c.cmd, c.text)
 	}
+
 	for i := range maxTokens {
 		h.must(catalog.AddToken{Principal: "ann", Hash: tokenHash(byte(i)), TTL: 1000})
 	}
@@ -91,6 +95,7 @@ func TestAccess_Tokens(t *testing.T) {
 		}
 		return out
 	}
+
 	h.must(catalog.AddToken{Principal: "bob", Hash: tokenHash(2), TTL: 1000})
 	h.must(catalog.AddToken{Principal: "bob", Hash: tokenHash(1), TTL: 5000})
 	h.unchanged(catalog.AddToken{Principal: "bob", Hash: tokenHash(1), TTL: 5000})
@@ -98,14 +103,17 @@ func TestAccess_Tokens(t *testing.T) {
 	if got := ids(); !slices.Equal(got, []string{"01", "02"}) {
 		t.Errorf("token IDs = %v, want [01 02]", got)
 	}
+
 	h.must(catalog.AddToken{Principal: "bob", Hash: tokenHash(3), TTL: 5000})
 	if got := ids(); !slices.Equal(got, []string{"01", "03"}) {
 		t.Errorf("token IDs after one token expired = %v, want [01 03]", got)
 	}
+
 	h.must(catalog.Revoke{Principal: "bob", Token: catalog.Token{Hash: tokenHash(1)}.ID()})
 	if got := ids(); !slices.Equal(got, []string{"03"}) {
 		t.Errorf("unexpected tokens after one was revoked: %v", got)
 	}
+
 	h.must(catalog.Revoke{Principal: "bob", Permission: catalog.Some(right(catalog.Reader, "shop"))})
 	h.must(catalog.Grant{Principal: "bob", Permission: right(catalog.Reader, "shop")})
 	if got := ids(); got != nil {
@@ -139,9 +147,11 @@ func TestPrincipal_Allows(t *testing.T) {
 			}
 		}
 	}
+
 	if (*catalog.Principal)(nil).Allows(catalog.Reader, "a") {
 		t.Error("Allows(Reader) = true for a nil principal, want false")
 	}
+
 	wide := &catalog.Principal{
 		Permissions: []catalog.Permission{right(catalog.Writer, catalog.AllDatabases)},
 	}
@@ -165,11 +175,13 @@ func TestAccess_Restore(t *testing.T) {
 			if closed {
 				h.must(catalog.Grant{Principal: "cid", Permission: right(catalog.Operator, catalog.AllDatabases)})
 			}
+
 			h.restoreWith(CommitRestore{Incarnation: catalog.Incarnation{Number: 9, Random: 9}}, old.last)
 			var got []string
 			for p := range h.last.Principals() {
 				got = append(got, p.Name)
 			}
+
 			want := []string{"ann", "bob"}
 			if closed {
 				want = []string{"cid"}
@@ -221,6 +233,7 @@ func FuzzAccess(f *testing.F) {
 					Token:     catalog.Token{Hash: bytes.Repeat(steps[1:2], catalog.TokenHashBytes)}.ID(),
 				}
 			}
+
 			steps = steps[3:]
 			rev++
 			closed := tx.View().AuthorizationEnabled()
@@ -229,6 +242,7 @@ func FuzzAccess(f *testing.F) {
 				t.Fatalf("after %+v: Check() = %v, event = %v, authorization enabled = %v; want a valid state and no event", cmd,
 					err, ev, tx.View().AuthorizationEnabled())
 			}
+
 			if g, ok := cmd.(catalog.Grant); ok && res.Rejection.Code == catalog.Done {
 				if p, _ := tx.View().Principal(who); !p.Allows(g.Permission.Role, g.Permission.Database) {
 					t.Fatalf("permission %s was granted to %q, but Allows returned false", g.Permission, who)

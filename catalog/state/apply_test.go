@@ -24,11 +24,13 @@ func TestApply_RescaleThenCreate(t *testing.T) {
 		}
 		return r
 	}
+
 	do(catalog.CreateDatabase{Name: "shop"})
 	do(catalog.CreateTable{
 		Table: "shop.orders", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
 		PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, Buckets: catalog.Some[int32](2),
 	})
+
 	spec := func(v string) []catalog.PartitionSpec { return []catalog.PartitionSpec{{{Key: "dt", Value: v}}} }
 	do(catalog.CreatePartitions{Table: "shop.orders", Specs: spec("p1")})
 	do(catalog.RescaleTable{Table: "shop.orders", Buckets: 4})
@@ -36,6 +38,7 @@ func TestApply_RescaleThenCreate(t *testing.T) {
 	if r := do(catalog.RescaleTable{Table: "shop.orders", Buckets: 3}); r.LayoutEpoch != 2 {
 		t.Errorf("epoch after two rescales = %d, want 2", r.LayoutEpoch)
 	}
+
 	do(catalog.CreatePartitions{Table: "shop.orders", Specs: spec("p3")})
 	s := tx.Publish()
 	table, _ := s.Table("shop.orders")
@@ -64,15 +67,18 @@ func TestApply_DeterministicReplay(t *testing.T) {
 		}
 		return tx.Publish()
 	}
+
 	want := apply(New(), 0, len(log), 1)
 	if err := want.Check(); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, batch := range []int{2, 7, len(log)} {
 		if got := apply(New(), 0, len(log), batch); got.Hash() != want.Hash() {
 			t.Errorf("with batches of %d commands, hash = %x, want %x", batch, got.Hash(), want.Hash())
 		}
 	}
+
 	for cut := 0; cut <= len(log); cut += 5 {
 		s := reload(t, apply(New(), 0, cut, 3))
 		if got := apply(s, cut, len(log), 4); got.Hash() != want.Hash() {
@@ -90,11 +96,13 @@ func replayLog() []catalog.Command {
 		catalog.CreatePartitions{Table: "shop.orders", Specs: dt("u1", "u2")},
 		plainTable("shop.plain", 3, replication(2)),
 	}
+
 	for i := range catalog.ServerID(4) {
 		log = append(log, catalog.RegisterServer{
 			ID: i, DirectoryID: "d", Listeners: []string{"h:1"}, Rack: "r" + itoa(int64(i%2)), TTL: 10_000,
 		})
 	}
+
 	for i := range 20 {
 		log = append(log,
 			catalog.CreatePartitions{Table: "shop.orders", Specs: dt("p"+itoa(int64(i)), "q"+itoa(int64(i)))},
@@ -105,6 +113,7 @@ func replayLog() []catalog.Command {
 			catalog.AllocateIDs{Counter: "n", Count: 3},
 		)
 	}
+
 	return append(
 		log,
 		catalog.ImportBatch{
@@ -146,6 +155,7 @@ func reload(t interface {
 			}
 		}
 	}
+
 	out, err := l.Finish(s.Revision())
 	if err != nil {
 		t.Fatal(err)

@@ -37,10 +37,12 @@ func alternateRacks(servers []candidate) (order []candidate, racks int) {
 		}
 		lists[i] = append(lists[i], s)
 	}
+
 	slices.SortFunc(lists, func(a, b []candidate) int { return strings.Compare(a[0].Rack.Value(), b[0].Rack.Value()) })
 	for _, list := range lists {
 		slices.SortFunc(list, func(a, b candidate) int { return int(a.ID) - int(b.ID) })
 	}
+
 	order = make([]candidate, 0, len(servers))
 	for i := 0; len(lists) > 0; i++ {
 		for _, list := range lists {
@@ -104,6 +106,7 @@ func (a *assignment) assign(
 		if b > 0 && b%n == 0 {
 			shift++
 		}
+
 		first := (b + start) % n
 		from := len(flat)
 		flat = append(flat, order[first].ID)
@@ -193,6 +196,7 @@ func (p *placer) build(into *catalog.Placement, id uint64, t *catalog.Table, buc
 	if tree.Len(&p.tx.s.servers) == 0 {
 		return nil
 	}
+
 	pool := p.tx.serverPool()
 	n := uint64(len(pool.live))
 	start := int(id % n)
@@ -224,6 +228,7 @@ func (p *placer) reserveSupplied(t *catalog.Table, replicas [][]catalog.ServerID
 		return 0, reject(catalog.ErrStaleMetadata,
 			"the assignment has %d buckets, table %s has %d at layout epoch %d", len(replicas), t.Path, t.Buckets, t.Epoch)
 	}
+
 	total := 0
 	for i, list := range replicas {
 		total += len(list)
@@ -231,6 +236,7 @@ func (p *placer) reserveSupplied(t *catalog.Table, replicas [][]catalog.ServerID
 			return 0, reject(catalog.ErrInvalidReplicationFactor, "bucket %d has %d replicas, want 1..%d", i, len(list),
 				maxReplication)
 		}
+
 		live := 0
 		for j, id := range list {
 			v, ok := tree.Get(&p.tx.s.servers, id)
@@ -246,6 +252,7 @@ func (p *placer) reserveSupplied(t *catalog.Table, replicas [][]catalog.ServerID
 				live++
 			}
 		}
+
 		if need := minISR(t, len(list), p.tx.s.sharedStorage()); live < need {
 			return 0, rejectLimit(catalog.ErrInvalidReplicationFactor, uint64(live), uint64(need),
 				"bucket %d requires a minimum ISR of %d tablet servers, but there are %d live of %d in %s; "+

@@ -45,6 +45,7 @@ func (s *State) serverPool() serverPool {
 			p.offline = append(p.offline, newCandidate(v.ID, v.Rack))
 		}
 	}
+
 	if len(p.live) > 0 && !slices.ContainsFunc(p.live, candidate.hasNoRack) {
 		p.live, p.racks = alternateRacks(p.live)
 	}
@@ -68,10 +69,12 @@ func (p *serverPool) shortage(t *catalog.Table, registered int) *catalog.Error {
 				"register %d more, or use a lower replication factor", replication, available, registered, registered-available,
 			int(replication)-available)
 	}
+
 	offline := make([]catalog.ServerID, len(p.offline))
 	for i, c := range p.offline {
 		offline[i] = c.ID
 	}
+
 	need := minISR(t, int(replication), p.shared)
 	return rejectLimit(catalog.ErrInvalidReplicationFactor, uint64(live), uint64(need),
 		"replication factor %d requires a minimum ISR of %d tablet servers, but there are %d live of %d registered; "+
@@ -99,6 +102,7 @@ func (tx *Txn) addOffline(lists [][]catalog.ServerID, replication int, id uint64
 		pool.dividedAt = tx.rev
 		tx.addWork(readRowWork * int64(len(pool.offline)))
 	}
+
 	live := len(pool.live)
 	chosen := append(make([]candidate, 0, replication), pool.live...)
 	flat := make([]catalog.ServerID, 0, len(lists)*replication)
@@ -128,15 +132,18 @@ func chooseOffline(chosen, servers []candidate, n int, start uint64) []candidate
 	if len(servers) == 0 {
 		return chosen
 	}
+
 	first := int(start % uint64(len(servers)))
 	used := make([]rack, 0, stackServers)
 	for _, c := range chosen {
 		used = append(used, c.Rack)
 	}
+
 	for i, ok := nextRack(servers, first, used); ok && len(chosen) < n; i, ok = nextRack(servers, i, used) {
 		chosen = append(chosen, servers[i])
 		used = append(used, servers[i].Rack)
 	}
+
 	for i := 0; i < len(servers) && len(chosen) < n; i++ {
 		if c := servers[(first+i)%len(servers)]; !slices.Contains(chosen, c) {
 			chosen = append(chosen, c)

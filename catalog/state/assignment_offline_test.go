@@ -71,6 +71,7 @@ func TestOfflineReplicas_EveryCreation(t *testing.T) {
 			if !h.last.Assignable().Set {
 				t.Error("Assignable() = false for the pending buckets, want true")
 			}
+
 			h.must(catalog.AssignPending{})
 			h.must(plainTable("d.plain", 4, replication(3)))
 			h.must(catalog.AlterTable{Table: "d.t", Set: []catalog.Property{{Key: catalog.PropHistorical, Value: "true"}}})
@@ -79,9 +80,11 @@ func TestOfflineReplicas_EveryCreation(t *testing.T) {
 			for _, path := range []string{"d.pending", "d.plain"} {
 				h.wantOffline(h.table(path).Placement, ids(0, 2), 1)
 			}
+
 			for _, name := range []string{"pending", "automatic", catalog.HistoricalPartition} {
 				h.wantOffline(h.partition("d.t", name).Placement, ids(0, 2), 1)
 			}
+
 			h.wantOffline(h.partition("d.imported", "a").Placement, ids(0, 2), 1)
 			if b := bucketsOf(h.table("d.plain").Placement); b[0].Leader == b[1].Leader {
 				t.Errorf("server %d leads two consecutive buckets, want different leaders", b[0].Leader)
@@ -152,6 +155,7 @@ func TestOfflineReplicas_Choice(t *testing.T) {
 					},
 				)
 			}
+
 			h.expire(2, 3)
 			tt.setup(h)
 			h.create("d.t", "a")
@@ -159,6 +163,7 @@ func TestOfflineReplicas_Choice(t *testing.T) {
 			for _, replicas := range replicaLists(h.partition("d.t", "a").Placement) {
 				got = append(got, replicas[2:]...)
 			}
+
 			if d := cmp.Diff(tt.want, got); d != "" {
 				t.Errorf("unexpected result (-want +got):\n%s", d)
 			}
@@ -187,6 +192,7 @@ func TestOfflineReplicas_LeadOnlyAfterJoiningISR(t *testing.T) {
 	if s, _ := h.bucket(ref); s.Leader != catalog.NoServer {
 		t.Fatalf("server %d is the leader with ISR %v, want no leader", s.Leader, s.ISR)
 	}
+
 	h.must(h.restarted(1))
 	h.inSync(ref, 1, 2)
 	h.expire(1)
@@ -206,11 +212,13 @@ func TestOfflineReplicas_Supplied(t *testing.T) {
 			Assignment: [][]catalog.ServerID{replicas},
 		}
 	}
+
 	for _, offline := range ids(0, 1) {
 		c := give(offline, 3, 2)
 		h.must(c)
 		h.wantBucket(partitionRef(h, c.Specs[0][0].Value, 0), 3, 0, ids(3, 2), ids(offline, 3, 2))
 	}
+
 	h.mustReject(catalog.ErrInvalidReplicationFactor, give(0, 1, 2), "1 live of 3", "minimum ISR of 2")
 	h.must(catalog.TagServer{IDs: ids(4), Tag: catalog.PermanentOffline})
 	h.mustReject(catalog.ErrIneligibleReplica, give(2, 3, 4), "tablet server 4", "permanent-offline")

@@ -12,16 +12,19 @@ func (tx *Txn) assignPending(c catalog.AssignPending) (catalog.Result, *catalog.
 	if tree.Len(&tx.s.servers) == 0 {
 		return catalog.Result{}, nil
 	}
+
 	limits := tx.s.Limits("")
 	if c.MaxReplicas > 0 {
 		limits.Replicas = min(limits.Replicas, c.MaxReplicas)
 	}
+
 	a := assigner{tx: tx, place: tx.placer(limits)}
 	from := c.From.V
 	if !c.From.Set || !tree.Has(&tx.s.unplacedSets, from) {
 		visitPending(&a, &tx.s.unplacedTables, from, a.table)
 		from = 0
 	}
+
 	visitPending(&a, &tx.s.unplacedSets, from, a.partitions)
 	return catalog.Result{Changed: a.place.replicas > 0, More: a.full}, nil
 }
@@ -63,6 +66,7 @@ func (a *assigner) partitions(table catalog.TableID) {
 	if !tx.s.placeable(t, tx.serverPool()) {
 		return
 	}
+
 	visitPending(a, &tx.partitions(table).unplaced, 0, func(id catalog.PartitionID) {
 		p, _ := tree.Get(&tx.s.partIDs, id)
 		count, err := catalog.EffectiveCount(t, p)
@@ -94,6 +98,7 @@ func (a *assigner) next(id uint64, t *catalog.Table, buckets int32) *catalog.Pla
 	if need > uint64(a.tx.s.Limits(t.Database()).Replicas) || !a.tx.s.fits(t, buckets) {
 		return nil
 	}
+
 	switch bound := uint64(a.place.limits.Replicas); {
 	case need > bound && a.place.replicas == 0:
 		alone := a.tx.placer(catalog.Limits{Replicas: uint32(need)})
@@ -108,6 +113,7 @@ func (a *assigner) next(id uint64, t *catalog.Table, buckets int32) *catalog.Pla
 		a.full = true
 		return nil
 	}
+
 	p, err := a.place.place(new(catalog.Placement), id, t, buckets)
 	if err != nil {
 		return nil

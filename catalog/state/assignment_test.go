@@ -29,6 +29,7 @@ func assignAll(servers []candidate, buckets, replication int32, start, shift int
 		return nil, rejectLimit(catalog.ErrInvalidReplicationFactor, uint64(len(servers)), uint64(replication),
 			"Replication factor: %d larger than available tablet servers: %d.", replication, len(servers))
 	}
+
 	order, racks := servers, 0
 	if !slices.ContainsFunc(servers, candidate.hasNoRack) {
 		order, racks = alternateRacks(servers)
@@ -53,11 +54,13 @@ func TestAssignment_RackAware(t *testing.T) {
 	for id, rack := range []string{"rack1", "rack3", "rack3", "rack2", "rack2", "rack1"} {
 		servers = append(servers, newCandidate(catalog.ServerID(id), rack))
 	}
+
 	got, err := assignAll(servers, 7, 3, 0, 0)
 	want := [][]catalog.ServerID{{0, 3, 1}, {3, 1, 5}, {1, 5, 4}, {5, 4, 2}, {4, 2, 0}, {2, 0, 3}, {0, 4, 2}}
 	if d := cmp.Diff(want, got); d != "" || err != nil {
 		t.Errorf("%v\n%s", err, d)
 	}
+
 	servers[3] = newCandidate(3, "")
 	got, _ = assignAll(servers, 7, 3, 0, 0)
 	plain, _ := assignAll(candidates(0, 1, 2, 3, 4, 5), 7, 3, 0, 0)
@@ -140,15 +143,18 @@ func TestAssignPending(t *testing.T) {
 	if h.table("shop.plain").Placement == nil || placed("a") {
 		t.Error("with MaxReplicas = 4, want the table to be placed and partition \"a\" to stay unplaced")
 	}
+
 	h.must(catalog.AssignPending{MaxReplicas: 4})
 	if !placed("a") || !placed("b") || placed("c") {
 		t.Error("the second command did not place both partitions \"a\" and \"b\"")
 	}
+
 	// An object that exceeds the limit is assigned by a separate command.
 	h.must(catalog.AssignPending{MaxReplicas: 1})
 	if !placed("c") {
 		t.Error("partition c has no placement, want it to be placed")
 	}
+
 	h.unchanged(catalog.AssignPending{})
 	if h.last.Assignable().Set {
 		t.Error("Assignable() = true although nothing can be placed, so the leader would propose AssignPending forever")
@@ -156,15 +162,18 @@ func TestAssignPending(t *testing.T) {
 	if h.table("shop.five").Placement != nil || h.partition("shop.imp", "l").Placement != nil {
 		t.Error("an unplaceable or importing object was placed")
 	}
+
 	h.must(catalog.ImportBatch{Import: importID, Last: true})
 	h.must(catalog.AssignPending{})
 	if p := h.partition("shop.imp", "l").Placement; p == nil || p.Len() != 4 {
 		t.Errorf("unexpected placement of the legacy partition: %+v", p)
 	}
+
 	h.servers(1, 2, 3, 4)
 	if !h.last.Assignable().Set {
 		t.Error("Assignable() = false although an object can be placed, so the leader would not propose AssignPending")
 	}
+
 	h.must(catalog.AssignPending{})
 	if h.table("shop.five").Placement == nil {
 		t.Error("the table was not placed even though five servers are live")
@@ -213,6 +222,7 @@ func TestPlacement_Supplied(t *testing.T) {
 	give := func(lists ...[]catalog.ServerID) catalog.CreatePartitions {
 		return catalog.CreatePartitions{Table: "shop.orders", Specs: dt("a"), Assignment: lists}
 	}
+
 	h.mustReject(catalog.ErrStaleMetadata, give([]catalog.ServerID{1}), "1 buckets", "has 2 at layout epoch 0")
 	h.mustReject(catalog.ErrServerNotExist, give([]catalog.ServerID{1}, []catalog.ServerID{3}),
 		"tablet server 3, assigned to bucket 1")
@@ -225,6 +235,7 @@ func TestPlacement_Supplied(t *testing.T) {
 	if d := cmp.Diff([][]catalog.ServerID{{2, 1}, {1}}, replicaLists(h.partition("shop.orders", "a").Placement)); d != "" {
 		t.Error(d)
 	}
+
 	h.must(catalog.RescaleTable{Table: "shop.orders", Buckets: 3})
 	h.mustReject(catalog.ErrStaleMetadata, catalog.CreatePartitions{
 		Table: "shop.orders", Specs: dt("b"), Assignment: [][]catalog.ServerID{{1}, {2}},

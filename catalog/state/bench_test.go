@@ -18,11 +18,13 @@ func BenchmarkApplyCreatePartitions(b *testing.B) {
 			b.Fatal(r.Err())
 		}
 	}
+
 	do(catalog.SetLimits{Limits: catalog.Limits{Partitions: 10_000_000}})
 	do(catalog.CreateDatabase{Name: "shop"})
 	for i := range catalog.ServerID(5) {
 		do(catalog.RegisterServer{ID: i, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000})
 	}
+
 	c := ordersTable("shop.orders", 4)
 	c.Properties = []catalog.Property{replication(3)}
 	do(c)
@@ -34,6 +36,7 @@ func BenchmarkApplyCreatePartitions(b *testing.B) {
 			Specs: []catalog.PartitionSpec{{{Key: "dt", Value: utoa(uint64(100_000_000 + i))}}},
 		}
 	}
+
 	b.ReportAllocs()
 	b.ResetTimer()
 	for i := range cmds {
@@ -76,6 +79,7 @@ func BenchmarkPartition(b *testing.B) {
 	for i := range names {
 		names[i] = utoa(uint64(1_000_000 + i*7919%1_000_000))
 	}
+
 	b.ReportAllocs()
 	b.ResetTimer()
 	for i := range b.N {
@@ -111,6 +115,7 @@ func BenchmarkHash(b *testing.B) {
 		kv.Revision++
 		sum += h.row(kv) + h.row(client) + h.result(client.ID, uint64(kv.Revision), result)
 	}
+
 	if sum == 0 {
 		b.Error("the hash is zero")
 	}

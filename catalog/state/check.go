@@ -88,14 +88,17 @@ func (c *checker) tables() {
 	for id, t := range tree.All(&s.tableIDs) {
 		c.table(id, t)
 	}
+
 	if n := tree.Len(&s.tables); n != c.tablesN {
 		c.failf("I10: %d table names for %d tables that are not dropped", n, c.tablesN)
 	}
+
 	for id := range tree.All(&s.unplacedTables) {
 		if t, ok := tree.Get(&s.tableIDs, id); !ok || t.Partitioned() || t.Placement != nil || t.Dropped {
 			c.failf("I10: table %d is wrongly indexed as unassigned", id)
 		}
 	}
+
 	for id := range tree.All(&s.purging) {
 		if t, ok := tree.Get(&s.tableIDs, id); !ok || !t.Dropped {
 			c.failf("I10: table %d is wrongly indexed as dropped", id)
@@ -121,15 +124,18 @@ func (c *checker) table(id catalog.TableID, t *catalog.Table) {
 			c.failf("I7: database of table %s does not exist", t.Path)
 		}
 	}
+
 	if n := len(t.History); n == 0 || t.History[n-1].Epoch != t.Epoch || t.History[n-1].Buckets != t.Buckets {
 		c.failf("I3: layout history of table %s does not end at epoch %d with %d buckets", t.Path, t.Epoch, t.Buckets)
 	}
+
 	for i := 1; i < len(t.History); i++ {
 		if t.History[i].Epoch <= t.History[i-1].Epoch {
 			c.failf("I3: layout history of table %s goes from epoch %d back to %d", t.Path,
 				t.History[i-1].Epoch, t.History[i].Epoch)
 		}
 	}
+
 	if t.Dropped && !tree.Has(&s.purging, id) {
 		c.failf("I10: dropped table %s is missing from the index of dropped tables", t.Path)
 	}
@@ -166,6 +172,7 @@ func (c *checker) partitionSets() {
 		if !tree.Has(&s.tableIDs, id) {
 			c.failf("I7: table %d has partitions, but does not exist", id)
 		}
+
 		legacy := 0
 		unplaced := 0
 		epochs := map[catalog.Epoch]int{}
@@ -185,6 +192,7 @@ func (c *checker) partitionSets() {
 			}
 			epochs[p.Epoch]++
 		}
+
 		pending += unplaced
 		if unplaced > 0 {
 			sets++
@@ -195,6 +203,7 @@ func (c *checker) partitionSets() {
 		if legacy != set.legacy {
 			c.failf("I10: table %d has a cached count of %d legacy partitions, but a scan found %d", id, set.legacy, legacy)
 		}
+
 		n := 0
 		for e, k := range tree.All(&set.perEpoch) {
 			n++
@@ -202,10 +211,12 @@ func (c *checker) partitionSets() {
 				c.failf("I10: table %d has a cached count of %d partitions at epoch %d, but a scan found %d", id, k, e, epochs[e])
 			}
 		}
+
 		if n != len(epochs) {
 			c.failf("I10: table %d has a cached count of %d epochs with partitions, but a scan found %d", id, n, len(epochs))
 		}
 	}
+
 	if s.unplacedParts != pending || tree.Len(&s.unplacedSets) != sets {
 		c.failf("I10: the index has %d unassigned partitions in %d tables, but a scan found %d in %d tables", s.unplacedParts,
 			tree.Len(&s.unplacedSets), pending, sets)
@@ -229,10 +240,12 @@ func (c *checker) past(id catalog.TableID, set *partitionSet) {
 			c.failf("I15: past partition '%s' of table %d has %d buckets", name, id, n)
 		}
 	}
+
 	c.hash += sum
 	if sum != set.pastHash {
 		c.failf("I11: the past partitions of table %d have the hash %016x, but a scan computed %016x", id, set.pastHash, sum)
 	}
+
 	t, ok := tree.Get(&c.s.tableIDs, id)
 	if ok && !t.Dropped && tree.Len(&set.past) > 0 && !tree.Has(&set.byName, catalog.HistoricalPartition) {
 		c.failf("I15: table %d keeps %d past partitions, but has no historical partition", id, tree.Len(&set.past))
@@ -260,6 +273,7 @@ func (c *checker) partition(id catalog.PartitionID, p *catalog.Partition) {
 	if tree.Has(&s.droppedParts, id) {
 		c.failf("I6: ID %d of partition '%s' has a drop record", id, p.Name)
 	}
+
 	t, ok := tree.Get(&s.tableIDs, p.Table)
 	if !ok {
 		c.failf("I7: table %d of partition %d does not exist", p.Table, id)
@@ -274,6 +288,7 @@ func (c *checker) partition(id catalog.PartitionID, p *catalog.Partition) {
 	if p.Placement == nil {
 		return
 	}
+
 	count, err := catalog.EffectiveCount(t, p)
 	if err != nil {
 		c.failf("I2: placed partition %d: %w", id, err)

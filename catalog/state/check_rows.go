@@ -23,6 +23,7 @@ func (c *checker) placement(kind catalog.ObjectKind, id uint64, p *catalog.Place
 	if len(c.valid) < maxValid {
 		c.valid[p] = true // if p is invalid, the loop below fails the whole check
 	}
+
 	for i := range count {
 		b := p.Unpack(i, c.servers[:0])
 		replicas := b.Replicas
@@ -44,6 +45,7 @@ func bucketProblem(b *catalog.Bucket) string {
 	if replicaHolders(&b.BucketState) > len(b.ISR) {
 		holders = slices.Concat(b.ISR, b.Eligible, b.Suspect)
 	}
+
 	switch {
 	case !b.Ready && len(holders) > 0:
 		return "is not ready, but has data"
@@ -147,6 +149,7 @@ func (c *checker) dropped() {
 			c.failf("I6: dropped table %s had ID %d, but the next table ID is %d", d.Path, id, s.cluster.NextTable)
 		}
 	}
+
 	for id, d := range tree.All(&s.droppedParts) {
 		scan(c, d.Name, d)
 		if d.Partition != catalog.Some(id) || d.Bucket.Set {
@@ -169,6 +172,7 @@ func (c *checker) plan(r *catalog.Rebalance) {
 		if len(m.To) == 0 || len(m.From) == 0 || slices.Equal(m.From, m.To) {
 			c.failf("I12: move of %s from %v to %v changes nothing", m.Bucket, m.From, m.To)
 		}
+
 		_, replicas, ok := c.s.Bucket(m.Bucket)
 		if r.Status != catalog.RebalanceRunning || !ok || m.Bucket.Compare(r.Rollback.V.Next) < 0 {
 			continue
@@ -225,6 +229,7 @@ func (c *checker) clients() {
 		if v.ZooKeeper() != tree.Has(&s.znodes.sessions, id) {
 			c.failf("I10: client %d is wrongly indexed as a ZooKeeper session, or is missing from that index", id)
 		}
+
 		for seq, r := range tree.All(&v.results) {
 			scanned := c.hasher.result(id, seq, &r.Result)
 			c.hash += scanned
@@ -250,6 +255,7 @@ func (c *checker) stored() {
 			c.failf("I14: table %d has snapshots, but does not exist", r.Table)
 			continue
 		}
+
 		count := int32(0) // a partitioned table has no buckets itself
 		if t.Partitioned() == r.Partition.Set {
 			var err *catalog.Error
@@ -264,11 +270,13 @@ func (c *checker) stored() {
 		if r.Partition.Set && r.Lake != (catalog.LakeSnapshot{}) {
 			c.failf("I14: partition %d has lake snapshot %d, which only a table may have", r.Partition.V, r.Lake.ID)
 		}
+
 		for _, n := range []int{len(r.Offsets), len(r.Snapshots)} {
 			if n != 0 && n != int(count) {
 				c.failf("I14: offsets or snapshots cover %d buckets, but %s has %d", n, t.Path, count)
 			}
 		}
+
 		for i, list := range r.Snapshots {
 			for j := range list {
 				if j > 0 && list[j].ID <= list[j-1].ID || j == maxSnapshots {
@@ -290,6 +298,7 @@ func (c *checker) principals() {
 		if len(p.Permissions) == 0 {
 			c.failf("I16: principal %s has no permissions", name)
 		}
+
 		for i, r := range p.Permissions {
 			if err := checkPermission(name, r); err != nil {
 				c.failf("I16: permission %s of principal %s: %s", r, name, err.Message)
@@ -298,12 +307,14 @@ func (c *checker) principals() {
 				c.failf("I16: permission %s of principal %s is out of order after %s", r, name, p.Permissions[i-1])
 			}
 		}
+
 		for i, t := range p.Tokens {
 			if len(t.Hash) != catalog.TokenHashBytes || i > 0 && bytes.Compare(p.Tokens[i-1].Hash, t.Hash) >= 0 {
 				c.failf("I16: token %s of principal %s is out of order, or its hash size %d is wrong", t.ID(), name, len(t.Hash))
 			}
 		}
 	}
+
 	if s.AuthorizationEnabled() && !slices.ContainsFunc(slices.Collect(s.Principals()), operates) {
 		c.failf("I16: none of the %d principals is an operator", tree.Len(&s.principals))
 	}

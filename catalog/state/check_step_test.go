@@ -21,12 +21,14 @@ func checkStep(before, after *State) error {
 		}
 		return true
 	})
+
 	tree.Scan(&before.partIDs, func(id catalog.PartitionID, p *catalog.Partition) bool {
 		if q, ok := tree.Get(&after.partIDs, id); ok && (q != p || p.Legacy) {
 			c.partition(p, q)
 		}
 		return true
 	})
+
 	c.reused()
 	c.newBuckets()
 	tree.Scan(&before.stored, func(k string, r *catalog.RemoteStorage) bool {
@@ -108,6 +110,7 @@ func (c *stepChecker) partition(p, q *catalog.Partition) {
 	if !ok || t == nil {
 		return // Check already verifies I7
 	}
+
 	was, err1 := catalog.EffectiveCount(t, p)
 	is, err2 := catalog.EffectiveCount(u, q)
 	if was != is || (err1 == nil) != (err2 == nil) {
@@ -126,11 +129,13 @@ func (c *stepChecker) newBuckets() {
 		if _, _, ok := c.before.Bucket(ref); ok {
 			return
 		}
+
 		t, _ := c.after.TableByID(ref.Table)
 		if len(s.ISR) < minISR(t, len(replicas), c.after.sharedStorage()) || s.Leader != s.ISR[0] ||
 			len(s.Standby) > 0 && !slices.Contains(s.ISR, s.Standby[0]) {
 			c.failf("I18: new %s has replicas %v and state %+v", ref, replicas, s)
 		}
+
 		for _, id := range replicas {
 			v, ok := c.after.Server(id)
 			if !ok || v.Tag == catalog.PermanentOffline || assignable(v) != slices.Contains(s.ISR, id) {
@@ -163,12 +168,14 @@ func (c *stepChecker) reused() {
 		part = min(part, i.BasePartition)
 		return true
 	})
+
 	tree.Scan(&c.after.tableIDs, func(id catalog.TableID, t *catalog.Table) bool {
 		if id < table && !tree.Has(&c.before.tableIDs, id) {
 			c.failf("I6: ID %d of table %s was reused", id, t.Path)
 		}
 		return true
 	})
+
 	tree.Scan(&c.after.partIDs, func(id catalog.PartitionID, p *catalog.Partition) bool {
 		if id < part && !tree.Has(&c.before.partIDs, id) {
 			c.failf("I6: ID %d of partition '%s' was reused", id, p.Name)

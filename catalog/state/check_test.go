@@ -35,6 +35,7 @@ func corruptibleState(t *testing.T) (*State, *Txn) {
 			legacyRow(5, 20, "l"),
 		},
 	})
+
 	h.must(catalog.RescaleTable{Table: "shop.legacy", Buckets: 6})
 	h.must(catalog.PutKV{Key: "k", Value: []byte("v")})
 	h.must(catalog.AllocateIDs{Counter: "n", Count: 3})

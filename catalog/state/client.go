@@ -90,6 +90,7 @@ func (tx *Txn) admit(env Envelope) (client *Client, known *catalog.Result, err *
 		}
 		return nil, nil, nil
 	}
+
 	c, ok := tx.ownClient(env.Client)
 	if !ok {
 		return nil, nil, reject(catalog.ErrClientExpired, "client %d is not registered or has expired", env.Client)
@@ -101,6 +102,7 @@ func (tx *Txn) admit(env Envelope) (client *Client, known *catalog.Result, err *
 	if env.Sequence == 0 {
 		return nil, nil, reject(catalog.ErrInvalidArgument, "sequence number of client %d is 0, want at least 1", env.Client)
 	}
+
 	c = tx.touch(c, env)
 	if env.Sequence <= c.Watermark {
 		return nil, nil, &catalog.Error{
@@ -109,6 +111,7 @@ func (tx *Txn) admit(env Envelope) (client *Client, known *catalog.Result, err *
 				" is at or below its watermark " + utoa(c.Watermark),
 		}
 	}
+
 	if r, ok := tree.Get(&c.results, env.Sequence); ok {
 		return nil, &r.Result, nil
 	}
@@ -119,6 +122,7 @@ func (tx *Txn) admit(env Envelope) (client *Client, known *catalog.Result, err *
 				utoa(catalog.ClientWindow) + " above its watermark " + utoa(c.Watermark),
 		}
 	}
+
 	if err := cmp.Or(c.checkOrder(env.Sequence), tx.s.checkResultBudget(c, env.Sequence)); err != nil {
 		return nil, nil, err
 	}
@@ -146,6 +150,7 @@ func (tx *Txn) touch(c *Client, env Envelope) *Client {
 		c = &own
 		tree.Set(&tx.s.clients, tx.s.gen, c.ID, c)
 	}
+
 	tx.s.hash -= *rowhash.Of(c)
 	c.ActiveTime = tx.s.cluster.Lease
 	c.ActiveRevision = tx.rev
@@ -153,6 +158,7 @@ func (tx *Txn) touch(c *Client, env Envelope) *Client {
 		tx.forget(c, env.Ack)
 		c.Watermark = env.Ack
 	}
+
 	*rowhash.Of(c) = tx.hash.row(c)
 	tx.s.hash += *rowhash.Of(c)
 	return c
@@ -176,10 +182,12 @@ func (tx *Txn) forget(c *Client, upTo uint64) {
 		n = n + 1
 		tx.addWork(tx.s.usage.addResult(tx.s.gen, c, &r.Result, -1))
 	}
+
 	if n == tree.Len(&c.results) { // the usual case, which needs no copy of the tree
 		c.results = tree.Map[uint64, *storedResult]{}
 		return
 	}
+
 	for range n {
 		seq, _, _ := tree.First(&c.results)
 		tree.Delete(&c.results, tx.s.gen, seq)
@@ -251,10 +259,12 @@ func (tx *Txn) evictClients(n int) {
 			count[c.Account]++
 		}
 	}
+
 	slices.SortFunc(all, func(a, b *Client) int {
 		return cmp.Or(cmp.Compare(count[b.Account], count[a.Account]), cmp.Compare(a.ActiveRevision, b.ActiveRevision),
 			cmp.Compare(a.ID, b.ID))
 	})
+
 	tx.addWork(int64(tree.Len(&tx.s.clients)) * 256)
 	for _, c := range all[:n] {
 		tx.deleteClient(c)
@@ -306,15 +316,18 @@ func (tx *Txn) deleteClient(c *Client) {
 	if c.ZooKeeper() {
 		tx.closeZooKeeperSession(c)
 	}
+
 	keys, _ := tree.Get(&tx.s.sessions, c.ID)
 	for _, k := range keys {
 		v, _ := tree.Get(&tx.s.kv, k)
 		tx.deleteKeyValue(v)
 	}
+
 	for _, r := range tree.All(&c.results) {
 		tx.s.hash -= r.hash
 		tx.addWork(tx.s.usage.addResult(tx.s.gen, c, &r.Result, -1))
 	}
+
 	account(tx, c, nil)
 	tree.Delete(&tx.s.clients, tx.s.gen, c.ID)
 }

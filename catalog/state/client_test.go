@@ -66,12 +66,14 @@ func TestClient_DuplicateGetsFirstResult(t *testing.T) {
 	if d := cmp.Diff(first, got); d != "" || ev != nil {
 		t.Errorf("retry of sequence 1 emitted event %v, want none; result diff: %s", ev, d)
 	}
+
 	if got, _ := h.as(id, 2, 0).try(catalog.PutKV{Key: "other"}); !cmp.Equal(rejected, got) {
 		t.Errorf("result of retrying sequence 2 = %+v, want %+v", got, rejected)
 	}
 	if _, ok := h.last.KeyValue("other"); ok || h.last.hash == hash {
 		t.Error("a retry was executed, or its activity was not recorded")
 	}
+
 	// Client records survive a copy of the state.
 	if d := cmp.Diff([]uint64{1, 2}, h.stored(id)); d != "" {
 		t.Error(d)
@@ -87,21 +89,25 @@ func TestClient_Acknowledged(t *testing.T) {
 	for seq := uint64(1); seq <= 5; seq++ {
 		h.as(id, seq, 0).must(put)
 	}
+
 	h.as(id, 6, 4).must(put)
 	if d := cmp.Diff([]uint64{5, 6}, h.stored(id)); d != "" {
 		t.Error(d)
 	}
+
 	for _, seq := range []uint64{1, 4} {
 		res := h.as(id, seq, 0).mustReject(catalog.ErrAlreadyAcknowledged, put)
 		if res.Rejection.Current != 4 {
 			t.Errorf("watermark = %d, want 4", res.Rejection.Current)
 		}
 	}
+
 	// A command whose watermark covers its own sequence number is not executed either.
 	h.as(id, 9, 9).mustReject(catalog.ErrAlreadyAcknowledged, put)
 	if v, _ := h.last.KeyValue("k"); v.Version != 6 || len(h.stored(id)) != 0 {
 		t.Errorf("key version = %d, stored results = %v, want version 6 and no results", v.Version, h.stored(id))
 	}
+
 	h.as(id, 10, 2).must(put) // an older watermark is ignored
 	if c, _ := h.last.Client(id); c.Watermark != 9 {
 		t.Errorf("watermark = %d, want 9", c.Watermark)
@@ -119,6 +125,7 @@ func TestClient_Window(t *testing.T) {
 		t.Errorf("rejection has Limit = %d and Size = %d, want the exceeded limit and that limit + 1",
 			res.Rejection.Limit, res.Rejection.Size)
 	}
+
 	h.as(id, catalog.ClientWindow, 0).must(put)
 	h.as(id, catalog.ClientWindow+1, 0).mustReject(catalog.ErrBusy, put)
 	h.as(id, 1, 0).must(put)
@@ -137,6 +144,7 @@ func TestClient_TTL(t *testing.T) {
 		h.mustReject(catalog.ErrInvalidArgument, catalog.RegisterClient{TTL: bad}, "TTL "+itoa(int64(bad)),
 			itoa(int64(catalog.MinClientTTL)), itoa(int64(catalog.ClientTTL)))
 	}
+
 	long := h.client()
 	short := catalog.ClientID(h.firstID(catalog.RegisterClient{TTL: catalog.MinClientTTL}))
 	expire := func() ExpireClients {
@@ -147,6 +155,7 @@ func TestClient_TTL(t *testing.T) {
 		}
 		return c
 	}
+
 	h.env.Lease += catalog.MinClientTTL - 1
 	h.unchanged(expire())
 	h.as(short, 1, 0).must(catalog.PutKV{Key: "k"}) // a command resets the TTL
@@ -158,6 +167,7 @@ func TestClient_TTL(t *testing.T) {
 	if _, ok := h.last.Client(short); ok {
 		t.Error("the client with the short TTL did not expire")
 	}
+
 	if _, ok := h.last.Client(long); !ok {
 		t.Error("the client with the default TTL expired")
 	}
@@ -184,9 +194,11 @@ func TestClient_Expired(t *testing.T) {
 	if !res.Changed {
 		t.Error("ExpireClients did not expire the idle client")
 	}
+
 	for _, seq := range []uint64{1, 2, 3} {
 		h.as(id, seq, 0).mustReject(catalog.ErrClientExpired, put)
 	}
+
 	if v, _ := h.last.KeyValue("k"); v.Version != 2 {
 		t.Errorf("key version = %d, want 2", v.Version)
 	}
@@ -217,11 +229,13 @@ func TestClient_EvictionAtLimit(t *testing.T) {
 		r, _ := tx.Apply(rev, env, cmd)
 		return r
 	}
+
 	for range MaxClients {
 		if r := apply(Envelope{}, catalog.RegisterClient{}); r.Rejection.Code != catalog.Done {
 			t.Fatal(r.Err())
 		}
 	}
+
 	apply(Envelope{Client: 1, Sequence: 1}, catalog.PutKV{Key: "k"})
 	r := apply(Envelope{}, catalog.RegisterClient{})
 	if r.Client != MaxClients+1 {
@@ -230,11 +244,13 @@ func TestClient_EvictionAtLimit(t *testing.T) {
 	if n := tx.View().Counts().Clients; n <= MaxClients-MaxClients/100 || n > MaxClients {
 		t.Errorf("unexpected number of clients: %d", n)
 	}
+
 	for client, want := range map[catalog.ClientID]catalog.Code{1: catalog.Done, 2: catalog.ErrClientExpired, MaxClients: catalog.Done, MaxClients + 1: catalog.Done} {
 		if r := apply(Envelope{Client: client, Sequence: 2}, catalog.PutKV{Key: "k"}); r.Rejection.Code != want {
 			t.Errorf("write by client %d returned %v, want %v", client, r.Err(), want)
 		}
 	}
+
 	if v, _ := tx.View().KeyValue("k"); v.Version != 4 {
 		t.Errorf("key version = %d, want 4", v.Version)
 	}
@@ -252,10 +268,12 @@ func TestClient_EvictionPerOwner(t *testing.T) {
 		r, _ := tx.Apply(rev, env, cmd)
 		return r
 	}
+
 	apply(Envelope{Actor: "alice"}, catalog.RegisterClient{})
 	for range MaxClients + 1 {
 		apply(Envelope{Actor: "eve"}, catalog.RegisterClient{})
 	}
+
 	for client, want := range map[catalog.ClientID]catalog.Code{1: catalog.Done, 2: catalog.ErrClientExpired} {
 		if r := apply(Envelope{Client: client, Sequence: 1}, catalog.PutKV{Key: "k"}); r.Rejection.Code != want {
 			t.Errorf("write by client %d returned %v, want %v", client, r.Err(), want)
@@ -271,11 +289,13 @@ func TestClient_EvictsItself(t *testing.T) {
 			t.Fatal(r.Err())
 		}
 	}
+
 	apply(Envelope{Actor: "a"})
 	apply(Envelope{Actor: "a"})
 	for i := range MaxClients - 2 {
 		apply(Envelope{Actor: "b" + itoa(int64(i))})
 	}
+
 	apply(Envelope{Actor: "a", Client: 1, Sequence: 1})
 	if _, ok := tx.View().Client(1); ok {
 		t.Error("the client was not evicted")
@@ -307,17 +327,21 @@ func TestResult_SizeLimit(t *testing.T) {
 	for i := range 100 {
 		h.create("shop.orders", utoa(uint64(100+i)))
 	}
+
 	for i := 0; i < 100; i += 2 {
 		h.must(catalog.DropPartitions{Table: "shop.orders", Specs: dt(utoa(uint64(100 + i)))})
 	}
+
 	var specs []catalog.PartitionSpec
 	for i := 1; i < 100; i += 2 {
 		specs = append(specs, dt(utoa(uint64(100+i)))...)
 	}
+
 	res := h.must(catalog.CreatePartitions{Table: "shop.orders", Specs: specs, IfNotExists: true})
 	if len(res.Partitions) != maxRanges || !res.Truncated {
 		t.Errorf("result has %d ID ranges and Truncated = %v, want maxRanges and true", len(res.Partitions), res.Truncated)
 	}
+
 	res = h.mustReject(catalog.ErrInvalidDatabase, catalog.CreateDatabase{Name: strings.Repeat("é", 5000)})
 	if len(res.Rejection.Message) > maxMessage || !strings.HasSuffix(res.Rejection.Message, "...") ||
 		strings.ContainsRune(res.Rejection.Message, '\uFFFD') {
@@ -339,6 +363,7 @@ func TestFence(t *testing.T) {
 			t.Errorf("current epoch in the rejection = %d, want 1", res.Rejection.Current)
 		}
 	}
+
 	h.env.Fence = catalog.Some(Fence{100, 1})
 	h.must(catalog.PutKV{Key: "k"})
 }
@@ -350,6 +375,7 @@ func TestNewTerm_Idempotent(t *testing.T) {
 	if got := h.last.Cluster().Coordinator; got != catalog.NoCoordinator {
 		t.Errorf("coordinator epoch before the first term = %d, want NoCoordinator", got)
 	}
+
 	for i, term := range []uint64{2, 3, 9, 10} {
 		res := h.must(NewTerm{Term: term, Leader: "n" + utoa(term)})
 		if res.Coordinator != catalog.CoordinatorEpoch(i) || !res.Changed {
@@ -361,6 +387,7 @@ func TestNewTerm_Idempotent(t *testing.T) {
 			}
 		}
 	}
+
 	if c := h.last.Cluster(); c.Leader != "n10" || c.Term != 10 {
 		t.Errorf("unexpected cluster row: %+v", c)
 	}
@@ -391,6 +418,7 @@ func TestCancelWrite(t *testing.T) {
 	if got, _ := h.as(id, 1, 0).try(catalog.CancelWrite{}); !cmp.Equal(done, got) {
 		t.Errorf("CancelWrite after the command was executed returned %+v, want %+v", got, done)
 	}
+
 	never := h.as(id, 2, 0).mustReject(catalog.ErrCanceled, catalog.CancelWrite{})
 	if got, _ := h.as(id, 2, 0).try(catalog.PutKV{Key: "never"}); !cmp.Equal(never, got) {
 		t.Errorf("the command returned %+v after it was canceled, want %+v", got, never)

@@ -29,9 +29,11 @@ func TestClocks_After(t *testing.T) {
 			t.Errorf("%s: clocks = %+v, want %+v", c.name, got, c.want)
 		}
 	}
+
 	if got := ClocksAfter((catalog.Clocks{}), Envelope{Wall: 9 * day}); got != (catalog.Clocks{Wall: 9 * day}) {
 		t.Errorf("clocks of a new cluster = %+v, want only the wall clock set", got)
 	}
+
 	held := ClocksAfter(catalog.Clocks{Lease: hour, Wall: day}, Envelope{Lease: hour, Wall: 9 * day})
 	if h := held.Held(); h != AgeHold {
 		t.Errorf("Held() = %d, want %d", h, AgeHold)

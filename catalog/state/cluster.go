@@ -20,6 +20,7 @@ func (tx *Txn) newTerm(c NewTerm) (catalog.Result, *catalog.Error) {
 	if err := checkString("leader", c.Leader, maxNameBytes); err != nil {
 		return catalog.Result{}, err
 	}
+
 	before := tx.clusterRow()
 	cl.Term = c.Term
 	cl.Leader = c.Leader
@@ -51,15 +52,18 @@ func (tx *Txn) activateIncarnation(c ActivateIncarnation) (catalog.Result, *cata
 		return catalog.Result{}, reject(catalog.ErrInvalidArgument, "cluster ID %q differs from the current %q", c.ClusterID,
 			cl.ID)
 	}
+
 	if err := checkString("cluster ID", c.ClusterID, maxNameBytes); err != nil {
 		return catalog.Result{}, err
 	}
+
 	before := tx.clusterRow()
 	cl.Incarnation = c.Incarnation
 	cl.NextClient = max(cl.NextClient, firstClient(c.Incarnation))
 	if cl.ID == "" {
 		cl.ID = c.ClusterID
 	}
+
 	cl.Level = max(cl.Level, c.Level)
 	tx.change(before, tx.clusterRow())
 	return catalog.Result{Changed: true}, nil
@@ -93,12 +97,14 @@ func (tx *Txn) setFeatureLevel(c SetFeatureLevel) (catalog.Result, *catalog.Erro
 	if c.Level <= cl.Level {
 		return catalog.Result{}, nil
 	}
+
 	for _, m := range tree.All(&tx.s.members) {
 		if m.Level < c.Level {
 			return catalog.Result{}, reject(catalog.ErrUnsupportedCommandVersion,
 				"member %s announced feature level %d, below %d", m.NodeID, m.Level, c.Level)
 		}
 	}
+
 	before := tx.clusterRow()
 	cl.Level = c.Level
 	tx.change(before, tx.clusterRow())

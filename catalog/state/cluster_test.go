@@ -58,6 +58,7 @@ func TestMemberSettings(t *testing.T) {
 	if got, want := h.last.Cluster().MemberSettings, (catalog.MemberSettings{Voters: 3, RemoveAfter: 60_000}); got != want {
 		t.Errorf("settings = %v, want %v", got, want)
 	}
+
 	h.unchanged(catalog.SetMemberSettings{})
 	h.unchanged(catalog.SetMemberSettings{Voters: catalog.Some[uint32](3)})
 	h.mustReject(catalog.ErrTooLarge, catalog.SetMemberSettings{Voters: catalog.Some[uint32](16)}, "voters", "16", "15")

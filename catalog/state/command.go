@@ -90,6 +90,7 @@ func define[T catalog.Command](apply func(*Txn, T) (catalog.Result, *catalog.Err
 			return *cmd, err
 		},
 	}
+
 	commandsByType[spec.typ] = spec
 	return spec
 }

@@ -24,6 +24,7 @@ func TestCommandVersions_Coexist(t *testing.T) {
 		}
 		return data
 	}
+
 	apply := func(f *fsm.FSM, entry []byte) catalog.Code {
 		return f.Apply(&raft.Log{Index: f.Index() + 1, Data: entry}).(*fsm.Response).Results[0].Rejection.Code
 	}
@@ -35,6 +36,7 @@ func TestCommandVersions_Coexist(t *testing.T) {
 		}
 		return f
 	}
+
 	put := catalog.PutKV{Key: "a", Value: []byte("1")}
 	log := [][]byte{encode(state.SetFeatureLevel{Level: 1}), encode(put)}
 	oldHash := replay(1, log).State().Hash()
@@ -47,6 +49,7 @@ func TestCommandVersions_Coexist(t *testing.T) {
 	if v1 := encode(state.PutKVv2{PutKV: put}); !bytes.Equal(v1, log[1]) {
 		t.Errorf("without the new field, the entry is %x, want %x", v1, log[1])
 	}
+
 	v2 := encode(state.PutKVv2{PutKV: put, Suffix: "-new"})
 	if _, err := (&fsm.Decoder{MaxLevel: 1}).Decode(v2); !errors.Is(err, fsm.ErrUnknownKind) {
 		t.Errorf("an old binary decodes version 2 with error %v, want ErrUnknownKind", err)

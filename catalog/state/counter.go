@@ -21,6 +21,7 @@ func (tx *Txn) allocateIDs(c catalog.AllocateIDs) (catalog.Result, *catalog.Erro
 		return catalog.Result{}, rejectLimit(catalog.ErrInvalidArgument, maxAllocate, c.Count,
 			"count %d is out of range 1..%d", c.Count, uint64(maxAllocate))
 	}
+
 	old, _ := tree.Get(&tx.s.counters, c.Counter)
 	n := &catalog.Counter{Name: c.Counter, Next: tx.s.cluster.CounterFloor, Revision: tx.rev}
 	if old != nil {
@@ -30,6 +31,7 @@ func (tx *Txn) allocateIDs(c catalog.AllocateIDs) (catalog.Result, *catalog.Erro
 		return catalog.Result{}, rejectLimit(catalog.ErrTooLarge, math.MaxInt64, n.Next,
 			"counter %s is at %d and cannot allocate %d more IDs", c.Counter, n.Next, c.Count)
 	}
+
 	r := catalog.Result{Changed: true, FirstID: n.Next}
 	n.Next += c.Count
 	tx.putCounter(old, n)

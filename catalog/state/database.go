@@ -17,13 +17,16 @@ func (tx *Txn) createDatabase(c catalog.CreateDatabase) (catalog.Result, *catalo
 		}
 		return catalog.Result{}, reject(catalog.ErrDatabaseAlreadyExist, "database %s already exists", c.Name)
 	}
+
 	if err := checkString("comment", c.Comment, maxComment); err != nil {
 		return catalog.Result{}, err
 	}
+
 	props, err := sortedProperties("properties", c.Properties)
 	if err != nil {
 		return catalog.Result{}, err
 	}
+
 	now := tx.s.cluster.Wall
 	tx.putDatabase(nil, &catalog.Database{
 		Name: c.Name, Comment: c.Comment, Properties: props, CreateTime: now, UpdateTime: now,
@@ -44,11 +47,13 @@ func (tx *Txn) alterDatabase(c catalog.AlterDatabase) (catalog.Result, *catalog.
 		return catalog.Result{}, conflict(uint64(d.Revision),
 			"database %s is at revision %d, expected %d", c.Name, d.Revision, c.ExpectedRevision.V)
 	}
+
 	tx.addWork(sizeOf(d)) // its properties are compared, even if nothing changes
 	props, err := alterProperties(d.Properties, c.Set, c.Reset)
 	if err != nil {
 		return catalog.Result{}, err
 	}
+
 	comment := c.Comment.Or(d.Comment)
 	if err := checkString("comment", comment, maxComment); err != nil {
 		return catalog.Result{}, err
@@ -56,6 +61,7 @@ func (tx *Txn) alterDatabase(c catalog.AlterDatabase) (catalog.Result, *catalog.
 	if comment == d.Comment && slices.Equal(props, d.Properties) {
 		return catalog.Result{}, nil
 	}
+
 	n := *d
 	n.Comment = comment
 	n.Properties = props
@@ -73,6 +79,7 @@ func (tx *Txn) dropDatabase(c catalog.DropDatabase) (catalog.Result, *catalog.Er
 		}
 		return catalog.Result{}, reject(catalog.ErrDatabaseNotExist, "database %s does not exist", c.Name)
 	}
+
 	var tables []*catalog.Table
 	count := ""
 	for t := range tx.s.Tables(c.Name) {
@@ -83,6 +90,7 @@ func (tx *Txn) dropDatabase(c catalog.DropDatabase) (catalog.Result, *catalog.Er
 		}
 		tables = append(tables, t)
 	}
+
 	if len(tables) > 0 && !c.Cascade {
 		return catalog.Result{}, reject(catalog.ErrDatabaseNotEmpty, "database %s has %s%d tables", c.Name, count,
 			len(tables))
@@ -92,6 +100,7 @@ func (tx *Txn) dropDatabase(c catalog.DropDatabase) (catalog.Result, *catalog.Er
 			"database %s has %s%d tables, but one command can only drop %d of them; drop the tables first",
 			c.Name, count, err.Size, err.Limit)
 	}
+
 	tx.deleteDatabase(d)
 	return catalog.Result{Changed: true}, nil
 }

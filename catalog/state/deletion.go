@@ -28,12 +28,14 @@ func (tx *Txn) acknowledge(server catalog.ServerID, o catalog.DeletionAck) {
 	if !ok || d.Table != o.Table {
 		return
 	}
+
 	i, ok := slices.BinarySearchFunc(d.Pending, server, func(p catalog.PendingDeletion, id catalog.ServerID) int {
 		return int(p.Server) - int(id)
 	})
 	if !ok {
 		return
 	}
+
 	n := *d
 	n.Pending = slices.Clone(d.Pending)
 	n.Revision = tx.rev
@@ -85,11 +87,13 @@ func (tx *Txn) movedAway(ref catalog.BucketRef, ids []catalog.ServerID) {
 	if len(ids) == 0 {
 		return
 	}
+
 	old, _ := tree.Get(&tx.s.droppedBuckets, bucketKey(ref))
 	holders := make(map[catalog.ServerID]bool, len(ids))
 	for _, id := range ids {
 		holders[id] = true
 	}
+
 	var d catalog.DroppedObject
 	if old != nil {
 		d = *old
@@ -99,6 +103,7 @@ func (tx *Txn) movedAway(ref catalog.BucketRef, ids []catalog.ServerID) {
 	} else {
 		d = tx.movedRecord(ref)
 	}
+
 	d.Pending = append(pendingOf(holders), d.Pending...)
 	slices.SortFunc(d.Pending, func(a, b catalog.PendingDeletion) int { return int(a.Server) - int(b.Server) })
 	d.DropTime = tx.s.cluster.Wall

@@ -27,11 +27,13 @@ func (tx *Txn) removeTable(t *catalog.Table) {
 	if t.Importing() {
 		tx.leaveImport(t)
 	}
+
 	holders, size := tx.survey(t)
 	tx.putDropped(nil, &catalog.DroppedObject{
 		Table: t.ID, Path: t.Path, Buckets: t.Buckets, Epoch: t.Epoch, DropTime: tx.s.cluster.Wall, Revision: tx.rev,
 		Pending: pendingOf(holders),
 	})
+
 	if tx.s.PartitionCount(t.ID) > 0 && tx.work+size > stepBytes {
 		n := *t
 		n.Dropped = true
@@ -53,6 +55,7 @@ func (tx *Txn) survey(t *catalog.Table) (holders map[catalog.ServerID]bool, size
 	holders = map[catalog.ServerID]bool{}
 	tx.addHolders(holders, t.Placement)
 	complete := true
+
 	// The visit function counts a row, and reports whether to continue. Once the table is known to be
 	// large, the only reason to continue is that later rows may add servers.
 	visit := func(row catalog.Object, moreServers bool) bool {
@@ -64,6 +67,7 @@ func (tx *Txn) survey(t *catalog.Table) (holders map[catalog.ServerID]bool, size
 		complete = complete && !(moreServers && t.Partitioned() && tx.stepDone())
 		return complete
 	}
+
 	if set, ok := tree.Get(&tx.s.parts, t.ID); ok {
 		for _, p := range tree.All(&set.byName) {
 			tx.addHolders(holders, p.Placement)
@@ -75,23 +79,27 @@ func (tx *Txn) survey(t *catalog.Table) (holders map[catalog.ServerID]bool, size
 			}
 		}
 	}
+
 	for d := range tx.s.movedRecords(tablePrefix(t.ID)) {
 		tx.addPending(holders, d)
 		if !visit(d, len(holders) < tree.Len(&tx.s.servers)) {
 			break
 		}
 	}
+
 	for r := range tx.s.RemoteStorageOf(t.ID) {
 		tx.addWork(int64(len(r.Snapshots)))
 		if !visit(r, false) {
 			break
 		}
 	}
+
 	if !complete {
 		for id := range tree.All(&tx.s.servers) {
 			holders[id] = true
 		}
 	}
+
 	tx.addWork(readRowWork * int64(len(holders)))
 	return holders, size
 }
@@ -155,10 +163,12 @@ func (tx *Txn) dropPartitions(c catalog.DropPartitions) (catalog.Result, *catalo
 	if err := tx.mutablePartitioned(t); err != nil {
 		return catalog.Result{}, err
 	}
+
 	victims, err := tx.findPartitions(t, c)
 	if err != nil {
 		return catalog.Result{}, err
 	}
+
 	var r catalog.Result
 	if t.BoolProperty(catalog.PropHistorical) && slices.ContainsFunc(victims, func(p *catalog.Partition) bool {
 		return p.Name == catalog.HistoricalPartition
@@ -167,6 +177,7 @@ func (tx *Txn) dropPartitions(c catalog.DropPartitions) (catalog.Result, *catalo
 			"partition '%s' of table %s cannot be dropped while '%s' is true", catalog.HistoricalPartition, t.Path,
 			catalog.PropHistorical)
 	}
+
 	if err := tx.atomically(len(victims), "partitions", func(i int) {
 		tx.dropPartition(t, victims[i])
 		addID(&r, uint64(victims[i].ID))
@@ -188,6 +199,7 @@ func (tx *Txn) findPartitions(t *catalog.Table, c catalog.DropPartitions) ([]*ca
 	if len(c.Specs) > 0 && len(c.IDs) > 0 && len(c.Specs) != len(c.IDs) {
 		return nil, reject(catalog.ErrInvalidArgument, "request has %d partition IDs for %d specs", len(c.IDs), len(c.Specs))
 	}
+
 	var out []*catalog.Partition
 	seen := make(map[catalog.PartitionID]bool, n)
 	for i := range n {
@@ -275,9 +287,11 @@ func (tx *Txn) purgeDropped(c PurgeDropped) (catalog.Result, *catalog.Error) {
 		left -= tx.purgeTable(t, left, stepBytes)
 		r.Changed = true
 	}
+
 	if c.Before <= 0 || tx.s.Purging() {
 		return r, nil
 	}
+
 	var expired []*catalog.DroppedObject
 	forgettable := tx.s.forgettable(c.Before)
 	for d := range tx.s.dropRecords(c.From) {
@@ -289,6 +303,7 @@ func (tx *Txn) purgeDropped(c PurgeDropped) (catalog.Result, *catalog.Error) {
 			expired = append(expired, d)
 		}
 	}
+
 	for _, d := range expired {
 		tx.deleteDropped(d)
 	}
@@ -331,6 +346,7 @@ func (s *State) forgettable(before catalog.Millis) func(*catalog.DroppedObject) 
 		baseTable = min(baseTable, i.BaseTable)
 		basePartition = min(basePartition, i.BasePartition)
 	}
+
 	return func(d *catalog.DroppedObject) bool {
 		// A record with a future timestamp was written while the clock was wrong.
 		if d.DropTime >= before && d.DropTime <= s.cluster.Wall ||

@@ -21,11 +21,13 @@ func wideTable(t testing.TB) *State {
 			t.Fatalf("%s: %v", c.Kind(), r.Err())
 		}
 	}
+
 	do(NewTerm{Term: 1})
 	do(catalog.CreateDatabase{Name: "shop"})
 	for i := range catalog.ServerID(16) {
 		do(catalog.RegisterServer{ID: i, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000})
 	}
+
 	c := ordersTable("shop.orders", 64)
 	c.Properties = []catalog.Property{replication(3)}
 	do(c)
@@ -53,9 +55,11 @@ func TestDrop_Wide(t *testing.T) {
 	if _, ok := h.last.Table("shop.orders"); ok {
 		t.Fatal("the table still exists")
 	}
+
 	if _, _, ok := h.last.Bucket(catalog.BucketRef{Table: was.ID, Partition: catalog.Some(catalog.PartitionID(5))}); ok {
 		t.Error("a bucket of the dropped table is still served")
 	}
+
 	h.create(h.orders(1).Path, "10000") // the name can be reused immediately
 	steps := 0
 	for h.last.PartitionCount(was.ID) > 0 {
@@ -67,9 +71,11 @@ func TestDrop_Wide(t *testing.T) {
 				steps, n, len(ev.Changes))
 		}
 	}
+
 	if steps != 3 {
 		t.Errorf("the purge took %d steps, want 3", steps)
 	}
+
 	pending := func() (out []catalog.ServerID) {
 		for d := range h.last.DroppedTables() {
 			for _, p := range d.Pending {
@@ -78,12 +84,14 @@ func TestDrop_Wide(t *testing.T) {
 		}
 		return out
 	}
+
 	for id := range catalog.ServerID(16) {
 		tries := 1
 		failed := id%2 == 0
 		if failed {
 			tries = maxDeletionTries
 		}
+
 		for i := range tries {
 			if !slices.Contains(pending(), id) {
 				t.Fatalf("the pending deletion on server %d was abandoned after only %d attempts", id, i)
@@ -93,13 +101,16 @@ func TestDrop_Wide(t *testing.T) {
 			})
 		}
 	}
+
 	if left := pending(); left != nil {
 		t.Errorf("servers %v still have pending deletions", left)
 	}
+
 	h.env.Wall = 10
 	if !h.last.Forgettable(h.env.Wall).Set {
 		t.Error("Forgettable() = false for the drop record, want true")
 	}
+
 	h.must(PurgeDropped{Max: 10, Before: h.env.Wall})
 	for d := range h.last.DroppedTables() {
 		t.Errorf("drop record %+v was not purged", d)
@@ -112,6 +123,7 @@ func TestDropDatabase_Wide(t *testing.T) {
 	for i := range catalog.ServerID(3) {
 		h.servers(i)
 	}
+
 	h.must(catalog.CreateDatabase{Name: "d"})
 	for _, name := range []string{"d.a", "d.b", "d.c"} {
 		c := ordersTable(name, 1500)
@@ -121,10 +133,12 @@ func TestDropDatabase_Wide(t *testing.T) {
 			h.create(name, values...)
 		}
 	}
+
 	h.must(catalog.DropDatabase{Name: "d", Cascade: true})
 	if n := h.last.Counts().Partitions; n != 10 {
 		t.Errorf("%d partitions are left to purge, want the 10 of the third table", n)
 	}
+
 	h.must(PurgeDropped{Max: 4096})
 	if n := h.last.Counts().Partitions; n != 0 {
 		t.Errorf("%d partitions remain, want 0", n)
@@ -146,6 +160,7 @@ func TestDrop_DuringOutage(t *testing.T) {
 		d, ok := tree.Get(&h.last.droppedParts, part)
 		return ok && slices.ContainsFunc(d.Pending, func(p catalog.PendingDeletion) bool { return p.Server == id })
 	}
+
 	ack := catalog.AckDeletion{Server: s.Leader, Incarnation: h.incarnation(s.Leader), Objects: []catalog.DeletionAck{
 		{Table: table, Partition: catalog.Some(part), Failed: true},
 	}}
@@ -162,9 +177,11 @@ func TestDrop_DuringOutage(t *testing.T) {
 		}
 		h.must(ack)
 	}
+
 	if waits(s.Leader) {
 		t.Errorf("server %d still has a pending deletion after %d failed attempts", s.Leader, maxDeletionTries)
 	}
+
 	for id := range catalog.ServerID(3) {
 		if id != s.Leader && !waits(id) {
 			t.Errorf("server %d has no pending deletion", id)
@@ -191,10 +208,12 @@ func TestDrop_StuckRecord(t *testing.T) {
 			{Table: table, Partition: catalog.Some(parts[i])},
 		}})
 	}
+
 	h.env.Wall += 10
 	if !h.last.Forgettable(h.env.Wall).Set || h.last.Forgettable(0).Set {
 		t.Error("the older record blocked the purge of the newer record")
 	}
+
 	h.must(PurgeDropped{Max: 10, Before: h.env.Wall})
 	if _, ok := tree.Get(&h.last.droppedParts, parts[0]); !ok {
 		t.Error("a record with a pending deletion was purged")
@@ -202,6 +221,7 @@ func TestDrop_StuckRecord(t *testing.T) {
 	if _, ok := tree.Get(&h.last.droppedParts, parts[1]); ok || h.last.Forgettable(h.env.Wall).Set {
 		t.Error("a record without pending deletions was not purged")
 	}
+
 	h.must(catalog.DropTable{Table: "d.t"})
 	h.must(catalog.UnregisterServer{ID: stuck})
 	if !h.last.Forgettable(h.env.Wall).Set {

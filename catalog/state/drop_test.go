@@ -32,18 +32,22 @@ func TestDrop_LargeTable(t *testing.T) {
 	if _, ok := h.last.Table("shop.orders"); ok {
 		t.Fatal("the dropped table is still found by name")
 	}
+
 	if old, ok := h.last.TableByID(was.ID); !ok || !old.Dropped {
 		t.Fatalf("TableByID() = %+v, %v, want the table marked as dropped", old, ok)
 	}
+
 	var record *catalog.DroppedObject
 	for d := range h.last.DroppedTables() {
 		record = d
 	}
+
 	if d := cmp.Diff([]catalog.PendingDeletion{{Server: 1}, {Server: 2}}, record.Pending); d != "" ||
 		record.Buckets != 2 ||
 		record.Path != "shop.orders" {
 		t.Errorf("drop record = %+v, want shop.orders with 2 buckets, pending on servers 1 and 2", record)
 	}
+
 	now := h.orders(3)
 	h.create("shop.orders", "1000000")
 	h.unchanged(PurgeDropped{})
@@ -56,12 +60,14 @@ func TestDrop_LargeTable(t *testing.T) {
 		}
 		left = n
 	}
+
 	if _, ok := h.last.TableByID(was.ID); ok {
 		t.Error("the purged table still exists")
 	}
 	if got := h.counts("shop.orders"); got["1000000"] != 3 || h.table("shop.orders") != now {
 		t.Errorf("the new table was modified: %v", got)
 	}
+
 	// The drop record is kept until its servers acknowledge the deletion and the record is old
 	// enough.
 	h.env.Wall += 500
@@ -81,6 +87,7 @@ func TestDrop_SmallTable(t *testing.T) {
 	if c := h.last.Counts(); c.Tables+c.Partitions+c.Unassigned != 0 {
 		t.Errorf("rows remain that should have been removed: %+v", c)
 	}
+
 	h.unchanged(PurgeDropped{Max: 10, Before: h.env.Wall})
 	h.env.Wall++
 	h.must(PurgeDropped{Max: 10, Before: h.env.Wall})
@@ -97,10 +104,12 @@ func TestDropDatabase_Large(t *testing.T) {
 		h.must(ordersTable("shop."+n, 1))
 		fill(h, "shop."+n, 5_000)
 	}
+
 	h.must(catalog.DropDatabase{Name: "shop", Cascade: true})
 	if c := h.last.Counts(); c.Tables != 0 || c.Databases != 0 || c.Partitions != 5_000 {
 		t.Errorf("unexpected row counts: %+v", c)
 	}
+
 	h.must(catalog.CreateDatabase{Name: "shop"})
 	h.must(ordersTable("shop.c", 1))
 	h.must(PurgeDropped{Max: 5_000})
@@ -148,6 +157,7 @@ func millionPartitions(tb testing.TB, legacy bool) *State {
 		}
 		l.Add(p)
 	}
+
 	s, err := l.Finish(3)
 	if err != nil {
 		tb.Fatal(err)

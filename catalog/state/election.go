@@ -30,6 +30,7 @@ func (s *State) standing(id catalog.ServerID, since catalog.Revision) standing {
 	if !ok {
 		return absent
 	}
+
 	switch f := &v.Failover; {
 	case f.Abandoned > since:
 		return abandoned
@@ -85,6 +86,7 @@ func (e *elector) settle(b catalog.Bucket, since catalog.Revision) (catalog.Buck
 	if !b.Ready {
 		return e.start(b)
 	}
+
 	was, restart := b, false
 	demote(&b.BucketState, b.Replicas, func(id catalog.ServerID) standing {
 		st := e.standing(id, since)
@@ -94,6 +96,7 @@ func (e *elector) settle(b catalog.Bucket, since catalog.Revision) (catalog.Buck
 		restart = restart || st == abandoned && holds(&was.BucketState, id)
 		return st
 	})
+
 	if e.shared {
 		b.MinISR, b.ISR = 1, filter(b.Replicas, func(id catalog.ServerID) bool { return e.alive(id) || id == b.Leader })
 	} else if restart && replicaHolders(&b.BucketState) == 0 {
@@ -102,6 +105,7 @@ func (e *elector) settle(b catalog.Bucket, since catalog.Revision) (catalog.Buck
 		b.Recovery = catalog.RecoverQuorum
 		b.Ready = len(b.Suspect) > 0
 	}
+
 	deposed := b.Leader != was.Leader
 	if next, ok := e.replaceLeader(b); ok {
 		b = next
@@ -110,6 +114,7 @@ func (e *elector) settle(b catalog.Bucket, since catalog.Revision) (catalog.Buck
 	if e.shared {
 		clearRecovery(&b.BucketState)
 	}
+
 	b.Yield = b.Yield && !deposed && slices.Contains(b.ISR, b.Replicas[0])
 	normalize(&b.BucketState)
 	if deposed || !b.Ready {
@@ -117,6 +122,7 @@ func (e *elector) settle(b catalog.Bucket, since catalog.Revision) (catalog.Buck
 	} else if sameMembers(&b.BucketState, &was.BucketState) {
 		return was, false
 	}
+
 	b.BucketEpoch++
 	return b, true
 }
@@ -154,10 +160,12 @@ func demote(s *catalog.BucketState, ids []catalog.ServerID, standingOf func(cata
 		if s.Leader == id {
 			s.Leader = catalog.NoServer
 		}
+
 		s.Standby = without(s.Standby, id)
 		if i := reportedLog(s, id); i >= 0 {
 			s.Logs = slices.Delete(s.Logs, i, i+1)
 		}
+
 		switch {
 		case st >= wiped:
 			_ = cut(&s.ISR, id) || cut(&s.Eligible, id) || cut(&s.Suspect, id)
@@ -244,12 +252,14 @@ func (e *elector) replaceLeader(b catalog.Bucket) (catalog.Bucket, bool) {
 		b.Standby = standby
 		return b, true
 	}
+
 	for _, id := range b.Replicas {
 		if slices.Contains(b.Eligible, id) && e.alive(id) {
 			promote(&b.BucketState, id)
 			return b, true
 		}
 	}
+
 	id, ok := e.recovered(&b)
 	if ok {
 		promote(&b.BucketState, id)
@@ -275,6 +285,7 @@ func electLeader(
 	if len(candidates) == 0 {
 		return catalog.NoServer, nil, false
 	}
+
 	leader = candidates[0]
 	if !standby {
 		return leader, nil, true
@@ -282,6 +293,7 @@ func electLeader(
 	if len(current) > 0 && slices.Contains(candidates, current[0]) {
 		leader = current[0]
 	}
+
 	for _, c := range candidates {
 		if c != leader {
 			return leader, []catalog.ServerID{c}, true

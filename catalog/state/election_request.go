@@ -26,6 +26,7 @@ func (tx *Txn) electLeaders(c catalog.ElectLeaders) (catalog.Result, *catalog.Er
 		return catalog.Result{}, rejectLimit(catalog.ErrInvalidArgument, catalog.MaxBucketChanges, uint64(n),
 			"election request has %d buckets, want 1..%d", n, catalog.MaxBucketChanges)
 	}
+
 	edits := tx.editBuckets()
 	r := catalog.Result{Buckets: make([]catalog.Code, len(c.Buckets))}
 	for i, ref := range c.Buckets {
@@ -47,6 +48,7 @@ func (tx *Txn) electLeaders(c catalog.ElectLeaders) (catalog.Result, *catalog.Er
 			edits.set(ref, b)
 		}
 	}
+
 	edits.write()
 	r.Changed = len(tx.changes) > 0
 	return r, nil
@@ -58,6 +60,7 @@ func (tx *Txn) electReplica(c catalog.ElectLeaders) (catalog.Result, *catalog.Er
 		return catalog.Result{}, reject(catalog.ErrInvalidArgument,
 			"electing a named replica requires a server and exactly 1 bucket, but the request has %d", len(c.Buckets))
 	}
+
 	ref := c.Buckets[0]
 	id := c.Server.V
 	b, ok := tx.s.settledBucket(ref)
@@ -82,6 +85,7 @@ func (tx *Txn) electReplica(c catalog.ElectLeaders) (catalog.Result, *catalog.Er
 	default:
 		clearRecovery(&b.BucketState)
 	}
+
 	edits := tx.editBuckets()
 	_, _ = edits.bucket(ref) //nolint:errcheck // it settles the row, and cannot fail for the first bucket
 	if b.Leader != id {
@@ -89,6 +93,7 @@ func (tx *Txn) electReplica(c catalog.ElectLeaders) (catalog.Result, *catalog.Er
 		b.LeaderEpoch++
 		edits.set(ref, b)
 	}
+
 	edits.write()
 	return catalog.Result{Changed: len(tx.changes) > 0, Buckets: []catalog.Code{catalog.Done}}, nil
 }
@@ -103,11 +108,13 @@ func (tx *Txn) shutDownServer(c catalog.ElectLeaders) (catalog.Result, *catalog.
 	if !old.Live {
 		return catalog.Result{}, noLease(old.ID, old.Incarnation, "has an expired lease")
 	}
+
 	v := *old
 	if !old.ShuttingDown {
 		v.ShuttingDown = true
 		v.Revision = tx.rev
 	}
+
 	restartFailover(&v.Failover)
 	tx.putServer(old, &v, old.ShuttingDown)
 	tx.failOver(v.ID)
@@ -137,6 +144,7 @@ func (l *LeaderBalancer) Next(s *State, now catalog.Millis) (out []catalog.Bucke
 	if tree.Len(&s.failing) > 0 {
 		return nil
 	}
+
 	next := map[catalog.ServerID]objectID{}
 	scan := maxBalanceScan
 	for id, v := range tree.All(&s.servers) {
@@ -145,6 +153,7 @@ func (l *LeaderBalancer) Next(s *State, now catalog.Millis) (out []catalog.Bucke
 		if h.displaced == 0 || !assignable(v) || age >= 0 && age < balanceDelay {
 			continue
 		}
+
 		want := min(len(out)+(h.displaced+balanceShare-1)/balanceShare, maxBalanced)
 		at, ok := h.objects.next(l.next[id])
 		for ; ok && scan > 0 && len(out) < want; scan-- {
@@ -159,10 +168,12 @@ func (l *LeaderBalancer) Next(s *State, now catalog.Millis) (out []catalog.Bucke
 				at, ok = h.objects.next(at + 1)
 			}
 		}
+
 		if ok {
 			next[id] = at
 		}
 	}
+
 	l.next = next
 	return out
 }

@@ -35,6 +35,7 @@ func TestElection_Vectors(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var file struct {
 		Count int `json:"count"`
 		Rows  []struct {
@@ -50,12 +51,14 @@ func TestElection_Vectors(t *testing.T) {
 			} `json:"result"`
 		} `json:"rows"`
 	}
+
 	if err := json.Unmarshal(data, &file); err != nil {
 		t.Fatal(err)
 	}
 	if len(file.Rows) != file.Count || file.Count == 0 {
 		t.Fatalf("the vector file has %d rows, but declares %d", len(file.Rows), file.Count)
 	}
+
 	for i, r := range file.Rows {
 		alive := func(id catalog.ServerID) bool { return slices.Contains(r.Live, id) }
 		leaving := func(id catalog.ServerID) bool { return slices.Contains(r.ShuttingDown, id) }
@@ -72,6 +75,7 @@ func TestElection_Vectors(t *testing.T) {
 		default:
 			t.Fatalf("row %d has unknown strategy %q", i, r.Strategy)
 		}
+
 		var ok bool
 		got.Leader, got.Standby, ok = electLeader(replicas, got.ISR, standby, r.Standby, alive)
 		got.LeaderEpoch = got.LeaderEpoch + 1
@@ -83,6 +87,7 @@ func TestElection_Vectors(t *testing.T) {
 		if !ok {
 			continue
 		}
+
 		want := r.Result.State.bucket()
 		if len(want.Standby) == 0 {
 			want.Standby = nil
@@ -118,6 +123,7 @@ func TestElection_NewBucket(t *testing.T) {
 			t.Errorf("%s: got state %+v and ok = %v, want %+v and %v", c.name, got, ok, c.want, c.ok)
 		}
 	}
+
 	// Check the same rules through commands, both before and after a server returns.
 	h, ref := oneBucket(t, 3, 0, 1)
 	h.wantBucket(ref, 0, 0, ids(0, 1), ids(0, 1))
@@ -173,6 +179,7 @@ func TestCoordinatorEpoch_FencesDeposedLeader(t *testing.T) {
 			t.Fatalf("term %d has coordinator epoch %d, want %d", term, res.Coordinator, i)
 		}
 	}
+
 	h.must(catalog.CreateDatabase{Name: "d"})
 	h.servers(0, 1)
 	c := plainTable("d.t", 1, replication(2))
@@ -191,6 +198,7 @@ func TestCoordinatorEpoch_FencesDeposedLeader(t *testing.T) {
 		h.mustReject(catalog.ErrFenced, cmd, "coordinator epoch 1", "2")
 		h.env.Fence = catalog.Opt[Fence]{}
 	}
+
 	s, _ := h.bucket(ref)
 	change := catalog.ISRChange{
 		Bucket: ref, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, Coordinator: 3, ISR: ids(s.Leader),
@@ -201,6 +209,7 @@ func TestCoordinatorEpoch_FencesDeposedLeader(t *testing.T) {
 	if res.Buckets[0] != catalog.ErrInvalidCoordinator {
 		t.Errorf("ISR change with coordinator epoch 3 returned %v, want %v", res.Buckets[0], catalog.ErrInvalidCoordinator)
 	}
+
 	h.inSync(ref, s.Leader)
 	if got, _ := h.bucket(ref); got.CoordinatorEpoch != 2 {
 		t.Errorf("the bucket has unexpected coordinator epoch %d", got.CoordinatorEpoch)

@@ -31,6 +31,7 @@ func nextFailover(f *catalog.Failover, objects *objectSet) (objectID, bool) {
 		f.Wrapped = false
 		return 0, false
 	}
+
 	f.Next = uint64(at) + 1
 	return at, true
 }
@@ -62,9 +63,11 @@ func (tx *Txn) stepFailover(StepFailover) (catalog.Result, *catalog.Error) {
 			due = append(due, id)
 		}
 	}
+
 	if len(due) == 0 {
 		return catalog.Result{}, nil
 	}
+
 	turn := int(uint64(tx.rev) % uint64(len(due)))
 	tx.failOver(slices.Concat(due[turn:], due[:turn])...)
 	return catalog.Result{Changed: true}, nil
@@ -96,17 +99,20 @@ func (tx *Txn) runPass(id catalog.ServerID, work int) int {
 		if !ok {
 			break
 		}
+
 		ref, p, since := tx.s.placed(at)
 		tx.addWork(readRowWork + readReplicaWork*int64(p.Len()))
 		work -= findRowWork + p.Len()
 		if p == nil || f.Passes == leaderPass && !needsLeader(p, id) {
 			continue
 		}
+
 		work -= p.ReplicaCount()
 		if tx.settle(ref, p, since) {
 			work -= writeRowWork
 		}
 	}
+
 	if f.Passes == 0 && f.Abandoned > f.Registered {
 		tx.serverForgotten(id)
 		tx.deleteServer(old)
@@ -116,6 +122,7 @@ func (tx *Txn) runPass(id catalog.ServerID, work int) int {
 		f.Start = 0
 		f.Next = 0
 	}
+
 	tx.putServer(old, &v, true)
 	return work
 }
@@ -163,6 +170,7 @@ func (tx *Txn) settled(e *elector, p *catalog.Placement, since catalog.Revision)
 			edits = append(edits, catalog.BucketEdit{ID: catalog.BucketID(i), Bucket: b})
 		}
 	}
+
 	tx.touched = edits
 	if len(edits) == 0 {
 		return p

@@ -19,6 +19,7 @@ func manyPartitions(t *testing.T, servers, partitions int, storage catalog.Stora
 	for len(h.kept) < 200 { // do not retain large states
 		h.kept = append(h.kept, keptState{New(), New().Hash()})
 	}
+
 	for from := 0; from < partitions; from += 4096 {
 		var names []string
 		for i := from; i < min(from+4096, partitions); i++ {
@@ -64,6 +65,7 @@ func TestFailover_StepsAreLimitedAndElectLeadersFirst(t *testing.T) {
 			follows := func(_ catalog.BucketRef, s catalog.BucketState) bool {
 				return s.Leader != 0 && slices.Contains(s.ISR, 0)
 			}
+
 			following := h.buckets(follows)
 			steps := 0
 			for cmd := event(h); steps == 0 || h.last.FailingOver(); cmd, steps = (StepFailover{}), steps+1 {
@@ -80,6 +82,7 @@ func TestFailover_StepsAreLimitedAndElectLeadersFirst(t *testing.T) {
 					t.Fatalf("%d buckets count as healthy after step %d", n, steps)
 				}
 			}
+
 			if n := h.buckets(leads) + h.buckets(follows); n > 0 || steps < 4 {
 				t.Errorf("after %d steps, %d buckets still count server 0", steps, n)
 			}
@@ -105,6 +108,7 @@ func TestFailover_ServerReturnsHalfway(t *testing.T) {
 	h.expire(0)
 	h.must(StepFailover{})
 	h.must(h.wiped(0))
+
 	// Server 0 catches up with one bucket that the failover has not reached.
 	last := partitionRef(h, "p59", 0)
 	s, _ := h.bucket(last)
@@ -114,6 +118,7 @@ func TestFailover_ServerReturnsHalfway(t *testing.T) {
 	if stale.Buckets[0] == catalog.Done {
 		t.Error("an ISR change kept the membership of the lost directory")
 	}
+
 	h.inSync(last, 0, 1, 2)
 	h.finishFailover()
 	if n := h.buckets(func(_ catalog.BucketRef, s catalog.BucketState) bool { return holds(&s, 0) }); n != 1 {
@@ -154,6 +159,7 @@ func TestFailover_AbandonsInSteps(t *testing.T) {
 	if res := h.must(catalog.UnregisterServer{ID: 0, Abandon: true}); !res.More {
 		t.Error("Result.More is false, although the record remains")
 	}
+
 	h.finishFailover()
 	if n := h.buckets(
 		func(_ catalog.BucketRef, s catalog.BucketState) bool { return holds(&s, 0) },
@@ -171,14 +177,17 @@ func TestLeaderBalancer_ReturnsLeadershipGradually(t *testing.T) {
 	if n := len(mustPlan(t, h.last, 0).Elections); n != displaced || n < 20 {
 		t.Errorf("the plan has %d elections for %d displaced leaders", n, displaced)
 	}
+
 	var l LeaderBalancer
 	if refs := l.Next(h.last, h.env.Wall+balanceDelay-1); len(refs) > 0 {
 		t.Errorf("%d buckets return to a server that has just registered", len(refs))
 	}
+
 	h.must(catalog.TagServer{IDs: ids(0), Tag: catalog.TemporaryOffline})
 	if refs := l.Next(h.last, h.env.Wall+balanceDelay); len(refs) > 0 {
 		t.Errorf("%d buckets return to a tagged server", len(refs))
 	}
+
 	h.must(catalog.TagServer{IDs: ids(0), Tag: catalog.TemporaryOffline, Remove: true})
 	for range displaced {
 		refs := l.Next(h.last, h.env.Wall+balanceDelay)
@@ -188,6 +197,7 @@ func TestLeaderBalancer_ReturnsLeadershipGradually(t *testing.T) {
 			h.must(catalog.ElectLeaders{Reason: catalog.ElectBalance, Buckets: refs})
 		}
 	}
+
 	if n := h.last.hostedBy(0).leaders; n != displaced {
 		t.Errorf("server 0 leads %d buckets, want %d", n, displaced)
 	}
@@ -203,12 +213,14 @@ func TestElectBalance_SharedLeaderYieldsFirst(t *testing.T) {
 	if s, _ := h.bucket(ref); s.Yield || s.Leader != 1 {
 		t.Fatalf("state = %+v, want server 1 to keep serving after its successor failed", s)
 	}
+
 	h.must(h.restarted(0))
 	h.must(balance)
 	s, _ := h.bucket(ref)
 	if !s.Yield || s.Leader != 1 {
 		t.Fatalf("state = %+v, want a request that server 1 yields", s)
 	}
+
 	h.must(catalog.AdjustISR{Server: 1, Incarnation: h.incarnation(1), Changes: []catalog.ISRChange{
 		{Bucket: ref, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: s.ISR, Resign: true},
 	}})
@@ -234,11 +246,13 @@ func TestFailover_Random(t *testing.T) {
 				w.step(storage, &backup)
 				w.check()
 			}
+
 			for _, n := range w.acked {
 				writes += int(n)
 			}
 		})
 	}
+
 	if writes < 500 {
 		t.Errorf("only %d rows were acknowledged; the generator covers too little", writes)
 	}
@@ -281,6 +295,7 @@ func (w *disks) loseRows(id catalog.ServerID, all bool) bool {
 			return false
 		}
 	}
+
 	for ref := range w.acked {
 		if k := (replicaKey{ref, id}); all {
 			w.rows[k] = 0
@@ -347,6 +362,7 @@ func (w *disks) step(storage catalog.Storage, backup **State) {
 			w.rows[replicaKey{ref, id}] = w.acked[ref]
 		}
 	}
+
 	for k := range w.rows { // a replica that was moved away is deleted
 		if _, replicas := w.bucket(k.bucket); !slices.Contains(replicas, k.server) {
 			delete(w.rows, k)
@@ -363,6 +379,7 @@ func BenchmarkFailover(b *testing.B) {
 			for id := range catalog.ServerID(servers) {
 				h.servers(id)
 			}
+
 			h.orders(4)
 			for i := range 100_000 {
 				c := catalog.CreatePartitions{
@@ -378,6 +395,7 @@ func BenchmarkFailover(b *testing.B) {
 				h.rev++
 				h.tx.Apply(h.rev, h.env, c)
 			}
+
 			full := h.tx.Publish()
 			var longest time.Duration
 			steps := 0
@@ -393,6 +411,7 @@ func BenchmarkFailover(b *testing.B) {
 					longest = max(longest, time.Since(start))
 				}
 			}
+
 			b.ReportMetric(float64(steps)/float64(b.N), "steps/op")
 			b.ReportMetric(float64(longest.Microseconds())/1000, "ms/longest-step")
 		})
@@ -407,6 +426,7 @@ func TestFailover_LastCopyWaitsForEarlierLoss(t *testing.T) {
 			return catalog.UnregisterServer{ID: id, Abandon: true}
 		},
 	}
+
 	for a, first := range losses {
 		for b, second := range losses {
 			t.Run(a+" and "+b, func(t *testing.T) {
@@ -437,10 +457,12 @@ func TestFailover_ISRChangeDoesLimitedWork(t *testing.T) {
 	for i := range 64 {
 		names = append(names, fmt.Sprint("p", i))
 	}
+
 	for batch := range slices.Chunk(names, 16) {
 		h.rev++ // skip the harness's checks, which are slow
 		h.tx.Apply(h.rev, h.env, catalog.CreatePartitions{Table: "d.wide", Specs: dt(batch...)})
 	}
+
 	h.rev = h.rev + 1
 	h.env.Lease = h.env.Lease + 10_000
 	h.tx.Apply(h.rev, h.env, ExpireServers{Servers: []Expiry{lease(h, 0)}})
@@ -463,6 +485,7 @@ func TestFailover_ISRChangeDoesLimitedWork(t *testing.T) {
 			}
 		}
 	}
+
 	counts := func(_ catalog.BucketRef, s catalog.BucketState) bool { return slices.Contains(s.ISR, 0) }
 	before := h.buckets(counts)
 	res, _ := h.tx.Apply(h.rev+1, h.env, cmd)
@@ -491,6 +514,7 @@ func runRandomCommands(t *testing.T, seed uint64) {
 	} {
 		h.must(plainTable(fmt.Sprint("d.x", i), 2, p...))
 	}
+
 	h.tx.stepWork = []int{0, 30, 80}[r.IntN(3)]
 	backups := []*State{h.last}
 	some := func() []catalog.ServerID {
@@ -498,6 +522,7 @@ func runRandomCommands(t *testing.T, seed uint64) {
 		r.Shuffle(len(to), func(i, j int) { to[i], to[j] = to[j], to[i] })
 		return to[:1+r.IntN(4)]
 	}
+
 	for range 500 {
 		var refs []catalog.BucketRef
 		h.last.eachBucket(
@@ -585,9 +610,11 @@ func runRandomCommands(t *testing.T, seed uint64) {
 				Resign: r.IntN(9) == 0,
 			}}})
 		}
+
 		if h.last.FailingOver() {
 			continue
 		}
+
 		h.last.eachBucket(func(ref catalog.BucketRef, s catalog.BucketState, replicas []catalog.ServerID) {
 			_, _, since := h.last.placed(objectOf(ref))
 			e := h.last.elector(ref.Table)

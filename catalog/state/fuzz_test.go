@@ -14,6 +14,7 @@ func FuzzSplitPath(f *testing.F) {
 	for _, s := range []string{"a.b", "a", "a.b.c", "__a.b", ".", "a.", "\xff.b"} {
 		f.Add(s)
 	}
+
 	f.Fuzz(func(t *testing.T, in string) {
 		d, n, err := catalog.SplitPath(in)
 		if err != nil {
@@ -41,6 +42,7 @@ func FuzzPartitionName(f *testing.F) {
 		if swap {
 			spec[0], spec[1] = spec[1], spec[0]
 		}
+
 		name, err := partitionName(table, spec, create)
 		if err != nil {
 			if asError(err).Code != catalog.ErrPartitionSpecInvalid {
@@ -48,6 +50,7 @@ func FuzzPartitionName(f *testing.F) {
 			}
 			return
 		}
+
 		back := table.Spec(&catalog.Partition{Name: name})
 		again, err := partitionName(table, back, create)
 		if err != nil || again != name || back[0].Value != a || back[1].Value != b || strings.Count(name, "$") != 1 {

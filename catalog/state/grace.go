@@ -35,16 +35,19 @@ func (s *State) graceAfterRestore(
 		c, _ := tree.Get(&s.clients, id)
 		sessionTTL = max(sessionTTL, c.TTL)
 	}
+
 	for id, owned := range tree.All(&s.znodes.sessions) {
 		if c, _ := tree.Get(&s.clients, id); owned > 0 {
 			sessionTTL = max(sessionTTL, c.TTL)
 		}
 	}
+
 	for v := range s.Servers() {
 		if v.Live {
 			serverTTL = max(serverTTL, v.TTL)
 		}
 	}
+
 	now := &s.cluster
 	start := func(current, restored catalog.Grace, heldTTL catalog.Millis) catalog.Grace {
 		wait := max(heldTTL, current.Remaining(now.Lease))

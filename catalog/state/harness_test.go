@@ -56,6 +56,7 @@ func (h *history) try(cmd catalog.Command) (catalog.Result, *catalog.Event) {
 	if len(h.kept) < 200 {
 		h.kept = append(h.kept, keptState{now, now.Hash()})
 	}
+
 	h.last = now
 	return res, ev
 }
@@ -79,11 +80,13 @@ func (h *history) mustReject(code catalog.Code, cmd catalog.Command, texts ...st
 	if res.Rejection.Code != code {
 		h.t.Fatalf("%s: got %v, want %v", cmd.Kind(), res.Err(), code)
 	}
+
 	for _, s := range texts {
 		if !strings.Contains(res.Rejection.Message, s) {
 			h.t.Errorf("%s: message %q does not contain %q", cmd.Kind(), res.Rejection.Message, s)
 		}
 	}
+
 	if h.env.Client == 0 && h.last.hash != hash {
 		h.t.Errorf("%s was rejected with %v but changed a row", cmd.Kind(), code)
 	}
@@ -260,6 +263,7 @@ func resultIDs(cmd catalog.Command, r *catalog.Result) (ids []uint64) {
 	if r.Table.Set {
 		return []uint64{uint64(r.Table.V)}
 	}
+
 	ranges := r.Partitions
 	switch c := cmd.(type) {
 	case catalog.RegisterClient, AttachSession:
@@ -269,6 +273,7 @@ func resultIDs(cmd catalog.Command, r *catalog.Result) (ids []uint64) {
 	case catalog.AllocateIDs:
 		ranges = []catalog.IDRange{{First: r.FirstID, Count: c.Count}}
 	}
+
 	for _, run := range ranges {
 		for i := range run.Count {
 			ids = append(ids, run.First+i)

@@ -73,6 +73,7 @@ func (z *Znode) digest() uint64 {
 	if z.access != nil {
 		acl = z.access.Hash()
 	}
+
 	return hashNumbers([]uint64{
 		uint64(catalog.ObjectZnode), xxhash.Sum64String(z.Path), z.dataHash, flags, acl, uint64(z.Czxid), uint64(z.Mzxid),
 		uint64(z.Pzxid), uint64(z.CreateTime), uint64(z.UpdateTime), uint64(z.EmptyTime), uint64(z.Version),

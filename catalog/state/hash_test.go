@@ -33,6 +33,7 @@ func TestHash_EveryField(t *testing.T) {
 		if got := hash(); got != want {
 			t.Errorf("%s: hash changed from %x to %x for an equal row", name, want, got)
 		}
+
 		n := 0
 		eachLeaf(reflect.ValueOf(row).Elem(), name, func(path string, leaf reflect.Value) {
 			n++
@@ -42,10 +43,12 @@ func TestHash_EveryField(t *testing.T) {
 			}
 			undo()
 		})
+
 		if hash() != want || n < 3 {
 			t.Errorf("%s: visited %d fields, want at least 3 and the original hash afterward", name, n)
 		}
 	}
+
 	for k := catalog.ObjectCluster; int(k) < len(rowKinds); k++ {
 		row := NewObject(k)
 		check(reflect.TypeOf(row).Elem().Name(), row, func() uint64 {
@@ -59,14 +62,17 @@ func TestHash_EveryField(t *testing.T) {
 			return h.row(row)
 		})
 	}
+
 	b := &catalog.Bucket{}
 	check("Bucket", b, func() uint64 {
 		return h.row(&catalog.Partition{Placement: catalog.NewPlacement([]catalog.Bucket{{}, *b})})
 	})
+
 	r := &catalog.Result{}
 	if h.result(1, 2, r) == h.result(2, 1, r) || h.result(1, 2, r) == h.result(1, 3, r) {
 		t.Error("changing the client or sequence number did not change the result's hash")
 	}
+
 	check("Result", r, func() uint64 { return h.result(1, 1, r) })
 	s := &catalog.BucketSnapshot{}
 	check("BucketSnapshot", s, func() uint64 {
@@ -180,6 +186,7 @@ func TestHash_EnvelopeData(t *testing.T) {
 		tx.Apply(2, env, Checksum{})
 		return tx.Publish().Hash()
 	}
+
 	want := hash(Envelope{Client: 1, Sequence: 2})
 	for name, env := range map[string]Envelope{
 		"lease":    {Client: 1, Sequence: 2, Lease: 1},
@@ -192,6 +199,7 @@ func TestHash_EnvelopeData(t *testing.T) {
 			t.Errorf("changing %s did not change the hash", name)
 		}
 	}
+
 	// The actor is recorded in the event, not in the state.
 	if hash(Envelope{Client: 1, Sequence: 2, Actor: "me"}) != want {
 		t.Error("changing the actor changed the hash")

@@ -17,6 +17,7 @@ func (s *State) BucketHealth(ref catalog.BucketRef) (health catalog.BucketHealth
 	if !ok {
 		return catalog.BucketLeaderless, ""
 	}
+
 	b, _ := s.settledBucket(ref)
 	if b.Leader == catalog.NoServer {
 		return catalog.BucketLeaderless, s.leaderlessCause(&b)
@@ -24,6 +25,7 @@ func (s *State) BucketHealth(ref catalog.BucketRef) (health catalog.BucketHealth
 	if _, epoch := p.Leader(int(ref.Bucket)); epoch != b.LeaderEpoch {
 		return catalog.BucketLeaderless, "it waits for the next steps of a failover"
 	}
+
 	t, _ := tree.Get(&s.tableIDs, ref.Table)
 	return b.Health(t.Replication), ""
 }
@@ -131,15 +133,18 @@ func (c *checker) health() {
 			total.add(countUnhealthy(t.Placement, t.Replication), 1)
 		}
 	}
+
 	if s.unhealthy != total {
 		c.failf("I10: the cached bucket counts are %+v, but a scan found %+v", s.unhealthy, total)
 	}
+
 	expired := 0
 	for v := range s.Servers() {
 		if !v.Live {
 			expired++
 		}
 	}
+
 	if s.expiredServers != expired {
 		c.failf("I10: the cached count of expired servers is %d, but a scan found %d", s.expiredServers, expired)
 	}

@@ -64,6 +64,7 @@ func TestUnhealthyBuckets_ExcludeTableBeingPurged(t *testing.T) {
 	if !h.last.Purging() {
 		t.Fatal("the table was removed in one step")
 	}
+
 	h.wantHealth("after the drop", UnhealthyBuckets{UnderReplicated: 3}, 1)
 	h.expire(2, 3)
 	h.wantHealth("after more failures", UnhealthyBuckets{Leaderless: 3}, 3)

@@ -39,10 +39,12 @@ func (tx *Txn) historicalRow(t *catalog.Table) (*catalog.Partition, *catalog.Err
 	if _, ok := tx.s.Partition(t.ID, catalog.HistoricalPartition); ok {
 		return nil, nil
 	}
+
 	limits := tx.s.Limits(t.Database())
 	if err := checkPartitionLimits(t, tx.s.PartitionCount(t.ID)+1, limits); err != nil {
 		return nil, err
 	}
+
 	place := tx.placer(limits)
 	bytes, err := place.reserve(t, t.Buckets)
 	if err != nil {

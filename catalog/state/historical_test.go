@@ -21,10 +21,12 @@ func TestHistorical_CountsOfDroppedPartitions(t *testing.T) {
 	historical := func(v string) catalog.AlterTable {
 		return catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{{Key: catalog.PropHistorical, Value: v}}}
 	}
+
 	h.must(historical("true"))
 	if p, ok := h.last.Partition(id, catalog.HistoricalPartition); !ok || p.Buckets != 2 || p.ID != 1 {
 		t.Fatalf("the historical partition is missing or has unexpected fields: %+v", p)
 	}
+
 	h.create("shop.orders", "p1")
 	h.must(catalog.RescaleTable{Table: "shop.orders", Buckets: 4, Propagated: true})
 	h.create("shop.orders", "p2", "p3")
@@ -42,6 +44,7 @@ func TestHistorical_CountsOfDroppedPartitions(t *testing.T) {
 		}
 		return out
 	}
+
 	if d := cmp.Diff(map[string]int32{"p1": 2, "p2": 4, "p3": 3}, past(h.last)); d != "" {
 		t.Error(d)
 	}
@@ -52,12 +55,14 @@ func TestHistorical_CountsOfDroppedPartitions(t *testing.T) {
 	h.mustReject(catalog.ErrPartitionSpecInvalid, catalog.DropPartitions{
 		Table: "shop.orders", Specs: dt(catalog.HistoricalPartition),
 	}, catalog.PropHistorical)
+
 	before := h.last
 	h.must(historical("false"))
 	h.drop(catalog.HistoricalPartition)
 	if got := past(h.last); len(got) != 0 || len(past(before)) != 3 {
 		t.Errorf("bucket counts were kept even though the table has no historical partition: %v", got)
 	}
+
 	h.must(historical("true"))
 	h.create("shop.orders", "p4")
 	h.drop("p4")
@@ -88,6 +93,7 @@ func TestHistorical_Import(t *testing.T) {
 	batch := func(last bool, list ...catalog.ImportPartition) catalog.ImportBatch {
 		return catalog.ImportBatch{Import: importID, Last: last, Partitions: list}
 	}
+
 	h.must(
 		catalog.ImportBatch{Import: importID, Databases: []catalog.Database{{Name: "shop"}}, Tables: []catalog.ImportTable{
 			exported(5, "shop.orders", 4, rescaled(6, catalog.Some[int32](4))),

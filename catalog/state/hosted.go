@@ -70,6 +70,7 @@ func (s *objectSet) next(from objectID) (id objectID, ok bool) {
 	if s.key >= from/64 {
 		take(s.key, s.openWord)
 	}
+
 	tree.Ascend(&s.words, from/64, func(key objectID, word uint64) bool { return key == s.key || !take(key, word) })
 	return id, ok
 }
@@ -129,6 +130,7 @@ func (tx *Txn) rehost(id objectID, old, p *catalog.Placement) {
 	if old == p {
 		return
 	}
+
 	var before, after [stackServers]catalog.ServerID
 	if old.Len() == p.Len() && sameReplicas(p, old) {
 		for i := range p.Len() {
@@ -145,6 +147,7 @@ func (tx *Txn) rehost(id objectID, old, p *catalog.Placement) {
 		}
 		return
 	}
+
 	tx.addWork(indexReplicaWork * int64(old.ReplicaCount()+p.ReplicaCount()))
 	for i := range old.Len() {
 		b := old.Unpack(i, before[:0])
@@ -157,6 +160,7 @@ func (tx *Txn) rehost(id objectID, old, p *catalog.Placement) {
 			}
 		}
 	}
+
 	for i := range p.Len() {
 		b := p.Unpack(i, after[:0])
 		for _, server := range b.Replicas {
@@ -185,12 +189,15 @@ func (c *checker) hosts() {
 	for id, t := range tree.All(&s.tableIDs) {
 		scanned.rehost(objectID(id), nil, t.Placement)
 	}
+
 	for id, p := range tree.All(&s.partIDs) {
 		scanned.rehost(partitionBit|objectID(id), nil, p.Placement)
 	}
+
 	if got, want := tree.Len(&s.hosts), tree.Len(&scanned.s.hosts); got != want {
 		c.failf("I10: %d servers are indexed as hosting replicas, but a scan found %d", got, want)
 	}
+
 	for id, want := range tree.All(&scanned.s.hosts) {
 		got := s.hostedBy(id)
 		if got.hostedCounts != want.hostedCounts {

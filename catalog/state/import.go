@@ -52,6 +52,7 @@ func (im *importer) run() *catalog.Error {
 		im.row.Tables = slices.Clone(im.old.Tables)
 		im.tx.addWork(int64(len(im.row.Tables)))
 	}
+
 	steps := []func() *catalog.Error{im.databases, im.tables, im.partitions, im.keyValues, im.idCounters}
 	for _, step := range steps {
 		if err := step(); err != nil {
@@ -59,6 +60,7 @@ func (im *importer) run() *catalog.Error {
 			return err
 		}
 	}
+
 	if err := im.counters(); err != nil {
 		return err
 	}
@@ -72,10 +74,12 @@ func (im *importer) databases() *catalog.Error {
 		if err := asError(catalog.CheckDatabaseName(d.Name)); err != nil {
 			return err
 		}
+
 		props, err := sortedProperties("properties", d.Properties)
 		if err != nil {
 			return err
 		}
+
 		d.Properties = props
 		if have, ok := tree.Get(&im.tx.s.databases, d.Name); ok {
 			if have.Comment != d.Comment || !slices.Equal(have.Properties, d.Properties) || have.Limits != d.Limits ||
@@ -84,12 +88,14 @@ func (im *importer) databases() *catalog.Error {
 			}
 			continue
 		}
+
 		if err := checkString("comment", d.Comment, maxComment); err != nil {
 			return err
 		}
 		if err := checkLimits(d.Limits); err != nil {
 			return err
 		}
+
 		d.CreateRevision = im.tx.rev
 		d.Revision = im.tx.rev
 		*rowhash.Of(&d) = 0
@@ -119,16 +125,19 @@ func (im *importer) table(row catalog.ImportTable) *catalog.Error {
 	if !tree.Has(&im.tx.s.databases, database) {
 		return reject(catalog.ErrDatabaseNotExist, "database %s of imported table %s does not exist", database, t.Path)
 	}
+
 	if have, ok := tree.Get(&im.tx.s.tables, t.Path); ok {
 		return im.sameTable(have, &t, row.Finished)
 	}
 	if err := im.freeTableID(&t); err != nil {
 		return err
 	}
+
 	n, err := im.checkTable(&t, im.tx.s.Limits(database))
 	if err != nil {
 		return err
 	}
+
 	im.tx.putTable(nil, n)
 	im.tx.s.cluster.NextTable = max(im.tx.s.cluster.NextTable, n.ID+1)
 	im.row.Tables = append(im.row.Tables, n.ID)
@@ -149,6 +158,7 @@ func (im *importer) freeTableID(t *catalog.Table) *catalog.Error {
 		return reject(catalog.ErrTableAlreadyExist, "ID %d of imported table %s belongs to table %s", t.ID, t.Path,
 			other.Path)
 	}
+
 	if d, ok := tree.Get(&im.tx.s.droppedTables, t.ID); ok {
 		return reject(catalog.ErrTableAlreadyExist,
 			"ID %d of imported table %s belonged to table %s, which was dropped at revision %d; "+
@@ -167,6 +177,7 @@ func (im *importer) checkTable(t *catalog.Table, limits catalog.Limits) (*catalo
 	if err != nil {
 		return nil, err
 	}
+
 	n.ID = t.ID
 	n.CreateTime = t.CreateTime
 	n.UpdateTime = t.UpdateTime
@@ -213,6 +224,7 @@ func (im *importer) finish() *catalog.Error {
 	for i := 0; im.c.Last && i < len(im.row.Tables) && (i == 0 || !im.tx.stepDone()); i++ {
 		im.finishTable(im.row.Tables[i])
 	}
+
 	im.row.Tables = slices.DeleteFunc(im.row.Tables, func(id catalog.TableID) bool { return im.finished[id] })
 	if im.c.Last && len(im.row.Tables) == 0 {
 		if im.old != nil {
@@ -227,6 +239,7 @@ func (im *importer) finish() *catalog.Error {
 	if len(im.tx.changes) == 0 { // every row in the batch already existed
 		return nil
 	}
+
 	im.row.Rows = max(im.row.Rows, im.c.Skip+uint64(n))
 	im.row.Revision = im.tx.rev
 	im.tx.putImport(im.old, im.row)

@@ -38,9 +38,11 @@ func (im *importer) partition(r *catalog.ImportPartition) *catalog.Error {
 		return reject(catalog.ErrInvalidTable,
 			"cannot import partition '%s' into table %s, which this import did not create", r.Name, t.Path)
 	}
+
 	if err := im.checkPartition(t, r); err != nil {
 		return err
 	}
+
 	p := &catalog.Partition{
 		ID: r.ID, Table: r.Table, Name: r.Name, Buckets: r.Buckets, Legacy: r.Legacy, Imported: true,
 		Epoch: r.Epoch, CreateTime: r.CreateTime,
@@ -64,6 +66,7 @@ func (im *importer) past(t *catalog.Table, r *catalog.ImportPartition) *catalog.
 		return reject(catalog.ErrPartitionNotExists,
 			"cannot import past partition '%s' into table %s, which has no historical partition", r.Name, t.Path)
 	}
+
 	if name, err := partitionName(t, t.Spec(&catalog.Partition{Name: r.Name}), false); err != nil || name != r.Name ||
 		name == catalog.HistoricalPartition {
 		return reject(catalog.ErrPartitionSpecInvalid,
@@ -72,9 +75,11 @@ func (im *importer) past(t *catalog.Table, r *catalog.ImportPartition) *catalog.
 	if r.Buckets < 1 {
 		return reject(catalog.ErrInvalidTable, "bucket count %d of past partition '%s' must be at least 1", r.Buckets, r.Name)
 	}
+
 	if err := checkFirstCount(t, r); err != nil {
 		return err
 	}
+
 	im.tx.putPast(im.tx.partitions(t.ID), catalog.PastPartition{Table: t.ID, Name: r.Name, Buckets: r.Buckets})
 	return nil
 }
@@ -84,6 +89,7 @@ func (im *importer) checkPartition(t *catalog.Table, r *catalog.ImportPartition)
 		return reject(catalog.ErrTableNotPartitioned,
 			"cannot import partition '%s' into table %s, which is not partitioned", r.Name, t.Path)
 	}
+
 	spec := t.Spec(&catalog.Partition{Name: r.Name})
 	if name, err := partitionName(t, spec, false); err != nil || name != r.Name {
 		return reject(catalog.ErrPartitionSpecInvalid,
@@ -97,6 +103,7 @@ func (im *importer) checkPartition(t *catalog.Table, r *catalog.ImportPartition)
 		return rejectLimit(catalog.ErrTooLarge, maxImportedID, uint64(r.ID),
 			"ID %d of imported partition '%s' exceeds the limit of %d", r.ID, r.Name, uint64(maxImportedID))
 	}
+
 	if d, ok := tree.Get(&im.tx.s.droppedParts, r.ID); ok {
 		return reject(catalog.ErrPartitionAlreadyExists,
 			"ID %d of imported partition '%s' belonged to partition '%s', which was dropped at revision %d", r.ID,
@@ -106,11 +113,13 @@ func (im *importer) checkPartition(t *catalog.Table, r *catalog.ImportPartition)
 		return reject(catalog.ErrPartitionAlreadyExists,
 			"ID %d of imported partition '%s' was already used in this cluster", r.ID, r.Name)
 	}
+
 	limits := im.tx.s.Limits(t.Database())
 	if n := im.tx.s.PartitionCount(t.ID) + 1; uint64(n) > uint64(limits.Partitions) {
 		return rejectLimit(catalog.ErrPartitionMaxNum, uint64(limits.Partitions), uint64(n),
 			"table %s would exceed its limit of %d partitions", t.Path, limits.Partitions)
 	}
+
 	switch {
 	case r.Epoch > t.Epoch:
 		return reject(catalog.ErrInvalidTable,
@@ -156,12 +165,14 @@ func (im *importer) keyValues() *catalog.Error {
 			return reject(catalog.ErrInvalidArgument,
 				"version %d of imported key %q is out of range 1..%d", r.Version, r.Key, uint64(maxImportedID))
 		}
+
 		if have, ok := tree.Get(&im.tx.s.kv, r.Key); ok {
 			if have.Version != r.Version || !bytes.Equal(have.Value, r.Value) || have.Session != 0 {
 				return conflict(have.Version, "key %q already exists and differs from the import", r.Key)
 			}
 			continue
 		}
+
 		im.tx.putKeyValue(nil, &catalog.KeyValue{
 			Key: r.Key, Value: r.Value, Version: r.Version, CreateRevision: im.tx.rev, Revision: im.tx.rev,
 			UpdateTime: im.tx.s.cluster.Wall,
@@ -179,10 +190,12 @@ func (im *importer) idCounters() *catalog.Error {
 		if err := checkString("counter name", r.Name, maxNameBytes); err != nil {
 			return err
 		}
+
 		old, ok := tree.Get(&im.tx.s.counters, r.Name)
 		if ok && old.Next >= r.Next {
 			continue
 		}
+
 		im.tx.putCounter(old,
 			&catalog.Counter{Name: r.Name, Next: max(r.Next, im.tx.s.cluster.CounterFloor), Revision: im.tx.rev})
 	}
@@ -194,6 +207,7 @@ func (im *importer) counters() *catalog.Error {
 	if !im.c.Counters.Set {
 		return nil
 	}
+
 	const highest = maxImportedID
 	v := im.c.Counters.V
 	cl := &im.tx.s.cluster
@@ -201,6 +215,7 @@ func (im *importer) counters() *catalog.Error {
 		return rejectLimit(catalog.ErrTooLarge, highest, max(uint64(v.NextTable), uint64(v.NextPartition)),
 			"imported ID counters exceed the limit of %d", uint64(highest))
 	}
+
 	before := im.tx.clusterRow()
 	cl.NextTable = max(cl.NextTable, v.NextTable)
 	cl.NextPartition = max(cl.NextPartition, v.NextPartition)
@@ -222,9 +237,11 @@ func newImportedTable(t *catalog.Table, limits catalog.Limits) (*catalog.Table, 
 		PrimaryKey:  slices.Clone(t.PrimaryKey), PartitionKeys: slices.Clone(t.PartitionKeys),
 		BucketKeys: slices.Clone(t.BucketKeys),
 	}
+
 	if err := checkString("comment", t.Comment, maxComment); err != nil {
 		return nil, err
 	}
+
 	var err *catalog.Error
 	n.Schemas, err = importedSchemas(t)
 	if err != nil {
@@ -233,17 +250,21 @@ func newImportedTable(t *catalog.Table, limits catalog.Limits) (*catalog.Table, 
 	if err := resolveKeys(n); err != nil {
 		return nil, err
 	}
+
 	if err := checkVersions(n); err != nil {
 		return nil, err
 	}
+
 	n.Properties, err = sortedProperties("properties", t.Properties)
 	if err != nil {
 		return nil, err
 	}
+
 	n.CustomProperties, err = sortedProperties("custom properties", t.CustomProperties)
 	if err != nil {
 		return nil, err
 	}
+
 	// Do not apply the other defaults, because they would restore properties that were reset in the
 	// source cluster.
 	if _, ok := catalog.PropertyValue(n.Properties, catalog.PropReplication); !ok {
@@ -259,11 +280,13 @@ func importedSchemas(t *catalog.Table) ([]catalog.Schema, *catalog.Error) {
 	if len(t.Schemas) == 0 {
 		return nil, reject(catalog.ErrInvalidTable, "imported table %s has no schema", t.Path)
 	}
+
 	out := make([]catalog.Schema, 0, len(t.Schemas))
 	for i, s := range t.Schemas {
 		if int(s.ID) != i+1 {
 			return nil, reject(catalog.ErrInvalidTable, "imported table %s: schema %d has ID %d", t.Path, i+1, s.ID)
 		}
+
 		add := make([]catalog.NewColumn, len(s.Columns))
 		for j, c := range s.Columns {
 			if c.ID >= t.NextColumn || j > 0 && c.ID <= s.Columns[j-1].ID {
@@ -272,10 +295,12 @@ func importedSchemas(t *catalog.Table) ([]catalog.Schema, *catalog.Error) {
 			}
 			add[j] = catalog.NewColumn{Name: c.Name, Type: c.Type, Comment: c.Comment}
 		}
+
 		columns, err := newColumns(nil, 0, add)
 		if err != nil {
 			return nil, err
 		}
+
 		for j := range columns {
 			columns[j].ID = s.Columns[j].ID
 		}
@@ -355,12 +380,14 @@ func checkLayout(t *catalog.Table, limits catalog.Limits) *catalog.Error {
 	if len(t.History) == 0 {
 		return reject(catalog.ErrInvalidTable, "imported table %s has no layout history", t.Path)
 	}
+
 	for i, e := range t.History {
 		if e.Buckets < 1 || i > 0 && e.Epoch <= t.History[i-1].Epoch {
 			return reject(catalog.ErrInvalidTable,
 				"imported table %s: layout history entry %d has epoch %d and %d buckets", t.Path, i, e.Epoch, e.Buckets)
 		}
 	}
+
 	if last := t.History[len(t.History)-1]; last.Epoch != t.Epoch || last.Buckets != t.Buckets {
 		return reject(catalog.ErrInvalidTable,
 			"imported table %s: layout history ends at epoch %d with %d buckets, the table is at %d with %d",

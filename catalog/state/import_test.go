@@ -24,6 +24,7 @@ func exported(id catalog.TableID, path string, buckets int32, edit ...func(*cata
 		Properties: []catalog.Property{{Key: catalog.PropReplication, Value: "1"}},
 		History:    []catalog.LayoutEntry{{Epoch: 0, Buckets: buckets, Revision: 3, UpdateTime: 5}},
 	}
+
 	for _, f := range edit {
 		f(&t)
 	}
@@ -55,6 +56,7 @@ func importLegacy(h *history, buckets int32, partitions ...string) {
 			exported(5, "shop.orders", buckets),
 		},
 	}
+
 	for i, n := range partitions {
 		b.Partitions = append(b.Partitions, legacyRow(5, catalog.PartitionID(20+i), n))
 	}
@@ -70,6 +72,7 @@ func TestImport_Batches(t *testing.T) {
 		Databases: []catalog.Database{{Name: "shop", Comment: "c", Limits: catalog.Limits{Buckets: 64}, CreateTime: 4}},
 		Tables:    []catalog.ImportTable{exported(5, "shop.orders", 4), exported(6, "shop.clicks", 2)},
 	}
+
 	second := catalog.ImportBatch{Import: importID, Skip: 3, Partitions: []catalog.ImportPartition{
 		legacyRow(5, 21, "l1"), {Table: 6, ID: 20, Name: "p", Buckets: 2, CreateTime: 8}, legacyRow(5, 22, "l2"),
 	}}
@@ -80,6 +83,7 @@ func TestImport_Batches(t *testing.T) {
 		KeyValues:  []catalog.ImportKeyValue{{Key: "k", Value: []byte("v"), Version: 9}},
 		IDCounters: []catalog.ImportCounter{{Name: "n", Next: 50}},
 	}
+
 	closed := func() {
 		t.Helper()
 		h.mustReject(catalog.ErrTableImporting, catalog.RescaleTable{Table: "shop.orders", Buckets: 8}, "shop.orders")
@@ -87,6 +91,7 @@ func TestImport_Batches(t *testing.T) {
 		h.mustReject(catalog.ErrTableImporting, catalog.DropPartitions{Table: "shop.orders", Specs: dt("l1")})
 		h.mustReject(catalog.ErrTableImporting, catalog.AlterTable{Table: "shop.orders", Comment: catalog.Some("x")})
 	}
+
 	h.must(first)
 	closed()
 	h.must(second)
@@ -94,6 +99,7 @@ func TestImport_Batches(t *testing.T) {
 	if d := cmp.Diff(map[string]int32{"l1": 4, "l2": 4}, h.counts("shop.orders")); d != "" {
 		t.Error(d)
 	}
+
 	h.must(plainTableIn(h, "own"))
 	// Rerunning the import from the start resumes it, because existing rows are skipped.
 	for _, again := range []catalog.ImportBatch{first, second} {
@@ -101,6 +107,7 @@ func TestImport_Batches(t *testing.T) {
 			t.Errorf("rerunning the import returned IDs %v, want none", res.Partitions)
 		}
 	}
+
 	h.must(third)
 	c := h.last.Cluster()
 	if c.NextTable != 11 || c.NextPartition != 100 {
@@ -109,6 +116,7 @@ func TestImport_Batches(t *testing.T) {
 	if v, _ := h.last.KeyValue("k"); v.Version != 9 || v.Revision != h.rev {
 		t.Errorf("imported key = %+v, want version 9 at the current revision", v)
 	}
+
 	if n, _ := h.last.Counter("n"); n.Next != 50 {
 		t.Errorf("imported counter = %+v, want Next = 50", n)
 	}
@@ -116,11 +124,13 @@ func TestImport_Batches(t *testing.T) {
 		got.UpdateTime != 6 {
 		t.Errorf("table has unexpected fields: %+v", got)
 	}
+
 	h.must(catalog.RescaleTable{Table: "shop.orders", Buckets: 6})
 	h.create("shop.orders", "n1")
 	if d := cmp.Diff(map[string]int32{"l1": 4, "l2": 4, "n1": 6}, h.counts("shop.orders")); d != "" {
 		t.Error(d)
 	}
+
 	// A complete rerun conflicts with the rescale, and changes nothing.
 	h.mustReject(catalog.ErrTableAlreadyExist, first, "shop.orders", "differs")
 }
@@ -150,9 +160,11 @@ func TestImport_Idempotent(t *testing.T) {
 			KeyValues: []catalog.ImportKeyValue{{Key: "k", Value: []byte("v"), Version: 9}},
 		},
 	}
+
 	for _, b := range batches {
 		h.must(b)
 	}
+
 	for _, b := range batches {
 		h.unchanged(b)
 	}
@@ -173,6 +185,7 @@ func TestImport_IdenticalRowsSkipped(t *testing.T) {
 		},
 		Counters: catalog.Some(catalog.ImportCounters{NextTable: 6, NextPartition: 22}),
 	}
+
 	h.must(b)
 	h.unchanged(b)
 	h.servers(1)
@@ -191,6 +204,7 @@ func TestImport_Conflicts(t *testing.T) {
 			KeyValues:  []catalog.ImportKeyValue{{Key: "k", Value: []byte("v"), Version: 2}},
 		}
 	}
+
 	for name, c := range map[string]struct {
 		edit func(*catalog.ImportBatch)
 		code catalog.Code
@@ -367,11 +381,13 @@ func TestImport_LegacyRows(t *testing.T) {
 			},
 		}
 	}
+
 	t.Run("epoch 0", func(t *testing.T) {
 		h := newHistory(t)
 		h.must(begin())
 		h.must(row(importID))
 	})
+
 	t.Run("epoch 1 with legacy count", func(t *testing.T) {
 		h := newHistory(t)
 		h.must(begin(rescaled(8, catalog.Some[int32](4))))
@@ -380,16 +396,19 @@ func TestImport_LegacyRows(t *testing.T) {
 			t.Errorf("effective count = %d, want 4", got)
 		}
 	})
+
 	t.Run("epoch 1 without legacy count", func(t *testing.T) {
 		h := newHistory(t)
 		h.must(begin(rescaled(8, catalog.Opt[int32]{})))
 		h.mustReject(catalog.ErrStaleMetadata, row(importID), "no legacy count")
 	})
+
 	t.Run("another import", func(t *testing.T) {
 		h := newHistory(t)
 		h.must(begin())
 		h.mustReject(catalog.ErrInvalidTable, row(other), "did not create")
 	})
+
 	t.Run("own table", func(t *testing.T) {
 		h := newHistory(t)
 		h.orders(4)
@@ -397,6 +416,7 @@ func TestImport_LegacyRows(t *testing.T) {
 		b.Partitions[0].Table = 0
 		h.mustReject(catalog.ErrInvalidTable, b, "did not create")
 	})
+
 	t.Run("finished", func(t *testing.T) {
 		h := newHistory(t)
 		b := begin()
@@ -416,6 +436,7 @@ func TestImport_DropWhileImporting(t *testing.T) {
 		Databases: []catalog.Database{{Name: "shop"}},
 		Tables:    []catalog.ImportTable{exported(5, "shop.orders", 4)},
 	}
+
 	h.must(b)
 	h.must(catalog.DropTable{Table: "shop.orders"})
 	h.mustReject(catalog.ErrTableAlreadyExist, b, "ID 5", "was dropped")
@@ -423,6 +444,7 @@ func TestImport_DropWhileImporting(t *testing.T) {
 	if !h.last.Forgettable(h.env.Wall).Set {
 		t.Error("the drop record was kept for an import that has no tables left")
 	}
+
 	h.must(PurgeDropped{Max: 100, Before: h.env.Wall})
 	h.mustReject(catalog.ErrTableAlreadyExist, b, "ID 5", "already used")
 }
@@ -440,6 +462,7 @@ func TestImport_UsedIDs(t *testing.T) {
 	h.mustReject(catalog.ErrPartitionAlreadyExists, catalog.ImportBatch{
 		Import: importID, Partitions: []catalog.ImportPartition{legacyRow(5, 0, "l")},
 	}, "was dropped")
+
 	h.mustReject(catalog.ErrPartitionAlreadyExists, catalog.ImportBatch{
 		Import: importID, Partitions: []catalog.ImportPartition{legacyRow(5, 1, "l")},
 	}, "belongs to partition 'b'")

@@ -17,6 +17,7 @@ func (tx *Txn) adjustISR(c catalog.AdjustISR) (catalog.Result, *catalog.Error) {
 	if err := tx.checkCaller(c.Server, c.Incarnation); err != nil {
 		return catalog.Result{}, err
 	}
+
 	r := catalog.Result{Buckets: make([]catalog.Code, len(c.Changes))}
 	edits := tx.editBuckets()
 	for i := range c.Changes {
@@ -31,6 +32,7 @@ func (tx *Txn) adjustISR(c catalog.AdjustISR) (catalog.Result, *catalog.Error) {
 			edits.set(ch.Bucket, b)
 		}
 	}
+
 	tx.finishMoves(edits.write())
 	r.Changed = len(tx.changes) > 0
 	return r, nil
@@ -73,6 +75,7 @@ func (tx *Txn) checkISR(server catalog.ServerID, c *catalog.ISRChange, b *catalo
 	case len(c.Added) > len(c.ISR) || c.Resign && !(slices.Contains(c.ISR, b.Replicas[0]) && tx.s.alive(b.Replicas[0])):
 		return catalog.ErrIneligibleReplica
 	}
+
 	for _, id := range c.ISR {
 		v, _ := tree.Get(&tx.s.servers, id)
 		if !slices.Contains(b.ISR, id) && !slices.Contains(c.Added, catalog.Lease{ID: id, Incarnation: v.Incarnation}) {

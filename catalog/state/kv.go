@@ -51,6 +51,7 @@ func (tx *Txn) writeKV(old *catalog.KeyValue, key string, value []byte, session 
 		v.Version = old.Version + 1
 		v.CreateRevision = old.CreateRevision
 	}
+
 	tx.putKeyValue(old, v)
 	if session != 0 {
 		c, _ := tree.Get(&tx.s.clients, session)
@@ -75,9 +76,11 @@ func (tx *Txn) checkSessions(ops []catalog.Op) *catalog.Error {
 		if err := checkGrace(&tx.s.cluster.SessionGrace, tx.s.cluster.Lease, "locks and other session keys"); err != nil {
 			return err
 		}
+
 		if old, ok := tree.Get(&tx.s.kv, o.Key); ok && old.Session == o.Session {
 			continue
 		}
+
 		more[o.Session]++
 		keys, _ := tree.Get(&tx.s.sessions, o.Session)
 		if len(keys)+more[o.Session] > maxSessionKeys && released == nil {
@@ -89,6 +92,7 @@ func (tx *Txn) checkSessions(ops []catalog.Op) *catalog.Error {
 		} else if len(keys)+more[o.Session] > 1 {
 			continue
 		}
+
 		sessions++
 		if err := tx.s.checkShare(catalog.ErrTooLarge, sessionPool, tx.s.accountOf(o.Session), sessions); err != nil {
 			return err
@@ -129,6 +133,7 @@ func (s *State) checkKeyQuota(ops []catalog.Op) *catalog.Error {
 			ordinary += size
 		}
 	}
+
 	for _, o := range ops {
 		if old, ok := tree.Get(&s.kv, o.Key); ok {
 			count(-sizeOf(old), old.Session)
@@ -138,6 +143,7 @@ func (s *State) checkKeyQuota(ops []catalog.Op) *catalog.Error {
 			session = max(session, o.Session)
 		}
 	}
+
 	switch {
 	case ordinary > 0 && bytes > s.room(): // even if a session key that used the reserve is replaced
 		return s.clusterFull(ordinary)
@@ -154,10 +160,12 @@ func (tx *Txn) putKV(c catalog.PutKV) (catalog.Result, *catalog.Error) {
 	if err := checkValue(c.Value); err != nil {
 		return catalog.Result{}, err
 	}
+
 	old, _ := tree.Get(&tx.s.kv, c.Key)
 	if err := expectVersion(c.Key, old, c.ExpectedVersion); err != nil {
 		return catalog.Result{}, err
 	}
+
 	ops := []catalog.Op{{Key: c.Key, Value: c.Value, Session: c.Session}}
 	if err := cmp.Or(tx.checkSessions(ops), tx.s.checkKeyQuota(ops)); err != nil {
 		return catalog.Result{}, err
@@ -172,10 +180,12 @@ func (tx *Txn) deleteKV(c catalog.DeleteKV) (catalog.Result, *catalog.Error) {
 	if c.Prefix {
 		return tx.deletePrefix(c)
 	}
+
 	v, ok := tree.Get(&tx.s.kv, c.Key)
 	if err := expectVersion(c.Key, v, c.ExpectedVersion); err != nil {
 		return catalog.Result{}, err
 	}
+
 	switch {
 	case ok:
 		tx.deleteKeyValue(v)
@@ -191,6 +201,7 @@ func (tx *Txn) deletePrefix(c catalog.DeleteKV) (res catalog.Result, _ *catalog.
 	if c.ExpectedVersion.Set {
 		return catalog.Result{}, reject(catalog.ErrInvalidArgument, "an expected version cannot be combined with a prefix")
 	}
+
 	var rows []*catalog.KeyValue
 	for row := range tx.s.KeyValues(c.Key) {
 		if !strings.HasPrefix(row.Key, c.Key) {
@@ -202,9 +213,11 @@ func (tx *Txn) deletePrefix(c catalog.DeleteKV) (res catalog.Result, _ *catalog.
 		}
 		rows = append(rows, row)
 	}
+
 	for _, row := range rows {
 		tx.deleteKeyValue(row)
 	}
+
 	res.Changed = len(rows) > 0
 	res.Deleted = int32(len(rows))
 	return res, nil
@@ -219,6 +232,7 @@ func (tx *Txn) transact(c catalog.Txn) (catalog.Result, *catalog.Error) {
 		return catalog.Result{}, reject(catalog.ErrInvalidArgument,
 			"transaction has both %s and %s, want at most one table command", commands[0].Kind(), commands[1].Kind())
 	}
+
 	ops, err := tx.expandOps(c.Ops)
 	if err == nil {
 		err = tx.compareKeys(c.Compares)
@@ -226,6 +240,7 @@ func (tx *Txn) transact(c catalog.Txn) (catalog.Result, *catalog.Error) {
 	if err != nil {
 		return catalog.Result{}, err
 	}
+
 	var r catalog.Result
 	var before *State
 	if len(commands) > 0 { // it runs first, so that the keys must fit in the space that it leaves
@@ -250,6 +265,7 @@ func (tx *Txn) transact(c catalog.Txn) (catalog.Result, *catalog.Error) {
 		}
 		return catalog.Result{}, err
 	}
+
 	for _, o := range ops {
 		if old, ok := tree.Get(&tx.s.kv, o.Key); !o.Delete {
 			r.Version = tx.writeKV(old, o.Key, o.Value, o.Session)
@@ -284,6 +300,7 @@ func (tx *Txn) expandOps(ops []catalog.Op) ([]catalog.Op, *catalog.Error) {
 			"transaction has %d operations, limit %d", cost, catalog.MaxTxnKeys)
 	}
 	defer func() { tx.addWork(keyLookupWork * int64(cost)) }()
+
 	seen := map[string]bool{}
 	var prefixes []string
 	for _, o := range ops {
@@ -302,9 +319,11 @@ func (tx *Txn) expandOps(ops []catalog.Op) ([]catalog.Op, *catalog.Error) {
 			seen[o.Key] = true
 		}
 	}
+
 	if len(prefixes) == 0 {
 		return ops, nil
 	}
+
 	out := slices.DeleteFunc(slices.Clone(ops), func(o catalog.Op) bool { return o.DeletePrefix })
 	slices.Sort(prefixes)
 	var last string
@@ -312,6 +331,7 @@ func (tx *Txn) expandOps(ops []catalog.Op) ([]catalog.Op, *catalog.Error) {
 		if last != "" && strings.HasPrefix(prefix, last) {
 			continue
 		}
+
 		last = prefix
 		for row := range tx.s.KeyValues(prefix) {
 			if !strings.HasPrefix(row.Key, prefix) {
@@ -356,6 +376,7 @@ func compareKey(c *catalog.Compare, row *catalog.KeyValue) *catalog.Error {
 	if row != nil {
 		revision = row.Revision
 	}
+
 	switch {
 	case !c.Exists.Set && !c.Version.Set && !c.Revision.Set && !c.Value.Set:
 		return reject(catalog.ErrInvalidArgument,

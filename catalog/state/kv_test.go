@@ -19,6 +19,7 @@ func TestKV_Versions(t *testing.T) {
 			t.Errorf("key version = %d, want %d", res.Version, want)
 		}
 	}
+
 	h.mustReject(catalog.ErrVersionConflict, catalog.PutKV{Key: "k", ExpectedVersion: catalog.Some[uint64](1)},
 		`key "k" has version 0, expected 1`)
 	put(1, catalog.Some[uint64](0), "a")
@@ -26,12 +27,14 @@ func TestKV_Versions(t *testing.T) {
 	if res.Rejection.Current != 1 {
 		t.Errorf("current version in the rejection = %d, want 1", res.Rejection.Current)
 	}
+
 	put(2, catalog.Opt[uint64]{}, "a") // writing the same value increments the version
 	put(3, catalog.Some[uint64](2), "b")
 	v, _ := h.last.KeyValue("k")
 	if string(v.Value) != "b" || v.CreateRevision >= v.Revision || v.Revision != h.rev {
 		t.Errorf("key = %+v, want value b, updated at the current revision", v)
 	}
+
 	h.mustReject(catalog.ErrVersionConflict, catalog.DeleteKV{Key: "k", ExpectedVersion: catalog.Some[uint64](2)})
 	h.must(catalog.DeleteKV{Key: "k", ExpectedVersion: catalog.Some[uint64](3)})
 	h.mustReject(catalog.ErrKeyNotExist, catalog.DeleteKV{Key: "k"}, `"k"`)
@@ -89,9 +92,11 @@ func TestTxn(t *testing.T) {
 	for v := range h.last.KeyValues("") {
 		keys = append(keys, v.Key)
 	}
+
 	if d := cmp.Diff([]string{"b"}, keys); d != "" {
 		t.Error(d)
 	}
+
 	h.unchanged(catalog.Txn{Compares: []catalog.Compare{{Key: "a", Version: catalog.Some[uint64](0)}}})
 	h.unchanged(catalog.Txn{Ops: []catalog.Op{{Key: "absent", Delete: true}}})
 }
@@ -105,6 +110,7 @@ func TestAllocateIDs(t *testing.T) {
 			t.Errorf("first ID = %d, want %d", res.FirstID, c.first)
 		}
 	}
+
 	h.mustReject(catalog.ErrInvalidArgument, catalog.AllocateIDs{Counter: "n"}, "count 0")
 	h.mustReject(catalog.ErrInvalidArgument, catalog.AllocateIDs{Counter: "n", Count: maxAllocate + 1}, "4294967297",
 		"4294967296")

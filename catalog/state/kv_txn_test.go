@@ -30,6 +30,7 @@ func TestTxn_Comparisons(t *testing.T) {
 		{Key: "empty", Value: none},
 		{Key: "absent", Exists: no, Revision: catalog.Some[catalog.Revision](0)},
 	}
+
 	h.unchanged(catalog.Txn{Compares: holds})
 	for _, c := range []catalog.Compare{
 		{Key: "k", Revision: catalog.Some(first), Version: catalog.Some[uint64](1)},
@@ -62,9 +63,11 @@ func TestTxn_DeletePrefix(t *testing.T) {
 		{Key: "a/1", Delete: true},
 		{Key: "a/3"},
 	}})
+
 	if got, want := h.keyNames(), []string{"a", "a/2", "a/3", "b"}; !slices.Equal(got, want) || r.Deleted != 2 {
 		t.Errorf("keys are %v after %d deletions, want %v after 2", got, r.Deleted, want)
 	}
+
 	h.mustReject(catalog.ErrInvalidArgument, catalog.Txn{Ops: []catalog.Op{{DeletePrefix: true}}}, "key is empty")
 	h.mustReject(catalog.ErrInvalidArgument,
 		catalog.Txn{Ops: []catalog.Op{{Key: "a", Delete: true, Value: []byte("v")}}}, "has a value")
@@ -127,6 +130,7 @@ func TestTxn_TableCommandIsAtomicWithKeys(t *testing.T) {
 			t.Errorf("result = %+v, want one partition with 4 buckets at epoch 1", r)
 		}
 	}
+
 	rescale := catalog.Txn{
 		Ops: []catalog.Op{{Key: "late"}}, RescaleTable: catalog.Some(catalog.RescaleTable{Table: table, Buckets: 8}),
 	}
@@ -142,6 +146,7 @@ func TestTxn_SharesWorkWithTableCommand(t *testing.T) {
 		Table: "shop.t", PartitionKeys: []string{"dt"}, Buckets: catalog.Some[int32](1),
 		Columns: []catalog.NewColumn{{Name: "id", Type: "INT"}, {Name: "dt", Type: "STRING"}},
 	})
+
 	txn := func(name string, partitions, keys int) catalog.Txn {
 		txn := catalog.Txn{CreatePartitions: catalog.Some(catalog.CreatePartitions{Table: "shop.t"})}
 		for i := range partitions {
@@ -152,6 +157,7 @@ func TestTxn_SharesWorkWithTableCommand(t *testing.T) {
 		}
 		return txn
 	}
+
 	h.mustReject(catalog.ErrTooLarge, txn("a", 16_384, catalog.MaxTxnKeys), "split the work")
 	h.must(txn("b", 16_384, 1000))
 	h.must(txn("c", 1000, catalog.MaxTxnKeys))

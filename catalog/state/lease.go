@@ -29,6 +29,7 @@ func (tx *Txn) renewLeases(c RenewLeases) (catalog.Result, *catalog.Error) {
 		tx.poolKnown = known // a renewal does not change which servers are eligible
 		r.Changed = true
 	}
+
 	for _, id := range c.Clients {
 		if row, ok := tree.Get(&tx.s.clients, id); ok {
 			tx.touch(row, Envelope{})
@@ -91,11 +92,13 @@ func (tx *Txn) expireServers(c ExpireServers) (catalog.Result, *catalog.Error) {
 		if tx.stepDone() {
 			break
 		}
+
 		old, ok := tree.Get(&tx.s.servers, e.ID)
 		if !ok || !old.Live || old.Incarnation != e.Incarnation || old.RenewRevision != e.RenewRevision ||
 			tx.s.cluster.Lease-old.RenewTime < old.TTL {
 			continue
 		}
+
 		v := *old
 		v.Live = false
 		v.ShuttingDown = false
@@ -104,6 +107,7 @@ func (tx *Txn) expireServers(c ExpireServers) (catalog.Result, *catalog.Error) {
 		tx.putServer(old, &v, false)
 		gone = append(gone, e.ID)
 	}
+
 	tx.failOver(gone...)
 	r.Changed = len(gone) > 0
 	return r, nil

@@ -50,14 +50,17 @@ func (tx *Txn) setLimits(c catalog.SetLimits) (catalog.Result, *catalog.Error) {
 			return catalog.Result{}, reject(catalog.ErrInvalidArgument, "a znode quota cannot be set for database %s",
 				c.Database)
 		}
+
 		d, ok := tree.Get(&tx.s.databases, c.Database)
 		if !ok {
 			return catalog.Result{}, reject(catalog.ErrDatabaseNotExist, "database %s does not exist", c.Database)
 		}
+
 		l := mergeLimits(d.Limits, c.Limits)
 		if l == d.Limits {
 			return catalog.Result{}, nil
 		}
+
 		n := *d
 		n.Limits = l
 		n.Revision = tx.rev
@@ -65,10 +68,12 @@ func (tx *Txn) setLimits(c catalog.SetLimits) (catalog.Result, *catalog.Error) {
 		tx.putDatabase(d, &n)
 		return catalog.Result{Changed: true}, nil
 	}
+
 	l := mergeLimits(tx.s.cluster.Limits, c.Limits)
 	if l == tx.s.cluster.Limits {
 		return catalog.Result{}, nil
 	}
+
 	before := tx.clusterRow()
 	tx.s.cluster.Limits = l
 	tx.change(before, tx.clusterRow())
@@ -80,6 +85,7 @@ func checkLimits(l catalog.Limits) *catalog.Error {
 		return rejectLimit(catalog.ErrTooLarge, catalog.MaxLimits.Bytes, l.Bytes,
 			"quota of %d bytes exceeds the maximum of %d", l.Bytes, catalog.MaxLimits.Bytes)
 	}
+
 	for _, f := range []struct {
 		name       string
 		value, max uint32

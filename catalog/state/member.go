@@ -41,6 +41,7 @@ func (tx *Txn) announceMember(c AnnounceMember) (catalog.Result, *catalog.Error)
 			return catalog.Result{}, err
 		}
 	}
+
 	if c.NodeID == "" {
 		return catalog.Result{}, reject(catalog.ErrInvalidArgument, "node ID is empty")
 	}
@@ -48,6 +49,7 @@ func (tx *Txn) announceMember(c AnnounceMember) (catalog.Result, *catalog.Error)
 		return catalog.Result{}, reject(catalog.ErrUnsupportedCommandVersion,
 			"member %s supports feature level %d, the cluster is at %d", c.NodeID, c.Level, tx.s.cluster.Level)
 	}
+
 	m := &catalog.Member{
 		NodeID: c.NodeID, DirectoryID: c.DirectoryID, RaftAddr: c.RaftAddr, APIAddr: c.APIAddr, HTTPAddr: c.HTTPAddr,
 		Level: c.Level, Build: c.Build, Quota: c.Quota, ZooKeeperAddr: c.ZooKeeperAddr,
@@ -59,6 +61,7 @@ func (tx *Txn) announceMember(c AnnounceMember) (catalog.Result, *catalog.Error)
 			return catalog.Result{}, nil
 		}
 	}
+
 	m.Revision = tx.rev
 	tx.putMember(old, m)
 	tx.publishMembers()
@@ -97,9 +100,11 @@ func (tx *Txn) publishMembers() {
 		// Clients require a quorum port and an election port, but do not use them.
 		servers = fmt.Appendf(servers, "server.%d=%s:2888:3888:%s;%s\n", n, m.ZooKeeperAddr[:port], role, m.ZooKeeperAddr)
 	}
+
 	if len(servers) > 0 {
 		tx.createSystemZnodes()
 	}
+
 	old, ok := tx.s.Znode("/zookeeper/config")
 	if !ok {
 		return
@@ -110,6 +115,7 @@ func (tx *Txn) publishMembers() {
 	if len(servers) > 0 {
 		servers = fmt.Appendf(servers, "version=%x", tx.s.Zxid())
 	}
+
 	z := *old
 	z.setData(servers, false)
 	z.Version, z.Mzxid, z.UpdateTime = old.Version+1, tx.s.Zxid(), tx.s.cluster.Wall
@@ -144,6 +150,7 @@ func (tx *Txn) setMemberSettings(c catalog.SetMemberSettings) (catalog.Result, *
 	if s == tx.s.cluster.MemberSettings {
 		return catalog.Result{}, nil
 	}
+
 	before := tx.clusterRow()
 	tx.s.cluster.MemberSettings = s
 	tx.change(before, tx.clusterRow())

@@ -57,6 +57,7 @@ func (m *model) revoke(c catalog.Revoke) outcome {
 		maps.DeleteFunc(p.tokens, func(id string, ends uint64) bool { return id == c.Token || ends <= m.wall })
 		return outcome{Changed: len(p.tokens) < before}
 	}
+
 	left := map[string]bool{}
 	if c.Permission.Set {
 		left = maps.Clone(p.rights)
@@ -65,15 +66,18 @@ func (m *model) revoke(c catalog.Revoke) outcome {
 	if len(left) == len(p.rights) {
 		return outcome{}
 	}
+
 	operators := 0
 	for _, q := range m.principals {
 		if q.rights[modelOperator] {
 			operators++
 		}
 	}
+
 	if operators == 1 && p.rights[modelOperator] && !left[modelOperator] {
 		return no(catalog.ErrInvalidArgument)
 	}
+
 	p.rights = left
 	if len(left) == 0 {
 		delete(m.principals, c.Principal)
@@ -103,6 +107,7 @@ func (r *modelRun) accessCommand(kind catalog.Kind) catalog.Command {
 	if !right.Role.ClusterWide() && r.coin("one database") {
 		right.Database = r.pick("db", "a", "b")
 	}
+
 	switch {
 	case kind == opcode.Grant:
 		return catalog.Grant{Principal: who, Permission: right}

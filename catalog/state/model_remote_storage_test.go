@@ -47,6 +47,7 @@ func (m *model) commitLake(c catalog.CommitLakeSnapshot) outcome {
 	case uint64(c.ID) <= t.lakeID || c.Expected.Set && uint64(c.Expected.V) != t.lakeID:
 		return no(catalog.ErrVersionConflict)
 	}
+
 	for i, o := range c.Offsets {
 		if i > 0 && o.Partition.V <= c.Offsets[i-1].Partition.V || o.Partition.Set != t.partitioned {
 			return no(catalog.ErrInvalidArgument)
@@ -61,6 +62,7 @@ func (m *model) commitLake(c catalog.CommitLakeSnapshot) outcome {
 			}
 		}
 	}
+
 	for _, o := range c.Offsets {
 		s, count := m.stored(t.id, o.Partition)
 		for _, b := range o.Buckets {
@@ -70,6 +72,7 @@ func (m *model) commitLake(c catalog.CommitLakeSnapshot) outcome {
 			s.offsets[b.Bucket] = int64(b.Offset)
 		}
 	}
+
 	t.lakeID = uint64(c.ID)
 	return outcome{Changed: true}
 }
@@ -82,6 +85,7 @@ func (m *model) commitSnapshots(c catalog.CommitSnapshots) outcome {
 	} else if v.expired {
 		return no(catalog.ErrSessionExpired)
 	}
+
 	var res outcome
 	for _, s := range c.Snapshots {
 		code := catalog.Done
@@ -98,6 +102,7 @@ func (m *model) commitSnapshots(c catalog.CommitSnapshots) outcome {
 			if row.ids == nil {
 				row.ids = make([][]uint64, count)
 			}
+
 			ids := row.ids[s.Bucket.Bucket]
 			id := uint64(s.Snapshot.ID)
 			switch {
@@ -137,6 +142,7 @@ func (r *modelRun) storageCommand(kind catalog.Kind) catalog.Command {
 				c.Expected = catalog.Some(catalog.SnapshotID(t.lakeID + one(r, []uint64{0, 0, 0, 1})))
 			}
 		}
+
 		for range r.between(0, 2) {
 			ref := r.bucketOf(path)
 			c.Offsets = append(
@@ -149,6 +155,7 @@ func (r *modelRun) storageCommand(kind catalog.Kind) catalog.Command {
 		}
 		return c
 	}
+
 	var c catalog.CommitSnapshots
 	for range r.between(1, 3) {
 		ref := r.bucketOf(path)
@@ -156,6 +163,7 @@ func (r *modelRun) storageCommand(kind catalog.Kind) catalog.Command {
 		if ok && r.between(0, 9) > 0 {
 			c.Server = max(0, leader)
 		}
+
 		epoch += catalog.LeaderEpoch(one(r, []int{0, 0, 0, 0, 0, 1, -1}))
 		c.Snapshots = append(
 			c.Snapshots,
@@ -166,6 +174,7 @@ func (r *modelRun) storageCommand(kind catalog.Kind) catalog.Command {
 			},
 		)
 	}
+
 	if v := r.m.servers[int(c.Server)]; v != nil {
 		c.Incarnation = catalog.ServerIncarnation(v.incarnation + one(r, []uint64{0, 0, 0, 0, 0, 0, 1}))
 	}

@@ -43,6 +43,7 @@ func (m *model) createPartitions(c catalog.CreatePartitions) outcome {
 	if code != catalog.Done {
 		return no(code)
 	}
+
 	var res outcome
 	fresh := map[string]*modelPart{}
 	order := []string{}
@@ -60,6 +61,7 @@ func (m *model) createPartitions(c catalog.CreatePartitions) outcome {
 			res.Epoch = p.epoch
 			continue
 		}
+
 		p := &modelPart{id: m.nextPart + uint64(len(fresh)), own: t.buckets, epoch: t.epoch}
 		switch {
 		case fresh[v] != nil:
@@ -69,6 +71,7 @@ func (m *model) createPartitions(c catalog.CreatePartitions) outcome {
 		case uint64(t.buckets) > m.limit(db, 0):
 			return no(catalog.ErrBucketMaxNum)
 		}
+
 		if len(c.Assignment) > 0 {
 			if code := m.supplied(t, c.Assignment); code != catalog.Done {
 				return no(code)
@@ -78,19 +81,23 @@ func (m *model) createPartitions(c catalog.CreatePartitions) outcome {
 		} else if p.placement, code = m.place(p.id, t.buckets, t.rf); code != catalog.Done {
 			return no(code)
 		}
+
 		fresh[v] = p
 		order = append(order, v)
 		if uint64(len(fresh)*t.buckets*t.rf) > m.limit(db, 2) {
 			return no(catalog.ErrTooLarge)
 		}
+
 		res.IDs = append(res.IDs, p.id)
 		res.Count = p.own
 		res.Epoch = p.epoch
 		res.Changed = true
 	}
+
 	for _, v := range order {
 		t.parts[v] = fresh[v]
 	}
+
 	m.nextPart += uint64(len(fresh))
 	return res
 }
@@ -99,6 +106,7 @@ func (m *model) supplied(t *modelTable, lists [][]catalog.ServerID) catalog.Code
 	if len(lists) != t.buckets {
 		return catalog.ErrStaleMetadata
 	}
+
 	for _, l := range lists {
 		for _, id := range l {
 			switch v := m.servers[int(id)]; {
@@ -122,6 +130,7 @@ func (m *model) dropPartitions(c catalog.DropPartitions) outcome {
 	if len(c.IDs) > 0 && len(c.IDs) != len(c.Specs) {
 		return no(catalog.ErrInvalidArgument)
 	}
+
 	var res outcome
 	victims := map[string]bool{}
 	for i, s := range c.Specs {
@@ -129,6 +138,7 @@ func (m *model) dropPartitions(c catalog.DropPartitions) outcome {
 		if badValue(v, false) {
 			return no(catalog.ErrPartitionSpecInvalid)
 		}
+
 		p := t.parts[v]
 		if p == nil || len(c.IDs) > 0 && uint64(c.IDs[i]) != p.id {
 			if !c.IfExists {
@@ -139,9 +149,11 @@ func (m *model) dropPartitions(c catalog.DropPartitions) outcome {
 		if !victims[v] {
 			res.IDs = append(res.IDs, p.id)
 		}
+
 		victims[v] = true
 		res.Changed = true
 	}
+
 	for v := range victims {
 		m.deadParts[t.parts[v].id] = true
 		delete(t.parts, v)
@@ -157,6 +169,7 @@ func (m *model) importBatch(c catalog.ImportBatch) outcome {
 	if run == nil {
 		run = &modelImport{m.nextTable, m.nextPart}
 	}
+
 	next := m.clone()
 	for _, row := range c.Tables {
 		r := row.Table
@@ -179,6 +192,7 @@ func (m *model) importBatch(c catalog.ImportBatch) outcome {
 		if uint64(r.Buckets) > next.limit(db, 0) {
 			return no(catalog.ErrBucketMaxNum)
 		}
+
 		next.tables[r.Path] = &modelTable{
 			id: uint64(r.ID), buckets: int(r.Buckets), rf: 1, partitioned: true, custom: map[string]string{},
 			parts: map[string]*modelPart{},
@@ -186,11 +200,13 @@ func (m *model) importBatch(c catalog.ImportBatch) outcome {
 		}
 		next.nextTable = max(next.nextTable, uint64(r.ID)+1)
 	}
+
 	for _, r := range c.Partitions {
 		if code := next.importPartition(r, key, run); code != catalog.Done {
 			return no(code)
 		}
 	}
+
 	added := next.rows() > m.rows()
 	changed := added || c.Last && m.importing[key] != nil
 	if c.Last {
@@ -204,6 +220,7 @@ func (m *model) importBatch(c catalog.ImportBatch) outcome {
 	} else if added {
 		next.importing[key] = run
 	}
+
 	*m = *next
 	return outcome{Changed: changed}
 }
@@ -226,6 +243,7 @@ func (m *model) importPartition(r catalog.ImportPartition, key string, run *mode
 			db, _, _ = strings.Cut(path, ".")
 		}
 	}
+
 	if t == nil {
 		return catalog.ErrTableNotExist
 	}
@@ -238,6 +256,7 @@ func (m *model) importPartition(r catalog.ImportPartition, key string, run *mode
 	if t.imp != key {
 		return catalog.ErrInvalidTable
 	}
+
 	for _, x := range m.tables {
 		for _, p := range x.parts {
 			if p.id == uint64(r.ID) {
@@ -245,12 +264,14 @@ func (m *model) importPartition(r catalog.ImportPartition, key string, run *mode
 			}
 		}
 	}
+
 	if uint64(r.ID) < run.basePart || m.deadParts[uint64(r.ID)] {
 		return catalog.ErrPartitionAlreadyExists
 	}
 	if uint64(len(t.parts)+1) > m.limit(db, 1) {
 		return catalog.ErrPartitionMaxNum
 	}
+
 	t.parts[r.Name] = &modelPart{id: uint64(r.ID)}
 	m.nextPart = max(m.nextPart, uint64(r.ID)+1)
 	return catalog.Done
@@ -277,6 +298,7 @@ func (m *model) clone() *model {
 		}
 		c.tables[k] = &n
 	}
+
 	c.importing = maps.Clone(m.importing)
 	return &c
 }
@@ -363,10 +385,12 @@ func (m *model) runOther(cmd catalog.Command) outcome {
 		if old != nil && old.dir != c.DirectoryID && m.soleCopies(c.ID) > 0 {
 			return no(catalog.ErrServerIDInUse)
 		}
+
 		v := &modelServer{dir: c.DirectoryID, incarnation: m.rev, renewed: m.lease, ttl: uint64(c.TTL)}
 		if old != nil {
 			v.tag = old.tag
 		}
+
 		m.servers[int(c.ID)] = v
 		return outcome{IDs: []uint64{m.rev}, Changed: true}
 	case ExpireServers:
@@ -412,16 +436,19 @@ func (m *model) txn(c catalog.Txn) outcome {
 		}
 		seen[o.Key] = true
 	}
+
 	for _, p := range c.Compares {
 		if m.version(p.Key) != p.Version.V {
 			return no(catalog.ErrVersionConflict)
 		}
 	}
+
 	for _, o := range c.Ops {
 		if !o.Delete && o.Session != 0 && m.clients[uint64(o.Session)] == nil {
 			return no(catalog.ErrSessionExpired)
 		}
 	}
+
 	var res outcome
 	for _, o := range c.Ops {
 		switch {
@@ -472,6 +499,7 @@ func (m *model) unregister(c catalog.UnregisterServer) outcome {
 	if c.Incarnation.Set && uint64(c.Incarnation.V) != v.incarnation {
 		return no(catalog.ErrFenced)
 	}
+
 	for _, t := range m.tables {
 		all := t.placement
 		for _, p := range t.parts {
@@ -483,6 +511,7 @@ func (m *model) unregister(c catalog.UnregisterServer) outcome {
 			}
 		}
 	}
+
 	delete(m.servers, int(c.ID))
 	return outcome{Changed: true}
 }
@@ -493,10 +522,12 @@ func (m *model) assignPending(c catalog.AssignPending) outcome {
 	if len(m.servers) == 0 {
 		return outcome{}
 	}
+
 	bound := min(m.limit("", 2), 65_536)
 	if c.MaxReplicas > 0 {
 		bound = min(bound, uint64(c.MaxReplicas))
 	}
+
 	var used uint64
 	full := false
 	try := func(id uint64, buckets, rf int, db string, to *string) bool {
@@ -504,6 +535,7 @@ func (m *model) assignPending(c catalog.AssignPending) outcome {
 		if full || need > m.limit(db, 2) {
 			return false
 		}
+
 		text, code := m.place(id, buckets, rf)
 		if used+need > bound && (used > 0 || need <= bound) {
 			full = true
@@ -512,10 +544,12 @@ func (m *model) assignPending(c catalog.AssignPending) outcome {
 		if code != catalog.Done {
 			return false
 		}
+
 		*to, used = text, used+need
 		full = need > bound
 		return true
 	}
+
 	for _, path := range m.byID() {
 		t := m.tables[path]
 		db, _, _ := strings.Cut(path, ".")
@@ -523,12 +557,14 @@ func (m *model) assignPending(c catalog.AssignPending) outcome {
 			t.rev = m.rev
 		}
 	}
+
 	for _, path := range m.byID() {
 		t := m.tables[path]
 		db, _, _ := strings.Cut(path, ".")
 		if t.imp != "" {
 			continue
 		}
+
 		names := slices.SortedFunc(maps.Keys(t.parts), func(a, b string) int {
 			return int(t.parts[a].id) - int(t.parts[b].id)
 		})

@@ -31,10 +31,12 @@ func TestModel(t *testing.T) {
 		for _, cmd := range modelPrelude() {
 			r.apply(cmd)
 		}
+
 		for range n {
 			r.envelope()
 			r.apply(r.command())
 		}
+
 		for _, k := range r.kept {
 			if err := k.s.Check(); err != nil || k.s.Hash() != k.hash {
 				t.Fatalf("published state at revision %d was mutated: hash %x, was %x, check %v", k.s.Revision(),
@@ -112,6 +114,7 @@ func (r *modelRun) apply(cmd catalog.Command) {
 	if r.executed == nil {
 		r.executed = map[catalog.Revision]catalog.Command{}
 	}
+
 	r.executed[catalog.Revision(r.rev)] = cmd
 	if res.Err() == nil { // a duplicate gets an earlier command's result
 		got.IDs = resultIDs(r.executed[res.Revision], &res)
@@ -123,10 +126,12 @@ func (r *modelRun) apply(cmd catalog.Command) {
 	if ev != nil && (len(ev.Changes) == 0 || !res.Changed || uint64(ev.Revision) != r.rev) {
 		t.Fatalf("%s emitted event %+v, which is inconsistent with result %+v", cmd.Kind(), ev, res)
 	}
+
 	now := r.tx.View()
 	if cmd.Kind() == opcode.RegisterServer || cmd.Kind() == opcode.ExpireServers {
 		r.followElections(now)
 	}
+
 	err := now.Check()
 	if r.last != nil { // the state before this command was published
 		err = errors.Join(err, checkStep(r.last, now))
@@ -137,6 +142,7 @@ func (r *modelRun) apply(cmd catalog.Command) {
 	if d := cmp.Diff(r.m.dump(), dump(now)); d != "" {
 		t.Fatalf("state after %s %+v: -model +catalog\n%s", cmd.Kind(), cmd, d)
 	}
+
 	r.last = nil
 	if r.between(0, 3) > 0 {
 		r.last = r.tx.Publish()
@@ -168,11 +174,13 @@ func (r *modelRun) envelope() {
 	if r.between(0, 1) == 0 {
 		return
 	}
+
 	r.env.Client = catalog.ClientID(r.upTo(1, r.m.nextClient))
 	var mark uint64
 	if c := r.m.clients[uint64(r.env.Client)]; c != nil {
 		mark = c.watermark
 	}
+
 	r.env.Sequence = mark +
 		one(r, []uint64{0, 1, 2, 3, 1 + r.upTo(0, 30), 1 + r.upTo(0, 30), 1 + r.upTo(0, 30), 1 + r.upTo(0, 30), 4096, 4097})
 	r.env.Ack = mark + one(r, []uint64{0, 0, 0, 0, 0, 1, 9})
@@ -446,6 +454,7 @@ func (r *modelRun) importBatch() catalog.ImportBatch {
 	if r.coin("with table") {
 		c.Tables = []catalog.ImportTable{exported(id, path, int32(r.between(1, 9)))}
 	}
+
 	for range r.between(0, 2) {
 		c.Partitions = append(c.Partitions,
 			legacyRow(id, catalog.PartitionID(r.upTo(0, r.m.nextPart+3)), r.pick("name", "l1", "l2", "1")))
@@ -463,6 +472,7 @@ func dump(s *State) []string {
 		out = append(out, fmt.Sprintf("db %s %q %v rev %d created %d", d.Name, d.Comment, d.Properties,
 			d.Revision, d.CreateTime))
 	}
+
 	replicas := func(p *catalog.Placement) (text string) {
 		if p != nil {
 			for _, l := range replicaLists(p) {
@@ -471,6 +481,7 @@ func dump(s *State) []string {
 		}
 		return text
 	}
+
 	for t := range s.Tables("") {
 		out = append(out, fmt.Sprintf("table %s %d buckets %d epoch %d legacy %d custom %v %q rev %d %s lake %d, %s", t.Path,
 			t.ID, t.Buckets, t.Epoch,
@@ -483,18 +494,23 @@ func dump(s *State) []string {
 				dumpStored(s, t.ID, catalog.Some(p.ID))))
 		}
 	}
+
 	for v := range s.KeyValues("") {
 		out = append(out, fmt.Sprintf("kv %s %q %d of %d", v.Key, v.Value, v.Version, v.Session))
 	}
+
 	for v := range s.Counters() {
 		out = append(out, fmt.Sprintf("counter %s %d", v.Name, v.Next))
 	}
+
 	for v := range s.Servers() {
 		out = append(out, fmt.Sprintf("server %d %s %d", v.ID, v.DirectoryID, v.Incarnation))
 	}
+
 	for p := range s.Principals() {
 		out = append(out, dumpPrincipal(p))
 	}
+
 	for v := range s.Clients() {
 		n := 0
 		for range v.Results() {
@@ -521,6 +537,7 @@ func (m *model) dump() []string {
 		d := m.dbs[n]
 		out = append(out, fmt.Sprintf("db %s %q %v rev %d created %d", n, d.comment, properties(d.props), d.rev, d.created))
 	}
+
 	for _, n := range slices.Sorted(maps.Keys(m.tables)) {
 		t := m.tables[n]
 		out = append(out, fmt.Sprintf("table %s %d buckets %d epoch %d legacy %d custom %v %q rev %d %s lake %d, %s", n,
@@ -532,18 +549,23 @@ func (m *model) dump() []string {
 				p.placement, p.stored))
 		}
 	}
+
 	for _, k := range slices.Sorted(maps.Keys(m.kv)) {
 		out = append(out, fmt.Sprintf("kv %s %q %d of %d", k, m.kv[k].value, m.kv[k].version, m.kv[k].session))
 	}
+
 	for _, k := range slices.Sorted(maps.Keys(m.counters)) {
 		out = append(out, fmt.Sprintf("counter %s %d", k, m.counters[k]))
 	}
+
 	for _, id := range slices.Sorted(maps.Keys(m.servers)) {
 		out = append(out, fmt.Sprintf("server %d %s %d", id, m.servers[id].dir, m.servers[id].incarnation))
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(m.principals)) {
 		out = append(out, m.principals[name].dump(name))
 	}
+
 	for _, id := range slices.Sorted(maps.Keys(m.clients)) {
 		c := m.clients[id]
 		out = append(out, fmt.Sprintf("client %d %d active %d %d results %d", id, c.watermark, c.active,

@@ -141,6 +141,7 @@ func (m *model) apply(rev uint64, env Envelope, cmd catalog.Command) outcome {
 		}
 		return m.at(m.fencedOr(env, cmd))
 	}
+
 	c := m.clients[uint64(env.Client)]
 	if c == nil {
 		return m.at(no(catalog.ErrClientExpired))
@@ -148,6 +149,7 @@ func (m *model) apply(rev uint64, env Envelope, cmd catalog.Command) outcome {
 	if env.Sequence == 0 {
 		return m.at(no(catalog.ErrInvalidArgument))
 	}
+
 	c.active = m.lease
 	c.activeAt = rev
 	c.watermark = max(c.watermark, env.Ack)
@@ -161,6 +163,7 @@ func (m *model) apply(rev uint64, env Envelope, cmd catalog.Command) outcome {
 	if env.Sequence > c.watermark+4096 {
 		return m.at(no(catalog.ErrBusy))
 	}
+
 	r := m.at(m.fencedOr(env, cmd))
 	c.results[env.Sequence] = r
 	return r
@@ -240,6 +243,7 @@ func (m *model) setLimits(c catalog.SetLimits) outcome {
 			return no(catalog.ErrTooLarge)
 		}
 	}
+
 	to := &m.limits
 	if c.Database != "" {
 		d := m.dbs[c.Database]
@@ -248,6 +252,7 @@ func (m *model) setLimits(c catalog.SetLimits) outcome {
 		}
 		to = &d.limits
 	}
+
 	changed := false
 	for i, v := range set {
 		if v != 0 && to[i] != v {
@@ -255,6 +260,7 @@ func (m *model) setLimits(c catalog.SetLimits) outcome {
 			changed = true
 		}
 	}
+
 	if changed && c.Database != "" {
 		m.dbs[c.Database].rev = m.rev
 	}
@@ -285,6 +291,7 @@ func (m *model) alterDatabase(c catalog.AlterDatabase) outcome {
 	if c.ExpectedRevision.Set && uint64(c.ExpectedRevision.V) != d.rev {
 		return no(catalog.ErrVersionConflict)
 	}
+
 	props, changed := alterMap(d.props, c.Set, c.Reset)
 	if comment := c.Comment.Or(d.comment); comment != d.comment || changed {
 		d.comment = comment
@@ -302,18 +309,22 @@ func (m *model) dropDatabase(c catalog.DropDatabase) outcome {
 		}
 		return no(catalog.ErrDatabaseNotExist)
 	}
+
 	var tables []string
 	for p := range m.tables {
 		if strings.HasPrefix(p, c.Name+".") {
 			tables = append(tables, p)
 		}
 	}
+
 	if len(tables) > 0 && !c.Cascade {
 		return no(catalog.ErrDatabaseNotEmpty)
 	}
+
 	for _, p := range tables {
 		m.drop(p)
 	}
+
 	delete(m.dbs, c.Name)
 	return outcome{Changed: true}
 }
@@ -335,6 +346,7 @@ func (m *model) place(id uint64, buckets, rf int) (string, catalog.Code) {
 	if len(m.servers) == 0 {
 		return "", catalog.Done
 	}
+
 	var ids, recent, gone []int
 	for _, id := range slices.Sorted(maps.Keys(m.servers)) {
 		switch v := m.servers[id]; {
@@ -347,10 +359,12 @@ func (m *model) place(id uint64, buckets, rf int) (string, catalog.Code) {
 			recent = append(recent, id)
 		}
 	}
+
 	n := len(ids)
 	if rf > n+len(recent)+len(gone) || 2*n <= rf {
 		return "", catalog.ErrInvalidReplicationFactor
 	}
+
 	var out []string
 	start := int(id % uint64(n))
 	shift := int(id / uint64(n) % uint64(max(1, n-1)))
@@ -382,6 +396,7 @@ func (m *model) createTable(c catalog.CreateTable) outcome {
 		}
 		return no(catalog.ErrTableAlreadyExist)
 	}
+
 	t := &modelTable{
 		id: m.nextTable, buckets: int(c.Buckets.Or(1)), rf: 1, partitioned: len(c.PartitionKeys) > 0,
 		custom: map[string]string{},
@@ -397,6 +412,7 @@ func (m *model) createTable(c catalog.CreateTable) outcome {
 			t.tiered = p.Value == "true"
 		}
 	}
+
 	switch {
 	case t.buckets < 1:
 		return no(catalog.ErrInvalidTable)
@@ -405,6 +421,7 @@ func (m *model) createTable(c catalog.CreateTable) outcome {
 	case t.rf < 1:
 		return no(catalog.ErrInvalidConfig)
 	}
+
 	if !t.partitioned {
 		var code catalog.Code
 		t.placement, code = m.place(t.id, t.buckets, t.rf)
@@ -415,6 +432,7 @@ func (m *model) createTable(c catalog.CreateTable) outcome {
 			return no(catalog.ErrTooLarge)
 		}
 	}
+
 	t.layouts = []string{fmt.Sprint(0, t.buckets)}
 	m.tables[c.Table] = t
 	m.nextTable++
@@ -432,6 +450,7 @@ func (m *model) alterTable(c catalog.AlterTable) outcome {
 	if c.ExpectedRevision.Set && uint64(c.ExpectedRevision.V) != t.rev {
 		return no(catalog.ErrVersionConflict)
 	}
+
 	custom, changed := alterMap(t.custom, c.Set, c.Reset)
 	if comment := c.Comment.Or(t.comment); comment != t.comment || changed {
 		t.comment = comment
@@ -467,9 +486,11 @@ func (m *model) rescale(c catalog.RescaleTable) outcome {
 	case t.lake == "paimon" && t.tiered && !c.Propagated:
 		return no(catalog.ErrInvalidAlterTable)
 	}
+
 	if t.epoch == 0 {
 		t.legacy = t.buckets
 	}
+
 	t.epoch++
 	t.buckets = n
 	t.rev = m.rev

@@ -38,10 +38,12 @@ func (tx *Txn) createPartitions(c catalog.CreatePartitions) (catalog.Result, *ca
 		return catalog.Result{}, rejectLimit(catalog.ErrInvalidArgument, maxSpecs, uint64(n),
 			"request creates %d partitions, want 1..%d", n, maxSpecs)
 	}
+
 	plan, err := tx.planPartitions(t, c)
 	if err != nil {
 		return catalog.Result{}, err
 	}
+
 	r := tx.createPlanned(t, plan, c.Assignment)
 	clear(plan)
 	return r, nil
@@ -67,6 +69,7 @@ func (tx *Txn) planPartitions(t *catalog.Table, c catalog.CreatePartitions) ([]p
 	if len(c.Specs) > 1 {
 		seen = make(map[string]bool, len(c.Specs))
 	}
+
 	place := tx.placer(limits)
 	have := tx.s.PartitionCount(t.ID)
 	fresh := 0
@@ -93,9 +96,11 @@ func (tx *Txn) planPartitions(t *catalog.Table, c catalog.CreatePartitions) ([]p
 			}
 			seen[name] = true
 		}
+
 		if err := checkPartitionLimits(t, have+fresh+1, limits); err != nil {
 			return nil, err
 		}
+
 		var placed int64
 		if len(c.Assignment) > 0 {
 			placed, err = place.reserveSupplied(t, c.Assignment)
@@ -105,13 +110,16 @@ func (tx *Txn) planPartitions(t *catalog.Table, c catalog.CreatePartitions) ([]p
 		if err != nil {
 			return nil, err
 		}
+
 		bytes += partitionSize(name) + placed
 		if err := tx.s.checkQuota(t.Database(), bytes); err != nil {
 			return nil, err
 		}
+
 		fresh++
 		plan = append(plan, planned{name: name})
 	}
+
 	if cap(plan) <= keptPlan {
 		tx.plan = plan
 	}
@@ -140,6 +148,7 @@ func (tx *Txn) newPartition(t *catalog.Table, name string, assignment [][]catalo
 		ID: tx.s.cluster.NextPartition, Table: t.ID, Name: name, Buckets: t.Buckets, Epoch: t.Epoch,
 		CreateTime: tx.s.cluster.Wall, CreateRevision: tx.rev, Revision: tx.rev,
 	}}
+
 	row := &made.row
 	place := placer{tx: tx}
 	if len(assignment) > 0 {
@@ -161,6 +170,7 @@ func (tx *Txn) createPlanned(t *catalog.Table, plan []planned, assignment [][]ca
 			r.LayoutEpoch = p.existing.Epoch
 			continue
 		}
+
 		row := tx.newPartition(t, p.name, assignment)
 		tx.s.cluster.NextPartition++
 		tx.putPartition(nil, row)

@@ -38,22 +38,26 @@ func TestPartitions_CreateListDrop(t *testing.T) {
 	if d := cmp.Diff([]string{"10", "11"}, names(h.last, id, "")); d != "" {
 		t.Error(d)
 	}
+
 	h.must(catalog.DropPartitions{Table: "d.t", Specs: age("10")})
 	res := h.mustReject(catalog.ErrPartitionAlreadyExists, catalog.CreatePartitions{Table: "d.t", Specs: age("11")},
 		"partition 'age=11' already exists for table d.t")
 	if first := eleven.Partitions[0].First; res.Rejection.Existing != first {
 		t.Errorf("duplicate creation reports ID %d, want %d", res.Rejection.Existing, first)
 	}
+
 	h.mustReject(catalog.ErrPartitionNotExists, catalog.DropPartitions{Table: "d.t", Specs: age("13")},
 		"partition 'age=13' does not exist for table d.t")
 	again := h.unchanged(catalog.CreatePartitions{Table: "d.t", Specs: age("11"), IfNotExists: true})
 	if !cmp.Equal(again.Partitions, eleven.Partitions) || again.BucketCount != 3 {
 		t.Errorf("repeated creation returned %+v, want IDs %v and 3 buckets", again, eleven.Partitions)
 	}
+
 	h.unchanged(catalog.DropPartitions{Table: "d.t", Specs: age("13"), IfExists: true})
 	if d := cmp.Diff([]string{"11"}, names(h.last, id, "")); d != "" {
 		t.Error(d)
 	}
+
 	d, ok := tree.Get(&h.last.droppedParts, 0)
 	if !ok || d.Name != "10" || d.Buckets != 3 || d.DropTime != h.env.Wall || len(d.Pending) != 0 {
 		t.Errorf("drop record = %+v (found: %v), want partition 10 with 3 buckets and no pending deletions", d, ok)
@@ -75,6 +79,7 @@ func TestCreatePartitions_Atomic(t *testing.T) {
 	if next := h.last.Cluster().NextPartition; next != 1 {
 		t.Errorf("rejected creations consumed IDs up to %d", next)
 	}
+
 	res := h.must(catalog.CreatePartitions{Table: "shop.orders", Specs: dt("a", "b", "c"), IfNotExists: true})
 	if d := cmp.Diff([]catalog.IDRange{{First: 1, Count: 1}, {First: 0, Count: 1}, {First: 2, Count: 1}},
 		res.Partitions); d != "" {
@@ -117,9 +122,11 @@ func TestCreatePartitions_PartitionLimit(t *testing.T) {
 			ok++
 		}
 	}
+
 	if ok != 10 {
 		t.Errorf("%d of 20 creators succeeded, want 10", ok)
 	}
+
 	h.mustReject(catalog.ErrPartitionMaxNum, catalog.CreatePartitions{Table: "shop.orders", Specs: dt("11")},
 		"limit of 10 partitions")
 	h.must(catalog.DropPartitions{Table: "shop.orders", Specs: dt("0")})
@@ -138,6 +145,7 @@ func TestPartitionName_MultipleKeys(t *testing.T) {
 		},
 		PartitionKeys: []string{"pt", "hour"},
 	})
+
 	for _, s := range [][2]string{{"2024", "11"}, {"2025", "11"}, {"2025", "10"}, {"2026", "11"}} {
 		h.must(
 			catalog.CreatePartitions{
@@ -146,6 +154,7 @@ func TestPartitionName_MultipleKeys(t *testing.T) {
 			},
 		)
 	}
+
 	p := h.partition("d.t", "2025$11")
 	if got := qualifiedName(h.table("d.t").PartitionKeys, p.Name); got != "pt=2025/hour=11" {
 		t.Errorf("qualifiedName() = %q, want pt=2025/hour=11", got)
@@ -154,6 +163,7 @@ func TestPartitionName_MultipleKeys(t *testing.T) {
 		h.table("d.t").Spec(p)); d != "" {
 		t.Error(d)
 	}
+
 	got := names(h.last, h.table("d.t").ID, "2025$")
 	if i := slices.Index(got, "2026$11"); i != 2 {
 		t.Errorf("partitions starting at 2025$ = %v, want 2026$11 at index 2", got)
@@ -191,6 +201,7 @@ func TestDropPartitions_IDs(t *testing.T) {
 	if d := cmp.Diff([]catalog.IDRange{{First: 1, Count: 1}, {First: 0, Count: 1}}, res.Partitions); d != "" {
 		t.Error(d)
 	}
+
 	h.create("shop.orders", "a")
 	h.mustReject(catalog.ErrPartitionNotExists,
 		catalog.DropPartitions{Table: "shop.orders", Specs: dt("a"), IDs: []catalog.PartitionID{0}})

@@ -83,10 +83,12 @@ func (e *bucketEdits) bucket(ref catalog.BucketRef) (catalog.Bucket, catalog.Cod
 	if b, ok := e.buckets[ref]; ok {
 		return b, catalog.Done
 	}
+
 	p, ok := e.tx.s.bucket(ref)
 	if !ok {
 		return catalog.Bucket{}, catalog.ErrUnknownTableOrBucket
 	}
+
 	edited, read := e.rows[objectOf(ref)]
 	if !edited && e.tx.work+e.writing >= stepBytes || !read && e.settling > failoverStepWork {
 		return catalog.Bucket{}, catalog.ErrBusy
@@ -96,6 +98,7 @@ func (e *bucketEdits) bucket(ref catalog.BucketRef) (catalog.Bucket, catalog.Cod
 		e.tx.settleObject(ref)
 		p, _ = e.tx.s.bucket(ref)
 	}
+
 	e.rows[objectOf(ref)] = edited
 	b := p.Bucket(int(ref.Bucket))
 	e.tx.addWork(readReplicaWork * int64(len(b.Replicas)))
@@ -154,6 +157,7 @@ func (tx *Txn) setPlacement(ref catalog.BucketRef, q *catalog.Placement) {
 		tx.putPartition(old, &n)
 		return
 	}
+
 	old, _ := tree.Get(&tx.s.tableIDs, ref.Table)
 	n := *old
 	n.Placement = q
@@ -189,6 +193,7 @@ func (s *State) eachBucket(f func(catalog.BucketRef, catalog.BucketState, []cata
 			f(ref, b.BucketState, b.Replicas)
 		}
 	}
+
 	for id, t := range tree.All(&s.tableIDs) {
 		if t.Dropped || t.Importing() {
 			continue

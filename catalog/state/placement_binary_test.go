@@ -35,6 +35,7 @@ func TestPlacement_MatchesSlice(t *testing.T) {
 		}
 		return b
 	})
+
 	rapid.Check(t, func(t *rapid.T) {
 		want := rapid.SliceOf(bucket).Draw(t, "buckets")
 		p := catalog.NewPlacement(want)
@@ -47,10 +48,12 @@ func TestPlacement_MatchesSlice(t *testing.T) {
 			}
 			servers = append(servers, want[i].Replicas...)
 		}
+
 		slices.Reverse(edits)
 		if len(edits) > 0 { // a later edit of the same bucket overrides this one
 			edits = slices.Insert(edits, 0, catalog.BucketEdit{ID: edits[0].ID})
 		}
+
 		p = p.With(edits)
 		if d := cmp.Diff(want, bucketsOf(p), cmpopts.EquateEmpty()); d != "" {
 			t.Fatalf("unexpected buckets (-want +got):\n%s", d)
@@ -58,17 +61,20 @@ func TestPlacement_MatchesSlice(t *testing.T) {
 		if got := slices.Collect(p.Servers); !slices.Equal(got, servers) || p.ReplicaCount() != len(servers) {
 			t.Fatalf("%d replicas on %v, want %v", p.ReplicaCount(), got, servers)
 		}
+
 		for _, id := range append(ids(0, 1, 64), servers...) {
 			if got := p.HostsAny(id); got != slices.Contains(servers, id) {
 				t.Fatalf("HostsAny(%d) = %v with replicas on %v", id, got, servers)
 			}
 		}
+
 		for i, b := range want {
 			leader, epoch := p.Leader(i)
 			if leader != b.Leader || epoch != b.LeaderEpoch || p.Hosts(i, 1) != slices.Contains(b.Replicas, 1) {
 				t.Fatalf("bucket %d has leader %d at epoch %d, hosted on 1: %v; want %+v", i, leader, epoch, p.Hosts(i, 1), b)
 			}
 		}
+
 		data, _ := p.MarshalBinary()
 		decoded := new(catalog.Placement)
 		if err := decoded.UnmarshalBinary(data); err != nil || !decoded.Equal(p) || !p.Equal(catalog.NewPlacement(want)) {
@@ -93,9 +99,11 @@ func FuzzPlacement(f *testing.F) {
 	if err != nil {
 		f.Fatal(err)
 	}
+
 	for n := range len(seed) + 1 {
 		f.Add(seed[:n])
 	}
+
 	f.Add([]byte{0xfe, 0xff, 0xff, 0xff, 0x0f})                      // claims two billion buckets
 	f.Add([]byte{2, 2, 0, 0, 0, 0, 2, 2, 2, 2, 0})                   // an ISR that repeats the replicas
 	f.Add([]byte{2, 4, 0, 0, 0, 0, 0, 0})                            // an unknown flag

@@ -18,6 +18,7 @@ func million(t testing.TB) *State {
 			t.Fatalf("%s: %v", c.Kind(), r.Err())
 		}
 	}
+
 	do(NewTerm{Term: 1})
 	do(catalog.CreateDatabase{Name: "d"})
 	for i := range 100 {
@@ -25,6 +26,7 @@ func million(t testing.TB) *State {
 			ID: catalog.ServerID(i), DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000, Rack: "r" + itoa(int64(i%5)),
 		})
 	}
+
 	left := 15_625
 	for i := range 8 {
 		c := ordersTable("d.t"+itoa(int64(i)), 64)
@@ -85,6 +87,7 @@ func BenchmarkStepRebalance(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
+
 	batch.Apply(s.Revision()+2, Envelope{}, catalog.StartRebalance{ID: "r", Moves: p.Moves})
 	s = batch.Publish()
 	b.ResetTimer()
@@ -109,6 +112,7 @@ func TestPlacement_Even(t *testing.T) {
 					t.Fatalf("%s: %v", c.Kind(), r.Err())
 				}
 			}
+
 			do(catalog.CreateDatabase{Name: "d"})
 			for i := range 100 {
 				c := catalog.RegisterServer{ID: catalog.ServerID(i), DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000}
@@ -117,12 +121,14 @@ func TestPlacement_Even(t *testing.T) {
 				}
 				do(c)
 			}
+
 			c := ordersTable("d.t", 4)
 			c.Properties = []catalog.Property{replication(3)}
 			do(c)
 			for i := range 10_000 {
 				do(catalog.CreatePartitions{Table: "d.t", Specs: dt(utoa(uint64(100_000 + i)))})
 			}
+
 			leaders := make([]int, 100)
 			replicas := make([]int, 100)
 			tx.View().eachBucket(func(ref catalog.BucketRef, _ catalog.BucketState, list []catalog.ServerID) {
@@ -132,6 +138,7 @@ func TestPlacement_Even(t *testing.T) {
 					replicas[id]++
 				}
 			})
+
 			for i := range 100 {
 				if n := leaders[i]; n < 380 || n > 420 {
 					t.Errorf("server %d leads %d buckets, want about 400", i, n)

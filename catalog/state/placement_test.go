@@ -18,6 +18,7 @@ func placed(t *testing.T, servers int, replication string, buckets int32) *histo
 			catalog.RegisterServer{ID: catalog.ServerID(i), DirectoryID: dirOf(i), Listeners: []string{"h:1"}, TTL: 10_000},
 		)
 	}
+
 	h.must(catalog.CreateDatabase{Name: "d"})
 	h.must(catalog.CreateTable{
 		Table: "d.t", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
@@ -57,19 +58,23 @@ func TestExpireServers_ElectsNewLeaders(t *testing.T) {
 			others = append(others, catalog.Lease{ID: v.ID, Incarnation: v.Incarnation})
 		}
 	}
+
 	if _, ev := h.try(RenewLeases{Leases: others}); ev != nil {
 		t.Errorf("a renewal emitted event %+v, want no event", ev)
 	}
+
 	stale := lease(h, int(dead))
 	stale.RenewRevision++
 	h.unchanged(ExpireServers{Servers: []Expiry{stale}})
 	for _, o := range others { // a renewed lease does not expire, even if the command lists its server
 		h.unchanged(ExpireServers{Servers: []Expiry{lease(h, int(o.ID))}})
 	}
+
 	_, ev := h.try(ExpireServers{Servers: []Expiry{lease(h, int(dead))}})
 	if ev == nil || len(ev.Changes) != 2 {
 		t.Fatalf("server loss emitted event %+v, want changes to the server and the partition", ev)
 	}
+
 	for i := range 6 {
 		s, r, _ := h.last.Bucket(partitionRef(h, "p", i))
 		if s.Leader == dead || s.Leader == catalog.NoServer || slices.Contains(s.ISR, dead) || len(s.ISR) != 2 {
@@ -81,9 +86,11 @@ func TestExpireServers_ElectsNewLeaders(t *testing.T) {
 				"want the same replicas and both epochs incremented", r, s, replicas, before)
 		}
 	}
+
 	if err := h.last.RenewalError(catalog.Lease{ID: dead, Incarnation: 1}, h.rev); err == nil {
 		t.Error("a late keepalive of an expired server was accepted")
 	}
+
 	h.must(catalog.RegisterServer{ID: dead, DirectoryID: dirOf(int(dead)), Listeners: []string{"h:1"}, TTL: 10_000})
 	if s, _, _ := h.last.Bucket(partitionRef(h, "p", 0)); s.Leader == dead {
 		t.Errorf("bucket state = %+v after the old leader returned, want leadership to stay with the new leader", s)
@@ -100,6 +107,7 @@ func TestServers_AllLost(t *testing.T) {
 	if s.Leader != catalog.NoServer || len(s.Eligible) != 3 {
 		t.Fatalf("bucket state after all servers were lost = %+v, want no leader and 3 eligible replicas", s)
 	}
+
 	h.must(h.restarted(1))
 	s, _, _ = h.last.Bucket(partitionRef(h, "p", 0))
 	if s.Leader != 1 {
@@ -123,6 +131,7 @@ func TestRegisterServer_DuplicateID(t *testing.T) {
 	if after.LeaderEpoch <= s.LeaderEpoch {
 		t.Errorf("the old incarnation still leads: %+v, was %+v", after, s)
 	}
+
 	change := catalog.ISRChange{
 		Bucket: partitionRef(h, "p", 0), LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: []catalog.ServerID{id},
 	}
@@ -144,6 +153,7 @@ func TestAdjustISR_CheckOrder(t *testing.T) {
 			outside = id
 		}
 	}
+
 	shrunk := []catalog.ServerID{s.Leader, replicas[1]}
 	ok := catalog.ISRChange{Bucket: ref, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: shrunk}
 	with := func(f func(*catalog.ISRChange)) catalog.ISRChange {
@@ -151,6 +161,7 @@ func TestAdjustISR_CheckOrder(t *testing.T) {
 		f(&c)
 		return c
 	}
+
 	for _, tc := range []struct {
 		name   string
 		server catalog.ServerID
@@ -178,6 +189,7 @@ func TestAdjustISR_CheckOrder(t *testing.T) {
 			t.Errorf("%s: bucket code = %v, want %v", tc.name, r.Buckets[0], tc.want)
 		}
 	}
+
 	r := h.must(catalog.AdjustISR{Server: s.Leader, Incarnation: h.incarnation(s.Leader), Changes: []catalog.ISRChange{
 		ok, with(func(c *catalog.ISRChange) { c.Bucket.Bucket = 9 }),
 	}})
@@ -215,11 +227,13 @@ func TestDrain_ControlledShutdown(t *testing.T) {
 	if r.LedBuckets != 0 {
 		t.Errorf("server 0 still leads %d buckets, want 0", r.LedBuckets)
 	}
+
 	for i := range 2 {
 		if s, _, _ := h.last.Bucket(partitionRef(h, "p", i)); s.Leader != 1 || !slices.Equal(s.ISR, []catalog.ServerID{1}) {
 			t.Errorf("bucket %d has an unexpected leader or ISR: %+v", i, s)
 		}
 	}
+
 	if r := h.must(
 		catalog.ElectLeaders{Reason: catalog.ElectControlledShutdown, Server: catalog.Some[catalog.ServerID](1)},
 	); r.LedBuckets != 2 {
@@ -284,12 +298,14 @@ func adjustRandom(h *history, r *rand.Rand, name string) {
 	if !ok || p.Placement == nil {
 		return
 	}
+
 	ref := catalog.BucketRef{Table: t.ID, Partition: catalog.Some(p.ID), Bucket: catalog.BucketID(r.IntN(3))}
 	s, replicas, _ := h.last.Bucket(ref)
 	if s.Leader == catalog.NoServer || r.IntN(2) == 0 {
 		h.try(catalog.ElectLeaders{Reason: catalog.ElectionReason(r.IntN(2)), Buckets: []catalog.BucketRef{ref}})
 		return
 	}
+
 	v, _ := h.last.Server(s.Leader)
 	isr := slices.DeleteFunc(slices.Clone(replicas), func(catalog.ServerID) bool { return r.IntN(3) == 0 })
 	h.try(catalog.AdjustISR{Server: v.ID, Incarnation: v.Incarnation, Changes: []catalog.ISRChange{{

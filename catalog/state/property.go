@@ -34,19 +34,23 @@ func alterProperties(list, set []catalog.Property, reset []string) ([]catalog.Pr
 		return nil, rejectLimit(catalog.ErrTooLarge, maxProperties, uint64(n),
 			"%d properties to reset exceed the limit of %d", n, maxProperties)
 	}
+
 	set, err := sortedProperties("properties to set", set)
 	if err != nil {
 		return nil, err
 	}
+
 	list = slices.Clone(list)
 	for _, p := range set {
 		list = putProperty(list, p)
 	}
+
 	for _, k := range reset {
 		if i, found := findProperty(list, k); found {
 			list = slices.Delete(list, i, i+1)
 		}
 	}
+
 	if len(list) > maxProperties {
 		return nil, rejectLimit(catalog.ErrTooLarge, maxProperties, uint64(len(list)), "%d properties exceed the limit of %d",
 			len(list), maxProperties)
@@ -60,6 +64,7 @@ func sortedProperties(field string, in []catalog.Property) ([]catalog.Property, 
 		return nil, rejectLimit(catalog.ErrTooLarge, maxProperties, uint64(len(in)), "%d %s exceed the limit of %d", len(in),
 			field, maxProperties)
 	}
+
 	var out []catalog.Property
 	for _, p := range in {
 		if err := checkProperty(field, p); err != nil {

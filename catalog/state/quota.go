@@ -170,6 +170,7 @@ func (u *usage) add(s *State, o catalog.Object, bytes int64) {
 	if bytes == 0 {
 		return
 	}
+
 	switch o.(type) {
 	case *catalog.Cluster, *catalog.Member:
 		return
@@ -181,6 +182,7 @@ func (u *usage) add(s *State, o catalog.Object, bytes int64) {
 	case *catalog.DroppedObject:
 		u.Dropped += bytes
 	}
+
 	u.Data += bytes
 	if database := s.databaseOf(o); database != "" {
 		addTo(&u.databases, s.gen, database, bytes)
@@ -213,6 +215,7 @@ func (s *State) databaseOf(o catalog.Object) string {
 	case *catalog.RemoteStorage:
 		t, _ = tree.Get(&s.tableIDs, r.Table)
 	}
+
 	if t == nil {
 		return ""
 	}
@@ -293,6 +296,7 @@ func (tx *Txn) applyMeasured(cmd catalog.Command) (catalog.Result, *catalog.Erro
 		now, _ := tree.Get(&tx.s.usage.databases, database)
 		err = cmp.Or(err, before.checkDatabaseQuota(database, now-was))
 	}
+
 	if err != nil {
 		tx.s = before
 		tx.changes = nil
@@ -319,12 +323,14 @@ func (c *checker) usage() {
 			}
 		}
 	}
+
 	got := &c.s.usage
 	equal := got.Usage == want.Usage && got.garbage == want.garbage &&
 		maps.Equal(maps.Collect(tree.All(&got.databases)), maps.Collect(tree.All(&want.databases)))
 	for p := range pools {
 		equal = equal && got.pools[p].equal(&want.pools[p])
 	}
+
 	if !equal {
 		c.failf("I11: rolling usage is %+v, but a scan computed %+v (the difference may be in the per-database or "+
 			"per-account usage)",

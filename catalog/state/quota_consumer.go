@@ -25,6 +25,7 @@ func (s *State) LargestConsumer() (c Consumer) {
 	for name, size := range tree.All(&s.usage.databases) {
 		c.keepLarger(size, "database %s", name)
 	}
+
 	var prefix string
 	var size, keys, counters int64
 	for row := range tree.Values(&s.kv) {
@@ -39,10 +40,12 @@ func (s *State) LargestConsumer() (c Consumer) {
 			size = sizeOf(row)
 		}
 	}
+
 	c.keepLarger(size, "keys with the prefix %.64q", prefix)
 	for row := range tree.Values(&s.counters) {
 		counters += sizeOf(row)
 	}
+
 	c.keepLarger(keys, "%s", "keys without a slash")
 	c.keepLarger(counters, "%s", "counters")
 	c.keepLarger(s.usage.Znodes, "%s", "znodes")
@@ -70,6 +73,7 @@ func (s *State) LargestZnodes() (c Consumer) {
 				most = size
 			}
 		}
+
 		if most <= c.Size/2 {
 			break
 		}

@@ -26,6 +26,7 @@ func TestQuota_AtTheLimit(t *testing.T) {
 		Table:     h.table("shop.orders").ID,
 		Partition: catalog.Some(h.partition("shop.orders", "a").ID),
 	}
+
 	state, _, _ := h.last.Bucket(bucket)
 	for _, cmd := range []catalog.Command{
 		catalog.PutKV{Key: "new"},
@@ -48,6 +49,7 @@ func TestQuota_AtTheLimit(t *testing.T) {
 			t.Errorf("%s changed the state although it was rejected", cmd.Kind())
 		}
 	}
+
 	known, _ := h.last.Server(1)
 	h.must(catalog.SetLimits{Limits: catalog.Limits{Bytes: 1}}) // usage is now far above the quota
 	for _, cmd := range []catalog.Command{
@@ -78,6 +80,7 @@ func TestQuota_UndoWithinBatch(t *testing.T) {
 		}
 		return tx.Publish()
 	}
+
 	got := run(catalog.CreateDatabase{Name: "b", Comment: strings.Repeat("x", 900)})
 	want := run(Checksum{})
 	if err := got.Check(); err != nil || got.Hash() != want.Hash() || got.Counts().Databases != 2 {
@@ -118,6 +121,7 @@ func TestQuota_PerDatabase(t *testing.T) {
 		t.Errorf("got %d unassigned partitions and Assignable() = %t, want 4 and false, with the other database placed",
 			h.last.Counts().Unassigned, h.last.Assignable().Set)
 	}
+
 	h.must(catalog.DropPartitions{Table: "shop.orders", Specs: dt("a", "b", "c")})
 	// drop records also count toward the quota
 	h.mustReject(catalog.ErrNoSpace, catalog.CreatePartitions{Table: "shop.orders", Specs: dt("e")})
@@ -137,6 +141,7 @@ func TestQuota_UnacknowledgedResults(t *testing.T) {
 			Client: apply(Envelope{Actor: owner}, catalog.RegisterClient{}).Client,
 		}
 	}
+
 	apply(Envelope{}, catalog.SetLimits{Limits: catalog.Limits{Bytes: 1 << 20}})
 	var last catalog.Result
 	for range 20 {
@@ -148,9 +153,11 @@ func TestQuota_UnacknowledgedResults(t *testing.T) {
 			}
 		}
 	}
+
 	if used := tx.View().Usage().Clients; last.Rejection.Code != catalog.ErrBusy || used > minClientBytes*85/100 {
 		t.Errorf("results use %d bytes and the last write returned %v, want ErrBusy within the budget", used, last.Err())
 	}
+
 	for env := register("other"); env.Sequence < catalog.ClientWindow; {
 		env.Sequence++
 		if res := apply(env, catalog.PutKV{Key: fmt.Sprint(env.Sequence)}); res.Rejection.Code != catalog.Done {
@@ -169,6 +176,7 @@ func TestQuota_LakeOffsetsAreRejectedBeforeAllocation(t *testing.T) {
 		res, _ := tx.Apply(tx.View().Revision()+1, Envelope{}, cmd)
 		return res
 	}
+
 	commit := catalog.CommitLakeSnapshot{Table: "shop.orders", ID: 1}
 	for i := range 2000 {
 		id := apply(catalog.CreatePartitions{Table: "shop.orders", Specs: dt(fmt.Sprint(i))}).Partitions[0].First
@@ -176,6 +184,7 @@ func TestQuota_LakeOffsetsAreRejectedBeforeAllocation(t *testing.T) {
 			Partition: catalog.Some(catalog.PartitionID(id)), Buckets: []catalog.BucketOffset{{Offset: 1}},
 		})
 	}
+
 	apply(catalog.SetLimits{Limits: catalog.Limits{Bytes: 1 << 20}})
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)

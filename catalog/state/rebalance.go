@@ -30,14 +30,17 @@ func (tx *Txn) startRebalance(c catalog.StartRebalance) (catalog.Result, *catalo
 	if err := tx.checkPlan(c); err != nil {
 		return catalog.Result{}, err
 	}
+
 	moves, err := tx.checkMoves(c.Moves, false)
 	if err != nil {
 		return catalog.Result{}, err
 	}
+
 	inFlight := c.InFlight
 	if inFlight == 0 {
 		inFlight = catalog.DefaultInFlight
 	}
+
 	r := &catalog.Rebalance{
 		ID:        c.ID,
 		Status:    catalog.RebalanceRunning,
@@ -46,12 +49,14 @@ func (tx *Txn) startRebalance(c catalog.StartRebalance) (catalog.Result, *catalo
 		StartTime: tx.s.cluster.Wall,
 		Revision:  tx.rev,
 	}
+
 	if err := tx.s.checkPlanSize(r); err != nil {
 		return catalog.Result{}, err
 	}
 	if err := tx.checkTargets(moves); err != nil {
 		return catalog.Result{}, err
 	}
+
 	tx.putRebalance(r)
 	tx.stepPlan(r)
 	return catalog.Result{Changed: true, Moves: int32(len(moves))}, nil
@@ -68,6 +73,7 @@ func (tx *Txn) checkPlan(c catalog.StartRebalance) *catalog.Error {
 		return rejectLimit(catalog.ErrInvalidArgument, catalog.MaxInFlight, uint64(c.InFlight),
 			"%d moves in flight exceed the limit of %d", c.InFlight, catalog.MaxInFlight)
 	}
+
 	switch r := tx.s.rebal; {
 	case r == nil:
 	case r.Status == catalog.RebalanceRunning:
@@ -86,6 +92,7 @@ func (tx *Txn) checkMoves(in []catalog.Move, lax bool) ([]catalog.Move, *catalog
 		return nil, rejectLimit(catalog.ErrInvalidArgument, catalog.MaxMoves, uint64(n), "request has %d moves, want 1..%d",
 			n, catalog.MaxMoves)
 	}
+
 	out := make([]catalog.Move, 0, len(in))
 	for _, m := range in {
 		replicas, err := tx.checkMove(m, lax)
@@ -99,6 +106,7 @@ func (tx *Txn) checkMoves(in []catalog.Move, lax bool) ([]catalog.Move, *catalog
 				"the move of %s changes nothing: it has replicas %s", m.Bucket, idList(replicas))
 		}
 	}
+
 	slices.SortFunc(out, func(a, b catalog.Move) int { return a.Bucket.Compare(b.Bucket) })
 	for i := 1; i < len(out); i++ {
 		if out[i].Bucket == out[i-1].Bucket {
@@ -120,14 +128,17 @@ func (s *State) checkPlanSize(r *catalog.Rebalance) *catalog.Error {
 			return rejectLimit(catalog.ErrTooLarge, uint64(i), uint64(len(r.Moves)),
 				"rebalance %s would have %d moves, limit %d for buckets of this size", r.ID, len(r.Moves), i)
 		}
+
 		p, ok := s.bucket(m.Bucket)
 		if !ok {
 			continue
 		}
+
 		growth += max(0, len(m.To)-len(p.Bucket(int(m.Bucket.Bucket)).Replicas))
 		if i+1 < len(r.Moves) && sameObject(r.Moves[i+1].Bucket, m.Bucket) {
 			continue
 		}
+
 		t, _ := tree.Get(&s.tableIDs, m.Bucket.Table)
 		if n, limit := uint64(p.ReplicaCount()+growth), uint64(s.Limits(t.Database()).Replicas); growth > 0 && n > limit {
 			return rejectLimit(catalog.ErrTooLarge, limit, n,
@@ -151,6 +162,7 @@ func (tx *Txn) checkMove(m catalog.Move, lax bool) ([]catalog.ServerID, *catalog
 		return nil, reject(catalog.ErrVersionConflict,
 			"%s has replicas %s, not %s; create a new plan", m.Bucket, idList(replicas), idList(m.From))
 	}
+
 	if n := len(m.To); n < 1 || n > maxReplication {
 		return nil, rejectLimit(catalog.ErrInvalidReplicationFactor, maxReplication, uint64(n),
 			"%s would have %d replicas, want 1..%d", m.Bucket, n, maxReplication)
@@ -228,6 +240,7 @@ func (tx *Txn) reassign(c catalog.Reassign) (catalog.Result, *catalog.Error) {
 	if err != nil || len(moves) == 0 {
 		return catalog.Result{}, err
 	}
+
 	r := &catalog.Rebalance{
 		ID: "reassign-" + utoa(uint64(tx.rev)), Status: catalog.RebalanceRunning, Moves: moves, InFlight: catalog.MaxInFlight,
 		StartTime: tx.s.cluster.Wall, Revision: tx.rev,
@@ -238,17 +251,20 @@ func (tx *Txn) reassign(c catalog.Reassign) (catalog.Result, *catalog.Error) {
 			return catalog.Result{}, err
 		}
 	}
+
 	if err := tx.s.checkPlanSize(r); err != nil {
 		return catalog.Result{}, err
 	}
 	if err := tx.checkTargets(moves); err != nil {
 		return catalog.Result{}, err
 	}
+
 	for _, m := range moves {
 		if o := tx.s.obstacle(m, tx.s.cluster.Lease); o.final || tx.s.awaitsRestore(m.Bucket) {
 			return catalog.Result{}, reject(catalog.ErrRebalanceFailure, "%s cannot be moved: %s", m.Bucket, o.why)
 		}
 	}
+
 	tx.putRebalance(r)
 	tx.moveBuckets(moves, (*elector).afterStart, maxAtomicWork)
 	tx.stepPlan(r)
@@ -261,6 +277,7 @@ func (tx *Txn) joined(old *catalog.Rebalance, moves []catalog.Move) (*catalog.Re
 	if old.Rollback.Set {
 		return nil, reject(catalog.ErrRebalanceFailure, "rebalance %s is rolling back its moves; wait for it", old.ID)
 	}
+
 	tx.addWork(sizeOf(old))
 	r := *old
 	r.Revision = tx.rev
@@ -289,6 +306,7 @@ func (tx *Txn) finishMoves(refs []catalog.BucketRef) {
 	if r == nil {
 		return
 	}
+
 	var done []catalog.Move
 	for _, ref := range refs {
 		m, ok := findMove(r, ref)
@@ -300,6 +318,7 @@ func (tx *Txn) finishMoves(refs []catalog.BucketRef) {
 			done = append(done, *m)
 		}
 	}
+
 	if len(done) > 0 {
 		// The command has just written these rows, so it can afford to write them all again.
 		tx.moveBuckets(done, (*elector).afterStart, math.MaxInt64)
@@ -348,6 +367,7 @@ func (tx *Txn) moveObject(moves []catalog.Move, f func(*elector, *catalog.Move, 
 		}
 		edits[i] = catalog.BucketEdit{ID: at, Bucket: b}
 	}
+
 	tx.setPlacement(moves[0].Bucket, p.With(edits))
 	for i, m := range moves {
 		old := p.Bucket(int(m.Bucket.Bucket))
@@ -367,6 +387,7 @@ func (tx *Txn) stepPlan(r *catalog.Rebalance) bool {
 		tx.endPlan(r, r.Rollback.V.Status)
 		return true
 	}
+
 	tx.addWork(movesWork(r.Moves))
 	next := tx.s.planStep(r, tx.s.cluster.Lease)
 	tx.moveBuckets(next.due, (*elector).afterStart, maxAtomicWork)
@@ -376,10 +397,12 @@ func (tx *Txn) stepPlan(r *catalog.Rebalance) bool {
 	if next.left+len(next.due) > 0 {
 		return len(next.due) > 0
 	}
+
 	status := catalog.RebalanceCompleted
 	if next.impossible > 0 {
 		status = catalog.RebalanceFailed
 	}
+
 	tx.endPlan(r, status)
 	return true
 }
@@ -395,6 +418,7 @@ func (tx *Txn) endPlan(r *catalog.Rebalance, status catalog.RebalanceStatus) int
 			back = append(back, m)
 		}
 	}
+
 	n := *r
 	n.Revision = tx.rev
 	if rest := tx.moveBuckets(back, (*elector).rolledBack, maxAtomicWork); len(rest) > 0 {
@@ -402,12 +426,14 @@ func (tx *Txn) endPlan(r *catalog.Rebalance, status catalog.RebalanceStatus) int
 		tx.putRebalance(&n)
 		return len(back)
 	}
+
 	n.Status = status
 	n.Rollback = catalog.Opt[catalog.Rollback]{}
 	n.Moves = slices.Clone(r.Moves)
 	for i := range n.Moves {
 		n.Moves[i].Done = tx.s.Phase(n.Moves[i]) == catalog.MoveDone
 	}
+
 	tx.putRebalance(&n)
 	return len(back)
 }
@@ -447,6 +473,7 @@ func (s *State) planStep(r *catalog.Rebalance, now catalog.Millis) planStep {
 		case catalog.MoveDone, catalog.MoveDropped:
 		}
 	}
+
 	for _, m := range waiting {
 		copies := len(addedReplicas(&m)) > 0
 		switch o := s.obstacle(m, now); {
@@ -461,6 +488,7 @@ func (s *State) planStep(r *catalog.Rebalance, now catalog.Millis) planStep {
 			}
 		}
 	}
+
 	slices.SortFunc(next.due, func(a, b catalog.Move) int { return a.Bucket.Compare(b.Bucket) })
 	return next
 }

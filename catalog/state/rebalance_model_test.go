@@ -37,6 +37,7 @@ func TestRebalance_Model(t *testing.T) {
 			finished = finished + m.finished
 		})
 	}
+
 	if started < 100 || finished < 50 {
 		t.Errorf("only %d moves started and %d finished; the generator covers too little", started, finished)
 	}
@@ -113,6 +114,7 @@ func (m *placementModel) command() catalog.Command {
 	case 10:
 		return m.ack()
 	}
+
 	if id, due := m.last.RebalanceDue(0); due && m.r.IntN(2) == 0 {
 		return StepRebalance{ID: id}
 	}
@@ -135,6 +137,7 @@ func (m *placementModel) report(ref catalog.BucketRef) catalog.Command {
 			isr = append(isr, id)
 		}
 	}
+
 	c := catalog.AdjustISR{Server: s.Leader, Changes: []catalog.ISRChange{
 		{Bucket: ref, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: isr, Added: m.leases(isr...)},
 	}}
@@ -170,6 +173,7 @@ func (m *placementModel) step(cmd catalog.Command) {
 			}
 		}
 	}
+
 	res, _ := m.try(cmd)
 	fail := func(ref catalog.BucketRef, format string, args ...any) {
 		t.Helper()
@@ -189,11 +193,13 @@ func (m *placementModel) step(cmd catalog.Command) {
 		m.compare(cmd, old, s, had, replicas, func(format string, args ...any) { fail(ref, format, args...) })
 		m.trackDeletions(ref, had, replicas)
 	})
+
 	for ref := range m.pendingDeletions {
 		if !now[ref] {
 			delete(m.pendingDeletions, ref)
 		}
 	}
+
 	m.deleted(cmd, res)
 	for ref, pendingDeletions := range m.pendingDeletions {
 		got := m.toDelete(ref)
@@ -203,6 +209,7 @@ func (m *placementModel) step(cmd catalog.Command) {
 			fail(ref, "servers %v have replicas to delete, want %v", got, pendingDeletions)
 		}
 	}
+
 	for _, mv := range copying {
 		if m.last.Phase(mv) == catalog.MoveDone {
 			m.finished++
@@ -221,6 +228,7 @@ func (m *placementModel) compare(
 	if c, ok := cmd.(catalog.AdjustISR); ok {
 		synced = slices.Concat(synced, c.Changes[0].ISR)
 	}
+
 	complete := slices.Concat(s.ISR, s.Eligible)
 	kept := filter(complete, func(id catalog.ServerID) bool { return slices.Contains(synced, id) })
 	_, unregistered := cmd.(catalog.UnregisterServer)
@@ -238,9 +246,11 @@ func (m *placementModel) compare(
 	case slices.Equal(had, replicas):
 		return
 	}
+
 	if len(replicas) > len(had) {
 		m.started++
 	}
+
 	switch cmd.(type) {
 	case catalog.Reassign, catalog.StartRebalance, StepRebalance, catalog.CancelRebalance, catalog.AdjustISR:
 	default:
@@ -269,6 +279,7 @@ func (m *placementModel) deleted(cmd catalog.Command, res catalog.Result) {
 	if res.Rejection.Code != catalog.Done {
 		return
 	}
+
 	switch c := cmd.(type) {
 	case catalog.AckDeletion:
 		for _, o := range c.Objects {

@@ -78,6 +78,7 @@ func (e *elector) withReplicas(b catalog.Bucket, to []catalog.ServerID, minISR i
 	next.MinISR = minISR
 	demote(&next.BucketState, b.Replicas,
 		standingIf(wiped, func(id catalog.ServerID) bool { return !slices.Contains(to, id) }))
+
 	// While there are suspects, any replica may have the only copy of a record.
 	needed := replicaHolders(&next.BucketState) < replicaHolders(&b.BucketState) ||
 		len(b.Suspect) > 0 && !allIn(b.Replicas, to)
@@ -88,6 +89,7 @@ func (e *elector) withReplicas(b catalog.Bucket, to []catalog.ServerID, minISR i
 		next.Leader = leader
 		next.Standby = standby
 	}
+
 	next.Yield = false
 	normalize(&next.BucketState)
 	return next, next.Leader != catalog.NoServer || b.Leader == catalog.NoServer
@@ -105,6 +107,7 @@ func (e *elector) afterStart(m *catalog.Move, b catalog.Bucket) catalog.Bucket {
 		b.Suspect = slices.Concat(b.Suspect,
 			filter(m.To, func(id catalog.ServerID) bool { return !slices.Contains(b.Replicas, id) }))
 	}
+
 	b.Replicas = unionReplicas(m)
 	b.Yield = false
 	if e.shared {
@@ -206,11 +209,13 @@ func (s *State) obstacle(m catalog.Move, now catalog.Millis) obstacle {
 	if awaitsRestore(&state) {
 		return obstacle{why: "it has had no leader since the restore", final: s.sourceObstacle(&state, now).final}
 	}
+
 	synced := func(id catalog.ServerID) bool { return slices.Contains(state.ISR, id) }
 	needed := addedReplicas(&m)
 	if len(needed) > 0 && state.Ready && s.unreplicated(unionReplicas(&m)) {
 		return obstacle{"its tablet servers do not replicate data", true}
 	}
+
 	t, _ := tree.Get(&s.tableIDs, m.Bucket.Table)
 	if slices.ContainsFunc(removedReplicas(&m), func(id catalog.ServerID) bool { return holds(&state, id) }) &&
 		len(
@@ -226,6 +231,7 @@ func (s *State) obstacle(m catalog.Move, now catalog.Millis) obstacle {
 			return o
 		}
 	}
+
 	var out obstacle
 	starting := !moveInProgress(&m, replicas)
 	for _, id := range needed {
@@ -252,6 +258,7 @@ func (s *State) sourceObstacle(b *catalog.BucketState, now catalog.Millis) obsta
 	if b.Leader != catalog.NoServer || !b.Ready || s.sharedStorage() {
 		return obstacle{}
 	}
+
 	holders := slices.Concat(b.Eligible, b.Suspect)
 	var away catalog.Opt[catalog.ServerID]
 	for _, id := range holders {
@@ -259,12 +266,14 @@ func (s *State) sourceObstacle(b *catalog.BucketState, now catalog.Millis) obsta
 			away = catalog.Some(id)
 		}
 	}
+
 	if away.Set && s.alive(away.V) {
 		return obstacle{why: "it has no leader"}
 	}
 	if away.Set {
 		return obstacle{why: "tablet server " + itoa(int64(away.V)) + ", which has the data, is down"}
 	}
+
 	return obstacle{
 		why: "no copy is left: all data was on tablet servers " + idList(holders) +
 			", which are gone; restart one of them, or unregister them and abandon the data", final: true,
@@ -280,6 +289,7 @@ func (s *State) targetObstacle(id catalog.ServerID, added, starting bool, now ca
 		role = ", which is needed for the minimum ISR, is "
 		starting = false
 	}
+
 	var o obstacle
 	switch {
 	case !ok:
@@ -297,6 +307,7 @@ func (s *State) targetObstacle(id catalog.ServerID, added, starting bool, now ca
 	default:
 		return o
 	}
+
 	o.why = "tablet server " + itoa(int64(id)) + role + o.why
 	return o
 }

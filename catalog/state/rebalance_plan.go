@@ -37,6 +37,7 @@ func (s *State) PlanRebalance(limit int) (*catalog.RebalancePlan, error) {
 	if limit < 1 || limit > catalog.MaxMoves {
 		limit = catalog.MaxMoves
 	}
+
 	p := newPlanner(s, limit)
 	stuck := p.drain(false)
 	p.evenReplicas()
@@ -49,6 +50,7 @@ func (s *State) PlanRebalance(limit int) (*catalog.RebalancePlan, error) {
 	if stuck != nil && p.changed == 0 {
 		return nil, stuck
 	}
+
 	p.more = p.more || stuck != nil
 	return p.plan(), nil
 }
@@ -104,15 +106,18 @@ func newPlanner(s *State, limit int) *planner {
 			plain = plain || v.Rack == ""
 		}
 	}
+
 	if !plain {
 		p.racks = len(racks)
 	}
+
 	p.scans = maxPlanWork / max(1, len(p.free))
 	s.eachBucket(func(ref catalog.BucketRef, b catalog.BucketState, replicas []catalog.ServerID) {
 		lost := s.sourceObstacle(&b, s.cluster.Lease).final || pinned && b.Ready && s.unreplicated(replicas)
 		displaced := isDisplaced((&catalog.Bucket{BucketState: b, Replicas: replicas}))
 		p.buckets = append(p.buckets, planBucket{ref: ref, from: replicas, lost: lost, displaced: displaced})
 	})
+
 	for i := range p.buckets {
 		for j, id := range p.buckets[i].from {
 			l, ok := p.servers[id]
@@ -125,6 +130,7 @@ func newPlanner(s *State, limit int) *planner {
 			}
 		}
 	}
+
 	for _, l := range p.all {
 		l.Replicas = l.replicas
 		l.Leaders = l.leaders
@@ -235,10 +241,12 @@ func (p *planner) drain(lost bool) *catalog.Error {
 		if b.lost != lost {
 			return true
 		}
+
 		for slot, id := range b.from {
 			if l, ok := p.servers[id]; ok && l.from.Tag != catalog.PermanentOffline {
 				continue
 			}
+
 			to := p.best(b, slot, anyServer)
 			if to == nil && failed == nil {
 				failed = rejectLimit(catalog.ErrInvalidReplicationFactor, uint64(len(p.free)), uint64(len(b.from)),
@@ -254,6 +262,7 @@ func (p *planner) drain(lost bool) *catalog.Error {
 			}
 			p.place(b, slot, to)
 		}
+
 		if l, ok := p.servers[b.replicas()[0]]; ok && l.from.Tag != catalog.NoTag {
 			if slot := p.successor(b, func(*serverLoad) bool { return true }); slot > 0 && p.open(b) {
 				p.prefer(b, slot)
@@ -316,6 +325,7 @@ func (p *planner) evenReplicas() {
 	if len(p.free) < 2 {
 		return
 	}
+
 	band := p.share(countReplicas)
 	least := p.leastReplicas()
 	p.scattered(func(b *planBucket) bool {
@@ -324,6 +334,7 @@ func (p *planner) evenReplicas() {
 			if !ok || b.lost || !assignable(l.from) || !band.improves(l.replicas, least) {
 				continue
 			}
+
 			p.scans--
 			clash := p.rackConflicts(b, slot, l)
 			to := p.best(b, slot, func(o *serverLoad) bool {
@@ -335,6 +346,7 @@ func (p *planner) evenReplicas() {
 			if !p.open(b) {
 				return false
 			}
+
 			p.place(b, slot, to)
 			least = p.leastReplicas()
 		}
@@ -356,11 +368,13 @@ func (p *planner) evenLeaders() {
 	if len(p.free) < 2 {
 		return
 	}
+
 	band := p.share(countLeaders)
 	for range 3 {
 		if !p.outside(band, countLeaders) {
 			return
 		}
+
 		p.scattered(func(b *planBucket) bool {
 			l, ok := p.servers[b.replicas()[0]]
 			if !ok || b.lost || !assignable(l.from) || l.leaders <= band.even {
@@ -391,10 +405,12 @@ func (p *planner) plan() *catalog.RebalancePlan {
 			}
 			continue
 		}
+
 		m := catalog.Move{Bucket: b.ref, From: b.from, To: b.to}
 		out.Moves = append(out.Moves, m)
 		out.Copies += len(addedReplicas(&m))
 	}
+
 	slices.SortFunc(out.Moves, func(a, b catalog.Move) int { return a.Bucket.Compare(b.Bucket) })
 	for _, l := range p.all {
 		l.ReplicasAfter = l.replicas

@@ -26,6 +26,7 @@ func spread(t *testing.T, racks []int, replicas [][]catalog.ServerID) *history {
 		}
 		h.must(c)
 	}
+
 	h.must(ordersTable("d.t", int32(len(replicas))))
 	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("p"), Assignment: replicas})
 	return h
@@ -58,6 +59,7 @@ func (h *history) executePlan(p *catalog.RebalancePlan) {
 		if r.Status != catalog.RebalanceRunning {
 			break
 		}
+
 		for _, m := range r.Moves {
 			if h.last.Phase(m) != catalog.MoveCopying {
 				continue
@@ -69,10 +71,12 @@ func (h *history) executePlan(p *catalog.RebalancePlan) {
 					filter(replicas, func(id catalog.ServerID) bool { v, ok := h.last.Server(id); return ok && v.Live })...)
 			}
 		}
+
 		if _, due := h.last.RebalanceDue(0); due {
 			h.must(StepRebalance{ID: id})
 		}
 	}
+
 	if r := h.last.Rebalance(); r.Status != catalog.RebalanceCompleted {
 		h.t.Fatalf("plan %s has status %d after all replicas caught up", id, r.Status)
 	}
@@ -107,12 +111,14 @@ func TestPlan_Table(t *testing.T) {
 			for id, tag := range c.tag {
 				h.must(catalog.TagServer{IDs: ids(id), Tag: tag})
 			}
+
 			p := mustPlan(t, h.last, 0)
 			var replicas, leaders []int
 			for _, l := range p.Load {
 				replicas = append(replicas, l.ReplicasAfter)
 				leaders = append(leaders, l.LeadersAfter)
 			}
+
 			t.Logf("%d moves, %d copies, replicas %v, leaders %v", len(p.Moves), p.Copies, replicas, leaders)
 			if p.Copies != c.copies || len(p.Moves) > c.moves || p.More {
 				t.Errorf("plan has %d moves and %d copies, want at most %d moves and exactly %d copies", len(p.Moves),
@@ -156,6 +162,7 @@ func planProperties(t *testing.T, r *rand.Rand) {
 			racks[i] = 1 + i%3
 		}
 	}
+
 	factor := 1 + r.IntN(min(3, len(racks)-1))
 	lists := make([][]catalog.ServerID, 1+r.IntN(60))
 	for i := range lists {
@@ -165,16 +172,19 @@ func planProperties(t *testing.T, r *rand.Rand) {
 			}
 		}
 	}
+
 	h := spread(t, racks, lists)
 	tagged := catalog.NoServer
 	if r.IntN(2) == 0 {
 		tagged = catalog.ServerID(r.IntN(len(racks)))
 		h.must(catalog.TagServer{IDs: ids(tagged), Tag: catalog.PermanentOffline})
 	}
+
 	p := mustPlan(t, h.last, 0)
 	if again := mustPlan(t, h.last, 0); fmt.Sprint(again) != fmt.Sprint(p) {
 		t.Fatalf("planning is not deterministic: second plan = %v, first plan = %v", again, p)
 	}
+
 	rackCount := func(replicas []catalog.ServerID) int {
 		seen := map[int]bool{}
 		for _, id := range replicas {
@@ -182,6 +192,7 @@ func planProperties(t *testing.T, r *rand.Rand) {
 		}
 		return len(seen)
 	}
+
 	for _, m := range p.Moves {
 		if withRacks && tagged == catalog.NoServer && rackCount(m.To) < rackCount(m.From) {
 			t.Errorf("%s went from %d racks to %d in move %+v, want no decrease", m.Bucket,
@@ -191,9 +202,11 @@ func planProperties(t *testing.T, r *rand.Rand) {
 			t.Errorf("%s was left on tagged server %d by move %+v", m.Bucket, tagged, m)
 		}
 	}
+
 	if len(p.Moves) > 0 {
 		h.executePlan(p)
 	}
+
 	replicas := map[catalog.ServerID]int{}
 	leaders := map[catalog.ServerID]int{}
 	h.last.eachBucket(func(ref catalog.BucketRef, _ catalog.BucketState, list []catalog.ServerID) {
@@ -205,6 +218,7 @@ func planProperties(t *testing.T, r *rand.Rand) {
 			replicas[id]++
 		}
 	})
+
 	low := 1 << 30
 	high := 0
 	for _, l := range p.Load {
@@ -217,6 +231,7 @@ func planProperties(t *testing.T, r *rand.Rand) {
 			high = max(high, l.ReplicasAfter)
 		}
 	}
+
 	total := len(lists) * factor
 	n := len(racks)
 	if tagged != catalog.NoServer {
@@ -225,6 +240,7 @@ func planProperties(t *testing.T, r *rand.Rand) {
 	if !withRacks && (low < min(total/n, (total*95+100*n-1)/(100*n)) || high > max((total+n-1)/n, total*105/(100*n))) {
 		t.Errorf("replicas are unbalanced: each server has %d..%d, with %d in total on %d servers", low, high, total, n)
 	}
+
 	if second := mustPlan(t, h.last, 0); second.Copies > 0 && !withRacks {
 		t.Errorf("a second plan copies %d replicas, want 0: %+v", second.Copies, second.Moves)
 	}
@@ -263,11 +279,13 @@ func TestPlan_MoveLimit(t *testing.T) {
 			t.Fatalf("server 0 has %d replicas after the last plan, want 0", n)
 		}
 	}
+
 	h.must(catalog.TagServer{IDs: ids(1), Tag: catalog.PermanentOffline})
 	p := mustPlan(t, h.last, 0) // server 1 can lose only its leadership
 	if p.Copies != 0 || !p.More {
 		t.Errorf("plan has %d copies and More = %v, although no server can take the replicas", p.Copies, p.More)
 	}
+
 	h.executePlan(p)
 	h.mustRejectPlan(catalog.ErrInvalidReplicationFactor, "off server 1", "there are 2")
 	h.must(catalog.TagServer{IDs: ids(1), Tag: catalog.PermanentOffline, Remove: true})

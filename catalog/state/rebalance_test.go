@@ -34,6 +34,7 @@ func (h *history) inSync(ref catalog.BucketRef, isr ...catalog.ServerID) catalog
 	if !ok {
 		h.t.Fatalf("%s has no leader: %+v", ref, s)
 	}
+
 	res := h.must(catalog.AdjustISR{Server: s.Leader, Incarnation: v.Incarnation, Changes: []catalog.ISRChange{
 		{Bucket: ref, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: isr, Added: h.leases(isr...)},
 	}})
@@ -78,6 +79,7 @@ func TestReassign_Steps(t *testing.T) {
 	if res.Rejection.Code != catalog.Done || res.Moves != 1 || ev == nil || len(ev.Changes) != 2 {
 		t.Fatalf("Reassign returned %+v and event %+v, want 1 move and 2 changes", res, ev)
 	}
+
 	h.wantBucket(ref, 0, 0, ids(0, 1, 2), ids(3, 4, 1, 0, 2))
 	h.inSync(ref, 0, 1, 2, 3)
 	h.wantBucket(ref, 0, 0, ids(0, 1, 2, 3), ids(3, 4, 1, 0, 2))
@@ -87,12 +89,14 @@ func TestReassign_Steps(t *testing.T) {
 	if s, _ := h.bucket(ref); s.BucketEpoch != before.BucketEpoch+2 {
 		t.Errorf("bucket epoch changed from %d to %d, want an increase of 2", before.BucketEpoch, s.BucketEpoch)
 	}
+
 	if got := h.toDelete(ref); !slices.Equal(got, ids(0, 2)) {
 		t.Fatalf("servers with pending deletions = %v, want 0 and 2", got)
 	}
 	if n := h.last.hostedBy(0).replicas; n != 0 {
 		t.Errorf("server 0 still has %d replicas, want 0", n)
 	}
+
 	ack := func(id catalog.ServerID, failed bool) {
 		h.must(catalog.AckDeletion{Server: id, Incarnation: h.incarnation(id), Objects: []catalog.DeletionAck{
 			{Table: ref.Table, Partition: ref.Partition, Bucket: catalog.Some(ref.Bucket), Failed: failed},
@@ -105,6 +109,7 @@ func TestReassign_Steps(t *testing.T) {
 		}
 		ack(2, true)
 	}
+
 	if got := h.toDelete(ref); got != nil {
 		t.Errorf("servers %v still have pending deletions after %d attempts", got, maxDeletionTries)
 	}
@@ -151,6 +156,7 @@ func TestReassign_Kinds(t *testing.T) {
 			if len(c.isrBefore) < 3 {
 				h.inSync(ref, c.isrBefore...)
 			}
+
 			h.must(catalog.Reassign{Moves: []catalog.Move{{Bucket: ref, To: c.to}}})
 			h.wantBucket(ref, c.leader, c.epoch, c.isr, c.replicas)
 			if done := h.last.Rebalance().Status == catalog.RebalanceCompleted; done != c.done {
@@ -159,6 +165,7 @@ func TestReassign_Kinds(t *testing.T) {
 			if c.done {
 				return
 			}
+
 			h.unchanged(StepRebalance{ID: h.last.Rebalance().ID})
 			h.inSync(ref, c.isrAfter...)
 			h.wantBucket(ref, c.leader2, c.epoch2, c.isr2, c.replicas2)
@@ -198,6 +205,7 @@ func TestRebalance_StepCompletesCopyingAndWaitingMoves(t *testing.T) {
 	h.must(catalog.StartRebalance{ID: "r", Moves: []catalog.Move{
 		{Bucket: waiting, From: from, To: ids(0, 1)}, {Bucket: copying, From: from, To: ids(0, 1, 3)},
 	}})
+
 	h.inSync(copying, 0, 2, 3)
 	h.editServer(1, func(v *catalog.Server) { v.Live = false })
 	h.must(StepRebalance{ID: "r"})
@@ -220,6 +228,7 @@ func TestReassign_Rejections(t *testing.T) {
 	move := func(to ...catalog.ServerID) []catalog.Move {
 		return []catalog.Move{{Bucket: ref, From: ids(0, 1), To: to}}
 	}
+
 	for _, c := range []struct {
 		name  string
 		moves []catalog.Move
@@ -249,6 +258,7 @@ func TestReassign_Rejections(t *testing.T) {
 			h.mustReject(c.code, catalog.StartRebalance{ID: "r", Moves: c.moves}, c.text)
 		})
 	}
+
 	h.t = t
 	h.unchanged(catalog.Reassign{Moves: move(0, 1)})
 	h.mustReject(catalog.ErrInvalidArgument, catalog.StartRebalance{ID: "r", Moves: move(0, 1)}, "changes nothing")
@@ -276,6 +286,7 @@ func TestRebalance_Throttle(t *testing.T) {
 	h.must(catalog.CreatePartitions{
 		Table: "d.t", Specs: dt("p"), Assignment: [][]catalog.ServerID{{0}, {0}, {0}, {0}, {0}, {0}, {0}, {0}},
 	})
+
 	var moves []catalog.Move
 	for i := range 8 {
 		to := ids(1)
@@ -284,6 +295,7 @@ func TestRebalance_Throttle(t *testing.T) {
 		}
 		moves = append(moves, catalog.Move{Bucket: partitionRef(h, "p", i), From: ids(0), To: to})
 	}
+
 	slices.Reverse(moves)
 	h.must(catalog.StartRebalance{ID: "r", Moves: moves, InFlight: 2})
 	copying := func() (out []catalog.BucketID) {
@@ -294,12 +306,14 @@ func TestRebalance_Throttle(t *testing.T) {
 		}
 		return out
 	}
+
 	want := func(list ...catalog.BucketID) {
 		t.Helper()
 		if got := copying(); !slices.Equal(got, list) {
 			t.Fatalf("buckets %v are being copied, want %v", got, list)
 		}
 	}
+
 	want(0, 1)
 	h.unchanged(StepRebalance{ID: "r"})
 	h.env.Lease += 20_000
@@ -308,6 +322,7 @@ func TestRebalance_Throttle(t *testing.T) {
 	if _, due := h.last.RebalanceDue(0); !due {
 		t.Error("RebalanceDue() = false after the target server of all moves was lost, want true")
 	}
+
 	h.must(StepRebalance{ID: "r"})
 	want(0, 1, 2, 3)
 	h.unchanged(StepRebalance{ID: "r"})
@@ -316,6 +331,7 @@ func TestRebalance_Throttle(t *testing.T) {
 	for len(copying()) > 2 {
 		h.inSync(partitionRef(h, "p", int(copying()[2])), 0, 1)
 	}
+
 	want(0, 1)
 	h.unchanged(StepRebalance{ID: "r"})
 	h.must(catalog.RegisterServer{ID: 2, DirectoryID: dirOf(2), Listeners: []string{"h:1"}, TTL: 10_000})
@@ -337,6 +353,7 @@ func TestRebalance_TargetGone(t *testing.T) {
 	for i := range 3 {
 		moves = append(moves, catalog.Move{Bucket: partitionRef(h, "p", i), From: ids(0), To: to[i : i+1]})
 	}
+
 	h.must(catalog.StartRebalance{ID: "r", Moves: moves, InFlight: 1})
 	h.must(catalog.UnregisterServer{ID: 2})
 	h.must(catalog.TagServer{IDs: ids(3), Tag: catalog.TemporaryOffline})
@@ -362,6 +379,7 @@ func TestRebalance_Cancel(t *testing.T) {
 			Bucket: ref(2), From: ids(0, 1), To: ids(2, 3),
 		},
 	}})
+
 	h.inSync(ref(0), 0, 1)
 	h.inSync(ref(2), 0, 1, 2)
 	h.env.Lease += 20_000
@@ -371,16 +389,19 @@ func TestRebalance_Cancel(t *testing.T) {
 	if res := h.must(catalog.CancelRebalance{}); res.Moves != 2 {
 		t.Errorf("%d moves were reverted, want 2", res.Moves)
 	}
+
 	h.wantBucket(ref(0), catalog.NoServer, 2, nil, ids(1))
 	h.wantBucket(ref(1), catalog.NoServer, 1, nil, ids(0))
 	h.wantBucket(ref(2), 2, 1, ids(2), ids(0, 1, 2))
 	if got := h.toDelete(ref(1)); !slices.Equal(got, ids(1)) {
 		t.Errorf("servers with a pending deletion of bucket 1 = %v, want 1", got)
 	}
+
 	r := h.last.Rebalance()
 	if r.Status != catalog.RebalanceCanceled || !r.Moves[0].Done || r.Moves[1].Done || r.Moves[2].Done {
 		t.Errorf("plan has an unexpected status or moves: %+v", r)
 	}
+
 	// Server 1 is assigned the replica again before it has deleted its old copy. The new assignment
 	// cancels the deletion.
 	h.must(catalog.RegisterServer{ID: 1, DirectoryID: dirOf(1), Listeners: []string{"h:1"}, TTL: 10_000})
@@ -414,6 +435,7 @@ func TestReassign_Joins(t *testing.T) {
 	h.must(catalog.StartRebalance{ID: "r", InFlight: 1, Moves: []catalog.Move{
 		{Bucket: ref(0), From: ids(0), To: ids(1)}, {Bucket: ref(2), From: ids(0), To: ids(1)},
 	}})
+
 	h.must(catalog.Reassign{Moves: []catalog.Move{{Bucket: ref(3), To: ids(2)}, {Bucket: ref(1), To: ids(2)}}})
 	h.wantBucket(ref(1), 0, 0, ids(0), ids(2, 0))
 	h.wantBucket(ref(2), 0, 0, ids(0), ids(0)) // queued behind the three moves in flight
@@ -424,10 +446,12 @@ func TestReassign_Joins(t *testing.T) {
 	if r.ID != "r" || len(r.Moves) != 4 {
 		t.Errorf("plan has an unexpected status or moves: %+v", r)
 	}
+
 	for _, i := range []int{0, 1, 3} {
 		s, replicas := h.bucket(ref(i))
 		h.inSync(ref(i), s.Leader, replicas[0])
 	}
+
 	h.inSync(ref(2), 0, 1)
 	if r := h.last.Rebalance(); r.Status != catalog.RebalanceCompleted {
 		t.Errorf("plan has an unexpected status or moves: %+v", r)
@@ -448,16 +472,20 @@ func TestReassign_Dropped(t *testing.T) {
 				t.Errorf("drop record after %s has the wrong pending deletions: %+v", drop.Kind(), d)
 			}
 		}
+
 		for d := range h.last.DroppedPartitions(0) {
 			check(d)
 		}
+
 		for d := range h.last.DroppedTables() {
 			check(d)
 		}
+
 		if got := h.toDelete(ref); got != nil {
 			t.Errorf("servers %v have pending deletions for a dropped bucket", got)
 		}
 	}
+
 	h, ref := oneBucket(t, 3, 0)
 	h.must(catalog.Reassign{Moves: []catalog.Move{{Bucket: ref, To: ids(1)}}})
 	h.inSync(ref, 0, 1)

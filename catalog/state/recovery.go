@@ -13,6 +13,7 @@ func (tx *Txn) reportLogs(c catalog.ReportLogs) (catalog.Result, *catalog.Error)
 		return catalog.Result{}, rejectLimit(catalog.ErrInvalidArgument, catalog.MaxBucketChanges, uint64(n),
 			"request has %d log reports, want 1..%d", n, catalog.MaxBucketChanges)
 	}
+
 	for _, l := range c.Logs {
 		if l.LastEpoch < -1 || l.End < 0 {
 			return catalog.Result{}, reject(catalog.ErrInvalidArgument,
@@ -25,9 +26,11 @@ func (tx *Txn) reportLogs(c catalog.ReportLogs) (catalog.Result, *catalog.Error)
 				2*maxReplication)
 		}
 	}
+
 	if err := tx.checkCaller(c.Server, c.Incarnation); err != nil {
 		return catalog.Result{}, err
 	}
+
 	edits := tx.editBuckets()
 	r := catalog.Result{Buckets: make([]catalog.Code, len(c.Logs))}
 	var adopted []catalog.BucketRef
@@ -36,10 +39,12 @@ func (tx *Txn) reportLogs(c catalog.ReportLogs) (catalog.Result, *catalog.Error)
 		if code == catalog.Done {
 			code = tx.checkReport(c.Server, &l, &b)
 		}
+
 		r.Buckets[i] = code
 		if code != catalog.Done {
 			continue
 		}
+
 		e := tx.s.elector(l.Bucket.Table)
 		if b.Recovery == catalog.RecoverRestored && l.AssignmentEpoch > b.AssignmentEpoch {
 			b.Replicas, b.Suspect, b.Eligible, b.Logs = l.Replicas, l.Replicas, nil, nil
@@ -49,12 +54,14 @@ func (tx *Txn) reportLogs(c catalog.ReportLogs) (catalog.Result, *catalog.Error)
 		if reportedLog(&b.BucketState, c.Server) < 0 && slices.Contains(b.Replicas, c.Server) {
 			b.Logs = append(slices.Clip(b.Logs), catalog.LogEnd{Server: c.Server, Epoch: l.LastEpoch, Offset: l.End})
 		}
+
 		if next, ok := e.replaceLeader(b); ok {
 			b = next
 			b.LeaderEpoch++
 		}
 		edits.set(l.Bucket, b)
 	}
+
 	edits.write()
 	tx.forgetMoves(adopted)
 	r.Changed = len(tx.changes) > 0
@@ -106,12 +113,14 @@ func (e *elector) recovered(b *catalog.Bucket) (catalog.ServerID, bool) {
 		slices.Equal(filter(b.Replicas, e.registered), b.Suspect[:1]) {
 		return only, e.alive(only)
 	}
+
 	suspect := slices.ContainsFunc(b.Suspect,
 		func(id catalog.ServerID) bool { return reportedLog(&b.BucketState, id) >= 0 })
 	quorum := b.Recovery == catalog.RecoverQuorum && len(b.Logs) >= int(b.MinISR)
 	if !suspect || !quorum && len(e.unreported(b)) > 0 {
 		return catalog.NoServer, false
 	}
+
 	return slices.MaxFunc(b.Logs, func(x, y catalog.LogEnd) int {
 		return cmp.Or(cmp.Compare(x.Epoch, y.Epoch), cmp.Compare(x.Offset, y.Offset),
 			slices.Index(b.Replicas, y.Server)-slices.Index(b.Replicas, x.Server))

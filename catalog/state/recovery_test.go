@@ -18,6 +18,7 @@ func replicated(t *testing.T, servers int, storage catalog.Storage) (*history, c
 		c.Storage = storage
 		h.must(c)
 	}
+
 	h.must(catalog.CreateDatabase{Name: "d"})
 	c := ordersTable("d.t", 1)
 	c.Properties = []catalog.Property{replication(3), {Key: catalog.PropStandby, Value: "false"}}
@@ -177,10 +178,12 @@ func TestRecovery_UnsyncedServersWaitForAll(t *testing.T) {
 		h.must(c)
 		h.report(ref, id, 5)
 	}
+
 	h.wantWaiting(ref, nil, ids(1, 2))
 	if _, cause := h.last.BucketHealth(ref); !strings.Contains(cause, "servers [0] to start") {
 		t.Errorf("cause = %q, want it to name server 0", cause)
 	}
+
 	h.must(h.crashed(1)) // its log may have changed
 	h.must(h.restarted(0))
 	h.report(ref, 0, 9)
@@ -196,6 +199,7 @@ func TestReportLogs_Rejections(t *testing.T) {
 	if code := h.must(h.logOf(ref, 1, 1)).Buckets[0]; code != catalog.ErrFencedLeaderEpoch {
 		t.Errorf("a report for a bucket with a leader returned %v", code)
 	}
+
 	h.expire(0, 1, 2)
 	h.must(h.crashed(1))
 	edited := func(edit func(*catalog.LogReport)) catalog.ReportLogs {
@@ -203,6 +207,7 @@ func TestReportLogs_Rejections(t *testing.T) {
 		edit(&c.Logs[0])
 		return c
 	}
+
 	for name, c := range map[string]struct {
 		cmd  catalog.ReportLogs
 		want catalog.Code
@@ -220,12 +225,14 @@ func TestReportLogs_Rejections(t *testing.T) {
 			t.Errorf("%s: code = %v, want %v", name, res.Buckets[0], c.want)
 		}
 	}
+
 	h.mustReject(catalog.ErrInvalidArgument, edited(func(l *catalog.LogReport) { l.End = -1 }), "end offset -1")
 	h.mustReject(catalog.ErrInvalidArgument,
 		edited(func(l *catalog.LogReport) {
 			l.AssignmentEpoch = 1
 			l.Replicas = ids(1, 1)
 		}), "[1 1]")
+
 	old := h.logOf(ref, 1, 1)
 	h.must(h.crashed(1))
 	h.mustReject(catalog.ErrFenced, old)
@@ -241,6 +248,7 @@ func TestElectReplica(t *testing.T) {
 			AcceptDataLoss: loss,
 		}
 	}
+
 	h.must(elect(2, false))
 	h.wantBucket(ref, 2, 1, ids(0, 1, 2), ids(0, 1, 2))
 	h.unchanged(elect(2, true))
@@ -253,6 +261,7 @@ func TestElectReplica(t *testing.T) {
 		"[1 2]"); res.Rejection.Reason != catalog.ReasonDataLoss {
 		t.Errorf("reason = %q, want %q", res.Rejection.Reason, catalog.ReasonDataLoss)
 	}
+
 	h.mustReject(catalog.ErrInvalidArgument,
 		catalog.ElectLeaders{Reason: catalog.ElectPreferred, Buckets: []catalog.BucketRef{ref}, AcceptDataLoss: true})
 	h.mustReject(
@@ -282,9 +291,11 @@ func TestRestore_KeepsCurrentPlacement(t *testing.T) {
 	if got := h.toDelete(ref); !slices.Equal(got, ids(0, 1, 3)) {
 		t.Errorf("servers %v must delete their replicas, want [0 1 3]", got)
 	}
+
 	for _, id := range ids(0, 1, 3, 5) {
 		h.must(h.restarted(id))
 	}
+
 	h.wantWaiting(ref, ids(2, 4), nil)
 	h.must(h.restarted(4))
 	h.wantLeader(ref, 4)
@@ -326,6 +337,7 @@ func TestRestore_FollowsLaterMoves(t *testing.T) {
 		h.must(c)
 		h.report(ref, id, 5)
 	}
+
 	h.wantWaiting(ref, nil, ids(3, 4, 5))
 	h.must(h.restarted(5))
 	h.report(ref, 5, 6)
@@ -341,6 +353,7 @@ func TestRestore_TooManyLostDirectories(t *testing.T) {
 			for _, id := range lost[:before] {
 				old.must(old.wiped(id))
 			}
+
 			h := elsewhere(t, old.last)
 			for id := range catalog.ServerID(3) {
 				if slices.Contains(lost[before:], id) {
@@ -350,6 +363,7 @@ func TestRestore_TooManyLostDirectories(t *testing.T) {
 				}
 				h.report(ref, id, 0)
 			}
+
 			if _, cause := h.last.BucketHealth(ref); !strings.Contains(cause, "only an operator") {
 				t.Errorf("cause = %q, want it to call for an operator", cause)
 			}
@@ -456,6 +470,7 @@ func TestMinISR_GrowsWithTheBucket(t *testing.T) {
 	if id, due := h.last.RebalanceDue(0); due {
 		h.must(StepRebalance{ID: id})
 	}
+
 	h.inSync(ref, a, b, c)
 	if s, replicas := h.bucket(ref); s.MinISR != 2 {
 		t.Errorf("MinISR = %d with replicas %v and rebalance status %d, want 2", s.MinISR, replicas, h.last.rebal.Status)
@@ -483,10 +498,12 @@ func TestRestore_DoesNotReviveAbandonedServer(t *testing.T) {
 		if restore {
 			h.restoreInto(backup)
 		}
+
 		for _, id := range ids(1, 2) {
 			h.must(h.crashed(id))
 			h.report(ref, id, 5)
 		}
+
 		if health, cause := h.last.BucketHealth(ref); health == catalog.BucketLeaderless {
 			t.Errorf("restore %v: the bucket has no leader: %s", restore, cause)
 		}
@@ -538,6 +555,7 @@ func TestRestore_PausesPlacementChanges(t *testing.T) {
 			t.Errorf("%s: %v, event %v, stored %v; want BUSY, which can be retried", cmd.Kind(), res.Err(), event, stored)
 		}
 	}
+
 	h.must(catalog.PutKV{Key: "k"})
 	renewed := h.must(RenewLeases{Leases: []catalog.Lease{lease}}).Revision
 	h.commitRestore(commit)

@@ -70,6 +70,7 @@ func (tx *Txn) putStored(old, r *catalog.RemoteStorage, buckets ...catalog.Bucke
 		tx.s.hash -= tx.hash.row(old)
 		bytes -= storedListsSize(old)
 	}
+
 	for _, i := range buckets {
 		tx.s.hash += tx.hash.snapshots(r, i)
 		bytes += snapshotsSize(r, i)
@@ -78,6 +79,7 @@ func (tx *Txn) putStored(old, r *catalog.RemoteStorage, buckets ...catalog.Bucke
 			bytes -= snapshotsSize(old, i)
 		}
 	}
+
 	tx.charge(r, bytes)
 	tree.Set(&tx.s.stored, tx.s.gen, remoteStorageKey(r), r)
 }
@@ -100,6 +102,7 @@ func (tx *Txn) commitSnapshots(c catalog.CommitSnapshots) (catalog.Result, *cata
 		return catalog.Result{}, rejectLimit(catalog.ErrInvalidArgument, catalog.MaxBucketChanges, uint64(n),
 			"request has %d snapshots, want 1..%d", n, catalog.MaxBucketChanges)
 	}
+
 	for i := range c.Snapshots {
 		s := &c.Snapshots[i]
 		if s.Snapshot.Offset < 0 {
@@ -110,14 +113,17 @@ func (tx *Txn) commitSnapshots(c catalog.CommitSnapshots) (catalog.Result, *cata
 			return catalog.Result{}, err
 		}
 	}
+
 	if err := tx.checkCaller(c.Server, c.Incarnation); err != nil {
 		return catalog.Result{}, err
 	}
+
 	r := catalog.Result{Buckets: make([]catalog.Code, len(c.Snapshots))}
 	edits := snapshotEdits{}
 	for i := range c.Snapshots {
 		r.Buckets[i] = tx.commitSnapshot(c.Server, &c.Snapshots[i], edits)
 	}
+
 	r.Changed = len(edits) > 0
 	return r, tx.putSnapshots(edits)
 }
@@ -141,6 +147,7 @@ func (tx *Txn) putSnapshots(edits snapshotEdits) *catalog.Error {
 			}
 			n.Snapshots = make([][]catalog.BucketSnapshot, p.Len())
 		}
+
 		var buckets []catalog.BucketID
 		for ; i < len(refs) && sameObject(refs[i], first); i++ {
 			n.Snapshots[refs[i].Bucket] = edits[refs[i]]
@@ -158,12 +165,14 @@ func (tx *Txn) commitSnapshot(server catalog.ServerID, c *catalog.SnapshotCommit
 	if !ok {
 		return catalog.ErrUnknownTableOrBucket
 	}
+
 	switch leader, epoch := p.Leader(int(c.Bucket.Bucket)); {
 	case c.LeaderEpoch > epoch:
 		return catalog.ErrInvalidCoordinator
 	case c.LeaderEpoch < epoch || leader != server:
 		return catalog.ErrFencedLeaderEpoch
 	}
+
 	list, edited := edits[c.Bucket]
 	if row, ok := tx.s.RemoteStorage(c.Bucket.Table, c.Bucket.Partition); ok && !edited && len(row.Snapshots) > 0 {
 		list = row.Snapshots[c.Bucket.Bucket]
@@ -173,6 +182,7 @@ func (tx *Txn) commitSnapshot(server catalog.ServerID, c *catalog.SnapshotCommit
 	} else if k > 0 && c.Snapshot.ID <= list[k-1].ID {
 		return catalog.ErrInvalidUpdateVersion
 	}
+
 	t, _ := tree.Get(&tx.s.tableIDs, c.Bucket.Table)
 	first := max(0, len(list)+1-snapshotsKept(t))
 	edits[c.Bucket] = append(slices.Clone(list[first:]), c.Snapshot)
@@ -187,6 +197,7 @@ func (tx *Txn) commitLakeSnapshot(c catalog.CommitLakeSnapshot) (catalog.Result,
 	if err := mutable(t); err != nil {
 		return catalog.Result{}, err
 	}
+
 	newest := tx.s.LakeSnapshot(t.ID).ID
 	switch {
 	case c.ID == 0:
@@ -199,6 +210,7 @@ func (tx *Txn) commitLakeSnapshot(c catalog.CommitLakeSnapshot) (catalog.Result,
 		return catalog.Result{}, conflict(uint64(newest),
 			"lake snapshot ID %d of table %s must be higher than the latest, %d", c.ID, t.Path, newest)
 	}
+
 	tx.addWork(readRowWork * int64(len(c.Offsets)))
 	counts, err := tx.s.checkLakeOffsets(t, c.Offsets)
 	if err != nil {
@@ -207,11 +219,13 @@ func (tx *Txn) commitLakeSnapshot(c catalog.CommitLakeSnapshot) (catalog.Result,
 	if err := tx.s.checkOffsetQuota(t, c.Offsets, counts); err != nil {
 		return catalog.Result{}, err
 	}
+
 	if err := tx.atomically(len(c.Offsets), "partitions", func(i int) {
 		tx.putLakeOffsets(t, &c.Offsets[i], counts[i])
 	}); err != nil {
 		return catalog.Result{}, err
 	}
+
 	old, n := tx.s.editStored(t.ID, catalog.Opt[catalog.PartitionID]{})
 	n.Lake = catalog.LakeSnapshot{ID: c.ID, CommitTime: tx.s.cluster.Wall, Revision: tx.rev}
 	tx.putStored(old, n)
@@ -227,11 +241,13 @@ func (s *State) checkLakeOffsets(t *catalog.Table, offsets []catalog.LakeOffsets
 			return nil, reject(catalog.ErrInvalidArgument,
 				"lake offsets list partition %d after %d, want ascending IDs", o.Partition.V, offsets[i-1].Partition.V)
 		}
+
 		var err *catalog.Error
 		counts[i], err = s.countOf(t, o.Partition)
 		if err != nil {
 			return nil, err
 		}
+
 		for j, b := range o.Buckets {
 			switch ref := (catalog.BucketRef{Table: t.ID, Partition: o.Partition, Bucket: b.Bucket}); {
 			case b.Bucket < 0 || int32(b.Bucket) >= counts[i]:
@@ -272,10 +288,12 @@ func (s *State) countOf(t *catalog.Table, id catalog.Opt[catalog.PartitionID]) (
 	case !id.Set:
 		return t.Buckets, nil
 	}
+
 	p, ok := tree.Get(&s.partIDs, id.V)
 	if !ok || p.Table != t.ID {
 		return 0, reject(catalog.ErrPartitionNotExists, "table %s has no partition with ID %d", t.Path, id.V)
 	}
+
 	n, err := catalog.EffectiveCount(t, p)
 	if err != nil {
 		return 0, reject(catalog.ErrStaleMetadata,

@@ -56,21 +56,25 @@ func TestSnapshots_NewestKept(t *testing.T) {
 			t.Fatalf("committing snapshot %d returned %+v, want success", id, r)
 		}
 	}
+
 	want := [][]catalog.BucketSnapshot{nil, {{ID: 2, Offset: 20, Location: "s2"}, {ID: 3, Offset: 30, Location: "s3"}}}
 	if d := cmp.Diff(want, h.snapshots(p1)); d != "" || h.snapshots(p2) != nil {
 		t.Errorf("p2 has snapshots %v, want none; snapshots of p1 (-want +got):\n%s", h.snapshots(p2), d)
 	}
+
 	h.must(catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{{Key: propSnapshots, Value: "3"}}})
 	h.must(h.commit(p1, 1, catalog.BucketSnapshot{ID: 9}))
 	h.must(h.commit(p1, 1, catalog.BucketSnapshot{ID: 11}))
 	if got := h.snapshots(p1)[1]; len(got) != 3 || got[0].ID != 3 || got[2].ID != 11 {
 		t.Errorf("snapshots with a retention of 3 = %v, want three with IDs from 3 to 11", got)
 	}
+
 	h.must(catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{{Key: propSnapshots, Value: "1"}}})
 	h.must(h.commit(p1, 1, catalog.BucketSnapshot{ID: 12}))
 	if got := h.snapshots(p1)[1]; len(got) != 1 || got[0].ID != 12 {
 		t.Errorf("snapshots with a retention of 1 = %v, want only ID 12", got)
 	}
+
 	for _, v := range []string{"0", "17", "x"} {
 		h.mustReject(catalog.ErrInvalidConfig,
 			catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{{Key: propSnapshots, Value: v}}}, propSnapshots,
@@ -95,14 +99,17 @@ func TestSnapshots_StaleLeader(t *testing.T) {
 		})
 		return r.Buckets[0]
 	}
+
 	if code := try(old.Leader, old.LeaderEpoch, ref, 5); code != catalog.Done {
 		t.Fatalf("commit by the leader returned %v, want success", code)
 	}
+
 	h.must(catalog.ElectLeaders{Reason: catalog.ElectControlledShutdown, Server: catalog.Some(old.Leader)})
 	now, _, _ := h.last.Bucket(ref)
 	if now.Leader == old.Leader {
 		t.Fatalf("server %d is still the leader, want a new leader", old.Leader)
 	}
+
 	for _, c := range []struct {
 		name   string
 		server catalog.ServerID
@@ -126,6 +133,7 @@ func TestSnapshots_StaleLeader(t *testing.T) {
 			t.Errorf("%s: bucket code = %v, want %v", c.name, got, c.want)
 		}
 	}
+
 	one := []catalog.SnapshotCommit{{Bucket: ref}}
 	h.mustReject(catalog.ErrFenced, catalog.CommitSnapshots{Server: now.Leader, Incarnation: 1 << 40, Snapshots: one})
 	h.mustReject(catalog.ErrSessionExpired, catalog.CommitSnapshots{Server: 9, Snapshots: one})
@@ -164,11 +172,13 @@ func TestLakeSnapshot_AllOrNothing(t *testing.T) {
 		}
 		return r.Offsets
 	}
+
 	h.must(commit(3, offsets(p1, 0, 10, 1, 11), offsets(p2, 3, 7)))
 	h.must(commit(4, offsets(p2, 0, 5)))
 	if d := cmp.Diff([][]catalog.LogOffset{{10, 11}, {5, 0, 0, 7}}, [][]catalog.LogOffset{lake(p1), lake(p2)}); d != "" {
 		t.Errorf("unexpected result (-want +got):\n%s", d)
 	}
+
 	h.mustReject(catalog.ErrUnknownTableOrBucket, commit(5, offsets(p1, 1, 20, 2, 20), offsets(p2, 1, 20)),
 		"bucket 2 of partition 0", "2")
 	h.mustReject(catalog.ErrUnknownTableOrBucket, commit(5, offsets(p1, 1, 20), offsets(p2, 4, 20)),
@@ -192,6 +202,7 @@ func TestLakeSnapshot_AllOrNothing(t *testing.T) {
 			t.Errorf("rejection of %+v has Current = %d, want 4", c, r.Rejection.Current)
 		}
 	}
+
 	h.must(catalog.CommitLakeSnapshot{Table: "shop.orders", ID: 5, Expected: catalog.Some[catalog.SnapshotID](4)})
 	if got := h.last.LakeSnapshot(p1.Table); got.ID != 5 || got.Revision != h.rev {
 		t.Errorf("latest lake snapshot = %+v, want ID 5 at the current revision", got)
@@ -215,6 +226,7 @@ func TestStored_Dropped(t *testing.T) {
 	if n := h.last.Counts().RemoteStorage; n != 2 || h.snapshots(p1) != nil {
 		t.Errorf("%d remote storage rows remain and p1 has snapshots %v, want 2 rows and no snapshots", n, h.snapshots(p1))
 	}
+
 	h.must(catalog.DropTable{Table: "shop.orders"})
 	if n := h.last.Counts().RemoteStorage; n != 0 {
 		t.Errorf("%d remote storage rows remain, want 0", n)

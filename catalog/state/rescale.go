@@ -18,6 +18,7 @@ func (tx *Txn) rescaleTable(c catalog.RescaleTable) (catalog.Result, *catalog.Er
 		return catalog.Result{}, conflict(uint64(t.Epoch),
 			"table %s is at layout epoch %d, expected %d", t.Path, t.Epoch, c.ExpectedEpoch.V)
 	}
+
 	if err := t.CheckRescale(c.Buckets, tx.s.Limits(t.Database()).Buckets); err != nil {
 		return catalog.Result{}, asError(err)
 	}
@@ -26,14 +27,17 @@ func (tx *Txn) rescaleTable(c catalog.RescaleTable) (catalog.Result, *catalog.Er
 			"table %s is tiered to paimon: rescale the lake table first, then retry with propagated set",
 			t.Path), catalog.ReasonLakeNotRescaled)
 	}
+
 	r := catalog.Result{Table: catalog.Some(t.ID), BucketCount: c.Buckets, LayoutEpoch: t.Epoch}
 	if c.Buckets == t.Buckets {
 		return r, nil
 	}
+
 	n := *t
 	if t.Epoch == 0 && !t.LegacyCount.Set {
 		n.LegacyCount = catalog.Some(t.Buckets)
 	}
+
 	n.Epoch++
 	n.Buckets = c.Buckets
 	n.Revision = tx.rev
@@ -41,6 +45,7 @@ func (tx *Txn) rescaleTable(c catalog.RescaleTable) (catalog.Result, *catalog.Er
 	n.History = tx.appendHistory(t, catalog.LayoutEntry{
 		Epoch: n.Epoch, Buckets: n.Buckets, Revision: tx.rev, UpdateTime: n.UpdateTime,
 	})
+
 	tx.putTable(t, &n)
 	r.LayoutEpoch = n.Epoch
 	r.Changed = true

@@ -20,11 +20,13 @@ func TestRescale_BeforeAndAfter(t *testing.T) {
 	if d := cmp.Diff(map[string]int32{"p1": 2, "p2": 4, "p3": 3}, h.counts("shop.orders")); d != "" {
 		t.Error(d)
 	}
+
 	got := h.table("shop.orders")
 	var history [][2]int
 	for _, e := range got.History {
 		history = append(history, [2]int{int(e.Epoch), int(e.Buckets)})
 	}
+
 	if d := cmp.Diff([][2]int{{0, 2}, {1, 4}, {2, 3}}, history); d != "" || got.Epoch != 2 {
 		t.Errorf("layout epoch = %d, want 2; history diff: %s", got.Epoch, d)
 	}
@@ -55,6 +57,7 @@ func TestRescale_LegacyPartitions(t *testing.T) {
 			t.Errorf("after rescale to %d: -want +got\n%s", n, d)
 		}
 	}
+
 	if got := h.table("shop.orders"); got.LegacyCount != catalog.Some[int32](4) {
 		t.Errorf("legacy count = %v, want 4", got.LegacyCount)
 	}
@@ -85,6 +88,7 @@ func TestRescale_Rejections(t *testing.T) {
 		h.mustReject(catalog.ErrInvalidAlterTable, catalog.RescaleTable{Table: "shop.orders", Buckets: n},
 			"bucket count "+itoa(int64(n))+" must be at least 1")
 	}
+
 	h.mustReject(catalog.ErrBucketMaxNum, catalog.RescaleTable{Table: "shop.orders", Buckets: 4097}, "4097", "4096")
 	h.mustReject(catalog.ErrTableNotExist, catalog.RescaleTable{Table: "shop.none", Buckets: 8})
 	h.mustReject(catalog.ErrTableNotExist,
@@ -94,6 +98,7 @@ func TestRescale_Rejections(t *testing.T) {
 	if res.Rejection.Current != 0 {
 		t.Errorf("current epoch in the rejection = %d, want 0", res.Rejection.Current)
 	}
+
 	h.must(
 		catalog.RescaleTable{
 			Table:         "shop.orders",
@@ -121,6 +126,7 @@ func TestRescale_FixedCountLakeFormats(t *testing.T) {
 	off := []catalog.Property{
 		{Key: catalog.PropLakeEnabled, Value: "false"},
 	}
+
 	for _, format := range []string{"iceberg", "hudi", "lance", "Iceberg"} {
 		name := "d." + format
 		c := ordersTable(name, 2)
@@ -155,6 +161,7 @@ func TestRescale_PaimonWithoutBucketKey(t *testing.T) {
 			{Key: catalog.PropLakeEnabled, Value: "true"},
 		},
 	})
+
 	if got := h.table("d.log"); got.PropagatesRescale() {
 		t.Errorf("PropagatesRescale() = true for table %+v, want false", got)
 	}
@@ -215,6 +222,7 @@ func TestRescale_RecreatedTable(t *testing.T) {
 	} {
 		h.mustReject(catalog.ErrTableNotExist, c, "ID 0", "current ID is 1")
 	}
+
 	h.unchanged(catalog.DropTable{Table: "shop.orders", TableID: catalog.Some(was.ID), IfExists: true})
 	if got := h.table("shop.orders"); got != now || got.Epoch != 0 || h.last.PartitionCount(now.ID) != 0 {
 		t.Errorf("the new table was modified: %+v", got)
@@ -235,6 +243,7 @@ func TestRescale_Retries(t *testing.T) {
 			t.Fatalf("the retry returned a different result: %s", d)
 		}
 	}
+
 	if got := h.table("shop.orders"); got.Epoch != 1 || len(got.History) != 2 {
 		t.Errorf("epoch = %d, history = %v, want epoch 1 and 2 entries", got.Epoch, got.History)
 	}
@@ -255,6 +264,7 @@ func TestRescale_HistoryLimit(t *testing.T) {
 			t.Fatalf("%s: %v", c.Kind(), r.Err())
 		}
 	}
+
 	do(catalog.CreateDatabase{Name: "shop"})
 	do(ordersTable("shop.orders", 1))
 	for i := range maxHistory + 200 {
@@ -263,15 +273,18 @@ func TestRescale_HistoryLimit(t *testing.T) {
 		}
 		do(catalog.RescaleTable{Table: "shop.orders", Buckets: int32(2 + i%2)})
 	}
+
 	s := tx.Publish()
 	if err := s.Check(); err != nil {
 		t.Fatal(err)
 	}
+
 	table, _ := s.Table("shop.orders")
 	if n := len(table.History); n > maxHistory || table.Epoch != maxHistory+200 {
 		t.Errorf("history has %d entries at epoch %d, want at most maxHistory entries at epoch maxHistory+200", n,
 			table.Epoch)
 	}
+
 	for i, want := range []catalog.Epoch{7, 407, 807} {
 		if got := table.History[i].Epoch; got != want {
 			t.Errorf("history entry %d has epoch %d, want %d because that epoch has a partition", i, got, want)

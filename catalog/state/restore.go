@@ -46,12 +46,15 @@ func (s *State) Restorable() *State {
 	for _, c := range tree.All(&s.clients) {
 		tx.deleteClient(c)
 	}
+
 	for path, ok := tx.s.orphan(); ok; path, ok = tx.s.orphan() {
 		tx.removeZnode(path)
 	}
+
 	for _, m := range tree.All(&s.members) {
 		tx.deleteMember(m)
 	}
+
 	// Without its sessions, an active import is incomplete. Its times and its token belong to the old state.
 	tx.s.cluster.Import = (znode.Import{})
 	if s.cluster.Import.Active() {
@@ -72,6 +75,7 @@ func (s *State) RestoreParts(maxBytes int) ([]RestorePart, error) {
 			data = data[n:]
 		}
 	}
+
 	var buf []byte
 	for row := range s.Rows() {
 		start := len(buf)
@@ -85,6 +89,7 @@ func (s *State) RestoreParts(maxBytes int) ([]RestorePart, error) {
 			buf = append(buf[:0], buf[start:]...)
 		}
 	}
+
 	flush(buf)
 	return parts, nil
 }
@@ -158,6 +163,7 @@ func (tx *Txn) restorePart(c RestorePart) (catalog.Result, *catalog.Error) {
 		return catalog.Result{}, conflict(uint64(r.Received),
 			"restore part %d is out of order: the last part received was %d", c.Number, r.Received)
 	}
+
 	next := *r
 	next.Received, next.Pieces = c.Number, append(slices.Clip(r.Pieces), c.Data)
 	l := loaderOn(r.State)
@@ -178,6 +184,7 @@ func (tx *Txn) restorePart(c RestorePart) (catalog.Result, *catalog.Error) {
 		}
 		next.Pieces = nil
 	}
+
 	// Tablet servers and some znodes may exceed the quota, so a backup of a full cluster contains them.
 	u := &l.tx.s.usage
 	quota := tx.s.Quota()
@@ -186,6 +193,7 @@ func (tx *Txn) restorePart(c RestorePart) (catalog.Result, *catalog.Error) {
 		return catalog.Result{}, rejectLimit(catalog.ErrNoSpace, uint64(quota), uint64(size),
 			"the snapshot needs at least %d bytes, but the cluster's quota is %d; raise the quota first", size, quota)
 	}
+
 	next.State = l.tx.Publish()
 	tx.addWork(l.tx.work)
 	tx.s.restore = &next
@@ -225,6 +233,7 @@ func (tx *Txn) commitRestore(c CommitRestore) (catalog.Result, *catalog.Error) {
 	if e != nil {
 		return catalog.Result{}, e
 	}
+
 	now := &tx.s.cluster
 	from := &r.State.cluster
 	switch number := max(now.Incarnation.Number, from.Incarnation.Number); {
@@ -243,6 +252,7 @@ func (tx *Txn) commitRestore(c CommitRestore) (catalog.Result, *catalog.Error) {
 		return catalog.Result{}, reject(catalog.ErrCorruptMessage, "the restored rows have hash %016x, want %016x",
 			r.State.Hash(), c.Hash)
 	}
+
 	n := r.State.Begin()
 	n.rev = max(tx.rev, c.Revision)
 	n.s.revision = n.rev
@@ -251,6 +261,7 @@ func (tx *Txn) commitRestore(c CommitRestore) (catalog.Result, *catalog.Error) {
 		row.Revision = n.rev
 		n.putMember(nil, &row)
 	}
+
 	n.keepRenewals(&tx.s)
 	n.keepPrincipals(&tx.s)
 	cl := &n.s.cluster

@@ -62,9 +62,11 @@ func (tx *Txn) bumpCounters(replaced *State, b restoreBump) {
 			tx.putCounter(old, &catalog.Counter{Name: name, Next: next, Revision: tx.rev})
 		}
 	}
+
 	for c := range tx.Publish().Counters() {
 		raise(c.Name, c.Next+b.counters)
 	}
+
 	for c := range replaced.Counters() {
 		raise(c.Name, c.Next)
 	}

@@ -23,6 +23,7 @@ func (tx *Txn) restorePlacements(replaced *State, b restoreBump) {
 		tree.Len(&snapshot.servers) > 0 && snapshot.sharedStorage() != replaced.sharedStorage() {
 		current = New()
 	}
+
 	cl.Coordinator = max(cl.Coordinator+catalog.CoordinatorEpoch(b.epochs), replaced.cluster.Coordinator+1)
 	room := math.MaxInt32 - snapshot.highestEpoch()
 	by := min(b.epochs, room/2) // a wrong clock must not exhaust the 32-bit epoch range
@@ -33,9 +34,11 @@ func (tx *Txn) restorePlacements(replaced *State, b restoreBump) {
 	if current == replaced {
 		servers = current
 	}
+
 	for v := range snapshot.Servers() {
 		tx.deleteServer(v)
 	}
+
 	for v := range servers.Servers() {
 		if servers.registered(v.ID) { // settling the buckets completes the removal of an abandoned server
 			row := *v
@@ -50,6 +53,7 @@ func (tx *Txn) restorePlacements(replaced *State, b restoreBump) {
 			tx.putServer(nil, &row, true)
 		}
 	}
+
 	r := placementRestorer{tx: tx, snapshot: snapshot, current: current, by: int32(by)}
 	for t := range snapshot.TablesByID() {
 		r.table(t)
@@ -99,6 +103,7 @@ func (r *placementRestorer) table(t *catalog.Table) {
 			r.tx.setPlacement(ref, r.placement(from, t.ID, p, since))
 		}
 	}
+
 	restore(catalog.BucketRef{Table: t.ID}, t.Placement, t.Revision)
 	for p := range r.snapshot.Partitions(t.ID, "") {
 		restore(catalog.BucketRef{Table: t.ID, Partition: catalog.Some(p.ID)}, p.Placement, p.Revision)
@@ -130,6 +135,7 @@ func (r *placementRestorer) placement(
 	if from.FailingOver() {
 		p = r.tx.settled(&e, p, since)
 	}
+
 	q := new(catalog.Placement)
 	q.Pack(p.Len(), func(i int) catalog.Bucket {
 		b := p.Bucket(i)
@@ -162,6 +168,7 @@ func (r *placementRestorer) distrust(b *catalog.Bucket) {
 	if b.Recovery == catalog.RecoverRestored {
 		lost = len(b.Replicas)
 	}
+
 	suspects := filter(b.Replicas, func(id catalog.ServerID) bool {
 		was, known := tree.Get(&r.snapshot.servers, id)
 		now, registered := tree.Get(&r.tx.s.servers, id)
@@ -172,6 +179,7 @@ func (r *placementRestorer) distrust(b *catalog.Bucket) {
 		}
 		return intact
 	})
+
 	suspects = filter(suspects, func(id catalog.ServerID) bool {
 		if holds(&b.BucketState, id) {
 			return true
@@ -182,6 +190,7 @@ func (r *placementRestorer) distrust(b *catalog.Bucket) {
 	if !b.Ready { // the bucket may have restarted on any replica since
 		suspects = b.Replicas
 	}
+
 	b.Ready = true
 	b.Eligible = nil
 	b.Suspect = suspects
@@ -195,11 +204,13 @@ func (r *placementRestorer) moves() {
 	for d := range r.snapshot.DroppedBuckets() {
 		tx.deleteDropped(d)
 	}
+
 	for d := range r.current.DroppedBuckets() {
 		if _, ok := tx.s.bucket(droppedBucket(d)); ok && r.kept(droppedBucket(d)) {
 			tx.putDropped(nil, new(*d))
 		}
 	}
+
 	from := r.snapshot
 	if r.current.rebal != nil {
 		from = r.current
@@ -207,6 +218,7 @@ func (r *placementRestorer) moves() {
 	if from.rebal == nil {
 		return
 	}
+
 	plan := *from.rebal
 	if plan.Status == catalog.RebalanceRunning {
 		plan.Moves = slices.DeleteFunc(slices.Clone(plan.Moves), func(m catalog.Move) bool {

@@ -90,6 +90,7 @@ func TestRestore_NumbersIncrease(t *testing.T) {
 			}
 			highest[name] = first + count - 1
 		}
+
 		h.env.Lease += catalog.ClientTTL
 		for range 2 {
 			issued("coordinator epoch", uint64(h.must(NewTerm{Term: h.last.cluster.Term + 1}).Coordinator), 1)
@@ -106,12 +107,14 @@ func TestRestore_NumbersIncrease(t *testing.T) {
 				issued("bucket epoch of "+path, uint64(b.BucketEpoch), 1)
 			}
 		}
+
 		issued("table ID", uint64(h.last.cluster.NextTable), 1_000)
 		issued("partition ID", uint64(h.last.cluster.NextPartition), 2_000_000)
 		for _, name := range []string{"old", "new"} {
 			issued("counter "+name, h.firstID(catalog.AllocateIDs{Counter: name, Count: count}), count)
 		}
 	}
+
 	recoverAt := func(wall uint64, from *State) {
 		h = newClusterAt(t, wall-1)
 		h.restoreAt(wall, from)
@@ -124,6 +127,7 @@ func TestRestore_NumbersIncrease(t *testing.T) {
 	use("same backup, another cluster", maxAllocate)
 	recoverAt(12_001, second)
 	use("backup of a restored cluster", 1)
+
 	// The test only simulated allocating these IDs, so the cluster does not know about them.
 	delete(highest, "table ID")
 	delete(highest, "partition ID")
@@ -148,6 +152,7 @@ func TestRestore_WrongClockDoesNotOverflow(t *testing.T) {
 			t.Errorf("leader epoch after the restore = %d, want more than %d", after, before)
 		}
 	}
+
 	h.must(catalog.AllocateIDs{Counter: "new", Count: 1})
 	h.mustReject(catalog.ErrTooLarge, catalog.AllocateIDs{Counter: "full", Count: 1})
 }
@@ -219,6 +224,7 @@ func TestRestore_GracePeriod(t *testing.T) {
 				h.env.Lease = start + wait
 				h.must(cmds[0])
 			}
+
 			put := h.lockFor(catalog.ClientTTL)
 			if tt.servers < tt.sessions {
 				grantedAfter(tt.servers, leaseFor(1_000))

@@ -61,6 +61,7 @@ func account[T any, P row[T]](tx *Txn, old, v P) {
 		tx.s.hash -= *rowhash.Of(old)
 		tx.s.usage.classify(&tx.s, old, oldSize, -1)
 	}
+
 	tx.replaced += oldSize
 	tx.work += size + oldSize
 	tx.charge(cmp.Or(v, old), size-oldSize)
@@ -108,6 +109,7 @@ func (tx *Txn) putTable(old, t *catalog.Table) {
 		e := tx.s.elector(t.ID)
 		t.Placement = tx.settled(&e, was, old.Revision)
 	}
+
 	tx.rehost(objectID(t.ID), was, t.Placement)
 	replace(tx, old, t)
 	tx.recountTable(old, t)
@@ -140,11 +142,13 @@ func (tx *Txn) deleteTable(t *catalog.Table) {
 		tx.s.hash -= set.pastHash
 		tx.charge(t, -set.pastSize)
 	}
+
 	tx.deleteStored(t.ID, catalog.Opt[catalog.PartitionID]{})
 	tree.Delete(&tx.s.tableIDs, g, t.ID)
 	if cur, ok := tree.Get(&tx.s.tables, t.Path); ok && cur.ID == t.ID {
 		tree.Delete(&tx.s.tables, g, t.Path)
 	}
+
 	tree.Delete(&tx.s.parts, g, t.ID)
 	tree.Delete(&tx.s.unplacedTables, g, t.ID)
 	tree.Delete(&tx.s.purging, g, t.ID)
@@ -181,6 +185,7 @@ func (tx *Txn) putPartition(old, p *catalog.Partition) {
 		n, _ := tree.Get(&set.perEpoch, p.Epoch)
 		tree.Set(&set.perEpoch, g, p.Epoch, n+1)
 	}
+
 	tree.Add(&set.byName, g, p.Name, p)
 	tree.Add(&tx.s.partIDs, g, p.ID, p)
 	switch had := old != nil && old.Placement == nil; {
@@ -214,11 +219,13 @@ func (tx *Txn) deletePartition(p *catalog.Partition) {
 	if p.Legacy {
 		set.legacy--
 	}
+
 	if n, _ := tree.Get(&set.perEpoch, p.Epoch); n > 1 {
 		tree.Set(&set.perEpoch, g, p.Epoch, n-1)
 	} else {
 		tree.Delete(&set.perEpoch, g, p.Epoch)
 	}
+
 	tree.Delete(&tx.s.partIDs, g, p.ID)
 	if p.Placement == nil {
 		tx.nowPlaced(set, p)
@@ -232,6 +239,7 @@ func (tx *Txn) putServer(old, v *catalog.Server, silent bool) {
 	} else {
 		replace(tx, old, v)
 	}
+
 	tx.recountServer(old, v)
 	tree.Set(&tx.s.servers, tx.s.gen, v.ID, v)
 	if v.Failover.Passes > 0 {

@@ -33,10 +33,12 @@ func (tx *Txn) registerServer(c catalog.RegisterServer) (catalog.Result, *catalo
 	if err := checkServer(c); err != nil {
 		return catalog.Result{}, err
 	}
+
 	cl := &tx.s.cluster
 	if err := checkGrace(&cl.ServerGrace, cl.Lease, "tablet server leases"); err != nil {
 		return catalog.Result{}, err
 	}
+
 	old, _ := tree.Get(&tx.s.servers, c.ID)
 	if n := tree.Len(&tx.s.servers); old == nil && n >= maxServers {
 		return catalog.Result{}, rejectLimit(catalog.ErrTooLarge, maxServers, uint64(n+1),
@@ -45,6 +47,7 @@ func (tx *Txn) registerServer(c catalog.RegisterServer) (catalog.Result, *catalo
 	if err := tx.checkStorage(c, old); err != nil {
 		return catalog.Result{}, err
 	}
+
 	v := &catalog.Server{
 		ID: c.ID, Incarnation: serverAt(cl.Incarnation, tx.rev), DirectoryID: c.DirectoryID, Listeners: c.Listeners,
 		Rack: c.Rack, TTL: c.TTL, Storage: c.Storage,
@@ -56,13 +59,16 @@ func (tx *Txn) registerServer(c catalog.RegisterServer) (catalog.Result, *catalo
 		v.Failover = old.Failover
 		growth -= max(sizeOf(old), ordinaryServerBytes)
 	}
+
 	if err := tx.s.orReserve(tx.s.checkQuota("", growth), serverReserve, v.Owner, growth); err != nil {
 		return catalog.Result{}, err
 	}
+
 	f := &v.Failover
 	if old != nil && old.RenewRevision > f.Registered {
 		f.Served = old.Incarnation
 	}
+
 	f.Registered = tx.rev
 	switch {
 	case old == nil:
@@ -73,6 +79,7 @@ func (tx *Txn) registerServer(c catalog.RegisterServer) (catalog.Result, *catalo
 	case !c.Clean:
 		f.Crashed = tx.rev
 	}
+
 	restartFailover(f)
 	tx.putServer(old, v, false)
 	recordGrant(&cl.ServerGrace, v.TTL)
@@ -93,6 +100,7 @@ func (tx *Txn) checkStorage(c catalog.RegisterServer, old *catalog.Server) *cata
 			"tablet server %d has %s storage, but the registered servers have %s storage; "+
 				"unregister them first, or use another cluster", c.ID, names[shared], names[!shared])
 	}
+
 	// Only a restore lets a cluster inherit directories. Another cluster uses the same table IDs for
 	// different tables.
 	if first := serverAt(cl.Incarnation, 0); c.Previous != 0 && !cl.Restored() &&
@@ -104,6 +112,7 @@ func (tx *Txn) checkStorage(c catalog.RegisterServer, old *catalog.Server) *cata
 	if old == nil || old.DirectoryID == c.DirectoryID {
 		return nil
 	}
+
 	if left := old.TTL - (cl.Lease - old.RenewTime); old.Live && left > 0 {
 		return reject(catalog.ErrServerIDInUse, "tablet server %d is registered with directory ID %s for another %d ms",
 			c.ID, old.DirectoryID, left)
@@ -135,11 +144,13 @@ func checkServer(c catalog.RegisterServer) *catalog.Error {
 		return reject(catalog.ErrInvalidArgument,
 			"tablet server %d has %d listeners, want 1..%d", c.ID, len(c.Listeners), maxListeners)
 	}
+
 	for _, l := range c.Listeners {
 		if err := checkListener(l); err != nil {
 			return err
 		}
 	}
+
 	if err := checkString("rack", c.Rack, maxNameBytes); err != nil {
 		return err
 	}
@@ -151,10 +162,12 @@ func checkListener(l string) *catalog.Error {
 	if err := checkString("listener", l, maxNameBytes); err != nil {
 		return err
 	}
+
 	addr := l
 	if _, rest, ok := strings.Cut(l, "://"); ok {
 		addr = rest
 	}
+
 	i := strings.LastIndexByte(addr, ':')
 	host := addr[:max(i, 0)]
 	port := addr[i+1:]
@@ -183,6 +196,7 @@ func (tx *Txn) unregisterServer(c catalog.UnregisterServer) (catalog.Result, *ca
 	if c.Incarnation.Set && c.Incarnation.V != v.Incarnation {
 		return catalog.Result{}, replacedBy(v, c.Incarnation.V)
 	}
+
 	n := tx.s.hostedBy(c.ID).replicas
 	if n > 0 && (v.Live || !c.Abandon) {
 		err := rejectLimit(catalog.ErrInvalidArgument, 0, uint64(n),
@@ -192,9 +206,11 @@ func (tx *Txn) unregisterServer(c catalog.UnregisterServer) (catalog.Result, *ca
 		}
 		return catalog.Result{}, err
 	}
+
 	if err := tx.checkCopiesKnown(c.ID); err != nil {
 		return catalog.Result{}, err
 	}
+
 	lost := tx.s.soleCopies(c.ID)
 	row := *v
 	row.Failover.Abandoned = tx.rev
@@ -219,6 +235,7 @@ func (tx *Txn) checkCopiesKnown(id catalog.ServerID) *catalog.Error {
 	if s.sharedStorage() || s.hostedBy(id).replicas == 0 {
 		return nil
 	}
+
 	for other := range tree.All(&s.failing) {
 		tx.addWork(readRowWork)
 		v, _ := tree.Get(&s.servers, other)
@@ -259,6 +276,7 @@ func (tx *Txn) tagServer(c catalog.TagServer) (catalog.Result, *catalog.Error) {
 		return catalog.Result{}, reject(catalog.ErrInvalidArgument, "request tags %d servers, want 1..%d", len(c.IDs),
 			maxTagged)
 	}
+
 	for _, id := range c.IDs {
 		v, ok := tree.Get(&tx.s.servers, id)
 		switch {
@@ -270,6 +288,7 @@ func (tx *Txn) tagServer(c catalog.TagServer) (catalog.Result, *catalog.Error) {
 			return catalog.Result{}, reject(catalog.ErrServerTagNotExist, "tablet server %d is not tagged %s", id, c.Tag)
 		}
 	}
+
 	var r catalog.Result
 	for _, id := range c.IDs {
 		old, _ := tree.Get(&tx.s.servers, id)

@@ -15,12 +15,14 @@ func TestRegisterServer(t *testing.T) {
 			ID: 3, DirectoryID: dir, Listeners: []string{"CLIENT://h:9123", "[::1]:1"}, Rack: "r", TTL: 10_000,
 		}
 	}
+
 	incarnation := func(r catalog.Result) {
 		t.Helper()
 		if got := uint64(r.ServerIncarnation); got != uint64(r.Revision) {
 			t.Errorf("server incarnation = %d, want the revision %d", got, r.Revision)
 		}
 	}
+
 	h.env.Lease = 100
 	incarnation(h.must(reg("a")))
 	incarnation(h.must(reg("a")))
@@ -74,12 +76,14 @@ func TestUnregisterServer_FencesOldIncarnations(t *testing.T) {
 	for range 3 {
 		h.must(reg) // the server restarts
 	}
+
 	v, _ := h.last.Server(1)
 	h.must(catalog.UnregisterServer{ID: 1})
 	h.must(reg)
 	if now := h.incarnation(1); now <= v.Incarnation {
 		t.Errorf("new incarnation = %d, want more than %d", now, v.Incarnation)
 	}
+
 	h.env.Lease += 60_000
 	for age := range v.Incarnation + 1 {
 		old := v.Incarnation - age

@@ -41,16 +41,19 @@ func TestSession_CloseDeletesKeys(t *testing.T) {
 					{Key: "nobody's"},
 				},
 			})
+
 			reload(t, h.last)
 			res, event := h.try(end(h, id))
 			if !res.Changed || event == nil || len(event.Changes) != 3 {
 				t.Fatalf("got result %+v and event %+v, want an event with 3 changes", res, event)
 			}
+
 			for i, key := range []string{"a", "b", "c"} {
 				if v, ok := event.Changes[i].Before.(*catalog.KeyValue); !ok || v.Key != key || event.Changes[i].After != nil {
 					t.Errorf("change %d is %+v, want the deletion of %s", i, event.Changes[i], key)
 				}
 			}
+
 			if n := h.last.Counts().Keys; n != 2 {
 				t.Errorf("%d keys are left, want 2", n)
 			}
@@ -70,6 +73,7 @@ func TestSession_LastWriteDecides(t *testing.T) {
 			t.Fatalf("session of the key = %d, want %d", v.Session, session)
 		}
 	}
+
 	h.must(catalog.PutKV{Key: "k"})
 	h.must(catalog.UnregisterClient{ID: b})
 	if _, ok := h.last.KeyValue("k"); !ok {
@@ -92,9 +96,11 @@ func TestSession_Renewal(t *testing.T) {
 			t.Error(err)
 		}
 	}
+
 	if err := h.last.SessionError(id, h.rev+1); err == nil {
 		t.Error("the session was extended without a renewal")
 	}
+
 	h.env.Lease += catalog.MinClientTTL
 	h.must(ExpireClients{Clients: h.last.ExpiredClients(h.env.Lease, 10)})
 	h.unchanged(RenewLeases{Clients: []catalog.ClientID{id}})
@@ -113,6 +119,7 @@ func TestSession_Limits(t *testing.T) {
 	for i := range maxSessionKeys {
 		ops = append(ops, catalog.Op{Key: "k" + utoa(uint64(i)), Session: id})
 	}
+
 	h.must(catalog.Txn{Ops: ops})
 	h.must(catalog.Txn{Ops: ops})
 	h.must(catalog.PutKV{Key: "k0", Session: id})
@@ -134,6 +141,7 @@ func TestSession_MaxSessions(t *testing.T) {
 		r, _ := tx.Apply(rev, Envelope{Account: account}, cmd)
 		return r
 	}
+
 	const share = MaxSessions * 4 / 5
 	for id := range catalog.ClientID(share) {
 		apply(catalog.RegisterClient{})
@@ -143,11 +151,13 @@ func TestSession_MaxSessions(t *testing.T) {
 			t.Fatal(r.Err())
 		}
 	}
+
 	for range 2 * MaxClients {
 		if r := apply(catalog.RegisterClient{}); r.Rejection.Code != catalog.Done {
 			t.Fatal(r.Err())
 		}
 	}
+
 	newest := tx.View().cluster.NextClient - 1
 	if r := apply(
 		catalog.PutKV{Key: "one more", Session: newest},
@@ -155,11 +165,13 @@ func TestSession_MaxSessions(t *testing.T) {
 		r.Rejection.Limit != share {
 		t.Errorf("write beyond the account's share returned %+v, want ErrTooLarge", r)
 	}
+
 	account = "other"
 	apply(catalog.RegisterClient{})
 	if r := apply(catalog.PutKV{Key: "one more", Session: newest + 1}); r.Rejection.Code != catalog.Done {
 		t.Errorf("another account got no session: %v", r.Err())
 	}
+
 	s := tx.Publish()
 	if n := s.Counts(); n.Keys != share+1 || n.Clients > MaxClients {
 		t.Errorf("got %d keys and %d clients, want %d keys and at most %d clients", n.Keys, n.Clients,
@@ -168,6 +180,7 @@ func TestSession_MaxSessions(t *testing.T) {
 	if err := s.Check(); err != nil {
 		t.Error(err)
 	}
+
 	// All sessions reach their TTL at the same time, but a command stops after one step.
 	expire := ExpireClients{Clients: s.ExpiredClients(2*catalog.ClientTTL, MaxClients)}
 	tx.Apply(rev+1, Envelope{Lease: 2 * catalog.ClientTTL}, expire)
@@ -186,6 +199,7 @@ func TestSession_Restore(t *testing.T) {
 	if err := s.Check(); err != nil {
 		t.Error(err)
 	}
+
 	if _, ok := s.KeyValue("lock"); ok || s.Counts().Keys != 1 {
 		t.Errorf("%d keys were restored, want only the key that has no session", s.Counts().Keys)
 	}

@@ -175,6 +175,7 @@ func (s *State) Shortages() (out []string) {
 		if u.total <= 3*free {
 			continue
 		}
+
 		var largest string
 		var most int64
 		for account, n := range tree.All(&u.accounts) {
@@ -183,6 +184,7 @@ func (s *State) Shortages() (out []string) {
 				most = n
 			}
 		}
+
 		out = append(out, fmt.Sprintf("%d of %d %s are in use, %d of them by %s", u.total, u.total+free, what, most,
 			cmp.Or(largest, "the embedding application")))
 	}

@@ -96,6 +96,7 @@ func TestQuota_NobodyTakesTheRoomOfLeases(t *testing.T) {
 		"keys":         func(b *bulkState) { b.fillKeys("k/", 0) },
 		"session keys": func(b *bulkState) { b.fillKeys("s/", b.client("hog")) },
 	}
+
 	for _, order := range [][]string{
 		{"znodes"},
 		{"ephemerals"},
@@ -111,14 +112,17 @@ func TestQuota_NobodyTakesTheRoomOfLeases(t *testing.T) {
 			for _, name := range order {
 				hogs[name](b)
 			}
+
 			for _, cmd := range []catalog.Command{leaseFor(1_000), catalog.PutKV{Key: "lock", Session: b.client("other")}} {
 				if res := b.do("other", cmd); res.Rejection.Code != catalog.Done {
 					t.Errorf("%s: %v", cmd.Kind(), res.Err())
 				}
 			}
+
 			if code := b.write(b.session("other"), createOp("/lock", znode.ModeEphemeral)); code != 0 {
 				t.Errorf("an ephemeral znode got the code %d", code)
 			}
+
 			typed := !slices.Contains(order, "keys") && !slices.Contains(order, "session keys")
 			if res := b.do("other",
 				catalog.PutKV{Key: "k", Value: make([]byte, 100<<10)}); typed != (res.Rejection.Code == catalog.Done) {
@@ -153,6 +157,7 @@ func TestQuota_ReserveCannotBeLaundered(t *testing.T) {
 	if res := b.do("hog", put); res.Rejection.Code != catalog.Done {
 		t.Fatal(res.Err())
 	}
+
 	for _, cmd := range []catalog.Command{
 		catalog.PutKV{Key: put.Key, Value: put.Value},
 		catalog.Txn{Ops: []catalog.Op{{Key: put.Key, Delete: true}, {Key: "copy", Value: put.Value}}},
@@ -175,6 +180,7 @@ func TestQuota_FixedZnodeQuotaIsSetAside(t *testing.T) {
 	if c, z := b.s.LargestConsumer(), b.s.LargestZnodes(); c.Name != "znodes" || z.Name != `subtree "/a"` {
 		t.Errorf("the largest consumers are %v and %v", c, z)
 	}
+
 	for _, bad := range []catalog.SetLimits{{Limits: catalog.Limits{ZnodeBytes: 4 << 20}}, {Database: "db", Limits: catalog.Limits{ZnodeBytes: 1}}} {
 		if res := b.do("", bad); res.Rejection.Code != catalog.ErrInvalidArgument {
 			t.Errorf("%+v: %v, want INVALID_ARGUMENT", bad, res.Err())
@@ -198,12 +204,15 @@ func TestAttachSession_HostGetsOnlyItsShare(t *testing.T) {
 	for opened < MaxZooKeeperSessions && b.do("", attachAs("hog")).Rejection.Code == catalog.Done {
 		opened++
 	}
+
 	if want := MaxZooKeeperSessions * 4 / 5; opened != want {
 		t.Errorf("one host opened %d sessions, want %d", opened, want)
 	}
+
 	for i := range 1000 {
 		b.session(fmt.Sprint("host", i%3))
 	}
+
 	resume := attachAs("hog")
 	resume.ID = 1
 	if b.do("", resume).Rejection.Code != catalog.Done {
@@ -239,6 +248,7 @@ func TestWriteZnodesPart_LargeWritesTakeTurns(t *testing.T) {
 		op.Data = make([]byte, 4_000_000)
 		pending[i], _ = WriteZnodes{Ops: []znode.Op{op}}.Split()
 	}
+
 	for progress := true; progress; {
 		progress = false
 		for i, parts := range pending {
@@ -256,6 +266,7 @@ func TestWriteZnodesPart_LargeWritesTakeTurns(t *testing.T) {
 			}
 		}
 	}
+
 	if root, _ := b.s.Znode("/"); root.Children != 21 {
 		t.Errorf("%d of 20 writes completed", root.Children-1)
 	}
@@ -271,14 +282,17 @@ func TestWriteZnodes_UnacknowledgedResultsLeaveRoom(t *testing.T) {
 		for range 10 {
 			res = b.send(b.session("hog"), cmd)
 		}
+
 		if used := b.s.usage.Clients; res.Rejection.Code != catalog.ErrBusy || used > minClientBytes {
 			t.Errorf("%s: %v with %d bytes used, want BUSY within the budget", cmd.Kind(), res.Err(), used)
 		}
+
 		b.write(b.session("hog"), createOp("/small", znode.ModePersistent))
 		b.write(b.session("other"), checks.Ops...)
 		for id := range catalog.ClientID(12) {
 			b.send(id+1, catalog.CancelWrite{})
 		}
+
 		if used := b.s.usage.pools[bulkPool].total; used != 0 {
 			t.Errorf("%s: %d bytes are held after all sessions have acknowledged", cmd.Kind(), used)
 		}
@@ -307,6 +321,7 @@ func TestExpireZnodes_GarbageNeverFillsTheQuota(t *testing.T) {
 			t.Fatalf("lock %d: %+v", i, res)
 		}
 	}
+
 	b.do("", expire)
 	_, oldest := b.s.Znode(name(0))
 	_, recent := b.s.Znode(name(cycles - 1000))
@@ -324,6 +339,7 @@ func TestZooKeeperSession_LargeSessionClosesInSteps(t *testing.T) {
 	if n := closed.Counts(); n.Ephemerals == 0 || n.Ephemerals == 20_000 || n.ZooKeeperSessions != 0 {
 		t.Errorf("after the first step: %+v", n)
 	}
+
 	for _, s := range []*State{closed, closed.Restorable()} {
 		l := NewLoader()
 		for row := range s.Rows() {
@@ -333,14 +349,17 @@ func TestZooKeeperSession_LargeSessionClosesInSteps(t *testing.T) {
 			t.Error(err)
 		}
 	}
+
 	if n := closed.Restorable().Counts().Ephemerals; n != 0 {
 		t.Errorf("a restore would keep %d ephemeral znodes", n)
 	}
+
 	for b.do("", ExpireZnodes{}).Changed {
 		if b.Work() > stepBytes+1000 {
 			t.Fatalf("a step did %d units of work", b.Work())
 		}
 	}
+
 	if n := b.s.Counts().Ephemerals; n != 0 {
 		t.Errorf("%d ephemeral znodes remain", n)
 	}
@@ -351,6 +370,7 @@ func TestWriteZnodes_ACLWorkDoesNotGrowWithOperations(t *testing.T) {
 	for i := range 30 {
 		ids = append(ids, znode.Identity{Scheme: znode.SchemeDigest, ID: fmt.Sprintf("%01000d:x", i)})
 	}
+
 	auth := func(p znode.Permissions) znode.ACL {
 		return znode.ACL{Permissions: p, Identity: znode.Identity{Scheme: znode.SchemeAuth}}
 	}
@@ -362,9 +382,11 @@ func TestWriteZnodes_ACLWorkDoesNotGrowWithOperations(t *testing.T) {
 		same.Ops = append(same.Ops, createOp("/a", znode.ModePersistent, auth(znode.PermAll)), deleteOp("/a"))
 		distinct.Ops = append(distinct.Ops, createOp("/a", znode.ModePersistent, auth(i<<5)), deleteOp("/a"))
 	}
+
 	if res := b.send(id, distinct); res.Znodes[0].Code != znode.InvalidACL {
 		t.Errorf("a write that expands to 60 MB returned %+v, want ZnodeInvalidACL", res.Znodes[0])
 	}
+
 	res, event := b.Apply(b.s.revision+1, Envelope{Client: id, Sequence: 2, Ack: 1, Actor: ZooKeeperActor}, same)
 	if res.FailedOp != 0 || EventSize(event) > 100*int64(len(event.Znodes)) {
 		t.Errorf("operation %d failed, or %d events retain %d bytes", res.FailedOp, len(event.Znodes), EventSize(event))
@@ -381,6 +403,7 @@ func TestExpireZnodes_GarbageMakesRoomForLargeWrite(t *testing.T) {
 		path := fmt.Sprintf("/%06d", i)
 		b.write(id, createOp(path, znode.ModeContainer), createOp(path+"/lock", znode.ModeEphemeral), deleteOp(path+"/lock"))
 	}
+
 	op := createOp("/large", znode.ModePersistent)
 	op.Data = make([]byte, 2<<20)
 	for range 10 {
@@ -389,6 +412,7 @@ func TestExpireZnodes_GarbageMakesRoomForLargeWrite(t *testing.T) {
 			return
 		}
 	}
+
 	t.Errorf("2 MiB do not fit in a quota of %d bytes, of which %d are in use and not garbage",
 		b.s.ZnodeQuota(), b.s.usage.Znodes-b.s.usage.garbage)
 }

@@ -49,6 +49,7 @@ func EventSize(e *catalog.Event) int64 {
 		}
 		n += changeBytes + size
 	}
+
 	var seen map[*znode.Access]bool
 	var last *znode.Access
 	for _, z := range e.Znodes {
@@ -164,6 +165,7 @@ func tableSize(t *catalog.Table) int64 {
 	if t.Partitioned() {
 		n += 256 // size of the table's partitionSet
 	}
+
 	for _, s := range t.Schemas {
 		n += 32
 		for _, c := range s.Columns {

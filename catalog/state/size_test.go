@@ -57,6 +57,7 @@ func inflations(t reflect.Type, name string) (out []inflation) {
 		for _, id := range big {
 			recovering.Logs = append(recovering.Logs, catalog.LogEnd{Server: id, Epoch: 1 << 30, Offset: 1 << 60})
 		}
+
 		for suffix, b := range map[string]catalog.Bucket{"": {Replicas: []catalog.ServerID{1}}, "/recovering": recovering} {
 			add(suffix, func(v reflect.Value) {
 				v.Set(reflect.ValueOf(catalog.NewPlacement(slices.Repeat([]catalog.Bucket{b}, many))))
@@ -100,6 +101,7 @@ func variants[T any](t *testing.T, zero T, f func(name string, n int, instance f
 		if k == 0 {
 			n = 2000 // enough for the indexes to count
 		}
+
 		f(in.name, n, func(i int) T {
 			v := reflect.New(typ)
 			in.apply(v.Elem())
@@ -146,6 +148,7 @@ func TestSize_CoversEveryFieldOfEveryRow(t *testing.T) {
 		if rowKinds[k].size == nil {
 			t.Fatalf("row kind %d is missing from rowKinds", k)
 		}
+
 		variants(t, NewObject(k), func(name string, n int, row func(int) catalog.Object) {
 			compareWithHeap(t, name, func() (any, int64) {
 				l := NewLoader()
@@ -157,9 +160,11 @@ func TestSize_CoversEveryFieldOfEveryRow(t *testing.T) {
 				}
 				return l.Built(), size
 			})
+
 			if k == catalog.ObjectZnode { // znodes have their own events
 				return
 			}
+
 			compareWithHeap(t, "a history of changes to "+name, func() (any, int64) {
 				events := make([]*catalog.Event, n)
 				size := int64(0)

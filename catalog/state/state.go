@@ -208,11 +208,13 @@ func (s *State) HasDurableData() bool {
 	for range s.Counters() {
 		return true
 	}
+
 	for row := range s.KeyValues("") {
 		if row.Session == 0 {
 			return true
 		}
 	}
+
 	for z := range s.Znodes() {
 		if z.Owner == 0 && !znode.IsSystem(z.Path) {
 			return true

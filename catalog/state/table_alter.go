@@ -32,6 +32,7 @@ func (tx *Txn) alterTable(c catalog.AlterTable) (catalog.Result, *catalog.Error)
 		return catalog.Result{}, reject(catalog.ErrInvalidAlterTable,
 			"'%s' of table %s is not a property; rescale the table to change its bucket count", propBucketNum, t.Path)
 	}
+
 	tx.addWork(tableSize(t)) // the whole table is validated again, even if the command is then rejected
 	n := *t
 	if err := addColumns(&n, c.AddColumns); err != nil {
@@ -45,6 +46,7 @@ func (tx *Txn) alterTable(c catalog.AlterTable) (catalog.Result, *catalog.Error)
 			"table %s was rescaled (layout epoch %d) and cannot be tiered to %s, which requires a fixed bucket count",
 			t.Path, t.Epoch, t.LakeFormat())
 	}
+
 	n.Comment = c.Comment.Or(t.Comment)
 	if err := checkString("comment", n.Comment, maxComment); err != nil {
 		return catalog.Result{}, err
@@ -53,6 +55,7 @@ func (tx *Txn) alterTable(c catalog.AlterTable) (catalog.Result, *catalog.Error)
 		slices.Equal(n.CustomProperties, t.CustomProperties) {
 		return catalog.Result{}, nil
 	}
+
 	limits := tx.s.Limits(t.Database())
 	// This command does not change the bucket count, so allow the current count even if the limit
 	// has since been lowered.
@@ -60,10 +63,12 @@ func (tx *Txn) alterTable(c catalog.AlterTable) (catalog.Result, *catalog.Error)
 	if err := validateTable(&n, limits); err != nil {
 		return catalog.Result{}, err
 	}
+
 	historical, err := tx.historicalRow(&n)
 	if err != nil {
 		return catalog.Result{}, err
 	}
+
 	n.Revision = tx.rev
 	n.UpdateTime = tx.s.cluster.Wall
 	tx.putTable(t, &n)
@@ -88,21 +93,25 @@ func addColumns(t *catalog.Table, add []catalog.NewColumn) *catalog.Error {
 	if err := checkColumnCount(len(t.Schema().Columns) + len(add)); err != nil {
 		return err
 	}
+
 	have := columnsByName(t.Schema().Columns)
 	for _, c := range add {
 		if have[c.Name] != nil {
 			return reject(catalog.ErrInvalidAlterTable, "column %s already exists in table %s", c.Name, t.Path)
 		}
 	}
+
 	columns, err := newColumns(t.Schema().Columns, t.NextColumn, add)
 	if err != nil {
 		return err
 	}
+
 	for _, c := range columns[len(have):] {
 		if !c.Type.Nullable() {
 			return reject(catalog.ErrInvalidAlterTable, "column %s: an added column must be nullable, but is %s", c.Name, c.Type)
 		}
 	}
+
 	next := t.Schema().ID + 1
 	t.Schemas = append(slices.Clip(slices.Clone(t.Schemas)), catalog.Schema{ID: next, Columns: columns})
 	t.NextColumn += catalog.ColumnID(len(add))
@@ -121,6 +130,7 @@ func alterTableProperties(t *catalog.Table, set []catalog.Property, reset []stri
 		return rejectLimit(catalog.ErrTooLarge, 2*maxProperties, uint64(n),
 			"%d properties to set or reset exceed the limit of %d", n, 2*maxProperties)
 	}
+
 	var own, custom []catalog.Property
 	var ownReset, customReset []string
 	for _, p := range set {
@@ -130,6 +140,7 @@ func alterTableProperties(t *catalog.Table, set []catalog.Property, reset []stri
 			custom = append(custom, p)
 		}
 	}
+
 	for _, k := range reset {
 		if isTableProperty(k) {
 			ownReset = append(ownReset, k)
@@ -143,20 +154,24 @@ func alterTableProperties(t *catalog.Table, set []catalog.Property, reset []stri
 		}
 		customReset = append(customReset, k)
 	}
+
 	props, err := alterProperties(t.Properties, own, ownReset)
 	if err != nil {
 		return err
 	}
+
 	for _, p := range own {
 		if err := alterable(t, p.Key, props); err != nil {
 			return err
 		}
 	}
+
 	for _, k := range ownReset {
 		if err := alterable(t, k, props); err != nil {
 			return err
 		}
 	}
+
 	t.Properties = props
 	t.CustomProperties, err = alterProperties(t.CustomProperties, custom, customReset)
 	return err
@@ -170,6 +185,7 @@ func alterable(t *catalog.Table, key string, after []catalog.Property) *catalog.
 	if had == has && sameProperty(catalog.Property{Key: key, Value: was}, catalog.Property{Key: key, Value: is}) {
 		return nil
 	}
+
 	rule, known := propertyRules[key]
 	if !known {
 		return unknownProperty(key)

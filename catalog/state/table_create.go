@@ -19,6 +19,7 @@ func (tx *Txn) createTable(c catalog.CreateTable) (catalog.Result, *catalog.Erro
 	if !tree.Has(&tx.s.databases, database) {
 		return catalog.Result{}, reject(catalog.ErrDatabaseNotExist, "database %s does not exist", database)
 	}
+
 	if t, ok := tree.Get(&tx.s.tables, c.Table); ok {
 		if c.IfNotExists {
 			return catalog.Result{
@@ -30,11 +31,13 @@ func (tx *Txn) createTable(c catalog.CreateTable) (catalog.Result, *catalog.Erro
 		return catalog.Result{}, exists(catalog.ErrTableAlreadyExist, uint64(t.ID), "table %s already exists with ID %d",
 			c.Table, t.ID)
 	}
+
 	limits := tx.s.Limits(database)
 	t, err := newTable(c, limits)
 	if err != nil {
 		return catalog.Result{}, err
 	}
+
 	cl := &tx.s.cluster
 	t.ID = cl.NextTable
 	t.CreateTime = cl.Wall
@@ -54,10 +57,12 @@ func (tx *Txn) createTable(c catalog.CreateTable) (catalog.Result, *catalog.Erro
 		}
 		t.Placement = p.build(new(catalog.Placement), uint64(t.ID), t, t.Buckets)
 	}
+
 	historical, err := tx.historicalRow(t)
 	if err != nil {
 		return catalog.Result{}, err
 	}
+
 	cl.NextTable++
 	tx.putTable(nil, t)
 	tx.createHistorical(historical)
@@ -78,10 +83,12 @@ func newTable(c catalog.CreateTable, limits catalog.Limits) (*catalog.Table, *ca
 	if err := checkString("comment", c.Comment, maxComment); err != nil {
 		return nil, err
 	}
+
 	columns, err := newColumns(nil, 0, c.Columns)
 	if err != nil {
 		return nil, err
 	}
+
 	t.Schemas = []catalog.Schema{{ID: 1, Columns: columns}}
 	t.NextColumn = catalog.ColumnID(len(columns))
 	t.PrimaryKey = slices.Clone(c.PrimaryKey)
@@ -90,10 +97,12 @@ func newTable(c catalog.CreateTable, limits catalog.Limits) (*catalog.Table, *ca
 	if err := resolveKeys(t); err != nil {
 		return nil, err
 	}
+
 	t.Properties, err = sortedProperties("properties", c.Properties)
 	if err != nil {
 		return nil, err
 	}
+
 	t.CustomProperties, err = sortedProperties("custom properties", c.CustomProperties)
 	if err != nil {
 		return nil, err
@@ -101,6 +110,7 @@ func newTable(c catalog.CreateTable, limits catalog.Limits) (*catalog.Table, *ca
 	if err := setReplication(t, c.ReplicationFactor); err != nil {
 		return nil, err
 	}
+
 	fillDefaults(t)
 	return t, validateTable(t, limits)
 }
@@ -129,11 +139,13 @@ func newColumns(
 	if err := checkColumnCount(len(have) + len(add)); err != nil {
 		return nil, err
 	}
+
 	out := slices.Clone(have)
 	seen := make(map[string]bool, len(have)+len(add))
 	for _, c := range have {
 		seen[c.Name] = true
 	}
+
 	for _, c := range add {
 		if c.Name == "" {
 			return nil, reject(catalog.ErrInvalidTable, "a column name is empty")
@@ -144,6 +156,7 @@ func newColumns(
 		if err := checkString("comment of column "+c.Name, c.Comment, maxComment); err != nil {
 			return nil, err
 		}
+
 		if name, rest, ok := datatype.CutQuotedName(c.Name); ok && rest == "" {
 			return nil, reject(catalog.ErrInvalidTable, "column name %s must not be enclosed in backticks; use %q", c.Name, name)
 		}
@@ -151,6 +164,7 @@ func newColumns(
 			return nil, reject(catalog.ErrInvalidTable,
 				"column name %s is reserved; the reserved names are %s", c.Name, strings.Join(reservedColumns, ", "))
 		}
+
 		typ, err := datatype.Parse(string(c.Type))
 		if err != nil {
 			return nil, reject(catalog.ErrInvalidTable, "column %s: %s", c.Name, err)
@@ -158,10 +172,12 @@ func newColumns(
 		if seen[c.Name] {
 			return nil, reject(catalog.ErrInvalidTable, "duplicate column %s", c.Name)
 		}
+
 		seen[c.Name] = true
 		out = append(out, catalog.Column{ID: next, Name: c.Name, Type: typ, Comment: c.Comment})
 		next++
 	}
+
 	if len(out) == 0 {
 		return nil, reject(catalog.ErrInvalidTable, "a table needs at least one column")
 	}
@@ -221,23 +237,28 @@ func resolveKeys(t *catalog.Table) *catalog.Error {
 			k.seen[key] = true
 		}
 	}
+
 	for _, k := range t.BucketKeys {
 		if partition[k] {
 			return reject(catalog.ErrInvalidTable, "bucket key '%s' is a partition key", k)
 		}
 	}
+
 	if len(t.PrimaryKey) == 0 {
 		return nil
 	}
+
 	for _, k := range t.PrimaryKey {
 		columns[k].Type = columns[k].Type.NotNull()
 	}
+
 	for _, k := range t.PartitionKeys {
 		if !primary[k] {
 			return reject(catalog.ErrInvalidTable,
 				"partition key '%s' is not in the primary key [%s]", k, strings.Join(t.PrimaryKey, ", "))
 		}
 	}
+
 	physical := physicalPrimaryKey(t)
 	if len(physical) == 0 {
 		return reject(catalog.ErrInvalidTable,
@@ -246,6 +267,7 @@ func resolveKeys(t *catalog.Table) *catalog.Error {
 	if len(t.BucketKeys) == 0 {
 		t.BucketKeys = physical
 	}
+
 	for _, k := range t.BucketKeys {
 		if !primary[k] {
 			return reject(catalog.ErrInvalidTable, "bucket key '%s' is not in the primary key [%s]", k,
@@ -302,6 +324,7 @@ func validateTable(t *catalog.Table, limits catalog.Limits) *catalog.Error {
 	if uint32(t.Buckets) > limits.Buckets {
 		return tooManyBuckets(t.Buckets, limits)
 	}
+
 	replication, err := strconv.ParseInt(t.Property(catalog.PropReplication), 10, 32)
 	if err != nil || replication < 1 {
 		return reject(catalog.ErrInvalidConfig, "'%s' must be greater than 0, but is %s", catalog.PropReplication,
@@ -311,10 +334,12 @@ func validateTable(t *catalog.Table, limits catalog.Limits) *catalog.Error {
 		return rejectLimit(catalog.ErrInvalidConfig, maxReplication, uint64(replication), "'%s' %d exceeds the limit of %d",
 			catalog.PropReplication, replication, maxReplication)
 	}
+
 	if n := t.IntProperty(catalog.PropMinISR, 0); n > int(replication) {
 		return rejectLimit(catalog.ErrInvalidConfig, uint64(replication), uint64(n),
 			"'%s' %d exceeds the replication factor %d", catalog.PropMinISR, n, replication)
 	}
+
 	t.Replication = int32(replication)
 	for _, check := range []func(*catalog.Table) *catalog.Error{
 		validateKeyTypes, validateFormats, validateMerge, validateTTL, validateStatistics, validateAutoPartition,
@@ -364,6 +389,7 @@ func validateKeyTypes(t *catalog.Table) *catalog.Error {
 				"bucket or primary key column '%s' has type %s; ARRAY, MAP and ROW are not supported", k, typ)
 		}
 	}
+
 	for _, k := range t.PartitionKeys {
 		typ := columns[k].Type
 		if !slices.Contains(partitionKeyRoots, typ.Root()) {
@@ -381,6 +407,7 @@ func validateAutoPartition(t *catalog.Table) *catalog.Error {
 		}
 		return nil
 	}
+
 	unit := t.AutoUnit()
 	format := t.Property(catalog.PropAutoFormat)
 	if format != "" {
@@ -391,9 +418,11 @@ func validateAutoPartition(t *catalog.Table) *catalog.Error {
 	if !auto {
 		return nil
 	}
+
 	if n := t.IntProperty(catalog.PropAutoPrecreate, 2); n < 0 {
 		return reject(catalog.ErrInvalidConfig, "'%s' %d must not be negative", catalog.PropAutoPrecreate, n)
 	}
+
 	key := t.Property(catalog.PropAutoKey)
 	if len(t.PartitionKeys) > 1 {
 		if key == "" {
@@ -409,6 +438,7 @@ func validateAutoPartition(t *catalog.Table) *catalog.Error {
 		return reject(catalog.ErrInvalidTable, "'%s' is '%s', which is not in the partition keys [%s]", catalog.PropAutoKey,
 			key, strings.Join(t.PartitionKeys, ", "))
 	}
+
 	columns := t.Schema().Columns
 	if columns[columnIndex(columns, t.AutoKey())].Type.Root() == datatype.Date &&
 		(unit != datatype.UnitDay || format != "yyyy-MM-dd") {

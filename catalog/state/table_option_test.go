@@ -48,6 +48,7 @@ func TestRoutingOptions_Rejected(t *testing.T) {
 			}
 		})
 	}
+
 	h := newHistory(t)
 	h.orders(4)
 	h.mustReject(catalog.ErrInvalidConfig,
@@ -89,6 +90,7 @@ func TestLakeKey_Rejected(t *testing.T) {
 			t.BucketKeys = tt.keys
 			t.Properties = props
 		}), tt.want)
+
 		h.must(catalog.CreateDatabase{Name: "d"})
 		h.mustReject(catalog.ErrInvalidConfig, catalog.CreateTable{
 			Table: "d.t", Columns: []catalog.NewColumn{{Name: "a", Type: tt.typ}, {Name: "dt", Type: "STRING"}},
@@ -114,6 +116,7 @@ func TestProperties_EquivalentValues(t *testing.T) {
 		{Key: catalog.PropAutoZone, Value: "UTC"},
 		{Key: catalog.PropReplication, Value: "01"},
 	}
+
 	h.unchanged(catalog.AlterTable{Table: "shop.orders", Set: same})
 	h.must(with(same...))
 	for _, p := range []catalog.Property{{Key: catalog.PropLakeFormat, Value: "iceberg"}, {Key: catalog.PropAutoZone, Value: "utc"}, {Key: catalog.PropReplication, Value: "1ms"}} {
@@ -136,12 +139,14 @@ func TestNames_OtherSpellings(t *testing.T) {
 		Table: "d.t", PartitionKeys: []string{"n", "on", "s"},
 		Columns: []catalog.NewColumn{{Name: "n", Type: "INT"}, {Name: "on", Type: "BOOLEAN"}, {Name: "s", Type: "STRING"}},
 	})
+
 	create := func(n, on string) catalog.CreatePartitions {
 		return catalog.CreatePartitions{
 			Table: "d.t",
 			Specs: []catalog.PartitionSpec{{{Key: "n", Value: n}, {Key: "on", Value: on}, {Key: "s", Value: "07A"}}},
 		}
 	}
+
 	h.mustReject(catalog.ErrPartitionSpecInvalid, create("07", "true"), "'n'", "must be written as 7")
 	h.mustReject(catalog.ErrPartitionSpecInvalid, create("-0", "true"), "must be written as 0")
 	h.mustReject(catalog.ErrPartitionSpecInvalid, create("7", "TRUE"), "'on'", "must be written as true")

@@ -135,6 +135,7 @@ func propertyDuration(v string) (time.Duration, error) {
 	for i < len(v) && v[i] >= '0' && v[i] <= '9' {
 		i++
 	}
+
 	n, err := strconv.ParseInt(v[:i], 10, 64)
 	unit := strings.TrimSpace(v[i:])
 	f, ok := durationUnits[unit]
@@ -198,6 +199,7 @@ func validateMerge(t *catalog.Table) *catalog.Error {
 			}
 		}
 	}
+
 	engine := strings.ToLower(t.Property(propMergeEngine))
 	allow := strings.EqualFold(t.Property(propDeleteBehavior), "allow")
 	switch {
@@ -211,10 +213,12 @@ func validateMerge(t *catalog.Table) *catalog.Error {
 	case engine != "versioned":
 		return nil
 	}
+
 	name := t.Property(propVersionColumn)
 	if name == "" {
 		return reject(catalog.ErrInvalidConfig, "'%s' must be set for the versioned merge engine", propVersionColumn)
 	}
+
 	columns := t.Schema().Columns
 	i := columnIndex(columns, name)
 	if i < 0 {
@@ -236,6 +240,7 @@ func validateTTL(t *catalog.Table) *catalog.Error {
 	if err != nil || local == 0 {
 		return nil //nolint:nilerr // the property is not set
 	}
+
 	ttl, text := defaultLogTTL, "7d, the default"
 	if v := t.Property(propLogTTL); v != "" {
 		ttl, _ = propertyDuration(v) //nolint:errcheck // the value has already been validated
@@ -271,6 +276,7 @@ func validateStatistics(t *catalog.Table) *catalog.Error {
 	if !ok || strings.TrimSpace(list) == "*" {
 		return nil
 	}
+
 	columns := columnsByName(t.Schema().Columns)
 	for name := range strings.SplitSeq(list, ",") {
 		name = strings.TrimSpace(name)
@@ -298,6 +304,7 @@ func validateLake(t *catalog.Table) *catalog.Error {
 	if !t.BoolProperty(catalog.PropHistorical) {
 		return nil
 	}
+
 	var lacks []string
 	for _, r := range []struct {
 		met  bool
@@ -313,6 +320,7 @@ func validateLake(t *catalog.Table) *catalog.Error {
 			lacks = append(lacks, r.text)
 		}
 	}
+
 	if len(lacks) == 0 {
 		return nil
 	}
@@ -357,16 +365,19 @@ func validateLakeKey(t *catalog.Table) *catalog.Error {
 		return reject(catalog.ErrInvalidConfig,
 			"'%s' iceberg requires a bucket key with one column, got [%s]", catalog.PropLakeFormat, strings.Join(keys, ", "))
 	}
+
 	position := make(map[string]int, len(t.PrimaryKey))
 	for i, k := range t.PrimaryKey {
 		position[k] = i
 	}
+
 	inPrimaryKey := func(a, b string) int { return position[a] - position[b] }
 	if format == "hudi" && !slices.IsSortedFunc(keys, inPrimaryKey) {
 		return reject(catalog.ErrInvalidConfig,
 			"'%s' hudi hashes columns in primary key order; reorder the bucket key [%s] to match [%s]",
 			catalog.PropLakeFormat, strings.Join(keys, ", "), strings.Join(t.PrimaryKey, ", "))
 	}
+
 	indexed := strings.EqualFold(t.Property(propLogFormat), "indexed") ||
 		len(t.PrimaryKey) > 0 && strings.EqualFold(t.Property(propKVFormat), "indexed")
 	columns := columnsByName(t.Schema().Columns)

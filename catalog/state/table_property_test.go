@@ -81,6 +81,7 @@ func TestTableProperties_Conflicts(t *testing.T) {
 			h.mustReject(catalog.ErrInvalidConfig, tt.table, tt.want)
 		})
 	}
+
 	h := newHistory(t)
 	h.must(catalog.CreateDatabase{Name: "d"})
 	h.must(historicalTable("d.t", 2, "true"))
@@ -88,6 +89,7 @@ func TestTableProperties_Conflicts(t *testing.T) {
 		h.mustReject(catalog.ErrInvalidConfig,
 			catalog.AlterTable{Table: "d.t", Set: []catalog.Property{{Key: key, Value: "false"}}}, catalog.PropHistorical, key)
 	}
+
 	h.mustReject(catalog.ErrInvalidConfig,
 		catalog.AlterTable{Table: "d.t", Set: []catalog.Property{{Key: propLogLocalTTL, Value: "8d"}}}, "must be at most")
 }

@@ -79,6 +79,7 @@ func TestCreateTable_Defaults(t *testing.T) {
 		t.Errorf("buckets = %d, replication factor = %d, result count = %d, want 1 for each", got.Buckets,
 			got.Replication, res.BucketCount)
 	}
+
 	want := []catalog.Property{
 		{Key: catalog.PropKVFormatVersion, Value: "2"},
 		{Key: catalog.PropStandby, Value: "true"},
@@ -103,6 +104,7 @@ func TestCreateTable_BucketLimit(t *testing.T) {
 		t.Errorf("rejection has Limit = %d and Size = %d, want the exceeded limit and that limit + 1",
 			res.Rejection.Limit, res.Rejection.Size)
 	}
+
 	// Lowering the limit later does not block other changes to the table.
 	h.must(catalog.AlterTable{Table: "d.big", Comment: catalog.Some("x")})
 	// A database limit overrides the cluster limit.
@@ -142,6 +144,7 @@ func TestCreateTable_TooManyReplicas(t *testing.T) {
 	if c := h.last.Cluster(); c.NextTable != 0 || h.last.Counts().Tables != 0 {
 		t.Errorf("rejected creations changed the state: next table ID = %d, counts = %+v", c.NextTable, h.last.Counts())
 	}
+
 	// For a partitioned table, the check happens when a partition is created.
 	c := ordersTable("d.p", 2)
 	c.Properties = []catalog.Property{replication(5)}
@@ -167,6 +170,7 @@ func TestCreateTable_Duplicate(t *testing.T) {
 	if id := uint64(first.Table.V); res.Rejection.Existing != id {
 		t.Errorf("rejection has ID %d, want %d", res.Rejection.Existing, id)
 	}
+
 	again := plainTable("d.t", 5)
 	again.IfNotExists = true
 	got := h.unchanged(again)
@@ -185,12 +189,14 @@ func TestCreateTable_IDsNeverReused(t *testing.T) {
 			t.Fatalf("table #%d was assigned ID %d, want sequential IDs", i, id)
 		}
 	}
+
 	h.create("d.t9", "p")
 	h.must(catalog.RescaleTable{Table: "d.t9", Buckets: 7})
 	h.must(catalog.DropTable{Table: "d.t9"})
 	if id := h.firstID(ordersTable("d.t9", 2)); id != 10 {
 		t.Errorf("re-created table got ID %d, want 10", id)
 	}
+
 	got := h.table("d.t9")
 	if got.Epoch != 0 || got.Schema().ID != 1 || h.last.PartitionCount(got.ID) != 0 || got.LegacyCount.Set {
 		t.Errorf("re-created table = %+v, want it to inherit nothing from the dropped table", got)
@@ -215,16 +221,20 @@ func TestCreateTable_InvalidKeys(t *testing.T) {
 		edit(&c)
 		return c
 	}
+
 	h.mustReject(catalog.ErrInvalidTable, with(func(c *catalog.CreateTable) {
 		c.BucketKeys = []string{"b"}
 	}), "bucket key 'b' is not in the primary key")
+
 	h.mustReject(catalog.ErrInvalidTable, with(func(c *catalog.CreateTable) {
 		c.BucketKeys = []string{"dt"}
 	}), "bucket key 'dt' is a partition key")
+
 	h.mustReject(catalog.ErrInvalidTable, with(func(c *catalog.CreateTable) { c.PrimaryKey = []string{"dt"} }), "[dt]")
 	h.mustReject(catalog.ErrInvalidTable, with(func(c *catalog.CreateTable) {
 		c.Columns[2].Type = "DECIMAL(10,2)"
 	}), "dt", "DECIMAL(10,2)")
+
 	h.must(with(func(c *catalog.CreateTable) { c.Columns[2].Type = "bigint" }))
 	if d := cmp.Diff([]string{"a"}, h.table("d.t").BucketKeys); d != "" {
 		t.Error(d)
@@ -252,10 +262,12 @@ func TestAlterTable_Properties(t *testing.T) {
 		got.Revision <= before.Revision {
 		t.Errorf("table after setting k = %+v, want the new value, update time and revision", got)
 	}
+
 	h.must(catalog.AlterTable{Table: "shop.orders", Reset: []string{"k"}})
 	if _, ok := catalog.PropertyValue(h.table("shop.orders").CustomProperties, "k"); ok {
 		t.Error("property k still exists after it was reset")
 	}
+
 	// Set is applied before Reset.
 	h.unchanged(
 		catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{{Key: "n", Value: "1"}}, Reset: []string{"n"}},
@@ -268,6 +280,7 @@ func TestAlterTable_Properties(t *testing.T) {
 		AddColumns: []catalog.NewColumn{{Name: "x", Type: "INT"}},
 		Set:        []catalog.Property{{Key: "k", Value: "v"}},
 	})
+
 	h.mustReject(catalog.ErrInvalidAlterTable,
 		catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{replication(3)}}, catalog.PropReplication)
 	h.mustReject(catalog.ErrInvalidAlterTable,
@@ -285,6 +298,7 @@ func TestAlterTable_Properties(t *testing.T) {
 	for i := range many {
 		many[i] = catalog.Property{Key: itoa(int64(i)), Value: ""}
 	}
+
 	h.mustReject(catalog.ErrTooLarge, catalog.AlterTable{Table: "shop.orders", Set: many}, "257", "256")
 	h.mustReject(catalog.ErrTooLarge, catalog.AlterTable{Table: "shop.orders", Reset: make([]string, maxProperties+1)},
 		"257", "256")
@@ -302,9 +316,11 @@ func TestAlterTable_SameValueIsNoOp(t *testing.T) {
 	h.unchanged(catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{
 		{Key: "k", Value: "v"}, {Key: catalog.PropReplication, Value: "1"},
 	}, Reset: []string{"absent"}, Comment: catalog.Some("c")})
+
 	if h.table("shop.orders") != before {
 		t.Error("the table row was rewritten even though nothing changed")
 	}
+
 	h.must(catalog.AlterDatabase{Name: "shop", Set: []catalog.Property{{Key: "k", Value: "v"}}})
 	h.unchanged(
 		catalog.AlterDatabase{Name: "shop", Set: []catalog.Property{{Key: "k", Value: "v"}}, Reset: []string{"absent"}},
@@ -321,10 +337,12 @@ func TestAlterTable_NoLostUpdate(t *testing.T) {
 			h.must(catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{{Key: k, Value: itoa(int64(i))}}})
 		}
 	}
+
 	if d := cmp.Diff([]catalog.Property{{Key: "x", Value: "99"}, {Key: "y", Value: "99"}},
 		h.table("shop.orders").CustomProperties); d != "" {
 		t.Error(d)
 	}
+
 	at := h.table("shop.orders").Revision
 	h.must(
 		catalog.AlterTable{
@@ -336,9 +354,11 @@ func TestAlterTable_NoLostUpdate(t *testing.T) {
 	res := h.mustReject(catalog.ErrVersionConflict, catalog.AlterTable{
 		Table: "shop.orders", Set: []catalog.Property{{Key: "x", Value: "other"}}, ExpectedRevision: catalog.Some(at),
 	})
+
 	if want := uint64(h.table("shop.orders").Revision); res.Rejection.Current != want {
 		t.Errorf("current revision in the rejection = %d, want %d", res.Rejection.Current, want)
 	}
+
 	d, _ := h.last.Database("shop")
 	h.mustReject(catalog.ErrVersionConflict,
 		catalog.AlterDatabase{Name: "shop", ExpectedRevision: catalog.Some(d.Revision + 1)})
@@ -353,6 +373,7 @@ func TestAlterTable_AddColumn(t *testing.T) {
 		Table:      "shop.orders",
 		AddColumns: []catalog.NewColumn{{Name: "x", Type: "decimal(5, 2)"}, {Name: "y", Type: "STRING NULL"}},
 	})
+
 	got := h.table("shop.orders")
 	want := catalog.Schema{ID: 2, Columns: []catalog.Column{
 		{ID: 0, Name: "a", Type: "INT NOT NULL"},
@@ -360,18 +381,22 @@ func TestAlterTable_AddColumn(t *testing.T) {
 		{ID: 2, Name: "x", Type: "DECIMAL(5,2)"},
 		{ID: 3, Name: "y", Type: "STRING"},
 	}}
+
 	if d := cmp.Diff(want, *got.Schema()); d != "" {
 		t.Errorf("schema: -want +got\n%s", d)
 	}
 	if d := cmp.Diff(old.Schemas[0], got.Schemas[0]); d != "" || len(old.Schemas) != 1 || got.NextColumn != 4 {
 		t.Errorf("schema 1 changed: %s", d)
 	}
+
 	h.mustReject(catalog.ErrInvalidAlterTable, catalog.AlterTable{
 		Table: "shop.orders", AddColumns: []catalog.NewColumn{{Name: "x", Type: "INT"}},
 	}, "column x already exists")
+
 	h.mustReject(catalog.ErrInvalidAlterTable, catalog.AlterTable{
 		Table: "shop.orders", AddColumns: []catalog.NewColumn{{Name: "z", Type: "INT NOT NULL"}},
 	}, "z", "nullable")
+
 	h.mustReject(catalog.ErrInvalidTable,
 		catalog.AlterTable{Table: "shop.orders", AddColumns: []catalog.NewColumn{{Name: "z", Type: "NUMBER"}}}, "z", "NUMBER")
 	h.mustReject(catalog.ErrInvalidTable, catalog.AlterTable{
@@ -387,6 +412,7 @@ func TestCreateTable_ReplicationFactorField(t *testing.T) {
 		c.ReplicationFactor = factor
 		return c
 	}
+
 	for _, c := range []catalog.CreateTable{
 		create("d.field", 3), create("d.property", 0, replication(3)), create("d.both", 3, catalog.Property{Key: catalog.PropReplication, Value: "03"}),
 	} {
@@ -395,6 +421,7 @@ func TestCreateTable_ReplicationFactorField(t *testing.T) {
 			t.Errorf("%s has replication factor %d and properties %v, want 3", c.Table, got.Replication, got.Properties)
 		}
 	}
+
 	h.mustReject(catalog.ErrInvalidConfig, create("d.t", 3, replication(2)), "replication factor 3 conflicts",
 		"'table.replication.factor' = '2'")
 	h.mustReject(catalog.ErrInvalidConfig, create("d.t", -1), "greater than 0")

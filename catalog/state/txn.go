@@ -104,12 +104,14 @@ func (tx *Txn) Apply(
 	if known != nil {
 		return *known, nil
 	}
+
 	tx.client = client
 	if e := tx.fenced(env); e != nil {
 		res = catalog.Result{Rejection: *e}
 	} else if res, err = tx.execute(cmd); err != nil {
 		res = catalog.Result{Rejection: *err}
 	}
+
 	trimResult(&res)
 	res = tx.stamp(res)
 	// After ErrBusy, the command is retried with the same sequence number. The client's record is
@@ -117,6 +119,7 @@ func (tx *Txn) Apply(
 	if client != nil && res.Rejection.Code != catalog.ErrBusy && tree.Has(&tx.s.clients, client.ID) {
 		tx.record(client, env.Sequence, res)
 	}
+
 	switch {
 	case len(tx.changes) > 0:
 		event = &tx.event.Event
@@ -126,6 +129,7 @@ func (tx *Txn) Apply(
 	default:
 		return res, nil
 	}
+
 	*event = catalog.Event{
 		Revision: tx.rev, Kind: cmd.Kind(), CommitTime: c.Wall, Actor: env.Actor, Changes: tx.changes, Znodes: tx.znodeEvents,
 	}
@@ -143,11 +147,13 @@ func (tx *Txn) fenced(env Envelope) *catalog.Error {
 	if !env.Fence.Set {
 		return nil
 	}
+
 	f := env.Fence.V
 	c := &tx.s.cluster
 	if f.Incarnation == c.Incarnation.Number && f.Coordinator == c.Coordinator {
 		return nil
 	}
+
 	return &catalog.Error{
 		Code: catalog.ErrFenced, Current: uint64(max(c.Coordinator, 0)),
 		Message: "the command was proposed under a different leadership: incarnation " + utoa(f.Incarnation) +

@@ -33,13 +33,16 @@ func (r tableRow) command() catalog.CreateTable {
 		PartitionKeys: r.PartitionKeys,
 		BucketKeys:    r.BucketKeys,
 	}
+
 	for _, text := range r.Columns {
 		name, typ, _ := strings.Cut(text, " ")
 		c.Columns = append(c.Columns, catalog.NewColumn{Name: name, Type: datatype.Type(typ)})
 	}
+
 	if r.BucketCount != nil {
 		c.Buckets = catalog.Some(*r.BucketCount)
 	}
+
 	for k, v := range r.Properties {
 		c.Properties = append(c.Properties, catalog.Property{Key: k, Value: v})
 	}
@@ -87,6 +90,7 @@ func TestVectors_TableValidation(t *testing.T) {
 		if _, skip := notApplicable[r.ID]; skip {
 			continue
 		}
+
 		t.Run(r.ID, func(t *testing.T) {
 			h := newHistory(t)
 			h.must(catalog.CreateDatabase{Name: "db"})
@@ -100,6 +104,7 @@ func TestVectors_TableValidation(t *testing.T) {
 					t.Fatalf("unknown exception class %s", class)
 				}
 			}
+
 			if code, ok := stricter[r.ID]; ok {
 				if r.Result != "ok" {
 					t.Errorf("Fluss also rejects this row: %s", r.Result)
@@ -111,6 +116,7 @@ func TestVectors_TableValidation(t *testing.T) {
 				t.Log(res.Rejection.Message)
 				return
 			}
+
 			h.must(r.command())
 			got := h.table("db.t")
 			if d := cmp.Diff(r.Resolved, got.BucketKeys); d != "" && len(r.Resolved)+len(got.BucketKeys) > 0 {
@@ -119,6 +125,7 @@ func TestVectors_TableValidation(t *testing.T) {
 			if d := slices.Equal(got.BucketKeys, physicalPrimaryKey(got)); d != r.DefaultKey {
 				t.Errorf("default bucket key = %v, want %v", d, r.DefaultKey)
 			}
+
 			for _, c := range got.Schema().Columns {
 				if c.Type.Nullable() == slices.Contains(r.PrimaryKey, c.Name) {
 					t.Errorf("column %s has type %s with primary key %v, want only primary key columns to be NOT NULL", c.Name,
@@ -127,11 +134,13 @@ func TestVectors_TableValidation(t *testing.T) {
 			}
 		})
 	}
+
 	for id := range notApplicable {
 		if !seen[id] {
 			t.Errorf("the vector file has no row %s", id)
 		}
 	}
+
 	for id := range stricter {
 		if !seen[id] {
 			t.Logf("row %s is not in the file; TestCreateTable_Stricter covers it", id)
@@ -149,6 +158,7 @@ func TestCreateTable_Stricter(t *testing.T) {
 			PartitionKeys: []string{"c"},
 		}
 	}
+
 	for name, c := range map[string]struct {
 		edit func(*catalog.CreateTable)
 		code catalog.Code

@@ -64,6 +64,7 @@ func TestVectors_Identifiers(t *testing.T) {
 		if r.Name == nil {
 			continue // a Go string cannot be null, and the empty string has its own row
 		}
+
 		name := *r.Name
 		h := newHistory(t)
 		h.must(catalog.CreateDatabase{Name: "d"})
@@ -72,11 +73,13 @@ func TestVectors_Identifiers(t *testing.T) {
 		} else {
 			h.must(catalog.CreateDatabase{Name: name})
 		}
+
 		if want := r.Table != "ok"; want {
 			h.mustReject(catalog.ErrInvalidTable, plainTable("d."+name, 1))
 		} else {
 			h.must(plainTable("d."+name, 1))
 		}
+
 		want := ""
 		if r.Detect != nil {
 			want = *r.Detect
@@ -104,6 +107,7 @@ func TestVectors_PartitionSpecs(t *testing.T) {
 		for k, v := range r.Spec {
 			spec = append(spec, catalog.Property{Key: k, Value: v})
 		}
+
 		got, err := catalog.PartitionName(table, spec, r.Create)
 		if strings.HasPrefix(r.Name, "ERR") {
 			//nolint:errorlint // the function is documented to return this type
@@ -116,6 +120,7 @@ func TestVectors_PartitionSpecs(t *testing.T) {
 			t.Errorf("PartitionName(%v, create=%v) = %q, %v, want %q", r.Spec, r.Create, got, err, r.Name)
 			continue
 		}
+
 		p := &catalog.Partition{Name: got}
 		if q := qualifiedName(table.PartitionKeys, p.Name); q != *r.Qualified {
 			t.Errorf("qualified name of %v = %q, want %q", r.Spec, q, *r.Qualified)
@@ -157,11 +162,13 @@ func TestVectors_Assignments(t *testing.T) {
 			if jerr := json.Unmarshal(r.Result, &text); jerr != nil {
 				t.Fatal(jerr)
 			}
+
 			_, sentence, _ := strings.Cut(text, ": ")
 			code := catalog.ErrInvalidReplicationFactor
 			if strings.HasPrefix(text, "InvalidBucketsException") {
 				code = catalog.ErrInvalidTable
 			}
+
 			//nolint:errorlint // the function is documented to return this type
 			if e, ok := err.(*catalog.Error); !ok || e.Code != code || e.Message != sentence {
 				t.Errorf("row %d: error = %v, want code %v with message %q", i, err, code, sentence)
@@ -172,13 +179,16 @@ func TestVectors_Assignments(t *testing.T) {
 			t.Errorf("row %d: unexpected error: %v", i, err)
 			continue
 		}
+
 		if jerr := json.Unmarshal(r.Result, &want); jerr != nil {
 			t.Fatal(jerr)
 		}
+
 		have := map[string][]catalog.ServerID{}
 		for b, list := range got {
 			have[itoa(int64(b))] = list
 		}
+
 		if d := cmp.Diff(want, have); d != "" {
 			t.Errorf("row %d %+v: -want +got\n%s", i, r.candidates(), d)
 		}
@@ -190,16 +200,19 @@ func TestVectors_RackAlternation(t *testing.T) {
 	var file struct {
 		Rows []assignmentRow `json:"rack_alternated"`
 	}
+
 	readVectors(t, "assignments", &file)
 	if len(file.Rows) != 7 {
 		t.Fatalf("got %d rows, want 7", len(file.Rows))
 	}
+
 	for _, r := range file.Rows {
 		order, racks := alternateRacks(r.candidates())
 		got := make([]catalog.ServerID, len(order))
 		for i, c := range order {
 			got[i] = c.ID
 		}
+
 		names := slices.Clone(r.Racks)
 		slices.Sort(names)
 		if want := len(slices.Compact(names)); racks != want {

@@ -23,6 +23,7 @@ func (tx *Txn) atomically(n int, what string, apply func(i int)) *catalog.Error 
 		before = new(tx.s)
 		tx.s.gen++
 	}
+
 	for i := range n {
 		if i > 0 && tx.work > maxAtomicWork {
 			tx.s = *before

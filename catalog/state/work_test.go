@@ -60,11 +60,13 @@ func TestRebalance_ManyReplicasFitFewerMoves(t *testing.T) {
 		_, from, _ := h.last.Bucket(ref)
 		moves = append(moves, catalog.Move{Bucket: ref, From: from, To: append(slices.Clone(from[1:]), maxReplication)})
 	}
+
 	fit := h.mustReject(catalog.ErrTooLarge, catalog.StartRebalance{ID: "r", Moves: moves}, "256 moves").Rejection.Limit
 	plan, err := h.last.PlanRebalance(0)
 	if err != nil || len(plan.Moves) != int(fit) || !plan.More {
 		t.Fatalf("got the error %v, want a partial plan of %d moves", err, fit)
 	}
+
 	h.must(catalog.Reassign{Moves: moves[:fit]})
 	h.mustReject(catalog.ErrTooLarge, catalog.Reassign{Moves: moves[fit : fit+1]}, "for buckets of this size")
 }
@@ -94,6 +96,7 @@ func TestDropTable_TooLargeToScan(t *testing.T) {
 	h.quickly(20, func(i int) catalog.Command {
 		return catalog.CreatePartitions{Table: "d.t", Specs: dt(fmt.Sprint("p", i))}
 	})
+
 	h.servers(16, 17)
 	h.must(
 		catalog.CreatePartitions{Table: "d.t", Specs: dt("z"), Assignment: slices.Repeat([][]catalog.ServerID{{16}}, 4096)},
@@ -103,11 +106,13 @@ func TestDropTable_TooLargeToScan(t *testing.T) {
 	if work := h.tx.Work(); work > stepBytes*9/8 {
 		t.Errorf("the drop did %d units of work, want about one step", work)
 	}
+
 	for d := range h.last.DroppedTables() {
 		if len(d.Pending) != 18 {
 			t.Errorf("the deletion is pending on %v, want all 18 servers", d.Pending)
 		}
 	}
+
 	h.quickly(10, func(int) catalog.Command { return PurgeDropped{Max: 4096} })
 	if err := h.last.Check(); err != nil || h.last.Purging() || tree.Len(&h.last.droppedBuckets) > 0 {
 		t.Errorf("rows remain after the purge; check: %v", err)
@@ -121,6 +126,7 @@ func TestPurgeDropped_StartsBehindNeededRecords(t *testing.T) {
 		h.tx.putDropped(nil,
 			&catalog.DroppedObject{Partition: catalog.Some(id), Path: "d.t", Pending: []catalog.PendingDeletion{{Server: 0}}})
 	}
+
 	h.tx.s.cluster.NextPartition = needed
 	h.create("d.t", "p")
 	h.tx.putDropped(nil, &catalog.DroppedObject{ // as if its server had been unregistered late in a step
@@ -131,6 +137,7 @@ func TestPurgeDropped_StartsBehindNeededRecords(t *testing.T) {
 		Path:    "d.t",
 		Pending: []catalog.PendingDeletion{{Server: 9}},
 	})
+
 	h.last = h.tx.Publish()
 	purge := PurgeDropped{Max: 10, Before: 1}
 	h.unchanged(purge)
@@ -153,6 +160,7 @@ func TestAssignPending_RunsInSteps(t *testing.T) {
 	for ; h.last.Assignable().Set && steps < 10; steps++ {
 		h.quickly(1, func(int) catalog.Command { return catalog.AssignPending{From: h.last.Assignable()} })
 	}
+
 	if n := h.last.Counts().Unassigned; steps != 2 || n != stepBytes/(2*readRowWork) {
 		t.Errorf("%d steps left %d objects unassigned, want 2 steps that leave only the tables with two replicas", steps, n)
 	}
@@ -176,6 +184,7 @@ func TestRebalance_StartsAndRollsBackInSteps(t *testing.T) {
 	for _, ref := range refs {
 		moves = append(moves, catalog.Move{Bucket: ref, From: ids(0), To: ids(1)})
 	}
+
 	copying := func() int {
 		return len(
 			slices.DeleteFunc(slices.Clone(moves), func(m catalog.Move) bool { return h.last.Phase(m) != catalog.MoveCopying }),
@@ -185,6 +194,7 @@ func TestRebalance_StartsAndRollsBackInSteps(t *testing.T) {
 	if copying() == len(moves) {
 		t.Error("one command started all moves")
 	}
+
 	step := StepRebalance{ID: h.last.Rebalance().ID}
 	h.must(step)
 	if copying() != len(moves) {
@@ -193,10 +203,12 @@ func TestRebalance_StartsAndRollsBackInSteps(t *testing.T) {
 	if res := h.must(catalog.CancelRebalance{}); !res.More || int(res.Moves) != len(moves) || copying() == 0 {
 		t.Errorf("the cancellation returned %+v, and left %d moves for later steps", res, copying())
 	}
+
 	h.mustReject(catalog.ErrRebalanceFailure, catalog.Reassign{Moves: moves[:1]}, "rolling back")
 	if _, due := h.last.RebalanceDue(0); !due {
 		t.Error("the rest of the rollback is not due")
 	}
+
 	h.must(step)
 	if copying() > 0 || h.last.Rebalance().Status != catalog.RebalanceCanceled {
 		t.Errorf("%d moves are in flight and the status is %d, want 0 and canceled", copying(), h.last.Rebalance().Status)
@@ -209,9 +221,11 @@ func TestImport_FinishesTablesInSteps(t *testing.T) {
 	for id := range catalog.TableID(3000) {
 		batch.Tables = append(batch.Tables, exported(id, fmt.Sprint("shop.t", id), 1))
 	}
+
 	if !h.must(batch).More {
 		t.Fatal("one command finished all tables")
 	}
+
 	for h.must(catalog.ImportBatch{Import: importID, Last: true}).More {
 	}
 	if tree.Len(&h.last.imports) > 0 ||
@@ -247,6 +261,7 @@ func TestNextRack_AgreesWithScan(t *testing.T) {
 				used = append(used, unique.Make(name))
 			}
 		}
+
 		order, _ := alternateRacks(servers)
 		for i := range order {
 			want := slices.IndexFunc(slices.Concat(order[i:], order[:i]), func(c candidate) bool {

@@ -170,6 +170,7 @@ func (tx *Txn) putZnode(old, z *Znode) {
 		}
 		tree.Set(&t.byDepth, gen, z.key, z)
 	}
+
 	t.countEphemeral(gen, old, -1)
 	t.countEphemeral(gen, z, 1)
 	account(tx, old, z)
@@ -292,6 +293,7 @@ func (c *checker) znodes() {
 		if !znode.ValidPath(z.Path) || z.dataHash != xxhash.Sum64(z.Data) {
 			c.failf("I19: znode %q has an invalid path or a wrong data hash", z.Path)
 		}
+
 		if parent, ok := znode.Parent(z.Path); ok {
 			children[parent]++
 		}
@@ -302,12 +304,14 @@ func (c *checker) znodes() {
 			}
 		}
 	}
+
 	for z := range tree.Values(&t.byDepth) {
 		if z.Children != children[z.Path] {
 			c.failf("I10: znode %s has a count of %d children, but a scan found %d", z.Path, z.Children, children[z.Path])
 		}
 		delete(children, z.Path)
 	}
+
 	if im := c.s.cluster.Import; im.Active() && im.Digest != c.s.scanDigest() {
 		c.failf("I11: the digest of the import is %#x, but a scan computed %#x", im.Digest, c.s.scanDigest())
 	}
@@ -317,12 +321,14 @@ func (c *checker) znodes() {
 	if n := tree.Len(&t.ephemerals) + tree.Len(&t.containers) + tree.Len(&t.timed); n != indexed {
 		c.failf("I10: the znode indexes have %d entries, but a scan found %d", n, indexed)
 	}
+
 	for id, n := range tree.All(&t.sessions) {
 		if session, ok := tree.Get(&c.s.clients, id); !ok || !session.ZooKeeper() || n != owned[id] {
 			c.failf("I19: session %d is not a ZooKeeper session, or does not own %d bytes of znodes", id, n)
 		}
 		delete(owned, id)
 	}
+
 	if !maps.Equal(owned, maps.Collect(tree.All(&t.orphans))) {
 		c.failf("I10: %d closed sessions are indexed as owning znodes, but a scan found %v", tree.Len(&t.orphans), owned)
 	}

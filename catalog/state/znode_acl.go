@@ -14,6 +14,7 @@ func resolveACL(requested []znode.ACL, identities []znode.Identity) ([]znode.ACL
 	if len(requested) > znode.MaxACL {
 		return nil, false
 	}
+
 	var acl []znode.ACL
 	for i, entry := range requested {
 		before := len(acl)
@@ -29,6 +30,7 @@ func resolveACL(requested []znode.ACL, identities []znode.Identity) ([]znode.ACL
 		case entry.Identity.Valid():
 			acl = append(acl, entry)
 		}
+
 		if len(acl) == before || len(acl) > znode.MaxACL {
 			return nil, false
 		}
@@ -80,16 +82,19 @@ func (c *aclCache) resolve(requested []znode.ACL) (r resolvedACL, ok bool) {
 	if isOpen(requested) {
 		return r, true
 	}
+
 	r, ok = c.resolved[c.latest]
 	if ok && slices.Equal(r.requested, requested) {
 		return r, true
 	}
+
 	key := codec.Hash(new(requested)) // a copy, so that the argument stays on the stack
 	r, ok = c.resolved[key]
 	if ok && slices.Equal(r.requested, requested) {
 		c.latest = key
 		return r, true
 	}
+
 	list, ok := resolveACL(requested, c.identities)
 	c.size += znode.ACLSize(list)
 	if !ok || c.size > maxExpandedACLs || isOpen(list) {
@@ -98,6 +103,7 @@ func (c *aclCache) resolve(requested []znode.ACL) (r resolvedACL, ok bool) {
 	if c.resolved == nil {
 		c.resolved = map[uint64]resolvedACL{}
 	}
+
 	c.resolved[key] = resolvedACL{requested, list, znode.NewAccess(list)}
 	return c.resolved[key], true
 }

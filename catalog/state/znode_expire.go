@@ -37,6 +37,7 @@ func (s *State) ExpiredZnode(now catalog.Clocks, containerRetention catalog.Mill
 	if path, ok := s.orphan(); ok {
 		return path, true
 	}
+
 	due := func(key string, until catalog.Millis) bool {
 		return now.Held() == 0 && catalog.Millis(binary.BigEndian.Uint64([]byte(key[:numberBytes]))) <= until
 	}

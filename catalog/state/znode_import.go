@@ -15,6 +15,7 @@ func (tx *Txn) importZnodes(c catalog.ImportZnodes) (catalog.Result, *catalog.Er
 	if err := tx.checkZnodeImport(c); err != nil {
 		return catalog.Result{}, err
 	}
+
 	before := tx.s.Hash()
 	highest := c.Zxid
 	tx.createSystemZnodes()
@@ -33,6 +34,7 @@ func (tx *Txn) importZnodes(c catalog.ImportZnodes) (catalog.Result, *catalog.Er
 		}
 		highest = max(highest, z.Czxid, z.Mzxid, z.Pzxid)
 	}
+
 	tx.s.cluster.ZxidOffset += max(0, highest-tx.s.Zxid())
 	return catalog.Result{Changed: tx.s.Hash() != before}, nil
 }
@@ -86,12 +88,14 @@ func (tx *Txn) importZnode(in *catalog.ImportedZnode) *catalog.Error {
 	case z.Sequence != old.Sequence || z.Pzxid != old.Pzxid:
 		return differentZnode(z.Path)
 	}
+
 	z.Children = old.Children
 	if z.Path != "/" || old.Version != 0 || old.ACLVersion != 0 || len(old.Data) > 0 || in.Offset > 0 {
 		if err := z.resume(old, int(in.Offset)); err != nil {
 			return err
 		}
 	}
+
 	tx.putZnode(old, z)
 	return nil
 }
@@ -108,6 +112,7 @@ func (z *Znode) resume(old *Znode, offset int) *catalog.Error {
 		return reject(catalog.ErrZnodeConflict, "znode %.128s has %d bytes of data, so data cannot be added at offset %d",
 			z.Path, len(old.Data), offset)
 	}
+
 	switch have := old.Data[offset:]; {
 	case bytes.HasPrefix(have, z.Data):
 		z.Data = old.Data
@@ -131,6 +136,7 @@ func (tx *Txn) addImportedZnode(z *Znode, newChild bool) *catalog.Error {
 	if !ok {
 		return reject(catalog.ErrZnodeNotExist, "the parent of imported znode %.128s does not exist", z.Path)
 	}
+
 	tx.putZnode(nil, z)
 	p := *parent
 	p.Children = p.Children + 1
@@ -139,6 +145,7 @@ func (tx *Txn) addImportedZnode(z *Znode, newChild bool) *catalog.Error {
 		p.Sequence = p.Sequence + 1
 		p.Pzxid = max(p.Pzxid, z.Czxid)
 	}
+
 	tx.putZnode(parent, &p)
 	return nil
 }

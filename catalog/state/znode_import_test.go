@@ -27,6 +27,7 @@ func importedZnode(path string, change ...func(*catalog.ImportedZnode)) catalog.
 		ACLVersion: 2,
 		Sequence:   40,
 	}
+
 	for _, f := range change {
 		f(&z)
 	}
@@ -64,9 +65,11 @@ func TestImportZnodes_PreservesMetadata(t *testing.T) {
 		Czxid: sourceZxid + 1, Mzxid: sourceZxid + 2, Pzxid: sourceZxid + 3, CreateTime: 100, UpdateTime: 200,
 		Version: 5, ChildVersion: 78, ACLVersion: 2, DataLength: 4, Children: 2,
 	}
+
 	if got := h.existingZnode("/a").Stat(); got != want {
 		t.Errorf("Stat of /a = %+v, want %+v", got, want)
 	}
+
 	null := h.existingZnode("/a/null")
 	empty := h.existingZnode("/a/empty")
 	if !null.NullData || !slices.Equal(null.ACL, secret) || empty.NullData {
@@ -75,6 +78,7 @@ func TestImportZnodes_PreservesMetadata(t *testing.T) {
 	if root := h.existingZnode("/"); root.Sequence != 1 || root.Pzxid != sourceZxid+1 {
 		t.Errorf("the root has sequence %d and pzxid %#x, want it to count /a", root.Sequence, root.Pzxid)
 	}
+
 	h.attach(0).must(createOp("/a/n", znode.ModeSequential))
 	if z := h.existingZnode("/a/n0000000040"); z.Czxid <= sourceZxid+3 {
 		t.Errorf("a new znode has zxid %#x, want more than the imported %#x", z.Czxid, sourceZxid+3)
@@ -97,12 +101,14 @@ func TestImportZnodes_Root(t *testing.T) {
 		z.Sequence = 0
 		z.Pzxid = 0
 	})
+
 	h.must(importOf(root))
 	h.unchanged(importOf(root))
 	z := h.existingZnode("/")
 	if string(z.Data) != "data" || z.Version != 5 || z.Sequence != 1 || z.Pzxid != sourceZxid+1 {
 		t.Errorf("root = %+v, want the imported data and version with its own sequence and pzxid", z)
 	}
+
 	root.Version = 4
 	h.mustReject(catalog.ErrZnodeConflict, importOf(root), "differs")
 }
@@ -119,6 +125,7 @@ func TestImportZnodes_DataInPieces(t *testing.T) {
 			}),
 		)
 	}
+
 	h.mustReject(catalog.ErrZnodeNotExist, piece(size, 2*size), "offset")
 	h.must(piece(0, size))
 	h.mustReject(catalog.ErrZnodeConflict, piece(2*size, 3*size), "offset")
@@ -170,6 +177,7 @@ func TestImportZnodes_Rejections(t *testing.T) {
 			importedZnode("/valid"), importedZnode(c.path, c.change),
 		}}, c.text)
 	}
+
 	h.mustReject(catalog.ErrInvalidArgument, catalog.ImportZnodes{Zxid: maxImportedID + 1}, "zxid")
 	h.mustReject(catalog.ErrTooLarge, importOf(make([]row, catalog.MaxImportZnodes+1)...), "limit 4096")
 	h.must(catalog.SetLimits{Limits: catalog.Limits{ZnodeBytes: uint64(h.last.Usage().Data) + 1000}})
@@ -178,6 +186,7 @@ func TestImportZnodes_Rejections(t *testing.T) {
 			z.Data = make([]byte, 1000)
 			z.Czxid = 1 << 50
 		})))
+
 	if h.last.cluster.ZxidOffset != zxid {
 		t.Error("a rejected import changed the zxid offset")
 	}
@@ -211,6 +220,7 @@ func FuzzImportZnodes(f *testing.F) {
 			h.env.Lease += catalog.ClientTTL
 			h.must(ExpireClients{Clients: []ClientActivity{{ID: c.ID, ActiveRevision: c.ActiveRevision}}})
 		}
+
 		var cmd catalog.ImportZnodes
 		for b := range slices.Chunk(script[:min(len(script), 256)&^3], 4) {
 			n := int8(b[1])
@@ -232,12 +242,14 @@ func FuzzImportZnodes(f *testing.F) {
 			if b[3]&1 == 0 {
 				continue
 			}
+
 			before := h.last
 			h.try(cmd)
 			cmd = (catalog.ImportZnodes{})
 			if h.last.Zxid() <= before.Zxid() {
 				t.Fatalf("the zxid went from %#x to %#x, want an increase", before.Zxid(), h.last.Zxid())
 			}
+
 			for was := range before.Znodes() {
 				z := h.existingZnode(was.Path)
 				if z.Version < was.Version || z.Sequence < was.Sequence || z.Pzxid < was.Pzxid ||
@@ -245,6 +257,7 @@ func FuzzImportZnodes(f *testing.F) {
 					t.Fatalf("the znode lost data or one of its counters decreased: was %+v, is now %+v", was, z)
 				}
 			}
+
 			for z := range h.last.Znodes() {
 				if max(z.Czxid, z.Mzxid, z.Pzxid) > h.last.Zxid() {
 					t.Fatalf("znode %+v has a zxid above the state's zxid %#x", z, h.last.Zxid())
@@ -295,6 +308,7 @@ func TestMirrorZnodes_RejectsWithoutEffect(t *testing.T) {
 			catalog.MirrorZnodes{Deletes: []string{"/a/ttl"}, Znodes: []catalog.ImportedZnode{importedZnode(path, change...)}},
 		)
 	}
+
 	for _, tt := range []struct {
 		code catalog.Code
 		cmd  catalog.Command
@@ -322,6 +336,7 @@ func TestMirrorZnodes_RejectsWithoutEffect(t *testing.T) {
 	} {
 		h.mustReject(tt.code, tt.cmd)
 	}
+
 	h.finishImport()
 	h.mustReject(catalog.ErrZnodeConflict, catalog.MirrorZnodes{Step: znode.StepClaim})
 	h.mustReject(catalog.ErrVersionConflict, write(catalog.MirrorZnodes{}))
@@ -336,12 +351,14 @@ func TestMirrorZnodes_StopsClocksUntilFinished(t *testing.T) {
 	if err := h.last.Restorable().Check(); err != nil || h.last.Restorable().Cluster().Import.Phase != znode.Mirroring {
 		t.Errorf("a backup of an import is not a valid, unfinished import: %v", err)
 	}
+
 	h.env.Lease += 60_000
 	h.finishImport()
 	now := h.last.Cluster().Lease
 	if now < 60_000 || len(h.last.ExpiredClients(now+4999, 1)) != 0 || len(h.last.ExpiredClients(now+5000, 1)) != 1 {
 		t.Errorf("the session does not expire one TTL after the import has finished at %d", now)
 	}
+
 	h.must(ExpireZnodes{})
 	if got := h.existingZnode("/a"); got.Children != 1 || got.Pzxid <= sourceZxid+50 {
 		t.Errorf("/a = %+v, want only its ephemeral child, and a zxid above the source's", got)
@@ -355,6 +372,7 @@ func TestAttachSession_ReplacesImportedPassword(t *testing.T) {
 			Replacement: hashOfPassword(replacement),
 		}
 	}
+
 	for _, confirm := range []bool{false, true} {
 		h := importing(t)
 		h.finishImport()
@@ -362,6 +380,7 @@ func TestAttachSession_ReplacesImportedPassword(t *testing.T) {
 		for replacement := range byte(2 * maxReplacements) { // responses are lost, or commands are delayed
 			h.must(attach(1, 2+replacement))
 		}
+
 		h.mustReject(catalog.ErrSessionExpired, attach(2+maxReplacements, 0))
 		used := attach(3, 99)
 		used.Confirm = confirm

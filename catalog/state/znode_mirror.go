@@ -27,11 +27,13 @@ func (tx *Txn) mirrorZnodes(c catalog.MirrorZnodes) (catalog.Result, *catalog.Er
 	if err := tx.s.checkMirrorStep(c); err != nil {
 		return catalog.Result{}, err
 	}
+
 	im := &tx.s.cluster.Import
 	if !im.Active() {
 		tx.createSystemZnodes()
 		*im = znode.Import{Digest: tx.s.scanDigest()}
 	}
+
 	im.Phase = znode.Mirroring
 	im.Token = c.Token + 1
 	im.Source = cmp.Or(c.Source, im.Source)
@@ -52,6 +54,7 @@ func (tx *Txn) mirrorZnodes(c catalog.MirrorZnodes) (catalog.Result, *catalog.Er
 	case znode.StepAbort:
 		*im = znode.Import{}
 	}
+
 	tx.s.cluster.ZxidOffset += max(0, im.Zxid-tx.s.Zxid())
 	return catalog.Result{Changed: true}, nil
 }
@@ -89,6 +92,7 @@ func (tx *Txn) mirrorChanges(c catalog.MirrorZnodes) *catalog.Error {
 			return err
 		}
 	}
+
 	read := 0
 	existing := func(path string) (*Znode, *catalog.Error) {
 		z, ok := tx.s.Znode(path)
@@ -104,10 +108,12 @@ func (tx *Txn) mirrorChanges(c catalog.MirrorZnodes) *catalog.Error {
 		tx.s.cluster.Import.Digest -= z.zooKeeperDigest()
 		return z, nil
 	}
+
 	for _, path := range c.Deletes {
 		if !znode.ValidPath(path) || path == "/" || znode.IsZooKeeperPath(path) {
 			return reject(catalog.ErrInvalidArgument, "znode path %.128q is invalid or reserved", path)
 		}
+
 		switch z, err := existing(path); {
 		case err != nil:
 			return err
@@ -121,6 +127,7 @@ func (tx *Txn) mirrorChanges(c catalog.MirrorZnodes) *catalog.Error {
 			tx.putMirrored(parent, *parent, parent.Children-1)
 		}
 	}
+
 	for i := range c.Znodes {
 		in := &c.Znodes[i]
 		if err := asError(in.Validate()); err != nil {
@@ -134,6 +141,7 @@ func (tx *Txn) mirrorChanges(c catalog.MirrorZnodes) *catalog.Error {
 			return err
 		}
 	}
+
 	for _, id := range c.Closed {
 		if session, ok := tree.Get(&tx.s.clients, id); ok && session.ZooKeeper() {
 			tx.deleteClient(session)
@@ -167,6 +175,7 @@ func (tx *Txn) mirrorSession(s znode.ImportedSession) *catalog.Error {
 			PasswordHash: s.PasswordHash, Imported: true, ActiveTime: tx.s.cluster.Lease, ActiveRevision: tx.rev,
 		})
 	}
+
 	recordGrant(&tx.s.cluster.SessionGrace, ttl)
 	return nil
 }
@@ -184,6 +193,7 @@ func (tx *Txn) mirrorZnode(old *Znode, in *catalog.ImportedZnode) *catalog.Error
 		return reject(catalog.ErrZnodeConflict, "ephemeral znode %.128s has children, or its owner %#x is not a ZooKeeper "+
 			"session", z.Path, z.Owner)
 	}
+
 	im := &tx.s.cluster.Import
 	im.Digest = im.Digest + z.zooKeeperDigest()
 	im.Zxid = max(im.Zxid, z.Czxid, z.Mzxid, z.Pzxid)
@@ -191,11 +201,13 @@ func (tx *Txn) mirrorZnode(old *Znode, in *catalog.ImportedZnode) *catalog.Error
 		tx.putMirrored(old, *z, old.Children)
 		return nil
 	}
+
 	above, _ := znode.Parent(z.Path)
 	parent, ok := tx.s.Znode(above)
 	if !ok || parent.Owner != 0 {
 		return reject(catalog.ErrZnodeNotExist, "the parent of imported znode %.128s is missing or ephemeral", z.Path)
 	}
+
 	tx.putMirrored(nil, *z, 0)
 	tx.putMirrored(parent, *parent, parent.Children+1)
 	return nil

@@ -74,9 +74,11 @@ func (c *WriteZnodes) pack() ([]byte, error) {
 		} else if len(op.ACL) > 0 {
 			flags |= opOwnACL
 		}
+
 		for _, n := range [...]int64{flags, int64(op.Type), int64(op.Version), int64(op.Mode), op.TTL} {
 			buf = binary.AppendVarint(buf, n)
 		}
+
 		buf = append(binary.AppendVarint(buf, int64(len(op.Path))), op.Path...)
 		buf = append(binary.AppendVarint(buf, int64(len(op.Data))), op.Data...)
 		if flags&opOwnACL != 0 {
@@ -140,6 +142,7 @@ func (tx *Txn) writeZnodesPart(c WriteZnodesPart) (catalog.Result, *catalog.Erro
 	if err := tx.checkZooKeeperSession(); err != nil {
 		return catalog.Result{}, err
 	}
+
 	earlier := tx.client.Parts
 	reserved := tx.client.Reserved
 	tx.discardParts()
@@ -147,6 +150,7 @@ func (tx *Txn) writeZnodesPart(c WriteZnodesPart) (catalog.Result, *catalog.Erro
 		earlier = nil
 		reserved = c.Reserve
 	}
+
 	parts := append(slices.Clip(earlier), c.Data)
 	switch size := partsSize(parts); {
 	case int(c.Number) != len(earlier):
@@ -160,16 +164,19 @@ func (tx *Txn) writeZnodesPart(c WriteZnodesPart) (catalog.Result, *catalog.Erro
 			return catalog.Result{}, err
 		}
 	}
+
 	if !c.Last {
 		tx.keepParts(parts, reserved)
 		return catalog.Result{}, nil
 	}
+
 	var whole WriteZnodes
 	data := slices.Concat(parts...)
 	tx.addWork(int64(len(data)))
 	if !whole.unpack(data) {
 		return catalog.Result{}, reject(catalog.ErrCorruptMessage, "cannot decode the %d parts of a znode write", len(parts))
 	}
+
 	res, err := tx.applyZnodeOps(whole)
 	if err != nil && err.Code == catalog.ErrBusy && len(earlier) > 0 {
 		tx.keepParts(earlier, reserved)

@@ -13,12 +13,14 @@ func (tx *Txn) repairZnodes(c catalog.RepairZnodes) (catalog.Result, *catalog.Er
 	if err := tx.s.checkNotImporting(); err != nil {
 		return catalog.Result{}, err
 	}
+
 	before := tx.s
 	tx.s.gen++
 	tx.createSystemZnodes()
 	acls := &aclCache{identities: []znode.Identity{znode.Superuser}}
 	changed := false
 	defer func() { tx.addWork(znodeOpWork*int64(len(c.Ops)) + acls.size) }()
+
 	for i, o := range c.Ops {
 		op := &znode.Op{Type: o.Type, Path: o.Path, Data: o.Data, NullData: o.NullData, ACL: o.ACL, Version: o.Version}
 		if _, ok := before.Znode(op.Path); !ok && c.IfExists && op.Type != znode.Create && !znode.IsSystem(op.Path) {
@@ -33,6 +35,7 @@ func (tx *Txn) repairZnodes(c catalog.RepairZnodes) (catalog.Result, *catalog.Er
 		}
 		changed = changed || op.Type != znode.Check
 	}
+
 	if !changed {
 		tx.s = before
 	}
@@ -70,6 +73,7 @@ func (s *State) repairError(op *znode.Op, code znode.Code) *catalog.Error {
 	case op.Type == znode.Delete && znode.IsSystem(op.Path):
 		return reject(catalog.ErrInvalidArgument, "znode %s belongs to the server and cannot be deleted", op.Path)
 	}
+
 	return reject(catalog.ErrInvalidArgument,
 		"the operation on znode %.128s has type %d and %d bytes of data, want type 1 to 5 and at most %d bytes",
 		op.Path, op.Type, len(op.Data), znode.MaxDataBytes)

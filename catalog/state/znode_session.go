@@ -78,6 +78,7 @@ func (tx *Txn) attachSession(c AttachSession) (catalog.Result, *catalog.Error) {
 		return catalog.Result{}, reject(catalog.ErrInvalidArgument, "password hash has %d bytes, want %d",
 			len(c.PasswordHash), SessionHashBytes)
 	}
+
 	account := cmp.Or(c.Account, ZooKeeperActor)
 	if c.ID == 0 {
 		if err := tx.s.checkShare(catalog.ErrTooLarge, zooKeeperSessionPool, account, 1); err != nil {
@@ -89,6 +90,7 @@ func (tx *Txn) attachSession(c AttachSession) (catalog.Result, *catalog.Error) {
 		})
 		return catalog.Result{Changed: true, Client: id, NextSequence: 1}, nil
 	}
+
 	session, ok := tree.Get(&tx.s.clients, c.ID)
 	if !ok || !bytes.Equal(session.PasswordHash, c.PasswordHash) && !session.Offered(c.PasswordHash) {
 		return catalog.Result{}, catalog.SessionExpired(c.ID)
@@ -104,6 +106,7 @@ func (tx *Txn) attachSession(c AttachSession) (catalog.Result, *catalog.Error) {
 	if c.Confirm {
 		return catalog.Result{Changed: true, Client: c.ID}, nil
 	}
+
 	owned, _ := tree.Get(&tx.s.znodes.sessions, c.ID)
 	executed := session.Watermark + uint64(tree.Len(&session.results))
 	session = tx.touch(session, Envelope{Ack: executed + catalog.ClientWindow})
@@ -114,6 +117,7 @@ func (tx *Txn) attachSession(c AttachSession) (catalog.Result, *catalog.Error) {
 		if !row.Imported {
 			return
 		}
+
 		// The source did not record accounts. The session has no stored results at this point.
 		tx.s.usage.pools[ephemeralReserve].add(tx.s.gen, row.Account, -owned)
 		tx.s.usage.pools[ephemeralReserve].add(tx.s.gen, account, owned)
@@ -122,9 +126,11 @@ func (tx *Txn) attachSession(c AttachSession) (catalog.Result, *catalog.Error) {
 			row.Replacements = slices.Concat(row.Replacements, c.Replacement)
 		}
 	})
+
 	if owned > 0 {
 		recordGrant(&tx.s.cluster.SessionGrace, c.TTL)
 	}
+
 	tx.znodeEvents = append(tx.znodeEvents, znode.Event{Type: znode.SessionDetached, Session: uint64(c.ID)})
 	return catalog.Result{
 		Changed:      true,
@@ -156,6 +162,7 @@ func (tx *Txn) closeZooKeeperSession(c *Client) {
 	t := &tx.s.znodes
 	gen := tx.s.gen
 	tx.znodeEvents = append(tx.znodeEvents, znode.Event{Type: znode.SessionDetached, Session: uint64(c.ID)})
+
 	// Earlier work of the command does not count, so that a small session is always closed atomically.
 	for start := tx.work; tx.work-start < stepBytes && !tx.s.cluster.Import.Active(); {
 		path, ok := tx.s.firstEphemeral(c.ID)
@@ -164,6 +171,7 @@ func (tx *Txn) closeZooKeeperSession(c *Client) {
 		}
 		tx.removeZnode(path)
 	}
+
 	left, _ := tree.Get(&t.sessions, c.ID)
 	tree.Delete(&t.sessions, gen, c.ID)
 	addTo(&t.orphans, gen, c.ID, left)

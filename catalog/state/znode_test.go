@@ -115,6 +115,7 @@ func TestWriteZnodes_ErrorCodes(t *testing.T) {
 		return createOp("/x", znode.ModePersistent,
 			znode.ACL{Permissions: znode.PermRead, Identity: znode.Identity{Scheme: scheme, ID: id}})
 	}
+
 	for name, c := range map[string]struct {
 		op   znode.Op
 		want znode.Code
@@ -159,6 +160,7 @@ func TestWriteZnodes_ErrorCodes(t *testing.T) {
 			t.Errorf("%s: code = %d, want %d", name, got, c.want)
 		}
 	}
+
 	h.wantZnodes("/a", "/a/e", "/ann", "/far", "/near")
 	h.mustReject(catalog.ErrInvalidArgument, WriteZnodes{Ops: []znode.Op{deleteOp("/far")}}, "ZooKeeper session")
 }
@@ -176,6 +178,7 @@ func TestWriteZnodes_SequenceAndChildVersion(t *testing.T) {
 	want := znode.Stat{
 		Czxid: zxid - 1, Mzxid: zxid - 1, Pzxid: zxid, CreateTime: 1_000, UpdateTime: 1_000, ChildVersion: 4, Children: 2,
 	}
+
 	if diff := cmp.Diff(want, q.Stat()); diff != "" {
 		t.Errorf("Stat (-want +got):\n%s", diff)
 	}
@@ -198,6 +201,7 @@ func TestWriteZnodes_Random(t *testing.T) {
 			"op",
 		)
 	})
+
 	rapid.Check(t, func(rt *rapid.T) {
 		h := newHistory(t)
 		s := h.attach(0)
@@ -210,6 +214,7 @@ func TestWriteZnodes_Random(t *testing.T) {
 			h.env.Wall++
 			h.must(ExpireZnodes{ContainerRetention: 5})
 		}
+
 		for z := range h.last.Znodes() {
 			descendants := -1
 			for other := range h.last.Znodes() {
@@ -249,20 +254,24 @@ func TestWriteZnodesPart_ExecutesOnlyCompleteWrites(t *testing.T) {
 	if err != nil || len(parts) != 3 {
 		t.Fatalf("Split returned %d parts and error %v, want 3 parts", len(parts), err)
 	}
+
 	s.try(parts[0])
 	if res, _ := s.try(parts[2]); res.Rejection.Code == catalog.Done {
 		t.Error("a write with a missing part was accepted")
 	}
+
 	s.try(parts[0])
 	s.try(parts[1])
 	s = h.attach(s.id)
 	if res, _ := s.try(parts[2]); res.Rejection.Code == catalog.Done {
 		t.Error("a write was completed with the parts of the previous connection")
 	}
+
 	h.wantZnodes()
 	for _, part := range parts {
 		s.try(part)
 	}
+
 	h.wantZnodes("/a")
 	if used := h.last.Usage().Clients; used > 4096 {
 		t.Errorf("client records use %d bytes after the write, want the parts to be released", used)
@@ -278,16 +287,19 @@ func TestZooKeeperSession_ExecutesInOrderOnce(t *testing.T) {
 	if res, _ := s.at(2, create("/b")); res.Rejection.Code != catalog.ErrBusy {
 		t.Errorf("sequence 2 before sequence 1: error = %v, want BUSY", res.Err())
 	}
+
 	for range 2 {
 		s.at(1, create("/a"))
 		s.at(2, create("/b"))
 	}
+
 	resumed := h.attach(s.id)
 	for _, sequence := range []uint64{3, 2 + catalog.ClientWindow} {
 		if res, _ := s.at(sequence, create("/late")); res.Rejection.Code != catalog.ErrAlreadyAcknowledged {
 			t.Errorf("sequence %d of the previous connection: error = %v, want ALREADY_ACKNOWLEDGED", sequence, res.Err())
 		}
 	}
+
 	resumed.try(create("/c"))
 	h.wantZnodes("/a0000000000", "/b0000000001", "/c0000000002")
 }
@@ -347,6 +359,7 @@ func TestZooKeeperSession_ExpiryDeletesEphemerals(t *testing.T) {
 		{Type: znode.Deleted, Path: "/a/e", Zxid: h.last.Zxid()},
 		{Type: znode.ChildrenChanged, Path: "/a", Zxid: h.last.Zxid()},
 	}
+
 	if diff := cmp.Diff(want, event.Znodes); diff != "" || len(event.Changes) > 0 {
 		t.Errorf("the event has %d changes, want 0; its znode events (-want +got):\n%s", len(event.Changes), diff)
 	}
@@ -361,10 +374,12 @@ func TestExpireZnodes(t *testing.T) {
 		op.TTL = 100
 		s.must(op)
 	}
+
 	s.must(createOp("/ttl-parent/child", znode.ModePersistent), createOp("/unused", znode.ModeContainer))
 	for _, path := range []string{"/emptied", "/refilled"} {
 		s.must(createOp(path, znode.ModeContainer), createOp(path+"/child", znode.ModePersistent), deleteOp(path+"/child"))
 	}
+
 	s.must(createOp("/refilled/child", znode.ModePersistent))
 	h.env.Wall += 99
 	h.unchanged(ExpireZnodes{ContainerRetention: 100})

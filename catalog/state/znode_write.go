@@ -70,13 +70,16 @@ func (tx *Txn) applyZnodeOps(c WriteZnodes) (catalog.Result, *catalog.Error) {
 	if err := tx.checkZnodeWrite(c); err != nil {
 		return catalog.Result{}, err
 	}
+
 	acls := &aclCache{identities: c.Identities}
 	defer func() { tx.addWork(znodeOpWork*int64(len(c.Ops)) + acls.size) }()
+
 	var before *State
 	if len(c.Ops) > 1 { // a single operation is validated before it writes, and needs no rollback
 		before = new(tx.s)
 		tx.s.gen++
 	}
+
 	results := make([]znode.Result, len(c.Ops))
 	for i := range c.Ops {
 		z, code := tx.applyZnodeOp(&c.Ops[i], acls)
@@ -183,20 +186,24 @@ func (tx *Txn) createZnode(op *znode.Op, acls *aclCache) (*Znode, znode.Code) {
 	if !ok || !validMode(op.Mode, op.TTL) {
 		return nil, znode.BadArguments
 	}
+
 	acl, ok := acls.resolve(op.ACL)
 	if !ok {
 		return nil, znode.InvalidACL
 	}
+
 	parent, code := tx.accessZnode(above, znode.PermCreate, acls)
 	if code != 0 {
 		return nil, code
 	}
+
 	zxid := tx.s.Zxid()
 	now := tx.s.cluster.Wall
 	z := &Znode{
 		Path: op.Path, ACL: acl.list, Czxid: zxid, Mzxid: zxid, Pzxid: zxid, CreateTime: now, UpdateTime: now,
 		Container: op.Mode == znode.ModeContainer, TTL: catalog.Millis(op.TTL), access: acl.access,
 	}
+
 	z.setData(op.Data, op.NullData)
 	if isSequential(op.Mode) {
 		z.Path += string(fmt.Appendf(make([]byte, 0, 16), "%010d", parent.Sequence))
@@ -210,6 +217,7 @@ func (tx *Txn) createZnode(op *znode.Op, acls *aclCache) (*Znode, znode.Code) {
 	if z.Owner != 0 {
 		recordGrant(&tx.s.cluster.SessionGrace, tx.client.TTL)
 	}
+
 	tx.putZnode(nil, z)
 	tx.notify(znode.Created, z)
 	tx.countChild(parent, 1)
@@ -224,6 +232,7 @@ func (tx *Txn) countChild(parent *Znode, n int32) {
 	if parent != tx.parent || parent.Container || parent.TTL > 0 {
 		p = new(*parent)
 	}
+
 	p.Children, p.Sequence, p.Pzxid, p.EmptyTime = p.Children+n, p.Sequence+max(n, 0), tx.s.Zxid(), 0
 	if p.Container && p.Children == 0 {
 		p.EmptyTime = max(tx.s.cluster.Wall, 1)
@@ -235,6 +244,7 @@ func (tx *Txn) countChild(parent *Znode, n int32) {
 		tx.s.hash, *rowhash.Of(p) = tx.s.hash-*rowhash.Of(p)+hash, hash
 		tx.addWork(znodeOpWork)
 	}
+
 	tx.parent = p
 	tx.notify(znode.ChildrenChanged, p)
 }
@@ -265,6 +275,7 @@ func (s *State) znodeFits(z *Znode, bytes int64) bool {
 	if z.Owner == 0 {
 		return false
 	}
+
 	held, ok := s.share(ephemeralReserve, s.accountOf(z.Owner), bytes)
 	// The znode quota shrinks as other rows grow, which looks like use of the reserve. An account that
 	// holds little is therefore only limited by the largest size of the whole state.
@@ -279,10 +290,12 @@ func (tx *Txn) deleteZnode(op *znode.Op, acls *aclCache) znode.Code {
 	if !ok || znode.IsSystem(op.Path) {
 		return znode.BadArguments
 	}
+
 	parent, code := tx.accessZnode(above, znode.PermDelete, acls)
 	if code != 0 {
 		return code
 	}
+
 	z, ok := tx.s.Znode(op.Path)
 	switch {
 	case !ok:
@@ -292,6 +305,7 @@ func (tx *Txn) deleteZnode(op *znode.Op, acls *aclCache) znode.Code {
 	case z.Children > 0:
 		return znode.NotEmpty
 	}
+
 	tx.unlinkZnode(z, parent)
 	return 0
 }
@@ -331,10 +345,12 @@ func (tx *Txn) setZnodeACL(op *znode.Op, acls *aclCache) (*Znode, znode.Code) {
 	if !ok {
 		return nil, znode.InvalidACL
 	}
+
 	old, code := tx.accessZnode(op.Path, znode.PermAdmin, acls)
 	if code != 0 {
 		return nil, code
 	}
+
 	z := *old
 	z.ACL = acl.list
 	z.access = acl.access

@@ -103,6 +103,7 @@ func NewAccess(acl []ACL) *Access {
 	if len(acl) == 0 {
 		return nil
 	}
+
 	a := &Access{hash: codec.Hash(&acl), listSize: ACLSize(acl)}
 	for _, entry := range acl {
 		switch {
@@ -114,6 +115,7 @@ func NewAccess(acl []ACL) *Access {
 			a.identities = append(a.identities, identityGrant{entry.Identity.key(), entry.Permissions})
 		}
 	}
+
 	slices.SortFunc(a.identities, func(x, y identityGrant) int { return x.key.compare(y.key) })
 	return a
 }
@@ -128,6 +130,7 @@ func (a *Access) Granted(caller *Caller) Permissions {
 	if caller.super {
 		return PermAll
 	}
+
 	granted := a.anyone
 	keys := caller.keys
 	for _, g := range a.identities { // merge the two sorted lists
@@ -138,6 +141,7 @@ func (a *Access) Granted(caller *Caller) Permissions {
 			granted |= g.permissions
 		}
 	}
+
 	for _, g := range a.networks {
 		if g.network.Contains(caller.addr) {
 			granted |= g.permissions
@@ -193,6 +197,7 @@ func (i Identity) Valid() bool {
 	if len(i.ID) > MaxIdentityBytes {
 		return false
 	}
+
 	switch i.Scheme {
 	case SchemeDigest:
 		return strings.Count(strings.TrimRight(i.ID, ":"), ":") == 1

@@ -84,12 +84,14 @@ func Digest(path string, data []byte, s Stat) uint64 {
 	if strings.HasPrefix(path, "/zookeeper/") {
 		return 0
 	}
+
 	b := append(make([]byte, 0, len(path)+60), strings.TrimSuffix(path, "/")...)
 	sum := crc32.Update(crc32.ChecksumIEEE(b), crc32.IEEETable, data)
 	b = b[:0]
 	for _, v := range [...]int64{int64(s.Czxid), int64(s.Mzxid), int64(s.Pzxid), s.CreateTime, s.UpdateTime} {
 		b = binary.BigEndian.AppendUint64(b, uint64(v))
 	}
+
 	for _, v := range [...]int32{s.Version, s.ChildVersion, s.ACLVersion} {
 		b = binary.BigEndian.AppendUint32(b, uint32(v))
 	}

@@ -48,11 +48,13 @@ func ValidPath(path string) bool {
 	if rest == "" {
 		return true
 	}
+
 	for name := range strings.SplitSeq(rest, "/") {
 		if name == "" || name == "." || name == ".." {
 			return false
 		}
 	}
+
 	return !strings.ContainsFunc(rest, func(r rune) bool {
 		return r < 0x20 || 0x7f <= r && r <= 0x9f || 0xd800 <= r && r <= 0xf8ff || r >= 0xfff0
 	})

@@ -36,10 +36,12 @@ func staveChaos(t *testing.T, args []string, wantCode int, patterns ...string) s
 			_ = os.RemoveAll(dir)
 		}
 	})
+
 	var out bytes.Buffer
 	if code := chaos.Run(t.Context(), &out, &out, append(args, "--report", dir)); code != wantCode {
 		t.Fatalf("stave-chaos %v: exit code %d, want %d\n%s", args, code, wantCode, &out)
 	}
+
 	for _, p := range patterns {
 		if !regexp.MustCompile(p).Match(out.Bytes()) {
 			t.Errorf("stave-chaos %v: the output does not match %q:\n%s", args, p, &out)
@@ -75,10 +77,12 @@ func TestScripts_Valid(t *testing.T) {
 	if err != nil || len(files) == 0 {
 		t.Fatalf("found scripts %v (error: %v), want at least one", files, err)
 	}
+
 	readme := regexp.MustCompile("(?s)```text\n(cluster .*?)```").FindStringSubmatch(readFile(t, "../../README.md"))
 	if readme == nil {
 		t.Fatal("the README has no script")
 	}
+
 	for _, file := range append(files, writeFile(t, "readme.txt", readme[1])) {
 		if _, err := script.Parse(file); err != nil {
 			t.Error(err)
@@ -133,6 +137,7 @@ func TestRun_ReportAndCheck(t *testing.T) {
 			t.Errorf("the report does not contain %q", want)
 		}
 	}
+
 	staveChaos(t, []string{"check", filepath.Join(dir, "history.jsonl")}, 0, "PASS")
 
 	history := readFile(t, dir, "history.jsonl")
@@ -140,11 +145,13 @@ func TestRun_ReportAndCheck(t *testing.T) {
 	if read == nil {
 		t.Fatal("the history has no read of an existing key")
 	}
+
 	changed := writeFile(t, "h.jsonl", history[:read[1]]+"other"+history[read[1]:])
 	dir = staveChaos(t, []string{"check", changed}, 1, `replay: caller \d+ read`, `linearizable: .* got \[read -> "other`)
 	if !strings.Contains(readFile(t, dir, "check/report.html"), "<iframe") {
 		t.Error("the report of a violation has no visualization")
 	}
+
 	truncated := history[:strings.LastIndex(strings.TrimSpace(history), "\n")]
 	staveChaos(t, []string{"check", writeFile(t, "h.jsonl", truncated)}, 2, "truncated")
 	staveChaos(t, []string{"check", writeFile(t, "h.jsonl", history+history)}, 2, "the file must end")
@@ -159,6 +166,7 @@ func TestRun_InterruptedStart(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	synctest.Test(t, func(t *testing.T) {
 		ctx, interrupt := context.WithCancel(t.Context())
 		defer interrupt()
@@ -233,24 +241,29 @@ func TestRun_Endpoints(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer srv.Close()
+
 	c := srv.Client()
 	if _, err := c.Put(t.Context(), "bank/0", []byte("mine")); err != nil {
 		t.Fatal(err)
 	}
+
 	ctx, interrupt := context.WithCancel(t.Context())
 	var out bytes.Buffer
 	code := make(chan int)
 	go func() {
 		code <- chaos.Run(ctx, &out, &out, []string{"run", "--endpoints", srv.APIAddr(), "--report", t.TempDir()})
 	}()
+
 	testkit.AwaitState(t, "a rescaled table", func() (bool, string) {
 		tables, _, err := c.Tables(t.Context(), "")
 		return err == nil && len(tables) > 0 && tables[0].Epoch > 2, "no such table"
 	})
+
 	interrupt()
 	if <-code != 0 {
 		t.Fatalf("the run did not pass:\n%s", &out)
 	}
+
 	testkit.AwaitState(t, "the expiry of sessions that were not closed in time", func() (bool, string) {
 		locks, _, err := c.KeyValues(t.Context(), "lock/")
 		return err == nil && len(locks) == 0, fmt.Sprint(locks, err)

@@ -40,12 +40,14 @@ func TestFaults_PowerLoss(t *testing.T) {
 			l := &load{size: 300}
 			l.run(cl, 8)
 			defer l.stop()
+
 			for range rounds(t, 10) {
 				c.open()
 				l.await(t, 20)
 				time.Sleep(time.Duration(rnd.IntN(700)) * time.Millisecond)
 				c.must(c.PowerLoss(c.Nodes()...))
 			}
+
 			c.open()
 			l.await(t, 20)
 			l.stop()
@@ -72,6 +74,7 @@ func TestFaults_LeaderDiskFailure(t *testing.T) {
 			l := &load{size: 2 << 10}
 			l.run(c.client(), 8)
 			defer l.stop()
+
 			l.await(t, 100)
 			lead := c.awaitLeader("")
 			var cure func() error
@@ -82,12 +85,14 @@ func TestFaults_LeaderDiskFailure(t *testing.T) {
 				ballast := fillDisk(t, filepath.Dir(c.LogDir(lead)))
 				cure = func() error { return os.Remove(ballast) }
 			}
+
 			start := time.Now()
 			other := c.awaitLeader(lead)
 			took := time.Since(start)
 			if fault == "hang" && took > 6*time.Second {
 				t.Errorf("electing a new leader took too long: %s", took)
 			}
+
 			l.await(t, 50)
 			// follower returns the status of the faulty node, which must not be the leader.
 			follower := func() cluster.Status {
@@ -97,9 +102,11 @@ func TestFaults_LeaderDiskFailure(t *testing.T) {
 				}
 				return st
 			}
+
 			for faulty := time.Now(); time.Since(faulty) < 10*time.Second; time.Sleep(50 * time.Millisecond) {
 				follower()
 			}
+
 			c.must(cure())
 			cured := time.Now()
 			testkit.AwaitState(t, "faulty node to catch up", func() (bool, string) {
@@ -108,10 +115,12 @@ func TestFaults_LeaderDiskFailure(t *testing.T) {
 				return err == nil && st.Ready && st.Revision+500 >= now.Revision,
 					fmt.Sprintf("faulty node: %+v; other node: %+v; error: %v", st, now, err)
 			})
+
 			back := time.Since(cured)
 			if back > 10*time.Second {
 				t.Errorf("recovery took too long: %s", back)
 			}
+
 			t.Logf("new leader after %s, recovered after %s, longest write gap %s", took, back, l.gap(start))
 			l.await(t, 50)
 			l.stop()
@@ -131,6 +140,7 @@ func TestFaults_FailedSync(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer disk.Unmount() //nolint:errcheck // the directory is temporary
+
 	cfg := raftlog.Config{Dir: filepath.Join(disk.Dir, "raft")}
 	open := func() *raftlog.Stores {
 		s, err := raftlog.Open(cfg)
@@ -139,6 +149,7 @@ func TestFaults_FailedSync(t *testing.T) {
 		}
 		return s
 	}
+
 	s := open()
 	page := bytes.Repeat([]byte("entry 2 "), 512)
 	for i, data := range [][]byte{nil, bytes.Repeat(page, 4)} {
@@ -146,14 +157,17 @@ func TestFaults_FailedSync(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	image, err := os.OpenFile(filepath.Join(dir, "image"), os.O_RDWR, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer image.Close()
+
 	for buf, at, lost := make([]byte, len(page)), int64(0), 0; ; at += int64(len(page)) {
 		if _, err := image.ReadAt(buf, at); err != nil {
 			if lost == 0 {
@@ -168,14 +182,17 @@ func TestFaults_FailedSync(t *testing.T) {
 			}
 		}
 	}
+
 	s = open()
 	if err := disk.LosePower(); err != nil {
 		t.Fatal(err)
 	}
+
 	_ = s.Close() //nolint:errcheck // the output is closed
 	if err := errors.Join(disk.Unmount(), disk.Mount()); err != nil {
 		t.Fatal(err)
 	}
+
 	s = open()
 	if _, err := s.Get(2); err != nil {
 		t.Errorf("reading entry 2 after the power loss failed: %v", err)
@@ -209,6 +226,7 @@ func fillDisk(t *testing.T, dir string) string {
 		t.Fatal(err)
 	}
 	defer f.Close() //nolint:errcheck // the disk is full
+
 	for _, block := range []int{1 << 20, 4 << 10, 1} {
 		for buf := make([]byte, block); err == nil; {
 			_, err = f.Write(buf)

@@ -34,6 +34,7 @@ func syncs(ctx context.Context, t *testing.T) []time.Duration {
 		return nil
 	}
 	defer f.Close() //nolint:errcheck // the file is not needed anymore
+
 	var out []time.Duration
 	for ctx.Err() == nil {
 		start := time.Now()
@@ -45,6 +46,7 @@ func syncs(ctx context.Context, t *testing.T) []time.Duration {
 			t.Error(err)
 			return nil
 		}
+
 		out = append(out, time.Since(start))
 		select {
 		case <-time.After(20 * time.Millisecond):
@@ -76,6 +78,7 @@ func scribble(ctx context.Context, t *testing.T) {
 		return
 	}
 	defer f.Close() //nolint:errcheck // the file is not needed anymore
+
 	buf := make([]byte, 1<<20)
 	for i := 0; ctx.Err() == nil; i = (i + 1) % 64 {
 		if _, err := f.WriteAt(buf, int64(i)<<20); err != nil {
@@ -103,14 +106,17 @@ func TestFaults_ElectionsUnderLoad(t *testing.T) {
 				c.must(err)
 				return st.Term
 			}
+
 			l := &load{size: 200}
 			l.run(c.client(), 256)
 			defer l.stop()
+
 			l.await(t, 500)
 			before := term()
 			from := l.count()
 			ctx, cancel := context.WithTimeout(t.Context(), loadTime(t))
 			defer cancel()
+
 			var group sync.WaitGroup
 			switch kind {
 			case "cores":
@@ -118,6 +124,7 @@ func TestFaults_ElectionsUnderLoad(t *testing.T) {
 			case "disk":
 				group.Go(func() { scribble(ctx, t) })
 			}
+
 			start := time.Now()
 			took := syncs(ctx, t)
 			group.Wait()

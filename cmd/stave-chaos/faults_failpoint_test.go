@@ -76,10 +76,12 @@ func TestFaults_Failpoints_SingleNode(t *testing.T) {
 			cl := c.client()
 			l.run(cl, 3)
 			defer l.stop()
+
 			if prepare != nil {
 				c.must(c.Start("n1"))
 				prepare(c, l)
 			}
+
 			c.arm("n1", name, nth)
 			c.must(c.Start("n1"))
 			c.awaitCrash("n1")
@@ -89,9 +91,11 @@ func TestFaults_Failpoints_SingleNode(t *testing.T) {
 			l.verify(t, cl)
 		})
 	}
+
 	for _, name := range firstStart {
 		run(name, "first start", nil, 1)
 	}
+
 	written := func(c *processes, l *load) {
 		l.await(c.t, 120)
 		testkit.AwaitState(c.t, "two snapshots", func() (bool, string) {
@@ -100,6 +104,7 @@ func TestFaults_Failpoints_SingleNode(t *testing.T) {
 		})
 		c.must(c.Kill("n1"))
 	}
+
 	for _, name := range underLoad {
 		nth := 1 + rnd.IntN(3)
 		if name == failpoint.StableBegin || name == failpoint.StableDone || name == failpoint.SegmentWritten {
@@ -107,6 +112,7 @@ func TestFaults_Failpoints_SingleNode(t *testing.T) {
 		}
 		run(name, "under load", written, nth)
 	}
+
 	for _, name := range openAgain {
 		run(name, "reopen", func(c *processes, l *load) {
 			written(c, l)
@@ -144,6 +150,7 @@ func TestFaults_Failpoints_Lagging(t *testing.T) {
 			l := &load{size: 1 << 10}
 			l.run(c.client(), 4)
 			defer l.stop()
+
 			l.await(t, 30)
 			one, err := c.Select(t.Context(), "follower")
 			c.must(err)

@@ -25,6 +25,7 @@ func killLeaders(t *testing.T, tls bool) {
 	l := &load{size: 200}
 	l.run(cl, 16)
 	defer l.stop()
+
 	var gaps, elected []time.Duration
 	for range rounds(t, 30) {
 		l.await(t, 100)
@@ -37,6 +38,7 @@ func killLeaders(t *testing.T, tls bool) {
 		gaps = append(gaps, l.gap(at))
 		c.open(lead)
 	}
+
 	l.stop()
 	for what, d := range map[string][]time.Duration{"time to new leader": elected, "write gap": gaps} {
 		slices.Sort(d)

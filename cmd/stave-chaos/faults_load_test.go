@@ -45,8 +45,10 @@ func (l *load) write(ctx context.Context, cl *client.Client) {
 	l.next++
 	key := fmt.Sprintf("k%07d", l.next)
 	l.mu.Unlock()
+
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
+
 	if _, err := cl.Do(ctx, catalog.PutKV{Key: key, Value: l.value(key)}); err != nil {
 		select {
 		case <-time.After(5 * time.Millisecond):
@@ -54,8 +56,10 @@ func (l *load) write(ctx context.Context, cl *client.Client) {
 		}
 		return
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	l.acked = append(l.acked, key)
 	l.times = append(l.times, time.Now())
 }
@@ -102,6 +106,7 @@ func (l *load) verify(t *testing.T, cl *client.Client) {
 	l.mu.Lock()
 	acked := slices.Clone(l.acked)
 	l.mu.Unlock()
+
 	have := map[string][]byte{}
 	testkit.AwaitState(t, "a read of all keys", func() (bool, string) {
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
@@ -112,6 +117,7 @@ func (l *load) verify(t *testing.T, cl *client.Client) {
 		}
 		return err == nil, fmt.Sprint(err)
 	})
+
 	lost := 0
 	for _, key := range acked {
 		if v, ok := have[key]; !ok || !bytes.Equal(v, l.value(key)) {

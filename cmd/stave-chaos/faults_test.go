@@ -89,10 +89,12 @@ func newProcesses(t *testing.T, program string, cfg cluster.Config) *processes {
 		}
 		return cmd
 	}
+
 	c, err := cluster.NewProc(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	p.Cluster = c
 	for _, id := range c.Nodes() {
 		p.program[id] = program

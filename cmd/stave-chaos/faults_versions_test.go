@@ -25,12 +25,14 @@ func TestFaults_RollingUpgrade(t *testing.T) {
 	l := &load{size: 100}
 	l.run(cl, 4)
 	defer l.stop()
+
 	marker := func() error {
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		defer cancel()
 		_, _, err := cl.KeyValue(ctx, "next")
 		return err
 	}
+
 	for i, id := range c.Nodes() {
 		l.await(t, 50)
 		if err := marker(); !errors.Is(err, catalog.ErrKeyNotExist) {
@@ -40,12 +42,14 @@ func TestFaults_RollingUpgrade(t *testing.T) {
 		c.program[id] = next
 		c.open(id)
 	}
+
 	_, err := pb.NewClusterClient(cl).FinalizeUpgrade(t.Context(), &pb.FinalizeUpgradeRequest{})
 	c.must(err)
 	testkit.AwaitState(t, "the new command to become available", func() (bool, string) {
 		err := marker()
 		return err == nil, fmt.Sprint(err)
 	})
+
 	l.await(t, 50)
 	time.Sleep(time.Second) // let every node persist the new level
 	c.must(c.Kill("n1"))
@@ -55,6 +59,7 @@ func TestFaults_RollingUpgrade(t *testing.T) {
 	if text := c.tail("n1", 3); !contains(text, "feature level 2", "this build supports level 1") {
 		t.Errorf("unexpected output from the older build: %s", text)
 	}
+
 	c.program["n1"] = next
 	c.open("n1")
 	l.stop()
@@ -70,6 +75,7 @@ func TestFaults_UnknownEntry(t *testing.T) {
 	c.program["n3"] = ""
 	c.env["n1"], c.env["n2"] = "STAVE_NEXT_UNGATED=1", "STAVE_NEXT_UNGATED=1"
 	c.must(c.Start(c.Nodes()...))
+
 	// The newer build proposes its new command when it becomes the leader.
 	testkit.AwaitState(t, "the newer build to become leader", func() (bool, string) {
 		lead := c.Leader(t.Context())
@@ -78,6 +84,7 @@ func TestFaults_UnknownEntry(t *testing.T) {
 		}
 		return lead != "", "no leader"
 	})
+
 	cl := c.client("n1", "n2")
 	for round := range 2 {
 		c.exit("n3")
@@ -92,6 +99,7 @@ func TestFaults_UnknownEntry(t *testing.T) {
 			c.must(c.Start("n3"))
 		}
 	}
+
 	for _, id := range []string{"n1", "n2"} {
 		_, err := c.Status(t.Context(), id)
 		c.must(err)

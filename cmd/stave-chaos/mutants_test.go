@@ -32,6 +32,7 @@ func readMutant(file string) (mutant, error) {
 	if err != nil {
 		return mutant{}, err
 	}
+
 	m := mutant{name: strings.TrimSuffix(filepath.Base(file), ".txt")}
 	head, rest, ok := strings.Cut(string(text), "--- old\n")
 	m.old, m.new, _ = strings.Cut(rest, "\n--- new\n")
@@ -43,6 +44,7 @@ func readMutant(file string) (mutant, error) {
 			file,
 		)
 	}
+
 	for line := range strings.Lines(head) {
 		if f, ok := strings.CutPrefix(line, "file: "); ok {
 			m.file = strings.TrimSpace(f)
@@ -65,6 +67,7 @@ func (m mutant) writeOverlay(dir string) (overlay string, err error) {
 	if err != nil {
 		return "", err
 	}
+
 	src, err := os.ReadFile(path)
 	if err != nil {
 		return "", err
@@ -72,14 +75,17 @@ func (m mutant) writeOverlay(dir string) (overlay string, err error) {
 	if n := strings.Count(string(src), m.old); n != 1 {
 		return "", fmt.Errorf("mutant %s: the old code occurs %d times in %s, want once", m.name, n, m.file)
 	}
+
 	changed := filepath.Join(dir, filepath.Base(m.file))
 	if err := os.WriteFile(changed, []byte(strings.Replace(string(src), m.old, m.new, 1)), 0o644); err != nil {
 		return "", err
 	}
+
 	text, err := json.Marshal(map[string]map[string]string{"Replace": {path: changed}})
 	if err != nil {
 		return "", err
 	}
+
 	overlay = filepath.Join(dir, "overlay.json")
 	return overlay, os.WriteFile(overlay, text, 0o644)
 }
@@ -90,6 +96,7 @@ func mutants(t *testing.T) []mutant {
 	if err != nil || len(files) < 24 {
 		t.Fatalf("found %d mutants (error: %v), want at least 24", len(files), err)
 	}
+
 	var out []mutant
 	for _, f := range files {
 		m, err := readMutant(f)
@@ -135,6 +142,7 @@ func TestMutants(t *testing.T) {
 	if !*runMutants {
 		t.Skip("takes a minute per mutant; run it with 'make mutants' or -mutants")
 	}
+
 	for _, m := range mutants(t) {
 		t.Run(m.name, func(t *testing.T) {
 			dir := t.TempDir()
@@ -142,6 +150,7 @@ func TestMutants(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			started := time.Now()
 			if m.unit != "" {
 				pkg, tests, _ := strings.Cut(m.unit, " ") // a pattern of tests may follow the package
@@ -165,9 +174,11 @@ func TestMutants(t *testing.T) {
 				t.Logf("%s\ndetected after %s by the simulation: %.300s", m.why, time.Since(started).Round(time.Second), found)
 				return
 			}
+
 			bin := buildMutant(t, overlay, "stave-chaos")
 			ctx, cancel := context.WithTimeout(t.Context(), mutantBudget)
 			defer cancel()
+
 			for round := range 6 {
 				args := []string{"random", "--duration", "15s", fmt.Sprint("--seed=", 1+round/2)}
 				if m.script != "" {
@@ -175,6 +186,7 @@ func TestMutants(t *testing.T) {
 				} else if round%2 == 1 {
 					args = []string{"run", scriptsDir, fmt.Sprint("--seed=", 1+round/2)}
 				}
+
 				out, _ := exec.CommandContext(ctx, bin, append(args, "--net", "sim", "--report", dir)...).CombinedOutput()
 				if ctx.Err() != nil {
 					break

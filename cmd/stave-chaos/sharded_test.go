@@ -95,6 +95,7 @@ func (s *sharded) check(via int, day, when string) {
 		}
 		s.written[path] = when
 	}
+
 	for path, want := range s.written {
 		if code, text := s.call(via, "GET", path, ""); code != http.StatusOK || text != want {
 			s.t.Fatalf("%s: GET %s = status %d, body %s; want body %s", when, path, code, text, want)
@@ -111,16 +112,20 @@ func TestShardedExample(t *testing.T) {
 		t: t, binary: filepath.Join(t.TempDir(), "sharded"), dir: t.TempDir(), raft: testkit.Addrs(t, 3),
 		http: testkit.Addrs(t, 3), written: map[string]string{},
 	}
+
 	if out, err := exec.Command("go", "build", "-o", s.binary, "../../examples/sharded").CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
+
 	for i := range 3 {
 		s.start(i)
 		t.Cleanup(func() { s.stop(i, syscall.SIGKILL) })
 	}
+
 	for i := range 3 {
 		s.awaitReady(i)
 	}
+
 	s.check(0, "monday", "at the start")
 	if code, _ := s.call(1, "GET", "/kv/mistyped/k", ""); code != http.StatusNotFound {
 		t.Errorf("GET of an unknown day returned status %d, want 404", code)
@@ -128,6 +133,7 @@ func TestShardedExample(t *testing.T) {
 	if code, text := s.call(1, "POST", "/stave/v1/tables/kv.items:rescale", `{"buckets":6}`); code != http.StatusOK {
 		t.Fatalf("rescale failed with status %d: %s", code, text)
 	}
+
 	s.check(2, "monday", "after the rescale")
 	s.check(0, "tuesday", "after the rescale")
 	for i := range 3 {
@@ -138,6 +144,7 @@ func TestShardedExample(t *testing.T) {
 		s.awaitReady(i)
 		s.check(i, "monday", "after a restart")
 	}
+
 	leader := int(s.awaitSync()[0].GetAssignment().GetBuckets()[0].GetLeader()) // the leader of monday's first bucket
 	s.stop(leader, syscall.SIGKILL)
 	s.check((leader+1)%3, "monday", "after kill -9")
@@ -152,16 +159,19 @@ func TestShardedExample(t *testing.T) {
 	req := routing.Request{Bucket: routing.TableBucket{
 		Table: catalog.TableID(monday.GetTableId()), Partition: catalog.PartitionID(monday.GetPartitionId()),
 	}, Count: 4}
+
 	testkit.AwaitState(t, "the paused process to stop responding", func() (bool, string) {
 		//nolint:noctx,bodyclose // the request times out
 		_, err := (&http.Client{Timeout: 200 * time.Millisecond}).Get("http://" + s.http[leader] + "/stave/livez")
 		return err != nil, "still responding"
 	})
+
 	late := make(chan int)
 	go func() {
 		code, _ := s.call(leader, "PUT", "/bucket/kv/monday/late", "", req.String())
 		late <- code
 	}()
+
 	s.check((leader+1)%3, "monday", "during a pause")
 	_ = s.running[leader].Process.Signal(syscall.SIGCONT)
 	if code := <-late; code != http.StatusMisdirectedRequest {

@@ -52,6 +52,7 @@ func TestReleases(t *testing.T) {
 	if len(archives) == 0 {
 		t.Fatal("found no archives in", releases)
 	}
+
 	for _, archive := range archives {
 		t.Run(filepath.Base(filepath.Dir(archive)), func(t *testing.T) {
 			dir := t.TempDir()
@@ -77,6 +78,7 @@ func verify(t *testing.T, dir string) {
 		}
 		expectRows(t, start(t, data), want)
 	})
+
 	t.Run("snapshot", func(t *testing.T) {
 		t.Parallel()
 		file := bytes.NewReader(must(os.ReadFile(filepath.Join(dir, snapshotFile))))
@@ -87,6 +89,7 @@ func verify(t *testing.T, dir string) {
 		run(t, srv, "snapshot", "restore", "--yes", filepath.Join(dir, snapshotFile))
 		expectRows(t, srv, want)
 	})
+
 	t.Run("export", func(t *testing.T) {
 		t.Parallel()
 		srv := start(t, t.TempDir())
@@ -101,6 +104,7 @@ func replayLog(t *testing.T, file string) (hash uint64) {
 	var machine *fsm.FSM
 	machine = fsm.New(fsm.Config{OnStop: func(err *fsm.StopError) { t.Error(err); machine.Close() }})
 	defer machine.Close()
+
 	for line := range strings.Lines(string(must(os.ReadFile(file)))) {
 		var kind string
 		entry := raft.Log{Index: machine.Index() + 1}
@@ -142,11 +146,13 @@ func expectRows(t *testing.T, srv *stave.Server, want []*pb.ExportRow) {
 	if len(got) != len(want)+1 { // the end record
 		t.Fatalf("the node has %d rows, want %d", len(got)-1, len(want))
 	}
+
 	now := got[0].GetCluster().GetCounters()
 	then := want[0].GetCluster().GetCounters()
 	if now.GetNextTableId() < then.GetNextTableId() || now.GetNextPartitionId() < then.GetNextPartitionId() {
 		t.Errorf("the next IDs are %v, want at least %v", now, then)
 	}
+
 	for i := 1; i < len(want); i++ {
 		if c := got[i].GetCounter(); c != nil {
 			c.Next = min(c.GetNext(), want[i].GetCounter().GetNext())

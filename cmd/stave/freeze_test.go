@@ -42,9 +42,11 @@ func TestFreeze(t *testing.T) {
 		testkit.NoError(t, os.WriteFile(filepath.Join(dir, snapshotFile), snapshot.Bytes(), 0o644))
 		testkit.NoError(t, os.WriteFile(filepath.Join(dir, logFile), r.log, 0o644))
 	})
+
 	if *freeze == "" || t.Failed() {
 		return
 	}
+
 	scratch := t.TempDir()
 	testkit.NoError(t, os.CopyFS(scratch, os.DirFS(filepath.Join(dir, dataDir))))
 	srv := start(t, scratch)
@@ -82,8 +84,10 @@ func newRecorder(t *testing.T, dir string) *recorder {
 		},
 		Network: memnet.New().Host("n1"), Logger: slog.New(slog.DiscardHandler),
 	})
+
 	testkit.NoError(t, r.replica.Open(t.Context()))
 	t.Cleanup(func() { testkit.NoError(t, r.replica.Close()) })
+
 	testkit.NoError(t, r.replica.RequireBuild(uint32(state.CurrentLevel)))
 	<-leads
 	return r
@@ -95,6 +99,7 @@ func (r *recorder) do(commands ...catalog.Command) (res catalog.Result) {
 		if r.env.Client != 0 {
 			r.env.Sequence++
 		}
+
 		entry := must(fsm.AppendEntry(nil, r.env, cmd))
 		done := make(chan any, 1)
 		testkit.NoError(r.t, r.replica.Propose(entry, func(response any, err error) { done <- must(response, err) }))
@@ -123,10 +128,12 @@ func (r *recorder) checkCoverage() {
 			r.t.Errorf("the log has no %s command that took effect", kind)
 		}
 	}
+
 	rows := map[catalog.ObjectKind]bool{}
 	for row := range r.State().Rows() {
 		rows[row.Object()] = true
 	}
+
 	for kind := range catalog.ObjectKind(64) {
 		if row := state.NewObject(kind); row != nil && !rows[kind] {
 			r.t.Errorf("the state has no %T", row)
@@ -167,6 +174,7 @@ func (r *recorder) restore() {
 		part.Restore = id
 		r.do(part)
 	}
+
 	r.snapshots.Add(1)
 	time.Sleep(5 * time.Second)
 	r.do(state.CommitRestore{
@@ -205,6 +213,7 @@ func (r *recorder) samples() {
 			r.do(cmd)
 		}
 	}
+
 	r.env.Client = 0
 	r.env.Sequence = 0
 	r.env.Actor = ""
@@ -232,9 +241,11 @@ func (r *recorder) znodes() {
 		create("/locks/a", znode.ModePersistent),
 		{Type: znode.Delete, Path: "/locks/a", Version: znode.AnyVersion},
 	}})
+
 	for _, part := range must(state.WriteZnodes{Ops: []znode.Op{create("/parts", znode.ModePersistent)}}.Split()) {
 		r.do(part)
 	}
+
 	r.env.Client = 0
 	r.env.Sequence = 0
 	r.env.Actor = ""
@@ -266,9 +277,11 @@ func (r *recorder) failover() {
 		r.do(state.StepRebalance{ID: "plan"})
 		r.wait(catalog.ClientTTL)
 	}
+
 	for id := range catalog.ServerID(testinflate.Servers + 1) {
 		r.do(testinflate.Server(id + 1))
 	}
+
 	finish()
 	r.sample(opcode.ReportLogs)
 	r.do(testinflate.Server(9), catalog.UnregisterServer{ID: 9})
@@ -284,6 +297,7 @@ func (r *recorder) drops() {
 		{Key: catalog.PropLakeFormat, Value: "paimon"},
 		{Key: "table.auto-partition.num-precreate", Value: "0"}, // so that the rows do not depend on today's date
 	}...)
+
 	id := r.do(lake).Table.V
 	r.do(catalog.CreatePartitions{Table: lake.Table, Specs: []catalog.PartitionSpec{{{Key: "p", Value: "20260921"}}}})
 	p, _ := r.State().Partition(id, "20260921")

@@ -65,6 +65,7 @@ func (f facts) addTypes(
 			f.add("enum", scope+e.GetName(), v.GetName(), v.GetNumber())
 		}
 	}
+
 	for _, m := range messages {
 		scope := scope + m.GetName() + "."
 		f.addTypes(scope, m.GetNestedType(), m.GetEnumType())

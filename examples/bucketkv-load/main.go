@@ -60,17 +60,20 @@ func (l *load) run(endpoints, path string, partitions, rows, rate, writers int) 
 	if partitions < 1 || rows < 1 || rate < 1 || writers < 1 {
 		return errors.New("--partitions, --rows, --rate and --writers must be at least 1")
 	}
+
 	c, err := client.New(strings.Split(endpoints, ","), client.WithName("bucketkv-load"))
 	if err != nil {
 		return err
 	}
 	defer func() { _ = c.Close() }()
+
 	ctx := context.Background()
 	t, err := kv.OpenTable(ctx, c, path)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = t.Close() }()
+
 	work := make(chan int)
 	var wg sync.WaitGroup
 	for range writers {
@@ -81,8 +84,10 @@ func (l *load) run(endpoints, path string, partitions, rows, rate, writers int) 
 			}
 		})
 	}
+
 	tick := time.NewTicker(max(time.Second/time.Duration(rate), 1))
 	defer tick.Stop()
+
 	for i := range rows {
 		<-tick.C
 		if l.before != nil {
@@ -90,12 +95,14 @@ func (l *load) run(endpoints, path string, partitions, rows, rate, writers int) 
 		}
 		work <- i
 	}
+
 	close(work)
 	wg.Wait()
 	fmt.Printf("%d rows written and read back, %d not acknowledged\n", l.written, l.unacked)
 	for _, name := range slices.Sorted(maps.Keys(l.counts)) {
 		fmt.Printf("%s has %d buckets\n", name, l.counts[name])
 	}
+
 	if len(l.failures) > 0 {
 		return errors.New(strings.Join(l.failures, "\n"))
 	}
@@ -127,15 +134,18 @@ func (l *load) row(ctx context.Context, t *kv.Table, i int, partition string) {
 		l.mu.Unlock()
 		return
 	}
+
 	got, route, err := t.Get(ctx, row)
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	l.checkBucket(i, put)
 	if err != nil {
 		l.failures = append(l.failures,
 			fmt.Sprintf("row %d of %s was acknowledged but cannot be read: %s", i, partition, err))
 		return
 	}
+
 	l.written++
 	l.checkBucket(i, route)
 	if route.Table == put.Table && route.Partition == put.Partition && string(got.GetValue()) != value {

@@ -32,10 +32,12 @@ func start(t *testing.T, program string, args ...string) *process {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	cmd.Stderr = os.Stderr
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
+
 	p := &process{cmd: cmd, out: bufio.NewScanner(out)}
 	t.Cleanup(p.kill)
 	return p
@@ -88,6 +90,7 @@ func (l *load) acknowledged(t *testing.T, n int, ended <-chan struct{}) {
 	t.Helper()
 	ticker := time.NewTicker(10 * time.Millisecond)
 	defer ticker.Stop()
+
 	for deadline := time.Now().Add(2 * time.Minute); time.Now().Before(deadline); <-ticker.C {
 		l.mu.Lock()
 		done := l.written
@@ -121,18 +124,21 @@ func TestLoad_ServersKilled(t *testing.T) {
 		}
 		return p
 	}
+
 	servers := []*process{server(0), server(1), server(2)}
 	c, err := client.New(strings.Split(endpoints, ","), client.WithTimeout(30*time.Second))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	do := func(cmd catalog.Command) {
 		t.Helper()
 		if _, err := c.Do(t.Context(), cmd); err != nil {
 			t.Fatalf("%s: %v", cmd.Kind(), err)
 		}
 	}
+
 	const rows = 900
 	do(catalog.CreateDatabase{Name: "shop"})
 	do(catalog.CreateTable{
@@ -141,6 +147,7 @@ func TestLoad_ServersKilled(t *testing.T) {
 		Buckets:    catalog.Some[int32](4),
 		Properties: []catalog.Property{{Key: "table.replication.factor", Value: "2"}},
 	})
+
 	// Before writing the first row of a partition, wait until the table has been rescaled to the
 	// bucket count intended for that partition.
 	second := make(chan struct{})
@@ -153,6 +160,7 @@ func TestLoad_ServersKilled(t *testing.T) {
 			<-third
 		}
 	}}
+
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
@@ -160,6 +168,7 @@ func TestLoad_ServersKilled(t *testing.T) {
 			t.Error(err)
 		}
 	}()
+
 	l.acknowledged(t, 100, ended)
 	servers[0].kill()
 	do(catalog.RescaleTable{Table: "shop.orders", Buckets: 6})
@@ -178,6 +187,7 @@ func TestLoad_ServersKilled(t *testing.T) {
 		t.Errorf("got %d rows in partitions with bucket counts %v, want %d rows and counts %v", l.written,
 			l.counts, rows, want)
 	}
+
 	for _, p := range servers {
 		if err := p.cmd.Process.Signal(syscall.SIGTERM); err != nil {
 			t.Error(err)
@@ -186,6 +196,7 @@ func TestLoad_ServersKilled(t *testing.T) {
 			t.Errorf("a server exited with %v", err)
 		}
 	}
+
 	found, err := kv.CheckDir(dir)
 	if err != nil {
 		t.Error(err)

@@ -28,6 +28,7 @@ func main() {
 		cfg.ID = catalog.ServerID(n)
 		return err
 	})
+
 	flag.StringVar(&cfg.Dir, "dir", "", "bucket directory, shared by all servers")
 	listen := flag.String("listen", "127.0.0.1:0", "address to listen on")
 	flag.StringVar(&cfg.Address, "advertise", "", "address to advertise to clients (default: the listen address)")
@@ -52,17 +53,21 @@ func run(endpoints, listen string, cfg kv.Config) error {
 	if cfg.ID < 0 || cfg.Dir == "" || cfg.TTL < time.Second {
 		return errors.New("--id (0 or greater) and --dir are required, and --ttl must be at least 1s")
 	}
+
 	c, err := client.New(strings.Split(endpoints, ","), client.WithName(fmt.Sprint("bucketkv-", cfg.ID)))
 	if err != nil {
 		return err
 	}
 	defer func() { _ = c.Close() }()
+
 	l, err := net.Listen("tcp", listen)
 	if err != nil {
 		return err
 	}
+
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
+
 	fmt.Println("serving on", l.Addr())
 	cfg.Client = c
 	cfg.Logger = slog.Default()
@@ -75,22 +80,27 @@ func printStats(endpoints, path string) error {
 		return err
 	}
 	defer func() { _ = c.Close() }()
+
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()
+
 	table, err := kv.OpenTable(ctx, c, path)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = table.Close() }()
+
 	list, err := table.Stats(ctx)
 	if err != nil {
 		return err
 	}
+
 	var rows int64
 	for _, b := range list {
 		fmt.Printf("%s: %d rows, log offsets 0 to %d, %d bytes\n", b.Bucket, b.Rows, b.LogEnd, b.Bytes)
 		rows += b.Rows
 	}
+
 	fmt.Printf("%d rows in %d buckets\n", rows, len(list))
 	return nil
 }

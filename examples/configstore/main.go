@@ -28,6 +28,7 @@ func main() {
 		ID: id, Dir: os.Args[2], TLS: must(certs.Open(certs.InDir(os.Args[3]))),
 		Peers: map[string]string{"n1": os.Args[4], "n2": os.Args[5], "n3": os.Args[6]},
 	}))
+
 	c := must(srv.Client(), srv.Ready(ctx))
 	cache := must(c.OpenCache(ctx, "config/"))
 	go func() {
@@ -37,6 +38,7 @@ func main() {
 			}
 		}
 	}()
+
 	for session := must(c.OpenSession(ctx, 10*time.Second)); ; { // the program exits if the session expires
 		term := must(c.Election("publisher").Campaign(ctx, session, []byte(id)))
 		guard := []catalog.Compare{term.Guard()}

@@ -36,8 +36,10 @@ func TestPublisherIsReplaced(t *testing.T) {
 	testkit.FullOnly(t)
 	var readers sync.WaitGroup
 	defer readers.Wait()
+
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
+
 	ca := certs.Issue{Dir: t.TempDir(), ValidFor: time.Hour}
 	addrs := testkit.Addrs(t, 3)
 	if err := ca.CA(); err != nil {
@@ -62,6 +64,7 @@ func TestPublisherIsReplaced(t *testing.T) {
 			t.Log(id, cmd.Wait())
 		})
 	}
+
 	for range 2 {
 		seenBy := map[string]int{}
 		publisher := ""
@@ -73,6 +76,7 @@ func TestPublisherIsReplaced(t *testing.T) {
 				t.Fatalf("the publishers were seen by %v processes, want one that all %d have seen", seenBy, len(processes))
 			}
 		}
+
 		if err := processes[publisher].Process.Kill(); err != nil {
 			t.Fatal(err)
 		}

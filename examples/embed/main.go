@@ -40,6 +40,7 @@ type printer func(format string, args ...any)
 func run(ctx context.Context, dir string, printf printer) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
+
 	if dir == "" {
 		dir, err = os.MkdirTemp("", "stave-embed-")
 		if err != nil {
@@ -47,12 +48,14 @@ func run(ctx context.Context, dir string, printf printer) (err error) {
 		}
 		defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
 	}
+
 	nodes, err := openNodes(ctx, dir)
 	defer func() {
 		for _, n := range nodes {
 			err = errors.Join(err, n.Close())
 		}
 	}()
+
 	if err != nil {
 		return err
 	}
@@ -72,6 +75,7 @@ func openNodes(ctx context.Context, dir string) ([]*raftnode.Node, error) {
 		peers[id] = l.Addr().String()
 		listeners[id] = l
 	}
+
 	var mu sync.Mutex
 	var nodes []*raftnode.Node
 	var errs []error
@@ -90,6 +94,7 @@ func openNodes(ctx context.Context, dir string) ([]*raftnode.Node, error) {
 			nodes = append(nodes, n)
 		})
 	}
+
 	wg.Wait()
 	return nodes, errors.Join(errs...)
 }
@@ -122,10 +127,12 @@ func use(ctx context.Context, nodes []*raftnode.Node, printf printer) error {
 	if err != nil {
 		return err
 	}
+
 	table, ok := st.Table("shop.orders")
 	if !ok {
 		return errors.New("table shop.orders does not exist")
 	}
+
 	for _, name := range []string{"monday", "tuesday"} {
 		p, ok := st.Partition(table.ID, name)
 		if !ok {
@@ -145,6 +152,7 @@ func use(ctx context.Context, nodes []*raftnode.Node, printf printer) error {
 	if !errors.Is(err, catalog.ErrVersionConflict) {
 		return fmt.Errorf("rescale with the wrong epoch: want a version conflict, got %w", err)
 	}
+
 	printf("rejected: %v", catalog.ErrVersionConflict)
 
 	return follow(ctx, reader, st.Revision(), writer, printf)
@@ -158,6 +166,7 @@ func follow(ctx context.Context, n *raftnode.Node, from catalog.Revision, writer
 		return err
 	}
 	defer sub.Close()
+
 	// The watch misses no events, whether or not the transfer succeeds.
 	_ = writer.TransferLeadership(ctx, "")
 	if _, err := writer.Propose(ctx, catalog.DropPartitions{
@@ -165,6 +174,7 @@ func follow(ctx context.Context, n *raftnode.Node, from catalog.Revision, writer
 	}); err != nil {
 		return err
 	}
+
 	for {
 		b, err := sub.Next(ctx)
 		if err != nil {
@@ -173,12 +183,14 @@ func follow(ctx context.Context, n *raftnode.Node, from catalog.Revision, writer
 		if b.Event == nil {
 			continue
 		}
+
 		var gone []string
 		for _, c := range b.Event.Changes {
 			if p, ok := c.Before.(*catalog.Partition); ok && c.After == nil {
 				gone = append(gone, p.Name)
 			}
 		}
+
 		if len(gone) > 0 {
 			printf("watched: %s of %s", b.Event.Kind, strings.Join(gone, ", "))
 			return nil

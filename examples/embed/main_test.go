@@ -14,6 +14,7 @@ func TestRun(t *testing.T) {
 	if err != nil {
 		t.Fatalf("example failed: %v\noutput:\n%s", err, out.String())
 	}
+
 	const want = `CreateDatabase took effect: true
 CreateTable took effect: true
 CreatePartitions took effect: true

@@ -49,6 +49,7 @@ func (dir files) Open(b routing.TableBucket) (tablet.Log, error) {
 		l.records = append(l.records, tablet.Record{Epoch: epoch, Data: data[12:end]})
 		data = data[end:]
 	}
+
 	if err = errors.Join(err, parentErr, readErr, parent.Sync(), parent.Close()); err != nil {
 		return nil, errors.Join(err, f.Close())
 	}

@@ -31,11 +31,14 @@ func main() {
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
+
 	listener := must(net.Listen("tcp", *addr))
 	c := must(client.New(strings.Split(*nodes, ",")))
 	defer c.Close()
+
 	ts := must(tablet.Start(ctx, c, tablet.Config{ID: catalog.ServerID(*id), Addr: *addr, Dir: *dir, Logs: files(*dir)}))
 	defer ts.Close()
+
 	go http.Serve(listener, http.MaxBytesHandler(handler(ts, must(c.OpenRouter(ctx, "logs.events"))), 8<<20))
 	select {
 	case <-ctx.Done():
@@ -66,6 +69,7 @@ func handler(ts *tablet.Server, router *client.Router) http.Handler {
 			w.Write(body)
 		})
 	}
+
 	handle("/log/{key}", func(r *http.Request, row []byte) (out []byte, err error) { // on any server
 		key := []routing.Value{routing.String(r.PathValue("key"))}
 		err = router.Do(r.Context(), key, func(ctx context.Context, route routing.Route) (err error) {
@@ -74,6 +78,7 @@ func handler(ts *tablet.Server, router *client.Router) http.Handler {
 		})
 		return out, err
 	})
+
 	handle("/bucket/{request...}", func(r *http.Request, row []byte) (out []byte, err error) { // on the leader
 		req, err := routing.ParseRequest(r.PathValue("request"))
 		if err == nil && r.Method == http.MethodPost {
@@ -87,6 +92,7 @@ func handler(ts *tablet.Server, router *client.Router) http.Handler {
 		}
 		return out, err
 	})
+
 	handle("POST /fetch", func(r *http.Request, body []byte) ([]byte, error) { return ts.ServeFetch(r.Context(), body) })
 	return mux
 }

@@ -48,6 +48,7 @@ func TestRowsSurviveLostDisk(t *testing.T) {
 			Columns: []catalog.NewColumn{{Name: "key", Type: "STRING"}}, BucketKeys: []string{"key"}, Buckets: 1,
 			ReplicationFactor: 3,
 		}))
+
 		dirs := []string{t.TempDir(), t.TempDir(), t.TempDir()}
 		run := func(method, row string) string {
 			for _, id := range []catalog.ServerID{2, 1, 0} { // they stop in the opposite order
@@ -59,6 +60,7 @@ func TestRowsSurviveLostDisk(t *testing.T) {
 			time.Sleep(5 * time.Second)
 			return string(must(call(ctx, method, "s2:80/log/k", []byte(row))))
 		}
+
 		run(http.MethodPost, "first")
 		run(http.MethodPost, "second")
 		dirs[2] = t.TempDir()
@@ -85,6 +87,7 @@ func TestOpen_RemovesIncompleteRecord(t *testing.T) {
 	if diff := cmp.Diff(want, must(l.Read(0, 100))); diff != "" {
 		t.Errorf("records (-want +got):\n%s", diff)
 	}
+
 	must(0, l.Close())
 	must(0, dir.Delete(t.Context(), tablet.Deletion{Table: 1}))
 	if left := must(os.ReadDir(string(dir))); len(left) > 0 {

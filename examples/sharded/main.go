@@ -42,11 +42,13 @@ func main() {
 	for i, a := range strings.Split(*raft, ",") {
 		peers[fmt.Sprint(i)] = a
 	}
+
 	listener := must(net.Listen("tcp", *addr))
 	node := must(stave.Start(ctx, stave.Config{
 		ID: fmt.Sprint(*id), Dir: filepath.Join(*dir, fmt.Sprint("node", *id)), Peers: peers,
 	}))
 	defer node.Close()
+
 	s := must(newShard(ctx, node.Client(), *id, *addr, *dir))
 	defer s.Close()
 
@@ -102,6 +104,7 @@ func (s *shard) forward(w http.ResponseWriter, r *http.Request) {
 	if r.Method == http.MethodPut {
 		opts = append(opts, client.CreatePartition())
 	}
+
 	status := 0
 	body := []byte(nil)
 	if err == nil {
@@ -114,10 +117,12 @@ func (s *shard) forward(w http.ResponseWriter, r *http.Request) {
 				return err
 			}
 			defer res.Body.Close()
+
 			body, err = io.ReadAll(res.Body)
 			if err == nil && res.StatusCode == http.StatusMisdirectedRequest {
 				return routing.ParseError(string(body))
 			}
+
 			status = res.StatusCode
 			return err
 		}, opts...)
@@ -139,6 +144,7 @@ func (s *shard) serve(w http.ResponseWriter, r *http.Request) {
 	if err = errors.Join(readErr, err); err == nil {
 		err = s.Check(req)
 	}
+
 	path := filepath.Join(s.dir, fmt.Sprintf("%d-%d-%x", req.Bucket.Partition, req.Bucket.Bucket, r.PathValue("key")))
 	if err != nil {
 		http.Error(w, routing.FormatError(err), http.StatusMisdirectedRequest)

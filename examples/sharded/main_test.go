@@ -21,6 +21,7 @@ func TestOneWriterPerBucket(t *testing.T) {
 			shards = append(shards, must(newShard(t.Context(), cl.Server(id).Client(), i, id+":80", t.TempDir())))
 			defer shards[i].Close()
 		}
+
 		route := must(shards[0].router.Route(t.Context(), []routing.Value{routing.String("day"), routing.String("k")},
 			client.CreatePartition()))
 		rejects := func(s *shard) bool { return s.Check(route.Request()) != nil }

@@ -76,6 +76,7 @@ func (l *lake) newest(t catalog.TableID) (snapshot, error) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return s, err
 	}
+
 	for _, e := range entries {
 		path := filepath.Join(l.tableDir(t), e.Name())
 		if strings.HasSuffix(path, staged) {
@@ -90,9 +91,11 @@ func (l *lake) newest(t catalog.TableID) (snapshot, error) {
 		}
 		s.ID = max(s.ID, catalog.SnapshotID(id))
 	}
+
 	if s.ID == 0 {
 		return s, nil
 	}
+
 	raw, err := os.ReadFile(filepath.Join(l.tableDir(t), fmt.Sprint(s.ID), roundFile))
 	if err == nil {
 		err = json.Unmarshal(raw, &s.Round)
@@ -112,10 +115,12 @@ func (l *lake) commit(dir string, r sink.Round) error {
 	if err != nil {
 		return err
 	}
+
 	f, err := os.Create(filepath.Join(dir, roundFile))
 	if err != nil {
 		return err
 	}
+
 	_, err = f.Write(raw)
 	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
 		return err
@@ -128,6 +133,7 @@ func (l *lake) commit(dir string, r sink.Round) error {
 	}); err != nil {
 		return err
 	}
+
 	if err := os.Rename(dir, strings.TrimSuffix(dir, staged)); err != nil {
 		return err
 	}

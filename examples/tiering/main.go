@@ -37,23 +37,28 @@ func run(args []string, step func(name string)) error {
 	if *dir == "" || *every < 0 {
 		return errors.New("--lake is required, and --every must not be negative")
 	}
+
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
+
 	c, err := client.New(strings.Split(*endpoints, ","), client.WithName("tiering"))
 	if err != nil {
 		return err
 	}
 	defer func() { _ = c.Close() }()
+
 	t, err := kv.OpenTable(ctx, c, *table)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = t.Close() }()
+
 	l, err := openLake(*dir)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = l.close() }()
+
 	s := service{client: c, path: *table, table: t, lake: l, step: step}
 	for {
 		rows, err := s.round(ctx)
@@ -67,6 +72,7 @@ func run(args []string, step func(name string)) error {
 		case rows == 0 && *every == 0:
 			return nil
 		}
+
 		select {
 		case <-time.After(*every):
 		case <-ctx.Done():

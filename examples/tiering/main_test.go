@@ -35,6 +35,7 @@ func TestMain(m *testing.M) {
 	if err != nil {
 		os.Exit(m.Run())
 	}
+
 	err = run(os.Args[1:], func(name string) {
 		n--
 		if n == 0 {
@@ -67,6 +68,7 @@ func newCluster(t *testing.T) (string, *client.Client) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	c := s.Client()
 	ctx, cancel := context.WithCancel(context.Background())
 	kept := make(chan error, 1)
@@ -101,6 +103,7 @@ func (w *writer) put(partitions ...string) {
 			w.written = append(w.written, value)
 		}
 	}
+
 	if errs := w.table.PutAll(w.t.Context(), rows, values); errs != nil {
 		w.t.Fatal(errors.Join(errs...))
 	}
@@ -127,6 +130,7 @@ func lakeValues(t *testing.T, dir string) []string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	slices.Sort(out)
 	return out
 }
@@ -143,11 +147,13 @@ func TestTiering_KilledAtEveryStep(t *testing.T) {
 			}
 		}
 	}
+
 	do(catalog.CreateDatabase{Name: "shop"}, catalog.CreateTable{
 		Table: "shop.orders", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
 		PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"},
 		Buckets: catalog.Some[int32](2),
 	})
+
 	open := func() *kv.Table {
 		t.Helper()
 		table, err := kv.OpenTable(t.Context(), c, "shop.orders")
@@ -157,6 +163,7 @@ func TestTiering_KilledAtEveryStep(t *testing.T) {
 		t.Cleanup(func() { _ = table.Close() })
 		return table
 	}
+
 	lake := t.TempDir()
 	w := writer{t: t, table: open()}
 	// tier runs the service until it is killed or has nothing left to copy. It returns the name of
@@ -172,6 +179,7 @@ func TestTiering_KilledAtEveryStep(t *testing.T) {
 		}
 		return strings.TrimSpace(name)
 	}
+
 	partitions := []string{"p1"}
 	killed := map[string]int{}
 	for step := 1; ; step++ {
@@ -184,6 +192,7 @@ func TestTiering_KilledAtEveryStep(t *testing.T) {
 			do(catalog.DropPartitions{Table: "shop.orders", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "p1"}}}})
 			w.table = open() // the old kv.Table may still route to the dropped partition
 		}
+
 		w.put(partitions...)
 		name := tier(step)
 		if name == "" {
@@ -191,27 +200,33 @@ func TestTiering_KilledAtEveryStep(t *testing.T) {
 		}
 		killed[name]++
 	}
+
 	want := []string{"bucket copied", "snapshot announced", "snapshot committed", "staged"}
 	if got := slices.Sorted(maps.Keys(killed)); !slices.Equal(got, want) || killed["bucket copied"] < 5 {
 		t.Errorf("kills by step = %v, want at least one kill after each of the steps %q", killed, want)
 	}
+
 	slices.Sort(w.written)
 	if got := lakeValues(t, lake); !slices.Equal(got, w.written) {
 		t.Errorf("the lake differs from the %d written rows; it contains these %d rows:\n%q", len(w.written), len(got), got)
 	}
+
 	l, err := c.CompleteLayout(t.Context(), "shop.orders")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for name, count := range map[string]int32{"p1": 3, "p2": 3} {
 		if p, ok := l.Partition(name); !ok || p.Count != count {
 			t.Errorf("partition %s = %+v, want %d buckets", name, p, count)
 		}
 	}
+
 	known, _, err := c.LakeSnapshot(t.Context(), "shop.orders")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	rows := 0
 	for _, p := range known.Offsets {
 		at, _ := l.PartitionByID(p.Partition.V)
@@ -224,6 +239,7 @@ func TestTiering_KilledAtEveryStep(t *testing.T) {
 			}
 		}
 	}
+
 	if len(known.Offsets) != 2 {
 		t.Errorf("offsets of %d partitions are announced, want 2", len(known.Offsets))
 	}

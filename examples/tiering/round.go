@@ -34,10 +34,12 @@ func (s *service) round(ctx context.Context) (int, error) {
 	if err != nil {
 		return 0, err
 	}
+
 	last, err := s.newest(ctx, l.Table().ID)
 	if err != nil {
 		return 0, err
 	}
+
 	next, ended, err := sink.NextRound(l, last.Round)
 	if err != nil {
 		return 0, err
@@ -45,11 +47,13 @@ func (s *service) round(ctx context.Context) (int, error) {
 	if err := s.announce(ctx, l, last); err != nil {
 		return 0, err
 	}
+
 	dir, err := s.lake.stage(l.Table().ID, last.ID+1)
 	if err != nil {
 		return 0, err
 	}
 	defer func() { _ = os.RemoveAll(dir) }() // does nothing once the snapshot is committed
+
 	s.step("staged")
 	done, err := s.copy(ctx, l, &next, dir)
 	if err != nil || done.rows == 0 {
@@ -58,11 +62,13 @@ func (s *service) round(ctx context.Context) (int, error) {
 	if err := s.lake.commit(dir, next); err != nil {
 		return 0, err
 	}
+
 	s.step("snapshot committed")
 	fmt.Printf("snapshot %d: %d rows from %d of %d buckets\n", last.ID+1, done.rows, done.buckets, len(next.Offsets))
 	for _, o := range ended {
 		fmt.Printf("%s was dropped; the lake has it up to offset %d\n", o.Bucket, o.Offset)
 	}
+
 	err = s.announce(ctx, l, snapshot{ID: last.ID + 1, Round: next})
 	s.step("snapshot announced")
 	return done.rows, errors.Join(done.unread, err)
@@ -128,11 +134,13 @@ func (s *service) announce(ctx context.Context, l *routing.Layout, snap snapshot
 	if len(snap.Round.Offsets) == 0 {
 		return nil
 	}
+
 	c := catalog.CommitLakeSnapshot{Table: s.path, TableID: catalog.Some(l.Table().ID), ID: snap.ID}
 	for _, o := range snap.Round.Offsets {
 		if _, live := l.PartitionByID(o.Bucket.Partition); !live {
 			continue
 		}
+
 		id := catalog.Opt[catalog.PartitionID]{Set: o.Bucket.Partition != routing.NoPartition}
 		if id.Set {
 			id.V = o.Bucket.Partition
@@ -140,11 +148,13 @@ func (s *service) announce(ctx context.Context, l *routing.Layout, snap snapshot
 		if n := len(c.Offsets); n == 0 || c.Offsets[n-1].Partition != id {
 			c.Offsets = append(c.Offsets, catalog.LakeOffsets{Partition: id})
 		}
+
 		at := &c.Offsets[len(c.Offsets)-1]
 		at.Buckets = append(at.Buckets, catalog.BucketOffset{
 			Bucket: catalog.BucketID(o.Bucket.Bucket), Offset: catalog.LogOffset(o.Offset),
 		})
 	}
+
 	_, err := s.client.Do(ctx, c)
 	var rejected *catalog.Error
 	switch {

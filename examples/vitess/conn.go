@@ -143,6 +143,7 @@ func (c *conn) write(ctx context.Context, file string, v topo.Version, op catalo
 	} else if v != nil {
 		return nil, fmt.Errorf("version %v of %s has type %T, want a version from this connection", v, file, v)
 	}
+
 	res, err := c.client.Do(ctx, txn)
 	if errors.Is(err, catalog.ErrVersionConflict) {
 		if _, _, err := c.Get(ctx, file); topo.IsErrType(err, topo.NoNode) {

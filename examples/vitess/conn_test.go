@@ -37,6 +37,7 @@ func runSuite(t *testing.T, addr string, ignore []string, open func(check int, r
 			t.Errorf("the suite stopped at check %d", checks)
 		}
 	}()
+
 	test.TopoServerTestSuite(t, t.Context(), func() *topo.Server {
 		checks++
 		root := fmt.Sprint("/check", checks)
@@ -142,10 +143,12 @@ func TestWatch_SurvivesFailover(t *testing.T) {
 		for i, name := range []string{"d2/f", "d/f2", "d/f"} {
 			put(t, c, name, fmt.Sprint(i+1))
 		}
+
 		got := []string{string((<-file).Contents), string((<-tree).Contents), string((<-tree).Contents)}
 		if want := []string{"3", "2", "3"}; !slices.Equal(got, want) {
 			t.Errorf("contents = %q, want %q", got, want)
 		}
+
 		c.Close()
 		if a, b := (<-file).Err, (<-tree).Err; !topo.IsErrType(a, topo.Interrupted) || !topo.IsErrType(b, topo.Interrupted) {
 			t.Errorf("after Close: errors = %v and %v, want Interrupted", a, b)
@@ -164,6 +167,7 @@ func TestPartition_OneHolder(t *testing.T) {
 		if _, err := b.TryLock(t.Context(), "shard", ""); err == nil || !strings.Contains(err.Error(), "reparenting") {
 			t.Errorf("TryLock() = %v, want an error with the holder's purpose", err)
 		}
+
 		first, _ := a.NewLeaderParticipation("vtorc", "a")
 		second, _ := b.NewLeaderParticipation("vtorc", "b")
 		leading, err := first.WaitForLeadership()
@@ -174,11 +178,13 @@ func TestPartition_OneHolder(t *testing.T) {
 
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
+
 		_, err = b.Lock(ctx, "shard", "")
 		must(t, err)
 		if err := held.Check(ctx); !errors.Is(err, client.ErrLockLost) {
 			t.Errorf("Check() of the old holder = %v, want ErrLockLost", err)
 		}
+
 		_, err = second.WaitForLeadership()
 		must(t, err)
 		if leading.Err() == nil {

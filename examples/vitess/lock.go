@@ -102,11 +102,13 @@ func (c *conn) NewLeaderParticipation(name, id string) (topo.LeaderParticipation
 func (p *candidate) WaitForLeadership() (context.Context, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	p.resign()
 	s, resign, err := p.conn.session(p.life, p.life, defaultTTL)
 	if err != nil {
 		return nil, topoError(errors.Join(err, p.life.Err()), p.name)
 	}
+
 	p.resign = resign
 	won, err := p.election.Campaign(p.life, s, []byte(p.id))
 	if err != nil {
@@ -134,10 +136,12 @@ func (p *candidate) WaitForNewLeader(ctx context.Context) (<-chan string, error)
 	if err != nil {
 		return nil, topoError(err, p.name)
 	}
+
 	out := make(chan string, 1)
 	if last.Token != 0 {
 		out <- string(last.Value)
 	}
+
 	go func() {
 		defer close(out)
 		ctx, cancel := context.WithCancel(ctx)

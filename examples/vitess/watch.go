@@ -35,11 +35,13 @@ func (c *conn) watch(
 		}
 		return list, topoError(err, prefix)
 	}
+
 	now, err = next()
 	if err != nil {
 		stop()
 		return nil, nil, nil, err
 	}
+
 	return now, func(yield func(*change) bool) {
 		defer stop()
 		for err := error(nil); err == nil; {
@@ -63,11 +65,13 @@ func (c *conn) Watch(ctx context.Context, file string) (*topo.WatchData, <-chan 
 	if err != nil {
 		return nil, nil, err
 	}
+
 	i := slices.IndexFunc(now, func(ch *change) bool { return ch.Path == key })
 	if i < 0 {
 		stop()
 		return nil, nil, topoError(catalog.ErrKeyNotExist, file)
 	}
+
 	out := make(chan *topo.WatchData, 1)
 	go func() {
 		defer close(out)

@@ -20,6 +20,7 @@ func startReaders(b *testing.B, h *watch.History, n int, f watch.Filter) {
 		cancel()
 		wg.Wait()
 	})
+
 	subscribe(b, h, watch.Options{})
 	for range n {
 		sub := subscribe(b, h, watch.Options{Filter: f})
@@ -61,6 +62,7 @@ func BenchmarkPublish_Waiting(b *testing.B) {
 			startReaders(b, h, n, watch.Filter{Tables: []string{"shop.quiet"}})
 			tick := time.NewTicker(time.Millisecond)
 			defer tick.Stop()
+
 			batch := make([]*catalog.Event, 1)
 			var inside, worst time.Duration
 			for rev := catalog.Revision(1); b.Loop(); rev++ {
@@ -72,6 +74,7 @@ func BenchmarkPublish_Waiting(b *testing.B) {
 				inside += took
 				worst = max(worst, took)
 			}
+
 			b.ReportMetric(float64(inside.Nanoseconds())/float64(b.N), "ns/publish")
 			b.ReportMetric(float64(worst.Nanoseconds()), "ns-worst")
 		})

@@ -46,15 +46,18 @@ func TestReset_SnapshotInstallNeverRegresses(t *testing.T) {
 			case !ok:
 				return
 			}
+
 			if b.Revision <= last {
 				t.Fatalf("received revision %d after revision %d", b.Revision, last)
 			}
+
 			last = b.Revision
 			if !b.Bookmark() {
 				delivered = append(delivered, b.Revision)
 			}
 		}
 	}
+
 	rev := catalog.Revision(1)
 	for round := range 40 {
 		put(leader, rev, rev+10)
@@ -63,6 +66,7 @@ func TestReset_SnapshotInstallNeverRegresses(t *testing.T) {
 		if round%3 > 0 {
 			read()
 		}
+
 		missed := catalog.Revision(5 + round) // revisions that the node misses while partitioned
 		put(leader, rev, rev+missed)
 		rev += missed
@@ -72,6 +76,7 @@ func TestReset_SnapshotInstallNeverRegresses(t *testing.T) {
 		}
 		read()
 	}
+
 	if last != rev || resumed == 0 || len(delivered) < 300 {
 		t.Errorf("received %d events, reached revision %d of %d and resumed %d times; "+
 			"want 300 or more events, the last revision and a resume", len(delivered), last, rev, resumed)
@@ -89,6 +94,7 @@ func stalledReaderFails(t *testing.T) {
 	if b, ok, err := try(starved); ok || err != nil {
 		t.Fatal(b, ok, err)
 	}
+
 	var wg sync.WaitGroup
 	var behind atomic.Int64
 	for range readers - 1 {
@@ -104,6 +110,7 @@ func stalledReaderFails(t *testing.T) {
 			behind.Add(1)
 		})
 	}
+
 	wg.Go(func() {
 		for rev := catalog.Revision(1); rev <= events; rev++ {
 			h.Publish(rev, []*catalog.Event{keyEvent(rev, 100)})
@@ -112,12 +119,14 @@ func stalledReaderFails(t *testing.T) {
 			}
 		}
 	})
+
 	within(t, time.Minute, "delivery to all readers", wg.Wait)
 
 	var slow *watch.SlowError
 	if err := starved.Err(); !errors.As(err, &slow) || slow.Last != 0 || !errors.Is(err, catalog.ErrCompacted) {
 		t.Fatalf("Err() of the stalled reader = %v, want a SlowError at revision 0", err)
 	}
+
 	starved.Close() // a server would close the subscription here
 	again := subscribe(t, h, watch.Options{From: slow.Last})
 	if got := revisions(t, again); len(got) != events {
@@ -134,6 +143,7 @@ func TestSubscription_FallsOutOfHistory(t *testing.T) {
 	if b, _, err := try(sub); err != nil || b.Revision != 1 {
 		t.Fatal(b, err)
 	}
+
 	put(h, 5, 30)
 	var slow *watch.SlowError
 	for range 2 { // the error is sticky
@@ -141,6 +151,7 @@ func TestSubscription_FallsOutOfHistory(t *testing.T) {
 			t.Fatalf("got %v, want SlowError{1, 21}", err)
 		}
 	}
+
 	if sub.Last() != 1 {
 		t.Errorf("Last() = %d, want 1", sub.Last())
 	}
@@ -156,6 +167,7 @@ func TestHistory_Concurrent(t *testing.T) {
 	h.Reset(incarnation(1), 1, nil)
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 	defer cancel()
+
 	var wg sync.WaitGroup
 	var delivered, cuts atomic.Int64
 	for i := range 32 {
@@ -168,6 +180,7 @@ func TestHistory_Concurrent(t *testing.T) {
 			}
 		})
 	}
+
 	rnd := rand.New(rand.NewPCG(seed, 1<<32))
 	for rev := catalog.Revision(1); ctx.Err() == nil; {
 		switch rnd.IntN(200) {
@@ -188,6 +201,7 @@ func TestHistory_Concurrent(t *testing.T) {
 			h.Publish(rev, events)
 		}
 	}
+
 	within(t, 10*time.Second, "stopping the readers", wg.Wait)
 	if delivered.Load() == 0 || cuts.Load() == 0 {
 		t.Errorf("delivered events = %d, terminated readers = %d; the test is inconclusive unless both are nonzero",
@@ -214,6 +228,7 @@ func follow(ctx context.Context, t *testing.T, h *watch.History, rnd *rand.Rand)
 		return 0, 1
 	}
 	defer sub.Close()
+
 	last := from
 	for range 50 + rnd.IntN(2000) {
 		b, err := sub.Next(ctx)
@@ -226,6 +241,7 @@ func follow(ctx context.Context, t *testing.T, h *watch.History, rnd *rand.Rand)
 			t.Errorf("next: %v", err)
 			return delivered, 0
 		}
+
 		if b.Bookmark() {
 			if b.Revision != last+1 || !quiet(b.Revision) {
 				t.Errorf("unexpected bookmark at revision %d after revision %d", b.Revision, last)
@@ -234,6 +250,7 @@ func follow(ctx context.Context, t *testing.T, h *watch.History, rnd *rand.Rand)
 			last = b.Revision
 			continue
 		}
+
 		b.Entry.Encoded(func() []byte { return []byte{1} })
 		if quiet(last + 1) {
 			last++
@@ -242,6 +259,7 @@ func follow(ctx context.Context, t *testing.T, h *watch.History, rnd *rand.Rand)
 			t.Errorf("received event %d after revision %d (subscribed from %d), want no gap", b.Revision, last, from)
 			return delivered, 0
 		}
+
 		last = b.Revision
 		delivered++
 		if rnd.IntN(500) == 0 {
@@ -270,6 +288,7 @@ func TestSubscription_Next_NoLostWakeUp(t *testing.T) {
 			}
 		})
 	}
+
 	within(t, time.Minute, "delivery to all readers", func() {
 		for rev := catalog.Revision(1); rev <= rounds; rev++ {
 			h.Publish(rev, []*catalog.Event{keyEvent(rev, 1)})
@@ -280,6 +299,7 @@ func TestSubscription_Next_NoLostWakeUp(t *testing.T) {
 			}
 		}
 	})
+
 	h.Close()
 	wg.Wait()
 }
@@ -303,6 +323,7 @@ func TestSubscription_BookmarkAtTheHead(t *testing.T) {
 			published.Store(int64(rev))
 		}
 	}()
+
 	for last := catalog.Revision(0); last < events; {
 		b, ok, err := try(sub)
 		var slow *watch.SlowError

@@ -46,16 +46,19 @@ func (f Filter) compile() (filter, error) {
 		}
 		out.kinds |= 1 << k
 	}
+
 	for _, d := range f.Databases {
 		if d == "" || strings.Contains(d, ".") {
 			return filter{}, invalid("filter: %q is not a valid database name", d)
 		}
 	}
+
 	for _, t := range f.Tables {
 		if databaseOf(t) == "" {
 			return filter{}, invalid("filter: %q is not a valid table path", t)
 		}
 	}
+
 	slices.Sort(out.databases)
 	slices.Sort(out.tables)
 	slices.Sort(out.ids)
@@ -79,6 +82,7 @@ func (f *filter) match(r *record, c catalog.Change) bool {
 	if !f.scoped {
 		return true
 	}
+
 	switch row := rowOf(c).(type) {
 	case *catalog.Database:
 		return contains(f.databases, row.Name)

@@ -108,6 +108,7 @@ func (h *History) Reset(inc catalog.Incarnation, rev catalog.Revision, events []
 		v.clear(floor)
 		v.installed = floor
 	}
+
 	known := v.current
 	paths := pathFinder{state: h.cfg.TablePath, events: events}
 	for _, ev := range events {

@@ -40,6 +40,7 @@ func (s *source) apply(cmds ...catalog.Command) []*catalog.Event {
 			out = append(out, ev)
 		}
 	}
+
 	s.state = tx.Publish()
 	s.events = append(s.events, out...)
 	for _, ev := range out {
@@ -136,10 +137,12 @@ func (s *source) passes(c catalog.Change, f watch.Filter) bool {
 	if len(f.Databases)+len(f.Tables)+len(f.TableIDs) == 0 {
 		return true
 	}
+
 	row := c.After
 	if row == nil {
 		row = c.Before
 	}
+
 	var id catalog.TableID
 	switch r := row.(type) {
 	case *catalog.Database:
@@ -153,6 +156,7 @@ func (s *source) passes(c catalog.Change, f watch.Filter) bool {
 	default:
 		return false
 	}
+
 	path := s.paths[id]
 	return slices.Contains(f.TableIDs, id) || slices.Contains(f.Tables, path) ||
 		slices.ContainsFunc(f.Databases, func(d string) bool { return strings.HasPrefix(path, d+".") })

@@ -67,6 +67,7 @@ func againstFullLog(t *testing.T, cfg watch.Config) {
 			"close":     m.close,
 			"":          m.check,
 		})
+
 		for len(m.followers) > 0 {
 			f := m.followers[0]
 			m.drain(t, f)
@@ -75,6 +76,7 @@ func againstFullLog(t *testing.T, cfg watch.Config) {
 				m.followers = m.followers[1:]
 			}
 		}
+
 		if n := m.h.Stats().Subscriptions; n != 0 {
 			t.Errorf("%d subscriptions are open after all were closed", n)
 		}
@@ -98,6 +100,7 @@ func (m *model) publish(t *rapid.T) {
 	for range rapid.IntRange(0, 12).Draw(t, "commands") {
 		cmds = append(cmds, m.src.command(t))
 	}
+
 	if m.inc == 0 && rapid.Bool().Draw(t, "bootstrap") {
 		m.inc = 1
 		for _, f := range m.followers {
@@ -105,10 +108,12 @@ func (m *model) publish(t *rapid.T) {
 		}
 		cmds = append(cmds, state.ActivateIncarnation{Incarnation: incarnation(1), ClusterID: "c"})
 	}
+
 	events := m.src.apply(cmds...)
 	if rapid.Bool().Draw(t, "again") { // replay entries, as happens after a snapshot
 		events = m.src.after(m.published - min(m.published, 3))
 	}
+
 	m.published = m.src.state.Revision()
 	m.h.Publish(m.published, events)
 	m.withinLimits(t)
@@ -150,6 +155,7 @@ func (m *model) restore(t *rapid.T) {
 	if m.inc == 0 {
 		t.Skip("no incarnation to leave")
 	}
+
 	m.inc++
 	if rapid.Bool().Draw(t, "recovery") {
 		events := m.src.apply(state.ActivateIncarnation{Incarnation: incarnation(m.inc)})
@@ -158,6 +164,7 @@ func (m *model) restore(t *rapid.T) {
 		m.h.Publish(m.published, events)
 		return
 	}
+
 	m.src.apply(nil, nil, state.ActivateIncarnation{Incarnation: incarnation(m.inc)})
 	m.src.events = nil
 	m.published = m.src.state.Revision()
@@ -168,6 +175,7 @@ func (m *model) subscribe(t *rapid.T) {
 	if len(m.followers) > 8 {
 		t.Skip("enough subscriptions")
 	}
+
 	o := watch.Options{
 		From:          catalog.Revision(rapid.IntRange(0, int(m.published)+10).Draw(t, "from")),
 		Before:        rapid.Bool().Draw(t, "before"),
@@ -176,6 +184,7 @@ func (m *model) subscribe(t *rapid.T) {
 	if rapid.Bool().Draw(t, "named") {
 		o.Incarnation = catalog.Some(incarnation(max(1, m.inc-uint64(rapid.IntRange(0, 1).Draw(t, "behind")))))
 	}
+
 	o.Filter.Databases = rapid.SliceOfN(rapid.SampledFrom(testDatabases), 0, 2).Draw(t, "databases")
 	o.Filter.Tables = rapid.SliceOfN(rapid.SampledFrom([]string{"shop.a", "ads.b"}), 0, 1).Draw(t, "tables")
 	o.Filter.TableIDs = rapid.SliceOfN(rapid.Map(rapid.IntRange(0, 5), func(i int) catalog.TableID {
@@ -259,6 +268,7 @@ func (m *model) step(t *rapid.T, f *follower) bool {
 		m.failed(t, f, err)
 		return false
 	}
+
 	upTo := m.published
 	if ok {
 		upTo = b.Revision
@@ -271,6 +281,7 @@ func (m *model) step(t *rapid.T, f *follower) bool {
 		t.Fatalf("subscription for incarnation %d kept delivering in incarnation %d, want a catalog.RestoredError", f.inc,
 			m.inc)
 	}
+
 	for _, ev := range m.src.after(f.last) {
 		if ev.Revision > upTo {
 			break
@@ -282,6 +293,7 @@ func (m *model) step(t *rapid.T, f *follower) bool {
 			t.Fatalf("event %d was skipped: received revision %d and then %d (ok=%v)", ev.Revision, f.last, b.Revision, ok)
 		}
 	}
+
 	if ok {
 		f.last = b.Revision
 	}

@@ -87,6 +87,7 @@ func (r *record) entry(before bool) *Entry {
 	if before {
 		return &r.full
 	}
+
 	r.plainOnce.Do(func() {
 		if !slices.ContainsFunc(r.full.event.Changes, hasBefore) {
 			r.plain = &r.full
@@ -121,6 +122,7 @@ func (r *record) selected(f *filter, before bool) (*catalog.Event, *Entry) {
 		e := r.entry(before)
 		return e.event, e
 	}
+
 	all := r.full.event.Changes
 	n := 0
 	for _, c := range all {
@@ -128,6 +130,7 @@ func (r *record) selected(f *filter, before bool) (*catalog.Event, *Entry) {
 			n++
 		}
 	}
+
 	switch n {
 	case 0:
 		return nil, nil
@@ -135,6 +138,7 @@ func (r *record) selected(f *filter, before bool) (*catalog.Event, *Entry) {
 		e := r.entry(before)
 		return e.event, e
 	}
+
 	ev := *r.full.event
 	ev.Changes = make([]catalog.Change, 0, n)
 	for _, c := range all {

@@ -98,6 +98,7 @@ func (h *History) Subscribe(o Options) (*Subscription, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	v := h.view.Load()
 	s := &Subscription{
 		h: h, filter: f, before: o.Before, every: o.BookmarkEvery, want: o.Incarnation.V, replaced: v.replaced,
@@ -105,6 +106,7 @@ func (h *History) Subscribe(o Options) (*Subscription, error) {
 			Incarnation: v.incarnation, Oldest: v.floor + 1, Current: v.current,
 		},
 	}
+
 	s.last.Store(uint64(o.From))
 	s.allow.Store(v.lag(v.after(o.From)) + h.cfg.MaxPending)
 	if err := s.checkOpen(v); err != nil {
@@ -113,6 +115,7 @@ func (h *History) Subscribe(o Options) (*Subscription, error) {
 	if o.From < v.floor {
 		return nil, &catalog.CompactedError{Oldest: v.floor}
 	}
+
 	h.subscriptions.Add(1)
 	return s, nil
 }
@@ -128,6 +131,7 @@ func (s *Subscription) Next(ctx context.Context) (Batch, error) {
 		if err := ctx.Err(); err != nil && s.failure == nil {
 			return Batch{}, err
 		}
+
 		g := s.h.broadcast.Load()
 		if s.every > 0 {
 			s.h.wantBookmark(s.marked + s.every)
@@ -138,6 +142,7 @@ func (s *Subscription) Next(ctx context.Context) (Batch, error) {
 		if s.pacer != nil {
 			s.pacer.Idle()
 		}
+
 		select {
 		case <-g.ch:
 		case <-s.h.signal:
@@ -153,11 +158,13 @@ func (s *Subscription) TryNext() (b Batch, ok bool, err error) {
 	if s.failure != nil {
 		return Batch{}, false, s.failure
 	}
+
 	v := s.h.view.Load()
 	s.failure = s.checkPosition(v)
 	if s.failure != nil {
 		return Batch{}, false, s.failure
 	}
+
 	records := v.after(s.Last())
 	for i, r := range records {
 		s.allow.Store(min(s.allow.Load(), v.lag(records[i:])+s.h.cfg.MaxPending))
@@ -173,6 +180,7 @@ func (s *Subscription) TryNext() (b Batch, ok bool, err error) {
 			return Batch{Revision: r.rev, Event: ev, Entry: entry}, true, nil
 		}
 	}
+
 	b, ok = s.bookmark(v.current)
 	return b, ok, nil
 }

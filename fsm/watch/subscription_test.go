@@ -97,6 +97,7 @@ func TestSubscribe_From(t *testing.T) {
 			t.Errorf("%s: %v", tc.name, err)
 			continue
 		}
+
 		put(h, h.Stats().Current, tc.later)
 		if diff := cmp.Diff(tc.want, revisions(t, sub)); diff != "" {
 			t.Errorf("%s (-want +got):\n%s", tc.name, diff)
@@ -115,6 +116,7 @@ func TestSubscribe_UnknownIncarnation(t *testing.T) {
 	if diff := cmp.Diff([]catalog.Revision{41, 42}, revisions(t, same)); diff != "" {
 		t.Errorf("revisions delivered for the matching incarnation (-want +got):\n%s", diff)
 	}
+
 	var restored *catalog.RestoredError
 	if _, _, err := try(other); !errors.As(err, &restored) || restored.Incarnation != incarnation(1) {
 		t.Errorf("subscription for the other incarnation: error = %v, want catalog.RestoredError", err)
@@ -164,6 +166,7 @@ func TestSubscription_Before(t *testing.T) {
 	deleted := catalog.Change{
 		Before: table,
 	}
+
 	ev := &catalog.Event{Revision: 1, Changes: []catalog.Change{updated, added, deleted}}
 	plain := catalog.Change{After: updated.After}
 	h := watch.New(watch.Config{})
@@ -187,6 +190,7 @@ func TestSubscription_Before(t *testing.T) {
 			t.Errorf("%s (-want +got):\n%s", tc.name, diff)
 		}
 	}
+
 	if diff := cmp.Diff(updated, ev.Changes[0], sameRows); diff != "" {
 		t.Errorf("the published event was changed:\n%s", diff)
 	}
@@ -203,6 +207,7 @@ func receivedPartitions(t *testing.T, s *watch.Subscription) []string {
 		if !ok {
 			return out
 		}
+
 		for _, c := range b.Event.Changes {
 			sign := "+"
 			row := c.After
@@ -229,14 +234,17 @@ func TestSubscription_Next_Waits(t *testing.T) {
 				results[i] <- err
 			}()
 		}
+
 		for i := range subs {
 			subs[i] = subscribe(t, h, watch.Options{})
 			results[i] = make(chan error, 1)
 		}
+
 		wait(0, ctx)
 		for i := 1; i < len(subs); i++ {
 			wait(i, t.Context())
 		}
+
 		expect := func(when string, want map[int]error) {
 			t.Helper()
 			synctest.Wait()
@@ -254,6 +262,7 @@ func TestSubscription_Next_Waits(t *testing.T) {
 				}
 			}
 		}
+
 		expect("at first", nil)
 		cancel()
 		expect("after cancel", map[int]error{0: context.Canceled})
@@ -267,6 +276,7 @@ func TestSubscription_Next_Waits(t *testing.T) {
 		for i := 2; i < len(subs); i++ {
 			wait(i, t.Context())
 		}
+
 		h.Publish(2, nil)
 		expect("after a revision without events", nil)
 		h.Close()
@@ -295,11 +305,13 @@ func TestSubscription_Bookmarks(t *testing.T) {
 				}
 			}
 		}()
+
 		synctest.Wait() // wait until the subscription has caught up with revision 0
 		for rev := catalog.Revision(1); rev <= 100; rev++ {
 			h.Publish(rev, nil)
 			synctest.Wait()
 		}
+
 		sub.Close()
 		synctest.Wait()
 		close(delivered)
@@ -312,6 +324,7 @@ func TestSubscription_Bookmarks(t *testing.T) {
 			}
 			last = r
 		}
+
 		if last < 80 {
 			t.Errorf("the last of %d bookmarks is at revision %d, want at least 80", n, last)
 		}
@@ -330,6 +343,7 @@ func TestEntry_Encoded(t *testing.T) {
 		calls++
 		return make([]byte, 1000)
 	}
+
 	opts := []watch.Options{
 		{}, {Before: true}, {Filter: watch.Filter{Kinds: []catalog.ObjectKind{catalog.ObjectKeyValue}}},
 	}
@@ -340,17 +354,20 @@ func TestEntry_Encoded(t *testing.T) {
 		}
 		b.Entry.Encoded(encode)
 	}
+
 	if calls != 1 {
 		t.Errorf("got %d encodings of an event without previous values, want 1", calls)
 	}
 	if got := h.Stats().Bytes - before; got != 1000 {
 		t.Errorf("caching a 1000-byte encoding added %d bytes to Stats().Bytes, want 1000", got)
 	}
+
 	old, _, _ := try(subscribe(t, h, watch.Options{}))
 	h.Publish(2, []*catalog.Event{keyEvent(2, 1<<20)})
 	if s := h.Stats(); s.Events != 1 || s.Bytes > 1<<20+2000 {
 		t.Errorf("Stats() after reaching the limit = %+v, want 1 event", s)
 	}
+
 	bytes := h.Stats().Bytes
 	h.Publish(3, []*catalog.Event{keyEvent(3, 10)})
 	old.Entry.Encoded(encode)
@@ -387,6 +404,7 @@ func TestHistory_Tail(t *testing.T) {
 			t.Errorf("%s: the new history delivered %d events, want %d", tc.name, len(got), tc.wantCount)
 		}
 	}
+
 	if tail := watch.New(watch.Config{}).Tail(10, 10); len(tail) != 0 {
 		t.Errorf("tail of an empty history has %d events, want 0", len(tail))
 	}

@@ -87,6 +87,7 @@ func openAddressBook(cfg *Config) *addressBook {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		b.log.Warn("failed to read the address book; starting with an empty one", "error", err)
 	}
+
 	for _, c := range list {
 		b.known[c.Directory] = &c
 	}
@@ -136,6 +137,7 @@ func (b *addressBook) learnLocked(p raftnet.Peer) {
 	if p.Directory == "" || p.Addr == "" {
 		return
 	}
+
 	switch c := b.known[p.Directory]; {
 	case c == nil:
 		b.known[p.Directory] = &contact{Peer: p}
@@ -205,20 +207,24 @@ const maxContacts = 1024
 func (b *addressBook) save(members []Member) error {
 	b.writing.Lock()
 	defer b.writing.Unlock()
+
 	b.mu.Lock()
 	if len(members) > 0 && len(b.known) > maxContacts {
 		maps.DeleteFunc(b.known, func(dir string, _ *contact) bool { return !hasMember(members, dir) })
 	}
+
 	list := []contact{}
 	for _, c := range b.known {
 		list = append(list, *c)
 	}
+
 	changed := b.dirty
 	b.dirty = false
 	b.mu.Unlock()
 	if !changed {
 		return nil
 	}
+
 	data, err := json.MarshalIndent(addressBookContent{list, addressBookSum(list)}, "", "  ")
 	if err == nil {
 		// No failpoint is needed, because a lost address book is repopulated.

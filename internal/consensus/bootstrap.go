@@ -35,6 +35,7 @@ func (r *Replica) joinOrBootstrap(ctx context.Context) error {
 	if r.cfg.OnNewDirectory != nil {
 		r.cfg.OnNewDirectory()
 	}
+
 	r.log.Info("data directory is new; contacting the initial members", "members",
 		slices.Sorted(maps.Keys(r.cfg.InitialCluster)))
 	last := ""
@@ -52,6 +53,7 @@ func (r *Replica) joinOrBootstrap(ctx context.Context) error {
 			// The last round of queries was canceled, so its results are meaningless.
 			return fmt.Errorf("waiting for %s: %w", last, context.Cause(ctx))
 		}
+
 		cluster, initial, wait, err := r.decide(responses, missing)
 		if err != nil {
 			return err
@@ -64,10 +66,12 @@ func (r *Replica) joinOrBootstrap(ctx context.Context) error {
 				waited = true
 				continue // a cluster may have connected in the meantime, in order to add this node
 			}
+
 			// Until the node receives the log, the address book is its only record of the members.
 			if err := r.addrs.save(nil); err != nil {
 				return err
 			}
+
 			return r.dir.change(func(id *identity) {
 				id.Cluster = cluster
 				id.Initial = initial
@@ -80,6 +84,7 @@ func (r *Replica) joinOrBootstrap(ctx context.Context) error {
 				r.cfg.OnWait(wait, wait == waitFor(missing))
 			}
 		}
+
 		if err := Sleep(ctx, queryInterval); err != nil {
 			return fmt.Errorf("waiting for %s: %w", wait, err)
 		}
@@ -99,15 +104,19 @@ func (r *Replica) queryInitialMembers(
 		a   introduction
 		err error
 	}
+
 	endpoints := map[endpoint]bool{}
 	for id, addr := range r.cfg.InitialCluster {
 		endpoints[endpoint{id, addr}] = true
 	}
+
 	for _, m := range r.addrs.contacts() {
 		endpoints[endpoint{m.ID, r.Address(m)}] = true
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
+
 	ch := make(chan reply, len(endpoints))
 	sent := 0
 	for p := range endpoints {
@@ -121,6 +130,7 @@ func (r *Replica) queryInitialMembers(
 			sent++
 		}
 	}
+
 	responses = map[string]introduction{}
 	failed := map[string]error{}
 	for range sent {
@@ -133,16 +143,19 @@ func (r *Replica) queryInitialMembers(
 			failed[a.id] = a.err
 			continue
 		}
+
 		if known, twice := responses[a.id]; !twice || known.Commit < a.a.Commit {
 			responses[a.id] = a.a
 		}
 		r.addrs.learn(append(a.a.Members, a.a.Peer)...)
 	}
+
 	for id, addr := range r.cfg.InitialCluster {
 		_, responded := responses[id]
 		if id == r.cfg.ID || r.ctx.Err() != nil {
 			continue
 		}
+
 		var name *net.DNSError
 		switch cause := failed[id]; {
 		case responded:
@@ -155,6 +168,7 @@ func (r *Replica) queryInitialMembers(
 		}
 		peers.update(r, id, addr, failed[id])
 	}
+
 	slices.Sort(missing)
 	return responses, missing, err
 }
@@ -172,11 +186,13 @@ func (r *Replica) decide(
 	for _, a := range responses {
 		newest = max(newest, a.Commit)
 	}
+
 	for _, peer := range slices.Sorted(maps.Keys(responses)) {
 		a := responses[peer]
 		if !a.HasLog || len(a.Members) > 0 && a.Commit < newest {
 			continue
 		}
+
 		i := slices.IndexFunc(a.Members, func(p raftnet.Peer) bool { return p.Node == r.cfg.ID })
 		switch {
 		case i >= 0 && a.Members[i].Directory != own:
@@ -198,6 +214,7 @@ func (r *Replica) decide(
 				r.cfg.Advertise, a.Cluster)
 		}
 	}
+
 	switch {
 	case wait != "":
 		return "", nil, wait, nil
@@ -207,6 +224,7 @@ func (r *Replica) decide(
 	case len(missing) > 0:
 		return "", nil, waitFor(missing), nil
 	}
+
 	initial = map[string]string{r.cfg.ID: own}
 	for id := range r.cfg.InitialCluster {
 		if id != r.cfg.ID {
@@ -241,10 +259,12 @@ func (r *Replica) bootstrap() error {
 	if snapshot, _ := r.snaps.newest(); last > 0 || snapshot > 0 || initial[r.cfg.ID] != r.dir.identity().Directory {
 		return nil
 	}
+
 	var conf raft.Configuration
 	for _, node := range slices.Sorted(maps.Keys(initial)) {
 		conf.Servers = append(conf.Servers, serverOf(node, initial[node]))
 	}
+
 	failpoint.Hit(failpoint.BootstrapBegin)
 	// raft.BootstrapCluster is not used because it treats a stored term as existing state. If the
 	// process crashed between the function's two writes, a retry would always fail.
@@ -257,10 +277,12 @@ func (r *Replica) bootstrap() error {
 			return fmt.Errorf("bootstrap: %w", err)
 		}
 	}
+
 	first := &raft.Log{Index: 1, Term: 1, Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(conf)}
 	if err := r.stores.StoreLog(first); err != nil {
 		return fmt.Errorf("bootstrap: %w", err)
 	}
+
 	failpoint.Hit(failpoint.BootstrapDone)
 	return nil
 }

@@ -51,14 +51,17 @@ func (r *Replica) campaign(i *instance) {
 	if !p.Follows || p.Leader == "" || !votes || !r.leaderExited(i, p.Leader) {
 		return
 	}
+
 	before := p
 	// read the position again, because the log may have grown
 	p = i.position()
 	if !p.Follows || p.Leader != before.Leader || p.Term != before.Term {
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(r.ctx, r.cfg.Timeout/2) // the followers would time out soon afterward anyway
 	defer cancel()
+
 	others := slices.DeleteFunc(slices.Clone(voters), func(m Member) bool { return m == own || m.Directory == p.Leader })
 	agree := 1
 	req, _ := json.Marshal(p) //nolint:errcheck // numbers and strings always encode
@@ -71,6 +74,7 @@ func (r *Replica) campaign(i *instance) {
 			agree++
 		}
 	}
+
 	if agree > len(voters)/2 {
 		r.log.Debug("leader process exited; starting an election", "leader", p.Leader, "term", p.Term)
 		i.trans.Campaign(p.Leader, p.Term)
@@ -101,10 +105,12 @@ func (r *Replica) serveCampaign(_ context.Context, from Member, req []byte) ([]b
 	if !r.leaderExited(i, p.Leader) {
 		return []byte("false"), nil
 	}
+
 	own := i.position()
 	if own.Term > p.Term || !own.Follows && !r.terms.has(^blocker(0)) {
 		return []byte("false"), nil
 	}
+
 	// A replica that has just started cannot campaign until it knows the leader.
 	if own.Follows && own.Leader == p.Leader && own.before(p, r.cfg.ID < from.ID) || own.Follows && own.longer(p) {
 		r.lostConnection(p.Leader)

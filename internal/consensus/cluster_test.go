@@ -37,6 +37,7 @@ func (j *journal) Apply(l *raft.Log) any { return j.ApplyBatch([]*raft.Log{l})[0
 func (j *journal) ApplyBatch(logs []*raft.Log) []any {
 	j.mu.Lock()
 	defer j.mu.Unlock()
+
 	out := make([]any, len(logs))
 	for i, l := range logs {
 		if l.Index <= j.index {
@@ -72,17 +73,21 @@ func (j *journal) Restore(r io.ReadCloser) error {
 	if err != nil {
 		return err
 	}
+
 	j.mu.Lock()
 	defer j.mu.Unlock()
+
 	if j.failRestores > 0 {
 		j.failRestores--
 		return errors.New("injected restore failure")
 	}
+
 	var index uint64
 	head, rest, _ := strings.Cut(string(data), "\n")
 	if _, err := fmt.Sscan(head, &index); err != nil || index <= j.index {
 		return err
 	}
+
 	j.index = index
 	j.entries = strings.Split(rest, "\n")
 	return nil
@@ -128,6 +133,7 @@ func newCluster(t *testing.T, size int, tune func(*Config)) *cluster {
 			tune(cfg)
 		}
 	}
+
 	for i := range size {
 		c.initial[fmt.Sprintf("n%d", i+1)] = fmt.Sprintf("n%d:7001", i+1)
 	}
@@ -138,10 +144,12 @@ func newCluster(t *testing.T, size int, tune func(*Config)) *cluster {
 			}
 		}
 	})
+
 	var opening []func()
 	for id := range c.initial {
 		opening = append(opening, c.start(id, id))
 	}
+
 	for _, wait := range opening {
 		wait()
 	}
@@ -160,6 +168,7 @@ func (c *cluster) start(id, host string) (wait func()) {
 		defer cancel()
 		opened <- r.Open(ctx)
 	}()
+
 	return func() {
 		c.t.Helper()
 		if err := <-opened; err != nil {
@@ -182,6 +191,7 @@ func (c *cluster) config(id, host string) Config {
 	if os.Getenv("STAVE_TEST_LOG") != "" {
 		cfg.Logger = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug})).With("host", host)
 	}
+
 	c.tune(&cfg)
 	return cfg
 }

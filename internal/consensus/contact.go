@@ -37,6 +37,7 @@ func (o *outage) update(available bool, threshold time.Duration) (began, ended b
 	if o.reported || time.Since(o.since) < threshold {
 		return false, false
 	}
+
 	o.reported = true
 	return true, false
 }
@@ -60,6 +61,7 @@ func (r *Replica) watchLeader() {
 		} else if now := time.Now(); r.silentSince.Load() == nil {
 			r.silentSince.Store(&now)
 		}
+
 		began, _ := missing.update(s.Leader != "", r.isolationTimeout())
 		switch {
 		case began && r.removed.Load() == nil:
@@ -90,6 +92,7 @@ func (r *Replica) Isolated() Condition {
 	if why := r.Removed(); why != "" {
 		return Condition{"REMOVED", why}
 	}
+
 	since := r.silentSince.Load()
 	if since == nil || time.Since(*since) < r.isolationTimeout() || r.hasLeaderContact(r.Status()) {
 		if r.deposed() {
@@ -99,6 +102,7 @@ func (r *Replica) Isolated() Condition {
 		}
 		return Condition{}
 	}
+
 	message := fmt.Sprintf("node %s has had no contact with a leader for %d s", r.cfg.ID,
 		int(time.Since(*since).Seconds()))
 	if names := r.unreachableNames(); len(names) > 0 {
@@ -123,6 +127,7 @@ func (r *Replica) deposed() bool {
 	if _, term, leader := i.view(); leader != "" || term == 0 || term != r.terms.lastTerm() {
 		return false
 	}
+
 	voters := Voters(i.members())
 	reachable := 0
 	for _, m := range voters {

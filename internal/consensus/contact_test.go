@@ -45,6 +45,7 @@ func TestOpen_NameDoesNotResolve(t *testing.T) {
 				}
 			}
 		})
+
 		if first := <-waits; first != "the initial members n2 (n2 does not resolve)" {
 			t.Errorf("OnWait received %q, want a report that n2 does not resolve", first)
 		}
@@ -69,6 +70,7 @@ func TestOutage(t *testing.T) {
 			}
 			return began, ended
 		}
+
 		for i, step := range []struct {
 			available    bool
 			d            time.Duration
@@ -117,12 +119,14 @@ func TestReplica_Decide_MemberBehind(t *testing.T) {
 	n3 := raftnet.Peer{
 		Node: "n3", Directory: "d3",
 	}
+
 	behind := introduction{HasLog: true, Commit: 1, Members: []raftnet.Peer{n1, n2, n3}}
 	current := introduction{HasLog: true, Commit: 9, Members: []raftnet.Peer{n1, n3}}
 	_, _, wait, err := r.decide(map[string]introduction{"n1": behind, "n3": current}, nil)
 	if err != nil || !strings.Contains(wait, "stave cluster add n2") {
 		t.Errorf("decide() = %q, %v; want to wait for 'stave cluster add n2'", wait, err)
 	}
+
 	_, _, _, err = r.decide(map[string]introduction{"n1": behind, "n3": behind}, nil)
 	if !errors.Is(err, ErrForgotten) {
 		t.Errorf("decide() for a member with another directory = %v, want ErrForgotten", err)

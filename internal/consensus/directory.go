@@ -92,6 +92,7 @@ func decodeIdentity(data []byte) (identity, error) {
 		return identity{}, fmt.Errorf("%w: unsupported format %d (this build supports format %d)", ErrCorrupt,
 			i.Format, identityFormat)
 	}
+
 	want, err := i.encode()
 	switch {
 	case err != nil:
@@ -132,6 +133,7 @@ func openDirectory(cfg *Config) (_ *directory, err error) {
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return nil, fmt.Errorf("create data directory: %w", err)
 	}
+
 	lock, err := raftlog.Lock(filepath.Join(cfg.Dir, lockFile), os.O_CREATE|os.O_RDWR)
 	if err != nil {
 		return nil, err
@@ -141,19 +143,23 @@ func openDirectory(cfg *Config) (_ *directory, err error) {
 			err = errors.Join(err, lock.Close())
 		}
 	}()
+
 	d := &directory{path: cfg.Dir, lock: lock}
 	id, err := loadIdentity(cfg)
 	if err != nil {
 		return nil, err
 	}
+
 	// Remove unfinished snapshots before writing anything, because they may have filled the disk.
 	if err := removeUnfinished(filepath.Join(cfg.Dir, snapshotDir), cfg.Logger); err != nil {
 		return nil, err
 	}
+
 	id.Runs = id.Runs.extend()
 	if err := id.save(cfg.Dir); err != nil {
 		return nil, err
 	}
+
 	d.id.Store(&id)
 	return d, nil
 }
@@ -168,10 +174,12 @@ func loadIdentity(cfg *Config) (identity, error) {
 	if err != nil {
 		return identity{}, fmt.Errorf("read identity: %w", err)
 	}
+
 	id, err := decodeIdentity(data)
 	if err != nil {
 		return identity{}, fmt.Errorf("identity file %s: %w", path, err)
 	}
+
 	switch {
 	case id.Node != cfg.ID:
 		return identity{}, fmt.Errorf("%w: %s belongs to node %s, not to %s", ErrForeignDir, cfg.Dir, id.Node, cfg.ID)
@@ -203,6 +211,7 @@ func (d *directory) identity() identity { return *d.id.Load() }
 func (d *directory) change(f func(*identity)) error {
 	d.saving.Lock()
 	defer d.saving.Unlock()
+
 	before := d.identity()
 	id := before
 	f(&id)
@@ -211,11 +220,13 @@ func (d *directory) change(f func(*identity)) error {
 	} else if now, err := id.encode(); err != nil || bytes.Equal(old, now) {
 		return err
 	}
+
 	err := id.save(d.path)
 	d.unsure = err != nil
 	if d.unsure {
 		return err
 	}
+
 	d.id.Store(&id)
 	return nil
 }
@@ -229,6 +240,7 @@ func (d *directory) missing() error {
 	if err != nil {
 		return nil //nolint:nilerr // already closed
 	}
+
 	for _, name := range []string{lockFile, filepath.Join(snapshotDir, raftSnapshots)} {
 		path := filepath.Join(d.path, name)
 		found, err := os.Stat(path)
@@ -236,6 +248,7 @@ func (d *directory) missing() error {
 			return changedFile(path)
 		}
 	}
+
 	before := d.id.Load()
 	path := filepath.Join(d.path, identityFile)
 	found, err := os.ReadFile(path)
@@ -243,8 +256,10 @@ func (d *directory) missing() error {
 	if !errors.Is(err, fs.ErrNotExist) && (err != nil || bytes.Equal(found, want)) {
 		return nil //nolint:nilerr // see above
 	}
+
 	d.saving.Lock() // the replica may be changing the identity itself
 	defer d.saving.Unlock()
+
 	if d.id.Load() == before && !d.unsure {
 		return changedFile(path)
 	}
@@ -277,6 +292,7 @@ func writeDurable(path string, data []byte, step string) (err error) {
 	if err != nil {
 		return err
 	}
+
 	_, err = f.Write(data)
 	if err == nil {
 		err = f.Sync()
@@ -284,6 +300,7 @@ func writeDurable(path string, data []byte, step string) (err error) {
 	if err = errors.Join(err, f.Close()); err != nil {
 		return err
 	}
+
 	failpoint.Hit(step)
 	if err := os.Rename(tmp, path); err != nil {
 		return err

@@ -33,6 +33,7 @@ func TestIdentity_Golden(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	want, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
@@ -40,6 +41,7 @@ func TestIdentity_Golden(t *testing.T) {
 	if !bytes.Equal(got, want) {
 		t.Errorf("identity is\n%s\nwant\n%s", got, want)
 	}
+
 	back, err := decodeIdentity(want)
 	if err != nil || back.Directory != sampleIdentity().Directory || back.Initial["n2"] != "1123456789abcdef" {
 		t.Errorf("decodeIdentity() = %+v, %v; want the sample identity", back, err)
@@ -53,6 +55,7 @@ func TestDirectory_CorruptIdentity(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	dir := t.TempDir()
 	rejected := func(what string, data []byte) {
 		t.Helper()
@@ -64,6 +67,7 @@ func TestDirectory_CorruptIdentity(t *testing.T) {
 			t.Fatalf("%s: %v", what, err)
 		}
 	}
+
 	for i := range good {
 		for bit := range 8 {
 			bad := bytes.Clone(good)
@@ -76,6 +80,7 @@ func TestDirectory_CorruptIdentity(t *testing.T) {
 			t.Errorf("truncated at byte %d: decodeIdentity() = %v, want ErrCorrupt", i, err)
 		}
 	}
+
 	rejected("flipped", bytes.Replace(good, []byte("1123"), []byte("1133"), 1))
 	rejected("missing checksum", bytes.Replace(good, []byte(`"crc32c"`), []byte(`"crc33c"`), 1))
 	rejected("unknown field", bytes.Replace(good, []byte(`"node_id"`), []byte("\"colour\": \"red\",\n  \"node_id\""), 1))

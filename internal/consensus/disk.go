@@ -16,6 +16,7 @@ func (r *Replica) openStores() error {
 	if err != nil {
 		return err
 	}
+
 	stores, err := raftlog.Open(raftlog.Config{
 		Dir: filepath.Join(r.cfg.Dir, logDir), Verify: r.cfg.Verify, Logger: r.log,
 		Faults: r.cfg.Faults, AllowPending: true, OnAppend: r.cfg.OnAppend,
@@ -36,6 +37,7 @@ func (r *Replica) openStores() error {
 	if err != nil {
 		return fmt.Errorf("open log: %w", err)
 	}
+
 	r.stores, r.snaps = stores, snaps // closed with the replica
 	snaps.onBroken = r.snapshotBroken
 	return snaps.choose(stores, r.log)
@@ -69,6 +71,7 @@ func (r *Replica) checkStarted() error {
 	if !r.dir.identity().Started {
 		return nil
 	}
+
 	index, term := r.snaps.newest()
 	last, err := r.stores.LastIndex()
 	if err != nil {
@@ -84,6 +87,7 @@ func (r *Replica) checkStarted() error {
 		}
 		term = max(term, l.Term)
 	}
+
 	// A replica that lost its term and vote could vote twice in one term.
 	current, err := r.storedTerm()
 	if err != nil {

@@ -86,6 +86,7 @@ func TestReplica_CloseWhileOpeningOnHangingDisk(t *testing.T) {
 		cfg.Faults = slowToOpen{disk}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
+
 		began := time.Now()
 		time.AfterFunc(15*time.Second, repair) // let the bubble exit
 		if err := New(cfg).Open(ctx); !errors.Is(err, context.DeadlineExceeded) {
@@ -94,6 +95,7 @@ func TestReplica_CloseWhileOpeningOnHangingDisk(t *testing.T) {
 		if took := time.Since(began); took > 10*time.Second {
 			t.Errorf("closing took %s, want at most 10s", took)
 		}
+
 		repair()
 		synctest.Wait() // the replica is still writing to the directory
 	})
@@ -141,15 +143,18 @@ func TestSnapshotStore_DiskFull(t *testing.T) {
 	if _, err := os.Stat("/dev/full"); err != nil {
 		t.Skip(err) // available only on Linux
 	}
+
 	inBubble(t, func(t *testing.T) {
 		s, err := openSnapshots(t.TempDir(), slog.New(slog.DiscardHandler))
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		dir := s.pathOf(fmt.Sprintf("1-5-%d", time.Now().UnixMilli())) + unfinished // the bubble's clock does not advance
 		if err := errors.Join(os.Mkdir(dir, 0o700), os.Symlink("/dev/full", filepath.Join(dir, contentFile))); err != nil {
 			t.Fatal(err)
 		}
+
 		sink, err := s.Create(1, 5, 1, raft.Configuration{}, 1, nil)
 		if err != nil {
 			t.Fatal(err)
@@ -160,6 +165,7 @@ func TestSnapshotStore_DiskFull(t *testing.T) {
 		if err := sink.Cancel(); err != nil {
 			t.Errorf("cancel: %v", err)
 		}
+
 		if _, err := os.Stat(dir); !errors.Is(err, os.ErrNotExist) {
 			t.Errorf("%s still exists: %v", dir, err)
 		}
@@ -172,14 +178,17 @@ func TestSnapshotStore_SyncsWhileWriting(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	sink, err := s.Create(1, 5, 1, raft.Configuration{}, 1, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer sink.Cancel() //nolint:errcheck // only closes the file
+
 	if _, err := sink.Write(make([]byte, syncBytes)); err != nil {
 		t.Fatal(err)
 	}
+
 	// Once its path is gone, the file can still be written, but it cannot be opened for a sync.
 	if err := os.Remove(filepath.Join(s.pathOf(sink.ID())+unfinished, contentFile)); err != nil {
 		t.Fatal(err)
@@ -207,14 +216,17 @@ func TestReplica_OpenOnFailingDisk(t *testing.T) {
 				if err := propose(l, "first", time.Second); err != nil {
 					t.Fatal(err)
 				}
+
 				c.stop("n1")
 				cfg := c.config("n1", "n1")
 				cfg.Faults = disk
 				if h, ok := disk.(*hangingDisk); ok {
 					defer h.makeHang()()
 				}
+
 				ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 				defer cancel()
+
 				hangs := time.AfterFunc(time.Minute, func() { panic("Open did not return") }) // otherwise a failing test would hang
 				err := New(cfg).Open(ctx)
 				hangs.Stop()

@@ -50,11 +50,13 @@ func (r *Replica) misdirected(h raftnet.Hello) {
 	if h.Cluster == r.ClusterID() {
 		return
 	}
+
 	select {
 	case r.checkingCaller <- struct{}{}:
 	default:
 		return // the caller will dial again
 	}
+
 	if !r.Go(func() {
 		defer func() { <-r.checkingCaller }()
 		if other, err := r.queryIdentity(r.ctx, h.From.Addr); err == nil {

@@ -26,6 +26,7 @@ func grownAndWiped(t *testing.T, others ...string) *cluster {
 			t.Fatal(err)
 		}
 	}
+
 	time.Sleep(time.Second)
 	c.stop("n1")
 	if err := os.RemoveAll(c.dir + "/n1"); err != nil {
@@ -80,6 +81,7 @@ func TestReplica_ReplacedFounderJoins(t *testing.T) {
 		if err := l.RemoveMember("n1"); err != nil {
 			t.Fatal(err)
 		}
+
 		time.Sleep(time.Minute)
 		opened := c.start("n1", "n1")
 		c.until("n1 is added", func() bool { return l.AddMember(t.Context(), "n1", addr) == nil })
@@ -130,6 +132,7 @@ func TestReplica_SuccessorReportsOldCluster(t *testing.T) {
 		c.until("DUPLICATE_CLUSTER", func() bool {
 			return strings.Contains(fmt.Sprint(successor.Conditions()), "DUPLICATE_CLUSTER")
 		})
+
 		c.write(successor, "a", 1)
 		c.stop("n2")
 		c.stop("n3")

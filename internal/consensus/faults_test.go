@@ -35,10 +35,12 @@ func TestReplica_LeaderWithoutQuorumStepsDown(t *testing.T) {
 		if err := propose(l, "first", time.Second); err != nil {
 			t.Fatal(err)
 		}
+
 		c.converged()
 		f := c.followers(l)
 		defer disks[f[0]].makeHang()()
 		defer disks[f[1]].makeHang()()
+
 		c.net.CutBoth(l.cfg.ID, f[2])
 		began := time.Now()
 		c.until("an entry is committed again", func() bool {
@@ -49,6 +51,7 @@ func TestReplica_LeaderWithoutQuorumStepsDown(t *testing.T) {
 			}
 			return false
 		})
+
 		if took := time.Since(began); took > 10*time.Second {
 			t.Errorf("recovery with three of five healthy replicas took too long: %s", took)
 		}
@@ -179,6 +182,7 @@ func TestReplica_OlderCopyRejected(t *testing.T) {
 			!strings.Contains(err.Error(), "stave cluster replace") {
 			t.Errorf("Err() = %v, want an error that mentions the older copy and 'stave cluster replace'", err)
 		}
+
 		// The copy is still rejected after it has been opened many times.
 		c.stop(old)
 		for range 3 {
@@ -207,6 +211,7 @@ func TestReplica_AppliedEntryReplaced(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		c.write(c.leader(), "forgotten", 3)
 		c.converged()
 		c.stop("n2")
@@ -261,6 +266,7 @@ func TestReplica_ReadIndexOfEarlierTerm(t *testing.T) {
 		if _, err := l.ReadIndex(t.Context(), term); err != nil {
 			t.Errorf("ReadIndex in term %d failed: %v", term, err)
 		}
+
 		other := c.followers(l)[0]
 		if err := l.TransferLeadership(t.Context(), other); err != nil {
 			t.Fatal(err)
@@ -268,6 +274,7 @@ func TestReplica_ReadIndexOfEarlierTerm(t *testing.T) {
 		if err := c.leader(other).TransferLeadership(t.Context(), l.cfg.ID); err != nil {
 			t.Fatal(err)
 		}
+
 		c.leader(l.cfg.ID)
 		if index, err := l.ReadIndex(t.Context(), term); !errors.Is(err, ErrNotLeader) {
 			t.Errorf("ReadIndex returned index %d for term %d during term %d, error %v; want ErrNotLeader", index, term,
@@ -307,6 +314,7 @@ func TestReplica_TransferStuck(t *testing.T) {
 		target := c.followers(l)[0]
 		repair := disks[target].makeHang()
 		defer repair()
+
 		began := time.Now()
 		failed := make(chan error, 1)
 		go func() { failed <- l.TransferLeadership(t.Context(), target) }()
@@ -315,6 +323,7 @@ func TestReplica_TransferStuck(t *testing.T) {
 		if took := time.Since(began); took > l.cfg.Timeout*3/4 {
 			t.Errorf("entries were rejected for too long: %s", took)
 		}
+
 		if err := <-failed; err == nil {
 			t.Error("leadership was transferred, want the transfer to fail")
 		}
@@ -338,6 +347,7 @@ func TestReplica_TransferUnderWrites(t *testing.T) {
 				}
 				time.Sleep(100 * time.Microsecond)
 			}
+
 			if err := <-done; err != nil {
 				t.Errorf("round %d: %v", round, err)
 			}
@@ -345,6 +355,7 @@ func TestReplica_TransferUnderWrites(t *testing.T) {
 				t.Errorf("the leader is %s, want %s", got.cfg.ID, target)
 			}
 		}
+
 		if got := len(c.converged()); got < want {
 			t.Errorf("replicas have %d entries, want at least the %d that were acknowledged", got, want)
 		}

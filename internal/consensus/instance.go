@@ -54,6 +54,7 @@ func (r *Replica) runRaft(opened chan<- error) {
 	if err != nil {
 		return
 	}
+
 	abandon := sync.OnceFunc(func() { close(i.gone) })
 	context.AfterFunc(r.ctx, func() {
 		r.current.Store(nil)
@@ -63,6 +64,7 @@ func (r *Replica) runRaft(opened chan<- error) {
 		i.closing = true
 		close(i.proposals)
 	})
+
 	i.drain()
 	abandon()
 	down := i.raft.Shutdown()
@@ -81,11 +83,13 @@ func (r *Replica) openRaft() (_ *instance, err error) {
 	if err := r.bootstrap(); err != nil {
 		return nil, err
 	}
+
 	if last, err := r.stores.LastIndex(); err != nil {
 		return nil, fmt.Errorf("read last log index: %w", err)
 	} else if err := r.markStarted(last); err != nil { // must be recorded before Raft can vote
 		return nil, err
 	}
+
 	i := &instance{
 		r: r, notify: make(chan bool, 64), recheck: make(chan struct{}, 1), proposals: make(chan proposal, 1024),
 		gone: make(chan struct{}),
@@ -94,12 +98,14 @@ func (r *Replica) openRaft() (_ *instance, err error) {
 		Mux: r.mux, Owner: i, Trusts: r.trusts, PreVoteDelay: r.cfg.Timeout * 3 / 4, Lease: r.cfg.Timeout,
 		VoteLatency: r.voteLatency,
 	})
+
 	opened := false
 	defer func() { // also runs if this goroutine is terminated while the disk is hung (see raftlog.Stores.Log)
 		if !opened {
 			err = errors.Join(err, i.trans.Close())
 		}
 	}()
+
 	r.terms.control(i.trans) // must be called before Raft starts
 	m := &machine{StateMachine: r.cfg.Machine, r: r, persisting: make(chan struct{}, 1)}
 	begin := time.Now()
@@ -107,6 +113,7 @@ func (r *Replica) openRaft() (_ *instance, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("open raft: %w", errors.Join(m.restoreErr, err))
 	}
+
 	opened = true
 	r.current.Store(i)
 	i.trans.SetRaft(i.raft)

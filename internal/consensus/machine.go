@@ -100,6 +100,7 @@ func (m *machine) ApplyBatch(logs []*raft.Log) []any {
 	if i := m.r.current.Load(); i != nil {
 		i.trans.Committed()
 	}
+
 	weigh := m.r.cfg.Snapshots.Weigh
 	for _, l := range logs {
 		m.bytes.Add(uint64(len(l.Data)))
@@ -127,11 +128,13 @@ func (i *instance) takeSnapshots(m *machine) {
 		if policy.Work != nil {
 			all, threshold = policy.Work()
 		}
+
 		saved, savedBytes = min(saved, all), min(savedBytes, bytes) // a Restore resets the counters
 		grown := bytes - savedBytes
 		if i.r.snaps.broken.Load() == nil && all-saved < threshold && (grown < limit || grown < i.r.snaps.size()) {
 			continue
 		}
+
 		restores := m.restores.Load()
 		if err := i.finish(i.raft.Snapshot()); err != nil {
 			if m.restores.Load() == restores { // hashicorp/raft does not wrap errSnapshotOutdated
@@ -139,6 +142,7 @@ func (i *instance) takeSnapshots(m *machine) {
 			}
 			continue
 		}
+
 		saved = all
 		savedBytes = bytes
 	}

@@ -31,6 +31,7 @@ func TestReplica_SnapshotIndexNeverDecreases(t *testing.T) {
 						return len(names) > 0
 					})
 				}
+
 				_ = instance.raft.Snapshot().Error() // this snapshot may be rejected as outdated
 				c.converged()
 				time.Sleep(10 * time.Second)
@@ -59,14 +60,17 @@ func TestReplica_SlowStartCampaignsAtOnce(t *testing.T) {
 		for _, host := range hosts {
 			c.stop(host)
 		}
+
 		for _, wait := range []func(){c.start("n1", "n1"), c.start("n2", "n2"), c.start("n3", "n3")} {
 			wait()
 		}
+
 		opened := time.Now()
 		l := c.leader()
 		if took := time.Since(opened); took > l.cfg.Timeout/2 {
 			t.Errorf("the election took %s, want at most %s", took, l.cfg.Timeout/2)
 		}
+
 		c.converged()
 		term := l.Status().Term
 		follower := hosts[(slices.Index(hosts, l.cfg.ID)+1)%len(hosts)]

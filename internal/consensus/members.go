@@ -100,6 +100,7 @@ func (r *Replica) AddMember(ctx context.Context, id, addr string) error {
 				"run 'stave cluster remove %s' first",
 				id, m.Directory, r.Address(m), addr, a.Directory, id)
 		}
+
 		// Save the address first. If all other members moved to new addresses now, the saved
 		// address would be their only way to find the new member.
 		r.addrs.learn(a.Peer)
@@ -109,6 +110,7 @@ func (r *Replica) AddMember(ctx context.Context, id, addr string) error {
 		if known {
 			return nil
 		}
+
 		return configChangeError(i.finish(i.raft.AddNonvoter(raft.ServerID(a.Directory), raft.ServerAddress(id), 0,
 			enqueueTimeout)), "add "+id)
 	})
@@ -127,6 +129,7 @@ func (r *Replica) changeMember(id string, change func(i *instance, m Member, kno
 	case <-time.After(enqueueTimeout):
 		return errChanging
 	}
+
 	i, err := r.leading()
 	if err != nil {
 		return err
@@ -134,6 +137,7 @@ func (r *Replica) changeMember(id string, change func(i *instance, m Member, kno
 	if err := i.awaitCommitted(); err != nil {
 		return err
 	}
+
 	m, known := find(i.members(), func(m Member) bool { return m.ID == id })
 	return change(i, m, known)
 }
@@ -154,6 +158,7 @@ func (i *instance) awaitCommitted() error {
 			break
 		}
 	}
+
 	if term == 0 || i.r.terms.term() != term {
 		return ErrNotLeader
 	}
@@ -189,6 +194,7 @@ func (r *Replica) RemoveMember(id string) error {
 		case id == r.cfg.ID:
 			return invalid("node %s is the leader; transfer leadership before removing it", id)
 		}
+
 		if m.Voter {
 			left := slices.DeleteFunc(Voters(i.members()), func(o Member) bool { return o.Directory == m.Directory })
 			if err := r.checkQuorum(left, "remove "+id); err != nil {
@@ -214,6 +220,7 @@ func (r *Replica) remove(i *instance, m Member) error {
 func (r *Replica) checkQuorum(voters []Member, change string) error {
 	ctx, cancel := context.WithTimeout(r.Context(), queryTimeout+r.Slack())
 	defer cancel()
+
 	unhealthy := slices.DeleteFunc(slices.Clone(voters), func(m Member) bool { return m.ID == r.cfg.ID })
 	responses := r.Broadcast(ctx, voters, methodPosition, nil)
 	for more := true; more; {
@@ -227,10 +234,12 @@ func (r *Replica) checkQuorum(voters []Member, change string) error {
 			unhealthy = slices.DeleteFunc(unhealthy, func(m Member) bool { return m.ID == a.Member.ID })
 		}
 	}
+
 	names := make([]string, len(unhealthy))
 	for i, m := range unhealthy {
 		names[i] = m.ID
 	}
+
 	return invalid("cannot %s: the cluster would have %d voters and would permanently lose its quorum because of "+
 		"unreachable or unwritable nodes (%s); repair or remove them first",
 		change, len(voters), strings.Join(names, ", "))

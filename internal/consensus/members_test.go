@@ -19,6 +19,7 @@ func TestReplica_AddKnownIDWithAnotherDirectory(t *testing.T) {
 		id := c.followers(l)[0]
 		c.partition([]string{id}, []string{l.cfg.ID, c.followers(l)[1], "new"})
 		cfg := c.config(id, "new")
+
 		// prevents contact with any member, which would reject the new directory
 		cfg.InitialCluster = map[string]string{"n0": "nowhere:7001"}
 		ctx, cancel := context.WithCancel(t.Context())
@@ -29,11 +30,13 @@ func TestReplica_AddKnownIDWithAnotherDirectory(t *testing.T) {
 		if err == nil || !strings.Contains(err.Error(), "stave cluster remove "+id) {
 			t.Errorf("AddMember() = %v, want an error that mentions 'stave cluster remove'", err)
 		}
+
 		// hashicorp/raft also rejects the change.
 		i := l.current.Load()
 		if err := i.finish(i.raft.AddNonvoter("another directory", raft.ServerAddress(id), 0, 0)); err == nil {
 			t.Error("hashicorp/raft accepted a second directory with the same node ID")
 		}
+
 		cancel()
 		<-ended
 	})
@@ -51,6 +54,7 @@ func TestReplica_LeaderLostWhileRemoving(t *testing.T) {
 		f := c.followers(l)
 		c.net.CutBoth(l.cfg.ID, f[1])
 		removed, _ := l.Member(f[0])
+
 		// bypass checkQuorum, as if f[1] had been lost just after the check
 		go func() { _ = l.remove(l.current.Load(), removed) }()
 		time.Sleep(60 * time.Millisecond)
@@ -58,6 +62,7 @@ func TestReplica_LeaderLostWhileRemoving(t *testing.T) {
 		if next := c.leader(f...); propose(next, "b", time.Second) != nil {
 			t.Errorf("leader %s did not accept an entry", next.cfg.ID)
 		}
+
 		c.net.HealAll()
 		c.converged()
 	})
@@ -75,14 +80,17 @@ func TestReplica_RemoveWrongMember(t *testing.T) {
 			"would have 2 voters and would permanently lose its quorum because of unreachable or unwritable nodes ("+f[1]+")") {
 			t.Errorf("RemoveMember(%s) while %s is lost = %v, want ErrInvalid for the lost quorum", f[0], f[1], err)
 		}
+
 		if err := propose(l, "still writable", time.Second); err != nil {
 			t.Error(err)
 		}
+
 		for _, id := range []string{f[1], f[0]} {
 			if err := l.RemoveMember(id); err != nil {
 				t.Errorf("remove %s: %v", id, err)
 			}
 		}
+
 		if err := propose(l, "alone", time.Second); err != nil {
 			t.Error(err)
 		}
@@ -101,17 +109,20 @@ func TestReplica_RemoveNotCommitted(t *testing.T) {
 		f := c.followers(l)
 		c.partition([]string{l.cfg.ID}, f)
 		removed, _ := l.Member(f[0])
+
 		// bypass checkQuorum, as if both followers had been lost just after the check
 		go func() { _ = l.remove(l.current.Load(), removed) }()
 		synctest.Wait()
 		if _, known := l.Member(f[0]); known {
 			t.Fatal("the removal has not started")
 		}
+
 		for what, err := range map[string]error{"remove": l.RemoveMember(f[0]), "promote": l.PromoteMember(f[0])} {
 			if !errors.Is(err, ErrNotLeader) {
 				t.Errorf("%s: %v", what, err)
 			}
 		}
+
 		c.write(c.leader(f...), "b", 1)
 		c.net.HealAll()
 		c.converged()
@@ -131,6 +142,7 @@ func TestReplica_RemoveWhileDiskHangs(t *testing.T) {
 		c.converged()
 		f := c.followers(l)
 		defer disks[f[1]].makeHang()()
+
 		c.write(l, "seen by the disk", 1)
 		time.Sleep(5 * time.Second)
 		if err := l.RemoveMember(f[0]); !errors.Is(err, ErrInvalid) {
@@ -154,6 +166,7 @@ func TestReplica_PromoteWhileRemoving(t *testing.T) {
 		if err := l.AddMember(t.Context(), "n4", "n4:7001"); err != nil {
 			t.Fatal(err)
 		}
+
 		wait()
 		time.Sleep(time.Second)
 		c.partition([]string{l.cfg.ID}, f)
@@ -170,6 +183,7 @@ func TestReplica_PromoteWhileRemoving(t *testing.T) {
 		if err := errors.Join(first.Error(), <-removed); err != nil {
 			t.Fatal(err)
 		}
+
 		if err := <-promoted; !errors.Is(err, ErrInvalid) {
 			t.Errorf("PromoteMember: %v", err)
 		}

@@ -38,11 +38,14 @@ func (r *Replica) ProposeLog(entry raft.Log, outcome func(response any, err erro
 	if i == nil || r.terms.has(blockerDisk|blockerStopped) {
 		return ErrNotLeader
 	}
+
 	i.mu.RLock()
 	defer i.mu.RUnlock()
+
 	if i.closing || i.transferring {
 		return ErrNotLeader
 	}
+
 	i.pending.Add(1)
 	p := proposal{i.raft.ApplyLog(entry, enqueueTimeout), outcome}
 	i.cancelOnShutdown(p.future)

@@ -45,6 +45,7 @@ func (r *Replica) ReadIndex(ctx context.Context, term uint64) (uint64, error) {
 	if i == nil || !ok {
 		return 0, ErrNotLeader
 	}
+
 	index := i.raft.CommitIndex()
 	voters := Voters(i.members())
 	have := 0
@@ -56,6 +57,7 @@ func (r *Replica) ReadIndex(ctx context.Context, term uint64) (uint64, error) {
 		ctx, cancel := context.WithTimeout(ctx, probeTimeout+r.Slack())
 		defer cancel()
 		defer context.AfterFunc(leading, cancel)() // stop waiting if the leader steps down for lack of a quorum
+
 		var last error
 		for a := range r.Broadcast(ctx, voters, methodTerm, nil) {
 			switch {
@@ -70,6 +72,7 @@ func (r *Replica) ReadIndex(ctx context.Context, term uint64) (uint64, error) {
 				break
 			}
 		}
+
 		if have < need && leading.Err() == nil {
 			return 0, unavailable("the leader cannot reach a quorum: %d of %d voters confirmed term %d: %v", have,
 				len(voters), term, last)

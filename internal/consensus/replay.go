@@ -39,22 +39,26 @@ func Replay(
 	if _, err := os.Stat(filepath.Join(dir, logDir)); errors.Is(err, fs.ErrNotExist) {
 		return out, fmt.Errorf("%s is not a node's data directory: %w", dir, err)
 	}
+
 	lock, err := raftlog.Lock(filepath.Join(dir, lockFile), os.O_RDONLY)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) { // a copied directory may not have a lock file
 		return out, err
 	}
 	defer lock.Close() //nolint:errcheck // the lock file is never written and may be nil
+
 	tmp, err := os.MkdirTemp(scratch, "stave-replay-*")
 	if err != nil {
 		return out, fmt.Errorf("copy %s: %w", dir, err)
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(tmp)) }()
+
 	for _, name := range []string{logDir, snapshotDir} {
 		err := os.CopyFS(filepath.Join(tmp, name), untilDone{ctx, os.DirFS(filepath.Join(dir, name))})
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return out, fmt.Errorf("copy %s: %w", dir, err)
 		}
 	}
+
 	r := New(Config{Dir: tmp, Verify: verify, Logger: slog.New(slog.DiscardHandler)})
 	err = r.openStores()
 	if r.stores != nil {
@@ -63,6 +67,7 @@ func Replay(
 	if err != nil {
 		return out, err
 	}
+
 	out.Snapshot, out.Term = r.snaps.newest()
 	out.Last = out.Snapshot
 	if err := r.stores.AlignWithSnapshot(out.Snapshot, out.Term); err != nil {
@@ -73,6 +78,7 @@ func Replay(
 			return out, err
 		}
 	}
+
 	var batch []*raft.Log
 	apply := func() {
 		if len(batch) > 0 {
@@ -80,6 +86,7 @@ func Replay(
 		}
 		batch = nil
 	}
+
 	err = r.scan(func(l *raft.Log) error {
 		out.Last = l.Index
 		out.Term = l.Term
@@ -93,6 +100,7 @@ func Replay(
 		}
 		return ctx.Err()
 	})
+
 	apply()
 	return out, err
 }

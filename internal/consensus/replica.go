@@ -87,6 +87,7 @@ func (r *Replica) open(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+
 	r.addrs = openAddressBook(&r.cfg)
 	r.checkingCaller <- struct{}{} // block Replica.misdirected until r.mux is set
 	r.mux, err = raftnet.Listen(raftnet.MuxConfig{
@@ -97,6 +98,7 @@ func (r *Replica) open(ctx context.Context) (err error) {
 		Admit: r.introduced, MinBuild: func() uint32 { return r.dir.identity().Build },
 		OnRejected: r.rejected, OnClosed: r.lostConnection, Identity: r.introduce,
 	})
+
 	<-r.checkingCaller
 	if err != nil {
 		return fmt.Errorf("listen for peers on %s: %w", r.cfg.Listen, err)
@@ -106,12 +108,14 @@ func (r *Replica) open(ctx context.Context) (err error) {
 			return err
 		}
 	}
+
 	if err := r.openStores(); err != nil {
 		return err
 	}
 	if err := r.scan(func(*raft.Log) error { return nil }); err != nil { // hashicorp/raft panics on an unreadable entry
 		return err
 	}
+
 	r.handle()
 	r.mux.SetCluster(r.dir.identity().Cluster)
 	opened := make(chan error, 1)
@@ -123,12 +127,14 @@ func (r *Replica) open(ctx context.Context) (err error) {
 	case <-r.Done():
 		err = r.Err()
 	}
+
 	if err != nil {
 		return err
 	}
 	if ignored := r.ignoredMembers(); ignored != "" {
 		r.log.Warn("the configuration has no effect", "reason", ignored)
 	}
+
 	r.Go(r.maintain)
 	r.Go(r.watchLeader)
 	go r.watchDirectory() // Close does not wait for this goroutine, which may be blocked on a hung disk
@@ -227,11 +233,13 @@ func (r *Replica) close() error {
 			r.log.Debug("failed to transfer leadership", "error", err)
 		}
 	}
+
 	r.Fail(ErrClosed)
 	var errs []error
 	if i != nil {
 		i.await(shutdownTimeout) // runRaft closes the instance
 	}
+
 	r.cfg.Machine.Close()
 	var requests sync.WaitGroup
 	var muxErr error
@@ -241,6 +249,7 @@ func (r *Replica) close() error {
 	if r.stores != nil { // unblocks all calls that wait for the disk, including peer requests
 		errs = append(errs, r.stores.Close())
 	}
+
 	requests.Wait()
 	errs = append(errs, muxErr)
 	r.wait()
@@ -263,6 +272,7 @@ func (r *Replica) maintain() {
 		if i == nil {
 			continue
 		}
+
 		members := i.members()
 		if err := r.markStarted(r.lastIndex()); err != nil { // a member that joins starts without a log
 			r.log.Warn("failed to write to the data directory; retrying", "error", err)
@@ -278,6 +288,7 @@ func (r *Replica) maintain() {
 				r.log.Info("DNS has recovered")
 			}
 		}
+
 		removed := r.greet(peers, peers.toGreet(r, members))
 		if r.Leader() != "" {
 			removed = nil
@@ -285,9 +296,11 @@ func (r *Replica) maintain() {
 		if r.removed.Swap(removed) == nil && removed != nil {
 			r.log.Warn("node is no longer a member", "reason", *removed)
 		}
+
 		maps.DeleteFunc(peers, func(node string, _ *outage) bool {
 			return !slices.ContainsFunc(members, func(m Member) bool { return m.ID == node })
 		})
+
 		names := slices.DeleteFunc(slices.Sorted(maps.Keys(peers)), func(node string) bool { return !peers.missing(node) })
 		r.unreachable.Store(&names)
 	}
@@ -303,11 +316,13 @@ func (r *Replica) maintain() {
 func (r *Replica) greet(peers reachability, members []Member) (removed *string) {
 	ctx, cancel := context.WithTimeout(r.ctx, time.Second+r.Slack())
 	defer cancel()
+
 	self := r.self()
 	for a := range r.Broadcast(ctx, members, methodGreet, nil) {
 		if r.ctx.Err() != nil {
 			return nil
 		}
+
 		peers.update(r, a.Member.ID, r.Address(a.Member), a.Err)
 		var g introduction
 		if a.Err != nil || json.Unmarshal(a.Data, &g) != nil {

@@ -17,16 +17,20 @@ func TestReplica_AgreesOnALog(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+
 			if got := c.converged(); len(got) != 10*(round+1) {
 				t.Fatalf("replicas have %d entries after %d rounds, want 10 per round", len(got), round+1)
 			}
+
 			var waits []func()
 			for id := range c.initial {
 				c.stop(id)
 			}
+
 			for id := range c.initial {
 				waits = append(waits, c.start(id, id))
 			}
+
 			for _, wait := range waits {
 				wait()
 			}
@@ -68,6 +72,7 @@ func TestReplica_ReplacedMachineComesBack(t *testing.T) {
 		if err := propose(l, "first", time.Second); err != nil {
 			t.Fatal(err)
 		}
+
 		c.converged()
 		var others []string
 		for id := range c.initial {
@@ -75,12 +80,14 @@ func TestReplica_ReplacedMachineComesBack(t *testing.T) {
 				others = append(others, id)
 			}
 		}
+
 		other, lost := others[0], others[1]
 		c.partition([]string{lost}, []string{l.cfg.ID, other, "new"})
 		c.replace(l, lost, "new")
 		if err := propose(l, "together", time.Second); err != nil {
 			t.Fatal(err)
 		}
+
 		time.Sleep(time.Second)
 		c.partition([]string{l.cfg.ID, "new"}, []string{other, lost})
 		c.stop(other)
@@ -92,15 +99,18 @@ func TestReplica_ReplacedMachineComesBack(t *testing.T) {
 				t.Errorf("%s acknowledged an entry without a quorum", host)
 			}
 		}
+
 		if err := propose(c.leader(l.cfg.ID, "new"), "kept", time.Second); err != nil {
 			t.Errorf("the majority did not accept an entry: %v", err)
 		}
+
 		c.net.HealAll()
 		back := c.replicas[lost]
 		c.until("the lost machine knows that it was removed", func() bool {
 			list := back.Conditions()
 			return len(list) == 1 && list[0].Code == "REMOVED"
 		})
+
 		c.stop(lost)
 		c.converged()
 	})
@@ -143,17 +153,21 @@ func TestReplica_AllReplacedAllRestarted(t *testing.T) {
 			}
 			c.stop(old)
 		}
+
 		if err := propose(c.leader(), "kept", time.Second); err != nil {
 			t.Fatal(err)
 		}
+
 		c.converged()
 		ids := []string{"n4", "n5", "n6"}
 		for _, id := range ids {
 			c.stop(id)
 		}
+
 		for _, id := range ids {
 			c.start(id, id)()
 		}
+
 		if err := propose(c.leader(), "after", time.Second); err != nil {
 			t.Fatal(err)
 		}
@@ -169,17 +183,20 @@ func TestReplica_NewAddress(t *testing.T) {
 		if err := propose(l, "first", time.Second); err != nil {
 			t.Fatal(err)
 		}
+
 		c.converged()
 		moved := "n1"
 		if l.cfg.ID == moved {
 			moved = "n2"
 		}
+
 		c.stop(moved)
 		before := c.tune
 		c.tune = func(cfg *Config) {
 			before(cfg)
 			cfg.Listen, cfg.Advertise, cfg.Network = "elsewhere:7001", "elsewhere:7001", c.net.Host("elsewhere")
 		}
+
 		c.start(moved, moved)()
 		if err := propose(c.leader(), "second", time.Second); err != nil {
 			t.Fatal(err)
@@ -198,14 +215,17 @@ func TestReplica_AllMoveAfterAdd(t *testing.T) {
 		if err := c.leader().AddMember(t.Context(), "n4", "n4:7001"); err != nil {
 			t.Fatal(err)
 		}
+
 		c.partition([]string{"n4"}, []string{"n1", "n2", "n3"})
 		for id := range c.initial {
 			c.stop(id)
 		}
+
 		moved := map[string]string{}
 		for id := range c.initial {
 			moved[id] = "new-" + id + ":7001"
 		}
+
 		c.tune = func(cfg *Config) {
 			cfg.Listen, cfg.Advertise, cfg.Network = moved[cfg.ID], moved[cfg.ID], c.net.Host("new-"+cfg.ID)
 			cfg.InitialCluster = moved // these nodes are configured with the new addresses, but n4 is not
@@ -213,6 +233,7 @@ func TestReplica_AllMoveAfterAdd(t *testing.T) {
 		for id := range c.initial {
 			defer c.start(id, id)()
 		}
+
 		wait()
 		c.until("n4 has a leader again", func() bool {
 			return c.replicas["n4"].Leader() != "" && c.replicas["n4"].Status().Role == "follower"
@@ -234,11 +255,13 @@ func TestReplica_AllMoveBeforeFirstEntry(t *testing.T) {
 		if err := l.AddMember(t.Context(), "n4", "n4:7001"); err != nil {
 			t.Fatal(err)
 		}
+
 		wait()
 		moved := map[string]string{}
 		for id := range c.initial {
 			moved[id] = "new-" + id + ":7001"
 		}
+
 		c.tune = func(cfg *Config) {
 			host := "new-" + cfg.ID
 			cfg.Listen, cfg.Advertise, cfg.Network, cfg.InitialCluster = host+":7001", host+":7001", c.net.Host(host), moved
@@ -247,10 +270,12 @@ func TestReplica_AllMoveBeforeFirstEntry(t *testing.T) {
 		for _, id := range hosts {
 			c.stop(id)
 		}
+
 		var opening []func()
 		for _, id := range hosts {
 			opening = append(opening, c.start(id, id))
 		}
+
 		for _, wait := range opening {
 			wait()
 		}
@@ -271,6 +296,7 @@ func TestReplica_NewAddressBeforeFirstEntry(t *testing.T) {
 		if err := l.AddMember(t.Context(), "n4", "n4:7001"); err != nil {
 			t.Fatal(err)
 		}
+
 		wait()
 		c.stop("n4")
 		c.net.Delay(l.cfg.ID, "n4", 0)
@@ -279,6 +305,7 @@ func TestReplica_NewAddressBeforeFirstEntry(t *testing.T) {
 			before(cfg)
 			cfg.Listen, cfg.Advertise, cfg.Network = "elsewhere:7001", "elsewhere:7001", c.net.Host("elsewhere")
 		}
+
 		c.start("n4", "n4")()
 		c.converged()
 	})

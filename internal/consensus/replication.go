@@ -37,6 +37,7 @@ func (p *replication) update(i *instance, term uint64) (conditions []Condition, 
 		p.behind = nil
 		return nil, 0
 	}
+
 	limit := stallTimeouts*i.r.cfg.Timeout + i.r.ElectionTimeout()
 	if idle := now.Sub(p.committed); idle >= limit {
 		conditions = append(conditions, Condition{CommitStalled, fmt.Sprintf(
@@ -44,12 +45,14 @@ func (p *replication) update(i *instance, term uint64) (conditions []Condition, 
 				"check the followers' disks and network",
 			i.r.cfg.ID, idle.Truncate(time.Second), commit+1, last)})
 	}
+
 	behind := map[string]time.Time{}
 	for _, m := range i.members() {
 		f := i.trans.Follower(m.Directory, term)
 		if m.ID == i.r.cfg.ID || f.Match >= last {
 			continue
 		}
+
 		behind[m.Directory] = cmp.Or(p.behind[m.Directory], now)
 		if m.Voter && f.Match <= commit && f.Progress.After(p.advanced) {
 			p.advanced = f.Progress
@@ -60,6 +63,7 @@ func (p *replication) update(i *instance, term uint64) (conditions []Condition, 
 				idle.Truncate(time.Second))})
 		}
 	}
+
 	p.behind = behind
 	return conditions, now.Sub(p.advanced)
 }

@@ -53,6 +53,7 @@ func (r *Replica) Broadcast(ctx context.Context, targets []Member, method uint8,
 			close(ch)
 		}
 	}
+
 	for _, m := range targets {
 		if m.ID == r.cfg.ID || !r.Go(func() {
 			defer finish()
@@ -62,6 +63,7 @@ func (r *Replica) Broadcast(ctx context.Context, targets []Member, method uint8,
 			finish()
 		}
 	}
+
 	finish()
 	return ch
 }

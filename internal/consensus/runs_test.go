@@ -25,25 +25,30 @@ func TestReplica_OlderCopyCannotCatchUp(t *testing.T) {
 					if err != nil {
 						t.Fatal(err)
 					}
+
 					for range starts {
 						if New(c.config(id, id)).Open(t.Context()) == nil {
 							t.Fatal("Open succeeded although the port was in use")
 						}
 					}
+
 					_ = busy.Close()
 					c.partition([]string{id}, []string{"n1", "n2", "n3"})
 					for range starts {
 						c.start(id, id)()
 						c.stop(id)
 					}
+
 					c.start(id, id)()
 					c.net.HealAll()
 				}
+
 				c.stop(id)
 				copyOf(t, dir, dir+".old")
 				c.start(id, id)()
 				c.write(l, "a", 3)
 				c.converged()
+
 				// A member that has not seen this start would accept the copy, and then reject the original.
 				later := c.replicas[id].self()
 				for other, r := range c.replicas {
@@ -51,6 +56,7 @@ func TestReplica_OlderCopyCannotCatchUp(t *testing.T) {
 						c.until(other+" sees the start", func() bool { return r.addrs.runs(later.Directory)[0] == later.Run })
 					}
 				}
+
 				c.stop(id)
 				copyOf(t, dir, dir+".current")
 
@@ -60,6 +66,7 @@ func TestReplica_OlderCopyCannotCatchUp(t *testing.T) {
 				if got := c.journals[id].list(); len(got) > 0 {
 					t.Errorf("the copy received %v, want nothing", got)
 				}
+
 				c.stop(id)
 
 				copyOf(t, dir+".current", dir)
@@ -88,6 +95,7 @@ func TestReplica_CorruptAddressBookRejectsNoDirectory(t *testing.T) {
 		if err != nil || corrupted == string(data) {
 			t.Fatalf("corrupting the address book %s failed: %v", data, err)
 		}
+
 		c.start(id, id)()
 		time.Sleep(2 * time.Second)
 		c.write(l, "b", 1)
@@ -114,6 +122,7 @@ func TestReplica_FollowerDetectsOlderCopy(t *testing.T) {
 		c.until("the witness sees the start", func() bool {
 			return c.replicas[witness].addrs.runs(later.Directory)[0] == later.Run
 		})
+
 		c.stop(id)
 
 		copyOf(t, dir+".old", dir)

@@ -41,15 +41,18 @@ func (s *snapshotStore) choose(stores *raftlog.Stores, log *slog.Logger) error {
 	if err != nil || len(found) == 0 {
 		return err
 	}
+
 	for i := range found {
 		found[i].err = s.check(found[i])
 	}
+
 	newest := found[0]
 	if newest.err != nil {
 		if err := checkFallback(stores, found); err != nil {
 			return fmt.Errorf("%w: newest snapshot %s: %w; %w", ErrCorrupt, s.pathOf(newest.id), newest.err, err)
 		}
 	}
+
 	for _, f := range found {
 		if f.err == nil {
 			continue
@@ -60,6 +63,7 @@ func (s *snapshotStore) choose(stores *raftlog.Stores, log *slog.Logger) error {
 		}
 		log.Error("snapshot is corrupt", "snapshot", f.id, "action", "moved to "+to, "error", f.err)
 	}
+
 	_, err = s.reap()
 	return err
 }
@@ -70,6 +74,7 @@ func (s *snapshotStore) find() ([]foundSnapshot, error) {
 	if err != nil {
 		return nil, fmt.Errorf("list snapshots: %w", err)
 	}
+
 	var out []foundSnapshot
 	for _, e := range entries {
 		f := foundSnapshot{id: e.Name()}
@@ -84,6 +89,7 @@ func (s *snapshotStore) find() ([]foundSnapshot, error) {
 		}
 		out = append(out, f)
 	}
+
 	slices.SortFunc(out, func(a, b foundSnapshot) int {
 		return cmp.Or(cmp.Compare(b.term, a.term), cmp.Compare(b.index, a.index), cmp.Compare(b.ms, a.ms))
 	})
@@ -101,6 +107,7 @@ func (s *snapshotStore) check(f foundSnapshot) error {
 		return fmt.Errorf("%s does not match the directory name: it has ID %s, term %d, index %d", metaFile,
 			m.ID, m.Term, m.Index)
 	}
+
 	sum, err := os.ReadFile(filepath.Join(dir, metaSum))
 	if err != nil {
 		return fmt.Errorf("%s: %w", metaSum, err)
@@ -108,11 +115,13 @@ func (s *snapshotStore) check(f foundSnapshot) error {
 	if !bytes.Equal(sum, m.sum()) {
 		return fmt.Errorf("checksum mismatch in %s", metaFile)
 	}
+
 	file, err := os.Open(filepath.Join(dir, contentFile))
 	if err != nil {
 		return fmt.Errorf("%s: %w", contentFile, err)
 	}
 	defer file.Close() //nolint:errcheck // read-only
+
 	hash := crc64.New(crc64.MakeTable(crc64.ECMA))
 	size, err := io.Copy(hash, file)
 	switch {
@@ -133,14 +142,17 @@ func checkFallback(stores *raftlog.Stores, found []foundSnapshot) error {
 	if len(found) < 2 {
 		return errors.New("there is no older snapshot")
 	}
+
 	old := found[1]
 	if old.err != nil {
 		return fmt.Errorf("the older snapshot %s is also corrupt: %w", old.id, old.err)
 	}
+
 	first, err := stores.FirstIndex()
 	if err != nil {
 		return fmt.Errorf("read first log index: %w", err)
 	}
+
 	last, err := stores.LastIndex()
 	if err != nil {
 		return fmt.Errorf("read last log index: %w", err)
@@ -149,6 +161,7 @@ func checkFallback(stores *raftlog.Stores, found []foundSnapshot) error {
 		return fmt.Errorf("the older snapshot ends at index %d, but the log contains only entries %d to %d",
 			old.index, first, last)
 	}
+
 	for _, f := range []foundSnapshot{old, newest} {
 		switch l, err := stores.Get(f.index); {
 		case errors.Is(err, raft.ErrLogNotFound):
@@ -169,6 +182,7 @@ func (s *snapshotStore) quarantine(id, to string) error {
 	if err := os.Rename(s.pathOf(id), to); err != nil {
 		return err
 	}
+
 	failpoint.Hit(failpoint.SnapshotAside)
 	for _, dir := range []string{s.dir, filepath.Dir(to), filepath.Join(s.dir, raftSnapshots)} {
 		if err := raftlog.SyncDir(dir); err != nil {

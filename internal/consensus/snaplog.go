@@ -46,6 +46,7 @@ func (l snapshotLog) DeleteRange(lo, hi uint64) error {
 	if err != nil {
 		return err
 	}
+
 	last, err := l.LastIndex()
 	if err != nil {
 		return err
@@ -63,6 +64,7 @@ func (l snapshotLog) DeleteRange(lo, hi uint64) error {
 			return nil
 		}
 	}
+
 	if err := l.checkNotApplied(lo, hi); err != nil {
 		return err
 	}

@@ -124,6 +124,7 @@ func (s *snapshotStore) checkNewest() {
 	if f == nil {
 		return
 	}
+
 	meta, err := readMeta(s.pathOf(f.id))
 	sum, sumErr := os.ReadFile(filepath.Join(s.pathOf(f.id), metaSum))
 	content, contentErr := os.Stat(filepath.Join(s.pathOf(f.id), contentFile))
@@ -135,6 +136,7 @@ func (s *snapshotStore) checkNewest() {
 		(content.Size() != meta.Size || !bytes.Equal(sum, meta.sum())) {
 		err = errors.New("its files do not match each other")
 	}
+
 	// Other file system errors, such as too many open files, say nothing about the snapshot.
 	if err != nil && (errors.Is(err, fs.ErrNotExist) || !errors.As(err, new(*fs.PathError))) && s.latest.Load() == f {
 		s.onBroken(f.id, err)
@@ -162,6 +164,7 @@ func (s *snapshotStore) Create(
 	if err != nil {
 		return nil, s.recordWriteError(err)
 	}
+
 	out := &snapshotSink{SnapshotSink: sink, s: s}
 	dir := s.pathOf(sink.ID()) + unfinished
 	meta, err := readMeta(dir)
@@ -171,6 +174,7 @@ func (s *snapshotStore) Create(
 	if err != nil {
 		return nil, errors.Join(s.recordWriteError(fmt.Errorf("snapshot meta: %w", err)), out.Cancel())
 	}
+
 	failpoint.Hit(failpoint.SnapshotCreated)
 	return out, nil
 }
@@ -239,6 +243,7 @@ func (s *snapshotSink) Close() error {
 func (s *snapshotStore) reap() ([]foundSnapshot, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	found, err := s.find()
 	if err != nil {
 		return nil, err
@@ -246,6 +251,7 @@ func (s *snapshotStore) reap() ([]foundSnapshot, error) {
 	if len(found) > 0 {
 		s.latest.Store(&found[0])
 	}
+
 	for len(found) > retainSnapshots {
 		dir := s.pathOf(found[len(found)-1].id)
 		if err := os.Rename(dir, dir+unfinished); err != nil {

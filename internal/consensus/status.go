@@ -45,6 +45,7 @@ func (r *Replica) Status() Status {
 		default:
 			s.Role = "follower"
 		}
+
 		if s.Role != "leader" {
 			s.LastContact = i.raft.LastContact()
 		}
@@ -78,6 +79,7 @@ func (r *Replica) Conditions() []Condition {
 	if i == nil {
 		return nil
 	}
+
 	if f := r.stores.Fault(); f != nil {
 		code := "DISK_STALLED"
 		if f.Err != nil {
@@ -88,6 +90,7 @@ func (r *Replica) Conditions() []Condition {
 	if why := r.Isolated(); why.Code != "" {
 		out = append(out, why)
 	}
+
 	if stalled := i.stalled.Load(); stalled != nil {
 		out = append(out, *stalled...)
 	}
@@ -97,14 +100,17 @@ func (r *Replica) Conditions() []Condition {
 	if err := r.names.Problem(); err != nil {
 		add("DNS", "%s; the last known addresses are used, so a member that moves is found late", err)
 	}
+
 	if ignored := r.ignoredMembers(); ignored != "" {
 		add("CONFIG", "%s", ignored)
 	}
+
 	for _, path := range r.snaps.quarantined() {
 		add("SNAPSHOT_DAMAGED",
 			"%s is a corrupt snapshot and was quarantined; "+
 				"the node recovered from an older snapshot and its log. Check the disk, then delete that directory", path)
 	}
+
 	if what := r.snaps.broken.Load(); what != nil {
 		add("SNAPSHOT_DAMAGED", "%s", *what)
 	}

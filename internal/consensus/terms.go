@@ -133,6 +133,7 @@ func (t *terms) endLocked() {
 func (t *terms) update(term uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if t.blockers != 0 {
 		term = 0
 	}
@@ -142,6 +143,7 @@ func (t *terms) update(term uint64) {
 	if t.current != nil || term == 0 {
 		return
 	}
+
 	ctx, cancel := context.WithCancelCause(t.r.ctx)
 	l := &leading{term: term, ctx: ctx, cancel: cancel, done: make(chan struct{})}
 	before := t.last
@@ -168,6 +170,7 @@ func (t *terms) update(term uint64) {
 func (i *instance) watchTerms() {
 	ticker := time.NewTicker(i.r.cfg.Timeout / 4)
 	defer ticker.Stop()
+
 	var progress replication
 	var tried time.Time
 	leaderChanged := i.observeLeader()
@@ -180,6 +183,7 @@ func (i *instance) watchTerms() {
 		case <-i.r.Done():
 			return
 		}
+
 		term := i.leaderTerm()
 		i.r.terms.update(term)
 		i.followed.refresh(i)
@@ -191,6 +195,7 @@ func (i *instance) watchTerms() {
 			time.Since(tried) < threshold {
 			continue
 		}
+
 		tried = time.Now()
 		commit := i.raft.CommitIndex()
 		i.r.Go(func() { i.resign(term, commit) })

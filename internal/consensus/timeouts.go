@@ -77,12 +77,14 @@ func (t *timers) run() {
 	if voters := Voters(t.i.members()); t.overdue || len(voters) == 1 && voters[0].Directory == r.DirectoryID() {
 		t.recheckLeader() // a sole voter has no other leader to wait for
 	}
+
 	for factor := 1.5 + rand.Float64()/4; ; {
 		limit := time.Duration(factor * float64(t.adjust()))
 		wait := time.Until(t.i.raft.LastContact().Add(limit))
 		if wait <= 0 || wait > interval {
 			wait = interval
 		}
+
 		due := time.Now().Add(wait)
 		select {
 		case <-r.Done():
@@ -91,6 +93,7 @@ func (t *timers) run() {
 			continue
 		case <-time.After(wait):
 		}
+
 		// If this goroutine wakes late, the process was starved of CPU, and messages from the
 		// leader may still be unread.
 		follower, _, leader := t.i.view()
@@ -113,12 +116,14 @@ func (t *timers) adjust() time.Duration {
 		t.commit = commit
 		t.commitTerm = term
 	}
+
 	heartbeat, election := base, max(r.ElectionTimeout(), base<<min(term-t.commitTerm, maxBackoff))
 	// The disk may have only just become slow. In that case, the write of the new term is the only
 	// slow sample so far, so use the latest sample.
 	if term > t.commitTerm {
 		election = max(election, base+min(electionSyncs*r.stores.SyncLatency().Last(), 4*base))
 	}
+
 	switch {
 	case !follower: // a leader derives its heartbeat interval from this timeout, so do not extend it
 	case leader != "":
@@ -126,6 +131,7 @@ func (t *timers) adjust() time.Duration {
 	case term > t.commitTerm: // an election is in progress, which another candidate would disrupt
 		heartbeat = election
 	}
+
 	t.set(heartbeat, max(heartbeat, election))
 	return heartbeat
 }

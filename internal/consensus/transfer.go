@@ -33,6 +33,7 @@ func (r *Replica) transfer(ctx context.Context, id string, needed func() bool) e
 	if i == nil || i.leaderTerm() == 0 {
 		return ErrNotLeader
 	}
+
 	voters, err := r.candidates(ctx, id)
 	if err != nil {
 		return err
@@ -40,8 +41,10 @@ func (r *Replica) transfer(ctx context.Context, id string, needed func() bool) e
 	if !i.pause(true) {
 		return unavailable("a leadership transfer is already in progress")
 	}
+
 	resume := sync.OnceFunc(func() { i.pause(false) })
 	defer resume()
+
 	term := i.leaderTerm()
 	target, err := r.transferTarget(ctx, i, voters, id)
 	if err != nil {
@@ -50,15 +53,19 @@ func (r *Replica) transfer(ctx context.Context, id string, needed func() bool) e
 	if !needed() {
 		return errTransferUnneeded
 	}
+
 	if err := i.trans.StartElection(target.Directory); err != nil {
 		return unavailable("transfer leadership to %s: %s", target.ID, err)
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, 2*r.ElectionTimeout())
 	defer cancel()
+
 	for start := time.Now(); ; {
 		if time.Since(start) >= r.transferStep() { // accept proposals again, although the stalled election may still succeed
 			resume()
 		}
+
 		switch _, _, leader := i.view(); {
 		case i.leaderTerm() == term || leader == "":
 		case leader == target.Directory:
@@ -66,6 +73,7 @@ func (r *Replica) transfer(ctx context.Context, id string, needed func() bool) e
 		default:
 			return unavailable("transfer leadership to %s: %s was elected instead", target.ID, r.Leader())
 		}
+
 		if err := Sleep(ctx, r.cfg.Timeout/100); err != nil {
 			return fmt.Errorf("transfer leadership to %s: %w: %w", target.ID, ErrOutcomeUnknown, err)
 		}
@@ -83,6 +91,7 @@ func (r *Replica) candidates(ctx context.Context, id string) ([]Member, error) {
 	if id == "" {
 		return Voters(r.Members()), nil
 	}
+
 	m, known := r.Member(id)
 	switch {
 	case !known:
@@ -90,8 +99,10 @@ func (r *Replica) candidates(ctx context.Context, id string) ([]Member, error) {
 	case !m.Voter:
 		return nil, invalid("node %s is not a voter", id)
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, r.transferStep())
 	defer cancel()
+
 	if _, err := r.Call(ctx, m, methodPosition, nil); err != nil && id != r.cfg.ID {
 		return nil, unavailable("node %s is not responding", id)
 	}
@@ -103,6 +114,7 @@ func (r *Replica) candidates(ctx context.Context, id string) ([]Member, error) {
 func (r *Replica) transferTarget(ctx context.Context, i *instance, voters []Member, id string) (Member, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.transferStep())
 	defer cancel()
+
 	// The log may grow until all pending proposals complete. The wait is limited, because a leader
 	// that cannot commit must also be replaceable.
 	for start := time.Now(); i.pending.Load() > 0 && time.Since(start) < r.transferStep()/2; {
@@ -110,6 +122,7 @@ func (r *Replica) transferTarget(ctx context.Context, i *instance, voters []Memb
 			return Member{}, err
 		}
 	}
+
 	for {
 		round, cancel := context.WithTimeout(ctx, r.cfg.Timeout/10+r.Slack()) // a hung voter must not delay the others
 		for a := range r.Broadcast(round, voters, methodPosition, nil) {
@@ -125,6 +138,7 @@ func (r *Replica) transferTarget(ctx context.Context, i *instance, voters []Memb
 				return Member{}, unavailable("node %s cannot become leader at this time", id)
 			}
 		}
+
 		cancel()
 		if err := Sleep(ctx, time.Millisecond); err != nil {
 			if id != "" {

@@ -35,10 +35,12 @@ func (r *Replica) trusts(p raftnet.Peer) bool {
 	if r.cfg.TLS == nil {
 		return true
 	}
+
 	i := r.current.Load()
 	if i == nil {
 		return false // the peer will retry
 	}
+
 	members := i.members()
 	if m, ok := find(members, func(m Member) bool { return m.Directory == p.Directory }); ok {
 		return m.ID == p.Node
@@ -46,6 +48,7 @@ func (r *Replica) trusts(p raftnet.Peer) bool {
 	if _, _, leader := i.view(); len(members) == 0 || leader == p.Directory {
 		return true // the log may not yet contain the entry that adds the leader
 	}
+
 	since := r.silentSince.Load()
 	return since != nil && time.Since(*since) >= r.isolationTimeout()
 }

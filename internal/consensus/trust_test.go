@@ -17,6 +17,7 @@ func newTLSCluster(t *testing.T) *cluster {
 	if err := ca.CA(); err != nil {
 		t.Fatal(err)
 	}
+
 	return newCluster(t, 3, func(cfg *Config) {
 		dir, err := ca.Node(cfg.ID, nil)
 		if err == nil {
@@ -62,6 +63,7 @@ func TestTrust_RemovedMember(t *testing.T) {
 				if err := leader.RemoveMember(removed.cfg.ID); err != nil {
 					t.Fatal(err)
 				}
+
 				c.stop(removed.cfg.ID)
 				cfg := raftnet.MuxConfig{
 					Network: removed.cfg.Network, TLS: removed.cfg.TLS, Listen: removed.cfg.Listen, Self: removed.self(),
@@ -80,14 +82,17 @@ func TestTrust_RemovedMember(t *testing.T) {
 						Peer: cfg.Self, Cluster: "other", HasLeader: true, Members: []raftnet.Peer{leader.self(), follower.self()},
 					}, "")
 				}
+
 				mux, err := raftnet.Listen(cfg)
 				if err != nil {
 					t.Fatal(err)
 				}
 				defer mux.Close()
+
 				mux.SetCluster(leader.ClusterID())
 				trans := raftnet.NewTransport(raftnet.TransportConfig{Mux: mux})
 				defer trans.Close()
+
 				id := []byte(cfg.Self.Directory)
 				req := &raft.AppendEntriesRequest{
 					RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: id, Addr: id}, Term: 1000,
@@ -99,6 +104,7 @@ func TestTrust_RemovedMember(t *testing.T) {
 							r.Status().Term, r.Err())
 					}
 				}
+
 				if got := leader.addrs.peer(Member{Directory: follower.DirectoryID()}); got != follower.self() {
 					t.Errorf("the address book has an unexpected entry for the follower: %+v", got)
 				}
@@ -123,6 +129,7 @@ func TestTrust_LaggingFollowerElectsUnknownMember(t *testing.T) {
 		if err := errors.Join(leader.PromoteMember("n4"), leader.RemoveMember(replaced)); err != nil {
 			t.Fatal(err)
 		}
+
 		c.stop(replaced)
 		c.stop(leader.cfg.ID)
 		time.Sleep(5 * time.Second) // n4 steps down

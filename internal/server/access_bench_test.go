@@ -33,9 +33,11 @@ func BenchmarkCommands_AccessControl(b *testing.B) {
 			creds[name], err = certs.Open(certs.InDir(dir))
 		}
 	}
+
 	if err != nil {
 		b.Fatal(err)
 	}
+
 	node, _ := testserver.LoopbackNodeWith(b, creds["n1"])
 	dial := func(name string) *grpc.ClientConn {
 		conn, err := grpc.NewClient(node.Addr, grpc.WithTransportCredentials(credentials.NewTLS(creds[name].Client())))
@@ -45,6 +47,7 @@ func BenchmarkCommands_AccessControl(b *testing.B) {
 		b.Cleanup(func() { _ = conn.Close() }) //nolint:errcheck // the test is over
 		return conn
 	}
+
 	bob := dial("bob")
 	b.Run("open", func(b *testing.B) { benchCommands(b, bob) })
 	access := pb.NewAccessClient(dial("ann"))
@@ -56,6 +59,7 @@ func BenchmarkCommands_AccessControl(b *testing.B) {
 			b.Fatal(err)
 		}
 	}
+
 	for i := range 1000 {
 		if _, err := access.Grant(b.Context(), &pb.GrantRequest{
 			Principal: fmt.Sprintf("p%d", i), Permission: &pb.Permission{Role: pb.Role_ROLE_READER, Database: "shop"},
@@ -74,9 +78,11 @@ func BenchmarkAuthorize(b *testing.B) {
 	st.Apply(1, state.Envelope{}, catalog.Grant{
 		Principal: "ann", Permission: catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases},
 	})
+
 	st.Apply(2, state.Envelope{}, catalog.Grant{
 		Principal: "bob", Permission: catalog.Permission{Role: catalog.Writer, Database: "shop"},
 	})
+
 	closed := st.Publish()
 	s.RecordFloor(closed)
 	req := &pb.CreatePartitionsRequest{Table: "shop.orders"}

@@ -25,6 +25,7 @@ func TestAccess_RemovedMember(t *testing.T) {
 			_, err := removed.Cluster.AddMember(s.Ctx(), join)
 			wantCode(t, err, catalog.ErrAuthorization)
 		}
+
 		// These are the calls that a joining node makes. They succeed once an operator has added
 		// the node.
 		testkit.Must(atLeader.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t)

@@ -30,10 +30,12 @@ func TestAccess_OutdatedSnapshot(t *testing.T) {
 					n = testkit.Must(raftnode.Open(s.Ctx(), cfg))(t)
 				}
 				t.Cleanup(func() { _ = n.Close() })
+
 				testkit.Must(ann.KV.Put(s.Ctx(), &pb.PutRequest{Key: "secret"}))(t)
 				for _, g := range grants {
 					s.OK(ann.Grant(g))
 				}
+
 				snapshotting := s.Cfgs[id]
 				snapshotting.SnapshotThreshold = 1
 				snapshotting.SnapshotInterval = time.Second

@@ -30,6 +30,7 @@ func TestAccess_AwaitRestore(t *testing.T) {
 	if n := s.Nodes[0].Node.State().Counts(); n.Databases+n.Principals > 0 {
 		t.Fatalf("counts before the restore = %+v, want no databases or principals", n)
 	}
+
 	_, err = restoreSnapshot(&testserver.Node{T: t, Cluster: node.Cluster}, backup, true)
 	s.OK(err)
 	wantCode(t, mallory.CreateDatabase("late"), catalog.ErrAuthorization)

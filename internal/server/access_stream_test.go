@@ -38,6 +38,7 @@ func TestAccess_Watch(t *testing.T) {
 					}
 				}
 			}
+
 			seen(`name:"shop"`)
 			s.OK(ann.CreateTable("secret.t"), ann.CreateTable("shop.t"))
 			seen(`path:"shop.t"`)
@@ -47,34 +48,41 @@ func TestAccess_Watch(t *testing.T) {
 			if busy {
 				s.OK(ann.CreateTable("shop.u"))
 			}
+
 			var err error
 			for start := time.Now(); err == nil; _, err = w.Recv() {
 				if time.Since(start) > 2*time.Second {
 					t.Fatal("the watch was not canceled")
 				}
 			}
+
 			wantCode(t, err, catalog.ErrAuthorization)
 			s.OK(func() error {
 				_, err := ann.Catalog.DropTable(s.Ctx(), &pb.DropTableRequest{Table: "shop.t"})
 				return err
 			}())
+
 			//nolint:revive // the loop only waits
 			for m := testkit.Must(only.Recv())(t); !strings.Contains(m.String(), "DropTable"); m = testkit.Must(only.Recv())(t) {
 			}
+
 			s.OK(ann.Revoke("bob reader shop"))
 			if _, err = only.Recv(); err == nil {
 				_, err = only.Recv()
 			}
+
 			wantCode(t, err, catalog.ErrAuthorization)
 			_, _ = ann.Catalog.DropTable(s.Ctx(), &pb.DropTableRequest{Table: "shop.u", IfExists: true})
 			_, _ = ann.Catalog.DropTable(s.Ctx(), &pb.DropTableRequest{Table: "secret.t"})
 			s.OK(ann.Grant("bob reader shop"), ann.Grant("bob reader lake"))
 		}
+
 		wantCode(t, func() error {
 			w := testkit.Must(bob.Watch.Watch(s.Ctx(), &pb.WatchRequest{Filter: &pb.WatchFilter{Table: "secret.t"}}))(t)
 			_, err := w.Recv()
 			return err
 		}(), catalog.ErrAuthorization)
+
 		s.OK(ann.Grant("tab tablet"))
 		wantCode(t, func() error {
 			w := testkit.Must(s.At(s.Nodes[0], "tab").Watch.Watch(s.Ctx(), &pb.WatchRequest{}))(t)
@@ -126,6 +134,7 @@ func TestAccess_Streams(t *testing.T) {
 		client := func(p *testserver.Principal) uint64 {
 			return testkit.Must(p.Cluster.RegisterClient(s.Ctx(), &pb.RegisterClientRequest{}))(t).GetClientId()
 		}
+
 		create := func(seq uint64, db string) *pb.SequencedCommand {
 			return &pb.SequencedCommand{Sequence: seq, Command: testwire.Command(&pb.CreateDatabaseRequest{Name: db})}
 		}
@@ -137,14 +146,17 @@ func TestAccess_Streams(t *testing.T) {
 			}
 			return out
 		}
+
 		if got := codes(client(bob), create(1, "secret"), create(2, "shop"), create(3, "x")); !slices.Equal(got,
 			[]catalog.Code{catalog.ErrAuthorization, 0, catalog.ErrAuthorization}) {
 			t.Errorf("outcomes = %v, want only the second command to be allowed", got)
 		}
+
 		theirs := client(ann)
 		if got := codes(theirs, create(1, "shop")); !slices.Equal(got, []catalog.Code{catalog.ErrClientExpired}) {
 			t.Errorf("outcomes with ann's client record = %v, want ErrClientExpired", got)
 		}
+
 		_, err := bob.Catalog.DropDatabase(s.Ctx(), &pb.DropDatabaseRequest{
 			Name: "shop", Client: &pb.ClientRef{ClientId: theirs, Sequence: 1},
 		})
@@ -155,6 +167,7 @@ func TestAccess_Streams(t *testing.T) {
 				Read: &pb.Read_Get{Get: &pb.GetRequest{Key: "k"}},
 			},
 		}}))
+
 		out := testkit.Must(r.Recv())(t).GetOutcomes()
 		if out[0].GetDatabase() == nil || catalog.Code(out[1].GetError().GetDetail().GetCode()) != catalog.ErrAuthorization {
 			t.Errorf("read outcomes = %v, want the first allowed and the second denied", out)
@@ -177,6 +190,7 @@ func TestAccess_QueuedCommands(t *testing.T) {
 				Command: testwire.Command(&pb.DropTableRequest{Table: "shop." + strings.Repeat("t", 150)}),
 			})
 		}
+
 		m.Commands = append(m.Commands, &pb.SequencedCommand{
 			Command: testwire.Command(&pb.CreateDatabaseRequest{Name: "shop"}),
 		})
@@ -189,6 +203,7 @@ func TestAccess_QueuedCommands(t *testing.T) {
 			n += len(out)
 			last = out[len(out)-1]
 		}
+
 		if code := catalog.Code(last.GetError().GetDetail().GetCode()); code != catalog.ErrAuthorization {
 			t.Errorf("outcome of the last command = %v, want ErrAuthorization", last)
 		}

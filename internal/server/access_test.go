@@ -38,12 +38,15 @@ func TestRequirements_CoverEveryMethod(t *testing.T) {
 			t.Errorf("%s: %s has no entry in requirements", sender, m.FullName())
 			return
 		}
+
 		if other, twice := rows[typ]; twice && !strings.HasPrefix(sender, "stream") {
 			t.Errorf("%s and %s share a request type, so they cannot have separate entries in requirements", sender, other)
 		}
+
 		rows[typ] = sender
 		n.ComputeScope(state.New(), req)
 	}
+
 	for _, name := range testserver.NewNode(t, nil).ServiceNames() {
 		methods := testkit.Must(protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(name)))(t).(protoreflect.ServiceDescriptor).Methods()
 		for i := range methods.Len() {
@@ -53,12 +56,14 @@ func TestRequirements_CoverEveryMethod(t *testing.T) {
 			}
 		}
 	}
+
 	for _, m := range []proto.Message{&pb.Command{}, &pb.Read{}} {
 		fields := m.ProtoReflect().Descriptor().Oneofs().Get(0).Fields()
 		for i := range fields.Len() {
 			want(fields.Get(i).Message(), "stream: "+string(fields.Get(i).Name()))
 		}
 	}
+
 	for typ := range server.Requirements {
 		if rows[typ] == "" {
 			t.Errorf("requirements has an entry for %s, but no method accepts that type", typ)
@@ -79,10 +84,12 @@ func TestAccess(t *testing.T) {
 			"make ann an operator") {
 			t.Errorf("the first grant returned %v, want advice to make ann an operator", err)
 		}
+
 		s.OK(ann.Grant("ann operator"), ann.Grant("bob reader shop"), ann.Grant("bob writer lake"))
 		if got := bob.Databases(); !slices.Equal(got, []string{"shop", "shop.t"}) {
 			t.Errorf("objects visible to bob = %v, want [shop shop.t]", got)
 		}
+
 		id := func(table string) *uint64 {
 			return &testkit.Must(ann.Catalog.GetTable(s.Ctx(), &pb.GetTableRequest{Table: table}))(t).GetTable().TableId
 		}
@@ -90,6 +97,7 @@ func TestAccess(t *testing.T) {
 			_, err := p.Catalog.GetTable(s.Ctx(), r)
 			return err
 		}
+
 		s.OK(read(bob, &pb.GetTableRequest{Table: "shop.t"}), read(bob, &pb.GetTableRequest{TableId: id("shop.t")}))
 		wantCode(t, bob.CreateTable("shop.u"), catalog.ErrAuthorization)
 		wantCode(t, bob.Grant("bob operator"), catalog.ErrAuthorization)
@@ -109,27 +117,32 @@ func TestAccess(t *testing.T) {
 				}
 			}
 		}
+
 		if hidden := slices.ContainsFunc(s.Log.Lines(t), func(l map[string]string) bool {
 			return l["principal"] == "bob" && strings.HasSuffix(l["method"], "GetTable") && l["table"] == "" &&
 				l["code"] == "AUTHORIZATION_EXCEPTION"
 		}); !hidden {
 			t.Error("the audit log does not record bob's lookup of a hidden table by ID")
 		}
+
 		_, err := cid.Cluster.RegisterClient(s.Ctx(), &pb.RegisterClientRequest{})
 		wantCode(t, err, catalog.ErrAuthorization)
 		if _, err := cid.Cluster.Status(s.Ctx(), &pb.StatusRequest{}); err != nil {
 			t.Errorf("Status failed for a caller without permissions: %v", err)
 		}
+
 		wantCode(t, func() error {
 			l, err := cid.Catalog.ListDatabases(s.Ctx(), &pb.ListDatabasesRequest{})
 			s.OK(err)
 			_, err = l.Recv()
 			return err
 		}(), catalog.ErrAuthorization)
+
 		wantCode(t, func() error {
 			_, err := bob.KV.Get(s.Ctx(), &pb.GetRequest{Key: "k"})
 			return err
 		}(), catalog.ErrAuthorization)
+
 		s.OK(s.At(n, "n1").CreateDatabase("by-node"), ann.CreateDatabase("lake"))
 		rows := all(t, testkit.Must(bob.Access.ListPrincipals(s.Ctx(), &pb.ListPrincipalsRequest{}))(t), nil)[0].GetPrincipals()
 		if len(rows) != 1 || rows[0].GetName() != "bob" || len(rows[0].GetPermissions()) != 2 {
@@ -151,6 +164,7 @@ func TestAccess_Import(t *testing.T) {
 			})
 			return err
 		}
+
 		limits := &pb.Limits{Buckets: catalog.MaxLimits.Buckets}
 		s.OK(load(bob, "a", nil), load(ann, "b", limits))
 		wantCode(t, load(bob, "c", limits), catalog.ErrAuthorization)
@@ -195,6 +209,7 @@ func TestAccess_Tokens(t *testing.T) {
 			t.Helper()
 			testkit.Must(ann.Access.AddToken(s.Ctx(), &pb.AddTokenRequest{Principal: "bob", Hash: hash, TtlMs: 60_000}))(t)
 		}
+
 		add()
 		with := func(ctx context.Context, text string) context.Context {
 			return metadata.AppendToOutgoingContext(ctx, "authorization", text)
@@ -203,6 +218,7 @@ func TestAccess_Tokens(t *testing.T) {
 			_, err := p.Cluster.Status(with(s.Ctx(), text), &pb.StatusRequest{})
 			return err
 		}
+
 		for _, n := range nodes { // every node accepts the token immediately
 			anonymous := s.At(n, "")
 			s.OK(status(anonymous, "Bearer "+text))
@@ -216,6 +232,7 @@ func TestAccess_Tokens(t *testing.T) {
 				wantCode(t, status(s.At(n, "ann"), wrong), catalog.ErrAuthenticate) // the call fails even with a certificate
 			}
 		}
+
 		anonymous := s.At(nodes[0], "")
 		r, err := anonymous.Catalog.CreateDatabase(with(s.Ctx(), "Bearer "+text),
 			&pb.CreateDatabaseRequest{Name: "shop"})
@@ -232,6 +249,7 @@ func TestAccess_Tokens(t *testing.T) {
 				break
 			}
 		}
+
 		idle := testkit.Must(anonymous.Cluster.Commands(with(t.Context(), "Bearer "+text)))(t)
 		s.OK(idle.Send(&pb.CommandsRequest{}))
 		time.Sleep(time.Minute)
@@ -321,12 +339,15 @@ func TestAccess_Restarted(t *testing.T) {
 				}
 			}
 		}
+
 		others(s.Net.CutBoth)
 		n := testkit.Must(raftnode.Open(s.Ctx(), s.Cfgs[id]))(t)
 		t.Cleanup(func() { _ = n.Close() })
+
 		if n.State().AuthorizationEnabled() {
 			t.Fatal("the restarted node applied the grant too early, so the test is inconclusive")
 		}
+
 		bob := s.At(s.Serve(server.Config{Node: n}), "bob")
 		_, err := bob.Cluster.Diagnostics(s.Ctx(), &pb.DiagnosticsRequest{})
 		wantCode(t, err, catalog.ErrUnavailable)
@@ -340,6 +361,7 @@ func TestAccess_Restarted(t *testing.T) {
 					s.Net.Delay(b, a, 50*time.Millisecond)
 				})
 			}
+
 			go func() { ended <- bob.Grant("bob operator") }()
 			go func() {
 				c := testkit.Must(bob.Cluster.Commands(s.Ctx()))(t)
@@ -354,6 +376,7 @@ func TestAccess_Restarted(t *testing.T) {
 			}()
 			time.Sleep(20 * time.Millisecond)
 		}
+
 		rejected := 0
 		for range 2 * calls {
 			switch err := <-ended; {
@@ -363,6 +386,7 @@ func TestAccess_Restarted(t *testing.T) {
 				rejected++
 			}
 		}
+
 		if rejected == 0 {
 			t.Error("no call was denied for lack of permission")
 		}
@@ -383,14 +407,17 @@ func TestAccess_RestartedConditions(t *testing.T) {
 			},
 			History: []catalog.LayoutEntry{{Buckets: 1}}, Replication: 1,
 		}
+
 		testkit.Must(nodes[0].Node.Propose(s.Ctx(), catalog.ImportBatch{
 			Import: catalog.ImportID{Revision: 1}, Tables: []catalog.ImportTable{{Table: table}},
 		}))(t)
+
 		id := nodes[2].Srv.ID
 		s.OK(nodes[2].Node.Close())
 		s.Net.CutBoth(id, nodes[0].Srv.ID)
 		n := testkit.Must(raftnode.Open(s.Ctx(), s.Cfgs[id]))(t)
 		t.Cleanup(func() { _ = n.Close() })
+
 		restarted := s.Serve(server.Config{Node: n})
 		time.Sleep(time.Second) // let it connect to the other nodes
 		for name, may := range map[string]bool{"bob": false, nodes[1].Srv.ID: true} {
@@ -419,6 +446,7 @@ func TestAccess_Tablets(t *testing.T) {
 			incarnation = r.GetServer().GetIncarnation()
 			return err
 		}
+
 		s.OK(ann.Grant("ann operator"), ann.Grant("one tablet"), ann.Grant("two tablet"), register(one, 1),
 			register(two, 2), register(one, 1))
 		lease := &pb.Lease{ServerId: 1, Incarnation: incarnation}
@@ -451,6 +479,7 @@ func TestAccess_Tablets(t *testing.T) {
 				s.OK(call(one), call(ann))
 			}
 		}
+
 		_, err := one.Servers.ElectLeaders(s.Ctx(), &pb.ElectLeadersRequest{
 			Reason: pb.ElectionReason_ELECTION_REASON_PREFERRED,
 		})
@@ -477,6 +506,7 @@ func TestAccess_WithoutCertificates(t *testing.T) {
 		}); err != nil {
 			t.Fatal(err)
 		}
+
 		if o := testkit.Must(c.Recv())(t).GetOutcomes()[0]; catalog.Code(
 			o.GetError().GetDetail().GetCode(),
 		) != catalog.ErrSecurityDisabled {
@@ -505,6 +535,7 @@ func TestLimits_RequestRate(t *testing.T) {
 			}
 			return err
 		}
+
 		get := func(p *testserver.Principal) error {
 			_, err := p.KV.Get(s.Ctx(), &pb.GetRequest{Key: "k"})
 			if api.CodeOf(api.ErrorFromStatus(status.Convert(err))) == catalog.ErrKeyNotExist {
@@ -512,9 +543,11 @@ func TestLimits_RequestRate(t *testing.T) {
 			}
 			return err
 		}
+
 		for range 5 {
 			s.OK(list(ann), get(ann))
 		}
+
 		wantCode(t, get(ann), catalog.ErrBusy)
 		wantCode(t, list(ann), catalog.ErrBusy)
 		_, err := ann.Cluster.Status(s.Ctx(), &pb.StatusRequest{})
@@ -528,18 +561,22 @@ func TestLimits_RequestRate(t *testing.T) {
 			m.Commands = append(m.Commands, &pb.SequencedCommand{Command: testwire.Command(&pb.PutRequest{Key: "k"})})
 			r.Reads = append(r.Reads, &pb.Read{Read: &pb.Read_Get{Get: &pb.GetRequest{Key: "k"}}})
 		}
+
 		s.OK(commands.Send(m))
 		busy := 0
 		for _, o := range testkit.Must(commands.Recv())(t).GetOutcomes() {
 			busy += strings.Count(o.GetError().GetMessage(), "requests per second")
 		}
+
 		s.OK(reads.Send(r))
 		for _, o := range testkit.Must(reads.Recv())(t).GetOutcomes() {
 			busy += strings.Count(o.GetError().GetMessage(), "requests per second")
 		}
+
 		if busy != 6 {
 			t.Errorf("%d of 16 commands and reads were rejected, want 6", busy)
 		}
+
 		forged, _ := api.NewToken("bob")
 		for range 20 {
 			_, err := anonymous.KV.Get(metadata.AppendToOutgoingContext(s.Ctx(), "authorization", "Bearer "+forged),

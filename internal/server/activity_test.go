@@ -20,14 +20,17 @@ func TestCluster_Activity(t *testing.T) {
 		for range 3 {
 			testkit.Must(f.KV.Put(f.Ctx(), &pb.PutRequest{Key: "k", Value: []byte("v")}))(t)
 		}
+
 		for range 5 {
 			testkit.Must(f.KV.Get(f.Ctx(), &pb.GetRequest{Key: "k"}))(t)
 		}
+
 		time.Sleep(2 * raftnode.ActivityInterval)
 		r := testkit.Must(leader.Cluster.Activity(leader.Ctx(), &pb.ActivityRequest{}))(t)
 		if r.GetIntervalMs() != 10_000 || len(r.GetMembers()) != 3 {
 			t.Errorf("activity = %v, want 3 members and an interval of 10 s", r)
 		}
+
 		for _, m := range r.GetMembers() {
 			sum := func(list []uint32) (n uint32) {
 				for _, v := range list[len(list)-2:] {

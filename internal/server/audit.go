@@ -23,6 +23,7 @@ func (s *Server) Audit(c *Call, req any, err error) {
 	if s.cfg.AuditLog == nil {
 		return
 	}
+
 	code := catalog.Done
 	if err != nil {
 		code = api.CodeOf(s.clientError(err))
@@ -30,14 +31,17 @@ func (s *Server) Audit(c *Call, req any, err error) {
 	if hidden := (*hiddenError)(nil); errors.As(err, &hidden) {
 		code = catalog.ErrAuthorization
 	}
+
 	rejected := code == catalog.ErrAuthenticate || code == catalog.ErrAuthorization || code == catalog.ErrSecurityDisabled
 	if !rejected && !c.operatorOnly && !audited(req) {
 		return
 	}
+
 	name := c.Name
 	if code == catalog.ErrAuthenticate {
 		name = "" // the name is not authenticated
 	}
+
 	changedNothing := rejected || code == catalog.ErrBusy || code == catalog.ErrUnavailable || code == catalog.ErrNotLeader
 	if changedNothing && !s.rejections.allow(name, time.Now()) {
 		return
@@ -109,10 +113,12 @@ func subjects(req any) (out []slog.Attr) {
 	for _, nested := range wire.Nested(req) {
 		out = append(out, subjects(nested)...)
 	}
+
 	switch r := req.(type) {
 	case *pb.CreateDatabaseRequest, *pb.AlterDatabaseRequest, *pb.DropDatabaseRequest, *pb.GetDatabaseRequest:
 		add("database", r.(interface{ GetName() string }).GetName())
 	}
+
 	if r, ok := req.(interface{ GetDatabase() string }); ok {
 		add("database", r.GetDatabase())
 	}
@@ -122,6 +128,7 @@ func subjects(req any) (out []slog.Attr) {
 	if r, ok := req.(interface{ GetPath() string }); ok {
 		add("znode", r.GetPath())
 	}
+
 	if r, ok := req.(*pb.RepairZnodesRequest); ok && len(r.GetOps()) > 0 {
 		first := r.GetOps()[0]
 		last := r.GetOps()[len(r.GetOps())-1]
@@ -132,6 +139,7 @@ func subjects(req any) (out []slog.Attr) {
 			out = append(out, slog.Int("operations", len(r.GetOps())))
 		}
 	}
+
 	if r, ok := req.(*pb.UnregisterClientRequest); ok {
 		add("session", fmt.Sprintf("%#x", r.GetClientId()))
 	}
@@ -143,6 +151,7 @@ func subjects(req any) (out []slog.Attr) {
 			Role: catalog.Role(r.GetPermission().GetRole()), Database: r.GetPermission().GetDatabase(),
 		}.String())
 	}
+
 	if r, ok := req.(interface{ GetTokenId() string }); ok {
 		add("token_id", r.GetTokenId())
 	}
@@ -153,6 +162,7 @@ func subjects(req any) (out []slog.Attr) {
 		add("bucket", wire.BucketRefFromProto(r.GetBuckets()[0]).String())
 		out = append(out, slog.Int("server", int(r.GetServerId())), slog.Bool("accept_data_loss", r.GetAcceptDataLoss()))
 	}
+
 	if r, ok := req.(*pb.UnregisterServerRequest); ok {
 		out = append(out, slog.Int("server", int(r.GetServerId())), slog.Bool("abandon", r.GetAbandon()))
 	}

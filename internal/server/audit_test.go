@@ -32,6 +32,7 @@ func TestAudit(t *testing.T) {
 		s.OK(c.Send(&pb.CommandsRequest{
 			Commands: []*pb.SequencedCommand{{Command: testwire.Command(&pb.DropDatabaseRequest{Name: "shop"})}},
 		}))
+
 		testkit.Must(c.Recv())(t)
 		save := testkit.Must(ann.Cluster.SnapshotSave(s.Ctx(), &pb.SnapshotSaveRequest{}))(t)
 		all(t, save, nil)
@@ -49,6 +50,7 @@ func TestAudit(t *testing.T) {
 				t.Errorf("record %v has unexpected fields", l)
 			}
 		}
+
 		want := []string{
 			"ann Grant ann OK", "bob Put AUTHORIZATION_EXCEPTION", "bob CreateTable shop.t AUTHORIZATION_EXCEPTION",
 			"Status AUTHENTICATE_EXCEPTION",
@@ -57,6 +59,7 @@ func TestAudit(t *testing.T) {
 		if !slices.Equal(got, want) {
 			t.Errorf("lines\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
 		}
+
 		for _, denied := range []*testserver.Principal{s.At(s.Nodes[0], ""), bob} {
 			time.Sleep(time.Second)
 			for range 100 {
@@ -67,15 +70,18 @@ func TestAudit(t *testing.T) {
 				t.Errorf("got %d audit records for 100 rejections, want them rate-limited", n)
 			}
 		}
+
 		time.Sleep(time.Second)
 		srv := s.Nodes[0].Srv
 		srv.Handlers.SetMaxRequests(1)
 		for range 100 {
 			_ = bob.Grant("bob operator")
 		}
+
 		if n := len(s.Log.Lines(t)); n > 2*server.MaxAuditedRejections {
 			t.Errorf("unexpected number of audit records for 100 rate-limited calls: %d", n)
 		}
+
 		srv.Handlers.SetMaxRequests(0)
 		text, hash := api.NewToken("ann")
 		testkit.Must(ann.Access.AddToken(s.Ctx(), &pb.AddTokenRequest{Principal: "ann", Hash: hash, TtlMs: 60_000}))(t)
@@ -85,6 +91,7 @@ func TestAudit(t *testing.T) {
 			l[0]["code"] != "OK" {
 			t.Errorf("audit records for a profile request = %v, want one successful call by ann", l)
 		}
+
 		conditions := func(p *testserver.Principal) string {
 			return testserver.ConditionsText(testkit.Must(p.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t).GetConditions())
 		}
@@ -94,19 +101,23 @@ func TestAudit(t *testing.T) {
 			!strings.Contains(got, "disk full") {
 			t.Errorf("unexpected conditions: %q", got)
 		}
+
 		// Details are redacted, because condition messages could mention tables.
 		if got := conditions(bob); got != "AUDIT_LOG: details require the reader role on all databases" {
 			t.Errorf("conditions visible to bob = %q, want AUDIT_LOG without details", got)
 		}
+
 		table := catalog.Table{
 			ID: 9, Path: "shop.secret", NextColumn: 2, Buckets: 1, Schemas: []catalog.Schema{
 				{ID: 1, Columns: []catalog.Column{{ID: 1, Name: "a", Type: "INT"}}},
 			},
 			History: []catalog.LayoutEntry{{Buckets: 1}}, Replication: 1,
 		}
+
 		testkit.Must(s.Nodes[0].Node.Propose(s.Ctx(), catalog.ImportBatch{
 			Import: catalog.ImportID{Revision: 1}, Tables: []catalog.ImportTable{{Table: table}},
 		}))(t)
+
 		for _, p := range []*testserver.Principal{ann, bob} {
 			members := testkit.Must(p.Cluster.Activity(s.Ctx(), &pb.ActivityRequest{}))(t).GetMembers()
 			if got := members[0].GetConditions(); len(got) != 2 ||
@@ -114,6 +125,7 @@ func TestAudit(t *testing.T) {
 				t.Errorf("member conditions = %q, want two conditions whose details are visible only to ann", got)
 			}
 		}
+
 		s.Log.Fail = nil
 		s.OK(ann.Revoke("bob reader shop"))
 		if got := conditions(ann); strings.Contains(got, "AUDIT_LOG") {
@@ -135,12 +147,14 @@ func TestAudit_DataLoss(t *testing.T) {
 				ServerId: id, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: ttl,
 			}))(t)
 		}
+
 		register(1, 600_000)
 		register(2, 10_000)
 		testkit.Must(s.Nodes[0].Node.Propose(s.Ctx(), catalog.CreateTable{
 			Table: "d.t", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}}, Buckets: catalog.Some[int32](1),
 			ReplicationFactor: 2,
 		}))(t)
+
 		time.Sleep(30 * time.Second) // virtual time: the lease of server 2 expires
 		register(1, 600_000)         // server 1 becomes a suspect
 		s.Log.Lines(t)
@@ -152,6 +166,7 @@ func TestAudit_DataLoss(t *testing.T) {
 			})
 			return err
 		}
+
 		wantCode(t, elect(owner, true), catalog.ErrAuthorization)
 		wantCode(t, elect(ann, false), catalog.ErrIneligibleReplica)
 		s.OK(elect(ann, true))
@@ -160,6 +175,7 @@ func TestAudit_DataLoss(t *testing.T) {
 		testkit.Must(owner.Servers.ElectLeaders(s.Ctx(), &pb.ElectLeadersRequest{
 			Reason: pb.ElectionReason_ELECTION_REASON_CONTROLLED_SHUTDOWN, ServerId: new(int32(3)),
 		}))(t)
+
 		testkit.Must(owner.Servers.UnregisterServer(s.Ctx(), &pb.UnregisterServerRequest{ServerId: 3}))(t)
 
 		var got []string
@@ -172,6 +188,7 @@ func TestAudit_DataLoss(t *testing.T) {
 			}
 			got = append(got, text)
 		}
+
 		const subject = ", server=1, bucket=bucket 0 of table 0, accept_data_loss="
 		want := []string{
 			"owner ElectLeaders AUTHORIZATION_EXCEPTION" + subject + "true",

@@ -97,16 +97,19 @@ func (s *Server) authorizeAt(st *state.State, c *Caller, req any) (*catalog.Prin
 	if n.role == unauthenticated {
 		return denyAll, nil
 	}
+
 	for _, nested := range wire.Nested(req) {
 		if _, err := s.authorizeAt(st, c, nested); err != nil {
 			return nil, err
 		}
 	}
+
 	if s.cfg.AwaitRestore {
 		if err := s.checkAwaitRestore(st, c, req); err != nil {
 			return nil, err
 		}
 	}
+
 	p, err := s.permissions(st, c)
 	switch {
 	case err != nil:
@@ -118,6 +121,7 @@ func (s *Server) authorizeAt(st *state.State, c *Caller, req any) (*catalog.Prin
 	case n.scope == nil:
 		return p, nil
 	}
+
 	sc := n.scope(st, c, req)
 	switch {
 	case sc.denied != nil:
@@ -138,6 +142,7 @@ func (s *Server) checkAwaitRestore(st *state.State, c *Caller, req any) error {
 	if cl := st.Cluster(); s.isMember(c) || cl.Restored() {
 		return nil
 	}
+
 	switch req.(type) {
 	case nil, *pb.StatusRequest:
 		return nil
@@ -148,6 +153,7 @@ func (s *Server) checkAwaitRestore(st *state.State, c *Caller, req any) error {
 		return withReason(catalog.ReasonNodeCertRequired, Reject(catalog.ErrAuthorization,
 			"this cluster is new and only accepts a snapshot from a caller with a node certificate"))
 	}
+
 	return Reject(catalog.ErrUnavailable,
 		"this cluster is new and is waiting for a snapshot to be restored: see 'stave snapshot restore'")
 }
@@ -169,12 +175,14 @@ func (n requirement) denied(c *Caller, database string) error {
 			"permission denied: %s has no permissions; an operator can grant one with 'stave access grant %s ROLE DATABASE'",
 			c.Name, c.Name)
 	}
+
 	r := catalog.Permission{Role: n.role, Database: database}
 	if database == catalog.AllDatabases && !r.Role.ClusterWide() {
 		return Reject(catalog.ErrAuthorization,
 			"permission denied: %s needs the %s role on all databases; an operator can grant it with 'stave access grant %s %s'",
 			c.Name, r.Role, c.Name, shellQuoted(r))
 	}
+
 	return Reject(catalog.ErrAuthorization,
 		"permission denied: %s needs the permission '%s'; an operator can grant it with 'stave access grant %s %s'",
 		c.Name, r, c.Name, r)
@@ -322,6 +330,7 @@ func (s *Server) CheckStillAuthorized(c *Call) error {
 	if was == nil || s.node.TLS() == nil {
 		return nil
 	}
+
 	now, err := s.authorizeAt(s.node.State(), &c.Caller, was.req)
 	if err != nil || now == was.principal {
 		return err
@@ -343,6 +352,7 @@ func (s *service) ListPrincipals(
 	if err != nil {
 		return err
 	}
+
 	list := chunker[*pb.Principal]{limit: r.GetLimit(), send: func(rows []*pb.Principal, next string) error {
 		return out.Send(&pb.ListPrincipalsResponse{Header: v.header, Principals: rows, Next: next})
 	}}

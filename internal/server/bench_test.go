@@ -20,6 +20,7 @@ func BenchmarkUnary(b *testing.B) {
 	if _, err := kv.Put(b.Context(), &pb.PutRequest{Key: "k", Value: make([]byte, 100)}); err != nil {
 		b.Fatal(err)
 	}
+
 	put := func(ctx *testing.PB, i int) error {
 		for ctx.Next() {
 			if _, err := kv.Put(b.Context(), &pb.PutRequest{Key: fmt.Sprintf("k%d", i), Value: make([]byte, 100)}); err != nil {
@@ -28,6 +29,7 @@ func BenchmarkUnary(b *testing.B) {
 		}
 		return nil
 	}
+
 	get := func(ctx *testing.PB, _ int) error {
 		for ctx.Next() {
 			if _, err := kv.Get(b.Context(), &pb.GetRequest{Key: "k"}); err != nil {
@@ -36,6 +38,7 @@ func BenchmarkUnary(b *testing.B) {
 		}
 		return nil
 	}
+
 	for _, bb := range []struct {
 		name    string
 		callers int
@@ -85,10 +88,12 @@ func benchCommands(b *testing.B, conn *grpc.ClientConn) {
 	if err != nil {
 		b.Fatal(err)
 	}
+
 	stream, err := cluster.Commands(b.Context())
 	if err != nil {
 		b.Fatal(err)
 	}
+
 	const window = 1024
 	value := make([]byte, 100)
 	sent := uint64(0)
@@ -105,6 +110,7 @@ func benchCommands(b *testing.B, conn *grpc.ClientConn) {
 			b.Fatal(err)
 		}
 	}
+
 	b.ResetTimer()
 	send(window)
 	for completed < uint64(b.N) {
@@ -136,6 +142,7 @@ func BenchmarkList(b *testing.B) {
 			PartitionKeys: []string{"dt"}, BucketKeys: []string{"id"}, Buckets: &count,
 		})
 	}
+
 	for i := 0; i < rows && err == nil; i += perCommand {
 		var names []string
 		for j := range perCommand {
@@ -144,9 +151,11 @@ func BenchmarkList(b *testing.B) {
 		_, err = c.CreatePartitions(b.Context(),
 			&pb.CreatePartitionsRequest{Table: "shop.orders", Partitions: testserver.Dts(names...)})
 	}
+
 	if err != nil {
 		b.Fatal(err)
 	}
+
 	for _, compact := range []bool{false, true} {
 		b.Run(fmt.Sprintf("compact=%t", compact), func(b *testing.B) {
 			b.ReportAllocs()

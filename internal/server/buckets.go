@@ -23,14 +23,17 @@ func (s *service) ListBuckets(r *pb.ListBucketsRequest, out grpc.ServerStreaming
 		return Reject(catalog.ErrInvalidArgument, "from is %.64q, must be a position in table %.64q", r.GetFrom(),
 			r.GetTable())
 	}
+
 	v, err := s.readForList(out.Context(), r.GetConsistency())
 	if err != nil {
 		return err
 	}
+
 	tables, err := selectedTables(v.State, r)
 	if err != nil {
 		return err
 	}
+
 	list := chunker[*pb.Bucket]{limit: r.GetLimit(), send: func(rows []*pb.Bucket, next string) error {
 		return out.Send(&pb.ListBucketsResponse{Header: v.header, Buckets: rows, Next: next})
 	}}
@@ -79,6 +82,7 @@ func addBuckets(
 		if placement == nil {
 			return true
 		}
+
 		at := bucketPosition{table: t.Path}
 		ref := catalog.BucketRef{Table: t.ID}
 		if p != nil {
@@ -87,6 +91,7 @@ func addBuckets(
 		if at.partition == from.partition {
 			at.bucket = from.bucket
 		}
+
 		for ; at.bucket < placement.Len(); at.bucket++ {
 			ref.Bucket = catalog.BucketID(at.bucket)
 			health, _ := st.BucketHealth(ref)
@@ -96,6 +101,7 @@ func addBuckets(
 		}
 		return true
 	}
+
 	for p := range st.Partitions(t.ID, from.partition) {
 		if !add(p, p.Placement) {
 			return false
@@ -148,6 +154,7 @@ func parseBucketPosition(text string) (bucketPosition, error) {
 	if text == "" {
 		return bucketPosition{}, nil
 	}
+
 	first := strings.IndexByte(text, '/')
 	last := strings.LastIndexByte(text, '/')
 	bucket, err := strconv.Atoi(text[last+1:])
@@ -155,6 +162,7 @@ func parseBucketPosition(text string) (bucketPosition, error) {
 		return bucketPosition{}, Reject(catalog.ErrInvalidArgument,
 			"from is %.64q, must have the form DATABASE.TABLE/PARTITION/BUCKET", text)
 	}
+
 	p := bucketPosition{table: text[:first], partition: text[first+1 : last], bucket: bucket}
 	for value := range strings.SplitSeq(p.partition, "$") {
 		if p.partition != "" && !catalog.IsIdentifier(value) {

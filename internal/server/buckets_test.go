@@ -43,6 +43,7 @@ func TestListBuckets(t *testing.T) {
 				ServerId: int32(id), DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: ttl,
 			}))(t)
 		}
+
 		create := func(path, replication string, partitionKeys ...string) {
 			buckets := int32(2)
 			testkit.Must(ann.Catalog.CreateTable(s.Ctx(), &pb.CreateTableRequest{
@@ -52,6 +53,7 @@ func TestListBuckets(t *testing.T) {
 				},
 			}))(t)
 		}
+
 		create("a.one", "1", "dt")
 		create("b.two", "2")
 		testkit.Must(
@@ -67,6 +69,7 @@ func TestListBuckets(t *testing.T) {
 			counts.ExpiredServers != 1 {
 			t.Errorf("counts = %v, want 2 buckets with each problem and 1 expired server", counts)
 		}
+
 		s.OK(n.Srv.Ready(s.Ctx()))
 		const leaderless, two = "a.one/x/1 a.one/y/0", "b.two//0 b.two//1"
 		for _, c := range []struct {
@@ -89,6 +92,7 @@ func TestListBuckets(t *testing.T) {
 				}
 			}
 		}
+
 		for req, code := range map[*pb.ListBucketsRequest]catalog.Code{
 			{Table: "a.one"}: catalog.ErrAuthorization, {Table: "a.missing"}: catalog.ErrAuthorization,
 			{Database: "a"}: catalog.ErrAuthorization, {Table: "b.missing"}: catalog.ErrTableNotExist,

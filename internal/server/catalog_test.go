@@ -35,6 +35,7 @@ func TestWrites_ReturnDeclaredType(t *testing.T) {
 			}
 		}
 	}
+
 	if want := (&pb.Command{}).ProtoReflect().Descriptor().Oneofs().Get(0).Fields().Len(); writes != want {
 		t.Errorf("found %d write methods, want one for each of the %d commands", writes, want)
 	}
@@ -49,15 +50,18 @@ func TestCatalog_WritesReturnObject(t *testing.T) {
 			db.GetHeader().GetRevision() < db.GetResult().GetRevision() {
 			t.Errorf("CreateDatabase() = %v, want the new database as of the write's revision", db)
 		}
+
 		comment := "d"
 		alt := testkit.Must(s.Catalog.AlterDatabase(s.Ctx(), &pb.AlterDatabaseRequest{Name: "shop", Comment: &comment}))(t)
 		if alt.GetDatabase().GetComment() != "d" {
 			t.Errorf("AlterDatabase() = %v, want the new comment", alt)
 		}
+
 		table := s.OrdersTable(4)
 		if table.GetPath() != "shop.orders" || table.GetBucketCount() != 4 {
 			t.Errorf("created table = %v, want shop.orders with 4 buckets", table)
 		}
+
 		before := testkit.Must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
 			Table: "shop.orders", Partitions: testserver.Dts("a", "b"),
 		}))(t)
@@ -65,6 +69,7 @@ func TestCatalog_WritesReturnObject(t *testing.T) {
 		if res.GetTable().GetBucketCount() != 8 || res.GetTable().GetLayoutEpoch() != 1 {
 			t.Errorf("unexpected message after the rescale: %v", res)
 		}
+
 		after := testkit.Must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
 			Table: "shop.orders", Partitions: testserver.Dts("c"),
 		}))(t)
@@ -72,9 +77,11 @@ func TestCatalog_WritesReturnObject(t *testing.T) {
 		for _, p := range append(before.GetPartitions(), after.GetPartitions()...) {
 			got = append(got, fmt.Sprintf("%s=%d@%d", p.GetName(), p.GetBucketCount(), p.GetLayoutEpoch()))
 		}
+
 		if d := cmp.Diff([]string{"a=4@0", "b=4@0", "c=8@1"}, got); d != "" {
 			t.Error(d)
 		}
+
 		testkit.Must(
 			s.Catalog.DropPartitions(s.Ctx(), &pb.DropPartitionsRequest{Table: "shop.orders", Partitions: testserver.Dts("a")}),
 		)(

@@ -27,16 +27,19 @@ func (s *service) Status(ctx context.Context, r *pb.StatusRequest) (*pb.StatusRe
 			Incarnation: want.GetIncarnation(), MaxAgeMs: want.GetMaxAgeMs(),
 		}
 	}
+
 	v, err := s.statusView(ctx, want)
 	if err != nil {
 		return nil, err
 	}
+
 	out := s.clusterStatus(ctx, v)
 	if r.GetQueryMembers() { // plain liveness probes must not scan all databases
 		out.DatabaseUsage = databaseUsage(ctx, v.State)
 		s.queryMembers(ctx, out)
 		out.Majority = proto.Bool(reachesMajority(out))
 	}
+
 	out.Conditions = s.redactConditions(ctx, s.id, out.Conditions)
 	for _, m := range out.GetMembers() {
 		m.Conditions = s.redactConditions(ctx, m.GetMember().GetNodeId(), m.Conditions)
@@ -101,6 +104,7 @@ func (s *Server) queryMembers(ctx context.Context, out *pb.StatusResponse) {
 		ctx, cancel = context.WithTimeout(ctx, time.Until(deadline)/2)
 		defer cancel()
 	}
+
 	var activity map[string]raftnode.Activity
 	var both sync.WaitGroup // each query may take a second, so run them in parallel
 	both.Go(func() { out.PlannedActions = s.node.NextChanges(ctx) })
@@ -113,16 +117,19 @@ func (s *Server) queryMembers(ctx context.Context, out *pb.StatusResponse) {
 		if id == out.GetNodeId() {
 			m.Conditions = out.GetConditions()
 		}
+
 		a, requested := responses[id]
 		if !requested {
 			continue
 		}
+
 		m.Reachable = &a.Reachable
 		m.AppliedRevision = nil
 		m.LastContactMs = nil
 		if !a.Reachable {
 			continue
 		}
+
 		m.AppliedRevision = proto.Uint64(uint64(a.Revision))
 		m.LogTerm = &a.LogTerm
 		m.LogIndex = &a.LogIndex
@@ -178,6 +185,7 @@ func (s *Server) clusterStatus(ctx context.Context, v view) *pb.StatusResponse {
 			out.ZookeeperIdentities = s.cfg.ZooKeeperIdentities()
 		}
 	}
+
 	out.ZookeeperListening = s.cfg.ZooKeeper
 	out.Conditions, out.ZookeeperImporting = conditionsToProto(st.Health), v.Cluster().Import.Active()
 	for _, m := range st.Members {
@@ -240,9 +248,11 @@ func (s *service) UnregisterClient(
 		}
 		st = v
 	}
+
 	if c, ok := st.Client(id); r.GetZookeeper() != (ok && c.ZooKeeper()) {
 		return nil, catalog.SessionExpired(id)
 	}
+
 	w, err := s.submit(ctx, state.Envelope{Actor: CallOf(ctx).Name}, catalog.UnregisterClient{ID: id})
 	if err != nil {
 		return nil, err

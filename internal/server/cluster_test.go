@@ -30,6 +30,7 @@ func TestCluster_WriteAtFollower(t *testing.T) {
 				got.GetNodeId() != leader.ID {
 				t.Errorf("%s: leader hint is %v, want %s", f.ID, got, want)
 			}
+
 			for _, level := range []*pb.Consistency{
 				nil,
 				{
@@ -39,6 +40,7 @@ func TestCluster_WriteAtFollower(t *testing.T) {
 			} {
 				testkit.Must(leader.Catalog.GetDatabase(leader.Ctx(), &pb.GetDatabaseRequest{Name: "db_" + f.ID, Consistency: level}))(t)
 			}
+
 			_, err := f.Cluster.RemoveMember(f.Ctx(), &pb.RemoveMemberRequest{NodeId: "unknown"})
 			wantCode(t, err, catalog.ErrInvalidArgument) // only the leader can tell
 		}
@@ -55,15 +57,18 @@ func TestCluster_Status(t *testing.T) {
 			})
 			return err
 		})
+
 		st := testkit.Must(f.Cluster.Status(f.Ctx(), &pb.StatusRequest{}))(t)
 		if len(st.GetMembers()) != 3 || st.GetNodeId() != f.ID || st.GetHeader().AgeMs == nil {
 			t.Errorf("unexpected status: %v", st)
 		}
+
 		for _, m := range st.GetMembers() {
 			if m.GetLeader() != (m.GetMember().GetNodeId() == leader.ID) || m.GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER {
 				t.Errorf("member = %v, want a voter with the correct leader flag", m)
 			}
 		}
+
 		testkit.Must(leader.Cluster.TransferLeadership(f.Ctx(), &pb.TransferLeadershipRequest{NodeId: f.ID}))(t)
 		f.Await(10*time.Second, "leadership", func() error {
 			if r := f.Node.Status().Role; r != "leader" {
@@ -223,9 +228,11 @@ func TestHealth(t *testing.T) {
 				t.Errorf("%q: %v", name, r)
 			}
 		}
+
 		if _, err := h.Check(s.Ctx(), &healthpb.HealthCheckRequest{Service: "x"}); err == nil {
 			t.Error("the health check for an unknown service succeeded, want an error")
 		}
+
 		w := testkit.Must(h.Watch(s.Ctx(), &healthpb.HealthCheckRequest{}))(t)
 		if r := testkit.Must(w.Recv())(t); r.GetStatus() != healthpb.HealthCheckResponse_SERVING {
 			t.Errorf("unexpected health watch response: %v", r)

@@ -98,14 +98,17 @@ func (b *commandStream) serve(ctx context.Context, in *requestQueue[queuedComman
 			}
 			list = list[n:]
 		}
+
 		var oldest <-chan struct{}
 		if len(b.running) > 0 {
 			oldest = b.running[0].done
 		}
+
 		waiting := in.waiting
 		if n := len(b.running); len(list) > 0 || n == maxStreamBatches || n > 0 && !b.running[0].unordered {
 			waiting = nil // the queue merges what arrives meanwhile
 		}
+
 		select {
 		case <-oldest:
 			if err := b.respond(); err != nil {
@@ -129,6 +132,7 @@ func (b *commandStream) start(ctx context.Context, list []queuedCommand) bool {
 		batch.bytes += list[i].size
 		batch.charged += list[i].charged
 	}
+
 	if n := len(b.running); n > 0 {
 		if n == maxStreamBatches || !batch.unordered || !b.running[0].unordered ||
 			b.runningBytes+batch.bytes > maxStreamBytes || b.call.Meter.Charge(goroutineBytes) != nil {
@@ -136,6 +140,7 @@ func (b *commandStream) start(ctx context.Context, list []queuedCommand) bool {
 		}
 		batch.charged += goroutineBytes
 	}
+
 	b.runningBytes += batch.bytes
 	batch.done, b.running = make(chan struct{}), append(b.running, batch)
 	// Set the flag before authorizing, because a permission may be revoked before the batch is
@@ -169,6 +174,7 @@ func (b *commandStream) respond() error {
 		b.running = nil
 		return err
 	}
+
 	b.call.writing.Store(len(b.running) > 0)
 	b.call.Meter.Release(batch.charged)
 	return batch.end
@@ -198,6 +204,7 @@ func (b *commandStream) receive() (out []queuedCommand, size int, err error) {
 		return nil, 0, Reject(catalog.ErrInvalidArgument,
 			"client_id is %d, but must be %d in every message of this stream", m.GetClientId(), b.client.V)
 	}
+
 	b.client = catalog.Some(m.GetClientId())
 	out = make([]queuedCommand, 0, len(m.GetCommands()))
 	for i, c := range m.GetCommands() {
@@ -214,9 +221,11 @@ func (b *commandStream) receive() (out []queuedCommand, size int, err error) {
 			item.sub.Envelope = b.call.envelope(ref)
 			item.sub.Command, item.err = wire.CommandOf(item.req)
 		}
+
 		out = append(out, item)
 		size += item.size
 	}
+
 	if len(out) > 0 {
 		out[len(out)-1].charged = in.Charged
 	}
@@ -241,6 +250,7 @@ func (b *commandStream) execute(ctx context.Context, list []queuedCommand) (msg 
 			subs = append(subs, c.sub)
 		}
 	}
+
 	bounded, cancel := b.s.withRequestTimeout(ctx)
 	outcomes := b.s.node.SubmitAll(bounded, subs)
 	cancel()
@@ -269,6 +279,7 @@ func (b *commandStream) buildResponse(
 				err = o.Err
 			}
 		}
+
 		err = b.s.clientError(err)
 		// BUSY must not close the stream, because other callers share it.
 		if end == nil && raftnode.EndsBatch(err) && !errors.Is(err, catalog.ErrBusy) {
@@ -283,6 +294,7 @@ func (b *commandStream) buildResponse(
 		}
 		msg.Outcomes[i] = wire.OutcomeToProto(c.sequence, result, err)
 	}
+
 	msg.Header = b.s.headerAt(highest)
 	return msg, end
 }

@@ -54,9 +54,11 @@ func TestCommands_OrderAndOutcomes(t *testing.T) {
 				}},
 				{Sequence: 3, Command: &pb.Command{}},
 			}
+
 			for seq := uint64(4); seq < 3000; seq++ {
 				list = append(list, putCommand(seq, fmt.Sprintf("k%d", seq)))
 			}
+
 			var first []*pb.CommandOutcome
 			for try := range 2 {
 				stream := testkit.Must(s.Cluster.Commands(s.Ctx()))(t)
@@ -67,13 +69,16 @@ func TestCommands_OrderAndOutcomes(t *testing.T) {
 						t.Fatal(err)
 					}
 				}
+
 				if err := stream.CloseSend(); err != nil {
 					t.Fatal(err)
 				}
+
 				got := outcomes(t, stream, len(list))
 				if _, err := stream.Recv(); !errors.Is(err, io.EOF) {
 					t.Errorf("the stream failed with %v", err)
 				}
+
 				var last uint64
 				for j, o := range got {
 					if o.GetSequence() != uint64(j+1) {
@@ -86,6 +91,7 @@ func TestCommands_OrderAndOutcomes(t *testing.T) {
 						last = r.GetRevision()
 					}
 				}
+
 				if c := catalog.Code(
 					got[1].GetResult().GetRejection().GetDetail().GetCode(),
 				); c != catalog.ErrDatabaseAlreadyExist {
@@ -117,22 +123,26 @@ func TestCommands_NoLeader(t *testing.T) {
 		if o := outcomes(t, stream, 1)[0]; o.GetSequence() != 7 || o.GetResult().GetVersion() != 1 {
 			t.Errorf("outcome of the put = %v, want sequence 7 and version 1", o)
 		}
+
 		for _, f := range followers {
 			if err := f.Node.Close(); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		if err := stream.Send(&pb.CommandsRequest{
 			Commands: []*pb.SequencedCommand{putCommand(8, "b"), putCommand(9, "c")},
 		}); err != nil {
 			t.Fatal(err)
 		}
+
 		for _, o := range outcomes(t, stream, 2) {
 			err := api.ErrorFromProto(o.GetError())
 			if !raftnode.EndsBatch(err) {
 				t.Errorf("outcome of sequence %d = %v, want an error that closes the stream", o.GetSequence(), err)
 			}
 		}
+
 		if _, err := stream.Recv(); err == nil || errors.Is(err, io.EOF) {
 			t.Errorf("Recv() error = %v, want the stream to fail", err)
 		}
@@ -157,12 +167,14 @@ func TestCommands_InvalidMessages(t *testing.T) {
 			_, err := stream.Recv()
 			wantCode(t, err, catalog.ErrInvalidArgument)
 		}
+
 		stream := testkit.Must(s.Cluster.Commands(s.Ctx()))(t)
 		if err := stream.Send(&pb.CommandsRequest{
 			ClientId: 999, Commands: []*pb.SequencedCommand{putCommand(0, "a"), putCommand(1, "a")},
 		}); err != nil {
 			t.Fatal(err)
 		}
+
 		got := outcomes(t, stream, 2)
 		for i, want := range []catalog.Code{catalog.ErrInvalidArgument, catalog.ErrClientExpired} {
 			if c := catalog.Code(got[i].GetError().GetDetail().GetCode()); c != want {

@@ -45,14 +45,17 @@ func TestCommands_OnlyUnorderedBatchesOverlap(t *testing.T) {
 			for i, unordered := range flags {
 				sendAlone(t, stream, putCommand(uint64(i+1), "k"), unordered)
 			}
+
 			if err := stream.CloseSend(); err != nil {
 				t.Fatal(err)
 			}
+
 			for i, o := range outcomes(t, stream, 2) {
 				if o.GetSequence() != uint64(i+1) || o.GetResult().GetVersion() == 0 {
 					t.Errorf("unordered %v: outcome %d = %v", flags, i+1, o)
 				}
 			}
+
 			if took := time.Since(start); (took < 2*commitTime) != (flags[0] && flags[1]) {
 				t.Errorf("unordered %v: two batches took %s, and one takes %s", flags, took, commitTime)
 			}
@@ -78,9 +81,11 @@ func TestCommands_ErrorAmongUnorderedBatches(t *testing.T) {
 				t.Errorf("outcome %d = %v, want an error", i+1, o)
 			}
 		}
+
 		if m, err := stream.Recv(); err == nil || errors.Is(err, io.EOF) {
 			t.Errorf("Recv() = %v, %v; want the stream to fail", m, err)
 		}
+
 		time.Sleep(time.Second)
 		if _, ok := l.Node.State().KeyValue("ordered"); ok {
 			t.Error("an ordered command was proposed after an error")
@@ -104,6 +109,7 @@ func TestCommands_UnorderedBurstWaits(t *testing.T) {
 				}
 			}
 		}()
+
 		for _, o := range outcomes(t, stream, count) {
 			if o.GetResult().GetVersion() == 0 {
 				t.Fatalf("outcome = %v, want success", o)

@@ -67,6 +67,7 @@ func (c Config) withDefaults() Config {
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
+
 	c.Logger = c.Logger.With("component", "server")
 	if c.SpoolDir == "" {
 		c.SpoolDir = os.TempDir()
@@ -87,6 +88,7 @@ func (c Config) Validate() error {
 	if c.Node == nil {
 		fail("Node is not set")
 	}
+
 	d := c.withDefaults()
 	if d.RequestTimeout < time.Millisecond {
 		fail("RequestTimeout is %s, must be at least 1ms", d.RequestTimeout)

@@ -42,6 +42,7 @@ func (s *service) ListDatabases(
 	if err != nil {
 		return err
 	}
+
 	list := chunker[*pb.Database]{limit: r.GetLimit(), send: func(rows []*pb.Database, next string) error {
 		return out.Send(&pb.ListDatabasesResponse{Header: v.header, Databases: rows, Next: next})
 	}}

@@ -62,10 +62,12 @@ func (s *Server) writeMetrics(_ context.Context, w io.Writer) error {
 	if s.cfg.Gatherer == nil {
 		return errors.New("metrics are not enabled on this node")
 	}
+
 	families, err := s.cfg.Gatherer.Gather()
 	if err != nil && len(families) == 0 {
 		return err
 	}
+
 	for _, f := range families {
 		if _, err := expfmt.MetricFamilyToText(w, f); err != nil {
 			return err

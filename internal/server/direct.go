@@ -74,14 +74,17 @@ func (d *Direct) Command(ctx context.Context, ref wire.Ref, req wire.Request) (o
 			out = wire.OutcomeToProto(ref.Sequence, nil, OutcomeUnknown(s.Panicked("a direct command", p)))
 		}
 	}()
+
 	// An audit record must have the command's outcome, even if the caller has stopped waiting.
 	if s.isClosing() || audited(req) {
 		return nil
 	}
+
 	cmd, err := wire.CommandOf(req)
 	if err != nil || s.authorizeItem(s.node.State(), &d.commands.Caller, req) != nil {
 		return nil
 	}
+
 	s.metrics.commands.Inc()
 	var o raftnode.Outcome
 	o.Result, o.Err = s.node.Submit(ctx, d.commands.envelope(ref), cmd)
@@ -101,11 +104,13 @@ func (d *Direct) Query(ctx context.Context, req wire.Read) (h *pb.ResponseHeader
 			out = nil
 		}
 	}()
+
 	read := queuedRead{req: req}
 	read.want, read.err = wire.ConsistencyFromProto(req.GetConsistency())
 	if read.err != nil || s.isClosing() {
 		return nil, nil
 	}
+
 	v := view{call: &d.reads}
 	if read.want.Level == wire.Linearizable {
 		v.State, h = d.latest(ctx)
@@ -115,6 +120,7 @@ func (d *Direct) Query(ctx context.Context, req wire.Read) (h *pb.ResponseHeader
 	if v.State == nil || s.admitRead(v, h.AgeMs, &read) != nil {
 		return nil, nil
 	}
+
 	s.metrics.reads.Inc()
 	s.node.CountReads(1)
 	// The outcome refers to rows of the state.
@@ -150,6 +156,7 @@ func (d *Direct) latest(ctx context.Context) (*state.State, *pb.ResponseHeader) 
 		default:
 		}
 	}
+
 	select {
 	case <-r.done:
 		return r.state, r.header
@@ -170,6 +177,7 @@ func (d *Direct) runRounds(ctx context.Context) {
 			close(d.next.Load().done)
 			return
 		}
+
 		r := d.next.Load()
 		latency.Gather(func() int { return int(r.readers.Load()) })
 		d.next.Store(&directRound{done: make(chan struct{})})

@@ -44,6 +44,7 @@ func (s *Server) clientError(err error) error {
 	if err == nil { // return before the variables below are allocated
 		return nil
 	}
+
 	var (
 		notLeader *catalog.NotLeaderError
 		slow      *watch.SlowError

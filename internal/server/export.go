@@ -13,6 +13,7 @@ func (s *service) Export(r *pb.ExportRequest, out grpc.ServerStreamingServer[pb.
 	if err != nil {
 		return err
 	}
+
 	list := chunker[*pb.ExportRow]{send: func(rows []*pb.ExportRow, _ string) error {
 		return out.Send(&pb.ExportResponse{Header: v.header, Rows: rows})
 	}}

@@ -37,6 +37,7 @@ func newFailoverNode(t *testing.T) *testserver.Node {
 	for id := range int32(3) {
 		registerTablet(s, id)
 	}
+
 	testkit.Must(s.Node.Propose(s.Ctx(), catalog.CreateDatabase{Name: "d"}))(t)
 	for i := range failoverTables {
 		testkit.Must(s.Node.Propose(s.Ctx(), catalog.CreateTable{
@@ -72,10 +73,12 @@ func TestFeed_RestartedServerDoesNotLeadUnsettledBuckets(t *testing.T) {
 							led[ref] = true
 						}
 					}
+
 					if m.GetSnapshot() != first {
 						t.Fatalf("the message at revision %d has snapshot = %t, want %t", m.GetRevision(), !first, first)
 					}
 				}
+
 				if hidden == 0 {
 					t.Error("the feed started after the failover had replaced all leaders")
 				}
@@ -97,6 +100,7 @@ func TestListBuckets_DuringFailover(t *testing.T) {
 			}
 			return out
 		}
+
 		var unsettled, leaderless int
 		buckets := list(&pb.ListBucketsRequest{})
 		for _, b := range buckets {
@@ -112,10 +116,12 @@ func TestListBuckets_DuringFailover(t *testing.T) {
 				unsettled++
 			}
 		}
+
 		if len(buckets) != failoverBuckets || unsettled < failoverTableBuckets || leaderless == 0 {
 			t.Fatalf("listed %d buckets, of which %d are unsettled and %d are leaderless; want %d, including an unsettled table",
 				len(buckets), unsettled, leaderless, failoverBuckets)
 		}
+
 		for r, want := range map[*pb.ListBucketsRequest]int{
 			{Leaderless: true}:                        leaderless,
 			{UnderReplicated: true}:                   failoverBuckets - leaderless,
@@ -125,12 +131,14 @@ func TestListBuckets_DuringFailover(t *testing.T) {
 				t.Errorf("request {%v} returned %d buckets, want %d", r, got, want)
 			}
 		}
+
 		counts := func() *pb.StateCounts {
 			return testkit.Must(s.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t).GetCounts()
 		}
 		if n := counts(); n.GetFailingOverServers() != 1 {
 			t.Errorf("counts during the failover = %v, want 1 failing server", n)
 		}
+
 		time.Sleep(time.Second) // virtual time: the failover completes
 		if n := counts(); n.GetFailingOverServers() != 0 || n.GetLeaderlessBuckets() != 0 ||
 			n.GetUnderReplicatedBuckets() != failoverBuckets {

@@ -65,6 +65,7 @@ func (f *feeder) start(ctx context.Context, r *pb.FeedRequest) error {
 	if err := v.RenewalError(f.lease, 0); err != nil {
 		return err
 	}
+
 	server, _ := v.Server(f.lease.ID)
 	f.progressInterval = time.Duration(server.TTL) * time.Millisecond / progressPerTTL
 	// Changes from before the registration may name an earlier incarnation as a leader.
@@ -78,6 +79,7 @@ func (f *feeder) start(ctx context.Context, r *pb.FeedRequest) error {
 			return err
 		}
 	}
+
 	f.snap, err = f.s.subscribeToState(ctx, f.subscribe)
 	return err
 }
@@ -105,6 +107,7 @@ func (f *feeder) run(ctx context.Context) error {
 		}
 		f.snap = nil // allow the state to be garbage collected
 	}
+
 	CallOf(ctx).Meter.Pin(nil)
 	for {
 		if err := f.forward(ctx); err != nil {
@@ -120,6 +123,7 @@ func (f *feeder) run(ctx context.Context) error {
 func (f *feeder) forward(ctx context.Context) error {
 	interval, cancel := context.WithTimeout(ctx, f.progressInterval)
 	defer cancel()
+
 	for {
 		b, err := f.sub.Next(interval)
 		if errors.Is(err, context.DeadlineExceeded) {
@@ -163,6 +167,7 @@ func (f *feeder) sendBatch(ctx context.Context, b watch.Batch) error {
 			return err
 		}
 	}
+
 	send := func() error {
 		if step, ok := f.feed.Event(b.Event, st); ok {
 			return f.sendStep(st, step)
@@ -220,12 +225,15 @@ func (f *feeder) sendPart(st *state.State, step feed.Step, more bool) error {
 			TableId: uint64(e.Table), LayoutEpoch: uint64(e.Epoch), Keyless: e.Keyless,
 		})
 	}
+
 	for _, d := range step.Deletions {
 		msg.Deletions = append(msg.Deletions, wire.DeletionToProto(d.Table, d.Partition, d.Bucket))
 	}
+
 	for _, r := range step.Removed {
 		msg.Removed = append(msg.Removed, wire.BucketRefToProto(r))
 	}
+
 	for len(step.Activations) > feedChunk || len(step.Past) > pastChunk {
 		n := min(len(step.Activations), feedChunk)
 		past := min(len(step.Past), pastChunk)
@@ -238,6 +246,7 @@ func (f *feeder) sendPart(st *state.State, step feed.Step, more bool) error {
 		}
 		msg = &pb.FeedResponse{Header: msg.Header, Revision: msg.Revision}
 	}
+
 	msg.Activations = activations(step.Activations)
 	msg.PastPartitions = pastPartitions(step.Past)
 	msg.More = more

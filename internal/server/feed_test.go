@@ -48,6 +48,7 @@ func TestFeed(t *testing.T) {
 			}
 			return r.GetServer().GetIncarnation()
 		}
+
 		inc := register()
 		testkit.Must(s.Catalog.CreateDatabase(ctx, &pb.CreateDatabaseRequest{Name: "d"}))(t)
 		two := int32(2)
@@ -55,6 +56,7 @@ func TestFeed(t *testing.T) {
 			Table: "d.t", Columns: []*pb.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
 			PartitionKeys: []string{"dt"}, Buckets: &two,
 		}))(t)
+
 		spec := testserver.Dts("p1")
 		testkit.Must(s.Catalog.CreatePartitions(ctx, &pb.CreatePartitionsRequest{Table: "d.t", Partitions: spec}))(t)
 
@@ -62,34 +64,40 @@ func TestFeed(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		m := nextStep(t, stream)
 		if !m.GetSnapshot() || len(m.GetEpochs()) != 1 || len(m.GetActivations()) != 2 ||
 			m.GetActivations()[0].GetBucketCount() != 2 ||
 			m.GetActivations()[0].GetState().GetLeader() != 1 {
 			t.Fatalf("first message = %v, want a snapshot with 1 epoch and 2 activations", m)
 		}
+
 		testkit.Must(s.Catalog.RescaleTable(ctx, &pb.RescaleTableRequest{Table: "d.t", Buckets: 3}))(t)
 		m = nextStep(t, stream)
 		if len(m.GetEpochs()) != 1 || m.GetEpochs()[0].GetLayoutEpoch() != 1 ||
 			len(m.GetActivations()) != 0 {
 			t.Fatalf("unexpected message after the rescale: %v", m)
 		}
+
 		resume := m.GetRevision()
 		testkit.Must(s.Catalog.DropPartitions(ctx, &pb.DropPartitionsRequest{Table: "d.t", Partitions: spec}))(t)
 		m = nextStep(t, stream)
 		if len(m.GetDeletions()) != 1 || m.GetDeletions()[0].PartitionId == nil {
 			t.Fatalf("message after the drop = %v, want one partition deletion", m)
 		}
+
 		again, err := s.Placement.Feed(ctx, &pb.FeedRequest{
 			ServerId: 1, Incarnation: inc, FromRevision: &resume, ClusterIncarnation: m.GetHeader().GetIncarnation(),
 		})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		m = nextStep(t, again)
 		if m.GetSnapshot() || len(m.GetDeletions()) != 1 {
 			t.Fatalf("message after resuming = %v, want one deletion and no snapshot", m)
 		}
+
 		ack := &pb.AckDeletionsRequest{ServerId: 1, Incarnation: inc, Objects: []*pb.DeletionAck{
 			{TableId: m.GetDeletions()[0].GetTableId(), PartitionId: m.GetDeletions()[0].PartitionId},
 		}}
@@ -99,9 +107,11 @@ func TestFeed(t *testing.T) {
 		for err == nil {
 			_, err = stream.Recv()
 		}
+
 		if got := api.ErrorFromStatus(status.Convert(err)); api.CodeOf(got) != catalog.ErrFenced {
 			t.Errorf("the feed of a replaced incarnation failed with unexpected error %v", got)
 		}
+
 		old, err := s.Placement.Feed(ctx, &pb.FeedRequest{ServerId: 1, Incarnation: inc})
 		if err == nil {
 			_, err = old.Recv()
@@ -131,6 +141,7 @@ func TestFeed_PastPartitions(t *testing.T) {
 			}
 			return r
 		}
+
 		registered := do(catalog.RegisterServer{ID: 1, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 60_000})
 		inc := uint64(registered.ServerIncarnation)
 		do(catalog.CreateDatabase{Name: "d"})
@@ -148,6 +159,7 @@ func TestFeed_PastPartitions(t *testing.T) {
 				{Key: catalog.PropAutoRetention, Value: "-1"},
 			},
 		})
+
 		day := func(i int) string { return time.Date(1950, 1, 1+i, 0, 0, 0, 0, time.UTC).Format("20060102") }
 		drop := func(from, to int) {
 			t.Helper()
@@ -160,12 +172,14 @@ func TestFeed_PastPartitions(t *testing.T) {
 				do(catalog.DropPartitions{Table: "d.t", Specs: specs})
 			}
 		}
+
 		const many = server.PastChunk + 10
 		drop(0, many)
 		stream, err := s.Placement.Feed(ctx, &pb.FeedRequest{ServerId: 1, Incarnation: inc})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		counts := map[string]int32{}
 		hear := func(n int) {
 			t.Helper()
@@ -180,6 +194,7 @@ func TestFeed_PastPartitions(t *testing.T) {
 				}
 			}
 		}
+
 		hear(many)
 		do(catalog.RescaleTable{Table: "d.t", Buckets: 3, Propagated: true})
 		drop(many, many+1)
@@ -189,6 +204,7 @@ func TestFeed_PastPartitions(t *testing.T) {
 			t.Errorf("the first past partition has %d buckets and partition %s has %d, want 1 and 3",
 				counts[day(0)], last, counts[last])
 		}
+
 		l, err := s.Catalog.GetLayout(ctx, &pb.GetLayoutRequest{
 			Table: "d.t", Names: []string{last, "never", catalog.HistoricalPartition},
 		})
@@ -218,10 +234,12 @@ func TestFeed_SlowReader(t *testing.T) {
 				Table: fmt.Sprintf("d.t%d", i), Columns: []*pb.NewColumn{{Name: "a", Type: "INT"}}, Buckets: &many,
 			}))(t)
 		}
+
 		value := make([]byte, 100<<10)
 		for i := range 150 {
 			testkit.Must(s.KV.Put(ctx, &pb.PutRequest{Key: fmt.Sprintf("k%d", i), Value: value}))(t)
 		}
+
 		time.Sleep(5 * time.Second)
 		var err error
 		for err == nil {
@@ -241,6 +259,7 @@ func TestFeed_ReplacedDuringStart(t *testing.T) {
 			r := &pb.RegisterServerRequest{ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 60_000}
 			return testkit.Must(leader.Placement.RegisterServer(leader.Ctx(), r))(t).GetServer().GetIncarnation()
 		}
+
 		old := register()
 		at := followers[0]
 		testkit.Must(at.Node.Read(at.Ctx(), raftnode.Linearizable))(t)

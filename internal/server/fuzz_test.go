@@ -50,6 +50,7 @@ func FuzzHandlers(f *testing.F) {
 			f.Add(uint8(i), seed, []byte(nil))
 		}
 	}
+
 	n, conn := testserver.LoopbackNode(f)
 	f.Fuzz(func(t *testing.T, method uint8, seed uint64, data []byte) {
 		m := list[int(method)%len(list)]
@@ -66,12 +67,14 @@ func FuzzHandlers(f *testing.F) {
 			strings.Contains(st.Message(), "internal error in") {
 			t.Fatalf("%s(%v) returned an error without a code: %v", m.FullName(), req, err)
 		}
+
 		if err := n.Err(); err != nil {
 			t.Fatalf("%s(%v) stopped the node: %v", m.FullName(), req, err)
 		}
 		if seed%64 != 0 {
 			return
 		}
+
 		st2, err := n.Read(t.Context(), raftnode.Stale)
 		if err == nil {
 			err = st2.Check()
@@ -90,12 +93,15 @@ func invoke(t *testing.T, conn *grpc.ClientConn, m protoreflect.MethodDescriptor
 	if m.IsStreamingServer() {
 		timeout = 200 * time.Millisecond // an idle watch or feed lasts until the deadline
 	}
+
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
+
 	res := newMessage(t, m.Output())
 	if !m.IsStreamingClient() && !m.IsStreamingServer() {
 		return conn.Invoke(ctx, name, req, res)
 	}
+
 	s, err := conn.NewStream(ctx, &grpc.StreamDesc{
 		ClientStreams: m.IsStreamingClient(), ServerStreams: m.IsStreamingServer(),
 	}, name)
@@ -105,11 +111,14 @@ func invoke(t *testing.T, conn *grpc.ClientConn, m protoreflect.MethodDescriptor
 	if err := s.SendMsg(req); err != nil {
 		return err
 	}
+
 	if err := s.CloseSend(); err != nil {
 		return err
 	}
+
 	short, stop := context.WithTimeout(t.Context(), 20*time.Millisecond)
 	defer stop()
+
 	context.AfterFunc(short, cancel) // a watch never finishes on its own
 	for range 100 {
 		if err := s.RecvMsg(res); err != nil {
@@ -163,6 +172,7 @@ func randomMessage(t *testing.T, d protoreflect.MessageDescriptor, r *rand.Rand,
 			m.Set(fd, randomValue(t, fd, r, depth))
 			continue
 		}
+
 		l := m.Mutable(fd).List()
 		for range r.IntN(4) {
 			l.Append(randomValue(t, fd, r, depth))

@@ -40,12 +40,15 @@ func (s *Server) ready(ctx context.Context) error {
 	if s.certificateInvalid() { // Raft continues on its open connections, but no client can connect
 		return fmt.Errorf("node %s: CERTIFICATE: the certificate has expired or is not valid yet", s.id)
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, max(readyWait, 2*s.node.ElectionTimeout()))
 	defer cancel()
+
 	err := s.node.Ready(ctx)
 	if err == nil {
 		return nil
 	}
+
 	health := s.node.Status().Health
 	i := slices.IndexFunc(health, func(h raftnode.HealthIssue) bool { return slices.Contains(notReady, h.Code) })
 	switch {
@@ -97,6 +100,7 @@ func (h *healthService) Watch(
 ) error {
 	t := time.NewTicker(healthInterval)
 	defer t.Stop()
+
 	last := healthpb.HealthCheckResponse_UNKNOWN
 	for {
 		cur := healthpb.HealthCheckResponse_SERVICE_UNKNOWN
@@ -109,6 +113,7 @@ func (h *healthService) Watch(
 			}
 			last = cur
 		}
+
 		select {
 		case <-t.C:
 		case <-out.Context().Done():

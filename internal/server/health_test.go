@@ -18,11 +18,13 @@ func TestReady_ExpiredCertificate(t *testing.T) {
 			testkit.Must(certs.Issue{Dir: s.CA.Dir, ValidFor: d, Overwrite: true}.Node("n1", nil))(t)
 			testkit.Must(n.Node.TLS().Refresh())(t)
 		}
+
 		renew(2 * time.Second)
 		time.Sleep(3 * time.Second)
 		if _, err := n.Srv.Handlers.Ready(s.Ctx()); err == nil || !strings.Contains(err.Error(), "CERTIFICATE") {
 			t.Errorf("Ready() = %v, want a CERTIFICATE error", err)
 		}
+
 		renew(time.Hour)
 		testkit.Must(n.Srv.Handlers.Ready(s.Ctx()))(t)
 	})

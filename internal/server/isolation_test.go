@@ -70,6 +70,7 @@ func diverge(s *testserver.Node, key string) *testserver.Node {
 	if err != nil || len(logs) == 0 {
 		s.T.Fatalf("%s is not in the log of %s: %v", key, s.ID, err)
 	}
+
 	log := stores
 	if err := errors.Join(log.DeleteRange(logs[0].Index, logs[len(logs)-1].Index), log.StoreLogs(logs),
 		stores.Close()); err != nil {
@@ -117,6 +118,7 @@ func TestServer_IsolatedNodeClosesStreams(t *testing.T) {
 					node = diverge(node, "differs")
 					node.Await(30*time.Second, "ready", func() error { return node.Srv.Ready(t.Context()) })
 				}
+
 				r := testkit.Must(leader.Placement.RegisterServer(leader.Ctx(), &pb.RegisterServerRequest{
 					ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 600_000,
 				}))(t)
@@ -129,6 +131,7 @@ func TestServer_IsolatedNodeClosesStreams(t *testing.T) {
 				if took := time.Since(started); took > 5*time.Second {
 					t.Errorf("streams were closed after %s, want at most 5s", took)
 				}
+
 				again := testkit.Must(node.Watch.Watch(node.Ctx(), &pb.WatchRequest{FromRevision: new(uint64)}))(t)
 				wantStreamError(t, again, c.code)
 
@@ -136,6 +139,7 @@ func TestServer_IsolatedNodeClosesStreams(t *testing.T) {
 				if !slices.ContainsFunc(st.GetConditions(), func(got *pb.Condition) bool { return got.GetCode() == c.condition }) {
 					t.Errorf("conditions = %q, want %s", st.GetConditions(), c.condition)
 				}
+
 				stale := &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE}
 				_, err := node.Catalog.GetDatabase(node.Ctx(), &pb.GetDatabaseRequest{Name: "none", Consistency: stale})
 				if c.stale {
@@ -143,6 +147,7 @@ func TestServer_IsolatedNodeClosesStreams(t *testing.T) {
 				} else {
 					wantCode(t, err, c.code)
 				}
+
 				stale.MaxAgeMs = 1000
 				_, err = node.Catalog.GetDatabase(node.Ctx(), &pb.GetDatabaseRequest{Name: "none", Consistency: stale})
 				wantCode(t, err, c.code)
@@ -173,6 +178,7 @@ func TestServer_ReadWithoutQuorum(t *testing.T) {
 				}
 			}
 		}
+
 		for _, most := range []time.Duration{5 * time.Second, 10 * time.Millisecond} {
 			for _, n := range nodes {
 				started := time.Now()

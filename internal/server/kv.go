@@ -38,6 +38,7 @@ func (s *service) List(r *pb.ListRequest, out grpc.ServerStreamingServer[pb.List
 	if err != nil {
 		return err
 	}
+
 	list := chunker[*pb.KeyValue]{limit: r.GetLimit(), send: func(rows []*pb.KeyValue, next string) error {
 		return out.Send(&pb.ListResponse{Header: v.header, KeyValues: rows, Next: next})
 	}}

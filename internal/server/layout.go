@@ -39,22 +39,26 @@ func getLayout(v view, r *pb.GetLayoutRequest) (*pb.GetLayoutResponse, error) {
 	if t.Importing() {
 		return nil, Reject(catalog.ErrTableImporting, "table %s cannot be routed to until its import has finished", t.Path)
 	}
+
 	partitions := requestedPartitions(v.State, t, r)
 	if err := checkBuckets(t, partitions); err != nil {
 		return nil, err
 	}
+
 	var size int64
 	rows := t.Placement.Len()
 	for _, p := range partitions {
 		size = size + partitionBytes(p)
 		rows = rows + 1 + p.Placement.Len()
 	}
+
 	if err := v.call.ChargeResponse(size); err != nil {
 		return nil, err
 	}
 	if err := v.paceRead(rows); err != nil {
 		return nil, err
 	}
+
 	out := &pb.GetLayoutResponse{Header: v.header, Table: withoutHistory(t)}
 	leaders := map[catalog.ServerID]bool{}
 	addLeaders(leaders, t.Placement)
@@ -62,6 +66,7 @@ func getLayout(v view, r *pb.GetLayoutRequest) (*pb.GetLayoutResponse, error) {
 		out.Partitions = append(out.Partitions, wire.PartitionToProto(t, p))
 		addLeaders(leaders, p.Placement)
 	}
+
 	for _, name := range r.GetNames() {
 		if _, there := partitionNamed(v.State, t, name); there {
 			continue
@@ -71,6 +76,7 @@ func getLayout(v view, r *pb.GetLayoutRequest) (*pb.GetLayoutResponse, error) {
 				wire.PastPartitionToProto(catalog.PastPartition{Table: t.ID, Name: name, Buckets: n}))
 		}
 	}
+
 	for _, id := range slices.Sorted(maps.Keys(leaders)) {
 		if row, ok := v.Server(id); ok {
 			out.Servers = append(out.Servers, wire.ServerToProto(row))
@@ -104,9 +110,11 @@ func requestedPartitions(st *state.State, t *catalog.Table, r *pb.GetLayoutReque
 			out = append(out, p)
 		}
 	}
+
 	for _, name := range r.GetNames() {
 		take(partitionNamed(st, t, name))
 	}
+
 	for _, id := range r.GetPartitionIds() {
 		take(st.PartitionByID(catalog.PartitionID(id)))
 	}

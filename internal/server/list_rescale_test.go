@@ -35,6 +35,7 @@ func TestListPartitions_ConsistentDuringRescale(t *testing.T) {
 				History: []catalog.LayoutEntry{{Buckets: 5, Revision: 3, UpdateTime: 5}},
 			})}},
 		}))(t)
+
 		const writers, rounds = 4, 20
 		done := make(chan struct{})
 		var wg, writing sync.WaitGroup
@@ -49,6 +50,7 @@ func TestListPartitions_ConsistentDuringRescale(t *testing.T) {
 				}
 			})
 		}
+
 		go func() { writing.Wait(); close(done) }()
 		epochs := make([]map[uint64]bool, 3)
 		for i := range epochs {
@@ -64,10 +66,12 @@ func TestListPartitions_ConsistentDuringRescale(t *testing.T) {
 				}
 			})
 		}
+
 		wg.Wait()
 		if e := listOnce(s, t); e != writers*rounds {
 			t.Errorf("the last list has epoch %d, want %d", e, writers*rounds)
 		}
+
 		for i, seen := range epochs {
 			if len(seen) < 2 {
 				t.Errorf("reader %d saw only epochs %v, so it did not race with the rescales", i, seen)
@@ -90,6 +94,7 @@ func listOnce(s *testserver.Node, t *testing.T) uint64 {
 				counts[h.GetEpoch()] = h.GetBucketCount()
 			}
 		}
+
 		for _, p := range m.GetPartitions() {
 			if want := counts[p.GetLayoutEpoch()]; p.BucketCount == nil || p.GetBucketCount() != want {
 				t.Errorf("partition %s was created at epoch %d and listed at epoch %d: got %v, want %d buckets",
@@ -101,6 +106,7 @@ func listOnce(s *testserver.Node, t *testing.T) uint64 {
 			}
 		}
 	}
+
 	if legacy != 2 || counts[table.GetLayoutEpoch()] != table.GetBucketCount() {
 		t.Errorf("legacy partitions = %d, epoch = %d, buckets = %d; want 2 legacy partitions and a match with history %v",
 			legacy, table.GetLayoutEpoch(),

@@ -34,6 +34,7 @@ func TestCatalog_ListPartitions_OneState(t *testing.T) {
 			}))(t)
 			names = append(names, batch...)
 		}
+
 		stream := testkit.Must(s.Catalog.ListPartitions(s.Ctx(), &pb.ListPartitionsRequest{Table: "shop.orders"}))(t)
 		first := testkit.Must(stream.Recv())(t)
 		for i := range 5 {
@@ -41,11 +42,13 @@ func TestCatalog_ListPartitions_OneState(t *testing.T) {
 				Table: "shop.orders", Partitions: testserver.Dts(fmt.Sprintf("zz%d", i)),
 			}))(t)
 		}
+
 		testkit.Must(s.Catalog.RescaleTable(s.Ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: 128}))(t)
 		chunks := append([]*pb.ListPartitionsResponse{first}, all(t, stream, nil)...)
 		if len(chunks) < 4 {
 			t.Errorf("got %d chunks, want at least 4", len(chunks))
 		}
+
 		var got []string
 		for i, c := range chunks {
 			if d := cmp.Diff(first.GetHeader(), c.GetHeader(), protocmp.Transform()); d != "" {
@@ -58,6 +61,7 @@ func TestCatalog_ListPartitions_OneState(t *testing.T) {
 				got = append(got, p.GetName())
 			}
 		}
+
 		if first.GetTable().GetBucketCount() != 64 {
 			t.Errorf("the listed table has %d buckets, want 64", first.GetTable().GetBucketCount())
 		}
@@ -74,14 +78,17 @@ func TestCatalog_Lists(t *testing.T) {
 		if len(empty) != 1 || empty[0].GetHeader().GetRevision() == 0 {
 			t.Errorf("empty list = %v, want one message with a header", empty)
 		}
+
 		s.OrdersTable(4)
 		testkit.Must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
 			Table: "shop.orders", Partitions: testserver.Dts("a", "b", "c", "d"),
 		}))(t)
+
 		tables := all(t, testkit.Must(s.Catalog.ListTables(s.Ctx(), &pb.ListTablesRequest{Database: "shop"}))(t), nil)
 		if n := len(tables[0].GetTables()); n != 1 {
 			t.Errorf("got %d tables, want 1", n)
 		}
+
 		for _, tt := range []struct {
 			name string
 			req  *pb.ListPartitionsRequest
@@ -104,6 +111,7 @@ func TestCatalog_Lists(t *testing.T) {
 				t.Errorf("%s: got %q, want %q", tt.name, got, tt.want)
 			}
 		}
+
 		for _, compact := range []bool{false, true} {
 			req := &pb.ListPartitionsRequest{Table: "shop.orders", Compact: compact}
 			for _, p := range all(t, testkit.Must(s.Catalog.ListPartitions(s.Ctx(), req))(t), nil)[0].GetPartitions() {
@@ -112,9 +120,11 @@ func TestCatalog_Lists(t *testing.T) {
 				}
 			}
 		}
+
 		for _, k := range []string{"a/1", "a/2", "b/1"} {
 			testkit.Must(s.KV.Put(s.Ctx(), &pb.PutRequest{Key: k, Value: []byte(k)}))(t)
 		}
+
 		rows := all(t, testkit.Must(s.KV.List(s.Ctx(), &pb.ListRequest{Prefix: "a/", KeysOnly: true}))(t), nil)[0].GetKeyValues()
 		if len(rows) != 2 || rows[0].GetKey() != "a/1" || len(rows[0].GetValue()) != 0 {
 			t.Errorf("keys = %v, want 2 keys without values, starting at a/1", rows)
@@ -132,6 +142,7 @@ func TestCatalog_GetLayout(t *testing.T) {
 		if !reg.GetServer().GetLive() {
 			t.Fatalf("registration returned %v, want a live server", reg)
 		}
+
 		s.OrdersTable(2)
 		made := testkit.Must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
 			Table: "shop.orders", Partitions: testserver.Dts("a", "b"),
@@ -147,6 +158,7 @@ func TestCatalog_GetLayout(t *testing.T) {
 		if len(l.GetServers()) != 1 || l.GetServers()[0].GetServerId() != 7 {
 			t.Errorf("servers = %v, want leader 7", l.GetServers())
 		}
+
 		inc := reg.GetServer().GetIncarnation()
 		for _, tt := range []struct {
 			lease *pb.Lease
@@ -159,6 +171,7 @@ func TestCatalog_GetLayout(t *testing.T) {
 				t.Errorf("KeepAlive(%v) reported lost leases %v, want lost = %v", tt.lease, ka.GetLost(), tt.lost)
 			}
 		}
+
 		create := &pb.CreatePartitionsRequest{
 			Table: "shop.orders", Partitions: testserver.Dts("c"), Assignment: []*pb.BucketReplicas{{Servers: []int32{7}}},
 		}
@@ -181,6 +194,7 @@ func TestCatalog_ExportImport(t *testing.T) {
 		testkit.Must(a.Catalog.CreatePartitions(a.Ctx(), &pb.CreatePartitionsRequest{
 			Table: "shop.orders", Partitions: testserver.Dts("a", "b"),
 		}))(t)
+
 		testkit.Must(a.KV.Put(a.Ctx(), &pb.PutRequest{Key: "k", Value: []byte("v")}))(t)
 		testkit.Must(a.KV.AllocateIDs(a.Ctx(), &pb.AllocateIDsRequest{Counter: "n", Count: 5}))(t)
 		rows := exported(t, a)
@@ -189,9 +203,11 @@ func TestCatalog_ExportImport(t *testing.T) {
 		for _, r := range rows {
 			wire.AddToImport(batch, r)
 		}
+
 		testkit.Must(b.Catalog.Import(b.Ctx(), &pb.ImportRequest{
 			Import: batch.Import, Counters: batch.Counters, Databases: batch.Databases, Tables: batch.Tables,
 		}))(t)
+
 		_, err := b.Catalog.GetLayout(b.Ctx(), &pb.GetLayoutRequest{Table: "shop.orders"})
 		wantCode(t, err, catalog.ErrTableImporting)
 		batch.Skip = uint64(len(batch.Databases) + len(batch.Tables))
@@ -237,6 +253,7 @@ func TestCreatePartitions_LargeResponse(t *testing.T) {
 		testkit.Must(s.Placement.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
 			ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 60_000,
 		}))(t)
+
 		s.OrdersTable(4096)
 		r := &pb.CreatePartitionsRequest{Table: "shop.orders", IfNotExists: true}
 		for i := range 100 {
@@ -244,6 +261,7 @@ func TestCreatePartitions_LargeResponse(t *testing.T) {
 			testkit.Must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{Table: r.Table, Partitions: one}))(t)
 			r.Partitions = append(r.Partitions, one...)
 		}
+
 		r.Partitions = append(r.Partitions, testserver.Dts("new")...)
 		got := testkit.Must(s.Catalog.CreatePartitions(s.Ctx(), r, grpc.MaxCallRecvMsgSize(4<<20)))(t)
 		if !got.GetResult().GetChanged() || len(got.GetPartitions()) == 0 {

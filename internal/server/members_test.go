@@ -37,6 +37,7 @@ func TestMembers_NoOpChange(t *testing.T) {
 				t.Errorf("%s: %v", name, r)
 			}
 		}
+
 		for _, addr := range []string{f.ID + ":7002", "h:1"} {
 			_, err := leader.Cluster.AddMember(f.Ctx(), &pb.AddMemberRequest{NodeId: f.ID, RaftAddress: addr})
 			wantCode(t, err, catalog.ErrInvalidArgument)
@@ -46,9 +47,11 @@ func TestMembers_NoOpChange(t *testing.T) {
 				}
 			}
 		}
+
 		if r := testkit.Must(leader.Cluster.Status(f.Ctx(), &pb.StatusRequest{}))(t); r.Changed != nil || len(r.GetMembers()) != 3 {
 			t.Errorf("unexpected status: %v", r)
 		}
+
 		r := testkit.Must(leader.Cluster.TransferLeadership(f.Ctx(), &pb.TransferLeadershipRequest{NodeId: f.ID}))(t)
 		if r.Changed == nil || !r.GetChanged() {
 			t.Errorf("leadership transfer returned %v, want changed = true", r)
@@ -74,6 +77,7 @@ func TestMembers_RemoveLeader(t *testing.T) {
 				}
 				return nil
 			}
+
 			var hint *catalog.NotLeaderError
 			if errors.As(api.ErrorFromStatus(status.Convert(err)), &hint) {
 				for _, n := range nodes {
@@ -84,6 +88,7 @@ func TestMembers_RemoveLeader(t *testing.T) {
 			}
 			return err
 		})
+
 		for _, f := range followers {
 			testkit.Must(f.KV.Put(f.Ctx(), &pb.PutRequest{Key: f.ID, Value: []byte("v")}))(t)
 			for _, m := range f.Node.Status().Members {

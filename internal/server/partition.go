@@ -30,6 +30,7 @@ func (w writeResult) createdPartitions(r *pb.CreatePartitionsRequest) *pb.Partit
 	if err != nil {
 		return out // the write took effect, but the table has since been dropped
 	}
+
 	out.Table = withoutHistory(t)
 	size := 0
 	for _, run := range w.result.GetPartitionIds() {
@@ -41,6 +42,7 @@ func (w writeResult) createdPartitions(r *pb.CreatePartitionsRequest) *pb.Partit
 			if w.call.ChargeResponse(partitionBytes(p)) != nil {
 				return out // the result still lists all IDs
 			}
+
 			row := wire.PartitionToProto(t, p)
 			size += proto.Size(row)
 			if size > maxResponsePartitionBytes {
@@ -94,6 +96,7 @@ func findPartition(st *state.State, t *catalog.Table, r *pb.GetPartitionRequest)
 	if !t.Partitioned() {
 		return nil, Reject(catalog.ErrTableNotPartitioned, "table %s is not partitioned", t.Path)
 	}
+
 	name := r.GetName()
 	switch {
 	case r.PartitionId != nil:
@@ -109,6 +112,7 @@ func findPartition(st *state.State, t *catalog.Table, r *pb.GetPartitionRequest)
 			return nil, err
 		}
 	}
+
 	p, ok := partitionNamed(st, t, name)
 	if !ok {
 		return nil, Reject(catalog.ErrPartitionNotExists, "table %s has no partition %s", t.Path, name)
@@ -146,24 +150,29 @@ func (s *service) ListPartitions(
 	if err := checkTable(r.GetTable(), r.TableId); err != nil {
 		return err
 	}
+
 	v, err := s.readForList(out.Context(), r.GetConsistency())
 	if err != nil {
 		return err
 	}
+
 	t, err := findTable(v.State, r.GetTable(), r.TableId)
 	if err != nil {
 		return err
 	}
+
 	filter := wire.PropertiesFromProto(r.GetFilter())
 	if err := checkFilter(t, filter); err != nil {
 		return err
 	}
+
 	table := wire.TableToProto(t) // sent only in the first chunk
 	list := chunker[*pb.Partition]{limit: r.GetLimit(), send: func(rows []*pb.Partition, next string) error {
 		msg := &pb.ListPartitionsResponse{Header: v.header, Table: table, Partitions: rows, Next: next}
 		table = nil
 		return out.Send(msg)
 	}}
+
 	for p := range v.Partitions(t.ID, r.GetFrom()) {
 		if err := v.call.Meter.Pace(out.Context(), 1); err != nil {
 			return err

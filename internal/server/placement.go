@@ -21,14 +21,17 @@ func (s *service) KeepAlive(ctx context.Context, r *pb.KeepAliveRequest) (*pb.Ke
 	if n := len(r.GetLeases()); n < 1 || n > maxLeases {
 		return nil, Reject(catalog.ErrInvalidArgument, "leases has %d entries, must have 1 to %d", n, maxLeases)
 	}
+
 	lost, err := s.node.KeepAlive(ctx, wire.LeasesFromProto(r.GetLeases()))
 	if err != nil {
 		return nil, err
 	}
+
 	st, err := s.node.Read(ctx, raftnode.Stale)
 	if err != nil {
 		return nil, err
 	}
+
 	out := &pb.KeepAliveResponse{Header: s.header(st)}
 	for _, l := range lost {
 		out.Lost = append(out.Lost, wire.LeasesToProto([]catalog.Lease{l.Lease})...)
@@ -51,20 +54,24 @@ func (s *service) PlanRebalance(ctx context.Context, r *pb.PlanRebalanceRequest)
 	if n := r.GetMaxMoves(); n < 0 || n > catalog.MaxMoves {
 		return nil, Reject(catalog.ErrInvalidArgument, "max_moves %d is out of range 0..%d", n, catalog.MaxMoves)
 	}
+
 	select {
 	case s.planning <- struct{}{}:
 		defer func() { <-s.planning }()
 	default:
 		return nil, Reject(catalog.ErrBusy, "another rebalance plan is being computed: retry later")
 	}
+
 	v, err := s.read(ctx, r.GetConsistency())
 	if err != nil {
 		return nil, err
 	}
+
 	plan, err := v.PlanRebalance(int(r.GetMaxMoves()))
 	if err != nil {
 		return nil, err
 	}
+
 	out := wire.PlanToProto(plan)
 	out.Header = v.header
 	return out, nil
@@ -89,14 +96,17 @@ func (s *service) ListServers(r *pb.ListServersRequest, out grpc.ServerStreaming
 	if err != nil {
 		return err
 	}
+
 	v, err := s.readForList(out.Context(), r.GetConsistency())
 	if err != nil {
 		return err
 	}
+
 	countsOf := func([]*pb.Server) []*pb.BucketCounts { return nil }
 	if r.GetBucketCounts() {
 		countsOf = countBuckets(v.State)
 	}
+
 	list := chunker[*pb.Server]{limit: r.GetLimit(), send: func(rows []*pb.Server, next string) error {
 		return out.Send(&pb.ListServersResponse{
 			Header: v.header, Servers: rows, Next: next, BucketCounts: countsOf(rows), LeaseClockMs: int64(v.Cluster().Lease),

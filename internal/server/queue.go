@@ -52,6 +52,7 @@ func (q *requestQueue[T]) fill(ctx context.Context, limit int, next func() ([]T,
 		if len(items) == 0 {
 			continue
 		}
+
 		select {
 		case q.waiting <- items:
 			last = size

@@ -19,6 +19,7 @@ func TestRequestQueue(t *testing.T) {
 			received++
 			return []int{received}, 4, nil
 		})
+
 		next := 1
 		for _, most := range []int{4, 5, 5} { // three items exceed the limit of 10, plus one item in flight
 			synctest.Wait()
@@ -26,10 +27,12 @@ func TestRequestQueue(t *testing.T) {
 				t.Errorf("the queue had received %d items when item %d was taken, which is more than its limit allows", received,
 					next)
 			}
+
 			items, err := in.take(nil)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			for _, n := range items {
 				if n != next {
 					t.Fatalf("got %d, want %d", n, next)
@@ -37,11 +40,13 @@ func TestRequestQueue(t *testing.T) {
 				next++
 			}
 		}
+
 		cancel()
 		s.group.Wait()
 		for err := error(nil); err == nil; {
 			_, err = in.take(nil)
 		}
+
 		if !errors.Is(in.end, context.Canceled) {
 			t.Errorf("the queue was closed with %v, want context.Canceled", in.end)
 		}
@@ -76,12 +81,14 @@ func TestCommands_Batch(t *testing.T) {
 		for _, n := range tt.sizes {
 			list = append(list, queuedCommand{size: max(n, minCommandBytes)})
 		}
+
 		var got []int
 		for len(list) > 0 {
 			n := batchSize(list)
 			got = append(got, n)
 			list = list[n:]
 		}
+
 		if d := cmp.Diff(tt.want, got); d != "" {
 			t.Errorf("%s: %s", tt.name, d)
 		}

@@ -31,10 +31,12 @@ func (s *Server) checkRate(st *state.State, c *Caller, req any) error {
 	if _, err := s.permissions(st, c); err != nil {
 		return nil //nolint:nilerr // authorization rejects the caller
 	}
+
 	name := c.Account()
 	if s.requests.allow(name, time.Now()) {
 		return nil
 	}
+
 	s.Rejected("principal_requests")()
 	return withReason(catalog.ReasonRateLimit, Busy(s.cfg.MaxRequests,
 		"%s exceeded the limit of %d requests per second on this node: retry later", name, s.cfg.MaxRequests))
@@ -55,6 +57,7 @@ func newRateLimiter(limit int) *rateLimiter {
 func (r *rateLimiter) allow(name string, now time.Time) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	l := r.of[name]
 	if l == nil {
 		if len(r.of) >= maxRates { // a limiter that has been idle for a second is equivalent to a new one

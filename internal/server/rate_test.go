@@ -15,9 +15,11 @@ func TestRateLimiter(t *testing.T) {
 			t.Fatalf("allow() for caller %d = false, want true", i)
 		}
 	}
+
 	if r.allow("more", now) || len(r.of) != maxRates {
 		t.Errorf("the full limiter tracks %d callers; want maxRates callers, and any further caller rejected", len(r.of))
 	}
+
 	now = now.Add(time.Second)
 	if !r.allow("more", now) || len(r.of) != 1 {
 		t.Errorf("the limiter tracks %d callers after a second, want only the new one", len(r.of))

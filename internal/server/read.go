@@ -29,18 +29,23 @@ func (s *Server) read(ctx context.Context, want *pb.Consistency) (view, error) {
 	if err != nil {
 		return view{}, err
 	}
+
 	ctx, cancel := beforeDeadline(ctx)
 	defer cancel()
+
 	ctx, release := s.node.UntilIsolated(ctx)
 	defer release()
+
 	var age *uint64
 	if c.Level == wire.Stale {
 		age = s.age(ctx, c.MaxAge)
 	}
+
 	st, err := s.readState(ctx, level(c))
 	if err != nil {
 		return view{}, err
 	}
+
 	s.node.CountReads(1)
 	v := view{State: st, header: s.header(st), call: CallOf(ctx)}
 	v.header.AgeMs = age
@@ -198,6 +203,7 @@ func findTable(st *state.State, path string, id *uint64) (*catalog.Table, error)
 		}
 		return t, nil
 	}
+
 	t, ok := st.Table(path)
 	switch {
 	case !ok:

@@ -63,6 +63,7 @@ func (r *readStream) receive() ([]queuedRead, int, error) {
 	if err := r.RecvMsg(&in); err != nil || len(m.GetReads()) == 0 {
 		return nil, 0, err
 	}
+
 	out := make([]queuedRead, len(m.GetReads()))
 	for i, read := range m.GetReads() {
 		q := &out[i]
@@ -72,6 +73,7 @@ func (r *readStream) receive() ([]queuedRead, int, error) {
 			q.want, q.err = streamConsistency(q.req)
 		}
 	}
+
 	out[len(out)-1].charged = in.Charged
 	return out, int(in.Charged), nil
 }
@@ -115,10 +117,12 @@ func (r *readStream) state(ctx context.Context, batch []queuedRead) (*state.Stat
 	if slices.ContainsFunc(batch, func(q queuedRead) bool { return q.err == nil && q.want.Level != wire.Stale }) {
 		return r.s.readLatest(ctx)
 	}
+
 	st, err := r.s.readState(ctx, raftnode.Stale)
 	if err != nil || r.call.Name == "" {
 		return st, err
 	}
+
 	latest := sync.OnceValues(func() (*state.State, error) { return r.s.latestAccessState(ctx) })
 	for i := range batch {
 		q := &batch[i]
@@ -147,6 +151,7 @@ func (r *readStream) age(ctx context.Context, batch []queuedRead) *uint64 {
 			limit = want.MaxAge
 		}
 	}
+
 	if !stale {
 		return nil
 	}
@@ -162,6 +167,7 @@ func (r *readStream) run(ctx context.Context, batch []queuedRead) error {
 	if err != nil {
 		return r.failBatch(batch, r.s.clientError(err))
 	}
+
 	r.s.node.CountReads(len(batch))
 	v := view{State: st, call: r.call, ctx: ctx}
 	header := r.s.header(st)
@@ -181,6 +187,7 @@ func (r *readStream) run(ctx context.Context, batch []queuedRead) error {
 			size = 0
 		}
 	}
+
 	for _, read := range batch {
 		r.call.Meter.Release(read.charged)
 	}
@@ -267,6 +274,7 @@ func (s *Server) outcome(v view, req wire.Read) *pb.ReadOutcome {
 		o.Layout, err = readFrom(v, q, checkLayout, getLayout)
 		out.Outcome = o
 	}
+
 	if err != nil {
 		return s.errorOutcome(err)
 	}

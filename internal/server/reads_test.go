@@ -47,9 +47,11 @@ func TestReads_Outcomes(t *testing.T) {
 			Table: "shop.orders", Columns: []*pb.NewColumn{{Name: "id", Type: "INT"}, {Name: "dt", Type: "STRING"}},
 			PartitionKeys: []string{"dt"}, BucketKeys: []string{"id"}, Buckets: &buckets,
 		}))(t)
+
 		testkit.Must(nodes[0].Catalog.CreatePartitions(nodes[0].Ctx(), &pb.CreatePartitionsRequest{
 			Table: "shop.orders", Partitions: testserver.Dts("a"),
 		}))(t)
+
 		reads := []*pb.Read{
 			getRead("k"),
 			{Read: &pb.Read_Database{Database: &pb.GetDatabaseRequest{Name: "shop"}}},
@@ -66,6 +68,7 @@ func TestReads_Outcomes(t *testing.T) {
 				Get: &pb.GetRequest{Key: "k", Consistency: &pb.Consistency{Incarnation: &pb.Incarnation{Number: 1, Random: 1}}},
 			}},
 		}
+
 		for i, s := range nodes {
 			stream := testkit.Must(s.Cluster.Reads(s.Ctx()))(t)
 			for round := range 5 {
@@ -74,6 +77,7 @@ func TestReads_Outcomes(t *testing.T) {
 				if err := stream.Send(&pb.ReadsRequest{Reads: reads}); err != nil {
 					t.Fatal(err)
 				}
+
 				got, headers := readOutcomes(t, stream, len(reads))
 				if v := string(got[0].GetGet().GetKeyValue().GetValue()); v != value {
 					t.Errorf("read on node %d returned %q, want the value just written, %q", i, v, value)
@@ -82,10 +86,12 @@ func TestReads_Outcomes(t *testing.T) {
 					got[3].GetPartition().GetPartition().GetName(); d != "shop" || p != "a" {
 					t.Errorf("database = %q, partition = %q, want shop and a", d, p)
 				}
+
 				if tb, l := got[2].GetTable().GetTable(), got[4].GetLayout(); tb.GetBucketCount() != 4 ||
 					l.GetTable().GetTableId() != tb.GetTableId() || len(l.GetPartitions()) != 1 {
 					t.Errorf("table = %v, layout = %v, want the same table with 4 buckets and 1 partition", tb, l)
 				}
+
 				for j, want := range []catalog.Code{
 					catalog.ErrKeyNotExist, catalog.ErrInvalidArgument, catalog.ErrInvalidArgument, catalog.ErrInvalidArgument,
 					catalog.ErrRestored,
@@ -94,6 +100,7 @@ func TestReads_Outcomes(t *testing.T) {
 						t.Errorf("outcome of read %d = %v, want %s", 5+j, got[5+j], want)
 					}
 				}
+
 				for _, h := range headers {
 					if h.GetRevision() != headers[0].GetRevision() || h.GetRevision() < put.GetResult().GetRevision() {
 						t.Errorf("outcome revision = %d, want it equal to the first outcome's revision (%d) and at least the "+
@@ -103,6 +110,7 @@ func TestReads_Outcomes(t *testing.T) {
 					}
 				}
 			}
+
 			if err := stream.CloseSend(); err != nil {
 				t.Fatal(err)
 			}
@@ -125,10 +133,12 @@ func TestReads_LargeResponses(t *testing.T) {
 			testkit.Must(s.KV.Put(s.Ctx(), &pb.PutRequest{Key: key, Value: []byte(strings.Repeat("x", size))}))(t)
 			reads = append(reads, getRead(key))
 		}
+
 		stream := testkit.Must(s.Cluster.Reads(s.Ctx()))(t)
 		if err := stream.Send(&pb.ReadsRequest{Reads: reads}); err != nil {
 			t.Fatal(err)
 		}
+
 		got, headers := readOutcomes(t, stream, n)
 		for i, o := range got {
 			row := o.GetGet().GetKeyValue()
@@ -138,9 +148,11 @@ func TestReads_LargeResponses(t *testing.T) {
 					row.GetKey(), len(row.GetValue()), headers[i].GetRevision())
 			}
 		}
+
 		if err := stream.Send(&pb.ReadsRequest{Reads: make([]*pb.Read, server.MaxReadsPerMessage+1)}); err != nil {
 			t.Fatal(err)
 		}
+
 		_, err := stream.Recv()
 		wantCode(t, err, catalog.ErrTooLarge)
 	})
@@ -157,16 +169,19 @@ func TestReads_NoLeader(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		start := time.Now()
 		if err := stream.Send(&pb.ReadsRequest{Reads: []*pb.Read{getRead("a"), getRead("b")}}); err != nil {
 			t.Fatal(err)
 		}
+
 		got, _ := readOutcomes(t, stream, 2)
 		for _, o := range got {
 			if c := catalog.Code(o.GetError().GetDetail().GetCode()); c != catalog.ErrUnavailable {
 				t.Errorf("outcome = %v, want ErrUnavailable", o)
 			}
 		}
+
 		_, err := stream.Recv()
 		wantCode(t, err, catalog.ErrUnavailable)
 		if d := time.Since(start); d > 2*time.Second {
@@ -191,6 +206,7 @@ func TestReads_Stale(t *testing.T) {
 		if err := errors.Join(leader.Node.Close(), followers[1].Node.Close()); err != nil {
 			t.Fatal(err)
 		}
+
 		time.Sleep(5 * time.Second)
 		stream := testkit.Must(s.Cluster.Reads(s.Ctx()))(t)
 		send := func(reads ...*pb.Read) ([]*pb.ReadOutcome, []*pb.ResponseHeader) {
@@ -199,6 +215,7 @@ func TestReads_Stale(t *testing.T) {
 			}
 			return readOutcomes(t, stream, len(reads))
 		}
+
 		unavailable := func(o *pb.ReadOutcome) bool {
 			return catalog.Code(o.GetError().GetDetail().GetCode()) == catalog.ErrUnavailable
 		}
@@ -209,6 +226,7 @@ func TestReads_Stale(t *testing.T) {
 		if age := headers[0].GetAgeMs(); age < 4000 {
 			t.Errorf("age = %d ms, want at least 4000", age)
 		}
+
 		if got, _ := send(staleRead("k", 0), getRead("k")); !unavailable(got[1]) {
 			t.Errorf("outcome of a linearizable read without a leader = %v, want UNAVAILABLE", got[1])
 		}
@@ -238,14 +256,17 @@ func TestReads_StaleAfterGrant(t *testing.T) {
 			got, _ := readOutcomes(t, stream, 1)
 			return catalog.Code(got[0].GetError().GetDetail().GetCode())
 		}
+
 		if code := read(); code != catalog.ErrAuthorization {
 			t.Errorf("code before the grant = %s, want ErrAuthorization", code)
 		}
+
 		s.Net.Delay(leader.Srv.ID, followers[0].Srv.ID, 50*time.Millisecond)
 		s.OK(ann.Grant("bob reader shop"))
 		if code := read(); code != catalog.Done {
 			t.Errorf("code after the grant = %s, want success", code)
 		}
+
 		s.OK(ann.Revoke("bob reader shop"))
 		time.Sleep(time.Second)
 		// Close the leader last, so that it cannot hand over its leadership.
@@ -282,17 +303,20 @@ func TestReads_StaleAfterUnconfirmedDenial(t *testing.T) {
 				Name: name, Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE},
 			}}}
 		}
+
 		write := func() { // keeps the follower's state advancing
 			for range 40 {
 				s.OK(ann.Grant("bob reader shop"))
 				time.Sleep(10 * time.Millisecond)
 			}
 		}
+
 		write()
 		before := follower.Node.State().Revision()
 		if err := stream.Send(&pb.ReadsRequest{Reads: []*pb.Read{read("secret"), read("shop")}}); err != nil {
 			t.Fatal(err)
 		}
+
 		write()
 		got, headers := readOutcomes(t, stream, 2)
 		if catalog.Code(got[0].GetError().GetDetail().GetCode()) != catalog.ErrUnavailable || got[1].GetDatabase() == nil {
@@ -315,11 +339,13 @@ func TestReads_Backpressure(t *testing.T) {
 	for range server.MaxReadsPerMessage {
 		small.Reads = append(small.Reads, &pb.Read{Read: &pb.Read_Get{Get: &pb.GetRequest{Key: strings.Repeat("k", 900)}}})
 	}
+
 	for range 2 { // the responses to these commands fill the flow control window
 		if err := s.Send(small); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	large := &pb.ReadsRequest{
 		Reads: []*pb.Read{{Read: &pb.Read_Get{Get: &pb.GetRequest{Key: strings.Repeat("k", 4<<20-100)}}}},
 	}
@@ -330,6 +356,7 @@ func TestReads_Backpressure(t *testing.T) {
 			sent <- s.Send(large)
 		}
 	}()
+
 	for n := range most {
 		select {
 		case err := <-sent:

@@ -33,6 +33,7 @@ func TestRebalance(t *testing.T) {
 				}))(t)
 			}
 		}
+
 		_, err := s.Placement.CancelRebalance(ctx, &pb.CancelRebalanceRequest{})
 		wantCode(t, err, catalog.ErrNoRebalanceInProgress)
 		_, err = s.Placement.PlanRebalance(ctx, &pb.PlanRebalanceRequest{MaxMoves: -1})
@@ -40,9 +41,11 @@ func TestRebalance(t *testing.T) {
 		if r, err := s.Placement.GetRebalance(ctx, &pb.GetRebalanceRequest{}); err != nil || r.GetRebalance() != nil {
 			t.Fatalf("GetRebalance before the first plan = %v, %v, want no rebalance", r, err)
 		}
+
 		testkit.Must(s.Placement.TagServers(ctx, &pb.TagServersRequest{
 			ServerIds: []int32{1}, Tag: pb.ServerTag_SERVER_TAG_PERMANENT_OFFLINE,
 		}))(t)
+
 		old, err := s.Placement.Feed(ctx, &pb.FeedRequest{ServerId: 1, Incarnation: incs[1]})
 		testkit.Must(old, err)(t)
 		fresh, err := s.Placement.Feed(ctx, &pb.FeedRequest{ServerId: 2, Incarnation: incs[2]})
@@ -54,12 +57,14 @@ func TestRebalance(t *testing.T) {
 		if err != nil || len(plan.GetMoves()) != 2 || plan.GetCopies() != 2 {
 			t.Fatalf("PlanRebalance() = %v, %v, want 2 moves and 2 copies", plan, err)
 		}
+
 		r, err := s.Placement.StartRebalance(ctx, &pb.StartRebalanceRequest{Id: "r", Moves: plan.GetMoves(), InFlight: 1})
 		if err != nil || !slices.Equal(r.GetPhases(), []pb.MovePhase{
 			pb.MovePhase_MOVE_PHASE_COPYING, pb.MovePhase_MOVE_PHASE_WAITING,
 		}) {
 			t.Fatalf("started rebalance = %v, error %v, want one move copying and one waiting", r, err)
 		}
+
 		_, err = s.Placement.PlanRebalance(ctx, &pb.PlanRebalanceRequest{})
 		wantCode(t, err, catalog.ErrRebalanceFailure)
 		// Report the new server as in sync for each replica that it is assigned.
@@ -70,6 +75,7 @@ func TestRebalance(t *testing.T) {
 				if b.GetLeader() != 1 || !slices.Equal(b.GetReplicas(), []int32{2, 1}) || synced[a.GetBucket().GetBucket()] {
 					continue
 				}
+
 				r, err := s.Placement.AdjustISR(ctx,
 					&pb.AdjustISRRequest{ServerId: 1, Incarnation: incs[1], Changes: []*pb.ISRChange{{
 						Bucket: a.GetBucket(), LeaderEpoch: b.GetLeaderEpoch(), BucketEpoch: b.GetBucketEpoch(), Isr: []int32{1, 2},
@@ -81,6 +87,7 @@ func TestRebalance(t *testing.T) {
 				synced[a.GetBucket().GetBucket()] = true
 			}
 		}
+
 		// The old server is sent each deletion once.
 		ack := &pb.AckDeletionsRequest{ServerId: 1, Incarnation: incs[1]}
 		for len(ack.GetObjects()) < 2 {
@@ -91,19 +98,23 @@ func TestRebalance(t *testing.T) {
 				ack.Objects = append(ack.Objects, &pb.DeletionAck{TableId: d.GetTableId(), Bucket: d.Bucket})
 			}
 		}
+
 		again := func() []*pb.Deletion {
 			t.Helper()
 			f, err := s.Placement.Feed(ctx, &pb.FeedRequest{ServerId: 1, Incarnation: incs[1]})
 			testkit.Must(f, err)(t)
 			return nextStep(t, f).GetDeletions()
 		}
+
 		if got := again(); len(got) != 2 {
 			t.Errorf("a new feed reports deletions %v, want both", got)
 		}
+
 		testkit.Must(s.Placement.AckDeletions(ctx, ack))(t)
 		if got := again(); len(got) != 0 {
 			t.Errorf("acknowledged deletions were sent again: %v", got)
 		}
+
 		end, err := s.Placement.GetRebalance(ctx, &pb.GetRebalanceRequest{})
 		if err != nil || end.GetRebalance().GetStatus() != pb.RebalanceStatus_REBALANCE_STATUS_COMPLETED ||
 			len(end.GetPhases()) != 0 {

@@ -182,6 +182,7 @@ func tableScope(st *state.State, _ *Caller, req any) scope {
 		database, _, _ := strings.Cut(path, ".")
 		return scopeOf(database)
 	}
+
 	r, ok := req.(interface {
 		proto.Message
 		GetTableId() uint64
@@ -192,6 +193,7 @@ func tableScope(st *state.State, _ *Caller, req any) scope {
 	if m := r.ProtoReflect(); !m.Has(m.Descriptor().Fields().ByName("table_id")) {
 		return scope{} // the handler rejects the request regardless of permissions
 	}
+
 	if t, ok := st.TableByID(catalog.TableID(r.GetTableId())); ok && !t.Dropped {
 		return scope{database: t.Database(), hidden: tableNotFound(r.GetTableId())}
 	}
@@ -265,6 +267,7 @@ func serverScope(st *state.State, c *Caller, req any) scope {
 	default:
 		ids = append(ids, req.(interface{ GetServerId() int32 }).GetServerId())
 	}
+
 	for _, id := range ids {
 		if row, ok := st.Server(catalog.ServerID(id)); ok && row.Owner != "" && row.Owner != c.Name {
 			return scope{

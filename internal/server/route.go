@@ -29,6 +29,7 @@ func (s *service) Route(ctx context.Context, r *pb.RouteRequest) (*pb.RouteRespo
 			return nil, err
 		}
 	}
+
 	routed, err := serveRead(ctx, s.Server, r, checkRoute, routeRows)
 	if err != nil {
 		return nil, err
@@ -36,6 +37,7 @@ func (s *service) Route(ctx context.Context, r *pb.RouteRequest) (*pb.RouteRespo
 	if len(routed.missing) == 0 {
 		return routed.response, nil
 	}
+
 	rejection, err := s.createAndReread(ctx, routed.createCommand(), routed.revision, func(v view) (err error) {
 		routed, err = routeRows(v, r)
 		return err
@@ -85,10 +87,12 @@ func checkRoute(r *pb.RouteRequest) error {
 	case n > maxRouteRows:
 		return TooLarge(maxRouteRows, n, "rows has %d entries, must have 1 to %d", n, maxRouteRows)
 	}
+
 	size := 0
 	for _, row := range r.GetRows() {
 		size += len(row)
 	}
+
 	if size > maxRouteBytes {
 		return TooLarge(maxRouteBytes, size, "rows has %d bytes, above the limit of %d", size, maxRouteBytes)
 	}
@@ -139,6 +143,7 @@ func routeRows(v view, r *pb.RouteRequest) (routedRows, error) {
 	if err != nil {
 		return routedRows{}, err
 	}
+
 	router := rowRouter{view: v, table: t}
 	router.layout, err = layoutOf(v, t, nil)
 	if err != nil {
@@ -148,12 +153,14 @@ func routeRows(v view, r *pb.RouteRequest) (routedRows, error) {
 		return routedRows{}, Reject(catalog.ErrInvalidArgument, "table %s has no bucket key, so a row may be in any bucket; "+
 			"create the table with a bucket key or a primary key to route its rows", t.Path)
 	}
+
 	out := routedRows{
 		response: &pb.RouteResponse{
 			Header: v.header, TableId: uint64(t.ID), Outcomes: make([]*pb.RouteOutcome, len(r.GetRows())),
 		},
 		revision: v.Revision(), table: t, missing: map[int]string{},
 	}
+
 	for i, text := range r.GetRows() {
 		route, err := router.route(text, r.GetChannels(), r.GetExplain())
 		if unknown := (*routing.UnknownPartitionError)(nil); errors.As(err, &unknown) {
@@ -195,6 +202,7 @@ func (r *rowRouter) route(text string, channels int32, explain bool) (*pb.RowRou
 	if err != nil {
 		return nil, err
 	}
+
 	out := &pb.RowRoute{BucketCount: r.table.Buckets, LayoutEpoch: uint64(r.table.Epoch)}
 	placement := r.table.Placement
 	var p *catalog.Partition
@@ -203,19 +211,23 @@ func (r *rowRouter) route(text string, channels int32, explain bool) (*pb.RowRou
 		if err != nil {
 			return nil, err
 		}
+
 		out.Partition = string(name)
 		var ok bool
 		p, ok = r.Partition(r.table.ID, out.Partition)
 		if !ok {
 			return nil, &routing.UnknownPartitionError{Table: r.table.Path, Name: out.Partition}
 		}
+
 		out.BucketCount, err = catalog.EffectiveCount(r.table, p)
 		if err != nil {
 			return nil, err
 		}
+
 		out.PartitionId = proto.Uint64(uint64(p.ID))
 		placement = p.Placement
 	}
+
 	out.Bucket, r.key, err = r.layout.Keys().BucketKey().Bucket(r.key[:0], row, out.BucketCount)
 	if err != nil {
 		return nil, err

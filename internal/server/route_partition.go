@@ -21,10 +21,12 @@ func (s *service) RoutePartition(ctx context.Context, r *pb.RoutePartitionReques
 			return nil, err
 		}
 	}
+
 	routed, err := serveRead(ctx, s.Server, r, checkRoutePartition, routePartition)
 	if err != nil || routed.response != nil {
 		return routed.response, err
 	}
+
 	rejection, err := s.createAndReread(ctx, routed.create, routed.revision, func(v view) (err error) {
 		routed, err = routePartition(v, r)
 		if err == nil && routed.response == nil {
@@ -71,6 +73,7 @@ func routePartition(v view, r *pb.RoutePartitionRequest) (routedPartition, error
 	if _, err := layoutOf(v, t, nil); err != nil { // the table may be in the middle of an import
 		return routedPartition{}, err
 	}
+
 	out := &pb.RoutePartitionResponse{
 		Header: v.header, TableId: uint64(t.ID), BucketCount: t.Buckets, LayoutEpoch: uint64(t.Epoch),
 	}
@@ -114,6 +117,7 @@ func planCreation(v view, t *catalog.Table, r *pb.RoutePartitionRequest) (routed
 		}
 		spec = specNamed(t, name)
 	}
+
 	return routedPartition{revision: v.Revision(), create: catalog.CreatePartitions{
 		Table: t.Path, TableID: catalog.Some(t.ID), IfNotExists: true, Specs: []catalog.PartitionSpec{spec},
 	}}, checkCreatable(v, t, spec)

@@ -43,16 +43,19 @@ func TestCatalog_RoutePartition_ChannelsFollowThePartition(t *testing.T) {
 				!slices.Equal(got.GetChannels(), tt.want) || got.GetLayoutEpoch() != 1 || got.PartitionId == nil {
 				t.Errorf("RoutePartition(%v) = %v, want channels %v", r, got, tt.want)
 			}
+
 			rows := &pb.RouteRequest{Table: "shop.orders", Channels: tt.channels}
 			for a := range 30 {
 				rows.Rows = append(rows.Rows, fmt.Sprintf(`{"a":%d,"dt":%q}`, a, tt.partition))
 			}
+
 			for _, o := range testkit.Must(s.Catalog.Route(s.Ctx(), rows))(t).GetOutcomes() {
 				if v := o.GetRoute(); v == nil || v.Channel == nil || v.GetChannel() != tt.want[v.GetBucket()] {
 					t.Errorf("Route returned %v, want a channel from %v", o, tt.want)
 				}
 			}
 		}
+
 		if n := s.Node.State().Revision() - before; n != 1 {
 			t.Errorf("the calls used %d commands, want 1 to create the new partition", n)
 		}
@@ -66,11 +69,13 @@ func TestCatalog_RoutePartition_Unpartitioned(t *testing.T) {
 		testkit.Must(s.Catalog.CreateTable(s.Ctx(), &pb.CreateTableRequest{
 			Table: "shop.flat", Columns: []*pb.NewColumn{{Name: "a", Type: "INT"}}, Buckets: proto.Int32(4),
 		}))(t)
+
 		r := &pb.RoutePartitionRequest{Table: "shop.flat", Channels: 3, Create: true}
 		got := testkit.Must(s.Catalog.RoutePartition(s.Ctx(), r))(t)
 		if want := []int32{0, 1, 2, 0}; !slices.Equal(got.GetChannels(), want) || got.PartitionId != nil {
 			t.Errorf("RoutePartition() = %v, want channels %v and no partition", got, want)
 		}
+
 		r.Name = "x"
 		_, err := s.Catalog.RoutePartition(s.Ctx(), r)
 		wantCode(t, err, catalog.ErrTableNotPartitioned)
@@ -88,6 +93,7 @@ func TestCatalog_RoutePartition_RejectionsCreateNothing(t *testing.T) {
 			_, err := s.Catalog.RoutePartition(s.Ctx(), r)
 			wantCode(t, err, code)
 		}
+
 		wantRejected(&pb.RoutePartitionRequest{Name: "x"}, catalog.ErrPartitionNotExists)
 		wantRejected(&pb.RoutePartitionRequest{Create: true}, catalog.ErrInvalidArgument)
 		wantRejected(&pb.RoutePartitionRequest{Create: true, Name: "x", Channels: -1}, catalog.ErrInvalidArgument)
@@ -97,6 +103,7 @@ func TestCatalog_RoutePartition_RejectionsCreateNothing(t *testing.T) {
 		for _, name := range []string{"x$y", "__x", "a b", "day=x"} {
 			wantRejected(&pb.RoutePartitionRequest{Create: true, Name: name}, catalog.ErrPartitionSpecInvalid)
 		}
+
 		// The limit of one partition has not been used up.
 		testkit.Must(s.Catalog.RoutePartition(s.Ctx(), &pb.RoutePartitionRequest{Table: "shop.orders", Create: true, Name: "z"}))(t)
 		wantRejected(&pb.RoutePartitionRequest{Create: true, Name: "x"}, catalog.ErrPartitionMaxNum)

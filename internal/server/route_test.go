@@ -36,14 +36,17 @@ func TestCatalog_Route(t *testing.T) {
 		testkit.Must(s.Placement.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
 			ServerId: 1, DirectoryId: "d1", Listeners: []string{"t1:9123"}, TtlMs: 600_000,
 		}))(t)
+
 		s.OrdersTable(4)
 		testkit.Must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
 			Table: "shop.orders", Partitions: testserver.Dts("old"),
 		}))(t)
+
 		testkit.Must(s.Catalog.RescaleTable(s.Ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: 7}))(t)
 		testkit.Must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
 			Table: "shop.orders", Partitions: testserver.Dts("new"),
 		}))(t)
+
 		r := &pb.RouteRequest{Table: "shop.orders", Explain: true, Rows: []string{
 			`{"a":7,"dt":"old"}`, `{"dt":"new","a":7}`, `{"a":7,"dt":"none"}`, `{"a":"x","dt":"old"}`, `{"dt":"old"}`, `{`, ``,
 			`{"a":7,"dt":"a b"}`, `{"a":8,"dt":"old"}`,
@@ -52,9 +55,11 @@ func TestCatalog_Route(t *testing.T) {
 			"old 2/4", "new 1/7", "PARTITION_NOT_EXISTS", "INVALID_ARGUMENT", "INVALID_ARGUMENT", "INVALID_ARGUMENT",
 			"INVALID_ARGUMENT", "INVALID_ARGUMENT", "old 0/4",
 		}
+
 		if d := cmp.Diff(want, routesOf(s, r)); d != "" {
 			t.Errorf("routes (-want +got):\n%s", d)
 		}
+
 		for _, o := range testkit.Must(s.Catalog.Route(s.Ctx(), r))(t).GetOutcomes() {
 			v := o.GetRoute()
 			e := o.GetRoute().GetExplanation()
@@ -65,6 +70,7 @@ func TestCatalog_Route(t *testing.T) {
 				t.Errorf("%v", v)
 			}
 		}
+
 		for _, tt := range []struct {
 			r    *pb.RouteRequest
 			code catalog.Code
@@ -94,12 +100,14 @@ func TestCatalog_Route_CreatePartitions(t *testing.T) {
 		testkit.Must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
 			Table: "shop.orders", Partitions: testserver.Dts("old"),
 		}))(t)
+
 		testkit.Must(s.Catalog.RescaleTable(s.Ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: 7}))(t)
 		before := s.Node.State().Revision()
 		r := &pb.RouteRequest{Table: "shop.orders", CreatePartitions: true, Rows: []string{
 			`{"a":7,"dt":"new"}`, `{"a":7,"dt":"old"}`, `{"a":7,"dt":"__x"}`, `{"a":7,"dt":"other"}`,
 			`{"a":8,"dt":"new"}`, `{"dt":"unused"}`,
 		}}
+
 		want := []string{"new 1/7", "old 2/4", "PARTITION_SPEC_INVALID_EXCEPTION", "other 1/7", "new 5/7", "INVALID_ARGUMENT"}
 		for range 2 {
 			if d := cmp.Diff(want, routesOf(s, r)); d != "" {
@@ -109,6 +117,7 @@ func TestCatalog_Route_CreatePartitions(t *testing.T) {
 				t.Errorf("routing used %d commands, want 1", n)
 			}
 		}
+
 		testkit.Must(s.Cluster.SetLimits(s.Ctx(), &pb.SetLimitsRequest{Limits: &pb.Limits{Partitions: 3}}))(t)
 		r.Rows = []string{`{"a":7,"dt":"fourth"}`, `{"a":7,"dt":"old"}`}
 		if d := cmp.Diff([]string{"PARTITION_MAX_NUM_EXCEPTION", "old 2/4"}, routesOf(s, r)); d != "" {
@@ -128,6 +137,7 @@ func TestCatalog_Route_Permissions(t *testing.T) {
 			Table: "shop.orders", Columns: []*pb.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
 			PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"},
 		}))(t)
+
 		r := &pb.RouteRequest{Table: "shop.orders", Rows: []string{`{"a":7,"dt":"x"}`}}
 		testkit.Must(bob.Catalog.Route(s.Ctx(), r))(t)
 		r.CreatePartitions = true
@@ -151,10 +161,12 @@ func TestLists_AssignmentAndCountOptions(t *testing.T) {
 				ServerId: id + 1, DirectoryId: "d" + string('1'+id), Listeners: []string{"t:9123"}, TtlMs: 600_000,
 			}))(t)
 		}
+
 		s.OrdersTable(4)
 		testkit.Must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
 			Table: "shop.orders", Partitions: testserver.Dts("a", "b"),
 		}))(t)
+
 		for _, omit := range []bool{false, true} {
 			stream, err := s.Catalog.ListPartitions(s.Ctx(), &pb.ListPartitionsRequest{
 				Table: "shop.orders", OmitAssignment: omit,
@@ -166,6 +178,7 @@ func TestLists_AssignmentAndCountOptions(t *testing.T) {
 				}
 			}
 		}
+
 		for _, count := range []bool{false, true} {
 			stream, err := s.Placement.ListServers(s.Ctx(), &pb.ListServersRequest{BucketCounts: count})
 			sum := uint32(0)

@@ -62,6 +62,7 @@ func New(cfg Config) (*Server, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("config: %w", err)
 	}
+
 	s := &Server{
 		cfg: cfg.withDefaults(), node: cfg.Node, planning: make(chan struct{}, 1), spools: make(chan struct{}, maxSpools),
 		id: cfg.Node.Status().ID, metrics: newMetrics(cfg.Registerer),
@@ -94,6 +95,7 @@ func (s *Server) Unary(ctx context.Context, req any, handler grpc.UnaryHandler) 
 		ctx, cancel = beforeDeadline(ctx)
 	}
 	defer cancel()
+
 	if err := s.AuthorizeMessage(ctx, CallOf(ctx), req, false); err != nil {
 		return nil, err
 	}

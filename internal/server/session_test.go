@@ -46,6 +46,7 @@ func TestAccess_Sessions(t *testing.T) {
 				return res.Err()
 			},
 		}
+
 		for name, f := range use {
 			s.OK(f(bob), f(ann))
 			if err := f(cid); err == nil ||
@@ -53,6 +54,7 @@ func TestAccess_Sessions(t *testing.T) {
 				t.Errorf("%s in another principal's session returned %v, want an expired session error", name, err)
 			}
 		}
+
 		_, err := cid.Cluster.UnregisterClient(s.Ctx(), &pb.UnregisterClientRequest{ClientId: id})
 		wantCode(t, err, catalog.ErrSessionExpired)
 		s.OK(use["renew"](bob))

@@ -27,6 +27,7 @@ func (s *service) ListSessions(
 	if err != nil {
 		return err
 	}
+
 	ctx := out.Context()
 	path := r.GetZnode()
 	if path != "" {
@@ -34,10 +35,12 @@ func (s *service) ListSessions(
 			return err
 		}
 	}
+
 	v, err := s.readForList(ctx, r.GetConsistency())
 	if err != nil {
 		return err
 	}
+
 	list := chunker[*pb.Session]{limit: r.GetLimit(), send: func(rows []*pb.Session, next string) error {
 		s.addConnections(ctx, rows)
 		return out.Send(&pb.ListSessionsResponse{Header: v.header, Sessions: rows, Next: next})
@@ -48,6 +51,7 @@ func (s *service) ListSessions(
 		if c.ID < catalog.ClientID(first) || c.ZooKeeper() && !operator {
 			continue
 		}
+
 		session := &pb.Session{
 			SessionId: uint64(c.ID), Name: c.Name, Owner: c.Owner, TtlMs: int64(c.TTL),
 			RemainingMs: int64(max(0, v.Remaining(c, v.Cluster().Lease))),
@@ -96,6 +100,7 @@ func (s *service) addConnections(ctx context.Context, rows []*pb.Session) {
 			sessions[catalog.ClientID(row.GetSessionId())] = z
 		}
 	}
+
 	for ids := range slices.Chunk(slices.Collect(maps.Keys(sessions)), raftnode.MaxQueriedSessions) {
 		for _, c := range s.node.QueryConnections(ctx, ids) {
 			if z := sessions[c.Session]; z != nil {

@@ -36,6 +36,7 @@ func (s *Server) spool() (f *os.File, free func(), err error) {
 		return nil, nil, Busy(maxSpools,
 			"this node has reached its limit of %d concurrent snapshot transfers: retry later, or use another node", maxSpools)
 	}
+
 	f, err = os.CreateTemp(s.cfg.SpoolDir, "stave-snapshot-*.tmp")
 	if err == nil {
 		if err = os.Remove(f.Name()); err != nil {
@@ -46,6 +47,7 @@ func (s *Server) spool() (f *os.File, free func(), err error) {
 		<-s.spools
 		return nil, nil, spoolError(err)
 	}
+
 	return f, func() {
 		_ = f.Close() //nolint:errcheck // the file is gone either way
 		<-s.spools
@@ -68,11 +70,13 @@ func (s *service) SnapshotSave(r *pb.SnapshotSaveRequest, out grpc.ServerStreami
 		return Reject(catalog.ErrInvalidArgument,
 			"consistency.level is STALE, must be LINEARIZABLE, or AT_LEAST with the oldest acceptable revision")
 	}
+
 	f, free, err := s.spool()
 	if err != nil {
 		return err
 	}
 	defer free()
+
 	st, err := s.save(out.Context(), want, f)
 	if err != nil {
 		return err
@@ -95,6 +99,7 @@ func (s *service) sendFile(f *os.File, h *pb.ResponseHeader, out grpc.ServerStre
 	if err != nil {
 		return spoolError(err)
 	}
+
 	buf := make([]byte, snapshotChunk)
 	for off := int64(0); off < size; {
 		n, err := f.ReadAt(buf[:min(int64(len(buf)), size-off)], off)
@@ -118,15 +123,18 @@ func (s *service) SnapshotRestore(
 	if s.node.Leader() == "" {
 		return &catalog.NotLeaderError{}
 	}
+
 	f, free, err := s.spool()
 	if err != nil {
 		return err
 	}
 	defer free()
+
 	last, err := s.receive(in, f)
 	if err != nil {
 		return err
 	}
+
 	var opts []raftnode.RestoreOption
 	if last.GracePeriodMs != nil {
 		opts = append(opts, raftnode.WithGracePeriod(time.Duration(last.GetGracePeriodMs())*time.Millisecond))
@@ -134,18 +142,22 @@ func (s *service) SnapshotRestore(
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
 		return spoolError(err)
 	}
+
 	CallOf(in.Context()).writing.Store(true)
 	inc, err := s.node.Restore(in.Context(), f, opts...)
 	if err != nil {
 		CallOf(in.Context()).writing.Store(false) // Restore reports an unknown outcome itself
 		return restoreError(err)
 	}
+
 	ctx, cancel := s.withRequestTimeout(in.Context())
 	defer cancel()
+
 	st, err := s.node.Read(ctx, raftnode.Linearizable.In(inc))
 	if err != nil {
 		return fmt.Errorf("snapshot was restored as incarnation %s, but reading the new state failed: %w", inc, err)
 	}
+
 	cl := st.Cluster()
 	return in.SendAndClose(&pb.SnapshotRestoreResponse{
 		Header: s.header(st), SessionGraceMs: int64(cl.SessionGrace.Remaining(cl.Lease)),
@@ -167,9 +179,11 @@ func (s *service) receive(
 		if err != nil {
 			return nil, err
 		}
+
 		if n := len(m.GetData()); n > snapshotChunk {
 			return nil, TooLarge(snapshotChunk, n, "snapshot chunk of %d bytes exceeds the limit of %d", n, snapshotChunk)
 		}
+
 		size += int64(len(m.GetData()))
 		if size > s.cfg.MaxSnapshot {
 			return nil, TooLarge(int(s.cfg.MaxSnapshot), int(size), "snapshot exceeds the limit of %d bytes", s.cfg.MaxSnapshot)

@@ -27,6 +27,7 @@ func saveSnapshot(s *testserver.Node) []byte {
 				i, len(chunks), c.GetLast(), c.GetHeader())
 		}
 	}
+
 	if n := chunks[0].GetSize(); n != uint64(out.Len()) {
 		s.T.Errorf("received %d bytes, want the announced size of %d", out.Len(), n)
 	}
@@ -55,6 +56,7 @@ func TestSnapshot_SaveAndRestore(t *testing.T) {
 		for _, k := range []string{"a", "b", "c", "d", "e", "f", "g"} {
 			testkit.Must(leader.KV.Put(leader.Ctx(), &pb.PutRequest{Key: k, Value: value}))(t)
 		}
+
 		old := testkit.Must(leader.Cluster.Status(leader.Ctx(), &pb.StatusRequest{}))(t).GetHeader()
 		data := saveSnapshot(followers[0])
 		leader.Put("after")
@@ -65,11 +67,13 @@ func TestSnapshot_SaveAndRestore(t *testing.T) {
 			w, _ := openWatch(n, &pb.WatchRequest{})
 			watches = append(watches, w)
 		}
+
 		r := testkit.Must(restoreSnapshot(followers[0], data, true))(t)
 		if r.GetHeader().GetIncarnation().GetNumber() <= old.GetIncarnation().GetNumber() ||
 			r.GetHeader().GetRevision() <= old.GetRevision() {
 			t.Errorf("header after the restore = %v, want a higher incarnation and revision than %v", r.GetHeader(), old)
 		}
+
 		for i, n := range nodes {
 			for err = nil; err == nil; {
 				_, err = watches[i].Recv()
@@ -97,11 +101,13 @@ func compactedAndSnapshot(t *testing.T, n *testserver.Node, old *pb.ResponseHead
 	if !ok || uint64(c.Oldest) <= from {
 		t.Fatalf("error = %+v, want a CompactedError with a later oldest revision", c)
 	}
+
 	oldest := uint64(c.Oldest)
 	_, hello := openWatch(n, &pb.WatchRequest{FromRevision: &oldest})
 	if hello.GetOldestRevision() != oldest {
 		t.Errorf("oldest start revision is %d in the hello, but %d in the error", hello.GetOldestRevision(), oldest)
 	}
+
 	w, _ := openWatch(n, &pb.WatchRequest{FromRevision: &from, Snapshot: true})
 	rows := 0
 	for {
@@ -117,6 +123,7 @@ func compactedAndSnapshot(t *testing.T, n *testserver.Node, old *pb.ResponseHead
 			break
 		}
 	}
+
 	if rows < 8 {
 		t.Errorf("the state has %d rows, want at least 8", rows)
 	}
@@ -151,6 +158,7 @@ func TestSnapshot_RestoreRejectsInvalid(t *testing.T) {
 			_, err := restoreSnapshot(s, tt.data, tt.last)
 			wantCode(t, err, tt.code)
 		}
+
 		after := testkit.Must(s.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t).GetHeader().GetIncarnation()
 		if before.String() != after.String() {
 			t.Errorf("incarnation changed to %v, was %v", after, before)
@@ -158,6 +166,7 @@ func TestSnapshot_RestoreRejectsInvalid(t *testing.T) {
 		if left := testkit.Must(os.ReadDir(dir))(t); len(left) != 0 {
 			t.Errorf("temporary files were not removed: %v", left)
 		}
+
 		level := &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE}
 		_, err := testkit.Must(s.Cluster.SnapshotSave(s.Ctx(), &pb.SnapshotSaveRequest{Consistency: level}))(t).Recv()
 		wantCode(t, err, catalog.ErrInvalidArgument)
@@ -174,6 +183,7 @@ func TestSnapshot_StalledClients(t *testing.T) {
 		for i := range 3 {
 			testkit.Must(s.KV.Put(s.Ctx(), &pb.PutRequest{Key: string(rune('a' + i)), Value: make([]byte, 500<<10)}))(t)
 		}
+
 		conn := s.DialFixed()
 		ctx := t.Context()
 		still := pb.NewClusterClient(conn)
@@ -192,6 +202,7 @@ func TestSnapshot_StalledClients(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+
 			synctest.Wait()
 			_, err := testkit.Must(s.Cluster.SnapshotSave(ctx, &pb.SnapshotSaveRequest{}))(t).Recv()
 			wantCode(t, err, catalog.ErrBusy)
@@ -200,6 +211,7 @@ func TestSnapshot_StalledClients(t *testing.T) {
 			if left := testkit.Must(os.ReadDir(dir))(t); len(left) != 0 {
 				t.Errorf("files were not unlinked: %v", left)
 			}
+
 			time.Sleep(rpc.StallTimeout + 2*time.Second)
 			saveSnapshot(s)
 		}

@@ -33,18 +33,21 @@ func (s *service) ListSnapshots(
 	if err != nil {
 		return err
 	}
+
 	list := chunker[*pb.PartitionSnapshots]{
 		limit: r.GetLimit(),
 		send: func(rows []*pb.PartitionSnapshots, next string) error {
 			return out.Send(&pb.ListSnapshotsResponse{Header: v.header, TableId: uint64(t.ID), Partitions: rows, Next: next})
 		},
 	}
+
 	add := func(p *catalog.Partition) bool {
 		// A partition with an unknown bucket count has no snapshots.
 		count, _ := catalog.EffectiveCount(t, p) //nolint:errcheck // the count is 0 on error
 		stored, _ := v.RemoteStorage(t.ID, catalog.Some(p.ID))
 		return list.add(p.Name, wire.SnapshotsToProto(p, count, stored))
 	}
+
 	switch name := r.GetPartition(); {
 	case !t.Partitioned() && name == "":
 		stored, _ := v.RemoteStorage(t.ID, catalog.Opt[catalog.PartitionID]{})
@@ -73,20 +76,24 @@ func (s *service) GetLakeSnapshot(
 	if err != nil {
 		return err
 	}
+
 	v, t, err := s.table(out.Context(), r.GetConsistency(), r.GetTable(), r.TableId)
 	if err != nil {
 		return err
 	}
+
 	newest := v.LakeSnapshot(t.ID)
 	if newest.ID == 0 {
 		return Reject(catalog.ErrLakeSnapshotNotExist, "table %s has no lake snapshot", t.Path)
 	}
+
 	list := chunker[*pb.LakeOffsets]{limit: r.GetLimit(), send: func(rows []*pb.LakeOffsets, next string) error {
 		return out.Send(&pb.GetLakeSnapshotResponse{
 			Header: v.header, TableId: uint64(t.ID), SnapshotId: uint64(newest.ID), CommitTimeMs: int64(newest.CommitTime),
 			Offsets: rows, Next: next,
 		})
 	}}
+
 	for row := range v.RemoteStorageOf(t.ID) {
 		id := uint64(row.Partition.V)
 		if len(row.Offsets) != 0 && id >= uint64(from) &&

@@ -22,6 +22,7 @@ func TestStorage_OwnCounts(t *testing.T) {
 		p1 := testkit.Must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
 			Table: "shop.orders", Partitions: testserver.Dts("p1"),
 		}))(t).GetPartitions()[0]
+
 		testkit.Must(s.Catalog.RescaleTable(s.Ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: 4}))(t)
 		p2 := testkit.Must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
 			Table: "shop.orders", Partitions: testserver.Dts("p2"),
@@ -34,10 +35,12 @@ func TestStorage_OwnCounts(t *testing.T) {
 				Snapshot: &pb.BucketSnapshot{SnapshotId: 7, LogOffset: 70, Location: "seven"},
 			})
 		}
+
 		codes := testkit.Must(storage.CommitSnapshots(s.Ctx(), commit))(t).GetResult().GetBucketCodes()
 		if len(codes) != 2 || codes[0] != 0 || catalog.Code(codes[1]) != catalog.ErrUnknownTableOrBucket {
 			t.Errorf("bucket codes = %v, want success and ErrUnknownTableOrBucket", codes)
 		}
+
 		stream, err := storage.ListSnapshots(s.Ctx(), &pb.ListSnapshotsRequest{Table: "shop.orders"})
 		list := all(t, stream, err)[0].GetPartitions()
 		if len(list) != 2 || len(list[0].GetBuckets()) != 2 || len(list[1].GetBuckets()) != 4 ||
@@ -59,6 +62,7 @@ func TestStorage_OwnCounts(t *testing.T) {
 		if err == nil {
 			_, err = got.Recv()
 		}
+
 		wantCode(t, err, catalog.ErrLakeSnapshotNotExist)
 		lake.Offsets[1].Buckets[0].Bucket = 3
 		testkit.Must(storage.CommitLakeSnapshot(s.Ctx(), lake))(t)

@@ -52,6 +52,7 @@ func (s *service) ListTables(r *pb.ListTablesRequest, out grpc.ServerStreamingSe
 			return err
 		}
 	}
+
 	v, err := s.readForList(out.Context(), r.GetConsistency())
 	if err != nil {
 		return err
@@ -61,6 +62,7 @@ func (s *service) ListTables(r *pb.ListTablesRequest, out grpc.ServerStreamingSe
 			return err
 		}
 	}
+
 	list := chunker[*pb.Table]{limit: r.GetLimit(), send: func(rows []*pb.Table, next string) error {
 		return out.Send(&pb.ListTablesResponse{Header: v.header, Tables: rows, Next: next})
 	}}

@@ -80,15 +80,18 @@ func (w *watcher) start(ctx context.Context, r *pb.WatchRequest) error {
 		}); err != nil {
 			return err
 		}
+
 		o := watch.Options{From: catalog.Revision(r.GetFromRevision())}
 		if r.Incarnation != nil {
 			o.Incarnation = catalog.Some(api.IncarnationFromProto(r.Incarnation))
 		}
+
 		err := w.subscribe(o)
 		if !r.GetSnapshot() || !errors.Is(err, catalog.ErrCompacted) {
 			return err
 		}
 	}
+
 	st, err := w.s.subscribeToState(ctx, w.subscribe)
 	if r.GetSnapshot() {
 		w.snap = st
@@ -104,6 +107,7 @@ func (w *watcher) subscribe(o watch.Options) error {
 	if err := w.filter.restrict(CallerPermissions(w.out.Context())); err != nil {
 		return err
 	}
+
 	o.Filter = w.filter.history
 	o.Pacer = w.pacer
 	o.Before = true // otherwise an update would look like a creation
@@ -111,10 +115,12 @@ func (w *watcher) subscribe(o watch.Options) error {
 	if w.until != nil {
 		o.BookmarkEvery = 1 // report the end revision as soon as it is reached
 	}
+
 	sub, err := w.s.node.Watch(o)
 	if err != nil {
 		return err
 	}
+
 	w.sub = sub
 	w.from = o.From
 	w.reported = o.From
@@ -131,10 +137,12 @@ func (w *watcher) run(ctx context.Context) error {
 			return err
 		}
 	}
+
 	CallOf(ctx).Meter.Pin(nil)
 	if w.until != nil && catalog.Revision(*w.until) <= w.from {
 		return w.sendBookmark(catalog.Revision(*w.until))
 	}
+
 	for {
 		b, err := w.next(ctx)
 		if err != nil {
@@ -164,6 +172,7 @@ func (w *watcher) next(ctx context.Context) (watch.Batch, error) {
 	if err != nil {
 		return watch.Batch{}, err
 	}
+
 	for w.heartbeats {
 		quiet, cancel := context.WithDeadline(ctx, w.heartbeatTime)
 		b, err := w.sub.Next(quiet)
@@ -203,6 +212,7 @@ func (w *watcher) sendBatch(b watch.Batch) error {
 			return nil
 		}
 	}
+
 	// The history emits bookmarks at the requested interval, but it does not know about events that
 	// w.filter drops. Send a bookmark for those too, once the client is far enough behind.
 	first := b.Bookmark() && !w.synced
@@ -223,9 +233,11 @@ func (w *watcher) sendEvent(b watch.Batch) (bool, error) {
 	case b.Entry != nil && ev == b.Event && !w.before:
 		return true, w.addBlock(ev, b.Entry.Encoded(func() []byte { return w.s.encodeEvent(ev) }), false)
 	}
+
 	if err := w.pace(encodingWork(ev)); err != nil {
 		return false, err
 	}
+
 	for block := range w.s.fragments(ev, w.before) {
 		if err := w.addBlock(ev, block, true); err != nil {
 			return false, err
@@ -241,6 +253,7 @@ func (w *watcher) addBlock(ev *catalog.Event, block []byte, private bool) error 
 		return Reject(catalog.ErrUnknownServerError,
 			"cannot encode the event at revision %d; see the node's log for details", ev.Revision)
 	}
+
 	for e, err := range elements(block) {
 		if err != nil {
 			return err
@@ -305,6 +318,7 @@ func (w *watcher) sendSnapshot() error {
 			Snapshot: &pb.WatchSnapshot{Revision: uint64(st.Revision()), Rows: rows, More: more},
 		}})
 	}
+
 	list := chunker[*pb.Object]{send: func(rows []*pb.Object, _ string) error { return part(rows, true) }}
 	tables := func(id catalog.TableID) *catalog.Table {
 		t, _ := st.TableByID(id)
@@ -317,6 +331,7 @@ func (w *watcher) sendSnapshot() error {
 		if !w.filter.matchesRow(o, st) {
 			continue
 		}
+
 		row, err := wire.ObjectToProto(o, tables)
 		if err != nil {
 			return err
@@ -325,6 +340,7 @@ func (w *watcher) sendSnapshot() error {
 			break
 		}
 	}
+
 	if list.err != nil {
 		return list.err
 	}

@@ -76,6 +76,7 @@ func encodeFragment(
 			batch.Changes = append(batch.Changes, one.GetChanges()...)
 		}
 	}
+
 	batch.More = n < len(changes)
 	message, err = proto.Marshal(&pb.WatchResponse{Message: &pb.WatchResponse_Batch{Batch: batch}})
 	return message, n, err
@@ -98,6 +99,7 @@ func (s *Server) tablesOf(ev *catalog.Event) func(catalog.TableID) *catalog.Tabl
 		if st == nil {
 			st = s.node.State()
 		}
+
 		t, ok := st.TableByID(id)
 		if !ok {
 			return nil

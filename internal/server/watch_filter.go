@@ -22,6 +22,7 @@ func newWatchFilter(r *pb.WatchRequest) (watchFilter, error) {
 	if err := wire.ValidateWatchRequest(r); err != nil {
 		return watchFilter{}, err
 	}
+
 	p := r.GetFilter()
 	f := watchFilter{prefix: p.GetKeyPrefix()}
 	if db := p.GetDatabase(); db != "" {
@@ -30,15 +31,18 @@ func newWatchFilter(r *pb.WatchRequest) (watchFilter, error) {
 		}
 		f.history.Databases = []string{db}
 	}
+
 	if t := p.GetTable(); t != "" {
 		if _, _, err := catalog.SplitPath(t); err != nil {
 			return watchFilter{}, err
 		}
 		f.history.Tables = []string{t}
 	}
+
 	for _, k := range p.GetKinds() {
 		f.history.Kinds = append(f.history.Kinds, catalog.ObjectKind(k))
 	}
+
 	if f.prefix == "" {
 		return f, nil
 	}
@@ -46,6 +50,7 @@ func newWatchFilter(r *pb.WatchRequest) (watchFilter, error) {
 		return watchFilter{}, Reject(catalog.ErrInvalidArgument,
 			"filter.key_prefix is %q, but the other filter fields exclude all keys", f.prefix)
 	}
+
 	f.history.Kinds = []catalog.ObjectKind{catalog.ObjectKeyValue}
 	return f, nil
 }
@@ -100,6 +105,7 @@ func (f *watchFilter) matchesRow(o catalog.Object, st *state.State) bool {
 	if !f.scoped() {
 		return true
 	}
+
 	var path string // path of the row's table
 	switch r := o.(type) {
 	case *catalog.Database:
@@ -113,6 +119,7 @@ func (f *watchFilter) matchesRow(o catalog.Object, st *state.State) bool {
 	case *catalog.DroppedObject:
 		path = r.Path
 	}
+
 	db, _, ok := strings.Cut(path, ".")
 	return ok && (slices.Contains(f.history.Tables, path) || slices.Contains(f.history.Databases, db))
 }

@@ -47,6 +47,7 @@ func keys(t *testing.T, w watchStream) (keys []string, last uint64) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		switch {
 		case m.GetBatch() != nil:
 			if m.GetBatch().GetRevision() <= last {
@@ -79,6 +80,7 @@ func TestWatch_Resume(t *testing.T) {
 		for i := range 6 {
 			revs = append(revs, nodes[i%3].Put(fmt.Sprintf("k%d", i)))
 		}
+
 		for _, n := range nodes {
 			for from := range 5 {
 				w, _ := openWatch(n, &pb.WatchRequest{FromRevision: &revs[from], UntilRevision: &revs[5]})
@@ -92,6 +94,7 @@ func TestWatch_Resume(t *testing.T) {
 						revs[from], d, last, revs[5])
 				}
 			}
+
 			w, _ := openWatch(n, &pb.WatchRequest{FromRevision: &revs[5], UntilRevision: &revs[5]})
 			if got, last := keys(t, w); len(got) != 0 || last != revs[5] {
 				t.Errorf("%s: got events %v up to revision %d, want none", n.ID, got, last)
@@ -110,6 +113,7 @@ func TestWatch_Starts(t *testing.T) {
 		now, _ := openWatch(s, &pb.WatchRequest{
 			UntilRevision: &until, Filter: &pb.WatchFilter{Kinds: []pb.ObjectKind{pb.ObjectKind_OBJECT_KIND_KEY_VALUE}},
 		})
+
 		future := first + 2
 		later, _ := openWatch(s, &pb.WatchRequest{FromRevision: &future, UntilRevision: &until})
 		whole, _ := openWatch(s, &pb.WatchRequest{Snapshot: true, UntilRevision: &until})
@@ -118,6 +122,7 @@ func TestWatch_Starts(t *testing.T) {
 				t.Fatalf("put #%d: revision = %d, want %d", i, got, first+uint64(i)+1)
 			}
 		}
+
 		for _, tt := range []struct {
 			name string
 			w    watchStream
@@ -144,6 +149,7 @@ func TestWatch_BeforeValuesAndFilters(t *testing.T) {
 		until := testkit.Must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
 			Table: "shop.orders", Partitions: testserver.Dts("x"),
 		}))(t).GetResult().GetRevision()
+
 		for _, tt := range []struct {
 			name   string
 			filter *pb.WatchFilter
@@ -173,6 +179,7 @@ func TestWatch_BeforeValuesAndFilters(t *testing.T) {
 				t.Errorf("%s: %s", tt.name, d)
 			}
 		}
+
 		_, err := testkit.Must(s.Watch.Watch(s.Ctx(), &pb.WatchRequest{
 			Filter: &pb.WatchFilter{Database: "a", KeyPrefix: "b"},
 		}))(t).Recv()
@@ -185,6 +192,7 @@ func describe(c *pb.Change) string {
 	if o == nil {
 		o = c.GetBefore()
 	}
+
 	what := "?"
 	switch {
 	case o.GetKeyValue() != nil:
@@ -196,6 +204,7 @@ func describe(c *pb.Change) string {
 	case o.GetPartition() != nil:
 		what = fmt.Sprintf("partition=%s/%d", o.GetPartition().GetName(), o.GetPartition().GetBucketCount())
 	}
+
 	return fmt.Sprintf("%s %s before=%v", strings.TrimPrefix(c.GetType().String(), "CHANGE_TYPE_"), what,
 		c.GetBefore() != nil)
 }
@@ -210,6 +219,7 @@ func TestWatch_Fragments(t *testing.T) {
 		for i := range 4000 {
 			names = append(names, fmt.Sprintf("p%04d-%s", i, strings.Repeat("x", 60)))
 		}
+
 		until := testkit.Must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
 			Table: "shop.orders", Partitions: testserver.Dts(names...),
 		}))(t).GetResult().GetRevision()
@@ -221,6 +231,7 @@ func TestWatch_Fragments(t *testing.T) {
 			if b == nil {
 				continue
 			}
+
 			parts++
 			if parts == 1 {
 				whole = b
@@ -231,6 +242,7 @@ func TestWatch_Fragments(t *testing.T) {
 				t.Errorf("fragment has %d bytes, want at most twice fragmentBytes", n)
 			}
 		}
+
 		if parts < 3 || len(whole.GetChanges()) < 4000 || whole.GetMore() {
 			t.Errorf("got %d fragments with %d changes and More = %v, "+
 				"want a complete event of 4000 changes in at least 3 fragments", parts, len(whole.GetChanges()), whole.GetMore())
@@ -252,6 +264,7 @@ func TestWatch_SlowReader(t *testing.T) {
 				Key: fmt.Sprintf("k%d", i), Value: value,
 			}))(t).GetResult().GetRevision()
 		}
+
 		time.Sleep(5 * time.Second)
 		last := from
 		var err error
@@ -262,9 +275,11 @@ func TestWatch_SlowReader(t *testing.T) {
 				last = max(last, m.GetBatch().GetRevision())
 			}
 		}
+
 		if err := wantCode(t, err, catalog.ErrBusy); strings.ContainsAny(err.Error(), "0123456789") {
 			t.Errorf("error = %v, want a message that mentions no revision, because earlier events may not have been sent", err)
 		}
+
 		again, _ := openWatch(s, &pb.WatchRequest{FromRevision: &last, UntilRevision: &until})
 		got, end := keys(t, again)
 		if end != until || uint64(len(got)) != until-last {
@@ -300,6 +315,7 @@ func TestWatch_Grouped(t *testing.T) {
 		for i := range 1000 {
 			until = s.Put(fmt.Sprintf("k%d", i))
 		}
+
 		var received [2][]*pb.WatchResponse
 		var messages [2]int
 		for i, grouped := range []bool{false, true} {
@@ -317,6 +333,7 @@ func TestWatch_Grouped(t *testing.T) {
 				messages[i]++
 			}
 		}
+
 		if d := cmp.Diff(received[0], received[1], protocmp.Transform()); d != "" {
 			t.Errorf("the grouped watch differs: %s", d)
 		}

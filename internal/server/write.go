@@ -92,6 +92,7 @@ func (s *Server) withLayout(ctx context.Context, cmd catalog.Command, res catalo
 	if !errors.As(err, &rejectErr) || rejectErr.Code != catalog.ErrStaleMetadata {
 		return err
 	}
+
 	c, ok := cmd.(catalog.CreatePartitions)
 	if txn, isTxn := cmd.(catalog.Txn); isTxn {
 		c = txn.CreatePartitions.V
@@ -100,14 +101,17 @@ func (s *Server) withLayout(ctx context.Context, cmd catalog.Command, res catalo
 	if !ok {
 		return err
 	}
+
 	v, rerr := s.readAtLeast(ctx, res.Revision)
 	if rerr != nil {
 		return err
 	}
+
 	t, found := v.Table(c.Table)
 	if !found {
 		return err
 	}
+
 	return &routing.StaleError{
 		Incarnation: v.Incarnation(), Revision: v.Revision(), Table: t.Path, Count: t.Buckets, Epoch: t.Epoch,
 		Bucket: routing.TableBucket{Table: t.ID, Partition: routing.NoPartition}, Message: rejectErr.Message,

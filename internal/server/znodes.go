@@ -54,6 +54,7 @@ func (s *service) ListZnodes(r *pb.ListZnodesRequest, out grpc.ServerStreamingSe
 	if prefix := strings.TrimSuffix(path, "/") + "/"; from != "" && !strings.HasPrefix(from, prefix) {
 		return Reject(catalog.ErrInvalidArgument, "from is %.128q, want a path that starts with %.128s", from, prefix)
 	}
+
 	v, err := s.readForList(out.Context(), r.GetConsistency())
 	if err != nil {
 		return err
@@ -61,6 +62,7 @@ func (s *service) ListZnodes(r *pb.ListZnodesRequest, out grpc.ServerStreamingSe
 	if _, ok := v.Znode(path); !ok && path != "/" { // a cluster that has never used znodes has no root
 		return znodeNotFound(path)
 	}
+
 	list := chunker[*pb.Znode]{limit: r.GetLimit(), send: func(rows []*pb.Znode, next string) error {
 		return out.Send(&pb.ListZnodesResponse{Header: v.header, Znodes: rows, Next: next})
 	}}
@@ -68,6 +70,7 @@ func (s *service) ListZnodes(r *pb.ListZnodesRequest, out grpc.ServerStreamingSe
 	if r.GetWithData() {
 		dataLimit = znode.MaxDataBytes
 	}
+
 	for z := range v.ZnodeSubtree(path, from) {
 		if parent, _ := znode.Parent(z.Path); parent != path && !r.GetRecursive() {
 			break
@@ -86,6 +89,7 @@ func znodeToProto(z *state.Znode, dataLimit int) *pb.Znode {
 	if len(acl) == 0 {
 		acl = []znode.ACL{{Permissions: znode.PermAll, Identity: znode.Anyone}}
 	}
+
 	s := z.Stat()
 	out := &pb.Znode{
 		Path: z.Path, Data: z.Data[:min(len(z.Data), dataLimit)], NullData: z.NullData, Acl: wire.ZnodeACLToProto(acl),
@@ -96,6 +100,7 @@ func znodeToProto(z *state.Znode, dataLimit int) *pb.Znode {
 			DataLength: s.DataLength, Children: s.Children, EphemeralOwner: s.Owner,
 		},
 	}
+
 	switch {
 	case z.Owner != 0:
 		out.Mode = pb.ZnodeMode_ZNODE_MODE_EPHEMERAL
@@ -113,6 +118,7 @@ func (s *service) GetZnodeImport(ctx context.Context, r *pb.GetZnodeImportReques
 	if err != nil {
 		return nil, err
 	}
+
 	im := v.Cluster().Import
 	out := &pb.GetZnodeImportResponse{
 		Header: v.header, Phase: pb.ImportPhase(im.Phase), Token: im.Token, Source: im.Source, Zxid: int64(im.Zxid),

@@ -41,6 +41,7 @@ func TestListZnodes_Pages(t *testing.T) {
 		if got := all(t, testkit.Must(znodes.ListZnodes(s.Ctx(), &pb.ListZnodesRequest{}))(t), nil); len(got[0].GetZnodes()) != 0 {
 			t.Errorf("znodes in a new cluster = %v, want none", got)
 		}
+
 		below := []string{"/a/b", "/a/c", "/a/d", "/a/b/x", "/a/b/y", "/a/b/x/1"}
 		testkit.Must(znodes.ImportZnodes(s.Ctx(), importRequest(append([]string{"/a", "/a-", "/a-/b", "/ab"}, below...)...)))(t)
 		for recursive, want := range map[bool][]string{false: below[:3], true: below} {
@@ -56,16 +57,19 @@ func TestListZnodes_Pages(t *testing.T) {
 						break
 					}
 				}
+
 				if !slices.Equal(got, want) {
 					t.Errorf("recursive %v, limit %d: got %q, want %q", recursive, limit, got, want)
 				}
 			}
 		}
+
 		late := &pb.ListZnodesRequest{Path: "/a", From: "/a/z", Recursive: true, WithData: true, Limit: 1}
 		if z := all(t, testkit.Must(znodes.ListZnodes(s.Ctx(), late))(t), nil)[0].GetZnodes(); len(z) != 1 ||
 			z[0].GetPath() != "/a/b/x" || string(z[0].GetData()) != "secret data" {
 			t.Errorf("list starting after the last child = %v, want /a/b/x with its data", z)
 		}
+
 		for r, code := range map[*pb.ListZnodesRequest]catalog.Code{
 			{Path: "/missing"}:        catalog.ErrZnodeNotExist,
 			{Path: "a"}:               catalog.ErrInvalidArgument,
@@ -107,10 +111,12 @@ func TestZnodes_OnlyVisibleToOperators(t *testing.T) {
 		session := testkit.Must(n.Node.Propose(s.Ctx(), state.AttachSession{
 			PasswordHash: make([]byte, state.SessionHashBytes), TTL: catalog.ClientTTL, Name: "secret address",
 		}))(t)
+
 		env := state.Envelope{Client: session.Client, Sequence: 1, Actor: state.ZooKeeperActor}
 		testkit.Must(n.Node.Submit(s.Ctx(), env, state.WriteZnodes{Ops: []znode.Op{{
 			Type: znode.Create, Path: "/secret2", ACL: []znode.ACL{{Permissions: 1, Identity: znode.Anyone}},
 		}}}))(t)
+
 		s.OK(ann.CreateDatabase("shop"))
 
 		for _, path := range []string{"/secret", "/missing"} {
@@ -123,6 +129,7 @@ func TestZnodes_OnlyVisibleToOperators(t *testing.T) {
 			_, err = bobZnodes.RepairZnodes(s.Ctx(), deleteRequest(path))
 			wantCode(t, err, catalog.ErrAuthorization)
 		}
+
 		_, denied := testkit.Must(bob.KV.ListSessions(s.Ctx(), &pb.ListSessionsRequest{Znode: "/secret"}))(t).Recv()
 		wantCode(t, denied, catalog.ErrAuthorization)
 		for p, want := range map[*testserver.Principal]bool{ann: true, bob: false} {
@@ -131,6 +138,7 @@ func TestZnodes_OnlyVisibleToOperators(t *testing.T) {
 				t.Errorf("sessions = %q, want the ZooKeeper session: %t", seen, want)
 			}
 		}
+
 		closeSession := &pb.UnregisterClientRequest{ClientId: uint64(session.Client), Zookeeper: true}
 		_, err := bob.Cluster.UnregisterClient(s.Ctx(), closeSession)
 		wantCode(t, err, catalog.ErrAuthorization)
@@ -140,6 +148,7 @@ func TestZnodes_OnlyVisibleToOperators(t *testing.T) {
 				t.Errorf("counts of znodes and sessions = %v, want %v", got, want)
 			}
 		}
+
 		end := uint64(n.Node.State().Revision())
 		for name, seen := range map[string]string{
 			"watch":  encoded(t, testkit.Must(bob.Watch.Watch(s.Ctx(), &pb.WatchRequest{FromRevision: &start, UntilRevision: &end}))(t)),
@@ -157,6 +166,7 @@ func TestZnodes_OnlyVisibleToOperators(t *testing.T) {
 			lines[1]["session"] == "" {
 			t.Errorf("audit records = %v, want the deletion and the closed session", lines)
 		}
+
 		z := testkit.Must(annZnodes.GetZnode(s.Ctx(), &pb.GetZnodeRequest{Path: "/secret"}))(t).GetZnode()
 		if z.GetAcl()[0].GetId() != "ann:secret" {
 			t.Errorf("znode as seen by an operator = %v, want it to include the ACL digest", z)

@@ -35,6 +35,7 @@ func TestAudit_RecordsACLChangeOfClosedConnection(t *testing.T) {
 			z.send(zk.SetACL(path, zk.Any, zk.ACL{Permissions: 31, Scheme: "auth"}))
 			z.Close()
 		}
+
 		time.Sleep(time.Second)
 		records := s.records()
 		for i := range 20 {
@@ -58,11 +59,13 @@ func TestAudit_LimitsDigestIdentities(t *testing.T) {
 		for i := range 20 {
 			z.must(zk.Auth("digest", fmt.Sprint(i, strings.Repeat("x", 900), ":password")))
 		}
+
 		equal(t, "records of a client that is not admitted", len(s.records()), 0)
 		z.login(0, "app", "APP")
 		if r := s.records()[0]; len(r) > 600 || !strings.HasPrefix(r, "[sasl:app digest:0x") {
 			t.Errorf("the record is %.40q with %d bytes, want a short one that starts with sasl:app", r, len(r))
 		}
+
 		listed := s.Server("n1").Node().QueryConnections(t.Context(), []catalog.ClientID{catalog.ClientID(z.Session.ID)})
 		if ids := listed[0].Identities; !strings.HasPrefix(ids, "sasl:app digest:0x") {
 			t.Errorf("the session's identities are %.40q, want sasl:app first", ids)

@@ -63,16 +63,19 @@ func (c *conn) addIdentity(id znode.Identity) error {
 	if slices.Contains(ids, id) {
 		return nil
 	}
+
 	ids = append(slices.Clip(ids), id)
 	if slices.Contains(c.server.cfg.Superusers, id) && !slices.Contains(ids, znode.Superuser) {
 		ids = append(ids, znode.Superuser)
 	}
+
 	switch {
 	case len(id.ID) > znode.MaxIdentityBytes:
 		return fmt.Errorf("the %s identity has %d bytes, limit %d", id.Scheme, len(id.ID), znode.MaxIdentityBytes)
 	case len(ids) > znode.MaxIdentities:
 		return fmt.Errorf("the connection has reached its limit of %d identities", znode.MaxIdentities)
 	}
+
 	c.caller.Store(znode.NewCaller(ids))
 	if c.server.namesSuperuser(id) && !slices.Contains(c.server.cfg.Superusers, id) {
 		c.audit("authenticate", id.Scheme+":"+userName(id), znode.AuthFailed)
@@ -149,6 +152,7 @@ func (c *conn) addAuth(r *request) error {
 	default:
 		denied = fmt.Errorf("scheme %.32q is not available: want digest, ip, or x509 with a client certificate", r.scheme)
 	}
+
 	if denied != nil {
 		c.deny(r, znode.AuthFailed, subject, denied)
 	} else {
@@ -198,6 +202,7 @@ func (c *conn) continueSASL(r *request) error {
 	default:
 		denied = errors.New("the SASL exchange has already completed")
 	}
+
 	switch {
 	case denied == nil:
 		e := newResponse(r.xid, 0, 0)

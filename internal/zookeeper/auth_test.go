@@ -101,6 +101,7 @@ func TestSASL_GrantsIdentity(t *testing.T) {
 		for _, z := range []*client{bob, anonymous} {
 			z.want(zk.NoAuth, zk.GetData("/a", false))
 		}
+
 		bob.want(zk.NoAuth, zk.SetACL("/a", zk.Any, zk.Open))
 		app.must(zk.SetACL("/a", zk.Any, zk.ACL{Permissions: 1, Scheme: "sasl", ID: "bob"}))
 		bob.must(zk.GetData("/a", false))
@@ -156,6 +157,7 @@ func TestRequireAuth(t *testing.T) {
 			z.want(authRequired, r)
 			z.wantLost()
 		}
+
 		s.connect("n1").login(authRequired, "app", "wrong").wantLost()
 
 		stalling := s.connect("n1")
@@ -186,6 +188,7 @@ func TestSuperuser_IgnoresACLs(t *testing.T) {
 		equal(t, "audit records", s.records()[1:], []string{
 			"[super: digest:super] authenticate : OK", "[digest:super] authenticate digest:super: AUTHFAILED",
 		})
+
 		lost := zk.ACL{Permissions: 31, Scheme: "ip", ID: "192.0.2.1"}
 		for _, super := range []*client{s.as("admin"), digest} {
 			app.must(zk.Create("/a", nil, zk.Persistent, lost), zk.SetACL("/", zk.Any, lost))
@@ -210,6 +213,7 @@ func TestSASL_LimitsGuesses(t *testing.T) {
 		for range 30 {
 			attackers = append(attackers, s.attach(s.dialFrom("attacker", "n1"), zk.Session{Timeout: time.Minute}))
 		}
+
 		start := time.Now()
 		var wg sync.WaitGroup
 		for i, z := range attackers {
@@ -219,15 +223,18 @@ func TestSASL_LimitsGuesses(t *testing.T) {
 				wg.Go(func() { z.must(zk.Auth("digest", "super:guess")) })
 			}
 		}
+
 		wg.Wait()
 		if took := time.Since(start); took < 19*time.Second {
 			t.Errorf("30 guesses took %s, want 10 at once and then one per second", took)
 		}
+
 		// A correct password is not rejected, and does not delay the next client.
 		start = time.Now()
 		for range 30 {
 			s.attach(s.dialFrom("attacker", "n1"), zk.Session{Timeout: timeout}).login(0, "app", "APP")
 		}
+
 		if took := time.Since(start); took > 5*time.Second {
 			t.Errorf("30 correct attempts took %s", took)
 		}
@@ -244,6 +251,7 @@ func TestSASL_ReloadsUsers(t *testing.T) {
 			}
 			return slices.ContainsFunc(status.GetConditions(), func(c *pb.Condition) bool { return c.GetCode() == "JAAS_FILE" })
 		}
+
 		app := s.as("app")
 		bob := s.as("bob")
 		s.writeUsers(t, `user_app="`)

@@ -114,6 +114,7 @@ func (s *Server) serve(nc net.Conn, config *tls.Config) {
 		}
 		raw.Abort()
 	}
+
 	context.AfterFunc(c.ctx, abort)
 	c.close(c.run())
 	abort()
@@ -129,14 +130,17 @@ func (c *conn) run() error {
 	if word := string(first[:]); isFourLetterWord(word) {
 		return c.serveWord(word)
 	}
+
 	size := binary.BigEndian.Uint32(first[:])
 	if size > maxConnectBytes {
 		return fmt.Errorf("the connect request has %d bytes, limit %d", size, maxConnectBytes)
 	}
+
 	frame := make([]byte, size)
 	if _, err := io.ReadFull(c.in, frame); err != nil {
 		return err
 	}
+
 	connect, ok := decodeConnect(frame)
 	if !ok {
 		return errors.New("the connect request is malformed")
@@ -145,12 +149,14 @@ func (c *conn) run() error {
 		return err
 	}
 	defer c.release()
+
 	if c.subject != "" {
 		if err := c.addIdentity(znode.Identity{Scheme: znode.SchemeX509, ID: c.subject}); err != nil {
 			c.server.rejected("authentication", c, err)
 			return err
 		}
 	}
+
 	c.requests = make(chan *request, maxQueued)
 	c.responded = make(chan struct{}, 1)
 	c.out = newOutbox()
@@ -166,6 +172,7 @@ func (c *conn) run() error {
 			}
 		}).Stop()
 	}
+
 	var tasks sync.WaitGroup
 	for _, task := range []func() error{c.readRequests, c.execute, c.writeFrames, c.confirmPassword} {
 		tasks.Go(func() {
@@ -174,6 +181,7 @@ func (c *conn) run() error {
 			}
 		})
 	}
+
 	c.close(c.keepAlive())
 	tasks.Wait()
 	c.detach()
@@ -188,6 +196,7 @@ func (c *conn) open() (first [lengthBytes]byte, err error) {
 	if err := c.raw.SetDeadline(time.Now().Add(handshakeTimeout)); err != nil {
 		return first, err
 	}
+
 	c.caller.Store(znode.NewCaller([]znode.Identity{{Scheme: znode.SchemeIP, ID: c.host()}}))
 	if c.tls != nil {
 		secure := tls.Server(c.stream, c.tls)
@@ -207,6 +216,7 @@ func (c *conn) open() (first [lengthBytes]byte, err error) {
 		}
 		c.stream = secure
 	}
+
 	c.in = bufio.NewReader(c.stream)
 	_, err = io.ReadFull(c.in, first[:])
 	return first, err
@@ -234,6 +244,7 @@ func (c *conn) sendLast(response []byte) error {
 	if !c.closeWrite() {
 		return nil
 	}
+
 	// Closing a socket that has unread input resets the connection, which can discard the response.
 	_, err := io.Copy(io.Discard, c.in)
 	return err
@@ -258,6 +269,7 @@ func (c *conn) readRequests() error {
 		if err != nil {
 			return err
 		}
+
 		r.received, r.followed = time.Now(), c.in.Buffered() > 0
 		c.lease.touch()
 		r.number = c.received.Add(1)
@@ -267,10 +279,12 @@ func (c *conn) readRequests() error {
 			c.out.ping()
 			continue
 		}
+
 		writes++
 		if !r.isWrite() {
 			writes = 0
 		}
+
 		c.pending.Add(1)
 		if err := c.enqueue(r); err != nil {
 			return err
@@ -307,6 +321,7 @@ func (c *conn) readRequest(writes int) (*request, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	d := decoder{in: head}
 	size := int64(d.int32())
 	xid := d.int32()
@@ -314,6 +329,7 @@ func (c *conn) readRequest(writes int) (*request, error) {
 	if size < requestHeaderBytes {
 		return nil, fmt.Errorf("a request has %d bytes, want at least %d", size, requestHeaderBytes)
 	}
+
 	r := &request{xid: xid, op: op}
 	switch {
 	case op == opPing: // a ping needs no reservation and must never wait for memory
@@ -329,6 +345,7 @@ func (c *conn) readRequest(writes int) (*request, error) {
 		r.rejected = znode.BadArguments
 		c.server.rejected("limit", c, explainMemory(err))
 	}
+
 	_, err = io.CopyN(io.Discard, c.in, lengthBytes+size)
 	return r, err
 }
@@ -339,6 +356,7 @@ func (c *conn) readBody(size int64) (*request, error) {
 	if err := c.readFrame(frame); err != nil {
 		return nil, err
 	}
+
 	var r *request
 	if size > heavyBytes {
 		defer c.pause()()
@@ -346,6 +364,7 @@ func (c *conn) readBody(size int64) (*request, error) {
 	if err := c.compute(size > heavyBytes, func() { r = decodeRequest(frame[lengthBytes:]) }); err != nil {
 		return nil, err
 	}
+
 	r.reserved = requestBytes(size)
 	if r.rejected != 0 && len(r.writes)+len(r.reads) == znode.MaxOps {
 		c.server.rejected("limit", c, fmt.Errorf("the multi has more than %d operations", znode.MaxOps))
@@ -361,6 +380,7 @@ func (c *conn) readFrame(frame []byte) error {
 		})
 		defer stalled.Stop()
 	}
+
 	for chunk := range slices.Chunk(frame, 64<<10) {
 		if _, err := io.ReadFull(c.in, chunk); err != nil {
 			return err
@@ -389,6 +409,7 @@ func (c *conn) execute() error {
 				return nil
 			}
 		}
+
 		err := c.awaitRoom()
 		if err == nil && r.op != opAuth && r.op != opSASL && !c.admitted() {
 			c.deny(r, znode.AuthRequired, "", errNotAuthenticated)

@@ -62,6 +62,7 @@ func (d *delivery) next(out []int32) []int32 {
 	for _, l := range d.lists {
 		first = min(first, l[0])
 	}
+
 	var window [eventWindow / 64]uint64
 	rest := d.lists[:0]
 	for _, l := range d.lists {
@@ -72,6 +73,7 @@ func (d *delivery) next(out []int32) []int32 {
 			rest = append(rest, l)
 		}
 	}
+
 	d.lists = rest
 
 	var access *znode.Access
@@ -102,10 +104,12 @@ func (s *Server) deliver(deliveries []*delivery) {
 			lazy = append(lazy, d)
 			continue
 		}
+
 		eager += d.count
 		for indexes = indexes[:0]; len(d.lists) > 0; {
 			indexes = d.next(indexes)
 		}
+
 		if len(indexes) > 0 {
 			data := make([]byte, 0, d.bytes)
 			for _, i := range indexes {
@@ -115,9 +119,11 @@ func (s *Server) deliver(deliveries []*delivery) {
 			c.notify(data, len(indexes))
 		}
 	}
+
 	if len(lazy) == 0 {
 		return
 	}
+
 	for _, c := range s.events.retain(lazy) {
 		if c.ctx.Err() == nil {
 			c.close(errSlowClient)
@@ -125,6 +131,7 @@ func (s *Server) deliver(deliveries []*delivery) {
 			s.cfg.Limits.Memory.ReportExhausted(c.account.name+" unread events", s.events.limit)
 		}
 	}
+
 	for _, d := range lazy {
 		if i := (item{events: d}); !d.conn.out.add(i) {
 			s.events.release(i)
@@ -171,8 +178,10 @@ func (s *eventStore) retain(deliveries []*delivery) (slow []*conn) {
 	for _, d := range deliveries {
 		b.size += int64(deliveryBytes + sliceBytes*cap(d.lists))
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	for s.batches.Len() > 0 && s.size+b.size > s.limit {
 		oldest := s.batches.Front().Value.(*batch) //nolint:errcheck // the list holds this type
 		for _, d := range oldest.deliveries {
@@ -182,6 +191,7 @@ func (s *eventStore) retain(deliveries []*delivery) (slow []*conn) {
 		}
 		s.removeLocked(oldest)
 	}
+
 	b.deliveries, b.unreleased, b.stored = deliveries, len(deliveries), s.batches.PushBack(b)
 	s.size += b.size
 	return slow

@@ -27,6 +27,7 @@ func TestWatchTable_MatchesModel(t *testing.T) {
 		path string
 		typ  watchTypes
 	}
+
 	path := rapid.SampledFrom([]string{"/", "/a", "/ab", "/a/b", "/a/b/c"})
 	rapid.Check(t, func(t *rapid.T) {
 		table := newWatchTable()
@@ -38,6 +39,7 @@ func TestWatchTable_MatchesModel(t *testing.T) {
 				1 << rapid.IntRange(0, 3).Draw(t, "type"),
 			}
 		}
+
 		t.Repeat(map[string]func(*rapid.T){
 			"add": func(t *rapid.T) {
 				for range 3 {
@@ -79,10 +81,12 @@ func TestWatchTable_MatchesModel(t *testing.T) {
 							}
 						}
 					}
+
 					for c := range notified {
 						want[c] = append(want[c], e)
 					}
 				}
+
 				for _, d := range table.trigger([][]znode.Event{events}) {
 					var got []znode.Event
 					for _, i := range d.next(nil) {
@@ -93,6 +97,7 @@ func TestWatchTable_MatchesModel(t *testing.T) {
 					}
 					delete(want, d.conn)
 				}
+
 				if len(want) > 0 {
 					t.Fatalf("events were not delivered: %v", want)
 				}
@@ -125,9 +130,11 @@ func TestWatchTable_ChargeCoversHeap(t *testing.T) {
 				table.add(c, fmt.Sprintf("/%0100d", i), watchData)
 			}
 		}
+
 		for _, c := range conns[:tc.leaving] {
 			table.removeAll(c)
 		}
+
 		size := (liveHeap() - before) / int64(table.len())
 		t.Logf("%+v: %d bytes per watch", tc, size)
 		if size > watchBytes {
@@ -145,6 +152,7 @@ func TestEventStore_DropsOldestBatch(t *testing.T) {
 	for _, c := range conns {
 		table.add(c, "/", watchRecursive)
 	}
+
 	events := slices.Repeat([]znode.Event{{Type: znode.Created, Path: "/" + strings.Repeat("x", 1000)}}, 400)
 	var unread []item
 	for i, want := range [][]*conn{nil, nil, conns[:1]} {
@@ -160,6 +168,7 @@ func TestEventStore_DropsOldestBatch(t *testing.T) {
 			}
 		}
 	}
+
 	store.release(slices.Concat(unread, unread)...)
 	if store.size != 0 || store.batches.Len() != 0 {
 		t.Errorf("the store retains %d bytes in %d batches, want none", store.size, store.batches.Len())

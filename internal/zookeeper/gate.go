@@ -38,6 +38,7 @@ func (g *gate) do(ctx context.Context, t *turns, work func()) error {
 	if t.waiters.Len() == 0 {
 		t.used, g.waiting = max(t.used, g.floor), append(g.waiting, t)
 	}
+
 	queued := t.waiters.PushBack(granted)
 	g.grantLocked()
 	g.mu.Unlock()
@@ -58,6 +59,7 @@ func (g *gate) do(ctx context.Context, t *turns, work func()) error {
 
 	g.mu.Lock()
 	defer g.mu.Unlock()
+
 	select {
 	case <-granted:
 		t.used += max(took, 1) // accounts must also alternate if the clock is too coarse

@@ -25,15 +25,18 @@ func TestGate_SharesTimeAmongAccounts(t *testing.T) {
 			})
 			synctest.Wait()
 		}
+
 		for range 4 {
 			start(t.Context(), &heavy, "H", 10*time.Second)
 		}
+
 		ctx, cancel := context.WithCancel(t.Context())
 		start(ctx, &gone, "G", 0)
 		cancel()
 		for range 5 {
 			start(t.Context(), &light, "l", 3*time.Second)
 		}
+
 		jobs.Wait()
 		if want := "HllllHlHH"; order != want || g.free != 1 || len(g.waiting) > 0 {
 			t.Errorf("order = %s with %d free slots and %d waiting, want %s", order, g.free, len(g.waiting), want)

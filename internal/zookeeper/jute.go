@@ -89,6 +89,7 @@ func (d *decoder) acl() []znode.ACL {
 		d.take(len(d.lastACLBytes))
 		return d.lastACL
 	}
+
 	start := d.in
 	d.lastACL = vector(d, func() znode.ACL {
 		return znode.ACL{
@@ -96,6 +97,7 @@ func (d *decoder) acl() []znode.ACL {
 			Identity:    znode.Identity{Scheme: d.string(), ID: d.string()},
 		}
 	})
+
 	d.lastACLBytes = start[:len(start)-len(d.in)]
 	return d.lastACL
 }

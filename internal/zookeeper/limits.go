@@ -56,6 +56,7 @@ func (c *conn) admit() error {
 		c.server.rejected("overloaded", c, explainMemory(err))
 		return err
 	}
+
 	c.account = c.server.openAccount(name)
 	c.memory, c.watchMemory = c.openReservation("requests"), c.openReservation("watches")
 	return nil
@@ -123,6 +124,7 @@ func (c *conn) reserveRequest(op opcode, size int64, writes int) error {
 		c.charge(n)
 		return nil
 	}
+
 	// An earlier read may need memory for its response. It could wait forever if this request took
 	// that memory and then queued behind it.
 	for int(c.pending.Load()) > writes {
@@ -130,6 +132,7 @@ func (c *conn) reserveRequest(op opcode, size int64, writes int) error {
 			return err
 		}
 	}
+
 	priority := admission.Normal
 	if op.restoresWatches() {
 		priority = admission.High
@@ -162,6 +165,7 @@ func (c *conn) reserveResponse(r *request, size int) (limit int, err error) {
 	if size <= smallResponse {
 		return smallResponse, nil
 	}
+
 	most := maxResponseBytes
 	for size <= most {
 		limit = min(size+size/8, most) // the response may grow in the meantime
@@ -173,6 +177,7 @@ func (c *conn) reserveResponse(r *request, size int) (limit int, err error) {
 		}
 		most = int(e.Limit)
 	}
+
 	c.server.rejected("response_size", c, fmt.Errorf("the response has at least %d bytes, limit %d", size, most))
 	r.rejected = codeMarshallingError
 	return smallResponse, nil
@@ -184,11 +189,14 @@ func (c *conn) reserve(n int64, priority admission.Priority) error {
 	if c.memory.Grow(n, priority) == nil {
 		return nil
 	}
+
 	// The connection's other requests must not count toward the decision that n can never fit.
 	alone := c.openReservation("requests")
 	defer alone.Release()
+
 	ctx, cancel := context.WithTimeout(c.ctx, c.patience())
 	defer cancel()
+
 	err := alone.Wait(ctx, n, priority)
 	if err == nil {
 		c.memory.Force(n)
@@ -214,6 +222,7 @@ func (c *conn) reserveWatches(n int, priority admission.Priority) error {
 			return c.gaveUp("watches", err)
 		}
 	}
+
 	c.watchCredit = n
 	return nil
 }
@@ -264,6 +273,7 @@ func exceededLimit(op *znode.Op, code znode.Code, st *state.State) error {
 	case len(op.ACL) > znode.MaxACL:
 		return fmt.Errorf("the ACL has %d entries, limit %d", len(op.ACL), znode.MaxACL)
 	}
+
 	for _, entry := range op.ACL {
 		if n := len(entry.Identity.ID); n > znode.MaxIdentityBytes {
 			return fmt.Errorf("an ID in the ACL has %d bytes, limit %d", n, znode.MaxIdentityBytes)

@@ -43,6 +43,7 @@ func newStats(s *Server) (*stats, error) {
 		}, []string{"reason"}),
 		warnings: rate.NewLimiter(rate.Every(time.Second), 10),
 	}
+
 	gauge := func(name, help string, value func() int) prometheus.Collector {
 		return prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, func() float64 {
 			return float64(value())
@@ -52,6 +53,7 @@ func newStats(s *Server) (*stats, error) {
 	reg := prometheus.WrapRegistererWith(prometheus.Labels{
 		"cluster_id": status.ClusterID, "node": status.ID,
 	}, s.cfg.Registerer)
+
 	for _, c := range []prometheus.Collector{
 		duration, st.rejections,
 		gauge("stave_zookeeper_connections", "ZooKeeper sessions that are connected to this node.",
@@ -76,12 +78,15 @@ func (st *stats) observe(r *request) {
 	} else {
 		st.reads.Observe(took.Seconds())
 	}
+
 	st.mu.Lock()
 	defer st.mu.Unlock()
+
 	st.completed++
 	if st.completed == 1 {
 		st.fastest = took
 	}
+
 	st.fastest = min(st.fastest, took)
 	st.slowest = max(st.slowest, took)
 	st.elapsed = st.elapsed + took

@@ -137,15 +137,19 @@ func (o *outbox) take(ctx context.Context, spare []item) (output, error) {
 	if cap(spare) > maxQueued {
 		spare = nil
 	}
+
 	select {
 	case <-o.added:
 	case <-ctx.Done():
 	}
+
 	o.mu.Lock()
 	defer o.mu.Unlock()
+
 	if ctx.Err() != nil { // the socket may still be open, but events may have been skipped
 		return output{}, context.Cause(ctx)
 	}
+
 	out := o.queued
 	o.queued.items = spare[:0]
 	o.queued.pings = 0
@@ -154,9 +158,11 @@ func (o *outbox) take(ctx context.Context, spare []item) (output, error) {
 		out.items = slices.Delete(out.items, o.held, len(out.items))
 		o.held = 0
 	}
+
 	for _, i := range out.items {
 		o.size -= i.bytes()
 	}
+
 	signal(o.taken)
 	return out, nil
 }
@@ -200,6 +206,7 @@ func (c *conn) writeFrames() (err error) {
 			return err
 		}
 	}
+
 	if c.closeWrite() && !c.closing.Load() { // wait until readRequests sees the end of the input
 		_ = sleep(c.ctx, lingerTimeout) //nolint:errcheck // the connection is closed in either case
 	}
@@ -222,12 +229,15 @@ func (c *conn) write(w *bufio.Writer, out output, ping []byte) error {
 		frames = frames + i.frames
 		size = size + i.bytes()
 	}
+
 	for range out.pings {
 		_, _ = w.Write(ping) //nolint:errcheck // Flush returns the error
 	}
+
 	if err := w.Flush(); err != nil {
 		return err
 	}
+
 	c.memory.Shrink(size)
 	c.sent.Add(int64(frames))
 	c.server.stats.sent.Add(int64(frames))
@@ -243,6 +253,7 @@ func (w leasedWriter) Write(p []byte) (total int, err error) {
 		if err := c.lease.awaitSendable(c.ctx); err != nil {
 			return total, err
 		}
+
 		c.socketWrites.Add(1)
 		n, err := c.stream.Write(chunk)
 		c.socketWrites.Add(1)

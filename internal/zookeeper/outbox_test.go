@@ -35,6 +35,7 @@ func TestOutbox_HoldsPositionOfResponse(t *testing.T) {
 			t.Errorf("took %v, want %v", got, want)
 		}
 	}
+
 	o.add(item{data: []byte{1}})
 	o.hold()
 	o.add(item{data: []byte{3}})

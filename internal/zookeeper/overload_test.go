@@ -30,6 +30,7 @@ func (c *cluster) exhaustMemory(d time.Duration) {
 		}
 		_ = conn.Close()
 	}()
+
 	// This request waits for the first one, and later requests queue behind it.
 	c.startRequests("n1", 1)
 }
@@ -86,6 +87,7 @@ func TestOverload_DelaysRequests(t *testing.T) {
 				for range requests {
 					equal(c.t, "code", z.receive().Code, int32(0))
 				}
+
 				equal(c.t, "the requests outlasted the session timeout", time.Since(start) > timeout, true)
 				c.wantOverloaded("dialer requests")
 				z.must(create("/watched"))
@@ -148,6 +150,7 @@ func TestOverload_ConcurrentLargeWritesSucceed(t *testing.T) {
 				codes <- fmt.Sprint(f.Code, err)
 			}()
 		}
+
 		for range hosts {
 			equal(c.t, "code and error", <-codes, "0 <nil>")
 		}
@@ -170,11 +173,13 @@ func TestOverload_RestoringWatchesHasPriority(t *testing.T) {
 			}
 			return z
 		}
+
 		first := restore()
 		second := restore()
 		if f, err := first.Do(zk.Exists("/new", true)); err == nil {
 			c.t.Errorf("a watch above the limit got code %d, want a closed connection", f.Code)
 		}
+
 		c.wantOverloaded("dialer watches")
 		second.want(zk.NoNode, zk.Exists("/new", true))
 		second.must(create(watched[len(watched)-1]))
@@ -205,6 +210,7 @@ func TestOverload_SlowWatchersDoNotAffectOthers(t *testing.T) {
 		for range 50 {
 			slow = c.frozen("slow", time.Minute, zk.AddWatch("/", true))
 		}
+
 		z := c.connect("n1")
 		path := "/" + strings.Repeat("p", 8000)
 		z.must(create(path), zk.AddWatch(path, false))
@@ -214,6 +220,7 @@ func TestOverload_SlowWatchersDoNotAffectOthers(t *testing.T) {
 		if out := c.word("n1", "mntr"); !strings.Contains(out, "zk_num_alive_connections\t51\n") {
 			c.t.Errorf("mntr = %q, want 51 connections", out)
 		}
+
 		if _, err := io.CopyN(io.Discard, slow, int64(multis*ops*len(path))); err != nil {
 			c.t.Errorf("read the delayed events: %v", err)
 		}
@@ -232,6 +239,7 @@ func TestOverload_AbandonedPartsAreDeleted(t *testing.T) {
 		for stored() < 1<<20 {
 			time.Sleep(time.Millisecond)
 		}
+
 		z.Close()
 		time.Sleep(time.Second)
 		if stored() > 16<<10 {
@@ -271,6 +279,7 @@ func TestOverload_LargeTree(t *testing.T) {
 		for _, path := range children {
 			creates = append(creates, zk.Create(path, nil, zk.Ephemeral))
 		}
+
 		owner.must(zk.Multi(creates...))
 		var names []string
 		var count int32
@@ -289,6 +298,7 @@ func TestOverload_LargeTree(t *testing.T) {
 		for _, path := range children {
 			want = append(want, event(zk.Deleted, path))
 		}
+
 		want = slices.Insert(want, 1, event(zk.ChildrenChanged, "/p"))
 		equal(c.t, "events are in order", slices.Equal(z.Events, want), true)
 	})

@@ -201,6 +201,7 @@ func (r *request) decodeWrite(d *decoder, t opcode) {
 	default:
 		d.failed = true
 	}
+
 	r.writes = append(r.writes, op)
 	r.types = append(r.types, t)
 }
@@ -273,6 +274,7 @@ func encodeWrite(r *request, zxid znode.Zxid, res catalog.Result) []byte {
 		}
 		return e.frame()
 	}
+
 	e := newResponse(r.xid, zxid, 0)
 	for i, t := range r.types {
 		switch row := int32(i + 1); {
@@ -290,6 +292,7 @@ func encodeWrite(r *request, zxid znode.Zxid, res catalog.Result) []byte {
 			e.failedPart(codeRuntimeInconsistency)
 		}
 	}
+
 	e.endOfParts()
 	return e.frame()
 }

@@ -22,12 +22,14 @@ func FuzzRequest(f *testing.F) {
 	} {
 		f.Add(append(zk.Encode(int32(1), r.Op), r.Body...))
 	}
+
 	tx := state.New().Begin()
 	tx.Apply(1, state.Envelope{}, state.AttachSession{PasswordHash: make([]byte, state.SessionHashBytes), TTL: 1000})
 	setup := decodeRequest(append(zk.Encode(int32(1), int32(1)), zk.Create("/a", nil, zk.Persistent).Body...))
 	tx.Apply(2, state.Envelope{Client: 1, Sequence: 1, Actor: state.ZooKeeperActor}, state.WriteZnodes{
 		Ops: setup.writes,
 	})
+
 	st := tx.Publish()
 	ids := []znode.Identity{{Scheme: znode.SchemeDigest, ID: "a:b"}}
 
@@ -44,6 +46,7 @@ func FuzzRequest(f *testing.F) {
 			digestIdentity(r.credentials)
 			return
 		}
+
 		env := state.Envelope{Client: 1, Sequence: 2, Actor: state.ZooKeeperActor}
 		write := state.WriteZnodes{
 			Identities: ids, Ops: r.writes,
@@ -51,6 +54,7 @@ func FuzzRequest(f *testing.F) {
 		if _, err := fsm.AppendCommand(nil, env, write); err != nil {
 			t.Fatal(err)
 		}
+
 		tx := st.Begin()
 		res, _ := tx.Apply(3, env, write)
 		encodeWrite(r, 3, res)

@@ -20,6 +20,7 @@ func (c *conn) read(r *request) error {
 		if err != nil {
 			return err
 		}
+
 		var limit int
 		limit, err = c.reserveResponse(r, need)
 		if err != nil {
@@ -64,16 +65,19 @@ func (c *conn) readLocked(r *request, expected, limit int) (need int, err error)
 	if err := c.reserveWatch(r); err != nil {
 		return 0, err
 	}
+
 	err = c.server.withView(func(st *state.State) {
 		if r.rejected == 0 && r.op == opGetAllChildrenNumber && hasLargeSubtree(st, r.path) {
 			need = 1
 			return
 		}
+
 		e := newReadResponse(r, st, expected, limit)
 		code := r.rejected
 		if code == 0 {
 			code = c.encodeRead(e, st, r)
 		}
+
 		need = e.need
 		if need > 0 {
 			return
@@ -133,6 +137,7 @@ func (c *conn) scan(r *request, expected, limit int) (need int, err error) {
 	if err := c.reserveWatch(r); err != nil {
 		return 0, err
 	}
+
 	var st *state.State
 	var viewErr error
 	err = c.compute(true, func() {
@@ -146,6 +151,7 @@ func (c *conn) scan(r *request, expected, limit int) (need int, err error) {
 		if viewErr != nil {
 			return
 		}
+
 		e := newReadResponse(r, st, expected, limit)
 		if code := c.encodeRead(e, st, r); e.need == 0 {
 			c.respondToRead(r, st, e, code)
@@ -245,6 +251,7 @@ func (e *encoder) znode(st *state.State, op opcode, z *state.Znode) {
 		e.int32(int32(st.ZnodeDescendants(z)))
 	default:
 	}
+
 	if op != opGetChildren && op != opGetAllChildrenNumber {
 		e.stat(z.Stat())
 	}
@@ -271,6 +278,7 @@ func (e *encoder) acl(acl []znode.ACL, admin bool) {
 	if acl == nil {
 		acl = []znode.ACL{{Permissions: znode.PermAll, Identity: znode.Anyone}}
 	}
+
 	e.int32(int32(len(acl)))
 	for _, entry := range acl {
 		id := entry.Identity

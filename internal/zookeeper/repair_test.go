@@ -30,9 +30,11 @@ func TestRepair_IgnoresACLsAndTriggersWatches(t *testing.T) {
 			{Type: znode.SetACL, Path: "/", ACL: open, Version: 1},
 			{Type: znode.Delete, Path: "/missing"},
 		}}
+
 		if r, err := operator.Do(c.t.Context(), repair); !errors.Is(err, catalog.ErrZnodeNotExist) || r.Rejection.Row != 5 {
 			t.Fatalf("Do() = %+v, %v; want ZNODE_NOT_EXIST in row 5", r, err)
 		}
+
 		z.wantEvents()
 		z.want(zk.NoAuth, create("/b"))
 
@@ -40,6 +42,7 @@ func TestRepair_IgnoresACLsAndTriggersWatches(t *testing.T) {
 		if _, err := operator.Do(c.t.Context(), repair); err != nil {
 			t.Fatal(err)
 		}
+
 		z.wantEvents(event(zk.DataChanged, "/a"), event(zk.Created, "/a/b"), event(zk.Deleted, "/e"))
 		z.must(create("/b"))
 		if err := c.Server("n1").Node().State().Check(); err != nil {
@@ -59,6 +62,7 @@ func TestRepair_ClosesSession(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		unregister := func(id uint64, zookeeper bool) error {
 			_, err := pb.NewClusterClient(operator).UnregisterClient(c.t.Context(),
 				&pb.UnregisterClientRequest{ClientId: id, Zookeeper: zookeeper})
@@ -69,10 +73,12 @@ func TestRepair_ClosesSession(t *testing.T) {
 				t.Errorf("UnregisterClient(%d, zookeeper: %v) = %v, want SESSION_EXPIRED", id, zookeeper, err)
 			}
 		}
+
 		waiter.wantEvents()
 		if err := unregister(uint64(holder.Session.ID), true); err != nil {
 			t.Fatal(err)
 		}
+
 		waiter.wantEvents(event(zk.Deleted, "/lock"))
 		holder.wantLost()
 	})
@@ -100,16 +106,19 @@ func TestListSessions_ShowsConnectionsToAllNodes(t *testing.T) {
 					}
 				}
 			}
+
 			if !errors.Is(err, io.EOF) {
 				c.t.Fatal(err)
 			}
 			return rows, czxids
 		}
+
 		rows, czxids := list(&pb.ListSessionsRequest{Znode: "/lock", All: true})
 		equal(c.t, "owners", rows, []string{nodes[0] + "||1 [/lock/a]", nodes[1] + "|digest:ann|0 [/lock/z]"})
 		if czxids[1] >= czxids[0] {
 			c.t.Errorf("the holder has czxid %d, want less than the waiter's %d", czxids[1], czxids[0])
 		}
+
 		c.Isolate(nodes[0])
 		rows, _ = list(&pb.ListSessionsRequest{All: true})
 		equal(c.t, "all sessions", rows,
@@ -126,6 +135,7 @@ func TestConfigZnode_ListsMembersOnlyIfAllAdvertise(t *testing.T) {
 					c.Stop("n3")
 					time.Sleep(5 * time.Second)
 				}
+
 				z := c.connect("n1")
 				servers := func() string {
 					var data []byte
@@ -133,6 +143,7 @@ func TestConfigZnode_ListsMembersOnlyIfAllAdvertise(t *testing.T) {
 					text, _, _ := strings.Cut(string(data), "version=")
 					return text
 				}
+
 				two := "server.1=n1:2888:3888:participant;n1:2181\nserver.2=n2:2888:3888:participant;n2:2181\n"
 				equal(c.t, "config", servers(), map[string]string{"all": two + "server.3=n3:2888:3888:participant;n3:2181\n"}[name])
 				if _, err := pb.NewClusterClient(
@@ -143,6 +154,7 @@ func TestConfigZnode_ListsMembersOnlyIfAllAdvertise(t *testing.T) {
 				); err != nil {
 					c.t.Fatal(err)
 				}
+
 				time.Sleep(2 * time.Second)
 				z.wantEvents(event(zk.DataChanged, "/zookeeper/config"))
 				equal(c.t, "config after a removal", servers(), two)

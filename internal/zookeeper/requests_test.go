@@ -88,12 +88,14 @@ func TestRequests_AccessControl(t *testing.T) {
 		} {
 			guest.want(zk.NoAuth, r)
 		}
+
 		var acl []zk.ACL
 		ann.want(0, zk.GetACL("/public"), &acl, new(zk.Stat))
 		// The digest is taken from the example in the ZooKeeper Administrator's Guide.
 		equal(c.t, "ACL", acl, []zk.ACL{
 			{Permissions: 31, Scheme: "digest", ID: "super:D/InIHSb7yEEbrWz8b9l71RjZJU="}, readable,
 		})
+
 		guest.want(0, zk.GetACL("/public"), &acl, new(zk.Stat))
 		equal(c.t, "ACL without the admin permission", acl[0].ID, "super:x")
 
@@ -138,9 +140,11 @@ func TestRequests_InvalidRequestKeepsConnection(t *testing.T) {
 			{zk.Delete("/a", 0), 0},
 			{zk.Exists("/b", false), zk.NoNode},
 		}
+
 		for _, tc := range cases {
 			z.send(tc.request)
 		}
+
 		for i, tc := range cases {
 			if f := z.receive(); f.Xid != int32(i+1) || f.Code != tc.code {
 				c.t.Errorf("response %d has xid %d and code %d, want code %d", i+1, f.Xid, f.Code, tc.code)
@@ -162,6 +166,7 @@ func TestRequests_LargeWritesCauseNoElection(t *testing.T) {
 		if !bytes.Equal(data, large) {
 			c.t.Errorf("read %d bytes that differ from the %d bytes written", len(data), len(large))
 		}
+
 		// The results of this multi do not fit in a message between nodes.
 		const parts = 40_000
 		f := z.want(0, zk.Multi(slices.Repeat([]zk.Request{set("/p", "x")}, parts)...))
@@ -218,6 +223,7 @@ func TestFourLetterWords(t *testing.T) {
 				}
 			}
 		}
+
 		contains(leader, "srvr", "Zookeeper version: 3.9.4-stave, built on ", "\nMode: leader\nNode count: 5\n")
 		contains(follower, "stat", "Clients:\n /", "\nConnections: 1\n", "\nMode: follower\n")
 		contains(follower, "mntr", "zk_watch_count\t1\n", "zk_ephemerals_count\t1\n", "zk_server_state\tfollower\n")
@@ -229,6 +235,7 @@ func TestFourLetterWords(t *testing.T) {
 		for _, word := range []string{"cons", "dump", "wchc", "wchp"} {
 			equal(c.t, word, c.word(follower, word), word+" is not executed because it is not in the whitelist.\n")
 		}
+
 		contains(follower, "mntr", "zk_peer_state\tfollowing - broadcast\n", "zk_quorum_size\t3\n", "zk_uptime\t")
 		contains(leader, "mntr", "zk_peer_state\tleading - broadcast\n", "zk_synced_followers\t2\n", "zk_learners\t2\n")
 		c.Isolate(follower)
@@ -255,6 +262,7 @@ func TestFourLetterWords_ListSessionsAndWatches(t *testing.T) {
 				t.Errorf("%s = %q, want it to contain %q", word, out, ids.Replace(part))
 			}
 		}
+
 		a.must(create("/absent"), zk.CloseSession())
 		time.Sleep(time.Second)
 		equal(t, "wchp", c.word("n1", "wchp"), ids.Replace("/a\n\tB\n\n"))
@@ -277,6 +285,7 @@ func TestFourLetterWords_AcceptZooKeepersWhitelist(t *testing.T) {
 			}, func(c *stave.Config) { c.ZooKeeper.FourLetterWords = strings.Split(whitelist, ",") })
 		})
 	}
+
 	cfg := stave.Config{ZooKeeper: stave.ZooKeeperConfig{FourLetterWords: []string{"*", "dupm"}}}
 	if err := cfg.Validate(); err == nil || !strings.Contains(err.Error(), `FourLetterWords has ["dupm"]`) {
 		t.Errorf("Validate() = %v, want it to reject the misspelled command", err)
@@ -292,6 +301,7 @@ func TestWatches_EventsHaveZxid(t *testing.T) {
 		for i := range 100 {
 			many = append(many, create(fmt.Sprint("/", i)))
 		}
+
 		for _, parts := range [][]zk.Request{{create("/a")}, {set("/a", "x")}, {zk.Delete("/a", zk.Any)}, many} {
 			want := writer.want(0, zk.Multi(parts...)).Zxid
 			for range parts {
@@ -317,6 +327,7 @@ func TestLimits_ClientThatDoesNotRead(t *testing.T) {
 			}
 			_, _ = conn.Write(requests)
 		}
+
 		time.Sleep(time.Second)
 		z.must(zk.GetData("/large", false))
 		if out := c.word("n1", "mntr"); !strings.Contains(out, "zk_num_alive_connections\t3\n") {
@@ -352,6 +363,7 @@ func TestFourLetterWords_Truncate(t *testing.T) {
 		for i := range 1100 {
 			z.must(zk.Create(fmt.Sprint(long, i), nil, zk.Ephemeral))
 		}
+
 		var watches zk.Watches
 		for i := range 66_000 {
 			watches.Recursive = append(watches.Recursive, fmt.Sprintf("/%0255d", i))
@@ -360,6 +372,7 @@ func TestFourLetterWords_Truncate(t *testing.T) {
 				watches.Recursive = nil
 			}
 		}
+
 		for _, word := range []string{"dump", "wchc", "wchp"} {
 			conn := c.dial("n1")
 			_, _ = conn.Write([]byte(word))

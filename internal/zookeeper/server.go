@@ -99,17 +99,20 @@ func Start(ports []Port, cfg Config, failed func(error)) (*Server, error) {
 		accounts: map[string]*account{}, watches: newWatchTable(), events: eventStore{limit: maxRetainedEvents},
 		gate: gate{free: max(1, runtime.GOMAXPROCS(0)/2)}, guesses: guessLimiter{seed: maphash.MakeSeed()},
 	}
+
 	s.users.Store(&cfg.Users)
 	s.ports = ports
 	s.started = time.Now()
 	if slices.Contains(cfg.Words, "wchc") || slices.Contains(cfg.Words, "wchp") {
 		s.watches.keepPaths()
 	}
+
 	var err error
 	s.stats, err = newStats(s)
 	if err != nil {
 		return nil, err
 	}
+
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	s.node.SetConnections(s.describe)
 	s.tasks.Go(s.followChanges)
@@ -140,6 +143,7 @@ func (s *Server) accept(l net.Listener, config *tls.Config) error {
 	if config != nil {
 		l = admission.LimitHandshakes(l)
 	}
+
 	for {
 		nc, err := l.Accept()
 		var temporary interface{ Temporary() bool } // for example, the process has too many open files

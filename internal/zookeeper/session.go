@@ -40,22 +40,27 @@ func (c *conn) attach(r connectRequest) error {
 	if s.node.State().Cluster().Import.Phase == znode.Stopped {
 		wait = 3 * time.Second // the import is about to finish, and the source no longer serves
 	}
+
 	soon, stop := context.WithTimeout(c.ctx, wait)
 	defer stop()
+
 	if _, err := s.await(soon, s.acceptsSessions); err != nil {
 		return errNotServing
 	}
+
 	r.timeout = min(max(r.timeout, s.cfg.MinTimeout), s.cfg.MaxTimeout)
 	fresh := make([]byte, passwordBytes)
 	rand.Read(fresh) //nolint:errcheck // crypto/rand never fails
 	if r.session == 0 {
 		r.password = fresh
 	}
+
 	hash := sha256.Sum256(r.password)
 	freshHash := sha256.Sum256(fresh)
 	c.lease = newLease(r.timeout)
 	ctx, cancel := context.WithTimeout(c.ctx, min(r.timeout, handshakeTimeout))
 	defer cancel()
+
 	res, err := s.node.Propose(ctx, state.AttachSession{
 		ID: r.session, PasswordHash: hash[:], Replacement: freshHash[:], TTL: SessionTTL(r.timeout),
 		Name: "zookeeper " + c.raw.RemoteAddr().String(), Account: c.account.name,
@@ -70,6 +75,7 @@ func (c *conn) attach(r connectRequest) error {
 	case err != nil:
 		return err
 	}
+
 	id := res.Client
 	c.session, r.session, c.writes.next = id, id, res.NextSequence
 	st, err := s.awaitRevision(ctx, res.Revision)
@@ -80,9 +86,11 @@ func (c *conn) attach(r connectRequest) error {
 		r.password = fresh
 		c.unconfirmed = freshHash[:]
 	}
+
 	if err := c.raw.SetDeadline(time.Time{}); err != nil {
 		return err
 	}
+
 	c.notify(encodeConnected(r), 1)
 	return c.register()
 }
@@ -158,6 +166,7 @@ func (c *conn) closeSession(r *request) error {
 			return err
 		}
 	}
+
 	// If the session has many ephemeral znodes, later commands delete them in steps.
 	if _, err := c.server.await(c.ctx, func(st *state.State) bool {
 		for range st.Ephemerals(c.session, "") {
@@ -168,6 +177,7 @@ func (c *conn) closeSession(r *request) error {
 	}); err != nil {
 		return err
 	}
+
 	c.lease.extend(time.Now()) // allow the response, since the client no longer relies on the session
 	defer c.out.finish()
 	return c.read(r)
@@ -272,6 +282,7 @@ func (c *conn) keepAlive() error {
 				c.close(errUnsent)
 			}
 		})
+
 		err := c.renew(ctx, start.Add(min(c.lease.timeout/8, maxRenewInterval)))
 		lapsed.Stop()
 		cancel()
@@ -282,6 +293,7 @@ func (c *conn) keepAlive() error {
 			completed = n
 			progressed = time.Now()
 		}
+
 		paused = c.paused.Load()
 		if !paused {
 			continue
@@ -300,11 +312,13 @@ func (c *conn) renew(ctx context.Context, earliest time.Time) error {
 	if err := sleep(ctx, time.Until(earliest)); err != nil {
 		return err
 	}
+
 	select {
 	case <-c.lease.touched:
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
+
 	for {
 		start := time.Now()
 		if c.server.node.RenewClient(ctx, c.session) == nil {

@@ -38,6 +38,7 @@ func TestFailover_ExecutesRequestsOnceAndInOrder(t *testing.T) {
 					}
 					time.Sleep(100 * time.Microsecond)
 				}
+
 				var zxid int64
 				for round := range rounds {
 					var path string
@@ -50,6 +51,7 @@ func TestFailover_ExecutesRequestsOnceAndInOrder(t *testing.T) {
 						}
 						zxid = f.Zxid
 					}
+
 					var stat zk.Stat
 					zk.Decode(z.receive().Body, &stat)
 					equal(c.t, "children", int(stat.Children), (round+1)*batch)
@@ -67,6 +69,7 @@ func TestSession_MovesToAnotherNode(t *testing.T) {
 		if _, err := zk.Connect(c.dial("n2"), wrong); !errors.Is(err, zk.ErrExpired) {
 			c.t.Errorf("resuming with a wrong password: error = %v, want ErrExpired", err)
 		}
+
 		first.must(set("/lock", "x"))
 
 		second := c.attach(c.dial("n2"), first.Session)
@@ -123,6 +126,7 @@ func TestSession_ExpiresOnlyAfterTimeout(t *testing.T) {
 		if time.Since(start) > 0 {
 			c.t.Errorf("a read on an idle session took too long: %s", time.Since(start))
 		}
+
 		z.Close()
 		if f, err := w.Next(); err != nil || time.Since(start) < timeout-2*time.Second ||
 			time.Since(start) > timeout+4*time.Second {
@@ -169,19 +173,23 @@ func TestSession_HolderGivesUpBeforeExpiry(t *testing.T) {
 				next.must(zk.Sync(), zk.Exists("/lock", true))
 				c.Isolate(node)
 				defer time.AfterFunc(after, func() { conn.muted.Store(true) }).Stop()
+
 				go func() {
 					for holder.Send(zk.Exists("/", false)) == nil {
 						time.Sleep(100 * time.Millisecond)
 					}
 				}()
+
 				if _, err := next.Next(); err != nil {
 					c.t.Fatal(err)
 				}
+
 				select {
 				case <-holder.Lost():
 				default:
 					c.t.Error("the lock was released while its holder still trusted its connection")
 				}
+
 				holder.Close()
 				time.Sleep(time.Second)
 			}, func(c *stave.Config) { c.HeartbeatTimeout = timeout })
@@ -227,21 +235,25 @@ func TestRestore_ExpiresSessionsAndDelaysLocks(t *testing.T) {
 		if _, err := node.Snapshot(c.t.Context(), raftnode.Linearizable, &backup); err != nil {
 			c.t.Fatal(err)
 		}
+
 		seen := old.want(0, create("/dropped")).Zxid
 		if _, err := node.Restore(c.t.Context(), &backup); err != nil {
 			c.t.Fatal(err)
 		}
+
 		restored := time.Now()
 		old.wantLost()
 		time.Sleep(100 * time.Millisecond)
 		if _, err := zk.Connect(c.dial("n1"), old.Session); !errors.Is(err, zk.ErrExpired) {
 			c.t.Errorf("resuming a session from before the restore: error = %v, want ErrExpired", err)
 		}
+
 		z := c.connect("n1")
 		var names []string
 		if f := z.want(0, zk.Raw(8, "/", false), &names); f.Zxid <= seen {
 			c.t.Errorf("the zxid decreased from %d to %d", seen, f.Zxid)
 		}
+
 		equal(c.t, "children", names, []string{"kept", "zookeeper"})
 		z.must(zk.Create("/lock", nil, zk.Ephemeral))
 		if time.Since(restored) < timeout {
@@ -272,9 +284,11 @@ func TestSync_SharedByQueuedRequests(t *testing.T) {
 		for range syncs {
 			z.receive()
 		}
+
 		if took := time.Since(start); took > 5*delay {
 			c.t.Errorf("%d syncs took %s of virtual time with a delay of %s, want a few round trips", syncs, took, delay)
 		}
+
 		w.must(create("/new"))
 		z.must(zk.Sync(), zk.Exists("/new", false))
 	})

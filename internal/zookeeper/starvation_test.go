@@ -69,6 +69,7 @@ func TestLimits_AreLogged(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = out.Close() })
+
 	inCluster(t, 1, func(c *cluster) {
 		z := c.connect("n1")
 		for want, r := range map[string]zk.Request{
@@ -96,10 +97,12 @@ func TestLimits_LargeResponsesDoNotDeadlock(t *testing.T) {
 		for range 4 {
 			readers = append(readers, c.connect("n1"))
 		}
+
 		blocker := c.startRequests("n1", 1)[0]
 		for _, z := range readers {
 			z.send(zk.MultiRead(slices.Repeat([]zk.Request{zk.GetData("/large", false)}, 17)...))
 		}
+
 		time.Sleep(time.Second)
 		_ = blocker.Close()
 		for _, z := range readers {

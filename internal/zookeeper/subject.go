@@ -33,6 +33,7 @@ func subjectOf(c *x509.Certificate) (string, error) {
 	if _, err := asn1.Unmarshal(c.RawSubject, &sets); err != nil {
 		return "", fmt.Errorf("the certificate's subject is malformed: %w", err)
 	}
+
 	var names []string
 	for _, set := range slices.Backward(sets) {
 		var parts []string

@@ -48,8 +48,10 @@ func (s *Server) follow() error {
 	if err := s.node.Isolated(); err != nil {
 		return err
 	}
+
 	ctx, cancel := s.node.UntilIsolated(s.ctx)
 	defer cancel()
+
 	feed := s.node.ZnodeFeed()
 	s.publish(feed.Start(), nil)
 	for {
@@ -66,6 +68,7 @@ func (s *Server) follow() error {
 func (s *Server) publish(st *state.State, events [][]znode.Event) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	for _, command := range events {
 		for _, e := range command {
 			if e.Type != znode.SessionDetached {
@@ -77,6 +80,7 @@ func (s *Server) publish(st *state.State, events [][]znode.Event) {
 			}
 		}
 	}
+
 	s.deliver(s.watches.trigger(events))
 	close(s.view.replaced)
 	s.view = newView(st)

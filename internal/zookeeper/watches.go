@@ -195,9 +195,11 @@ func (t *watchTable) add(c *conn, path string, typ watchTypes) {
 	k := t.key(path, typ)
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if _, ok := c.watched.all[k]; ok {
 		return
 	}
+
 	c.watched.add(k)
 	c.watchCredit--
 	t.counts[typ]++
@@ -236,6 +238,7 @@ func (t *watchTable) check(c *conn, path string, types watchTypes, remove bool) 
 func (t *watchTable) removeAll(c *conn) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	keys := c.watched.all
 	n := 0
 	c.watched = compactSet[watchKey]{}
@@ -291,13 +294,16 @@ type match struct {
 func (t *watchTable) trigger(commands [][]znode.Event) (deliveries []*delivery) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if len(t.groups) == 0 {
 		return nil
 	}
+
 	events, matches := t.matchLocked(commands)
 	if len(matches) == 0 {
 		return nil
 	}
+
 	b := &batch{events: events}
 	for _, m := range matches {
 		b.size += int64(4 * cap(m.indexes))
@@ -307,6 +313,7 @@ func (t *watchTable) trigger(commands [][]znode.Event) (deliveries []*delivery) 
 				c.delivery = &delivery{batch: b, caller: c.caller.Load(), conn: c}
 				deliveries = append(deliveries, c.delivery)
 			}
+
 			d := c.delivery
 			d.lists = append(d.lists, m.indexes)
 			d.count = d.count + len(m.indexes)
@@ -317,11 +324,13 @@ func (t *watchTable) trigger(commands [][]znode.Event) (deliveries []*delivery) 
 				t.counts[m.key.watchType()]--
 			}
 		}
+
 		if oneShot {
 			delete(t.groups, m.key)
 			delete(t.paths, m.key)
 		}
 	}
+
 	for _, d := range deliveries {
 		d.conn.delivery = nil
 	}
@@ -335,6 +344,7 @@ func (t *watchTable) matchLocked(commands [][]znode.Event) (events []znode.Event
 		if _, ok := t.groups[k]; !ok {
 			return false
 		}
+
 		i, ok := positions[k]
 		if !ok {
 			i = len(matches)
@@ -343,11 +353,13 @@ func (t *watchTable) matchLocked(commands [][]znode.Event) (events []znode.Event
 		} else if k.watchType()&watchOneShot != 0 {
 			return false
 		}
+
 		m := &matches[i]
 		m.indexes = append(m.indexes, int32(len(events)))
 		m.bytes = m.bytes + eventHeaderBytes + len(e.Path)
 		return true
 	}
+
 	for _, command := range commands {
 		for i := range command {
 			e := &command[i]
@@ -355,6 +367,7 @@ func (t *watchTable) matchLocked(commands [][]znode.Event) (events []znode.Event
 			if e.Type == znode.SessionDetached {
 				continue
 			}
+
 			exact := t.hash(watchKey{}, e.Path)
 			for typ := range triggeredBy(e.Type).each {
 				switch {
@@ -367,6 +380,7 @@ func (t *watchTable) matchLocked(commands [][]znode.Event) (events []znode.Event
 					}
 				}
 			}
+
 			if matched {
 				events = append(events, *e)
 			}
@@ -398,6 +412,7 @@ func (c *conn) restoreWatches(r *request) error {
 			for bytes := 0; n < min(len(paths), heavyItems) && bytes < maxRestoreBytes; n++ {
 				bytes += len(paths[n])
 			}
+
 			// Restoring has priority over new watches, because the client cannot work without it.
 			if err := cmp.Or(c.awaitRoom(), c.reserveWatches(n, admission.Normal)); err != nil {
 				return err
@@ -410,6 +425,7 @@ func (c *conn) restoreWatches(r *request) error {
 			paths = paths[n:]
 		}
 	}
+
 	c.watchMemory.Shrink(int64(c.watchCredit) * c.server.watches.cost)
 	c.watchCredit = 0
 	return nil
@@ -431,6 +447,7 @@ func (c *conn) restore(st *state.State, paths []string, typ watchTypes, absent b
 			c.server.watches.add(c, path, typ)
 		}
 	}
+
 	if frames > 0 {
 		c.notify(missed, frames)
 	}

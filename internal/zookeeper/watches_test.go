@@ -70,6 +70,7 @@ func TestWatches_RestoredOnAnotherNode(t *testing.T) {
 			Data: []string{"/changed", "/deleted", "/same"}, Exists: []string{"/created", "/later"},
 			Children: []string{"/parent", "/same"}, Persistent: []string{"/changed"}, Recursive: []string{"/parent"},
 		}))
+
 		w.wantEvents(event(zk.DataChanged, "/changed"), event(zk.Deleted, "/deleted"), event(zk.Created, "/created"),
 			event(zk.ChildrenChanged, "/parent"))
 		z.must(set("/same", "x"), create("/later"), create("/same/child"), set("/changed", "y"), set("/parent/child", "x"))
@@ -88,11 +89,13 @@ func TestWatches_EventPrecedesChange(t *testing.T) {
 		z.must(create("/a"))
 		var writer sync.WaitGroup
 		defer writer.Wait()
+
 		writer.Go(func() {
 			for i := range writes {
 				_, _ = z.Do(set("/a", strconv.Itoa(i)))
 			}
 		})
+
 		var before, stat zk.Stat
 		for reads := 0; stat.Version < writes; before, reads = stat, reads+1 {
 			w.want(0, zk.GetData("/a", true), new([]byte), &stat)
@@ -117,10 +120,12 @@ func TestWatches_APIOmitsZnodes(t *testing.T) {
 			c.t.Fatal(err)
 		}
 		defer w.Close()
+
 		c.connect("n1").must(create("/a"))
 		if _, err := api.Do(c.t.Context(), catalog.PutKV{Key: "k"}); err != nil {
 			c.t.Fatal(err)
 		}
+
 		for {
 			b, err := w.Next(c.t.Context())
 			if err != nil {

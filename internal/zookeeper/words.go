@@ -51,6 +51,7 @@ func ParseWords(entries []string) (words []string, err error) {
 			unknown = append(unknown, word)
 		}
 	}
+
 	if len(unknown) > 0 {
 		return nil, fmt.Errorf("has %q, want * or four-letter commands of ZooKeeper, such as %s", unknown,
 			strings.Join(restrictedWords, ", "))
@@ -90,11 +91,13 @@ func (c *conn) serveWord(word string) error {
 	if word != "stat" && !slices.Contains(c.server.cfg.Words, word) {
 		return c.sendLast([]byte(c.server.fourLetterWord(word)))
 	}
+
 	// The output has a line for each connection, session or watch, so it costs as much as a large response.
 	if err := c.admit(); err != nil {
 		return err
 	}
 	defer c.release()
+
 	var text []byte
 	if err := c.compute(true, func() { text = []byte(c.server.fourLetterWord(word)) }); err != nil {
 		return err
@@ -124,6 +127,7 @@ func (s *Server) fourLetterWord(word string) string {
 	case word == "ruok" || !s.serving(st, status):
 		return withoutState(word)
 	}
+
 	switch word {
 	case "isro":
 		return "rw"
@@ -175,6 +179,7 @@ func (s *Server) report(word string, st *state.State, status raftnode.Status) st
 	for _, c := range conns {
 		queued += int(c.pending.Load())
 	}
+
 	fastest, mean, slowest := s.stats.latency()
 	received := s.stats.received.Load()
 	sent := s.stats.sent.Load()
@@ -202,10 +207,12 @@ func (s *Server) report(word string, st *state.State, status raftnode.Status) st
 		}
 		return b.String()
 	}
+
 	fmt.Fprintf(&b, "Zookeeper version: %s\n", versionLine())
 	if word == "stat" {
 		b.WriteString("Clients:\n" + s.listConnections(false) + "\n")
 	}
+
 	fmt.Fprintf(&b, "Latency min/avg/max: %d/%.4f/%d\nReceived: %d\nSent: %d\nConnections: %d\nOutstanding: %d\n",
 		fastest, mean, slowest, received, sent, len(conns), queued)
 	fmt.Fprintf(&b, "Zxid: 0x%x\nMode: %s\nNode count: %d\n", st.Zxid(), mode(status), counts.Znodes)
@@ -243,6 +250,7 @@ func (s *Server) quorumMetrics(status raftnode.Status) []metric {
 	if !ok {
 		return nil
 	}
+
 	var progress map[string]raftnode.MemberProgress
 	if r := &s.followers; peerState == "leading" {
 		r.mu.Lock()
@@ -254,6 +262,7 @@ func (s *Server) quorumMetrics(status raftnode.Status) []metric {
 		r.mu.Unlock()
 		progress = query()
 	}
+
 	voters := 0
 	learners := 0
 	synced := map[bool]int{}
@@ -270,6 +279,7 @@ func (s *Server) quorumMetrics(status raftnode.Status) []metric {
 			synced[m.Suffrage == "voter"]++
 		}
 	}
+
 	out := []metric{{"peer_state", peerState + " - broadcast"}, {"quorum_size", voters}}
 	if peerState == "leading" { // zk_followers is the name of zk_learners before ZooKeeper 3.6
 		out = append(out, metric{"learners", learners}, metric{"followers", learners},
@@ -345,6 +355,7 @@ func dump(st *state.State) string {
 			break
 		}
 	}
+
 	var l listing
 	l.add(fmt.Sprintf("SessionTracker dump:\nGlobal Sessions(%d):", len(all)), slices.Values(all))
 	fmt.Fprintf(&l.Builder, "ephemeral nodes dump:\nSessions with Ephemerals (%d):\n", len(owners))
@@ -363,6 +374,7 @@ func (s *Server) listWatches(word string) string {
 		return fmt.Sprintf("%d connections watching %d paths\nTotal watches:%d\n", len(conns), s.watches.distinct(),
 			s.watches.len())
 	}
+
 	var l listing
 	sessions := map[string][]string{}
 	for _, c := range conns {
@@ -378,6 +390,7 @@ func (s *Server) listWatches(word string) string {
 			break
 		}
 	}
+
 	for _, path := range slices.Sorted(maps.Keys(sessions)) {
 		if !l.add(path, slices.Values(sessions[path])) {
 			break

@@ -70,6 +70,7 @@ func (c *conn) writeBatch(r *request) (following *request, err error) {
 			r = nil
 		}
 	}
+
 	if err := c.flushWrites(); err != nil || c.writes.stored <= maxStoredBriefly {
 		return r, err
 	}
@@ -98,20 +99,24 @@ func (c *conn) enqueueWrite(r *request) error {
 			return err
 		}
 	}
+
 	q := &c.writes
 	write := state.WriteZnodes{Identities: c.caller.Load().Identities(), Ops: r.writes}
 	if r.size <= maxUnsplitBytes {
 		q.commands = append(q.commands, command{write, c.commandSize(r), r})
 		return nil
 	}
+
 	var parts []state.WriteZnodesPart
 	var splitErr error
 	if err := c.compute(true, func() { parts, splitErr = write.Split() }); err != nil || splitErr != nil {
 		return cmp.Or(err, splitErr)
 	}
+
 	for _, part := range parts {
 		q.commands = append(q.commands, command{Command: part, size: int64(len(part.Data))})
 	}
+
 	q.commands[len(q.commands)-1].request = r
 	return nil
 }
@@ -142,10 +147,12 @@ func (c *conn) abandonWrites() {
 		_, part := cmd.Command.(state.WriteZnodesPart)
 		return part || cmd.request != nil && (len(cmd.request.writes) > maxStored || cmd.size > maxStored*storedPathBytes)
 	})
+
 	// Every command renews its session, which must not delay an ordinary expiry.
 	if !large || errors.Is(cause, errNotRenewed) || errors.Is(cause, errDetached) {
 		return
 	}
+
 	q.next = q.next + uint64(len(q.commands))
 	q.commands = nil
 	ctx, cancel := context.WithTimeout(c.server.ctx, stallTimeout)
@@ -173,18 +180,22 @@ func (c *conn) flushWrites() error {
 			list = append(list, raftnode.Submission{Envelope: c.envelope(len(list)), Command: cmd.Command})
 			size += cmd.size
 		}
+
 		outcomes := c.server.node.SubmitAll(c.ctx, list)
 		if c.ctx.Err() != nil {
 			return context.Cause(c.ctx)
 		}
+
 		var applied catalog.Revision
 		for _, o := range outcomes {
 			applied = max(applied, o.Result.Revision)
 		}
+
 		st, err := c.server.awaitRevision(c.ctx, applied)
 		if err != nil {
 			return err
 		}
+
 		done, err := c.completeWrites(st)
 		switch {
 		case err != nil:
@@ -201,10 +212,12 @@ func (c *conn) flushWrites() error {
 			window = 1
 			pause = min(2*pause, maxBusyPause)
 		}
+
 		if err != nil {
 			return err
 		}
 	}
+
 	c.writes.commands = nil
 	return nil
 }
@@ -217,10 +230,12 @@ func (c *conn) completeWrites(st *state.State) (done int, err error) {
 	if !ok {
 		return 0, errDetached
 	}
+
 	q := &c.writes
 	if session.Watermark+1 >= q.next {
 		q.stored = 0
 	}
+
 	for ; done < len(q.commands); done++ {
 		res, ok := session.Result(q.next)
 		if !ok {
@@ -239,13 +254,16 @@ func (c *conn) completeWrites(st *state.State) (done int, err error) {
 			}
 			c.respond(r, encodeWrite(r, st.ZxidAt(res.Revision), res))
 		}
+
 		paths := 0
 		for i := range res.Znodes {
 			paths += len(res.Znodes[i].Path)
 		}
+
 		q.stored += len(res.Znodes) + paths/storedPathBytes
 		q.next++
 	}
+
 	clear(q.commands[:done])
 	q.commands = q.commands[done:]
 	q.acknowledge = nil

@@ -16,12 +16,14 @@ func TestEnqueueWrite_SizeIncludesIdentities(t *testing.T) {
 	for i := range znode.MaxIdentities {
 		ids = append(ids, znode.Identity{Scheme: znode.SchemeDigest, ID: fmt.Sprintf("%01000d:x", i)})
 	}
+
 	c := new(conn)
 	c.caller.Store(znode.NewCaller(ids))
 	r := &request{op: opDelete, size: 18, writes: []znode.Op{{Type: znode.Delete, Path: "/a"}}}
 	if err := c.enqueueWrite(r); err != nil {
 		t.Fatal(err)
 	}
+
 	cmd := c.writes.commands[0]
 	data, err := fsm.AppendCommand(nil, state.Envelope{}, cmd.Command)
 	if err != nil || int64(len(data)) > 2*cmd.size {

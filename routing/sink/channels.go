@@ -52,6 +52,7 @@ func NewChannels(ctx context.Context, source Source, channels int32) (*Channels,
 	if err != nil {
 		return nil, err
 	}
+
 	l, err := source.Layout(ctx)
 	if err != nil {
 		return nil, err
@@ -59,6 +60,7 @@ func NewChannels(ctx context.Context, source Source, channels int32) (*Channels,
 	if l.Keys().BucketKey() == nil {
 		return nil, routing.ErrNoBucketKey
 	}
+
 	return &Channels{
 		source: source, table: l.Table().ID, keys: l.Keys(), shuffle: s, known: map[string]knownPartition{},
 		limit: maxCached,
@@ -81,6 +83,7 @@ func (c *Channels) Channel(ctx context.Context, row []routing.Value) (int32, rou
 	if err != nil {
 		return 0, routing.Request{}, err
 	}
+
 	k, ok := c.known[string(c.name)]
 	if !ok {
 		k, err = c.find(ctx, string(c.name))
@@ -88,11 +91,13 @@ func (c *Channels) Channel(ctx context.Context, row []routing.Value) (int32, rou
 			return 0, routing.Request{}, fmt.Errorf("look up the bucket count of partition '%s': %w", c.name, err)
 		}
 	}
+
 	b := routing.TableBucket{Table: c.table, Partition: k.id}
 	b.Bucket, c.key, err = c.keys.BucketKey().Bucket(c.key[:0], row, k.count)
 	if err != nil {
 		return 0, routing.Request{}, err
 	}
+
 	channel, err := c.shuffle.Channel(k.ref, b.Bucket, k.count)
 	return channel, routing.Request{Bucket: b, Count: k.count}, err
 }
@@ -102,6 +107,7 @@ func (c *Channels) find(ctx context.Context, name string) (knownPartition, error
 	if err != nil {
 		return knownPartition{}, err
 	}
+
 	p, err := partitionOf(l, name)
 	if err != nil {
 		return knownPartition{}, err
@@ -109,6 +115,7 @@ func (c *Channels) find(ctx context.Context, name string) (knownPartition, error
 	if len(c.known) >= c.limit {
 		clear(c.known)
 	}
+
 	c.known[name] = knownPartition{id: p.ID, count: p.Count, ref: refOf(p)}
 	return c.known[name], nil
 }
@@ -133,6 +140,7 @@ func (c *Channels) Follow(e *catalog.Event) {
 		clear(c.known)
 		return
 	}
+
 	for _, ch := range e.Changes {
 		after, _ := ch.After.(*catalog.Partition)
 		before, _ := ch.Before.(*catalog.Partition)

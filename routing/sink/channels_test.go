@@ -106,6 +106,7 @@ func TestChannels_CachesLookup(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	ctx := t.Context()
 	if n := testing.AllocsPerRun(100, func() { _, _, _ = c.Channel(ctx, values) }); src.calls != 1 || n != 0 {
 		t.Errorf("got %d lookups and %v allocations, want 1 and 0", src.calls, n)
@@ -127,6 +128,7 @@ func TestChannels_Bounded(t *testing.T) {
 			t.Fatalf("%d partitions are cached, want at most 3", len(c.known))
 		}
 	}
+
 	if src.calls != 10 {
 		t.Errorf("got %d lookups for 10 partitions, want 10", src.calls)
 	}
@@ -153,10 +155,12 @@ func TestChannels_Follow(t *testing.T) {
 	if len(c.known) != 2 {
 		t.Errorf("%d partitions are cached after an event for an unused partition, want 2", len(c.known))
 	}
+
 	c.Follow(dropped)
 	if got := channelsOf(t, c, "p"); got != owners(t, w, 4, "p") || src.calls != 3 {
 		t.Errorf("after the drop: channels = %v after %d lookups, want the bucket owners after 3", got, src.calls)
 	}
+
 	c.Follow(dropped)
 	c.Follow(again)
 	c.Follow(first)
@@ -164,22 +168,26 @@ func TestChannels_Follow(t *testing.T) {
 	if src.calls != 3 {
 		t.Errorf("a cached partition was looked up again")
 	}
+
 	w.Drop("q")
 	// the drop was missed
 	c.Follow(w.Must(catalog.CreatePartitions{Table: "d.t", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "q"}}}}))
 	if got := channelsOf(t, c, "q"); got != owners(t, w, 4, "q") || src.calls != 4 {
 		t.Errorf("recreated partition: channels = %v after %d lookups, want the bucket owners after 4", got, src.calls)
 	}
+
 	c.Follow(w.Must(catalog.RescaleTable{Table: "d.t", Buckets: 3}))
 	if len(c.known) != 2 {
 		t.Errorf("%d partitions are cached after a rescale, want 2", len(c.known))
 	}
+
 	w.Drop("p")
 	w.Create("p")
 	c.Follow(nil) // both events were missed
 	if got := channelsOf(t, c, "p"); got != owners(t, w, 4, "p") || src.calls != 5 {
 		t.Errorf("after missed events: channels = %v, lookups = %d; want the bucket owners and 5 lookups", got, src.calls)
 	}
+
 	c.Follow(w.Must(catalog.DropTable{Table: "d.t"}))
 	if len(c.known) != 0 {
 		t.Errorf("%d partitions still cached after the table was dropped", len(c.known))
@@ -240,6 +248,7 @@ func TestChannels_OneWriterPerBucket(t *testing.T) {
 					if err != nil {
 						rt.Fatal(err)
 					}
+
 					row := [2]int64{int64(req.Bucket.Partition), int64(key)}
 					if other, ok := writers[req.Bucket]; ok && other != channel {
 						rt.Fatalf("%s is written by channels %d and %d", req.Bucket, other, channel)
@@ -247,6 +256,7 @@ func TestChannels_OneWriterPerBucket(t *testing.T) {
 					if other, ok := buckets[row]; ok && other != req.Bucket.Bucket {
 						rt.Fatalf("key %d is in %s and in bucket %d", key, req.Bucket, other)
 					}
+
 					writers[req.Bucket] = channel
 					buckets[row] = req.Bucket.Bucket
 				}

@@ -34,6 +34,7 @@ func AppendFragment(dst []byte, f *Fragment) ([]byte, error) {
 			return dst[:start], fmt.Errorf("%w: %s does not belong to the fragment's table %d", ErrRestoreState,
 				o.Bucket, f.TableID)
 		}
+
 		switch id := o.Bucket.Partition; {
 		case id == routing.NoPartition:
 			dst = append(dst, 0)
@@ -43,6 +44,7 @@ func AppendFragment(dst []byte, f *Fragment) ([]byte, error) {
 			dst = append(dst, 1)
 			dst = binary.BigEndian.AppendUint64(dst, uint64(id))
 		}
+
 		dst = binary.BigEndian.AppendUint32(dst, uint32(o.Bucket.Bucket))
 		dst = binary.BigEndian.AppendUint64(dst, uint64(o.Offset))
 	}
@@ -56,6 +58,7 @@ func DecodeFragment(data []byte) (*Fragment, error) {
 	if len(data) < fragmentHeader {
 		return nil, fmt.Errorf("%w: fragment of %d bytes is too short", ErrRestoreState, len(data))
 	}
+
 	version := int32(binary.BigEndian.Uint32(data))
 	f := &Fragment{TableID: catalog.TableID(binary.BigEndian.Uint64(data[4:]))}
 	n := int64(int32(binary.BigEndian.Uint32(data[12:])))
@@ -66,6 +69,7 @@ func DecodeFragment(data []byte) (*Fragment, error) {
 	if n < 0 || n*fragmentMinEntry > int64(len(data)) || n*fragmentMaxEntry < int64(len(data)) {
 		return nil, fmt.Errorf("%w: entry count %d does not match the length of %d bytes", ErrRestoreState, n, len(data))
 	}
+
 	f.Offsets = make([]BucketOffset, n)
 	for i := range f.Offsets {
 		var err error
@@ -74,6 +78,7 @@ func DecodeFragment(data []byte) (*Fragment, error) {
 			return nil, fmt.Errorf("entry %d: %w", i, err)
 		}
 	}
+
 	if len(data) > 0 {
 		return nil, fmt.Errorf("%w: %d trailing bytes", ErrRestoreState, len(data))
 	}
@@ -89,6 +94,7 @@ func (f *Fragment) decodeEntry(o *BucketOffset, data []byte) ([]byte, error) {
 	if len(data) < size || data[0] > 1 {
 		return nil, fmt.Errorf("%w: malformed", ErrRestoreState)
 	}
+
 	rest := data[1:]
 	if size == fragmentMaxEntry {
 		o.Bucket.Partition = catalog.PartitionID(binary.BigEndian.Uint64(rest))
@@ -97,6 +103,7 @@ func (f *Fragment) decodeEntry(o *BucketOffset, data []byte) ([]byte, error) {
 		}
 		rest = rest[8:]
 	}
+
 	o.Bucket.Bucket = int32(binary.BigEndian.Uint32(rest))
 	o.Offset = int64(binary.BigEndian.Uint64(rest[4:]))
 	return data[size:], nil

@@ -23,15 +23,18 @@ func TestFragment_Bytes(t *testing.T) {
 	if err != nil || !bytes.Equal(got[1:], want) || got[0] != 'x' {
 		t.Fatalf("AppendFragment() = %x, %v; want the prefix followed by %x", got, err, want)
 	}
+
 	back, err := DecodeFragment(want)
 	if diff := cmp.Diff(f, back); err != nil || diff != "" {
 		t.Errorf("error = %v; result (-want +got):\n%s", err, diff)
 	}
+
 	for n := range want {
 		if _, err := DecodeFragment(want[:n]); err == nil {
 			t.Errorf("DecodeFragment accepted the first %d of %d bytes", n, len(want))
 		}
 	}
+
 	_, err = DecodeFragment(append(bytes.Clone(want), 0))
 	wantError(t, err, ErrRestoreState)
 	for _, want[3] = range []byte{1, 3} { // other versions
@@ -67,10 +70,12 @@ func FuzzDecodeFragment(f *testing.F) {
 			wantError(t, err, ErrRestoreState)
 			return
 		}
+
 		original := bytes.Clone(data)
 		for i := range data {
 			data[i] ^= 0xff
 		}
+
 		again, err := AppendFragment(nil, fragment)
 		if err != nil || !bytes.Equal(again, original) {
 			t.Errorf("input %x was re-encoded as %x (error %v)", original, again, err)

@@ -44,6 +44,7 @@ func CheckLakeWriter(l *routing.Layout, partition string, writer int32, files []
 	if l.Keys().BucketKey() == nil {
 		return nil
 	}
+
 	p, err := partitionOf(l, partition)
 	if err != nil {
 		return err
@@ -52,6 +53,7 @@ func CheckLakeWriter(l *routing.Layout, partition string, writer int32, files []
 		return fmt.Errorf("%w: table %s partition '%s' has %d buckets, but the writer uses %d; "+
 			"create the writer with the partition's count", ErrLakeCount, l.Table().Path, partition, own, writer)
 	}
+
 	for _, count := range files {
 		if err := CheckLakeCount(l, partition, count); err != nil {
 			return err
@@ -72,6 +74,7 @@ func CheckLakeCount(l *routing.Layout, partition string, count int32) error {
 	if l.Keys().BucketKey() == nil {
 		return nil
 	}
+
 	own := l.Table().Buckets
 	if partition != "" {
 		p, err := partitionOf(l, partition)

@@ -22,17 +22,20 @@ func TestCheckLakeBucket(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
+
 	if err := CheckLakeBucket(l, "p1", 3); !errors.Is(err, ErrBucketRange) {
 		t.Errorf("CheckLakeBucket(p1, 3) = %v, want ErrBucketRange", err)
 	}
 	if err := CheckLakeBucket(l, "p1", -1); !errors.Is(err, ErrBucketRange) {
 		t.Errorf("CheckLakeBucket(p1, -1) = %v, want ErrBucketRange", err)
 	}
+
 	for _, name := range []string{"p3", ""} {
 		if err := CheckLakeBucket(l, name, 0); !errors.Is(err, catalog.ErrPartitionNotExists) {
 			t.Errorf("%q: %v", name, err)
 		}
 	}
+
 	st := w.State()
 	tab, _ := st.Table("d.t")
 	own := *tab
@@ -43,12 +46,14 @@ func TestCheckLakeBucket(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if err := CheckLakeBucket(broken, "p1", 0); !errors.Is(err, catalog.ErrStaleMetadata) {
 		t.Errorf("CheckLakeBucket() with an unknown count: error = %v, want STALE_METADATA", err)
 	}
 	if _, err := broken.TableBuckets(); !errors.Is(err, catalog.ErrStaleMetadata) {
 		t.Errorf("TableBuckets() with an unknown count: error = %v, want STALE_METADATA", err)
 	}
+
 	whole := *tab
 	whole.PartitionKeys = nil
 	whole.Buckets = 7
@@ -102,13 +107,16 @@ func TestCheckLakeCount(t *testing.T) {
 			}
 		}
 	}
+
 	if err := CheckLakeCount(l, "p3", 3); !errors.Is(err, catalog.ErrPartitionNotExists) {
 		t.Errorf("unknown partition: error = %v, want PARTITION_NOT_EXISTS", err)
 	}
+
 	w.Must(catalog.CreateTable{
 		Table: "d.t2", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
 		PartitionKeys: []string{"dt"},
 	})
+
 	keyless, err := testlayout.Of(w.State(), "d.t2")
 	if err != nil {
 		t.Fatal(err)

@@ -74,10 +74,12 @@ func MergeFragments(l *routing.Layout, fragments []*Fragment) (map[routing.Table
 	if err := checkFragments(tableID, fragments); err != nil {
 		return nil, err
 	}
+
 	// A partition that is missing from the layout would be mistaken for a dropped one.
 	if _, err := l.Partitions(); err != nil {
 		return nil, err
 	}
+
 	baselines := map[routing.TableBucket]int64{}
 	for _, f := range fragments {
 		for _, o := range f.Offsets {
@@ -88,6 +90,7 @@ func MergeFragments(l *routing.Layout, fragments []*Fragment) (map[routing.Table
 			if o.Offset < 0 {
 				return nil, fmt.Errorf("%w: negative offset %d of %s", ErrRestoreState, o.Offset, o.Bucket)
 			}
+
 			p, ok := l.PartitionByID(o.Bucket.Partition)
 			if !ok {
 				continue // the partition was dropped
@@ -144,6 +147,7 @@ func OwnedBuckets(l *routing.Layout, s Shuffle, subtask int32) ([]routing.TableB
 	if err != nil {
 		return nil, err
 	}
+
 	var owned []routing.TableBucket
 	for _, b := range all {
 		p, _ := l.PartitionByID(b.Partition)
@@ -168,6 +172,7 @@ func PlanRecovery(owned []routing.TableBucket, baselines, current map[routing.Ta
 		if !ok {
 			return RecoveryPlan{}, fmt.Errorf("%w: %s", ErrMissingOffset, b)
 		}
+
 		baseline := baselines[b]
 		if baseline > now {
 			return RecoveryPlan{}, &InconsistencyError{Bucket: b, Baseline: baseline, Current: now}

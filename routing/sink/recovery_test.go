@@ -101,6 +101,7 @@ func TestMergeFragments(t *testing.T) {
 			ErrBucketRange,
 		},
 	}
+
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			got, err := MergeFragments(recoveryLive(t), tt.fragments)
@@ -142,6 +143,7 @@ func TestPlanRecovery(t *testing.T) {
 		},
 		{"missing", map[routing.TableBucket]int64{b: 12}, nil, RecoveryPlan{}, ErrMissingOffset},
 	}
+
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			got, err := PlanRecovery([]routing.TableBucket{b}, tt.baselines, tt.current)
@@ -151,6 +153,7 @@ func TestPlanRecovery(t *testing.T) {
 			}
 		})
 	}
+
 	_, err := PlanRecovery([]routing.TableBucket{b}, map[routing.TableBucket]int64{b: 12},
 		map[routing.TableBucket]int64{b: 10})
 	const want = "Data inconsistency for table 7 partition 0 bucket 0: checkpoint offset 12 is beyond current offset 10."
@@ -170,6 +173,7 @@ func TestMergeFragments_ConflictIsNotRepaired(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	next := make(map[routing.TableBucket]int64)
 	states := make([]map[routing.TableBucket]int64, s.Channels())
 	for id := range int32(40) {
@@ -177,14 +181,17 @@ func TestMergeFragments_ConflictIsNotRepaired(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		channel, err := s.Channel(ref, stale, 4)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		bucket, _, err := e.Bucket(nil, []routing.Value{routing.Int(id)}, 6)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		at := recoveryBucket(3, bucket)
 		next[at]++
 		if states[channel] == nil {
@@ -192,6 +199,7 @@ func TestMergeFragments_ConflictIsNotRepaired(t *testing.T) {
 		}
 		states[channel][at] = next[at]
 	}
+
 	fragments := make([]*Fragment, len(states))
 	for i, state := range states {
 		fragments[i] = fragmentV2()
@@ -201,11 +209,13 @@ func TestMergeFragments_ConflictIsNotRepaired(t *testing.T) {
 			}
 		}
 	}
+
 	_, err = MergeFragments(live, fragments)
 	var conflict *ConflictError
 	if !errors.As(err, &conflict) || !errors.Is(err, ErrConflictingOffsets) {
 		t.Fatalf("MergeFragments() error = %v, want a *ConflictError", err)
 	}
+
 	fixed := &ConflictError{Bucket: recoveryBucket(3, 1), First: 10, Second: 20}
 	const want = "Conflicting checkpoint offsets for table 7 partition 3 bucket 1: 10 and 20."
 	if fixed.Error() != want {
@@ -225,6 +235,7 @@ func TestOwnedBuckets_Partition(test *testing.T) {
 				Buckets: rapid.Int32Range(1, 20).Draw(t, "count"),
 			}
 		}
+
 		live := layoutWith(test, partitions...)
 		owner := make(map[routing.TableBucket]int32)
 		for subtask := range s.Channels() {
@@ -239,6 +250,7 @@ func TestOwnedBuckets_Partition(test *testing.T) {
 				owner[b] = subtask
 			}
 		}
+
 		total := 0
 		for _, p := range partitions {
 			for bucket := range p.Buckets {
@@ -250,6 +262,7 @@ func TestOwnedBuckets_Partition(test *testing.T) {
 				}
 			}
 		}
+
 		if total != len(owner) {
 			t.Fatalf("table has %d buckets, but %d have an owner", total, len(owner))
 		}
@@ -269,6 +282,7 @@ func TestSplitOwner(t *testing.T) {
 		{"no partition", routing.NoPartition, 6, []int32{0, 1, 2, 3, 0, 1}},
 		{"id above 32 bits", 1<<32 + 7, 2, []int32{2, 3}},
 	}
+
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			got := make([]int32, tt.count)
@@ -284,6 +298,7 @@ func TestSplitOwner(t *testing.T) {
 			}
 		})
 	}
+
 	_, err := SplitOwner(1, 0, 0)
 	wantError(t, err, ErrParallelism)
 	_, err = SplitOwner(1, -1, 4)

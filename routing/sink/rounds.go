@@ -50,10 +50,12 @@ func NextRound(l *routing.Layout, last Round) (next Round, ended []BucketOffset,
 		return Round{}, nil, fmt.Errorf("%w: the last round is at revision %d, but the layout is at %d", ErrOldLayout,
 			last.Revision, l.Revision())
 	}
+
 	buckets, err := l.TableBuckets()
 	if err != nil {
 		return Round{}, nil, err
 	}
+
 	reached := make(map[routing.TableBucket]int64, len(last.Offsets))
 	for _, o := range last.Offsets {
 		if _, twice := reached[o.Bucket]; twice || o.Offset < 0 {
@@ -62,11 +64,13 @@ func NextRound(l *routing.Layout, last Round) (next Round, ended []BucketOffset,
 		}
 		reached[o.Bucket] = o.Offset
 	}
+
 	next = Round{Incarnation: l.Incarnation(), Revision: l.Revision()}
 	for _, b := range buckets {
 		next.Offsets = append(next.Offsets, BucketOffset{Bucket: b, Offset: reached[b]})
 		delete(reached, b)
 	}
+
 	for _, o := range last.Offsets {
 		if _, left := reached[o.Bucket]; !left {
 			continue

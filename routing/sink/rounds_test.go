@@ -22,12 +22,14 @@ func TestNextRound_OwnCountInEveryRound(t *testing.T) {
 		if err != nil || len(next.Offsets) != want || ended != nil {
 			t.Fatalf("round %d: NextRound() = %+v, %v, %v; want %d buckets", round, next, ended, err, want)
 		}
+
 		for i := range next.Offsets {
 			if got, want := next.Offsets[i].Offset, int64(round*10); i < 2 && got != want {
 				t.Errorf("round %d: %s resumes at %d, want %d", round, next.Offsets[i].Bucket, got, want)
 			}
 			next.Offsets[i].Offset += 10
 		}
+
 		last = next
 		if round == 0 {
 			w.Must(catalog.RescaleTable{Table: "d.t", Buckets: 4})
@@ -46,6 +48,7 @@ func TestNextRound_Errors(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	with := func(offsets ...BucketOffset) Round {
 		return Round{Incarnation: last.Incarnation, Revision: last.Revision, Offsets: offsets}
 	}
@@ -70,6 +73,7 @@ func TestNextRound_Errors(t *testing.T) {
 		{"a bucket twice", l, with(BucketOffset{b, 1}, BucketOffset{b, 2}), ErrRestoreState},
 		{"a bucket of another count", l, with(BucketOffset{beyond, 1}), ErrBucketRange},
 	}
+
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			next, ended, err := NextRound(tt.layout, tt.last)
@@ -142,19 +146,23 @@ func (m *readers) read(t *rapid.T, all bool) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, o := range m.last.Offsets {
 		at := func(x BucketOffset) bool { return x == o }
 		if slices.ContainsFunc(next.Offsets, at) == slices.ContainsFunc(ended, at) {
 			t.Fatalf("offset %+v is in both or neither of next = %v and ended = %v, want exactly one", o, next.Offsets, ended)
 		}
 	}
+
 	buckets := 0
 	for _, log := range m.live {
 		buckets += len(log)
 	}
+
 	if len(next.Offsets) != buckets {
 		t.Fatalf("the round lists %d buckets, want %d", len(next.Offsets), buckets)
 	}
+
 	for i := range next.Offsets {
 		o := &next.Offsets[i]
 		p, _ := l.PartitionByID(o.Bucket.Partition)
@@ -162,10 +170,12 @@ func (m *readers) read(t *rapid.T, all bool) {
 		if o.Offset > int64(len(log)) {
 			t.Fatalf("%s (partition %s) resumes at offset %d, but has only %d rows", o.Bucket, p.Name, o.Offset, len(log))
 		}
+
 		end := int64(len(log))
 		if !all {
 			end = rapid.Int64Range(o.Offset, end).Draw(t, "end")
 		}
+
 		for ; o.Offset < end; o.Offset++ {
 			log[o.Offset]++
 		}
@@ -188,6 +198,7 @@ func TestNextRound_Histories(t *testing.T) {
 			"read":     func(t *rapid.T) { m.read(t, false) },
 			"read all": func(t *rapid.T) { m.read(t, true) },
 		})
+
 		m.read(rt, true)
 		for name, log := range m.live {
 			for b, rows := range log {
@@ -218,12 +229,14 @@ func TestNextRound_NoPartitions(t *testing.T) {
 		}
 		return next, ended
 	}
+
 	w.Must(flat)
 	last, _ := read(Round{})
 	last.Offsets[1].Offset = 5
 	if next, ended := read(last); next.Offsets[1] != last.Offsets[1] || ended != nil {
 		t.Errorf("next = %+v, ended = %v; want the previous offsets and no ended buckets", next, ended)
 	}
+
 	w.Must(catalog.DropTable{Table: flat.Table})
 	w.Must(flat)
 	if next, ended := read(last); next.Offsets[1].Offset != 0 || !slices.Equal(ended, last.Offsets) {

@@ -34,6 +34,7 @@ func TestShuffle_Channel_Vectors(t *testing.T) {
 		Combine   bool    `json:"combine"`
 		Want      []int32 `json:"channel_by_bucket"`
 	}
+
 	smallest := 0
 	for _, r := range testlayout.Vectors[row](t, "../../testdata/vectors/flink_channels.json", 180) {
 		var ref PartitionRef
@@ -51,10 +52,12 @@ func TestShuffle_Channel_Vectors(t *testing.T) {
 				}
 			}
 		}
+
 		s := mustShuffle(t, r.Channels)
 		if got := s.Combines(ref, r.Buckets); got != r.Combine {
 			t.Errorf("vector %+v: Combines() = %v, want the opposite", r, got)
 		}
+
 		got := make([]int32, r.Buckets)
 		for b := range got {
 			var err error
@@ -63,10 +66,12 @@ func TestShuffle_Channel_Vectors(t *testing.T) {
 				t.Error(err)
 			}
 		}
+
 		if diff := cmp.Diff(want, got); diff != "" {
 			t.Errorf("partition %v, %d buckets, %d channels (-want +got):\n%s", ref, r.Buckets, r.Channels, diff)
 		}
 	}
+
 	if smallest == 0 {
 		t.Error("no test vector has the hash math.MinInt32, want at least one")
 	}
@@ -87,6 +92,7 @@ func TestShuffle_Channel_Formula(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			two, err := s.Channel(no, b, 10)
 			if err != nil {
 				t.Fatal(err)
@@ -106,6 +112,7 @@ func TestShuffle_Channel_NeverNegative(t *testing.T) {
 			t.Fatalf("javahash.String(%q) = %d, want math.MinInt32", name, h)
 		}
 	}
+
 	rapid.Check(t, func(t *rapid.T) {
 		ref := PartitionRef{named: rapid.Bool().Draw(t, "named"), hash: rapid.Int32().Draw(t, "hash")}
 		count := rapid.Int32Range(1, math.MaxInt32).Draw(t, "count")
@@ -139,6 +146,7 @@ func TestShuffle_RescaleVectors(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, r := range testlayout.Vectors[rescaleRow](t, "../../testdata/vectors/rescale_channels.json", 4) {
 		s := mustShuffle(t, r.Parallelism)
 		ref := NamedPartition(r.Partition)
@@ -153,6 +161,7 @@ func TestShuffle_RescaleVectors(t *testing.T) {
 			}
 			return bucket, channel
 		}
+
 		fragmented := map[string][]int32{}
 		writers := map[string][]int32{}
 		for _, key := range r.Keys {
@@ -162,14 +171,17 @@ func TestShuffle_RescaleVectors(t *testing.T) {
 				t.Errorf("rescale from %d to %d buckets with %d channels (-want +got):\n%s", r.Captured, r.Actual,
 					r.Parallelism, diff)
 			}
+
 			owns, err := s.Owns(channel, ref, bucket, r.Actual)
 			if err != nil || !owns {
 				t.Errorf("channel %d writes bucket %d but does not own it: %v", channel, bucket, err)
 			}
+
 			name := strconv.Itoa(int(bucket))
 			writers[name] = addSorted(writers[name], channel)
 			fragmented[name] = addSorted(fragmented[name], wrong)
 		}
+
 		if diff := cmp.Diff(r.Writers, writers); diff != "" {
 			t.Errorf("writers (-want +got):\n%s", diff)
 		}
@@ -203,12 +215,14 @@ func TestShuffle_Errors(t *testing.T) {
 		_, err := s.Channel(NamedPartition("p1"), bucket, 2)
 		wantError(t, err, ErrBucketRange)
 	}
+
 	_, err = s.Channel(PartitionRef{}, 0, 0)
 	wantError(t, err, ErrBucketRange)
 	for _, subtask := range []int32{-1, 4} {
 		_, err := s.Owns(subtask, PartitionRef{}, 0, 1)
 		wantError(t, err, ErrParallelism)
 	}
+
 	if s.Combines(PartitionRef{}, 3) || (Shuffle{}).Combines(NamedPartition("a"), 3) {
 		t.Error("Combines() = true without a partition or without channels, want false")
 	}

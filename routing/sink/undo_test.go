@@ -80,6 +80,7 @@ func (j *sumJob) start(writers int32, undo int) error {
 	if err != nil {
 		return err
 	}
+
 	table := j.w.Layout().Table().ID
 	fragments := j.checkpoint
 	if fragments == nil {
@@ -89,14 +90,17 @@ func (j *sumJob) start(writers int32, undo int) error {
 		}
 		fragments = []*Fragment{first}
 	}
+
 	restored, err := MergeFragments(live, fragments)
 	if err != nil {
 		return err
 	}
+
 	shuffle, err := NewShuffle(writers)
 	if err != nil {
 		return err
 	}
+
 	j.states = make([]map[routing.TableBucket]int64, writers)
 	j.written = j.checkpointed
 	for writer := range writers {
@@ -104,14 +108,17 @@ func (j *sumJob) start(writers int32, undo int) error {
 		if err != nil {
 			return err
 		}
+
 		plan, err := PlanRecovery(owned, restored, ends)
 		if err != nil {
 			return err
 		}
+
 		j.states[writer] = map[routing.TableBucket]int64{}
 		for _, o := range plan.Baselines {
 			j.states[writer][o.Bucket] = o.Offset
 		}
+
 		for _, r := range plan.Undo {
 			undo = j.undo(r, undo)
 			if undo < 0 {
@@ -119,6 +126,7 @@ func (j *sumJob) start(writers int32, undo int) error {
 			}
 		}
 	}
+
 	j.channels, err = NewChannels(context.Background(), j.counts, writers)
 	return err
 }
@@ -131,14 +139,17 @@ func (j *sumJob) beginning(table catalog.TableID, ends map[routing.TableBucket]i
 	for b, end := range ends {
 		f.Offsets = append(f.Offsets, BucketOffset{b, end})
 	}
+
 	raw, err := AppendFragment(nil, f)
 	if err != nil {
 		return nil, err
 	}
+
 	err = j.w.Do(catalog.PutKV{Key: key, Value: raw, ExpectedVersion: catalog.Some[uint64](0)})
 	if err != nil && !errors.Is(err, catalog.ErrVersionConflict) {
 		return nil, err
 	}
+
 	kept, _ := j.w.State().KeyValue(key)
 	return DecodeFragment(kept.Value)
 }
@@ -193,10 +204,12 @@ func (j *sumJob) save() error {
 		for _, b := range slices.SortedFunc(maps.Keys(state), routing.TableBucket.Compare) {
 			f.Offsets = append(f.Offsets, BucketOffset{b, state[b]})
 		}
+
 		raw, err := AppendFragment(nil, f)
 		if err != nil {
 			return err
 		}
+
 		f, err = DecodeFragment(raw)
 		if err != nil {
 			return err
@@ -216,6 +229,7 @@ func (j *sumJob) diff(before map[string]int) string {
 		dt, key, add := j.input(i)
 		want[fmt.Sprint(dt, "/", key)] += add
 	}
+
 	l := j.w.Layout()
 	for b, sums := range j.sums {
 		p, _ := l.PartitionByID(b.Partition)
@@ -267,6 +281,7 @@ func TestAggregation_RestartAfterRescale(t *testing.T) {
 					j.counts = frozenCount{j.counts, tt.from}
 					want = ErrConflictingOffsets
 				}
+
 				must(t, j.start(tt.writers, 0))
 				j.w.Must(catalog.RescaleTable{Table: "d.t", Buckets: tt.to})
 				j.w.Create("new")
@@ -274,6 +289,7 @@ func TestAggregation_RestartAfterRescale(t *testing.T) {
 				if !wantError(t, j.start(tt.writers, 1000), want) || frozen {
 					return
 				}
+
 				must(t, j.write(50))
 				if diff := j.diff(nil); diff != "" {
 					t.Errorf("sums (-want +got):\n%s", diff)
@@ -299,6 +315,7 @@ func TestUndo_NoCheckpoint(t *testing.T) {
 	if diff := j.diff(before); diff != "" || j.written != 0 {
 		t.Errorf("%d rows written, sums after the restart (-want +got):\n%s", j.written, diff)
 	}
+
 	must(t, j.write(70))
 	if diff := j.diff(before); diff != "" {
 		t.Errorf("sums (-want +got):\n%s", diff)
@@ -321,6 +338,7 @@ func TestUndo_SecondFailure(t *testing.T) {
 			}
 			return
 		}
+
 		wantError(t, err, errCrashed)
 		must(t, j.start(3, 1000), j.write(30))
 		if diff := j.diff(nil); diff != "" {
@@ -345,6 +363,7 @@ func TestUndo_Histories(t *testing.T) {
 				rt.Fatal(err)
 			}
 		}
+
 		rt.Repeat(map[string]func(*rapid.T){
 			"start":   start,
 			"start 2": start,
@@ -359,9 +378,11 @@ func TestUndo_Histories(t *testing.T) {
 				}
 			},
 		})
+
 		if err := j.start(2, 1000); err != nil {
 			rt.Fatal(err)
 		}
+
 		must(t, j.write(5))
 		if diff := j.diff(nil); diff != "" {
 			rt.Fatalf("sums (-want +got):\n%s", diff)

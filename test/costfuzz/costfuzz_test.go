@@ -27,6 +27,7 @@ func readCorpus(t *testing.T) (names []string, programs []program) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for text := range strings.SplitSeq(string(data), "\n\n") {
 		name, _, _ := strings.Cut(strings.TrimPrefix(text, "# "), "\n")
 		if p, err := parse(text); err != nil {
@@ -61,11 +62,13 @@ func TestCorpus_Scaled(t *testing.T) {
 		if len(costs) == 0 {
 			t.Errorf("%s: no command was generated", names[i])
 		}
+
 		for _, c := range costs {
 			if c.allocated > maxAllocated {
 				t.Errorf("%s: allocates %d bytes, limit %d", names[i], c.allocated, maxAllocated)
 			}
 		}
+
 		if err := tx.Publish().Check(); err != nil {
 			t.Errorf("%s: %v", names[i], err)
 		}
@@ -76,6 +79,7 @@ func TestSearch(t *testing.T) {
 	if *duration == 0 {
 		t.Skip("run with -duration, or make slow-commands")
 	}
+
 	s := newSearch(*seed)
 	names, programs := readCorpus(t)
 	for i, p := range programs {
@@ -83,6 +87,7 @@ func TestSearch(t *testing.T) {
 		last := p[len(p)-1]
 		t.Logf("%s: %s", names[i], objectives[0].worst(last.kind, s.try(state, setup, last)))
 	}
+
 	t.Logf("searching with seed %d", *seed)
 	reported := map[niche]float64{}
 	for start := processCPU(); processCPU()-start < *duration; {
@@ -94,15 +99,18 @@ func TestSearch(t *testing.T) {
 			}
 		}
 	}
+
 	t.Logf("measured %d cases in %s of CPU time; the worst follow", s.cases, processCPU().Round(time.Second))
 	slices.SortFunc(s.elites, func(a, b *elite) int {
 		return cmp.Or(cmp.Compare(a.objective, b.objective), cmp.Compare(b.rating(), a.rating()))
 	})
+
 	for _, e := range s.elites {
 		if e.rating() > 0.2 {
 			t.Logf("\n%s", e)
 		}
 	}
+
 	for _, e := range s.findings() {
 		t.Errorf("exceeded the limit in a second measurement:\n%s", e)
 	}
@@ -119,6 +127,7 @@ func TestFindings_NicheWonByNoise(t *testing.T) {
 	if s.findings()[e.niche] == nil {
 		t.Error("a case above the limit was not reported")
 	}
+
 	objectives[0].limit++
 	if found := s.findings(); len(found) > 0 {
 		t.Errorf("cases within the limit were reported: %v", found)

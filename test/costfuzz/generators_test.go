@@ -298,6 +298,7 @@ func (g *gen) createPartitions() CreatePartitions {
 		}
 		return spec
 	})}
+
 	if n := g.n("assigned", 0, 128); n > 0 {
 		ids := each(g, g.servers(n), func(v *Server) ServerID { return v.ID })
 		c.Assignment = slices.Repeat([][]ServerID{ids}, int(t.Buckets))
@@ -319,6 +320,7 @@ func (g *gen) txn() Command {
 	default:
 		txn.Compares = list(g, 4*n, func(i int) Compare { return Compare{Key: fmt.Sprint(i), Exists: Some(false)} })
 	}
+
 	if g.on("partitions") {
 		txn.CreatePartitions = Some(g.createPartitions())
 	}
@@ -336,6 +338,7 @@ func restore(g *gen) Command {
 		part.Restore = id
 		g.before = append(g.before, part)
 	}
+
 	return state.CommitRestore{
 		Restore: id, Incarnation: next, Revision: prepared.Revision(), Hash: prepared.Hash(), Parts: uint32(len(parts)),
 		Grace: Some[Millis](0),
@@ -349,6 +352,7 @@ func importBatch(g *gen) Command {
 	if n > 1 {
 		g.room = min(g.room, api.MaxImportBytes)
 	}
+
 	switch g.n("variant", 0, 4) {
 	case 0:
 		c.Tables = list(g, n, func(i int) ImportTable {
@@ -358,10 +362,12 @@ func importBatch(g *gen) Command {
 				Buckets: spec.Buckets.V, History: []LayoutEntry{{Buckets: spec.Buckets.V}}, NextColumn: ColumnID(len(spec.Columns)),
 				Properties: append(spec.Properties, Property{Key: PropReplication, Value: fmt.Sprint(spec.ReplicationFactor)}),
 			}
+
 			var columns []Column
 			for id, column := range spec.Columns {
 				columns = append(columns, Column{ID: ColumnID(id), Name: column.Name, Type: column.Type})
 			}
+
 			t.Schemas = list(g, g.size("schemas", 1, 4096), func(i int) Schema {
 				g.room -= 8 * len(columns)
 				return Schema{ID: SchemaID(i + 1), Columns: columns}

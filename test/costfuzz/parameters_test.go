@@ -218,11 +218,13 @@ func (g *gen) buckets(limit int, want func(bucket) bool) (out []bucket) {
 		}
 		return len(out) < count
 	}
+
 	for t := range g.s.TablesByID() {
 		if !visit(catalog.BucketRef{Table: t.ID}, t.Placement) {
 			return out
 		}
 	}
+
 	for p := range g.s.PartitionsByID(0) {
 		if !visit(catalog.BucketRef{Table: p.Table, Partition: catalog.Some(p.ID)}, p.Placement) {
 			break
@@ -245,6 +247,7 @@ func (g *gen) moves() []catalog.Move {
 				to = append(to, v.ID)
 			}
 		}
+
 		g.room -= len(to)
 		if g.kind == opcode.Reassign {
 			b.Replicas = nil
@@ -276,6 +279,7 @@ func (g *gen) newTable() catalog.CreateTable {
 	if primary > 0 {
 		primary = max(primary, partition+1)
 	}
+
 	c := catalog.CreateTable{
 		Table: g.database() + "." + g.name(200), Columns: g.columns(max(g.size("columns", 1, 2048), primary, partition)),
 		Buckets: catalog.Some(int32(g.n("buckets", 1, 4096))), ReplicationFactor: int32(g.n("replication", 1, 128)),
@@ -285,9 +289,11 @@ func (g *gen) newTable() catalog.CreateTable {
 	for _, column := range c.Columns {
 		keys = append(keys, column.Name)
 	}
+
 	if g.on("keysLast") {
 		slices.Reverse(keys)
 	}
+
 	c.PartitionKeys = keys[:min(partition, len(keys))]
 	c.PrimaryKey = keys[:min(primary, len(keys))]
 	if format := []string{"", "paimon", "iceberg", "hudi"}[g.n("lake", 0, 3)]; format != "" {
@@ -343,6 +349,7 @@ func (g *gen) znodeWrite() (c state.WriteZnodes) {
 		g.session = g.s.Cluster().NextClient
 		g.before = []catalog.Command{newSession}
 	}
+
 	c.Identities = list(g, g.n("identities", 1, znode.MaxIdentities), func(i int) znode.Identity {
 		return g.identity([]string{znode.SchemeIP, znode.SchemeDigest}[min(i, 1)], i)
 	})
@@ -369,11 +376,13 @@ func (g *gen) znodeWrite() (c state.WriteZnodes) {
 		case op.Type == znode.SetACL:
 			op.ACL = g.acl()
 		}
+
 		const header, length, number = 9, 4, 4
 		g.wireBytes += header + length + len(op.Path) + len(op.Data) + number
 		for _, entry := range op.ACL {
 			g.wireBytes += number + 2*length + len(entry.Identity.Scheme) + len(entry.Identity.ID)
 		}
+
 		last = op
 		g.room = g.room - len(op.Path)
 		if op.Type == znode.SetACL || g.wireBytes > znode.MaxDataBytes {

@@ -59,10 +59,12 @@ func parse(text string) (p program, err error) {
 		if len(words) == 0 || words[0] == "#" {
 			continue
 		}
+
 		i := slices.IndexFunc(kinds, func(k catalog.Kind) bool { return k.String() == words[0] })
 		if i < 0 {
 			return nil, fmt.Errorf("unknown command %s", words[0])
 		}
+
 		s := step{kinds[i], map[string]int{}}
 		for _, word := range words[1:] {
 			name, value, _ := strings.Cut(word, "=")
@@ -152,6 +154,7 @@ func (r *runner) build(setup program, limit time.Duration) (*state.State, progra
 	for shared < min(len(setup), len(r.setup)) && setup[shared].String() == r.setup[shared].String() {
 		shared++
 	}
+
 	clear(r.built[shared+1:])
 	r.built = r.built[:shared+1]
 	r.setup = r.setup[:shared]
@@ -165,6 +168,7 @@ func (r *runner) build(setup program, limit time.Duration) (*state.State, progra
 			}
 			done++
 		}
+
 		if done > 0 {
 			if s.params["repeat"] > 0 {
 				s = s.with("repeat", done)
@@ -200,11 +204,13 @@ func (r *runner) execute(tx *state.Txn, s step, repetition int) (costs []cost) {
 func (r *runner) apply(tx *state.Txn, entry []byte) cost {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
+
 	c := cost{entry: entry, allocated: -allocatedBytes(), cpu: -threadCPU()}
 	list, err := r.decoder.Decode(entry)
 	if err != nil {
 		panic(err)
 	}
+
 	res, _ := tx.Apply(tx.View().Revision()+1, list[0].Envelope, list[0].Command)
 	c.cpu += threadCPU()
 	c.allocated += allocatedBytes()

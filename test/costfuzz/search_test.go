@@ -96,6 +96,7 @@ func newSearch(seed uint64) *search {
 func (s *search) try(state *state.State, setup program, last step) []cost {
 	s.cases++
 	defer func(start time.Duration) { s.spent[last.kind] += processCPU() - start }(processCPU())
+
 	costs := s.execute(state.Begin(), last, 0)
 	confirmed := false
 	variants := s.ranges[last.kind]["variant"]
@@ -116,6 +117,7 @@ func (s *search) try(state *state.State, setup program, last step) []cost {
 		if e.exceeds() {
 			s.suspects = append(s.suspects, *e)
 		}
+
 		switch {
 		case !wins:
 		case ok:
@@ -148,6 +150,7 @@ func (s *search) next() {
 	for s.rand.IntN(3) > 0 {
 		setup = s.mutateSetup(setup, parent.last())
 	}
+
 	state, setup := s.build(setup, min(start/200, 20*time.Second))
 	deadline := 2*processCPU() - start + 5*time.Millisecond
 	s.try(state, setup, parent.last())
@@ -162,10 +165,12 @@ func (s *search) mutateSetup(setup program, last step) program {
 	const maxSteps = 10
 	i := s.rand.IntN(len(setup) + 1)
 	donor := choose(s, s.elites)
+
 	// Commands mostly depend on rows that commands of their own block of kinds have written.
 	for related := s.rand.IntN(2) == 0; related && donor.kind/16 != last.kind/16; {
 		donor = choose(s, s.elites)
 	}
+
 	switch how := s.rand.IntN(10); {
 	case len(setup) > maxSteps || how == 0:
 		return slices.Delete(setup, i, min(i+1, len(setup)))

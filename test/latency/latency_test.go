@@ -57,6 +57,7 @@ func startCluster(t *testing.T, network *memnet.Network, roundTrip time.Duration
 			network.Delay(id, other, roundTrip/2)
 			network.Delay(other, id, roundTrip/2)
 		}
+
 		ctx := seams.With(t.Context(), seams.Set{Network: network.Host(id), Faults: slowDisk{}})
 		s, err := stave.Start(ctx, stave.Config{
 			ID: id, Dir: filepath.Join(t.TempDir(), id), Peers: peers, APIAddr: id + ":7401",
@@ -68,11 +69,13 @@ func startCluster(t *testing.T, network *memnet.Network, roundTrip time.Duration
 		t.Cleanup(func() { _ = s.Close() })
 		servers[id] = s
 	}
+
 	for _, s := range servers {
 		if err := s.Ready(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	for id, s := range servers {
 		if s.Node().Leads() {
 			leader = id
@@ -95,6 +98,7 @@ func grpcWriters(t *testing.T, host *memnet.Host, node string, clients int) (out
 		}
 		return host.Dial(ctx, to)
 	}
+
 	var all []*client.Client
 	for range clients {
 		c, err := client.New([]string{addr}, client.WithDialer(dial))
@@ -104,6 +108,7 @@ func grpcWriters(t *testing.T, host *memnet.Host, node string, clients int) (out
 		t.Cleanup(func() { _ = c.Close() })
 		all = append(all, c)
 	}
+
 	for i := range maxCallers {
 		out = append(out, func() error {
 			_, err := all[i%clients].Put(t.Context(), fmt.Sprint("key", i), []byte("value"))
@@ -120,11 +125,13 @@ func zooKeeperWriters(t *testing.T, host *memnet.Host, node string) (out []write
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		c, err := testzk.Connect(conn, testzk.Session{Timeout: 40 * time.Second})
 		if err != nil {
 			t.Fatal(err)
 		}
 		t.Cleanup(c.Close)
+
 		out = append(out, func() error {
 			f, err := c.Do(testzk.SetData("/", []byte("value"), testzk.Any))
 			if err == nil && f.Code != 0 {
@@ -190,6 +197,7 @@ func (r *run) openLoop(writers []writer, perFloor float64) {
 	for _, write := range writers {
 		idle <- write
 	}
+
 	for time.Now().Before(r.end) {
 		time.Sleep(time.Duration(random.ExpFloat64() * float64(r.floor) / perFloor))
 		if len(idle) == 0 {
@@ -210,11 +218,13 @@ func (r *run) result(load string) string {
 	if len(r.latencies) == 0 {
 		r.t.Fatalf("%s: no write started after the warm-up", load)
 	}
+
 	slices.Sort(r.latencies)
 	var sum time.Duration
 	for _, d := range r.latencies {
 		sum += d
 	}
+
 	n := len(r.latencies)
 	floor := float64(r.floor)
 	mean := float64(sum) / float64(n) / floor
@@ -233,12 +243,14 @@ func measure(t *testing.T, writers []writer, floor time.Duration) (row string) {
 	for _, write := range writers { // connect and register
 		r.goroutines.Go(func() { r.time(write) })
 	}
+
 	r.goroutines.Wait()
 	for _, callers := range []int{1, 4, 16, 64, maxCallers} {
 		r = newRun(t, floor)
 		r.closedLoop(writers[:callers])
 		row += r.result(fmt.Sprint(callers, " callers"))
 	}
+
 	for _, perFloor := range []float64{1, 32} {
 		r = newRun(t, floor)
 		r.openLoop(writers, perFloor)
@@ -258,6 +270,7 @@ func TestWriteLatency_StaysNearTheFloor(t *testing.T) {
 					if roundTrip > time.Millisecond || through != "leader" || clients != "one gRPC client" {
 						testkit.FullOnly(t)
 					}
+
 					synctest.Test(t, func(t *testing.T) {
 						network := memnet.New()
 						node, follower := startCluster(t, network, roundTrip)
@@ -266,6 +279,7 @@ func TestWriteLatency_StaysNearTheFloor(t *testing.T) {
 							node = follower
 							floor = floor + roundTrip
 						}
+
 						var writers []writer
 						switch host := network.Host("client"); clients {
 						case "one gRPC client":

@@ -120,6 +120,7 @@ func explore[S comparable](sys system[S]) outcome {
 			}
 		}
 	}
+
 	out := outcome{states: len(e.hashes), depth: depth - 1, broken: e.bad}
 	end := uint32(len(e.hashes) - 1)
 	if e.bad == intact && e.recovered != nil {
@@ -143,6 +144,7 @@ func (e *search[S]) add(s S, from uint32) uint32 {
 	if known || e.bad != intact {
 		return i
 	}
+
 	i = uint32(len(e.hashes))
 	e.index[h] = i
 	e.hashes = append(e.hashes, h)
@@ -153,6 +155,7 @@ func (e *search[S]) add(s S, from uint32) uint32 {
 	} else if e.recovered != nil && e.mustRecover(s) {
 		e.must = append(e.must, i)
 	}
+
 	e.bad = e.broken(s)
 	return i
 }
@@ -164,18 +167,22 @@ func (e *search[S]) recovering() []bool {
 	for _, w := range e.edges {
 		into[w[1]]++
 	}
+
 	for i := range e.hashes {
 		into[i+1] += into[i]
 	}
+
 	from := make([]uint32, len(e.edges))
 	for _, w := range e.edges {
 		into[w[1]]--
 		from[into[w[1]]] = w[0]
 	}
+
 	found := make([]bool, len(e.hashes))
 	for _, i := range e.good {
 		found[i] = true
 	}
+
 	for queue := e.good; len(queue) > 0; {
 		i := queue[len(queue)-1]
 		queue = queue[:len(queue)-1]
@@ -195,6 +202,7 @@ func (e *search[S]) trace(end uint32) []string {
 	for ; end != 0; end = e.parent[end] {
 		path = append(path, e.hashes[end])
 	}
+
 	slices.Reverse(path)
 	at := e.start
 	var out []string

@@ -67,12 +67,14 @@ func (r diskRules) replicate(s disk, l int, do func(step, func(*disk))) {
 		if f == l {
 			continue
 		}
+
 		do(action("%s replicates to %s", uint8(l), uint8(f)), func(s *disk) {
 			if index := appendEntries(&s.trio[l], &s.trio[f]); index > 0 {
 				s.synced[f] = s.trio[f].log.n // writes are ordered, so earlier entries are synced too
 				r.acknowledged(s, l, f, index)
 			}
 		})
+
 		has := s.trio[l].log.common(s.trio[f].log)
 		if has > s.trio[l].acked[f] && s.trio[f].term <= s.trio[l].term && !s.trio[f].excluded {
 			do(action("%s sends %s entry %d, which it already has", uint8(l), uint8(f), has), func(s *disk) {
@@ -125,9 +127,11 @@ func (r diskRules) crash(s disk, d int, do func(step, func(*disk))) {
 		s.trio[d].log = m.log.upTo(end)
 		s.synced[d] = end
 	}
+
 	for end := s.synced[d]; end <= m.log.n; end++ {
 		do(fault("%s crashes and keeps its log up to entry %d", name, end), func(s *disk) { restart(s, end) })
 	}
+
 	if m.log.n > 0 {
 		do(fault("%s loses its log, but not its term and vote", name), func(s *disk) {
 			restart(s, 0)

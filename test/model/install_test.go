@@ -88,11 +88,13 @@ func (r installRules) next(s install, b bounds, do func(step, func(*install))) {
 	if m.isSnapshot {
 		text = "the leader sends, instead of the entries after %d, its snapshot up to %d"
 	}
+
 	do(action(text, m.prev, m.last), func(s *install) {
 		ok, last := r.receive(&s.follower, m)
 		s.leader.responded(m, ok, last)
 		s.owed = max(s.owed, min(s.leader.match, s.leader.commit))
 	})
+
 	do(fault(text+"; the response is lost", m.prev, m.last), func(s *install) { r.receive(&s.follower, m) })
 	if s.late.term == 0 {
 		do(fault(text+"; the message is delayed", m.prev, m.last), func(s *install) { s.late = m })
@@ -102,6 +104,7 @@ func (r installRules) next(s install, b bounds, do func(step, func(*install))) {
 			s.late = message{}
 		})
 	}
+
 	do(fault("the follower restarts"), func(s *install) { r.open(s) })
 	if m.isSnapshot && f.snapshot < m.last {
 		do(fault("the follower crashes after storing the snapshot up to %d, before clearing its log", m.last),
@@ -214,9 +217,11 @@ func (r installRules) append(f *receiver, m message) bool {
 			return false
 		}
 	}
+
 	from := m.prev + 1
 	for ; r.SkipsPresent && from <= min(m.last, f.last) && f.log[from] == m.log[from]; from++ {
 	}
+
 	if from <= m.last {
 		if !r.ReplacesDeleted && from <= f.last && f.log[from] == 0 || f.stored() > 0 && from > f.stored()+1 {
 			return false // Raft cannot find an entry that it has cached, or the store rejects a gap
@@ -225,6 +230,7 @@ func (r installRules) append(f *receiver, m message) bool {
 		copy(f.log[from:m.last+1], m.log[from:])
 		f.last, f.lastTerm = m.last, m.log[m.last]
 	}
+
 	f.applied = max(f.applied, min(m.commit, m.last))
 	return true
 }

@@ -141,6 +141,7 @@ func checkGuards[R any, S comparable](t *testing.T, build func(rules R, guard st
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var found strings.Builder
 	for i := range guards.NumField() {
 		name := guards.Type().Field(i).Name
@@ -151,12 +152,14 @@ func checkGuards[R any, S comparable](t *testing.T, build func(rules R, guard st
 		if o.broken != want || o.broken == intact {
 			t.Errorf("without guard %s: violated property = %q, want %q", name, o.broken, want)
 		}
+
 		row := fmt.Sprintf(`(?m)^\| %s \|.*\| %d \|$`, name, len(o.trace))
 		if !regexp.MustCompile(row).Match(table) {
 			t.Errorf("docs/internals/model.md has no row for %s with %d steps", name, len(o.trace))
 		}
 		printOutcome(&found, "Without "+name, sys.setup, o)
 	}
+
 	t.Logf("\n%s", &found)
 	compare(t, found.String())
 }
@@ -195,6 +198,7 @@ func compare(t *testing.T, got string) {
 			t.Fatal(err)
 		}
 	}
+
 	want, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)

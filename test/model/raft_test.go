@@ -198,6 +198,7 @@ func appendEntries(l, f *member) uint8 {
 		l.follow(f.term)
 		return 0
 	}
+
 	f.follow(l.term)
 	index := f.log.common(l.log)
 	if index < l.log.n {
@@ -224,9 +225,11 @@ func (m *member) acknowledged(node int, index, voters uint8) bool {
 			have = i
 		}
 	}
+
 	if have <= m.commit || m.log.term(have) != m.term {
 		return false
 	}
+
 	m.commit = have
 	return true
 }

@@ -70,11 +70,13 @@ func (r readRules) next(s reads, b bounds, do func(step, func(*reads))) {
 		if m.role == leader && m.log.n < b.entries {
 			do(action("%s appends a write as entry %d", name, m.log.n+1), func(s *reads) { s.trio[d].store(write|entry(d), d) })
 		}
+
 		for f := range s.trio {
 			if m.role == leader && f != d {
 				do(action("%s replicates to %s", name, uint8(f)), func(s *reads) { s.replicate(d, f) })
 			}
 		}
+
 		if m.role != leader && s.leads[d] != 0 {
 			do(action("%s notices that it is no longer the leader", name), func(s *reads) { s.leads[d] = 0 })
 		}
@@ -129,6 +131,7 @@ func (r readRules) read(s reads, do func(step, func(*reads))) {
 			})
 		}
 	}
+
 	if q.phase == indexed || !r.ConfirmsAfterIndex && (q.phase == begun || q.phase == joined) {
 		r.queryVoters(s, do)
 	}

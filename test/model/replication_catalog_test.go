@@ -91,6 +91,7 @@ func (m *replicationModel) settle(s *replication) {
 	if e == (serverEvents{}) {
 		return
 	}
+
 	s.unsettled = serverEvents{}
 	affected := e.expired | e.registered | e.wiped
 	m.setISR(b, b.isr&s.live&^affected)
@@ -99,6 +100,7 @@ func (m *replicationModel) settle(s *replication) {
 	if m.DiscardsReports {
 		b.discardReports(affected)
 	}
+
 	if suspects := b.eligible&e.unclean | (b.eligible|b.suspect)&e.lossy; suspects != 0 {
 		need := recoverQuorum
 		if m.AwaitsAllLogs && suspects&e.lossy != 0 {
@@ -111,6 +113,7 @@ func (m *replicationModel) settle(s *replication) {
 		b.suspect = b.suspect | suspects
 		b.recovery = need
 	}
+
 	m.elect(s)
 	if *b != old {
 		s.advanceBucketEpoch()
@@ -122,6 +125,7 @@ func (m *replicationModel) elect(s *replication) {
 	if b.leader != noServer {
 		return
 	}
+
 	switch {
 	case b.isr != 0:
 		b.leader = b.isr.first()
@@ -134,9 +138,11 @@ func (m *replicationModel) elect(s *replication) {
 			}
 		}
 	}
+
 	if b.leader == noServer {
 		return
 	}
+
 	b.epoch++
 	if b.isr == 0 && !m.RemovesStopped {
 		b.isr = b.eligible
@@ -145,6 +151,7 @@ func (m *replicationModel) elect(s *replication) {
 		b.eligible = 0
 		b.suspect = 0
 	}
+
 	m.setISR(b, b.isr|only(b.leader))
 	if m.FencesReports {
 		b.discardReports(b.reported)
@@ -177,6 +184,7 @@ func (m *replicationModel) commands(s *replication, emit replicationSteps) {
 			return
 		}
 	}
+
 	do := func(st step, edit func(*replication)) {
 		emit(st, func(s *replication) {
 			s.unsettled = serverEvents{} // the bucket's revision is now above that of the events
@@ -185,6 +193,7 @@ func (m *replicationModel) commands(s *replication, emit replicationSteps) {
 			s.advanceBucketEpoch()
 		})
 	}
+
 	for x := range m.replicas + m.spares {
 		if s.bucket.leader == noServer {
 			m.report(s, x, do)
@@ -209,6 +218,7 @@ func (m *replicationModel) report(s *replication, x uint8, do replicationSteps) 
 		})
 		return
 	}
+
 	do(action("%s reports epoch %d and offset %d", x, t.log.term(t.log.n), t.log.n), func(s *replication) {
 		if m.SyncsBeforeReport {
 			m.sync(s, x)
@@ -251,6 +261,7 @@ func (m *replicationModel) move(s *replication, x uint8, do replicationSteps) {
 	if m.BlocksMoves && b.recovery == recoverRestored && b.leader == noServer {
 		return
 	}
+
 	// The count of all changes is unique, like a bucket epoch, even across a restore.
 	assignment := m.adds - s.left.adds + m.removes - s.left.removes + 1
 	if s.left.adds > 0 && (s.live &^ b.replicas).has(x) {
@@ -262,6 +273,7 @@ func (m *replicationModel) move(s *replication, x uint8, do replicationSteps) {
 			}
 		})
 	}
+
 	checked := m.KeepsOutOfSync
 	if (b.isr | b.eligible | b.suspect).has(x) {
 		checked = m.KeepsMinISR
@@ -284,6 +296,7 @@ func (m *replicationModel) restore(s *replication, do replicationSteps) {
 	if s.left.restores == 0 {
 		return
 	}
+
 	usesSnapshot := m.newCluster || !m.IgnoresSnapshotISR
 	if usesSnapshot {
 		do(fault("a snapshot is taken"), func(s *replication) {
@@ -294,6 +307,7 @@ func (m *replicationModel) restore(s *replication, do replicationSteps) {
 			s.snapshot.restored = b.recovery == recoverRestored
 		})
 	}
+
 	from := s.snapshot
 	moved := s.bucket.assignment > from.assignment
 	spend := func(s *replication) {
@@ -302,6 +316,7 @@ func (m *replicationModel) restore(s *replication, do replicationSteps) {
 			s.snapshot = bucketSnapshot{}
 		}
 	}
+
 	switch {
 	case usesSnapshot && from.replicas == 0:
 	case !m.newCluster:
@@ -320,20 +335,25 @@ func (m *replicationModel) restore(s *replication, do replicationSteps) {
 				s.left.wipes = 0
 				s.left.abandons = 0
 			}
+
 			for x := range s.running.all {
 				s.stop(x)
 			}
+
 			suspect := from.replicas
 			for n := from.status.size(); m.CountsEarlierLosses && n < m.minISR; n++ {
 				suspect &^= only((suspect &^ from.status).first())
 			}
+
 			if m.KeepsMissing && from.restored {
 				suspect = from.status
 			}
+
 			s.bucket = bucket{
 				replicaList: from.replicaList, leader: noServer, epoch: s.bucket.epoch,
 				suspect: suspect &^ from.wiped, recovery: recoverRestored,
 			}
+
 			// The servers without a replica may have joined after the snapshot.
 			s.live = 0
 			s.registered = from.replicas

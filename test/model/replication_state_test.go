@@ -138,9 +138,11 @@ func (r replicationRules) system(sc scenario) system[replication] {
 		bucket:  bucket{replicaList: replicaList{replicas: replicas}, leader: isr.first(), isr: isr, epoch: 1},
 		running: all, live: all, registered: all, left: sc.budget,
 	}
+
 	for x := range all.all {
 		m.refresh(&start, x)
 	}
+
 	lead := &start.servers[isr.first()].lead
 	lead.fetched = isr &^ only(isr.first())
 	for x := range sc.loaded.all {
@@ -150,6 +152,7 @@ func (r replicationRules) system(sc scenario) system[replication] {
 		lead.offsets[x] = 1
 		m.sync(&start, x)
 	}
+
 	return system[replication]{
 		nodes: []string{"n1", "n2", "n3", "n4"}, start: start, next: m.next, broken: m.broken,
 		recovered: m.recovered, mustRecover: m.mustRecover, stuck: neverRecovers,
@@ -164,15 +167,18 @@ func (m *replicationModel) next(s replication, emit func(step, replication)) {
 		if !m.stepwise {
 			m.settle(to)
 		}
+
 		for x := range to.running.all {
 			if !m.staleViews && to.servers[x].view != m.viewOf(to, x) {
 				m.refresh(to, x)
 			}
 		}
+
 		if *to != s {
 			emit(st, *to)
 		}
 	}
+
 	for x := range m.replicas + m.spares {
 		if s.running.has(x) {
 			m.serve(&s, x, do)
@@ -181,6 +187,7 @@ func (m *replicationModel) next(s replication, emit func(step, replication)) {
 		}
 		m.fail(&s, x, do)
 	}
+
 	m.commands(&s, do)
 	m.restore(&s, do)
 }
@@ -206,6 +213,7 @@ func (m *replicationModel) fail(s *replication, x uint8, do replicationSteps) {
 			m.wipe(s, x)
 		})
 	}
+
 	if running && s.left.stops > 0 {
 		do(fault("%s stops", x), func(s *replication) {
 			s.left.stops--
@@ -225,6 +233,7 @@ func (m *replicationModel) restart(s *replication, x uint8, do replicationSteps)
 		s.running |= only(x)
 		m.register(s, x)
 	}
+
 	do(fault("%s restarts cleanly", x), func(s *replication) { start(s, t.log.n) })
 	if s.left.wipes > 0 && m.mayLose(s, x, 0) {
 		do(fault("%s restarts with an empty disk", x), func(s *replication) {
@@ -233,6 +242,7 @@ func (m *replicationModel) restart(s *replication, x uint8, do replicationSteps)
 			start(s, 0)
 		})
 	}
+
 	for end := range t.log.n + 1 {
 		if s.left.crashes > 0 && end >= t.synced && m.mayLose(s, x, end) {
 			do(fault("%s restarts after a power loss, with %d of %d records", x, end, t.log.n), func(s *replication) {
@@ -303,6 +313,7 @@ func (m *replicationModel) mustRecover(s replication) bool {
 	if s.unsettled == (serverEvents{}) && (b.isr|b.eligible)&s.running != 0 {
 		return true
 	}
+
 	lost := s.lostDisks
 	down := b.replicas &^ s.running
 	if m.newCluster && s.left.restores < m.restores {

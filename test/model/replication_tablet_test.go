@@ -110,6 +110,7 @@ func (m *replicationModel) serve(s *replication, x uint8, do replicationSteps) {
 			s.servers[x].log.add(in(t.view.epoch, write))
 		})
 	}
+
 	m.commit(s, x, do)
 	if current { // the catalog rejects a proposal that is based on an outdated state
 		m.propose(s, x, do)
@@ -137,6 +138,7 @@ func (m *replicationModel) fetch(s *replication, f, l uint8, do replicationSteps
 		do(action("%s truncates its log to offset %d", f, end), func(s *replication) { s.servers[f].truncate(end) })
 		return
 	}
+
 	send := func(s *replication) {
 		t := &s.servers[f]
 		lead := &s.servers[l].lead
@@ -151,6 +153,7 @@ func (m *replicationModel) fetch(s *replication, f, l uint8, do replicationSteps
 		}
 		t.highWatermark = max(t.highWatermark, min(s.servers[l].highWatermark, own.n))
 	}
+
 	do(action("%s sends offset %d to %s", f, own.n, l), send) // the response is empty or lost
 	if own.n < source.n {
 		do(action("%s fetches record %d from %s", f, own.n+1, l), func(s *replication) {
@@ -169,13 +172,16 @@ func (m *replicationModel) commit(s *replication, l uint8, do replicationSteps) 
 	if m.CountsProposed {
 		counted |= t.lead.proposed
 	}
+
 	for f := range (counted &^ only(l)).all {
 		end = min(end, t.lead.offsets[f])
 	}
+
 	if end <= t.highWatermark || m.EnforcesMinISR && t.view.isr.size() < m.minISR ||
 		m.CommitsOwnEpoch && t.log.term(end) != t.view.epoch {
 		return
 	}
+
 	do(action("%s commits record %d", l, end), func(s *replication) {
 		if m.SyncsBeforeCommit && !m.nonSyncing.has(l) {
 			s.servers[l].synced = max(t.synced, end)

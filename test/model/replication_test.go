@@ -167,6 +167,7 @@ func TestPlainISR(t *testing.T) {
 		r.IgnoresSnapshotISR = false
 		r.ChecksDirectory = c.directoryIDs
 		sys := c.system(t, r)
+
 		// Shorter traces show other failures. To select this one, require the whole budget to be
 		// spent, and a proposal to add a follower if a replica stays down.
 		broken := sys.broken
@@ -176,18 +177,21 @@ func TestPlainISR(t *testing.T) {
 			proposes := s.serving(l) && s.servers[l].lead.proposed&s.running != 0
 			return s.left == budget{} && (s.running == s.bucket.replicas || proposes) && mustRecover(s)
 		}
+
 		sys.broken = func(s replication) property {
 			if s.left != (budget{}) {
 				return intact
 			}
 			return broken(s)
 		}
+
 		o := exploreUntil(sys, c.want)
 		if o.broken != c.want {
 			t.Errorf("%s: violated property = %q, want %q", c.name, o.broken, c.want)
 		}
 		printOutcome(&found, "When "+c.name, sys.setup, o)
 	}
+
 	t.Logf("\n%s", &found)
 	compare(t, found.String())
 }

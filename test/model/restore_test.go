@@ -83,6 +83,7 @@ func (r restoreRules) next(s restore, b bounds, do func(step, func(*restore))) {
 			})
 		}
 	}
+
 	if s.committed < s.n {
 		do(action("entry %d is committed", s.committed+1), func(s *restore) { s.committed++ })
 		for end := s.committed; end <= s.n; end++ {
@@ -95,6 +96,7 @@ func (r restoreRules) next(s restore, b bounds, do func(step, func(*restore))) {
 				})
 		}
 	}
+
 	for d, m := range s.node {
 		if m.applied < s.committed {
 			do(action("%s applies entry %d", uint8(d), m.applied+1), func(s *restore) {

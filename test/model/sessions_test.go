@@ -60,6 +60,7 @@ func (r orderRules) next(s order, b bounds, do func(step, func(*order))) {
 			}
 		})
 	}
+
 	for c := range uint8(connections) {
 		for write := range s.sent[c] {
 			sequence := s.first[c] + write
@@ -68,6 +69,7 @@ func (r orderRules) next(s order, b bounds, do func(step, func(*order))) {
 				!duplicate && r.RequiresNextSequence && sequence != s.last()+1 {
 				continue
 			}
+
 			do(action("write %d of connection %d is executed", write+1, c+1), func(s *order) {
 				s.executed |= 1 << sequence
 				if c != s.current || write != s.done[c] {
@@ -141,19 +143,23 @@ func (r expiryRules) next(s expiry, timeout uint8, do func(step, func(*expiry)))
 	if s.gaveUp {
 		return
 	}
+
 	ttl := timeout
 	if r.AddsSlack {
 		ttl += slack
 	}
+
 	do(action("a tick passes"), func(s *expiry) {
 		for _, age := range []*uint8{&s.renewed, &s.leased, &s.received, &s.submitted} {
 			*age = min(*age+1, ttl)
 		}
 		s.gaveUp = s.received > 2*timeout/3 // the extra tick is the delay of the last message
 	})
+
 	if !r.HoldsOutput && s.leased < timeout || s.leased < timeout/3+slack/2 {
 		do(action("the client receives a frame"), func(s *expiry) { s.received = 0 })
 	}
+
 	switch s.phase {
 	case idle:
 		do(action("the node submits a renewal"), func(s *expiry) {
@@ -174,6 +180,7 @@ func (r expiryRules) next(s expiry, timeout uint8, do func(step, func(*expiry)))
 			}
 		})
 	}
+
 	if s.renewed >= ttl {
 		do(action("the cluster expires the session"), func(s *expiry) { s.expired = true })
 	}

@@ -81,6 +81,7 @@ func (r voterRules) system(b bounds) system[voters] {
 		s.dir[d].term = 1
 		s.dir[d].log.add(in(1, configuration|0b0111))
 	}
+
 	s.committed = s.dir[0].log
 	s.dir[0].role = leader
 	s.dir[0].commit = 1
@@ -109,6 +110,7 @@ func (s voters) canElect(b bounds) bool {
 			running |= 1 << d
 		}
 	}
+
 	enough := func(set uint8) bool { return 2*bits.OnesCount8(set&running) > bits.OnesCount8(set) }
 	for d, m := range s.dir {
 		later := m.log.n > s.committed.n
@@ -141,6 +143,7 @@ func (r voterRules) next(s voters, b bounds, do func(step, func(*voters))) {
 				s.dir[d].log = m.log.upTo(m.log.n - 1)
 			})
 		}
+
 		switch m.role {
 		case candidate:
 			r.elect(s, d, do)
@@ -158,6 +161,7 @@ func (r voterRules) next(s voters, b bounds, do func(step, func(*voters))) {
 			}
 		}
 	}
+
 	if a := s.late; a.term != 0 {
 		do(action("%s receives the delayed response", a.leader), func(s *voters) {
 			s.late = response{}
@@ -190,6 +194,7 @@ func (r voterRules) elect(s voters, d int, do func(step, func(*voters))) {
 			r.stored(s, d)
 		})
 	}
+
 	r.call(d, members, func(to, id int) {
 		known := r.VotesForAnyone || s.dir[to].log.n == 0 || r.ids(voting(s.dir[to].log))>>r.id(d)&1 == 1
 		if m.votes>>id&1 == 0 && known {
@@ -216,11 +221,13 @@ func (r voterRules) replicate(s voters, d int, do func(step, func(*voters))) {
 		}
 		members |= uint8(e & 0xf)
 	}
+
 	r.call(d, members, func(to, id int) {
 		if next := m.log.common(s.dir[to].log); r.WithholdsRemoval && next < m.log.n && next >= m.commit &&
 			m.log.term(next+1) == m.term && m.log.at[next]&configuration != 0 && m.log.at[next]>>to&1 == 0 {
 			return
 		}
+
 		send := func(s *voters) response {
 			had := s.dir[to].log
 			index := appendEntries(&s.dir[d], &s.dir[to])
@@ -229,6 +236,7 @@ func (r voterRules) replicate(s voters, d int, do func(step, func(*voters))) {
 			}
 			return response{uint8(d), m.term, uint8(id), index}
 		}
+
 		do(action("%s replicates to %s", uint8(d), uint8(to)), func(s *voters) { r.count(s, send(s)) })
 		if s.delays && s.late.term == 0 {
 			do(action("%s replicates to %s, whose response is delayed", uint8(d), uint8(to)), func(s *voters) {
@@ -252,11 +260,13 @@ func (r voterRules) propose(s voters, d int, do func(step, func(*voters))) {
 			r.stored(s, d)
 		})
 	}
+
 	store(action("%s appends a write as entry %d", name, m.log.n+1), write|entry(d))
 	members := voting(m.log)
 	if m.log.term(m.commit) != m.term || members != voting(m.log.upTo(m.commit)) {
 		return
 	}
+
 	for to := range directories {
 		bit := uint8(1) << to
 		others := uint8(0)
@@ -265,6 +275,7 @@ func (r voterRules) propose(s voters, d int, do func(step, func(*voters))) {
 				others |= members & (1 << o)
 			}
 		}
+
 		switch {
 		case members&bit != 0 && members != bit && (to != d || !r.KeepsLeader):
 			store(action("%s removes %s", name, uint8(to)), configuration|entry(members&^bit))
@@ -332,6 +343,7 @@ func (s voters) check() property {
 		if m.role != leader || m.commit == 0 || m.log.term(m.commit) != m.term {
 			continue
 		}
+
 		members := voting(m.log)
 		confirm := 0
 		for d, o := range s.dir {
@@ -339,6 +351,7 @@ func (s voters) check() property {
 				confirm++
 			}
 		}
+
 		if s.broken == intact && 2*confirm > bits.OnesCount8(members) && m.commit < s.committed.n {
 			return wrongMajority
 		}

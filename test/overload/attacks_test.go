@@ -71,6 +71,7 @@ func attacks() []attack {
 	waiting := &pb.StatusRequest{
 		Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, MinRevision: 1 << 60},
 	}
+
 	waiting.ProtoReflect().SetUnknown(protowire.AppendBytes(protowire.AppendTag(nil, 1000, protowire.BytesType),
 		make([]byte, large)))
 	message := append(binary.BigEndian.AppendUint32([]byte{0}, large), make([]byte, large)...)
@@ -129,11 +130,13 @@ func nestedStruct() proto.Message {
 		slices.Reverse(header)
 		reversed = append(reversed, header...)
 	}
+
 	for range 260_000 / 3 {
 		wrap(5) // Value.struct_value
 		wrap(2) // the value of a map entry
 		wrap(1) // Struct.fields
 	}
+
 	wrap(4) // CreatePartitionsRequest.partitions
 	slices.Reverse(reversed)
 	m := &emptypb.Empty{}
@@ -147,16 +150,19 @@ func (a *attacker) commands(ctx context.Context, client uint64, n int, command f
 	for j := range n {
 		req.Commands = append(req.Commands, &pb.SequencedCommand{Sequence: uint64(j + 1), Command: command(j)})
 	}
+
 	stream, err := pb.NewClusterClient(a.conn(0)).Commands(ctx)
 	if err != nil {
 		return err
 	}
+
 	stream.Send(req) // the next Recv reports the error
 	for {
 		res, err := stream.Recv()
 		if err != nil {
 			return err
 		}
+
 		for _, o := range res.GetOutcomes() {
 			if code := catalog.Code(o.GetResult().GetRejection().GetDetail().GetCode()); o.GetError() != nil {
 				err = api.ErrorFromProto(o.GetError())
@@ -189,12 +195,14 @@ func churnTable() attempt {
 	for i := range 36 {
 		fields = append(fields, fmt.Sprintf("f%098d INT", i))
 	}
+
 	create := catalog.CreateTable{Table: "wide.churn"}
 	for i := range 200 {
 		create.Columns = append(create.Columns, catalog.NewColumn{
 			Name: fmt.Sprint("c", i), Type: datatype.Type("ROW<" + strings.Join(fields, ", ") + ">"),
 		})
 	}
+
 	req, _ := wire.RequestFromCommand(create)
 	return func(ctx context.Context, a *attacker, i int) error {
 		if err := call(pb.Catalog_CreateTable_FullMethodName, req)(ctx, a, i); err != nil {
@@ -250,6 +258,7 @@ func pinStates(ctx context.Context, a *attacker, i int) error {
 		})
 		return err
 	}
+
 	stream, err := kv.List(ctx, &pb.ListRequest{Prefix: "blob/"})
 	for err == nil && sleep(ctx, 3*time.Second) {
 		if _, err = stream.Recv(); err == io.EOF {
@@ -283,6 +292,7 @@ func manyWatches(start *pb.WatchRequest) attempt {
 		if err != nil {
 			return err
 		}
+
 		for id := uint64(0); id < 1024; {
 			r := &pb.WatchesRequest{}
 			for ; len(r.Controls) < 128; id++ {
@@ -290,10 +300,12 @@ func manyWatches(start *pb.WatchRequest) attempt {
 			}
 			stream.Send(r) // the next Recv reports the error
 		}
+
 		if header, _ := stream.Header(); header == nil {
 			_, err := stream.Recv()
 			return err
 		}
+
 		<-ctx.Done()
 		return held
 	}
@@ -329,6 +341,7 @@ func holdConnection(protocol string) attempt {
 			hello = preface
 			ping = windowUpdate
 		}
+
 		cfg := a.tls.Clone()
 		// Use X25519, because it has the cheapest handshake.
 		cfg.NextProtos = []string{protocol}
@@ -338,6 +351,7 @@ func holdConnection(protocol string) attempt {
 			return err
 		}
 		defer conn.Close()
+
 		for _, err = io.WriteString(conn, hello+ping); err == nil && sleep(ctx, 9*time.Second); {
 			_, err = io.WriteString(conn, ping)
 		}
@@ -354,6 +368,7 @@ func post(ctx context.Context, t *http.Transport, url, contentType string, data 
 		io.Reader
 		io.Closer
 	}{io.LimitReader(io.MultiReader(bytes.NewReader(data), rest), int64(size)), rest})
+
 	req.ContentLength = int64(size)
 	req.Header.Set("Content-Type", contentType)
 	res, err := t.RoundTrip(req)
@@ -361,6 +376,7 @@ func post(ctx context.Context, t *http.Transport, url, contentType string, data 
 		return err
 	}
 	defer res.Body.Close()
+
 	if code := res.Header.Get("Grpc-Status"); code != "" {
 		return outcome("GRPC_" + code)
 	}

@@ -52,9 +52,11 @@ func startCluster(t *testing.T) *cluster {
 	if out, err := exec.Command("go", "build", "-o", binary, "../../cmd/stave").CombinedOutput(); err != nil {
 		t.Fatalf("build stave: %v\n%s", err, out)
 	}
+
 	if err := c.issue.CA(); err != nil {
 		t.Fatal(err)
 	}
+
 	addrs := testkit.Addrs(t, 12)
 	for i := range 3 {
 		n := &node{id: fmt.Sprint("n", i+1), raft: addrs[i], api: addrs[3+i], http: addrs[6+i], zooKeeper: addrs[9+i]}
@@ -72,6 +74,7 @@ func startCluster(t *testing.T) *cluster {
 		t.Cleanup(func() { cmd.Process.Kill(); cmd.Wait(); log.Close() })
 		n.pid, c.nodes = cmd.Process.Pid, append(c.nodes, n)
 	}
+
 	c.operator = c.principal("operator", catalog.Permission{})
 	c.admin = c.client(c.operator)
 	c.do(catalog.Grant{Principal: "operator", Permission: everywhere(catalog.Operator)})

@@ -73,22 +73,27 @@ func overload(t *testing.T, names string, duration time.Duration) {
 	if *follower {
 		r.target = r.nodes[(slices.Index(r.nodes, leader)+1)%len(r.nodes)]
 	}
+
 	plan := r.prepare(selected)
 
 	ctx, stop := context.WithCancel(t.Context())
 	defer time.AfterFunc(duration, stop).Stop() // avoid a context deadline, because it would be sent to the nodes
+
 	start := time.Now()
 	var wg sync.WaitGroup
 	for _, n := range r.nodes {
 		wg.Go(func() { r.watchMemory(ctx, n, stop) })
 	}
+
 	wg.Go(func() {
 		d := min(duration, time.Minute)
 		r.saveProfile(r.target, fmt.Sprint("profile?seconds=", int(d.Seconds())), "cpu", d+victimTimeout)
 	})
+
 	for _, loop := range r.loops {
 		wg.Go(func() { loop(ctx) })
 	}
+
 	r.attack(ctx, names, plan)
 	stop()
 	wg.Wait()
@@ -104,10 +109,12 @@ func overload(t *testing.T, names string, duration time.Duration) {
 			t.Errorf("%s: p99 is %v, want less than %v", name, p99, maxP99)
 		}
 	}
+
 	r.checkMemory()
 	for _, c := range testkit.Must(pb.NewClusterClient(r.admin).Status(t.Context(), &pb.StatusRequest{}))(t).GetConditions() {
 		t.Logf("condition %s: %s", c.GetCode(), c.GetMessage())
 	}
+
 	_, after := r.leader()
 	t.Logf("Raft term: %d before the attacks, %d after", before, after)
 	if after != before {
@@ -120,6 +127,7 @@ func selectAttacks(t *testing.T, names string) (selected []attack) {
 	if names == "" {
 		return all
 	}
+
 	all = append(all, floods()...)
 	for name := range strings.SplitSeq(names, ",") {
 		if i := slices.IndexFunc(all, func(a attack) bool { return a.name == name }); i >= 0 {
@@ -149,6 +157,7 @@ func (r *run) prepare(selected []attack) plan {
 		}
 		p.Attackers = append(p.Attackers, a)
 	}
+
 	for _, db := range []string{"data", "wide"} {
 		r.do(catalog.CreateDatabase{Name: db})
 		r.do(catalog.CreateTable{
@@ -156,17 +165,21 @@ func (r *run) prepare(selected []attack) plan {
 			PartitionKeys: []string{"p"}, Buckets: catalog.Some[int32](4096),
 		})
 	}
+
 	for _, name := range partitionNames() {
 		r.do(catalog.CreatePartitions{Table: "data.t", Specs: []catalog.PartitionSpec{{{Key: "p", Value: name}}}})
 	}
+
 	for i := range blobs {
 		r.do(catalog.PutKV{Key: fmt.Sprint("blob/", i), Value: make([]byte, blobBytes)})
 	}
+
 	// The victim's tablet server hosts none of the attackers' buckets, because reading those
 	// buckets would use most of this process's CPU time.
 	testkit.Must(pb.NewPlacementClient(r.admin).TagServers(ctx, &pb.TagServersRequest{
 		ServerIds: []int32{int32(own.ID)}, Tag: pb.ServerTag_SERVER_TAG_TEMPORARY_OFFLINE,
 	}))(t)
+
 	for _, a := range p.Attackers {
 		if a.Lease.ID != 0 {
 			feedCtx, cancel := context.WithCancel(ctx)
@@ -254,15 +267,18 @@ func (r *run) addVictims() catalog.Lease {
 		}
 		return err
 	})
+
 	r.addVictim("status", time.Second, func(ctx context.Context) error {
 		conn := r.operator.dial(r.target)
 		defer conn.Close()
 		_, err := pb.NewClusterClient(conn).Status(ctx, &pb.StatusRequest{})
 		return err
 	})
+
 	r.addVictim("readyz", time.Second, func(ctx context.Context) error {
 		return probe.get(ctx, r.target, "/readyz", io.Discard)
 	})
+
 	r.addVictim("health", time.Second, func(ctx context.Context) error {
 		conn := probe.dial(r.target)
 		defer conn.Close()

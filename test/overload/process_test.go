@@ -56,6 +56,7 @@ func runAttacks(t *testing.T, selected []attack) {
 	if err := json.Unmarshal([]byte(os.Getenv(attackerEnv)), &p); err != nil {
 		t.Fatal(err)
 	}
+
 	target := &node{raft: p.Raft, api: p.API, http: p.HTTP, zooKeeper: p.ZooKeeper}
 	ctx, stop := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
@@ -66,6 +67,7 @@ func runAttacks(t *testing.T, selected []attack) {
 		if strings.HasPrefix(at.name, "anonymous") {
 			a.principal = a.anonymous()
 		}
+
 		dial := a.host.dialer().DialContext
 		fromHost := grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
 			return dial(ctx, "tcp", addr)
@@ -73,11 +75,13 @@ func runAttacks(t *testing.T, selected []attack) {
 		for j := range a.conns {
 			a.conns[j] = a.dial(target, fromHost)
 		}
+
 		a.http1 = &http.Transport{DialContext: dial, TLSClientConfig: a.tls}
 		a.http2 = &http.Transport{DialContext: dial, TLSClientConfig: a.tls.Clone(), ForceAttemptHTTP2: true}
 		attackers = append(attackers, a)
 		wg.Go(func() { at.run(ctx, a) })
 	}
+
 	io.Copy(io.Discard, os.Stdin)
 	stop()
 	wg.Wait()
@@ -90,6 +94,7 @@ func runAttacks(t *testing.T, selected []attack) {
 func (at attack) run(ctx context.Context, a *attacker) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
+
 	limiter := rate.NewLimiter(rate.Limit(at.rate**scale), 1+int(at.rate/10))
 	slots := make(chan struct{}, at.parallel)
 	for i := 0; limiter.Wait(ctx) == nil; i++ {

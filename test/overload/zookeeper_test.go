@@ -56,6 +56,7 @@ func (h host) connect(ctx context.Context, n *node, s testzk.Session) (*testzk.C
 func exchange(c *testzk.Conn, requests ...testzk.Request) (err error) {
 	var sender sync.WaitGroup
 	defer sender.Wait()
+
 	sender.Go(func() { c.Send(requests...) }) // Receive reports a lost connection
 	for _, r := range requests {
 		f, lost := c.Receive()
@@ -125,6 +126,7 @@ func floodWatchers() attempt {
 	for i := range acl {
 		acl[i].Permissions = 1 << i
 	}
+
 	churn := testzk.Multi(slices.Repeat([]testzk.Request{
 		testzk.Create("/e", nil, testzk.Ephemeral, acl...), testzk.Delete("/e", testzk.Any),
 	}, 32_768)...)
@@ -159,6 +161,7 @@ func (r *run) addZooKeeperVictims() {
 	for range cap(idle) {
 		idle <- testkit.Must(app.connect(r.t.Context(), r.target, testzk.Session{Timeout: leaseTTL}))(r.t)
 	}
+
 	do := func(request testzk.Request) func(context.Context) error {
 		return func(context.Context) error {
 			c := <-idle
@@ -166,9 +169,11 @@ func (r *run) addZooKeeperVictims() {
 			return exchange(c, request)
 		}
 	}
+
 	if err := do(testzk.Create("/app", make([]byte, 100), testzk.Persistent))(nil); err != nil {
 		r.t.Fatal(err)
 	}
+
 	r.addVictim("zk-set", 25*time.Millisecond, do(testzk.SetData("/app", make([]byte, 100), testzk.Any)))
 	r.addVictim("zk-get", 25*time.Millisecond, do(testzk.GetData("/app", false)))
 	r.addVictim("zk-lock", time.Second, func(ctx context.Context) error {
@@ -193,11 +198,13 @@ func TestZooKeeperWorkloads(t *testing.T) {
 					testzk.SetData(path, data, testzk.Any), testzk.Delete(path, testzk.Any))
 			})
 		}
+
 		hosts.Wait()
 		if errors.Join(errs...) != nil {
 			t.Error(errs)
 		}
 	})
+
 	t.Run("watches", func(t *testing.T) { restoreWatches(t, c) })
 	t.Run("locks", func(t *testing.T) { cycleLocks(t, c) })
 	c.checkMemory()
@@ -211,9 +218,11 @@ func restoreWatches(t *testing.T, c *cluster) {
 		paths = append(paths, fmt.Sprintf("/%s%06d", strings.Repeat("w", 93), i))
 		watch = append(watch, testzk.Exists(paths[i], true))
 	}
+
 	for chunk := range slices.Chunk(paths, 1200) { // the Java client sends 128 KiB at a time
 		restore = append(restore, testzk.SetWatches(0, testzk.Watches{Exists: chunk}))
 	}
+
 	var moved []*testzk.Conn
 	for _, n := range c.nodes[:2] {
 		conn := testkit.Must(host(1).connect(t.Context(), n, testzk.Session{}))(t)
@@ -226,6 +235,7 @@ func restoreWatches(t *testing.T, c *cluster) {
 		}
 		moved = append(moved, conn)
 	}
+
 	last := paths[len(paths)-1]
 	exchange(moved[0], testzk.Create(last, nil, testzk.Ephemeral))
 	for i, conn := range moved {
@@ -258,6 +268,7 @@ func cycleLocks(t *testing.T, c *cluster) {
 			}
 		})
 	}
+
 	clients.Wait()
 	t.Logf("%d lock cycles took %v", cycles, time.Since(start).Round(time.Second))
 }

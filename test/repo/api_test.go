@@ -63,9 +63,11 @@ func libraries(t *testing.T) []*goPackage {
 	for _, path := range stable {
 		args = append(args, "./"+path)
 	}
+
 	for _, p := range goList(t, args...) {
 		exports[p.ImportPath] = p.Export
 	}
+
 	fset := token.NewFileSet()
 	compiled := importer.ForCompiler(fset, "gc",
 		func(path string) (io.ReadCloser, error) { return os.Open(exports[path]) })
@@ -76,6 +78,7 @@ func libraries(t *testing.T) []*goPackage {
 		if _, err := os.ReadDir(p.Dir); err != nil {
 			t.Fatal(err)
 		}
+
 		for _, name := range slices.Concat(p.GoFiles, p.IgnoredGoFiles) {
 			if strings.HasSuffix(name, "_test.go") {
 				continue
@@ -90,6 +93,7 @@ func libraries(t *testing.T) []*goPackage {
 				p.lines += fset.File(file.Pos()).LineCount()
 			}
 		}
+
 		if slices.Contains(stable, p.path) {
 			var err error
 			p.types, err = compiled.Import(p.ImportPath)
@@ -111,6 +115,7 @@ func goList(t *testing.T, args ...string) (list []*goPackage) {
 		list = append(list, &goPackage{})
 		err = d.Decode(list[len(list)-1])
 	}
+
 	if err != nil {
 		t.Fatalf("go list: %v", err)
 	}
@@ -125,6 +130,7 @@ func TestAPI(t *testing.T) {
 			apis[p.path] = describe(p.types)
 		}
 	}
+
 	t.Run("PackageComments", func(t *testing.T) {
 		for _, p := range all {
 			want, other := "This package is unstable", "This package is stable"
@@ -137,6 +143,7 @@ func TestAPI(t *testing.T) {
 			}
 		}
 	})
+
 	t.Run("Baseline", func(t *testing.T) {
 		for _, p := range all {
 			if p.types != nil {
@@ -144,6 +151,7 @@ func TestAPI(t *testing.T) {
 			}
 		}
 	})
+
 	t.Run("Names", func(t *testing.T) {
 		total := 0
 		for _, path := range []string{".", "client", "tablet", "catalog", "routing", "api", "certs", "stavetest"} {
@@ -157,6 +165,7 @@ func TestAPI(t *testing.T) {
 			t.Errorf("catalog exports %d names, limit 450", n)
 		}
 	})
+
 	t.Run("Lines", func(t *testing.T) {
 		for _, p := range all {
 			// cmd/internal/cli is the binary, and no library imports it.
@@ -165,6 +174,7 @@ func TestAPI(t *testing.T) {
 			}
 		}
 	})
+
 	t.Run("Mentions", func(t *testing.T) {
 		for _, path := range stable {
 			for _, line := range slices.Sorted(maps.Keys(apis[path].mentions)) {
@@ -188,6 +198,7 @@ func compareBaseline(t *testing.T, file string, lines []string) {
 			t.Fatal(err)
 		}
 	}
+
 	text, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
@@ -228,6 +239,7 @@ func describe(pkg *types.Package) *surface {
 		if !token.IsExported(name) {
 			continue
 		}
+
 		s.names++
 		switch o := pkg.Scope().Lookup(name).(type) {
 		case *types.Const:
@@ -244,6 +256,7 @@ func describe(pkg *types.Package) *surface {
 			}
 		}
 	}
+
 	slices.Sort(s.lines)
 	return s
 }
@@ -279,11 +292,13 @@ func (s *surface) addType(name string, t *types.Named) {
 	default:
 		s.add("%s type%s %s", name, decl, s.format(u))
 	}
+
 	for m := range t.Methods() {
 		if m.Exported() {
 			s.names++
 		}
 	}
+
 	values := types.NewMethodSet(t)
 	all := types.NewMethodSet(types.NewPointer(t))
 	if types.IsInterface(t) {
@@ -291,6 +306,7 @@ func (s *surface) addType(name string, t *types.Named) {
 	} else if all.Lookup(nil, "ProtoReflect") != nil {
 		return // the methods of a message follow from its fields
 	}
+
 	for m := range all.Methods() {
 		if o := m.Obj(); o.Exported() && values.Lookup(nil, o.Name()) != nil {
 			s.add("%s.%s method %s", name, o.Name(), s.format(o.Type()))
@@ -329,23 +345,29 @@ func (s *surface) format(t types.Type) string {
 			return p.Path()
 		})
 	}
+
 	var generic, params, results []string
 	for p := range sig.TypeParams().TypeParams() {
 		generic = append(generic, p.Obj().Name()+" "+s.format(p.Constraint()))
 	}
+
 	for p := range sig.Params().Variables() {
 		params = append(params, s.format(p.Type()))
 	}
+
 	if sig.Variadic() {
 		params[len(params)-1] = "..." + strings.TrimPrefix(params[len(params)-1], "[]")
 	}
+
 	for r := range sig.Results().Variables() {
 		results = append(results, s.format(r.Type()))
 	}
+
 	out := "func"
 	if generic != nil {
 		out += "[" + strings.Join(generic, ", ") + "]"
 	}
+
 	out += "(" + strings.Join(params, ", ") + ")"
 	if results != nil {
 		out += " (" + strings.Join(results, ", ") + ")"
@@ -367,6 +389,7 @@ func TestAPI_ClassifiesChanges(t *testing.T) {
 		}
 		return describe(pkg).lines
 	}
+
 	for _, tt := range []struct{ before, after, want string }{
 		{"func F(a int) {}", "func F(b int) {}; func g() {}", ""},
 		{"type T struct{ a int }", "type T struct{ b string }", ""},

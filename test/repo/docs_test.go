@@ -42,6 +42,7 @@ func examplesOf(t *testing.T, page string) []example {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var out []example
 	end := 0
 	for _, m := range fence.FindAllSubmatchIndex(text, -1) {
@@ -134,6 +135,7 @@ func TestExamples(t *testing.T) {
 	for _, page := range documentation(t) {
 		list = append(list, examplesOf(t, page)...)
 	}
+
 	dir := t.TempDir()
 	hosts := fmt.Sprintf("127.%d.%d.", 1+rand.IntN(254), rand.IntN(255))
 	local := strings.NewReplacer("10.0.0.", hosts, "'http://127.0.0.1:7501", "http://${DEV_HTTP}'", "127.0.0.1:7501",
@@ -155,6 +157,7 @@ func TestExamples(t *testing.T) {
 		case strings.HasPrefix(e.note, "not run: "):
 			continue
 		}
+
 		last = i
 		ran = ran + 1
 		script += fmt.Sprintf("exec >%d 2>&1; echo %d of %s >last\n", i, i, e)
@@ -173,6 +176,7 @@ func TestExamples(t *testing.T) {
 		}
 		script += local.Replace(e.text)
 	}
+
 	if ran < 10 {
 		t.Fatalf("only %d examples would run, which is too few", ran)
 	}
@@ -183,6 +187,7 @@ func TestExamples(t *testing.T) {
 		"./cmd/stave", "./examples/replicated").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
+
 	runScript(t, dir, script)
 	for i, want := range prints {
 		got, err := os.ReadFile(filepath.Join(dir, fmt.Sprint(i)))
@@ -201,12 +206,15 @@ func runScript(t *testing.T, dir, script string) {
 	if err := os.WriteFile(filepath.Join(dir, "script"), []byte(script), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	repository, err := os.Getwd()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
+
 	c := exec.CommandContext(ctx, "bash", "-eu", "script")
 	c.Dir = dir
 	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}

@@ -146,6 +146,7 @@ func TestImports_Documented(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	_, table, _ := strings.Cut(string(page), "## Packages and dependencies")
 	table, _, _ = strings.Cut(table, "\n## ")
 	shown := map[string][]string{}
@@ -158,6 +159,7 @@ func TestImports_Documented(t *testing.T) {
 			shown[row[1]] = slices.Sorted(slices.Values(strings.Split(row[2], ", ")))
 		}
 	}
+
 	want := map[string][]string{}
 	for pkg, list := range allowedImports {
 		if pkg != "api/stave/v1" {
@@ -166,6 +168,7 @@ func TestImports_Documented(t *testing.T) {
 			})))
 		}
 	}
+
 	if diff := cmp.Diff(want, shown, cmpopts.EquateEmpty()); diff != "" {
 		t.Errorf("the table in ARCHITECTURE.md differs (-imports_test.go +ARCHITECTURE.md):\n%s", diff)
 	}
@@ -184,15 +187,18 @@ func checkImports(tree fs.FS) ([]string, error) {
 		case !strings.HasSuffix(name, ".go"), strings.HasSuffix(name, "_test.go"), isFree(name):
 			return nil
 		}
+
 		imports, err := importsOf(tree, name)
 		if err != nil {
 			return err
 		}
+
 		pkg := path.Dir(name)
 		if _, known := allowedImports[pkg]; !known {
 			found[fmt.Sprintf("%s: package has no row in the table of imports_test.go", pkg)] = true
 			return nil
 		}
+
 		for _, imported := range imports {
 			if !allowed(pkg, imported) {
 				found[fmt.Sprintf("%s: must not import %s", name, imported)] = true
@@ -228,10 +234,12 @@ func importsOf(tree fs.FS, name string) ([]string, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read source: %w", err)
 	}
+
 	file, err := parser.ParseFile(token.NewFileSet(), filepath.FromSlash(name), src, parser.ImportsOnly)
 	if err != nil {
 		return nil, fmt.Errorf("parse imports: %w", err)
 	}
+
 	var out []string
 	for _, spec := range file.Imports {
 		imported, err := strconv.Unquote(spec.Path.Value)
@@ -253,6 +261,7 @@ func allowed(pkg, imported string) bool {
 	if imported == "net/netip" { // allowed, because it only parses and compares addresses
 		return true
 	}
+
 	tree, _, _ := strings.Cut(pkg, "/")
 	return !slices.ContainsFunc(banned[tree], func(b string) bool {
 		return imported == b || strings.HasPrefix(imported, b+"/")
@@ -286,10 +295,12 @@ func TestImports_FindsViolations(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	got, err := checkImports(os.DirFS(dir))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	want := []string{
 		"catalog/apply.go: must not import github.com/stavedb/stave/fsm/watch",
 		"catalog/noise.go: must not import log/slog",
@@ -300,6 +311,7 @@ func TestImports_FindsViolations(t *testing.T) {
 		"internal/new: package has no row in the table of imports_test.go",
 		"test/kit: package has no row in the table of imports_test.go",
 	}
+
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("problems (-want +got):\n%s", diff)
 	}

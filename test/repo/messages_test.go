@@ -18,6 +18,7 @@ func TestLibraries_DoNotNameFlags(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for _, name := range files {
 			if strings.HasSuffix(name, "_test.go") {
 				continue

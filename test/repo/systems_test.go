@@ -15,6 +15,7 @@ func TestSystems_HaveTests(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	named := regexp.MustCompile(`\bTest\w+`)
 	rows := 0
 	for line := range strings.Lines(string(page)) {
@@ -28,6 +29,7 @@ func TestSystems_HaveTests(t *testing.T) {
 			t.Errorf("a cell is missing or empty: %s", line)
 		}
 	}
+
 	if rows == 0 {
 		t.Error("the page has no systems")
 	}
@@ -51,6 +53,7 @@ func TestPages_NamedTestsExist(t *testing.T) {
 			}
 		}
 	}
+
 	if named == 0 {
 		t.Error("no page mentions a test")
 	}

@@ -66,12 +66,14 @@ func (a *archive) add(arch string, created time.Time, settings v1.Config, files 
 	if err := zip.Close(); err != nil {
 		return err
 	}
+
 	layer := a.addBlob(types.OCILayer, compressed.Bytes())
 	config := a.addBlob(types.OCIConfigJSON, mustJSON(v1.ConfigFile{
 		OS: "linux", Architecture: arch, Created: v1.Time{Time: created}, Config: settings,
 		RootFS:  v1.RootFS{Type: "layers", DiffIDs: []v1.Hash{digest(plain.Bytes())}},
 		History: []v1.History{{Created: v1.Time{Time: created}, CreatedBy: "tools/image"}},
 	}))
+
 	manifest := a.addBlob(types.OCIManifestSchema1, mustJSON(v1.Manifest{
 		SchemaVersion: 2, MediaType: types.OCIManifestSchema1, Config: config, Layers: []v1.Descriptor{layer},
 	}))
@@ -82,6 +84,7 @@ func (a *archive) add(arch string, created time.Time, settings v1.Config, files 
 	if len(a.docker) > 0 {
 		reference += "-" + arch
 	}
+
 	a.docker = append(a.docker, dockerImage{blobPath(config), []string{reference}, []string{blobPath(layer)}})
 	return nil
 }

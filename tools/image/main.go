@@ -37,10 +37,12 @@ func run(reference, out, licensesPath string, binaries []string) error {
 	if reference == "" || out == "" || len(binaries) == 0 {
 		return errors.New("usage: image -tag NAME:TAG -o FILE [-licenses FILE] ARCH=BINARY [ARCH=BINARY]")
 	}
+
 	tag, err := name.NewTag(reference)
 	if err != nil {
 		return fmt.Errorf("invalid -tag %q: %w", reference, err)
 	}
+
 	var licenses []byte
 	if licensesPath != "" {
 		licenses, err = os.ReadFile(licensesPath)
@@ -48,6 +50,7 @@ func run(reference, out, licensesPath string, binaries []string) error {
 			return err
 		}
 	}
+
 	// containerd stores the name verbatim, and looks up short names in docker.io.
 	a := &archive{name: strings.Replace(tag.Context().Name(), name.DefaultRegistry, "docker.io", 1), tag: tag.TagStr()}
 	for _, arg := range binaries {
@@ -59,6 +62,7 @@ func run(reference, out, licensesPath string, binaries []string) error {
 			return fmt.Errorf("add %s: %w", path, err)
 		}
 	}
+
 	f, err := os.Create(out)
 	if err != nil {
 		return err
@@ -71,20 +75,24 @@ func addBinary(a *archive, arch, path string, licenses []byte) error {
 	if err != nil {
 		return err
 	}
+
 	info, err := buildinfo.Read(bytes.NewReader(binary))
 	if err != nil {
 		return err
 	}
+
 	build := map[string]string{}
 	for _, s := range info.Settings {
 		build[s.Key] = s.Value
 	}
+
 	// The image has no C library.
 	for _, want := range [][2]string{{"GOOS", "linux"}, {"GOARCH", arch}, {"CGO_ENABLED", "0"}} {
 		if got := build[want[0]]; got != want[1] {
 			return fmt.Errorf("it was built with %s=%s, want %s", want[0], got, want[1])
 		}
 	}
+
 	created := time.Unix(0, 0)
 	if committed, ok := build["vcs.time"]; ok {
 		created, err = time.Parse(time.RFC3339, committed)
@@ -92,6 +100,7 @@ func addBinary(a *archive, arch, path string, licenses []byte) error {
 			return err
 		}
 	}
+
 	settings := runtimeConfig(info.Main.Version, build["vcs.revision"])
 	return a.add(arch, created.UTC(), settings, rootFiles(binary, licenses))
 }

@@ -42,10 +42,12 @@ func run(from, to string) error {
 	if err != nil {
 		return fmt.Errorf("%s: %w", from, err)
 	}
+
 	g := &generator{schemas: object{"ErrorResponse": errorSchema()}, inResponse: map[protoreflect.FullName]bool{}}
 	for _, m := range methods {
 		g.markResponse(m.Output())
 	}
+
 	paths := map[string]object{}
 	for _, m := range methods {
 		verb, template := httpRule(m)
@@ -56,6 +58,7 @@ func run(from, to string) error {
 		}
 		paths[path][verb] = g.operation(m, verb, template)
 	}
+
 	out, err := json.Marshal(object{
 		"openapi": "3.1.0",
 		"info": object{
@@ -83,14 +86,17 @@ func readMethods(name string) (methods []protoreflect.MethodDescriptor, err erro
 	if err != nil {
 		return nil, err
 	}
+
 	var set descriptorpb.FileDescriptorSet
 	if err := proto.Unmarshal(data, &set); err != nil {
 		return nil, err
 	}
+
 	files, err := protodesc.NewFiles(&set)
 	if err != nil {
 		return nil, err
 	}
+
 	for file := range files.RangeFiles {
 		for _, service := range all(file.Services()) {
 			for _, m := range all(service.Methods()) {
@@ -149,10 +155,12 @@ func (g *generator) operation(m protoreflect.MethodDescriptor, verb, template st
 		"operationId": service + "_" + string(m.Name()), "tags": []string{service},
 		"summary": strings.TrimSuffix(summary, "."), "responses": g.responses(m),
 	}, m)
+
 	var inPath []string
 	for _, match := range pathParameter.FindAllStringSubmatch(template, -1) {
 		inPath = append(inPath, match[1])
 	}
+
 	hasBody := verb != "get" && verb != "delete"
 	parameters := slices.DeleteFunc(g.parameters(m.Input(), "", inPath), func(p object) bool {
 		return hasBody && p["in"] == "query"
@@ -182,6 +190,7 @@ func (g *generator) parameters(m protoreflect.MessageDescriptor, prefix string, 
 			}
 			continue
 		}
+
 		schema := g.field(f, request)
 		delete(schema, "description")
 		p := described(object{"name": name, "in": "query", "schema": schema}, f)
@@ -216,6 +225,7 @@ func (g *generator) responses(m protoreflect.MethodDescriptor) object {
 			delete(content, "application/json")
 		}
 	}
+
 	return object{
 		"200": object{"description": description, "content": content},
 		"default": object{

@@ -77,6 +77,7 @@ func (g *generator) message(m protoreflect.MessageDescriptor, d direction, omitt
 			required = append(required, name)
 		}
 	}
+
 	schema := described(object{"type": "object", "properties": properties}, m)
 	if d == request { // responses may gain fields in later versions
 		schema["additionalProperties"] = false
@@ -108,6 +109,7 @@ func (g *generator) value(f protoreflect.FieldDescriptor, d direction) object {
 	if f.FullName() == "stave.v1.RouteRequest.rows" { // only gRPC encodes rows as strings
 		return object{"type": "object", "additionalProperties": true}
 	}
+
 	switch f.Kind() {
 	case protoreflect.MessageKind:
 		if f.Message().FullName() == "google.protobuf.Struct" {
@@ -169,6 +171,7 @@ func errorSchema() object {
 			"type": "string", "format": "uint64", "pattern": unsignedPattern, "description": description,
 		}
 	}
+
 	return object{"type": "object", "required": []string{"error"}, "properties": object{
 		"error": object{"type": "object", "required": []string{"code", "message"}, "properties": properties},
 	}}

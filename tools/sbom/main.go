@@ -32,6 +32,7 @@ func run(paths []string) error {
 	if len(paths) == 0 {
 		return errors.New("usage: sbom BINARY [BINARY...]")
 	}
+
 	var (
 		root       cdx.Component
 		binaries   []string
@@ -44,10 +45,12 @@ func run(paths []string) error {
 		if err != nil {
 			return err
 		}
+
 		info, err := buildinfo.Read(bytes.NewReader(data))
 		if err != nil {
 			return fmt.Errorf("read %s: %w", path, err)
 		}
+
 		name := filepath.Base(path)
 		root = component(cdx.ComponentTypeApplication, &info.Main)
 		binaries = append(binaries, name)
@@ -55,6 +58,7 @@ func run(paths []string) error {
 			BOMRef: name, Type: cdx.ComponentTypeApplication, Name: name, Version: root.Version,
 			Hashes: &[]cdx.Hash{{Algorithm: cdx.HashAlgoSHA256, Value: fmt.Sprintf("%x", sha256.Sum256(data))}},
 		})
+
 		var linked []string
 		stdlib := &debug.Module{Path: "stdlib", Version: strings.TrimPrefix(info.GoVersion, "go")}
 		for _, m := range append(info.Deps, stdlib) {
@@ -67,6 +71,7 @@ func run(paths []string) error {
 		}
 		graph = append(graph, cdx.Dependency{Ref: name, Dependencies: &linked})
 	}
+
 	graph = append(graph, cdx.Dependency{Ref: root.BOMRef, Dependencies: &binaries})
 	bom := cdx.NewBOM()
 	bom.Metadata = &cdx.Metadata{Component: &root}

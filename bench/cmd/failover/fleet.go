@@ -146,6 +146,7 @@ func (f *fleet) startLight(ctx context.Context, c *client.Client, id catalog.Ser
 	if err != nil {
 		return err
 	}
+
 	incarnation := uint64(r.ServerIncarnation)
 	l.lease = &pb.Lease{ServerId: int32(id), Incarnation: incarnation}
 	f.wg.Go(func() { l.renew(ctx) })
@@ -162,6 +163,7 @@ func (l *light) renew(ctx context.Context) {
 		if dead {
 			return
 		}
+
 		sent = time.Now()
 		r, err := l.api.KeepAlive(ctx, &pb.KeepAliveRequest{Leases: []*pb.Lease{l.lease}})
 		l.locked(func() {
@@ -171,6 +173,7 @@ func (l *light) renew(ctx context.Context) {
 				l.missed++
 			}
 		})
+
 		if err == nil && !victim {
 			at := sent
 			l.wg.Go(func() { l.confirm(ctx, at, r.GetHeader().GetRevision()) })
@@ -210,6 +213,7 @@ func (l *light) follow(ctx context.Context) {
 				}
 			}
 		}
+
 		if errors.Is(err, catalog.ErrSessionExpired) {
 			l.locked(func() {
 				if l.lease.GetServerId() == 0 && !l.killed.IsZero() {

@@ -65,16 +65,19 @@ func run(ctx context.Context, args []string) (err error) {
 	if o.servers <= replicas || o.full < 0 || o.full >= o.servers || min(o.voters, o.partitions, o.buckets, o.group) < 1 {
 		return fmt.Errorf("-servers must be above %d and above -full, and the other numbers must be positive", replicas)
 	}
+
 	o.stave, err = filepath.Abs(o.stave)
 	if err != nil {
 		return err
 	}
+
 	shape := cluster.Shape{Voters: o.voters}
 	nodes, err := cluster.Start(ctx, cluster.Stave, cluster.Programs{Stave: o.stave}, o.dir, shape)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, nodes.Close()) }()
+
 	c, err := client.New(nodes.Endpoints())
 	if err != nil {
 		return err
@@ -88,23 +91,28 @@ func (o *options) measure(ctx context.Context, c *client.Client, endpoints []str
 	fleet := &fleet{options: o, endpoints: endpoints, fail: cancel}
 	defer fleet.wg.Wait()
 	defer cancel(nil)
+
 	if err := o.fill(ctx, c, fleet); err != nil {
 		return errors.Join(err, context.Cause(ctx))
 	}
+
 	// Wait for the snapshot that the load has made due.
 	if err := load.Sleep(ctx, min(30*time.Second, time.Duration(o.partitions)*30*time.Microsecond)); err != nil {
 		return context.Cause(ctx)
 	}
+
 	w := &writer{c: c}
 	start := time.Now()
 	before, err := w.run(ctx, func() (bool, error) { return time.Since(start) > quietPhase, nil })
 	if err != nil {
 		return err
 	}
+
 	fleet.killOne()
 	if _, err := w.run(ctx, func() (bool, error) { return fleet.almostExpired(), nil }); err != nil {
 		return err
 	}
+
 	var finished time.Time
 	during, err := w.run(ctx, func() (bool, error) {
 		r, err := pb.NewClusterClient(c).Status(ctx, &pb.StatusRequest{})
@@ -117,6 +125,7 @@ func (o *options) measure(ctx context.Context, c *client.Client, endpoints []str
 	if err != nil {
 		return errors.Join(err, context.Cause(ctx))
 	}
+
 	fmt.Printf("%d partitions of %d buckets, %d tablet servers, %d nodes\n", o.partitions, o.buckets, o.servers, o.voters)
 	fmt.Printf("writes before the failover: %s\nwrites during the failover: %s\n", summary(before), summary(during))
 	return fleet.report(finished)
@@ -137,9 +146,11 @@ func (o *options) fill(ctx context.Context, c *client.Client, fleet *fleet) erro
 			return err
 		}
 	}
+
 	if err := fleet.start(ctx); err != nil {
 		return err
 	}
+
 	return load.Each(ctx, max(2, 256/o.group), (o.partitions+o.group-1)/o.group, func(ctx context.Context, i int) error {
 		cmd := catalog.CreatePartitions{Table: table, Assignment: make([][]catalog.ServerID, o.buckets)}
 		for n := i * o.group; n < min((i+1)*o.group, o.partitions); n++ {
@@ -171,11 +182,13 @@ func (w *writer) run(ctx context.Context, done func() (bool, error)) (latencies 
 			finished, pollErr = done()
 		}
 	})
+
 	for err == nil && load.Sleep(polling, writeInterval) == nil {
 		start := time.Now()
 		_, err = w.c.Put(ctx, "key", []byte("value"))
 		latencies = append(latencies, time.Since(start))
 	}
+
 	stop()
 	wg.Wait()
 	return latencies, errors.Join(err, pollErr, context.Cause(ctx))

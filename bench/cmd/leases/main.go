@@ -55,15 +55,18 @@ func run(ctx context.Context, args []string) (err error) {
 	if o.servers < 1 || o.connections < 1 || o.ttl < time.Second || o.duration < time.Second {
 		return errors.New("-servers and -connections must be at least 1, and -ttl and -duration at least 1s")
 	}
+
 	o.stave, err = filepath.Abs(o.stave)
 	if err != nil {
 		return err
 	}
+
 	c, err := cluster.Start(ctx, cluster.Stave, cluster.Programs{Stave: o.stave}, o.dir, cluster.Three)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, c.Close()) }()
+
 	fleet, err := dial(c.Endpoints(), o)
 	if err != nil {
 		return err
@@ -90,6 +93,7 @@ func dial(endpoints []string, o options) (*fleet, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	f := &fleet{options: o, endpoints: endpoints, registrar: registrar}
 	for i := range o.connections * len(endpoints) {
 		conn, err := grpc.NewClient(endpoints[i%len(endpoints)], grpc.WithTransportCredentials(insecure.NewCredentials()))
@@ -116,17 +120,21 @@ func (f *fleet) measure(ctx context.Context, c *cluster.Cluster) error {
 	var all sync.WaitGroup
 	defer all.Wait()
 	defer cancel()
+
 	for i := range f.servers {
 		all.Go(func() { f.serve(ctx, i) })
 	}
+
 	for deadline := time.Now().Add(3 * time.Minute); f.registered.Load() < int64(f.servers); time.Sleep(100 * time.Millisecond) {
 		if ctx.Err() != nil || time.Now().After(deadline) {
 			return fmt.Errorf("only %d of %d servers registered within three minutes", f.registered.Load(), f.servers)
 		}
 	}
+
 	if err := sleep(ctx, f.ttl); err != nil {
 		return err
 	}
+
 	before, err := f.takeSample(ctx, c)
 	if err != nil {
 		return err
@@ -134,10 +142,12 @@ func (f *fleet) measure(ctx context.Context, c *cluster.Cluster) error {
 	if err := sleep(ctx, f.duration); err != nil {
 		return err
 	}
+
 	after, err := f.takeSample(ctx, c)
 	if err != nil {
 		return err
 	}
+
 	took := after.at.Sub(before.at).Seconds()
 	fmt.Printf("%d tablet servers with a TTL of %s, %d connections, measured for %.1f s\n", f.servers,
 		f.ttl, len(f.conns), took)
@@ -146,6 +156,7 @@ func (f *fleet) measure(ctx context.Context, c *cluster.Cluster) error {
 	if err := f.first.Load(); err != nil {
 		fmt.Printf("first error: %v\n", *err)
 	}
+
 	fmt.Printf("%.1f log entries/s\n", float64(after.revision-before.revision)/took)
 	for i := range f.endpoints {
 		role := "follower"
@@ -154,6 +165,7 @@ func (f *fleet) measure(ctx context.Context, c *cluster.Cluster) error {
 		}
 		fmt.Printf("n%d, %s: %.1f %% of a core\n", i+1, role, 100*(after.cpu[i]-before.cpu[i]).Seconds()/took)
 	}
+
 	if before.leader != after.leader {
 		return errors.New("the leader changed during the measurement")
 	}

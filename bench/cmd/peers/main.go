@@ -97,6 +97,7 @@ func parse(args []string) (*options, error) {
 	for _, w := range workload.All {
 		fmt.Fprintf(&names, "\n  %-20s %s", w.Name, w.Summary)
 	}
+
 	f := flag.NewFlagSet("peers", flag.ContinueOnError)
 	f.Func("systems", fmt.Sprint("comma-separated `list` of systems (default: all) ", cluster.Kinds),
 		list(&o.Systems, parseSystem))
@@ -114,6 +115,7 @@ func parse(args []string) (*options, error) {
 		o.Scale = workload.Smoke()
 		return nil
 	})
+
 	f.StringVar(&o.out, "out", "",
 		"path of the repository's bench `directory`, where results are published (default: only print);\n"+
 			"ignored if the run is incomplete, or if a flag other than -dir, -duration or a program's path is set")
@@ -126,6 +128,7 @@ func parse(args []string) (*options, error) {
 			o.Baseline, err = filepath.Abs(path)
 			return err
 		})
+
 	f.StringVar(&o.Programs.Etcd, "etcd", "bin/etcd", "path of the etcd binary")
 	f.StringVar(&o.Programs.Bare, "bare", "bin/bareraft", "path of the bareraft binary")
 	f.StringVar(&o.Programs.Java, "java", "java", "path of the java binary")
@@ -133,14 +136,17 @@ func parse(args []string) (*options, error) {
 	if err := f.Parse(args); err != nil {
 		return nil, err
 	}
+
 	f.Visit(func(set *flag.Flag) {
 		if !slices.Contains(publishable, set.Name) {
 			o.out = ""
 		}
 	})
+
 	if o.Reps < 1 || o.Scale.Partitions < 1 || o.Scale.Window < 100*time.Millisecond {
 		return nil, errors.New("-reps and -partitions must be at least 1, and -duration at least 100ms")
 	}
+
 	switch *disk {
 	case "":
 	case "fast", "slow":
@@ -148,6 +154,7 @@ func parse(args []string) (*options, error) {
 	default:
 		return nil, fmt.Errorf("-disk is %q, want fast or slow", *disk)
 	}
+
 	// Servers run in their own working directories.
 	for _, path := range []*string{
 		&o.Dir, &o.Programs.Stave, &o.Programs.Etcd, &o.Programs.Bare, &o.Programs.ZooKeeperClasses,
@@ -158,6 +165,7 @@ func parse(args []string) (*options, error) {
 			return nil, err
 		}
 	}
+
 	o.Programs.ZooKeeperClasses += "/*"
 	return o, nil
 }
@@ -174,6 +182,7 @@ func run(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
+
 	debug.SetGCPercent(gcPercent)
 	if path := os.Getenv(slowResultsVar); path != "" {
 		return o.runSlowChild(ctx, path)
@@ -237,6 +246,7 @@ func (o *options) measure(ctx context.Context, args []string) error {
 			r.Failures = append(r.Failures, report.Failure{Key: k, Error: failed.Error()})
 		}
 	}
+
 	err = errors.Join(err, r.Print(os.Stdout), o.publish(ctx, r))
 	for _, f := range r.Failures {
 		err = errors.Join(err, fmt.Errorf("%s: %s", f.Key, f.Error))
@@ -270,6 +280,7 @@ func (o *options) describe(ctx context.Context) *report.Results {
 		}
 		return "unknown"
 	}
+
 	run := report.Run{
 		Begin: time.Now(), Reps: o.Reps, Window: o.Scale.Window.String(), JVMWarmup: o.Scale.JVMWarmup.String(),
 		Commit: report.Commit(ctx),

@@ -24,10 +24,12 @@ func measureSlow(ctx context.Context, args []string, r *report.Results) (*report
 		return r, err
 	}
 	defer os.RemoveAll(dir) //nolint:errcheck // temporary
+
 	path := filepath.Join(dir, "results.json")
 	if err := r.Save(path); err != nil {
 		return r, err
 	}
+
 	cmd := exec.CommandContext(ctx, "/proc/self/exe", args...) // the file may have been rebuilt by now
 	cmd.Env = append(cmd.Environ(), slowResultsVar+"="+path)
 	cmd.Stderr = os.Stderr

@@ -85,10 +85,12 @@ func run(ctx context.Context) error {
 			*out = ""
 		}
 	})
+
 	path, err := filepath.Abs(*program) // servers run in their own working directories
 	if err != nil {
 		return err
 	}
+
 	o := scaling.Options{
 		Programs: cluster.Programs{Stave: path}, Dir: *dir, Duration: *duration,
 		Settle: 3 * time.Second, SnapshotWait: 17 * time.Second, // nodes check for snapshots every 10 to 15 s
@@ -103,21 +105,26 @@ func run(ctx context.Context) error {
 			return err
 		}
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, *timeout)
 	defer cancel()
+
 	begin := time.Now()
 	commit := report.Commit(ctx)
 	all := plans(o, *largest)
 	var errs []error
+
 	// The first series takes longest, so measure it last.
 	for _, p := range slices.Backward(all) {
 		if !strings.Contains(p.Title, *only) {
 			continue
 		}
+
 		for _, size := range p.sizes {
 			fmt.Fprintf(os.Stderr, "%4.0f s  %s: %s\n", time.Since(begin).Seconds(), p.Title, report.Number(size))
 			p.Points = append(p.Points, p.measure(ctx, size))
 		}
+
 		if *smoke { // the measurements are too short to judge their growth
 			for _, point := range p.Points {
 				errs = append(errs, point.Err)
@@ -126,6 +133,7 @@ func run(ctx context.Context) error {
 			errs = append(errs, p.Err())
 		}
 	}
+
 	head := preamble(o, begin, commit)
 	fmt.Print(head + sections(all))
 	if *out != "" {

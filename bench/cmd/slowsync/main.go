@@ -20,6 +20,7 @@ func main() {
 		fmt.Fprintln(os.Stderr, "usage: slowsync [-delay duration] command [argument ...]")
 		os.Exit(2)
 	}
+
 	ctx, stop := cluster.SignalContext()
 	cmd := exec.CommandContext(ctx, flag.Arg(0), flag.Args()[1:]...)
 	cmd.Stdin = os.Stdin

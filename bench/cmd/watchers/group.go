@@ -45,6 +45,7 @@ func (b *bench) openWatchers(ctx context.Context, n int, prefix func(int) string
 		}
 		c.clients = append(c.clients, cl)
 	}
+
 	err := load.Each(ctx, 32, n, func(ctx context.Context, i int) error {
 		w, err := c.clients[i/b.perClient].Watch(life, client.WatchOptions{
 			Snapshot: true, Filter: client.WatchFilter{KeyPrefix: prefix(i)},
@@ -72,6 +73,7 @@ func (c *watcherGroup) follow(ctx context.Context, w *client.Watcher) {
 		defer c.mu.Unlock()
 		c.delays = append(c.delays, delays...)
 	}()
+
 	for {
 		b, err := w.Next(ctx)
 		if ctx.Err() != nil {
@@ -90,6 +92,7 @@ func (c *watcherGroup) follow(ctx context.Context, w *client.Watcher) {
 		if b.Event == nil {
 			continue
 		}
+
 		for _, change := range b.Event.Changes {
 			if kv, ok := change.After.(*catalog.KeyValue); ok {
 				delays = append(delays, time.Duration(time.Now().UnixNano()-int64(binary.BigEndian.Uint64(kv.Value))))

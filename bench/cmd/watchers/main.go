@@ -73,6 +73,7 @@ func run(ctx context.Context, args []string) error {
 	for _, p := range parts {
 		names = append(names, p.name)
 	}
+
 	f := flag.NewFlagSet("watchers", flag.ContinueOnError)
 	program := f.String("stave", "bin/stave", "path of the stave binary")
 	dir := f.String("dir", os.TempDir(),
@@ -93,12 +94,14 @@ func run(ctx context.Context, args []string) error {
 	if s.watchers < 1 || s.perClient < 1 || s.idle < 1 || s.rounds < 1 || s.duration < time.Second {
 		return errors.New("-watchers, -per-client, -idle and -rounds must be at least 1, and -duration at least 1s")
 	}
+
 	want := strings.Split(*chosen, ",")
 	for _, w := range want {
 		if !slices.Contains(names, w) {
 			return fmt.Errorf("-parts: unknown scenario %q, want any of %s", w, strings.Join(names, ","))
 		}
 	}
+
 	path, err := filepath.Abs(*program) // servers run in their own working directories
 	if err != nil {
 		return err
@@ -113,6 +116,7 @@ func run(ctx context.Context, args []string) error {
 		}
 		defer pprof.StopCPUProfile()
 	}
+
 	for _, p := range parts {
 		if !slices.Contains(want, p.name) {
 			continue

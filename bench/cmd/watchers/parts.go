@@ -43,9 +43,11 @@ func one(ctx context.Context, b *bench) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, c.Close()) }()
+
 	if _, err := write(ctx, c, 100, time.Second, func(int) string { return prefix }); err != nil {
 		return err
 	}
+
 	for _, addr := range b.c.Endpoints() {
 		after, err := b.alone(ctx, c, addr)
 		if err != nil {
@@ -67,11 +69,13 @@ func one(ctx context.Context, b *bench) (err error) {
 func (b *bench) alone(ctx context.Context, writer *client.Client, addr string) (after []time.Duration, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, conn.Close()) }()
+
 	w, err := pb.NewWatchClient(conn).Watch(ctx, &pb.WatchRequest{Filter: &pb.WatchFilter{KeyPrefix: prefix}})
 	if err != nil {
 		return nil, err
@@ -79,6 +83,7 @@ func (b *bench) alone(ctx context.Context, writer *client.Client, addr string) (
 	if _, err := w.Recv(); err != nil { // receive the hello message, after which every change is delivered
 		return nil, err
 	}
+
 	arrived := make(chan time.Time, 1)
 	go func() {
 		defer close(arrived)
@@ -92,6 +97,7 @@ func (b *bench) alone(ctx context.Context, writer *client.Client, addr string) (
 			}
 		}
 	}()
+
 	for begin := time.Now(); time.Since(begin) < b.duration; {
 		if _, err := writer.Do(ctx, catalog.PutKV{Key: prefix, Value: stamped()}); err != nil {
 			return nil, err
@@ -103,6 +109,7 @@ func (b *bench) alone(ctx context.Context, writer *client.Client, addr string) (
 		}
 		after = append(after, max(at.Sub(responded), 0))
 	}
+
 	slices.Sort(after)
 	return after, nil
 }
@@ -134,25 +141,31 @@ func (b *bench) fanOut(
 		return err
 	}
 	defer func() { err = errors.Join(err, writer.Close()) }()
+
 	if _, err := write(ctx, writer, perSecond, time.Second, key); err != nil { // reach the baseline memory usage first
 		return err
 	}
+
 	before, err := b.c.Resident()
 	if err != nil {
 		return err
 	}
+
 	c, err := b.openWatchers(ctx, b.watchers, watched)
 	if err != nil {
 		return err
 	}
+
 	n, err := write(ctx, writer, perSecond, b.duration, key)
 	if err == nil {
 		err = c.await(ctx, int64(n)*int64(reach))
 	}
+
 	after, rerr := b.c.Resident()
 	if err = errors.Join(err, rerr, c.close()); err != nil {
 		return err
 	}
+
 	each, _ := grown(before, after)
 	b.report(goal, "%d of %d events, p50 %s, p99 %s, max %s after the write started; servers grew by %v MiB",
 		len(c.delays), n*reach, round(load.Quantile(c.delays, 0.5)), round(load.Quantile(c.delays, 0.99)),
@@ -168,15 +181,18 @@ func idle(ctx context.Context, b *bench) error {
 	if err != nil {
 		return err
 	}
+
 	c, err := b.openWatchers(ctx, b.idle, func(int) string { return "none/" })
 	if err != nil {
 		return err
 	}
+
 	time.Sleep(3 * time.Second) // let the servers' garbage collectors catch up
 	after, err := b.c.Resident()
 	if err = errors.Join(err, c.close()); err != nil {
 		return err
 	}
+
 	each, sum := grown(before, after)
 	b.report(fmt.Sprintf("%d idle watchers < 400 MB", b.idle), "%d MiB in total, by node %v", sum, each)
 	return nil
@@ -194,6 +210,7 @@ func stopped(ctx context.Context, b *bench) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, c.Close()) }()
+
 	var p99 [2][]time.Duration
 	for round := range 2 * b.rounds {
 		stop := (round + round/2) % 2 // the order 0, 1, 1, 0 cancels out performance drift
@@ -205,6 +222,7 @@ func stopped(ctx context.Context, b *bench) (err error) {
 		if err := w.Start(); err != nil {
 			return err
 		}
+
 		d, err := b.withWatcher(ctx, c, w, out, stop == 1)
 		_ = w.Process.Kill() // the process may have exited already
 		_ = w.Wait()         // as above
@@ -213,9 +231,11 @@ func stopped(ctx context.Context, b *bench) (err error) {
 		}
 		p99[stop] = append(p99[stop], d)
 	}
+
 	for i := range p99 {
 		slices.Sort(p99[i])
 	}
+
 	reads := load.Quantile(p99[0], 0.5)
 	stops := load.Quantile(p99[1], 0.5)
 	b.report("one stopped watcher with 10 MB pending moves the p99 of writes by < 10 %",
@@ -240,6 +260,7 @@ func (b *bench) withWatcher(
 			}
 		}
 	}()
+
 	value := make([]byte, 100<<10)
 	for begin := time.Now(); read.Load() == 0; { // wait until the watch is established
 		if _, err := c.Do(ctx, catalog.PutKV{Key: prefix, Value: value[:1]}); err != nil {
@@ -249,16 +270,19 @@ func (b *bench) withWatcher(
 			return 0, errors.New("the watcher printed nothing")
 		}
 	}
+
 	if stop {
 		if err := w.Process.Signal(syscall.SIGSTOP); err != nil {
 			return 0, err
 		}
 	}
+
 	for range pendingBytes / len(value) {
 		if _, err := c.Do(ctx, catalog.PutKV{Key: prefix, Value: value}); err != nil {
 			return 0, err
 		}
 	}
+
 	res := load.Run(ctx, load.Options{
 		Callers: 16, Warmup: time.Second, Duration: b.duration / 2, Timeout: deliveryTimeout,
 	}, func(ctx context.Context, caller, _ int) error {

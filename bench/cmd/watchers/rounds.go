@@ -21,15 +21,18 @@ func rounds(ctx context.Context, b *bench) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, writer.Close()) }()
+
 	c, err := b.openWatchers(ctx, b.watchers, func(int) string { return prefix })
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, c.close()) }()
+
 	own, servers, err := b.cpuTime()
 	if err != nil {
 		return err
 	}
+
 	res := load.Run(ctx, load.Options{Callers: 1, Duration: b.duration}, func(ctx context.Context, _, _ int) error {
 		want := c.events.Load() + int64(b.watchers)
 		if _, err := writer.Do(ctx, catalog.PutKV{Key: prefix, Value: stamped()}); err != nil {
@@ -37,10 +40,12 @@ func rounds(ctx context.Context, b *bench) (err error) {
 		}
 		return c.await(ctx, want)
 	})
+
 	ownAfter, serversAfter, err := b.cpuTime()
 	if err = errors.Join(err, res.First); err != nil {
 		return err
 	}
+
 	n := time.Duration(c.events.Load())
 	b.report(fmt.Sprintf("%d watchers, %d per client, one write at a time", b.watchers, b.perClient),
 		"%.0f deliveries/s, p50 %s until all have the event; CPU time per delivery: %s in the watchers, %s in the servers",

@@ -33,14 +33,17 @@ func unread(ctx context.Context, b *bench) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, writer.Close()) }()
+
 	// Fill the watch history first, so that the node reaches its baseline memory usage.
 	if _, err := flood(ctx, writer, b.duration); err != nil {
 		return err
 	}
+
 	before, err := b.c.Resident()
 	if err != nil {
 		return err
 	}
+
 	conns := make([]*grpc.ClientConn, (b.idle+b.perClient-1)/b.perClient)
 	for i := range conns {
 		// Use static flow control windows. Dynamic windows would grow until the client buffers
@@ -52,8 +55,10 @@ func unread(ctx context.Context, b *bench) (err error) {
 		}
 		defer conns[i].Close() //nolint:errcheck // the connection is no longer used
 	}
+
 	life, end := context.WithCancel(ctx)
 	defer end()
+
 	err = load.Each(ctx, 32, b.idle, func(_ context.Context, i int) error {
 		w, err := pb.NewWatchClient(conns[i/b.perClient]).Watch(life, &pb.WatchRequest{Grouped: true})
 		if err != nil {
@@ -65,6 +70,7 @@ func unread(ctx context.Context, b *bench) (err error) {
 	if err != nil {
 		return err
 	}
+
 	for _, d := range []time.Duration{b.duration, unreadAfter} {
 		rate, err := flood(ctx, writer, d)
 		if err != nil {

@@ -21,6 +21,7 @@ func Invalid(name string) string {
 	case utf16Len(name) > maxLength:
 		return "the length of '" + name + "' is longer than the max allowed length " + strconv.Itoa(maxLength)
 	}
+
 	if !identifierBytes(name) {
 		return "'" + name + "' contains one or more characters other than ASCII alphanumerics, '_' and '-'"
 	}

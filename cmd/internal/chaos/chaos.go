@@ -89,6 +89,7 @@ func Run(ctx context.Context, stdout, stderr io.Writer, args []string) int {
 			return err
 		},
 	}
+
 	root.PersistentFlags().StringVar(&a.report, "report", "", "write the reports to `DIR` (default chaos-reports/TIME)")
 	root.AddCommand(a.runCommand(), a.randomCommand(), a.checkCommand())
 	root.SetArgs(append([]string{}, args...)) // nil would select os.Args
@@ -98,6 +99,7 @@ func Run(ctx context.Context, stdout, stderr io.Writer, args []string) int {
 	if err == nil {
 		return 0
 	}
+
 	if e, ok := errors.AsType[*exitError](err); ok {
 		code = e.code
 		err = e.err
@@ -116,6 +118,7 @@ func (a *app) repeat(cmd *cobra.Command, args ...string) string {
 	if strings.Contains(words[0], "go-build") { // the binary is temporary
 		words = append([]string{"go", "run", "./cmd/stave-chaos"}, words[1:]...)
 	}
+
 	cmd.Flags().Visit(func(f *pflag.Flag) {
 		values := []string{f.Value.String()}
 		if list, ok := f.Value.(pflag.SliceValue); ok {
@@ -129,9 +132,11 @@ func (a *app) repeat(cmd *cobra.Command, args ...string) string {
 			}
 		}
 	})
+
 	if cmd.Flags().Lookup("seed") != nil {
 		words = append(words, fmt.Sprint("--seed=", a.seed))
 	}
+
 	for i, w := range words {
 		if !plainWord.MatchString(w) {
 			words[i] = "'" + strings.ReplaceAll(w, "'", `'\''`) + "'"

@@ -80,6 +80,7 @@ func serveReplica(child cluster.Seams, config string) error {
 func serveWithSeams(child cluster.Seams, args []string) error {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
+
 	var started atomic.Pointer[stave.Server]
 	go func() {
 		//nolint:errcheck // no more commands arrive after the parent has exited
@@ -91,6 +92,7 @@ func serveWithSeams(child cluster.Seams, args []string) error {
 		})
 		stop()
 	}()
+
 	start := func(ctx context.Context, cfg stave.Config) (*stave.Server, error) {
 		s, err := stave.Start(seams.With(ctx, seams.Set{Network: child.Network, Faults: child.Disk, Clock: child.Clock}), cfg)
 		started.Store(s)

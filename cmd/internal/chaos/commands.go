@@ -36,10 +36,12 @@ func (a *app) newJob(name, repeat string, nodes []string) (*job, error) {
 	if a.net == "" && len(a.binaries) > 0 {
 		a.net = cluster.Netns
 	}
+
 	a.net = cmp.Or(a.net, cluster.Proxy)
 	if !slices.Contains(cluster.Backends, a.net) {
 		return nil, usageError("--net is %q, want one of %v", a.net, cluster.Backends)
 	}
+
 	j := &job{Net: a.net, Seed: a.seed, ReportDir: filepath.Join(a.report, filepath.FromSlash(name))}
 	var err error
 	j.Binaries, err = a.resolveBinaries(nodes)
@@ -55,6 +57,7 @@ func (a *app) newJob(name, repeat string, nodes []string) (*job, error) {
 			return nil, usageError("--upgrade-binary %s: %w", a.upgrade, err)
 		}
 	}
+
 	j.Run = report.Run{Name: name, Repeat: repeat, Setup: j.setup()}
 	return j, nil
 }
@@ -67,6 +70,7 @@ func (a *app) resolveBinaries(nodes []string) (map[string]string, error) {
 	if a.net == cluster.Sim {
 		return nil, errors.New("--binary needs --net netns or --net proxy, because sim runs all nodes in one process")
 	}
+
 	given := map[string]string{}
 	for _, value := range a.binaries {
 		id, path, forNode := strings.Cut(value, "=")
@@ -82,6 +86,7 @@ func (a *app) resolveBinaries(nodes []string) (map[string]string, error) {
 			return nil, fmt.Errorf("--binary %s: %w", value, err)
 		}
 	}
+
 	out := map[string]string{}
 	for _, id := range nodes {
 		out[id] = cmp.Or(given[id], given[""], installedStave())
@@ -132,6 +137,7 @@ They use a scratch database and keys with a unique prefix, which are deleted aft
 			if len(remote.endpoints) > 0 {
 				return a.runRemote(cmd.Context(), a.repeat(cmd), &remote)
 			}
+
 			jobs, err := a.scriptJobs(cmd, args)
 			if err != nil {
 				return err
@@ -142,6 +148,7 @@ They use a scratch database and keys with a unique prefix, which are deleted aft
 			return a.runJobs(cmd.Context(), jobs, max(1, parallel))
 		},
 	}
+
 	a.addClusterFlags(cmd)
 	cmd.Flags().StringVar(
 		&a.upgrade,
@@ -160,6 +167,7 @@ func (a *app) scriptJobs(cmd *cobra.Command, paths []string) ([]*job, error) {
 	if err != nil {
 		return nil, usageError("%w", err)
 	}
+
 	var jobs []*job
 	var mistakes []error
 	for _, file := range files {
@@ -168,23 +176,28 @@ func (a *app) scriptJobs(cmd *cobra.Command, paths []string) ([]*job, error) {
 			mistakes = append(mistakes, err)
 			continue
 		}
+
 		// The name includes the directory, because it determines whether the script uses TLS.
 		abs, err := filepath.Abs(file)
 		if err != nil {
 			return nil, err
 		}
+
 		name := strings.TrimSuffix(filepath.Base(filepath.Dir(abs))+"/"+filepath.Base(abs), ".txt")
 		if i := slices.IndexFunc(jobs, func(j *job) bool { return j.Name == name }); i >= 0 {
 			return nil, usageError("%s and %s would have the same report, %s", jobs[i].File, file, name)
 		}
+
 		j, err := a.newJob(name, a.repeat(cmd, file), s.Nodes)
 		if err != nil {
 			return nil, err
 		}
+
 		j.File = file
 		j.Script = s.Text
 		jobs = append(jobs, j)
 	}
+
 	if len(mistakes) > 0 {
 		return nil, usageError("%w", errors.Join(mistakes...))
 	}
@@ -238,6 +251,7 @@ equal runs, each with a new cluster and the next seed.`,
 			return a.runJobs(cmd.Context(), jobs, 1)
 		},
 	}
+
 	a.addClusterFlags(cmd)
 	f := cmd.Flags()
 	f.DurationVar(&o.Duration, "duration", time.Minute, "how long to inject faults")
@@ -264,6 +278,7 @@ func (a *app) randomJobs(cmd *cobra.Command, o randomOptions) ([]*job, error) {
 			return nil, err
 		}
 	}
+
 	for i := range jobs {
 		name := "random"
 		if len(jobs) > 1 {
@@ -289,6 +304,7 @@ func (o randomOptions) validate() error {
 	if (o.Tablets != 0 || o.NoSync) && (o.Tablets < history.RowReplicas || o.Tablets > 7) {
 		return usageError("--tablets is %d, want %d to 7", o.Tablets, history.RowReplicas)
 	}
+
 	for _, name := range o.Nemeses {
 		if err := cluster.CheckNemesis(name, o.Nodes); err != nil {
 			return usageError("--nemesis: %w", err)
@@ -311,10 +327,12 @@ the checkers that need the cluster or its files.`,
 				return usageError("%w", err)
 			}
 			defer func() { _ = f.Close() }()
+
 			h, err := history.Read(f)
 			if err != nil {
 				return usageError("%s: %w", args[0], err)
 			}
+
 			r := &history.Result{History: h, Report: h.Check()}
 			if len(h.Ops) == 0 {
 				r.Skipped = "the history has no calls"

@@ -23,10 +23,12 @@ func TestRandomJobs(t *testing.T) {
 		if err := cmd.ParseFlags([]string{"--seed=7", "--duration=" + tt.total.String()}); err != nil {
 			t.Fatal(err)
 		}
+
 		jobs, err := a.randomJobs(cmd, randomOptions{Nodes: 3, Heavy: tt.heavy, Duration: tt.total})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		reports := map[string]bool{}
 		for i, j := range jobs {
 			reports[j.ReportDir] = true
@@ -35,6 +37,7 @@ func TestRandomJobs(t *testing.T) {
 				t.Errorf("run %d of %s = %+v, want %s", i, tt.total, j, want)
 			}
 		}
+
 		if want := int(tt.total / tt.each); len(reports) != want {
 			t.Errorf("a duration of %s has %d reports, want %d", tt.total, len(reports), want)
 		}

@@ -33,6 +33,7 @@ func checkNamespaces() error {
 	if err == nil {
 		return nil
 	}
+
 	return &exitError{exitSkipped, fmt.Errorf(`this machine cannot run the netns backend: %w
 It needs Linux, iproute2 and nftables, and either root with CAP_SYS_ADMIN or unprivileged user namespaces.
 --net proxy and --net sim work everywhere`, err)}
@@ -49,6 +50,7 @@ func (a *app) runJobs(ctx context.Context, jobs []*job, parallel int) error {
 		return err
 	}
 	defer context.AfterFunc(ctx, func() { a.printf("interrupted; stopping\n") })()
+
 	runs := make([]report.Summary, len(jobs))
 	errs := make([]error, len(jobs))
 	slots := make(chan struct{}, parallel)
@@ -59,6 +61,7 @@ func (a *app) runJobs(ctx context.Context, jobs []*job, parallel int) error {
 		if ctx.Err() != nil {
 			break
 		}
+
 		started++
 		all.Go(func() {
 			defer func() { <-slots }()
@@ -71,6 +74,7 @@ func (a *app) runJobs(ctx context.Context, jobs []*job, parallel int) error {
 			default:
 				a.printf("RUN   %s (%d of %d)\n", j.Name, i+1, len(jobs))
 			}
+
 			start := time.Now()
 			runs[i], errs[i] = runJob(ctx, j, show)
 			if errs[i] == nil {
@@ -78,10 +82,12 @@ func (a *app) runJobs(ctx context.Context, jobs []*job, parallel int) error {
 			}
 		})
 	}
+
 	all.Wait()
 	if err := errors.Join(errs...); err != nil {
 		return err
 	}
+
 	err := a.conclude(runs[:started])
 	if err == nil && ctx.Err() != nil {
 		return &exitError{code: exitSkipped}
@@ -96,24 +102,29 @@ func runJob(ctx context.Context, j *job, show func(line string)) (summary report
 		return summary, err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
+
 	if err := writeJSON(filepath.Join(dir, jobFile), j); err != nil {
 		return summary, err
 	}
+
 	output := filepath.Join(dir, "worker.log")
 	crash := runWorker(ctx, j, dir, output, show)
 	if crash == nil {
 		return summary, readJSON(filepath.Join(dir, summaryFile), &summary)
 	}
+
 	r := &history.Result{Report: &history.Report{}, Skipped: "interrupted"}
 	if ctx.Err() == nil {
 		text, err := os.ReadFile(output)
 		first, _, _ := strings.Cut(strings.TrimSpace(string(text)), "\n\n")
 		r = failure(errors.Join(fmt.Errorf("the worker process crashed (%w): %.1000s", crash, first), err))
 	}
+
 	logs, err := filepath.Glob(filepath.Join(dir, "*.log"))
 	if err != nil {
 		return summary, err
 	}
+
 	r.Logs = map[string]string{}
 	for _, file := range logs {
 		r.Logs[strings.TrimSuffix(filepath.Base(file), ".log")] = file
@@ -130,11 +141,13 @@ func runWorker(ctx context.Context, j *job, dir, output string, show func(line s
 			return err
 		}
 	}
+
 	log, err := os.Create(output)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = log.Close() }()
+
 	cmd.Stderr = log
 	stdin, inErr := cmd.StdinPipe()
 	stdout, outErr := cmd.StdoutPipe()
@@ -145,6 +158,7 @@ func runWorker(ctx context.Context, j *job, dir, output string, show func(line s
 		return err
 	}
 	defer context.AfterFunc(ctx, func() { _ = stdin.Close() })()
+
 	for lines := bufio.NewReader(stdout); ; {
 		line, err := lines.ReadString('\n')
 		if err != nil {
@@ -152,6 +166,7 @@ func runWorker(ctx context.Context, j *job, dir, output string, show func(line s
 		}
 		show(strings.TrimSuffix(line, "\n"))
 	}
+
 	if err = cmd.Wait(); err != nil {
 		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) //nolint:errcheck // fails if the worker left no nodes behind
 	}
@@ -185,6 +200,7 @@ func (a *app) conclude(runs []report.Summary) error {
 	} else if len(runs) == 1 && runs[0].Status != history.Fail {
 		a.printf("report: %s\nto repeat: %s\n", runs[0].File, runs[0].Repeat)
 	}
+
 	has := func(status history.Status) bool {
 		return slices.ContainsFunc(runs, func(s report.Summary) bool { return s.Status == status })
 	}

@@ -40,11 +40,13 @@ func (o *remoteOptions) validate(cmd *cobra.Command, scripts []string) error {
 		excluded = "net binary upgrade-binary parallel"
 		problem = "--%s cannot be combined with --endpoints"
 	}
+
 	for name := range strings.FieldsSeq(excluded) {
 		if cmd.Flags().Changed(name) {
 			return usageError(problem, name)
 		}
 	}
+
 	switch {
 	case remote && len(scripts) > 0:
 		return usageError("--endpoints takes no script, because stave-chaos cannot inject faults into an existing cluster")
@@ -66,11 +68,13 @@ func (a *app) runRemote(ctx context.Context, repeat string, o *remoteOptions) er
 	if o.tokenFile != "" {
 		opts = append(opts, client.WithTokenFile(o.tokenFile))
 	}
+
 	c, err := cluster.Connect(ctx, o.endpoints, opts...)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = c.Close() }()
+
 	start := time.Now()
 	h := history.New(start)
 	database := fmt.Sprintf("chaos_%08x", rand.Uint32())
@@ -82,17 +86,20 @@ func (a *app) runRemote(ctx context.Context, repeat string, o *remoteOptions) er
 			a.printf("      %6.1f s  %d calls\n", time.Since(start).Seconds(), h.Len())
 		}
 	})
+
 	err = history.RunScratch(ctx, c, h, database, a.seed)
 	cancel()
 	ticker.Wait()
 	if err != nil && h.Len() == 0 {
 		return err
 	}
+
 	r := &history.Result{History: h, Report: h.Check()}
 	r.Report.AddError("cleanup", "the scratch database and keys were deleted", err)
 	if r.Report.Acked == 0 {
 		r.Skipped = "no call succeeded"
 	}
+
 	setup := fmt.Sprintf("the cluster at %s, seed %d", strings.Join(o.endpoints, ","), a.seed)
 	return a.finish(report.Run{Name: "endpoints", Setup: setup, Repeat: repeat}, r, start)
 }

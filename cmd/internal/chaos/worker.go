@@ -82,8 +82,10 @@ func work(dir string) error {
 	if err := readJSON(filepath.Join(dir, jobFile), &j); err != nil {
 		return err
 	}
+
 	ctx, interrupt := context.WithCancel(context.Background())
 	defer interrupt()
+
 	go func() {
 		_, _ = io.Copy(io.Discard, os.Stdin) //nolint:errcheck // an error also means that the parent is gone
 		if j.Net == cluster.Sim {            // a bubble cannot receive a cancellation from outside
@@ -91,6 +93,7 @@ func work(dir string) error {
 		}
 		interrupt()
 	}()
+
 	finish := func(r *history.Result) error {
 		summary, err := report.Write(j.ReportDir, j.Run, r)
 		if err != nil {
@@ -101,6 +104,7 @@ func work(dir string) error {
 	if j.Net != cluster.Sim {
 		return finish(j.perform(ctx, dir))
 	}
+
 	// Only package testing can create a synctest bubble. Its Main function runs a test in any binary,
 	// takes its flags from os.Args, and does not return. The timeout prints all stacks if the
 	// simulation hangs.
@@ -139,15 +143,18 @@ func (j *job) perform(ctx context.Context, dir string) *history.Result {
 	if j.File == "" {
 		return j.performRandom(ctx, dir)
 	}
+
 	s, err := script.Parse(j.File)
 	if err != nil {
 		return failure(err)
 	}
+
 	log, err := os.Create(filepath.Join(dir, "script.log"))
 	if err != nil {
 		return failure(err)
 	}
 	defer func() { _ = log.Close() }()
+
 	runner := script.Runner{
 		Kind: j.Net, Open: j.open, Dir: dir, Seed: j.Seed, TLS: j.tls(), Progress: progress, Log: log,
 	}
@@ -166,6 +173,7 @@ func (j *job) performRandom(ctx context.Context, dir string) *history.Result {
 		Duration: o.Duration, Seed: j.Seed, Callers: torture.Few(), Pause: 50 * time.Millisecond,
 		Every: 3 * time.Second, Nemeses: o.Nemeses, MaxOutage: o.MaxOutage, Log: progress,
 	}
+
 	switch {
 	case o.Heavy:
 		cfg.Callers = torture.Many()
@@ -176,6 +184,7 @@ func (j *job) performRandom(ctx context.Context, dir string) *history.Result {
 		clusterConfig.SnapshotThreshold = 50
 		clusterConfig.SnapshotInterval = time.Second
 	}
+
 	if o.Tablets > 0 {
 		cfg.Callers = map[string]int{history.Appends: 2 * history.RowBuckets}
 	}
@@ -184,6 +193,7 @@ func (j *job) performRandom(ctx context.Context, dir string) *history.Result {
 	} else if j.Net == cluster.Proxy && cluster.CanLosePower() == nil {
 		clusterConfig.OwnDisks = 1 << 10
 	}
+
 	c, err := j.open(clusterConfig)
 	if err != nil {
 		return failure(err)

@@ -45,6 +45,7 @@ func (a *app) showPrincipals(v any, list ...*pb.Principal) error {
 			}
 			permissions = append(permissions, text)
 		}
+
 		for _, t := range p.GetTokens() {
 			tokens = append(tokens,
 				t.GetTokenId()+" until "+time.UnixMilli(t.GetExpireTimeMs()).UTC().Format("2006-01-02 15:04"))
@@ -97,6 +98,7 @@ least one operator.`,
 		if err != nil {
 			return err
 		}
+
 		r, err := s.access.Grant(ctx, &pb.GrantRequest{Principal: args[0], Permission: permission})
 		if err != nil {
 			return err
@@ -141,6 +143,7 @@ revoked.`,
 				return err
 			}
 		}
+
 		r, err := s.access.Revoke(ctx, req)
 		if err != nil {
 			return err
@@ -150,6 +153,7 @@ revoked.`,
 		}
 		return a.showPrincipal(args[0], r)
 	})
+
 	optional(c.Flags(), c.Flags().StringVar, &token, "token", "", "ID of the token to revoke")
 	return c
 }
@@ -196,24 +200,29 @@ The client also needs the cluster's ca.crt. Over HTTP, send the token in the hea
 		if maximum := time.Duration(catalog.MaxTokenTTL) * time.Millisecond; ttl < time.Second || ttl > maximum {
 			return usagef("invalid --ttl %s: must be between 1s and %s", ttl, maximum)
 		}
+
 		text, hash := api.NewToken(args[0])
 		r, err := s.access.AddToken(ctx, &pb.AddTokenRequest{Principal: args[0], Hash: hash, TtlMs: ttl.Milliseconds()})
 		if err != nil {
 			return err
 		}
+
 		created := issuedToken{Principal: args[0], ID: catalog.Token{Hash: hash}.ID(), Token: text}
 		for _, t := range r.GetPrincipal().GetTokens() {
 			if t.GetTokenId() == created.ID {
 				created.ExpireTimeMs = t.GetExpireTimeMs()
 			}
 		}
+
 		if a.json() {
 			return a.show(created, nil)
 		}
+
 		a.notice("token %s for %s expires on %s; to revoke it earlier, run 'stave access revoke %s --token %s'",
 			created.ID, args[0], time.UnixMilli(created.ExpireTimeMs).UTC().Format("2006-01-02 15:04 MST"), args[0], created.ID)
 		return a.print(text + "\n")
 	})
+
 	c.Flags().DurationVar(&ttl, "ttl", 90*day, "lifetime of the token, up to ten years")
 	return c
 }

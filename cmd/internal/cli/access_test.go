@@ -29,6 +29,7 @@ func TestAccess(t *testing.T) {
 	for _, name := range []string{"alice", "bob"} {
 		runner{}.must(t, "cert", "client", name, "--dir", ca)
 	}
+
 	args := append(oneNode(t, "n1", filepath.Join(dir, "data")), "--certs-dir",
 		filepath.Join(ca, "n1"), "--audit-log", log)
 	b := runner{}.background(t, args...)
@@ -50,6 +51,7 @@ func TestAccess(t *testing.T) {
 		t.Errorf("grant on a nonexistent database exited with code %d and stderr %q, want success with a notice", o.code,
 			o.errs)
 	}
+
 	alice.must(t, "access", "revoke", "bob", "reader", "shpo")
 	alice.must(t, "access", "grant", "bob", "reader", "shop")
 	bob.must(t, "database", "get", "shop")
@@ -60,15 +62,18 @@ func TestAccess(t *testing.T) {
 	if err := os.WriteFile(file, []byte(created.Token+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	r.must(t, "database", "get", "shop", "--token-file", file, "--tls-ca", filepath.Join(ca, certs.CAFile))
 	program := runner{endpoints: r.endpoints, env: map[string]string{"STAVE_TOKEN": created.Token, "STAVE_CERTS_DIR": ca}}
 	program.must(t, "database", "get", "shop")
 	if out := program.must(t, "access", "list"); !strings.Contains(out, created.ID) || strings.Contains(out, "alice") {
 		t.Errorf("access list as bob: want only bob and his token, got:\n%s", out)
 	}
+
 	runner{endpoints: r.endpoints, env: map[string]string{"STAVE_TOKEN": created.Token}}.fails(t, exitUsage, []string{
 		"only sent over TLS",
 	}, "database", "list")
+
 	runner{endpoints: r.endpoints, env: map[string]string{"STAVE_TOKEN": "x"}}.fails(t, exitUsage, []string{
 		"STAVE_TOKEN: malformed token",
 	}, "database", "list")
@@ -79,31 +84,38 @@ func TestAccess(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		tr := &http.Transport{TLSClientConfig: c.Client()}
 		defer tr.CloseIdleConnections()
+
 		req, err := http.NewRequestWithContext(t.Context(), method, "https://"+flagOf(args, "--http-addr")+path,
 			strings.NewReader("{}"))
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		req.Header.Set("Authorization", "Bearer "+token)
 		res, err := (&http.Client{Transport: tr}).Do(req)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		_ = res.Body.Close()
 		return res.StatusCode
 	}
+
 	if code := web("GET", "/v1/databases/shop", created.Token); code != http.StatusOK {
 		t.Errorf("HTTP request with a token returned unexpected status %d", code)
 	}
 	if code := web("DELETE", "/v1/databases/shop", created.Token); code != http.StatusForbidden {
 		t.Errorf("HTTP request without the required permission returned unexpected status %d", code)
 	}
+
 	alice.must(t, "access", "revoke", "bob", "--token", created.ID)
 	if code := web("GET", "/v1/databases/shop", created.Token); code != http.StatusUnauthorized {
 		t.Errorf("HTTP request with a revoked token returned unexpected status %d", code)
 	}
+
 	program.failsInTime(t, exitFailure, []string{"AUTHENTICATE_EXCEPTION", "token is unknown, revoked or expired"},
 		"database", "list", "--timeout", "1s")
 
@@ -115,6 +127,7 @@ func TestAccess(t *testing.T) {
 	if d := cmp.Diff(want, left, protocmp.Transform(), protocmp.IgnoreFields(&pb.Principal{}, "mod_revision")); d != "" {
 		t.Errorf("principals (-want +got):\n%s", d)
 	}
+
 	if code := b.end(t); code != exitOK {
 		t.Errorf("unexpected exit code %d; stderr: %s", code, b.errs.String())
 	}
@@ -123,6 +136,7 @@ func TestAccess(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var got []string
 	for line := range strings.Lines(string(text)) {
 		var l map[string]string
@@ -138,6 +152,7 @@ func TestAccess(t *testing.T) {
 			got = append(got, s)
 		}
 	}
+
 	if d := cmp.Diff([]string{
 		"bob Grant bob reader shop INVALID_ARGUMENT", "alice Grant alice operator OK",
 		"bob ListDatabases AUTHORIZATION_EXCEPTION",

@@ -64,10 +64,12 @@ func (a *app) withEndpointHint(err error) error {
 	if call.Code == catalog.ErrAuthenticate { // a node responded, so the endpoints are correct
 		return &catalog.Error{Code: call.Code, Message: call.Last.Error()}
 	}
+
 	endpoints, from := a.addresses()
 	if len(a.endpoints) == 0 && from == "--endpoints" {
 		from = "default"
 	}
+
 	plain := &catalog.Error{Code: call.Code, Message: noNode.Error()}
 	if errors.Is(noNode, client.ErrTLSRequired) {
 		return advise(plain, "set --certs-dir or STAVE_CERTS_DIR")
@@ -75,6 +77,7 @@ func (a *app) withEndpointHint(err error) error {
 	if !noNode.DialFailed() {
 		return plain
 	}
+
 	return advise(plain,
 		"tried %s (%s): specify the cluster's nodes with --endpoints HOST:PORT,... or STAVE_ENDPOINTS, "+
 			"or start a cluster with 'stave dev'", strings.Join(endpoints, ","), from)
@@ -114,10 +117,12 @@ func hasCondition(st *pb.StatusResponse, code string) bool {
 func (s *connection) withQuorumHint(ctx context.Context, err error, file string) error {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
+
 	r, serr := s.cluster.Status(ctx, &pb.StatusRequest{QueryMembers: true})
 	if serr != nil {
 		return err
 	}
+
 	voters, reachable := 0, 0
 	for _, m := range r.GetMembers() {
 		if m.GetRole() != pb.MemberRole_MEMBER_ROLE_VOTER {
@@ -128,9 +133,11 @@ func (s *connection) withQuorumHint(ctx context.Context, err error, file string)
 			reachable++
 		}
 	}
+
 	if 2*reachable > voters {
 		return err
 	}
+
 	return advise(err, "%d of %d voters are reachable: if the others are permanently lost, "+
 		"stop the remaining nodes and run 'stave snapshot save %s --data-dir DIR' to save the state from a data directory",
 		reachable, voters, file)

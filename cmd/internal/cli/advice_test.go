@@ -24,6 +24,7 @@ func TestAdvice_SnapshotWithoutMajority(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = d.close() }) //nolint:errcheck // closed below unless the test has failed
+
 	r := runner{endpoints: d.endpoints}
 	last := runner{endpoints: d.endpoints[2:]}
 	r.must(t, "kv", "put", "k", "kept")
@@ -32,18 +33,21 @@ func TestAdvice_SnapshotWithoutMajority(t *testing.T) {
 		o := last.run(t.Context(), "kv", "get", "k", "--consistency", "stale")
 		return o.code == 0, o.errs
 	})
+
 	for i := range 2 {
 		if err := d.nodes[i].Close(); err != nil {
 			t.Fatal(err)
 		}
 		d.nodes[i] = nil
 	}
+
 	file := filepath.Join(t.TempDir(), "left.stave")
 	o := r.run(t.Context(), "snapshot", "save", file, "--timeout", "3s")
 	advised := regexp.MustCompile(`'stave (snapshot save .* --data-dir) DIR'`).FindStringSubmatch(o.errs)
 	if o.code != exitUnavailable || advised == nil {
 		t.Fatalf("unexpected exit code %d; stderr: %s", o.code, o.errs)
 	}
+
 	last.must(t, "snapshot", "save", file, "--consistency", "at-least:1")
 	if p := decode[struct {
 		recovery
@@ -55,16 +59,19 @@ func TestAdvice_SnapshotWithoutMajority(t *testing.T) {
 	if err := d.nodes[2].Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	alone := f.configs(slog.New(slog.DiscardHandler))[2]
 	d.nodes[2], err = stave.Start(t.Context(), alone)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	testkit.AwaitState(t, "NO_LEADER", func() (bool, string) {
 		text := last.must(t, "cluster", "status")
 		return strings.Contains(text, cluster) && strings.Contains(text, "NO_LEADER") &&
 			strings.Contains(text, "are not applied because no leader has confirmed them"), text
 	})
+
 	last.failsInTime(t, exitUnavailable, []string{"cannot apply log entries", alone.Dir, "--data-dir DIR"},
 		"snapshot", "save", file, "--consistency", "at-least:0", "--timeout", "1s")
 	last.failsInTime(t, exitUnavailable, []string{"has no state yet"},
@@ -72,6 +79,7 @@ func TestAdvice_SnapshotWithoutMajority(t *testing.T) {
 	if err := d.nodes[2].Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	d.nodes[2] = nil
 	runner{}.must(t, append(strings.Fields(advised[1]), alone.Dir)...)
 	if text := (runner{}).must(t, "snapshot", "verify", file); !strings.Contains(text, "1 keys") {

@@ -70,6 +70,7 @@ func (a *app) run(ctx context.Context, args []string) int {
 			a.flush()
 		}
 	}()
+
 	err := root.ExecuteContext(ctx)
 	var usage *usageError
 	switch {
@@ -80,6 +81,7 @@ func (a *app) run(ctx context.Context, args []string) int {
 	case !a.parsed && !errors.As(err, &usage):
 		err = &usageError{message: firstLine(err.Error())}
 	}
+
 	if hasJSONFlag(args) {
 		a.output = outputJSON
 	}
@@ -153,6 +155,7 @@ when the partition is created, and a table's default bucket count can be changed
 			return a.consistency.limitAge(a.maxAge)
 		},
 	}
+
 	root.CompletionOptions.DisableDefaultCmd = true
 	root.SetFlagErrorFunc(func(c *cobra.Command, err error) error {
 		if usage := (*usageError)(nil); errors.As(err, &usage) {
@@ -160,6 +163,7 @@ when the partition is created, and a table's default bucket count can be changed
 		}
 		return usagef("%s; see '%s --help'", flagError(err), c.CommandPath())
 	})
+
 	a.output = outputTable
 	f := root.PersistentFlags()
 	f.VarP(&a.output, "output", "o", "output format: table or json")

@@ -49,10 +49,12 @@ func (f *backupFlags) config() (stave.BackupConfig, error) {
 			f.keep,
 		)
 	}
+
 	store, err := openBackupStore(f.to)
 	if err != nil {
 		return stave.BackupConfig{}, fmt.Errorf("--backup-to: %w", err)
 	}
+
 	cfg := stave.BackupConfig{Store: store, Interval: f.every, Retention: cmp.Or(f.keep, -1)}
 	if dir, ok := store.(backup.Directory); ok { // the node checks Dir when it starts
 		cfg.Store = nil
@@ -81,16 +83,19 @@ func openBackupFile(url string) (p *backup.Repository, name string, remote bool,
 	if !strings.HasPrefix(url, s3Scheme) {
 		return nil, "", false, nil
 	}
+
 	address, query, _ := strings.Cut(url, "?")
 	i := strings.LastIndex(address, "/")
 	name = address[i+1:]
 	if !backup.IsName(name) {
 		return nil, "", true, fmt.Errorf("%q is not a backup: use 'stave snapshot list' to list backups", url)
 	}
+
 	address = address[:i]
 	if query != "" {
 		address += "?" + query
 	}
+
 	store, err := s3backup.Open(address)
 	return backup.New(store), name, true, err
 }
@@ -115,15 +120,19 @@ server's --backup-to flag. Files that are not backups are ignored.`,
 			if err != nil {
 				return usagef("%s", err)
 			}
+
 			ctx, cancel := a.withTimeout(c.Context())
 			defer cancel()
+
 			files, err := backup.New(store).List(ctx)
 			if err != nil {
 				return local("%w", err)
 			}
+
 			for _, caveat := range backup.Caveats(files, time.Now()) {
 				a.warn("warning: %s", caveat)
 			}
+
 			list := []listedBackup{}
 			g := newGrid("NAME", "CLUSTER", "TIME", "REVISION", "SIZE")
 			for _, f := range files {
@@ -142,16 +151,19 @@ func (a *app) withSnapshot(ctx context.Context, name string, do func(path string
 	if err != nil {
 		return usagef("%s", err)
 	}
+
 	fetch := func(w *os.File) error { return repo.Fetch(ctx, file, w) }
 	if name == "-" {
 		fetch = func(w *os.File) error { _, err := io.Copy(w, a.in); return err }
 	} else if !remote {
 		return do(name)
 	}
+
 	tmp, err := os.CreateTemp("", "stave-*.snapshot")
 	if err != nil {
 		return local("fetch %s: %w", name, err)
 	}
+
 	err = errors.Join(fetch(tmp), tmp.Close())
 	if err != nil {
 		err = local("%w", err)

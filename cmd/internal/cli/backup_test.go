@@ -17,12 +17,14 @@ func TestServer_Backup(t *testing.T) {
 	place := filepath.Join(t.TempDir(), "backups")
 	r, stop := serve(t, append(oneNode(t, "n1", t.TempDir()), "--backup-to", place, "--backup-every", "1m"))
 	defer stop()
+
 	r.must(t, "database", "create", "shop")
 	var list []listedBackup
 	testkit.AwaitState(t, "a backup", func() (bool, string) {
 		o := r.run(t.Context(), "snapshot", "list", place, "-o", "json")
 		return o.code == exitOK && json.Unmarshal([]byte(o.out), &list) == nil && len(list) == 1, o.out + o.errs
 	})
+
 	r.must(t, "database", "create", "later")
 	r.must(t, "snapshot", "restore", filepath.Join(place, list[0].Name), "--yes")
 	if got := r.must(t, "database", "list"); strings.Contains(got, "later") {
@@ -60,6 +62,7 @@ func TestOpenBackups_InvalidURL(t *testing.T) {
 			t.Errorf("%s: %v", url, err)
 		}
 	}
+
 	if p, name, remote, err := openBackupFile("s3://b/some/where/c-1.stave?region=r"); err != nil || !remote ||
 		name != "c-1.stave" || p.String() != "s3://b/some/where?region=r" {
 		t.Errorf("%v %q %t %v", p, name, remote, err)

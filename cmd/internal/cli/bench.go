@@ -53,6 +53,7 @@ The workloads are:
 			return a.bench(c.Context(), f)
 		},
 	}
+
 	c.Flags().StringSliceVar(&f.kinds, "kind", benchKinds, "workloads to run: kv, partition, rescale, read")
 	c.Flags().IntVar(&f.workers, "clients", 16, "number of concurrent workers")
 	c.Flags().DurationVar(&f.duration, "duration", 5*time.Second, "duration of each workload")
@@ -67,6 +68,7 @@ func (f *benchFlags) check() error {
 			return usagef("invalid --kind %q: must be one of %s", k, strings.Join(benchKinds, ", "))
 		}
 	}
+
 	switch {
 	case f.workers < 1 || f.workers > 10_000:
 		return usagef("invalid --clients %d: must be between 1 and 10000", f.workers)
@@ -96,13 +98,16 @@ type benchResult struct {
 func (a *app) bench(ctx context.Context, f benchFlags) (err error) {
 	b := &bencher{app: a, flags: f, database: fmt.Sprintf("bench_%d", time.Now().UnixMicro())}
 	defer func() { err = errors.Join(err, b.close()) }()
+
 	if err := b.open(ctx); err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, b.remove(context.WithoutCancel(ctx))) }()
+
 	if err := b.prepare(ctx); err != nil {
 		return err
 	}
+
 	results := []benchResult{}
 	var failed error
 	for _, kind := range benchKinds {
@@ -147,6 +152,7 @@ func (b *bencher) open(context.Context) error {
 		}
 		return err
 	}
+
 	for range (b.flags.workers + workersPerClient - 1) / workersPerClient {
 		s, err := b.app.connect()
 		if err != nil {
@@ -172,18 +178,21 @@ func (b *bencher) table() string { return b.database + ".t" }
 func (b *bencher) prepare(ctx context.Context) error {
 	ctx, cancel := b.app.withTimeout(ctx)
 	defer cancel()
+
 	s := b.sessions[0]
 	buckets := int32(4)
 	_, err := s.catalog.CreateDatabase(ctx, &pb.CreateDatabaseRequest{Name: b.database})
 	if err != nil {
 		return err
 	}
+
 	_, err = s.cluster.SetLimits(ctx, &pb.SetLimitsRequest{
 		Database: b.database, Limits: &pb.Limits{Partitions: catalog.MaxLimits.Partitions},
 	})
 	if err != nil {
 		return err
 	}
+
 	_, err = s.catalog.CreateTable(ctx, &pb.CreateTableRequest{
 		Table: b.table(), Columns: []*pb.NewColumn{{Name: "id", Type: "INT"}, {Name: "p", Type: "STRING"}},
 		PartitionKeys: []string{"p"}, BucketKeys: []string{"id"}, Buckets: &buckets,

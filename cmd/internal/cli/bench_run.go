@@ -34,6 +34,7 @@ func (b *bencher) measure(ctx context.Context, kind string) (benchResult, error)
 			}
 		})
 	}
+
 	group.Wait()
 	return sum(kind, time.Since(start), tallies)
 }
@@ -64,9 +65,11 @@ func sum(kind string, took time.Duration, tallies []tally) (benchResult, error) 
 			first = t.first
 		}
 	}
+
 	if first != nil {
 		r.FirstError = first.Error()
 	}
+
 	r.Operations = len(all)
 	r.PerSecond = float64(len(all)) / took.Seconds()
 	slices.Sort(all)

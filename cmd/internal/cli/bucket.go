@@ -29,11 +29,13 @@ revision. Buckets that have not been assigned to tablet servers are omitted. Wit
 		} else {
 			r.Database = name
 		}
+
 		r.Consistency = a.readConsistency()
 		list, err := collect[pb.ListBucketsResponse](ctx, s, pb.Placement_ListBuckets_FullMethodName, &r)
 		if err != nil {
 			return err
 		}
+
 		g := newGrid("TABLE", "PARTITION", "BUCKET", "HEALTH", "LEADER", "ISR", "REPLICAS")
 		var causes []string
 		for _, b := range list.GetBuckets() {
@@ -44,12 +46,14 @@ revision. Buckets that have not been assigned to tablet servers are omitted. Wit
 			g.add(b.GetTable(), b.GetPartition(), b.GetBucket(), strings.ReplaceAll(enumText(b.GetHealth(), ""), "_", "-"),
 				leader, isr, replicas)
 		}
+
 		a.showProblems(causes, "%d more buckets have no leader: add -o json to see the cause of each")
 		if list.GetNext() != "" && !a.json() {
 			a.notice("there are more buckets: continue with --from '%s'", list.GetNext())
 		}
 		return a.show(list, g)
 	})
+
 	c.Flags().BoolVar(&r.Leaderless, "leaderless", false, "only list buckets that have no leader")
 	c.Flags().BoolVar(&r.UnderReplicated, "under-replicated", false,
 		"only list buckets that have a leader but too few in-sync replicas")

@@ -41,6 +41,7 @@ func (f *certFlags) locate() (certs.Files, bool, error) {
 	if f.dir == "" && f.files == (certs.Files{}) {
 		return certs.Files{}, false, nil
 	}
+
 	out := certs.InDir(f.dir)
 	for _, file := range []struct {
 		flag        string
@@ -72,6 +73,7 @@ func (f *issueFlags) command(c *cobra.Command, days int, run func(certs.Issue, [
 		if f.days < 1 || f.days > 36500 {
 			return usagef("invalid --days %d: must be between 1 and 36500", f.days)
 		}
+
 		err := run(certs.Issue{Dir: f.dir, ValidFor: time.Duration(f.days) * 24 * time.Hour, Overwrite: f.overwrite}, args)
 		switch {
 		case errors.Is(err, fs.ErrExist):

@@ -29,6 +29,7 @@ Helm chart uses this to give each server only its own key.`,
 			return nil
 		},
 	}
+
 	c.Flags().BoolVar(&follow, "follow", false, "keep running, and copy the files whenever they change")
 	return c
 }
@@ -54,11 +55,13 @@ func copyCerts(from, to string) error {
 	if _, err := certs.Open(certs.InDir(from)); err != nil {
 		return err
 	}
+
 	for _, name := range []string{certs.CAFile, certs.KeyFile, certs.CertFile} {
 		data, err := os.ReadFile(filepath.Join(from, name))
 		if err != nil {
 			return err
 		}
+
 		path := filepath.Join(to, name)
 		if old, err := os.ReadFile(path); err == nil && bytes.Equal(old, data) {
 			continue

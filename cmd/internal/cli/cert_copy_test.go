@@ -27,16 +27,19 @@ func TestCertCopy(t *testing.T) {
 	if err := os.WriteFile(from+"/tls.key", []byte("corrupt"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	b := r.background(t, "cert", "copy", from, to, "--follow")
 	testkit.AwaitState(t, "a warning", func() (bool, string) { return strings.Contains(b.errs.String(), "tls.key"), b.errs.String() })
 	if _, err := certs.Open(certs.InDir(to)); err != nil {
 		t.Errorf("a corrupt key was copied: %v", err)
 	}
+
 	r.must(t, "cert", "node", "n1", "--dir", ca, "--overwrite")
 	testkit.AwaitState(t, "the renewed certificate", func() (bool, string) {
 		c, err := certs.Open(certs.InDir(to))
 		return err == nil && time.Until(c.Expiry()) > 48*time.Hour, b.errs.String()
 	})
+
 	if code := b.end(t); code != exitOK {
 		t.Errorf("unexpected exit code %d; stderr: %s", code, b.errs.String())
 	}

@@ -35,6 +35,7 @@ func TestServer_Certificates(t *testing.T) {
 		runner{}.must(t, "cert", "ca", "--dir", ca)
 		runner{}.must(t, "cert", "client", "alice", "--dir", ca)
 	}
+
 	runner{}.must(t, "cert", "node", "n1", "--dir", ours)
 	runner{}.fails(t, exitFailure, []string{"no such file", "'stave cert ca'"}, "cert", "client", "alice", "--dir",
 		filepath.Join(dir, "none"))
@@ -44,6 +45,7 @@ func TestServer_Certificates(t *testing.T) {
 	if _, err := ended.Client("bob"); err != nil {
 		t.Fatal(err)
 	}
+
 	args := append(oneNode(t, "n1", filepath.Join(dir, "data")), "--certs-dir", filepath.Join(ours, "n1"))
 	b := runner{}.background(t, args...)
 	r := runner{endpoints: []string{flagOf(args, "--api-addr")}}
@@ -52,6 +54,7 @@ func TestServer_Certificates(t *testing.T) {
 		o := alice.run(t.Context(), "database", "list", "--timeout", "1s")
 		return o.code == exitOK, o.errs + b.errs.String()
 	})
+
 	alice.must(t, "database", "create", "shop")
 	r.withCerts(filepath.Join(ours, "n1")).must(t, "database", "create", "by-node")
 
@@ -79,6 +82,7 @@ func TestServer_Certificates(t *testing.T) {
 			c.r.failsInTime(t, exitUnavailable, []string{c.want}, "database", "list", "--timeout", "1s")
 		})
 	}
+
 	alice.fails(t, exitUsage, []string{"USAGE: certificates: open", "no such file"}, "database",
 		"list", "--certs-dir", dir)
 
@@ -92,26 +96,32 @@ func TestServer_Certificates(t *testing.T) {
 			}
 			conf = c.Client()
 		}
+
 		tr := &http.Transport{TLSClientConfig: conf}
 		defer tr.CloseIdleConnections()
+
 		req, err := http.NewRequestWithContext(t.Context(), method, web+path, strings.NewReader(body))
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for _, h := range []string{"Stave-Caller-Bin", "Grpc-Metadata-Stave-Caller-Bin"} {
 			req.Header.Set(h, "cm9vdA==") // "root" in base64
 		}
+
 		res, err := (&http.Client{Transport: tr}).Do(req)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer res.Body.Close() //nolint:errcheck // the body is fully read
+
 		text, err := io.ReadAll(res.Body)
 		if err != nil {
 			t.Fatal(err)
 		}
 		return res.StatusCode, string(text)
 	}
+
 	for _, c := range []struct {
 		cert, method, path, body string
 		code                     int
@@ -128,10 +138,12 @@ func TestServer_Certificates(t *testing.T) {
 			t.Errorf("%s %s with certificate %q returned %d %s, want status %d", c.method, c.path, c.cert, code, text, c.code)
 		}
 	}
+
 	if _, text := get("alice", "GET", "/metrics", ""); !strings.Contains(text,
 		"stave_tls_certificate_end_timestamp_seconds") {
 		t.Error("the certificate expiry metric is missing")
 	}
+
 	last := message[pb.DatabaseResponse](t, alice.must(t, "database", "create", "last", "-o", "json")).GetResult()
 	actors := map[string]string{}
 	for line := range strings.Lines(alice.must(t, "watch", "--from", "1", "--until",
@@ -143,6 +155,7 @@ func TestServer_Certificates(t *testing.T) {
 			}
 		}
 	}
+
 	if d := cmp.Diff(map[string]string{"shop": "alice", "by-node": "n1", "web": "alice", "last": "alice"},
 		actors); d != "" {
 		t.Errorf("the databases were created by unexpected principals: %s", d)

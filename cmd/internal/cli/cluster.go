@@ -61,6 +61,7 @@ func (a *app) showStatus(r *pb.StatusResponse, err error) error {
 	if a.json() {
 		return a.show(r, nil)
 	}
+
 	var sections []string
 	for _, g := range [][]*grid{statusVerdict(r), {memberGrid(r)}, {statusFacts(r)}} {
 		var b strings.Builder
@@ -84,6 +85,7 @@ func statusVerdict(r *pb.StatusResponse) []*grid {
 	if text := minorityWarning(r); text != "" {
 		warning.add("warning", "NO_MAJORITY: "+text)
 	}
+
 	// The response to a membership change does not include which members are reachable.
 	if !slices.ContainsFunc(r.GetMembers(), func(m *pb.MemberStatus) bool { return m.Reachable == nil }) {
 		problems := slices.Concat(nodeProblems(r), dataProblems(r.GetCounts()))
@@ -92,6 +94,7 @@ func statusVerdict(r *pb.StatusResponse) []*grid {
 		} else {
 			verdict.add("unhealthy: " + toleranceText(r))
 		}
+
 		for _, p := range problems {
 			switch {
 			case p.Node == "":
@@ -101,9 +104,11 @@ func statusVerdict(r *pb.StatusResponse) []*grid {
 			}
 		}
 	}
+
 	for _, condition := range conditionsOf(r) {
 		reasons.add("condition", condition)
 	}
+
 	for _, next := range r.GetPlannedActions() {
 		reasons.add("next", next)
 	}
@@ -131,10 +136,12 @@ func statusFacts(r *pb.StatusResponse) *grid {
 	if r.GetZookeeperImporting() {
 		facts.add("zookeeper import", "in progress; ZooKeeper clients are not served until the cut-over")
 	}
+
 	facts.add("usage", usageText(r.GetUsage()))
 	for _, u := range r.GetDatabaseUsage()[:min(len(r.GetDatabaseUsage()), 10)] {
 		facts.add("usage", u.GetDatabase()+": "+usageText(u))
 	}
+
 	facts.add("limits", limitsText(c.GetLimits()))
 	facts.add("settings", settingsText(c.GetMemberSettings()))
 	facts.add("cluster", c.GetClusterId())
@@ -187,10 +194,12 @@ func conditionsOf(v *pb.StatusResponse) []string {
 			}
 		}
 	}
+
 	add(v.GetNodeId(), v.GetConditions())
 	for _, m := range v.GetMembers() {
 		add(m.GetMember().GetNodeId(), m.GetConditions())
 	}
+
 	for i, c := range order {
 		order[i] = strings.Join(nodes[c], ", ") + ": " + c
 	}
@@ -277,6 +286,7 @@ member must be running that version. Afterward, versions with a lower level no l
 		}
 		return a.showChange(fmt.Sprint("the cluster is already at feature level ", r.GetCluster().GetFeatureLevel()), r, err)
 	})
+
 	c.Flags().BoolVar(&yes, "yes", false, "do not prompt for confirmation")
 	return c
 }
@@ -315,6 +325,7 @@ func (a *app) clusterLimits() *cobra.Command {
 		}
 		return a.showResult(s.cluster.SetLimits(ctx, &r))
 	})
+
 	c.Flags().Uint32Var(&r.Limits.Buckets, "buckets", 0, "maximum number of buckets per partition or unpartitioned table")
 	c.Flags().Uint32Var(&r.Limits.Partitions, "partitions", 0, "maximum number of partitions per table")
 	c.Flags().Uint32Var(&r.Limits.Replicas, "replicas", 0, "maximum number of replicas that one command can create")
@@ -359,6 +370,7 @@ replacement. Settings that are not specified are left unchanged.`,
 		}
 		return a.showResult(s.cluster.SetMemberSettings(ctx, &r))
 	})
+
 	f := c.Flags()
 	optional(f, f.Uint32Var, &r.Voters, "voters", 0,
 		"number of other voters that must be reachable, usually the cluster size (0 disables removal)")

@@ -58,10 +58,12 @@ create a second cluster if this command is not running.`,
 		if _, err := memberArgs(args, true); err != nil {
 			return err
 		}
+
 		r, err := a.awaitStatus(ctx, s)
 		if err != nil {
 			return err
 		}
+
 		old := memberOf(r, id)
 		switch {
 		case old == nil && !hasAddr:
@@ -71,6 +73,7 @@ create a second cluster if this command is not running.`,
 		case old.GetReachable():
 			return local("node %s is reachable and has its data directory: stop it before you replace it", id)
 		}
+
 		addr = cmp.Or(addr, old.GetMember().GetRaftAddress())
 		if addr == "" {
 			return local("the Raft address of node %s is unknown: specify it as %[1]s=HOST:PORT", id)
@@ -78,11 +81,13 @@ create a second cluster if this command is not running.`,
 		if err := a.removeMember(ctx, s, id); err != nil {
 			return err
 		}
+
 		nonVoter := old.GetRole() == pb.MemberRole_MEMBER_ROLE_NON_VOTER
 		resume := "replace"
 		if nonVoter {
 			resume = "add"
 		}
+
 		a.notice("node %s was removed: if this command fails, continue with 'stave cluster %s %[1]s=HOST:PORT'", id, resume)
 		if err := a.addMember(ctx, s, id, addr); err != nil || nonVoter {
 			return err
@@ -106,6 +111,7 @@ address, and commas can separate nodes. It is safe to repeat.`,
 		}
 		return a.resize(ctx, s, want, yes)
 	})
+
 	c.Flags().BoolVar(&yes, "yes", false, "do not prompt before members are removed")
 	return c
 }
@@ -115,12 +121,14 @@ func (a *app) resize(ctx context.Context, s *connection, want map[string]string,
 	if err != nil {
 		return err
 	}
+
 	ids := slices.Sorted(maps.Keys(want))
 	for _, id := range ids {
 		if want[id] == "" && memberOf(r, id) == nil {
 			return addressRequired(id)
 		}
 	}
+
 	var extra []string
 	for _, m := range r.GetMembers() {
 		switch id := m.GetMember().GetNodeId(); {
@@ -131,11 +139,13 @@ func (a *app) resize(ctx context.Context, s *connection, want map[string]string,
 			extra = slices.Insert(extra, 0, id)
 		}
 	}
+
 	if len(extra) > 0 {
 		if err := a.confirm(ctx, yes, "Remove "+strings.Join(extra, ", ")+" from the cluster?"); err != nil {
 			return err
 		}
 	}
+
 	// Additions go first, so that a mistyped ID does not cost the cluster a member.
 	for _, id := range ids {
 		m := memberOf(r, id)
@@ -149,6 +159,7 @@ func (a *app) resize(ctx context.Context, s *connection, want map[string]string,
 			return err
 		}
 	}
+
 	for _, id := range extra {
 		if memberOf(r, id).GetReachable() { // the cluster must not give up a working member for one that is down
 			if err := a.awaitReachable(ctx, s, ids); err != nil {
@@ -277,6 +288,7 @@ func (a *app) retryStep(ctx context.Context, what string, step func(context.Cont
 		if last == nil || ctx.Err() == nil {
 			last = err
 		}
+
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("%s: %w", what, last)

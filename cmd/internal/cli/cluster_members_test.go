@@ -15,6 +15,7 @@ func TestCluster_ResizeAndReplace(t *testing.T) {
 	first := oneNode(t, "n1", t.TempDir())
 	r, stop := serve(t, first)
 	defer stop()
+
 	member := func(args []string) string { return flagOf(args, "--id") + "=" + flagOf(args, "--raft-addr") }
 	waiting := func(id string) []string {
 		args := oneNode(t, id, t.TempDir())
@@ -33,6 +34,7 @@ func TestCluster_ResizeAndReplace(t *testing.T) {
 			t.Fatalf("the reachable voters are %v, want %v:\n%s", got, want, status)
 		}
 	}
+
 	second := waiting("n2")
 	third := waiting("n3")
 	runner{}.background(t, second...)
@@ -59,14 +61,17 @@ func TestCluster_ResizeAndReplace(t *testing.T) {
 	testkit.AwaitState(t, "the wait for n3", func() (bool, string) {
 		return strings.Contains(shrink.errs.String(), "waiting to reach the remaining members"), shrink.errs.String()
 	})
+
 	shrink.end(t)
 	if err := os.RemoveAll(flagOf(third, "--data-dir")); err != nil {
 		t.Fatal(err)
 	}
+
 	replace := r.background(t, "cluster", "replace", "n3", "--timeout", "2s")
 	testkit.AwaitState(t, "the removal", func() (bool, string) {
 		return strings.Contains(replace.errs.String(), "waiting to add "+member(third)), replace.errs.String()
 	})
+
 	runner{}.background(t, third...)
 	testkit.AwaitState(t, "the status", func() (bool, string) { return replace.out.String() != "", replace.errs.String() })
 	wantVoters(replace.out.String(), "n1", "n2", "n3")

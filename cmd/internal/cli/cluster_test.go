@@ -16,6 +16,7 @@ func TestCluster_NoOpMembershipChange(t *testing.T) {
 	if len(st.Members) != 3 || st.Changed != nil {
 		t.Fatalf("status = %+v, want 3 members and no changed field", st)
 	}
+
 	m := st.GetMembers()[0].GetMember()
 	for _, tt := range []struct{ subcommand, arg, want string }{
 		{
@@ -38,6 +39,7 @@ func TestCluster_NoOpMembershipChange(t *testing.T) {
 			t.Errorf("%s -o json printed %+v, want 3 members and changed = false", tt.subcommand, got)
 		}
 	}
+
 	r.fails(t, exitFailure, []string{"INVALID_ARGUMENT", m.GetRaftAddress(), "127.0.0.1:9"}, "cluster", "add",
 		m.GetNodeId()+"=127.0.0.1:9")
 }

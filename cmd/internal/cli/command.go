@@ -44,11 +44,13 @@ func (a *app) finish(c *cobra.Command) {
 	for _, sub := range c.Commands() {
 		a.finish(sub)
 	}
+
 	for flag, words := range flagWords {
 		complete := cobra.FixedCompletions(words, cobra.ShellCompDirectiveNoFileComp)
 		//nolint:errcheck // c has no such flag, or a subcommand registered it
 		_ = c.RegisterFlagCompletionFunc(flag, complete)
 	}
+
 	switch {
 	case !c.Runnable():
 		c.Args = cobra.ArbitraryArgs
@@ -70,10 +72,12 @@ func requireSubcommand(c *cobra.Command, args []string) error {
 			subcommands = append(subcommands, sub.Name())
 		}
 	}
+
 	list := strings.Join(subcommands, ", ")
 	if len(args) == 0 {
 		return usagef("'%s' requires a subcommand: %s", c.CommandPath(), list)
 	}
+
 	c.SuggestionsMinimumDistance = 2
 	if near := c.SuggestionsFor(args[0]); len(near) > 0 {
 		return usagef("unknown command %q for '%s': did you mean %s?", args[0], c.CommandPath(), strings.Join(near, " or "))
@@ -100,6 +104,7 @@ func checkArgs(c *cobra.Command, args []string) error {
 			minimum++
 		}
 	}
+
 	want := arguments(minimum)
 	switch {
 	case strings.Contains(c.Use, "..."):
@@ -108,9 +113,11 @@ func checkArgs(c *cobra.Command, args []string) error {
 	case minimum < maximum:
 		want = fmt.Sprintf("%d to %d arguments", minimum, maximum)
 	}
+
 	if minimum <= len(args) && len(args) <= maximum {
 		return nil
 	}
+
 	return usagef("'%s' takes %s, got %d; usage: '%s'", c.CommandPath(), want, len(args),
 		strings.TrimSuffix(c.UseLine(), " [flags]"))
 }

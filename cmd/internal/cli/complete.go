@@ -56,10 +56,12 @@ func (a *app) completeArgs(c *cobra.Command, args []string, _ string) ([]cobra.C
 	if more {
 		words = words[:len(words)-1]
 	}
+
 	creates := c.Name() == "create" && len(args) >= len(words)-1
 	if creates || len(args) >= len(words) && !more {
 		return nil, cobra.ShellCompDirectiveNoFileComp
 	}
+
 	word := words[min(len(args), len(words)-1)]
 	find := argumentNames[word]
 	if find == nil {
@@ -71,8 +73,10 @@ func (a *app) completeArgs(c *cobra.Command, args []string, _ string) ([]cobra.C
 	if find == nil {
 		return nil, cobra.ShellCompDirectiveNoFileComp
 	}
+
 	ctx, cancel := context.WithTimeout(c.Context(), completeTimeout)
 	defer cancel()
+
 	var out []string
 	err := a.stream(ctx, func(ctx context.Context, s *connection) (err error) {
 		out, err = find(ctx, s, args)
@@ -82,6 +86,7 @@ func (a *app) completeArgs(c *cobra.Command, args []string, _ string) ([]cobra.C
 		cobra.CompDebugln(err.Error(), false)
 		return nil, cobra.ShellCompDirectiveNoFileComp
 	}
+
 	out = slices.DeleteFunc(out, func(name string) bool { return strings.ContainsFunc(name, isShellSpecial) })
 	return out, cobra.ShellCompDirectiveNoFileComp
 }
@@ -103,6 +108,7 @@ func partitionValues(ctx context.Context, s *connection, before []string) ([]str
 	if err != nil {
 		return nil, err
 	}
+
 	req := &pb.ListPartitionsRequest{Consistency: staleRead(), Table: before[0], Limit: maxCompleted, Filter: filter}
 	list, err := s.partitions(ctx, req)
 	var out []string

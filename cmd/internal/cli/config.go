@@ -25,6 +25,7 @@ func fillFlags(f *pflag.FlagSet, env func(string) (string, bool)) error {
 			path = v
 		}
 	}
+
 	file := configFile{}
 	if path != "" {
 		var err error
@@ -33,10 +34,12 @@ func fillFlags(f *pflag.FlagSet, env func(string) (string, bool)) error {
 			return err
 		}
 	}
+
 	var errs []error
 	f.VisitAll(func(flag *pflag.Flag) {
 		errs = append(errs, fillFlag(f, flag, env, file))
 	})
+
 	for _, key := range file.order {
 		if f.Lookup(key) == nil || key == configFlag || key == "help" {
 			errs = append(errs, usagef("%s: unknown key %q", file.at(key), file.entries[key].spelled))
@@ -63,6 +66,7 @@ func fillFlag(f *pflag.FlagSet, flag *pflag.Flag, env func(string) (string, bool
 		}
 		return nil
 	}
+
 	if e, ok := file.entries[flag.Name]; ok {
 		values := []string{e.value}
 		if e.items != nil && flag.Value.Type() == "stringArray" { // such a flag does not split at commas
@@ -103,6 +107,7 @@ func readConfig(path string) (configFile, error) {
 	if err != nil {
 		return configFile{}, usagef("read configuration file: %s", err)
 	}
+
 	var values map[string]any
 	meta, err := toml.Decode(string(data), &values)
 	var parse toml.ParseError
@@ -112,17 +117,20 @@ func readConfig(path string) (configFile, error) {
 	case err != nil:
 		return configFile{}, usagef("%s: %s", path, err)
 	}
+
 	c := configFile{path: path, entries: map[string]configEntry{}}
 	lines := keyLines(string(data))
 	for _, key := range meta.Keys() {
 		if len(key) > 1 { // the entry is a TOML table, or a dotted key that implies one
 			return c, usagef("%s:%d: %s: tables are not supported; use one top-level key per flag", path, lines[key[0]], key[0])
 		}
+
 		e := configEntry{spelled: key[0], line: lines[key[0]]}
 		name := strings.ReplaceAll(key[0], "_", "-")
 		if old, ok := c.entries[name]; ok {
 			return c, usagef("%s:%d: %q is already set on line %d", path, e.line, e.spelled, old.line)
 		}
+
 		e.value, err = tomlText(values[key[0]])
 		if err != nil {
 			return c, usagef("%s:%d: %s: %s", path, e.line, e.spelled, err)
@@ -133,6 +141,7 @@ func readConfig(path string) (configFile, error) {
 				e.items[i] = fmt.Sprint(item)
 			}
 		}
+
 		c.entries[name] = e
 		c.order = append(c.order, name)
 	}

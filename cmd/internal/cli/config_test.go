@@ -43,10 +43,12 @@ heartbeat-timeout = "700ms"
 	if err := s.Parse([]string{"--config", path, "--id", "flag"}); err != nil {
 		t.Fatal(err)
 	}
+
 	env := map[string]string{"STAVE_ID": "env", "STAVE_RAFT_ADDR": "env:1", "STAVE_HTTP_ADDR": "env:3"}
 	if err := fillFlags(s, func(k string) (string, bool) { v, ok := env[k]; return v, ok }); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, c := range []struct{ what, got, want string }{
 		{"id", f.node.ID, "flag"},
 		{"raft-addr", f.node.RaftAddr, "env:1"},
@@ -60,6 +62,7 @@ heartbeat-timeout = "700ms"
 			t.Errorf("%s is %q, want %q", c.what, c.got, c.want)
 		}
 	}
+
 	if f.node.SnapshotThreshold != 77 || !f.node.Insecure {
 		t.Errorf("snapshot threshold = %d, insecure = %t, want 77 and true", f.node.SnapshotThreshold, f.node.Insecure)
 	}
@@ -85,9 +88,11 @@ func TestFillFlags_EveryVariable(t *testing.T) {
 		env[envVar(f.Name)] = v
 		want[f.Name] = v
 	})
+
 	if err := fillFlags(s, func(k string) (string, bool) { v, ok := env[k]; return v, ok }); err != nil {
 		t.Fatal(err)
 	}
+
 	for name, v := range want {
 		if got := strings.Trim(s.Lookup(name).Value.String(), "[]"); got != v {
 			t.Errorf("%s is %q, want %q", name, got, v)

@@ -47,30 +47,36 @@ func (a *app) connect(opts ...client.Option) (*connection, error) {
 	if a.dial != nil {
 		opts = append(opts, client.WithDialer(a.dial))
 	}
+
 	token, err := a.token()
 	if err != nil {
 		return nil, err
 	}
+
 	files, given, err := a.certificate(token != "")
 	if err != nil {
 		return nil, err
 	}
+
 	switch {
 	case a.tokenFile != "":
 		opts = append(opts, client.WithTokenFile(a.tokenFile))
 	case token != "":
 		opts = append(opts, client.WithToken(token))
 	}
+
 	if given {
 		if _, err := certs.Open(files); err != nil {
 			return nil, usagef("%s", err)
 		}
 		opts = append(opts, client.WithCertFiles(files))
 	}
+
 	c, err := client.New(endpoints, opts...)
 	if err != nil {
 		return nil, usagef("%s: %s", from, cmp.Or(errors.Unwrap(err), err))
 	}
+
 	return &connection{
 		Client: c, catalog: pb.NewCatalogClient(c), placement: pb.NewPlacementClient(c), storage: pb.NewStorageClient(c),
 		kv: pb.NewKVClient(c), cluster: pb.NewClusterClient(c), access: pb.NewAccessClient(c),
@@ -86,6 +92,7 @@ func (a *app) only(addr string) *app {
 			return (&net.Dialer{}).DialContext(ctx, "tcp", addr)
 		}
 	}
+
 	alone := *a
 	alone.endpoints = []string{addr}
 	alone.dial = func(ctx context.Context, to string) (net.Conn, error) {
@@ -119,6 +126,7 @@ func (a *app) addresses() (endpoints []string, from string) {
 			from = "STAVE_ENDPOINTS"
 		}
 	}
+
 	for i, e := range endpoints {
 		endpoints[i] = strings.TrimSpace(e)
 	}
@@ -141,6 +149,7 @@ func (a *app) token() (string, error) {
 	} else {
 		text = v
 	}
+
 	text = strings.TrimSpace(text)
 	if _, _, err := api.ParseToken(text); err != nil {
 		return "", usagef("%s: %s", from, err)
@@ -159,6 +168,7 @@ func (a *app) certificate(token bool) (files certs.Files, given bool, err error)
 			*v, _ = a.env(envVar(name))
 		}
 	}
+
 	if !token {
 		return f.locate()
 	}
@@ -213,6 +223,7 @@ func receive[T any](stream grpc.ServerStreamingClient[T], err error, f func(*T) 
 	if err != nil {
 		return err
 	}
+
 	for {
 		m, err := stream.Recv()
 		if errors.Is(err, io.EOF) {

@@ -17,14 +17,17 @@ func TestConnect_EndpointsOfTwoClusters(t *testing.T) {
 		want = append(want,
 			message[pb.StatusResponse](t, r.must(t, "cluster", "status", "-o", "json")).GetCluster().GetClusterId())
 	}
+
 	both := runner{endpoints: []string{accidental.endpoints[0], original.endpoints[0]}}
 	for range 10 {
 		both.must(t, "kv", "put", "k", "v")
 	}
+
 	accidental.fails(t, exitFailure, []string{"KEY_NOT_EXIST"}, "kv", "get", "k")
 	if t.Failed() {
 		return
 	}
+
 	testkit.AwaitState(t, "the warning", func() (bool, string) { // a command does not wait for a slow endpoint
 		text := both.run(t.Context(), "kv", "get", "k").errs
 		for _, w := range want {

@@ -84,6 +84,7 @@ func (a *app) databaseAlter() *cobra.Command {
 		r.Name = args[0]
 		return a.showDatabase(s.catalog.AlterDatabase(ctx, &r))
 	})
+
 	f := c.Flags()
 	optional(f, f.StringVar, &r.Comment, "comment", "", "new comment")
 	propertyFlag(f, &r.Set, "set a property, as `KEY=VALUE` (can be repeated)")
@@ -111,6 +112,7 @@ func (a *app) databaseDrop() *cobra.Command {
 		}
 		return a.showResult(w, err)
 	})
+
 	c.Flags().BoolVar(&r.Cascade, "cascade", false, "also drop all tables in the database")
 	c.Flags().BoolVar(&r.IfExists, "if-exists", false, "do not fail if the database does not exist")
 	return c
@@ -123,6 +125,7 @@ func (s *connection) dropTables(ctx context.Context, database string) error {
 	if err != nil {
 		return err
 	}
+
 	var wg sync.WaitGroup
 	errs := make([]error, 64) // concurrent commands share log entries
 	for worker := range errs {
@@ -132,6 +135,7 @@ func (s *connection) dropTables(ctx context.Context, database string) error {
 			}
 		})
 	}
+
 	wg.Wait()
 	return cmp.Or(errs...)
 }

@@ -45,10 +45,12 @@ the operator role.`,
 			if file == "-" && isTerminal(a.out) {
 				return usagef("cannot write a binary archive to a terminal: specify a file or redirect the output")
 			}
+
 			nodes, err := a.collect(c.Context())
 			if err != nil {
 				return err
 			}
+
 			index := debugIndex{Time: now, Collector: readVersion(), Nodes: nodes}
 			write := func(w io.Writer) error { return index.write(w, name) }
 			if file == "-" {
@@ -57,6 +59,7 @@ the operator role.`,
 			if err := writeFile(file, write); err != nil {
 				return err
 			}
+
 			a.notice("wrote %s: review its contents before sharing it", file)
 			g := newGrid("NODE", "ADDRESS", "FILES", "MISSING")
 			for _, n := range nodes {
@@ -96,6 +99,7 @@ func (a *app) collect(ctx context.Context) ([]debugNode, error) {
 	}); err != nil {
 		return nil, err
 	}
+
 	type target struct{ id, addr string }
 	var members, targets []target
 	ids := map[string]string{}
@@ -104,12 +108,14 @@ func (a *app) collect(ctx context.Context) ([]debugNode, error) {
 		ids[to.addr] = to.id
 		members = append(members, to)
 	}
+
 	endpoints, _ := a.addresses()
 	for _, addr := range endpoints {
 		if !strings.HasPrefix(addr, "dns:") { // a DNS name resolves to several nodes
 			targets = append(targets, target{ids[addr], addr})
 		}
 	}
+
 	var out []debugNode
 	var first error
 	queried := map[target]bool{}
@@ -118,6 +124,7 @@ func (a *app) collect(ctx context.Context) ([]debugNode, error) {
 		if queried[to] || responded[to.id] {
 			continue
 		}
+
 		queried[to] = true
 		n, err := a.diagnose(ctx, to.id, to.addr)
 		switch {
@@ -130,6 +137,7 @@ func (a *app) collect(ctx context.Context) ([]debugNode, error) {
 		}
 		out = append(out, n)
 	}
+
 	if len(responded) == 0 {
 		return nil, first
 	}
@@ -144,11 +152,13 @@ func (a *app) diagnose(ctx context.Context, id, addr string) (debugNode, error) 
 		n.Missing = append(n.Missing, "all files: "+err.Error())
 		return n, err
 	}
+
 	err := a.only(addr).call(ctx, func(ctx context.Context, s *connection) error {
 		r, err := s.cluster.Diagnostics(ctx, &pb.DiagnosticsRequest{})
 		if err != nil {
 			return err
 		}
+
 		n.Node = r.GetNodeId()
 		for _, f := range r.GetFiles() {
 			if f.GetError() != "" {
@@ -183,10 +193,12 @@ func (x debugIndex) write(w io.Writer, dir string) error {
 		_, err := io.WriteString(files, text)
 		return err
 	}
+
 	index, err := json.MarshalIndent(x, "", "  ")
 	if err == nil {
 		err = add(string(index)+"\n", "index.json")
 	}
+
 	for _, n := range x.Nodes {
 		for i, name := range n.Files {
 			if err == nil {

@@ -26,6 +26,7 @@ func readArchive(t *testing.T, r io.Reader) map[string]string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	out := map[string]string{}
 	for files := tar.NewReader(zip); ; {
 		h, err := files.Next()
@@ -35,10 +36,12 @@ func readArchive(t *testing.T, r io.Reader) map[string]string {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		text, err := io.ReadAll(files)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		_, name, _ := strings.Cut(h.Name, "/")
 		out[name] = string(text)
 	}
@@ -61,9 +64,11 @@ func TestDebug_Collect(t *testing.T) {
 		o := r.run(t.Context(), "cluster", "status")
 		return strings.Count(o.out, "127.0.0.1:") == 9, o.out + o.errs
 	})
+
 	if err := d.nodes[2].Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	d.nodes[2] = nil
 	file := filepath.Join(t.TempDir(), "debug.tar.gz")
 	one := runner{endpoints: d.endpoints[:1]}
@@ -73,11 +78,13 @@ func TestDebug_Collect(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer f.Close()
+
 	files := readArchive(t, f)
 	var index debugIndex
 	if err := json.Unmarshal([]byte(files["index.json"]), &index); err != nil {
 		t.Fatal(err)
 	}
+
 	got := map[string]int{}
 	for _, n := range index.Nodes {
 		got[n.Node+" "+n.Address] = len(n.Files)
@@ -86,6 +93,7 @@ func TestDebug_Collect(t *testing.T) {
 			t.Errorf("node %s: missing files = %q; want missing files only for n3, with a connection refused error", n.Node,
 				n.Missing)
 		}
+
 		for _, name := range n.Files {
 			text := files[path.Join(n.Node, name)]
 			if !strings.Contains(text, debugFiles[name]) ||
@@ -98,6 +106,7 @@ func TestDebug_Collect(t *testing.T) {
 			}
 		}
 	}
+
 	want := map[string]int{
 		"n1 " + d.endpoints[0]: len(debugFiles), "n2 " + d.endpoints[1]: len(debugFiles), "n3 " + d.endpoints[2]: 0,
 	}
@@ -112,6 +121,7 @@ func TestDebug_Collect(t *testing.T) {
 		t.Errorf("collecting from all endpoints returned %d nodes and %d files, "+
 			"but collecting from one endpoint returned %d files", n, len(again), len(files))
 	}
+
 	runner{endpoints: []string{"127.0.0.1:1"}}.fails(t, exitUnavailable, []string{"connection refused"},
 		"debug", "collect", file)
 }
@@ -123,6 +133,7 @@ func TestDebug_Secrets(t *testing.T) {
 	for _, args := range []string{"ca", "node n1", "client alice", "client bob"} {
 		runner{}.must(t, append([]string{"cert"}, append(strings.Fields(args), "--dir", dir)...)...)
 	}
+
 	args := append(oneNode(t, "n1", filepath.Join(dir, "data")), "--certs-dir", filepath.Join(dir, "n1"),
 		"--log-level", "debug")
 	b := runner{}.background(t, args...)
@@ -133,6 +144,7 @@ func TestDebug_Secrets(t *testing.T) {
 		o := alice.run(t.Context(), "database", "list", "--timeout", "1s")
 		return o.code == exitOK, o.errs + b.errs.String()
 	})
+
 	alice.must(t, "access", "grant", "alice", "operator")
 	alice.must(t, "access", "grant", "bob", "admin", "*")
 	alice.must(t, "access", "grant", "robot", "reader", "shop")
@@ -149,10 +161,12 @@ func TestDebug_Secrets(t *testing.T) {
 	if _, err := os.Stat(filepath.Join(dir, "none")); err == nil {
 		t.Error("an archive was written for bob, who is not an operator")
 	}
+
 	files := readArchive(t, strings.NewReader(alice.must(t, "debug", "collect", "-")))
 	if len(files) != len(debugFiles)+1 {
 		t.Errorf("the archive has %d files, want one node's files and the index", len(files))
 	}
+
 	secrets := []string{"canary-", "PRIVATE KEY", token}
 	for _, file := range []string{"ca.key", "n1/tls.key", "alice/tls.key"} {
 		key, err := os.ReadFile(filepath.Join(dir, file))
@@ -161,6 +175,7 @@ func TestDebug_Secrets(t *testing.T) {
 		}
 		secrets = append(secrets, string(bytes.Split(key, []byte("\n"))[1]))
 	}
+
 	for name, text := range files {
 		for _, s := range secrets {
 			if strings.Contains(text, s) {
@@ -168,6 +183,7 @@ func TestDebug_Secrets(t *testing.T) {
 			}
 		}
 	}
+
 	if code := b.end(t); code != exitOK {
 		t.Errorf("unexpected exit code %d; stderr: %s", code, b.errs.String())
 	}

@@ -76,6 +76,7 @@ client that creates znodes. By default, its ZooKeeper ports start at the base po
 			return a.runDev(c.Context(), f)
 		},
 	}
+
 	c.Flags().IntVar(&f.nodes, "nodes", 3, "number of nodes")
 	c.Flags().StringVar(&f.dir, "data-dir", "",
 		"path to the data directory (default: a temporary directory that is deleted on exit)")
@@ -93,13 +94,16 @@ func (a *app) runDev(ctx context.Context, f devFlags) (err error) {
 	if err != nil {
 		return err
 	}
+
 	a.detachOutput(true)
 	log, err := a.newLogger(level, "text")
 	if err != nil {
 		return err
 	}
+
 	memory, stopTuning := a.tuneMemory()
 	defer stopTuning()
+
 	f.memory = memory
 	if f.demo && f.zookeeper.Addr == "" {
 		if f.basePort+301+f.nodes > 65535 {
@@ -114,11 +118,13 @@ func (a *app) runDev(ctx context.Context, f devFlags) (err error) {
 		}
 		defer func() { err = errors.Join(err, os.RemoveAll(f.dir)) }()
 	}
+
 	d, err := openDev(ctx, f, log)
 	if err != nil {
 		return ignoreInterrupt(ctx, err)
 	}
 	defer func() { err = errors.Join(err, d.close()) }()
+
 	if err := d.awaitReads(ctx); err != nil {
 		return ignoreInterrupt(ctx, err)
 	}
@@ -132,6 +138,7 @@ func (a *app) runDev(ctx context.Context, f devFlags) (err error) {
 			a.warn("try: %s", tip)
 		}
 	}
+
 	a.warn("console: http://%s/", d.httpAddrs[0])
 	if f.basePort == 0 {
 		a.warn("http: %s", strings.Join(d.httpAddrs, ","))
@@ -142,6 +149,7 @@ func (a *app) runDev(ctx context.Context, f devFlags) (err error) {
 	if a.interactive() {
 		a.warn("hint: %s", devHint)
 	}
+
 	if _, err := fmt.Fprintf(a.out, "ready: export STAVE_ENDPOINTS=%s\n", strings.Join(d.endpoints, ",")); err != nil {
 		return local("write output: %w", err)
 	}
@@ -174,11 +182,13 @@ func openDev(ctx context.Context, f devFlags, log *slog.Logger) (*devCluster, er
 	if err := f.checkDir(); err != nil {
 		return nil, err
 	}
+
 	d := &devCluster{nodes: make([]*stave.Server, f.nodes), configs: f.configs(log)}
 	network := newDevNetwork()
 	for range d.configs {
 		d.links = append(d.links, &devLink{network: network})
 	}
+
 	if f.basePort == 0 && f.addrs == nil { // the nodes need each other's ports
 		for i := range d.configs {
 			c := &d.configs[i]
@@ -189,6 +199,7 @@ func openDev(ctx context.Context, f devFlags, log *slog.Logger) (*devCluster, er
 			c.RaftListener, c.Peers[c.ID] = l, l.Addr().String() // all nodes share the map
 		}
 	}
+
 	for i := range d.configs {
 		if err := d.start(ctx, i); err != nil {
 			return nil, errors.Join(err, d.close())
@@ -208,20 +219,24 @@ func (d *devCluster) start(ctx context.Context, i int) error {
 		c.AdvertiseAPI, c.APIAddr = c.APIAddr, ":"+devPort(c.APIAddr)
 		c.AdvertiseHTTP, c.HTTPAddr = c.HTTPAddr, ":"+devPort(c.HTTPAddr)
 	}
+
 	// Start does not reject exposed ports on a replaced network, so they must be rejected here.
 	if err := c.Validate(); err != nil {
 		d.links[i].crash() // closes the Raft listener
 		return &localError{configerr.Rename(err, devFlagNames)}
 	}
+
 	s, err := stave.Start(seams.With(ctx, seams.Set{Network: d.links[i]}), c)
 	if err != nil {
 		return &localError{configerr.Rename(err, devFlagNames)}
 	}
+
 	next := &d.configs[i]
 	next.RaftListener, next.RaftAddr, next.APIAddr, next.HTTPAddr = nil, s.RaftAddr(), s.APIAddr(), s.HTTPAddr()
 	if strings.HasSuffix(c.ZooKeeper.Addr, ":0") {
 		next.ZooKeeper.Addr = s.ZooKeeperAddr()
 	}
+
 	d.nodes[i] = s
 	return nil
 }
@@ -289,6 +304,7 @@ func (f devFlags) checkDir() error {
 			started = append(started, devID(i))
 		}
 	}
+
 	if len(started) == 0 {
 		return nil
 	}
@@ -297,6 +313,7 @@ func (f devFlags) checkDir() error {
 			"restore %s, or delete %s to start a new cluster",
 			f.dir, strings.Join(started, ", "), strings.Join(missing, ", "), filepath.Join(f.dir, missing[0]), f.dir)
 	}
+
 	if _, err := os.Stat(filepath.Join(f.dir, devID(f.nodes))); err == nil {
 		return local("%s contains data for more than %d nodes: use the --nodes value that it was created with", f.dir,
 			f.nodes)
@@ -323,6 +340,7 @@ func (d *devCluster) awaitReads(ctx context.Context) error {
 func (d *devCluster) wait(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	ends := make(chan error, len(d.nodes))
 	for i, n := range d.nodes {
 		if n == nil {
@@ -336,6 +354,7 @@ func (d *devCluster) wait(ctx context.Context) error {
 			ends <- err
 		}()
 	}
+
 	select {
 	case err := <-ends:
 		return err

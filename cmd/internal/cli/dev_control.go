@@ -23,8 +23,10 @@ func (a *app) controlDev(ctx context.Context, d *devCluster) error {
 	if !a.interactive() {
 		return d.wait(ctx)
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	lines := make(chan string)
 	go a.readTerminal(ctx, lines) // not waited for, because a read from a terminal cannot be interrupted
 	for {
@@ -52,6 +54,7 @@ func (a *app) readTerminal(ctx context.Context, lines chan<- string) {
 	if _, ok := a.in.(*os.File); ok {
 		signal.Ignore(syscall.SIGTTIN) // in a background job, a read then fails instead of stopping the process
 	}
+
 	for {
 		for s := bufio.NewScanner(a.in); s.Scan(); {
 			select {
@@ -74,10 +77,12 @@ func (d *devCluster) execute(ctx context.Context, line string, say func(string, 
 	if len(words) == 0 {
 		return nil
 	}
+
 	targets, err := d.targets(words)
 	if err != nil {
 		return err
 	}
+
 	before := d.leader()
 	start := time.Now()
 	for _, i := range targets {
@@ -99,10 +104,12 @@ func (d *devCluster) execute(ctx context.Context, line string, say func(string, 
 			say("%s restarted", devID(i))
 		}
 	}
+
 	if n := len(d.filter(d.connected)); !d.hasMajority() {
 		say("no majority: %d of %d nodes are connected, so writes fail until you type restart or heal", n, len(d.nodes))
 		return nil
 	}
+
 	after, err := d.awaitLeader(ctx)
 	switch took := time.Since(start).Milliseconds(); {
 	case err != nil:
@@ -139,6 +146,7 @@ func (d *devCluster) targets(words []string) ([]int, error) {
 		}
 		return nil, fmt.Errorf("no node is %s", command.none)
 	}
+
 	found := d.filter(func(i int) bool { return devID(i) == words[1] })
 	switch {
 	case len(found) == 0:

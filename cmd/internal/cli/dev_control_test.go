@@ -19,11 +19,13 @@ func TestReadme_Commands(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	commands := regexp.MustCompile(`(?m)^stave ([^#\n]*)`).FindAllStringSubmatch(
 		strings.ReplaceAll(string(text), "\\\n", ""), -1)
 	if len(commands) < 7 {
 		t.Fatalf("found %d commands, want at least 7", len(commands))
 	}
+
 	for _, mode := range []string{"--demo=false", "--demo"} {
 		t.Run(mode, func(t *testing.T) {
 			dev, r := devUp(t, mode, "--base-port", "0")
@@ -55,6 +57,7 @@ func TestDev_Controls(t *testing.T) {
 			t.Fatalf("%q printed %q, want %q", line, said.String(), want)
 		}
 	}
+
 	status := func(want string) {
 		t.Helper()
 		testkit.AwaitState(t, want, func() (bool, string) {
@@ -62,6 +65,7 @@ func TestDev_Controls(t *testing.T) {
 			return regexp.MustCompile(want).MatchString(o.out), o.out + o.errs
 		})
 	}
+
 	const healthy = `\Ahealthy: 3 of 3 voters working, tolerates 1 more failure\n\nNODE .*\n(n\d .*\n){3}\ncounts `
 	for version, c := range []struct{ fail, repair string }{
 		{"stop", "restart"}, {"isolate", "heal"}, {"isolate", "restart %s"},
@@ -77,6 +81,7 @@ func TestDev_Controls(t *testing.T) {
 		majority.must(t, "kv", "put", "k", "v", "--expect-version", fmt.Sprint(version), "--timeout", "1m")
 		execute(strings.ReplaceAll(c.repair, "%s", leader.ID()), "the leader")
 	}
+
 	status(healthy)
 	execute("heal", "no node is isolated")
 	execute("stop n4", `unknown node "n4"`)
@@ -106,6 +111,7 @@ func TestDev_ControlsNeedTerminal(t *testing.T) {
 				return strings.Contains(b.errs.String(), "n1 is the leader"), b.errs.String()
 			})
 		}
+
 		_, endpoint, _ := strings.Cut(strings.TrimSpace(b.out.String()), "=")
 		runner{endpoints: []string{endpoint}}.must(t, "kv", "put", "k", "v")
 		if code := b.end(t); code != exitOK || strings.Contains(b.errs.String(), devHint) != terminal {

@@ -51,6 +51,7 @@ func startDemo(ctx context.Context, cluster *devCluster, zookeeper bool, log *sl
 	if err != nil {
 		return nil, err
 	}
+
 	d.client = c
 	ctx, d.stop = context.WithCancel(ctx)
 	defer func() {
@@ -58,6 +59,7 @@ func startDemo(ctx context.Context, cluster *devCluster, zookeeper bool, log *sl
 			err = errors.Join(err, d.close(true))
 		}
 	}()
+
 	for id := range catalog.ServerID(demoServers) {
 		s, err := tablet.Start(ctx, c, tablet.Config{
 			ID: id, Addr: fmt.Sprintf("tablet-%d.example:9123", id), Rack: string(rune('a' + id)),
@@ -68,9 +70,11 @@ func startDemo(ctx context.Context, cluster *devCluster, zookeeper bool, log *sl
 		}
 		d.servers = append(d.servers, s)
 	}
+
 	if err := loadDemo(ctx, c); err != nil {
 		return nil, fmt.Errorf("create the sample tables and keys: %w", err)
 	}
+
 	held := make(chan struct{})
 	d.tasks.Go(func() {
 		for acquired := sync.OnceFunc(func() { close(held) }); ctx.Err() == nil; {
@@ -83,11 +87,13 @@ func startDemo(ctx context.Context, cluster *devCluster, zookeeper bool, log *sl
 			}
 		}
 	})
+
 	select {
 	case <-held:
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
+
 	if zookeeper {
 		if err := d.startZooKeeper(cluster.zookeeperAddrs, log); err != nil {
 			return nil, fmt.Errorf("create the sample znodes: %w", err)
@@ -103,10 +109,12 @@ func holdDemoLock(ctx context.Context, c *client.Client, acquired func()) error 
 		return err
 	}
 	defer s.Close() //nolint:errcheck // the session expires if it cannot be closed
+
 	lock, err := s.Lock(ctx, demoLock, client.Purpose("compact "+demoTable))
 	if err != nil {
 		return err
 	}
+
 	acquired()
 	select {
 	case <-lock.Context().Done():
@@ -121,6 +129,7 @@ func (d *demo) startZooKeeper(addrs []string, log *slog.Logger) (err error) {
 	if err != nil {
 		return err
 	}
+
 	for _, n := range []struct {
 		path, data string
 		flags      int32
@@ -135,6 +144,7 @@ func (d *demo) startZooKeeper(addrs []string, log *slog.Logger) (err error) {
 			return fmt.Errorf("%s: %w", n.path, err)
 		}
 	}
+
 	_, _, _, err = d.zookeeper.GetW("/demo/config")
 	return err
 }
@@ -143,6 +153,7 @@ func loadDemo(ctx context.Context, c *client.Client) error {
 	if _, _, err := c.Table(ctx, demoTable); !errors.Is(err, catalog.ErrTableNotExist) {
 		return err
 	}
+
 	days := func(first, last int) catalog.Command {
 		cmd := catalog.CreatePartitions{Table: demoTable}
 		for day := first; day <= last; day++ {
@@ -150,6 +161,7 @@ func loadDemo(ctx context.Context, c *client.Client) error {
 		}
 		return cmd
 	}
+
 	for _, cmd := range []catalog.Command{
 		catalog.CreateDatabase{Name: "demo", IfNotExists: true},
 		catalog.CreateTable{
@@ -172,6 +184,7 @@ func loadDemo(ctx context.Context, c *client.Client) error {
 			return err
 		}
 	}
+
 	for _, kv := range [][2]string{
 		{"demo/config/retention", "30d"},
 		{"demo/config/compaction", `{"target_file_size":"128MB"}`},
@@ -194,11 +207,13 @@ func (d *demo) close(graceful bool) error {
 	if d.zookeeper != nil {
 		d.zookeeper.Close()
 	}
+
 	d.tasks.Wait()
 	var errs []error
 	for _, s := range d.servers {
 		errs = append(errs, s.Close())
 	}
+
 	if !graceful {
 		return nil
 	}

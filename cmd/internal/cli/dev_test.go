@@ -119,6 +119,7 @@ func TestDev_DataDir(t *testing.T) {
 	current := func(r runner) incarnation {
 		return incarnationOf(message[pb.StatusResponse](t, r.must(t, "cluster", "status", "-o", "json")))
 	}
+
 	b, r := devUp(t, args...)
 	r.must(t, "kv", "put", "a", "kept")
 	first := current(r)
@@ -133,6 +134,7 @@ func TestDev_DataDir(t *testing.T) {
 	if again := current(r); again != first {
 		t.Errorf("incarnation changed to %s after a restart, want %s", again, first)
 	}
+
 	checkAdvertised(t, r, 3)
 	runner{}.fails(t, exitFailure, []string{"another node is running in"}, append([]string{"dev"}, args...)...)
 	taken := fmt.Sprint(netip.MustParseAddrPort(r.endpoints[0]).Port() - 1)
@@ -143,15 +145,18 @@ func TestDev_DataDir(t *testing.T) {
 	if err := os.RemoveAll(filepath.Join(dir, "n2")); err != nil {
 		t.Fatal(err)
 	}
+
 	runner{}.fails(t, exitFailure, []string{
 		"n1, n3", "the data for n2 is missing", "restore " + filepath.Join(dir, "n2"), "delete " + dir,
 	}, append([]string{"dev"}, args...)...)
+
 	if _, err := os.Stat(filepath.Join(dir, "n2")); err == nil {
 		t.Error("the rejected start created the directory of n2")
 	}
 	if err := os.RemoveAll(dir); err != nil {
 		t.Fatal(err)
 	}
+
 	b, r = devUp(t, args...)
 	r.fails(t, exitFailure, []string{"KEY_NOT_EXIST"}, "kv", "get", "a")
 	if again := current(r); catalog.Incarnation(again).Number <= catalog.Incarnation(first).Number {
@@ -180,6 +185,7 @@ func TestDev_Insecure(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("127.0.0.2 is a local address only on Linux")
 	}
+
 	for _, insecure := range []bool{false, true} {
 		b, r := devUp(t, "--nodes", "1", "--base-port", "0", fmt.Sprint("--insecure=", insecure))
 		checkAdvertised(t, r, 1)
@@ -213,13 +219,16 @@ func TestWatch_LeaderStops(t *testing.T) {
 			d.nodes[i] = nil
 		}
 	}
+
 	for i := range 5 {
 		r.must(t, "partition", "create", "shop.t", fmt.Sprintf("p=%d", i))
 	}
+
 	w.awaitText(t, `"name":"4"`)
 	if code := w.end(t); code != exitOK {
 		t.Errorf("an interrupted watch exited with %d: %s", code, w.errs.String())
 	}
+
 	last := uint64(0)
 	names := ""
 	for line := range strings.Lines(w.out.String()) {
@@ -230,6 +239,7 @@ func TestWatch_LeaderStops(t *testing.T) {
 		last = e.Revision
 		names += e.Command + " "
 	}
+
 	if want := "CreateDatabase CreateTable " + strings.Repeat("CreatePartitions ", 5); names != want {
 		t.Errorf("events = %s, want %s", names, want)
 	}
@@ -243,6 +253,7 @@ func TestServer_Waiting(t *testing.T) {
 		"--http-addr", addrs[1],
 		"--initial-cluster", "n1=" + addrs[2] + ",n2=127.0.0.1:1", "--log-format", "json",
 	}
+
 	b := runner{}.background(t, args...)
 	get := func(path string) (int, string, error) {
 		resp, err := http.Get("http://" + addrs[1] + path)
@@ -253,15 +264,18 @@ func TestServer_Waiting(t *testing.T) {
 		body, err := io.ReadAll(resp.Body)
 		return resp.StatusCode, string(body), err
 	}
+
 	testkit.AwaitState(t, "/livez", func() (bool, string) {
 		code, _, err := get("/livez")
 		return code == http.StatusOK, fmt.Sprint(code, err, b.errs.String())
 	})
+
 	testkit.AwaitState(t, "/readyz", func() (bool, string) {
 		code, body, err := get("/readyz")
 		return code == http.StatusServiceUnavailable &&
 			strings.Contains(body, "it is waiting for the initial members n2"), fmt.Sprint(code, body, err)
 	})
+
 	runner{endpoints: []string{addrs[0]}}.fails(t, exitUnavailable, []string{"UNAVAILABLE"}, "kv", "get", "a",
 		"--timeout", "300ms")
 	if code := b.end(t); code != exitOK {
@@ -303,11 +317,13 @@ func TestBench(t *testing.T) {
 	if len(results) != len(benchKinds) {
 		t.Fatalf("got results for %d workloads, want %d", len(results), len(benchKinds))
 	}
+
 	for _, b := range results {
 		if b.Operations == 0 || b.Errors > 0 || b.P50US > b.P99US || b.P99US > b.MaxUS {
 			t.Errorf("%+v", b)
 		}
 	}
+
 	if out := r.must(t, "database", "list", "-o", "json") + r.must(t, "kv", "list", "-o", "json"); !strings.Contains(out,
 		`"databases":[]`) || !strings.Contains(out, `"key_values":[]`) {
 		t.Errorf("stave bench did not delete its data: %s", out)
@@ -324,15 +340,18 @@ func TestDev_Demo(t *testing.T) {
 		if !strings.Contains(dev.errs.String(), "console: http://127.0.0.1:") {
 			t.Errorf("stave dev did not print the console URL: %s", dev.errs.String())
 		}
+
 		for _, tip := range demoTips {
 			r.must(t, words(t, strings.TrimPrefix(tip, "stave"))...)
 		}
+
 		sessions := r.must(t, "session", "list", "-o", "json")
 		for _, want := range []string{demoLock, `"held":true`, "/demo/workers/worker-"} {
 			if !strings.Contains(sessions, want) {
 				t.Errorf("the sessions do not include %s: %s", want, sessions)
 			}
 		}
+
 		r.must(t, "kv", "get", "demo/config/retention")
 		for day, want := range map[string]int32{"2026-01-04": 4, "2026-01-05": 6} {
 			testkit.AwaitState(t, "a leader", func() (bool, string) {
@@ -341,6 +360,7 @@ func TestDev_Demo(t *testing.T) {
 				return route.GetBucketCount() == want && route.GetLeader() != nil, out
 			})
 		}
+
 		if code := dev.end(t); code != 0 {
 			t.Fatalf("stave dev exited with %d: %s", code, dev.errs.String())
 		}

@@ -117,6 +117,7 @@ func (s *site) through(id, stdin string, code int, text string, args ...string) 
 			return s.network.Host("operator").Dial(ctx, id+":7401")
 		},
 	}, append(args, "--endpoints", "forward:1"))
+
 	if all := out.String() + errs.String(); got != code || !strings.Contains(all, text) {
 		s.t.Fatalf("stave %s through %s: exit code %d, want %d and %q in:\n%.2000s", args, id, got, code, text, all)
 	}
@@ -130,6 +131,7 @@ func TestSite_FailsOverWithoutDNS(t *testing.T) {
 				if name == "silent" { // the cluster also forms while DNS is slow
 					s.lookupTime.Store(int64(8 * time.Second))
 				}
+
 				s.start("a", "b", "c")
 				time.Sleep(10 * time.Second)
 				s.lookupTime.Store(int64(lookupTime))
@@ -159,13 +161,16 @@ func TestSite_ReplacesMemberThroughFollower(t *testing.T) {
 			s.nodes[id].Handler().ServeHTTP(w, httptest.NewRequest(http.MethodGet, "http://127.0.0.1/readyz?verbose", nil))
 			return w.Body.String()
 		}
+
 		s.through(via, "", exitOK, "3 of 3 voters working, tolerates 1 more failure", "health")
 		for _, addr := range []string{strings.ToUpper(leader) + ".TEST:07601", leader + ":7601"} {
 			s.through(via, "", exitOK, "nothing changed", "cluster", "add", leader+"="+addr)
 		}
+
 		for _, id := range []string{lost, "new"} {
 			s.through(via, "", exitFailure, "found node "+leader, "cluster", "add", id+"="+leader+":7601")
 		}
+
 		s.stop(lost)
 		s.through(via, "", exitOK, "nothing changed", "cluster", "add", lost+"="+lost+".test.:7601")
 		s.through(via, "", exitOK, "", "cluster", "remove", lost)
@@ -184,11 +189,13 @@ func TestSite_ReplacesMemberThroughFollower(t *testing.T) {
 			!strings.Contains(got, "tolerance: 0") {
 			t.Errorf("before the promotion, readiness is %q", got)
 		}
+
 		time.Sleep(15 * time.Second)
 		s.through(via, "", exitOK, "tolerates 1 more failure", "health")
 		if got := readyz(lost); !strings.Contains(got, "tolerance: 1") {
 			t.Errorf("after the promotion, readiness is %q", got)
 		}
+
 		s.through(via, "", exitOK, "", "cluster", "transfer", lost)
 		s.through(via, "", exitOK, "", "cluster", "remove", lost) // the leader
 		leader, _ = s.roles()
@@ -222,6 +229,7 @@ func TestSite_RestoresFromStandardInputThroughFollower(t *testing.T) {
 		for i := range 12 { // the snapshot needs several messages
 			s.through(via, "", exitOK, "", "kv", "put", fmt.Sprint("k", i), strings.Repeat(fmt.Sprint(i%10), 60_000))
 		}
+
 		saved := s.through(via, "", exitOK, "", "snapshot", "save", "-")
 		s.through(via, "", exitOK, "", "kv", "put", "k3", "later")
 		s.through(via, saved, exitUsage, "--yes", "snapshot", "restore", "-")
@@ -247,6 +255,7 @@ func TestSite_ReportsIgnoredNonVoter(t *testing.T) {
 		if !strings.Contains(log.String(), "already a voter") {
 			t.Errorf("the log has no warning:\n%s", log.String())
 		}
+
 		s.through("a", "", exitOK, "", "cluster", "remove", "c") // follow the advice
 		s.through("a", "", exitOK, "", "cluster", "add", "c=c:7601")
 		time.Sleep(20 * time.Second)
@@ -269,6 +278,7 @@ func TestSite_ReportsIgnoredInitialCluster(t *testing.T) {
 		for _, id := range []string{"b", "c"} { // follow the advice
 			s.through("a", "", exitOK, "", "cluster", "add", id+"="+three.Peers[id])
 		}
+
 		time.Sleep(20 * time.Second)
 		s.through("a", "", exitOK, "3 of 3 voters", "health")
 	})
@@ -283,6 +293,7 @@ func TestSite_ReportsFailingBackupOfAnyNode(t *testing.T) {
 		if err := errors.Join(os.RemoveAll(cfg.Backup.Dir), os.WriteFile(cfg.Backup.Dir, nil, 0o600)); err != nil {
 			t.Fatal(err)
 		}
+
 		s.through("a", "", exitOK, "", "kv", "put", "k", "v")
 		time.Sleep(10 * time.Second)
 		s.through("a", "", exitFailure, "BACKUP_FAILED", "health")
@@ -329,6 +340,7 @@ func TestSite_RenewsShortestTTLInTime(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer session.Close()
+
 		for range 1000 {
 			time.Sleep(10 * time.Millisecond)
 			if time.Until(session.SafeUntil()) < 400*time.Millisecond {
@@ -343,6 +355,7 @@ func TestServer_WaitsForItsAddress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
+
 		network := memnet.New()
 		booted := time.Now()
 		var errs syncBuffer
@@ -351,6 +364,7 @@ func TestServer_WaitsForItsAddress(t *testing.T) {
 			Stderr:    &errs,
 			LookupEnv: func(k string) (string, bool) { return "100", k == "GOGC" },
 		}
+
 		p.Start = func(ctx context.Context, cfg stave.Config) (*stave.Server, error) {
 			if time.Since(booted) < 10*time.Second {
 				return nil, fmt.Errorf("listen: %w", &net.OpError{Op: "listen", Err: syscall.EADDRNOTAVAIL})
@@ -358,6 +372,7 @@ func TestServer_WaitsForItsAddress(t *testing.T) {
 			defer cancel()
 			return stave.Start(seams.With(ctx, seams.Set{Network: network.Host("127.0.0.1")}), cfg)
 		}
+
 		if code := Run(ctx, p, []string{"server", "--data-dir", t.TempDir()}); code != exitOK ||
 			!strings.Contains(errs.String(), "waiting for a listen address") || time.Since(booted) > time.Minute {
 			t.Errorf("exit code %d after %s: %s", code, time.Since(booted), errs.String())
@@ -376,11 +391,13 @@ func TestServer_OutlivesItsLogReader(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer read.Close()
+
 			if reader == "exits" {
 				read.Close()
 			} else if write.SetWriteDeadline(time.Now().Add(100*time.Millisecond)) == nil {
 				_, _ = write.Write(bytes.Repeat([]byte{'x'}, 4<<20)) // fill the pipe
 			}
+
 			args := append(oneNode(t, "n1", t.TempDir()), "--log-level", "debug", "--audit-log", audit)
 			node := nodeProcess("", args...)
 			node.Env = append(os.Environ(), programEnv+"=1")
@@ -390,11 +407,13 @@ func TestServer_OutlivesItsLogReader(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer func() { _ = node.Process.Kill() }()
+
 			r := runner{endpoints: []string{flagOf(args, "--api-addr")}}
 			testkit.AwaitState(t, "the server", func() (bool, string) {
 				o := r.run(t.Context(), "cluster", "limits", "--buckets", "9")
 				return o.code == exitOK, o.errs
 			})
+
 			_ = node.Process.Signal(syscall.SIGHUP)
 			r.must(t, "kv", "put", "k", "v")
 			if err := errors.Join(node.Process.Signal(syscall.SIGTERM), node.Wait()); err != nil {
@@ -411,6 +430,7 @@ func TestMigrate_OutlivesItsLogReader(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer write.Close()
+
 	read.Close()
 	c := nodeProcess("", "zookeeper", "migrate")
 	c.Env = append(os.Environ(), programEnv+"=1")
@@ -432,9 +452,11 @@ func TestLossyWriter_DropsWholeRecords(t *testing.T) {
 				dropped++
 			}
 		}
+
 		if time.Since(start) != outputPatience || dropped == 0 {
 			t.Errorf("the writes took %s, and %d were dropped", time.Since(start), dropped)
 		}
+
 		go func() { l.flush(); write.Close() }()
 		all, _ := io.ReadAll(read)
 		if want := strings.Repeat(

@@ -40,15 +40,18 @@ func (a *app) report(err error) int {
 		a.printError(wire.Error{Error: wire.ErrorBody{Code: "USAGE", Message: usage.message}})
 		return exitUsage
 	}
+
 	var reported *reportedError
 	if errors.As(err, &reported) {
 		return reported.code
 	}
+
 	var own *localError
 	if errors.As(err, &own) {
 		a.printError(wire.Error{Error: wire.ErrorBody{Code: "LOCAL", Message: err.Error()}})
 		return exitFailure
 	}
+
 	err = withHint(withRecoverHint(a.withEndpointHint(apiError(err))))
 	body := wire.ErrorJSON(err)
 	// A wire.LineError repeats the code after the line number. Remove the duplicate.

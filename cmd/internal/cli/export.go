@@ -36,6 +36,7 @@ with the row count. Use 'stave import' to load the file into another cluster.`,
 			})
 		},
 	}
+
 	c.Flags().StringVar(&file, "file", "",
 		"write atomically to this file instead of standard output (- for standard output)")
 	return c

@@ -20,6 +20,7 @@ func writeFile(path string, f func(io.Writer) error) (err error) {
 	if at, err := os.Stat(path); err == nil && !at.Mode().IsRegular() {
 		return writeInto(path, f)
 	}
+
 	tmp, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".tmp-*")
 	if err != nil {
 		return local("create %s: %w", path, err)
@@ -29,6 +30,7 @@ func writeFile(path string, f func(io.Writer) error) (err error) {
 			err = errors.Join(err, os.Remove(tmp.Name()))
 		}
 	}()
+
 	if err := f(diskWriter{tmp}); err != nil {
 		return errors.Join(err, tmp.Close())
 	}
@@ -38,6 +40,7 @@ func writeFile(path string, f func(io.Writer) error) (err error) {
 	if err := os.Rename(tmp.Name(), path); err != nil {
 		return local("write %s: %w", path, err)
 	}
+
 	if err := raftlog.SyncDir(filepath.Dir(path)); err != nil {
 		return local("write %s: %w", path, err)
 	}
@@ -123,12 +126,14 @@ func (q *outQueue) copyTo(w io.Writer) error {
 		for len(q.parts) == 0 && !q.closed {
 			q.changed.Wait()
 		}
+
 		parts := q.parts
 		q.parts = nil
 		q.mu.Unlock()
 		if len(parts) == 0 {
 			return nil
 		}
+
 		for _, p := range parts {
 			if _, err := w.Write(p); err != nil {
 				q.mu.Lock()

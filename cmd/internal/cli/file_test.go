@@ -23,20 +23,24 @@ func TestWriteFile_NonRegularFile(t *testing.T) {
 		_, err := io.WriteString(w, "hello")
 		return err
 	}
+
 	if err := syscall.Mkfifo(pipe, 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	r, err := os.OpenFile(pipe, os.O_RDWR, 0) // O_RDONLY would block until there is a writer
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer r.Close()
+
 	if err := writeFile(pipe, hello); err != nil {
 		t.Error(err)
 	}
 	if at, err := os.Stat(pipe); err != nil || at.Mode()&os.ModeNamedPipe == 0 {
 		t.Fatalf("the pipe was replaced: mode = %v, error = %v", at.Mode(), err)
 	}
+
 	got := make([]byte, 5)
 	if _, err := io.ReadFull(r, got); err != nil || string(got) != "hello" {
 		t.Errorf("read unexpected content %q with error %v", got, err)
@@ -51,6 +55,7 @@ func TestWriteFile_NonRegularFile(t *testing.T) {
 	if err := writeFile(link, hello); err != nil {
 		t.Error(err)
 	}
+
 	if got, err := os.ReadFile(file); err != nil || string(got) != "hello" {
 		t.Errorf("the link target contains %q with error %v, want hello", got, err)
 	}
@@ -82,6 +87,7 @@ func TestWriteOut_SlowReader(t *testing.T) {
 		})
 		_ = w.Close()
 	}()
+
 	<-taken // nothing has read the output yet
 	got, err := io.ReadAll(r)
 	if err != nil || string(got) != strings.Repeat(part, 100) {
@@ -90,6 +96,7 @@ func TestWriteOut_SlowReader(t *testing.T) {
 	if err := <-ended; err != nil {
 		t.Error(err)
 	}
+
 	_ = r.Close()
 	if err := a.writeOut(func(w io.Writer) error { _, err := io.WriteString(w, "x"); return err }); err == nil {
 		t.Error("writing succeeded after the reader was closed, want an error")
@@ -101,11 +108,13 @@ func TestWriteFile_PowerLoss(t *testing.T) {
 	if err := cluster.CanLosePower(); err != nil {
 		t.Skip(err)
 	}
+
 	disk, err := cluster.NewImage(t.TempDir(), 16)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer disk.Unmount() //nolint:errcheck // the directory is temporary
+
 	path := filepath.Join(disk.Dir, "left.stave")
 	if err := writeFile(path, func(w io.Writer) error {
 		_, err := io.WriteString(w, "state")
@@ -116,6 +125,7 @@ func TestWriteFile_PowerLoss(t *testing.T) {
 	if err := errors.Join(disk.LosePower(), disk.Unmount(), disk.Mount()); err != nil {
 		t.Fatal(err)
 	}
+
 	if got, err := os.ReadFile(path); err != nil || string(got) != "state" {
 		t.Errorf("read unexpected content %q with error %v", got, err)
 	}

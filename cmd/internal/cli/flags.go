@@ -232,10 +232,12 @@ func flagError(err error) string {
 		return fmt.Sprintf("unknown flag -%s; put -- before arguments that start with a dash, "+
 			"as in 'stave kv put -- KEY -5'", unknown.GetSpecifiedShortnames())
 	}
+
 	var invalid *pflag.InvalidValueError
 	if !errors.As(err, &invalid) {
 		return err.Error()
 	}
+
 	f := invalid.GetFlag()
 	var expected expectedError
 	plain := errors.As(err, &expected)

@@ -25,12 +25,14 @@ func TestFollowRestore(t *testing.T) {
 		}
 		return d
 	}
+
 	d := open()
 	t.Cleanup(func() { // runs after the commands have exited
 		if err := d.close(); err != nil {
 			t.Error(err)
 		}
 	})
+
 	r := runner{endpoints: d.endpoints}
 	commands := [][]string{
 		{"watch", "--snapshot"},
@@ -38,15 +40,18 @@ func TestFollowRestore(t *testing.T) {
 		{"watch", "--snapshot", "--follow-restore"},
 		{"tablet", "register", "2", "--listener", "h:2", "--ttl", "3s", "--keep", "--follow-restore"},
 	}
+
 	var all []*running
 	for _, args := range commands {
 		p := r.background(t, args...)
 		all = append(all, p)
 		testkit.AwaitState(t, strings.Join(args, " "), func() (bool, string) { return p.out.String() != "", p.errs.String() })
 	}
+
 	if err := d.close(); err != nil {
 		t.Fatal(err)
 	}
+
 	d = open()
 	for i, p := range all[:2] {
 		testkit.AwaitState(t, "the exit of "+strings.Join(commands[i], " "), func() (bool, string) {
@@ -56,11 +61,13 @@ func TestFollowRestore(t *testing.T) {
 			t.Errorf("%v exited with code %d, want a RESTORED error: %s", commands[i], code, text)
 		}
 	}
+
 	testkit.AwaitState(t, "the registration in the new cluster", func() (bool, string) {
 		text := r.must(t, "tablet", "list", "-o", "json")
 		return strings.Contains(text, `"server_id":2`) && !strings.Contains(text, `"server_id":1`), text +
 			all[3].errs.String()
 	})
+
 	r.must(t, "database", "create", "after")
 	testkit.AwaitState(t, "the watch in the new cluster", func() (bool, string) {
 		text := all[2].out.String()

@@ -23,6 +23,7 @@ func TestTranscripts(t *testing.T) {
 	if err != nil || len(files) == 0 {
 		t.Fatal(err, files)
 	}
+
 	for _, file := range files {
 		t.Run(strings.TrimSuffix(filepath.Base(file), ".txt"), func(t *testing.T) {
 			t.Parallel()
@@ -30,6 +31,7 @@ func TestTranscripts(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			r, _ := newDev(t, 1)
 			got := replay(t, r, string(want))
 			if *update {
@@ -38,6 +40,7 @@ func TestTranscripts(t *testing.T) {
 				}
 				return
 			}
+
 			if d := cmp.Diff(string(want), got); d != "" {
 				t.Errorf("transcript (-want +got):\n%s", d)
 			}
@@ -92,6 +95,7 @@ func mask(s string) string {
 	for _, m := range masks {
 		s = m.find.ReplaceAllString(s, m.with)
 	}
+
 	var names []string
 	lines := strings.Split(s, "\n")
 	for i, line := range lines {
@@ -103,6 +107,7 @@ func mask(s string) string {
 		if len(cells) != len(names) {
 			names = nil // the table has ended
 		}
+
 		for j, name := range names {
 			if name == "REVISION" || name == "INCARNATION" && cells[j] != "-" {
 				cells[j] = "R"

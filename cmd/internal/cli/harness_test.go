@@ -86,11 +86,13 @@ func (r runner) fails(t testing.TB, code int, texts []string, args ...string) {
 	if o.code != code {
 		t.Errorf("stave %s: exit code %d, want %d: %s", strings.Join(args, " "), o.code, code, o.errs)
 	}
+
 	for _, s := range texts {
 		if !strings.Contains(o.errs, s) {
 			t.Errorf("stave %s: error %q does not contain %q", strings.Join(args, " "), o.errs, s)
 		}
 	}
+
 	if strings.Contains(o.errs, "goroutine ") {
 		t.Errorf("stave %s: the error contains a stack trace: %s", strings.Join(args, " "), o.errs)
 	}
@@ -128,6 +130,7 @@ func newDev(t testing.TB, nodes int) (runner, *devCluster) {
 			t.Errorf("close: %v", err)
 		}
 	})
+
 	if err := d.awaitReads(t.Context()); err != nil {
 		t.Fatal(err)
 	}

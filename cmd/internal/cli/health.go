@@ -50,6 +50,7 @@ The exit code is 0 if the cluster is healthy, 1 if it is unhealthy, and 3 if no 
 		if err != nil {
 			return err
 		}
+
 		problems := slices.Concat(nodeProblems(r), dataProblems(r.GetCounts()))
 		report := healthReport{
 			Healthy: len(problems) == 0, ServedBy: r.GetNodeId(), FailureTolerance: failureTolerance(r),
@@ -71,10 +72,12 @@ The exit code is 0 if the cluster is healthy, 1 if it is unhealthy, and 3 if no 
 				countOf(r.GetCounts().GetServers(), "tablet server"), toleranceText(r)))
 			return show(g)
 		}
+
 		g := newGrid("PROBLEM", "NODE", "DETAILS")
 		for _, p := range problems {
 			g.add(p.Code, p.Node, p.Message)
 		}
+
 		if err := show(g); err != nil {
 			return err
 		}
@@ -94,6 +97,7 @@ func nodeProblems(r *pb.StatusResponse) (out []healthProblem) {
 	if warning := minorityWarning(r); warning != "" {
 		out = append(out, healthProblem{"NO_MAJORITY", r.GetNodeId(), warning})
 	}
+
 	add := func(node string, conditions []*pb.Condition) {
 		for _, c := range conditions {
 			out = append(out, healthProblem{c.GetCode(), node, c.GetMessage()})
@@ -111,6 +115,7 @@ func nodeProblems(r *pb.StatusResponse) (out []healthProblem) {
 			add(id, m.GetConditions())
 		}
 	}
+
 	if voters, _ := countVoters(r); minorityWarning(r) == "" && failureTolerance(r) == 0 && len(r.GetMembers()) > 1 {
 		advice := "bring back or replace the voters that are down"
 		if voters < 3 {
@@ -176,6 +181,7 @@ func minorityWarning(r *pb.StatusResponse) string {
 	if r.Majority == nil || r.GetMajority() {
 		return ""
 	}
+
 	voters, reached := 0, 0
 	for _, m := range r.GetMembers() {
 		if m.GetRole() == pb.MemberRole_MEMBER_ROLE_VOTER {
@@ -185,6 +191,7 @@ func minorityWarning(r *pb.StatusResponse) string {
 			}
 		}
 	}
+
 	if reached > voters/2 {
 		return r.GetNodeId() + " is not in contact with a leader, so its view may be out of date"
 	}
@@ -201,12 +208,15 @@ func (a *app) majorityStatus(ctx context.Context, s *connection, read *pb.Consis
 	if err != nil || first.GetMajority() {
 		return first, err
 	}
+
 	addrs := a.nodeAddresses(first)
 	if len(addrs) < 2 {
 		return first, nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
+
 	found := make(chan *pb.StatusResponse, len(addrs)+1)
 	var queries sync.WaitGroup
 	for _, addr := range addrs {
@@ -223,6 +233,7 @@ func (a *app) majorityStatus(ctx context.Context, s *connection, read *pb.Consis
 			})
 		})
 	}
+
 	queries.Wait()
 	found <- first
 	return <-found, nil
@@ -243,6 +254,7 @@ func (a *app) nodeAddresses(r *pb.StatusResponse) (out []string) {
 			}
 		}
 	}
+
 	slices.Sort(out)
 	return slices.Compact(out)
 }

@@ -47,16 +47,19 @@ func TestHealth_DataOutage(t *testing.T) {
 		text := r.must(t, "tablet", "list")
 		return strings.Contains(text, "expired"), text
 	})
+
 	o := r.run(t.Context(), "health")
 	if o.code != exitFailure || o.errs != "" {
 		t.Errorf("health: exit code = %d, stderr = %q, want 1 and no error message", o.code, o.errs)
 	}
+
 	wantLines(t, o.out, "^LEADERLESS_BUCKETS - 1 bucket ", "^BELOW_MIN_ISR_BUCKETS - 1 bucket ",
 		"^UNDER_REPLICATED_BUCKETS - 1 bucket ", "^EXPIRED_SERVERS - 1 tablet server ")
 	if got := decode[healthReport](t, r.run(t.Context(), "health", "-o", "json").out); got.Healthy ||
 		len(got.Problems) != 4 {
 		t.Errorf("health -o json printed %+v, want 4 problems", got)
 	}
+
 	wantLines(t, r.must(t, "cluster", "status"), "^buckets 1 leaderless, 1 under-replicated, 1 below the minimum ISR$",
 		"^tablet servers 1 of 2 expired$")
 	o = r.run(t.Context(), "bucket", "list", "--leaderless")
@@ -93,11 +96,13 @@ func scrape(t *testing.T, addr string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	res, err := http.DefaultClient.Do(req)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer res.Body.Close() //nolint:errcheck // the body is fully read
+
 	text, err := io.ReadAll(res.Body)
 	if err != nil {
 		t.Fatal(err)
@@ -113,6 +118,7 @@ func TestHealth_NetworkPartition(t *testing.T) {
 	c := stavetest.NewCluster(t, 3)
 	alone := c.Followers()[0]
 	c.Isolate(alone)
+
 	// The other endpoints do not accept connections until the client has received the minority's
 	// response. A second connection to the isolated node indicates that the response has arrived.
 	run := func(endpoints []string, args ...string) output {
@@ -131,9 +137,11 @@ func TestHealth_NetworkPartition(t *testing.T) {
 			}
 			return c.Dial(ctx, addr)
 		}
+
 		code := a.run(t.Context(), append(args, "--timeout", "1m", "--endpoints", strings.Join(endpoints, ",")))
 		return output{code, out.String(), errs.String()}
 	}
+
 	wantLines(t, run([]string{alone + ":7401"}, "cluster", "status").out,
 		`\Awarning NO_MAJORITY: `+alone+" reaches only 1 of 3 voters")
 	testkit.AwaitState(t, "the majority's view", func() (bool, string) { // a member may miss the query timeout on a loaded machine
@@ -141,6 +149,7 @@ func TestHealth_NetworkPartition(t *testing.T) {
 		return o.code == exitFailure && regexp.MustCompile("UNREACHABLE +"+alone).MatchString(o.out) &&
 			!strings.Contains(o.out, "NO_MAJORITY"), o.out + o.errs
 	})
+
 	testkit.AwaitState(t, "the majority's view", func() (bool, string) {
 		o := run(c.Endpoints(), "cluster", "status", "-o", "json")
 		r := message[pb.StatusResponse](t, o.out)
@@ -161,6 +170,7 @@ func TestHealth_ShortTimeout(t *testing.T) {
 			code := a.run(t.Context(), append(args, "--timeout", "1s", "--endpoints", strings.Join(c.Endpoints(), ",")))
 			return output{code, out.String(), errs.String()}
 		}
+
 		unreachable := regexp.MustCompile("UNREACHABLE +" + alone)
 		for range 12 { // the client selects the first node at random
 			if o := run("health"); o.code != exitFailure || !unreachable.MatchString(o.out) ||

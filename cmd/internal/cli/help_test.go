@@ -37,6 +37,7 @@ func TestHelp(t *testing.T) {
 			t.Errorf("%s --help does not show its example:\n%s", path, out)
 		}
 	})
+
 	if subcommands < 40 {
 		t.Errorf("checked only %d subcommands; the command tree walk is incomplete", subcommands)
 	}
@@ -82,6 +83,7 @@ func TestCompletion(t *testing.T) {
 		}
 		return out
 	}
+
 	offline := runner{endpoints: []string{"127.0.0.1:1"}}
 	for _, c := range []struct {
 		r    runner
@@ -107,6 +109,7 @@ func TestCompletion(t *testing.T) {
 			t.Errorf("completions of %q = %q, want %q", c.line, got, c.want)
 		}
 	}
+
 	// File names are completed only for file arguments. Existing object names are completed only if
 	// the command does not create the object.
 	for line, want := range map[string]string{
@@ -120,6 +123,7 @@ func TestCompletion(t *testing.T) {
 			t.Errorf("completions of %q = %q, want %q", line, got, want)
 		}
 	}
+
 	for _, shell := range []string{"bash", "zsh", "fish", "powershell"} {
 		if out := (runner{}).must(t, "completion", shell); !strings.Contains(out, "stave") {
 			t.Errorf("the %s completion script does not mention stave: %q", shell, out)

@@ -28,6 +28,7 @@ Imported tables cannot be altered or used for routing until the import completes
 			if err != nil {
 				return err
 			}
+
 			return a.stream(c.Context(), func(ctx context.Context, s *connection) error {
 				sum, err := a.sendImport(ctx, s, f)
 				if err != nil {
@@ -54,12 +55,14 @@ type importSummary struct {
 func (a *app) sendImport(ctx context.Context, s *connection, f *importFile) (importSummary, error) {
 	bar := a.progress(len(f.lines), "import")
 	defer bar.Close() //nolint:errcheck // the progress bar is cosmetic
+
 	var sum importSummary
 	for _, b := range f.batches() {
 		r, err := a.sendBatch(ctx, s, b.req)
 		for err == nil && r.GetResult().GetMore() { // the last batch finishes many tables in steps
 			r, err = a.sendBatch(ctx, s, &pb.ImportRequest{Import: b.req.GetImport(), Last: true})
 		}
+
 		if err != nil {
 			err = apiError(err)
 			switch code := exitCode(err); {
@@ -71,6 +74,7 @@ func (a *app) sendImport(ctx context.Context, s *connection, f *importFile) (imp
 			}
 			return sum, err
 		}
+
 		sum.Incarnation = incarnationOf(r)
 		sum.Revision = r.GetHeader().GetRevision()
 		sum.Rows += len(b.lines)

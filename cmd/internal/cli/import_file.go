@@ -111,12 +111,14 @@ func (f *importFile) batches() []importBatch {
 				break
 			}
 		}
+
 		req := f.request(rest[:n])
 		req.Skip = uint64(sent)
 		req.Last = n == len(rest)
 		if len(out) == 0 {
 			req.Counters = f.cluster.GetCluster().GetCounters()
 		}
+
 		out = append(out, importBatch{lines: rest[:n], req: req})
 		sent += n
 		rest = rest[n:]

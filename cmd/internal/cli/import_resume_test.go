@@ -27,6 +27,7 @@ func twoBatches(t *testing.T) string {
 			`"schemas":[{"id":1,"columns":[{"id":0,"name":"id","type":"INT"},{"id":1,"name":"dt","type":"STRING"}]}],"next_column_id":2,` +
 			`"history":[{"bucket_count":4}],"properties":{"table.replication.factor":"1"}}}}`,
 	}
+
 	partition := func(i int) string {
 		return fmt.Sprintf(
 			`{"partition":{"table_id":3,"partition_id":%d,"name":"d%03[1]d","legacy":%t,"bucket_count":%d,"layout_epoch":0}}`,
@@ -35,16 +36,20 @@ func twoBatches(t *testing.T) string {
 			i%2*4,
 		)
 	}
+
 	for i := range 60 {
 		rows = append(rows, partition(i))
 	}
+
 	for i := range 15 { // too much data for one batch
 		rows = append(rows, fmt.Sprintf(`{"key_value":{"key":"k/%03d","text":%q,"version":2}}`, i,
 			strings.Repeat("v", 10<<10)))
 	}
+
 	for i := range 60 {
 		rows = append(rows, partition(60+i))
 	}
+
 	path := filepath.Join(t.TempDir(), "two.jsonl")
 	if err := os.WriteFile(path, []byte(exportFile(rows...)), 0o600); err != nil {
 		t.Fatal(err)
@@ -60,11 +65,13 @@ func sendFirst(t *testing.T, r runner, path string, n int) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	s, err := a.connect()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer s.Close()
+
 	for _, b := range f.batches()[:n] {
 		if _, err := a.sendBatch(t.Context(), s, b.req); err != nil {
 			t.Fatal(err)
@@ -90,10 +97,12 @@ func TestImport_Resume(t *testing.T) {
 	if some.Tables != 1 || some.Partitions != 60 || some.Keys >= 15 {
 		t.Fatalf("counts after the first batch = %+v, want 1 table, 60 partitions and fewer than 15 keys", some)
 	}
+
 	table := message[pb.TableResponse](t, r.must(t, "table", "get", "shop.orders", "-o", "json"))
 	if table.GetTable().GetImport() == nil {
 		t.Errorf("shop.orders is not marked as being imported: %+v", table)
 	}
+
 	for _, args := range [][]string{
 		{"table", "rescale", "shop.orders", "--buckets", "8"},
 		{"partition", "create", "shop.orders", "dt=2026-12-01"},
@@ -101,18 +110,21 @@ func TestImport_Resume(t *testing.T) {
 	} {
 		r.fails(t, exitFailure, []string{"TABLE_IMPORTING"}, args...)
 	}
+
 	r.must(t, "database", "create", "own")
 	own := message[pb.TableResponse](t, r.must(t, "table", "create", "own.t", "--column", "id INT", "-o", "json"))
 	if own.GetTable().GetTableId() < 30 {
 		t.Errorf("a table created during the import has ID %d, want at least 30: the first batch sets the counters",
 			own.GetTable().GetTableId())
 	}
+
 	r.must(t, "database", "drop", "own", "--cascade")
 
 	sum := decode[importSummary](t, r.must(t, "import", path, "-o", "json"))
 	if sum.Rows != 137 || sum.Batches != 2 {
 		t.Errorf("summary of the resumed import = %+v, want 137 rows in 2 batches", sum)
 	}
+
 	whole, _ := newDev(t, 1)
 	whole.must(t, "import", path)
 	if d := cmp.Diff(withoutCluster(t, whole.must(t, "export")), withoutCluster(t, r.must(t, "export"))); d != "" {
@@ -133,9 +145,11 @@ func TestImport_FailingBatch(t *testing.T) {
 	r.fails(t, exitFailure, []string{
 		path + ":78: ", "VERSION_CONFLICT", `key "k/014" already exists and differs from the import`,
 	}, "import", path)
+
 	if d := cmp.Diff(withoutCluster(t, before), withoutCluster(t, r.must(t, "export"))); d != "" {
 		t.Errorf("the rejected batch changed the state (-before +after):\n%s", d)
 	}
+
 	r.must(t, "kv", "delete", "k/014")
 	r.must(t, "import", path)
 	if n := counts(t, r); n.Partitions != 120 || n.Keys != 15 {
@@ -188,10 +202,12 @@ func TestImport_ThenDropLargeDatabase(t *testing.T) {
 			`"a":%[2]q,"b":%[2]q,"c":%[2]q,"d":%[2]q,"e":%[2]q,"f":%[2]q,"g":%[2]q,"h":%[2]q}}}}`,
 			id, strings.Repeat("v", 4096)))
 	}
+
 	path := filepath.Join(t.TempDir(), "large.jsonl")
 	if err := os.WriteFile(path, []byte(exportFile(rows...)), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	r.must(t, "import", path)
 	r.must(t, "table", "alter", fmt.Sprint("shop.t", tables-1), "--comment", "no longer being imported")
 	r.must(t, "database", "drop", "shop", "--cascade")

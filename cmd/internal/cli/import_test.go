@@ -46,6 +46,7 @@ func TestImport_RoundTrip(t *testing.T) {
 		again.Rows != 5008 {
 		t.Errorf("repeated import has summary %+v, want no changes", again)
 	}
+
 	lines, err := os.ReadFile(sample)
 	if err != nil {
 		t.Fatal(err)
@@ -53,6 +54,7 @@ func TestImport_RoundTrip(t *testing.T) {
 	if d := cmp.Diff(withoutCluster(t, string(lines)), withoutCluster(t, first.must(t, "export"))); d != "" {
 		t.Errorf("export of the sample (-file +export):\n%s", d)
 	}
+
 	first.must(t, "table", "rescale", "shop.orders", "--buckets", "8")
 	first.must(t, "partition", "create", "shop.orders", "dt=2026-12-01")
 	first.must(t, "partition", "drop", "ads.spend", "dt=2026-11-30")
@@ -60,12 +62,14 @@ func TestImport_RoundTrip(t *testing.T) {
 		"table", "create", "shop.days", "--column", "a INT", "--column", "dt STRING", "--primary-key", "a,dt",
 		"--partition-key", "dt", "--buckets", "4",
 	}
+
 	for _, p := range []string{
 		"datalake.historical-partition.enabled=true", "datalake.enabled=true", "datalake.format=paimon",
 		"auto-partition.enabled=true", "auto-partition.num-precreate=0", "auto-partition.num-retention=-1",
 	} {
 		historical = append(historical, "--property", "table."+p)
 	}
+
 	first.must(t, historical...)
 	first.must(t, "partition", "create", "shop.days", "dt=20260605")
 	first.must(t, "partition", "drop", "shop.days", "dt=20260605") // a dropped partition's bucket count is retained
@@ -83,17 +87,20 @@ func TestImport_RoundTrip(t *testing.T) {
 	if d := cmp.Diff(withoutCluster(t, exported), withoutCluster(t, second.must(t, "export"))); d != "" {
 		t.Errorf("export of the second cluster (-first +second):\n%s", d)
 	}
+
 	second.must(t, "partition", "create", "shop.orders", "dt=2026-12-02")
 	p := message[pb.PartitionResponse](t,
 		second.must(t, "partition", "get", "shop.orders", "dt=2026-12-02", "-o", "json")).GetPartition()
 	if p.GetPartitionId() != 4971 || *p.BucketCount != 8 || p.Legacy || p.GetLayoutEpoch() != 1 {
 		t.Errorf("new partition = %+v, want ID 4971 with 8 buckets at epoch 1", p)
 	}
+
 	old := message[pb.PartitionResponse](t,
 		second.must(t, "partition", "get", "shop.orders", "dt=2026-06-04", "-o", "json")).GetPartition()
 	if *old.BucketCount != 4 || !old.Legacy {
 		t.Errorf("imported partition = %+v, want a legacy partition with 4 buckets", old)
 	}
+
 	for _, command := range [][]string{{"table", "get", "shop.orders"}, {"layout", "shop.orders"}} {
 		if out := second.must(t, command...); !strings.Contains(out, "legacy count") {
 			t.Errorf("stave %s does not show the count of the legacy partitions:\n%s", command[0], out)
@@ -110,6 +117,7 @@ func TestImport_InvalidFile(t *testing.T) {
 	key := func(name, text string) string {
 		return fmt.Sprintf(`{"key_value":{"key":%q,"text":%q,"version":1}}`, name, text)
 	}
+
 	r.must(t, "database", "create", "shop", "--comment", "another one")
 	r.must(t, "kv", "put", "taken", "here")
 	before := r.must(t, "export")
@@ -159,6 +167,7 @@ func TestImport_Stdin(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	r, _ := newDev(t, 1)
 	r.in = string(text)
 	r.must(t, "import", "-")
@@ -166,6 +175,7 @@ func TestImport_Stdin(t *testing.T) {
 	if len(tables) != 30 {
 		t.Fatalf("got %d tables, want 30", len(tables))
 	}
+
 	for _, table := range tables {
 		if table.GetImport() != nil {
 			t.Errorf("table %s is still marked as importing after the import completed", table.GetPath())
@@ -180,10 +190,12 @@ func TestImportFile_Batches(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer in.Close()
+
 	f, err := readImport(sample, in)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	next := 2
 	skip := uint64(0)
 	all := f.batches()
@@ -195,6 +207,7 @@ func TestImportFile_Batches(t *testing.T) {
 		if _, _, err := wire.CommandFromRequest(b.req); err != nil {
 			t.Errorf("batch %d is not a valid request: %v", i, err)
 		}
+
 		for _, l := range b.lines {
 			if l.number != next {
 				t.Fatalf("batch %d: line number = %d, want %d", i, l.number, next)
@@ -203,6 +216,7 @@ func TestImportFile_Batches(t *testing.T) {
 		}
 		skip += uint64(len(b.lines))
 	}
+
 	if next != 5010 {
 		t.Errorf("last line number = %d, want 5009", next-1)
 	}

@@ -50,6 +50,7 @@ func startJob(cmd *exec.Cmd, w *watchdog) (*job, error) {
 		w.dismiss()
 		return nil, err
 	}
+
 	j := &job{
 		pid: cmd.Process.Pid, groups: []int{cmd.Process.Pid}, watchdog: w,
 		stopped: make(chan syscall.Signal, 1), exited: make(chan struct{}),
@@ -93,10 +94,12 @@ func (j *job) offerTerminal() {
 	if !j.wantsTerminal {
 		return
 	}
+
 	tty, err := os.OpenFile("/dev/tty", os.O_RDWR, 0)
 	if err != nil {
 		return
 	}
+
 	signal.Ignore(syscall.SIGTTIN, syscall.SIGTTOU) // this process must keep running in the background
 	foreground, err := unix.IoctlGetInt(int(tty.Fd()), unix.TIOCGPGRP)
 	if err != nil || foreground != syscall.Getpgrp() ||
@@ -104,6 +107,7 @@ func (j *job) offerTerminal() {
 		_ = tty.Close() //nolint:errcheck // nothing was written
 		return
 	}
+
 	j.terminal = tty
 	j.wantsTerminal = false
 	j.signal(syscall.SIGCONT)
@@ -127,6 +131,7 @@ func (j *job) scan() (running bool) {
 	} else {
 		running = !errors.Is(syscall.Kill(-j.pid, 0), syscall.ESRCH)
 	}
+
 	select {
 	case <-j.exited:
 		return running
@@ -143,6 +148,7 @@ func descendantGroups(groups []int) (found []int, ok bool) {
 		state                  string
 		parent, group, session int
 	}
+
 	entries, _ := os.ReadDir("/proc") //nolint:errcheck // the result then lacks this process
 	all := map[int]process{}
 	hasZombie := map[int]bool{}
@@ -151,6 +157,7 @@ func descendantGroups(groups []int) (found []int, ok bool) {
 		if err != nil {
 			continue
 		}
+
 		stat, _ := os.ReadFile("/proc/" + e.Name() + "/stat") //nolint:errcheck // the process may have exited
 		var p process
 		afterName := string(stat)[strings.LastIndexByte(string(stat), ')')+1:]
@@ -163,11 +170,13 @@ func descendantGroups(groups []int) (found []int, ok bool) {
 			all[pid] = p
 		}
 	}
+
 	for _, group := range groups { // the /proc listing omits processes that are hidden or were just created
 		if !hasZombie[group] && !errors.Is(syscall.Kill(-group, 0), syscall.ESRCH) {
 			found = append(found, group)
 		}
 	}
+
 	self, ok := all[os.Getpid()]
 	for grew := ok; grew; {
 		grew = false
@@ -179,6 +188,7 @@ func descendantGroups(groups []int) (found []int, ok bool) {
 			}
 		}
 	}
+
 	slices.Sort(found)
 	return found, ok
 }

@@ -24,6 +24,7 @@ func startWrapper(t *testing.T, r runner, lock, killAfter, script string) (*exec
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = out.Close() })
+
 	cmd := nodeProcess("", "lock", lock, "--ttl", "1m", "--kill-after", killAfter, "--", "sh", "-c", script)
 	cmd.Env = append(os.Environ(), programEnv+"=1", "STAVE_ENDPOINTS="+strings.Join(r.endpoints, ","))
 	cmd.Stdout, cmd.Dir = in, t.TempDir()
@@ -34,6 +35,7 @@ func startWrapper(t *testing.T, r runner, lock, killAfter, script string) (*exec
 		_ = cmd.Process.Kill()
 		_ = cmd.Wait()
 	})
+
 	_ = in.Close()
 	_ = out.SetReadDeadline(time.Now().Add(time.Minute))
 	lines := bufio.NewReader(out)
@@ -55,6 +57,7 @@ func TestLock_JobExitsWithWrapper(t *testing.T) {
 			if signal.Ignored(s) {
 				t.Skip("the test runs under nohup")
 			}
+
 			wrapper, out := startWrapper(t, r, s.String(), "50ms", `(trap '' HUP INT QUIT TERM; echo; exec sleep 300); true`)
 			if runtime.GOOS != "linux" {
 				r.must(t, "session", "list") // give the wrapper time to report the job to its watchdog
@@ -120,6 +123,7 @@ func TestJob_IncludesNestedProcessGroups(t *testing.T) {
 	if _, err := exec.LookPath("timeout"); err != nil || runtime.GOOS != "linux" {
 		t.Skip("the test needs Linux and timeout(1)")
 	}
+
 	const inner = `timeout 300 sh -c 'echo; exec sleep 300'`
 	for _, script := range []string{"exec " + inner, inner + "; true"} {
 		for name, end := range map[string]func(*job){
@@ -130,25 +134,30 @@ func TestJob_IncludesNestedProcessGroups(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			w, err := startWatchdog()
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			cmd := exec.Command("sh", "-c", script)
 			cmd.Stdout = in
 			j, err := startJob(cmd, w)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			_ = in.Close()
 			_ = out.SetReadDeadline(time.Now().Add(time.Minute))
 			if _, err := out.Read(make([]byte, 1)); err != nil || !j.scan() {
 				t.Fatalf("%s did not start: %v", script, err)
 			}
+
 			end(j)
 			if _, err := io.Copy(io.Discard, out); err != nil {
 				t.Errorf("%s is still running after a %s: %v", script, name, err)
 			}
+
 			j.close()
 			_ = out.Close()
 		}

@@ -13,6 +13,7 @@ func TestServer_Join(t *testing.T) {
 	first := oneNode(t, "n1", t.TempDir())
 	r, stop := serve(t, first)
 	defer stop()
+
 	second := oneNode(t, "n2", t.TempDir())
 	second = append(second[:len(second)-4], "--join", r.endpoints[0], "--log-level", "error")
 	role := func(want string) {
@@ -27,11 +28,13 @@ func TestServer_Join(t *testing.T) {
 			return want == "", out
 		})
 	}
+
 	b := runner{}.background(t, second...)
 	role("non_voter")
 	if code := b.end(t); code != exitOK {
 		t.Fatalf("unexpected exit code %d; stderr: %s", code, b.errs.String())
 	}
+
 	r.must(t, "cluster", "remove", "n2")
 	b = runner{}.background(t, second...)
 	removed := runner{endpoints: []string{flagOf(second, "--api-addr")}}
@@ -39,6 +42,7 @@ func TestServer_Join(t *testing.T) {
 		o := removed.run(t.Context(), "cluster", "status", "--timeout", "1s")
 		return strings.Contains(o.out, "REMOVED"), o.out + o.errs
 	})
+
 	role("")
 	if code := b.end(t); code != exitOK {
 		t.Errorf("unexpected exit code %d; stderr: %s", code, b.errs.String())

@@ -26,6 +26,7 @@ func (a *app) showKVs(v any, keysOnly bool, list ...*pb.KeyValue) error {
 	if keysOnly {
 		g.head = g.head[:3]
 	}
+
 	for _, r := range list {
 		switch {
 		case keysOnly:
@@ -51,6 +52,7 @@ func (a *app) kvPut() *cobra.Command {
 			if c.Flags().Changed("ttl") && (ttl < minKeyTTL || ttl > maxKeyTTL) {
 				return usagef("invalid --ttl %s: must be between %s and %s", ttl, minKeyTTL, maxKeyTTL)
 			}
+
 			r.Key, r.Value = args[0], []byte(args[1])
 			if args[1] == "-" { // reading the input does not count toward --timeout
 				var err error
@@ -68,6 +70,7 @@ func (a *app) kvPut() *cobra.Command {
 			if !utf8.ValidString(r.Key) {
 				return usagef("key %q is not valid UTF-8", r.Key)
 			}
+
 			return a.call(c.Context(), func(ctx context.Context, s *connection) error {
 				w, err := s.put(ctx, &r, ttl)
 				if err != nil {
@@ -79,6 +82,7 @@ func (a *app) kvPut() *cobra.Command {
 			})
 		},
 	}
+
 	optional(c.Flags(), c.Flags().Uint64Var, &r.ExpectedVersion, "expect-version", 0,
 		"fail unless the key has this version (0 means that it must not exist)")
 	c.Flags().DurationVar(&ttl, "ttl", 0,
@@ -96,10 +100,12 @@ func (s *connection) put(ctx context.Context, r *pb.PutRequest, ttl time.Duratio
 	if ttl == 0 {
 		return s.kv.Put(ctx, r)
 	}
+
 	session, err := s.cluster.RegisterClient(ctx, &pb.RegisterClientRequest{Name: "kv put", TtlMs: ttl.Milliseconds()})
 	if err != nil {
 		return nil, err
 	}
+
 	r.Session = session.GetClientId()
 	w, err := s.kv.Put(ctx, r)
 	if err != nil && !errors.Is(err, catalog.ErrOutcomeUnknown) {
@@ -127,6 +133,7 @@ func (a *app) kvGet() *cobra.Command {
 		}
 		return a.showKVs(r, false, r.GetKeyValue())
 	})
+
 	c.Flags().BoolVar(&raw, "raw", false, "print only the raw bytes of the value")
 	return c
 }
@@ -146,6 +153,7 @@ deleted atomically. If there are more, they are deleted in several steps, in key
 		}
 		return a.showResult(s.kv.Delete(ctx, &r))
 	})
+
 	optional(c.Flags(), c.Flags().Uint64Var, &r.ExpectedVersion, "expect-version", 0,
 		"fail unless the key has this version")
 	c.Flags().BoolVar(&r.IfExists, "if-exists", false, "do not fail if the key does not exist")
@@ -162,6 +170,7 @@ func (a *app) deletePrefix(ctx context.Context, s *connection, r *pb.DeleteReque
 			}
 			return err
 		}
+
 		deleted += w.GetResult().GetDeleted()
 		if !w.GetResult().GetMore() {
 			w.Result.Deleted = deleted
@@ -185,6 +194,7 @@ func (a *app) kvList() *cobra.Command {
 		}
 		return a.showKVs(list, r.KeysOnly, list.GetKeyValues()...)
 	})
+
 	c.Flags().StringVar(&r.From, "from", "", "start listing at this key")
 	c.Flags().Uint64Var(&r.Limit, "limit", 0, "maximum number of results (0 is unlimited)")
 	c.Flags().BoolVar(&r.KeysOnly, "keys-only", false, "list only the keys, without their values")

@@ -31,6 +31,7 @@ of the transaction.`,
 		}
 		return a.runTxn(ctx, s, &flags, &pb.TxnRequest{})
 	})
+
 	flags.register(c.Flags())
 	return c
 }
@@ -62,6 +63,7 @@ func (a *app) runTxn(ctx context.Context, s *connection, t *txnFlags, r *pb.TxnR
 		}
 		r.Compares = append(r.Compares, &pb.TxnCompare{Key: key, Version: &n})
 	}
+
 	for _, arg := range t.revisions {
 		key, n, err := cutNumber("--if-revision", "REVISION", arg)
 		if err != nil {
@@ -69,6 +71,7 @@ func (a *app) runTxn(ctx context.Context, s *connection, t *txnFlags, r *pb.TxnR
 		}
 		r.Compares = append(r.Compares, &pb.TxnCompare{Key: key, ModRevision: &n})
 	}
+
 	for _, arg := range t.values {
 		key, value, err := cutPair("--if-value", arg)
 		if err != nil {
@@ -76,6 +79,7 @@ func (a *app) runTxn(ctx context.Context, s *connection, t *txnFlags, r *pb.TxnR
 		}
 		r.Compares = append(r.Compares, &pb.TxnCompare{Key: key, Value: []byte(value)})
 	}
+
 	for _, arg := range t.puts {
 		key, value, err := cutPair("--put", arg)
 		if err != nil {
@@ -83,19 +87,24 @@ func (a *app) runTxn(ctx context.Context, s *connection, t *txnFlags, r *pb.TxnR
 		}
 		r.Ops = append(r.Ops, &pb.TxnOp{Key: key, Value: []byte(value)})
 	}
+
 	for _, key := range t.deletes {
 		r.Ops = append(r.Ops, &pb.TxnOp{Key: unescapeEquals(key), Delete: true})
 	}
+
 	for _, key := range t.prefixes {
 		r.Ops = append(r.Ops, &pb.TxnOp{Key: unescapeEquals(key), DeletePrefix: true})
 	}
+
 	if err := cmp.Or(checkTxnKeys(r.GetCompares()), checkTxnKeys(r.GetOps())); err != nil {
 		return err
 	}
+
 	done, err := s.kv.Txn(ctx, r)
 	if err != nil {
 		return err
 	}
+
 	res := done.GetResult()
 	head := []string{"INCARNATION", "REVISION"}
 	row := []any{incarnationOf(done), done.GetHeader().GetRevision()}
@@ -115,6 +124,7 @@ func (a *app) runTxn(ctx context.Context, s *connection, t *txnFlags, r *pb.TxnR
 		head = append(head, "DELETED")
 		row = append(row, res.GetDeleted())
 	}
+
 	g := newGrid(head...)
 	g.add(row...)
 	return a.show(done, g)

@@ -26,6 +26,7 @@ func (a *app) lakeGet() *cobra.Command {
 		if err != nil {
 			return err
 		}
+
 		g := newGrid("SNAPSHOT", "PARTITION ID", "LOG OFFSETS")
 		for _, p := range v.GetOffsets() {
 			var offsets []int64
@@ -34,6 +35,7 @@ func (a *app) lakeGet() *cobra.Command {
 			}
 			g.add(v.GetSnapshotId(), orDash(p.PartitionId), offsets)
 		}
+
 		if len(v.GetOffsets()) == 0 {
 			g.add(v.GetSnapshotId(), "", "")
 		}
@@ -56,10 +58,12 @@ Tiering services do this through the API. Use this command for repairs and testi
 		if err != nil || r.SnapshotId == 0 {
 			return usagef("invalid snapshot ID %q: must be a positive integer", args[1])
 		}
+
 		named, err := parseOffsets(offsets)
 		if err != nil {
 			return err
 		}
+
 		for name, buckets := range named {
 			o := &pb.LakeOffsets{Buckets: buckets}
 			if name != "" {
@@ -71,11 +75,13 @@ Tiering services do this through the API. Use this command for repairs and testi
 			}
 			r.Offsets = append(r.Offsets, o)
 		}
+
 		slices.SortFunc(r.Offsets, func(a, b *pb.LakeOffsets) int {
 			return cmp.Compare(a.GetPartitionId(), b.GetPartitionId())
 		})
 		return a.showResult(s.storage.CommitLakeSnapshot(ctx, &r))
 	})
+
 	c.Flags().StringArrayVar(&offsets, "offset", nil,
 		"log end offset (exclusive) of a bucket in the lake, as `[PARTITION:]BUCKET=OFFSET` (can be repeated)")
 	optional(c.Flags(), c.Flags().Uint64Var, &r.ExpectedId, "expect-snapshot", 0,
@@ -100,6 +106,7 @@ func parseOffsets(args []string) (map[string][]*pb.BucketOffset, error) {
 		}
 		out[name] = append(out[name], &pb.BucketOffset{Bucket: int32(b), LogOffset: o})
 	}
+
 	for _, list := range out {
 		slices.SortFunc(list, func(a, b *pb.BucketOffset) int { return cmp.Compare(a.GetBucket(), b.GetBucket()) })
 	}

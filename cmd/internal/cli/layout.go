@@ -43,20 +43,24 @@ func (a *app) drawLayout(v *pb.ListPartitionsResponse) error {
 	if t.LegacyCount != nil && slices.ContainsFunc(v.GetPartitions(), (*pb.Partition).GetLegacy) {
 		head += fmt.Sprintf(", legacy count %d", *t.LegacyCount)
 	}
+
 	head += fmt.Sprintf(", revision %d\n", v.GetHeader().GetRevision())
 	steps := make([]string, len(t.GetHistory()))
 	for i, h := range t.GetHistory() {
 		steps[i] = fmt.Sprintf("epoch %d: %d", h.GetEpoch(), h.GetBucketCount())
 	}
+
 	if err := a.print(head + "history  " + strings.Join(steps, " > ") + "\n\n"); err != nil {
 		return err
 	}
+
 	widest := t.GetBucketCount()
 	for _, p := range v.GetPartitions() {
 		if p.BucketCount != nil {
 			widest = max(widest, *p.BucketCount)
 		}
 	}
+
 	scale := (widest + layoutWidth - 1) / layoutWidth
 	g := newGrid("PARTITION", "ID", "EPOCH", "COUNT", drawHead(scale))
 	for _, p := range v.GetPartitions() {
@@ -72,10 +76,12 @@ func (a *app) drawLayout(v *pb.ListPartitionsResponse) error {
 		}
 		g.add(specText(t, p), p.GetPartitionId(), epoch, count, bar)
 	}
+
 	next := "(next partition)"
 	if len(t.GetPartitionKeys()) == 0 {
 		next = "(whole table)"
 	}
+
 	g.add(next, "-", t.GetLayoutEpoch(), t.GetBucketCount(), drawBuckets(t.GetBucketCount(), scale))
 	return g.write(a.out)
 }

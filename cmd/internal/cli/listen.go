@@ -21,6 +21,7 @@ func inherit(cfg *stave.Config) error {
 			_ = f.Close() //nolint:errcheck // the listener has its own descriptor
 		}
 	}()
+
 	seen := map[int]bool{}
 	for _, p := range []struct {
 		flag, addr string
@@ -34,6 +35,7 @@ func inherit(cfg *stave.Config) error {
 		if !ok {
 			continue
 		}
+
 		fd, err := strconv.Atoi(number)
 		if err == nil { // verify that fd is a socket, to avoid closing an unrelated descriptor
 			_, err = syscall.Getsockname(fd)
@@ -41,6 +43,7 @@ func inherit(cfg *stave.Config) error {
 		if err != nil || seen[fd] {
 			return usagef("%s %s: must be the descriptor of an inherited socket that no other flag uses", p.flag, p.addr)
 		}
+
 		f := os.NewFile(uintptr(fd), p.addr)
 		files = append(files, f)
 		seen[fd] = true

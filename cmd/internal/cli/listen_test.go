@@ -18,6 +18,7 @@ func checkAdvertised(t *testing.T, r runner, members int) {
 		if o.code != exitOK {
 			return false, o.errs
 		}
+
 		list := message[pb.StatusResponse](t, o.out).Members
 		for _, m := range list {
 			if code, _ := probe(m.GetMember().GetHttpAddress(), "/readyz"); code != http.StatusOK {
@@ -50,6 +51,7 @@ func TestServer_PortZero(t *testing.T) {
 		}
 		return logged.FindStringSubmatch(b.errs.String())[1]
 	}
+
 	first := start("--id", "n1", "--initial-cluster", "n1="+zero)
 	start("--id", "n2", "--join", first, "--non-voter")
 	checkAdvertised(t, runner{endpoints: []string{first}}, 2)
@@ -73,6 +75,7 @@ func TestServer_InheritedListeners(t *testing.T) {
 		t.Cleanup(func() { l.Close(); f.Close() })
 		cmd.ExtraFiles, addrs = append(cmd.ExtraFiles, f), append(addrs, l.Addr().String())
 	}
+
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}

@@ -54,12 +54,14 @@ docs/guides/locks.md.`,
 			if run.Err != nil {
 				return usagef("%s", run.Err)
 			}
+
 			run.Stdin = a.in
 			run.Stdout = a.out
 			run.Stderr = a.errs
 			ctx := c.Context()
 			var held *heldLock
 			defer func() { held.passOnInterrupt() }()
+
 			return a.stream(ctx, func(ctx context.Context, s *connection) (err error) {
 				held, err = a.lock(ctx, s, args[0], ttl, wait)
 				if err != nil {
@@ -73,6 +75,7 @@ docs/guides/locks.md.`,
 			})
 		},
 	}
+
 	c.Flags().DurationVar(&ttl, "ttl", 30*time.Second, "time after which the lock is released if this client fails")
 	optional(c.Flags(), c.Flags().DurationVar, &wait, "wait", 0,
 		"maximum time to wait for other holders (0 fails unless the lock is free; default: wait indefinitely)")
@@ -116,14 +119,17 @@ func (a *app) lock(
 ) (*heldLock, error) {
 	opening, cancel := a.withTimeout(ctx)
 	defer cancel()
+
 	if wait != nil {
 		opening, cancel = context.WithTimeout(opening, *wait+sessionOpenSlack)
 		defer cancel()
 	}
+
 	session, err := s.OpenSession(opening, ttl)
 	if err != nil {
 		return nil, err
 	}
+
 	l, err := a.acquire(ctx, session, name, wait)
 	if err != nil {
 		return nil, errors.Join(err, session.Close())
@@ -138,14 +144,17 @@ func (a *app) acquire(ctx context.Context, s *client.Session, name string, wait 
 	if wait == nil && !interactive {
 		return s.Lock(ctx, name)
 	}
+
 	waiting := ctx
 	if wait != nil {
 		var cancel context.CancelFunc
 		waiting, cancel = context.WithTimeout(ctx, *wait)
 		defer cancel()
 	}
+
 	trying, cancel := a.withTimeout(ctx)
 	defer cancel()
+
 	l, err := s.TryLock(trying, name)
 	busy := errors.Is(err, client.ErrLocked) || errors.Is(err, catalog.ErrGracePeriod)
 	if busy && interactive && waiting.Err() == nil {
@@ -177,13 +186,16 @@ func (l *heldLock) run(ctx context.Context, c *exec.Cmd, w *watchdog, killAfter 
 		}
 	}
 	defer signal.Stop(signals)
+
 	suspensions := make(chan os.Signal, 1) // Ctrl-Z would stop the session renewals, but not the job
 	signal.Notify(suspensions, syscall.SIGTSTP)
 	defer signal.Stop(suspensions)
+
 	j, err := startJob(c, w)
 	if err != nil {
 		return errors.Join(local("start command: %w", err), l.session.Close())
 	}
+
 	lost := l.supervise(ctx, j, signals, killAfter)
 	l.inForeground = j.terminal != nil
 	l.interrupted = l.interrupted || l.inForeground && j.exitCode() == 128+int(syscall.SIGINT)
@@ -195,6 +207,7 @@ func (l *heldLock) run(ctx context.Context, c *exec.Cmd, w *watchdog, killAfter 
 			Message: "the command was terminated because lock " + l.name + " may have been lost: " + lost.Error(),
 		}
 	}
+
 	if code := j.exitCode(); code != 0 {
 		return &reportedError{fmt.Errorf("exit status %d", code), code}
 	}
@@ -212,6 +225,7 @@ func (l *heldLock) supervise(
 	go func() { loss <- l.awaitLoss() }()
 	scans := time.NewTicker(time.Second)
 	defer scans.Stop()
+
 	for running := true; running; {
 		select {
 		case s := <-j.stopped:
@@ -230,6 +244,7 @@ func (l *heldLock) supervise(
 			running = false
 		}
 	}
+
 	j.scan()
 	j.signal(syscall.SIGTERM)
 	j.signal(syscall.SIGCONT)
@@ -244,6 +259,7 @@ func (l *heldLock) supervise(
 			break
 		}
 	}
+
 	select {
 	case s := <-signals: // SIGINT also cancels ctx, which may have been noticed first
 		l.interrupted = l.interrupted || s == syscall.SIGINT

@@ -100,17 +100,20 @@ func TestLock_PausedHolder(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	write := func(token uint64, guard catalog.Compare) error {
 		_, err := c.Do(t.Context(), catalog.Txn{Compares: []catalog.Compare{guard}, Ops: []catalog.Op{
 			{Key: "resource", Value: strconv.AppendUint(nil, token, 10)},
 		}})
 		return err
 	}
+
 	first := startLocked(t, r, "5s")
 	token, guard, pid := first.awaitHeld()
 	if err := write(token, guard); err != nil {
 		t.Errorf("the lock holder's write failed: %v", err)
 	}
+
 	second := startLocked(t, r, "1m")
 	first.signal(syscall.SIGSTOP)
 	later, laterGuard, _ := second.awaitHeld()
@@ -120,17 +123,20 @@ func TestLock_PausedHolder(t *testing.T) {
 	if err := syscall.Kill(pid, 0); err != nil {
 		t.Errorf("the paused holder's command exited early, so the test is inconclusive: %v", err)
 	}
+
 	if err := write(later, laterGuard); err != nil {
 		t.Errorf("the new lock holder's write failed: %v", err)
 	}
 	if err := write(token, guard); !errors.Is(err, catalog.ErrVersionConflict) {
 		t.Errorf("the replaced holder's write returned %v, want ErrVersionConflict", err)
 	}
+
 	first.signal(syscall.SIGCONT)
 	first.awaitExit(exitFailure)
 	if !strings.Contains(first.errs.String(), "SESSION_EXPIRED") {
 		t.Errorf("the replaced holder printed %q, want SESSION_EXPIRED", first.errs.String())
 	}
+
 	testkit.AwaitState(t, "the command to exit", func() (bool, string) { return syscall.Kill(pid, 0) != nil, "still running" })
 	if err := os.WriteFile(filepath.Join(second.dir, "end"), nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -148,6 +154,7 @@ func TestLock_PartitionedHolder(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	first := &lockedCommand{t: t, dir: t.TempDir(), ttl: "3s"}
 	var link cutLink
 	a := &app{out: io.Discard, errs: &first.errs, dial: link.dial, env: func(k string) (string, bool) {
@@ -156,6 +163,7 @@ func TestLock_PartitionedHolder(t *testing.T) {
 		}
 		return strings.Join(d.endpoints, ","), true
 	}}
+
 	ended := make(chan int, 1)
 	go func() { ended <- a.run(t.Context(), first.args()) }()
 	token, _, pid := first.awaitHeld()
@@ -164,6 +172,7 @@ func TestLock_PartitionedHolder(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	next, err := s.Lock(t.Context(), "job")
 	if err != nil {
 		t.Fatal(err)
@@ -173,6 +182,7 @@ func TestLock_PartitionedHolder(t *testing.T) {
 			pid,
 			next.Token(), token)
 	}
+
 	if code := <-ended; code != exitFailure || !strings.Contains(first.errs.String(), "SESSION_EXPIRED") {
 		t.Errorf("unexpected exit code %d; stderr: %s", code, first.errs.String())
 	}
@@ -226,6 +236,7 @@ func TestLock_Busy(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	s, err := c.OpenSession(t.Context(), time.Minute)
 	if err != nil {
 		t.Fatal(err)
@@ -233,16 +244,19 @@ func TestLock_Busy(t *testing.T) {
 	if _, err := s.Lock(t.Context(), "job"); err != nil {
 		t.Fatal(err)
 	}
+
 	r.failsInTime(t, exitFailure, []string{"LOCAL", "lock not acquired within 1s: lock job: held by stave-client on "},
 		"lock", "job", "--wait", "1s", "--", "true")
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
+
 	var out, errs syncBuffer
 	ended := make(chan int, 1)
 	go func() { ended <- r.start(ctx, &out, &errs, "watch", "--key-prefix", "lock/", "--from", "0") }()
 	testkit.AwaitState(t, "the key of the lock", func() (bool, string) {
 		return strings.Contains(out.String(), "+ key lock/job/"), out.String() + errs.String()
 	})
+
 	r.must(t, "kv", "put", "other", "1")
 	cancel()
 	<-ended

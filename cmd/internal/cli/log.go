@@ -35,6 +35,7 @@ func openAudit(path string, out io.Writer) (slog.Handler, io.Closer, error) {
 	case "-":
 		return auditHandler(out), io.NopCloser(nil), nil
 	}
+
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	if err != nil {
 		return nil, nil, local("--audit-log: %w", err)

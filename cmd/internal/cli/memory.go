@@ -48,6 +48,7 @@ func (a *app) tuneMemory() (limit int64, stop func()) {
 		pacer.Go(func() { paceGC(done) })
 		stop = func() { close(done); pacer.Wait() }
 	}
+
 	limit, err := memlimit.Set(memlimit.WithRatio(memoryShare),
 		memlimit.WithProvider(memlimit.ApplyFallback(memlimit.FromCgroup, memlimit.FromSystem)))
 	if err != nil || limit == math.MaxInt64 {
@@ -61,8 +62,10 @@ func paceGC(done <-chan struct{}) {
 	last := readHeap()
 	percent := last.gcPercent()
 	defer debug.SetGCPercent(debug.SetGCPercent(percent))
+
 	ticker := time.NewTicker(idleInterval)
 	defer ticker.Stop()
+
 	for collected := nextGC(); ; {
 		select {
 		case <-done:
@@ -75,6 +78,7 @@ func paceGC(done <-chan struct{}) {
 			}
 			last = readHeap()
 		}
+
 		if p := readHeap().gcPercent(); p != percent { // SetGCPercent briefly stops the world
 			percent = p
 			debug.SetGCPercent(p)
@@ -106,6 +110,7 @@ func readHeap() heapStats {
 		{Name: "/memory/classes/heap/free:bytes"},
 		{Name: "/gc/heap/allocs:bytes"},
 	}
+
 	metrics.Read(samples)
 	value := func(i int) uint64 { return samples[i].Value.Uint64() }
 	marked := value(0)

@@ -15,6 +15,7 @@ func TestOperations_Metrics(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	_, d := newDev(t, 1)
 	//nolint:noctx // the request goes to this test's own server
 	resp, err := http.Get("http://" + d.httpAddrs[0] + "/metrics")
@@ -22,10 +23,12 @@ func TestOperations_Metrics(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer resp.Body.Close() //nolint:errcheck // the file is read-only
+
 	text, err := io.ReadAll(resp.Body)
 	if err != nil || resp.StatusCode != http.StatusOK {
 		t.Fatalf("fetching metrics failed: status %s, error %v", resp.Status, err)
 	}
+
 	n := 0
 	for line := range strings.Lines(string(text)) {
 		name, ok := strings.CutPrefix(line, "# HELP stave_")
@@ -38,6 +41,7 @@ func TestOperations_Metrics(t *testing.T) {
 			t.Errorf("%s is not in docs/guides/operations.md", name)
 		}
 	}
+
 	if n < 20 {
 		t.Errorf("found %d metrics, want at least 20", n)
 	}

@@ -40,9 +40,11 @@ func (g *grid) write(w io.Writer) error {
 	if len(g.head) > 0 {
 		in.WriteString(strings.Join(g.head, "\t") + "\n")
 	}
+
 	for _, row := range g.rows {
 		in.WriteString(strings.Join(row, "\t") + "\n")
 	}
+
 	t := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
 	if _, err := io.WriteString(t, in.String()); err != nil {
 		return err
@@ -50,6 +52,7 @@ func (g *grid) write(w io.Writer) error {
 	if err := t.Flush(); err != nil {
 		return err
 	}
+
 	for line := range strings.Lines(b.String()) {
 		if _, err := fmt.Fprintln(w, strings.TrimRight(line, " \n")); err != nil {
 			return local("write output: %w", err)

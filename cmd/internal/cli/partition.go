@@ -62,16 +62,19 @@ txn' add conditions and writes to the same atomic step.`,
 		if err != nil {
 			return err
 		}
+
 		r.Table = args[0]
 		if txn.given() {
 			return a.runTxn(ctx, s, &txn, &pb.TxnRequest{CreatePartitions: &r})
 		}
+
 		created, err := s.catalog.CreatePartitions(ctx, &r)
 		if len(created.GetPartitions()) == 0 {
 			return a.showResult(created, err)
 		}
 		return a.showPartitions(created, created.GetTable(), created.GetPartitions()...)
 	})
+
 	c.Flags().StringArrayVar(&more, "and", nil,
 		"additional partition to create atomically, as `KEY=VALUE,...` (can be repeated)")
 	c.Flags().BoolVar(&r.IfNotExists, "if-not-exists", false, "do not fail if the partition already exists")
@@ -85,6 +88,7 @@ func specsOf(first, more []string) ([]*structpb.Struct, error) {
 	for _, s := range more {
 		specs = append(specs, strings.Split(s, ","))
 	}
+
 	var out []*structpb.Struct
 	for _, args := range specs {
 		spec, err := parseSpec(args)
@@ -114,6 +118,7 @@ func (a *app) partitionList() *cobra.Command {
 		}
 		return a.showPartitions(v, v.GetTable(), v.GetPartitions()...)
 	})
+
 	c.Flags().StringVar(&r.From, "from", "", "start listing at this partition name")
 	c.Flags().Uint64Var(&r.Limit, "limit", 0, "maximum number of results (0 is unlimited)")
 	return c
@@ -135,6 +140,7 @@ func (a *app) partitionGet() *cobra.Command {
 		if err != nil {
 			return err
 		}
+
 		r, err := s.catalog.GetPartition(ctx, &pb.GetPartitionRequest{
 			Consistency: a.readConsistency(), Table: args[0], Spec: spec,
 		})
@@ -162,6 +168,7 @@ func (a *app) partitionDrop() *cobra.Command {
 		r.Table = args[0]
 		return a.showResult(s.catalog.DropPartitions(ctx, &r))
 	})
+
 	c.Flags().StringArrayVar(&more, "and", nil,
 		"additional partition to drop atomically, as `KEY=VALUE,...` (can be repeated)")
 	c.Flags().BoolVar(&r.IfExists, "if-exists", false, "do not fail if the partition does not exist")

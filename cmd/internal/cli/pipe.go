@@ -53,10 +53,12 @@ type lossyWriter struct {
 func (l *lossyWriter) Write(b []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if len(l.queue) > maxQueuedOutput {
 		l.dropped++
 		return 0, errOutputFull
 	}
+
 	l.queue = append(l.queue, b...)
 	if l.drained == nil {
 		l.drained = make(chan struct{})
@@ -87,6 +89,7 @@ func (l *lossyWriter) wait(limit time.Duration) bool {
 func (l *lossyWriter) drain() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	for len(l.queue) > 0 {
 		batch := slices.Clip(l.queue)
 		if l.dropped > 0 && l.note {
@@ -99,6 +102,7 @@ func (l *lossyWriter) drain() {
 		l.mu.Lock()
 		l.err = err
 	}
+
 	close(l.drained)
 	l.drained = nil
 	l.stalled = false

@@ -36,6 +36,7 @@ are down are not moved.`,
 		}
 		return a.showPlan(r, moves)
 	})
+
 	planFlags(c, &limit, &moves)
 	return c
 }
@@ -51,12 +52,14 @@ func (a *app) showPlan(r *pb.PlanRebalanceResponse, moves bool) error {
 	for _, l := range r.GetLoad() {
 		g.add(l.GetServerId(), l.GetReplicas(), l.GetReplicasAfter(), l.GetLeaders(), l.GetLeadersAfter())
 	}
+
 	if moves {
 		g = movesGrid(r.GetMoves(), make([]string, len(r.GetMoves())))
 	}
 	if err := a.show(r, g); err != nil || a.json() {
 		return err
 	}
+
 	more := ""
 	if n := len(r.GetElections()); n > 0 {
 		more = fmt.Sprintf(", %s to return to the preferred leader", countOf(uint64(n), "bucket"))
@@ -119,6 +122,7 @@ command again.`,
 		if err != nil {
 			return err
 		}
+
 		codes, err := s.elect(ctx, plan.GetElections())
 		none := "nothing to do"
 		if n := len(slices.DeleteFunc(codes, func(code int32) bool { return code != 0 })); n > 0 {
@@ -130,6 +134,7 @@ command again.`,
 		}
 		return a.showRebalance(started, err, moves, none)
 	})
+
 	planFlags(c, &limit, &moves)
 	c.Flags().Uint32Var(&r.InFlight, "in-flight", 0,
 		fmt.Sprintf("maximum number of moves that copy data concurrently, up to %d (0 defaults to %d)", catalog.MaxInFlight,
@@ -146,6 +151,7 @@ func (s *connection) applyPlan(
 	if req.Id == "" {
 		req.Id = "rebalance-" + time.Now().UTC().Format("20060102-150405.000")
 	}
+
 	for try := 1; ; try++ {
 		plan, err := s.placement.PlanRebalance(ctx, &pb.PlanRebalanceRequest{MaxMoves: limit})
 		if err != nil {
@@ -172,16 +178,19 @@ func (a *app) showRebalance(r *pb.RebalanceResponse, err error, moves bool, none
 		g.add(none)
 		return a.show(r, g)
 	}
+
 	plan := r.GetRebalance()
 	phases := movePhases(r)
 	a.showProblems(r.GetProblems(), "%d more moves have problems: run 'stave rebalance status -o json' to see all of them")
 	if moves {
 		return a.show(r, movesGrid(plan.GetMoves(), phases))
 	}
+
 	n := map[string]int{}
 	for _, phase := range phases {
 		n[phase]++
 	}
+
 	g := newGrid("REBALANCE", "STATUS", "MOVES", "WAITING", "COPYING", "DONE", "NOT DONE", "IN FLIGHT", "REVISION")
 	g.add(plan.GetId(), rebalanceStatusText(plan), len(phases), n["waiting"], n["copying"], n["done"]+n["dropped"],
 		n["not_done"], plan.GetInFlight(), plan.GetModRevision())
@@ -197,6 +206,7 @@ func (a *app) showProblems(problems []string, more string) {
 	if a.json() {
 		return
 	}
+
 	n := 0
 	for _, problem := range problems {
 		if problem == "" {
@@ -207,6 +217,7 @@ func (a *app) showProblems(problems []string, more string) {
 			a.notice("%s", problem)
 		}
 	}
+
 	if n > maxProblems {
 		a.notice(more, n-maxProblems)
 	}

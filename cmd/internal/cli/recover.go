@@ -45,6 +45,7 @@ contacts one node, which queries the others, so set --endpoints to a surviving n
 			return local("node %s was removed from the cluster and does not know its current state: "+
 				"specify another node with --endpoints", r.GetNodeId())
 		}
+
 		p := planRecovery(r)
 		g := newGrid("NODE", "ROLE", "REACHABLE", "LOG TERM", "LOG INDEX", "LAST LEADER CONTACT")
 		for _, m := range r.GetMembers() {
@@ -55,6 +56,7 @@ contacts one node, which queries the others, so set --endpoints to a surviving n
 			g.add(m.GetMember().GetNodeId(), enumText(m.GetRole(), "unknown"), m.GetReachable(), orDash(m.LogTerm),
 				orDash(m.LogIndex), lastContact)
 		}
+
 		if err := a.show(p, g); err != nil || a.json() {
 			return err
 		}
@@ -80,6 +82,7 @@ func planRecovery(st *pb.StatusResponse) recovery {
 			unreachable = append(unreachable, m.GetMember().GetNodeId())
 		}
 	}
+
 	counted := fmt.Sprintf("%d of %d voters are reachable", p.Reachable, p.Voters)
 	p.Lost = 2*p.Reachable <= p.Voters
 	switch {
@@ -108,12 +111,14 @@ func planRecovery(st *pb.StatusResponse) recovery {
 		}
 		return p
 	}
+
 	best := slices.MaxFunc(members, func(a, b *pb.MemberStatus) int {
 		return cmp.Or(cmp.Compare(a.GetLogTerm(), b.GetLogTerm()), cmp.Compare(a.GetLogIndex(), b.GetLogIndex()))
 	})
 	if !best.GetReachable() {
 		return p
 	}
+
 	p.Best = best.GetMember().GetNodeId()
 	p.Missing = "writes that other members acknowledged but had not replicated to " + p.Best
 	p.Steps = append(p.Steps,

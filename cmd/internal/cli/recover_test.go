@@ -20,6 +20,7 @@ func TestPlanRecovery(t *testing.T) {
 		}
 		return m
 	}
+
 	for _, tt := range []struct {
 		name    string
 		leader  string

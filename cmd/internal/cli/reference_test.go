@@ -29,6 +29,7 @@ func TestReference(t *testing.T) {
 				}
 				return
 			}
+
 			got, err := os.ReadFile(path)
 			if err != nil {
 				t.Fatal(err)
@@ -114,6 +115,7 @@ func cliReference(root *cobra.Command) string {
 		}
 		fmt.Fprintf(&index, "| %s | %s |\n", group.ID, strings.Join(links, ", "))
 	}
+
 	return markdown(cliIntro) + "\n| Purpose | Commands |\n| --- | --- |\n" + index.String() +
 		markdown(cliGlobalFlags) + flagTable(root.PersistentFlags()) +
 		fmt.Sprintf(markdown(cliOutput), exitOK, exitFailure, exitUsage, exitUnavailable, exitOutcomeUnknown) +
@@ -131,6 +133,7 @@ func writeCommand(b *strings.Builder, c *cobra.Command, heading string) {
 	if description == "" {
 		description = c.Short + "."
 	}
+
 	for paragraph := range strings.SplitSeq(description, "\n\n") {
 		if strings.HasPrefix(paragraph, "  ") {
 			b.WriteString(textBlock(paragraph))
@@ -138,6 +141,7 @@ func writeCommand(b *strings.Builder, c *cobra.Command, heading string) {
 			fmt.Fprintf(b, "\n%s\n", prose(paragraph))
 		}
 	}
+
 	if c.HasSubCommands() {
 		b.WriteString("\n| Subcommand | Description |\n| --- | --- |\n")
 		for _, sub := range c.Commands() {
@@ -148,6 +152,7 @@ func writeCommand(b *strings.Builder, c *cobra.Command, heading string) {
 		}
 		return
 	}
+
 	b.WriteString("\nUsage:\n" + textBlock(c.Parent().CommandPath()+" "+c.Use))
 	b.WriteString("\nExamples:\n" + textBlock(c.Example))
 	if flags := c.LocalNonPersistentFlags(); c.Name() == "server" {
@@ -190,6 +195,7 @@ func flagCells(f *pflag.Flag) (syntax, value, description string) {
 	if f.Shorthand != "" {
 		syntax = "-" + f.Shorthand + ", " + syntax
 	}
+
 	switch m := defaultInUsage.FindStringSubmatch(description); {
 	case m != nil:
 		value = prose(m[1])

@@ -29,21 +29,25 @@ partition if it does not exist.`,
 			return usagef("--row must be specified exactly once, got %d; to route several rows, use POST /v1/tables/%s:route",
 				len(r.Rows), args[0])
 		}
+
 		r.Consistency = a.readConsistency()
 		r.Table = args[0]
 		v, err := s.route(ctx, &r)
 		if err != nil {
 			return err
 		}
+
 		route := v.GetOutcomes()[0].GetRoute()
 		x := route.GetExplanation()
 		if err := a.show(v, routeGrid(r.GetTable(), route)); err != nil || x == nil || a.json() {
 			return err
 		}
+
 		return a.print(fmt.Sprintf("\nkey = %s (%s, encoded as in %s tables)\nhash = %s = %d\nbucket = %s mod %d = %d\n%s\n",
 			x.GetKey(), oneLine(strings.Join(x.GetKeyColumns(), ", ")), x.GetFormat(), x.GetFunction(), x.GetHash(),
 			magnitude(x.GetHash()), route.GetBucketCount(), route.GetBucket(), x.GetBucketCountSource()))
 	})
+
 	c.Flags().StringArrayVar(&r.Rows, "row", nil,
 		`row as a JSON object, such as '{"a":1,"dt":"2026-11-30"}'; non-key columns can be omitted`)
 	c.Flags().BoolVar(&r.CreatePartitions, "create", false, "create the partition if it does not exist")
@@ -96,6 +100,7 @@ func routeGrid(table string, r *pb.RowRoute) *grid {
 	if l := r.GetLeader(); l != nil {
 		leader = fmt.Sprintf("%d (%s)", l.GetServerId(), strings.Join(l.GetListeners(), ", "))
 	}
+
 	row := []any{
 		table, r.GetPartition(), orDash(r.PartitionId), r.GetBucket(), r.GetBucketCount(), r.GetLayoutEpoch(), leader,
 	}
@@ -103,6 +108,7 @@ func routeGrid(table string, r *pb.RowRoute) *grid {
 		header = append(header, "CHANNEL")
 		row = append(row, r.GetChannel())
 	}
+
 	g := newGrid(header...)
 	g.add(row...)
 	return g

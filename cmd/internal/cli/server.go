@@ -68,29 +68,36 @@ memory when it is idle. Set GOGC to disable both.`,
 			if err := fillFlags(c.LocalNonPersistentFlags(), a.env); err != nil {
 				return err
 			}
+
 			a.detachOutput(f.logFormat != "json")
 			if f.logFormat == "json" {
 				a.errorLog = slog.New(slog.NewJSONHandler(a.errs, nil))
 			}
+
 			// Log rotation and service managers send SIGHUP to request a reload. The node reloads its files by itself.
 			if a.flush != nil { // the command runs in a process of its own
 				signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP)
 			}
+
 			cfg, err := f.nodeConfig(a)
 			if err != nil {
 				return err
 			}
+
 			audit, closer, err := openAudit(f.auditLog, a.out)
 			if err != nil {
 				return err
 			}
+
 			memory, stopTuning := a.tuneMemory()
 			defer stopTuning()
+
 			cfg.AuditLog = audit
 			cfg.MemoryBytes = memory
 			return errors.Join(a.runServer(c.Context(), cfg), closer.Close())
 		},
 	}
+
 	f.define(c.Flags())
 	return c
 }
@@ -101,6 +108,7 @@ func (a *app) runServer(ctx context.Context, cfg stave.Config) error {
 	if a.start != nil {
 		start = a.start
 	}
+
 	s, err := start(ctx, cfg)
 	// After a boot, the node's address or its name may appear late. A failed start closes inherited sockets.
 	inherited := cmp.Or(cfg.RaftListener, cfg.APIListener, cfg.HTTPListener, cfg.ZooKeeper.Listener,
@@ -116,6 +124,7 @@ func (a *app) runServer(ctx context.Context, cfg stave.Config) error {
 		}
 		s, err = start(ctx, cfg)
 	}
+
 	if err != nil {
 		return ignoreInterrupt(ctx, &localError{configerr.Rename(err, serverFlagNames)})
 	}
@@ -299,6 +308,7 @@ func (f *serverFlags) nodeConfig(a *app) (stave.Config, error) {
 	} else {
 		cfg.RequireExisting = true
 	}
+
 	for _, r := range []struct{ flag, value string }{
 		{"--id", cfg.ID}, {"--data-dir", cfg.Dir}, {"--raft-addr", cfg.RaftAddr}, {"--api-addr", cfg.APIAddr}, {
 			"--http-addr", cfg.HTTPAddr,
@@ -308,13 +318,16 @@ func (f *serverFlags) nodeConfig(a *app) (stave.Config, error) {
 			fail(fmt.Errorf("%s is required", r.flag))
 		}
 	}
+
 	if len(errs) > 0 {
 		return cfg, asUsageError(errors.Join(errs...))
 	}
+
 	err := inherit(&cfg)
 	if err != nil {
 		return cfg, err
 	}
+
 	cfg.Peers, err = parseMembers(f.cluster)
 	fail(err)
 	level, err := parseLevel(f.logLevel)
@@ -340,6 +353,7 @@ func (f *serverFlags) nodeConfig(a *app) (stave.Config, error) {
 	if f.pprof {
 		cfg.PProf = profiles()
 	}
+
 	fail(configerr.Rename(cfg.Validate(), serverFlagNames))
 	return cfg, asUsageError(errors.Join(errs...))
 }

@@ -23,6 +23,7 @@ func TestServer_BadFileSystem(t *testing.T) {
 					t.Error(err)
 				}
 			}()
+
 			if c.options == "ro" {
 				if err := syscall.Mount("none", dir, "tmpfs", syscall.MS_REMOUNT|syscall.MS_RDONLY, ""); err != nil {
 					t.Skipf("cannot remount the file system read-only: %v", err)

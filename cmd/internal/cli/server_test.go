@@ -66,6 +66,7 @@ func TestServer_Directory(t *testing.T) {
 	if got := r.must(t, "database", "list"); !strings.Contains(got, "shop") {
 		t.Errorf("database shop is missing after a restart: %s", got)
 	}
+
 	stop()
 
 	if err := os.WriteFile(filepath.Join(dir, "identity.json"), []byte("{"), 0o600); err != nil {
@@ -96,6 +97,7 @@ func TestServer_BadDirectory(t *testing.T) {
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, c := range []struct{ name, dir, want string }{
 		{"a file", file, "cannot be created; change --data-dir"},
 		{"below a file", filepath.Join(file, "data"), "cannot be created"},

@@ -35,6 +35,7 @@ oldest one. With --znode, the first row is therefore the holder of that lock or 
 		if err != nil {
 			return err
 		}
+
 		g := newGrid("SESSION", "NAME", "OWNER", "TTL", "EXPIRES IN", "KEYS", "HOLDS", "WAITS FOR", "CLAIMED BY")
 		var zookeeper []*pb.Session
 		for _, v := range list.GetSessions() {
@@ -42,6 +43,7 @@ oldest one. With --znode, the first row is therefore the holder of that lock or 
 				zookeeper = append(zookeeper, v)
 				continue
 			}
+
 			claims := map[bool][]string{}
 			var claimants []string
 			for _, c := range v.GetClaims() {
@@ -52,10 +54,12 @@ oldest one. With --znode, the first row is therefore the holder of that lock or 
 					claimants = append(claimants, c.GetValue())
 				}
 			}
+
 			g.add(v.GetSessionId(), v.GetName(), v.GetOwner(), time.Duration(v.GetTtlMs())*time.Millisecond,
 				(time.Duration(v.GetRemainingMs()) * time.Millisecond).Round(time.Second), len(v.GetKeys()),
 				join(claims[true]), join(claims[false]), strings.Join(claimants, "; "))
 		}
+
 		switch {
 		case a.json() || len(zookeeper) == 0 && r.GetZnode() == "":
 			return a.show(list, g)
@@ -66,6 +70,7 @@ oldest one. With --znode, the first row is therefore the holder of that lock or 
 		}
 		return a.show(list, zooKeeperSessions(zookeeper))
 	})
+
 	c.Flags().BoolVar(&r.All, "all", false, "also list the clients that own no keys or znodes")
 	c.Flags().StringVar(&r.Znode, "znode", "", "only list the owners of ephemeral znodes at or below this `PATH`")
 	return c
@@ -76,6 +81,7 @@ func zooKeeperSessions(sessions []*pb.Session) *grid {
 	slices.SortStableFunc(sessions, func(a, b *pb.Session) int { // sessions without znodes come last
 		return cmp.Compare(uint64(a.GetZookeeper().GetOldestCzxid()-1), uint64(b.GetZookeeper().GetOldestCzxid()-1))
 	})
+
 	g := newGrid("ZOOKEEPER SESSION", "ADDRESS", "NODE", "IDENTITIES", "EXPIRES IN", "WATCHES", "EPHEMERALS")
 	for _, v := range sessions {
 		z := v.GetZookeeper()

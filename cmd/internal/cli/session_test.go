@@ -22,11 +22,13 @@ func TestSessionList_ShowsHoldersAndWaiters(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, name := range []string{"jobs", "jobs/a"} {
 		if _, err := holder.Lock(t.Context(), name); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	r.background(t, "lock", "jobs/a", "--ttl", "2m", "--", "true")
 	const age = ` \(requested (\dm)?\d+s ago\)`
 	process := ` +\S.* on .+, process ` + strconv.Itoa(os.Getpid()) + `\n`
@@ -45,11 +47,13 @@ func TestLock_NamesHolderOnTerminal(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, flags := range [][]string{nil, {"--wait", "10m"}} {
 		l, err := holder.Lock(t.Context(), "job")
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		var errs syncBuffer
 		a := &app{atTerminal: true, out: io.Discard, errs: &errs, env: func(string) (string, bool) { return "", false }}
 		args := append([]string{"lock", "job", "--endpoints", strings.Join(r.endpoints, ",")}, flags...)
@@ -59,6 +63,7 @@ func TestLock_NamesHolderOnTerminal(t *testing.T) {
 		if err := l.Unlock(t.Context()); err != nil {
 			t.Fatal(err)
 		}
+
 		if got := <-code; got != 0 {
 			t.Errorf("lock %q: exit code = %d, want 0", flags, got)
 		}
@@ -95,6 +100,7 @@ func TestKVDelete_PrefixOfManyKeys(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	r.must(t, "kv", "txn", "--put", "p=1", "--put", "q=1")
 	if out := r.must(t, "kv", "delete", "p/", "--prefix"); !strings.Contains(out, "\n"+strconv.Itoa(keys)+" ") {
 		t.Errorf("kv delete printed:\n%swant %d deleted keys", out, keys)

@@ -61,6 +61,7 @@ at-least:REV to save the state that it has applied.`,
 			if c.Flags().Changed("data-dir") {
 				return a.saveDirectory(c.Context(), args[0], dir, write)
 			}
+
 			var first *pb.SnapshotChunk
 			err := a.stream(c.Context(), func(ctx context.Context, s *connection) error {
 				err := write(func(w io.Writer) (err error) {
@@ -78,6 +79,7 @@ at-least:REV to save the state that it has applied.`,
 			return a.showSaved(first, err)
 		},
 	}
+
 	c.Flags().StringVar(&dir, "data-dir", "",
 		"read from the data directory of a stopped node instead of a running cluster")
 	return c
@@ -99,6 +101,7 @@ func (a *app) saveDirectory(ctx context.Context, path, dir string, write func(fu
 	if at, err := os.Stat(path); path == "-" || err == nil && !at.Mode().IsRegular() {
 		scratch = "" // path is a pipe or a device, so use the system's temporary directory
 	}
+
 	st, log, err := raftnode.ReplayDir(ctx, dir, scratch)
 	switch {
 	case errors.Is(err, raftnode.ErrDirInUse):
@@ -108,6 +111,7 @@ func (a *app) saveDirectory(ctx context.Context, path, dir string, write func(fu
 	case st.Incarnation().IsZero():
 		return local("%s contains no state: the node was never part of a cluster with a leader", dir)
 	}
+
 	if err := write(func(w io.Writer) error {
 		return snapshots.Write(w, snapshots.Content{State: st.WithoutRestore()})
 	}); err != nil {
@@ -117,6 +121,7 @@ func (a *app) saveDirectory(ctx context.Context, path, dir string, write func(fu
 		a.notice("entries %d to %d were replayed from the log: "+
 			"the last ones may be unacknowledged writes, which a new leader would also keep", log.Snapshot+1, log.Last)
 	}
+
 	v := savedDirectory{incarnation(st.Incarnation()), uint64(st.Revision()), log.Term, log.Last, log.Snapshot}
 	g := newGrid("INCARNATION", "REVISION", "LOG TERM", "LOG INDEX", "COMMITTED")
 	g.add(v.Incarnation, v.Revision, v.LogTerm, v.LogIndex, v.CommittedIndex)
@@ -191,6 +196,7 @@ func (a *app) snapshotCheck(use, short string, check func(io.Reader) (snapshots.
 		}); err != nil {
 			return err
 		}
+
 		r := h.Rows
 		v := snapshotHeader{
 			File: args[0], Version: h.Version, FeatureLevel: uint32(h.Level), ClusterID: h.ClusterID,
@@ -198,6 +204,7 @@ func (a *app) snapshotCheck(use, short string, check func(io.Reader) (snapshots.
 			Revision:    uint64(h.Revision), WallClockMs: int64(h.Wall), Hash: fmt.Sprintf("%016x", h.Hash),
 			Rows: snapshotRows(r),
 		}
+
 		g := newGrid()
 		g.add("file", v.File)
 		g.add("format version", v.Version)
@@ -222,6 +229,7 @@ func checkSnapshot(path string, check func(io.Reader) (snapshots.Header, error))
 		return snapshots.Header{}, local("open snapshot: %w", err)
 	}
 	defer f.Close() //nolint:errcheck // the file is read-only
+
 	h, err := check(f)
 	switch {
 	case err == nil:

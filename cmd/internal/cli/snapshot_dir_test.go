@@ -24,10 +24,12 @@ func fingerprint(t *testing.T, dir string) string {
 		if err != nil {
 			return err
 		}
+
 		info, err := e.Info()
 		if err != nil {
 			return err
 		}
+
 		fmt.Fprintln(&out, path, info.Mode(), info.ModTime())
 		if !info.IsDir() {
 			data, err := os.ReadFile(path)
@@ -61,6 +63,7 @@ func TestSnapshotSave_DataDir(t *testing.T) {
 			for i := range 50 {
 				r.must(t, "kv", "put", fmt.Sprintf("k%02d", i), "v")
 			}
+
 			if threshold != "0" {
 				testkit.AwaitState(t, "a snapshot", func() (bool, string) {
 					//nolint:errcheck // the pattern is valid
@@ -69,6 +72,7 @@ func TestSnapshotSave_DataDir(t *testing.T) {
 				})
 				r.must(t, "kv", "put", "last", "v")
 			}
+
 			want := r.must(t, "export")
 			runner{}.fails(t, exitFailure, []string{"in use", "stop the node"}, "snapshot", "save", file, "--data-dir", dir)
 			stop()
@@ -84,11 +88,13 @@ func TestSnapshotSave_DataDir(t *testing.T) {
 			if (saved.CommittedIndex > 0) != (threshold != "0") || saved.LogIndex < saved.CommittedIndex || saved.LogTerm == 0 {
 				t.Errorf("saved snapshot has an inconsistent log position: %+v", saved)
 			}
+
 			runner{}.must(t, "snapshot", "verify", file)
 			piped := runner{}.run(t.Context(), "snapshot", "save", "-", "--data-dir", dir)
 			if data, err := os.ReadFile(file); piped.out != string(data) || !strings.Contains(piped.errs, "LOG TERM") {
 				t.Errorf("stdout has %d bytes, want the file's %d (%v); stderr: %s", len(piped.out), len(data), err, piped.errs)
 			}
+
 			ended, end := context.WithCancel(t.Context())
 			end()
 			scratch := t.TempDir()
@@ -101,12 +107,14 @@ func TestSnapshotSave_DataDir(t *testing.T) {
 
 			fresh, stop := serve(t, oneNode(t, "n1", filepath.Join(t.TempDir(), "new")))
 			defer stop()
+
 			fresh.must(t, "snapshot", "restore", file, "--yes")
 			if got := fresh.must(t, "export"); rowsOf(got) != rowsOf(want) {
 				t.Errorf("restored:\n%s\nwant\n%s", got, want)
 			}
 		})
 	}
+
 	runner{}.fails(t, exitFailure, []string{"is not a node's data directory"}, "snapshot", "save",
 		filepath.Join(t.TempDir(), "f"), "--data-dir", t.TempDir())
 }

@@ -94,11 +94,13 @@ requires --yes if standard input is not a terminal.`,
 			if args[0] == "-" && !yes {
 				return usagef("cannot prompt while the snapshot is read from standard input: confirm with --yes")
 			}
+
 			return a.withSnapshot(c.Context(), args[0], func(path string) error {
 				return a.restoreFile(c.Context(), args[0], path, yes, graceMs)
 			})
 		},
 	}
+
 	c.Flags().BoolVar(&yes, "yes", false, "do not prompt for confirmation")
 	optional(c.Flags(), c.Flags().DurationVar, &grace, "grace-period", 0,
 		"time during which no locks or leases are granted (default: computed from their TTLs)")
@@ -122,20 +124,24 @@ func (a *app) restoreFile(ctx context.Context, name, path string, yes bool, grac
 	if err != nil {
 		return err
 	}
+
 	question := fmt.Sprintf("Replace the state of the entire cluster with %s (incarnation %s, revision %d: "+
 		"%d databases, %d tables, %d keys)?",
 		name, source.Incarnation, source.Revision, source.Rows.Databases, source.Rows.Tables, source.Rows.Keys)
 	if err := a.confirm(ctx, yes, question); err != nil {
 		return err
 	}
+
 	return a.stream(ctx, func(ctx context.Context, s *connection) error {
 		retryCtx, cancel := a.withTimeout(ctx)
 		defer cancel()
+
 		restoresAccess := hasPrincipals && !s.hasAccessList(retryCtx)
 		r, err := s.restoreSnapshot(ctx, retryCtx, path, graceMs)
 		if err != nil {
 			return err
 		}
+
 		v := restored{
 			Incarnation: incarnationOf(r), Revision: r.GetHeader().GetRevision(),
 			SourceIncarnation: incarnation(source.Incarnation), SourceRevision: uint64(source.Revision),
@@ -151,6 +157,7 @@ func (a *app) restoreFile(ctx context.Context, name, path string, yes bool, grac
 			a.notice("grace period: new locks are delayed by %s, and tablet server leases by %s",
 				time.Duration(v.SessionGraceMs)*time.Millisecond, time.Duration(v.ServerGraceMs)*time.Millisecond)
 		}
+
 		g := newGrid("INCARNATION", "REVISION", "SOURCE INCARNATION", "SOURCE REVISION")
 		g.add(v.Incarnation, v.Revision, v.SourceIncarnation, v.SourceRevision)
 		return a.show(v, g)
@@ -169,16 +176,19 @@ func (a *app) confirm(ctx context.Context, yes bool, question string) error {
 	if _, err := fmt.Fprintf(a.errs, "%s Type yes to continue: ", question); err != nil {
 		return local("write prompt: %w", err)
 	}
+
 	typed := make(chan string, 1)
 	go func() { // a read from a terminal cannot be canceled
 		line, _ := bufio.NewReader(a.in).ReadString('\n') //nolint:errcheck // anything but yes declines
 		typed <- line
 	}()
+
 	var answer string
 	select {
 	case answer = <-typed:
 	case <-ctx.Done():
 	}
+
 	if strings.TrimSpace(answer) != "yes" {
 		return local("not confirmed; nothing was changed")
 	}
@@ -226,6 +236,7 @@ func restoreOutcome(err error, whole bool) error {
 	case !errors.As(err, &rpc):
 		return err
 	}
+
 	return &catalog.Error{
 		Code:    catalog.ErrUnavailable,
 		Message: "the connection was lost while sending the snapshot; nothing was changed: " + rpc.Message,
@@ -240,10 +251,12 @@ func sendSnapshot(
 		return nil, local("open snapshot: %w", err)
 	}
 	defer f.Close() //nolint:errcheck // the file is read-only
+
 	stream, err := c.SnapshotRestore(ctx)
 	if err != nil {
 		return nil, restoreOutcome(err, false)
 	}
+
 	buf := make([]byte, snapshotChunk)
 	for {
 		n, err := io.ReadFull(f, buf)
@@ -251,6 +264,7 @@ func sendSnapshot(
 		if err != nil && !last {
 			return nil, local("read %s: %w", path, err)
 		}
+
 		err = stream.Send(&pb.SnapshotRestoreRequest{Data: buf[:n], Last: last, GracePeriodMs: graceMs})
 		if errors.Is(err, io.EOF) || last && err == nil {
 			r, err := stream.CloseAndRecv() // CloseAndRecv also returns the error that closed the stream

@@ -16,6 +16,7 @@ func TestSnapshotRestore_GracePeriod(t *testing.T) {
 		r.must(t, "snapshot", "restore", file, "--yes", "-o", "json")); got.ServerGraceMs == 0 || got.SessionGraceMs != 0 {
 		t.Errorf("restore output = %+v, want a grace period for tablet servers only", got)
 	}
+
 	r.fails(t, exitFailure, []string{"GRACE_PERIOD", "retry in"}, register...)
 	r.fails(t, exitUsage, []string{"--grace-period 2h"}, "snapshot", "restore", file, "--yes", "--grace-period", "2h")
 	r.must(t, "snapshot", "restore", file, "--yes", "--grace-period", "0s")

@@ -18,6 +18,7 @@ func TestSnapshotRestore_ListsRestoredTokens(t *testing.T) {
 		runner{}.background(t, append(args, flags...)...)
 		return runner{endpoints: []string{flagOf(args, "--api-addr")}}.withCerts(cert)
 	}
+
 	old := start()
 	fresh := start("--await-restore")
 	old.must(t, "access", "grant", "alice", "operator", "--timeout", "1m")

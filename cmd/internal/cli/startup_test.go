@@ -37,6 +37,7 @@ func serviceManager(t *testing.T) (runner, *net.UnixConn) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { os.RemoveAll(dir) })
+
 	path := filepath.Join(dir, "notify")
 	l, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
 	if err != nil {
@@ -70,9 +71,11 @@ func TestServer_Notifies(t *testing.T) {
 		_, text := probe(flagOf(second, "--http-addr"), "/readyz")
 		return strings.Contains(text, "stave cluster add"), text
 	})
+
 	if got := notified(t, l, time.Millisecond); got != "" {
 		t.Errorf("the node sent notification %q before it was a member", got)
 	}
+
 	r.must(t, "cluster", "add", "n2="+flagOf(second, "--raft-addr"))
 	if got := notified(t, l, time.Minute); got != "READY=1" {
 		t.Errorf("notification after the node was added = %q, want READY=1: %s", got, b.errs.String())
@@ -100,6 +103,7 @@ func TestServer_StartedOneByOne(t *testing.T) {
 	for i := range size {
 		cluster += fmt.Sprintf(",%s=%s", devID(i), raftAddrs[i])
 	}
+
 	for _, when := range []string{"new", "stopped"} {
 		var nodes []*running
 		for i := range size {
@@ -110,6 +114,7 @@ func TestServer_StartedOneByOne(t *testing.T) {
 			if got := notified(t, l, time.Minute); got != "READY=1" {
 				t.Errorf("node %s sent notification %q, want READY=1: %s", devID(i), got, nodes[i].errs.String())
 			}
+
 			for k := range i + 1 { // all earlier nodes are ready
 				testkit.AwaitState(t, fmt.Sprintf("%s to be ready in a %s cluster with %d nodes running", devID(k), when, i+1),
 					func() (bool, string) {
@@ -117,19 +122,23 @@ func TestServer_StartedOneByOne(t *testing.T) {
 						return code == http.StatusOK, text
 					})
 			}
+
 			if code, text := probe(httpAddrs[0], "/readyz"); i == 0 && code != http.StatusServiceUnavailable {
 				t.Errorf("/readyz of the only running node in a %s cluster returned %d %s, want 503", when, code, text)
 			}
 		}
+
 		for i := range size {
 			testkit.AwaitState(t, devID(i)+" to be ready", func() (bool, string) {
 				code, text := probe(httpAddrs[i], "/readyz")
 				return code == http.StatusOK, text
 			})
 		}
+
 		if code, text := probe(httpAddrs[0], "/readyz?exclude=disk"); code != http.StatusBadRequest {
 			t.Errorf("/readyz with an unknown exclude value returned %d %s, want 400", code, text)
 		}
+
 		for _, b := range nodes {
 			if code := b.end(t); code != exitOK {
 				t.Errorf("unexpected exit code %d; stderr: %s", code, b.errs.String())

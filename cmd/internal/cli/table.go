@@ -42,6 +42,7 @@ func (a *app) describeTable(r *pb.TableResponse, err error) error {
 	if r.GetTable() == nil {
 		return a.showResult(r, err)
 	}
+
 	t := r.GetTable()
 	g := newGrid()
 	g.add("table", t.GetPath())
@@ -52,11 +53,13 @@ func (a *app) describeTable(r *pb.TableResponse, err error) error {
 		g.add("legacy partitions", n)
 		g.add("legacy count", cmp.Or(t.GetLegacyCount(), t.GetBucketCount()))
 	}
+
 	if schemas := t.GetSchemas(); len(schemas) > 0 {
 		for _, c := range schemas[len(schemas)-1].GetColumns() {
 			g.add("column "+c.GetName(), c.GetType())
 		}
 	}
+
 	g.add("primary key", join(t.GetPrimaryKey()))
 	g.add("bucket keys", join(t.GetBucketKeys()))
 	g.add("partition keys", join(t.GetPartitionKeys()))
@@ -64,13 +67,16 @@ func (a *app) describeTable(r *pb.TableResponse, err error) error {
 	for _, h := range t.GetHistory() {
 		g.add("history", historyText(h))
 	}
+
 	for _, p := range append(wire.PropertiesFromProto(t.GetProperties()),
 		wire.PropertiesFromProto(t.GetCustomProperties())...) {
 		g.add("property "+p.Key, p.Value)
 	}
+
 	for i, b := range t.GetAssignment().GetBuckets() {
 		g.add("bucket "+number(int32(i)), replicasText(b))
 	}
+
 	g.add("comment", t.GetComment())
 	g.add("importing", t.GetImport() != nil)
 	g.add("revision", t.GetModRevision())
@@ -90,6 +96,7 @@ Stave. All others are stored as custom properties.`,
 		if len(r.Columns) == 0 {
 			return usagef("at least one --column 'NAME TYPE' is required")
 		}
+
 		r.Table = args[0]
 		r.Properties = map[string]string{}
 		for k, v := range r.CustomProperties {
@@ -98,6 +105,7 @@ Stave. All others are stored as custom properties.`,
 				delete(r.CustomProperties, k)
 			}
 		}
+
 		if replication != nil {
 			if _, ok := r.Properties[catalog.PropReplication]; ok {
 				return usagef("--replication-factor cannot be combined with --property %s", catalog.PropReplication)
@@ -109,6 +117,7 @@ Stave. All others are stored as custom properties.`,
 		}
 		return a.showTable(s.catalog.CreateTable(ctx, &r))
 	})
+
 	f := c.Flags()
 	columnFlag(f, &r.Columns, "column",
 		"column definition, as '`NAME TYPE` [NOT NULL] [-- COMMENT]' (repeat for each column, in order)")

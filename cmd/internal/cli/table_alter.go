@@ -39,6 +39,7 @@ func (a *app) tableAlter() *cobra.Command {
 		r.Table = args[0]
 		return a.showTable(s.catalog.AlterTable(ctx, &r))
 	})
+
 	f := c.Flags()
 	columnFlag(f, &r.AddColumns, "add-column", "column to append, as '`NAME TYPE` [-- COMMENT]' (can be repeated)")
 	propertyFlag(f, &r.Set, "set a property, as `KEY=VALUE` (can be repeated)")
@@ -74,6 +75,7 @@ Iceberg, Hudi or Lance cannot be rescaled.`,
 		}
 		return a.showTable(s.catalog.RescaleTable(ctx, &r))
 	})
+
 	f := c.Flags()
 	optional(f, f.Int32Var, &buckets, "buckets", 0, "new bucket count")
 	optional(f, f.Uint64Var, &r.ExpectedEpoch, "expect-epoch", 0, "fail unless the table is at this layout epoch")

@@ -55,6 +55,7 @@ With --follow-restore, it registers again instead of failing with RESTORED.`,
 			if directory == "" {
 				directory = defaultDirectory(id, listeners)
 			}
+
 			req := &pb.RegisterServerRequest{
 				ServerId: id, DirectoryId: directory, Listeners: listeners, Rack: rack, TtlMs: ttl.Milliseconds(),
 			}
@@ -64,6 +65,7 @@ With --follow-restore, it registers again instead of failing with RESTORED.`,
 			if follow && !keep {
 				return usagef("--follow-restore requires --keep")
 			}
+
 			return a.streamFollowing(c.Context(), follow, func(ctx context.Context, s *connection) error {
 				h, err := a.register(ctx, s, req)
 				if keep && isCode(err, catalog.ErrGracePeriod) {
@@ -72,6 +74,7 @@ With --follow-restore, it registers again instead of failing with RESTORED.`,
 				if err != nil || !keep {
 					return err
 				}
+
 				err = a.keepLease(ctx, s, h, ttl)
 				for follow && isCode(err, catalog.ErrRestored) {
 					a.notice("%s: registering again", apiError(err))
@@ -84,6 +87,7 @@ With --follow-restore, it registers again instead of failing with RESTORED.`,
 			})
 		},
 	}
+
 	c.Flags().StringSliceVar(&listeners, "listener", nil,
 		"address of the server, as HOST:PORT or NAME://HOST:PORT (can be repeated)")
 	c.Flags().StringVar(&rack, "rack", "", "rack of the server")
@@ -107,18 +111,22 @@ func (a *app) register(ctx context.Context, s *connection, req *pb.RegisterServe
 	if a.timeout < 0 {
 		return heldLease{}, usagef("invalid --timeout %s: must not be negative", a.timeout)
 	}
+
 	ctx, cancel := a.withTimeout(ctx)
 	defer cancel()
+
 	r, err := s.placement.RegisterServer(ctx, req)
 	if err != nil {
 		return heldLease{}, err
 	}
+
 	incarnation := r.GetResult().GetServerIncarnation()
 	if incarnation == 0 {
 		return heldLease{}, &catalog.Error{
 			Code: catalog.ErrUnknownServerError, Message: "the registration response contains no incarnation",
 		}
 	}
+
 	h := heldLease{
 		catalog.Lease{ID: catalog.ServerID(req.GetServerId()), Incarnation: catalog.ServerIncarnation(incarnation)},
 		api.IncarnationFromProto(r.GetHeader().GetIncarnation()),
@@ -126,6 +134,7 @@ func (a *app) register(ctx context.Context, s *connection, req *pb.RegisterServe
 	if r.GetServer() == nil {
 		return h, a.showResult(r, nil)
 	}
+
 	g := serverGrid()
 	addServer(g, r.GetServer(), "", "", "")
 	return h, a.show(r, g)
@@ -150,6 +159,7 @@ func (a *app) registerAgain(ctx context.Context, s *connection, req *pb.Register
 		} else if err == nil || exitCode(err) == exitFailure {
 			return h, err
 		}
+
 		select {
 		case <-ctx.Done():
 			return heldLease{}, err
@@ -165,8 +175,10 @@ func (a *app) keepLease(ctx context.Context, s *connection, h heldLease, ttl tim
 	if !isCode(err, catalog.ErrSessionExpired) {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, ttl)
 	defer cancel()
+
 	// Use a linearizable read, because the node that responds may not have applied the restore yet.
 	st, serr := s.cluster.Status(ctx, &pb.StatusRequest{
 		Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE},
@@ -190,6 +202,7 @@ func (a *app) renewLease(ctx context.Context, s *connection, lease catalog.Lease
 			return nil
 		case <-time.After(ttl / 3):
 		}
+
 		attempt, cancel := context.WithTimeout(ctx, 2*ttl/3)
 		r, err := s.placement.KeepAlive(attempt, req)
 		cancel()
@@ -238,10 +251,12 @@ if that is rejected because the disk had the only copy of a bucket.`,
 		if err != nil {
 			return err
 		}
+
 		was, err := s.placement.GetServer(ctx, &pb.GetServerRequest{ServerId: r.ServerId})
 		if err != nil && !isCode(err, catalog.ErrServerNotExist) { // a server without a record can have replicas
 			return err
 		}
+
 		w, err := s.placement.UnregisterServer(ctx, &r)
 		if n := w.GetResult().GetLostBuckets(); n > 0 && !a.json() {
 			a.notice("abandoned the data of %d buckets; start tablet server %d with an empty directory, "+
@@ -256,6 +271,7 @@ if that is rejected because the disk had the only copy of a bucket.`,
 		}
 		return a.showResult(w, err)
 	})
+
 	optional(c.Flags(), c.Flags().Uint64Var, &r.Incarnation, "incarnation", 0,
 		"fail unless the server's current registration has this incarnation")
 	c.Flags().BoolVar(&r.Abandon, "abandon", false,

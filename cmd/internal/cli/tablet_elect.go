@@ -57,6 +57,7 @@ all other replicas discard the rows that the new leader lacks. Run 'stave bucket
 			}
 			return a.electReplica(ctx, s, args, only[0], &pb.ElectLeadersRequest{ServerId: server, AcceptDataLoss: acceptLoss})
 		}
+
 		read := s.buckets
 		everywhere := false
 		if len(args) == 1 && len(only) == 0 {
@@ -69,6 +70,7 @@ all other replicas discard the rows that the new leader lacks. Run 'stave bucket
 				read = s.allBuckets
 			}
 		}
+
 		list, err := read(ctx, args)
 		if err != nil {
 			return err
@@ -88,16 +90,19 @@ all other replicas discard the rows that the new leader lacks. Run 'stave bucket
 				list = append(list, b)
 			}
 		}
+
 		codes, err := s.elect(ctx, refsOf(list))
 		if err != nil {
 			return err
 		}
+
 		now, err := read(ctx, args)
 		if err != nil {
 			return err
 		}
 		return a.showElected(list, codes, now, everywhere)
 	})
+
 	c.Flags().Int32SliceVar(&only, "bucket", nil, "comma-separated bucket numbers (default: all buckets)")
 	optional(c.Flags(), c.Flags().Int32Var, &server, "server", 0,
 		"ID of the tablet server to elect, instead of the preferred leader")
@@ -162,23 +167,27 @@ func (a *app) showElected(list []assignedBucket, codes []int32, now []assignedBu
 		partition uint64
 		bucket    int32
 	}
+
 	idOf := func(b assignedBucket) id { return id{b.ref.GetPartitionId(), b.ref.GetBucket()} }
 	current := map[id]assignedBucket{}
 	for _, b := range now {
 		current[idOf(b)] = b
 	}
+
 	out := []elected{}
 	head := []string{"PARTITION", "BUCKET", "PREFERRED", "LEADER", "LEADER EPOCH", "OUTCOME"}
 	from := 1
 	if everywhere {
 		from = 0
 	}
+
 	g := newGrid(head[from:]...)
 	for i, was := range list {
 		b, ok := current[idOf(was)]
 		if !ok || i >= len(codes) {
 			continue // the bucket was dropped in the meantime
 		}
+
 		v := elected{
 			Bucket: b.ref.GetBucket(), Code: catalog.Code(codes[i]).String(), Leader: b.Leader, LeaderEpoch: b.GetLeaderEpoch(),
 			Preferred: b.GetReplicas()[0],
@@ -186,6 +195,7 @@ func (a *app) showElected(list []assignedBucket, codes []int32, now []assignedBu
 		if everywhere {
 			v.Partition = b.partition
 		}
+
 		out = append(out, v)
 		g.add([]any{v.Partition, v.Bucket, v.Preferred, orDash(v.Leader), v.LeaderEpoch, v.outcome()}[from:]...)
 	}

@@ -53,10 +53,12 @@ STATE is the first of these that applies: expired, draining, the server's tag, o
 		if err != nil {
 			return err
 		}
+
 		counts := map[int32]*pb.BucketCounts{}
 		for _, n := range list.GetBucketCounts() {
 			counts[n.GetServerId()] = n
 		}
+
 		g := serverGrid()
 		for _, v := range list.GetServers() {
 			n := counts[v.GetServerId()]

@@ -22,6 +22,7 @@ func TestTablet_PermanentlyLost(t *testing.T) {
 			text := r.must(t, "tablet", "list")
 			return strings.Contains(text, "expired"), text
 		})
+
 		create := []string{"table", "create", "shop.new", "--column", "a INT", "--buckets", "2"}
 		if others {
 			r.must(t, "tablet", "register", "2", "--listener", "h:2", "--ttl", "5m")
@@ -35,12 +36,14 @@ func TestTablet_PermanentlyLost(t *testing.T) {
 		} else {
 			r.fails(t, exitFailure, []string{"0 live of 1 registered", "unregister"}, create...)
 		}
+
 		r.fails(t, exitFailure, []string{"2 bucket replicas", "--abandon"}, "tablet", "unregister", "1")
 		r.must(t, "tablet", "unregister", "1", "--abandon")
 		r.must(t, create...)
 		if !others {
 			r.must(t, "tablet", "register", "2", "--listener", "h:2", "--ttl", "5m")
 		}
+
 		r.must(t, "rebalance", "apply")
 		if text := r.must(t, "tablet", "elect", "shop.old"); strings.Count(text, "done") != 2 {
 			t.Errorf("unexpected buckets after the server was lost: %s", text)

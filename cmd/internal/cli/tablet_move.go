@@ -42,6 +42,7 @@ func (s *connection) buckets(ctx context.Context, args []string) ([]assignedBuck
 		p := r.GetPartition()
 		return bucketsOf(p.GetTableId(), p, p.GetAssignment()), err
 	}
+
 	r, err := s.catalog.GetTable(ctx, &pb.GetTableRequest{Table: args[0]})
 	if keys := r.GetTable().GetPartitionKeys(); len(keys) > 0 {
 		return nil, usagef("table %s is partitioned by %s: specify a partition as KEY=VALUE", args[0], join(keys))
@@ -114,6 +115,7 @@ or cancel it.`,
 		}
 		return a.showRebalance(r, err, false, "nothing to do")
 	})
+
 	bucketFlag(c, &bucket)
 	c.Flags().Int32SliceVar(&replicas, "replicas", nil,
 		"comma-separated tablet server IDs, with the preferred leader first")
@@ -139,10 +141,12 @@ is lost.`,
 		if bucket == nil || len(isr) == 0 {
 			return usagef("--bucket and --in-sync are required")
 		}
+
 		b, leader, err := s.bucketWithLeader(ctx, args, *bucket)
 		if err != nil {
 			return err
 		}
+
 		var added []*pb.Lease
 		for _, id := range isr {
 			// The cluster rejects the change if a server is not registered.
@@ -152,18 +156,21 @@ is lost.`,
 				return err
 			}
 		}
+
 		r, err := s.placement.AdjustISR(ctx, &pb.AdjustISRRequest{
 			ServerId: b.GetLeader(), Incarnation: leader.GetIncarnation(), Changes: []*pb.ISRChange{{
 				Bucket: b.ref, LeaderEpoch: b.GetLeaderEpoch(), BucketEpoch: b.GetBucketEpoch(),
 				CoordinatorEpoch: b.GetCoordinatorEpoch(), Isr: isr, Standby: b.GetStandby(), Added: added,
 			}},
 		})
+
 		if err := bucketError(r, err, "cannot set ISR %v for bucket %d, which has replicas %v and leader %d", isr, *bucket,
 			b.GetReplicas(), b.GetLeader()); err != nil {
 			return err
 		}
 		return a.showBucket(ctx, s, args, *bucket)
 	})
+
 	bucketFlag(c, &bucket)
 	c.Flags().Int32SliceVar(&isr, "in-sync", nil,
 		"comma-separated IDs of the in-sync tablet servers, including the leader")

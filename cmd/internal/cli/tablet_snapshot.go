@@ -19,6 +19,7 @@ Each partition is listed with the bucket count that it was created with.`,
 		if err != nil {
 			return err
 		}
+
 		req := &pb.ListSnapshotsRequest{Consistency: a.readConsistency(), Table: args[0]}
 		if len(spec) > 0 {
 			r, err := s.catalog.GetPartition(ctx, &pb.GetPartitionRequest{
@@ -29,10 +30,12 @@ Each partition is listed with the bucket count that it was created with.`,
 			}
 			req.Partition = r.GetPartition().GetName()
 		}
+
 		v, err := collect[pb.ListSnapshotsResponse](ctx, s, pb.Storage_ListSnapshots_FullMethodName, req)
 		if err != nil {
 			return err
 		}
+
 		g := newGrid("PARTITION", "BUCKET", "SNAPSHOT", "LOG OFFSET", "LOCATION")
 		for _, p := range v.GetPartitions() {
 			for i, b := range p.GetBuckets() {
@@ -64,11 +67,13 @@ Warning: a replica that recovers from a missing or incomplete snapshot loses dat
 		if bucket == nil || id == nil {
 			return usagef("--bucket and --id are required")
 		}
+
 		x.SnapshotId = *id
 		b, leader, err := s.bucketWithLeader(ctx, args, *bucket)
 		if err != nil {
 			return err
 		}
+
 		r, err := s.storage.CommitSnapshots(ctx, &pb.CommitSnapshotsRequest{
 			ServerId: leader.GetServerId(), Incarnation: leader.GetIncarnation(),
 			Snapshots: []*pb.SnapshotCommit{{Bucket: b.ref, LeaderEpoch: b.GetLeaderEpoch(), Snapshot: &x}},
@@ -77,6 +82,7 @@ Warning: a replica that recovers from a missing or incomplete snapshot loses dat
 			"cannot commit snapshot %d for bucket %d, which has leader %d at leader epoch %d", *id, *bucket, b.GetLeader(),
 			b.GetLeaderEpoch()))
 	})
+
 	bucketFlag(c, &bucket)
 	optional(c.Flags(), c.Flags().Uint64Var, &id, "id", 0, "snapshot ID; must be greater than the existing IDs")
 	c.Flags().Int64Var(&x.LogOffset, "log-offset", 0, "log end offset (exclusive) that the snapshot covers")

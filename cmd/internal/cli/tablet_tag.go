@@ -49,6 +49,7 @@ func (a *app) tagSubcommand(c *cobra.Command, remove bool) *cobra.Command {
 		if err != nil {
 			return err
 		}
+
 		req := &pb.TagServersRequest{Tag: tag, Remove: remove}
 		for _, arg := range args[1:] {
 			id, err := parseServerID(arg)
@@ -74,6 +75,7 @@ replicas are not moved.`,
 		if err != nil {
 			return err
 		}
+
 		r, err := s.placement.ElectLeaders(ctx, &pb.ElectLeadersRequest{
 			Reason: pb.ElectionReason_ELECTION_REASON_CONTROLLED_SHUTDOWN, ServerId: &id,
 		})
@@ -84,6 +86,7 @@ replicas are not moved.`,
 			a.notice("the handover continues in the background: " +
 				"do not stop the server until 'stave health' no longer reports FAILOVER")
 		}
+
 		g := newGrid("SERVER", "STILL LEADS", "INCARNATION", "REVISION")
 		g.add(id, fmt.Sprintf("%d buckets", r.GetResult().GetLedBuckets()), incarnationOf(r), r.GetHeader().GetRevision())
 		return a.show(r, g)

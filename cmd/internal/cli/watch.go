@@ -45,6 +45,7 @@ another cluster. With --follow-restore, it continues from a snapshot of the new 
 			if err := watchOptions(&o, args, from, until); err != nil {
 				return err
 			}
+
 			o.Before = o.Before || !a.json() // table output compares old and new rows to show changed buckets
 			return a.streamFollowing(c.Context(), follow, func(ctx context.Context, s *connection) error {
 				err := a.watch(ctx, s, o)
@@ -59,6 +60,7 @@ another cluster. With --follow-restore, it continues from a snapshot of the new 
 			})
 		},
 	}
+
 	c.Flags().StringVar(&o.Filter.KeyPrefix, "key-prefix", "", "only watch keys with this prefix")
 	c.Flags().StringVar(&from, "from", "",
 		"start after this revision, as `REV[@INCARNATION]` (default: the current revision)")
@@ -116,11 +118,13 @@ func (a *app) watch(ctx context.Context, s *connection, o client.WatchOptions) e
 			o.From = checked
 		}
 	}
+
 	w, err := s.Watch(ctx, o)
 	if err != nil {
 		return err
 	}
 	defer w.Close() //nolint:errcheck // Close only waits for the watch to stop
+
 	for {
 		b, err := w.Next(ctx)
 		switch {
@@ -165,6 +169,7 @@ func (a *app) showBatch(b *client.Batch) error {
 			event.Changes = append(event.Changes, &pb.Change{Type: pb.ChangeType_CHANGE_TYPE_CREATED, After: row})
 		}
 	}
+
 	var err error
 	if a.json() {
 		for _, c := range event.GetChanges() {
@@ -200,6 +205,7 @@ func eventLine(e *pb.EventBatch) string {
 		}
 		parts = append(parts, changeText(c))
 	}
+
 	when := ""
 	if e.GetCommitTimeMs() > 0 {
 		when = " " + time.UnixMilli(e.GetCommitTimeMs()).UTC().Format(time.RFC3339)
@@ -232,23 +238,28 @@ func placementText(c *pb.Change) string {
 	if len(before) != len(after) {
 		return "" // the row was created, dropped, or assigned replicas for the first time
 	}
+
 	var out strings.Builder
 	n := 0
 	for i, b := range after {
 		if proto.Equal(before[i], b) {
 			continue
 		}
+
 		n++
 		if n > shownBuckets {
 			continue
 		}
+
 		leader := "no leader"
 		if b.Leader != nil {
 			leader = "leader " + number(b.GetLeader())
 		}
+
 		fmt.Fprintf(&out, ", bucket %d: %s (epoch %d), ISR %v of %v", i, leader, b.GetLeaderEpoch(),
 			b.GetIsr(), b.GetReplicas())
 	}
+
 	if n > shownBuckets {
 		fmt.Fprintf(&out, ", and %d more buckets", n-shownBuckets)
 	}

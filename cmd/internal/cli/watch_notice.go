@@ -21,11 +21,13 @@ func (a *app) notices(
 ) (checked catalog.Opt[catalog.Revision]) {
 	ctx, cancel := a.withTimeout(ctx)
 	defer cancel()
+
 	if o.Filter.Table != "" || o.Filter.Database != "" {
 		if now, err := s.cluster.Status(ctx, &pb.StatusRequest{Consistency: linearizable()}); err == nil {
 			checked = catalog.Some(catalog.Revision(now.GetHeader().GetRevision()))
 		}
 	}
+
 	var absent string
 	var err error
 	switch {
@@ -42,9 +44,11 @@ func (a *app) notices(
 		_, _, err = s.Database(ctx, o.Filter.Database)
 		absent = "database " + o.Filter.Database
 	}
+
 	if errors.Is(err, catalog.ErrTableNotExist) || errors.Is(err, catalog.ErrDatabaseNotExist) {
 		a.notice("%s does not exist: waiting for it to be created", absent)
 	}
+
 	st, err := s.cluster.Status(ctx, &pb.StatusRequest{})
 	if err == nil && hasCondition(st, "NO_LEADER") {
 		a.notice("the cluster has no leader, so no changes are shown until one is elected; %s", recoverAdvice)

@@ -89,6 +89,7 @@ func TestWatch_Until(t *testing.T) {
 			}
 		})
 	}
+
 	t.Run("json", func(t *testing.T) {
 		last := before
 		names := []string{}
@@ -100,10 +101,12 @@ func TestWatch_Until(t *testing.T) {
 			last = e.Revision
 			names = append(names, e.Command)
 		}
+
 		if want := []string{"CreateTable", "CreatePartitions", "RescaleTable"}; !slices.Equal(names, want) {
 			t.Errorf("commands = %v, want %v", names, want)
 		}
 	})
+
 	t.Run("snapshot", func(t *testing.T) {
 		got := watchLines(r.must(t, "watch", "shop.orders", "--snapshot", "--until", fmt.Sprint(before)))
 		if len(got) != 1 || !strings.HasPrefix(got[0],
@@ -111,6 +114,7 @@ func TestWatch_Until(t *testing.T) {
 			t.Errorf("watch with --snapshot printed %q, want one snapshot line", got)
 		}
 	})
+
 	t.Run("different incarnation", func(t *testing.T) {
 		r.fails(t, exitFailure, []string{"RESTORED"}, "watch", "--from", fmt.Sprintf("%d@1-00000000000000aa", before))
 	})
@@ -126,6 +130,7 @@ func TestTablet_Keep(t *testing.T) {
 		b.awaitText(t, "h:"+id)
 		return b
 	}
+
 	kept := keep("1")
 	lost := keep("2")
 	r.must(t, "tablet", "register", "3", "--listener", "h:3", "--ttl", "3s")
@@ -134,6 +139,7 @@ func TestTablet_Keep(t *testing.T) {
 		!strings.Contains(lost.errs.String(), "error: SESSION_EXPIRED: the lease of tablet server 2") {
 		t.Errorf("the replaced registration exited with code %d, want a SESSION_EXPIRED error: %s", code, lost.errs.String())
 	}
+
 	live := func() map[int32]bool {
 		out := map[int32]bool{}
 		for _, s := range message[pb.ListServersResponse](t, r.must(t, "tablet", "list", "-o", "json")).GetServers() {
@@ -141,10 +147,12 @@ func TestTablet_Keep(t *testing.T) {
 		}
 		return out
 	}
+
 	testkit.AwaitState(t, "server 3 to expire", func() (bool, string) { return !live()[3], fmt.Sprint(live()) })
 	if !live()[1] {
 		t.Error("server 1 expired despite --keep")
 	}
+
 	// On a busy machine, a late renewal may print a warning, so check only for errors.
 	if code := kept.end(t); code != exitOK || strings.Contains(kept.errs.String(), "error:") {
 		t.Errorf("the interrupted registration exited with code %d, want 0 and no error: %s", code, kept.errs.String())
@@ -163,13 +171,16 @@ func TestSnapshot(t *testing.T) {
 			t.Errorf("%s reported %+v, which does not match the saved snapshot %+v", subcommand, h, saved)
 		}
 	}
+
 	if err := os.WriteFile("piped.stave", []byte(r.must(t, "snapshot", "save", "-")), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	runner{}.must(t, "snapshot", "verify", "piped.stave")
 	if _, err := os.Stat("-"); err == nil {
 		t.Error("a file named - was created")
 	}
+
 	r.must(t, "database", "create", "ads")
 	r.fails(t, exitUsage, []string{"backup.stave", "--yes"}, "snapshot", "restore", "backup.stave")
 	for _, answer := range []string{"", "no\n", "y\n"} {
@@ -185,10 +196,12 @@ func TestSnapshot(t *testing.T) {
 			t.Errorf("with input %q, restore exited with code %d, want a prompt and a failure: %s", answer, code, errs.String())
 		}
 	}
+
 	if got := message[pb.ListDatabasesResponse](t,
 		r.must(t, "database", "list", "-o", "json")).GetDatabases(); len(got) != 2 {
 		t.Errorf("unconfirmed restores changed the databases: %+v", got)
 	}
+
 	back := decode[restored](t, r.must(t, "snapshot", "restore", "backup.stave", "--yes", "-o", "json"))
 	if back.SourceRevision != saved.Revision || back.SourceIncarnation != saved.Incarnation ||
 		back.Incarnation == saved.Incarnation || back.Revision <= saved.Revision {
@@ -198,10 +211,12 @@ func TestSnapshot(t *testing.T) {
 		r.must(t, "database", "list", "-o", "json")).GetDatabases(); len(got) != 1 || got[0].Name != "shop" {
 		t.Errorf("databases after the restore = %+v, want only shop", got)
 	}
+
 	whole, err := os.ReadFile("backup.stave")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for name, data := range map[string][]byte{
 		"cut": whole[:len(whole)-1], "flipped": append([]byte{whole[0] ^ 1}, whole[1:]...), "empty": nil,
 	} {
@@ -248,6 +263,7 @@ func TestWatch_Notices(t *testing.T) {
 			t.Errorf("%s: exit code = %d, want 0: %s", c.name, code, b.errs.String())
 		}
 	}
+
 	b := r.background(t, "watch", "shop")
 	testkit.AwaitState(t, "the notice", func() (bool, string) { return b.errs.String() != "", "" })
 	r.must(t, "database", "create", "shop")

@@ -41,6 +41,7 @@ func (a *app) zookeeperList() *cobra.Command {
 		}
 		return a.show(list, g)
 	})
+
 	c.Flags().StringVar(&r.From, "from", "", "start listing at this path")
 	c.Flags().Uint64Var(&r.Limit, "limit", 0, "maximum number of results (0 is unlimited)")
 	c.Flags().BoolVarP(&r.Recursive, "recursive", "R", false, "list all descendants, ordered by depth")
@@ -63,10 +64,12 @@ The table only shows data that is text of at most 4 KiB. Use --raw or -o json fo
 		if raw && a.json() {
 			return usagef("--raw cannot be combined with -o json")
 		}
+
 		req := &pb.GetZnodeRequest{Consistency: a.readConsistency(), Path: args[0]}
 		if !raw && !a.json() {
 			req.DataLimit = new(uint32(shownDataBytes))
 		}
+
 		r, err := pb.NewZnodesClient(s).GetZnode(ctx, req)
 		switch data := r.GetZnode().GetData(); {
 		case err != nil:
@@ -79,6 +82,7 @@ The table only shows data that is text of at most 4 KiB. Use --raw or -o json fo
 			return a.print(string(data))
 		}
 	})
+
 	c.Flags().BoolVar(&raw, "raw", false, "print only the raw bytes of the data")
 	return c
 }
@@ -97,6 +101,7 @@ func znodeFacts(z *pb.Znode) *grid {
 	if z.GetTtlMs() != 0 {
 		g.add("ttl", time.Duration(z.GetTtlMs())*time.Millisecond)
 	}
+
 	g.add("created", change(s.GetCreateTimeMs(), s.GetCzxid()))
 	g.add("modified", change(s.GetUpdateTimeMs(), s.GetMzxid()))
 	g.add("version", s.GetVersion())
@@ -105,6 +110,7 @@ func znodeFacts(z *pb.Znode) *grid {
 	for _, entry := range z.GetAcl() {
 		g.add("acl", entry.GetScheme()+":"+entry.GetId()+":"+permissionLetters(entry.GetPermissions()))
 	}
+
 	g.add("data", dataText(z))
 	return g
 }

@@ -52,14 +52,17 @@ skipped. --timeout applies to connecting and to each request to Stave.`,
 			case o.MaxReplay < 0:
 				return usagef("invalid --max-replay %d: must not be negative", o.MaxReplay)
 			}
+
 			credentials, err := files.read()
 			if err != nil {
 				return err
 			}
+
 			o.Root, o.Progress = cmp.Or(from.path, "/"), a.copyProgress()
 			return a.copyZnodes(c.Context(), from, to, credentials, o)
 		},
 	}
+
 	files.define(c.Flags())
 	c.Flags().BoolVar(&o.AllowUnusableACLs, "allow-unusable-acls", false,
 		"copy ACL entries that no client of the target can satisfy, and list them")
@@ -83,6 +86,7 @@ func parseCopyArgs(source, target string) (from, to copyLocation, err error) {
 	if err != nil {
 		return from, to, err
 	}
+
 	to, err = parseCopyLocation("TO", target)
 	switch {
 	case err != nil:
@@ -101,10 +105,12 @@ func parseCopyLocation(name, arg string) (l copyLocation, err error) {
 	if hosts != "" {
 		l.hosts = strings.Split(hosts, ",")
 	}
+
 	path = strings.TrimSuffix(path, "/")
 	if path != "" {
 		l.path = "/" + path
 	}
+
 	switch {
 	case strings.Contains(hosts, "@"): // the message must not repeat the password
 		return l, usagef("%s must not contain credentials: use --digest-file or --jaas-file", name)
@@ -143,6 +149,7 @@ func (f *copyCredentialFiles) read() (c zkmigrate.Credentials, err error) {
 			return c, usagef("--jaas-file %s: %s", f.jaas, err)
 		}
 	}
+
 	switch {
 	case (f.cert == "") != (f.key == ""):
 		return c, usagef("--zk-tls-cert and --zk-tls-key must be used together")
@@ -151,6 +158,7 @@ func (f *copyCredentialFiles) read() (c zkmigrate.Credentials, err error) {
 	case f.ca == "":
 		return c, nil
 	}
+
 	c.TLS = &tls.Config{MinVersion: tls.VersionTLS12, RootCAs: x509.NewCertPool()}
 	if bundle, err := os.ReadFile(f.ca); err != nil {
 		return c, usagef("--zk-tls-ca: %s", err)
@@ -171,10 +179,12 @@ func readDigestFile(name string) (credentials []string, err error) {
 	if name == "" {
 		return nil, nil
 	}
+
 	data, err := os.ReadFile(name)
 	if err != nil {
 		return nil, usagef("--digest-file: %s", err)
 	}
+
 	for i, line := range strings.Split(string(data), "\n") {
 		line = strings.TrimSuffix(line, "\r")
 		if strings.Contains(line, ":") {
@@ -197,14 +207,17 @@ func (a *app) copyZnodes(
 	if len(staveSide.hosts) > 0 {
 		a.endpoints = staveSide.hosts
 	}
+
 	return a.stream(ctx, func(ctx context.Context, s *connection) error {
 		connecting, cancel := a.withTimeout(ctx)
 		defer cancel()
+
 		zookeeper, err := zkmigrate.DialZooKeeper(connecting, zookeeperSide.hosts, credentials)
 		if err != nil {
 			return err
 		}
 		defer zookeeper.Close()
+
 		var report *zkmigrate.Report
 		if stave := (&zkmigrate.Stave{Client: s.Client}); from.zookeeper {
 			report, err = zkmigrate.ToStave(ctx, zookeeper, stave, o)

@@ -84,20 +84,24 @@ election ports. See docs/guides/zookeeper-migration.md.`,
 			case cutOver && !yes && !a.interactive():
 				return a.confirm(c.Context(), false, "The cut-over takes ZooKeeper out of service.")
 			}
+
 			o.From[0] = strings.TrimPrefix(o.From[0], "zk://") // as in 'stave zookeeper copy'
 			for _, addr := range o.From {
 				if addr == "" || strings.ContainsAny(addr, "/@ ") {
 					return usagef("--from has an invalid address: want HOST:PORT without a path, because the whole ensemble moves")
 				}
 			}
+
 			o.Credentials, err = files.read()
 			if err != nil {
 				return err
 			}
+
 			o.ConnectTimeout = cmp.Or(max(a.timeout, 0), time.Minute)
 			if cutOver {
 				o.CutOver = func(description string) error { return a.confirm(c.Context(), yes, description) }
 			}
+
 			err = a.withImport(c.Context(), func(ctx context.Context, s *zkmigrate.Stave) (*zkmigrate.Summary, error) {
 				if abort {
 					return zkmigrate.Abort(ctx, s, o)
@@ -110,6 +114,7 @@ election ports. See docs/guides/zookeeper-migration.md.`,
 			return err
 		},
 	}
+
 	f := c.Flags()
 	f.StringSliceVar(&o.From, "from", nil, "the HOST:PORT addresses that ZooKeeper's clients use, separated by commas")
 	f.BoolVar(&o.Once, "once", false, "exit when Stave has caught up")
@@ -141,18 +146,22 @@ replaced. If the command is interrupted, run it again. It requires the operator 
 			if err != nil {
 				return local("%w", err)
 			}
+
 			o.Log("read %s and %d later transactions, up to zxid %#x", l.Snapshot, l.Transactions, l.Tree.Zxid)
 			for _, w := range l.Warnings {
 				o.Log("warning: %s", w)
 			}
+
 			if !l.DigestVerified {
 				o.Log("warning: the files have no digest to verify")
 			}
+
 			return a.withImport(c.Context(), func(ctx context.Context, s *zkmigrate.Stave) (*zkmigrate.Summary, error) {
 				return zkmigrate.Import(ctx, l.Tree, s, o)
 			})
 		},
 	}
+
 	c.Flags().BoolVar(&o.AllowOlder, "allow-older", false, "replace an unfinished migration that has later writes")
 	a.importOptions(c, &o)
 	return c
@@ -177,6 +186,7 @@ cannot resume them in ZooKeeper. The command requires the operator role.`,
 			} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
 				return local("%w", err)
 			}
+
 			return a.stream(c.Context(), func(ctx context.Context, s *connection) error {
 				var saved bytes.Buffer
 				if _, err := s.saveSnapshot(ctx, a.readConsistency(), &saved); err != nil {
@@ -190,6 +200,7 @@ cannot resume them in ZooKeeper. The command requires the operator role.`,
 			})
 		},
 	}
+
 	c.Flags().BoolVar(&withSessions, "with-sessions", false, "export even though ZooKeeper sessions are open")
 	return c
 }
@@ -202,6 +213,7 @@ func (a *app) exportZnodes(st *state.State, dir string, withSessions bool) error
 		return local("%d ZooKeeper sessions are open, and their later writes would be missing: stop the clients "+
 			"and wait until their sessions have expired, or pass --with-sessions", sessions)
 	}
+
 	t := zkmigrate.Exported(st)
 	out := struct {
 		File   string `json:"file"`
@@ -210,9 +222,11 @@ func (a *app) exportZnodes(st *state.State, dir string, withSessions bool) error
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return local("%w", err)
 	}
+
 	if err := writeFile(out.File, func(w io.Writer) error { return zkdata.WriteSnapshot(w, t) }); err != nil {
 		return err
 	}
+
 	g := newGrid()
 	g.add("file", out.File)
 	g.add("znodes", out.Znodes)

@@ -38,11 +38,13 @@ func parseACL(entries []string) (acl []*pb.ZnodeACL, err error) {
 		if i < 0 || strings.Trim(rest[i+1:], "cdrwa") != "" {
 			return nil, usagef("invalid ACL entry %q: want SCHEME:ID:PERMISSIONS, such as world:anyone:cdrwa", entry)
 		}
+
 		e := &pb.ZnodeACL{Scheme: scheme, Id: rest[:i]}
 		_, hash, _ := strings.Cut(e.GetId(), ":")
 		if sum, err := base64.StdEncoding.DecodeString(hash); scheme == znode.SchemeDigest && (err != nil || len(sum) < 20) {
 			return nil, usagef("invalid digest entry: want digest:USER:BASE64(SHA1(USER:PASSWORD)):PERMISSIONS, not a password")
 		}
+
 		for _, letter := range rest[i+1:] {
 			e.Permissions |= 1 << strings.IndexRune("rwcda", letter)
 		}
@@ -79,6 +81,7 @@ func (a *app) zookeeperCreate() *cobra.Command {
 		}
 		return a.repair(ctx, s, op)
 	})
+
 	c.Flags().StringArrayVar(&entries, "acl", nil, "ACL `ENTRY` of the new znode (can be repeated)")
 	return c
 }
@@ -116,6 +119,7 @@ func (a *app) zookeeperSetACL() *cobra.Command {
 		}
 		return a.repair(ctx, s, op)
 	})
+
 	c.Flags().BoolVarP(&recursive, "recursive", "R", false, "also change all descendants")
 	return c
 }
@@ -138,6 +142,7 @@ func (a *app) zookeeperDelete() *cobra.Command {
 		}
 		return a.repairSubtree(ctx, s, op)
 	})
+
 	f := c.Flags()
 	f.BoolVarP(&recursive, "recursive", "R", false, "also delete all descendants")
 	optional(f, f.Int32Var, &op.ExpectedVersion, "expect-version", 0, "fail unless the znode has this version")
@@ -156,17 +161,20 @@ func (a *app) repairSubtree(ctx context.Context, s *connection, root *pb.ZnodeOp
 		if err != nil {
 			return err
 		}
+
 		var ops []*pb.ZnodeOp
 		all := deleting || changed == 0
 		if all {
 			ops = append(ops, root)
 		}
+
 		for _, z := range list.GetZnodes() {
 			if (!znode.IsZooKeeperPath(z.GetPath()) || znode.IsZooKeeperPath(root.GetPath())) &&
 				(all || !containsACL(z.GetAcl(), root.GetAcl()) || !containsACL(root.GetAcl(), z.GetAcl())) {
 				ops = append(ops, &pb.ZnodeOp{Type: root.GetType(), Path: z.GetPath(), Acl: root.GetAcl()})
 			}
 		}
+
 		if len(ops) == 0 {
 			break
 		} else if round > repairRounds {
@@ -177,6 +185,7 @@ func (a *app) repairSubtree(ctx context.Context, s *connection, root *pb.ZnodeOp
 		if deleting {
 			slices.Reverse(ops) // the list is ordered by depth
 		}
+
 		done, err = sendRepairs(ctx, s, ops)
 		if err == nil {
 			changed += len(ops)
@@ -187,6 +196,7 @@ func (a *app) repairSubtree(ctx context.Context, s *connection, root *pb.ZnodeOp
 			return err
 		}
 	}
+
 	g := newGrid("ZNODES", "REVISION")
 	g.add(changed, done.GetHeader().GetRevision())
 	return a.show(done, g)

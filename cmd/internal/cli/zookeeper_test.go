@@ -31,6 +31,7 @@ func newZooKeeperDev(t *testing.T) (runner, string) {
 			t.Errorf("close: %v", err)
 		}
 	})
+
 	if err := d.awaitReads(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -48,6 +49,7 @@ func TestZooKeeper_CopyAndInspect(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
+
 	create := func(path string, data []byte, flags int32, acl []zk.ACL) {
 		if _, err := conn.Create(path, data, flags, acl); err != nil {
 			t.Fatal(err)
@@ -61,6 +63,7 @@ func TestZooKeeper_CopyAndInspect(t *testing.T) {
 			}
 		}
 	}
+
 	open := zk.WorldACL(zk.PermAll)
 	large := strings.Repeat("x", shownDataBytes+1)
 	create("/app", nil, 0, open)
@@ -76,6 +79,7 @@ func TestZooKeeper_CopyAndInspect(t *testing.T) {
 	if err := os.WriteFile(digests, []byte("bob:other\r\nann:pass:word\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	args := []string{"zookeeper", "copy", "zk://" + sourceAddr + "/app", "stave://" + target.endpoints[0], "--settle", "0"}
 	runner{}.fails(t, exitFailure, []string{"AUTHORIZATION_EXCEPTION: read the source: read znode /app/private"}, args...)
 	o := runner{}.run(t.Context(), append(args, "--digest-file", digests)...)
@@ -100,6 +104,7 @@ func TestZooKeeper_CopyAndInspect(t *testing.T) {
 	if want, got := target.must(t, "zookeeper", "ls", "-R"), back.must(t, "zookeeper", "ls", "-R"); got != want {
 		t.Errorf("znodes after copying back to the source:\n%swant:\n%s", got, want)
 	}
+
 	target.fails(t, exitUnavailable, []string{"connect to ZooKeeper"},
 		"zookeeper", "copy", "zk://"+testkit.Addrs(t, 1)[0], "stave://", "--timeout", "100ms")
 	for want, flags := range map[string][]string{
@@ -121,9 +126,11 @@ func TestZooKeeper_ImportAndExport(t *testing.T) {
 	if err := os.CopyFS(damaged, os.DirFS("zkdata/testdata/3.9")); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := os.Truncate(filepath.Join(damaged, "log.7"), 100); err != nil {
 		t.Fatal(err)
 	}
+
 	first.fails(t, exitFailure, []string{"log.7: offset"}, "zookeeper", "import", damaged)
 	first.must(t, "zookeeper", "import", "zkdata/testdata/3.9", "--allow-unusable-acls")
 	first.must(t, "zookeeper", "export", exported, "--with-sessions")
@@ -138,6 +145,7 @@ func TestZooKeeper_ImportAndExport(t *testing.T) {
 		}
 		return paths
 	}
+
 	if want, got := lasting(first), lasting(second); got != want || !strings.Contains(got, "container") {
 		t.Errorf("after an export and an import, the znodes are\n%s\nwant\n%s", got, want)
 	}

@@ -33,6 +33,7 @@ func CheckDir(dir string) (Found, error) {
 	if err != nil {
 		return Found{}, err
 	}
+
 	var found Found
 	var errs []error
 	homes := map[string]map[string]string{} // partition directory -> key -> bucket
@@ -43,17 +44,20 @@ func CheckDir(dir string) (Found, error) {
 			errs = append(errs, err)
 			continue
 		}
+
 		part := filepath.Dir(path)
 		bucket := strings.TrimSuffix(filepath.Base(path), ".log")
 		if _, err := strconv.ParseInt(bucket, 10, 32); err != nil {
 			errs = append(errs, fmt.Errorf("%s is not a bucket file", path))
 			continue
 		}
+
 		home := homes[part]
 		if home == nil {
 			home = map[string]string{}
 			homes[part] = home
 		}
+
 		found.Buckets++
 		var last row
 		for n := 0; ; {
@@ -61,6 +65,7 @@ func CheckDir(dir string) (Found, error) {
 			if size == 0 {
 				break
 			}
+
 			n += size
 			found.Records++
 			writers[r.server] = true
@@ -72,6 +77,7 @@ func CheckDir(dir string) (Found, error) {
 				errs = append(errs, fmt.Errorf("%s: servers %d and %d both wrote in leader epoch %d", path,
 					last.server, r.server, r.epoch))
 			}
+
 			last = r
 			if other, ok := home[key]; ok && other != bucket {
 				errs = append(errs, fmt.Errorf("%s: key %x is in bucket %s and in bucket %s", part, key, other, bucket))
@@ -79,13 +85,16 @@ func CheckDir(dir string) (Found, error) {
 			home[key] = bucket
 		}
 	}
+
 	found.Partitions = len(homes)
 	for _, home := range homes {
 		found.Rows += len(home)
 	}
+
 	for id := range writers {
 		found.Writers = append(found.Writers, id)
 	}
+
 	sort.Slice(found.Writers, func(i, j int) bool { return found.Writers[i] < found.Writers[j] })
 	return found, errors.Join(errs...)
 }

@@ -32,6 +32,7 @@ func TestCheckDir(t *testing.T) {
 		{"a key in two buckets", []record{{"1", "a", 2, 3}}, "is in bucket 0 and in bucket 1"},
 		{"a foreign file", []record{{"x", "a", 2, 3}}, "is not a bucket file"},
 	}
+
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			dir := t.TempDir()
@@ -39,16 +40,19 @@ func TestCheckDir(t *testing.T) {
 			for _, r := range append(good[:len(good):len(good)], tt.more...) {
 				files[r.bucket] = appendRecord(files[r.bucket], []byte(r.key), []byte("v"), r.server, r.epoch)
 			}
+
 			files["0"] = append(files["0"], "half a rec"...)
 			part := filepath.Join(dir, "7", "3")
 			if err := os.MkdirAll(part, 0o755); err != nil {
 				t.Fatal(err)
 			}
+
 			for name, raw := range files {
 				if err := os.WriteFile(filepath.Join(part, name+".log"), raw, 0o644); err != nil {
 					t.Fatal(err)
 				}
 			}
+
 			got, err := CheckDir(dir)
 			if tt.want == "" {
 				if err != nil || got.Partitions != 1 || got.Buckets != 2 || got.Rows != 3 || got.Records != 5 ||

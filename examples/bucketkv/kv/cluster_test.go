@@ -50,6 +50,7 @@ func startKV(t *testing.T, api string, id catalog.ServerID, dir string) (stop fu
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	log := slog.New(slog.NewTextHandler(t.Output(), nil)).With("server", id)
@@ -87,6 +88,7 @@ func openOrders(ctx context.Context, t *testing.T, c *client.Client, properties 
 		Buckets:    catalog.Some[int32](4),
 		Properties: properties,
 	})
+
 	table, err := kv.OpenTable(ctx, c, orders)
 	if err != nil {
 		t.Fatal(err)
@@ -105,9 +107,11 @@ func TestBucketKV_NothingLost(t *testing.T) {
 	for id := range catalog.ServerID(3) {
 		stop[id] = startKV(t, addr, id, dir)
 	}
+
 	awaitServers(t, c, 3)
 	ctx, cancel := context.WithTimeout(t.Context(), 90*time.Second)
 	defer cancel()
+
 	table := openOrders(ctx, t, c, catalog.Property{Key: "table.replication.factor", Value: "2"})
 	h := history{rows: map[string]acked{}, home: map[string]int32{}}
 	phase := func(name string, partitions ...string) {
@@ -122,6 +126,7 @@ func TestBucketKV_NothingLost(t *testing.T) {
 		wg.Wait()
 		h.check(ctx, t, table)
 	}
+
 	phase("first", "p1", "p2")
 	mustDo(t, c, catalog.RescaleTable{Table: orders, Buckets: 6})
 	phase("rescaled", "p1", "p3")
@@ -147,22 +152,27 @@ func awaitServers(t *testing.T, c *client.Client, n int) {
 		t.Fatal(err)
 	}
 	defer w.Close()
+
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
+
 	seen := map[catalog.ServerID]bool{}
 	for len(seen) < n {
 		b, err := w.Next(ctx)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for _, o := range b.Rows {
 			if s, ok := o.(*catalog.Server); ok {
 				seen[s.ID] = true
 			}
 		}
+
 		if b.Event == nil {
 			continue
 		}
+
 		for _, ch := range b.Event.Changes {
 			if s, ok := ch.After.(*catalog.Server); ok {
 				seen[s.ID] = true
@@ -254,8 +264,10 @@ func TestBucketKV_IDInUse(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
+
 	err = kv.New(kv.Config{ID: 1, Dir: t.TempDir(), TTL: time.Second, Client: c}).Run(ctx, l)
 	if !errors.Is(err, catalog.ErrServerIDInUse) {
 		t.Errorf("%v", err)

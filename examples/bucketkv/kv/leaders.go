@@ -55,6 +55,7 @@ func (t *Table) Stats(ctx context.Context) ([]BucketStats, error) {
 		for _, b := range buckets {
 			req.Buckets = append(req.Buckets, bucketFor(b))
 		}
+
 		got, err := pb.NewBucketKVClient(conn).Stats(ctx, req)
 		if err == nil && len(got.GetBuckets()) != len(buckets) {
 			err = catalog.ErrCorruptMessage
@@ -62,9 +63,11 @@ func (t *Table) Stats(ctx context.Context) ([]BucketStats, error) {
 		if err != nil {
 			return slices.Repeat([]error{errorOf(err)}, len(buckets))
 		}
+
 		errs := make([]error, len(buckets))
 		mu.Lock()
 		defer mu.Unlock()
+
 		for i, b := range got.GetBuckets() {
 			if code := b.GetOutcome().GetCode(); code != 0 {
 				errs[i] = &catalog.Error{Code: catalog.Code(code), Message: b.GetOutcome().GetMessage()}
@@ -76,6 +79,7 @@ func (t *Table) Stats(ctx context.Context) ([]BucketStats, error) {
 		}
 		return errs
 	})
+
 	slices.SortFunc(out, func(a, b BucketStats) int { return a.Bucket.Compare(b.Bucket) })
 	return out, err
 }
@@ -95,11 +99,13 @@ func (t *Table) Sample(ctx context.Context, limit int) ([]*pb.Row, error) {
 			if left <= 0 {
 				break
 			}
+
 			got, err := pb.NewBucketKVClient(conn).Scan(ctx, &pb.ScanRequest{Bucket: bucketFor(b), Limit: int32(left)})
 			errs[i] = errorOf(err)
 			if err != nil {
 				continue
 			}
+
 			mu.Lock()
 			out = append(out, got.GetRows()...)
 			mu.Unlock()
@@ -140,6 +146,7 @@ func (t *Table) Lookup(ctx context.Context, row []routing.Value) ([]*pb.Row, rou
 	if err != nil {
 		return nil, routing.Route{}, err
 	}
+
 	table := l.Table()
 	primary := slices.DeleteFunc(slices.Clone(table.PrimaryKey), func(column string) bool {
 		return slices.Contains(table.PartitionKeys, column)
@@ -152,10 +159,12 @@ func (t *Table) Lookup(ctx context.Context, row []routing.Value) ([]*pb.Row, rou
 				table.Path, table.BucketKeys, primary, table.LakeFormat()),
 		}
 	}
+
 	prefix, err := t.keys.BucketKey().Append(nil, row)
 	if err != nil {
 		return nil, routing.Route{}, err
 	}
+
 	var out []*pb.Row
 	route, err := t.call(ctx, row, func(ctx context.Context, kv pb.BucketKVClient, b *pb.Bucket) error {
 		r, err := kv.Scan(ctx, &pb.ScanRequest{Bucket: b, Prefix: prefix})

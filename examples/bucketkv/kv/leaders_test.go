@@ -23,6 +23,7 @@ func TestBucketKV_QueryLeaders(t *testing.T) {
 	for id := range catalog.ServerID(2) {
 		stop[id] = startKV(t, addr, id, dir)
 	}
+
 	awaitServers(t, c, 2)
 	mustDo(t, c, catalog.CreateDatabase{Name: "shop"}, catalog.CreateTable{
 		Table: orders, Columns: []catalog.NewColumn{
@@ -32,13 +33,16 @@ func TestBucketKV_QueryLeaders(t *testing.T) {
 		Buckets:    catalog.Some[int32](2),
 		Properties: []catalog.Property{{Key: "table.replication.factor", Value: "2"}},
 	}, catalog.CreatePartitions{Table: orders, Specs: specs("p1")}, catalog.RescaleTable{Table: orders, Buckets: 4})
+
 	ctx, cancel := context.WithTimeout(t.Context(), 90*time.Second)
 	defer cancel()
+
 	table, err := kv.OpenTable(ctx, c, orders)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = table.Close() })
+
 	rowOf := func(a, b int32, dt string) []routing.Value {
 		return []routing.Value{routing.Int(a), routing.Int(b), routing.String(dt)}
 	}
@@ -49,12 +53,14 @@ func TestBucketKV_QueryLeaders(t *testing.T) {
 			}
 		}
 	}
+
 	check := func() {
 		t.Helper()
 		stats, err := table.Stats(ctx)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		buckets := map[catalog.PartitionID]int32{}
 		rows := int64(0)
 		end := int64(0)
@@ -66,16 +72,19 @@ func TestBucketKV_QueryLeaders(t *testing.T) {
 			rows = rows + b.Rows
 			end = end + b.LogEnd
 		}
+
 		if len(buckets) != 2 || buckets[0] != 2 || buckets[1] != 4 || rows != 60 || end != 120 {
 			t.Errorf("got bucket counts %v, %d rows and %d log records; want counts [2 4], 60 rows and 120 records", buckets,
 				rows, end)
 		}
+
 		for limit, want := range map[int]int{7: 7, 1000: 60} {
 			if got, err := table.Sample(ctx, limit); err != nil || len(got) != want {
 				t.Errorf("Sample(%d) returned the wrong number of rows (%d) or an error: %v", limit, len(got), err)
 			}
 		}
 	}
+
 	check()
 	// The row has only the columns of the partition key and the bucket key.
 	got, r, err := table.Lookup(ctx, []routing.Value{routing.Int(4), {}, routing.String("p1")})
@@ -83,6 +92,7 @@ func TestBucketKV_QueryLeaders(t *testing.T) {
 		t.Errorf("lookup of a = 4 in p1 returned %d rows, bucket count %d and error %v; want 6 rows and count 2",
 			len(got), r.Count, err)
 	}
+
 	stop[0]()
 	check()
 }

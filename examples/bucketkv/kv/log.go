@@ -38,6 +38,7 @@ func (v logService) ReadLog(_ context.Context, r *pb.ReadLogRequest) (*pb.ReadLo
 func (b *bucketFile) log(from int64) ([]*pb.Row, int64, error) {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
+
 	end := int64(len(b.starts))
 	switch {
 	case b.err != nil:
@@ -49,14 +50,17 @@ func (b *bucketFile) log(from int64) ([]*pb.Row, int64, error) {
 	case from == end:
 		return nil, end, nil
 	}
+
 	to := from + 1
 	for to < end && b.position(to+1)-b.starts[from] <= maxLogRead {
 		to++
 	}
+
 	raw := make([]byte, b.position(to)-b.starts[from])
 	if _, err := b.f.ReadAt(raw, b.starts[from]); err != nil {
 		return nil, 0, fmt.Errorf("%w: %w", catalog.ErrStorage, err)
 	}
+
 	rows := make([]*pb.Row, 0, to-from)
 	for len(raw) > 0 {
 		n, key, r := decodeRecord(raw)
@@ -92,18 +96,21 @@ func (t *Table) ReadLog(
 	if err != nil {
 		return from, err
 	}
+
 	for end := int64(-1); ; {
 		got, err := pb.NewBucketLogClient(conn).ReadLog(ctx, &pb.ReadLogRequest{Bucket: bucketOf(&route), Offset: from},
 			grpc.MaxCallRecvMsgSize(2*maxRow))
 		if err != nil {
 			return from, errorOf(err)
 		}
+
 		for _, r := range got.GetRows() {
 			if err := f(from, r); err != nil {
 				return from, err
 			}
 			from++
 		}
+
 		if end < 0 {
 			end = got.GetEnd()
 		}

@@ -18,12 +18,14 @@ func TestStore_Log(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for i := range 5 {
 			value := fmt.Appendf(large[:0:0], "%d %d ", opened, i)
 			if err := b.put([][]byte{{1}, {2}}, [][]byte{value, append(value, large...)}, 1, 2); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		end := int64(opened+1) * 10
 		reads := 0
 		for at := int64(0); at < end; reads++ {
@@ -39,17 +41,20 @@ func TestStore_Log(t *testing.T) {
 				at++
 			}
 		}
+
 		if reads < 2 {
 			t.Errorf("the whole log was returned in %d reads, want it split into more", reads)
 		}
 		if rows, got, err := b.log(end); rows != nil || got != end || err != nil {
 			t.Errorf("log() at the end returned %d rows, end offset %d and error %v; want no rows", len(rows), got, err)
 		}
+
 		for _, at := range []int64{-1, end + 1} {
 			if _, _, err := b.log(at); catalog.ErrLogOffsetOutOfRange != err.(*catalog.Error).Code {
 				t.Errorf("log(%d) error = %v, want an out-of-range error", at, err)
 			}
 		}
+
 		if err := b.close(); err != nil {
 			t.Fatal(err)
 		}

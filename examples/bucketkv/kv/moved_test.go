@@ -20,29 +20,35 @@ func TestBucketKV_ReplicaMoved(t *testing.T) {
 	for id := range catalog.ServerID(2) {
 		startKV(t, addr, id, dir)
 	}
+
 	awaitServers(t, c, 2)
 	ctx, cancel := context.WithTimeout(t.Context(), 60*time.Second)
 	defer cancel()
+
 	table := openOrders(ctx, t, c)
 	h := history{rows: map[string]acked{}, home: map[string]int32{}}
 	for i := range int32(40) {
 		h.put(ctx, t, table, i, "p1", fmt.Sprint("value ", i))
 	}
+
 	w := watchDeletions(ctx, t, c)
 	row, _, err := c.Partition(ctx, orders, "p1")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	from := row.Partition.Placement.Bucket(0).Replicas
 	mustDo(t, c, catalog.Reassign{Moves: []catalog.Move{{
 		Bucket: catalog.BucketRef{Table: row.Table.ID, Partition: catalog.Some(row.Partition.ID)}, From: from,
 		To: []catalog.ServerID{1 - from[0]},
 	}}})
+
 	awaitDeleted(ctx, t, w)
 	h.check(ctx, t, table)
 	for i := range int32(40) {
 		h.put(ctx, t, table, i, "p1", fmt.Sprint("new value ", i))
 	}
+
 	h.check(ctx, t, table)
 	if found, err := kv.CheckDir(dir); err != nil || found.Buckets != 4 || found.Rows != 40 {
 		t.Errorf("CheckDir() = %+v, %v; want 4 buckets and 40 rows", found, err)
@@ -56,6 +62,7 @@ func watchDeletions(ctx context.Context, t *testing.T, c *client.Client) *client
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	w, err := c.Watch(ctx, client.WatchOptions{
 		From: catalog.Some(now.Revision), Incarnation: now.Incarnation, Filter: client.WatchFilter{
 			Kinds: []catalog.ObjectKind{catalog.ObjectDropped},

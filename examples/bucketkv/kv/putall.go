@@ -27,15 +27,19 @@ func (t *Table) PutAll(ctx context.Context, rows [][]routing.Value, values [][]b
 			names = append(names, name)
 		}
 	}
+
 	turn := t.order.Enter(names...)
 	defer turn.Leave()
+
 	if err := turn.Wait(ctx); err != nil {
 		return slices.Repeat([]error{err}, len(rows))
 	}
+
 	routes, errs := t.router.RouteAll(ctx, rows, client.CreatePartition())
 	if errs == nil {
 		errs = make([]error, len(rows))
 	}
+
 	batches := map[routing.BatchKey]*batch{}
 	servers := map[string][]*batch{} // keyed by leader address, or by "" for batches that have no leader
 	for i := range rows {
@@ -51,10 +55,12 @@ func (t *Table) PutAll(ctx context.Context, rows [][]routing.Value, values [][]b
 		}
 		b.rows = append(b.rows, i)
 	}
+
 	var wg sync.WaitGroup
 	for addr, list := range servers {
 		wg.Go(func() { t.putBatches(ctx, addr, list, rows, values, errs) })
 	}
+
 	wg.Wait()
 	for _, err := range errs {
 		if err != nil {
@@ -96,10 +102,12 @@ func (t *Table) putMany(
 		}
 		req.Buckets = append(req.Buckets, put)
 	}
+
 	conn, err := t.conn(addr)
 	if err != nil {
 		return nil
 	}
+
 	res, err := pb.NewBucketKVClient(conn).PutMany(ctx, req)
 	if err != nil || len(res.GetOutcomes()) != len(list) {
 		return nil

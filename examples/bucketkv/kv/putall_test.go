@@ -27,6 +27,7 @@ func TestBucketKV_ManyBuckets(t *testing.T) {
 	awaitServers(t, c, 1)
 	ctx, cancel := context.WithTimeout(t.Context(), 60*time.Second)
 	defer cancel()
+
 	table := openOrders(ctx, t, c)
 	h := history{rows: map[string]acked{}, home: map[string]int32{}}
 	h.putAll(ctx, t, table, "first", "p1", "p2")
@@ -35,6 +36,7 @@ func TestBucketKV_ManyBuckets(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer router.Close()
+
 	route := func(partition string) routing.Route {
 		r, err := router.Route(ctx, rowOf(3, partition))
 		if err != nil {
@@ -42,6 +44,7 @@ func TestBucketKV_ManyBuckets(t *testing.T) {
 		}
 		return r
 	}
+
 	good := route("p2")
 	stale := route("p2")
 	dropped := route("p1")
@@ -50,6 +53,7 @@ func TestBucketKV_ManyBuckets(t *testing.T) {
 	mustDo(t, c, catalog.RescaleTable{Table: orders, Buckets: 6}, catalog.CreatePartitions{
 		Table: orders, Specs: specs("p1"),
 	})
+
 	h.putAll(ctx, t, table, "second", "p1", "p2")
 	h.check(ctx, t, table)
 	if len(h.counts) != 2 || !h.counts[4] || !h.counts[6] {
@@ -61,6 +65,7 @@ func TestBucketKV_ManyBuckets(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
+
 	req := &pb.PutManyRequest{}
 	for _, r := range []routing.Route{good, stale, dropped} {
 		id := uint64(r.Partition)
@@ -69,14 +74,17 @@ func TestBucketKV_ManyBuckets(t *testing.T) {
 			Rows:   []*pb.Row{{Key: []byte("key"), Value: []byte("value")}},
 		})
 	}
+
 	res, err := pb.NewBucketKVClient(conn).PutMany(ctx, req)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var codes []catalog.Code
 	for _, o := range res.GetOutcomes() {
 		codes = append(codes, catalog.Code(o.GetCode()))
 	}
+
 	if want := []catalog.Code{
 		catalog.Done, catalog.ErrStaleMetadata, catalog.ErrPartitionNotExists,
 	}; !slices.Equal(codes, want) {
@@ -97,6 +105,7 @@ func (h *history) putAll(ctx context.Context, t *testing.T, table *kv.Table, nam
 			h.rows[fmt.Sprint(p, "/", key)] = acked{key, p, value}
 		}
 	}
+
 	if errs := table.PutAll(ctx, rows, values); errs != nil {
 		t.Fatal(errs)
 	}

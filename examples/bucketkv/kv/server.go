@@ -80,12 +80,14 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 	if err != nil {
 		return err
 	}
+
 	rpc := grpc.NewServer(grpc.MaxRecvMsgSize(maxRow))
 	pb.RegisterBucketKVServer(rpc, service{s: s})
 	pb.RegisterBucketLogServer(rpc, logService{service: service{s: s}})
 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	var wg sync.WaitGroup
 	served := make(chan error, 1)
 	wg.Go(func() { served <- rpc.Serve(l) })
@@ -96,10 +98,12 @@ func (s *Server) Run(ctx context.Context, l net.Listener) error {
 		err = s.tablet.Err()
 	case err = <-served:
 	}
+
 	cancel()
 	if err := s.tablet.Close(); err != nil {
 		s.cfg.Logger.Warn("leadership will move when the lease expires", "error", err)
 	}
+
 	rpc.Stop()
 	wg.Wait()
 	return err
@@ -167,6 +171,7 @@ func (fs *files) Delete(_ context.Context, d tablet.Deletion) error {
 func (fs *files) get(b routing.TableBucket, epoch catalog.LeaderEpoch) (*bucketFile, error) {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
+
 	f := fs.open[b]
 	if f == nil || f.epoch != epoch {
 		return nil, errClosed
@@ -174,11 +179,13 @@ func (fs *files) get(b routing.TableBucket, epoch catalog.LeaderEpoch) (*bucketF
 	if !f.broken() {
 		return f, nil
 	}
+
 	_ = f.close() // the file is already closed if an earlier attempt to reopen it failed
 	f, err := openBucket(bucketPath(fs.dir, b))
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", catalog.ErrStorage, err)
 	}
+
 	f.epoch, fs.open[b] = epoch, f
 	return f, nil
 }

@@ -108,10 +108,12 @@ func (v service) Scan(_ context.Context, r *pb.ScanRequest) (*pb.ScanResponse, e
 	if err != nil {
 		return nil, err
 	}
+
 	limit := int(r.GetLimit())
 	if limit <= 0 || limit > maxScan {
 		limit = maxScan
 	}
+
 	out := &pb.ScanResponse{}
 	err = f.scan(string(r.GetPrefix()), string(r.GetAfter()), func(k string, got row) bool {
 		out.Rows = append(out.Rows, rowTo(k, got))

@@ -52,6 +52,7 @@ func (s *Server) snapshot(ctx context.Context) error {
 	if len(led) == 0 || !registered {
 		return nil
 	}
+
 	commit := catalog.CommitSnapshots{Server: lease.ID, Incarnation: lease.Incarnation}
 	for _, l := range led {
 		copied, err := l.file.copyTo(s.cfg.Dir, refOf(l.Bucket))
@@ -62,10 +63,12 @@ func (s *Server) snapshot(ctx context.Context) error {
 			Bucket: refOf(l.Bucket), LeaderEpoch: l.LeaderEpoch, Snapshot: copied,
 		})
 	}
+
 	r, err := s.cfg.Client.Do(ctx, commit)
 	if err != nil {
 		return err
 	}
+
 	tables := map[string]bool{}
 	for i, code := range r.Buckets {
 		switch code {
@@ -76,6 +79,7 @@ func (s *Server) snapshot(ctx context.Context) error {
 			err = errors.Join(err, fmt.Errorf("%s: %w", led[i].Bucket, code))
 		}
 	}
+
 	for table := range tables {
 		err = errors.Join(err, s.prune(ctx, table))
 	}
@@ -89,11 +93,13 @@ func (s *Server) prune(ctx context.Context, table string) error {
 	if err != nil {
 		return err
 	}
+
 	for _, p := range list {
 		for bucket, kept := range p.Buckets {
 			if len(kept) == 0 {
 				continue
 			}
+
 			prefix := snapshotPrefix(p.Table, p.ID) + fmt.Sprint(bucket, "-")
 			//nolint:errcheck // only an invalid pattern fails
 			files, _ := glob(filepath.Join(s.cfg.Dir, snapshotsDir), prefix+"*")
@@ -160,6 +166,7 @@ func (b *bucketFile) copyTo(dir string, ref catalog.BucketRef) (catalog.BucketSn
 	size := b.size
 	end := len(b.starts)
 	b.mu.RUnlock()
+
 	location := filepath.Join(snapshotsDir,
 		fmt.Sprintf("%s%d-%d-%d.log", snapshotPrefix(ref.Table, ref.Partition), ref.Bucket, end, b.epoch))
 	err := os.MkdirAll(filepath.Join(dir, snapshotsDir), 0o755)
@@ -179,6 +186,7 @@ func writeAtomic(path string, r io.Reader) error {
 		return err
 	}
 	defer func() { _ = os.Remove(f.Name()) }() // fails harmlessly after the rename
+
 	if _, err = io.Copy(f, r); err == nil {
 		err = f.Sync()
 	}

@@ -35,15 +35,18 @@ func TestBucketKV_Snapshots(t *testing.T) {
 		go func() { done <- s.Run(ctx, l) }()
 		return func() { cancel(); <-done }
 	}
+
 	stop := map[catalog.ServerID]func(){0: start(0), 1: start(1)}
 	defer func() {
 		for _, f := range stop {
 			f()
 		}
 	}()
+
 	awaitServers(t, c, 2)
 	ctx, cancel := context.WithTimeout(t.Context(), 60*time.Second)
 	defer cancel()
+
 	table := openOrders(ctx, t, c, catalog.Property{Key: "table.replication.factor", Value: "2"})
 	// put stores several rows under the same key, and waits for a snapshot that contains them.
 	put := func(rows int, end catalog.LogOffset) (kept []catalog.BucketSnapshot) {
@@ -56,6 +59,7 @@ func TestBucketKV_Snapshots(t *testing.T) {
 			}
 			bucket = r.Bucket
 		}
+
 		for {
 			var list []client.PartitionSnapshots
 			list, _, err := c.Snapshots(ctx, orders, "p1")
@@ -69,15 +73,18 @@ func TestBucketKV_Snapshots(t *testing.T) {
 			time.Sleep(20 * time.Millisecond) // leave CPU time for the servers
 		}
 	}
+
 	put(3, 3)
 	l, err := c.CompleteLayout(ctx, orders)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	r, err := table.Put(ctx, rowOf(1, "p1"), []byte("v"))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	p, _ := l.Partition("p1")
 	leader, _ := p.Leader(r.Bucket)
 	put(0, 4)
@@ -87,9 +94,11 @@ func TestBucketKV_Snapshots(t *testing.T) {
 	if len(kept) != 2 || kept[0].Offset < 4 {
 		t.Errorf("snapshots after the leader failed = %+v, want 2 with offsets of at least 4", kept)
 	}
+
 	if _, err := os.Stat(filepath.Join(dir, kept[1].Location)); err != nil {
 		t.Error(err)
 	}
+
 	stop[leader.Server] = start(leader.Server) // restart the server so that it can delete its replica
 	w := watchDeletions(ctx, t, c)
 	mustDo(t, c, catalog.DropPartitions{Table: orders, Specs: specs("p1")})

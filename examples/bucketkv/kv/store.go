@@ -77,10 +77,12 @@ func openBucket(path string) (*bucketFile, error) {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return nil, err
 	}
+
 	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o644)
 	if err != nil {
 		return nil, err
 	}
+
 	b := &bucketFile{f: f}
 	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
 		return nil, errors.Join(ErrLocked, f.Close())
@@ -96,6 +98,7 @@ func (b *bucketFile) load() error {
 	if err != nil {
 		return err
 	}
+
 	for rest := raw; ; {
 		n, key, r := decodeRecord(rest)
 		if n == 0 {
@@ -106,6 +109,7 @@ func (b *bucketFile) load() error {
 		b.size += int64(n)
 		rest = rest[n:]
 	}
+
 	if b.size < int64(len(raw)) {
 		if err := b.f.Truncate(b.size); err != nil {
 			return err
@@ -133,18 +137,22 @@ func decodeRecord(b []byte) (int, string, row) {
 	if len(b) < recordHeader {
 		return 0, "", row{}
 	}
+
 	body := int64(binary.LittleEndian.Uint32(b))
 	if body > int64(len(b)-recordHeader) {
 		return 0, "", row{}
 	}
+
 	n := recordHeader + int(body)
 	if crc32.Checksum(b[8:n], castagnoli) != binary.LittleEndian.Uint32(b[4:]) {
 		return 0, "", row{}
 	}
+
 	k, width := binary.Uvarint(b[recordHeader:n])
 	if width <= 0 || k > uint64(n-recordHeader-width) {
 		return 0, "", row{}
 	}
+
 	at := recordHeader + width
 	return n, string(b[at : at+int(k)]), row{
 		value: b[at+int(k) : n : n], server: catalog.ServerID(binary.LittleEndian.Uint32(b[8:])),
@@ -161,11 +169,14 @@ func (b *bucketFile) put(keys, values [][]byte, server catalog.ServerID, epoch c
 		starts[i] = int64(len(out))
 		out = appendRecord(out, keys[i], values[i], server, epoch)
 	}
+
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	if b.err != nil {
 		return b.err
 	}
+
 	_, err := b.f.WriteAt(out, b.size)
 	if err == nil {
 		err = b.f.Sync()
@@ -174,10 +185,12 @@ func (b *bucketFile) put(keys, values [][]byte, server catalog.ServerID, epoch c
 		b.err = fmt.Errorf("%w: %w", catalog.ErrStorage, err)
 		return b.err
 	}
+
 	for i := range keys {
 		b.starts = append(b.starts, b.size+starts[i])
 		b.rows.Set(string(keys[i]), row{value: values[i], server: server, epoch: epoch})
 	}
+
 	b.size += int64(len(out))
 	return nil
 }

@@ -15,17 +15,20 @@ func TestStore_TornTail(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	put := func(b *bucketFile, k, v string) {
 		t.Helper()
 		if err := b.put([][]byte{[]byte(k)}, [][]byte{[]byte(v)}, 1, 2); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	put(b, "a", "1")
 	whole := b.size
 	if _, err := openBucket(path); !errors.Is(err, ErrLocked) {
 		t.Errorf("second openBucket() error = %v, want ErrLocked", err)
 	}
+
 	put(b, "b", "22")
 	if err := b.close(); err != nil {
 		t.Fatal(err)
@@ -33,10 +36,12 @@ func TestStore_TornTail(t *testing.T) {
 	if err := b.put([][]byte{nil}, [][]byte{nil}, 1, 2); !errors.Is(err, errClosed) {
 		t.Errorf("put() after close = %v, want errClosed", err)
 	}
+
 	raw, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for cut := whole; cut < int64(len(raw)); cut++ {
 		for _, flip := range []bool{false, true} {
 			torn := append([]byte{}, raw[:cut]...)
@@ -46,6 +51,7 @@ func TestStore_TornTail(t *testing.T) {
 			if err := os.WriteFile(path, torn, 0o600); err != nil {
 				t.Fatal(err)
 			}
+
 			b, err := openBucket(path)
 			if err != nil {
 				t.Fatal(err)
@@ -54,10 +60,12 @@ func TestStore_TornTail(t *testing.T) {
 				t.Errorf("file truncated at byte %d: recovered %d rows and %d bytes, want only the first record", cut,
 					b.rows.Len(), b.size)
 			}
+
 			put(b, "c", "3")
 			if err := b.close(); err != nil {
 				t.Fatal(err)
 			}
+
 			b, err = openBucket(path)
 			if err != nil {
 				t.Fatal(err)

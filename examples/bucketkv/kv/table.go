@@ -75,6 +75,7 @@ func (t *Table) PutLater(ctx context.Context, row []routing.Value, value []byte)
 	if err != nil {
 		return func() (routing.Route, error) { return route, err }
 	}
+
 	turn := t.order.Enter(name)
 	done := make(chan struct{})
 	go func() {
@@ -84,6 +85,7 @@ func (t *Table) PutLater(ctx context.Context, row []routing.Value, value []byte)
 			route, err = t.putNow(ctx, row, value)
 		}
 	}()
+
 	return func() (routing.Route, error) {
 		<-done
 		return route, err
@@ -118,6 +120,7 @@ func (t *Table) Get(ctx context.Context, row []routing.Value) (*pb.Row, routing.
 	if err != nil {
 		return nil, routing.Route{}, err
 	}
+
 	var out *pb.Row
 	route, err := t.call(ctx, row, func(ctx context.Context, kv pb.BucketKVClient, b *pb.Bucket) error {
 		r, err := kv.Get(ctx, &pb.GetRequest{Bucket: b, Key: key})
@@ -169,11 +172,14 @@ func (t *Table) conn(addr string) (*grpc.ClientConn, error) {
 	if addr == "" {
 		return nil, &catalog.Error{Code: catalog.ErrLeaderNotAvailable, Message: "the bucket has no leader"}
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if c := t.conns[addr]; c != nil {
 		return c, nil
 	}
+
 	c, err := grpc.NewClient("passthrough:///"+addr, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err == nil {
 		t.conns[addr] = c

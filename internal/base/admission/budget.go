@@ -246,11 +246,13 @@ func (r *Reservation) Wait(ctx context.Context, n int64, priority Priority) erro
 		b.mu.Unlock()
 		return err
 	}
+
 	key := queueKey{r.account, priority}
 	w := &waiter{r: r, n: n, granted: make(chan struct{})}
 	if b.queues[key] == nil {
 		b.queues[key] = list.New()
 	}
+
 	queued := b.queues[key].PushBack(w)
 	b.mu.Unlock()
 	evictAll(victims)
@@ -264,13 +266,16 @@ func (r *Reservation) Wait(ctx context.Context, n int64, priority Priority) erro
 			evictAll(b.victimsFor(key, queued))
 		}
 	}
+
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	select {
 	case <-w.granted:
 		return nil
 	default:
 	}
+
 	b.queues[key].Remove(queued)
 	b.wakeLocked()
 	return err
@@ -340,6 +345,7 @@ func (r *Reservation) growLocked(n int64, priority Priority) ([]*Reservation, *E
 	if most := b.limit(a, 0, priority); r.n+n > most {
 		return nil, &Error{Principal: a.Name, Used: r.n, Need: n, Limit: most, Permanent: true}
 	}
+
 	b.recordShortageLocked(a)
 	err := &Error{Principal: a.Name, Used: a.used, Need: n, Limit: limit}
 	if a.used+n <= limit {
@@ -363,6 +369,7 @@ func (b *Budget) wakeLocked() {
 	if len(b.queues) == 0 {
 		return
 	}
+
 	now := time.Now()
 	for key, queue := range b.queues {
 		b.shortage.at = now
@@ -375,6 +382,7 @@ func (b *Budget) wakeLocked() {
 			queue.Remove(queue.Front())
 			close(w.granted)
 		}
+
 		if queue.Len() == 0 {
 			delete(b.queues, key)
 		}
@@ -415,15 +423,18 @@ func (b *Budget) trimLargestLocked(starved *account, share int64) []*Reservation
 			largest = a
 		}
 	}
+
 	if largest == nil {
 		return nil
 	}
+
 	var candidates []*Reservation
 	for r := range largest.reservations {
 		if r.evict != nil {
 			candidates = append(candidates, r)
 		}
 	}
+
 	slices.SortFunc(candidates, func(x, y *Reservation) int { return cmp.Compare(y.n, x.n) })
 	for i, r := range candidates {
 		if largest.used-largest.evicted <= share {

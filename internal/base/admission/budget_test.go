@@ -110,6 +110,7 @@ func TestReservation_WaitsInOrder(t *testing.T) {
 			}()
 			synctest.Wait()
 		}
+
 		ctx, cancel := context.WithCancel(t.Context())
 		wait(ctx, 300)
 		wait(t.Context(), 50)
@@ -118,9 +119,11 @@ func TestReservation_WaitsInOrder(t *testing.T) {
 		if len(granted) > 0 || held.Grow(1, Normal) == nil {
 			t.Error("a new request was granted before an older waiting request")
 		}
+
 		if err := held.Grow(1, High); err != nil {
 			t.Errorf("a higher-priority request was blocked: %v", err)
 		}
+
 		cancel()
 		if n := <-granted; n != 50 {
 			t.Errorf("granted amount = %d, want 50", n)
@@ -141,6 +144,7 @@ func TestBudget_Accounting(t *testing.T) {
 			}
 			return rapid.SampledFrom(all).Draw(t, "reservation")
 		}
+
 		t.Repeat(map[string]func(*rapid.T){
 			"reserve": func(t *rapid.T) {
 				n := size.Draw(t, "n")
@@ -176,9 +180,11 @@ func TestBudget_Accounting(t *testing.T) {
 				}
 			},
 		})
+
 		for _, r := range all {
 			r.Release()
 		}
+
 		if b.Used() != 0 || len(b.accounts) != 0 {
 			t.Fatalf("after the last release: %d units used by %d accounts, want 0 and 0", b.Used(), len(b.accounts))
 		}
@@ -202,17 +208,20 @@ func TestListener_ReplacesOldestPendingConnection(t *testing.T) {
 			}
 			return <-dialed, c.(*Conn)
 		}
+
 		b := NewBudget(2)
 		charges := []Charge{{b, 1}}
 		_, admitted := connect()
 		if _, err := admitted.Admit(operator, charges); err != nil {
 			t.Fatal(err)
 		}
+
 		oldest, _ := connect()
 		rejected, c := connect()
 		if _, err := c.Admit(operator, charges); err == nil {
 			t.Error("a connection was admitted although it exceeded the principal's share")
 		}
+
 		start := time.Now()
 		for i, client := range []net.Conn{rejected, oldest} {
 			connect()
@@ -222,6 +231,7 @@ func TestListener_ReplacesOldestPendingConnection(t *testing.T) {
 					replaced, time.Since(start), err)
 			}
 		}
+
 		if _, err := admitted.Write([]byte{1}); err != nil {
 			t.Errorf("write on the admitted connection failed: %v", err)
 		}
@@ -240,6 +250,7 @@ func TestBudget_ExhaustedNamesLargestAccount(t *testing.T) {
 				t.Errorf("%s: Exhausted() = %q, want %q", when, got, want)
 			}
 		}
+
 		held, _ := b.Reserve(ann, 560, Normal, nil)
 		r := b.Open(bob, nil)
 		_ = r.Grow(1000, Normal)

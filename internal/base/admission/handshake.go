@@ -106,12 +106,14 @@ func (c *handshakeConn) resume(n int, err error) (int, error) {
 	if err != nil {
 		return n, err
 	}
+
 	queues := c.limiter.queuesOf(c.host)
 	start := time.Now()
 	queue := queues.fresh
 	if c.responded.Load() {
 		queue = queues.responded
 	}
+
 	select {
 	case queue <- struct{}{}:
 	case <-c.limiter.closed:
@@ -119,9 +121,11 @@ func (c *handshakeConn) resume(n int, err error) (int, error) {
 	case <-c.ctx.Done():
 		return 0, net.ErrClosed
 	}
+
 	if !c.scheduled.Swap(true) {
 		c.l.extend(c.Conn, time.Since(start)) // otherwise, it could be replaced as soon as its work begins
 	}
+
 	c.beginTurn(queue)
 	return n, nil
 }
@@ -134,6 +138,7 @@ func (c *handshakeConn) beginTurn(queue chan struct{}) {
 		runtime.Gosched() // while holding the slot, so that other handshakes leave the run queue
 		left = min(max(time.Since(start)/3, minQuantum), maxQuantum)
 	}
+
 	until := time.Now().Add(left)
 	// Verifying a malicious certificate chain can take half a second. It must delay only its own host.
 	overrun := time.AfterFunc(maxQuantum, func() { c.limiter.slots <- 0 })

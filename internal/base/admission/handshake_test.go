@@ -62,6 +62,7 @@ func serveHandshakes(t *testing.T, verification time.Duration) *handshakeServer 
 	for l == nil || l.queuesOf(hostOf(&eagerConn{host: attacker})) == l.queuesOf(hostOf(&eagerConn{host: victim})) {
 		l = LimitHandshakes(NewListener(s, 256, func() {})).(*handshakeListener)
 	}
+
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for c, err := l.Accept(); err == nil; c, err = l.Accept() {
@@ -87,9 +88,11 @@ func (s *handshakeServer) handshake(c net.Conn, verification time.Duration) {
 	if _, err := c.Read(nil); err == nil {
 		s.compute(time.Millisecond)
 	}
+
 	if _, err := c.Write(nil); err == nil {
 		s.compute(verification)
 	}
+
 	EndHandshake(c)
 	_, err := c.Read(nil)
 	raw.done <- err
@@ -129,11 +132,13 @@ func TestLimitHandshakes_HostsTakeTurns(t *testing.T) {
 				if err := <-s.dial(victim, 1); err != nil || time.Since(start) > tt.limit {
 					t.Errorf("the handshake returned %v after %s, want nil within %s", err, time.Since(start), tt.limit)
 				}
+
 				for range cap(flood) {
 					if err := <-flood; err != nil {
 						t.Fatal(err)
 					}
 				}
+
 				if s.peak != tt.peak {
 					t.Errorf("%d handshakes computed at once, want %d", s.peak, tt.peak)
 				}
@@ -171,6 +176,7 @@ func TestListener_ReplacesConnectionOfBusiestHost(t *testing.T) {
 			}
 			b.conns <- &eagerConn{host: attacker}
 		}
+
 		if slow.closed.Load() {
 			t.Error("the only connection of a host was replaced")
 		}

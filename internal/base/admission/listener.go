@@ -49,6 +49,7 @@ func (l *Listener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	limitUnsent(raw)
 	for oldest, wait := l.oldestIfFull(); oldest != nil; oldest, wait = l.oldestIfFull() {
 		if wait > 0 {
@@ -61,10 +62,12 @@ func (l *Listener) Accept() (net.Conn, error) {
 			oldest.Abort()
 		}
 	}
+
 	c := &Conn{Conn: raw, l: l, host: hostOf(raw), protected: time.Now().Add(minPending)}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	c.pending = l.pending.PushBack(c)
 	l.hosts[c.host]++
 	return c, nil
@@ -80,9 +83,11 @@ func hostOf(c net.Conn) string {
 func (l *Listener) oldestIfFull() (*Conn, time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if l.pending.Len() < l.limit {
 		return nil, 0
 	}
+
 	e := l.pending.Front()
 	c := e.Value.(*Conn)
 	for range l.limit / 2 { // waiting for a connection in the newer half would slow down Accept
@@ -123,15 +128,18 @@ func (l *Listener) demote(c *Conn) {
 func (l *Listener) remove(c *Conn) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if c.pending == nil {
 		return false
 	}
+
 	l.pending.Remove(c.pending)
 	c.pending = nil
 	l.hosts[c.host]--
 	if l.hosts[c.host] == 0 {
 		delete(l.hosts, c.host)
 	}
+
 	select {
 	case l.room <- struct{}{}:
 	default:
@@ -192,9 +200,11 @@ type Charge struct {
 func (c *Conn) Admit(p Principal, charges []Charge) (failed int, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if c.Admitted() || c.closed {
 		return 0, nil
 	}
+
 	for i, charge := range charges {
 		r, err := charge.Budget.Reserve(p, charge.N, Low, c.Abort)
 		if err != nil {
@@ -204,6 +214,7 @@ func (c *Conn) Admit(p Principal, charges []Charge) (failed int, err error) {
 		}
 		c.reservations = append(c.reservations, r)
 	}
+
 	c.admitted.Store(true)
 	c.l.remove(c)
 	return 0, nil

@@ -123,15 +123,19 @@ func Decode(data []byte, v any) (rest []byte, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	c := acquire()
 	defer c.release()
+
 	if err := c.normalize(s, data); err != nil {
 		return nil, err
 	}
+
 	value := data[:len(data)-len(c.in)]
 	if !bytes.Equal(value, c.out) {
 		return nil, errors.New("encoding is not canonical")
 	}
+
 	c.dec.ResetBytes(value)
 	err = c.dec.Decode(v)
 	c.dec.ResetBytes([]byte{}) // do not let the pooled decoder retain the input

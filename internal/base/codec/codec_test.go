@@ -57,6 +57,7 @@ func TestRoundTrip(t *testing.T) {
 		if again := mustMarshal(t, got); !bytes.Equal(again, data) || Hash(&got) != Hash(&want) {
 			rt.Fatalf("the value changed in a round trip: encoded as %x, then as %x", data, again)
 		}
+
 		clear(data) // the decoded value must not share memory with its encoding
 		if !want.Option.Set {
 			want.Option = option{}
@@ -215,6 +216,7 @@ func TestSinceTag(t *testing.T) {
 		Owner Item    `since:"2"`
 		Tags  []int32 `since:"3"`
 	}
+
 	old := mustMarshal(t, []Item{{"a", 1}})
 	for _, tt := range []struct {
 		item    itemV3
@@ -230,6 +232,7 @@ func TestSinceTag(t *testing.T) {
 		if err := Unmarshal(data, &got); err != nil || !reflect.DeepEqual(got, want) || Version(want) != tt.version {
 			t.Errorf("%+v decoded as %+v with version %d, error %v", want, got, Version(want), err)
 		}
+
 		first := tt.version == 1
 		if bytes.Equal(data, old) != first || (Hash(want) == Hash([]Item{{"a", 1}})) != first {
 			t.Errorf("version %d was encoded as %x, but the old type was encoded as %x", tt.version, data, old)
@@ -238,10 +241,12 @@ func TestSinceTag(t *testing.T) {
 			t.Errorf("decoding version %d as the old type returned %v, want only the first version to succeed", tt.version, err)
 		}
 	}
+
 	type misplaced struct {
 		New bool `since:"2"`
 		Old bool
 	}
+
 	if _, err := Marshal(misplaced{}); err == nil {
 		t.Error("a type that declares a newer field before an older field was accepted")
 	}
@@ -254,6 +259,7 @@ func FuzzUnmarshal(f *testing.F) {
 		Item: Item{"é", 300}, Signed: math.MinInt64, Unsigned: math.MaxUint64, Data: []byte{1},
 		Items: []Item{{}}, Nested: [][]int32{nil, {-200}}, Option: option{1, true},
 	}))
+
 	f.Fuzz(func(t *testing.T, data []byte) {
 		var v sample
 		if Unmarshal(data, &v) != nil {

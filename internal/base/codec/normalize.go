@@ -50,6 +50,7 @@ func (n *normalizer) value(s *schema) (zero bool, err error) {
 	if len(n.in) == 0 {
 		return false, io.ErrUnexpectedEOF
 	}
+
 	start := n.in
 	tag := n.in[0]
 	n.in = n.in[1:]
@@ -79,6 +80,7 @@ func (n *normalizer) value(s *schema) (zero bool, err error) {
 	default:
 		return false, fmt.Errorf("unexpected MessagePack type %#02x", tag)
 	}
+
 	n.out = append(n.out, start[:len(start)-len(n.in)]...)
 	return zero, err
 }
@@ -144,6 +146,7 @@ func (n *normalizer) length(s *schema, tag byte) (int, error) {
 			v = uint64(tag - fixStr)
 		}
 	}
+
 	switch {
 	case err != nil || v > uint64(len(n.in)):
 		return 0, io.ErrUnexpectedEOF
@@ -185,6 +188,7 @@ func (n *normalizer) record(s *schema, count int) (zero bool, err error) {
 	if count < s.required || count > len(s.fields) {
 		return false, fmt.Errorf("record has %d fields, want %d", count, len(s.fields))
 	}
+
 	start := len(n.out)
 	version := n.version
 	n.out = appendArrayHeader(n.out, count)
@@ -204,6 +208,7 @@ func (n *normalizer) record(s *schema, count int) (zero bool, err error) {
 		}
 		zero = zero && fieldZero
 	}
+
 	switch {
 	case s.optional && n.out[len(n.out)-1] == boolNo:
 		n.out = n.out[:start]

@@ -54,14 +54,17 @@ func schemaOf(v any) (*schema, error) {
 	if t == nil {
 		return nil, errors.New("value is nil")
 	}
+
 	elem := t
 	if t.Kind() == reflect.Pointer {
 		elem = t.Elem()
 	}
+
 	s, err := newSchema(elem)
 	if err != nil {
 		return nil, err
 	}
+
 	schemas.Store(t, &s)
 	return &s, nil
 }
@@ -70,6 +73,7 @@ func newSchema(t reflect.Type) (schema, error) {
 	if t.Kind() == reflect.Pointer && t.Implements(reflect.TypeFor[encoding.BinaryMarshaler]()) {
 		return schema{shape: shapeBytes}, nil
 	}
+
 	switch t.Kind() {
 	case reflect.Bool:
 		return schema{shape: shapeBool}, nil
@@ -125,6 +129,7 @@ func (s *schema) addField(f reflect.StructField) error {
 	if err := errors.Join(err, limitErr, sinceErr); err != nil {
 		return err
 	}
+
 	field.name = f.Name
 	field.limit = int(limit)
 	field.since = since
@@ -135,6 +140,7 @@ func (s *schema) addField(f reflect.StructField) error {
 	if since == 0 {
 		s.required++
 	}
+
 	_, s.optional = f.Tag.Lookup("presence")
 	s.versioned = s.versioned || field.versioned || since > 0
 	s.fields = append(s.fields, field)

@@ -77,6 +77,7 @@ func message(err error, rename func(any) any) string {
 	case interface{ Unwrap() []error }:
 		wrapped = e.Unwrap()
 	}
+
 	// Errors that were not created by Errorf cannot be reformatted. Instead, find the message of
 	// each wrapped error in the outer message and replace it.
 	text := err.Error()

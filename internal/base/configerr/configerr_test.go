@@ -16,6 +16,7 @@ func TestRename(t *testing.T) {
 	if want := "start: Config.New \"Config.Dir\": file does not exist\nConfig.Dir requires Config.Other: set Config.Dir"; err.Error() != want {
 		t.Errorf("got %q, want %q", err, want)
 	}
+
 	// A value that looks like a field name is not renamed.
 	err = Rename(err, map[Field]string{"New": "--new", "Dir": "--dir"})
 	if want := "start: --new \"Config.Dir\": file does not exist\n--dir requires Config.Other: set --dir"; err.Error() != want {
@@ -24,6 +25,7 @@ func TestRename(t *testing.T) {
 	if !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("%v does not wrap %v", err, fs.ErrNotExist)
 	}
+
 	if err := Rename(nil, map[Field]string{}); err != nil {
 		t.Errorf("Rename(nil) = %v, want nil", err)
 	}

@@ -77,9 +77,11 @@ func (c *Cache) split(addr string) (name, port string, ok bool) {
 func (c *Cache) refresh(name string, maxAge time.Duration) host {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if len(c.hosts) > maxHosts {
 		maps.DeleteFunc(c.hosts, func(name string, _ *host) bool { return !slices.Contains(c.tracked, name) })
 	}
+
 	h := c.hosts[name]
 	if h == nil {
 		h = &host{err: net.ErrClosed} // the error is only seen if the cache is closed
@@ -91,15 +93,19 @@ func (c *Cache) refresh(name string, maxAge time.Duration) host {
 		go func() {
 			ctx, cancel := context.WithTimeout(c.ctx, lookupTimeout)
 			defer cancel()
+
 			addrs, err := c.lookup(ctx, name)
 			if err == nil && len(addrs) == 0 {
 				err = &net.DNSError{Name: name, Err: "no such host", IsNotFound: true}
 			}
+
 			c.mu.Lock()
 			defer c.mu.Unlock()
+
 			if err == nil {
 				h.addrs = addrs
 			}
+
 			close(h.done)
 			h.err = err
 			h.took = time.Since(h.started)
@@ -117,10 +123,12 @@ func (c *Cache) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	if !ok {
 		return c.dial(ctx, addr)
 	}
+
 	type attempt struct {
 		conn net.Conn
 		err  error
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	results := make(chan attempt)
 	running := 0
@@ -131,6 +139,7 @@ func (c *Cache) Dial(ctx context.Context, addr string) (net.Conn, error) {
 			}
 		}
 	}()
+
 	h := c.refresh(name, dialRefresh)
 	var tried []string
 	var failure error
@@ -152,6 +161,7 @@ func (c *Cache) Dial(ctx context.Context, addr string) (net.Conn, error) {
 		case running == 0 && h.done == nil:
 			return nil, &net.OpError{Op: "dial", Net: "tcp", Err: h.err}
 		}
+
 		select {
 		case a := <-results:
 			running--

@@ -30,6 +30,7 @@ func TestDial_NeverWaitsForDNSTwice(t *testing.T) {
 			return conn, nil
 		})
 		defer c.Close()
+
 		dial := func(want error, took time.Duration) {
 			t.Helper()
 			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
@@ -39,12 +40,14 @@ func TestDial_NeverWaitsForDNSTwice(t *testing.T) {
 				t.Fatalf("Dial returned %v after %s, want %v after %s", err, time.Since(start), want, took)
 			}
 		}
+
 		change := func(addrs string) {
 			records.Store(&addrs)
 			time.Sleep(time.Minute)
 			c.Track([]string{"peer:1", "[::1]:1"})
 			time.Sleep(6 * time.Second)
 		}
+
 		records.Store(new("10.0.0.3"))
 		dial(context.DeadlineExceeded, 2*time.Second)
 		dial(context.DeadlineExceeded, 2*time.Second)
@@ -54,6 +57,7 @@ func TestDial_NeverWaitsForDNSTwice(t *testing.T) {
 		if err := c.Problem(); err == nil || !strings.Contains(err.Error(), "no such host") {
 			t.Errorf("Problem() = %v, want the failed lookup", err)
 		}
+
 		change("10.0.0.2")
 		dial(syscall.ECONNREFUSED, 0)
 		change("10.0.0.1 10.0.0.2 10.0.0.3")
@@ -61,6 +65,7 @@ func TestDial_NeverWaitsForDNSTwice(t *testing.T) {
 		if err := c.Problem(); err == nil || !strings.Contains(err.Error(), "takes more than") {
 			t.Errorf("Problem() = %v, want the slow lookup", err)
 		}
+
 		change("10.0.0.1")
 		records.Store(new("10.0.0.3")) // the host moves, and its old address is silent
 		dial(context.DeadlineExceeded, 2*time.Second)

@@ -23,6 +23,7 @@ func TestTryLock_DistinguishesContentionFromFailure(t *testing.T) {
 			t.Errorf("TryLock() = %t, %v; want %t, nil", got, err, want)
 		}
 	}
+
 	f.Close()
 	if got, err := TryLock(f); got || !errors.Is(err, syscall.EBADF) {
 		t.Errorf("TryLock() of a closed file = %t, %v; want false, EBADF", got, err)

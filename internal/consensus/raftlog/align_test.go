@@ -29,6 +29,7 @@ func TestAlign_WithSnapshot(t *testing.T) {
 		{"gap", 12, 20, 10, 2, true, errSnapshotGap},
 		{"no snapshot for a compacted log", 2, 20, 0, 0, true, errSnapshotGap},
 	}
+
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			c := Config{Dir: t.TempDir(), segmentBytes: 16 << 10}
@@ -44,12 +45,14 @@ func TestAlign_WithSnapshot(t *testing.T) {
 			if !tt.kept {
 				want = nil
 			}
+
 			mustContain(t, s, want)
 			if tt.err == nil && (len(want) == 0 || want[len(want)-1].Index == tt.snap) {
 				next := entries(tt.snap+1, tt.snap+3, 3)
 				mustStore(t, s, next)
 				want = append(want, next...)
 			}
+
 			mustClose(t, s)
 			mustContain(t, mustOpen(t, c), want)
 		})
@@ -69,6 +72,7 @@ func TestAlign_KillWhileEmptying(t *testing.T) {
 	if err := s.AlignWithSnapshot(17, 2); err != nil {
 		t.Fatal(err)
 	}
+
 	mustClose(t, s)
 	for _, dir := range copies {
 		re := mustOpen(t, Config{Dir: dir})

@@ -43,15 +43,18 @@ func (b *boltFile) read() (value []byte, err error) {
 		return nil, err
 	}
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true)) // a corrupt offset can point outside bbolt's memory map
+
 	err = guard(func() error {
 		db, err := bbolt.Open(b.path, 0, &bbolt.Options{ReadOnly: true})
 		if err != nil {
 			return err
 		}
 		defer db.Close() //nolint:errcheck // read-only
+
 		if !validMeta(raw, 0) || !validMeta(raw, db.Info().PageSize) {
 			return errors.New("meta page checksum mismatch")
 		}
+
 		return db.View(func(tx *bbolt.Tx) error {
 			var stored []byte
 			if bucket := tx.Bucket([]byte(boltBucket)); bucket != nil {
@@ -89,6 +92,7 @@ func validMeta(file []byte, offset int) bool {
 func (b *boltFile) write(value []byte) (err error) {
 	stored := binary.BigEndian.AppendUint32(bytes.Clone(value), crc32.Checksum(value, castagnoli))
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true)) // the file may have been truncated
+
 	err = guard(func() error {
 		// bbolt panics with its locks held if another process has changed the file, so replace the file instead.
 		b.guard.forget(func(path string) bool { return path == b.path })
@@ -103,6 +107,7 @@ func (b *boltFile) write(value []byte) (err error) {
 	if err != nil {
 		return fmt.Errorf("write %s: %w", b.path, errors.Join(err, b.close()))
 	}
+
 	b.written = b.guard.add(b.path, nil, true)
 	return nil
 }
@@ -114,6 +119,7 @@ func (b *boltFile) create(stored []byte) (err error) {
 	if err := os.RemoveAll(tmp); err != nil {
 		return err
 	}
+
 	b.store, err = raftboltdb.NewBoltStore(tmp)
 	if err != nil {
 		return err

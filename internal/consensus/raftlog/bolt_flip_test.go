@@ -19,6 +19,7 @@ func TestBoltFile_FlippedBitNeverYieldsAnotherValue(t *testing.T) {
 	if err := errors.Join(b.write([]byte("term 1006")), b.write([]byte("term 1007")), b.close()); err != nil {
 		t.Fatal(err)
 	}
+
 	intact := mustReadFile(t, b.path)
 	detected := 0
 	file, err := os.OpenFile(b.path, os.O_WRONLY, 0)
@@ -26,6 +27,7 @@ func TestBoltFile_FlippedBitNeverYieldsAnotherValue(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer file.Close()
+
 	for page := 0; page < len(intact); page += os.Getpagesize() {
 		used := len(bytes.TrimRight(intact[page:page+os.Getpagesize()], "\x00"))
 		for at := page; at < page+used; at++ {
@@ -41,6 +43,7 @@ func TestBoltFile_FlippedBitNeverYieldsAnotherValue(t *testing.T) {
 			}
 		}
 	}
+
 	if detected == 0 {
 		t.Error("no flipped bit was detected")
 	}

@@ -36,6 +36,7 @@ func TestStable_CrashBetweenCopies(t *testing.T) {
 			if err := s.Stable().SetUint64(key, 2); err != nil {
 				t.Fatal(err)
 			}
+
 			mustClose(t, s)
 			mustWriteFile(t, files[behind], older)
 			for range 2 {
@@ -58,6 +59,7 @@ func TestStable_VoteIsOneWrite(t *testing.T) {
 		s.Stable().Set([]byte(voteCandidate), []byte("n2"))); err != nil {
 		t.Fatal(err)
 	}
+
 	s = mustOpen(t, Config{Dir: copyDir(t, c.Dir)})
 	term, _ := s.Stable().GetUint64([]byte(voteTerm))
 	candidate, _ := s.Stable().Get([]byte(voteCandidate))

@@ -36,16 +36,19 @@ func TestCorrupt_WALTailBits(t *testing.T) {
 	for i := 0; i < len(all); i += 4 {
 		mustStore(t, s, all[i:i+4])
 	}
+
 	mustClose(t, s)
 	file := walFiles(t, c.Dir)[0]
 	b, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	used := scanTail(b)
 	if used.entries != 40 || used.dirty != used.end {
 		t.Fatalf("scanTail of an intact segment = %+v, want 40 entries and no dirty bytes", used)
 	}
+
 	// scanTail is cheap, so it is tested with every bit. Open is tested with a sample of bits. The
 	// only bits that no checksum covers are the reserved bytes of a commit frame.
 	reserved := 0
@@ -59,9 +62,11 @@ func TestCorrupt_WALTailBits(t *testing.T) {
 		}
 		b[bit/8] ^= 1 << (bit % 8)
 	}
+
 	if reserved > 10*24 {
 		t.Errorf("%d bits are not checked, want at most the reserved bits of 10 commit frames", reserved)
 	}
+
 	const seed = 17
 	rnd := rand.New(rand.NewPCG(seed, seed))
 	for range 10 {
@@ -91,6 +96,7 @@ func TestCorrupt_FlippedEntry(t *testing.T) {
 	for i := 0; i < len(all); i += 10 {
 		mustStore(t, s, all[i:i+10])
 	}
+
 	mustClose(t, s)
 	for _, victim := range []uint64{7, 10} {
 		t.Run(fmt.Sprint(victim), func(t *testing.T) {
@@ -107,9 +113,11 @@ func TestCorrupt_FlippedEntry(t *testing.T) {
 			if !errors.Is(err, ErrCorrupt) || !strings.Contains(err.Error(), fmt.Sprintf("entry %d:", victim)) {
 				t.Fatalf("Get() = %v, want ErrCorrupt that mentions entry %d", err, victim)
 			}
+
 			if err := s.Scan(1, func(*raft.Log) error { return nil }); !errors.Is(err, ErrCorrupt) {
 				t.Errorf("Scan() = %v, want ErrCorrupt", err)
 			}
+
 			ended := make(chan bool, 2)
 			for range 2 { // calls from Raft block instead of returning the error
 				go func() {
@@ -120,18 +128,21 @@ func TestCorrupt_FlippedEntry(t *testing.T) {
 					returned = true
 				}()
 			}
+
 			wg.Wait()
 			select {
 			case <-ended:
 				t.Error("GetLog exited before Close")
 			default:
 			}
+
 			mustClose(t, s)
 			for range 2 {
 				if <-ended {
 					t.Error("GetLog returned to its caller, want it to block")
 				}
 			}
+
 			if len(called) != 1 {
 				t.Errorf("OnFatal was called %d times, want 1", len(called))
 			}
@@ -148,6 +159,7 @@ func flipNeedle(t testing.TB, dir string, needle []byte) {
 		if err != nil {
 			continue
 		}
+
 		for at := 0; ; {
 			i := bytes.Index(b[at:], needle)
 			if i < 0 {
@@ -157,6 +169,7 @@ func flipNeedle(t testing.TB, dir string, needle []byte) {
 			b[at+len(needle)/2] ^= 4
 			at += len(needle)
 		}
+
 		if err := os.WriteFile(f, b, 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -181,6 +194,7 @@ func TestCorrupt_SumCoversEntry(t *testing.T) {
 			t.Errorf("%s: corruption not detected", name)
 		}
 	}
+
 	var got raft.Log
 	if err := readEntry(oneEntry{l: sealEntry(&base)}, 5, &got); err != nil || string(got.Data) != "data" ||
 		string(base.Data) != "data" {

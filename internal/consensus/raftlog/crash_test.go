@@ -21,6 +21,7 @@ func TestCrash_TornWrite(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	mustStore(t, s, entries(9, 100, 1))
 	killed := copyDir(t, c.Dir)
 	mustClose(t, s)
@@ -28,17 +29,20 @@ func TestCrash_TornWrite(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	start := scanTail(before).end
 	end := scanTail(whole).end
 	if start == 0 || end <= start {
 		t.Fatalf("batch spans offsets %d to %d, want a non-empty range", start, end)
 	}
+
 	for cut := start + 1; cut < end-walFrame; cut += 3 {
 		b := append(bytes.Clone(whole[:cut]), make([]byte, end-cut)...)
 		if got := scanTail(b); got.corrupt || got.end != start || got.entries != 8 {
 			t.Fatalf("truncated at byte %d: scanTail() = %+v, want an interrupted write after 8 entries", cut, got)
 		}
 	}
+
 	for lo := start &^ (sectorSize - 1); lo < end; lo += sectorSize { // simulate a sector lost to power failure
 		b := bytes.Clone(whole[:end])
 		clear(b[max(lo, start):min(lo+sectorSize, end)])
@@ -46,6 +50,7 @@ func TestCrash_TornWrite(t *testing.T) {
 			t.Fatalf("sector at offset %d missing: scanTail() = %+v, want an interrupted write", lo, got)
 		}
 	}
+
 	for _, cut := range []int{start + 1, start + walFrame, (start + end) / 2, end - walFrame} {
 		dir := copyDir(t, killed)
 		b := append(bytes.Clone(whole[:cut]), make([]byte, len(whole)-cut)...)
@@ -73,6 +78,7 @@ func TestCrash_StaleIndexFrame(t *testing.T) {
 		}
 		return nil
 	}}
+
 	mustClose(t, s)
 	c.Faults = f
 	s = mustOpen(t, c)
@@ -85,6 +91,7 @@ func TestCrash_StaleIndexFrame(t *testing.T) {
 	if t2.indexStart == 0 {
 		t.Fatalf("scanTail() = %+v, want a sealed segment", t2)
 	}
+
 	// Lose one sector of entries and the commit frame, but keep the index.
 	lo := (t1.end/sectorSize + 1) * sectorSize
 	clear(sealed[t2.end-walFrame : t2.end])
@@ -115,6 +122,7 @@ func TestCrash_EveryOperation(t *testing.T) {
 		dir      string
 		from, to uint64 // range of the entries that were acknowledged and are not being deleted
 	}
+
 	var moments []moment
 	var from, to uint64
 	// The steps of the background rotation need no copies of their own, because the directory
@@ -125,26 +133,31 @@ func TestCrash_EveryOperation(t *testing.T) {
 		}
 		return nil
 	}
+
 	f.set(snap, snap)
 	from = 1
 	for i := uint64(1); i <= 60; i += 6 {
 		mustStore(t, s, entries(i, i+5, 1))
 		to = i + 5
 	}
+
 	from = 21 // simulate a compaction
 	if err := s.DeleteRange(1, 20); err != nil {
 		t.Fatal(err)
 	}
+
 	to = 40 // simulate a conflict with the leader's log
 	if err := s.DeleteRange(41, 60); err != nil {
 		t.Fatal(err)
 	}
+
 	mustStore(t, s, entries(41, 45, 2))
 	to = 45
 	from, to = 0, 0 // simulate a snapshot installation
 	if err := s.DeleteRange(21, 45); err != nil {
 		t.Fatal(err)
 	}
+
 	mustStore(t, s, entries(101, 105, 3))
 	mustClose(t, s)
 	for i, m := range moments {
@@ -166,6 +179,7 @@ func TestCrash_EveryOperation(t *testing.T) {
 		if m.to != 0 && seen != m.to-m.from+1 {
 			t.Errorf("crash point %d (%s): only %d of %d acknowledged entries survived", i, m.op, seen, m.to-m.from+1)
 		}
+
 		mustStore(t, re, entries(prev+1, prev+3, 9))
 		mustClose(t, re)
 	}
@@ -189,6 +203,7 @@ func TestCrash_SealedTail(t *testing.T) {
 	if scanTail(b).indexStart == 0 || len(walFiles(t, c.Dir)) != 1 {
 		t.Fatal("test setup failed: want a sealed tail segment without a successor")
 	}
+
 	f.set(nil, nil)
 	s = mustOpen(t, c)
 	mustContain(t, s, entries(1, 200, 1))
@@ -226,6 +241,7 @@ func FuzzScanTail(f *testing.F) {
 	if err != nil {
 		f.Fatal(err)
 	}
+
 	f.Add(b[:scanTail(b).end], 100)
 	f.Fuzz(func(t *testing.T, b []byte, cut int) {
 		got := scanTail(b)

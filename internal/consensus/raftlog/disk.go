@@ -100,6 +100,7 @@ func (d *disk) serve() {
 	defer d.stable.close() //nolint:errcheck // every write was synced
 	defer d.recordEnd()
 	defer d.closeLog()
+
 	for {
 		select {
 		case j := <-d.jobs:
@@ -142,6 +143,7 @@ func (d *disk) do(j *job) bool {
 			<-d.closing
 			return false
 		}
+
 		select {
 		case <-time.After(wait):
 		case <-d.closing:
@@ -157,6 +159,7 @@ func (d *disk) do(j *job) bool {
 func (d *disk) attempt(j *job, again bool) error {
 	stop := d.health.watch(j.op)
 	defer stop()
+
 	return guard(func() error {
 		if again {
 			if err := d.reopen(); err != nil {
@@ -182,6 +185,7 @@ func (d *disk) reopen() error {
 	if err := d.rewind(log); err != nil {
 		return errors.Join(err, log.Close())
 	}
+
 	d.log = log
 	d.closed = false
 	for range maxReaders {

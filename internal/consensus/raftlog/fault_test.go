@@ -60,6 +60,7 @@ func TestFault_BlockedThenRecovered(t *testing.T) {
 		{"one failed fsync", syscall.EIO, 1, true},
 		{"full after the write", syscall.ENOSPC, 4, true},
 	}
+
 	for _, tt := range tests {
 		for _, op := range []Op{OpAppend, OpDelete, OpSet} {
 			t.Run(tt.name+" "+string(op), func(t *testing.T) {
@@ -82,6 +83,7 @@ func blockedThenRecovered(t *testing.T, op Op, fault func(Op) error, after bool)
 	} else {
 		f.set(fault, nil)
 	}
+
 	model := entries(1, 50, 1)
 	var err error
 	switch op {
@@ -94,9 +96,11 @@ func blockedThenRecovered(t *testing.T, op Op, fault func(Op) error, after bool)
 	default:
 		err = s.Stable().SetUint64([]byte("CurrentTerm"), 7)
 	}
+
 	if err != nil {
 		t.Fatalf("the write returned %v, want nil after the disk recovers", err)
 	}
+
 	synctest.Wait()
 	if len(r.faults) != 1 || r.faults[0].Err == nil || r.faults[0].Op != op || r.recovered != 1 {
 		t.Errorf("faults = %v, recoveries = %d; want one %s fault and one recovery", r.faults, r.recovered, op)
@@ -104,6 +108,7 @@ func blockedThenRecovered(t *testing.T, op Op, fault func(Op) error, after bool)
 	if s.Fault() != nil || r.fatal != nil {
 		t.Errorf("Fault() = %v, fatal errors = %v; want neither", s.Fault(), r.fatal)
 	}
+
 	mustContain(t, s, model)
 	mustClose(t, s)
 	s = mustOpen(t, Config{Dir: c.Dir})
@@ -131,6 +136,7 @@ func TestFault_Stall(t *testing.T) {
 					}
 					return nil
 				}, nil)
+
 				returned, _ := goWrite(func() error {
 					switch op {
 					case OpAppend:
@@ -141,11 +147,13 @@ func TestFault_Stall(t *testing.T) {
 						return s.Stable().Set([]byte("k"), []byte("v"))
 					}
 				})
+
 				time.Sleep(writeLimit - time.Millisecond)
 				synctest.Wait()
 				if len(r.faults) != 0 || s.Fault() != nil {
 					t.Fatalf("a fault was reported before writeLimit: %v", r.faults)
 				}
+
 				time.Sleep(2 * time.Millisecond)
 				synctest.Wait()
 				h := s.Fault()
@@ -155,10 +163,12 @@ func TestFault_Stall(t *testing.T) {
 				if l, err := s.Get(5); err != nil || l.Index != 5 {
 					t.Errorf("read failed during a hung write: %v", err)
 				}
+
 				close(thaw)
 				if err := <-returned; err != nil {
 					t.Error(err)
 				}
+
 				synctest.Wait()
 				if r.recovered != 1 || s.Fault() != nil || len(r.faults) != 1 {
 					t.Errorf("recoveries = %d, Fault() = %v; want 1 and nil", r.recovered, s.Fault())
@@ -180,6 +190,7 @@ func TestFault_CloseUnderHang(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		mustStore(t, s, entries(1, 10, 1))
 		f.set(func(Op) error { <-thaw; return nil }, nil)
 		var held []chan error
@@ -193,17 +204,20 @@ func TestFault_CloseUnderHang(t *testing.T) {
 			held = append(held, r)
 			ends = append(ends, e)
 		}
+
 		synctest.Wait()
 		start := time.Now()
 		if err := s.Close(); !errors.Is(err, errStillWriting) || time.Since(start) > 5*time.Second {
 			t.Errorf("Close() = %v after %v, want errStillWriting within 5s", err, time.Since(start))
 		}
+
 		for i, e := range ends {
 			<-e
 			if len(held[i]) != 0 {
 				t.Errorf("call %d returned %v, want it to never return", i, <-held[i])
 			}
 		}
+
 		f.set(nil, nil)
 		close(thaw)
 		<-s.exited
@@ -235,6 +249,7 @@ func TestFault_SecondIOErrorIsFatal(t *testing.T) {
 		if len(returned) != 0 {
 			t.Error("the call returned, want it to stay blocked")
 		}
+
 		mustClose(t, s)
 		<-ended
 		if len(returned) != 0 {
@@ -250,10 +265,12 @@ func TestFault_LostTail(t *testing.T) {
 		f := &faults{}
 		s := mustOpen(t, r.hook(Config{Dir: t.TempDir(), Faults: f}))
 		mustStore(t, s, entries(1, 10, 1))
+
 		// Simulate entries that the disk loses silently.
 		if err := s.disk.run(newJob(OpDelete, func(f logFile) error { return f.DeleteRange(10, 10) })); err != nil {
 			t.Fatal(err)
 		}
+
 		f.set(times(1, OpAppend, syscall.ENOSPC), nil)
 		returned, ended := goWrite(func() error { return s.StoreLogs(entries(11, 12, 1)) })
 		time.Sleep(time.Minute)
@@ -261,6 +278,7 @@ func TestFault_LostTail(t *testing.T) {
 		if len(r.fatal) != 1 || !errors.Is(r.fatal[0], ErrCorrupt) || len(returned) != 0 {
 			t.Errorf("fatal errors = %v, want one ErrCorrupt while the call stays blocked", r.fatal)
 		}
+
 		mustClose(t, s)
 		<-ended
 	})

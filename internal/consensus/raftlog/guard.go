@@ -41,14 +41,17 @@ func (g *fileGuard) add(path string, writer types.SegmentWriter, keep bool) *gua
 	if err == nil && keep {
 		f.content, err = os.ReadFile(path)
 	}
+
 	g.mu.Lock()
 	defer g.mu.Unlock()
+
 	delete(g.files, path)
 	if err != nil {
 		return nil
 	} else if g.files == nil {
 		g.files = map[string]*guardedFile{}
 	}
+
 	g.files[path] = f
 	return f
 }
@@ -67,6 +70,7 @@ func (s *Stores) ChangedFile() string {
 	g.mu.Lock()
 	files := slices.Collect(maps.Values(g.files))
 	g.mu.Unlock()
+
 	for _, f := range files {
 		if f.changed() {
 			g.mu.Lock()
@@ -102,6 +106,7 @@ func (f *guardedFile) changed() bool {
 			return true
 		}
 	}
+
 	index := f.writer.LastIndex()
 	if sum, err := f.checksum(index); err == nil {
 		f.index = index

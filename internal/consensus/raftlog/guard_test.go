@@ -18,6 +18,7 @@ func TestStores_OwnChangesAreNotReported(t *testing.T) {
 	var checker sync.WaitGroup
 	defer checker.Wait()
 	defer close(done)
+
 	checker.Go(func() {
 		for {
 			if path := s.ChangedFile(); path != "" {
@@ -32,6 +33,7 @@ func TestStores_OwnChangesAreNotReported(t *testing.T) {
 			}
 		}
 	})
+
 	for round := range uint64(8) {
 		first := round*200 + 1
 		f.set(nil, times(1, []Op{OpAppend, OpMeta, OpDelete, OpSet}[round%4], syscall.ENOSPC))

@@ -27,6 +27,7 @@ func TestStores_ReadsDoNotWaitForTheDisk(t *testing.T) {
 					}
 					return nil
 				}, nil)
+
 				written, _ := goWrite(func() error {
 					switch op {
 					case OpDelete:
@@ -39,11 +40,13 @@ func TestStores_ReadsDoNotWaitForTheDisk(t *testing.T) {
 						return s.StoreLogs(entries(11, 12, 1))
 					}
 				})
+
 				time.Sleep(writeLimit + time.Second)
 				start := time.Now()
 				if s.Fault() == nil {
 					t.Error("no fault was reported")
 				}
+
 				first, err1 := s.FirstIndex()
 				last, err2 := s.LastIndex()
 				if first == 0 || last < 8 || err1 != nil || err2 != nil {
@@ -55,9 +58,11 @@ func TestStores_ReadsDoNotWaitForTheDisk(t *testing.T) {
 				if s.Synced(last) != last {
 					t.Error("the stored entries are not reported as synced")
 				}
+
 				if took := time.Since(start); took > 0 {
 					t.Errorf("reading took %v, want it not to block", took)
 				}
+
 				close(thaw)
 				if err := <-written; err != nil {
 					t.Error(err)

@@ -59,6 +59,7 @@ func (h *health) notify(closing <-chan struct{}) {
 		case <-closing:
 			return
 		}
+
 		h.mu.Lock()
 		fault := h.mu.fault
 		err := h.mu.fatal
@@ -97,6 +98,7 @@ func (h *health) watch(op Op) (stop func()) {
 			}
 		})
 	})
+
 	return func() {
 		switch op {
 		case OpAppend:
@@ -140,6 +142,7 @@ func (h *health) recordFailure(op Op, err error) (retry bool) {
 			retry = h.mu.ioErrors == 1
 		}
 	})
+
 	if !retry {
 		h.setFatal(fmt.Errorf("%s: %w", op, err))
 	}

@@ -103,6 +103,7 @@ func TestInstall_OverOwnTail(t *testing.T) {
 			if killed {
 				name += ", killed before removal"
 			}
+
 			t.Run(name, func(t *testing.T) {
 				c := Config{Dir: t.TempDir()}
 				s := mustOpen(t, c)
@@ -112,6 +113,7 @@ func TestInstall_OverOwnTail(t *testing.T) {
 				if err := f.stable.SetUint64([]byte("CurrentTerm"), 1); err != nil {
 					t.Fatal(err)
 				}
+
 				seedConfiguration(t, s, tt.own)
 				f.open()
 				f.install(tt.snap)
@@ -126,11 +128,14 @@ func TestInstall_OverOwnTail(t *testing.T) {
 					f.close()
 					return
 				}
+
 				if err := s.AlignWithSnapshot(tt.snap, 2); err != nil {
 					t.Fatal(err)
 				}
+
 				f.open()
 				defer f.close()
+
 				if !f.accepts(tt.snap) {
 					t.Fatal("append rejected after reopening")
 				}

@@ -144,6 +144,7 @@ func (s *Stores) StoreLogs(logs []*raft.Log) error {
 		}
 		last = l.Index
 	}
+
 	for len(logs) > 0 {
 		n := 1
 		bytes := entryBytes(logs[0])
@@ -168,9 +169,11 @@ func (s *Stores) append(logs []*raft.Log, bytes int) error {
 	for i, l := range logs {
 		sealed[i] = sealEntry(l)
 	}
+
 	if !s.mayBePending(logs) {
 		return s.disk.run(s.appendJob(func() []*raft.Log { return sealed }, func() { s.add(logs) }))
 	}
+
 	for {
 		s.mu.Lock()
 		pending := s.mu.pending
@@ -190,6 +193,7 @@ func (s *Stores) append(logs []*raft.Log, bytes int) error {
 			return err
 		}
 	}
+
 	p := &pendingAppend{first: logs[0].Index, sealed: sealed, bytes: bytes}
 	j := s.appendJob(func() []*raft.Log {
 		s.mu.Lock()
@@ -197,6 +201,7 @@ func (s *Stores) append(logs []*raft.Log, bytes int) error {
 		p.started = true
 		return p.sealed
 	}, func() { s.mu.pending = s.mu.pending[1:] })
+
 	p.done, s.mu.pending = j.done, append(s.mu.pending, p)
 	s.add(logs)
 	s.mu.Unlock()
@@ -224,6 +229,7 @@ func (s *Stores) appendJob(take func() []*raft.Log, finish func()) *job {
 		failpoint.Hit(failpoint.AppendDone)
 		return nil
 	})
+
 	j.onSuccess = func() {
 		s.synced = sealed[len(sealed)-1].Index
 		s.cfg.OnAppend(len(sealed), took)
@@ -247,6 +253,7 @@ func (s *Stores) add(logs []*raft.Log) {
 	if s.mu.last == 0 {
 		s.mu.first = logs[0].Index
 	}
+
 	for _, l := range logs {
 		// Cache a copy. On a leader, l points into a hashicorp/raft future, and keeping l would
 		// also keep the entry's results in memory.
@@ -294,6 +301,7 @@ func (s *Stores) deleteRange(lo, hi uint64) error {
 			return err
 		}
 	}
+
 	s.mu.Lock()
 	first := s.mu.first
 	last := s.mu.last
@@ -328,16 +336,19 @@ func (s *Stores) delete(f logFile, lo, hi uint64) error {
 	if last, err := f.LastIndex(); err != nil || last == 0 {
 		return err
 	}
+
 	begin := failpoint.DeleteBegin
 	done := failpoint.DeleteDone
 	if lo == 0 {
 		begin = failpoint.EmptyBegin
 		done = failpoint.EmptyDone
 	}
+
 	failpoint.Hit(begin)
 	if err := f.DeleteRange(lo, hi); err != nil {
 		return err
 	}
+
 	failpoint.Hit(done)
 	return nil
 }
@@ -401,6 +412,7 @@ func readEntry(f logFile, index uint64, l *raft.Log) error {
 	if errors.Is(err, raft.ErrLogNotFound) {
 		return raft.ErrLogNotFound // hashicorp/raft compares with == and does not unwrap
 	}
+
 	n := len(l.Data) - sumLen
 	switch {
 	case err != nil:
@@ -413,6 +425,7 @@ func readEntry(f logFile, index uint64, l *raft.Log) error {
 	default:
 		l.Data = l.Data[:n:n]
 	}
+
 	if err != nil {
 		return fmt.Errorf("%w: entry %d: %w", ErrCorrupt, index, err)
 	}

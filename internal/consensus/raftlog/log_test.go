@@ -38,6 +38,7 @@ func TestLog_RecentEntries(t *testing.T) {
 		}
 		s.add(logs) // add to the cache without writing, because some entries are large
 	}
+
 	want := func(first, last uint64) {
 		t.Helper()
 		recent := s.mu.recent
@@ -48,11 +49,13 @@ func TestLog_RecentEntries(t *testing.T) {
 				t.Fatalf("cache has entry %d at position %d, want entries %d to %d in order", l.Index, i, first, last)
 			}
 		}
+
 		if uint64(len(recent)) != last+1-first || bytes != s.mu.bytes {
 			t.Errorf("cache has %d entries and counts %d bytes, want entries %d to %d and %d bytes", len(recent),
 				s.mu.bytes, first, last, bytes)
 		}
 	}
+
 	store(1, 50, 1)
 	want(1, 50)
 	store(51, 300, 1) // more than fit in the cache
@@ -66,10 +69,12 @@ func TestLog_RecentEntries(t *testing.T) {
 	if err := s.DeleteRange(1, 303); err != nil { // simulate a compaction
 		t.Fatal(err)
 	}
+
 	want(304, 310)
 	if err := s.DeleteRange(308, 310); err != nil {
 		t.Fatal(err)
 	}
+
 	want(1, 0)
 	store(308, 309, 1)
 	want(308, 309)
@@ -82,14 +87,17 @@ func TestStores_DeletedPrefixIsGone(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer s.Close()
+
 	for i := uint64(1); i <= 100; i++ {
 		if err := s.StoreLog(&raft.Log{Index: i, Term: 1, Data: []byte("x")}); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	if err := s.DeleteRange(1, 60); err != nil {
 		t.Fatal(err)
 	}
+
 	for i := uint64(1); i <= 100; i++ {
 		var l raft.Log
 		if err := s.GetLog(i, &l); (err == nil) != (i > 60) || err != nil && !errors.Is(err, raft.ErrLogNotFound) {

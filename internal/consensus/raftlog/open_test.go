@@ -27,10 +27,12 @@ func TestOpen_OlderLog(t *testing.T) {
 			} else {
 				mustClose(t, s)
 			}
+
 			newer := copyDir(t, c.Dir)
 			if killed {
 				mustClose(t, s)
 			}
+
 			mustClose(t, mustOpen(t, Config{Dir: copyDir(t, newer)})) // the unmodified copy opens
 			for _, file := range stableFiles(older) {
 				now, err := os.ReadFile(filepath.Join(newer, filepath.Base(file)))
@@ -41,6 +43,7 @@ func TestOpen_OlderLog(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+
 			s, err := Open(Config{Dir: older})
 			if !errors.Is(err, ErrLost) {
 				last, _ := s.LastIndex()
@@ -76,6 +79,7 @@ func TestOpen_FileLostItsContent(t *testing.T) {
 	if err := s.Stable().SetUint64([]byte("CurrentTerm"), 7); err != nil {
 		t.Fatal(err)
 	}
+
 	mustClose(t, s)
 	for _, files := range [][]string{
 		stableFiles(c.Dir), stableFiles(c.Dir)[:1], stableFiles(c.Dir)[1:], {newestSegment(t, c.Dir)},
@@ -84,16 +88,19 @@ func TestOpen_FileLostItsContent(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		used := len(bytes.TrimRight(whole, "\x00 "))
 		if filepath.Ext(files[0]) == ".db" {
 			used = 2 * os.Getpagesize() // later pages may be free
 		}
+
 		corruptions := map[string][]byte{
 			"gone": nil, "zeros": make([]byte, len(whole)), "header": append(make([]byte, 64), whole[64:]...),
 		}
 		for _, n := range []int{0, 1, 31, 32, 100, used / 2, used - 1} {
 			corruptions[fmt.Sprint("truncated to ", n)] = whole[:n]
 		}
+
 		for name, corruption := range corruptions {
 			t.Run(fmt.Sprintf("%d %s %s", len(files), filepath.Base(files[0]), name), func(t *testing.T) {
 				dir := copyDir(t, c.Dir)
@@ -103,6 +110,7 @@ func TestOpen_FileLostItsContent(t *testing.T) {
 					if err != nil {
 						t.Fatal(err)
 					}
+
 					corrupt = append(corrupt, filepath.Join(dir, rel))
 					if name == "gone" {
 						err = os.Remove(corrupt[len(corrupt)-1])
@@ -113,6 +121,7 @@ func TestOpen_FileLostItsContent(t *testing.T) {
 						t.Fatal(err)
 					}
 				}
+
 				segments := len(walFiles(t, dir))
 				s, err := Open(Config{Dir: dir})
 				if len(files) == 1 && files[0] != newestSegment(t, c.Dir) {
@@ -135,11 +144,13 @@ func TestOpen_FileLostItsContent(t *testing.T) {
 				if !errors.Is(err, ErrCorrupt) && !errors.Is(err, ErrLost) {
 					t.Errorf("Open() = %v, want ErrCorrupt or ErrLost", err)
 				}
+
 				for _, file := range corrupt {
 					if after, _ := os.ReadFile(file); name != "gone" && !bytes.Equal(after, corruption) {
 						t.Error("the corrupt file was modified")
 					}
 				}
+
 				if n := len(walFiles(t, dir)); n != segments {
 					t.Errorf("segment count changed from %d to %d", segments, n)
 				}
@@ -164,6 +175,7 @@ func TestOpen_SegmentHalfCreated(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	first := scanTail(written).end
 	torn := func(n int) []byte { return append(bytes.Clone(written[:n]), make([]byte, len(written)-n)...) }
 	for name, content := range map[string][]byte{
@@ -182,10 +194,12 @@ func TestOpen_SegmentHalfCreated(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			want := entries(1, 200, 1)
 			if name == "not recorded" { // the entries are complete, so they are kept
 				want = entries(1, 210, 1)
 			}
+
 			for range 3 {
 				s := mustOpen(t, Config{Dir: dir})
 				mustContain(t, s, want)

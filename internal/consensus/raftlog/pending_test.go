@@ -68,20 +68,25 @@ func TestPending_ReturnsBeforeSync(t *testing.T) {
 				t.Errorf("Synced(%d) while the append hangs = %d, want %d", index, got, want)
 			}
 		}
+
 		if err := awaitSynced(t.Context(), s, 10); err != nil {
 			t.Errorf("WaitSynced failed for an index that is already synced: %v", err)
 		}
+
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
+
 		if err := awaitSynced(ctx, s, 11); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("waiting for entry 11 during the hung append returned %v, want a timeout", err)
 		}
+
 		mustStore(t, s, entries(13, 13, 2))
 		thaw()
 		s.WaitSynced(13)
 		if got := s.Synced(math.MaxUint64); got != math.MaxUint64 {
 			t.Errorf("Synced(MaxUint64) = %d, want MaxUint64 once nothing is pending", got)
 		}
+
 		mustClose(t, s)
 		s = mustOpen(t, c)
 		mustContain(t, s, slices.Concat(entries(1, 10, 1), entries(11, 13, 2)))
@@ -115,6 +120,7 @@ func TestPending_IneligibleAppends(t *testing.T) {
 				if len(returned) != 0 || s.Synced(math.MaxUint64) != math.MaxUint64 {
 					t.Error("the append returned before it was on disk")
 				}
+
 				thaw()
 				if err := <-returned; err != nil {
 					t.Error(err)
@@ -137,14 +143,17 @@ func TestPending_ThenDelete(t *testing.T) {
 		if len(suffix) != 0 {
 			t.Fatal("the deletion completed before the pending append")
 		}
+
 		thaw()
 		if err := <-suffix; err != nil {
 			t.Fatal(err)
 		}
+
 		mustContain(t, s, entries(1, 11, 1))
 		if err := s.DeleteRange(1, 5); err != nil {
 			t.Fatal(err)
 		}
+
 		mustStore(t, s, entries(12, 12, 3))
 		mustContain(t, s, slices.Concat(entries(6, 11, 1), entries(12, 12, 3)))
 		mustClose(t, s)
@@ -164,17 +173,20 @@ func TestPending_FailsAndRecovers(t *testing.T) {
 		mustStore(t, s, entries(11, 11, 1))
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
 		defer cancel()
+
 		if err := awaitSynced(ctx, s, 11); err == nil {
 			t.Error("the append was reported as synced although it is failing")
 		}
 		if err := awaitSynced(t.Context(), s, 11); err != nil {
 			t.Fatal(err)
 		}
+
 		synctest.Wait()
 		if len(r.faults) != 1 || r.recovered != 1 || f.count(OpAppend) < 4 {
 			t.Errorf("faults = %v, recoveries = %d, appends = %d; want one fault, one recovery and at least 4 appends",
 				r.faults, r.recovered, f.count(OpAppend))
 		}
+
 		mustContain(t, s, entries(1, 11, 1))
 		mustClose(t, s)
 	})
@@ -190,6 +202,7 @@ func TestPending_CloseUnderHang(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		mustStore(t, s, entries(1, 10, 1))
 		s.WaitSynced(10)
 		thaw := hang(f)
@@ -200,10 +213,12 @@ func TestPending_CloseUnderHang(t *testing.T) {
 		if err := s.Close(); !errors.Is(err, errStillWriting) {
 			t.Errorf("close: %v", err)
 		}
+
 		<-ended
 		if len(returned) != 0 {
 			t.Error("a blocked call returned")
 		}
+
 		thaw()
 		<-s.exited
 		// A crash at this point leaves only the synced entries.
@@ -219,17 +234,20 @@ func TestPending_CloseUnderHang(t *testing.T) {
 func storeTwoGroups(t *testing.T, s *Stores, f *faults) (step func()) {
 	proceed := make(chan struct{}, 8)
 	t.Cleanup(func() { close(proceed) })
+
 	f.set(func(op Op) error {
 		if op == OpAppend {
 			<-proceed
 		}
 		return nil
 	}, nil)
+
 	mustStore(t, s, entries(11, 12, 1))
 	synctest.Wait()
 	s.mu.Lock()
 	s.mu.pending[0].started = true // as if the write, and not the hook before it, were blocked
 	s.mu.Unlock()
+
 	mustStore(t, s, entries(13, 13, 1))
 	mustStore(t, s, entries(14, 14, 1))
 	return func() {
@@ -262,6 +280,7 @@ func TestPending_TwoGroups(t *testing.T) {
 		if len(second) != 0 || len(third) != 1 {
 			t.Error("the first sync must admit the third group, and must not complete the second")
 		}
+
 		step()
 		wantSynced(t, s, 14)
 		step()
@@ -295,9 +314,11 @@ func TestPending_OtherWritesWait(t *testing.T) {
 					}
 					step()
 				}
+
 				if err := <-returned; err != nil {
 					t.Fatal(err)
 				}
+
 				next := entries(tt.last+1, tt.last+1, 2)
 				mustStore(t, s, next)
 				wantSynced(t, s, tt.last)
@@ -322,6 +343,7 @@ func TestPending_GroupBehindFailedSync(t *testing.T) {
 				}
 				return fail(op)
 			})
+
 			mustStore(t, s, entries(11, 12, 1))
 			time.Sleep(time.Second / 2)
 			for i := uint64(13); i <= 15; i++ { // one append during each attempt
@@ -329,6 +351,7 @@ func TestPending_GroupBehindFailedSync(t *testing.T) {
 				wantSynced(t, s, 10)
 				time.Sleep(time.Second)
 			}
+
 			time.Sleep(time.Minute)
 			wantSynced(t, s, want)
 			mustClose(t, s)

@@ -82,6 +82,7 @@ func openStable(dir string, log *slog.Logger) (*stableFile, error) {
 		if err == nil {
 			err = json.Unmarshal(value, &st)
 		}
+
 		switch {
 		case errors.Is(err, fs.ErrNotExist):
 		case err != nil:
@@ -91,12 +92,14 @@ func openStable(dir string, log *slog.Logger) (*stableFile, error) {
 			s.state = st
 		}
 	}
+
 	if corruption != nil {
 		if !intact {
 			return nil, fmt.Errorf("no intact copy of the stable store: %w", corruption)
 		}
 		log.Warn("repairing a corrupt copy of the stable store", "error", corruption)
 	}
+
 	s.synced = s.state.Segments.Synced
 	if err := s.writeCopies(s.state); err != nil {
 		return nil, errors.Join(err, s.close())
@@ -110,6 +113,7 @@ func (s *stableFile) writeCopies(st stableState) error {
 	if err != nil {
 		return fmt.Errorf("encode stable state: %w", err)
 	}
+
 	var errs [len(s.copies)]error
 	var writers sync.WaitGroup
 	for i := range s.copies {
@@ -118,6 +122,7 @@ func (s *stableFile) writeCopies(st stableState) error {
 			failpoint.Hit(failpoint.StableWritten)
 		})
 	}
+
 	writers.Wait()
 	return cmp.Or(errs[:]...)
 }
@@ -161,18 +166,22 @@ func (s *stableFile) load() stableState {
 func (s *stableFile) change(f func(*stableState)) error {
 	s.writing.Lock()
 	defer s.writing.Unlock()
+
 	s.mu.Lock()
 	st := s.state
 	st.Segments.Synced = s.synced
 	s.mu.Unlock()
+
 	st.Values = maps.Clone(st.Values)
 	f(&st)
 	st.Version++
 	if err := s.writeCopies(st); err != nil {
 		return err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.state = st
 	return nil
 }
@@ -211,6 +220,7 @@ func (s *stableStore) Set(key, val []byte) error {
 			values[voteTerm] = s.voteTerm
 		}
 	}
+
 	return exitIfClosed(s.disk.run(newJob(OpSet, func(logFile) error {
 		failpoint.Hit(failpoint.StableBegin)
 		if err := s.disk.stable.change(func(st *stableState) {

@@ -62,6 +62,7 @@ func Open(c Config) (_ *Stores, err error) {
 	if err := errors.Join(SyncDir(filepath.Dir(c.Dir)), SyncDir(c.Dir)); err != nil {
 		return nil, fmt.Errorf("create log directory: %w", err)
 	}
+
 	d := &disk{
 		cfg: &c, health: &health{cfg: &c, changed: make(chan struct{}, 1)}, readers: make(chan struct{}, maxReaders),
 		jobs: make(chan *job, 1), closing: make(chan struct{}),
@@ -75,10 +76,12 @@ func Open(c Config) (_ *Stores, err error) {
 			err = errors.Join(err, d.lock.Close())
 		}
 	}()
+
 	d.stable, err = openStable(c.Dir, c.Logger)
 	if err != nil {
 		return nil, err
 	}
+
 	s := &Stores{cfg: &c, disk: d, stable: stableStore{disk: d}, exited: make(chan struct{})}
 	d.rewind = s.rewind
 	if err = guard(func() (err error) {
@@ -93,6 +96,7 @@ func Open(c Config) (_ *Stores, err error) {
 		}
 		return nil, errors.Join(err, d.stable.close())
 	}
+
 	var running sync.WaitGroup
 	running.Go(d.serve)
 	running.Go(func() { d.health.notify(d.closing) })
@@ -180,6 +184,7 @@ func (s *Stores) AlignWithSnapshot(snapIndex, snapTerm uint64) error {
 			return nil
 		}
 	}
+
 	s.cfg.Logger.Warn("clearing a log that is inconsistent with the snapshot",
 		"first", first, "last", last, "snapshot", snapIndex, "term", snapTerm)
 	return s.deleteRange(first, last)

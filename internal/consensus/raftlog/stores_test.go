@@ -92,12 +92,14 @@ func mustContain(t testing.TB, s *Stores, want []*raft.Log) {
 	if d := cmp.Diff(want, got, cmp.Comparer(bytes.Equal)); d != "" {
 		t.Fatalf("log differs (-want +got):\n%s", d)
 	}
+
 	first := uint64(0)
 	last := uint64(0)
 	if len(want) > 0 {
 		first = want[0].Index
 		last = want[len(want)-1].Index
 	}
+
 	f, err1 := s.FirstIndex()
 	l, err2 := s.LastIndex()
 	if err1 != nil || err2 != nil || f != first || l != last {
@@ -125,6 +127,7 @@ func copyDir(t testing.TB, from string) string {
 		}
 		previous = files
 	}
+
 	t.Fatalf("copy: %s is missing or keeps changing", from)
 	return ""
 }
@@ -151,15 +154,18 @@ func TestStores_Contract(t *testing.T) {
 	if !s.IsMonotonic() {
 		t.Error("IsMonotonic returned false")
 	}
+
 	all := entries(1, 600, 1)
 	all[3] = &raft.Log{Index: 4, Term: 1, Type: raft.LogNoop}
 	all[4] = &raft.Log{Index: 5, Term: 1, Type: raft.LogConfiguration, Data: []byte("conf"), Extensions: []byte("ext")}
 	if err := s.StoreLog(all[0]); err != nil {
 		t.Fatal(err)
 	}
+
 	for i := 1; i < len(all); i += 7 {
 		mustStore(t, s, all[i:min(i+7, len(all))])
 	}
+
 	mustContain(t, s, all)
 	var l raft.Log
 	for _, i := range []uint64{0, 601, 1 << 40} {
@@ -167,6 +173,7 @@ func TestStores_Contract(t *testing.T) {
 			t.Errorf("GetLog(%d) = %v, want an unwrapped ErrLogNotFound", i, err)
 		}
 	}
+
 	mustClose(t, s)
 	s = mustOpen(t, c)
 	mustContain(t, s, all)
@@ -184,9 +191,11 @@ func TestStores_RejectsInvalidWrites(t *testing.T) {
 			t.Errorf("%s: StoreLogs() = %v, want errGap", name, err)
 		}
 	}
+
 	if err := s.DeleteRange(9, 12); !errors.Is(err, errMiddle) {
 		t.Errorf("DeleteRange from the middle = %v, want errMiddle", err)
 	}
+
 	mustContain(t, s, entries(7, 20, 1))
 	big := &raft.Log{Index: 21, Term: 1, Data: make([]byte, maxEntryBytes+1)}
 	if err := s.StoreLogs([]*raft.Log{big}); !errors.Is(err, errTooLarge) {
@@ -220,12 +229,14 @@ func TestStores_Model(t *testing.T) {
 		if err != nil {
 			rt.Fatal(err)
 		}
+
 		c := Config{Dir: dir, Verify: verifyData, cacheEntries: 4, segmentBytes: 4 << 10}
 		s, err := Open(c)
 		if err != nil {
 			rt.Fatal(err)
 		}
 		defer func() { _ = s.Close() }()
+
 		var model []*raft.Log
 		term := uint64(1)
 		for range rapid.IntRange(1, 12).Draw(rt, "steps") {
@@ -233,6 +244,7 @@ func TestStores_Model(t *testing.T) {
 			if len(model) > 0 {
 				next = model[len(model)-1].Index + 1
 			}
+
 			switch op := rapid.SampledFrom([]string{"append", "append", "prefix", "suffix", "all", "open"}).Draw(rt, "op"); op {
 			case "append":
 				if len(model) == 0 {
@@ -247,6 +259,7 @@ func TestStores_Model(t *testing.T) {
 				if len(model) == 0 {
 					continue
 				}
+
 				n := rapid.IntRange(1, len(model)).Draw(rt, "n")
 				cut := model[:n]
 				switch op {
@@ -260,6 +273,7 @@ func TestStores_Model(t *testing.T) {
 					cut = model
 					model = nil
 				}
+
 				if err := s.DeleteRange(cut[0].Index, cut[len(cut)-1].Index); err != nil {
 					rt.Fatal(err)
 				}
@@ -272,6 +286,7 @@ func TestStores_Model(t *testing.T) {
 					rt.Fatal(err)
 				}
 			}
+
 			var got []*raft.Log
 			if err := s.Scan(0, func(l *raft.Log) error { got = append(got, l); return nil }); err != nil {
 				rt.Fatal(err)
@@ -298,6 +313,7 @@ func TestStores_DeleteRange(t *testing.T) {
 		{"all", 1, 100, 1, 0, 0},
 		{"nothing", 101, 200, 0, 1, 100},
 	}
+
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			f := &faults{}
@@ -322,12 +338,14 @@ func TestStores_DeleteRange(t *testing.T) {
 				}
 				return nil
 			})
+
 			if err := s.DeleteRange(tt.lo, tt.hi); err != nil {
 				t.Fatal(err)
 			}
 			if n := f.count(OpDelete); n != tt.writes {
 				t.Errorf("got %d writes, want %d", n, tt.writes)
 			}
+
 			var want []*raft.Log
 			if tt.to > 0 {
 				want = entries(tt.from, tt.to, 1)
@@ -348,9 +366,11 @@ func TestStores_Stable(t *testing.T) {
 	if err := s.Stable().SetUint64([]byte("CurrentTerm"), 9); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := s.Stable().Set([]byte("LastVoteCand"), []byte("n1")); err != nil {
 		t.Fatal(err)
 	}
+
 	mustClose(t, s)
 	s = mustOpen(t, c)
 	n, err1 := s.Stable().GetUint64([]byte("CurrentTerm"))
@@ -368,23 +388,27 @@ func TestStores_Locked(t *testing.T) {
 		fmt.Println("locked:", errors.Is(err, ErrLocked))
 		return
 	}
+
 	c := Config{Dir: t.TempDir()}
 	s := mustOpen(t, c)
 	if _, err := Open(c); !errors.Is(err, ErrLocked) {
 		t.Errorf("second open: %v, want ErrLocked", err)
 	}
+
 	cmd := exec.Command(os.Args[0], "-test.run=^TestStores_Locked$", "-test.v")
 	cmd.Env = append(os.Environ(), "RAFTLOG_LOCKED_DIR="+c.Dir)
 	out, err := cmd.CombinedOutput()
 	if err != nil || !bytes.Contains(out, []byte("locked: true")) {
 		t.Errorf("other process: %v\n%s", err, out)
 	}
+
 	mustStore(t, s, entries(1, 3, 1))                    // the failed attempt had no effect
 	inherited, err := syscall.Dup(int(s.disk.lock.Fd())) // duplicate the descriptor, as a child process does before exec
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer syscall.Close(inherited)
+
 	mustClose(t, s)
 	mustContain(t, mustOpen(t, c), entries(1, 3, 1))
 }

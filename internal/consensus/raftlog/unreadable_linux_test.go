@@ -29,6 +29,7 @@ func TestStable_CopyUnreadable(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+
 			ended := make(chan struct{})
 			go func() {
 				defer close(ended)

@@ -54,6 +54,7 @@ func TestStable_KillWithinVote(t *testing.T) {
 	if !f.requestVote("lead", 2, 3) {
 		t.Fatal("the vote in term 2 was not granted")
 	}
+
 	f.close()
 	mustStore(t, s, entries(4, 6, 1)) // the candidate does not have these entries
 	f.open()
@@ -61,10 +62,12 @@ func TestStable_KillWithinVote(t *testing.T) {
 	if f.requestVote("lead", 3, 3) || !f.requestVote("g", 3, 6) {
 		t.Fatal("candidate g did not get the vote in term 3")
 	}
+
 	f.close()
 	if len(stable.was) != 3 {
 		t.Fatalf("got %d writes, want one each for the term, the vote's term and the vote's candidate", len(stable.was))
 	}
+
 	for i, dir := range stable.was {
 		s := mustOpen(t, Config{Dir: dir, segmentBytes: c.segmentBytes})
 		f := &follower{t: t, log: s, stable: s.Stable(), snaps: raft.NewInmemSnapshotStore()}

@@ -32,6 +32,7 @@ func openWAL(c *Config, stable *stableFile) (logFile, error) {
 	if err := c.Faults.Before(OpOpen); err != nil {
 		return nil, err
 	}
+
 	dir := filepath.Join(c.Dir, walName)
 	stable.guard.forget(func(path string) bool { return filepath.Dir(path) == dir })
 	list := &segmentList{stable: stable, faults: c.Faults, log: c.Logger}
@@ -42,6 +43,7 @@ func openWAL(c *Config, stable *stableFile) (logFile, error) {
 			Name: "raft-wal", Level: hclog.Warn, DisableTime: true,
 			Output: slog.NewLogLogger(c.Logger.Handler(), slog.LevelWarn).Writer(),
 		})))
+
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil, fmt.Errorf("%w: %w", ErrLost, err)
@@ -108,14 +110,17 @@ func (m *segmentList) Load(dir string) (types.PersistentState, error) {
 	if err != nil {
 		return types.PersistentState{}, err
 	}
+
 	for id := range ids {
 		if id >= m.state.NextSegmentID {
 			return types.PersistentState{}, fmt.Errorf("%w: the segment list is older than segment %d in %s", ErrLost, id, dir)
 		}
 	}
+
 	if len(m.state.Segments) > 0 {
 		err = m.repairTail(dir)
 	}
+
 	m.state.NextSegmentID = max(m.state.NextSegmentID, 1) // 0 means no segment
 	return m.state, err
 }
@@ -138,14 +143,17 @@ func (m *segmentList) repairTail(dir string) error {
 		return err
 	}
 	defer f.Close() //nolint:errcheck // synced below
+
 	stat, err := f.Stat()
 	if err != nil {
 		return err
 	}
+
 	b := make([]byte, stat.Size())
 	if _, err := io.ReadFull(f, b); err != nil {
 		return err
 	}
+
 	t := scanTail(b)
 	size := max(len(b), int(info.SizeLimit))
 	switch {
@@ -161,6 +169,7 @@ func (m *segmentList) repairTail(dir string) error {
 			return err
 		}
 	}
+
 	// Any entry that is read after this point is considered durable, but the last batch may exist
 	// only in the page cache. Rewrite that batch, because the kernel does not retry a write after a
 	// failed sync.
@@ -170,9 +179,11 @@ func (m *segmentList) repairTail(dir string) error {
 	if err := errors.Join(f.Truncate(int64(size)), f.Sync(), SyncDir(dir)); err != nil || t.entries == 0 {
 		return err
 	}
+
 	if err := m.synced(syncedEntries{info.ID, t.entries}); err != nil || t.indexStart == 0 {
 		return err
 	}
+
 	m.log.Warn("completing a segment rotation", "file", file)
 	info.SealTime = time.Now()
 	info.IndexStart = t.indexStart
@@ -181,6 +192,7 @@ func (m *segmentList) repairTail(dir string) error {
 		ID: m.state.NextSegmentID, BaseIndex: info.MaxIndex + 1, MinIndex: info.MaxIndex + 1,
 		Codec: info.Codec, SizeLimit: info.SizeLimit, CreateTime: time.Now(),
 	}
+
 	m.state.NextSegmentID++
 	m.state.Segments = append(m.state.Segments, next)
 	return m.CommitState(m.state)

@@ -64,14 +64,17 @@ func scanTail(b []byte) tail {
 		t.indexStart = batch.indexStart
 		t.entries += batch.entries
 	}
+
 	// Most of a preallocated segment is zero, so skip it in blocks.
 	var zeros [4096]byte
 	for t.dirty = len(b); bytes.HasSuffix(b[t.end:t.dirty], zeros[:]); {
 		t.dirty -= len(zeros)
 	}
+
 	for t.dirty > t.end && b[t.dirty-1] == 0 {
 		t.dirty--
 	}
+
 	if t.dirty > t.end {
 		t.dirty = min(len(b), (t.dirty+walFrame-1)&^(walFrame-1))
 		t.corrupt = validBatchAfter(b[:t.dirty], t.end) || completeWrite(b[:t.dirty], t.end)
@@ -100,6 +103,7 @@ func walkBatch(b []byte, start int) (batch, bool) {
 	if start == 0 {
 		pos = walHeader
 	}
+
 	for pos+walFrame <= len(b) {
 		n := int(binary.LittleEndian.Uint32(b[pos+4:]))
 		switch b[pos] {
@@ -146,6 +150,7 @@ func completeWrite(b []byte, end int) bool {
 	if len(b)-end < 2*walFrame || len(b)%walFrame != 0 {
 		return false
 	}
+
 	last := b[len(b)-walFrame:]
 	if crc32.Checksum(b[end:len(b)-walFrame], castagnoli) == binary.LittleEndian.Uint32(last[4:]) {
 		return true // only the type of the commit frame is corrupt
@@ -153,6 +158,7 @@ func completeWrite(b []byte, end int) bool {
 	if last[0] != frameCommit || last[1]|last[2]|last[3] != 0 {
 		return false
 	}
+
 	for lo := end; lo < len(b); {
 		hi := min((lo/sectorSize+1)*sectorSize, len(b))
 		if allZero(b[lo:hi]) {
@@ -160,9 +166,11 @@ func completeWrite(b []byte, end int) bool {
 		}
 		lo = hi
 	}
+
 	if len(b)%pageSize != 0 && binary.LittleEndian.Uint32(last[4:]) != 0 {
 		return true
 	}
+
 	// The data ends either at a page boundary, where the kernel may have split a longer write, or
 	// in an incomplete frame. Payload bytes can look like a commit frame, so follow the frames from
 	// the start of the batch and require that they end exactly here.

@@ -58,6 +58,7 @@ func (c *conn) serve(f frame) {
 	if f.budget > 0 {
 		ctx, cancel = context.WithTimeout(ctx, f.budget)
 	}
+
 	size := int64(len(f.payload) + requestCost)
 	var work func() ([]byte, error)
 	t := c.m.raft.Load()
@@ -72,6 +73,7 @@ func (c *conn) serve(f frame) {
 	default:
 		work = func() ([]byte, error) { return nil, errNoMethod }
 	}
+
 	c.m.wg.Go(func() {
 		defer cancel()
 		resp, err := work()
@@ -82,6 +84,7 @@ func (c *conn) serve(f frame) {
 		if err == nil && len(resp) > MaxPayload {
 			err = fmt.Errorf("response of %d bytes exceeds the limit of %d: %w", len(resp), MaxPayload, errTooLarge)
 		}
+
 		typ := frameResponse
 		if err != nil {
 			typ = frameError

@@ -112,6 +112,7 @@ func newCluster(t testing.TB, k int, o clusterOptions) *raftCluster {
 	if o.owner == nil {
 		o.owner = func(*node) Owner { return testOwner{} }
 	}
+
 	c := &raftCluster{t: t, net: memnet.New()}
 	var servers raft.Configuration
 	for i, id := range nodeNames(k) {
@@ -121,6 +122,7 @@ func newCluster(t testing.TB, k int, o clusterOptions) *raftCluster {
 		}
 		servers.Servers = append(servers.Servers, s)
 	}
+
 	for _, id := range nodeNames(k) {
 		n := &node{
 			id: id, mux: newMux(t, c.net, id, o.mux), log: &slowStore{InmemStore: raft.NewInmemStore()}, fsm: &commands{},
@@ -129,6 +131,7 @@ func newCluster(t testing.TB, k int, o clusterOptions) *raftCluster {
 		for _, other := range nodeNames(k) {
 			c.net.Delay(id, other, 100*time.Microsecond)
 		}
+
 		var tr raft.Transport
 		if o.unwrapped {
 			tr = libraryTransport(t, c.net, id)
@@ -138,6 +141,7 @@ func newCluster(t testing.TB, k int, o clusterOptions) *raftCluster {
 			tr = n.trans
 			n.fsm.trans = n.trans
 		}
+
 		conf := raft.DefaultConfig()
 		conf.LocalID, conf.Logger = idOf(id), hclog.NewNullLogger()
 		conf.HeartbeatTimeout = 500 * time.Millisecond
@@ -147,14 +151,17 @@ func newCluster(t testing.TB, k int, o clusterOptions) *raftCluster {
 		if o.raft != nil {
 			o.raft(conf)
 		}
+
 		snaps := raft.NewInmemSnapshotStore()
 		if err := raft.BootstrapCluster(conf, n.log, n.log, snaps, tr, servers); err != nil {
 			t.Fatal(err)
 		}
+
 		r, err := raft.NewRaft(conf, n.fsm, n.log, n.log, snaps, tr)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		n.raft = r
 		if n.trans != nil {
 			n.trans.SetRaft(r)
@@ -170,9 +177,11 @@ func (c *raftCluster) close() {
 			c.t.Error(err)
 		}
 	}
+
 	for _, n := range c.nodes {
 		_ = n.mux.Close()
 	}
+
 	// The inner transport's accept loops exit on their own after a delay.
 	time.Sleep(2 * time.Second)
 	if k := c.net.Open(); k != 0 && c.nodes[0].trans != nil {
@@ -187,6 +196,7 @@ func (c *raftCluster) leader(among ...*node) *node {
 	if len(among) == 0 {
 		among = c.nodes
 	}
+
 	var l *node
 	await(c.t, "a leader", func() bool {
 		for _, n := range among {

@@ -81,6 +81,7 @@ func (c *conn) secure(raw net.Conn) (err error) {
 	if c.ctx.Err() != nil { // the connection was closed before c.raw was set
 		_ = raw.Close()
 	}
+
 	c.wire.Conn, c.stream = raw, &c.wire
 	if creds := c.m.cfg.TLS; creds != nil {
 		handshake := creds.DialPeer
@@ -93,6 +94,7 @@ func (c *conn) secure(raw net.Conn) (err error) {
 			return fmt.Errorf("TLS: %w", err)
 		}
 	}
+
 	c.r = bufio.NewReaderSize(c.stream, 64<<10)
 	return nil
 }
@@ -114,6 +116,7 @@ func (c *conn) run() error {
 		c.reply(frame{typ: frameProgress})
 		c.transferring()
 	}
+
 	close(c.ready)
 	for first, l := true, c.link.Load(); ; first = false {
 		c.wire.partial = false
@@ -124,11 +127,13 @@ func (c *conn) run() error {
 		if first && c.accepted { // the peer has passed its rollback check
 			c.m.cfg.Runs.Record(c.peer)
 		}
+
 		// A ping does not count as progress, because pings arrive even if the link is down in the
 		// other direction.
 		if f.typ != framePing {
 			c.progress.touch()
 		}
+
 		switch {
 		case f.typ == framePing:
 			c.reply(frame{typ: framePong, id: f.id})
@@ -173,6 +178,7 @@ func (c *conn) write() error {
 	w := bufio.NewWriterSize(c.stream, 64<<10)
 	pings := time.NewTicker(pingInterval)
 	defer pings.Stop()
+
 	var head [frameHead]byte
 	var frames []frame
 	for {
@@ -183,6 +189,7 @@ func (c *conn) write() error {
 		case <-c.ctx.Done():
 			return nil
 		}
+
 		for {
 			c.mu.Lock()
 			frames, c.mu.queue = c.mu.queue, frames[:0]
@@ -190,14 +197,17 @@ func (c *conn) write() error {
 			if len(frames) == 0 {
 				break
 			}
+
 			for i := range frames {
 				_, _ = w.Write(appendFrameHead(head[:0], &frames[i])) // Flush reports any error
 				_, _ = w.Write(frames[i].payload)
 				c.held.Add(-frames[i].held)
 			}
+
 			clear(frames)
 			runtime.Gosched() // let other callers add their frames first
 		}
+
 		if err := w.Flush(); err != nil {
 			return err
 		}
@@ -213,6 +223,7 @@ func (c *conn) queue(f frame, response chan frame) (id uint64) {
 		f.id = c.mu.last
 		c.mu.waiting[f.id] = response
 	}
+
 	c.mu.queue = append(c.mu.queue, f)
 	c.mu.Unlock()
 	select {
@@ -251,8 +262,10 @@ func (k call) wait(ctx context.Context) ([]byte, error) {
 	case <-k.c.ctx.Done():
 		ctx = k.c.ctx
 	}
+
 	k.c.mu.Lock()
 	defer k.c.mu.Unlock()
+
 	delete(k.c.mu.waiting, k.id)
 	queued := len(k.c.mu.queue)
 	k.c.mu.queue = slices.DeleteFunc(k.c.mu.queue, func(f frame) bool { return f.typ == frameRequest && f.id == k.id })

@@ -19,6 +19,7 @@ func (m *Mux) receive(c *conn, raw net.Conn) error {
 	if err := c.secure(raw); err != nil {
 		return err
 	}
+
 	var h Hello
 	err := readHandshake(c.r, frameHello, maxHello, &h)
 	var why *RejectedError
@@ -27,6 +28,7 @@ func (m *Mux) receive(c *conn, raw net.Conn) error {
 	} else if !errors.As(err, &why) {
 		return err
 	}
+
 	w := m.welcome()
 	switch {
 	case why != nil:
@@ -39,6 +41,7 @@ func (m *Mux) receive(c *conn, raw net.Conn) error {
 	default:
 		w.Known = m.cfg.Runs.Known(h.From.Directory)
 	}
+
 	b, err := encodeHandshake(frameWelcome, &w)
 	if err != nil {
 		return err
@@ -46,17 +49,21 @@ func (m *Mux) receive(c *conn, raw net.Conn) error {
 	if _, err := c.stream.Write(b); err != nil {
 		return fmt.Errorf("respond to handshake: %w", err)
 	}
+
 	switch {
 	case why != nil:
 		return rejected(h.From.Node, why.Code, "%s", why.Reason)
 	case h.To == "":
 		return errQueryDone
 	}
+
 	if _, err := admission.ConnOf(raw).Admit(admission.Principal{}, nil); err != nil {
 		return err
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	c.peer = h.From
 	c.link.Store(m.link(h.From.Directory))
 	return nil
@@ -67,6 +74,7 @@ func (m *Mux) validateHello(c *conn, h Hello) *RejectedError {
 	if r := c.validateNode(h.From); r != nil {
 		return r
 	}
+
 	me := m.welcome()
 	reject := func(code Code, format string, args ...any) *RejectedError {
 		return rejected(h.From.Node, code, format, args...)
@@ -89,6 +97,7 @@ func (m *Mux) validateHello(c *conn, h Hello) *RejectedError {
 	case me.Cluster != "" && h.Cluster != me.Cluster:
 		return reject(RejectedCluster, "cluster ID mismatch: local %q, remote %q", me.Cluster, h.Cluster)
 	}
+
 	if r := m.admit(h.From, h.Build, h.Known); r != nil {
 		return r
 	}
@@ -113,6 +122,7 @@ func (m *Mux) connect(ctx context.Context, directory string, kind connKind) (*co
 		c = m.start(&conn{kind: kind, peer: Peer{Directory: directory}}, m.dial)
 	}
 	m.mu.Unlock()
+
 	select {
 	case <-c.ready:
 		return c, nil
@@ -130,10 +140,12 @@ func (m *Mux) dial(c *conn) error {
 	if me.Cluster == "" {
 		return rejected(me.Peer.Node, RejectedNotReady, "this node does not belong to a cluster yet")
 	}
+
 	addr, ok := m.cfg.Resolver.Resolve(c.peer.Directory)
 	if !ok {
 		return errors.New("raftnet: unknown node")
 	}
+
 	h := Hello{
 		Cluster: me.Cluster, From: me.Peer, To: c.peer.Directory, Build: m.cfg.Build,
 		Known: m.cfg.Runs.Known(c.peer.Directory),
@@ -143,6 +155,7 @@ func (m *Mux) dial(c *conn) error {
 	if errors.As(err, &r) && m.cfg.OnRejected != nil {
 		m.cfg.OnRejected(r)
 	}
+
 	switch {
 	case err != nil:
 	case w.Peer.Directory != h.To:
@@ -153,6 +166,7 @@ func (m *Mux) dial(c *conn) error {
 	default:
 		r = m.admit(w.Peer, w.Build, w.Known)
 	}
+
 	if r != nil {
 		err = r
 	}
@@ -160,6 +174,7 @@ func (m *Mux) dial(c *conn) error {
 		m.cfg.Resolver.Unreachable(c.peer.Directory, addr)
 		return fmt.Errorf("dial %s: %w", addr, err)
 	}
+
 	m.cfg.Runs.Record(w.Peer)
 	return nil
 }
@@ -182,6 +197,7 @@ func (m *Mux) QueryIdentity(ctx context.Context, addr string) (Peer, []byte, err
 	})
 	m.mu.Unlock()
 	defer context.AfterFunc(ctx, func() { c.close(context.Cause(ctx)) })()
+
 	<-c.ctx.Done()
 	if err := context.Cause(c.ctx); !errors.Is(err, errQueryDone) {
 		if errors.As(err, new(*RejectedError)) && responder.Load() != nil {
@@ -219,6 +235,7 @@ func (c *conn) exchange(h Hello) (w Welcome, err error) {
 	if err := readHandshake(c.r, frameWelcome, maxWelcome, &w); err != nil {
 		return w, err
 	}
+
 	if r := c.validateNode(w.Peer); r != nil { // validate the peer even if the Welcome is a rejection
 		return w, r
 	}

@@ -48,6 +48,7 @@ func TestTransport_Replaced_Connections(t *testing.T) {
 				}
 			}()
 		}
+
 		for range rounds { // later rounds reuse existing connections
 			for i, tr := range []*Transport{old, current} {
 				var resp raft.AppendEntriesResponse
@@ -59,6 +60,7 @@ func TestTransport_Replaced_Connections(t *testing.T) {
 				}
 			}
 		}
+
 		net.CutBoth("n1", "old")
 		if err := l.AppendEntries(raft.ServerID(old.LocalAddr()), "n2", &raft.AppendEntriesRequest{Term: 7},
 			&raft.AppendEntriesResponse{}); err == nil {
@@ -68,6 +70,7 @@ func TestTransport_Replaced_Connections(t *testing.T) {
 			l.reachability.isLost(raft.ServerID(current.LocalAddr()), 7) {
 			t.Error("want only the old directory to be marked as unreachable")
 		}
+
 		for _, tr := range []*Transport{l, old, current} {
 			_ = tr.Close()
 		}
@@ -94,6 +97,7 @@ func TestTransport_Replaced_Vote(t *testing.T) {
 					resp.Granted, err, tt.want)
 			}
 		}
+
 		_ = old.Close()
 		_ = current.Close()
 		c.close()
@@ -111,13 +115,16 @@ func TestTransport_VoteForNewVoter(t *testing.T) {
 		if l == other {
 			other = c.nodes[1]
 		}
+
 		await(t, "all have the log", func() bool {
 			return other.raft.AppliedIndex() == l.raft.LastIndex() && added.raft.AppliedIndex() == l.raft.LastIndex()
 		})
+
 		c.isolate(other)
 		if err := l.raft.AddVoter(idOf(added.id), raft.ServerAddress(added.id), 0, time.Second).Error(); err != nil {
 			t.Fatal(err)
 		}
+
 		await(t, "the node applies its promotion", func() bool { return added.raft.AppliedIndex() == l.raft.LastIndex() })
 		c.net.HealAll()
 		c.isolate(l)
@@ -141,11 +148,13 @@ func TestTransport_StartElection(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+
 			await(t, "target has the log", func() bool { return target.raft.LastIndex() == l.raft.LastIndex() })
 			start := time.Now()
 			if err := l.trans.StartElection(dirOf(target.id)); err != nil {
 				t.Fatal(err)
 			}
+
 			await(t, "target is the leader", func() bool { return target.raft.State() == raft.Leader })
 			if took := time.Since(start); took > 50*time.Millisecond || target.raft.CurrentTerm() != term+1 {
 				t.Errorf("%s became leader after %v in term %d, want immediately in term %d", target.id, took,
@@ -153,18 +162,22 @@ func TestTransport_StartElection(t *testing.T) {
 			}
 			l = target
 		}
+
 		if err := l.raft.Apply([]byte("last"), time.Second).Error(); err != nil {
 			t.Fatal(err)
 		}
+
 		for _, n := range c.nodes {
 			await(t, n.id+" has all writes", func() bool {
 				return len(n.fsm.list()) == len(l.fsm.list()) && len(n.fsm.list()) > 100
 			})
 		}
+
 		l.trans.BlockOutbound(true)
 		if err := l.trans.StartElection(dirOf("n1")); !errors.Is(err, errBlocked) {
 			t.Errorf("StartElection with outbound messages blocked = %v, want errBlocked", err)
 		}
+
 		l.trans.BlockOutbound(false)
 		c.close()
 	})

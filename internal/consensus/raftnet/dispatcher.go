@@ -78,6 +78,7 @@ func (d *dispatcher) run() {
 		if next != nil {
 			toRaft, rpc = d.t.toRaft, d.offer(next)
 		}
+
 		d.arm()
 		select {
 		case <-d.t.hasRaft:
@@ -116,6 +117,7 @@ func (d *dispatcher) receive(m *message) {
 			}
 		})
 	}
+
 	leader := d.t.status().leader
 	if _, ok := m.rpc.Command.(*raft.RequestPreVoteRequest); ok && d.t.cfg.PreVoteDelay > 0 &&
 		leader != "" && leader != m.from {
@@ -175,6 +177,7 @@ func (d *dispatcher) offer(m *message) raft.RPC {
 			req.ID = d.t.anyVoter()
 		}
 	}
+
 	rpc := m.rpc
 	rpc.RespChan = d.done
 	return rpc
@@ -205,6 +208,7 @@ func (d *dispatcher) respondToHeartbeats() {
 	if d.current == nil || time.Since(d.since) < busyAfter {
 		return
 	}
+
 	s := d.t.status()
 	d.waiting = slices.DeleteFunc(d.waiting, func(m *message) bool {
 		h := m.heartbeat()
@@ -229,6 +233,7 @@ func (d *dispatcher) releasePreVotes() {
 	case d.leaderless.IsZero():
 		d.leaderless = now
 	}
+
 	all := !d.leaderless.IsZero() && now.Sub(d.leaderless) >= d.t.cfg.PreVoteDelay/8
 	d.delayed = slices.DeleteFunc(d.delayed, func(m *message) bool {
 		release := all || !now.Before(m.until)

@@ -34,6 +34,7 @@ func TestTransport_VoteAfterRestart(t *testing.T) {
 		net := memnet.New()
 		candidate := newTransport(newMux(t, net, "n1", nil), testOwner{})
 		defer candidate.Close()
+
 		for range 3 {
 			voter := newMux(t, net, "n2", nil)
 			tr := newTransport(voter, testOwner{})
@@ -46,6 +47,7 @@ func TestTransport_VoteAfterRestart(t *testing.T) {
 					}
 				}
 			}()
+
 			var resp raft.RequestVoteResponse
 			if err := candidate.RequestVote(idOf("n2"), "", &raft.RequestVoteRequest{RPCHeader: from("n1")},
 				&resp); err != nil || !resp.Granted {
@@ -55,6 +57,7 @@ func TestTransport_VoteAfterRestart(t *testing.T) {
 				&raft.AppendEntriesResponse{}); err != nil {
 				t.Fatal(err)
 			}
+
 			net.Crash("n2")
 			_ = tr.Close()
 			_ = voter.Close()
@@ -87,6 +90,7 @@ func TestTransport_Superseded(t *testing.T) {
 				return l.RequestVote(idOf("n1"), "", &raft.RequestVoteRequest{RPCHeader: from("l")}, &raft.RequestVoteResponse{})
 			},
 		}
+
 		results := make(chan error, len(calls))
 		for round := range 10 {
 			for name, call := range calls {
@@ -100,19 +104,23 @@ func TestTransport_Superseded(t *testing.T) {
 					results <- err
 				}()
 			}
+
 			synctest.Wait()
 			if round == 9 {
 				break
 			}
+
 			l.BlockOutbound(true)
 			for range calls {
 				if err := <-results; !errors.Is(err, errBlocked) {
 					t.Errorf("abandoned request returned %v, want errBlocked", err)
 				}
 			}
+
 			l.BlockOutbound(false)
 			synctest.Wait()
 		}
+
 		for range calls {
 			rpc := <-tr.Consumer()
 			if is, ok := rpc.Command.(*raft.InstallSnapshotRequest); ok {
@@ -125,6 +133,7 @@ func TestTransport_Superseded(t *testing.T) {
 				t.Errorf("the last request failed: %v", err)
 			}
 		}
+
 		synctest.Wait()
 		select {
 		case rpc := <-tr.Consumer():
@@ -150,6 +159,7 @@ func TestTransport_AppendWithinSnapshot(t *testing.T) {
 		{"at the end", 10, 12, 0, []uint64{11, 12}},
 		{"behind", 11, 12, 11, []uint64{12}},
 	}
+
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -158,12 +168,14 @@ func TestTransport_AppendWithinSnapshot(t *testing.T) {
 				for i := tt.prev + 1; i <= tt.last; i++ {
 					req.Entries = append(req.Entries, &raft.Log{Index: i, Term: 2})
 				}
+
 				done := make(chan error, 2)
 				go func() { done <- l.AppendEntries(idOf("n1"), "", req, &raft.AppendEntriesResponse{}) }()
 				synctest.Wait()
 				go func() {
 					done <- l.RequestVote(idOf("n1"), "", &raft.RequestVoteRequest{RPCHeader: from("l")}, &raft.RequestVoteResponse{})
 				}()
+
 				synctest.Wait()
 				rpc := <-tr.Consumer()
 				a := rpc.Command.(*raft.AppendEntriesRequest)
@@ -171,9 +183,11 @@ func TestTransport_AppendWithinSnapshot(t *testing.T) {
 				for _, e := range a.Entries {
 					got = append(got, e.Index)
 				}
+
 				if d := cmp.Diff(tt.want, got); d != "" || a.PrevLogEntry != tt.wantPrev {
 					t.Errorf("previous index = %d, want %d; entries diff: %s", a.PrevLogEntry, tt.wantPrev, d)
 				}
+
 				rpc.Respond(&raft.AppendEntriesResponse{}, nil)
 				(<-tr.Consumer()).RespChan <- raft.RPCResponse{Response: &raft.RequestVoteResponse{}}
 				if err := errors.Join(<-done, <-done); err != nil {
@@ -197,6 +211,7 @@ func TestTransport_ReceivedBeforeRaft(t *testing.T) {
 			done <- leader.AppendEntries(idOf("n2"), "", &raft.AppendEntriesRequest{RPCHeader: from("n1"), Term: 2},
 				&raft.AppendEntriesResponse{})
 		}()
+
 		synctest.Wait() // the message has arrived, but Raft has not started yet
 		opening.SetRaft(fakeRaft{})
 		synctest.Wait()
@@ -206,9 +221,11 @@ func TestTransport_ReceivedBeforeRaft(t *testing.T) {
 		default:
 			t.Error("Raft did not receive the message")
 		}
+
 		if err := <-done; err != nil {
 			t.Error(err)
 		}
+
 		for _, tr := range []*Transport{leader, opening} {
 			if err := tr.Close(); err != nil {
 				t.Error(err)
@@ -238,10 +255,12 @@ func TestTransport_CoveredSnapshot(t *testing.T) {
 					RPCHeader: from("n1"), SnapshotVersion: 1, Term: 7, LastLogIndex: 5, LastLogTerm: 6, Size: 4,
 					Configuration: raft.EncodeConfiguration(raft.Configuration{}),
 				}
+
 				if err := leader.InstallSnapshot(idOf("n2"), "", req, &resp, strings.NewReader("data")); err != nil ||
 					!resp.Success || resp.Term != past.term {
 					t.Errorf("InstallSnapshot() = %+v, %v; want success in the node's term", resp, err)
 				}
+
 				for _, tr := range []*Transport{leader, follower} {
 					if err := tr.Close(); err != nil {
 						t.Error(err)
@@ -262,6 +281,7 @@ func TestTransport_NoCandidacy(t *testing.T) {
 		{"candidacy forbidden", func(tr *Transport) { tr.SetCandidacy(false) }},
 		{"outbound blocked", func(tr *Transport) { tr.BlockOutbound(true) }},
 	}
+
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -273,14 +293,17 @@ func TestTransport_NoCandidacy(t *testing.T) {
 				if err := l.raft.LeadershipTransferToServer(idOf(quiet.id), "").Error(); err == nil {
 					t.Error("leadership was transferred to the ineligible node")
 				}
+
 				c.isolate(quiet)
 				time.Sleep(30 * time.Second)
 				if got := quiet.raft.CurrentTerm(); got != term {
 					t.Errorf("term changed from %d to %d, want no change", term, got)
 				}
+
 				c.net.HealAll()
 				l = c.leader()
 				await(t, "the node catches up", func() bool { return quiet.raft.AppliedIndex() >= l.raft.AppliedIndex() })
+
 				// One of the other nodes can be elected with this node's vote.
 				c.isolate(l)
 				for _, o := range c.others(l) {
@@ -288,6 +311,7 @@ func TestTransport_NoCandidacy(t *testing.T) {
 						c.leader(o)
 					}
 				}
+
 				c.net.HealAll()
 				c.close()
 			})
@@ -312,6 +336,7 @@ func TestTransport_TimeoutNow_NotTheLeader(t *testing.T) {
 			t.Errorf("request returned %v and the term is %d, want an error and the same leader in term %d", err,
 				l.raft.CurrentTerm(), term)
 		}
+
 		other.trans.Campaign(dirOf(l.id), term)
 		await(t, "the node is the leader", func() bool { return other.raft.State() == raft.Leader })
 		_ = probe.Close()
@@ -331,12 +356,14 @@ func TestTransport_AcknowledgesOnlySynced(t *testing.T) {
 			return l.AppendEntries(idOf("n1"), "", req, new(raft.AppendEntriesResponse))
 		}
 	}
+
 	snapshot := func(l sender) error {
 		return l.InstallSnapshot(idOf("n1"), "", &raft.InstallSnapshotRequest{
 			RPCHeader: from("l"), SnapshotVersion: 1, Term: 2, LastLogIndex: 12, LastLogTerm: 2, Size: 4,
 			Configuration: raft.EncodeConfiguration(raft.Configuration{}),
 		}, new(raft.InstallSnapshotResponse), strings.NewReader("data"))
 	}
+
 	synctest.Test(t, func(t *testing.T) {
 		synced := make(chan struct{})
 		tr, l, stop := transportPair(t, testOwner{
@@ -350,6 +377,7 @@ func TestTransport_AcknowledgesOnlySynced(t *testing.T) {
 			},
 		})
 		defer stop()
+
 		done := make(chan error, 8)
 		waiting := 0
 		for _, tt := range []struct {
@@ -371,6 +399,7 @@ func TestTransport_AcknowledgesOnlySynced(t *testing.T) {
 				rpc.Respond(&raft.AppendEntriesResponse{Success: true}, nil)
 			case <-time.After(time.Second): // the dispatcher responds itself
 			}
+
 			select {
 			case err := <-done:
 				if tt.waits || err != nil {
@@ -383,6 +412,7 @@ func TestTransport_AcknowledgesOnlySynced(t *testing.T) {
 				}
 			}
 		}
+
 		close(synced)
 		for range waiting {
 			if err := <-done; err != nil {

@@ -86,6 +86,7 @@ func readFrame(r io.Reader, limit int) (f frame, err error) {
 	if _, err := io.ReadFull(r, head[:4]); err != nil {
 		return f, err
 	}
+
 	switch {
 	case certs.IsAlert(head[:4]):
 		return f, rejected("", RejectedMalformed, "the peer requires TLS, but this node has no certificates")
@@ -97,15 +98,18 @@ func readFrame(r io.Reader, limit int) (f frame, err error) {
 		return f, rejected("", RejectedVersion,
 			"unsupported protocol version %d (this node uses version %d)", head[3], ProtocolVersion)
 	}
+
 	if _, err := io.ReadFull(r, head[4:]); err != nil {
 		return f, err
 	}
+
 	size := int(binary.BigEndian.Uint32(head[4:]))
 	budget := binary.BigEndian.Uint64(head[22:])
 	if size > limit || budget > uint64(maxBudget/time.Microsecond) {
 		return f, rejected("", RejectedMalformed,
 			"frame exceeds a limit: %d bytes (limit %d), budget %d us", size, limit, budget)
 	}
+
 	f = frame{
 		typ: frameType(head[12]), method: head[13], id: binary.BigEndian.Uint64(head[14:]),
 		budget: time.Duration(budget) * time.Microsecond,
@@ -116,6 +120,7 @@ func readFrame(r io.Reader, limit int) (f frame, err error) {
 			return f, err
 		}
 	}
+
 	if frameSum(head[:], f.payload) != binary.BigEndian.Uint32(head[8:]) {
 		return f, rejected("", RejectedMalformed, "checksum mismatch")
 	}

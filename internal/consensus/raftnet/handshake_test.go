@@ -32,6 +32,7 @@ func TestMux_Handshake(t *testing.T) {
 			return nil
 		}
 	}
+
 	tests := []struct {
 		name   string
 		mux    func(*MuxConfig)
@@ -67,6 +68,7 @@ func TestMux_Handshake(t *testing.T) {
 			m.SetCluster("")
 		}, code: RejectedNotReady, reason: "does not belong to a cluster"},
 	}
+
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -75,15 +77,18 @@ func TestMux_Handshake(t *testing.T) {
 				if tt.setup != nil {
 					tt.setup(m)
 				}
+
 				h := validHello()
 				if tt.change != nil {
 					tt.change(&h)
 				}
+
 				c, err := n.Host("n2").Dial(t.Context(), addrOf("n1"))
 				if err != nil {
 					t.Fatal(err)
 				}
 				defer c.Close()
+
 				_, err = plain(c).exchange(h)
 				var rejected *RejectedError
 				switch {
@@ -115,6 +120,7 @@ func TestMux_Handshake_Garbage(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	edit := func(f func(b []byte)) []byte {
 		b := bytes.Clone(good)
 		f(b)
@@ -141,6 +147,7 @@ func TestMux_Handshake_Garbage(t *testing.T) {
 		{name: "a request", send: framed(frameRequest, good[frameHead:]), code: RejectedMalformed},
 		{name: "string beyond body", send: framed(frameHello, []byte{0x94, 0xd9, 200}), code: RejectedMalformed},
 	}
+
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -151,10 +158,12 @@ func TestMux_Handshake_Garbage(t *testing.T) {
 					t.Fatal(err)
 				}
 				defer c.Close()
+
 				start := time.Now()
 				if _, err := c.Write(tt.send); err != nil {
 					t.Fatal(err)
 				}
+
 				var w Welcome
 				err = readHandshake(c, frameWelcome, maxWelcome, &w)
 				if tt.code == Accepted {
@@ -188,6 +197,7 @@ func TestMux_Dial_Mismatch(t *testing.T) {
 			c.Self.Directory = directory
 		}
 	}
+
 	tests := []struct {
 		name  string
 		there func(*MuxConfig) // configures the node that listens at n2's address
@@ -205,6 +215,7 @@ func TestMux_Dial_Mismatch(t *testing.T) {
 		}, code: RejectedBuild},
 		{name: "nobody", setup: func(m *Mux) { _ = m.Close() }},
 	}
+
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -216,10 +227,12 @@ func TestMux_Dial_Mismatch(t *testing.T) {
 						tt.here(c)
 					}
 				})
+
 				there := newMux(t, n, "n2", tt.there)
 				if tt.setup != nil {
 					tt.setup(there)
 				}
+
 				_, err := here.connect(t.Context(), dirOf("n2"), connCalls)
 				var rejected *RejectedError
 				if errors.As(err, &rejected) != (tt.code != Accepted) ||
@@ -247,6 +260,7 @@ func TestMux_Dial_LyingWelcome(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer l.Close()
+
 		go func() {
 			c, err := l.Accept()
 			if err != nil {
@@ -259,6 +273,7 @@ func TestMux_Dial_LyingWelcome(t *testing.T) {
 			b, _ := encodeHandshake(frameWelcome, &w)
 			_, _ = c.Write(b)
 		}()
+
 		_, err = here.connect(t.Context(), dirOf("n2"), connCalls)
 		var rejected *RejectedError
 		if !errors.As(err, &rejected) || rejected.Code != RejectedDirectory ||
@@ -288,22 +303,27 @@ func TestMux_QueryIdentity(t *testing.T) {
 			}
 			return err
 		}
+
 		if err := query(t.Context(), addrOf("n1")); err != nil {
 			t.Fatal(err)
 		}
+
 		start := time.Now()
 		n.Cut("n1", "n2")
 		if err := query(t.Context(), addrOf("n1")); err == nil || time.Since(start) != stallAfter {
 			t.Errorf("query of an unreachable node = %v after %v, want an error after the stall timeout", err, time.Since(start))
 		}
+
 		n.HealAll()
 		mute, err := n.Host("n9").Listen("n9:1")
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer mute.Close()
+
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
+
 		if err := query(ctx, "n9:1"); !errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Errorf("query of a silent node = %v, want a timeout", err)
 		}
@@ -328,6 +348,7 @@ func fuzzHandshake[T any](f *testing.F, typ frameType, limit int, seed T) {
 	if err != nil {
 		f.Fatal(err)
 	}
+
 	f.Add(b[frameHead:])
 	f.Add([]byte{0x95, 0xdd, 255, 255, 255, 255})
 	f.Fuzz(func(t *testing.T, body []byte) {
@@ -356,6 +377,7 @@ func TestMux_Handshake_LogIsRateLimited(t *testing.T) {
 			}
 			time.Sleep(100 * time.Millisecond)
 		}
+
 		_ = m.Close()
 		if k := strings.Count(log.String(), "handshake rejected"); k != 2 {
 			t.Errorf("logged %d rejections in two minutes, want 2:\n%s", k, log.String())

@@ -33,8 +33,10 @@ func (t *Transport) heartbeat(
 	// A blocked follower discards the heartbeat at this deadline.
 	expiry, cancel := context.WithTimeout(t.ctx, raftStallAfter+t.heartbeatWait())
 	defer cancel()
+
 	wait, cancel := context.WithTimeoutCause(expiry, t.heartbeatWait(), errNoResponse)
 	defer cancel()
+
 	c, err := t.connect(wait, id, connRaft)
 	if err == nil {
 		var k call

@@ -42,8 +42,10 @@ func encode(message any) ([]byte, error) {
 			}
 		}
 	}
+
 	b, enc := make([]byte, 0, size), encoders.Get().(*codec.Encoder) //nolint:errcheck // the only type in the pool
 	defer encoders.Put(enc)
+
 	enc.ResetBytes(&b)
 	err := enc.Encode(message)
 	return b, err
@@ -114,6 +116,7 @@ func (t *Transport) receive(ctx context.Context, c *conn, method uint8, req []by
 	if t.cfg.Trusts != nil && !t.cfg.Trusts(c.peer) {
 		return func() ([]byte, error) { return nil, fmt.Errorf("node %s is not a member of this cluster", c.peer.Node) }
 	}
+
 	response := make(chan raft.RPCResponse, 1)
 	m := &message{rpc: raft.RPC{RespChan: response}, from: c.peer.Directory, gone: ctx.Done()}
 	switch method {
@@ -130,6 +133,7 @@ func (t *Transport) receive(ctx context.Context, c *conn, method uint8, req []by
 	case methodSnapshotPart:
 		return c.snapshot.take(ctx, req)
 	}
+
 	err := decode(req, m.rpc.Command)
 	if err == nil {
 		err = validate(m.rpc.Command)
@@ -140,15 +144,18 @@ func (t *Transport) receive(ctx context.Context, c *conn, method uint8, req []by
 	if h := m.heartbeat(); h != nil {
 		t.lastHeartbeat.Store(&receivedHeartbeat{from: m.from, at: time.Now(), req: *h})
 	}
+
 	if is, ok := m.rpc.Command.(*raft.InstallSnapshotRequest); ok {
 		c.snapshot = &snapshotBody{c: c, parts: make(chan []byte), gone: ctx.Done()}
 		m.rpc.Reader = io.LimitReader(c.snapshot, is.Size)
 	}
+
 	acknowledges := acknowledgedBy(m.rpc.Command) // the dispatcher may rewrite the message
 	select {
 	case t.received <- m:
 	case <-t.ctx.Done():
 	}
+
 	return func() ([]byte, error) {
 		select {
 		case a := <-response:
@@ -240,6 +247,7 @@ func (s *snapshotBody) Read(p []byte) (int, error) {
 			}
 		}
 	}
+
 	k := copy(p, s.rest)
 	s.rest = s.rest[k:]
 	return k, nil
@@ -255,16 +263,19 @@ func (t *Transport) sendSnapshot(
 		return err
 	}
 	defer c.close(errClosed)
+
 	install, err := c.post(t.ctx, methodInstallSnapshot, args)
 	if err != nil {
 		return err
 	}
+
 	ctx, responded := context.WithCancel(t.ctx)
 	done := make(chan error, 1)
 	go func() {
 		done <- install.read(t.ctx, resp)
 		responded()
 	}()
+
 	for part := make([]byte, snapshotPart); ; {
 		k, end := io.ReadFull(data, part)
 		if end != nil && !errors.Is(end, io.EOF) && !errors.Is(end, io.ErrUnexpectedEOF) {

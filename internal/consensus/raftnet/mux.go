@@ -99,17 +99,21 @@ func Listen(cfg MuxConfig) (*Mux, error) {
 		return nil, fmt.Errorf("raft port: node ID %q and directory ID %q must both be set",
 			cfg.Self.Node, cfg.Self.Directory)
 	}
+
 	if _, err := encodeHandshake(frameWelcome, &Welcome{Peer: cfg.Self}); err != nil {
 		return nil, fmt.Errorf("raft port: %w", err)
 	}
+
 	l, err := cfg.Network.Listen(cfg.Listen)
 	if err != nil {
 		return nil, fmt.Errorf("listen on raft port %s: %w", cfg.Listen, err)
 	}
+
 	l = admission.NewListener(l, maxHandshakes, func() {})
 	if cfg.TLS != nil {
 		l = admission.LimitHandshakes(l)
 	}
+
 	m := &Mux{cfg: cfg, listener: l}
 	m.mu.logged = map[string]time.Time{}
 	m.wg.Go(m.accept)
@@ -141,14 +145,17 @@ func (m *Mux) Exited(ctx context.Context, directory string) bool {
 	if len(m.connsOf(func(c *conn) bool { return c.accepted && c.peer.Directory == directory })) > 0 {
 		return false
 	}
+
 	addr, ok := m.cfg.Resolver.Resolve(directory)
 	if !ok {
 		return false
 	}
+
 	c, err := m.cfg.Network.Dial(ctx, addr)
 	if err == nil {
 		_ = c.Close()
 	}
+
 	// Also check ctx: if the host name has several addresses, the dial to one of them may have
 	// timed out.
 	return ctx.Err() == nil && errors.Is(err, syscall.ECONNREFUSED)
@@ -193,6 +200,7 @@ func (m *Mux) start(c *conn, handshake func(*conn) error) *conn {
 		c.cancel(errClosed)
 		return c
 	}
+
 	m.mu.conns = append(m.mu.conns, c)
 	c.started = time.Now()
 	c.progress.touch()
@@ -230,6 +238,7 @@ func (m *Mux) accept() {
 			})
 		}
 		m.mu.Unlock()
+
 		switch {
 		case closed:
 			if err == nil {

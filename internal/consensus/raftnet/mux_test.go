@@ -15,6 +15,7 @@ func TestMux_IdleConnectionsDoNotBlockPeers(t *testing.T) {
 		ca := issuer(t)
 		m := newMux(t, n, "n1", withTLS(t, ca, "n1"))
 		defer m.Close()
+
 		for range 2 * maxHandshakes {
 			c, err := n.Host("stranger").Dial(t.Context(), addrOf("n1"))
 			if err != nil {
@@ -23,6 +24,7 @@ func TestMux_IdleConnectionsDoNotBlockPeers(t *testing.T) {
 			defer c.Close() //nolint:errcheck // the connection sends nothing
 			synctest.Wait()
 		}
+
 		if _, err := newMux(t, n, "n2", withTLS(t, ca, "n2")).connect(t.Context(), dirOf("n1"), connCalls); err != nil {
 			t.Fatalf("a legitimate node failed to connect: %v", err)
 		}

@@ -41,10 +41,12 @@ func newMux(t testing.TB, n *memnet.Network, node string, change func(*MuxConfig
 	if change != nil {
 		change(&cfg)
 	}
+
 	m, err := Listen(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	m.SetCluster(testCluster)
 	t.Cleanup(func() { _ = m.Close() })
 	return m
@@ -73,6 +75,7 @@ func tcpMuxes(t testing.TB) (a, b *Mux) {
 		addrs[dirOf(id)] = m.Addr().String()
 		return m
 	}
+
 	a, b = open("a"), open("b")
 	a.SetCluster(testCluster)
 	b.SetCluster(testCluster)

@@ -49,10 +49,12 @@ func TestPeers_Call(t *testing.T) {
 		b := serving(t, newMux(t, n, "b", nil))
 		defer b.Close()
 		defer a.Close()
+
 		got, err := a.Call(t.Context(), dirOf("b"), methodEcho, []byte("hi"))
 		if string(got) != "a:hi" || err != nil {
 			t.Errorf("echo call = %q, %v; want \"a:hi\"", got, err)
 		}
+
 		got, err = b.Call(t.Context(), dirOf("a"), methodEcho, make([]byte, MaxPayload-2))
 		if len(got) != MaxPayload || err != nil {
 			t.Errorf("largest allowed call returned %d bytes and error %v, want MaxPayload bytes", len(got), err)
@@ -60,6 +62,7 @@ func TestPeers_Call(t *testing.T) {
 		if _, err = a.Call(t.Context(), dirOf("b"), methodEcho, make([]byte, MaxPayload+1)); !errors.Is(err, errTooLarge) {
 			t.Errorf("oversized call = %v, want errTooLarge", err)
 		}
+
 		for method, want := range map[uint8]remoteError{
 			methodFail: {directory: dirOf("b"), message: "went wrong"},
 			methodHuge: {
@@ -74,6 +77,7 @@ func TestPeers_Call(t *testing.T) {
 				t.Errorf("call to method %d: err = %v, want %v", method, err, want)
 			}
 		}
+
 		_, err = a.Call(t.Context(), dirOf("nowhere"), methodEcho, nil)
 		wantPeerError(t, err, false, nil)
 	})
@@ -98,14 +102,17 @@ func TestPeers_Call_Deadline(t *testing.T) {
 		b := serving(t, newMux(t, n, "b", nil))
 		defer b.Close()
 		defer a.Close()
+
 		ended := make(chan time.Time, 1)
 		b.Handle(methodWait, func(ctx context.Context, _ Peer, _ []byte) ([]byte, error) {
 			<-ctx.Done()
 			ended <- time.Now()
 			return nil, nil
 		})
+
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
+
 		n.Cut("b", "a")
 		_, err := a.Call(ctx, dirOf("b"), methodWait, nil)
 		wantPeerError(t, err, false, context.DeadlineExceeded) // still dialing
@@ -113,10 +120,12 @@ func TestPeers_Call_Deadline(t *testing.T) {
 		if _, err := a.Call(t.Context(), dirOf("b"), methodEcho, nil); err != nil {
 			t.Fatal(err)
 		}
+
 		n.Cut("b", "a")
 		start := time.Now()
 		ctx, cancel = context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
+
 		_, err = a.Call(ctx, dirOf("b"), methodWait, nil)
 		wantPeerError(t, err, true, context.DeadlineExceeded)
 		if d := time.Since(start); d != time.Second {
@@ -138,17 +147,21 @@ func TestPeers_SilentNetwork(t *testing.T) {
 		b := serving(t, newMux(t, n, "b", nil))
 		defer b.Close()
 		defer a.Close()
+
 		b.Handle(methodWait, func(context.Context, Peer, []byte) ([]byte, error) {
 			time.Sleep(time.Minute)
 			return []byte("late"), nil
 		})
+
 		if got, err := a.Call(t.Context(), dirOf("b"), methodWait, nil); string(got) != "late" || err != nil {
 			t.Errorf("slow call = %q, %v; want \"late\"", got, err)
 		}
+
 		time.Sleep(time.Hour)
 		if _, err := a.Call(t.Context(), dirOf("b"), methodEcho, nil); err != nil {
 			t.Errorf("call failed after an idle hour: %v", err)
 		}
+
 		n.CutBoth("a", "b")
 		start := time.Now()
 		_, err := a.Call(t.Context(), dirOf("b"), methodEcho, nil)
@@ -156,6 +169,7 @@ func TestPeers_SilentNetwork(t *testing.T) {
 		if d := time.Since(start); d < stallAfter || d > stallAfter+2*pingInterval {
 			t.Errorf("connection was closed after %v, want about five seconds", d)
 		}
+
 		n.HealAll()
 		if _, err := a.Call(t.Context(), dirOf("b"), methodEcho, nil); err != nil {
 			t.Errorf("call failed after the network healed: %v", err)
@@ -172,6 +186,7 @@ func TestPeers_SilentNetwork_ShortCalls(t *testing.T) {
 		b := serving(t, newMux(t, n, "b", nil))
 		defer b.Close()
 		defer a.Close()
+
 		call := func() (p *PeerError) {
 			ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 			defer cancel()
@@ -179,9 +194,11 @@ func TestPeers_SilentNetwork_ShortCalls(t *testing.T) {
 			errors.As(err, &p)
 			return p
 		}
+
 		if err := call(); err != nil {
 			t.Fatal(err)
 		}
+
 		n.CutBoth("a", "b")
 		start := time.Now()
 		for err := call(); err == nil || err.MaybeSent; err = call() {
@@ -189,9 +206,11 @@ func TestPeers_SilentNetwork_ShortCalls(t *testing.T) {
 				t.Fatalf("calls were still using the silent connection after %v: %v", time.Since(start), err)
 			}
 		}
+
 		if d := time.Since(start); d < stallAfter {
 			t.Errorf("connection was closed after %v, want about five seconds", d)
 		}
+
 		n.HealAll()
 		for end := time.Now().Add(stallAfter); call() != nil; {
 			if time.Now().After(end) {
@@ -209,6 +228,7 @@ func TestPeers_Restart(t *testing.T) {
 		a := serving(t, newMux(t, n, "a", nil))
 		b := serving(t, newMux(t, n, "b", nil))
 		defer a.Close()
+
 		errs := make(chan error)
 		for range 20 {
 			go func() {
@@ -216,20 +236,24 @@ func TestPeers_Restart(t *testing.T) {
 				errs <- err
 			}()
 		}
+
 		synctest.Wait()
 		start := time.Now()
 		n.Crash("b")
 		for range 20 {
 			wantPeerError(t, <-errs, true, nil)
 		}
+
 		if time.Since(start) != 0 {
 			t.Errorf("calls took %v, want them to return immediately", time.Since(start))
 		}
+
 		_, err := a.Call(t.Context(), dirOf("b"), methodEcho, nil)
 		wantPeerError(t, err, false, nil)
 		_ = b.Close()
 		b = serving(t, newMux(t, n, "b", nil))
 		defer b.Close()
+
 		if _, err := a.Call(t.Context(), dirOf("b"), methodEcho, nil); err != nil {
 			t.Errorf("call failed after the restart: %v", err)
 		}
@@ -249,11 +273,13 @@ func TestPeers_Close(t *testing.T) {
 				errs <- err
 			}()
 		}
+
 		synctest.Wait()
 		_ = a.Close()
 		for range 3 {
 			wantPeerError(t, <-errs, true, errClosed)
 		}
+
 		_, err := a.Call(t.Context(), dirOf("b"), methodEcho, nil)
 		wantPeerError(t, err, false, errClosed)
 		_ = b.Close()
@@ -277,20 +303,24 @@ func TestMux_Disconnect(t *testing.T) {
 				return nil
 			}
 		})
+
 		a := serving(t, ma)
 		b := serving(t, newMux(t, n, "b", nil))
 		defer b.Close()
 		defer a.Close()
+
 		for from, to := range map[*Mux]string{a: "b", b: "a"} {
 			if _, err := from.Call(t.Context(), dirOf(to), methodEcho, nil); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		reject.Store(true)
 		ma.Disconnect(dirOf("b"))
 		if k := n.Open(); k > 2 { // b may not have closed its endpoints yet
 			t.Errorf("%d connection endpoints are still open", k)
 		}
+
 		synctest.Wait()
 		for from, to := range map[*Mux]string{a: "b", b: "a"} {
 			var r *RejectedError
@@ -312,11 +342,13 @@ func TestPeers_ManyCallersUnderFaults(t *testing.T) {
 		b := serving(t, newMux(t, n, "b", nil))
 		defer b.Close()
 		defer a.Close()
+
 		var seen sync.Map
 		b.Handle(methodEcho, func(_ context.Context, _ Peer, req []byte) ([]byte, error) {
 			seen.Store(string(req[:16]), true)
 			return req, nil
 		})
+
 		n.Delay("a", "b", 200*time.Microsecond)
 		n.Delay("b", "a", 200*time.Microsecond)
 		var wg sync.WaitGroup
@@ -353,6 +385,7 @@ func TestPeers_ManyCallersUnderFaults(t *testing.T) {
 				}
 			}()
 		}
+
 		stop := make(chan struct{})
 		go func() { wg.Wait(); close(stop) }()
 		r := rand.New(rand.NewPCG(seed, 1000))
@@ -367,16 +400,19 @@ func TestPeers_ManyCallersUnderFaults(t *testing.T) {
 			case 3:
 				n.DropAfter("b", "a", int64(r.IntN(5000)))
 			}
+
 			select {
 			case <-time.After(time.Duration(r.IntN(30)) * time.Millisecond):
 			case <-stop:
 				faulty = false
 			}
+
 			n.HealAll()
 			if faulty {
 				time.Sleep(time.Duration(r.IntN(30)) * time.Millisecond)
 			}
 		}
+
 		t.Logf("%d succeeded, %d not sent, %d unknown", ok.Load(), unsent.Load(), unknown.Load())
 		if ok.Load() == 0 || unknown.Load() == 0 {
 			t.Error("the faults had no effect, so the test is inconclusive")
@@ -392,6 +428,7 @@ func TestPeers_Busy(t *testing.T) {
 		b := serving(t, newMux(t, n, "b", nil))
 		defer b.Close()
 		defer a.Close()
+
 		ctx, cancel := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
 		for range maxHeld / (MaxPayload + requestCost) {
@@ -401,12 +438,14 @@ func TestPeers_Busy(t *testing.T) {
 				_, _ = a.Call(ctx, dirOf("b"), methodWait, make([]byte, MaxPayload))
 			}()
 		}
+
 		synctest.Wait()
 		var r *remoteError
 		if _, err := a.Call(t.Context(), dirOf("b"), methodWait, make([]byte, MaxPayload)); !errors.As(err, &r) ||
 			r.message != errBusy.Error() {
 			t.Errorf("call returned %v, want a busy error", err)
 		}
+
 		cancel()
 		wg.Wait()
 	})
@@ -419,25 +458,30 @@ func TestPeers_UnreadResponses(t *testing.T) {
 		n := memnet.New()
 		b := serving(t, newMux(t, n, "n1", nil))
 		defer b.Close()
+
 		asked := make(chan struct{}) // holds the responses until all requests have arrived, so that none is rejected
 		b.Handle(methodEcho, func(context.Context, Peer, []byte) ([]byte, error) {
 			<-asked
 			return make([]byte, MaxPayload), nil
 		})
+
 		c, err := n.Host("n2").Dial(t.Context(), addrOf("n1"))
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer c.Close()
+
 		if _, err := plain(c).exchange(validHello()); err != nil {
 			t.Fatal(err)
 		}
+
 		for i := range uint64(2*maxHeld/MaxPayload + 10) {
 			f := frame{typ: frameRequest, method: methodEcho, id: i}
 			if _, err := c.Write(appendFrameHead(nil, &f)); err != nil {
 				break
 			}
 		}
+
 		synctest.Wait()
 		close(asked)
 		synctest.Wait()
@@ -489,6 +533,7 @@ func BenchmarkPeers_Call(b *testing.B) {
 			if _, err := a.Call(b.Context(), dirOf("b"), methodEcho, req); err != nil {
 				b.Fatal(err)
 			}
+
 			took := make([][]time.Duration, callers)
 			var wg sync.WaitGroup
 			b.ReportAllocs()
@@ -507,6 +552,7 @@ func BenchmarkPeers_Call(b *testing.B) {
 					}
 				}()
 			}
+
 			wg.Wait()
 			b.StopTimer()
 			report(b, took)

@@ -112,6 +112,7 @@ func (p *pipeline) receive() {
 		}
 		p.out <- last
 	}()
+
 	for {
 		var a *appendCall
 		select {
@@ -119,12 +120,14 @@ func (p *pipeline) receive() {
 		case <-p.c.ctx.Done():
 			return
 		}
+
 		a.err = a.read(p.t.ctx, a.resp)
 		p.t.replicated(p.id, a.args.Term, lastIndex(a.args), a.start, a.err == nil && a.resp.Success)
 		if a.err != nil || !a.resp.Success {
 			last = a
 			return
 		}
+
 		select {
 		case p.out <- a:
 		case <-p.c.ctx.Done():

@@ -22,12 +22,14 @@ func TestPipeline_StopsAtFirstFailure(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		start := time.Now()
 		for i := range uint64(20) {
 			// The append is from an earlier term, so the follower rejects it.
 			_, err = p.AppendEntries(&raft.AppendEntriesRequest{RPCHeader: from(l.id), PrevLogEntry: i + 1, PrevLogTerm: 1},
 				&raft.AppendEntriesResponse{})
 		}
+
 		if err == nil || time.Since(start) > time.Second {
 			t.Errorf("the last append returned an unexpected result: %v after %v", err, time.Since(start))
 		}
@@ -55,10 +57,12 @@ func TestPipeline_CloseStopsReader(t *testing.T) {
 			&raft.AppendEntriesResponse{}); err != nil {
 			t.Fatal(err)
 		}
+
 		time.Sleep(time.Second) // let the response arrive
 		if err := p.Close(); err != nil {
 			t.Error(err)
 		}
+
 		synctest.Wait()
 		select {
 		case f := <-p.Consumer():
@@ -135,6 +139,7 @@ func TestTransport_CommittedInTerm(t *testing.T) {
 		if got := l.trans.committed(term - 1); got != 0 {
 			t.Errorf("committed() for an earlier term = %d, want 0", got)
 		}
+
 		if got := c.others(l)[0].trans.committed(term); got != 0 {
 			t.Errorf("committed() on a follower = %d, want 0", got)
 		}

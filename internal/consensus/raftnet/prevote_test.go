@@ -50,6 +50,7 @@ func TestTransport_PreVoteDelayed(t *testing.T) {
 		if resp.Granted || took < testDelay || took > testDelay+testDelay/8 {
 			t.Errorf("with a leader: granted = %t after %s, want false after %s", resp.Granted, took, testDelay)
 		}
+
 		candidate.trans.SetCandidacy(false)
 		c.isolate(leader)
 		lost := make(chan time.Time, 1)
@@ -59,16 +60,19 @@ func TestTransport_PreVoteDelayed(t *testing.T) {
 			}
 			lost <- time.Now()
 		}()
+
 		resp, _ = c.preVote(voter, candidate)
 		behind := time.Since(<-lost)
 		if !resp.Granted || behind < testDelay/8-testDelay/64 || behind > testDelay/4 {
 			t.Errorf("granted = %t at %s after the leader was lost, want true after %s", resp.Granted, behind, testDelay/8)
 		}
+
 		// Requests are not delayed when the voter has no leader.
 		resp, took = c.preVote(voter, candidate)
 		if !resp.Granted || took > testDelay/64 {
 			t.Errorf("without a leader: granted = %t after %s, want true immediately", resp.Granted, took)
 		}
+
 		c.net.HealAll()
 		c.close()
 	})
@@ -85,6 +89,7 @@ func TestTransport_DelayedPreVoteDoesNotBlockOthers(t *testing.T) {
 				RPCHeader: from(candidate.id), Term: candidate.raft.CurrentTerm() + 1,
 			}, &resp)
 		}()
+
 		synctest.Wait()
 		c.net.CutBoth(leader.id, candidate.id) // the leader now needs the voter for its quorum
 		for range 5 {
@@ -92,11 +97,13 @@ func TestTransport_DelayedPreVoteDoesNotBlockOthers(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		select {
 		case err := <-asked:
 			t.Errorf("the delayed request completed early: %v", err)
 		default:
 		}
+
 		c.net.HealAll()
 		c.close()
 		if err := <-asked; err == nil {

@@ -107,11 +107,13 @@ func (c *conn) watch() {
 		if (c.kind == connRaft || c.kind == connAppends) && !l.transfer.within(stallAfter) {
 			limit -= stallAfter - raftStallAfter
 		}
+
 		left := time.Until(c.progress.get().Add(limit))
 		if left <= 0 {
 			c.close(errStalled)
 			return
 		}
+
 		select {
 		case <-time.After(left):
 		case <-c.ctx.Done():

@@ -44,6 +44,7 @@ func (r *reachability) isLost(id raft.ServerID, term uint64) bool {
 func (t *Transport) awaitReachable(id raft.ServerID, term uint64) error {
 	ticker := time.NewTicker(reachInterval)
 	defer ticker.Stop()
+
 	for {
 		s := t.status()
 		switch {
@@ -54,6 +55,7 @@ func (t *Transport) awaitReachable(id raft.ServerID, term uint64) error {
 		case s.term != term || s.leader != t.cfg.Mux.cfg.Self.Directory || !t.isMember(id):
 			return errNoResponse
 		}
+
 		select {
 		case <-ticker.C:
 		case <-t.ctx.Done():

@@ -22,9 +22,11 @@ func TestTransport_BackAfterLongAbsence(t *testing.T) {
 			if err := l.raft.Apply([]byte("x"), time.Second).Error(); err != nil {
 				t.Fatal(err)
 			}
+
 			back := time.Now()
 			c.net.HealAll()
 			await(t, "the node catches up", func() bool { return away.raft.AppliedIndex() >= l.raft.AppliedIndex() })
+
 			// A message that was in flight when the network healed may have to time out first, and
 			// the next heartbeat is sent up to half a heartbeat timeout later.
 			if took := time.Since(back); took > 3*time.Second {
@@ -59,6 +61,7 @@ func TestTransport_AwaitReachable(t *testing.T) {
 			tr.reachability.set(idOf("n2"), term, false)
 		}, false, false},
 	}
+
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -122,11 +125,13 @@ func TestTransport_RemovedWhileUnreachable(t *testing.T) {
 		if err := l.raft.RemoveServer(idOf(away.id), 0, 0).Error(); err != nil {
 			t.Fatal(err)
 		}
+
 		time.Sleep(5 * time.Second)
 		before := tried.n.Load()
 		if before == 0 {
 			t.Error("the node was not dialed while it was a member")
 		}
+
 		time.Sleep(20 * time.Second)
 		if more := tried.n.Load() - before; more != 0 {
 			t.Errorf("the node was dialed %d times after its removal", more)

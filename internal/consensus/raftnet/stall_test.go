@@ -50,6 +50,7 @@ func TestConn_Silence(t *testing.T) {
 						ca := issuer(t)
 						change = func(node string) func(*MuxConfig) { return withTLS(t, ca, node) }
 					}
+
 					n, d, s := pair(t, change)
 					time.Sleep(time.Hour)
 					if d.ctx.Err() != nil || s.ctx.Err() != nil {
@@ -61,6 +62,7 @@ func TestConn_Silence(t *testing.T) {
 					} else {
 						n.CutBoth("a", "b")
 					}
+
 					start := time.Now()
 					for _, c := range []*conn{d, s} {
 						<-c.ctx.Done()
@@ -106,12 +108,14 @@ func TestTransport_Snapshot_Stall(t *testing.T) {
 					RPCHeader: from("l"), SnapshotVersion: 1, Term: 99, LastLogIndex: 900, LastLogTerm: 9,
 					Configuration: raft.EncodeConfiguration(servers), ConfigurationIndex: 1, Size: size,
 				}
+
 				start := time.Now()
 				c.net.DropAfter("l", "n1", through)
 				time.AfterFunc(time.Second, func() {
 					_ = receiver.VerifyLeader().Error() // requires a response from the main goroutine
 					free <- time.Now()
 				})
+
 				err := l.InstallSnapshot(idOf("n1"), "", req, &raft.InstallSnapshotResponse{}, io.LimitReader(zeros{}, size))
 				if err == nil || time.Since(start) > stallAfter+2*pingInterval {
 					t.Errorf("InstallSnapshot() = %v after %v, want an error within the stall timeout", err, time.Since(start))
@@ -122,6 +126,7 @@ func TestTransport_Snapshot_Stall(t *testing.T) {
 				if last := receiver.Stats()["last_snapshot_index"]; last != "0" {
 					t.Errorf("a partial snapshot was installed (last index %s)", last)
 				}
+
 				c.net.HealAll()
 				_ = l.Close()
 				c.close()
@@ -145,6 +150,7 @@ func TestPeers_Stall(t *testing.T) {
 				b := serving(t, newMux(t, n, "b", nil))
 				defer b.Close()
 				defer a.Close()
+
 				if _, err := a.Call(t.Context(), dirOf("b"), methodEcho, nil); err != nil {
 					t.Fatal(err)
 				}
@@ -153,12 +159,14 @@ func TestPeers_Stall(t *testing.T) {
 				} else {
 					n.DropAfter("b", "a", 40)
 				}
+
 				start := time.Now()
 				_, err := a.Call(t.Context(), dirOf("b"), methodEcho, make([]byte, 1000))
 				wantPeerError(t, err, true, nil)
 				if d := time.Since(start); d < stallAfter || d > stallAfter+2*pingInterval {
 					t.Errorf("unexpected error or timing: got %v after %v", err, d)
 				}
+
 				time.Sleep(2 * stallAfter)
 				if open := len(b.connsOf(func(c *conn) bool { return c.accepted })); open != 0 {
 					t.Errorf("the serving side still has %d connections", open)

@@ -24,6 +24,7 @@ func TestTCP_NoGoroutineLeak(t *testing.T) {
 			rpc.Respond(&raft.AppendEntriesResponse{Term: rpc.Command.(*raft.AppendEntriesRequest).Term, Success: true}, nil)
 		}
 	}()
+
 	for term := range uint64(3) {
 		var resp raft.AppendEntriesResponse
 		err := ta.AppendEntries(idOf("b"), "", &raft.AppendEntriesRequest{RPCHeader: from("a"), Term: term + 1}, &resp)
@@ -31,11 +32,13 @@ func TestTCP_NoGoroutineLeak(t *testing.T) {
 			t.Errorf("append after term %d returned %+v, %v; want a response with the next term", term, resp, err)
 		}
 	}
+
 	<-served
 	var r *remoteError
 	if _, err := a.Call(t.Context(), dirOf("b"), 1, nil); !errors.As(err, &r) || r.message != errNoMethod.Error() {
 		t.Errorf("Call failed: %v", err)
 	}
+
 	for _, c := range []interface{ Close() error }{ta, tb, a, b} {
 		if err := c.Close(); err != nil {
 			t.Error(err)
@@ -49,6 +52,7 @@ func TestTransport_Reopen(t *testing.T) {
 	a, b := tcpPair(t)
 	ta := newTransport(a, testOwner{})
 	defer ta.Close()
+
 	send := func() error {
 		return ta.AppendEntries(idOf("b"), "", &raft.AppendEntriesRequest{RPCHeader: from("a"), Term: 1},
 			&raft.AppendEntriesResponse{})
@@ -61,6 +65,7 @@ func TestTransport_Reopen(t *testing.T) {
 		if _, err := a.Call(t.Context(), dirOf("b"), methodEcho, nil); err != nil {
 			t.Errorf("Call failed: %v", err)
 		}
+
 		tb := newTransport(b, testOwner{})
 		go func() { rpc := <-tb.Consumer(); rpc.Respond(&raft.AppendEntriesResponse{}, nil) }()
 		if err := send(); err != nil {
@@ -85,6 +90,7 @@ func TestTrim(t *testing.T) {
 		{[]int{500 - entryOverhead, 500 - entryOverhead, 0}, 2},
 		{[]int{0, 0, 900}, 2},
 	}
+
 	for _, tt := range tests {
 		t.Run(fmt.Sprint(tt.sizes), func(t *testing.T) {
 			var a raft.AppendEntriesRequest

@@ -39,6 +39,7 @@ func certified(t testing.TB, i certs.Issue, name string, isNode bool) *certs.Cre
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	c, err := certs.Open(certs.InDir(filepath.Join(i.Dir, name)))
 	if err != nil {
 		t.Fatal(err)
@@ -64,8 +65,10 @@ func TestTLS_ForgedPeer(t *testing.T) {
 			c.Admit = func(Peer) error { calls++; return nil }
 			c.Identity = func() ([]byte, error) { calls++; return []byte(testCluster), nil }
 		})
+
 		tr := newTransport(m, testOwner{})
 		defer tr.Close()
+
 		for _, who := range []struct {
 			name string
 			tls  *certs.Credentials // nil if the caller does not use TLS
@@ -87,14 +90,17 @@ func TestTLS_ForgedPeer(t *testing.T) {
 			}
 			_ = forged.Close()
 		}
+
 		if calls > 0 {
 			t.Errorf("the owner was called %d times, want 0", calls)
 		}
+
 		raw, err := n.Host("n2").Dial(t.Context(), addrOf("n1"))
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer raw.Close()
+
 		h := validHello()
 		b, err := encodeHandshake(frameHello, &h)
 		if err != nil {
@@ -103,6 +109,7 @@ func TestTLS_ForgedPeer(t *testing.T) {
 		if _, err := raw.Write(b); err != nil {
 			t.Fatal(err)
 		}
+
 		if got, _ := io.ReadAll(raw); len(got) != 7 || !certs.IsAlert(got) {
 			t.Errorf("a Hello without TLS got an unexpected response: %q", got)
 		}
@@ -123,9 +130,11 @@ func TestTLS_Impersonation(t *testing.T) {
 				}
 			}
 		})
+
 		newMux(t, n, "n2", func(c *MuxConfig) {
 			c.TLS, c.Admit = certified(t, ca, "n3", true), func(Peer) error { return &RejectedError{Code: RejectedOldCopy} }
 		})
+
 		_, err := here.connect(t.Context(), dirOf("n2"), connCalls)
 		if r := (*RejectedError)(nil); !errors.As(err, &r) || r.Code != RejectedCertificate || received > 0 {
 			t.Errorf("error = %v and OnRejected was called %d times, want RejectedCertificate and no calls", err, received)
@@ -158,6 +167,7 @@ func TestTLS_OneSideOnly(t *testing.T) {
 				t.Errorf("connect to %s = %v, want an error containing %q", tt.to, err, tt.want)
 			}
 		}
+
 		synctest.Wait() // wait until both sides have logged
 		_ = secure.Close()
 		_ = plain.Close()
@@ -182,16 +192,19 @@ func TestTLS_Cluster(t *testing.T) {
 			m.TLS = creds[m.Self.Node]
 		}})
 		defer c.close()
+
 		l := c.leader()
 		time.Sleep(6 * time.Second)
 		if err := l.raft.Apply([]byte("x"), time.Second).Error(); err != nil {
 			t.Errorf("write over existing connections failed after the certificates expired: %v", err)
 		}
+
 		lost := c.others(l)[0]
 		c.isolate(lost)
 		for _, o := range c.others(lost) {
 			c.net.Reset(lost.id, o.id)
 		}
+
 		c.net.HealAll()
 		time.Sleep(time.Second)
 		if err := l.raft.Apply([]byte("without it"), time.Second).Error(); err != nil {
@@ -200,6 +213,7 @@ func TestTLS_Cluster(t *testing.T) {
 		if slices.Contains(lost.fsm.list(), "without it") {
 			t.Error("a node connected with an expired certificate")
 		}
+
 		ca.Overwrite = true
 		ca.ValidFor = time.Hour
 		for id, cr := range creds {

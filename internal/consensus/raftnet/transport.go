@@ -287,13 +287,16 @@ func (t *Transport) AppendEntries(
 		t.reachability.set(id, args.Term, err != nil)
 		return err
 	}
+
 	if err := t.awaitReachable(id, args.Term); err != nil {
 		return err
 	}
+
 	trim(args, maxCatchUp)
 	if err := t.prepare(id, args); err != nil {
 		return err
 	}
+
 	start := time.Now()
 	err := t.roundTrip(t.ctx, id, connAppends, methodAppend, args, resp)
 	t.replicated(id, args.Term, lastIndex(args), start, err == nil && resp.Success)
@@ -366,6 +369,7 @@ func (t *Transport) InstallSnapshot(
 	if err := t.awaitReachable(id, args.Term); err != nil {
 		return err
 	}
+
 	start := time.Now()
 	t.followers.update(id, args.Term, func(f *Follower) {
 		if f.Snapshot == 0 {
@@ -373,6 +377,7 @@ func (t *Transport) InstallSnapshot(
 		}
 		f.Snapshot = args.LastLogIndex
 	})
+
 	err := t.sendSnapshot(id, args, resp, data)
 	t.replicated(id, args.Term, args.LastLogIndex, start, err == nil && resp.Success)
 	if err != nil {

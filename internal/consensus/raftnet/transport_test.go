@@ -43,6 +43,7 @@ func TestTransport_Cluster_PartitionedLeader(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		term := l.raft.CurrentTerm()
 		time.Sleep(30 * time.Second)
 		c.net.HealAll()
@@ -50,6 +51,7 @@ func TestTransport_Cluster_PartitionedLeader(t *testing.T) {
 		if got := l.raft.CurrentTerm(); got != term || l.raft.State() != raft.Leader {
 			t.Errorf("after healing: term %d, state %v, want term %d and Leader", got, l.raft.State(), term)
 		}
+
 		for _, n := range c.nodes {
 			await(t, n.id+" agrees", func() bool { return cmp.Equal(n.fsm.list(), l.fsm.list()) })
 		}
@@ -72,6 +74,7 @@ func raceHeartbeatWithWrite(t *testing.T, rounds int, unwrapped bool) (violation
 		if err := probe.AppendEntries(idOf(l.id), "", req, &resp); err != nil {
 			t.Fatal(err)
 		}
+
 		tries++
 		_ = l.raft.Apply([]byte("client-write"), time.Second).Error()
 		last, _ := l.log.LastIndex()
@@ -80,6 +83,7 @@ func raceHeartbeatWithWrite(t *testing.T, rounds int, unwrapped bool) (violation
 			violations++
 		}
 	}
+
 	_ = probe.Close()
 	c.close()
 	return violations, tries
@@ -96,6 +100,7 @@ func TestTransport_HeartbeatOfHigherTerm(t *testing.T) {
 			t.Error("the library's own transport shows no violation, so the test is inconclusive")
 		}
 	})
+
 	synctest.Test(t, func(t *testing.T) {
 		v, n := raceHeartbeatWithWrite(t, 100, false)
 		t.Logf("wrapped: %d violations in %d attempts", v, n)
@@ -119,6 +124,7 @@ func TestTransport_ClampsCommitIndex(t *testing.T) {
 							bad++
 						}
 					}
+
 					if want := map[bool]int{true: 5, false: 0}[unwrapped]; bad != want {
 						t.Errorf("%d uncommitted entries were applied, want %d: %q", bad, want, applied)
 					}
@@ -151,11 +157,13 @@ func applyDiverging(t *testing.T, unwrapped, pipelined bool) []string {
 			}
 			return
 		}
+
 		p, err := l.AppendEntriesPipeline(idOf("n1"), "")
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer p.Close()
+
 		if _, err := p.AppendEntries(q, &resp); err != nil {
 			t.Fatal(err)
 		}
@@ -163,6 +171,7 @@ func applyDiverging(t *testing.T, unwrapped, pipelined bool) []string {
 			t.Fatal(f.Error(), f.Response())
 		}
 	}
+
 	var common, own []*raft.Log
 	for i := uint64(2); i <= 20; i++ {
 		e := &raft.Log{Index: i, Term: 2, Type: raft.LogCommand, Data: []byte("common")}
@@ -174,6 +183,7 @@ func applyDiverging(t *testing.T, unwrapped, pipelined bool) []string {
 			common = common[:9]
 		}
 	}
+
 	send(&raft.AppendEntriesRequest{Term: 2, PrevLogEntry: 1, PrevLogTerm: 1, Entries: common})
 	send(&raft.AppendEntriesRequest{Term: 3, PrevLogEntry: 10, PrevLogTerm: 2, Entries: own})
 	send(&raft.AppendEntriesRequest{Term: 4, PrevLogEntry: 10, PrevLogTerm: 2, LeaderCommitIndex: 15})
@@ -197,6 +207,7 @@ func TestTransport_RejectsHostileAppends(t *testing.T) {
 			"outdated type":     {{Index: 2, Term: 2, Type: raft.LogAddPeerDeprecated}},
 			"bad configuration": {{Index: 2, Term: 2, Type: raft.LogConfiguration, Data: []byte("\xc1nonsense")}},
 		}
+
 		for name, entries := range tests {
 			q := &raft.AppendEntriesRequest{RPCHeader: from("l"), Term: 99, PrevLogEntry: 1, PrevLogTerm: 1, Entries: entries}
 			var resp raft.AppendEntriesResponse
@@ -204,6 +215,7 @@ func TestTransport_RejectsHostileAppends(t *testing.T) {
 				t.Errorf("%s: the append was accepted, want a rejection: %+v", name, resp)
 			}
 		}
+
 		is := &raft.InstallSnapshotRequest{
 			RPCHeader: from("l"), SnapshotVersion: 1, Term: 99, LastLogIndex: 9, LastLogTerm: 9,
 			Configuration: []byte("\xc1nonsense"), Size: 1,
@@ -212,9 +224,11 @@ func TestTransport_RejectsHostileAppends(t *testing.T) {
 			bytes.NewReader([]byte{1})); err == nil {
 			t.Error("a snapshot with an invalid configuration was accepted")
 		}
+
 		if got := c.leader().raft.CurrentTerm(); got >= 99 {
 			t.Errorf("the follower adopted term %d from a rejected message", got)
 		}
+
 		_ = l.Close()
 		c.close()
 	})
@@ -234,6 +248,7 @@ func TestTransport_BusyFollower(t *testing.T) {
 				if !on {
 					busy.trans.SetRaft(fakeRaft{role: raft.Leader})
 				}
+
 				time.Sleep(2 * time.Second)
 				term := l.raft.CurrentTerm()
 				c.isolate(gone)
@@ -243,6 +258,7 @@ func TestTransport_BusyFollower(t *testing.T) {
 				for end := time.Now().Add(18 * time.Second); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
 					lost = lost || l.raft.State() != raft.Leader
 				}
+
 				busy.log.setHold(0)
 				if lost == on {
 					t.Errorf("leader lost = %v with dispatcher heartbeat responses = %v, want the opposite", lost, on)
@@ -280,9 +296,11 @@ func TestTransport_BusyFollower_OtherTermOrLeader(t *testing.T) {
 			err := l.AppendEntries(idOf("n1"), "", q, &resp)
 			return time.Since(start), resp, err
 		}
+
 		if _, resp, err := heartbeat(5, "l"); err != nil || !resp.Success {
 			t.Fatal(resp, err)
 		}
+
 		f.log.setHold(1500 * time.Millisecond)
 		var slow raft.AppendEntriesResponse
 		done := make(chan error)
@@ -292,12 +310,14 @@ func TestTransport_BusyFollower_OtherTermOrLeader(t *testing.T) {
 				Entries: []*raft.Log{{Index: 2, Term: 5, Type: raft.LogCommand}},
 			}, &slow)
 		}()
+
 		time.Sleep(time.Millisecond)
 		before := f.raft.LastContact()
 		d, resp, err := heartbeat(5, "l")
 		if err != nil || !resp.Success || resp.Term != 5 || d < 15*time.Millisecond || d > 30*time.Millisecond {
 			t.Errorf("heartbeat from the current leader = %+v, %v after %v; want success after 15 to 30ms", resp, err, d)
 		}
+
 		d, resp, err = heartbeat(5, "l")
 		if err != nil || !resp.Success || d > time.Millisecond {
 			t.Errorf("heartbeat after Raft was busy for a long time = %+v, %v after %v; want immediate success", resp, err, d)
@@ -305,6 +325,7 @@ func TestTransport_BusyFollower_OtherTermOrLeader(t *testing.T) {
 		if f.raft.LastContact() != before || f.raft.CurrentTerm() != 5 {
 			t.Error("a response from the dispatcher changed Raft's state")
 		}
+
 		go func() {
 			_, resp, err := heartbeat(4, "l")
 			if err == nil && resp.Success {
@@ -312,6 +333,7 @@ func TestTransport_BusyFollower_OtherTermOrLeader(t *testing.T) {
 			}
 			done <- err
 		}()
+
 		go func() {
 			d, resp, err := heartbeat(6, "l2")
 			if err == nil && (!resp.Success || d < time.Second) {
@@ -319,18 +341,22 @@ func TestTransport_BusyFollower_OtherTermOrLeader(t *testing.T) {
 			}
 			done <- err
 		}()
+
 		time.Sleep(500 * time.Millisecond)
 		if got := f.raft.CurrentTerm(); got != 5 {
 			t.Errorf("term = %d while Raft is busy, want 5", got)
 		}
+
 		for range 3 {
 			if err := <-done; err != nil {
 				t.Error(err)
 			}
 		}
+
 		if !slow.Success || f.raft.CurrentTerm() != 6 {
 			t.Errorf("append response = %+v and term = %d, want success and term 6", slow, f.raft.CurrentTerm())
 		}
+
 		_ = l.Close()
 		c.close()
 	})
@@ -347,6 +373,7 @@ func TestTransport_BlockOutbound(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		l.trans.BlockOutbound(true)
 		start := time.Now()
 		calls := map[string]func() error{
@@ -360,23 +387,28 @@ func TestTransport_BlockOutbound(t *testing.T) {
 			"pipeline":      func() error { _, err := l.trans.AppendEntriesPipeline(to, ""); return err },
 			"open pipeline": func() error { _, err := p.AppendEntries(&raft.AppendEntriesRequest{}, nil); return err },
 		}
+
 		for name, call := range calls {
 			if err := call(); !errors.Is(err, errBlocked) {
 				t.Errorf("%s: %v", name, err)
 			}
 		}
+
 		if d := time.Since(start); d != 0 {
 			t.Errorf("calls took %v, want them to fail immediately", d)
 		}
+
 		_ = p.Close()
 		next := c.leader(c.others(l)...)
 		if d := time.Since(start); d > 5*time.Second {
 			t.Errorf("electing another leader took %v, want at most 5s", d)
 		}
+
 		time.Sleep(10 * time.Second)
 		if next.raft.State() != raft.Leader {
 			t.Error("the blocked node disrupted the new leader")
 		}
+
 		l.trans.BlockOutbound(false)
 		await(t, "blocked node follows", func() bool { return l.raft.AppliedIndex() >= next.raft.AppliedIndex() })
 		c.close()
@@ -393,9 +425,11 @@ func TestTransport_BlockOutbound_CallInFlight(t *testing.T) {
 			return l.trans.RequestVote(idOf(o.id), "", &raft.RequestVoteRequest{RPCHeader: from(l.id)},
 				&raft.RequestVoteResponse{})
 		}
+
 		if err := send(); err != nil { // leaves an open connection
 			t.Fatal(err)
 		}
+
 		c.net.Cut(o.id, l.id)
 		time.AfterFunc(100*time.Millisecond, func() { l.trans.BlockOutbound(true) })
 		start := time.Now()
@@ -403,6 +437,7 @@ func TestTransport_BlockOutbound_CallInFlight(t *testing.T) {
 		if !errors.Is(err, errBlocked) || time.Since(start) != 100*time.Millisecond {
 			t.Errorf("unexpected error or timing: got %v after %v", err, time.Since(start))
 		}
+
 		c.net.HealAll()
 		l.trans.BlockOutbound(false)
 		c.close()
@@ -430,6 +465,7 @@ func TestTransport_SnapshotAndTrim(t *testing.T) {
 				}
 			}
 		}
+
 		// A cut link delivers its buffered bytes when it heals. Wait until the leader has stopped
 		// sending, or the follower could receive these entries without a snapshot.
 		write(1, 10)
@@ -439,10 +475,12 @@ func TestTransport_SnapshotAndTrim(t *testing.T) {
 		if err := s.Error(); err != nil {
 			t.Fatal(err)
 		}
+
 		meta, r, err := s.Open()
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		_ = r.Close()
 		write(64, maxMessage/60) // hashicorp/raft would send these in a single oversized append
 		c.net.HealAll()
@@ -450,6 +488,7 @@ func TestTransport_SnapshotAndTrim(t *testing.T) {
 		if got := behind.raft.Stats()["last_snapshot_index"]; got != fmt.Sprint(meta.Index) {
 			t.Errorf("last snapshot index = %s, want %d", got, meta.Index)
 		}
+
 		tail := l.fsm.list()
 		if got := behind.fsm.list(); len(got) < 64 || !slices.Equal(got[len(got)-64:], tail[len(tail)-64:]) {
 			t.Error("the entries after the snapshot differ")
@@ -472,11 +511,13 @@ func TestTransport_CommitIndexLimitedToSynced(t *testing.T) {
 			return c.others(l)[0].raft.AppliedIndex() == l.raft.LastIndex() &&
 				c.others(l)[1].raft.AppliedIndex() == l.raft.LastIndex()
 		})
+
 		synced := l.raft.LastIndex()
 		limit.Store(synced)
 		if err := l.raft.Apply([]byte("x"), time.Second).Error(); err != nil {
 			t.Fatal(err)
 		}
+
 		time.Sleep(time.Second)
 		for _, f := range c.others(l) {
 			if f.raft.LastIndex() != synced+1 || f.raft.CommitIndex() != synced {
@@ -484,10 +525,12 @@ func TestTransport_CommitIndexLimitedToSynced(t *testing.T) {
 					f.raft.CommitIndex(), synced+1, synced)
 			}
 		}
+
 		limit.Store(math.MaxUint64)
 		await(t, "all nodes apply the entry", func() bool {
 			return c.others(l)[0].raft.AppliedIndex() > synced && c.others(l)[1].raft.AppliedIndex() > synced
 		})
+
 		if l.raft.State() != raft.Leader {
 			t.Error("leadership was lost")
 		}

@@ -30,6 +30,7 @@ func validateAppend(a *raft.AppendEntriesRequest) error {
 	if a.PrevLogEntry > 0 && a.PrevLogTerm == 0 {
 		return fmt.Errorf("append follows entry %d, which has no term: %w", a.PrevLogEntry, errMalformed)
 	}
+
 	for i, e := range a.Entries {
 		if e == nil || e.Term == 0 {
 			return fmt.Errorf("append entry %d of %d is missing or has no term: %w", i, len(a.Entries), errMalformed)
@@ -37,6 +38,7 @@ func validateAppend(a *raft.AppendEntriesRequest) error {
 		if want := a.PrevLogEntry + 1 + uint64(i); e.Index != want {
 			return fmt.Errorf("append contains entry %d, expected entry %d: %w", e.Index, want, errMalformed)
 		}
+
 		switch e.Type {
 		case raft.LogCommand, raft.LogNoop, raft.LogBarrier:
 		case raft.LogConfiguration:
@@ -47,10 +49,12 @@ func validateAppend(a *raft.AppendEntriesRequest) error {
 			return fmt.Errorf("append entry %d has unsupported type %d: %w", e.Index, e.Type, errMalformed)
 		}
 	}
+
 	verified := a.PrevLogEntry + uint64(len(a.Entries))
 	if verified < a.PrevLogEntry {
 		verified = math.MaxUint64
 	}
+
 	a.LeaderCommitIndex = min(a.LeaderCommitIndex, verified)
 	return nil
 }

@@ -25,12 +25,14 @@ func BenchmarkPlan(b *testing.B) {
 	w.table([]string{"dt"}, map[string]string{
 		catalog.PropAutoUnit: "HOUR", catalog.PropAutoRetention: "10000", catalog.PropAutoPrecreate: "2",
 	})
+
 	s := w.strategy()
 	c := catalog.CreatePartitions{Table: "d.t"}
 	for k := range 10_000 {
 		v, _ := s.Value(w.wall, 1-k)
 		c.Specs = append(c.Specs, w.value(v))
 	}
+
 	w.must(c)
 	t := w.row()
 	for b.Loop() {

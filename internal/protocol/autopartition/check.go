@@ -22,10 +22,12 @@ func checkSpecs(t *catalog.Table, specs []catalog.PartitionSpec, wall catalog.Mi
 	if !t.Partitioned() || !t.AutoPartitioned() && format == "" {
 		return nil
 	}
+
 	s, err := NewStrategy(t)
 	if err != nil {
 		return invalidSpec("time format of table %s: %s", t.Path, err)
 	}
+
 	for _, spec := range specs {
 		if err := s.checkSpec(t, spec, wall); err != nil {
 			return err
@@ -38,12 +40,14 @@ func (s *Strategy) checkSpec(t *catalog.Table, spec catalog.PartitionSpec, wall 
 	if _, err := catalog.PartitionName(t, spec, true); err != nil {
 		return err
 	}
+
 	value := ""
 	for _, p := range spec {
 		if p.Key == s.Key {
 			value = p.Value
 		}
 	}
+
 	if _, err := s.Pattern.Parse(value); err != nil {
 		return invalidSpec("partition value '%s' of auto partition key '%s' of table %s is not a valid time for unit %s "+
 			"and format %s: %s",
@@ -52,6 +56,7 @@ func (s *Strategy) checkSpec(t *catalog.Table, spec catalog.PartitionSpec, wall 
 	if !s.Enabled {
 		return nil
 	}
+
 	if earliest, bounded := s.Earliest(wall); bounded && value < earliest {
 		return invalidSpec("partition value '%s' of auto partition key '%s' of table %s is out-of-date: "+
 			"the earliest retained partition is '%s' ('%s' is %d)",

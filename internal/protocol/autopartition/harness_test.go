@@ -118,11 +118,13 @@ func (w *testCatalog) run() (ops []string) {
 		w.must(catalog.DropPartitions{Table: "d.t", IDs: []catalog.PartitionID{p.ID}})
 		ops = append(ops, "drop "+p.Name)
 	}
+
 	slices.Sort(ops)
 	for _, v := range steps.Create {
 		w.must(catalog.CreatePartitions{Table: "d.t", Automatic: true, Specs: []catalog.PartitionSpec{w.value(v)}})
 		ops = append(ops, "create "+v)
 	}
+
 	if again := w.strategy().Plan(w.st, w.row(), w.wall); !again.Empty() && !steps.More {
 		w.t.Errorf("plan is not empty after applying %v: %+v", ops, again)
 	}

@@ -108,10 +108,12 @@ func (s *Strategy) planCreates(
 		if value == previous || value < earliest {
 			continue // skip an hour repeated by daylight saving time, or an expired value
 		}
+
 		previous = value
 		if _, exists := st.Partition(t.ID, value); exists {
 			continue
 		}
+
 		switch {
 		case len(out.Create) >= room:
 			out.Held = true

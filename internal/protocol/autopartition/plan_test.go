@@ -74,10 +74,12 @@ func TestCheckCreate_FormatOnly(t *testing.T) {
 	if ops := w.run(); len(ops) > 0 {
 		t.Errorf("steps = %v, want none because auto partitioning is disabled", ops)
 	}
+
 	plain := newTestCatalog(t, "2024-03-25T10:00:00Z")
 	plain.table([]string{"dt"}, map[string]string{
 		catalog.PropAutoEnabled: "false", catalog.PropAutoPrecreate: "3", catalog.PropAutoRetention: "0",
 	})
+
 	plain.wantOK("anything")
 	plain.create("20000101")
 	if ops := plain.run(); len(ops) > 0 {
@@ -115,6 +117,7 @@ func TestPlan_Daily(t *testing.T) {
 	w.table([]string{"dt"}, map[string]string{
 		catalog.PropAutoUnit: "DAY", catalog.PropAutoPrecreate: "4", catalog.PropAutoRetention: "2",
 	})
+
 	w.run()
 	w.wantNames("20240910", "20240911", "20240912", "20240913")
 	w.create("20240915")
@@ -138,6 +141,7 @@ func TestPlan_Hourly(t *testing.T) {
 	w.table([]string{"dt"}, map[string]string{
 		catalog.PropAutoUnit: "HOUR", catalog.PropAutoPrecreate: "4", catalog.PropAutoRetention: "2",
 	})
+
 	w.run()
 	w.wantNames("2024091001", "2024091002", "2024091003", "2024091004")
 	w.create("2024091006")
@@ -172,6 +176,7 @@ func TestPlan_MonthsQuartersYears(t *testing.T) {
 			w.table([]string{"dt"}, map[string]string{
 				catalog.PropAutoUnit: c.unit, catalog.PropAutoPrecreate: "4", catalog.PropAutoRetention: "2",
 			})
+
 			w.run()
 			w.wantNames(c.first...)
 			w.create(c.hand)
@@ -196,6 +201,7 @@ func TestPlan_MultiplePartitionKeys(t *testing.T) {
 	if ops := w.run(); len(ops) > 0 {
 		t.Errorf("steps = %v, want none", ops)
 	}
+
 	w.drop("20240911$A")
 	w.later(3*24 + 23)
 	w.run()
@@ -231,6 +237,7 @@ func TestPlan_TimeZones(t *testing.T) {
 		w.run()
 		w.wantNames(c.want...)
 	}
+
 	w := newTestCatalog(t, "2024-01-31T12:00:00Z")
 	w.table([]string{"dt"}, map[string]string{catalog.PropAutoUnit: "MONTH", catalog.PropAutoPrecreate: "3"})
 	w.run()
@@ -247,6 +254,7 @@ func TestPlan_PartitionLimit(t *testing.T) {
 	if d := cmp.Diff([]string{"20240911", "20240912"}, steps.Create); d != "" || !steps.Held {
 		t.Errorf("Held = %v, want true; creations (-want +got):\n%s", steps.Held, d)
 	}
+
 	w.run()
 	w.wantNames("20240910", "20240911", "20240912")
 	w.now("2024-09-14T00:00:00Z")
@@ -277,13 +285,16 @@ func TestCheckCommand_UnknownZone(t *testing.T) {
 			t.Errorf("zone %s: error = %v, want %v", zone, err, catalog.ErrInvalidConfig)
 		}
 	}
+
 	if err := CheckZone(""); !errors.Is(err, catalog.ErrInvalidConfig) {
 		t.Errorf("CheckZone() of an empty name = %v, want INVALID_CONFIG", err)
 	}
+
 	alter := catalog.AlterTable{Table: "d.t", Set: properties(map[string]string{catalog.PropAutoZone: "Mars/Base"})}
 	if err := CheckCommand(state.New(), alter, 0); !errors.Is(err, catalog.ErrInvalidConfig) {
 		t.Errorf("altering a table to an unknown zone: error = %v, want INVALID_CONFIG", err)
 	}
+
 	winter := time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)
 	for zone, want := range map[string]time.Duration{
 		"UTC": 0, "GMT": 0, "Etc/GMT+8": -8 * time.Hour, "GMT-8": -8 * time.Hour, "GMT+8": 8 * time.Hour,
@@ -302,6 +313,7 @@ func TestCheckCommand_UnknownZone(t *testing.T) {
 			t.Errorf("zone %s: UTC offset = %d seconds, want %s", zone, sec, want)
 		}
 	}
+
 	for short := range shortZones {
 		if err := CheckZone(short); err != nil {
 			t.Error(err)
@@ -330,6 +342,7 @@ func TestPlan_Delay(t *testing.T) {
 		}
 		seen[d] = true
 	}
+
 	if len(seen) < 1000 {
 		t.Errorf("2000 tables have %d distinct delays, want at least 1000", len(seen))
 	}
@@ -342,28 +355,34 @@ func TestPlan_Delay(t *testing.T) {
 	if delay <= 0 {
 		t.Fatalf("delay = %s, want more than 0", delay)
 	}
+
 	w.now("2024-09-11T00:00:00Z")
 	if d := cmp.Diff([]string{"drop 20240910"}, w.run()); d != "" {
 		t.Errorf("steps at midnight (-want +got):\n%s", d)
 	}
+
 	w.wall += catalog.Millis(delay/time.Millisecond) - 1
 	if ops := w.run(); len(ops) > 0 {
 		t.Errorf("steps before the delay has passed = %v, want none", ops)
 	}
+
 	w.wall++
 	if d := cmp.Diff([]string{"create 20240912"}, w.run()); d != "" {
 		t.Errorf("steps after %s (-want +got):\n%s", delay, d)
 	}
+
 	w.now("2024-09-12T00:00:01Z")
 	w.force()
 	if d := cmp.Diff([]string{"drop 20240911", "create 20240913"}, w.run()); d != "" {
 		t.Errorf("steps after altering the table (-want +got):\n%s", d)
 	}
+
 	w.must(catalog.AlterTable{Table: "d.t", Set: properties(map[string]string{catalog.PropAutoEnabled: "false"})})
 	w.now("2024-10-01T00:00:00Z")
 	if ops := w.run(); len(ops) > 0 {
 		t.Errorf("steps = %v, want none because auto partitioning is disabled", ops)
 	}
+
 	w.must(catalog.AlterTable{Table: "d.t", Set: properties(map[string]string{catalog.PropAutoEnabled: "true"})})
 	w.run()
 	w.wantNames("20241001", "20241002")
@@ -385,12 +404,14 @@ func TestPlan_Bounded(t *testing.T) {
 	w.table([]string{"dt"}, map[string]string{
 		catalog.PropAutoUnit: "HOUR", catalog.PropAutoPrecreate: "2147483647", catalog.PropAutoRetention: "2147483647",
 	})
+
 	w.must(catalog.SetLimits{Limits: catalog.Limits{Partitions: maxSteps + 10}})
 	s := w.strategy()
 	steps := s.Plan(w.st, w.row(), w.wall)
 	if len(steps.Create) != maxSteps || !steps.More {
 		t.Fatalf("plan has %d creations and More = %v, want maxSteps and true", len(steps.Create), steps.More)
 	}
+
 	create := func(values []string) {
 		c := catalog.CreatePartitions{Table: "d.t"}
 		for _, v := range values {
@@ -398,16 +419,19 @@ func TestPlan_Bounded(t *testing.T) {
 		}
 		w.must(c)
 	}
+
 	create(steps.Create)
 	steps = s.Plan(w.st, w.row(), w.wall)
 	if len(steps.Create) != 10 || steps.More || !steps.Held {
 		t.Fatalf("plan has %d creations, More = %v and Held = %v; want 10, false and true", len(steps.Create),
 			steps.More, steps.Held)
 	}
+
 	create(steps.Create)
 	w.must(catalog.AlterTable{
 		Table: "d.t", Set: properties(map[string]string{catalog.PropAutoRetention: "0", catalog.PropAutoPrecreate: "0"}),
 	})
+
 	w.now("2030-01-01T00:00:00Z")
 	s = w.strategy()
 	steps = s.Plan(w.st, w.row(), w.wall)
@@ -427,6 +451,7 @@ func TestStrategy_ClocksSetBackTwoHours(t *testing.T) {
 				catalog.PropAutoUnit: "HOUR", catalog.PropAutoZone: "Antarctica/Troll", catalog.PropAutoRetention: itoa(retention),
 				catalog.PropAutoPrecreate: "0",
 			})
+
 			w.wall += catalog.Millis(minutes * 60_000)
 			s := w.strategy()
 			for k := range retention + 1 {

@@ -39,11 +39,13 @@ func NewStrategy(t *catalog.Table) (Strategy, error) {
 			Code: catalog.ErrTableNotPartitioned, Message: "table " + t.Path + " is not partitioned",
 		}
 	}
+
 	format, _ := catalog.PropertyValue(t.Properties, catalog.PropAutoFormat)
 	pattern, err := datatype.NewTimePattern(t.AutoUnit(), format)
 	if err != nil {
 		return Strategy{}, err
 	}
+
 	s := Strategy{
 		Enabled: t.AutoPartitioned(), Key: t.AutoKey(), Pattern: pattern, Zone: time.UTC,
 		Precreate: t.AutoPrecreate(), Retention: t.AutoRetention(),

@@ -20,10 +20,12 @@ func vectors[T any](t *testing.T, name string) (rows []T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var file struct {
 		Count int
 		Rows  json.RawMessage
 	}
+
 	if err := json.Unmarshal(data, &file); err != nil {
 		t.Fatal(err)
 	}
@@ -94,6 +96,7 @@ func TestVectors_Names(t *testing.T) {
 		} else if err != nil {
 			t.Errorf("row %d: zone %s: %v", i, r.TZ, err)
 		}
+
 		s := strategyOf(t, r.Unit, r.Fmt, r.TZ)
 		var got []string
 		for _, k := range offsets {
@@ -106,10 +109,12 @@ func TestVectors_Names(t *testing.T) {
 			}
 			got = append(got, v)
 		}
+
 		if d := cmp.Diff(r.Names, got); d != "" {
 			t.Errorf("row %d, %s %s %s %s: -want +got\n%s", i, r.Unit, r.TZ, r.Now, r.Fmt, d)
 		}
 	}
+
 	if d := cmp.Diff(silentlyGMT, met); d != "" {
 		t.Errorf("zones seen: -want +got\n%s", d)
 	}
@@ -166,6 +171,7 @@ func TestVectors_Values(t *testing.T) {
 			want = false
 			past = false
 		}
+
 		if isPast, ok := fixed[key]; ok {
 			met[key] = true
 			if r.OK {
@@ -174,6 +180,7 @@ func TestVectors_Values(t *testing.T) {
 			want = true
 			past = isPast
 		}
+
 		s := strategyOf(t, r.Unit, r.Fmt, "UTC")
 		if _, err := s.Pattern.Parse(r.Value); (err == nil) != want {
 			t.Errorf("row %d, %s: Parse() error = %v, want success = %v", i, key, err, want)
@@ -182,6 +189,7 @@ func TestVectors_Values(t *testing.T) {
 			t.Errorf("row %d, %s: IsPast() = %v, want %v", i, key, got, past)
 		}
 	}
+
 	t.Logf("rows where Stave differs on purpose: %d", len(met))
 	for _, key := range []string{
 		"MONTH||202400", "DAY||20230229", "DAY||20240431", "HOUR||2024010124", "DAY|yyyy-MM-dd|2024-02-30",
@@ -227,6 +235,7 @@ func TestVectors_Runs(t *testing.T) {
 			catalog.PropAutoKey:       r.AutoKey,
 			catalog.PropAutoPrecreate: itoa(r.Precreate), catalog.PropAutoRetention: itoa(r.Retention),
 		})
+
 		w.create(r.Initial...)
 		for _, step := range r.Steps {
 			w.now(step.Now)
@@ -239,6 +248,7 @@ func TestVectors_Runs(t *testing.T) {
 					drops++
 				}
 			}
+
 			slices.Sort(want[:drops])
 			if d := cmp.Diff(want, ops); d != "" && len(want)+len(ops) > 0 {
 				t.Errorf("run %d at %s: -want +got\n%s", i, step.Now, d)

@@ -57,9 +57,11 @@ func loadZone(name string) (*time.Location, bool) {
 	if !isRegion(name) {
 		return nil, false
 	}
+
 	if loc, ok := regions.Load(name); ok {
 		return loc.(*time.Location), true //nolint:forcetypeassert // the cache only contains locations
 	}
+
 	loc, err := time.LoadLocation(name)
 	if err == nil {
 		regions.Store(name, loc)
@@ -83,18 +85,22 @@ func offsetZone(name string) (*time.Location, bool) {
 	if !ok || rest == "" || rest[0] != '+' && rest[0] != '-' {
 		return nil, false
 	}
+
 	sign := 1
 	if rest[0] == '-' {
 		sign = -1
 	}
+
 	hours, minutes, colon := strings.Cut(rest[1:], ":")
 	if n := len(hours); !colon && n > 2 {
 		hours, minutes = hours[:n-2], hours[n-2:]
 	}
+
 	h, ok := number(hours, 1, 2, 23)
 	if !ok {
 		return nil, false
 	}
+
 	m := 0
 	if colon || minutes != "" {
 		m, ok = number(minutes, 2, 2, 59)

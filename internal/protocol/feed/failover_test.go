@@ -26,6 +26,7 @@ func TestFeed_RestartedServerDoesNotLeadUnsettledBuckets(t *testing.T) {
 		}
 		return ev
 	}
+
 	register := func(id catalog.ServerID) {
 		do(catalog.RegisterServer{ID: id, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 5000})
 	}
@@ -35,15 +36,18 @@ func TestFeed_RestartedServerDoesNotLeadUnsettledBuckets(t *testing.T) {
 			PartitionKeys: partitionKeys, Buckets: catalog.Some[int32](buckets), ReplicationFactor: 3,
 		})
 	}
+
 	for id := range catalog.ServerID(3) {
 		register(id)
 	}
+
 	do(catalog.CreateDatabase{Name: "d"})
 	create("d.p", "dt")
 	for i := range objects {
 		create(fmt.Sprint("d.t", i))
 		do(catalog.CreatePartitions{Table: "d.p", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: fmt.Sprint(i)}}}})
 	}
+
 	register(restarted)
 
 	f := New(restarted)
@@ -60,6 +64,7 @@ func TestFeed_RestartedServerDoesNotLeadUnsettledBuckets(t *testing.T) {
 			t.Fatalf("%s has leader %d in the feed, want %d", a.Bucket, a.State.Leader, stored.Leader)
 		}
 	}
+
 	if !tables || !partitions {
 		t.Fatalf("unsettled tables: %t, unsettled partitions: %t; the test needs both", tables, partitions)
 	}
@@ -76,9 +81,11 @@ func TestFeed_RestartedServerDoesNotLeadUnsettledBuckets(t *testing.T) {
 				}
 			}
 		}
+
 		if !st.FailingOver() {
 			break
 		}
+
 		ev := do(next)
 		next = (state.StepFailover{})
 		st = tx.Publish()
@@ -87,6 +94,7 @@ func TestFeed_RestartedServerDoesNotLeadUnsettledBuckets(t *testing.T) {
 			resumed.take(t, step)
 		}
 	}
+
 	for key, a := range resumed.Buckets {
 		if want := fresh.Buckets[key].State; a.State.Leader == catalog.NoServer || a.State.Leader != want.Leader ||
 			!slices.Equal(a.State.ISR, want.ISR) {

@@ -117,10 +117,12 @@ func (f *Feed) Snapshot(st State) iter.Seq2[Step, bool] {
 			step = Step{Incarnation: part.Incarnation, Revision: part.Revision}
 			return yield(part, true)
 		}
+
 		var registered catalog.Revision
 		if v, ok := st.Server(f.server); ok {
 			registered = v.Failover.Registered
 		}
+
 		add := func(t *catalog.Table, p *catalog.Partition, placement *catalog.Placement, written catalog.Revision) {
 			first := len(step.Activations)
 			f.addObject(&step, t, p, nil, placement)
@@ -128,10 +130,12 @@ func (f *Feed) Snapshot(st State) iter.Seq2[Step, bool] {
 				f.disown(step.Activations[first:])
 			}
 		}
+
 		for t := range st.TablesByID() {
 			if t.Dropped {
 				continue
 			}
+
 			add(t, nil, t.Placement, t.Revision)
 			for p := range st.Partitions(t.ID, "") {
 				add(t, p, p.Placement, p.Revision)
@@ -139,6 +143,7 @@ func (f *Feed) Snapshot(st State) iter.Seq2[Step, bool] {
 					return
 				}
 			}
+
 			if f.hostsHistorical(st, t.ID) {
 				addPast(&step, st, t.ID)
 			}
@@ -146,6 +151,7 @@ func (f *Feed) Snapshot(st State) iter.Seq2[Step, bool] {
 				return
 			}
 		}
+
 		for _, dropped := range []iter.Seq[*catalog.DroppedObject]{
 			st.DroppedTables(), st.DroppedPartitions(0), st.DroppedBuckets(),
 		} {
@@ -181,6 +187,7 @@ func (f *Feed) Event(e *catalog.Event, st State) (Step, bool) {
 			tables[t.ID] = t
 		}
 	}
+
 	for _, c := range e.Changes {
 		switch after := c.After.(type) {
 		case *catalog.Table:
@@ -276,6 +283,7 @@ func (f *Feed) addObject(step *Step, t *catalog.Table, p *catalog.Partition, bef
 		}
 		count, name, ref.Partition = c, p.Name, catalog.Some(p.ID)
 	}
+
 	for b := range max(before.Len(), after.Len()) {
 		ref.Bucket = catalog.BucketID(b)
 		old := f.at(before, b)

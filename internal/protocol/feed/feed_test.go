@@ -36,16 +36,19 @@ func (k *serverState) take(t *testing.T, s Step) {
 	if s.Snapshot {
 		*k = *newServerState()
 	}
+
 	for _, e := range s.Epochs {
 		k.Epochs[e.Table] = e.Epoch
 		k.Keyless[e.Table] = e.Keyless
 	}
+
 	for _, p := range s.Past {
 		if k.Past[p.Table] == nil {
 			k.Past[p.Table] = map[string]int32{}
 		}
 		k.Past[p.Table][p.Name] = p.Buckets
 	}
+
 	for _, d := range s.Deletions {
 		k.Deletions[fmt.Sprint(d)] = true
 		for key, a := range k.Buckets {
@@ -55,9 +58,11 @@ func (k *serverState) take(t *testing.T, s Step) {
 			}
 		}
 	}
+
 	for _, r := range s.Removed {
 		delete(k.Buckets, fmt.Sprint(r))
 	}
+
 	for _, a := range s.Activations {
 		if _, ok := k.Epochs[a.Bucket.Table]; !ok {
 			t.Fatalf("bucket %v was activated before its table's epoch was sent", a.Bucket)
@@ -79,12 +84,14 @@ func (k *serverState) forget() {
 		held[a.Bucket.Table] = true
 		historical[a.Bucket.Table] = historical[a.Bucket.Table] || a.Partition == catalog.HistoricalPartition
 	}
+
 	for id := range k.Epochs {
 		if !held[id] {
 			delete(k.Epochs, id)
 			delete(k.Keyless, id)
 		}
 	}
+
 	for id := range k.Past {
 		if !historical[id] {
 			delete(k.Past, id)
@@ -118,6 +125,7 @@ func randomFeed(t *testing.T, r *rand.Rand) {
 				known.take(t, step)
 			}
 		}
+
 		want := newServerState()
 		want.takeSnapshot(t, New(1).Snapshot(st))
 		known.forget()
@@ -127,13 +135,16 @@ func randomFeed(t *testing.T, r *rand.Rand) {
 				delete(known.Deletions, d)
 			}
 		}
+
 		if diff := cmp.Diff(want, known); diff != "" {
 			t.Fatalf("after %s %+v at %d (-snapshot +feed):\n%s", c.Kind(), c, rev, diff)
 		}
 	}
+
 	for i := range catalog.ServerID(4) {
 		do(catalog.RegisterServer{ID: i, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 5000})
 	}
+
 	do(catalog.CreateDatabase{Name: "d"})
 	for range 150 {
 		do(randomCommand(r, tx.View()))
@@ -188,6 +199,7 @@ func randomCommand(r *rand.Rand, st *state.State) catalog.Command {
 		if v, ok := st.Server(s.Leader); ok {
 			c.Incarnation = v.Incarnation
 		}
+
 		for _, id := range replicas {
 			v, _ := st.Server(id)
 			c.Changes[0].Added = append(c.Changes[0].Added, catalog.Lease{ID: id, Incarnation: v.Incarnation})
@@ -223,6 +235,7 @@ func someBucket(r *rand.Rand, st *state.State) (ref catalog.BucketRef, ok bool) 
 			ok = true
 		}
 	}
+
 	for t := range st.Tables("") {
 		add(t.ID, catalog.Opt[catalog.PartitionID]{}, t.Placement)
 		for p := range st.Partitions(t.ID, "") {
@@ -247,13 +260,16 @@ func TestFeed_Resume(t *testing.T) {
 		events = append(events, ev)
 		states = append(states, tx.Publish())
 	}
+
 	for i := range catalog.ServerID(4) {
 		do(catalog.RegisterServer{ID: i, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 5000})
 	}
+
 	do(catalog.CreateDatabase{Name: "d"})
 	for range 80 {
 		do(randomCommand(r, tx.View()))
 	}
+
 	last := states[len(states)-1]
 	want := newServerState()
 	want.takeSnapshot(t, New(1).Snapshot(last))
@@ -270,6 +286,7 @@ func TestFeed_Resume(t *testing.T) {
 				known.take(t, step)
 			}
 		}
+
 		known.forget()
 		known.Deletions = want.Deletions
 		if diff := cmp.Diff(want, known); diff != "" {

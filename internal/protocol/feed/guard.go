@@ -26,6 +26,7 @@ func (s *Step) GuardUpdate(server catalog.ServerID) guard.Update {
 			u.Keyless[e.Table] = true
 		}
 	}
+
 	for _, a := range s.Activations {
 		u.Activations = append(u.Activations, guard.Activation{
 			Bucket: TableBucket(a.Bucket), Table: a.Table, Partition: a.Partition, Count: a.Count,
@@ -33,9 +34,11 @@ func (s *Step) GuardUpdate(server catalog.ServerID) guard.Update {
 			BucketEpoch: a.State.BucketEpoch, ISR: a.State.ISR,
 		})
 	}
+
 	for _, r := range s.Removed {
 		u.Removed = append(u.Removed, TableBucket(r))
 	}
+
 	for _, d := range s.Deletions {
 		switch {
 		case d.Bucket.Set:

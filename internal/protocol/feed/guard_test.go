@@ -47,6 +47,7 @@ func randomGuard(t *testing.T, r *rand.Rand, seen map[catalog.Code]int) {
 			t.Fatalf("Apply() at revision %d failed: %v", rev, err)
 		}
 	}
+
 	do := func(c catalog.Command) {
 		t.Helper()
 		rev++
@@ -61,6 +62,7 @@ func randomGuard(t *testing.T, r *rand.Rand, seen map[catalog.Code]int) {
 				tell(step)
 			}
 		}
+
 		for ref, count := range had {
 			got := g.Check(routing.Request{Bucket: TableBucket(ref), Count: count})
 			seen[got]++
@@ -68,6 +70,7 @@ func randomGuard(t *testing.T, r *rand.Rand, seen map[catalog.Code]int) {
 				t.Fatalf("after command %s %+v at revision %d: Check(%+v) = %v, which disagrees with the catalog",
 					c.Kind(), c, rev, ref, got)
 			}
+
 			want := got
 			if table, ok := st.TableByID(ref.Table); ok && got == catalog.Done && len(table.BucketKeys) > 0 {
 				want = catalog.ErrStaleMetadata
@@ -78,9 +81,11 @@ func randomGuard(t *testing.T, r *rand.Rand, seen map[catalog.Code]int) {
 			}
 		}
 	}
+
 	for i := range catalog.ServerID(4) {
 		do(catalog.RegisterServer{ID: i, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 5000})
 	}
+
 	do(catalog.CreateDatabase{Name: "d"})
 	for range 150 {
 		do(randomCommand(r, tx.View()))

@@ -26,6 +26,7 @@ func TestFeed_ReplicasAssignedWhileOffline(t *testing.T) {
 			resumed.take(t, step)
 		}
 	}
+
 	register := func(id catalog.ServerID) {
 		do(catalog.RegisterServer{ID: id, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 5000})
 	}
@@ -33,19 +34,23 @@ func TestFeed_ReplicasAssignedWhileOffline(t *testing.T) {
 		v, _ := tx.View().Server(id)
 		return v
 	}
+
 	for id := range catalog.ServerID(3) {
 		register(id)
 	}
+
 	env.Lease = 5000
 	do(state.ExpireServers{Servers: []state.Expiry{
 		{ID: offline, Incarnation: server(offline).Incarnation, RenewRevision: server(offline).RenewRevision},
 	}})
+
 	do(catalog.CreateDatabase{Name: "d"})
 	do(catalog.CreateTable{
 		Table: "d.t", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
 		PartitionKeys:     []string{"dt"},
 		ReplicationFactor: 3,
 	})
+
 	specs := []catalog.PartitionSpec{{{Key: "dt", Value: "kept"}}, {{Key: "dt", Value: "dropped"}}}
 	do(catalog.CreatePartitions{Table: "d.t", Specs: specs})
 	do(catalog.DropPartitions{Table: "d.t", Specs: specs[1:]})
@@ -55,11 +60,13 @@ func TestFeed_ReplicasAssignedWhileOffline(t *testing.T) {
 	if len(step.Activations) != 1 || len(step.Deletions) != 1 || len(resumed.Buckets) != 1 || len(resumed.Deletions) != 1 {
 		t.Fatalf("snapshot = %+v and resumed feed = %+v, want one activation and one deletion in each", step, resumed)
 	}
+
 	a := step.Activations[0]
 	d := step.Deletions[0]
 	if slices.Contains(a.State.ISR, offline) {
 		t.Fatalf("server %d was added to ISR %v before it caught up", offline, a.State.ISR)
 	}
+
 	do(catalog.AdjustISR{
 		Server: a.State.Leader, Incarnation: server(a.State.Leader).Incarnation,
 		Changes: []catalog.ISRChange{
@@ -70,14 +77,17 @@ func TestFeed_ReplicasAssignedWhileOffline(t *testing.T) {
 			},
 		},
 	})
+
 	for _, a := range resumed.Buckets {
 		if !slices.Contains(a.State.ISR, offline) {
 			t.Errorf("server %d is missing from ISR %v", offline, a.State.ISR)
 		}
 	}
+
 	do(catalog.AckDeletion{Server: offline, Incarnation: server(offline).Incarnation, Objects: []catalog.DeletionAck{
 		{Table: d.Table, Partition: d.Partition},
 	}})
+
 	if left := firstPart(f, tx.Publish()).Deletions; len(left) != 0 {
 		t.Errorf("deletions after the acknowledgment = %v, want none", left)
 	}

@@ -28,6 +28,7 @@ import (
 func (g *Guard) Apply(u Update) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+
 	other := !u.Incarnation.IsZero() && u.Incarnation != g.incarnation
 	switch {
 	case other && !u.Reset && !g.incarnation.IsZero():
@@ -39,23 +40,28 @@ func (g *Guard) Apply(u Update) error {
 	case other && !g.incarnation.IsZero():
 		g.guardState = New().guardState // IDs are only meaningful within an incarnation
 	}
+
 	g.revision = max(u.Revision, g.revision)
 	if !u.Incarnation.IsZero() {
 		g.incarnation = u.Incarnation
 	}
+
 	before := g.guardState // even a snapshot must not change a bucket count or decrease an epoch
 	if u.Reset {
 		g.reset()
 	}
+
 	for id, e := range u.Epochs {
 		if was := before.tables[id]; !g.droppedTables.has(id) {
 			g.tables[id] = guardTable{max(e, was.epoch), u.Keyless[id] || was.keyless}
 		}
 	}
+
 	var errs []error
 	for i := range u.Activations {
 		errs = append(errs, g.activate(&u.Activations[i], u.Revision, before.partitions))
 	}
+
 	for _, b := range u.Removed {
 		if p := g.partitions[guardKey{b.Table, b.Partition}]; p != nil && b.Bucket >= 0 && b.Bucket < p.count {
 			r := &p.buckets[b.Bucket]
@@ -65,11 +71,13 @@ func (g *Guard) Apply(u Update) error {
 			r.removed = max(u.Revision, 1)
 		}
 	}
+
 	for _, p := range u.Past {
 		if p.Buckets > 0 && !g.droppedTables.has(p.Table) {
 			g.past[pastKey{p.Table, p.Name}] = p.Buckets
 		}
 	}
+
 	g.drop(u.DroppedTables, u.DroppedPartitions)
 	return errors.Join(errs...)
 }
@@ -81,17 +89,20 @@ func (s *guardState) activate(a *Activation, rev catalog.Revision, before map[gu
 	if s.droppedTables.has(k.table) || k.partition != routing.NoPartition && s.droppedPartitions.has(k.partition) {
 		return nil
 	}
+
 	p := s.partitions[k]
 	known := p
 	if known == nil {
 		known = before[k]
 	}
+
 	switch {
 	case known != nil && known.count != a.Count:
 		return &CountError{Bucket: a.Bucket, Given: a.Count, Known: known.count}
 	case a.Count < 1:
 		return &CountError{Bucket: a.Bucket, Given: a.Count}
 	}
+
 	if a.Bucket.Bucket < 0 || a.Bucket.Bucket >= a.Count {
 		return fmt.Errorf("activation of %s: the bucket is not in 0..%d", a.Bucket, a.Count-1)
 	}
@@ -99,6 +110,7 @@ func (s *guardState) activate(a *Activation, rev catalog.Revision, before map[gu
 		p = &guardPartition{count: a.Count, buckets: make([]guardBucket, a.Count)}
 		s.partitions[k] = p
 	}
+
 	b := &p.buckets[a.Bucket.Bucket]
 	c := cmp.Or(cmp.Compare(a.LeaderEpoch, b.leaderEpoch), cmp.Compare(a.BucketEpoch, b.bucketEpoch))
 	late := b.activated && c < 0
@@ -108,6 +120,7 @@ func (s *guardState) activate(a *Activation, rev catalog.Revision, before map[gu
 	if late {
 		return nil
 	}
+
 	p.path = cmp.Or(a.Table, p.path)
 	p.name = cmp.Or(a.Partition, p.name)
 	*b = guardBucket{
@@ -123,15 +136,18 @@ func (s *guardState) drop(tables []catalog.TableID, partitions map[catalog.Table
 			s.droppedPartitions.add(id)
 		}
 	}
+
 	if len(tables) == 0 {
 		return
 	}
+
 	now := make(map[catalog.TableID]bool, len(tables))
 	for _, id := range tables {
 		delete(s.tables, id)
 		s.droppedTables.add(id)
 		now[id] = true
 	}
+
 	maps.DeleteFunc(s.partitions, func(k guardKey, _ *guardPartition) bool { return now[k.table] })
 	maps.DeleteFunc(s.past, func(k pastKey, _ int32) bool { return now[k.table] })
 }

@@ -44,6 +44,7 @@ func (c *guardCursor) check(s *guardState, r *routing.Request) catalog.Code {
 		c.found = s.partitions[k]
 		c.initialized = true
 	}
+
 	p := c.found
 	if p == nil {
 		return s.absent(c.key)
@@ -51,6 +52,7 @@ func (c *guardCursor) check(s *guardState, r *routing.Request) catalog.Code {
 	if uint(r.Bucket.Bucket) >= uint(len(p.buckets)) {
 		return catalog.ErrUnknownTableOrBucket
 	}
+
 	switch b := &p.buckets[r.Bucket.Bucket]; {
 	case !b.here:
 		return catalog.ErrUnknownTableOrBucket
@@ -125,10 +127,12 @@ func (s *guardState) rejection(r *routing.Request, c catalog.Code) error {
 func (g *Guard) CheckHistorical(r routing.Request, past routing.PastBucket) catalog.Code {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
+
 	var c guardCursor
 	if code := c.check(&g.guardState, &r); code != catalog.Done {
 		return code
 	}
+
 	known := g.past[pastKey{r.Bucket.Table, past.Partition}]
 	switch {
 	case past.Count == 0 && c.uncounted:

@@ -54,6 +54,7 @@ func TestGuard_DelayedActivation(t *testing.T) {
 		Removed: []routing.TableBucket{b}, DroppedTables: []catalog.TableID{2},
 		DroppedPartitions: map[catalog.TableID][]catalog.PartitionID{1: {8}},
 	})
+
 	for _, what := range []string{"gone", "late activation", "after a snapshot"} {
 		if what == "late activation" {
 			g.Apply(Update{Activations: late, Epochs: map[catalog.TableID]catalog.Epoch{2: 0}})
@@ -94,6 +95,7 @@ func TestGuard_DroppedIDsAreLimited(t *testing.T) {
 		}
 		return map[catalog.TableID][]catalog.PartitionID{1: list}
 	}
+
 	for i := range 4 {
 		u := Update{DroppedPartitions: ids(i * droppedLimit)}
 		for _, id := range u.DroppedPartitions[1] {
@@ -101,12 +103,14 @@ func TestGuard_DroppedIDsAreLimited(t *testing.T) {
 		}
 		g.Apply(u)
 	}
+
 	if n := len(g.droppedPartitions.young) + len(g.droppedPartitions.old); n > 2*droppedLimit {
 		t.Errorf("guard remembers %d dropped partitions, want at most 2*droppedLimit", n)
 	}
 	if n := len(g.droppedTables.young) + len(g.droppedTables.old); n > 2*droppedLimit {
 		t.Errorf("guard remembers %d dropped tables, want at most 2*droppedLimit", n)
 	}
+
 	g.check("the last", bucketOf(4*droppedLimit-1, 0), 1, catalog.ErrPartitionNotExists)
 	g.check("65,535 before the last", bucketOf(3*droppedLimit, 0), 1, catalog.ErrPartitionNotExists)
 	g.check("the first", bucketOf(0, 0), 1, catalog.ErrUnknownTableOrBucket)
@@ -127,13 +131,16 @@ func TestGuard_ImpossibleCount(t *testing.T) {
 			wrong.Bucket != bucketOf(7, 1) {
 			t.Errorf("reset=%v: Apply() = %v, want a CountError for the bucket", reset, err)
 		}
+
 		want := catalog.Done
 		if reset {
 			want = catalog.ErrUnknownTableOrBucket
 		}
+
 		g.check("as before", bucketOf(7, 0), 2, want)
 		g.check("the rest", bucketOf(8, 0), 4, catalog.Done)
 	}
+
 	g := newTestGuard(t)
 	for _, n := range []int32{0, -1} {
 		var wrong *CountError
@@ -145,6 +152,7 @@ func TestGuard_ImpossibleCount(t *testing.T) {
 			t.Errorf("the guard recorded a partition with invalid count %d, want the partition to be ignored", n)
 		}
 	}
+
 	if err := g.Guard.Apply(Update{Activations: active(bucketOf(7, 2), 2, 0, 0)}); err == nil {
 		t.Errorf("Apply() with an out-of-range bucket = %v, want an error", err)
 	}
@@ -166,6 +174,7 @@ func TestGuard_BucketEpoch(t *testing.T) {
 	if r, ok := g.Replica(b); !ok || r.BucketEpoch != 4 || len(r.ISR) != 2 || r.LeaderEpoch != 3 {
 		t.Errorf("Replica() = %+v, %v; want leader epoch 3, bucket epoch 4 and 2 ISR members", r, ok)
 	}
+
 	next := active(b, 2, 4, 0)
 	next[0].Leading = false
 	g.Apply(Update{Activations: next})
@@ -182,6 +191,7 @@ func TestGuard_StepOrder(t *testing.T) {
 	g.Apply(Update{
 		Incarnation: one, Revision: 9, DroppedPartitions: map[catalog.TableID][]catalog.PartitionID{1: {7}},
 	})
+
 	for _, u := range []Update{
 		{Incarnation: one, Revision: 8}, {Incarnation: one, Revision: 8, Reset: true}, {Incarnation: two, Revision: 10},
 	} {
@@ -189,6 +199,7 @@ func TestGuard_StepOrder(t *testing.T) {
 			t.Errorf("%+v: %v", u, err)
 		}
 	}
+
 	g.Apply(Update{Incarnation: two, Revision: 3, Reset: true, Activations: active(b, 5, 0, 0)})
 	g.check("another history", b, 5, catalog.Done)
 	if err := g.Guard.Apply(Update{Incarnation: one, Revision: 99, Reset: true}); !errors.Is(err, ErrOrder) {
@@ -207,6 +218,7 @@ func TestGuard_RejectionsAreConsistent(t *testing.T) {
 	g.Apply(Update{
 		Incarnation: inc, Revision: 12, Reset: true, Activations: a, Epochs: map[catalog.TableID]catalog.Epoch{1: 3},
 	})
+
 	err := g.CheckWhole([]routing.Request{{Bucket: bucketOf(7, 0), Count: 2}, {Bucket: bucketOf(7, 0), Count: 3}})
 	g.Apply(Update{Revision: 13, DroppedTables: []catalog.TableID{1}})
 	want := routing.StaleError{
@@ -261,12 +273,14 @@ func TestGuard_CheckWhole_TablesWithoutPartitions(t *testing.T) {
 		Partition: routing.NoPartition,
 		Bucket:    2,
 	}
+
 	g.Apply(Update{Activations: slices.Concat(active(one, 2, 0, 0), active(two, 3, 0, 0))})
 	if err := g.CheckWhole(
 		[]routing.Request{{Bucket: one, Count: 2}, {Bucket: two, Count: 3}, {Bucket: one, Count: 2}},
 	); err != nil {
 		t.Errorf("CheckWhole() rejected valid requests: %v", err)
 	}
+
 	err := g.CheckWhole([]routing.Request{{Bucket: one, Count: 2}, {Bucket: two, Count: 2}})
 	if !errors.Is(err, catalog.ErrStaleMetadata) {
 		t.Errorf("CheckWhole() with the other table's count = %v, want STALE_METADATA", err)
@@ -281,6 +295,7 @@ func TestGuard_CheckWhole(t *testing.T) {
 		Bucket: bucketOf(7, 0),
 		Count:  2,
 	}
+
 	stale := routing.Request{
 		Bucket: bucketOf(7, 1),
 		Count:  3,
@@ -289,12 +304,14 @@ func TestGuard_CheckWhole(t *testing.T) {
 		Bucket: bucketOf(9, 0),
 		Count:  2,
 	}
+
 	if err := g.CheckWhole([]routing.Request{good, good, good}); err != nil {
 		t.Errorf("CheckWhole() of valid requests = %v, want nil", err)
 	}
 	if err := g.CheckWhole(nil); err != nil {
 		t.Errorf("CheckWhole(nil) = %v, want nil", err)
 	}
+
 	for i := range 3 {
 		list := []routing.Request{good, good, good}
 		list[i] = stale
@@ -303,6 +320,7 @@ func TestGuard_CheckWhole(t *testing.T) {
 			t.Errorf("CheckWhole() with a stale request at index %d = %v, want a StaleError", i, err)
 		}
 	}
+
 	if err := g.CheckWhole([]routing.Request{good, absent, stale}); !errors.Is(err, catalog.ErrUnknownTableOrBucket) {
 		t.Errorf("CheckWhole() with two invalid requests = %v, want the first rejection", err)
 	}
@@ -334,6 +352,7 @@ func TestGuard_UnknownEpoch(t *testing.T) {
 		routing.PastBucket{}); got != catalog.ErrStaleMetadata {
 		t.Errorf("CheckHistorical() with an unknown epoch = %v, want STALE_METADATA", got)
 	}
+
 	g.Apply(Update{Epochs: map[catalog.TableID]catalog.Epoch{1: 0}})
 	g.check("told", bucketOf(7, 0), 0, catalog.Done)
 	if got := g.CheckHistorical(routing.Request{Bucket: bucketOf(7, 0), Count: 2},
@@ -352,6 +371,7 @@ func TestGuard_WithoutBucketKey(t *testing.T) {
 	g.Apply(Update{
 		Activations: here, Epochs: map[catalog.TableID]catalog.Epoch{1: 0}, Keyless: map[catalog.TableID]bool{1: true},
 	})
+
 	for _, epoch := range []catalog.Epoch{1, 2} {
 		for _, count := range []int32{0, 2, 4} {
 			g.check("led here", bucketOf(7, 0), count, catalog.Done)
@@ -371,12 +391,14 @@ func TestGuard_ManyActivations(t *testing.T) {
 	for i := range 3000 {
 		list = append(list, active(bucketOf(catalog.PartitionID(i), 0), 1, 0, 0)...)
 	}
+
 	one := newTestGuard(t)
 	one.Apply(Update{Activations: list})
 	each := newTestGuard(t)
 	for _, a := range list {
 		each.Apply(Update{Activations: []Activation{a}})
 	}
+
 	for _, g := range []testGuard{one, each} {
 		g.check("last", bucketOf(2999, 0), 1, catalog.Done)
 		if n := len(g.partitions); n != 3000 {
@@ -414,6 +436,7 @@ func TestGuard_Concurrent(t *testing.T) {
 			}
 		})
 	}
+
 	for epoch := range catalog.LeaderEpoch(500) {
 		g.Apply(Update{Reset: true, Activations: both(epoch + 1)})
 	}

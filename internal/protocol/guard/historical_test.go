@@ -47,9 +47,11 @@ func TestHistorical_UsesDroppedPartitionCount(t *testing.T) {
 			own[name] = append(own[name], r)
 		}
 	}
+
 	for _, name := range list {
 		drop(name)
 	}
+
 	st := w.State()
 	l = w.Layout()
 	tab := l.Table()
@@ -61,16 +63,19 @@ func TestHistorical_UsesDroppedPartitionCount(t *testing.T) {
 			u.Activations,
 			active(routing.TableBucket{Table: tab.ID, Partition: hist.ID, Bucket: b}, hist.Count, 0, 0)...)
 	}
+
 	g.Apply(u)
 	for p := range st.PastPartitions(tab.ID) {
 		u.Past = append(u.Past, p)
 	}
+
 	for _, name := range list {
 		kept, _ := st.PastCount(tab.ID, name)
 		count, err := routing.PastCount(tab, name, kept)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for a, was := range own[name] {
 			r, err := l.Historical(testlayout.Row(int32(a), name), count, &routing.Scratch{})
 			want := routing.PastBucket{Partition: name, Bucket: was.Bucket, Count: was.Count}
@@ -82,11 +87,13 @@ func TestHistorical_UsesDroppedPartitionCount(t *testing.T) {
 			}
 		}
 	}
+
 	g.Apply(u)
 	r, err := l.Historical(testlayout.Row(2, "again"), 3, &routing.Scratch{})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, tt := range []struct {
 		name  string
 		count int32 // the bucket count sent for the historical partition
@@ -104,6 +111,7 @@ func TestHistorical_UsesDroppedPartitionCount(t *testing.T) {
 			t.Errorf("%s: code = %v, want %v", tt.name, got, tt.want)
 		}
 	}
+
 	g.Apply(Update{DroppedTables: []catalog.TableID{tab.ID}})
 	if n := len(g.past); n != 0 {
 		t.Errorf("guard keeps %d past partitions of a dropped table, want 0", n)
@@ -118,6 +126,7 @@ func TestHistorical_CountNotRecorded(t *testing.T) {
 	if n, err := routing.PastCount(tab, "2020", 0); n != 2 || err != nil {
 		t.Errorf("PastCount() at epoch 0 = %d, %v; want 2", n, err)
 	}
+
 	tab.Epoch = 1
 	tab.Buckets = 4
 	if _, err := routing.PastCount(tab, "2020", 0); !errors.Is(err, routing.ErrPastCount) {
@@ -138,6 +147,7 @@ func TestHistorical_CountNotRecorded(t *testing.T) {
 	) {
 		t.Errorf("Historical() without a historical partition: error = %v, want PARTITION_NOT_EXISTS", err)
 	}
+
 	w.Must(catalog.AlterTable{Table: "d.t", Set: []catalog.Property{{Key: catalog.PropHistorical, Value: "true"}}})
 	if _, err := w.Layout().Historical(
 		testlayout.Row(1, catalog.HistoricalPartition),
@@ -149,6 +159,7 @@ func TestHistorical_CountNotRecorded(t *testing.T) {
 	) {
 		t.Errorf("Historical() for the historical partition itself: error = %v, want PARTITION_NOT_EXISTS", err)
 	}
+
 	if _, err := w.Layout().Historical(testlayout.Row(1, "2020"), 0, &routing.Scratch{}); err == nil {
 		t.Error("Historical() accepted bucket count 0")
 	}
@@ -161,10 +172,12 @@ func TestHistorical_CountNotRecorded(t *testing.T) {
 			t.Errorf("%s at epoch 0: code = %v, want Done", what, got)
 		}
 	}
+
 	if got := g.CheckHistorical(routing.Request{Bucket: bucketOf(9, 0), Count: 3},
 		routing.PastBucket{}); got != catalog.ErrUnknownTableOrBucket {
 		t.Errorf("server without the historical partition: code = %v, want UNKNOWN_TABLE_OR_BUCKET", got)
 	}
+
 	g.Apply(Update{Epochs: map[catalog.TableID]catalog.Epoch{1: 1}})
 	if got := g.CheckHistorical(req, routing.PastBucket{}); got != catalog.ErrStaleMetadata {
 		t.Errorf("request without a count at epoch 1: code = %v, want STALE_METADATA", got)

@@ -39,6 +39,7 @@ func TestRoute_AfterScaleDown(t *testing.T) {
 				t.Errorf("partition %s, key %d: Route() = %+v, %v; want bucket %d of %d", tc.partition, i+1, r, err, want, tc.count)
 			}
 		}
+
 		p, _ := l.Partition(tc.partition)
 		for b := range max(tc.count, tc.other) {
 			want := catalog.ErrStaleMetadata
@@ -51,6 +52,7 @@ func TestRoute_AfterScaleDown(t *testing.T) {
 			}
 		}
 	}
+
 	if all, err := l.TableBuckets(); err != nil || len(all) != 6 {
 		t.Errorf("TableBuckets() returned %d buckets and error %v, want 6 buckets", len(all), err)
 	}
@@ -107,6 +109,7 @@ func TestRoutes_OnePermanentBucket(t *testing.T) {
 		case 3:
 			w.Do(catalog.RescaleTable{Table: "d.t", Buckets: int32(1 + r.IntN(6))})
 		}
+
 		layouts = append(layouts, w.Layout())
 		g := guardOf(layouts[len(layouts)-1])
 		for range 30 {
@@ -120,6 +123,7 @@ func TestRoutes_OnePermanentBucket(t *testing.T) {
 				rejected++
 				continue
 			}
+
 			accepted++
 			k := fmt.Sprint(route.Partition, "/", key)
 			if b, ok := home[k]; ok && b != route.Bucket {
@@ -129,6 +133,7 @@ func TestRoutes_OnePermanentBucket(t *testing.T) {
 			home[k] = route.Bucket
 		}
 	}
+
 	if accepted < 300 || rejected < 300 {
 		t.Errorf("%d routes accepted and %d rejected; the test needs both", accepted, rejected)
 	}
@@ -148,10 +153,12 @@ func TestGuard_Order(t *testing.T) {
 			t.Errorf("%s: code = %v, want %v", what, got, want)
 		}
 	}
+
 	check("nothing known", routing.Request{Bucket: b(0), Count: 2}, catalog.ErrUnknownTableOrBucket)
 	g.Apply(Update{
 		Activations: []Activation{{Bucket: b(0), Count: 2, Leading: true, LeaderEpoch: 3}, {Bucket: b(1), Count: 2}},
 	})
+
 	check("unknown epoch, no count", routing.Request{Bucket: b(0), Count: 0}, catalog.ErrStaleMetadata)
 	check("unknown epoch, count", routing.Request{Bucket: b(0), Count: 2}, catalog.Done)
 	check("bucket out of range because the count is too large", routing.Request{Bucket: b(2), Count: 4},
@@ -174,6 +181,7 @@ func TestGuard_Order(t *testing.T) {
 		stale.Epoch != 1 {
 		t.Errorf("CheckWhole() = %v, want a StaleError for count 4 at epoch 1", err)
 	}
+
 	g.Apply(Update{DroppedPartitions: map[catalog.TableID][]catalog.PartitionID{1: {7}}})
 	check("dropped", routing.Request{Bucket: b(0), Count: 2}, catalog.ErrPartitionNotExists)
 }
@@ -191,9 +199,11 @@ func TestGuard_Recreated(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if got := guardOf(w.Layout()).Check(request(r)); got != catalog.ErrUnknownTableOrBucket {
 		t.Errorf("Check() of a route to a dropped partition = %v, want UNKNOWN_TABLE_OR_BUCKET", got)
 	}
+
 	l := old.With(w.Layout())
 	if p, _ := l.Partition("p"); p.Count != 3 || l.Len() != 1 {
 		t.Errorf("merged layout has partitions %+v, want only the recreated partition", l.Known())
@@ -210,6 +220,7 @@ func BenchmarkGuard100(b *testing.B) {
 	for _, a := range activations(l) {
 		list = append(list, routing.Request{Bucket: a.Bucket, Count: a.Count})
 	}
+
 	b.ReportAllocs()
 	for b.Loop() {
 		if g.CheckWhole(list) != nil {

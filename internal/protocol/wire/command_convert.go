@@ -17,6 +17,7 @@ func commandFrom(req Request) (catalog.Command, error) {
 	if err := checkSize(req); err != nil {
 		return nil, err
 	}
+
 	switch r := req.(type) {
 	case *pb.SetLimitsRequest:
 		if r.GetLimits() == nil {

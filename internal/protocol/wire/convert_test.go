@@ -26,6 +26,7 @@ func overTheWire[M proto.Message](t rapid.TB, m M) M {
 	if err != nil {
 		t.Fatalf("marshal %T: %v", m, err)
 	}
+
 	out, ok := m.ProtoReflect().New().Interface().(M)
 	if !ok {
 		t.Fatalf("cannot create a new %T", m)
@@ -58,6 +59,7 @@ func commandTypes(t testing.TB) []reflect.Type {
 				req.Mutable(f) // some conversions fail if a message field is unset
 			}
 		}
+
 		cmd, err := commandFrom(req.Interface().(Request))
 		if err != nil {
 			t.Fatalf("%s: %v", member.Name(), err)
@@ -89,6 +91,7 @@ func TestCommand_RoundTrip(t *testing.T) {
 				if member := m.ProtoReflect().WhichOneof(commandOneof); catalog.Kind(member.Number()) != c.Kind() {
 					t.Fatalf("field number is %d for %s, want its kind %d", member.Number(), member.Name(), c.Kind())
 				}
+
 				got, err := CommandOf(RequestOf(overTheWire(t, m)))
 				if err != nil {
 					t.Fatalf("convert from proto: %v", err)
@@ -97,6 +100,7 @@ func TestCommand_RoundTrip(t *testing.T) {
 					t.Fatalf("command changed in the round trip (-sent +got):\n%s", diff)
 				}
 			}
+
 			roundTrip(t, &filler{})
 			rapid.Check(t, func(rt *rapid.T) { roundTrip(rt, &filler{t: rt}) })
 		})
@@ -113,6 +117,7 @@ func TestCommand_EveryMember(t *testing.T) {
 		if !ok {
 			t.Fatal("the oneof member is not a command")
 		}
+
 		req := RequestOf(c)
 		if req == nil {
 			t.Errorf("RequestOf() = nil for oneof member %s, want a request", fields.Get(i).Name())
@@ -121,6 +126,7 @@ func TestCommand_EveryMember(t *testing.T) {
 		if !proto.Equal(testwire.Command(req), c) {
 			t.Errorf("testwire.Command did not reproduce the command for %s", fields.Get(i).Name())
 		}
+
 		cmd, err := CommandOf(RequestOf(c))
 		if errors.Is(err, catalog.ErrUnknownCommand) {
 			t.Errorf("cannot convert %s to a command: %v", fields.Get(i).Name(), err)
@@ -131,6 +137,7 @@ func TestCommand_EveryMember(t *testing.T) {
 		if cmd.Kind() != catalog.Kind(fields.Get(i).Number()) {
 			t.Errorf("%s was converted to the wrong kind %s", fields.Get(i).Name(), cmd.Kind())
 		}
+
 		if _, err := commandTo(cmd); err != nil {
 			t.Errorf("cannot convert %s back to a request: %v", fields.Get(i).Name(), err)
 		}
@@ -159,15 +166,18 @@ func rowRoundTrip[R any, P interface {
 			if table, ok := any(&row).(*catalog.Table); ok && len(table.Schemas) == 0 {
 				table.Schemas = []catalog.Schema{{ID: 1}}
 			}
+
 			m, err := ObjectToProto(P(&row), nil)
 			if err != nil {
 				t.Fatalf("convert to proto: %v", err)
 			}
+
 			m = overTheWire(t, m)
 			member := m.ProtoReflect().WhichOneof(m.ProtoReflect().Descriptor().Oneofs().ByName("row"))
 			if got := catalog.ObjectKind(member.Number()); got != P(&row).Object() {
 				t.Fatalf("kind = %v, want %v", got, P(&row).Object())
 			}
+
 			got, err := ObjectFromProto(m)
 			if err != nil {
 				t.Fatalf("convert from proto: %v", err)
@@ -235,11 +245,13 @@ func TestEvent_RoundTrip(t *testing.T) {
 			}
 			e.Changes = append(e.Changes, c)
 		}
+
 		whole := rapid.Bool().Draw(t, "before")
 		m, err := EventToProto(e, whole, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		cut := rapid.IntRange(0, len(m.Changes)).Draw(t, "cut")
 		first := &pb.EventBatch{
 			Revision: m.Revision, Command: m.Command, CommandKind: m.CommandKind, CommitTimeMs: m.CommitTimeMs, Actor: m.Actor,
@@ -249,10 +261,12 @@ func TestEvent_RoundTrip(t *testing.T) {
 		if err != nil || !done {
 			t.Fatalf("JoinFragments() = %v, %v, want a complete batch", done, err)
 		}
+
 		got, err := EventFromProto(first)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		want := *e
 		if !whole {
 			want.Changes = nil
@@ -263,6 +277,7 @@ func TestEvent_RoundTrip(t *testing.T) {
 				want.Changes = append(want.Changes, c)
 			}
 		}
+
 		if diff := cmp.Diff(&want, got, same); diff != "" {
 			t.Fatal(diff)
 		}
@@ -339,6 +354,7 @@ func TestConvert_RejectsInvalidValues(t *testing.T) {
 			catalog.ErrInvalidArgument, "filter.kinds is 13",
 		},
 	}
+
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			if !errors.Is(tt.err, tt.code) || !strings.Contains(tt.err.Error(), tt.field) {

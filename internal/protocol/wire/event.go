@@ -19,6 +19,7 @@ func ResultToProto(r *catalog.Result) *pb.Result {
 		Deleted: r.Deleted, FirstId: r.FirstID, ClientId: uint64(r.Client), ServerIncarnation: uint64(r.ServerIncarnation),
 		BucketCodes: numbers[int32](r.Buckets), Moves: r.Moves, LedBuckets: r.LedBuckets, LostBuckets: r.LostBuckets,
 	}
+
 	if err := r.Err(); err != nil {
 		out.Rejection = api.ErrorToProto(err)
 	}
@@ -42,6 +43,7 @@ func ResultFromProto(p *pb.Result) catalog.Result {
 	if p != nil {
 		r.Table = optFrom[catalog.TableID](p.TableId)
 	}
+
 	if e := p.GetRejection(); e != nil {
 		err := api.ErrorFromProto(e)
 		r.Rejection = catalog.Error{Code: api.CodeOf(err), Message: e.GetMessage()}
@@ -77,6 +79,7 @@ func changeTo(c catalog.Change, before bool, tables func(catalog.TableID) *catal
 	case c.After == nil:
 		out.Type = pb.ChangeType_CHANGE_TYPE_DELETED
 	}
+
 	var err error
 	if c.After != nil {
 		out.After, err = ObjectToProto(c.After, tables)
@@ -124,6 +127,7 @@ func changeFrom(p *pb.Change) (c catalog.Change, err error) {
 			return catalog.Change{}, err
 		}
 	}
+
 	switch p.GetType() {
 	case pb.ChangeType_CHANGE_TYPE_CREATED:
 		if c.After == nil || c.Before != nil {

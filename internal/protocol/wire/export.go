@@ -37,6 +37,7 @@ func ExportRows(st Exported) iter.Seq[*pb.ExportRow] {
 		}}}) {
 			return
 		}
+
 		var n uint64
 		for row := range dataRows(st) {
 			n++
@@ -55,11 +56,13 @@ func dataRows(st Exported) iter.Seq[*pb.ExportRow] {
 				return
 			}
 		}
+
 		for t := range st.Tables("") {
 			if !yield(tableRow(t, st.PartitionCount(t.ID) == 0)) {
 				return
 			}
 		}
+
 		for t := range st.Tables("") {
 			for p := range st.Partitions(t.ID, "") {
 				row := catalog.ImportPartition{
@@ -70,6 +73,7 @@ func dataRows(st Exported) iter.Seq[*pb.ExportRow] {
 					return
 				}
 			}
+
 			for p := range st.PastPartitions(t.ID) {
 				if p.Buckets != 0 &&
 					!yield(partitionRow(catalog.ImportPartition{Table: t.ID, Name: p.Name, Buckets: p.Buckets, Past: true})) {
@@ -77,12 +81,14 @@ func dataRows(st Exported) iter.Seq[*pb.ExportRow] {
 				}
 			}
 		}
+
 		for k := range st.KeyValues("") {
 			row := catalog.ImportKeyValue{Key: k.Key, Value: k.Value, Version: k.Version}
 			if k.Session == 0 && !yield(&pb.ExportRow{Row: &pb.ExportRow_KeyValue{KeyValue: importKeyValueToProto(row)}}) {
 				return
 			}
 		}
+
 		for c := range st.Counters() {
 			if !yield(&pb.ExportRow{Row: &pb.ExportRow_Counter{Counter: &pb.ImportCounter{Name: c.Name, Next: c.Next}}}) {
 				return

@@ -45,12 +45,14 @@ func ReadExport(name string, r io.Reader) (rows []*pb.ExportRow, err error) {
 	in.Buffer(make([]byte, 64<<10), MaxLineBytes+len("\n"))
 	line, ended := 1, false
 	fail := func(err error) ([]*pb.ExportRow, error) { return nil, &LineError{File: name, Line: line, Err: err} }
+
 	// After a read error, Scan still returns the partial line. Check in.Err so that this line is
 	// not reported as malformed.
 	for ; in.Scan() && in.Err() == nil; line++ {
 		if ended {
 			return fail(invalidf("unexpected data after the end record"))
 		}
+
 		row, err := parseExportLine(in.Bytes())
 		switch {
 		case err != nil && !json.Valid(in.Bytes()) && !in.Scan():
@@ -68,6 +70,7 @@ func ReadExport(name string, r io.Reader) (rows []*pb.ExportRow, err error) {
 			ended = true
 		}
 	}
+
 	switch err := in.Err(); {
 	case errors.Is(err, bufio.ErrTooLong):
 		return fail(&catalog.Error{
@@ -102,11 +105,13 @@ func parseExportLine(text []byte) (*pb.ExportRow, error) {
 	if row.GetRow() == nil {
 		return nil, invalidf("empty row, want one of cluster, database, table, partition, key_value, counter or end")
 	}
+
 	// A decoded message does not distinguish a missing field from a zero value.
 	var object map[string]any
 	if err := json.Unmarshal(text, &object); err != nil {
 		return nil, invalidf("invalid row: %s", err)
 	}
+
 	prefix, names := requiredFields(row)
 	for _, name := range names {
 		if path := prefix + "." + name; !hasField(object, row.ProtoReflect().Descriptor(), path) {
@@ -116,6 +121,7 @@ func parseExportLine(text []byte) (*pb.ExportRow, error) {
 			return nil, invalidf("required field %s is missing", path)
 		}
 	}
+
 	if c := row.GetCluster(); c != nil && c.GetFormat() != ExportFormat {
 		return nil, &catalog.Error{
 			Code:    catalog.ErrUnsupportedVersion,

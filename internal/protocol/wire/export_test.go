@@ -41,6 +41,7 @@ func checkLine(t rapid.TB, row *pb.ExportRow) {
 	if n := strings.Count(b.String(), "\n"); n != 1 || !strings.HasSuffix(b.String(), "\n") {
 		t.Fatalf("got %d line feeds in %q, want exactly one, at the end", n, b.String())
 	}
+
 	got, err := parseExportLine(b.Bytes())
 	if err != nil {
 		t.Fatalf("parsing failed with error %v for line %s", err, b.String())
@@ -73,16 +74,19 @@ func TestReadExport(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	req := &pb.ImportRequest{}
 	for _, row := range rows {
 		AddToImport(req, row)
 	}
+
 	want := catalog.ImportBatch{
 		Import:     catalog.ImportID{Incarnation: catalog.Incarnation{Number: 5, Random: 10}, Revision: 9},
 		Counters:   catalog.Some(catalog.ImportCounters{NextTable: 2, NextPartition: 3}),
 		Partitions: []catalog.ImportPartition{{ID: 1<<64 - 1, Name: "a", Buckets: 4, CreateTime: 1}},
 		IDCounters: []catalog.ImportCounter{{Name: "c", Next: 7}},
 	}
+
 	if diff := cmp.Diff(want, importFrom(req), same); diff != "" {
 		t.Fatal(diff)
 	}

@@ -35,11 +35,13 @@ func FuzzCommandOf(f *testing.F) {
 		}
 		seed(f, m)
 	}
+
 	f.Fuzz(func(t *testing.T, in []byte) {
 		var m pb.Command
 		if proto.Unmarshal(in, &m) != nil {
 			return
 		}
+
 		cmd, err := CommandOf(RequestOf(&m))
 		if err != nil {
 			if api.CodeOf(err) != catalog.ErrInvalidArgument && api.CodeOf(err) != catalog.ErrTooLarge {
@@ -47,10 +49,12 @@ func FuzzCommandOf(f *testing.F) {
 			}
 			return
 		}
+
 		again, err := commandTo(cmd)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		got, err := CommandOf(RequestOf(again))
 		if err != nil {
 			t.Fatal(err)
@@ -78,6 +82,7 @@ func FuzzEventFromProto(f *testing.F) {
 			seed(f, m)
 		}
 	}
+
 	f.Fuzz(func(t *testing.T, in []byte) {
 		var m pb.EventBatch
 		if proto.Unmarshal(in, &m) != nil {
@@ -86,6 +91,7 @@ func FuzzEventFromProto(f *testing.F) {
 		if err := WriteJSON(io.Discard, &m); err != nil {
 			t.Fatal(err)
 		}
+
 		e, err := EventFromProto(&m)
 		if err != nil {
 			if api.CodeOf(err) != catalog.ErrInvalidArgument {
@@ -93,12 +99,14 @@ func FuzzEventFromProto(f *testing.F) {
 			}
 			return
 		}
+
 		var table *catalog.Table
 		for _, c := range e.Changes {
 			if row, ok := c.After.(*catalog.Table); ok {
 				table = row
 			}
 		}
+
 		if _, err := EventToProto(e, true, func(catalog.TableID) *catalog.Table { return table }); err != nil {
 			t.Fatal(err)
 		}
@@ -113,11 +121,13 @@ func FuzzErrorFromStatus(f *testing.F) {
 	} {
 		seed(f, api.StatusFromError(err).Proto())
 	}
+
 	f.Fuzz(func(t *testing.T, in []byte) {
 		var m spb.Status
 		if proto.Unmarshal(in, &m) != nil {
 			return
 		}
+
 		err := api.ErrorFromStatus(status.FromProto(&m))
 		if (err == nil) != (m.GetCode() == 0) {
 			t.Fatalf("status code %d was converted to error %v, want a nil error if and only if the code is OK", m.GetCode(),
@@ -126,6 +136,7 @@ func FuzzErrorFromStatus(f *testing.F) {
 		if err == nil {
 			return
 		}
+
 		again := api.ErrorFromStatus(api.StatusFromError(err))
 		if api.CodeOf(again) != api.CodeOf(err) || api.RetryOf(again) != api.RetryOf(err) {
 			t.Fatalf("error %v changed its code or retry class in a round trip: %v", err, again)
@@ -146,6 +157,7 @@ func FuzzParseExportLine(f *testing.F) {
 		}
 		f.Add(b.Bytes())
 	}
+
 	f.Fuzz(func(t *testing.T, in []byte) {
 		row, err := parseExportLine(in)
 		if err == nil {

@@ -79,6 +79,7 @@ func TestGateway(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	id := uint64(0)
 	big := uint64(1 << 63)
 	tests := []struct {
@@ -117,6 +118,7 @@ func TestGateway(t *testing.T) {
 		}, 200, ""},
 		{"POST", "/v1/kv:txn", `{"opps":[]}`, nil, 400, "opps"},
 	}
+
 	for _, tt := range tests {
 		t.Run(tt.method+" "+tt.path, func(t *testing.T) {
 			r.got = nil
@@ -131,6 +133,7 @@ func TestGateway(t *testing.T) {
 			}
 		})
 	}
+
 	if http.StatusConflict != runtime.HTTPStatusFromCode(api.LookupError(catalog.ErrVersionConflict).Status) {
 		t.Error("ErrVersionConflict did not map to HTTP status 409")
 	}

@@ -76,6 +76,7 @@ func (f *filler) fill(v reflect.Value) {
 		f.placement(p)
 		return
 	}
+
 	switch v.Kind() {
 	case reflect.String:
 		v.SetString(f.text())

@@ -43,6 +43,7 @@ func WriteJSON(w io.Writer, v any) error {
 	if m, ok := v.(proto.Message); ok {
 		value = JSONMessage{m}
 	}
+
 	// The encoder compacts the output of MarshalJSON, which removes the whitespace that protojson
 	// deliberately varies between builds.
 	var b bytes.Buffer

@@ -30,6 +30,7 @@ func TestOutcome_RoundTrip(t *testing.T) {
 		{"unknown", OutcomeToProto(4, nil, catalog.ErrOutcomeUnknown), catalog.Result{}, catalog.ErrOutcomeUnknown},
 		{"nothing set", &pb.CommandOutcome{}, catalog.Result{}, catalog.ErrOutcomeUnknown},
 	}
+
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			got, err := outcomeFrom(overTheWire(t, tt.give))
@@ -53,6 +54,7 @@ func TestStreamRef(t *testing.T) {
 		ref != (Ref{Client: 2, Sequence: 7, Ack: 6}) {
 		t.Errorf("StreamRef with a client = %+v, %v, want client 2, sequence 7 and ack 6", ref, err)
 	}
+
 	for _, m := range []*pb.CommandsRequest{{Ack: 1}, {ClientId: 1}} {
 		if _, err := StreamRef(m, &pb.SequencedCommand{}); !errors.Is(err, catalog.ErrInvalidArgument) {
 			t.Errorf("StreamRef(%v) = %v, want ErrInvalidArgument", m, err)

@@ -54,6 +54,7 @@ func ConsistencyToProto(c Consistency) *pb.Consistency {
 	if c == (Consistency{}) {
 		return nil
 	}
+
 	levels := [...]pb.ConsistencyLevel{
 		Linearizable: pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE,
 		AtLeast:      pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST,
@@ -79,6 +80,7 @@ func ConsistencyFromProto(p *pb.Consistency) (Consistency, error) {
 	if p.GetMaxAgeMs() != 0 && p.GetLevel() != pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE {
 		return Consistency{}, invalid("consistency.max_age_ms", p.GetMaxAgeMs(), "0 unless the level is STALE")
 	}
+
 	c := Consistency{
 		MaxAge: time.Duration(p.GetMaxAgeMs()) * time.Millisecond, Revision: catalog.Revision(p.GetMinRevision()),
 		Incarnation: api.IncarnationFromProto(p.GetIncarnation()),
@@ -94,6 +96,7 @@ func ConsistencyFromProto(p *pb.Consistency) (Consistency, error) {
 	default:
 		return Consistency{}, invalid("consistency.level", int32(p.GetLevel()), "a known level (1..3)")
 	}
+
 	if c.Revision != 0 {
 		return Consistency{}, invalid("consistency.min_revision", uint64(c.Revision), "0 unless the level is AT_LEAST")
 	}
@@ -137,6 +140,7 @@ func ValidateWatchRequest(r *pb.WatchRequest) error {
 	case r.Incarnation != nil && r.FromRevision == nil:
 		return invalid("incarnation", api.IncarnationFromProto(r.Incarnation), "it unset when from_revision is unset")
 	}
+
 	for _, k := range f.GetKinds() {
 		if k < pb.ObjectKind_OBJECT_KIND_CLUSTER || k > pb.ObjectKind_OBJECT_KIND_IMPORT {
 			return invalid("filter.kinds", int32(k), "a known kind (1..11)")

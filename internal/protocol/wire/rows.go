@@ -198,9 +198,11 @@ func PartitionToProto(t *catalog.Table, r *catalog.Partition) *pb.Partition {
 		}
 		return out
 	}
+
 	if n, err := catalog.EffectiveCount(t, r); err == nil {
 		out.BucketCount = &n
 	}
+
 	out.Spec = propertiesToProto(t.Spec(r))
 	return out
 }
@@ -245,6 +247,7 @@ func ServerFromProto(p *pb.Server) (*catalog.Server, error) {
 	if t := p.GetTag(); t < 0 || t > pb.ServerTag_SERVER_TAG_TEMPORARY_OFFLINE {
 		return nil, invalid("server.tag", int32(t), "a known tag (0..2)")
 	}
+
 	return &catalog.Server{
 		ID: catalog.ServerID(p.GetServerId()), Incarnation: catalog.ServerIncarnation(p.GetIncarnation()),
 		DirectoryID: p.GetDirectoryId(),

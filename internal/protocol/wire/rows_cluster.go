@@ -88,6 +88,7 @@ func droppedFrom(p *pb.DroppedObject) (*catalog.DroppedObject, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	out := &catalog.DroppedObject{
 		Table: catalog.TableID(p.GetTableId()), Path: p.GetPath(), Name: p.GetName(), Buckets: p.GetBucketCount(),
 		Epoch: catalog.Epoch(p.GetLayoutEpoch()), DropTime: catalog.Millis(p.GetDropTimeMs()),

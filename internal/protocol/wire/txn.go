@@ -29,10 +29,12 @@ func txnFrom(r *pb.TxnRequest) (catalog.Command, error) {
 		if n.GetClient() != nil {
 			return nil, invalid("client", "set in a transaction's command", "it only in the transaction")
 		}
+
 		cmd, err := commandFrom(n)
 		if err != nil {
 			return nil, err
 		}
+
 		switch c := cmd.(type) {
 		case catalog.CreateTable:
 			t.CreateTable = catalog.Some(c)

@@ -35,20 +35,24 @@ func TestRepository_SaveListFetch(t *testing.T) {
 	if all, err := p.List(t.Context()); !errors.Is(err, os.ErrNotExist) {
 		t.Fatalf("List() of a missing directory = %v, %v; want os.ErrNotExist", all, err)
 	}
+
 	first := save(t, p, "c-1", "one")
 	for _, other := range []string{"notes.txt", "x.stave", "c-1-20261223T120000Z-x.stave", first.Name + ".tmp-1"} {
 		if err := os.WriteFile(filepath.Join(dir, other), nil, 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	older := fileName("c-1", first.At.Add(-time.Hour), 3)
 	if err := os.WriteFile(filepath.Join(dir, older), []byte("zero"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	all, err := p.List(t.Context())
 	if err != nil || len(all) != 2 || all[0] != first || all[1].Name != older || all[1].Revision != 3 || all[1].Size != 4 {
 		t.Fatalf("List() = %+v, %v; want both backups, newest first", all, err)
 	}
+
 	var b bytes.Buffer
 	if err := p.Fetch(t.Context(), first.Name, &b); err != nil || b.String() != "one" {
 		t.Errorf("Fetch() = %q, %v; want \"one\"", &b, err)
@@ -108,6 +112,7 @@ func TestScheduler_Unreadable(t *testing.T) {
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
+
 		go k.Run(ctx)
 		time.Sleep(3 * time.Hour)
 		if late := k.Late(); !strings.Contains(late, os.ErrPermission.Error()) {
@@ -126,6 +131,7 @@ func TestScheduler_FailoverAndRetention(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
+
 		var counts [3]atomic.Int64
 		var broken atomic.Bool
 		made := func() [3]int64 { return [3]int64{counts[0].Load(), counts[1].Load(), counts[2].Load()} }
@@ -149,28 +155,34 @@ func TestScheduler_FailoverAndRetention(t *testing.T) {
 					return 1, err
 				},
 			}
+
 			one, stop := context.WithCancel(ctx)
 			keepers = append(keepers, k)
 			stops = append(stops, stop)
 			go k.Run(one)
 		}
+
 		time.Sleep(5*time.Hour + time.Minute)
 		if got := made(); got != [3]int64{5, 0, 0} {
 			t.Errorf("backups per node after 5 h = %v, want 5 from the first node", got)
 		}
+
 		stops[0]()
 		time.Sleep(20 * time.Hour)
 		if got := made(); got[0] != 5 || got[1] < 18 || got[2] != 0 {
 			t.Errorf("unexpected backup counts per node after the first node stopped: %v", got)
 		}
+
 		all, err := keepers[1].Repository.List(ctx)
 		if err != nil || len(all) < 9 || len(all) > 11 {
 			t.Errorf("%d backups were kept, want only the backups from the last 10 h: %v", len(all), err)
 		}
+
 		broken.Store(true)
 		if late := keepers[1].Late(); late != "" {
 			t.Error(late)
 		}
+
 		time.Sleep(3 * time.Hour)
 		for _, k := range keepers[1:] {
 			if late := k.Late(); !strings.Contains(late, "no leader") || !strings.Contains(late, dir) {
@@ -190,6 +202,7 @@ func TestScheduler_WrongClock(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		k := &Scheduler{
 			Repository: New(Directory(dir)), Interval: time.Hour, Retention: 10 * time.Hour, Cluster: "c", TempDir: dir,
 			Logger: slog.New(slog.DiscardHandler),
@@ -197,6 +210,7 @@ func TestScheduler_WrongClock(t *testing.T) {
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
+
 		go k.Run(ctx)
 		time.Sleep(3*time.Hour + time.Minute)
 		all, err := k.Repository.List(ctx)
@@ -220,6 +234,7 @@ func TestScheduler_ClockCorrected(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		k := &Scheduler{
 			Repository: New(Directory(dir)), Interval: time.Hour, Retention: 10 * time.Hour, Cluster: "c", TempDir: dir,
 			Logger: slog.New(slog.DiscardHandler),
@@ -227,6 +242,7 @@ func TestScheduler_ClockCorrected(t *testing.T) {
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
+
 		go k.Run(ctx)
 		time.Sleep(5*time.Hour + time.Minute)
 		all, err := k.Repository.List(ctx)
@@ -236,6 +252,7 @@ func TestScheduler_ClockCorrected(t *testing.T) {
 				made++
 			}
 		}
+
 		if err != nil || made != int(revision)-11 {
 			t.Errorf("only %d of the %d new backups were kept: %v", made, revision-11, err)
 		}
@@ -267,21 +284,25 @@ func TestScheduler_Prune(t *testing.T) {
 				if err := os.Mkdir(dir, 0o700); err != nil {
 					t.Fatal(err)
 				}
+
 				for i := range hours { // the backups are 25 to 754 hours old
 					at := time.Now().Add(-time.Duration(25+i) * time.Hour)
 					if err := os.WriteFile(filepath.Join(dir, fileName("c", at, 1)), nil, 0o600); err != nil {
 						t.Fatal(err)
 					}
 				}
+
 				if tt.deny {
 					store = undeletable{store}
 				}
+
 				var log strings.Builder
 				s := &Scheduler{
 					Repository: New(store), Interval: tt.interval, Retention: 720 * time.Hour, Cluster: "c", TempDir: dir,
 					Logger: slog.New(slog.NewTextHandler(&log, nil)),
 					Rank:   func() int { return 0 }, Write: func(context.Context, io.Writer) (uint64, error) { return 2, nil },
 				}
+
 				if _, err := s.step(t.Context()); err != nil {
 					t.Fatal(err)
 				}

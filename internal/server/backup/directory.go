@@ -44,16 +44,19 @@ func (d Directory) Put(_ context.Context, name string, from io.Reader, _ int64) 
 	if err := os.MkdirAll(string(d), 0o700); err != nil {
 		return err
 	}
+
 	left, err := os.ReadDir(string(d))
 	if err != nil {
 		return err
 	}
+
 	for _, f := range left { // remove temporary files left by killed processes
 		info, err := f.Info()
 		if err == nil && strings.Contains(f.Name(), extension+tempMarker) && time.Since(info.ModTime()) > tempMaxAge {
 			_ = os.Remove(filepath.Join(string(d), f.Name())) //nolint:errcheck // the next call tries again
 		}
 	}
+
 	tmp, err := os.CreateTemp(string(d), name+tempMarker+"*")
 	if err != nil {
 		return err
@@ -63,6 +66,7 @@ func (d Directory) Put(_ context.Context, name string, from io.Reader, _ int64) 
 			err = errors.Join(err, os.Remove(tmp.Name()))
 		}
 	}()
+
 	_, err = io.Copy(tmp, from)
 	if err := errors.Join(err, tmp.Sync(), tmp.Close()); err != nil {
 		return err
@@ -70,6 +74,7 @@ func (d Directory) Put(_ context.Context, name string, from io.Reader, _ int64) 
 	if err := os.Rename(tmp.Name(), filepath.Join(string(d), name)); err != nil {
 		return err
 	}
+
 	parent, err := os.Open(string(d))
 	if err != nil {
 		return err

@@ -80,6 +80,7 @@ func (repo *Repository) List(ctx context.Context) ([]File, error) {
 	if err != nil {
 		return nil, fmt.Errorf("list %s: %w", repo, err)
 	}
+
 	var out []File
 	for name, size := range names {
 		if f, ok := parseName(name); ok {
@@ -87,6 +88,7 @@ func (repo *Repository) List(ctx context.Context) ([]File, error) {
 			out = append(out, f)
 		}
 	}
+
 	slices.SortFunc(out, func(a, b File) int {
 		return cmp.Or(b.At.Compare(a.At), cmp.Compare(b.Revision, a.Revision), cmp.Compare(a.Name, b.Name))
 	})
@@ -103,15 +105,18 @@ func (repo *Repository) Save(
 	if err != nil {
 		return File{}, err
 	}
-	defer f.Close()                             //nolint:errcheck // the file is already unlinked
+	defer f.Close() //nolint:errcheck // the file is already unlinked
+
 	if err := os.Remove(f.Name()); err != nil { //nolint:gosec // created above
 		return File{}, err
 	}
+
 	wrote := sha256.New()
 	revision, err := write(io.MultiWriter(f, wrote))
 	if err != nil {
 		return File{}, err
 	}
+
 	size, err := f.Seek(0, io.SeekEnd)
 	if err != nil {
 		return File{}, err
@@ -119,11 +124,13 @@ func (repo *Repository) Save(
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
 		return File{}, err
 	}
+
 	b := File{Cluster: cluster, At: time.Now().UTC().Truncate(time.Second), Revision: revision, Size: size}
 	b.Name = fileName(b.Cluster, b.At, b.Revision)
 	if err := repo.store.Put(ctx, b.Name, f, size); err != nil {
 		return File{}, fmt.Errorf("write %s to %s: %w", b.Name, repo, err)
 	}
+
 	read := sha256.New()
 	err = repo.Fetch(ctx, b.Name, read)
 	if err == nil && !slices.Equal(read.Sum(nil), wrote.Sum(nil)) {
@@ -154,6 +161,7 @@ func Caveats(list []File, now time.Time) (out []string) {
 	if len(list) == 0 {
 		return nil
 	}
+
 	first := list[0]
 	if slices.ContainsFunc(list, func(f File) bool { return f.Cluster != first.Cluster }) {
 		out = append(out, "the backups belong to more than one cluster; check the cluster ID before you restore one")
@@ -161,12 +169,14 @@ func Caveats(list []File, now time.Time) (out []string) {
 	if first.At.After(now.Add(time.Minute)) {
 		out = append(out, first.Name+" is dated in the future, so it may not be the newest backup")
 	}
+
 	highest := first
 	for _, f := range list {
 		if f.Cluster == first.Cluster && f.Revision > highest.Revision {
 			highest = f
 		}
 	}
+
 	if highest != first {
 		out = append(out, fmt.Sprintf("%s has a higher revision than %s: a clock was wrong, or the cluster started "+
 			"over with empty state", highest.Name, first.Name))

@@ -49,12 +49,14 @@ func (s *Scheduler) Run(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
+
 		s.mu.Lock()
 		s.err = err
 		s.mu.Unlock()
 		if err != nil {
 			s.Logger.Warn("backup failed, retrying", slog.Any("error", err), slog.Int64("wait_ms", next.Milliseconds()))
 		}
+
 		select {
 		case <-time.After(next):
 		case <-ctx.Done():
@@ -82,6 +84,7 @@ func (s *Scheduler) step(ctx context.Context) (next time.Duration, err error) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) { // the directory does not exist before the first backup
 		return slot, err
 	}
+
 	due := s.firstDue
 	all = slices.DeleteFunc(all, func(f File) bool {
 		// Ignore backups dated in the future, which were written by a node with a wrong clock.
@@ -91,9 +94,11 @@ func (s *Scheduler) step(ctx context.Context) (next time.Duration, err error) {
 		s.setNewest(all[0].At)
 		due = all[0].At.Add(s.Interval)
 	}
+
 	if wait := time.Until(due) + time.Duration(s.Rank())*slot; wait > 0 {
 		return wait, nil
 	}
+
 	s.prune(ctx, all) // prune first, to make room for the new backup
 	f, err := s.Repository.Save(ctx, s.Cluster, s.TempDir, func(w io.Writer) (uint64, error) { return s.Write(ctx, w) })
 	if errors.Is(err, ErrEmptyState) {
@@ -104,6 +109,7 @@ func (s *Scheduler) step(ctx context.Context) (next time.Duration, err error) {
 	if err != nil {
 		return slot, err
 	}
+
 	s.setNewest(f.At)
 	s.Logger.Info("backup created", slog.String("file", f.Name), slog.Int64("bytes", f.Size))
 	return s.Interval, nil
@@ -117,6 +123,7 @@ func (s *Scheduler) prune(ctx context.Context, all []File) {
 	if s.Retention == 0 {
 		return
 	}
+
 	for _, f := range all[min(len(all), max(1, int(s.Retention/s.Interval))):] {
 		age := time.Since(f.At)
 		if age <= s.Retention {

@@ -37,6 +37,7 @@ func (g *gateway) authenticated(h http.Handler) http.Handler {
 			httpError(r.Context(), nil, nil, w, r, g.handlers.StatusError(err))
 			return
 		}
+
 		release, err := g.api.AdmitHTTP(c, r, socketOf(r.Context()))
 		if err != nil {
 			w.Header().Set("Connection", "close")
@@ -44,11 +45,13 @@ func (g *gateway) authenticated(h http.Handler) http.Handler {
 			return
 		}
 		defer release()
+
 		w.Header().Del("Connection")
 		timeout := bodyTimeout
 		if r.Body == http.NoBody {
 			timeout = 0
 		}
+
 		setReadTimeout(w, timeout)
 		ctx := context.WithValue(server.WithCall(r.Context(), &c.Call), callKey{}, &call{c, r})
 		h.ServeHTTP(w, r.WithContext(ctx))

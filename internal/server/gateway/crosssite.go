@@ -28,6 +28,7 @@ func (g *gateway) rejectCrossSite(h http.Handler) http.Handler {
 		return rejectWith("%.256q is not a known host name of this cluster: "+
 			"use an IP address, or add the name to the HTTP hosts of the node", name)
 	}
+
 	origin := http.NewCrossOriginProtection()
 	serve := h
 	origin.SetDenyHandler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -40,10 +41,12 @@ func (g *gateway) rejectCrossSite(h http.Handler) http.Handler {
 			serve.ServeHTTP(w, r)
 		}
 	}))
+
 	h = origin.Handler(h)
 	if g.node.TLS() != nil {
 		return h
 	}
+
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if name := server.HostOf(r.Host); !g.isAllowedHost(name) {
 			rejectHost(name).ServeHTTP(w, r)
@@ -76,12 +79,14 @@ func (g *gateway) isAllowedHost(name string) bool {
 	if !strings.Contains(name, ".") || net.ParseIP(name) != nil || strings.HasSuffix(name, ".localhost") {
 		return true
 	}
+
 	own, _ := os.Hostname() //nolint:errcheck // an unknown host name is skipped
 	if strings.EqualFold(name, own) || slices.ContainsFunc(g.cfg.HTTPHosts, func(h string) bool {
 		return strings.EqualFold(h, name)
 	}) {
 		return true
 	}
+
 	known := false
 	for m := range g.node.State().Members() {
 		for _, addr := range []string{m.HTTPAddr, m.APIAddr, m.RaftAddr} {

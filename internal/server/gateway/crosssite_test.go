@@ -30,18 +30,22 @@ func TestHTTP_RejectsCrossSite(t *testing.T) {
 		if tt.method == "POST" {
 			body = `{"name":"shop","if_not_exists":true}`
 		}
+
 		req, err := http.NewRequestWithContext(timeout(t, 20*time.Second), tt.method, w.base+path, strings.NewReader(body))
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		req.Host = tt.host
 		if tt.header != "" {
 			req.Header.Set(tt.header, tt.value)
 		}
+
 		res, err := http.DefaultClient.Do(req)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		_ = res.Body.Close()
 		if res.StatusCode != tt.code {
 			t.Errorf("%s: status = %d, want %d", tt.name, res.StatusCode, tt.code)

@@ -36,11 +36,13 @@ func checkQuery(r *http.Request, method string) error {
 	if r.URL.RawQuery == "" {
 		return nil
 	}
+
 	name := strings.ReplaceAll(strings.TrimPrefix(method, "/"), "/", ".")
 	d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(name))
 	if err != nil {
 		return err
 	}
+
 	input := d.(protoreflect.MethodDescriptor).Input()
 	for key := range r.URL.Query() {
 		if r.Method != http.MethodGet && r.Method != http.MethodDelete { // the gateway would ignore the parameter
@@ -79,6 +81,7 @@ func hasField(m protoreflect.MessageDescriptor, path string) bool {
 	if keyed && strings.Index(key, "]") != len(key)-1 {
 		return false
 	}
+
 	for part := range strings.SplitSeq(path, ".") {
 		if m == nil {
 			return false
@@ -159,14 +162,17 @@ func (g *gateway) stream(
 	if err != nil {
 		return nil, err
 	}
+
 	call := callOf(ctx)
 	if err := call.Charge(rpc.GatewayWindow); err != nil {
 		return nil, g.handlers.StatusError(err)
 	}
+
 	stream, err := open(ctx, d, c, method, opts...)
 	if err != nil {
 		return nil, err
 	}
+
 	charged := &chargedStream{ClientStream: stream, g: g, c: call}
 	if call.acceptsNDJSON() {
 		return charged, nil
@@ -191,6 +197,7 @@ func (p *listPage) RecvMsg(into any) error {
 	if !ok {
 		return p.chargedStream.RecvMsg(into)
 	}
+
 	next := nextField(page.ProtoReflect().Descriptor())
 	if next == nil {
 		return p.chargedStream.RecvMsg(into)
@@ -198,11 +205,13 @@ func (p *listPage) RecvMsg(into any) error {
 	if p.done {
 		return io.EOF
 	}
+
 	p.done = true
 	p.joined = true
 	if err := p.chargedStream.RecvMsg(page); err != nil {
 		return err
 	}
+
 	m := page.ProtoReflect()
 	for size := proto.Size(page); m.Get(next).String() != "" && size < pageBytes; {
 		chunk := m.New()

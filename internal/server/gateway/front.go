@@ -64,6 +64,7 @@ func NewFront(reason func() Waiting, c *certs.Credentials) *Front {
 		ErrorLog:          slog.NewLogLogger(slog.DiscardHandler, slog.LevelDebug),
 		Protocols:         new(http.Protocols),
 	}
+
 	f.http.Protocols.SetHTTP1(true)
 	if c != nil { // probes do not present a certificate
 		f.http.TLSConfig = c.Server(tls.VerifyClientCertIfGiven, "http/1.1")
@@ -117,6 +118,7 @@ func (f *Front) Mounted(insecure bool) http.Handler {
 					"set Config.TLS, or Config.Insecure on a trusted network"))
 			return
 		}
+
 		r = r.Clone(r.Context())
 		if f.tls != nil && r.TLS != nil {
 			r.TLS = new(f.tls.Verify(*r.TLS))
@@ -203,6 +205,7 @@ func readyHandler(
 				return
 			}
 		}
+
 		peers, err := ready(r.Context())
 		switch {
 		case err == nil && r.URL.Query().Has("verbose") && tolerance != nil:

@@ -65,6 +65,7 @@ func (f *Front) Open(s *rpc.Server, cfg Config) error {
 	if err != nil {
 		return err
 	}
+
 	mux := runtime.NewServeMux(
 		runtime.WithMarshalerOption(runtime.MIMEWildcard, jsonMarshaler{wire.HTTPMarshaler()}),
 		runtime.WithMarshalerOption(ndjsonType, ndjsonMarshaler{jsonMarshaler{wire.HTTPMarshaler()}}),
@@ -87,6 +88,7 @@ func (f *Front) Open(s *rpc.Server, cfg Config) error {
 			return errors.Join(err, conn.Close())
 		}
 	}
+
 	g.conn, f.gateway = conn, g
 	f.setHandler(g.routes(mux), g.handlers.Rejected("pending_connections"))
 	return nil
@@ -113,16 +115,19 @@ func (g *gateway) routes(mux http.Handler) http.Handler {
 		}),
 		"/readyz": readyHandler(g.ready, g.node.FailureTolerance),
 	})
+
 	for path, h := range public {
 		public[path] = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			g.api.AdmitCertificate(socketOf(r.Context()), r.TLS)
 			h.ServeHTTP(w, r)
 		})
 	}
+
 	own := map[string]http.Handler{}
 	if g.cfg.Gatherer != nil {
 		own["/metrics"] = http.HandlerFunc(g.serveMetrics)
 	}
+
 	return readOnly(public,
 		g.rejectCrossSite(g.authenticated(readOnly(own, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if g.cfg.PProf != nil && strings.HasPrefix(r.URL.Path+"/", "/debug/pprof/") {
@@ -132,6 +137,7 @@ func (g *gateway) routes(mux http.Handler) http.Handler {
 			if !checkMethod(w, r) {
 				return
 			}
+
 			body, err := readBody(w, r)
 			if errors.Is(err, catalog.ErrTooLarge) {
 				writeError(w, http.StatusRequestEntityTooLarge, err)
@@ -140,12 +146,14 @@ func (g *gateway) routes(mux http.Handler) http.Handler {
 				httpError(r.Context(), nil, nil, w, r, g.handlers.StatusError(err))
 				return
 			}
+
 			query, _ := url.QueryUnescape(r.URL.RawQuery) //nolint:errcheck // the gateway rejects a malformed query
 			if !utf8.ValidString(r.URL.Path) || !utf8.ValidString(query) {
 				writeError(w, http.StatusBadRequest,
 					server.Reject(catalog.ErrInvalidArgument, "%.256s is not valid UTF-8", r.URL.RequestURI()))
 				return
 			}
+
 			// The gateway would ignore the body, so any condition in the body would not be applied
 			// to the delete.
 			if r.Method == http.MethodDelete && !slices.Contains([]string{"", "{}", "null"}, strings.TrimSpace(string(body))) {
@@ -153,6 +161,7 @@ func (g *gateway) routes(mux http.Handler) http.Handler {
 					server.Reject(catalog.ErrInvalidArgument, "DELETE does not accept a request body: use query parameters"))
 				return
 			}
+
 			setReadTimeout(w, 0)
 			r.Body = io.NopCloser(bytes.NewReader(body))
 			r.Header = r.Header.Clone()
@@ -160,6 +169,7 @@ func (g *gateway) routes(mux http.Handler) http.Handler {
 			if callOf(r.Context()).acceptsNDJSON() {
 				r.Header.Set("Accept", ndjsonType)
 			}
+
 			w.Header().Set("X-Accel-Buffering", "no") // otherwise, nginx holds back the messages of a stream
 			mux.ServeHTTP(w, r)
 		})))))
@@ -203,6 +213,7 @@ func readBody(w http.ResponseWriter, r *http.Request) ([]byte, error) {
 	case err != nil:
 		return nil, server.Reject(catalog.ErrInvalidArgument, "request body was truncated after %d bytes: %s", len(body), err)
 	}
+
 	n, depth := measureJSON(body)
 	if depth > bodyDepth {
 		return nil, server.TooLarge(bodyDepth, depth,
@@ -211,6 +222,7 @@ func readBody(w http.ResponseWriter, r *http.Request) ([]byte, error) {
 	if n > bodyValues {
 		return nil, server.TooLarge(bodyValues, n, "request body has %d values, above the limit of %d", n, bodyValues)
 	}
+
 	// In JSON, scalar fields also count as values, so each value is charged less than in a protobuf
 	// message.
 	return body, c.Charge(server.Copies*int64(len(body)) + server.ValueBytes/2*int64(n))
@@ -298,6 +310,7 @@ func (d jsonMarshaler) NewDecoder(r io.Reader) runtime.Decoder {
 		if _, ok := v.(*pb.RouteRequest); ok {
 			read = quoteRows
 		}
+
 		body, err := read(r)
 		if err != nil {
 			return err
@@ -351,6 +364,7 @@ func quoteRows(r io.Reader) ([]byte, error) {
 	if err != nil || json.Unmarshal(body, &fields) != nil || fields["rows"] == nil {
 		return body, err // the decoder reports the problem
 	}
+
 	var rows []json.RawMessage
 	if err := json.Unmarshal(fields["rows"], &rows); err != nil {
 		return nil, fmt.Errorf("rows is %.64s, must be a list of JSON objects", fields["rows"])
@@ -358,10 +372,12 @@ func quoteRows(r io.Reader) ([]byte, error) {
 	if !utf8.Valid(body) {
 		return nil, errors.New("request body is not valid UTF-8")
 	}
+
 	texts := make([]string, len(rows))
 	for i, row := range rows {
 		texts[i] = string(row)
 	}
+
 	fields["rows"], err = json.Marshal(texts)
 	if err != nil {
 		return nil, err

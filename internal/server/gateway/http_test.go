@@ -45,15 +45,18 @@ func (w web) send(method, path string, body io.Reader) (int, string, http.Header
 	if method == http.MethodPost {
 		req.Header.Set("Content-Type", "application/x-www-form-urlencoded") // like curl -d
 	}
+
 	res, err := http.DefaultClient.Do(req)
 	if err != nil {
 		w.t.Fatal(err)
 	}
 	defer res.Body.Close() //nolint:errcheck // the body is fully read
+
 	text, err := io.ReadAll(res.Body)
 	if err != nil {
 		w.t.Fatal(err)
 	}
+
 	checkResponse(w.t, method, req.URL.Path, res.StatusCode, res.Header, text)
 	return res.StatusCode, string(text), res.Header
 }
@@ -75,6 +78,7 @@ func newWeb(t *testing.T, hosts ...string) (web, *testserver.Node) {
 			t.Errorf("%s before the node is open returned %s, want %s", path, got, want)
 		}
 	}
+
 	network := memnet.New()
 	n := testkit.Must(raftnode.Open(timeout(t, time.Minute), raftnode.Config{
 		ID: "n1", Dir: t.TempDir(), RaftAddr: "n1:0", InitialCluster: map[string]string{"n1": "n1:0"},
@@ -87,6 +91,7 @@ func newWeb(t *testing.T, hosts ...string) (web, *testserver.Node) {
 		c.HTTP.Gatherer = reg
 		c.HTTP.HTTPHosts = hosts
 	})
+
 	s.Await(10*time.Second, "ready", func() error { return s.Srv.Ready(t.Context()) })
 	return w, s
 }
@@ -192,9 +197,11 @@ func TestHTTP(t *testing.T) {
 			t.Errorf("%s %s: no trailing newline: %q", tt.method, tt.path, text)
 		}
 	}
+
 	if _, _, header := w.do("DELETE", "/livez", ""); header.Get("Allow") != "GET, HEAD" {
 		t.Errorf("DELETE /livez returned Allow header %q, want GET and HEAD", header.Get("Allow"))
 	}
+
 	code, text, _ := w.do("POST", "/v1/databases", strings.Repeat(" ", gateway.BodyBytes+1))
 	if code != http.StatusRequestEntityTooLarge || !strings.Contains(text, "TOO_LARGE") {
 		t.Errorf("a body above the limit returned %d %s, want 413 TOO_LARGE", code, text)
@@ -219,6 +226,7 @@ func TestHTTP_LongBodies(t *testing.T) {
 			t.Errorf("%s: content type = %q, want application/json", name, got)
 		}
 	}
+
 	if code, response, _ := w.do("GET", "/v1/kv/long", ""); code != 404 {
 		t.Errorf("reading the key after the rejected writes returned %d %s, want 404", code, response)
 	}
@@ -258,6 +266,7 @@ func TestHTTP_Lists(t *testing.T) {
 			t.Fatalf("POST %s returned %d %s, want 200", path, code, text)
 		}
 	}
+
 	for i, name := range []string{"a", "b", "c"} {
 		post("/v1/databases", `{"name":"`+name+`"}`)
 		post("/v1/tables", `{"table":"a.`+name+`","columns":[{"name":"dt","type":"STRING"}],"partition_keys":["dt"]}`)
@@ -269,16 +278,19 @@ func TestHTTP_Lists(t *testing.T) {
 			t.Fatalf("writing a key returned %d %s, want 200", code, text)
 		}
 	}
+
 	w.do("PUT", "/v1/kv/d", `{"value":"djE="}`)
 	var specs, names []string
 	for i := range 2000 {
 		names = append(names, fmt.Sprintf("%04d-%s", i, strings.Repeat("x", 40)))
 		specs = append(specs, `{"dt":"`+names[i]+`"}`)
 	}
+
 	post("/v1/tables/a.a/partitions", `{"partitions":[`+strings.Join(specs, ",")+`]}`)
 	if got, next := w.listed("/v1/tables/a.a/partitions", "partitions", "name"); !slices.Equal(got, names) || next != "" {
 		t.Errorf("got %d partitions and next = %q, want 2000 partitions and no next page", len(got), next)
 	}
+
 	for _, tt := range []struct{ path, from, limit, rows, field, want string }{
 		{"/v1/databases?", "", "2", "databases", "name", "[a b] [c]"},
 		{"/v1/tables?", "", "2", "tables", "path", "[a.a a.b] [a.c]"},
@@ -298,6 +310,7 @@ func TestHTTP_Lists(t *testing.T) {
 			t.Errorf("%s: pages = %s with final next field %q, want %s and an empty next field", tt.path, got, end, tt.want)
 		}
 	}
+
 	_, next := w.listed("/v1/tables/a.a/partitions?limit=100", "partitions", "name")
 	post("/v1/tables/a.a/partitions:drop", `{"partitions":[`+specs[5]+`,`+specs[100]+`]}`)
 	post("/v1/tables/a.a/partitions", `{"partitions":[{"dt":"0000"}]}`)
@@ -308,10 +321,12 @@ func TestHTTP_Lists(t *testing.T) {
 	if code, text, _ := w.do("GET", "/v1/servers?from=x", ""); code != 400 || !strings.Contains(text, `from is \"x\"`) {
 		t.Errorf("an invalid from parameter returned %d %s, want 400", code, text)
 	}
+
 	req := testkit.Must(http.NewRequestWithContext(t.Context(), "GET", w.base+"/v1/tables/a.a/partitions", nil))(t)
 	req.Header.Set("Accept", "text/plain, application/x-ndjson; q=0.9")
 	res := testkit.Must(http.DefaultClient.Do(req))(t)
 	defer res.Body.Close() //nolint:errcheck // the body is fully read
+
 	text := testkit.Must(io.ReadAll(res.Body))(t)
 	checkResponse(t, "GET", req.URL.Path, res.StatusCode, res.Header, text)
 	if strings.Count(string(text), "\n") < 2 || res.Header.Get("Content-Type") != gateway.NDJSONType {
@@ -326,11 +341,13 @@ func TestHTTP_Streams(t *testing.T) {
 	for _, name := range []string{"a", "b"} {
 		w.do("POST", "/v1/databases", `{"name":"`+name+`"}`)
 	}
+
 	_, cluster, _ := w.do("GET", "/v1/cluster", "")
 	var status struct{ Header struct{ Revision string } }
 	if err := json.Unmarshal([]byte(cluster), &status); err != nil {
 		t.Fatal(err)
 	}
+
 	code, text, header := w.do("GET",
 		"/v1/watch?snapshot=true&filter.kinds=OBJECT_KIND_DATABASE&until_revision="+status.Header.Revision, "")
 	if lines := strings.Split(strings.TrimSpace(text),
@@ -339,6 +356,7 @@ func TestHTTP_Streams(t *testing.T) {
 		!strings.Contains(lines[2], "bookmark") {
 		t.Errorf("watch returned %d %s, want 3 NDJSON lines from a hello to a bookmark", code, text)
 	}
+
 	code, text, _ = w.do("GET", "/v1/tables/a.b/partitions", "")
 	if code != 404 || !strings.HasPrefix(text, `{"error":{"code":"TABLE_NOT_EXIST"`) {
 		t.Errorf("listing a missing table returned %d %s, want 404 TABLE_NOT_EXIST", code, text)
@@ -354,6 +372,7 @@ func TestHTTP_WatchStaysOpen(t *testing.T) {
 		go func() { _ = s.Srv.Front.Serve(l) }() //nolint:errcheck // returns when the server closes
 		c := testkit.Must(network.Host("client").Dial(t.Context(), "n1:7501"))(t)
 		defer c.Close()
+
 		testkit.Must(io.WriteString(c, "GET /v1/watch HTTP/1.1\r\nHost: n1\r\n\r\n"))(t)
 		r := bufio.NewReader(c)
 		until := func(text string) {
@@ -361,6 +380,7 @@ func TestHTTP_WatchStaysOpen(t *testing.T) {
 			for !strings.Contains(testkit.Must(r.ReadString('\n'))(t), text) { //nolint:revive // the loop only waits
 			}
 		}
+
 		until("hello")
 		time.Sleep(2 * gateway.BodyTimeout)
 		testkit.Must(s.Catalog.CreateDatabase(s.Ctx(), &pb.CreateDatabaseRequest{Name: "late"}))(t)
@@ -413,12 +433,14 @@ func TestHTTP_InterruptedWriteIsUnknown(t *testing.T) {
 					s.ID, w.Code, w.Body)
 			}
 		}
+
 		for _, s := range []*testserver.Node{leader, follower} {
 			check(t.Context(), s, "PUT", "/v1/kv/k", "{}", "100m")
 			check(t.Context(), s, "DELETE", "/v1/kv/k", "", "100m")
 			check(t.Context(), s, "POST", "/v1/clients", "{}", "100m")
 			check(t.Context(), s, "GET", "/v1/kv/k", "", "100m")
 		}
+
 		check(t.Context(), leader, "POST", "/v1/tables/shop.orders:route",
 			`{"rows":[{"a":1,"dt":"x"}],"create_partitions":true,"consistency":{"level":"CONSISTENCY_LEVEL_STALE"}}`, "100m")
 		check(t.Context(), leader, "DELETE", "/v1/cluster/members/"+follower.ID, "", "100m")

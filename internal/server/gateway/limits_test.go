@@ -41,6 +41,7 @@ func TestLimits_DecodedJSON(t *testing.T) {
 			t.Errorf("%s: decoding 4 MB allocated %d MB, want at most 64", path, took>>20)
 		}
 	}
+
 	offsets := strings.Repeat(`{"bucket":1,"log_offset":"5"},`, 130_000)
 	if code, text, _ := w.do("POST", "/v1/tables/a.b/lake-snapshot",
 		`{"snapshot_id":"1","offsets":[{"buckets":[`+offsets+`{}]}]}`); code != 404 {
@@ -70,6 +71,7 @@ func TestLimits_UnauthenticatedHTTP(t *testing.T) {
 			conf.ServerName = "localhost"
 			return tls.Client(testkit.Must(network.Host("client").Dial(t.Context(), "n1:7501"))(t), conf)
 		}
+
 		for name, tt := range map[string]struct {
 			request string
 			closed  bool

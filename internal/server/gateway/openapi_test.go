@@ -35,6 +35,7 @@ var (
 func validate(text []byte, location ...string) error {
 	schemaMu.Lock()
 	defer schemaMu.Unlock()
+
 	if schemaCompiler == nil {
 		doc, err := jsonschema.UnmarshalJSON(bytes.NewReader(gateway.OpenAPI))
 		if err != nil {
@@ -45,14 +46,17 @@ func validate(text []byte, location ...string) error {
 			return err
 		}
 	}
+
 	pointer := "stave:///openapi.json#"
 	for _, name := range location {
 		pointer += "/" + url.PathEscape(strings.ReplaceAll(name, "/", "~1"))
 	}
+
 	schema, err := schemaCompiler.Compile(pointer)
 	if err != nil {
 		return err
 	}
+
 	value, err := jsonschema.UnmarshalJSON(bytes.NewReader(text))
 	if err != nil {
 		return err
@@ -71,6 +75,7 @@ func checkResponse(t testing.TB, method, path string, status int, header http.He
 	if !strings.HasPrefix(path, "/v1/") || method == http.MethodHead {
 		return
 	}
+
 	kind, _, _ := mime.ParseMediaType(header.Get("Content-Type"))
 	location := []string{"components", "schemas", "ErrorResponse"}
 	if p != nil && p.Methods()[method] != nil {
@@ -82,6 +87,7 @@ func checkResponse(t testing.TB, method, path string, status int, header http.He
 			"paths", documented(p), strings.ToLower(method), "responses", response, "content", kind, "schema",
 		}
 	}
+
 	for line := range bytes.Lines(body) {
 		if err := validate(line, location...); err != nil {
 			t.Errorf("%s %s: the response with status %d violates the OpenAPI document: %.2000v\n%.500s",
@@ -112,6 +118,7 @@ func httpRequest(t *testing.T, rpc protoreflect.MethodDescriptor, message proto.
 		defer m.Clear(f)
 		return url.PathEscape(m.Get(f).String())
 	})
+
 	var body []byte
 	if method != http.MethodGet && method != http.MethodDelete {
 		body = testkit.Must(protojson.MarshalOptions{UseProtoNames: true}.Marshal(m.Interface()))(t)
@@ -123,6 +130,7 @@ func httpRequest(t *testing.T, rpc protoreflect.MethodDescriptor, message proto.
 			t.Errorf("%s %s: the request violates the OpenAPI document: %v", method, path, err)
 		}
 	}
+
 	r := httptest.NewRequestWithContext(t.Context(), method, "http://127.0.0.1"+path, bytes.NewReader(body))
 	r.Header.Set("Grpc-Timeout", "1S") // this closes streams
 	return r
@@ -136,6 +144,7 @@ func TestOpenAPI_EveryOperation(t *testing.T) {
 		for _, cmd := range testinflate.Setup() {
 			testkit.Must(s.Node.Propose(s.Ctx(), cmd))(t)
 		}
+
 		calls, successes := 0, 0
 		for _, r := range testserver.AllRPCs(t, s.Node.State()) {
 			name := protoreflect.FullName(strings.ReplaceAll(r.Method[1:], "/", "."))
@@ -146,6 +155,7 @@ func TestOpenAPI_EveryOperation(t *testing.T) {
 				}
 				continue
 			}
+
 			w := serveHTTP(s, httpRequest(t, rpc, r.Base))
 			calls++
 			if w.Code == http.StatusOK {
@@ -154,6 +164,7 @@ func TestOpenAPI_EveryOperation(t *testing.T) {
 				t.Errorf("%s returned %d: %s", name, w.Code, w.Body)
 			}
 		}
+
 		if successes < calls/2 {
 			t.Errorf("only %d of %d calls succeeded, so too few responses were checked", successes, calls)
 		}
@@ -186,6 +197,7 @@ func fill(m protoreflect.Message, depth, choice int) {
 		if o := f.ContainingOneof(); o != nil && o.Fields().Get(choice%o.Fields().Len()) != f || f.IsMap() {
 			continue
 		}
+
 		switch {
 		case f.Message() != nil && depth == 0 && f.Message().Name() != "ResponseHeader":
 		case f.Message() != nil && f.IsList():

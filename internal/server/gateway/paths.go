@@ -49,6 +49,7 @@ var apiPaths = sync.OnceValue(func() (paths []*apiPath) {
 			}
 		}
 	}
+
 	slices.SortFunc(paths, func(a, b *apiPath) int {
 		return strings.Count(b.template, ":") - strings.Count(a.template, ":")
 	})

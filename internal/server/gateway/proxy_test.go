@@ -25,17 +25,20 @@ func TestHTTP_WatchBehindProxy(t *testing.T) {
 		go func() { _ = s.Srv.Front.Serve(l) }() //nolint:errcheck // returns when the server closes
 		c := testkit.Must(network.Host("proxy").Dial(t.Context(), "n1:7501"))(t)
 		defer c.Close()
+
 		testkit.Must(io.WriteString(c, "GET /v1/watch?filter.key_prefix=a HTTP/1.0\r\nHost: n1\r\nConnection: close\r\n\r\n"))(t)
 		res := testkit.Must(http.ReadResponse(bufio.NewReader(c), nil))(t)
 		if res.Header.Get("X-Accel-Buffering") != "no" {
 			t.Errorf("header = %v, want X-Accel-Buffering: no", res.Header)
 		}
+
 		lines := make(chan string, 100)
 		go func() {
 			for in := bufio.NewScanner(res.Body); in.Scan(); {
 				lines <- in.Text()
 			}
 		}()
+
 		<-lines // the hello
 		for minute := range 3 {
 			for range 6 {
@@ -77,6 +80,7 @@ func TestHTTP_OriginBehindProxy(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		_ = res.Body.Close()
 		if tt.code != 0 && res.StatusCode != tt.code {
 			t.Errorf("%s: status = %d, want %d", tt.name, res.StatusCode, tt.code)

@@ -89,13 +89,16 @@ func (s *Server) admit(
 		}
 		c.anonymous = false
 	}
+
 	if err := s.admitConnection(conn, p); err != nil {
 		return err
 	}
+
 	var evict func()
 	if conn != nil {
 		evict = conn.Abort
 	}
+
 	c.memory, err = s.budgets.memory.Reserve(p, size, priority, evict)
 	return s.overloaded(err)
 }
@@ -152,10 +155,12 @@ func (s *Server) overloaded(err error) error {
 	if err == nil {
 		return nil
 	}
+
 	var e *admission.Error
 	if !errors.As(err, &e) {
 		return err
 	}
+
 	size := e.Used + e.Need
 	if e.Permanent {
 		s.handlers.Rejected("request_size")()
@@ -163,6 +168,7 @@ func (s *Server) overloaded(err error) error {
 			"the call needs about %d bytes of memory on node %s, above the limit of %d: send or request less at a time",
 			size, s.id, e.Limit)
 	}
+
 	s.handlers.Rejected("memory")()
 	return &catalog.Error{Code: catalog.ErrBusy, Limit: uint64(e.Limit), Size: uint64(size), Message: fmt.Sprintf(
 		"calls of %s need %d bytes of memory on node %s, above its current share of %d: retry later", e.Principal,

@@ -76,6 +76,7 @@ func newHostile(s *testserver.Node) *hostile {
 			}
 		}
 	}()
+
 	testkit.Must(io.WriteString(c, http2.ClientPreface))(s.T)
 	h.check(h.framer.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize}))
 	return h
@@ -98,6 +99,7 @@ func (h *hostile) call(method string, size int, data []byte) {
 	}} {
 		h.check(e.WriteField(hpack.HeaderField{Name: f[0], Value: f[1]}))
 	}
+
 	id := h.next
 	h.next += 2
 	h.check(h.framer.WriteHeaders(http2.HeadersFrameParam{StreamID: id, BlockFragment: block.Bytes(), EndHeaders: true}))
@@ -137,6 +139,7 @@ func TestAdmission_LimitsMemory(t *testing.T) {
 	forever := testkit.Must(proto.Marshal(&pb.StatusRequest{
 		Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, MinRevision: 1 << 60},
 	}))(t)
+
 	for name, tt := range map[string]struct {
 		calls  int
 		attack func(*hostile)
@@ -170,6 +173,7 @@ func TestAdmission_LimitsMemory(t *testing.T) {
 					tt.attack(h)
 					synctest.Wait()
 				}
+
 				time.Sleep(time.Second)
 				if grown := liveMemory() - before; grown > testBudget || s.Srv.API.Limits().Memory.Used() < testBudget/4 {
 					t.Errorf("memory growth = %d bytes, charged = %d bytes; "+
@@ -224,9 +228,11 @@ func TestAdmission_WatchesDoNotLockOthersOut(t *testing.T) {
 			_, err := testkit.Must(ann.Watch.Watch(ctx, &pb.WatchRequest{Filter: &pb.WatchFilter{Database: "d"}}))(t).Recv()
 			return err
 		}
+
 		if err := untilBusy(t, watch); !strings.Contains(err.Error(), "calls of ann need") {
 			t.Error(err)
 		}
+
 		checkOthersAreServed(t, s, n)
 		testkit.Must(ann.KV.Put(s.Ctx(), &pb.PutRequest{Key: "k"}))(t)
 		conditions := func() string {
@@ -235,6 +241,7 @@ func TestAdmission_WatchesDoNotLockOthersOut(t *testing.T) {
 		if c := conditions(); !strings.Contains(c, "OVERLOADED: ann") {
 			t.Errorf("unexpected conditions: %s", c)
 		}
+
 		cancel()
 		time.Sleep(time.Minute + time.Second)
 		ctx = s.Ctx()
@@ -253,6 +260,7 @@ func TestAdmission_ConnectionsDoNotLockOthersOut(t *testing.T) {
 				if resource == "files" {
 					n.Srv.API.SetMaxConnections(16)
 				}
+
 				err := untilBusy(t, func() error {
 					_, err := s.At(n, "ann").Cluster.Status(s.Ctx(), &pb.StatusRequest{})
 					return err
@@ -260,6 +268,7 @@ func TestAdmission_ConnectionsDoNotLockOthersOut(t *testing.T) {
 				if !strings.Contains(err.Error(), want) {
 					t.Errorf("error = %v, want it to contain %q", err, want)
 				}
+
 				for range rpc.MaxPending() + 10 { // connections that never start a handshake
 					c := testkit.Must(n.Listener.Dial())(t)
 					t.Cleanup(func() { _ = c.Close() })
@@ -331,6 +340,7 @@ func TestAdmission_SharedStreamSurvives(t *testing.T) {
 			if err := commands.Send(&pb.CommandsRequest{Commands: list}); err != nil {
 				t.Fatal(err)
 			}
+
 			var got []string
 			for len(got) < len(list) {
 				for _, o := range testkit.Must(commands.Recv())(t).GetOutcomes() {
@@ -341,14 +351,17 @@ func TestAdmission_SharedStreamSurvives(t *testing.T) {
 					got = append(got, code)
 				}
 			}
+
 			if strings.Join(got, " ") != want {
 				t.Errorf("got %v, want %s", got, want)
 			}
 		}
+
 		many := &pb.TxnRequest{}
 		for range rpc.MessageValues + 1 {
 			many.Ops = append(many.Ops, &pb.TxnOp{})
 		}
+
 		send("ok TOO_LARGE ok", sizedPut("a", 1), &pb.SequencedCommand{Command: testwire.Command(many)}, sizedPut("b", 1))
 
 		hog := hog(s, 30_000)
@@ -375,6 +388,7 @@ func TestAdmission_LargeResponseOfWrite(t *testing.T) {
 		memory := testkit.Must(s.Srv.API.Limits().Memory.Reserve(admission.Principal{Name: "bufconn", Privileged: true}, 0,
 			admission.High, nil))(t)
 		defer memory.Release()
+
 		hog(s, 0)
 		response := &pb.DatabaseResponse{Database: &pb.Database{Comment: strings.Repeat("x", rpc.SmallResponse)}}
 		for req, want := range map[proto.Message]catalog.Code{
@@ -394,8 +408,10 @@ func TestAdmission_LargeResponseOfHTTPList(t *testing.T) {
 		for _, key := range strings.Split("abcdefgh", "") {
 			testkit.Must(s.KV.Put(s.Ctx(), &pb.PutRequest{Key: key, Value: make([]byte, 256<<10)}))(t)
 		}
+
 		memory := testkit.Must(s.Srv.API.Limits().Memory.Reserve(admission.Principal{Name: "other"}, 0, admission.High, nil))(t)
 		defer memory.Release()
+
 		for code := http.StatusOK; code != http.StatusTooManyRequests; memory.Force(1 << 20) {
 			w := httptest.NewRecorder()
 			s.Srv.Front.Mounted(true).ServeHTTP(w,
@@ -422,6 +438,7 @@ func TestAdmission_StreamsReleaseMemory(t *testing.T) {
 				}
 			}()
 		}
+
 		time.Sleep(time.Second)
 		idle := s.Srv.API.Limits().Memory.Used()
 		for size := range 20 {
@@ -439,6 +456,7 @@ func TestAdmission_StreamsReleaseMemory(t *testing.T) {
 			}
 			testkit.Must(s.KV.Get(s.Ctx(), get.GetGet()))(t)
 		}
+
 		time.Sleep(time.Second)
 		if used := s.Srv.API.Limits().Memory.Used(); used != idle {
 			t.Errorf("%d bytes are charged, want the idle amount of %d", used, idle)
@@ -459,6 +477,7 @@ func TestAdmission_LimitsPinnedStates(t *testing.T) {
 			lists = append(lists, testkit.Must(kv.List(t.Context(), &pb.ListRequest{}))(t))
 			time.Sleep(2 * rpc.PollInterval)
 		}
+
 		for i, want := range []bool{false, true, true, true} {
 			var err error
 			for err == nil {
@@ -491,12 +510,15 @@ func TestAdmission_HTTP(t *testing.T) {
 				writers.Go(func() { _, _ = io.WriteString(c, request) })
 				time.Sleep(10 * time.Millisecond)
 			}
+
 			if used := s.Srv.API.Limits().Memory.Used(); used < testBudget/3 || used > testBudget*4/5 {
 				t.Errorf("%s: %d bytes are charged, want between 1/3 and 4/5 of the budget", name, used)
 			}
+
 			for _, c := range conns {
 				_ = c.Close()
 			}
+
 			writers.Wait()
 			time.Sleep(time.Second)
 			if used := s.Srv.API.Limits().Memory.Used(); used > rpc.ConnectionBytes {

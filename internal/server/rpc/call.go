@@ -142,6 +142,7 @@ func (s *Server) tap(ctx context.Context, info *tap.Info) (context.Context, erro
 	if s.hosted[c.Method] {
 		return s.tapHosted(ctx, c)
 	}
+
 	size := int64(streamBytes)
 	priority := admission.Normal
 	switch {
@@ -151,6 +152,7 @@ func (s *Server) tap(ctx context.Context, info *tap.Info) (context.Context, erro
 		c.Method == healthpb.Health_Watch_FullMethodName:
 		priority = admission.Low
 	}
+
 	if err := s.admit(c, c.conn.socket, c.conn.anonymous, size+headerSize(info.Header), priority); err != nil {
 		err = s.handlers.StatusError(err)
 		if _, own := s.methods[c.Method]; own { // unknown method names would make the metric's cardinality unbounded
@@ -158,6 +160,7 @@ func (s *Server) tap(ctx context.Context, info *tap.Info) (context.Context, erro
 		}
 		return ctx, err
 	}
+
 	c.conn.open(c)
 	return server.WithCall(ctx, &c.Call), nil
 }
@@ -171,11 +174,13 @@ func (s *Server) tapHosted(ctx context.Context, c *Call) (context.Context, error
 	if err != nil {
 		return ctx, s.handlers.StatusError(err)
 	}
+
 	s.hostedCalls.Add(1)
 	if s.draining.Load() {
 		s.hostedCalls.Add(-1)
 		return ctx, s.handlers.StatusError(server.ClosingError())
 	}
+
 	context.AfterFunc(ctx, func() { s.hostedCalls.Add(-1) })
 	return server.WithCall(ctx, &c.Call), nil
 }
@@ -243,6 +248,7 @@ func (c *Call) checkStalled(waited time.Duration) error {
 	if sub != nil && waited >= slowTimeout && sub.Err() != nil {
 		return sub.Err()
 	}
+
 	switch {
 	case waited < StallTimeout:
 		return nil

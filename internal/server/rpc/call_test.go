@@ -75,10 +75,12 @@ func TestOutgoing_Unread(t *testing.T) {
 		if n := outgoing(s); n != len(streams) {
 			t.Errorf("%d streams are open before the timeout, want %d", n, len(streams))
 		}
+
 		time.Sleep(3 * time.Second)
 		if n := outgoing(s); n != 0 {
 			t.Errorf("%d streams are still open, want 0", n)
 		}
+
 		for name, next := range streams {
 			var err error
 			for err == nil {
@@ -106,6 +108,7 @@ func TestOutgoing_SlowReader(t *testing.T) {
 		if _, err := streams["watch"](); err != nil { // skip the small hello message
 			t.Fatal(err)
 		}
+
 		for len(streams) > 0 {
 			time.Sleep(rpc.StallTimeout * 2 / 3)
 			for name, next := range streams {
@@ -137,12 +140,14 @@ func TestOutgoing_HTTP(t *testing.T) {
 			}
 			return c, bufio.NewReaderSize(c, 16)
 		}
+
 		read := func(r *bufio.Reader, pause time.Duration) (int, error) {
 			res, err := http.ReadResponse(r, nil)
 			if err != nil {
 				return 0, err
 			}
 			defer res.Body.Close() //nolint:errcheck // the connection is in memory
+
 			for n := 0; ; time.Sleep(pause) {
 				k, err := io.CopyN(io.Discard, res.Body, 200_000)
 				n += int(k)
@@ -153,6 +158,7 @@ func TestOutgoing_HTTP(t *testing.T) {
 				}
 			}
 		}
+
 		c, r := get()
 		time.Sleep(2*rpc.StallTimeout + time.Second)
 		synctest.Wait()
@@ -162,6 +168,7 @@ func TestOutgoing_HTTP(t *testing.T) {
 		if n, err := read(r, 0); err == nil {
 			t.Errorf("a stalled connection received the complete response (%d bytes), want it truncated", n)
 		}
+
 		_ = c.Close()
 		c, r = get()
 		if n, err := read(r, rpc.StallTimeout*2/3); err != nil {

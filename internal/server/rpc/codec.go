@@ -94,16 +94,19 @@ func (f *footprint) add(m *shape, b []byte, depth int) {
 	if depth > messageDepth {
 		return
 	}
+
 	for len(b) > 0 {
 		number, _, whole, value := firstField(b)
 		if whole == nil {
 			f.malformed = true
 			return
 		}
+
 		b = b[len(whole):]
 		if int(number) >= len(m.fields) {
 			continue
 		}
+
 		field := &m.fields[number]
 		f.bytes += field.perElement + field.perByte*int64(len(whole))
 		if field.message != nil {
@@ -139,6 +142,7 @@ func newShape(m protoreflect.MessageDescriptor, seen map[protoreflect.FullName]*
 	if s := seen[m.FullName()]; s != nil {
 		return s
 	}
+
 	s := &shape{}
 	seen[m.FullName()] = s
 	for i := range m.Fields().Len() {
@@ -153,6 +157,7 @@ func newShape(m protoreflect.MessageDescriptor, seen map[protoreflect.FullName]*
 		default:
 			cost.perByte = numberBytes
 		}
+
 		s.fields = append(s.fields, make([]fieldShape, max(0, int(f.Number())+1-len(s.fields)))...)
 		s.fields[f.Number()] = cost
 	}
@@ -186,6 +191,7 @@ func firstField(b []byte) (number protowire.Number, kind protowire.Type, whole, 
 	default:
 		n = protowire.ConsumeFieldValue(number, kind, b[tag:])
 	}
+
 	if n < 0 {
 		return 0, 0, nil, nil
 	}
@@ -245,12 +251,14 @@ func (c *Call) decodeBatch(ctx context.Context, b []byte, into *server.Batch) er
 			n++
 		}
 	}
+
 	if n > into.Limit {
 		return server.TooLarge(into.Limit, n, "a message has %d %s, above the limit of %d", n, into.Items, into.Limit)
 	}
 	if n == 0 {
 		return unmarshal(numericFields(b), into.Message)
 	}
+
 	into.Charged = int64(n) * server.ItemBytes
 	if c.memory.Grow(into.Charged, admission.High) != nil {
 		// Limit the wait, because the principal's streams may be waiting for each other's memory.
@@ -260,6 +268,7 @@ func (c *Call) decodeBatch(ctx context.Context, b []byte, into *server.Batch) er
 			return err
 		}
 	}
+
 	if f := measure(m.Descriptor(), b); f.check() == nil && c.memory.Grow(f.bytes, admission.High) == nil {
 		if unmarshal(b, into.Message) == nil {
 			into.Charged += f.bytes
@@ -270,6 +279,7 @@ func (c *Call) decodeBatch(ctx context.Context, b []byte, into *server.Batch) er
 	if err := unmarshal(numericFields(b), into.Message); err != nil {
 		return err
 	}
+
 	into.Failed = map[int]error{}
 	for list := m.Mutable(field).List(); len(b) > 0; {
 		number, _, whole, value := firstField(b)
@@ -313,6 +323,7 @@ func (c *Call) receive(ctx context.Context, recv func(any) error, m any) (int64,
 	if !c.unary() { // the memory of a unary call is released all at once
 		defer c.memory.Shrink(c.in.delivered(len(raw)))
 	}
+
 	switch m := m.(type) {
 	case *server.Batch:
 		return 0, c.decodeBatch(ctx, raw, m)

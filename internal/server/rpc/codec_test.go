@@ -16,6 +16,7 @@ func TestCodec_NestingDepth(t *testing.T) {
 		for range lists {
 			v = structpb.NewListValue(&structpb.ListValue{Values: []*structpb.Value{v}})
 		}
+
 		data, err := proto.Marshal(v)
 		if err != nil {
 			t.Fatal(err)

@@ -105,6 +105,7 @@ func (m *meteredConn) open(c *Call) {
 	if m.headers.endsStream() {
 		c.in.finish()
 	}
+
 	c.holders.Store(1)
 	m.mu.Lock()
 	closed := m.calls == nil
@@ -151,6 +152,7 @@ func (m *meteredConn) inspect() error {
 		m.ended.finish()
 		m.ended = nil
 	}
+
 	m.frames++
 	if m.frames > turnFrames && m.socket != nil {
 		runtime.Gosched()
@@ -158,10 +160,12 @@ func (m *meteredConn) inspect() error {
 			m.frames = 0
 		}
 	}
+
 	b, err := m.in.Peek(frameHeaderBytes)
 	if err != nil {
 		return err
 	}
+
 	h := parseFrameHeader(b)
 	switch {
 	case h.kind == http2.FrameHeaders:
@@ -178,6 +182,7 @@ func (m *meteredConn) inspect() error {
 			discard(b)
 		}
 	}
+
 	m.unread = frameHeaderBytes + h.length
 	return nil
 }
@@ -205,6 +210,7 @@ func (m *meteredConn) Write(p []byte) (int, error) {
 			p = p[skip:]
 			continue
 		}
+
 		copied := copy(m.writing[m.have:], p)
 		m.have = m.have + copied
 		p = p[copied:]
@@ -291,6 +297,7 @@ func (c *Call) accept(h frameHeader, data []byte) bool {
 	if in.rejected {
 		return false
 	}
+
 	err := c.admitMessages(data)
 	split := (in.missing > 0 || in.have > 0) && len(data) < maxFrameBytes
 	if padding := h.length - len(data); err == nil && (split || padding > 0) {
@@ -336,16 +343,19 @@ func (c *Call) admitMessages(data []byte) error {
 			data = data[skip:]
 			continue
 		}
+
 		copied := copy(in.prefix[in.have:], data)
 		in.have = in.have + copied
 		data = data[copied:]
 		if in.have < prefixBytes {
 			break
 		}
+
 		size := int64(binary.BigEndian.Uint32(in.prefix[1:]))
 		if err := c.admitMessage(size); err != nil {
 			return err
 		}
+
 		in.charged.Add(messageCost(size))
 		in.have = 0
 		in.missing = size
@@ -359,21 +369,25 @@ func (c *Call) admitMessage(size int64) error {
 	if size > messageBytes {
 		return server.TooLarge(messageBytes, int(size), "message of %d bytes exceeds the limit of %d", size, messageBytes)
 	}
+
 	size = messageCost(size)
 	if !c.info.IsClientStream {
 		return c.charge(size, admission.Normal)
 	}
+
 	// Other callers share this stream, so pause the connection instead of failing. Small messages
 	// get a higher priority, so that they do not wait behind the principal's large messages.
 	if size <= maxFrameBytes && c.memory.Grow(size, admission.High) == nil ||
 		c.memory.Grow(size, admission.Normal) == nil {
 		return nil
 	}
+
 	// Do not pause the connection while another message is incomplete. That message could not
 	// finish, so its memory would never be released.
 	if c.conn.receiving() {
 		return c.charge(size, admission.High)
 	}
+
 	ctx, cancel := context.WithTimeout(c.server.handlers.Stopping(), sharedWait)
 	defer cancel()
 	return c.await(ctx, size, admission.Normal)

@@ -28,6 +28,7 @@ func TestConn_DiscardsFramesOfRejectedCalls(t *testing.T) {
 		read := testkit.Must(proto.Marshal(&pb.ReadsRequest{
 			Reads: []*pb.Read{{Read: &pb.Read_Get{Get: &pb.GetRequest{Key: "k"}}}},
 		}))(t)
+
 		h := newHostile(s)
 		filler := bytes.Repeat([]byte{0xff}, rpc.MaxFrameBytes)
 		synctest.Wait()
@@ -40,6 +41,7 @@ func TestConn_DiscardsFramesOfRejectedCalls(t *testing.T) {
 				h.check(h.framer.WriteData(h.next-2, false, filler))
 			}
 		}
+
 		synctest.Wait()
 		const sent = calls * frames * rpc.MaxFrameBytes
 		if grown := liveMemory() - before; grown > sent/10 {
@@ -48,6 +50,7 @@ func TestConn_DiscardsFramesOfRejectedCalls(t *testing.T) {
 		if got := h.credit.Load() - credit; got < sent*9/10 {
 			t.Errorf("the server returned credit for %d of %d bytes, want nearly all", got, sent)
 		}
+
 		h.request(pb.KV_Put_FullMethodName, &pb.PutRequest{Key: "after"})
 		s.Await(rpc.SharedWait, "a write on the same connection", func() error {
 			_, err := s.KV.Get(s.Ctx(), &pb.GetRequest{Key: "after"})
@@ -79,6 +82,7 @@ func TestConn_ChargesForBufferedFrames(t *testing.T) {
 				if tt.padding > 0 {
 					padding = make([]byte, tt.padding)
 				}
+
 				h := newHostile(s)
 				budget := s.Srv.API.Limits().Memory
 				// A unary handler reads nothing until the client has finished sending.
@@ -90,6 +94,7 @@ func TestConn_ChargesForBufferedFrames(t *testing.T) {
 				for i := range tt.frames {
 					h.check(h.framer.WriteDataPadded(1, false, data[i*tt.frameBytes:][:tt.frameBytes], padding))
 				}
+
 				synctest.Wait()
 				// Go's allocator rounds sizes up by as much as a fifth.
 				grown := liveMemory() - before

@@ -28,6 +28,7 @@ func (s *Server) callerOf(ctx context.Context, headers metadata.MD) (server.Call
 		}
 		return ""
 	}
+
 	switch {
 	case info.gateway:
 		c := newCaller(nil, header(tokenHeader), header(remoteHeader))
@@ -142,6 +143,7 @@ func (p portCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.Au
 		raw, info.tls, info.SecurityLevel = c, new(c.ConnectionState()), credentials.PrivacyAndIntegrity
 		p.server.AdmitCertificate(socket, info.tls)
 	}
+
 	info.conn = newMeteredConn(raw, socket)
 	return info.conn, info, nil
 }

@@ -35,6 +35,7 @@ func TestAdmission_InflatedRequests(t *testing.T) {
 		for _, cmd := range append(testinflate.Setup(), limits) {
 			testkit.Must(s.Node.Propose(s.Ctx(), cmd))(t)
 		}
+
 		variants := 0
 		for _, r := range testserver.AllRPCs(t, s.Node.State()) {
 			for name, m := range testinflate.Variants(r.Base, *inflateBytes) {
@@ -47,6 +48,7 @@ func TestAdmission_InflatedRequests(t *testing.T) {
 							len(data), n, charged)
 					}
 				}
+
 				var err error
 				if n := testserver.Allocated(
 					func() { err = callOnce(s, r.Method, data) },
@@ -55,9 +57,11 @@ func TestAdmission_InflatedRequests(t *testing.T) {
 				) {
 					t.Errorf("%s %s: a request of %d bytes allocated %d bytes, which exceeds the budget", r.Method, name, len(data), n)
 				}
+
 				if st := status.Convert(err); st.Code() == codes.Internal || len(st.Message()) > 4<<10 {
 					t.Errorf("%s %s: %.300v", r.Method, name, err)
 				}
+
 				synctest.Wait()
 				st := s.Node.State()
 				if used := s.Srv.API.Limits().Memory.Used(); used > rpc.ConnectionBytes || st.Usage().Data > quota {

@@ -39,6 +39,7 @@ func (s *Server) withAdmission(d grpc.ServiceDesc) *grpc.ServiceDesc {
 				return nil, context.Canceled
 			}
 			defer c.release()
+
 			return m.Handler(srv, ctx, func(req any) error {
 				err := s.receiveUnary(ctx, c, recv, req)
 				if err != nil {
@@ -109,6 +110,7 @@ func (s *Server) unary(
 		err = server.WriteStatus(req, s.handlers.StatusError(err))
 		s.metrics.observe(info.FullMethod, err, time.Since(start))
 	}()
+
 	c.started = wire.Mutates(req)
 	res, err = s.handlers.Unary(ctx, req, handler)
 	if err != nil {
@@ -123,12 +125,15 @@ func (s *Server) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerIn
 	if s.hosted[info.FullMethod] {
 		return handler(srv, ss)
 	}
+
 	c := callOf(ss.Context())
 	if !c.hold() {
 		return context.Canceled
 	}
+
 	s.calls.add(c)
 	defer s.calls.remove(c)
+
 	c.started = info.IsClientStream
 	p := &authorizedStream{ServerStream: ss, s: s, c: c, many: info.IsClientStream}
 	// The handler runs in its own goroutine, so that the call can be aborted with a specific error
@@ -152,15 +157,18 @@ func (s *Server) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerIn
 			return handler(srv, p)
 		})
 	})
+
 	var err error
 	select {
 	case err = <-ended:
 	case err = <-c.Aborted:
 	}
+
 	s.handlers.Audit(&c.Call, p.first.Load(), err)
 	if err != nil && c.Writing() {
 		err = server.OutcomeUnknown(err)
 	}
+
 	err = s.handlers.StatusError(err)
 	s.metrics.count(info.FullMethod, err)
 	return err
@@ -190,6 +198,7 @@ func (p *authorizedStream) RecvMsg(m any) error {
 	if err != nil {
 		return err
 	}
+
 	if b, ok := m.(*server.Batch); ok {
 		m = b.Message
 	}
@@ -208,6 +217,7 @@ func (p *authorizedStream) SendMsg(m any) error {
 	if err := p.s.handlers.CheckStillAuthorized(&p.c.Call); err != nil {
 		return err
 	}
+
 	scanning := p.c.scanning && !p.many // after a response, a shared stream waits for requests
 	err := p.send(m)
 	if err == nil && scanning { // the handler's objects stay charged while it waits for a slot
@@ -248,10 +258,12 @@ func (p *authorizedStream) charge(m any) (server.Frame, error) {
 	if f, ok := m.(server.SharedFrame); ok {
 		return server.Frame(f), p.await(server.Frame(f).Size())
 	}
+
 	f, err := encode(m)
 	if err != nil {
 		return nil, err
 	}
+
 	size := f.Size()
 	switch _, encoded := m.(server.Frame); {
 	case p.many: // the charge for the request's items already covers the response

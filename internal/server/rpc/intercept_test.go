@@ -21,6 +21,7 @@ func TestAuthenticate_BeforeDecoding(t *testing.T) {
 			if strings.HasPrefix(service, "grpc.health.") {
 				continue
 			}
+
 			conn := s.Conn(s.Nodes[0], "")
 			for _, m := range info.Methods {
 				time.Sleep(time.Second) // the audit log limits the rate of rejections

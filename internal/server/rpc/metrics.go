@@ -30,9 +30,11 @@ func newMetrics(memory *admission.Budget) *metrics {
 	with.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "stave_server_request_memory_bytes", Help: "Memory charged to connections, requests and responses.",
 	}, func() float64 { return float64(memory.Used()) })
+
 	with.NewGauge(prometheus.GaugeOpts{
 		Name: "stave_server_request_memory_limit_bytes", Help: "Memory that connections, requests and responses may use.",
 	}).Set(float64(memory.Capacity()))
+
 	return &metrics{
 		all: all,
 		requests: with.NewCounterVec(prometheus.CounterOpts{

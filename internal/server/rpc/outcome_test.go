@@ -29,6 +29,7 @@ func TestGRPC_InterruptedWriteIsUnknown(t *testing.T) {
 			}
 			return stream.Recv()
 		}
+
 		for _, s := range []*testserver.Node{leader, follower} {
 			_, err := s.KV.Put(timeout(t, 100*time.Millisecond), put)
 			_ = wantCode(t, err, catalog.ErrOutcomeUnknown)
@@ -37,11 +38,13 @@ func TestGRPC_InterruptedWriteIsUnknown(t *testing.T) {
 				t.Errorf("stream outcome on node %s = %v, want OUTCOME_UNKNOWN", s.ID, got)
 			}
 		}
+
 		time.AfterFunc(50*time.Millisecond, func() {
 			for _, c := range leader.Srv.API.Calls() {
 				c.Abort(c.CheckStalled(rpc.StallTimeout))
 			}
 		})
+
 		_, err := send(leader.Ctx(), leader)
 		_ = wantCode(t, err, catalog.ErrOutcomeUnknown)
 	})

@@ -34,6 +34,7 @@ func (s *Server) limitPinned(calls []*Call) {
 		*Call
 		pin
 	}
+
 	var holders []holder
 	limit := s.node.State().Quota()
 	for _, c := range calls {
@@ -42,6 +43,7 @@ func (s *Server) limitPinned(calls []*Call) {
 			limit = max(limit, p.size)
 		}
 	}
+
 	slices.SortFunc(holders, func(a, b holder) int { return cmp.Compare(a.replaced, b.replaced) })
 	for {
 		// To avoid double counting, charge each state only for the rows that were replaced before
@@ -55,9 +57,11 @@ func (s *Server) limitPinned(calls []*Call) {
 			total = total + n
 			next = h.replaced
 		}
+
 		if total <= limit {
 			return
 		}
+
 		victim := slices.MaxFunc(holders, func(a, b holder) int { return cmp.Compare(kept[a.Account()], kept[b.Account()]) })
 		holders = slices.DeleteFunc(holders, func(h holder) bool {
 			oldest := h.Account() == victim.Account() && h.replaced == victim.replaced

@@ -43,6 +43,7 @@ func (c *Call) startScan(ctx context.Context) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
+
 	c.scanning = true
 	c.work = 0
 	if len(slots) == cap(slots) {

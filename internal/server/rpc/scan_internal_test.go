@@ -16,11 +16,13 @@ func TestScan_TakesTurns(t *testing.T) {
 		if err := long.Pace(t.Context(), server.FreeWork); err != nil {
 			t.Fatal(err)
 		}
+
 		served := make(chan error, 1)
 		go func() {
 			served <- short.startScan(t.Context())
 			short.stopScan()
 		}()
+
 		synctest.Wait()
 		for _, tt := range []struct{ work, served int }{{server.TurnWork - 1, 0}, {1, 1}} {
 			if err := long.Pace(t.Context(), tt.work); err != nil || len(served) != tt.served {

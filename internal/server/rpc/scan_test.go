@@ -20,6 +20,7 @@ func wantSlot(t *testing.T, slots chan struct{}, calls map[string]func() error) 
 	for range cap(slots) {
 		slots <- struct{}{}
 	}
+
 	done := make(chan string, len(calls))
 	for name, call := range calls {
 		go func() {
@@ -29,16 +30,19 @@ func wantSlot(t *testing.T, slots chan struct{}, calls map[string]func() error) 
 			done <- name
 		}()
 	}
+
 	synctest.Wait()
 	if len(done) > 0 {
 		name := <-done
 		t.Errorf("%s completed without a slot", name)
 		done <- name
 	}
+
 	<-slots
 	for range calls {
 		<-done
 	}
+
 	for range cap(slots) - 1 {
 		<-slots
 	}
@@ -73,12 +77,14 @@ func TestScan_WaitsForSlot(t *testing.T) {
 		watch := func(r *pb.WatchRequest) func() error {
 			return func() error { return receiveAfter[pb.WatchResponse](1)(s.Watch.Watch(s.Ctx(), r)) }
 		}
+
 		wantSlot(t, s.Srv.API.StreamSlots(), map[string]func() error{
 			"list":             func() error { return receiveAfter[pb.ListResponse](0)(s.KV.List(s.Ctx(), &pb.ListRequest{})) },
 			"snapshot":         watch(&pb.WatchRequest{Snapshot: true}),
 			"private encoding": watch(&pb.WatchRequest{FromRevision: &from, BeforeValues: true}),
 			"filter":           watch(&pb.WatchRequest{FromRevision: &from, Filter: &pb.WatchFilter{KeyPrefix: "none"}}),
 		})
+
 		wantSlot(t, s.Srv.API.ReadSlots(), map[string]func() error{"layout": func() error {
 			_, err := s.Catalog.GetLayout(s.Ctx(), &pb.GetLayoutRequest{Table: "shop.orders", Names: names})
 			return err
@@ -96,6 +102,7 @@ func TestScan_OtherCallsDoNotWait(t *testing.T) {
 		for range cap(slots) {
 			slots <- struct{}{}
 		}
+
 		c := newMuxClient(s.Ctx(), t, s.Watch)
 		c.start(1, &pb.WatchRequest{BeforeValues: true, Filter: &pb.WatchFilter{KeyPrefix: "k"}})
 		for range server.FreeWork / 8 { // twice the free work, because converting a row counts as 16
@@ -103,6 +110,7 @@ func TestScan_OtherCallsDoNotWait(t *testing.T) {
 			c.event(1)
 			synctest.Wait()
 		}
+
 		testkit.Must(s.Catalog.GetLayout(s.Ctx(), &pb.GetLayoutRequest{Table: "shop.orders", Names: names}))(t)
 		server := testkit.Must(s.Placement.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
 			DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 10_000,
@@ -132,6 +140,7 @@ func TestScan_ReleasesSlot(t *testing.T) {
 		if err := reads.Send(&pb.ReadsRequest{Reads: []*pb.Read{{Read: &pb.Read_Layout{Layout: layout}}}}); err != nil {
 			t.Fatal(err)
 		}
+
 		testkit.Must(reads.Recv())(t)
 		synctest.Wait()
 		if s.Srv.API.Scans() > 0 {

@@ -73,6 +73,7 @@ func New(cfg Config) (*Server, error) {
 	if err != nil {
 		return nil, fmt.Errorf("config: %w", err)
 	}
+
 	st := cfg.Node.Status()
 	s := &Server{
 		node: cfg.Node, id: st.ID, scans: newScanSlots(), calls: calls{set: map[*Call]struct{}{}},
@@ -85,6 +86,7 @@ func New(cfg Config) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	s.grpc = grpc.NewServer(s.options(cfg.TracerProvider)...)
 	if err = s.register(cfg.RegisterServices); err == nil {
 		err = s.metrics.register(cfg.Registerer, st.ClusterID, s.id)
@@ -94,6 +96,7 @@ func New(cfg Config) (*Server, error) {
 		s.handlers.Close()
 		return nil, err
 	}
+
 	s.gateway, s.local = s.serveMemory(true), s.serveMemory(false)
 	s.group.Go(s.monitorCalls)
 	return s, nil
@@ -110,12 +113,14 @@ func (s *Server) register(hosted func(grpc.ServiceRegistrar)) error {
 		}
 		s.grpc.RegisterService(s.withAdmission(*d), impl)
 	})
+
 	reflection.Register(s.grpc)
 	s.methods = methodsOf(s.grpc)
 	r := &registrar{server: s.grpc}
 	if hosted != nil {
 		hosted(r)
 	}
+
 	s.hosted = map[string]bool{}
 	for name := range methodsOf(s.grpc) {
 		_, own := s.methods[name]
@@ -261,6 +266,7 @@ func (s *Server) Close(ctx context.Context) error {
 			s.grpc.GracefulStop()
 			close(ended)
 		}()
+
 		select {
 		case <-ended:
 		case <-ctx.Done():
@@ -268,6 +274,7 @@ func (s *Server) Close(ctx context.Context) error {
 			s.grpc.Stop()
 			<-ended
 		}
+
 		s.group.Wait()
 		s.handlers.Close()
 		s.metrics.reg.Unregister(s.metrics.all)

@@ -72,6 +72,7 @@ func (s *watchService) Watches(stream grpc.BidiStreamingServer[pb.WatchesRequest
 		s: s, stream: stream, call: callOf(ctx), wake: make(chan struct{}, 1), watches: map[uint64]*muxedWatch{},
 	}
 	defer m.stop()
+
 	received := make(chan error, 1)
 	s.group.Go(func() { received <- s.handlers.Recovering(m.call.Method, m.receive) })
 	for {
@@ -100,6 +101,7 @@ func (m *watchMux) receive() error {
 		} else if err != nil {
 			return err
 		}
+
 		// A rejected watch has no reservation, so its error is covered by the charge for this
 		// message. Waiting for the errors to be sent applies backpressure to a client that does not
 		// read them.
@@ -109,6 +111,7 @@ func (m *watchMux) receive() error {
 				return err
 			}
 		}
+
 		rejections.Wait()
 		m.call.memory.Shrink(in.Charged)
 	}
@@ -120,6 +123,7 @@ func (m *watchMux) control(c *pb.WatchControl, failed error, rejections *sync.Wa
 	m.mu.Lock()
 	w := m.watches[c.GetId()]
 	m.mu.Unlock()
+
 	switch start := c.GetStart() != nil || failed != nil; {
 	case start && w != nil:
 		return server.Reject(catalog.ErrInvalidArgument, "watch ID %d is already in use on this stream", c.GetId())
@@ -134,14 +138,17 @@ func (m *watchMux) control(c *pb.WatchControl, failed error, rejections *sync.Wa
 			m.close(c.GetId(), failed, func(int) { rejections.Done() })
 		}
 	}
+
 	if w == nil {
 		return nil
 	}
 	if c.GetCancel() {
 		w.cancel()
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	w.credit = min(w.credit+int64(c.GetCredit()), maxWatchCredit)
 	w.resume()
 	return nil
@@ -153,6 +160,7 @@ func (m *watchMux) start(id uint64, r *pb.WatchRequest) (*muxedWatch, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	const method = pb.Watch_Watch_FullMethodName
 	c := m.s.newCall(m.call.Caller, method)
 	c.conn = m.call.conn
@@ -160,6 +168,7 @@ func (m *watchMux) start(id uint64, r *pb.WatchRequest) (*muxedWatch, error) {
 	if err := m.s.admit(c, c.conn.socket, c.conn.anonymous, streamBytes+size, admission.Low); err != nil {
 		return nil, err
 	}
+
 	c.holders.Store(1)
 	c.in.charged.Store(size)
 	w := &muxedWatch{ServerStream: m.stream, m: m, id: id, call: c, request: request, ready: make(chan struct{}, 1)}
@@ -168,6 +177,7 @@ func (m *watchMux) start(id uint64, r *pb.WatchRequest) (*muxedWatch, error) {
 	m.mu.Lock()
 	m.watches[id] = w
 	m.mu.Unlock()
+
 	m.s.group.Go(func() {
 		defer w.cancel()
 		err := m.s.stream(m.s, w, &grpc.StreamServerInfo{FullMethod: method, IsServerStream: true}, serveWatch)
@@ -192,11 +202,13 @@ func (m *watchMux) close(id uint64, cause error, done func(int)) {
 	if cause != nil {
 		last.Error = api.ErrorToProto(api.ErrorFromStatus(status.Convert(cause)))
 	}
+
 	body, err := encode(last)
 	if err != nil { // the message is not valid UTF-8
 		last.Error.Message = ""
 		body, _ = encode(last) //nolint:errcheck // the other fields are always valid
 	}
+
 	m.mu.Lock()
 	delete(m.watches, id)
 	stopped := m.stopped
@@ -223,6 +235,7 @@ func (m *watchMux) flush() (err error) {
 		m.mu.Unlock()
 		return nil
 	}
+
 	queue := m.queue
 	m.queue = nil
 	m.sending = true
@@ -243,8 +256,10 @@ func (m *watchMux) send(outputs []watchOutput) (err error) {
 		clear(outputs[:n]) // drop the references, because these outputs are no longer charged
 		outputs = outputs[n:]
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	m.sending = false
 	if err != nil {
 		m.stopped = true // a later output would follow a gap
@@ -288,6 +303,7 @@ func coalesce(outputs []watchOutput) (message server.Frame, n int) {
 			copied += size
 		}
 	}
+
 	buf := make([]byte, 0, copied)
 	for _, o := range outputs[:n] {
 		buf = o.appendHead(buf)
@@ -300,6 +316,7 @@ func coalesce(outputs []watchOutput) (message server.Frame, n int) {
 			buf = append(buf, piece.ReadOnlyData()...)
 		}
 	}
+
 	if len(buf) > 0 {
 		message = append(message, mem.SliceBuffer(buf))
 	}
@@ -367,6 +384,7 @@ func (w *muxedWatch) SendMsg(message any) error {
 			w.credit = w.credit - int64(body.Size())
 			w.queued = true
 			o := watchOutput{id: w.id, body: body, exhausted: w.credit <= 0, done: w.onSent}
+
 			// If there is nothing to coalesce, send directly to avoid the handoff to the sending
 			// goroutine. Canceling the watch cannot interrupt a direct send, so a watch that pins a
 			// state in memory must use the queue.
@@ -375,11 +393,13 @@ func (w *muxedWatch) SendMsg(message any) error {
 				m.mu.Unlock()
 				return m.send([]watchOutput{o})
 			}
+
 			m.queue = append(m.queue, o)
 			m.mu.Unlock()
 			notify(m.wake)
 			return nil
 		}
+
 		w.waiting = true
 		m.mu.Unlock()
 		select {

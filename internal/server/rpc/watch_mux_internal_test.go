@@ -24,6 +24,7 @@ func TestCoalesce(t *testing.T) {
 		})
 		want = append(want, &pb.WatchOutput{Id: id, Response: body, Exhausted: i%2 == 0})
 	}
+
 	var counts []int
 	for len(outputs) > 0 {
 		message, n := coalesce(outputs)
@@ -35,6 +36,7 @@ func TestCoalesce(t *testing.T) {
 		counts = append(counts, n)
 		outputs = outputs[n:]
 	}
+
 	if !slices.EqualFunc(got, want, func(a, b *pb.WatchOutput) bool { return proto.Equal(a, b) }) {
 		t.Error("the decoded outputs differ from the queued outputs")
 	}

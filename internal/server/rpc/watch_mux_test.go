@@ -113,12 +113,14 @@ func TestWatches_CloseIndividually(t *testing.T) {
 			c.send(&pb.WatchControl{Id: id, Start: tt.request, Credit: 1000})
 			c.wantClosed(id, tt.want)
 		}
+
 		c.start(2, &pb.WatchRequest{Snapshot: true}) // the ID of a closed watch can be used again
 		c.send(&pb.WatchControl{Id: 2, Cancel: true}, &pb.WatchControl{Id: 99, Credit: 1})
 		c.wantClosed(2, catalog.ErrRequestTimeOut)
 		if want, got := s.Put("c"), c.event(1).GetRevision(); got != want {
 			t.Errorf("the remaining watch received revision %d, want %d", got, want)
 		}
+
 		time.Sleep(time.Second)
 		if used := s.Srv.API.Limits().Memory.Used(); used != idle {
 			t.Errorf("%d bytes are charged, want the %d bytes that one watch needed", used, idle)
@@ -150,9 +152,11 @@ func TestWatches_CloseStream(t *testing.T) {
 				for err == nil {
 					_, err = c.stream.Recv()
 				}
+
 				if tt.want != catalog.Done || err != io.EOF { //nolint:errorlint // gRPC returns io.EOF itself
 					wantCode(t, err, tt.want)
 				}
+
 				synctest.Wait()
 				if used := s.Srv.API.Limits().Memory.Used(); used > rpc.ConnectionBytes {
 					t.Errorf("%d bytes are charged, want only the connection", used)
@@ -174,11 +178,13 @@ func TestWatches_FlowControl(t *testing.T) {
 		if !hello.GetExhausted() || c.start(2, &pb.WatchRequest{}).GetExhausted() {
 			t.Error("want only the first watch to report that its credit is exhausted")
 		}
+
 		for range 10 {
 			if want, got := s.Put("k"), c.event(2).GetRevision(); got != want {
 				t.Fatalf("got revision %d, want %d", got, want)
 			}
 		}
+
 		c.send(&pb.WatchControl{Id: 1, Credit: uint32(len(hello.GetResponse()))}) // the credit is now 1
 		if o := c.next(1); o.GetClosed() || !o.GetExhausted() {
 			t.Errorf("got %v, want one response that exhausts the credit", o)
@@ -200,6 +206,7 @@ func TestWatches_ShareMessages(t *testing.T) {
 		for id := range uint64(watches) {
 			c.start(id, &pb.WatchRequest{})
 		}
+
 		c.messages = 0
 		for range puts {
 			want := s.Put("k")
@@ -209,6 +216,7 @@ func TestWatches_ShareMessages(t *testing.T) {
 				}
 			}
 		}
+
 		if c.messages >= watches*puts {
 			t.Errorf("%d events arrived in %d messages, want fewer messages", watches*puts, c.messages)
 		}
@@ -228,10 +236,12 @@ func TestWatches_AuthorizeIndividually(t *testing.T) {
 				t.Errorf("watch of database %q: got %v", database, o)
 			}
 		}
+
 		s.OK(ann.CreateDatabase("secret"), ann.CreateDatabase("lake"))
 		if e := c.event(2).String(); !strings.Contains(e, "lake") {
 			t.Errorf("got %s, want only events that bob may read", e)
 		}
+
 		s.OK(ann.Revoke("bob reader lake"))
 		c.wantClosed(1, catalog.ErrAuthorization)
 		c.wantClosed(2, catalog.ErrAuthorization)
@@ -254,11 +264,13 @@ func TestWatches_Limits(t *testing.T) {
 						c.MaxRequests = 10
 					}
 				})
+
 				c := newMuxClient(timeout(t, time.Hour), t, s.Watch)
 				synctest.Wait()
 				if want == count {
 					s.Srv.API.Calls()[0].Watches().Store(rpc.MaxStreams - 10)
 				}
+
 				ctx, cancel := context.WithCancel(t.Context())
 				separate := -1
 				untilBusy(t, func() error {
@@ -266,6 +278,7 @@ func TestWatches_Limits(t *testing.T) {
 					_, err := testkit.Must(s.Watch.Watch(ctx, request))(t).Recv()
 					return err
 				})
+
 				cancel()
 				time.Sleep(2 * time.Second)
 				shared := 0
@@ -273,9 +286,11 @@ func TestWatches_Limits(t *testing.T) {
 				for ; !o.GetClosed() && shared <= separate; o = c.start(uint64(shared), request) {
 					shared++
 				}
+
 				if shared > separate || shared < separate*3/4 || !strings.Contains(o.GetError().GetMessage(), want) {
 					t.Errorf("started %d watches and then got %v, want about %d and then BUSY", shared, o.GetError(), separate)
 				}
+
 				c.send(&pb.WatchControl{Id: 0, Cancel: true}) // the rejection did not affect the stream
 				c.wantClosed(0, catalog.ErrRequestTimeOut)
 			})
@@ -303,11 +318,13 @@ func TestWatches_UnreadStream(t *testing.T) {
 				}
 			}
 		}()
+
 		time.Sleep(time.Second)
 		if grown := liveMemory() - before; grown > testBudget || s.Srv.API.Limits().Memory.Used() < testBudget/4 {
 			t.Errorf("memory growth = %d bytes, charged = %d bytes; "+
 				"want growth within the budget (%d) and a quarter of it charged", grown, s.Srv.API.Limits().Memory.Used(), testBudget)
 		}
+
 		time.Sleep(2 * rpc.StallTimeout)
 		if n := len(s.Srv.API.Calls()); n > 0 {
 			t.Errorf("%d calls are open, want the unread stream and its watches to be closed", n)

@@ -52,6 +52,7 @@ func (q *queue) wait(times ...time.Time) {
 			first = t
 		}
 	}
+
 	if !first.IsZero() {
 		timer := time.AfterFunc(time.Until(first), func() {
 			q.n.mu.Lock()
@@ -72,6 +73,7 @@ func (q *queue) take(p []byte) int {
 		if b := q.link.budget; b >= 0 && int64(len(want)) > b {
 			want = want[:b]
 		}
+
 		k := copy(want, q.segs[0].data)
 		p = p[k:]
 		total = total + k
@@ -103,9 +105,11 @@ type conn struct {
 func (c *conn) Read(p []byte) (int, error) {
 	c.n.mu.Lock()
 	defer c.n.mu.Unlock()
+
 	if len(p) == 0 {
 		return 0, nil
 	}
+
 	for {
 		q := c.in
 		switch {
@@ -116,10 +120,12 @@ func (c *conn) Read(p []byte) (int, error) {
 		case passed(c.readUntil):
 			return 0, c.fail("read", os.ErrDeadlineExceeded)
 		}
+
 		if k := q.take(p); k > 0 {
 			q.ready.Broadcast() // wake a writer that is waiting for space
 			return k, nil
 		}
+
 		var next time.Time
 		switch {
 		case q.link.cut:
@@ -139,6 +145,7 @@ func (c *conn) Read(p []byte) (int, error) {
 func (c *conn) Write(p []byte) (int, error) {
 	c.n.mu.Lock()
 	defer c.n.mu.Unlock()
+
 	total := 0
 	for {
 		q := c.out
@@ -152,6 +159,7 @@ func (c *conn) Write(p []byte) (int, error) {
 		case passed(c.writeUntil):
 			return total, c.fail("write", os.ErrDeadlineExceeded)
 		}
+
 		for len(p) > 0 && q.size < queueSize {
 			k := min(len(p), queueSize-q.size)
 			if q.link.rate > 0 || q.link.loss > 0 {
@@ -163,6 +171,7 @@ func (c *conn) Write(p []byte) (int, error) {
 			total = total + k
 			q.ready.Broadcast()
 		}
+
 		if len(p) == 0 {
 			return total, nil
 		}

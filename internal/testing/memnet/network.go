@@ -233,6 +233,7 @@ func (h *Host) Listen(addr string) (net.Listener, error) {
 	n := h.n
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	if name, ok := cutZeroPort(addr); ok {
 		n.nextPort++
 		addr = fmt.Sprintf("%s:%d", name, n.nextPort)
@@ -240,6 +241,7 @@ func (h *Host) Listen(addr string) (net.Listener, error) {
 	if n.listeners[addr] != nil {
 		return nil, &net.OpError{Op: "listen", Net: "mem", Addr: Addr(addr), Err: syscall.EADDRINUSE}
 	}
+
 	l := &listener{n: n, host: h.name, addr: addr, ready: sync.NewCond(&n.mu)}
 	n.listeners[addr] = l
 	n.hosts[addr] = h.name
@@ -258,8 +260,10 @@ func (h *Host) Dial(ctx context.Context, addr string) (net.Conn, error) {
 		n.changed.Broadcast()
 	})
 	defer stop()
+
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	fail := func(err error) (net.Conn, error) {
 		return nil, &net.OpError{Op: "dial", Net: "mem", Addr: Addr(addr), Err: err}
 	}
@@ -268,6 +272,7 @@ func (h *Host) Dial(ctx context.Context, addr string) (net.Conn, error) {
 		if err := ctx.Err(); err != nil {
 			return fail(err)
 		}
+
 		l := n.listeners[addr]
 		host, known := n.hosts[addr]
 		switch {

@@ -23,10 +23,12 @@ func pair(t *testing.T, n *Network) (client, server net.Conn) {
 		t.Fatal(err)
 	}
 	defer l.Close()
+
 	client, err = n.Host("a").Dial(t.Context(), l.Addr().String())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	server, err = l.Accept()
 	if err != nil {
 		t.Fatal(err)
@@ -56,6 +58,7 @@ func TestNetwork_Delay(t *testing.T) {
 		if got := mustRead(t, s, 8); got != "slowfast" {
 			t.Errorf("read %q, want the bytes in the order in which they were written", got)
 		}
+
 		if d := time.Since(start); d != 300*time.Millisecond {
 			t.Errorf("bytes arrived after %v, want 300ms", d)
 		}
@@ -75,10 +78,12 @@ func TestNetwork_Cut(t *testing.T) {
 		if got := mustRead(t, c, 4); got != "free" {
 			t.Errorf("read unexpected data %q in the direction that was not cut", got)
 		}
+
 		_ = s.SetReadDeadline(time.Now().Add(time.Minute))
 		if _, err := s.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Errorf("Read over a cut link = %v, want a timeout", err)
 		}
+
 		_ = s.SetReadDeadline(time.Time{})
 		time.AfterFunc(time.Second, func() { n.Heal("a", "b") })
 		if got := mustRead(t, s, 4); got != "held" {
@@ -100,11 +105,13 @@ func TestNetwork_CutFillsBuffer(t *testing.T) {
 		if k != queueSize || !errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Errorf("Write() = %d, %v; want queueSize bytes and a timeout", k, err)
 		}
+
 		_ = c.Close()
 		_ = s.SetReadDeadline(time.Now().Add(time.Minute))
 		if _, err := s.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Errorf("Read over a cut link after the peer closed = %v, want a timeout", err)
 		}
+
 		n.Heal("a", "b")
 		_ = s.SetReadDeadline(time.Time{})
 		all, err := io.ReadAll(s)
@@ -126,6 +133,7 @@ func TestNetwork_DropAfter(t *testing.T) {
 		if got := mustRead(t, s, 5); got != "abcde" {
 			t.Errorf("read %q, want \"abcde\"", got)
 		}
+
 		_ = s.SetReadDeadline(time.Now().Add(time.Hour))
 		if k, err := s.Read(make([]byte, 9)); k != 0 || !errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Errorf("Read past the byte limit = %d, %v; want 0 and a timeout", k, err)
@@ -160,6 +168,7 @@ func TestHost_Dial(t *testing.T) {
 		if _, err := a.Dial(t.Context(), "b:1"); !errors.Is(err, syscall.ECONNREFUSED) {
 			t.Errorf("Dial without a listener = %v, want ECONNREFUSED", err)
 		}
+
 		l, err := b.Listen("b:1")
 		if err != nil {
 			t.Fatal(err)
@@ -167,17 +176,21 @@ func TestHost_Dial(t *testing.T) {
 		if _, err := b.Listen("b:1"); !errors.Is(err, syscall.EADDRINUSE) {
 			t.Errorf("second Listen = %v, want EADDRINUSE", err)
 		}
+
 		n.Cut("b", "a")
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
+
 		if _, err := a.Dial(ctx, "b:1"); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("Dial with the return path cut = %v, want a timeout", err)
 		}
+
 		time.AfterFunc(time.Minute, n.HealAll)
 		c, err := a.Dial(t.Context(), "b:1")
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		_ = l.Close()
 		if _, err := c.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
 			t.Errorf("Read on a connection that was never accepted = %v, want ECONNRESET", err)
@@ -188,6 +201,7 @@ func TestHost_Dial(t *testing.T) {
 		if _, err := b.Listen("b:1"); err != nil {
 			t.Errorf("listen again: %v", err)
 		}
+
 		n.Crash("b")
 		_ = c.Close()
 	})

@@ -27,6 +27,7 @@ func (f *filler) fill(v reflect.Value) {
 	if f.sparse && f.next()%6 < 2 {
 		return
 	}
+
 	switch v.Kind() {
 	case reflect.Bool:
 		v.SetBool(true)

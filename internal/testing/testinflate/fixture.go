@@ -117,6 +117,7 @@ func Commands(s *state.State) []catalog.Command {
 			Added: []catalog.Lease{{ID: leader.ID, Incarnation: leader.Incarnation}},
 		}
 	}
+
 	report := func(b catalog.BucketID) catalog.LogReport {
 		return catalog.LogReport{
 			Bucket: ref(b), LeaderEpoch: bucket.LeaderEpoch, End: 1, AssignmentEpoch: 1, Replicas: bucket.Replicas,
@@ -127,12 +128,14 @@ func Commands(s *state.State) []catalog.Command {
 			Bucket: ref(b), LeaderEpoch: bucket.LeaderEpoch, Snapshot: catalog.BucketSnapshot{ID: 1, Location: "s3://b"},
 		}
 	}
+
 	move := func(b catalog.BucketID) catalog.Move {
 		return catalog.Move{
 			Bucket: catalog.BucketRef{Table: flat.ID, Bucket: b}, From: flat.Placement.Bucket(int(b)).Replicas,
 			To: ids{Servers + 1},
 		}
 	}
+
 	offsets := func(id catalog.PartitionID) catalog.LakeOffsets {
 		return catalog.LakeOffsets{Partition: catalog.Some(id), Buckets: []catalog.BucketOffset{{Offset: 1}}}
 	}
@@ -142,6 +145,7 @@ func Commands(s *state.State) []catalog.Command {
 		t.Path = fmt.Sprint("db.imported", i)
 		return catalog.ImportTable{Table: t}
 	}
+
 	partition := func(i uint64) catalog.ImportPartition {
 		return catalog.ImportPartition{
 			Table: 1 << 20, ID: catalog.PartitionID(1<<20 + i), Name: fmt.Sprint("p", i), Buckets: 1,
@@ -151,6 +155,7 @@ func Commands(s *state.State) []catalog.Command {
 		entry := znode.ACL{Permissions: znode.PermAll, Identity: znode.Anyone}
 		return catalog.ImportedZnode{Path: path, Data: []byte("v"), ACL: []znode.ACL{entry, entry}}
 	}
+
 	permission := catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases}
 	return []catalog.Command{
 		catalog.SetLimits{Database: Database, Limits: catalog.Limits{Partitions: 100_000}},

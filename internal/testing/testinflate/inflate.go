@@ -137,12 +137,14 @@ func methods(f protoreflect.FieldDescriptor) (out []method) {
 		out = slices.Concat(sized("empty", nil, repeatEmpty), sized("same", nil, repeatFirst),
 			sized("distinct", counts, growList))
 	}
+
 	set := func(name string, v protoreflect.Value) method {
 		return method{name, func(m protoreflect.Message, f protoreflect.FieldDescriptor, _ int) bool {
 			setFirst(m, f, v)
 			return true
 		}}
 	}
+
 	switch f.Kind() {
 	case protoreflect.MessageKind, protoreflect.GroupKind:
 		return out
@@ -166,6 +168,7 @@ func build(base proto.Message, p path, how method, limit int) proto.Message {
 			m = m.Mutable(f).Message()
 		}
 	}
+
 	const header = 16 // a tag and a length or number, for each level of the path
 	room := limit - proto.Size(out) - header*(len(p)+1)
 	if room < 0 || !how.apply(m, p[len(p)-1], room) {

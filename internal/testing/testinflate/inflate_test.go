@@ -21,6 +21,7 @@ func TestVariants_FillTheLimit(t *testing.T) {
 			t.Errorf("variant %s has unexpected size %d for a limit of %d bytes", name, n, limit)
 		}
 	}
+
 	for _, name := range []string{
 		"put.value/long", "adjust_isr.changes.isr/distinct", "create_partitions.partitions.fields/deep",
 		"create_table.buckets/max",

@@ -31,6 +31,7 @@ func growList(m protoreflect.Message, f protoreflect.FieldDescriptor, count, roo
 	if list.Len() > 1 {
 		b = list.Get(1)
 	}
+
 	next := series(f, a, b)
 	for list.Len() < count {
 		v := next(list.Len())
@@ -62,6 +63,7 @@ func elementSize(f protoreflect.FieldDescriptor, v protoreflect.Value) int {
 		n = protowire.SizeVarint(uint64(v.Enum()))
 	default:
 	}
+
 	if f.IsPacked() {
 		return n
 	}
@@ -76,6 +78,7 @@ func series(f protoreflect.FieldDescriptor, a, b protoreflect.Value) func(i int)
 	if b.IsValid() && a.Equal(b) {
 		return constant
 	}
+
 	step := int64(1)
 	switch a.Interface().(type) {
 	case string:
@@ -106,6 +109,7 @@ func messageSeries(a protoreflect.Message, second protoreflect.Value) func(i int
 		if second.IsValid() {
 			b = second.Message().Get(f)
 		}
+
 		switch v := a.Get(f); {
 		case !a.Has(f) && (f.HasPresence() || f.IsList() || f.IsMap() || b.IsValid() && v.Equal(b)):
 		case f.IsList():
@@ -124,6 +128,7 @@ func messageSeries(a protoreflect.Message, second protoreflect.Value) func(i int
 			setters = append(setters, func(m protoreflect.Message, i int) { m.Set(f, next(i)) })
 		}
 	}
+
 	return func(i int) protoreflect.Value {
 		m := a.New()
 		for _, set := range setters {

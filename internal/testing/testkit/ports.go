@@ -71,14 +71,17 @@ func (r *Reservation) addBound() error {
 	if err != nil {
 		return err
 	}
+
 	r.sockets = append(r.sockets, os.NewFile(uintptr(fd), "reserved port"))
 	if err := syscall.Bind(fd, &syscall.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}}); err != nil {
 		return err
 	}
+
 	bound, err := syscall.Getsockname(fd)
 	if err != nil {
 		return err
 	}
+
 	r.Addrs = append(r.Addrs, fmt.Sprintf("127.0.0.1:%d", bound.(*syscall.SockaddrInet4).Port))
 	return syscall.SetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_REUSEADDR, 1)
 }
@@ -94,15 +97,18 @@ func (r *Reservation) addConnected() (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, l.Close()) }()
+
 	dialed, err := net.Dial("tcp", l.Addr().String())
 	if err != nil {
 		return err
 	}
+
 	r.sockets = append(r.sockets, dialed)
 	accepted, err := l.Accept()
 	if err != nil {
 		return err
 	}
+
 	r.sockets, r.Addrs = append(r.sockets, accepted), append(r.Addrs, l.Addr().String())
 	return nil
 }

@@ -12,6 +12,7 @@ func TestTempDirInMemory(t *testing.T) {
 	if usableAsTempDir(memoryDir) {
 		preferred = memoryDir
 	}
+
 	for _, tt := range []struct{ name, tmpdir, bench, want string }{
 		{name: "default", want: preferred},
 		{name: "TMPDIR is set", tmpdir: "/disk", want: "/disk"},

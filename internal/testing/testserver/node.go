@@ -73,12 +73,14 @@ func NewClusterOn(t *testing.T, net *memnet.Network, size int, tune func(*Config
 		id := fmt.Sprintf("n%d", i+1)
 		peers[id] = raftAddr(id, size)
 	}
+
 	dir := t.TempDir()
 	type opened struct {
 		cfg raftnode.Config
 		n   *raftnode.Node
 		err error
 	}
+
 	ch := make(chan opened, size)
 	for id := range peers {
 		go func() {
@@ -91,6 +93,7 @@ func NewClusterOn(t *testing.T, net *memnet.Network, size int, tune func(*Config
 			ch <- opened{cfg, n, err}
 		}()
 	}
+
 	var out []*Node
 	for range size {
 		o := <-ch
@@ -101,6 +104,7 @@ func NewClusterOn(t *testing.T, net *memnet.Network, size int, tune func(*Config
 		s.Cfg = o.cfg
 		out = append(out, s)
 	}
+
 	for _, n := range out {
 		n.Await(30*time.Second, "ready", func() error { return n.Srv.Ready(t.Context()) })
 		n.Await(30*time.Second, "announcements", n.announced)
@@ -150,6 +154,7 @@ func ServeNode(t *testing.T, id string, n *raftnode.Node, tune func(*Config)) *N
 	if err != nil {
 		t.Fatalf("create client: %v", err)
 	}
+
 	s.Catalog = pb.NewCatalogClient(s.Conn)
 	s.Placement = pb.NewPlacementClient(s.Conn)
 	s.KV = pb.NewKVClient(s.Conn)
@@ -166,8 +171,10 @@ func (s *Node) closeAll() {
 	if err := s.Conn.Close(); err != nil {
 		s.T.Errorf("close client of %s: %v", s.ID, err)
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
+
 	if err := s.Srv.Close(ctx); err != nil {
 		s.T.Errorf("close server of %s: %v", s.ID, err)
 	}
@@ -177,6 +184,7 @@ func (s *Node) closeAll() {
 	if used := s.Srv.API.Limits().Memory.Used() + s.Srv.API.Limits().Connections.Used(); used != 0 {
 		s.T.Errorf("%s: budget usage after Close = %d, want 0", s.ID, used)
 	}
+
 	if n := s.Srv.API.Scans(); n != 0 {
 		s.T.Errorf("%s: %d scan slots are held after Close, want 0", s.ID, n)
 	}
@@ -228,6 +236,7 @@ func LeaderOf(t *testing.T, nodes []*Node) (leader *Node, followers []*Node) {
 				followers = append(followers, n)
 			}
 		}
+
 		if leader == nil {
 			return errors.New("none")
 		}
@@ -317,6 +326,7 @@ func All[M any](t *testing.T, s grpc.ServerStreamingClient[M], err error) []*M {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var out []*M
 	for {
 		m, err := s.Recv()
@@ -335,12 +345,14 @@ func (s *Node) ServiceNames() (names []string) {
 	s.T.Helper()
 	ctx, cancel := context.WithCancel(s.Ctx())
 	defer cancel()
+
 	stream := testkit.Must(reflectionpb.NewServerReflectionClient(s.Conn).ServerReflectionInfo(ctx))(s.T)
 	if err := stream.Send(&reflectionpb.ServerReflectionRequest{
 		MessageRequest: &reflectionpb.ServerReflectionRequest_ListServices{},
 	}); err != nil {
 		s.T.Fatal(err)
 	}
+
 	for _, service := range testkit.Must(stream.Recv())(s.T).GetListServicesResponse().GetService() {
 		names = append(names, service.GetName())
 	}

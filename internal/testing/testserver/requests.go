@@ -29,6 +29,7 @@ func AllRPCs(t *testing.T, st *state.State) (out []RPC) {
 	for _, r := range testinflate.Requests(st) {
 		writes[reflect.TypeOf(r)] = r
 	}
+
 	names := map[protoreflect.Name]string{
 		"table": testinflate.WideTable, "database": testinflate.Database, "key": testinflate.Key, "name": "a",
 	}
@@ -44,11 +45,13 @@ func AllRPCs(t *testing.T, st *state.State) (out []RPC) {
 				out = append(out, RPC{r.Method, w})
 				continue
 			}
+
 			for name, value := range names {
 				if f := m.Input().Fields().ByName(name); f != nil && f.Kind() == protoreflect.StringKind {
 					r.Base.ProtoReflect().Set(f, protoreflect.ValueOfString(value))
 				}
 			}
+
 			if wire.Mutates(r.Base) {
 				out = append(out, r)
 			} else {

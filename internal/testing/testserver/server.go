@@ -39,11 +39,13 @@ func start(tb testing.TB, handlers server.Config, tune ...func(*Config)) *Server
 		HTTP:   gateway.Config{Gatherer: handlers.Gatherer, PProf: http.HandlerFunc(pprof.Index)},
 		Front:  gateway.NewFront(func() gateway.Waiting { return gateway.Waiting{} }, handlers.Node.TLS()),
 	}
+
 	for _, f := range tune {
 		if f != nil {
 			f(&cfg)
 		}
 	}
+
 	s, err := rpc.New(cfg.Config)
 	if err == nil {
 		err = cfg.Front.Open(s, cfg.HTTP)

@@ -69,6 +69,7 @@ func (a *AuditLines) Lines(t *testing.T) (out []map[string]string) {
 	t.Helper()
 	a.mu.Lock()
 	defer a.mu.Unlock()
+
 	for line := range strings.Lines(a.text.String()) {
 		var record map[string]any
 		if err := json.Unmarshal([]byte(line), &record); err != nil {
@@ -80,6 +81,7 @@ func (a *AuditLines) Lines(t *testing.T) (out []map[string]string) {
 		}
 		out = append(out, m)
 	}
+
 	a.text.Reset()
 	return out
 }
@@ -94,12 +96,14 @@ func NewTLSCluster(t *testing.T, size int, tune ...func(*Config)) *TLSCluster {
 	if err := s.CA.CA(); err != nil {
 		t.Fatal(err)
 	}
+
 	peers := map[string]string{}
 	ids := []string{"n1", "n2", "n3"}[:size]
 	for _, id := range ids {
 		peers[id] = raftAddr(id, size)
 		testkit.Must(s.CA.Node(id, []string{id}))(t)
 	}
+
 	opened := make(chan *raftnode.Node, size)
 	dir := t.TempDir()
 	for _, id := range ids {
@@ -117,6 +121,7 @@ func NewTLSCluster(t *testing.T, size int, tune ...func(*Config)) *TLSCluster {
 			opened <- n
 		}()
 	}
+
 	for range ids {
 		n := <-opened
 		t.Cleanup(func() {
@@ -126,6 +131,7 @@ func NewTLSCluster(t *testing.T, size int, tune ...func(*Config)) *TLSCluster {
 		})
 		s.Nodes = append(s.Nodes, s.Serve(server.Config{Node: n, AuditLog: slog.NewJSONHandler(s.Log, nil)}, tune...))
 	}
+
 	deadline := time.Now().Add(30 * time.Second)
 	for _, n := range s.Nodes {
 		for n.Srv.Ready(t.Context()) != nil {
@@ -210,10 +216,12 @@ func (s *TLSCluster) Get(n *TLSNode, name, token, path string) (status int, body
 		TLSClientConfig: s.clientTLS(name), DisableKeepAlives: true,
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) { return l.DialContext(ctx) },
 	}
+
 	r := testkit.Must(http.NewRequestWithContext(s.Ctx(), http.MethodGet, "https://localhost"+path, nil))(s.T)
 	if token != "" {
 		r.Header.Set("Authorization", "Bearer "+token)
 	}
+
 	res := testkit.Must(transport.RoundTrip(r))(s.T)
 	defer res.Body.Close() //nolint:errcheck // the body is fully read
 	return res.StatusCode, string(testkit.Must(io.ReadAll(res.Body))(s.T))
@@ -284,6 +292,7 @@ func (p *Principal) Databases() (out []string) {
 			out = append(out, d.GetName())
 		}
 	}
+
 	ts, err := p.Catalog.ListTables(p.Ctx(), &pb.ListTablesRequest{})
 	for _, m := range All(p.T, ts, err) {
 		for _, d := range m.GetTables() {

@@ -82,6 +82,7 @@ func Connect(conn net.Conn, s Session) (*Conn, error) {
 	if s.Password == nil {
 		s.Password = make([]byte, 16)
 	}
+
 	in := bufio.NewReader(conn)
 	timeoutMs := int32(s.Timeout.Milliseconds())
 	_, err := conn.Write(Encode(Encode(int32(0), int64(0), timeoutMs, s.ID, s.Password, false)))
@@ -98,6 +99,7 @@ func Connect(conn net.Conn, s Session) (*Conn, error) {
 	if err != nil {
 		return nil, errors.Join(err, conn.Close())
 	}
+
 	s.Timeout = time.Duration(timeoutMs) * time.Millisecond
 	c.Session = s
 	c.tasks.Go(func() {
@@ -106,6 +108,7 @@ func Connect(conn net.Conn, s Session) (*Conn, error) {
 		close(c.frames)
 		_ = conn.Close() //nolint:errcheck // c.err explains the failure
 	})
+
 	c.tasks.Go(c.ping)
 	return c, nil
 }
@@ -131,11 +134,13 @@ func (c *Conn) readFrames(in io.Reader) error {
 		if err != nil {
 			return err
 		}
+
 		var f Frame
 		f.Body = Decode(data, &f.Xid, &f.Zxid, &f.Code)
 		if f.Xid == xidPing {
 			continue
 		}
+
 		select {
 		case c.frames <- f:
 		case <-c.closed:
@@ -147,6 +152,7 @@ func (c *Conn) readFrames(in io.Reader) error {
 func (c *Conn) ping() {
 	tick := time.NewTicker(c.Session.Timeout / 3)
 	defer tick.Stop()
+
 	for {
 		select {
 		case <-c.lost:

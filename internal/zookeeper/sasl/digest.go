@@ -44,10 +44,12 @@ func (c Challenge) Verify(response []byte, passwords map[string]string) (user st
 	if err != nil {
 		return "", nil, err
 	}
+
 	user = d["username"]
 	if _, ok := d["qop"]; !ok {
 		d["qop"] = "auth"
 	}
+
 	for _, want := range [][2]string{
 		{"realm", realm}, {"nonce", string(c)}, {"nc", "00000001"}, {"qop", "auth"}, {"digest-uri", digestURI},
 	} {
@@ -55,9 +57,11 @@ func (c Challenge) Verify(response []byte, passwords map[string]string) (user st
 			return user, nil, fmt.Errorf("%s is %.64q, want %q", want[0], got, want[1])
 		}
 	}
+
 	if d["cnonce"] == "" {
 		return user, nil, errors.New("cnonce is missing")
 	}
+
 	password, known := passwords[user]
 	// The RFC converts each credential to ISO 8859-1 if possible, but most clients send UTF-8.
 	for _, encode := range []func(string) string{func(s string) string { return s }, latin1} {
@@ -79,6 +83,7 @@ func (l *Login) Respond(challenge []byte) (response []byte, verify func(final []
 	if err != nil || offer["nonce"] == "" {
 		return nil, nil, errors.New("the server did not send a DIGEST-MD5 challenge")
 	}
+
 	d := map[string]string{
 		"nonce": offer["nonce"], "cnonce": rand.Text(), "nc": "00000001", "qop": "auth", "digest-uri": digestURI,
 	}
@@ -132,6 +137,7 @@ func directives(message []byte) (map[string]string, error) {
 	if len(message) > maxResponseBytes {
 		return nil, fmt.Errorf("the response has %d bytes, limit %d", len(message), maxResponseBytes)
 	}
+
 	out := map[string]string{}
 	for rest := string(message); rest != ""; {
 		m := directive.FindStringSubmatch(rest)

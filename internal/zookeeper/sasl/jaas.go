@@ -64,9 +64,11 @@ func options(text, wantSection string, key func(name string) (string, bool)) (ma
 			}
 			p.expect(";")
 		}
+
 		p.expect("}")
 		p.expect(";")
 	}
+
 	if p.err != nil {
 		return nil, p.err
 	}
@@ -114,6 +116,7 @@ func (p *parser) value(want string) string {
 	if len(t) < 2 || t[0] != '"' && t[0] != '\'' {
 		return t
 	}
+
 	return javaEscape.ReplaceAllStringFunc(t[1:len(t)-1], func(escape string) string {
 		if code, err := strconv.ParseUint(escape[1:], 8, 8); err == nil {
 			return string(rune(code))

@@ -79,6 +79,7 @@ Client { Module required username="app" password="${ignored}"; };`)
 	if err != nil || !maps.Equal(got, want) {
 		t.Errorf("ParseJAAS() = %q, %v; want %q", got, err, want)
 	}
+
 	for text, want := range map[string]string{
 		"": "no users",
 		`Client { M required user_a="hunter2"; };`:       "no users",
@@ -117,10 +118,12 @@ func TestLogin_AuthenticatesBothSides(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		user, final, err := challenge.Verify(response, map[string]string{login.User: login.Password})
 		if err != nil || user != login.User || verify(final) != nil {
 			t.Errorf("%q: the server returned %q, %v, and the client %v", login.User, user, err, verify(final))
 		}
+
 		for _, forged := range []string{"", "rspauth=" + strings.Repeat("0", 32), string(response)} {
 			if verify([]byte(forged)) == nil {
 				t.Errorf("the client accepted the final message %q", forged)
@@ -135,6 +138,7 @@ func TestParseClientJAAS(t *testing.T) {
 	if err != nil || *got != (Login{"app", "secret"}) {
 		t.Errorf("got %v, %v, want the credentials of the Client section", got, err)
 	}
+
 	for _, text := range []string{
 		`Client { Krb5LoginModule required useKeyTab=true; };`, `Client { M required password="hunter2"; };`,
 		`Client { M required username="a" password="${hunter2}"; };`, `Client { M required username="a" "hunter2"; };`,

@@ -38,6 +38,7 @@ func (d *decoder) fill(b []byte) []byte {
 		}
 		d.fail("%w", err)
 	}
+
 	clear(b)
 	return b
 }
@@ -73,12 +74,14 @@ func (d *decoder) buffer() []byte {
 	if n < 0 {
 		return nil
 	}
+
 	b := d.fill(make([]byte, min(n, 4096)))
 	for len(b) < n && d.err == nil {
 		grown := make([]byte, len(b)+min(len(b), n-len(b)))
 		d.fill(grown[copy(grown, b):])
 		b = grown
 	}
+
 	if d.err != nil {
 		return nil
 	}

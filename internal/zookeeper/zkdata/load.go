@@ -48,6 +48,7 @@ func Load(dirs []string) (*Loaded, error) {
 	if len(dirs) == 0 {
 		return nil, errors.New("no ZooKeeper data directory is specified")
 	}
+
 	var servers []*server
 	for _, dir := range dirs {
 		s, err := listServer(dir)
@@ -61,6 +62,7 @@ func Load(dirs []string) (*Loaded, error) {
 		}
 		servers = append(servers, s)
 	}
+
 	l, err := load(servers)
 	// A running server also explains errors that look like damage, so this check takes precedence.
 	for _, s := range servers {
@@ -68,6 +70,7 @@ func Load(dirs []string) (*Loaded, error) {
 			return nil, fmt.Errorf("the files in %s changed while they were read; stop ZooKeeper first", s.name)
 		}
 	}
+
 	if err != nil {
 		return nil, err
 	}
@@ -80,6 +83,7 @@ func load(servers []*server) (*Loaded, error) {
 			return nil, err
 		}
 	}
+
 	chosen := slices.MaxFunc(servers, func(a, b *server) int {
 		// A follower can start a snapshot before it has logged the transaction in its name. If it was
 		// killed then, only a server that has logged the transaction can provide it.
@@ -93,12 +97,14 @@ func load(servers []*server) (*Loaded, error) {
 			}
 		}
 	}
+
 	if err := l.build(chosen); err != nil {
 		return nil, err
 	}
 	if err := l.Tree.Check(); err != nil {
 		return nil, fmt.Errorf("the data in %s is inconsistent: %w", chosen.name, err)
 	}
+
 	// Clients see the zxid at which an epoch starts even if it has no transaction, and restore their watches with it.
 	l.Tree.Zxid = max(l.Tree.Zxid, znode.Zxid(chosen.epoch<<32))
 	orphans := 0
@@ -108,13 +114,16 @@ func load(servers []*server) (*Loaded, error) {
 			orphans += len(paths)
 		}
 	}
+
 	if orphans > 0 {
 		l.warn("%d ephemeral znodes belong to sessions that do not exist", orphans)
 	}
+
 	voters := 0
 	if config := l.Tree.Node(configPath); config != nil {
 		voters = len(realVoter.FindAll(config.Data, -1))
 	}
+
 	const unlessMajority = "acknowledged writes can be missing unless a majority is read"
 	if !chosen.backup && len(servers) <= voters/2 {
 		l.warn("only %d of %d servers were read; %s", len(servers), voters, unlessMajority)
@@ -170,10 +179,12 @@ func listServer(name string) (_ *server, err error) {
 		dataDir = before
 		logDir = after
 	}
+
 	s.snapshots, err = listFiles(dataDir, "snapshot")
 	if err != nil {
 		return nil, err
 	}
+
 	s.logs, err = listFiles(logDir, "log")
 	if err != nil {
 		return nil, err
@@ -192,10 +203,12 @@ func listFiles(dir, prefix string) ([]file, error) {
 	if _, err := os.Stat(filepath.Join(dir, "version-2")); !errors.Is(err, fs.ErrNotExist) {
 		dir = filepath.Join(dir, "version-2")
 	}
+
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return nil, err
 	}
+
 	var files []file
 	for _, entry := range entries {
 		if zxid, ok := zxidInName(entry.Name(), prefix); ok {
@@ -207,6 +220,7 @@ func listFiles(dir, prefix string) ([]file, error) {
 			files = append(files, f)
 		}
 	}
+
 	slices.SortStableFunc(files, func(a, b file) int { return cmp.Compare(a.zxid, b.zxid) })
 	return files, nil
 }
@@ -235,6 +249,7 @@ func (s *server) readPosition() error {
 			break
 		}
 	}
+
 	newest := s.snapshots[len(s.snapshots)-1]
 	s.zxid = max(s.logged, newest.zxid)
 	s.epoch = int64(s.zxid >> 32)
@@ -245,10 +260,12 @@ func (s *server) readPosition() error {
 	} else if err != nil {
 		return err
 	}
+
 	epoch, err := strconv.ParseInt(strings.TrimSpace(string(content)), 10, 64)
 	if err != nil {
 		return fmt.Errorf("read %s: %w", path, err)
 	}
+
 	s.epoch = max(s.epoch, epoch)
 	s.replicated = true
 	return nil
@@ -271,6 +288,7 @@ func (l *Loaded) checkSameEnsemble(chosen, other *server) error {
 		if len(logs) == 0 {
 			break
 		}
+
 		var found *Txn
 		if _, err := readLog(logs[0].path, func(x *Txn) error {
 			if x.Zxid == sample.Zxid {
@@ -289,6 +307,7 @@ func (l *Loaded) checkSameEnsemble(chosen, other *server) error {
 		}
 		return nil
 	}
+
 	l.warn("%s was ignored, and may belong to another ensemble: its latest transactions are not in the logs of %s",
 		other.name, chosen.name)
 	return nil
@@ -303,6 +322,7 @@ func (l *Loaded) readNewestSnapshot(s *server) (*snapshot, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		snap, err := decodeSnapshotFile(f)
 		_ = f.Close()
 		if err == nil {
@@ -322,11 +342,13 @@ func (l *Loaded) build(s *server) error {
 	if err != nil {
 		return err
 	}
+
 	t := snap.tree
 	l.Tree = t
 	if s.backup {
 		return l.checkBackup(snap)
 	}
+
 	// Only the last digest decides. It covers the whole tree, and earlier ones can differ although nothing
 	// is damaged: see Txn.Digest. Also, a snapshot can be fuzzy beyond snap.end, because deletions and
 	// ACL changes do not always leave a zxid in it.
@@ -348,6 +370,7 @@ func (l *Loaded) build(s *server) error {
 	} else if snap.digestZxid < t.Zxid { // the snapshot is named after the start of an epoch
 		l.DigestVerified = t.MatchesDigest(snap.digest)
 	}
+
 	for _, log := range s.logsFrom(t.Zxid + 1) {
 		warning, err := readLog(log.path, func(x *Txn) error {
 			if x.Zxid <= t.Zxid { // in the snapshot, or logged again while synchronizing with a leader
@@ -356,6 +379,7 @@ func (l *Loaded) build(s *server) error {
 			if newEpoch := x.Zxid>>32 > t.Zxid>>32 && uint32(x.Zxid) == 1; x.Zxid != t.Zxid+1 && !newEpoch {
 				return fmt.Errorf("the transactions between zxids %#x and %#x are missing", int64(t.Zxid), int64(x.Zxid))
 			}
+
 			t.Apply(x)
 			l.Transactions++
 			l.DigestVerified = l.DigestVerified && len(x.changes) == 0 && x.Type != TxnCloseSession
@@ -374,6 +398,7 @@ func (l *Loaded) build(s *server) error {
 			l.warn("%s", warning)
 		}
 	}
+
 	if transient > 0 {
 		l.warn("ZooKeeper's digests differed from the tree %d times, and then matched again", transient)
 	}

@@ -109,6 +109,7 @@ func TestLoad_ReadsZooKeepersFiles(t *testing.T) {
 			if !l.DigestVerified || l.Transactions != 8 || tree.Zxid != lastRecordedZxid || l.Warnings != nil {
 				t.Errorf("Load() = %+v at zxid %d, want 8 verified transactions and no warnings", l, tree.Zxid)
 			}
+
 			var got []string
 			for _, path := range slices.Sorted(maps.Keys(tree.nodes)) {
 				n := tree.Node(path)
@@ -116,12 +117,14 @@ func TestLoad_ReadsZooKeepersFiles(t *testing.T) {
 				_, ephemeral := tree.Session(session)
 				got = append(got, fmt.Sprint(path, " ", n.Data == nil, n.Sequence, len(n.ACL), ephemeral, container, ttl))
 			}
+
 			want := []string{ // null, sequence, ACL entries, ephemeral, container, TTL
 				"/ false 5 1 false false 0", "/c true 0 1 false true 0", "/e true 0 1 true false 0",
 				"/p false 2 2 false false 0", "/p/é false 0 1 false false 0", "/t true 0 1 false false 3600000",
 				"/zookeeper false 0 1 false false 0", "/zookeeper/config false 0 1 false false 0",
 				"/zookeeper/quota false 0 1 false false 0",
 			}
+
 			if diff := cmp.Diff(want, got); diff != "" || len(tree.sessions) != 1 {
 				t.Errorf("%d sessions, want 1; znodes (-want +got):\n%s", len(tree.sessions), diff)
 			}
@@ -200,6 +203,7 @@ func TestLoad_TellsCrashesFromDamage(t *testing.T) {
 				}
 				return
 			}
+
 			warnings := strings.Join(l.Warnings, "\n")
 			if l.Tree.Zxid != c.zxid || !l.DigestVerified || !strings.Contains(warnings, c.warning) ||
 				(warnings == "") != (c.warning == "") {
@@ -216,6 +220,7 @@ func TestDecodeLog_AcceptsEveryTornWriteAndNoFlippedBit(t *testing.T) {
 		_, err = decodeLog(bytes.NewReader(b), func(*Txn) error { n++; return nil })
 		return n, err
 	}
+
 	complete, next := 0, 16
 	for i := 16; i < end; i++ {
 		if i == next+recordHeaderBytes+len(txns[complete])+1 {
@@ -225,11 +230,13 @@ func TestDecodeLog_AcceptsEveryTornWriteAndNoFlippedBit(t *testing.T) {
 		if n, err := count(append(log[:i:i], make([]byte, len(log)-i)...)); err != nil || n != complete {
 			t.Fatalf("a write that stopped at offset %d: %d transactions, %v; want %d", i, n, err, complete)
 		}
+
 		// A record starts with four zeros.
 		warning, err := decodeLog(bytes.NewReader(log[:i]), func(*Txn) error { return nil })
 		if err == nil && (warning == "" || i > next+4) {
 			t.Fatalf("a file that is cut at offset %d, in the record at %d: warning %q and no error", i, next, warning)
 		}
+
 		for bit := range 8 {
 			log[i] ^= 1 << bit
 			if n, err := count(log); err == nil {
@@ -292,6 +299,7 @@ func TestLoad_ChoosesLikeAnElection(t *testing.T) {
 		}
 		return snapshots.write(t) + "," + logs.write(t)
 	}
+
 	short := server("1", 2)
 	long := server("1", 8)
 	later := server("2", 3)
@@ -311,6 +319,7 @@ func TestLoad_ChoosesLikeAnElection(t *testing.T) {
 			t.Errorf("Load(%q) chose %s with warnings %q, want %s", c.dirs, l.Dir, l.Warnings, c.want)
 		}
 	}
+
 	for want, dirs := range map[string][]string{
 		"different ensembles": {short, "testdata/3.9-snappy"},
 		"the same server":     {"testdata/3.9", "testdata/3.9/"},
@@ -359,6 +368,7 @@ func BenchmarkLoad_MillionZnodes(b *testing.B) {
 		}
 		tree.Put(path, &Node{Data: make([]byte, 100), ACL: openACL})
 	}
+
 	tree.Zxid = 1
 	start := time.Now()
 	content := snapshotOf(tree)

@@ -27,6 +27,7 @@ func readLog(path string, visit func(*Txn) error) (warning string, err error) {
 		return "", err
 	}
 	defer f.Close() //nolint:errcheck // the file is read-only
+
 	warning, err = decodeLog(f, visit)
 	if err != nil {
 		return "", fmt.Errorf("read log %s: %w", path, err)
@@ -42,11 +43,13 @@ func decodeLog(file io.ReadSeeker, visit func(*Txn) error) (warning string, err 
 	if _, err := r.Peek(1); err == io.EOF {
 		return "is empty, as if the server was killed while creating it", nil
 	}
+
 	d := &decoder{r: r}
 	d.header(logMagic)
 	if d.err != nil {
 		return "", d.err
 	}
+
 	for {
 		start := d.offset
 		sum := d.int64()
@@ -56,6 +59,7 @@ func decodeLog(file io.ReadSeeker, visit func(*Txn) error) (warning string, err 
 			if _, err := file.Seek(start, io.SeekStart); err != nil {
 				return "", err
 			}
+
 			tail, err := io.ReadAll(file)
 			if err == nil {
 				warning, err = checkTail(tail)
@@ -68,6 +72,7 @@ func decodeLog(file io.ReadSeeker, visit func(*Txn) error) (warning string, err 
 			}
 			return warning, nil
 		}
+
 		x, err := DecodeTxn(b)
 		if err == nil {
 			err = visit(x)
@@ -90,12 +95,14 @@ func checkTail(tail []byte) (warning string, err error) {
 		// use up the zeros. A few zeros can also be the beginning of a checksum.
 		return "without the usual padding; if the file is a copy, check that it is complete", nil
 	}
+
 	switch {
 	case len(written) == 0:
 		return "", nil
 	case len(tail) < recordHeaderBytes:
 		return "", errTruncatedLog
 	}
+
 	sum := binary.BigEndian.Uint64(tail)
 	length := int64(binary.BigEndian.Uint32(tail[8:]))
 	last := recordHeaderBytes + length // the position of recordEnd
@@ -105,6 +112,7 @@ func checkTail(tail []byte) (warning string, err error) {
 	if last >= int64(len(tail)) {
 		return "", errTruncatedLog
 	}
+
 	// A damaged length can make complete records look like the beginning of a longer one.
 	running := adler32.New()
 	for i := recordHeaderBytes; i < len(written); i++ {

@@ -51,6 +51,7 @@ func decodeBody(d *decoder) (t *Tree, highest znode.Zxid) {
 		key := d.int64()
 		acls[key] = t.intern(d.acl())
 	})
+
 	for {
 		path := d.string()
 		if path == "/" || d.err != nil {
@@ -59,6 +60,7 @@ func decodeBody(d *decoder) (t *Tree, highest znode.Zxid) {
 		if path == "" {
 			path = "/"
 		}
+
 		d.checkPath(path)
 		n := &Node{Data: d.buffer()}
 		var known bool
@@ -66,11 +68,13 @@ func decodeBody(d *decoder) (t *Tree, highest znode.Zxid) {
 		if !known {
 			n.ACL = missingACL
 		}
+
 		n.Czxid, n.Mzxid, n.CreateTime, n.UpdateTime = d.zxid(), d.zxid(), d.int64(), d.int64()
 		n.Version, n.Sequence, n.ACLVersion, n.Owner, n.Pzxid = d.int32(), d.int32(), d.int32(), d.int64(), d.zxid()
 		t.Put(path, n)
 		highest = max(highest, n.Czxid, n.Mzxid, n.Pzxid)
 	}
+
 	if t.nodes["/"] == nil {
 		d.fail("the root znode is missing")
 	}
@@ -94,6 +98,7 @@ func decodeSnapshotFile(file io.Reader) (*snapshot, error) {
 	if err != nil {
 		return nil, fmt.Errorf("offset 0: %w", err)
 	}
+
 	sum := adler32.New()
 	d := &decoder{r: io.TeeReader(r, sum)}
 	seal := func() {
@@ -105,6 +110,7 @@ func decodeSnapshotFile(file io.Reader) (*snapshot, error) {
 			d.fail("invalid marker after the checksum")
 		}
 	}
+
 	d.header(snapshotMagic)
 	s := new(snapshot)
 	s.tree, s.end = decodeBody(d)
@@ -123,6 +129,7 @@ func decodeSnapshotFile(file io.Reader) (*snapshot, error) {
 		}
 		seal()
 	}
+
 	if _, err := r.Peek(1); err == nil {
 		if last := d.zxid(); uint32(last) != 0 { // the start of an epoch is not a transaction
 			s.end = max(s.end, last)
@@ -175,6 +182,7 @@ func (s *snappyReader) Read(p []byte) (int, error) {
 		if _, err := s.r.Peek(1); err != nil {
 			return 0, err
 		}
+
 		const maxRatio = 22 // Snappy's densest element encodes 64 bytes in 3
 		compressed := s.d.buffer()
 		n, err := snappy.DecodedLen(compressed)
@@ -188,9 +196,11 @@ func (s *snappyReader) Read(p []byte) (int, error) {
 			s.d.fail("%w", err)
 		}
 	}
+
 	if s.d.err != nil {
 		return 0, fmt.Errorf("compressed %w", s.d.err)
 	}
+
 	n := copy(p, s.block)
 	s.block = s.block[n:]
 	return n, nil
@@ -202,6 +212,7 @@ func WriteSnapshot(w io.Writer, t *Tree) error {
 	if err := t.Check(); err != nil {
 		return fmt.Errorf("write snapshot: %w", err)
 	}
+
 	buffered := bufio.NewWriterSize(w, 1<<16)
 	sum := adler32.New()
 	var e encoder
@@ -210,12 +221,14 @@ func WriteSnapshot(w io.Writer, t *Tree) error {
 		_, _ = sum.Write(b)
 		e = b[:0]
 	}
+
 	seal := func() { write(e.int64(int64(sum.Sum32())).string("/")) }
 
 	write(e.int32(snapshotMagic, formatVersion).int64(-1).int32(int32(len(t.sessions))))
 	for _, id := range slices.Sorted(maps.Keys(t.sessions)) {
 		write(e.int64(id).int32(t.sessions[id]))
 	}
+
 	paths := slices.Sorted(maps.Keys(t.nodes)) // a parent sorts before its children
 	keys := make([]int64, len(paths))
 	keyOf := map[string]int64{}
@@ -229,6 +242,7 @@ func WriteSnapshot(w io.Writer, t *Tree) error {
 			table = append(table.int64(keys[i]), e...)
 		}
 	}
+
 	write(append(e[:0].int32(int32(len(keyOf))), table...))
 	for i, path := range paths {
 		n := t.nodes[path]
@@ -236,6 +250,7 @@ func WriteSnapshot(w io.Writer, t *Tree) error {
 			int64(keys[i], int64(n.Czxid), int64(n.Mzxid), n.CreateTime, n.UpdateTime).
 			int32(n.Version, n.Sequence, n.ACLVersion).int64(n.Owner, int64(n.Pzxid)))
 	}
+
 	write(e.string("/"))
 	seal()
 	write(e.int64(int64(t.Zxid)).int32(digestVersion).int64(int64(t.digest)))

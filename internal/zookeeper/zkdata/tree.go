@@ -212,6 +212,7 @@ func (t *Tree) Check() error {
 		if path == "/" {
 			continue
 		}
+
 		parentPath, _ := znode.Parent(path)
 		parent := t.nodes[parentPath]
 		if parent == nil {

@@ -40,6 +40,7 @@ func TestApply_RepairsEveryFuzzySnapshot(t *testing.T) {
 					for range 1 + r.IntN(3) {
 						c.path += fmt.Sprint("/", r.IntN(2))
 					}
+
 					n := live.Node(c.path)
 					parent := live.Node(path.Dir(c.path))
 					switch {
@@ -57,10 +58,12 @@ func TestApply_RepairsEveryFuzzySnapshot(t *testing.T) {
 						c.kind = TxnSetACL
 						c.version = n.ACLVersion + 1
 					}
+
 					log = append(log, &Txn{Zxid: live.Zxid + 1, Time: r.Int64(), Type: c.kind, changes: []change{c}})
 					live.Apply(log[len(log)-1])
 				}
 			}
+
 			write(50)
 			log = nil
 			fuzzy := emptyTree()
@@ -74,6 +77,7 @@ func TestApply_RepairsEveryFuzzySnapshot(t *testing.T) {
 					}
 				}
 			}
+
 			visit("/")
 			for _, x := range log {
 				fuzzy.Apply(x)
@@ -95,12 +99,14 @@ func TestApply_ReportsEveryChange(t *testing.T) {
 				delete(nodes, p)
 			}
 		}
+
 		tree.OnSession = func(id int64) {
 			sessions[id], _ = tree.Session(id)
 			if sessions[id] == 0 {
 				delete(sessions, id)
 			}
 		}
+
 		first, _ := records(f["log.1"])
 		second, _ := records(f["log.7"])
 		for _, b := range append(first, second...) {
@@ -188,6 +194,7 @@ func TestDecoders_DoNotTrustLengths(t *testing.T) {
 			t.Errorf("%x was accepted", b)
 		}
 	}
+
 	runtime.ReadMemStats(&after)
 	if after.TotalAlloc-before.TotalAlloc > 4<<20 {
 		t.Errorf("decoding allocated %d bytes, want at most 4 MiB", after.TotalAlloc-before.TotalAlloc)
@@ -203,21 +210,25 @@ func FuzzDecodeTxn(f *testing.F) {
 			}
 		}
 	}
+
 	start := must(Load([]string{"testdata/3.9/snapshot.6"})).Tree
 	f.Fuzz(func(t *testing.T, b []byte) {
 		x, err := DecodeTxn(b)
 		if err != nil {
 			return
 		}
+
 		tree := emptyTree()
 		rebuilt := emptyTree()
 		for p, n := range start.Nodes() {
 			tree.Put(p, n)
 		}
+
 		tree.Apply(x)
 		for p, n := range tree.Nodes() {
 			rebuilt.Put(p, n)
 		}
+
 		rebuilt.sessions = tree.sessions
 		wantSameTree(t, tree, rebuilt)
 	})
@@ -229,6 +240,7 @@ func FuzzDecodeFiles(f *testing.F) {
 			f.Add(b[:min(len(b), 1024)])
 		}
 	}
+
 	f.Add(readFiles("3.9")["snapshot.6"][16:])
 	f.Fuzz(func(t *testing.T, b []byte) {
 		_, _ = decodeLog(bytes.NewReader(b), func(*Txn) error { return nil })

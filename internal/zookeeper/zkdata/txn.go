@@ -94,6 +94,7 @@ func DecodeTxn(b []byte) (*Txn, error) {
 				}
 			}
 		})
+
 		if failed {
 			x.changes = nil
 		}
@@ -104,6 +105,7 @@ func DecodeTxn(b []byte) (*Txn, error) {
 			x.Data = x.changes[0].data
 		}
 	}
+
 	if r.Len() > 0 {
 		if version, digest := d.int32(), d.int64(); version == digestVersion {
 			x.Digest = uint64(digest)
@@ -163,6 +165,7 @@ func (t *Tree) Apply(x *Txn) {
 	for _, c := range x.changes {
 		t.applyChange(x, c)
 	}
+
 	switch x.Type {
 	case TxnCreateSession:
 		t.PutSession(x.Session, x.timeoutMs)

@@ -33,6 +33,7 @@ func (j *job) checkACLs(ctx context.Context, to target, r *Report) error {
 	if err != nil {
 		return fmt.Errorf("read the target: %w", err)
 	}
+
 	verdicts := map[znode.Identity]verdict{znode.Anyone: {}}
 	var unusable, unknown []string
 	for _, z := range slices.Concat(j.ancestors, j.source.list) {
@@ -41,6 +42,7 @@ func (j *job) checkACLs(ctx context.Context, to target, r *Report) error {
 			if id.Scheme == znode.SchemeDigest { // it needs no configuration, and must not be printed
 				continue
 			}
+
 			v, ok := verdicts[id]
 			if !ok {
 				v, err = check(id)
@@ -49,6 +51,7 @@ func (j *job) checkACLs(ctx context.Context, to target, r *Report) error {
 				}
 				verdicts[id] = v
 			}
+
 			name := fmt.Sprintf("%q", id.Scheme+":"+id.ID)
 			override := ", or pass --allow-unusable-acls"
 			switch {
@@ -65,6 +68,7 @@ func (j *job) checkACLs(ctx context.Context, to target, r *Report) error {
 			}
 		}
 	}
+
 	r.lose("access through these ACL entries, until the target can authenticate their identities", unusable)
 	r.lose("possibly access through these ACL entries: check that clients have the same addresses, users and "+
 		"certificates on the target", unknown)

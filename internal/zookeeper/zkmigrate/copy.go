@@ -122,14 +122,17 @@ func run(ctx context.Context, from store, to target, j *job) (*Report, error) {
 	if err := j.readTarget(ctx, from, to); err != nil {
 		return nil, err
 	}
+
 	select {
 	case <-time.After(j.Settle):
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	}
+
 	if err := j.checkSource(ctx, from, "check source", "nothing was written"); err != nil {
 		return nil, err
 	}
+
 	r := &Report{Znodes: len(j.source.list)}
 	if err := j.checkACLs(ctx, to, r); err != nil {
 		return nil, err
@@ -137,11 +140,13 @@ func run(ctx context.Context, from store, to target, j *job) (*Report, error) {
 	if err := to.prepare(ctx, j); err != nil {
 		return nil, err
 	}
+
 	var err error
 	r.Written, err = to.write(ctx, j)
 	if err != nil {
 		return nil, fmt.Errorf("the copy did not finish; run it again to continue: %w", err)
 	}
+
 	copied, err := j.verify(ctx, to)
 	if err != nil {
 		return nil, err
@@ -149,9 +154,11 @@ func run(ctx context.Context, from store, to target, j *job) (*Report, error) {
 	if err := j.checkSource(ctx, from, "recheck source", "delete the outdated copy from the target"); err != nil {
 		return nil, err
 	}
+
 	for _, z := range j.source.list {
 		r.Bytes += int64(len(z.data))
 	}
+
 	to.losses(j, copied, r)
 	r.lose("znodes below /zookeeper, such as quotas, were not copied", j.source.skipped)
 	return r, nil
@@ -165,6 +172,7 @@ func (j *job) readSource(ctx context.Context, from store) (err error) {
 	if len(j.source.list) == 0 {
 		return rejectf(catalog.ErrZnodeNotExist, "the source has no znode %s", j.Root)
 	}
+
 	for _, z := range j.source.list {
 		if z.stat.Owner != 0 {
 			return rejectf(catalog.ErrZnodeConflict,
@@ -183,6 +191,7 @@ func (j *job) readTarget(ctx context.Context, from store, to target) (err error)
 	if err != nil {
 		return fmt.Errorf("read the target: %w", err)
 	}
+
 	for _, have := range j.existing.list {
 		problem := "is not in the source"
 		if want := j.source.byPath[have.path]; want != nil {
@@ -195,11 +204,13 @@ func (j *job) readTarget(ctx context.Context, from store, to target) (err error)
 		return rejectf(catalog.ErrZnodeConflict,
 			"the target has unrelated data: znode %s %s; delete it, or copy another subtree", have.path, problem)
 	}
+
 	for path, ok := znode.Parent(j.Root); ok; path, ok = znode.Parent(path) {
 		have, err := to.get(ctx, path, false)
 		if err != nil {
 			return fmt.Errorf("read the target: %w", err)
 		}
+
 		missing := have == nil && path != "/" // Stave creates its root on first use
 		z, err := from.get(ctx, path, missing)
 		if err != nil {
@@ -208,6 +219,7 @@ func (j *job) readTarget(ctx context.Context, from store, to target) (err error)
 		if z == nil {
 			return changed(path, "nothing was written")
 		}
+
 		j.zxid = max(j.zxid, z.lastZxid())
 		if missing {
 			j.ancestors = slices.Insert(j.ancestors, 0, z)
@@ -242,6 +254,7 @@ func (j *job) verify(ctx context.Context, to target) (*tree, error) {
 	if err != nil {
 		return nil, fmt.Errorf("verify the target: %w", err)
 	}
+
 	for _, want := range j.source.list {
 		property := "existence"
 		if have := copied.byPath[want.path]; have != nil {

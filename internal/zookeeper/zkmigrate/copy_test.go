@@ -31,10 +31,12 @@ func TestCopy_PreservesTree(t *testing.T) {
 		if r := testkit.Must(run(t.Context(), from, to, options("/")))(t); r.Znodes != 10 || r.Written != 10 {
 			t.Errorf("report = %+v, want 10 znodes, all written", r)
 		}
+
 		wantCopy(t, from, to, "/", exact)
 		if r := testkit.Must(run(t.Context(), from, to, options("/")))(t); r.Written != 0 {
 			t.Errorf("the second copy wrote %d znodes, want 0", r.Written)
 		}
+
 		to.edit(func(c *zk.Conn) {
 			if path := testkit.Must(c.Create("/app/queue/item-", nil, zk.FlagSequence, open))(t); path != "/app/queue/item-0000001502" {
 				t.Errorf("the next sequential znode is %s, want sequence number 1502", path)
@@ -91,6 +93,7 @@ func TestToStave_ResumesAfterEveryCommand(t *testing.T) {
 				cancel()
 			}
 		}
+
 		_, err := toStave(ctx, from, to, o)
 		cancel()
 		if err == nil && attempt > 5 {
@@ -113,6 +116,7 @@ func TestToZooKeeper_ResumesAfterEveryWrite(t *testing.T) {
 		write := slices.Contains([]uint32{create, setData, setACL, multi}, binary.BigEndian.Uint32(request[4:]))
 		return !write || strings.Contains(string(request), probePath) || writes.Add(1) == 1
 	})
+
 	for attempt := 1; ; attempt++ {
 		writes.Store(0)
 		// List the address twice, so that the client reconnects without pausing.
@@ -136,6 +140,7 @@ func TestCopy_RejectsSourceInUse(t *testing.T) {
 			_, err := run(t.Context(), from, to, options("/app"))
 			wantError(t, err, catalog.ErrZnodeConflict, "ephemeral znode /app/leader")
 		})
+
 		c := from.dial().conn
 		for _, change := range []func(){
 			func() { testkit.Must(c.Set("/app/a", []byte{}, -1))(t) },
@@ -145,9 +150,11 @@ func TestCopy_RejectsSourceInUse(t *testing.T) {
 			_, err := run(t.Context(), from, to, after(options("/app"), "read source", change))
 			wantError(t, err, catalog.ErrZnodeConflict, "the source is changing: znode /app/a")
 		}
+
 		if got := to.dump("/app", false); len(got) > 0 {
 			t.Errorf("the target contains %q after the rejected copies, want nothing written", got)
 		}
+
 		_, err := run(t.Context(), from, to, after(options("/app"), "write", func() { testkit.Must(c.Set("/app", nil, -1))(t) }))
 		wantError(t, err, catalog.ErrZnodeConflict, "delete the outdated copy")
 	})
@@ -159,6 +166,7 @@ func TestCopy_RejectsUnrelatedTarget(t *testing.T) {
 		for _, path := range []string{"/extra", "/data", "/version", "/acl"} {
 			testkit.Must(run(t.Context(), from, to, options(path)))(t)
 		}
+
 		from.create("/new")
 		to.edit(func(c *zk.Conn) {
 			testkit.Must(c.Set("/data", []byte("other"), -1))(t)
@@ -166,6 +174,7 @@ func TestCopy_RejectsUnrelatedTarget(t *testing.T) {
 			testkit.Must(c.SetACL("/acl", private, -1))(t)
 			testkit.Must(c.Create("/extra/child", nil, 0, open))(t)
 		})
+
 		before := to.dump("/", true)
 		for path, text := range map[string]string{
 			"/": "unrelated data", "/extra": "znode /extra", "/data": "its data", "/version": "its version", "/acl": "its ACL",
@@ -173,6 +182,7 @@ func TestCopy_RejectsUnrelatedTarget(t *testing.T) {
 			_, err := run(t.Context(), from, to, options(path))
 			wantError(t, err, catalog.ErrZnodeConflict, text)
 		}
+
 		if diff := cmp.Diff(before, to.dump("/", true)); diff != "" {
 			t.Errorf("the target was changed (-before +after):\n%s", diff)
 		}
@@ -225,6 +235,7 @@ func TestToZooKeeper_RejectsDataAboveMaxBuffer(t *testing.T) {
 	if got := to.dump("/app", false); len(got) > 0 {
 		t.Errorf("the target contains %q after the rejected copy, want nothing written", got)
 	}
+
 	from.edit(func(c *zk.Conn) { testkit.Must(c.Set("/app/big", make([]byte, fits), -1))(t) })
 	testkit.Must(ToZooKeeper(t.Context(), from.stave, dial(t, addr, credentials), options("/app")))(t)
 }
@@ -238,6 +249,7 @@ func TestToZooKeeper_ReportsLosses(t *testing.T) {
 		testkit.Must(c.CreateContainer("/container", nil, zk.FlagContainer, open))(t)
 		testkit.Must(c.CreateTTL("/ttl", nil, zk.FlagTTL, open, time.Hour))(t)
 	})
+
 	o := options("/")
 	o.MaxReplay = 1000
 	got := fmt.Sprint(testkit.Must(toZooKeeper(t.Context(), from, to, o))(t).NotPreserved)
@@ -249,6 +261,7 @@ func TestToZooKeeper_ReportsLosses(t *testing.T) {
 			t.Errorf("reported losses = %s, want them to contain %q", got, want)
 		}
 	}
+
 	// A second copy with a higher limit raises the counters fully.
 	testkit.Must(toZooKeeper(t.Context(), from, to, options("/")))(t)
 	wantCopy(t, from, to, "/app", false)

@@ -69,11 +69,13 @@ func (d *dialer) connect(ctx context.Context, servers []string) (*ZooKeeper, err
 	if deadline, ok := ctx.Deadline(); ok { // leave time for every server
 		d.timeout = min(d.timeout, time.Until(deadline)/time.Duration(len(servers)+1))
 	}
+
 	conn, events, err := zk.Connect(servers, sessionTimeout, zk.WithLogger(log.New(io.Discard, "", 0)),
 		zk.WithMaxConnBufferSize(znode.MaxDataBytes+1<<20), zk.WithHostProvider(d), zk.WithDialer(d.dial))
 	if err != nil {
 		return nil, fmt.Errorf("connect to ZooKeeper: %w", err)
 	}
+
 	for conn.State() != zk.StateHasSession {
 		select {
 		case <-events:
@@ -91,6 +93,7 @@ func (d *dialer) connect(ctx context.Context, servers []string) (*ZooKeeper, err
 func (d *dialer) failure(ctx context.Context) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	var reasons []string
 	denied := 0
 	for i, err := range d.failures {
@@ -99,6 +102,7 @@ func (d *dialer) failure(ctx context.Context) error {
 			denied++
 		}
 	}
+
 	switch {
 	case denied == len(d.servers) && d.allTried.Load(), denied > 0 && ctx.Err() != nil:
 		return rejectf(catalog.ErrAuthorization, "connect to ZooKeeper at %s", strings.Join(reasons, "; at "))
@@ -148,6 +152,7 @@ func (d *dialer) dial(network, server string, _ time.Duration) (_ net.Conn, err 
 	deadline := time.Now().Add(d.timeout)
 	ctx, cancel := context.WithDeadline(context.Background(), deadline)
 	defer cancel()
+
 	host, port, err := net.SplitHostPort(server)
 	if err == nil && len(d.addresses) == 0 {
 		d.addresses, err = d.lookup(ctx, host)
@@ -155,6 +160,7 @@ func (d *dialer) dial(network, server string, _ time.Duration) (_ net.Conn, err 
 	if err != nil {
 		return nil, err
 	}
+
 	address := net.JoinHostPort(d.addresses[0], port)
 	d.addresses = d.addresses[1:]
 	conn, err := new(net.Dialer).DialContext(ctx, network, address)

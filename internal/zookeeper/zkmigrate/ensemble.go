@@ -53,6 +53,7 @@ func parseEnsemble(text, from string) (e ensemble, _ error) {
 			}
 			continue
 		}
+
 		value, client, _ := strings.Cut(value, ";")
 		value, observer := strings.CutSuffix(strings.TrimSuffix(value, ":participant"), ":observer")
 		value, _, _ = strings.Cut(value, "|") // the first of several addresses
@@ -66,6 +67,7 @@ func parseEnsemble(text, from string) (e ensemble, _ error) {
 			host = from
 			e.unfenceable = "a server is configured with a wildcard address, which the others would adopt"
 		}
+
 		s := server{id: id, quorum: net.JoinHostPort(host, port), election: net.JoinHostPort(host, value[split+1:])}
 		if clientHost, port, err := net.SplitHostPort(client); err == nil {
 			s.client = client
@@ -73,6 +75,7 @@ func parseEnsemble(text, from string) (e ensemble, _ error) {
 				s.client = net.JoinHostPort(host, port)
 			}
 		}
+
 		switch {
 		case id > observerID && s.quorum == fenceVoter(int(id-observerID-1)).quorum:
 			e.fence = append(e.fence, s)
@@ -150,6 +153,7 @@ func anyAddr(ctx context.Context, names *dnscache.Cache, addrs []string, test fu
 	var probes sync.WaitGroup
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	for _, addr := range addrs {
 		probes.Go(func() {
 			conn, err := names.Dial(ctx, addr)
@@ -163,6 +167,7 @@ func anyAddr(ctx context.Context, names *dnscache.Cache, addrs []string, test fu
 			}
 		})
 	}
+
 	probes.Wait()
 	return found.Load()
 }

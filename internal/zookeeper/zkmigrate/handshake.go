@@ -62,6 +62,7 @@ func (c *authConn) handshake() ([]byte, error) {
 	if err := c.SetDeadline(c.deadline); err != nil {
 		return nil, err
 	}
+
 	response, err := c.readFrame(connectBytes)
 	if err != nil {
 		return nil, fmt.Errorf("open a session: %w", err)
@@ -85,6 +86,7 @@ func (c *authConn) authenticate() (ids []znode.Identity, err error) {
 			return nil, fmt.Errorf("authenticate as SASL user %q: %w", login.User, err)
 		}
 	}
+
 	for _, credential := range c.dialer.Digests {
 		request := appendBuffer(appendBuffer(make([]byte, 4), []byte(znode.SchemeDigest)), []byte(credential))
 		if _, err := c.call(xidAuth, opAuth, request); err != nil {
@@ -93,15 +95,18 @@ func (c *authConn) authenticate() (ids []znode.Identity, err error) {
 		user, password, _ := strings.Cut(credential, ":")
 		ids = append(ids, znode.Identity{Scheme: znode.SchemeDigest, ID: zk.DigestACL(0, user, password)[0].ID})
 	}
+
 	if c.dialer.noWhoAmI {
 		return append(ids, c.dialer.presumedIdentities()...), nil
 	}
+
 	list, err := c.call(1, opWhoAmI, nil)
 	if err != nil {
 		// A server closes the connection after an unknown request, so only the next attempt can succeed.
 		c.dialer.noWhoAmI = errors.Is(err, errNoWhoAmI)
 		return nil, err
 	}
+
 	for list = list[min(4, len(list)):]; len(list) > 0; {
 		scheme, rest := cutBuffer(list)
 		id, rest := cutBuffer(rest)
@@ -137,10 +142,12 @@ func (c *authConn) exchangeSASL() error {
 	if err != nil {
 		return err
 	}
+
 	response, verify, err := c.dialer.SASL.Respond(challenge)
 	if err != nil {
 		return rejectf(catalog.ErrAuthorization, "%s; check that it has a JAAS file with users", err)
 	}
+
 	final, err := send(response)
 	if err != nil {
 		return err
@@ -157,11 +164,13 @@ func (c *authConn) call(xid, op int32, body []byte) ([]byte, error) {
 	if _, err := c.Write(appendBuffer(nil, append(header, body...))); err != nil {
 		return nil, err
 	}
+
 	for {
 		frame, err := c.readFrame(headerBytes)
 		if err != nil {
 			return nil, err
 		}
+
 		switch got, code := int32(binary.BigEndian.Uint32(frame)), int32(binary.BigEndian.Uint32(frame[12:])); {
 		case got == xidPing: // Stave sends these while a request is delayed
 		case got != xid:

@@ -59,6 +59,7 @@ func newNodes(t *testing.T, configure ...func(*stave.ZooKeeperConfig)) (from, to
 		}
 		group.Go(func() { servers[i], errs[i] = stave.Start(t.Context(), cfg) })
 	}
+
 	group.Wait()
 	started := func(i int) *node {
 		s := testkit.Must(servers[i], errs[i])(t)
@@ -121,6 +122,7 @@ func (n *node) fill(bigBytes int) {
 			ops = append(ops, &zk.SetDataRequest{Path: "/app", Data: fmt.Append(nil, i), Version: -1},
 				&zk.CreateRequest{Path: "/app/queue/n", Acl: open}, &zk.DeleteRequest{Path: "/app/queue/n"})
 		}
+
 		testkit.Must(c.Multi(ops...))(t)
 		testkit.Must(c.Create("/app/queue/item-", []byte("item"), zk.FlagSequence, open))(t)
 	})
@@ -135,6 +137,7 @@ func (n *node) dump(path string, exact bool) (lines []string) {
 			if queue[0] == "/zookeeper" || errors.Is(err, zk.ErrNoNode) {
 				continue
 			}
+
 			acl, _, aclErr := c.GetACL(queue[0])
 			children, _, listErr := c.Children(queue[0])
 			if err := errors.Join(err, aclErr, listErr); err != nil {
@@ -147,6 +150,7 @@ func (n *node) dump(path string, exact bool) (lines []string) {
 				stat.Ctime = 0
 				stat.Mtime = 0
 			}
+
 			lines = append(lines, fmt.Sprintf("%s null=%v crc=%x %+v %v", queue[0], data == nil, crc32.ChecksumIEEE(data),
 				*stat, acl))
 			for _, name := range children {
@@ -215,6 +219,7 @@ func proxy(t *testing.T, addr string, allow func(request []byte) bool) string {
 		l.Close()
 		group.Wait()
 	})
+
 	group.Go(func() {
 		for client, err := l.Accept(); err == nil; client, err = l.Accept() {
 			server, err := net.Dial("tcp", addr)
@@ -222,10 +227,12 @@ func proxy(t *testing.T, addr string, allow func(request []byte) bool) string {
 				client.Close()
 				continue
 			}
+
 			group.Go(func() {
 				defer client.Close()
 				_, _ = io.Copy(client, server)
 			})
+
 			group.Go(func() {
 				defer server.Close()
 				for size := uint32(0); binary.Read(client, binary.BigEndian, &size) == nil; {

@@ -82,6 +82,7 @@ func Import(ctx context.Context, t *zkdata.Tree, to *Stave, o ImportOptions) (*S
 			"reached %#x; pass the directories of more servers, or --allow-older to discard the later writes",
 			t.Zxid, im.GetZxid())
 	}
+
 	r.readSource(im) // keep the record of a fence, in case this command is interrupted
 	if err := r.check(ctx, o); err != nil {
 		return nil, err
@@ -114,6 +115,7 @@ func (r *replica) check(ctx context.Context, o ImportOptions) error {
 	}); err != nil {
 		return err
 	}
+
 	var problems, warnings []string
 	var size int64
 	examples := map[znode.Identity]string{}
@@ -127,16 +129,19 @@ func (r *replica) check(ctx context.Context, o ImportOptions) error {
 				}
 				continue
 			}
+
 			z := importedNode(r.tree, path, n)
 			if err := z.Validate(); err != nil {
 				problems = append(problems, withoutCode(err).Error())
 				continue
 			}
+
 			size += state.ImportedSize(&z)
 			for _, entry := range n.ACL {
 				examples[entry.Identity] = min(path, cmp.Or(examples[entry.Identity], path))
 			}
 		}
+
 		for _, timeout := range r.tree.Sessions() {
 			sessions++
 			if int64(timeout) < shortTimeout.Milliseconds() {
@@ -144,12 +149,14 @@ func (r *replica) check(ctx context.Context, o ImportOptions) error {
 			}
 		}
 	})
+
 	if noPort := "Stave has no ZooKeeper port; restart its nodes with --zookeeper-addr"; !status.GetZookeeperListening() {
 		warnings = append(warnings, noPort)
 		if o.needsPort {
 			return rejectf(catalog.ErrInvalidArgument, "%s", noPort)
 		}
 	}
+
 	addresses := 0
 	for id, path := range examples {
 		v := staveVerdict(status.GetZookeeperIdentities(), id)
@@ -162,6 +169,7 @@ func (r *replica) check(ctx context.Context, o ImportOptions) error {
 			addresses++
 		}
 	}
+
 	if addresses > 0 {
 		warnings = append(warnings, fmt.Sprintf("ACLs name %d IP addresses; clients must reach Stave from these", addresses))
 	}
@@ -176,12 +184,15 @@ func (r *replica) check(ctx context.Context, o ImportOptions) error {
 	if sessions > state.MaxZooKeeperSessions {
 		problems = append(problems, fmt.Sprintf("ZooKeeper has %d sessions, limit %d", sessions, state.MaxZooKeeperSessions))
 	}
+
 	for _, w := range slices.Sorted(slices.Values(warnings)) {
 		r.Log("warning: %s", w)
 	}
+
 	if len(problems) == 0 {
 		return nil
 	}
+
 	const shown = 20
 	slices.Sort(problems)
 	return rejectf(catalog.ErrInvalidArgument, "Stave cannot take over this tree (%d problems): %s", len(problems),
@@ -196,6 +207,7 @@ func Exported(st *state.State) *zkdata.Tree {
 		if z.Path == "/zookeeper/config" || strings.HasPrefix(z.Path, "/zookeeper/quota/") { // ZooKeeper interprets these
 			continue
 		}
+
 		n := &zkdata.Node{
 			Data: z.Data, ACL: z.ACL, Czxid: z.Czxid, Mzxid: z.Mzxid, Pzxid: z.Pzxid, CreateTime: int64(z.CreateTime),
 			UpdateTime: int64(z.UpdateTime), Version: z.Version, ACLVersion: z.ACLVersion, Sequence: z.Sequence,
@@ -211,6 +223,7 @@ func Exported(st *state.State) *zkdata.Tree {
 		}
 		t.Put(z.Path, n)
 	}
+
 	for c := range st.Clients() {
 		if c.ZooKeeper() {
 			t.PutSession(int64(c.ID), int32(c.TTL))

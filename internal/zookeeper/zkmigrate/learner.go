@@ -104,11 +104,13 @@ func joinLeader(ctx context.Context, names *dnscache.Cache, e ensemble, kind int
 			failures = append(failures, err)
 			continue
 		}
+
 		linkCtx, cancel := context.WithCancel(ctx)
 		context.AfterFunc(linkCtx, func() { _ = conn.Close() }) //nolint:errcheck // reads and writes then fail
 		l := &link{conn: conn, close: cancel}
 		l.in = bufio.NewReaderSize(l, 64<<10)
 		l.host, _, _ = net.SplitHostPort(s.quorum) //nolint:errcheck // the address has been dialed
+
 		// The zxid is 0, because a higher epoch would raise that of the ensemble.
 		var p packet
 		if err = l.send(packet{kind, 0, encode(id, int32(learnerProtocol), int64(0))}); err == nil {
@@ -118,6 +120,7 @@ func joinLeader(ctx context.Context, names *dnscache.Cache, e ensemble, kind int
 			l.epoch = p.zxid &^ math.MaxUint32
 			return l, nil
 		}
+
 		cancel()
 		failures = append(failures, fmt.Errorf("%s rejected the learner (%w); TLS and SASL between servers are not supported",
 			s.quorum, errors.Join(err, errProtocol)))
@@ -147,6 +150,7 @@ func (l *link) receive() (p packet, err error) {
 	if _, err = io.ReadFull(l.in, header[:]); err != nil {
 		return p, err
 	}
+
 	p.kind, p.zxid = int32(binary.BigEndian.Uint32(header[:])), znode.Zxid(binary.BigEndian.Uint64(header[4:]))
 	p.data, err = readBuffer(l.in)
 	if err != nil {
@@ -252,8 +256,10 @@ func echoVotes(ctx context.Context, names *dnscache.Cache, as, to server) error 
 	if err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	context.AfterFunc(ctx, func() { _ = conn.Close() }) //nolint:errcheck // reads and writes then fail
 	// A vote from an outdated round is not counted, and makes the server repeat its own.
 	outdated := encode(looking, to.id, int64(0), int64(-1), int64(0), version)

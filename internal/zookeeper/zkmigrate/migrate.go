@@ -80,6 +80,7 @@ func Migrate(ctx context.Context, to *Stave, o MigrateOptions) (*Summary, error)
 	}
 	defer m.names.Close()
 	defer m.tasks.Wait()
+
 	o = m.o
 	switch stopped := im.GetPhase() == pb.ImportPhase_IMPORT_PHASE_STOPPED; {
 	case im.GetPhase() == pb.ImportPhase_IMPORT_PHASE_FINISHED && slices.Equal(m.source.From, o.From):
@@ -109,6 +110,7 @@ func Migrate(ctx context.Context, to *Stave, o MigrateOptions) (*Summary, error)
 			return m.serve(ctx)
 		}
 	}
+
 	if err := m.run(ctx); err != nil {
 		if ctx.Err() != nil {
 			err = context.Cause(ctx)
@@ -132,6 +134,7 @@ func loadMigration(ctx context.Context, to *Stave, o MigrateOptions) (*migration
 	if err != nil {
 		return nil, nil, err
 	}
+
 	m.readSource(im)
 	if im.GetPhase() == pb.ImportPhase_IMPORT_PHASE_FINISHED {
 		m.source.Fenced = false
@@ -140,6 +143,7 @@ func loadMigration(ctx context.Context, to *Stave, o MigrateOptions) (*migration
 		return nil, nil, rejectf(catalog.ErrInvalidArgument, "--from is %s, but the interrupted cut-over used %s",
 			strings.Join(o.From, ","), strings.Join(m.source.From, ","))
 	}
+
 	m.ensemble, err = parseEnsemble(m.source.Config, m.source.Host)
 	return m, im, err
 }
@@ -176,6 +180,7 @@ func (m *migration) run(parent context.Context) (err error) {
 		}
 		stop()
 	}()
+
 	// A fenced ensemble has no leader until this command votes, so the mirror can only start after that.
 	m.writing = ctx
 	resumed := m.source.Fenced
@@ -184,6 +189,7 @@ func (m *migration) run(parent context.Context) (err error) {
 			return err
 		}
 	}
+
 	m.names.Track(slices.Concat(m.o.From, m.ensemble.voterAddrs(), m.ensemble.clientAddrs()))
 	start(func() error { m.observe(ctx); return nil })
 	if !resumed {
@@ -194,6 +200,7 @@ func (m *migration) run(parent context.Context) (err error) {
 	if err := sequence(ctx, m.confirm, m.claim); err != nil {
 		return err
 	}
+
 	mirroring := make(chan struct{})
 	start(func() error { return m.mirror(ctx, mirroring) })
 	caughtUp := func(ctx context.Context) error {
@@ -209,6 +216,7 @@ func (m *migration) run(parent context.Context) (err error) {
 			return err
 		}
 	}
+
 	switch {
 	case m.o.CutOver == nil:
 		if m.o.Once {
@@ -219,6 +227,7 @@ func (m *migration) run(parent context.Context) (err error) {
 	case m.source.Manual != "":
 		return sequence(ctx, m.stopManually, m.flushAndStop) // a new leader may have caused another write
 	}
+
 	if !resumed { // the tree may have changed during the first copy
 		if err := m.checkTree(ctx); err != nil {
 			return err
@@ -252,11 +261,13 @@ func (m *migration) checkTree(ctx context.Context) error { return m.check(ctx, m
 func (m *migration) session(ctx context.Context, timeout time.Duration, f func(*zk.Conn) error) error {
 	connecting, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
 	k, err := DialZooKeeper(connecting, m.o.From, m.o.Credentials)
 	if err != nil {
 		return err
 	}
 	defer m.tasks.Go(k.Close) // this takes a second if ZooKeeper no longer commits
+
 	result := make(chan error, 1)
 	m.tasks.Go(func() { result <- f(k.conn) })
 	select {
@@ -273,6 +284,7 @@ func (m *migration) survey(ctx context.Context) error {
 	if known && m.source.Manual != "" && !m.o.Credentials.serving(ctx, m.names, m.o.From) {
 		return nil // the operator has blocked the client ports
 	}
+
 	s := sourceRecord{From: m.o.From}
 	var denied error
 	if err := m.session(ctx, m.o.ConnectTimeout, func(c *zk.Conn) error {
@@ -291,6 +303,7 @@ func (m *migration) survey(ctx context.Context) error {
 	}); err != nil {
 		return err
 	}
+
 	e, err := parseEnsemble(s.Config, s.Host)
 	switch {
 	case err != nil:
@@ -309,6 +322,7 @@ func (m *migration) survey(ctx context.Context) error {
 	default:
 		s.Manual = e.unfenceable
 	}
+
 	m.source = s
 	m.ensemble = e
 	advertised, err := m.advertised(ctx)
@@ -347,6 +361,7 @@ func (m *migration) confirm(ctx context.Context) error {
 			return err
 		}
 	}
+
 	m.Log("to undo an unfinished cut-over, run this command with --abort instead of --cut-over")
 	m.Log("to undo it without Stave, stop all ZooKeeper servers, delete their *.dynamic.next files and the servers with "+
 		"IDs above %d from their dynamicConfigFile, and start them", observerID)
@@ -371,6 +386,7 @@ func (m *migration) verify(ctx context.Context) error {
 		if m.observed().verified {
 			return nil
 		}
+
 		// Closing a session that cannot exist changes nothing, but is a transaction with a digest. It also works
 		// when the client ports are blocked.
 		const unusedSession = int64(-2)
@@ -382,6 +398,7 @@ func (m *migration) verify(ctx context.Context) error {
 			return err
 		}
 	}
+
 	if o := m.observed(); o.mismatches > 0 {
 		return rejectf(catalog.ErrZnodeConflict, "the mirror differs from ZooKeeper's last %d digests; check ZooKeeper's "+
 			"digest_mismatches_count, and run the command again", o.mismatches)
@@ -397,6 +414,7 @@ func (m *migration) report(ctx context.Context) error {
 	if err := sequence(ctx, m.catchUp, m.flushAll); err != nil {
 		return err
 	}
+
 	m.locked(func() {
 		digest, sessions := "not compared", 0
 		if m.verified {
@@ -430,8 +448,10 @@ func (m *migration) vote(parent context.Context, f func(context.Context) error) 
 	if err := m.checkClaim(parent); err != nil { // even without votes, a quorum would let ZooKeeper serve reads
 		return err
 	}
+
 	ctx, start, stop := background(parent)
 	defer stop()
+
 	e := m.observed().ensemble
 	var followers []*follower
 	for _, self := range e.activeFence() {
@@ -444,6 +464,7 @@ func (m *migration) vote(parent context.Context, f func(context.Context) error) 
 				return nil
 			})
 		}
+
 		f := new(follower)
 		followers = append(followers, f)
 		start(func() error {
@@ -457,6 +478,7 @@ func (m *migration) vote(parent context.Context, f func(context.Context) error) 
 			}
 		})
 	}
+
 	// The claim is checked after connecting and before voting. A command that takes over later therefore writes its
 	// marker where these followers see it, and they cannot help ZooKeeper to commit beyond it.
 	err := until(
@@ -466,11 +488,13 @@ func (m *migration) vote(parent context.Context, f func(context.Context) error) 
 	if err == nil {
 		err = m.checkClaim(ctx)
 	}
+
 	for _, f := range followers {
 		if err == nil {
 			err = f.update(func() { f.voting = true })
 		}
 	}
+
 	if err == nil {
 		err = f(ctx)
 	}
@@ -486,13 +510,16 @@ func (m *migration) fence(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	m.locked(func() { m.source.Fenced = true })
 	if err := m.flushAll(ctx); err != nil {
 		return err
 	}
+
 	marker := markerPrefix + rand.Text()
 	committing, cancel := context.WithTimeout(ctx, commitTimeout)
 	defer cancel()
+
 	if err := m.session(committing, m.o.ConnectTimeout, func(c *zk.Conn) error {
 		if e := m.observed().ensemble; !e.fenced() {
 			m.Log("fencing ZooKeeper")
@@ -509,21 +536,25 @@ func (m *migration) fence(ctx context.Context) error {
 	}); err != nil {
 		return err
 	}
+
 	if err := until(committing, func() bool { return string(m.observed().marker.Data) == marker }); err != nil {
 		return fmt.Errorf("wait for the last transaction: %w", err)
 	}
+
 	switch o := m.observed(); {
 	case !o.ensemble.fenced() || m.zxid() != o.marker.Zxid:
 		return errors.New("ZooKeeper's configuration changed during the cut-over")
 	case o.mismatches > 0:
 		return errors.New("the digest of the last transaction differs from the mirror")
 	}
+
 	// The command's own session would otherwise stay open in Stave until it expires.
 	m.locked(func() { m.tree.Apply(&zkdata.Txn{Type: zkdata.TxnCloseSession, Session: m.marker.Session}) })
 	m.Log("ZooKeeper has stopped committing at zxid %#x", m.zxid())
 	if err := m.flushAndStop(ctx); err != nil {
 		return err
 	}
+
 	m.Log("Stave has every transaction")
 	return nil
 }
@@ -540,6 +571,7 @@ func (m *migration) stopManually(ctx context.Context) error {
 			m.keepAlive = false
 			m.ending = false
 		})
+
 		m.Log("step 1 of 2: block all clients from ZooKeeper, including their open connections, or send them to Stave; "+
 			"the command waits until %s no longer serve, and the zxid is still", strings.Join(m.o.From, ","))
 		for still := false; !still; {
@@ -549,15 +581,18 @@ func (m *migration) stopManually(ctx context.Context) error {
 			if err := m.catchUp(ctx); err != nil {
 				return err
 			}
+
 			zxid := m.zxid()
 			if err := cmp.Or(sleep(ctx, quietTime), m.catchUp(ctx)); err != nil {
 				return err
 			}
+
 			still = m.zxid() == zxid && blocked()
 			if m.zxid() != zxid {
 				m.Log("ZooKeeper is still committing transactions, so some client is not blocked")
 			}
 		}
+
 		zxid := m.zxid()
 		if m.observed().mismatches > 0 {
 			return rejectf(catalog.ErrZnodeConflict, "the digest of the last transaction differs from the mirror; unblock "+
@@ -566,6 +601,7 @@ func (m *migration) stopManually(ctx context.Context) error {
 		if err := m.flushAndStop(ctx); err != nil {
 			return err
 		}
+
 		m.Log("Stave has every transaction up to zxid %#x", zxid)
 		if m.awaitStopped(ctx, func() bool { return m.zxid() == zxid }) {
 			return nil
@@ -588,6 +624,7 @@ func (m *migration) awaitStopped(ctx context.Context, unchanged func() bool) boo
 			func() bool { return !m.o.Credentials.serving(ctx, m.names, addrs) || sleep(ctx, 4*pollInterval) != nil },
 		) == nil
 	}
+
 	m.Log("step 2 of 2: stop all ZooKeeper servers, and make sure that nothing restarts them")
 	for unchanged() && !m.o.Credentials.serving(ctx, m.names, m.o.From) {
 		if !e.running(ctx, m.names) {
@@ -608,6 +645,7 @@ func Abort(ctx context.Context, to *Stave, o MigrateOptions) (*Summary, error) {
 	}
 	defer m.names.Close()
 	defer m.tasks.Wait()
+
 	switch im.GetPhase() {
 	case pb.ImportPhase_IMPORT_PHASE_UNSPECIFIED:
 		m.Log("no migration is in progress; nothing was changed")
@@ -617,6 +655,7 @@ func Abort(ctx context.Context, to *Stave, o MigrateOptions) (*Summary, error) {
 			"roll back with 'stave zookeeper export'")
 	default:
 	}
+
 	if err := m.claim(ctx); err != nil {
 		return nil, err
 	}
@@ -627,6 +666,7 @@ func Abort(ctx context.Context, to *Stave, o MigrateOptions) (*Summary, error) {
 		m.source.Fenced = false
 		m.Log("ZooKeeper is serving without the fence")
 	}
+
 	if err := sequence(ctx, m.compare, m.flushAll); err != nil {
 		return nil, err
 	}

@@ -81,9 +81,11 @@ func newFakeSource(t *testing.T) *fakeSource {
 		_, port, _ := net.SplitHostPort(addrs[i+1])
 		z.config += fmt.Sprintf("server.%d=%s:%s:participant\n", i, addrs[i], port)
 	}
+
 	z.to = &Stave{Client: stavetest.NewCluster(t, 1, func(c *stave.Config) { c.ZooKeeper.Addr = "n1:2181" }).Client()}
 	z.stopLeader = z.listen(z.quorum, z.lead)
 	z.openSession()
+
 	// With this record, and while the client port is closed, the command needs no session.
 	r := newReplica(z.to, t.Logf)
 	r.source = sourceRecord{From: []string{z.client}, Config: z.config, Manual: "this is a test"}
@@ -136,6 +138,7 @@ func (z *fakeSource) lead(conn net.Conn) {
 			z.renewed = len(p.data) / 12
 		}
 		z.mu.Unlock()
+
 		for _, p := range out {
 			_ = l.send(p)
 		}
@@ -207,9 +210,11 @@ func TestMigrate_DoesNotCallAServingEnsembleMigrated(t *testing.T) {
 				z.history = nil
 			}
 			z.mu.Unlock()
+
 			for range 2 {
 				testkit.Must(Migrate(t.Context(), z.to, z.options(map[string]func(){"step 2": z.stopLeader})))(t)
 			}
+
 			z.listen(z.quorum, z.lead)                                       // a rollback, or an accidental restart
 			if _, err := Migrate(t.Context(), z.to, z.options(nil)); empty { // a new migration starts with a session
 				wantError(t, err, catalog.ErrUnavailable, "connect to ZooKeeper")
@@ -254,11 +259,13 @@ func TestMigrate_OnlyRenewsSessionsWhileClientsAreBlocked(t *testing.T) {
 	z := newFakeSource(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
+
 	m, _, err := loadMigration(ctx, z.to, z.options(nil))
 	testkit.Must(m, err)(t)
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
 	defer cancel()
+
 	tasks.Go(func() { m.observe(ctx) })
 	tasks.Go(func() { _ = m.stopManually(ctx) })
 	renews := func(want int) error {
@@ -269,11 +276,13 @@ func TestMigrate_OnlyRenewsSessionsWhileClientsAreBlocked(t *testing.T) {
 			return z.renewed == want
 		})
 	}
+
 	testkit.Must(0, renews(1))(t)
 	z.listen(z.client, func(conn net.Conn) { // it was only an election
 		_, _ = io.ReadFull(conn, make([]byte, len("srvr")))
 		_, _ = io.WriteString(conn, "Zxid: 0x0\nMode: leader\n")
 	})
+
 	if renews(0) != nil {
 		t.Error("ZooKeeper serves, but the sessions of failed clients cannot expire")
 	}
@@ -297,12 +306,14 @@ func TestMigrate_ExitsAfterATakeoverWhileZooKeeperIsDown(t *testing.T) {
 	z := newFakeSource(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 6*reportInterval)
 	defer cancel()
+
 	o := z.options(map[string]func(){"mirroring": func() {
 		z.stopLeader()
 		if _, err := Abort(ctx, z.to, z.options(nil)); err != nil {
 			t.Error(err)
 		}
 	}})
+
 	o.CutOver = nil
 	if _, err := Migrate(ctx, z.to, o); !errors.Is(err, errTakenOver) {
 		t.Errorf("the mirror returned %v, want %v", err, errTakenOver)
@@ -314,6 +325,7 @@ func TestEnsemble_IsRunningDespiteDNS(t *testing.T) {
 	t.Parallel()
 	l := testkit.Must(net.Listen("tcp", "127.0.0.1:0"))(t)
 	defer l.Close()
+
 	var failing atomic.Bool
 	names := newNames(func(ctx context.Context, _ string) ([]string, error) {
 		if failing.Swap(true) {
@@ -322,6 +334,7 @@ func TestEnsemble_IsRunningDespiteDNS(t *testing.T) {
 		return []string{"127.0.0.1"}, sleep(ctx, probeTimeout+100*time.Millisecond)
 	})
 	defer names.Close()
+
 	addr := strings.Replace(l.Addr().String(), "127.0.0.1", "zk.test", 1)
 	for probe := range 2 {
 		if e := (ensemble{voters: []server{{quorum: addr, election: addr}}}); !e.running(t.Context(), names) {

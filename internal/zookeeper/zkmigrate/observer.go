@@ -52,6 +52,7 @@ func (m *migration) observe(ctx context.Context) {
 		if sleep(ctx, retryInterval) != nil {
 			return
 		}
+
 		if reason := err.Error(); reason != reported && !m.observed().ending {
 			reported = reason
 			m.Log("waiting for ZooKeeper: %s", reason)
@@ -66,9 +67,11 @@ func (m *migration) follow(l *link, from *znode.Zxid) error {
 	if *from == 0 {
 		fuzzy = zkdata.NewTree()
 	}
+
 	var heartbeat sync.WaitGroup
 	stopped := make(chan struct{})
 	defer func() { close(stopped); l.close(); heartbeat.Wait() }()
+
 	err := l.send(packet{packetAckEpoch, *from, encode(int32(-1))}) // this epoch is never counted as a vote
 	for err == nil {
 		var p packet
@@ -76,6 +79,7 @@ func (m *migration) follow(l *link, from *znode.Zxid) error {
 		if err != nil {
 			break
 		}
+
 		switch p.kind {
 		case packetTrunc:
 			err = errDiverged
@@ -94,6 +98,7 @@ func (m *migration) follow(l *link, from *znode.Zxid) error {
 			if err = l.send(packet{kind: packetAck, zxid: p.zxid}); err != nil {
 				break
 			}
+
 			heartbeat.Go(func() { l.heartbeat(stopped) })
 			if fuzzy != nil {
 				if err = fuzzy.Check(); err != nil {
@@ -141,6 +146,7 @@ func (m *migration) apply(l *link, fuzzy *zkdata.Tree, data []byte) error {
 	if fuzzy != nil {
 		t = fuzzy
 	}
+
 	x, err := zkdata.DecodeTxn(data)
 	switch {
 	case err != nil || x.Zxid <= t.Zxid:
@@ -148,6 +154,7 @@ func (m *migration) apply(l *link, fuzzy *zkdata.Tree, data []byte) error {
 	case x.Zxid != t.Zxid+1 && (x.Zxid>>32 == t.Zxid>>32 || uint32(x.Zxid) != 1):
 		return fmt.Errorf("%w: zxid %#x follows %#x", errDiverged, x.Zxid, t.Zxid)
 	}
+
 	t.Apply(x)
 	if x.HasDigest && fuzzy == nil {
 		m.verified = t.MatchesDigest(x.Digest)
@@ -205,6 +212,7 @@ func (m *migration) catchUp(ctx context.Context) error {
 				ticket = m.syncsSent
 			}
 		})
+
 		if l != nil && l.send(packet{kind: packetRequest, data: encode(int64(0), int32(0), opSync, []byte("/"))}) == nil {
 			if err := until(ctx, func() bool { return m.observed().syncsDone >= ticket }); err != nil || m.observed().link == l {
 				return err

@@ -96,6 +96,7 @@ func (r *replica) readSource(im *pb.GetZnodeImportResponse) {
 func (r *replica) replace(t *zkdata.Tree) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+
 	t.OnZnode = func(path string) { r.dirtyZnodes[path] = struct{}{} }
 	t.OnSession = func(id int64) { r.dirtySessions[id] = struct{}{} }
 	for _, pair := range [][2]*zkdata.Tree{{t, r.tree}, {r.tree, t}} {
@@ -215,6 +216,7 @@ func (r *replica) step(ctx context.Context, c catalog.MirrorZnodes) error {
 		if !errors.Is(err, catalog.ErrVersionConflict) {
 			return err
 		}
+
 		// An earlier attempt may have used the token.
 		st, err := r.stave.importState(ctx)
 		done := st.GetToken() == c.Token+1
@@ -225,6 +227,7 @@ func (r *replica) step(ctx context.Context, c catalog.MirrorZnodes) error {
 			done = done && st.GetPhase() == pb.ImportPhase_IMPORT_PHASE_FINISHED
 		default:
 		}
+
 		if err == nil && !done {
 			return errTakenOver
 		}
@@ -257,9 +260,11 @@ func (r *replica) compare(ctx context.Context) error {
 				}
 			})
 		}
+
 		if !errors.Is(err, io.EOF) {
 			return err
 		}
+
 		pages, err := client.Collect[pb.ListSessionsResponse](ctx, r.stave.Client, pb.KV_ListSessions_FullMethodName,
 			&pb.ListSessionsRequest{All: true})
 		r.locked(func() {
@@ -283,6 +288,7 @@ func (r *replica) changes() (c catalog.MirrorZnodes) {
 		if source, _ := json.Marshal(r.source); string(source) != r.stored { //nolint:errcheck // it only has strings
 			c.Source = string(source)
 		}
+
 		for _, id := range slices.Sorted(maps.Keys(r.dirtySessions)) {
 			timeout, open := r.tree.Session(id)
 			if !open {
@@ -294,6 +300,7 @@ func (r *replica) changes() (c catalog.MirrorZnodes) {
 				ID: uint64(id), TTL: int64(zookeeper.SessionTTL(time.Duration(timeout) * time.Millisecond)), PasswordHash: hash[:],
 			})
 		}
+
 		for path := range r.dirtyZnodes {
 			switch n := r.tree.Node(path); {
 			case znode.IsZooKeeperPath(path):
@@ -303,9 +310,11 @@ func (r *replica) changes() (c catalog.MirrorZnodes) {
 				c.Deletes = append(c.Deletes, path)
 			}
 		}
+
 		r.dirtyZnodes = map[string]struct{}{}
 		r.dirtySessions = map[int64]struct{}{}
 	})
+
 	// A parent sorts before its children.
 	slices.SortFunc(c.Znodes, func(a, b catalog.ImportedZnode) int { return strings.Compare(a.Path, b.Path) })
 	slices.SortFunc(c.Deletes, func(a, b string) int { return strings.Compare(b, a) })
@@ -337,6 +346,7 @@ func (r *replica) writeChanges(ctx context.Context, stop bool) error {
 		case err != nil:
 			return fmt.Errorf("write to Stave: %w", err)
 		}
+
 		rest = later
 		limit = min(2*limit, catalog.MaxImportZnodes)
 		if time.Since(reported) > reportInterval {
@@ -344,6 +354,7 @@ func (r *replica) writeChanges(ctx context.Context, stop bool) error {
 			reported = time.Now()
 		}
 	}
+
 	if !stop {
 		return nil
 	}
@@ -372,19 +383,24 @@ func cut(c catalog.MirrorZnodes, limit int) (first, rest catalog.MirrorZnodes) {
 		}
 		return true
 	}
+
 	for ; len(rest.Sessions) > 0 && fits(0); rest.Sessions = rest.Sessions[1:] {
 		first.Sessions = append(first.Sessions, rest.Sessions[0])
 	}
+
 	for ; len(rest.Deletes) > 0 && fits(len(rest.Deletes[0])); rest.Deletes = rest.Deletes[1:] {
 		first.Deletes = append(first.Deletes, rest.Deletes[0])
 	}
+
 	if items(first) == 0 && len(rest.Znodes) > 0 && len(rest.Znodes[0].Data) > batchBytes {
 		first.Znodes, rest.Znodes = nextBatch(rest.Znodes) // one part of the data
 		return first, rest
 	}
+
 	for ; len(rest.Znodes) > 0 && fits(rowSize(rest.Znodes[0])); rest.Znodes = rest.Znodes[1:] {
 		first.Znodes = append(first.Znodes, rest.Znodes[0])
 	}
+
 	for ; len(rest.Closed) > 0 && fits(0); rest.Closed = rest.Closed[1:] {
 		first.Closed = append(first.Closed, rest.Closed[0])
 	}

@@ -55,6 +55,7 @@ func mutate(r *rand.Rand, t *zkdata.Tree) {
 	for range 1 + r.IntN(3) {
 		path += []string{"/a", "/a-", "/b"}[r.IntN(3)]
 	}
+
 	above, _ := znode.Parent(path)
 	parent := t.Node(above)
 	if parent == nil {
@@ -62,10 +63,12 @@ func mutate(r *rand.Rand, t *zkdata.Tree) {
 	} else if session, _, _ := t.Mode(parent); session != 0 {
 		return
 	}
+
 	n := &zkdata.Node{ACL: openACL, Czxid: t.Zxid, Version: r.Int32(), Sequence: r.Int32N(3), UpdateTime: 1}
 	if size := []int{-1, 0, 10, 10, 10, batchBytes + 1}[r.IntN(6)]; size >= 0 {
 		n.Data = bytes.Repeat([]byte{byte(t.Zxid)}, size)
 	}
+
 	switch kind := r.IntN(8); kind {
 	case 0, 1:
 		for below := range t.Nodes() {
@@ -102,12 +105,14 @@ func TestReplica_ConvergesThroughInterruptions(t *testing.T) {
 			for range 20 { // changes while no command runs
 				mutate(r, tree)
 			}
+
 			command := newReplica(to, t.Logf)
 			command.replace(tree)
 			testkit.Must(0, sequence(t.Context(), command.claim, command.compare))(t)
 			if previous != nil && !errors.Is(previous.flushAndStop(t.Context()), catalog.ErrVersionConflict) {
 				t.Fatal("a command can write after another one has taken over")
 			}
+
 			for range 3 {
 				for range 15 {
 					mutate(r, tree)
@@ -120,10 +125,12 @@ func TestReplica_ConvergesThroughInterruptions(t *testing.T) {
 				testkit.Must(0, command.flushAndStop(t.Context()))(t)
 				wantTree(t, c, tree)
 			}
+
 			previous = command
 			for range 20 { // a command that dies after its first step
 				mutate(r, tree)
 			}
+
 			first, _ := cut(command.changes(), 5)
 			testkit.Must(0, command.step(t.Context(), first))(t)
 		}
@@ -166,6 +173,7 @@ func TestImport_SessionsResumeOnlyAfterwards(t *testing.T) {
 			}
 			return z, err
 		}
+
 		early := newReplica(to, t.Logf)
 		early.replace(tree)
 		testkit.Must(0, sequence(t.Context(), early.claim, early.flushAll))(t)
@@ -175,9 +183,11 @@ func TestImport_SessionsResumeOnlyAfterwards(t *testing.T) {
 				t.Fatalf("connecting as session %d during the import returned %v, want a closed connection", session, err)
 			}
 		}
+
 		for range 2 {
 			testkit.Must(Import(t.Context(), tree, to, ImportOptions{Log: t.Logf}))(t)
 		}
+
 		time.Sleep(10 * time.Second)
 		unread := testkit.Must(resume(id, zkdata.Password(id)))(t) // as if this response were lost
 		unread.Close()
@@ -187,6 +197,7 @@ func TestImport_SessionsResumeOnlyAfterwards(t *testing.T) {
 		if stat.Owner != id || stat.Mzxid <= int64(tree.Zxid) {
 			t.Errorf("Stat = %+v, want owner %d and a zxid above %d", stat, int64(id), tree.Zxid)
 		}
+
 		// A watch that was set at the source's last zxid reports the change.
 		testkit.Must(z.Do(testzk.SetWatches(int64(tree.Zxid), testzk.Watches{Data: []string{"/held"}, Children: []string{"/"}})))(t)
 		time.Sleep(10 * time.Second)
@@ -217,12 +228,14 @@ func TestImport_ReportsProblemsBeforeWriting(t *testing.T) {
 		_, err := Import(context.Background(), tree, to, ImportOptions{Log: func(format string, args ...any) {
 			fmt.Fprintf(&text, format+"\n", args...)
 		}})
+
 		fmt.Fprint(&text, err)
 		for _, want := range []string{"4 problems", "/custom", "Kerberos", "/large", "znode quota", "quotas", "timeout below"} {
 			if !strings.Contains(text.String(), want) {
 				t.Errorf("the output lacks %q:\n%s", want, &text)
 			}
 		}
+
 		if phase := testkit.Must(to.importState(t.Context()))(t).GetPhase(); phase != 0 {
 			t.Errorf("the import has started: %s", phase)
 		}
@@ -235,17 +248,20 @@ func TestEnsemble_FenceNeedsTheRealMajority(t *testing.T) {
 		for i := range n {
 			text += fmt.Sprintf("server.%d=zk%d:2888:3888|other:1:2:participant\n", i, i)
 		}
+
 		e := testkit.Must(parseEnsemble(text, ""))(t)
 		fenced := testkit.Must(parseEnsemble(strings.Join(e.withFence([]string{"stave:2181"}), "\n"), ""))(t)
 		if e.fenced() || !fenced.fenced() || e.version != 1<<32 ||
 			!slices.Equal(fenced.clientAddrs(), []string{"[::1]:2181"}) {
 			t.Fatalf("parsed %+v, and %+v with a fence", e, fenced)
 		}
+
 		quorum := (len(fenced.voters)+len(fenced.fence))/2 + 1
 		if needed := quorum - len(fenced.activeFence()); quorum <= n || needed != n/2+1 {
 			t.Errorf("with %d voters, the quorum is %d, of which %d are real; want their majority", n, quorum, needed)
 		}
 	}
+
 	for _, text := range []string{"server.1=0.0.0.0:2888:3888", "server.1=a:1:2\ngroup.1=1"} {
 		if testkit.Must(parseEnsemble(text, "zk1"))(t).unfenceable == "" {
 			t.Errorf("%q can be reconfigured", text)

@@ -70,9 +70,11 @@ func TestCopy_Secured(t *testing.T) {
 		testkit.Must(source.conn.Create(root, []byte("a"), 0, only("sasl", "ann")))(t)
 		testkit.Must(source.conn.Create(root+"/cert", []byte("b"), 0, only("x509", "CN=app")))(t)
 	}
+
 	if r := testkit.Must(ToStave(t.Context(), source, to.stave, options("/in")))(t); r.Written != 2 {
 		t.Errorf("report = %+v, want 2 written znodes", r)
 	}
+
 	_, err := ToZooKeeper(t.Context(), from.stave, testkit.Must(tryDial(t, time.Minute, Credentials{SASL: ann}, to.addr))(t),
 		options("/out"))
 	wantError(t, err, catalog.ErrInvalidArgument, `/out/cert with the ACL entry "x509:CN=app"`)
@@ -83,6 +85,7 @@ func TestCopy_Secured(t *testing.T) {
 	if r := testkit.Must(ToZooKeeper(t.Context(), from.stave, target, options("/out")))(t); r.Written != 2 {
 		t.Errorf("report = %+v, want 2 written znodes", r)
 	}
+
 	for _, path := range []string{"/in/cert", "/out/cert"} {
 		if data, _, err := target.conn.Get(path); string(data) != "b" {
 			t.Errorf("%s contains %q, %v, want b", path, data, err)
@@ -103,6 +106,7 @@ func TestCopy_Secured(t *testing.T) {
 			t.Errorf("error %q contains the password", err)
 		}
 	}
+
 	_, stranger := secured(t)
 	_, err = tryDial(t, 2*time.Second, Credentials{TLS: stranger}, from.tlsAddr)
 	wantError(t, err, catalog.ErrUnavailable, "unknown authority")
@@ -113,6 +117,7 @@ func TestCopy_Secured(t *testing.T) {
 	k := testkit.Must(tryDial(t, time.Minute, Credentials{SASL: ann}, proxy(t, from.addr, func(request []byte) bool {
 		return binary.BigEndian.Uint32(request[4:]) != opExists || dropped.Swap(true)
 	})))(t)
+
 	if _, _, err := k.conn.Exists("/"); err == nil {
 		t.Fatal("the connection was not closed")
 	}
@@ -130,6 +135,7 @@ func TestToStave_RejectsUnusableACLs(t *testing.T) {
 		files.CA = ""
 		z.TLS = testkit.Must(certs.OpenServer(files))(t)
 	})
+
 	k := testkit.Must(tryDial(t, time.Minute, Credentials{SASL: &sasl.Login{User: "root", Password: "root"}}, from.addr))(t)
 	for i, c := range []struct{ scheme, id, remedy string }{
 		{"sasl", "bob", "--zookeeper-jaas-file"},
@@ -144,9 +150,11 @@ func TestToStave_RejectsUnusableACLs(t *testing.T) {
 			wantError(t, err, catalog.ErrInvalidArgument, fmt.Sprintf(`%s with the ACL entry "%s:%s"`, parent, c.scheme, c.id))
 			wantError(t, err, catalog.ErrInvalidArgument, c.remedy)
 		}
+
 		if testkit.Must(to.stave.get(t.Context(), parent, false))(t) != nil {
 			t.Errorf("the rejected copy wrote %s", parent)
 		}
+
 		o := options(parent)
 		o.AllowUnusableACLs = true
 		got := fmt.Sprint(testkit.Must(ToStave(t.Context(), k, to.stave, o))(t).NotPreserved)
@@ -164,6 +172,7 @@ func fakeServer(t *testing.T, f func(net.Conn)) string {
 		l.Close()
 		group.Wait()
 	})
+
 	group.Go(func() {
 		for c, err := l.Accept(); err == nil; c, err = l.Accept() {
 			group.Go(func() {
@@ -196,6 +205,7 @@ func TestDial_SkipsUnusableAddresses(t *testing.T) {
 	forged := response(0, appendBuffer(nil, []byte("rspauth=0")))
 	var group sync.WaitGroup
 	defer group.Wait()
+
 	for name, c := range map[string]struct{ addr, reason string }{
 		"unresolvable":           {"a..b:2181", "no such host"},
 		"malformed":              {"a:b:c", "too many colons"},
@@ -244,6 +254,7 @@ func TestDial_WithoutWhoAmI(t *testing.T) {
 		_, _ = io.CopyN(io.Discard, c, connectAndCloseBytes)
 		c.Close()
 	})
+
 	testkit.Must(tryDial(t, 20*time.Second, Credentials{}, addr))(t)
 	_, client := secured(t)
 	if got := fmt.Sprint(Credentials{SASL: ann, TLS: client}.presumedIdentities()); got != "[{sasl ann} {x509 CN=app}]" {

@@ -61,6 +61,7 @@ func (s *Stave) read(ctx context.Context, root string, content bool, p *progress
 	if z == nil {
 		return t, err
 	}
+
 	add(z)
 	list, err := pb.NewZnodesClient(s.Client).ListZnodes(ctx,
 		&pb.ListZnodesRequest{Path: root, Recursive: true, WithData: content})
@@ -71,6 +72,7 @@ func (s *Stave) read(ctx context.Context, root string, content bool, p *progress
 			add(znodeFromProto(z))
 		}
 	}
+
 	if !errors.Is(err, io.EOF) {
 		return nil, withoutCode(err)
 	}
@@ -160,11 +162,13 @@ func (s *Stave) write(ctx context.Context, j *job) (written int, err error) {
 		}
 		rows = append(rows, row)
 	}
+
 	if len(rows) > 0 && rows[0].Path == "/" {
 		// Write the root last. Each new child of the root increments the root's sequence counter,
 		// so the counter would otherwise end up too high.
 		rows = append(rows[1:], rows[0])
 	}
+
 	written = len(rows)
 	for p := j.step("write", written); len(rows) > 0; {
 		batch, rest := nextBatch(rows)
@@ -186,6 +190,7 @@ func nextBatch(rows []catalog.ImportedZnode) (batch, rest []catalog.ImportedZnod
 		first.Data = first.Data[:batchBytes]
 		return []catalog.ImportedZnode{first}, rows
 	}
+
 	size := 0
 	for i, row := range rows {
 		size += rowBytes + rowSize(row)

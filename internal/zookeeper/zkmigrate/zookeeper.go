@@ -65,6 +65,7 @@ func (k *ZooKeeper) get(_ context.Context, path string, content bool) (*record, 
 		}
 		return &record{path: path, stat: statOf(stat)}, nil
 	}
+
 	// Keep the Stat from Get rather than from GetACL, so that the next comparison detects any
 	// change between the two requests.
 	data, stat, err := k.conn.Get(path)
@@ -72,12 +73,14 @@ func (k *ZooKeeper) get(_ context.Context, path string, content bool) (*record, 
 	if err == nil {
 		acl, _, err = k.conn.GetACL(path)
 	}
+
 	switch {
 	case errors.Is(err, zk.ErrNoNode):
 		return nil, nil
 	case err != nil:
 		return nil, explain("read", path, err)
 	}
+
 	z := &record{path: path, data: data, stat: statOf(stat)}
 	for _, entry := range acl {
 		// ZooKeeper masks password digests unless the client has the admin permission. Copying a
@@ -98,6 +101,7 @@ func (k *ZooKeeper) read(ctx context.Context, root string, content bool, p *prog
 	if _, err := k.conn.Sync("/"); err != nil { // the server may be a lagging follower
 		return nil, explain("sync", "/", err)
 	}
+
 	t := newTree()
 	for level := []string{root}; len(level) > 0; {
 		found := make([]*record, len(level))
@@ -111,6 +115,7 @@ func (k *ZooKeeper) read(ctx context.Context, root string, content bool, p *prog
 		}); err != nil {
 			return nil, err
 		}
+
 		for _, z := range found {
 			if z != nil {
 				t.add(z)
@@ -127,10 +132,12 @@ func (k *ZooKeeper) readWithChildren(ctx context.Context, path string, content b
 	if z == nil || z.stat.Children == 0 {
 		return z, nil, err
 	}
+
 	children, _, err := k.conn.Children(path)
 	if err != nil && !errors.Is(err, zk.ErrNoNode) {
 		return nil, nil, explain("list", path, err)
 	}
+
 	slices.Sort(children)
 	for i, name := range children {
 		children[i] = childPath(path, name)
@@ -145,6 +152,7 @@ func childPath(parent, name string) string { return strings.TrimSuffix(parent, "
 func forEach(ctx context.Context, n int, f func(i int) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+
 	var next atomic.Int64
 	var group sync.WaitGroup
 	for range min(n, workers) {
@@ -156,6 +164,7 @@ func forEach(ctx context.Context, n int, f func(i int) error) error {
 			}
 		})
 	}
+
 	group.Wait()
 	return context.Cause(ctx)
 }

@@ -37,6 +37,7 @@ func (k *ZooKeeper) prepare(_ context.Context, j *job) error {
 	if err != nil {
 		return explain("write", probePath, err)
 	}
+
 	var largest *record
 	for _, z := range slices.Concat(j.ancestors, j.source.list) {
 		if missing := k.missingPermission(z); missing != "" && !superuser {
@@ -48,6 +49,7 @@ func (k *ZooKeeper) prepare(_ context.Context, j *job) error {
 			largest = z
 		}
 	}
+
 	if _, err := k.probe(requestBytes(largest)); err != nil {
 		return rejectf(catalog.ErrTooLarge,
 			"znode %s needs a request of %d bytes, and ZooKeeper closed the connection after a request of that size; "+
@@ -133,12 +135,14 @@ func (k *ZooKeeper) write(ctx context.Context, j *job) (written int, err error) 
 			return 0, explain("create", z.path, err)
 		}
 	}
+
 	var pending []*record
 	for _, z := range j.source.list {
 		if have := j.existing.byPath[z.path]; have == nil || k.difference(j, z, have) != "" {
 			pending = append(pending, z)
 		}
 	}
+
 	p := j.step("write", len(pending))
 	for rest := pending; len(rest) > 0; {
 		level := firstLevel(rest)
@@ -153,6 +157,7 @@ func (k *ZooKeeper) write(ctx context.Context, j *job) (written int, err error) 
 		}
 		rest = rest[len(level):]
 	}
+
 	// Raise the sequence counters last, because creating a child also increments its parent's
 	// counter.
 	p = j.step("raise sequence counters", len(pending))
@@ -194,6 +199,7 @@ func (k *ZooKeeper) writeZnode(ctx context.Context, j *job, want *record) error 
 			return explain("create", want.path, err)
 		}
 	}
+
 	if goal := j.goal(want.stat.Version); have.stat.Version < goal || !want.sameData(have) {
 		last := max(have.stat.Version, goal-1)
 		if err := k.replay(ctx, want.path, have.stat.Version, last, func(version int32) []any {
@@ -205,10 +211,12 @@ func (k *ZooKeeper) writeZnode(ctx context.Context, j *job, want *record) error 
 			return explain("write", want.path, err)
 		}
 	}
+
 	goal := j.goal(want.stat.ACLVersion)
 	if !want.sameACL(have) { // only the root can already exist with a different ACL
 		goal = max(goal, 1)
 	}
+
 	for version := have.stat.ACLVersion; version < goal && ctx.Err() == nil; version++ {
 		if _, err := k.conn.SetACL(want.path, aclOf(want), version); err != nil { // SetACL is not allowed in a transaction
 			return explain("set the ACL of", want.path, err)
@@ -222,14 +230,17 @@ func (k *ZooKeeper) raiseSequence(ctx context.Context, j *job, want *record) err
 	if goal <= want.stat.Children && want.path != "/" { // the root's sequence counter does not count /zookeeper
 		return nil
 	}
+
 	have, err := k.get(ctx, want.path, false)
 	if have == nil {
 		return err // verification reports a missing znode
 	}
+
 	child := childPath(want.path, "copy")
 	for j.source.byPath[child] != nil {
 		child += "-"
 	}
+
 	return k.replay(ctx, child, have.sequence(), goal, func(int32) []any {
 		return []any{&zk.CreateRequest{Path: child, Acl: zk.WorldACL(zk.PermAll)}, &zk.DeleteRequest{Path: child}}
 	})
@@ -259,6 +270,7 @@ func (*ZooKeeper) losses(j *job, copied *tree, r *Report) {
 		if want.expires {
 			modes = append(modes, want.path)
 		}
+
 		compare := func(counter string, source, target int32) {
 			if target == source {
 				return
@@ -269,10 +281,12 @@ func (*ZooKeeper) losses(j *job, copied *tree, r *Report) {
 			}
 			*list = append(*list, fmt.Sprintf("%s: %s %d instead of %d", want.path, counter, target, source))
 		}
+
 		compare("version", want.stat.Version, have.stat.Version)
 		compare("ACL version", want.stat.ACLVersion, have.stat.ACLVersion)
 		compare("sequence counter", want.sequence(), have.sequence())
 	}
+
 	r.NotPreserved = append(r.NotPreserved,
 		Loss{fmt.Sprintf("all zxids are new: the highest is %#x, and was %#x in the source", newest, j.zxid), []string{}},
 		Loss{"creation and modification times were set by the target", []string{}})

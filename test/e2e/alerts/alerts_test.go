@@ -96,6 +96,7 @@ func all() (out []series) {
 		"stave_catalog_znode_quota_bytes": {""}, "stave_catalog_znode_bytes": {""},
 		"stave_raft_append_duration_seconds_bucket": {"0.1", "1", "+Inf"}, "stave_server_requests_total": {"OK", "BUSY"},
 	}
+
 	for _, metric := range slices.Sorted(maps.Keys(variants)) {
 		for _, cluster := range []string{"c1", "c2"} {
 			for _, node := range []string{"n1", "n2", "n3"} {
@@ -140,6 +141,7 @@ func scraped(change func(s series, since time.Duration, was float64) (float64, b
 		}
 		list = append(list, storage.NewListSeries(s.labels(), points))
 	}
+
 	return &storage.MockQueryable{MockQuerier: &storage.MockQuerier{
 		SelectMockFunction: func(_ bool, _ *storage.SelectHints, matchers ...*labels.Matcher) storage.SeriesSet {
 			var found []storage.Series
@@ -175,10 +177,12 @@ func fired(t *testing.T, engine *promql.Engine, rules []rulefmt.Rule, q storage.
 			if err != nil {
 				t.Fatalf("%s: %v", r.Alert, err)
 			}
+
 			found, err := query.Exec(t.Context()).Vector()
 			if err != nil {
 				t.Fatalf("%s: %v", r.Alert, err)
 			}
+
 			active := map[string]time.Duration{}
 			for _, s := range found {
 				key := s.Metric.String()
@@ -191,6 +195,7 @@ func fired(t *testing.T, engine *promql.Engine, rules []rulefmt.Rule, q storage.
 					out[r.Alert+" "+s.Metric.Get("cluster_id")+cluster] = true
 				}
 			}
+
 			since = active
 			query.Close()
 		}
@@ -206,6 +211,7 @@ func TestAlerts(t *testing.T) {
 	if len(errs) > 0 {
 		t.Fatal(errs)
 	}
+
 	rules := groups.Groups[0].Rules
 	engine := promql.NewEngine(promql.EngineOpts{MaxSamples: 1e6, Timeout: time.Minute, Parser: p})
 	only := func(metric string, f func(s series, since time.Duration, was float64) float64) func(series, time.Duration, float64) (float64, bool) {
@@ -216,6 +222,7 @@ func TestAlerts(t *testing.T) {
 			return was, true
 		}
 	}
+
 	down := func(nodes string) func(series, time.Duration, float64) (float64, bool) {
 		return func(s series, _ time.Duration, was float64) (float64, bool) {
 			switch {
@@ -227,6 +234,7 @@ func TestAlerts(t *testing.T) {
 			return 0, false
 		}
 	}
+
 	two := func(series, time.Duration, float64) float64 { return 2 }
 	shown := map[string]bool{}
 	for _, tt := range []struct {
@@ -344,6 +352,7 @@ func TestAlerts(t *testing.T) {
 			shown[name] = true
 		}
 	}
+
 	for _, r := range rules {
 		if !shown[r.Alert] {
 			t.Errorf("no test case fires %s", r.Alert)

@@ -17,6 +17,7 @@ func TestDashboard(t *testing.T) {
 			Targets []struct{ Expr string }
 		}
 	}
+
 	text, err := os.ReadFile("../../../deploy/monitoring/grafana.json")
 	if err == nil {
 		err = json.Unmarshal(text, &board)
@@ -24,10 +25,12 @@ func TestDashboard(t *testing.T) {
 	if err != nil || len(board.Panels) == 0 {
 		t.Fatalf("dashboard has %d panels (error: %v), want at least one", len(board.Panels), err)
 	}
+
 	docs, err := os.ReadFile("../../../docs/guides/operations.md")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, p := range board.Panels {
 		for _, q := range p.Targets {
 			e, err := parser.NewParser(parser.Options{}).ParseExpr(q.Expr)

@@ -33,6 +33,7 @@ func newBrowser(t *testing.T, flags ...chromedp.ExecAllocatorOption) context.Con
 	if err != nil {
 		t.Fatal("chromium is not installed: ", err)
 	}
+
 	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(program),
 		chromedp.UserDataDir(t.TempDir()),
 		chromedp.DisableGPU, chromedp.NoFirstRun, chromedp.Flag("disable-quic", true),
@@ -42,10 +43,13 @@ func newBrowser(t *testing.T, flags ...chromedp.ExecAllocatorOption) context.Con
 	if os.Getuid() == 0 {
 		options = append(options, chromedp.NoSandbox)
 	}
+
 	ctx, cancel := chromedp.NewExecAllocator(context.Background(), append(options, flags...)...)
 	t.Cleanup(cancel)
+
 	ctx, cancel = chromedp.NewContext(ctx)
 	t.Cleanup(cancel)
+
 	if err := chromedp.Do(ctx); err != nil {
 		t.Fatal(err)
 	}
@@ -83,6 +87,7 @@ func newPage(t *testing.T, browser context.Context, url string) *page {
 			t.Errorf("page %s: %s", url, f)
 		}
 	})
+
 	p.resize(1280, 860)
 	p.run(chromedp.Navigate(url))
 	return p

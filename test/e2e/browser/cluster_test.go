@@ -39,10 +39,12 @@ func newCluster(t *testing.T, size int, certs string) *cluster {
 	for i := range size {
 		initial = append(initial, fmt.Sprintf("n%d=%s", i+1, free[3*i]))
 	}
+
 	scheme := "http://"
 	if certs != "" {
 		scheme = "https://"
 	}
+
 	dir := t.TempDir()
 	for i := range size {
 		id := fmt.Sprintf("n%d", i+1)
@@ -65,6 +67,7 @@ func newCluster(t *testing.T, size int, certs string) *cluster {
 		})
 		c.nodes[id] = cmd
 	}
+
 	for id := range c.urls {
 		await(t, time.Minute, id+" ready", func() error { return c.try("GET", id, "/readyz", nil, nil) })
 	}
@@ -99,17 +102,21 @@ func (c *cluster) try(method, id, path string, body, response any) error {
 	if err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(c.t.Context(), 20*time.Second)
 	defer cancel()
+
 	req, err := http.NewRequestWithContext(ctx, method, c.urls[id]+path, bytes.NewReader(data))
 	if err != nil {
 		return err
 	}
+
 	res, err := client.Do(req)
 	if err != nil {
 		return err
 	}
 	defer res.Body.Close()
+
 	text, err := io.ReadAll(res.Body)
 	switch {
 	case err != nil:
@@ -151,15 +158,18 @@ func (c *cluster) leader() (leader, follower string) {
 				}
 			}
 		}
+
 		if err := c.try("GET", c.any(), "/v1/cluster", nil, &status); err != nil {
 			return err
 		}
+
 		leader = status.Header.Leader.NodeID
 		if leader == "" || c.nodes[leader].ProcessState != nil {
 			return errors.New("none")
 		}
 		return nil
 	})
+
 	for id, cmd := range c.nodes {
 		if id != leader && cmd.ProcessState == nil {
 			follower = id
@@ -193,6 +203,7 @@ func (c *cluster) fill() {
 			"rack": fmt.Sprint("r", id%3+1), "ttl_ms": 600_000,
 		}, nil)
 	}
+
 	c.do("POST", "/v1/databases", object{"name": "shop"}, nil)
 	columns := []object{{"name": "order_id", "type": "BIGINT"}, {"name": "amount", "type": "DECIMAL(10,2)"}, {
 		"name": "dt", "type": "STRING",
@@ -203,10 +214,12 @@ func (c *cluster) fill() {
 		"partition_keys": []string{"dt", "hour"},
 		"bucket_keys":    []string{"order_id"}, "buckets": 4, "properties": replicas,
 	}, nil)
+
 	c.do("POST", "/v1/tables", object{
 		"table": "shop.customers", "columns": columns[:1], "primary_key": []string{"order_id"}, "buckets": 8,
 		"properties": replicas,
 	}, nil)
+
 	made := 0
 	for _, layout := range []struct{ buckets, until int }{{4, 2600}, {6, 5200}, {8, 9000}, {12, 9940}, {16, partitions}} {
 		if made > 0 {

@@ -28,6 +28,7 @@ func TestConsole(t *testing.T) {
 		p.awaitText("main", "10,000", "up to date", "All nodes are healthy", "Elections")
 		p.screenshot("cluster")
 	})
+
 	t.Run("table", func(t *testing.T) { testTable(t, c, p.of(t)) })
 	t.Run("servers", func(t *testing.T) { testServers(t, c, p.of(t)) })
 	t.Run("events", func(t *testing.T) { testEvents(t, c, p.of(t)) })
@@ -58,6 +59,7 @@ func testTable(t *testing.T, c *cluster, p *page) {
 	if took := evaluate(p, chromedp.Evaluate[float64](scrolling, chromedp.EvalAwaitPromise)); took > 8 {
 		t.Errorf("drawing takes %.1f ms while scrolling, want at most 8", took)
 	}
+
 	p.typeText("#row", `{"order_id":42,"dt":"2040-01-01","hour":"07"}`)
 	p.pressEnter("#row")
 	p.awaitText("main", "2040-01-01$07")
@@ -135,6 +137,7 @@ func testEvents(t *testing.T, c *cluster, p *page) {
 		c.do("PUT", "/v1/kv/"+key, object{"value": "eA=="}, &done)
 		return done.Header.Revision
 	}
+
 	first := put("seen-live")
 	p.awaitText(".events", "key seen-live created")
 
@@ -154,6 +157,7 @@ func testEvents(t *testing.T, c *cluster, p *page) {
 	if strings.Contains(p.text("main"), "while-paused") {
 		t.Error("a change is shown although the list is paused")
 	}
+
 	p.click(".toolbar button")
 	p.awaitText(".events", "while-paused")
 	p.typeText("input[type=search]", "seen-live")
@@ -161,6 +165,7 @@ func testEvents(t *testing.T, c *cluster, p *page) {
 	if strings.Contains(p.text(".events"), "while-paused") {
 		t.Error("a change is shown although it does not match the filter")
 	}
+
 	p.typeText("input[type=search]", "")
 	p.screenshot("events")
 	p.phone("events-phone")
@@ -177,6 +182,7 @@ func testEvents(t *testing.T, c *cluster, p *page) {
 	for range 250 {
 		put("busy")
 	}
+
 	evaluate(p, chromedp.Evaluate[bool](`const kind = document.querySelector('select[aria-label=Kind]');
 		kind.value = 'DATABASE'; kind.dispatchEvent(new Event('change'))`))
 	p.awaitText(".events", "database quiet created")
@@ -205,6 +211,7 @@ func testLeaderKilled(t *testing.T, c *cluster, p *page, browser context.Context
 			kill(cmd)
 		}
 	}
+
 	p.awaitText("#notice", "This node has no leader", "Writes are blocked")
 	p.open("#/table/shop.orders")
 	p.awaitText(".facts", "10,008")
@@ -223,10 +230,12 @@ func TestConsole_Token(t *testing.T) {
 	as := func(args ...string) string {
 		return stave(t, append(args, "--certs-dir", filepath.Join(dir, "n1"), "--endpoints", c.api["n1"])...)
 	}
+
 	for _, name := range []string{"shop", "wages"} {
 		as("database", "create", name)
 		as("table", "create", name+".rows", "--column", "a INT", "--primary-key", "a", "--buckets", "4")
 	}
+
 	as("access", "grant", "boss", "operator")
 	as("access", "grant", "ann", "reader", "shop")
 	token := as("access", "token", "ann")
@@ -241,11 +250,13 @@ func TestConsole_Token(t *testing.T) {
 	if strings.Contains(p.text("main"), "wages") {
 		t.Error("a table is shown although the token has no permission to read it")
 	}
+
 	p.open("#/table/wages.rows")
 	p.awaitText("main", "reader wages")
 	p.open("#/znodes")
 	p.awaitText("main", "ann needs the permission 'operator'")
 	p.open("#/events")
+
 	// the actor is n1, whose certificate was used
 	p.awaitText(".events tbody tr:last-child", "n1", "CreateDatabase", "shop")
 	if strings.Contains(p.text("main"), "wages") {

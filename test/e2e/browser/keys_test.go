@@ -19,6 +19,7 @@ func TestConsole_KeysAndSessions(t *testing.T) {
 		c.do("PUT", "/v1/kv/lock/compaction/"+name, object{"value": []byte("host of " + name), "session": client.ID}, nil)
 		sessions[name] = client.ID
 	}
+
 	p.awaitText(".locks tbody tr:first-child", "compaction", "held", " ago", "host of zoe")
 	p.awaitText("[data-key=sessions]", "zoe\thost of zoe")
 	p.awaitText(".locks tbody tr:last-child", "compaction", "waiting", "host of adam")
@@ -56,10 +57,12 @@ func TestConsole_UnprintableNames(t *testing.T) {
 	var client struct {
 		ID string `json:"client_id"`
 	}
+
 	c.do("POST", "/v1/clients", object{"name": "job\u202e1", "ttl_ms": 600_000}, &client)
 	for _, key := range []string{"lock/rtl\u202egnp.exe/1", "lock/a b/1", "lock/a  b/1", " ", "tab\tbell\a"} {
 		c.do("PUT", "/v1/kv/"+url.PathEscape(key), object{"value": []byte("one\ntwo\u202e"), "session": client.ID}, nil)
 	}
+
 	p := newPage(t, newBrowser(t), c.urls["n1"]+"/#/sessions")
 	p.awaitText(".locks", `rtl\u202egnp.exe`, "a b", `a\x20\x20b`, `one\ntwo\u202e`)
 	p.awaitText("[data-key=sessions]", `job\u202e1`)

@@ -32,6 +32,7 @@ func (c *cluster) smallTable(path, replication string) {
 		},
 		"properties": object{"table.replication.factor": replication}, "custom_properties": object{"owner": "checkout"},
 	}, nil)
+
 	c.do("POST", "/v1/tables/"+path+"/partitions", object{"partitions": []object{{"dt": "a"}, {"dt": "b"}, {"dt": "c"}}},
 		nil)
 }
@@ -60,6 +61,7 @@ func TestConsole_Outage(t *testing.T) {
 	for id := 1; id <= 3; id++ {
 		c.register(id, 10*time.Minute)
 	}
+
 	c.smallTable("shop.single", "1")
 	c.smallTable("shop.triple", "3")
 	p := newPage(t, newBrowser(t), c.urls["n1"]+"/#/table/shop.single")
@@ -87,6 +89,7 @@ func TestConsole_Outage(t *testing.T) {
 	if strings.Contains(p.text("main"), "healthy") {
 		t.Error("the cluster view reports health during an outage")
 	}
+
 	p.screenshot("outage-cluster")
 
 	c.do("POST", "/v1/servers:tag", object{"server_ids": []int{2}, "tag": "SERVER_TAG_TEMPORARY_OFFLINE"}, nil)

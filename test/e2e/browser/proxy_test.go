@@ -22,6 +22,7 @@ func startNginx(t *testing.T, node string) string {
 	if err != nil {
 		program = "/usr/sbin/nginx" // only root has this directory in its path
 	}
+
 	dir := t.TempDir()
 	addr := testkit.Addrs(t, 1)[0]
 	config := filepath.Join(dir, "nginx.conf")
@@ -34,6 +35,7 @@ http {
 }`, addr, node), 0o644); err != nil {
 		t.Fatal(err)
 	}
+
 	cmd := exec.Command(program, "-p", dir, "-c", config, "-e", "stderr")
 	var log bytes.Buffer
 	cmd.Stderr = &log
@@ -46,6 +48,7 @@ http {
 			t.Logf("nginx: %s", log.String())
 		}
 	})
+
 	await(t, time.Minute, "nginx", func() error {
 		conn, err := net.Dial("tcp", addr)
 		if err != nil {
@@ -53,6 +56,7 @@ http {
 		}
 		return conn.Close()
 	})
+
 	_, port, _ := net.SplitHostPort(addr)
 	return port
 }
@@ -72,10 +76,12 @@ func TestConsole_BehindNginx(t *testing.T) {
 		p.typeText("#row", `{"id":42,"dt":"a"}`)
 		p.pressEnter("#row")
 	}
+
 	t.Run("POST", func(t *testing.T) {
 		route(p.of(t))
 		p.of(t).awaitText(".result", "of 4")
 	})
+
 	t.Run("watch", func(t *testing.T) {
 		p := p.of(t)
 		p.open("#/events")
@@ -83,6 +89,7 @@ func TestConsole_BehindNginx(t *testing.T) {
 		c.do("PUT", "/v1/kv/live", object{"value": "eA=="}, nil)
 		p.awaitText(".events", "key live created")
 	})
+
 	t.Run("DNS rebinding", func(t *testing.T) {
 		p := p.of(t)
 		p.run(chromedp.Navigate("http://evil.example:" + port + "/stave/#/table/shop.orders"))

@@ -36,9 +36,11 @@ func TestConsole_Znodes(t *testing.T) {
 		},
 		{"scheme": "world", "id": "anyone", "permissions": 1},
 	}})
+
 	for i := range 205 {
 		c.importZnode(fmt.Sprintf("/fluss/tables/t%03d", i), object{"null_data": true})
 	}
+
 	c.importZnode("/fluss/"+markup, object{"data": []byte(markup)})
 	c.importZnode("/fluss/binary", object{"data": []byte{0, 1, 0xfe}})
 	c.importZnode("/fluss/large", object{"data": []byte(strings.Repeat("€", 10_000))})
@@ -62,6 +64,7 @@ func TestConsole_Znodes(t *testing.T) {
 	if strings.Contains(p.text("main"), "t200") {
 		t.Error("the first page has more than 200 children")
 	}
+
 	p.screenshot("znodes")
 	p.phone("znodes-phone")
 	p.click("section p button")
@@ -76,6 +79,7 @@ func TestConsole_Znodes(t *testing.T) {
 		p.open("#/znodes/fluss/" + path)
 		p.awaitText("main", want...)
 	}
+
 	p.open("#/cluster")
 	p.awaitText(".facts", "Znodes\n214", "ZooKeeper sessions\n0")
 }

@@ -73,6 +73,7 @@ func render(t *testing.T, flags ...string) *release {
 		if o.Kind == "Secret" {
 			r.secrets[o.Metadata.Name] = new(corev1.Secret)
 		}
+
 		into, known := map[string]any{
 			"Service": &r.service, "StatefulSet": &r.set, "Job": &r.job, "PodDisruptionBudget": &r.budget,
 			"NetworkPolicy": &r.policy, "Secret": r.secrets[o.Metadata.Name], "ConfigMap": new(corev1.ConfigMap),
@@ -120,11 +121,13 @@ func TestReferencesResolve(t *testing.T) {
 				t.Errorf("%s: the selector %v must match %v, and not %v", values, selector, pod.Labels, job.Labels)
 			}
 		}
+
 		for _, p := range r.service.Spec.Ports {
 			if !slices.Contains(pod.Spec.Containers[0].Ports, corev1.ContainerPort{Name: p.Name, ContainerPort: p.Port}) {
 				t.Errorf("%s: the server has no port %s with number %d", values, p.Name, p.Port)
 			}
 		}
+
 		pod.Spec.Volumes = append(pod.Spec.Volumes, corev1.Volume{Name: r.set.Spec.VolumeClaimTemplates[0].Name})
 		checkContainers(t, pod.Spec, flags)
 		checkContainers(t, job.Spec, flags)
@@ -169,6 +172,7 @@ func TestCertificatesIdentifyOneOwner(t *testing.T) {
 	if len(managed.secrets) > 0 {
 		t.Errorf("the chart creates %d Secrets despite cert-manager", len(managed.secrets))
 	}
+
 	for _, i := range []string{"0", "1", "2", "3", "4"} {
 		pod := "meta-" + i
 		secret := "meta-node-" + i
@@ -180,6 +184,7 @@ func TestCertificatesIdentifyOneOwner(t *testing.T) {
 		if _, ok := managed.objects["Issuer/"+spec.IssuerRef.Name]; !ok || spec.SecretName != secret {
 			t.Errorf("the Certificate for %s has the wrong issuer or Secret: %+v", secret, spec)
 		}
+
 		for _, host := range []string{
 			pod + ".node.stave.invalid", pod + ".meta", pod + ".meta.prod.svc", "meta.prod.svc.example.internal",
 		} {
@@ -188,6 +193,7 @@ func TestCertificatesIdentifyOneOwner(t *testing.T) {
 			}
 		}
 	}
+
 	for _, name := range []string{"admin", "metrics", "app", "007", "no"} {
 		c := helm.open(t, "meta-client-"+name)
 		spec := managed.objects["Certificate/meta-client-"+name].Spec
@@ -206,10 +212,12 @@ func TestMonitoringReachesThePods(t *testing.T) {
 		endpoint.Port != pod.Spec.Containers[0].ReadinessProbe.HTTPGet.Port.StrVal {
 		t.Errorf("the PodMonitor does not scrape the HTTP ports as the job stave: %+v", monitor)
 	}
+
 	r.open(t, endpoint.TLSConfig.KeySecret.Name)
 	if problem := r.open(t, "meta-node-4").Problem(endpoint.TLSConfig.ServerName + ":7501"); problem != "" {
 		t.Error(problem)
 	}
+
 	text, err := os.ReadFile(root + "deploy/monitoring/stave.yml")
 	testkit.NoError(t, err)
 	var want custom

@@ -18,6 +18,7 @@ func TestMemberlist(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	read := func(name string) []byte {
 		data, err := os.ReadFile(filepath.Join(root, name))
 		if err != nil {
@@ -25,10 +26,12 @@ func TestMemberlist(t *testing.T) {
 		}
 		return data
 	}
+
 	directive := regexp.MustCompile(`(?m)^replace .*$`).Find(read("docs/guides/embedding.md"))
 	if directive == nil {
 		t.Fatal("the embedding guide has no replace directive")
 	}
+
 	dir := t.TempDir()
 	for name, data := range map[string][]byte{
 		"main.go": read("test/e2e/host/testdata/main.go"),
@@ -45,6 +48,7 @@ replace github.com/stavedb/stave => %q
 			t.Fatal(err)
 		}
 	}
+
 	run := func(name string, args ...string) string {
 		cmd := exec.CommandContext(t.Context(), name, args...)
 		cmd.Dir = dir
@@ -54,6 +58,7 @@ replace github.com/stavedb/stave => %q
 		}
 		return string(out)
 	}
+
 	run("go", "build", "-mod=mod", "-o", "host", ".")
 	if modules := run("go", "version", "-m", "host"); !strings.Contains(modules, "memberlist\tv0.7.0") {
 		t.Errorf("the binary does not link memberlist v0.7.0:\n%s", modules)

@@ -44,6 +44,7 @@ func newCluster(t *testing.T) *cluster {
 	if *repository == "" {
 		t.Skip("needs a cluster and images; run it with 'make kubernetes'")
 	}
+
 	c := &cluster{
 		T: t, dir: t.TempDir(), namespace: "stave-test-" + strings.ToLower(rand.Text()[:6]), replicas: 3,
 		runbooks: map[string]string{}, ran: map[string]bool{}, acknowledged: map[string]uint64{},
@@ -54,9 +55,11 @@ func newCluster(t *testing.T) *cluster {
 	for _, m := range regexp.MustCompile("(?s)runbook (\\w+) -->\n```sh\n(.*?)```").FindAllStringSubmatch(guide, -1) {
 		c.runbooks[m[1]] = m[2]
 	}
+
 	if n := strings.Count(guide, "```sh"); n != len(c.runbooks) {
 		t.Fatalf("the guide has %d blocks of commands, but %d runbook names", n, len(c.runbooks))
 	}
+
 	c.functions = regexp.MustCompile(`(?m)^\w+\(\) .*\n`).FindString(guide)
 	// The copy of the chart differs only in its default image.
 	c.sh(`cp -r "$REPOSITORY/deploy" .
@@ -76,6 +79,7 @@ func newCluster(t *testing.T) *cluster {
 		}
 		c.sh("kubectl delete namespace $HELM_NAMESPACE")
 	})
+
 	c.sh("kubectl label namespace $HELM_NAMESPACE pod-security.kubernetes.io/enforce=restricted")
 	return c
 }
@@ -84,6 +88,7 @@ func newCluster(t *testing.T) *cluster {
 func (c *cluster) try(script string) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 11*time.Minute)
 	defer cancel()
+
 	cmd := exec.CommandContext(ctx, "bash", "-euo", "pipefail", "-c", c.functions+script)
 	var stderr bytes.Buffer
 	cmd.Dir = c.dir
@@ -169,9 +174,11 @@ func (c *cluster) checkMembers() (s status) {
 			c.Fatalf("the members are %+v, want only voters", s.Members)
 		}
 	}
+
 	if len(s.Members) != c.replicas {
 		c.Fatalf("the members are %+v, want %d", s.Members, c.replicas)
 	}
+
 	// A follower may still have the previous address of a pod.
 	c.await("kubectl exec stave-0 -- /stave health")
 	return s
@@ -197,16 +204,19 @@ func (c *cluster) checkWrites(outage bool) {
 		c.acknowledged[key] = revision
 		slowest = max(slowest, took)
 	}
+
 	c.lines = len(lines)
 	if len(failed) > 0 && !outage {
 		c.Errorf("%d writes failed; the first: %s", len(failed), failed[0])
 	}
+
 	for pod := range c.replicas {
 		values := map[string]string{}
 		for line := range strings.Lines(c.sh(fmt.Sprintf("kubectl exec stave-%d -- /stave kv list probe/", pod))) {
 			f := strings.Fields(line)
 			values[f[0]] = strings.Join(f[1:], " ")
 		}
+
 		for key, revision := range c.acknowledged {
 			discarded := slices.ContainsFunc(c.restored, func(backup uint64) bool {
 				return backup < revision && revision < backup+restoreSkip
@@ -216,6 +226,7 @@ func (c *cluster) checkWrites(outage bool) {
 			}
 		}
 	}
+
 	c.Logf("verified %d writes; in this step, %d failed and the slowest took %s", len(c.acknowledged), len(failed),
 		slowest.Round(time.Millisecond))
 }

@@ -41,6 +41,7 @@ func TestRunbooks(t *testing.T) {
 			return
 		}
 	}
+
 	for name := range c.runbooks {
 		if !c.ran[name] && flag.Lookup("test.run").Value.String() == "" {
 			t.Errorf("no step runs the runbook %q", name)
@@ -212,6 +213,7 @@ func (c *cluster) quorumLoss() {
 			c.Fatalf("the recovery deleted volumes, although its source %q is invalid", source)
 		}
 	}
+
 	c.sh("kubectl delete statefulset,pvc -l app.kubernetes.io/instance=stave") // like an interrupted attempt
 	c.runbook("recover", "SOURCE=$(echo salvage.*/stave-0.stave)")
 	c.access()
@@ -258,6 +260,7 @@ func (c *cluster) upgrade() {
 			}
 		}
 	}
+
 	c.runbook("upgrade", "VERSION=2")
 	want(old+1, old)
 	c.runbook("upgrade", "VERSION=1")

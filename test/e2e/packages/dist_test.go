@@ -40,9 +40,11 @@ func TestDist_Binaries(t *testing.T) {
 			Hashes        []struct{ Content string }
 		}
 	}
+
 	if err := json.Unmarshal([]byte(read(t, single(t, dist+"/*.cdx.json"))), &sbom); err != nil {
 		t.Fatal(err)
 	}
+
 	listed := map[string]bool{}
 	for _, c := range sbom.Components {
 		listed[c.Name+"@"+c.Version] = true
@@ -50,6 +52,7 @@ func TestDist_Binaries(t *testing.T) {
 			listed[c.Name+"@"+h.Content] = true
 		}
 	}
+
 	licenses := read(t, dist+"/LICENSES")
 	for _, binary := range glob(t, dist+"/stave-*64") {
 		info, err := buildinfo.ReadFile(binary)
@@ -62,6 +65,7 @@ func TestDist_Binaries(t *testing.T) {
 		if sum := fmt.Sprintf("%s@%x", filepath.Base(binary), sha256.Sum256([]byte(read(t, binary)))); !listed[sum] {
 			t.Errorf("the SBOM lacks %s", sum)
 		}
+
 		for _, m := range info.Deps {
 			if module := m.Path + "@" + m.Version; !listed[module] || !strings.Contains(licenses, module) {
 				t.Errorf("%s links %s, which the SBOM or LICENSES lacks", binary, module)
@@ -97,6 +101,7 @@ func TestVersion(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, c := range []struct {
 		change, want string
 		valid        bool

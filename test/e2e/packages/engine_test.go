@@ -50,9 +50,11 @@ func dockerSandbox(t *testing.T) (image string, inside bool) {
 	if !sandbox(t, "sh", "-ec", joinCgroups, "sh") {
 		return "", false
 	}
+
 	if out, err := exec.Command("sh", "-ec", confineEngine).CombinedOutput(); err != nil {
 		t.Skipf("cannot confine a Docker engine: %v\n%s", err, out)
 	}
+
 	t.Setenv("DOCKER_HOST", "unix:///run/docker.sock")
 	t.Setenv("DOCKER_CONTEXT", "")
 	// The kernel kills the engine and its containers when the test, which is PID 1, exits.
@@ -63,6 +65,7 @@ func dockerSandbox(t *testing.T) (image string, inside bool) {
 		}
 		return nil
 	})
+
 	archive := single(t, "/mnt/stave-*-image.tar")
 	image = "ghcr.io/stavedb/stave:" + strings.Split(archive, "-")[1]
 	if native := image + "-" + runtime.GOARCH; strings.Contains(docker(t, "load -i", archive), native) {
@@ -85,20 +88,24 @@ func createCgroups(t *testing.T) {
 			if v2 := m[2] == "cgroup2" && controller == ""; !v1 && !v2 {
 				continue
 			}
+
 			dir := filepath.Join(m[1], own[2], fmt.Sprint("stave-docker-", os.Getpid()))
 			if err := os.Mkdir(dir, 0o755); err != nil {
 				t.Skipf("cannot create a cgroup: %v", err)
 			}
 			t.Cleanup(func() { testkit.AwaitNoError(t, "the removal of "+dir, func() error { return removeCgroup(dir) }) })
+
 			if controller == "cpuset" { // a new cpuset is empty
 				for _, name := range []string{"/cpuset.cpus", "/cpuset.mems"} {
 					write(t, dir+name, read(t, filepath.Dir(dir)+name))
 				}
 			}
+
 			dirs = append(dirs, dir)
 			mounts = append(mounts, mount)
 		}
 	}
+
 	t.Setenv("CGROUPS", strings.Join(dirs, " "))
 	t.Setenv("CGROUP_MOUNTS", strings.Join(mounts, ""))
 }

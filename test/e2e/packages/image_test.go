@@ -28,16 +28,19 @@ func TestImage(t *testing.T) {
 	if !inside {
 		return
 	}
+
 	t.Run("Containerd", func(t *testing.T) {
 		const ctr = "ctr -a /run/docker/containerd/containerd.sock "
 		run(t, "sh", "-c", ctr+"images import /mnt/stave-*-image.tar")
 		awaitOutput(t, run(t, program, "version"), ctr, "run --rm", image, "version /stave version")
 	})
+
 	t.Run("Dev", func(t *testing.T) {
 		for _, flags := range []string{"", "--user 1234:1234", "--read-only --tmpfs /tmp --cap-drop ALL"} {
 			stopContainer(t, startContainer(t, flags, image, "dev"))
 		}
 	})
+
 	t.Run("PublishedPorts", func(t *testing.T) {
 		startContainer(t, "-p 127.0.0.1:7401-7403:7401-7403 -p 127.0.0.1:7501-7503:7501-7503", image, "dev --insecure")
 		for _, node := range []string{"1", "2", "3"} {
@@ -45,6 +48,7 @@ func TestImage(t *testing.T) {
 			awaitOutput(t, "shop"+node, "curl -fsS --noproxy * http://127.0.0.1:750"+node+"/v1/databases")
 		}
 	})
+
 	t.Run("Volumes", func(t *testing.T) {
 		run(t, "install", "-d", "-o", "1234", "/run/bind")
 		for _, flags := range []string{
@@ -60,6 +64,7 @@ func TestImage(t *testing.T) {
 		}
 		awaitOutput(t, "65532", "stat -c %u /run/data/volumes/named/_data/identity.json")
 	})
+
 	t.Run("HealthCheck", func(t *testing.T) {
 		docker(t, "run --rm -v tls:/var/lib/stave", image, "cert ca")
 		docker(t, "run --rm -v tls:/var/lib/stave", image, "cert node default")
@@ -68,6 +73,7 @@ func TestImage(t *testing.T) {
 		run(t, "kill", "-STOP", docker(t, "inspect -f {{.State.Pid}}", id))
 		awaitHealth(t, id, "unhealthy")
 	})
+
 	t.Run("TimeZone", func(t *testing.T) {
 		startContainer(t, "--network host", image, singleNode)
 		nextHour := time.Now().Add(time.Hour).In(time.FixedZone("JST", 9*3600))
@@ -93,6 +99,7 @@ func testBackup(t *testing.T, image string) {
 		}
 		roots = append(roots, root.Subject.CommonName)
 	}
+
 	for _, want := range []string{"Amazon Root CA 1", "GTS Root R1", "ISRG Root X1"} {
 		if !slices.Contains(roots, want) {
 			t.Errorf("the CA bundle lacks %s", want)
@@ -103,8 +110,10 @@ func testBackup(t *testing.T, image string) {
 	if err := store.CreateBucket("backups"); err != nil {
 		t.Fatal(err)
 	}
+
 	s3 := httptest.NewTLSServer(gofakes3.New(store).Server())
 	defer s3.Close()
+
 	write(t, "/run/s3.crt", string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s3.Certificate().Raw})))
 	const flags = "--network host -e AWS_ACCESS_KEY_ID=key -e AWS_SECRET_ACCESS_KEY=secret"
 	query := "?region=us-east-1&endpoint=" + s3.Listener.Addr().String()
@@ -136,6 +145,7 @@ func TestCompose(t *testing.T) {
 	if _, inside := dockerSandbox(t); !inside {
 		return
 	}
+
 	compose := func(args string) string {
 		t.Helper()
 		return run(t, command[0], slices.Concat(command[1:], strings.Fields("-f /srv/compose.yaml "+args))...)
@@ -145,6 +155,7 @@ func TestCompose(t *testing.T) {
 			t.Log(compose("logs --tail 20"))
 		}
 	})
+
 	t.Setenv("STAVE_ENDPOINTS", "127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403")
 	compose("up --wait")
 	nodes := []string{"1", "2", "3"}
@@ -155,6 +166,7 @@ func TestCompose(t *testing.T) {
 		compose("start n" + i)
 		awaitOutput(t, "3 of 3 voters working", program, "cluster status")
 	}
+
 	compose("down")
 	compose("up --wait")
 	// A node that starts first reports a DNS problem until it has resolved the names of the other containers.
@@ -165,6 +177,7 @@ func TestCompose(t *testing.T) {
 		}
 		return nil
 	})
+
 	for _, i := range nodes {
 		awaitOutput(t, "value"+i, program, "kv get key"+i, "--endpoints 127.0.0.1:740"+i)
 		testkit.AwaitNoError(t, "the console", func() error { return probe("http://127.0.0.1:750" + i) })

@@ -20,14 +20,17 @@ func TestPackage(t *testing.T) {
 	if !sandbox(t) {
 		return
 	}
+
 	debs, err := filepath.Glob("/mnt/stave_*_" + runtime.GOARCH + ".deb")
 	if err != nil || len(debs) != 1 {
 		t.Fatalf("found packages %q, want exactly one; run 'make dist': %v", debs, err)
 	}
+
 	run(t, "dpkg", "-i", debs[0])
 	if v := run(t, "stave", "version"); strings.Contains(v, "unknown") || !strings.Contains(v, "commit") {
 		t.Errorf("unexpected version output for a release:\n%s", v)
 	}
+
 	const unit, data, config = "/usr/lib/systemd/system/stave.service", "/var/lib/stave", "/etc/stave/stave.toml"
 	if analyze, err := exec.LookPath("systemd-analyze"); err == nil {
 		if out := run(t, analyze, "verify", unit); strings.Contains(out, "stave") {
@@ -40,11 +43,13 @@ func TestPackage(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	uid, _ := strconv.Atoi(who.Uid)
 	gid, _ := strconv.Atoi(who.Gid)
 	if at, err := os.Stat(data); err != nil || at.Sys().(*syscall.Stat_t).Uid != uint32(uid) || at.Mode().Perm() != 0o750 {
 		t.Errorf("%s: %v, %v", data, at, err)
 	}
+
 	socket, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: "/run/notify", Net: "unixgram"})
 	if err != nil {
 		t.Fatal(err)
@@ -52,6 +57,7 @@ func TestPackage(t *testing.T) {
 	if err := os.Chmod("/run/notify", 0o777); err != nil {
 		t.Fatal(err)
 	}
+
 	command := strings.Fields(service["ExecStart"])
 	node := exec.Command(command[0], command[1:]...)
 	node.Env = []string{"NOTIFY_SOCKET=/run/notify"}
@@ -61,13 +67,16 @@ func TestPackage(t *testing.T) {
 	if err := node.Start(); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := socket.SetReadDeadline(time.Now().Add(time.Minute)); err != nil {
 		t.Fatal(err)
 	}
+
 	text := make([]byte, 100)
 	if n, err := socket.Read(text); string(text[:n]) != "READY=1" {
 		t.Fatalf("systemd notification = %q, %v; want READY=1", text[:n], err)
 	}
+
 	run(t, "stave", "database", "create", "shop")
 	if err := node.Process.Signal(syscall.SIGTERM); err != nil {
 		t.Fatal(err)
@@ -84,14 +93,17 @@ func TestPackage(t *testing.T) {
 			}
 		}
 	}
+
 	edited := []byte("id = \"mine\"\n")
 	if err := os.WriteFile(config, edited, 0o644); err != nil {
 		t.Fatal(err)
 	}
+
 	run(t, "dpkg", "-i", debs[0])
 	if now, err := os.ReadFile(config); string(now) != string(edited) {
 		t.Errorf("unexpected configuration after an upgrade: %s (error: %v)", now, err)
 	}
+
 	run(t, "dpkg", "-r", "stave")
 	there("removed", map[string]bool{"/usr/bin/stave": false, unit: false, config: true, data + "/identity.json": true})
 	if out := run(t, "dpkg", "-P", "stave"); !strings.Contains(out, data+" was not removed") {

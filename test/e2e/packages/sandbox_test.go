@@ -35,20 +35,24 @@ func sandbox(t *testing.T, wrapper ...string) bool {
 	if os.Geteuid() != 0 {
 		t.Skip("creating namespaces requires root")
 	}
+
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	args := slices.Concat(wrapper, []string{self, "-test.run=^" + t.Name() + "$", "-test.v", "-test.timeout=10m"})
 	c := exec.Command(args[0], args[1:]...)
 	c.Env = append(os.Environ(), sandboxVariable+"="+t.TempDir())
 	c.SysProcAttr = &syscall.SysProcAttr{
 		Cloneflags: syscall.CLONE_NEWNS | syscall.CLONE_NEWNET | syscall.CLONE_NEWPID | syscall.CLONE_NEWUTS,
 	}
+
 	out, err := c.CombinedOutput()
 	if errors.Is(err, syscall.EPERM) {
 		t.Skipf("cannot create namespaces: %v", err)
 	}
+
 	t.Logf("%s", out)
 	if err != nil {
 		t.Fatal(err)
@@ -69,6 +73,7 @@ func enter(t *testing.T, dir string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	root := dir + "/root"
 	do := func(err error) {
 		t.Helper()
@@ -76,11 +81,13 @@ func enter(t *testing.T, dir string) {
 			t.Fatal(err)
 		}
 	}
+
 	do(syscall.Mount("", "/", "", syscall.MS_REC|syscall.MS_PRIVATE, ""))
 	do(syscall.Mount("none", dir, "tmpfs", 0, ""))
 	for _, d := range []string{"/upper", "/work", "/root"} {
 		do(os.Mkdir(dir+d, 0o755))
 	}
+
 	do(syscall.Mount("overlay", root, "overlay", 0, fmt.Sprintf("lowerdir=/,upperdir=%s/upper,workdir=%s/work", dir, dir)))
 	do(syscall.Mount(built, root+"/mnt", "", syscall.MS_BIND, ""))
 	do(syscall.Mount(filepath.Join(built, "../deploy"), root+"/srv", "", syscall.MS_BIND, ""))
@@ -88,6 +95,7 @@ func enter(t *testing.T, dir string) {
 	do(syscall.Mount("none", root+"/proc", "proc", 0, ""))
 	do(syscall.Mount("none", root+"/run", "tmpfs", 0, ""))
 	t.Chdir(root)
+
 	// A container runtime cannot run in a chroot.
 	do(syscall.PivotRoot(".", "."))
 	do(syscall.Unmount(".", syscall.MNT_DETACH))

@@ -28,6 +28,7 @@ func start(t *testing.T, cut *atomic.Bool) (url string) {
 	if err := store.CreateBucket("backups"); err != nil {
 		t.Fatal(err)
 	}
+
 	s3 := gofakes3.New(store).Server()
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodPut && cut.Load() {
@@ -48,6 +49,7 @@ func TestS3(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	p := backup.New(store)
 	state := bytes.Repeat([]byte("state "), 1<<20)
 	save := func(ctx context.Context) (backup.File, error) {
@@ -56,24 +58,29 @@ func TestS3(t *testing.T) {
 			return 5, err
 		})
 	}
+
 	cut.Store(true)
 	short, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 	defer cancel()
+
 	if f, err := save(short); err == nil {
 		t.Fatalf("a failed upload returned %+v, want an error", f)
 	}
 	if all, err := p.List(t.Context()); err != nil || len(all) != 0 {
 		t.Fatalf("a failed upload left files behind: %v, %v", all, err)
 	}
+
 	cut.Store(false)
 	f, err := save(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	all, err := p.List(t.Context())
 	if err != nil || len(all) != 1 || all[0] != f {
 		t.Fatalf("List() = %+v, %v; want %+v", all, err, f)
 	}
+
 	var read bytes.Buffer
 	if err := p.Fetch(t.Context(), f.Name, &read); err != nil || !bytes.Equal(read.Bytes(), state) {
 		t.Errorf("read %d bytes (error: %v), want %d bytes", read.Len(), err, len(state))

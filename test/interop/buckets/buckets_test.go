@@ -47,6 +47,7 @@ func TestBuckets(t *testing.T) {
 	if *seed == 0 {
 		*seed = rand.Uint64()
 	}
+
 	t.Logf("seed %d", *seed)
 	for i, f := range formats {
 		t.Run(f.name, func(t *testing.T) {
@@ -60,6 +61,7 @@ func TestBuckets(t *testing.T) {
 				}
 				c.compare(table, rows)
 			}
+
 			c.checkRules()
 			c.checkControls()
 			t.Logf("%d rows: %d routed (%d of them unreadable in Fluss's log), %d rejected, %d failures",
@@ -94,6 +96,7 @@ func (c *comparison) compare(t *table, rows [][]cell) {
 	if (tableErr != nil) != (len(tableRules) > 0) {
 		c.t.Fatalf("%s\ncreating the table returned %v, but the rules are %q", t, tableErr, tableRules)
 	}
+
 	encode := encoder(c.format, t)
 	var scratch routing.Scratch
 	for i, a := range c.libraries.buckets(t, rows) {
@@ -102,11 +105,13 @@ func (c *comparison) compare(t *table, rows [][]cell) {
 		for j := range values {
 			values[j] = rows[i][j].value
 		}
+
 		route := routing.Route{}
 		err := tableErr
 		if err == nil {
 			route, err = layout.Route(values, &scratch)
 		}
+
 		rules := slices.Concat(tableRules, t.rowRules(rows[i]))
 		encoded := encode(values, t.count)
 		switch {
@@ -119,12 +124,14 @@ func (c *comparison) compare(t *table, rows [][]cell) {
 		case err == nil && t.hasLake() && (a.stored == none) != t.unreadable(rows[i]):
 			c.fail(t, values, "unexpected result of storing the row in Fluss: %+v", a)
 		}
+
 		if err == nil {
 			c.routed++
 			c.unreadable += count(t.hasLake() && a.stored == none)
 			c.wrongCount += count(!a.agrees(encode(values, t.count+1)))
 			continue
 		}
+
 		c.unchecked += count(encoded != rejected && !a.agrees(encoded))
 		if len(rules) == 1 {
 			n := c.rules[rules[0]]
@@ -180,6 +187,7 @@ func create(t *table) (*routing.Layout, error) {
 			Table: "d.t", Specs: []catalog.PartitionSpec{{{Key: "c0", Value: partitionName}}},
 		})
 	}
+
 	tx := state.New().Begin()
 	for i, command := range commands {
 		if result, _ := tx.Apply(catalog.Revision(i+1), state.Envelope{Wall: 1}, command); result.Err() != nil {
@@ -200,19 +208,23 @@ func encoder(f routing.Format, t *table) func(row []routing.Value, buckets int32
 		}
 		columns = append(columns, catalog.Column{Type: typ})
 	}
+
 	e, unsupported := routing.NewKeyEncoder(f, columns)
 	return func(row []routing.Value, buckets int32) int32 {
 		if unsupported != nil {
 			return rejected
 		}
+
 		var values []routing.Value
 		for _, i := range t.bucket {
 			values = append(values, row[i])
 		}
+
 		key, err := e.Append(nil, values)
 		if err != nil {
 			return rejected
 		}
+
 		bucket, err := f.Bucket(key, buckets)
 		if err != nil {
 			return rejected

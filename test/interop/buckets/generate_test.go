@@ -61,15 +61,18 @@ func (g generator) table(format string) *table {
 	if t.partitioned {
 		t.types = append(t.types, "STRING")
 	}
+
 	first := len(t.types)
 	for _, i := range g.Perm(keys + g.IntN(3)) {
 		t.types = append(t.types, g.dataType())
 		t.primary = append(t.primary, first+i)
 	}
+
 	t.bucket = slices.Clone(t.primary[:keys])
 	for _, i := range t.primary[keys:] {
 		t.types[i] = pick[datatype.Type](g, "STRING", "BIGINT")
 	}
+
 	t.primary = t.primary[:keys+g.IntN(len(t.primary)-keys+1)]
 	t.implicit = len(t.primary) == keys && g.oneIn(2)
 	if !t.implicit && g.oneIn(2) {
@@ -182,10 +185,12 @@ func (g generator) decimal(precision int) cell {
 	default:
 		n.SetUint64(g.Uint64()).Lsh(n, 64).Add(n, new(big.Int).SetUint64(g.Uint64())).Rsh(n, uint(g.IntN(128)))
 	}
+
 	n.Mod(n, limit)
 	if g.oneIn(2) {
 		n.Neg(n)
 	}
+
 	v, err := routing.BigDecimal(n)
 	if err != nil {
 		panic(err)
@@ -203,10 +208,12 @@ func (g generator) text(size int, irregular bool) string {
 	if irregular && g.oneIn(2) {
 		return pick(g, "", "__null__", "__empty__", "null", "a,b", "a:b,c", "a,c1:b", ",")
 	}
+
 	length := g.length()
 	if size > 0 && !irregular {
 		length = pick(g, size, g.IntN(size+1))
 	}
+
 	alphabet := []rune(pick(g, "abcXYZ019", "ab :\x00",
 		"a\u00e9\u07ff\u0800\u4e16\ufffd\uffff\U00010000\U0001f600\U0010ffff"))
 	var s strings.Builder
@@ -229,6 +236,7 @@ func (g generator) temporal(root datatype.Root, precision int, irregular bool) c
 		from = startOf(1678)
 		to = startOf(2262)
 	}
+
 	millis := pick(g, from+g.Int64N(to-from), from+g.Int64N(to-from), g.integer(20), from, to-1)
 	far := irregular && g.oneIn(2)
 	if far {
@@ -236,6 +244,7 @@ func (g generator) temporal(root datatype.Root, precision int, irregular bool) c
 	} else if irregular {
 		precision = 9
 	}
+
 	at := time.UnixMilli(millis).Add(time.Duration(g.IntN(1e6))).UTC()
 	at = at.Add(-time.Duration(at.Nanosecond() % int(math.Pow10(9-pick(g, precision, g.IntN(precision+1))))))
 	millis = at.UnixMilli()
@@ -271,6 +280,7 @@ func (t *table) command() catalog.CreateTable {
 	for i, typ := range t.types {
 		c.Columns = append(c.Columns, catalog.NewColumn{Name: "c" + strconv.Itoa(i), Type: typ})
 	}
+
 	if !t.implicit {
 		c.BucketKeys = names(t.bucket)
 	}

@@ -71,6 +71,7 @@ func (l *libraries) buckets(t *table, rows [][]cell) []answer {
 			request.WriteString("\t" + c.text)
 		}
 	}
+
 	request.WriteString("\nflush\n")
 	// Write concurrently, because the JVM stops reading when its output pipe is full.
 	written := make(chan error, 1)
@@ -78,6 +79,7 @@ func (l *libraries) buckets(t *table, rows [][]cell) []answer {
 		_, err := request.WriteTo(l.in)
 		written <- err
 	}()
+
 	answers := make([]answer, len(rows))
 	for i := range answers {
 		a := &answers[i]
@@ -85,6 +87,7 @@ func (l *libraries) buckets(t *table, rows [][]cell) []answer {
 			l.t.Fatal(l.jvm.Explain(fmt.Errorf("read the buckets of %s: %w", t, err)))
 		}
 	}
+
 	testkit.NoError(l.t, <-written)
 	return answers
 }

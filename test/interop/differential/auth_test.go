@@ -100,10 +100,12 @@ func TestAuthentication_MatchesZooKeeper(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts ZooKeeper three times")
 	}
+
 	content, err := os.ReadFile("testdata/auth-differences.txt")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, mode := range []authMode{noSASL, optionalSASL, requiredSASL} {
 		t.Run(string(mode), func(t *testing.T) {
 			stave := startSecured(t, ensemble.Stave, mode)
@@ -112,6 +114,7 @@ func TestAuthentication_MatchesZooKeeper(t *testing.T) {
 				if c.mode != mode {
 					continue
 				}
+
 				t.Run(c.name, func(t *testing.T) {
 					prefix := fmt.Sprintf("%s/%s ", mode, c.name)
 					var got, want []string
@@ -123,11 +126,13 @@ func TestAuthentication_MatchesZooKeeper(t *testing.T) {
 							got = append(got, prefix+"zookeeper "+theirs[i], prefix+"stave     "+ours[i])
 						}
 					}
+
 					for line := range strings.SplitSeq(string(content), "\n") {
 						if strings.HasPrefix(line, prefix) {
 							want = append(want, line)
 						}
 					}
+
 					if !slices.Equal(got, want) {
 						t.Errorf("differences:\n%s\nwant:\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
 					}
@@ -157,6 +162,7 @@ func startSecured(t *testing.T, system ensemble.System, mode authMode) (addr str
 		cfg.StaveFlags = append(cfg.StaveFlags, "--zookeeper-require-auth")
 		cfg.ZooKeeperSettings = append(cfg.ZooKeeperSettings, "sessionRequireClientSASLAuth=true")
 	}
+
 	e, err := ensemble.Start(t.Context(), cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -196,6 +202,7 @@ func (x *exchange) roundTrip(request []byte) []byte {
 	if err == nil {
 		_, err = x.conn.Write(zk.Encode(request))
 	}
+
 	frame := make([]byte, 4)
 	if err == nil {
 		_, err = io.ReadFull(x.conn, frame)
@@ -231,6 +238,7 @@ func (x *exchange) send(name string, xid int32, r zk.Request) []byte {
 		x.responses = append(x.responses, name+": closed")
 		return nil
 	}
+
 	var f zk.Frame
 	f.Body = zk.Decode(frame, &f.Xid, &f.Zxid, &f.Code)
 	body := fmt.Sprintf("%q", f.Body)
@@ -263,6 +271,7 @@ func (x *exchange) send(name string, xid int32, r zk.Request) []byte {
 		slices.Sort(ids) // ZooKeeper uses the order of a hash set
 		body = fmt.Sprintf("%v %q", ids, rest)
 	}
+
 	x.responses = append(x.responses,
 		fmt.Sprintf("%s: xid %d zxid %d code %d %s", name, f.Xid, min(f.Zxid, 1), f.Code, body))
 	return f.Body

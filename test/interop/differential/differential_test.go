@@ -51,6 +51,7 @@ func start(t *testing.T, system ensemble.System) *server {
 		t.Fatal(err)
 	}
 	t.Cleanup(e.Close)
+
 	s := &server{t: t, addr: e.Addrs()[0], writes: []int64{0}, numbers: map[int64]int{0: 0}, owners: map[int64]int{0: 0}}
 	for i := range sessions {
 		s.connect(i, zk.Session{Timeout: time.Minute})
@@ -63,6 +64,7 @@ func (s *server) connect(i int, session zk.Session) {
 	if s.conns[i] != nil {
 		s.conns[i].Close()
 	}
+
 	conn, err := net.Dial("tcp", s.addr)
 	if err == nil {
 		s.conns[i], err = zk.Connect(conn, session)
@@ -70,6 +72,7 @@ func (s *server) connect(i int, session zk.Session) {
 	if err != nil {
 		s.t.Fatal(err)
 	}
+
 	s.t.Cleanup(s.conns[i].Close)
 	if session.ID == 0 {
 		s.owners[s.conns[i].Session.ID] = len(s.owners)
@@ -81,6 +84,7 @@ func (s *server) do(i int, requests ...zk.Request) (out []string) {
 	if err := s.conns[i].Send(requests...); err != nil {
 		s.t.Fatal(err)
 	}
+
 	for _, r := range requests {
 		f := s.receive(i)
 		if f.Code == 0 && slices.Contains([]int32{1, 2, 5, 7, 14, 15, 19, 21}, r.Op) {
@@ -152,6 +156,7 @@ func (s *server) describe(op int32, body []byte) (text string, rest []byte) {
 		body = zk.Decode(body, &names)
 		text = fmt.Sprint(slices.Sorted(slices.Values(names)), " ")
 	}
+
 	if slices.Contains([]int32{3, 4, 5, 6, 7, 12, 15, 19, 21}, op) {
 		var st zk.Stat
 		body = zk.Decode(body, &st)
@@ -206,6 +211,7 @@ func (s *server) step(g generator) []string {
 	case 2: // not pipelined, because ZooKeeper handles auth requests out of order
 		return s.do(i, zk.Auth("digest", pick(g, "ann:a", "bob:b")))
 	}
+
 	var requests []zk.Request
 	for range 1 + g.IntN(4) {
 		r := g.request()
@@ -228,6 +234,7 @@ func TestRandomRequests(t *testing.T) {
 	if testing.Short() {
 		*steps /= 10
 	}
+
 	t.Logf("seed %d", *seed)
 	stave := start(t, ensemble.Stave)
 	zookeeper := start(t, ensemble.ZooKeeper)
@@ -242,15 +249,18 @@ func TestRandomRequests(t *testing.T) {
 			}
 			return s.step(g)
 		}
+
 		got := run(stave)
 		want := run(zookeeper)
 		if !slices.Equal(got, want) {
 			t.Fatalf("step %d differs.\nStave:\n%s\nZooKeeper:\n%s", step, strings.Join(got, "\n"), strings.Join(want, "\n"))
 		}
+
 		for _, line := range got {
 			outcomes[strings.Join(strings.Fields(line)[2:4], " ")]++
 		}
 	}
+
 	t.Logf("outcomes, identical on both systems: %v", outcomes)
 	for _, outcome := range []string{"code 0", "code -101", "code -102", "code -103", "code -110", "event 2", "event 4"} {
 		if outcomes[outcome] == 0 {

@@ -25,6 +25,7 @@ func TestStaveUnreachable_OnlyKnownPartitionsContinue(t *testing.T) {
 	for i := range flinkjob.Nodes {
 		example.Stave.Kill(i)
 	}
+
 	testkit.NoError(t, example.Orders.Write("known"))
 	testkit.NoError(t, example.Await(ctx, job))
 
@@ -72,11 +73,13 @@ func wantFailure(
 	if example.Await(ctx, job) == nil {
 		t.Fatal("the job committed all rows")
 	}
+
 	log, err := os.ReadFile(example.Log("run"))
 	testkit.NoError(t, err)
 	if !strings.Contains(string(log), message) {
 		t.Errorf("the job's log does not contain %q", message)
 	}
+
 	lake, err := example.Read(ctx)
 	testkit.NoError(t, err)
 	if lake.Rows() != rows {

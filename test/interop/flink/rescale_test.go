@@ -38,11 +38,13 @@ func TestRescale_KeepsEveryKeyInOneBucket(t *testing.T) {
 		scanned = scanned + p.Scanned
 		queried = queried + p.Queried
 	}
+
 	t.Logf("%d input rows:%s", s.Orders.Rows(), &report)
 	want := map[string]int{"first": 4, "empty4": 4, "second": 6, "empty6": 6, "between": 6, "third": 5, "restored": 5}
 	if !maps.Equal(counts, want) {
 		t.Errorf("the bucket counts are %v, want %v", counts, want)
 	}
+
 	summary.Add(t, "Flink job on Paimon: keys read correctly (scan / point query)",
 		fmt.Sprintf("%d / %d of %d", scanned, queried, len(want)*flinkjob.Keys), "")
 }
@@ -166,6 +168,7 @@ func (s *scenario) rescale(buckets int) error {
 func (s *scenario) interruptRescale() error {
 	ctx, kill := context.WithCancel(s.ctx)
 	defer kill()
+
 	stave := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: s.Stave.HTTPAddr(0)})
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == table+":rescale" {
@@ -175,6 +178,7 @@ func (s *scenario) interruptRescale() error {
 		stave.ServeHTTP(w, r)
 	}))
 	defer proxy.Close()
+
 	if err := s.Exec(ctx, "rescale", "--buckets", "5", "--stave", proxy.URL); ctx.Err() == nil {
 		return errors.Join(errors.New("the rescale exited before its commit"), err)
 	}
@@ -217,6 +221,7 @@ func (s *scenario) checkTableCounts(wantLake, wantStave int) error {
 			Count int `json:"bucket_count"`
 		} `json:"table"`
 	}
+
 	lake, err := s.Read(s.ctx)
 	if err := errors.Join(err, s.Call(s.ctx, http.MethodGet, table, "", &stave)); err != nil {
 		return err
@@ -233,6 +238,7 @@ func start(t *testing.T) (context.Context, *flinkjob.Example) {
 	if testing.Short() {
 		t.Skip("runs Flink for several minutes")
 	}
+
 	dir, err := os.MkdirTemp("", "stave-flink-")
 	testkit.NoError(t, err)
 	t.Cleanup(func() {
@@ -242,8 +248,10 @@ func start(t *testing.T) (context.Context, *flinkjob.Example) {
 			testkit.NoError(t, os.RemoveAll(dir))
 		}
 	})
+
 	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 	t.Cleanup(cancel)
+
 	example, err := flinkjob.Start(ctx, dir)
 	testkit.NoError(t, err)
 	t.Cleanup(example.Close)

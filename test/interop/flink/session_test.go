@@ -72,6 +72,7 @@ func startSession(ctx context.Context, t *testing.T, example *flinkjob.Example) 
 	s.jobManager, err = s.start(ctx, "jobmanager", "entrypoint.StandaloneSessionClusterEntrypoint")
 	testkit.NoError(t, err)
 	t.Cleanup(s.jobManager.Kill)
+
 	testkit.NoError(t, s.jobManager.Await(ctx, func() error { return s.get(ctx, "/overview", nil) }))
 	testkit.NoError(t, s.startTaskManager(ctx))
 	t.Cleanup(func() { s.taskManager.Kill() })
@@ -134,9 +135,11 @@ func (s *session) checkWriters(ctx context.Context, want int) error {
 			Parallelism int    `json:"parallelism"`
 		} `json:"vertices"`
 	}
+
 	if err := s.get(ctx, "/jobs/"+s.job, &job); err != nil {
 		return err
 	}
+
 	for _, v := range job.Vertices {
 		// A vertex is a chain of operators, such as "Map -> Writer : orders".
 		if strings.Contains("-> "+v.Name, "-> Writer") && v.Parallelism == want {

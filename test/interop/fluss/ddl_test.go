@@ -54,8 +54,10 @@ func (w *ddlWorkload) run(ctx context.Context, stop <-chan struct{}) error {
 	if err := w.admin.Exec(ctx, "createDatabase "+ddlDatabase); err != nil {
 		return err
 	}
+
 	tick := time.NewTicker(ddlInterval)
 	defer tick.Stop()
+
 	for i := 0; ; i++ {
 		objects := w.databases
 		verb := "createDatabase"
@@ -75,6 +77,7 @@ func (w *ddlWorkload) run(ctx context.Context, stop <-chan struct{}) error {
 			name = objectName(i - 2)
 			create = false
 		}
+
 		switch err := w.call(ctx, verb+" "+name); {
 		case errors.Is(err, flusscluster.ErrClientExited):
 			return err
@@ -83,6 +86,7 @@ func (w *ddlWorkload) run(ctx context.Context, stop <-chan struct{}) error {
 		default:
 			objects[name] = create
 		}
+
 		select {
 		case <-tick.C:
 		case <-stop:
@@ -96,6 +100,7 @@ func objectName(i int) string { return fmt.Sprint("object", i) }
 func (w *ddlWorkload) call(ctx context.Context, request string) error {
 	w.pause.Lock()
 	defer w.pause.Unlock()
+
 	start := time.Now()
 	err := w.admin.Exec(ctx, request)
 	w.mu.Lock()
@@ -145,6 +150,7 @@ func (w *ddlWorkload) verify(t *testing.T) {
 		if len(want) == 0 {
 			t.Errorf("%s: no request was acknowledged, so there is nothing to check", request)
 		}
+
 		slices.Sort(names)
 		for name, exists := range want {
 			if _, found := slices.BinarySearch(names, name); found != exists {

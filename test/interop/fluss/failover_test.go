@@ -46,10 +46,12 @@ func TestFailover(t *testing.T) {
 	if testing.Short() {
 		scenarios = []scenario{{"stave-default", ensemble.Stave, nil, 12 * time.Second, 6 * time.Second}}
 	}
+
 	var results []result
 	for _, s := range scenarios {
 		t.Run(s.name, func(t *testing.T) { results = append(results, s.run(t)) })
 	}
+
 	fmt.Print(tables(results))
 	summarize(t, results)
 }
@@ -83,9 +85,11 @@ func deployFluss(t *testing.T, store *ensemble.Ensemble, interval time.Duration,
 	fluss, err := flusscluster.Start(ctx, cfg)
 	testkit.NoError(t, err)
 	t.Cleanup(fluss.Close)
+
 	admin, err := fluss.StartAdmin(ctx, "ddl")
 	testkit.NoError(t, err)
 	t.Cleanup(admin.Close)
+
 	sql, err := fluss.StartSQL(ctx)
 	testkit.NoError(t, err)
 	t.Cleanup(sql.Close)
@@ -93,6 +97,7 @@ func deployFluss(t *testing.T, store *ensemble.Ensemble, interval time.Duration,
 	// Jobs are shorter than the kill interval, so that kills hit the jobs at different stages.
 	rows := &rowWorkload{sql: sql, rowsPerJob: int(interval.Seconds() * 0.6 * rowsPerSecond)}
 	testkit.NoError(t, rows.createTable(ctx))
+
 	// Run one job before measuring, because the first job loads most of Flink's classes.
 	testkit.NoError(t, rows.write(ctx, partitions))
 	return &deployment{store: store, fluss: fluss, ddl: newDDLWorkload(admin), rows: rows}
@@ -110,6 +115,7 @@ func (s scenario) run(t *testing.T) result {
 		defer close(stop)
 		return s.injectFaults(ctx, t, d, &r)
 	})
+
 	testkit.NoError(t, group.Wait())
 
 	// Restart all processes, so that the verification cannot be served from any process's memory.
@@ -118,6 +124,7 @@ func (s scenario) run(t *testing.T) result {
 	for i := range d.store.Addrs() {
 		d.store.Kill(i)
 	}
+
 	testkit.NoError(t, d.store.Restart(t.Context()))
 	testkit.NoError(t, d.fluss.Resume(t.Context(), d.store.ConnectString()))
 	testkit.NoError(t, d.rows.write(t.Context(), partitions))
@@ -141,15 +148,18 @@ func (s scenario) injectFaults(ctx context.Context, t *testing.T, d *deployment,
 		if err := d.ddl.awaitSuccess(ctx, next); err != nil {
 			return err
 		}
+
 		next = time.Now().Add(s.interval)
 		k, err := d.killLeader(ctx, s.interval*2/5)
 		if err != nil {
 			return fmt.Errorf("kill %d: %w", n+1, err)
 		}
+
 		t.Logf("kill %d: %v", n+1, k)
 		if s.system == ensemble.Stave {
 			checkSurvivorsUndisturbed(t, k)
 		}
+
 		r.kills = append(r.kills, k)
 		if n%2 == 1 && !testing.Short() {
 			server := r.restarts % flusscluster.Servers
@@ -183,20 +193,24 @@ func (d *deployment) killLeader(ctx context.Context, observe time.Duration) (kil
 	if err != nil {
 		return kill{}, err
 	}
+
 	before, err := d.fluss.Sessions()
 	if err != nil {
 		return kill{}, err
 	}
+
 	killed := time.Now()
 	d.store.Kill(leader)
 	if err := d.ddl.awaitSuccess(ctx, killed.Add(observe)); err != nil {
 		return kill{}, err
 	}
+
 	calls := d.ddl.since(killed)
 	after, err := d.fluss.Sessions()
 	if err != nil {
 		return kill{}, err
 	}
+
 	k := kill{stall: longestStall(calls), errors: failures(calls)}
 	for i := range k.servers {
 		k.servers[i] = effect{
@@ -220,6 +234,7 @@ func checkSurvivorsUndisturbed(t *testing.T, k kill) {
 			t.Errorf("%s: the session expired", name)
 		}
 	}
+
 	if !k.servers[flusscluster.Coordinator].onKilledNode && len(k.errors) > 0 {
 		t.Errorf("DDL failed although the coordinator was connected to a surviving node: %v", k.errors)
 	}

@@ -83,6 +83,7 @@ func tables(results []result) string {
 				r.name, nodeKind(killed), kills, spread, errors, suspended, total, expired)
 		}
 	}
+
 	b.WriteString("\n| store | single Fluss servers restarted | acknowledged DDL requests " +
 		"| acknowledged rows read back | failed INSERT jobs |\n| --- | --- | --- | --- | --- |\n")
 	for _, r := range results {
@@ -102,10 +103,12 @@ func (r result) stalls(killed bool) (kills, errors int, spread string) {
 			errors += len(k.errors)
 		}
 	}
+
 	n := len(stalls)
 	if n == 0 {
 		return 0, 0, "not measured"
 	}
+
 	slices.Sort(stalls)
 	return n, errors, fmt.Sprintf("%d / %d / %d", stalls[0], (stalls[(n-1)/2]+stalls[n/2])/2, stalls[n-1])
 }

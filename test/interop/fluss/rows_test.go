@@ -64,6 +64,7 @@ func (w *rowWorkload) run(ctx context.Context, stop <-chan struct{}) error {
 		if err != nil {
 			w.failedJobs = append(w.failedJobs, err)
 		}
+
 		select {
 		case <-stop:
 			return nil
@@ -82,12 +83,15 @@ func (w *rowWorkload) verify(t *testing.T) int {
 			missing[id] = true
 		}
 	}
+
 	total := len(missing)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
+
 	if listed, err := w.sql.List(ctx, "SHOW PARTITIONS events"); err != nil || len(listed) != partitions {
 		t.Fatalf("SHOW PARTITIONS returned %d partitions, %v; want %d", len(listed), err, partitions)
 	}
+
 	err := w.sql.Scan(ctx, "SELECT id, region FROM events", func(row []string) bool {
 		id, err := strconv.Atoi(row[0])
 		if err != nil || id < 0 || id >= len(w.acknowledged) || row[1] != region(id) {

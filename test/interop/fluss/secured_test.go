@@ -30,6 +30,7 @@ func TestSecuredFailover(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts Fluss twice")
 	}
+
 	for _, mode := range []secured.Mode{secured.SASL, secured.TLS} {
 		t.Run(string(mode), func(t *testing.T) {
 			summary.Verdict(t, "Fluss with "+strings.ToUpper(string(mode))+" survives failovers")
@@ -48,6 +49,7 @@ func TestSecuredFailover(t *testing.T) {
 				defer close(stop)
 				return d.killEachNode(ctx)
 			})
+
 			testkit.NoError(t, group.Wait())
 			testkit.NoError(t, d.rows.write(t.Context(), partitions))
 			d.ddl.verify(t)
@@ -65,11 +67,13 @@ func TestSecuredFailover(t *testing.T) {
 					secured.WantTLS12(t, filepath.Join(dir, name+".log"))
 				}
 			}
+
 			for node := range store.Addrs() {
 				if f := store.Anonymous(t, node, testzk.GetChildren("/fluss", false)); f.Code != authRequired {
 					t.Errorf("node %d: an unauthenticated read returned code %d, want %d", node, f.Code, authRequired)
 				}
 			}
+
 			if mode == secured.TLS {
 				wantCertificateRequired(t, store)
 			}
@@ -101,14 +105,17 @@ func (d *deployment) killEachNode(ctx context.Context) error {
 		}
 		return err
 	}
+
 	// The first table is created and dropped undisturbed, so that there is always a table to verify.
 	if err := await(25); err != nil {
 		return err
 	}
+
 	leader, err := d.store.Leader(ctx)
 	if err != nil {
 		return err
 	}
+
 	for i := range d.store.Addrs() {
 		d.store.Kill((leader + i) % len(d.store.Addrs()))
 		if err := await(20); err != nil {

@@ -27,6 +27,7 @@ func TestSecuredFailover(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts Kafka twice")
 	}
+
 	jars, err := maven.Resolve(t.Context(), "testdata/pom.xml")
 	testkit.NoError(t, err)
 	classPath, err := maven.Compile(t.Context(), jars, "testdata/Workload.java")
@@ -53,9 +54,11 @@ func TestSecuredFailover(t *testing.T) {
 				awaitRounds(t, workload)
 				testkit.NoError(t, store.Restart(t.Context()))
 			}
+
 			if after := sessions(t, store); after != before {
 				t.Errorf("the sessions of the brokers changed from %x to %x", before, after)
 			}
+
 			last := rounds(t) - 1
 			t.Logf("verified %d topics", last+1)
 			wantOwner(t, store, fmt.Sprint("/brokers/topics/topic-", last), c.owner)
@@ -77,6 +80,7 @@ func startKafka(t *testing.T, classPath maven.ClassPath, store *secured.Store) *
 	ports, err := testkit.Reserve(brokers)
 	testkit.NoError(t, err)
 	t.Cleanup(func() { _ = ports.Close() }) // the sockets carry no data
+
 	java := func(name string, args ...string) *process.Process {
 		args = slices.Concat(process.SmallJVM("384m"), []string{"-cp", classPath.String()}, args)
 		p, err := process.Start(exec.Command("java", args...), logFile(t, name))
@@ -84,6 +88,7 @@ func startKafka(t *testing.T, classPath maven.ClassPath, store *secured.Store) *
 		t.Cleanup(p.Kill)
 		return p
 	}
+
 	var started []*process.Process
 	for id, addr := range ports.Addrs {
 		dir := filepath.Join(t.ArtifactDir(), brokerName(id))
@@ -95,6 +100,7 @@ func startKafka(t *testing.T, classPath maven.ClassPath, store *secured.Store) *
 		args := slices.Concat(store.JVMOptions, []string{"kafka.Kafka", dir + ".properties"})
 		started = append(started, java(brokerName(id), args...))
 	}
+
 	for id, p := range started {
 		await(t, p, func() error {
 			if count(t, brokerName(id), fmt.Sprintf("[KafkaServer id=%d] started", id)) == 0 {

@@ -16,6 +16,7 @@ func TestMigrate_FlussAndCuratorKeepRunning(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts Fluss four times")
 	}
+
 	for name, cfg := range map[string]cutover.Config{
 		"3.8 with reconfiguration":    {Version: ensemble.ZooKeeper38},
 		"3.9 with reconfiguration":    {Version: ensemble.ZooKeeper39, ClientAddrs: true},

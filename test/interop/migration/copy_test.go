@@ -68,11 +68,13 @@ func dump(t *testing.T, e *ensemble.Ensemble, root string, exact bool) (lines []
 	t.Helper()
 	c := connect(t, e)
 	defer c.Close()
+
 	for queue := []string{root}; len(queue) > 0; queue = queue[1:] {
 		path := queue[0]
 		if path == "/zookeeper" {
 			continue
 		}
+
 		data, stat, err := c.Get(path)
 		testkit.Must(data, err)(t)
 		if !exact {
@@ -82,6 +84,7 @@ func dump(t *testing.T, e *ensemble.Ensemble, root string, exact bool) (lines []
 			stat.Ctime = 0
 			stat.Mtime = 0
 		}
+
 		acl, _, err := c.GetACL(path)
 		lines = append(lines, fmt.Sprintf("%s null=%v %.1000q %+v %v", path, data == nil, data, *stat, testkit.Must(acl, err)(t)))
 		children, _, err := c.Children(path)
@@ -120,6 +123,7 @@ func TestCopy_RoundTrip(t *testing.T) {
 	if err := os.WriteFile(digests, []byte(superuser), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	open := zk.WorldACL(zk.PermAll)
 	readOnly := zk.WorldACL(zk.PermRead)
 	private := append(zk.DigestACL(zk.PermAll, user, password), readOnly...)
@@ -138,6 +142,7 @@ func TestCopy_RoundTrip(t *testing.T) {
 		ops = append(ops, &zk.SetDataRequest{Path: "/app", Data: fmt.Append(nil, i), Version: -1},
 			&zk.CreateRequest{Path: "/app/n", Acl: open}, &zk.DeleteRequest{Path: "/app/n"})
 	}
+
 	testkit.Must(c.Multi(ops...))(t)
 	c.Close()
 
@@ -155,9 +160,11 @@ func TestCopy_RoundTrip(t *testing.T) {
 	if got := dump(t, back, "/", false); len(got) != 1 {
 		t.Fatalf("the rejected copies wrote %q, want nothing", got)
 	}
+
 	if err := c.Delete("/app/huge", 0); err != nil {
 		t.Fatal(err)
 	}
+
 	testkit.Must(tryCopy(t, out...))(t)
 	wantSame(t, stave, back, "/", false)
 }
@@ -166,6 +173,7 @@ func TestCopy_LargeTree(t *testing.T) {
 	if testing.Short() {
 		t.Skip("copies 100,000 znodes twice")
 	}
+
 	summary.Verdict(t, "copy of 100,000 znodes from ZooKeeper and back")
 	zooKeeper := ensemble.Config{System: ensemble.ZooKeeper}
 	source := start(t, zooKeeper)
@@ -181,6 +189,7 @@ func TestCopy_LargeTree(t *testing.T) {
 		}
 		testkit.Must(c.Multi(ops...))(t)
 	}
+
 	c.Close()
 	testkit.Must(tryCopy(t, "zk://"+source.ConnectString(), "stave://"+stave.APIAddr(0), "--settle", "0"))(t)
 	testkit.Must(tryCopy(t, "stave://"+stave.APIAddr(0), "zk://"+back.ConnectString(), "--settle", "0"))(t)

@@ -21,25 +21,30 @@ func TestFluss_MovesToStaveAndBack(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts Fluss three times")
 	}
+
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Minute)
 	defer cancel()
+
 	original := start(t, ensemble.Config{System: ensemble.ZooKeeper})
 	stave := start(t, ensemble.Config{System: ensemble.Stave, Nodes: 3})
 	fluss := testkit.Must(flusscluster.Start(ctx, flusscluster.Config{
 		Dir: t.TempDir(), ZooKeeperAddress: original.ConnectString(),
 	}))(t)
 	defer fluss.Close()
+
 	ok := func(err error) {
 		t.Helper()
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	var rows []string
 	use := func(store string, statements ...string) {
 		t.Helper()
 		sql := testkit.Must(fluss.StartSQL(ctx))(t)
 		defer sql.Close()
+
 		ok(sql.Exec(ctx, statements...))
 		var values []string
 		for i := range 100 {
@@ -48,6 +53,7 @@ func TestFluss_MovesToStaveAndBack(t *testing.T) {
 			values = append(values, fmt.Sprintf("(%d, '%s')", id, partition))
 			rows = append(rows, fmt.Sprint(id, " ", partition))
 		}
+
 		ok(sql.Exec(ctx, fmt.Sprintf("ALTER TABLE orders ADD PARTITION (store = '%s')", store),
 			"INSERT INTO orders VALUES "+strings.Join(values, ", ")))
 		var got []string
@@ -55,12 +61,14 @@ func TestFluss_MovesToStaveAndBack(t *testing.T) {
 			got = append(got, strings.Join(row, " "))
 			return len(got) < len(rows)
 		}))
+
 		slices.Sort(got)
 		if !slices.Equal(got, slices.Sorted(slices.Values(rows))) {
 			t.Fatalf("on %s: rows = %q, want %q", store, got, rows)
 		}
 		t.Logf("read all %d rows on %s", len(rows), store)
 	}
+
 	use("zookeeper", `CREATE TABLE orders (id INT, store STRING, PRIMARY KEY (id, store) NOT ENFORCED)
 		PARTITIONED BY (store) WITH ('bucket.num' = '3', 'table.replication.factor' = '3')`)
 

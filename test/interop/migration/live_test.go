@@ -43,9 +43,11 @@ func startLive(t *testing.T, version ensemble.Version, manual bool) *live {
 			"zookeeper.DigestAuthenticationProvider.superDigest=" + zk.DigestACL(0, "super", "password")[0].ID,
 		},
 	})
+
 	l.stave = start(t, ensemble.Config{System: ensemble.Stave, Nodes: 3})
 	l.relays = testkit.Must(relay.Start(l.source.Addrs()))(t)
 	t.Cleanup(l.relays.Close)
+
 	l.toStave = testkit.Must(relay.Start(l.stave.Addrs()))(t)
 	t.Cleanup(l.toStave.Close)
 	return l
@@ -55,6 +57,7 @@ func startLive(t *testing.T, version ensemble.Version, manual bool) *live {
 func (l *live) command(onLine func(line string, p *os.Process), args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(l.t.Context(), 3*time.Minute)
 	defer cancel()
+
 	endpoints := []string{l.stave.APIAddr(0), l.stave.APIAddr(1), l.stave.APIAddr(2)}
 	cmd := exec.CommandContext(ctx, testkit.Must(ensemble.StaveBinary(ctx))(l.t),
 		slices.Concat([]string{"zookeeper"}, args, []string{"--endpoints", strings.Join(endpoints, ",")})...)
@@ -64,6 +67,7 @@ func (l *live) command(onLine func(line string, p *os.Process), args ...string) 
 	if err := cmd.Start(); err != nil {
 		return "", err
 	}
+
 	for started := time.Now(); lines.Scan(); {
 		l.t.Logf("%s %5.2fs: %s", args[0], time.Since(started).Seconds(), lines.Text())
 		fmt.Fprintln(&progress, lines.Text())
@@ -71,6 +75,7 @@ func (l *live) command(onLine func(line string, p *os.Process), args ...string) 
 			onLine(lines.Text(), cmd.Process)
 		}
 	}
+
 	err := cmd.Wait()
 	return progress.String() + out.String(), err
 }
@@ -82,6 +87,7 @@ func (l *live) migrate(after string, fault func(*os.Process), flags ...string) (
 	if err := os.WriteFile(file, []byte(superuser), 0o600); err != nil {
 		l.t.Fatal(err)
 	}
+
 	return l.command(func(line string, p *os.Process) {
 		if fault != nil && strings.HasPrefix(line, after) {
 			fault(p)
@@ -127,6 +133,7 @@ func (l *live) startApplication() *application {
 	var tasks sync.WaitGroup
 	a.stop = func() { cancel(); tasks.Wait() }
 	t.Cleanup(a.stop)
+
 	for i := range 4 {
 		c, _, err := zk.Connect(slices.Concat(l.relays.Addrs(), l.toStave.Addrs()), 40*time.Second,
 			zk.WithLogger(log.New(io.Discard, "", 0)))
@@ -137,6 +144,7 @@ func (l *live) startApplication() *application {
 		testkit.Must(c.Create(fmt.Sprint("/app/member-", i), nil, zk.FlagEphemeral, zk.WorldACL(zk.PermAll)))(t)
 		a.conns, a.ids = append(a.conns, c), append(a.ids, c.SessionID())
 	}
+
 	for _, c := range a.conns[1:] {
 		tasks.Go(func() {
 			for ; ctx.Err() == nil; time.Sleep(10 * time.Millisecond) {
@@ -150,6 +158,7 @@ func (l *live) startApplication() *application {
 			}
 		})
 	}
+
 	go func() { // it only reads again after an event, so a lost event leaves it behind
 		for t.Context().Err() == nil {
 			if _, stat, event, err := a.conns[0].GetW("/app"); err == nil {
@@ -160,6 +169,7 @@ func (l *live) startApplication() *application {
 			}
 		}
 	}()
+
 	a.awaitWrites()
 	return a
 }
@@ -193,6 +203,7 @@ func (a *application) check(e *ensemble.Ensemble) {
 	a.stop()
 	c := connect(t, e)
 	defer c.Close()
+
 	testkit.Must(c.Sync("/app"))(t)
 	children, stat, err := c.Children("/app")
 	slices.Sort(testkit.Must(children, err)(t))
@@ -202,9 +213,11 @@ func (a *application) check(e *ensemble.Ensemble) {
 			t.Errorf("the acknowledged znode %s is missing, or was created twice", path)
 		}
 	}
+
 	if rows := len(children) - len(a.ids); rows != int(stat.Version) {
 		t.Errorf("there are %d rows, but the counter in the same transactions is %d", rows, stat.Version)
 	}
+
 	for i, id := range a.ids {
 		a.await("a connection", func() bool { return a.conns[i].State() == zk.StateHasSession })
 		_, member, err := c.Get(fmt.Sprint("/app/member-", i))
@@ -237,6 +250,7 @@ func TestMigrate_SurvivesKillsAtEveryStep(t *testing.T) {
 				if testing.Short() {
 					t.Skip("it takes half a minute")
 				}
+
 				l := startLive(t, versions[(i+j)%2], i >= slices.Index(steps, "step 1"))
 				l.mustMigrate("--once")
 				a := l.startApplication()
@@ -256,6 +270,7 @@ func TestMigrate_SurvivesKillsAtEveryStep(t *testing.T) {
 					t.Logf("running the command again after: %v", err)
 					l.mustMigrate("--cut-over", "--yes")
 				}
+
 				l.wantSourceStopped()
 				a.check(l.stave)
 			})
@@ -281,6 +296,7 @@ func TestMigrate_InterruptedCutOver(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it takes two minutes")
 	}
+
 	for name, recovery := range map[string]func(*live, *application){
 		"finished after a restart of ZooKeeper": func(l *live, a *application) {
 			if l.restartSource(10 * time.Second) {
@@ -316,9 +332,11 @@ func TestMigrate_InterruptedCutOver(t *testing.T) {
 					testkit.Must(name, err)(l.t)
 				}
 			}
+
 			if !l.restartSource(time.Minute) {
 				l.t.Fatal("ZooKeeper does not serve")
 			}
+
 			a.awaitWrites()
 			l.mustMigrate("--cut-over", "--yes")
 			l.wantSourceStopped()
@@ -363,6 +381,7 @@ func TestMigrate_RollsBackWithExport(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it takes a minute")
 	}
+
 	l := startLive(t, ensemble.ZooKeeper39, false)
 	l.mustMigrate("--once")
 	a := l.startApplication()
@@ -372,9 +391,11 @@ func TestMigrate_RollsBackWithExport(t *testing.T) {
 	if out, err := l.command(nil, "export", dir); err == nil || !strings.Contains(out, "sessions are open") {
 		t.Fatalf("the export returned %v, want it to fail while sessions are open", err)
 	}
+
 	for _, c := range a.conns {
 		c.Close()
 	}
+
 	testkit.Must(l.command(nil, "export", dir))(t)
 	back := start(t, ensemble.Config{System: ensemble.ZooKeeper, Nodes: 3})
 	for i := range 3 {
@@ -382,6 +403,7 @@ func TestMigrate_RollsBackWithExport(t *testing.T) {
 		data := filepath.Join(back.DataDir(i), "version-2")
 		testkit.Must(data, errors.Join(os.RemoveAll(data), os.CopyFS(back.DataDir(i), os.DirFS(dir))))(t)
 	}
+
 	testkit.Must(back, back.Restart(t.Context()))(t)
 	wantSame(t, l.stave, back, "/", true)
 	c := connect(t, back)
@@ -395,6 +417,7 @@ func TestMigrate_DoesNotFenceWithoutPermissionToWriteTheMarker(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it takes half a minute")
 	}
+
 	l := startLive(t, ensemble.ZooKeeper39, false)
 	c := connect(t, l.source)
 	testkit.Must(c.SetACL("/zookeeper/config", zk.WorldACL(zk.PermAll), -1))(t)

@@ -59,10 +59,12 @@ func zkCli(t *testing.T, system ensemble.System) (lines []string) {
 	e := start(t, ensemble.Config{System: system})
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
+
 	noLog := filepath.Join(t.TempDir(), "logback.xml")
 	if err := os.WriteFile(noLog, []byte(`<configuration><root level="OFF"/></configuration>`), 0o644); err != nil {
 		t.Fatal(err)
 	}
+
 	classPath := testkit.Must(ensemble.ZooKeeperClassPath(ctx, ensemble.ZooKeeper39))(t)
 	cmd := exec.CommandContext(ctx, "java", append(process.SmallJVM("128m"), "-Dlogback.configurationFile="+noLog,
 		"-cp", classPath.String(), "org.apache.zookeeper.ZooKeeperMain",

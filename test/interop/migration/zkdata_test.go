@@ -58,6 +58,7 @@ func createByName(p string, data []byte, acl ...testzk.ACL) testzk.Request {
 	if len(acl) == 0 {
 		acl = []testzk.ACL{testzk.Open}
 	}
+
 	const opCreate2, opCreateContainer, opCreateTTL = 15, 19, 21
 	switch path.Base(p)[0] {
 	case 't':
@@ -67,6 +68,7 @@ func createByName(p string, data []byte, acl ...testzk.ACL) testzk.Request {
 	case 'q':
 		return testzk.Raw(opCreate2, p, data, acl, testzk.Persistent)
 	}
+
 	modes := map[byte]int32{'e': testzk.Ephemeral, 's': testzk.Sequential, 'l': testzk.EphemeralSequential}
 	return testzk.Create(p, data, modes[path.Base(p)[0]], acl...)
 }
@@ -78,6 +80,7 @@ func randomWrite(r *rand.Rand, busy string, inMulti bool) testzk.Request {
 	if r.IntN(2) == 0 {
 		p += "/" + names[r.IntN(6)]
 	}
+
 	p += "/" + names[r.IntN(len(names))]
 	data := [][]byte{nil, {}, fmt.Append(nil, r.Int())}[r.IntN(3)]
 	// New ACLs keep appearing, so that some are missing from the table of a snapshot.
@@ -98,6 +101,7 @@ func randomWrite(r *rand.Rand, busy string, inMulti bool) testzk.Request {
 	case n < 18:
 		return createByName("/s", data)
 	}
+
 	parts := make([]testzk.Request, 1+r.IntN(3))
 	for i := range parts {
 		parts[i] = randomWrite(r, busy, true)
@@ -116,6 +120,7 @@ func runHistory(t *testing.T, addr string, kill func()) (acknowledged int64) {
 	if kill != nil {
 		busy = "/0"
 	}
+
 	var once sync.Once
 	highest := make([]int64, 4)
 	client := func(i int) (err error) {
@@ -127,20 +132,24 @@ func runHistory(t *testing.T, addr string, kill func()) (acknowledged int64) {
 				return err
 			}
 			defer c.Close()
+
 			if want := zkdata.Password(c.Session.ID); !bytes.Equal(c.Session.Password, want) {
 				t.Errorf("session %#x has password %x, but Password returns %x", c.Session.ID, c.Session.Password, want)
 			}
+
 			for batch := range batches {
 				requests := make([]testzk.Request, 20)
 				for j := range requests {
 					requests[j] = randomWrite(r, busy, false)
 				}
+
 				if err := c.Send(requests...); err != nil {
 					return err
 				}
 				if kill != nil && session == sessions-1 && batch == batches-1 {
 					once.Do(kill)
 				}
+
 				for range requests {
 					f, err := c.Receive()
 					if err != nil {
@@ -149,6 +158,7 @@ func runHistory(t *testing.T, addr string, kill func()) (acknowledged int64) {
 					highest[i] = max(highest[i], f.Zxid)
 				}
 			}
+
 			if r.IntN(3) > 0 {
 				if _, err := c.Do(testzk.CloseSession()); err != nil {
 					return err
@@ -157,6 +167,7 @@ func runHistory(t *testing.T, addr string, kill func()) (acknowledged int64) {
 		}
 		return nil
 	}
+
 	var wg sync.WaitGroup
 	for i := range highest {
 		wg.Go(func() {
@@ -165,6 +176,7 @@ func runHistory(t *testing.T, addr string, kill func()) (acknowledged int64) {
 			}
 		})
 	}
+
 	wg.Wait()
 	return slices.Max(highest)
 }
@@ -185,11 +197,13 @@ func clientView(t *testing.T, c *testzk.Conn) map[string]string {
 			if err := c.Send(testzk.GetData(p, false), testzk.GetACL(p), testzk.GetChildren(p, false)); err != nil {
 				t.Fatal(err)
 			}
+
 			frames := []testzk.Frame{testkit.Must(c.Receive())(t), testkit.Must(c.Receive())(t), testkit.Must(c.Receive())(t)}
 			settled = frames[2].Code == 0 && frames[2].Zxid == zxid
 			if !settled {
 				break
 			}
+
 			var (
 				data     []byte
 				stat     testzk.Stat
@@ -204,17 +218,20 @@ func clientView(t *testing.T, c *testzk.Conn) map[string]string {
 			if path.Base(p) == "t" {
 				ttl = historyTTL
 			}
+
 			settled = !container || stat.Cversion == 0 || stat.Children > 0
 			view[p] = describeZnode(data, stat, acl, container, ttl)
 			for _, name := range children {
 				queue = append(queue, path.Join(p, name))
 			}
 		}
+
 		if settled {
 			delete(view, "/zookeeper/config") // each server fills it from its own configuration
 			return view
 		}
 	}
+
 	t.Fatal("the tree is still changing after a minute")
 	return nil
 }
@@ -227,6 +244,7 @@ func treeView(tree *zkdata.Tree) map[string]string {
 			children[path.Dir(p)]++
 		}
 	}
+
 	view := map[string]string{}
 	for p, n := range tree.Nodes() {
 		session, container, ttl := tree.Mode(n)
@@ -240,6 +258,7 @@ func treeView(tree *zkdata.Tree) map[string]string {
 			Owner: session, DataLength: int32(len(n.Data)), Children: children[p],
 		}, acl, container, ttl)
 	}
+
 	delete(view, "/zookeeper/config")
 	return view
 }
@@ -273,6 +292,7 @@ func TestZKData_MatchesZooKeeper(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts ZooKeeper 24 times")
 	}
+
 	for _, c := range []struct {
 		version              ensemble.Version
 		nodes                int
@@ -293,10 +313,12 @@ func TestZKData_MatchesZooKeeper(t *testing.T) {
 					"znode.container.checkIntervalMs=50",
 				},
 			})
+
 			var dirs []string
 			for i := range c.nodes {
 				dirs = append(dirs, e.DataDir(i))
 			}
+
 			killAll := func() {
 				for i := range c.nodes {
 					e.Kill(i)
@@ -311,6 +333,7 @@ func TestZKData_MatchesZooKeeper(t *testing.T) {
 				}
 				succeed(t, conn, testzk.Multi(parts...))
 			}
+
 			conn.Close()
 
 			acknowledged := runHistory(t, e.Addrs()[0], killAll)
@@ -319,6 +342,7 @@ func TestZKData_MatchesZooKeeper(t *testing.T) {
 				t.Fatalf("after a kill during writes: zxid %#x, digest verified: %v; want at least the acknowledged %#x and true",
 					l.Tree.Zxid, l.DigestVerified, acknowledged)
 			}
+
 			t.Logf("after a kill during writes: %d transactions replayed, warnings: %q", l.Transactions, l.Warnings)
 
 			// ZooKeeper itself sometimes fails to start from a fuzzy snapshot that lacks an ACL, so it only
@@ -327,15 +351,18 @@ func TestZKData_MatchesZooKeeper(t *testing.T) {
 			if err := e.Restart(t.Context()); err != nil {
 				t.Fatal(err)
 			}
+
 			leader := testkit.Must(e.Leader(t.Context()))(t)
 			if c.nodes > 1 {
 				stale := (leader + 1) % c.nodes
 				e.Kill(stale)
 				dirs[0], dirs[stale] = dirs[stale], dirs[0]
 			}
+
 			runHistory(t, e.Addrs()[leader], nil)
 			conn = testkit.Must(dialSession(e.Addrs()[leader], testzk.Session{}))(t)
 			defer conn.Close()
+
 			view := clientView(t, conn)
 			sessions := serverSessions(t, e.Addrs()[leader])
 			killAll()
@@ -348,6 +375,7 @@ func TestZKData_MatchesZooKeeper(t *testing.T) {
 				_, err := zkdata.Load([]string{name})
 				return errors.Is(err, io.ErrUnexpectedEOF)
 			})
+
 			for loads := 1; ; loads++ {
 				wantView(t, l.Snapshot, treeView(l.Tree), view)
 				if got := maps.Collect(l.Tree.Sessions()); !maps.Equal(got, sessions) || !l.DigestVerified {
@@ -356,6 +384,7 @@ func TestZKData_MatchesZooKeeper(t *testing.T) {
 				if err := os.Remove(l.Snapshot); err != nil {
 					t.Fatal(err)
 				}
+
 				var err error
 				l, err = zkdata.Load([]string{chosen})
 				if err != nil {
@@ -376,11 +405,14 @@ func TestZKData_MatchesZooKeeper(t *testing.T) {
 			if err := zkdata.WriteSnapshot(&file, tree); err != nil {
 				t.Fatal(err)
 			}
+
 			for i := range c.nodes {
 				writeDataFile(t, filepath.Join(back.Dir, fmt.Sprintf("n%d/version-2/snapshot.%x", i+1, tree.Zxid)), file.Bytes())
 			}
+
 			restored := testkit.Must(ensemble.Start(t.Context(), back))(t)
 			defer restored.Close()
+
 			for _, addr := range restored.Addrs() {
 				resumed := testkit.Must(dialSession(addr, conn.Session))(t)
 				wantView(t, "ZooKeeper after WriteSnapshot", clientView(t, resumed), view)
@@ -420,6 +452,7 @@ func TestZKData_UpdateTestdata(t *testing.T) {
 	if !*updateZKData {
 		t.Skip("needs -update-zkdata")
 	}
+
 	for name, cfg := range map[string]ensemble.Config{
 		"3.9":        {},
 		"3.9-snappy": {JVMProperties: []string{"zookeeper.snapshot.compression.method=snappy"}},
@@ -437,12 +470,14 @@ func TestZKData_UpdateTestdata(t *testing.T) {
 				testkit.Must(c.Do(r))(t)
 			}
 		}
+
 		run(createByName("/p", nil), createByName("/p/é", []byte{}), createByName("/c", nil), createByName("/t", nil),
 			createByName("/e", nil))
 		e.Kill(0)
 		if err := e.Restart(t.Context()); err != nil {
 			t.Fatal(err)
 		}
+
 		run(createByName("/p/l", nil), createByName("/q", nil), createByName("/q", nil),
 			testzk.Multi(createByName("/failed", nil), testzk.Check("/p", 7), testzk.Delete("/q", testzk.Any)),
 			testzk.Multi(testzk.Check("/p", 0), testzk.SetData("/p", []byte("data"), 0), testzk.Delete("/q", testzk.Any)),
@@ -453,6 +488,7 @@ func TestZKData_UpdateTestdata(t *testing.T) {
 		if err := os.RemoveAll(dir); err != nil {
 			t.Fatal(err)
 		}
+
 		if err := os.CopyFS(dir, os.DirFS(filepath.Join(e.DataDir(0), "version-2"))); err != nil {
 			t.Fatal(err)
 		}

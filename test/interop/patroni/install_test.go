@@ -40,10 +40,12 @@ func installPatroni(t *testing.T) string {
 		if _, err := os.Stat(installed); err == nil {
 			return nil
 		}
+
 		create := exec.CommandContext(t.Context(), "python3", "-m", "venv", "--clear", venv)
 		if out, err := create.CombinedOutput(); err != nil {
 			return fmt.Errorf("create %s: %w\n%s\non Debian, run: apt-get install python3-venv", venv, err, out)
 		}
+
 		pip := exec.CommandContext(t.Context(), filepath.Join(venv, "bin/pip"), "install", "-r", requirements)
 		if out, err := pip.CombinedOutput(); err != nil {
 			return fmt.Errorf("%s: %w\n%s", pip, err, out)

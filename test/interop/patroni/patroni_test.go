@@ -23,11 +23,13 @@ func TestFailover(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts three PostgreSQL servers")
 	}
+
 	summary.Verdict(t, "Patroni survives failovers")
 	c := &cluster{t: t, bin: findPostgreSQL(t), prefix: unprivileged(t), patroni: installPatroni(t)}
 	ports, err := testkit.Reserve(2 * failover.Servers)
 	failover.Must(t, err)
 	t.Cleanup(func() { _ = ports.Close() }) // the sockets carry no data
+
 	c.sqlAddrs = ports.Addrs[:failover.Servers]
 	c.restAddrs = ports.Addrs[failover.Servers:]
 
@@ -35,6 +37,7 @@ func TestFailover(t *testing.T) {
 	for i := range failover.Servers {
 		c.Start(i)
 	}
+
 	failover.Await(t, c.Healthy)
 	version, err := c.query(t.Context(), 0, "CREATE TABLE records (id int PRIMARY KEY); SHOW server_version")
 	failover.Must(t, err)
@@ -81,6 +84,7 @@ func (c *cluster) Start(i int) {
 		}
 		c.kill[i] = func() {}
 	}
+
 	c.t.Cleanup(func() { c.Kill(i) })
 	failover.AwaitProcess(c.t, p, func(ctx context.Context) error {
 		_, err := c.query(ctx, i, "SELECT")
@@ -105,13 +109,16 @@ func (c *cluster) Healthy(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	var sync struct {
 		Leader  string
 		Standby string `json:"sync_standby"`
 	}
+
 	if err := json.Unmarshal(data, &sync); err != nil {
 		return err
 	}
+
 	for i := range failover.Servers {
 		if name(i) == sync.Leader && strings.HasPrefix(sync.Standby, "postgres-") {
 			got, err := c.query(ctx, i, "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'")

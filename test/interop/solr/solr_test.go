@@ -27,12 +27,14 @@ func TestFailover(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts three Solr nodes")
 	}
+
 	summary.Verdict(t, "Solr survives failovers")
 	for _, program := range []string{"mvn", "javac"} {
 		if _, err := exec.LookPath(program); err != nil {
 			t.Fatalf("%v; on Debian, run: apt-get install maven default-jdk-headless", err)
 		}
 	}
+
 	jars, err := maven.Resolve(t.Context(), "testdata/pom.xml")
 	failover.Must(t, err)
 	classPath, err := maven.Compile(t.Context(), jars, "testdata/Node.java")
@@ -45,6 +47,7 @@ func TestFailover(t *testing.T) {
 	for i := range failover.Servers {
 		c.Start(i)
 	}
+
 	c.createCollection()
 	summary.Add(t, "Solr during failovers", c.store.Run(c), "")
 }
@@ -114,6 +117,7 @@ func (c *cluster) Healthy(context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	var collections map[string]struct {
 		Shards map[string]struct {
 			Replicas map[string]struct {
@@ -122,15 +126,18 @@ func (c *cluster) Healthy(context.Context) error {
 			}
 		}
 	}
+
 	if err := json.Unmarshal(data, &collections); err != nil {
 		return err
 	}
+
 	active := map[string]bool{}
 	for _, replica := range collections["records"].Shards["shard1"].Replicas {
 		if replica.State == "active" {
 			active[replica.Node] = true
 		}
 	}
+
 	if len(active) != failover.Servers {
 		return fmt.Errorf("%d nodes have an active replica, want %d: %s", len(active), failover.Servers, data)
 	}
@@ -153,6 +160,7 @@ func (c *cluster) request(ctx context.Context, i int, path, contentType string, 
 	if body != nil {
 		method = http.MethodPost
 	}
+
 	request, err := http.NewRequestWithContext(ctx, method, url, bytes.NewReader(body))
 	if err != nil {
 		return "", err
@@ -160,11 +168,13 @@ func (c *cluster) request(ctx context.Context, i int, path, contentType string, 
 	if body != nil {
 		request.Header.Set("Content-Type", contentType)
 	}
+
 	response, err := http.DefaultClient.Do(request)
 	if err != nil {
 		return "", err
 	}
 	defer response.Body.Close() //nolint:errcheck // the body is only read
+
 	content, err := io.ReadAll(response.Body)
 	if err == nil && response.StatusCode != http.StatusOK {
 		err = fmt.Errorf("%s %s: %s: %s", method, url, response.Status, content)

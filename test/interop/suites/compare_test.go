@@ -62,8 +62,10 @@ func TestRunJobs_RerunsOnlyRacyTestsMoreThanOnce(t *testing.T) {
 			}
 			return exec.Command("sh", "-c", `printf '%s\t%s\t\n' "$1" "$2" >"$0"`, report, string(outcome), tc.test)
 		}
+
 		j := &job{class: class{suite: "curator-recipes", name: "TestTreeCache", command: command}}
 		t.Cleanup(func() { _ = os.RemoveAll(logDir(system, j)) })
+
 		runJobs(t, nil, system, []*job{j}, func(j *job) []string { return j.got.with(failed) })
 		if got := j.got.Tests[tc.test]; got != tc.want || runs != tc.runs {
 			t.Errorf("%s with %d failures: got %s after %d runs, want %s after %d", tc.test, tc.failures, got, runs,

@@ -82,6 +82,7 @@ func (l *launcher) close() int {
 func (l *launcher) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	body, err := io.ReadAll(r.Body)
 	s := parseSettings(string(body))
 	switch {
@@ -100,6 +101,7 @@ func (l *launcher) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	default:
 		err = errors.New("unknown action " + r.URL.Path)
 	}
+
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 	}
@@ -122,6 +124,7 @@ func (l *launcher) start(ctx context.Context, s settings, async bool) (err error
 	if l.servers[port] != nil {
 		return fmt.Errorf("a server is already running on port %s", port)
 	}
+
 	cmds, err := l.target(l, s)
 	if err != nil {
 		return err
@@ -131,6 +134,7 @@ func (l *launcher) start(ctx context.Context, s settings, async bool) (err error
 			l.stop(port)
 		}
 	}()
+
 	for _, cmd := range cmds {
 		p, err := process.Start(cmd, filepath.Join(l.dir, "server.log"))
 		if err != nil {
@@ -138,11 +142,13 @@ func (l *launcher) start(ctx context.Context, s settings, async bool) (err error
 		}
 		l.servers[port] = append(l.servers[port], p)
 	}
+
 	if !async {
 		if err := awaitServing(ctx, l.servers[port][0], "127.0.0.1:"+port); err != nil {
 			return err
 		}
 	}
+
 	l.launches++
 	return nil
 }

@@ -23,11 +23,13 @@ func unpack(jar, library, shadedPrefix string) (dir string, err error) {
 		if _, err := os.Stat(dir); err == nil {
 			return nil
 		}
+
 		archive, err := zip.OpenReader(jar)
 		if err != nil {
 			return err
 		}
 		defer archive.Close() //nolint:errcheck // the file is only read
+
 		partial := dir + ".tmp"
 		if err := errors.Join(os.RemoveAll(partial), os.CopyFS(partial, archive)); err != nil {
 			return err
@@ -72,6 +74,7 @@ func replaceConstants(class []byte, old, replacement string) []byte {
 		case 15: // MethodHandle
 			size = 4
 		}
+
 		out = append(out, rest[:size]...)
 		rest = rest[size:]
 	}

@@ -80,6 +80,7 @@ func (c class) run(ctx context.Context, target target, logs string, tests []stri
 	if err := errors.Join(os.RemoveAll(logs), os.MkdirAll(logs, 0o755)); err != nil {
 		return result{}, err
 	}
+
 	tmp, err := os.MkdirTemp("", "stave-suite-")
 	if err != nil {
 		return result{}, err
@@ -91,6 +92,7 @@ func (c class) run(ctx context.Context, target target, logs string, tests []stri
 	cmd := c.command(reportFile, tmp, tests)
 	cmd.Dir = tmp
 	cmd.Env = append(cmd.Environ(), "INTEROP_LAUNCHER="+servers.http.URL)
+
 	// Some tests start their own processes, so run the class in its own process group.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	start := time.Now()
@@ -99,11 +101,13 @@ func (c class) run(ctx context.Context, target target, logs string, tests []stri
 		servers.close()
 		return result{}, err
 	}
+
 	select {
 	case <-p.Exited():
 	case <-ctx.Done():
 	case <-time.After(classTimeout):
 	}
+
 	_ = syscall.Kill(-p.PID(), syscall.SIGKILL) // fails only if the group is empty
 	exit := p.Wait()
 	launches := servers.close()
@@ -112,6 +116,7 @@ func (c class) run(ctx context.Context, target target, logs string, tests []stri
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return result{}, err
 	}
+
 	r := parseReport(string(report))
 	r.Launches, r.Seconds = launches, int(time.Since(start).Seconds())
 	// pytest exits with status 1 if a test has failed.

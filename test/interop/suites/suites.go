@@ -129,16 +129,19 @@ func (j junit) load(ctx context.Context, suite string, system ensemble.System) (
 	if err != nil {
 		return nil, err
 	}
+
 	i := slices.IndexFunc(jars, func(jar string) bool {
 		return strings.HasPrefix(filepath.Base(jar), j.artifact+"-") && strings.HasSuffix(jar, "-tests.jar")
 	})
 	if i < 0 {
 		return nil, fmt.Errorf("the pom of %s has no tests jar for %s", j.project, j.artifact)
 	}
+
 	names, err := j.list(jars[i])
 	if err != nil {
 		return nil, fmt.Errorf("list the classes in %s: %w", jars[i], err)
 	}
+
 	// Compile puts our replacements for the test servers first on the class path.
 	substitutes := testdata("curator", "java")
 	if j.embedded && system == ensemble.ZooKeeper {
@@ -146,6 +149,7 @@ func (j junit) load(ctx context.Context, suite string, system ensemble.System) (
 	} else if j.embedded {
 		substitutes = testdata("zookeeper", "java")
 	}
+
 	classPath, err := maven.Compile(ctx, jars, testdata("java"), substitutes)
 	if err != nil {
 		return nil, err
@@ -156,6 +160,7 @@ func (j junit) load(ctx context.Context, suite string, system ensemble.System) (
 			return nil, fmt.Errorf("unpack %s: %w", jars[i], err)
 		}
 	}
+
 	var classes []class
 	for _, name := range names {
 		classes = append(classes, class{suite, name, j.embedded, func(report, tmp string, tests []string) *exec.Cmd {
@@ -173,6 +178,7 @@ func (j junit) list(jar string) ([]string, error) {
 		return nil, err
 	}
 	defer archive.Close() //nolint:errcheck // the file is only read
+
 	names := regexp.MustCompile(j.names)
 	uses := regexp.MustCompile(j.uses)
 	var found []string
@@ -200,24 +206,29 @@ func loadKazoo(ctx context.Context, suite string, _ ensemble.System) ([]class, e
 	if err != nil {
 		return nil, err
 	}
+
 	files, err := filepath.Glob(filepath.Join(venv, "lib/*/site-packages/kazoo/tests/test_*.py"))
 	if err != nil {
 		return nil, err
 	}
+
 	var classes []class
 	for _, file := range files {
 		name := strings.TrimSuffix(filepath.Base(file), ".py")
 		if slices.Contains(kazooExcluded, name) {
 			continue
 		}
+
 		classes = append(classes, class{suite, name, false, func(report, tmp string, tests []string) *exec.Cmd {
 			args := []string{"-m", "pytest", "-v", "--timeout=120", "-p", "interop_plugin", "-p", "no:cacheprovider"}
 			for _, test := range tests {
 				args = append(args, file+"::"+test)
 			}
+
 			if len(tests) == 0 {
 				args = append(args, file)
 			}
+
 			cmd := exec.Command(filepath.Join(venv, "bin/python"), args...)
 			cmd.Env = append(os.Environ(),
 				"PATH="+testdata("kazoo")+":"+filepath.Join(venv, "bin")+":"+os.Getenv("PATH"),
@@ -239,12 +250,14 @@ func installKazoo(ctx context.Context) (venv string, err error) {
 	if err != nil {
 		return "", err
 	}
+
 	err = checkout.Locked("kazoo", func(cache string) error {
 		venv = filepath.Join(cache, fmt.Sprintf("%.8x.venv", sha256.Sum256(content)))
 		installed := filepath.Join(venv, "installed")
 		if _, err := os.Stat(installed); err == nil {
 			return nil
 		}
+
 		for _, args := range [][]string{
 			{"python3", "-m", "venv", "--clear", venv},
 			{filepath.Join(venv, "bin/pip"), "install", "--quiet", "--no-compile", "--requirement", requirements},

@@ -60,14 +60,17 @@ func TestSuites(t *testing.T) {
 		updateBaselines(t, jobs, baselines)
 		return
 	}
+
 	stave, err := staveTarget(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	reasons := readDifferences(t)
 	runJobs(t, stave, "stave", jobs, func(j *job) []string {
 		return slices.DeleteFunc(j.differences(), func(test string) bool { return reasons[j.id()+"/"+test] != "" })
 	})
+
 	printTable(t, jobs)
 	for _, j := range jobs {
 		for _, problem := range j.problems(reasons) {
@@ -94,6 +97,7 @@ func (j *job) problems(reasons map[string]string) []string {
 	} else if j.embedded && j.got.Launches == 0 {
 		problems = append(problems, j.id()+" launched no Stave server")
 	}
+
 	for _, test := range j.zooKeeper.with(passed) {
 		name := j.id() + "/" + test
 		ok := j.got.Tests[test] == passed
@@ -116,6 +120,7 @@ func loadJobs(t *testing.T) ([]*job, map[string]baseline) {
 	if *updateFlag {
 		system = ensemble.ZooKeeper
 	}
+
 	var jobs []*job
 	baselines := map[string]baseline{}
 	for _, s := range suites {
@@ -123,14 +128,17 @@ func loadJobs(t *testing.T) ([]*job, map[string]baseline) {
 		if !suitePattern.MatchString(s.name) || testing.Short() && !short {
 			continue
 		}
+
 		classes, err := s.load(t.Context(), s.name, system)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		baselines[s.name], err = readBaseline(s.name)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for _, c := range classes {
 			if !classPattern.MatchString(c.id()) || testing.Short() && !slices.Contains(shortClasses, c.id()) {
 				continue
@@ -142,6 +150,7 @@ func loadJobs(t *testing.T) ([]*job, map[string]baseline) {
 			jobs = append(jobs, &job{class: c, zooKeeper: zooKeeper})
 		}
 	}
+
 	if len(jobs) == 0 {
 		t.Fatalf("no class matches -suites %q and -classes %q", *suitesFlag, *classesFlag)
 	}
@@ -163,6 +172,7 @@ func runJobs(t *testing.T, target target, system string, jobs []*job, unexpected
 			filepath.Join(j.id(), attempt), len(r.with(passed)), len(r.with(failed)), r.Launches, r.Seconds)
 		return r
 	}
+
 	slowestFirst := func(a, b *job) int { return b.zooKeeper.Seconds - a.zooKeeper.Seconds }
 	slots := make(chan struct{}, max(1, *jobsFlag))
 	var wg sync.WaitGroup
@@ -173,20 +183,24 @@ func runJobs(t *testing.T, target target, system string, jobs []*job, unexpected
 			<-slots
 		})
 	}
+
 	wg.Wait()
 	if t.Failed() {
 		t.FailNow()
 	}
+
 	for _, j := range jobs {
 		tests := unexpected(j)
 		if len(tests) == 0 {
 			continue
 		}
+
 		t.Logf("%s: rerunning %s", j.id(), strings.Join(tests, ", "))
 		if j.got.Tests[wholeClass] == failed {
 			j.got.merge(run(j, "rerun", nil))
 			continue
 		}
+
 		for i, test := range tests {
 			reruns := 1
 			if slices.Contains(racyTests, j.id()+"/"+test) {
@@ -206,6 +220,7 @@ func updateBaselines(t *testing.T, jobs []*job, baselines map[string]baseline) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	runJobs(t, zooKeeper, "zookeeper", jobs, func(j *job) []string { return j.got.with(failed) })
 	for _, j := range jobs {
 		if j.zooKeeper.Launches > 0 && j.got.Launches == 0 {
@@ -216,6 +231,7 @@ func updateBaselines(t *testing.T, jobs []*job, baselines map[string]baseline) {
 		}
 		baselines[j.suite][j.name] = j.got
 	}
+
 	for suite, b := range baselines {
 		embedded := slices.ContainsFunc(jobs, func(j *job) bool { return j.suite == suite && j.embedded })
 		launched := slices.ContainsFunc(slices.Collect(maps.Values(b)), func(r result) bool { return r.Launches > 0 })
@@ -234,6 +250,7 @@ func readDifferences(t *testing.T) map[string]string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	entry := regexp.MustCompile(`^(\S+)\s+((?:out of scope|server internals|documented): .+)\n$`)
 	reasons := map[string]string{}
 	for line := range strings.Lines(string(content)) {
@@ -258,6 +275,7 @@ func printTable(t *testing.T, jobs []*job) {
 			rows[name] = row{r.zooKeeper + n, r.stave + n - len(j.differences()), r.launches + j.got.Launches}
 		}
 	}
+
 	w := tabwriter.NewWriter(os.Stdout, 0, 0, 3, ' ', 0)
 	_, _ = fmt.Fprintln(w, "suite\tpassed on ZooKeeper\tpassed on Stave\tStave launches")
 	for _, s := range append(slices.Clone(suites), suite{name: "total"}) {

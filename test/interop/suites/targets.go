@@ -26,15 +26,18 @@ func staveTarget(ctx context.Context) (target, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	return func(l *launcher, s settings) ([]*exec.Cmd, error) {
 		args, err := staveArgs(l, s, s["clientPort"])
 		if err != nil {
 			return nil, err
 		}
+
 		cmds := []*exec.Cmd{exec.Command(binary, args...)}
 		if s["-Dinterop.ca"] == "" {
 			return cmds, nil
 		}
+
 		// ZooKeeper serves plaintext and TLS on two ports, but a Stave node has only one ZooKeeper
 		// listener. kazoo's TLS test uses the plaintext port only for a health check, so a separate
 		// node can serve the TLS port.
@@ -42,6 +45,7 @@ func staveTarget(ctx context.Context) (target, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		args, err = staveArgs(l, s, s["secureClientPort"])
 		return append(cmds, exec.Command(binary, append(args, "--certs-dir", dir)...)), err
 	}, nil
@@ -53,10 +57,12 @@ func staveArgs(l *launcher, s settings, port string) ([]string, error) {
 	if err != nil {
 		return nil, fmt.Errorf("parse tickTime: %w", err)
 	}
+
 	addrs, err := l.reserve("node "+port, 3)
 	if err != nil {
 		return nil, err
 	}
+
 	args := []string{
 		"server", "--id", "n1", "--data-dir", filepath.Join(s["dataDir"], "stave-"+port),
 		"--initial-cluster", "n1=" + addrs[0], "--raft-addr", addrs[0],
@@ -65,6 +71,7 @@ func staveArgs(l *launcher, s settings, port string) ([]string, error) {
 		"--zookeeper-min-session-timeout", cmp.Or(s["minSessionTimeout"], strconv.Itoa(2*tick)) + "ms",
 		"--zookeeper-max-session-timeout", cmp.Or(s["maxSessionTimeout"], strconv.Itoa(20*tick)) + "ms",
 	}
+
 	if interval := s["-Dznode.container.checkIntervalMs"]; interval != "" {
 		args = append(args, "--zookeeper-container-retention", interval+"ms")
 	}
@@ -74,9 +81,11 @@ func staveArgs(l *launcher, s settings, port string) ([]string, error) {
 	if digest := s["-Dzookeeper.DigestAuthenticationProvider.superDigest"]; digest != "" {
 		args = append(args, "--zookeeper-superuser", "digest:"+digest)
 	}
+
 	if user := s["-Dzookeeper.superUser"]; user != "" {
 		args = append(args, "--zookeeper-superuser", "sasl:"+user)
 	}
+
 	jaas := s["-Djava.security.auth.login.config"]
 	if s["-Dzookeeper.sessionRequireClientSASLAuth"] == "true" {
 		// Unlike ZooKeeper, Stave does not start if it would deny every client, so it needs some user.
@@ -105,6 +114,7 @@ func zooKeeperTarget(ctx context.Context, dir string) (target, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	jars = slices.DeleteFunc(jars, func(jar string) bool { return strings.Contains(filepath.Base(jar), "logback") })
 	command := func(dir string, s settings, archiveOption string) (*exec.Cmd, error) {
 		args := append(process.SmallJVM("128m"), archiveOption, "-cp", jars.String())
@@ -112,6 +122,7 @@ func zooKeeperTarget(ctx context.Context, dir string) (target, error) {
 		if s["secureClientPort"] != "" {
 			config += "secureClientPortAddress=127.0.0.1\n"
 		}
+
 		for key, value := range s {
 			if strings.HasPrefix(key, "-D") {
 				args = append(args, key+"="+value)
@@ -119,6 +130,7 @@ func zooKeeperTarget(ctx context.Context, dir string) (target, error) {
 				config += key + "=" + value + "\n"
 			}
 		}
+
 		file := filepath.Join(dir, "zoo-"+s["clientPort"]+".cfg")
 		args = append(args, "org.apache.zookeeper.server.ZooKeeperServerMain", file)
 		return exec.Command("java", args...), os.WriteFile(file, []byte(config), 0o644)
@@ -129,20 +141,24 @@ func zooKeeperTarget(ctx context.Context, dir string) (target, error) {
 		return nil, err
 	}
 	defer ports.Close() //nolint:errcheck // the socket carries no data
+
 	_, port, _ := strings.Cut(ports.Addrs[0], ":")
 	archive := filepath.Join(dir, "zookeeper.jsa")
 	cmd, err := command(dir, settings{"clientPort": port, "dataDir": dir}, "-XX:ArchiveClassesAtExit="+archive)
 	if err != nil {
 		return nil, err
 	}
+
 	server, err := process.Start(cmd, filepath.Join(dir, "server.log"))
 	if err != nil {
 		return nil, err
 	}
 	defer server.Kill()
+
 	if err := awaitServing(ctx, server, ports.Addrs[0]); err != nil {
 		return nil, err
 	}
+
 	return func(l *launcher, s settings) ([]*exec.Cmd, error) {
 		cmd, err := command(l.dir, s, "-XX:SharedArchiveFile="+archive)
 		return []*exec.Cmd{cmd}, err

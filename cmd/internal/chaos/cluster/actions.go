@@ -16,6 +16,7 @@ func (c *Cluster) record(kind, format string, args ...any) {
 	delayed := c.delaysISRChanges()
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	members := slices.Concat(c.ids, c.joined)
 	healthy := slices.DeleteFunc(slices.Clone(members), func(id string) bool {
 		return !c.running[id] || c.paused[id] || c.disks[id] != ""
@@ -79,6 +80,7 @@ func (c *Cluster) Select(ctx context.Context, words ...string) ([]string, error)
 			if err != nil {
 				return nil, err
 			}
+
 			others := slices.DeleteFunc(c.Running(), func(id string) bool { return id == l })
 			switch {
 			case w == "leader":
@@ -97,6 +99,7 @@ func (c *Cluster) Select(ctx context.Context, words ...string) ([]string, error)
 			out = append(out, w)
 		}
 	}
+
 	c.mu.Lock()
 	c.last = slices.Clone(out)
 	c.mu.Unlock()
@@ -167,6 +170,7 @@ func (c *Cluster) PowerLoss(ids ...string) error {
 	if err := c.Supports(PowerLoss); err != nil {
 		return err
 	}
+
 	errs := make([]error, len(ids))
 	var all sync.WaitGroup
 	for i, id := range ids {
@@ -178,6 +182,7 @@ func (c *Cluster) PowerLoss(ids ...string) error {
 			}
 		})
 	}
+
 	all.Wait()
 	return errors.Join(errs...)
 }
@@ -203,10 +208,12 @@ func (c *Cluster) setPaused(on bool, ids []string) error {
 		if err := do(id); err != nil {
 			return fmt.Errorf("%s %s: %w", name, id, err)
 		}
+
 		c.mu.Lock()
 		c.paused[id] = on
 		led := on && c.leader == id
 		c.mu.Unlock()
+
 		c.record(name, "%s %s", name, id)
 		if led {
 			c.record(PauseLeader, "%s was the leader", id)
@@ -222,6 +229,7 @@ func (c *Cluster) Disk(mode DiskMode, ids ...string) error {
 	if err := c.Supports(DiskFaults); err != nil {
 		return err
 	}
+
 	for _, id := range ids {
 		if err := c.b.disk(id, mode); err != nil {
 			return err
@@ -261,14 +269,17 @@ func (c *Cluster) Heal() error {
 	c.paused = map[string]bool{}
 	clear(c.disks)
 	c.mu.Unlock()
+
 	for id, on := range pausedNow {
 		if on {
 			errs = append(errs, c.b.resume(id))
 		}
 	}
+
 	for _, id := range c.Running() {
 		errs = append(errs, c.b.disk(id, DiskHealthy))
 	}
+
 	c.record("heal", "heal")
 	return errors.Join(errs...)
 }

@@ -19,10 +19,12 @@ func (c *Cluster) openArchive(ctx context.Context) error {
 	done := make(chan error, 1)
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
+
 	cert, err := c.cfg.credentials(ArchiveHost)
 	if err != nil {
 		return err
 	}
+
 	go func() {
 		n, err := raftnode.Open(ctx, raftnode.Config{
 			ID: ArchiveHost, Dir: c.b.dir(ArchiveHost), RaftAddr: c.b.raftAddr(ArchiveHost), InitialCluster: c.initial(),
@@ -32,12 +34,14 @@ func (c *Cluster) openArchive(ctx context.Context) error {
 		c.archive = n
 		done <- err
 	}()
+
 	for err := c.add(ctx, ArchiveHost); err != nil; err = c.add(ctx, ArchiveHost) {
 		if ctx.Err() != nil {
 			return errors.Join(fmt.Errorf("add archive: %w", err), <-done)
 		}
 		Sleep(ctx, 200*time.Millisecond)
 	}
+
 	if err := <-done; err != nil {
 		return fmt.Errorf("archive: %w", err)
 	}
@@ -50,14 +54,17 @@ func ReadLog(dir string) ([]*raft.Log, error) {
 	if err != nil {
 		return nil, fmt.Errorf("log in %s: %w", dir, err)
 	}
+
 	first, err := s.FirstIndex()
 	if err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
+
 	last, err := s.LastIndex()
 	if err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
+
 	var out []*raft.Log
 	for i := first; i <= last && i > 0; i++ {
 		l := new(raft.Log)

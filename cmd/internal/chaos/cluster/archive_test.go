@@ -16,23 +16,28 @@ func TestArchive_RetainsLargeLog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := NewSim(Config{Nodes: 1, Dir: t.TempDir()})
 		defer c.Finish() //nolint:errcheck // the test checks the first call
+
 		if err := c.Open(t.Context()); err != nil {
 			t.Fatal(err)
 		}
+
 		client, err := c.Client(c.Nodes())
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer client.Close()
+
 		for range (160 << 20) / catalog.MaxValueBytes {
 			if _, err := client.Put(t.Context(), "key", make([]byte, catalog.MaxValueBytes)); err != nil {
 				t.Fatal(err)
 			}
 			time.Sleep(time.Second)
 		}
+
 		if err := errors.Join(client.Close(), c.Finish()); err != nil {
 			t.Fatal(err)
 		}
+
 		log, err := ReadLog(c.LogDir(ArchiveHost))
 		if err != nil {
 			t.Fatal(err)

@@ -17,6 +17,7 @@ func (c Config) issue(nodes []string) error {
 	if !c.TLS {
 		return nil
 	}
+
 	i := c.issuer()
 	err := i.CA()
 	for n, id := range nodes {
@@ -24,6 +25,7 @@ func (c Config) issue(nodes []string) error {
 			_, err = i.Node(id, []string{id, hostName(id), namespaceIP(n).String()})
 		}
 	}
+
 	if err == nil {
 		_, err = i.Client(ClientHost)
 	}

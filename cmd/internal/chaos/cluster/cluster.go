@@ -116,13 +116,16 @@ func newCluster(cfg Config) *Cluster {
 	for i := range cfg.Nodes {
 		c.ids = append(c.ids, nodeID(i))
 	}
+
 	for i := range cfg.Spares {
 		c.spares = append(c.spares, nodeID(cfg.Nodes+i))
 	}
+
 	c.dns = NewDNS(c.count)
 	for _, id := range cfg.NodeIDs() {
 		c.dns.Register(hostName(id), cfg.peerIP(id))
 	}
+
 	c.certErr = cfg.issue(c.peers())
 	return c
 }
@@ -204,10 +207,12 @@ func (c *Cluster) DialZooKeeper(ctx context.Context, id string) (net.Conn, error
 	if err != nil {
 		return nil, err
 	}
+
 	conn, err := c.b.dial(ctx, c.b.zooKeeperAddr(id))
 	if err != nil || cert == nil {
 		return conn, err
 	}
+
 	config := cert.Client()
 	config.ServerName = id
 	secure := tls.Client(conn, config)
@@ -260,6 +265,7 @@ func (c *Cluster) Open(ctx context.Context) error {
 	if c.certErr != nil {
 		return c.certErr
 	}
+
 	for _, id := range c.ids {
 		if err := c.b.start(id); err != nil {
 			return err
@@ -268,6 +274,7 @@ func (c *Cluster) Open(ctx context.Context) error {
 		c.running[id] = true
 		c.mu.Unlock()
 	}
+
 	var exited error
 	err := Until(ctx, time.Minute, func(ctx context.Context) string {
 		if i := slices.IndexFunc(c.ids, c.hasExited); i >= 0 {
@@ -279,6 +286,7 @@ func (c *Cluster) Open(ctx context.Context) error {
 		}
 		return ""
 	})
+
 	if err := cmp.Or(exited, err); err != nil {
 		return err
 	}
@@ -316,6 +324,7 @@ func (c *Cluster) Statuses(ctx context.Context) map[string]Status {
 		if paused {
 			continue
 		}
+
 		wg.Go(func() {
 			if st, err := c.Status(ctx, id); err == nil {
 				mu.Lock()
@@ -325,10 +334,12 @@ func (c *Cluster) Statuses(ctx context.Context) map[string]Status {
 			}
 		})
 	}
+
 	wg.Wait()
 	leader := leading(out)
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if leader != "" {
 		if c.leader != "" && c.leader != leader {
 			c.counts["leader-change"]++
@@ -376,6 +387,7 @@ func (c *Cluster) Difference(ctx context.Context) string {
 			return id + " is not responding"
 		}
 	}
+
 	if c.archive != nil {
 		st, err := c.Status(ctx, ArchiveHost)
 		if err != nil {
@@ -383,6 +395,7 @@ func (c *Cluster) Difference(ctx context.Context) string {
 		}
 		all[ArchiveHost] = st
 	}
+
 	var lines []string
 	distinct := map[string]bool{}
 	for id, st := range all {
@@ -393,9 +406,11 @@ func (c *Cluster) Difference(ctx context.Context) string {
 		distinct[what] = true
 		lines = append(lines, id+": "+what)
 	}
+
 	if len(distinct) <= 1 {
 		return ""
 	}
+
 	slices.Sort(lines)
 	return strings.Join(lines, "; ")
 }
@@ -416,6 +431,7 @@ func (c *Cluster) AwaitApplied(ctx context.Context, within time.Duration) error 
 	for _, st := range c.Statuses(ctx) {
 		latest = max(latest, st.Revision)
 	}
+
 	err := Until(ctx, within, func(ctx context.Context) string {
 		all := c.Statuses(ctx)
 		for _, id := range c.Running() {
@@ -439,6 +455,7 @@ func (c *Cluster) AwaitApplied(ctx context.Context, within time.Duration) error 
 func Until(ctx context.Context, within time.Duration, missing func(context.Context) string) error {
 	ctx, cancel := context.WithTimeout(ctx, within)
 	defer cancel()
+
 	last := ""
 	for {
 		now := missing(ctx)
@@ -521,6 +538,7 @@ type meter struct {
 func (c *Cluster) meter(id string, st Status) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	m := c.meters[id]
 	if m == nil {
 		m = &meter{}
@@ -531,6 +549,7 @@ func (c *Cluster) meter(id string, st Status) {
 		m.full += m.last.Full
 		m.stalled += m.last.Stalled
 	}
+
 	m.last = st
 	m.goroutines = max(m.goroutines, st.Goroutines)
 	m.files = max(m.files, st.Files)

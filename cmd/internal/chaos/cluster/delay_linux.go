@@ -46,6 +46,7 @@ func newDelayLine() (*delayLine, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open a packet socket: %w", err)
 	}
+
 	d := &delayLine{capture: os.NewFile(uintptr(capture), "packet socket")}
 	if err = unix.SetsockoptInt(capture, unix.SOL_SOCKET, unix.SO_RCVBUF, 16<<20); err == nil {
 		d.send, err = unix.Socket(unix.AF_INET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_RAW)
@@ -53,6 +54,7 @@ func newDelayLine() (*delayLine, error) {
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("open the sockets for delayed packets: %w", err), d.capture.Close())
 	}
+
 	d.table.Store(&delayTable{})
 	d.running.Go(d.receive)
 	return d, nil
@@ -68,6 +70,7 @@ func (d *delayLine) receive() {
 		if n < 2*minHeader || buf[9] != unix.IPPROTO_TCP {
 			continue
 		}
+
 		link := [2]netip.Addr{netip.AddrFrom4([4]byte(buf[12:])), netip.AddrFrom4([4]byte(buf[16:]))}
 		delay := (*d.table.Load())[link]
 		if delay == 0 {
@@ -78,11 +81,13 @@ func (d *delayLine) receive() {
 			queues[link] = queue
 			d.running.Go(func() { d.forward(queue, link[1]) })
 		}
+
 		select {
 		case queues[link] <- delayedPacket{slices.Clone(buf[:n]), time.Now().Add(delay)}:
 		default:
 		}
 	}
+
 	for _, queue := range queues {
 		close(queue)
 	}

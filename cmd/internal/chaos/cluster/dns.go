@@ -99,6 +99,7 @@ func (d *DNS) LookupHost(ctx context.Context, name string) ([]string, error) {
 		d.wrong[name] = slices.Concat(wrong[1:], wrong[:1])
 	}
 	d.mu.Unlock()
+
 	switch mode {
 	case DNSFailing:
 		d.count("dns-failing")
@@ -112,6 +113,7 @@ func (d *DNS) LookupHost(ctx context.Context, name string) ([]string, error) {
 			return nil, ctx.Err()
 		}
 	}
+
 	if wrong != nil {
 		d.count("dns-changing")
 		return []string{wrong[0]}, nil

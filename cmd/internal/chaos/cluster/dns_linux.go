@@ -43,10 +43,12 @@ func cover(path, content string) error {
 	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
+
 	f, err := os.CreateTemp("", "stave-chaos-")
 	if err != nil {
 		return err
 	}
+
 	_, err = f.WriteString(content)
 	if err = errors.Join(err, f.Close()); err == nil {
 		err = unix.Mount(f.Name(), path, "", unix.MS_BIND, "")
@@ -75,6 +77,7 @@ func serveDNS(conn net.PacketConn, d *DNS) (stop func() error) {
 			})
 		}
 	})
+
 	return func() error {
 		defer tasks.Wait()
 		cancel()
@@ -95,10 +98,12 @@ func (d *DNS) respond(ctx context.Context, query []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	q, err := p.Question()
 	if err != nil {
 		return nil, err
 	}
+
 	m := dnsmessage.Message{
 		Header:    dnsmessage.Header{ID: header.ID, Response: true, Authoritative: true, RecursionAvailable: true},
 		Questions: []dnsmessage.Question{q},
@@ -109,12 +114,14 @@ func (d *DNS) respond(ctx context.Context, query []byte) ([]byte, error) {
 		}
 		return m.Pack()
 	}
+
 	addrs, err := d.LookupHost(ctx, strings.TrimSuffix(q.Name.String(), "."))
 	if e, ok := errors.AsType[*net.DNSError](err); ok && e.IsNotFound {
 		m.RCode = dnsmessage.RCodeNameError
 	} else if err != nil {
 		m.RCode = dnsmessage.RCodeServerFailure
 	}
+
 	for _, ip := range addrs {
 		m.Answers = append(m.Answers, dnsmessage.Resource{
 			Header: dnsmessage.ResourceHeader{Name: q.Name, Class: q.Class},

@@ -73,6 +73,7 @@ func NewImage(dir string, megabytes int64) (*Image, error) {
 	if err := os.MkdirAll(i.Dir, 0o755); err != nil {
 		return nil, err
 	}
+
 	f, err := os.Create(i.file)
 	if err != nil {
 		return nil, err
@@ -98,6 +99,7 @@ func (i *Image) Unmount() error {
 	if !i.mounted {
 		return nil
 	}
+
 	var err error
 	for range 500 { // a killed process closes its files a moment later
 		if err = unix.Unmount(i.Dir, 0); !errors.Is(err, syscall.EBUSY) {
@@ -105,9 +107,11 @@ func (i *Image) Unmount() error {
 		}
 		time.Sleep(20 * time.Millisecond)
 	}
+
 	if err != nil {
 		return fmt.Errorf("unmount %s: %w", i.Dir, err)
 	}
+
 	i.mounted = false
 	// A mount namespace that was created in the meantime has a copy of the mount, so Mount would get the same
 	// instance of the file system, which may be shut down. Removing the mount point detaches all copies.

@@ -13,16 +13,19 @@ func TestImage_OtherMountNamespace(t *testing.T) {
 	if err := CanLosePower(); err != nil {
 		t.Skip(err)
 	}
+
 	disk, err := NewImage(t.TempDir(), 16)
 	if err != nil {
 		t.Skip(err) // a container's root user may not have loop devices
 	}
 	defer disk.Unmount() //nolint:errcheck // the directory is temporary
+
 	other := exec.CommandContext(t.Context(), "sleep", "600")
 	if err := errors.Join(Unshare(other), other.Start()); err != nil {
 		t.Skip(err)
 	}
 	t.Cleanup(func() { _ = other.Wait() })
+
 	if err := errors.Join(disk.LosePower(), disk.Unmount(), disk.Mount()); err != nil {
 		t.Fatal(err)
 	}

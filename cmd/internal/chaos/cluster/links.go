@@ -80,6 +80,7 @@ func (c *Cluster) inject(f Feature, on [][2]string, fault func(*link), format st
 	if err := c.Supports(f); err != nil {
 		return err
 	}
+
 	err := c.update(func(n *network) {
 		if n.links == nil {
 			n.links = links{}
@@ -136,6 +137,7 @@ func (c *Cluster) Partition(groups ...[]string) error {
 			largest = i
 		}
 	}
+
 	var names []string
 	var on [][2]string
 	for i, g := range groups {
@@ -241,10 +243,12 @@ func (c *Cluster) Drop(percent int, seed uint64) error {
 	if c.Kind() == Netns {
 		on = append(on, directed([]string{ClientHost}, servers)...)
 	}
+
 	err := c.inject(LinkFaults, on, func(l *link) { l.loss = percent }, "drop %d%%", percent)
 	if err != nil || c.Kind() == Netns {
 		return err
 	}
+
 	r := rand.New(rand.NewPCG(seed, 1))
 	return c.loop("drop", 50*time.Millisecond, func() error {
 		stalled := map[[2]string]bool{}
@@ -271,10 +275,12 @@ func (c *Cluster) loop(name string, period time.Duration, step func() error) err
 		}
 		done <- err
 	}()
+
 	c.net.mu.Lock()
 	if c.net.loops == nil {
 		c.net.loops = map[string]func() error{}
 	}
+
 	stop := c.net.loops[name]
 	c.net.loops[name] = func() error {
 		cancel()

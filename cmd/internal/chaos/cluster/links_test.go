@@ -12,6 +12,7 @@ func TestRing(t *testing.T) {
 		if err := c.Ring(c.Nodes()); err != nil {
 			t.Fatal(err)
 		}
+
 		seen := map[string]bool{}
 		for _, id := range c.Nodes() {
 			var reached []string

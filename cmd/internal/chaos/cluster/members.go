@@ -54,9 +54,11 @@ func (c *Cluster) Join(ctx context.Context, id string) error {
 			return err
 		}
 	}
+
 	if err := c.add(ctx, id); err != nil {
 		return fmt.Errorf("add %s: %w", id, err)
 	}
+
 	err := c.callCluster(ctx, func(ctx context.Context, cl pb.ClusterClient) error {
 		_, err := cl.PromoteMember(ctx, &pb.PromoteMemberRequest{NodeId: id})
 		return err
@@ -64,6 +66,7 @@ func (c *Cluster) Join(ctx context.Context, id string) error {
 	if err != nil {
 		return fmt.Errorf("promote %s: %w", id, err)
 	}
+
 	c.record("join", "join %s", id)
 	return nil
 }
@@ -92,9 +95,11 @@ func (c *Cluster) Leave(ctx context.Context, id string) error {
 			return err
 		}
 	}
+
 	c.mu.Lock()
 	c.joined = slices.DeleteFunc(c.joined, func(j string) bool { return j == id })
 	c.mu.Unlock()
+
 	c.record("leave", "leave %s", id)
 	return os.RemoveAll(c.b.dir(id))
 }
@@ -119,10 +124,12 @@ func (c *Cluster) SnapshotHeader(ctx context.Context, id string) (snapshots.Head
 		return snapshots.Header{}, err
 	}
 	defer func() { _ = conn.Close() }()
+
 	stream, err := pb.NewClusterClient(conn).SnapshotSave(ctx, &pb.SnapshotSaveRequest{}, grpc.WaitForReady(true))
 	if err != nil {
 		return snapshots.Header{}, err
 	}
+
 	chunk, err := stream.Recv()
 	if err != nil {
 		return snapshots.Header{}, err

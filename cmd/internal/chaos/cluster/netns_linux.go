@@ -33,6 +33,7 @@ func Unshare(cmd *exec.Cmd) error {
 	if cmd.SysProcAttr == nil {
 		cmd.SysProcAttr = &syscall.SysProcAttr{}
 	}
+
 	attr := cmd.SysProcAttr
 	attr.Cloneflags = unix.CLONE_NEWNET | unix.CLONE_NEWPID
 	// Unlike with Cloneflags, package syscall then stops mounts from propagating to the host.
@@ -42,6 +43,7 @@ func Unshare(cmd *exec.Cmd) error {
 		attr.UidMappings = []syscall.SysProcIDMap{{HostID: os.Geteuid(), Size: 1}}
 		attr.GidMappings = []syscall.SysProcIDMap{{HostID: os.Getegid(), Size: 1}}
 	}
+
 	// Distributions install nft and ip outside the PATH of ordinary users.
 	cmd.Env = append(cmd.Environ(), "PATH="+os.Getenv("PATH")+":/usr/sbin:/sbin", parentMountsEnv+"="+mounts)
 	return nil
@@ -87,14 +89,17 @@ func newNamespaces(hosts []string, dns *DNS) (fabric, error) {
 	if i := slices.IndexFunc(interfaces, func(i net.Interface) bool { return i.Flags&net.FlagUp != 0 }); i >= 0 {
 		return nil, fmt.Errorf("the network namespace of this process is in use: interface %s is up", interfaces[i].Name)
 	}
+
 	for _, tool := range []string{"ip", "ss", "nft"} {
 		if _, err := exec.LookPath(tool); err != nil {
 			return nil, fmt.Errorf("%w; install iproute2 and nftables", err)
 		}
 	}
+
 	if err := mountResolverFiles(); err != nil {
 		return nil, err
 	}
+
 	n := &namespaces{files: map[string]*os.File{}, ips: map[string]netip.Addr{}}
 	n.canReset = sync.OnceValue(n.tryReset)
 	if err := n.build(hosts, dns); err != nil {
@@ -108,6 +113,7 @@ func (n *namespaces) build(hosts []string, dns *DNS) (err error) {
 	if err != nil {
 		return err
 	}
+
 	for _, host := range append([]string{router}, hosts...) {
 		err := n.enter(ClientHost, func() (err error) {
 			if err = unix.Unshare(unix.CLONE_NEWNET); err == nil {
@@ -119,16 +125,19 @@ func (n *namespaces) build(hosts []string, dns *DNS) (err error) {
 			return fmt.Errorf("create a network namespace: %w", err)
 		}
 	}
+
 	err = n.enter(router, func() error { return os.WriteFile("/proc/sys/net/ipv4/ip_forward", []byte("1"), 0) })
 	if err != nil {
 		return fmt.Errorf("enable forwarding in the router's namespace: %w", err)
 	}
+
 	for i, host := range append(slices.Clone(hosts), ClientHost) {
 		n.ips[host] = namespaceIP(i)
 		if err := n.connect(host); err != nil {
 			return err
 		}
 	}
+
 	// The name server is on the loopback interface of each host, where link faults do not affect it.
 	for _, host := range hosts {
 		err := n.enter(host, func() error {
@@ -142,6 +151,7 @@ func (n *namespaces) build(hosts []string, dns *DNS) (err error) {
 			return fmt.Errorf("start the name server of %s: %w", host, err)
 		}
 	}
+
 	_, err = n.run(router, exec.Command("ip", "route", "add", "blackhole", deadIP), "")
 	return err
 }
@@ -158,6 +168,7 @@ link set dev %[1]s up
 	if err != nil {
 		return err
 	}
+
 	_, err = n.run(host, exec.Command("ip", "-batch", "-"), fmt.Sprintf(`link set dev lo up
 address add %[1]s peer %[2]s dev eth0
 link set dev eth0 gso_max_segs 1 up
@@ -260,6 +271,7 @@ func (n *namespaces) setLinks(all links) error {
 			rule(&forward, "drop")
 			delays[[2]netip.Addr{from, to}] = l.delay
 		}
+
 		if l.loss > 0 {
 			rule(&postrouting, "numgen random mod 100 < %d drop", l.loss)
 		}
@@ -267,11 +279,13 @@ func (n *namespaces) setLinks(all links) error {
 			rule(&postrouting, "limit rate over %d bytes/second drop", l.rate/8)
 		}
 	}
+
 	if len(delays) > 0 && n.delays == nil {
 		if err := n.enter(router, func() (err error) { n.delays, err = newDelayLine(); return err }); err != nil {
 			return err
 		}
 	}
+
 	_, err := n.run(router, exec.Command("nft", "-f", "-"), fmt.Sprintf(`table ip faults
 delete table ip faults
 table ip faults {
@@ -321,11 +335,13 @@ func (n *namespaces) tryReset() error {
 		return err
 	}
 	defer func() { _ = l.Close() }()
+
 	c, err := net.Dial("tcp", l.Addr().String())
 	if err != nil {
 		return err
 	}
 	defer func() { _ = c.Close() }()
+
 	aborted, err := n.abort(ClientHost, "dst "+l.Addr().String())
 	if err == nil && !strings.Contains(aborted, l.Addr().String()) {
 		return unsupported(Resets, "the kernel was built without CONFIG_INET_DIAG_DESTROY")

@@ -57,10 +57,12 @@ func (r proxiedNetwork) Dial(ctx context.Context, addr string) (net.Conn, error)
 	if !ok {
 		return r.TCP.Dial(ctx, addr)
 	}
+
 	c, err := r.TCP.Dial(ctx, via)
 	if err != nil || !r.Greeted {
 		return c, err
 	}
+
 	stop := context.AfterFunc(ctx, func() { _ = c.SetReadDeadline(time.Now()) })
 	_, err = c.Read(make([]byte, 1))
 	if !stop() {
@@ -95,6 +97,7 @@ func (s Seams) execute(words []string, n *raftnode.Node) (string, error) {
 	if len(words) == 0 {
 		return "", fmt.Errorf("empty control command")
 	}
+
 	switch words[0] {
 	case "disk":
 		return "ok", s.Disk.Set(DiskMode(words[1]))
@@ -106,17 +109,21 @@ func (s Seams) execute(words []string, n *raftnode.Node) (string, error) {
 		if n == nil {
 			return "", fmt.Errorf("node is not open yet")
 		}
+
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
+
 		st, err := statusOf(ctx, n, s.Disk)
 		if err != nil {
 			return "", err
 		}
+
 		st.Ready = n.Ready(ctx) == nil
 		st.Goroutines = runtime.NumGoroutine()
 		if fds, err := os.ReadDir("/proc/self/fd"); err == nil {
 			st.Files = len(fds)
 		}
+
 		b, err := json.Marshal(st)
 		return string(b), err
 	}

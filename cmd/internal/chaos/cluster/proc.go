@@ -89,6 +89,7 @@ func newProc(cfg Config, f fabric, ids, spares []string) (*proc, error) {
 			return nil, errors.Join(err, p.close())
 		}
 	}
+
 	for _, id := range ids {
 		p.initial = append(p.initial, id+"="+p.raftAddr(id))
 		if cfg.OwnDisks == 0 {
@@ -140,10 +141,12 @@ func (p *proc) command(host string, args ...string) *exec.Cmd {
 		}
 		return exec.Command(binary, args...)
 	}
+
 	network, err := json.Marshal(p.proxies(host))
 	if err != nil {
 		panic(err) // cannot fail, because the fields are strings and a bool
 	}
+
 	cmd := p.cfg.Command(host, args...)
 	cmd.Env = append(cmd.Environ(), nodeEnv+"="+string(network), "STAVE_CERTS_DIR="+p.cfg.certsDir(host))
 	return cmd
@@ -152,12 +155,14 @@ func (p *proc) command(host string, args ...string) *exec.Cmd {
 func (p *proc) start(id string) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
 	if p.procs[id] != nil {
 		return fmt.Errorf("%s is already running", id)
 	}
 	if err := os.MkdirAll(filepath.Join(p.cfg.Dir, id), 0o755); err != nil {
 		return err
 	}
+
 	args := []string{
 		"server", "--id", id, "--data-dir", p.dir(id), "--raft-addr", p.addrs(id).raft, "--api-addr", p.apiAddr(id),
 		"--advertise-raft", p.raftAddr(id), "--http-addr", p.addrs(id).http, "--zookeeper-addr", p.zooKeeperAddr(id),
@@ -172,24 +177,29 @@ func (p *proc) start(id string) error {
 		}
 		args = []string{replica.Subcommand, string(cfg)}
 	}
+
 	x := &process{cmd: p.command(id, args...), exited: make(chan struct{})}
 	log, err := os.OpenFile(p.cfg.logFile(id), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	if err != nil {
 		return err
 	}
+
 	x.cmd.Stderr = log
 	x.in, err = x.cmd.StdinPipe()
 	if err != nil {
 		return err
 	}
+
 	out, err := x.cmd.StdoutPipe()
 	if err != nil {
 		return err
 	}
+
 	x.out = bufio.NewReader(out)
 	if err := p.fabric.start(id, x.cmd); err != nil {
 		return errors.Join(err, log.Close())
 	}
+
 	_ = log.Close() // the child process has its own descriptor
 	go func() {
 		st, err := x.cmd.Process.Wait()
@@ -199,6 +209,7 @@ func (p *proc) start(id string) error {
 		x.err = err
 		close(x.exited)
 	}()
+
 	p.procs[id] = x
 	return nil
 }
@@ -237,6 +248,7 @@ func (p *proc) stop(_ context.Context, id string) error {
 	if err := x.cmd.Process.Signal(syscall.SIGTERM); err != nil {
 		return fmt.Errorf("%s exited unexpectedly: %w", id, err)
 	}
+
 	if err := p.reap(id, x, 30*time.Second); err != nil {
 		return err
 	}
@@ -251,6 +263,7 @@ func (p *proc) kill(id string) error {
 	if err != nil {
 		return err
 	}
+
 	mode := p.setMode(id, DiskHealthy)
 	img := p.images[id]
 	select {
@@ -263,6 +276,7 @@ func (p *proc) kill(id string) error {
 		}
 	default:
 	}
+
 	_ = x.cmd.Process.Kill()
 	if mode == DiskFrozen && img != nil { // a process that is blocked in the kernel cannot exit until its disk is thawed
 		if err := img.Thaw(); err != nil {
@@ -279,6 +293,7 @@ func (c *Cluster) AwaitExit(id string, within time.Duration) error {
 	if !ok {
 		return fmt.Errorf("wait for exit: %w: the sim backend has no node processes", ErrUnsupported)
 	}
+
 	x, err := p.get(id)
 	if err != nil {
 		return err
@@ -286,6 +301,7 @@ func (c *Cluster) AwaitExit(id string, within time.Duration) error {
 	if err := p.reap(id, x, within); err != nil {
 		return err
 	}
+
 	c.down(id)
 	return x.err
 }
@@ -297,6 +313,7 @@ func (c *Cluster) ReplaceBinary(ctx context.Context, id string, upgrade bool) er
 	if !ok || c.cfg.UpgradeBinary == "" {
 		return unsupported("upgrades", "the run has no --upgrade-binary")
 	}
+
 	binary := c.cfg.Binaries[id]
 	if binary == "" {
 		return fmt.Errorf("cannot replace the binary of %s, which is not a node", id)
@@ -306,10 +323,12 @@ func (c *Cluster) ReplaceBinary(ctx context.Context, id string, upgrade bool) er
 			return err
 		}
 	}
+
 	p.upgraded.Store(id, upgrade)
 	if upgrade {
 		binary = c.cfg.UpgradeBinary
 	}
+
 	c.record("binary", "install %s on %s", binary, id)
 	return c.Start(id)
 }
@@ -320,10 +339,12 @@ func (c *Cluster) hasExited(id string) bool {
 	if !ok {
 		return false
 	}
+
 	x, err := p.get(id)
 	if err != nil {
 		return true
 	}
+
 	select {
 	case <-x.exited:
 		return true
@@ -384,10 +405,12 @@ func (p *proc) control(ctx context.Context, id, order string) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	type reply struct {
 		line string
 		err  error
 	}
+
 	ch := make(chan reply, 1)
 	go func() {
 		x.controlMu.Lock()
@@ -399,6 +422,7 @@ func (p *proc) control(ctx context.Context, id, order string) (string, error) {
 		line, err := x.out.ReadString('\n')
 		ch <- reply{strings.TrimSpace(line), err}
 	}()
+
 	select {
 	case r := <-ch:
 		if msg, failed := strings.CutPrefix(r.line, "error "); failed {
@@ -470,9 +494,11 @@ func (p *proc) close() error {
 			errs = append(errs, p.kill(id))
 		}
 	}
+
 	for _, img := range p.images {
 		errs = append(errs, img.Keep())
 	}
+
 	clear(p.images)
 	if p.scraper != nil {
 		p.scraper.client.CloseIdleConnections()

@@ -31,6 +31,7 @@ func newLoopback(hosts []string, cfg Config) (fabric, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	l := &loopback{
 		direct: cfg.Direct, ports: ports, hosts: map[string]hostAddrs{}, gates: map[[2]string]*gate{},
 		between: map[[2]string][]*proxy{},
@@ -39,17 +40,20 @@ func newLoopback(hosts []string, cfg Config) (fabric, error) {
 		a := ports.Addrs[4*i:]
 		l.hosts[h] = hostAddrs{raft: a[0], api: a[1], http: a[2], zooKeeper: a[3]}
 	}
+
 	all := append(slices.Clone(hosts), ClientHost)
 	for _, a := range all {
 		for _, b := range all {
 			l.gates[[2]string{a, b}] = newGate()
 		}
 	}
+
 	for _, from := range all {
 		for to, addrs := range l.hosts {
 			if from == to || cfg.Direct {
 				continue
 			}
+
 			k := [2]string{from, to}
 			targets := []string{addrs.raft}
 			if from == ClientHost {
@@ -57,6 +61,7 @@ func newLoopback(hosts []string, cfg Config) (fabric, error) {
 			} else if cfg.isTablet(from) {
 				targets = []string{addrs.api}
 			}
+
 			for _, target := range targets {
 				x, err := newProxy("127.0.0.1:0", target, from != ClientHost, l.gates[k], l.gates[[2]string{to, from}])
 				if err != nil {
@@ -169,6 +174,7 @@ func (g *gate) wait(arrived time.Time) {
 		l := g.link
 		changed := g.changed
 		g.mu.Unlock()
+
 		left := time.Until(arrived.Add(l.delay))
 		switch {
 		case l.cut:
@@ -239,11 +245,13 @@ func (p *proxy) serve(c net.Conn) {
 		return
 	}
 	defer p.drop(t)
+
 	if p.greets {
 		if _, err := c.Write([]byte{0}); err != nil {
 			return
 		}
 	}
+
 	var wg sync.WaitGroup
 	wg.Go(func() { pump(t, c, p.out) })
 	wg.Go(func() { pump(c, t, p.in) })

@@ -50,10 +50,12 @@ func (r *Remote) Client(nodes []string, opts ...client.Option) (*client.Client, 
 func (r *Remote) Statuses(ctx context.Context) map[string]Status {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
+
 	st, err := pb.NewClusterClient(r.observer).Status(ctx, &pb.StatusRequest{})
 	if err != nil {
 		return nil
 	}
+
 	out := map[string]Status{}
 	for _, m := range st.GetMembers() {
 		member := Status{ID: m.GetMember().GetNodeId(), Role: "follower"}

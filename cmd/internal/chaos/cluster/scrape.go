@@ -37,14 +37,17 @@ func (s *scraper) status(ctx context.Context, id, addr string) (Status, error) {
 	if err != nil {
 		return Status{}, err
 	}
+
 	resp, err := s.client.Do(req)
 	if err != nil {
 		return Status{}, err
 	}
 	defer resp.Body.Close()
+
 	if resp.StatusCode != http.StatusOK {
 		return Status{}, fmt.Errorf("get the metrics of %s: %s", id, resp.Status)
 	}
+
 	parser := expfmt.NewTextParser(model.UTF8Validation)
 	families, err := parser.TextToMetricFamilies(resp.Body)
 	if err != nil {
@@ -53,12 +56,14 @@ func (s *scraper) status(ctx context.Context, id, addr string) (Status, error) {
 	if families["stave_raft_term"] == nil {
 		return Status{}, fmt.Errorf("%s is not open yet", id)
 	}
+
 	value := func(name string) (sum int64) {
 		for _, m := range families[name].GetMetric() {
 			sum += int64(m.GetGauge().GetValue() + m.GetCounter().GetValue())
 		}
 		return sum
 	}
+
 	st := Status{
 		ID: id, Role: "follower", Term: uint64(value("stave_raft_term")),
 		Revision:   catalog.Revision(value("stave_catalog_revision")),

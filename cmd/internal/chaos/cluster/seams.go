@@ -60,6 +60,7 @@ func (d *Disk) Before(op raftlog.Op) error {
 		mode := d.mode
 		changed := d.changed
 		d.mu.Unlock()
+
 		switch {
 		case mode == DiskFull && op != raftlog.OpDelete:
 			d.full.Add(1)

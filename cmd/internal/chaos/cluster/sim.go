@@ -102,14 +102,17 @@ func (s *sim) start(id string) error {
 	if s.cfg.isTablet(id) {
 		return s.startTablet(id)
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.nodes[id] != nil {
 		return fmt.Errorf("%s is already running", id)
 	}
 	if s.clocks[id] == nil {
 		s.clocks[id] = NewClock()
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	n := &simNode{cancel: cancel, opened: make(chan struct{}), served: make(chan error, 1), disk: NewDisk()}
 	s.nodes[id] = n
@@ -126,6 +129,7 @@ func (s *sim) open(ctx context.Context, id string, n *simNode, clock *Clock) (er
 	if err != nil {
 		return err
 	}
+
 	n.node, err = raftnode.Open(ctx, raftnode.Config{
 		ID: id, Dir: s.dir(id), RaftAddr: s.cfg.peerIP(id) + raftPort, AdvertiseRaft: s.raftAddr(id),
 		APIAddr: s.apiAddr(id), InitialCluster: s.initial, LookupHost: s.dns.LookupHost,
@@ -135,20 +139,24 @@ func (s *sim) open(ctx context.Context, id string, n *simNode, clock *Clock) (er
 	if err != nil {
 		return err
 	}
+
 	n.srv, err = rpc.New(rpc.Config{Config: server.Config{Node: n.node, SpoolDir: s.cfg.Dir}})
 	if err != nil {
 		return errors.Join(err, n.node.Close())
 	}
+
 	l, err := s.net.Host(id).Listen(s.apiAddr(id))
 	if err != nil {
 		n.served <- nil
 		return err
 	}
+
 	go func() { n.served <- n.srv.Serve(l) }()
 	zk, err := s.net.Host(id).Listen(s.zooKeeperAddr(id))
 	if err != nil {
 		return err
 	}
+
 	cfg := zookeeper.Config{
 		Node: n.node, Limits: n.srv.Limits(), MinTimeout: zookeeper.MinTimeout, MaxTimeout: zookeeper.MaxTimeout,
 		Logger: s.cfg.logger(id), Registerer: prometheus.NewRegistry(),
@@ -157,6 +165,7 @@ func (s *sim) open(ctx context.Context, id string, n *simNode, clock *Clock) (er
 	if cert != nil {
 		port.TLS = cert.Server(tls.RequireAndVerifyClientCert)
 	}
+
 	// The listener fails only when the node is killed.
 	n.zk, err = zookeeper.Start([]zookeeper.Port{port}, cfg, func(error) {})
 	return err
@@ -183,6 +192,7 @@ func (n *simNode) shutdown(ctx context.Context) error {
 	if n.zk != nil {
 		n.zk.Close()
 	}
+
 	err := n.srv.Close(ctx)
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
 		err = nil
@@ -207,10 +217,12 @@ func (s *sim) kill(id string) error {
 	if s.cfg.isTablet(id) {
 		return s.killTablet(id)
 	}
+
 	n, err := s.take(id)
 	if err != nil {
 		return err
 	}
+
 	// Like a killed process, the node must not send anything while it shuts down.
 	s.freeze(id, true)
 	s.net.Crash(id)
@@ -323,17 +335,20 @@ func (s *sim) status(ctx context.Context, id string) (Status, error) {
 	if n == nil {
 		return Status{}, fmt.Errorf("%s is not running", id)
 	}
+
 	s.mu.Lock()
 	frozen := s.frozen[id]
 	s.mu.Unlock()
 	if frozen {
 		return Status{}, fmt.Errorf("%s is paused", id)
 	}
+
 	select {
 	case <-n.opened:
 	case <-ctx.Done():
 		return Status{}, fmt.Errorf("%s is not open yet", id)
 	}
+
 	if n.err != nil {
 		return Status{}, fmt.Errorf("%s: %w", id, n.err)
 	}
@@ -350,10 +365,12 @@ func statusOf(ctx context.Context, n *raftnode.Node, d *Disk) (Status, error) {
 	for _, h := range st.Health {
 		out.Health = append(out.Health, h.Code+": "+h.Message)
 	}
+
 	state, err := n.Read(ctx, raftnode.Stale)
 	if err != nil {
 		return out, err
 	}
+
 	out.Revision, out.Hash, out.Incarnation = state.Revision(), state.Hash(), state.Cluster().Incarnation.Number
 	return out, nil
 }
@@ -364,14 +381,17 @@ func (s *sim) close() error {
 	for _, n := range s.nodes {
 		errs = append(errs, n.disk.Set(DiskHealthy))
 	}
+
 	s.frozen = map[string]bool{}
 	tablets := slices.Collect(maps.Keys(s.tablets))
 	s.mu.Unlock()
+
 	s.net.HealAll()
 	for _, id := range tablets {
 		errs = append(errs, s.killTablet(id))
 	}
 	defer s.background.Wait()
+
 	for _, id := range s.hosts() {
 		if s.get(id) != nil {
 			errs = append(errs, s.kill(id))

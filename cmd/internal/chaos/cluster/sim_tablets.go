@@ -46,10 +46,12 @@ func (s *sim) startTablet(id string) error {
 	t := &simTablet{Network: s.net.Host(id), cancel: cancel, exited: make(chan struct{}), log: appendTo(s.cfg.logFile(id))}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.tablets[id] != nil {
 		cancel()
 		return fmt.Errorf("%s is already running", id)
 	}
+
 	s.tablets[id] = t
 	s.background.Go(func() {
 		defer close(t.exited)
@@ -90,11 +92,13 @@ func (s *sim) killTablet(id string) error {
 	if err != nil {
 		return err
 	}
+
 	synctest.Wait()
 	old := s.dir(id)
 	s.mu.Lock()
 	s.copies[id]++
 	s.mu.Unlock()
+
 	err = os.CopyFS(s.dir(id), os.DirFS(old))
 	t.killed.Store(true)
 	s.net.Crash(id)

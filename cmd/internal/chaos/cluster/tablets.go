@@ -103,15 +103,18 @@ func (c *Cluster) DeliverISRChanges(ctx context.Context) error {
 	if !c.delaysISRChanges() {
 		return nil
 	}
+
 	requests, err := c.DelayedISRChanges()
 	if err != nil {
 		return err
 	}
+
 	cl, err := c.Client(nil)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = cl.Close() }()
+
 	for _, r := range requests {
 		response, err := pb.NewPlacementClient(cl).AdjustISR(ctx, r)
 		if code := api.CodeOf(err); err != nil && code != catalog.ErrFenced && code != catalog.ErrSessionExpired {
@@ -123,6 +126,7 @@ func (c *Cluster) DeliverISRChanges(ctx context.Context) error {
 			c.count("late-isr-rejected")
 		}
 	}
+
 	err = os.Remove(c.cfg.delayFile())
 	c.record("deliver-isr", "deliver-isr: %d requests", len(requests))
 	return err
@@ -135,10 +139,12 @@ func (c *Cluster) Move(ctx context.Context, table string, bucket catalog.BucketI
 		return err
 	}
 	defer func() { _ = cl.Close() }()
+
 	t, _, err := cl.Table(ctx, table)
 	if err != nil {
 		return err
 	}
+
 	move := catalog.Move{Bucket: catalog.BucketRef{Table: t.ID, Bucket: bucket}, To: to}
 	if _, err = cl.Do(ctx, catalog.Reassign{Moves: []catalog.Move{move}}); err == nil {
 		c.record("move", "move bucket %d to %v", bucket, to)

@@ -32,12 +32,14 @@ func explain(name string, ops []porcupine.Operation) Anomaly {
 	for _, op := range ops {
 		callers = append(callers, op.ClientId)
 	}
+
 	slices.Sort(callers)
 	callers = slices.Compact(callers)
 	rows := slices.Clone(ops)
 	for i, op := range ops {
 		rows[i].ClientId = slices.Index(callers, op.ClientId)
 	}
+
 	layout := ops[0].Input.(step).layout
 	model := objectModel
 	model.DescribeState = func(s any) string { return describeState(s.(Seen), layout) }
@@ -53,6 +55,7 @@ func explain(name string, ops []porcupine.Operation) Anomaly {
 			longest = order
 		}
 	}
+
 	state := model.Init()
 	cause := ""
 	ordered := map[int]bool{}
@@ -63,12 +66,14 @@ func explain(name string, ops []porcupine.Operation) Anomaly {
 			cause = fmt.Sprintf(" after [%s] by caller %d", model.DescribeOperation(op.Input, op.Output), op.ClientId)
 		}
 	}
+
 	var rest []porcupine.Operation
 	for i, op := range ops {
 		if !ordered[i] {
 			rest = append(rest, op)
 		}
 	}
+
 	a := Anomaly{
 		Object: name, Text: "the calls on " + name + " are not linearizable", HTML: page.String(), Callers: callers,
 	}
@@ -99,6 +104,7 @@ func describe(in step, out output) string {
 	if in.restored != nil {
 		return "restore -> " + describeState(*in.restored, in.layout)
 	}
+
 	request := in.cmd.Kind().String()
 	response := fmt.Sprintf("v%d", out.version)
 	switch c := in.cmd.(type) {
@@ -119,6 +125,7 @@ func describe(in step, out output) string {
 	case state.WriteZnodes:
 		request = fmt.Sprintf("write %q in %d operations", registerValue(c), len(c.Ops))
 	}
+
 	switch {
 	case out.unknown:
 		response = "unknown"

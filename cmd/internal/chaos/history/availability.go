@@ -87,11 +87,13 @@ func (calls clientCalls) recovery(at time.Duration) time.Duration {
 	if i == len(calls) || i == 0 && calls[0].Call > at+time.Second {
 		return Unmeasured // the workload has stopped, or starts much later
 	}
+
 	for _, op := range calls[i:] {
 		if op.Outcome == Acked && op.Call >= at {
 			return op.Return - at
 		}
 	}
+
 	if calls[len(calls)-1].Outcome == Acked {
 		return Unmeasured
 	}
@@ -131,6 +133,7 @@ func (h *History) faults() (out []Fault) {
 			last.Actions = append(last.Actions, e.Text)
 		}
 	}
+
 	if open {
 		out[len(out)-1].To = h.End()
 	}
@@ -151,6 +154,7 @@ func (j *checker) availability() {
 			f.HealRecovery = max(f.HealRecovery, calls.recovery(f.To))
 		}
 	}
+
 	for _, calls := range clients {
 		for outage := range calls.outages {
 			if outage.Length() <= j.Outage.Length() {
@@ -163,6 +167,7 @@ func (j *checker) availability() {
 			}
 		}
 	}
+
 	limit := j.h.MaxOutage
 	measured := fmt.Sprintf("the longest outage was %s, at %s", seconds(j.Outage.Length()), seconds(j.Outage.From))
 	switch {

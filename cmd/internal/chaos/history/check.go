@@ -69,6 +69,7 @@ func Check(c *cluster.Cluster, h *History) *Report {
 		}
 		err = errors.Join(err, readErr)
 	}
+
 	j := h.check(c.Counts())
 	j.Meters = c.Meters()
 	if j.r != nil {
@@ -76,12 +77,15 @@ func Check(c *cluster.Cluster, h *History) *Report {
 		j.snapshots(c)
 		j.verdict("logs", "%d log entries and %d snapshot files on the nodes' disks", j.LogEntries, j.Snapshots)
 	}
+
 	for _, line := range c.FatalLogLines() {
 		j.problem("%s", line)
 	}
+
 	if err != nil {
 		j.problem("%v", err)
 	}
+
 	j.verdict("processes", "no panic, divergence or unexpected exit")
 	return j.Report
 }
@@ -95,6 +99,7 @@ func (h *History) check(faults map[string]int) *checker {
 	if len(h.Log) > 0 {
 		j.replay()
 	}
+
 	j.objects()
 	j.realTime()
 	j.verdictOn(j.Acked, "real-time", "revisions follow the order of %d acknowledged calls", j.Acked)
@@ -113,6 +118,7 @@ func (h *History) check(faults map[string]int) *checker {
 		j.verdict("exactly-once", "%d duplicates in the log, %d unknown outcomes", j.Repeats, j.Unknown)
 		j.watches()
 	}
+
 	j.verdictOn(j.Watches, "watches", "%d events in %d watches", j.WatchSteps, j.Watches)
 	j.rows()
 	j.clients()
@@ -151,6 +157,7 @@ func (j *checker) replay() {
 		j.verdict("reference-log", "the archive has the whole log")
 		return
 	}
+
 	j.Entries = len(j.r.Entries) - 1
 	j.Repeats = j.r.Repeats
 	j.Events = j.r.Events
@@ -162,6 +169,7 @@ func (j *checker) replay() {
 			}
 		}
 	}
+
 	j.znodeWrites()
 	j.calls()
 	j.verdict("replay", "%d responses, including %d reads, equal a replay of the log", j.Acked, j.Reads)
@@ -202,6 +210,7 @@ func (j *checker) readChecks() []stateCheck {
 			}
 		}})
 	}
+
 	slices.SortStableFunc(out, func(a, b stateCheck) int { return int(int64(a.at) - int64(b.at)) })
 	return out
 }
@@ -224,10 +233,12 @@ func expectedRead(s *state.State, op *Op) Seen {
 	case op.Read.Value == "bank/":
 		return Seen{Value: "bank/", Sum: bankSum(s)}
 	}
+
 	t, ok := s.Table(op.Read.Value)
 	if !ok {
 		return Seen{Value: op.Read.Value}
 	}
+
 	sum := uint64(t.Epoch)
 	for p := range s.Partitions(t.ID, "") {
 		sum = partitionSum(sum, p)
@@ -255,6 +266,7 @@ func (j *checker) calls() {
 				op.Caller, op.Command.Kind(), op.Result.Revision, len(j.r.Entries)-1)
 			continue
 		}
+
 		e := &j.r.Entries[op.Result.Revision]
 		if c, ok := e.Command.(catalog.CancelWrite); ok && c.Rejection.Code == op.Result.Rejection.Code {
 			continue // the leader rejected the command
@@ -281,6 +293,7 @@ func (j *checker) outcomes() {
 			byValue[c.Key+" "+string(c.Value)] = op
 		}
 	}
+
 	for i := range j.r.Entries {
 		e := &j.r.Entries[i]
 		c, ok := e.Command.(catalog.PutKV)
@@ -317,6 +330,7 @@ func (j *checker) realTime() {
 		rev catalog.Revision
 		end bool
 	}
+
 	var edges []edge
 	for i := range j.h.Ops {
 		op := &j.h.Ops[i]
@@ -330,11 +344,13 @@ func (j *checker) realTime() {
 		if rev == 0 || op.Outcome == Failed {
 			continue
 		}
+
 		edges = append(edges, edge{op.Call, op, rev, false})
 		if op.Outcome == Acked {
 			edges = append(edges, edge{op.Return, op, rev, true})
 		}
 	}
+
 	slices.SortStableFunc(edges, func(a, b edge) int {
 		if a.at != b.at {
 			return int(int64(a.at) - int64(b.at))
@@ -346,6 +362,7 @@ func (j *checker) realTime() {
 		}
 		return 1
 	})
+
 	floor := catalog.Revision(0)
 	var by *Op
 	for _, e := range edges {
@@ -375,11 +392,13 @@ func (j *checker) allocations() {
 			made++
 		}
 	}
+
 	for i := range j.r.Entries {
 		if _, ok := j.r.Entries[i].Command.(catalog.AllocateIDs); ok && !j.r.Entries[i].Repeat {
 			made--
 		}
 	}
+
 	if made < 0 {
 		j.problem("the log has %d allocations that no caller accounts for", -made)
 	}
@@ -450,6 +469,7 @@ func (j *checker) nodeLogs(c *cluster.Cluster) {
 			j.problem("log of %s: %v", id, err)
 			continue
 		}
+
 		for i, l := range logs {
 			if i > 0 && l.Index != logs[i-1].Index+1 {
 				j.problem("log of %s has a gap: entry %d follows entry %d", id, l.Index, logs[i-1].Index)
@@ -457,6 +477,7 @@ func (j *checker) nodeLogs(c *cluster.Cluster) {
 			if l.Index > uint64(len(j.h.Log)) {
 				break
 			}
+
 			j.LogEntries++
 			a := j.h.Log[l.Index-1]
 			if l.Term < a.Term { // uncommitted entries of a deposed leader, left over when the cluster stopped
@@ -476,15 +497,18 @@ func (j *checker) snapshots(c *cluster.Cluster) {
 		if err != nil {
 			j.problem("snapshots of %s: %v", id, err)
 		}
+
 		for _, name := range files {
 			if strings.HasSuffix(filepath.Dir(name), ".tmp") {
 				continue
 			}
+
 			h, err := inspect(name)
 			if err != nil {
 				j.problem("snapshot %s: %v", name, err)
 				continue
 			}
+
 			j.Snapshots++
 			if rev := uint64(h.Revision); rev < uint64(len(j.r.Entries)) && j.r.Entries[rev].Hash != h.Hash {
 				j.problem("snapshot %s has hash %016x at revision %d, want %016x from the log", name, h.Hash, rev,

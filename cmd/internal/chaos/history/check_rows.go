@@ -27,6 +27,7 @@ func (j *checker) rows() {
 			acked++
 		}
 	}
+
 	for _, bucket := range slices.Sorted(maps.Keys(buckets)) {
 		calls := buckets[bucket]
 		slices.SortStableFunc(calls, func(a, b *Op) int { return cmp.Compare(a.Return, b.Return) })
@@ -41,6 +42,7 @@ func (j *checker) rows() {
 		b.order(log)
 		b.scans(log)
 	}
+
 	j.Counts["rows-acknowledged"] = acked
 	j.verdictOn(acked+reads, "rows", "%d acknowledged rows and %d reads match one log per bucket", acked, reads)
 }
@@ -70,10 +72,12 @@ func (b bucketChecker) lost() {
 	if last.Rows.Scan == nil || last.Rows.Scan.From > 0 {
 		return
 	}
+
 	found := map[string]bool{}
 	for _, row := range observed(last) {
 		found[row.Value] = true
 	}
+
 	acked := slices.DeleteFunc(slices.Clone(b.calls), func(op *Op) bool {
 		return op.Rows.Append == nil || op.Outcome != Acked || op.Return >= last.Call
 	})
@@ -111,6 +115,7 @@ func (b bucketChecker) merge() (log []replica.Row) {
 			}
 		}
 	}
+
 	slices.SortFunc(log, func(a, b replica.Row) int { return cmp.Compare(a.Offset, b.Offset) })
 	return log
 }
@@ -140,6 +145,7 @@ func (b bucketChecker) scans(log []replica.Row) {
 		})
 		return i
 	}
+
 	ends := []catalog.LogOffset{0}     // ends[i] is the end of the rows that the first i calls observed
 	epochs := []catalog.LeaderEpoch{0} // and epochs[i] is their highest epoch
 	for i, op := range b.calls {
@@ -148,10 +154,12 @@ func (b bucketChecker) scans(log []replica.Row) {
 		for _, row := range observed(op) {
 			ends[i+1] = max(ends[i+1], row.Offset+1)
 		}
+
 		scan := op.Rows.Scan
 		if scan == nil {
 			continue
 		}
+
 		earlier := sort.Search(i, func(k int) bool { return b.calls[k].Return >= op.Call || epochs[k+1] > op.Rows.Epoch })
 		next := max(scan.From, scan.Next, ends[earlier])
 		if want := log[index(scan.From):index(next)]; !slices.Equal(scan.Rows, want) {

@@ -13,6 +13,7 @@ func TestCheck_Rows(t *testing.T) {
 	write := func(value string, offset catalog.LogOffset, outcome Outcome) Op {
 		return Op{Outcome: outcome, Rows: &RowCall{Append: &replica.Row{Offset: offset, Value: value}}}
 	}
+
 	// The log has one letter for each offset, or "-" for a gap.
 	read := func(log string) Op {
 		scan := &replica.Scan{Next: catalog.LogOffset(len(log))}
@@ -23,6 +24,7 @@ func TestCheck_Rows(t *testing.T) {
 		}
 		return Op{Rows: &RowCall{Scan: scan}}
 	}
+
 	a := write("a", 0, Acked)
 	b := write("b", 0, Unknown)
 	for name, c := range map[string]struct {

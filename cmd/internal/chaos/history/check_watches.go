@@ -18,6 +18,7 @@ func (j *checker) watches() {
 			}
 			return j.r.Entries[k].Changes
 		}
+
 		for _, s := range w.Steps {
 			if uint64(s.Revision) >= uint64(len(j.r.Entries)) {
 				j.problem("watcher %d saw revision %d, but the log ends at %d", w.Watcher, s.Revision, len(j.r.Entries)-1)
@@ -27,11 +28,13 @@ func (j *checker) watches() {
 				j.problem("watcher %d saw revision %d after %d", w.Watcher, s.Revision, next-1)
 				break
 			}
+
 			for ; next < uint64(s.Revision); next++ {
 				if changes(next) > 0 {
 					j.problem("watcher %d, started at %d, missed revision %d before receiving %d", w.Watcher, w.From, next, s.Revision)
 				}
 			}
+
 			want := changes(uint64(s.Revision))
 			if !s.Bookmark && s.Changes != want || s.Bookmark && uint64(s.Revision) >= next && want > 0 {
 				j.problem("watcher %d saw %d changes at revision %d, want %d from the log", w.Watcher, s.Changes, s.Revision, want)
@@ -52,6 +55,7 @@ func (j *checker) watchesWithoutLog() {
 			puts = append(puts, op.Result.Revision)
 		}
 	}
+
 	slices.Sort(puts)
 	for _, w := range j.h.Watches {
 		last := w.From

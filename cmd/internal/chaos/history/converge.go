@@ -33,14 +33,17 @@ func Recover(ctx context.Context, c *cluster.Cluster, h *History) error {
 	if err := c.Recover(); err != nil {
 		return err
 	}
+
 	cl, err := c.Client(nil)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = cl.Close() }()
+
 	started := time.Now()
 	write, cancel := context.WithTimeout(ctx, writeTimeout)
 	defer cancel()
+
 	if err := Touch(write, cl); err != nil && !h.WroteSince(started, writeTimeout) {
 		return fmt.Errorf("no write succeeded within %s of healing: %w; %v", time.Since(started).Round(time.Millisecond),
 			err, c.Statuses(ctx))
@@ -67,8 +70,10 @@ func Converge(ctx context.Context, c *cluster.Cluster, h *History) error {
 	if err := c.AwaitEqual(ctx, convergeTimeout); err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, convergeTimeout)
 	defer cancel()
+
 	for id, st := range c.Statuses(ctx) {
 		if st.Hash != 0 {
 			continue

@@ -68,10 +68,12 @@ func (h *History) Write(w io.Writer) (err error) {
 			err = enc.Encode(l)
 		}
 	}
+
 	put(line{Header: &fileHeader{fileVersion, h.started, h.MaxOutage, h.Virtual, len(h.Restores)}})
 	for i := range h.Events {
 		put(line{Event: &h.Events[i]})
 	}
+
 	for i := 0; i < len(h.Ops) && err == nil; i++ {
 		op := &fileOp{Op: &h.Ops[i]}
 		if op.Command != nil {
@@ -83,18 +85,23 @@ func (h *History) Write(w io.Writer) (err error) {
 		}
 		put(line{Op: op})
 	}
+
 	for i := range h.Watches {
 		put(line{Watch: &h.Watches[i]})
 	}
+
 	for i := range h.Samples {
 		put(line{Sample: &h.Samples[i]})
 	}
+
 	for _, text := range h.Errors {
 		put(line{Violation: text})
 	}
+
 	for _, l := range h.Log {
 		put(line{Entry: &fileEntry{l.Index, l.Term, l.Type, l.Data}})
 	}
+
 	put(line{Lines: lines})
 	return errors.Join(err, buffered.Flush())
 }
@@ -109,6 +116,7 @@ func Read(r io.Reader) (*History, error) {
 			return nil, err
 		}
 	}
+
 	h := New(time.Time{})
 	for dec, n := json.NewDecoder(r), 1; ; n++ {
 		var l line
@@ -127,6 +135,7 @@ func Read(r io.Reader) (*History, error) {
 		default:
 			err = h.addLine(&l)
 		}
+
 		if err != nil {
 			return nil, fmt.Errorf("line %d: %w", n, err)
 		}
@@ -181,10 +190,12 @@ func (o *fileOp) decode() (err error) {
 	if o.Kind == "" {
 		return nil
 	}
+
 	i := slices.IndexFunc(commandKinds, func(k catalog.Kind) bool { return k.String() == o.Kind })
 	if i < 0 {
 		return fmt.Errorf("unknown command kind %q", o.Kind)
 	}
+
 	o.Command, err = state.NewCommand(commandKinds[i], func(ptr any) error { return json.Unmarshal(o.Request, ptr) })
 	return err
 }

@@ -120,10 +120,12 @@ func (l *Load) Run(ctx context.Context, kind string, n int) error {
 		wg.Wait()
 		return nil
 	}
+
 	do := kinds[kind]
 	if do == nil {
 		return fmt.Errorf("unknown workload %q, want one of %v", kind, KindNames)
 	}
+
 	var wg sync.WaitGroup
 	for i := 0; i < n; i += 8 {
 		first := l.addCallers(min(8, n-i))
@@ -133,10 +135,12 @@ func (l *Load) Run(ctx context.Context, kind string, n int) error {
 		if ids := l.C.Nodes(); first/8%3 == 2 {
 			nodes = []string{ids[first/24%len(ids)]}
 		}
+
 		cl, err := l.C.Client(nodes, client.WithName("load-"+kind), client.WithTimeout(l.Timeout))
 		if err != nil {
 			return err
 		}
+
 		var group sync.WaitGroup
 		key := new(atomic.Pointer[string])
 		if kind == "kv" && l.cluster != nil {
@@ -144,6 +148,7 @@ func (l *Load) Run(ctx context.Context, kind string, n int) error {
 			c := &caller{l: l, id: id, key: key, r: rand.New(rand.NewPCG(l.Seed, uint64(id)))}
 			group.Go(func() { c.readEverywhere(ctx) })
 		}
+
 		for k := range min(8, n-i) {
 			c := &caller{l: l, id: first + k, c: cl, key: key, r: rand.New(rand.NewPCG(l.Seed, uint64(first+k)))}
 			if slices.Contains(steadyKinds, kind) {
@@ -151,11 +156,13 @@ func (l *Load) Run(ctx context.Context, kind string, n int) error {
 			}
 			group.Go(func() { do(c, ctx) })
 		}
+
 		wg.Go(func() {
 			group.Wait()
 			_ = cl.Close() //nolint:errcheck // all calls have returned
 		})
 	}
+
 	wg.Wait()
 	return nil
 }
@@ -179,6 +186,7 @@ func (l *Load) Observe(every time.Duration) (stop func()) {
 			}
 		}
 	})
+
 	return func() {
 		cancel()
 		observer.Wait()
@@ -194,12 +202,14 @@ func (c *caller) once(ctx context.Context, name string, cmds ...catalog.Command)
 	case <-ctx.Done():
 		return false
 	}
+
 	c.l.mu.Lock()
 	done := c.l.setup[name]
 	c.l.mu.Unlock()
 	if done {
 		return true
 	}
+
 	for _, cmd := range cmds {
 		for {
 			if ctx.Err() != nil {
@@ -210,8 +220,10 @@ func (c *caller) once(ctx context.Context, name string, cmds ...catalog.Command)
 			}
 		}
 	}
+
 	c.l.mu.Lock()
 	defer c.l.mu.Unlock()
+
 	c.l.setup[name] = true
 	return true
 }
@@ -230,6 +242,7 @@ func (c *caller) next(ctx context.Context) bool {
 func (c *caller) write(object string, cmd catalog.Command) Op {
 	ctx, cancel := context.WithTimeout(context.Background(), c.l.Timeout)
 	defer cancel()
+
 	op := Op{Caller: c.id, Group: c.group, Object: object, Command: cmd, Call: c.l.H.now()}
 	res, err := c.c.Do(ctx, cmd)
 	op.Return = c.l.H.now()
@@ -247,9 +260,11 @@ func (c *caller) write(object string, cmd catalog.Command) Op {
 	default:
 		op.Outcome = Failed
 	}
+
 	if op.Outcome != Acked {
 		op.Err = err
 	}
+
 	c.l.H.Add(op)
 	if op.Outcome != Acked {
 		cluster.Sleep(ctx, 20*time.Millisecond)
@@ -262,6 +277,7 @@ func (c *caller) write(object string, cmd catalog.Command) Op {
 func (c *caller) read(object string, see func(context.Context) (Seen, client.Meta, error)) (Seen, bool) {
 	ctx, cancel := context.WithTimeout(context.Background(), c.l.Timeout)
 	defer cancel()
+
 	op := Op{Caller: c.id, Group: c.group, Object: object, Call: c.l.H.now(), Outcome: Failed}
 	seen, meta, err := see(ctx)
 	op.Return = c.l.H.now()
@@ -271,6 +287,7 @@ func (c *caller) read(object string, see func(context.Context) (Seen, client.Met
 		op.Read = &seen
 		op.Revision = meta.Revision
 	}
+
 	c.l.H.Add(op)
 	if err != nil {
 		cluster.Sleep(ctx, 20*time.Millisecond)

@@ -100,6 +100,7 @@ func (j *checker) bounds() (after, before []int64) {
 	for i := range before {
 		before[i] = math.MaxInt64
 	}
+
 	for i := range j.h.Ops {
 		op := &j.h.Ops[i]
 		if rev := int(max(op.Revision, op.Result.Revision)); op.Outcome == Acked && rev > 0 && rev < n {
@@ -107,6 +108,7 @@ func (j *checker) bounds() (after, before []int64) {
 			before[rev] = min(before[rev], int64(op.Return))
 		}
 	}
+
 	for i := range n {
 		after[i+1] = max(after[i+1], after[i])
 		before[n-1-i] = min(before[n-1-i], before[n-i])
@@ -125,11 +127,13 @@ func (j *checker) objects() {
 	if j.r != nil {
 		after, before = j.bounds()
 	}
+
 	for i := range j.h.Ops {
 		op := &j.h.Ops[i]
 		if op.Object == "" || op.Outcome == Failed || op.Read == nil && op.Command == nil {
 			continue
 		}
+
 		res, call, back := op.Result, int64(op.Call), latest(op.Outcome, op.Return)
 		if op.Outcome == Unknown && j.r != nil {
 			at := j.executed(op)
@@ -140,19 +144,23 @@ func (j *checker) objects() {
 			call = max(call, after[at])
 			back = max(call, before[at])
 		}
+
 		o := outputOf(res)
 		o.unknown = op.Outcome == Unknown && j.r == nil
 		if _, ok := op.Command.(catalog.RescaleTable); ok {
 			o.version = uint64(res.LayoutEpoch)
 		}
+
 		in := step{read: op.Read, cmd: op.Command, layout: strings.HasPrefix(op.Object, "layout ")}
 		if in.read != nil && in.layout && *in.read == (Seen{Value: "1"}) {
 			in.read = &Seen{} // the state of a new table
 		}
+
 		byObject[op.Object] = append(byObject[op.Object], porcupine.Operation{
 			ClientId: op.Caller, Input: in, Call: call, Output: o, Return: back,
 		})
 	}
+
 	timeouts := 0
 	for _, name := range slices.Sorted(maps.Keys(byObject)) {
 		if timeouts == maxTimeouts {

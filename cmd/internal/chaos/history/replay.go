@@ -52,6 +52,7 @@ func replay(logs []*raft.Log, readChecks []stateCheck) (*Replay, error) {
 	if len(logs) == 0 || logs[0].Index != 1 {
 		return nil, errors.New("the log does not start at entry 1: the archive received a snapshot")
 	}
+
 	r := &Replay{Entries: make([]Entry, 0, len(logs)+1)}
 	r.Entries = append(r.Entries, Entry{})
 	var decoder fsm.Decoder
@@ -65,24 +66,29 @@ func replay(logs []*raft.Log, readChecks []stateCheck) (*Replay, error) {
 		if l.Type != raft.LogCommand {
 			continue
 		}
+
 		list, err := decoder.Decode(l.Data)
 		if err != nil {
 			return nil, fmt.Errorf("entry %d: %w", l.Index, err)
 		}
+
 		var work int64
 		for _, s := range list {
 			if work >= fsm.MaxEntryWork {
 				break
 			}
+
 			for len(readChecks) > 0 && readChecks[0].at <= tx.View().Revision() {
 				readChecks[0].do(tx.View())
 				readChecks = readChecks[1:]
 			}
+
 			env := s.Envelope
 			cmd := s.Command
 			if cmd.Kind() == opcode.CommitRestore {
 				return nil, errRestored
 			}
+
 			e := Entry{
 				Revision: tx.View().Revision() + 1, Term: l.Term, Client: env.Client, Sequence: env.Sequence, Command: cmd,
 			}
@@ -91,20 +97,24 @@ func replay(logs []*raft.Log, readChecks []stateCheck) (*Replay, error) {
 			if e.Repeat {
 				r.Repeats++
 			}
+
 			executed[key] = true
 			r.execute(&e, tx, env, cmd)
 			e.Hash, work = tx.View().Hash(), work+tx.Work()
 			r.Entries = append(r.Entries, e)
 		}
+
 		if i%2000 == 0 {
 			if err := tx.Publish().Check(); err != nil {
 				r.problem("invariant violated after entry %d: %v", l.Index, err)
 			}
 		}
 	}
+
 	for _, a := range readChecks {
 		a.do(tx.View())
 	}
+
 	r.Final = tx.Publish()
 	if err := r.Final.Check(); err != nil {
 		r.problem("invariant violated at the end of the log: %v", err)
@@ -131,16 +141,19 @@ func (r *Replay) execute(e *Entry, tx *state.Txn, env state.Envelope, cmd catalo
 			}
 		}
 	}
+
 	for _, i := range fenced {
 		if i < len(e.Result.Buckets) && e.Result.Buckets[i] == catalog.Done && !e.Repeat {
 			r.problem("revision %d changed the ISR of bucket %d with stale epochs", e.Revision, i)
 		}
 	}
+
 	for _, id := range dead {
 		if v, ok := tx.View().Server(id); ok && !v.Live {
 			r.problem("revision %d expired tablet server %d while its lease was still valid", e.Revision, id)
 		}
 	}
+
 	if event != nil {
 		r.liveISRs(tx.View())
 		r.Events++

@@ -98,6 +98,7 @@ func (h *History) newReport(faults map[string]int) *Report {
 			r.Rejected++
 		}
 	}
+
 	r.Acked = r.Calls - r.Unknown - r.Failed
 	for _, w := range h.Watches {
 		if w.Compacted {
@@ -178,6 +179,7 @@ func (r *Report) RequireEffects(faults ...string) error {
 		case "rejected":
 			n = r.Rejected
 		}
+
 		if n == 0 {
 			return fmt.Errorf("expected fault or effect %q did not occur during the run", f)
 		}
@@ -218,6 +220,7 @@ func (r *Report) RequireProperties(names ...string) error {
 		case "logs":
 			seen = r.LogEntries+r.Snapshots > 0
 		}
+
 		i := slices.IndexFunc(r.Verdicts, func(v Verdict) bool { return v.Checker == checker })
 		if i >= 0 && r.Verdicts[i].Status == Skip {
 			errs = append(errs, fmt.Errorf("property %q was not checked: %s", name, r.Verdicts[i].Summary))

@@ -34,12 +34,14 @@ func RunScratch(ctx context.Context, c *cluster.Remote, h *History, database str
 		return err
 	}
 	defer func() { _ = cl.Close() }()
+
 	l := newLoad(c, h, seed)
 	l.scope = database
 	l.Pause = 20 * time.Millisecond
 	if _, err := cl.Do(ctx, catalog.CreateDatabase{Name: database}); err != nil {
 		return fmt.Errorf("create database %s: %w", database, err)
 	}
+
 	// writing keys needs a different permission than creating a database
 	if _, err = cl.Put(ctx, l.key("started"), nil); err != nil {
 		err = fmt.Errorf("put key %s: %w", l.key("started"), err)
@@ -55,6 +57,7 @@ func RunScratch(ctx context.Context, c *cluster.Remote, h *History, database str
 		}
 		all.Wait()
 	}
+
 	if cleanup := l.deleteScope(context.WithoutCancel(ctx), cl); cleanup != nil {
 		err = errors.Join(err, fmt.Errorf("delete database %s and the keys under %s: %w", database, l.key(""), cleanup))
 	}

@@ -74,12 +74,14 @@ func (c *caller) readEverywhere(ctx context.Context) {
 		defer func() { _ = conn.Close() }()
 		stubs = append(stubs, pb.NewKVClient(conn))
 	}
+
 	linearizable := &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE}
 	for ; c.next(ctx); cluster.Sleep(ctx, 20*time.Millisecond) {
 		key := c.key.Load()
 		if key == nil {
 			continue
 		}
+
 		op := Op{Caller: c.id, Object: "kv " + *key, Call: c.l.H.now(), Outcome: Failed}
 		call, cancel := context.WithTimeout(context.Background(), directTimeout)
 		r, err := stubs[c.seq%len(stubs)].Get(call, &pb.GetRequest{Consistency: linearizable, Key: *key})
@@ -130,11 +132,13 @@ func (c *caller) layout(ctx context.Context) {
 	if !c.once(ctx, "layout", catalog.CreateDatabase{Name: database, IfNotExists: true}) {
 		return
 	}
+
 	for epoch := uint64(0); c.next(ctx); {
 		path := strings.ReplaceAll(c.keyOf(database+".t"), "/", "_")
 		if !c.once(ctx, path, newTable(path, 1)) {
 			return
 		}
+
 		object := "layout " + path
 		switch n := c.r.IntN(10); {
 		case n < 4:
@@ -176,6 +180,7 @@ func (c *caller) partitions(ctx context.Context) {
 		newTable("life.p1", 3)) {
 		return
 	}
+
 	for c.next(ctx) {
 		path := fmt.Sprintf("life.p%d", c.r.IntN(2))
 		switch n := c.r.IntN(100); {
@@ -221,6 +226,7 @@ func (c *caller) readPartitions(path string) {
 		if err != nil {
 			return Seen{}, meta, err
 		}
+
 		sum := uint64(all.Table.Epoch)
 		for _, p := range all.Partitions {
 			sum = partitionSum(sum, p)
@@ -239,9 +245,11 @@ func (c *caller) bank(ctx context.Context) {
 	for i := range accounts {
 		open.Ops = append(open.Ops, catalog.Op{Key: c.l.key(account(i)), Value: []byte(strconv.Itoa(deposit))})
 	}
+
 	if !c.once(ctx, "bank", open) {
 		return
 	}
+
 	for c.next(ctx) {
 		var rows []*catalog.KeyValue
 		_, ok := c.read("", func(ctx context.Context) (Seen, client.Meta, error) {
@@ -258,12 +266,14 @@ func (c *caller) bank(ctx context.Context) {
 		if !ok || len(rows) != accounts {
 			continue
 		}
+
 		from, to := rows[c.r.IntN(accounts)], rows[c.r.IntN(accounts)]
 		have, _ := strconv.Atoi(string(from.Value)) //nolint:errcheck // as above
 		other, _ := strconv.Atoi(string(to.Value))  //nolint:errcheck // as above
 		if from == to || have == 0 {
 			continue
 		}
+
 		n := 1 + c.r.IntN(have)
 		cluster.Sleep(ctx, time.Duration(c.r.IntN(40))*time.Millisecond) // let other callers write in between
 		c.write("", catalog.Txn{
@@ -284,10 +294,12 @@ func (c *caller) big(ctx context.Context) {
 	if !c.once(ctx, "big", catalog.CreateDatabase{Name: "big", IfNotExists: true}) {
 		return
 	}
+
 	all := catalog.CreatePartitions{Table: fmt.Sprintf("big.t%d", c.id)}
 	for i := range 1000 {
 		all.Specs = append(all.Specs, dt(i))
 	}
+
 	wide := catalog.CreateTable{
 		Table: fmt.Sprintf("big.wide%d", c.id), Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}},
 		Buckets: catalog.Some[int32](4096),

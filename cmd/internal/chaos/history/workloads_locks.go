@@ -22,12 +22,14 @@ func (c *caller) locks(ctx context.Context) {
 		if err != nil {
 			continue
 		}
+
 		for s.Err() == nil && c.next(ctx) {
 			name := fmt.Sprint("l", c.r.IntN(2))
 			l, err := s.Lock(ctx, c.l.scope+name)
 			if err != nil {
 				break
 			}
+
 			c.l.locks.acquired(name, c.id, l)
 			for range 1 + c.r.IntN(4) {
 				op := c.write("", catalog.Txn{
@@ -40,6 +42,7 @@ func (c *caller) locks(ctx context.Context) {
 				}
 				cluster.Sleep(ctx, time.Duration(c.r.IntN(100))*time.Millisecond)
 			}
+
 			c.l.locks.released(name, c.id)
 			_ = l.Unlock(ctx) //nolint:errcheck // after an error the lock is released when the session expires
 		}
@@ -70,15 +73,18 @@ func newLockLedger(h *History) *lockLedger {
 func (l *lockLedger) acquired(name string, caller int, lock client.Lock) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	if lock.Context().Err() != nil {
 		return
 	}
+
 	token := lock.Token()
 	for other, o := range l.holders[name] {
 		if o.Context().Err() == nil {
 			l.h.Violation("caller %d acquired lock %s while caller %d still held it", caller, name, other)
 		}
 	}
+
 	if last := l.tokens[name]; token <= last {
 		l.h.Violation("caller %d acquired lock %s with token %d, want a token greater than the previous token %d",
 			caller, name, token, last)
@@ -86,6 +92,7 @@ func (l *lockLedger) acquired(name string, caller int, lock client.Lock) {
 	if l.holders[name] == nil {
 		l.holders[name] = map[int]client.Lock{}
 	}
+
 	l.tokens[name] = token
 	l.holders[name][caller] = lock
 }

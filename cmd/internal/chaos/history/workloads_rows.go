@@ -44,6 +44,7 @@ func CreateRowTable(ctx context.Context, c *cluster.Cluster) error {
 	if len(c.Tablets()) == 0 {
 		return nil
 	}
+
 	err := pollTablets(ctx, c, isrTimeout, func(ctx context.Context, cl *client.Client, started []bool) error {
 		if i := slices.Index(started, false); i >= 0 {
 			return fmt.Errorf("tablet server %d has not started", i)
@@ -73,6 +74,7 @@ func AwaitISR(ctx context.Context, c *cluster.Cluster, size int, within time.Dur
 		if t.Placement == nil {
 			return errors.New("the table has no replicas")
 		}
+
 		for i, b := range t.Placement.Buckets() {
 			if b.Leader == catalog.NoServer || len(b.ISR) != size || len(b.Replicas) != RowReplicas ||
 				slices.ContainsFunc(b.ISR, func(id catalog.ServerID) bool { return !started[id] }) {
@@ -107,8 +109,10 @@ func pollTablets(
 		return err
 	}
 	defer func() { _ = cl.Close() }()
+
 	servers := replica.NewClient(c.Dial)
 	defer servers.Close()
+
 	started := make([]bool, len(c.Tablets()))
 	return cluster.Until(ctx, within, func(ctx context.Context) string {
 		for i, id := range c.Tablets() {
@@ -138,6 +142,7 @@ func openRows(ctx context.Context, c *cluster.Cluster, cl *client.Client, h *His
 	if err != nil {
 		return nil, err
 	}
+
 	r := &rowClient{h, id, router, replica.NewClient(c.Dial), map[int32][]routing.Value{}}
 	for k := int32(0); len(r.keys) < RowBuckets; k++ {
 		key := []routing.Value{routing.Int(k)}
@@ -160,6 +165,7 @@ func (r *rowClient) close() {
 func (r *rowClient) do(timeout time.Duration, call RowCall) error {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
+
 	op := Op{Caller: r.caller, Rows: &call, Call: r.h.now()}
 	if call.Append != nil {
 		op.Err = r.router.Do(ctx, r.keys[call.Bucket], func(ctx context.Context, route routing.Route) error {
@@ -176,6 +182,7 @@ func (r *rowClient) do(timeout time.Duration, call RowCall) error {
 			return err
 		}, client.Idempotent())
 	}
+
 	op.Return = r.h.now()
 	switch {
 	case op.Err == nil:
@@ -185,6 +192,7 @@ func (r *rowClient) do(timeout time.Duration, call RowCall) error {
 		op.Outcome = Failed
 		call.Scan = nil
 	}
+
 	r.h.Add(op)
 	return op.Err
 }
@@ -195,6 +203,7 @@ func (c *caller) appends(ctx context.Context) {
 		c.l.H.Violation("the workload %s needs a cluster with tablet servers", Appends)
 		return
 	}
+
 	var r *rowClient
 	for err := errors.ErrUnsupported; err != nil; r, err = openRows(ctx, c.l.cluster, c.c, c.l.H, c.id) {
 		if !c.next(ctx) {
@@ -202,6 +211,7 @@ func (c *caller) appends(ctx context.Context) {
 		}
 	}
 	defer r.close()
+
 	var end catalog.LogOffset
 	for bucket := int32(c.id % RowBuckets); ctx.Err() == nil; c.seq++ {
 		if c.r.IntN(4) > 0 {
@@ -223,6 +233,7 @@ func recoverBuckets(ctx context.Context, c *cluster.Cluster) error {
 	if len(c.Tablets()) == 0 {
 		return nil
 	}
+
 	err := pollTablets(ctx, c, isrTimeout, func(ctx context.Context, _ *client.Client, _ []bool) error {
 		return c.DeliverISRChanges(ctx)
 	})
@@ -241,6 +252,7 @@ func readAllRows(ctx context.Context, c *cluster.Cluster, h *History) error {
 	if len(c.Tablets()) == 0 {
 		return nil
 	}
+
 	bucket := int32(0)
 	attempt := 0
 	return pollTablets(ctx, c, isrTimeout, func(ctx context.Context, cl *client.Client, _ []bool) error {
@@ -249,6 +261,7 @@ func readAllRows(ctx context.Context, c *cluster.Cluster, h *History) error {
 			return err
 		}
 		defer r.close()
+
 		for ; bucket < RowBuckets; bucket++ {
 			attempt++
 			err := r.do(writeTimeout, RowCall{Bucket: bucket, Append: &replica.Row{Value: fmt.Sprint("last.", attempt)}})

@@ -50,17 +50,20 @@ func (c *caller) servers(ctx context.Context) {
 		if !ok {
 			return
 		}
+
 		renewed := time.Now() // start of the last successful renewal
 		for range 10 + c.r.IntN(20) {
 			if !c.next(ctx) {
 				return
 			}
+
 			cluster.Sleep(ctx, serverTTL/8)
 			started := time.Now()
 			callCtx, cancel := context.WithTimeout(context.Background(), serverTTL/2)
 			r, err := stub.KeepAlive(callCtx, &pb.KeepAliveRequest{
 				Leases: []*pb.Lease{{ServerId: int32(id), Incarnation: uint64(inc)}},
 			})
+
 			cancel()
 			if err != nil {
 				continue
@@ -69,6 +72,7 @@ func (c *caller) servers(ctx context.Context) {
 				renewed = started
 				continue
 			}
+
 			if since := time.Since(renewed); since < serverTTL {
 				c.l.H.Violation("tablet server %d lost its lease %s after a renewal, but the TTL is %s", id, since, serverTTL)
 			}
@@ -84,6 +88,7 @@ func (c *caller) isr(ctx context.Context) {
 	if !c.once(ctx, "isr", catalog.CreateDatabase{Name: "isr", IfNotExists: true}) {
 		return
 	}
+
 	inc, ok := c.register(ctx, id, 10*time.Minute)
 	path := fmt.Sprintf("isr.t%d", c.id)
 	if !ok || !c.once(ctx, path, newTable(path, 4), catalog.CreatePartitions{
@@ -91,12 +96,14 @@ func (c *caller) isr(ctx context.Context) {
 	}) {
 		return
 	}
+
 	for c.next(ctx) {
 		row, _, err := c.c.Partition(ctx, path, "d000")
 		if err != nil || row.Partition.Placement == nil {
 			cluster.Sleep(ctx, 50*time.Millisecond)
 			continue
 		}
+
 		cmd := catalog.AdjustISR{Server: id, Incarnation: inc}
 		for b, s := range row.Partition.Placement.Buckets() {
 			cmd.Changes = append(cmd.Changes, catalog.ISRChange{
@@ -125,6 +132,7 @@ func (c *caller) echo(ctx context.Context) {
 		defer func(conn *grpc.ClientConn) { _ = conn.Close() }(conn)
 		stubs = append(stubs, pb.NewKVClient(conn))
 	}
+
 	var me uint64
 	for me == 0 {
 		if ctx.Err() != nil {
@@ -137,6 +145,7 @@ func (c *caller) echo(ctx context.Context) {
 			me = r.GetClientId()
 		}
 	}
+
 	for seq := uint64(1); c.next(ctx); seq++ {
 		cmd := catalog.AllocateIDs{Counter: "echo", Count: 1}
 		req := &pb.AllocateIDsRequest{
@@ -158,6 +167,7 @@ func (c *caller) echo(ctx context.Context) {
 				cluster.Sleep(ctx, 100*time.Millisecond)
 			}
 		}
+
 		c.l.H.resent(sent - 1)
 		if op.Outcome != Acked {
 			op.Return = c.l.H.now()
@@ -182,6 +192,7 @@ func (c *caller) sendTwice(stubs []pb.KVClient, req *pb.AllocateIDsRequest) []ca
 			ch <- r
 		}()
 	}
+
 	var out []catalog.Result
 	for range 2 {
 		r := <-ch
@@ -205,10 +216,12 @@ func (c *caller) watch(ctx context.Context) {
 			c.l.H.Violation("%v", err)
 			return
 		}
+
 		from := last
 		if c.r.IntN(8) == 0 {
 			from = catalog.Revision(c.r.Uint64N(uint64(last) + 1))
 		}
+
 		rev, compacted := c.watchOnce(ctx, cl, from)
 		_ = cl.Close() //nolint:errcheck // the watch is finished
 		if compacted {
@@ -229,14 +242,17 @@ func (c *caller) watchOnce(
 	if w.Prefix {
 		o.Filter = client.WatchFilter{Kinds: []catalog.ObjectKind{catalog.ObjectKeyValue}, KeyPrefix: c.l.key(watchPrefix)}
 	}
+
 	last = from
 	ctx, cancel := context.WithTimeout(ctx, time.Duration(1+c.r.IntN(5))*time.Second)
 	defer cancel()
+
 	stream, err := cl.Watch(ctx, o)
 	if err != nil {
 		c.l.H.Violation("watch: %v", err)
 		return last, false
 	}
+
 	for {
 		b, err := stream.Next(ctx)
 		if err != nil {
@@ -246,13 +262,16 @@ func (c *caller) watchOnce(
 			}
 			break
 		}
+
 		step := Watched{Revision: b.Revision, Bookmark: b.Bookmark()}
 		if b.Event != nil {
 			step.Changes = len(b.Event.Changes)
 		}
+
 		w.Steps = append(w.Steps, step)
 		last = b.Revision
 	}
+
 	_ = stream.Close() //nolint:errcheck // the result is already recorded
 	c.l.H.addWatch(w)
 	return last, w.Compacted

@@ -131,19 +131,23 @@ func (z *znodeClient) connect(ctx context.Context) bool {
 func (z *znodeClient) attach(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, z.session.Timeout/3)
 	defer cancel()
+
 	raw, err := z.l.Dial(ctx, z.r)
 	if err != nil {
 		return err
 	}
 	defer context.AfterFunc(ctx, func() { _ = raw.Close() })() //nolint:errcheck // the attempt has failed
+
 	conn, err := zk.Connect(raw, z.session)
 	if err != nil {
 		return err
 	}
+
 	z.connections++
 	if z.connections > 1 {
 		z.l.H.effect("znode-resumed")
 	}
+
 	z.disconnect()
 	z.conn, z.session, z.xid = conn, conn.Session, 0
 	return nil
@@ -183,6 +187,7 @@ func (z *znodeClient) receive() (zk.Frame, bool) {
 			z.onEvent(e)
 			continue
 		}
+
 		z.xid++
 		if f.Xid != z.xid {
 			z.violation("received the response with xid %d, want %d", f.Xid, z.xid)
@@ -190,6 +195,7 @@ func (z *znodeClient) receive() (zk.Frame, bool) {
 		if f.Zxid < z.zxid {
 			z.violation("reads are not monotonic: received zxid %d after zxid %d", f.Zxid, z.zxid)
 		}
+
 		z.zxid = max(z.zxid, f.Zxid)
 		return f, true
 	}

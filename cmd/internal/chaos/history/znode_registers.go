@@ -28,6 +28,7 @@ func (z *znodeClient) registers(ctx context.Context) {
 			path = now
 			last = Seen{}
 		}
+
 		set := func(version int32) znode.Op {
 			return znode.Op{Type: znode.SetData, Path: path, Data: []byte(z.unique()), Version: version}
 		}
@@ -60,6 +61,7 @@ func (z *znodeClient) readRegister(path string) (seen Seen) {
 		op.Read = new(seen)
 		op.Revision = catalog.Revision(f.Zxid)
 	}
+
 	op.Return = z.l.H.now()
 	z.l.H.Add(op)
 	return seen
@@ -79,10 +81,12 @@ func (z *znodeClient) writeRegister(ops ...znode.Op) {
 			parts = append(parts, zk.SetData(o.Path, o.Data, o.Version))
 		}
 	}
+
 	request := parts[0]
 	if len(parts) > 1 {
 		request = zk.Multi(parts...)
 	}
+
 	op := Op{
 		Caller: z.id, Object: "znode " + ops[0].Path, Command: state.WriteZnodes{Ops: ops}, Call: z.l.H.now(),
 		Outcome: Unknown,
@@ -99,6 +103,7 @@ func (z *znodeClient) writeRegister(ops ...znode.Op) {
 			{Code: znode.Code(f.Code), Stat: znode.Stat{Version: stat.Version}},
 		}}
 	}
+
 	op.Return = z.l.H.now()
 	z.l.H.Add(op)
 }
@@ -173,6 +178,7 @@ func (j *checker) znodeWrites() {
 			j.problem("the znode write of %q was executed twice, at revisions %d and %d", value, first, i)
 		}
 	}
+
 	for i := range j.h.Ops {
 		op := &j.h.Ops[i]
 		if registerValue(op.Command) == "" || op.Outcome != Acked {

@@ -21,6 +21,7 @@ func (z *znodeClient) pipelines(ctx context.Context) {
 		if !z.must(zk.Create(parent, nil, zk.Persistent)) {
 			continue
 		}
+
 		var children []string
 		for range 4 {
 			var ok bool
@@ -29,6 +30,7 @@ func (z *znodeClient) pipelines(ctx context.Context) {
 				return
 			}
 		}
+
 		var deletes []zk.Request
 		for _, name := range children {
 			deletes = append(deletes, zk.Delete(parent+"/"+name, zk.Any))
@@ -50,9 +52,11 @@ func (z *znodeClient) pipeline(ctx context.Context, parent string, children []st
 		requests = append(requests, zk.Create(parent+"/"+prefix, nil, zk.Sequential))
 		children = append(children, fmt.Sprintf("%s%010d", prefix, len(children)))
 	}
+
 	if z.send(requests...) && z.r.IntN(4) == 0 { // make the pending requests race with the resumption of the session
 		z.conn, z.abandoned = nil, z.conn
 	}
+
 	for ; acked < len(children); acked++ {
 		f, ok := z.receive()
 		if !ok {
@@ -63,12 +67,14 @@ func (z *znodeClient) pipeline(ctx context.Context, parent string, children []st
 			return nil, false
 		}
 	}
+
 	var got []string
 	for !z.must(zk.GetChildren(parent, false), &got) {
 		if z.conn != nil || !z.connect(ctx) { // the request failed, or the session has expired
 			return nil, false
 		}
 	}
+
 	n := min(max(len(got), acked), len(children))
 	slices.Sort(got)
 	if !slices.Equal(got, slices.Sorted(slices.Values(children[:n]))) {
@@ -79,6 +85,7 @@ func (z *znodeClient) pipeline(ctx context.Context, parent string, children []st
 	if n < len(children) {
 		z.l.H.effect("znode-unexecuted")
 	}
+
 	z.l.H.effect("znode-ordered")
 	return children[:n], true
 }
@@ -121,6 +128,7 @@ func (z *znodeClient) watches(ctx context.Context) {
 	if !z.ensure(ctx, all[0].path, all[1].path, all[2].path) {
 		return
 	}
+
 	for restored := 0; z.next(ctx); {
 		switch w := all[z.r.IntN(len(all))]; {
 		case restored != z.connections:
@@ -131,6 +139,7 @@ func (z *znodeClient) watches(ctx context.Context) {
 		default:
 			z.readWatched(w)
 		}
+
 		for _, w := range all {
 			if w.events == 0 {
 				w.silent = z.zxid
@@ -181,10 +190,12 @@ func (z *znodeClient) readWatched(w *watchedZnode) {
 	if !z.must(request, results...) {
 		return
 	}
+
 	want := *version - w.version
 	if !w.persistent {
 		want = min(want, 1)
 	}
+
 	switch {
 	case !w.known:
 	case w.events != want:
@@ -213,6 +224,7 @@ func (z *znodeClient) locks(ctx context.Context) {
 			z.l.holders.release(z, path)
 		}
 	}()
+
 	for held := false; z.next(ctx); cluster.Sleep(ctx, 50*time.Millisecond) {
 		sent := z.l.H.now()
 		f, ok := z.do(zk.Exists(path, false))
@@ -220,6 +232,7 @@ func (z *znodeClient) locks(ctx context.Context) {
 		if ok && f.Code != zk.NoNode {
 			zk.Decode(f.Body, &stat)
 		}
+
 		switch {
 		case !ok:
 		case stat.Owner == z.session.ID:
@@ -260,6 +273,7 @@ type znodeHolder struct {
 func (h *znodeHolders) hold(z *znodeClient, path string, token int64, until time.Duration) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+
 	switch last, now := h.byPath[path], z.l.H.now(); {
 	case now >= until:
 		return // the response arrived too late to be used
@@ -273,6 +287,7 @@ func (h *znodeHolders) hold(z *znodeClient, path string, token int64, until time
 	default:
 		z.l.H.effect("znode-locked")
 	}
+
 	if h.byPath == nil {
 		h.byPath = map[string]znodeHolder{}
 	}
@@ -297,10 +312,12 @@ func (z *znodeClient) large(ctx context.Context) {
 	if !z.ensure(ctx, path) {
 		return
 	}
+
 	for size := znode.MaxDataBytes; z.next(ctx); cluster.Sleep(ctx, 2*time.Second) {
 		if !z.must(zk.Exists(path, false), &before) {
 			continue
 		}
+
 		word := z.unique()
 		value := bytes.Repeat([]byte(word), size/len(word)+1)[:size]
 		_, acked := z.do(zk.SetData(path, value, before.Version), zk.SetACL(path, before.Aversion, zk.Open))
@@ -308,6 +325,7 @@ func (z *znodeClient) large(ctx context.Context) {
 		if z.conn == nil && !z.connect(ctx) || !z.must(zk.GetData(path, false), &got, &after) {
 			continue
 		}
+
 		large := after.Version - before.Version
 		small := after.Aversion - before.Aversion
 		if large > 1 || small > large || acked && small != 1 || (large == 1) != bytes.Equal(got, value) {

@@ -79,12 +79,14 @@ func (c Client) post(ctx context.Context, target, bucket string, body []byte) ([
 	if err != nil {
 		return nil, err
 	}
+
 	req.Header.Set(bucketHeader, bucket)
 	response, err := c.transport.RoundTrip(req)
 	if err != nil {
 		return nil, err
 	}
 	defer response.Body.Close()
+
 	body, err = io.ReadAll(response.Body)
 	if err == nil && response.StatusCode != http.StatusOK {
 		return nil, routing.ParseError(string(body))

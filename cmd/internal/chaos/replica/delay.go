@@ -35,6 +35,7 @@ func DelayedISRChanges(file string) (requests []*pb.AdjustISRRequest, err error)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
+
 	for err == nil && len(data) >= messagePrefix {
 		end := messagePrefix + int(binary.BigEndian.Uint32(data[1:]))
 		if end > len(data) {
@@ -60,6 +61,7 @@ func divertingDialer(cfg Config, dial dialFunc) (dialFunc, error) {
 			return nil, err
 		}
 	}
+
 	return func(ctx context.Context, addr string) (net.Conn, error) {
 		conn, err := dial(ctx, addr)
 		if err != nil {
@@ -75,6 +77,7 @@ func divertingDialer(cfg Config, dial dialFunc) (dialFunc, error) {
 			}
 			conn = secure
 		}
+
 		return &divertingConn{
 			Conn: conn, file: cfg.DelayFile, headers: hpack.NewDecoder(4096, nil), parsed: len(http2.ClientPreface),
 			changes: map[uint32]bool{},
@@ -114,6 +117,7 @@ func (c *divertingConn) Write(p []byte) (int, error) {
 		}
 		c.parsed = end
 	}
+
 	n := min(c.parsed, len(c.pending))
 	_, err := c.Conn.Write(c.pending[:n])
 	c.pending = c.pending[n:]
@@ -137,6 +141,7 @@ func (c *divertingConn) inspect(frame []byte) error {
 	if kind != http2.FrameData || !c.changes[stream] {
 		return nil
 	}
+
 	delete(c.changes, stream)
 	f, err := os.OpenFile(c.file, os.O_WRONLY|os.O_APPEND, 0)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -144,6 +149,7 @@ func (c *divertingConn) inspect(frame []byte) error {
 	} else if err != nil {
 		return err
 	}
+
 	_, err = f.Write(payload)
 	// Omitting the frame would break flow control. Instead, the node waits for one more byte.
 	frame[4] &^= byte(http2.FlagDataEndStream)

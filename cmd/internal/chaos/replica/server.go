@@ -50,10 +50,12 @@ func Serve(ctx context.Context, cfg Config, network raftnode.Network, log *slog.
 	if err := os.MkdirAll(cfg.Dir, 0o755); err != nil {
 		return err
 	}
+
 	l, err := network.Listen(cfg.Addr)
 	if err != nil {
 		return err
 	}
+
 	var h handler
 	web := http.Server{Handler: &h}
 	var serving sync.WaitGroup
@@ -65,14 +67,17 @@ func Serve(ctx context.Context, cfg Config, network raftnode.Network, log *slog.
 	if err != nil {
 		return err
 	}
+
 	// A batch would hide the ISR changes from the dialer.
 	c, err := client.New(cfg.Endpoints, client.WithDialer(dial), client.WithBatching(false), client.WithTimeout(TTL))
 	if err != nil {
 		return err
 	}
 	defer func() { _ = c.Close() }()
+
 	logs := &store{dir: cfg.Dir, peers: NewClient(network.Dial)}
 	defer logs.peers.Close()
+
 	s, err := tablet.Start(ctx, c, tablet.Config{
 		ID: cfg.ID, Addr: cfg.Addr, Dir: filepath.Join(cfg.Dir, "tablet"), Logs: logs, NoSync: cfg.NoSync,
 		TTL: TTL, MaxLag: TTL, DrainTimeout: TTL, Logger: log,
@@ -83,12 +88,14 @@ func Serve(ctx context.Context, cfg Config, network raftnode.Network, log *slog.
 		}
 		return err
 	}
+
 	h.server.Store(s)
 	select {
 	case <-s.Done():
 		return s.Err()
 	case <-ctx.Done():
 	}
+
 	if err := s.Close(); err != nil {
 		log.Warn("shutdown is incomplete", "error", err) // normal while the cluster is unreachable
 	}
@@ -114,6 +121,7 @@ func (h *handler) serve(r *http.Request) ([]byte, error) {
 	if s == nil {
 		return nil, tablet.ErrLeaseExpired
 	}
+
 	body, err := io.ReadAll(r.Body)
 	switch {
 	case err != nil || r.URL.Path == "/started":
@@ -121,10 +129,12 @@ func (h *handler) serve(r *http.Request) ([]byte, error) {
 	case r.URL.Path == "/fetch":
 		return s.ServeFetch(r.Context(), body)
 	}
+
 	req, err := routing.ParseRequest(r.Header.Get(bucketHeader))
 	if err != nil {
 		return nil, err
 	}
+
 	epoch, err := s.CheckEpoch(req)
 	if err != nil {
 		return nil, err
@@ -136,10 +146,12 @@ func (h *handler) serve(r *http.Request) ([]byte, error) {
 		}
 		return json.Marshal(Ack{offset, epoch})
 	}
+
 	scan := Scan{Epoch: epoch}
 	if err := json.Unmarshal(body, &scan.From); err != nil {
 		return nil, err
 	}
+
 	scan.Next, err = s.Read(r.Context(), req, scan.From, func(offset catalog.LogOffset, data []byte) bool {
 		scan.Rows = append(scan.Rows, Row{offset, string(data)})
 		return true

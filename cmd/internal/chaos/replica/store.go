@@ -95,6 +95,7 @@ func (j *journal) apply(lines string) error {
 		if line == syncLine {
 			continue
 		}
+
 		op, rest, _ := strings.Cut(strings.TrimSuffix(line, "\n"), " ")
 		number, data, _ := strings.Cut(rest, " ")
 		switch n, err := strconv.Atoi(number); {

@@ -52,10 +52,12 @@ func timeline(h *history.History, r *history.Report) ([]byte, error) {
 		label  string
 		fill   func(*plot.Plot, *history.History, float64) error
 	}{{260, "latency", latency}, {110, "calls/s", throughput}, {120, "leader", leaders}}
+
 	top := vg.Length(4)
 	for _, panel := range panels {
 		top += panel.height
 	}
+
 	svg := vgsvg.New(width, top)
 	for i, panel := range panels {
 		p := newPlot(panel.label)
@@ -63,6 +65,7 @@ func timeline(h *history.History, r *history.Report) ([]byte, error) {
 		if err := panel.fill(p, h, end); err != nil {
 			return nil, fmt.Errorf("plot %s: %w", panel.label, err)
 		}
+
 		p.Add(violations(r.Anomalies))
 		if i == 0 && len(r.Faults) > 0 {
 			p.Legend.Add("fault", shading{})
@@ -70,20 +73,24 @@ func timeline(h *history.History, r *history.Report) ([]byte, error) {
 		if i == 0 && len(r.Anomalies) > 0 {
 			p.Legend.Add("violation", &plotter.Line{LineStyle: violationStyle})
 		}
+
 		p.X.Min = 0
 		p.X.Max = end
 		if i == len(panels)-1 {
 			p.X.Label.Text = "seconds since the start of the cluster"
 		}
+
 		c := draw.New(svg)
 		c.Min.Y, c.Max.Y, top = top-panel.height, top-6, top-panel.height
 		data := p.DataCanvas(c)
 		p.Draw(draw.Crop(c, leftMargin-data.Min.X, width-rightMargin-data.Max.X, 0, 0))
 	}
+
 	var out bytes.Buffer
 	if _, err := svg.WriteTo(&out); err != nil {
 		return nil, err
 	}
+
 	// Arial has the same metrics. The margins between the panels must not be transparent.
 	text := strings.ReplaceAll(out.String(), "Liberation Sans", "Liberation Sans,Arial,sans-serif")
 	return []byte(strings.Replace(text, "<svg ", `<svg style="background:white" `, 1)), nil
@@ -137,6 +144,7 @@ func latency(p *plot.Plot, h *history.History, end float64) error {
 			points[op.Outcome] = append(points[op.Outcome], plotter.XY{X: x, Y: y})
 		}
 	}
+
 	for _, o := range outcomes {
 		s, err := plotter.NewScatter(points[o])
 		if err != nil {
@@ -149,6 +157,7 @@ func latency(p *plot.Plot, h *history.History, end float64) error {
 		p.Add(s)
 		p.Legend.Add(o.String(), &plotter.Scatter{GlyphStyle: draw.GlyphStyle{Color: s.Color, Radius: 4, Shape: s.Shape}})
 	}
+
 	p.Y.Scale, p.Y.Min, p.Y.Max = plot.LogScale{}, 0.8*minLatency, 12*slowest // leaves room for the labels of the faults
 	p.Y.Tick.Marker = plot.TickerFunc(func(low, high float64) []plot.Tick {
 		ticks := plot.LogTicks{}.Ticks(low, high)
@@ -169,19 +178,23 @@ func throughput(p *plot.Plot, h *history.History, end float64) error {
 		for i := range rates {
 			rates[i].X = float64(i) * step
 		}
+
 		for i := range h.Ops {
 			if op := &h.Ops[i]; op.Outcome == o {
 				rates[int(op.Return.Seconds()/step)].Y += 1 / step
 			}
 		}
+
 		line, err := plotter.NewLine(rates)
 		if err != nil {
 			return err
 		}
+
 		line.Color = outcomeColors[o]
 		line.StepStyle = plotter.PostStep
 		p.Add(line)
 	}
+
 	p.Y.Tick.Marker = roundTicks(5)
 	p.Y.Min = 0
 	p.Y.Max = max(1, 1.05*p.Y.Max)
@@ -204,6 +217,7 @@ func leaders(p *plot.Plot, h *history.History, _ float64) error {
 		terms[s.Node] = list
 		leading[s.Node] = s.Leader
 	}
+
 	ticks := plot.ConstantTicks{}
 	for row, id := range slices.Sorted(maps.Keys(terms)) {
 		y := -float64(row)
@@ -218,6 +232,7 @@ func leaders(p *plot.Plot, h *history.History, _ float64) error {
 			p.Add(bar)
 		}
 	}
+
 	p.Y.Tick.Marker = ticks
 	p.Y.Min = 0.4 - float64(max(1, len(ticks)))
 	p.Y.Max = 0.6
@@ -237,6 +252,7 @@ func (s shading) Plot(c draw.Canvas, p *plot.Plot) {
 		band.Min.X, band.Max.X = x(f.From.Seconds()), max(x(f.To.Seconds()), x(f.From.Seconds())+1.5)
 		s.Thumbnail(&band)
 	}
+
 	style := p.X.Tick.Label
 	style.XAlign = draw.XLeft
 	style.YAlign = draw.YTop

@@ -118,16 +118,19 @@ func Write(dir string, run Run, r *history.Result) (Summary, error) {
 			p.Reasons = append(p.Reasons, v.Checker+": "+v.Problems[0])
 		}
 	}
+
 	if r.Skipped != "" {
 		p.Reasons = append(p.Reasons, r.Skipped)
 	}
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return p.Summary, err
 	}
+
 	err := p.addLogs(dir)
 	if r.History != nil {
 		err = errors.Join(err, p.addPlot(dir), p.addHistory(dir))
 	}
+
 	return p.Summary, errors.Join(err, create(p.File, func(w io.Writer) error {
 		return pages.ExecuteTemplate(w, "report", p)
 	}))
@@ -182,15 +185,18 @@ func (p *page) addHistory(dir string) error {
 	if info, err := os.Stat(file); err != nil || info.Size() > maxHistory {
 		return err
 	}
+
 	text, err := os.ReadFile(file)
 	if err != nil {
 		return err
 	}
+
 	var compressed bytes.Buffer
 	w, err := gzip.NewWriterLevel(&compressed, gzip.BestSpeed)
 	if err != nil {
 		return err
 	}
+
 	_, err = w.Write(text)
 	err = errors.Join(err, w.Close())
 	p.Download = dataURL("application/gzip", compressed.Bytes())

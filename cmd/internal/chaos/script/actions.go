@@ -20,6 +20,7 @@ func (x *run) faultCommands() map[string]command {
 	disk := func(mode cluster.DiskMode) command {
 		return all(func(ids ...string) error { return x.c.Disk(mode, ids...) })
 	}
+
 	return map[string]command{
 		"start":      all(func(ids ...string) error { return x.c.Start(ids...) }),
 		"stop":       all(func(ids ...string) error { return x.c.Stop(x.ctx, ids...) }),
@@ -106,10 +107,12 @@ func (x *run) nemesis(args []string) (step, error) {
 	if len(args) != 3 || args[1] != "for" {
 		return nil, script.ErrUsage
 	}
+
 	d, err := positiveDuration(args[2])
 	if err != nil {
 		return nil, err
 	}
+
 	return func() error {
 		if err := x.c.Nemesis(x.ctx, args[0], x.r); err != nil {
 			return err
@@ -132,9 +135,11 @@ func (x *run) partition(args []string) (step, error) {
 		}
 		words = append(words, strings.Fields(group))
 	}
+
 	if len(words) < 2 {
 		return nil, script.ErrUsage
 	}
+
 	return func() (err error) {
 		groups := make([][]string, len(words))
 		for i := range words {
@@ -154,6 +159,7 @@ func (x *run) cut(args []string) (step, error) {
 	if args[0] == args[1] {
 		return nil, fmt.Errorf("FROM and TO are both %s, want different hosts", args[0])
 	}
+
 	others := []string{cluster.ClientHost, cluster.ArchiveHost}
 	return func() (err error) {
 		hosts := slices.Clone(args)

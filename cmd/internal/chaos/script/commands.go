@@ -43,12 +43,14 @@ func (x *run) cluster(args []string) (step, error) {
 	if len(args) == 0 {
 		return nil, script.ErrUsage
 	}
+
 	cfg := cluster.Config{Dir: x.Dir, TLS: x.TLS}
 	var err error
 	cfg.Nodes, err = strconv.Atoi(args[0])
 	if err != nil || cfg.Nodes < 1 || cfg.Nodes > 7 {
 		return nil, fmt.Errorf("nodes %q: want 1 to 7", args[0])
 	}
+
 	for _, a := range args[1:] {
 		key, value, _ := strings.Cut(a, "=")
 		n, nerr := strconv.ParseUint(value, 10, 32)
@@ -77,6 +79,7 @@ func (x *run) cluster(args []string) (step, error) {
 				"power, tablets=N (3 to 7) or nosync", a)
 		}
 	}
+
 	x.cfg = &cfg
 	return func() error {
 		if x.Kind == cluster.Netns && slices.Contains(args, "plain") {
@@ -91,6 +94,7 @@ func (x *run) open() (err error) {
 	if err != nil {
 		return err
 	}
+
 	x.h = history.New(x.c.StartTime())
 	x.tablets = testtablet.New(x.c)
 	x.load = history.NewLoad(x.c, x.h, x.Seed)
@@ -101,6 +105,7 @@ func (x *run) open() (err error) {
 	if err := x.c.Open(x.ctx); err != nil {
 		return err
 	}
+
 	x.stopObserving = x.load.Observe(100 * time.Millisecond)
 	return history.CreateRowTable(x.ctx, x.c)
 }
@@ -146,6 +151,7 @@ func (x *run) cli(
 				return nil, err
 			}
 		}
+
 		return func(*script.State) (script.WaitFunc, error) {
 			endpoints, args, err := resolve(args)
 			if err != nil {
@@ -165,10 +171,12 @@ func (x *run) wantCode(args []string) (step, error) {
 	if len(args) != 1 {
 		return nil, script.ErrUsage
 	}
+
 	want, err := strconv.Atoi(args[0])
 	if err != nil {
 		return nil, script.ErrUsage
 	}
+
 	return func() error {
 		if x.code != want {
 			return fmt.Errorf("exit code %d, want %d", x.code, want)
@@ -186,10 +194,12 @@ func workload(
 		if len(args) < 3 || args[1] != "for" || len(args) > 3 && kinds == nil {
 			return nil, script.ErrUsage
 		}
+
 		n, err := strconv.Atoi(args[0])
 		if err != nil || n < 1 || n > 256 {
 			return nil, fmt.Errorf("callers %q: want 1 to 256", args[0])
 		}
+
 		d, err := positiveDuration(args[2])
 		return func(s *script.State) (script.WaitFunc, error) {
 			ctx, cancel := context.WithTimeout(s.Context(), d)
@@ -201,6 +211,7 @@ func workload(
 				out, err = do(ctx, n, args[3:])
 				done <- err
 			}()
+
 			return func(*script.State) (string, string, error) {
 				err := <-done
 				return out, "", err
@@ -243,6 +254,7 @@ func (x *run) await(args []string) (do step, err error) {
 	if len(args) == 0 || len(args) > 2 || err != nil {
 		return nil, script.ErrUsage
 	}
+
 	return func() error {
 		switch args[0] {
 		case "tablets":
@@ -265,6 +277,7 @@ func (x *run) condition(name string, want int64) func(context.Context) string {
 			return ""
 		}
 	}
+
 	calls := x.h.Len()
 	return map[string]func(context.Context) string{
 		"leader":     func(ctx context.Context) string { return x.leaderless(ctx, "") },
@@ -316,12 +329,14 @@ func (x *run) check(args []string) (step, error) {
 	if x.background > 0 {
 		return nil, errors.New("a command is still running in the background; add 'wait'")
 	}
+
 	words := args
 	effects := []string{}
 	if i := slices.Index(args, "effective"); i >= 0 {
 		words = args[:i]
 		effects = args[i+1:]
 	}
+
 	return func() error {
 		x.finish()
 		return errors.Join(x.report.RequireProperties(words...), x.report.RequireEffects(effects...))

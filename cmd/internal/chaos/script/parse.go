@@ -34,6 +34,7 @@ func Parse(file string) (*Script, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	s := &Script{File: file, Text: string(text)}
 	var problems []string
 	for n, line := range s.lines() {
@@ -48,6 +49,7 @@ func Parse(file string) (*Script, error) {
 			problems = append(problems, fmt.Sprintf("%s:%d: %v", file, n+1, err))
 		}
 	}
+
 	for _, kind := range cluster.Backends {
 		if len(s.only) > 0 && !slices.Contains(s.only, kind) {
 			continue
@@ -58,6 +60,7 @@ func Parse(file string) (*Script, error) {
 			}
 		}
 	}
+
 	if len(problems) > 0 {
 		return nil, errors.New(strings.Join(problems, "\n"))
 	}
@@ -78,6 +81,7 @@ func (s *Script) validate(kind string) (problems []error) {
 	if err != nil {
 		return []error{err}
 	}
+
 	x := &run{Runner: &Runner{Kind: kind}, dry: true}
 	e := x.engine()
 	lines := s.lines()
@@ -93,10 +97,12 @@ func (s *Script) validate(kind string) (problems []error) {
 			return problems // without a cluster, all later commands are invalid too
 		}
 	}
+
 	if !x.checked {
 		return append(problems, fmt.Errorf("%s:%d: the script has no 'check' command, so it verifies nothing", s.File,
 			len(lines)))
 	}
+
 	s.Nodes = x.cfg.NodeIDs()
 	return problems
 }
@@ -162,6 +168,7 @@ func (x *run) bind(name string, c command) script.Cmd {
 			x.invalid = fmt.Errorf("%s: %w", name, misplaced)
 			return nil, x.invalid
 		}
+
 		start, err := c.parse(args)
 		if errors.Is(err, script.ErrUsage) {
 			err = errors.New(strings.TrimSpace("usage: " + name + " " + c.Args))
@@ -173,6 +180,7 @@ func (x *run) bind(name string, c command) script.Cmd {
 		if x.dry {
 			return x.pretend(c.Async), nil
 		}
+
 		wait, err := start(s)
 		if errors.Is(err, cluster.ErrUnsupported) {
 			x.unsupported = err
@@ -199,6 +207,7 @@ func (x *run) standard(name string) script.Cmd {
 	if !x.dry || name == "env" || name == "wait" {
 		return cmd
 	}
+
 	return script.Command(*cmd.Usage(), func(_ *script.State, args ...string) (script.WaitFunc, error) {
 		var err error
 		switch patterns := cmd.Usage().RegexpArgs; {
@@ -209,6 +218,7 @@ func (x *run) standard(name string) script.Cmd {
 		case patterns != nil && len(patterns(args...)) > 0:
 			_, err = regexp.Compile(args[patterns(args...)[0]])
 		}
+
 		if err != nil {
 			x.invalid = fmt.Errorf("%s: %w", name, err)
 		}

@@ -72,6 +72,7 @@ func (r *Runner) Run(ctx context.Context, s *Script) *history.Result {
 		result.Skipped = fmt.Sprintf("runs only on %s: %s", strings.Join(s.only, " and "), s.why)
 		return result
 	}
+
 	x := &run{Runner: r, ctx: ctx, r: rand.New(rand.NewPCG(r.Seed, 3))}
 	line, err := x.execute(s)
 	if x.c != nil {
@@ -80,6 +81,7 @@ func (r *Runner) Run(ctx context.Context, s *Script) *history.Result {
 		}
 		result.History, result.Report, result.Logs = x.h, x.report, x.c.Logs()
 	}
+
 	switch {
 	case ctx.Err() != nil:
 		result.Skipped = fmt.Sprintf("%s:%d: interrupted", s.File, line)
@@ -89,6 +91,7 @@ func (r *Runner) Run(ctx context.Context, s *Script) *history.Result {
 		result.Report.AddError("script", "every command had its expected result", err)
 		return result
 	}
+
 	result.Report.Skip("script", result.Skipped)
 	return result
 }
@@ -99,6 +102,7 @@ func (x *run) execute(s *Script) (last int, err error) {
 	if err != nil {
 		return 0, err
 	}
+
 	e := x.engine()
 	started := time.Now()
 	for n, line := range s.lines() {
@@ -139,12 +143,14 @@ func (x *run) engine() *script.Engine {
 	} {
 		e.Cmds[name] = x.standard(name)
 	}
+
 	own := x.clusterCommands()
 	maps.Copy(own, x.faultCommands())
 	maps.Copy(own, x.tabletCommands())
 	for name, c := range own {
 		e.Cmds[name] = x.bind(name, c)
 	}
+
 	for _, kind := range cluster.Backends {
 		e.Conds[kind] = script.BoolCondition("the backend is "+kind, x.Kind == kind)
 	}

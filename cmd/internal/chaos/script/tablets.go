@@ -49,6 +49,7 @@ func (x *run) eachTablet(do func(*testtablet.Servers, int) error) command {
 		if len(args) == 0 {
 			return nil, script.ErrUsage
 		}
+
 		var ids []int
 		for _, a := range args {
 			id, err := strconv.ParseUint(a, 10, 31)
@@ -57,6 +58,7 @@ func (x *run) eachTablet(do func(*testtablet.Servers, int) error) command {
 			}
 			ids = append(ids, int(id))
 		}
+
 		return func() error {
 			for _, id := range ids {
 				if err := do(x.tablets, id); err != nil {

@@ -58,6 +58,7 @@ func (c *calls) state(by string, st *state.State) {
 	if st.Revision() == 0 {
 		return
 	}
+
 	at := point{st.Incarnation(), st.Revision()}
 	c.mu.Lock()
 	was, known := c.hashes[at]
@@ -154,8 +155,10 @@ func (k *caller) propose(p *process, key string, sequenced bool) {
 	if p == nil {
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
+
 	op := history.Op{Caller: k.id, Object: "kv " + key, Command: catalog.PutKV{Key: key}, Call: k.c.w.now()}
 	var res catalog.Result
 	var err error
@@ -164,6 +167,7 @@ func (k *caller) propose(p *process, key string, sequenced bool) {
 	} else {
 		res, err = p.node.Submit(ctx, state.Envelope{}, op.Command)
 	}
+
 	op.Result, op.Outcome = res, k.c.outcome(ctx, p, err)
 	op.Return = k.c.w.now()
 	k.c.Add(op)
@@ -222,10 +226,12 @@ func (k *caller) reach() *process {
 	if len(all) == 0 {
 		return nil
 	}
+
 	p := pick(k.r, all)
 	if k.r.IntN(3) == 0 {
 		return p
 	}
+
 	for _, l := range all {
 		if l.m.id == p.node.Leader() {
 			return l
@@ -239,10 +245,12 @@ func (k *caller) reach() *process {
 func (k *caller) write(key string, cmd catalog.Command) {
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
+
 	if !k.register(ctx) {
 		cluster.Sleep(ctx, 100*time.Millisecond)
 		return
 	}
+
 	k.seq++
 	env := state.Envelope{Client: k.client, Sequence: k.seq, Ack: k.acked}
 	op := history.Op{
@@ -251,6 +259,7 @@ func (k *caller) write(key string, cmd catalog.Command) {
 	if key != "" {
 		op.Object = "kv " + key
 	}
+
 	twice := k.r.IntN(5) == 0
 	for ctx.Err() == nil {
 		res, err := k.send(ctx, env, cmd, twice)
@@ -271,6 +280,7 @@ func (k *caller) write(key string, cmd catalog.Command) {
 		}
 		cluster.Sleep(ctx, 50*time.Millisecond)
 	}
+
 	op.Return = k.c.w.now()
 	k.c.Add(op)
 }
@@ -298,6 +308,7 @@ func (k *caller) send(
 	if !twice {
 		return k.sendTo(ctx, k.reach(), env, cmd)
 	}
+
 	var res [2]catalog.Result
 	var err [2]error
 	var both sync.WaitGroup
@@ -305,6 +316,7 @@ func (k *caller) send(
 		p := k.reach()
 		both.Go(func() { res[i], err[i] = k.sendTo(ctx, p, env, cmd) })
 	}
+
 	both.Wait()
 	for i := range res {
 		if err[i] != nil && !isRejection(err[i]) {
@@ -317,6 +329,7 @@ func (k *caller) send(
 		}
 		return res[i], err[i]
 	}
+
 	if errors.Is(err[1], raftnode.ErrOutcomeUnknown) {
 		return res[1], err[1]
 	}
@@ -345,8 +358,10 @@ func (k *caller) read(key string) uint64 {
 	if p == nil {
 		return 0
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
+
 	op := history.Op{Caller: k.id, Object: "kv " + key, Call: k.c.w.now(), Outcome: history.Failed}
 	st, err := p.node.Read(ctx, raftnode.Linearizable)
 	if err == nil && k.c.arrives(ctx, p) {
@@ -354,6 +369,7 @@ func (k *caller) read(key string) uint64 {
 		op.Outcome, op.Read, op.Revision = history.Acked, &seen, st.Revision()
 		k.c.state(p.m.name, st)
 	}
+
 	op.Return = k.c.w.now()
 	k.c.Add(op)
 	return lookup(st, key).Version

@@ -50,16 +50,19 @@ func (h *History) Logs() map[string]string {
 	for _, e := range h.w.events {
 		fmt.Fprintf(&events, "%8.3f %s\n", e.At.Seconds(), e.Text)
 	}
+
 	write := func(name string, text []byte) {
 		file := filepath.Join(h.w.cfg.Dir, name+".log")
 		if err := os.WriteFile(file, text, 0o644); err == nil {
 			out[name] = file
 		}
 	}
+
 	write("events", []byte(events.String()))
 	if h.w.stacks != nil {
 		write("goroutines", h.w.stacks)
 	}
+
 	for _, m := range h.w.machines {
 		write(m.name, m.log.text)
 	}

@@ -55,6 +55,7 @@ func newIP(_ context.Context, s *simulation) error {
 	if len(moved) == 0 {
 		moved = s.w.members()
 	}
+
 	for _, m := range moved {
 		if err := s.w.kill(m); err != nil {
 			return err
@@ -64,6 +65,7 @@ func newIP(_ context.Context, s *simulation) error {
 		s.w.mu.Unlock()
 		s.w.record("dns-move", "%s moved to %s", m.host(), m.ip)
 	}
+
 	for _, m := range moved {
 		s.w.start(m)
 	}

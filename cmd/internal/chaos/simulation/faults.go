@@ -110,6 +110,7 @@ func oneWay(_ context.Context, s *simulation) error {
 			s.w.cut(o, m, true)
 		}
 	}
+
 	s.w.record("one-way", "one-way %s, outgoing blocked=%t", m.name, out)
 	return nil
 }
@@ -197,13 +198,16 @@ func oldReturns(ctx context.Context, s *simulation) error {
 			old = append(old, m)
 		}
 	}
+
 	if len(old) == 0 {
 		return s.replace()
 	}
+
 	s.halve()
 	for _, m := range old {
 		s.w.start(m)
 	}
+
 	cluster.Sleep(ctx, time.Duration(s.w.r.IntN(500))*time.Millisecond)
 	return s.restart(s.some(s.w.members()))
 }
@@ -215,6 +219,7 @@ func renew(ctx context.Context, s *simulation) error {
 	if err := s.w.heal(); err != nil {
 		return err
 	}
+
 	for _, m := range s.w.members() {
 		if !within(ctx, membershipTimeout, func() bool {
 			return s.op.submit(job{old: m, sameID: s.sameIDs, before: !s.sameIDs})
@@ -222,10 +227,12 @@ func renew(ctx context.Context, s *simulation) error {
 			return nil
 		}
 	}
+
 	if !within(ctx, membershipTimeout, s.op.pause) {
 		return nil
 	}
 	defer s.op.resume()
+
 	s.w.record("renew", "all machines replaced; restarting all nodes")
 	return restartAll(ctx, s)
 }
@@ -244,16 +251,19 @@ func setBack(ctx context.Context, s *simulation) error {
 	if !s.op.pause() {
 		return nil
 	}
+
 	for _, m := range s.w.all() {
 		if s.w.isRetired(m) {
 			s.w.stop(m)
 		}
 	}
+
 	m := s.w.victim()
 	if ok, err := s.rollBack(ctx, m); !ok || err != nil {
 		s.op.resume()
 		return err
 	}
+
 	// Let the copy reach the other followers before it reaches the leader.
 	if l := s.w.leader(); l != nil && s.w.r.IntN(2) == 0 {
 		s.w.cut(l, m, true)
@@ -261,11 +271,13 @@ func setBack(ctx context.Context, s *simulation) error {
 		cluster.Sleep(ctx, time.Second)
 		s.w.connect()
 	}
+
 	s.w.start(m)
 	s.w.record("set-back", "%s with an older copy of its directory", m.name)
 	if !within(ctx, 5*time.Second, func() bool { return m.process().exitErr() != nil }) {
 		s.w.calls.Violation("%s is running on an older copy of its directory", m.name)
 	}
+
 	s.op.jobs <- job{old: m, sameID: s.sameIDs} // the operator resumes when it finishes this job
 	within(ctx, membershipTimeout, func() bool { return s.w.isRetired(m) })
 	return nil
@@ -281,10 +293,12 @@ func (s *simulation) rollBack(ctx context.Context, m *machine) (bool, error) {
 	if err := s.w.kill(m); err != nil {
 		return false, err
 	}
+
 	older := m.dir + ".older"
 	if err := copyDir(older, m.dir); err != nil {
 		return false, err
 	}
+
 	s.w.start(m)
 	if !within(ctx, convergeTimeout, func() bool { return reachesLeader(ctx, m) }) {
 		return false, nil
@@ -292,9 +306,11 @@ func (s *simulation) rollBack(ctx context.Context, m *machine) (bool, error) {
 	if err := s.w.kill(m); err != nil {
 		return false, err
 	}
+
 	m.dir = older
 	s.w.freeze(m, true)
 	defer s.w.freeze(m, false)
+
 	for range s.w.r.IntN(4) { // restart the copy while it is isolated; the cluster must still reject it afterward
 		s.w.start(m)
 		if err := s.w.kill(m); err != nil {
@@ -334,12 +350,14 @@ func newAddress(_ context.Context, s *simulation) error {
 	if len(moved) == 0 {
 		moved = s.w.members()[:1]
 	}
+
 	for _, m := range moved {
 		if err := s.w.kill(m); err != nil {
 			return err
 		}
 		s.w.move(m)
 	}
+
 	members := s.w.addresses()
 	for _, m := range moved {
 		if !slices.ContainsFunc(s.w.members(), func(o *machine) bool {
@@ -391,8 +409,10 @@ func (s *simulation) restoreSaved(ctx context.Context, at *machine, within time.
 	if s.saved == nil || at == nil || at.process().ready() == nil {
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, within)
 	defer cancel()
+
 	st := s.saved.state
 	r := history.Restored{Call: s.w.now(), See: func(object string) history.Seen {
 		return see(st, object)
@@ -411,11 +431,13 @@ func lostAckAfterInstall(ctx context.Context, s *simulation) error {
 	if l == nil {
 		return nil
 	}
+
 	m := pick(s.w.r, s.w.others(l))
 	n := m.process().ready()
 	if n == nil {
 		return nil
 	}
+
 	s.w.isolate(m)
 	cluster.Sleep(ctx, 3*time.Second)
 	s.w.calls.quiet.Store(s.w.r.IntN(3) > 0)
@@ -425,9 +447,11 @@ func lostAckAfterInstall(ctx context.Context, s *simulation) error {
 	s.w.record("heal", "connect, quiet=%t", s.w.calls.quiet.Load())
 	s.w.net.Delay(m.name, l.name, 60*time.Millisecond)
 	defer s.w.net.Delay(m.name, l.name, s.w.latency)
+
 	if !within(ctx, 2*time.Second, func() bool { return n.Status().SnapshotsInstalled > before }) {
 		return nil // the member did not need a snapshot
 	}
+
 	s.w.record("install", "%s installed a snapshot", m.name)
 	at := n.Status().LastIndex
 	if within(ctx, 4*time.Second, func() bool { return n.Status().LastIndex > at }) {
@@ -451,20 +475,24 @@ func stuckLeader(ctx context.Context, s *simulation) error {
 		return nil
 	}
 	defer s.op.resume()
+
 	if err := s.readEverywhere(ctx); err != nil {
 		return err
 	}
+
 	l = s.w.leader()
 	others := s.w.others(l)
 	if l == nil || len(others) != 4 {
 		return nil
 	}
+
 	s.w.r.Shuffle(len(others), func(i, k int) { others[i], others[k] = others[k], others[i] })
 	for _, m := range others[:2] {
 		if err := m.process().disk.Set(cluster.DiskStall); err != nil {
 			return err
 		}
 	}
+
 	s.w.cut(l, others[2], true)
 	s.w.cut(others[2], l, true)
 	s.w.record("stuck-leader",
@@ -482,10 +510,12 @@ func blankLog(ctx context.Context, s *simulation) error {
 	if err := s.w.kill(m); err != nil {
 		return err
 	}
+
 	logs, err := filepath.Glob(filepath.Join(m.dir, "raft", "wal", "*.wal"))
 	if err != nil || len(logs) == 0 {
 		return err
 	}
+
 	name := logs[len(logs)-1]
 	content, err := os.ReadFile(name)
 	if err != nil || len(bytes.Trim(content[min(len(content), 64):], "\x00")) == 0 { // the file never had an entry
@@ -494,6 +524,7 @@ func blankLog(ctx context.Context, s *simulation) error {
 	if err := os.Truncate(name, 0); err != nil {
 		return err
 	}
+
 	s.w.start(m)
 	s.w.record("blank", "start %s with %s truncated", m.name, filepath.Base(name))
 	within(ctx, 3*time.Second, func() bool { return m.process().exitErr() != nil || m.process().ready() != nil })
@@ -503,6 +534,7 @@ func blankLog(ctx context.Context, s *simulation) error {
 	if err := s.w.kill(m); err != nil {
 		return err
 	}
+
 	name = filepath.Join(m.dir, "raft", "wal", filepath.Base(name))
 	return os.WriteFile(name, content, 0o600)
 }

@@ -49,6 +49,7 @@ func narrowLinks(_ context.Context, s *simulation) error {
 	if r.IntN(3) == 0 {
 		only = pick(r, s.w.members()).name
 	}
+
 	for _, a := range s.w.all() {
 		for _, b := range s.w.all() {
 			if a != b && (only == "all" || only == a.name || only == b.name) {
@@ -58,6 +59,7 @@ func narrowLinks(_ context.Context, s *simulation) error {
 			}
 		}
 	}
+
 	s.w.record("narrow", "links of %s: %d bit/s, RTT %s, %.1f%% loss", only, bandwidth, rtt, 100*loss)
 	return nil
 }
@@ -69,6 +71,7 @@ func (s *simulation) whenStable(ctx context.Context, f func(leader *machine) err
 		return err
 	}
 	defer s.op.resume()
+
 	if !within(ctx, convergeTimeout, func() bool {
 		return s.w.leader() != nil && !slices.ContainsFunc(s.w.members(), func(m *machine) bool { return !follows(m) })
 	}) {
@@ -77,6 +80,7 @@ func (s *simulation) whenStable(ctx context.Context, f func(leader *machine) err
 	if err := s.readEverywhere(ctx); err != nil {
 		return err
 	}
+
 	if l := s.w.leader(); l != nil {
 		return f(l)
 	}
@@ -95,6 +99,7 @@ func degraded(ctx context.Context, s *simulation) error {
 		if err := s.serves(ctx, leader, catalog.PutKV{Key: "bulk", Value: make([]byte, r.IntN(500_000))}); err != nil {
 			return err
 		}
+
 		cluster.Sleep(ctx, time.Duration(r.IntN(1500))*time.Millisecond)
 		var err error
 		conditions := r.IntN(3)
@@ -104,6 +109,7 @@ func degraded(ctx context.Context, s *simulation) error {
 		if conditions != 1 {
 			err = errors.Join(err, narrowLinks(ctx, s))
 		}
+
 		s.w.start(late)
 		cluster.Sleep(ctx, time.Duration(r.IntN(2000))*time.Millisecond)
 		others := s.w.others(late)
@@ -116,12 +122,14 @@ func degraded(ctx context.Context, s *simulation) error {
 				err = errors.Join(err, s.w.kill(m))
 			}
 		}
+
 		start := s.w.now()
 		for _, m := range append(others[minority:], late) {
 			if err == nil {
 				err = s.serves(ctx, m, catalog.DeleteKV{Key: "bulk", IfExists: true})
 			}
 		}
+
 		s.w.record("degraded", "a bare majority served requests after %s: %v", s.w.now()-start, err)
 		return err
 	})
@@ -132,6 +140,7 @@ func degraded(ctx context.Context, s *simulation) error {
 func (s *simulation) serves(ctx context.Context, m *machine, cmd catalog.Command) error {
 	ctx, cancel := context.WithTimeout(ctx, degradedTimeout)
 	defer cancel()
+
 	err := errors.New("the node is not open")
 	for ; ctx.Err() == nil; cluster.Sleep(ctx, 100*time.Millisecond) {
 		n := m.process().ready()
@@ -145,6 +154,7 @@ func (s *simulation) serves(ctx context.Context, m *machine, cmd catalog.Command
 			return nil
 		}
 	}
+
 	return fmt.Errorf("%s made no progress for %s although a majority is up: %w; %s", m.name,
 		degradedTimeout, err, s.w.state())
 }
@@ -157,12 +167,15 @@ func (s *simulation) form(ctx context.Context) {
 		initial = 1
 		s.w.record("grown", "n1 starts alone")
 	}
+
 	for i := range initial {
 		id := fmt.Sprintf("n%d", i+1)
 		s.w.first[id] = id + ":7001"
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, membershipTimeout)
 	defer cancel()
+
 	for i := range s.w.nodes {
 		if id := fmt.Sprintf("n%d", i+1); i < initial {
 			s.w.start(s.w.newMachine(id, s.w.first))
@@ -170,6 +183,7 @@ func (s *simulation) form(ctx context.Context) {
 			s.op.join(ctx, id)
 		}
 	}
+
 	if ctx.Err() != nil {
 		s.w.calls.Violation("the cluster did not grow within %s; %s", membershipTimeout, s.w.state())
 	}
@@ -183,6 +197,7 @@ func wipeFounder(ctx context.Context, s *simulation) error {
 	if len(m.initial) != 1 {
 		return nil
 	}
+
 	return s.whenStable(ctx, func(*machine) error {
 		if s.w.isRetired(m) {
 			return nil
@@ -190,6 +205,7 @@ func wipeFounder(ctx context.Context, s *simulation) error {
 		if err := s.w.kill(m); err != nil {
 			return err
 		}
+
 		dir := m.dir
 		m.dir += ".wiped"
 		cluster.Sleep(ctx, time.Duration(s.w.r.IntN(2000))*time.Millisecond)
@@ -200,6 +216,7 @@ func wipeFounder(ctx context.Context, s *simulation) error {
 		if p.ready() != nil || !errors.Is(p.exitErr(), raftnode.ErrForgotten) {
 			s.w.calls.Violation("%s started with an empty directory: err = %v, want ErrForgotten", m.name, p.exitErr())
 		}
+
 		err := s.w.kill(m)
 		m.dir = dir
 		return err

@@ -51,6 +51,7 @@ func (l *lockChecker) try(ctx context.Context, k *caller) {
 		k.client = id
 		k.seq = 0
 	}
+
 	k.seq++
 	sent := k.c.w.now() // a command with a sequence number also renews its session
 	res, err := k.sendTo(ctx, k.reach(), state.Envelope{Client: k.client, Sequence: k.seq, Ack: k.seq - 1},
@@ -67,6 +68,7 @@ func (l *lockChecker) try(ctx context.Context, k *caller) {
 func (l *lockChecker) granted(c *calls, token catalog.Revision, safeUntil time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	safeUntil -= time.Millisecond // allow for the resolution of the lease clock
 	switch now := c.w.now(); {
 	case now >= safeUntil:
@@ -76,6 +78,7 @@ func (l *lockChecker) granted(c *calls, token catalog.Revision, safeUntil time.D
 	case token <= l.token:
 		c.Violation("lock tokens did not increase: token %d was granted after token %d", token, l.token)
 	}
+
 	l.token = token
 	l.safeUntil = safeUntil
 }

@@ -77,9 +77,11 @@ func (p *process) exitErr() error {
 	default:
 		return nil
 	}
+
 	if p.err != nil {
 		return p.err
 	}
+
 	select {
 	case <-p.node.Done():
 		return p.node.Err()
@@ -168,10 +170,12 @@ func (r *recorder) Write(p []byte) (int, error) {
 func (w *world) newMachine(id string, initial map[string]string) *machine {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	name := id
 	for n := 2; w.named(name) != nil; n++ {
 		name = fmt.Sprintf("%s-%d", id, n)
 	}
+
 	m := &machine{
 		id: id, name: name, addr: name + ":7001", dir: filepath.Join(w.cfg.Dir, name), initial: maps.Clone(initial),
 		clock: cluster.NewClock(), log: &recorder{},
@@ -180,6 +184,7 @@ func (w *world) newMachine(id string, initial map[string]string) *machine {
 		w.net.Delay(m.name, o.name, w.latency)
 		w.net.Delay(o.name, m.name, w.latency)
 	}
+
 	w.net.Delay(m.name, cluster.ClientHost, w.latency)
 	w.net.Delay(cluster.ClientHost, m.name, w.latency)
 	w.assignIP(m)
@@ -202,6 +207,7 @@ func (w *world) start(m *machine) {
 	if m.process() != nil {
 		return
 	}
+
 	// The configuration always lists the same nodes, at their current addresses.
 	initial := maps.Clone(m.initial)
 	for id, addr := range w.addresses() {
@@ -209,9 +215,11 @@ func (w *world) start(m *machine) {
 			initial[id] = addr
 		}
 	}
+
 	if _, ok := initial[m.id]; ok {
 		initial[m.id] = m.addr
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	p := &process{
 		m: m, cancel: cancel, opened: make(chan struct{}), port: &port{Network: w.net.Host(m.name)},
@@ -223,6 +231,7 @@ func (w *world) start(m *machine) {
 		Network: p.port, LookupHost: w.dns.LookupHost, Faults: p.disk, Clock: m.clock,
 		Logger: slog.New(slog.NewTextHandler(m.log, &slog.HandlerOptions{Level: w.cfg.LogLevel})),
 	}
+
 	m.current.Store(p)
 	w.record("start", "start %s", m.name)
 	w.background.Go(func() {
@@ -248,6 +257,7 @@ func (w *world) kill(m *machine) error {
 	if p == nil {
 		return nil
 	}
+
 	synctest.Wait()
 	was := m.dir
 	m.images++
@@ -255,6 +265,7 @@ func (w *world) kill(m *machine) error {
 	if err := copyDir(m.dir, was); err != nil {
 		return fmt.Errorf("copy directory of %s: %w", m.name, err)
 	}
+
 	p.port.dead.Store(true)
 	p.disk.dead.Store(true)
 	w.net.Crash(m.name)
@@ -316,15 +327,18 @@ func copyFile(to, from string) (err error) {
 		return err
 	}
 	defer func() { _ = src.Close() }()
+
 	info, err := src.Stat()
 	if err != nil {
 		return err
 	}
+
 	dst, err := os.OpenFile(to, os.O_CREATE|os.O_EXCL|os.O_WRONLY, info.Mode().Perm())
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, dst.Close()) }()
+
 	for at := int64(0); ; {
 		data, err := unix.Seek(int(src.Fd()), at, unix.SEEK_DATA)
 		if errors.Is(err, syscall.ENXIO) {
@@ -332,6 +346,7 @@ func copyFile(to, from string) (err error) {
 		} else if err != nil {
 			return err
 		}
+
 		hole, err := unix.Seek(int(src.Fd()), data, unix.SEEK_HOLE)
 		if err != nil {
 			return err

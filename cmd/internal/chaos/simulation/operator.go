@@ -85,14 +85,17 @@ func (o *operator) replace(ctx context.Context, j job) {
 	if !j.lost && o.w.isRetired(j.old) { // the previous job replaced the machine, and its ID may be reused
 		return
 	}
+
 	id := j.old.id
 	if !j.sameID {
 		id = fmt.Sprintf("n%d", o.next)
 		o.next++
 	}
+
 	o.w.record("replace", "replace %s with a new machine as %s, %s", j.old.name, id, map[bool]string{
 		true: "adding first", false: "removing first",
 	}[j.before || j.lost])
+
 	switch {
 	case j.lost:
 		o.settings(ctx, uint32(o.w.nodes))

@@ -53,6 +53,7 @@ func Run(ctx context.Context, cfg Config) *History {
 	for i := range 3 {
 		callers.Go(func() { w.calls.caller(i).run(load, 150*time.Millisecond) })
 	}
+
 	callers.Go(func() { w.calls.caller(9).fill(load) })
 	callers.Go(func() { w.calls.contendForLock(load) })
 	callers.Go(func() { w.runZnodeLoad(load) })
@@ -108,6 +109,7 @@ func (s *simulation) injectFaults(ctx context.Context) error {
 			}
 			cluster.Sleep(ctx, time.Duration(r.IntN(700))*time.Millisecond)
 		}
+
 		cluster.Sleep(ctx, time.Duration(500+r.IntN(3000))*time.Millisecond)
 		if r.IntN(4) > 0 {
 			if err := s.w.heal(); err != nil {
@@ -131,6 +133,7 @@ func (s *simulation) readEverywhere(ctx context.Context) error {
 		if m.process().ready() == nil {
 			continue // the node is waiting to be added
 		}
+
 		for end := s.w.now() + convergeTimeout; !s.w.isRetired(m); { // the operator may replace the machine meanwhile
 			call := s.w.now()
 			try, cancel := context.WithTimeout(ctx, 2*time.Second)
@@ -159,6 +162,7 @@ func (s *simulation) choose() (fault, bool) {
 			all = append(all, f)
 		}
 	}
+
 	if len(all) == 0 {
 		return fault{}, false
 	}
@@ -173,15 +177,19 @@ func (s *simulation) recover(ctx context.Context, stopLoad func()) error {
 	if err := s.write("healing"); err != nil {
 		return err
 	}
+
 	change, cancel := context.WithTimeout(ctx, membershipTimeout)
 	defer cancel()
+
 	if err := s.op.idle(change); err != nil {
 		return fmt.Errorf("membership change is still incomplete %s after healing; %s", membershipTimeout, s.w.state())
 	}
+
 	stopLoad()
 	if err := s.equal(ctx); err != nil {
 		return err
 	}
+
 	s.readAll(ctx)
 	return s.w.checkZooKeeperPorts(ctx)
 }
@@ -217,6 +225,7 @@ func (s *simulation) equal(ctx context.Context) error {
 				}
 			}
 		}
+
 		if open == len(s.w.members()) && len(states) == 1 {
 			return nil
 		}
@@ -231,6 +240,7 @@ func (s *simulation) equal(ctx context.Context) error {
 func (s *simulation) readAll(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, convergeTimeout)
 	defer cancel()
+
 	for _, m := range s.w.members() {
 		n := m.process().ready()
 		call := s.w.now()

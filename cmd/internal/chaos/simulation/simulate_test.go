@@ -75,10 +75,12 @@ func simulateSeeds(t *testing.T, target string, run scenario) {
 		simulate(t, target, run)
 		return
 	}
+
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var mu sync.Mutex // guards the variables below
 	total := history.Report{Counts: map[string]int{}}
 	next := *seed
@@ -90,6 +92,7 @@ func simulateSeeds(t *testing.T, target string, run scenario) {
 		next++
 		return next - 1, next <= *seed+*seeds && (failed == 0 || !*first)
 	}
+
 	var workers sync.WaitGroup
 	for range runtime.GOMAXPROCS(0) {
 		workers.Go(func() {
@@ -104,6 +107,7 @@ func simulateSeeds(t *testing.T, target string, run scenario) {
 					c.Env = append(os.Environ(), "GOMAXPROCS=1", "GOGC=400")
 					out, err = c.CombinedOutput()
 				}
+
 				mu.Lock()
 				made++
 				add(&total, string(out))
@@ -115,6 +119,7 @@ func simulateSeeds(t *testing.T, target string, run scenario) {
 			}
 		})
 	}
+
 	workers.Wait()
 	t.Logf("%d of %d seeds failed: %d calls, %d acknowledged, %d unknown, %d failed; %v", failed, made, total.Calls,
 		total.Acked, total.Unknown, total.Failed, total.Counts)
@@ -128,6 +133,7 @@ func add(total *history.Report, out string) {
 	if json.Unmarshal([]byte(line), &r) != nil {
 		return // the process exited before printing its report
 	}
+
 	total.Calls += r.Calls
 	total.Acked += r.Acked
 	total.Unknown += r.Unknown
@@ -159,8 +165,10 @@ func simulate(t *testing.T, target string, run scenario) {
 	if *debug {
 		cfg.LogLevel = slog.LevelDebug
 	}
+
 	done := make(chan struct{})
 	defer close(done)
+
 	go func() {
 		for ticker := time.Tick(hangs); ; {
 			select {
@@ -177,6 +185,7 @@ func simulate(t *testing.T, target string, run scenario) {
 			} // otherwise, the run is only slow and not stuck
 		}
 	}()
+
 	started := time.Now()
 	checkHistory, left := historyOf(t, cfg, run)
 	made := time.Since(started)
@@ -185,10 +194,12 @@ func simulate(t *testing.T, target string, run scenario) {
 	if left != "" {
 		r.Add("goroutines", "no goroutine outlives its node", left)
 	}
+
 	line, err := json.Marshal(r)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	fmt.Println(reportLine + string(line))
 	t.Logf("simulated in %s, checked in %s", made.Round(time.Millisecond),
 		(time.Since(started) - made).Round(time.Millisecond))

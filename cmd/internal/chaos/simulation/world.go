@@ -72,6 +72,7 @@ func newWorld(cfg Config) *world {
 		writeLatency: time.Duration(100+r.IntN(8000)) * time.Microsecond,
 		cuts:         map[[2]string]bool{}, frozen: map[string]bool{}, counts: map[string]int{}, lastIP: firstIP,
 	}
+
 	w.dns = cluster.NewDNS(func(effect string) {
 		w.mu.Lock()
 		defer w.mu.Unlock()
@@ -83,6 +84,7 @@ func newWorld(cfg Config) *world {
 	if r.IntN(4) > 0 { // in the remaining runs, no log is ever compacted
 		w.threshold = uint64(8 + r.IntN(40))
 	}
+
 	w.snapshotInterval = time.Duration(50+r.IntN(600)) * time.Millisecond
 	w.calls = newCalls(w)
 	return w
@@ -241,6 +243,7 @@ func (w *world) connect() {
 	w.dns.Heal()
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	w.cuts = map[[2]string]bool{}
 	w.frozen = map[string]bool{}
 	for _, a := range w.machines {

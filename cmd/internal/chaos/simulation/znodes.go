@@ -51,12 +51,14 @@ func (w *world) runZnodeLoad(ctx context.Context) {
 	if !w.usesZnodes() {
 		return
 	}
+
 	load := &history.ZnodeLoad{
 		H: w.calls.History, Seed: w.cfg.Seed, Quiet: w.calls.quiet.Load,
 		Dial: func(ctx context.Context, r *rand.Rand) (net.Conn, error) {
 			return w.dialZooKeeper(ctx, pick(r, w.all()))
 		},
 	}
+
 	var callers sync.WaitGroup
 	for i, kind := range []string{
 		history.ZnodeRegisters, history.ZnodeOrder, history.ZnodeWatches, history.ZnodeLocks,
@@ -73,6 +75,7 @@ func (w *world) checkZooKeeperPorts(ctx context.Context) error {
 	if !w.usesZnodes() {
 		return nil
 	}
+
 	for _, m := range w.members() {
 		err := cluster.Until(ctx, writeTimeout, func(ctx context.Context) string {
 			if err := w.writeZnode(ctx, m); err != nil {
@@ -93,11 +96,13 @@ func (w *world) writeZnode(ctx context.Context, m *machine) error {
 		return err
 	}
 	defer context.AfterFunc(ctx, func() { _ = raw.Close() })() //nolint:errcheck // the write has timed out
+
 	conn, err := zk.Connect(raw, zk.Session{Timeout: writeTimeout})
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
+
 	f, err := conn.Do(zk.SetData("/", nil, zk.Any))
 	if err == nil && f.Code != 0 {
 		err = fmt.Errorf("setData failed with code %d", f.Code)

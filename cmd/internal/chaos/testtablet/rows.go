@@ -64,14 +64,17 @@ func (s *Servers) Write(ctx context.Context, writers int, seed uint64) (Written,
 		return sum, err
 	}
 	defer func() { _ = c.Close() }()
+
 	if err := create(ctx, c); err != nil {
 		return sum, err
 	}
+
 	t, err := kv.OpenTable(ctx, c, table)
 	if err != nil {
 		return sum, err
 	}
 	defer func() { _ = t.Close() }()
+
 	var newest atomic.Int64 // number of the newest partition
 	var all sync.WaitGroup
 	errs := make([]error, writers)
@@ -85,18 +88,21 @@ func (s *Servers) Write(ctx context.Context, writers int, seed uint64) (Written,
 			errs[i] = errors.Join(errs[i], w.readAll(&sums[i]))
 		})
 	}
+
 	r := rand.New(rand.NewPCG(seed, uint64(writers)))
 	for cluster.Sleep(ctx, partitionEvery); ctx.Err() == nil; cluster.Sleep(ctx, partitionEvery) {
 		// The rescale may fail, in which case the next partition has the old bucket count.
 		_, _ = c.Do(ctx, catalog.RescaleTable{Table: table, Buckets: 1 + r.Int32N(8)}) //nolint:errcheck // see above
 		newest.Add(1)
 	}
+
 	all.Wait()
 	for _, w := range sums {
 		sum.Acked = sum.Acked + w.Acked
 		sum.Rejected = sum.Rejected + w.Rejected
 		sum.Keys = sum.Keys + w.Keys
 	}
+
 	sum.Found, err = kv.CheckDir(s.dir)
 	return sum, errors.Join(errors.Join(errs...), err)
 }
@@ -131,15 +137,18 @@ func (w *writer) put(newest int, sum *Written) error {
 		f = &keyState{}
 		w.keys[k] = f
 	}
+
 	f.tried++
 	ctx, cancel := context.WithTimeout(context.Background(), putTimeout)
 	defer cancel()
+
 	route, err := w.t.Put(ctx, k.row(), []byte(strconv.Itoa(f.tried)))
 	if err != nil {
 		sum.Rejected++
 		cluster.Sleep(ctx, 50*time.Millisecond)
 		return nil
 	}
+
 	sum.Acked++
 	f.acked = f.tried
 	cluster.Sleep(ctx, 5*time.Millisecond)
@@ -161,10 +170,12 @@ func (f *keyState) at(k key, r routing.Route) error {
 func (w *writer) readAll(sum *Written) error {
 	ctx, cancel := context.WithTimeout(context.Background(), readTimeout)
 	defer cancel()
+
 	for k, f := range w.keys {
 		if f.acked == 0 {
 			continue
 		}
+
 		row, route, err := w.t.Get(ctx, k.row())
 		if err != nil {
 			return fmt.Errorf("read key %d of %s (last acknowledged value %d): %w", k.a, k.partition, f.acked, err)
@@ -173,6 +184,7 @@ func (w *writer) readAll(sum *Written) error {
 			return fmt.Errorf("key %d of %s is %q, want between %d (acknowledged) and %d (attempted)", k.a, k.partition,
 				row.GetValue(), f.acked, f.tried)
 		}
+
 		if err := f.at(k, route); err != nil {
 			return err
 		}

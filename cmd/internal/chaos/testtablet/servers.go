@@ -51,9 +51,11 @@ func New(c *cluster.Cluster) *Servers {
 func (s *Servers) Start(id int) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if s.running[id] != nil {
 		return fmt.Errorf("tablet server %d is already running", id)
 	}
+
 	cmd, err := s.c.ClientProcess(Subcommand, strconv.Itoa(id), s.dir, strings.Join(s.c.Endpoints(), ","))
 	if err != nil {
 		return err
@@ -61,10 +63,12 @@ func (s *Servers) Start(id int) error {
 	if _, err := cmd.StdinPipe(); err != nil { // the pipe closes when the parent exits
 		return err
 	}
+
 	cmd.Stderr = os.Stderr
 	if err := cmd.Start(); err != nil {
 		return err
 	}
+
 	s.running[id] = cmd
 	return nil
 }
@@ -105,29 +109,36 @@ func Serve(dial func(context.Context, string) (net.Conn, error), args []string) 
 	if len(args) != 3 {
 		return fmt.Errorf("arguments %q: want ID, directory and endpoints", args)
 	}
+
 	id, err := strconv.ParseInt(args[0], 10, 32)
 	if err != nil {
 		return err
 	}
+
 	opts := []client.Option{client.WithDialer(dial), client.WithName("tablet-" + args[0])}
 	if dir := os.Getenv("STAVE_CERTS_DIR"); dir != "" {
 		opts = append(opts, client.WithCertsDir(dir))
 	}
+
 	c, err := client.New(strings.Split(args[2], ","), opts...)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = c.Close() }()
+
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
+
 	go func() {
 		defer cancel()
 		_, _ = io.Copy(io.Discard, os.Stdin) //nolint:errcheck // stdin is closed when the parent exits
 	}()
+
 	s := kv.New(kv.Config{
 		ID: catalog.ServerID(id), Dir: args[1], TTL: ttl, Client: c, Logger: slog.New(slog.DiscardHandler),
 	})

@@ -45,6 +45,7 @@ func (f *fault) unsupported(c *cluster.Cluster) error {
 		err = c.Supports(cluster.DiskFaults)
 	default:
 	}
+
 	if err == nil && f.needs != "" {
 		err = c.Supports(f.needs)
 	}

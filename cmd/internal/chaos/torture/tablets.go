@@ -151,6 +151,7 @@ func outdatedISRChange(ctx context.Context, t *torturer) error {
 		}
 		cluster.Sleep(ctx, replica.TTL/2)
 	}
+
 	cluster.Sleep(ctx, replica.TTL)
 	return attempt(func(ctx context.Context, t *torturer) error { return t.c.DeliverISRChanges(ctx) })(ctx, t)
 }

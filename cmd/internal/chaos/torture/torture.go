@@ -97,6 +97,7 @@ func Run(ctx context.Context, c *cluster.Cluster, cfg Config) *history.Result {
 	if err == nil {
 		converged, err = t.run(ctx)
 	}
+
 	r := history.Check(c, h)
 	result.Report = r
 	r.AddError("convergence", history.ConvergenceRule, converged)
@@ -109,6 +110,7 @@ func Run(ctx context.Context, c *cluster.Cluster, cfg Config) *history.Result {
 		r.AddError("faults", "the faults took effect, and writes succeeded within 10 s of each healing",
 			cmp.Or(err, r.RequireEffects(t.requiredEffects()...)))
 	}
+
 	for _, reason := range slices.Sorted(maps.Keys(omitted)) {
 		r.Skip("faults", fmt.Sprintf("did not inject %s (%s)", strings.Join(omitted[reason], ", "), reason))
 	}
@@ -129,6 +131,7 @@ func (t *torturer) selectFaults() map[string][]string {
 			all = append(all, f)
 		}
 	}
+
 	for _, f := range all {
 		if err := f.unsupported(t.c); err != nil {
 			omitted[err.Error()] = append(omitted[err.Error()], f.name)
@@ -155,6 +158,7 @@ func (t *torturer) requiredEffects() (effects []string) {
 		require(completeRun, cluster.LinkFaults, "isolate partition late-isr-accepted late-isr-rejected")
 		return effects
 	}
+
 	require(2*time.Minute, "",
 		"kill pause leader-change installed duplicate events rejected znode-resumed znode-events znode-locked")
 	require(2*time.Minute, cluster.LinkFaults, "isolate")
@@ -185,6 +189,7 @@ func (t *torturer) run(ctx context.Context) (converged, err error) {
 		}
 	}
 	defer load.Observe(200 * time.Millisecond)()
+
 	err = t.injectFaults(ctx)
 	stopLoad()
 	wg.Wait()
@@ -209,6 +214,7 @@ func (t *torturer) injectFaults(ctx context.Context) error {
 		if t.r.IntN(3) == 0 {
 			t.victim = t.any()
 		}
+
 		before := len(t.c.Events())
 		var names []string
 		wide := round%4 == 0
@@ -220,6 +226,7 @@ func (t *torturer) injectFaults(ctx context.Context) error {
 			chosen = []fault{unused[0]}
 			wide = wide || unused[0].wide
 		}
+
 		for _, f := range chosen {
 			unused = slices.DeleteFunc(unused, func(u fault) bool { return u.name == f.name })
 			if err := f.do(ctx, t); err != nil {
@@ -232,6 +239,7 @@ func (t *torturer) injectFaults(ctx context.Context) error {
 				cluster.Sleep(ctx, 300*time.Millisecond)
 			}
 		}
+
 		at := time.Since(t.c.StartTime()).Seconds()
 		t.Log("%6.1f s  %s: %s", at, strings.Join(names, " + "), t.actionsSince(before))
 		cluster.Sleep(ctx, t.Every/2+time.Duration(t.r.Int64N(int64(t.Every))))
@@ -243,6 +251,7 @@ func (t *torturer) injectFaults(ctx context.Context) error {
 			}
 			continue
 		}
+
 		errs = append(errs, fmt.Errorf("%w after %s at %.1f s: %w", errNotRecovered, strings.Join(names, " + "), at, err))
 		t.Log("%v", errs[len(errs)-1])
 		bad++
@@ -273,14 +282,17 @@ func (t *torturer) pick(wide bool) []fault {
 		name := t.Nemeses[t.r.IntN(len(t.Nemeses))]
 		return []fault{{name: name, do: func(ctx context.Context, t *torturer) error { return t.c.Nemesis(ctx, name, t.r) }}}
 	}
+
 	first := process
 	if t.r.IntN(4) == 0 && t.c.Supports(cluster.DiskFaults) == nil {
 		first = disk
 	}
+
 	others := []class{network, disk, wholeCluster}[:first]
 	if t.c.Supports(cluster.DiskFaults) != nil {
 		others = []class{network, network, wholeCluster}
 	}
+
 	// In a wide round, the last fault is the wide one half of the time.
 	wideLast := wide && t.r.IntN(2) == 0
 	return append(t.choose(others[t.r.IntN(len(others))], wide && !wideLast), t.choose(first, wideLast)...)
@@ -307,14 +319,17 @@ func (t *torturer) heal(ctx context.Context, all bool) error {
 	if err := history.Recover(ctx, t.c, t.h); err != nil {
 		return err
 	}
+
 	change, cancel := context.WithTimeout(ctx, membershipTimeout)
 	defer cancel()
+
 	for err := t.members(change); err != nil; err = t.members(change) {
 		if change.Err() != nil {
 			return fmt.Errorf("membership change did not complete within %s: %w", membershipTimeout, err)
 		}
 		cluster.Sleep(change, 100*time.Millisecond)
 	}
+
 	if !all {
 		return nil
 	}
@@ -329,15 +344,18 @@ func (t *torturer) members(ctx context.Context) error {
 	if !t.changing {
 		return nil
 	}
+
 	do := t.c.Leave
 	if t.wantSpares {
 		do = t.c.Join
 	}
+
 	for _, id := range t.c.Spares() {
 		if err := do(ctx, id); err != nil {
 			return err
 		}
 	}
+
 	t.changing = false
 	return nil
 }

@@ -21,6 +21,7 @@ func TestFiles(t *testing.T) {
 			t.Errorf("GET %s returned status %d and header %v, want 200 with a content type and the policy",
 				path, w.Code, header)
 		}
+
 		again := httptest.NewRequest("GET", path, nil)
 		again.Header.Set("If-None-Match", header.Get("ETag"))
 		w = httptest.NewRecorder()
@@ -29,6 +30,7 @@ func TestFiles(t *testing.T) {
 			t.Errorf("GET %s with a matching ETag: status = %d, want 304", path, w.Code)
 		}
 	}
+
 	if files["/"] == nil || files["/console/main.js"] == nil {
 		t.Errorf("the page or its script is missing: %v", files)
 	}

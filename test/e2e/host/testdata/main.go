@@ -23,6 +23,7 @@ func main() {
 		log.Fatal(err)
 	}
 	defer members.Shutdown()
+
 	ctx := context.Background()
 	logger := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))
 	srv, err := stave.Start(ctx, stave.Config{Dir: "data", Logger: logger})
@@ -30,6 +31,7 @@ func main() {
 		log.Fatal(err)
 	}
 	defer srv.Close()
+
 	if _, err := srv.Client().Put(ctx, "member", []byte(members.LocalNode().Name)); err != nil {
 		log.Fatal(err)
 	}

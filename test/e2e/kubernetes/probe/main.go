@@ -50,6 +50,7 @@ func write(args []string) error {
 	if err != nil {
 		return err
 	}
+
 	for i := 0; ; i++ {
 		key := fmt.Sprint("probe/", i)
 		start := time.Now()
@@ -93,12 +94,14 @@ func scrape(args []string) error {
 	if err != nil {
 		return err
 	}
+
 	c := http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{TLSClientConfig: cfg}}
 	r, err := c.Get("https://" + net.JoinHostPort(args[0], "7501") + "/metrics")
 	if err != nil {
 		return err
 	}
 	defer r.Body.Close()
+
 	cert := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: r.TLS.PeerCertificates[0].Raw})
 	fmt.Println(base64.StdEncoding.EncodeToString(cert))
 	_, err = io.Copy(os.Stdout, r.Body)
@@ -111,15 +114,18 @@ func znode(args []string) error {
 	if err != nil {
 		return err
 	}
+
 	dial := net.DialTimeout
 	if args[1] == "tls" {
 		dial = func(network, addr string, _ time.Duration) (net.Conn, error) { return tls.Dial(network, addr, cfg) }
 	}
+
 	c, _, err := zk.Connect(args[:1], 10*time.Second, zk.WithDialer(dial))
 	if err != nil {
 		return err
 	}
 	defer c.Close()
+
 	_, err = c.Create("/probe", nil, zk.FlagSequence, zk.WorldACL(zk.PermAll))
 	return err
 }

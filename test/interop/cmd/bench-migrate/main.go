@@ -60,14 +60,17 @@ func run(ctx context.Context, parent string, sizes []string, rounds int) error {
 		if err != nil || znodes < 1 {
 			return fmt.Errorf("-znodes contains %q, want a positive number", size)
 		}
+
 		dir, err := os.MkdirTemp(parent, "stave-bench-migrate-")
 		if err != nil {
 			return err
 		}
+
 		row, err := measure(ctx, dir, znodes)
 		if err != nil {
 			return fmt.Errorf("%w\nthe logs are in %s", err, dir)
 		}
+
 		fmt.Println("|", strings.Join(row, " | "), "|")
 		if err := os.RemoveAll(dir); err != nil {
 			return err
@@ -81,14 +84,17 @@ func measure(ctx context.Context, dir string, znodes int) (row []string, _ error
 	if err := writeTree(filepath.Join(dir, cutover.ZooKeeperDir), znodes); err != nil {
 		return nil, err
 	}
+
 	logf := log.New(os.Stderr, "", 0).Printf
 	m, err := cutover.Start(ctx, cutover.Config{Dir: dir, JVMOptions: []string{"-Xmx2g"}, Logf: logf})
 	if err != nil {
 		return nil, err
 	}
 	defer m.Close()
+
 	clients, ctx := cutover.NewClients(ctx)
 	defer clients.Close()
+
 	if err := clients.StartCurator(ctx, m); err != nil {
 		return nil, err
 	}
@@ -100,6 +106,7 @@ func measure(ctx context.Context, dir string, znodes int) (row []string, _ error
 	if _, err := m.Mirror(ctx); err != nil {
 		return nil, errors.Join(err, context.Cause(ctx))
 	}
+
 	mirror := time.Since(mirroring)
 	// Stave serves until the import starts, so a client must not know its addresses any earlier.
 	for i := range goClients {
@@ -111,9 +118,11 @@ func measure(ctx context.Context, dir string, znodes int) (row []string, _ error
 		defer conn.Close()
 		clients.Repeat(ctx, fmt.Sprint("Go ", i+1), writeInterval, writer(conn, fmt.Sprint("/writer-", i)))
 	}
+
 	if err := clients.AwaitProgress(ctx, 100); err != nil {
 		return nil, err
 	}
+
 	started := time.Now()
 	steps, err := m.CutOver(ctx)
 	if err != nil {
@@ -122,6 +131,7 @@ func measure(ctx context.Context, dir string, znodes int) (row []string, _ error
 	if err := clients.AwaitProgress(ctx, 100); err != nil {
 		return nil, err
 	}
+
 	var times []time.Time
 	for _, prefix := range milestones {
 		i := slices.IndexFunc(steps, func(s cutover.Step) bool { return strings.HasPrefix(s.Text, prefix) })
@@ -130,15 +140,18 @@ func measure(ctx context.Context, dir string, znodes int) (row []string, _ error
 		}
 		times = append(times, steps[i].Time)
 	}
+
 	row = []string{strconv.Itoa(znodes), seconds(mirror), seconds(times[0].Sub(started))}
 	for _, t := range times[1:] {
 		row = append(row, seconds(t.Sub(times[0])))
 	}
+
 	pauses := clients.Pauses(started)
 	for _, p := range pauses {
 		logf("    %-20s paused from %s to %s after the fence was requested", p.Client,
 			seconds(p.Start.Sub(times[0])), seconds(p.Start.Add(p.Length).Sub(times[0])))
 	}
+
 	for _, kind := range []string{"Go", "Curator writer", "Curator contender"} {
 		var longest time.Duration
 		for _, p := range pauses {
@@ -148,6 +161,7 @@ func measure(ctx context.Context, dir string, znodes int) (row []string, _ error
 		}
 		row = append(row, seconds(longest))
 	}
+
 	content, _ := os.ReadFile("/proc/loadavg") // only on Linux
 	load, _, _ := strings.Cut(string(content), " ")
 	return append(row, load), clients.Finish(ctx)
@@ -165,6 +179,7 @@ func writer(conn *zk.Conn, path string) func() (bool, error) {
 			created = err == nil || errors.Is(err, zk.ErrNodeExists)
 			return err == nil, nil
 		}
+
 		stat, err := conn.Set(path, make([]byte, znodeBytes), -1)
 		switch {
 		case errors.Is(err, zk.ErrNoNode), errors.Is(err, zk.ErrSessionExpired):
@@ -174,6 +189,7 @@ func writer(conn *zk.Conn, path string) func() (bool, error) {
 		case stat.Version <= version:
 			return false, fmt.Errorf("%s has version %d after a write, want more than %d", path, stat.Version, version)
 		}
+
 		version = stat.Version
 		return true, nil
 	}
@@ -187,6 +203,7 @@ func writeTree(dir string, znodes int) error {
 		Data: make([]byte, znodeBytes), ACL: []znode.ACL{{Permissions: znode.PermAll, Identity: znode.Anyone}},
 		Czxid: 1, Mzxid: 1, Pzxid: 1,
 	}
+
 	root := *tree.Node("/")
 	for first := 0; first < znodes; first += fanOut {
 		path := fmt.Sprint("/parent-", first/fanOut)
@@ -198,11 +215,13 @@ func writeTree(dir string, znodes int) error {
 			tree.Put(fmt.Sprint(path, "/child-", i), &leaf)
 		}
 	}
+
 	tree.Put("/", &root)
 	var file bytes.Buffer
 	if err := zkdata.WriteSnapshot(&file, tree); err != nil {
 		return err
 	}
+
 	for _, node := range []string{"n1", "n2", "n3"} {
 		data := filepath.Join(dir, node, "version-2")
 		if err := errors.Join(

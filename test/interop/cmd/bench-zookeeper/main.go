@@ -89,6 +89,7 @@ func compare(ctx context.Context, cfg config, dir string) (err error) {
 			return fmt.Errorf("populate %s: %w", t.system, err)
 		}
 	}
+
 	// Round 0 is not recorded. It lets the JVM compile the code of every workload.
 	for round := range cfg.rounds + 1 {
 		for _, t := range order {
@@ -98,9 +99,11 @@ func compare(ctx context.Context, cfg config, dir string) (err error) {
 		}
 		slices.Reverse(order)
 	}
+
 	if err := errors.Join(stave.verify(ctx), zooKeeper.verify(ctx)); err != nil {
 		return err
 	}
+
 	report(cfg, stave, zooKeeper)
 	return nil
 }
@@ -112,6 +115,7 @@ func (t *target) round(ctx context.Context, cfg config, round int) error {
 		if err != nil {
 			return fmt.Errorf("%s: %w", w.name, err)
 		}
+
 		var total int64
 		for i := range nodes {
 			rss, err := t.ensemble.RSS(i)
@@ -120,6 +124,7 @@ func (t *target) round(ctx context.Context, cfg config, round int) error {
 			}
 			total += rss
 		}
+
 		memory := float64(total) / nodes / (1 << 20)
 		progress += fmt.Sprintf(" %s %.0f/s %.0f MiB;", w.name, rate, memory)
 		if round > 0 {
@@ -127,6 +132,7 @@ func (t *target) round(ctx context.Context, cfg config, round int) error {
 			t.memory = append(t.memory, memory)
 		}
 	}
+
 	fmt.Fprintln(os.Stderr, strings.TrimSuffix(progress, ";"))
 	return nil
 }

@@ -113,13 +113,16 @@ func (t *target) populate(ctx context.Context, cfg config) error {
 			return err
 		})
 	}
+
 	if err := group.Wait(); err != nil {
 		return err
 	}
+
 	fill := workload{request: (*session).create, more: func(s *session, _ bool) bool { return s.children < s.base }}
 	if _, err := t.measure(ctx, fill, 0); err != nil {
 		return err
 	}
+
 	fmt.Fprintf(os.Stderr, "%s: created %d sessions and %d znodes in %.1f s\n",
 		t.system, cfg.sessions, cfg.znodes, time.Since(start).Seconds())
 	return nil
@@ -142,6 +145,7 @@ func (t *target) measure(ctx context.Context, w workload, duration time.Duration
 			return ctx.Err()
 		})
 	}
+
 	err := group.Wait()
 	return float64(requests.Load()) / time.Since(start).Seconds(), err
 }

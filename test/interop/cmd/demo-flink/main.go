@@ -46,6 +46,7 @@ func demo(ctx context.Context, dir string) error {
 		return err
 	}
 	defer example.Close()
+
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
 	defer cancel()
 
@@ -55,6 +56,7 @@ func demo(ctx context.Context, dir string) error {
 		return err
 	}
 	defer job.Kill()
+
 	if err := write(ctx, example, job, days[:1]); err != nil {
 		return err
 	}
@@ -71,10 +73,12 @@ func demo(ctx context.Context, dir string) error {
 	if err := example.Exec(ctx, "rescale", "--buckets", "5"); err != nil {
 		return err
 	}
+
 	leader, err := example.Stave.Leader(ctx)
 	if err != nil {
 		return err
 	}
+
 	example.Stave.Kill(leader)
 	if err := write(ctx, example, job, days); err != nil {
 		return err
@@ -88,6 +92,7 @@ func demo(ctx context.Context, dir string) error {
 		fmt.Printf(format, p.Name, p.StaveCount, strings.Trim(fmt.Sprint(p.LakeCounts), "[]"),
 			fmt.Sprint(p.Scanned, " of ", flinkjob.Keys), fmt.Sprint(p.Queried, " of ", flinkjob.Keys))
 	}
+
 	if err == nil {
 		fmt.Println("\nEvery key was found once with its latest value, and no bucket had two writers.")
 	}

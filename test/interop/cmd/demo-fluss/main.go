@@ -73,8 +73,10 @@ func demo(ctx context.Context, dir string) error {
 		return err
 	}
 	defer sql.Close()
+
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Minute)
 	defer cancel()
+
 	if err := execute(ctx, sql,
 		"CREATE TABLE orders (id INT, item STRING, region STRING) PARTITIONED BY (region)",
 		"ALTER TABLE orders ADD PARTITION (region = 'europe')",
@@ -83,6 +85,7 @@ func demo(ctx context.Context, dir string) error {
 	); err != nil {
 		return err
 	}
+
 	if err := failOver(ctx, stave, fluss, sql); err != nil {
 		return err
 	}
@@ -98,21 +101,25 @@ func failOver(
 	if err != nil {
 		return err
 	}
+
 	before, err := fluss.Sessions()
 	if err != nil {
 		return err
 	}
+
 	step("Killing Stave's leader at %s with SIGKILL, and creating a partition immediately", stave.Addrs()[killed])
 	start := time.Now()
 	stave.Kill(killed)
 	if err := execute(ctx, sql, "ALTER TABLE orders ADD PARTITION (region = 'america')"); err != nil {
 		return err
 	}
+
 	detail("The statement finished %d ms after the kill.", time.Since(start).Milliseconds())
 	leader, err := stave.Leader(ctx)
 	if err != nil {
 		return err
 	}
+
 	detail("The new leader is %s.", stave.Addrs()[leader])
 
 	step("Writing more rows on the two remaining nodes")
@@ -125,6 +132,7 @@ func failOver(
 	if err != nil {
 		return err
 	}
+
 	for i, session := range after {
 		node, effect := "a surviving node", "its connection stayed open"
 		if before[i].Addr == stave.Addrs()[killed] {
@@ -152,13 +160,16 @@ func readBack(ctx context.Context, sql *flusscluster.Client) error {
 	}); err != nil {
 		return err
 	}
+
 	slices.SortFunc(got, func(a, b order) int { return strings.Compare(a[0], b[0]) })
 	for _, o := range append([]order{{"id", "item", "region"}}, got...) {
 		detail("%-4s%-10s%s", o[0], o[1], o[2])
 	}
+
 	if !slices.Equal(got, want) {
 		return errors.New("the rows that were read differ from the rows that were written")
 	}
+
 	fmt.Printf("\nAll %d rows were read back: %d from before the failover and %d from after it.\n",
 		len(want), len(ordersBefore), len(ordersAfter))
 	return nil

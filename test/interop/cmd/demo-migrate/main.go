@@ -28,6 +28,7 @@ func run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	fmt.Println("The first run downloads ZooKeeper, Curator, Fluss and Flink.")
 	if err := cutover.Run(ctx, cutover.Config{
 		Dir: dir, Version: ensemble.ZooKeeper39,
@@ -35,6 +36,7 @@ func run(ctx context.Context) error {
 	}); err != nil {
 		return fmt.Errorf("%w\nthe logs are in %s", err, dir)
 	}
+
 	fmt.Println("\nStave has replaced ZooKeeper. No client restarted, no session expired, and no write was lost.")
 	return os.RemoveAll(dir)
 }

@@ -25,11 +25,13 @@ func Locked(name string, build func(cache string) error) (err error) {
 	if err := os.MkdirAll(cache, 0o755); err != nil {
 		return err
 	}
+
 	lock, err := os.Create(filepath.Join(cache, name+".lock"))
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, lock.Close()) }()
+
 	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX); err != nil {
 		return fmt.Errorf("lock %s: %w", lock.Name(), err)
 	}

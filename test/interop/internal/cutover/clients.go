@@ -99,10 +99,12 @@ func (c *Clients) StartCurator(ctx context.Context, m *Migration) error {
 	if err != nil {
 		return err
 	}
+
 	classPath, err := maven.Compile(ctx, jars, checkout.Path(sourceDir, "java"))
 	if err != nil {
 		return err
 	}
+
 	cmd := exec.CommandContext(ctx, "java", append(process.SmallJVM("128m"), "-cp", classPath.String(),
 		"-Dorg.slf4j.simpleLogger.showDateTime=true", "-Dorg.slf4j.simpleLogger.dateTimeFormat=HH:mm:ss.SSS",
 		"CuratorClients", m.ConnectString())...)
@@ -110,17 +112,20 @@ func (c *Clients) StartCurator(ctx context.Context, m *Migration) error {
 	if err != nil {
 		return err
 	}
+
 	out, stdout := io.Pipe()
 	cmd.Stdout = stdout
 	p, err := process.Start(cmd, filepath.Join(m.cfg.Dir, "curator.log"))
 	if err != nil {
 		return err
 	}
+
 	c.tasks.Go(func() {
 		for lines := bufio.NewScanner(out); lines.Scan(); {
 			c.record("Curator " + lines.Text())
 		}
 	})
+
 	c.start([]string{"Curator contender 1", "Curator contender 2", "Curator writer", "Curator watcher"}, func() error {
 		select {
 		case <-c.stopping:
@@ -176,6 +181,7 @@ type Pause struct {
 func (c *Clients) Pauses(since time.Time) (pauses []Pause) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	for _, name := range slices.Sorted(maps.Keys(c.acks)) {
 		acks := c.acks[name]
 		p := Pause{Client: name}

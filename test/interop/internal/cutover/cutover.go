@@ -55,6 +55,7 @@ func Start(ctx context.Context, cfg Config) (_ *Migration, err error) {
 			m.Close()
 		}
 	}()
+
 	m.ZooKeeper, err = ensemble.Start(ctx, ensemble.Config{
 		System: ensemble.ZooKeeper, Dir: filepath.Join(cfg.Dir, ZooKeeperDir), Nodes: 3, Version: cfg.Version,
 		Advertise: cfg.ClientAddrs, JVMOptions: cfg.JVMOptions,
@@ -66,6 +67,7 @@ func Start(ctx context.Context, cfg Config) (_ *Migration, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	m.Stave, err = ensemble.Start(ctx, ensemble.Config{
 		System: ensemble.Stave, Dir: filepath.Join(cfg.Dir, "stave"), Nodes: 3, Advertise: !cfg.Manual,
 	})
@@ -120,6 +122,7 @@ func (m *Migration) migrate(ctx context.Context, flags ...string) (steps []Step,
 	if err != nil {
 		return nil, err
 	}
+
 	args := slices.Concat([]string{
 		"zookeeper", "migrate", "--from", m.ConnectString(), "--digest-file", "superuser",
 		"--endpoints", m.Stave.APIAddr(0),
@@ -130,12 +133,14 @@ func (m *Migration) migrate(ctx context.Context, flags ...string) (steps []Step,
 	if err != nil {
 		return nil, err
 	}
+
 	cmd.Dir = m.cfg.Dir
 	cmd.Stderr = cmd.Stdout
 	started := time.Now()
 	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
+
 	var last string
 	for lines := bufio.NewScanner(out); lines.Scan(); {
 		last = lines.Text()
@@ -151,6 +156,7 @@ func (m *Migration) migrate(ctx context.Context, flags ...string) (steps []Step,
 			m.ZooKeeper.Close()
 		}
 	}
+
 	if err := cmd.Wait(); err != nil {
 		return nil, fmt.Errorf("stave %s: %w: %s", strings.Join(args, " "), err, last)
 	}

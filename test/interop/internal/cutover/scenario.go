@@ -41,6 +41,7 @@ func Run(ctx context.Context, cfg Config) (err error) {
 		return err
 	}
 	defer f.close()
+
 	clients, ctx := NewClients(ctx)
 	defer clients.Close()
 	defer func() {
@@ -48,6 +49,7 @@ func Run(ctx context.Context, cfg Config) (err error) {
 			err = cause
 		}
 	}()
+
 	clients.Repeat(ctx, "Fluss DDL", 100*time.Millisecond, func() (bool, error) { return f.create(ctx) })
 	if err := clients.StartCurator(ctx, m); err != nil {
 		return err
@@ -55,11 +57,13 @@ func Run(ctx context.Context, cfg Config) (err error) {
 	if err := clients.AwaitProgress(ctx, operations); err != nil {
 		return err
 	}
+
 	const job = "Flink SQL rows"
 	clients.start([]string{job}, func() error { return f.writeRows(ctx, func() { clients.record(job) }) })
 	if err := clients.AwaitProgress(ctx, operations); err != nil {
 		return err
 	}
+
 	before, err := f.cluster.Sessions()
 	if err != nil {
 		return err
@@ -69,16 +73,19 @@ func Run(ctx context.Context, cfg Config) (err error) {
 	if _, err := m.Mirror(ctx); err != nil {
 		return err
 	}
+
 	step("Cutting over")
 	started := time.Now()
 	if _, err := m.CutOver(ctx); err != nil {
 		return err
 	}
+
 	step("Killing ZooKeeper, and waiting for every client to continue")
 	m.ZooKeeper.Close()
 	if err := clients.AwaitProgress(ctx, operations); err != nil {
 		return err
 	}
+
 	for _, p := range clients.Pauses(started) {
 		cfg.Logf("    %-20s longest pause: %.1f s", p.Client, p.Length.Seconds())
 	}
@@ -87,6 +94,7 @@ func Run(ctx context.Context, cfg Config) (err error) {
 	if err := clients.Finish(ctx); err != nil {
 		return err
 	}
+
 	cfg.Logf("    The Curator clients kept their sessions, missed no event, and handed over the lock that was held.")
 	if err := f.checkData(ctx); err != nil {
 		return err
@@ -113,6 +121,7 @@ func startFluss(ctx context.Context, m *Migration) (_ *fluss, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	f.admin, err = f.cluster.StartAdmin(ctx, "ddl")
 	if err == nil {
 		f.reader, err = f.cluster.StartAdmin(ctx, "reader")
@@ -155,6 +164,7 @@ func (f *fluss) writeRows(ctx context.Context, committed func()) error {
 		}
 		return err
 	})
+
 	group.Go(func() error {
 		defer stop()
 		return f.sql.Exec(ctx, fmt.Sprintf(`CREATE TEMPORARY TABLE ids (id INT) WITH ('connector' = 'datagen',
@@ -174,6 +184,7 @@ func (f *fluss) create(ctx context.Context) (bool, error) {
 		request = "createTable fluss "
 		created = &f.tables
 	}
+
 	f.requests++
 	switch err := f.admin.Exec(ctx, request+name); {
 	case errors.Is(err, flusscluster.ErrClientExited):
@@ -182,6 +193,7 @@ func (f *fluss) create(ctx context.Context) (bool, error) {
 		f.logf("    A DDL request failed: %v", err)
 		return false, nil
 	}
+
 	*created = append(*created, name)
 	return true, nil
 }
@@ -190,6 +202,7 @@ func (f *fluss) create(ctx context.Context) (bool, error) {
 func (f *fluss) checkData(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, progressTimeout)
 	defer cancel()
+
 	for request, want := range map[string][]string{"listDatabases": f.databases, "listTables fluss": f.tables} {
 		got, err := f.admin.List(ctx, request)
 		if err != nil {
@@ -201,16 +214,19 @@ func (f *fluss) checkData(ctx context.Context) error {
 			}
 		}
 	}
+
 	missing := map[string]bool{}
 	for id := range rows {
 		missing[strconv.Itoa(id)] = true
 	}
+
 	if err := f.sql.Scan(ctx, "SELECT id FROM events", func(row []string) bool {
 		delete(missing, row[0])
 		return len(missing) > 0
 	}); err != nil || len(missing) > 0 {
 		return errors.Join(fmt.Errorf("%d acknowledged rows were not read back", len(missing)), err)
 	}
+
 	f.logf("    Fluss has all %d rows, %d databases and %d tables that it acknowledged.",
 		rows, len(f.databases), len(f.tables))
 	return f.sql.Exec(ctx, createTable("afterward"), "INSERT INTO afterward VALUES (1), (2), (3)")

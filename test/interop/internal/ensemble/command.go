@@ -23,6 +23,7 @@ func StaveBinary(ctx context.Context) (string, error) {
 	if path := os.Getenv("STAVE_BIN"); path != "" {
 		return filepath.Abs(path)
 	}
+
 	var path string
 	err := checkout.Locked("stave", func(cache string) error {
 		path = filepath.Join(cache, "stave")
@@ -49,10 +50,12 @@ func configureStave(ctx context.Context, cfg Config, nodes []*node) error {
 	if err != nil {
 		return err
 	}
+
 	var members []string
 	for _, n := range nodes {
 		members = append(members, n.name+"="+n.peerAddr)
 	}
+
 	for _, n := range nodes {
 		n.command = append([]string{
 			binary, "server", "--id", n.name, "--data-dir", n.dir, "--zookeeper-addr", n.addr,
@@ -92,13 +95,16 @@ func configureZooKeeper(ctx context.Context, cfg Config, nodes []*node) error {
 	if err != nil {
 		return err
 	}
+
 	jvm := cfg.JVMOptions
 	if jvm == nil {
 		jvm = process.SmallJVM("256m")
 	}
+
 	for _, property := range cfg.JVMProperties {
 		jvm = append(slices.Clip(jvm), "-D"+property)
 	}
+
 	shared := slices.Concat(zooKeeperSettings, cfg.ZooKeeperSettings)
 	if len(nodes) > 1 {
 		for i, n := range nodes {
@@ -111,6 +117,7 @@ func configureZooKeeper(ctx context.Context, cfg Config, nodes []*node) error {
 			shared = append(shared, line)
 		}
 	}
+
 	for i, n := range nodes {
 		host, port, _ := net.SplitHostPort(n.addr)
 		own := []string{"dataDir=" + n.dir, "clientPortAddress=" + host, "clientPort=" + port, ""}
@@ -124,6 +131,7 @@ func configureZooKeeper(ctx context.Context, cfg Config, nodes []*node) error {
 		); err != nil {
 			return err
 		}
+
 		n.command = slices.Concat([]string{
 			"java", "-Dlogback.configurationFile=" + logback, "-Dzookeeper.extendedTypesEnabled=true",
 		}, jvm, []string{

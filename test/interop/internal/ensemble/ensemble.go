@@ -89,18 +89,21 @@ func Start(ctx context.Context, cfg Config) (_ *Ensemble, err error) {
 	if err := os.MkdirAll(cfg.Dir, 0o755); err != nil {
 		return nil, err
 	}
+
 	const portsPerNode = 5
 	count := cmp.Or(cfg.Nodes, 1)
 	ports, err := testkit.Reserve(count * portsPerNode)
 	if err != nil {
 		return nil, err
 	}
+
 	e := &Ensemble{ports: ports}
 	defer func() {
 		if err != nil {
 			e.Close()
 		}
 	}()
+
 	for i := range count {
 		name := fmt.Sprintf("n%d", i+1)
 		addrs := ports.Addrs[i*portsPerNode:]
@@ -109,6 +112,7 @@ func Start(ctx context.Context, cfg Config) (_ *Ensemble, err error) {
 			addr: addrs[0], peerAddr: addrs[1], apiAddr: addrs[2], httpAddr: addrs[3], tlsAddr: addrs[4],
 		})
 	}
+
 	switch cfg.System {
 	case Stave:
 		err = configureStave(ctx, cfg, e.nodes)
@@ -117,6 +121,7 @@ func Start(ctx context.Context, cfg Config) (_ *Ensemble, err error) {
 	default:
 		err = fmt.Errorf("unknown system %q, want %q or %q", cfg.System, Stave, ZooKeeper)
 	}
+
 	if err != nil {
 		return nil, err
 	}
@@ -166,8 +171,10 @@ func (e *Ensemble) DataDir(i int) string { return e.nodes[i].dir }
 func (e *Ensemble) Leader(ctx context.Context) (int, error) {
 	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
+
 	tick := time.NewTicker(25 * time.Millisecond)
 	defer tick.Stop()
+
 	for {
 		var leaders []int
 		for i, n := range e.nodes {
@@ -175,9 +182,11 @@ func (e *Ensemble) Leader(ctx context.Context) (int, error) {
 				leaders = append(leaders, i)
 			}
 		}
+
 		if len(leaders) == 1 {
 			return leaders[0], nil
 		}
+
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
@@ -198,6 +207,7 @@ func (e *Ensemble) Kill(i int) {
 func (e *Ensemble) Restart(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
+
 	for _, n := range e.nodes {
 		if n.process != nil {
 			continue
@@ -207,6 +217,7 @@ func (e *Ensemble) Restart(ctx context.Context) (err error) {
 			return fmt.Errorf("start node %s: %w", n.name, err)
 		}
 	}
+
 	for _, n := range e.nodes {
 		if err := n.process.Await(ctx, func() error {
 			_, err := n.mode(ctx)

@@ -12,6 +12,7 @@ func TestStart_ConfiguresZooKeeper(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts four ZooKeeper servers")
 	}
+
 	for version, want := range map[Version]string{"": "3.9.4", ZooKeeper38: "3.8.4"} {
 		t.Run(want, func(t *testing.T) {
 			e, err := Start(t.Context(), Config{
@@ -22,10 +23,12 @@ func TestStart_ConfiguresZooKeeper(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer e.Close()
+
 			leader, err := e.Leader(t.Context())
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			for _, c := range [][2]string{
 				{"srvr", "version: " + want}, {"conf", "maxSessionTimeout=12345"}, {"envi", "user.name=tester"},
 			} {
@@ -33,9 +36,11 @@ func TestStart_ConfiguresZooKeeper(t *testing.T) {
 					t.Errorf("%s = %q, %v; want %q", c[0], got, err, c[1])
 				}
 			}
+
 			if _, err := os.Stat(filepath.Join(e.DataDir(leader), "version-2", "currentEpoch")); err != nil {
 				t.Error(err)
 			}
+
 			conn, err := net.Dial("tcp", e.QuorumAddr(leader))
 			if err != nil {
 				t.Fatal(err)
@@ -49,6 +54,7 @@ func TestEnsemble_ElectsAnotherLeaderAfterKill(t *testing.T) {
 	if testing.Short() {
 		t.Skip("the Fluss test covers this package")
 	}
+
 	for _, system := range []System{Stave, ZooKeeper} {
 		t.Run(string(system), func(t *testing.T) {
 			e, err := Start(t.Context(), Config{System: system, Dir: t.TempDir(), Nodes: 3})
@@ -56,10 +62,12 @@ func TestEnsemble_ElectsAnotherLeaderAfterKill(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer e.Close()
+
 			killed, err := e.Leader(t.Context())
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			e.Kill(killed)
 			if next, err := e.Leader(t.Context()); err != nil || next == killed {
 				t.Fatalf("Leader() after killing node %d = %d, %v; want another node", killed, next, err)

@@ -96,6 +96,7 @@ func (s *Store) Run(app Application) string {
 			t.Fatalf("%s: state = %+v, want %+v", when, got, want)
 		}
 	}
+
 	w := startWriters(t, app)
 	w.await(0)
 
@@ -112,6 +113,7 @@ func (s *Store) Run(app Application) string {
 		w.await(downtime)
 		Must(t, s.Restart(t.Context()))
 	}
+
 	w.await(observation)
 	storeGap := w.longestGap(start)
 	check("after Stave's nodes were killed")
@@ -132,6 +134,7 @@ func (s *Store) Run(app Application) string {
 	if got.primary == old || got.sessions[old] == want.sessions[old] {
 		t.Fatalf("state = %+v, want another primary and a new session for server %d", got, old)
 	}
+
 	want.primary = got.primary
 	want.lockZxid = got.lockZxid
 	want.sessions[old] = got.sessions[old]
@@ -170,10 +173,12 @@ func (s *Store) observe(app Application) (st state) {
 			}
 			st.sessions[i], st.promotions[i] = member.EphemeralOwner, app.Promotions(i)
 		}
+
 		_, lock, err := s.Get(app.Lock())
 		if err != nil {
 			return err
 		}
+
 		st.primary = slices.Index(st.sessions[:], lock.EphemeralOwner)
 		st.lockZxid = lock.Czxid
 		if st.primary < 0 || slices.Contains(st.sessions[:], 0) {
@@ -189,6 +194,7 @@ func Await(t *testing.T, ready func(context.Context) error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), awaitTimeout)
 	defer cancel()
+
 	var last error
 	for tick := time.Tick(250 * time.Millisecond); ; <-tick {
 		err := ready(ctx)

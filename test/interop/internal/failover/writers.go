@@ -34,6 +34,7 @@ func startWriters(t *testing.T, app Application) *writers {
 	var group sync.WaitGroup
 	w := &writers{t: t, app: app, stop: func() { cancel(); group.Wait() }}
 	t.Cleanup(w.stop)
+
 	for server := range Servers {
 		group.Go(func() {
 			tick := time.Tick(writeInterval)

@@ -47,6 +47,7 @@ func Start(ctx context.Context, dir string) (_ *Example, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	e := &Example{
 		Dir: dir, Jar: filepath.Join(target, "orders.jar"), Flink: maven.ClassPath{filepath.Join(target, "flink", "*")},
 		Orders: &Orders{dir: filepath.Join(dir, "input"), latest: map[key]order{}},
@@ -54,6 +55,7 @@ func Start(ctx context.Context, dir string) (_ *Example, err error) {
 	if err := errors.Join(os.MkdirAll(e.Orders.dir, 0o755), os.MkdirAll(filepath.Join(dir, "tmp"), 0o755)); err != nil {
 		return nil, err
 	}
+
 	e.Stave, err = ensemble.Start(ctx, ensemble.Config{
 		System: ensemble.Stave, Dir: filepath.Join(dir, "stave"), Nodes: Nodes,
 	})
@@ -65,9 +67,11 @@ func Start(ctx context.Context, dir string) (_ *Example, err error) {
 			e.Close()
 		}
 	}()
+
 	if err := e.Exec(ctx, "create", "--buckets", "4"); err != nil {
 		return nil, err
 	}
+
 	e.reader, err = e.startReader(ctx)
 	if err != nil {
 		return nil, err
@@ -161,12 +165,14 @@ func Call(ctx context.Context, method, url, body string, out any) error {
 	if err != nil {
 		return err
 	}
+
 	request.Header.Set("Content-Type", "application/json")
 	response, err := http.DefaultClient.Do(request)
 	if err != nil {
 		return err
 	}
 	defer response.Body.Close() //nolint:errcheck // read-only
+
 	content, err := io.ReadAll(response.Body)
 	switch {
 	case err != nil:

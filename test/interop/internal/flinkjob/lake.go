@@ -74,6 +74,7 @@ func (e *Example) Read(ctx context.Context) (Lake, error) { return e.reader.read
 func (e *Example) Await(ctx context.Context, job *process.Process) error {
 	tick := time.NewTicker(500 * time.Millisecond)
 	defer tick.Stop()
+
 	for {
 		lake, err := e.Read(ctx)
 		if err != nil {
@@ -82,6 +83,7 @@ func (e *Example) Await(ctx context.Context, job *process.Process) error {
 		if err := checkWriters(lake.Files); err != nil || lake.Rows() >= e.Orders.rows {
 			return err
 		}
+
 		progress := fmt.Errorf("%d of %d rows are committed", lake.Rows(), e.Orders.rows)
 		select {
 		case <-tick.C:
@@ -99,11 +101,13 @@ func (e *Example) Check(ctx context.Context, job *process.Process) ([]Partition,
 	if err := e.Await(ctx, job); err != nil {
 		return nil, err
 	}
+
 	want := e.Orders.latest
 	lake, err := e.reader.read(ctx, slices.Collect(maps.Keys(want)))
 	if err != nil {
 		return nil, err
 	}
+
 	scanned, scanErr := checkRows(lake.Scanned, want, ErrScan)
 	queried, queryErr := checkRows(lake.Queried, want, ErrPointQuery)
 	violations := []error{checkWriters(lake.Files), scanErr, queryErr}
@@ -114,6 +118,7 @@ func (e *Example) Check(ctx context.Context, job *process.Process) ([]Partition,
 			counts[f.Partition] = append(counts[f.Partition], f.Count)
 		}
 	}
+
 	var partitions []Partition
 	for _, name := range slices.Sorted(maps.Keys(counts)) {
 		var routed struct {
@@ -137,9 +142,11 @@ func checkRows(rows []order, want map[key]order, violation error) (map[string]in
 	for k := range want {
 		got[k] = nil
 	}
+
 	for _, row := range rows {
 		got[row.key] = append(got[row.key], row)
 	}
+
 	correct := map[string]int{}
 	wrong := 0
 	example := ""
@@ -151,6 +158,7 @@ func checkRows(rows []order, want map[key]order, violation error) (map[string]in
 			example = fmt.Sprintf("got %v, want %v", found, want[k])
 		}
 	}
+
 	if wrong > 0 {
 		return correct, fmt.Errorf("%w for %d of %d keys, for example: %s", violation, wrong, len(got), example)
 	}
@@ -166,6 +174,7 @@ func checkWriters(files []file) error {
 		partition string
 		id        int
 	}
+
 	writer := func(f file) string { return f.Name[:strings.LastIndex(f.Name, "-")] }
 	last := map[bucket]file{}
 	replaced := map[string]bool{}
@@ -202,16 +211,19 @@ func (e *Example) startReader(ctx context.Context) (*reader, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	cmd := e.Java(context.WithoutCancel(ctx), classPath, "LakeReader", e.warehouse())
 	in, err := cmd.StdinPipe()
 	if err != nil {
 		return nil, err
 	}
+
 	pipe, stdout, err := os.Pipe()
 	if err != nil {
 		return nil, err
 	}
 	defer stdout.Close() //nolint:errcheck // the child has its own descriptor
+
 	cmd.Stdout = stdout
 	p, err := process.Start(cmd, e.Log("reader"))
 	if err != nil {

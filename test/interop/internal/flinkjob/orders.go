@@ -67,6 +67,7 @@ func (o *Orders) WriteDuring(ctx context.Context, action func() error, partition
 		}
 		written <- err
 	}()
+
 	err := action()
 	stop()
 	if err := errors.Join(err, <-written); err != nil {
@@ -91,6 +92,7 @@ func (o *Orders) writeFile(partitions []string) error {
 			content = fmt.Appendf(content, "%s,%d,%d,%s,1\n", partition, id, row.Version, row.Status)
 		}
 	}
+
 	// Flink ignores a file whose name starts with a dot, so it never reads a partial file.
 	hidden := filepath.Join(o.dir, ".partial")
 	if err := os.WriteFile(hidden, content, 0o644); err != nil {

@@ -58,21 +58,25 @@ func (c *Cluster) startClient(ctx context.Context, name, heap string, extra []st
 	if err != nil {
 		return nil, err
 	}
+
 	classPath, err := maven.Compile(ctx, jars, checkout.Path(sourceDir, "java"))
 	if err != nil {
 		return nil, err
 	}
+
 	cmd := c.java(heap, append(classPath, extra...), args...)
 	in, err := cmd.StdinPipe()
 	if err != nil {
 		return nil, err
 	}
+
 	// Cmd.StdoutPipe would discard unread output when the process exits.
 	pipe, stdout, err := os.Pipe()
 	if err != nil {
 		return nil, err
 	}
 	defer stdout.Close() //nolint:errcheck // the child has its own descriptor
+
 	cmd.Stdout = stdout
 	p, err := process.Start(cmd, filepath.Join(c.cfg.Dir, name+".log"))
 	if err != nil {
@@ -119,6 +123,7 @@ func (c *Client) Scan(ctx context.Context, request string, visit func(row []stri
 			_, err = fmt.Fprintln(c.in)
 		}
 	}
+
 	return c.process.Explain(errors.Join(
 		fmt.Errorf("%s: %w", request, ErrClientExited), context.Cause(ctx), err, c.out.Err()))
 }

@@ -67,6 +67,7 @@ func Start(ctx context.Context, cfg Config) (_ *Cluster, err error) {
 	if cfg.Dir == "" || cfg.ZooKeeperAddress == "" {
 		return nil, errors.New("start Fluss: Config.Dir and Config.ZooKeeperAddress are required")
 	}
+
 	jars, err := maven.Resolve(ctx, checkout.Path(sourceDir, "pom.xml"), "-Pserver")
 	if err != nil {
 		return nil, err
@@ -74,11 +75,13 @@ func Start(ctx context.Context, cfg Config) (_ *Cluster, err error) {
 	if err := os.MkdirAll(filepath.Join(cfg.Dir, "tmp"), 0o755); err != nil {
 		return nil, err
 	}
+
 	c := &Cluster{cfg: cfg, classPath: append(jars, cfg.ExtraJars...)}
 	c.ports, err = testkit.Reserve(Servers)
 	if err != nil {
 		return nil, err
 	}
+
 	c.probe, err = c.StartAdmin(ctx, "probe")
 	if err == nil {
 		err = c.Resume(ctx, cfg.ZooKeeperAddress)
@@ -120,26 +123,31 @@ func (c *Cluster) Stop(ctx context.Context) error {
 func (c *Cluster) Resume(ctx context.Context, zooKeeperAddress string) error {
 	ctx, cancel := context.WithTimeout(ctx, serverTimeout)
 	defer cancel()
+
 	c.cfg.ZooKeeperAddress = zooKeeperAddress
 	settings := append([]string{
 		"zookeeper.address: " + zooKeeperAddress,
 		"remote.data.dir: " + filepath.Join(c.cfg.Dir, "remote"),
 		"server.buffer.memory-size: 64mb", // the default does not fit in the heap
 	}, c.cfg.Settings...)
+
 	file := filepath.Join(c.cfg.Dir, "server.yaml")
 	if err := os.WriteFile(file, []byte(strings.Join(settings, "\n")), 0o644); err != nil {
 		return err
 	}
+
 	for i := range Servers {
 		if err := c.start(i); err != nil {
 			return fmt.Errorf("start %s: %w", ServerName(i), err)
 		}
 	}
+
 	for i, server := range c.servers {
 		if err := server.Await(ctx, func() error { return dial(ctx, c.ports.Addrs[i]) }); err != nil {
 			return fmt.Errorf("wait for %s: %w", ServerName(i), err)
 		}
 	}
+
 	return c.servers[Coordinator].Await(ctx, func() error {
 		return c.probe.Exec(ctx, fmt.Sprintf("checkServers %s %d", c.ports.Addrs[Coordinator], Servers-1))
 	})
@@ -187,10 +195,12 @@ func (c *Cluster) Sessions() (sessions [Servers]Session, err error) {
 		if err := c.checkRunning(i); err != nil {
 			return sessions, err
 		}
+
 		log, err := os.ReadFile(c.logFile(i))
 		if err != nil {
 			return sessions, err
 		}
+
 		s := &sessions[i]
 		for line := range strings.Lines(string(log)) {
 			// Filter the lines first, because matching every line with the regular expression would
@@ -198,6 +208,7 @@ func (c *Cluster) Sessions() (sessions [Servers]Session, err error) {
 			if !strings.Contains(line, "Session establishment") && !strings.Contains(line, "State change") {
 				continue
 			}
+
 			switch match := sessionEvent.FindStringSubmatch(line); {
 			case match == nil:
 			case match[3] == "SUSPENDED":
@@ -212,6 +223,7 @@ func (c *Cluster) Sessions() (sessions [Servers]Session, err error) {
 				s.Connected = true
 			}
 		}
+
 		if s.Addr == "" {
 			return sessions, fmt.Errorf("%s does not mention a ZooKeeper session", c.logFile(i))
 		}
@@ -235,6 +247,7 @@ func (c *Cluster) start(i int) (err error) {
 	if c.servers[i] != nil {
 		return nil
 	}
+
 	args := []string{"org.apache.fluss.server.coordinator.CoordinatorServer"}
 	if i != Coordinator {
 		args = []string{
@@ -242,6 +255,7 @@ func (c *Cluster) start(i int) (err error) {
 			fmt.Sprint("-Dtablet-server.id=", i), "-Ddata.dir=" + filepath.Join(c.cfg.Dir, ServerName(i)),
 		}
 	}
+
 	args = append(args, "--configDir", c.cfg.Dir, "-Dbind.listeners=FLUSS://"+c.ports.Addrs[i])
 	args = slices.Concat(c.cfg.JVMOptions, args)
 	c.servers[i], err = process.Start(c.java("384m", c.classPath, args...), c.logFile(i))

@@ -33,6 +33,7 @@ func Resolve(ctx context.Context, pom string, args ...string) (ClassPath, error)
 	if err != nil {
 		return nil, err
 	}
+
 	var jars ClassPath
 	err = checkout.Locked(key, func(cache string) error {
 		file := filepath.Join(cache, key+".classpath")
@@ -40,6 +41,7 @@ func Resolve(ctx context.Context, pom string, args ...string) (ClassPath, error)
 		if err == nil {
 			return nil
 		}
+
 		// Concurrent Maven processes can corrupt the local repository.
 		if err := checkout.Locked("maven", func(string) error {
 			fixed := []string{"-B", "-q", "-f", pom, buildClassPath, "-Dmdep.outputFile=" + file}
@@ -47,6 +49,7 @@ func Resolve(ctx context.Context, pom string, args ...string) (ClassPath, error)
 		}); err != nil {
 			return err
 		}
+
 		jars, err = readClassPath(file)
 		return err
 	})
@@ -63,10 +66,12 @@ func readClassPath(file string) (ClassPath, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	jars := filepath.SplitList(strings.TrimSpace(string(content)))
 	if len(jars) == 0 {
 		return nil, fmt.Errorf("%s lists no jars", file)
 	}
+
 	for _, jar := range jars {
 		if _, err := os.Stat(jar); err != nil {
 			return nil, err
@@ -83,10 +88,12 @@ func Compile(ctx context.Context, deps ClassPath, sources ...string) (ClassPath,
 	if err != nil {
 		return nil, err
 	}
+
 	key, err := digest(deps, files)
 	if err != nil {
 		return nil, err
 	}
+
 	var classes string
 	err = checkout.Locked(key, func(cache string) error {
 		classes = filepath.Join(cache, key+".classes")
@@ -115,16 +122,19 @@ func Package(ctx context.Context, dir string) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	key, err := digest(nil, append(files, pom))
 	if err != nil {
 		return "", err
 	}
+
 	var target string
 	err = checkout.Locked("maven", func(cache string) error {
 		target = filepath.Join(cache, key+".target")
 		if _, err := os.Stat(target); err == nil {
 			return nil
 		}
+
 		project := filepath.Join(cache, "project")
 		content, err := os.ReadFile(pom)
 		if err := errors.Join(err,
@@ -134,6 +144,7 @@ func Package(ctx context.Context, dir string) (string, error) {
 		); err != nil {
 			return err
 		}
+
 		if err := run(ctx, "mvn", []string{"-B", "-q", "-f", project, "package"}); err != nil {
 			return err
 		}

@@ -36,12 +36,14 @@ func Start(cmd *exec.Cmd, log string) (*Process, error) {
 		return nil, err
 	}
 	defer file.Close() //nolint:errcheck // the child has its own descriptor
+
 	if cmd.Stdout == nil {
 		cmd.Stdout = file
 	}
 	if cmd.Stderr == nil {
 		cmd.Stderr = file
 	}
+
 	killWithParent(cmd)
 	p := &Process{cmd: cmd, log: log, exited: make(chan struct{})}
 	started := make(chan error)
@@ -57,6 +59,7 @@ func Start(cmd *exec.Cmd, log string) (*Process, error) {
 			p.err = cmd.Wait()
 		}
 	}()
+
 	if err := <-started; err != nil {
 		return nil, err
 	}
@@ -99,6 +102,7 @@ func (p *Process) Stop(ctx context.Context, sig os.Signal) error {
 func (p *Process) Await(ctx context.Context, ready func() error) error {
 	tick := time.NewTicker(25 * time.Millisecond)
 	defer tick.Stop()
+
 	for {
 		err := ready()
 		if err == nil {

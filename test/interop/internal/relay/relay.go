@@ -47,12 +47,15 @@ func (r *Relays) forward(client net.Conn, i int) {
 	if len(targets) == 0 {
 		return
 	}
+
 	server, err := net.Dial("tcp", targets[i%len(targets)])
 	if err != nil {
 		return
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	context.AfterFunc(ctx, func() { _ = server.Close() })
 	go func() {
 		defer cancel()

@@ -52,11 +52,13 @@ func Start(t *testing.T, mode Mode, app string, flags ...string) *Store {
 		testkit.NoError(t, os.WriteFile(path, content, 0o600))
 		return path
 	}
+
 	files, err := filepath.Glob(filepath.Join("testdata", string(mode), "*"))
 	testkit.NoError(t, err)
 	for _, file := range files {
 		install(filepath.Base(file), bytes.ReplaceAll(read(t, file), []byte("/etc/"+app), []byte(s.ConfigDir)))
 	}
+
 	if mode == SASL {
 		users := `Server { org.apache.zookeeper.server.auth.DigestLoginModule required user_` + app + `="secret"; };`
 		flags = append(flags, "--zookeeper-jaas-file", install("server-jaas.conf", []byte(users)))
@@ -76,11 +78,13 @@ func Start(t *testing.T, mode Mode, app string, flags ...string) *Store {
 			"--zookeeper-cert-file", server.Cert, "--zookeeper-key-file", server.Key, "--zookeeper-ca-file", server.CA)
 		s.JVMOptions = []string{"-Djavax.net.debug=ssl:handshake"} // for WantTLS12
 	}
+
 	s.Ensemble, err = ensemble.Start(t.Context(), ensemble.Config{
 		System: ensemble.Stave, Dir: filepath.Join(dir, "store"), Nodes: 3, StaveFlags: flags, TLSPort: mode == TLS,
 	})
 	testkit.NoError(t, err)
 	t.Cleanup(s.Close)
+
 	s.Address = s.ConnectString()
 	if mode == TLS {
 		s.Address = s.TLSConnectString()

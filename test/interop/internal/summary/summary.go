@@ -18,6 +18,7 @@ func Add(t testing.TB, check string, stave, reference any) {
 	if name == "" {
 		return
 	}
+
 	f, err := os.OpenFile(name, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o644)
 	if err == nil {
 		_, err = fmt.Fprintf(f, "| %s | %v | %v |\n", check, stave, reference)
