@@ -17,6 +17,7 @@ linters:
     - ineffassign
     - misspell
     - nilerr
+    - nolintlint
     - revive
     - staticcheck
     - unconvert
@@ -43,6 +44,9 @@ linters:
         - pattern: ^rand\.
           pkg: ^(math/rand|math/rand/v2|crypto/rand)$
           msg: Apply must be deterministic; have the proposer put random values into the command
+    nolintlint:
+      require-explanation: true
+      require-specific: true
     revive:
       rules:
         - name: blank-imports
@@ -67,7 +71,7 @@ linters:
         - name: var-declaration
         - name: var-naming
     staticcheck:
-      # The defaults, minus two suggestions that are a matter of taste.
+      # The ST checks are off by default, and revive covers them. The QF checks are a matter of taste.
       checks: [all, -ST1000, -ST1003, -ST1016, -ST1020, -ST1021, -ST1022, -QF1001, -QF1008]
     usetesting:
       os-temp-dir: true

@@ -142,7 +142,7 @@ func (s *Server) startBackups() func() []raftnode.HealthIssue {
 		}, func() float64 { return scheduler.Interval.Seconds() }))
 
 	wait := detach(func() error { scheduler.Run(s.ctx); return nil })
-	s.tasks.Go(func() { <-s.ctx.Done(); _ = wait() }) //nolint:errcheck // always nil
+	s.tasks.Go(func() { <-s.ctx.Done(); _ = wait() }) // always nil
 	return func() []raftnode.HealthIssue {
 		if late := scheduler.Late(); late != "" {
 			return []raftnode.HealthIssue{{Code: "BACKUP_LATE", Message: late}}

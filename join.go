@@ -45,7 +45,7 @@ func (s *Server) newJoiner() (*joiner, error) {
 
 func (j *joiner) closeAfter(ctx context.Context) {
 	<-ctx.Done()
-	_ = j.close() //nolint:errcheck // the client is not registered
+	_ = j.close() // the client is not registered
 }
 
 // members returns the cluster ID and a map from node ID to Raft address. The map excludes this

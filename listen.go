@@ -43,7 +43,7 @@ func (c *Config) listen() error {
 func (c *Config) closeListeners() {
 	for _, p := range c.listeners() {
 		if *p.listener != nil {
-			_ = (*p.listener).Close() //nolint:errcheck // the listener may already be closed
+			_ = (*p.listener).Close() // the listener may already be closed
 		}
 	}
 }
@@ -72,7 +72,7 @@ func (l tcpListener) Close() error {
 		return err
 	}
 	if raw, err := f.SyscallConn(); err == nil {
-		_ = raw.Control(platform.ShutDown) //nolint:errcheck // best effort
+		_ = raw.Control(platform.ShutDown) // best effort
 	}
 	return errors.Join(err, f.Close())
 }
@@ -116,7 +116,7 @@ type accepted struct {
 	err  error
 }
 
-func closeConn(c net.Conn) { _ = c.Close() } //nolint:errcheck // nothing was written
+func closeConn(c net.Conn) { _ = c.Close() } // nothing was written
 
 func rejectUntil(
 	opened <-chan struct{}, inner net.Listener, tasks *sync.WaitGroup, reject func(net.Conn),
@@ -148,7 +148,7 @@ func (l *earlyListener) Accept() (net.Conn, error) {
 func (l *earlyListener) Close() error {
 	err := l.Listener.Close()
 	if a := <-l.first; a.conn != nil {
-		_ = a.conn.Close() //nolint:errcheck // nothing was written
+		_ = a.conn.Close() // nothing was written
 	}
 	return err
 }

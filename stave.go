@@ -61,7 +61,7 @@ type Server struct {
 	zooKeeperUsers  atomic.Pointer[map[string]string]
 	zooKeeperIssues atomic.Pointer[[]raftnode.HealthIssue]
 
-	ctx   context.Context //nolint:containedctx // canceled with the reason why the server stops
+	ctx   context.Context // canceled with the reason why the server stops
 	stop  context.CancelCauseFunc
 	tasks sync.WaitGroup
 	// The done channel is closed when all resources are released and closeErr is set.
@@ -286,7 +286,7 @@ func (s *Server) findCluster(join *joiner) (cluster string, addrs map[string]str
 	if !consensus.IsNew(s.cfg.Dir) {
 		ctx, cancel := context.WithTimeout(s.ctx, time.Second)
 		defer cancel()
-		cluster, addrs, _ = join.members(ctx) //nolint:errcheck // a member starts even if the cluster does not respond
+		cluster, addrs, _ = join.members(ctx) // a member starts even if the cluster does not respond
 		return cluster, addrs, nil
 	}
 
@@ -441,7 +441,7 @@ func (s *Server) dial(ctx context.Context, addr string) (net.Conn, error) {
 	}
 
 	conf := s.cfg.TLS.Client()
-	conf.ServerName, _, _ = net.SplitHostPort(addr) //nolint:errcheck // addr is valid, because dialing it succeeded
+	conf.ServerName, _, _ = net.SplitHostPort(addr) // addr is valid, because dialing it succeeded
 	conf.NextProtos = []string{"h2"}
 	return tls.Client(c, conf), nil
 }

@@ -174,7 +174,7 @@ func (c *Config) validateZooKeeper() error {
 }
 
 func validClientAddr(addr string) bool {
-	host, port, _ := net.SplitHostPort(addr) //nolint:errcheck // the host and port are then empty
+	host, port, _ := net.SplitHostPort(addr) // the host and port are then empty
 	if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 {
 		return false
 	}
@@ -335,7 +335,7 @@ func (s *Server) reloadZooKeeper(users map[string]string) {
 			log.Info("SASL users reloaded", "users", len(users))
 		}
 		if z.TLS != nil {
-			if changed, _ := z.TLS.Refresh(); changed { //nolint:errcheck // Problem reports the error
+			if changed, _ := z.TLS.Refresh(); changed { // Problem reports the error
 				log.Info("ZooKeeper certificates reloaded", "end", z.TLS.Expiry())
 			}
 			if p := z.TLS.Problem(); p != "" {

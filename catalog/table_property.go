@@ -38,7 +38,7 @@ func (t *Table) IntProperty(key string, def int) int {
 	if !ok {
 		return def
 	}
-	n, _ := strconv.Atoi(v) //nolint:errcheck // values are checked before they are stored
+	n, _ := strconv.Atoi(v) // values are checked before they are stored
 	return n
 }
 

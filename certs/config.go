@@ -57,7 +57,7 @@ func CallerNodes(s tls.ConnectionState) []string {
 	if len(s.VerifiedChains) == 0 {
 		return nil
 	}
-	nodes, _ := nodesOf(s.VerifiedChains[0][0]) //nolint:errcheck // a malformed certificate has no node IDs
+	nodes, _ := nodesOf(s.VerifiedChains[0][0]) // a malformed certificate has no node IDs
 	return nodes
 }
 
@@ -131,7 +131,7 @@ func (c *Credentials) Verify(s tls.ConnectionState) tls.ConnectionState {
 		for _, cert := range s.PeerCertificates[1:] {
 			o.Intermediates.AddCert(cert)
 		}
-		s.VerifiedChains, _ = s.PeerCertificates[0].Verify(o) //nolint:errcheck // on error, there are no verified chains
+		s.VerifiedChains, _ = s.PeerCertificates[0].Verify(o) // on error, there are no verified chains
 	}
 	return s
 }

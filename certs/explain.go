@@ -26,7 +26,7 @@ func IsAlert(b []byte) bool { return len(b) > 1 && b[0] == alertRecord && b[1] =
 func RejectPlaintext(err error) {
 	if h := (tls.RecordHeaderError{}); errors.As(err, &h) && h.Conn != nil {
 		const fatal, protocolVersion = 2, 70
-		_ = h.Conn.SetWriteDeadline(time.Now().Add(time.Second)) //nolint:errcheck // if this fails, the write fails too
+		_ = h.Conn.SetWriteDeadline(time.Now().Add(time.Second)) // if this fails, the write fails too
 		_, _ = h.Conn.Write([]byte{alertRecord, 3, 3, 0, 2, fatal, protocolVersion})
 	}
 }

@@ -210,7 +210,7 @@ func replace(path string, data []byte, mode fs.FileMode) error {
 		err = os.Rename(f.Name(), path)
 	}
 	if err != nil {
-		_ = os.Remove(f.Name()) //nolint:errcheck // the first error is more useful
+		_ = os.Remove(f.Name()) // the first error is more useful
 	}
 	return err
 }

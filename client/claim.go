@@ -26,7 +26,7 @@ type Claim struct {
 	s      *Session
 	key    string
 	token  catalog.Revision
-	ctx    context.Context //nolint:containedctx // the lifetime of the claim
+	ctx    context.Context // the lifetime of the claim
 	cancel context.CancelCauseFunc
 	once   sync.Once
 	leave  chan struct{} // closed when the claim is released
@@ -55,7 +55,7 @@ func (c *Claim) Context() context.Context { return claimContext{c.ctx, c} }
 // claimContext checks the clock whenever it is used. A process that resumes after a pause could
 // otherwise run before the timer that cancels the context.
 type claimContext struct {
-	context.Context //nolint:containedctx // this type is a context
+	context.Context // this type is a context
 	claim           *Claim
 }
 

@@ -221,7 +221,7 @@ func TestEmbedded_ReadsAreLinearizable(t *testing.T) {
 		deposed := c.embedded(leader)
 		c.net.Delay(leader, slow, 20*time.Millisecond)
 		for i := range 20 {
-			go reader.Get(t.Context(), "k") //nolint:errcheck // its round starts before the write
+			go reader.Get(t.Context(), "k") // its round starts before the write
 			time.Sleep(time.Millisecond)
 			_, err := writer.Put(t.Context(), "k", fmt.Append(nil, i))
 			if v, _, getErr := reader.Get(t.Context(), "k"); err != nil || string(v) != fmt.Sprint(i) {

@@ -156,7 +156,7 @@ func (c *Client) OpenCache(ctx context.Context, prefix string) (*Cache, error) {
 	defer cancel()
 
 	if err := k.await(ctx, func() bool { return k.changes > 0 }); err != nil {
-		k.Close() //nolint:errcheck,gosec // Close never fails
+		k.Close() //nolint:errcheck // Close never fails
 		if why := c.pool.unreachable(); why != nil && ctx.Err() != nil {
 			err = fmt.Errorf("%w: %w", err, why)
 		}

@@ -45,7 +45,7 @@ func TestWatch_NodePartitioned(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				defer w.Close() //nolint:errcheck // Close never fails
+				defer w.Close() // Close never fails
 
 				put(ctx, t, writer, 0)
 				next(ctx, t, w, 0)

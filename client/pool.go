@@ -47,7 +47,7 @@ type pool struct {
 	cfg       *config
 	endpoints []endpoint
 	names     *dnscache.Cache
-	ctx       context.Context //nolint:containedctx // controls the lifetime of the pool's goroutines
+	ctx       context.Context // controls the lifetime of the pool's goroutines
 	stop      context.CancelCauseFunc
 	wg        sync.WaitGroup
 	// Counters for batched commands and batched reads.

@@ -23,7 +23,7 @@ func checkSendable(m proto.Message) error {
 		}
 	}
 
-	buf := scratch.Get().(*[]byte) //nolint:errcheck,forcetypeassert // the pool only contains *[]byte
+	buf := scratch.Get().(*[]byte) // the pool only contains *[]byte
 	out, err := proto.MarshalOptions{UseCachedSize: true}.MarshalAppend((*buf)[:0], m)
 	if err != nil {
 		return &catalog.Error{Code: catalog.ErrInvalidArgument, Message: describeEncodingError(m, err)}
@@ -42,7 +42,7 @@ var scratch = sync.Pool{New: func() any { return new([]byte) }}
 // UTF-8.
 func describeEncodingError(m proto.Message, err error) string {
 	why := "the message cannot be encoded: " + err.Error()
-	//nolint:errcheck // Range only returns the callback's error
+	// Range only returns the callback's error.
 	_ = protorange.Range(m.ProtoReflect(), func(p protopath.Values) error {
 		last := p.Index(-1)
 		if s, ok := last.Value.Interface().(string); ok && !utf8.ValidString(s) {

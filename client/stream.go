@@ -45,7 +45,7 @@ func (c *Client) NewStream(
 // stream implements grpc.ClientStream for Client.NewStream.
 type stream struct {
 	c      *Client
-	ctx    context.Context //nolint:containedctx // a stream lives as long as its context
+	ctx    context.Context // a stream lives as long as its context
 	cancel context.CancelCauseFunc
 	desc   *grpc.StreamDesc
 	method string

@@ -24,7 +24,7 @@ type token struct {
 // is invalid, for example because it is partially written, read returns the previous token.
 func (t *token) read() string {
 	if t.file != "" {
-		_ = t.load() //nolint:errcheck // on error, the previous token is kept
+		_ = t.load() // on error, the previous token is kept
 	}
 	if text := t.text.Load(); text != nil {
 		return *text
@@ -71,7 +71,7 @@ func newLinkCredentials(c *certs.Credentials) *linkCredentials {
 	if c == nil {
 		return &linkCredentials{TransportCredentials: insecure.NewCredentials()}
 	}
-	_, _ = c.Refresh() //nolint:errcheck // on error, the previous certificates are used
+	_, _ = c.Refresh() // on error, the previous certificates are used
 	return &linkCredentials{TransportCredentials: credentials.NewTLS(c.Client()), tls: c}
 }
 

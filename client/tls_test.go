@@ -63,7 +63,7 @@ func (c *cluster) load(cl *client.Client) (stop func()) {
 
 	return func() {
 		done.Store(true)
-		_ = w.Close() //nolint:errcheck // the watch may have stopped already
+		_ = w.Close() // the watch may have stopped already
 		wg.Wait()
 	}
 }

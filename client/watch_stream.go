@@ -51,7 +51,7 @@ func (f *watchCursor) advance(b *Batch) {
 // batch is discarded, and the next stream sends it again.
 type assembly struct {
 	f     *watchCursor
-	ctx   context.Context //nolint:containedctx // an assembly lives as long as its stream
+	ctx   context.Context // an assembly lives as long as its stream
 	out   chan<- Batch
 	inc   catalog.Incarnation
 	hello bool

@@ -25,7 +25,7 @@ func TestCluster_WatchUnread(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer w.Close() //nolint:errcheck // Close never fails
+		defer w.Close() // Close never fails
 
 		const keys = 60
 		for i := range keys {

@@ -219,7 +219,7 @@ func (d *Decoder) decodeCommand(s *Submission) (err error) {
 		return fmt.Errorf("%s: %w", kind, err)
 	}
 
-	//nolint:errcheck // NewCommand returns a valid type
+	// NewCommand returns a valid type.
 	if level, _ := state.RequiredLevel(s.Command); level != version {
 		return fmt.Errorf("%s has version %d, but its fields need version %d", kind, version, level)
 	}

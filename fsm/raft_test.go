@@ -148,7 +148,7 @@ func TestRaft_StopsAgainAfterRestart(t *testing.T) {
 			}
 
 			_, err := f.Wait(t.Context(), 1_000_000)
-			stop, ok := f.Err().(*StopError) //nolint:errorlint // Err is documented to return this type
+			stop, ok := f.Err().(*StopError) // Err is documented to return this type
 			if err == nil || !ok {
 				t.Fatalf("run %d: error = %v, want the FSM to stop", run, err)
 			}

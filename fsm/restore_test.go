@@ -250,7 +250,7 @@ func TestRestoreCommands_Rejections(t *testing.T) {
 			return append(c[:len(c)-1:len(c)-1], state.NewTerm{Term: 10, Leader: "m2"}, c[len(c)-1])
 		}, catalog.ErrVersionConflict},
 		{"aborted", func(c []catalog.Command) []catalog.Command {
-			//nolint:errcheck,forcetypeassert // the last command is a CommitRestore
+			// The last command is a CommitRestore.
 			id := c[len(c)-1].(state.CommitRestore).Restore
 			return append(c[:len(c)-1:len(c)-1], state.AbortRestore{Restore: id}, c[len(c)-1])
 		}, catalog.ErrVersionConflict},

@@ -80,7 +80,7 @@ func (n *Node) admin(ctx context.Context, r adminRequest, snapshot io.Reader) (c
 	case out.Result.Err() == nil && r.Op != adminRestore && (r.Op != adminRemove || r.ID != n.cfg.ID):
 		ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 		defer cancel()
-		_, _ = n.Read(ctx, Linearizable) //nolint:errcheck // best effort, so that this node's status shows the change
+		_, _ = n.Read(ctx, Linearizable) // best effort, so that this node's status shows the change
 	}
 	return out.Incarnation, out.Result.Err()
 }

@@ -22,7 +22,7 @@ func (n *Node) Age(ctx context.Context, limit time.Duration) (time.Duration, boo
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	_, _ = n.linearizable(ctx) //nolint:errcheck // a failure leaves the age as it is
+	_, _ = n.linearizable(ctx) // a failure leaves the age as it is
 	return n.age()
 }
 
@@ -40,7 +40,7 @@ func (n *Node) TryRead(ctx context.Context) *state.State {
 	}
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.HeartbeatTimeout)
 	defer cancel()
-	st, _ := n.Read(ctx, Linearizable) //nolint:errcheck // the state is nil
+	st, _ := n.Read(ctx, Linearizable) // the state is nil
 	return st
 }
 
@@ -69,7 +69,7 @@ func (n *Node) keepAgeLow() {
 	interval := n.cfg.HeartbeatTimeout
 	for wait := time.Duration(0); n.replica.Sleep(wait); {
 		if age, ok := n.age(); (!ok || age >= interval) && n.Leader() != "" {
-			_, _ = n.linearizable(n.replica.Context()) //nolint:errcheck // the age grows until a read succeeds
+			_, _ = n.linearizable(n.replica.Context()) // the age grows until a read succeeds
 		}
 		wait = interval / 10
 		if age, ok := n.age(); ok {

@@ -61,7 +61,7 @@ func (n *Node) compareStates() {
 		switch m := n.marker.Load(); {
 		case m == nil:
 			ctx, cancel := context.WithTimeout(n.replica.Context(), announceTimeout)
-			_, _ = n.submitInternal(ctx, state.Checksum{}) //nolint:errcheck // retried until a marker is applied
+			_, _ = n.submitInternal(ctx, state.Checksum{}) // retried until a marker is applied
 			cancel()
 		case m.revision != done && n.compareAt(m.revision):
 			done = m.revision

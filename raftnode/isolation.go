@@ -11,7 +11,7 @@ import (
 // switch to another node instead of waiting.
 type isolation struct {
 	mu   sync.Mutex
-	life context.Context //nolint:containedctx // canceled with the reason when the node is isolated
+	life context.Context // canceled with the reason when the node is isolated
 	end  context.CancelCauseFunc
 }
 

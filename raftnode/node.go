@@ -60,7 +60,7 @@ type Node struct {
 func Open(ctx context.Context, cfg Config) (_ *Node, err error) {
 	defer func() {
 		if err != nil && cfg.RaftListener != nil {
-			_ = cfg.RaftListener.Close() //nolint:errcheck // the replica may have closed it
+			_ = cfg.RaftListener.Close() // the replica may have closed it
 		}
 	}()
 
@@ -86,7 +86,7 @@ func Open(ctx context.Context, cfg Config) (_ *Node, err error) {
 		n.replica.Go(n.refreshCertificates)
 	}
 	if err := n.replica.Open(ctx); err != nil {
-		_ = n.Close() //nolint:errcheck // the original error is more useful
+		_ = n.Close() // the original error is more useful
 		return nil, err
 	}
 
@@ -96,7 +96,7 @@ func Open(ctx context.Context, cfg Config) (_ *Node, err error) {
 	n.replica.Go(n.compareStates)
 	n.replica.Go(n.countActivity)
 	if err := n.registerMetrics(); err != nil {
-		_ = n.Close() //nolint:errcheck // as above
+		_ = n.Close() // as above
 		return nil, err
 	}
 

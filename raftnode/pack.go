@@ -179,7 +179,7 @@ func (b *batch) tags() (tags []byte) {
 	inEntry := 0
 	for _, s := range b.segments {
 		for i := 0; i < s.n && s.request != 0; i++ {
-			tags, _ = binary.Append(tags, binary.BigEndian, forwardTag{ //nolint:errcheck // the type has a fixed size
+			tags, _ = binary.Append(tags, binary.BigEndian, forwardTag{ // the type has a fixed size
 				Request: s.request, InRequest: uint32(s.commands[len(s.results)+i].index), InEntry: uint32(inEntry + i),
 			})
 		}

@@ -78,8 +78,8 @@ type queue struct {
 	estimate time.Duration
 }
 
-func (q *queue) front() *call { return q.calls.Front().Value.(*call) }           //nolint:errcheck // see queue.calls
-func (q *queue) pop() *call   { return q.calls.Remove(q.calls.Front()).(*call) } //nolint:errcheck // as above
+func (q *queue) front() *call { return q.calls.Front().Value.(*call) }           // see queue.calls
+func (q *queue) pop() *call   { return q.calls.Remove(q.calls.Front()).(*call) } // as above
 func (q *queue) slow() bool   { return q.task == 0 && q.estimate > slowCommand }
 
 // queueOf returns the queue for the commands of one call. A queue is privileged, and may use the

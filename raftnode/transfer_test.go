@@ -33,7 +33,7 @@ func TestNode_InterruptedTransfer(t *testing.T) {
 			done := make(chan struct{})
 			go func() {
 				defer close(done)
-				_ = old.TransferLeadership(c.timeout(5*time.Second), target) //nolint:errcheck // either result is valid
+				_ = old.TransferLeadership(c.timeout(5*time.Second), target) // either result is valid
 			}()
 
 			time.Sleep(time.Duration(rnd.IntN(6000)) * time.Microsecond)
@@ -45,7 +45,7 @@ func TestNode_InterruptedTransfer(t *testing.T) {
 			<-done
 			c.until("the old leader is reelected", func() bool {
 				if old.leading() == nil {
-					_ = c.leader().TransferLeadership(c.timeout(5*time.Second), old.cfg.ID) //nolint:errcheck // retried
+					_ = c.leader().TransferLeadership(c.timeout(5*time.Second), old.cfg.ID) // retried
 				}
 				return old.leading() != nil
 			})

@@ -104,7 +104,7 @@ func (c *Cluster) close() {
 	var closing sync.WaitGroup
 	c.mu.Lock()
 	for cl := range c.clients {
-		closing.Go(func() { _ = cl.Close() }) //nolint:errcheck // the nodes may be stopped
+		closing.Go(func() { _ = cl.Close() }) // the nodes may be stopped
 	}
 	c.mu.Unlock()
 
@@ -281,7 +281,7 @@ func (c *Cluster) Crash(id string) {
 	if s := c.Server(id); s != nil {
 		delete(c.servers, id)
 		c.net.Crash(id)
-		_ = s.Close() //nolint:errcheck // Close reports the simulated listener failure
+		_ = s.Close() // Close reports the simulated listener failure
 	}
 }
 

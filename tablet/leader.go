@@ -106,7 +106,7 @@ func (l *replicaLog) stepDown(ctx context.Context, successor catalog.ServerID) {
 	case <-l.s.stop:
 		ctx, cancel := context.WithTimeout(ctx, l.s.cfg.DrainTimeout/4)
 		defer cancel()
-		//nolint:errcheck // the writes fail with an unknown outcome
+		// The writes fail with an unknown outcome.
 		_ = l.await(ctx, func() bool { return !l.leading || l.committed == l.end || l.checkWritable(l.term.epoch) != nil })
 	default:
 	}
@@ -384,7 +384,7 @@ func (l *replicaLog) serveFetch(ctx context.Context, req *fetchRequest) (res fet
 	poll, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
 
-	_ = l.await(poll, func() bool { //nolint:errcheck // the response is empty after a timeout
+	_ = l.await(poll, func() bool { // the response is empty after a timeout
 		return l.end > req.End || l.committed > req.Committed || !l.leading || l.latest.State.BucketEpoch != epoch
 	})
 

@@ -38,7 +38,7 @@ type Server struct {
 	logFailed atomic.Bool
 
 	// ctx is the parent context of all background work. It is canceled after the drain.
-	ctx    context.Context //nolint:containedctx // the lifetime of the server
+	ctx    context.Context // the lifetime of the server
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 

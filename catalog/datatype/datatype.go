@@ -98,7 +98,7 @@ func (t Type) Params() (first, second int) {
 	}
 	inner, _, _ := strings.Cut(s[open+1:], ")")
 	a, b, _ := strings.Cut(inner, ",")
-	first, _ = strconv.Atoi(a) //nolint:errcheck // a canonical type has a number here, and anything else yields 0
+	first, _ = strconv.Atoi(a) // a canonical type has a number here, and anything else yields 0
 	second, _ = strconv.Atoi(b)
 	return first, second
 }

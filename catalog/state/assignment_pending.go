@@ -129,7 +129,7 @@ func (s *State) placeable(t *catalog.Table, pool *serverPool) bool {
 	if set, ok := tree.Get(&s.parts, t.ID); ok {
 		if id, _, ok := tree.First(&set.unplaced); ok {
 			p, _ := tree.Get(&s.partIDs, id)
-			buckets, _ = catalog.EffectiveCount(t, p) //nolint:errcheck // the assigner skips a partition without a count
+			buckets, _ = catalog.EffectiveCount(t, p) // the assigner skips a partition without a count
 		}
 	} else if uint64(buckets)*uint64(t.Replication) > uint64(s.Limits(t.Database()).Replicas) {
 		return false

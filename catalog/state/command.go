@@ -78,10 +78,10 @@ func define[T catalog.Command](apply func(*Txn, T) (catalog.Result, *catalog.Err
 		typ:   reflect.TypeFor[T](),
 		flags: flags,
 		apply: func(tx *Txn, cmd catalog.Command) (catalog.Result, *catalog.Error) {
-			return apply(tx, cmd.(T)) //nolint:errcheck // State.Allows has checked the type
+			return apply(tx, cmd.(T)) // State.Allows has checked the type
 		},
 		create: func(fill func(any) error) (catalog.Command, error) {
-			cmd := scratch.Get().(*T) //nolint:errcheck // the pool holds only this type
+			cmd := scratch.Get().(*T) // the pool holds only this type
 			defer func() {
 				*cmd = zero
 				scratch.Put(cmd)

@@ -125,7 +125,7 @@ func (tx *Txn) movedRecord(ref catalog.BucketRef) catalog.DroppedObject {
 		p, _ := tree.Get(&tx.s.partIDs, ref.Partition.V)
 		d.Name = p.Name
 		d.Epoch = p.Epoch
-		d.Buckets, _ = catalog.EffectiveCount(t, p) //nolint:errcheck // a placed partition always has a count
+		d.Buckets, _ = catalog.EffectiveCount(t, p) // a placed partition always has a count
 	}
 	return d
 }

@@ -249,7 +249,7 @@ func (tx *Txn) findPartition(t *catalog.Table, c catalog.DropPartitions, i int) 
 // dropPartition removes one partition and keeps a record of the drop.
 func (tx *Txn) dropPartition(t *catalog.Table, p *catalog.Partition) {
 	tx.addWork(16 * readRowWork)             // the rows are small, but they are in many indexes
-	count, _ := catalog.EffectiveCount(t, p) //nolint:errcheck // a partition without a count is recorded with 0
+	count, _ := catalog.EffectiveCount(t, p) // a partition without a count is recorded with 0
 	holders := map[catalog.ServerID]bool{}
 	tx.addHolders(holders, p.Placement)
 	tx.absorb(holders, t.ID, catalog.Some(p.ID))

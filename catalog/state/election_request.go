@@ -87,7 +87,7 @@ func (tx *Txn) electReplica(c catalog.ElectLeaders) (catalog.Result, *catalog.Er
 	}
 
 	edits := tx.editBuckets()
-	_, _ = edits.bucket(ref) //nolint:errcheck // it settles the row, and cannot fail for the first bucket
+	_, _ = edits.bucket(ref) // it settles the row, and cannot fail for the first bucket
 	if b.Leader != id {
 		promote(&b.BucketState, id)
 		b.LeaderEpoch++

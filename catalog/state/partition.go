@@ -166,7 +166,7 @@ func (tx *Txn) createPlanned(t *catalog.Table, plan []planned, assignment [][]ca
 		if p.existing != nil {
 			addID(&r, uint64(p.existing.ID))
 			// An unknown bucket count is reported as 0.
-			r.BucketCount, _ = catalog.EffectiveCount(t, p.existing) //nolint:errcheck // the count is 0 on error
+			r.BucketCount, _ = catalog.EffectiveCount(t, p.existing) // the count is 0 on error
 			r.LayoutEpoch = p.existing.Epoch
 			continue
 		}

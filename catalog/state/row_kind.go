@@ -29,8 +29,8 @@ func defineRow[T any, P interface {
 	rowKinds[P(nil).Object()] = rowKind{
 		check: check,
 		make:  func() catalog.Object { return P(new(T)) },
-		size:  func(o catalog.Object) int64 { return size(o.(P)) }, //nolint:errcheck // the kind determines the type
-		load:  func(tx *Txn, o catalog.Object) { load(tx, o.(P)) }, //nolint:errcheck // as above
+		size:  func(o catalog.Object) int64 { return size(o.(P)) }, // the kind determines the type
+		load:  func(tx *Txn, o catalog.Object) { load(tx, o.(P)) }, // as above
 	}
 }
 

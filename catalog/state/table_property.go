@@ -243,7 +243,7 @@ func validateTTL(t *catalog.Table) *catalog.Error {
 
 	ttl, text := defaultLogTTL, "7d, the default"
 	if v := t.Property(propLogTTL); v != "" {
-		ttl, _ = propertyDuration(v) //nolint:errcheck // the value has already been validated
+		ttl, _ = propertyDuration(v) // the value has already been validated
 		text = v
 	}
 	if ttl > 0 && local > ttl {

@@ -110,7 +110,7 @@ func TestVectors_PartitionSpecs(t *testing.T) {
 
 		got, err := catalog.PartitionName(table, spec, r.Create)
 		if strings.HasPrefix(r.Name, "ERR") {
-			//nolint:errorlint // the function is documented to return this type
+			// The function is documented to return this type.
 			if e, ok := err.(*catalog.Error); !ok || e.Code != catalog.ErrPartitionSpecInvalid {
 				t.Errorf("PartitionName(%v, create=%v) = %q, %v, want ErrPartitionSpecInvalid", r.Spec, r.Create, got, err)
 			}
@@ -169,7 +169,7 @@ func TestVectors_Assignments(t *testing.T) {
 				code = catalog.ErrInvalidTable
 			}
 
-			//nolint:errorlint // the function is documented to return this type
+			// The function is documented to return this type.
 			if e, ok := err.(*catalog.Error); !ok || e.Code != code || e.Message != sentence {
 				t.Errorf("row %d: error = %v, want code %v with message %q", i, err, code, sentence)
 			}

@@ -170,7 +170,7 @@ func NewCaller(identities []Identity) *Caller {
 	c := &Caller{identities: identities, super: slices.Contains(identities, Superuser)}
 	for _, id := range identities {
 		if id.Scheme == SchemeIP {
-			c.addr, _ = netip.ParseAddr(id.ID) //nolint:errcheck // no network contains an invalid address
+			c.addr, _ = netip.ParseAddr(id.ID) // no network contains an invalid address
 		} else {
 			c.keys = append(c.keys, id.key())
 		}
@@ -188,7 +188,7 @@ func parseNetwork(s string) netip.Prefix {
 	if addr, err := netip.ParseAddr(s); err == nil {
 		return netip.PrefixFrom(addr, addr.BitLen())
 	}
-	prefix, _ := netip.ParsePrefix(s) //nolint:errcheck // the prefix is zero after an error
+	prefix, _ := netip.ParsePrefix(s) // the prefix is zero after an error
 	return prefix
 }
 

@@ -96,7 +96,7 @@ func TestFaults_LeaderDiskFailure(t *testing.T) {
 			l.await(t, 50)
 			// follower returns the status of the faulty node, which must not be the leader.
 			follower := func() cluster.Status {
-				st, _ := c.Status(t.Context(), lead) //nolint:errcheck // a node that does not respond is not the leader
+				st, _ := c.Status(t.Context(), lead) // a node that does not respond is not the leader
 				if st.Role == "leader" {
 					t.Fatal("the node with the faulty disk is the leader, want a follower")
 				}
@@ -139,7 +139,7 @@ func TestFaults_FailedSync(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer disk.Unmount() //nolint:errcheck // the directory is temporary
+	defer disk.Unmount() // the directory is temporary
 
 	cfg := raftlog.Config{Dir: filepath.Join(disk.Dir, "raft")}
 	open := func() *raftlog.Stores {
@@ -188,7 +188,7 @@ func TestFaults_FailedSync(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	_ = s.Close() //nolint:errcheck // the output is closed
+	_ = s.Close() // the output is closed
 	if err := errors.Join(disk.Unmount(), disk.Mount()); err != nil {
 		t.Fatal(err)
 	}
@@ -225,7 +225,7 @@ func fillDisk(t *testing.T, dir string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer f.Close() //nolint:errcheck // the disk is full
+	defer f.Close() // the disk is full
 
 	for _, block := range []int{1 << 20, 4 << 10, 1} {
 		for buf := make([]byte, block); err == nil; {

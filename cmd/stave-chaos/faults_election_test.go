@@ -33,7 +33,7 @@ func syncs(ctx context.Context, t *testing.T) []time.Duration {
 		t.Error(err)
 		return nil
 	}
-	defer f.Close() //nolint:errcheck // the file is not needed anymore
+	defer f.Close() // the file is not needed anymore
 
 	var out []time.Duration
 	for ctx.Err() == nil {
@@ -77,7 +77,7 @@ func scribble(ctx context.Context, t *testing.T) {
 		t.Error(err)
 		return
 	}
-	defer f.Close() //nolint:errcheck // the file is not needed anymore
+	defer f.Close() // the file is not needed anymore
 
 	buf := make([]byte, 1<<20)
 	for i := 0; ctx.Err() == nil; i = (i + 1) % 64 {

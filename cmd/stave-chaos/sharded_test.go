@@ -161,7 +161,7 @@ func TestShardedExample(t *testing.T) {
 	}, Count: 4}
 
 	testkit.AwaitState(t, "the paused process to stop responding", func() (bool, string) {
-		//nolint:noctx,bodyclose // the request times out
+		// The request times out.
 		_, err := (&http.Client{Timeout: 200 * time.Millisecond}).Get("http://" + s.http[leader] + "/stave/livez")
 		return err != nil, "still responding"
 	})

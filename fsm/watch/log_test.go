@@ -190,7 +190,7 @@ func (p *nonblockingContext) Err() error {
 func try(s *watch.Subscription) (watch.Batch, bool, error) {
 	p := &nonblockingContext{Context: context.Background()}
 	b, err := s.Next(p)
-	//nolint:errorlint // must be the unwrapped error of nonblockingContext
+	// Must be the unwrapped error of nonblockingContext.
 	if err != nil && p.waited && err == context.Canceled {
 		return b, false, nil
 	}

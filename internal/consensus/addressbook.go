@@ -57,7 +57,7 @@ type addressBookContent struct {
 }
 
 func addressBookSum(list []contact) string {
-	data, _ := json.Marshal(list) //nolint:errcheck // numbers and strings always encode
+	data, _ := json.Marshal(list) // numbers and strings always encode
 	return string(checksum(data))
 }
 

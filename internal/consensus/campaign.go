@@ -64,7 +64,7 @@ func (r *Replica) campaign(i *instance) {
 
 	others := slices.DeleteFunc(slices.Clone(voters), func(m Member) bool { return m == own || m.Directory == p.Leader })
 	agree := 1
-	req, _ := json.Marshal(p) //nolint:errcheck // numbers and strings always encode
+	req, _ := json.Marshal(p) // numbers and strings always encode
 	for a := range r.Broadcast(ctx, others, methodCampaign, req) {
 		switch {
 		case a.Err != nil:

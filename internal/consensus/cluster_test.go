@@ -174,7 +174,7 @@ func (c *cluster) start(id, host string) (wait func()) {
 		if err := <-opened; err != nil {
 			c.t.Fatalf("open %s on %s: %v", id, host, err)
 		}
-		//nolint:errcheck // the state machine is always a journal
+		// The state machine is always a journal.
 		c.replicas[host], c.journals[host] = r, cfg.Machine.(*journal)
 	}
 }

@@ -252,7 +252,7 @@ func (d *directory) missing() error {
 	before := d.id.Load()
 	path := filepath.Join(d.path, identityFile)
 	found, err := os.ReadFile(path)
-	want, _ := before.encode() //nolint:errcheck // it has been encoded before
+	want, _ := before.encode() // it has been encoded before
 	if !errors.Is(err, fs.ErrNotExist) && (err != nil || bytes.Equal(found, want)) {
 		return nil //nolint:nilerr // see above
 	}

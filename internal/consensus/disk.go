@@ -54,7 +54,7 @@ func (r *Replica) scan(f func(*raft.Log) error) error {
 
 // lastIndex returns the index of the last entry that this replica has, in its log or snapshot.
 func (r *Replica) lastIndex() uint64 {
-	last, _ := r.stores.LastIndex() //nolint:errcheck // served from memory; never fails
+	last, _ := r.stores.LastIndex() // served from memory; never fails
 	end, _ := r.snaps.newest()
 	return max(last, end)
 }

@@ -183,7 +183,7 @@ func TestSnapshotStore_SyncsWhileWriting(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer sink.Cancel() //nolint:errcheck // only closes the file
+	defer sink.Cancel() // only closes the file
 
 	if _, err := sink.Write(make([]byte, syncBytes)); err != nil {
 		t.Fatal(err)

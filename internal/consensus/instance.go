@@ -68,8 +68,8 @@ func (r *Replica) runRaft(opened chan<- error) {
 	i.drain()
 	abandon()
 	down := i.raft.Shutdown()
-	_ = i.trans.Close() //nolint:errcheck // does not close the port and cannot fail
-	_ = down.Error()    //nolint:errcheck // never fails
+	_ = i.trans.Close() // does not close the port and cannot fail
+	_ = down.Error()    // never fails
 }
 
 // openRaft starts hashicorp/raft on the replica's stores.

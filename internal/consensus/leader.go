@@ -15,7 +15,7 @@ type RemoteLeader struct {
 	Term uint64
 
 	r    *Replica
-	lost context.Context //nolint:containedctx // canceled when the replica stops following this leader
+	lost context.Context // canceled when the replica stops following this leader
 }
 
 // Call is like Replica.Call, but returns as soon as this replica stops following the leader. This

@@ -107,7 +107,7 @@ func Replay(
 
 // untilDone is a file system that fails to open files once its context is done.
 type untilDone struct {
-	ctx context.Context //nolint:containedctx // fs.FS methods take no context
+	ctx context.Context // fs.FS methods take no context
 	fs.FS
 }
 

@@ -73,7 +73,7 @@ func New(cfg Config) *Replica {
 // replica is closed.
 func (r *Replica) Open(ctx context.Context) error {
 	if err := r.open(ctx); err != nil {
-		_ = r.Close() //nolint:errcheck // the original error is more useful
+		_ = r.Close() // the original error is more useful
 		if errors.Is(err, ErrCorrupt) {
 			return fmt.Errorf("%w. If the directory cannot be recovered, %s", err, r.replaceCommands())
 		}

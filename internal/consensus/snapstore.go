@@ -218,9 +218,9 @@ func (s *snapshotSink) sync() error {
 // Cancel deletes an unfinished snapshot. The hashicorp/raft sink does not do this after a failed
 // write: it leaves its files behind and keeps the content file open.
 func (s *snapshotSink) Cancel() error {
-	_ = s.SnapshotSink.Cancel() //nolint:errcheck // would only repeat the write error
+	_ = s.SnapshotSink.Cancel() // would only repeat the write error
 	dir := s.s.pathOf(s.ID()) + unfinished
-	_ = os.Truncate(filepath.Join(dir, contentFile), 0) //nolint:errcheck // frees the space of an open file
+	_ = os.Truncate(filepath.Join(dir, contentFile), 0) // frees the space of an open file
 	return os.RemoveAll(dir)
 }
 

@@ -9,7 +9,7 @@ import (
 // tasks runs goroutines for a replica and for the replica's owner. The goroutines share a context
 // that is canceled when the replica stops, and Close waits for them.
 type tasks struct {
-	ctx    context.Context //nolint:containedctx // canceled when the replica stops
+	ctx    context.Context // canceled when the replica stops
 	cancel context.CancelCauseFunc
 	mu     sync.Mutex // guards the closed field, and orders wg.Go before wg.Wait
 	closed bool

@@ -33,7 +33,7 @@ type terms struct {
 // The leading type represents one term in which this replica is the leader.
 type leading struct {
 	term   uint64
-	ctx    context.Context //nolint:containedctx // canceled with the term
+	ctx    context.Context // canceled with the term
 	cancel context.CancelCauseFunc
 	done   chan struct{} // closed when Lead has returned
 }

@@ -44,7 +44,7 @@ func BenchmarkCommands_AccessControl(b *testing.B) {
 		if err != nil {
 			b.Fatal(err)
 		}
-		b.Cleanup(func() { _ = conn.Close() }) //nolint:errcheck // the test is over
+		b.Cleanup(func() { _ = conn.Close() }) // the test is over
 		return conn
 	}
 

@@ -276,7 +276,7 @@ func (s *service) PromoteMember(ctx context.Context, r *pb.PromoteMemberRequest)
 // not a member.
 func (s *service) suffrage(ctx context.Context, id string) string {
 	if leader := s.node.Leader(); leader != s.id && leader != "" {
-		_, _ = s.node.Read(ctx, raftnode.Linearizable) //nolint:errcheck // the change itself reports a failure
+		_, _ = s.node.Read(ctx, raftnode.Linearizable) // the change itself reports a failure
 	}
 	for _, m := range s.node.Status().Members {
 		if m.ID == id {

@@ -55,7 +55,7 @@ func FuzzHandlers(f *testing.F) {
 	f.Fuzz(func(t *testing.T, method uint8, seed uint64, data []byte) {
 		m := list[int(method)%len(list)]
 		req := randomMessage(t, m.Input(), rand.New(rand.NewPCG(seed, 1)), 4)
-		//nolint:errcheck // the fields that were decoded are used
+		// The fields that were decoded are used.
 		_ = proto.UnmarshalOptions{Merge: true}.Unmarshal(data, req)
 		err := invoke(t, conn, m, req)
 		st := status.Convert(err)

@@ -88,7 +88,7 @@ func getLayout(v view, r *pb.GetLayoutRequest) (*pb.GetLayoutResponse, error) {
 func checkBuckets(t *catalog.Table, list []*catalog.Partition) error {
 	all := uint64(0)
 	for _, p := range list {
-		n, _ := catalog.EffectiveCount(t, p) //nolint:errcheck // the count of a legacy partition may be unknown
+		n, _ := catalog.EffectiveCount(t, p) // the count of a legacy partition may be unknown
 		all += uint64(n)
 	}
 	if len(list) > 1 && all > maxLayoutBuckets {

@@ -76,7 +76,7 @@ func scan(ctx context.Context, f func() error) error {
 // watchPacer makes a watch take turns while it is catching up. It implements watch.Pacer.
 type watchPacer struct {
 	Meter
-	ctx context.Context //nolint:containedctx // the context of the watch's stream
+	ctx context.Context // the context of the watch's stream
 }
 
 // Filtering implements watch.Pacer.

@@ -20,7 +20,7 @@ type view struct {
 	// The call field identifies the call that is charged for a large response.
 	call *Call
 	// The ctx field limits how long a read waits for a turn; see paceRead.
-	ctx context.Context //nolint:containedctx // a view does not outlive its call
+	ctx context.Context // a view does not outlive its call
 }
 
 // read returns a state with the requested consistency.

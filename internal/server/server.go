@@ -24,7 +24,7 @@ type Server struct {
 	floor   accessFloor
 	spools  chan struct{} // semaphore for snapshot transfers
 
-	closing context.Context //nolint:containedctx // canceled by Stop, which terminates streams
+	closing context.Context // canceled by Stop, which terminates streams
 	close   context.CancelFunc
 	// planning is a semaphore that allows one rebalance plan to be computed at a time.
 	planning chan struct{}

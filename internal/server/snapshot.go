@@ -49,7 +49,7 @@ func (s *Server) spool() (f *os.File, free func(), err error) {
 	}
 
 	return f, func() {
-		_ = f.Close() //nolint:errcheck // the file is gone either way
+		_ = f.Close() // the file is gone either way
 		<-s.spools
 	}, nil
 }

@@ -43,7 +43,7 @@ func (s *service) ListSnapshots(
 
 	add := func(p *catalog.Partition) bool {
 		// A partition with an unknown bucket count has no snapshots.
-		count, _ := catalog.EffectiveCount(t, p) //nolint:errcheck // the count is 0 on error
+		count, _ := catalog.EffectiveCount(t, p) // the count is 0 on error
 		stored, _ := v.RemoteStorage(t.ID, catalog.Some(p.ID))
 		return list.add(p.Name, wire.SnapshotsToProto(p, count, stored))
 	}

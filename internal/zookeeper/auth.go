@@ -2,7 +2,7 @@ package zookeeper
 
 import (
 	"context"
-	"crypto/sha1" //nolint:gosec // the digest scheme is defined with SHA-1
+	"crypto/sha1" // the digest scheme is defined with SHA-1
 	"encoding/base64"
 	"errors"
 	"fmt"
@@ -164,7 +164,7 @@ func (c *conn) addAuth(r *request) error {
 func digestIdentity(raw []byte) znode.Identity {
 	credentials := strings.ToValidUTF8(string(raw), "\uFFFD")
 	user, _, _ := strings.Cut(credentials, ":")
-	sum := sha1.Sum([]byte(credentials)) //nolint:gosec // see the import
+	sum := sha1.Sum([]byte(credentials)) // see the import
 	return znode.Identity{Scheme: znode.SchemeDigest, ID: user + ":" + base64.StdEncoding.EncodeToString(sum[:])}
 }
 

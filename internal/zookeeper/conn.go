@@ -45,7 +45,7 @@ type conn struct {
 	raw    *admission.Conn
 	stream net.Conn
 	in     *bufio.Reader
-	ctx    context.Context //nolint:containedctx // canceled with the reason when the connection is closed
+	ctx    context.Context // canceled with the reason when the connection is closed
 	close  context.CancelCauseFunc
 
 	// These fields are set by the handshake. The subject is that of the verified client certificate,
@@ -118,7 +118,7 @@ func (s *Server) serve(nc net.Conn, config *tls.Config) {
 	context.AfterFunc(c.ctx, abort)
 	c.close(c.run())
 	abort()
-	_ = raw.Close() //nolint:errcheck // Abort has closed the socket already
+	_ = raw.Close() // Abort has closed the socket already
 	s.log.Debug("connection closed", "remote", raw.RemoteAddr(), "session", c.session, "reason", context.Cause(c.ctx))
 }
 

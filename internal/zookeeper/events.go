@@ -183,7 +183,7 @@ func (s *eventStore) retain(deliveries []*delivery) (slow []*conn) {
 	defer s.mu.Unlock()
 
 	for s.batches.Len() > 0 && s.size+b.size > s.limit {
-		oldest := s.batches.Front().Value.(*batch) //nolint:errcheck // the list holds this type
+		oldest := s.batches.Front().Value.(*batch) // the list holds this type
 		for _, d := range oldest.deliveries {
 			if d.conn != nil {
 				slow = append(slow, d.conn)

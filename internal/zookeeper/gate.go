@@ -85,7 +85,7 @@ func (g *gate) grantLocked() {
 	t := slices.MinFunc(g.waiting, func(a, b *turns) int { return cmp.Compare(a.used, b.used) })
 	g.free = g.free - 1
 	g.floor = max(g.floor, t.used)
-	close(t.waiters.Front().Value.(chan struct{})) //nolint:errcheck // the list holds this type
+	close(t.waiters.Front().Value.(chan struct{})) // the list holds this type
 	g.removeLocked(t, t.waiters.Front())
 }
 

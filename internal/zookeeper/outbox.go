@@ -208,7 +208,7 @@ func (c *conn) writeFrames() (err error) {
 	}
 
 	if c.closeWrite() && !c.closing.Load() { // wait until readRequests sees the end of the input
-		_ = sleep(c.ctx, lingerTimeout) //nolint:errcheck // the connection is closed in either case
+		_ = sleep(c.ctx, lingerTimeout) // the connection is closed in either case
 	}
 	return io.EOF
 }
@@ -225,13 +225,13 @@ func (c *conn) write(w *bufio.Writer, out output, ping []byte) error {
 			c.server.events.release(i)
 			frames += n
 		}
-		_, _ = w.Write(i.data) //nolint:errcheck // Flush returns the error
+		_, _ = w.Write(i.data) // Flush returns the error
 		frames = frames + i.frames
 		size = size + i.bytes()
 	}
 
 	for range out.pings {
-		_, _ = w.Write(ping) //nolint:errcheck // Flush returns the error
+		_, _ = w.Write(ping) // Flush returns the error
 	}
 
 	if err := w.Flush(); err != nil {

@@ -78,7 +78,7 @@ type Server struct {
 	accountsMu sync.Mutex
 	accounts   map[string]*account // the accounts that have connections
 
-	ctx   context.Context //nolint:containedctx // canceled by Close
+	ctx   context.Context // canceled by Close
 	stop  context.CancelFunc
 	tasks sync.WaitGroup
 
@@ -120,7 +120,7 @@ func Start(ports []Port, cfg Config, failed func(error)) (*Server, error) {
 	for _, p := range ports {
 		s.tasks.Go(func() {
 			<-s.ctx.Done()
-			_ = p.Close() //nolint:errcheck // the listener may have failed
+			_ = p.Close() // the listener may have failed
 		})
 		s.tasks.Go(func() {
 			l := admission.NewListener(p.Listener, cfg.Limits.MaxPending, func() {})

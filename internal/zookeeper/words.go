@@ -62,7 +62,7 @@ func ParseWords(entries []string) (words []string, err error) {
 // RespondEarly responds to a probe that arrives before the node has opened, so that a liveness probe
 // passes while a new cluster waits for its members. It closes the connection within a second.
 func RespondEarly(nc net.Conn, config *tls.Config) {
-	_ = nc.SetDeadline(time.Now().Add(lingerTimeout))      //nolint:errcheck // the read reports a failure
+	_ = nc.SetDeadline(time.Now().Add(lingerTimeout))      // the read reports a failure
 	c := &conn{raw: &admission.Conn{Conn: nc}, stream: nc} // only for sendLast
 	if config != nil {
 		c.stream = tls.Server(nc, config)
@@ -71,7 +71,7 @@ func RespondEarly(nc net.Conn, config *tls.Config) {
 	var word [lengthBytes]byte
 	c.in = bufio.NewReader(c.stream)
 	if _, err := io.ReadFull(c.in, word[:]); err == nil && isFourLetterWord(string(word[:])) {
-		_ = c.sendLast([]byte(withoutState(string(word[:])))) //nolint:errcheck // the probe notices
+		_ = c.sendLast([]byte(withoutState(string(word[:])))) // the probe notices
 	}
 }
 
@@ -115,7 +115,7 @@ func (s *Server) fourLetterWord(word string) string {
 	st := s.currentView().state
 	switch {
 	case word == "envi":
-		host, _ := os.Hostname() //nolint:errcheck // the name is left empty
+		host, _ := os.Hostname() // the name is left empty
 		return fmt.Sprintf("Environment:\nzookeeper.version=%s\nstave.version=%s\nhost.name=%s\nos.name=%s\nos.arch=%s\n",
 			versionLine(), raftnode.ReadBuild().Version, host, runtime.GOOS, runtime.GOARCH)
 	case word == "conf":
@@ -224,7 +224,7 @@ func openFiles() int64 {
 	if info, err := os.Stat("/proc/self/fd"); err == nil && info.Size() > 0 { // Linux 6.2 and later
 		return info.Size()
 	}
-	entries, _ := os.ReadDir("/dev/fd") //nolint:errcheck // see above
+	entries, _ := os.ReadDir("/dev/fd") // see above
 	return int64(len(entries))
 }
 
@@ -292,7 +292,7 @@ func (s *Server) quorumMetrics(status raftnode.Status) []metric {
 func (s *Server) configuration(status raftnode.Status) string {
 	ports := map[bool]string{}
 	for _, p := range s.ports {
-		_, ports[p.TLS != nil], _ = net.SplitHostPort(p.Addr().String()) //nolint:errcheck // the port is left empty
+		_, ports[p.TLS != nil], _ = net.SplitHostPort(p.Addr().String()) // the port is left empty
 	}
 	return fmt.Sprintf("clientPort=%s\nsecureClientPort=%s\nminSessionTimeout=%d\nmaxSessionTimeout=%d\nstave.node=%s\n",
 		cmp.Or(ports[false], "-1"), cmp.Or(ports[true], "-1"), s.cfg.MinTimeout.Milliseconds(),

@@ -157,7 +157,7 @@ func (c *conn) abandonWrites() {
 	q.commands = nil
 	ctx, cancel := context.WithTimeout(c.server.ctx, stallTimeout)
 	defer cancel()
-	_, _ = c.server.node.Submit(ctx, c.envelope(0), catalog.CancelWrite{}) //nolint:errcheck // expiry also deletes them
+	_, _ = c.server.node.Submit(ctx, c.envelope(0), catalog.CancelWrite{}) // expiry also deletes them
 }
 
 // envelope returns the envelope of the queued command with index i.

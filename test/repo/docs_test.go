@@ -221,9 +221,9 @@ func runScript(t *testing.T, dir, script string) {
 	c.Env = append(os.Environ(), "REPOSITORY="+repository)
 	c.Cancel = func() error { return syscall.Kill(-c.Process.Pid, syscall.SIGKILL) }
 	err = c.Run()
-	_ = syscall.Kill(-c.Process.Pid, syscall.SIGKILL) //nolint:errcheck // there may be no background nodes to kill
+	_ = syscall.Kill(-c.Process.Pid, syscall.SIGKILL) // there may be no background nodes to kill
 	if err != nil {
-		//nolint:errcheck // best-effort diagnostics
+		// Best-effort diagnostics.
 		out, _ := exec.Command("sh", "-c", "cd "+dir+"; cat last; cat $(cut -d ' ' -f 1 last); tail -n 3 *.log").Output()
 		t.Fatalf("the script failed: %v; last example and its output:\n%s", err, out)
 	}

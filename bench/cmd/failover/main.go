@@ -43,7 +43,7 @@ func main() {
 	if err := run(ctx, os.Args[1:]); err != nil {
 		fmt.Fprintln(os.Stderr, "failover:", err)
 		stop()
-		os.Exit(1) //nolint:gocritic // the deferred stop has already been called
+		os.Exit(1) // the deferred stop has already been called
 	}
 }
 

@@ -36,7 +36,7 @@ func main() {
 	if err := run(ctx, os.Args[1:]); err != nil {
 		fmt.Fprintln(os.Stderr, "leases:", err)
 		stop()
-		os.Exit(1) //nolint:gocritic // the deferred stop has already been called
+		os.Exit(1) // the deferred stop has already been called
 	}
 }
 

@@ -25,7 +25,7 @@ func main() {
 	if err := run(ctx); err != nil {
 		fmt.Fprintln(os.Stderr, "scaling:", err)
 		stop()
-		os.Exit(1) //nolint:gocritic // the deferred stop has already been called
+		os.Exit(1) // the deferred stop has already been called
 	}
 }
 

@@ -57,7 +57,7 @@ type app struct {
 func (a *app) printf(format string, args ...any) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	_, _ = fmt.Fprintf(a.out, format, args...) //nolint:errcheck // the exit code and the report do not depend on it
+	_, _ = fmt.Fprintf(a.out, format, args...) // the exit code and the report do not depend on it
 }
 
 // Main executes the command line of this process and returns the exit code.

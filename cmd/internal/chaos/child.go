@@ -70,7 +70,7 @@ func serveReplica(child cluster.Seams, config string) error {
 		return err
 	}
 	go func() {
-		_, _ = io.Copy(io.Discard, os.Stdin) //nolint:errcheck // an error also means that the parent is gone
+		_, _ = io.Copy(io.Discard, os.Stdin) // an error also means that the parent is gone
 		stop()
 	}()
 	return replica.Serve(ctx, cfg, child.Network, slog.New(slog.NewTextHandler(os.Stderr, nil)))
@@ -83,7 +83,7 @@ func serveWithSeams(child cluster.Seams, args []string) error {
 
 	var started atomic.Pointer[stave.Server]
 	go func() {
-		//nolint:errcheck // no more commands arrive after the parent has exited
+		// No more commands arrive after the parent has exited.
 		_ = child.ServeControl(os.Stdin, os.Stdout, func() *raftnode.Node {
 			if s := started.Load(); s != nil {
 				return s.Node()

@@ -168,7 +168,7 @@ func runWorker(ctx context.Context, j *job, dir, output string, show func(line s
 	}
 
 	if err = cmd.Wait(); err != nil {
-		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) //nolint:errcheck // fails if the worker left no nodes behind
+		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // fails if the worker left no nodes behind
 	}
 	return err
 }

@@ -87,7 +87,7 @@ func work(dir string) error {
 	defer interrupt()
 
 	go func() {
-		_, _ = io.Copy(io.Discard, os.Stdin) //nolint:errcheck // an error also means that the parent is gone
+		_, _ = io.Copy(io.Discard, os.Stdin) // an error also means that the parent is gone
 		if j.Net == cluster.Sim {            // a bubble cannot receive a cancellation from outside
 			exit(errors.New("interrupted"))
 		}

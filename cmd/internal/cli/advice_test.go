@@ -23,7 +23,7 @@ func TestAdvice_SnapshotWithoutMajority(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = d.close() }) //nolint:errcheck // closed below unless the test has failed
+	t.Cleanup(func() { _ = d.close() }) // closed below unless the test has failed
 
 	r := runner{endpoints: d.endpoints}
 	last := runner{endpoints: d.endpoints[2:]}

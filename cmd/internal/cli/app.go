@@ -190,9 +190,9 @@ when the partition is created, and a table's default bucket count can be changed
 	root.SetHelpCommandGroupID("Other")
 	a.finish(root)
 	root.InitDefaultHelpCmd()
-	help, _, _ := root.Find([]string{"help"}) //nolint:errcheck // the command exists
+	help, _, _ := root.Find([]string{"help"}) // the command exists
 	help.Args = func(_ *cobra.Command, args []string) error {
-		//nolint:errcheck // requireSubcommand returns the error
+		// RequireSubcommand returns the error.
 		if c, rest, _ := root.Find(args); len(rest) > 0 && c.HasSubCommands() {
 			return requireSubcommand(c, rest)
 		}

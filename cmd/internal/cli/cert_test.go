@@ -113,7 +113,7 @@ func TestServer_Certificates(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer res.Body.Close() //nolint:errcheck // the body is fully read
+		defer res.Body.Close() // the body is fully read
 
 		text, err := io.ReadAll(res.Body)
 		if err != nil {

@@ -47,7 +47,7 @@ func (a *app) finish(c *cobra.Command) {
 
 	for flag, words := range flagWords {
 		complete := cobra.FixedCompletions(words, cobra.ShellCompDirectiveNoFileComp)
-		//nolint:errcheck // c has no such flag, or a subcommand registered it
+		// C has no such flag, or a subcommand registered it.
 		_ = c.RegisterFlagCompletionFunc(flag, complete)
 	}
 

@@ -203,7 +203,7 @@ func (d *devCluster) awaitLeader(ctx context.Context) (*stave.Server, error) {
 
 // release frees the data directory of a node that has crashed.
 func (d *devCluster) release(i int) {
-	_ = d.nodes[i].Close() //nolint:errcheck // the node's sockets are gone, so a graceful shutdown fails
+	_ = d.nodes[i].Close() // the node's sockets are gone, so a graceful shutdown fails
 	d.nodes[i] = nil
 }
 

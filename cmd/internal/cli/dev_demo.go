@@ -202,7 +202,7 @@ func (d *demo) close(graceful bool) error {
 	d.stop()
 	if !graceful {
 		d.muted.Store(true)
-		_ = d.client.Close() //nolint:errcheck // it cannot unregister without a leader
+		_ = d.client.Close() // it cannot unregister without a leader
 	}
 	if d.zookeeper != nil {
 		d.zookeeper.Close()

@@ -64,7 +64,7 @@ func (l *devLink) track(inner net.Conn, dialed string) (net.Conn, error) {
 	l.network.mu.Lock()
 	defer l.network.mu.Unlock()
 	if l.crashed.Load() {
-		_ = inner.Close() //nolint:errcheck // nothing was written
+		_ = inner.Close() // nothing was written
 		return nil, net.ErrClosed
 	}
 	c := &devConn{Conn: inner, link: l, peer: l.network.owners[devPort(dialed)]}
@@ -79,11 +79,11 @@ func (l *devLink) crash() {
 	defer l.network.mu.Unlock()
 	l.crashed.Store(true)
 	for _, listener := range l.listeners {
-		_ = listener.Close() //nolint:errcheck // it may already be closed
+		_ = listener.Close() // it may already be closed
 	}
 	for c := range l.network.sockets {
 		if c.link == l {
-			_ = c.Conn.Close() //nolint:errcheck // it may already be closed
+			_ = c.Conn.Close() // it may already be closed
 		}
 	}
 }
@@ -97,7 +97,7 @@ func (l *devLink) isolate(on bool) {
 		if c.crossesPartition() {
 			c.cut.Store(true)
 		} else if c.cut.Load() { // the stream has lost bytes, so it cannot be resumed
-			_ = c.Conn.Close() //nolint:errcheck // it may already be closed
+			_ = c.Conn.Close() // it may already be closed
 		}
 	}
 }

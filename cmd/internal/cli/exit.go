@@ -66,7 +66,7 @@ func (a *app) printError(e wire.Error) {
 		return
 	}
 	if a.json() {
-		_ = wire.WriteJSON(a.errs, e) //nolint:errcheck // there is nowhere else to report the error
+		_ = wire.WriteJSON(a.errs, e) // there is nowhere else to report the error
 		return
 	}
 	a.warn("error: %s: %s", e.Error.Code, strings.ReplaceAll(e.Error.Message, "\n", "; "))

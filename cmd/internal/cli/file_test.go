@@ -113,7 +113,7 @@ func TestWriteFile_PowerLoss(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer disk.Unmount() //nolint:errcheck // the directory is temporary
+	defer disk.Unmount() // the directory is temporary
 
 	path := filepath.Join(disk.Dir, "left.stave")
 	if err := writeFile(path, func(w io.Writer) error {

@@ -69,7 +69,7 @@ func checkDurations(flags *pflag.FlagSet) (err error) {
 		if err != nil || f.Value.Type() != "duration" {
 			return
 		}
-		switch d, _ := time.ParseDuration(f.Value.String()); { //nolint:errcheck // the flag has parsed the value
+		switch d, _ := time.ParseDuration(f.Value.String()); { // the flag has parsed the value
 		case d < 0:
 			err = usagef("invalid --%s %s: must not be negative", f.Name, d)
 		case d > 0 && d < time.Millisecond:

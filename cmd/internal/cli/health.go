@@ -221,7 +221,7 @@ func (a *app) majorityStatus(ctx context.Context, s *connection, read *pb.Consis
 	var queries sync.WaitGroup
 	for _, addr := range addrs {
 		queries.Go(func() {
-			//nolint:errcheck // the first response is the fallback
+			// The first response is the fallback.
 			_ = a.only(addr).stream(ctx, func(ctx context.Context, s *connection) error {
 				r, err := s.cluster.Status(ctx, req)
 				id := first.GetCluster().GetClusterId()

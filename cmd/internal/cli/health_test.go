@@ -101,7 +101,7 @@ func scrape(t *testing.T, addr string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer res.Body.Close() //nolint:errcheck // the body is fully read
+	defer res.Body.Close() // the body is fully read
 
 	text, err := io.ReadAll(res.Body)
 	if err != nil {

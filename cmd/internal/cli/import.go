@@ -82,7 +82,7 @@ func (a *app) sendImport(ctx context.Context, s *connection, f *importFile) (imp
 		if r.GetResult().GetChanged() {
 			sum.ChangedBatches++
 		}
-		_ = bar.Add(len(b.lines)) //nolint:errcheck // the progress bar is cosmetic
+		_ = bar.Add(len(b.lines)) // the progress bar is cosmetic
 	}
 	return sum, nil
 }
@@ -102,7 +102,7 @@ func (a *app) progress(total int, what string) *progressbar.ProgressBar {
 	return progressbar.NewOptions(total,
 		progressbar.OptionSetWriter(w), progressbar.OptionSetDescription(what), progressbar.OptionShowCount(),
 		progressbar.OptionThrottle(100*time.Millisecond), progressbar.OptionSetWidth(30),
-		//nolint:errcheck // the progress bar is cosmetic
+		// The progress bar is cosmetic.
 		progressbar.OptionOnCompletion(func() { _, _ = io.WriteString(w, "\n") }),
 	)
 }

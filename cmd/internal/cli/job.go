@@ -69,7 +69,7 @@ func startJob(cmd *exec.Cmd, w *watchdog) (*job, error) {
 				break
 			}
 		}
-		_ = cmd.Wait() //nolint:errcheck // this only waits for the output to be copied
+		_ = cmd.Wait() // this only waits for the output to be copied
 	}()
 	return j, nil
 }
@@ -104,7 +104,7 @@ func (j *job) offerTerminal() {
 	foreground, err := unix.IoctlGetInt(int(tty.Fd()), unix.TIOCGPGRP)
 	if err != nil || foreground != syscall.Getpgrp() ||
 		unix.IoctlSetPointerInt(int(tty.Fd()), unix.TIOCSPGRP, j.pid) != nil {
-		_ = tty.Close() //nolint:errcheck // nothing was written
+		_ = tty.Close() // nothing was written
 		return
 	}
 
@@ -116,7 +116,7 @@ func (j *job) offerTerminal() {
 // signal sends a signal to every process of the job.
 func (j *job) signal(s syscall.Signal) {
 	for _, group := range j.groups {
-		_ = syscall.Kill(-group, s) //nolint:errcheck // all processes may have exited
+		_ = syscall.Kill(-group, s) // all processes may have exited
 	}
 }
 
@@ -149,7 +149,7 @@ func descendantGroups(groups []int) (found []int, ok bool) {
 		parent, group, session int
 	}
 
-	entries, _ := os.ReadDir("/proc") //nolint:errcheck // the result then lacks this process
+	entries, _ := os.ReadDir("/proc") // the result then lacks this process
 	all := map[int]process{}
 	hasZombie := map[int]bool{}
 	for _, e := range entries {
@@ -158,7 +158,7 @@ func descendantGroups(groups []int) (found []int, ok bool) {
 			continue
 		}
 
-		stat, _ := os.ReadFile("/proc/" + e.Name() + "/stat") //nolint:errcheck // the process may have exited
+		stat, _ := os.ReadFile("/proc/" + e.Name() + "/stat") // the process may have exited
 		var p process
 		afterName := string(stat)[strings.LastIndexByte(string(stat), ')')+1:]
 		if _, err := fmt.Sscan(afterName, &p.state, &p.parent, &p.group, &p.session); err != nil {
@@ -218,11 +218,11 @@ func (j *job) exitCode() int {
 func (j *job) close() {
 	j.watchdog.dismiss()
 	if j.terminal != nil {
-		//nolint:errcheck // the terminal may have hung up
+		// The terminal may have hung up.
 		_ = unix.IoctlSetPointerInt(int(j.terminal.Fd()), unix.TIOCSPGRP, syscall.Getpgrp())
 		_ = j.terminal.Close()
 		// Resume the other commands of a pipeline, which were stopped if they used the terminal.
-		_ = syscall.Kill(0, syscall.SIGCONT) //nolint:errcheck // the group contains this process
+		_ = syscall.Kill(0, syscall.SIGCONT) // the group contains this process
 	}
 }
 
@@ -250,7 +250,7 @@ if [ "$targets" = unknown ]; then stop $(marked); sleep 1; stop $(marked); else 
 // receive signals that are sent to this process's group or name.
 func startWatchdog() (*watchdog, error) {
 	marker := "STAVE_LOCK_JOB=" + rand.Text()
-	//nolint:gosec,noctx // the script is constant, and the process must outlive this one
+	// The script is constant, and the process must outlive this one.
 	cmd := exec.Command("/bin/sh", "-c", watchdogScript, "stave-watchdog", marker)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	pipe, err := cmd.StdinPipe()
@@ -272,12 +272,12 @@ func (w *watchdog) watch(groups []int) {
 	for _, group := range groups {
 		line = fmt.Appendf(line, "-%d ", group)
 	}
-	_, _ = w.pipe.Write(append(line, '\n')) //nolint:errcheck // the write fails only if the watchdog was killed
+	_, _ = w.pipe.Write(append(line, '\n')) // the write fails only if the watchdog was killed
 }
 
 func (w *watchdog) dismiss() {
 	if w != nil {
-		_ = w.cmd.Process.Kill() //nolint:errcheck // the watchdog may have been killed already
-		_ = w.cmd.Wait()         //nolint:errcheck // the error reports the signal
+		_ = w.cmd.Process.Kill() // the watchdog may have been killed already
+		_ = w.cmd.Wait()         // the error reports the signal
 	}
 }

@@ -109,7 +109,7 @@ func (s *connection) put(ctx context.Context, r *pb.PutRequest, ttl time.Duratio
 	r.Session = session.GetClientId()
 	w, err := s.kv.Put(ctx, r)
 	if err != nil && !errors.Is(err, catalog.ErrOutcomeUnknown) {
-		//nolint:errcheck // the session expires anyway
+		// The session expires anyway.
 		_, _ = s.cluster.UnregisterClient(ctx, &pb.UnregisterClientRequest{ClientId: r.GetSession()})
 	}
 	return w, err

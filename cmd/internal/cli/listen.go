@@ -18,7 +18,7 @@ func inherit(cfg *stave.Config) error {
 	// that a later flag specifies.
 	defer func() {
 		for _, f := range files {
-			_ = f.Close() //nolint:errcheck // the listener has its own descriptor
+			_ = f.Close() // the listener has its own descriptor
 		}
 	}()
 

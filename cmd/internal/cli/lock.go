@@ -49,7 +49,7 @@ docs/guides/locks.md.`,
 			return nil
 		},
 		RunE: func(c *cobra.Command, args []string) error {
-			//nolint:gosec,noctx // the user chose the command, and supervise terminates it
+			// The user chose the command, and supervise terminates it.
 			run := exec.Command(args[1], args[2:]...)
 			if run.Err != nil {
 				return usagef("%s", run.Err)

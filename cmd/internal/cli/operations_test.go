@@ -17,12 +17,12 @@ func TestOperations_Metrics(t *testing.T) {
 	}
 
 	_, d := newDev(t, 1)
-	//nolint:noctx // the request goes to this test's own server
+	// The request goes to this test's own server.
 	resp, err := http.Get("http://" + d.httpAddrs[0] + "/metrics")
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer resp.Body.Close() //nolint:errcheck // the file is read-only
+	defer resp.Body.Close() // the file is read-only
 
 	text, err := io.ReadAll(resp.Body)
 	if err != nil || resp.StatusCode != http.StatusOK {

@@ -71,7 +71,7 @@ func (a *app) print(text string) error {
 
 // warn writes a line to standard error.
 func (a *app) warn(format string, args ...any) {
-	//nolint:errcheck // there is nowhere else to report the error
+	// There is nowhere else to report the error.
 	_, _ = fmt.Fprintln(a.errs, oneLine(fmt.Sprintf(format, args...)))
 }
 

@@ -248,7 +248,7 @@ heartbeat_timeout = "500ms"
 func configReference(root *cobra.Command) string {
 	var b strings.Builder
 	b.WriteString(markdown(configIntro))
-	server, _, _ := root.Find([]string{"server"}) //nolint:errcheck // the command exists
+	server, _, _ := root.Find([]string{"server"}) // the command exists
 	server.LocalNonPersistentFlags().VisitAll(func(f *pflag.Flag) {
 		key := "`" + strings.ReplaceAll(f.Name, "-", "_") + "`"
 		if f.Name == configFlag {

@@ -66,7 +66,7 @@ func TestSnapshotSave_DataDir(t *testing.T) {
 
 			if threshold != "0" {
 				testkit.AwaitState(t, "a snapshot", func() (bool, string) {
-					//nolint:errcheck // the pattern is valid
+					// The pattern is valid.
 					found, _ := filepath.Glob(filepath.Join(dir, "snapshots", "snapshots", "*-*", "state.bin"))
 					return len(found) > 0, "none"
 				})

@@ -179,7 +179,7 @@ func (a *app) confirm(ctx context.Context, yes bool, question string) error {
 
 	typed := make(chan string, 1)
 	go func() { // a read from a terminal cannot be canceled
-		line, _ := bufio.NewReader(a.in).ReadString('\n') //nolint:errcheck // anything but yes declines
+		line, _ := bufio.NewReader(a.in).ReadString('\n') // anything but yes declines
 		typed <- line
 	}()
 

@@ -17,11 +17,11 @@ import (
 // probe requests a path on a node's HTTP port and returns the status and body. The status is 0 if
 // there is no response.
 func probe(addr, path string) (int, string) {
-	resp, err := http.Get("http://" + addr + path) //nolint:noctx // the request goes to this test's own server
+	resp, err := http.Get("http://" + addr + path) // the request goes to this test's own server
 	if err != nil {
 		return 0, err.Error()
 	}
-	defer resp.Body.Close() //nolint:errcheck // the file is read-only
+	defer resp.Body.Close() // the file is read-only
 	text, err := io.ReadAll(resp.Body)
 	if err != nil {
 		return 0, err.Error()

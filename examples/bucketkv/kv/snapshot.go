@@ -101,7 +101,7 @@ func (s *Server) prune(ctx context.Context, table string) error {
 			}
 
 			prefix := snapshotPrefix(p.Table, p.ID) + fmt.Sprint(bucket, "-")
-			//nolint:errcheck // only an invalid pattern fails
+			// Only an invalid pattern fails.
 			files, _ := glob(filepath.Join(s.cfg.Dir, snapshotsDir), prefix+"*")
 			for _, f := range files {
 				end, _, _ := strings.Cut(strings.TrimPrefix(filepath.Base(f), prefix), "-")

@@ -80,7 +80,7 @@ func serveHandshakes(t *testing.T, verification time.Duration) *handshakeServer 
 }
 
 func (s *handshakeServer) handshake(c net.Conn, verification time.Duration) {
-	defer c.Close() //nolint:errcheck // it cannot fail
+	defer c.Close() // it cannot fail
 	raw := ConnOf(c).Conn.(*eagerConn)
 	if raw.host != attacker {
 		verification = time.Millisecond

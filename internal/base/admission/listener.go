@@ -74,7 +74,7 @@ func (l *Listener) Accept() (net.Conn, error) {
 }
 
 func hostOf(c net.Conn) string {
-	host, _, _ := net.SplitHostPort(fmt.Sprint(c.RemoteAddr())) //nolint:errcheck // other addresses count as one host
+	host, _, _ := net.SplitHostPort(fmt.Sprint(c.RemoteAddr())) // other addresses count as one host
 	return HostName(host)
 }
 
@@ -231,7 +231,7 @@ func (c *Conn) releaseLocked() {
 // lock of this package, so it can serve as the evict function of a reservation.
 func (c *Conn) Abort() {
 	c.cancel()
-	_ = c.Conn.Close() //nolint:errcheck // the owner's next read or write reports any failure
+	_ = c.Conn.Close() // the owner's next read or write reports any failure
 }
 
 // Close implements net.Conn.
@@ -252,6 +252,6 @@ func (c *Conn) HasUnsent() bool { return hasUnsent(c.Conn) }
 // to send after Close.
 func (c *Conn) DiscardUnsent() {
 	if tcp, ok := c.Conn.(*net.TCPConn); ok && c.HasUnsent() {
-		_ = tcp.SetLinger(0) //nolint:errcheck // the socket may be closed already
+		_ = tcp.SetLinger(0) // the socket may be closed already
 	}
 }

@@ -18,7 +18,7 @@ func limitUnsent(c net.Conn) {
 		return
 	}
 	if raw, err := tcp.SyscallConn(); err == nil {
-		//nolint:errcheck // the connection also works without the option
+		// The connection also works without the option.
 		_ = raw.Control(func(fd uintptr) {
 			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, maxUnsentBytes)
 		})
@@ -28,7 +28,7 @@ func limitUnsent(c net.Conn) {
 func hasUnsent(c net.Conn) (unsent bool) {
 	if tcp, ok := c.(*net.TCPConn); ok {
 		if raw, err := tcp.SyscallConn(); err == nil {
-			_ = raw.Control(func(fd uintptr) { //nolint:errcheck // a closed socket has no data
+			_ = raw.Control(func(fd uintptr) { // a closed socket has no data
 				n, err := unix.IoctlGetInt(int(fd), unix.SIOCOUTQ)
 				unsent = err == nil && n > 0
 			})

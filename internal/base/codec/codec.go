@@ -75,7 +75,7 @@ var coders = sync.Pool{New: func() any {
 	return c
 }}
 
-func acquire() *coder { return coders.Get().(*coder) } //nolint:errcheck // the pool holds only this type
+func acquire() *coder { return coders.Get().(*coder) } // the pool holds only this type
 
 func (c *coder) release() {
 	if max(cap(c.raw), cap(c.out)) <= maxPooledBytes {
@@ -160,6 +160,6 @@ func Version(v any) uint32 {
 	}
 	c := acquire()
 	defer c.release()
-	_ = c.encode(v) //nolint:errcheck // Append reports a value that cannot be encoded
+	_ = c.encode(v) // Append reports a value that cannot be encoded
 	return max(1, c.version)
 }

@@ -49,7 +49,7 @@ var schemas sync.Map // maps reflect.Type to *schema
 func schemaOf(v any) (*schema, error) {
 	t := reflect.TypeOf(v)
 	if s, ok := schemas.Load(t); ok {
-		return s.(*schema), nil //nolint:errcheck // the map has one value type
+		return s.(*schema), nil // the map has one value type
 	}
 	if t == nil {
 		return nil, errors.New("value is nil")

@@ -32,7 +32,7 @@ const (
 type Cache struct {
 	lookup func(ctx context.Context, host string) ([]string, error)
 	dial   func(ctx context.Context, addr string) (net.Conn, error)
-	ctx    context.Context //nolint:containedctx // canceled by Close
+	ctx    context.Context // canceled by Close
 	stop   context.CancelFunc
 
 	mu      sync.Mutex
@@ -135,7 +135,7 @@ func (c *Cache) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	defer func() {
 		for cancel(); running > 0; running-- {
 			if a := <-results; a.err == nil {
-				_ = a.conn.Close() //nolint:errcheck // another address was faster
+				_ = a.conn.Close() // another address was faster
 			}
 		}
 	}()

@@ -43,5 +43,5 @@ func FileLimit() int64 {
 // ShutDown shuts a socket down, and with it every copy of its descriptor. Only Linux supports this
 // for a listening socket.
 func ShutDown(fd uintptr) {
-	_ = syscall.Shutdown(int(fd), syscall.SHUT_RDWR) //nolint:errcheck // best effort
+	_ = syscall.Shutdown(int(fd), syscall.SHUT_RDWR) // best effort
 }

@@ -97,7 +97,7 @@ func (b *boltFile) write(value []byte) (err error) {
 		// bbolt panics with its locks held if another process has changed the file, so replace the file instead.
 		b.guard.forget(func(path string) bool { return path == b.path })
 		if b.written != nil && b.written.changed() {
-			_ = b.close() //nolint:errcheck // the file is useless
+			_ = b.close() // the file is useless
 		}
 		if b.store == nil {
 			return b.create(stored)

@@ -169,7 +169,7 @@ func TestStores_Contract(t *testing.T) {
 	mustContain(t, s, all)
 	var l raft.Log
 	for _, i := range []uint64{0, 601, 1 << 40} {
-		if err := s.GetLog(i, &l); err != raft.ErrLogNotFound { //nolint:errorlint // raft compares with ==
+		if err := s.GetLog(i, &l); err != raft.ErrLogNotFound { // raft compares with ==
 			t.Errorf("GetLog(%d) = %v, want an unwrapped ErrLogNotFound", i, err)
 		}
 	}

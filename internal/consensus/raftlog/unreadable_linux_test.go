@@ -35,7 +35,7 @@ func TestStable_CopyUnreadable(t *testing.T) {
 				defer close(ended)
 				runtime.LockOSThread() // the thread exits with this goroutine
 				if os.Geteuid() == 0 {
-					_ = syscall.Setfsuid(nobody) //nolint:errcheck // the effect is checked below
+					_ = syscall.Setfsuid(nobody) // the effect is checked below
 				}
 				if _, err := s.copies[i].read(); !errors.Is(err, syscall.EACCES) {
 					t.Errorf("read %s: %v", name, err)

@@ -43,7 +43,7 @@ func encode(message any) ([]byte, error) {
 		}
 	}
 
-	b, enc := make([]byte, 0, size), encoders.Get().(*codec.Encoder) //nolint:errcheck // the only type in the pool
+	b, enc := make([]byte, 0, size), encoders.Get().(*codec.Encoder) // the only type in the pool
 	defer encoders.Put(enc)
 
 	enc.ResetBytes(&b)
@@ -55,7 +55,7 @@ func decode(b []byte, message any) error {
 	if len(b) == 0 { // the decoder would keep its previous input
 		return io.ErrUnexpectedEOF
 	}
-	dec := decoders.Get().(*codec.Decoder) //nolint:errcheck // the only type in the pool
+	dec := decoders.Get().(*codec.Decoder) // the only type in the pool
 	dec.ResetBytes(b)
 	err := dec.Decode(message)
 	if err == nil {

@@ -21,7 +21,7 @@ func TestMux_IdleConnectionsDoNotBlockPeers(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			defer c.Close() //nolint:errcheck // the connection sends nothing
+			defer c.Close() // the connection sends nothing
 			synctest.Wait()
 		}
 

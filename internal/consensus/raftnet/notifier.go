@@ -15,7 +15,7 @@ const notifyAfter = time.Millisecond
 // on its disk. It does not block.
 func (t *Transport) Committed() {
 	t.pipelines.Range(func(_, p any) bool {
-		p.(*pipeline).notifier.committed() //nolint:errcheck // the only type in the map
+		p.(*pipeline).notifier.committed() // the only type in the map
 		return true
 	})
 }
@@ -25,7 +25,7 @@ func (t *Transport) Committed() {
 // block.
 func (t *Transport) NotifyCommit(directory string) {
 	if p, ok := t.pipelines.Load(raft.ServerID(directory)); ok {
-		p.(*pipeline).notifier.notify() //nolint:errcheck // the only type in the map
+		p.(*pipeline).notifier.notify() // the only type in the map
 	}
 }
 

@@ -81,7 +81,7 @@ func (m *Mux) link(directory string) *link {
 	if !ok {
 		l, _ = m.links.LoadOrStore(directory, new(link))
 	}
-	return l.(*link) //nolint:errcheck // the only type in the map
+	return l.(*link) // the only type in the map
 }
 
 // Slack returns the time to add to the timeout of a call to a directory. The result is at most four

@@ -59,7 +59,7 @@ func loadZone(name string) (*time.Location, bool) {
 	}
 
 	if loc, ok := regions.Load(name); ok {
-		return loc.(*time.Location), true //nolint:forcetypeassert // the cache only contains locations
+		return loc.(*time.Location), true // the cache only contains locations
 	}
 
 	loc, err := time.LoadLocation(name)

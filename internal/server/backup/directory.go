@@ -53,7 +53,7 @@ func (d Directory) Put(_ context.Context, name string, from io.Reader, _ int64) 
 	for _, f := range left { // remove temporary files left by killed processes
 		info, err := f.Info()
 		if err == nil && strings.Contains(f.Name(), extension+tempMarker) && time.Since(info.ModTime()) > tempMaxAge {
-			_ = os.Remove(filepath.Join(string(d), f.Name())) //nolint:errcheck // the next call tries again
+			_ = os.Remove(filepath.Join(string(d), f.Name())) // the next call tries again
 		}
 	}
 

@@ -107,7 +107,7 @@ func (repo *Repository) Save(
 	}
 	defer f.Close() //nolint:errcheck // the file is already unlinked
 
-	if err := os.Remove(f.Name()); err != nil { //nolint:gosec // created above
+	if err := os.Remove(f.Name()); err != nil { // created above
 		return File{}, err
 	}
 

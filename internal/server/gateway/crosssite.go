@@ -80,7 +80,7 @@ func (g *gateway) isAllowedHost(name string) bool {
 		return true
 	}
 
-	own, _ := os.Hostname() //nolint:errcheck // an unknown host name is skipped
+	own, _ := os.Hostname() // an unknown host name is skipped
 	if strings.EqualFold(name, own) || slices.ContainsFunc(g.cfg.HTTPHosts, func(h string) bool {
 		return strings.EqualFold(h, name)
 	}) {

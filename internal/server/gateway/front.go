@@ -96,7 +96,7 @@ func setReadTimeout(w http.ResponseWriter, d time.Duration) {
 	if d > 0 {
 		end = time.Now().Add(d)
 	}
-	_ = http.NewResponseController(w).SetReadDeadline(end) //nolint:errcheck // the server's default deadline still applies
+	_ = http.NewResponseController(w).SetReadDeadline(end) // the server's default deadline still applies
 }
 
 // setHandler sets the handler for all subsequent requests, and the function that counts rejected
@@ -254,14 +254,14 @@ func writeText(w http.ResponseWriter, status int, line string) {
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	w.Header().Set("Cache-Control", "no-store")
 	w.WriteHeader(status)
-	_, _ = io.WriteString(w, line+"\n") //nolint:errcheck // the peer has disconnected
+	_, _ = io.WriteString(w, line+"\n") // the peer has disconnected
 }
 
 // writeError responds with the JSON form of err.
 func writeError(w http.ResponseWriter, status int, err error) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
-	_ = wire.WriteJSON(w, wire.ErrorJSON(err)) //nolint:errcheck // the peer has disconnected
+	_ = wire.WriteJSON(w, wire.ErrorJSON(err)) // the peer has disconnected
 }
 
 // writeChunkBytes is the size of each write to an HTTP connection, and sendBufferBytes is the size
@@ -283,7 +283,7 @@ func (l idleTimeoutListener) Accept() (net.Conn, error) {
 		return nil, err
 	}
 	if t, ok := c.(*net.TCPConn); ok {
-		_ = t.SetWriteBuffer(sendBufferBytes) //nolint:errcheck // the default size also works
+		_ = t.SetWriteBuffer(sendBufferBytes) // the default size also works
 	}
 	return idleTimeoutConn{c}, nil
 }

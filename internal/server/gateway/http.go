@@ -111,7 +111,7 @@ func (g *gateway) routes(mux http.Handler) http.Handler {
 		}),
 		"/openapi.json": http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Type", "application/json")
-			_, _ = w.Write(openAPI) //nolint:errcheck // the peer has disconnected
+			_, _ = w.Write(openAPI) // the peer has disconnected
 		}),
 		"/readyz": readyHandler(g.ready, g.node.FailureTolerance),
 	})
@@ -147,7 +147,7 @@ func (g *gateway) routes(mux http.Handler) http.Handler {
 				return
 			}
 
-			query, _ := url.QueryUnescape(r.URL.RawQuery) //nolint:errcheck // the gateway rejects a malformed query
+			query, _ := url.QueryUnescape(r.URL.RawQuery) // the gateway rejects a malformed query
 			if !utf8.ValidString(r.URL.Path) || !utf8.ValidString(query) {
 				writeError(w, http.StatusBadRequest,
 					server.Reject(catalog.ErrInvalidArgument, "%.256s is not valid UTF-8", r.URL.RequestURI()))
@@ -207,7 +207,7 @@ func readBody(w http.ResponseWriter, r *http.Request) ([]byte, error) {
 		fallthrough
 	case errors.Is(err, catalog.ErrBusy), errors.Is(err, catalog.ErrTooLarge):
 		c.Release(2 * int64(len(body)))
-		//nolint:errcheck // draining the body is best effort
+		// Draining the body is best effort.
 		_, _ = io.Copy(io.Discard, http.MaxBytesReader(w, r.Body, drainBytes))
 		return nil, err
 	case err != nil:

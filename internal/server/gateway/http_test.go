@@ -50,7 +50,7 @@ func (w web) send(method, path string, body io.Reader) (int, string, http.Header
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	defer res.Body.Close() //nolint:errcheck // the body is fully read
+	defer res.Body.Close() // the body is fully read
 
 	text, err := io.ReadAll(res.Body)
 	if err != nil {
@@ -68,7 +68,7 @@ func newWeb(t *testing.T, hosts ...string) (web, *testserver.Node) {
 	l := testkit.Must(net.Listen("tcp", "127.0.0.1:0"))(t)
 	w := web{t, "http://" + l.Addr().String()}
 	front := gateway.NewFront(func() gateway.Waiting { return gateway.Waiting{Reason: "waits for n2", Peers: true} }, nil)
-	go func() { _ = front.Serve(l) }() //nolint:errcheck // returns when the server closes
+	go func() { _ = front.Serve(l) }() // returns when the server closes
 	for path, want := range map[string]string{
 		"/livez": "200 ok", "/readyz": "503 node is not open yet: waits for n2",
 		"/readyz?exclude=peers": "200 ok, waiting for peers", "/v1/databases": `503 {"error":`,
@@ -325,7 +325,7 @@ func TestHTTP_Lists(t *testing.T) {
 	req := testkit.Must(http.NewRequestWithContext(t.Context(), "GET", w.base+"/v1/tables/a.a/partitions", nil))(t)
 	req.Header.Set("Accept", "text/plain, application/x-ndjson; q=0.9")
 	res := testkit.Must(http.DefaultClient.Do(req))(t)
-	defer res.Body.Close() //nolint:errcheck // the body is fully read
+	defer res.Body.Close() // the body is fully read
 
 	text := testkit.Must(io.ReadAll(res.Body))(t)
 	checkResponse(t, "GET", req.URL.Path, res.StatusCode, res.Header, text)
@@ -369,7 +369,7 @@ func TestHTTP_WatchStaysOpen(t *testing.T) {
 		s := testserver.NewNode(t, nil)
 		network := memnet.New()
 		l := testkit.Must(network.Host("n1").Listen("n1:7501"))(t)
-		go func() { _ = s.Srv.Front.Serve(l) }() //nolint:errcheck // returns when the server closes
+		go func() { _ = s.Srv.Front.Serve(l) }() // returns when the server closes
 		c := testkit.Must(network.Host("client").Dial(t.Context(), "n1:7501"))(t)
 		defer c.Close()
 

@@ -59,7 +59,7 @@ func TestLimits_UnauthenticatedHTTP(t *testing.T) {
 		n := s.Nodes[0]
 		network := memnet.New()
 		l := testkit.Must(network.Host("n1").Listen("n1:7501"))(t)
-		go func() { _ = n.Srv.Front.Serve(l) }() //nolint:errcheck // returns when the server closes
+		go func() { _ = n.Srv.Front.Serve(l) }() // returns when the server closes
 		ann := s.At(n, "ann")
 		text, hash := api.NewToken("ann")
 		s.OK(ann.Grant("ann operator"))

@@ -22,7 +22,7 @@ func TestHTTP_WatchBehindProxy(t *testing.T) {
 		s := testserver.NewNode(t, nil)
 		network := memnet.New()
 		l := testkit.Must(network.Host("n1").Listen("n1:7501"))(t)
-		go func() { _ = s.Srv.Front.Serve(l) }() //nolint:errcheck // returns when the server closes
+		go func() { _ = s.Srv.Front.Serve(l) }() // returns when the server closes
 		c := testkit.Must(network.Host("proxy").Dial(t.Context(), "n1:7501"))(t)
 		defer c.Close()
 

@@ -130,7 +130,7 @@ func (s *Server) principal(c *server.Caller) (admission.Principal, error) {
 func (s *Server) AdmitCertificate(conn *admission.Conn, t *tls.ConnectionState) {
 	c := newCaller(t, "", "")
 	if p, err := s.principal(&c); err == nil && c.Name != "" {
-		_ = s.admitConnection(conn, p) //nolint:errcheck // the connection's first call reports the error
+		_ = s.admitConnection(conn, p) // the connection's first call reports the error
 	}
 }
 

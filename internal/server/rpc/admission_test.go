@@ -483,7 +483,7 @@ func TestAdmission_LimitsPinnedStates(t *testing.T) {
 			for err == nil {
 				_, err = lists[i].Recv()
 			}
-			//nolint:errorlint // gRPC returns io.EOF itself
+			// GRPC returns io.EOF itself.
 			if complete := err == io.EOF; complete != want || !complete && codeOf(err) != catalog.ErrBusy {
 				t.Errorf("list %d finished with unexpected result %v", i, err)
 			}
@@ -496,7 +496,7 @@ func TestAdmission_HTTP(t *testing.T) {
 		s := testserver.NewNode(t, smallBudget)
 		s.Fill(10)
 		l := bufconn.Listen(64 << 10)
-		go func() { _ = s.Srv.Front.Serve(l) }() //nolint:errcheck // returns when the server closes
+		go func() { _ = s.Srv.Front.Serve(l) }() // returns when the server closes
 		for name, request := range map[string]string{
 			"incomplete bodies": "POST /v1/kv:txn HTTP/1.1\r\nHost: n1\r\nContent-Length: 4000000\r\n\r\n" +
 				strings.Repeat(" ", 1_000_000),

@@ -132,7 +132,7 @@ func TestOutgoing_HTTP(t *testing.T) {
 		s := testserver.NewNode(t, nil)
 		s.Fill(20)
 		l := bufconn.Listen(1 << 10)
-		go func() { _ = s.Srv.Front.Serve(l) }() //nolint:errcheck // returns when the server closes
+		go func() { _ = s.Srv.Front.Serve(l) }() // returns when the server closes
 		get := func() (net.Conn, *bufio.Reader) {
 			c := testkit.Must(l.DialContext(t.Context()))(t)
 			if _, err := io.WriteString(c, "GET /v1/export HTTP/1.1\r\nHost: n1\r\nConnection: close\r\n\r\n"); err != nil {
@@ -146,7 +146,7 @@ func TestOutgoing_HTTP(t *testing.T) {
 			if err != nil {
 				return 0, err
 			}
-			defer res.Body.Close() //nolint:errcheck // the connection is in memory
+			defer res.Body.Close() // the connection is in memory
 
 			for n := 0; ; time.Sleep(pause) {
 				k, err := io.CopyN(io.Discard, res.Body, 200_000)

@@ -292,7 +292,7 @@ func (c *Call) decodeBatch(ctx context.Context, b []byte, into *server.Batch) er
 		into.Charged += charged
 		if err != nil {
 			into.Failed[list.Len()-1] = err
-			_ = unmarshal(numericFields(value), item) //nolint:errcheck // the item has already failed
+			_ = unmarshal(numericFields(value), item) // the item has already failed
 		}
 	}
 	return nil

@@ -206,7 +206,7 @@ func (m *watchMux) close(id uint64, cause error, done func(int)) {
 	body, err := encode(last)
 	if err != nil { // the message is not valid UTF-8
 		last.Error.Message = ""
-		body, _ = encode(last) //nolint:errcheck // the other fields are always valid
+		body, _ = encode(last) // the other fields are always valid
 	}
 
 	m.mu.Lock()
@@ -347,7 +347,7 @@ type muxedWatch struct {
 	m                 *watchMux
 	id                uint64
 	call              *Call
-	ctx               context.Context //nolint:containedctx // a stream lives as long as its context
+	ctx               context.Context // a stream lives as long as its context
 	cancel            context.CancelFunc
 	request           []byte        // the encoded WatchRequest, until it is received
 	ready             chan struct{} // signals SendMsg that credit or queued has changed

@@ -153,7 +153,7 @@ func TestWatches_CloseStream(t *testing.T) {
 					_, err = c.stream.Recv()
 				}
 
-				if tt.want != catalog.Done || err != io.EOF { //nolint:errorlint // gRPC returns io.EOF itself
+				if tt.want != catalog.Done || err != io.EOF { // gRPC returns io.EOF itself
 					wantCode(t, err, tt.want)
 				}
 

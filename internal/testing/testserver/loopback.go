@@ -41,18 +41,18 @@ func LoopbackNodeWith(tb testing.TB, own *certs.Credentials) (Loopback, *grpc.Cl
 		tb.Fatal(err)
 	}
 
-	tb.Cleanup(func() { _ = n.Close() }) //nolint:errcheck // the test is over
+	tb.Cleanup(func() { _ = n.Close() }) // the test is over
 	srv := start(tb, server.Config{Node: n, RequestTimeout: 5 * time.Second})
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		tb.Fatal(err)
 	}
 
-	go func() { _ = srv.API.Serve(l) }() //nolint:errcheck // returns when the server closes
+	go func() { _ = srv.API.Serve(l) }() // returns when the server closes
 	tb.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
-		_ = srv.Close(ctx) //nolint:errcheck // the test is over
+		_ = srv.Close(ctx) // the test is over
 	})
 
 	conn, err := grpc.NewClient(l.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
@@ -60,7 +60,7 @@ func LoopbackNodeWith(tb testing.TB, own *certs.Credentials) (Loopback, *grpc.Cl
 		tb.Fatal(err)
 	}
 
-	tb.Cleanup(func() { _ = conn.Close() }) //nolint:errcheck // the test is over
+	tb.Cleanup(func() { _ = conn.Close() }) // the test is over
 	for n.Ready(Timeout(tb, 20*time.Second)) != nil {
 		if tb.Context().Err() != nil {
 			tb.Fatal("the node did not become ready")

@@ -364,6 +364,6 @@ func (s *Node) ServiceNames() (names []string) {
 func (s *Node) DialFixed() *grpc.ClientConn {
 	s.T.Helper()
 	conn := testkit.Must(s.Srv.API.DialGateway(grpc.WithStaticStreamWindowSize(1<<16), grpc.WithStaticConnWindowSize(1<<20)))(s.T)
-	s.T.Cleanup(func() { _ = conn.Close() }) //nolint:errcheck // the test is over
+	s.T.Cleanup(func() { _ = conn.Close() }) // the test is over
 	return conn
 }

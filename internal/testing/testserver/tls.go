@@ -235,7 +235,7 @@ func (s *TLSCluster) Conn(n *TLSNode, name string, opts ...grpc.DialOption) *grp
 			grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
 				return n.Listener.DialContext(ctx)
 			}))...))(s.T)
-	s.T.Cleanup(func() { _ = conn.Close() }) //nolint:errcheck // the test is over
+	s.T.Cleanup(func() { _ = conn.Close() }) // the test is over
 	return conn
 }
 

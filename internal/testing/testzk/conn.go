@@ -106,7 +106,7 @@ func Connect(conn net.Conn, s Session) (*Conn, error) {
 		c.err = c.readFrames(in)
 		close(c.lost)
 		close(c.frames)
-		_ = conn.Close() //nolint:errcheck // c.err explains the failure
+		_ = conn.Close() // c.err explains the failure
 	})
 
 	c.tasks.Go(c.ping)
@@ -160,7 +160,7 @@ func (c *Conn) ping() {
 		case <-tick.C:
 		}
 		if c.mu.TryLock() { // skip the ping if a request is being written
-			_, _ = c.conn.Write(Encode(Encode(int32(xidPing), int32(opPing)))) //nolint:errcheck // the reader fails too
+			_, _ = c.conn.Write(Encode(Encode(int32(xidPing), int32(opPing)))) // the reader fails too
 			c.mu.Unlock()
 		}
 	}
@@ -218,6 +218,6 @@ func (c *Conn) Lost() <-chan struct{} { return c.lost }
 // Close closes the connection, but not the session.
 func (c *Conn) Close() {
 	c.close.Do(func() { close(c.closed) })
-	_ = c.conn.Close() //nolint:errcheck // the connection may be lost already
+	_ = c.conn.Close() // the connection may be lost already
 	c.tasks.Wait()
 }

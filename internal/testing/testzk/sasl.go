@@ -1,7 +1,7 @@
 package testzk
 
 import (
-	"crypto/md5" //nolint:gosec // the mechanism is defined with MD5
+	"crypto/md5" // the mechanism is defined with MD5
 	"fmt"
 	"regexp"
 )
@@ -14,7 +14,7 @@ var nonceDirective = regexp.MustCompile(`nonce="([^"]*)"`)
 // DigestResponse returns the second request of a DIGEST-MD5 exchange, as the Java client sends it.
 func DigestResponse(challenge, user, password string) Request {
 	sum := func(format string, args ...any) [md5.Size]byte {
-		return md5.Sum(fmt.Appendf(nil, format, args...)) //nolint:gosec // see the import
+		return md5.Sum(fmt.Appendf(nil, format, args...)) // see the import
 	}
 	nonce := nonceDirective.FindStringSubmatch(challenge)[1]
 	a1 := sum("%s:%s:client", sum("%s:zk-sasl-md5:%s", user, password), nonce)

@@ -6,7 +6,7 @@
 package sasl
 
 import (
-	"crypto/md5" //nolint:gosec // the mechanism is defined with MD5
+	"crypto/md5" // the mechanism is defined with MD5
 	"crypto/rand"
 	"crypto/subtle"
 	"encoding/hex"
@@ -104,7 +104,7 @@ func (l *Login) Respond(challenge []byte) (response []byte, verify func(final []
 // proof computes the response value from section 2.1.2.1 of the RFC.
 func proof(secret, method string, d map[string]string) string {
 	hash := func(parts ...string) []byte {
-		sum := md5.Sum([]byte(strings.Join(parts, ":"))) //nolint:gosec // see the import
+		sum := md5.Sum([]byte(strings.Join(parts, ":"))) // see the import
 		return sum[:]
 	}
 	a1 := []string{string(hash(secret)), d["nonce"], d["cnonce"]}

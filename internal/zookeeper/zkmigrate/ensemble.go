@@ -47,7 +47,7 @@ func parseEnsemble(text, from string) (e ensemble, _ error) {
 		number, ok := strings.CutPrefix(key, "server.")
 		if !ok {
 			if key == "version" {
-				e.version, _ = strconv.ParseInt(value, 16, 64) //nolint:errcheck // a reconfiguration then fails
+				e.version, _ = strconv.ParseInt(value, 16, 64) // a reconfiguration then fails
 			} else {
 				e.unfenceable = "the ensemble uses hierarchical quorums"
 			}
@@ -160,7 +160,7 @@ func anyAddr(ctx context.Context, names *dnscache.Cache, addrs []string, test fu
 			if err != nil {
 				return
 			}
-			context.AfterFunc(ctx, func() { _ = conn.Close() }) //nolint:errcheck // the probe has ended
+			context.AfterFunc(ctx, func() { _ = conn.Close() }) // the probe has ended
 			if conn.SetDeadline(time.Now().Add(probeTimeout)) == nil && test(conn, addr) {
 				found.Store(true)
 				cancel()
@@ -177,13 +177,13 @@ func (c Credentials) serving(ctx context.Context, names *dnscache.Cache, addrs [
 	return anyAddr(ctx, names, addrs, func(conn net.Conn, addr string) bool {
 		if c.TLS != nil {
 			config := c.TLS.Clone()
-			config.ServerName, _, _ = net.SplitHostPort(addr) //nolint:errcheck // the address has been dialed
+			config.ServerName, _, _ = net.SplitHostPort(addr) // the address has been dialed
 			conn = tls.Client(conn, config)
 		}
 		if _, err := io.WriteString(conn, "srvr"); err != nil {
 			return false
 		}
-		report, _ := io.ReadAll(io.LimitReader(conn, maxHandshakeBytes)) //nolint:errcheck // a part is enough
+		report, _ := io.ReadAll(io.LimitReader(conn, maxHandshakeBytes)) // a part is enough
 		return bytes.Contains(report, []byte("\nMode: ")) && !bytes.Contains(report, []byte("\nMode: read-only"))
 	})
 }

@@ -56,7 +56,7 @@ func encode(values ...any) (out []byte) {
 		if b, ok := v.([]byte); ok {
 			out = appendBuffer(out, b)
 		} else {
-			out, _ = binary.Append(out, binary.BigEndian, v) //nolint:errcheck // the callers pass fixed-size integers
+			out, _ = binary.Append(out, binary.BigEndian, v) // the callers pass fixed-size integers
 		}
 	}
 	return out
@@ -106,10 +106,10 @@ func joinLeader(ctx context.Context, names *dnscache.Cache, e ensemble, kind int
 		}
 
 		linkCtx, cancel := context.WithCancel(ctx)
-		context.AfterFunc(linkCtx, func() { _ = conn.Close() }) //nolint:errcheck // reads and writes then fail
+		context.AfterFunc(linkCtx, func() { _ = conn.Close() }) // reads and writes then fail
 		l := &link{conn: conn, close: cancel}
 		l.in = bufio.NewReaderSize(l, 64<<10)
-		l.host, _, _ = net.SplitHostPort(s.quorum) //nolint:errcheck // the address has been dialed
+		l.host, _, _ = net.SplitHostPort(s.quorum) // the address has been dialed
 
 		// The zxid is 0, because a higher epoch would raise that of the ensemble.
 		var p packet
@@ -260,7 +260,7 @@ func echoVotes(ctx context.Context, names *dnscache.Cache, as, to server) error 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	context.AfterFunc(ctx, func() { _ = conn.Close() }) //nolint:errcheck // reads and writes then fail
+	context.AfterFunc(ctx, func() { _ = conn.Close() }) // reads and writes then fail
 	// A vote from an outdated round is not counted, and makes the server repeat its own.
 	outdated := encode(looking, to.id, int64(0), int64(-1), int64(0), version)
 	_, err = conn.Write(encode(protocol, as.id, []byte(as.election), outdated))

@@ -61,7 +61,7 @@ type migration struct {
 	names *dnscache.Cache
 	tasks sync.WaitGroup
 	// writing is the context of all writes to Stave. A failed attempt to fence must not cancel one of them.
-	writing context.Context //nolint:containedctx // see above
+	writing context.Context // see above
 }
 
 func (m *migration) flushAll(context.Context) error { return m.flush(m.writing, false) }
@@ -290,7 +290,7 @@ func (m *migration) survey(ctx context.Context) error {
 	if err := m.session(ctx, m.o.ConnectTimeout, func(c *zk.Conn) error {
 		config, _, err := c.Get(probePath)
 		s.Config = string(config)
-		s.Host, _, _ = net.SplitHostPort(c.Server()) //nolint:errcheck // the address has been dialed
+		s.Host, _, _ = net.SplitHostPort(c.Server()) // the address has been dialed
 		// These requests have impossible versions, so they only reveal whether they would be permitted. ZooKeeper checks
 		// the version of a reconfiguration before the ACL.
 		_, denied = c.IncrementalReconfig(nil, []string{strconv.Itoa(observerID)}, 1)
@@ -392,7 +392,7 @@ func (m *migration) verify(ctx context.Context) error {
 		const unusedSession = int64(-2)
 		if l := m.observed().link; l != nil {
 			request := packet{kind: packetRequest, data: encode(unusedSession, int32(0), zkdata.TxnCloseSession)}
-			_ = l.send(request) //nolint:errcheck // the next round tries again
+			_ = l.send(request) // the next round tries again
 		}
 		if err := cmp.Or(m.catchUp(ctx), sleep(ctx, retryInterval)); err != nil {
 			return err
@@ -458,8 +458,8 @@ func (m *migration) vote(parent context.Context, f func(context.Context) error) 
 		for _, voter := range e.voters {
 			start(func() error {
 				for ctx.Err() == nil {
-					_ = echoVotes(ctx, m.names, self, voter) //nolint:errcheck // a minority may be down
-					_ = sleep(ctx, 5*retryInterval)          //nolint:errcheck // the loop checks ctx
+					_ = echoVotes(ctx, m.names, self, voter) // a minority may be down
+					_ = sleep(ctx, 5*retryInterval)          // the loop checks ctx
 				}
 				return nil
 			})

@@ -135,7 +135,7 @@ func (l *link) heartbeat(stopped <-chan struct{}) {
 		case <-stopped:
 			return
 		case <-ticks:
-			_ = l.send(packet{kind: packetAck, zxid: l.epoch}) //nolint:errcheck // the reader notices a failure
+			_ = l.send(packet{kind: packetAck, zxid: l.epoch}) // the reader notices a failure
 		}
 	}
 }

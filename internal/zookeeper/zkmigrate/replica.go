@@ -285,7 +285,7 @@ func (r *replica) compare(ctx context.Context) error {
 func (r *replica) changes() (c catalog.MirrorZnodes) {
 	r.locked(func() {
 		c.Step, c.Zxid, c.Digest = znode.StepWrite, max(r.tree.Zxid, r.epoch), r.digest()
-		if source, _ := json.Marshal(r.source); string(source) != r.stored { //nolint:errcheck // it only has strings
+		if source, _ := json.Marshal(r.source); string(source) != r.stored { // it only has strings
 			c.Source = string(source)
 		}
 

@@ -1,7 +1,7 @@
 package differential
 
 import (
-	"crypto/sha1" //nolint:gosec // the digest scheme is defined with SHA-1
+	"crypto/sha1" // the digest scheme is defined with SHA-1
 	"encoding/base64"
 	"errors"
 	"fmt"
@@ -146,7 +146,7 @@ func startSecured(t *testing.T, system ensemble.System, mode authMode) (addr str
 	cfg := ensemble.Config{System: system, Dir: t.TempDir()}
 	if mode != noSASL {
 		jaas := filepath.Join("testdata", "server-jaas.conf")
-		sum := sha1.Sum([]byte(rootCredentials)) //nolint:gosec // see the import
+		sum := sha1.Sum([]byte(rootCredentials)) // see the import
 		root := "root:" + base64.StdEncoding.EncodeToString(sum[:])
 		cfg.StaveFlags = []string{
 			"--zookeeper-jaas-file", jaas,
@@ -186,7 +186,7 @@ func record(t *testing.T, addr string, run func(*exchange)) []string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer conn.Close() //nolint:errcheck // the server may have closed it
+	defer conn.Close() // the server may have closed it
 	x := &exchange{t: t, conn: conn}
 	if x.roundTrip(zk.Encode(int32(0), int64(0), int32(30_000), int64(0), make([]byte, 16), false)) == nil {
 		t.Fatalf("%s rejected the session", addr)

@@ -173,7 +173,7 @@ func (c *cluster) request(ctx context.Context, i int, path, contentType string, 
 	if err != nil {
 		return "", err
 	}
-	defer response.Body.Close() //nolint:errcheck // the body is only read
+	defer response.Body.Close() // the body is only read
 
 	content, err := io.ReadAll(response.Body)
 	if err == nil && response.StatusCode != http.StatusOK {

@@ -15,7 +15,7 @@ func TestArchive_RetainsLargeLog(t *testing.T) {
 	testkit.FullOnly(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := NewSim(Config{Nodes: 1, Dir: t.TempDir()})
-		defer c.Finish() //nolint:errcheck // the test checks the first call
+		defer c.Finish() // the test checks the first call
 
 		if err := c.Open(t.Context()); err != nil {
 			t.Fatal(err)

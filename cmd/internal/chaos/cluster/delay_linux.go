@@ -97,7 +97,7 @@ func (d *delayLine) forward(queue <-chan delayedPacket, to netip.Addr) {
 	for p := range queue {
 		time.Sleep(time.Until(p.due))
 		setChecksum(p.data)
-		_ = unix.Sendto(d.send, p.data, 0, &unix.SockaddrInet4{Addr: to.As4()}) //nolint:errcheck // a rule dropped it
+		_ = unix.Sendto(d.send, p.data, 0, &unix.SockaddrInet4{Addr: to.As4()}) // a rule dropped it
 	}
 }
 

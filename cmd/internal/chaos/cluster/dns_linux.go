@@ -72,7 +72,7 @@ func serveDNS(conn net.PacketConn, d *DNS) (stop func() error) {
 			}
 			tasks.Go(func() {
 				if response, err := d.respond(ctx, packet[:n]); err == nil {
-					_, _ = conn.WriteTo(response, from) //nolint:errcheck // the node may have been killed
+					_, _ = conn.WriteTo(response, from) // the node may have been killed
 				}
 			})
 		}

@@ -18,7 +18,7 @@ func TestImage_OtherMountNamespace(t *testing.T) {
 	if err != nil {
 		t.Skip(err) // a container's root user may not have loop devices
 	}
-	defer disk.Unmount() //nolint:errcheck // the directory is temporary
+	defer disk.Unmount() // the directory is temporary
 
 	other := exec.CommandContext(t.Context(), "sleep", "600")
 	if err := errors.Join(Unshare(other), other.Start()); err != nil {

@@ -229,7 +229,7 @@ func (s *sim) kill(id string) error {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	err = n.disk.Set(DiskHealthy)
-	_ = n.shutdown(ctx) //nolint:errcheck // the error of a killed node does not matter
+	_ = n.shutdown(ctx) // the error of a killed node does not matter
 	s.freeze(id, false)
 	return err
 }

@@ -178,7 +178,7 @@ func (c *Cluster) Restore(ctx context.Context, snapshot []byte) error {
 			if err != nil {
 				return err
 			}
-			_ = stream.Send(&pb.SnapshotRestoreRequest{Data: snapshot, Last: true}) //nolint:errcheck // reported below
+			_ = stream.Send(&pb.SnapshotRestoreRequest{Data: snapshot, Last: true}) // reported below
 			if _, err = stream.CloseAndRecv(); err == nil {
 				c.record("restore", "restore")
 			}

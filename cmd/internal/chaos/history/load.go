@@ -159,7 +159,7 @@ func (l *Load) Run(ctx context.Context, kind string, n int) error {
 
 		wg.Go(func() {
 			group.Wait()
-			_ = cl.Close() //nolint:errcheck // all calls have returned
+			_ = cl.Close() // all calls have returned
 		})
 	}
 

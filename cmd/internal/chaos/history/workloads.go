@@ -258,7 +258,7 @@ func (c *caller) bank(ctx context.Context) {
 			rows, meta, err = c.c.KeyValues(ctx, c.l.key("bank/"))
 			sum := 0
 			for _, r := range rows {
-				n, _ := strconv.Atoi(string(r.Value)) //nolint:errcheck // counted as 0, which is detected below
+				n, _ := strconv.Atoi(string(r.Value)) // counted as 0, which is detected below
 				sum += n
 			}
 			return Seen{Value: "bank/", Sum: uint64(sum)}, meta, err
@@ -268,8 +268,8 @@ func (c *caller) bank(ctx context.Context) {
 		}
 
 		from, to := rows[c.r.IntN(accounts)], rows[c.r.IntN(accounts)]
-		have, _ := strconv.Atoi(string(from.Value)) //nolint:errcheck // as above
-		other, _ := strconv.Atoi(string(to.Value))  //nolint:errcheck // as above
+		have, _ := strconv.Atoi(string(from.Value)) // as above
+		other, _ := strconv.Atoi(string(to.Value))  // as above
 		if from == to || have == 0 {
 			continue
 		}

@@ -44,9 +44,9 @@ func (c *caller) locks(ctx context.Context) {
 			}
 
 			c.l.locks.released(name, c.id)
-			_ = l.Unlock(ctx) //nolint:errcheck // after an error the lock is released when the session expires
+			_ = l.Unlock(ctx) // after an error the lock is released when the session expires
 		}
-		_ = s.Close() //nolint:errcheck // after an error the session expires
+		_ = s.Close() // after an error the session expires
 	}
 }
 

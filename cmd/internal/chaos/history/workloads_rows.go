@@ -157,7 +157,7 @@ func openRows(ctx context.Context, c *cluster.Cluster, cl *client.Client, h *His
 }
 
 func (r *rowClient) close() {
-	_ = r.router.Close() //nolint:errcheck // all calls have returned
+	_ = r.router.Close() // all calls have returned
 	r.servers.Close()
 }
 

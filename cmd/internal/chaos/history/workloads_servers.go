@@ -223,7 +223,7 @@ func (c *caller) watch(ctx context.Context) {
 		}
 
 		rev, compacted := c.watchOnce(ctx, cl, from)
-		_ = cl.Close() //nolint:errcheck // the watch is finished
+		_ = cl.Close() // the watch is finished
 		if compacted {
 			// Resume from the cluster's current revision.
 			if _, meta, err := c.c.KeyValues(ctx, c.l.key("none/")); err == nil {
@@ -272,7 +272,7 @@ func (c *caller) watchOnce(
 		last = b.Revision
 	}
 
-	_ = stream.Close() //nolint:errcheck // the result is already recorded
+	_ = stream.Close() // the result is already recorded
 	c.l.H.addWatch(w)
 	return last, w.Compacted
 }

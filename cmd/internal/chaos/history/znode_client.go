@@ -136,7 +136,7 @@ func (z *znodeClient) attach(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	defer context.AfterFunc(ctx, func() { _ = raw.Close() })() //nolint:errcheck // the attempt has failed
+	defer context.AfterFunc(ctx, func() { _ = raw.Close() })() // the attempt has failed
 
 	conn, err := zk.Connect(raw, z.session)
 	if err != nil {

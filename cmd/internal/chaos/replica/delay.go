@@ -69,7 +69,7 @@ func divertingDialer(cfg Config, dial dialFunc) (dialFunc, error) {
 		}
 		if cert != nil {
 			config := cert.Client()
-			config.ServerName, _, _ = net.SplitHostPort(addr) //nolint:errcheck // the dial succeeded
+			config.ServerName, _, _ = net.SplitHostPort(addr) // the dial succeeded
 			config.NextProtos = []string{http2.NextProtoTLS}
 			secure := tls.Client(conn, config)
 			if err := secure.HandshakeContext(ctx); err != nil {

@@ -59,7 +59,7 @@ func Serve(ctx context.Context, cfg Config, network raftnode.Network, log *slog.
 	var h handler
 	web := http.Server{Handler: &h}
 	var serving sync.WaitGroup
-	serving.Go(func() { _ = web.Serve(l) }) //nolint:errcheck // the listener fails only if it is closed
+	serving.Go(func() { _ = web.Serve(l) }) // the listener fails only if it is closed
 	defer serving.Wait()
 	defer func() { _ = web.Close() }()
 

@@ -272,9 +272,9 @@ func (w *world) kill(m *machine) error {
 	m.current.Store(nil)
 	w.record("kill", "kill %s", m.name)
 	w.background.Go(func() {
-		_ = p.disk.Set(cluster.DiskHealthy) //nolint:errcheck // the mode is valid
+		_ = p.disk.Set(cluster.DiskHealthy) // the mode is valid
 		p.close()
-		_ = os.RemoveAll(was) //nolint:errcheck // any leftovers are removed when the test ends
+		_ = os.RemoveAll(was) // any leftovers are removed when the test ends
 	})
 	return nil
 }
@@ -287,7 +287,7 @@ func (p *process) close() {
 		p.zk.Close()
 	}
 	if p.node != nil {
-		_ = p.node.Close() //nolint:errcheck // a disk fault may cause an error
+		_ = p.node.Close() // a disk fault may cause an error
 	}
 }
 
@@ -298,7 +298,7 @@ func (w *world) stop(m *machine) {
 		return
 	}
 	w.record("stop", "stop %s", m.name)
-	_ = p.disk.Set(cluster.DiskHealthy) //nolint:errcheck // the mode is valid
+	_ = p.disk.Set(cluster.DiskHealthy) // the mode is valid
 	p.close()
 	m.current.Store(nil)
 }

@@ -84,7 +84,7 @@ func (w *world) end() {
 	w.connect()
 	for _, m := range w.all() {
 		if p := m.process(); p != nil {
-			_ = p.disk.Set(cluster.DiskHealthy) //nolint:errcheck // the mode is valid
+			_ = p.disk.Set(cluster.DiskHealthy) // the mode is valid
 			p.port.dead.Store(true)
 			w.net.Crash(m.name)
 			w.background.Go(p.close)

@@ -95,7 +95,7 @@ func (w *world) writeZnode(ctx context.Context, m *machine) error {
 	if err != nil {
 		return err
 	}
-	defer context.AfterFunc(ctx, func() { _ = raw.Close() })() //nolint:errcheck // the write has timed out
+	defer context.AfterFunc(ctx, func() { _ = raw.Close() })() // the write has timed out
 
 	conn, err := zk.Connect(raw, zk.Session{Timeout: writeTimeout})
 	if err != nil {

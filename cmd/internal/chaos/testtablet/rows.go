@@ -92,7 +92,7 @@ func (s *Servers) Write(ctx context.Context, writers int, seed uint64) (Written,
 	r := rand.New(rand.NewPCG(seed, uint64(writers)))
 	for cluster.Sleep(ctx, partitionEvery); ctx.Err() == nil; cluster.Sleep(ctx, partitionEvery) {
 		// The rescale may fail, in which case the next partition has the old bucket count.
-		_, _ = c.Do(ctx, catalog.RescaleTable{Table: table, Buckets: 1 + r.Int32N(8)}) //nolint:errcheck // see above
+		_, _ = c.Do(ctx, catalog.RescaleTable{Table: table, Buckets: 1 + r.Int32N(8)}) // see above
 		newest.Add(1)
 	}
 

@@ -136,7 +136,7 @@ func Serve(dial func(context.Context, string) (net.Conn, error), args []string) 
 
 	go func() {
 		defer cancel()
-		_, _ = io.Copy(io.Discard, os.Stdin) //nolint:errcheck // stdin is closed when the parent exits
+		_, _ = io.Copy(io.Discard, os.Stdin) // stdin is closed when the parent exits
 	}()
 
 	s := kv.New(kv.Config{

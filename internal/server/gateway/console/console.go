@@ -31,9 +31,9 @@ var types = map[string]string{
 // need no authentication.
 func Files() map[string]http.Handler {
 	out := map[string]http.Handler{}
-	entries, _ := static.ReadDir("static") //nolint:errcheck // the directory is embedded
+	entries, _ := static.ReadDir("static") // the directory is embedded
 	for _, e := range entries {
-		data, _ := static.ReadFile("static/" + e.Name()) //nolint:errcheck // the file is embedded
+		data, _ := static.ReadFile("static/" + e.Name()) // the file is embedded
 		url := "/console/" + e.Name()
 		if e.Name() == "index.html" {
 			url = "/"

@@ -15,7 +15,7 @@ type Relays struct {
 	mu      sync.Mutex
 	targets []string
 	drop    context.CancelFunc // closes the current connections
-	current context.Context    //nolint:containedctx // canceled by drop
+	current context.Context    // canceled by drop
 }
 
 // Start starts relays to the targets. The caller must call Close.
@@ -78,7 +78,7 @@ func (r *Relays) Redirect(targets []string) {
 	defer r.mu.Unlock()
 	r.drop()
 	r.targets = targets
-	r.current, r.drop = context.WithCancel(context.Background()) //nolint:fatcontext // it has no parent
+	r.current, r.drop = context.WithCancel(context.Background()) // it has no parent
 }
 
 // Block closes all connections, including new ones.
