@@ -123,7 +123,7 @@ func TestZooKeeper_ImportAndExport(t *testing.T) {
 	second, _ := newDev(t, 1)
 	damaged := t.TempDir()
 	exported := t.TempDir()
-	if err := os.CopyFS(damaged, os.DirFS("zkdata/testdata/3.9")); err != nil {
+	if err := os.CopyFS(damaged, os.DirFS("../../../internal/zookeeper/zkdata/testdata/3.9")); err != nil {
 		t.Fatal(err)
 	}
 
@@ -132,7 +132,7 @@ func TestZooKeeper_ImportAndExport(t *testing.T) {
 	}
 
 	first.fails(t, exitFailure, []string{"log.7: offset"}, "zookeeper", "import", damaged)
-	first.must(t, "zookeeper", "import", "zkdata/testdata/3.9", "--allow-unusable-acls")
+	first.must(t, "zookeeper", "import", "../../../internal/zookeeper/zkdata/testdata/3.9", "--allow-unusable-acls")
 	first.must(t, "zookeeper", "export", exported, "--with-sessions")
 	first.fails(t, exitFailure, []string{"is not empty"}, "zookeeper", "export", exported, "--with-sessions")
 	files, _ := filepath.Glob(filepath.Join(exported, "version-2", "snapshot.*"))
