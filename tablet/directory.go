@@ -10,7 +10,6 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"time"
 
@@ -19,6 +18,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/codec"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/protocol/feed"
 	"github.com/stavedb/stave/routing"
 )
@@ -95,24 +95,10 @@ func openDirectory(path string, server catalog.ServerID) (*directory, error) {
 		return d.putIdentity(tx, false)
 	})
 
-	if err = errors.Join(err, syncDirectory(path), syncDirectory(filepath.Dir(filepath.Clean(path)))); err != nil {
+	if err = errors.Join(err, platform.SyncDir(path), platform.SyncDir(filepath.Dir(filepath.Clean(path)))); err != nil {
 		return nil, errors.Join(err, db.Close())
 	}
 	return d, nil
-}
-
-// syncDirectory makes the entries of a directory durable. A power failure must not remove the
-// directory ID, because the logs would then count as lost.
-func syncDirectory(path string) error {
-	f, err := os.Open(path)
-	if runtime.GOOS == "windows" || errors.Is(err, os.ErrPermission) { // the entry is old, or cannot be synced
-		_ = f.Close()
-		return nil
-	}
-	if err != nil {
-		return err
-	}
-	return errors.Join(f.Sync(), f.Close())
 }
 
 // get decodes a value, and leaves v unchanged if the key is missing.

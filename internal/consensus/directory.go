@@ -18,6 +18,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/consensus/failpoint"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 )
@@ -305,7 +306,7 @@ func writeDurable(path string, data []byte, step string) (err error) {
 	if err := os.Rename(tmp, path); err != nil {
 		return err
 	}
-	return raftlog.SyncDir(filepath.Dir(path))
+	return platform.SyncDir(filepath.Dir(path))
 }
 
 // IsNew reports whether a data directory does not belong to a cluster yet. It returns false if the

@@ -15,6 +15,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/consensus/failpoint"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 )
@@ -185,7 +186,7 @@ func (s *snapshotStore) quarantine(id, to string) error {
 
 	failpoint.Hit(failpoint.SnapshotAside)
 	for _, dir := range []string{s.dir, filepath.Dir(to), filepath.Join(s.dir, raftSnapshots)} {
-		if err := raftlog.SyncDir(dir); err != nil {
+		if err := platform.SyncDir(dir); err != nil {
 			return err
 		}
 	}

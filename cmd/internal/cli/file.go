@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"sync"
 
-	"github.com/stavedb/stave/internal/consensus/raftlog"
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 // writeFile atomically and durably replaces the file at path with the output of f, using a
@@ -41,7 +41,7 @@ func writeFile(path string, f func(io.Writer) error) (err error) {
 		return local("write %s: %w", path, err)
 	}
 
-	if err := raftlog.SyncDir(filepath.Dir(path)); err != nil {
+	if err := platform.SyncDir(filepath.Dir(path)); err != nil {
 		return local("write %s: %w", path, err)
 	}
 	return nil

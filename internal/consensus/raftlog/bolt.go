@@ -13,6 +13,8 @@ import (
 
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 	"go.etcd.io/bbolt"
+
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 // These are the bucket and key under which a boltFile stores its value. They are part of log format
@@ -130,7 +132,7 @@ func (b *boltFile) create(stored []byte) (err error) {
 	if err := os.Rename(tmp, b.path); err != nil {
 		return err
 	}
-	return SyncDir(filepath.Dir(b.path))
+	return platform.SyncDir(filepath.Dir(b.path))
 }
 
 func (b *boltFile) close() error {

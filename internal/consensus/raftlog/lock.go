@@ -31,12 +31,3 @@ func Lock(path string, flag int) (LockedFile, error) {
 	}
 	return LockedFile{f}, nil
 }
-
-// SyncDir calls fsync on a directory, which makes its entries durable.
-func SyncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
-}

@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/stavedb/stave/internal/base/latency"
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 // closeLimit is how long Close waits for a hung write.
@@ -59,7 +60,7 @@ func Open(c Config) (_ *Stores, err error) {
 	if err := os.MkdirAll(filepath.Join(c.Dir, walName), 0o700); err != nil {
 		return nil, fmt.Errorf("create log directory: %w", err)
 	}
-	if err := errors.Join(SyncDir(filepath.Dir(c.Dir)), SyncDir(c.Dir)); err != nil {
+	if err := errors.Join(platform.SyncDir(filepath.Dir(c.Dir)), platform.SyncDir(c.Dir)); err != nil {
 		return nil, fmt.Errorf("create log directory: %w", err)
 	}
 

@@ -19,6 +19,7 @@ import (
 	"github.com/hashicorp/raft-wal/segment"
 	"github.com/hashicorp/raft-wal/types"
 
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/consensus/failpoint"
 )
 
@@ -176,7 +177,7 @@ func (m *segmentList) repairTail(dir string) error {
 	if _, err := f.WriteAt(b[t.last:t.end], int64(t.last)); err != nil {
 		return err
 	}
-	if err := errors.Join(f.Truncate(int64(size)), f.Sync(), SyncDir(dir)); err != nil || t.entries == 0 {
+	if err := errors.Join(f.Truncate(int64(size)), f.Sync(), platform.SyncDir(dir)); err != nil || t.entries == 0 {
 		return err
 	}
 
