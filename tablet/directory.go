@@ -95,10 +95,20 @@ func openDirectory(path string, server catalog.ServerID) (*directory, error) {
 		return d.putIdentity(tx, false)
 	})
 
-	if err = errors.Join(err, platform.SyncDir(path), platform.SyncDir(filepath.Dir(filepath.Clean(path)))); err != nil {
+	if err = errors.Join(err, syncDirectory(path), syncDirectory(filepath.Dir(filepath.Clean(path)))); err != nil {
 		return nil, errors.Join(err, db.Close())
 	}
 	return d, nil
+}
+
+// syncDirectory makes the entries of a directory durable. A power failure must not remove the
+// directory ID, because the logs would then count as lost.
+func syncDirectory(path string) error {
+	err := platform.SyncDir(path)
+	if errors.Is(err, os.ErrPermission) { // the entry is old, or cannot be synced
+		return nil
+	}
+	return err
 }
 
 // get decodes a value, and leaves v unchanged if the key is missing.
